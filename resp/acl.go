@@ -79,19 +79,19 @@ func runDelUser(j *job) {
 // is an error.
 func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *flotillav1.ChangeAccessResponse {
 	s := j.c.server
-	l := j.c.mailbox.login
+	clientLogin := j.c.mailbox.login
 	if s.options.Access == nil {
 		j.fail(errNoAccess)
 		return nil
 	}
 	setEditing := func(editing bool) {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		l.editing = editing
+		clientLogin.mu.Lock()
+		defer clientLogin.mu.Unlock()
+		clientLogin.editing = editing
 	}
-	setEditing(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == l.name() }))
+	setEditing(slices.ContainsFunc(names, func(name []byte) bool { return string(name) == clientLogin.name() }))
 	defer setEditing(false)
-	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(l.name())), s.options.RequestTimeout)
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.Background(), access.OnBehalfOf(clientLogin.name())), s.options.RequestTimeout)
 	defer cancel()
 	r.Confirm = true
 	answer, err := s.options.Access.ChangeAccess(ctx, r)
@@ -101,7 +101,7 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 			"nodes", strings.Join(names, ", "))
 	}
 	s.reviewAll()
-	j.c.quits = j.c.quits || s.users.Table().User(l.name()) == nil
+	j.c.quits = j.c.quits || s.users.Table().User(clientLogin.name()) == nil
 	switch errStatus := status.Convert(err); {
 	case errStatus.Code() == codes.OK:
 		return answer
@@ -115,14 +115,14 @@ func (j *job) changeAccess(names [][]byte, r *flotillav1.ChangeAccessRequest) *f
 	return nil
 }
 
-// recordEvery is how often a connection is reported to Options.Access again. Access forgets clients after some days,
+// reportEvery is how often a connection is reported to Options.Access again. Access forgets clients after some days,
 // and a connection may last longer.
-const recordEvery = time.Hour
+const reportEvery = time.Hour
 
 // reportDefaultUsers reports to Options.Access the connections that still use the default user without a password.
 func (s *Server) reportDefaultUsers() {
 	for _, c := range s.conns.all() {
-		if c.mailbox.login.recorded.Load() {
+		if c.mailbox.login.reportedAsDefault.Load() {
 			s.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 		}
 	}
@@ -130,14 +130,14 @@ func (s *Server) reportDefaultUsers() {
 
 // followUsers reviews all connections whenever the users change, until ended is closed.
 func (s *Server) followUsers(ended <-chan struct{}) {
-	recordTicker := time.NewTicker(recordEvery)
-	defer recordTicker.Stop()
+	reportTicker := time.NewTicker(reportEvery)
+	defer reportTicker.Stop()
 	for {
 		replaced := s.users.Table().Replaced()
 		s.reviewAll()
 		select {
 		case <-replaced:
-		case <-recordTicker.C:
+		case <-reportTicker.C:
 			s.reportDefaultUsers()
 		case <-ended:
 			return
@@ -243,14 +243,14 @@ func runDryRun(j *job) {
 		return
 	}
 	j.reply(reply.OK())
-	if r := u.DryRun(call); r != nil {
-		j.reply(reply.Text(r.DryRunReply()))
+	if refusal := u.DryRun(call); refusal != nil {
+		j.reply(reply.Text(refusal.DryRunReply()))
 	}
 }
 
 const (
-	aclLogMax  = "acllog-max-len"
-	aclLogTime = 2 * time.Second
+	aclLogMaxSetting = "acllog-max-len"
+	aclLogTimeout    = 2 * time.Second
 )
 
 func runLog(j *job) {
@@ -263,7 +263,7 @@ func runLog(j *job) {
 	if !ok || j.c.server.options.Access == nil && !j.failed(errNoAccess) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), aclLogTime)
+	ctx, cancel := context.WithTimeout(context.Background(), aclLogTimeout)
 	defer cancel()
 	record, err := j.c.server.options.Access.GetAccessRecord(ctx, &flotillav1.GetAccessRecordRequest{Forget: isReset})
 	switch {
@@ -274,7 +274,7 @@ func runLog(j *job) {
 		j.reply(reply.OK())
 		return
 	}
-	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMax)))))
+	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(findSetting(allSettings(), []byte(aclLogMaxSetting)))))
 	entries := reply.Array()
 	for _, e := range record.Refusals[:max(0, min(count, entriesMax, int64(len(record.Refusals))))] {
 		age := max(0, time.Since(time.Unix(0, e.LastNs))).Round(time.Millisecond)

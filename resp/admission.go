@@ -37,25 +37,25 @@ type gateRequest struct {
 // takeFunc is a method of admit.Owner that waits for a promise.
 type takeFunc func(ctx context.Context, bytes int) (*admit.Promise, error)
 
-// requestPromise requests a promise in the background. It calls done with p.mu held, unless the pipe is abandoned or stop is
-// called first.
+// requestPromise requests a promise in the background. It calls the function done with p.mu held, unless the pipe is
+// abandoned or gateRequest.stop is called first.
 func (p *pipe) requestPromise(take takeFunc, bytes int, done func(*admit.Promise, error)) *gateRequest {
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
-	a := &gateRequest{cancel: cancel}
-	p.asking.Go(func() {
+	request := &gateRequest{cancel: cancel}
+	p.gateWaiters.Go(func() {
 		defer cancel()
 		promise, err := take(ctx, bytes)
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		if a.finished || p.abandoned() {
+		if request.finished || p.abandoned() {
 			promise.End()
 			return
 		}
-		a.finished = true
+		request.finished = true
 		done(promise, err)
 		p.reader.Signal()
 	})
-	return a
+	return request
 }
 
 func (a *gateRequest) stop() {
@@ -95,14 +95,14 @@ func (p *pipe) admit(d demand) (fault string) {
 func (p *pipe) tryAdmit(d demand) bool {
 	grants := &p.replies.grants
 	switch {
-	case p.full(d.received):
+	case p.isFull(d.received):
 		return false
 	case p.replies.isSmall(d.weight):
 		return true
 	case grants.covers(d.weight):
 		grants.pin()
 		return true
-	case p.rereads.waits():
+	case p.rereads.hasWaiting():
 		return false
 	}
 	weight := p.grantSize(d)
@@ -127,8 +127,8 @@ func (p *pipe) grantSize(d demand) int {
 	return max(weight, min(d.estimatedWeight, estimateMax, owner.LargestRequest()))
 }
 
-// full reports whether the connection has reached a limit of its own. A single command always fits.
-func (p *pipe) full(bytes int) bool {
+// isFull reports whether the connection has reached a limit of its own. A single command always fits.
+func (p *pipe) isFull(bytes int) bool {
 	if p.replies.held == 0 && p.order.Ops() == 0 {
 		return false
 	}
@@ -158,14 +158,14 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 			return errGivenUp
 		case p.tryAdmit(d):
 			return ""
-		case p.output == outputStalled && p.replies.open == 0:
+		case p.output == outputStalled && p.replies.incompleteCount == 0:
 			return errUnread
 		case fault != "" && d.weight > owner.Allowance():
 			// A small command keeps waiting, because later commands may depend on it, as they do on MULTI or SELECT.
 			return fault
-		case pendingRequest == nil && p.replies.open == 0 && !p.full(d.received) && p.mustAsk(d):
+		case pendingRequest == nil && p.replies.incompleteCount == 0 && !p.isFull(d.received) && p.mustAsk(d):
 			if d.received > admit.Small && inputMemory.fitRequest(owner, d.received) != "" {
-				return errUsedUp
+				return errMemoryUsedUp
 			}
 			pendingRequest = p.askForGrant(p.grantSize(d), &fault)
 		}

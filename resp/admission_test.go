@@ -31,10 +31,10 @@ type smallNode struct {
 	server *Server
 	gate   *admit.Gate
 	pool   atomic.Pointer[pool]
-	// oldLeader makes the backend ignore Request.ReplyBytes.
-	oldLeader atomic.Bool
-	// delivered counts the bytes of all responses.
-	delivered atomic.Int64
+	// hasOldLeader makes the backend ignore Request.ReplyBytes.
+	hasOldLeader atomic.Bool
+	// deliveredBytes counts the bytes of all responses.
+	deliveredBytes atomic.Int64
 	// lastOwner is the tag of the latest request.
 	lastOwner atomic.Uint64
 	// writeReplyBytes is the size that the backend expects for the response to any write.
@@ -51,10 +51,10 @@ func runOnSmallNode(t *testing.T, test func(*testing.T, *smallNode)) {
 			n.gate.Close()
 			stats, pool := n.gate.Stats(), n.server.pool
 			if stats.Promised != 0 || stats.Standing != 0 || stats.Connections != 0 || stats.Heap != 0 {
-				t.Errorf("in the end the gate has %+v", stats)
+				t.Errorf("in the end the gate has %+v, want no memory in use and no connections", stats)
 			}
 			if offered, messages := pool.offered.Load(), pool.messages.Load(); offered != 0 || messages != 0 {
-				t.Errorf("in the end %d bytes are offered, and %d are in inboxes", offered, messages)
+				t.Errorf("in the end %d bytes are offered, and %d are in inboxes; want 0", offered, messages)
 			}
 		})
 		n.server = start(t, n, func(o *Options) {
@@ -72,20 +72,20 @@ func (n *smallNode) NewLane() Lane { return n }
 
 func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	n.lastOwner.Store(req.Owner)
-	writes := slices.ContainsFunc(req.Ops, wire.Writes)
-	if need := n.writeReplyBytes.Load(); writes && req.ReplyBytes > 0 && need > req.ReplyBytes {
-		go done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: need}, nil)
+	isWrite := slices.ContainsFunc(req.Ops, wire.Writes)
+	if neededBytes := n.writeReplyBytes.Load(); isWrite && req.ReplyBytes > 0 && neededBytes > req.ReplyBytes {
+		go done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: neededBytes}, nil)
 		return
 	}
 	n.model.Submit(req, func(resp *flotillav1.Response, err error) {
 		switch size := uint64(resp.SizeVT()); {
-		case n.oldLeader.Load() || req.ReplyBytes == 0 || writes:
+		case n.hasOldLeader.Load() || req.ReplyBytes == 0 || isWrite:
 		case n.gate.ByTag(admit.Tag(req.Owner)).Gone():
 			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY}
 		case size > req.ReplyBytes:
 			resp = &flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: size}
 		}
-		n.delivered.Add(int64(resp.SizeVT()))
+		n.deliveredBytes.Add(int64(resp.SizeVT()))
 		done(resp, err)
 	})
 }
@@ -94,11 +94,11 @@ func (n *smallNode) dial() *rawClient { return dial(n.t, n.server.Addr().String(
 
 // fill promises all free memory to another owner, until the returned function is called.
 func (n *smallNode) fill() (free func()) {
-	other := n.gate.Connect(admit.GRPC, "other", nil)
-	defer other.Close()
-	promise, ok := other.TryTake(n.gate.Stats().Free)
+	otherOwner := n.gate.Connect(admit.GRPC, "other", nil)
+	defer otherOwner.Close()
+	promise, ok := otherOwner.TryTake(n.gate.Stats().Free)
 	if !ok {
-		n.t.Fatal("the free memory is not free")
+		n.t.Fatal("cannot get a promise for the memory that the gate reports as free")
 	}
 	n.t.Cleanup(promise.End)
 	return promise.End
@@ -118,7 +118,7 @@ func (n *smallNode) expectWaiters(want int) {
 	n.t.Helper()
 	time.Sleep(time.Second)
 	if got := n.gate.Stats().MemoryWaiters; got != want {
-		n.t.Errorf("%d wait for memory, want %d", got, want)
+		n.t.Errorf("%d requests wait for memory, want %d", got, want)
 	}
 }
 
@@ -146,7 +146,7 @@ func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
 			usage, _ := n.gate.Sample(t.Context(), time.Second)
 			got := usage[admit.Client{Port: admit.Redis, User: "default", Host: "127.0.0.1"}]
 			if got.Waiting != 1 || got.ReceivedBytes > 3*admit.Small {
-				t.Errorf("the usage is %+v", usage)
+				t.Errorf("the usage is %+v, want one waiting client whose command is mostly unread", usage)
 			}
 			n.dial().expect("+OK\r\n", "SET", "small", "v")
 			free()
@@ -181,7 +181,7 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 		c.send(strings.Repeat(array("INCR", "n"), commands))
 		n.expectWaiters(0)
 		if held := n.Bytes(); held > 6*admit.Small {
-			t.Errorf("the connection holds %d bytes", held)
+			t.Errorf("the connection holds %d bytes, want at most 6*admit.Small", held)
 		}
 		release()
 		for i := range commands {
@@ -194,7 +194,7 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 func TestADroppedReadKeepsItsPlace(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-			n.oldLeader.Store(oldLeader)
+			n.hasOldLeader.Store(oldLeader)
 			c := n.dial()
 			c.expect("+OK\r\n", "SET", "k", kib(1000))
 			release := n.holdAnswers()
@@ -223,8 +223,8 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 			clients[i].send(array("GET", "k"))
 		}
 		n.expectWaiters(len(clients))
-		if bytes := n.delivered.Load(); bytes > admit.Small {
-			t.Errorf("%d bytes of responses were fetched", bytes)
+		if bytes := n.deliveredBytes.Load(); bytes > admit.Small {
+			t.Errorf("%d bytes of responses were fetched while memory was full, want at most admit.Small", bytes)
 		}
 		free()
 		for _, c := range clients {
@@ -236,7 +236,7 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 func TestAStepWaitsForRoom(t *testing.T) {
 	for _, oldLeader := range []bool{false, true} {
 		runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-			n.oldLeader.Store(oldLeader)
+			n.hasOldLeader.Store(oldLeader)
 			c := n.dial()
 			for i := range 10 {
 				c.expect("+OK\r\n", "SET", fmt.Sprint("{k}", i, kib(50)), "v")
@@ -251,7 +251,7 @@ func TestAStepWaitsForRoom(t *testing.T) {
 }
 
 func TestStalledClientsMakeRoom(t *testing.T) {
-	for name, stall := range map[string]string{
+	for name, stallingInput := range map[string]string{
 		"readers": strings.Repeat(array("GET", "k"), 8),
 		"senders": array("SET", "k", kib(1000))[:100],
 	} {
@@ -260,7 +260,7 @@ func TestStalledClientsMakeRoom(t *testing.T) {
 				c := n.dial()
 				c.expect("+OK\r\n", "SET", "k", kib(1000))
 				for range 4 {
-					n.dial().send(stall)
+					n.dial().send(stallingInput)
 				}
 				time.Sleep(time.Second)
 				c.expect("+OK\r\n", "SET", "k", kib(1500))
@@ -276,22 +276,22 @@ func TestLastingMemoryIsReserved(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		c := n.dial()
 		c.send(array("MULTI") + strings.Repeat(array("SET", "k", kib(800)), 6) + array("EXEC"))
-		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "-"+errUsedUp, "-EXECABORT")
+		c.expectReplies("+OK", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "+QUEUED", "-"+errMemoryUsedUp, "-EXECABORT")
 		c.do("SUBSCRIBE", "news")
 		c.do("UNSUBSCRIBE")
 		stats := n.gate.Stats()
 		if stats.Standing != connectionBytes {
-			t.Errorf("%d bytes are reserved for an idle connection", stats.Standing)
+			t.Errorf("%d bytes are reserved for an idle connection, want connectionBytes", stats.Standing)
 		}
-		other := n.gate.Connect(admit.GRPC, "other", nil)
-		defer other.Close()
-		if err := other.ReserveConnection(stats.StandingLimit - stats.Standing); err != nil {
+		otherOwner := n.gate.Connect(admit.GRPC, "other", nil)
+		defer otherOwner.Close()
+		if err := otherOwner.ReserveConnection(stats.StandingLimit - stats.Standing); err != nil {
 			t.Fatal(err)
 		}
 		n.dial().expectReplies("-ERR max number of clients reached")
 		c.expect("-"+errNoMemory+"\r\n", "SUBSCRIBE", "news")
-		c.expect("-"+errUsedUp+"\r\n", "BLPOP", kib(50), "1")
-		c.expect("-"+errUsedUp+"\r\n", "WATCH", kib(50), kib(51))
+		c.expect("-"+errMemoryUsedUp+"\r\n", "BLPOP", kib(50), "1")
+		c.expect("-"+errMemoryUsedUp+"\r\n", "WATCH", kib(50), kib(51))
 		c.send(array("BLPOP", "list", "1") + array("MULTI") + array("SET", "k", "v") + array("EXEC"))
 		c.expectReplies("*-1", "+OK", "+QUEUED", "*1")
 	})
@@ -301,23 +301,23 @@ func TestABlockedCommandHoldsNoPromise(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		n.dial().send(array("BLPOP", kib(50), kib(51), "0"))
 		time.Sleep(time.Second)
-		if promised, blocked := n.gate.Stats().Promised, n.server.blocked.blocked(); promised != 0 || blocked != 1 {
-			t.Errorf("%d clients are blocked, and %d bytes are promised", blocked, promised)
+		if promised, blocked := n.gate.Stats().Promised, n.server.blocked.blockedCount(); promised != 0 || blocked != 1 {
+			t.Errorf("%d clients are blocked, and %d bytes are promised; want 1 and 0", blocked, promised)
 		}
 	})
 }
 
 func TestInboxesShareTheirMemory(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-		slow, fastReader, publisher := n.dial(), n.dial(), n.dial()
-		slow.do("SUBSCRIBE", "news")
+		slowReader, fastReader, publisher := n.dial(), n.dial(), n.dial()
+		slowReader.do("SUBSCRIBE", "news")
 		fastReader.do("SUBSCRIBE", "news")
 		for range 32 {
 			publisher.do("PUBLISH", "news", kib(256))
 			fastReader.expectReplies("*3")
 		}
 		if got := n.server.Stats().SlowSubscribers; got != 1 {
-			t.Errorf("%d subscribers were disconnected", got)
+			t.Errorf("%d subscribers were disconnected, want only the slow one", got)
 		}
 	})
 }
@@ -346,7 +346,7 @@ func TestReadsOfClientsThatGaveUpAreDropped(t *testing.T) {
 			}
 			time.Sleep(600 * time.Millisecond)
 			if got := n.gate.Stats().Connections; got != doubtfulMax {
-				t.Errorf("%d owners are left", got)
+				t.Errorf("the gate still has %d connections, want doubtfulMax", got)
 			}
 			time.Sleep(requestTimeoutDefault)
 			release()
@@ -377,7 +377,7 @@ func TestAPausedWriteHoldsNoPromise(t *testing.T) {
 		c.send(array("SET", "k", kib(200)))
 		time.Sleep(time.Second)
 		if promised := n.gate.Stats().Promised; promised != 0 {
-			t.Errorf("%d bytes are promised", promised)
+			t.Errorf("%d bytes are promised during the pause, want 0", promised)
 		}
 		c.expectReplies("+OK")
 	})
@@ -436,22 +436,22 @@ func mixedPipeline(random *rand.Rand, client int) (commands, replies string) {
 	stored := make(map[string]string)
 	get := func(key string) string { return cmp.Or(stored[key], "$-1\r\n") }
 	for i := range 60 {
-		a, b := fmt.Sprint(client, random.IntN(4)), fmt.Sprint(client, random.IntN(4))
+		keyA, keyB := fmt.Sprint(client, random.IntN(4)), fmt.Sprint(client, random.IntN(4))
 		switch random.IntN(6) {
 		case 0, 1:
 			value := fmt.Sprint(i, kib(1<<random.IntN(10)/2))
-			stored[a] = bulkOf(value)
-			in.WriteString(array("SET", a, value))
+			stored[keyA] = bulkOf(value)
+			in.WriteString(array("SET", keyA, value))
 			out.WriteString("+OK\r\n")
 		case 2:
-			in.WriteString(array("GET", a) + array("GET", a) + array("GET", b))
-			out.WriteString(get(a) + get(a) + get(b))
+			in.WriteString(array("GET", keyA) + array("GET", keyA) + array("GET", keyB))
+			out.WriteString(get(keyA) + get(keyA) + get(keyB))
 		case 3:
-			in.WriteString(array("MGET", a, b))
-			out.WriteString("*2\r\n" + get(a) + get(b))
+			in.WriteString(array("MGET", keyA, keyB))
+			out.WriteString("*2\r\n" + get(keyA) + get(keyB))
 		case 4:
-			in.WriteString(array("MULTI") + array("GET", a) + array("GET", b) + array("EXEC"))
-			out.WriteString("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n" + get(a) + get(b))
+			in.WriteString(array("MULTI") + array("GET", keyA) + array("GET", keyB) + array("EXEC"))
+			out.WriteString("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n" + get(keyA) + get(keyB))
 		case 5:
 			in.WriteString(array("PUBLISH", "news", kib(random.IntN(100))))
 			out.WriteString(":0\r\n")
@@ -467,7 +467,7 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 	t.Log("seed", seed)
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		n.oldLeader.Store(seed%2 == 0)
+		n.hasOldLeader.Store(seed%2 == 0)
 		n.level = protocol.Level3
 		var running sync.WaitGroup
 		defer running.Wait()
@@ -477,17 +477,17 @@ func TestPipelinesWhileMemoryComesAndGoes(t *testing.T) {
 			running.Go(func() { io.WriteString(c.nc, commands) })
 			running.Go(func() {
 				got := make([]byte, len(want))
-				if read, err := io.ReadFull(c.r, got); err != nil || string(got) != want {
-					t.Errorf("client %d has other replies than expected: %d of %d bytes, %v", client, read, len(want), err)
+				if bytesRead, err := io.ReadFull(c.r, got); err != nil || string(got) != want {
+					t.Errorf("client %d has other replies than expected: %d of %d bytes, %v", client, bytesRead, len(want), err)
 				}
 			})
 		}
-		other := n.gate.Connect(admit.GRPC, "other", nil)
-		defer other.Close()
+		otherOwner := n.gate.Connect(admit.GRPC, "other", nil)
+		defer otherOwner.Close()
 		ctx, cancel := context.WithTimeout(t.Context(), memoryWaitMax/2)
 		defer cancel()
 		for range 20 {
-			promise, err := other.Take(ctx, smallNodeBytes*5/8)
+			promise, err := otherOwner.Take(ctx, smallNodeBytes*5/8)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -554,11 +554,11 @@ func TestBlockedClientsPauseAfterALargeAnswer(t *testing.T) {
 
 func TestLargeWritesGoToAGroupFewAtATime(t *testing.T) {
 	runOnSmallNode(t, func(t *testing.T, n *smallNode) {
-		c, other := n.dial(), n.gate.Anonymous()
+		c, anonymousOwner := n.dial(), n.gate.Anonymous()
 		c.expect("+OK\r\n", "SET", "k", kib(300))
 		var leave func()
 		for _, window := range n.server.pool.windows.Range {
-			leave, _ = other.Enter(t.Context(), &window.(*writeWindow).Window, smallNodeBytes)
+			leave, _ = anonymousOwner.Enter(t.Context(), &window.(*writeWindow).Window, smallNodeBytes)
 		}
 		c.send(array("SET", "k", kib(400)))
 		time.Sleep(2 * requestTimeoutDefault)
@@ -578,7 +578,7 @@ func TestManyDoubtfulClientsAreDroppedWithoutEvidence(t *testing.T) {
 		}
 		time.Sleep(time.Second)
 		if got := n.gate.Stats().Connections; got > unprovenMax {
-			t.Errorf("%d owners are left, want at most %d", got, unprovenMax)
+			t.Errorf("the gate still has %d connections, want at most %d", got, unprovenMax)
 		}
 		release()
 		time.Sleep(time.Second)

@@ -5,13 +5,13 @@ import "testing"
 func TestAnswersStayUntilTheirRepliesAreWritten(t *testing.T) {
 	r := replies{ring: newRing()}
 	r.push(r.newSlot())
-	borrowed := []byte("first")
-	kept := r.keep(borrowed)
-	clear(borrowed)
+	original := []byte("first")
+	copied := r.copyAnswers(original)
+	clear(original)
 	r.recycle(nil)
-	r.keep([]byte("next"))
-	r.keep(make([]byte, answersKept))
-	if string(kept) != "first" || cap(r.answers) > answersKept {
-		t.Errorf("the answer has become %q, and the connection keeps %d bytes", kept, cap(r.answers))
+	r.copyAnswers([]byte("next"))
+	r.copyAnswers(make([]byte, answersKept))
+	if string(copied) != "first" || cap(r.answers) > answersKept {
+		t.Errorf("the answer has become %q, and the connection keeps %d bytes; want the original answer and at most answersKept", copied, cap(r.answers))
 	}
 }

@@ -105,7 +105,7 @@ func startClient(t testing.TB, m *model, answer func(*flotillav1.Request) *floti
 	return start(t, clientBackend{c, m.Info}, adjust)
 }
 
-func busy() *flotillav1.Response { return &flotillav1.Response{Code: flotillav1.Code_BUSY} }
+func busyResponse() *flotillav1.Response { return &flotillav1.Response{Code: flotillav1.Code_BUSY} }
 
 // TestOrderThroughRetries sends a pipeline through the real client, while a tenth of all requests are refused and
 // retried later. No command may overtake an earlier one on its shard, and none may take effect twice.
@@ -114,7 +114,7 @@ func TestOrderThroughRetries(t *testing.T) {
 	t.Cleanup(m.close)
 	s := startClient(t, m, func(req *flotillav1.Request) *flotillav1.Response {
 		if rand.IntN(10) == 0 {
-			return busy()
+			return busyResponse()
 		}
 		return m.do(req)
 	}, nil)
@@ -147,31 +147,31 @@ func TestClientErrors(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		m := newModel(8, 4)
 		t.Cleanup(m.close)
-		var mute atomic.Bool
+		var isSilent atomic.Bool
 		s := startClient(t, m, func(*flotillav1.Request) *flotillav1.Response {
-			if mute.Load() {
+			if isSilent.Load() {
 				return nil
 			}
-			return busy()
+			return busyResponse()
 		}, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
-		d := dial(t, s.Addr().String())
+		c := dial(t, s.Addr().String())
 		isNotApplied := func(reply string) bool { return strings.HasPrefix(reply, "-NOTAPPLIED ") }
 		isUnknown := func(reply string) bool { return strings.HasPrefix(reply, "-"+errUnknownOutcome) }
 		for _, args := range [][]string{{"GET", "k"}, {"DBSIZE"}} {
-			if got := d.do(args...); !isNotApplied(got) {
-				t.Errorf("%q of a busy cluster: %q", args, got)
+			if got := c.do(args...); !isNotApplied(got) {
+				t.Errorf("%q at a busy cluster got %q, want NOTAPPLIED", args, got)
 			}
 		}
 		// An attempt of the write may be in flight when it times out.
-		if got := d.do("INCR", "n"); !isNotApplied(got) && !isUnknown(got) {
-			t.Errorf("INCR of a busy cluster: %q", got)
+		if got := c.do("INCR", "n"); !isNotApplied(got) && !isUnknown(got) {
+			t.Errorf("INCR at a busy cluster got %q, want NOTAPPLIED or UNKNOWN", got)
 		}
-		mute.Store(true)
-		if got := d.do("GET", "k"); !isNotApplied(got) {
-			t.Errorf("GET of a silent cluster: %q", got)
+		isSilent.Store(true)
+		if got := c.do("GET", "k"); !isNotApplied(got) {
+			t.Errorf("GET at a silent cluster got %q, want NOTAPPLIED", got)
 		}
-		if got := d.do("INCR", "n"); !isUnknown(got) {
-			t.Errorf("INCR of a silent cluster: %q", got)
+		if got := c.do("INCR", "n"); !isUnknown(got) {
+			t.Errorf("INCR at a silent cluster got %q, want UNKNOWN", got)
 		}
 	})
 }
@@ -230,7 +230,7 @@ func TestALateWriteOvertakesNothing(t *testing.T) {
 		name string
 		// Each of these fields holds inline commands and their expected replies. The first runs before the late write
 		// is applied, and the second afterwards.
-		before, after [2]string
+		beforeApply, afterApply [2]string
 	}{
 		{"write", [2]string{"SET k new\r\nGET k", "+OK\r\n$3\r\nnew\r\n"}, [2]string{"GET k", "$3\r\nnew\r\n"}},
 		{"read", [2]string{"GET k", "$-1\r\n"}, [2]string{"GET k", "$-1\r\n"}},
@@ -241,27 +241,27 @@ func TestALateWriteOvertakesNothing(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
 				m := newModel(1, 4)
 				t.Cleanup(m.close)
-				late := &lateWrites{model: m, closed: make(map[uint64]bool), holdsBack: true}
-				s := startClient(t, m, late.answer, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
+				cluster := &lateWrites{model: m, closed: make(map[uint64]bool), holdsBack: true}
+				s := startClient(t, m, cluster.answer, func(o *Options) { o.RequestTimeout = 100 * time.Millisecond })
 				c := dial(t, s.Addr().String())
 				if got := c.do("SET", "k", "late"); !strings.HasPrefix(got, "-"+errUnknownOutcome) {
-					t.Fatalf("the write was answered %q", got)
+					t.Fatalf("the write was answered %q, want UNKNOWN", got)
 				}
-				late.setHoldBack(false)
-				c.exchange(test.before)
-				late.apply(t)
-				c.exchange(test.after)
+				cluster.setHoldBack(false)
+				c.exchange(test.beforeApply)
+				cluster.apply(t)
+				c.exchange(test.afterApply)
 			})
 		})
 	}
 }
 
-// exchange sends the inline commands in want[0] at once, and compares their replies with want[1].
-func (c *rawClient) exchange(want [2]string) {
+// exchange sends the inline commands in the first element at once, and compares their replies with the second.
+func (c *rawClient) exchange(commandsAndReplies [2]string) {
 	c.t.Helper()
-	c.send(want[0] + "\r\n")
-	got := make([]byte, len(want[1]))
-	if _, err := io.ReadFull(c.r, got); err != nil || string(got) != want[1] {
-		c.t.Errorf("%q was answered %q (%v), want %q", want[0], got, err, want[1])
+	c.send(commandsAndReplies[0] + "\r\n")
+	got := make([]byte, len(commandsAndReplies[1]))
+	if _, err := io.ReadFull(c.r, got); err != nil || string(got) != commandsAndReplies[1] {
+		c.t.Errorf("%q was answered %q (%v), want %q", commandsAndReplies[0], got, err, commandsAndReplies[1])
 	}
 }

@@ -25,22 +25,22 @@ func (c *rawClient) sendAll(commands string) {
 // TestAllIsSentBeforeReading sends a pipeline whose replies fill every buffer before the first one is read. The
 // commands must run meanwhile, and no reply may be lost.
 func TestAllIsSentBeforeReading(t *testing.T) {
-	const bytes = 500
+	const echoBytes = 500
 	n := size.Of(t, 50_000, 200_000)
 	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = 256 << 20 })
 	c := dial(t, s.Addr().String())
-	echo := strings.Repeat("e", bytes)
+	echo := strings.Repeat("e", echoBytes)
 	piece := strings.Repeat("INCR n\r\n"+array("ECHO", echo), 1000)
 	for range n / 1000 {
 		c.sendAll(piece)
 	}
-	other := dial(t, s.Addr().String())
+	observer := dial(t, s.Addr().String())
 	finalCount := fmt.Sprintf("$%d\r\n%d\r\n", len(strconv.Itoa(n)), n)
-	wait.For(t, "all is executed", func() bool { return other.do("GET", "n") == finalCount })
+	wait.For(t, "all is executed", func() bool { return observer.do("GET", "n") == finalCount })
 	for i := range n {
-		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", bytes, echo)} {
+		for _, want := range []string{fmt.Sprintf(":%d\r\n", i+1), fmt.Sprintf("$%d\r\n%s\r\n", echoBytes, echo)} {
 			if got := c.reply(); got != want {
-				t.Fatalf("reply %d is %.100q", i+1, got)
+				t.Fatalf("reply %d is %.100q, want %.100q", i+1, got, want)
 			}
 		}
 	}
@@ -66,27 +66,27 @@ func TestRepliesWithoutRoom(t *testing.T) {
 		m.mu.Unlock()
 		pipe.mu.Lock()
 		defer pipe.mu.Unlock()
-		return pipe.replies.refusing != nil && pipe.replies.refusing.refused+ops >= n+3
+		return pipe.replies.refusalSlot != nil && pipe.replies.refusalSlot.refusedCount+ops >= n+3
 	})
-	values, refused := 0, 0
+	valueCount, refusalCount := 0, 0
 	for range n + 3 {
 		switch reply := c.reply(); {
-		case len(reply) > size && refused == 0:
-			values++
+		case len(reply) > size && refusalCount == 0:
+			valueCount++
 		case reply == "-"+errUnread+"\r\n":
-			refused++
+			refusalCount++
 		default:
-			t.Fatalf("after %d values and %d refusals: %.100q", values, refused, reply)
+			t.Fatalf("after %d values and %d refusals the reply is %.100q, want values followed by refusals", valueCount, refusalCount, reply)
 		}
 	}
-	if values == 0 || refused < 3 {
-		t.Errorf("%d values and %d refusals", values, refused)
+	if valueCount == 0 || refusalCount < 3 {
+		t.Errorf("got %d values and %d refusals, want some values and at least 3 refusals", valueCount, refusalCount)
 	}
 	c.expect(fmt.Sprintf(":%d\r\n", size), "STRLEN", "k")
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.ops > values+2 {
-		t.Errorf("%d operations for %d commands that were executed", m.ops, values+2)
+	if m.ops > valueCount+2 {
+		t.Errorf("%d operations for %d commands that were executed", m.ops, valueCount+2)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestAMultiThatWasRefused(t *testing.T) {
 	c.refuseUnread([][]byte{[]byte("MULTI")})
 	c.pipe.flush()
 	if got := client.reply(); got != "-"+errUnread+"\r\n" {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("got %q, want errUnread", got)
 	}
 	client.expect("+QUEUED\r\n", "SET", "k", "v")
 	client.expect("-EXECABORT Transaction discarded because of previous errors.\r\n", "EXEC")
@@ -123,7 +123,7 @@ func TestARefusalAfterReplySkip(t *testing.T) {
 	c.pipe.flush()
 	for range 2 {
 		if got := client.reply(); got != "-"+errUnread+"\r\n" {
-			t.Errorf("unexpected reply %q", got)
+			t.Errorf("got %q, want errUnread", got)
 		}
 	}
 	client.expect("$-1\r\n", "GET", "k")

@@ -15,18 +15,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// instant is a backend that responds at once, so that only the server is measured.
-type instant struct{ shardMap *shardmap.Map }
+// instantBackend is a backend that responds at once, so that only the server is measured.
+type instantBackend struct{ shardMap *shardmap.Map }
 
-func newInstant(shards int) *instant {
-	return &instant{&shardmap.Map{Level: protocol.Level2, Shards: make([]shardmap.Assignment, shards)}}
+func newInstant(shards int) *instantBackend {
+	return &instantBackend{&shardmap.Map{Level: protocol.Level2, Shards: make([]shardmap.Assignment, shards)}}
 }
 
-func (b *instant) Map() *shardmap.Map { return b.shardMap }
-func (b *instant) Info() Info         { return Info{} }
-func (b *instant) NewLane() Lane      { return b }
+func (b *instantBackend) Map() *shardmap.Map { return b.shardMap }
+func (b *instantBackend) Info() Info         { return Info{} }
+func (b *instantBackend) NewLane() Lane      { return b }
 
-func (b *instant) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (b *instantBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	resp := &flotillav1.Response{Compared: true, Results: make([]*flotillav1.Result, len(req.Ops))}
 	results := make([]flotillav1.Result, len(req.Ops))
 	for i := range results {
@@ -133,7 +133,7 @@ func BenchmarkIdleConnection(b *testing.B) {
 	}
 	for b.Loop() {
 		s, _ := startModel(b, 16, nil)
-		before := usedBytes()
+		bytesBefore := usedBytes()
 		var clients []*rawClient
 		for i := range n {
 			c := dial(b, s.Addr().String())
@@ -143,8 +143,8 @@ func BenchmarkIdleConnection(b *testing.B) {
 			c.r = nil
 			clients = append(clients, c)
 		}
-		wait.For(b, "all are blocked", func() bool { return s.blocked.blocked() == n })
-		b.ReportMetric((usedBytes()-before)/n, "B/connection")
+		wait.For(b, "all are blocked", func() bool { return s.blocked.blockedCount() == n })
+		b.ReportMetric((usedBytes()-bytesBefore)/n, "B/connection")
 		for _, c := range clients {
 			c.nc.Close()
 		}
@@ -157,7 +157,7 @@ func TestAllocations(t *testing.T) {
 	input := pipelineOf(n)
 	p := parser.New()
 	if got := testing.AllocsPerRun(20, func() { parseAll(p, input) }) / n; got > 0.01 {
-		t.Errorf("the parser allocates %.3f times a command", got)
+		t.Errorf("the parser allocates %.3f times per command, want at most 0.01", got)
 	}
 	w := &reply.Writer{Out: io.Discard}
 	replies := []reply.Reply{reply.Bulk(make([]byte, 64)), reply.OK(), reply.Int(12345), reply.Null(), reply.Error("ERR x"), reply.Bulks([][]byte{nil, {}})}
@@ -166,6 +166,6 @@ func TestAllocations(t *testing.T) {
 			w.Reply(&replies[i], i%2 == 0)
 		}
 	}); got > 0.01 {
-		t.Errorf("the writer allocates %.3f times for %d replies", got, len(replies))
+		t.Errorf("the writer allocates %.3f times for %d replies, want 0", got, len(replies))
 	}
 }

@@ -55,17 +55,18 @@ func runBlocking(j *job) {
 
 // block runs a blocking command and returns its reply. A timeout of 0 means no limit.
 func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
+	// Run the command at once, unless competing clients are already queued for its key.
 	if j.c.server.blocked.enter(w) {
 		r, ok := j.runAndWait(w.call.args, w.call.receipt, true)
-		w.newcomer = !ok && strings.HasPrefix(r.Text, notApplied)
-		w.failed = w.newcomer
-		if !w.newcomer && (!ok || !r.IsNull()) {
+		w.isNewcomer = !ok && strings.HasPrefix(r.Text, notApplied)
+		w.failed = w.isNewcomer
+		if !w.isNewcomer && (!ok || !r.IsNull()) {
 			return r
 		}
 	}
 	j.c.pipe.endGrants()
 	var stop func()
-	w.lost, stop = j.c.input.watch()
+	w.disconnected, stop = j.c.input.watch()
 	j.c.server.blocked.join(w)
 	j.c.reviewIfChanged()
 	r := j.wait(w, timeout)
@@ -94,8 +95,8 @@ func (j *job) blockOnce(w *waiter, timeout time.Duration) (r reply.Reply) {
 	call.receipt.Waits = true
 	for finished := false; !finished; {
 		pause := min(receiptPause, time.Duration(j.once.keepMs)*time.Millisecond/4)
-		if left := timeout - time.Since(began); timeout > 0 && left <= pause {
-			pause = max(left, 1)
+		if timeLeft := timeout - time.Since(began); timeout > 0 && timeLeft <= pause {
+			pause = max(timeLeft, 1)
 			finished = true
 		}
 		w = w.renew(call)
@@ -135,7 +136,7 @@ func (j *job) wait(w *waiter, timeout time.Duration) reply.Reply {
 		return r
 	case fault = <-w.unblock:
 		w.unblocked = true
-	case <-w.lost:
+	case <-w.disconnected:
 		j.c.giveUp()
 	case <-timedOut:
 	case <-j.c.gone:
@@ -160,10 +161,10 @@ func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, asUser bool) (
 	op := newRun(j.c.session.database, args, keyPositions, c.Reads())
 	op.GetRun().Once = receipt
 	if asUser {
-		j.c.mailbox.login.sign(op)
+		j.c.mailbox.login.attachUser(op)
 	}
 	shards, ok := j.shardsOf(pipeline.Keys(op))
-	if !ok || !j.mayCross(shards) {
+	if !ok || !j.mayCrossShards(shards) {
 		return *j.dst, false
 	}
 	j.c.pipe.arrival.Received = time.Now()

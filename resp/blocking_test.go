@@ -117,26 +117,26 @@ var blockingScripts = []struct{ setup, blocking, waking string }{
 
 // runBlockingScript runs a script, and returns the replies of both clients.
 func runBlockingScript(t *testing.T, addr, setup, blocking, waking string, resp3 bool) (got []string) {
-	p := newPair(t, addr, resp3)
-	p["b"].do("flushall")
+	clients := newPair(t, addr, resp3)
+	clients["b"].do("flushall")
 	if setup != "" {
-		got = append(got, p["b"].do(scriptLine(setup)...))
+		got = append(got, clients["b"].do(scriptLine(setup)...))
 	}
-	id := strings.Trim(p["a"].do("client", "id"), ":\r\n")
-	p["a"].send(array(scriptLine(blocking)...) + array("ping"))
+	id := strings.Trim(clients["a"].do("client", "id"), ":\r\n")
+	clients["a"].send(array(scriptLine(blocking)...) + array("ping"))
 	if waking != "" {
-		wait.For(t, "the client is blocked", func() bool { return strings.Contains(p["b"].do("info", "clients"), "blocked_clients:1") })
+		wait.For(t, "the client is blocked", func() bool { return strings.Contains(clients["b"].do("info", "clients"), "blocked_clients:1") })
 	}
 	for _, line := range strings.Split(waking, "; ") {
 		if waking != "" {
-			got = append(got, p["b"].do(scriptLine(strings.ReplaceAll(line, "ID", id))...))
+			got = append(got, clients["b"].do(scriptLine(strings.ReplaceAll(line, "ID", id))...))
 		}
 	}
-	got = append(got, p["a"].reply(), p["a"].reply())
+	got = append(got, clients["a"].reply(), clients["a"].reply())
 	if strings.HasPrefix(blocking, "xreadgroup") {
-		got = append(got, p["b"].do("xpending", "k", "g"))
+		got = append(got, clients["b"].do("xpending", "k", "g"))
 	}
-	return append(got, p["b"].do("lrange", "k", "0", "-1"), p["b"].do("lrange", "to", "0", "-1"))
+	return append(got, clients["b"].do("lrange", "k", "0", "-1"), clients["b"].do("lrange", "to", "0", "-1"))
 }
 
 func TestBlockingAsRedis(t *testing.T) {
@@ -164,15 +164,15 @@ func TestFirstComeFirstServed(t *testing.T) {
 	for i := range clients {
 		clients[i] = dial(t, s.Addr().String())
 		clients[i].send(array("BLPOP", "k", "0"))
-		wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == i+1 })
+		wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == i+1 })
 	}
 	clients[1].nc.Close()
 	clients[3].nc.Close()
-	wait.For(t, "lost clients are noticed", func() bool { return s.blocked.blocked() == 4 })
+	wait.For(t, "lost clients are noticed", func() bool { return s.blocked.blockedCount() == 4 })
 	pusher.expect(":4\r\n", "RPUSH", "k", "0", "2", "4", "5")
 	for _, i := range []int{0, 2, 4, 5} {
 		if got, want := clients[i].reply(), fmt.Sprintf("*2\r\n$1\r\nk\r\n$1\r\n%d\r\n", i); got != want {
-			t.Errorf("client %d got %q", i, got)
+			t.Errorf("client %d got %q, want %q", i, got, want)
 		}
 	}
 	pusher.expect(":0\r\n", "EXISTS", "k")
@@ -186,16 +186,16 @@ func TestWorkersTakeTurns(t *testing.T) {
 	adder := dial(t, s.Addr().String())
 	adder.expect("+OK\r\n", "XGROUP", "CREATE", "k", "g", "$", "MKSTREAM")
 	clients := make([]*rawClient, workers)
-	block := func(i, blocked int) {
+	block := func(i, blockedCount int) {
 		clients[i].send(array("XREADGROUP", "GROUP", "g", fmt.Sprint(i), "COUNT", "1", "BLOCK", "0", "STREAMS", "k", ">"))
-		wait.For(t, "the worker is blocked", func() bool { return s.blocked.blocked() == blocked })
+		wait.For(t, "the worker is blocked", func() bool { return s.blocked.blockedCount() == blockedCount })
 	}
 	for i := range clients {
 		clients[i] = dial(t, s.Addr().String())
 		block(i, i+1)
 	}
 	m.mu.Lock()
-	before := m.requests
+	requestsBefore := m.requests
 	m.mu.Unlock()
 	for n := range 2 * workers {
 		adder.do("XADD", "k", "*", "n", fmt.Sprint(n))
@@ -207,8 +207,8 @@ func TestWorkersTakeTurns(t *testing.T) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	// The limit allows for a few polls.
-	if requestCount := m.requests - before; requestCount > 5*2*workers+10 {
-		t.Errorf("%d requests for %d entries", requestCount, 2*workers)
+	if requestCount := m.requests - requestsBefore; requestCount > 5*2*workers+10 {
+		t.Errorf("%d requests for %d entries, want at most about five per entry", requestCount, 2*workers)
 	}
 }
 
@@ -218,12 +218,12 @@ func TestNewcomersComeLast(t *testing.T) {
 	q := &waitQueue{changes: 1, width: widthMin}
 	for i := range widthMin + 3 {
 		w := &waiter{conn: new(conn), call: waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), competitionKey: "list"}}
-		w.newcomer = i == widthMin+2
+		w.isNewcomer = i == widthMin+2
 		w.entries = []*queueEntry{{waiter: w, queue: q, seenChanges: 1}}
 		q.entries = append(q.entries, w.entries...)
 	}
 	want := append(slices.Clone(q.entries[:widthMin]), q.entries[widthMin+2])
-	if chosen := q.choose(false); !slices.Equal(chosen, want) {
+	if chosen := q.chooseClients(false); !slices.Equal(chosen, want) {
 		t.Errorf("%d clients are chosen, want %d", len(chosen), len(want))
 	}
 }
@@ -233,10 +233,10 @@ func TestWaitingWithoutChanges(t *testing.T) {
 	s, _ := startModel(t, 16, func(o *Options) { o.Changes = nil })
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
 	dial(t, s.Addr().String()).expect(":1\r\n", "RPUSH", "k", "v")
 	if got := c.reply(); got != "*2\r\n$1\r\nk\r\n$1\r\nv\r\n" {
-		t.Error(got)
+		t.Errorf("BLPOP got %q, want the pushed element", got)
 	}
 }
 
@@ -247,7 +247,7 @@ func TestPolledStreams(t *testing.T) {
 	adder, reader := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	adder.expect("$3\r\n1-1\r\n", "XADD", "k", "1-1", "f", "v")
 	reader.send(array("XREAD", "BLOCK", "0", "STREAMS", "k", "$"))
-	changes := func() (n, polled uint64) {
+	queueState := func() (n, pollHash uint64) {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		if q := s.blocked.byKey["k"]; q != nil {
@@ -255,22 +255,22 @@ func TestPolledStreams(t *testing.T) {
 		}
 		return 0, 0
 	}
-	wait.For(t, "the key was polled", func() bool { _, polled := changes(); return polled != 0 })
-	before, _ := changes()
+	wait.For(t, "the key was polled", func() bool { _, pollHash := queueState(); return pollHash != 0 })
+	changesBefore, _ := queueState()
 	time.Sleep(3 * pollPause)
-	if after, _ := changes(); after != before {
-		t.Errorf("the clients were woken %d times, and nothing has changed", after-before)
+	if changesAfter, _ := queueState(); changesAfter != changesBefore {
+		t.Errorf("the clients were woken %d times, and nothing has changed", changesAfter-changesBefore)
 	}
 	adder.expect("$3\r\n2-1\r\n", "XADD", "k", "2-1", "f", "v")
 	if got := reader.reply(); !strings.Contains(got, "2-1") {
-		t.Errorf("the client got %q", got)
+		t.Errorf("the client got %q, want the entry 2-1", got)
 	}
 }
 
-// silence implements Changes, but never reports a change after the initial call.
-type silence struct{}
+// silentChanges implements Changes, but never reports a change after the initial call.
+type silentChanges struct{}
 
-func (silence) Follow(ctx context.Context, _ []byte, changed func()) error {
+func (silentChanges) Follow(ctx context.Context, _ []byte, changed func()) error {
 	changed()
 	<-ctx.Done()
 	return ctx.Err()
@@ -278,23 +278,23 @@ func (silence) Follow(ctx context.Context, _ []byte, changed func()) error {
 
 // TestNoClientWaitsForEver checks that the periodic poll of all keys finds a change that was not reported.
 func TestNoClientWaitsForEver(t *testing.T) {
-	s, _ := startModel(t, 16, func(o *Options) { o.Changes = silence{} })
+	s, _ := startModel(t, 16, func(o *Options) { o.Changes = silentChanges{} })
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the key is followed", func() bool {
+	wait.For(t, "the key is watched", func() bool {
 		s.blocked.mu.Lock()
 		defer s.blocked.mu.Unlock()
 		q := s.blocked.byKey["k"]
-		return q != nil && q.isWatched && q.call == nil && s.blocked.poll.calls == 0
+		return q != nil && q.isWatched && q.call == nil && s.blocked.poll.callsInFlight == 0
 	})
 	dial(t, s.Addr().String()).expect(":1\r\n", "RPUSH", "k", "v")
 	s.blocked.update(func() {
 		// Pretend that checkPause has passed.
-		s.blocked.poll.checked = time.Time{}
+		s.blocked.poll.lastFullPollAt = time.Time{}
 		s.blocked.pollNow()
 	})
 	if got := c.reply(); got != "*2\r\n$1\r\nk\r\n$1\r\nv\r\n" {
-		t.Error(got)
+		t.Errorf("BLPOP got %q, want the pushed element", got)
 	}
 }
 
@@ -303,14 +303,14 @@ func TestClosingEndsWaits(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
 	c.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
 	ctx, cancel := context.WithTimeout(context.Background(), testDeadline)
 	defer cancel()
 	if err := s.Close(ctx); err != nil {
 		t.Error(err)
 	}
 	if got := c.reply(); got != "*-1\r\n" {
-		t.Errorf("a blocked client got %q", got)
+		t.Errorf("a blocked client got %q, want a null reply", got)
 	}
 }
 
@@ -323,9 +323,9 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 		failWith := func(code flotillav1.Code, times int32) {
 			m.mu.Lock()
 			defer m.mu.Unlock()
-			var called atomic.Int32
+			var callCount atomic.Int32
 			m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
-				if called.Add(1) > times {
+				if callCount.Add(1) > times {
 					return nil, nil
 				}
 				return &flotillav1.Response{Code: code}, nil
@@ -349,15 +349,15 @@ func TestBlockingClientsHearNoOutage(t *testing.T) {
 func TestNoElementForAClientThatIsGone(t *testing.T) {
 	lost := make(chan struct{})
 	close(lost)
-	list := waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), competitionKey: "list"}
+	blpop := waitingCall{cmd: catalog.FindAtLeader([][]byte{[]byte("blpop")}), competitionKey: "list"}
 	q := &waitQueue{changes: 1, width: widthMin}
 	for _, lost := range []chan struct{}{lost, nil} {
-		w := &waiter{conn: new(conn), call: list, lost: lost}
+		w := &waiter{conn: new(conn), call: blpop, disconnected: lost}
 		w.entries = []*queueEntry{{waiter: w, queue: q}}
 		q.entries = append(q.entries, w.entries...)
 	}
-	if chosen := q.choose(false); len(chosen) != 1 || chosen[0] != q.entries[1] {
-		t.Errorf("%d clients are chosen", len(chosen))
+	if chosen := q.chooseClients(false); len(chosen) != 1 || chosen[0] != q.entries[1] {
+		t.Errorf("%d clients are chosen, want only the connected one", len(chosen))
 	}
 }
 
@@ -367,7 +367,7 @@ func TestABlockedClientsConnectionEndsAtOnceOnDisconnect(t *testing.T) {
 	s, m := startModel(t, 16, nil)
 	first, second := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	first.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the first client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the first client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
 	hold := make(chan struct{})
 	m.mu.Lock()
 	m.hold = hold
@@ -392,17 +392,17 @@ func TestTheSlowLogExcludesTimeSpentBlocked(t *testing.T) {
 		c, pusher := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 		pusher.expect("+OK\r\n", "CONFIG", "SET", "slowlog-log-slower-than", "0")
 		c.send(array("BLPOP", "k", "0"))
-		wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
-		blocked := time.Now()
-		wait.For(t, "the client has waited", func() bool { return time.Since(blocked) > 50*time.Millisecond })
-		pushed := time.Now()
+		wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
+		blockedAt := time.Now()
+		wait.For(t, "the client has waited", func() bool { return time.Since(blockedAt) > 50*time.Millisecond })
+		pushedAt := time.Now()
 		pusher.expect(":1\r\n", "RPUSH", "k", "v")
 		c.reply()
-		limit := time.Since(pushed)
-		slow, _ := s.stats.slowLog.Items()
-		for _, e := range slow {
-			if e.call.cmd.Name == "blpop" && e.took > limit {
-				t.Errorf("BLPOP took %v, but got its element within %v", e.took, limit)
+		limit := time.Since(pushedAt)
+		entries, _ := s.stats.slowLog.Items()
+		for _, e := range entries {
+			if e.call.cmd.Name == "blpop" && e.latency > limit {
+				t.Errorf("BLPOP took %v, but got its element within %v", e.latency, limit)
 			}
 		}
 	})

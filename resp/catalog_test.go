@@ -10,7 +10,7 @@ import (
 func TestEveryCommandIsInTheCatalog(t *testing.T) {
 	table := newCommandTable()
 	for _, table := range []*commandTable{table, table.forFinder()} {
-		table.each(func(c *command) {
+		table.forEach(func(c *command) {
 			if c.entry == nil || c.entry != catalog.Named(c.Name) || c.entry.Arity != c.Arity {
 				t.Errorf("%s has no entry, or that of another command", c.Name)
 			}

@@ -85,25 +85,25 @@ func (j *job) killClients(matches func(*conn) bool) (n int) {
 // pause is the state of CLIENT PAUSE. It delays the commands of all clients of this node, except for commands in the
 // "connection" group.
 type pause struct {
-	// until is when the pause ends, in Unix milliseconds, or 0 if there is no pause.
-	until atomic.Int64
-	// all is true if reads are paused as well as writes.
-	all atomic.Bool
+	// endMs is when the pause ends, in Unix milliseconds, or 0 if there is no pause.
+	endMs atomic.Int64
+	// includesReads is true if reads are paused as well as writes.
+	includesReads atomic.Bool
 }
 
-const pausePoll = 10 * time.Millisecond
+const pausePollInterval = 10 * time.Millisecond
 
 // blocks reports whether a command has to wait now.
 func (p *pause) blocks(cmd *command) bool {
-	until := p.until.Load()
+	until := p.endMs.Load()
 	if until == 0 || cmd.Group == "connection" {
 		return false
 	}
 	if time.Now().UnixMilli() >= until {
-		p.until.CompareAndSwap(until, 0)
+		p.endMs.CompareAndSwap(until, 0)
 		return false
 	}
-	return p.all.Load() || cmd.Has("write") || cmd.Name == "exec" || cmd.Group == "scripting" && !cmd.Reads()
+	return p.includesReads.Load() || cmd.Has("write") || cmd.Name == "exec" || cmd.Group == "scripting" && !cmd.Reads()
 }
 
 // waitForUnpause waits until the pause is over, or the server is closed. It returns false if the connection ends first.
@@ -112,7 +112,7 @@ func (c *conn) waitForUnpause(cmd *command) bool {
 	c.pipe.endGrants()
 	for c.server.pause.blocks(cmd) {
 		select {
-		case <-time.After(pausePoll):
+		case <-time.After(pausePollInterval):
 		case <-c.gone:
 			return false
 		case <-c.server.closed:
@@ -136,29 +136,29 @@ func runClientPause(j *job) {
 		j.fail(errTimeoutNegative)
 	default:
 		now := time.Now().UnixMilli()
-		j.c.server.pause.all.Store(pausesReads)
-		j.c.server.pause.until.Store(now + min(ms, 1<<53-now))
+		j.c.server.pause.includesReads.Store(pausesReads)
+		j.c.server.pause.endMs.Store(now + min(ms, 1<<53-now))
 		j.reply(reply.OK())
 	}
 }
 
 func runClientUnpause(j *job) {
-	j.c.server.pause.until.Store(0)
+	j.c.server.pause.endMs.Store(0)
 	j.reply(reply.OK())
 }
 
 func runClientList(j *job) {
-	keep, ok := j.clientFilter(j.args[2:])
+	matches, ok := j.clientFilter(j.args[2:])
 	if !ok {
 		return
 	}
 	j.c.updateProfile(j.cmd)
-	all := j.c.server.conns.all()
-	slices.SortFunc(all, func(a, b *conn) int { return int(int64(a.id) - int64(b.id)) })
+	conns := j.c.server.conns.all()
+	slices.SortFunc(conns, func(a, b *conn) int { return int(int64(a.id) - int64(b.id)) })
 	var b strings.Builder
 	now := time.Now()
-	for _, c := range all {
-		if keep(c) && !isClosed(c.gone) {
+	for _, c := range conns {
+		if matches(c) && !isClosed(c.gone) {
 			b.WriteString(c.describe(now))
 			b.WriteByte('\n')
 		}
@@ -167,7 +167,7 @@ func runClientList(j *job) {
 }
 
 // clientFilter parses the options TYPE and ID of CLIENT LIST.
-func (j *job) clientFilter(args [][]byte) (keep func(*conn) bool, ok bool) {
+func (j *job) clientFilter(args [][]byte) (matches func(*conn) bool, ok bool) {
 	switch {
 	case len(args) == 0:
 		return func(*conn) bool { return true }, true

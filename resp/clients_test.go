@@ -53,63 +53,63 @@ func must[T any](t *testing.T) func(T, error) T {
 	}
 }
 
-func equal[T comparable](t *testing.T, what string, got, want T) {
+func expectEqual[T comparable](t *testing.T, label string, got, want T) {
 	t.Helper()
 	if got != want {
-		t.Errorf("%s: %v, want %v", what, got, want)
+		t.Errorf("%s: %v, want %v", label, got, want)
 	}
 }
 
 func goRedisStrings(t *testing.T, c *redis.Client) {
 	ctx := t.Context()
 	if err := c.Get(ctx, "none").Err(); !errors.Is(err, redis.Nil) {
-		t.Errorf("absent key: %v", err)
+		t.Errorf("GET of an absent key returned %v, want redis.Nil", err)
 	}
 	must[string](t)(c.Set(ctx, "k", "v", 0).Result())
-	equal(t, "GET", must[string](t)(c.Get(ctx, "k").Result()), "v")
-	equal(t, "SETNX", must[bool](t)(c.SetNX(ctx, "k", "w", 0).Result()), false)
-	equal(t, "SET XX", must[bool](t)(c.SetXX(ctx, "k", "w", time.Hour).Result()), true)
-	equal(t, "GETSET", must[string](t)(c.Do(ctx, "GETSET", "k", "x").Text()), "w")
-	equal(t, "GETDEL", must[string](t)(c.GetDel(ctx, "k").Result()), "x")
-	equal(t, "APPEND", must[int64](t)(c.Append(ctx, "a", "abc").Result()), 3)
-	equal(t, "STRLEN", must[int64](t)(c.StrLen(ctx, "a").Result()), 3)
-	equal(t, "INCRBY", must[int64](t)(c.IncrBy(ctx, "n", 41).Result()), 41)
-	equal(t, "DECR", must[int64](t)(c.Decr(ctx, "n").Result()), 40)
-	equal(t, "EXISTS", must[int64](t)(c.Exists(ctx, "a", "n", "none").Result()), 2)
-	equal(t, "TYPE", must[string](t)(c.Type(ctx, "a").Result()), "string")
+	expectEqual(t, "GET", must[string](t)(c.Get(ctx, "k").Result()), "v")
+	expectEqual(t, "SETNX", must[bool](t)(c.SetNX(ctx, "k", "w", 0).Result()), false)
+	expectEqual(t, "SET XX", must[bool](t)(c.SetXX(ctx, "k", "w", time.Hour).Result()), true)
+	expectEqual(t, "GETSET", must[string](t)(c.Do(ctx, "GETSET", "k", "x").Text()), "w")
+	expectEqual(t, "GETDEL", must[string](t)(c.GetDel(ctx, "k").Result()), "x")
+	expectEqual(t, "APPEND", must[int64](t)(c.Append(ctx, "a", "abc").Result()), 3)
+	expectEqual(t, "STRLEN", must[int64](t)(c.StrLen(ctx, "a").Result()), 3)
+	expectEqual(t, "INCRBY", must[int64](t)(c.IncrBy(ctx, "n", 41).Result()), 41)
+	expectEqual(t, "DECR", must[int64](t)(c.Decr(ctx, "n").Result()), 40)
+	expectEqual(t, "EXISTS", must[int64](t)(c.Exists(ctx, "a", "n", "none").Result()), 2)
+	expectEqual(t, "TYPE", must[string](t)(c.Type(ctx, "a").Result()), "string")
 	values := must[[]any](t)(c.MGet(ctx, "a", "none", "n").Result())
-	equal(t, "MGET", fmt.Sprint(values), "[abc <nil> 40]")
-	equal(t, "DEL", must[int64](t)(c.Del(ctx, "a", "n", "none").Result()), 2)
+	expectEqual(t, "MGET", fmt.Sprint(values), "[abc <nil> 40]")
+	expectEqual(t, "DEL", must[int64](t)(c.Del(ctx, "a", "n", "none").Result()), 2)
 	must[string](t)(c.MSet(ctx, "a", 1, "b", 2, "c", 3, "d", 4).Result())
-	equal(t, "MSETNX", must[bool](t)(c.MSetNX(ctx, "x", 1, "d", 5).Result()), false)
-	equal(t, "COPY", must[int64](t)(c.Copy(ctx, "d", "y", 0, false).Result()), 1)
-	equal(t, "RENAMENX", must[bool](t)(c.RenameNX(ctx, "y", "z").Result()), true)
+	expectEqual(t, "MSETNX", must[bool](t)(c.MSetNX(ctx, "x", 1, "d", 5).Result()), false)
+	expectEqual(t, "COPY", must[int64](t)(c.Copy(ctx, "d", "y", 0, false).Result()), 1)
+	expectEqual(t, "RENAMENX", must[bool](t)(c.RenameNX(ctx, "y", "z").Result()), true)
 	must[string](t)(c.Rename(ctx, "z", "a").Result())
-	equal(t, "MGET", fmt.Sprint(must[[]any](t)(c.MGet(ctx, "a", "b", "x", "y", "z").Result())), "[4 2 <nil> <nil> <nil>]")
+	expectEqual(t, "MGET", fmt.Sprint(must[[]any](t)(c.MGet(ctx, "a", "b", "x", "y", "z").Result())), "[4 2 <nil> <nil> <nil>]")
 	big := strings.Repeat("b", limits.ValueBytesMax)
 	must[string](t)(c.Set(ctx, "big", big, 0).Result())
 	if got := must[string](t)(c.Get(ctx, "big").Result()); got != big {
 		t.Errorf("a value of 4 MiB came back with %d bytes", len(got))
 	}
 	if err := c.Append(ctx, "big", "x").Err(); err == nil || err.Error() != errTooLarge {
-		t.Errorf("APPEND past 4 MiB: %v", err)
+		t.Errorf("APPEND past 4 MiB returned %v, want errTooLarge", err)
 	}
 }
 
 func goRedisExpiry(t *testing.T, c *redis.Client) {
 	ctx := t.Context()
 	must[string](t)(c.Set(ctx, "e", "v", 100*time.Second).Result())
-	equal(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), 100*time.Second)
-	equal(t, "PERSIST", must[bool](t)(c.Persist(ctx, "e").Result()), true)
-	equal(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), -1)
-	equal(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "none").Result()), -2)
-	equal(t, "EXPIRE", must[bool](t)(c.Expire(ctx, "e", time.Minute).Result()), true)
-	equal(t, "EXPIRE NX", must[bool](t)(c.ExpireNX(ctx, "e", time.Hour).Result()), false)
-	equal(t, "EXPIRE GT", must[bool](t)(c.ExpireGT(ctx, "e", time.Hour).Result()), true)
+	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), 100*time.Second)
+	expectEqual(t, "PERSIST", must[bool](t)(c.Persist(ctx, "e").Result()), true)
+	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "e").Result()), -1)
+	expectEqual(t, "TTL", must[time.Duration](t)(c.TTL(ctx, "none").Result()), -2)
+	expectEqual(t, "EXPIRE", must[bool](t)(c.Expire(ctx, "e", time.Minute).Result()), true)
+	expectEqual(t, "EXPIRE NX", must[bool](t)(c.ExpireNX(ctx, "e", time.Hour).Result()), false)
+	expectEqual(t, "EXPIRE GT", must[bool](t)(c.ExpireGT(ctx, "e", time.Hour).Result()), true)
 	expireAt := time.Now().Add(time.Hour).Truncate(time.Second)
-	equal(t, "EXPIREAT", must[bool](t)(c.ExpireAt(ctx, "e", expireAt).Result()), true)
-	equal(t, "EXPIRETIME", must[time.Duration](t)(c.ExpireTime(ctx, "e").Result()), time.Duration(expireAt.Unix())*time.Second)
-	equal(t, "GETEX", must[string](t)(c.GetEx(ctx, "e", 20*time.Millisecond).Result()), "v")
+	expectEqual(t, "EXPIREAT", must[bool](t)(c.ExpireAt(ctx, "e", expireAt).Result()), true)
+	expectEqual(t, "EXPIRETIME", must[time.Duration](t)(c.ExpireTime(ctx, "e").Result()), time.Duration(expireAt.Unix())*time.Second)
+	expectEqual(t, "GETEX", must[string](t)(c.GetEx(ctx, "e", 20*time.Millisecond).Result()), "v")
 	wait.For(t, "the key expires", func() bool { return errors.Is(c.Get(ctx, "e").Err(), redis.Nil) })
 }
 
@@ -123,15 +123,15 @@ func goRedisTransactions(t *testing.T, c *redis.Client) {
 		p.MGet(ctx, "ta", "none", "tb")
 		return nil
 	}))
-	equal(t, "INCR in MULTI", cmds[1].(*redis.IntCmd).Val(), 2)
-	equal(t, "MGET in MULTI", fmt.Sprint(cmds[3].(*redis.SliceCmd).Val()), "[2 <nil> 7]")
+	expectEqual(t, "INCR in MULTI", cmds[1].(*redis.IntCmd).Val(), 2)
+	expectEqual(t, "MGET in MULTI", fmt.Sprint(cmds[3].(*redis.SliceCmd).Val()), "[2 <nil> 7]")
 	const clients, incrementsPerClient = 4, 25
 	var wg sync.WaitGroup
 	for range clients {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
-			for done := 0; done < incrementsPerClient; {
+			for increments := 0; increments < incrementsPerClient; {
 				err := c.Watch(ctx, func(tx *redis.Tx) error {
 					n, err := tx.Get(ctx, "counter").Int()
 					if err != nil && !errors.Is(err, redis.Nil) {
@@ -145,7 +145,7 @@ func goRedisTransactions(t *testing.T, c *redis.Client) {
 				}, "counter")
 				switch {
 				case err == nil:
-					done++
+					increments++
 				case !errors.Is(err, redis.TxFailedErr):
 					t.Error(err)
 					return
@@ -154,7 +154,7 @@ func goRedisTransactions(t *testing.T, c *redis.Client) {
 		}()
 	}
 	wg.Wait()
-	equal(t, "the counter", must[string](t)(c.Get(ctx, "counter").Result()), strconv.Itoa(clients*incrementsPerClient))
+	expectEqual(t, "the counter", must[string](t)(c.Get(ctx, "counter").Result()), strconv.Itoa(clients*incrementsPerClient))
 }
 
 func goRedisScan(t *testing.T, c *redis.Client) {
@@ -169,7 +169,7 @@ func goRedisScan(t *testing.T, c *redis.Client) {
 		p.Set(ctx, "other:"+key, i, 0)
 	}
 	must[[]redis.Cmder](t)(p.Exec(ctx))
-	equal(t, "DBSIZE", must[int64](t)(c.DBSize(ctx).Result()), 4000)
+	expectEqual(t, "DBSIZE", must[int64](t)(c.DBSize(ctx).Result()), 4000)
 	slices.Sort(want)
 	for _, count := range []int64{0, 7, 100, 100_000} {
 		for _, match := range []string{"scan:*", "s*[n]:*"} {
@@ -188,11 +188,11 @@ func goRedisScan(t *testing.T, c *redis.Client) {
 		}
 	}
 	if err := c.Scan(ctx, 12345, "", 10).Err(); err == nil || !strings.Contains(err.Error(), "unknown cursor") {
-		t.Errorf("an unknown cursor: %v", err)
+		t.Errorf("SCAN with an unknown cursor returned %v, want an error that says so", err)
 	}
-	equal(t, "KEYS", len(must[[]string](t)(c.Keys(ctx, "scan:*").Result())), 2000)
+	expectEqual(t, "KEYS", len(must[[]string](t)(c.Keys(ctx, "scan:*").Result())), 2000)
 	must[string](t)(c.FlushAll(ctx).Result())
-	equal(t, "DBSIZE", must[int64](t)(c.DBSize(ctx).Result()), 0)
+	expectEqual(t, "DBSIZE", must[int64](t)(c.DBSize(ctx).Result()), 0)
 }
 
 func goRedisPipeline(t *testing.T, c *redis.Client) {
@@ -208,7 +208,7 @@ func goRedisPipeline(t *testing.T, c *redis.Client) {
 	must[[]redis.Cmder](t)(p.Exec(ctx))
 	for i, get := range gets {
 		if got := get.Val(); got != strconv.Itoa(i) {
-			t.Fatalf("GET %d after its SET: %q", i, got)
+			t.Fatalf("GET %d after its SET returned %q, want the value just set", i, got)
 		}
 	}
 }
@@ -224,13 +224,13 @@ func goRedisServer(t *testing.T, c *redis.Client) {
 	if got := must[string](t)(c.Info(ctx, "replication").Result()); strings.Contains(got, "redis_version") {
 		t.Error("INFO replication gives other sections")
 	}
-	equal(t, "CLIENT GETNAME", must[string](t)(c.ClientGetName(ctx).Result()), "test")
+	expectEqual(t, "CLIENT GETNAME", must[string](t)(c.ClientGetName(ctx).Result()), "test")
 	if list := must[string](t)(c.ClientList(ctx).Result()); !strings.Contains(list, "name=test") || !strings.Contains(list, "cmd=client|list") {
-		t.Errorf("CLIENT LIST: %s", list)
+		t.Errorf("CLIENT LIST lacks the client's name or command: %s", list)
 	}
 	must[*redis.ClientInfo](t)(c.ClientInfo(ctx).Result())
 	config := must[map[string]string](t)(c.ConfigGet(ctx, "max*").Result())
-	equal(t, "CONFIG GET", config["maxclients"], "10000")
+	expectEqual(t, "CONFIG GET", config["maxclients"], "10000")
 	commands := must[map[string]*redis.CommandInfo](t)(c.Command(ctx).Result())
 	if get := commands["get"]; get == nil || !get.ReadOnly || get.Arity != 2 {
 		t.Errorf("COMMAND describes GET as: %+v", get)
@@ -241,8 +241,8 @@ func goRedisServer(t *testing.T, c *redis.Client) {
 	}
 }
 
-// run runs a program until it exits, and returns its output.
-func run(t *testing.T, name string, args ...string) string {
+// runTool runs an installed executable until it exits, and returns its output.
+func runTool(t *testing.T, name string, args ...string) string {
 	t.Helper()
 	path, err := exec.LookPath(name)
 	if err != nil {
@@ -261,28 +261,28 @@ func TestRedisCLI(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	host, port, _ := net.SplitHostPort(s.Addr().String())
 	cli := func(args ...string) string {
-		return strings.TrimSpace(run(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...))
+		return strings.TrimSpace(runTool(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...))
 	}
-	equal(t, "SET", cli("SET", "k", "v"), "OK")
-	equal(t, "GET", cli("-3", "GET", "k"), "v")
-	equal(t, "CLUSTER INFO", cli("CLUSTER", "INFO"), "ERR This instance has cluster support disabled")
-	equal(t, "--scan", cli("--scan", "--pattern", "k*"), "k")
-	equal(t, "-r", cli("-r", "3", "INCR", "n"), "1\n2\n3")
+	expectEqual(t, "SET", cli("SET", "k", "v"), "OK")
+	expectEqual(t, "GET", cli("-3", "GET", "k"), "v")
+	expectEqual(t, "CLUSTER INFO", cli("CLUSTER", "INFO"), "ERR This instance has cluster support disabled")
+	expectEqual(t, "--scan", cli("--scan", "--pattern", "k*"), "k")
+	expectEqual(t, "-r", cli("-r", "3", "INCR", "n"), "1\n2\n3")
 }
 
 func TestRedisBenchmark(t *testing.T) {
 	s, _ := startModel(t, 256, nil)
 	host, port, _ := net.SplitHostPort(s.Addr().String())
 	for _, pipeline := range []string{"1", "16"} {
-		out := run(t, "redis-benchmark", "-h", host, "-p", port, "-t", "set,get,incr", "-n", "10000", "-c", "20", "-P", pipeline, "-r", "1000", "-q")
+		out := runTool(t, "redis-benchmark", "-h", host, "-p", port, "-t", "set,get,incr", "-n", "10000", "-c", "20", "-P", pipeline, "-r", "1000", "-q")
 		if strings.Contains(out, "Error") || strings.Count(out, "requests per second") != 3 {
-			t.Errorf("-P %s: %s", pipeline, out)
+			t.Errorf("redis-benchmark -P %s reported an error or fewer than three results: %s", pipeline, out)
 		}
 		t.Logf("-P %s: %s", pipeline, strings.ReplaceAll(out, "\r", "\n"))
 	}
-	one, _ := startModel(t, 1, nil)
-	_, port, _ = net.SplitHostPort(one.Addr().String())
-	if out := run(t, "redis-benchmark", "-h", host, "-p", port, "-t", "mset", "-n", "2000", "-c", "10", "-P", "16", "-q"); !strings.Contains(out, "requests per second") || strings.Contains(out, "Error") {
-		t.Errorf("mset: %s", out)
+	oneShardServer, _ := startModel(t, 1, nil)
+	_, port, _ = net.SplitHostPort(oneShardServer.Addr().String())
+	if out := runTool(t, "redis-benchmark", "-h", host, "-p", port, "-t", "mset", "-n", "2000", "-c", "10", "-P", "16", "-q"); !strings.Contains(out, "requests per second") || strings.Contains(out, "Error") {
+		t.Errorf("redis-benchmark -t mset reported an error or no result: %s", out)
 	}
 }

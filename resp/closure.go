@@ -50,13 +50,13 @@ func (s *Server) followClosure(ended <-chan struct{}) {
 		case <-ended:
 			return
 		}
-		if s.blocked.blocked() > 0 || s.pubsub.HasSubscribers() {
-			s.dismissIfClosed()
+		if s.blocked.blockedCount() > 0 || s.pubsub.HasSubscribers() {
+			s.dismissWaitersIfClosed()
 		}
 	}
 }
 
-func (s *Server) dismissIfClosed() {
+func (s *Server) dismissWaitersIfClosed() {
 	fault := s.closureFault()
 	if fault == "" {
 		return
@@ -73,7 +73,7 @@ func (c *conn) awaitsPublishers() bool {
 	c.mailbox.login.mu.Lock()
 	defer c.mailbox.login.mu.Unlock()
 	for space := range pubsub.Spaces {
-		if c.subs != nil && c.needsPublishers(space, c.subs.all(space)) {
+		if c.subs != nil && c.needsPublishers(space, c.subs.namesIn(space)) {
 			return true
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 // ClusterClock tells the time of a cluster.
 type ClusterClock interface {
-	// At returns the cluster's time, in unix milliseconds, when this machine's clock shows now.
+	// At returns the cluster's time, in unix milliseconds, that corresponds to the local time given as the argument.
 	At(now time.Time) int64
 }
 

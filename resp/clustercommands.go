@@ -12,11 +12,11 @@ import (
 // clusterCommands returns the commands with which Redis Cluster clients discover the nodes. Only the finder port has
 // them. See package finder for how hash slots are assigned.
 func clusterCommands() []*command {
-	const accepted = "Accepted and without effect"
+	const noEffectSummary = "Accepted and without effect"
 	return []*command{
-		newCommand("readonly", accepted, 0, always(reply.OK())),
-		newCommand("readwrite", accepted, 0, always(reply.OK())),
-		newCommand("asking", accepted, 0, always(reply.OK())),
+		newCommand("readonly", noEffectSummary, 0, always(reply.OK())),
+		newCommand("readwrite", noEffectSummary, 0, always(reply.OK())),
+		newCommand("asking", noEffectSummary, 0, always(reply.OK())),
 		newCommand("cluster", "Find the nodes that serve", 0, nil,
 			newCommand("cluster|slots", "The node for each range of slots", 0, withLargeReply(runClusterSlots)),
 			newCommand("cluster|shards", "The slots of each node", 0, withLargeReply(runClusterShards)),
@@ -38,8 +38,8 @@ func clusterCommands() []*command {
 	}
 }
 
-// redirection returns a MOVED error if the client should refresh its slot map, and "" otherwise. Only standalone
-// commands on keys of one slot are redirected, because clients cannot follow other redirects.
+// redirection returns a MOVED error if the client should refresh its slot map, and "" otherwise. Only commands outside
+// transactions whose keys share a hash slot are redirected, because clients cannot follow other redirects.
 func (j *job) redirection() string {
 	c := j.c
 	if c.finder == nil || j.once != nil || c.session.watched != nil || j.cmd.is(inMulti) || j.cmd.Group == "pubsub" {

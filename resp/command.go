@@ -11,15 +11,15 @@ import (
 
 // command is a row of the command table. It holds the metadata that COMMAND returns and the command's handler.
 type command struct {
-	// Entry is the command's metadata. It may be a modified copy of entry; see newCommand.
+	// Entry is the command's metadata. It may be a modified copy of the field entry; see newCommand.
 	*catalog.Entry
 	// entry is the original catalog entry, which identifies the command in ACL rules.
 	entry *catalog.Entry
 	run   func(*job)
 	mode  commandMode
-	// subs are the subcommands.
-	subs  []*command
-	calls *callCounts
+	// subcommands are the subcommands.
+	subcommands []*command
+	calls       *callCounts
 }
 
 // commandMode says when a command may run.
@@ -38,8 +38,8 @@ const (
 	atLeaderInMulti
 	// wakesOthers commands may notify or unblock other clients; see package pipeline.
 	wakesOthers
-	// wraps marks a prefix to another command; see once.go.
-	wraps
+	// isPrefix marks a prefix to another command; see once.go.
+	isPrefix
 )
 
 func (c *command) is(m commandMode) bool { return c.mode&m != 0 }
@@ -75,13 +75,13 @@ func (t *commandTable) add(c *command) {
 	t.byName[c.Name] = c
 }
 
-// newCommand returns a row for a command that this package runs itself, even if a leader runs it for scripts.
-func newCommand(name, summary string, mode commandMode, run func(*job), subs ...*command) *command {
+// newCommand returns a row for a command that this package runs itself. Inside a script, a leader may still run it.
+func newCommand(name, summary string, mode commandMode, run func(*job), subcommands ...*command) *command {
 	e := catalog.Named(name)
 	c := *e
 	c.Summary = summary
 	c.Runs = false
-	return &command{Entry: &c, entry: e, run: run, mode: mode, subs: subs}
+	return &command{Entry: &c, entry: e, run: run, mode: mode, subcommands: subcommands}
 }
 
 // nameBytesMax is longer than the name of any command.
@@ -97,14 +97,14 @@ func (t *commandTable) find(name []byte) *command {
 	return t.byName[string(lower)]
 }
 
-// sub returns a subcommand, nil if there is none with that name.
-func (c *command) sub(name []byte) *command {
+// subcommand returns a subcommand, nil if there is none with that name.
+func (c *command) subcommand(name []byte) *command {
 	var buf [nameBytesMax]byte
 	lower, ok := appendLower(buf[:0], name)
 	if !ok {
 		return nil
 	}
-	for _, s := range c.subs {
+	for _, s := range c.subcommands {
 		if s.Name[len(c.Name)+1:] == string(lower) {
 			return s
 		}
@@ -132,8 +132,8 @@ func (t *commandTable) lookup(args [][]byte) (*command, string) {
 	if c == nil {
 		return nil, unknownCommand(args)
 	}
-	if len(c.subs) > 0 && len(args) > 1 {
-		s := c.sub(args[1])
+	if len(c.subcommands) > 0 && len(args) > 1 {
+		s := c.subcommand(args[1])
 		if s == nil {
 			return nil, "ERR unknown subcommand '" + clip(args[1], quotedBytesMax) + "'. Try " + strings.ToUpper(c.Name) + " HELP."
 		}
@@ -158,13 +158,13 @@ func unknownCommand(args [][]byte) string {
 	b.WriteString("ERR unknown command '")
 	b.WriteString(clip(args[0], quotedBytesMax))
 	b.WriteString("', with args beginning with: ")
-	left := quotedBytesMax
+	bytesLeft := quotedBytesMax
 	for _, a := range args[1:] {
-		if left <= 0 {
+		if bytesLeft <= 0 {
 			break
 		}
-		word := "'" + clip(a, left) + "' "
-		left -= len(word)
+		word := "'" + clip(a, bytesLeft) + "' "
+		bytesLeft -= len(word)
 		b.WriteString(word)
 	}
 	return b.String()
@@ -205,11 +205,11 @@ func cloneArgs(args [][]byte) [][]byte {
 
 func itoa(n int64) string { return strconv.FormatInt(n, 10) }
 
-// each calls the function visit for all commands and subcommands.
-func (t *commandTable) each(visit func(*command)) {
+// forEach calls the function visit for all commands and subcommands.
+func (t *commandTable) forEach(visit func(*command)) {
 	for _, c := range t.all {
 		visit(c)
-		for _, sub := range c.subs {
+		for _, sub := range c.subcommands {
 			visit(sub)
 		}
 	}
@@ -217,12 +217,12 @@ func (t *commandTable) each(visit func(*command)) {
 
 // findFull returns the command with a name such as "get" or "client|list".
 func (t *commandTable) findFull(name []byte) *command {
-	container, sub, found := strings.Cut(string(name), "|")
-	c := t.find([]byte(container))
+	parentName, sub, found := strings.Cut(string(name), "|")
+	c := t.find([]byte(parentName))
 	if c == nil || !found {
 		return c
 	}
-	return c.sub([]byte(sub))
+	return c.subcommand([]byte(sub))
 }
 
 // argsAt returns the arguments at these positions.

@@ -37,13 +37,13 @@ func runCommandInfo(j *job) {
 	}
 }
 
-// describedMax limits the arguments of COMMAND INFO and COMMAND DOCS, because each one adds kilobytes to the reply. It
-// is twice the number of commands.
-const describedMax = 1024
+// commandNamesMax limits the arguments of COMMAND INFO and COMMAND DOCS, because each one adds kilobytes to the reply.
+// It is twice the number of commands.
+const commandNamesMax = 1024
 
 func (j *job) checkNameCount() bool {
-	return len(j.args)-2 <= describedMax ||
-		j.failed(unsupported+"ask for at most "+itoa(describedMax)+" commands at once")
+	return len(j.args)-2 <= commandNamesMax ||
+		j.failed(unsupported+"ask for at most "+itoa(commandNamesMax)+" commands at once")
 }
 
 // replyCommandInfo describes the named commands, or all if there are no names.
@@ -69,8 +69,8 @@ func (j *job) replyCommandInfo(names [][]byte) {
 
 // info is the command's element of COMMAND INFO, with the fields of Redis 7.
 func (c *command) info() reply.Reply {
-	subs := make([]reply.Reply, len(c.subs))
-	for i, s := range c.subs {
+	subs := make([]reply.Reply, len(c.subcommands))
+	for i, s := range c.subcommands {
 		subs[i] = s.info()
 	}
 	tips, specs := c.details()
@@ -150,9 +150,9 @@ func (c *command) docs() reply.Reply {
 		reply.Text("since"), reply.Text(c.Since),
 		reply.Text("group"), reply.Text(c.Group),
 	}
-	if len(c.subs) > 0 {
+	if len(c.subcommands) > 0 {
 		var subs []reply.Reply
-		for _, s := range c.subs {
+		for _, s := range c.subcommands {
 			subs = append(subs, reply.Text(s.Name), s.docs())
 		}
 		elems = append(elems, reply.Text("subcommands"), reply.Map(subs...))
@@ -161,7 +161,7 @@ func (c *command) docs() reply.Reply {
 }
 
 func runCommandList(j *job) {
-	keep := func(*command) bool { return true }
+	matches := func(*command) bool { return true }
 	if args := j.args[2:]; len(args) > 0 {
 		if len(args) != 3 || !syntax.IsWord(args[0], "filterby") {
 			j.fail(errSyntax)
@@ -169,12 +169,12 @@ func runCommandList(j *job) {
 		}
 		switch value := args[2]; {
 		case syntax.IsWord(args[1], "module"):
-			keep = func(*command) bool { return false }
+			matches = func(*command) bool { return false }
 		case syntax.IsWord(args[1], "aclcat"):
 			category := "@" + strings.ToLower(string(value))
-			keep = func(c *command) bool { return strings.Contains(c.Categories+" ", category+" ") }
+			matches = func(c *command) bool { return strings.Contains(c.Categories+" ", category+" ") }
 		case syntax.IsWord(args[1], "pattern"):
-			keep = func(c *command) bool { return glob.Match(value, []byte(c.Name)) }
+			matches = func(c *command) bool { return glob.Match(value, []byte(c.Name)) }
 		default:
 			j.fail(errSyntax)
 			return
@@ -182,11 +182,11 @@ func runCommandList(j *job) {
 	}
 	names := [][]byte{}
 	for _, c := range j.c.commands.all {
-		if keep(c) {
+		if matches(c) {
 			names = append(names, []byte(c.Name))
 		}
-		for _, s := range c.subs {
-			if len(j.args) > 2 && keep(s) {
+		for _, s := range c.subcommands {
+			if len(j.args) > 2 && matches(s) {
 				names = append(names, []byte(s.Name))
 			}
 		}

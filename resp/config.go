@@ -161,14 +161,14 @@ func runConfigSet(j *job) {
 		// Tell all nodes, because the client may subscribe at another one.
 		j.c.server.pubsub.Broadcast(topicNotifications, slices.Clone(value))
 	}
-	if thresholdUs, ok := syntax.ParseInt([]byte(newValues[slowLogFrom])); ok {
-		j.c.server.stats.slowFrom.Store(thresholdUs)
+	if thresholdUs, ok := syntax.ParseInt([]byte(newValues[slowLogThresholdSetting])); ok {
+		j.c.server.stats.slowThresholdUs.Store(thresholdUs)
 	}
 	j.reply(reply.OK())
 }
 
 func runConfigResetStat(j *job) {
 	j.c.server.stats.reset()
-	j.c.server.commands.each(func(c *command) { c.calls.reset() })
+	j.c.server.commands.forEach(func(c *command) { c.calls.reset() })
 	j.reply(reply.OK())
 }

@@ -33,8 +33,8 @@ type conn struct {
 	mailbox   *mailbox
 	redirects finder.Redirects
 
-	// reviewed is the user table against which the reader last checked the connection; see reviewIfChanged.
-	reviewed *access.Table
+	// reviewedTable is the user table against which the reader last checked the connection; see reviewIfChanged.
+	reviewedTable *access.Table
 	// needsDefaultReport is true if the client uses the default user without a password and has not been reported to
 	// Options.Access yet.
 	needsDefaultReport bool
@@ -59,7 +59,7 @@ type port struct {
 	finder *finder.Finder
 }
 
-// roster returns the current roster. It must be called only at the finder port.
+// roster returns the current list of nodes and their hash slots. It must be called only at the finder port.
 func (p *port) roster() *finder.Roster { return p.finder.Roster() }
 
 // mode returns the server mode that HELLO and INFO report.
@@ -84,6 +84,7 @@ type connState struct {
 	// tracker is nil unless client-side caching is on.
 	tracker *tracking.Tracker
 
+	// These reservations hold the memory of the watched keys and of the tracker.
 	watchedMemory, trackerMemory reservation
 }
 
@@ -133,7 +134,7 @@ const (
 
 // reserve reserves the memory of the connection itself.
 func (c *conn) reserve() error {
-	if _, secure := c.nc.(handshaker); secure {
+	if _, usesTLS := c.nc.(handshaker); usesTLS {
 		return c.owner.ReserveConnection(connectionBytes + tlsBytes)
 	}
 	return c.owner.ReserveConnection(connectionBytes)
@@ -183,8 +184,8 @@ func (c *conn) endTracking() {
 	}
 }
 
-// redirect is the ID of the connection that gets the client's invalidations: 0 for its own, -1 if it caches nothing.
-func (c *conn) redirect() int64 {
+// redirectID is the ID of the connection that gets the client's invalidations: 0 for its own, -1 if it caches nothing.
+func (c *conn) redirectID() int64 {
 	if c.session.tracker == nil {
 		return -1
 	}
@@ -215,10 +216,10 @@ func (c *conn) dropSlow() {
 }
 
 // updateProfile updates what CLIENT LIST shows.
-func (c *conn) updateProfile(last *command) {
+func (c *conn) updateProfile(lastCommand *command) {
 	snapshot := profileSnapshot{
-		at: time.Now(), command: last, queued: -1, resp3: c.session.resp3, database: c.session.database,
-		name: c.session.name, library: c.session.library, version: c.session.libraryVer, redirect: c.redirect(),
+		takenAt: time.Now(), command: lastCommand, queued: -1, resp3: c.session.resp3, database: c.session.database,
+		name: c.session.name, library: c.session.library, version: c.session.libraryVer, redirect: c.redirectID(),
 	}
 	if c.session.tx != nil {
 		snapshot.queued = len(c.session.tx.queued)
@@ -254,7 +255,7 @@ func (c *conn) describe(now time.Time) string {
 	}
 	return fmt.Sprintf("id=%d addr=%s laddr=%s fd=0 name=%s age=%d idle=%d flags=%s db=%d sub=%d psub=%d ssub=%d multi=%d "+
 		"qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 events=r cmd=%s user=%s redir=%d resp=%d lib-name=%s lib-ver=%s",
-		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.connectedAt).Seconds()), int(now.Sub(s.at).Seconds()),
+		c.id, c.nc.RemoteAddr(), c.nc.LocalAddr(), s.name, int(now.Sub(c.connectedAt).Seconds()), int(now.Sub(s.takenAt).Seconds()),
 		flags, s.database, s.subs[pubsub.Channels], s.subs[pubsub.Patterns], s.subs[pubsub.ShardChannels], s.queued, name, c.mailbox.login.name(), s.redirect, version, s.library, s.version)
 }
 

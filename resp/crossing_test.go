@@ -57,25 +57,25 @@ func randomPipeline(r *rand.Rand, n int) (commands [][]string) {
 	return commands
 }
 
-// samePipelines sends random commands as one pipeline to a new server, and one by one to the reference server. The
+// comparePipelines sends random commands as one pipeline to a new server, and one by one to the reference server. The
 // replies must be the same, because commands on the same keys keep their order.
-func samePipelines(t *testing.T, reference string, rounds int) {
+func comparePipelines(t *testing.T, referenceAddr string, rounds int) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range rounds {
 		s, _ := startModel(t, 64, nil)
-		ours, other := dial(t, s.Addr().String()), dial(t, reference)
-		other.do("FLUSHALL")
+		ours, reference := dial(t, s.Addr().String()), dial(t, referenceAddr)
+		reference.do("FLUSHALL")
 		commands := randomPipeline(r, 400)
-		var all strings.Builder
+		var input strings.Builder
 		for _, args := range commands {
-			all.WriteString(array(args...))
+			input.WriteString(array(args...))
 		}
-		go io.WriteString(ours.nc, all.String())
+		go io.WriteString(ours.nc, input.String())
 		for i, args := range commands {
-			if want, got := other.do(args...), ours.reply(); got != want {
-				t.Fatalf("command %d, %q: %q, want %q\nbehind %q", i, args, got, want, commands[max(0, i-12):i])
+			if want, got := reference.do(args...), ours.reply(); got != want {
+				t.Fatalf("command %d, %q: %q, want %q\nthe preceding commands: %q", i, args, got, want, commands[max(0, i-12):i])
 			}
 		}
 	}
@@ -83,10 +83,10 @@ func samePipelines(t *testing.T, reference string, rounds int) {
 
 func TestPipelinesKeepTheirOrder(t *testing.T) {
 	s, _ := startModel(t, 1, nil)
-	samePipelines(t, s.Addr().String(), 10)
+	comparePipelines(t, s.Addr().String(), 10)
 }
 
-func TestRandomPipelinesAsRedis(t *testing.T) { samePipelines(t, startRedis(t), size.Of(t, 20, 60)) }
+func TestRandomPipelinesAsRedis(t *testing.T) { comparePipelines(t, startRedis(t), size.Of(t, 20, 60)) }
 
 // TestTransfers moves money between accounts in different shards, while other clients add up the balances. Every sum
 // must be the same.
@@ -112,7 +112,7 @@ func TestTransfers(t *testing.T) {
 	for range clients {
 		writers.Go(func() {
 			c := dial(t, s.Addr().String())
-			for moved := 0; moved < transfersPerClient; {
+			for transfers := 0; transfers < transfersPerClient; {
 				from := keys[1+rand.IntN(accounts)]
 				to := keys[1+rand.IntN(accounts)]
 				n := rand.IntN(100)
@@ -124,9 +124,9 @@ func TestTransfers(t *testing.T) {
 					c.do("INCRBY", to, strconv.Itoa(n))
 				}
 				if reply := c.do("EXEC"); reply[:2] == "*2" {
-					moved++
+					transfers++
 				} else if reply[:2] != "*-" && reply[:2] != "*0" {
-					t.Errorf("EXEC: %q", reply)
+					t.Errorf("EXEC got %q, want two replies, none, or null", reply)
 					return
 				}
 			}
@@ -163,17 +163,17 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	const clients, renames = 3, 50
 	var wg sync.WaitGroup
-	var counted atomic.Int64
+	var incrementCount atomic.Int64
 	var done atomic.Bool
 	for range clients {
 		wg.Go(func() {
 			c := dial(t, s.Addr().String())
 			for !done.Load() {
 				if reply := c.do("INCR", "n"); reply[0] != ':' {
-					t.Error(reply)
+					t.Errorf("INCR got %q, want an integer", reply)
 					return
 				}
-				counted.Add(1)
+				incrementCount.Add(1)
 			}
 		})
 	}
@@ -187,21 +187,21 @@ func TestRenamingLosesNoWrite(t *testing.T) {
 				break
 			}
 			if reply != "-ERR no such key\r\n" {
-				t.Fatal(reply)
+				t.Fatalf("RENAME got %q, want OK or that there is no such key", reply)
 			}
 		}
 		keys = append(keys, key)
 	}
 	done.Store(true)
 	wg.Wait()
-	found := int64(0)
+	total := int64(0)
 	for i, line := range strings.Split(c.do(keys...), "\r\n") {
 		if n, err := strconv.ParseInt(line, 10, 64); err == nil && i > 0 {
-			found += n
+			total += n
 		}
 	}
-	if found != counted.Load() {
-		t.Errorf("%d of %d increments are left", found, counted.Load())
+	if total != incrementCount.Load() {
+		t.Errorf("%d of %d increments are left", total, incrementCount.Load())
 	}
 }
 
@@ -211,21 +211,21 @@ func TestBeforeTheUpgradeIsFinished(t *testing.T) {
 	s, m := startModel(t, 64, nil)
 	m.level = 1
 	c := dial(t, s.Addr().String())
-	const refused = "-" + errUnfinished + "\r\n"
-	if !strings.Contains(refused, "flotilla upgrade finish") {
-		t.Errorf("%q does not say what to do", refused)
+	const refusal = "-" + errCrossShardNeedsUpgrade + "\r\n"
+	if !strings.Contains(refusal, "flotilla upgrade finish") {
+		t.Errorf("%q does not say what to do", refusal)
 	}
-	if !strings.Contains(refused, "{tag}") {
-		t.Errorf("%q does not say what works until then", refused)
+	if !strings.Contains(refusal, "{tag}") {
+		t.Errorf("%q does not say what works until then", refusal)
 	}
 	for _, command := range []string{"MSET a 1 b 2", "MSETNX a 1 b 2", "RENAME a b", "RENAMENX a b", "COPY a b"} {
-		c.expect(refused, strings.Fields(command)...)
+		c.expect(refusal, strings.Fields(command)...)
 	}
 	for _, command := range []string{"MSET a 1 b 2", "MGET a b", "SET b 2", "RENAME a b"} {
 		c.expect("+OK\r\n", "MULTI")
 		c.expect("+QUEUED\r\n", "SET", "a", "1")
 		c.expect("+QUEUED\r\n", strings.Fields(command)...)
-		c.expect(refused, "EXEC")
+		c.expect(refusal, "EXEC")
 	}
 	c.expect(":0\r\n", "EXISTS", "a", "b")
 	c.expect("+OK\r\n", "MSET", "{a}1", "1", "{a}2", "2")
@@ -252,12 +252,12 @@ func TestMergingAcrossShards(t *testing.T) {
 	for range 10 {
 		c.do("SET", "a", "v", "GET")
 	}
-	// keysOf lists keys by group.
-	keysOf := make(map[uint64][]string)
-	for i := 0; len(keysOf[0]) < 200 || len(keysOf[1]) < 200; i++ {
+	// keysByGroup lists keys by group.
+	keysByGroup := make(map[uint64][]string)
+	for i := 0; len(keysByGroup[0]) < 200 || len(keysByGroup[1]) < 200; i++ {
 		key := fmt.Sprint("k", i)
 		group := shardNumber(key, 64) % modelGroups
-		keysOf[group] = append(keysOf[group], key)
+		keysByGroup[group] = append(keysByGroup[group], key)
 	}
 	for _, test := range []struct {
 		name        string
@@ -274,7 +274,7 @@ func TestMergingAcrossShards(t *testing.T) {
 		m.mu.Unlock()
 		var in strings.Builder
 		for i := range 100 {
-			keys := keysOf[uint64(i)%test.groups]
+			keys := keysByGroup[uint64(i)%test.groups]
 			in.WriteString(array(test.command, keys[i], keys[i+1], keys[i+2]))
 		}
 		c.send(in.String())
@@ -283,7 +283,7 @@ func TestMergingAcrossShards(t *testing.T) {
 		}
 		m.mu.Lock()
 		if m.requests > test.requestsMax || test.groups > 1 && m.requests < 50 {
-			t.Errorf("%s: %d requests for 100 commands", test.name, m.requests)
+			t.Errorf("%s: %d requests for 100 commands; want them merged only within a group", test.name, m.requests)
 		}
 		m.mu.Unlock()
 	}
@@ -301,13 +301,13 @@ func TestManyScriptsShareRequests(t *testing.T) {
 	close(m.hold)
 	for i := range 100 {
 		if got := c.reply(); got != fmt.Sprintf(":%d\r\n", i+1) {
-			t.Fatalf("script %d replied %q", i, got)
+			t.Fatalf("script %d replied %q, want %d", i, got, i+1)
 		}
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.requests > 20 {
-		t.Errorf("%d requests for 100 scripts", m.requests)
+		t.Errorf("%d requests for 100 scripts, want at most 20", m.requests)
 	}
 }
 
@@ -315,11 +315,11 @@ func TestManyScriptsShareRequests(t *testing.T) {
 // and that it keeps its position in the order.
 func TestMoreThanARequestTakes(t *testing.T) {
 	s, m := startModel(t, 64, nil)
-	refused := 0
+	refusedCount := 0
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
 		m.mu.Lock()
 		if len(req.Ops) > 5 {
-			refused++
+			refusedCount++
 			m.mu.Unlock()
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the answer is too large"}, nil
 		}
@@ -348,10 +348,10 @@ func TestMoreThanARequestTakes(t *testing.T) {
 	c.send(in.String())
 	got := make([]byte, want.Len())
 	if _, err := io.ReadFull(c.r, got); err != nil || string(got) != want.String() {
-		t.Errorf("%v: %q, want %q", err, got, want.String())
+		t.Errorf("the replies are %q (read error %v), want %q", got, err, want.String())
 	}
-	if refused < 8 {
-		t.Errorf("%d requests were refused", refused)
+	if refusedCount < 8 {
+		t.Errorf("%d requests were refused, want at least 8", refusedCount)
 	}
 }
 
@@ -398,24 +398,24 @@ func TestNoErrorClaimsNoEffectAfterAPartialEffect(t *testing.T) {
 	} {
 		got := partialFailure(fault)
 		if !strings.HasPrefix(got, errUnknownOutcome) && !strings.HasPrefix(got, "INTERNAL internal error") || strings.Count(got, "outcome unknown") > 1 {
-			t.Errorf("%q becomes %q", fault, got)
+			t.Errorf("partialFailure(%q) = %q, want an internal error or an unknown outcome, stated once", fault, got)
 		}
 	}
 	// The values that a write returns may exist nowhere else, so the client gets them however large they are.
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
 	big := strings.Repeat("v", 4<<20)
-	exists := []string{"EXISTS"}
+	existsArgs := []string{"EXISTS"}
 	for i := range replyBytesMax/len(big) + 1 {
-		exists = append(exists, fmt.Sprint("big", i))
-		c.expect("+OK\r\n", "SET", exists[1+i], big)
+		existsArgs = append(existsArgs, fmt.Sprint("big", i))
+		c.expect("+OK\r\n", "SET", existsArgs[1+i], big)
 	}
 	c.expect("+OK\r\n", "MULTI")
-	for _, key := range exists[1:] {
+	for _, key := range existsArgs[1:] {
 		c.expect("+QUEUED\r\n", "GETDEL", key)
 	}
-	if got := c.do("EXEC"); strings.Count(got, big) != len(exists)-1 {
-		t.Errorf("EXEC: %.100q", got)
+	if got := c.do("EXEC"); strings.Count(got, big) != len(existsArgs)-1 {
+		t.Errorf("EXEC got %.100q, want all deleted values", got)
 	}
-	c.expect(":0\r\n", exists...)
+	c.expect(":0\r\n", existsArgs...)
 }

@@ -17,8 +17,8 @@ import (
 // Limits of the SCAN cursors of a node. If there are too many, the least recently used one is
 // dropped. Its scan then gets an error and has to start again.
 const (
-	cursorLife = 10 * time.Minute
-	cursorsMax = 16 << 10
+	cursorLifetime = 10 * time.Minute
+	cursorsMax     = 16 << 10
 	// cursorBytes is the size of a cursor without its key.
 	cursorBytes = 128
 )
@@ -45,7 +45,7 @@ type shardOrder struct {
 	cursors int
 }
 
-// orderOf returns an order of all shards. Scans that begin with the same map share it.
+// orderOf returns the order in which a scan reads all shards. Scans that begin with the same shard map share it.
 func (t *cursors) orderOf(m *shardmap.Map) *shardOrder {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -80,7 +80,7 @@ type cursors struct {
 	recent list.List
 	bytes  int
 	now    func() time.Time
-	self   func() raft.NodeID
+	selfID func() raft.NodeID
 
 	// order is the shard order of the last scan that was started here or adopted from another node.
 	order *shardOrder
@@ -96,13 +96,13 @@ type cursor struct {
 }
 
 func newCursors(now func() time.Time, self func() raft.NodeID, bytesMax int) *cursors {
-	return &cursors{byID: make(map[uint64]*list.Element), now: now, self: self, bytesMax: bytesMax}
+	return &cursors{byID: make(map[uint64]*list.Element), now: now, selfID: self, bytesMax: bytesMax}
 }
 
-// keep stores a position in a new cursor, and returns that cursor's ID. previousID is the ID of the scan's previous
+// store stores a position in a new cursor, and returns that cursor's ID. previousID is the ID of the scan's previous
 // cursor, or 0 for a new scan.
-func (t *cursors) keep(previousID uint64, p position) uint64 {
-	self := t.self()
+func (t *cursors) store(previousID uint64, p position) uint64 {
+	self := t.selfID()
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	id := t.newID(self)
@@ -148,9 +148,9 @@ func (t *cursors) export(id uint64) *flotillav1.Cursor {
 
 // adopt converts a cursor from another node to a position. It returns false if c is nil or does not match the number of
 // shards.
-func (t *cursors) adopt(c *flotillav1.Cursor, shards int) (position, bool) {
+func (t *cursors) adopt(c *flotillav1.Cursor, shardCount int) (position, bool) {
 	orderedShards := c.GetShards()
-	if len(orderedShards) != shards || uint64(c.GetNext()) >= uint64(shards) || uint64(slices.Max(orderedShards)) >= uint64(shards) {
+	if len(orderedShards) != shardCount || uint64(c.GetNext()) >= uint64(shardCount) || uint64(slices.Max(orderedShards)) >= uint64(shardCount) {
 		return position{}, false
 	}
 	t.mu.Lock()
@@ -189,9 +189,9 @@ func (t *cursors) newID(self raft.NodeID) uint64 {
 
 // evict drops expired cursors, and the oldest ones if there are too many.
 func (t *cursors) evict() {
-	oldest := t.now().Add(-cursorLife)
+	expiryCutoff := t.now().Add(-cursorLifetime)
 	for e := t.recent.Back(); e != nil; e = t.recent.Back() {
-		if len(t.byID) <= cursorsMax && t.bytes <= t.bytesMax && e.Value.(*cursor).lastUsed.After(oldest) {
+		if len(t.byID) <= cursorsMax && t.bytes <= t.bytesMax && e.Value.(*cursor).lastUsed.After(expiryCutoff) {
 			return
 		}
 		t.remove(e)

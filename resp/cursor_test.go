@@ -22,28 +22,28 @@ func testCursors() (*cursors, *time.Time) {
 
 func TestCursorIsKept(t *testing.T) {
 	table, now := testCursors()
-	first := table.keep(0, position{next: 3, start: []byte("k")})
+	first := table.store(0, position{next: 3, start: []byte("k")})
 	if first == 0 {
 		t.Fatal("got cursor 0, which starts a new scan")
 	}
-	*now = now.Add(cursorLife - time.Second)
+	*now = now.Add(cursorLifetime - time.Second)
 	for range 2 {
 		// A client may use a cursor twice.
 		if p, ok := table.find(first); !ok || p.next != 3 || string(p.start) != "k" {
-			t.Fatalf("%v %v", p, ok)
+			t.Fatalf("find returned %v, %v; want the stored position", p, ok)
 		}
 	}
 	// The lifetime counts from the cursor's last use.
-	*now = now.Add(cursorLife - time.Second)
+	*now = now.Add(cursorLifetime - time.Second)
 	if _, ok := table.find(first); !ok {
 		t.Error("a cursor in use was forgotten")
 	}
-	*now = now.Add(cursorLife)
+	*now = now.Add(cursorLifetime)
 	if _, ok := table.find(first); ok {
 		t.Error("a cursor lives on ten minutes after its last use")
 	}
 	if len(table.byID) != 0 || table.bytes != 0 || table.recent.Len() != 0 {
-		t.Errorf("%d cursors, %d bytes stay", len(table.byID), table.bytes)
+		t.Errorf("%d cursors and %d bytes remain after expiry, want none", len(table.byID), table.bytes)
 	}
 }
 
@@ -52,7 +52,7 @@ func TestCursorIsKept(t *testing.T) {
 func TestCursorsSurviveFloats(t *testing.T) {
 	table, _ := testCursors()
 	for range 1000 {
-		if id := table.keep(0, position{}); uint64(float64(id)) != id || id >= 1<<53 {
+		if id := table.store(0, position{}); uint64(float64(id)) != id || id >= 1<<53 {
 			t.Fatalf("cursor %d is %d as a float", id, uint64(float64(id)))
 		}
 	}
@@ -61,39 +61,39 @@ func TestCursorsSurviveFloats(t *testing.T) {
 // TestCursorBefore checks that a scan holds at most two cursors. The previous one is kept until the newest is used.
 func TestCursorBefore(t *testing.T) {
 	table, _ := testCursors()
-	ids := []uint64{table.keep(0, position{})}
+	ids := []uint64{table.store(0, position{})}
 	for range 100 {
-		last := ids[len(ids)-1]
-		if _, ok := table.find(last); !ok {
+		lastID := ids[len(ids)-1]
+		if _, ok := table.find(lastID); !ok {
 			t.Fatal("the newest cursor is gone")
 		}
-		ids = append(ids, table.keep(last, position{}))
-		if _, ok := table.byID[last]; !ok {
+		ids = append(ids, table.store(lastID, position{}))
+		if _, ok := table.byID[lastID]; !ok {
 			t.Fatal("a cursor is gone before its successor was used")
 		}
 		if len(table.byID) > 2 {
-			t.Fatalf("%d cursors for one scan", len(table.byID))
+			t.Fatalf("%d cursors for one scan, want at most 2", len(table.byID))
 		}
 	}
 }
 
 func TestCursorsAreBounded(t *testing.T) {
 	table, _ := testCursors()
-	oldest := table.keep(0, position{})
+	oldest := table.store(0, position{})
 	for i := range cursorsMax {
-		table.keep(0, position{next: i})
+		table.store(0, position{next: i})
 	}
 	if len(table.byID) != cursorsMax {
-		t.Errorf("%d cursors", len(table.byID))
+		t.Errorf("the table has %d cursors, want cursorsMax", len(table.byID))
 	}
 	if _, ok := table.find(oldest); ok {
 		t.Error("the oldest cursor was kept past the limit")
 	}
 	for range 2 * cursorBytesMax / limits.KeyBytesMax {
-		table.keep(0, position{start: make([]byte, limits.KeyBytesMax)})
+		table.store(0, position{start: make([]byte, limits.KeyBytesMax)})
 	}
 	if table.bytes > cursorBytesMax {
-		t.Errorf("%d bytes of cursors", table.bytes)
+		t.Errorf("the cursors take %d bytes, want at most cursorBytesMax", table.bytes)
 	}
 }
 
@@ -112,15 +112,15 @@ func TestScanRepeats(t *testing.T) {
 	for {
 		page := c.do("SCAN", cursor, "COUNT", "20")
 		if cursor != "0" {
-			again := c.do("SCAN", cursor, "COUNT", "20")
-			if pageKeys(again) != pageKeys(page) {
-				t.Fatalf("%q the second time, %q before", again, page)
+			repeatedPage := c.do("SCAN", cursor, "COUNT", "20")
+			if pageKeys(repeatedPage) != pageKeys(page) {
+				t.Fatalf("a repeated SCAN returned %q, but the first returned %q", repeatedPage, page)
 			}
-			page = again
+			page = repeatedPage
 		}
 		for _, key := range strings.Fields(pageKeys(page)) {
 			if seen[key] {
-				t.Errorf("%s twice", key)
+				t.Errorf("the scan returned %s twice", key)
 			}
 			seen[key] = true
 		}
@@ -130,7 +130,7 @@ func TestScanRepeats(t *testing.T) {
 		}
 	}
 	if len(seen) != 300 {
-		t.Errorf("%d keys", len(seen))
+		t.Errorf("the scan returned %d keys, want 300", len(seen))
 	}
 }
 
@@ -151,8 +151,8 @@ func TestScansShareOneShardOrder(t *testing.T) {
 	table, _ := testCursors()
 	m := &shardmap.Map{Level: protocol.Level4, Shards: make([]shardmap.Assignment, 1024)}
 	first := table.orderOf(m)
-	id := table.keep(0, position{order: first})
-	table.keep(id, position{order: first})
+	id := table.store(0, position{order: first})
+	table.store(id, position{order: first})
 	m.Revision++
 	if table.orderOf(m) != first || table.bytes != 2*cursorBytes+4*1024 {
 		t.Errorf("the order is not shared: %d bytes", table.bytes)
@@ -162,10 +162,10 @@ func TestScansShareOneShardOrder(t *testing.T) {
 	if next := table.orderOf(m); next.shards[0] != 1 || first.shards[0] != 0 {
 		t.Error("a move does not lead to a new order")
 	}
-	table.now = func() time.Time { return time.Now().Add(2 * cursorLife) }
+	table.now = func() time.Time { return time.Now().Add(2 * cursorLifetime) }
 	table.evict()
 	if table.bytes != 0 {
-		t.Errorf("%d bytes are left", table.bytes)
+		t.Errorf("%d bytes are left after all cursors have expired, want 0", table.bytes)
 	}
 }
 
@@ -174,21 +174,21 @@ func TestCursorsOfOtherNodes(t *testing.T) {
 	local, _ := testCursors()
 	remote, _ := testCursors()
 	pos := position{order: &shardOrder{shards: []uint32{1, 0}}, next: 1, start: []byte("k")}
-	idle := local.keep(0, pos)
-	if !madeBy(idle)(7) || madeBy(idle)(8) {
-		t.Errorf("cursor %d does not name its node", idle)
+	idleID := local.store(0, pos)
+	if !madeBy(idleID)(7) || madeBy(idleID)(8) {
+		t.Errorf("cursor %d does not name its node", idleID)
 	}
 	for range cursorsMax + 1 {
-		if got, ok := remote.adopt(local.export(local.keep(0, pos)), 2); !ok || got.next != 1 || string(got.start) != "k" {
-			t.Fatalf("the other node has %+v, %t", got, ok)
+		if got, ok := remote.adopt(local.export(local.store(0, pos)), 2); !ok || got.next != 1 || string(got.start) != "k" {
+			t.Fatalf("the other node has adopted %+v, %t; want the exported position", got, ok)
 		}
 	}
 	for _, shards := range []int{0, 1, 4} {
-		if _, ok := remote.adopt(local.export(idle), shards); ok {
-			t.Errorf("the cursor fits %d shards", shards)
+		if _, ok := remote.adopt(local.export(idleID), shards); ok {
+			t.Errorf("a cursor for 2 shards was adopted in a cluster with %d", shards)
 		}
 	}
-	if _, ok := remote.adopt(local.export(0), 0); ok || local.export(idle) == nil {
+	if _, ok := remote.adopt(local.export(0), 0); ok || local.export(idleID) == nil {
 		t.Error("an unknown cursor is taken, or the idle one is gone")
 	}
 }

@@ -8,13 +8,18 @@
 // # Terms
 //
 //   - A lane ([Lane]) runs the requests of one connection in the cluster.
-//   - A frame holds small commands for one group in encoded form. Those of many connections share a request.
+//   - A frame holds small commands for one group in encoded form. The frames of many connections share a request.
+//   - A job is the command that a connection's reader is working on.
+//   - The feature level says which features all nodes support. It rises when an operator finishes an upgrade.
+//   - A leader is the leader of the Raft group that serves a key. A Run is an operation that has it run a Redis command.
 //   - A part is the operations of one command that travel together. Most commands have one part.
 //   - A slot holds the reply to one command until it is written. The slots of Redis Cluster are called hash slots.
 //   - A fault, or error line, is the text of an error reply. "" means no error.
 //   - A receipt is what the prefix ONCE stores of a command to detect a duplicate: its reply and a digest of its arguments.
 //   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
-//   - A reply is announced if messages that arrive later must not overtake it.
+//   - A reply is announced if it is marked so that later push messages, such as those of channels, cannot overtake it.
+//   - The feed is this node's watch of all keys. It supplies client-side caching and keyspace notifications.
+//   - A review checks a connection against the current users and their rules.
 //   - The finder port is a second port, at which clients of Redis Cluster and Sentinel discover the nodes. Its roster
 //     lists the nodes and their hash slots.
 //   - A grant is a promise of memory for commands. "Memory" below explains gate, owner, allowance and promise.
@@ -55,7 +60,7 @@
 //	          ops.go, backend.go         How does an operation look? How does a request reach the cluster?
 //	          errors.go, command.go      Which error does a client get? What is a row of the command table?
 //
-// Four jobs have packages of their own:
+// Four tasks have packages of their own:
 //
 //	internal/parser    What has the client sent?
 //	internal/pipeline  Which operations travel in one request? When, and for how long? What is sent again?
@@ -70,7 +75,7 @@
 // Each connection has two goroutines, a reader and a writer. The reader parses all commands of one read. For each it adds
 // a slot to the replies, and passes the command's operations to the pipeline. The pipeline puts the operations of one
 // read that go to the same group into one request. Small ones are encoded as a frame, which the lane joins
-// with those of other connections. A connection has one request in flight per shard, and operations that arrive
+// with the frames of other connections. A connection has one request in flight per shard, and operations that arrive
 // meanwhile are merged into the next one.
 //
 // So commands on the same key, or on keys with a common {tag}, take effect in order, even if some are retried. The
@@ -97,11 +102,11 @@
 // SCAN, KEYS, DBSIZE, FLUSHALL and WATCH need several steps. They run in the reader after all
 // earlier commands are answered.
 //
-// So do commands that wait for a key, such as BLPOP. If one finds nothing, its client enters the queue of the key. The
-// node watches the key once for all of them, or polls it. When it changes, the queue sends the commands of the first clients
-// in one request, with a [Lane] of its own. They run in the order in which the clients came, until there is nothing left. So it
-// does not matter which node leads the key's group, or whether the leader dies meanwhile: an element is taken only by a
-// request, and each request takes effect once.
+// Commands that wait for a key, such as BLPOP, also run in the reader. If one finds nothing, its client enters the
+// key's queue. The node watches the key once for all queued clients, or polls it. When the key changes, the queue sends
+// the commands of the first clients in one request, with a [Lane] of its own. They run in the order in which the
+// clients came, until there is nothing left. So it does not matter which node leads the key's group, or whether the
+// leader dies meanwhile: an element is taken only by a request, and each request takes effect once.
 //
 // The reader checks the rights of the client's user (package access) before a command runs or is queued, and again at EXEC. Commands
 // for a leader name the user, so that each key that they use is checked there. Names from scans and from the watch of all keys are filtered here.
@@ -109,7 +114,7 @@
 // # Guarantees
 //
 //   - Replies come in the order of the commands.
-//   - Commands with several keys and MULTI with EXEC are atomic, and their values are from one moment.
+//   - Commands with several keys and MULTI with EXEC are atomic, and their values are from one point in time.
 //     WATCH remembers the versions of keys, and EXEC compares them in the same request.
 //   - There are two exceptions: a command has more keys or values than a request may have, or its keys
 //     are in different shards and the cluster has a feature level below 2. Then MGET, EXISTS, TOUCH,
@@ -145,7 +150,8 @@
 // or a reservation. A server without [Options.Admission] has a private gate, which counts commands and replies against
 // [Options.HeldBytesMax].
 //
-//   - A large command gets a promise as soon as its length is announced. A deep pipeline gets one for each allowance.
+//   - A large command gets a promise as soon as its header states its length. A deep pipeline gets promises of the size
+//     of an allowance, one after another.
 //   - A read whose response does not fit runs again with a promise. Replies to writes are always kept.
 //   - Long-lived state needs a reservation: the connection, subscriptions, tracking, watched keys, a queued
 //     transaction and a blocked command.
@@ -154,7 +160,7 @@
 // # Differences from Redis
 //
 //   - A header and a bulk string must end with CR LF. Redis accepts any two bytes.
-//   - Keys have 1 to 65,535 bytes. In other databases than 0 it is 10 bytes less.
+//   - Keys have 1 to 65,535 bytes. In databases other than 0, the maximum is 10 bytes less.
 //   - HELLO, AUTH, ACL SETUSER, ACL DELUSER, CLIENT REPLY and SUBSCRIBE are not allowed inside MULTI.
 //   - SCAN returns at most 10,240 keys at a time, and KEYS up to 64 MiB.
 //   - CONFIG SET refuses what would change a guarantee. It keeps the settings that only tune Redis, see settings.go.

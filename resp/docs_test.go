@@ -14,7 +14,7 @@ func TestTheDocsNameAllCommands(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var documented, existing []string
+	var documented, implemented []string
 	for line := range strings.Lines(string(text)) {
 		if strings.HasPrefix(line, "| ") {
 			for _, name := range regexp.MustCompile("`([A-Z_]+)`").FindAllStringSubmatch(line, -1) {
@@ -23,13 +23,13 @@ func TestTheDocsNameAllCommands(t *testing.T) {
 		}
 	}
 	for name := range newCommandTable().forFinder().byName {
-		existing = append(existing, name)
+		implemented = append(implemented, name)
 	}
 	slices.Sort(documented)
 	// Other tables on the page repeat some commands.
 	documented = slices.Compact(documented)
-	slices.Sort(existing)
-	if !slices.Equal(documented, existing) {
-		t.Errorf("the docs have %v\nthe server %v", documented, existing)
+	slices.Sort(implemented)
+	if !slices.Equal(documented, implemented) {
+		t.Errorf("the docs have %v\nthe server has %v", documented, implemented)
 	}
 }

@@ -13,9 +13,9 @@ import (
 
 // codeOf returns the code of an error from Lane.Submit.
 func codeOf(err error) flotillav1.Code {
-	var coded interface{ Code() flotillav1.Code }
-	if errors.As(err, &coded) {
-		return coded.Code()
+	var codedErr interface{ Code() flotillav1.Code }
+	if errors.As(err, &codedErr) {
+		return codedErr.Code()
 	}
 	return flotillav1.Code_UNKNOWN
 }
@@ -65,8 +65,8 @@ func isNoSpace(resp *flotillav1.Response, err error) bool {
 // client knows this code, so all of them return the error to the application.
 const notApplied = "NOTAPPLIED "
 
-// phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for others.
-// So ERR is used only for errors that redis-server also returns. Other errors have one of these prefixes.
+// phpredis, the usual PHP client, returns false for an error that begins with ERR, and throws an exception for other
+// errors. So ERR is used only for errors that redis-server also returns. Other errors have one of these prefixes.
 const (
 	noSpace           = "OOM "
 	unsupported       = reply.Unsupported

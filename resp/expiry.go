@@ -23,7 +23,7 @@ func (j *job) valueExpiry(i int, t syntax.Timing) (expiry, bool) {
 
 // runExpire accepts a time in the past, which deletes the key.
 func runExpire(j *job) {
-	o, fault := syntax.ParseExpireOptions(j.args[3:])
+	options, fault := syntax.ParseExpireOptions(j.args[3:])
 	if !j.accepts(fault) {
 		return
 	}
@@ -41,8 +41,8 @@ func runExpire(j *job) {
 		e = expiry{atMS: 1}
 	}
 	op := newExpire(key, e)
-	x := op.GetExpire()
-	x.IfNone, x.IfAny, x.IfLater, x.IfSooner = o.NX, o.XX, o.GT, o.LT
+	expireOp := op.GetExpire()
+	expireOp.IfNone, expireOp.IfAny, expireOp.IfLater, expireOp.IfSooner = options.NX, options.XX, options.GT, options.LT
 	j.write(key, len(key), shapeExpire, op)
 }
 

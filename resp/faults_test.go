@@ -109,11 +109,11 @@ func TestHundredThousandPipelined(t *testing.T) {
 	}()
 	for i := range n {
 		if got := c.reply(); got != "+OK\r\n" {
-			t.Fatalf("reply %d: %q", i, got)
+			t.Fatalf("reply %d is %q, want OK", i, got)
 		}
 	}
 	if got := c.reply(); got != "+PONG\r\n" {
-		t.Fatal(got)
+		t.Fatalf("PING got %q, want PONG", got)
 	}
 	c.expect("$5\r\n99999\r\n", "GET", "key:4999")
 }
@@ -135,11 +135,11 @@ func TestWritingAllBeforeReading(t *testing.T) {
 		}
 		for range n {
 			if got := c.reply(); len(got) < size {
-				t.Fatal(got)
+				t.Fatalf("GET got %q, want the value", got)
 			}
 		}
 		c.nc.Close()
-		wait.For(t, "all is given back", func() bool { return s.pool.held.Load() == othersBytes })
+		wait.For(t, "all memory is released", func() bool { return s.pool.held.Load() == othersBytes })
 	}
 }
 
@@ -152,7 +152,7 @@ func TestSlowReader(t *testing.T) {
 	// The replies add up to 100 MiB.
 	const size, n = 256 << 10, 400
 	c.expect("+OK\r\n", "SET", "big", strings.Repeat("v", size))
-	before := heapBytes()
+	heapBefore := heapBytes()
 	sent := make(chan error, 1)
 	go func() {
 		_, err := io.WriteString(c.nc, strings.Repeat(array("GET", "big"), n))
@@ -168,26 +168,26 @@ func TestSlowReader(t *testing.T) {
 		return pipe.replies.held > 1<<20
 	})
 	stableRounds := 0
-	for last := 0; stableRounds < 50; stableRounds++ {
+	for lastHeld := 0; stableRounds < 50; stableRounds++ {
 		time.Sleep(2 * time.Millisecond)
 		pipe.mu.Lock()
 		held := pipe.replies.held
 		pipe.mu.Unlock()
-		if held != last {
-			last = held
+		if held != lastHeld {
+			lastHeld = held
 			stableRounds = 0
 		}
 		if held > memoryBytes {
-			t.Fatalf("%d bytes held", held)
+			t.Fatalf("the connection holds %d bytes, want at most memoryBytes", held)
 		}
 	}
-	if grown := heapBytes() - before; grown > 2*memoryBytes {
-		t.Errorf("the heap has grown by %d MiB", grown>>20)
+	if growth := heapBytes() - heapBefore; growth > 2*memoryBytes {
+		t.Errorf("the heap has grown by %d MiB", growth>>20)
 	}
 	want := fmt.Sprintf("$%d\r\n%s\r\n", size, strings.Repeat("v", size))
 	for i := range n {
 		if got := c.reply(); got != want {
-			t.Fatalf("reply %d of %d bytes", i, len(got))
+			t.Fatalf("reply %d has %d bytes, and is not the stored value", i, len(got))
 		}
 	}
 	if err := <-sent; err != nil {
@@ -242,14 +242,14 @@ func TestReplyTooLarge(t *testing.T) {
 		args = append(args, "big")
 	}
 	if got := c.do(args...); !strings.HasPrefix(got, "-UNSUPPORTED the reply would be larger") {
-		t.Errorf("%.100q", got)
+		t.Errorf("MGET got %.100q, want an error that the reply is too large", got)
 	}
 	c.expect("+PONG\r\n", "PING")
 	// The same reads are allowed as separate commands.
 	go io.WriteString(c.nc, strings.Repeat(array("GET", "big"), 24))
 	for i := range 24 {
 		if got := c.reply(); len(got) != limits.ValueBytesMax+12 {
-			t.Fatalf("reply %d: %.100q", i, got)
+			t.Fatalf("reply %d is %.100q, want the whole value", i, got)
 		}
 	}
 }
@@ -259,7 +259,7 @@ func TestBackendErrors(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.RequestTimeout = time.Millisecond })
 		c := dial(t, s.Addr().String())
-		for _, f := range []struct {
+		for _, failure := range []struct {
 			resp *flotillav1.Response
 			err  error
 			want string
@@ -278,15 +278,15 @@ func TestBackendErrors(t *testing.T) {
 			{err: fmt.Errorf("wrapped: %w", codedError{flotillav1.Code_BUSY}), want: "-NOTAPPLIED wrapped: coded\r\n"},
 		} {
 			m.mu.Lock()
-			m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) { return f.resp, f.err }
+			m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) { return failure.resp, failure.err }
 			m.mu.Unlock()
-			c.expect(f.want, "GET", "k")
-			c.expect(f.want, "SET", "k", "v")
-			c.expect(f.want, "MGET", "a", "b", "c")
-			c.expect(f.want, "DBSIZE")
+			c.expect(failure.want, "GET", "k")
+			c.expect(failure.want, "SET", "k", "v")
+			c.expect(failure.want, "MGET", "a", "b", "c")
+			c.expect(failure.want, "DBSIZE")
 			c.expect("+OK\r\n", "MULTI")
 			c.expect("+QUEUED\r\n", "GET", "k")
-			c.expect(f.want, "EXEC")
+			c.expect(failure.want, "EXEC")
 		}
 	})
 }
@@ -336,7 +336,7 @@ func TestOneBadCommandOfMany(t *testing.T) {
 		}
 		if i%10 == 5 {
 			if got := c.reply(); got != "-UNSUPPORTED bad key\r\n" {
-				t.Fatalf("the bad one: %q", got)
+				t.Fatalf("the invalid command got %q, want its own error", got)
 			}
 		}
 	}
@@ -365,7 +365,7 @@ func TestShardsThatAreSoonKnown(t *testing.T) {
 	wait.For(t, "the command is being executed", func() bool { return m.mapCalls.Load() > 1 })
 	m.noMap.Store(false)
 	if got := c.reply(); got != "+OK\r\n" {
-		t.Error(got)
+		t.Errorf("SET got %q, want OK", got)
 	}
 }
 
@@ -380,7 +380,7 @@ func TestPassword(t *testing.T) {
 	c.expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n", "AUTH", "")
 	c.expect("-WRONGPASS invalid username-password pair or user is disabled.\r\n", "AUTH", "root", "secret")
 	if got := c.do("HELLO", "3"); !strings.HasPrefix(got, "-NOAUTH HELLO must be called") {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("HELLO without a password got %q, want NOAUTH", got)
 	}
 	c.expect("+OK\r\n", "AUTH", "default", "secret")
 	c.expect("$-1\r\n", "GET", "k")
@@ -388,14 +388,14 @@ func TestPassword(t *testing.T) {
 	c.expect("+RESET\r\n", "RESET")
 	c.expect("-NOAUTH Authentication required.\r\n", "GET", "k")
 	if got := c.do("HELLO", "3", "AUTH", "default", "secret"); !strings.HasPrefix(got, "%7\r\n") {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("HELLO with the password got %q, want a map", got)
 	}
 	c.expect("_\r\n", "GET", "none")
 
-	big := dial(t, addr)
-	big.send("*2\r\n$4\r\nAUTH\r\n$20000\r\n")
-	if got := big.rest(); got != "-ERR Protocol error: unauthenticated bulk length\r\n" {
-		t.Errorf("unexpected reply %q", got)
+	oversizedClient := dial(t, addr)
+	oversizedClient.send("*2\r\n$4\r\nAUTH\r\n$20000\r\n")
+	if got := oversizedClient.rest(); got != "-ERR Protocol error: unauthenticated bulk length\r\n" {
+		t.Errorf("a long argument before AUTH got %q, want a protocol error", got)
 	}
 }
 
@@ -418,11 +418,11 @@ func TestMaxClients(t *testing.T) {
 	second.expect("+PONG\r\n", "PING")
 	third := dial(t, addr)
 	if got := third.rest(); got != "-ERR max number of clients reached\r\n" {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("the third client got %q, want a refusal", got)
 	}
 	first.expect("+OK\r\n", "QUIT")
 	if got := first.rest(); got != "" {
-		t.Errorf("after QUIT: %q", got)
+		t.Errorf("the client got %q after QUIT, want nothing", got)
 	}
 	first.nc.Close()
 	wait.For(t, "the first client has left", func() bool { return s.Stats().Clients == 1 })
@@ -434,7 +434,7 @@ func TestIdleTimeout(t *testing.T) {
 		s, m := startModel(t, 8, func(o *Options) { o.IdleTimeout = 50 * time.Millisecond })
 		c := dial(t, s.Addr().String())
 		if got := c.rest(); got != "" {
-			t.Errorf("unexpected reply %q", got)
+			t.Errorf("an idle client got %q, want nothing before the connection closes", got)
 		}
 		// A connection that waits for a reply is not idle.
 		hold := make(chan struct{})
@@ -445,7 +445,7 @@ func TestIdleTimeout(t *testing.T) {
 		c.send(array("GET", "k"))
 		time.AfterFunc(200*time.Millisecond, func() { close(hold) })
 		if got := c.rest(); got != "$-1\r\n" {
-			t.Errorf("unexpected reply %q", got)
+			t.Errorf("a waiting client got %q, want its reply before the connection closes", got)
 		}
 	})
 }
@@ -467,7 +467,7 @@ func TestHalfClose(t *testing.T) {
 	c.send(strings.Repeat("INCR n\r\n", 1000))
 	c.nc.(*net.TCPConn).CloseWrite()
 	if got := strings.Count(c.rest(), "\r\n"); got != 1000 {
-		t.Errorf("%d replies", got)
+		t.Errorf("got %d replies, want 1000", got)
 	}
 }
 
@@ -497,7 +497,7 @@ func TestCloseAnswers(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := net.Dial("tcp", s.Addr().String()); err == nil {
-		t.Error("still listening")
+		t.Error("the server still accepts connections after Close")
 	}
 	m.close()
 	wait.For(t, "all goroutines have ended", func() bool { return runtime.NumGoroutine() <= goroutines+1 })
@@ -512,12 +512,12 @@ func TestCloseEndsBetweenPipelines(t *testing.T) {
 		m := newModel(8, 2)
 		t.Cleanup(m.close)
 		s := start(t, m, nil)
-		var answered atomic.Int64
-		var sending sync.WaitGroup
+		var answeredCount atomic.Int64
+		var senders sync.WaitGroup
 		for range clients {
 			c := dial(t, s.Addr().String())
 			c.expect("+PONG\r\n", "PING")
-			sending.Go(func() {
+			senders.Go(func() {
 				for {
 					for range pieces {
 						io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), length/pieces))
@@ -531,16 +531,16 @@ func TestCloseEndsBetweenPipelines(t *testing.T) {
 							return
 						}
 					}
-					answered.Add(length)
+					answeredCount.Add(length)
 				}
 			})
 		}
-		wait.For(t, "pipelines are under way", func() bool { return answered.Load() > clients*length })
+		wait.For(t, "pipelines are under way", func() bool { return answeredCount.Load() > clients*length })
 		if err := s.Close(context.Background()); err != nil {
 			t.Error(err)
 		}
-		sending.Wait()
-		want := fmt.Sprintf(":%d\r\n", answered.Load())
+		senders.Wait()
+		want := fmt.Sprintf(":%d\r\n", answeredCount.Load())
 		dial(t, start(t, m, nil).Addr().String()).expect(want, "INCRBY", "n", "0")
 	})
 }
@@ -555,10 +555,10 @@ func TestCloseAnswersAClientThatNeverPauses(t *testing.T) {
 		s.finishTime = 50 * time.Millisecond
 		c := dial(t, s.Addr().String())
 		c.expect(":1\r\n", "INCR", "n")
-		var sending sync.WaitGroup
-		defer sending.Wait()
+		var senders sync.WaitGroup
+		defer senders.Wait()
 		defer c.nc.Close()
-		sending.Go(func() {
+		senders.Go(func() {
 			for err := error(nil); err == nil; {
 				_, err = io.WriteString(c.nc, strings.Repeat(array("INCR", "n"), 100))
 				// This pause is far shorter than quietTime.
@@ -587,7 +587,7 @@ func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
 		c := dial(t, s.Addr().String())
 		c.send(array("INCR", "n") + "*2\r\n$4\r\nIN")
 		if got := c.reply(); got != ":1\r\n" {
-			t.Fatal(got)
+			t.Fatalf("the first INCR got %q, want 1", got)
 		}
 		closed := make(chan error, 1)
 		go func() { closed <- s.Close(context.Background()) }()
@@ -595,7 +595,7 @@ func TestCloseAwaitsUnfinishedCommands(t *testing.T) {
 		time.Sleep(50 * time.Millisecond)
 		c.send("CR\r\n$1\r\nn\r\n")
 		if got := c.rest(); got != ":2\r\n" {
-			t.Errorf("unexpected reply %q", got)
+			t.Errorf("the second INCR got %q, want 2", got)
 		}
 		if err := <-closed; err != nil {
 			t.Error(err)
@@ -620,7 +620,7 @@ func TestCloseGivesUp(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 	defer cancel()
 	if err := s.Close(ctx); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("%v", err)
+		t.Errorf("Close returned %v, want DeadlineExceeded", err)
 	}
 	close(hold)
 	m.close()
@@ -669,14 +669,15 @@ func TestAFailureInPart(t *testing.T) {
 	})
 }
 
-// TestTooManyArguments checks that such a command is refused, and that the connection continues with the next one.
+// TestTooManyArguments checks that a command with too many arguments is refused, and that the connection continues with
+// the next one.
 func TestTooManyArguments(t *testing.T) {
 	s, _ := startModel(t, 8, nil)
 	c := dial(t, s.Addr().String())
 	go io.WriteString(c.nc, array("INCR", "n")+fmt.Sprintf("*%d\r\n$3\r\nDEL\r\n", parser.ArgsMax+1)+strings.Repeat("$1\r\nn\r\n", parser.ArgsMax)+array("INCR", "n"))
 	for _, want := range []string{":1\r\n", "-" + errSkipped + "\r\n", ":2\r\n"} {
 		if got := c.reply(); got != want {
-			t.Errorf("%.200q, want %q", got, want)
+			t.Errorf("got %.200q, want %q", got, want)
 		}
 	}
 }
@@ -699,7 +700,7 @@ func TestCloseRunsAllOfAPipelineThatHasArrived(t *testing.T) {
 		c.send(strings.Repeat(array("INCR", "n"), n))
 		replies := strings.Count(c.rest(), "\n")
 		if replies != n {
-			t.Errorf("%d of %d replies", replies, n)
+			t.Errorf("got %d of %d replies", replies, n)
 		}
 		c.nc.Close()
 		if err := <-closed; err != nil {

@@ -13,9 +13,11 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/tracking"
 )
 
-// Names reports which keys of the cluster change, for client-side caching and keyspace notifications.
+// Names reports which keys of the cluster change, for client-side caching and keyspace notifications. It passes on
+// only the names of the keys, not their values.
 type Names interface {
-	// FollowNames calls the function notify with each change, until ctx ends or it fails. It begins with NamesResumed for each shard.
+	// FollowNames calls the function notify with each change, until ctx ends or the watch fails.
+	// The first change of each shard is NamesResumed.
 	FollowNames(ctx context.Context, notify func(Change)) error
 }
 
@@ -44,8 +46,8 @@ const (
 )
 
 const (
-	// feedBeginMax limits how long a client waits for the feed to cover all shards.
-	feedBeginMax = time.Second
+	// feedStartWaitMax limits how long a client waits for the feed to cover all shards.
+	feedStartWaitMax = time.Second
 	// feedLinger is how long the feed keeps running after its last client has left, in case others arrive.
 	feedLinger = time.Minute
 	// feedPause is the retry interval after a failure, or while the cluster's feature level is too low.
@@ -71,13 +73,13 @@ func newFeed(s *Server) *feed {
 	ctx, stop := context.WithCancel(context.Background())
 	f := &feed{names: s.options.Names, cluster: &s.cluster, trackers: s.trackers, stop: stop}
 	f.notifier = &notifier{hub: s.pubsub}
-	failed := func(err error) {
+	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
 			f.trackers.ForgetSoon(false)
 		}
 	}
-	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: failed, Pause: feedPause,
+	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: onFailure, Pause: feedPause,
 		Linger: feedLinger})
 	return f
 }
@@ -87,7 +89,7 @@ var errNoNames = errors.New("the cluster does not tell of changes")
 // available reports whether the cluster supports watching all keys.
 func (f *feed) available() bool { return f.names != nil && f.cluster.level() >= protocol.Level3 }
 
-// wait blocks until the feed covers all shards, or for feedBeginMax if a group is down. The caller must have called
+// wait blocks until the feed covers all shards, or for feedStartWaitMax if a group is down. The caller must have called
 // Join.
 func (f *feed) wait(gone <-chan struct{}) {
 	if !f.available() {
@@ -96,15 +98,15 @@ func (f *feed) wait(gone <-chan struct{}) {
 	select {
 	case <-f.Begun():
 	case <-gone:
-	case <-time.After(feedBeginMax):
+	case <-time.After(feedStartWaitMax):
 	}
 }
 
 // addListener joins the feed for a gRPC subscriber that wants keyspace notifications. It may be called after close,
 // because the gRPC port outlives the server.
 func (f *feed) addListener(names [][]byte, gone <-chan struct{}) (end func()) {
-	wants := func(name []byte) bool { return wantsNotifications(pubsub.Channels, string(name)) }
-	if !slices.ContainsFunc(names, wants) || !f.joinUnlessClosed() {
+	isForNotifications := func(name []byte) bool { return wantsNotifications(pubsub.Channels, string(name)) }
+	if !slices.ContainsFunc(names, isForNotifications) || !f.joinUnlessClosed() {
 		return func() {}
 	}
 	f.notifier.subscriptions.Add(1)
@@ -135,26 +137,26 @@ func (f *feed) close() {
 	f.trackers.ForgetIfDue()
 }
 
-func (f *feed) watch(ctx context.Context, begun func()) error {
+func (f *feed) watch(ctx context.Context, onStarted func()) error {
 	if !f.available() {
 		return errNoNames
 	}
-	followed := make(map[int]struct{})
+	followedShards := make(map[int]struct{})
 	return f.names.FollowNames(ctx, func(c Change) {
 		if c.Kind <= KeyExpired {
 			f.trackers.Changed(c.Database, c.Key)
-			f.notifier.changed(&c)
+			f.notifier.publishChange(&c)
 			return
 		}
 		f.trackers.ForgetSoon(c.Kind == KeysCleared)
-		if _, seen := followed[c.Shard]; seen || c.Kind != NamesResumed {
+		if _, seen := followedShards[c.Shard]; seen || c.Kind != NamesResumed {
 			return
 		}
-		followed[c.Shard] = struct{}{}
-		if len(followed) == f.cluster.shards() {
+		followedShards[c.Shard] = struct{}{}
+		if len(followedShards) == f.cluster.shards() {
 			// Invalidate now, so that clients that are waiting for the feed to start get no needless invalidation.
 			f.trackers.ForgetIfDue()
-			begun()
+			onStarted()
 		}
 	})
 }

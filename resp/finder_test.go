@@ -115,31 +115,31 @@ func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
 				}
 			}
 		}
-		share := 0
+		shardShareCount := 0
 		for _, key := range keys {
 			inShards := shardmap.Shard([]byte(key), 16) < 16/3
 			inSlots := hashslot.Of([]byte(key)) <= hashslot.Count/3
 			if inShards {
-				share++
+				shardShareCount++
 			}
-			listed := level == protocol.Level4 && inSlots || level < protocol.Level4 && inShards
-			check("*", key, listed)
-			check("{*}key", key, listed)
-			check(key+"*", key, listed || inSlots)
+			isListed := level == protocol.Level4 && inSlots || level < protocol.Level4 && inShards
+			check("*", key, isListed)
+			check("{*}key", key, isListed)
+			check(key+"*", key, isListed || inSlots)
 		}
-		finder.expect(fmt.Sprintf(":%d\r\n", share), "dbsize")
+		finder.expect(fmt.Sprintf(":%d\r\n", shardShareCount), "dbsize")
 		finder.expect("+OK\r\n", "flushall")
 		redis.expect(":0\r\n", "dbsize")
 	}
 }
 
-// upgrading is a cluster whose feature level can rise.
-type upgrading struct {
+// upgradingCluster is a cluster whose feature level can rise.
+type upgradingCluster struct {
 	*threeNodes
 	finished atomic.Bool
 }
 
-func (c *upgrading) Map() *shardmap.Map {
+func (c *upgradingCluster) Map() *shardmap.Map {
 	m := c.threeNodes.Map()
 	if c.finished.Load() {
 		m.Level = protocol.Level4
@@ -148,7 +148,7 @@ func (c *upgrading) Map() *shardmap.Map {
 }
 
 func TestAScanKeepsItsShareIfTheUpgradeIsFinished(t *testing.T) {
-	nodes := &upgrading{threeNodes: &threeNodes{model: newModel(16, 4)}}
+	nodes := &upgradingCluster{threeNodes: &threeNodes{model: newModel(16, 4)}}
 	t.Cleanup(nodes.close)
 	_, addr := serveFinder(t, nodes, nil)
 	c := dial(t, addr)
@@ -181,12 +181,12 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	}
 	// begin reads the first page of a scan. The function that it returns reads the rest, and returns all replies.
 	begin := func(pattern string) func() string {
-		all := c.do("scan", "0", "match", pattern)
+		replies := c.do("scan", "0", "match", pattern)
 		return func() string {
-			for page := all; strings.Fields(page)[2] != "0"; all += page {
+			for page := replies; strings.Fields(page)[2] != "0"; replies += page {
 				page = c.do("scan", strings.Fields(page)[2], "match", pattern)
 			}
-			return all
+			return replies
 		}
 	}
 	finishAll, finishTag := begin("*"), begin(tag+"*")
@@ -205,8 +205,8 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 
 func TestALostNode(t *testing.T) {
 	nodes, redisAddr, finderAddr := startFinder(t)
-	plain, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
-	plain.do("psubscribe", "*")
+	redisPortClient, listener, c := dial(t, redisAddr), dial(t, finderAddr), dial(t, finderAddr)
+	redisPortClient.do("psubscribe", "*")
 	listener.do("subscribe", "+switch-master")
 	sdownListener := dial(t, finderAddr)
 	sdownListener.do("psubscribe", "[-+]sdown")
@@ -215,21 +215,21 @@ func TestALostNode(t *testing.T) {
 		id, _ := strconv.Atoi(strings.TrimPrefix(host, "n"))
 		return id
 	}
-	old := master()
-	nodes.silent[old].Store(true)
+	oldMaster := master()
+	nodes.silent[oldMaster].Store(true)
 	got := listener.reply()
-	next := master()
-	if next == old {
-		t.Errorf("node %d is still the master after it has failed", old)
+	newMaster := master()
+	if newMaster == oldMaster {
+		t.Errorf("node %d is still the master after it has failed", oldMaster)
 	}
-	if want := bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", old, next)); !strings.HasSuffix(got, want) {
+	if want := bulkOf(fmt.Sprintf("mymaster n%d 7002 n%d 7002", oldMaster, newMaster)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber got %q, want %q", got, want)
 	}
-	if got, want := sdownListener.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", old)); !strings.HasSuffix(got, want) {
+	if got, want := sdownListener.reply(), bulkOf(fmt.Sprintf("master mymaster n%d 7002", oldMaster)); !strings.HasSuffix(got, want) {
 		t.Errorf("the subscriber of +sdown got %q, want %q", got, want)
 	}
-	c.expect(array(fmt.Sprint("n", next), "7002"), "sentinel", "get-master-addr-by-name", "mymaster")
-	plain.expect(array("pong", ""), "ping")
+	c.expect(array(fmt.Sprint("n", newMaster), "7002"), "sentinel", "get-master-addr-by-name", "mymaster")
+	redisPortClient.expect(array("pong", ""), "ping")
 
 	movedKey := ""
 	for i := 0; movedKey == "" && i < 1000; i++ {

@@ -19,16 +19,17 @@ type grant struct {
 	promise *admit.Promise
 	// weightLeft is the weight of the commands that may still join.
 	weightLeft int
-	// users counts the incomplete slots, and the command that is still arriving.
-	users int
+	// refCount counts the commands that use the grant: those without a complete reply, and one that is still arriving.
+	refCount int
 }
 
-// grants are the promises for the commands of a connection. The pipe's lock guards them.
+// grants are the promises of memory for the commands of a connection. The pipe's lock guards them.
 type grants struct {
+	// open lists the grants that have not been released.
 	open []*grant
 	// current is the grant that the next command may join, or nil.
 	current *grant
-	// pinned is true if current.users already counts the next command, which is still arriving.
+	// pinned is true if current.refCount already counts the next command, which is still arriving.
 	pinned bool
 }
 
@@ -57,7 +58,7 @@ func (gs *grants) grow(weight int) bool {
 func (gs *grants) pin() {
 	if !gs.pinned {
 		gs.pinned = true
-		gs.current.users++
+		gs.current.refCount++
 	}
 }
 
@@ -79,8 +80,8 @@ func (gs *grants) join(weight int) *grant {
 }
 
 func (gs *grants) leave(g *grant) {
-	g.users--
-	if g.users > 0 {
+	g.refCount--
+	if g.refCount > 0 {
 		return
 	}
 	g.promise.End()

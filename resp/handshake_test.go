@@ -49,12 +49,12 @@ func TestOverTLS(t *testing.T) {
 	c.expect("$4\r\n1000\r\n", "GET", "n")
 	c.send("*1\r\n$-7\r\n")
 	if got := c.rest(); got != "-ERR Protocol error: invalid bulk length\r\n" {
-		t.Errorf("%q before the end", got)
+		t.Errorf("got %q before the connection closed, want a protocol error", got)
 	}
 	client := redis.NewClient(&redis.Options{Addr: s.Addr().String(), MaxRetries: -1, TLSConfig: &tls.Config{RootCAs: ca.Pool()}})
 	defer client.Close()
 	if value, err := client.Get(t.Context(), "n").Result(); err != nil || value != "1000" {
-		t.Errorf("go-redis reads %q, %v", value, err)
+		t.Errorf("go-redis reads %q with the error %v, want 1000", value, err)
 	}
 }
 
@@ -66,13 +66,13 @@ func TestTLSOnOneSideOnly(t *testing.T) {
 	c := dial(t, s.Addr().String())
 	c.send(array("GET", "k"))
 	if got := c.rest(); !strings.HasPrefix(got, "-ERR this port speaks TLS") {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("a client without TLS got %q, want an error that the port speaks TLS", got)
 	}
-	plain, _ := startModel(t, 4, nil)
-	c = dial(t, plain.Addr().String())
+	plainServer, _ := startModel(t, 4, nil)
+	c = dial(t, plainServer.Addr().String())
 	err := tls.Client(c.nc, &tls.Config{RootCAs: ca.Pool(), ServerName: "127.0.0.1"}).Handshake()
 	if err == nil || !strings.Contains(err.Error(), "does not look like a TLS handshake") {
-		t.Errorf("a handshake with a port that has no TLS: %v", err)
+		t.Errorf("a handshake with a port that has no TLS returned %v, want an immediate refusal", err)
 	}
 }
 
@@ -84,31 +84,31 @@ func TestHandshakeThatStalls(t *testing.T) {
 		const limit = 200 * time.Millisecond
 		s, _ := startModel(t, 4, func(o *Options) { overTLS(t, ca)(o); o.HandshakeTimeout = limit })
 		began := time.Now()
-		silent, trickling := dial(t, s.Addr().String()), dial(t, s.Addr().String())
+		silentClient, tricklingClient := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 		stop := make(chan struct{})
 		defer close(stop)
 		go func() {
 			// Send the header of a handshake of 2,000 bytes, and then a byte now and then.
-			io.WriteString(trickling.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
+			io.WriteString(tricklingClient.nc, "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc")
 			for {
 				select {
 				case <-stop:
 					return
 				case <-time.After(limit / 20):
-					if _, err := trickling.nc.Write([]byte{0}); err != nil {
+					if _, err := tricklingClient.nc.Write([]byte{0}); err != nil {
 						return
 					}
 				}
 			}
 		}()
 		dialTLS(t, s.Addr().String(), ca).expect("+PONG\r\n", "PING")
-		for name, c := range map[string]*rawClient{"silent": silent, "trickling": trickling} {
+		for name, c := range map[string]*rawClient{"silent": silentClient, "trickling": tricklingClient} {
 			if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 				t.Errorf("%s: %v, want the end of the connection", name, err)
 			}
 		}
-		if took := time.Since(began); took < limit || took > limit+10*memnet.Latency {
-			t.Errorf("cut off after %s, want %s", took, limit)
+		if elapsed := time.Since(began); elapsed < limit || elapsed > limit+10*memnet.Latency {
+			t.Errorf("cut off after %s, want %s", elapsed, limit)
 		}
 		// This client stays silent while the server closes.
 		dial(t, s.Addr().String())
@@ -130,7 +130,7 @@ func TestFullOverTLS(t *testing.T) {
 		// This client never starts a handshake.
 		c := dial(t, s.Addr().String())
 		if _, err := c.nc.Read(make([]byte, 1)); err == nil || isTimeout(err) {
-			t.Errorf("%v, want the end of the connection", err)
+			t.Errorf("the read returned %v, want the end of the connection", err)
 		}
 	}
 	first.expect("+PONG\r\n", "PING")

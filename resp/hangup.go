@@ -17,9 +17,9 @@ import (
 // writing to the socket can tell the two apart, but there is no reply to write until the command has run.
 //
 // A client that closes right after sending, or that is reading replies, is probably still there. All other connections
-// are "doubtful". The server serves them, and checks whether their replies are accepted. While it finds that clients
-// really disconnect, it serves only a few doubtful connections at a time and treats the rest as disconnected: their
-// reads fail, but their writes still run.
+// that have reached EOF are "doubtful". The server serves them, and checks whether their replies are accepted. If it
+// finds that clients really disconnect, or if there are very many doubtful connections, it serves only a few of those
+// at a time. It treats the rest as disconnected: their read commands fail, but their write commands still run.
 const (
 	// halfCloseTime is how soon after its last input a client such as nc closes its sending direction.
 	halfCloseTime = 100 * time.Millisecond
@@ -27,10 +27,11 @@ const (
 	verdictDelay = 10 * time.Millisecond
 	// doubtfulMax is the number of connections that are served although their clients have probably gone.
 	doubtfulMax = 4
-	// unprovenMax is the number of doubtful connections above which the server needs no evidence to give them up. In an
-	// overload, thousands would pile up before the first of them gets a reply.
+	// unprovenMax is the number of doubtful connections above which the server needs no evidence to treat them as
+	// disconnected. In an overload, thousands would pile up before the first of them gets a reply.
 	unprovenMax = 64
-	// resetTime is how long the server waits for the TCP reset with which a closed socket responds to a reply.
+	// resetTime is how long the server waits for the TCP reset that a client's closed socket sends when a reply
+	// arrives.
 	resetTime = 50 * time.Millisecond
 	// evidenceTime is how long a reset counts as evidence that other doubtful clients have gone too.
 	evidenceTime = 10 * time.Second
@@ -40,19 +41,19 @@ const (
 
 // hangups is what a server knows about all connections whose input has ended.
 type hangups struct {
-	// doubtful is a semaphore for the doubtful connections that are served in any case.
-	doubtful chan struct{}
+	// semaphore has an element for each doubtful connection that is served in any case.
+	semaphore chan struct{}
 	// doubtfulCount counts all doubtful connections, including those without an element in the semaphore.
 	doubtfulCount atomic.Int64
-	// lastReset is when a reply was last refused after EOF, or nil.
+	// lastReset is when writing a reply after EOF last failed with a TCP reset, or nil if that has not happened.
 	lastReset atomic.Pointer[time.Time]
 }
 
-func newHangups() *hangups { return &hangups{doubtful: make(chan struct{}, doubtfulMax)} }
+func newHangups() *hangups { return &hangups{semaphore: make(chan struct{}, doubtfulMax)} }
 
-// clientsDisconnect reports whether a client has recently disconnected without waiting for its reply. It also
+// areClientsDisconnecting reports whether a client has recently disconnected without waiting for its reply. It also
 // assumes so if there are very many doubtful connections.
-func (h *hangups) clientsDisconnect() bool {
+func (h *hangups) areClientsDisconnecting() bool {
 	if h.doubtfulCount.Load() > unprovenMax {
 		return true
 	}
@@ -60,7 +61,8 @@ func (h *hangups) clientsDisconnect() bool {
 	return last != nil && time.Since(*last) < evidenceTime
 }
 
-// hangup detects that a client has disconnected, and then closes the connection's admit.Owner.
+// hangup detects that a client has disconnected, and then closes the connection's admit.Owner, which marks the client
+// as gone.
 type hangup struct {
 	owner *admit.Owner
 	// patience is how long a client that has probably only half closed may wait for its next reply.
@@ -68,7 +70,7 @@ type hangup struct {
 	shared   *hangups
 	// isWriting reports whether a write to the client is in progress.
 	isWriting func() bool
-	// lastInput and lastOutput are in Unix nanoseconds.
+	// lastInput and lastOutput are the times of the last read and the last write, in Unix nanoseconds.
 	lastInput, lastOutput atomic.Int64
 
 	// mu guards the following fields.
@@ -76,7 +78,7 @@ type hangup struct {
 	// timer calls judge. It is nil until the input has ended.
 	timer               *time.Timer
 	isDoubtful, stopped bool
-	// holdsSemaphore is true if the connection has an element in hangups.doubtful.
+	// holdsSemaphore is true if the connection has an element in hangups.semaphore.
 	holdsSemaphore bool
 }
 
@@ -117,10 +119,10 @@ func (h *hangup) judge() {
 		h.shared.doubtfulCount.Add(1)
 	}
 	select {
-	case h.shared.doubtful <- struct{}{}:
+	case h.shared.semaphore <- struct{}{}:
 		h.holdsSemaphore = true
 	default:
-		if h.shared.clientsDisconnect() {
+		if h.shared.areClientsDisconnecting() {
 			h.owner.Close()
 			return
 		}
@@ -147,8 +149,8 @@ func (h *hangup) probe(nc net.Conn) {
 	if !isDoubtful {
 		return
 	}
-	if secure, ok := nc.(interface{ NetConn() net.Conn }); ok {
-		nc = secure.NetConn()
+	if tlsConn, ok := nc.(interface{ NetConn() net.Conn }); ok {
+		nc = tlsConn.NetConn()
 	}
 	if _, err := nc.Write(nil); err != nil {
 		h.writeFailed(err)
@@ -172,6 +174,6 @@ func (h *hangup) stop() {
 		h.shared.doubtfulCount.Add(-1)
 	}
 	if h.holdsSemaphore {
-		<-h.shared.doubtful
+		<-h.shared.semaphore
 	}
 }

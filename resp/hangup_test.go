@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// TestProbeTellsClosedFromHalfClosed uses real sockets, because the probe depends on the kernel.
+// TestProbeTellsClosedFromHalfClosed checks hangup.probe on a doubtful connection: one that has reached EOF, and whose
+// client may have gone. It uses real sockets, because the probe depends on the kernel.
 func TestProbeTellsClosedFromHalfClosed(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -39,15 +40,15 @@ func TestProbeTellsClosedFromHalfClosed(t *testing.T) {
 	h := &hangup{shared: newHangups(), isWriting: func() bool { return false }}
 	defer h.stop()
 	h.readFailed(io.EOF)
-	wait.For(t, "the connection to be doubtful", func() bool { return len(h.shared.doubtful) == 1 })
+	wait.For(t, "the connection to be doubtful", func() bool { return len(h.shared.semaphore) == 1 })
 
 	h.probe(replyAfter((*net.TCPConn).CloseWrite))
 	if h.shared.lastReset.Load() != nil {
 		t.Error("a half-closed client counts as disconnected")
 	}
-	closed := replyAfter((*net.TCPConn).Close)
+	closedConn := replyAfter((*net.TCPConn).Close)
 	wait.For(t, "the probe to notice the closed client", func() bool {
-		h.probe(closed)
+		h.probe(closedConn)
 		return h.shared.lastReset.Load() != nil
 	})
 }

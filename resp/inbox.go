@@ -60,9 +60,9 @@ func (in *inbox) add(msg *message) bool {
 		return true
 	}
 	size := len(msg.bytes) + messageBytes
-	// An inbox may hold as much as remains of the budget for all inboxes, so the fullest ones are closed first. Once
-	// the budget is used up, the limit falls slowly, so that one huge message does not disconnect the subscribers of
-	// other channels.
+	// All inboxes share a memory budget. One inbox may hold as much as is left of that budget, so the clients with the
+	// fullest inboxes are disconnected first. Once the budget is used up, the limit falls slowly, so that one huge
+	// message does not disconnect the subscribers of other channels.
 	budgetLeft := in.pool.share - int(in.pool.messages.Load())
 	limit := min(inboxBytesMax, max(budgetLeft, (budgetLeft+in.pool.share)/32, in.owner.Allowance()))
 	isFlood := budgetLeft < -in.pool.share && size > limit && msg.inboxCount.Load() == 0
@@ -92,14 +92,14 @@ func (in *inbox) tooSlow(bytes, limit int, now time.Time) bool {
 	return bytes > limit && in.bytes > 0
 }
 
-// due reports whether the writer may take a message.
-func (in *inbox) due() bool {
+// hasDue reports whether the writer may take a message.
+func (in *inbox) hasDue() bool {
 	return in != nil && len(in.messages) > 0 && in.messages[0].repliesBefore <= in.confirmed
 }
 
 // popDue removes and returns all messages that the writer may take.
 func (in *inbox) popDue() (messages []*message) {
-	for in.due() {
+	for in.hasDue() {
 		messages = append(messages, in.messages[0].message)
 		in.messages[0].message = nil
 		in.messages = in.messages[1:]

@@ -23,8 +23,8 @@ import (
 type infoSection struct {
 	name  string
 	lines func(*Server) []string
-	// atFinder takes the place of lines at the finder port, if it is set.
-	atFinder func(*Server, *finder.Roster) []string
+	// finderLines replaces the function lines at the finder port, if it is set.
+	finderLines func(*Server, *finder.Roster) []string
 	// isOptional is true if INFO omits the section by default.
 	isOptional bool
 }
@@ -42,17 +42,17 @@ func infoSections() []infoSection {
 		{name: "Commandstats", lines: commandStatsLines, isOptional: true},
 		{name: "Errorstats", lines: errorStatsLines},
 		{name: "Cluster", lines: clusterLines},
-		{name: "Keyspace", lines: func(s *Server) []string { return keyspaceLines(s, nil) }, atFinder: keyspaceLines},
+		{name: "Keyspace", lines: func(s *Server) []string { return keyspaceLines(s, nil) }, finderLines: keyspaceLines},
 	}
 }
 
-// finderLines are the lines that differ at the finder port.
-var finderLines = map[string]string{"redis_mode:standalone": "redis_mode:cluster", "cluster_enabled:0": "cluster_enabled:1"}
+// finderReplacements maps a line of INFO to the line that replaces it at the finder port.
+var finderReplacements = map[string]string{"redis_mode:standalone": "redis_mode:cluster", "cluster_enabled:0": "cluster_enabled:1"}
 
 func runInfo(j *job) {
 	var b strings.Builder
 	for _, section := range infoSections() {
-		if !asksFor(j.args[1:], section) {
+		if !selectsSection(j.args[1:], section) {
 			continue
 		}
 		if b.Len() > 0 {
@@ -61,7 +61,7 @@ func runInfo(j *job) {
 		b.WriteString("# " + section.name + "\r\n")
 		for _, line := range section.linesFor(j.c) {
 			if j.c.finder != nil {
-				line = cmp.Or(finderLines[line], line)
+				line = cmp.Or(finderReplacements[line], line)
 			}
 			b.WriteString(line + "\r\n")
 		}
@@ -70,17 +70,17 @@ func runInfo(j *job) {
 }
 
 func (section *infoSection) linesFor(c *conn) []string {
-	if c.finder != nil && section.atFinder != nil {
-		return section.atFinder(c.server, c.roster())
+	if c.finder != nil && section.finderLines != nil {
+		return section.finderLines(c.server, c.roster())
 	}
 	return section.lines(c.server)
 }
 
-// asksFor reports whether the arguments of INFO select a section. No arguments select all but the optional ones.
-func asksFor(args [][]byte, section infoSection) bool {
+// selectsSection reports whether the arguments of INFO select a section. No arguments select all but the optional ones.
+func selectsSection(args [][]byte, section infoSection) bool {
 	for _, a := range args {
-		all := syntax.IsWord(a, "all") || syntax.IsWord(a, "everything")
-		if all || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.isOptional {
+		wantsAll := syntax.IsWord(a, "all") || syntax.IsWord(a, "everything")
+		if wantsAll || syntax.IsWord(a, strings.ToLower(section.name)) || syntax.IsWord(a, "default") && !section.isOptional {
 			return true
 		}
 	}
@@ -118,17 +118,17 @@ func clientLines(s *Server) []string {
 		fmt.Sprintf("connected_clients:%d", s.Stats().Clients),
 		"cluster_connections:0",
 		fmt.Sprintf("maxclients:%d", s.options.MaxClients),
-		fmt.Sprintf("blocked_clients:%d", s.blocked.blocked()),
+		fmt.Sprintf("blocked_clients:%d", s.blocked.blockedCount()),
 		fmt.Sprintf("tracking_clients:%d", s.trackers.Count()),
 	}
 }
 
 // memoryLines describes the memory of the node's process, not the data set, which is on disk.
 func memoryLines(s *Server) []string {
-	objects, total := usedMemory()
+	heapBytes, totalBytes := usedMemory()
 	_, _, peak := process.Usage()
 	lines := []string{
-		fmt.Sprintf("mem_fragmentation_ratio:%.2f", float64(total)/float64(max(objects, 1))),
+		fmt.Sprintf("mem_fragmentation_ratio:%.2f", float64(totalBytes)/float64(max(heapBytes, 1))),
 		fmt.Sprintf("mem_clients_normal:%d", s.pool.held.Load()),
 		"maxmemory_policy:noeviction",
 		"mem_allocator:go",
@@ -137,7 +137,7 @@ func memoryLines(s *Server) []string {
 	for _, size := range []struct {
 		name  string
 		bytes uint64
-	}{{"used_memory", objects}, {"used_memory_rss", total}, {"used_memory_peak", max(peak, total)}, {"maxmemory", 0}} {
+	}{{"used_memory", heapBytes}, {"used_memory_rss", totalBytes}, {"used_memory_peak", max(peak, totalBytes)}, {"maxmemory", 0}} {
 		lines = append(lines, fmt.Sprintf("%s:%d", size.name, size.bytes), size.name+"_human:"+humanBytes(size.bytes))
 	}
 	return lines
@@ -215,8 +215,8 @@ func replicationLines(s *Server) []string {
 
 func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 
-// keyspaceLines reports the key counts of the cluster or, if r is not nil, this node's share of them.
-func keyspaceLines(s *Server, r *finder.Roster) []string {
+// keyspaceLines reports the key counts of the cluster or, if roster is not nil, this node's share of them.
+func keyspaceLines(s *Server, roster *finder.Roster) []string {
 	info := s.options.Backend.Info()
 	keys := [keyname.Databases]int64{info.Keys}
 	for db := 1; db < len(keys); db++ {
@@ -226,10 +226,10 @@ func keyspaceLines(s *Server, r *finder.Roster) []string {
 	var lines []string
 	for db, n := range keys {
 		expiring := min(info.Expiring[db], n)
-		if r != nil && n > 0 {
-			from, to := r.Share(int(n))
+		if roster != nil && n > 0 {
+			from, to := roster.Share(int(n))
 			// The shares of all nodes add up, and none has more expiring keys than keys.
-			expiringAmong := func(keys int) int64 { return int64(math.Round(float64(keys) * float64(expiring) / float64(n))) }
+			expiringAmong := func(keyCount int) int64 { return int64(math.Round(float64(keyCount) * float64(expiring) / float64(n))) }
 			expiring = expiringAmong(to) - expiringAmong(from)
 			n = int64(to - from)
 		}
@@ -241,7 +241,7 @@ func keyspaceLines(s *Server, r *finder.Roster) []string {
 }
 
 func commandStatsLines(s *Server) (lines []string) {
-	s.commands.each(func(c *command) {
+	s.commands.forEach(func(c *command) {
 		count := c.calls.sinceReset()
 		if n, micros := count.All(), count.Time.Microseconds(); n > 0 {
 			lines = append(lines, fmt.Sprintf("cmdstat_%s:calls=%d,usec=%d,usec_per_call=%.2f,rejected_calls=0,failed_calls=%d",
@@ -263,7 +263,7 @@ func errorStatsLines(s *Server) (lines []string) {
 }
 
 // usedMemory returns the bytes of objects on the heap, and all memory that the node has from the system now.
-func usedMemory() (objects, total uint64) {
+func usedMemory() (heapBytes, totalBytes uint64) {
 	sample := []metrics.Sample{{Name: "/memory/classes/heap/objects:bytes"}, {Name: "/memory/classes/total:bytes"},
 		{Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(sample)

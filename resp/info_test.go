@@ -16,7 +16,7 @@ func TestRate(t *testing.T) {
 	}
 	for seconds, want := range map[float64]int64{2.9: 10, 3.5: 10, 5: 0} {
 		if got := r.current(timeAt(seconds)); got != want {
-			t.Errorf("after %v s: %d, want %d", seconds, got, want)
+			t.Errorf("after %v s the rate is %d, want %d", seconds, got, want)
 		}
 	}
 }
@@ -43,7 +43,7 @@ func TestInfoForHealthPages(t *testing.T) {
 	}
 	for n, want := range map[uint64]string{0: "0B", 1023: "1023B", 1536: "1.50K", 5 << 30: "5.00G"} {
 		if got := humanBytes(n); got != want {
-			t.Errorf("%d is %s, want %s", n, got, want)
+			t.Errorf("humanBytes(%d) = %s, want %s", n, got, want)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type input struct {
 	closing *atomic.Bool
 	// drained is true if the last read consumed all available input.
 	drained bool
-	// awaitedBytes is the size last reported to the gate for an admitted command that the client is still sending.
+	// awaitedBytes is the size of an admitted command that the client is still sending, as last reported to the gate.
 	awaitedBytes int
 	// refusal is the error line for the current command, if it is skipped for lack of memory.
 	refusal string
@@ -38,15 +38,15 @@ type input struct {
 	stopped chan struct{}
 	// pieces records the arrival times of the input that was read ahead.
 	pieces []piece
-	// held is the number of bytes charged to the pool.
-	held int
+	// heldBytes is the number of bytes charged to the pool.
+	heldBytes int
 }
 
 // piece says when a piece of the input arrived.
 type piece struct {
-	// from is the offset of the piece's first byte in the connection's input.
-	from int64
-	at   time.Time
+	// offset is the offset of the piece's first byte in the connection's input.
+	offset    int64
+	arrivedAt time.Time
 }
 
 const (
@@ -208,20 +208,20 @@ func (in *input) readPiece() (int, error) {
 
 // addPiece begins a new piece of the input, unless the last one is small and has just arrived.
 func (in *input) addPiece(now time.Time) {
-	from := in.parser.Total
+	offset := in.parser.Total
 	if n := len(in.pieces); n > 0 {
-		if last := in.pieces[n-1]; now.Sub(last.at) < aheadAfter && from-last.from < parser.ChunkBytesMax {
+		if last := in.pieces[n-1]; now.Sub(last.arrivedAt) < aheadAfter && offset-last.offset < parser.ChunkBytesMax {
 			return
 		}
 	}
-	in.pieces = append(in.pieces, piece{from, now})
+	in.pieces = append(in.pieces, piece{offset, now})
 }
 
 // hold counts the memory of the input that has not been parsed.
 func (in *input) hold(bytes int) {
-	if bytes != in.held {
-		in.pool.held.Add(int64(bytes - in.held))
-		in.held = bytes
+	if bytes != in.heldBytes {
+		in.pool.held.Add(int64(bytes - in.heldBytes))
+		in.heldBytes = bytes
 	}
 }
 
@@ -229,8 +229,8 @@ func (in *input) hold(bytes int) {
 // when that piece arrived.
 func (in *input) nextPiece() (arrivedAt time.Time, isNewPiece bool) {
 	parsed := in.parser.Total - int64(in.parser.Unparsed())
-	for len(in.pieces) > 0 && in.pieces[0].from < parsed {
-		arrivedAt = in.pieces[0].at
+	for len(in.pieces) > 0 && in.pieces[0].offset < parsed {
+		arrivedAt = in.pieces[0].arrivedAt
 		isNewPiece = true
 		in.pieces = in.pieces[1:]
 	}
@@ -254,10 +254,10 @@ func (in *input) watch() (lost <-chan struct{}, stop func()) {
 	in.nc.SetReadDeadline(time.Time{})
 	go func() {
 		defer close(done)
-		for left := watchBytesMax; left > 0; {
+		for bytesLeft := watchBytesMax; bytesLeft > 0; {
 			n, err := in.receive(in.parser.ReadBuffer())
 			in.parser.Received(n)
-			left -= n
+			bytesLeft -= n
 			if err != nil {
 				if !errors.Is(err, os.ErrDeadlineExceeded) {
 					close(gone)
@@ -274,7 +274,7 @@ type socket struct {
 	hangup
 	nc      net.Conn
 	traffic *traffic
-	// writeTimeout is the write timeout.
+	// writeTimeout is Options.WriteTimeout.
 	writeTimeout time.Duration
 	// deadlineSetNs is when the deadline was last set, in Unix nanoseconds.
 	deadlineSetNs atomic.Int64

@@ -21,11 +21,11 @@ const partsMax = 4 << 10
 
 // Errors of several commands.
 const (
-	errSyntax     = "ERR syntax error"
-	errUnfinished = unsupported + "keys in different shards cannot be used together until the upgrade of the cluster is finished: run flotilla upgrade finish, or give the keys a common {tag}"
-	errNoShards   = notApplied + "the cluster has no shards yet; flotilla status says why"
-	errReserved   = unsupported + "no key can begin with the bytes ff fe 66 6c 6f 74 00 ff"
-	errValueBytes = errTooLarge
+	errSyntax                 = "ERR syntax error"
+	errCrossShardNeedsUpgrade = unsupported + "keys in different shards cannot be used together until the upgrade of the cluster is finished: run flotilla upgrade finish, or give the keys a common {tag}"
+	errNoShards               = notApplied + "the cluster has no shards yet; flotilla status says why"
+	errReserved               = unsupported + "no key can begin with the bytes ff fe 66 6c 6f 74 00 ff"
+	errValueTooLarge          = errTooLarge
 )
 
 // errUpgradeFirst returns the error line for a feature that needs a higher feature level.
@@ -33,7 +33,7 @@ func errUpgradeFirst(what string) string {
 	return unsupported + "there is no " + what + " until the upgrade of the cluster is finished: run flotilla upgrade finish"
 }
 
-var errKeyBytes = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
+var errKeyLength = fmt.Sprintf(unsupported+"a key has 1 to %d bytes", limits.KeyBytesMax)
 
 // job is the command that a connection's reader is working on. A handler either sets the reply, or
 // adds parts whose results become the reply.
@@ -51,8 +51,8 @@ type job struct {
 	parts []pipeline.Part
 	spare spareOps
 
-	// collected is the transaction to push. EXEC sets it and the following fields.
-	collected *execBuilder
+	// pendingExec is the transaction to push. EXEC sets it and the following fields.
+	pendingExec *execBuilder
 	// selectedDB is the database that is selected once the transaction has taken effect.
 	selectedDB int
 	// isBarrier is true if later commands must wait for the transaction, because it may use keys that it does not name.
@@ -95,7 +95,7 @@ func (j *job) integer(arg []byte) (int64, bool) {
 func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	switch _, name := keyname.Split(key); {
 	case len(name) == 0 || len(key) > limits.KeyBytesMax:
-		return 0, j.failed(errKeyBytes)
+		return 0, j.failed(errKeyLength)
 	case keyname.Hidden(key):
 		return 0, j.failed(errReserved)
 	}
@@ -138,10 +138,10 @@ func (j *job) shardsOf(keys [][]byte) ([]shardmap.ShardID, bool) {
 	return pipeline.Distinct(shards), true
 }
 
-// mayCross reports whether a request may have keys in these shards. If not, the reply is an error.
+// mayCrossShards reports whether a request may have keys in these shards. If not, the reply is an error.
 // Inside EXEC that is decided for the transaction as a whole.
-func (j *job) mayCross(shards []shardmap.ShardID) bool {
-	return len(shards) < 2 || j.exec != nil || j.c.server.allowsCrossShard() || j.failed(errUnfinished)
+func (j *job) mayCrossShards(shards []shardmap.ShardID) bool {
+	return len(shards) < 2 || j.exec != nil || j.c.server.allowsCrossShard() || j.failed(errCrossShardNeedsUpgrade)
 }
 
 // fitsRequest checks the size of a request. If it returns false, the reply is an error that names the limit.
@@ -172,7 +172,7 @@ func (j *job) partOn(shards []shardmap.ShardID) pipeline.Part {
 
 // addPerKey adds one operation per key. The operations are atomic, unless they exceed the limits of a request or the feature
 // level is too low. The reply starts as the value initial, and the results fill it in.
-func (j *job) addPerKey(keys [][]byte, s shape, write bool, initial reply.Reply, newOp func(key []byte) *flotillav1.Op) {
+func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Reply, newOp func(key []byte) *flotillav1.Op) {
 	keys = j.storedKeys(keys)
 	shards, ok := j.shardsOf(keys)
 	if !ok {
@@ -188,7 +188,7 @@ func (j *job) addPerKey(keys [][]byte, s shape, write bool, initial reply.Reply,
 			ops[i] = newOp(key)
 		}
 		p := j.partOn(shards)
-		p.Write = write
+		p.Write = isWrite
 		p.Bytes = bytes
 		p.Op = ops[0]
 		p.More = ops[1:]
@@ -199,7 +199,7 @@ func (j *job) addPerKey(keys [][]byte, s shape, write bool, initial reply.Reply,
 	}
 	for i, key := range keys {
 		shard, _ := j.shard(key)
-		j.add(pipeline.Part{Shard: shard, Write: write, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
+		j.add(pipeline.Part{Shard: shard, Write: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
 	}
 }
 
@@ -211,17 +211,17 @@ func (j *job) read(key []byte, s shape) {
 	}
 }
 
-// write adds operations on one key. size is that of key and value together.
-func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, more ...*flotillav1.Op) {
+// write adds operations on one key. size is the total size of the key and the value.
+func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, moreOps ...*flotillav1.Op) {
 	shard, ok := j.shard(key)
 	if !ok {
 		return
 	}
 	if size > limits.OfString(j.c.server.level())+limits.KeyBytesMax {
-		j.fail(errValueBytes)
+		j.fail(errValueTooLarge)
 		return
 	}
-	j.add(pipeline.Part{Shard: shard, Write: true, Bytes: size + opBytes*(1+len(more)), Op: op, More: more, Target: pipeline.Target{Shape: s}})
+	j.add(pipeline.Part{Shard: shard, Write: true, Bytes: size + opBytes*(1+len(moreOps)), Op: op, More: moreOps, Target: pipeline.Target{Shape: s}})
 }
 
 // runAtLeader sends the command as it is to the leader of its keys, which runs it (see package commands)
@@ -244,9 +244,9 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 		receipt = j.receipt()
 	}
 	// Only writes may have conditions on keys in several shards.
-	isRead = isRead && (j.exec == nil || !j.exec.watches)
+	isRead = isRead && (j.exec == nil || !j.exec.hasWatches)
 	op := reuse(&j.spare.run).set(j.c.session.database, args, keyPositions, isRead)
-	j.c.mailbox.login.sign(op)
+	j.c.mailbox.login.attachUser(op)
 	op.GetRun().Others = j.cmd.Others(args)
 	op.GetRun().Once = receipt
 	op.GetRun().Quick = j.cmd.IsQuick() || j.slot.script != nil && j.exec == nil && j.slot.script.MayShare()
@@ -278,7 +278,7 @@ func (j *job) partFor(run *flotillav1.Op) (p pipeline.Part, ok bool) {
 	if ok && len(shards) == 0 {
 		shards, ok = j.anyShard()
 	}
-	if !ok || !j.mayCross(shards) {
+	if !ok || !j.mayCrossShards(shards) {
 		return p, false
 	}
 	return j.partOn(shards), true
@@ -323,8 +323,8 @@ type execBuilder struct {
 	bytes  int
 	// localReplyBytes is the total size of the long replies that this node has generated locally.
 	localReplyBytes int
-	// watches is true if the request has conditions from WATCH.
-	watches bool
+	// hasWatches is true if the request has conditions from WATCH.
+	hasWatches bool
 	// scripts holds the SHA1 of each script whose source is already in the request; see runEval.
 	scripts map[string]struct{}
 
@@ -350,18 +350,18 @@ func (e *execBuilder) wakeup() string {
 	return strings.Join(e.commands, " ")
 }
 
-// push passes the parts to the pipe. last is true if the command has no further parts.
-func (j *job) push(last bool) {
-	if e := j.collected; e != nil {
-		j.collected = nil
+// push passes the parts to the pipe. isLast is true if the command has no further parts.
+func (j *job) push(isLast bool) {
+	if e := j.pendingExec; e != nil {
+		j.pendingExec = nil
 		j.c.pipe.pushTransaction(j.slot, e.request, e.shards, e.wakeup())
-		selects := j.selectedDB != j.c.session.database
-		if (selects || j.isBarrier) && j.c.pipe.waitForAnswers() && selects && e.request.Applied() {
+		changesDatabase := j.selectedDB != j.c.session.database
+		if (changesDatabase || j.isBarrier) && j.c.pipe.waitForAnswers() && changesDatabase && e.request.Applied() {
 			j.c.session.database = j.selectedDB
 		}
 		return
 	}
-	j.c.pipe.push(j.slot, j.parts, last)
+	j.c.pipe.push(j.slot, j.parts, isLast)
 	for i := range j.parts {
 		if !j.parts[i].Copied {
 			j.spare = spareOps{}
@@ -369,7 +369,7 @@ func (j *job) push(last bool) {
 	}
 	clear(j.parts)
 	j.parts = j.parts[:0]
-	if cap(j.parts) > partsKept && last {
+	if cap(j.parts) > partsKept && isLast {
 		j.parts = nil
 	}
 }

@@ -24,12 +24,12 @@ const (
 	// scanCountMax caps the COUNT option of SCAN.
 	scanCountMax     = 10 << 10
 	scanCountDefault = 10
-	// keysAtOnce is the number of keys that KEYS reads with one request.
-	keysAtOnce = 2 << 10
-	// keyBytes is the memory overhead of each key in a reply.
-	keyBytes = 32
-	// randomKeys is the number of keys among which RANDOMKEY chooses.
-	randomKeys = 100
+	// keysPerRequest is the number of keys that KEYS reads with one request.
+	keysPerRequest = 2 << 10
+	// keyOverheadBytes is the memory overhead of each key in a reply.
+	keyOverheadBytes = 32
+	// randomKeyCandidates is the number of keys among which RANDOMKEY chooses.
+	randomKeyCandidates = 100
 )
 
 const errCursor = "ERR unknown cursor: it has expired, or its node does not answer; start again with cursor 0"
@@ -63,41 +63,42 @@ type keyScan struct {
 
 func (s *keyScan) done() bool { return s.pos.next >= len(s.pos.order.shards) }
 
-// step sends up to n requests for up to limit keys each. It passes the pages (the keys that one shard has returned)
-// in order to the callback, until that returns true. The next step continues after the last page that was passed.
-func (s *keyScan) step(j *job, n, limit int, visit func(keys [][]byte) (stop bool)) bool {
-	// A run is a sequence of shards that one request reads.
-	var runs [][]uint32
+// step sends up to requestsMax requests for up to limit keys each. It passes the pages (the keys that one shard has
+// returned) in order to the callback, until that returns true. The next step continues after the last page that was
+// passed.
+func (s *keyScan) step(j *job, requestsMax, limit int, visit func(keys [][]byte) (stop bool)) bool {
+	// A batch is a sequence of shards that one request reads.
+	var shardBatches [][]uint32
 	var requests []*flotillav1.Request
 	m := j.c.server.backend.Map()
-	for rest := s.pos.order.shards[s.pos.next:]; len(rest) > 0 && len(runs) < n; {
+	for rest := s.pos.order.shards[s.pos.next:]; len(rest) > 0 && len(shardBatches) < requestsMax; {
 		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
-		run, _ := shardscan.Cut(m, rest)
-		if len(runs) == 0 && len(s.pos.start) > 0 {
+		batch, _ := shardscan.Cut(m, rest)
+		if len(shardBatches) == 0 && len(s.pos.start) > 0 {
 			scan.Start = keyname.In(s.db, s.pos.start)
-			run = run[:1]
+			batch = batch[:1]
 		}
-		q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
-		runs = append(runs, run)
-		requests = append(requests, shardscan.Ask(q, run, limit))
-		rest = rest[len(run):]
+		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
+		shardBatches = append(shardBatches, batch)
+		requests = append(requests, shardscan.Ask(request, batch, limit))
+		rest = rest[len(batch):]
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
-		pages, shardsDone, err := shardscan.Read(runs[i], resp)
+		pages, shardsDone, err := shardscan.Read(shardBatches[i], resp)
 		if err != nil {
 			return j.failed(errBadResponse)
 		}
-		if s.pass(j, pages, shardsDone, visit) || shardsDone < len(runs[i]) {
+		if s.visitPages(j, pages, shardsDone, visit) || shardsDone < len(shardBatches[i]) {
 			break
 		}
 	}
 	return ok
 }
 
-// pass hands the pages of one response to the callback and advances the position. shardsDone is the number of shards that the
-// response covers. pass reports whether it stopped early.
-func (s *keyScan) pass(j *job, pages []shardscan.Page, shardsDone int, visit func(keys [][]byte) (stop bool)) bool {
+// visitPages hands the pages of one response to the callback and advances the position. shardsDone is the number of
+// shards that the response covers. visitPages reports whether it stopped early.
+func (s *keyScan) visitPages(j *job, pages []shardscan.Page, shardsDone int, visit func(keys [][]byte) (stop bool)) bool {
 	first := s.pos.next
 	for _, page := range pages {
 		s.pos.next = first + page.Index + 1
@@ -119,7 +120,7 @@ func (s *keyScan) pass(j *job, pages []shardscan.Page, shardsDone int, visit fun
 
 // skipHidden returns the first name at or after name that the client may read, or nil if there is none.
 func (j *job) skipHidden(name []byte) []byte {
-	if u := j.c.mailbox.login.restricted(); u != nil {
+	if u := j.c.mailbox.login.restrictedUser(); u != nil {
 		name, _ = u.NextReadable(j.c.session.database, name)
 	}
 	return name
@@ -129,7 +130,7 @@ func (j *job) skipHidden(name []byte) []byte {
 func (j *job) keysOf(page *flotillav1.Result) [][]byte {
 	keys := make([][]byte, 0, len(page.GetPairs()))
 	for _, pair := range page.GetPairs() {
-		if db, name := keyname.Split(pair.GetKey()); j.c.mailbox.login.sees(db, name) {
+		if db, name := keyname.Split(pair.GetKey()); j.c.mailbox.login.maySee(db, name) {
 			keys = append(keys, name)
 		}
 	}
@@ -220,20 +221,21 @@ func runScan(j *job) {
 			parallelRequests = min(2*parallelRequests, requestsAtOnce)
 		}
 	}
-	keys, ok = j.ofKind(keys, o.kind)
+	keys, ok = j.filterByType(keys, o.kind)
 	if !ok {
 		return
 	}
 	j.widenIfSlotsMoved(s)
 	next := uint64(0)
 	if !s.done() {
-		next = j.c.server.cursors.keep(id, s.pos)
+		next = j.c.server.cursors.store(id, s.pos)
 	}
 	j.reply(reply.Array(reply.Text(strconv.FormatUint(next, 10)), reply.Bulks(keys)))
 }
 
-// ofKind returns the keys whose values have the given type. It queries the shards, because scans do not return types.
-func (j *job) ofKind(keys [][]byte, kind string) (matching [][]byte, ok bool) {
+// filterByType returns the keys whose values have the given type. It queries the shards, because scans do not return
+// types.
+func (j *job) filterByType(keys [][]byte, kind string) (matching [][]byte, ok bool) {
 	if kind == "" || len(keys) == 0 {
 		return keys, true
 	}
@@ -312,12 +314,12 @@ func runKeys(j *job) {
 	defer reserved.release(j.c.owner)
 	rule := j.coverage(pattern)
 	ok := j.eachShard(rule, func(start []byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: prefix, Limit: keysAtOnce, KeysOnly: true}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: prefix, Limit: keysPerRequest, KeysOnly: true}}}
 	}, func(page *flotillav1.Result) bool {
 		for _, key := range j.keysOf(page) {
 			if glob.Match(pattern, key) && j.includesKey(rule, key) {
 				keys = append(keys, key)
-				heldBytes += len(key) + keyBytes
+				heldBytes += len(key) + keyOverheadBytes
 				size += len(key) + len("$100\r\n\r\n")
 			}
 		}
@@ -331,22 +333,22 @@ func runKeys(j *job) {
 	}
 }
 
-// runRandomKey chooses a shard, and a key near the beginning of the next shard that has keys.
+// runRandomKey starts at a random shard, and returns one of the first keys of the first shard that is not empty.
 func runRandomKey(j *job) {
 	s, ok := j.scanFrom(0, nil)
 	if !ok {
 		return
 	}
-	begin := rand.IntN(max(len(s.pos.order.shards), 1))
+	startIndex := rand.IntN(max(len(s.pos.order.shards), 1))
 	var found [][]byte
 	collect := func(page [][]byte) bool {
 		found = slices.DeleteFunc(page, func(key []byte) bool { return !j.includesKey(s.pos.coverage, key) })
 		return len(found) > 0
 	}
 	// The first round starts at the random shard. The second wraps around to the beginning.
-	for _, s.pos.next = range []int{begin, 0} {
+	for _, s.pos.next = range []int{startIndex, 0} {
 		for parallelRequests := 1; !s.done() && len(found) == 0; parallelRequests = min(2*parallelRequests, requestsAtOnce) {
-			if !s.step(j, parallelRequests, randomKeys, collect) {
+			if !s.step(j, parallelRequests, randomKeyCandidates, collect) {
 				return
 			}
 		}
@@ -362,7 +364,7 @@ func runRandomKey(j *job) {
 func runDBSize(j *job) {
 	total := int64(0)
 	dbPrefix := keyname.In(j.c.session.database, nil)
-	u := j.c.mailbox.login.restricted()
+	u := j.c.mailbox.login.restrictedUser()
 	needsNames := u != nil && !u.ReadsDatabase(j.c.session.database)
 	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, Prefix: dbPrefix, KeysOnly: needsNames, CountOnly: !needsNames}}}
@@ -381,16 +383,16 @@ func runFlush(j *job) {
 		j.fail(errSyntax)
 		return
 	}
-	clear := &flotillav1.Clear{Prefix: keyname.In(j.c.session.database, nil)}
+	clearOp := &flotillav1.Clear{Prefix: keyname.In(j.c.session.database, nil)}
 	switch {
 	case j.is("flushall"):
-		clear.Prefix = nil
+		clearOp.Prefix = nil
 	case j.c.session.database == 0 && j.c.server.allowsCrossShard():
 		// Start at the lowest possible key, because a Clear without bounds would delete all databases.
-		clear.Start = []byte{0}
+		clearOp.Start = []byte{0}
 	}
 	ok := j.eachShard(allKeys, func([]byte) *flotillav1.Op {
-		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clear}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: clearOp}}
 	}, func(*flotillav1.Result) bool { return true })
 	if !ok {
 		j.fail(partialFailure(j.dst.Text))
@@ -413,19 +415,19 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 	if !ok {
 		return false
 	}
-	begin := j.c.pipe.arrival.Received
-	defer func() { j.c.pipe.arrival.Received = begin }()
+	receivedAt := j.c.pipe.arrival.Received
+	defer func() { j.c.pipe.arrival.Received = receivedAt }()
 	m := j.c.server.backend.Map()
-	scans := newOp(nil).GetScan() != nil
+	isScan := newOp(nil).GetScan() != nil
 	var tasks []shardTask
 	for rest := order.shards; ok && len(rest)+len(tasks) > 0; {
 		for len(rest) > 0 && len(tasks) < requestsAtOnce {
-			run := rest[:1]
-			if scans {
-				run, _ = shardscan.Cut(m, rest)
+			batch := rest[:1]
+			if isScan {
+				batch, _ = shardscan.Cut(m, rest)
 			}
-			tasks = append(tasks, shardTask{shards: run})
-			rest = rest[len(run):]
+			tasks = append(tasks, shardTask{shards: batch})
+			rest = rest[len(batch):]
 		}
 		n := min(len(tasks), requestsAtOnce)
 		var unfinished []shardTask
@@ -443,13 +445,13 @@ func (j *job) runTasks(
 ) (unfinished []shardTask, ok bool) {
 	requests := make([]*flotillav1.Request, len(tasks))
 	for i, t := range tasks {
-		q := &flotillav1.Request{Ops: []*flotillav1.Op{newOp(t.start)}}
-		requests[i] = shardscan.Ask(q, t.shards, int(q.Ops[0].GetScan().GetLimit()))
+		request := &flotillav1.Request{Ops: []*flotillav1.Op{newOp(t.start)}}
+		requests[i] = shardscan.Ask(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
-		run := tasks[i].shards
-		pages, shardsDone, err := shardscan.Read(run, resp)
+		batch := tasks[i].shards
+		pages, shardsDone, err := shardscan.Read(batch, resp)
 		if err != nil {
 			return nil, j.failed(errBadResponse)
 		}
@@ -458,11 +460,11 @@ func (j *job) runTasks(
 				return nil, false
 			}
 			if db, next := keyname.Split(page.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
-				unfinished = append(unfinished, shardTask{run[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
+				unfinished = append(unfinished, shardTask{batch[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
 			}
 		}
-		if shardsDone < len(run) {
-			unfinished = append(unfinished, shardTask{shards: run[shardsDone:]})
+		if shardsDone < len(batch) {
+			unfinished = append(unfinished, shardTask{shards: batch[shardsDone:]})
 		}
 	}
 	return unfinished, ok

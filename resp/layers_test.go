@@ -69,6 +69,6 @@ func TestLayers(t *testing.T) {
 		}
 	}
 	if calls < 500 {
-		t.Errorf("only %d calls were found", calls)
+		t.Errorf("only %d calls were found, want at least 500", calls)
 	}
 }

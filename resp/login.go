@@ -14,8 +14,9 @@ import (
 type login struct {
 	// user is the user as of the last review. It is nil before authentication.
 	user atomic.Pointer[access.User]
-	// recorded is true if the client was reported to Options.Access for using the default user without a password.
-	recorded atomic.Bool
+	// reportedAsDefault is true if the client was reported to Options.Access for using the default user without a
+	// password.
+	reportedAsDefault atomic.Bool
 
 	// mu guards the following fields. It is also held to change user or the connection's subscriptions.
 	mu          sync.Mutex
@@ -31,8 +32,8 @@ type login struct {
 // credentials holds the credentials that a client has presented.
 type credentials struct {
 	password access.Password
-	// certified is true if the client's certificate names the user.
-	certified bool
+	// byCertificate is true if the client's certificate names the user.
+	byCertificate bool
 }
 
 // name is the name of the user, for CLIENT LIST.
@@ -43,8 +44,8 @@ func (l *login) name() string {
 	return access.Default
 }
 
-// restricted returns the user if its permissions must be checked, or nil if it may do everything.
-func (l *login) restricted() *access.User {
+// restrictedUser returns the user if its permissions must be checked, or nil if it may do everything.
+func (l *login) restrictedUser() *access.User {
 	switch u := l.user.Load(); {
 	case u == nil:
 		return access.Nobody(access.Default)
@@ -54,15 +55,15 @@ func (l *login) restricted() *access.User {
 	return nil
 }
 
-// sees reports whether the client may see the name of a key.
-func (l *login) sees(db int, name []byte) bool {
-	u := l.restricted()
+// maySee reports whether the client may see the name of a key.
+func (l *login) maySee(db int, name []byte) bool {
+	u := l.restrictedUser()
 	return u == nil || u.May(catalog.Read, db, name)
 }
 
-// sign attaches the user to a command, so that the leader checks access to each key that the command uses.
-func (l *login) sign(op *flotillav1.Op) {
-	if u := l.restricted(); u != nil {
+// attachUser attaches the user to a command, so that the leader checks access to each key that the command uses.
+func (l *login) attachUser(op *flotillav1.Op) {
+	if u := l.restrictedUser(); u != nil {
 		run := op.GetRun()
 		run.User, run.UserRevision = u.Name, u.Revision
 	}

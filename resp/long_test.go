@@ -14,16 +14,16 @@ import (
 func TestLongKeysBeyondAReply(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
-	long := []string{"MSET"}
+	msetArgs := []string{"MSET"}
 	for i := range replyBytesMax/60_000 + 1 {
-		long = append(long, fmt.Sprint(strings.Repeat("long", 15_000), i), "")
-		if len(long) > 100 || i == replyBytesMax/60_000 {
-			c.expect("+OK\r\n", long...)
-			long = long[:1]
+		msetArgs = append(msetArgs, fmt.Sprint(strings.Repeat("long", 15_000), i), "")
+		if len(msetArgs) > 100 || i == replyBytesMax/60_000 {
+			c.expect("+OK\r\n", msetArgs...)
+			msetArgs = msetArgs[:1]
 		}
 	}
 	if got := c.do("KEYS", "*"); !strings.HasPrefix(got, "-UNSUPPORTED ") {
-		t.Errorf("KEYS of more than 64 MiB: %.100q", got)
+		t.Errorf("KEYS with more than 64 MiB of names got %.100q, want UNSUPPORTED", got)
 	}
 	wait.For(t, "the memory is given back", func() bool {
 		c.expect("+PONG\r\n", "PING")

@@ -43,11 +43,12 @@ func (m *mailbox) reportsKey(key []byte) bool {
 // ClientAddr implements finder.Subscriber.
 func (m *mailbox) ClientAddr() netip.Addr { return m.clientAddr }
 
-// Sees implements tracking.Client.
-func (m *mailbox) Sees(db int, key []byte) bool { return m.login.sees(db, key) }
+// Sees implements tracking.Client. It reports whether the client may see the name of a key.
+func (m *mailbox) Sees(db int, key []byte) bool { return m.login.maySee(db, key) }
 
-// AwaitsTrackedReply implements tracking.Client.
-func (m *mailbox) AwaitsTrackedReply() bool { return m.pipe.announces() }
+// AwaitsTrackedReply implements tracking.Client. It reports whether a reply that messages must not overtake is still
+// unsent.
+func (m *mailbox) AwaitsTrackedReply() bool { return m.pipe.hasAnnouncedReply() }
 
 // Closed implements tracking.Client.
 func (m *mailbox) Closed() bool { return m.closed.Load() }
@@ -87,11 +88,11 @@ func (m *mailbox) RedirectBroken(id uint64) {
 
 // appendPush begins a message or a confirmation with n elements.
 func appendPush(b []byte, resp3 bool, n int64) []byte {
-	mark := byte('*')
+	typeByte := byte('*')
 	if resp3 {
-		mark = '>'
+		typeByte = '>'
 	}
-	b = append(append(b, mark), itoa(n)...)
+	b = append(append(b, typeByte), itoa(n)...)
 	return append(b, "\r\n"...)
 }
 

@@ -34,7 +34,8 @@ type pool struct {
 	offered atomic.Int64
 	// windows maps the ID of each group that has received a large write to its *writeWindow.
 	windows sync.Map
-	// outputs holds *pipeline.Output values. Connections share them, because one that has served a large frame is large.
+	// outputs holds *pipeline.Output values. Connections share them, because an Output stays large once it has served a
+	// large frame.
 	outputs sync.Pool
 }
 
@@ -71,9 +72,9 @@ const writeOfferMax = 512 << 10
 // offer returns the response size limit for a request that has no promised memory. Each request gets a fraction of the
 // remaining budget. So a large read on an idle node runs only once, while many concurrent reads learn their sizes
 // without fetching the values. The caller must withdraw the offer when the response has arrived.
-func (p *pool) offer(write bool) int {
+func (p *pool) offer(isWrite bool) int {
 	bytes := max(p.share/4-int(p.offered.Load()), 0) / 8
-	if write {
+	if isWrite {
 		bytes = min(bytes, writeOfferMax)
 	}
 	p.offered.Add(int64(bytes))
@@ -91,13 +92,14 @@ type memory struct {
 	pool  *pool
 	owner *admit.Owner
 	held  int
-	// expected is the estimated size of the values that have not arrived, and guess is that of the next one.
+	// expected is the estimated size of the values that have not arrived, and guess is the estimated size of the next
+	// value.
 	expected, guess int
 	// writing is true while the writer has replies or messages.
 	writing bool
-	// pending is the number of bytes last reported to owner as waiting for the client to read.
-	pending int
-	// closed is true if the pool no longer counts held.
+	// pendingBytes is the number of bytes last reported to owner as waiting for the client to read.
+	pendingBytes int
+	// closed is true if the pool no longer counts the bytes in the field held.
 	closed bool
 }
 
@@ -149,7 +151,7 @@ func (r *reservation) resizeWith(reserve func(int) error, o *admit.Owner, bytes 
 	case bytes > r.bytes:
 		// The commands that a client has sent before it left still run.
 		if err := reserve(bytes - r.bytes); err != nil && !o.Gone() {
-			return errUsedUp
+			return errMemoryUsedUp
 		}
 	}
 	r.bytes = bytes
@@ -169,7 +171,7 @@ func (r *reservation) fitRequest(o *admit.Owner, bytes int) (fault string) {
 
 func (r *reservation) release(o *admit.Owner) { r.resize(o, 0) }
 
-const errUsedUp = noSpace + "the node has no memory for more large requests at once: try again later"
+const errMemoryUsedUp = noSpace + "the node has no memory for more large requests at once: try again later"
 
 // refusalText is the error line for an error of the gate.
 func refusalText(err error) string {

@@ -63,10 +63,10 @@ type modelShard struct {
 }
 
 type modelEntry struct {
-	value   []byte
-	kind    keyspace.Kind
-	version uint64
-	expire  int64
+	value       []byte
+	kind        keyspace.Kind
+	version     uint64
+	expiresAtMs int64
 }
 
 const modelGroups = 4
@@ -141,10 +141,10 @@ func (m *model) Submit(req *flotillav1.Request, done func(*flotillav1.Response, 
 			}
 		}
 		keys := requestKeys(req)
-		before := m.versions(keys)
+		versionsBefore := m.versions(keys)
 		answer := m.do(req)
 		for i, version := range m.versions(keys) {
-			if version != before[i] {
+			if version != versionsBefore[i] {
 				m.keyWatchers.notify(keys[i : i+1])
 			}
 		}
@@ -209,7 +209,7 @@ func (m *model) shardOf(key []byte) *modelShard {
 	return &m.shards[shardmap.Shard(key, len(m.shards))]
 }
 
-// lock locks all shards of a request, so that it takes effect at one moment.
+// lock locks all shards of a request, so that it takes effect atomically.
 func (m *model) lock(req *flotillav1.Request) (unlock func()) {
 	shards := []shardmap.ShardID{shardmap.ShardID(req.Shard)}
 	for _, key := range requestKeys(req) {
@@ -245,20 +245,20 @@ func (m *model) check(req *flotillav1.Request) error {
 		return fmt.Errorf("%d operations and compares", n)
 	}
 	keys := requestKeys(req)
-	crossing := slices.ContainsFunc(keys, func(key []byte) bool {
+	isCrossShard := slices.ContainsFunc(keys, func(key []byte) bool {
 		return shardmap.Shard(key, len(m.shards)) != shardmap.Shard(keys[0], len(m.shards))
 	})
-	if crossing && m.level < protocol.Level2 {
+	if isCrossShard && m.level < protocol.Level2 {
 		return fmt.Errorf("keys in different shards at feature level %d", m.level)
 	}
-	if crossing && len(req.Compares) > 0 && onlyGets(req) {
+	if isCrossShard && len(req.Compares) > 0 && onlyGets(req) {
 		return fmt.Errorf("a read of several shards with conditions")
 	}
 	for _, key := range keys {
 		if len(key) == 0 || len(key) > limits.KeyBytesMax {
 			return fmt.Errorf("key of %d bytes", len(key))
 		}
-		if s := shardmap.Shard(key, len(m.shards)); !crossing && uint64(s) != req.Shard {
+		if s := shardmap.Shard(key, len(m.shards)); !isCrossShard && uint64(s) != req.Shard {
 			return fmt.Errorf("key %q is of shard %d, not %d", key, s, req.Shard)
 		}
 	}
@@ -332,7 +332,7 @@ func runAsLeader(env *commands.Env, args [][]byte, sources map[string][]byte) re
 // Load implements keyspace.Source.
 func (m *model) Load(key []byte) (keyspace.Stored, bool, error) {
 	e, _ := m.shardOf(key).find(key)
-	return keyspace.Stored{Version: e.version, Expires: e.expire, Kind: e.kind, Body: e.value}, true, nil
+	return keyspace.Stored{Version: e.version, Expires: e.expiresAtMs, Kind: e.kind, Body: e.value}, true, nil
 }
 
 // List implements keyspace.Lister.
@@ -353,15 +353,15 @@ func (s *modelShard) change(c keyspace.Change) {
 		delete(s.keys, string(c.Key))
 		return
 	}
-	e := modelEntry{value: c.Body, kind: c.Kind, version: s.lastVersion, expire: c.Expires}
+	e := modelEntry{value: c.Body, kind: c.Kind, version: s.lastVersion, expiresAtMs: c.Expires}
 	if c.Expiry {
 		e.value, e.kind = s.keys[string(c.Key)].value, s.keys[string(c.Key)].kind
 	}
 	s.keys[string(c.Key)] = e
 }
 
-// wrongType reports whether an operation on strings finds a key of another kind.
-func (s *modelShard) wrongType(op *flotillav1.Op) bool {
+// hasWrongType reports whether an operation on strings finds a key of another kind.
+func (s *modelShard) hasWrongType(op *flotillav1.Op) bool {
 	key, _ := wire.Key(op)
 	e, _ := s.find(key)
 	return e.kind != keyspace.String && (op.GetGet() != nil && !op.GetGet().NoValue || op.GetPut().GetPrevious() ||
@@ -374,7 +374,7 @@ func onlyGets(req *flotillav1.Request) bool {
 
 func (s *modelShard) find(key []byte) (modelEntry, bool) {
 	e, ok := s.keys[string(key)]
-	if ok && e.expire != 0 && e.expire <= time.Now().UnixMilli() {
+	if ok && e.expiresAtMs != 0 && e.expiresAtMs <= time.Now().UnixMilli() {
 		delete(s.keys, string(key))
 		return modelEntry{}, false
 	}
@@ -395,7 +395,7 @@ func (s *modelShard) holds(c *flotillav1.Compare) bool {
 }
 
 func (s *modelShard) apply(op *flotillav1.Op) *flotillav1.Result {
-	if s.wrongType(op) {
+	if s.hasWrongType(op) {
 		return &flotillav1.Result{Status: flotillav1.Result_WRONG_TYPE}
 	}
 	switch o := op.Op.(type) {
@@ -424,7 +424,7 @@ func (s *modelShard) get(g *flotillav1.Get) *flotillav1.Result {
 	if !ok {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 	}
-	r := &flotillav1.Result{Version: e.version, Existed: true, ExpireAtMs: e.expire}
+	r := &flotillav1.Result{Version: e.version, Existed: true, ExpireAtMs: e.expiresAtMs}
 	if g.NoValue {
 		r.Number = int64(len(e.value))
 	} else {
@@ -434,22 +434,22 @@ func (s *modelShard) get(g *flotillav1.Get) *flotillav1.Result {
 }
 
 // store writes an entry under a new version.
-func (s *modelShard) store(key, value []byte, expire int64) uint64 {
+func (s *modelShard) store(key, value []byte, expiresAtMs int64) uint64 {
 	s.lastVersion++
-	s.keys[string(key)] = modelEntry{value: slices.Clone(value), version: s.lastVersion, expire: expire}
+	s.keys[string(key)] = modelEntry{value: slices.Clone(value), version: s.lastVersion, expiresAtMs: expiresAtMs}
 	return s.lastVersion
 }
 
 func (s *modelShard) put(p *flotillav1.Put) *flotillav1.Result {
 	e, ok := s.find(p.Key)
-	met := true
+	isMet := true
 	switch p.Condition {
 	case flotillav1.Put_IF_ABSENT:
-		met = !ok
+		isMet = !ok
 	case flotillav1.Put_IF_PRESENT:
-		met = ok
+		isMet = ok
 	}
-	if !met {
+	if !isMet {
 		r := &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED, Version: e.version, Existed: ok}
 		if p.Previous {
 			r.Value = e.value
@@ -459,18 +459,18 @@ func (s *modelShard) put(p *flotillav1.Put) *flotillav1.Result {
 	if len(p.Value) > limits.ValueBytesMax {
 		return &flotillav1.Result{Status: flotillav1.Result_TOO_LARGE}
 	}
-	expire := p.ExpireAtMs
+	expiresAtMs := p.ExpireAtMs
 	if p.TtlMs != 0 {
-		expire = time.Now().UnixMilli() + p.TtlMs
+		expiresAtMs = time.Now().UnixMilli() + p.TtlMs
 	}
 	if p.KeepTtl {
-		expire = e.expire
+		expiresAtMs = e.expiresAtMs
 	}
-	r := &flotillav1.Result{Existed: ok, ExpireAtMs: expire}
+	r := &flotillav1.Result{Existed: ok, ExpireAtMs: expiresAtMs}
 	if p.Previous {
 		r.Value = e.value
 	}
-	r.Version = s.store(p.Key, p.Value, expire)
+	r.Version = s.store(p.Key, p.Value, expiresAtMs)
 	return r
 }
 
@@ -494,7 +494,7 @@ func (s *modelShard) append(a *flotillav1.Append) *flotillav1.Result {
 		return &flotillav1.Result{Status: flotillav1.Result_TOO_LARGE, Existed: ok}
 	}
 	value := append(slices.Clone(e.value), a.Value...)
-	return &flotillav1.Result{Existed: ok, Version: s.store(a.Key, value, e.expire), Number: int64(len(value))}
+	return &flotillav1.Result{Existed: ok, Version: s.store(a.Key, value, e.expiresAtMs), Number: int64(len(value))}
 }
 
 func (s *modelShard) incr(i *flotillav1.Incr) *flotillav1.Result {
@@ -510,7 +510,7 @@ func (s *modelShard) incr(i *flotillav1.Incr) *flotillav1.Result {
 		return &flotillav1.Result{Status: flotillav1.Result_OVERFLOW}
 	}
 	n += i.By
-	return &flotillav1.Result{Existed: ok, Version: s.store(i.Key, strconv.AppendInt(nil, n, 10), e.expire), Number: n}
+	return &flotillav1.Result{Existed: ok, Version: s.store(i.Key, strconv.AppendInt(nil, n, 10), e.expiresAtMs), Number: n}
 }
 
 func (s *modelShard) expire(x *flotillav1.Expire) *flotillav1.Result {
@@ -518,19 +518,19 @@ func (s *modelShard) expire(x *flotillav1.Expire) *flotillav1.Result {
 	if !ok {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 	}
-	expire := x.ExpireAtMs
+	expiresAtMs := x.ExpireAtMs
 	if x.TtlMs != 0 {
-		expire = time.Now().UnixMilli() + x.TtlMs
+		expiresAtMs = time.Now().UnixMilli() + x.TtlMs
 	}
-	orNever := func(expire int64) int64 { return cmp.Or(expire, math.MaxInt64) }
-	if x.IfNone && e.expire != 0 || x.IfAny && e.expire == 0 || x.IfLater && orNever(expire) <= orNever(e.expire) || x.IfSooner && orNever(expire) >= orNever(e.expire) {
-		return &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED, Existed: true, Version: e.version, ExpireAtMs: e.expire}
+	orNever := func(expiresAtMs int64) int64 { return cmp.Or(expiresAtMs, math.MaxInt64) }
+	if x.IfNone && e.expiresAtMs != 0 || x.IfAny && e.expiresAtMs == 0 || x.IfLater && orNever(expiresAtMs) <= orNever(e.expiresAtMs) || x.IfSooner && orNever(expiresAtMs) >= orNever(e.expiresAtMs) {
+		return &flotillav1.Result{Status: flotillav1.Result_CONDITION_FAILED, Existed: true, Version: e.version, ExpireAtMs: e.expiresAtMs}
 	}
-	if expire == e.expire {
-		return &flotillav1.Result{Existed: true, Version: e.version, ExpireAtMs: expire}
+	if expiresAtMs == e.expiresAtMs {
+		return &flotillav1.Result{Existed: true, Version: e.version, ExpireAtMs: expiresAtMs}
 	}
-	s.change(keyspace.Change{Key: x.Key, Expiry: true, Expires: expire})
-	return &flotillav1.Result{Existed: true, Version: s.lastVersion, ExpireAtMs: expire}
+	s.change(keyspace.Change{Key: x.Key, Expiry: true, Expires: expiresAtMs})
+	return &flotillav1.Result{Existed: true, Version: s.lastVersion, ExpireAtMs: expiresAtMs}
 }
 
 // clear clears all databases if the operation has neither a prefix nor a start key, and otherwise one database.

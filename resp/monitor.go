@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/syntax"
 )
 
-// Limits of what MONITOR shows of a command. Redis shows all, but a line has up to four times the bytes of its arguments.
+// Limits of what MONITOR shows of a command. Redis shows everything, but a line has up to four times the bytes of its
+// arguments.
 const (
 	monitorArgBytes  = 64 << 10
 	monitorLineBytes = 1 << 20
@@ -52,7 +53,7 @@ func (m *monitors) remove(c *conn) {
 	}
 }
 
-func (m *monitors) has(c *conn) bool {
+func (m *monitors) contains(c *conn) bool {
 	if m.count.Load() == 0 {
 		return false
 	}
@@ -75,7 +76,7 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 			// RESET ends monitoring.
 			continue
 		}
-		if u := monitor.mailbox.login.restricted(); u != nil && !u.ReadsAll() && !showsTo(u, c, cmd, args) {
+		if u := monitor.mailbox.login.restrictedUser(); u != nil && !u.ReadsAll() && !mayShowTo(u, c, cmd, args) {
 			continue
 		}
 		if !monitor.pipe.deliver(msg) {
@@ -85,9 +86,9 @@ func (m *monitors) show(c *conn, cmd *command, args [][]byte) {
 	}
 }
 
-// showsTo reports whether a monitor with restricted user u may see a command of c. The user must be allowed to read all
-// of the command's keys. Scripts are never shown, because their arguments may contain anything.
-func showsTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
+// mayShowTo reports whether a monitor with restricted user u may see a command of c. The user must be allowed to read
+// all of the command's keys. Scripts are never shown, because their arguments may contain anything.
+func mayShowTo(u *access.User, c *conn, cmd *command, args [][]byte) bool {
 	call, err := access.ParseCall(c.session.database, args)
 	if err != nil || cmd.Group == "scripting" || c.session.tx != nil && c.session.tx.database != call.Database {
 		return false

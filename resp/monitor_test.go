@@ -43,12 +43,12 @@ func TestMonitorEnds(t *testing.T) {
 	monitor.expect("+OK\r\n", "MONITOR")
 	c.expect("+OK\r\n", "SET", "k", strings.Repeat("v", monitorArgBytes+5))
 	if line := monitor.reply(); !strings.HasSuffix(line, "vvv\" (5 more bytes)\r\n") {
-		t.Errorf("the monitor gets %.100q", line)
+		t.Errorf("the monitor gets %.100q, want a truncated value", line)
 	}
 	monitor.expect("+RESET\r\n", "RESET")
 	c.expect(":1\r\n", "EXISTS", "k")
 	monitor.expect("+PONG\r\n", "PING")
 	if n := s.monitors.count.Load(); n != 0 {
-		t.Errorf("%d monitors are left", n)
+		t.Errorf("%d monitors are left after RESET, want 0", n)
 	}
 }

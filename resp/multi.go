@@ -15,10 +15,10 @@ import (
 const watchedMax = 4 << 10
 
 // Short commands such as COMMAND and INFO have long replies, which a transaction must keep in memory. Replies longer
-// than reportBytesMin may add up to reportsBytesMax.
+// than longReplyBytesMin may add up to longRepliesBytesMax.
 const (
-	reportBytesMin  = 256
-	reportsBytesMax = 8 << 20
+	longReplyBytesMin   = 256
+	longRepliesBytesMax = 8 << 20
 )
 
 func transactionCommands() []*command {
@@ -79,14 +79,14 @@ func runWatch(j *job) {
 	if !j.accepts(j.c.session.watchedMemory.fit(j.c.owner, bytes)) {
 		return
 	}
-	found := make([]watchedKey, len(keys))
+	newWatches := make([]watchedKey, len(keys))
 	requests := make([]*flotillav1.Request, len(keys))
 	for i, key := range cloneArgs(j.storedKeys(keys)) {
 		shard, ok := j.shard(key)
 		if !ok {
 			return
 		}
-		found[i] = watchedKey{key: key, shard: shard}
+		newWatches[i] = watchedKey{key: key, shard: shard}
 		requests[i] = &flotillav1.Request{Shard: uint64(shard), Ops: []*flotillav1.Op{newGet(key, true)}}
 	}
 	if !j.waitForAnswers() {
@@ -97,22 +97,22 @@ func runWatch(j *job) {
 		return
 	}
 	for i, resp := range responses {
-		found[i].version = resp.Results[0].GetVersion()
-		if !j.c.watches(found[i].key) {
-			j.c.session.watched = append(j.c.session.watched, found[i])
+		newWatches[i].version = resp.Results[0].GetVersion()
+		if !j.c.isWatching(newWatches[i].key) {
+			j.c.session.watched = append(j.c.session.watched, newWatches[i])
 		}
 	}
 	j.reply(reply.OK())
 }
 
-// watches reports whether a key is already watched. Watching it again keeps the first version.
-func (c *conn) watches(key []byte) bool {
+// isWatching reports whether a key is already watched. Watching it again keeps the first version.
+func (c *conn) isWatching(key []byte) bool {
 	return slices.ContainsFunc(c.session.watched, func(w watchedKey) bool { return string(w.key) == string(key) })
 }
 
-// watch adds conditions for the watched keys. If there are no operations, it adds one without effect,
+// addWatches adds conditions for the watched keys. If there are no operations, it adds one without effect,
 // because a request needs one.
-func (e *execBuilder) watch(j *job, keys []watchedKey) {
+func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
 	if len(keys) > 0 && e.request.Parts() == 0 {
 		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
 		if e.request.Run {
@@ -158,13 +158,13 @@ func runExec(j *job) {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
-	case e.localReplyBytes > reportsBytesMax:
+	case e.localReplyBytes > longRepliesBytesMax:
 		j.fail(unsupported + "the replies of commands about the server are too large for one transaction")
 	case len(e.shards) == 0:
 		j.c.session.database = j.selectedDB
-	case !j.mayCross(e.shards), !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
+	case !j.mayCrossShards(e.shards), !j.fitsRequest(e.request.Ops+len(keys), e.bytes):
 	default:
-		j.collected = e
+		j.pendingExec = e
 		j.isBarrier = isBarrier
 	}
 }
@@ -217,28 +217,28 @@ func (j *job) start(atLeader bool) {
 // others set their reply at once.
 func (j *job) collect(queued []queued, keys []watchedKey) *execBuilder {
 	atLeader := j.needsLeader(queued, keys)
-	e := &execBuilder{request: j.c.pipe.order.NewTransaction(atLeader), watches: len(keys) > 0, scripts: make(map[string]struct{})}
+	e := &execBuilder{request: j.c.pipe.order.NewTransaction(atLeader), hasWatches: len(keys) > 0, scripts: make(map[string]struct{})}
 	elems := make([]reply.Reply, len(queued))
 	cmd, args, dst := j.cmd, j.args, j.dst
 	j.exec = e
 	for i, q := range queued {
 		j.cmd, j.args, j.once, j.dst = q.cmd, q.args, q.once, &elems[i]
-		if r := j.c.permit(q.cmd, q.args, j.c.session.database); r != nil {
+		if r := j.c.checkPermission(q.cmd, q.args, j.c.session.database); r != nil {
 			j.fail("NOPERM ACLs rules changed between the moment the transaction was accumulated and the EXEC call. " +
 				"This command is no longer allowed for the following reason: " + r.Explain())
 			continue
 		}
 		j.start(atLeader)
-		if r := &elems[i]; !q.cmd.Runs && r.Kind != reply.KindBulk && r.Bytes() > reportBytesMin {
+		if r := &elems[i]; !q.cmd.Runs && r.Kind != reply.KindBulk && r.Bytes() > longReplyBytesMin {
 			e.localReplyBytes += r.Bytes()
 		}
-		if e.localReplyBytes > reportsBytesMax {
+		if e.localReplyBytes > longRepliesBytesMax {
 			break
 		}
 	}
 	j.exec = nil
 	j.cmd, j.args, j.dst = cmd, args, dst
 	j.reply(reply.Array(elems...))
-	e.watch(j, keys)
+	e.addWatches(j, keys)
 	return e
 }

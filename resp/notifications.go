@@ -25,8 +25,8 @@ type notifier struct {
 	hub *pubsub.Hub
 	// subscriptions counts the subscriptions that may receive notifications.
 	subscriptions atomic.Int64
-	// chosen is the enabled subset of notificationClasses. If it is nil, all are enabled.
-	chosen atomic.Pointer[string]
+	// enabledClasses is the enabled subset of notificationClasses. If it is nil, all are enabled.
+	enabledClasses atomic.Pointer[string]
 }
 
 func wantsNotifications(space pubsub.Space, name string) bool {
@@ -34,24 +34,24 @@ func wantsNotifications(space pubsub.Space, name string) bool {
 }
 
 func (n *notifier) classes() string {
-	if chosen := n.chosen.Load(); chosen != nil {
-		return *chosen
+	if enabled := n.enabledClasses.Load(); enabled != nil {
+		return *enabled
 	}
 	return notificationClasses
 }
 
-// choose enables exactly the supported classes that appear in a value of notify-keyspace-events.
-func (n *notifier) choose(value []byte) {
-	chosen := strings.Map(func(class rune) rune {
+// setClasses enables exactly the supported classes that appear in a value of notify-keyspace-events.
+func (n *notifier) setClasses(value []byte) {
+	enabled := strings.Map(func(class rune) rune {
 		if bytes.ContainsRune(value, class) {
 			return class
 		}
 		return -1
 	}, notificationClasses)
-	n.chosen.Store(&chosen)
+	n.enabledClasses.Store(&enabled)
 }
 
-func (n *notifier) changed(c *Change) {
+func (n *notifier) publishChange(c *Change) {
 	if c.Kind == KeyWritten || n.subscriptions.Load() == 0 {
 		return
 	}
@@ -61,8 +61,8 @@ func (n *notifier) changed(c *Change) {
 	if c.Kind == KeyExpired {
 		event, class = "expired", "x"
 	}
-	publish := func(kind, channel, name, payload string) {
-		if strings.Contains(classes, class) && strings.Contains(classes, kind) {
+	publish := func(channelClass, channel, name, payload string) {
+		if strings.Contains(classes, class) && strings.Contains(classes, channelClass) {
 			n.hub.PublishHere([]byte(channel+strconv.Itoa(c.Database)+"__:"+name), []byte(payload), func(sub pubsub.Subscriber, name []byte) bool {
 				return bytes.HasPrefix(name, []byte(notificationPrefix)) && isNotifiedOf(sub, c)
 			})
@@ -76,7 +76,7 @@ func (n *notifier) changed(c *Change) {
 func isNotifiedOf(sub pubsub.Subscriber, c *Change) bool {
 	switch s := sub.(type) {
 	case *subscriber:
-		return s.login.sees(c.Database, []byte(c.Key)) && s.reportsKey([]byte(c.Key))
+		return s.login.maySee(c.Database, []byte(c.Key)) && s.reportsKey([]byte(c.Key))
 	case *pubsub.Listener:
 		return s.Sees(c.Database, []byte(c.Key))
 	}

@@ -22,10 +22,10 @@ const onceArgs = 3
 
 // onceCommand returns the table row for ONCE. Its keys are those of the inner command, which it looks up in t.
 func onceCommand(t *commandTable) *command {
-	c := newCommand("once", "Run a command, unless it has run under this ID before", wraps, func(*job) {})
+	c := newCommand("once", "Run a command, unless it has run under this ID before", isPrefix, func(*job) {})
 	c.FindKeys = func(args [][]byte) ([]int, bool) {
 		inner, _ := t.lookup(args[onceArgs:])
-		if inner == nil || inner.is(wraps) {
+		if inner == nil || inner.is(isPrefix) {
 			return nil, false
 		}
 		keyPositions, ok := inner.KeysOf(args[onceArgs:])
@@ -55,15 +55,15 @@ func (j *job) unwrap() (fault string) {
 	if fault != "" {
 		return fault
 	}
-	if cmd.is(wraps) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
+	if cmd.is(isPrefix) || cmd.Group == "pubsub" || cmd.Group == "transactions" {
 		return unsupported + "'" + cmd.Name + "' cannot follow ONCE: it is for commands on keys, also between MULTI and EXEC"
 	}
 	// A command with invalid arguments fails later, without an effect.
-	keyPositions, valid := cmd.KeysOf(args)
-	if valid && len(keyPositions) == 0 {
+	keyPositions, hasValidArgs := cmd.KeysOf(args)
+	if hasValidArgs && len(keyPositions) == 0 {
 		return unsupported + "ONCE needs a command that names a key, and '" + cmd.Name + "' names none"
 	}
-	if valid && !cmd.Reads() {
+	if hasValidArgs && !cmd.Reads() {
 		j.once = &once{id: bytes.Clone(id), digest: digestOf(cmd, args), keepMs: seconds * 1000}
 	}
 	j.cmd, j.args = cmd, args

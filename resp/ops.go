@@ -72,8 +72,8 @@ func (o *putOp) set(key, value []byte) (*flotillav1.Op, *flotillav1.Put) {
 	return &o.op, &o.put
 }
 
-func newDelete(key []byte, previous bool) *flotillav1.Op {
-	return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: previous}}}
+func newDelete(key []byte, returnsPrevious bool) *flotillav1.Op {
+	return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: returnsPrevious}}}
 }
 
 func newAppend(key, value []byte) *flotillav1.Op {
@@ -93,15 +93,15 @@ func newExpire(key []byte, e expiry) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: e.ttlMS, ExpireAtMs: e.atMS}}}
 }
 
-func newRun(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
-	return new(runOp).set(db, args, keys, reads)
+func newRun(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
+	return new(runOp).set(db, args, keys, isRead)
 }
 
 // set initializes the operation. It copies the slice args, but not the arguments in it.
-func (o *runOp) set(db int, args [][]byte, keys []int, reads bool) *flotillav1.Op {
+func (o *runOp) set(db int, args [][]byte, keys []int, isRead bool) *flotillav1.Op {
 	o.run.Args = append(o.args[:0], args...)
 	o.run.Keys = o.keys[:0]
-	o.run.Reads = reads
+	o.run.Reads = isRead
 	o.run.Database = uint32(db)
 	for _, position := range keys {
 		o.run.Keys = append(o.run.Keys, uint32(position))

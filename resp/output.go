@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// pieceBytesMax bounds a single write. A client that reads this much within the time limit is not disconnected.
-const pieceBytesMax = 256 << 10
+// socketWriteBytesMax bounds a single write. A client that reads this much within the time limit is not disconnected.
+const socketWriteBytesMax = 256 << 10
 
 // blockedAfter is how long a write may take before it counts as blocked and standIn runs.
 const blockedAfter = 20 * time.Millisecond
@@ -56,9 +56,9 @@ func (o *output) run() {
 	var slots []*slot
 	var requests []*request
 	for {
-		var more bool
-		slots, requests, more = o.pipe.collect(slots, requests)
-		if !more {
+		var hasMore bool
+		slots, requests, hasMore = o.pipe.collect(slots, requests)
+		if !hasMore {
 			return
 		}
 		o.pipe.submit(requests)
@@ -97,7 +97,7 @@ func (o *output) Write(b []byte) (int, error) {
 		o.extendDeadline(time.Now())
 		o.state.Store(writeBegun)
 		o.standInTimer.Reset(blockedAfter)
-		n, err := o.send(b[written:min(len(b), written+pieceBytesMax)])
+		n, err := o.send(b[written:min(len(b), written+socketWriteBytesMax)])
 		o.standInTimer.Stop()
 		if o.state.Swap(writeNone) == writeBlocked {
 			o.pipe.endStandIn()

@@ -30,15 +30,15 @@ func (o *outage) NewLane() Lane      { return o }
 
 func (o *outage) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	now := time.Now()
-	begins := now
+	startAt := now
 	for _, op := range q.Ops {
 		if shard := op.GetGet().GetKey()[0]; o.down[shard] && now.Before(o.end) && now.Add(o.latency).After(o.begin) {
-			begins = o.end
+			startAt = o.end
 		}
 	}
 	timeout := time.Duration(q.TimeoutMs) * time.Millisecond
-	if took := begins.Add(o.latency).Sub(now); took <= timeout {
-		time.AfterFunc(took, func() { done(&flotillav1.Response{Results: make([]*flotillav1.Result, len(q.Ops))}, nil) })
+	if duration := startAt.Add(o.latency).Sub(now); duration <= timeout {
+		time.AfterFunc(duration, func() { done(&flotillav1.Response{Results: make([]*flotillav1.Result, len(q.Ops))}, nil) })
 		return
 	}
 	time.AfterFunc(timeout, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
@@ -68,41 +68,41 @@ func TestNoCommandFailsAfterAnOutage(t *testing.T) {
 func playOutage(t *testing.T, seed uint64) {
 	const fullTimeout = requestTimeoutDefault
 	random := rand.New(rand.NewPCG(seed, 0))
-	upTo := func(d time.Duration) time.Duration { return time.Duration(random.Int64N(int64(d))) }
+	randomUpTo := func(d time.Duration) time.Duration { return time.Duration(random.Int64N(int64(d))) }
 	began := time.Now()
-	o := &outage{latency: upTo(fullTimeout/2 - time.Millisecond), begin: began.Add(upTo(3 * time.Second))}
-	o.end = o.begin.Add(upTo(15 * time.Second))
+	o := &outage{latency: randomUpTo(fullTimeout/2 - time.Millisecond), begin: began.Add(randomUpTo(3 * time.Second))}
+	o.end = o.begin.Add(randomUpTo(15 * time.Second))
 	for i := range o.down {
 		o.down[i] = seed%3 == 0 || random.IntN(2) == 0
 	}
 	p := newPipe(o, &cluster{backend: o, clock: machineClock{}}, &pool{share: heldBytesMax}, nil, fullTimeout)
 	p.replies.recorder.stats = new(stats)
 	commands := make(chan sentCommand, 10_000)
-	written := make(chan struct{})
+	writerDone := make(chan struct{})
 	go func() {
-		defer close(written)
+		defer close(writerDone)
 		var slots []*slot
 		var requests []*request
-		more := true
+		hasMore := true
 		for {
-			if slots, requests, more = p.collect(slots, requests); !more {
+			if slots, requests, hasMore = p.collect(slots, requests); !hasMore {
 				return
 			}
 			p.submit(requests)
 			for _, s := range slots {
 				c := <-commands
-				took := time.Since(c.sentAt)
+				latency := time.Since(c.sentAt)
 				if s.fault != "" && c.sentAt.After(o.end) {
-					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), took, s.fault)
+					t.Errorf("seed %d: %s was received %v after the outage and failed after %v: %s", seed, c.description, c.sentAt.Sub(o.end), latency, s.fault)
 				}
-				if c.allDown && s.fault != "" && took > fullTimeout {
-					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.description, took)
+				if c.allDown && s.fault != "" && latency > fullTimeout {
+					t.Errorf("seed %d: %s of a pipeline failed only after %v", seed, c.description, latency)
 				}
 			}
 		}
 	}()
-	gap := upTo(time.Second) + time.Millisecond
-	settled := true
+	gap := randomUpTo(time.Second) + time.Millisecond
+	isIdle := true
 	for time.Since(began) < 25*time.Second {
 		burst := 1
 		if random.IntN(4) == 0 {
@@ -110,25 +110,25 @@ func playOutage(t *testing.T, seed uint64) {
 		}
 		p.arrival.Received = time.Now()
 		spansShards := random.IntN(2) == 0
-		allDown := settled && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(fullTimeout).Before(o.end)
+		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(fullTimeout).Before(o.end)
 		for range burst {
 			shard, otherShard := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
-			get := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
+			part := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
 			if otherShard != shard && spansShards && random.IntN(2) == 0 {
-				get.OtherShards, get.More = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
+				part.OtherShards, part.More = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
 			}
-			commands <- sentCommand{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, get.OtherShards), allDown}
+			commands <- sentCommand{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, part.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
-			get.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
-			p.push(s, []pipeline.Part{get}, true)
+			part.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
+			p.push(s, []pipeline.Part{part}, true)
 		}
 		p.flush()
-		time.Sleep(upTo(2 * gap))
-		settled = random.IntN(4) == 0
-		if settled {
+		time.Sleep(randomUpTo(2 * gap))
+		isIdle = random.IntN(4) == 0
+		if isIdle {
 			p.waitForAnswers()
 		}
 	}
 	p.finish()
-	<-written
+	<-writerDone
 }

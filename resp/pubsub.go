@@ -91,7 +91,7 @@ func runSubscribe(j *job, space pubsub.Space) {
 	awaitsFeed := false
 	for _, name := range j.args[1:] {
 		c.subs.subscribe(space, string(name))
-		j.confirm(name, c.subs.count(space))
+		j.addConfirmation(name, c.subs.count(space))
 		awaitsFeed = awaitsFeed || wantsNotifications(space, string(name))
 	}
 	c.subs.releaseUnused()
@@ -109,19 +109,19 @@ func runUnsubscribe(j *job, space pubsub.Space) {
 	}
 	names := j.args[1:]
 	if len(names) == 0 {
-		names = s.all(space)
+		names = s.namesIn(space)
 	}
 	for _, name := range names {
 		s.unsubscribe(space, string(name))
-		j.confirm(name, s.count(space))
+		j.addConfirmation(name, s.count(space))
 	}
 	if len(names) == 0 {
-		j.confirm(nil, s.count(space))
+		j.addConfirmation(nil, s.count(space))
 	}
 }
 
-// confirm adds a confirmation to the reply. Like a message, it is sent even after CLIENT REPLY OFF.
-func (j *job) confirm(name []byte, count int) {
+// addConfirmation adds a confirmation to the reply. Like a message, it is sent even after CLIENT REPLY OFF.
+func (j *job) addConfirmation(name []byte, count int) {
 	b := appendPush(j.slot.packed, j.c.session.resp3, 3)
 	b = appendBulk(b, []byte(j.cmd.Name))
 	if name != nil {

@@ -132,9 +132,9 @@ func newPair(t *testing.T, addr string, resp3 bool) pair {
 	return p
 }
 
-// received returns what Redis has sent to a client so far. Redis has one thread, so all earlier commands are answered
-// once another client has received two replies.
-func received(c, other *rawClient) string {
+// receivedSoFar returns what Redis has sent to a client so far. Redis has one thread, so all earlier commands are
+// answered once another client has received two replies.
+func receivedSoFar(c, other *rawClient) string {
 	other.do("ping")
 	other.do("ping")
 	raw, err := c.nc.(*net.TCPConn).SyscallConn()
@@ -168,7 +168,7 @@ func TestPubSubAsRedis(t *testing.T) {
 				redis[words[0]].send(array(words[1:]...))
 				ours[words[0]].send(array(words[1:]...))
 				for _, name := range []string{"a", "b"} {
-					want := received(redis[name], other)
+					want := receivedSoFar(redis[name], other)
 					got := make([]byte, len(want))
 					if n, err := io.ReadFull(ours[name].r, got); string(got) != want {
 						t.Fatalf("%s, RESP 3 %v, %q: %s got %q (%v)\n%q", script.name, resp3, words, name, got[:n], err, want)
@@ -196,7 +196,7 @@ func TestMessagesAndReplies(t *testing.T) {
 	a, b := dial(t, s.Addr().String()), dial(t, s.Addr().String())
 	a.send(array("client", "reply", "off") + array("subscribe", "x") + array("ping"))
 	if got := a.reply(); got != "*3\r\n$9\r\nsubscribe\r\n$1\r\nx\r\n:1\r\n" {
-		t.Errorf("unexpected reply %q", got)
+		t.Errorf("got %q, want the confirmation of the subscription", got)
 	}
 	reader := dial(t, s.Addr().String())
 	for i := range 200 {
@@ -207,7 +207,7 @@ func TestMessagesAndReplies(t *testing.T) {
 		}
 		reader.expect(bulkOf(value), "get", "k")
 		if got := b.reply() + b.reply(); got != "+OK\r\n:1\r\n" {
-			t.Fatalf("%q", got)
+			t.Fatalf("SET and PUBLISH got %q, want OK and one receiver", got)
 		}
 	}
 }
@@ -230,7 +230,7 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 	a.send(array("get", "k"))
 	b.expect(":1\r\n", "publish", "x", "1")
 	if got := a.reply(); !strings.Contains(got, bulkOf("1")) {
-		t.Errorf("first %q, want the message", got)
+		t.Errorf("the client first got %q, want the message", got)
 	}
 	a.send(array("subscribe", "y"))
 	wait.For(t, "the second subscription begins", func() bool { return b.do("publish", "y", "2") == ":1\r\n" })
@@ -238,7 +238,7 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 	release()
 	for i, want := range []string{"_\r\n", "subscribe", bulkOf("2"), bulkOf("3")} {
 		if got := a.reply(); !strings.Contains(got, want) {
-			t.Errorf("then, as number %d, %q, want %q", i, got, want)
+			t.Errorf("reply %d after the release is %q, want it to contain %q", i, got, want)
 		}
 	}
 }
@@ -246,8 +246,8 @@ func TestMessagesOvertakeReplies(t *testing.T) {
 // TestASlowSubscriber checks that a slow subscriber is disconnected without affecting other clients.
 func TestASlowSubscriber(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
-	slow, fastReader, publisher := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	slow.do("subscribe", "x")
+	slowReader, fastReader, publisher := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
+	slowReader.do("subscribe", "x")
 	fastReader.do("subscribe", "x")
 	payload := strings.Repeat("x", 1<<20)
 	// The messages are larger than the socket buffers.
@@ -255,17 +255,17 @@ func TestASlowSubscriber(t *testing.T) {
 	for i := range messages {
 		publisher.send(array("publish", "x", payload))
 		if got := fastReader.reply(); !strings.HasSuffix(got, payload+"\r\n") {
-			t.Fatalf("message %d: %.100q", i, got)
+			t.Fatalf("message %d is %.100q, want the payload", i, got)
 		}
 		if got := publisher.reply(); got != ":2\r\n" && got != ":1\r\n" {
-			t.Fatalf("message %d: %q", i, got)
+			t.Fatalf("PUBLISH %d got %q, want 1 or 2 receivers", i, got)
 		}
 	}
 	wait.For(t, "the slow one is disconnected", func() bool { return s.Stats().SlowSubscribers == 1 && s.Stats().Clients == 2 })
 	// The last message counts until its writer has returned, which may be after the client has read it.
 	wait.For(t, "its bytes no longer count", func() bool { return s.pool.held.Load() <= 1<<20 })
 	if got := s.pubsub.Stats().Channels; got != 1 {
-		t.Errorf("%d channels", got)
+		t.Errorf("%d channels have subscribers, want 1", got)
 	}
 }
 
@@ -283,7 +283,7 @@ func TestSubscriptionLimits(t *testing.T) {
 	}
 	c.expect("-"+errSubscriptions+"\r\n", "psubscribe", "more")
 	if got := s.pubsub.Stats().Channels; got != subscriptionsMax {
-		t.Errorf("%d channels", got)
+		t.Errorf("%d channels have subscribers, want subscriptionsMax", got)
 	}
 	c.nc.Close()
 	wait.For(t, "the subscriptions end with the connection", func() bool { return s.pubsub.Stats() == pubsub.Stats{} })
@@ -297,9 +297,9 @@ func TestInboxSoftLimit(t *testing.T) {
 	in := new(inbox)
 	begin := time.Now()
 	for _, step := range []struct {
-		bytes int
-		after time.Duration
-		slow  bool
+		bytes    int
+		elapsed  time.Duration
+		wantSlow bool
 	}{
 		{inboxBytesSoft + 1, 0, false},
 		{inboxBytesSoft + 1, inboxSoftTime, false},
@@ -312,12 +312,12 @@ func TestInboxSoftLimit(t *testing.T) {
 		if step.bytes > inboxBytesMax {
 			in = new(inbox)
 		}
-		if got := in.tooSlow(step.bytes, inboxBytesMax, begin.Add(step.after)); got != step.slow {
-			t.Errorf("%+v: %v", step, got)
+		if got := in.tooSlow(step.bytes, inboxBytesMax, begin.Add(step.elapsed)); got != step.wantSlow {
+			t.Errorf("%+v: tooSlow returned %v", step, got)
 		}
 	}
 	in.bytes = 1
 	if !in.tooSlow(inboxBytesMax+1, inboxBytesMax, begin) {
-		t.Error("the limit does not hold")
+		t.Error("an inbox with several messages may exceed inboxBytesMax")
 	}
 }

@@ -18,9 +18,9 @@ type rate struct {
 
 func (r *rate) add(n int64, now time.Time) {
 	second := now.Unix()
-	if last := r.second.Load(); second > last && r.second.CompareAndSwap(last, second) {
+	if lastSecond := r.second.Load(); second > lastSecond && r.second.CompareAndSwap(lastSecond, second) {
 		total := r.total.Load()
-		r.perSecond.Store((total - r.totalAtSecond.Swap(total)) / (second - last))
+		r.perSecond.Store((total - r.totalAtSecond.Swap(total)) / (second - lastSecond))
 	}
 	r.total.Add(n)
 }

@@ -14,7 +14,7 @@ import (
 
 // downBackend is a cluster whose only shard is down at first.
 type downBackend struct {
-	*instant
+	*instantBackend
 	outage time.Duration
 	// latency is the time that each request takes.
 	latency time.Duration
@@ -25,8 +25,8 @@ func (b *downBackend) NewLane() Lane { return b }
 
 func (b *downBackend) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	timeout := time.Duration(req.TimeoutMs) * time.Millisecond
-	if took := max(time.Until(b.end), 0) + b.latency; took <= timeout {
-		time.AfterFunc(took, func() { b.instant.Submit(req, done) })
+	if duration := max(time.Until(b.end), 0) + b.latency; duration <= timeout {
+		time.AfterFunc(duration, func() { b.instantBackend.Submit(req, done) })
 		return
 	}
 	time.AfterFunc(timeout, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
@@ -75,7 +75,7 @@ func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 		{"order", array("SET", "key:000000000123", "v") + array("PUBLISH", "channel", "message"), 20_000},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveDuringOutage(t, &downBackend{instant: newInstant(1), outage: time.Hour}, heldBytesMax, func(t *testing.T, client net.Conn) {
+			serveDuringOutage(t, &downBackend{instantBackend: newInstant(1), outage: time.Hour}, heldBytesMax, func(t *testing.T, client net.Conn) {
 				begin := time.Now()
 				go client.Write([]byte(strings.Repeat(test.commands, test.n/strings.Count(test.commands, "*"))))
 				replies := bufio.NewReader(client)
@@ -85,11 +85,11 @@ func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 						t.Fatal(err)
 					}
 					if reply[0] != ':' && !strings.HasPrefix(reply, "-NOTAPPLIED ") {
-						t.Fatalf("reply %d is %q", i, reply)
+						t.Fatalf("reply %d is %q, want an integer or NOTAPPLIED", i, reply)
 					}
 				}
-				if took := time.Since(begin); took > requestTimeoutDefault*3/2+100*time.Millisecond {
-					t.Errorf("the pipeline was answered after %v", took)
+				if elapsed := time.Since(begin); elapsed > requestTimeoutDefault*3/2+100*time.Millisecond {
+					t.Errorf("the pipeline was answered after %v, want at most one and a half request timeouts", elapsed)
 				}
 			})
 		})
@@ -101,7 +101,7 @@ func TestALongPipelineTakesTheTimeOfACommand(t *testing.T) {
 func TestAClientThatNeverStopsSending(t *testing.T) {
 	for outage := 5 * time.Second; outage < 5*time.Second+requestTimeoutDefault; outage += 100 * time.Millisecond {
 		for _, command := range []string{array("GET", "k"), array("SET", "k", strings.Repeat("v", 4000))} {
-			b := &downBackend{instant: newInstant(1), outage: outage, latency: 400 * time.Millisecond}
+			b := &downBackend{instantBackend: newInstant(1), outage: outage, latency: 400 * time.Millisecond}
 			serveDuringOutage(t, b, 8<<20, func(t *testing.T, client net.Conn) { neverStopSending(t, client, command, b.end) })
 		}
 	}
@@ -144,6 +144,6 @@ func neverStopSending(t *testing.T, client net.Conn, command string, end time.Ti
 		}
 	}
 	if failed == 0 || succeeded == 0 {
-		t.Errorf("%d commands failed, and %d succeeded", failed, succeeded)
+		t.Errorf("%d commands failed, and %d succeeded; want some of each", failed, succeeded)
 	}
 }

@@ -58,47 +58,47 @@ func (c *conn) readOnce() bool {
 		c.pipe.acceptAgain()
 	}
 	isLastPipeline := c.server.closing.Load() && c.readPipeline()
-	if !isLastPipeline && c.cutOff() {
+	if !isLastPipeline && c.isPastCutoff() {
 		return false
 	}
-	more, last, commands := c.runReceived(isLastPipeline)
+	keepOpen, lastCommand, commands := c.runReceived(isLastPipeline)
 	c.pipe.flush()
 	if commands > 0 {
 		c.server.stats.commands.add(commands, received)
 		c.owner.CountRequests(int(commands))
-		c.updateProfile(last)
+		c.updateProfile(lastCommand)
 	}
 	if isLastPipeline && !c.input.parser.Unfinished() {
 		// Linger before closing, because a client that does not wait for its replies may send more.
-		c.quits = c.quits || commands > 0 || c.pipe.busy()
+		c.quits = c.quits || commands > 0 || c.pipe.hasOutstandingReplies()
 		return false
 	}
-	return more && (err == nil || c.mayIdle(err))
+	return keepOpen && (err == nil || c.mayIdle(err))
 }
 
 // runReceived runs the commands received so far. If isLastPipeline is true, they are a complete pipeline, which runs to its end
-// even if the server is closing. more is false if the connection should end.
-func (c *conn) runReceived(isLastPipeline bool) (more bool, last *command, commands int64) {
+// even if the server is closing. keepOpen is false if the connection should end.
+func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *command, commands int64) {
 	for {
 		args, err := c.input.parser.Next()
 		if err != nil {
 			c.protocolFault(err)
-			return false, last, commands
+			return false, lastCommand, commands
 		}
 		if args == nil {
 			c.input.parser.Release()
 			if c.admitUnfinished() {
 				continue
 			}
-			return true, last, commands
+			return true, lastCommand, commands
 		}
 		commands++
 		if arrivedAt, isNewPiece := c.input.nextPiece(); isNewPiece {
 			c.pipe.flush()
 			c.pipe.arrival.Reached = time.Now()
-			if !isLastPipeline && c.cutOff() {
+			if !isLastPipeline && c.isPastCutoff() {
 				// Treat the command as if it had not been read.
-				return false, last, commands - 1
+				return false, lastCommand, commands - 1
 			}
 			// Never move the time back: a blocking command may have advanced it.
 			if arrivedAt.After(c.pipe.arrival.Received) {
@@ -108,7 +108,7 @@ func (c *conn) runReceived(isLastPipeline bool) (more bool, last *command, comma
 		if !c.run(args) {
 			return false, c.job.cmd, commands
 		}
-		last = c.job.cmd
+		lastCommand = c.job.cmd
 	}
 }
 
@@ -150,7 +150,7 @@ func (c *conn) armRead() bool {
 	if c.server.closing.Load() {
 		c.setQuietDeadline()
 	}
-	return !c.cutOff()
+	return !c.isPastCutoff()
 }
 
 // mayIdle reports whether to read again after err. The idle timeout does not apply while
@@ -162,7 +162,7 @@ func (c *conn) mayIdle(err error) bool {
 	case c.server.closing.Load():
 		return true
 	}
-	return c.pipe.busy() || c.subscribed() || c.server.monitors.has(c)
+	return c.pipe.hasOutstandingReplies() || c.subscribed() || c.server.monitors.contains(c)
 }
 
 // protocolFault sends the error and ends the connection.
@@ -218,7 +218,7 @@ func (c *conn) run(args [][]byte) bool {
 	args = j.args
 	s.resp3 = c.session.resp3
 	s.call.cmd = j.cmd
-	s.call.arrived = c.pipe.arrival.Start()
+	s.call.arrivedAt = c.pipe.arrival.Start()
 	s.call.argCount = int32(len(args))
 	s.call.database = uint8(c.session.database)
 	if len(args) > 1 {
@@ -245,7 +245,7 @@ func (c *conn) dispatch(j *job) {
 	originalArgs := j.args
 	cmd, fault := c.commands.lookup(originalArgs)
 	j.cmd = cmd
-	if fault == "" && cmd.is(wraps) && c.authenticated() {
+	if fault == "" && cmd.is(isPrefix) && c.authenticated() {
 		fault = j.unwrap()
 	}
 	if fault == "" && !j.cmd.is(beforeAuth) {
@@ -271,7 +271,7 @@ func (c *conn) dispatch(j *job) {
 		if cmd.is(afterAnswers) && !j.waitForAnswers() {
 			return
 		}
-		if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) {
+		if c.reviewedTable != c.server.users.Table() && !cmd.is(beforeAuth) {
 			// The users changed while the command was waiting.
 			c.reviewIfChanged()
 			if fault := j.admit(); fault != "" {
@@ -300,10 +300,10 @@ func (c *conn) dispatch(j *job) {
 	}
 }
 
-// admit returns the error for a command that the client may not run, "" if it may.
+// admit checks the client's rights. It returns the error for a command that the client may not run, "" if it may.
 func (j *job) admit() (fault string) {
 	c := j.c
-	if c.reviewed.Provisional && (j.cmd.entry.InDatabase || j.is("exec")) && c.authenticated() {
+	if c.reviewedTable.Provisional && (j.cmd.entry.InDatabase || j.is("exec")) && c.authenticated() {
 		if j.shards() == 0 && !j.is("exec") && c.session.tx == nil {
 			// The user table arrives with the first shard map, which is still missing.
 			return errNoShards
@@ -315,15 +315,15 @@ func (j *job) admit() (fault string) {
 	}
 	if c.needsDefaultReport && c.server.options.Access != nil {
 		c.needsDefaultReport = false
-		c.mailbox.login.recorded.Store(true)
+		c.mailbox.login.reportedAsDefault.Store(true)
 		c.server.options.Access.SawUnnamed(c.certificateName(), c.nc.RemoteAddr())
 	}
 	db := c.session.database
 	if c.session.tx != nil {
 		db = c.session.tx.database
 	}
-	if r := c.permit(j.cmd, j.args, db); r != nil {
-		return r.Reply()
+	if refusal := c.checkPermission(j.cmd, j.args, db); refusal != nil {
+		return refusal.Reply()
 	}
 	return ""
 }
@@ -378,15 +378,15 @@ func (c *conn) linger() {
 // Input does not show where a pipeline ends. But no command runs meanwhile, so a client that waits for its replies
 // cannot begin its next pipeline, and pauses at the end of the current one.
 func (c *conn) readPipeline() bool {
-	return c.input.readToPause(c.server.quietTime, c.server.readsUntil)
+	return c.input.readToPause(c.server.quietTime, c.server.cutoffTime)
 }
 
-// cutOff reports whether the server has been closing for so long that no further command runs.
-func (c *conn) cutOff() bool {
-	late := c.server.closing.Load() && time.Now().After(c.server.readsUntil)
+// isPastCutoff reports whether the server has been closing for so long that no further command runs.
+func (c *conn) isPastCutoff() bool {
+	isLate := c.server.closing.Load() && time.Now().After(c.server.cutoffTime)
 	// Linger before closing, because the client may still be sending.
-	c.quits = c.quits || late
-	return late
+	c.quits = c.quits || isLate
+	return isLate
 }
 
 // setQuietDeadline gives the current and the next read a short deadline.

@@ -965,15 +965,15 @@ func TestSameAsRedis(t *testing.T) {
 		for _, script := range sameAsRedis {
 			t.Run("RESP "+version+" "+script.name, func(t *testing.T) {
 				s, _ := startModel(t, 64, nil)
-				real, ours := dial(t, redis), dial(t, s.Addr().String())
-				real.do("FLUSHALL")
+				reference, ours := dial(t, redis), dial(t, s.Addr().String())
+				reference.do("FLUSHALL")
 				began := time.Now()
-				for _, c := range []*rawClient{real, ours} {
+				for _, c := range []*rawClient{reference, ours} {
 					c.do("HELLO", version)
 				}
 				for _, line := range strings.Split(strings.TrimSpace(script.script), "\n") {
 					args := scriptLine(line)
-					want := real.do(args...)
+					want := reference.do(args...)
 					got := ours.do(args...)
 					if !redistest.Same(args, got, want, began) {
 						t.Errorf("%q\n ours: %q\nRedis: %q", args, got, want)
@@ -988,17 +988,17 @@ func TestSameAsRedis(t *testing.T) {
 func TestGlobAsRedis(t *testing.T) {
 	redis := startRedis(t)
 	s, _ := startModel(t, 1, nil)
-	real, ours := dial(t, redis), dial(t, s.Addr().String())
+	reference, ours := dial(t, redis), dial(t, s.Addr().String())
 	patterns := []string{"*", "a", "?", "a*", "*a", "a*b*c", "[ab]", "[^ab]", "[a-c]*", "[c-a]*", "[^a-c]*", "[", "[a", "[^", "[]", "[]a]", "[^]",
 		`\*`, `\`, `a\`, `[\]]`, `[\`, "[a-", "[a-]", "[-a]", "**", "a**c", "*?", "?*?", "[[]", "x[^]]y", `[a\-c]`}
 	keys := []string{"a", "b", "c", "d", "ab", "abc", "axbyc", "*", "[", "]", "-", `\`, `a\`, "^", "x[y", "[]", "aac", "xay"}
 	for _, key := range keys {
-		for _, c := range []*rawClient{real, ours} {
+		for _, c := range []*rawClient{reference, ours} {
 			c.do("FLUSHALL")
 			c.do("SET", key, "v")
 		}
 		for _, pattern := range patterns {
-			if want, got := real.do("KEYS", pattern), ours.do("KEYS", pattern); got != want {
+			if want, got := reference.do("KEYS", pattern), ours.do("KEYS", pattern); got != want {
 				t.Errorf("%q with key %q: %q, Redis %q", pattern, key, got, want)
 			}
 		}
@@ -1012,19 +1012,19 @@ var keyNotes = regexp.MustCompile(`notes\r\n\$\d+\r\n[^\r]*`)
 // same, because programs depend on their text.
 func TestTextsForPeopleAreOurOwn(t *testing.T) {
 	s, _ := startModel(t, 1, nil)
-	real, ours := dial(t, startRedis(t)), dial(t, s.Addr().String())
+	reference, ours := dial(t, startRedis(t)), dial(t, s.Addr().String())
 	calls := [][]string{{"COMMAND"}, {"COMMAND", "DOCS"}}
 	for _, c := range s.commands.all {
-		if slices.ContainsFunc(c.subs, func(sub *command) bool { return sub.Name == c.Name+"|help" }) {
+		if slices.ContainsFunc(c.subcommands, func(sub *command) bool { return sub.Name == c.Name+"|help" }) {
 			calls = append(calls, []string{c.Name, "HELP"})
 		}
 	}
 	for _, args := range calls {
-		theirs := real.do(args...)
+		redisReply := reference.do(args...)
 		for line := range strings.SplitSeq(ours.do(args...), "\r\n") {
 			sentence := strings.Trim(line, "+ .")
 			if strings.Count(sentence, " ") >= 3 && !strings.ContainsAny(sentence, "[|") &&
-				strings.Contains(theirs, sentence) {
+				strings.Contains(redisReply, sentence) {
 				t.Errorf("%s: Redis says %q too", args, sentence)
 			}
 		}
@@ -1035,19 +1035,19 @@ func TestTextsForPeopleAreOurOwn(t *testing.T) {
 func TestCommandInfoAsRedis(t *testing.T) {
 	redis := startRedis(t)
 	s, _ := startModel(t, 1, nil)
-	real, ours := dial(t, redis), dial(t, s.Addr().String())
+	reference, ours := dial(t, redis), dial(t, s.Addr().String())
 	for _, c := range s.commands.all {
 		names := []string{c.Name}
-		if len(c.subs) > 0 || c.Name == "cluster" || c.Name == "spublish" {
+		if len(c.subcommands) > 0 || c.Name == "cluster" || c.Name == "spublish" {
 			// Compare only the subcommands, because Redis has more of them. Redis treats the channel of SPUBLISH as a
 			// key.
 			names = nil
 		}
-		for _, sub := range c.subs {
+		for _, sub := range c.subcommands {
 			names = append(names, sub.Name)
 		}
 		for _, name := range names {
-			want := real.do("COMMAND", "INFO", name)
+			want := reference.do("COMMAND", "INFO", name)
 			got := ours.do("COMMAND", "INFO", name)
 			want, got = keyNotes.ReplaceAllString(want, "notes"), keyNotes.ReplaceAllString(got, "notes")
 			if !strings.HasPrefix(want, "*1\r\n$-1") && got != want {

@@ -46,9 +46,9 @@ var resendingLibraries = map[string]string{
 	"-READONLY You can't write against a read only replica": "go-redis, anywhere in the text",
 }
 
-// harmless lists the errors in resendingLibraries that the server sends anyway. They are safe, because no command runs on the
-// connection before or after them.
-var harmless = map[string]string{
+// harmlessErrors lists the errors in resendingLibraries that the server sends anyway. They are safe, because no command
+// runs on the connection before or after them.
+var harmlessErrors = map[string]string{
 	"ERR max number of clients reached":               "the connection is closed before anything is read",
 	"ERR AUTH <password> called without any password": "AUTH is sent by itself when a connection begins",
 	"NOAUTH":    "nothing is executed before AUTH",
@@ -59,7 +59,7 @@ var harmless = map[string]string{
 func resendTrigger(text string) string {
 	for prefix := range resendingLibraries {
 		if strings.HasPrefix(text, prefix) || prefix[0] == '-' && strings.Contains(text, prefix) {
-			if harmless[prefix] == "" {
+			if harmlessErrors[prefix] == "" {
 				return prefix
 			}
 		}
@@ -73,16 +73,16 @@ func TestNoErrorInvitesARepeat(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		for _, message := range []string{"", "LOADING TRYAGAIN"} {
 			text := codeText(flotillav1.Code(code), message)
-			if found := resendTrigger(text); found != "" {
-				t.Errorf("%v: after %q %s sends commands again", flotillav1.Code(code), text, resendingLibraries[found])
+			if trigger := resendTrigger(text); trigger != "" {
+				t.Errorf("%v: the error %q makes %s resend commands", flotillav1.Code(code), text, resendingLibraries[trigger])
 			}
 		}
 	}
 	texts := errorLines(t, "*.go", "internal/*/*.go")
 	for text, name := range texts {
 		// MOVED is allowed, because clients of Redis Cluster repeat only the redirected command.
-		if found := resendTrigger(text); found != "" && (found != "MOVED" || name != "clustercommands.go") {
-			t.Errorf("%s: after %q %s sends commands again", name, text, resendingLibraries[found])
+		if trigger := resendTrigger(text); trigger != "" && (trigger != "MOVED" || name != "clustercommands.go") {
+			t.Errorf("%s: the error %q makes %s resend commands", name, text, resendingLibraries[trigger])
 		}
 	}
 	if len(texts) < 50 {
@@ -204,7 +204,7 @@ func TestPipelineIsAppliedOnce(t *testing.T) {
 		}
 		// If the process stalls, the INCR may time out too. It then reports an error.
 		if n := longTimeoutClient.do("INCRBY", name, "0"); n != ":1\r\n" && (n != ":0\r\n" || incr.Err() == nil) {
-			t.Errorf("%s: one INCR behind a command that failed has counted %q times (%v)", name, n, incr.Err())
+			t.Errorf("%s: after one INCR behind a failed command the counter is %q (error %v), want 1", name, n, incr.Err())
 		}
 	}
 }
@@ -215,9 +215,9 @@ func TestNoCommandRunsOnARefusedConnection(t *testing.T) {
 	s, _ := startModel(t, 8, func(o *Options) { o.MaxClients = 1 })
 	first := dial(t, s.Addr().String())
 	first.expect("$-1\r\n", "GET", "n")
-	refused := dial(t, s.Addr().String())
-	refused.nc.Write([]byte(array("INCR", "n")))
-	io.Copy(io.Discard, refused.nc)
+	refusedClient := dial(t, s.Addr().String())
+	refusedClient.nc.Write([]byte(array("INCR", "n")))
+	io.Copy(io.Discard, refusedClient.nc)
 	first.expect("$-1\r\n", "GET", "n")
 }
 
@@ -240,14 +240,14 @@ func TestAPipelineTakesTheTimeOfACommand(t *testing.T) {
 		c.send(strings.Repeat(array("GET", "{down}")+array("SET", "{down}", "v"), n) + array("INCR", "n"))
 		for range 2 * n {
 			if got := c.reply(); !strings.HasPrefix(got, "-NOTAPPLIED ") {
-				t.Fatal(got)
+				t.Fatalf("a command for the shard that is down got %q, want NOTAPPLIED", got)
 			}
 		}
 		if got := c.reply(); got != ":1\r\n" {
-			t.Error(got)
+			t.Errorf("INCR on a healthy shard got %q, want 1", got)
 		}
 		if downRequests.Load() != 1 {
-			t.Errorf("%d requests have waited for the shard, one after the other", downRequests.Load())
+			t.Errorf("%d requests have waited for the shard, one after the other; want 1", downRequests.Load())
 		}
 	})
 }

@@ -35,14 +35,14 @@ type replies struct {
 	memory
 	grants grants
 	ring   ring
-	// open is the number of incomplete slots in the ring.
-	open int
+	// incompleteCount is the number of incomplete slots in the ring.
+	incompleteCount int
 	// inbox is created on first use.
 	inbox *inbox
 	// recorder collects statistics of completed commands.
 	recorder recorder
-	// refusing is the slot that consecutive refused commands share, until the writer takes it.
-	refusing *slot
+	// refusalSlot is the slot that consecutive refused commands share, until the writer takes it.
+	refusalSlot *slot
 	// packAt is the value of held at which replies are packed next.
 	packAt int
 	free   []*slot
@@ -53,9 +53,9 @@ type replies struct {
 // answersKept limits replies.answers.
 const answersKept = 8 << 10
 
-// keep copies this connection's part of a frame response. Otherwise a slow client would keep the responses of all other
-// clients in memory.
-func (r *replies) keep(answers []byte) []byte {
+// copyAnswers copies this connection's part of a frame response. Otherwise a slow client would keep the responses of
+// all other clients in memory.
+func (r *replies) copyAnswers(answers []byte) []byte {
 	if len(r.answers)+len(answers) > answersKept {
 		return bytes.Clone(answers)
 	}
@@ -87,8 +87,8 @@ func (r *replies) push(s *slot) {
 		return
 	}
 	s.pushed = true
-	s.missing++
-	r.open++
+	s.missingOps++
+	r.incompleteCount++
 	r.ring.push(s)
 }
 
@@ -97,12 +97,12 @@ func (r *replies) partDone(s *slot) { r.opsDone(s, 1) }
 
 // opsDone records that n operations of a slot have ended.
 func (r *replies) opsDone(s *slot, n int) {
-	s.missing -= n
-	if s.missing > 0 {
+	s.missingOps -= n
+	if s.missingOps > 0 {
 		return
 	}
-	r.open--
-	r.expected -= s.expected
+	r.incompleteCount--
+	r.expected -= s.expectedBytes
 	if s.grant != nil {
 		r.grants.leave(s.grant)
 		s.grant = nil
@@ -117,9 +117,9 @@ func (r *replies) valueRead(s *slot, n int) {
 	r.estimate(n)
 	s.weight += n
 	r.hold(n)
-	hasEarlierValues := s.values > 0
-	s.values += n
-	if hasEarlierValues && !s.applied && s.values > replyBytesMax && s.fault == "" {
+	hasEarlierValues := s.valueBytes > 0
+	s.valueBytes += n
+	if hasEarlierValues && !s.applied && s.valueBytes > replyBytesMax && s.fault == "" {
 		s.fault = errReplyTooLarge
 		s.reply = reply.Reply{}
 	}
@@ -127,16 +127,16 @@ func (r *replies) valueRead(s *slot, n int) {
 
 // refuse replies to a command with an error. Consecutive refusals share one slot until the writer takes it.
 func (r *replies) refuse(fault string) {
-	if r.refusing == nil {
+	if r.refusalSlot == nil {
 		s := r.newSlot()
 		s.reply = reply.Error(fault)
 		s.weight = slotBytes
 		r.hold(s.weight)
 		r.push(s)
 		r.partDone(s)
-		r.refusing = s
+		r.refusalSlot = s
 	}
-	r.refusing.refused++
+	r.refusalSlot.refusedCount++
 }
 
 func (r *replies) setWriting(writing bool) {
@@ -154,19 +154,19 @@ func (r *replies) reportPending() {
 	if !r.writing || bytes <= r.owner.Allowance() {
 		bytes = 0
 	}
-	if bytes != r.pending {
-		r.owner.AddPending(bytes - r.pending)
-		r.pending = bytes
+	if bytes != r.pendingBytes {
+		r.owner.AddPending(bytes - r.pendingBytes)
+		r.pendingBytes = bytes
 	}
 }
 
 // ready reports whether the writer may take a reply or a message.
-func (r *replies) ready() bool { return r.ring.complete() || r.inbox.due() }
+func (r *replies) ready() bool { return r.ring.complete() || r.inbox.hasDue() }
 
 // appendReady appends what the writer may write to slots.
 func (r *replies) appendReady(slots []*slot) []*slot {
 	for len(slots) < writeSlotsMax {
-		if r.inbox.due() {
+		if r.inbox.hasDue() {
 			s := r.newSlot()
 			s.messages = r.inbox.popDue()
 			slots = append(slots, s)
@@ -176,11 +176,11 @@ func (r *replies) appendReady(slots []*slot) []*slot {
 		}
 		s := r.ring.pop()
 		slots = append(slots, s)
-		if s.confirms {
+		if s.isAnnounced {
 			r.inbox.confirmed++
 		}
-		if s == r.refusing {
-			r.refusing = nil
+		if s == r.refusalSlot {
+			r.refusalSlot = nil
 		}
 	}
 	return slots
@@ -215,7 +215,7 @@ func (r *replies) pack() {
 	ring := &r.ring
 	var out bytes.Buffer
 	w := reply.Writer{Out: &out}
-	dst := max(ring.head, ring.packed)
+	writeIndex := max(ring.head, ring.packed)
 	emit := func() {
 		w.Flush()
 		if out.Len() == 0 {
@@ -225,20 +225,20 @@ func (r *replies) pack() {
 		s.packed = bytes.Clone(out.Bytes())
 		s.weight = len(s.packed) + slotBytes
 		r.hold(s.weight)
-		*ring.at(dst) = s
-		dst++
+		*ring.at(writeIndex) = s
+		writeIndex++
 		out.Reset()
 	}
-	src := dst
-	for ; src != ring.tail; src++ {
-		s := *ring.at(src)
-		if s.missing > 0 || s.refused > 0 {
+	readIndex := writeIndex
+	for ; readIndex != ring.tail; readIndex++ {
+		s := *ring.at(readIndex)
+		if s.missingOps > 0 || s.refusedCount > 0 {
 			break
 		}
-		if s.values > packValueMax || s.confirms {
+		if s.valueBytes > packValueMax || s.isAnnounced {
 			emit()
-			*ring.at(dst) = s
-			dst++
+			*ring.at(writeIndex) = s
+			writeIndex++
 			continue
 		}
 		s.write(&w)
@@ -249,15 +249,15 @@ func (r *replies) pack() {
 		}
 	}
 	emit()
-	ring.packed = dst
-	for ; src != ring.tail; src++ {
-		*ring.at(dst) = *ring.at(src)
-		dst++
+	ring.packed = writeIndex
+	for ; readIndex != ring.tail; readIndex++ {
+		*ring.at(writeIndex) = *ring.at(readIndex)
+		writeIndex++
 	}
-	for i := dst; i != ring.tail; i++ {
+	for i := writeIndex; i != ring.tail; i++ {
 		*ring.at(i) = nil
 	}
-	ring.tail = dst
+	ring.tail = writeIndex
 	r.packAt = r.held + packBytesMin
 }
 
@@ -302,7 +302,7 @@ func (r *ring) grow() {
 func (r *ring) first() *slot { return *r.at(r.head) }
 
 // complete reports whether the reply at the head is complete.
-func (r *ring) complete() bool { return !r.empty() && r.first().missing == 0 }
+func (r *ring) complete() bool { return !r.empty() && r.first().missingOps == 0 }
 
 // pop removes the slot at the head.
 func (r *ring) pop() *slot {

@@ -16,25 +16,26 @@ type slot struct {
 	fault string
 	// applied is true if a write of the command has succeeded.
 	applied bool
-	// missing is the number of operations without a response, plus one until the reader has pushed all parts.
-	missing int
+	// missingOps is the number of operations without a response, plus one until the reader has pushed all parts.
+	missingOps int
 	// weight is the memory charged to the connection for this slot.
 	weight int
-	// values is the size of the values in reply.
-	values int
+	// valueBytes is the size of the values in reply.
+	valueBytes int
 	// packed holds the encoded replies to many commands, or subscription confirmations.
 	packed []byte
-	// refused is the number of refused commands that share this reply.
-	refused int
-	resp3   bool
+	// refusedCount is the number of refused commands that share this reply.
+	refusedCount int
+	resp3        bool
 	// silent is true if CLIENT REPLY OFF or SKIP suppresses the reply.
 	silent bool
+	// pushed is true once the slot is in the ring.
 	pushed bool
 	// pending is true if the slot waits for something other than a request; see pipe.addPending.
 	pending bool
 
-	// expected is the estimated size of the values, until the reply is complete.
-	expected int
+	// expectedBytes is the estimated size of the values, until the reply is complete.
+	expectedBytes int
 	// grant is nil if the command needs none, or has been answered.
 	grant *grant
 
@@ -43,14 +44,14 @@ type slot struct {
 
 	// messages, if set, are written instead of a reply.
 	messages []*message
-	// confirms is true if later messages must not overtake this reply; see pipe.announce.
-	confirms bool
+	// isAnnounced is true if later messages must not overtake this reply; see pipe.announce.
+	isAnnounced bool
 }
 
 // callInfo describes a slot's command for statistics and the slow log.
 type callInfo struct {
-	cmd     *command
-	arrived time.Time
+	cmd       *command
+	arrivedAt time.Time
 	// firstArg is the first argument, which is usually the key.
 	firstArg []byte
 	// key is the first key, if that is not the first argument.
@@ -106,8 +107,8 @@ func (s *slot) write(w *reply.Writer) {
 	case s.packed != nil:
 		w.Flush()
 		w.Write(s.packed)
-	case s.refused > 0:
-		for range s.refused {
+	case s.refusedCount > 0:
+		for range s.refusedCount {
 			w.Reply(&s.reply, s.resp3)
 		}
 	case s.silent:

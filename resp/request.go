@@ -12,15 +12,16 @@ type request struct {
 	pipeline.Request
 	pipe    *pipe
 	attempt attempt
-	// delayed is the time from the first command's arrival to the submit.
-	delayed time.Duration
-	// promise is the memory for the retry after a response was dropped.
+	// delay is the time from the first command's arrival to the submit.
+	delay time.Duration
+	// promise is the memory that the admission gate has promised for sending the request again, after its response
+	// was dropped for lack of memory.
 	promise *admit.Promise
 	// offer is the response size limit from pool.offer, for a request without a promise.
 	offer int
 }
 
-// newRequest allocates a request for a pipeline. requestOf finds it again.
+// newRequest allocates a request for a pipeline. requestOf converts the result back to the enclosing request.
 func newRequest() *pipeline.Request {
 	r := new(request)
 	r.Owner = r
@@ -29,5 +30,5 @@ func newRequest() *pipeline.Request {
 
 func requestOf(r *pipeline.Request) *request { return r.Owner.(*request) }
 
-// first returns the slot of the request's earliest command.
-func (r *request) first() *slot { return r.FirstSlot().(*slot) }
+// firstSlot returns the slot of the request's earliest command.
+func (r *request) firstSlot() *slot { return r.FirstSlot().(*slot) }

@@ -36,10 +36,10 @@ func TestRequestsByKind(t *testing.T) {
 			return true
 		})
 		if got[requests.Read].Wrong != 1 || got[requests.Other].Wrong != 2 || got[requests.Read].Failed != 0 {
-			t.Errorf("errors of reads and others: %+v, %+v", got[requests.Read], got[requests.Other])
+			t.Errorf("the counts of reads are %+v and of others %+v; want 1 and 2 client errors, and no failed read", got[requests.Read], got[requests.Other])
 		}
 		if waited := got[requests.Blocking].Time; waited >= 100*time.Millisecond {
-			t.Errorf("BLPOP has a latency of %v, which is what the client wanted to wait", waited)
+			t.Errorf("BLPOP has a latency of %v, which wrongly includes the time that it was blocked", waited)
 		}
 		m.mu.Lock()
 		m.fail = func(*flotillav1.Request) (*flotillav1.Response, error) {
@@ -76,11 +76,11 @@ func TestSlowRequests(t *testing.T) {
 		})
 		if r.Command != "eval" || string(r.Key) != "\x00key" || r.Database != 3 || r.Shard == nil || !r.Failed || r.SpentUs != 7000 || r.LogUs != 3000 ||
 			r.TookUs < 10_000 || r.Door != "redis" || r.Client != c.nc.LocalAddr().String() {
-			t.Errorf("%v", r)
+			t.Errorf("the slow request is %v, want the script's key, database, shard, failure, timings and client", r)
 		}
 		auth := slowCommand{call: callInfo{cmd: s.commands.find([]byte("auth")), argCount: 2, firstArg: []byte("secret")}}
 		if args := strings.Join(auth.args(), " "); args != "auth (redacted)" {
-			t.Errorf("the log would have %q", args)
+			t.Errorf("the log would show AUTH as %q, want the password redacted", args)
 		}
 	})
 }

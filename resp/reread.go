@@ -20,13 +20,13 @@ import (
 type rereads struct {
 	// dropped lists the reads that wait only for memory, in command order.
 	dropped *pipeline.Dropped
-	// asking is true while a read that was taken from dropped waits at the gate.
-	asking bool
+	// waitsAtGate is true while a read that was taken from the list dropped waits at the gate.
+	waitsAtGate bool
 	// inFlightBytes is the expected size of the responses to the retries in flight.
 	inFlightBytes int
 }
 
-func (q *rereads) waits() bool { return q.asking || q.dropped.Len() > 0 }
+func (q *rereads) hasWaiting() bool { return q.waitsAtGate || q.dropped.Len() > 0 }
 
 func (q *rereads) pop() *request { return requestOf(q.dropped.Pop()) }
 
@@ -53,8 +53,8 @@ func (p *pipe) setReplyLimit(r *request) {
 
 // droppedBytes returns the size of a response if it was or must be dropped, and otherwise zero.
 func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
-	if need := resp.GetNeedBytes(); need > 0 || r.Write {
-		return int(need)
+	if neededBytes := resp.GetNeedBytes(); neededBytes > 0 || r.Write {
+		return int(neededBytes)
 	}
 	size := len(resp.GetFrame())
 	for _, result := range resp.GetResults() {
@@ -63,7 +63,7 @@ func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 	if size <= r.replyLimit() || p.replies.isSmall(size) {
 		return 0
 	}
-	isNext := r.Single() && r.first() == p.replies.ring.first()
+	isNext := r.Single() && r.firstSlot() == p.replies.ring.first()
 	if (isNext || size <= r.ValueBytes() || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
 		return 0
 	}
@@ -84,7 +84,7 @@ func (p *pipe) mayRereadAtOnce(size int) bool {
 // resume passes dropped reads to the writer for as long as memory is available.
 func (p *pipe) resume() {
 	q := &p.rereads
-	for q.dropped.Len() > 0 && !q.asking && !p.abandoned() {
+	for q.dropped.Len() > 0 && !q.waitsAtGate && !p.abandoned() {
 		r := requestOf(q.dropped.First())
 		allowed := p.hasShareFor(r.Need) || p.blocksNextReply(r) || r.Write && p.output == outputStalled
 		if allowed {
@@ -111,20 +111,20 @@ func (p *pipe) resume() {
 // nothing else is in flight, because a cross-shard request may be queued behind a later command.
 func (p *pipe) blocksNextReply(r *request) bool {
 	next := p.replies.ring.first()
-	return next == r.first() || next.missing > 0 && !next.pending && p.order.Started() == p.rereads.dropped.Len()
+	return next == r.firstSlot() || next.missingOps > 0 && !next.pending && p.order.Started() == p.rereads.dropped.Len()
 }
 
 // askForReplyMemory makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
 // of them would wait as long again.
 func (p *pipe) askForReplyMemory(r *request) {
 	q := &p.rereads
-	q.asking = true
+	q.waitsAtGate = true
 	take := p.replies.owner.Take
 	if r.Write {
 		take = p.replies.owner.TakeEvenIfGone
 	}
 	p.requestPromise(take, r.Need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
-		q.asking = false
+		q.waitsAtGate = false
 		if err == nil {
 			p.reread(r, promise)
 		} else {

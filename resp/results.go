@@ -86,25 +86,25 @@ func statusText(s flotillav1.Result_Status) string {
 func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
 	var found keysFound
 	for i := range out.Ended {
-		end := &out.Ended[i]
-		it := itemOf(&end.Target)
+		endedPart := &out.Ended[i]
+		it := itemOf(&endedPart.Target)
 		s := it.slot
-		r.recordPath(s, end.Shard, resp)
+		r.recordPath(s, endedPart.Shard, resp)
 		switch {
 		case s.fault != "":
-		case end.Outcome == pipeline.Done:
-			it.fill(replies, c, end.Results)
-			found.add(&it, end.Results)
-		case end.Outcome == pipeline.Unmet && it.shape == shapeAllNew:
+		case endedPart.Outcome == pipeline.Done:
+			it.fill(replies, c, endedPart.Results)
+			found.add(&it, endedPart.Results)
+		case endedPart.Outcome == pipeline.Unmet && it.shape == shapeAllNew:
 			*it.dst = reply.Int(0)
-		case end.Outcome == pipeline.Unmet:
+		case endedPart.Outcome == pipeline.Unmet:
 			s.reply = reply.NullArray()
-		case end.Outcome == pipeline.Malformed:
+		case endedPart.Outcome == pipeline.Malformed:
 			s.fail(errBadResponse)
 		default:
 			s.fail(fault)
 		}
-		replies.opsDone(s, int(end.Ops))
+		replies.opsDone(s, int(endedPart.Ops))
 	}
 	if !r.Write && r.Applied() {
 		replies.recorder.countKeys(found)
@@ -128,8 +128,8 @@ func failReplies(replies *replies, out *pipeline.Output, fault string) {
 // recordPath records a command's shard and timings, and whether it has written anything.
 func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
 	s.applied = s.applied || r.Write && r.Applied()
-	spent, logged := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
-	s.call.path = path{true, uint32(shard), uint32(r.delayed.Microseconds()), spent, logged}
+	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
+	s.call.path = path{true, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }
 
 // item says where the results of a part go. It is a pipeline.Target with the slot's real type.
@@ -242,12 +242,12 @@ func expiryReply(s shape, absent bool, expireAtMs, nowMs int64) int64 {
 	if expireAtMs == 0 {
 		return -1
 	}
-	left := max(expireAtMs-nowMs, 0)
+	leftMs := max(expireAtMs-nowMs, 0)
 	switch s {
 	case shapeTTL:
-		return roundedSeconds(left)
+		return roundedSeconds(leftMs)
 	case shapePTTL:
-		return left
+		return leftMs
 	case shapeExpireAt:
 		return roundedSeconds(expireAtMs)
 	}

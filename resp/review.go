@@ -17,17 +17,17 @@ type authenticator struct {
 }
 
 // accepts reports whether the credentials are valid for u, which may be nil.
-func (g *authenticator) accepts(t *access.Table, u *access.User, p credentials) bool {
-	if p.certified {
+func (a *authenticator) accepts(t *access.Table, u *access.User, creds credentials) bool {
+	if creds.byCertificate {
 		return u != nil && u.On
 	}
-	return g.passwords.Accepts(t, u, p.password)
+	return a.passwords.Accepts(t, u, creds.password)
 }
 
 // certificateName is the common name in the client's certificate, "" if it presented none.
 func (c *conn) certificateName() string {
-	if secure, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
-		if chains := secure.ConnectionState().VerifiedChains; len(chains) > 0 {
+	if tlsConn, ok := c.nc.(interface{ ConnectionState() tls.ConnectionState }); ok {
+		if chains := tlsConn.ConnectionState().VerifiedChains; len(chains) > 0 {
 			return chains[0][0].Subject.CommonName
 		}
 	}
@@ -35,23 +35,23 @@ func (c *conn) certificateName() string {
 }
 
 // logIn authenticates the connection as the named user, and reports whether the credentials were valid.
-func (c *conn) logIn(name string, p credentials) bool {
+func (c *conn) logIn(name string, creds credentials) bool {
 	l := c.mailbox.login
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	t := c.server.users.Table()
 	u := t.User(name)
-	if !c.server.accepts(t, u, p) {
+	if !c.server.accepts(t, u, creds) {
 		return false
 	}
 	l.user.Store(u)
 	c.owner.SetUser(name)
-	l.recorded.Store(false)
-	l.credentials = p
+	l.reportedAsDefault.Store(false)
+	l.credentials = creds
 	l.editedUser = nil
-	c.reviewed = nil
+	c.reviewedTable = nil
 	c.input.parser.Limited = false
-	c.needsDefaultReport = name == access.Default && u.NoPass && !p.certified && !c.server.passwords.StandFor(u)
+	c.needsDefaultReport = name == access.Default && u.NoPass && !creds.byCertificate && !c.server.passwords.StandFor(u)
 	return true
 }
 
@@ -63,7 +63,7 @@ func (c *conn) logInImplicitly() {
 	l.mu.Unlock()
 	c.input.parser.Limited = true
 	if name := c.certificateName(); name != access.Default && c.server.users.Table().User(name) != nil {
-		c.logIn(name, credentials{certified: true})
+		c.logIn(name, credentials{byCertificate: true})
 	} else {
 		c.logIn(access.Default, credentials{})
 	}
@@ -74,8 +74,8 @@ func (c *conn) authenticated() bool { return c.mailbox.login.user.Load() != nil 
 // reviewIfChanged reviews the connection if the users have changed since the reader's last review. The reader calls it before
 // each command. It also calls it after the client blocks or subscribes, which a concurrent reviewAll may have missed.
 func (c *conn) reviewIfChanged() {
-	if t := c.server.users.Table(); t != c.reviewed {
-		c.reviewed = t
+	if t := c.server.users.Table(); t != c.reviewedTable {
+		c.reviewedTable = t
 		c.review(true)
 	}
 }
@@ -106,7 +106,7 @@ func (c *conn) review(thorough bool) {
 	if u.Unrestricted() || u == previousUser && !thorough {
 		return
 	}
-	if !c.subs.permitted(u) || c.server.monitors.has(c) && u.PermitCommand(catalog.Named("monitor")) != nil {
+	if !c.subs.isPermittedFor(u) || c.server.monitors.contains(c) && u.PermitCommand(catalog.Named("monitor")) != nil {
 		c.disconnect()
 	}
 	if args, db := c.server.blocked.command(c.id); args != nil {
@@ -124,13 +124,13 @@ func (s *Server) reviewAll() {
 	}
 }
 
-// permitted reports whether a user may make all the subscriptions. s may be nil.
-func (s *subscriber) permitted(u *access.User) bool {
+// isPermittedFor reports whether a user may make all the subscriptions. s may be nil.
+func (s *subscriber) isPermittedFor(u *access.User) bool {
 	for space := range pubsub.Spaces {
 		if s == nil || len(s.names[space]) == 0 {
 			continue
 		}
-		for _, name := range s.all(space) {
+		for _, name := range s.namesIn(space) {
 			if !s.maySubscribe(u, space, name) {
 				return false
 			}
@@ -139,18 +139,18 @@ func (s *subscriber) permitted(u *access.User) bool {
 	return true
 }
 
-// permit returns why the client may not run a command in a database, nil if it may.
-func (c *conn) permit(cmd *command, args [][]byte, db int) *access.Refusal {
-	u := c.mailbox.login.restricted()
+// checkPermission returns why the client may not run a command in a database, nil if it may.
+func (c *conn) checkPermission(cmd *command, args [][]byte, db int) *access.Refusal {
+	u := c.mailbox.login.restrictedUser()
 	if u == nil {
 		return nil
 	}
-	r := u.Permit(access.Call{Command: cmd.entry, Args: args, Database: db})
-	if r == nil || c.mailbox.listensToSentinel(u, cmd.Name, args) {
+	refusal := u.Permit(access.Call{Command: cmd.entry, Args: args, Database: db})
+	if refusal == nil || c.mailbox.isAllowedForSentinel(u, cmd.Name, args) {
 		return nil
 	}
-	c.logRefusal(r)
-	return r
+	c.logRefusal(refusal)
+	return refusal
 }
 
 // logRefusal adds a refusal to ACL LOG.

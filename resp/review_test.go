@@ -23,30 +23,30 @@ type fakeUsers struct {
 	mu     sync.Mutex
 	stored shardmap.Access
 
-	// unnamed counts the calls of SawUnnamed.
-	unnamed atomic.Int32
+	// unnamedCount counts the calls of SawUnnamed, which reports a client of the default user without a password.
+	unnamedCount atomic.Int32
 }
 
 // change sets the rules of a user, as if a client of another node had asked for it. Without rules, it deletes the user.
 func (k *fakeUsers) change(name string, rules ...string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	before := ""
-	all := slices.DeleteFunc(slices.Clone(k.stored.Users), func(u shardmap.User) bool {
+	oldRules := ""
+	users := slices.DeleteFunc(slices.Clone(k.stored.Users), func(u shardmap.User) bool {
 		if u.Name == name {
-			before = u.Rules
+			oldRules = u.Rules
 		}
 		return u.Name == name
 	})
 	k.stored.Revision++
 	if len(rules) > 0 {
-		after, err := access.Edit(name, before, rules)
+		newRules, err := access.Edit(name, oldRules, rules)
 		if err != nil {
 			return err
 		}
-		all = append(all, shardmap.User{Name: name, Rules: after, Revision: k.stored.Revision})
+		users = append(users, shardmap.User{Name: name, Rules: newRules, Revision: k.stored.Revision})
 	}
-	k.stored.Users = all
+	k.stored.Users = users
 	k.users.Follow(&shardmap.Map{Access: k.stored})
 	return nil
 }
@@ -66,19 +66,19 @@ func (k *fakeUsers) GetAccessRecord(context.Context, *flotillav1.GetAccessRecord
 	return new(flotillav1.AccessRecord), nil
 }
 
-func (k *fakeUsers) SawUnnamed(string, net.Addr) { k.unnamed.Add(1) }
+func (k *fakeUsers) SawUnnamed(string, net.Addr) { k.unnamedCount.Add(1) }
 
-// signedRuns is a model that records the user of each command.
-type signedRuns struct {
+// userRecorder is a model that records the user of each command.
+type userRecorder struct {
 	*model
 	mu sync.Mutex
 	// seen has the name and the user of each command.
 	seen []string
 }
 
-func (m *signedRuns) NewLane() Lane { return m }
+func (m *userRecorder) NewLane() Lane { return m }
 
-func (m *signedRuns) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (m *userRecorder) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	m.mu.Lock()
 	for _, op := range req.Ops {
 		if run := op.GetRun(); run != nil {
@@ -94,13 +94,13 @@ type aclServer struct {
 	*Server
 	t      *testing.T
 	config *fakeUsers
-	model  *signedRuns
+	model  *userRecorder
 	names  *fakeNames
 	admin  *rawClient
 }
 
 func startUsers(t *testing.T, password string) *aclServer {
-	w := &aclServer{t: t, config: &fakeUsers{users: access.NewUsers()}, model: &signedRuns{model: newModel(16, 2)},
+	w := &aclServer{t: t, config: &fakeUsers{users: access.NewUsers()}, model: &userRecorder{model: newModel(16, 2)},
 		names: &fakeNames{changes: make(chan Change), handled: make(chan struct{})}}
 	t.Cleanup(w.model.close)
 	w.model.level = protocol.Level3
@@ -148,7 +148,7 @@ func TestCommandsAreCheckedWhenTheyArrive(t *testing.T) {
 	}
 	w.admin.expect(array("1", "2", "3"), "mget", "other", "app:1", "shared")
 	if log := w.users.Log.Entries(); log[0].Object != "other" || log[0].Context != access.InMulti || !strings.Contains(log[0].Client, "user=app") {
-		t.Errorf("the last refusal is %+v", log[0])
+		t.Errorf("the last refusal is %+v, want the key other, inside MULTI, by the user app", log[0])
 	}
 }
 
@@ -171,7 +171,7 @@ func TestCommandsForLeadersNameTheUser(t *testing.T) {
 	c.do("hset", "app:h", "f", "v")
 	c.do("eval", "return 1", "0")
 	c.send(array("blpop", "app:l", "0"))
-	wait.For(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	wait.For(t, "the client waits", func() bool { return w.blocked.blockedCount() == 1 })
 	w.admin.do("rpush", "app:l", "x")
 	c.reply()
 	w.model.mu.Lock()
@@ -212,7 +212,7 @@ func TestListingsHaveOnlyReadableKeys(t *testing.T) {
 	c.expect(":330\r\n", "dbsize")
 	for range 30 {
 		if key := keysIn(c.do("randomkey")); len(key) != 1 || !slices.Contains(want, key[0]) {
-			t.Fatalf("RANDOMKEY is %q", key)
+			t.Fatalf("RANDOMKEY returned %q, want one readable key", key)
 		}
 	}
 }
@@ -232,7 +232,7 @@ func TestClientsAreNotifiedOnlyOfReadableKeys(t *testing.T) {
 	cacher.expectInvalidations("app:1")
 	for _, c := range []*rawClient{listener, monitor} {
 		if got := c.reply(); !strings.Contains(got, "app:1") {
-			t.Errorf("the client was told %q", got)
+			t.Errorf("the client first got %q, want a message about app:1", got)
 		}
 	}
 }
@@ -246,7 +246,7 @@ func TestChangedRightsApplyToOpenConnections(t *testing.T) {
 			bystander.do("subscribe", "news")
 			w.set("app", change)
 			if rest := c.rest(); rest != "" {
-				t.Errorf("the client got %q", rest)
+				t.Errorf("the client got %q, want only the end of the connection", rest)
 			}
 			bystander.expect(array("pong", ""), "ping")
 		})
@@ -254,10 +254,10 @@ func TestChangedRightsApplyToOpenConnections(t *testing.T) {
 	w := startUsers(t, "")
 	c := w.login("app", "+@all ~*")
 	c.send(array("blpop", "queue", "0"))
-	wait.For(t, "the client waits", func() bool { return w.blocked.blocked() == 1 })
+	wait.For(t, "the client waits", func() bool { return w.blocked.blockedCount() == 1 })
 	w.set("app", "resetkeys ~other >second")
 	if got := c.reply(); !strings.HasPrefix(got, "-NOPERM") {
-		t.Errorf("the blocked client got %q", got)
+		t.Errorf("the blocked client got %q, want NOPERM", got)
 	}
 	c.expectPrefix("-NOPERM", "get queue")
 	c.expectPrefix("$-1", "get other")
@@ -282,7 +282,7 @@ func TestThePasswordOfDefault(t *testing.T) {
 	w.admin.expectPrefix("-WRONGPASS", "auth default other")
 	w.admin.expectPrefix("+OK", "auth flag")
 	if list := w.admin.do("acl", "list"); strings.Contains(list, "nopass") {
-		t.Errorf("ACL LIST is %q", list)
+		t.Errorf("ACL LIST is %q, want the default user to have a password", list)
 	}
 	w.set("default", "-flushall")
 	w.admin.expectPrefix("-NOPERM", "flushall")
@@ -299,10 +299,10 @@ func TestThePasswordOfDefault(t *testing.T) {
 // TestAClientThatCameBeforeTheUsers covers a node that is joining a cluster. Its default user has no password until the
 // first shard map arrives.
 func TestAClientThatCameBeforeTheUsers(t *testing.T) {
-	for _, first := range []shardmap.Access{{Revision: 1, Enforced: true}, {Revision: 1, Users: []shardmap.User{{Name: "default", Rules: "off", Revision: 1}}}} {
+	for _, firstAccess := range []shardmap.Access{{Revision: 1, Enforced: true}, {Revision: 1, Users: []shardmap.User{{Name: "default", Rules: "off", Revision: 1}}}} {
 		w := startUsers(t, "")
 		w.admin.expectPrefix("+PONG", "ping")
-		w.users.Follow(&shardmap.Map{Access: first})
+		w.users.Follow(&shardmap.Map{Access: firstAccess})
 		w.admin.rest()
 		dial(t, w.Addr().String()).expectPrefix("-NOAUTH", "ping")
 	}
@@ -314,9 +314,9 @@ func TestTheSlowLogHidesKeys(t *testing.T) {
 		call:   callInfo{cmd: w.commands.find([]byte("get")), argCount: 2, firstArg: []byte("other")},
 		client: &net.TCPAddr{},
 	})
-	for rules, sees := range map[string]bool{"+@all ~app:*": false, "+@all ~* db=1": false, "+slowlog %R~*": true} {
-		if got := w.login("app", rules).do("slowlog", "get", "-1"); strings.Contains(got, "other") != sees {
-			t.Errorf("with %s the log is %q", rules, got)
+	for rules, wantsKey := range map[string]bool{"+@all ~app:*": false, "+@all ~* db=1": false, "+slowlog %R~*": true} {
+		if got := w.login("app", rules).do("slowlog", "get", "-1"); strings.Contains(got, "other") != wantsKey {
+			t.Errorf("with %s the log is %q, want the key shown: %v", rules, got, wantsKey)
 		}
 	}
 }
@@ -343,9 +343,9 @@ func TestOpenConnectionsStayInTheRecordOfClients(t *testing.T) {
 	namedClient.expectPrefix("+PONG", "ping")
 	namedClient.expectPrefix("+OK", "auth app secret")
 	w.admin.expectPrefix("+PONG", "ping")
-	w.config.unnamed.Store(0)
+	w.config.unnamedCount.Store(0)
 	w.reportDefaultUsers()
-	if n := w.config.unnamed.Load(); n != 1 {
+	if n := w.config.unnamedCount.Load(); n != 1 {
 		t.Errorf("%d connections are recorded again, want 1", n)
 	}
 }

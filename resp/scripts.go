@@ -12,7 +12,8 @@ import (
 )
 
 // EVALSHA finds a script that clients have run or loaded through any node. SCRIPT LOAD sends it to all nodes, and a
-// node that does not have a script asks the others. So a script is there until all nodes have stopped or forgotten it.
+// node that does not have a script asks the others. So a script is available until all nodes have stopped or forgotten
+// it.
 
 // Topics of messages between nodes.
 const (
@@ -75,13 +76,13 @@ func runEval(j *job) {
 	}
 	args := slices.Clone(j.args)
 	var s *script.Script
-	if name, bySHA := strings.CutPrefix(j.cmd.Name, "evalsha"); bySHA {
+	if suffix, bySHA := strings.CutPrefix(j.cmd.Name, "evalsha"); bySHA {
 		s = j.c.server.findScript(j.arg(1))
 		if s == nil {
 			j.fail(script.NoScript)
 			return
 		}
-		args[0], args[1] = []byte("eval"+name), s.Source
+		args[0], args[1] = []byte("eval"+suffix), s.Source
 	} else {
 		var fault string
 		s, fault = j.c.server.scripts.Get(j.arg(1))
@@ -93,22 +94,22 @@ func runEval(j *job) {
 	j.slot.script = s
 	keyPositions, _ := j.cmd.KeysOf(args)
 	// A script that writes may contain any command, so it may wake other clients.
-	reads := j.cmd.Reads() || s.ReadOnly()
+	isRead := j.cmd.Reads() || s.ReadOnly()
 	wakeup := s.SHA
-	if reads {
+	if isRead {
 		wakeup = ""
 	}
 	if j.exec == nil || j.c.server.level() < protocol.Level3 {
-		j.sendToLeader(args, keyPositions, reads, wakeup)
+		j.sendToLeader(args, keyPositions, isRead, wakeup)
 		return
 	}
 	if _, sent := j.exec.scripts[s.SHA]; sent {
 		// Send each source only once, because BullMQ puts thousands of calls into one transaction.
-		_, ending, _ := strings.Cut(j.cmd.Name, "_")
-		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+ending, "_")), []byte(s.SHA)
+		_, suffix, _ := strings.Cut(j.cmd.Name, "_")
+		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+suffix, "_")), []byte(s.SHA)
 	}
 	partsBefore := j.exec.request.Parts()
-	j.sendToLeader(args, keyPositions, reads, wakeup)
+	j.sendToLeader(args, keyPositions, isRead, wakeup)
 	if j.exec.request.Parts() > partsBefore {
 		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}

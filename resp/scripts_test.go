@@ -16,7 +16,7 @@ import (
 func TestSourcesInARequest(t *testing.T) {
 	const calls, scriptBytes = 200, 100 << 10
 	s, m := startModel(t, 1, nil)
-	var largest, requests int
+	var largestBytes, requestCount int
 	m.fail = func(req *flotillav1.Request) (*flotillav1.Response, error) {
 		bytes := 0
 		for _, op := range req.Ops {
@@ -24,8 +24,8 @@ func TestSourcesInARequest(t *testing.T) {
 		}
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		largest = max(largest, bytes)
-		requests = requests + 1
+		largestBytes = max(largestBytes, bytes)
+		requestCount = requestCount + 1
 		return nil, nil
 	}
 	c := dial(t, s.Addr().String())
@@ -34,11 +34,11 @@ func TestSourcesInARequest(t *testing.T) {
 	c.send(strings.Repeat(array("EVALSHA", script.SHA1([]byte(source)), "1", "k"), calls))
 	for range calls {
 		if r := c.reply(); r != ":1\r\n" {
-			t.Fatal(r)
+			t.Fatalf("EVALSHA got %q, want 1", r)
 		}
 	}
-	if largest > 3<<20 || requests > calls/10 {
-		t.Errorf("%d requests, the largest has %d bytes", requests, largest)
+	if largestBytes > 3<<20 || requestCount > calls/10 {
+		t.Errorf("the calls took %d requests, the largest with %d bytes; want few requests of at most 3 MiB", requestCount, largestBytes)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestOneSourceForATransaction(t *testing.T) {
 	}
 	c.expect(fmt.Sprintf("*%d\r\n", calls)+strings.Repeat("$1\r\nv\r\n", calls), "EXEC")
 	if n := bytes.Load(); n > 2*int64(len(source)) {
-		t.Errorf("the request has %d bytes", n)
+		t.Errorf("the request has %d bytes, want the source only once", n)
 	}
 }
 

@@ -39,13 +39,13 @@ func runSentinelAddr(j *job) {
 }
 
 // withMasterName returns the handler for a subcommand whose argument is a master name.
-func withMasterName(answer func(*job) reply.Reply) func(*job) {
+func withMasterName(makeReply func(*job) reply.Reply) func(*job) {
 	return func(j *job) {
 		if string(j.arg(2)) != j.c.roster().MasterName() {
 			j.fail("ERR No such master with that name")
 			return
 		}
-		j.reply(answer(j))
+		j.reply(makeReply(j))
 	}
 }
 

@@ -9,11 +9,11 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/finder"
 )
 
-// A Sentinel client sends its password to any address that is announced on Sentinel's channels. So at the finder port
+// A Sentinel client sends its password to any address that is published on Sentinel's channels. So at the finder port
 // only the node itself may publish on them. A user who may look up the master may subscribe to them without an ACL rule
 // for channels. At the Redis port they are ordinary channels.
 
-// subscribeCommands has the command that subscribes in each space.
+// subscribeCommands names the command that subscribes to each kind of name: channels, patterns and shard channels.
 var subscribeCommands = [pubsub.Spaces]string{
 	pubsub.Channels: "subscribe", pubsub.Patterns: "psubscribe", pubsub.ShardChannels: "ssubscribe",
 }
@@ -24,25 +24,25 @@ func hasRuleFor(u *access.User, space pubsub.Space, name []byte) bool {
 	return r == nil
 }
 
-// seeksMaster reports whether the client is at the finder port and may look up the Sentinel master.
-func (m *mailbox) seeksMaster(u *access.User) bool {
+// mayLookUpMaster reports whether the client is at the finder port and may look up the Sentinel master.
+func (m *mailbox) mayLookUpMaster(u *access.User) bool {
 	return m.finder != nil && u.PermitCommand(catalog.Named("sentinel|get-master-addr-by-name")) == nil
 }
 
 // maySubscribe reports whether the client may have a subscription.
 func (m *mailbox) maySubscribe(u *access.User, space pubsub.Space, name []byte) bool {
-	return hasRuleFor(u, space, name) || m.seeksMaster(u) && finder.IsForSentinel(space, name)
+	return hasRuleFor(u, space, name) || m.mayLookUpMaster(u) && finder.IsForSentinel(space, name)
 }
 
-// listensToSentinel reports whether a command that the ACL rules deny is allowed anyway, because the client needs it to
-// follow Sentinel's channels.
-func (m *mailbox) listensToSentinel(u *access.User, command string, args [][]byte) bool {
-	if !m.seeksMaster(u) {
+// isAllowedForSentinel reports whether a command that the ACL rules deny is allowed anyway, because the client needs it
+// to follow Sentinel's channels.
+func (m *mailbox) isAllowedForSentinel(u *access.User, command string, args [][]byte) bool {
+	if !m.mayLookUpMaster(u) {
 		return false
 	}
 	if space := slices.Index(subscribeCommands[:], command); space >= 0 {
-		refused := func(name []byte) bool { return !m.maySubscribe(u, pubsub.Space(space), name) }
-		return !slices.ContainsFunc(args[1:], refused)
+		isRefused := func(name []byte) bool { return !m.maySubscribe(u, pubsub.Space(space), name) }
+		return !slices.ContainsFunc(args[1:], isRefused)
 	}
 	return command == "unsubscribe" || command == "punsubscribe"
 }
@@ -56,6 +56,6 @@ func (m *mailbox) receives(message *pubsub.Message) bool {
 		return false
 	}
 	// Check the rules again, because the pattern may have been allowed only for Sentinel's channels.
-	u := m.login.restricted()
+	u := m.login.restrictedUser()
 	return u == nil || message.Space != pubsub.Patterns || hasRuleFor(u, pubsub.Patterns, message.Pattern)
 }

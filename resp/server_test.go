@@ -152,11 +152,11 @@ func (c *rawClient) expect(want string, args ...string) {
 // rest reads to the end of the connection.
 func (c *rawClient) rest() string {
 	c.t.Helper()
-	all, err := io.ReadAll(c.r)
+	data, err := io.ReadAll(c.r)
 	if err != nil {
-		c.t.Fatalf("the connection did not end: %v (so far %.100q)", err, all)
+		c.t.Fatalf("the connection did not end: %v (so far %.100q)", err, data)
 	}
-	return string(all)
+	return string(data)
 }
 
 func TestStrings(t *testing.T) {
@@ -185,15 +185,15 @@ func TestStrings(t *testing.T) {
 func TestAnOversizedValueIsRefusedAndThePipelineContinues(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
-	refused := "-" + errSkipped + "\r\n"
+	refusal := "-" + errSkipped + "\r\n"
 	big := strings.Repeat("x", 65<<20)
-	half := big[:40<<20]
+	largeValue := big[:40<<20]
 	go func() {
 		io.WriteString(c.nc, array("INCR", "a")+array("SET", "big", big, "EX", "10")+array("INCR", "a"))
-		io.WriteString(c.nc, array("MSET", "{x}a", half, "{x}b", half, "{x}c", "1")+array("INCR", "a"))
+		io.WriteString(c.nc, array("MSET", "{x}a", largeValue, "{x}b", largeValue, "{x}c", "1")+array("INCR", "a"))
 		io.WriteString(c.nc, array("MULTI")+array("INCR", "a")+array("APPEND", "big", big)+array("EXEC")+array("INCR", "a"))
 	}()
-	for i, want := range []string{":1\r\n", refused, ":2\r\n", refused, ":3\r\n", "+OK\r\n", "+QUEUED\r\n", refused, "-EXECABORT Transaction discarded because of previous errors.\r\n", ":4\r\n"} {
+	for i, want := range []string{":1\r\n", refusal, ":2\r\n", refusal, ":3\r\n", "+OK\r\n", "+QUEUED\r\n", refusal, "-EXECABORT Transaction discarded because of previous errors.\r\n", ":4\r\n"} {
 		if got := c.reply(); got != want {
 			t.Fatalf("reply %d is %.100q, want %q", i, got, want)
 		}
@@ -207,14 +207,14 @@ func TestWhatMultiRefuses(t *testing.T) {
 	s, _ := startModel(t, 64, nil)
 	c := dial(t, s.Addr().String())
 	c.expect("+OK\r\n", "SET", "k", "1")
-	for _, refused := range [][]string{{"SUBSCRIBE", "c"}, {"AUTH", "x"}} {
+	for _, forbiddenCommand := range [][]string{{"SUBSCRIBE", "c"}, {"AUTH", "x"}} {
 		c.expect("+OK\r\n", "MULTI")
 		c.expect("+QUEUED\r\n", "SET", "k", "2")
-		if reply := c.do(refused...); !strings.HasPrefix(reply, "-ERR ") {
-			t.Errorf("%v is answered %q", refused, reply)
+		if reply := c.do(forbiddenCommand...); !strings.HasPrefix(reply, "-ERR ") {
+			t.Errorf("%v inside MULTI got %q, want an error", forbiddenCommand, reply)
 		}
 		if reply := c.do("EXEC"); !strings.HasPrefix(reply, "-EXECABORT ") {
-			t.Errorf("behind %v EXEC is answered %q", refused, reply)
+			t.Errorf("EXEC after %v got %q, want EXECABORT", forbiddenCommand, reply)
 		}
 	}
 	c.expect("$1\r\n1\r\n", "GET", "k")
@@ -264,7 +264,7 @@ func TestMerging(t *testing.T) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.ops != n || m.requests > n/4 {
-		t.Fatalf("%d operations in %d requests", m.ops, m.requests)
+		t.Fatalf("got %d operations in %d requests, want one per command and at least four per request", m.ops, m.requests)
 	}
 }
 
@@ -276,11 +276,11 @@ func (c lateClock) At(now time.Time) int64 { return now.Add(-time.Duration(c)).U
 // TestTimeComesFromTheCluster serves at a node whose clock is 90 seconds ahead of the cluster's time, by which keys
 // expire.
 func TestTimeComesFromTheCluster(t *testing.T) {
-	const ahead = 90 * time.Second
+	const skew = 90 * time.Second
 	s, m := startModel(t, 8, func(o *Options) {
-		o.ClusterClock = lateClock(ahead)
+		o.ClusterClock = lateClock(skew)
 	})
-	clusterTime := func() int64 { return time.Now().Add(-ahead).UnixMilli() }
+	clusterTime := func() int64 { return time.Now().Add(-skew).UnixMilli() }
 	m.fail = func(q *flotillav1.Request) (*flotillav1.Response, error) {
 		return &flotillav1.Response{Results: []*flotillav1.Result{{ExpireAtMs: clusterTime() + 60_000}}}, nil
 	}
@@ -293,11 +293,11 @@ func TestTimeComesFromTheCluster(t *testing.T) {
 		}
 		return n
 	}
-	if left := number(c.do("PTTL", "k")); left < 50_000 || left > 60_000 {
-		t.Errorf("%d ms left of a minute", left)
+	if leftMs := number(c.do("PTTL", "k")); leftMs < 50_000 || leftMs > 60_000 {
+		t.Errorf("PTTL is %d ms, want nearly a minute", leftMs)
 	}
-	if left := number(c.do("TTL", "k")); left < 50 || left > 60 {
-		t.Errorf("%d s left of a minute", left)
+	if leftSeconds := number(c.do("TTL", "k")); leftSeconds < 50 || leftSeconds > 60 {
+		t.Errorf("TTL is %d s, want nearly a minute", leftSeconds)
 	}
 	seconds := strings.Split(c.do("TIME"), "\r\n")[2]
 	if skewSeconds := number(seconds) - clusterTime()/1000; skewSeconds < -1 || skewSeconds > 1 {

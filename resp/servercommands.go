@@ -73,7 +73,7 @@ func runMonitor(j *job) {
 
 func runTime(j *job) {
 	s := j.c.server
-	j.reply(commands.ReplyTime(s.times.Next(s.now().UnixMicro())))
+	j.reply(commands.ReplyTime(s.timeSource.Next(s.now().UnixMicro())))
 }
 
 func runLastSave(j *job) { j.reply(reply.Int(j.c.server.now().Unix())) }

@@ -31,7 +31,7 @@ func allSettings() []setting {
 	)
 	aliases := func(names ...string) []string { return names }
 	return []setting{
-		{aliases(aclLogMax), "128", number(0, maxInt64)},
+		{aliases(aclLogMaxSetting), "128", number(0, maxInt64)},
 		{aliases("active-defrag-cycle-max"), "25", number(1, 99)},
 		{aliases("active-defrag-cycle-min"), "1", number(1, 99)},
 		{aliases("active-defrag-ignore-bytes"), "104857600", bytesAtLeast(1)},
@@ -74,8 +74,8 @@ func allSettings() []setting {
 		{aliases("replica-lazy-flush", "slave-lazy-flush"), "no", yesOrNo},
 		{aliases("sanitize-dump-payload"), "yes", oneOf("no", "yes", "clients")},
 		{aliases("set-max-intset-entries"), "512", number(0, maxInt64)},
-		{aliases(slowLogFrom), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, maxInt64)},
-		{aliases(slowLogMax), strconv.Itoa(requests.LatestMax), number(0, maxInt64)},
+		{aliases(slowLogThresholdSetting), strconv.Itoa(int(requests.SlowTime / time.Microsecond)), number(-1, maxInt64)},
+		{aliases(slowLogMaxSetting), strconv.Itoa(requests.LatestMax), number(0, maxInt64)},
 		{aliases("stop-writes-on-bgsave-error"), "yes", yesOrNo},
 		{aliases("stream-node-max-bytes"), "4096", bytesAtLeast(0)},
 		{aliases("stream-node-max-entries"), "100", number(0, maxInt64)},
@@ -87,9 +87,9 @@ func allSettings() []setting {
 
 // The settings of the slow log.
 const (
-	// slowLogFrom is the threshold in microseconds. The value -1 disables the log.
-	slowLogFrom = "slowlog-log-slower-than"
-	slowLogMax  = "slowlog-max-len"
+	// slowLogThresholdSetting is the threshold in microseconds. The value -1 disables the log.
+	slowLogThresholdSetting = "slowlog-log-slower-than"
+	slowLogMaxSetting       = "slowlog-max-len"
 )
 
 // findSetting looks up a setting by its name or an alias. It returns nil if there is none.

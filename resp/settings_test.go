@@ -7,7 +7,7 @@ import (
 
 // TestSettingsOfRedis checks that each setting has the same names and accepts the same values as in Redis 7.0.
 func TestSettingsOfRedis(t *testing.T) {
-	theirs := dial(t, startRedis(t))
+	reference := dial(t, startRedis(t))
 	s, _ := startModel(t, 8, nil)
 	ours := dial(t, s.Addr().String())
 	values := []string{"yes", "1", "", "NO", "clients", "0", "-1", "-3", "2", "07", "99", "100", "1001", "1k", "5Mb", "9223372036854775807", "9223372036854775808", "2147483648"}
@@ -15,7 +15,7 @@ func TestSettingsOfRedis(t *testing.T) {
 		for _, name := range setting.names {
 			for _, value := range values {
 				got := ours.do("CONFIG", "SET", name, value)
-				want := theirs.do("CONFIG", "SET", name, value)
+				want := reference.do("CONFIG", "SET", name, value)
 				if strings.Contains(want, "Active defragmentation cannot be enabled") {
 					// This build of Redis does not support the setting.
 					ours.do("CONFIG", "SET", name, "no")
@@ -24,7 +24,7 @@ func TestSettingsOfRedis(t *testing.T) {
 				if got != want {
 					t.Errorf("CONFIG SET %s %q: %q, Redis %q", name, value, got, want)
 				}
-				if got, want := ours.do("CONFIG", "GET", name), theirs.do("CONFIG", "GET", name); got != want {
+				if got, want := ours.do("CONFIG", "GET", name), reference.do("CONFIG", "GET", name); got != want {
 					t.Errorf("CONFIG GET %s after %q: %q, Redis %q", name, value, got, want)
 				}
 			}
@@ -39,7 +39,7 @@ func TestConfigSetRefusesToWeakenGuarantees(t *testing.T) {
 	c := dial(t, s.Addr().String())
 	for _, pair := range [][2]string{{"maxmemory", "100mb"}, {"maxmemory-policy", "allkeys-lru"}, {"notify-keyspace-events", "KEA"}, {"min-replicas-to-write", "1"}} {
 		if got := c.do("CONFIG", "SET", "hz", "77", pair[0], pair[1]); !strings.HasPrefix(got, "-UNSUPPORTED CONFIG SET failed") || !strings.Contains(got, " - can't set immutable config: ") {
-			t.Errorf("%s: %q", pair, got)
+			t.Errorf("CONFIG SET %s got %q, want a refusal with a reason", pair, got)
 		}
 		c.expect("+OK\r\n", "CONFIG", "SET", pair[0], currentValue(s, pair[0]))
 	}

@@ -9,10 +9,10 @@ import (
 
 // SlowRequests returns the last slow commands, the newest first.
 func (s *Server) SlowRequests() []*flotillav1.SlowRequest {
-	all, _ := s.stats.slowLog.Items()
-	slow := make([]*flotillav1.SlowRequest, len(all))
-	for i := range all {
-		slow[i] = all[i].request()
+	entries, _ := s.stats.slowLog.Items()
+	slow := make([]*flotillav1.SlowRequest, len(entries))
+	for i := range entries {
+		slow[i] = entries[i].request()
 	}
 	return slow
 }
@@ -22,7 +22,7 @@ func (e *slowCommand) request() *flotillav1.SlowRequest {
 	if key == nil && e.call.cmd.Keys[0] == 1 {
 		key = e.call.firstArg
 	}
-	r := &flotillav1.SlowRequest{EndMs: e.at.UnixMilli(), TookUs: e.took.Microseconds(), Door: "redis",
+	r := &flotillav1.SlowRequest{EndMs: e.endedAt.UnixMilli(), TookUs: e.latency.Microseconds(), Door: "redis",
 		Client: e.client.String(), ClientName: e.name, Command: e.call.cmd.Name, Key: key,
 		Database: uint32(e.call.database), Failed: e.failed}
 	if p := e.call.path; p.wasSent {
@@ -65,19 +65,19 @@ func runSlowLogGet(j *job) {
 	}
 	entries, nextID := j.slowLog()
 	r := reply.Array()
-	u := j.c.mailbox.login.restricted()
+	u := j.c.mailbox.login.restrictedUser()
 	// Hide the first argument from restricted users: it may be a key, or a script that names one.
-	hides := u != nil && !u.ReadsAll()
+	hidesFirstArg := u != nil && !u.ReadsAll()
 	for i := range entries[:min(count, int64(len(entries)))] {
 		e := &entries[i]
 		args := reply.Array()
 		for position, a := range e.args() {
-			if hides && position == 1 {
+			if hidesFirstArg && position == 1 {
 				a = "(redacted)"
 			}
 			args.Elems = append(args.Elems, reply.Text(a))
 		}
-		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(nextID)-1-int64(i)), reply.Int(e.at.Unix()), reply.Int(e.took.Microseconds()),
+		r.Elems = append(r.Elems, reply.Array(reply.Int(int64(nextID)-1-int64(i)), reply.Int(e.endedAt.Unix()), reply.Int(e.latency.Microseconds()),
 			args, reply.Text(e.client.String()), reply.Text(e.name)))
 	}
 	j.reply(r)
@@ -86,14 +86,14 @@ func runSlowLogGet(j *job) {
 // slowLog returns the latest slow commands, up to slowlog-max-len, and the ID of the next entry.
 func (j *job) slowLog() ([]slowCommand, uint64) {
 	entries, nextID := j.c.server.stats.slowLog.Items()
-	setting := findSetting(allSettings(), []byte(slowLogMax))
+	setting := findSetting(allSettings(), []byte(slowLogMaxSetting))
 	entriesMax, _ := syntax.ParseInt([]byte(j.c.server.settings.get(setting)))
 	return entries[:min(entriesMax, int64(len(entries)))], nextID
 }
 
 func runSlowLogLen(j *job) {
-	all, _ := j.slowLog()
-	j.reply(reply.Int(int64(len(all))))
+	entries, _ := j.slowLog()
+	j.reply(reply.Int(int64(len(entries))))
 }
 
 func runSlowLogReset(j *job) {

@@ -51,12 +51,12 @@ func TestOneRequestForEachGroup(t *testing.T) {
 		c.send(pipeline.String())
 		for range commands {
 			if got := c.reply(); got != command.reply {
-				t.Fatalf("%s: %q", command.words, got)
+				t.Fatalf("%s got %q, want %q", command.words, got, command.reply)
 			}
 		}
 		m.mu.Lock()
 		if m.requests > modelGroups {
-			t.Errorf("%s: %d requests for %d groups", command.words, m.requests, modelGroups)
+			t.Errorf("%s: %d requests for %d groups, want at most one each", command.words, m.requests, modelGroups)
 		}
 		m.requests = 0
 		m.mu.Unlock()
@@ -66,8 +66,8 @@ func TestOneRequestForEachGroup(t *testing.T) {
 // TestSpreadPipelinesKeepTheirOrder checks the order while groups refuse some of the spread requests.
 func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 	const keys, rounds = 40, 50
-	var spread atomic.Int32
-	s, _ := startSpreading(t, 16, func() bool { return spread.Add(1)%3 == 0 })
+	var spreadCount atomic.Int32
+	s, _ := startSpreading(t, 16, func() bool { return spreadCount.Add(1)%3 == 0 })
 	c := dial(t, s.Addr().String())
 	for round := range rounds {
 		var pipeline, want strings.Builder
@@ -90,8 +90,8 @@ func TestSpreadPipelinesKeepTheirOrder(t *testing.T) {
 			t.Fatalf("round %d: %q, want %q", round, got.String(), want.String())
 		}
 	}
-	if spread.Load() < rounds {
-		t.Errorf("only %d requests were spread", spread.Load())
+	if spreadCount.Load() < rounds {
+		t.Errorf("only %d requests were spread requests, want at least one per round", spreadCount.Load())
 	}
 }
 

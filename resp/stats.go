@@ -60,13 +60,13 @@ func kindOf(c *command) requests.Kind {
 }
 
 // Requests counts the commands of all clients since the server started.
-func (s *Server) Requests() (all requests.Counts) {
-	s.commands.each(func(c *command) {
+func (s *Server) Requests() (counts requests.Counts) {
+	s.commands.forEach(func(c *command) {
 		kind := kindOf(c)
-		all[kind] = all[kind].Plus(c.calls.Count())
+		counts[kind] = counts[kind].Plus(c.calls.Count())
 	})
-	all[requests.Other] = all[requests.Other].Plus(s.stats.refused.Count())
-	return all
+	counts[requests.Other] = counts[requests.Other].Plus(s.stats.refused.Count())
+	return counts
 }
 
 // errorCodesMax limits the distinct error codes that are counted, because scripts can return arbitrary ones.
@@ -76,14 +76,14 @@ const errorCodesMax = 128
 type errorCounts struct {
 	mu     sync.Mutex
 	byCode map[string]int64
-	all    int64
+	total  int64
 }
 
 func (e *errorCounts) add(text string) {
 	code, _, _ := strings.Cut(text, " ")
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.all++
+	e.total++
 	if e.byCode == nil {
 		e.byCode = make(map[string]int64)
 	}
@@ -95,14 +95,14 @@ func (e *errorCounts) add(text string) {
 func (e *errorCounts) count() int64 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.all
+	return e.total
 }
 
 func (e *errorCounts) reset() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.byCode = nil
-	e.all = 0
+	e.total = 0
 }
 
 // recorder counts the commands of a connection.
@@ -128,7 +128,7 @@ func countAlike(slots []*slot) int {
 	first := &slots[0].call
 	n := 1
 	for ; n < len(slots); n++ {
-		if a := &slots[n].call; a.cmd != first.cmd || a.queued != first.queued || a.arrived != first.arrived {
+		if call := &slots[n].call; call.cmd != first.cmd || call.queued != first.queued || call.arrivedAt != first.arrivedAt {
 			break
 		}
 	}
@@ -137,7 +137,7 @@ func countAlike(slots []*slot) int {
 
 // count records slots that have the same command and arrival time.
 func (r *recorder) count(now time.Time, slots []*slot) {
-	a := &slots[0].call
+	call := &slots[0].call
 	clientErrors, clusterErrors, refused := 0, 0, 0
 	for _, s := range slots {
 		text := s.errorText()
@@ -145,28 +145,28 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 			continue
 		}
 		r.stats.errors.add(text)
-		refused += max(s.refused, 1)
-		if isFailure(text) {
+		refused += max(s.refusedCount, 1)
+		if isClusterFailure(text) {
 			clusterErrors++
 		} else {
 			clientErrors++
 		}
 	}
-	took := now.Sub(a.arrived)
+	latency := now.Sub(call.arrivedAt)
 	switch {
-	case a.cmd == nil && refused > 0:
+	case call.cmd == nil && refused > 0:
 		r.stats.refused.Add(0, refused, refused, 0)
-	case a.cmd == nil:
+	case call.cmd == nil:
 		// The slots hold messages, or packed replies that were already counted.
-	case a.queued:
-		a.cmd.calls.queued.Add(took, len(slots), clientErrors, clusterErrors)
+	case call.queued:
+		call.cmd.calls.queued.Add(latency, len(slots), clientErrors, clusterErrors)
 	default:
-		a.cmd.calls.Add(took, len(slots), clientErrors, clusterErrors)
-		if took >= requests.SlowTime {
+		call.cmd.calls.Add(latency, len(slots), clientErrors, clusterErrors)
+		if latency >= requests.SlowTime {
 			r.stats.slow.Add(uint64(len(slots)))
 		}
-		if thresholdUs := r.stats.slowFrom.Load(); thresholdUs >= 0 && took.Microseconds() >= thresholdUs {
-			r.addSlow(slots, now, took)
+		if thresholdUs := r.stats.slowThresholdUs.Load(); thresholdUs >= 0 && latency.Microseconds() >= thresholdUs {
+			r.addSlow(slots, now, latency)
 		}
 	}
 }
@@ -175,7 +175,7 @@ func (r *recorder) count(now time.Time, slots []*slot) {
 type keysFound struct{ hits, misses int64 }
 
 func (k *keysFound) add(it *item, results []*flotillav1.Result) {
-	// Runs are skipped, because only the leader knows which keys they found.
+	// Commands that ran at the leader are skipped, because only the leader knows which keys they found.
 	for i := 0; i < len(results) && it.shape != shapeRun; i++ {
 		if results[i].GetStatus() == flotillav1.Result_ABSENT {
 			k.misses++
@@ -190,9 +190,9 @@ func (r *recorder) countKeys(found keysFound) {
 	r.stats.misses.Add(found.misses)
 }
 
-// isFailure reports whether an error says that the cluster could not carry a command out. Otherwise something is wrong
-// with the command.
-func isFailure(text string) bool {
+// isClusterFailure reports whether an error says that the cluster could not carry a command out. Otherwise something is
+// wrong with the command.
+func isClusterFailure(text string) bool {
 	return strings.HasPrefix(text, notApplied) || strings.HasPrefix(text, errUnknownOutcome) ||
 		strings.HasPrefix(text, errInternal) || strings.HasPrefix(text, noSpace)
 }
@@ -212,9 +212,9 @@ type stats struct {
 	refused requests.Counter
 	// slow counts the commands that took at least requests.SlowTime. It is never reset.
 	slow atomic.Uint64
-	// slowFrom is the slow log threshold in microseconds, or -1 if the log is disabled.
-	slowFrom atomic.Int64
-	slowLog  requests.Latest[slowCommand]
+	// slowThresholdUs is the slow log threshold in microseconds, or -1 if the log is disabled.
+	slowThresholdUs atomic.Int64
+	slowLog         requests.Latest[slowCommand]
 }
 
 func (s *stats) reset() {
@@ -268,19 +268,19 @@ const slowArgBytes = requests.KeyBytesMax
 type slowCommand struct {
 	// call describes the command. Its arguments are truncated to slowArgBytes.
 	call callInfo
-	// firstBytes is the original length of the first argument.
-	firstBytes int
-	// at is when the reply was complete.
-	at     time.Time
-	took   time.Duration
-	client net.Addr
+	// firstArgBytes is the original length of the first argument.
+	firstArgBytes int
+	// endedAt is when the reply was complete.
+	endedAt time.Time
+	latency time.Duration
+	client  net.Addr
 	// name is the client's name.
 	name   string
 	failed bool
 }
 
 // addSlow adds commands with the same latency to the slow log.
-func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
+func (r *recorder) addSlow(slots []*slot, now time.Time, latency time.Duration) {
 	slots = slots[max(0, len(slots)-requests.LatestMax):]
 	size := 0
 	for _, s := range slots {
@@ -296,10 +296,10 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
 		buf = append(buf, arg[:min(len(arg), slowArgBytes)]...)
 		return buf[from:len(buf):len(buf)]
 	}
-	e := slowCommand{at: now, took: took, client: r.nc.RemoteAddr(), name: r.profile.get().name}
+	e := slowCommand{endedAt: now, latency: latency, client: r.nc.RemoteAddr(), name: r.profile.get().name}
 	for _, s := range slots {
 		e.call = s.call
-		e.firstBytes = len(s.call.firstArg)
+		e.firstArgBytes = len(s.call.firstArg)
 		e.failed = s.errorText() != ""
 		e.call.firstArg, e.call.key = copyTruncated(s.call.firstArg), copyTruncated(s.call.key)
 		r.stats.slowLog.Add(e)
@@ -309,7 +309,7 @@ func (r *recorder) addSlow(slots []*slot, now time.Time, took time.Duration) {
 // args returns the command with its first argument. The others were not kept.
 func (e *slowCommand) args() []string {
 	args := []string{e.call.cmd.Name}
-	switch omittedBytes := e.firstBytes - len(e.call.firstArg); {
+	switch omittedBytes := e.firstArgBytes - len(e.call.firstArg); {
 	case e.call.argCount < 2:
 	case e.call.cmd.Name == "auth":
 		return append(args, "(redacted)")
@@ -344,7 +344,7 @@ func (p *profile) set(snapshot profileSnapshot) {
 
 // profileSnapshot is what CLIENT LIST shows of a connection, as of its last read.
 type profileSnapshot struct {
-	at      time.Time
+	takenAt time.Time
 	command *command
 	// queued is the number of commands queued since MULTI, or -1 outside a transaction.
 	queued   int
@@ -353,9 +353,9 @@ type profileSnapshot struct {
 	name     string
 	library  string
 	version  string
-	// redirect is the result of conn.redirect.
+	// redirect is the ID of the connection that gets the invalidations: 0 for this one, -1 without client-side caching.
 	redirect int64
-	// subs is the number of subscriptions in each space.
+	// subs is the number of subscriptions to channels, patterns and shard channels.
 	subs [pubsub.Spaces]int
 }
 

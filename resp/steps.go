@@ -44,14 +44,14 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 		s.start(max(s.offer, owner.Allowance()))
 	}
 	fault := ""
-	total := 0
+	totalBytes := 0
 	for range requests {
 		select {
 		case s := <-done:
 			fault = cmp.Or(fault, s.fault)
 			size := s.resp.SizeVT()
-			total += size
-			if s.attempt.isRead && total > owner.Allowance() && size > replyLimitFor(0) && !owner.Fits(size) {
+			totalBytes += size
+			if s.attempt.isRead && totalBytes > owner.Allowance() && size > replyLimitFor(0) && !owner.Fits(size) {
 				s.resp = nil
 				s.droppedBytes = size
 			}
@@ -130,7 +130,7 @@ func (s *step) answered(resp *flotillav1.Response, err error) {
 		return
 	}
 	if code := answerCode(resp, err); !s.attempt.wasDropped(resp, code) {
-		s.pipe.learn(s.shards(), code)
+		s.pipe.recordOutcome(s.shards(), code)
 	}
 	s.resp = resp
 	s.fault = faultText(resp, err)

@@ -18,7 +18,7 @@ const (
 )
 
 // subscriber holds the subscriptions of a connection. The connection's reader owns it, and holds login.mu to change
-// names.
+// the field names.
 type subscriber struct {
 	*mailbox
 	hub   *pubsub.Hub
@@ -58,7 +58,7 @@ func (s *subscriber) subscribe(space pubsub.Space, name string) {
 	}
 }
 
-func (s *subscriber) all(space pubsub.Space) (names [][]byte) {
+func (s *subscriber) namesIn(space pubsub.Space) (names [][]byte) {
 	for name := range s.names[space] {
 		names = append(names, []byte(name))
 	}

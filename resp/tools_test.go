@@ -37,11 +37,11 @@ func TestCommandStats(t *testing.T) {
 	expectInfo("commandstats", "cmdstat_get:calls=2,usec=", "cmdstat_set:calls=1,usec=", "cmdstat_hget:calls=1,usec=", "cmdstat_object|encoding:calls=1,usec=")
 	expectInfo("all", "# Commandstats", "errorstat_ERR:count=1", "errorstat_WRONGTYPE:count=1", "db0:keys=1,expires=0,avg_ttl=0")
 	if got := c.do("INFO"); strings.Contains(got, "Commandstats") || !strings.Contains(got, "# Errorstats") {
-		t.Errorf("INFO without arguments: %q", got)
+		t.Errorf("INFO without arguments is %q, want Errorstats but no Commandstats", got)
 	}
 	c.expect("+OK\r\n", "CONFIG", "RESETSTAT")
 	if got := c.do("INFO", "commandstats", "errorstats"); strings.Contains(got, "_get:") || strings.Contains(got, "WRONGTYPE") {
-		t.Errorf("after CONFIG RESETSTAT: %q", got)
+		t.Errorf("after CONFIG RESETSTAT, INFO still has old counts: %q", got)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestSlowLog(t *testing.T) {
 		"*3\r\n$3\r\nset\r\n$1\r\nk\r\n$22\r\n... (3 more arguments)\r\n", "$2\r\nme\r\n", c.nc.LocalAddr().String(),
 	} {
 		if !strings.Contains(got, want) {
-			t.Errorf("SLOWLOG GET: %q, without %q", got, want)
+			t.Errorf("SLOWLOG GET returned %q, want it to contain %q", got, want)
 		}
 	}
 	c.expect("+OK\r\n", "SLOWLOG", "RESET")
@@ -77,7 +77,7 @@ func TestSlowLog(t *testing.T) {
 func TestClientKill(t *testing.T) {
 	s, _ := startModel(t, 16, nil)
 	c := dial(t, s.Addr().String())
-	victim := func() (*rawClient, string) {
+	dialVictim := func() (*rawClient, string) {
 		v := dial(t, s.Addr().String())
 		return v, strings.Trim(v.do("CLIENT", "ID"), ":\r\n")
 	}
@@ -89,15 +89,15 @@ func TestClientKill(t *testing.T) {
 		// Wait until the connection is removed. Otherwise the next CLIENT KILL would count it again.
 		wait.For(t, "the server has forgotten it", func() bool { return len(s.conns.all()) <= 1 })
 	}
-	v, id := victim()
+	v, id := dialVictim()
 	c.expect(":1\r\n", "CLIENT", "KILL", "ID", id)
 	expectClosed(v)
-	v, _ = victim()
+	v, _ = dialVictim()
 	c.expect("+OK\r\n", "CLIENT", "KILL", v.nc.LocalAddr().String())
 	expectClosed(v)
-	v, _ = victim()
+	v, _ = dialVictim()
 	v.send(array("BLPOP", "k", "0"))
-	wait.For(t, "the client is blocked", func() bool { return s.blocked.blocked() == 1 })
+	wait.For(t, "the client is blocked", func() bool { return s.blocked.blockedCount() == 1 })
 	c.expect(":1\r\n", "CLIENT", "KILL", "TYPE", "normal")
 	expectClosed(v)
 	c.expect(":1\r\n", "CLIENT", "KILL", "USER", "default", "SKIPME", "no")
@@ -111,12 +111,12 @@ func TestClientPause(t *testing.T) {
 	a.expect("$-1\r\n", "GET", "k")
 	b.send(array("GET", "k") + array("SET", "k", "v"))
 	if got := b.reply(); got != "$-1\r\n" {
-		t.Errorf("a read before a write that waits: %q", got)
+		t.Errorf("a read before a paused write got %q, want null", got)
 	}
-	time.Sleep(5 * pausePoll)
+	time.Sleep(5 * pausePollInterval)
 	a.expect("$-1\r\n", "GET", "k")
 	a.expect("+OK\r\n", "CLIENT", "UNPAUSE")
 	if got := b.reply(); got != "+OK\r\n" {
-		t.Errorf("a write after the pause: %q", got)
+		t.Errorf("a write after the pause got %q, want OK", got)
 	}
 }

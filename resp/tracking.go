@@ -9,10 +9,12 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/tracking"
 )
 
-// forgottenBytesMax limits the key names in a full invalidation, so that they fit into the inbox.
+// forgottenBytesMax limits the key names in the message that invalidates all of a client's keys, so that they fit into
+// the inbox.
 const forgottenBytesMax = inboxBytesSoft / 2
 
-// track records the keys of the job's command before it is sent, if the client caches them; see package tracking.
+// track records the keys of the job's command before the command is sent, if the client caches them; see package
+// tracking.
 func (j *job) track() {
 	t := j.c.session.tracker
 	if t == nil {
@@ -23,11 +25,11 @@ func (j *job) track() {
 		// Blocking commands are not tracked, because messages would have to wait for their replies.
 		return
 	}
-	reads := j.cmd.Reads() || j.cmd.Group == "scripting"
-	recordsRead := reads && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
+	isRead := j.cmd.Reads() || j.cmd.Group == "scripting"
+	recordsRead := isRead && !t.Broadcast && (t.OptIn && t.Caching || !t.OptIn && !t.Caching)
 	// The feed also reports the client's own writes, but only after their replies.
 	recordsWrite := !j.cmd.Reads() && !t.Broadcast && !t.NoLoop && j.cmd.Has("write")
-	if recordsRead || recordsWrite || reads && t.Broadcast {
+	if recordsRead || recordsWrite || isRead && t.Broadcast {
 		j.c.pipe.announce(j.slot)
 	}
 	for _, i := range keyPositions {
@@ -41,8 +43,8 @@ func (j *job) track() {
 }
 
 // endCaching ends the effect of CLIENT CACHING after a command or a transaction.
-func (c *conn) endCaching(last *command) {
-	if t := c.session.tracker; t != nil && c.session.tx == nil && (last == nil || !strings.HasPrefix(last.Name, "client|")) {
+func (c *conn) endCaching(lastCommand *command) {
+	if t := c.session.tracker; t != nil && c.session.tx == nil && (lastCommand == nil || !strings.HasPrefix(lastCommand.Name, "client|")) {
 		t.Caching = false
 	}
 }
@@ -107,7 +109,7 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 				return o, errNotInteger
 			}
 			target := j.c.server.conns.find(uint64(id))
-			if u := j.c.mailbox.login.restricted(); target == nil || u != nil && target.mailbox.login.name() != u.Name {
+			if u := j.c.mailbox.login.restrictedUser(); target == nil || u != nil && target.mailbox.login.name() != u.Name {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
 			o.Redirect = target.id
@@ -132,14 +134,14 @@ func trackerBytes(o *tracking.Options, existing *tracking.Tracker) int {
 }
 
 func runClientCaching(j *job) {
-	switch t, yes := j.c.session.tracker, syntax.IsWord(j.arg(2), "yes"); {
+	switch t, isYes := j.c.session.tracker, syntax.IsWord(j.arg(2), "yes"); {
 	case t == nil:
 		j.fail("ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
-	case !yes && !syntax.IsWord(j.arg(2), "no"):
+	case !isYes && !syntax.IsWord(j.arg(2), "no"):
 		j.fail(errSyntax)
-	case yes && !t.OptIn:
+	case isYes && !t.OptIn:
 		j.fail("ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
-	case !yes && !t.OptOut:
+	case !isYes && !t.OptOut:
 		j.fail("ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
 	default:
 		t.Caching = true
@@ -147,7 +149,7 @@ func runClientCaching(j *job) {
 	}
 }
 
-func runClientGetRedir(j *job) { j.reply(reply.Int(j.c.redirect())) }
+func runClientGetRedir(j *job) { j.reply(reply.Int(j.c.redirectID())) }
 
 func runClientTrackingInfo(j *job) {
 	flags := reply.Set(reply.Text("off"))
@@ -171,5 +173,5 @@ func runClientTrackingInfo(j *job) {
 			prefixes.Elems = append(prefixes.Elems, reply.Text(prefix))
 		}
 	}
-	j.reply(reply.Map(reply.Text("flags"), flags, reply.Text("redirect"), reply.Int(j.c.redirect()), reply.Text("prefixes"), prefixes))
+	j.reply(reply.Map(reply.Text("flags"), flags, reply.Text("redirect"), reply.Int(j.c.redirectID()), reply.Text("prefixes"), prefixes))
 }

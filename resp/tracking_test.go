@@ -60,20 +60,20 @@ func dialTracking(t *testing.T, s *Server, options ...string) *rawClient {
 	return c
 }
 
-const invalidate = ">2\r\n$10\r\ninvalidate\r\n"
+const invalidationPrefix = ">2\r\n$10\r\ninvalidate\r\n"
 
 // expectInvalidations checks that a client has received invalidations for exactly these keys.
 func (c *rawClient) expectInvalidations(keys ...string) {
 	c.t.Helper()
 	want, got := "", ""
 	for _, key := range keys {
-		want += invalidate + array(key)
+		want += invalidationPrefix + array(key)
 	}
 	for r := c.do("ping"); r != "+PONG\r\n"; r = c.reply() {
 		got += r
 	}
 	if got != want {
-		c.t.Errorf("the client was told %q, want %q", got, want)
+		c.t.Errorf("the client got the invalidations %q, want %q", got, want)
 	}
 }
 
@@ -95,8 +95,8 @@ func TestTrackingCommandsAsRedis(t *testing.T) {
 
 func TestWhichKeysAreTracked(t *testing.T) {
 	s, _, names := startNames(t)
-	all, optIn, optOut, prefix := dialTracking(t, s), dialTracking(t, s, "optin"), dialTracking(t, s, "optout"), dialTracking(t, s, "bcast", "prefix", "b", "prefix", "z")
-	for c, word := range map[*rawClient]string{all: "", optIn: "yes", optOut: "no"} {
+	defaultClient, optIn, optOut, prefixClient := dialTracking(t, s), dialTracking(t, s, "optin"), dialTracking(t, s, "optout"), dialTracking(t, s, "bcast", "prefix", "b", "prefix", "z")
+	for c, word := range map[*rawClient]string{defaultClient: "", optIn: "yes", optOut: "no"} {
 		c.do("get", "a")
 		c.do("client", "caching", word)
 		c.do("mget", "b", "c")
@@ -108,20 +108,20 @@ func TestWhichKeysAreTracked(t *testing.T) {
 		c.do("eval", "return redis.call('get', KEYS[1])", "1", "h")
 	}
 	names.report(KeyWritten, strings.Fields("a a b b c d e f g h z")...)
-	all.expectInvalidations(strings.Fields("a b c d e f h")...)
+	defaultClient.expectInvalidations(strings.Fields("a b c d e f h")...)
 	optIn.expectInvalidations("b", "c", "e", "f")
 	optOut.expectInvalidations("a", "d", "h")
-	prefix.expectInvalidations("b", "b", "z")
+	prefixClient.expectInvalidations("b", "b", "z")
 
-	all.do("get", "a")
-	all.expect("+OK\r\n", "set", "a", "its own")
-	all.expectInvalidations("a")
-	all.do("get", "a")
-	all.do("reset")
+	defaultClient.do("get", "a")
+	defaultClient.expect("+OK\r\n", "set", "a", "its own")
+	defaultClient.expectInvalidations("a")
+	defaultClient.do("get", "a")
+	defaultClient.do("reset")
 	names.report(KeyExpired, "a")
-	all.expectInvalidations()
-	if info := all.do("info", "clients"); !strings.Contains(info, "tracking_clients:3\r\n") {
-		t.Errorf("INFO says %q", info)
+	defaultClient.expectInvalidations()
+	if info := defaultClient.do("info", "clients"); !strings.Contains(info, "tracking_clients:3\r\n") {
+		t.Errorf("INFO says %q, want tracking_clients:3", info)
 	}
 }
 
@@ -142,7 +142,7 @@ func TestNoInvalidationOvertakesAValue(t *testing.T) {
 		names.report(KeyWritten, "k")
 		release()
 		if got := c.reply(); got != "_\r\n" {
-			t.Fatalf("%v: first %q, want the value", options, got)
+			t.Fatalf("%v: the client first got %q, want the value", options, got)
 		}
 		c.expectInvalidations("k")
 	}
@@ -164,26 +164,26 @@ func TestATransactionIsTrackedWhenItRuns(t *testing.T) {
 // TestClientsForgetEverythingIfChangesMayBeMissing checks the full invalidation. It lists the keys if the node knows
 // them and they fit into the inbox.
 func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
-	const all = invalidate + "_\r\n"
+	const nullInvalidation = invalidationPrefix + "_\r\n"
 	s, _, names := startNames(t)
-	c, idle, bcast, large := dialTracking(t, s), dialTracking(t, s), dialTracking(t, s, "bcast"), dialTracking(t, s)
-	long := strings.Repeat("k", 16<<10)
+	c, idleClient, bcastClient, largeClient := dialTracking(t, s), dialTracking(t, s), dialTracking(t, s, "bcast"), dialTracking(t, s)
+	longKey := strings.Repeat("k", 16<<10)
 	for _, kind := range []ChangeKind{NamesInterrupted, NamesResumed, KeysCleared} {
 		c.do("get", "k")
-		for i := range forgottenBytesMax / len(long) {
-			large.do("get", fmt.Sprint(long, i))
+		for i := range forgottenBytesMax / len(longKey) {
+			largeClient.do("get", fmt.Sprint(longKey, i))
 		}
 		names.report(kind, "")
-		want := map[*rawClient]string{c: invalidate + array("k"), bcast: all, large: all}
+		want := map[*rawClient]string{c: invalidationPrefix + array("k"), bcastClient: nullInvalidation, largeClient: nullInvalidation}
 		if kind == KeysCleared {
-			want[c], want[idle] = all, all
+			want[c], want[idleClient] = nullInvalidation, nullInvalidation
 		}
 		for client, message := range want {
 			if got := client.reply(); got != message {
 				t.Errorf("after change %d: %.100q, want %q", kind, got, message)
 			}
 		}
-		idle.expectInvalidations()
+		idleClient.expectInvalidations()
 	}
 }
 
@@ -191,12 +191,12 @@ func TestClientsForgetEverythingIfChangesMayBeMissing(t *testing.T) {
 // an ID may come from another node.
 func TestRedirectNeedsAClientOfTheSameNodeAndUser(t *testing.T) {
 	idOf := func(c *rawClient) string { return strings.Trim(c.do("client", "id"), ":\r\n") }
-	w, other := startUsers(t, ""), startUsers(t, "")
-	const unknown = "-ERR The client ID you want redirect to does not exist"
+	w, otherServer := startUsers(t, ""), startUsers(t, "")
+	const errUnknownID = "-ERR The client ID you want redirect to does not exist"
 	w.admin.do("ping")
-	w.admin.expectPrefix(unknown, "client tracking on redirect "+idOf(other.admin))
+	w.admin.expectPrefix(errUnknownID, "client tracking on redirect "+idOf(otherServer.admin))
 	tenant := w.login("tenant", "+@all ~t*")
-	tenant.expectPrefix(unknown, "client tracking on redirect "+idOf(w.admin))
+	tenant.expectPrefix(errUnknownID, "client tracking on redirect "+idOf(w.admin))
 	tenant.expectPrefix("+OK", "client tracking on redirect "+idOf(w.login("tenant", "+@all ~t*")))
 }
 
@@ -216,7 +216,7 @@ func TestRedirectedInvalidations(t *testing.T) {
 	wait.For(t, "the server notices", func() bool { return strings.Contains(c.do("client", "trackinginfo"), "broken_redirect") })
 	names.report(KeyDeleted, "b")
 	if got := c.reply(); !strings.Contains(got, "tracking-redir-broken") {
-		t.Errorf("the client got %q", got)
+		t.Errorf("the client got %q, want tracking-redir-broken", got)
 	}
 }
 
@@ -244,8 +244,8 @@ func TestAnEarlyInvalidationIsNotTheLast(t *testing.T) {
 
 func TestNotifications(t *testing.T) {
 	s, _, names := startNames(t)
-	c, everything, other := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
-	everything.do("psubscribe", "*")
+	c, wildcardSubscriber, admin := dial(t, s.Addr().String()), dial(t, s.Addr().String()), dial(t, s.Addr().String())
+	wildcardSubscriber.do("psubscribe", "*")
 	if names.running.Load() != 0 {
 		t.Error("changes are followed although nobody wants them")
 	}
@@ -264,14 +264,14 @@ func TestNotifications(t *testing.T) {
 			t.Errorf("the subscriber got %q, want %q", got, want)
 		}
 	}
-	other.expect(array("notify-keyspace-events", "gxKE"), "config", "get", "notify-keyspace-events")
+	admin.expect(array("notify-keyspace-events", "gxKE"), "config", "get", "notify-keyspace-events")
 	expectEvents("__keyspace@3__:b del,__keyevent@3__:del b,__keyspace@3__:c expired,__keyevent@3__:expired c,")
-	other.expect("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
-	if got := other.do("config", "set", "notify-keyspace-events", "KEA"); !strings.Contains(got, "the only events are") {
-		t.Errorf("all classes: %q", got)
+	admin.expect("+OK\r\n", "config", "set", "notify-keyspace-events", "Ex")
+	if got := admin.do("config", "set", "notify-keyspace-events", "KEA"); !strings.Contains(got, "the only events are") {
+		t.Errorf("enabling all classes got %q, want a refusal that names the supported ones", got)
 	}
 	expectEvents("__keyevent@3__:expired c,")
-	everything.expect(array("pong", ""), "ping")
+	wildcardSubscriber.expect(array("pong", ""), "ping")
 }
 
 func TestTheFeedEndsWithItsLastUser(t *testing.T) {
@@ -292,7 +292,7 @@ func TestCommandsThatNeedTheUpgrade(t *testing.T) {
 	c := dial(t, s.Addr().String())
 	for _, command := range []string{"client tracking on", "once id 60 incr n"} {
 		if got := c.do(strings.Fields(command)...); !strings.Contains(got, "run flotilla upgrade finish") {
-			t.Errorf("%s: %q", command, got)
+			t.Errorf("%s got %q, want an error that asks to finish the upgrade", command, got)
 		}
 	}
 	c.expect(array("notify-keyspace-events", ""), "config", "get", "notify-keyspace-events")

@@ -31,11 +31,12 @@ type queued struct {
 	once *once
 }
 
-// beginTransaction begins a transaction, and endTransaction ends it and forgets the watched keys.
+// beginTransaction begins a transaction.
 func (c *conn) beginTransaction() {
 	c.session.tx = &transaction{cluster: &c.server.cluster, pool: c.server.pool, owner: c.owner, database: c.session.database}
 }
 
+// endTransaction ends the transaction, if there is one, and forgets the watched keys.
 func (c *conn) endTransaction() {
 	if c.session.tx != nil {
 		c.session.tx.drop()
@@ -62,7 +63,7 @@ func (t *transaction) queue(cmd *command, args [][]byte, o *once) (fault string)
 		return ""
 	case t.reserved.fitRequest(t.owner, t.bytes+size+len(t.queued)*queuedBytes) != "":
 		t.fail()
-		return errUsedUp
+		return errMemoryUsedUp
 	}
 	t.pool.held.Add(int64(size))
 	t.bytes += size

@@ -37,12 +37,12 @@ type waitingCall struct {
 	cmd      *catalog.Entry
 	args     [][]byte
 	database int
-	// keys lists the positions in args of the keys that the command waits for.
-	keys []int
-	// names holds the stored names of those keys.
-	names [][]byte
-	// kind is the value type that the command needs, as reported by TYPE.
-	kind string
+	// keyPositions lists the positions in args of the keys that the command waits for.
+	keyPositions []int
+	// storedKeys holds the stored names of those keys.
+	storedKeys [][]byte
+	// valueType is the value type that the command needs, as reported by TYPE.
+	valueType string
 	// competitionKey is equal for commands that compete for the same elements. It is "" if the command consumes nothing.
 	competitionKey string
 	// receipt tells the leader to store the reply, so that it can detect a duplicate. It is nil without ONCE.
@@ -55,41 +55,41 @@ type waitingCall struct {
 type queueCall struct {
 	queue   *waitQueue
 	entries []*queueEntry
-	// peeks is true if the request only checks whether the key has elements for the clients.
-	peeks bool
+	// isPeek is true if the request only checks whether the key has elements for the clients.
+	isPeek bool
 	// changes is the value of queue.changes when the request was created.
 	changes uint64
 	attempt attempt
 }
 
-// next starts the queue's next request, if the key may have an element for a client.
-func (q *waitQueue) next() {
+// startNextCall starts the queue's next request, if the key may have an element for a client.
+func (q *waitQueue) startNextCall() {
 	if q.call != nil {
 		return
 	}
-	c := &queueCall{queue: q, changes: q.changes, entries: q.choose(!q.servedReaders)}
+	c := &queueCall{queue: q, changes: q.changes, entries: q.chooseClients(!q.servedReaders)}
 	if len(c.entries) == 0 {
-		c.entries = q.choose(q.servedReaders)
+		c.entries = q.chooseClients(q.servedReaders)
 	}
 	if len(c.entries) == 0 {
 		return
 	}
 	q.servedReaders = c.entries[0].call.cmd.Reads()
-	c.peeks = q.shouldPeek && !q.servedReaders
+	c.isPeek = q.shouldPeek && !q.servedReaders
 	db, name := keyname.Split([]byte(q.key))
 	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.queues.cluster.shards()))}
 	for _, args := range catalog.Peek(name) {
-		if c.peeks || len(req.Ops) == 0 {
+		if c.isPeek || len(req.Ops) == 0 {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
 		}
 	}
-	for _, p := range c.entries {
-		if c.peeks {
+	for _, entry := range c.entries {
+		if c.isPeek {
 			break
 		}
-		req.Ops = append(req.Ops, p.op())
-		if p.state == waiterWaits {
-			p.state = waiterCalled
+		req.Ops = append(req.Ops, entry.op())
+		if entry.state == waiterWaits {
+			entry.state = waiterCalled
 		}
 	}
 	c.attempt = attempt{lane: q.lane, req: req, owner: c}
@@ -100,12 +100,12 @@ func (q *waitQueue) next() {
 // op returns the client's command as an operation. After its first run, the command is restricted to the queue's key.
 func (p *queueEntry) op() *flotillav1.Op {
 	args := p.call.args
-	if !p.newcomer {
-		args = catalog.OnKey(args, p.call.keys, p.keyPosition)
+	if !p.isNewcomer {
+		args = catalog.OnKey(args, p.call.keyPositions, p.keyPosition)
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
-	p.conn.mailbox.login.sign(op)
+	p.conn.mailbox.login.attachUser(op)
 	if receipt := p.call.receipt; receipt != nil {
 		// Name the receipt's key explicitly, because it may have been removed from the command.
 		op.GetRun().Once = receipt
@@ -114,33 +114,34 @@ func (p *queueEntry) op() *flotillav1.Op {
 	return op
 }
 
-// choose returns the clients whose commands run next: all readers if reads is true, and otherwise the first consumers.
-// A client is skipped if an earlier competitor has a command in flight for another key.
-func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
+// chooseClients returns the clients whose commands run next: all readers if wantsReaders is true, and otherwise the
+// first consumers. A reader, such as XREAD, takes nothing from the key. A consumer, such as BLPOP, does. A client is
+// skipped if an earlier competitor has a command in flight for another key.
+func (q *waitQueue) chooseClients(wantsReaders bool) (chosen []*queueEntry) {
 	// Both maps are keyed by waitingCall.competitionKey.
-	due, chosenCount := make(map[string]bool), make(map[string]int)
-	for _, p := range q.entries {
-		due[p.call.competitionKey] = due[p.call.competitionKey] || p.isDue()
+	hasDueClient, chosenCount := make(map[string]bool), make(map[string]int)
+	for _, entry := range q.entries {
+		hasDueClient[entry.call.competitionKey] = hasDueClient[entry.call.competitionKey] || entry.isDue()
 	}
 	now := time.Now()
 	bytes := 0
-	for _, p := range q.entries {
-		competitionKey := p.call.competitionKey
+	for _, entry := range q.entries {
+		competitionKey := entry.call.competitionKey
 		switch {
-		case p.call.cmd.Reads() != reads, !due[competitionKey], reads && !p.isDue(), p.newcomer && !p.isDue():
+		case entry.call.cmd.Reads() != wantsReaders, !hasDueClient[competitionKey], wantsReaders && !entry.isDue(), entry.isNewcomer && !entry.isDue():
 			continue
-		case isClosed(p.lost), isClosed(p.conn.gone), now.Before(p.skipUntil):
+		case isClosed(entry.disconnected), isClosed(entry.conn.gone), now.Before(entry.skipUntil):
 			// An element must not go to a client that has disconnected.
 			continue
-		case p.state == waiterCalled, p.state == waiterLeaving && !p.newcomer:
+		case entry.state == waiterCalled, entry.state == waiterLeaving && !entry.isNewcomer:
 			chosenCount[competitionKey] = widthMax
 			continue
-		case !reads && chosenCount[competitionKey] >= q.width && (!p.newcomer || chosenCount[competitionKey] >= widthMax):
+		case !wantsReaders && chosenCount[competitionKey] >= q.width && (!entry.isNewcomer || chosenCount[competitionKey] >= widthMax):
 			continue
 		}
 		chosenCount[competitionKey]++
-		bytes += argsBytes(p.call.args)
-		chosen = append(chosen, p)
+		bytes += argsBytes(entry.call.args)
+		chosen = append(chosen, entry)
 		if len(chosen) >= widthMax || bytes >= pipeline.MergeRunBytesMax || q.oneAtATime {
 			break
 		}
@@ -151,7 +152,7 @@ func (q *waitQueue) choose(reads bool) (chosen []*queueEntry) {
 // isDue reports whether the key may have an element for the client. A command that has not run yet (a newcomer) is
 // due only in the queue of its first key.
 func (p *queueEntry) isDue() bool {
-	if p.newcomer {
+	if p.isNewcomer {
 		return p == p.entries[0]
 	}
 	return p.seenChanges < p.queue.changes
@@ -169,8 +170,8 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 			c.fail(fault)
 			time.AfterFunc(retryPause, func() { c.queue.queues.update(c.end) })
 			return
-		case c.peeks:
-			c.peeked(resp.Results)
+		case c.isPeek:
+			c.handlePeek(resp.Results)
 		default:
 			c.serve(resp.Results)
 		}
@@ -186,7 +187,7 @@ func (c *queueCall) endAfter(size int) {
 		c.end()
 		return
 	}
-	// Canceling all.ctx ends this goroutine.
+	// Canceling queues.ctx ends this goroutine.
 	go func() {
 		// Ignore the error: the clients are served even if the gate refuses.
 		promise, _ := queues.gate.Anonymous().Take(queues.ctx, size*admit.ReplyCopies)
@@ -195,16 +196,16 @@ func (c *queueCall) endAfter(size int) {
 	}()
 }
 
-// peeked decides whether the commands of the clients have to run.
-func (c *queueCall) peeked(results []*flotillav1.Result) {
+// handlePeek decides whether the commands of the clients have to run.
+func (c *queueCall) handlePeek(results []*flotillav1.Result) {
 	replies := make([]reply.Reply, len(results))
 	for i := range results {
 		replies[i], _ = reply.Decode(results[i].GetValue())
 	}
-	for _, p := range c.entries {
-		isWrongType := !p.newcomer && p.call.kind != "stream" && p.call.kind != replies[0].Text
-		if isWrongType || (!p.newcomer || len(p.entries) == 1) && p.call.cmd.FindsNothing(p.call.args, replies) {
-			p.foundNothing(c.changes)
+	for _, entry := range c.entries {
+		isWrongType := !entry.isNewcomer && entry.call.valueType != "stream" && entry.call.valueType != replies[0].Text
+		if isWrongType || (!entry.isNewcomer || len(entry.entries) == 1) && entry.call.cmd.FindsNothing(entry.call.args, replies) {
+			entry.foundNothing(c.changes)
 		} else {
 			c.queue.shouldPeek = false
 		}
@@ -214,36 +215,36 @@ func (c *queueCall) peeked(results []*flotillav1.Result) {
 // end starts the next requests. Other queues that have waited for the same clients go first, so that a key that changes
 // constantly cannot starve them.
 func (c *queueCall) end() {
-	for _, p := range c.entries {
-		for _, other := range p.entries {
-			other.queue.next()
+	for _, entry := range c.entries {
+		for _, other := range entry.entries {
+			other.queue.startNextCall()
 		}
 	}
 	c.queue.call = nil
-	c.queue.next()
+	c.queue.startNextCall()
 }
 
 // serve gives the clients their replies. Those whose commands have found nothing keep waiting.
 func (c *queueCall) serve(results []*flotillav1.Result) {
 	q := c.queue
-	kind, _ := reply.Decode(results[0].GetValue())
+	typeReply, _ := reply.Decode(results[0].GetValue())
 	hadEnough := true
 	q.changedKey = false
-	for i, p := range c.entries {
+	for i, entry := range c.entries {
 		r, err := reply.Decode(results[i+1].GetValue())
 		switch {
 		case err != nil:
-			p.finish(reply.Error(errBadResponse))
-		case !p.newcomer && p.call.kind == "stream" && !q.servedReaders && kind.Text != "stream":
-			p.finish(reply.Error("UNBLOCKED the stream key no longer exists"))
-		case !p.newcomer && strings.HasPrefix(r.Text, "NOGROUP"):
-			p.finish(reply.Error("NOGROUP the consumer group this client was blocked on no longer exists"))
-		case r.IsNull(), !p.newcomer && kind.Text != p.call.kind:
-			p.foundNothing(c.changes)
+			entry.finish(reply.Error(errBadResponse))
+		case !entry.isNewcomer && entry.call.valueType == "stream" && !q.servedReaders && typeReply.Text != "stream":
+			entry.finish(reply.Error("UNBLOCKED the stream key no longer exists"))
+		case !entry.isNewcomer && strings.HasPrefix(r.Text, "NOGROUP"):
+			entry.finish(reply.Error("NOGROUP the consumer group this client was blocked on no longer exists"))
+		case r.IsNull(), !entry.isNewcomer && typeReply.Text != entry.call.valueType:
+			entry.foundNothing(c.changes)
 			hadEnough = hadEnough && q.servedReaders
 		default:
 			q.changedKey = !q.servedReaders
-			p.finish(r)
+			entry.finish(r)
 		}
 	}
 	q.oneAtATime = false
@@ -263,8 +264,8 @@ func (p *queueEntry) foundNothing(changes uint64) {
 		}
 	}
 	// A peek must not reset other waiters, whose commands may be in flight for another key.
-	if p.newcomer || !p.queue.call.peeks {
-		p.newcomer = false
+	if p.isNewcomer || !p.queue.call.isPeek {
+		p.isNewcomer = false
 		p.keepWaiting()
 	}
 }
@@ -281,118 +282,118 @@ func (w *waiter) keepWaiting() {
 
 // fail handles a failed request. If a command had no effect, its client keeps waiting as if the key had not changed.
 func (c *queueCall) fail(fault string) {
-	noEffect := strings.HasPrefix(fault, notApplied)
+	hadNoEffect := strings.HasPrefix(fault, notApplied)
 	isSingle := len(c.entries) == 1
-	unknown := strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
-	for _, p := range c.entries {
-		p.failed = true
+	isOutcomeUnknown := strings.HasPrefix(fault, errUnknownOutcome) || strings.HasPrefix(fault, errInternal)
+	for _, entry := range c.entries {
+		entry.failed = true
 		switch {
-		case c.peeks && !p.newcomer:
-		case unknown && !c.queue.servedReaders && !c.peeks, isSingle && !unknown && !noEffect:
-			p.finish(reply.Error(fault))
+		case c.isPeek && !entry.isNewcomer:
+		case isOutcomeUnknown && !c.queue.servedReaders && !c.isPeek, isSingle && !isOutcomeUnknown && !hadNoEffect:
+			entry.finish(reply.Error(fault))
 		default:
-			p.keepWaiting()
+			entry.keepWaiting()
 		}
 	}
-	if run := c.attempt.req.Ops[1].GetRun(); noEffect && isSingle && len(run.Keys) > 1 {
+	if run := c.attempt.req.Ops[1].GetRun(); hadNoEffect && isSingle && len(run.Keys) > 1 {
 		c.entries[0].skipUntil = time.Now().Add(skipTime)
-		time.AfterFunc(skipTime, func() { c.queue.queues.update(c.queue.next) })
+		time.AfterFunc(skipTime, func() { c.queue.queues.update(c.queue.startNextCall) })
 	}
 	c.queue.oneAtATime = true
-	for _, p := range slices.Clone(c.queue.entries) {
-		if p.state == waiterLeaving && p.newcomer && p == p.entries[0] {
+	for _, entry := range slices.Clone(c.queue.entries) {
+		if entry.state == waiterLeaving && entry.isNewcomer && entry == entry.entries[0] {
 			// Reply now, because this client's command might not run until the outage ends.
-			p.finish(reply.NullArray())
+			entry.finish(reply.NullArray())
 		}
 	}
 }
 
-// polledMax limits the keys in one poll request.
-const polledMax = 1000
+// polledKeysMax limits the keys in one poll request.
+const polledKeysMax = 1000
 
 // poll is the state of polling. Keys without a watch are polled often, and all others rarely.
 type poll struct {
 	lane Lane
-	// next is the time of the next poll, or zero if none is scheduled.
-	next time.Time
-	// checked is when all keys were last polled.
-	checked time.Time
-	// calls is the number of requests in flight.
-	calls int
+	// nextAt is the time of the next poll, or zero if none is scheduled.
+	nextAt time.Time
+	// lastFullPollAt is when all keys were last polled.
+	lastFullPollAt time.Time
+	// callsInFlight is the number of requests in flight.
+	callsInFlight int
 }
 
 // pollCall asks for the types of keys, all of one group.
 type pollCall struct {
-	all     *waitQueues
-	queues  []*waitQueue
-	attempt attempt
+	waitQueues *waitQueues
+	queues     []*waitQueue
+	attempt    attempt
 }
 
 // schedulePoll makes sure that a queue is polled in time.
-func (all *waitQueues) schedulePoll(q *waitQueue) {
+func (qs *waitQueues) schedulePoll(q *waitQueue) {
 	pause := pollPause
 	if q.isWatched {
 		pause = checkPause
 	}
 	pollTime := time.Now().Add(pause)
-	p := &all.poll
-	if all.ctx.Err() == nil && (p.next.IsZero() || pollTime.Before(p.next)) {
-		p.next = pollTime
+	p := &qs.poll
+	if qs.ctx.Err() == nil && (p.nextAt.IsZero() || pollTime.Before(p.nextAt)) {
+		p.nextAt = pollTime
 		time.AfterFunc(pause, func() {
-			all.update(func() {
-				if p.next.Equal(pollTime) {
+			qs.update(func() {
+				if p.nextAt.Equal(pollTime) {
 					// This timer has not been superseded by an earlier one.
-					p.next = time.Time{}
-					all.pollNow()
+					p.nextAt = time.Time{}
+					qs.pollNow()
 				}
 			})
 		})
 	}
 }
 
-func (all *waitQueues) pollNow() {
-	m := all.cluster.backend.Map()
-	p := &all.poll
-	if m == nil || p.calls > 0 {
-		all.scheduleAgain()
+func (qs *waitQueues) pollNow() {
+	m := qs.cluster.backend.Map()
+	p := &qs.poll
+	if m == nil || p.callsInFlight > 0 {
+		qs.scheduleAgain()
 		return
 	}
 	now := time.Now()
-	pollsAll := now.Sub(p.checked) >= checkPause
+	pollsAll := now.Sub(p.lastFullPollAt) >= checkPause
 	if pollsAll {
-		p.checked = now
+		p.lastFullPollAt = now
 	}
 	calls := make(map[raft.GroupID]*pollCall)
-	for _, q := range all.byKey {
+	for _, q := range qs.byKey {
 		if len(q.entries) == 0 || q.isWatched && !pollsAll {
 			continue
 		}
 		shard := shardmap.Shard([]byte(q.key), len(m.Shards))
 		c := calls[m.Shards[shard].Group]
-		if c == nil || len(c.queues) == polledMax {
-			c = &pollCall{all: all}
+		if c == nil || len(c.queues) == polledKeysMax {
+			c = &pollCall{waitQueues: qs}
 			c.attempt = attempt{lane: p.lane, req: &flotillav1.Request{Shard: uint64(shard)}, owner: c}
 			calls[m.Shards[shard].Group] = c
-			all.calls = append(all.calls, &c.attempt)
-			p.calls++
+			qs.calls = append(qs.calls, &c.attempt)
+			p.callsInFlight++
 		}
 		db, name := keyname.Split([]byte(q.key))
 		c.queues = append(c.queues, q)
 		op := newRun(db, catalog.Peek(name)[0], []int{1}, true)
-		if q.entries[0].call.kind == "stream" {
+		if q.entries[0].call.valueType == "stream" {
 			// A stream exists even without new entries, so its type is not enough to detect a change.
 			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true)
 		}
 		c.attempt.req.Ops = append(c.attempt.req.Ops, op)
 	}
-	all.scheduleAgain()
+	qs.scheduleAgain()
 }
 
 // scheduleAgain schedules the next poll, if clients wait.
-func (all *waitQueues) scheduleAgain() {
-	for _, q := range all.byKey {
+func (qs *waitQueues) scheduleAgain() {
+	for _, q := range qs.byKey {
 		if len(q.entries) > 0 {
-			all.schedulePoll(q)
+			qs.schedulePoll(q)
 			if !q.isWatched {
 				return
 			}
@@ -403,17 +404,17 @@ func (all *waitQueues) scheduleAgain() {
 // answered handles the response to the poll.
 func (c *pollCall) answered(resp *flotillav1.Response, err error) {
 	failed := faultText(resp, err) != "" || len(resp.Results) != len(c.queues)
-	c.all.update(func() {
-		c.all.poll.calls--
+	c.waitQueues.update(func() {
+		c.waitQueues.poll.callsInFlight--
 		for i, q := range c.queues {
 			if failed {
 				return
 			}
-			found := resp.Results[i].GetValue()
-			kind, _ := reply.Decode(found)
+			encodedReply := resp.Results[i].GetValue()
+			typeReply, _ := reply.Decode(encodedReply)
 			previousHash := q.pollHash
-			q.pollHash = xxhash.Sum64(found)
-			if len(q.entries) > 0 && kind.Text != "none" && (q.entries[0].call.kind != "stream" || q.pollHash != previousHash || q.isWatched) {
+			q.pollHash = xxhash.Sum64(encodedReply)
+			if len(q.entries) > 0 && typeReply.Text != "none" && (q.entries[0].call.valueType != "stream" || q.pollHash != previousHash || q.isWatched) {
 				q.changed(false)
 			}
 		}

@@ -15,22 +15,22 @@ import (
 
 // Changes reports when keys change.
 type Changes interface {
-	// Follow calls changed once when the watch is established, and then after each change of the key. It returns when
-	// ctx ends or the watch fails.
+	// Follow calls the function changed once when the watch is established, and then after each change of the key. It
+	// returns when ctx ends or the watch fails.
 	Follow(ctx context.Context, key []byte, changed func()) error
 }
 
 const (
-	// followedMax limits the keys that a node follows for its blocked clients. Each one needs a watch at the leader of its
-	// group, which takes memory that no client has reserved. Other keys are polled, which is slower but cheap.
-	followedMax = 300
-	// pollPause is the time between two polls of the keys that are not followed.
+	// watchedKeysMax limits the keys that a node watches for its blocked clients. Each watch takes memory at the leader
+	// of its group that no client has reserved. Other keys are polled, which is slower but cheap.
+	watchedKeysMax = 300
+	// pollPause is the time between two polls of the keys that are not watched.
 	pollPause = 100 * time.Millisecond
-	// checkPause is the time between two polls of all keys, including those that are followed. So no client waits for ever
-	// if a watch is refused or has to find a new leader.
+	// checkPause is the time between two polls of all keys, including those that are watched. So no client waits for
+	// ever if a watch is refused or has to find a new leader.
 	checkPause = 4 * time.Second
-	// queueLife is how long a key is followed after the last client has left. Most come back soon.
-	queueLife = 5 * time.Second
+	// queueLinger is how long a key is watched after the last client has left. Most clients come back soon.
+	queueLinger = 5 * time.Second
 )
 
 // waitQueues has the clients of this node that wait for keys. While nothing changes, they cost nothing. When a key
@@ -88,8 +88,8 @@ type waitQueue struct {
 	isWatched bool
 	// watch is nil if the node already watches too many keys.
 	watch *follow.Follower
-	// idle removes the queue after it has been empty for queueLife.
-	idle *time.Timer
+	// idleTimer removes the queue after it has been empty for queueLinger.
+	idleTimer *time.Timer
 }
 
 // waiter is a blocked client.
@@ -99,12 +99,12 @@ type waiter struct {
 	arrivalNumber uint64
 	entries       []*queueEntry
 	state         waiterState
-	// newcomer is true if the command has not run yet. The queue of its first key will run it.
-	newcomer bool
+	// isNewcomer is true if the command has not run yet. The queue of its first key will run it.
+	isNewcomer bool
 	// failed is true if a request for the command has failed.
 	failed bool
-	// lost is closed when the client disconnects.
-	lost <-chan struct{}
+	// disconnected is closed when the client disconnects.
+	disconnected <-chan struct{}
 	// answer is buffered and receives exactly one reply.
 	answer chan reply.Reply
 	// unblock receives the error line of CLIENT UNBLOCK, or "" to reply as after a timeout.
@@ -140,17 +140,17 @@ const (
 )
 
 func newWaitQueues(c *cluster, o *Options) *waitQueues {
-	all := &waitQueues{changes: o.Changes, cluster: c, gate: o.Admission, timeout: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
-	all.ctx, all.close = context.WithCancel(context.Background())
-	all.poll.lane = c.backend.NewLane()
-	return all
+	qs := &waitQueues{changes: o.Changes, cluster: c, gate: o.Admission, timeout: o.RequestTimeout, byKey: make(map[string]*waitQueue), byConn: make(map[uint64]*waiter)}
+	qs.ctx, qs.close = context.WithCancel(context.Background())
+	qs.poll.lane = c.backend.NewLane()
+	return qs
 }
 
-// newWaiter returns a client that is going to wait. args are the arguments of its command, keys the positions of the
-// keys for which it waits, and names the names under which these are stored.
-func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keys []int, names [][]byte) *waiter {
-	call := waitingCall{cmd: cmd, args: args, database: c.session.database, keys: keys, names: names}
-	call.kind, call.competitionKey = cmd.WaitsFor(args)
+// newWaiter returns a waiter for a command with the arguments args. keyPositions locates the keys for which it waits in
+// args, and storedKeys holds the same keys with their database prefix.
+func newWaiter(c *conn, cmd *catalog.Entry, args [][]byte, keyPositions []int, storedKeys [][]byte) *waiter {
+	call := waitingCall{cmd: cmd, args: args, database: c.session.database, keyPositions: keyPositions, storedKeys: storedKeys}
+	call.valueType, call.competitionKey = cmd.WaitsFor(args)
 	return &waiter{conn: c, call: call, answer: make(chan reply.Reply, 1), unblock: make(chan string, 1)}
 }
 
@@ -159,36 +159,36 @@ func (w *waiter) renew(call waitingCall) *waiter {
 	return &waiter{conn: w.conn, call: call, arrivalNumber: w.arrivalNumber, answer: make(chan reply.Reply, 1), unblock: w.unblock}
 }
 
-// update calls the function change with all.mu held, and then submits the requests that the function has created.
-func (all *waitQueues) update(change func()) {
-	all.mu.Lock()
+// update calls the function change with qs.mu held, and then submits the requests that the function has created.
+func (qs *waitQueues) update(change func()) {
+	qs.mu.Lock()
 	change()
-	calls := all.calls
-	all.calls = nil
-	all.mu.Unlock()
+	calls := qs.calls
+	qs.calls = nil
+	qs.mu.Unlock()
 	for _, c := range calls {
-		c.start(all.timeout)
+		c.start(qs.timeout)
 	}
 }
 
 // enter assigns a client its position in the queues. It returns false if the client must not run its command
 // directly, because competing clients are ahead of it. That applies only to commands with one key and without ONCE. A
 // command with ONCE always runs directly, because its reply may already be stored.
-func (all *waitQueues) enter(w *waiter) (first bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	all.arrivals++
-	w.arrivalNumber = cmp.Or(w.arrivalNumber, all.arrivals)
-	for i, key := range w.call.names {
-		p := &queueEntry{waiter: w, queue: all.byKey[string(key)], keyPosition: w.call.keys[i]}
-		w.entries = append(w.entries, p)
-		if p.queue != nil {
+func (qs *waitQueues) enter(w *waiter) (mayRunDirectly bool) {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	qs.arrivals++
+	w.arrivalNumber = cmp.Or(w.arrivalNumber, qs.arrivals)
+	for i, key := range w.call.storedKeys {
+		entry := &queueEntry{waiter: w, queue: qs.byKey[string(key)], keyPosition: w.call.keyPositions[i]}
+		w.entries = append(w.entries, entry)
+		if entry.queue != nil {
 			// The client's own command will observe the changes so far.
-			p.seenChanges = p.queue.changes
-			w.newcomer = len(w.call.names) == 1 && w.call.receipt == nil && slices.ContainsFunc(p.queue.entries, p.competes)
+			entry.seenChanges = entry.queue.changes
+			w.isNewcomer = len(w.call.storedKeys) == 1 && w.call.receipt == nil && slices.ContainsFunc(entry.queue.entries, entry.competes)
 		}
 	}
-	return !w.newcomer
+	return !w.isNewcomer
 }
 
 // competes reports whether only one of two clients can get an element.
@@ -197,41 +197,41 @@ func (p *queueEntry) competes(other *queueEntry) bool {
 }
 
 // join adds a client to the queues of its keys.
-func (all *waitQueues) join(w *waiter) {
-	all.update(func() {
-		all.byConn[w.conn.id] = w
-		for i, p := range w.entries {
-			q := all.byKey[string(w.call.names[i])]
+func (qs *waitQueues) join(w *waiter) {
+	qs.update(func() {
+		qs.byConn[w.conn.id] = w
+		for i, entry := range w.entries {
+			q := qs.byKey[string(w.call.storedKeys[i])]
 			if q == nil {
-				q = all.open(string(w.call.names[i]))
+				q = qs.open(string(w.call.storedKeys[i]))
 			}
-			if q != p.queue {
-				p.queue = q
-				p.seenChanges = 0
+			if q != entry.queue {
+				entry.queue = q
+				entry.seenChanges = 0
 			}
 			if slices.ContainsFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w }) {
 				// The command names the key twice.
 				continue
 			}
-			q.idle.Stop()
+			q.idleTimer.Stop()
 			position := len(q.entries)
 			for position > 0 && q.entries[position-1].arrivalNumber > w.arrivalNumber {
 				position--
 			}
-			q.entries = slices.Insert(q.entries, position, p)
-			all.schedulePoll(q)
-			q.next()
+			q.entries = slices.Insert(q.entries, position, entry)
+			qs.schedulePoll(q)
+			q.startNextCall()
 		}
 	})
 }
 
-func (all *waitQueues) open(key string) *waitQueue {
-	q := &waitQueue{queues: all, key: key, lane: all.cluster.backend.NewLane(), width: widthMin, shouldPeek: true}
-	q.idle = time.AfterFunc(queueLife, func() { all.removeIdle(q) })
-	all.byKey[key] = q
-	if all.changes != nil && all.watchedKeys < followedMax {
-		all.watchedKeys++
-		q.watch = follow.New(all.ctx, &all.running,
+func (qs *waitQueues) open(key string) *waitQueue {
+	q := &waitQueue{queues: qs, key: key, lane: qs.cluster.backend.NewLane(), width: widthMin, shouldPeek: true}
+	q.idleTimer = time.AfterFunc(queueLinger, func() { qs.removeIdle(q) })
+	qs.byKey[key] = q
+	if qs.changes != nil && qs.watchedKeys < watchedKeysMax {
+		qs.watchedKeys++
+		q.watch = follow.New(qs.ctx, &qs.running,
 			follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
 		q.watch.Join()
 	}
@@ -239,17 +239,17 @@ func (all *waitQueues) open(key string) *waitQueue {
 }
 
 // removeIdle removes a queue without clients.
-func (all *waitQueues) removeIdle(q *waitQueue) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if len(q.entries) > 0 || all.byKey[q.key] != q {
+func (qs *waitQueues) removeIdle(q *waitQueue) {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	if len(q.entries) > 0 || qs.byKey[q.key] != q {
 		// The timer may fire twice, and the key may have a new queue by then.
 		return
 	}
-	delete(all.byKey, q.key)
+	delete(qs.byKey, q.key)
 	if q.watch != nil {
 		q.watch.Leave()
-		all.watchedKeys--
+		qs.watchedKeys--
 	}
 }
 
@@ -264,7 +264,7 @@ func (q *waitQueue) follow(ctx context.Context, _ func()) error {
 	})
 }
 
-// pollInstead polls the key until it is followed again.
+// pollInstead polls the key until it is watched again.
 func (q *waitQueue) pollInstead(error) {
 	q.queues.update(func() {
 		q.isWatched = false
@@ -274,35 +274,35 @@ func (q *waitQueue) pollInstead(error) {
 
 // changed handles a possible change of the key. If the change is not certain, the queue first peeks, that is, checks
 // for elements with a read. That is cheaper than running the consuming commands, which are written to the log.
-func (q *waitQueue) changed(certain bool) {
+func (q *waitQueue) changed(isCertain bool) {
 	q.changes++
-	if certain && !q.changedKey {
+	if isCertain && !q.changedKey {
 		q.shouldPeek = false
 	}
-	q.changedKey = q.changedKey && !certain
-	q.next()
+	q.changedKey = q.changedKey && !isCertain
+	q.startNextCall()
 }
 
 // leave ends a client's wait and returns its reply, which is null if it got no element. If its command is in flight or
 // has not run yet, leave waits for the result, unless requests fail or the client disconnects.
-func (all *waitQueues) leave(w *waiter) reply.Reply {
-	all.mu.Lock()
+func (qs *waitQueues) leave(w *waiter) reply.Reply {
+	qs.mu.Lock()
 	switch {
-	case w.state == waiterCalled, w.state == waiterWaits && w.newcomer && !w.failed && !w.entries[0].queue.oneAtATime:
+	case w.state == waiterCalled, w.state == waiterWaits && w.isNewcomer && !w.failed && !w.entries[0].queue.oneAtATime:
 		w.state = waiterLeaving
 	case w.state == waiterWaits:
 		w.finish(reply.NullArray())
 	}
-	all.mu.Unlock()
+	qs.mu.Unlock()
 	select {
 	case r := <-w.answer:
 		return r
-	case <-w.lost:
+	case <-w.disconnected:
 		w.conn.giveUp()
 	case <-w.conn.gone:
 	}
-	all.mu.Lock()
-	defer all.mu.Unlock()
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
 	w.finish(reply.NullArray())
 	return reply.NullArray()
 }
@@ -313,22 +313,22 @@ func (w *waiter) finish(r reply.Reply) {
 		return
 	}
 	w.state = waiterGone
-	for _, p := range w.entries {
-		q := p.queue
+	for _, entry := range w.entries {
+		q := entry.queue
 		delete(q.queues.byConn, w.conn.id)
 		q.entries = slices.DeleteFunc(q.entries, func(other *queueEntry) bool { return other.waiter == w })
 		if len(q.entries) == 0 {
-			q.idle.Reset(queueLife)
+			q.idleTimer.Reset(queueLinger)
 		}
 	}
 	w.answer <- r
 }
 
 // unblock ends the wait of a connection's client. It returns false if it does not wait.
-func (all *waitQueues) unblock(id uint64, fault string) bool {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	w := all.byConn[id]
+func (qs *waitQueues) unblock(id uint64, fault string) bool {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	w := qs.byConn[id]
 	if w == nil {
 		return false
 	}
@@ -340,24 +340,24 @@ func (all *waitQueues) unblock(id uint64, fault string) bool {
 }
 
 // command returns the command with which a connection's client waits, nil if it does not.
-func (all *waitQueues) command(id uint64) (args [][]byte, db int) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if w := all.byConn[id]; w != nil {
+func (qs *waitQueues) command(id uint64) (args [][]byte, db int) {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	if w := qs.byConn[id]; w != nil {
 		return w.call.args, w.call.database
 	}
 	return nil, 0
 }
 
-// blocked is the number of clients that wait.
-func (all *waitQueues) blocked() int {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return len(all.byConn)
+// blockedCount is the number of clients that wait.
+func (qs *waitQueues) blockedCount() int {
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	return len(qs.byConn)
 }
 
 // stop ends all goroutines. All clients must have left.
-func (all *waitQueues) stop() {
-	all.close()
-	all.running.Wait()
+func (qs *waitQueues) stop() {
+	qs.close()
+	qs.running.Wait()
 }

@@ -12,41 +12,43 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// halfDown is a cluster in which a group is down until end. Until then requests with two keys fail, and afterwards they
-// return "x". Requests with one key find nothing.
-type halfDown struct {
+// partlyDownCluster is a cluster in which a group is down until end. Until then requests with two keys fail, and
+// afterwards they return "x". Requests with one key find nothing.
+type partlyDownCluster struct {
 	Backend
 	end time.Time
 }
 
-func (h *halfDown) Map() *shardmap.Map { return &shardmap.Map{Shards: make([]shardmap.Assignment, 1)} }
-func (h *halfDown) NewLane() Lane      { return h }
+func (h *partlyDownCluster) Map() *shardmap.Map {
+	return &shardmap.Map{Shards: make([]shardmap.Assignment, 1)}
+}
+func (h *partlyDownCluster) NewLane() Lane { return h }
 
-func (h *halfDown) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (h *partlyDownCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	resp := new(flotillav1.Response)
 	for _, op := range q.Ops {
-		found := reply.Status("none")
+		result := reply.Status("none")
 		if len(op.GetRun().Keys) > 1 {
-			found = reply.Text("x")
+			result = reply.Text("x")
 			if time.Now().Before(h.end) {
 				time.AfterFunc(time.Duration(q.TimeoutMs)*time.Millisecond, func() { done(&flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, nil) })
 				return
 			}
 		}
-		resp.Results = append(resp.Results, &flotillav1.Result{Value: found.Append(nil)})
+		resp.Results = append(resp.Results, &flotillav1.Result{Value: result.Append(nil)})
 	}
 	go done(resp, nil)
 }
 
-// waitFor queues a client whose blocking command could not run because a group was down.
-func (h *halfDown) waitFor(all *waitQueues, id uint64, line string) *waiter {
+// enqueue queues a client whose blocking command could not run because a group was down.
+func (h *partlyDownCluster) enqueue(queues *waitQueues, id uint64, line string) *waiter {
 	args := argsOf(line)
 	cmd := catalog.FindAtLeader(args)
 	keys, _ := cmd.Wait(args)
 	w := newWaiter(&conn{id: id, mailbox: &mailbox{login: new(login)}, gone: make(chan struct{})}, cmd, args, keys, argsAt(args, keys))
-	all.enter(w)
-	w.newcomer = true
-	all.join(w)
+	queues.enter(w)
+	w.isNewcomer = true
+	queues.join(w)
 	return w
 }
 
@@ -61,14 +63,14 @@ func argsOf(line string) (args [][]byte) {
 // if its first key never changes.
 func TestAClientIsServedAfterAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		h := &halfDown{end: time.Now().Add(5 * time.Second)}
-		all := newWaitQueues(&cluster{backend: h}, &Options{RequestTimeout: 3 * time.Second})
-		defer all.stop()
-		w := h.waitFor(all, 1, "brpop a b 0")
+		h := &partlyDownCluster{end: time.Now().Add(5 * time.Second)}
+		queues := newWaitQueues(&cluster{backend: h}, &Options{RequestTimeout: 3 * time.Second})
+		defer queues.stop()
+		w := h.enqueue(queues, 1, "brpop a b 0")
 		select {
 		case r := <-w.answer:
 			if r.Text != "x" {
-				t.Errorf("the reply is %v", r)
+				t.Errorf("the reply is %v, want the element x", r)
 			}
 		case <-time.After(time.Minute):
 			t.Error("the client waits for ever")
@@ -81,23 +83,23 @@ func TestAClientIsServedAfterAnOutage(t *testing.T) {
 func TestTimeoutsDuringAnOutage(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const limit = 3 * time.Second
-		h := &halfDown{end: time.Now().Add(time.Hour)}
-		all := newWaitQueues(&cluster{backend: h}, &Options{RequestTimeout: limit})
-		defer all.stop()
+		h := &partlyDownCluster{end: time.Now().Add(time.Hour)}
+		queues := newWaitQueues(&cluster{backend: h}, &Options{RequestTimeout: limit})
+		defer queues.stop()
 		var waiters []*waiter
 		for id := range uint64(20) {
-			waiters = append(waiters, h.waitFor(all, id, "brpop a b 1"))
+			waiters = append(waiters, h.enqueue(queues, id, "brpop a b 1"))
 		}
-		var leaving sync.WaitGroup
+		var leavers sync.WaitGroup
 		for i, w := range waiters {
 			time.Sleep(500 * time.Millisecond)
-			leaving.Go(func() {
+			leavers.Go(func() {
 				timedOutAt := time.Now()
-				if r := all.leave(w); !r.IsNull() || time.Since(timedOutAt) > limit {
-					t.Errorf("client %d got %v, %v after its timeout", i, r, time.Since(timedOutAt))
+				if r := queues.leave(w); !r.IsNull() || time.Since(timedOutAt) > limit {
+					t.Errorf("client %d got %v, %v after its timeout; want null within one request timeout", i, r, time.Since(timedOutAt))
 				}
 			})
 		}
-		leaving.Wait()
+		leavers.Wait()
 	})
 }

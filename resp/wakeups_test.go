@@ -37,7 +37,7 @@ func TestWakeupsComeLast(t *testing.T) {
 			_, exists := shard.find(key)
 			shard.mu.Unlock()
 			if !exists {
-				t.Errorf("%q came before its order", args)
+				t.Errorf("%q ran before its purchase order was stored", args)
 			}
 			m.mu.Lock()
 			notifications++
@@ -45,26 +45,26 @@ func TestWakeupsComeLast(t *testing.T) {
 		}
 		return nil, nil
 	}
-	var all strings.Builder
-	replies := 0
+	var input strings.Builder
+	replyCount := 0
 	for i := range orders {
 		order := fmt.Sprint("order:", i)
-		all.WriteString(array("SET", order, "paid"))
-		replies++
+		input.WriteString(array("SET", order, "paid"))
+		replyCount++
 		for _, call := range wakingCalls {
 			args := strings.Split(strings.ReplaceAll(strings.Join(call, "\n"), "%s", order), "\n")
-			all.WriteString(array(args...))
-			replies++
+			input.WriteString(array(args...))
+			replyCount++
 		}
 	}
 	c := dial(t, s.Addr().String())
-	go io.WriteString(c.nc, all.String())
-	for range replies {
+	go io.WriteString(c.nc, input.String())
+	for range replyCount {
 		if r := c.reply(); r[0] == '-' {
-			t.Fatal(r)
+			t.Fatalf("a command failed: %q", r)
 		}
 	}
 	if want := orders * 6; notifications != want {
-		t.Errorf("orders were told %d times, want %d", notifications, want)
+		t.Errorf("there were %d notifications of purchase orders, want %d", notifications, want)
 	}
 }

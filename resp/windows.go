@@ -21,7 +21,8 @@ const (
 	largeRequestBytes = 256 << 10
 )
 
-// windowBytes returns how much of the window a request and its answer take, or zero if they do not wait for it.
+// windowBytes returns how much of the window a request and its response take, or zero if the request bypasses the
+// window.
 func (r *request) windowBytes() int {
 	largeBytes := min(largeCommandBytes*r.Parts(), largeRequestBytes)
 	if !r.Write || r.Need+r.Bytes <= largeBytes {
@@ -61,7 +62,7 @@ func (p *pipe) windowOf(r *request) *writeWindow {
 // wait then counts against the time limit, so that a pipeline still fails in about the time of one command.
 func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 	window, owner := p.windowOf(r), p.replies.owner
-	began, failures := time.Now(), window.failures.Load()
+	began, failuresBefore := time.Now(), window.failures.Load()
 	ctx, cancel := context.WithTimeout(context.Background(), memoryWaitMax)
 	defer cancel()
 	leave, err := owner.Enter(ctx, &window.Window, bytes)
@@ -73,7 +74,7 @@ func (p *pipe) startInWindow(r *request, bytes int, limit time.Duration) {
 		return
 	}
 	timeLeft := limit
-	if window.failures.Load() != failures {
+	if window.failures.Load() != failuresBefore {
 		timeLeft -= time.Since(began)
 	}
 	if !pipeline.WorthTrying(timeLeft, limit) {

@@ -19,13 +19,13 @@ func clientMutants() []*mutant {
 		{
 			name:    "cut-off-node-keeps-clients",
 			breaks:  "a partitioned node redirects its clients to the others",
-			changes: in("resp/internal/finder/finder.go", "cutOff := len(all) > 2 && f.peers.Alone()", "cutOff := false"),
+			changes: in("resp/internal/finder/finder.go", "isCutOff := len(nodes) > 2 && f.peers.Alone()", "isCutOff := false"),
 			killers: by("./resp/internal/finder", "TestWhichNodesAcceptClients"),
 		},
 		{
 			name:    "invalidation-overtakes-value",
 			breaks:  "an invalidation never overtakes the value that it invalidates",
-			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || reads && t.Broadcast {", "if recordsWrite {"),
+			changes: in("resp/tracking.go", "if recordsRead || recordsWrite || isRead && t.Broadcast {", "if recordsWrite {"),
 			killers: by(resp, "TestNoInvalidationOvertakesAValue"),
 		},
 		{

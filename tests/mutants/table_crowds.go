@@ -72,7 +72,7 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-redis-half-closed-is-gone",
 			breaks:  "half-closed clients are served while no client disconnects",
-			changes: in("resp/hangup.go", "if h.shared.clientsDisconnect() {", "if true {"),
+			changes: in("resp/hangup.go", "if h.shared.areClientsDisconnecting() {", "if true {"),
 			killers: by("./resp", "TestHalfClosedClientsGetTheirReplies"),
 		},
 		{

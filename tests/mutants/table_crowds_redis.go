@@ -43,7 +43,7 @@ func redisCrowdMutants() []*mutant {
 		{
 			name:    "stalled-redis-reader-stays",
 			breaks:  "a client that reads nothing cannot make others wait forever",
-			changes: in("resp/replies.go", "r.owner.AddPending(bytes - r.pending)", ""),
+			changes: in("resp/replies.go", "r.owner.AddPending(bytes - r.pendingBytes)", ""),
 			killers: by(resp, "TestStalledClientsMakeRoom"),
 		},
 		{

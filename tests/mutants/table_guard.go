@@ -355,7 +355,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-held-command-is-not-checked",
 			breaks:  "a command that has waited is checked with the latest rules",
-			changes: in("resp/reader.go", "if c.reviewed != c.server.users.Table() && !cmd.is(beforeAuth) {", "if false {"),
+			changes: in("resp/reader.go", "if c.reviewedTable != c.server.users.Table() && !cmd.is(beforeAuth) {", "if false {"),
 			killers: by(node, "TestAHeldCommandIsCheckedAgain"),
 		},
 		{

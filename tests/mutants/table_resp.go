@@ -19,7 +19,7 @@ func respMutants() []*mutant {
 		{
 			name:    "each-command-waits-for-a-shard-that-is-down",
 			breaks:  "a pipeline completes within about the time limit of one command",
-			changes: in("resp/internal/pipeline/timeouts.go", "waited := t.waited(shards, crosses, received)", "waited := time.Duration(0)"),
+			changes: in("resp/internal/pipeline/timeouts.go", "waited := t.waited(shards, isCrossShard, receivedAt)", "waited := time.Duration(0)"),
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{
@@ -37,19 +37,19 @@ func respMutants() []*mutant {
 		{
 			name:    "a-bulk-load-waits-again-for-a-shard-that-is-down",
 			breaks:  "the commands behind a failed request get only a short attempt, even during a bulk load",
-			changes: in("resp/internal/pipeline/timeouts.go", "case bulk && waited == 0:", "case bulk && waited < 2*full:"),
+			changes: in("resp/internal/pipeline/timeouts.go", "case isBulk && waited == 0:", "case isBulk && waited < 2*fullTimeout:"),
 			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
 		},
 		{
 			name:    "an-outage-shortens-later-commands",
 			breaks:  "a command that is received after an outage gets its full time limit",
-			changes: in("resp/internal/pipeline/timeouts.go", "longest = max(longest, at.Sub(received))", "longest = max(longest, at.Sub(received), t.fullTimeout*9/10)"),
+			changes: in("resp/internal/pipeline/timeouts.go", "longest = max(longest, timedOutAt.Sub(received))", "longest = max(longest, timedOutAt.Sub(received), t.fullTimeout*9/10)"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
 			name:    "attempts-too-short-for-a-slow-link",
 			breaks:  "a command that has waited behind a failed one makes an attempt only if a slow link can answer in time",
-			changes: in("resp/internal/pipeline/timeouts.go", "WorthTrying(left, full) {", "left > 0 {"),
+			changes: in("resp/internal/pipeline/timeouts.go", "WorthTrying(remaining, fullTimeout) {", "remaining > 0 {"),
 			killers: by(resp, "TestNoCommandFailsAfterAnOutage"),
 		},
 		{
@@ -80,13 +80,13 @@ func respMutants() []*mutant {
 		{
 			name:    "event-before-its-order",
 			breaks:  "a command that can wake other clients takes effect after the earlier writes of its connection",
-			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.open) > 0 && w.open[0].number <= max(c.previousWrite, w.lastReleased):", "case false:"),
+			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.openWrites) > 0 && w.openWrites[0].number <= max(c.previousWrite, w.lastReleased):", "case false:"),
 			killers: by(resp, "TestWakeupsComeLast"),
 		},
 		{
 			name:    "commands-overtake-held-ones",
 			breaks:  "commands on the same key take effect in the order in which the client has sent them",
-			changes: in("resp/internal/pipeline/wakeups.go", "waits = waits || w.tags[tag] > 0", "waits = waits || w.tags[tag] > 1"),
+			changes: in("resp/internal/pipeline/wakeups.go", "mustWait = mustWait || w.tags[tag] > 0", "mustWait = mustWait || w.tags[tag] > 1"),
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
@@ -98,13 +98,13 @@ func respMutants() []*mutant {
 		{
 			name:    "last-to-wait-is-served-first",
 			breaks:  "clients that wait for a key are served in order of arrival",
-			changes: in("resp/waitqueue.go", "q.entries = slices.Insert(q.entries, position, p)", "q.entries = slices.Insert(q.entries, 0, p)"),
+			changes: in("resp/waitqueue.go", "q.entries = slices.Insert(q.entries, position, entry)", "q.entries = slices.Insert(q.entries, 0, entry)"),
 			killers: by(resp, "TestWorkersTakeTurns"),
 		},
 		{
 			name:    "newcomer-takes-the-element",
 			breaks:  "a new client does not overtake those that are already waiting",
-			changes: in("resp/waitcall.go", "!due[competitionKey], reads && !p.isDue()", "!due[competitionKey], !p.isDue()"),
+			changes: in("resp/waitcall.go", "!hasDueClient[competitionKey], wantsReaders && !entry.isDue()", "!hasDueClient[competitionKey], !entry.isDue()"),
 			killers: by(resp, "TestNewcomersComeLast"),
 		},
 	}

@@ -67,7 +67,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "pipeline-not-spread",
 			breaks:  "a pipeline costs one log command for each group",
-			changes: in("resp/internal/pipeline/order.go", "\t\tp.open[key] = r\n", "\t\t_ = key\n"),
+			changes: in("resp/internal/pipeline/order.go", "\t\tp.joinable[key] = r\n", "\t\t_ = key\n"),
 			killers: by("./node", "TestLongWhatAPipelineCosts"),
 		},
 		{

@@ -210,7 +210,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "frozen-cluster-keeps-waiters",
 			breaks:  "a freeze disconnects subscribers and blocked clients",
-			changes: in("resp/closure.go", "s.dismissIfClosed()", ""),
+			changes: in("resp/closure.go", "s.dismissWaitersIfClosed()", ""),
 			killers: by(virtual, "TestAFrozenClusterLetsNobodyWait"),
 		},
 	}

@@ -6,7 +6,7 @@ func userMutants() []*mutant {
 		{
 			name:    "redis-command-unchecked",
 			breaks:  "a Redis command is checked when it arrives",
-			changes: in("resp/reader.go", "j.args, db); r != nil {", "j.args, db); false {"),
+			changes: in("resp/reader.go", "j.args, db); refusal != nil {", "j.args, db); false {"),
 			killers: by("./resp", "TestCommandsAreCheckedWhenTheyArrive"),
 		},
 		{
@@ -24,19 +24,19 @@ func userMutants() []*mutant {
 		{
 			name:    "command-names-no-user",
 			breaks:  "a command for a leader names its user",
-			changes: in("resp/job.go", "j.c.mailbox.login.sign(op)", ""),
+			changes: in("resp/job.go", "j.c.mailbox.login.attachUser(op)", ""),
 			killers: by("./resp", "TestCommandsForLeadersNameTheUser"),
 		},
 		{
 			name:    "waiter-names-no-user",
 			breaks:  "the command of a client that has waited also names its user",
-			changes: in("resp/waitcall.go", "p.conn.mailbox.login.sign(op)", ""),
+			changes: in("resp/waitcall.go", "p.conn.mailbox.login.attachUser(op)", ""),
 			killers: by("./resp", "TestCommandsForLeadersNameTheUser"),
 		},
 		{
 			name:    "scan-tells-all",
 			breaks:  "listings include only keys that the user may read",
-			changes: in("resp/keyspace.go", "j.c.mailbox.login.sees(db, name)", "db >= 0"),
+			changes: in("resp/keyspace.go", "j.c.mailbox.login.maySee(db, name)", "db >= 0"),
 			killers: by("./resp", "TestListingsHaveOnlyReadableKeys"),
 		},
 		{
@@ -54,13 +54,13 @@ func userMutants() []*mutant {
 		{
 			name:    "notifications-tell-all",
 			breaks:  "a subscriber to notifications is notified only of keys that it may read",
-			changes: in("resp/notifications.go", "s.login.sees(c.Database, []byte(c.Key))", "s != nil"),
+			changes: in("resp/notifications.go", "s.login.maySee(c.Database, []byte(c.Key))", "s != nil"),
 			killers: by("./resp", "TestClientsAreNotifiedOnlyOfReadableKeys"),
 		},
 		{
 			name:    "monitor-tells-all",
 			breaks:  "a monitor sees only keys that it may read",
-			changes: in("resp/monitor.go", "&& !showsTo(u, c, cmd, args)", "&& false"),
+			changes: in("resp/monitor.go", "&& !mayShowTo(u, c, cmd, args)", "&& false"),
 			killers: by("./resp", "TestClientsAreNotifiedOnlyOfReadableKeys"),
 		},
 		{
@@ -72,7 +72,7 @@ func userMutants() []*mutant {
 		{
 			name:    "subscription-outlives-right",
 			breaks:  "a connection ends if it could not subscribe again",
-			changes: in("resp/review.go", "!c.subs.permitted(u) ||", ""),
+			changes: in("resp/review.go", "!c.subs.isPermittedFor(u) ||", ""),
 			killers: by("./resp", "TestChangedRightsApplyToOpenConnections"),
 		},
 		{

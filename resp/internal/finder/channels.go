@@ -10,17 +10,17 @@ import (
 // sentinelChannels holds the Sentinel events on which clients may act, spelled with both "slave" and "replica".
 // node-redis also subscribes to switch-master without a sign.
 var sentinelChannels = func() map[string]bool {
-	all := map[string]bool{"__sentinel__:hello": true, "switch-master": true}
+	channels := map[string]bool{"__sentinel__:hello": true, "switch-master": true}
 	const events = `+switch-master +sdown -sdown +odown -odown +reboot +reset-master +monitor -monitor
 		+sentinel -dup-sentinel +sentinel-address-switch +sentinel-address-update +new-epoch +config-update-from
 		+role-change -role-change +redirect-to-master +try-failover +elected-leader +failover-detected +failover-end
 		+failover-end-for-timeout failover-end failover-end-for-timeout +slave +selected-slave +promoted-slave
 		+convert-to-slave +fix-slave-config fix-slave-config +slave-reconf-sent +slave-reconf-inprog +slave-reconf-done`
 	for name := range strings.FieldsSeq(events) {
-		all[name] = true
-		all[strings.Replace(name, "slave", "replica", 1)] = true
+		channels[name] = true
+		channels[strings.Replace(name, "slave", "replica", 1)] = true
 	}
-	return all
+	return channels
 }()
 
 // IsSentinelChannel reports whether clients may interpret a channel's messages as Sentinel's events.

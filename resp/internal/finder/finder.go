@@ -50,9 +50,9 @@ type Finder struct {
 	roster    atomic.Pointer[Roster]
 
 	// mu guards the following fields and serializes updates of roster.
-	mu sync.Mutex
-	m  *shardmap.Map
-	// listed caches listNodes(m).
+	mu       sync.Mutex
+	shardMap *shardmap.Map
+	// listed caches listNodes(shardMap).
 	listed  []listedNode
 	history map[raft.NodeID]presence
 	// allSteady is true if every node was accepting clients at the last check.
@@ -94,97 +94,97 @@ func (f *Finder) Follow(closed <-chan struct{}) {
 func (f *Finder) Update(now time.Time) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if m := f.newestMap(); m != f.m {
-		f.m = m
+	if m := f.newestMap(); m != f.shardMap {
+		f.shardMap = m
 		f.listed = listNodes(m)
 	} else if f.allSteady && f.allServe() {
 		// Nothing has changed. This common case must be cheap with hundreds of nodes.
 		return
 	}
-	all := slices.Clone(f.listed)
+	nodes := slices.Clone(f.listed)
 	oldRoster := f.roster.Load()
 	id := f.peers.Self()
-	self := slices.IndexFunc(all, func(m listedNode) bool { return m.id == id })
-	if self < 0 {
+	selfIndex := slices.IndexFunc(nodes, func(m listedNode) bool { return m.id == id })
+	if selfIndex < 0 {
 		// This node is being removed.
 		return
 	}
-	for _, i := range f.choose(all, self, now) {
-		all[i].since = cmp.Or(oldRoster.since(all[i].id), now)
+	for _, i := range f.chooseActive(nodes, selfIndex, now) {
+		nodes[i].activeSince = cmp.Or(oldRoster.activeSince(nodes[i].id), now)
 	}
-	name := cmp.Or(f.m.MasterName, shardmap.DefaultMasterName)
-	if oldRoster != nil && oldRoster.masterName == name && slices.Equal(oldRoster.all, all) {
+	name := cmp.Or(f.shardMap.MasterName, shardmap.DefaultMasterName)
+	if oldRoster != nil && oldRoster.masterName == name && slices.Equal(oldRoster.nodes, nodes) {
 		return
 	}
-	next := newRoster(all, self)
-	next.masterName = name
-	f.roster.Store(next)
+	updatedRoster := newRoster(nodes, selfIndex)
+	updatedRoster.masterName = name
+	f.roster.Store(updatedRoster)
 	if oldRoster != nil {
-		f.switchMasters(oldRoster, next)
+		f.switchMasters(oldRoster, updatedRoster)
 	}
 }
 
 // allServe reports whether every listed node is serving and this node is not isolated.
 func (f *Finder) allServe() bool {
-	fails := func(n listedNode) bool { return !f.peers.Serves(n.id) }
-	return !slices.ContainsFunc(f.listed, fails) && (len(f.listed) <= 2 || !f.peers.Alone())
+	isDown := func(n listedNode) bool { return !f.peers.Serves(n.id) }
+	return !slices.ContainsFunc(f.listed, isDown) && (len(f.listed) <= 2 || !f.peers.Alone())
 }
 
-// since returns when a node began to accept clients, or zero if it accepts none. r may be nil.
-func (r *Roster) since(id raft.NodeID) time.Time {
+// activeSince returns when a node began to accept clients, or zero if it accepts none. r may be nil.
+func (r *Roster) activeSince(id raft.NodeID) time.Time {
 	if r != nil {
 		byID := func(m listedNode, id raft.NodeID) int { return cmp.Compare(m.id, id) }
-		if i, found := slices.BinarySearchFunc(r.all, id, byID); found {
-			return r.all[i].since
+		if i, found := slices.BinarySearchFunc(r.nodes, id, byID); found {
+			return r.nodes[i].activeSince
 		}
 	}
 	return time.Time{}
 }
 
 // listNodes returns the nodes of a map. None of them takes clients yet.
-func listNodes(m *shardmap.Map) (all []listedNode) {
+func listNodes(m *shardmap.Map) (nodes []listedNode) {
 	if m == nil {
 		return nil
 	}
 	for _, n := range m.Nodes {
 		host, portText, _ := net.SplitHostPort(n.RespAddr)
 		if port, err := strconv.Atoi(portText); err == nil && n.State != shardmap.NodeRemoved {
-			all = append(all, listedNode{id: n.ID, runID: RunID(m.ClusterID, uint64(n.ID)), host: host, port: port})
+			nodes = append(nodes, listedNode{id: n.ID, runID: RunID(m.ClusterID, uint64(n.ID)), host: host, port: port})
 		}
 	}
-	slices.SortFunc(all, func(a, b listedNode) int { return cmp.Compare(a.id, b.id) })
-	return all
+	slices.SortFunc(nodes, func(a, b listedNode) int { return cmp.Compare(a.id, b.id) })
+	return nodes
 }
 
-// choose returns the nodes that take clients, at least one.
-func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
+// chooseActive returns the indexes of the nodes that take clients, at least one.
+func (f *Finder) chooseActive(nodes []listedNode, self int, now time.Time) []int {
 	// A node that has lost contact with several others cannot serve. It is more likely to be partitioned than to be the
 	// only survivor.
-	cutOff := len(all) > 2 && f.peers.Alone()
+	isCutOff := len(nodes) > 2 && f.peers.Alone()
 	var steady, serving, others []int
-	history := make(map[raft.NodeID]presence, len(all))
-	for i := range all {
-		p := f.history[all[i].id]
-		serves := !cutOff && f.peers.Serves(all[i].id)
+	history := make(map[raft.NodeID]presence, len(nodes))
+	for i := range nodes {
+		p := f.history[nodes[i].id]
+		isServing := !isCutOff && f.peers.Serves(nodes[i].id)
 		switch {
-		case serves && now.Sub(p.lastDown) >= returnAfter:
+		case isServing && now.Sub(p.lastDown) >= returnAfter:
 			steady = append(steady, i)
 			fallthrough
-		case serves:
+		case isServing:
 			// The first node of a new cluster learns about the others before it hears from them. That must not count
 			// as its own outage. So this node records that it has served only once the map has more than two nodes.
 			serving = append(serving, i)
-			p.hasServed = p.hasServed || i != self || len(all) > 2
-		case p.hasServed && (!cutOff || i == self):
+			p.hasServed = p.hasServed || i != self || len(nodes) > 2
+		case p.hasServed && (!isCutOff || i == self):
 			p.lastDown = now
 		}
-		history[all[i].id] = p
-		if cutOff && i != self {
+		history[nodes[i].id] = p
+		if isCutOff && i != self {
 			others = append(others, i)
 		}
 	}
 	f.history = history
-	f.allSteady = len(steady) == len(all)
+	f.allSteady = len(steady) == len(nodes)
 	for _, candidates := range [][]int{steady, serving, others} {
 		if len(candidates) > 0 {
 			return candidates
@@ -198,18 +198,18 @@ func (f *Finder) choose(all []listedNode, self int, now time.Time) []int {
 // first, as in Redis. node-redis receives only +sdown, because it subscribes to switch-master without the plus sign.
 func (f *Finder) switchMasters(oldRoster, newRoster *Roster) {
 	f.publish("+sdown", func(client netip.Addr) string {
-		old := oldRoster.master(client)
-		if !newRoster.since(old.id).IsZero() {
+		oldMaster := oldRoster.master(client)
+		if !newRoster.activeSince(oldMaster.id).IsZero() {
 			return ""
 		}
-		return fmt.Sprintf("master %s %s %d", newRoster.masterName, old.host, old.port)
+		return fmt.Sprintf("master %s %s %d", newRoster.masterName, oldMaster.host, oldMaster.port)
 	})
 	f.publish("+switch-master", func(client netip.Addr) string {
-		old, next := oldRoster.master(client), newRoster.master(client)
-		if old.host == next.host && old.port == next.port {
+		oldMaster, newMaster := oldRoster.master(client), newRoster.master(client)
+		if oldMaster.host == newMaster.host && oldMaster.port == newMaster.port {
 			return ""
 		}
-		return fmt.Sprintf("%s %s %d %s %d", newRoster.masterName, old.host, old.port, next.host, next.port)
+		return fmt.Sprintf("%s %s %d %s %d", newRoster.masterName, oldMaster.host, oldMaster.port, newMaster.host, newMaster.port)
 	})
 }
 

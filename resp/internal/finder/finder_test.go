@@ -36,15 +36,15 @@ func (c *threeNodes) Alone() bool                { return c.silent[2].Load() && 
 func TestTheFirstNodeTakesClients(t *testing.T) {
 	nodes := new(threeNodes)
 	f := New(nodes, nodes.Map, nil)
-	all := listNodes(nodes.Map())
+	listed := listNodes(nodes.Map())
 	now := time.Now()
 	nodes.silent[2].Store(true)
 	nodes.silent[3].Store(true)
-	f.choose(all[:1], 0, now)
-	f.choose(all, 0, now)
+	f.chooseActive(listed[:1], 0, now)
+	f.chooseActive(listed, 0, now)
 	nodes.silent[2].Store(false)
 	nodes.silent[3].Store(false)
-	if got := f.choose(all, 0, now); len(got) != 3 {
+	if got := f.chooseActive(listed, 0, now); len(got) != 3 {
 		t.Errorf("nodes %v take clients, want all", got)
 	}
 }

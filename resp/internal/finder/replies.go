@@ -10,14 +10,14 @@ import (
 )
 
 // MyID returns the reply to CLUSTER MYID and SENTINEL MYID.
-func (r *Roster) MyID() reply.Reply { return reply.Text(r.all[r.self].runID) }
+func (r *Roster) MyID() reply.Reply { return reply.Text(r.nodes[r.self].runID) }
 
 // Slots returns the reply to CLUSTER SLOTS.
 func (r *Roster) Slots() reply.Reply {
 	list := reply.Array()
 	for _, s := range r.ranges() {
-		m := &r.all[s.owner]
-		node := reply.Array(reply.Text(m.host), reply.Int(int64(m.finderPort())), reply.Text(m.runID), reply.Map())
+		owner := &r.nodes[s.owner]
+		node := reply.Array(reply.Text(owner.host), reply.Int(int64(owner.finderPort())), reply.Text(owner.runID), reply.Map())
 		list.Elems = append(list.Elems, reply.Array(reply.Int(int64(s.first)), reply.Int(int64(s.last)), node))
 	}
 	return list
@@ -26,14 +26,14 @@ func (r *Roster) Slots() reply.Reply {
 // Shards returns the reply to CLUSTER SHARDS. usesTLS is true if the client uses TLS.
 func (r *Roster) Shards(usesTLS bool) reply.Reply {
 	list := reply.Array()
-	bounds := make([][]reply.Reply, len(r.all))
+	bounds := make([][]reply.Reply, len(r.nodes))
 	for _, s := range r.ranges() {
 		bounds[s.owner] = append(bounds[s.owner], reply.Int(int64(s.first)), reply.Int(int64(s.last)))
 	}
 	for _, i := range r.active {
-		m := &r.all[i]
-		node := textMap("id", m.runID, "ip", m.host, "endpoint", m.host, "role", "master", "health", "online")
-		port := reply.Int(int64(m.finderPort()))
+		listed := &r.nodes[i]
+		node := textMap("id", listed.runID, "ip", listed.host, "endpoint", listed.host, "role", "master", "health", "online")
+		port := reply.Int(int64(listed.finderPort()))
 		node.Elems = append(node.Elems, reply.Text("replication-offset"), reply.Int(0), reply.Text("port"), port)
 		if usesTLS {
 			node.Elems = append(node.Elems, reply.Text("tls-port"), port)
@@ -46,19 +46,19 @@ func (r *Roster) Shards(usesTLS bool) reply.Reply {
 // Nodes returns the reply to CLUSTER NODES. It lists this node and those that take clients. There is no cluster bus, so
 // the bus port is 0.
 func (r *Roster) Nodes() reply.Reply {
-	ranges := make([]string, len(r.all))
+	ranges := make([]string, len(r.nodes))
 	for _, s := range r.ranges() {
 		ranges[s.owner] += fmt.Sprintf(" %d-%d", s.first, s.last)
 	}
 	var b strings.Builder
-	for i := range r.all {
-		m := &r.all[i]
+	for i := range r.nodes {
+		listed := &r.nodes[i]
 		flags := "master"
 		if i == r.self {
 			flags = "myself,master"
 		}
-		if i == r.self || m.takesClients() {
-			fmt.Fprintf(&b, "%s %s@0 %s - 0 0 %d connected%s\n", m.runID, m.finderAddr(), flags, m.id, ranges[i])
+		if i == r.self || listed.takesClients() {
+			fmt.Fprintf(&b, "%s %s@0 %s - 0 0 %d connected%s\n", listed.runID, listed.finderAddr(), flags, listed.id, ranges[i])
 		}
 	}
 	return reply.Verbatim(b.String())
@@ -67,7 +67,7 @@ func (r *Roster) Nodes() reply.Reply {
 // Info returns the reply to CLUSTER INFO.
 func (r *Roster) Info() reply.Reply {
 	return reply.Verbatim(fmt.Sprintf("cluster_state:ok\r\ncluster_slots_assigned:%d\r\ncluster_slots_ok:%[1]d\r\ncluster_slots_pfail:0\r\ncluster_slots_fail:0\r\n"+
-		"cluster_known_nodes:%d\r\ncluster_size:%[2]d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n", slots, len(r.active), r.all[len(r.all)-1].id, r.all[r.self].id))
+		"cluster_known_nodes:%d\r\ncluster_size:%[2]d\r\ncluster_current_epoch:%d\r\ncluster_my_epoch:%d\r\n", slotCount, len(r.active), r.nodes[len(r.nodes)-1].id, r.nodes[r.self].id))
 }
 
 // MasterName returns the only master name that Sentinel clients can ask for.
@@ -78,14 +78,14 @@ func (r *Roster) Active() int { return len(r.active) }
 
 // MasterAddr returns the reply to SENTINEL GET-MASTER-ADDR-BY-NAME for a client.
 func (r *Roster) MasterAddr(client netip.Addr) reply.Reply {
-	m := r.master(client)
-	return reply.Array(reply.Text(m.host), reply.Text(strconv.Itoa(m.port)))
+	master := r.master(client)
+	return reply.Array(reply.Text(master.host), reply.Text(strconv.Itoa(master.port)))
 }
 
 // Master returns the reply to SENTINEL MASTER for a client.
 func (r *Roster) Master(client netip.Addr) reply.Reply {
-	m := r.master(client)
-	return textMap("name", r.masterName, "ip", m.host, "port", strconv.Itoa(m.port), "runid", m.runID,
+	master := r.master(client)
+	return textMap("name", r.masterName, "ip", master.host, "port", strconv.Itoa(master.port), "runid", master.runID,
 		"flags", "master", "role-reported", "master", "config-epoch", "0", "num-slaves", "0",
 		"num-other-sentinels", strconv.Itoa(len(r.Sentinels().Elems)), "quorum", "1")
 }
@@ -94,8 +94,8 @@ func (r *Roster) Master(client netip.Addr) reply.Reply {
 func (r *Roster) Sentinels() reply.Reply {
 	list := reply.Array()
 	for _, i := range r.active {
-		if m := &r.all[i]; i != r.self {
-			list.Elems = append(list.Elems, textMap("name", m.runID, "ip", m.host, "port", strconv.Itoa(m.finderPort()), "runid", m.runID, "flags", "sentinel"))
+		if sentinel := &r.nodes[i]; i != r.self {
+			list.Elems = append(list.Elems, textMap("name", sentinel.runID, "ip", sentinel.host, "port", strconv.Itoa(sentinel.finderPort()), "runid", sentinel.runID, "flags", "sentinel"))
 		}
 	}
 	return list

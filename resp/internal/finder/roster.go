@@ -23,11 +23,11 @@ type listedNode struct {
 	host  string
 	// port is the node's Redis port.
 	port int
-	// since is when the node began to accept clients, or zero if it accepts none.
-	since time.Time
+	// activeSince is when the node began to accept clients, or zero if it accepts none.
+	activeSince time.Time
 }
 
-func (m *listedNode) takesClients() bool { return !m.since.IsZero() }
+func (m *listedNode) takesClients() bool { return !m.activeSince.IsZero() }
 func (m *listedNode) finderPort() int    { return m.port + PortOffset }
 
 // finderAddr returns the address of the finder port. As in Redis, an IPv6 address has no brackets.
@@ -36,8 +36,8 @@ func (m *listedNode) finderAddr() string { return m.host + ":" + strconv.Itoa(m.
 // Roster is an immutable list of the nodes to which clients are sent. Any node can run any command, so it does no harm
 // if nodes have different rosters.
 type Roster struct {
-	// all lists the nodes, sorted by ID.
-	all []listedNode
+	// nodes lists the nodes, sorted by ID.
+	nodes []listedNode
 	// active holds the indexes of the nodes that accept clients. It is never empty.
 	active []int
 	// self is the index of this node.
@@ -47,10 +47,10 @@ type Roster struct {
 	masterName string
 }
 
-func newRoster(all []listedNode, self int) *Roster {
-	r := &Roster{all: all, self: self}
-	for i := range all {
-		if all[i].takesClients() {
+func newRoster(nodes []listedNode, self int) *Roster {
+	r := &Roster{nodes: nodes, self: self}
+	for i := range nodes {
+		if nodes[i].takesClients() {
 			r.active = append(r.active, i)
 		}
 	}
@@ -63,8 +63,8 @@ func (r *Roster) master(client netip.Addr) *listedNode {
 	var best *listedNode
 	highest := uint64(0)
 	for _, i := range r.active {
-		if hash := xxhash.Sum64(binary.BigEndian.AppendUint64(client.AsSlice(), uint64(r.all[i].id))); best == nil || hash > highest {
-			best, highest = &r.all[i], hash
+		if hash := xxhash.Sum64(binary.BigEndian.AppendUint64(client.AsSlice(), uint64(r.nodes[i].id))); best == nil || hash > highest {
+			best, highest = &r.nodes[i], hash
 		}
 	}
 	return best
@@ -87,12 +87,12 @@ func (r *Roster) Share(items int) (from, to int) {
 // each home reassigns its part for X to the next active node, and replies MOVED for it. When X is back, the other nodes
 // reply MOVED for X's own part of X's home range. No other slots are redirected, and X never redirects that part. So
 // redirects cannot form a cycle, even if the rosters differ.
-const slots = hashslot.Count
+const slotCount = hashslot.Count
 
 // locate returns a slot's home node and the node with which the slot's part is associated.
 func (r *Roster) locate(slot int) (home, partNode int) {
-	n := len(r.all)
-	part := slot * n * n / slots
+	n := len(r.nodes)
+	part := slot * n * n / slotCount
 	return part / n, part % n
 }
 
@@ -103,7 +103,7 @@ func (r *Roster) owner(slot int) int {
 	switch {
 	case i < 0:
 		return r.active[(home+partNode)%len(r.active)]
-	case !r.all[partNode].takesClients():
+	case !r.nodes[partNode].takesClients():
 		return r.active[(i+1)%len(r.active)]
 	}
 	return home
@@ -114,26 +114,26 @@ func (r *Roster) Owns(slot int) bool { return r.owner(slot) == r.self }
 
 // SameOwner reports whether two rosters assign a slot to the same node.
 func (r *Roster) SameOwner(other *Roster, slot int) bool {
-	return r.all[r.owner(slot)].id == other.all[other.owner(slot)].id
+	return r.nodes[r.owner(slot)].id == other.nodes[other.owner(slot)].id
 }
 
-// MovedTo returns the address to which a command is redirected, or "" if this node runs it. connected is when the
+// MovedTo returns the address to which a command is redirected, or "" if this node runs it. connectedAt is when the
 // command's connection began.
-func (r *Roster) MovedTo(slot int, connected time.Time) string {
-	if target := r.moved(slot, connected); target != nil {
+func (r *Roster) MovedTo(slot int, connectedAt time.Time) string {
+	if target := r.redirectTarget(slot, connectedAt); target != nil {
 		return target.finderAddr()
 	}
 	return ""
 }
 
-// moved is like MovedTo, but returns the node or nil.
-func (r *Roster) moved(slot int, connected time.Time) *listedNode {
+// redirectTarget is like RedirectAddr, but returns the node or nil.
+func (r *Roster) redirectTarget(slot int, connectedAt time.Time) *listedNode {
 	home, partNode := r.locate(slot)
 	owner := r.owner(slot)
 	gaveAway := home == r.self && partNode != home
-	returned := home == partNode && owner == home && connected.Before(r.all[home].since)
+	returned := home == partNode && owner == home && connectedAt.Before(r.nodes[home].activeSince)
 	if owner != r.self && (gaveAway || returned) {
-		return &r.all[owner]
+		return &r.nodes[owner]
 	}
 	return nil
 }
@@ -161,12 +161,12 @@ func (r *Redirects) Stuck(args [][]byte, now time.Time) bool {
 	if r.isStuck {
 		return true
 	}
-	command := uint64(0)
+	commandHash := uint64(0)
 	for _, arg := range args {
-		command = command*31 + xxhash.Sum64(arg)
+		commandHash = commandHash*31 + xxhash.Sum64(arg)
 	}
-	if r.repeats == 0 || r.commandHash != command {
-		*r = Redirects{commandHash: command, since: now}
+	if r.repeats == 0 || r.commandHash != commandHash {
+		*r = Redirects{commandHash: commandHash, since: now}
 	}
 	r.repeats++
 	r.isStuck = r.repeats >= loopRepeats && now.Sub(r.since) >= loopTime
@@ -177,7 +177,7 @@ func (r *Redirects) Stuck(args [][]byte, now time.Time) bool {
 type slotRange struct{ first, last, owner int }
 
 func (r *Roster) ranges() (ranges []slotRange) {
-	for slot := range slots {
+	for slot := range slotCount {
 		if owner, n := r.owner(slot), len(ranges); n > 0 && ranges[n-1].owner == owner {
 			ranges[n-1].last = slot
 		} else {

@@ -11,21 +11,21 @@ import (
 // rosterOf returns a roster for a cluster of n nodes, as the node with the index self sees it. The mask active has a
 // bit for each node that takes clients.
 func rosterOf(n, self, active int, since time.Time) *Roster {
-	all := make([]listedNode, n)
-	for i := range all {
-		all[i].id = raft.NodeID(i + 1)
-		all[i].port = i
+	nodes := make([]listedNode, n)
+	for i := range nodes {
+		nodes[i].id = raft.NodeID(i + 1)
+		nodes[i].port = i
 		if active>>i&1 == 1 {
-			all[i].since = since
+			nodes[i].activeSince = since
 		}
 	}
-	return newRoster(all, self)
+	return newRoster(nodes, self)
 }
 
 // someSlots returns one slot from each part of each node's home range.
 func someSlots(n int) (sample []int) {
 	for part := range n * n {
-		sample = append(sample, (2*part+1)*slots/(2*n*n))
+		sample = append(sample, (2*part+1)*slotCount/(2*n*n))
 	}
 	return sample
 }
@@ -38,8 +38,8 @@ func TestNoCommandGoesInACircle(t *testing.T) {
 		var redirects [n][n]bool
 		for self := range n {
 			for active := 1; active < 1<<n; active++ {
-				if to := rosterOf(n, self, active, now).moved(slot, now.Add(-time.Hour)); to != nil {
-					redirects[self][to.port] = true
+				if target := rosterOf(n, self, active, now).redirectTarget(slot, now.Add(-time.Hour)); target != nil {
+					redirects[self][target.port] = true
 				}
 			}
 		}
@@ -59,24 +59,24 @@ func TestOldMapsGetMoved(t *testing.T) {
 	now := time.Now()
 	for n := 3; n <= 6; n++ {
 		for node := range n {
-			all := 1<<n - 1
-			getsMoved := func(known, current int) bool {
+			allNodesMask := 1<<n - 1
+			getsMoved := func(clientMask, currentMask int) bool {
 				for _, slot := range someSlots(n) {
-					owner := rosterOf(n, 0, known, now).owner(slot)
-					if current>>owner&1 == 1 && rosterOf(n, owner, current, now).moved(slot, now.Add(-time.Second)) != nil {
+					owner := rosterOf(n, 0, clientMask, now).owner(slot)
+					if currentMask>>owner&1 == 1 && rosterOf(n, owner, currentMask, now).redirectTarget(slot, now.Add(-time.Second)) != nil {
 						return true
 					}
 				}
 				return false
 			}
-			allButOne := all &^ (1 << node)
-			if getsMoved(all, all) || getsMoved(allButOne, allButOne) || !getsMoved(all, allButOne) || !getsMoved(allButOne, all) {
-				t.Errorf("%d nodes, with and without node %d: MOVED is wrong", n, node)
+			allButOneMask := allNodesMask &^ (1 << node)
+			if getsMoved(allNodesMask, allNodesMask) || getsMoved(allButOneMask, allButOneMask) || !getsMoved(allNodesMask, allButOneMask) || !getsMoved(allButOneMask, allNodesMask) {
+				t.Errorf("%d nodes, with and without node %d: want MOVED for an outdated slot map, and only for that", n, node)
 			}
 		}
-		for slot := range slots {
-			if rosterOf(n, 0, 1<<n-1, now).moved(slot, now) != nil {
-				t.Fatalf("a new connection to a whole cluster gets MOVED for slot %d", slot)
+		for slot := range slotCount {
+			if rosterOf(n, 0, 1<<n-1, now).redirectTarget(slot, now) != nil {
+				t.Fatalf("a new connection to a cluster with all nodes up gets MOVED for slot %d", slot)
 			}
 		}
 	}
@@ -86,11 +86,11 @@ func TestSlotsAndShardsAreShared(t *testing.T) {
 	const n, shards = 5, 16
 	for active := 1; active < 1<<n; active++ {
 		next := 0
-		for _, s := range rosterOf(n, 0, active, time.Now()).ranges() {
-			if s.first != next || active>>s.owner&1 == 0 {
-				t.Fatalf("active %b: after slot %d comes %+v", active, next-1, s)
+		for _, slotRange := range rosterOf(n, 0, active, time.Now()).ranges() {
+			if slotRange.first != next || active>>slotRange.owner&1 == 0 {
+				t.Fatalf("active %b: the range after slot %d is %+v, want an adjacent range with an active owner", active, next-1, slotRange)
 			}
-			next = s.last + 1
+			next = slotRange.last + 1
 		}
 		var reported [shards]int
 		for self := range n {
@@ -98,27 +98,27 @@ func TestSlotsAndShardsAreShared(t *testing.T) {
 				reported[from]++
 			}
 		}
-		for shard, times := range reported {
-			if times != 1 || next != slots {
-				t.Fatalf("active %b: %d slots, and %d nodes report shard %d", active, next, times, shard)
+		for shard, reportCount := range reported {
+			if reportCount != 1 || next != slotCount {
+				t.Fatalf("active %b: the ranges cover %d slots, and %d nodes report shard %d; want all slots and one node", active, next, reportCount, shard)
 			}
 		}
 	}
 }
 
 func TestMastersSpreadAndStay(t *testing.T) {
-	before, after := rosterOf(3, 0, 0b111, time.Now()), rosterOf(3, 2, 0b101, time.Now())
+	fullRoster, reducedRoster := rosterOf(3, 0, 0b111, time.Now()), rosterOf(3, 2, 0b101, time.Now())
 	var clients [3]int
 	for i := range 900 {
 		client := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
-		old := before.master(client).port
-		next := after.master(client).port
-		clients[old]++
-		if next == 1 || old != 1 && next != old {
-			t.Fatalf("%s goes from node %d to node %d", client, old, next)
+		oldMaster := fullRoster.master(client).port
+		newMaster := reducedRoster.master(client).port
+		clients[oldMaster]++
+		if newMaster == 1 || oldMaster != 1 && newMaster != oldMaster {
+			t.Fatalf("%s goes from node %d to node %d, want only the clients of the failed node 1 to move", client, oldMaster, newMaster)
 		}
 	}
 	if min(clients[0], clients[1], clients[2]) < 240 {
-		t.Errorf("the nodes have %v clients", clients)
+		t.Errorf("the nodes have %v clients, want at least 240 each", clients)
 	}
 }

@@ -72,7 +72,7 @@ type argBounds struct{ from, to uint32 }
 
 // Parser splits input into commands. It remembers its position, so a command that arrives byte
 // by byte costs no more than one that arrives whole. The memory it allocates is proportional to
-// the bytes received, not to announced lengths. Received bytes are never overwritten, because
+// the bytes received, not to the lengths that headers declare. Received bytes are never overwritten, because
 // the arguments of commands point to them.
 type Parser struct {
 	// buf holds the received bytes. The next read goes into its spare capacity.
@@ -92,8 +92,8 @@ type Parser struct {
 	args      [][]byte
 	// skipLeft is the number of bytes still to discard.
 	skipLeft int
-	// skipped is true if the current command is too large, so its arguments are discarded.
-	skipped bool
+	// isSkipping is true if the current command is too large, so its arguments are discarded.
+	isSkipping bool
 	// chunkBytes is the size of the next chunk.
 	chunkBytes int
 	// lastReadBytes is the size of the last read.
@@ -134,9 +134,9 @@ func (p *Parser) newChunk() {
 	if end := p.pos + p.bulkBytes - p.start; p.argsLeft > 0 && end > len(tail) {
 		size = min(size, end+ChunkBytesMax)
 	}
-	next := make([]byte, len(tail), max(p.chunkBytes, size, len(tail)+readBytesMin))
-	copy(next, tail)
-	p.buf = next
+	chunk := make([]byte, len(tail), max(p.chunkBytes, size, len(tail)+readBytesMin))
+	copy(chunk, tail)
+	p.buf = chunk
 	p.pos -= p.start
 	p.scanned -= p.start
 	p.start = 0
@@ -194,16 +194,16 @@ func (p *Parser) Unfinished() bool { return p.argsLeft > 0 || p.start < len(p.bu
 
 // Progress describes a command that has not arrived completely.
 type Progress struct {
-	// Parsed is the size of the complete arguments. Announced adds the declared length of the argument that is
-	// arriving.
+	// Parsed is the size of the complete arguments. DeclaredBytes is that size plus the declared length of the argument
+	// that is arriving.
 	Parsed, Announced int
-	// Args is the number of all arguments, and Unknown is the number of those whose length is not known yet.
+	// Args is the number of all arguments, and UnsizedArgs is the number of those whose length is not known yet.
 	Args, Unknown int
 }
 
 // Progress describes the current command. It is zero if there is none, or if the command is being skipped.
 func (p *Parser) Progress() Progress {
-	if p.argsLeft == 0 || p.skipped {
+	if p.argsLeft == 0 || p.isSkipping {
 		return Progress{}
 	}
 	progress := Progress{Parsed: p.size(), Announced: p.size(), Args: len(p.spans) + p.argsLeft, Unknown: p.argsLeft}
@@ -226,7 +226,7 @@ func (p *Parser) Skip() bool {
 		p.skipLeft = p.bulkBytes
 		p.bulkBytes = 0
 	}
-	p.skipped = true
+	p.isSkipping = true
 	p.start, p.scanned = p.pos, p.pos
 	return true
 }
@@ -235,19 +235,19 @@ func (p *Parser) Skip() bool {
 func (p *Parser) size() int { return p.pos - p.start }
 
 // line returns the next line without its LF, or nil if it is not complete.
-func (p *Parser) line(tooLong protocolError) ([]byte, error) {
+func (p *Parser) line(errTooLong protocolError) ([]byte, error) {
 	p.scanned = max(p.scanned, p.pos)
 	end := bytes.IndexByte(p.buf[p.scanned:], '\n')
 	if end < 0 {
 		p.scanned = len(p.buf)
 		if p.scanned-p.pos > inlineBytesMax {
-			return nil, tooLong
+			return nil, errTooLong
 		}
 		return nil, nil
 	}
 	line := p.buf[p.pos : p.scanned+end : p.scanned+end]
 	if len(line) > inlineBytesMax {
-		return nil, tooLong
+		return nil, errTooLong
 	}
 	p.pos = p.scanned + end + 1
 	p.scanned = p.pos
@@ -290,7 +290,7 @@ func (p *Parser) header() (needsInput bool, err error) {
 	}
 	p.argsLeft = int(n)
 	p.spans = p.spans[:0]
-	p.skipped = n > ArgsMax
+	p.isSkipping = n > ArgsMax
 	return false, nil
 }
 
@@ -312,17 +312,17 @@ func (p *Parser) array() ([][]byte, error) {
 		if p.buf[end] != '\r' || p.buf[end+1] != '\n' {
 			return nil, errBulkEnd
 		}
-		if !p.skipped {
+		if !p.isSkipping {
 			p.spans = append(p.spans, argBounds{uint32(p.pos - p.start), uint32(end - p.start)})
 		}
 		p.pos, p.scanned = end+2, end+2
-		if p.skipped {
+		if p.isSkipping {
 			p.start = p.pos
 		}
 		p.bulkBytes = -1
 		p.argsLeft--
 	}
-	if p.skipped {
+	if p.isSkipping {
 		p.start = p.pos
 		p.args = append(p.args[:0], nil)
 		return p.args, nil
@@ -366,9 +366,9 @@ func (p *Parser) bulkHeader() (needsInput bool, err error) {
 		return false, errBulkLength
 	case p.Limited && n > bulkBeforeAuthMax:
 		return false, errBulkUnauth
-	case p.skipped || n > limits.StringBytesMax || p.size()+int(n)+2 > limits.RequestBytesMax:
+	case p.isSkipping || n > limits.StringBytesMax || p.size()+int(n)+2 > limits.RequestBytesMax:
 		p.skipLeft = int(n)
-		p.skipped = true
+		p.isSkipping = true
 		p.bulkBytes = 0
 		return false, nil
 	}

@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/resp/internal/parsertest"
 )
 
-// feed gives the parser input in pieces of at most n bytes. It returns the quoted arguments of each command, and the
-// parser's error.
-func feed(p *Parser, input []byte, n int) (commands []string, err error) {
+// feed gives the parser input in pieces of at most pieceBytes bytes. It returns the quoted arguments of each command,
+// and the parser's error.
+func feed(p *Parser, input []byte, pieceBytes int) (commands []string, err error) {
 	for {
 		args, err := p.Next()
 		if err != nil {
@@ -27,7 +27,7 @@ func feed(p *Parser, input []byte, n int) (commands []string, err error) {
 			return commands, nil
 		}
 		p.Release()
-		k := copy(p.ReadBuffer(), input[:min(n, len(input))])
+		k := copy(p.ReadBuffer(), input[:min(pieceBytes, len(input))])
 		p.Received(k)
 		input = input[k:]
 	}
@@ -35,12 +35,12 @@ func feed(p *Parser, input []byte, n int) (commands []string, err error) {
 
 func TestParser(t *testing.T) {
 	for _, c := range parsertest.Inputs {
-		for _, piece := range []int{1, 7, 1 << 30} {
-			if piece == 1 && len(c.Input) > 1<<20 {
+		for _, pieceBytes := range []int{1, 7, 1 << 30} {
+			if pieceBytes == 1 && len(c.Input) > 1<<20 {
 				continue
 			}
-			t.Run(fmt.Sprintf("%s by %d", c.Name, piece), func(t *testing.T) {
-				commands, err := feed(New(), []byte(c.Input), piece)
+			t.Run(fmt.Sprintf("%s by %d", c.Name, pieceBytes), func(t *testing.T) {
+				commands, err := feed(New(), []byte(c.Input), pieceBytes)
 				if got := strings.Join(commands, " "); got != c.Commands {
 					t.Errorf("commands %.200s, want %.200s", got, c.Commands)
 				}
@@ -83,8 +83,8 @@ func TestParserBeforeAuth(t *testing.T) {
 	}
 }
 
-// TestParserMemory announces large commands without sending them. The parser's memory must stay proportional to the
-// bytes that it has received.
+// TestParserMemory sends the headers of large commands, but not the rest. The parser's memory must stay proportional to
+// the bytes that it has received.
 func TestParserMemory(t *testing.T) {
 	for _, input := range []string{
 		"*1048576\r\n",
@@ -96,8 +96,8 @@ func TestParserMemory(t *testing.T) {
 		if _, err := feed(p, []byte(input), 4096); err != nil {
 			t.Fatal(err)
 		}
-		if held, limit := p.heldBytes(), heldBytesMax(len(input)); held > limit {
-			t.Errorf("%.30q: %d bytes held after %d received", input, held, len(input))
+		if heldBytes, limit := p.heldBytes(), heldBytesMax(len(input)); heldBytes > limit {
+			t.Errorf("%.30q: %d bytes held after %d received", input, heldBytes, len(input))
 		}
 	}
 }
@@ -117,8 +117,8 @@ func heldBytesMax(n int) int {
 // TestParserTrickle checks that a command that arrives byte by byte is not parsed again for each byte. The work must be
 // linear in its length.
 func TestParserTrickle(t *testing.T) {
-	const args = 100_000
-	input := []byte(fmt.Sprintf("*%d\r\n", args) + strings.Repeat("$1\r\nx\r\n", args))
+	const argCount = 100_000
+	input := []byte(fmt.Sprintf("*%d\r\n", argCount) + strings.Repeat("$1\r\nx\r\n", argCount))
 	p := New()
 	for i := range input {
 		p.ReadBuffer()[0] = input[i]
@@ -127,8 +127,8 @@ func TestParserTrickle(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if done := i == len(input)-1; done != (got != nil) || done && len(got) != args {
-			t.Fatalf("after byte %d: %d arguments", i, len(got))
+		if isLastByte := i == len(input)-1; isLastByte != (got != nil) || isLastByte && len(got) != argCount {
+			t.Fatalf("after byte %d the parser returns %d arguments, want none before the last byte and then all", i, len(got))
 		}
 	}
 }
@@ -137,7 +137,7 @@ func TestParserTrickle(t *testing.T) {
 // flight refer to them.
 func TestParserKeepsArguments(t *testing.T) {
 	p := New()
-	var held [][]byte
+	var keys [][]byte
 	const n = 5000
 	for i := range n {
 		input := parsertest.Array("SET", fmt.Sprint("key", i), strings.Repeat("v", i%300))
@@ -154,11 +154,11 @@ func TestParserKeepsArguments(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		held = append(held, args[1])
+		keys = append(keys, args[1])
 	}
-	for i, key := range held {
+	for i, key := range keys {
 		if string(key) != fmt.Sprint("key", i) {
-			t.Fatalf("key %d is %q now", i, key)
+			t.Fatalf("key %d has been overwritten with %q", i, key)
 		}
 	}
 }
@@ -173,15 +173,15 @@ func FuzzParser(f *testing.F) {
 	}
 	f.Add([]byte("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$-1\r\n"), uint8(0))
 	f.Add([]byte("POST / HTTP/1.1\r\nHost: x\r\n\r\n"), uint8(200))
-	f.Fuzz(func(t *testing.T, input []byte, piece uint8) {
-		whole := New()
-		want, wantErr := feed(whole, input, 1<<30)
-		parts := New()
-		got, gotErr := feed(parts, input, int(piece)+1)
+	f.Fuzz(func(t *testing.T, input []byte, pieceBytes uint8) {
+		wholeParser := New()
+		want, wantErr := feed(wholeParser, input, 1<<30)
+		pieceParser := New()
+		got, gotErr := feed(pieceParser, input, int(pieceBytes)+1)
 		if strings.Join(got, " ") != strings.Join(want, " ") || errorText(gotErr) != errorText(wantErr) {
-			t.Fatalf("in pieces of %d: %q %v\nwhole: %q %v", int(piece)+1, got, gotErr, want, wantErr)
+			t.Fatalf("in pieces of %d: %q %v\nwhole: %q %v", int(pieceBytes)+1, got, gotErr, want, wantErr)
 		}
-		for _, p := range []*Parser{whole, parts} {
+		for _, p := range []*Parser{wholeParser, pieceParser} {
 			if p.heldBytes() > heldBytesMax(len(input)) {
 				t.Fatalf("%d bytes held after %d received", p.heldBytes(), len(input))
 			}
@@ -208,7 +208,7 @@ func FuzzWords(f *testing.F) {
 		}
 		reparsed, ok := splitWords(nil, quoted.Bytes())
 		if !ok || fmt.Sprintf("%q", reparsed) != fmt.Sprintf("%q", words) {
-			t.Fatalf("%q became %q", words, reparsed)
+			t.Fatalf("the words %q became %q after quoting and splitting again", words, reparsed)
 		}
 	})
 }
@@ -224,14 +224,14 @@ func TestSkippedArgumentsTakeNoMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 		if cap(p.buf) > 2*ChunkBytesMax || len(p.spans) > 0 {
-			t.Fatalf("a buffer of %d bytes and %d arguments", cap(p.buf), len(p.spans))
+			t.Fatalf("while skipping, the parser keeps a buffer of %d bytes and %d arguments; want a small buffer and no arguments", cap(p.buf), len(p.spans))
 		}
 		if len(commands) > 0 && p.argsLeft > 0 {
 			t.Fatal("the command ended too soon")
 		}
 	}
 	if p.argsLeft != 0 {
-		t.Errorf("%d arguments are missing", p.argsLeft)
+		t.Errorf("the parser still expects %d arguments, want 0", p.argsLeft)
 	}
 }
 

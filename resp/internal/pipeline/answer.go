@@ -33,7 +33,7 @@ type Answer struct {
 
 // Output is what the caller has to do after a step. The zero value is empty.
 type Output struct {
-	// Submit lists the requests to submit. The caller must call Answered for each of them.
+	// Submit lists the requests to submit. The caller must call HandleAnswer for each of them.
 	Submit []*Request
 	// Ended lists the parts that have ended.
 	Ended []Ended
@@ -57,8 +57,8 @@ func (o *Output) Reset() {
 	o.decoded = o.decoded[:0]
 }
 
-// Ended reports the end of a part. A part that was divided ends in several pieces, whose Ops add up to those of the
-// part.
+// Ended reports the end of a part. A part that was divided ends in several pieces, whose operation counts add up to
+// that of the part.
 type Ended struct {
 	Target Target
 	// Results has one result per operation if Outcome is Done. It is valid until Output.Reset.
@@ -86,10 +86,10 @@ const (
 )
 
 // Answered handles the end of an attempt. Each part of the request ends, or is sent again. The request must be in
-// flight. The caller may read its fields until the next call of a method, which may reuse it.
+// flight. The caller may read its fields until the next call of a method of p, which may reuse the request.
 func (p *Pipeline) Answered(now time.Time, r *Request, a *Answer, out *Output) {
 	if r.Timeout > 0 && !a.Inconclusive {
-		p.timeouts.learn(now, r.Shards, r.crosses(), a.Code)
+		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
 	}
 	switch {
 	case a.Need > 0:
@@ -123,30 +123,30 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 	if requestOutcome == Done {
 		r.state = requestApplied
 	}
-	unread := a.Frame
+	unreadFrame := a.Frame
 	for i := range r.items {
 		it := &r.items[i]
-		last := len(out.Ended)
+		lastIndex := len(out.Ended)
 		out.Ended = append(out.Ended, Ended{})
-		end := &out.Ended[last]
-		end.Target = it.target
-		end.Shard = r.Shards[0]
-		end.Ops = it.ops
-		end.Outcome = requestOutcome
+		endedPart := &out.Ended[lastIndex]
+		endedPart.Target = it.target
+		endedPart.Shard = r.Shards[0]
+		endedPart.Ops = it.ops
+		endedPart.Outcome = requestOutcome
 		if r.spread {
-			end.Shard = it.shard
+			endedPart.Shard = it.shard
 		}
 		switch {
 		case requestOutcome != Done:
 		case r.framed:
-			end.Results, end.Outcome = out.decodeNext(&unread, int(it.ops))
+			endedPart.Results, endedPart.Outcome = out.decodeNext(&unreadFrame, int(it.ops))
 		default:
-			end.Results = a.Response.Results[it.first : it.first+it.ops]
+			endedPart.Results = a.Response.Results[it.first : it.first+it.ops]
 		}
-		if end.Outcome == refused {
+		if endedPart.Outcome == refused {
 			refusedItems = append(refusedItems, *it)
 			out.Refused = append(out.Refused, it.target)
-			out.Ended = slices.Delete(out.Ended, last, last+1)
+			out.Ended = slices.Delete(out.Ended, lastIndex, lastIndex+1)
 		}
 	}
 	return refusedItems

@@ -4,11 +4,11 @@
 // A [Pipeline] is a pure state machine. It has no lock, clock or goroutine, and it submits nothing itself. Sockets,
 // replies and memory belong to its caller, package resp.
 //
-//	Add(part)            queues the operations of a command
-//	Flush(out)           ends a batch of commands, usually one read from the socket
-//	Answered(r, a, out)  handles the response to a request
+//	Add(part)                queues the operations of a command
+//	Flush(out)               ends a batch of commands, usually one read from the socket
+//	HandleAnswer(r, a, out)  handles the response to a request
 //
-// Flush and Answered append to an [Output] the requests to submit and the parts that have ended.
+// Flush and HandleAnswer append to an [Output] the requests to submit and the parts that have ended.
 //
 // # Terms
 //
@@ -17,6 +17,8 @@
 //   - A wake-up is a command that can wake or notify other clients, such as LPUSH.
 //   - A request is crossing, or cross-shard, if one of its parts has keys in several shards.
 //   - The lane is the caller's connection to the cluster, to which it submits the requests.
+//   - A frame is a request that holds small commands for one Raft group in encoded form; see below.
+//   - A response is dropped if there is no memory for it. Its request has then had no effect, and can be sent again.
 //
 // # Guarantees
 //

@@ -28,10 +28,10 @@ const (
 func TestOrder(t *testing.T) {
 	const seeds = 1000
 	events := make(map[string]int)
-	ran := 0
+	seedsRun := 0
 	for seed := range uint64(seeds) {
 		ok := t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
-			ran++
+			seedsRun++
 			newModel(t, seed, events).run()
 		})
 		if !ok {
@@ -42,7 +42,7 @@ func TestOrder(t *testing.T) {
 		"frame", "spread request", "refusal", "invalid request", "divided part", "unmet condition", "timeout",
 		"no time left", "dropped frame", "dropped response", "split response", "retry with memory", "no memory",
 	} {
-		if ran == seeds && events[event] < seeds/20 {
+		if seedsRun == seeds && events[event] < seeds/20 {
 			t.Errorf("%q occurred only %d times in %d seeds", event, events[event], seeds)
 		}
 	}
@@ -55,8 +55,8 @@ type command struct {
 	keys   []string
 	write  bool
 	wakeup string
-	// open counts the operations that have not ended.
-	open int
+	// openOps counts the operations that have not ended.
+	openOps int
 }
 
 // observation records that a read has seen the write with the ID writeID, or no write if writeID is 0.
@@ -71,11 +71,11 @@ type model struct {
 	random *rand.Rand
 	// events counts what has happened in all seeds.
 	events map[string]int
-	// faulty is false in seeds in which every request succeeds.
-	faulty bool
-	now    time.Time
-	p      *Pipeline
-	out    Output
+	// hasFaults is false in seeds in which every request succeeds.
+	hasFaults bool
+	now       time.Time
+	p         *Pipeline
+	out       Output
 
 	commands []*command
 	inFlight []submitted
@@ -84,8 +84,8 @@ type model struct {
 	reads  []observation
 	// lastTimeout is when any request last timed out.
 	lastTimeout time.Time
-	// down holds when each shard last timed out, unless it has responded since.
-	down map[shardmap.ShardID]time.Time
+	// downSince holds when each shard last timed out, unless it has responded since.
+	downSince map[shardmap.ShardID]time.Time
 }
 
 // submitted is a request in flight, with the number of operations that it had when it was submitted.
@@ -96,9 +96,9 @@ type submitted struct {
 
 func newModel(t *testing.T, seed uint64, events map[string]int) *model {
 	return &model{
-		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, faulty: seed%3 > 0, now: time.Unix(1e9, 0),
+		t: t, random: rand.New(rand.NewPCG(seed, 0)), events: events, hasFaults: seed%3 > 0, now: time.Unix(1e9, 0),
 		p:      newTestPipeline(modelTimeout, seed%4 > 0),
-		writes: make(map[string][]int), down: make(map[shardmap.ShardID]time.Time),
+		writes: make(map[string][]int), downSince: make(map[shardmap.ShardID]time.Time),
 	}
 }
 
@@ -106,7 +106,7 @@ func (m *model) oneIn(n int) bool { return m.random.IntN(n) == 0 }
 
 // fault decides whether a fault happens, and counts it.
 func (m *model) fault(name string, oneIn int) bool {
-	happens := m.faulty && m.oneIn(oneIn)
+	happens := m.hasFaults && m.oneIn(oneIn)
 	if happens {
 		m.events[name]++
 	}
@@ -114,10 +114,10 @@ func (m *model) fault(name string, oneIn int) bool {
 }
 
 func (m *model) run() {
-	addShare := 1 + m.random.IntN(6)
+	addWeight := 1 + m.random.IntN(6)
 	for range 200 {
 		m.now = m.now.Add(time.Millisecond)
-		switch m.random.IntN(4 + addShare) {
+		switch m.random.IntN(4 + addWeight) {
 		case 0:
 			m.flush()
 		case 1, 2:
@@ -160,7 +160,7 @@ func (m *model) addCommand() {
 	part.Op = ops[0]
 	part.More = ops[1:]
 	part.Divisible = !part.Run && m.oneIn(2)
-	c.open = len(ops)
+	c.openOps = len(ops)
 	if c.write {
 		part.Wakeup = []string{"", "", "lpush", "xadd"}[m.random.IntN(4)]
 	}
@@ -180,7 +180,7 @@ func (m *model) addCommand() {
 		part.FrameGroup = groupOf(part.Shard)
 	}
 	c.wakeup = m.p.wakeups.kindOf(&part)
-	isOpenWakeup := func(earlier *command) bool { return earlier.open > 0 && earlier.wakeup != "" }
+	isOpenWakeup := func(earlier *command) bool { return earlier.openOps > 0 && earlier.wakeup != "" }
 	if c.wakeup != part.Wakeup && !slices.ContainsFunc(m.commands, isOpenWakeup) {
 		m.t.Fatalf("write %d counts as %s, although all wake-ups have ended", c.id, c.wakeup)
 	}
@@ -210,7 +210,7 @@ func (c *command) operations(asRun bool) (ops []*flotillav1.Op) {
 // takeOutput checks and carries out the output of a step.
 func (m *model) takeOutput() {
 	for _, end := range m.out.Ended {
-		m.ended(end)
+		m.checkEnded(end)
 	}
 	ready := slices.Clone(m.out.Submit)
 	m.out.Reset()
@@ -222,12 +222,12 @@ func (m *model) takeOutput() {
 
 // checkTimeout checks the timeout of a request that has just become ready.
 func (m *model) checkTimeout(r *Request) {
-	if !r.latest.Before(m.lastTimeout) && r.Timeout != modelTimeout {
+	if !r.lastArrivedAt.Before(m.lastTimeout) && r.Timeout != modelTimeout {
 		m.t.Fatalf("a request that arrived after the last timeout got %v, want %v", r.Timeout, modelTimeout)
 	}
 	for _, shard := range r.Shards {
-		if at, down := m.down[shard]; down && at.Sub(r.latest) >= modelTimeout && r.Timeout > 0 {
-			m.t.Fatalf("a request that has waited %v for shard %d got another %v", at.Sub(r.latest), shard, r.Timeout)
+		if timedOutAt, isDown := m.downSince[shard]; isDown && timedOutAt.Sub(r.lastArrivedAt) >= modelTimeout && r.Timeout > 0 {
+			m.t.Fatalf("a request that has waited %v for shard %d got another %v", timedOutAt.Sub(r.lastArrivedAt), shard, r.Timeout)
 		}
 	}
 }
@@ -243,7 +243,7 @@ func (m *model) submit(r *Request) {
 		c := it.target.Slot.(*command)
 		for _, earlier := range m.commands[:c.id-1] {
 			mayOverlap := earlier.wakeup == c.wakeup || earlier.wakeup != "" && r.wakeup == bulkWakeup
-			if c.wakeup != "" && earlier.write && earlier.open > 0 && !mayOverlap {
+			if c.wakeup != "" && earlier.write && earlier.openOps > 0 && !mayOverlap {
 				m.t.Fatalf("wake-up %d (%s) was submitted before write %d (%q) had ended", c.id, c.wakeup, earlier.id, earlier.wakeup)
 			}
 		}
@@ -263,7 +263,7 @@ func (m *model) resumeOne() {
 		}
 	}
 	if r.Need == 0 || r.Framed() {
-		m.t.Fatalf("a request that waits for memory needs %d bytes, and is framed: %v", r.Need, r.Framed())
+		m.t.Fatalf("a request that waits for memory needs %d bytes and is a frame: %v; want more than 0 bytes and no frame", r.Need, r.Framed())
 	}
 	if m.fault("no memory", 5) {
 		m.p.Fail(r, &m.out)
@@ -289,7 +289,7 @@ func (m *model) answerOne() {
 	a.ShardCount = modelShards
 	if r.Timeout > 0 && !a.Inconclusive && !GaveUp(a.Code) {
 		for _, shard := range r.Shards {
-			delete(m.down, shard)
+			delete(m.downSince, shard)
 		}
 	}
 	m.p.Answered(m.now, r, &a, &m.out)
@@ -312,9 +312,9 @@ func (m *model) answer(r *Request) Answer {
 		}
 		m.now = m.now.Add(r.Timeout)
 		m.lastTimeout = m.now
-		if !r.crosses() {
+		if !r.isCrossShard() {
 			for _, shard := range r.Shards {
-				m.down[shard] = m.now
+				m.downSince[shard] = m.now
 			}
 		}
 		return Answer{Code: flotillav1.Code_UNKNOWN}
@@ -367,30 +367,30 @@ func (m *model) apply(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 		result := new(flotillav1.Result)
 		for _, name := range Keys(op) {
 			key := string(name)
-			last := 0
+			lastWriteID := 0
 			if n := len(m.writes[key]); n > 0 {
-				last = m.writes[key][n-1]
+				lastWriteID = m.writes[key][n-1]
 			}
 			if id, err := strconv.Atoi(string(writer)); err == nil {
-				if id <= last {
-					m.t.Fatalf("write %d took effect on %s after write %d", id, key, last)
+				if id <= lastWriteID {
+					m.t.Fatalf("write %d took effect on %s after write %d", id, key, lastWriteID)
 				}
 				m.writes[key] = append(m.writes[key], id)
-				last = id
+				lastWriteID = id
 			}
-			result.Value = fmt.Appendf(result.Value, "%s=%d ", key, last)
+			result.Value = fmt.Appendf(result.Value, "%s=%d ", key, lastWriteID)
 		}
 		results = append(results, result)
 	}
 	return results
 }
 
-// ended checks that a part has ended only once, and has received its own results.
-func (m *model) ended(end Ended) {
+// checkEnded checks that a part has ended only once, and has received its own results.
+func (m *model) checkEnded(end Ended) {
 	c := end.Target.Slot.(*command)
-	c.open -= int(end.Ops)
-	if c.open < 0 || end.Outcome == Malformed || end.Outcome != Done && !m.faulty {
-		m.t.Fatalf("command %d ended with outcome %d, and has %d operations left", c.id, end.Outcome, c.open)
+	c.openOps -= int(end.Ops)
+	if c.openOps < 0 || end.Outcome == Malformed || end.Outcome != Done && !m.hasFaults {
+		m.t.Fatalf("command %d ended with outcome %d, and has %d operations left", c.id, end.Outcome, c.openOps)
 	}
 	if end.Target.Index > 0 {
 		m.events["divided part"]++
@@ -417,7 +417,7 @@ func (m *model) ended(end Ended) {
 // checkEnd checks that everything has ended, and that each read has seen exactly the writes before it.
 func (m *model) checkEnd() {
 	for _, c := range m.commands {
-		if c.open > 0 {
+		if c.openOps > 0 {
 			m.t.Fatalf("command %d on %v has never ended", c.id, c.keys)
 		}
 	}
@@ -431,10 +431,10 @@ func (m *model) checkEnd() {
 		}
 	}
 	p, w := m.p, &m.p.wakeups
-	if p.Ops() != 0 || p.Started() != 0 || len(p.tails) != 0 || p.crossing != nil {
+	if p.Ops() != 0 || p.Started() != 0 || len(p.tails) != 0 || p.lastCrossing != nil {
 		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.Started(), len(p.tails))
 	}
-	if len(w.held)+len(w.open)+len(w.tags)+w.unanswered != 0 {
+	if len(w.held)+len(w.openWrites)+len(w.tags)+w.unanswered != 0 {
 		m.t.Fatalf("wake-ups are left: %+v", *w)
 	}
 }

@@ -42,16 +42,16 @@ type Pipeline struct {
 	tails map[shardmap.ShardID]tail
 	// awaitingFlush lists the requests that wait only for the next Flush.
 	awaitingFlush []*Request
-	// open holds the unsubmitted requests that parts on other shards may still join.
-	open map[frameKey]*Request
-	// crossing is the latest cross-shard request, until it ends.
-	crossing *Request
-	// crossings counts the cross-shard requests so far.
-	crossings uint64
-	// added counts the parts and transactions so far. It wraps around.
-	added   uint32
-	ops     int
-	started int
+	// joinable holds the unsubmitted requests that parts on other shards may still join.
+	joinable map[frameKey]*Request
+	// lastCrossing is the latest cross-shard request, until it ends.
+	lastCrossing *Request
+	// crossingCount counts the cross-shard requests so far.
+	crossingCount uint64
+	// addedCount counts the parts and transactions so far. It wraps around.
+	addedCount uint32
+	ops        int
+	started    int
 	// spare holds requests for reuse.
 	spare []*Request
 }
@@ -62,7 +62,7 @@ func New(options Options) *Pipeline {
 		options:  options,
 		timeouts: timeouts{fullTimeout: options.Timeout},
 		tails:    make(map[shardmap.ShardID]tail),
-		open:     make(map[frameKey]*Request),
+		joinable: make(map[frameKey]*Request),
 	}
 }
 
@@ -85,8 +85,8 @@ type tail struct {
 	request *Request
 	// index is the position of the shard in request.Shards.
 	index int
-	// crossing is the value of Pipeline.crossings when a cross-shard request was last queued on the shard.
-	crossing uint64
+	// crossingNumber is the value of Pipeline.crossingCount when a cross-shard request was last queued on the shard.
+	crossingNumber uint64
 }
 
 // extend queues r behind t and returns the new tail. It must be called once for each of r.Shards, in order.
@@ -103,34 +103,34 @@ func (t tail) extend(r *Request) tail {
 
 // Add queues a part. The caller may reuse the Part afterwards, but its operations only if part.Copied is true.
 func (p *Pipeline) Add(part *Part, arrival Arrival) {
-	p.added++
+	p.addedCount++
 	p.ops += part.Ops()
 	part.Wakeup = p.wakeups.kindOf(part)
 	if part.Wakeup != "" || len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(arrival)
-		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, bulk)
-		if p.wakeups.hold(heldCommand{part: *part, number: p.added, wakeup: part.Wakeup, write: part.Write, arrival: arrival}, bulk) {
+		isBulk := p.isBulk(arrival)
+		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, isBulk)
+		if p.wakeups.hold(heldCommand{part: *part, number: p.addedCount, wakeup: part.Wakeup, write: part.Write, arrival: arrival}, isBulk) {
 			return
 		}
 	}
-	p.merge(part, p.added, arrival)
+	p.merge(part, p.addedCount, arrival)
 }
 
 // AddTransaction queues a request from NewTransaction. It must have at least one part. shards lists the shards of all
 // its keys in ascending order. For wakeup, see Part.Wakeup.
 func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup string, arrival Arrival) {
-	p.added++
+	p.addedCount++
 	p.ops += r.Ops
-	r.items[0].number = p.added
+	r.items[0].number = p.addedCount
 	r.Shards = shards
 	r.wakeup = wakeup
 	if r.wakeup != "" {
 		p.wakeups.latest = latestWakeup{}
 	}
 	if r.wakeup != "" || len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(arrival)
-		r.wakeup = p.wakeups.effectiveKind(r.wakeup, bulk)
-		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.Write, arrival: arrival}, bulk) {
+		isBulk := p.isBulk(arrival)
+		r.wakeup = p.wakeups.effectiveKind(r.wakeup, isBulk)
+		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.Write, arrival: arrival}, isBulk) {
 			return
 		}
 	}
@@ -139,7 +139,7 @@ func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup 
 
 // Flush appends to out.Submit the requests that were created since the last Flush and have no predecessor.
 func (p *Pipeline) Flush(out *Output) {
-	clear(p.open)
+	clear(p.joinable)
 	p.startAwaiting(0, out)
 }
 
@@ -153,11 +153,11 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 	isShardIdle := r == nil
 	key := frameKey{part.FrameGroup, part.Write, part.Run}
 	if isShardIdle && part.FrameGroup != 0 {
-		r = p.open[key]
+		r = p.joinable[key]
 	}
 	if r != nil && r.acceptsSingleShard(part, isShardIdle) {
 		r.add(part, number)
-		r.latest = arrival.Received
+		r.lastArrivedAt = arrival.Received
 		if isShardIdle {
 			r.Shards = append(r.Shards, part.Shard)
 			r.spread = true
@@ -175,7 +175,7 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 	p.enqueue(r, arrival)
 	// Shards share a request only if none has timed out. Otherwise their remaining timeouts may differ.
 	if isShardIdle && part.FrameGroup != 0 && len(p.timeouts.lastTimeouts) == 0 {
-		p.open[key] = r
+		p.joinable[key] = r
 	}
 }
 
@@ -183,9 +183,9 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 // keeps the order in each shard, and makes no command wait for a group that it does not need.
 func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 	shards := append([]shardmap.ShardID{part.Shard}, part.OtherShards...)
-	r := p.crossing
-	unsent := r != nil && r.blockers > 0
-	if joins := unsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !joins {
+	r := p.lastCrossing
+	isUnsent := r != nil && r.blockers > 0
+	if canJoin := isUnsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !canJoin {
 		r = p.newRequest(part.Write, part.Run)
 		r.wakeup = part.Wakeup
 		r.Shards = shards
@@ -195,9 +195,9 @@ func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 		return
 	}
 	r.add(part, number)
-	r.latest = arrival.Received
+	r.lastArrivedAt = arrival.Received
 	for _, shard := range shards {
-		if p.tails[shard].crossing != p.crossings {
+		if p.tails[shard].crossingNumber != p.crossingCount {
 			r.Shards = append(r.Shards, shard)
 			p.link(shard, r)
 		}
@@ -207,7 +207,7 @@ func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 // mayJoin reports whether a part on the given shards and groups may join r, the last cross-shard request.
 func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.GroupID) bool {
 	for _, shard := range shards {
-		if t := p.tails[shard]; t.crossing == p.crossings && t.request != r {
+		if t := p.tails[shard]; t.crossingNumber == p.crossingCount && t.request != r {
 			// Other commands were queued on this shard after r.
 			return false
 		}
@@ -224,12 +224,12 @@ func (p *Pipeline) isBulk(arrival Arrival) bool {
 // enqueue makes a request the last one on its shards.
 func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
 	r.Since = arrival.Start()
-	r.latest = arrival.Received
+	r.lastArrivedAt = arrival.Received
 	p.wakeups.created(r)
 	r.Message.Shard = uint64(r.Shards[0])
-	if r.crosses() {
-		p.crossing = r
-		p.crossings++
+	if r.isCrossShard() {
+		p.lastCrossing = r
+		p.crossingCount++
 	}
 	for _, shard := range r.Shards {
 		p.link(shard, r)
@@ -243,8 +243,8 @@ func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
 // link appends a request to the queue of a shard.
 func (p *Pipeline) link(shard shardmap.ShardID, r *Request) {
 	t := p.tails[shard].extend(r)
-	if r.crosses() {
-		t.crossing = p.crossings
+	if r.isCrossShard() {
+		t.crossingNumber = p.crossingCount
 	}
 	p.tails[shard] = t
 }
@@ -264,9 +264,9 @@ func (p *Pipeline) unblock(r *Request, out *Output) {
 		return
 	}
 	p.started++
-	r.Timeout = p.timeouts.left(r.Shards, r.crosses(), r.latest, p.ops >= bulkOps)
+	r.Timeout = p.timeouts.timeLeft(r.Shards, r.isCrossShard(), r.lastArrivedAt, p.ops >= bulkOps)
 	if r.wakeup != "" {
-		r.Timeout = min(r.Timeout, p.timeouts.leftForWakeup(r.latest))
+		r.Timeout = min(r.Timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
 	}
 	if r.Need > 0 {
 		p.Dropped.add(r)
@@ -287,8 +287,8 @@ func (p *Pipeline) remove(r *Request, out *Output) {
 		}
 	}
 	clear(r.next)
-	if p.crossing == r {
-		p.crossing = nil
+	if p.lastCrossing == r {
+		p.lastCrossing = nil
 	}
 	p.wakeups.ended(r)
 	p.releaseHeld(out)
@@ -298,17 +298,17 @@ func (p *Pipeline) remove(r *Request, out *Output) {
 func (p *Pipeline) releaseHeld(out *Output) {
 	firstNew := len(p.awaitingFlush)
 	for len(p.wakeups.held) > 0 {
-		bulk := p.isBulk(p.wakeups.held[0].arrival)
-		c, ok := p.wakeups.release(bulk)
+		isBulk := p.isBulk(p.wakeups.held[0].arrival)
+		c, ok := p.wakeups.release(isBulk)
 		if !ok {
 			break
 		}
 		if c.transaction != nil {
-			c.transaction.wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
+			c.transaction.wakeup = p.wakeups.effectiveKind(c.wakeup, isBulk)
 			p.enqueue(c.transaction, c.arrival)
 			continue
 		}
-		c.part.Wakeup = p.wakeups.effectiveKind(c.wakeup, bulk)
+		c.part.Wakeup = p.wakeups.effectiveKind(c.wakeup, isBulk)
 		p.merge(&c.part, c.number, c.arrival)
 	}
 	p.startAwaiting(firstNew, out)

@@ -42,13 +42,13 @@ func TestReadsOfLongKeysFitTheirFrames(t *testing.T) {
 	for shard := range shardmap.ShardID(reads) {
 		p.Add(&Part{Shard: shard, FrameGroup: 1, Op: newGet(key), Bytes: len(key)}, Arrival{})
 	}
-	framed := 0
+	framedReads := 0
 	for _, r := range flush(p) {
 		_, n := frame.Check(r.Message.Frame, reads)
-		framed += n
+		framedReads += n
 	}
-	if framed != reads {
-		t.Errorf("%d of %d reads are in valid frames", framed, reads)
+	if framedReads != reads {
+		t.Errorf("%d of %d reads are in valid frames", framedReads, reads)
 	}
 }
 
@@ -60,12 +60,12 @@ func TestARequestKeepsItsForm(t *testing.T) {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("small"))}, Arrival{})
 		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
 	}
-	first := flush(p)
-	if len(first) != 1 || !first[0].Framed() || first[0].Ops != 1 {
-		t.Fatalf("got %d requests at first, want a frame with one command", len(first))
+	firstRequests := flush(p)
+	if len(firstRequests) != 1 || !firstRequests[0].Framed() || firstRequests[0].Ops != 1 {
+		t.Fatalf("got %d requests at first, want a frame with one command", len(firstRequests))
 	}
 	var out Output
-	p.Answered(time.Time{}, first[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
+	p.Answered(time.Time{}, firstRequests[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
 	if len(out.Submit) != 1 || out.Submit[0].Framed() || len(out.Submit[0].Message.Ops) != 5 {
 		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.Submit))
 	}
@@ -151,30 +151,30 @@ func TestARunWaitsOnce(t *testing.T) {
 // TestDifferentWakeupsDuringAnOutage checks that wake-ups of different kinds stop waiting for each other once a command
 // before them has timed out. Wake-ups that are received after the timeout wait as usual.
 func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
-	const full = 3 * time.Second
-	received := time.Now()
-	p := newTestPipeline(full, true)
-	add := func(shard int, at time.Time) {
+	const fullTimeout = 3 * time.Second
+	receivedAt := time.Now()
+	p := newTestPipeline(fullTimeout, true)
+	add := func(shard int, arrivedAt time.Time) {
 		key := fmt.Append(nil, "key", shard)
 		wakeup := []string{"lpush", "zadd"}[shard%2]
-		p.Add(&Part{Shard: shardmap.ShardID(shard), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{Received: at})
+		p.Add(&Part{Shard: shardmap.ShardID(shard), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{Received: arrivedAt})
 	}
 	const commands = bulkWakeupOps / 2
 	for shard := range commands {
-		add(shard, received)
+		add(shard, receivedAt)
 	}
-	first := flush(p)
-	if len(first) != 1 {
-		t.Fatalf("got %d requests at first, want 1", len(first))
+	firstRequests := flush(p)
+	if len(firstRequests) != 1 {
+		t.Fatalf("got %d requests at first, want 1", len(firstRequests))
 	}
 	var out Output
-	p.Answered(received.Add(full), first[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
+	p.Answered(receivedAt.Add(fullTimeout), firstRequests[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
 	if len(out.Submit) != commands-1 {
 		t.Errorf("got %d requests after the timeout, want %d", len(out.Submit), commands-1)
 	}
-	add(commands, received.Add(2*full))
-	add(commands+1, received.Add(2*full))
-	if later := flush(p); len(later) > 0 {
-		t.Errorf("%d later commands were submitted without waiting", len(later))
+	add(commands, receivedAt.Add(2*fullTimeout))
+	add(commands+1, receivedAt.Add(2*fullTimeout))
+	if laterRequests := flush(p); len(laterRequests) > 0 {
+		t.Errorf("%d later commands were submitted without waiting", len(laterRequests))
 	}
 }

@@ -55,7 +55,7 @@ type Part struct {
 	Target Target
 }
 
-// Target tells the caller where the results of a part belong. The pipeline returns it in Ended.
+// Target tells the caller where the results of a part belong. The pipeline returns it in an EndedPart.
 type Target struct {
 	// Slot identifies the command. All parts of a command have the same Slot, which must be comparable.
 	Slot any

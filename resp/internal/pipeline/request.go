@@ -41,28 +41,28 @@ type Request struct {
 	// Since is when the first part arrived.
 	Since time.Time
 
-	// latest is when the last part arrived.
-	latest time.Time
-	items  []item
-	state  requestState
+	// lastArrivedAt is when the last part arrived.
+	lastArrivedAt time.Time
+	items         []item
+	state         requestState
 	merging
 	links
 	// wakeup is the kind of wake-up of all parts, or "".
 	wakeup string
-	// position is the request's position in the order of writes. It is nil for reads and wake-ups.
-	position *openWrite
+	// writePosition is the request's position in the order of writes. It is nil for reads and wake-ups.
+	writePosition *openWrite
 
 	// inline backs the slices of a short request, so that they need no allocations.
 	inline struct {
-		shards [requestSpace]shardmap.ShardID
-		next   [requestSpace]*Request
-		items  [requestSpace]item
-		ops    [requestSpace]*flotillav1.Op
+		shards [inlinePartsMax]shardmap.ShardID
+		next   [inlinePartsMax]*Request
+		items  [inlinePartsMax]item
+		ops    [inlinePartsMax]*flotillav1.Op
 	}
 }
 
-// requestSpace is how many parts a request has room for without further allocations.
-const requestSpace = 4
+// inlinePartsMax is how many parts a request has room for without further allocations.
+const inlinePartsMax = 4
 
 // Size holds the totals of Ops, Bytes and SourceBytes over all parts of a request.
 type Size struct{ Ops, Bytes, SourceBytes int }
@@ -142,8 +142,8 @@ func (r *Request) ValueBytes() (bytes int) {
 	return bytes
 }
 
-// crosses reports whether a single part of the request may have keys in several shards.
-func (r *Request) crosses() bool { return len(r.Shards) > 1 && !r.spread }
+// isCrossShard reports whether a single part of the request may have keys in several shards.
+func (r *Request) isCrossShard() bool { return len(r.Shards) > 1 && !r.spread }
 
 // opsOf returns the operations of an item. The request must not be a frame.
 func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.first : it.first+it.ops] }
@@ -164,9 +164,10 @@ func (r *Request) accepts(part *Part) bool {
 		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
 }
 
-// acceptsSingleShard reports whether a single-shard part may join the request. newShard is true if the part would add a shard.
-func (r *Request) acceptsSingleShard(part *Part, newShard bool) bool {
-	if newShard || r.spread {
+// acceptsSingleShard reports whether a single-shard part may join the request. addsShard is true if the part would add
+// a shard.
+func (r *Request) acceptsSingleShard(part *Part, addsShard bool) bool {
+	if addsShard || r.spread {
 		return r.blockers > 0 && part.FrameGroup != 0 && part.FrameGroup == r.group && r.accepts(part)
 	}
 	return r.blockers > 0 && len(r.Shards) == 1 && r.accepts(part)
@@ -216,11 +217,11 @@ func (r *Request) encode(part *Part) {
 }
 
 // NewTransaction returns an empty request for parts that take effect together. The caller appends the parts, may add
-// Message.Compares, and then calls AddTransaction. run is true if all operations will be Runs.
+// Message.Compares, and then calls AddTransaction. isRun is true if all operations will be Runs.
 //
 // NewTransaction does not change the pipeline, so it may be called concurrently with other methods.
-func (p *Pipeline) NewTransaction(run bool) *Request {
-	r := p.newRequest(false, run)
+func (p *Pipeline) NewTransaction(isRun bool) *Request {
+	r := p.newRequest(false, isRun)
 	r.sealed = true
 	return r
 }
@@ -231,10 +232,10 @@ func (r *Request) Append(part *Part) {
 	r.add(part, 0)
 }
 
-func (p *Pipeline) newRequest(write, run bool) *Request {
+func (p *Pipeline) newRequest(isWrite, isRun bool) *Request {
 	r := p.options.NewRequest()
-	r.Write = write
-	r.Run = run
+	r.Write = isWrite
+	r.Run = isRun
 	r.Shards = r.inline.shards[:0]
 	r.items = r.inline.items[:0]
 	r.next = r.inline.next[:0]
@@ -253,9 +254,9 @@ func (p *Pipeline) recycle(r *Request) {
 	if !r.framed || !r.Applied() || len(p.spare) == requestsKept || cap(r.Message.Frame) > frameBytesKept {
 		return
 	}
-	for key, open := range p.open {
-		if open == r {
-			delete(p.open, key)
+	for key, joinable := range p.joinable {
+		if joinable == r {
+			delete(p.joinable, key)
 		}
 	}
 	clear(r.items)
@@ -263,15 +264,15 @@ func (p *Pipeline) recycle(r *Request) {
 }
 
 // reuseRequest is like newRequest, but uses a recycled request if there is one.
-func (p *Pipeline) reuseRequest(write, run bool) *Request {
+func (p *Pipeline) reuseRequest(isWrite, isRun bool) *Request {
 	last := len(p.spare) - 1
 	if last < 0 {
-		return p.newRequest(write, run)
+		return p.newRequest(isWrite, isRun)
 	}
 	r := p.spare[last]
 	p.spare = p.spare[:last]
 	encoded := r.Message.Frame[:0]
-	*r = Request{Owner: r.Owner, Write: write, Run: run, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
+	*r = Request{Owner: r.Owner, Write: isWrite, Run: isRun, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
 	r.Message.Frame = encoded
 	r.Message.Ops = r.inline.ops[:0]
 	return r

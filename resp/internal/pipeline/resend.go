@@ -43,15 +43,15 @@ func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
 
 // replace queues pieces, which carry operations of r, between r and the requests that wait for r.
 func (p *Pipeline) replace(r *Request, pieces []*Request) {
-	waiting := slices.Clone(r.next)
+	successors := slices.Clone(r.next)
 	tails := make(map[shardmap.ShardID]tail, len(r.Shards))
 	for i, shard := range r.Shards {
-		tails[shard] = tail{r, i, p.tails[shard].crossing}
+		tails[shard] = tail{r, i, p.tails[shard].crossingNumber}
 	}
 	for _, piece := range pieces {
 		p.ops += piece.Ops
 		piece.Since = r.Since
-		piece.latest = r.latest
+		piece.lastArrivedAt = r.lastArrivedAt
 		piece.Message.Shard = uint64(piece.Shards[0])
 		p.wakeups.replaced(r, piece)
 		for _, shard := range piece.Shards {
@@ -60,8 +60,8 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 	}
 	for i, shard := range r.Shards {
 		t := tails[shard]
-		t.request.next[t.index] = waiting[i]
-		if waiting[i] == nil {
+		t.request.next[t.index] = successors[i]
+		if successors[i] == nil {
 			p.tails[shard] = t
 		}
 	}
@@ -132,8 +132,8 @@ func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
 
 // divide splits the only part of r into requests by shard and size. The command is then no longer atomic.
 func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
-	// last holds the latest request for each shard.
-	last := make(map[shardmap.ShardID]*Request)
+	// lastByShard holds the latest request for each shard.
+	lastByShard := make(map[shardmap.ShardID]*Request)
 	it, ops := &r.items[0], r.Message.Ops
 	for i, op := range ops {
 		key, _ := wire.Key(op)
@@ -145,11 +145,11 @@ func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
 			// The values did not fit into one response, so assume that they are large.
 			part.Bytes += max(part.ValueBytes, limits.RequestResultBytesMax/len(ops))
 		}
-		piece := last[part.Shard]
+		piece := lastByShard[part.Shard]
 		if piece == nil || !piece.accepts(&part) {
 			piece = p.newRequest(r.Write, r.Run)
 			piece.Shards = append(piece.Shards, part.Shard)
-			last[part.Shard] = piece
+			lastByShard[part.Shard] = piece
 			pieces = append(pieces, piece)
 		}
 		piece.add(&part, it.number)

@@ -37,45 +37,47 @@ const (
 
 	// A connection with bulkOps operations in progress is loading data in bulk. The client is still sending or expects
 	// to wait, and the cluster may be saturated, so the timeout is multiplied by bulkFactor. If a command fails anyway,
-	// or one that started before the bulk load fails, the shard is probably down. The commands behind it get one more
-	// short attempt, in case the shard was only slow.
+	// or if a command that started before the bulk load fails, the shard is probably down. The commands behind it get
+	// one more short attempt, in case the shard was only slow.
 	bulkOps    = OpsMax * 3 / 4
 	bulkFactor = 4
 
-	// A short attempt gets 1/shortDivisor of the full timeout. A pipeline may spend one on each shard that is down, if it
-	// has a different kind of wake-up for each.
+	// A short attempt gets 1/shortDivisor of the full timeout. A pipeline may spend one such attempt on each shard that
+	// is down, if it has a different kind of wake-up for each of those shards.
 	shortDivisor = 8
 )
 
 // WorthTrying reports whether enough of the full timeout is left for another attempt.
-func WorthTrying(left, full time.Duration) bool { return left >= full/attemptDivisor }
+func WorthTrying(timeLeft, fullTimeout time.Duration) bool {
+	return timeLeft >= fullTimeout/attemptDivisor
+}
 
 // TimeLeft returns the timeout for a request that bypasses the pipeline. If it is 0, the request should fail.
 func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.Duration {
-	return p.timeouts.left(shards, len(shards) > 1, received, false)
+	return p.timeouts.timeLeft(shards, len(shards) > 1, received, false)
 }
 
 // Learn records the result of a request that has bypassed the pipeline.
 func (p *Pipeline) Learn(now time.Time, shards []shardmap.ShardID, code flotillav1.Code) {
-	p.timeouts.learn(now, shards, len(shards) > 1, code)
+	p.timeouts.recordOutcome(now, shards, len(shards) > 1, code)
 }
 
 // ForgetFailures drops the failures that happened before the given time. All earlier commands must have ended.
 func (p *Pipeline) ForgetFailures(received time.Time) { p.timeouts.forget(received) }
 
-// left returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails. crosses
-// is true if one command spans the shards, and false if each command uses a single shard.
-func (t *timeouts) left(shards []shardmap.ShardID, crosses bool, received time.Time, bulk bool) time.Duration {
-	full := t.fullTimeout
-	waited := t.waited(shards, crosses, received)
+// timeLeft returns the remaining timeout of a request that is ready to be submitted. If it is 0, the request fails.
+// isCrossShard is true if one command spans the shards, and false if each command uses a single shard.
+func (t *timeouts) timeLeft(shards []shardmap.ShardID, isCrossShard bool, receivedAt time.Time, isBulk bool) time.Duration {
+	fullTimeout := t.fullTimeout
+	waited := t.waited(shards, isCrossShard, receivedAt)
 	switch {
-	case bulk && waited == 0:
-		return full * bulkFactor
-	case bulk:
-		waited = max(waited-full/attemptDivisor, 0)
+	case isBulk && waited == 0:
+		return fullTimeout * bulkFactor
+	case isBulk:
+		waited = max(waited-fullTimeout/attemptDivisor, 0)
 	}
-	if left := full - waited; WorthTrying(left, full) {
-		return left
+	if remaining := fullTimeout - waited; WorthTrying(remaining, fullTimeout) {
+		return remaining
 	}
 	return 0
 }
@@ -93,37 +95,37 @@ func (t *timeouts) leftForWakeup(received time.Time) time.Duration {
 // waitedForAny returns the time from a command's arrival to the latest timeout in any shard, or 0 if there was no
 // timeout after the arrival.
 func (t *timeouts) waitedForAny(received time.Time) (waited time.Duration) {
-	for _, at := range t.lastTimeouts {
-		waited = max(waited, at.Sub(received))
+	for _, timedOutAt := range t.lastTimeouts {
+		waited = max(waited, timedOutAt.Sub(received))
 	}
 	return waited
 }
 
 // waited returns the time from a command's arrival to the latest timeout that affects the given shards, or 0 if there
 // was no timeout after the arrival.
-func (t *timeouts) waited(shards []shardmap.ShardID, crosses bool, received time.Time) (longest time.Duration) {
+func (t *timeouts) waited(shards []shardmap.ShardID, isCrossShard bool, received time.Time) (longest time.Duration) {
 	if len(t.lastTimeouts) == 0 {
 		return 0
 	}
 	for _, shard := range shards {
 		for _, crossShard := range [2]bool{false, true} {
-			if at, ok := t.lastTimeouts[timeoutKey{shard, crossShard}]; ok && (!crossShard || crosses) {
-				longest = max(longest, at.Sub(received))
+			if timedOutAt, ok := t.lastTimeouts[timeoutKey{shard, crossShard}]; ok && (!crossShard || isCrossShard) {
+				longest = max(longest, timedOutAt.Sub(received))
 			}
 		}
 	}
 	return longest
 }
 
-// learn records the result of a request.
-func (t *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool, code flotillav1.Code) {
+// recordOutcome records the result of a request.
+func (t *timeouts) recordOutcome(now time.Time, shards []shardmap.ShardID, isCrossShard bool, code flotillav1.Code) {
 	switch {
 	case GaveUp(code):
 		if t.lastTimeouts == nil {
 			t.lastTimeouts = make(map[timeoutKey]time.Time)
 		}
 		for _, shard := range shards {
-			t.lastTimeouts[timeoutKey{shard, crosses}] = now
+			t.lastTimeouts[timeoutKey{shard, isCrossShard}] = now
 		}
 	case len(t.lastTimeouts) > 0:
 		for _, shard := range shards {
@@ -135,8 +137,8 @@ func (t *timeouts) learn(now time.Time, shards []shardmap.ShardID, crosses bool,
 
 // forget drops the failures that happened before the given time.
 func (t *timeouts) forget(received time.Time) {
-	for key, at := range t.lastTimeouts {
-		if received.After(at) {
+	for key, timedOutAt := range t.lastTimeouts {
+		if received.After(timedOutAt) {
 			delete(t.lastTimeouts, key)
 		}
 	}

@@ -29,8 +29,8 @@ const (
 type wakeups struct {
 	// writes counts the write requests so far, excluding wake-ups.
 	writes uint64
-	// open lists those writes in order, starting at the oldest one that has not completed.
-	open []*openWrite
+	// openWrites lists those writes in order, starting at the oldest one that has not completed.
+	openWrites []*openWrite
 	// spare holds completed entries for reuse.
 	spare []*openWrite
 	// unanswered is the number of wake-up requests that have not completed.
@@ -42,8 +42,8 @@ type wakeups struct {
 	held []heldCommand
 	// tags counts the held commands for each key tag.
 	tags map[shardmap.ShardID]int
-	// lastReleased is the number of the last write that was released from held. Held commands also wait for all writes up to
-	// it.
+	// lastReleased is the number of the last write that was released from the list held. Held commands also wait for
+	// all writes up to it.
 	lastReleased uint64
 }
 
@@ -118,11 +118,12 @@ func (w *wakeups) kindOf(p *Part) string {
 	return p.Wakeup
 }
 
-// hold reports whether a command must wait, and if so keeps it until the method release returns it. If bulk is true, the command does not
-// wait for other kinds of wake-ups. While nothing is held, hold needs to be called only for wake-ups.
-func (w *wakeups) hold(c heldCommand, bulk bool) bool {
+// hold reports whether a command must wait, and if so keeps it until the method release returns it. If isBulk is true,
+// the command does not wait for other kinds of wake-ups. While nothing is held, hold needs to be called only for
+// wake-ups.
+func (w *wakeups) hold(c heldCommand, isBulk bool) bool {
 	c.previousWrite = w.writes
-	if len(w.held) == 0 && w.mayRelease(&c, bulk) {
+	if len(w.held) == 0 && w.mayRelease(&c, isBulk) {
 		return false
 	}
 	if c.transaction != nil {
@@ -130,11 +131,11 @@ func (w *wakeups) hold(c heldCommand, bulk bool) bool {
 	} else {
 		c.tags = tagsOf(&flotillav1.Request{Ops: c.part.appendOps(nil), Compares: c.part.Compares})
 	}
-	waits := c.wakeup != ""
+	mustWait := c.wakeup != ""
 	for _, tag := range c.tags {
-		waits = waits || w.tags[tag] > 0
+		mustWait = mustWait || w.tags[tag] > 0
 	}
-	if !waits {
+	if !mustWait {
 		return false
 	}
 	if w.tags == nil {
@@ -152,7 +153,7 @@ func (w *wakeups) mayRelease(c *heldCommand, bulk bool) bool {
 	switch {
 	case c.wakeup == "":
 		return true
-	case len(w.open) > 0 && w.open[0].number <= max(c.previousWrite, w.lastReleased):
+	case len(w.openWrites) > 0 && w.openWrites[0].number <= max(c.previousWrite, w.lastReleased):
 		return false
 	}
 	return w.unanswered == 0 || w.kind == c.wakeup || bulk
@@ -197,24 +198,24 @@ func (w *wakeups) created(r *Request) {
 	case r.Write:
 		w.writes++
 		if last := len(w.spare) - 1; last >= 0 {
-			r.position = w.spare[last]
+			r.writePosition = w.spare[last]
 			w.spare = w.spare[:last]
 		} else {
-			r.position = new(openWrite)
+			r.writePosition = new(openWrite)
 		}
-		*r.position = openWrite{number: w.writes, requests: 1}
-		w.open = append(w.open, r.position)
+		*r.writePosition = openWrite{number: w.writes, requests: 1}
+		w.openWrites = append(w.openWrites, r.writePosition)
 	}
 }
 
 // replaced records that piece carries some of the operations of r.
 func (w *wakeups) replaced(r, piece *Request) {
 	piece.wakeup = r.wakeup
-	piece.position = r.position
+	piece.writePosition = r.writePosition
 	if r.wakeup != "" {
 		w.unanswered++
-	} else if r.position != nil {
-		r.position.requests++
+	} else if r.writePosition != nil {
+		r.writePosition.requests++
 	}
 }
 
@@ -222,22 +223,22 @@ func (w *wakeups) replaced(r, piece *Request) {
 func (w *wakeups) ended(r *Request) {
 	if r.wakeup != "" {
 		w.unanswered--
-	} else if r.position != nil {
-		r.position.requests--
+	} else if r.writePosition != nil {
+		r.writePosition.requests--
 	}
 	if w.unanswered == 0 && len(w.held) == 0 {
 		w.latest = latestWakeup{}
 	}
-	for len(w.open) > 0 && w.open[0].requests == 0 {
+	for len(w.openWrites) > 0 && w.openWrites[0].requests == 0 {
 		if len(w.spare) < requestsKept {
-			w.spare = append(w.spare, w.open[0])
+			w.spare = append(w.spare, w.openWrites[0])
 		}
-		w.open[0] = nil
-		if len(w.open) > requestsKept {
-			w.open = w.open[1:]
+		w.openWrites[0] = nil
+		if len(w.openWrites) > requestsKept {
+			w.openWrites = w.openWrites[1:]
 		} else {
 			// Shift the elements to keep the slice's capacity.
-			w.open = slices.Delete(w.open, 0, 1)
+			w.openWrites = slices.Delete(w.openWrites, 0, 1)
 		}
 	}
 }

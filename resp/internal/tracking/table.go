@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// forgetAfter delays a full invalidation, so that events in many shards cause only one.
-const forgetAfter = 10 * time.Millisecond
+// invalidateAllDelay delays a full invalidation, which is one of all tracked keys, so that events in many shards cause
+// only one.
+const invalidateAllDelay = 10 * time.Millisecond
 
 // Limits of the keys that a node tracks. At the limit it invalidates arbitrary keys to make room, as Redis does.
 const (
@@ -36,10 +37,10 @@ type Table struct {
 	// bytes is the memory used by readers.
 	bytes    int
 	byPrefix map[string][]*Tracker
-	// forgetTimer is non-nil while a full invalidation is scheduled.
-	forgetTimer *time.Timer
-	// cleared is true if the scheduled invalidation must be a null invalidation, as after FLUSHDB in Redis.
-	cleared bool
+	// invalidateAllTimer is non-nil while a full invalidation is scheduled.
+	invalidateAllTimer *time.Timer
+	// sendsNull is true if the scheduled invalidation must be a null invalidation, as after FLUSHDB in Redis.
+	sendsNull bool
 }
 
 // NewTable returns an empty table. bytesMax limits its memory. listBytesMax limits the key names that one connection gets
@@ -52,112 +53,112 @@ func NewTable(bytesMax, listBytesMax int) *Table {
 }
 
 // Set adds a client, or changes its options. Existing prefixes are kept.
-func (all *Table) Set(t *Tracker, o Options) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (table *Table) Set(t *Tracker, o Options) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
 	if t.id == 0 {
-		all.lastID++
-		t.id = all.lastID
-		all.byID[t.id] = t
+		table.lastID++
+		t.id = table.lastID
+		table.byID[t.id] = t
 	}
 	for _, prefix := range o.Prefixes {
-		all.byPrefix[prefix] = append(all.byPrefix[prefix], t)
+		table.byPrefix[prefix] = append(table.byPrefix[prefix], t)
 	}
 	o.Prefixes = append(t.Prefixes, o.Prefixes...)
 	t.Options = o
 }
 
 // Remove removes a client.
-func (all *Table) Remove(t *Tracker) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	delete(all.byID, t.id)
+func (table *Table) Remove(t *Tracker) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	delete(table.byID, t.id)
 	for _, prefix := range t.Prefixes {
-		all.byPrefix[prefix] = slices.DeleteFunc(all.byPrefix[prefix], func(other *Tracker) bool { return other == t })
-		if len(all.byPrefix[prefix]) == 0 {
-			delete(all.byPrefix, prefix)
+		table.byPrefix[prefix] = slices.DeleteFunc(table.byPrefix[prefix], func(other *Tracker) bool { return other == t })
+		if len(table.byPrefix[prefix]) == 0 {
+			delete(table.byPrefix, prefix)
 		}
 	}
-	if len(all.byID) == 0 {
-		all.readers = make(map[string][]uint64)
-		all.bytes = 0
+	if len(table.byID) == 0 {
+		table.readers = make(map[string][]uint64)
+		table.bytes = 0
 	}
 }
 
 // Count returns the number of clients.
-func (all *Table) Count() int {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	return len(all.byID)
+func (table *Table) Count() int {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	return len(table.byID)
 }
 
 // Read records that a client is about to read a key.
-func (all *Table) Read(t *Tracker, db int, key []byte) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
+func (table *Table) Read(t *Tracker, db int, key []byte) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
 	t.readDatabases |= 1 << db
-	ids := all.readers[string(key)]
+	ids := table.readers[string(key)]
 	if slices.Contains(ids, t.id) {
 		return
 	}
-	if len(ids) >= 2*len(all.byID) {
+	if len(ids) >= 2*len(table.byID) {
 		// Drop removed trackers, which would otherwise accumulate on a key that never changes.
-		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return all.byID[id] == nil })
+		ids = slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool { return table.byID[id] == nil })
 	}
-	all.setReaders(string(key), append(ids, t.id))
-	if all.bytes <= all.bytesMax {
+	table.setReaders(string(key), append(ids, t.id))
+	if table.bytes <= table.bytesMax {
 		return
 	}
-	for other, ids := range all.readers {
-		all.setReaders(other, nil)
-		all.invalidate(ids, other)
-		if all.bytes <= all.bytesMax {
+	for evictedKey, ids := range table.readers {
+		table.setReaders(evictedKey, nil)
+		table.invalidate(ids, evictedKey)
+		if table.bytes <= table.bytesMax {
 			return
 		}
 	}
 }
 
 // Written invalidates a key for the client that is about to write it, if that client may have cached it.
-func (all *Table) Written(t *Tracker, key []byte) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	ids := all.readers[string(key)]
+func (table *Table) Written(t *Tracker, key []byte) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	ids := table.readers[string(key)]
 	if index := slices.Index(ids, t.id); index >= 0 {
-		all.setReaders(string(key), slices.Concat(ids[:index], ids[index+1:]))
+		table.setReaders(string(key), slices.Concat(ids[:index], ids[index+1:]))
 		t.invalidate(key)
 	}
 }
 
-func (all *Table) setReaders(key string, ids []uint64) {
+func (table *Table) setReaders(key string, ids []uint64) {
 	size := func(ids []uint64) int { return min(len(ids), 1)*(trackedKeyBytes+len(key)) + len(ids)*readerBytes }
-	all.bytes += size(ids) - size(all.readers[key])
-	all.readers[key] = ids
+	table.bytes += size(ids) - size(table.readers[key])
+	table.readers[key] = ids
 	if len(ids) == 0 {
-		delete(all.readers, key)
+		delete(table.readers, key)
 	}
 }
 
 // Changed invalidates a key for the clients that may have cached it. A client that tracks it by prefix, or has read
 // only in other databases, is notified only if it is allowed to read the key.
-func (all *Table) Changed(db int, key string) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if ids := all.readers[key]; ids != nil {
+func (table *Table) Changed(db int, key string) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	if ids := table.readers[key]; ids != nil {
 		var remaining []uint64
 		name := []byte(key)
 		for _, id := range ids {
-			t := all.byID[id]
-			notified := t != nil && (t.readDatabases>>db&1 != 0 || t.client.Sees(db, name))
-			if notified {
+			t := table.byID[id]
+			isNotified := t != nil && (t.readDatabases>>db&1 != 0 || t.client.Sees(db, name))
+			if isNotified {
 				t.invalidate(name)
 			}
-			if t != nil && (!notified || t.mayBeOvertaken()) {
+			if t != nil && (!isNotified || t.mayBeOvertaken()) {
 				remaining = append(remaining, id)
 			}
 		}
-		all.setReaders(key, remaining)
+		table.setReaders(key, remaining)
 	}
-	for prefix, trackers := range all.byPrefix {
+	for prefix, trackers := range table.byPrefix {
 		if strings.HasPrefix(key, prefix) {
 			for _, t := range trackers {
 				if t.client.Sees(db, []byte(key)) {
@@ -168,51 +169,51 @@ func (all *Table) Changed(db int, key string) {
 	}
 }
 
-func (all *Table) invalidate(ids []uint64, key string) {
+func (table *Table) invalidate(ids []uint64, key string) {
 	for _, id := range ids {
-		if t := all.byID[id]; t != nil {
+		if t := table.byID[id]; t != nil {
 			t.invalidate([]byte(key))
 		}
 	}
 }
 
-// ForgetSoon schedules an invalidation of all keys for all clients within forgetAfter. cleared is true if it must
-// be a null invalidation.
-func (all *Table) ForgetSoon(cleared bool) {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if all.forgetTimer == nil && len(all.byID) > 0 {
-		all.forgetTimer = time.AfterFunc(forgetAfter, all.ForgetIfDue)
+// ForgetSoon schedules an invalidation of all keys for all clients within invalidateAllDelay. sendsNull is true if it
+// must be a null invalidation, which lists no keys.
+func (table *Table) ForgetSoon(sendsNull bool) {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	if table.invalidateAllTimer == nil && len(table.byID) > 0 {
+		table.invalidateAllTimer = time.AfterFunc(invalidateAllDelay, table.ForgetIfDue)
 	}
-	all.cleared = all.cleared || cleared && all.forgetTimer != nil
+	table.sendsNull = table.sendsNull || sendsNull && table.invalidateAllTimer != nil
 }
 
-// ForgetIfDue immediately sends the invalidation that ForgetSoon has scheduled, if any.
-func (all *Table) ForgetIfDue() {
-	all.mu.Lock()
-	defer all.mu.Unlock()
-	if all.forgetTimer == nil {
+// ForgetIfDue immediately sends the invalidation that ScheduleInvalidateAll has scheduled, if any.
+func (table *Table) ForgetIfDue() {
+	table.mu.Lock()
+	defer table.mu.Unlock()
+	if table.invalidateAllTimer == nil {
 		return
 	}
-	all.forgetTimer.Stop()
+	table.invalidateAllTimer.Stop()
 	// Sizes are counted per receiver, because several clients may redirect to one connection.
 	names, sizes := make(map[uint64][][]byte), make(map[Client]int)
-	for key, ids := range all.readers {
+	for key, ids := range table.readers {
 		name := []byte(key)
 		for _, id := range ids {
-			if t := all.byID[id]; t != nil {
+			if t := table.byID[id]; t != nil {
 				sizes[t.To] += len(key) + nameBytes
-				if sizes[t.To] <= all.listBytesMax {
+				if sizes[t.To] <= table.listBytesMax {
 					names[id] = append(names[id], name)
 				}
 			}
 		}
-		all.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool {
-			return all.byID[id] == nil || !all.byID[id].mayBeOvertaken()
+		table.setReaders(key, slices.DeleteFunc(slices.Clone(ids), func(id uint64) bool {
+			return table.byID[id] == nil || !table.byID[id].mayBeOvertaken()
 		}))
 	}
-	for id, t := range all.byID {
-		if all.cleared || t.Broadcast || sizes[t.To] > all.listBytesMax {
+	for id, t := range table.byID {
+		if table.sendsNull || t.Broadcast || sizes[t.To] > table.listBytesMax {
 			// Send a null invalidation. In bcast mode there is no list of keys to send.
 			t.invalidate()
 			continue
@@ -221,6 +222,6 @@ func (all *Table) ForgetIfDue() {
 			t.invalidate(chunk...)
 		}
 	}
-	all.forgetTimer = nil
-	all.cleared = false
+	table.invalidateAllTimer = nil
+	table.sendsNull = false
 }

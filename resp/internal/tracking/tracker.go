@@ -95,8 +95,8 @@ func (o *Options) Conflict(existing *Tracker) (fault string) {
 	return ""
 }
 
-// mayBeOvertaken reports whether a redirected invalidation may arrive before a pending reply. If so, the key must stay
-// tracked, because the value in that reply may be newer than the change.
+// mayBeOvertaken reports whether an invalidation that goes to another connection may arrive before a pending reply. If
+// so, the key must stay tracked, because the value in that reply may be newer than the change.
 func (t *Tracker) mayBeOvertaken() bool { return t.To != t.client && t.client.AwaitsTrackedReply() }
 
 // invalidate sends an invalidation for the given keys, or for all keys if none is given.
