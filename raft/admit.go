@@ -5,9 +5,11 @@ import (
 	"math"
 )
 
-// These limits keep a faulty or hostile peer from exhausting a group's terms. Each election raises the term by one, and
-// maxTermJump exceeds the number of elections that can happen between two messages. maxTerm and maxIndex leave ample
-// room before an overflow.
+// These limits keep a faulty or hostile peer from driving a group's term or
+// index to an overflow. maxTermJump limits how far a message's term may be
+// ahead of ours. Each election raises the term by one, and far fewer elections
+// can happen between two messages. maxTerm and maxIndex are half of the range
+// of a uint64.
 const (
 	maxTermJump Term = 1 << 32
 	maxTerm     Term = math.MaxUint64 / 2
@@ -17,9 +19,10 @@ const (
 // admit refuses a message that is misaddressed or invalid, before it can change any state.
 //
 // Requests from non-members are accepted: an entry that we do not have yet may
-// have added the sender, and a server must process such requests (thesis section
-// 4.1). Replies from non-members are refused by the handlers. A recovered group
-// ignores the replicas from before its recovery; see Recover.
+// have added the sender, and a server must process such requests (thesis
+// section 4.1). Replies from non-members are refused by the handlers. After
+// Recover has forced a group back into service, the group ignores the replicas
+// that it was recovered without.
 func (r *Raft) admit(m *Message) error {
 	switch {
 	case m.Group != r.group:

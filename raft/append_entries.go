@@ -27,18 +27,20 @@ func (r *Raft) handleAppendEntries(m *Message, a *AppendEntries) error {
 	if err := r.mergeEntries(a); err != nil {
 		return err
 	}
-	r.suspicion.matched(lastNew)
-	// Figure 2: commitIndex = min(leaderCommit, index of last new entry). That is
-	// the last entry of this message, not of the log: what follows it in the log
-	// may not be the leader's.
+	r.suspicion.recordMatch(lastNew)
+	// Figure 2: commitIndex = min(leaderCommit, index of last new entry). The last
+	// new entry is the last one of this message. Our log may have further entries,
+	// but they may differ from the leader's.
 	r.followCommit(min(a.LeaderCommit, lastNew))
 	r.acknowledgeAppend(m.From, a, lastNew)
 	r.maybeTrustLog()
 	return nil
 }
 
-// hasPrev is the consistency check of section 5.3. Committed entries, compacted
-// or not, are in every leader's log (Leader Completeness), so they always match.
+// hasPrev reports whether our log has the entry at PrevLogIndex with
+// PrevLogTerm, which is the consistency check of section 5.3. Committed
+// entries, compacted or not, are in every leader's log (Leader Completeness),
+// so they always match.
 func (r *Raft) hasPrev(a *AppendEntries) bool {
 	return a.PrevLogIndex <= r.log.commit || r.log.matches(a.PrevLogIndex, a.PrevLogTerm)
 }
@@ -92,15 +94,16 @@ func (r *Raft) truncateLog(last Index, lastTerm Term) {
 	r.memberships.truncate(last)
 }
 
-// appendFromLeader appends a leader's entries. A membership is in effect as soon as it
-// is in the log (section 6). admit has checked that memberships decode.
+// appendFromLeader appends a leader's entries. A membership is in effect as
+// soon as it is in the log (section 6). The method admit has already checked
+// that the membership entries decode.
 func (r *Raft) appendFromLeader(es []Entry) {
 	r.log.append(es...)
 	for i := range es {
 		if es[i].Kind == EntryMembership {
 			m, err := decodeEntryMembership(&es[i])
 			if err != nil {
-				violated("group %d replica %d: admitted entry %d does not decode: %v", r.group, r.self, es[i].Index, err)
+				panicInvariant("group %d replica %d: admitted entry %d does not decode: %v", r.group, r.self, es[i].Index, err)
 			}
 			r.memberships.push(IndexedMembership{Index: es[i].Index, Term: es[i].Term, Membership: m})
 		}

@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-// BenchmarkReplicate measures what a committed entry costs the core of a leader with two followers, at one entry per
-// turn. It uses an in-memory log, whose cost is negligible.
+// BenchmarkReplicate measures the work of a leader's core for each committed
+// entry. The leader has two followers, and each Ready carries one entry. The
+// log is in memory, so its cost is negligible.
 func BenchmarkReplicate(b *testing.B) {
 	disk := &memoryDisk{}
 	r, err := raft.New(raft.Config{
@@ -33,9 +34,9 @@ func BenchmarkReplicate(b *testing.B) {
 	}
 	r.Campaign()
 	turn()
-	_ = r.Step(message(1, &raft.RequestVoteReply{PreVote: true, Granted: true}))
+	_ = r.Step(messageFrom2To1(1, &raft.RequestVoteReply{PreVote: true, Granted: true}))
 	turn()
-	_ = r.Step(message(1, &raft.RequestVoteReply{Granted: true}))
+	_ = r.Step(messageFrom2To1(1, &raft.RequestVoteReply{Granted: true}))
 	turn()
 	data := make([]byte, 100)
 	b.ReportAllocs()
@@ -46,7 +47,7 @@ func BenchmarkReplicate(b *testing.B) {
 		}
 		turn()
 		for id := raft.ReplicaID(2); id <= 3; id++ {
-			m := message(1, &raft.AppendEntriesReply{Success: true, MatchIndex: i})
+			m := messageFrom2To1(1, &raft.AppendEntriesReply{Success: true, MatchIndex: i})
 			m.From = id
 			if err := r.Step(m); err != nil {
 				b.Fatal(err)

@@ -17,7 +17,8 @@ type delivery struct {
 type deliveredBatch struct {
 	last  Index
 	bytes int
-	// ownBytes is the size of the entries that this replica appended as the leader of term. They count towards
+	// ownBytes is the size of the entries that this replica appended as a leader,
+	// in the term that the next field holds. They count towards
 	// leadership.pendingBytes until they are applied.
 	ownBytes int
 	term     Term
@@ -68,9 +69,9 @@ func (r *Raft) followCommit(commit Index) {
 	}
 }
 
-// deliverable is the index through which entries may be applied. They must be
-// committed, and durable at this replica, so that its log never ends before its
-// state machine's position.
+// deliverable returns the index through which entries may be applied. They
+// must be committed, and also durable at this replica. Otherwise, after a
+// crash, the state machine could be ahead of the log.
 func (r *Raft) deliverable() Index { return min(r.log.commit, r.log.durable) }
 
 func (r *Raft) canDeliver() bool {
@@ -111,7 +112,7 @@ func (r *Raft) takeCommitted() []Entry {
 func (r *Raft) Applied(i Index) {
 	d := &r.delivery
 	if i > d.handedOut {
-		violated("group %d replica %d: entry %d is reported as applied, but the last one handed out is %d", r.group, r.self, i, d.handedOut)
+		panicInvariant("group %d replica %d: entry %d is reported as applied, but the last one handed out is %d", r.group, r.self, i, d.handedOut)
 	}
 	if i <= d.applied {
 		return

@@ -8,7 +8,7 @@ package raft
 type Damage uint8
 
 const (
-	// Whole means that no damage is known.
+	// Whole means that the state machine is intact, as far as is known.
 	Whole Damage = iota
 	// Unreadable means that a part of the state cannot be read. The replica still applies entries.
 	Unreadable
@@ -28,12 +28,15 @@ func (r *Raft) SetDamage(d Damage) {
 // Damage returns the value of the last call to SetDamage.
 func (r *Raft) Damage() Damage { return r.damage }
 
-// HoldEntries stops or resumes handing out committed entries. A snapshot must not be older than the state that it
-// replaces, so the driver of a damaged follower holds entries while it waits for one. A leader ignores the hold.
+// HoldEntries pauses the handing out of committed entries if hold is true, and
+// resumes it otherwise. The driver of a damaged follower pauses it while it
+// waits for a snapshot, because the snapshot must not be older than the state
+// that it replaces. A leader hands out entries regardless.
 func (r *Raft) HoldEntries(hold bool) { r.holding = hold }
 
-// Applies reports whether the replica hands out committed entries, which it does unless it is Halted or paused by
-// HoldEntries.
+// Applies reports whether the replica hands out committed entries to be
+// applied. It does not if its damage is Halted, or if HoldEntries has paused
+// it.
 func (r *Raft) Applies() bool { return r.damage != Halted && (!r.holding || r.role == Leader) }
 
 // replacesState reports whether a snapshot at index may replace the state. A damaged replica also accepts a snapshot at

@@ -6,6 +6,7 @@
 //
 // Names and rules are those of the Raft paper (Ongaro and Ousterhout, 2014) and
 // of Ongaro's thesis. Comments cite the section where a rule is coded.
+//
 // # Terms
 //
 //   - The driver is the code that owns a [Raft] and does its I/O. To step a message is to pass it to [Raft.Step].
@@ -28,8 +29,8 @@
 //     group must reach the disk in the order in which they were handed out.
 //  4. When a write is durable, call [Raft.Persisted] with its [WriteAck]. This
 //     releases votes and acknowledgements, and lets the leader count its own log
-//     for commitment. If entries of that write have been replaced since, the
-//     acknowledgement does not cover their replacements.
+//     for commitment. If a newer leader has meanwhile replaced entries of that write, the
+//     WriteAck does not cover their replacements.
 //  5. Apply Ready.Committed in order, then call [Raft.Applied].
 //  6. For each member in Ready.Snapshots, stream a snapshot, then call
 //     [Raft.SnapshotDone].
@@ -73,6 +74,7 @@
 //	transfer.go        leadership transfer
 //
 // log.go is the log, durability.go decides which message waits for which write,
-// and admit.go validates messages. lease.go, sleep.go, suspect.go and recover.go
-// go beyond the paper. invariants.go is checked after every step.
+// and admit.go validates messages. lease.go, sleep.go, suspect.go, damage.go and
+// recover.go go beyond the paper. invariants.go has the checks that run after
+// every step.
 package raft

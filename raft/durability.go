@@ -38,10 +38,12 @@ type heldMessage struct {
 	m   Message
 }
 
-// nextSeq is the number of the write that will include everything pending now.
+// nextSeq returns the sequence number of the next write, which will include
+// all changes that have not been handed out yet.
 func (d *durability) nextSeq() uint64 { return d.lastSeq + 1 }
 
-// writePending reports whether there is something to write.
+// writePending reports whether there are changes that have not yet been handed
+// out in a write.
 func (r *Raft) writePending() bool {
 	return r.disk.hardChanged || r.disk.reset != nil || r.log.written < r.log.last
 }
@@ -57,7 +59,8 @@ func (r *Raft) setHardState(term Term, vote ReplicaID) {
 	r.disk.hardSeq = r.disk.nextSeq()
 }
 
-// takeWrite returns everything that is pending as one write.
+// takeWrite returns all changes that have not been handed out yet, as one
+// write.
 func (r *Raft) takeWrite() Write {
 	if !r.writePending() {
 		return Write{}
@@ -119,7 +122,7 @@ func (d *durability) forgetAcknowledgements(last Index) {
 func (r *Raft) Persisted(ack WriteAck) {
 	d := &r.disk
 	if ack.Seq > d.lastSeq {
-		violated("group %d replica %d: write %d is acknowledged, but the last one handed out is %d", r.group, r.self, ack.Seq, d.lastSeq)
+		panicInvariant("group %d replica %d: write %d is acknowledged, but the last one handed out is %d", r.group, r.self, ack.Seq, d.lastSeq)
 	}
 	if ack.Seq <= d.ackedSeq {
 		return
@@ -128,7 +131,7 @@ func (r *Raft) Persisted(ack WriteAck) {
 	n := int(ack.Seq - d.ackedSeq)
 	acked := d.pending[n-1]
 	if acked.last != ack.Last || acked.lastTerm != ack.LastTerm {
-		violated("group %d replica %d: write %d is acknowledged with last entry %d of term %d, but its last entry is %d of term %d",
+		panicInvariant("group %d replica %d: write %d is acknowledged with last entry %d of term %d, but its last entry is %d of term %d",
 			r.group, r.self, ack.Seq, ack.Last, ack.LastTerm, acked.last, acked.lastTerm)
 	}
 	d.ackedSeq = ack.Seq

@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// maxFailedCampaigns limits how much failed campaigns widen the range of the next timeout, which is [E, E +
-// (1+failedCampaigns)*E) for E = ElectionTicks.
+// maxFailedCampaigns is the number of failed campaigns after which the range
+// of the election timeout stops growing. The timeout is drawn from [E, E +
+// (1+failedCampaigns)*E), where E is Options.ElectionTicks.
 const maxFailedCampaigns = 3
 
 // election holds the election timer and the votes of the current campaign.
@@ -65,19 +66,20 @@ func (r *Raft) tickFollower() {
 	r.resetElectionTimer()
 }
 
-// mayCampaign reports whether this replica may become leader. Its log must not be
-// suspect, and it must be a voter in the current membership or in one that a
-// truncation can bring back. Thesis section 4.2.2: a server that is not part of
-// its own latest configuration must still start elections, because until that
+// mayCampaign reports whether this replica may start an election. It must not
+// be suspect (its log must not have lost entries). It must be a voter in the
+// current membership, or in an earlier one that takes effect again if the log
+// is truncated. Thesis section 4.2.2: a server that is not part of its own
+// latest configuration must still start elections, because until that
 // configuration is committed it may be the only one that can win. Its own vote
 // does not count then.
 func (r *Raft) mayCampaign() bool {
-	return !r.suspicion.on && r.memberships.anyVoter(r.self)
+	return !r.suspicion.on && r.memberships.isVoterInAny(r.self)
 }
 
-// leasePromised reports whether a leader's lease may depend on this replica
-// granting no vote. The promise runs from the last message of a leader, or from
-// this replica's start.
+// leasePromised reports whether this replica must refuse to vote, because a
+// leader's lease may depend on that. This promise lasts for ElectionTicks
+// after the last message of a leader, or after this replica's start.
 func (r *Raft) leasePromised() bool {
 	return r.options.LeaseReads && r.election.sinceLeader < r.options.ElectionTicks
 }
@@ -176,7 +178,8 @@ func (r *Raft) handleRequestVote(m *Message, b *RequestVote) {
 		if granted {
 			term = m.Term
 		}
-		// A message cannot carry term 0. In that case, not replying has the same effect as a refusal.
+		// If our term is still 0, send no refusal, because a message cannot carry term
+		// 0. Silence has the same effect.
 		if term > 0 {
 			r.sendNow(m.From, term, &RequestVoteReply{PreVote: true, Granted: granted})
 		}

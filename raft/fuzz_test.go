@@ -87,8 +87,9 @@ func (d *fuzzSource) body() raft.Body {
 	return &raft.ReadIndexReply{ID: d.number(), Index: raft.Index(d.number())}
 }
 
-// stepHostileMessages steps arbitrary messages into one replica, mixed with ticks, proposals and reads. No message may
-// make the core panic or corrupt its state.
+// stepHostileMessages passes arbitrary messages to one replica's Step, mixed
+// with ticks, proposals and reads. No message may make the core panic or
+// corrupt its state.
 func stepHostileMessages(t *testing.T, data []byte) {
 	d := &fuzzSource{rest: data}
 	disk := &memoryDisk{}
@@ -192,12 +193,12 @@ func (h *memoryDisk) Entries(lo, hi raft.Index, _ int) ([]raft.Entry, error) {
 func FuzzStep(f *testing.F) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 20 {
-		f.Add(noise(rng, 400))
+		f.Add(randomBytes(rng, 400))
 	}
 	f.Fuzz(stepHostileMessages)
 }
 
-func noise(rng *rand.Rand, n int) []byte {
+func randomBytes(rng *rand.Rand, n int) []byte {
 	data := make([]byte, n)
 	for i := range data {
 		data[i] = byte(rng.Uint32())
@@ -209,12 +210,12 @@ func noise(rng *rand.Rand, n int) []byte {
 func TestHostileMessages(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range 3000 {
-		stepHostileMessages(t, noise(rng, 600))
+		stepHostileMessages(t, randomBytes(rng, 600))
 	}
 }
 
-// wire holds the messages between several cores. The fuzzer delivers them late,
-// twice, changed or not at all.
+// wire holds the messages that are in transit between several cores. The
+// fuzzer delivers them late, twice, changed or not at all.
 type wire struct {
 	messages []raft.Message
 }
@@ -299,9 +300,9 @@ func (d *fuzzSource) tamperBody(m *raft.Message) {
 	}
 }
 
-// tamperedGroup runs three correct cores, each with its own disk, while the fuzzer changes their messages. The cores
+// runTamperedGroup runs three correct cores, each with its own disk, while the fuzzer changes their messages. The cores
 // need not agree on a log, but none may panic, and the state of each must stay valid.
-func tamperedGroup(t *testing.T, data []byte) {
+func runTamperedGroup(t *testing.T, data []byte) {
 	d := &fuzzSource{rest: data}
 	var w wire
 	const size = 3
@@ -399,16 +400,16 @@ func drain(t *testing.T, d *fuzzSource, r *raft.Raft, disk *memoryDisk) (sent []
 func FuzzTamperedGroup(f *testing.F) {
 	rng := rand.New(rand.NewPCG(5, 6))
 	for range 20 {
-		f.Add(noise(rng, 600))
+		f.Add(randomBytes(rng, 600))
 	}
-	f.Fuzz(tamperedGroup)
+	f.Fuzz(runTamperedGroup)
 }
 
 // TestTamperedGroup runs FuzzTamperedGroup's function on random bytes.
 func TestTamperedGroup(t *testing.T) {
 	rng := rand.New(rand.NewPCG(7, 8))
 	for range 3000 {
-		tamperedGroup(t, noise(rng, 1200))
+		runTamperedGroup(t, randomBytes(rng, 1200))
 	}
 }
 
@@ -430,7 +431,7 @@ func FuzzMembership(f *testing.F) {
 		}
 		decodedAgain, err := raft.DecodeMembership(m.Encode())
 		if err != nil || !bytes.Equal(decodedAgain.Encode(), m.Encode()) {
-			t.Fatalf("%+v became %+v, %v", m, decodedAgain, err)
+			t.Fatalf("encoding and decoding %+v returned %+v and error %v, want the same membership", m, decodedAgain, err)
 		}
 	})
 }

@@ -89,7 +89,8 @@ func (g *group) start(id raft.ReplicaID) {
 	g.must(g.replica(id).Turn())
 }
 
-// turn handles every replica's Ready, but syncs and applies nothing.
+// turn handles every replica's Ready, but does not sync the writes or apply
+// the entries.
 func (g *group) turn() {
 	g.t.Helper()
 	for _, r := range g.replicas {
@@ -99,7 +100,8 @@ func (g *group) turn() {
 	}
 }
 
-// settle syncs, applies and delivers until nothing changes.
+// settle syncs writes, applies entries and delivers messages until nothing
+// changes.
 func (g *group) settle() {
 	g.t.Helper()
 	for progressed := true; progressed; {
@@ -107,7 +109,8 @@ func (g *group) settle() {
 	}
 }
 
-// round syncs, applies and delivers once.
+// round syncs the writes, applies the entries and delivers the messages of
+// each replica once. It reports whether there was anything to do.
 func (g *group) round() (progressed bool) {
 	g.t.Helper()
 	g.turn()
@@ -196,7 +199,8 @@ func (g *group) elect(id raft.ReplicaID) {
 	}
 }
 
-// propose appends a command at the leader and lets everything settle.
+// propose appends a command at the leader, and runs the group until nothing
+// changes.
 func (g *group) propose(id raft.ReplicaID, data string) raft.Index {
 	g.t.Helper()
 	i, _, err := g.core(id).Propose([]byte(data))
@@ -205,8 +209,8 @@ func (g *group) propose(id raft.ReplicaID, data string) raft.Index {
 	return i
 }
 
-// take removes and returns a replica's outgoing messages of one kind.
-func take[B raft.Body](g *group, id raft.ReplicaID) []raft.Message {
+// takeMessages removes and returns a replica's outgoing messages of one kind.
+func takeMessages[B raft.Body](g *group, id raft.ReplicaID) []raft.Message {
 	var kept, taken []raft.Message
 	for _, m := range g.replica(id).Outbox {
 		if _, ok := m.Body.(B); ok {
@@ -234,8 +238,8 @@ func (g *group) step(from, to raft.ReplicaID, term raft.Term, body raft.Body) []
 	return out
 }
 
-// reply returns the body of the only message in out. It fails the test if there is not exactly one.
-func reply[B raft.Body](g *group, out []raft.Message) B {
+// onlyReply returns the body of the only message in out. It fails the test if there is not exactly one.
+func onlyReply[B raft.Body](g *group, out []raft.Message) B {
 	g.t.Helper()
 	var none B
 	if len(out) != 1 {
@@ -244,7 +248,7 @@ func reply[B raft.Body](g *group, out []raft.Message) B {
 	}
 	b, ok := out[0].Body.(B)
 	if !ok {
-		g.t.Fatalf("the reply is a %T", out[0].Body)
+		g.t.Fatalf("the reply is a %T, want a %T", out[0].Body, none)
 	}
 	return b
 }
@@ -258,17 +262,17 @@ func entries(first raft.Index, terms ...raft.Term) []raft.Entry {
 	return list
 }
 
-// withLog returns a group of n replicas in which replica id has a log with the given terms. That replica's current term
+// newGroupWithLog returns a group of n replicas in which replica id has a log with the given terms. That replica's current term
 // is the last of them.
-func withLog(t *testing.T, n int, id raft.ReplicaID, terms ...raft.Term) *group {
+func newGroupWithLog(t *testing.T, n int, id raft.ReplicaID, terms ...raft.Term) *group {
 	t.Helper()
 	g := newIdleGroup(t, n)
-	g.fill(id, terms...)
+	g.fillLog(id, terms...)
 	return g
 }
 
-// fill gives a replica a log, by sending it messages from a leader that then disappears.
-func (g *group) fill(id raft.ReplicaID, terms ...raft.Term) {
+// fillLog gives a replica a log, by sending it messages from a leader that then disappears.
+func (g *group) fillLog(id raft.ReplicaID, terms ...raft.Term) {
 	g.t.Helper()
 	if len(terms) == 0 {
 		return

@@ -5,7 +5,7 @@ package raft
 type NodeID uint64
 
 // GroupID identifies a Raft group and is never reused. 1 is the config group;
-// replica groups start at 2. 0 means unassigned.
+// the other groups start at 2. 0 means unassigned.
 type GroupID uint64
 
 // ReplicaID identifies one member of a group and is never reused: a node that
@@ -18,7 +18,8 @@ type Term uint64
 // Index is a position in a group's log; the first entry has index 1.
 type Index uint64
 
-// ConfigGroup is the group that replicates the controller's state.
+// ConfigGroup is the group that decides which nodes and groups exist, and
+// which group serves which shard.
 const ConfigGroup GroupID = 1
 
 // ReplicaKey identifies a replica within a node, for the stores and for

@@ -2,9 +2,9 @@ package raft
 
 import "fmt"
 
-// violated panics because an invariant does not hold: either the core has a bug or the driver broke its contract. Input
+// panicInvariant panics because an invariant does not hold: either the core has a bug or the driver broke its contract. Input
 // from other replicas cannot cause this. Callers should include the IDs and the conflicting values.
-func violated(format string, args ...any) {
+func panicInvariant(format string, args ...any) {
 	panic("raft: invariant violated: " + fmt.Sprintf(format, args...))
 }
 
@@ -14,7 +14,7 @@ func (r *Raft) afterStep() {
 	if l.commit > l.last || l.durable > l.written || l.written > l.last || l.base > l.commit ||
 		r.delivery.applied > r.delivery.handedOut || l.lastTerm > r.currentTerm ||
 		(r.role == Leader) != (r.leading != nil) {
-		violated("%s", r.describe())
+		panicInvariant("%s", r.describe())
 	}
 }
 
@@ -37,14 +37,16 @@ func (r *Raft) CheckInvariants() error {
 	return nil
 }
 
-// checkTail checks that the tail has no gaps, ends where the log ends, and holds all entries that are not yet durable,
-// and that its terms never decrease.
+// checkTail checks the tail, which is the in-memory part of the log. It must
+// have no gaps, end where the log ends, and hold all entries that are not yet
+// durable. Its terms must never decrease.
 func (r *Raft) checkTail() error {
 	l := &r.log
 	if l.tailFrom+Index(len(l.tail)) != l.last+1 {
 		return fmt.Errorf("tail of %d entries from %d does not end at %d", len(l.tail), l.tailFrom, l.last)
 	}
-	// Until a reset is durable, base takes the place of durable.
+	// After a snapshot has reset the log, l.durable is 0 until the reset is on
+	// disk. Meanwhile the tail may start right after l.base.
 	if l.tailFrom > max(l.durable, l.base)+1 {
 		return fmt.Errorf("tail starts at %d, but only %d is durable", l.tailFrom, l.durable)
 	}

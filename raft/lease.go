@@ -1,8 +1,10 @@
 package raft
 
-// lease tracks the period in which no other leader can be elected. Each heartbeat starts a round. A replica that has
-// confirmed a round grants no vote for ElectionTicks after it received the round (Options.LeaseReads). So once a quorum
-// has confirmed a round, no other candidate can win until almost ElectionTicks after the round started.
+// lease tracks the period in which no other leader can be elected
+// (Options.LeaseReads). Each heartbeat starts a read round, which followers
+// confirm in their replies. A follower grants no vote for ElectionTicks after
+// it has received a heartbeat. So once a quorum has confirmed a round, no
+// other candidate can win until almost ElectionTicks after the round started.
 type lease struct {
 	// now counts the ticks since this replica became leader.
 	now int
@@ -12,7 +14,8 @@ type lease struct {
 	startTick int
 	// held is true once a round has been confirmed.
 	held bool
-	// waived is true if the leader has given up its lease for the rest of the term. See continueTransfer.
+	// waived is true if the leader has given up its lease for the rest of the
+	// term, because it has told another replica to take over.
 	waived bool
 }
 

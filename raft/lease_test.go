@@ -47,7 +47,7 @@ func TestLeaseEnds(t *testing.T) {
 
 	g = newLeasedGroup(t)
 	g.tick(1, 1)
-	heartbeats := take[*raft.AppendEntries](g, 1)
+	heartbeats := takeMessages[*raft.AppendEntries](g, 1)
 	// Let three ticks pass without replies, and then deliver the first heartbeat late.
 	for range 3 {
 		g.tick(1, 1)
@@ -61,12 +61,13 @@ func TestLeaseEnds(t *testing.T) {
 	}
 }
 
-// A replica that has heard from the leader promises to grant no vote for an election timeout. It keeps that promise
-// even if it thinks that the leader is gone, and across a restart.
+// A replica that has heard from the leader promises to grant no vote for an
+// election timeout. It keeps that promise even after LeaderLost has reported
+// the leader as dead, and across a restart.
 func TestPromiseOutlivesSuspicionAndRestart(t *testing.T) {
 	g := newLeasedGroup(t)
 	grantsVote := func() bool {
-		return reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})).Granted
+		return onlyReply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})).Granted
 	}
 	g.core(2).LeaderLost()
 	if grantsVote() {
@@ -93,7 +94,7 @@ func TestTransferDropsLease(t *testing.T) {
 	g := newLeasedGroup(t)
 	g.must(g.core(1).TransferLeadership(2))
 	g.turn()
-	take[*raft.TimeoutNow](g, 1)
+	takeMessages[*raft.TimeoutNow](g, 1)
 	if _, ok := g.core(1).LeaseRead(); ok {
 		t.Error("the leader has a lease during a transfer")
 	}

@@ -35,11 +35,11 @@ func TestOwnVoteNeedsItsOwnWrite(t *testing.T) {
 	g.turn() // This turn writes term 4 and the vote.
 	g.must(g.replica(1).Persist(1))
 	if role := g.core(1).Role(); role != raft.Candidate {
-		t.Fatalf("candidate is %v before its vote is durable", role)
+		t.Fatalf("candidate is %v before its vote is durable, want candidate", role)
 	}
 	g.must(g.replica(1).Persist(1))
 	if role := g.core(1).Role(); role != raft.Leader {
-		t.Errorf("candidate is %v after its vote became durable", role)
+		t.Errorf("candidate is %v after its vote became durable, want leader", role)
 	}
 }
 
@@ -67,7 +67,7 @@ func TestJointElectionNeedsBothMajorities(t *testing.T) {
 			g.step(id, 1, 2, &raft.RequestVoteReply{Granted: true})
 		}
 		if got := g.core(1).Role() == raft.Leader; got != c.won {
-			t.Errorf("with the votes of %v and its own, the candidate won: %v", c.votes, got)
+			t.Errorf("with the votes of %v and its own, the candidate won: %v, want %v", c.votes, got, c.won)
 		}
 	}
 }
@@ -80,28 +80,28 @@ func TestJointPhaseEndsWhenItIsCommitted(t *testing.T) {
 	earlierIndex, _, err := g.core(1).Propose([]byte("before"))
 	g.must(err)
 	g.turn()
-	earlierAppends := take[*raft.AppendEntries](g, 1)
+	earlierAppends := takeMessages[*raft.AppendEntries](g, 1)
 	jointIndex, _, err := g.core(1).ProposeMembership(members(1, 2), nil)
 	g.must(err)
 	g.turn()
-	jointAppends := take[*raft.AppendEntries](g, 1)
+	jointAppends := takeMessages[*raft.AppendEntries](g, 1)
 	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 	confirm := func(sent []raft.Message) {
 		for _, m := range sent {
 			g.deliver(m)
 			g.must(g.replica(m.To).Persist(g.replica(m.To).Unsynced()))
-			for _, answer := range take[*raft.AppendEntriesReply](g, m.To) {
+			for _, answer := range takeMessages[*raft.AppendEntriesReply](g, m.To) {
 				g.deliver(answer)
 			}
 		}
 	}
 	confirm(earlierAppends)
 	if m := g.core(1).Membership(); g.core(1).CommitIndex() != earlierIndex || !m.Joint() {
-		t.Fatalf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), jointIndex, m)
+		t.Fatalf("committed through %d, the joint phase begins at %d, the membership is %+v; want only the earlier entry committed, and a joint membership", g.core(1).CommitIndex(), jointIndex, m)
 	}
 	confirm(jointAppends)
 	if m := g.core(1).Membership(); g.core(1).CommitIndex() < jointIndex || m.Joint() {
-		t.Errorf("committed through %d, the joint phase begins at %d, the membership is %+v", g.core(1).CommitIndex(), jointIndex, m)
+		t.Errorf("committed through %d, the joint phase begins at %d, the membership is %+v; want the joint entry committed, and the final membership", g.core(1).CommitIndex(), jointIndex, m)
 	}
 }
 
@@ -122,7 +122,7 @@ func TestRemovedInPendingMembershipCampaigns(t *testing.T) {
 	g.core(1).Campaign()
 	g.settle()
 	if m := g.core(2).Membership(); m.Epoch != 3 || g.core(2).Role() != raft.Leader {
-		t.Errorf("replica 2 is %v with epoch %d", g.core(2).Role(), m.Epoch)
+		t.Errorf("replica 2 is %v with epoch %d, want leader with epoch 3", g.core(2).Role(), m.Epoch)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestRemovedInPendingMembershipCampaigns(t *testing.T) {
 func TestEmptyReplicaDoesNotVote(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	g.add(members(4)[0], raft.Membership{})
-	if b := reply[*raft.RequestVoteReply](g, g.step(2, 4, 1, &raft.RequestVote{LastLogIndex: 9, LastLogTerm: 1})); b.Granted {
+	if b := onlyReply[*raft.RequestVoteReply](g, g.step(2, 4, 1, &raft.RequestVote{LastLogIndex: 9, LastLogTerm: 1})); b.Granted {
 		t.Error("a replica without a membership grants a vote")
 	}
 	g.tick(4, 5*electionTicks)
@@ -142,7 +142,7 @@ func TestEmptyReplicaDoesNotVote(t *testing.T) {
 func TestNewVoterHasCaughtUp(t *testing.T) {
 	g := newLedGroup(t, 3)
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); !errors.Is(err, raft.ErrNotCaughtUp) {
-		t.Errorf("new voter that was not a learner: %v", err)
+		t.Errorf("adding a voter that was not a learner returned %v, want ErrNotCaughtUp", err)
 	}
 	g.add(members(4)[0], raft.Membership{})
 	g.isolate(4)
@@ -150,13 +150,13 @@ func TestNewVoterHasCaughtUp(t *testing.T) {
 	g.must(err)
 	g.settle()
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); !errors.Is(err, raft.ErrNotCaughtUp) {
-		t.Errorf("new voter whose log is empty: %v", err)
+		t.Errorf("adding a voter whose log is empty returned %v, want ErrNotCaughtUp", err)
 	}
 	g.heal()
 	g.tick(1, 1)
 	g.settle()
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3, 4), nil); err != nil {
-		t.Errorf("new voter that has caught up: %v", err)
+		t.Errorf("adding a voter that has caught up failed: %v", err)
 	}
 }
 
@@ -173,7 +173,7 @@ func TestLearnersDoNotCount(t *testing.T) {
 	g.isolate(3)
 	i := g.propose(1, "a")
 	if g.replica(4).Disk.LastIndex() != i || g.replica(5).Disk.LastIndex() != i {
-		t.Fatalf("the learners have %d and %d of %d", g.replica(4).Disk.LastIndex(), g.replica(5).Disk.LastIndex(), i)
+		t.Fatalf("the learners' logs end at %d and %d, want %d", g.replica(4).Disk.LastIndex(), g.replica(5).Disk.LastIndex(), i)
 	}
 	if c := g.core(1).CommitIndex(); c >= i {
 		t.Errorf("entry %d is committed, but only one of three voters has it", i)
@@ -182,7 +182,7 @@ func TestLearnersDoNotCount(t *testing.T) {
 	g.tick(1, 1)
 	g.settle()
 	if c := g.core(1).CommitIndex(); c < i {
-		t.Errorf("committed through %d of %d with all voters", c, i)
+		t.Errorf("with all voters back, commitIndex is %d, want at least %d", c, i)
 	}
 }
 
@@ -198,7 +198,7 @@ func TestImpossibleMemberships(t *testing.T) {
 		"changed node":      {moved, members(4)},
 	} {
 		if _, _, err := g.core(1).ProposeMembership(lists[0], lists[1]); !errors.Is(err, raft.ErrMembership) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: ProposeMembership returned %v, want ErrMembership", name, err)
 		}
 	}
 	if g.replica(1).Core.Status().Last != 1 {
@@ -209,26 +209,26 @@ func TestImpossibleMemberships(t *testing.T) {
 // A reply to a read from before a restart must not be mistaken for the reply to a new read.
 func TestReadReplyFromBeforeARestartIsIgnored(t *testing.T) {
 	g := newLedGroup(t, 3)
-	restarts := 0
-	g.random = func(n int) int { restarts++; return restarts % n }
+	randomCalls := 0
+	g.random = func(n int) int { randomCalls++; return randomCalls % n }
 	g.crash(2)
 	g.start(2)
 	g.tick(1, 1)
 	g.settle()
 	g.must(g.core(2).ReadIndex(1))
 	g.turn()
-	oldRequests := take[*raft.ReadIndexRequest](g, 2)
+	oldRequests := takeMessages[*raft.ReadIndexRequest](g, 2)
 	g.crash(2)
 	g.start(2)
 	g.tick(1, 1)
 	g.settle()
 	g.must(g.core(2).ReadIndex(1))
 	g.turn()
-	take[*raft.ReadIndexRequest](g, 2) // Drop the new request.
+	takeMessages[*raft.ReadIndexRequest](g, 2) // Drop the new request.
 	g.deliver(oldRequests[0])
 	g.settle()
 	if rs := g.replica(2).Reads; len(rs) != 0 {
-		t.Errorf("a reply to another request answered %+v", rs)
+		t.Errorf("the reply to a request from before the restart answered the new read: %+v", rs)
 	}
 }
 
@@ -240,7 +240,7 @@ func TestTransferWaitsForTheLog(t *testing.T) {
 	g.heal()
 	g.must(g.core(1).TransferLeadership(3))
 	g.turn()
-	if sent := take[*raft.TimeoutNow](g, 1); len(sent) != 0 {
+	if sent := takeMessages[*raft.TimeoutNow](g, 1); len(sent) != 0 {
 		t.Error("TimeoutNow was sent to a lagging target")
 	}
 	g.tick(1, 1)
@@ -264,17 +264,17 @@ func TestSnapshotDoneGoesOn(t *testing.T) {
 	g.tick(1, 1)
 	g.settle()
 	if n := len(g.replica(1).Snapshots); n != 1 {
-		t.Fatalf("%d snapshots were requested", n)
+		t.Fatalf("%d snapshots were requested, want 1", n)
 	}
 	g.core(1).SnapshotDone(3, 6, false)
 	g.tick(1, 1)
 	g.settle()
 	if n := len(g.replica(1).Snapshots); n != 2 {
-		t.Fatalf("%d snapshots were requested after a failed one", n)
+		t.Fatalf("%d snapshots were requested after the first one failed, want 2 in total", n)
 	}
 	g.core(1).SnapshotDone(3, 6, true)
 	if p := g.core(1).Status().Progress[1]; p.State == raft.Snapshot || p.Next != 7 {
-		t.Errorf("after the snapshot the progress is %+v", p)
+		t.Errorf("after the snapshot the progress is %+v, want replication to continue at index 7", p)
 	}
 }
 
@@ -293,16 +293,16 @@ func TestAReplacedWriteDoesNotMakeNewEntriesDurable(t *testing.T) {
 	stepFrom(3, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 2, 2, 2)})
 	// Persist the entries of term 1 and the new term, but not the entries of term 2.
 	g.must(g.replica(1).Persist(2))
-	take[*raft.AppendEntriesReply](g, 1)
+	takeMessages[*raft.AppendEntriesReply](g, 1)
 	stepFrom(3, 2, &raft.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2})
-	out := take[*raft.AppendEntriesReply](g, 1)
-	if b := reply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 1 {
-		t.Errorf("acknowledges %d, but only entry 1 on its disk is the leader's", b.MatchIndex)
+	out := takeMessages[*raft.AppendEntriesReply](g, 1)
+	if b := onlyReply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 1 {
+		t.Errorf("the follower acknowledges entry %d, but only entry 1 on its disk is the leader's", b.MatchIndex)
 	}
 	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
-	out = take[*raft.AppendEntriesReply](g, 1)
-	if b := reply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 4 {
-		t.Errorf("acknowledges %d when everything is durable", b.MatchIndex)
+	out = takeMessages[*raft.AppendEntriesReply](g, 1)
+	if b := onlyReply[*raft.AppendEntriesReply](g, out); b.MatchIndex != 4 {
+		t.Errorf("the follower acknowledges entry %d when everything is durable, want 4", b.MatchIndex)
 	}
 }
 
@@ -310,14 +310,14 @@ func TestAReplacedWriteDoesNotMakeNewEntriesDurable(t *testing.T) {
 // replica, so that the log never ends before the state machine's position.
 func TestAppliesOnlyWhatIsDurableHere(t *testing.T) {
 	g := newIdleGroup(t, 3)
-	g.must(g.core(1).Step(message(1, &raft.AppendEntries{Entries: entries(1, 1, 1), LeaderCommit: 2})))
+	g.must(g.core(1).Step(messageFrom2To1(1, &raft.AppendEntries{Entries: entries(1, 1, 1), LeaderCommit: 2})))
 	g.turn()
 	if c, n := g.core(1).CommitIndex(), g.replica(1).Unapplied(); c != 2 || n != 0 {
-		t.Errorf("%d entries are handed out before they are durable; committed %d", n, c)
+		t.Errorf("%d entries are handed out before they are durable, and commitIndex is %d; want 0 and 2", n, c)
 	}
 	g.must(g.replica(1).Persist(1))
 	if n := g.replica(1).Unapplied(); n != 2 {
-		t.Errorf("%d entries are handed out when both are durable", n)
+		t.Errorf("%d entries are handed out when both are durable, want 2", n)
 	}
 }
 
@@ -331,7 +331,7 @@ func TestUncommittedLimit(t *testing.T) {
 		}
 	}
 	if n < 5 || n > 10 {
-		t.Errorf("%d proposals of 100 bytes are taken with a limit of 1000", n)
+		t.Errorf("%d proposals of 100 bytes were accepted with a limit of 1000 bytes, want 5 to 10", n)
 	}
 	g.heal()
 	for range 3 {
@@ -339,7 +339,7 @@ func TestUncommittedLimit(t *testing.T) {
 		g.settle()
 	}
 	if _, _, err := g.core(1).Propose(make([]byte, 5000)); err != nil {
-		t.Errorf("proposal larger than the limit, with nothing else pending: %v", err)
+		t.Errorf("a proposal larger than the limit was refused although nothing else was pending: %v", err)
 	}
 	g.settle()
 	if b := g.core(1).Status().PendingBytes; b != 0 {
@@ -349,8 +349,8 @@ func TestUncommittedLimit(t *testing.T) {
 
 // The size of the entries that were handed out but not yet applied is limited. Calling Applied makes room for more.
 func TestUnappliedLimit(t *testing.T) {
-	for _, batch := range []int{100, 10_000} {
-		g := newLedGroupWith(t, 1, raft.Options{MaxApplyBytes: batch, MaxUnappliedBytes: 300})
+	for _, applyBytes := range []int{100, 10_000} {
+		g := newLedGroupWith(t, 1, raft.Options{MaxApplyBytes: applyBytes, MaxUnappliedBytes: 300})
 		for range 20 {
 			_, _, err := g.core(1).Propose(make([]byte, 68))
 			g.must(err)
@@ -358,11 +358,11 @@ func TestUnappliedLimit(t *testing.T) {
 		g.turn()
 		g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
 		if n := g.replica(1).Unapplied(); n != 3 {
-			t.Errorf("%d entries of 100 bytes are handed out with a limit of 300 bytes and MaxApplyBytes %d", n, batch)
+			t.Errorf("%d entries of 100 bytes are handed out with a limit of 300 bytes and MaxApplyBytes %d, want 3", n, applyBytes)
 		}
 		g.settle()
 		if a := g.replica(1).Machine.Applied; a != 21 {
-			t.Errorf("applied %d", a)
+			t.Errorf("the replica has applied through %d, want 21", a)
 		}
 	}
 }
@@ -373,48 +373,48 @@ func TestReadLimit(t *testing.T) {
 		g.must(g.core(id).ReadIndex(1))
 		g.must(g.core(id).ReadIndex(2))
 		if err := g.core(id).ReadIndex(3); !errors.Is(err, raft.ErrReadsFull) {
-			t.Errorf("replica %d: %v", id, err)
+			t.Errorf("replica %d: a third read returned %v, want ErrReadsFull", id, err)
 		}
 	}
 }
 
 // A message that Step refuses changes nothing.
 func TestRefusedMessages(t *testing.T) {
-	appendOf := func(e raft.Entry) raft.Body { return &raft.AppendEntries{Entries: []raft.Entry{e}} }
+	appendWithEntry := func(e raft.Entry) raft.Body { return &raft.AppendEntries{Entries: []raft.Entry{e}} }
 	for name, c := range map[string]struct {
 		m    raft.Message
 		want error
 	}{
-		"group":         {raft.Message{Group: 9, From: 2, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrWrongGroup},
-		"to another":    {raft.Message{Group: rafttest.Group, From: 2, To: 3, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrWrongReplica},
-		"from nobody":   {raft.Message{Group: rafttest.Group, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrUnknownReplica},
-		"from itself":   {raft.Message{Group: rafttest.Group, From: 1, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrUnknownReplica},
-		"term 0":        {message(0, &raft.AppendEntries{}), raft.ErrTermJump},
-		"last term":     {message(math.MaxUint64, &raft.AppendEntries{}), raft.ErrTermJump},
-		"term jump":     {message(1<<40, &raft.AppendEntries{}), raft.ErrTermJump},
-		"no body":       {message(5, nil), raft.ErrBadMessage},
-		"nil body":      {message(5, (*raft.AppendEntries)(nil)), raft.ErrBadMessage},
-		"gap":           {message(5, appendOf(raft.Entry{Index: 2, Term: 5})), raft.ErrBadMessage},
-		"entry term 0":  {message(5, appendOf(raft.Entry{Index: 1})), raft.ErrBadMessage},
-		"future entry":  {message(5, appendOf(raft.Entry{Index: 1, Term: 6})), raft.ErrBadMessage},
-		"unknown kind":  {message(5, appendOf(raft.Entry{Index: 1, Term: 5, Kind: 77})), raft.ErrBadMessage},
-		"membership":    {message(5, appendOf(raft.Entry{Index: 1, Term: 5, Kind: raft.EntryMembership, Data: []byte{1, 2, 3}})), raft.ErrBadMessage},
-		"terms fall":    {message(5, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 4, Entries: entries(2, 3)}), raft.ErrBadMessage},
-		"last index":    {message(5, &raft.AppendEntries{PrevLogIndex: math.MaxUint64, PrevLogTerm: 4}), raft.ErrBadMessage},
-		"zero snapshot": {message(5, &raft.InstallSnapshot{}), raft.ErrBadMessage},
+		"group":            {raft.Message{Group: 9, From: 2, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrWrongGroup},
+		"wrong receiver":   {raft.Message{Group: rafttest.Group, From: 2, To: 3, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrWrongReplica},
+		"from nobody":      {raft.Message{Group: rafttest.Group, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrUnknownReplica},
+		"from itself":      {raft.Message{Group: rafttest.Group, From: 1, To: 1, Term: 5, Body: &raft.AppendEntries{}}, raft.ErrUnknownReplica},
+		"term 0":           {messageFrom2To1(0, &raft.AppendEntries{}), raft.ErrTermJump},
+		"maximum term":     {messageFrom2To1(math.MaxUint64, &raft.AppendEntries{}), raft.ErrTermJump},
+		"term jump":        {messageFrom2To1(1<<40, &raft.AppendEntries{}), raft.ErrTermJump},
+		"no body":          {messageFrom2To1(5, nil), raft.ErrBadMessage},
+		"nil body":         {messageFrom2To1(5, (*raft.AppendEntries)(nil)), raft.ErrBadMessage},
+		"gap":              {messageFrom2To1(5, appendWithEntry(raft.Entry{Index: 2, Term: 5})), raft.ErrBadMessage},
+		"entry term 0":     {messageFrom2To1(5, appendWithEntry(raft.Entry{Index: 1})), raft.ErrBadMessage},
+		"future entry":     {messageFrom2To1(5, appendWithEntry(raft.Entry{Index: 1, Term: 6})), raft.ErrBadMessage},
+		"unknown kind":     {messageFrom2To1(5, appendWithEntry(raft.Entry{Index: 1, Term: 5, Kind: 77})), raft.ErrBadMessage},
+		"membership":       {messageFrom2To1(5, appendWithEntry(raft.Entry{Index: 1, Term: 5, Kind: raft.EntryMembership, Data: []byte{1, 2, 3}})), raft.ErrBadMessage},
+		"decreasing terms": {messageFrom2To1(5, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 4, Entries: entries(2, 3)}), raft.ErrBadMessage},
+		"maximum index":    {messageFrom2To1(5, &raft.AppendEntries{PrevLogIndex: math.MaxUint64, PrevLogTerm: 4}), raft.ErrBadMessage},
+		"zero snapshot":    {messageFrom2To1(5, &raft.InstallSnapshot{}), raft.ErrBadMessage},
 	} {
-		g := withLog(t, 3, 1, 1, 1)
+		g := newGroupWithLog(t, 3, 1, 1, 1)
 		before := g.core(1).Status()
 		if err := g.core(1).Step(c.m); !errors.Is(err, c.want) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Step returned %v, want %v", name, err, c.want)
 		}
 		if after := g.core(1).Status(); after.Term != before.Term || after.Last != before.Last || after.Leader != before.Leader {
-			t.Errorf("%s: changed to %+v", name, after)
+			t.Errorf("%s: the refused message changed the status to %+v", name, after)
 		}
 	}
 }
 
-func message(term raft.Term, body raft.Body) raft.Message {
+func messageFrom2To1(term raft.Term, body raft.Body) raft.Message {
 	return raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: term, Body: body}
 }
 
@@ -428,11 +428,11 @@ func TestMembershipCodec(t *testing.T) {
 		b := m.Encode()
 		got, err := raft.DecodeMembership(b)
 		if err != nil || got.Epoch != m.Epoch || !slices.Equal(got.Voters, m.Voters) || !slices.Equal(got.Outgoing, m.Outgoing) || !slices.Equal(got.Learners, m.Learners) || got.Floor != m.Floor || got.Survivor != m.Survivor {
-			t.Errorf("%+v comes back as %+v, %v", m, got, err)
+			t.Errorf("encoding and decoding %+v returned %+v and error %v", m, got, err)
 		}
 		for length := range len(b) {
 			if _, err := raft.DecodeMembership(b[:length]); err == nil {
-				t.Errorf("%d of %d bytes decode", length, len(b))
+				t.Errorf("the first %d of %d bytes decode without an error", length, len(b))
 			}
 		}
 		if _, err := raft.DecodeMembership(append(b, 0)); err == nil {
@@ -474,7 +474,7 @@ func TestARoundIsCountedAnewWhenALearnerVotes(t *testing.T) {
 		t.Fatalf("the membership is still %+v", s.Membership)
 	}
 	if rs := g.replica(1).Reads; len(rs) != 1 || !rs[0].OK {
-		t.Errorf("reads %+v, although both voters have confirmed the round", rs)
+		t.Errorf("the answered reads are %+v, want one successful read, because both voters have confirmed the round", rs)
 	}
 }
 
@@ -491,7 +491,7 @@ func TestOptionsThatCannotWork(t *testing.T) {
 			Group:      rafttest.Group, Replica: 1, Log: &memoryDisk{}, Rand: func(n int) int { return 0 }, Options: o,
 		})
 		if err == nil || !strings.Contains(err.Error(), "option") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: New returned %v, want an error about an option", name, err)
 		}
 	}
 }

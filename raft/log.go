@@ -6,9 +6,10 @@ import "sort"
 // that empty commands count too.
 const entryOverhead = 32
 
-// maxTailBytes limits the durable entries that stay in memory. Beyond it they are
-// dropped and read through the LogReader when needed. Entries that are not yet
-// durable always stay in memory, because there is no other copy.
+// maxTailBytes limits the size of the entries in memory. Above this limit, the
+// durable entries are dropped from memory, and are read through the LogReader
+// when needed. Entries that are not yet durable always stay in memory, because
+// there is no other copy.
 const maxTailBytes = 8 << 20
 
 // raftLog is the log as the core sees it. The older, durable part is read through
@@ -151,7 +152,7 @@ func (l *raftLog) append(es ...Entry) {
 // truncate removes all entries after index last. lastTerm is the term of the entry at last.
 func (l *raftLog) truncate(last Index, lastTerm Term) {
 	if last < l.commit {
-		violated("log is truncated to %d, below commitIndex %d", last, l.commit)
+		panicInvariant("log is truncated to %d, below commitIndex %d", last, l.commit)
 	}
 	if keep := int(last+1) - int(l.tailFrom); keep > 0 {
 		for i := range l.tail[keep:] {

@@ -55,10 +55,10 @@ func (m *Membership) All() []Member {
 // isLost reports whether the group was recovered without this replica, which must therefore be ignored.
 func (m *Membership) isLost(id ReplicaID) bool { return id < m.Floor && id != m.Survivor }
 
-// hasQuorum reports whether the replicas for which the function agrees returns true form a
-// quorum.
+// hasQuorum reports whether the replicas that agree form a quorum. The given
+// function says whether a replica agrees.
 func (m *Membership) hasQuorum(agrees func(ReplicaID) bool) bool {
-	return majority(m.Voters, agrees) && (len(m.Outgoing) == 0 || majority(m.Outgoing, agrees))
+	return hasMajority(m.Voters, agrees) && (len(m.Outgoing) == 0 || hasMajority(m.Outgoing, agrees))
 }
 
 // quorumValue returns the highest value that a quorum has reached. The function valueOf returns each voter's value.
@@ -70,7 +70,7 @@ func (m *Membership) quorumValue(valueOf func(ReplicaID) uint64) uint64 {
 	return v
 }
 
-func majority(list []Member, agrees func(ReplicaID) bool) bool {
+func hasMajority(list []Member, agrees func(ReplicaID) bool) bool {
 	n := 0
 	for _, x := range list {
 		if agrees(x.Replica) {
@@ -289,9 +289,10 @@ func (s *memberships) current() *Membership { return &s.stack[len(s.stack)-1].Me
 // index returns the index of the current membership's entry.
 func (s *memberships) index() Index { return s.stack[len(s.stack)-1].Index }
 
-// anyVoter reports whether the replica is a voter in the current membership, or
-// in one that a truncation can bring back.
-func (s *memberships) anyVoter(id ReplicaID) bool {
+// isVoterInAny reports whether the replica is a voter in the current
+// membership, or in an earlier one that takes effect again if the log is
+// truncated.
+func (s *memberships) isVoterInAny(id ReplicaID) bool {
 	for i := range s.stack {
 		if s.stack[i].Membership.IsVoter(id) {
 			return true

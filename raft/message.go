@@ -46,7 +46,9 @@ type AppendEntries struct {
 	// NeededFrom is the first entry that any member may still need, or 0 if unknown. The receiver keeps these entries
 	// in case it becomes leader.
 	NeededFrom Index
-	// Acknowledged is the highest index that the receiver has acknowledged to this leader. See ErrLogCut.
+	// Acknowledged is the highest index that the receiver has acknowledged to this
+	// leader. If the receiver's log ends before it, the log has lost entries, and
+	// Step returns ErrLogCut.
 	Acknowledged Index
 }
 
@@ -75,9 +77,9 @@ type AppendEntriesReply struct {
 	Damage Damage
 }
 
-// InstallSnapshot tells a follower that its state machine contains everything
-// through Snapshot.Index. The driver steps this message only after it has
-// streamed the snapshot and installed it durably.
+// InstallSnapshot tells a follower that its state machine now contains
+// everything through Snapshot.Index. The follower's driver passes this message
+// to Step only after it has received the snapshot and installed it durably.
 type InstallSnapshot struct {
 	Snapshot SnapshotMark
 }
@@ -85,13 +87,16 @@ type InstallSnapshot struct {
 // TimeoutNow asks the target of a leadership transfer to campaign at once (thesis
 // section 3.10).
 type TimeoutNow struct {
-	// Acknowledged has the same meaning as in AppendEntries.
+	// Acknowledged is the highest index that the receiver has acknowledged to this
+	// leader, as in AppendEntries.
 	Acknowledged Index
 }
 
-// ReadIndexRequest forwards a follower's read to the leader. The ID is a counter that begins at a random number on each
-// start, so that the sender ignores replies to requests from before a restart. A suspect replica sets the top bit to
-// ask for the leader's last index instead (see suspect.go).
+// ReadIndexRequest forwards a follower's read to the leader. The ID is a
+// counter that begins at a random number on each start, so that the sender
+// ignores replies to requests from before a restart. A suspect replica, whose
+// log may have lost entries, sets the top bit of the ID. The leader then
+// replies with its last index instead of the read index (see suspect.go).
 type ReadIndexRequest struct{ ID uint64 }
 
 // ReadIndexReply answers a ReadIndexRequest. The read is linearizable once Index

@@ -12,9 +12,10 @@ type Options struct {
 	// [ElectionTicks, 2*ElectionTicks), and from a wider range after failed
 	// campaigns. It must be at least three times HeartbeatTicks. Default 5.
 	ElectionTicks int
-	// QuorumTicks is how often a leader checks that it has heard from a quorum;
-	// it steps down if it has not. The default, and the minimum, is
-	// ElectionTicks. Choose more if a reply may take longer than that.
+	// QuorumTicks is how often a leader checks that it has heard from a quorum; it
+	// steps down if it has not. The default, and the minimum, is ElectionTicks.
+	// Choose a higher value if a follower's reply may take longer than
+	// ElectionTicks.
 	QuorumTicks int
 
 	// MaxAppendBytes limits the entries of one AppendEntries. A single larger
@@ -44,11 +45,11 @@ type Options struct {
 	// entries, at the next tick, or when it forwards a read, and so applies entries a little later.
 	LateCommits bool
 
-	// LeaseReads makes LeaseRead available at the leader. In return, every
-	// replica promises to grant no vote for ElectionTicks after it last heard its
-	// leader, or after it started. Without LeaseReads, a group whose leader is
-	// known to be dead elects faster. Turn it on only if the driver's ticks
-	// follow a monotonic clock (see LeaseRead).
+	// LeaseReads makes LeaseRead available at the leader. In return, every replica
+	// promises to grant no vote for ElectionTicks after it last heard from its
+	// leader, or after it started. This promise delays the election if the leader
+	// is known to be dead. Set LeaseReads only if the driver's ticks follow a
+	// monotonic clock (see LeaseRead).
 	LeaseReads bool
 }
 

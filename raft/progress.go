@@ -59,8 +59,8 @@ type progress struct {
 	roundDue bool
 	// active is true if the follower has replied in the current check-quorum period.
 	active bool
-	// awaited is true if the follower must fall asleep before the leader does.
-	awaited bool
+	// mustSleep is true if the follower must fall asleep before the leader does.
+	mustSleep bool
 	// asleep is true if the follower has reported that it is asleep.
 	asleep bool
 	// suspect is true if the follower's log has lost entries. It counts towards no quorum until it is repaired.
@@ -94,8 +94,8 @@ func (p *progress) mayAppend(o *Options) bool {
 	}
 }
 
-// sent records that an AppendEntries with entries through index last was sent.
-func (p *progress) sent(last Index, bytes int) {
+// recordSent records that an AppendEntries with entries through index last was sent.
+func (p *progress) recordSent(last Index, bytes int) {
 	if p.state == Probe {
 		p.probing = true
 		p.lastProbe = inflight{last, bytes}
@@ -106,9 +106,9 @@ func (p *progress) sent(last Index, bytes int) {
 	p.window.add(last, bytes)
 }
 
-// acknowledged handles a successful reply. A probed follower switches to
+// handleAcknowledgement handles a successful reply. A probed follower switches to
 // Replicate when it has acknowledged everything that it was sent.
-func (p *progress) acknowledged(match Index) {
+func (p *progress) handleAcknowledgement(match Index) {
 	p.match = max(p.match, match)
 	switch p.state {
 	case Probe:
@@ -146,10 +146,12 @@ func (p *progress) replicate() {
 	p.lastProbe = inflight{}
 }
 
-// refused handles a refusal and reports whether it acted on it, which it does unless the refusal is stale. rejectedPrev
-// is the PrevLogIndex of the refused request, and the leader continues at index hint. A refusal is stale if the
-// follower has acknowledged the entry since, or if it does not answer the last probe.
-func (p *progress) refused(rejectedPrev, hint Index) bool {
+// handleRefusal handles a refused AppendEntries, whose PrevLogIndex was
+// rejectedPrev. The leader then probes at the index hint. If the refusal is
+// stale, the method does nothing and returns false. A refusal is stale if the
+// follower has acknowledged the entry since, or if the refusal does not answer
+// the last probe.
+func (p *progress) handleRefusal(rejectedPrev, hint Index) bool {
 	switch {
 	case p.state == Snapshot:
 		return false

@@ -8,13 +8,15 @@ import (
 type Config struct {
 	Group   GroupID
 	Replica ReplicaID
-	// Log is the replica's durable log. If the log ends before Applied, or holds
-	// an entry of another term there, the first write resets it to Applied.
+	// Log is the replica's durable log. If the log ends before the index Applied,
+	// or holds an entry of another term there, the first write empties the log and
+	// makes it continue after Applied.
 	Log       LogReader
 	HardState HardState
 
-	// The last entry that the state machine has applied, its term, and the
-	// membership at that point. Epoch 0 means a new, empty replica: it neither
+	// Applied is the index of the last entry that the state machine has applied,
+	// AppliedTerm is that entry's term, and Membership is the membership at that
+	// point. A membership with Epoch 0 means a new, empty replica: it neither
 	// votes nor campaigns until it learns the members from the leader's log or
 	// from a snapshot.
 	Applied     Index
@@ -157,9 +159,11 @@ func (r *Raft) Tick() {
 	r.afterStep()
 }
 
-// Excuse exempts the next Tick from all timeouts: a follower waits one tick longer for its leader, and a
-// leader waits one tick longer for its quorum and for a transfer. Heartbeats are sent as usual. The driver calls Excuse
-// if it knows that messages are delayed. It has no effect with LeaseReads.
+// Excuse keeps the next Tick from counting towards any timeout: a follower
+// waits one tick longer for its leader, and a leader waits one tick longer for
+// its quorum and for a transfer. Heartbeats are sent as usual. The driver
+// calls Excuse if it knows that messages are delayed. It has no effect with
+// LeaseReads.
 func (r *Raft) Excuse() {
 	switch {
 	case r.asleep || r.options.LeaseReads:
@@ -172,9 +176,9 @@ func (r *Raft) Excuse() {
 	}
 }
 
-// Step processes a message. An error says why the message was refused. The
-// replica is then unchanged, except after ErrLogCut: the driver must stop the
-// replica.
+// Step processes a message. If it refuses the message, it returns the reason
+// and leaves the replica unchanged. The exception is ErrLogCut, after which
+// the driver must stop the replica.
 func (r *Raft) Step(m Message) error {
 	if err := r.admit(&m); err != nil {
 		return err
@@ -256,7 +260,7 @@ func (r *Raft) becomeFollower(term Term, leader ReplicaID) {
 	}
 	if leader != r.leader {
 		r.failForwarded()
-		r.suspicion.newLeader()
+		r.suspicion.forgetLeader()
 	}
 	if r.role != Follower {
 		r.resetElectionTimer()

@@ -60,14 +60,14 @@ func moveToRole(g *group, role raft.Role) {
 // 5.1: "If a server receives a request with a stale term number, it rejects
 // the request."
 func TestRejectStaleTerm(t *testing.T) {
-	g := withLog(t, 3, 1, 1, 2, 3)
+	g := newGroupWithLog(t, 3, 1, 1, 2, 3)
 	before := g.core(1).Status()
 	out := g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 2, PrevLogTerm: 2, Entries: entries(3, 2), LeaderCommit: 3})
-	if b := reply[*raft.AppendEntriesReply](g, out); b.Success || out[0].Term != 3 {
+	if b := onlyReply[*raft.AppendEntriesReply](g, out); b.Success || out[0].Term != 3 {
 		t.Errorf("reply to a stale AppendEntries: %+v in term %d", b, out[0].Term)
 	}
 	out = g.step(2, 1, 2, &raft.RequestVote{LastLogIndex: 9, LastLogTerm: 9})
-	if b := reply[*raft.RequestVoteReply](g, out); b.Granted || out[0].Term != 3 {
+	if b := onlyReply[*raft.RequestVoteReply](g, out); b.Granted || out[0].Term != 3 {
 		t.Errorf("reply to a stale RequestVote: %+v in term %d", b, out[0].Term)
 	}
 	if after := g.core(1).Status(); after.Last != before.Last || after.Commit != before.Commit || after.Vote != before.Vote {
@@ -91,7 +91,7 @@ func TestLeaderHeartbeats(t *testing.T) {
 	g := newLedGroup(t, 3)
 	for range 3 {
 		g.tick(1, 1)
-		heartbeats := take[*raft.AppendEntries](g, 1)
+		heartbeats := takeMessages[*raft.AppendEntries](g, 1)
 		if len(heartbeats) != 2 {
 			t.Fatalf("leader sent %d heartbeats, want one to each follower", len(heartbeats))
 		}
@@ -113,7 +113,7 @@ func TestTimeoutBeginsElection(t *testing.T) {
 		t.Fatalf("%d messages before the election timeout, want none", n)
 	}
 	g.tick(1, 1)
-	requests := take[*raft.RequestVote](g, 1)
+	requests := takeMessages[*raft.RequestVote](g, 1)
 	if len(requests) != 2 || !requests[0].Body.(*raft.RequestVote).PreVote || requests[0].Term != 1 || g.core(1).Term() != 0 {
 		t.Fatalf("after the timeout the replica sends %+v in term %d, want two pre-votes for term 1 and no new term", requests, g.core(1).Term())
 	}
@@ -131,11 +131,11 @@ func TestCandidateAsksAll(t *testing.T) {
 	}
 	g.turn()
 	if s := g.core(1).Status(); s.Role != raft.Candidate || s.Term != 1 || s.Vote != 1 {
-		t.Fatalf("%+v", s)
+		t.Fatalf("after winning the pre-vote the status is %+v, want a candidate of term 1 that has voted for itself", s)
 	}
-	take[*raft.RequestVote](g, 1)
+	takeMessages[*raft.RequestVote](g, 1)
 	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
-	if requests := take[*raft.RequestVote](g, 1); len(requests) != 4 {
+	if requests := takeMessages[*raft.RequestVote](g, 1); len(requests) != 4 {
 		t.Errorf("the candidate asks %d replicas for votes, want all others", len(requests))
 	}
 }
@@ -146,14 +146,14 @@ func TestVoteIsDurableFirst(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	g.core(1).Campaign()
 	g.turn()
-	take[*raft.RequestVote](g, 1)
+	takeMessages[*raft.RequestVote](g, 1)
 	g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: 1, Body: &raft.RequestVoteReply{PreVote: true, Granted: true}}))
 	g.turn()
 	if out := g.replica(1).Outbox; len(out) != 0 {
 		t.Errorf("the candidate sends %+v before its own vote is durable", out)
 	}
 	g.must(g.replica(1).Persist(g.replica(1).Unsynced()))
-	if requests := take[*raft.RequestVote](g, 1); len(requests) != 2 {
+	if requests := takeMessages[*raft.RequestVote](g, 1); len(requests) != 2 {
 		t.Errorf("got %d requests for votes after its own vote is durable, want 2", len(requests))
 	}
 	g.must(g.core(2).Step(raft.Message{Group: rafttest.Group, From: 1, To: 2, Term: 1, Body: &raft.RequestVote{}}))
@@ -186,7 +186,7 @@ func TestMajorityWins(t *testing.T) {
 			g.step(id, 1, 1, &raft.RequestVoteReply{Granted: true}) // A repeated vote counts only once.
 		}
 		if got := g.core(1).Role() == raft.Leader; got != c.wins {
-			t.Errorf("with %d of %d other votes, the candidate won: %v", c.granted, c.n-1, got)
+			t.Errorf("with %d of %d other votes, the candidate won: %v, want %v", c.granted, c.n-1, got, c.wins)
 		}
 	}
 }
@@ -196,7 +196,7 @@ func TestMajorityWins(t *testing.T) {
 func TestOneVotePerTerm(t *testing.T) {
 	g := newIdleGroup(t, 3)
 	vote := func(from raft.ReplicaID) bool {
-		return reply[*raft.RequestVoteReply](g, g.step(from, 1, 5, &raft.RequestVote{LastLogIndex: 1, LastLogTerm: 1})).Granted
+		return onlyReply[*raft.RequestVoteReply](g, g.step(from, 1, 5, &raft.RequestVote{LastLogIndex: 1, LastLogTerm: 1})).Granted
 	}
 	if !vote(2) || vote(3) || !vote(2) {
 		t.Error("votes are not first come, first served")
@@ -221,9 +221,9 @@ func TestCandidateMeetsLeader(t *testing.T) {
 	moveToRole(g, raft.Candidate)
 	g.step(2, 1, 1, &raft.AppendEntries{})
 	if s := g.core(1).Status(); s.Role != raft.Follower || s.Leader != 2 {
-		t.Errorf("after AppendEntries of its own term: %v with leader %d", s.Role, s.Leader)
+		t.Errorf("after AppendEntries of its own term, the replica is %v with leader %d, want follower with leader 2", s.Role, s.Leader)
 	}
-	g = withLog(t, 3, 1, 4)
+	g = newGroupWithLog(t, 3, 1, 4)
 	g.core(1).Campaign()
 	g.turn()
 	g.step(2, 1, 5, &raft.RequestVoteReply{PreVote: true, Granted: true})
@@ -264,13 +264,13 @@ func TestLeaderReplicatesInParallel(t *testing.T) {
 	i, _, err := g.core(1).Propose([]byte("b"))
 	g.must(err)
 	g.turn()
-	sent := take[*raft.AppendEntries](g, 1)
+	sent := takeMessages[*raft.AppendEntries](g, 1)
 	if len(sent) != 2 || g.replica(1).Unsynced() != 1 {
-		t.Fatalf("%d messages with %d writes in progress", len(sent), g.replica(1).Unsynced())
+		t.Fatalf("the leader sent %d messages with %d writes in progress, want 2 and 1", len(sent), g.replica(1).Unsynced())
 	}
 	for _, m := range sent {
 		if b := m.Body.(*raft.AppendEntries); len(b.Entries) != 1 || b.Entries[0].Index != i || string(b.Entries[0].Data) != "b" {
-			t.Errorf("to %d: %+v", m.To, b)
+			t.Errorf("the message to replica %d is %+v, want only the new entry", m.To, b)
 		}
 	}
 }
@@ -284,16 +284,16 @@ func TestCommitByMajority(t *testing.T) {
 	g.turn()
 	g.must(g.core(1).Step(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: 1, Body: &raft.AppendEntriesReply{Success: true, MatchIndex: i}}))
 	if c := g.core(1).CommitIndex(); c != i-1 {
-		t.Errorf("commitIndex is %d with one durable copy", c)
+		t.Errorf("commitIndex is %d with one durable copy, want the new entry uncommitted", c)
 	}
 	// Let replica 2 really store the entry, as its reply above claimed.
-	for _, m := range take[*raft.AppendEntries](g, 1) {
+	for _, m := range takeMessages[*raft.AppendEntries](g, 1) {
 		g.deliver(m)
 	}
 	g.must(g.replica(2).Persist(1))
 	g.must(g.replica(1).Persist(1))
 	if c := g.core(1).CommitIndex(); c != i {
-		t.Errorf("commitIndex is %d with two durable copies", c)
+		t.Errorf("commitIndex is %d with two durable copies, want the new entry committed", c)
 	}
 }
 
@@ -302,12 +302,12 @@ func TestCommitByMajority(t *testing.T) {
 // a log entry is committed, it applies the entry to its local state machine
 // (in log order)".
 func TestCommitCarriesPredecessors(t *testing.T) {
-	g := withLog(t, 3, 1, 1, 2)
-	g.fill(2, 1)
+	g := newGroupWithLog(t, 3, 1, 1, 2)
+	g.fillLog(2, 1)
 	g.elect(1)
 	for id := raft.ReplicaID(1); id <= 3; id++ {
 		if a := g.replica(id).Machine.Applied; a != 3 {
-			t.Errorf("replica %d has applied through %d", id, a)
+			t.Errorf("replica %d has applied through %d, want 3", id, a)
 		}
 	}
 }
@@ -329,8 +329,8 @@ func TestConsistencyCheck(t *testing.T) {
 		{6, 4, false, 0, 6},
 		{9, 4, false, 0, 6},
 	} {
-		g := withLog(t, 3, 1, 1, 2, 2, 4, 4)
-		b := reply[*raft.AppendEntriesReply](g, g.step(2, 1, 5, &raft.AppendEntries{PrevLogIndex: c.prev, PrevLogTerm: c.prevTerm}))
+		g := newGroupWithLog(t, 3, 1, 1, 2, 2, 4, 4)
+		b := onlyReply[*raft.AppendEntriesReply](g, g.step(2, 1, 5, &raft.AppendEntries{PrevLogIndex: c.prev, PrevLogTerm: c.prevTerm}))
 		if b.Success != c.ok || !c.ok && (b.ConflictTerm != c.conflictTerm || b.ConflictIndex != c.conflictIndex || b.RejectedPrev != c.prev) {
 			t.Errorf("reply to entries after index %d of term %d: %+v", c.prev, c.prevTerm, b)
 		}
@@ -339,8 +339,8 @@ func TestConsistencyCheck(t *testing.T) {
 
 // 5.3, figure 7: the leader makes any follower's log match its own.
 func TestLeaderRepairsFollowers(t *testing.T) {
-	leader := []raft.Term{1, 1, 1, 4, 4, 5, 5, 6, 6, 6}
-	for name, follower := range map[string][]raft.Term{
+	leaderTerms := []raft.Term{1, 1, 1, 4, 4, 5, 5, 6, 6, 6}
+	for name, followerTerms := range map[string][]raft.Term{
 		"a": {1, 1, 1, 4, 4, 5, 5, 6, 6},
 		"b": {1, 1, 1, 4},
 		"c": {1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6},
@@ -352,8 +352,8 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 			// Elect replica 1 in a term above all others, with the vote of the empty replica 3, while replica 2 is
 			// isolated.
 			g := newIdleGroup(t, 3)
-			g.fill(2, follower...)
-			g.fill(1, leader...)
+			g.fillLog(2, followerTerms...)
+			g.fillLog(1, leaderTerms...)
 			g.step(3, 1, 8, &raft.AppendEntriesReply{})
 			g.isolate(2)
 			g.elect(1)
@@ -364,7 +364,7 @@ func TestLeaderRepairsFollowers(t *testing.T) {
 			}
 			leaderStatus, followerStatus := g.core(1).Status(), g.core(2).Status()
 			if leaderStatus.Last != followerStatus.Last || followerStatus.Commit != leaderStatus.Last || g.replica(2).Machine.Chain != g.replica(1).Machine.Chain {
-				t.Errorf("leader %+v\nfollower %+v", leaderStatus, followerStatus)
+				t.Errorf("the follower has not caught up:\nleader %+v\nfollower %+v", leaderStatus, followerStatus)
 			}
 		})
 	}
@@ -378,8 +378,8 @@ func TestBackUpByTerms(t *testing.T) {
 	for range 200 {
 		longLog = append(longLog, 2)
 	}
-	g.fill(2, longLog...)
-	g.fill(1, 1, 3, 3)
+	g.fillLog(2, longLog...)
+	g.fillLog(1, 1, 3, 3)
 	g.isolate(2)
 	g.elect(1)
 	g.heal()
@@ -396,35 +396,35 @@ func TestBackUpByTerms(t *testing.T) {
 		}
 	}
 	if refusals > 4 {
-		t.Errorf("%d refusals for two terms", refusals)
+		t.Errorf("the follower refused %d times for two conflicting terms, want at most 4", refusals)
 	}
 }
 
 // 5.3: "If an existing entry conflicts with a new one (same index but different terms), delete the existing entry and
 // all that follow it". Without a conflict, a late or repeated message must remove nothing.
 func TestTruncateOnlyOnConflict(t *testing.T) {
-	g := withLog(t, 3, 1, 1, 1, 1)
+	g := newGroupWithLog(t, 3, 1, 1, 1, 1)
 	g.step(2, 1, 1, &raft.AppendEntries{Entries: entries(1, 1)})
 	if last := g.core(1).Status().Last; last != 3 {
-		t.Errorf("the log has %d entries after a late message", last)
+		t.Errorf("the log has %d entries after a late message, want 3", last)
 	}
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 2)})
 	if last := g.core(1).Status().Last; last != 2 {
-		t.Errorf("the log has %d entries after a conflict", last)
+		t.Errorf("the log has %d entries after a conflict, want 2", last)
 	}
 }
 
 // Figure 2: "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)". A follower
 // never commits beyond the entries that the message covers.
 func TestCommitOnlyWhatTheMessageVouchesFor(t *testing.T) {
-	g := withLog(t, 3, 1, 1, 1, 1)
+	g := newGroupWithLog(t, 3, 1, 1, 1, 1)
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, LeaderCommit: 3})
 	if c := g.core(1).CommitIndex(); c != 1 {
-		t.Errorf("commitIndex is %d after a heartbeat with PrevLogIndex 1", c)
+		t.Errorf("commitIndex is %d after a heartbeat with PrevLogIndex 1, want 1", c)
 	}
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: entries(2, 1), LeaderCommit: 3})
 	if c := g.core(1).CommitIndex(); c != 2 {
-		t.Errorf("commitIndex is %d after an AppendEntries with entry 2", c)
+		t.Errorf("commitIndex is %d after an AppendEntries with entry 2, want 2", c)
 	}
 }
 
@@ -445,11 +445,11 @@ func TestVoterComparesLogs(t *testing.T) {
 		{[]raft.Term{1, 2}, 9, 1, false},
 		{[]raft.Term{1, 1, 1}, 1, 2, true},
 	} {
-		for _, pre := range []bool{true, false} {
-			g := withLog(t, 3, 1, c.log...)
-			b := reply[*raft.RequestVoteReply](g, g.step(2, 1, 9, &raft.RequestVote{PreVote: pre, LastLogIndex: c.index, LastLogTerm: c.term}))
+		for _, isPreVote := range []bool{true, false} {
+			g := newGroupWithLog(t, 3, 1, c.log...)
+			b := onlyReply[*raft.RequestVoteReply](g, g.step(2, 1, 9, &raft.RequestVote{PreVote: isPreVote, LastLogIndex: c.index, LastLogTerm: c.term}))
 			if b.Granted != c.granted {
-				t.Errorf("log has terms %v, the candidate's ends at %d of term %d, pre-vote %v: granted is %v", c.log, c.index, c.term, pre, b.Granted)
+				t.Errorf("log has terms %v, the candidate's ends at %d of term %d, pre-vote %v: granted is %v", c.log, c.index, c.term, isPreVote, b.Granted)
 			}
 		}
 	}
@@ -459,8 +459,8 @@ func TestVoterComparesLogs(t *testing.T) {
 // counting replicas. Only log entries from the leader's current term are
 // committed by counting replicas."
 func TestOldTermsAreNotCounted(t *testing.T) {
-	g := withLog(t, 3, 1, 1, 2)
-	g.fill(2, 1)
+	g := newGroupWithLog(t, 3, 1, 1, 2)
+	g.fillLog(2, 1)
 	g.core(1).LeaderLost()
 	g.core(2).LeaderLost()
 	g.core(1).Campaign()
@@ -476,7 +476,7 @@ func TestOldTermsAreNotCounted(t *testing.T) {
 	g.tick(1, 1)
 	g.settle()
 	if c := g.core(1).CommitIndex(); c != 3 {
-		t.Errorf("commitIndex is %d", c)
+		t.Errorf("commitIndex is %d after the no-op was replicated, want 3", c)
 	}
 }
 
@@ -492,7 +492,7 @@ func TestCrashedFollowerCatchesUp(t *testing.T) {
 	g.tick(1, 1)
 	g.settle()
 	if a := g.replica(3).Machine.Applied; a != 21 {
-		t.Errorf("applied through %d", a)
+		t.Errorf("the restarted follower has applied through %d, want 21", a)
 	}
 }
 
@@ -520,7 +520,7 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 		g.tick(1, 1)
 		g.settle()
 		if m := g.core(4).Membership(); m.Joint() || len(m.Voters) != 3 || m.Voters[0].Replica != 4 {
-			t.Errorf("membership %+v", m)
+			t.Errorf("after the partition has healed the membership is %+v, want the voters 4, 5 and 6", m)
 		}
 	}
 }
@@ -529,7 +529,7 @@ func TestJointNeedsBothMajorities(t *testing.T) {
 // decisions (a server always uses the latest configuration in its log, regardless of whether the entry is committed)".
 // If the entry is truncated, the server returns to the previous configuration.
 func TestMembershipFollowsTheLog(t *testing.T) {
-	g := withLog(t, 3, 1, 1)
+	g := newGroupWithLog(t, 3, 1, 1)
 	next := raft.Membership{Epoch: 2, Voters: members(1, 2, 3), Learners: members(4)}
 	e := raft.Entry{Index: 2, Term: 2, Kind: raft.EntryMembership, Data: next.Encode()}
 	g.step(2, 1, 2, &raft.AppendEntries{PrevLogIndex: 1, PrevLogTerm: 1, Entries: []raft.Entry{e}})
@@ -574,14 +574,14 @@ func TestOneMembershipChangeAtATime(t *testing.T) {
 		g.round()
 	}
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3), members(4)); !errors.Is(err, raft.ErrNotYetCommitted) {
-		t.Errorf("a change before the leader has committed an entry of its own term: %v", err)
+		t.Errorf("a change before the leader has committed an entry of its own term returned %v, want ErrNotYetCommitted", err)
 	}
 	g.settle()
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3), members(4)); err != nil {
 		t.Fatal(err)
 	}
 	if _, _, err := g.core(1).ProposeMembership(members(1, 2, 3), members(5)); !errors.Is(err, raft.ErrMembershipPending) {
-		t.Errorf("a change while another one is pending: %v", err)
+		t.Errorf("a change while another one is pending returned %v, want ErrMembershipPending", err)
 	}
 }
 
@@ -616,7 +616,7 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 				g.round()
 			}
 			if _, _, err := g.core(2).ProposeMembership(change.second, nil); !errors.Is(err, raft.ErrNotYetCommitted) {
-				t.Fatalf("a change before the leader has committed an entry of its own term: %v", err)
+				t.Fatalf("a change before the leader has committed an entry of its own term returned %v, want ErrNotYetCommitted", err)
 			}
 			g.settle()
 			if _, _, err := g.core(2).ProposeMembership(change.second, nil); err != nil {
@@ -637,7 +637,7 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 				}
 			}
 			if g.core(1).Role() == raft.Leader || g.core(2).Role() != raft.Leader {
-				t.Errorf("replica 1 is %v and replica 2 is %v", g.core(1).Role(), g.core(2).Role())
+				t.Errorf("replica 1 is %v and replica 2 is %v, want only replica 2 to lead", g.core(1).Role(), g.core(2).Role())
 			}
 		})
 	}
@@ -648,19 +648,19 @@ func TestTwoLeadersChangeTheMembership(t *testing.T) {
 // term or grant its vote."
 func TestLiveLeaderShieldsFromCandidates(t *testing.T) {
 	g := newLedGroup(t, 3)
-	for _, pre := range []bool{true, false} {
-		out := g.step(3, 2, 7, &raft.RequestVote{PreVote: pre, LastLogIndex: 99, LastLogTerm: 6})
-		if b := reply[*raft.RequestVoteReply](g, out); b.Granted || g.core(2).Term() != 1 {
-			t.Errorf("pre-vote %v: reply %+v in term %d", pre, b, g.core(2).Term())
+	for _, isPreVote := range []bool{true, false} {
+		out := g.step(3, 2, 7, &raft.RequestVote{PreVote: isPreVote, LastLogIndex: 99, LastLogTerm: 6})
+		if b := onlyReply[*raft.RequestVoteReply](g, out); b.Granted || g.core(2).Term() != 1 {
+			t.Errorf("pre-vote %v: reply %+v in term %d, want a refusal in term 1", isPreVote, b, g.core(2).Term())
 		}
 	}
 	g.tick(2, electionTicks-1)
-	if b := reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); b.Granted {
+	if b := onlyReply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); b.Granted {
 		t.Error("a vote was granted within the minimum election timeout")
 	}
 	g = newLedGroup(t, 3)
 	g.core(2).LeaderLost()
-	if b := reply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); !b.Granted {
+	if b := onlyReply[*raft.RequestVoteReply](g, g.step(3, 2, 7, &raft.RequestVote{LastLogIndex: 99, LastLogTerm: 6})); !b.Granted {
 		t.Error("no vote was granted although the leader is known to be dead")
 	}
 }
@@ -705,11 +705,11 @@ func TestSnapshotAndLog(t *testing.T) {
 		last raft.Index
 	}{{nil, 2}, {[]raft.Term{1}, 2}, {[]raft.Term{1, 1, 1}, 3}} {
 		g := newIdleGroup(t, 3)
-		g.fill(2, 1, 1, 1)
+		g.fillLog(2, 1, 1, 1)
 		g.core(2).LeaderLost()
 		g.isolate(1)
 		g.elect(2) // Replicas 2 and 3 commit the entries.
-		g.fill(1, c.log...)
+		g.fillLog(1, c.log...)
 		snapshot := &rafttest.Machine{Membership: mark.Membership}
 		snapshot.Replay(entries(1, 1, 1))
 		g.must(g.replica(1).Install(raft.Message{Group: rafttest.Group, From: 2, To: 1, Term: g.core(2).Term(), Body: &raft.InstallSnapshot{Snapshot: mark}}, snapshot, false))
@@ -717,7 +717,7 @@ func TestSnapshotAndLog(t *testing.T) {
 		if s := g.core(1).Status(); s.Last != c.last || s.Commit != 2 {
 			t.Errorf("with log terms %v: the log ends at %d, commitIndex is %d", c.log, s.Last, s.Commit)
 		}
-		acks := take[*raft.AppendEntriesReply](g, 1)
+		acks := takeMessages[*raft.AppendEntriesReply](g, 1)
 		if n := len(acks); n == 0 || acks[n-1].Body.(*raft.AppendEntriesReply).MatchIndex != 2 {
 			t.Errorf("with log terms %v: it acknowledges %+v", c.log, acks)
 		}
@@ -737,7 +737,7 @@ func TestLaggardGetsSnapshot(t *testing.T) {
 	g.tick(1, 1)
 	g.settle()
 	if s := g.replica(1).Snapshots; len(s) != 1 || s[0].Replica != 3 {
-		t.Fatalf("snapshots were requested for %+v", s)
+		t.Fatalf("snapshots were requested for %+v, want only replica 3", s)
 	}
 	snapshot, m := g.replica(1).Stream(3)
 	g.must(g.replica(3).Install(m, snapshot, false))
@@ -745,7 +745,7 @@ func TestLaggardGetsSnapshot(t *testing.T) {
 	g.settle()
 	g.propose(1, "y")
 	if a := g.replica(3).Machine.Applied; a != 11 {
-		t.Errorf("applied through %d", a)
+		t.Errorf("after the snapshot the follower has applied through %d, want 11", a)
 	}
 }
 
@@ -771,7 +771,7 @@ func TestReadWaitsForOwnTerm(t *testing.T) {
 	g.tick(2, 1)
 	g.settle()
 	if rs := g.replica(2).Reads; len(rs) != 1 || !rs[0].OK || rs[0].Index < 3 {
-		t.Errorf("reads were answered with %+v", rs)
+		t.Errorf("reads were answered with %+v, want one successful read at index 3 or later", rs)
 	}
 }
 
@@ -781,12 +781,12 @@ func TestReadWaitsForOwnTerm(t *testing.T) {
 func TestReadNeedsARoundOfItsOwn(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.tick(1, 1)
-	oldHeartbeats := take[*raft.AppendEntries](g, 1)
+	oldHeartbeats := takeMessages[*raft.AppendEntries](g, 1)
 	for id := uint64(1); id <= 50; id++ {
 		g.must(g.core(1).ReadIndex(id))
 	}
 	g.turn()
-	newHeartbeats := take[*raft.AppendEntries](g, 1)
+	newHeartbeats := takeMessages[*raft.AppendEntries](g, 1)
 	if len(newHeartbeats) != 2 {
 		t.Fatalf("50 reads caused %d messages, want one round", len(newHeartbeats))
 	}
@@ -800,7 +800,7 @@ func TestReadNeedsARoundOfItsOwn(t *testing.T) {
 	g.deliver(newHeartbeats[0])
 	g.settle()
 	if rs := g.replica(1).Reads; len(rs) != 50 {
-		t.Errorf("%d reads were answered", len(rs))
+		t.Errorf("%d reads were answered, want 50", len(rs))
 	}
 }
 
@@ -819,7 +819,7 @@ func TestDeposedLeaderRefusesReads(t *testing.T) {
 	g.tick(2, 1)
 	g.settle()
 	if rs := g.replica(1).Reads; len(rs) != 1 || rs[0].OK {
-		t.Errorf("reads were answered with %+v", rs)
+		t.Errorf("reads were answered with %+v, want one refusal", rs)
 	}
 }
 
@@ -830,7 +830,7 @@ func TestFollowerRead(t *testing.T) {
 	g.must(g.core(2).ReadIndex(77))
 	g.settle()
 	if rs := g.replica(2).Reads; len(rs) != 1 || rs[0] != (raft.ReadState{ID: 77, Index: i, OK: true}) {
-		t.Errorf("reads were answered with %+v", rs)
+		t.Errorf("reads were answered with %+v, want one successful read at the index of the last entry", rs)
 	}
 }
 
@@ -841,7 +841,7 @@ func TestAFollowersReadCountsAsItsConfirmation(t *testing.T) {
 		g := newLedGroup(t, voters)
 		i := g.propose(1, "a")
 		g.replica(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
-		replies := take[*raft.ReadIndexReply](g, 1)
+		replies := takeMessages[*raft.ReadIndexReply](g, 1)
 		if len(replies) != wantReplies || wantReplies > 0 && replies[0].Body.(*raft.ReadIndexReply).Index != i {
 			t.Errorf("with %d voters, the leader answered a follower's read with %+v before any round", voters, replies)
 		}
@@ -859,7 +859,7 @@ func TestAFollowersReadWaitsForOwnTerm(t *testing.T) {
 		g.round()
 	}
 	g.replica(2).Outbox = g.step(3, 2, 2, &raft.ReadIndexRequest{ID: 7})
-	if replies := take[*raft.ReadIndexReply](g, 2); len(replies) > 0 {
+	if replies := takeMessages[*raft.ReadIndexReply](g, 2); len(replies) > 0 {
 		t.Errorf("the new leader answered %+v before it knew what is committed", replies)
 	}
 }
@@ -872,7 +872,7 @@ func TestTransfer(t *testing.T) {
 	g.propose(1, "a")
 	g.must(g.core(1).TransferLeadership(3))
 	if _, _, err := g.core(1).Propose(nil); !errors.Is(err, raft.ErrTransferring) {
-		t.Errorf("proposal during a transfer: %v", err)
+		t.Errorf("a proposal during a transfer returned %v, want ErrTransferring", err)
 	}
 	for range electionTicks {
 		g.tick(1, 1)
@@ -887,7 +887,7 @@ func TestTransfer(t *testing.T) {
 	g.must(g.core(1).TransferLeadership(3))
 	g.settle()
 	if g.core(3).Role() != raft.Leader || g.core(3).Term() != 2 {
-		t.Errorf("the target of the transfer is %v in term %d", g.core(3).Role(), g.core(3).Term())
+		t.Errorf("the target of the transfer is %v in term %d, want leader in term 2", g.core(3).Role(), g.core(3).Term())
 	}
 }
 
@@ -902,14 +902,14 @@ func TestALateVoteCounts(t *testing.T) {
 			g.turn()
 		}
 		if s := g.core(1).Status(); s.Role != raft.PreCandidate || s.Term != 1 {
-			t.Fatalf("after a failed campaign: %v in term %d", s.Role, s.Term)
+			t.Fatalf("after a failed campaign the replica is %v in term %d, want pre-candidate in term 1", s.Role, s.Term)
 		}
 		g.step(2, 1, term, &raft.RequestVoteReply{Granted: true})
 		return g, g.core(1).Status()
 	}
 	g, s := voteLate(1)
 	if s.Role != raft.Leader || s.Term != 1 {
-		t.Fatalf("after a late vote: %v in term %d", s.Role, s.Term)
+		t.Fatalf("after a late vote the replica is %v in term %d, want leader in term 1", s.Role, s.Term)
 	}
 	// Without replies, the leader eventually steps down.
 	for g.core(1).Status().Role == raft.Leader {

@@ -2,13 +2,15 @@ package raft
 
 import "fmt"
 
-// suspectRequestBit is the bit that marks a ReadIndexRequest from a suspect
-// replica; see suspect.go.
+// suspectRequestBit is set in the ID of a ReadIndexRequest from a suspect
+// replica, whose log may have lost entries. The leader answers such a request
+// with its last index; see suspect.go.
 const suspectRequestBit = 1 << 63
 
-// leaderReads are the reads that wait until the leader has confirmed its
-// leadership (section 8; thesis section 6.4). All waiting reads share one round:
-// a number that AppendEntries carry and replies echo.
+// leaderReads are the reads that wait until a quorum has confirmed the
+// leadership (section 8; thesis section 6.4). All waiting reads share one
+// round of heartbeats. Each round has a number, which AppendEntries carry and
+// replies echo.
 type leaderReads struct {
 	// round is the number of the last round started.
 	round uint64
@@ -22,8 +24,9 @@ type leaderReads struct {
 	lease lease
 }
 
-// pendingRead is a read from this replica's driver (from is 0) or from a
-// follower.
+// pendingRead is a read that waits at the leader. The field from is the
+// follower that has forwarded it, or 0 if it comes from the leader's own
+// driver.
 type pendingRead struct {
 	id   uint64
 	from ReplicaID
@@ -78,9 +81,9 @@ func (r *Raft) beginReadRound() {
 	r.answerRound()
 }
 
-// confirmRound records that a follower has echoed a round. Even an old echo can
-// complete the current round: the follower may have been a learner when it first echoed that round, and may have become
-// a voter since.
+// confirmRound records that a follower has echoed the number of a round. Even
+// a repeated echo can complete the current round: the follower may have been a
+// learner when it first echoed that number, and may have become a voter since.
 func (r *Raft) confirmRound(p *progress, round uint64) {
 	if round <= p.ackedRound && len(r.leading.reads.confirming) == 0 {
 		return
@@ -166,8 +169,10 @@ func (r *Raft) handleReadIndexRequest(m *Message, b *ReadIndexRequest) error {
 // was in our term after the read began, and we are still in that term. If the leader and this follower form a quorum,
 // as in a group of three, a round would prove nothing more.
 //
-// A follower that is known to be suspect counts towards no quorum. If it is suspect without our knowledge, the proof
-// still holds, because it may have lost entries but not its term.
+// A follower that is known to be suspect counts towards no quorum. If it is
+// suspect without our knowledge, its request still proves that it was in our
+// term, because a suspect replica may have lost entries but never loses its
+// term.
 func (r *Raft) canSkipRound(read pendingRead) bool {
 	if read.id&suspectRequestBit != 0 || r.leading.find(read.from).suspect || !r.committedOwnTerm() {
 		return false

@@ -33,7 +33,7 @@ func (r *Raft) ProposeMembership(voters, learners []Member) (Index, Term, error)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w: %w", ErrMembership, err)
 	}
-	if id, ok := r.caughtUp(&next); !ok {
+	if id, ok := r.newVotersCaughtUp(&next); !ok {
 		return 0, 0, fmt.Errorf("%w: replica %d", ErrNotCaughtUp, id)
 	}
 	r.Wake()
@@ -67,9 +67,9 @@ func (r *Raft) nextMembership(voters, learners []Member) (Membership, error) {
 	return next, nil
 }
 
-// caughtUp reports whether all new voters have the current membership in their
+// newVotersCaughtUp reports whether all new voters have the current membership in their
 // logs. If not, it also returns the ID of a voter that lacks it.
-func (r *Raft) caughtUp(next *Membership) (ReplicaID, bool) {
+func (r *Raft) newVotersCaughtUp(next *Membership) (ReplicaID, bool) {
 	for _, m := range next.Voters {
 		if r.memberships.current().IsVoter(m.Replica) {
 			continue
@@ -91,9 +91,9 @@ func (r *Raft) appendMembership(m Membership) Index {
 	return i
 }
 
-// updateFollowers keeps one progress for every other member. That includes the
-// members of earlier memberships back to the last committed one, so that a
-// removed replica still learns of its removal.
+// updateFollowers gives the leader one progress record for every other member.
+// That includes the members of earlier memberships back to the last committed
+// one, so that a removed replica still learns of its removal.
 func (r *Raft) updateFollowers() {
 	l := r.leading
 	var kept []progress

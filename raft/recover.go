@@ -7,11 +7,12 @@ import "fmt"
 // entries in this replica's log become committed. Recover proceeds even if this replica is suspect (its log may have
 // lost entries), or if a leader may still hold a lease.
 //
-// The caller must make sure that no other replica of the group is recovered and
-// that the lost replicas no longer serve clients. The recovered group ignores all replicas with an ID below floor
-// except this one, so floor must be above every ReplicaID that the group has ever assigned.
+// The caller must make sure that no other replica of the group is recovered
+// and that the lost replicas no longer serve clients. The recovered group
+// ignores all other replicas whose ID is below the argument floor. So floor
+// must be above every ReplicaID that the group has ever assigned.
 //
-// epoch is the epoch of the new membership. Calling Recover again with the same
+// The argument epoch is the version number of the new membership. Calling Recover again with the same
 // arguments continues what the first call began. Recover returns ErrMembership if
 // the group already has this epoch or a later one, or if this replica is not a
 // member, and ErrMembershipPending while a snapshot is being installed.

@@ -22,16 +22,16 @@ func TestRecover(t *testing.T) {
 	g.crash(1)
 	g.crash(2)
 	g.must(g.core(3).Recover(1<<20, 4))
-	if sent := take[*raft.RequestVote](g, 3); len(sent) > 0 {
+	if sent := takeMessages[*raft.RequestVote](g, 3); len(sent) > 0 {
 		t.Errorf("the survivor asks lost replicas for votes: %+v", sent)
 	}
 	g.settle()
 	s := g.core(3).Status()
 	if s.Role != raft.Leader || s.Commit < last+2 {
-		t.Fatalf("after the recovery: %+v", s)
+		t.Fatalf("after the recovery the status is %+v, want a leader that has committed its whole log", s)
 	}
 	if m := g.core(3).Membership(); m.Epoch != 1<<20 || len(m.Voters) != 1 || m.Voters[0].Replica != 3 || m.Joint() {
-		t.Fatalf("the members are %+v", m)
+		t.Fatalf("the members are %+v, want replica 3 as the only voter, with the new epoch", m)
 	}
 	g.must(g.core(3).Recover(1<<20, 4)) // Repeating the call is harmless.
 	g.propose(3, "c")
@@ -43,7 +43,7 @@ func TestRecover(t *testing.T) {
 		&raft.InstallSnapshot{Snapshot: raft.SnapshotMark{Index: 1000, Term: term + 4, Membership: raft.Membership{Epoch: 9, Voters: members(1, 2, 3)}}},
 	} {
 		if err := g.core(3).Step(raft.Message{Group: g.core(3).Status().Group, From: 2, To: 3, Term: term + 5, Body: body}); !errors.Is(err, raft.ErrUnknownReplica) {
-			t.Errorf("%T of a lost replica: %v", body, err)
+			t.Errorf("Step returned %[2]v for a %[1]T from a lost replica, want ErrUnknownReplica", body, err)
 		}
 	}
 	if s := g.core(3).Status(); s.Role != raft.Leader || s.Term != term {
@@ -58,7 +58,7 @@ func TestRecover(t *testing.T) {
 	g.must(err)
 	g.settle()
 	if m := g.core(4).Membership(); len(m.Voters) != 2 || m.Floor != 4 {
-		t.Fatalf("the new replica's members are %+v", m)
+		t.Fatalf("the new replica's members are %+v, want two voters and floor 4", m)
 	}
 	if err := g.core(4).Step(raft.Message{Group: g.core(3).Status().Group, From: 1, To: 4, Term: term + 5, Body: &raft.RequestVote{LastLogIndex: 1000, LastLogTerm: term + 4}}); !errors.Is(err, raft.ErrUnknownReplica) {
 		t.Errorf("the new replica accepts a message of a lost one: %v", err)
@@ -82,7 +82,7 @@ func TestRecoverEndsAfterARestart(t *testing.T) {
 		g.settle()
 	}
 	if s := g.core(3).Status(); s.Role != raft.Leader || s.Commit <= last || g.core(3).Membership().Epoch != 7 {
-		t.Fatalf("after the restart: %+v, %+v", s, g.core(3).Membership())
+		t.Fatalf("after the restart the status is %+v and the membership %+v, want a leader with epoch 7 that has committed its whole log", s, g.core(3).Membership())
 	}
 	g.propose(3, "b")
 }
@@ -102,7 +102,7 @@ func TestRecoverRefuses(t *testing.T) {
 		{"a replica that knows no members", 4, 9, 5},
 	} {
 		if err := g.core(c.id).Recover(c.epoch, c.floor); !errors.Is(err, raft.ErrMembership) {
-			t.Errorf("%s: %v", c.name, err)
+			t.Errorf("%s: Recover returned %v, want ErrMembership", c.name, err)
 		}
 	}
 	if s := g.core(3).Status(); s.Role != raft.Follower || s.Term != 1 {
@@ -135,7 +135,7 @@ func TestTheSurvivorIsTakenOut(t *testing.T) {
 		}
 	}
 	if leaders != 1 {
-		t.Errorf("%d of the new replicas are leaders", leaders)
+		t.Errorf("%d of the new replicas are leaders, want 1", leaders)
 	}
 }
 
@@ -153,12 +153,12 @@ func TestRecoverOfACutLog(t *testing.T) {
 		g.tick(3, 3*electionTicks)
 		g.settle()
 		if s := g.core(3).Status(); s.Role == raft.Leader || !s.Suspect {
-			t.Fatalf("without Recover the replica is %+v", s)
+			t.Fatalf("without Recover the replica is %+v, want it suspect and not the leader", s)
 		}
 		g.must(g.core(3).Recover(1<<20, 4))
 		g.settle()
 		if s := g.core(3).Status(); s.Role != raft.Leader || s.Suspect {
-			t.Fatalf("after Recover the replica is %+v", s)
+			t.Fatalf("after Recover the replica is %+v, want a leader that is not suspect", s)
 		}
 	}
 	g.propose(3, "b")

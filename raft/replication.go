@@ -46,12 +46,13 @@ type leadership struct {
 // commits all entries before it.
 func (r *Raft) becomeLeader(votes []ReplicaID) {
 	if r.role != Candidate {
-		violated("group %d replica %d: %v of term %d becomes leader without an election", r.group, r.self, r.role, r.currentTerm)
+		panicInvariant("group %d replica %d: %v of term %d becomes leader without an election", r.group, r.self, r.role, r.currentTerm)
 	}
 	r.role = Leader
 	r.leader = r.self
 	r.election.failedCampaigns = 0
-	// A suspect replica can win only after Recover. No other replica is left that could repair its log.
+	// The log is not suspect any more. A suspect replica can win an election only
+	// after Recover, and then no other replica is left that could repair its log.
 	r.suspicion = suspicion{}
 	r.failForwarded()
 	r.leading = &leadership{}
@@ -174,8 +175,9 @@ func (r *Raft) replicate() {
 // Compacting earlier entries does not force any member to get a snapshot, unless
 // it needs one already. 0 means unknown.
 //
-// The leader sends this index to its followers, so that its successor keeps the
-// same entries. For members that the leader has not heard from, it uses the index that the previous leader sent.
+// The leader sends this index to its followers, so that the next leader keeps
+// the same entries. If a leader has not yet heard from a member, it assumes
+// that the member needs the index that the previous leader sent.
 func (r *Raft) NeededFrom() Index {
 	if r.leading == nil {
 		return r.neededFrom
@@ -197,9 +199,10 @@ func (r *Raft) NeededFrom() Index {
 	return needed
 }
 
-// KeepFrom tells a leader the first entry that a member will need after the snapshot that it is receiving. NeededFrom
-// takes this index into account, so the snapshot remains useful if the leader changes meanwhile. Pass 0 or an index
-// beyond the log to keep nothing.
+// KeepFrom tells a leader that a member is receiving a snapshot, and will then
+// need the entries from index first on. NeededFrom takes this index into
+// account, so the snapshot remains useful if the leader changes meanwhile.
+// Pass 0 or an index beyond the log to keep nothing.
 func (r *Raft) KeepFrom(first Index) {
 	if r.leading != nil {
 		r.leading.keepFrom = first
@@ -232,7 +235,7 @@ func (r *Raft) sendEntries(p *progress) bool {
 			for i := range es {
 				bytes += entryBytes(&es[i])
 			}
-			p.sent(es[len(es)-1].Index, bytes)
+			p.recordSent(es[len(es)-1].Index, bytes)
 			return true
 		}
 	}
@@ -297,7 +300,7 @@ func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error
 	p.asleep = b.Asleep && l.fallingAsleep
 	l.due = true
 	if b.Success {
-		p.acknowledged(b.MatchIndex)
+		p.handleAcknowledgement(b.MatchIndex)
 		r.maybeEndSnapshot(p)
 	} else {
 		r.handleRefusal(p, b)
@@ -315,8 +318,11 @@ func (r *Raft) handleAppendEntriesReply(m *Message, b *AppendEntriesReply) error
 	return nil
 }
 
-// handleRefusal backs up by a whole term at a time (end of section 5.3): to the end of the conflicting term in our log.
-// If we have no entry of that term, it backs up to the term's first entry in the follower's log.
+// handleRefusal lowers nextIndex after a follower has refused an
+// AppendEntries. It skips a whole term at a time (end of section 5.3):
+// replication continues after our last entry of the conflicting term. If we
+// have no entry of that term, it continues at the follower's first entry of
+// that term.
 func (r *Raft) handleRefusal(p *progress, b *AppendEntriesReply) {
 	hint := b.ConflictIndex
 	if b.ConflictTerm != 0 && b.ConflictIndex <= b.RejectedPrev && b.RejectedPrev <= r.log.last {
@@ -325,7 +331,7 @@ func (r *Raft) handleRefusal(p *progress, b *AppendEntriesReply) {
 			hint = i + 1
 		}
 	}
-	p.refused(b.RejectedPrev, hint)
+	p.handleRefusal(b.RejectedPrev, hint)
 }
 
 // Unreachable reports that recent messages to a follower may be lost, for

@@ -3,9 +3,10 @@ package raft
 // An idle group can fall asleep. A sleeping replica neither ticks nor sends
 // messages, so that thousands of idle groups cost almost nothing.
 //
-// The leader's driver puts the group to sleep by calling Sleep. The leader then sends AppendEntries with Sleep set.
-// Each follower that has the leader's log and commitIndex falls asleep and says so in its reply. When all have done so,
-// the leader falls asleep.
+// The leader's driver puts the group to sleep by calling the method Sleep. The
+// leader then sends heartbeats with the flag AppendEntries.Sleep. Each
+// follower that has the leader's log and commitIndex falls asleep and says so
+// in its reply. When all have done so, the leader falls asleep.
 //
 // Any message, proposal or read wakes a replica. A follower that wakes up tells
 // its leader, and a leader that wakes up sends a heartbeat to everyone. While a
@@ -51,8 +52,8 @@ func (r *Raft) Sleep(alive func(NodeID) bool) bool {
 	l.fallingAsleep = true
 	for i := range l.progress {
 		p := &l.progress[i]
-		p.awaited = alive(p.member.Node)
-		if p.awaited && !p.asleep {
+		p.mustSleep = alive(p.member.Node)
+		if p.mustSleep && !p.asleep {
 			p.heartbeatDue = true
 			l.due = true
 		}
@@ -69,7 +70,7 @@ func (r *Raft) maybeAsleep() {
 		return
 	}
 	for i := range l.progress {
-		if p := &l.progress[i]; p.awaited && !p.asleep {
+		if p := &l.progress[i]; p.mustSleep && !p.asleep {
 			return
 		}
 	}
@@ -94,9 +95,10 @@ func (r *Raft) fallAsleep(a *AppendEntries) bool {
 // and a follower tells its leader.
 func (r *Raft) Wake() { r.wake(r.leader) }
 
-// wake wakes the replica. A follower also wakes the given leader, unless that is 0. Otherwise the leader would sleep on
-// and send no heartbeats, and the follower would soon start an election. The follower wakes the leader by sending it an
-// unsolicited vote refusal, which has no other effect.
+// wake wakes the replica. A follower also wakes the given leader, unless that
+// is 0, because a sleeping leader sends no heartbeats and the follower would
+// soon start an election. The follower does so by sending an unsolicited vote
+// refusal, which has no other effect.
 func (r *Raft) wake(leader ReplicaID) {
 	l := r.leading
 	if !r.asleep && (l == nil || !l.fallingAsleep) {
@@ -116,7 +118,7 @@ func (r *Raft) wake(leader ReplicaID) {
 	l.reads.lease.held = false
 	for i := range l.progress {
 		p := &l.progress[i]
-		p.awaited = false
+		p.mustSleep = false
 		p.asleep = false
 		p.active = true
 	}

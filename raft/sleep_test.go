@@ -7,13 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/rafttest"
 )
 
-func everyNode(raft.NodeID) bool { return true }
+func allNodesAlive(raft.NodeID) bool { return true }
 
 // sleep puts a leader's group to sleep.
 func (g *group) sleep(leader raft.ReplicaID) {
 	g.t.Helper()
 	for range 3 {
-		g.core(leader).Sleep(everyNode)
+		g.core(leader).Sleep(allNodesAlive)
 		g.settle()
 	}
 	for _, r := range g.replicas {
@@ -44,7 +44,7 @@ func TestWaking(t *testing.T) {
 		"follower read": func(g *group) { g.must(g.core(2).ReadIndex(1)) },
 		"driver":        func(g *group) { g.core(1).Wake() },
 		"candidate": func(g *group) {
-			g.must(g.core(1).Step(message(9, &raft.RequestVote{PreVote: true})))
+			g.must(g.core(1).Step(messageFrom2To1(9, &raft.RequestVote{PreVote: true})))
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -61,14 +61,15 @@ func TestWaking(t *testing.T) {
 	}
 }
 
-// If a member that cannot reach the leader wakes a follower, the follower wakes
-// the leader and does not campaign against it.
+// A member that cannot reach the leader may wake a follower by asking for its
+// vote. The follower must then wake the leader, and must not campaign against
+// it.
 func TestAFollowerThatWakesWakesItsLeader(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.sleep(1)
 	g.must(g.core(2).Step(raft.Message{Group: rafttest.Group, From: 3, To: 2, Term: 2, Body: &raft.RequestVote{PreVote: true}}))
 	for range 3 * electionTicks {
-		for _, m := range take[*raft.RequestVote](g, 2) {
+		for _, m := range takeMessages[*raft.RequestVote](g, 2) {
 			t.Errorf("replica 2 campaigns against a live leader: %+v", m)
 		}
 		g.settle()
@@ -102,24 +103,24 @@ func TestNoSleepWithLaggard(t *testing.T) {
 	g := newLedGroup(t, 3)
 	g.isolate(3)
 	g.propose(1, "a")
-	if g.core(1).CanSleep(everyNode) || g.core(1).Sleep(everyNode) {
+	if g.core(1).CanSleep(allNodesAlive) || g.core(1).Sleep(allNodesAlive) {
 		t.Fatal("the leader sleeps although a live member lags")
 	}
 	if !g.core(1).CanSleep(func(n raft.NodeID) bool { return n != 3 }) {
 		t.Fatal("the leader does not sleep although all live members have everything")
 	}
 	g.heal()
-	// Sleep arrives at a follower that has the whole log but not the latest
-	// commitIndex.
+	// A heartbeat with the flag Sleep arrives at a follower that has the whole log
+	// but not the latest commitIndex.
 	i, _, err := g.core(1).Propose([]byte("b"))
 	g.must(err)
 	g.turn()
-	for _, m := range take[*raft.AppendEntries](g, 1) {
+	for _, m := range takeMessages[*raft.AppendEntries](g, 1) {
 		g.deliver(m)
 	}
 	g.must(g.replica(2).Persist(g.replica(2).Unsynced()))
 	out := g.step(1, 2, 1, &raft.AppendEntries{PrevLogIndex: i, PrevLogTerm: 1, LeaderCommit: i - 1, Sleep: true})
-	if reply[*raft.AppendEntriesReply](g, out).Asleep || g.core(2).Asleep() {
+	if onlyReply[*raft.AppendEntriesReply](g, out).Asleep || g.core(2).Asleep() {
 		t.Error("a follower falls asleep with an uncommitted entry")
 	}
 }

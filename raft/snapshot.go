@@ -42,10 +42,12 @@ func (r *Raft) maybeEndSnapshot(p *progress) {
 	}
 }
 
-// WantsSnapshot reports whether a snapshot at index, from the leader of term,
-// would advance this replica's state or repair it. The driver asks before it installs one.
-// Between the answer and the InstallSnapshot message the replica must not process
-// any other input. The driver steps that message only if the state was installed.
+// WantsSnapshot reports whether a snapshot would advance this replica's state
+// or repair it. The arguments are the sender, the term in which the sender
+// leads, and the snapshot's last index. The driver calls WantsSnapshot before
+// it installs a snapshot, and passes the InstallSnapshot message to Step only
+// if it has installed the state. Between the two calls, the replica must not
+// process any other input.
 func (r *Raft) WantsSnapshot(from ReplicaID, term Term, index Index) bool {
 	return !r.memberships.current().isLost(from) && r.replacesState(index) && (r.role != Leader || term > r.currentTerm)
 }
@@ -62,7 +64,7 @@ func (r *Raft) handleInstallSnapshot(m *Message, b *InstallSnapshot) error {
 	r.adoptSnapshot(b.Snapshot)
 	// Entries that are committed here are in every leader's log.
 	match := max(b.Snapshot.Index, r.log.commit)
-	r.suspicion.matched(match)
+	r.suspicion.recordMatch(match)
 	r.sendAfter(r.seqCovering(match), m.From, &AppendEntriesReply{Success: true, MatchIndex: match, Suspect: r.suspicion.on})
 	r.maybeTrustLog()
 	return nil

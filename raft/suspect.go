@@ -12,10 +12,13 @@ import "fmt"
 // leader's commitIndex, and every entry that this replica can have acknowledged to that leader before the restart. So
 // after the repair, even a delayed acknowledgement from before the restart is correct.
 //
-// Safety rests on the rule that a suspect replica does not vote. The leader that repairs the log was elected by a
-// majority without this replica. That majority shares another member with every majority in which this replica was
-// counted. Ignoring the replica's acknowledgements is only a second safeguard: a reply from before the loss that
-// arrives out of order can make the leader count the replica again too early.
+// Safety rests on the rule that a suspect replica does not vote. The leader
+// that repairs the log was elected by a majority without this replica. So for
+// each entry that was committed with this replica's help, one of that leader's
+// voters still has the entry. Ignoring the replica's acknowledgements is only
+// a second safeguard, and not enough by itself: a reply from before the loss
+// that arrives out of order can make the leader count the replica again too
+// early.
 type suspicion struct {
 	// on is true while the replica is suspect.
 	on bool
@@ -27,15 +30,15 @@ type suspicion struct {
 	matchIndex Index
 }
 
-// newLeader discards the answers of an earlier leader.
-func (s *suspicion) newLeader() {
+// forgetLeader discards the answers of an earlier leader.
+func (s *suspicion) forgetLeader() {
 	s.requestID = 0
 	s.target = 0
 	s.matchIndex = 0
 }
 
-// matched records that the log equals the current leader's through i.
-func (s *suspicion) matched(i Index) { s.matchIndex = max(s.matchIndex, i) }
+// recordMatch records that the log equals the current leader's through i.
+func (s *suspicion) recordMatch(i Index) { s.matchIndex = max(s.matchIndex, i) }
 
 // requestRepairTarget asks the leader how far a suspect log must be repaired. It is called whenever the leader sends
 // entries, a heartbeat or a snapshot, and repeats the request until the leader replies.

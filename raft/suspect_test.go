@@ -23,8 +23,9 @@ func newGroupWithLostEntry(t *testing.T) *group {
 	return g
 }
 
-// A suspect replica neither votes nor campaigns. Without the leader, which has
-// entry 2, no leader can be elected.
+// A suspect replica, whose log may have lost entries, neither votes nor
+// campaigns. So no leader can be elected while replica 1, the only one that
+// still has entry 2, is down.
 func TestSuspectDoesNotVote(t *testing.T) {
 	g := newGroupWithLostEntry(t)
 	g.crash(1)
@@ -35,7 +36,7 @@ func TestSuspectDoesNotVote(t *testing.T) {
 		g.settle()
 	}
 	if g.core(2).Role() != raft.Follower || g.core(3).Role() == raft.Leader {
-		t.Errorf("replicas 2 and 3 are %v and %v", g.core(2).Role(), g.core(3).Role())
+		t.Errorf("replicas 2 and 3 are %v and %v, want a follower and no leader", g.core(2).Role(), g.core(3).Role())
 	}
 }
 
@@ -80,7 +81,7 @@ func TestSuspectDoesNotConfirmItsRead(t *testing.T) {
 	g.tick(1, 1)
 	g.settle() // The leader learns that replica 2 is suspect.
 	g.replica(1).Outbox = g.step(2, 1, 1, &raft.ReadIndexRequest{ID: 7})
-	if replies := take[*raft.ReadIndexReply](g, 1); len(replies) > 0 {
+	if replies := takeMessages[*raft.ReadIndexReply](g, 1); len(replies) > 0 {
 		t.Errorf("the leader and a suspect replica alone confirmed %+v", replies[0].Body)
 	}
 }
@@ -115,7 +116,7 @@ func TestSuspectIsTrustedWhenWhole(t *testing.T) {
 		}
 	}
 	if i := g.propose(1, "b"); g.replica(2).Machine.Applied != i {
-		t.Errorf("applied %d", g.replica(2).Machine.Applied)
+		t.Errorf("the repaired replica has applied only through %d", g.replica(2).Machine.Applied)
 	}
 	g.crash(1)
 	g.elect(2)
@@ -130,11 +131,11 @@ func TestSuspectReceivesTheLastIndex(t *testing.T) {
 	g.turn()
 	g.must(g.replica(1).Persist(1))
 	g.replica(1).Outbox = nil
-	g.must(g.core(1).Step(message(1, &raft.ReadIndexRequest{ID: 1<<63 | 5})))
+	g.must(g.core(1).Step(messageFrom2To1(1, &raft.ReadIndexRequest{ID: 1<<63 | 5})))
 	g.turn()
-	round := take[*raft.AppendEntries](g, 1)[0].Body.(*raft.AppendEntries).ReadRound
+	round := takeMessages[*raft.AppendEntries](g, 1)[0].Body.(*raft.AppendEntries).ReadRound
 	out := g.step(3, 1, 1, &raft.AppendEntriesReply{Success: true, MatchIndex: 1, ReadRound: round})
-	if b := reply[*raft.ReadIndexReply](g, out); b.Index != last {
+	if b := onlyReply[*raft.ReadIndexReply](g, out); b.Index != last {
 		t.Errorf("the leader's answer is %d, but its log ends at %d", b.Index, last)
 	}
 }
@@ -170,13 +171,13 @@ func TestALogThatIsCutUnnoticed(t *testing.T) {
 		return g.core(2).Step(raft.Message{Group: g.core(2).Status().Group, From: 1, To: 2, Term: g.core(1).Term(), Body: &raft.AppendEntries{Acknowledged: acknowledged}})
 	}
 	if err := heartbeat(last); err != nil {
-		t.Errorf("with a complete log: %v", err)
+		t.Errorf("with a complete log, Step returned %v, want no error", err)
 	}
 	if err := heartbeat(last + 1); !errors.Is(err, raft.ErrLogCut) {
-		t.Errorf("with a missing entry: %v", err)
+		t.Errorf("with a missing entry, Step returned %v, want ErrLogCut", err)
 	}
 	g = newGroupWithLostEntry(t)
 	if err := heartbeat(last); err != nil {
-		t.Errorf("with a suspect replica: %v", err)
+		t.Errorf("with a suspect replica, Step returned %v, want no error", err)
 	}
 }

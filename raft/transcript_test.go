@@ -20,19 +20,20 @@ import (
 //	campaign id=1         as if its election timeout had elapsed
 //	leader-lost id=1      report that its leader's node is dead
 //	tick id=1 [n=1]       tick, then deliver all messages that follow
-//	propose id=1 data=x   only propose
+//	propose id=1 data=x   propose a command, and deliver nothing yet
 //	members id=1 voters=(1,2) [learners=(3)]
 //	transfer id=1 to=2
 //	read id=1             ask for a ReadIndex
 //	settle                sync, apply and deliver until nothing changes
-//	isolate id=1 | join   cut a replica off | heal all
+//	isolate id=1          disconnect a replica from all others
+//	join                  reconnect all replicas
 //	crash id=1 [keep=0]   keep this many of the unsynced writes
-//	cut id=1 n=1          crash, and cut n entries from the durable log
+//	cut id=1 n=1          crash, and remove the last n entries from the durable log
 //	start id=1
 //	compact id=1 to=5     flush the state and compact the log
 //	snapshot from=1 to=2  stream and install the applied state
-//	sleep id=1                   ask the leader to put its group to sleep
-//	status                       print the status of every replica
+//	sleep id=1            ask the leader to put its group to sleep
+//	status                print the status of every replica
 func TestTranscripts(t *testing.T) {
 	datadriven.Walk(t, "testdata/transcripts", func(t *testing.T, path string) {
 		var script transcript
@@ -71,7 +72,7 @@ func (p *transcript) run(t *testing.T, d *datadriven.TestData) string {
 
 func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	g := p.g
-	id, n := raft.ReplicaID(p.number(d, "id", 0)), p.number(d, "n", 1)
+	id, n := raft.ReplicaID(p.intArg(d, "id", 0)), p.intArg(d, "n", 1)
 	switch d.Cmd {
 	case "new":
 	case "add":
@@ -88,9 +89,9 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 		d.ScanArgs(t, "data", &data)
 		p.logProposal(g.core(id).Propose([]byte(data)))
 	case "members":
-		p.logProposal(g.core(id).ProposeMembership(p.list(t, d, "voters"), p.list(t, d, "learners")))
+		p.logProposal(g.core(id).ProposeMembership(p.membersArg(t, d, "voters"), p.membersArg(t, d, "learners")))
 	case "transfer":
-		if err := g.core(id).TransferLeadership(raft.ReplicaID(p.number(d, "to", 0))); err != nil {
+		if err := g.core(id).TransferLeadership(raft.ReplicaID(p.intArg(d, "to", 0))); err != nil {
 			g.logf("  %v", err)
 		}
 	case "read":
@@ -104,7 +105,7 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 	case "join":
 		g.heal()
 	case "crash":
-		g.replica(id).Crash(p.number(d, "keep", 0))
+		g.replica(id).Crash(p.intArg(d, "keep", 0))
 	case "cut":
 		g.replica(id).Crash(0)
 		g.replica(id).Disk.Cut(n)
@@ -114,11 +115,11 @@ func (p *transcript) command(t *testing.T, d *datadriven.TestData) {
 		g.start(id)
 	case "compact":
 		g.replica(id).Flush()
-		g.replica(id).Disk.Compact(raft.Index(p.number(d, "to", 0)))
+		g.replica(id).Disk.Compact(raft.Index(p.intArg(d, "to", 0)))
 	case "snapshot":
-		p.snapshot(raft.ReplicaID(p.number(d, "from", 0)), raft.ReplicaID(p.number(d, "to", 0)))
+		p.snapshot(raft.ReplicaID(p.intArg(d, "from", 0)), raft.ReplicaID(p.intArg(d, "to", 0)))
 	case "sleep":
-		g.core(id).Sleep(everyNode)
+		g.core(id).Sleep(allNodesAlive)
 	case "status":
 		for _, r := range g.replicas {
 			if r.Up() {
@@ -147,8 +148,8 @@ func (p *transcript) snapshot(from, to raft.ReplicaID) {
 	p.g.core(from).SnapshotDone(to, snapshot.Applied, true)
 }
 
-// number returns the value of an integer argument, or fallback if the argument is missing.
-func (p *transcript) number(d *datadriven.TestData, key string, fallback int) int {
+// intArg returns the value of an integer argument, or fallback if the argument is missing.
+func (p *transcript) intArg(d *datadriven.TestData, key string, fallback int) int {
 	for _, a := range d.CmdArgs {
 		if a.Key == key {
 			var v int
@@ -159,7 +160,7 @@ func (p *transcript) number(d *datadriven.TestData, key string, fallback int) in
 	return fallback
 }
 
-func (p *transcript) list(t *testing.T, d *datadriven.TestData, key string) []raft.Member {
+func (p *transcript) membersArg(t *testing.T, d *datadriven.TestData, key string) []raft.Member {
 	var list []raft.Member
 	for _, a := range d.CmdArgs {
 		for i := range a.Vals {

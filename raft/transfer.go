@@ -30,9 +30,10 @@ func (r *Raft) TransferLeadership(to ReplicaID) error {
 	return nil
 }
 
-// continueTransfer tells the target to campaign once it has the whole log. Voters
-// grant this candidate their votes although there is a live leader. Therefore the leader gives up its lease. It does so
-// for the rest of the term, because the TimeoutNow may arrive late.
+// continueTransfer tells the target of a transfer to campaign, once the target
+// has the whole log. Voters grant this candidate their votes although there is
+// a live leader. Therefore the leader gives up its lease. It does so for the
+// rest of the term, because the TimeoutNow may arrive late.
 func (r *Raft) continueTransfer(p *progress) {
 	l := r.leading
 	if l.transferee != p.member.Replica || l.timeoutNowSent || p.suspect || p.match != r.log.last {

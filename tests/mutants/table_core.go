@@ -176,7 +176,7 @@ func coreMutants() []*mutant {
 		{
 			name:    "joint-election-by-one-majority",
 			breaks:  "during joint consensus a leader needs the votes of both majorities",
-			changes: in("raft/membership.go", "return majority(m.Voters, agrees) && (len(m.Outgoing) == 0 || majority(m.Outgoing, agrees))", "return majority(m.Voters, agrees)"),
+			changes: in("raft/membership.go", "return hasMajority(m.Voters, agrees) && (len(m.Outgoing) == 0 || hasMajority(m.Outgoing, agrees))", "return hasMajority(m.Voters, agrees)"),
 			killers: by(raft, "TestJointElectionNeedsBothMajorities"),
 		},
 		{
