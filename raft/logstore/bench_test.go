@@ -32,7 +32,7 @@ func BenchmarkAppend(b *testing.B) {
 			s := mustOpen(b, o)
 			defer mustClose(b, s)
 			for g := range groups {
-				mustCreate(b, s, key(uint64(2+g), 1))
+				mustCreate(b, s, replicaKey(uint64(2+g), 1))
 			}
 			counter.syncs.Store(0)
 			counter.requests.Store(0)
@@ -44,7 +44,7 @@ func BenchmarkAppend(b *testing.B) {
 				wg.Add(1)
 				go func() {
 					defer wg.Done()
-					id, done := key(uint64(2+g), 1), make(chan error, 1)
+					id, done := replicaKey(uint64(2+g), 1), make(chan error, 1)
 					for i := 1; i <= b.N/groups+1; i++ {
 						e := raft.Entry{Index: raft.Index(i), Term: 1, Data: data}
 						s.Append([]Write{{ID: id, Write: raft.Write{Entries: []raft.Entry{e}}}}, func(err error) { done <- err })

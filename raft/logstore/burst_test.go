@@ -14,21 +14,21 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 	for seed := range uint64(2) {
 		random := rand.New(rand.NewPCG(seed, 1))
 		fs := vfs.NewCrashableMem()
-		s := mustOpen(t, smallSegments(t, fs))
-		ids := []raft.ReplicaKey{key(2, 1), key(3, 1), key(4, 1)}
+		s := mustOpen(t, smallSegmentOptions(t, fs))
+		ids := []raft.ReplicaKey{replicaKey(2, 1), replicaKey(3, 1), replicaKey(4, 1)}
 		mustCreate(t, s, ids...)
 		for range 14 {
 			for range 3 {
 				for _, id := range ids {
-					fill(t, s, id, random.IntN(200))
+					appendEntries(t, s, id, random.IntN(200))
 				}
 			}
 			for _, id := range ids {
 				if r := s.Reader(id); random.IntN(3) > 0 && r.LastIndex() > r.FirstIndex()+30 {
-					compactWait(t, s, id, r.FirstIndex()+raft.Index(random.IntN(int(r.LastIndex()-r.FirstIndex()))))
+					compactAndWait(t, s, id, r.FirstIndex()+raft.Index(random.IntN(int(r.LastIndex()-r.FirstIndex()))))
 				}
 			}
-			fill(t, s, ids[0], 1)
+			appendEntries(t, s, ids[0], 1)
 			type extent struct{ first, last raft.Index }
 			want := map[raft.ReplicaKey]extent{}
 			for _, id := range ids {
@@ -41,12 +41,12 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 				mustClose(t, s)
 				fs = clone
 			}
-			s = mustOpen(t, smallSegments(t, fs))
+			s = mustOpen(t, smallSegmentOptions(t, fs))
 			for _, id := range ids {
 				if got := (extent{s.Reader(id).FirstIndex(), s.Reader(id).LastIndex()}); got != want[id] || s.Cut() {
 					t.Fatalf("seed %d: after reopening, the log of %v spans %v, want %v; reported as cut: %v", seed, id, got, want[id], s.Cut())
 				}
-				wantFilled(t, s, id)
+				wantAppendedEntries(t, s, id)
 			}
 		}
 		mustClose(t, s)
@@ -57,17 +57,17 @@ func TestManyFilesBecomeFreeAtOnce(t *testing.T) {
 // becomes free.
 func TestFilesThatGrewAreNotKept(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	o := smallSegments(t, fs)
+	o := smallSegmentOptions(t, fs)
 	s := mustOpen(t, o)
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	for i := range raft.Index(2 * freeMax) {
 		large := raft.Entry{Index: 1 + i, Term: 1, Data: make([]byte, 50*o.SegmentBytes)}
 		mustAppend(t, s, id, raft.Write{Entries: []raft.Entry{large}})
 	}
-	compactWait(t, s, id, 2*freeMax)
-	fill(t, s, id, 2)
+	compactAndWait(t, s, id, 2*freeMax)
+	appendEntries(t, s, id, 2)
 	var size int64
 	for _, name := range segmentNames(t, fs) {
 		info, err := fs.Stat("log/segments/" + name)

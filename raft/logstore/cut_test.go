@@ -69,9 +69,9 @@ func diskWithEntries(t *testing.T, evidenceCurrent bool) *vfs.MemFS {
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	mustCreate(t, s, key(2, 3), key(3, 4))
+	mustCreate(t, s, replicaKey(2, 3), replicaKey(3, 4))
 	for i := raft.Index(1); i <= 20; i++ {
-		for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
+		for _, id := range []raft.ReplicaKey{replicaKey(2, 3), replicaKey(3, 4)} {
 			w := raft.Write{Entries: []raft.Entry{{Index: i, Term: raft.Term(i), Data: make([]byte, 100)}}}
 			if i%4 == 0 {
 				w.HardState = &raft.HardState{Term: raft.Term(i), Vote: 9}
@@ -117,16 +117,16 @@ func TestUncutLogIsNotSuspect(t *testing.T) {
 	if s.Cut() {
 		t.Error("the log counts as cut")
 	}
-	if state, err := s.Load(key(2, 3)); err != nil || state.Suspect || state.Last != 20 {
-		t.Errorf("state is %+v, %v", state, err)
+	if state, err := s.Load(replicaKey(2, 3)); err != nil || state.Suspect || state.Last != 20 {
+		t.Errorf("Load returned %+v and error %v, want 20 entries that are not suspect", state, err)
 	}
 }
 
 func TestCutLogIsNoticed(t *testing.T) {
 	for name, c := range map[string]struct {
-		// evidence is true if the evidence file is up to date. Otherwise the votes file must reveal the loss.
-		evidence bool
-		damage   func([]byte) []byte
+		// evidenceCurrent is true if the evidence file is up to date. Otherwise the votes file must reveal the loss.
+		evidenceCurrent bool
+		damage          func([]byte) []byte
 	}{
 		"truncated, evidence": {true, cutTail},
 		"flipped, evidence":   {true, flipByteNearEnd},
@@ -134,16 +134,16 @@ func TestCutLogIsNoticed(t *testing.T) {
 		"flipped, votes":      {false, flipByteNearEnd},
 	} {
 		t.Run(name, func(t *testing.T) {
-			fs := diskWithEntries(t, c.evidence)
+			fs := diskWithEntries(t, c.evidenceCurrent)
 			editFile(t, fs, activeSegmentPath(t, fs), c.damage)
 			o := testOptions(t, fs)
 			s := mustOpen(t, o)
 			check := func(wantCut bool) {
 				t.Helper()
 				if s.Cut() != wantCut {
-					t.Errorf("cut is %v", s.Cut())
+					t.Errorf("Cut() = %v, want %v", s.Cut(), wantCut)
 				}
-				for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
+				for _, id := range []raft.ReplicaKey{replicaKey(2, 3), replicaKey(3, 4)} {
 					state, err := s.Load(id)
 					if err != nil {
 						t.Fatal(err)
@@ -152,7 +152,7 @@ func TestCutLogIsNoticed(t *testing.T) {
 						t.Errorf("%v is not suspect", id)
 					}
 					if state.HardState != (raft.HardState{Term: 20, Vote: 9}) {
-						t.Errorf("%v has %+v: the second copy was not used", id, state.HardState)
+						t.Errorf("%v has %+v: term and vote were not restored from the votes file", id, state.HardState)
 					}
 				}
 			}
@@ -162,14 +162,14 @@ func TestCutLogIsNoticed(t *testing.T) {
 			mustClose(t, s)
 			s = mustOpen(t, o)
 			check(false)
-			if err := s.ClearSuspect(key(2, 3)); err != nil {
+			if err := s.ClearSuspect(replicaKey(2, 3)); err != nil {
 				t.Fatal(err)
 			}
 			mustClose(t, s)
 			s = mustOpen(t, o)
 			defer mustClose(t, s)
-			cleared, _ := s.Load(key(2, 3))
-			uncleared, _ := s.Load(key(3, 4))
+			cleared, _ := s.Load(replicaKey(2, 3))
+			uncleared, _ := s.Load(replicaKey(3, 4))
 			if cleared.Suspect || !uncleared.Suspect {
 				t.Errorf("suspect is %v for the cleared replica and %v for the other, want false and true", cleared.Suspect, uncleared.Suspect)
 			}
@@ -184,21 +184,21 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	id := key(2, 3)
+	id := replicaKey(2, 3)
 	mustCreate(t, s, id)
 	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 5, 1)})
-	old := afterPowerCut(fs)
+	oldDisk := afterPowerCut(fs)
 	mustAppend(t, s, id, raft.Write{Entries: entriesOf(6, 9, 1)})
 	if err := s.Remove(id); err != nil {
 		t.Fatal(err)
 	}
-	mustCreate(t, s, key(2, 4), key(5, 1))
+	mustCreate(t, s, replicaKey(2, 4), replicaKey(5, 1))
 	mustClose(t, s)
 	// An operator restores the log but not the side files.
 	if err := fs.RemoveAll("log/segments"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := vfs.Clone(old, fs, "log/segments", "log/segments"); err != nil {
+	if _, err := vfs.Clone(oldDisk, fs, "log/segments", "log/segments"); err != nil {
 		t.Fatal(err)
 	}
 	s = mustOpen(t, o)
@@ -207,13 +207,13 @@ func TestOldCopyOfTheLogIsNoticed(t *testing.T) {
 		t.Error("an old copy of the log was not noticed")
 	}
 	records := s.Replicas()
-	if len(records) != 2 || records[0].ID != key(2, 4) || records[1].ID != key(5, 1) || !records[0].Suspect || !records[1].Suspect {
+	if len(records) != 2 || records[0].ID != replicaKey(2, 4) || records[1].ID != replicaKey(5, 1) || !records[0].Suspect || !records[1].Suspect {
 		t.Errorf("replicas are %+v, want the two new ones as suspect, without the removed one", records)
 	}
-	if err := s.Create(key(5, 1), raft.Membership{}); err != nil {
+	if err := s.Create(replicaKey(5, 1), raft.Membership{}); err != nil {
 		t.Error(err)
 	}
-	if err := s.Create(key(2, 3), raft.Membership{}); !errors.Is(err, ErrOldReplica) {
+	if err := s.Create(replicaKey(2, 3), raft.Membership{}); !errors.Is(err, ErrOldReplica) {
 		t.Errorf("the removed replica's id can be used again: %v", err)
 	}
 }
@@ -224,7 +224,7 @@ func TestLostLogIsRefused(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Open(testOptions(t, fs)); !errors.Is(err, ErrLogLost) {
-		t.Errorf("open: %v", err)
+		t.Errorf("Open without segments returned %v, want ErrLogLost", err)
 	}
 }
 
@@ -268,12 +268,12 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 			mustClose(t, s)
 			// If the log is intact, the votes file is written again.
 			s = mustOpen(t, testOptions(t, withIntactLog))
-			if state, err := s.Load(key(2, 3)); err != nil || s.Cut() || s.Lost() || state.Suspect || state.HardState.Term != 20 {
-				t.Errorf("with an intact log: cut %v, lost %v, %+v, %v", s.Cut(), s.Lost(), state, err)
+			if state, err := s.Load(replicaKey(2, 3)); err != nil || s.Cut() || s.Lost() || state.Suspect || state.HardState.Term != 20 {
+				t.Errorf("with an intact log: cut %v, lost %v, state %+v, error %v; want an unharmed replica in term 20", s.Cut(), s.Lost(), state, err)
 			}
 			mustClose(t, s)
 			if votes, damage, err := readVotes(withIntactLog, "log/votes"); err != nil || damage != nil || len(votes.replicas) != 2 || votes.lost {
-				t.Errorf("the rewritten votes file is %+v, %v, %v", votes, damage, err)
+				t.Errorf("the rewritten votes file has %+v, damage %v, error %v; want two replicas and no damage", votes, damage, err)
 			}
 		})
 	}
@@ -284,20 +284,20 @@ func TestCutLogWithDamagedVotesLosesTheReplicas(t *testing.T) {
 func checkLost(t *testing.T, s *Store) {
 	t.Helper()
 	if identity, ok := s.Identity(); !s.Lost() || !ok || identity.Node != 7 {
-		t.Errorf("lost %v, the identity is %+v %v", s.Lost(), identity, ok)
+		t.Errorf("Lost() = %v, the identity is %+v (found: %v); want lost votes and node 7", s.Lost(), identity, ok)
 	}
 	records := s.Replicas()
 	if len(records) != 2 || !records[0].Lost || !records[1].Lost {
-		t.Errorf("replicas are %+v", records)
+		t.Errorf("replicas are %+v, want two that are marked as lost", records)
 	}
-	for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
+	for _, id := range []raft.ReplicaKey{replicaKey(2, 3), replicaKey(3, 4)} {
 		if _, err := s.Load(id); !errors.Is(err, ErrVotesLost) {
-			t.Errorf("load %v: %v", id, err)
+			t.Errorf("Load(%v) returned %v, want ErrVotesLost", id, err)
 		}
 	}
-	for _, id := range []raft.ReplicaKey{key(2, 9), key(5, 1)} {
+	for _, id := range []raft.ReplicaKey{replicaKey(2, 9), replicaKey(5, 1)} {
 		if err := s.Create(id, raft.Membership{}); !errors.Is(err, ErrVotesLost) {
-			t.Errorf("create %v: %v", id, err)
+			t.Errorf("Create(%v) returned %v, want ErrVotesLost", id, err)
 		}
 	}
 }
@@ -310,8 +310,8 @@ func TestLostEvidenceMakesSuspect(t *testing.T) {
 		fs := diskWithEntries(t, true)
 		editFile(t, fs, "log/evidence", damage)
 		s := mustOpen(t, testOptions(t, fs))
-		if state, err := s.Load(key(2, 3)); err != nil || !s.Cut() || !state.Suspect || state.Last != 20 {
-			t.Errorf("cut %v, %+v, %v", s.Cut(), state, err)
+		if state, err := s.Load(replicaKey(2, 3)); err != nil || !s.Cut() || !state.Suspect || state.Last != 20 {
+			t.Errorf("without an evidence file: cut %v, state %+v, error %v; want a cut log and a suspect replica with 20 entries", s.Cut(), state, err)
 		}
 		mustClose(t, s)
 	}
@@ -329,14 +329,14 @@ func TestTornEvidenceLeavesTheOlderSlot(t *testing.T) {
 		}
 	}
 	if e, _, found, err := readEvidence(fs, "evidence"); err != nil || !found || e.seq != 3 {
-		t.Fatalf("evidence is %+v %v %v", e, found, err)
+		t.Fatalf("evidence is %+v (found: %v, error: %v), want frame 3", e, found, err)
 	}
 	editFile(t, fs, "evidence", func(data []byte) []byte {
 		data[(f.counter%2)*evidenceSlotBytes+20] ^= 1
 		return data
 	})
 	if e, _, found, err := readEvidence(fs, "evidence"); err != nil || !found || e.seq != 2 {
-		t.Fatalf("evidence is %+v %v %v; want the content of the older slot", e, found, err)
+		t.Fatalf("evidence is %+v (found: %v, error: %v); want the content of the older slot", e, found, err)
 	}
 }
 
@@ -344,11 +344,11 @@ func TestVotesFileIsWrittenAnewWhenItHasGrown(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)
-	mustCreate(t, s, key(2, 1))
+	mustCreate(t, s, replicaKey(2, 1))
 	hardState := encodeHardState(raft.HardState{Term: 1})
 	var records []voteRecord
 	for range 1000 {
-		records = append(records, voteRecord{kind: voteHardState, id: key(2, 1), payload: hardState})
+		records = append(records, voteRecord{kind: voteHardState, id: replicaKey(2, 1), payload: hardState})
 	}
 	number := s.votes.state.number
 	for range 40 {
@@ -357,18 +357,18 @@ func TestVotesFileIsWrittenAnewWhenItHasGrown(t *testing.T) {
 		}
 		number += 1000
 		if s.votes.size > 2*votesGrowthBytes {
-			t.Fatalf("the votes file has %d bytes", s.votes.size)
+			t.Fatalf("the votes file has %d bytes, so it was not rewritten", s.votes.size)
 		}
 	}
 	state, damage, err := readVotes(afterPowerCut(fs), "log/votes")
 	if err != nil || damage != nil || state.number < number || len(state.replicas) != 1 {
-		t.Fatalf("votes: %+v, %v, %v", state, damage, err)
+		t.Fatalf("after a power failure the votes file has %+v, damage %v, error %v; want all records and one replica", state, damage, err)
 	}
 	mustClose(t, s)
 }
 
 func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
-	g := &syncGate{open: make(chan struct{})}
+	g := &syncGate{opened: make(chan struct{})}
 	mem := vfs.NewCrashableMem()
 	o := testOptions(t, errorfs.Wrap(mem, g))
 	o.EvidenceEvery = time.Millisecond
@@ -376,7 +376,7 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	id := key(2, 3)
+	id := replicaKey(2, 3)
 	mustCreate(t, s, id)
 	g.armed.Store(true)
 	done := make(chan error, 1)
@@ -388,18 +388,18 @@ func TestEvidenceIsNeverAheadOfTheSync(t *testing.T) {
 		t.Fatalf("Append completed before the sync: %v", err)
 	case <-time.After(20 * time.Millisecond):
 	}
-	crashed := afterPowerCut(mem)
-	close(g.open)
+	crashedDisk := afterPowerCut(mem)
+	close(g.opened)
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
-	s = mustOpen(t, testOptions(t, crashed))
+	s = mustOpen(t, testOptions(t, crashedDisk))
 	defer mustClose(t, s)
 	if s.Cut() {
 		t.Error("the evidence or votes file recorded a frame that was not yet durable")
 	}
 	if state, err := s.Load(id); err != nil || state.Last != 0 || state.HardState.Term != 0 {
-		t.Errorf("state is %+v, %v: the test's setup has no effect", state, err)
+		t.Errorf("Load returned %+v and error %v, want an empty log: the test proves nothing if the blocked write has survived", state, err)
 	}
 }

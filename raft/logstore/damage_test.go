@@ -19,11 +19,11 @@ func (r *scrubRig) suspectFiles() []filecheck.File {
 	return slices.DeleteFunc(r.listFiles(), func(f filecheck.File) bool { return !f.Suspect })
 }
 
-// withApplied returns options for a store whose groups 2 and 3 have applied their logs up to the given positions.
-func withApplied(t *testing.T, fs vfs.FS, group2, group3 Applied) Options {
-	o := smallSegments(t, fs)
+// optionsWithApplied returns options for a store whose groups 2 and 3 have applied their logs up to the given positions.
+func optionsWithApplied(t *testing.T, fs vfs.FS, group2, group3 Applied) Options {
+	o := smallSegmentOptions(t, fs)
 	o.Applied = func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error) {
-		return map[raft.ReplicaKey]Applied{key(2, 1): group2, key(3, 1): group3}, nil
+		return map[raft.ReplicaKey]Applied{replicaKey(2, 1): group2, replicaKey(3, 1): group3}, nil
 	}
 	return o
 }
@@ -31,14 +31,14 @@ func withApplied(t *testing.T, fs vfs.FS, group2, group3 Applied) Options {
 func TestAReadOfADamagedEntryAsksForACheck(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(18)
-		log := r.Reader(key(2, 1))
+		log := r.Reader(replicaKey(2, 1))
 		if entries, err := log.Entries(18, 20, 1<<20); err == nil || r.damageCalls.Load() != 1 {
-			t.Fatalf("read %d entries: %v, with %d calls of OnDamage", len(entries), err, r.damageCalls.Load())
+			t.Fatalf("reading a damaged entry returned %d entries and error %v, with %d calls of OnDamage; want an error and one call", len(entries), err, r.damageCalls.Load())
 		}
 		if term, err := log.Term(18); term != 1 || err != nil {
-			t.Errorf("the term is %d: %v", term, err)
+			t.Errorf("the damaged entry has term %d and error %v, want term 1", term, err)
 		}
-		fill(t, r.Store, key(2, 1), 1)
+		appendEntries(t, r.Store, replicaKey(2, 1), 1)
 		r.applied = 18
 		r.checkFiles(r.suspectFiles(), true)
 		r.wantFirstIndexes(19, 1)
@@ -49,9 +49,9 @@ func TestAReadOfADamagedEntryAsksForACheck(t *testing.T) {
 func TestAMoveOfADamagedEntryAsksForACheck(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(2)
-		fill(t, r.Store, key(3, 1), 200)
-		compactWait(t, r.Store, key(3, 1), 225)
-		fill(t, r.Store, key(3, 1), 20)
+		appendEntries(t, r.Store, replicaKey(3, 1), 200)
+		compactAndWait(t, r.Store, replicaKey(3, 1), 225)
+		appendEntries(t, r.Store, replicaKey(3, 1), 20)
 		if r.damageCalls.Load() != 1 {
 			t.Errorf("OnDamage was called %d times, want once", r.damageCalls.Load())
 		}
@@ -65,20 +65,20 @@ func TestAMoveOfADamagedEntryAsksForACheck(t *testing.T) {
 func TestAReplicaDoesNotWaitForADamagedEntryForEver(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, original *scrubRig) {
 		r := &scrubRig{t: t, fs: afterPowerCut(original.fs), applied: 17}
-		o := smallSegments(t, r.fs)
+		o := smallSegmentOptions(t, r.fs)
 		o.OnDamage = func() {}
 		o.OnFatal = func(error) {}
 		r.Store = mustOpen(t, o)
 		r.flipEntry(18)
-		_, _ = r.Reader(key(2, 1)).Entries(18, 19, 0)
+		_, _ = r.Reader(replicaKey(2, 1)).Entries(18, 19, 0)
 		r.checkFiles(r.suspectFiles(), false)
 		if r.Close() == nil {
 			t.Error("the store has not stopped")
 		}
-		s := mustOpen(t, withApplied(t, afterPowerCut(r.fs), Applied{Index: 17}, Applied{Index: 30}))
+		s := mustOpen(t, optionsWithApplied(t, afterPowerCut(r.fs), Applied{Index: 17}, Applied{Index: 30}))
 		defer mustClose(t, s)
-		if state, err := s.Load(key(2, 1)); err != nil || !state.Suspect || state.Last != 17 {
-			t.Errorf("after a restart: %+v, %v", state, err)
+		if state, err := s.Load(replicaKey(2, 1)); err != nil || !state.Suspect || state.Last != 17 {
+			t.Errorf("after a restart Load returned %+v and error %v, want a suspect log that ends at 17", state, err)
 		}
 	})
 }
@@ -89,15 +89,15 @@ func TestOpenAfterAnUnfinishedRescue(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		r.flipEntry(18)
 		r.checkFiles(r.listFiles(), false)
-		fill(t, r.Store, key(3, 1), 40)
+		appendEntries(t, r.Store, replicaKey(3, 1), 40)
 		fs := afterPowerCut(r.fs)
 		for range 2 {
-			s := mustOpen(t, withApplied(t, fs, Applied{}, Applied{}))
-			if state, err := s.Load(key(2, 1)); err != nil || !state.Suspect || state.First != 1 {
-				t.Errorf("after a restart: %+v, %v", state, err)
+			s := mustOpen(t, optionsWithApplied(t, fs, Applied{}, Applied{}))
+			if state, err := s.Load(replicaKey(2, 1)); err != nil || !state.Suspect || state.First != 1 {
+				t.Errorf("after a restart Load returned %+v and error %v, want a suspect log that starts at 1", state, err)
 			}
-			fill(t, s, key(2, 1), 2)
-			wantFilled(t, s, key(2, 1))
+			appendEntries(t, s, replicaKey(2, 1), 2)
+			wantAppendedEntries(t, s, replicaKey(2, 1))
 			mustClose(t, s)
 		}
 	})
@@ -115,9 +115,9 @@ func TestOpenSkipsDamageThatWasApplied(t *testing.T) {
 			for _, f := range files[3 : len(files)-1] {
 				r := &scrubRig{t: t, fs: afterPowerCut(original.fs)}
 				damage(r, f)
-				r.Store = mustOpen(t, withApplied(t, r.fs, Applied{Index: 30}, Applied{Index: 30}))
-				if last := r.Reader(key(2, 1)).LastIndex(); r.Mended() == "" || last != 30 {
-					t.Errorf("%s of %s: mended %q, cut %v, last entry %d", name, f.Path, r.Mended(), r.Cut(), last)
+				r.Store = mustOpen(t, optionsWithApplied(t, r.fs, Applied{Index: 30}, Applied{Index: 30}))
+				if last := r.Reader(replicaKey(2, 1)).LastIndex(); r.Mended() == "" || last != 30 {
+					t.Errorf("damage %q in %s: skipped file %q, cut %v, last entry %d; want a skipped file and last entry 30", name, f.Path, r.Mended(), r.Cut(), last)
 				}
 				r.checkAfterPowerCut()
 				r.checkFiles(r.listFiles())
@@ -136,10 +136,10 @@ func TestOpenSkipsABadSector(t *testing.T) {
 			}
 			return nil
 		}))
-		s := mustOpen(t, withApplied(t, fs, Applied{Index: 30}, Applied{Index: 30}))
+		s := mustOpen(t, optionsWithApplied(t, fs, Applied{Index: 30}, Applied{Index: 30}))
 		defer mustClose(t, s)
 		if s.Mended() != badPath {
-			t.Errorf("mended %q, want %s", s.Mended(), badPath)
+			t.Errorf("Open skipped the file %q, want %s", s.Mended(), badPath)
 		}
 	})
 }
@@ -147,22 +147,22 @@ func TestOpenSkipsABadSector(t *testing.T) {
 func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 		name, lastMissing := r.flipEntry(10), raft.Index(0)
-		for _, run := range r.Reader(key(2, 1)).(reader).g.runs {
+		for _, run := range r.Reader(replicaKey(2, 1)).(reader).g.runs {
 			if run.segment.name == name {
 				lastMissing = run.last
 			}
 		}
-		failing := smallSegments(t, afterPowerCut(r.fs))
-		failing.Applied = func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error) { return nil, context.Canceled }
-		if _, err := Open(failing); !errors.Is(err, context.Canceled) {
+		failingOptions := smallSegmentOptions(t, afterPowerCut(r.fs))
+		failingOptions.Applied = func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error) { return nil, context.Canceled }
+		if _, err := Open(failingOptions); !errors.Is(err, context.Canceled) {
 			t.Fatalf("Open returned %v, want the error of Options.Applied", err)
 		}
 		for applied, wantFirst := range map[Applied]raft.Index{
 			{lastMissing - 1, 1}: 1, {lastMissing, 0}: 1, {lastMissing, 1}: lastMissing + 1, {lastMissing + 1, 0}: lastMissing + 2,
 		} {
-			s := mustOpen(t, withApplied(t, afterPowerCut(r.fs), applied, Applied{Index: 30}))
-			if state, err := s.Load(key(2, 1)); err != nil || state.First != wantFirst || state.Suspect != (wantFirst == 1) {
-				t.Errorf("applied %+v, missing through %d: %+v, %v", applied, lastMissing, state, err)
+			s := mustOpen(t, optionsWithApplied(t, afterPowerCut(r.fs), applied, Applied{Index: 30}))
+			if state, err := s.Load(replicaKey(2, 1)); err != nil || state.First != wantFirst || state.Suspect != (wantFirst == 1) {
+				t.Errorf("applied %+v, missing through %d: Load returned %+v and error %v, want first index %d", applied, lastMissing, state, err, wantFirst)
 			}
 			mustClose(t, s)
 		}
@@ -171,15 +171,15 @@ func TestOpenSkipsOnlyAppliedEntries(t *testing.T) {
 
 func TestTermsSurviveMovesAndTruncations(t *testing.T) {
 	withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
-		id := key(4, 1)
+		id := replicaKey(4, 1)
 		mustCreate(t, r.Store, id)
 		mustAppend(t, r.Store, id, raft.Write{Entries: []raft.Entry{{Index: 1, Term: 1}, {Index: 2, Term: 2}, {Index: 3, Term: 3}}})
 		files := r.listFiles()
-		fill(t, r.Store, key(3, 1), 20)
+		appendEntries(t, r.Store, replicaKey(3, 1), 20)
 		mustAppend(t, r.Store, id, raft.Write{Entries: []raft.Entry{{Index: 3, Term: 2}, {Index: 4, Term: 4}, {Index: 5, Term: 4}}})
 		r.flipBit(files[len(files)-1].Path, 10)
 		r.checkFiles(r.listFiles(), true)
-		reopened := mustOpen(t, smallSegments(t, afterPowerCut(r.fs)))
+		reopened := mustOpen(t, smallSegmentOptions(t, afterPowerCut(r.fs)))
 		defer mustClose(t, reopened)
 		for _, s := range []*Store{r.Store, reopened} {
 			for i, want := range []raft.Term{0, 1, 2, 2, 4, 4} {

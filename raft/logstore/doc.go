@@ -3,12 +3,13 @@
 // All groups share one log, written by one goroutine, the writer. In each iteration, called a turn, the writer takes
 // the queued requests, appends them as one checksummed frame, and syncs it. Writes that arrive during a sync share the
 // next frame. So the number of syncs depends on the disk and not on the number of groups.
+//
 // # Terms
 //
 //   - A frame is the unit of writing: a numbered, checksummed sequence of records.
 //   - A record is one change, such as new entries of one replica, or its term and vote.
 //   - A segment is one file of the log. A checkpoint is its first frame.
-//   - A run is a record of consecutive entries of one replica, together with its position in a segment.
+//   - A run is a range of consecutive entries of one replica that one record holds, together with that record's position.
 //   - A tail is the in-memory cache of a replica's most recent entries.
 //   - The side files are the evidence file, which says how far the log was synced, and the votes file, which holds a
 //     second copy of terms and votes.
@@ -17,6 +18,7 @@
 //   - The mover copies the entries that are still needed out of the oldest segment. A rescue does the same for a
 //     damaged segment.
 //   - The owner is the code that has opened the store.
+//   - A group, in the code of this package, is the log of one replica.
 //
 // # Contract
 //
@@ -76,7 +78,7 @@
 // there, and its syncs succeed although the disk does not have the data. So Open trusts only frames that are known to
 // be synced: those through the number in the evidence file, and those in segments that have a successor. It rewrites
 // all later frames in place and syncs them before it replays the log. These are the frames from the last second of the
-// previous process, and never more than one segment. After a clean shutdown there are hardly any.
+// previous process, and never more than one segment. After a clean shutdown there are hardly any such frames.
 //
 // # How a cut log is detected
 //
@@ -113,6 +115,7 @@
 // If the log was cut and the votes file is damaged too, it is unknown how the replicas of this node have voted. They
 // must not run again (Store.Lost). Both the log and the votes file record that the votes are lost, so that a second cut
 // does not erase this fact.
+//
 // The node keeps its identity and the logs, but Load and Create return ErrVotesLost: the last replica may have been
 // created in the part that was lost, so no ReplicaID is known to be unused. Replace the node by a new one; its replicas
 // are then created elsewhere.
@@ -144,8 +147,8 @@
 //	8   number            8   of the frame; the previous one plus 1
 //	16  records, one after the other: kind 1, length 4, body
 //
-// In the records, an id is group(8) replica(8). A start is index(8) term(8) mark(1) [membership if mark is 1], and says
-// that the log begins after index. mark is 1 if a snapshot with that membership was installed there, or if
+// In the records, an id is group(8) replica(8). A "start" is index(8) term(8) mark(1) [membership if mark is 1], and says
+// that the log begins after that index. The byte mark is 1 if a snapshot with that membership was installed there, or if
 // CompactKeeping has kept the membership.
 //
 //	kind 1   identity (JSON)
@@ -160,7 +163,7 @@
 //	         from first on
 //	     9   like 8: entries copied from an older segment
 //	     10  empty: the rest of this frame is a checkpoint
-//	     11  id last(8) term(8) start: first and last entry of the log
+//	     11  id last(8) term(8) start: the extent of the log, that is, its last entry and its start
 //	     12  empty: the votes are lost
 //
 // The evidence file has two slots of 4096 bytes. They are written in turn, so

@@ -7,7 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// evidenceWriter updates the evidence file in the background, at most Options.EvidenceEvery after each sync of the log.
+// evidenceWriter updates the evidence file, which records how far the log was
+// synced. It does so in the background, at most Options.EvidenceEvery after
+// each sync of the log.
 type evidenceWriter struct {
 	delay time.Duration
 	stop  *disk.Stop
@@ -43,7 +45,8 @@ func (w *evidenceWriter) update(e evidence) {
 	}
 }
 
-// loop writes the evidence one interval after an update. It does no work while the log is idle.
+// loop waits for an update, and writes the evidence w.delay later. It does no
+// work while the log is idle.
 func (w *evidenceWriter) loop() {
 	defer close(w.done)
 	timer := time.NewTimer(w.delay)

@@ -70,10 +70,10 @@ func (f *fatalCounter) count() int {
 	return len(f.errs)
 }
 
-// faultRun appends to a store on a disk that fails at the n-th operation. The store must call OnFatal once, and
-// acknowledge nothing afterwards. All acknowledged writes must survive a power failure. faultRun reports whether the
+// appendUntilDiskFails appends to a store on a disk that fails at the n-th operation. The store must call OnFatal once, and
+// acknowledge nothing afterwards. All acknowledged writes must survive a power failure. The function reports whether the
 // disk failed at all.
-func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
+func appendUntilDiskFails(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	t.Helper()
 	const last = 120
 	mem := vfs.NewCrashableMem()
@@ -83,7 +83,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 	o.SegmentBytes = 256 << 10
 	o.EvidenceEvery = time.Millisecond
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	if err := s.SetIdentity(Identity{Node: 1}); err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +98,7 @@ func faultRun(t *testing.T, disk *brokenDisk, n int64) (failed bool) {
 		if i%10 == 0 {
 			w.HardState = &raft.HardState{Term: raft.Term(i), Vote: 1}
 		}
-		err := appendWait(s, Write{ID: id, Write: w})
+		err := appendAndWait(s, Write{ID: id, Write: w})
 		if err == nil {
 			if failed {
 				t.Fatalf("failure at operation %d: entry %d was acknowledged after a failure", n, i)
@@ -159,7 +159,7 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			failures := 0
 			for _, n := range []int64{1, 2, 3, 4, 5, 7, 10, 11, 23, 50, 75, 100, 150, 200, 300} {
-				if faultRun(t, &brokenDisk{sticky: disk.sticky, err: disk.err, match: disk.match}, n) {
+				if appendUntilDiskFails(t, &brokenDisk{sticky: disk.sticky, err: disk.err, match: disk.match}, n) {
 					failures++
 				}
 			}
@@ -170,11 +170,12 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 	}
 }
 
-// syncGate blocks the first sync of the log until it is opened, and counts syncs.
+// syncGate counts the syncs of the log once it is armed, and blocks them until
+// the channel opened is closed.
 type syncGate struct {
-	armed atomic.Bool
-	syncs atomic.Int64
-	open  chan struct{}
+	armed  atomic.Bool
+	syncs  atomic.Int64
+	opened chan struct{}
 }
 
 func (g *syncGate) String() string { return "gate" }
@@ -182,19 +183,19 @@ func (g *syncGate) String() string { return "gate" }
 func (g *syncGate) MaybeError(op errorfs.Op) error {
 	if g.armed.Load() && isSync(op) && isSegmentOp(op) {
 		g.syncs.Add(1)
-		<-g.open
+		<-g.opened
 	}
 	return nil
 }
 
 func TestWritesQueuedDuringASyncShareTheNextSync(t *testing.T) {
-	g := &syncGate{open: make(chan struct{})}
+	g := &syncGate{opened: make(chan struct{})}
 	s := mustOpen(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
 	defer mustClose(t, s)
 	const n = 200
 	var ids []raft.ReplicaKey
 	for i := range uint64(n) {
-		ids = append(ids, key(2+i, 1))
+		ids = append(ids, replicaKey(2+i, 1))
 	}
 	mustCreate(t, s, ids...)
 	g.armed.Store(true)
@@ -208,21 +209,22 @@ func TestWritesQueuedDuringASyncShareTheNextSync(t *testing.T) {
 			wg.Done()
 		})
 	}
-	close(g.open)
+	close(g.opened)
 	wg.Wait()
-	// Four syncs are allowed: the blocked one, the one after it, one for all remaining writes, and one as a margin.
+	// Four syncs are allowed: the one that the gate has blocked, the next one, one
+	// for all remaining writes, and one as a margin.
 	if syncs := g.syncs.Load(); syncs > 4 {
 		t.Errorf("%d appends took %d syncs", n, syncs)
 	}
 }
 
 func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
-	g := &syncGate{open: make(chan struct{})}
+	g := &syncGate{opened: make(chan struct{})}
 	o := testOptions(t, errorfs.Wrap(vfs.NewMem(), g))
 	o.QueueBytes = 10 << 10
 	s := mustOpen(t, o)
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	g.armed.Store(true)
 	const n = 20
@@ -236,31 +238,32 @@ func TestAppendBlocksWhenTooMuchIsQueued(t *testing.T) {
 			queued.Add(1)
 		}
 	}()
-	// The writer takes at most two turns while the sync is blocked.
+	// While the sync is blocked, the writer takes requests from the queue at most
+	// twice, so the queue fills up.
 	wait.For(t, "the queue is full", func() bool { s.queue.mu.Lock(); defer s.queue.mu.Unlock(); return s.queue.bytes > o.QueueBytes })
 	if q := queued.Load(); q == n {
 		t.Errorf("all %d appends were queued without blocking", q)
 	}
-	close(g.open)
+	close(g.opened)
 	<-done
 	wait.For(t, "all writes are acknowledged", func() bool { return acked.Load() == n })
 }
 
 func TestCloseAnswersWhatIsQueued(t *testing.T) {
-	g := &syncGate{open: make(chan struct{})}
+	g := &syncGate{opened: make(chan struct{})}
 	s := mustOpen(t, testOptions(t, errorfs.Wrap(vfs.NewMem(), g)))
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	g.armed.Store(true)
-	answers := make(chan error, 100)
+	results := make(chan error, 100)
 	for i := raft.Index(1); i <= 100; i++ {
-		s.Append([]Write{{ID: id, Write: raft.Write{Entries: entriesOf(i, i, 1)}}}, func(err error) { answers <- err })
+		s.Append([]Write{{ID: id, Write: raft.Write{Entries: entriesOf(i, i, 1)}}}, func(err error) { results <- err })
 	}
-	time.AfterFunc(10*time.Millisecond, func() { close(g.open) })
+	time.AfterFunc(10*time.Millisecond, func() { close(g.opened) })
 	mustClose(t, s)
 	for range 100 {
-		if err := <-answers; err != nil && !errors.Is(err, ErrClosed) {
-			t.Errorf("answer: %v", err)
+		if err := <-results; err != nil && !errors.Is(err, ErrClosed) {
+			t.Errorf("a queued append failed with %v, want success or ErrClosed", err)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 				o.SegmentBytes = 128 << 10
 				s := mustOpen(t, o)
 				space.Opened()
-				id := key(2, 1)
+				id := replicaKey(2, 1)
 				mustCreate(t, s, id)
 				armed.Store(true)
 				time.AfterFunc(5*time.Second, func() { armed.Store(false) })
@@ -51,7 +51,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 					if i%10 == 0 {
 						w.HardState = &raft.HardState{Term: raft.Term(i), Vote: 1}
 					}
-					if err := appendWait(s, Write{ID: id, Write: w}); err != nil {
+					if err := appendAndWait(s, Write{ID: id, Write: w}); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -63,7 +63,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 				s = mustOpen(t, testOptions(t, fs))
 				defer mustClose(t, s)
 				if state, err := s.Load(id); err != nil || s.Cut() || state.Last != last || state.HardState.Term != last {
-					t.Errorf("after a restart: %+v, cut %v, %v", state, s.Cut(), err)
+					t.Errorf("after a restart: state %+v, cut %v, error %v; want all entries and the last term", state, s.Cut(), err)
 				}
 			})
 		})
@@ -80,10 +80,10 @@ func TestSpareRoom(t *testing.T) {
 	o.SegmentBytes = 64 << 10
 	s := mustOpen(t, o)
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	for i := raft.Index(1); i <= 100; i++ {
-		if err := appendWait(s, Write{ID: id, Write: raft.Write{Entries: []raft.Entry{{Index: i, Term: 1, Data: make([]byte, 8<<10)}}}}); err != nil {
+		if err := appendAndWait(s, Write{ID: id, Write: raft.Write{Entries: []raft.Entry{{Index: i, Term: 1, Data: make([]byte, 8<<10)}}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -95,7 +95,8 @@ func TestSpareRoom(t *testing.T) {
 		}
 		return len(names)
 	}
-	// This call returns after the writer has handled the compaction.
+	// SpareRoom waits for the writer, so the compaction has been handled when it
+	// returns.
 	if err := s.SpareRoom(false); err != nil {
 		t.Fatal(err)
 	}

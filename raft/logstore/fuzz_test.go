@@ -14,9 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// fuzzDir creates a log directory from the fuzzer's bytes, with valid checksums everywhere. logInput supplies the
-// frames of one segment, votesInput the votes file, and evidenceInput the evidence file. Each frame or record in the
-// input starts with a two-byte length.
+// fuzzDir creates a log directory from the fuzzer's bytes, with valid
+// checksums everywhere. logInput supplies the frames of one segment,
+// votesInput the votes file, and evidenceInput the evidence file. Each frame
+// or record in the input starts with a two-byte length.
 func fuzzDir(t testing.TB, logInput, votesInput, evidenceInput []byte) *vfs.MemFS {
 	t.Helper()
 	fs := vfs.NewMem()
@@ -75,18 +76,18 @@ func joinPieces(list ...[]byte) (b []byte) {
 
 // seedInputs returns inputs for fuzzDir that resemble what the store writes.
 func seedInputs() (log, votes []byte) {
-	id := key(2, 1)
-	payload := func(fill func(f *frame)) []byte {
+	id := replicaKey(2, 1)
+	payload := func(addRecords func(f *frame)) []byte {
 		var f frame
 		f.reset()
-		fill(&f)
+		addRecords(&f)
 		return append([]byte(nil), f.bytes[frameHeaderBytes:]...)
 	}
 	log = joinPieces(
 		payload(func(f *frame) {
 			f.add(recordCheckpoint)
 			f.add(recordIdentity, encodeIdentity(Identity{ClusterID: "c", Node: 1, RandomID: "r", Name: "n"}))
-			f.add(recordHighest, encodeID(key(3, 4)))
+			f.add(recordHighest, encodeID(replicaKey(3, 4)))
 			f.add(recordReplica, encodeID(id), encodeReplica(Record{ID: id, First: membership(1)}))
 			f.add(recordHardState, encodeID(id), encodeHardState(raft.HardState{Term: 1, Vote: 1}))
 		}),
@@ -131,7 +132,7 @@ func FuzzOpen(f *testing.F) {
 				continue
 			}
 			// The replica must accept further writes.
-			err = appendWait(s, Write{ID: record.ID, Write: raft.Write{Entries: entriesOf(state.Last+1, state.Last+2, 1<<40)}})
+			err = appendAndWait(s, Write{ID: record.ID, Write: raft.Write{Entries: entriesOf(state.Last+1, state.Last+2, 1<<40)}})
 			if err != nil && !errors.As(err, new(*WriteError)) {
 				t.Fatalf("%v accepts no new entry: %v", record.ID, err)
 			}
@@ -155,15 +156,15 @@ func readAll(t *testing.T, s *Store, id raft.ReplicaKey) {
 	dropTails(s)
 	r := s.Reader(id)
 	first, last := r.FirstIndex(), r.LastIndex()
-	for from := first; from <= last && from-first < 100; {
-		es, err := r.Entries(from, last+1, 1<<20)
+	for next := first; next <= last && next-first < 100; {
+		es, err := r.Entries(next, last+1, 1<<20)
 		if err != nil || len(es) == 0 {
 			return
 		}
-		if es[0].Index != from {
-			t.Fatalf("%v: asked for entry %d, got %d", id, from, es[0].Index)
+		if es[0].Index != next {
+			t.Fatalf("%v: asked for entry %d, got %d", id, next, es[0].Index)
 		}
-		from += raft.Index(len(es))
+		next += raft.Index(len(es))
 	}
 	_, _ = r.Term(first - 1)
 	_, _ = r.Term(last)

@@ -11,15 +11,17 @@ import (
 
 var errAppliedUnknown = errors.New("entries are missing, and it is not known whether they were applied")
 
-// Applied is the last entry that a state machine has applied durably.
+// Applied identifies the last entry that a state machine has applied durably.
 type Applied struct {
 	Index raft.Index
 	// Term is 0 if the state comes from a snapshot, because the log may then have another entry at Index.
 	Term raft.Term
 }
 
-// Mended returns the path of a damaged file that Open has skipped because none of its entries is needed. It returns ""
-// if there is no such file. If it is not known which file had the entries, the path is that of the directory.
+// Mended returns the path of a damaged file that Open has skipped because none
+// of its entries is needed. It returns "" if there is no such file, or if the
+// log has lost its end (see Cut). If entries were missing and it is not known
+// which file had them, it returns the path of the segments' directory.
 func (s *Store) Mended() string {
 	if s.cut {
 		return ""
@@ -27,13 +29,16 @@ func (s *Store) Mended() string {
 	return s.skippedFile
 }
 
-// closeGaps handles entries that the replay did not find. If the state machine has applied them, the log is compacted
-// past them.
+// closeGaps handles entries that Open did not find when it replayed the
+// segments. If the state machine has applied them, the log is compacted past
+// them.
 //
-// A log that has lost its end may also lack old entries, because the mover had copied them to the end that was lost.
-// All replicas become suspect in that case, so it is safe to truncate a log at its first remaining gap.
+// A log that has lost its end may also lack old entries, because they had been
+// copied from an old segment to the end that was lost. All replicas become
+// suspect in that case, so it is safe to truncate a log at its first remaining
+// gap.
 func (s *Store) closeGaps(side sideFiles) error {
-	incomplete := slices.DeleteFunc(s.all(), func(g *group) bool { return g.lastMissing() == 0 })
+	incomplete := slices.DeleteFunc(s.allGroups(), func(g *group) bool { return g.lastMissing() == 0 })
 	if len(incomplete) == 0 || s.options.Applied == nil {
 		return nil
 	}
@@ -80,7 +85,8 @@ func (g *group) endBeforeGaps() {
 	g.lastTerm, _ = g.term(last)
 }
 
-// lastMissing returns the last index of the log that is in no run, or 0 if there is none.
+// lastMissing returns the last index of the log whose entry was not found in
+// any segment, or 0 if all entries were found.
 func (g *group) lastMissing() raft.Index {
 	index := g.last
 	for _, r := range slices.Backward(g.runs) {

@@ -22,7 +22,8 @@ type group struct {
 	mu        sync.RWMutex
 	record    Record
 	hardState raft.HardState
-	// begin precedes the first entry, whose index is begin.index+1.
+	// begin identifies the entry just before the log. So the first entry has the
+	// index begin.index+1.
 	begin    logStart
 	last     raft.Index
 	lastTerm raft.Term
@@ -38,7 +39,8 @@ type group struct {
 	memberships []raft.Index
 }
 
-// run locates a record of consecutive entries in a segment. Of the record's entries, only those in first..last that
+// run locates one record of consecutive entries in a segment. The record may
+// also hold entries that are no longer valid. Only those in first..last that
 // have not been compacted are valid.
 type run struct {
 	first, last raft.Index
@@ -50,7 +52,8 @@ type run struct {
 
 func entryBytes(e raft.Entry) int { return len(e.Data) + entryOverheadBytes }
 
-// check returns an error if w does not fit the current log.
+// check returns an error if the entries of w would leave a gap, or start
+// before the first entry of the log.
 func (g *group) check(w raft.Write) error {
 	g.mu.RLock()
 	defer g.mu.RUnlock()
@@ -74,8 +77,8 @@ func (g *group) check(w raft.Write) error {
 
 // reset empties the log, which then continues after the snapshot that mark describes. It returns how many bytes
 // were removed from the tail.
-func (g *group) reset(mark raft.SnapshotMark) (freed int) {
-	freed = g.tailBytes
+func (g *group) reset(mark raft.SnapshotMark) (freedBytes int) {
+	freedBytes = g.tailBytes
 	g.begin = logStart{index: mark.Index, term: mark.Term, mark: &mark}
 	g.last, g.lastTerm = mark.Index, mark.Term
 	g.tail, g.tailBytes = nil, 0
@@ -83,7 +86,7 @@ func (g *group) reset(mark raft.SnapshotMark) (freed int) {
 	g.terms = nil
 	g.memberships = nil
 	g.dropRuns(len(g.runs))
-	return freed
+	return freedBytes
 }
 
 // dropRuns removes the first n runs.
@@ -98,8 +101,8 @@ func (g *group) dropRuns(n int) {
 	}
 }
 
-// cutRuns truncates the runs so that they end before index.
-func (g *group) cutRuns(index raft.Index) {
+// truncateRuns truncates the runs so that they end before index.
+func (g *group) truncateRuns(index raft.Index) {
 	for n := len(g.runs); n > 0 && g.runs[n-1].last >= index; n-- {
 		r := &g.runs[n-1]
 		// Keep the run if it has an entry before index that is not compacted.
@@ -138,38 +141,39 @@ func (g *group) moveRun(r run) {
 	r.segment.liveBytes += int64(r.bytes)
 }
 
-// truncate removes the entries from index on. It does not update lastTerm,
-// because an append always follows.
-func (g *group) truncate(index raft.Index) (freed int) {
+// truncate removes the entries from index on, and returns how many bytes were
+// removed from the tail. It does not update lastTerm: the caller sets it,
+// usually by appending.
+func (g *group) truncate(index raft.Index) (freedBytes int) {
 	g.sizes.dropFrom(index)
 	g.terms.dropFrom(index)
 	for n := len(g.memberships); n > 0 && g.memberships[n-1] >= index; n-- {
 		g.memberships = g.memberships[:n-1]
 	}
 	g.last = index - 1
-	g.cutRuns(index)
+	g.truncateRuns(index)
 	keep := len(g.tail)
 	for keep > 0 && g.tail[keep-1].Index >= index {
 		keep--
-		freed += entryBytes(g.tail[keep])
+		freedBytes += entryBytes(g.tail[keep])
 		g.tail[keep] = raft.Entry{}
 	}
 	g.tail = g.tail[:keep]
-	g.tailBytes -= freed
-	return freed
+	g.tailBytes -= freedBytes
+	return freedBytes
 }
 
 // append adds entries that follow g.last and are stored in the run r. It returns how many
 // bytes were added to the tail.
-func (g *group) append(entries []raft.Entry, r run) (added int) {
+func (g *group) append(entries []raft.Entry, r run) (addedBytes int) {
 	for i := range entries {
 		g.extend(&entries[i])
-		added += entryBytes(entries[i])
+		addedBytes += entryBytes(entries[i])
 	}
 	g.addRun(r)
 	g.tail = append(g.tail, entries...)
-	g.tailBytes += added
-	return added
+	g.tailBytes += addedBytes
+	return addedBytes
 }
 
 // extend updates the state for an entry that follows g.last.
@@ -182,7 +186,8 @@ func (g *group) extend(e *raft.Entry) {
 	g.last, g.lastTerm = e.Index, e.Term
 }
 
-// compactedThrough returns the start of a log after CompactKeeping.
+// compactedThrough returns the start of a log that is compacted through the
+// given index. The start keeps the membership m, unless its Epoch is 0.
 func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) logStart {
 	start := logStart{index: index, term: term}
 	if m.Epoch != 0 {
@@ -192,7 +197,7 @@ func compactedThrough(index raft.Index, term raft.Term, m raft.Membership) logSt
 }
 
 // compact removes the entries through start.index.
-func (g *group) compact(start logStart) (freed int) {
+func (g *group) compact(start logStart) (freedBytes int) {
 	g.begin = start
 	g.sizes.dropThrough(start.index)
 	g.terms.dropThrough(start.index)
@@ -208,10 +213,10 @@ func (g *group) compact(start logStart) (freed int) {
 }
 
 // evict removes the entries through index from the tail.
-func (g *group) evict(through raft.Index) (freed int) {
+func (g *group) evict(through raft.Index) (freedBytes int) {
 	n := 0
 	for n < len(g.tail) && g.tail[n].Index <= through {
-		freed += entryBytes(g.tail[n])
+		freedBytes += entryBytes(g.tail[n])
 		g.tail[n] = raft.Entry{}
 		n++
 	}
@@ -219,8 +224,8 @@ func (g *group) evict(through raft.Index) (freed int) {
 	if len(g.tail) == 0 {
 		g.tail = nil
 	}
-	g.tailBytes -= freed
-	return freed
+	g.tailBytes -= freedBytes
+	return freedBytes
 }
 
 // term returns the term of the entry at i.
@@ -236,11 +241,12 @@ func (g *group) term(i raft.Index) (raft.Term, error) {
 	return g.terms.termAt(i), nil
 }
 
-// tailRunsMax limits the number of runs that tailBudget tracks.
+// tailRunsMax limits the length of tailBudget.runs.
 const tailRunsMax = 1 << 16
 
-// tailBudget removes the oldest entries from the tails when all tails together
-// exceed their limit. Only the writer uses it.
+// tailBudget limits the total size of the tails, which cache the recent
+// entries of each replica. Above the limit, it evicts the oldest entries. Only
+// the writer uses it.
 type tailBudget struct {
 	limit, bytes int
 	// runs is a queue, oldest first.

@@ -6,6 +6,7 @@ import "testing"
 
 func TestLongFailedSyncsKillsAndPowerCuts(t *testing.T) { TestFailedSyncsKillsAndPowerCuts(t) }
 
-// The property test runs again with more cases, because only the Makefile's quick targets limit their number.
+// The property test runs again here, with more cases: the Makefile limits
+// their number only in its quick targets.
 
 func TestLongModelAgreesWithPebble(t *testing.T) { TestModelAgreesWithPebble(t) }

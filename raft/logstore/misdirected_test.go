@@ -47,13 +47,13 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 			clear(data[frames[n]:frames[n+1]])
 		}},
 	} {
-		for _, place := range []string{"in the middle", "at the end"} {
-			t.Run(c.name+" "+place, func(t *testing.T) {
+		for _, position := range []string{"in the middle", "at the end"} {
+			t.Run(c.name+" "+position, func(t *testing.T) {
 				fs := diskWithEntries(t, true)
 				editFile(t, fs, activeSegmentPath(t, fs), func(data []byte) []byte {
 					frames := frameStarts(data)
 					n := len(frames) - 2
-					if place == "in the middle" {
+					if position == "in the middle" {
 						n = len(frames) / 2
 					}
 					c.damage(data, frames, n)
@@ -64,14 +64,14 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 				if !s.Cut() {
 					t.Error("the damage was not noticed")
 				}
-				for _, id := range []raft.ReplicaKey{key(2, 3), key(3, 4)} {
+				for _, id := range []raft.ReplicaKey{replicaKey(2, 3), replicaKey(3, 4)} {
 					state, err := s.Load(id)
-					if err != nil || !state.Suspect || state.Last == 0 || place == "in the middle" && state.Last > 15 {
-						t.Errorf("%v: %+v, %v", id, state, err)
+					if err != nil || !state.Suspect || state.Last == 0 || position == "in the middle" && state.Last > 15 {
+						t.Errorf("Load(%v) returned %+v and error %v, want a suspect log that ends before the damage", id, state, err)
 					}
 					for i := raft.Index(1); i <= state.Last; i++ {
 						if term, err := s.Reader(id).Term(i); err != nil || term != raft.Term(i) {
-							t.Errorf("%v: entry %d is of term %d, %v", id, i, term, err)
+							t.Errorf("%v: entry %d has term %d and error %v, want a term equal to the index", id, i, term, err)
 						}
 					}
 				}
@@ -80,27 +80,28 @@ func TestAMisplacedOrLostWriteIsNoticed(t *testing.T) {
 	}
 }
 
-// A read must reject an intact record that is in the location of another one. The record may belong to another group,
-// or hold other entries of the same group, which would leave a gap in what a follower receives.
+// A read must reject an intact record that the disk has written over another
+// one. The record may belong to another group. Or it may hold other entries of
+// the same group, which would leave a gap in what a follower receives.
 func TestAMisplacedRecordStopsTheStore(t *testing.T) {
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	for name, misplaced := range map[string]struct {
 		replica raft.ReplicaKey
 		entry   raft.Index
 	}{
-		"of another group":   {key(3, 1), 4},
+		"of another group":   {replicaKey(3, 1), 4},
 		"of later entries":   {id, 6},
 		"of earlier entries": {id, 2},
 		"of the next entry":  {id, 5},
 	} {
 		t.Run(name, func(t *testing.T) {
-			o := smallSegments(t, vfs.NewMem())
+			o := smallSegmentOptions(t, vfs.NewMem())
 			fatal := newFatalCounter()
 			o.OnFatal = fatal.onFatal
 			s := mustOpen(t, o)
-			mustCreate(t, s, id, key(3, 1))
-			fill(t, s, id, 7)
-			fill(t, s, key(3, 1), 7)
+			mustCreate(t, s, id, replicaKey(3, 1))
+			appendEntries(t, s, id, 7)
+			appendEntries(t, s, replicaKey(3, 1), 7)
 			source, _ := s.Reader(misplaced.replica).(reader).borrow(misplaced.entry)
 			target, _ := s.Reader(id).(reader).borrow(4)
 			body := make([]byte, source.bytes)

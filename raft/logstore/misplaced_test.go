@@ -42,15 +42,15 @@ func blockOf(t *testing.T, fs vfs.FS, name string, block int) (content []byte) {
 func TestMisplacedAndLostBlocks(t *testing.T) {
 	const entryCount = 60
 	fs := vfs.NewCrashableMem()
-	s := mustOpen(t, smallSegments(t, fs))
+	s := mustOpen(t, smallSegmentOptions(t, fs))
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
-	fill(t, s, id, entryCount/2)
+	appendEntries(t, s, id, entryCount/2)
 	earlierDisk := afterPowerCut(fs)
-	fill(t, s, id, entryCount/2)
+	appendEntries(t, s, id, entryCount/2)
 	mustAppend(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
 	var names []string
 	for _, seg := range s.files.used {
@@ -80,10 +80,13 @@ func TestMisplacedAndLostBlocks(t *testing.T) {
 	}
 }
 
-// reopenAndRead opens and reads a store on a disk that may be damaged. It returns how the damage was noticed, or "nothing".
+// reopenAndRead opens and reads a store on a disk that may be damaged. It
+// returns how the damage was noticed: "refused" by Open, "lost" for lost
+// votes, "read" for a failed read, or "suspect" for a suspect replica. It
+// returns "nothing" if the log is intact.
 func reopenAndRead(t *testing.T, fs vfs.FS, id raft.ReplicaKey, lastIndex raft.Index) string {
 	t.Helper()
-	o := smallSegments(t, fs)
+	o := smallSegmentOptions(t, fs)
 	o.OnFatal = func(error) {}
 	s, err := Open(o)
 	var damaged *DamagedError

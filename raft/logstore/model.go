@@ -26,7 +26,7 @@ type Model struct {
 	queue   []modelRequest
 	// syncFailed is true after Fail. Nothing more becomes durable until Open rewrites the unsynced data.
 	syncFailed bool
-	// cut makes the next Open report that the log was cut.
+	// cut is true if the next Open must report that the log has lost its end.
 	cut    bool
 	opened bool
 	// crashes counts crashes and restarts. Each one disables the stores that were opened before it.
@@ -41,8 +41,8 @@ type modelRequest struct {
 	err   error
 }
 
-// modelState is one version of the content. Versions share parts of their trees,
-// and never modify their maps.
+// modelState is one version of the store's content. Versions share parts of
+// their B-trees. The maps of a version are never modified once it is complete.
 type modelState struct {
 	entries     *btree.BTreeG[modelEntry]
 	groups      map[raft.ReplicaKey]modelGroup
@@ -87,7 +87,8 @@ func (m *Model) Queued() int {
 	return len(m.queue)
 }
 
-// Known returns the replicas that would exist after a crash now, sorted by id.
+// Known returns the replicas that are durable, and so would exist after a
+// crash now, sorted by id.
 func (m *Model) Known() []raft.ReplicaKey {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -129,9 +130,10 @@ func (m *Model) Sync(n int) {
 // SyncAll makes everything durable that is queued now.
 func (m *Model) SyncAll() { m.Sync(m.Queued()) }
 
-// Fail fails all queued requests with err, like a full or broken disk. Their data is not durable, but the next process
-// can still read it; see Restart. The model accepts further requests, although the owner of a store stops at the first
-// error.
+// Fail fails all queued requests with err, like a full or broken disk. Their
+// data is not durable, but the next process can still read it; see Restart.
+// Unlike a real store, the model accepts further requests. It relies on its
+// owner to stop at the first error.
 func (m *Model) Fail(err error) {
 	m.mu.Lock()
 	failed := m.queue
@@ -176,9 +178,10 @@ func (m *Model) Crash() {
 	m.crashes++
 }
 
-// CrashCut is like Crash, but the disk also loses the given number of durable entries at the end of the log of id.
-// The next Open finds a cut log. Terms, votes and replica records survive in
-// their second copy.
+// CrashCut is like Crash, but the disk also loses the given number of durable
+// entries at the end of one replica's log. The next Open reports the loss (see
+// ModelStore.Cut). Terms, votes and replica records survive, as they do in the
+// votes file of a real store.
 func (m *Model) CrashCut(id raft.ReplicaKey, entries int) {
 	m.Crash()
 	m.mu.Lock()
@@ -200,8 +203,8 @@ func (m *Model) CrashCut(id raft.ReplicaKey, entries int) {
 	m.cut = true
 }
 
-// CrashLost simulates a cut log together with a damaged votes file. From the next Open on, the votes are permanently
-// lost.
+// CrashLost simulates a log that has lost its end, together with a damaged
+// votes file. From the next Open on, the votes are permanently lost.
 func (m *Model) CrashLost() {
 	m.CrashCut(raft.ReplicaKey{}, 0)
 	m.mu.Lock()
@@ -326,7 +329,7 @@ func (s *ModelStore) requestWait(check func(*modelState) error, change func(*mod
 
 func noCheck(*modelState) error { return nil }
 
-// Append is Store.Append; it never blocks.
+// Append queues writes, like Store.Append, but never blocks.
 func (s *ModelStore) Append(writes []Write, done func(error)) {
 	s.request(func(state *modelState) error {
 		for _, w := range writes {
@@ -342,12 +345,14 @@ func (s *ModelStore) Append(writes []Write, done func(error)) {
 	}, done)
 }
 
-// Compact is Store.Compact. It becomes durable with the next Sync of any request.
+// Compact removes the entries through an index, like Store.Compact. The
+// removal becomes durable together with the next request.
 func (s *ModelStore) Compact(id raft.ReplicaKey, through raft.Index) {
 	s.CompactKeeping(id, through, raft.Membership{})
 }
 
-// CompactKeeping is Store.CompactKeeping.
+// CompactKeeping is like Compact, but also keeps a membership; see
+// Store.CompactKeeping.
 func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, membership raft.Membership) {
 	r := s.Reader(id)
 	through = min(through, r.LastIndex())
@@ -374,7 +379,7 @@ func (s *ModelStore) CompactKeeping(id raft.ReplicaKey, through raft.Index, memb
 	})
 }
 
-// Create is Store.Create.
+// Create durably creates a replica, like Store.Create.
 func (s *ModelStore) Create(id raft.ReplicaKey, first raft.Membership) error {
 	exists := false
 	return s.requestWait(func(state *modelState) error {
@@ -397,7 +402,7 @@ func (s *ModelStore) Create(id raft.ReplicaKey, first raft.Membership) error {
 	})
 }
 
-// Remove is Store.Remove.
+// Remove durably deletes a replica and its log, like Store.Remove.
 func (s *ModelStore) Remove(id raft.ReplicaKey) error {
 	return s.requestWait(noCheck, func(state *modelState) {
 		if g, ok := state.groups[id]; ok {
@@ -407,7 +412,7 @@ func (s *ModelStore) Remove(id raft.ReplicaKey) error {
 	})
 }
 
-// SetIdentity is Store.SetIdentity.
+// SetIdentity durably replaces the node's identity.
 func (s *ModelStore) SetIdentity(identity Identity) error {
 	return s.requestWait(noCheck, func(state *modelState) {
 		state.identity = identity
@@ -415,7 +420,8 @@ func (s *ModelStore) SetIdentity(identity Identity) error {
 	})
 }
 
-// MarkSuspect is Store.MarkSuspect.
+// MarkSuspect durably records that the logs of all replicas may have lost
+// entries.
 func (s *ModelStore) MarkSuspect() error {
 	return s.requestWait(noCheck, func(state *modelState) {
 		for id, g := range state.groups {
@@ -425,7 +431,8 @@ func (s *ModelStore) MarkSuspect() error {
 	})
 }
 
-// ClearSuspect is Store.ClearSuspect.
+// ClearSuspect durably records that a leader has brought the replica up to
+// date.
 func (s *ModelStore) ClearSuspect(id raft.ReplicaKey) error {
 	return s.requestWait(func(state *modelState) error {
 		if _, ok := state.groups[id]; !ok {
@@ -439,22 +446,22 @@ func (s *ModelStore) ClearSuspect(id raft.ReplicaKey) error {
 	})
 }
 
-func (s *ModelStore) current() modelState {
+func (s *ModelStore) volatileState() modelState {
 	s.model.mu.Lock()
 	defer s.model.mu.Unlock()
 	return s.model.volatile
 }
 
-// Identity is Store.Identity.
+// Identity returns the node's identity, or false if it was never set.
 func (s *ModelStore) Identity() (Identity, bool) {
-	state := s.current()
+	state := s.volatileState()
 	return state.identity, state.hasIdentity
 }
 
-// Replicas is Store.Replicas.
+// Replicas returns the existing replicas, sorted by id.
 func (s *ModelStore) Replicas() []Record {
 	var records []Record
-	state := s.current()
+	state := s.volatileState()
 	for _, g := range state.groups {
 		g.record.Lost = state.lost
 		records = append(records, g.record)
@@ -463,9 +470,9 @@ func (s *ModelStore) Replicas() []Record {
 	return records
 }
 
-// Load is Store.Load.
+// Load returns the content of a replica's log, like Store.Load.
 func (s *ModelStore) Load(id raft.ReplicaKey) (State, error) {
-	state := s.current()
+	state := s.volatileState()
 	if state.lost {
 		return State{}, fmt.Errorf("group %d replica %d: %w", id.Group, id.Replica, ErrVotesLost)
 	}
@@ -501,12 +508,12 @@ func (s *modelState) read(id raft.ReplicaKey, lo, hi raft.Index) (entries []raft
 	return entries
 }
 
-// Reader is Store.Reader.
+// Reader returns a reader for a replica's log.
 func (s *ModelStore) Reader(id raft.ReplicaKey) raft.LogReader { return modelReader{store: s, id: id} }
 
-// Size is Store.Size.
+// Size returns the approximate size of a replica's log in bytes.
 func (s *ModelStore) Size(id raft.ReplicaKey) int64 {
-	state := s.current()
+	state := s.volatileState()
 	g := state.groups[id]
 	var bytes int64
 	for _, e := range state.read(id, g.begin.index+1, g.last+1) {
@@ -515,19 +522,21 @@ func (s *ModelStore) Size(id raft.ReplicaKey) int64 {
 	return bytes
 }
 
-// Sizes is Store.Sizes.
+// Sizes returns the Size of every replica's log.
 func (s *ModelStore) Sizes() map[raft.ReplicaKey]int64 {
 	sizes := map[raft.ReplicaKey]int64{}
-	for id := range s.current().groups {
+	for id := range s.volatileState().groups {
 		sizes[id] = s.Size(id)
 	}
 	return sizes
 }
 
-// Lost is Store.Lost.
-func (s *ModelStore) Lost() bool { return s.current().lost }
+// Lost reports whether the votes are lost, so that no replica may run again;
+// see CrashLost.
+func (s *ModelStore) Lost() bool { return s.volatileState().lost }
 
-// Cut is Store.Cut.
+// Cut reports whether the log had lost its end when the store was opened; see
+// CrashCut.
 func (s *ModelStore) Cut() bool { return s.cut }
 
 // Close makes everything durable and closes the store.
@@ -549,12 +558,14 @@ type modelReader struct {
 	id    raft.ReplicaKey
 }
 
-func (r modelReader) FirstIndex() raft.Index { return r.store.current().groups[r.id].begin.index + 1 }
+func (r modelReader) FirstIndex() raft.Index {
+	return r.store.volatileState().groups[r.id].begin.index + 1
+}
 
-func (r modelReader) LastIndex() raft.Index { return r.store.current().groups[r.id].last }
+func (r modelReader) LastIndex() raft.Index { return r.store.volatileState().groups[r.id].last }
 
 func (r modelReader) Term(i raft.Index) (raft.Term, error) {
-	if begin := r.store.current().groups[r.id].begin; i == begin.index {
+	if begin := r.store.volatileState().groups[r.id].begin; i == begin.index {
 		return begin.term, nil
 	}
 	entries, err := r.Entries(i, i+1, 0)
@@ -565,7 +576,7 @@ func (r modelReader) Term(i raft.Index) (raft.Term, error) {
 }
 
 func (r modelReader) Entries(lo, hi raft.Index, maxBytes int) ([]raft.Entry, error) {
-	state := r.store.current()
+	state := r.store.volatileState()
 	g := state.groups[r.id]
 	switch {
 	case lo <= g.begin.index:

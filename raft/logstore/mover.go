@@ -16,8 +16,9 @@ const (
 // segments. Only the writer uses it.
 type mover struct {
 	source *segment
-	// number is the segment number that source had when it was chosen. It changes if the file is reused.
-	number uint64
+	// sourceNumber is the number that the segment source had when it was chosen. A
+	// segment's number changes if its file is reused.
+	sourceNumber uint64
 	// remaining lists the runs that are still to be copied out of source.
 	remaining []moveItem
 }
@@ -28,34 +29,35 @@ type moveItem struct {
 	first raft.Index
 }
 
-// encode adds some entries of the oldest segment to the turn.
+// encode adds copies of some entries of the oldest segment to the frame that
+// the writer builds in turn t.
 func (m *mover) encode(s *Store, t *turn) {
 	if s.files.used[0].damaged.Load() {
 		return // The segment may have unreadable entries, which only Store.rescue can handle.
 	}
-	if m.source != s.files.used[0] || m.number != m.source.header.number {
+	if m.source != s.files.used[0] || m.sourceNumber != m.source.header.number {
 		// The chosen segment has been freed in the meantime.
 		m.remaining = nil
 	}
 	if len(m.remaining) == 0 {
 		m.choose(s)
 	}
-	for moved := 0; len(m.remaining) > 0 && moved < moveBytesMax && !m.source.damaged.Load(); m.remaining = m.remaining[1:] {
-		moved += m.move(s, t, m.remaining[0])
+	for movedBytes := 0; len(m.remaining) > 0 && movedBytes < moveBytesMax && !m.source.damaged.Load(); m.remaining = m.remaining[1:] {
+		movedBytes += m.move(s, t, m.remaining[0])
 	}
 }
 
-// choose lists the valid entries of the oldest segment, if the files are too
-// large for their content.
+// choose lists the runs of the oldest segment in m.remaining, if the files are
+// much larger than the entries that are still needed.
 func (m *mover) choose(s *Store) {
-	size, live := s.files.bytes()
-	if len(s.files.used) < 2 || size <= 2*live+slackSegments*s.files.maxSize {
+	sizeBytes, liveBytes := s.files.bytes()
+	if len(s.files.used) < 2 || sizeBytes <= 2*liveBytes+slackSegments*s.files.maxSize {
 		return
 	}
 	m.source = s.files.used[0]
 	m.remaining = nil
-	m.number = m.source.header.number
-	for _, g := range s.all() {
+	m.sourceNumber = m.source.header.number
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		for _, r := range g.runs {
 			if r.segment == m.source {

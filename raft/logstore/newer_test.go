@@ -19,17 +19,17 @@ func TestRecordsOfANewerVersionAreNotTreatedAsDamage(t *testing.T) {
 	start := encodeLogStart(logStart{index: 1, term: 1})
 	start[16] = 2
 	for name, add := range map[string]func(*frame){
-		"unknown kind":                       func(f *frame) { f.add(recordLost+1, encodeID(key(2, 1)), []byte("new")) },
-		"unknown kind for another replica":   func(f *frame) { f.add(recordLost+1, encodeID(key(9, 9))) },
+		"unknown kind":                       func(f *frame) { f.add(recordLost+1, encodeID(replicaKey(2, 1)), []byte("new")) },
+		"unknown kind for another replica":   func(f *frame) { f.add(recordLost+1, encodeID(replicaKey(9, 9))) },
 		"unknown kind, short":                func(f *frame) { f.add(recordLost+1, []byte("new")) },
-		"unknown flag of a replica":          func(f *frame) { f.add(recordReplica, encodeID(key(2, 1)), replica) },
-		"unknown mark at the start of a log": func(f *frame) { f.add(recordCompacted, encodeID(key(2, 1)), start) },
-		"unknown version of a membership":    func(f *frame) { f.add(recordReplica, encodeID(key(2, 1)), []byte{0, 99}) },
+		"unknown flag of a replica":          func(f *frame) { f.add(recordReplica, encodeID(replicaKey(2, 1)), replica) },
+		"unknown mark at the start of a log": func(f *frame) { f.add(recordCompacted, encodeID(replicaKey(2, 1)), start) },
+		"unknown version of a membership":    func(f *frame) { f.add(recordReplica, encodeID(replicaKey(2, 1)), []byte{0, 99}) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			o := testOptions(t, vfs.NewMem())
 			s := mustOpen(t, o)
-			mustCreate(t, s, key(2, 1))
+			mustCreate(t, s, replicaKey(2, 1))
 			if err := s.change(func(*turn) error {
 				add(&s.frame)
 				return nil
@@ -40,7 +40,7 @@ func TestRecordsOfANewerVersionAreNotTreatedAsDamage(t *testing.T) {
 			_, err := Open(o)
 			var damaged *DamagedError
 			if !errors.Is(err, raft.ErrNewerVersion) || errors.As(err, &damaged) {
-				t.Errorf("open: %v", err)
+				t.Errorf("Open returned %v, want ErrNewerVersion and no DamagedError", err)
 			}
 		})
 	}
@@ -50,8 +50,8 @@ func TestRecordsOfANewerVersionAreNotTreatedAsDamage(t *testing.T) {
 func TestVotesOfANewerVersionAreKept(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	s := mustOpen(t, o)
-	mustCreate(t, s, key(2, 1))
-	if err := s.votes.append([]voteRecord{{seq: s.seq, kind: voteLost + 1, id: key(2, 1)}}); err != nil {
+	mustCreate(t, s, replicaKey(2, 1))
+	if err := s.votes.append([]voteRecord{{seq: s.seq, kind: voteLost + 1, id: replicaKey(2, 1)}}); err != nil {
 		t.Fatal(err)
 	}
 	mustClose(t, s)
@@ -60,10 +60,10 @@ func TestVotesOfANewerVersionAreKept(t *testing.T) {
 	_, err := Open(o)
 	var damaged *DamagedError
 	if !errors.Is(err, raft.ErrNewerVersion) || errors.As(err, &damaged) {
-		t.Errorf("open: %v", err)
+		t.Errorf("Open returned %v, want ErrNewerVersion and no DamagedError", err)
 	}
 	if after := readFile(t, o.FS, name); !bytes.Equal(after, before) {
-		t.Errorf("the refused votes file had %d bytes, and has %d", len(before), len(after))
+		t.Errorf("the failed Open changed the votes file: it had %d bytes, and now has %d", len(before), len(after))
 	}
 }
 

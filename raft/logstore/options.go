@@ -25,8 +25,11 @@ type Options struct {
 	// OnDamage, if set, lets the store continue after a read has met a damaged entry. It is called for each such read, and
 	// must not block. The owner then has to check the files that Store.Files marks as Suspect.
 	OnDamage func()
-	// Applied, if set, lets Open continue without damaged entries that are no longer needed. Open calls it only if entries
-	// are missing, and passes all replicas. If it fails, Open fails too, and does not cut the log.
+	// Applied, if set, returns how far the state machine of each given replica has
+	// applied its log. Open can then continue without damaged entries that are no
+	// longer needed. Open calls the function only if entries are missing, and
+	// passes all replicas. If the function fails, Open fails too, and does not
+	// truncate the log.
 	Applied func([]raft.ReplicaKey) (map[raft.ReplicaKey]Applied, error)
 	// Metrics, if set, is informed of each sync.
 	Metrics Metrics
@@ -37,7 +40,9 @@ type Options struct {
 	TailBytes int
 	// SegmentBytes is the full size of a segment; the first few are smaller. The default is 16 MiB.
 	SegmentBytes int64
-	// EvidenceEvery is the longest delay before a sync is recorded in the evidence file. The default is 1 s.
+	// EvidenceEvery is the longest delay before a sync is recorded in the evidence
+	// file, which lets Open detect that the log has lost its end. The default is 1
+	// s.
 	EvidenceEvery time.Duration
 }
 

@@ -17,54 +17,55 @@ import (
 // lacks. The next process must write that entry again before it acknowledges later ones.
 func TestAFailedSyncAndARestart(t *testing.T) {
 	for seed := range uint64(10) {
-		m := newCrashRig(t, seed)
-		m.open()
-		m.appendSome(10)
-		active := m.s.files.active().name
-		m.fs.FailSync(func(name string) bool { return name == active })
-		m.appendSome(3)
-		if !m.fs.Failed() {
+		rig := newCrashRig(t, seed)
+		rig.open()
+		rig.appendSome(10)
+		active := rig.s.files.active().name
+		rig.fs.FailSync(func(name string) bool { return name == active })
+		rig.appendSome(3)
+		if !rig.fs.Failed() {
 			t.Fatal("no sync has failed")
 		}
-		m.kill(0)
-		m.open()
-		m.appendSome(20)
-		m.powerCut(0)
-		m.open()
-		m.discardStore()
+		rig.kill(0)
+		rig.open()
+		rig.appendSome(20)
+		rig.powerCut(0)
+		rig.open()
+		rig.discardStore()
 	}
 }
 
-// TestFailedSyncsKillsAndPowerCuts injects these faults in random order, also during Open. Whatever a store has
-// acknowledged, or has shown to its replicas after a start, must never be lost.
+// TestFailedSyncsKillsAndPowerCuts injects these faults in random order, also
+// during Open. Whatever a store has acknowledged, or has returned from Load
+// after a start, must never be lost.
 func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
 	seeds := size.Of[uint64](t, 10, 60)
 	starts := 0
 	for seed := range seeds {
-		m := newCrashRig(t, seed)
-		m.open()
+		rig := newCrashRig(t, seed)
+		rig.open()
 		for range 30 {
-			if m.rng.IntN(4) == 0 {
-				m.failSomeSync()
+			if rig.rng.IntN(4) == 0 {
+				rig.failSomeSync()
 			}
-			switch m.rng.IntN(8) {
+			switch rig.rng.IntN(8) {
 			case 0, 1:
-				m.kill([]int{0, 50, 100}[m.rng.IntN(3)])
+				rig.kill([]int{0, 50, 100}[rig.rng.IntN(3)])
 			case 2:
-				m.powerCut([]int{0, 50, 100}[m.rng.IntN(3)])
+				rig.powerCut([]int{0, 50, 100}[rig.rng.IntN(3)])
 			case 3:
-				m.close()
+				rig.close()
 			default:
-				m.appendSome(1 + m.rng.IntN(40))
+				rig.appendSome(1 + rig.rng.IntN(40))
 				continue
 			}
-			m.open()
+			rig.open()
 			starts++
 		}
-		m.discardStore()
+		rig.discardStore()
 	}
 	if starts < int(seeds)*5 {
-		t.Errorf("only %d starts", starts)
+		t.Errorf("the store was restarted only %d times, want at least 5 for each seed", starts)
 	}
 }
 
@@ -77,9 +78,11 @@ type crashRig struct {
 	// s is nil while no store is open.
 	s  *Store
 	id raft.ReplicaKey
-	// last is the last index that the store has acknowledged, or has shown after a start. It must never be lost.
+	// last is the last index that the store has acknowledged, or that Load has
+	// returned after a start. It must never be lost.
 	last raft.Index
-	// term is the last term that the store has acknowledged or shown. It must never be lost either.
+	// term is the last term that the store has acknowledged, or that Load has
+	// returned. It must never be lost either.
 	term raft.Term
 	// created is true once the replica has been created.
 	created bool
@@ -88,7 +91,7 @@ type crashRig struct {
 }
 
 func newCrashRig(t *testing.T, seed uint64) *crashRig {
-	return &crashRig{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), fs: disktest.New(seed), id: key(2, 1)}
+	return &crashRig{t: t, seed: seed, rng: rand.New(rand.NewPCG(seed, 1)), fs: disktest.New(seed), id: replicaKey(2, 1)}
 }
 
 func (m *crashRig) logf(format string, args ...any) {
@@ -181,14 +184,14 @@ func (m *crashRig) open() {
 	}
 }
 
-// appendSome appends entries until a sync fails.
+// appendSome appends count entries, but stops early if a sync fails.
 func (m *crashRig) appendSome(count int) {
 	for range count {
 		w := raft.Write{Entries: []raft.Entry{{Index: m.last + 1, Term: m.term, Data: entryData(m.last+1, m.term)}}}
 		if m.rng.IntN(10) == 0 {
 			w.HardState = &raft.HardState{Term: m.term + 1, Vote: 1}
 		}
-		if err := appendWait(m.s, Write{ID: m.id, Write: w}); err != nil {
+		if err := appendAndWait(m.s, Write{ID: m.id, Write: w}); err != nil {
 			m.logf("append %d: %v", m.last+1, err)
 			return
 		}

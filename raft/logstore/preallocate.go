@@ -18,8 +18,8 @@ type preallocator struct {
 	fs       vfs.FS
 	requests chan spareRequest
 	results  chan spareResult
-	// urgent is the urgent channel of the last request, or nil once it has been closed. Only the writer uses this
-	// field.
+	// urgent is the channel spareRequest.urgent of the last request, or nil once
+	// it has been closed. Only the writer uses this field.
 	urgent chan struct{}
 	stop   chan struct{}
 	done   chan struct{}
@@ -47,28 +47,28 @@ func newPreallocator(fs vfs.FS) *preallocator {
 	}
 }
 
-func (m *preallocator) loop() {
-	defer close(m.done)
+func (p *preallocator) loop() {
+	defer close(p.done)
 	for {
 		select {
-		case request := <-m.requests:
-			seg, err := makeSegment(m.fs, request.name, request.size, func(chunkTime time.Duration) error { return m.pause(request, chunkTime) })
-			m.results <- spareResult{seg, err}
-		case <-m.stop:
+		case request := <-p.requests:
+			seg, err := makeSegment(p.fs, request.name, request.size, func(chunkTime time.Duration) error { return p.pause(request, chunkTime) })
+			p.results <- spareResult{seg, err}
+		case <-p.stop:
 			return
 		}
 	}
 }
 
 // pause waits between two chunks, unless the request is urgent. It returns ErrClosed if the preallocator has stopped.
-func (m *preallocator) pause(request spareRequest, chunkTime time.Duration) error {
+func (p *preallocator) pause(request spareRequest, chunkTime time.Duration) error {
 	select {
 	case <-time.After(zeroPauseFactor * chunkTime):
 	case <-request.urgent:
-	case <-m.stop:
+	case <-p.stop:
 	}
 	select {
-	case <-m.stop:
+	case <-p.stop:
 		return ErrClosed
 	default:
 		return nil
@@ -76,24 +76,25 @@ func (m *preallocator) pause(request spareRequest, chunkTime time.Duration) erro
 }
 
 // request starts the creation of a file. The method take must be called before the next request.
-func (m *preallocator) request(name string, size int64) {
-	m.urgent = make(chan struct{})
-	m.requests <- spareRequest{name, size, m.urgent}
+func (p *preallocator) request(name string, size int64) {
+	p.urgent = make(chan struct{})
+	p.requests <- spareRequest{name, size, p.urgent}
 }
 
 // expedite makes the pending request, if any, proceed without pauses.
-func (m *preallocator) expedite() {
-	if m.urgent != nil {
-		close(m.urgent)
-		m.urgent = nil
+func (p *preallocator) expedite() {
+	if p.urgent != nil {
+		close(p.urgent)
+		p.urgent = nil
 	}
 }
 
-// take waits until the requested file is ready or the store has failed.
-func (m *preallocator) take(failed <-chan struct{}) (*segment, error) {
-	m.expedite()
+// take waits until the requested file is ready. It gives up when the channel
+// failed is closed, which means that the store has failed.
+func (p *preallocator) take(failed <-chan struct{}) (*segment, error) {
+	p.expedite()
 	select {
-	case result := <-m.results:
+	case result := <-p.results:
 		return result.segment, result.err
 	case <-failed:
 		return nil, errStoreFailed
@@ -101,11 +102,11 @@ func (m *preallocator) take(failed <-chan struct{}) (*segment, error) {
 }
 
 // close stops the loop. If a finished file has not been taken, it closes the file.
-func (m *preallocator) close() error {
-	close(m.stop)
-	<-m.done
+func (p *preallocator) close() error {
+	close(p.stop)
+	<-p.done
 	select {
-	case result := <-m.results:
+	case result := <-p.results:
 		if result.segment != nil {
 			return result.segment.file.Close()
 		}

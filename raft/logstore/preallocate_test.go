@@ -16,8 +16,8 @@ import (
 
 const secondFile, chunkDelay = "000002.log", time.Second
 
-// slowFile returns a disk that delays and counts the writes that fill secondFile.
-func slowFile(chunks *atomic.Int32) vfs.FS {
+// diskWithSlowFile returns a disk that delays and counts the writes that fill secondFile.
+func diskWithSlowFile(chunks *atomic.Int32) vfs.FS {
 	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, secondFile) {
 			time.Sleep(chunkDelay)
@@ -32,9 +32,9 @@ func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 	for loggedBytes, want := range map[int]int32{segmentBytesMin / 4: 1, segmentBytesMin * 3 / 4: allChunks} {
 		bubble.Test(t, func(t *testing.T) {
 			var chunks atomic.Int32
-			o := testOptions(t, slowFile(&chunks))
+			o := testOptions(t, diskWithSlowFile(&chunks))
 			o.SegmentBytes = segmentDefault
-			s, id := mustOpen(t, o), key(2, 1)
+			s, id := mustOpen(t, o), replicaKey(2, 1)
 			mustCreate(t, s, id)
 			mustAppend(t, s, id, raft.Write{Entries: []raft.Entry{{Index: 1, Term: 1, Data: make([]byte, loggedBytes)}}})
 			time.Sleep((allChunks + 1) * chunkDelay)
@@ -49,13 +49,13 @@ func TestTheNextFileIsMadeSlowlyUntilItIsNeeded(t *testing.T) {
 
 func TestPreallocationDoesNotPauseWhileTheWriterWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		m := newPreallocator(slowFile(new(atomic.Int32)))
-		go m.loop()
-		began := time.Now()
-		m.request(secondFile, 3*zeroChunkBytes)
-		_, err := m.take(nil)
-		if err = errors.Join(err, m.close()); err != nil || time.Since(began) != 3*chunkDelay {
-			t.Errorf("writing three chunks took %v, want no pauses between them: %v", time.Since(began), err)
+		p := newPreallocator(diskWithSlowFile(new(atomic.Int32)))
+		go p.loop()
+		start := time.Now()
+		p.request(secondFile, 3*zeroChunkBytes)
+		_, err := p.take(nil)
+		if err = errors.Join(err, p.close()); err != nil || time.Since(start) != 3*chunkDelay {
+			t.Errorf("writing three chunks took %v, want no pauses between them: %v", time.Since(start), err)
 		}
 	})
 }

@@ -13,10 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pair applies the same operations to a Store and to a Model and compares them.
+// storePair applies the same operations to a Store and to a Model and compares them.
 // It waits for every operation, so the state after a crash is known, except for
 // compactions, which are not synced.
-type pair struct {
+type storePair struct {
 	t          *rapid.T
 	fs         *vfs.MemFS
 	realStore  *Store
@@ -25,8 +25,8 @@ type pair struct {
 	term       raft.Term
 }
 
-func newPair(t *rapid.T) *pair {
-	p := &pair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
+func newStorePair(t *rapid.T) *storePair {
+	p := &storePair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
 	p.open()
 	applyToBoth(p, func(s store) error { return s.SetIdentity(Identity{Node: 1}) })
 	return p
@@ -54,14 +54,14 @@ var (
 	_ store = (*ModelStore)(nil)
 )
 
-func (p *pair) options() Options {
+func (p *storePair) options() Options {
 	return Options{
 		Dir: "log", FS: p.fs, Logger: discardLogger(), SegmentBytes: 4 << 10, TailBytes: 2 << 10,
 		OnFatal: func(err error) { panic(err) },
 	}
 }
 
-func (p *pair) open() {
+func (p *storePair) open() {
 	var err error
 	if p.realStore, err = Open(p.options()); err != nil {
 		p.t.Fatalf("open: %v", err)
@@ -72,11 +72,11 @@ func (p *pair) open() {
 }
 
 // applyToBoth applies an operation to the store and to the model, and compares the errors.
-func applyToBoth(p *pair, operation func(store) error) {
+func applyToBoth(p *storePair, operation func(store) error) {
 	p.t.Helper()
 	realErr, modelErr := operation(p.realStore), operation(p.modelStore)
 	if errorKind(realErr) != errorKind(modelErr) {
-		p.t.Fatalf("the store says %v, the model %v", realErr, modelErr)
+		p.t.Fatalf("the store returned %v, but the model returned %v", realErr, modelErr)
 	}
 }
 
@@ -96,12 +96,12 @@ func errorKind(err error) string {
 	return "other: " + err.Error()
 }
 
-func (p *pair) randomID() raft.ReplicaKey {
-	return key(rapid.Uint64Range(2, 4).Draw(p.t, "group"), rapid.Uint64Range(1, 6).Draw(p.t, "replica"))
+func (p *storePair) randomID() raft.ReplicaKey {
+	return replicaKey(rapid.Uint64Range(2, 4).Draw(p.t, "group"), rapid.Uint64Range(1, 6).Draw(p.t, "replica"))
 }
 
 // existingID returns a replica id, usually one that exists.
-func (p *pair) existingID() raft.ReplicaKey {
+func (p *storePair) existingID() raft.ReplicaKey {
 	records := p.modelStore.Replicas()
 	if len(records) == 0 || rapid.IntRange(0, 19).Draw(p.t, "any") == 0 {
 		return p.randomID()
@@ -109,7 +109,7 @@ func (p *pair) existingID() raft.ReplicaKey {
 	return rapid.SampledFrom(records).Draw(p.t, "replica").ID
 }
 
-func (p *pair) create(*rapid.T) {
+func (p *storePair) create(*rapid.T) {
 	id := p.randomID()
 	first := raft.Membership{}
 	if rapid.Bool().Draw(p.t, "has first membership") {
@@ -118,13 +118,13 @@ func (p *pair) create(*rapid.T) {
 	applyToBoth(p, func(s store) error { return s.Create(id, first) })
 }
 
-func (p *pair) remove(*rapid.T) {
+func (p *storePair) remove(*rapid.T) {
 	id := p.existingID()
 	applyToBoth(p, func(s store) error { return s.Remove(id) })
 }
 
-// write returns a random write that is usually valid: it appends to the log, or overwrites its end.
-func (p *pair) write(id raft.ReplicaKey) raft.Write {
+// randomWrite returns a random write that is usually valid: it appends to the log, or overwrites its end.
+func (p *storePair) randomWrite(id raft.ReplicaKey) raft.Write {
 	var w raft.Write
 	state, _ := p.modelStore.Load(id)
 	first, last := state.First, state.Last
@@ -155,13 +155,13 @@ func (p *pair) write(id raft.ReplicaKey) raft.Write {
 	return w
 }
 
-func (p *pair) append(*rapid.T) {
+func (p *storePair) append(*rapid.T) {
 	var writes []Write
 	seen := map[raft.ReplicaKey]bool{}
 	for range rapid.IntRange(1, 3).Draw(p.t, "writes") {
 		if id := p.existingID(); !seen[id] {
 			seen[id] = true
-			writes = append(writes, Write{ID: id, Write: p.write(id)})
+			writes = append(writes, Write{ID: id, Write: p.randomWrite(id)})
 		}
 	}
 	applyToBoth(p, func(s store) error {
@@ -172,7 +172,7 @@ func (p *pair) append(*rapid.T) {
 	})
 }
 
-func (p *pair) compact(*rapid.T) {
+func (p *storePair) compact(*rapid.T) {
 	id := p.existingID()
 	r := p.modelStore.Reader(id)
 	through := raft.Index(rapid.Uint64Range(uint64(r.FirstIndex())-1, uint64(r.LastIndex())+2).Draw(p.t, "through"))
@@ -189,7 +189,7 @@ func (p *pair) compact(*rapid.T) {
 	}
 }
 
-func (p *pair) suspect(*rapid.T) {
+func (p *storePair) markOrClearSuspect(*rapid.T) {
 	if rapid.Bool().Draw(p.t, "mark") {
 		applyToBoth(p, func(s store) error { return s.MarkSuspect() })
 		return
@@ -198,14 +198,14 @@ func (p *pair) suspect(*rapid.T) {
 	applyToBoth(p, func(s store) error { return s.ClearSuspect(id) })
 }
 
-func (p *pair) reopen(*rapid.T) {
+func (p *storePair) reopen(*rapid.T) {
 	applyToBoth(p, func(s store) error { return s.Close() })
 	p.open()
 }
 
 // crash loses everything that is not synced. A compaction may or may not have
 // reached the disk, so the test repeats in the model those compactions that the store has kept.
-func (p *pair) crash(*rapid.T) {
+func (p *storePair) crash(*rapid.T) {
 	firstIndexes := map[raft.ReplicaKey]raft.Index{}
 	for _, r := range p.modelStore.Replicas() {
 		firstIndexes[r.ID] = p.modelStore.Reader(r.ID).FirstIndex()
@@ -223,12 +223,12 @@ func (p *pair) crash(*rapid.T) {
 		}
 	}
 	if p.realStore.Cut() {
-		p.t.Fatal("a crash is taken for a cut log")
+		p.t.Fatal("after a plain crash, the store reports that the log has lost synced frames")
 	}
 }
 
 // compare checks that the store and the model have the same content.
-func (p *pair) compare(*rapid.T) {
+func (p *storePair) compare(*rapid.T) {
 	realRecords, modelRecords := p.realStore.Replicas(), p.modelStore.Replicas()
 	if fmt.Sprint(realRecords) != fmt.Sprint(modelRecords) {
 		p.t.Fatalf("replicas are %v, in the model %v", realRecords, modelRecords)
@@ -241,7 +241,7 @@ func (p *pair) compare(*rapid.T) {
 	}
 }
 
-func (p *pair) compareReplica(id raft.ReplicaKey) {
+func (p *storePair) compareReplica(id raft.ReplicaKey) {
 	realState, err := p.realStore.Load(id)
 	if err != nil {
 		p.t.Fatalf("load %v: %v", id, err)
@@ -284,7 +284,7 @@ func stateText(s State) string {
 
 func TestModelAgreesWithPebble(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := newPair(t)
+		p := newStorePair(t)
 		defer func() {
 			if err := p.realStore.Close(); err != nil {
 				t.Fatalf("close: %v", err)
@@ -292,7 +292,7 @@ func TestModelAgreesWithPebble(t *testing.T) {
 		}()
 		t.Repeat(map[string]func(*rapid.T){
 			"create": p.create, "append": p.append, "append2": p.append, "append3": p.append,
-			"compact": p.compact, "remove": p.remove, "suspect": p.suspect,
+			"compact": p.compact, "remove": p.remove, "suspect": p.markOrClearSuspect,
 			"reopen": p.reopen, "crash": p.crash,
 			"": p.compare,
 		})

@@ -28,7 +28,8 @@ type queue struct {
 	// notFull is signaled when requests are taken or the queue ends.
 	notFull  sync.Cond
 	requests []request
-	// compactions holds the furthest pending compaction of each replica.
+	// compactions holds the pending compactions: for each replica, the new start
+	// of its log. Of several requests, the one with the highest index is kept.
 	compactions map[raft.ReplicaKey]logStart
 	bytes       int
 	// endErr is the error that push returns once the queue has ended.

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// reader gives the core access to a replica's log. Recent entries come from
-// memory, older ones from the files.
+// reader gives the Raft core access to a replica's log. Recent entries come
+// from memory, older ones from the files.
 type reader struct {
 	store *Store
 	g     *group
@@ -100,8 +100,9 @@ func (r reader) readStored(lo, hi raft.Index, maxBytes int) (entries []raft.Entr
 	return entries, nil
 }
 
-// borrow returns the run that contains index. Its segment is not reused until the
-// caller decrements segment.readers.
+// borrow returns the run, that is, the location on disk, of the entry at
+// index. The run's segment is not reused until the caller decrements
+// segment.readers.
 func (r reader) borrow(index raft.Index) (run, bool) {
 	r.g.mu.RLock()
 	defer r.g.mu.RUnlock()
@@ -109,9 +110,9 @@ func (r reader) borrow(index raft.Index) (run, bool) {
 	if !ok || index <= r.g.begin.index {
 		return run{}, false
 	}
-	found := r.g.runs[i]
-	found.segment.readers.Add(1)
-	return found, true
+	borrowed := r.g.runs[i]
+	borrowed.segment.readers.Add(1)
+	return borrowed, true
 }
 
 // readBorrowed reads the entries lo..hi of a run that borrow has returned, and releases the run's segment.
@@ -126,7 +127,8 @@ func (r reader) readBorrowed(borrowed run, lo, hi raft.Index) ([]raft.Entry, err
 	return entries, err
 }
 
-// findRun returns the position in runs of the run that contains index.
+// findRun returns the position in g.runs of the run that contains the entry at
+// index.
 func (g *group) findRun(index raft.Index) (int, bool) {
 	return slices.BinarySearchFunc(g.runs, index, func(r run, index raft.Index) int {
 		switch {

@@ -200,8 +200,9 @@ func decodeHardState(value []byte) (raft.HardState, error) {
 	}, nil
 }
 
-// logStart says where a log starts. index and term identify the entry just before the first one. mark is set if a
-// snapshot was installed there, or if CompactKeeping has kept a membership.
+// logStart says where a log starts. The fields index and term identify the
+// entry just before the first one. The field mark is set if a snapshot was
+// installed there, or if CompactKeeping has kept a membership.
 type logStart struct {
 	index raft.Index
 	term  raft.Term
@@ -239,7 +240,7 @@ func decodeLogStart(value []byte) (logStart, error) {
 	return start, nil
 }
 
-// encodeExtent encodes the end and the start of a log.
+// encodeExtent encodes the extent of a log: its last entry and its start.
 func encodeExtent(last raft.Index, lastTerm raft.Term, begin logStart) []byte {
 	value := binary.BigEndian.AppendUint64(nil, uint64(last))
 	value = binary.BigEndian.AppendUint64(value, uint64(lastTerm))

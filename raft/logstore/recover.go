@@ -8,9 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// recover makes the log durable, reads it, compares it with the side files,
-// repairs it from them if necessary, starts a new segment and opens the side
-// files for writing. It is the only code that runs before the goroutines start.
+// recover makes the log durable and reads it. It compares the log with the
+// side files (evidence and votes), and repairs it from them if necessary. Then
+// it opens the side files for writing and starts a new segment. It runs before
+// the store's goroutines start.
 func (s *Store) recover() error {
 	side, err := s.readSideFiles()
 	if err != nil {

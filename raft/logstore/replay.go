@@ -20,8 +20,10 @@ func (s *Store) replayAll(side sideFiles) error {
 			lastFrame = s.files.used[i+1].header.prevLastFrame
 		}
 		err := s.replaySegment(seg, lastFrame)
-		// endedEarly is true if the replay ended before the last frame that the next segment expects. After a failure, a
-		// segment may have no valid frames at all, and then none are expected.
+		// endedEarly is true if the replay ended before lastFrame, which the next
+		// segment's header names as its predecessor. A failure can leave a segment
+		// without any valid frame. Then lastFrame is below the segment's first number,
+		// and nothing is missing.
 		endedEarly := lastFrame != math.MaxUint64 && seg.header.first <= lastFrame && s.seq < lastFrame
 		if endedEarly && (err == nil || errors.Is(err, syscall.EIO)) {
 			if complete, err := s.replayAfter(i, side); complete || err != nil {
@@ -44,36 +46,39 @@ func (s *Store) replayAll(side sideFiles) error {
 	return s.checkComplete()
 }
 
-// replayAfter starts over with the segments after a damaged one, and reports whether they hold the whole log. They do if
-// all earlier entries have been compacted, moved or applied, because each segment begins with a checkpoint.
+// replayAfter replays the log again, using only the segments after a damaged
+// one, and reports whether they hold the whole log. Each segment begins with a
+// checkpoint of everything but entries. So the later segments suffice if all
+// entries of the earlier ones have been compacted, copied to a later segment,
+// or applied.
 func (s *Store) replayAfter(damagedIndex int, side sideFiles) (bool, error) {
-	later := &Store{
+	restStore := &Store{
 		options: s.options,
 		log:     s.log,
 		files:   &segments{used: s.files.used[damagedIndex+1:]},
 		highest: map[raft.GroupID]raft.ReplicaID{},
 		groups:  map[raft.ReplicaKey]*group{},
 	}
-	err := later.replayAll(side)
+	err := restStore.replayAll(side)
 	if errors.Is(err, errAppliedUnknown) || disk.Refused(err) {
 		// Fail instead of truncating the log. Truncation cannot be undone, and the next Open may succeed without it.
 		return false, err
 	}
-	if err != nil || later.seq < side.evidence.seq {
+	if err != nil || restStore.seq < side.evidence.seq {
 		return false, nil
 	}
 	seg := s.files.used[damagedIndex]
 	s.log.Warn("a file of the log is damaged, but none of its entries is needed", "file", seg.name)
 	seg.damaged.Store(true)
 	s.skippedFile = seg.name
-	s.files.free = slices.Concat(s.files.free, s.files.used[:damagedIndex+1], later.files.free)
-	s.files.used = later.files.used
-	s.seq = later.seq
-	s.lastFrame = later.lastFrame
-	s.groups = later.groups
-	s.highest = later.highest
-	s.identity, s.hasIdentity = later.identity, later.hasIdentity
-	s.lost = later.lost
+	s.files.free = slices.Concat(s.files.free, s.files.used[:damagedIndex+1], restStore.files.free)
+	s.files.used = restStore.files.used
+	s.seq = restStore.seq
+	s.lastFrame = restStore.lastFrame
+	s.groups = restStore.groups
+	s.highest = restStore.highest
+	s.identity, s.hasIdentity = restStore.identity, restStore.hasIdentity
+	s.lost = restStore.lost
 	return true, nil
 }
 
@@ -225,9 +230,10 @@ func (s *Store) replayReplica(id raft.ReplicaKey, value []byte) error {
 	return nil
 }
 
-// replayExtent sets the first and last index of a log from a checkpoint. Entries
-// in this range may be missing at this point: their segment was reused because
-// they have been compacted, or moved to a later segment.
+// replayExtent sets the first and last index of a log from a checkpoint.
+// Entries in this range may be missing at this point of the replay, because
+// their segment has been reused. A later record then compacts those entries,
+// or holds a copy of them.
 func (g *group) replayExtent(value []byte) error {
 	last, lastTerm, begin, err := decodeExtent(value)
 	if err != nil {

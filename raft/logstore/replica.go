@@ -13,11 +13,13 @@ import (
 // Record describes a replica that exists on this node.
 type Record struct {
 	ID raft.ReplicaKey
-	// First is the group's first membership if the replica was created with the group. Otherwise its Epoch is 0.
+	// First is the group's first membership if the replica was created together
+	// with the group. Otherwise its Epoch is 0.
 	First raft.Membership
 	// Suspect is true if the replica's log may have lost entries; see Store.ClearSuspect.
 	Suspect bool
-	// Lost is true if the replica must not run again; see Store.Lost.
+	// Lost is true if it is unknown how the replica has voted, so that it must not
+	// run again; see Store.Lost.
 	Lost bool
 }
 
@@ -25,19 +27,22 @@ type Record struct {
 type Identity struct {
 	ClusterID string
 	Node      raft.NodeID
-	// RandomID is chosen before registration, so that a repeated Register returns the same Node.
+	// RandomID is chosen before the node registers with the cluster, so that a
+	// repeated registration returns the same NodeID.
 	RandomID string
 	Name     string
 	// LastNodes is the last known node table, encoded by the caller.
 	LastNodes []byte
-	// Before lists the IDs that the cluster had before. It gets a new one whenever the config group is recovered.
+	// Before lists the cluster's earlier IDs. The cluster gets a new ID whenever
+	// the config group is recovered.
 	Before []string `json:",omitempty"`
 	// Recovery is set if this node has recovered the config group from its
 	// replica.
 	Recovery *Recovery `json:",omitempty"`
 	// Archives lists the cluster's archives that have reported to this node.
 	Archives []Archive `json:",omitempty"`
-	// Roster is what a host of package rsm knows about its cluster, in that package's encoding.
+	// Roster is used by nodes of package rsm, which store here what they know
+	// about their cluster, in their own encoding.
 	Roster []byte `json:",omitempty"`
 }
 
@@ -47,8 +52,8 @@ type Archive struct {
 	Place string
 	// Every is the interval at which the archive stores new changes.
 	Every time.Duration
-	// Stored is when the archive was last up to date, and Heard is when it last reported to this node. Both use the
-	// node's clock.
+	// Stored is the time at which the archive was last up to date. Heard is the
+	// time at which it last reported to this node. Both use the node's clock.
 	Stored, Heard time.Time
 }
 
@@ -78,7 +83,7 @@ func (s *Store) SetIdentity(identity Identity) error {
 }
 
 // Create durably creates a replica. It must be called before the replica starts.
-// first is the group's first membership if the replica is created with a new
+// The argument first is the group's first membership if the replica is created with a new
 // group; with Epoch 0 the replica starts empty. Creating a replica that exists
 // has no effect.
 //
@@ -169,7 +174,7 @@ func (s *Store) remove(t *turn, g *group) {
 // Replicas returns the existing replicas, sorted by id.
 func (s *Store) Replicas() []Record {
 	var records []Record
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		record := g.record
 		g.mu.RUnlock()
@@ -189,7 +194,7 @@ func compareRecords(a, b Record) int {
 // state machine that is ahead of the log.
 func (s *Store) MarkSuspect() error {
 	return s.change(func(*turn) error {
-		for _, g := range s.all() {
+		for _, g := range s.allGroups() {
 			s.setSuspect(g, true)
 		}
 		return nil

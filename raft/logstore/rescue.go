@@ -15,9 +15,10 @@ import (
 // rescueWait is the polling interval while a reader still uses a segment that is to be deleted.
 const rescueWait = 10 * time.Millisecond
 
-// rescue moves the entries out of a damaged segment. It also empties all older segments, because the chain of segments
-// cannot have a gap. The writer accesses this struct during a turn, and the method Store.rescue accesses it between
-// turns, so it needs no lock.
+// rescue moves the entries out of a damaged segment. It also empties all older
+// segments, because the chain of segments cannot have a gap. The struct needs
+// no lock: the writer accesses it only during one of its iterations (a turn),
+// and the method Store.rescue only after that turn has ended.
 type rescue struct {
 	target *segment
 	// applied maps a replica to the index that its state machine has applied durably. Its log may be compacted that
@@ -60,10 +61,11 @@ func (s *Store) rescue(ctx context.Context, target *segment, flush FlushState) e
 	}
 }
 
-// unblock flushes the state machine whose unreadable entries block the rescue, so that those entries can be compacted.
-// It fails if the state machine has not applied them. If in that case a reader is also waiting for them, the store
-// stops, because the replica would wait for them forever. The next Open then truncates the log, and the leader sends
-// the entries again.
+// unblock flushes the state machine whose unreadable entries block the rescue,
+// so that those entries can be compacted. It returns an error if the state
+// machine has not applied them. If a read of those entries has failed too, it
+// also stops the store, because the replica would wait for them forever. The
+// next Open then truncates the log, and the leader sends the entries again.
 func (r *rescue) unblock(ctx context.Context, s *Store, flush FlushState) error {
 	g := r.remaining[0].g
 	durable, err := flush(ctx, g.id)
@@ -84,7 +86,7 @@ func (r *rescue) unblock(ctx context.Context, s *Store, flush FlushState) error 
 
 // encode adds the next step of the rescue to a turn, after the turn's requests.
 func (r *rescue) encode(s *Store, t *turn) {
-	r.done = !s.files.has(r.target)
+	r.done = !s.files.exists(r.target)
 	if len(r.remaining) == 0 && slices.Contains(s.files.used, r.target) {
 		r.choose(s)
 	}
@@ -100,8 +102,9 @@ func (r *rescue) encode(s *Store, t *turn) {
 		}
 		run.segment.damaged.Store(true)
 		if movedBytes > 0 {
-			// Compact in the next turn. This turn's moves take effect after its frame is written, so they would bring
-			// compacted runs back.
+			// Postpone the compaction to the next turn. The entries that this turn has
+			// moved get their new positions only after its frame is written. That would
+			// add them to the log again after the compaction has removed them.
 			return
 		}
 		start := logStart{index: run.last, term: item.g.terms.termAt(run.last)}
@@ -117,7 +120,7 @@ func (r *rescue) encode(s *Store, t *turn) {
 
 // choose lists the runs in the target segment and in all older ones.
 func (r *rescue) choose(s *Store) {
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		for _, run := range g.runs {
 			if number := run.segment.header.number; number <= r.target.header.number {

@@ -28,8 +28,8 @@ func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, 
 			if seg.header.number == 0 {
 				continue
 			}
-			written := writtenSegment{store: s, flush: flush, segment: seg, header: seg.header, end: seg.end, damaged: seg.damaged.Load()}
-			files = append(files, filecheck.File{Path: seg.name, Bytes: seg.end, Suspect: written.damaged, Check: written.check})
+			listing := listedSegment{store: s, flush: flush, segment: seg, header: seg.header, end: seg.end, damaged: seg.damaged.Load()}
+			files = append(files, filecheck.File{Path: seg.name, Bytes: seg.end, Suspect: listing.damaged, Check: listing.check})
 		}
 		return nil
 	})
@@ -52,7 +52,8 @@ func (s *Store) readFailed(seg *segment, err error) {
 	s.options.OnDamage()
 }
 
-// sideFile describes the votes or evidence file for Files. The check runs on the writer, which rewrites the file from
+// sideFile returns the element of Files for the votes file or the evidence
+// file. Its check runs on the writer's goroutine, and rewrites the file from
 // memory if it is damaged.
 func (s *Store) sideFile(name string, check, rewrite func() error) filecheck.File {
 	return filecheck.File{Path: s.sidePath(name), Check: func(ctx context.Context, _ filecheck.Meter) (filecheck.Finding, error) {
@@ -117,9 +118,9 @@ func (s *Store) rewriteEvidence() error {
 	return old.close()
 }
 
-// writtenSegment records the state of a segment at the time when Files listed it. The writer may reuse the file at any
+// listedSegment records the state of a segment at the time when Files listed it. The writer may reuse the file at any
 // time afterwards.
-type writtenSegment struct {
+type listedSegment struct {
 	store   *Store
 	flush   FlushState
 	segment *segment
@@ -128,7 +129,7 @@ type writtenSegment struct {
 	damaged bool
 }
 
-func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ filecheck.Finding, meterErr error) {
+func (w listedSegment) check(ctx context.Context, meter filecheck.Meter) (_ filecheck.Finding, meterErr error) {
 	cause := w.read(func(bytes int) error {
 		meterErr = cmp.Or(meterErr, meter(bytes))
 		return meterErr
@@ -138,7 +139,7 @@ func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ fil
 	}
 	var stillListed bool
 	err := w.store.changeWithin(ctx, func(*turn) error {
-		stillListed = w.store.files.has(w.segment) && w.segment.header == w.header
+		stillListed = w.store.files.exists(w.segment) && w.segment.header == w.header
 		if stillListed && filecheck.IsDamage(cause) {
 			w.segment.damaged.Store(true)
 		}
@@ -151,7 +152,7 @@ func (w writtenSegment) check(ctx context.Context, meter filecheck.Meter) (_ fil
 }
 
 // read opens the file by its name, as the next Open will, and verifies its header and frames.
-func (w writtenSegment) read(meter filecheck.Meter) error {
+func (w listedSegment) read(meter filecheck.Meter) error {
 	file, err := w.store.options.FS.Open(w.segment.name)
 	if err != nil {
 		return err

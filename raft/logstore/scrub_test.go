@@ -27,20 +27,21 @@ type scrubRig struct {
 	damageCalls atomic.Int64
 }
 
-// withScrubRig runs test on a new scrubRig, whose cache of recent entries holds tailBytes.
+// withScrubRig calls the function test with a new scrubRig. tailBytes is the
+// size of the store's cache of recent entries.
 func withScrubRig(t *testing.T, tailBytes int, test func(*testing.T, *scrubRig)) {
 	bubble.Test(t, func(t *testing.T) {
 		r := &scrubRig{t: t, fs: vfs.NewCrashableMem()}
-		o := smallSegments(t, r.fs)
+		o := smallSegmentOptions(t, r.fs)
 		o.TailBytes = tailBytes
 		o.OnDamage = func() { r.damageCalls.Add(1) }
 		r.Store = mustOpen(t, o)
 		defer mustClose(t, r.Store)
 		r.must(r.SetIdentity(Identity{Node: 7}))
-		mustCreate(t, r.Store, key(2, 1), key(3, 1))
+		mustCreate(t, r.Store, replicaKey(2, 1), replicaKey(3, 1))
 		for range 30 {
-			fill(t, r.Store, key(2, 1), 1)
-			fill(t, r.Store, key(3, 1), 1)
+			appendEntries(t, r.Store, replicaKey(2, 1), 1)
+			appendEntries(t, r.Store, replicaKey(3, 1), 1)
 		}
 		test(t, r)
 	})
@@ -65,7 +66,7 @@ func (r *scrubRig) flipBit(name string, offset int64) {
 
 // flipEntry damages an entry of group 2, and returns its file.
 func (r *scrubRig) flipEntry(index raft.Index) string {
-	location, _ := r.Reader(key(2, 1)).(reader).borrow(index)
+	location, _ := r.Reader(replicaKey(2, 1)).(reader).borrow(index)
 	location.segment.readers.Add(-1)
 	r.flipBit(location.segment.name, location.offset+500)
 	return location.segment.name
@@ -90,30 +91,30 @@ func (r *scrubRig) checkFiles(files []filecheck.File, wantRepaired ...bool) {
 		}
 	}
 	if !slices.EqualFunc(problems, wantRepaired, func(f filecheck.Finding, repaired bool) bool { return f.Repaired == repaired }) {
-		r.t.Fatalf("found %v, want repaired: %v", problems, wantRepaired)
+		r.t.Fatalf("the check found the problems %v, want one for each of these values of Repaired: %v", problems, wantRepaired)
 	}
 }
 
 // checkAfterPowerCut checks that the next Open has the same logs.
 func (r *scrubRig) checkAfterPowerCut() {
 	r.t.Helper()
-	s := mustOpen(r.t, smallSegments(r.t, afterPowerCut(r.fs)))
+	s := mustOpen(r.t, smallSegmentOptions(r.t, afterPowerCut(r.fs)))
 	defer mustClose(r.t, s)
-	for _, id := range []raft.ReplicaKey{key(2, 1), key(3, 1)} {
+	for _, id := range []raft.ReplicaKey{replicaKey(2, 1), replicaKey(3, 1)} {
 		got, err := s.Load(id)
 		if want, _ := r.Load(id); err != nil || got.Suspect || got.First != want.First || got.Last != want.Last || got.FirstTerm != want.FirstTerm {
 			r.t.Fatalf("%v has %+v, %v, want %+v", id, got, err, want)
 		}
-		wantFilled(r.t, s, id)
+		wantAppendedEntries(r.t, s, id)
 	}
 	if identity, _ := s.Identity(); identity.Node != 7 {
-		r.t.Fatalf("the identity is %+v", identity)
+		r.t.Fatalf("the identity is %+v after a power failure, want node 7", identity)
 	}
 }
 
 func (r *scrubRig) wantFirstIndexes(group2, group3 raft.Index) {
 	r.t.Helper()
-	if a, b := r.Reader(key(2, 1)).FirstIndex(), r.Reader(key(3, 1)).FirstIndex(); a != group2 || b != group3 {
+	if a, b := r.Reader(replicaKey(2, 1)).FirstIndex(), r.Reader(replicaKey(3, 1)).FirstIndex(); a != group2 || b != group3 {
 		r.t.Fatalf("the logs begin at %d and %d, want %d and %d", a, b, group2, group3)
 	}
 }
@@ -137,10 +138,10 @@ func TestScrubDropsOnlyAppliedEntries(t *testing.T) {
 			r.applied = through - 1
 			r.checkFiles(r.listFiles(), false)
 			r.wantFirstIndexes(1, 1)
-			fill(t, r.Store, key(3, 1), 200)
-			compactWait(t, r.Store, key(3, 1), 225)
+			appendEntries(t, r.Store, replicaKey(3, 1), 200)
+			compactAndWait(t, r.Store, replicaKey(3, 1), 225)
 			// Moving old entries must not stop the store.
-			fill(t, r.Store, key(3, 1), 20)
+			appendEntries(t, r.Store, replicaKey(3, 1), 20)
 			r.applied = through
 			r.checkFiles(r.listFiles(), true)
 			r.wantFirstIndexes(through+1, 226)
@@ -156,7 +157,7 @@ func TestScrubRepairsEachMissingFile(t *testing.T) {
 			hasMore = i+1 < len(files)
 			r.must(r.fs.Remove(files[i].Path))
 			r.checkFiles(files, true)
-			mustAppend(t, r.Store, key(2, 1), raft.Write{HardState: &raft.HardState{Term: 2}})
+			mustAppend(t, r.Store, replicaKey(2, 1), raft.Write{HardState: &raft.HardState{Term: 2}})
 			r.checkFiles(r.listFiles())
 			r.wantFirstIndexes(1, 1)
 			r.checkAfterPowerCut()
@@ -184,7 +185,7 @@ func TestScrubBesideWrites(t *testing.T) {
 			r.flipBit(f.Path, []int64{random.Int64N(48), segmentHeaderBytes + random.Int64N(f.Bytes-segmentHeaderBytes)}[min(seed%5, 1)])
 			r.applied = 31
 			var writer sync.WaitGroup
-			writer.Go(func() { fill(t, r.Store, key(3, 1), 30) })
+			writer.Go(func() { appendEntries(t, r.Store, replicaKey(3, 1), 30) })
 			r.checkFiles(segments, true)
 			writer.Wait()
 			r.checkFiles(r.listFiles())
@@ -198,8 +199,8 @@ func TestScrubIgnoresReusedFiles(t *testing.T) {
 		var files []filecheck.File
 		for range 5 {
 			files = append(files, r.listFiles()...)
-			compactWait(t, r.Store, key(2, 1), r.Reader(key(2, 1)).LastIndex())
-			fill(t, r.Store, key(2, 1), 100)
+			compactAndWait(t, r.Store, replicaKey(2, 1), r.Reader(replicaKey(2, 1)).LastIndex())
+			appendEntries(t, r.Store, replicaKey(2, 1), 100)
 		}
 		r.checkFiles(files)
 		r.must(r.SpareRoom(true))
@@ -211,8 +212,8 @@ func TestDamageInAFreeSegmentDoesNotCutTheLog(t *testing.T) {
 	for _, index := range []raft.Index{1, 10} {
 		withScrubRig(t, 1, func(t *testing.T, r *scrubRig) {
 			name := r.flipEntry(index)
-			compactWait(t, r.Store, key(2, 1), 25)
-			compactWait(t, r.Store, key(3, 1), 25)
+			compactAndWait(t, r.Store, replicaKey(2, 1), 25)
+			compactAndWait(t, r.Store, replicaKey(3, 1), 25)
 			files := r.listFiles()
 			r.checkAfterPowerCut()
 			r.checkFiles(files, true)

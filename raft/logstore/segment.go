@@ -215,11 +215,11 @@ func makeSegment(fs vfs.FS, name string, size int64, pause func(chunkTime time.D
 		return nil, fmt.Errorf("create %s: %w", name, err)
 	}
 	zeros := make([]byte, min(size, zeroChunkBytes))
-	began := time.Now()
+	chunkStart := time.Now()
 	for written := int64(0); written < size && err == nil; written += int64(len(zeros)) {
-		err = pause(time.Since(began))
+		err = pause(time.Since(chunkStart))
 		if err == nil {
-			began = time.Now()
+			chunkStart = time.Now()
 			_, err = file.Write(zeros[:min(int64(len(zeros)), size-written)])
 		}
 		if err == nil {

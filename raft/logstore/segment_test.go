@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// smallSegments returns options for a log that often starts a new file.
-func smallSegments(t testing.TB, fs vfs.FS) Options {
+// smallSegmentOptions returns options for a log that often starts a new file.
+func smallSegmentOptions(t testing.TB, fs vfs.FS) Options {
 	o := testOptions(t, fs)
 	o.SegmentBytes = 16 << 10
 	o.TailBytes = 1
@@ -25,8 +25,9 @@ func smallSegments(t testing.TB, fs vfs.FS) Options {
 	return o
 }
 
-// fill appends n entries of 1 KiB to id, one write each.
-func fill(t testing.TB, s *Store, id raft.ReplicaKey, n int) {
+// appendEntries appends n entries of 1 KiB to a replica's log, each in a write
+// of its own.
+func appendEntries(t testing.TB, s *Store, id raft.ReplicaKey, n int) {
 	t.Helper()
 	first := s.Reader(id).LastIndex() + 1
 	for i := range raft.Index(n) {
@@ -35,8 +36,9 @@ func fill(t testing.TB, s *Store, id raft.ReplicaKey, n int) {
 	}
 }
 
-// wantFilled checks that the whole log of id has the content that the function fill wrote.
-func wantFilled(t testing.TB, s *Store, id raft.ReplicaKey) {
+// wantAppendedEntries checks that the whole log of a replica has the content
+// that appendEntries wrote.
+func wantAppendedEntries(t testing.TB, s *Store, id raft.ReplicaKey) {
 	t.Helper()
 	r := s.Reader(id)
 	for next := r.FirstIndex(); next <= r.LastIndex(); {
@@ -46,14 +48,14 @@ func wantFilled(t testing.TB, s *Store, id raft.ReplicaKey) {
 		}
 		for _, e := range entries {
 			if want := fmt.Sprintf("%d of %v", next, id); e.Index != next || !strings.HasSuffix(string(e.Data), want) {
-				t.Fatalf("%v: entry %d is %d, %q", id, next, e.Index, e.Data[1000:])
+				t.Fatalf("%v: reading entry %d returned entry %d with the data %q", id, next, e.Index, e.Data[1000:])
 			}
 			next++
 		}
 	}
 }
 
-func compactWait(t testing.TB, s *Store, id raft.ReplicaKey, through raft.Index) {
+func compactAndWait(t testing.TB, s *Store, id raft.ReplicaKey, through raft.Index) {
 	t.Helper()
 	s.Compact(id, through)
 	wait.For(t, "the log is compacted", func() bool { return s.Reader(id).FirstIndex() == through+1 })
@@ -72,45 +74,45 @@ func segmentNames(t testing.TB, fs vfs.FS) []string {
 
 func TestFilesAreUsedAgain(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	o := smallSegments(t, fs)
+	o := smallSegmentOptions(t, fs)
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	// Write far more than all files together can hold.
 	for range 30 {
-		fill(t, s, id, 100)
-		compactWait(t, s, id, s.Reader(id).LastIndex()-10)
+		appendEntries(t, s, id, 100)
+		compactAndWait(t, s, id, s.Reader(id).LastIndex()-10)
 	}
-	fill(t, s, id, 1) // Files are freed only after a sync.
+	appendEntries(t, s, id, 1) // Files are freed only after a sync.
 	if n := len(segmentNames(t, fs)); n > freeMax+8 {
 		t.Errorf("%d files for a log of 10 entries: %v", n, segmentNames(t, fs))
 	}
-	wantFilled(t, s, id)
+	wantAppendedEntries(t, s, id)
 	clone := afterPowerCut(fs)
 	mustClose(t, s)
-	s = mustOpen(t, smallSegments(t, clone))
+	s = mustOpen(t, smallSegmentOptions(t, clone))
 	defer mustClose(t, s)
 	if r := s.Reader(id); s.Cut() || r.LastIndex() != 3001 {
-		t.Errorf("after a power cut the log is %d..%d, cut %v", r.FirstIndex(), r.LastIndex(), s.Cut())
+		t.Errorf("after a power cut the log is %d..%d, cut %v; want it to end at 3001, not cut", r.FirstIndex(), r.LastIndex(), s.Cut())
 	}
-	wantFilled(t, s, id)
+	wantAppendedEntries(t, s, id)
 }
 
 func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	o := smallSegments(t, fs)
+	o := smallSegmentOptions(t, fs)
 	s := mustOpen(t, o)
-	quiet, busy := key(2, 1), key(3, 1)
+	quiet, busy := replicaKey(2, 1), replicaKey(3, 1)
 	mustCreate(t, s, quiet, busy)
 	membershipEntry := raft.Entry{Index: 1, Term: 1, Kind: raft.EntryMembership, Data: encodedMembership(5)}
 	mustAppend(t, s, quiet, raft.Write{Entries: []raft.Entry{membershipEntry}})
 	first := s.Reader(quiet).LastIndex() + 1
-	fill(t, s, quiet, 20)
+	appendEntries(t, s, quiet, 20)
 	for range 20 {
-		fill(t, s, busy, 100)
-		compactWait(t, s, busy, s.Reader(busy).LastIndex())
+		appendEntries(t, s, busy, 100)
+		compactAndWait(t, s, busy, s.Reader(busy).LastIndex())
 	}
-	fill(t, s, busy, 1)
+	appendEntries(t, s, busy, 1)
 	if size := int64(len(segmentNames(t, fs))) * o.SegmentBytes; size > (freeMax+slackSegments+6)*o.SegmentBytes {
 		t.Errorf("21 entries keep %d bytes of files: %v", size, segmentNames(t, fs))
 	}
@@ -118,25 +120,25 @@ func TestQuietGroupDoesNotKeepFiles(t *testing.T) {
 		t.Helper()
 		state, err := s.Load(quiet)
 		if err != nil || state.First != 1 || state.Last != first+19 || len(state.Memberships) != 1 || state.Memberships[0].Membership.Epoch != 5 {
-			t.Fatalf("the quiet group's log is %+v, %v", state, err)
+			t.Fatalf("the quiet group's log is %+v with error %v, want all 21 entries and the membership of epoch 5", state, err)
 		}
 		entries, err := s.Reader(quiet).Entries(first, first+20, 1<<20)
 		if err != nil || len(entries) != 20 || !strings.HasSuffix(string(entries[19].Data), fmt.Sprintf("%d of %v", first+19, quiet)) {
-			t.Fatalf("the quiet group's entries: %d, %v", len(entries), err)
+			t.Fatalf("reading the quiet group's log returned %d entries and error %v, want the 20 that were written", len(entries), err)
 		}
 	}
 	check(s)
 	clone := afterPowerCut(fs)
 	// Moved entries can be truncated and compacted like others.
 	mustAppend(t, s, quiet, raft.Write{Entries: entriesOf(first+5, first+6, 2)})
-	compactWait(t, s, quiet, first+2)
+	compactAndWait(t, s, quiet, first+2)
 	mustClose(t, s)
 	s = mustOpen(t, o)
 	if r := s.Reader(quiet); r.FirstIndex() != first+3 || r.LastIndex() != first+6 {
-		t.Errorf("the log is %d..%d", r.FirstIndex(), r.LastIndex())
+		t.Errorf("the log is %d..%d, want %d..%d", r.FirstIndex(), r.LastIndex(), first+3, first+6)
 	}
 	mustClose(t, s)
-	s = mustOpen(t, smallSegments(t, clone))
+	s = mustOpen(t, smallSegmentOptions(t, clone))
 	defer mustClose(t, s)
 	check(s)
 }
@@ -148,13 +150,13 @@ func damageMiddle(t *testing.T, fs vfs.FS, name string) {
 
 func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	s := mustOpen(t, smallSegments(t, fs))
+	s := mustOpen(t, smallSegmentOptions(t, fs))
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
-	fill(t, s, id, 60)
+	appendEntries(t, s, id, 60)
 	mustAppend(t, s, id, raft.Write{HardState: &raft.HardState{Term: 9, Vote: 1}})
 	fileCount := len(s.files.used)
 	if fileCount < 4 {
@@ -163,56 +165,56 @@ func TestDamageWithinTheLogIsNoticed(t *testing.T) {
 	name := s.files.used[fileCount-2].name
 	mustClose(t, s)
 	damageMiddle(t, fs, name)
-	s = mustOpen(t, smallSegments(t, fs))
+	s = mustOpen(t, smallSegmentOptions(t, fs))
 	state, err := s.Load(id)
 	if err != nil || !s.Cut() || !state.Suspect || state.Last >= 60 || state.Last < 10 {
 		t.Errorf("cut %v, %+v, %v; want a suspect replica with the log up to the damage", s.Cut(), state, err)
 	}
 	if state.HardState != (raft.HardState{Term: 9, Vote: 1}) {
-		t.Errorf("term and vote are %+v: the second copy was not used", state.HardState)
+		t.Errorf("term and vote are %+v: they were not restored from the votes file", state.HardState)
 	}
-	wantFilled(t, s, id)
+	wantAppendedEntries(t, s, id)
 	// New entries continue the log where the damage began, and the old frames after the damage never come back.
 	last := state.Last
-	fill(t, s, id, 5)
+	appendEntries(t, s, id, 5)
 	mustClose(t, s)
-	s = mustOpen(t, smallSegments(t, fs))
+	s = mustOpen(t, smallSegmentOptions(t, fs))
 	defer mustClose(t, s)
 	if r := s.Reader(id); s.Cut() || r.LastIndex() != last+5 {
 		t.Errorf("the log is %d..%d, cut %v; want its end at %d", r.FirstIndex(), r.LastIndex(), s.Cut(), last+5)
 	}
-	wantFilled(t, s, id)
+	wantAppendedEntries(t, s, id)
 }
 
 func TestLostFileIsRefused(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	s := mustOpen(t, smallSegments(t, fs))
+	s := mustOpen(t, smallSegmentOptions(t, fs))
 	if err := s.SetIdentity(Identity{Node: 7}); err != nil {
 		t.Fatal(err)
 	}
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
-	fill(t, s, id, 60)
+	appendEntries(t, s, id, 60)
 	name := s.files.used[1].name
 	mustClose(t, s)
 	if err := fs.Remove(name); err != nil {
 		t.Fatal(err)
 	}
 	var damaged *DamagedError
-	if _, err := Open(smallSegments(t, fs)); !errors.As(err, &damaged) {
-		t.Errorf("open: %v", err)
+	if _, err := Open(smallSegmentOptions(t, fs)); !errors.As(err, &damaged) {
+		t.Errorf("Open without one of the segments returned %v, want a DamagedError", err)
 	}
 }
 
 func TestDamagedEntryStopsTheStore(t *testing.T) {
 	fs := vfs.NewMem()
-	o := smallSegments(t, fs)
+	o := smallSegmentOptions(t, fs)
 	fatal := newFatalCounter()
 	o.OnFatal = fatal.onFatal
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
-	fill(t, s, id, 3)
+	appendEntries(t, s, id, 3)
 	g, _ := s.group(id)
 	r := g.runs[1]
 	if _, err := r.segment.file.WriteAt([]byte{0xff}, r.offset+500); err != nil {
@@ -240,7 +242,7 @@ func TestOldFramesOfAFileDoNotCount(t *testing.T) {
 		sealFrame(f.bytes, 1, 7)
 		r := frameReader{in: strings.NewReader(string(f.bytes)), header: segmentHeader{nonce: nonce}, next: 7}
 		if _, _, _, ok, err := r.read(); ok != (nonce == 1) || err != nil {
-			t.Errorf("nonce %d: read is %v, %v", nonce, ok, err)
+			t.Errorf("nonce %d: the frame is accepted: %v, with error %v; want it accepted only with nonce 1", nonce, ok, err)
 		}
 	}
 }
@@ -250,7 +252,7 @@ func TestOldFramesOfAFileDoNotCount(t *testing.T) {
 func FuzzRecords(f *testing.F) {
 	var seed frame
 	seed.reset()
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	seed.add(recordReplica, encodeID(id), encodeReplica(Record{ID: id, First: membership(1)}))
 	seed.entries(recordEntries, id, entriesOf(1, 3, 1))
 	seed.entries(recordMoved, id, entriesOf(1, 2, 1))
@@ -274,14 +276,14 @@ func FuzzRecords(f *testing.F) {
 func TestACrashDuringOpenDoesNotMatter(t *testing.T) {
 	for n := int64(1); ; n++ {
 		mem := vfs.NewCrashableMem()
-		broken := &brokenDisk{sticky: true, err: syscall.EIO, match: func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }}
-		broken.opsLeft.Store(n)
-		broken.armed.Store(true)
-		o := testOptions(t, errorfs.Wrap(mem, broken))
+		failingDisk := &brokenDisk{sticky: true, err: syscall.EIO, match: func(op errorfs.Op) bool { return op.Kind.ReadOrWrite() == errorfs.OpIsWrite }}
+		failingDisk.opsLeft.Store(n)
+		failingDisk.armed.Store(true)
+		o := testOptions(t, errorfs.Wrap(mem, failingDisk))
 		o.OnFatal = func(error) {}
 		s, err := Open(o)
-		crashed := afterPowerCut(mem)
-		reopened := mustOpen(t, testOptions(t, crashed))
+		crashedDisk := afterPowerCut(mem)
+		reopened := mustOpen(t, testOptions(t, crashedDisk))
 		if reopened.Cut() {
 			t.Fatalf("failure at write %d: a crash during Open (%v) is taken for a cut log", n, err)
 		}

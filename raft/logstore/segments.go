@@ -18,10 +18,13 @@ import (
 const segmentsDir = "segments"
 
 const (
-	// freeMax is the number of free files that are kept for reuse. Many files become free at once when the state store
-	// flushes, and this many hold about as much as is written between two flushes.
+	// freeMax is the number of free files that are kept for reuse. Many files
+	// become free at once when the state store flushes, because the logs can then
+	// be compacted. freeMax files hold about as much as is written between two
+	// flushes.
 	freeMax = 16
-	// freeMaxFull replaces freeMax while the disk is nearly full; see Store.SpareRoom.
+	// freeMaxFull replaces freeMax while the disk is nearly full; see
+	// Store.SpareRoom.
 	freeMaxFull = 1
 )
 
@@ -60,7 +63,7 @@ func openSegments(fs vfs.FS, dir string, maxSize int64) (*segments, error) {
 	}
 	slices.Sort(names)
 	s := &segments{fs: fs, dir: dir, maxSize: maxSize, nextSize: min(segmentBytesMin, maxSize), preallocator: newPreallocator(fs), freeMax: freeMax}
-	var found []*segment
+	var opened []*segment
 	for _, name := range names {
 		var n int
 		if _, err := fmt.Sscanf(name, "%d.log", &n); err != nil || !strings.HasSuffix(name, ".log") {
@@ -70,21 +73,21 @@ func openSegments(fs vfs.FS, dir string, maxSize int64) (*segments, error) {
 		s.lastFileNumber = max(s.lastFileNumber, n)
 		seg, err := openSegment(fs, fs.PathJoin(dir, name))
 		if err != nil {
-			return nil, errors.Join(err, closeFiles(found))
+			return nil, errors.Join(err, closeFiles(opened))
 		}
-		found = append(found, seg)
+		opened = append(opened, seg)
 		s.highest = max(s.highest, seg.header.number)
 	}
-	s.used, s.free = splitChain(found)
+	s.used, s.free = splitChain(opened)
 	return s, nil
 }
 
 // splitChain returns the chain of segments that ends with the newest one. All other
 // files are free.
-func splitChain(found []*segment) (used, free []*segment) {
-	byNumber := make(map[uint64]*segment, len(found))
+func splitChain(files []*segment) (used, free []*segment) {
+	byNumber := make(map[uint64]*segment, len(files))
 	newest := uint64(0)
-	for _, seg := range found {
+	for _, seg := range files {
 		if seg.header.number != 0 {
 			byNumber[seg.header.number] = seg
 			newest = max(newest, seg.header.number)
@@ -95,7 +98,7 @@ func splitChain(found []*segment) (used, free []*segment) {
 		delete(byNumber, seg.header.number)
 	}
 	slices.Reverse(used)
-	for _, seg := range found {
+	for _, seg := range files {
 		if !slices.Contains(used, seg) {
 			free = append(free, seg)
 		}
@@ -187,8 +190,8 @@ func (s *segments) reusable(seg *segment) bool {
 	return !seg.damaged.Load() && seg.size >= s.nextSize/segmentGrowth
 }
 
-// has reports whether the file of a segment has not been deleted.
-func (s *segments) has(seg *segment) bool {
+// exists reports whether the file of a segment has not been deleted.
+func (s *segments) exists(seg *segment) bool {
 	return slices.Contains(s.used, seg) || slices.Contains(s.free, seg)
 }
 
@@ -249,25 +252,25 @@ func (s *segments) remove(seg *segment) error {
 	return nil
 }
 
-// removeSurplus deletes the free files that a large frame has made oversized. Of the other free files, it keeps the
-// freeMax largest.
+// removeSurplus deletes the free files that a large frame has made oversized.
+// Of the other free files, it keeps only the largest ones, at most s.freeMax.
 func (s *segments) removeSurplus() error {
 	isOversized := func(seg *segment) bool { return seg.size > 2*s.maxSize }
 	if len(s.free) <= s.freeMax && !slices.ContainsFunc(s.free, isOversized) {
 		return nil
 	}
 	slices.SortStableFunc(s.free, func(a, b *segment) int { return cmp.Compare(b.size, a.size) })
-	first := 0
-	for first < len(s.free) && isOversized(s.free[first]) {
-		first++
+	keepFrom := 0
+	for keepFrom < len(s.free) && isOversized(s.free[keepFrom]) {
+		keepFrom++
 	}
-	last := min(first+s.freeMax, len(s.free))
-	for _, seg := range slices.Concat(s.free[:first], s.free[last:]) {
+	keepTo := min(keepFrom+s.freeMax, len(s.free))
+	for _, seg := range slices.Concat(s.free[:keepFrom], s.free[keepTo:]) {
 		if err := s.remove(seg); err != nil {
 			return err
 		}
 	}
-	s.free = slices.Clone(s.free[first:last])
+	s.free = slices.Clone(s.free[keepFrom:keepTo])
 	return nil
 }
 

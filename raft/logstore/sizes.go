@@ -5,8 +5,9 @@ import "github.com/flotilla-kv/flotilla/raft"
 // entryOverheadBytes is the approximate space that an entry takes in the log in addition to its data.
 const entryOverheadBytes = 48
 
-// sizeRunBytes is the resolution of a sizeLedger, which groups entries into runs of about this size. If part of a run
-// is removed, its entries are assumed to be of equal size.
+// sizeRunBytes is the resolution of a sizeLedger, which adds up the sizes of
+// consecutive entries in sizeRuns of about this many bytes. If part of a
+// sizeRun is removed, its entries are assumed to be of equal size.
 const sizeRunBytes = 64 << 10
 
 // sizeLedger tracks the approximate size of a log.

@@ -1,7 +1,8 @@
 package logstore
 
-// SpareRoom tells the store whether the disk is nearly full. If it is, the store
-// deletes the files that it keeps for reuse before SpareRoom returns.
+// SpareRoom makes the store save disk space while the argument full is true,
+// which means that the disk is nearly full. The store then keeps only one free
+// file for reuse, and deletes the others before SpareRoom returns.
 func (s *Store) SpareRoom(full bool) error {
 	return s.change(func(*turn) error {
 		s.files.freeMax = freeMax

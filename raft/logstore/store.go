@@ -18,7 +18,9 @@ type Store struct {
 	log     *slog.Logger
 	stop    *disk.Stop
 	claim   *disk.Claim
-	// Open sets the next three fields; see the methods Cut, Lost and Mended.
+	// Open sets the next three fields. cut is true if the log had lost its end.
+	// lost is true if the votes are lost too. skippedFile is a damaged file that
+	// was not needed. See the methods Cut, Lost and Mended.
 	cut         bool
 	lost        bool
 	skippedFile string
@@ -26,7 +28,7 @@ type Store struct {
 	queue    *queue
 	evidence *evidenceWriter
 
-	// After Open, only the writer uses the fields from files to votes.
+	// After Open, only the writer uses the next block of fields.
 
 	files *segments
 	// seq is the highest frame number ever used.
@@ -223,7 +225,7 @@ func (s *Store) Size(id raft.ReplicaKey) int64 {
 // Sizes returns the Size of every replica's log.
 func (s *Store) Sizes() map[raft.ReplicaKey]int64 {
 	sizes := map[raft.ReplicaKey]int64{}
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		sizes[g.id] = g.sizes.total
 		g.mu.RUnlock()
@@ -235,7 +237,8 @@ func (s *Store) Sizes() map[raft.ReplicaKey]int64 {
 // files.
 func (s *Store) Level() uint32 { return s.claim.Level() }
 
-// Prepare durably prepares the store for a feature level; see disk.Claim.
+// Prepare durably records that the store's files may use the formats of the
+// given feature level; see disk.Claim.
 func (s *Store) Prepare(level uint32) error { return s.stop.Prepare(s.claim, level) }
 
 // Cut reports whether Open found that the log had lost synced frames. All replicas are then suspect.
@@ -278,8 +281,8 @@ func (s *Store) group(id raft.ReplicaKey) (*group, bool) {
 	return g, ok
 }
 
-// all returns the groups in no particular order.
-func (s *Store) all() []*group {
+// allGroups returns the logs of all replicas, in no particular order.
+func (s *Store) allGroups() []*group {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	groups := make([]*group, 0, len(s.groups))

@@ -46,7 +46,7 @@ func mustClose(t testing.TB, s *Store) {
 	}
 }
 
-func key(group, replica uint64) raft.ReplicaKey {
+func replicaKey(group, replica uint64) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: raft.GroupID(group), Replica: raft.ReplicaID(replica)}
 }
 
@@ -62,12 +62,12 @@ func mustCreate(t testing.TB, s *Store, ids ...raft.ReplicaKey) {
 // mustAppend appends one write and waits until it is durable.
 func mustAppend(t testing.TB, s *Store, id raft.ReplicaKey, w raft.Write) {
 	t.Helper()
-	if err := appendWait(s, Write{ID: id, Write: w}); err != nil {
+	if err := appendAndWait(s, Write{ID: id, Write: w}); err != nil {
 		t.Fatalf("append to %v: %v", id, err)
 	}
 }
 
-func appendWait(s *Store, writes ...Write) error {
+func appendAndWait(s *Store, writes ...Write) error {
 	done := make(chan error, 1)
 	s.Append(writes, func(err error) { done <- err })
 	select {
@@ -132,7 +132,7 @@ func wantEntries(t testing.TB, r raft.LogReader, want []raft.Entry) {
 // dropTails removes the recent entries from memory, so that reads go to the
 // files.
 func dropTails(s *Store) {
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.Lock()
 		g.evict(g.last)
 		g.mu.Unlock()
@@ -143,26 +143,26 @@ func TestWhatWasAppendedIsReadBackAfterReopen(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)
-	if err := s.Create(key(2, 1), membership(1)); err != nil {
+	if err := s.Create(replicaKey(2, 1), membership(1)); err != nil {
 		t.Fatal(err)
 	}
 	entries := entriesOf(1, 5, 3)
 	entries[2] = raft.Entry{Index: 3, Term: 3, Kind: raft.EntryMembership, Data: encodedMembership(2)}
-	hard := raft.HardState{Term: 3, Vote: 1}
-	mustAppend(t, s, key(2, 1), raft.Write{HardState: &hard, Entries: entries})
+	hardState := raft.HardState{Term: 3, Vote: 1}
+	mustAppend(t, s, replicaKey(2, 1), raft.Write{HardState: &hardState, Entries: entries})
 	check := func() {
 		t.Helper()
-		state, err := s.Load(key(2, 1))
+		state, err := s.Load(replicaKey(2, 1))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if state.HardState != hard || state.First != 1 || state.Last != 5 || state.Suspect {
-			t.Fatalf("state is %+v", state)
+		if state.HardState != hardState || state.First != 1 || state.Last != 5 || state.Suspect {
+			t.Fatalf("the state is %+v, want entries 1 to 5 and the stored term and vote", state)
 		}
 		if len(state.Memberships) != 1 || state.Memberships[0].Index != 3 || state.Memberships[0].Term != 3 || state.Memberships[0].Membership.Epoch != 2 {
-			t.Fatalf("memberships are %+v", state.Memberships)
+			t.Fatalf("memberships are %+v, want only that of entry 3", state.Memberships)
 		}
-		wantEntries(t, s.Reader(key(2, 1)), entries)
+		wantEntries(t, s.Reader(replicaKey(2, 1)), entries)
 	}
 	check()
 	mustClose(t, s)
@@ -173,15 +173,15 @@ func TestWhatWasAppendedIsReadBackAfterReopen(t *testing.T) {
 		t.Fatal("a log that was closed cleanly counts as cut")
 	}
 	records := s.Replicas()
-	if len(records) != 1 || records[0].ID != key(2, 1) || records[0].First.Epoch != 1 {
-		t.Fatalf("replicas are %+v", records)
+	if len(records) != 1 || records[0].ID != replicaKey(2, 1) || records[0].First.Epoch != 1 {
+		t.Fatalf("replicas are %+v, want only the one that was created", records)
 	}
 }
 
 func TestOverwritingTruncates(t *testing.T) {
 	s := mustOpen(t, testOptions(t, vfs.NewMem()))
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	// Truncate a short log and a long one.
 	for _, last := range []raft.Index{20, 500} {
@@ -197,7 +197,7 @@ func TestOverwritingTruncates(t *testing.T) {
 			t.Fatalf("truncated membership is still there: %+v, %v", state, err)
 		}
 		if _, err := s.Reader(id).Entries(11, 12, 0); !errors.Is(err, raft.ErrUnavailable) {
-			t.Fatalf("reading a truncated entry: %v", err)
+			t.Fatalf("reading a truncated entry returned %v, want ErrUnavailable", err)
 		}
 	}
 }
@@ -207,13 +207,13 @@ func TestTailHoldsRecentEntriesWithinItsBudget(t *testing.T) {
 	o.TailBytes = 20 * (len("entry 10 of term 1") + entryOverheadBytes)
 	s := mustOpen(t, o)
 	defer mustClose(t, s)
-	a, b := key(2, 1), key(3, 1)
+	a, b := replicaKey(2, 1), replicaKey(3, 1)
 	mustCreate(t, s, a, b)
 	mustAppend(t, s, a, raft.Write{Entries: entriesOf(1, 10, 1)})
 	mustAppend(t, s, b, raft.Write{Entries: entriesOf(1, 9, 1)})
 	mustAppend(t, s, b, raft.Write{Entries: entriesOf(10, 19, 1)})
 	if n := tailLen(s, a); n != 0 {
-		t.Fatalf("the oldest entries are still in memory: %d", n)
+		t.Fatalf("%d of the oldest entries are still in memory, want none", n)
 	}
 	if n := tailLen(s, b); n == 0 {
 		t.Fatal("recent entries are not in memory")
@@ -234,7 +234,7 @@ func tailLen(s *Store, id raft.ReplicaKey) int {
 
 func tailBytes(s *Store) int {
 	bytes := 0
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		for _, e := range g.tail {
 			bytes += entryBytes(e)
@@ -247,7 +247,7 @@ func tailBytes(s *Store) int {
 func TestEntriesStopsAtMaxBytesButReturnsOne(t *testing.T) {
 	s := mustOpen(t, testOptions(t, vfs.NewMem()))
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	entries := entriesOf(1, 9, 1)
 	mustAppend(t, s, id, raft.Write{Entries: entries})
@@ -267,7 +267,7 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 100, 7)})
 	before := s.Size(id)
@@ -277,20 +277,20 @@ func TestCompactForgetsTheBeginning(t *testing.T) {
 		t.Helper()
 		wantEntries(t, s.Reader(id), entriesOf(61, 100, 7))
 		if term, err := s.Reader(id).Term(60); err != nil || term != 7 {
-			t.Fatalf("term before the first entry: %d, %v", term, err)
+			t.Fatalf("the term before the first entry is %d with error %v, want 7", term, err)
 		}
 		for _, index := range []raft.Index{1, 60} {
 			if _, err := s.Reader(id).Entries(index, index+1, 0); !errors.Is(err, raft.ErrCompacted) {
-				t.Fatalf("reading compacted entry %d: %v", index, err)
+				t.Fatalf("reading compacted entry %d returned %v, want ErrCompacted", index, err)
 			}
 		}
 		if _, err := s.Reader(id).Term(59); !errors.Is(err, raft.ErrCompacted) {
-			t.Fatalf("term of a compacted entry: %v", err)
+			t.Fatalf("asking for the term of a compacted entry returned %v, want ErrCompacted", err)
 		}
 	}
 	check()
 	if after := s.Size(id); after >= before/2 || after <= before/4 {
-		t.Errorf("size went from %d to %d", before, after)
+		t.Errorf("compacting 60 of 100 entries changed the size from %d to %d, want a quarter to a half of it", before, after)
 	}
 	mustClose(t, s)
 	s = mustOpen(t, o)
@@ -309,7 +309,7 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
 	mark := raft.SnapshotMark{Index: 200, Term: 4, Membership: membership(3)}
@@ -320,10 +320,10 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 			t.Fatal(err)
 		}
 		if state.SnapshotMark == nil || state.SnapshotMark.Index != 200 || state.SnapshotMark.Membership.Voters[0].Node != 3 {
-			t.Fatalf("mark is %+v", state.SnapshotMark)
+			t.Fatalf("the snapshot mark is %+v, want the one at index 200", state.SnapshotMark)
 		}
 		if state.First != 201 || state.FirstTerm != 4 || state.Last != 203 {
-			t.Fatalf("state is %+v", state)
+			t.Fatalf("the state is %+v, want entries 201 to 203 after term 4", state)
 		}
 		wantEntries(t, s.Reader(id), entriesOf(201, 203, 5))
 		mustClose(t, s)
@@ -340,7 +340,7 @@ func TestResetBeginsTheLogBehindTheSnapshot(t *testing.T) {
 func TestACompactionKeepsAMembership(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	mustAppend(t, s, id, raft.Write{Entries: entriesOf(1, 50, 1)})
 	s.CompactKeeping(id, 20, membership(3))
@@ -350,7 +350,7 @@ func TestACompactionKeepsAMembership(t *testing.T) {
 		mustClose(t, s)
 		s = mustOpen(t, o)
 		if state, err := s.Load(id); err != nil || state.SnapshotMark == nil || state.SnapshotMark.Membership.Voters[0].Node != 3 {
-			t.Fatalf("after a restart: %+v, %v", state, err)
+			t.Fatalf("after a restart Load returned %+v and error %v, want the membership that was kept", state, err)
 		}
 	}
 	mustClose(t, s)
@@ -359,22 +359,22 @@ func TestACompactionKeepsAMembership(t *testing.T) {
 func TestWritesThatDoNotFitAreRefusedWhole(t *testing.T) {
 	s := mustOpen(t, testOptions(t, vfs.NewMem()))
 	defer mustClose(t, s)
-	a, b := key(2, 1), key(3, 1)
+	a, b := replicaKey(2, 1), replicaKey(3, 1)
 	mustCreate(t, s, a, b)
 	mustAppend(t, s, a, raft.Write{Reset: &raft.SnapshotMark{Index: 10, Term: 1}})
-	for name, bad := range map[string]raft.Write{
+	for name, badWrite := range map[string]raft.Write{
 		"gap":              {Entries: entriesOf(12, 13, 1)},
 		"before the start": {Entries: entriesOf(10, 11, 1)},
 		"hole":             {Entries: append(entriesOf(11, 12, 1), entriesOf(14, 14, 1)...)},
 	} {
-		err := appendWait(s, Write{ID: b, Write: raft.Write{Entries: entriesOf(1, 1, 1)}}, Write{ID: a, Write: bad})
+		err := appendAndWait(s, Write{ID: b, Write: raft.Write{Entries: entriesOf(1, 1, 1)}}, Write{ID: a, Write: badWrite})
 		var writeErr *WriteError
 		if !errors.As(err, &writeErr) || writeErr.ID != a {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: Append returned %v, want a WriteError for the replica with the bad write", name, err)
 		}
 	}
-	if err := appendWait(s, Write{ID: key(9, 9), Write: raft.Write{Entries: entriesOf(1, 1, 1)}}); !errors.Is(err, ErrNoReplica) {
-		t.Errorf("write to a replica that was never created: %v", err)
+	if err := appendAndWait(s, Write{ID: replicaKey(9, 9), Write: raft.Write{Entries: entriesOf(1, 1, 1)}}); !errors.Is(err, ErrNoReplica) {
+		t.Errorf("a write to a replica that was never created returned %v, want ErrNoReplica", err)
 	}
 	wantEntries(t, s.Reader(a), nil)
 	wantEntries(t, s.Reader(b), nil)
@@ -384,50 +384,50 @@ func TestReplicaIDIsNeverReused(t *testing.T) {
 	fs := vfs.NewMem()
 	o := testOptions(t, fs)
 	s := mustOpen(t, o)
-	mustCreate(t, s, key(2, 5))
-	mustCreate(t, s, key(2, 5)) // Creating an existing replica succeeds.
+	mustCreate(t, s, replicaKey(2, 5))
+	mustCreate(t, s, replicaKey(2, 5)) // Creating an existing replica succeeds.
 	wantRefused := func(id raft.ReplicaKey) {
 		t.Helper()
 		if err := s.Create(id, raft.Membership{}); !errors.Is(err, ErrOldReplica) {
-			t.Errorf("create %v: %v", id, err)
+			t.Errorf("Create(%v) returned %v, want ErrOldReplica", id, err)
 		}
 	}
-	wantRefused(key(2, 4))
-	mustCreate(t, s, key(3, 4)) // Other groups are not affected.
-	if err := s.Remove(key(2, 5)); err != nil {
+	wantRefused(replicaKey(2, 4))
+	mustCreate(t, s, replicaKey(3, 4)) // Other groups are not affected.
+	if err := s.Remove(replicaKey(2, 5)); err != nil {
 		t.Fatal(err)
 	}
-	wantRefused(key(2, 5))
+	wantRefused(replicaKey(2, 5))
 	mustClose(t, s)
 	s = mustOpen(t, o)
-	wantRefused(key(2, 5))
-	wantRefused(key(2, 3))
-	mustCreate(t, s, key(2, 6))
+	wantRefused(replicaKey(2, 5))
+	wantRefused(replicaKey(2, 3))
+	mustCreate(t, s, replicaKey(2, 6))
 	mustClose(t, s)
 }
 
 func TestRemoveDeletesTheLog(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	s := mustOpen(t, o)
-	id := key(2, 1)
-	mustCreate(t, s, id, key(3, 1))
+	id := replicaKey(2, 1)
+	mustCreate(t, s, id, replicaKey(3, 1))
 	mustAppend(t, s, id, raft.Write{HardState: &raft.HardState{Term: 4}, Entries: entriesOf(1, 100, 1)})
 	r := s.Reader(id)
 	if err := s.Remove(id); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Remove(id); err != nil {
-		t.Fatalf("a second time: %v", err)
+		t.Fatalf("removing the replica a second time failed: %v", err)
 	}
 	for range 2 {
 		if _, err := s.Load(id); !errors.Is(err, ErrNoReplica) {
-			t.Errorf("load: %v", err)
+			t.Errorf("loading the removed replica returned %v, want ErrNoReplica", err)
 		}
-		if records := s.Replicas(); len(records) != 1 || records[0].ID != key(3, 1) {
-			t.Errorf("replicas: %+v", records)
+		if records := s.Replicas(); len(records) != 1 || records[0].ID != replicaKey(3, 1) {
+			t.Errorf("the replicas are %+v, want only that of group 3", records)
 		}
 		for _, seg := range s.files.used {
-			if s.Reader(key(3, 1)).LastIndex() == 0 && seg.liveBytes != 0 {
+			if s.Reader(replicaKey(3, 1)).LastIndex() == 0 && seg.liveBytes != 0 {
 				t.Errorf("%s still holds %d bytes of live entries", seg.name, seg.liveBytes)
 			}
 		}
@@ -444,7 +444,7 @@ func TestRemoveDeletesTheLog(t *testing.T) {
 func TestIdentityIsKept(t *testing.T) {
 	o := testOptions(t, vfs.NewMem())
 	s := mustOpen(t, o)
-	if _, known := s.Identity(); known {
+	if _, ok := s.Identity(); ok {
 		t.Error("a new store has an identity")
 	}
 	want := Identity{ClusterID: "c", Node: 3, RandomID: "r", Name: "n", LastNodes: []byte{0, 255}}
@@ -454,9 +454,9 @@ func TestIdentityIsKept(t *testing.T) {
 	mustClose(t, s)
 	s = mustOpen(t, o)
 	defer mustClose(t, s)
-	got, known := s.Identity()
-	if !known || got.Node != 3 || got.ClusterID != "c" || got.RandomID != "r" || got.Name != "n" || string(got.LastNodes) != string(want.LastNodes) {
-		t.Errorf("identity is %+v", got)
+	got, ok := s.Identity()
+	if !ok || got.Node != 3 || got.ClusterID != "c" || got.RandomID != "r" || got.Name != "n" || string(got.LastNodes) != string(want.LastNodes) {
+		t.Errorf("after reopening the identity is %+v, want %+v", got, want)
 	}
 }
 
@@ -467,7 +467,7 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 			o.Dir = t.TempDir() + "/log"
 			s := mustOpen(t, o)
 			if _, err := Open(o); !errors.Is(err, disk.ErrInUse) {
-				t.Errorf("second open: %v", err)
+				t.Errorf("a second Open returned %v, want ErrInUse", err)
 			}
 			mustClose(t, s)
 			if err := disk.WriteFile(fs, o.Dir+"/FORMAT", []byte("flotilla logstore 99\n")); err != nil {
@@ -475,13 +475,13 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 			}
 			var formatErr *disk.FormatError
 			if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.Found != 99 || formatErr.Known != protocol.Highest {
-				t.Errorf("newer format: %v", err)
+				t.Errorf("opening a newer format returned %v, want a FormatError", err)
 			}
 			if err := disk.WriteFile(fs, o.Dir+"/FORMAT", []byte("flotilla statestore 1\n")); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := Open(o); !errors.Is(err, disk.ErrForeign) {
-				t.Errorf("other store: %v", err)
+				t.Errorf("opening the directory of another kind of store returned %v, want ErrForeign", err)
 			}
 		})
 	}
@@ -489,24 +489,24 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 
 func TestClosedStoreAnswersErrClosed(t *testing.T) {
 	s := mustOpen(t, testOptions(t, vfs.NewMem()))
-	mustCreate(t, s, key(2, 1))
+	mustCreate(t, s, replicaKey(2, 1))
 	mustClose(t, s)
 	mustClose(t, s)
-	if err := appendWait(s, Write{ID: key(2, 1), Write: raft.Write{Entries: entriesOf(1, 1, 1)}}); !errors.Is(err, ErrClosed) {
-		t.Errorf("append: %v", err)
+	if err := appendAndWait(s, Write{ID: replicaKey(2, 1), Write: raft.Write{Entries: entriesOf(1, 1, 1)}}); !errors.Is(err, ErrClosed) {
+		t.Errorf("Append after Close returned %v, want ErrClosed", err)
 	}
-	if err := s.Create(key(3, 1), raft.Membership{}); !errors.Is(err, ErrClosed) {
-		t.Errorf("create: %v", err)
+	if err := s.Create(replicaKey(3, 1), raft.Membership{}); !errors.Is(err, ErrClosed) {
+		t.Errorf("Create after Close returned %v, want ErrClosed", err)
 	}
 }
 
 func TestAnswersComeInTheOrderOfTheQueue(t *testing.T) {
 	s := mustOpen(t, testOptions(t, vfs.NewMem()))
 	defer mustClose(t, s)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
 	var mu sync.Mutex
-	var order []raft.Index
+	var ackedIndexes []raft.Index
 	const n = 300
 	for i := raft.Index(1); i <= n; i++ {
 		s.Append([]Write{{ID: id, Write: raft.Write{Entries: entriesOf(i, i, 1)}}}, func(err error) {
@@ -515,11 +515,11 @@ func TestAnswersComeInTheOrderOfTheQueue(t *testing.T) {
 			if err != nil {
 				t.Errorf("append %d: %v", i, err)
 			}
-			order = append(order, i)
+			ackedIndexes = append(ackedIndexes, i)
 		})
 	}
-	wait.For(t, "all writes are acknowledged", func() bool { mu.Lock(); defer mu.Unlock(); return len(order) == n })
-	if !slices.IsSorted(order) {
-		t.Errorf("answers came as %v", order)
+	wait.For(t, "all writes are acknowledged", func() bool { mu.Lock(); defer mu.Unlock(); return len(ackedIndexes) == n })
+	if !slices.IsSorted(ackedIndexes) {
+		t.Errorf("the appends were acknowledged in the order %v, want ascending indexes", ackedIndexes)
 	}
 }

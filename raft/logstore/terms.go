@@ -11,7 +11,8 @@ import (
 // terms must be known even if an entry cannot be read.
 type termLedger []termStart
 
-// termStart gives the term of the entries from index up to the next termStart.
+// termStart says that the entries from its index up to the next termStart have
+// the given term.
 type termStart struct {
 	index raft.Index
 	term  raft.Term
@@ -25,8 +26,9 @@ func (l termLedger) countThrough(index raft.Index) int {
 // termAt returns the term of an entry that was added and not dropped.
 func (l termLedger) termAt(index raft.Index) raft.Term { return l[l.countThrough(index)-1].term }
 
-// add records the term of an entry. Entries can be added out of order, because Open replays a moved entry after its
-// successors.
+// add records the term of an entry. Entries can be added out of order: if an
+// old entry was copied to the end of the log, Open replays it after entries
+// with higher indexes.
 func (l *termLedger) add(e *raft.Entry) {
 	if n := l.countThrough(e.Index); n == 0 || (*l)[n-1].term != e.Term {
 		*l = slices.Insert(*l, n, termStart{e.Index, e.Term})

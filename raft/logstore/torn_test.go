@@ -23,14 +23,16 @@ type tornImage struct {
 	acked raft.Index
 }
 
-// powerCuts takes images of the disk just before syncs.
+// powerCuts copies the disk just before some of the syncs, as a power failure
+// would leave it.
 type powerCuts struct {
 	mem *vfs.MemFS
-	// rng is guarded by the channel lock, because the log's writer and the evidence writer sync concurrently.
-	rng    *rand.Rand
-	lock   chan struct{}
-	acked  atomic.Uint64
-	images []tornImage
+	// rng and images are guarded by the channel semaphore, because the log's
+	// writer and the evidence writer sync concurrently.
+	rng       *rand.Rand
+	semaphore chan struct{}
+	acked     atomic.Uint64
+	images    []tornImage
 }
 
 func (c *powerCuts) String() string { return "power cuts" }
@@ -43,8 +45,8 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 	if !isSync(op) || c.acked.Load() == 0 {
 		return nil
 	}
-	c.lock <- struct{}{}
-	defer func() { <-c.lock }()
+	c.semaphore <- struct{}{}
+	defer func() { <-c.semaphore }()
 	if len(c.images) < tornImagesMax && c.rng.IntN(3) == 0 {
 		percent := 1 + len(c.images)
 		acked := raft.Index(c.acked.Load())
@@ -59,23 +61,23 @@ func (c *powerCuts) MaybeError(op errorfs.Op) error {
 // must not conclude that the log has lost entries.
 func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 	mem := vfs.NewCrashableMem()
-	cuts := &powerCuts{mem: mem, rng: rand.New(rand.NewPCG(1, 2)), lock: make(chan struct{}, 1)}
+	cuts := &powerCuts{mem: mem, rng: rand.New(rand.NewPCG(1, 2)), semaphore: make(chan struct{}, 1)}
 	o := testOptions(t, errorfs.Wrap(mem, cuts))
 	o.SegmentBytes = 128 << 10
 	o.EvidenceEvery = time.Millisecond
 	s := mustOpen(t, o)
-	id := key(2, 1)
+	id := replicaKey(2, 1)
 	mustCreate(t, s, id)
-	data := func(i raft.Index) []byte {
+	entryData := func(i raft.Index) []byte {
 		return bytes.Repeat([]byte{byte(i), byte(i >> 8), 0xA5}, 1+int(i*i*37%5000))
 	}
 	const last = 400
 	for i := raft.Index(1); i <= last; i++ {
-		w := raft.Write{Entries: []raft.Entry{{Index: i, Term: 1, Data: data(i)}}}
+		w := raft.Write{Entries: []raft.Entry{{Index: i, Term: 1, Data: entryData(i)}}}
 		if i == 1 {
 			w.HardState = &raft.HardState{Term: 1, Vote: 1}
 		}
-		if err := appendWait(s, Write{ID: id, Write: w}); err != nil {
+		if err := appendAndWait(s, Write{ID: id, Write: w}); err != nil {
 			t.Fatal(err)
 		}
 		cuts.acked.Store(uint64(i))
@@ -85,11 +87,11 @@ func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 	}
 	mustClose(t, s)
 	if len(cuts.images) < 50 {
-		t.Fatalf("only %d power cuts", len(cuts.images))
+		t.Fatalf("the test took only %d images of the disk, want at least 50", len(cuts.images))
 	}
 	unackedSurvivors := 0
 	for _, image := range cuts.images {
-		unackedSurvivors += checkTorn(t, image, id, data)
+		unackedSurvivors += checkTorn(t, image, id, entryData)
 	}
 	if unackedSurvivors == 0 {
 		t.Error("no unacknowledged write survived, so the test proves nothing")
@@ -98,7 +100,7 @@ func TestAnyPartOfWhatWasNotSynced(t *testing.T) {
 
 // checkTorn opens the store after a power failure and returns how many entries
 // there are beyond the acknowledged ones.
-func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft.Index) []byte) (unacked int) {
+func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, entryData func(raft.Index) []byte) (unacked int) {
 	t.Helper()
 	s := mustOpen(t, testOptions(t, image.fs))
 	defer mustClose(t, s)
@@ -117,7 +119,7 @@ func checkTorn(t *testing.T, image tornImage, id raft.ReplicaKey, data func(raft
 		t.Fatal(err)
 	}
 	for i := range entries {
-		if e := &entries[i]; !bytes.Equal(e.Data, data(e.Index)) {
+		if e := &entries[i]; !bytes.Equal(e.Data, entryData(e.Index)) {
 			t.Fatalf("%d %% of the unsynced blocks survived: entry %d is not what was written", image.percent, e.Index)
 		}
 	}

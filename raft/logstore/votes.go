@@ -34,7 +34,8 @@ const (
 	voteRecordBytes = 33
 	// voteRecordBytesMax is far more than any membership needs.
 	voteRecordBytesMax = 1 << 20
-	// The file is rewritten when it would exceed 2*baseSize + votesGrowthBytes.
+	// votesGrowthBytes limits the growth of the file. It is rewritten when it
+	// would exceed twice its size after the last rewrite, plus this many bytes.
 	votesGrowthBytes = 1 << 20
 )
 
@@ -122,8 +123,10 @@ type votesFile struct {
 	state    votesState
 }
 
-// readVotes reads the votes file. If the file is missing or damaged, damage describes the problem and state holds the
-// records that could be read. err is raft.ErrNewerVersion if an intact record has an unknown kind.
+// readVotes reads the votes file. If the file is missing or damaged, the
+// result damage describes the problem, and the returned state has the records
+// that could be read. The result err wraps raft.ErrNewerVersion if an intact
+// record has an unknown kind.
 func readVotes(fs vfs.FS, name string) (state votesState, damage error, err error) {
 	state = newVotesState()
 	file, err := fs.Open(name)

@@ -99,7 +99,8 @@ func (s *Store) makeRoom(requests []request) error {
 		bytes += int64(r.bytes)
 	}
 	if active := s.files.active(); !active.damaged.Load() && (active.end+bytes <= active.size || active.end <= s.checkpointEnd) {
-		// A frame that is too large even for an empty segment extends the file.
+		// The requests fit, or the segment holds only its checkpoint. A frame that is
+		// too large even for such a segment extends the file.
 		return nil
 	}
 	return s.roll()
@@ -243,7 +244,8 @@ func (s *Store) roll() error {
 	return s.activate(next, header)
 }
 
-// activate makes the file next the active segment, with the given header.
+// activate makes a free file the active segment. It writes the given header
+// and a checkpoint to it.
 func (s *Store) activate(next *segment, header segmentHeader) error {
 	isReused := next.header.number != 0
 	next.header = header
@@ -286,7 +288,7 @@ func (s *Store) checkpoint() {
 	for group, replica := range s.highest {
 		s.frame.add(recordHighest, encodeID(raft.ReplicaKey{Group: group, Replica: replica}))
 	}
-	for _, g := range s.all() {
+	for _, g := range s.allGroups() {
 		g.mu.RLock()
 		id := encodeID(g.id)
 		s.frame.add(recordReplica, id, encodeReplica(g.record))
@@ -316,8 +318,9 @@ func (t *turn) answer(failure error) {
 	}
 }
 
-// pendingTurn holds the turn whose requests have been dequeued but not yet answered. The writer and failLoop can race
-// to answer them. Whichever removes the turn from here answers.
+// pendingTurn holds the turn whose requests have been dequeued but not yet
+// answered. The writer and failLoop can race to answer them. The one that
+// removes the turn from this struct answers its requests.
 type pendingTurn struct {
 	// mu guards the fields below.
 	mu     sync.Mutex
