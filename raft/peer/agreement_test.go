@@ -11,12 +11,12 @@ import (
 )
 
 func TestBasicAgreement(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		for want := 1; want <= 3; want++ {
-			if n, _ := c.checker.committed(want); n > 0 {
+			if n, _ := c.checker.appliedBy(want); n > 0 {
 				c.fatal("%d peers have command %d before it was started", n, want)
 			}
-			if index := c.agree(5); index != want {
+			if index := c.commitOnPeers(5); index != want {
 				c.fatal("command %d is at index %d", want, index)
 			}
 		}
@@ -24,91 +24,91 @@ func TestBasicAgreement(t *testing.T) {
 }
 
 func TestFollowerFailure(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		leader := c.leader()
-		followers := c.others(leader)
-		c.unlink(followers[0])
-		c.agree(2)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		leader := c.waitForLeader()
+		followers := c.otherPeers(leader)
+		c.disconnect(followers[0])
+		c.commitOnPeers(2)
 		time.Sleep(electionTimeout)
-		c.agree(2)
+		c.commitOnPeers(2)
 
-		c.unlink(followers[1])
-		c.neverCommits(c.mustStart(leader))
+		c.disconnect(followers[1])
+		c.wantNotCommitted(c.mustStart(leader))
 	})
 }
 
 func TestLeaderFailure(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		first := c.leader()
-		c.unlink(first)
-		c.agree(2)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		firstLeader := c.waitForLeader()
+		c.disconnect(firstLeader)
+		c.commitOnPeers(2)
 		time.Sleep(electionTimeout)
-		c.agree(2)
+		c.commitOnPeers(2)
 
-		second := c.leader()
-		index, term := c.mustStart(second)
-		c.unlink(second)
-		c.neverCommits(index, term)
+		secondLeader := c.waitForLeader()
+		index, term := c.mustStart(secondLeader)
+		c.disconnect(secondLeader)
+		c.wantNotCommitted(index, term)
 	})
 }
 
-// neverCommits checks that no peer applies the command at index for a while.
-func (c *cluster) neverCommits(index, term int) {
+// wantNotCommitted checks that no peer applies the command at index for a while.
+func (c *cluster) wantNotCommitted(index, term int) {
 	c.t.Helper()
-	if c.until(2*electionTimeout, func() bool { n, _ := c.checker.committed(index); return n > 0 }) {
+	if c.waitUntil(2*electionTimeout, func() bool { n, _ := c.checker.appliedBy(index); return n > 0 }) {
 		c.fatal("command %d of term %d is applied without a majority", index, term)
 	}
 }
 
 // A follower that was disconnected catches up when it returns.
 func TestAgreementAfterAFollowerReturns(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		absent := c.others(c.leader())[0]
-		c.unlink(absent)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		absent := c.otherPeers(c.waitForLeader())[0]
+		c.disconnect(absent)
 		for range 4 {
-			c.agree(2)
+			c.commitOnPeers(2)
 		}
 		time.Sleep(electionTimeout)
-		c.agree(2)
+		c.commitOnPeers(2)
 
-		c.link(absent)
-		c.agree(3)
+		c.reconnect(absent)
+		c.commitOnPeers(3)
 		time.Sleep(electionTimeout)
-		c.agree(3)
+		c.commitOnPeers(3)
 	})
 }
 
 // Without a majority nothing is committed. When the followers return, commands
 // commit again, and all logs follow the new leader's.
 func TestNoAgreementWithoutAMajority(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
-		c.agree(5)
-		leader := c.leader()
-		absent := c.others(leader)[:3]
-		c.unlink(absent...)
+	runScenario(t, 5, func(c *cluster) {
+		c.commitOnPeers(5)
+		leader := c.waitForLeader()
+		absent := c.otherPeers(leader)[:3]
+		c.disconnect(absent...)
 		index, term := c.mustStart(leader)
 		if index != 2 {
-			c.fatal("the second command is at index %d", index)
+			c.fatal("the second command is at index %d, want 2", index)
 		}
-		c.neverCommits(index, term)
+		c.wantNotCommitted(index, term)
 
-		c.link(absent...)
-		next, _ := c.mustStart(c.leader())
-		if next != 2 && next != 3 {
-			c.fatal("the first command after the return is at index %d, want 2 or 3", next)
+		c.reconnect(absent...)
+		nextIndex, _ := c.mustStart(c.waitForLeader())
+		if nextIndex != 2 && nextIndex != 3 {
+			c.fatal("the first command after the return is at index %d, want 2 or 3", nextIndex)
 		}
-		c.agree(5)
+		c.commitOnPeers(5)
 	})
 }
 
 // Concurrent calls of Start get distinct indexes without gaps, and all commands are committed.
 func TestConcurrentStarts(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
+	runScenario(t, 3, func(c *cluster) {
 		c.retry(5, func() bool {
-			leader := c.leader()
+			leader := c.waitForLeader()
 			lastIndex, term := c.mustStart(leader)
 			indexes, commands, stable := c.startTogether(leader, term, size.Of(c.t, 20, 200))
 			if !stable {
@@ -117,11 +117,11 @@ func TestConcurrentStarts(t *testing.T) {
 			sorted := slices.Sorted(slices.Values(indexes))
 			for i, index := range sorted {
 				if index != lastIndex+1+i {
-					c.fatal("concurrent commands after %d got indexes %v", lastIndex, sorted)
+					c.fatal("concurrent commands after %d got the indexes %v, want consecutive ones", lastIndex, sorted)
 				}
 			}
 			for i := range indexes {
-				if !c.until(agreementLimit, func() bool { return c.isCommitted(indexes[i], commands[i], 3) }) {
+				if !c.waitUntil(agreementLimit, func() bool { return c.isCommitted(indexes[i], commands[i], 3) }) {
 					return false
 				}
 			}
@@ -130,8 +130,8 @@ func TestConcurrentStarts(t *testing.T) {
 	})
 }
 
-// startTogether starts n commands at a peer concurrently. It returns false if the
-// peer was not the leader of the term throughout.
+// startTogether starts n commands at a peer concurrently. The result stable is
+// false if the peer was not the leader of the term throughout.
 func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands [][]byte, stable bool) {
 	var mu sync.Mutex // mu guards indexes, commands and stable.
 	var running sync.WaitGroup
@@ -150,7 +150,8 @@ func (c *cluster) startTogether(leader, term, n int) (indexes []int, commands []
 	return indexes, commands, stable
 }
 
-// retry repeats a scenario that needs a stable leader, until one attempt succeeds.
+// retry calls the function attempt until it returns true, at most the given
+// number of times. It is for scenarios that need a stable leader.
 func (c *cluster) retry(times int, attempt func() bool) {
 	c.t.Helper()
 	for range times {
@@ -164,84 +165,86 @@ func (c *cluster) retry(times int, attempt func() bool) {
 
 // A leader that was disconnected and kept accepting commands adopts the new leader's log.
 func TestRejoinOfAPartitionedLeader(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		first := c.leader()
-		c.unlink(first)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		firstLeader := c.waitForLeader()
+		c.disconnect(firstLeader)
 		for range 3 {
-			c.mustStart(first) // This command is never committed.
+			c.mustStart(firstLeader) // This command is never committed.
 		}
-		c.agree(2)
+		c.commitOnPeers(2)
 
-		second := c.leader()
-		c.unlink(second)
-		c.link(first)
-		c.agree(2)
+		secondLeader := c.waitForLeader()
+		c.disconnect(secondLeader)
+		c.reconnect(firstLeader)
+		c.commitOnPeers(2)
 
-		c.link(second)
-		c.agree(3)
+		c.reconnect(secondLeader)
+		c.commitOnPeers(3)
 	})
 }
 
 // Long conflicting logs, left by disconnected leaders, are reconciled in few
 // round trips.
 func TestBackUpOverLongConflictingLogs(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		commandCount := size.Of(c.t, 20, 50)
-		c.agree(5)
+		c.commitOnPeers(5)
 
 		// A leader with only one follower accepts many commands that are never committed.
-		first := c.leader()
-		rest := c.others(first)
+		firstLeader := c.waitForLeader()
+		rest := c.otherPeers(firstLeader)
 		firstFollower, others := rest[0], rest[1:]
-		c.unlink(others...)
+		c.disconnect(others...)
 		for range commandCount {
-			c.mustStart(first)
+			c.mustStart(firstLeader)
 		}
 		time.Sleep(electionTimeout / 2)
-		c.unlink(first, firstFollower)
+		c.disconnect(firstLeader, firstFollower)
 
 		// The other three commit many commands.
-		c.link(others...)
+		c.reconnect(others...)
 		for range commandCount {
-			c.agree(3)
+			c.commitOnPeers(3)
 		}
 
-		// One of those three is disconnected, so the next commands are not committed either.
-		second := c.leader()
+		// One of those three is disconnected. That leaves no majority, so the next
+		// commands are not committed.
+		secondLeader := c.waitForLeader()
 		absent := others[0]
-		if absent == second {
+		if absent == secondLeader {
 			absent = others[1]
 		}
-		c.unlink(absent)
+		c.disconnect(absent)
 		for range commandCount {
-			c.mustStart(second)
+			c.mustStart(secondLeader)
 		}
 		time.Sleep(electionTimeout / 2)
 
-		// The first two peers return, together with the one that was just disconnected.
-		c.unlink(c.alive()...)
-		c.link(first, firstFollower, absent)
-		callsBefore, _ := c.net.sent(-1)
-		began := time.Now()
+		// Only three peers stay connected: the first leader, its follower, and the
+		// peer that was just disconnected.
+		c.disconnect(c.connectedPeers()...)
+		c.reconnect(firstLeader, firstFollower, absent)
+		callsBefore, _ := c.net.traffic(-1)
+		start := time.Now()
 		for range commandCount {
-			c.agree(3)
+			c.commitOnPeers(3)
 		}
 
-		c.link(0, 1, 2, 3, 4)
-		c.agree(5)
-		c.caughtUp()
-		callsAfter, _ := c.net.sent(-1)
-		limit := 200 + 12*commandCount + int(time.Since(began)/tickInterval)*5
-		if used := callsAfter - callsBefore; used > limit {
-			c.fatal("reconciling the logs took %d calls, more than %d", used, limit)
+		c.reconnect(0, 1, 2, 3, 4)
+		c.commitOnPeers(5)
+		c.waitUntilCaughtUp()
+		callsAfter, _ := c.net.traffic(-1)
+		limit := 200 + 12*commandCount + int(time.Since(start)/tickInterval)*5
+		if calls := callsAfter - callsBefore; calls > limit {
+			c.fatal("reconciling the logs took %d calls, more than %d", calls, limit)
 		}
 	})
 }
 
 // All commands are committed on a network that loses and delays messages.
 func TestUnreliableAgreement(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(netFaults{lossy: true})
 		var running sync.WaitGroup
 		for round := range size.Of(c.t, 10, 50) {
@@ -249,28 +252,28 @@ func TestUnreliableAgreement(t *testing.T) {
 				command := fmt.Appendf(nil, "round %d, %d", round, j)
 				running.Go(func() { c.startAnywhere(command) })
 			}
-			c.agree(1)
+			c.commitOnPeers(1)
 		}
 		running.Wait()
 		c.net.setFaults(netFaults{})
-		c.agree(5)
-		c.caughtUp()
+		c.commitOnPeers(5)
+		c.waitUntilCaughtUp()
 	})
 }
 
 // Each command must be committed in time, with all network faults at once and with crashing leaders.
 func TestAgreementInAStorm(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(allFaults)
 		for round := range size.Of(c.t, 5, 25) {
-			c.agree(3)
+			c.commitOnPeers(3)
 			if round%3 == 0 {
-				leader := c.leader()
+				leader := c.waitForLeader()
 				c.crash(leader)
-				c.agree(3)
+				c.commitOnPeers(3)
 				c.start(leader)
 			}
 		}
-		c.agree(5)
+		c.commitOnPeers(5)
 	})
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// delivery is a snapshot or a batch of entries for applyCh. For entries, commandsBefore is the number of commands that
-// precede the batch.
+// delivery is a snapshot or a batch of entries, to be written to applyCh. For
+// a batch, commandsBefore is the number of commands that precede it.
 type delivery struct {
 	snapshot       *snapshot
 	entries        []raft.Entry
@@ -84,14 +84,14 @@ func (a *applier) deliver(d *delivery) bool {
 	if s := d.snapshot; s != nil {
 		return a.write(ApplyMsg{SnapshotValid: true, Snapshot: bytes.Clone(s.data), SnapshotTerm: int(s.term), SnapshotIndex: s.commandCount})
 	}
-	command := d.commandsBefore
+	commandIndex := d.commandsBefore
 	for i := range d.entries {
 		if d.entries[i].Kind != raft.EntryCommand {
 			continue
 		}
-		command++
+		commandIndex++
 		// Clone: the log still uses the entry's bytes.
-		if !a.write(ApplyMsg{CommandValid: true, Command: bytes.Clone(d.entries[i].Data), CommandIndex: command, CommandTerm: int(d.entries[i].Term)}) {
+		if !a.write(ApplyMsg{CommandValid: true, Command: bytes.Clone(d.entries[i].Data), CommandIndex: commandIndex, CommandTerm: int(d.entries[i].Term)}) {
 			return false
 		}
 	}

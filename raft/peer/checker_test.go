@@ -12,8 +12,8 @@ import (
 // checker compares the messages from every applyCh with one reference log. The first peer to apply an index defines its
 // command.
 type checker struct {
-	t      *testing.T
-	replay string
+	t             *testing.T
+	replayCommand string
 
 	// mu guards the fields below.
 	mu sync.Mutex
@@ -31,19 +31,19 @@ type checker struct {
 }
 
 func newChecker(t *testing.T, n int, replay string) *checker {
-	return &checker{t: t, replay: replay, applied: make([]int, n), leaders: make(map[int]int)}
+	return &checker{t: t, replayCommand: replay, applied: make([]int, n), leaders: make(map[int]int)}
 }
 
 // eventsMax is how many of the latest events a failure prints.
 const eventsMax = 40
 
-func (k *checker) note(format string, args ...any) {
+func (k *checker) logEvent(format string, args ...any) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.noteLocked(format, args...)
+	k.logEventLocked(format, args...)
 }
 
-func (k *checker) noteLocked(format string, args ...any) {
+func (k *checker) logEventLocked(format string, args ...any) {
 	if len(k.events) >= eventsMax {
 		k.events = k.events[1:]
 	}
@@ -63,7 +63,7 @@ func (k *checker) failLocked(format string, args ...any) {
 		return
 	}
 	k.failed = true
-	k.t.Errorf("%s\nreplay: %s\nlast events:\n  %s", fmt.Sprintf(format, args...), k.replay, strings.Join(k.events, "\n  "))
+	k.t.Errorf("%s\nreplay: %s\nlast events:\n  %s", fmt.Sprintf(format, args...), k.replayCommand, strings.Join(k.events, "\n  "))
 }
 
 func (k *checker) hasFailed() bool {
@@ -72,12 +72,12 @@ func (k *checker) hasFailed() bool {
 	return k.failed
 }
 
-// started records a start of a peer.
-func (k *checker) started(peer int) {
+// recordStart records a start of a peer.
+func (k *checker) recordStart(peer int) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.applied[peer] = 0
-	k.noteLocked("%d starts", peer)
+	k.logEventLocked("%d starts", peer)
 }
 
 // checkMessage checks a message from a peer's applyCh, and reports whether it is a command.
@@ -86,7 +86,7 @@ func (k *checker) checkMessage(peer int, m *ApplyMsg) bool {
 	defer k.mu.Unlock()
 	switch {
 	case m.CommandValid == m.SnapshotValid:
-		k.failLocked("peer %d: a message that is not either a command or a snapshot: %+v", peer, *m)
+		k.failLocked("peer %d: a message must be exactly one of a command and a snapshot, got: %+v", peer, *m)
 	case m.SnapshotValid:
 		k.checkSnapshot(peer, m)
 	default:
@@ -110,7 +110,7 @@ func (k *checker) checkCommand(peer int, m *ApplyMsg) {
 	case n == len(k.log)+1:
 		k.log = append(k.log, command)
 		k.hashes = append(k.hashes, nextHash(k.hashes, command))
-		k.noteLocked("%d is the first to apply command %d: %.20q", peer, n, command)
+		k.logEventLocked("%d is the first to apply command %d: %.20q", peer, n, command)
 	}
 	k.applied[peer] = m.CommandIndex
 }
@@ -131,16 +131,16 @@ func (k *checker) checkTerm(peer int, m *ApplyMsg) {
 }
 
 func (k *checker) checkSnapshot(peer int, m *ApplyMsg) {
-	index, hash, ok := readState(m.Snapshot)
+	index, hash, ok := decodeSnapshot(m.Snapshot)
 	switch {
 	case !ok || index != m.SnapshotIndex || index > len(k.hashes) || hash != k.hashes[index-1]:
 		k.failLocked("peer %d: a snapshot at %d with the state at %d, hash %x, which no peer ever had", peer, m.SnapshotIndex, index, hash)
 	case m.SnapshotTerm <= 0:
-		k.failLocked("peer %d: a snapshot at %d of term %d", peer, m.SnapshotIndex, m.SnapshotTerm)
+		k.failLocked("peer %d: a snapshot at %d has the invalid term %d", peer, m.SnapshotIndex, m.SnapshotTerm)
 	case index <= k.applied[peer]:
 		k.failLocked("peer %d: a snapshot at %d comes after command %d", peer, index, k.applied[peer])
 	default:
-		k.noteLocked("%d installs the snapshot at %d, after command %d", peer, index, k.applied[peer])
+		k.logEventLocked("%d installs the snapshot at %d, after command %d", peer, index, k.applied[peer])
 		k.applied[peer] = index
 	}
 }
@@ -157,8 +157,8 @@ func (k *checker) recordLeader(peer, term int) {
 	k.leaders[term] = peer
 }
 
-// committed returns how many peers have applied command n, and the command.
-func (k *checker) committed(n int) (peers int, command string) {
+// appliedBy returns how many peers have applied command n, and the command.
+func (k *checker) appliedBy(n int) (peers int, command string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	for _, through := range k.applied {
@@ -172,22 +172,23 @@ func (k *checker) committed(n int) (peers int, command string) {
 	return peers, command
 }
 
-// length returns how many commands at least one peer has applied.
-func (k *checker) length() int {
+// logLength returns how many commands at least one peer has applied.
+func (k *checker) logLength() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return len(k.log)
 }
 
-// state returns a snapshot of the state after command n. It is a hash of commands 1 to n.
-func (k *checker) state(n int) []byte {
+// snapshotAt returns a snapshot of the state after command n. It consists of n
+// and a hash of commands 1 to n.
+func (k *checker) snapshotAt(n int) []byte {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	b := binary.BigEndian.AppendUint64(nil, uint64(n))
 	return binary.BigEndian.AppendUint64(b, k.hashes[n-1])
 }
 
-func readState(b []byte) (index int, hash uint64, ok bool) {
+func decodeSnapshot(b []byte) (index int, hash uint64, ok bool) {
 	if len(b) != 16 {
 		return 0, 0, false
 	}

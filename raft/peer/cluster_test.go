@@ -1,6 +1,6 @@
 package peer
 
-// The scenarios, by their names in teaching material:
+// The scenarios are listed here by the names that they have in Raft courses:
 //
 //	initial, re-election, many elections      election_test.go
 //	basic agree, follower and leader failure,
@@ -55,21 +55,23 @@ type cluster struct {
 	// readerDone holds a channel for each peer, which is closed when the reader of its applyCh has returned.
 	readerDone []chan struct{}
 	// stops holds a channel for each peer, which is closed to stop that reader.
-	stops  []chan struct{}
-	linked []bool
+	stops     []chan struct{}
+	connected []bool
 	// snapshotEvery is the number of commands between two snapshots. 0 means no snapshots.
 	snapshotEvery int
-	// serial makes commands unique.
+	// serial counts the commands, which makes each one unique.
 	serial int
 }
 
-// scenario runs a test with n peers. It uses virtual time, in which waiting costs
+// runScenario runs a test with n peers. It uses virtual time, in which waiting costs
 // nothing, or real time with -realtime.
-func scenario(t *testing.T, n int, script func(c *cluster)) { scenarioWith(t, n, 0, script) }
+func runScenario(t *testing.T, n int, script func(c *cluster)) {
+	runScenarioWithSnapshots(t, n, 0, script)
+}
 
-// scenarioWith is like scenario, but the state machine takes a snapshot each time it has applied the given number of
-// commands.
-func scenarioWith(t *testing.T, n, snapshotEvery int, script func(c *cluster)) {
+// runScenarioWithSnapshots is like runScenario, but the state machine takes a snapshot each time it has applied the
+// given number of commands.
+func runScenarioWithSnapshots(t *testing.T, n, snapshotEvery int, script func(c *cluster)) {
 	t.Helper()
 	t.Parallel()
 	run := func(t *testing.T) {
@@ -93,11 +95,11 @@ func newCluster(t *testing.T, n, snapshotEvery int) *cluster {
 	c := &cluster{
 		t: t, net: newNetwork(n, seed), checker: newChecker(t, n, replay),
 		peers: make([]*Raft, n), persisters: make([]*disk, n), readerDone: make([]chan struct{}, n), stops: make([]chan struct{}, n),
-		linked: make([]bool, n), snapshotEvery: snapshotEvery,
+		connected: make([]bool, n), snapshotEvery: snapshotEvery,
 	}
 	for i := range n {
 		c.persisters[i] = &disk{}
-		c.linked[i] = true
+		c.connected[i] = true
 		c.start(i)
 	}
 	return c
@@ -112,14 +114,14 @@ func (c *cluster) close() {
 	}
 	// Virtual time ends with the test, so hanging calls must end first.
 	synctest.Wait()
-	for !c.net.quiet() {
+	for !c.net.isIdle() {
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
 // start restarts peer i from what it has saved.
 func (c *cluster) start(i int) {
-	c.checker.started(i)
+	c.checker.recordStart(i)
 	c.persisters[i] = c.persisters[i].copy()
 	applyCh := make(chan ApplyMsg)
 	rf := Make(c.net.ends(i), i, c.persisters[i], applyCh)
@@ -142,21 +144,21 @@ func (c *cluster) crash(i int) {
 	c.persisters[i].close(func() { c.checker.fail("peer %d saves after Kill has returned", i) })
 	close(c.stops[i])
 	<-c.readerDone[i]
-	c.checker.note("%d has crashed", i)
+	c.checker.logEvent("%d has crashed", i)
 }
 
 // runStateMachine is peer i's state machine. It calls Snapshot while the peer may be blocked on applyCh, which must not deadlock.
-func (c *cluster) runStateMachine(i int, rf *Raft, applyCh chan ApplyMsg, p *disk, stop, ended chan struct{}) {
-	defer close(ended)
-	saved := p.ReadSnapshot()
-	for first := true; ; first = false {
+func (c *cluster) runStateMachine(i int, rf *Raft, applyCh chan ApplyMsg, persister *disk, stop, done chan struct{}) {
+	defer close(done)
+	savedSnapshot := persister.ReadSnapshot()
+	for isFirst := true; ; isFirst = false {
 		var m ApplyMsg
 		select {
 		case m = <-applyCh:
 		case <-stop:
 			return
 		}
-		if first && len(saved) > 0 && !m.SnapshotValid {
+		if isFirst && len(savedSnapshot) > 0 && !m.SnapshotValid {
 			c.checker.fail("peer %d starts with command %d instead of its snapshot", i, m.CommandIndex)
 		}
 		isCommand := c.checker.checkMessage(i, &m)
@@ -166,52 +168,52 @@ func (c *cluster) runStateMachine(i int, rf *Raft, applyCh chan ApplyMsg, p *dis
 		if !isCommand || c.snapshotEvery == 0 || m.CommandIndex%c.snapshotEvery != 0 || c.checker.hasFailed() {
 			continue
 		}
-		before := p.RaftStateSize()
-		rf.Snapshot(m.CommandIndex, c.checker.state(m.CommandIndex))
-		if after := p.ReadSnapshot(); !coversCommand(after, m.CommandIndex) && !p.closed() {
-			c.checker.fail("peer %d: Snapshot(%d) returned before it was saved (%d bytes of state before, %d after)", i, m.CommandIndex, before, p.RaftStateSize())
+		before := persister.RaftStateSize()
+		rf.Snapshot(m.CommandIndex, c.checker.snapshotAt(m.CommandIndex))
+		if after := persister.ReadSnapshot(); !coversCommand(after, m.CommandIndex) && !persister.isClosed() {
+			c.checker.fail("peer %d: Snapshot(%d) returned before it was saved (%d bytes of state before, %d after)", i, m.CommandIndex, before, persister.RaftStateSize())
 		}
 	}
 }
 
 // coversCommand reports whether a snapshot was taken after command n or later.
 func coversCommand(snapshot []byte, n int) bool {
-	index, _, ok := readState(snapshot)
+	index, _, ok := decodeSnapshot(snapshot)
 	return ok && index >= n
 }
 
-// alive returns the peers that are running and connected.
-func (c *cluster) alive() []int {
+// connectedPeers returns the peers that are running and connected.
+func (c *cluster) connectedPeers() []int {
 	var list []int
 	for i := range c.peers {
-		if c.peers[i] != nil && c.linked[i] {
+		if c.peers[i] != nil && c.connected[i] {
 			list = append(list, i)
 		}
 	}
 	return list
 }
 
-// unlink disconnects peers from all others. link reconnects them.
-func (c *cluster) unlink(peers ...int) { c.setLinks(false, peers) }
+// disconnect cuts the given peers off from all others, until reconnect is called.
+func (c *cluster) disconnect(peers ...int) { c.setConnected(false, peers) }
 
-func (c *cluster) link(peers ...int) { c.setLinks(true, peers) }
+func (c *cluster) reconnect(peers ...int) { c.setConnected(true, peers) }
 
-func (c *cluster) setLinks(linked bool, peers []int) {
+func (c *cluster) setConnected(linked bool, peers []int) {
 	for _, i := range peers {
-		c.linked[i] = linked
+		c.connected[i] = linked
 	}
 	var side []int
-	for i, isLinked := range c.linked {
+	for i, isLinked := range c.connected {
 		if isLinked {
 			side = append(side, i)
 		}
 	}
 	c.net.partition(side)
-	c.checker.note("the connected peers are %v", side)
+	c.checker.logEvent("the connected peers are %v", side)
 }
 
-// until waits for a condition until the time limit.
-func (c *cluster) until(limit time.Duration, condition func() bool) bool {
+// waitUntil polls a condition, and reports whether it became true within the time limit.
+func (c *cluster) waitUntil(limit time.Duration, condition func() bool) bool {
 	for deadline := time.Now().Add(limit); ; time.Sleep(10 * time.Millisecond) {
 		if condition() {
 			return true
@@ -227,11 +229,11 @@ func (c *cluster) fatal(format string, args ...any) {
 	c.t.Helper()
 	for i, rf := range c.peers {
 		if rf == nil {
-			c.checker.note("%d is down", i)
+			c.checker.logEvent("%d is down", i)
 			continue
 		}
 		rf.mu.Lock()
-		c.checker.note("%d is %+v, out %v", i, rf.replica.core.Status(), rf.callsInProgress())
+		c.checker.logEvent("%d is %+v, calls in progress %v", i, rf.replica.core.Status(), rf.callsInProgress())
 		rf.mu.Unlock()
 	}
 	c.checker.fail(format, args...)
@@ -258,85 +260,85 @@ func (c *cluster) stopIfFailed() {
 	}
 }
 
-// leader waits until a connected peer leads the highest term that any of them
-// knows.
-func (c *cluster) leader() int {
+// waitForLeader waits until a connected peer leads the highest term that any connected peer
+// knows, and returns the leader.
+func (c *cluster) waitForLeader() int {
 	c.t.Helper()
 	leader := -1
-	found := c.until(electionLimit, func() bool {
-		leader = c.leaderNow()
+	found := c.waitUntil(electionLimit, func() bool {
+		leader = c.currentLeader()
 		return leader >= 0
 	})
 	if !found {
-		c.fatal("no leader within %v among %v", electionLimit, c.alive())
+		c.fatal("no leader within %v among %v", electionLimit, c.connectedPeers())
 	}
 	return leader
 }
 
-func (c *cluster) leaderNow() int {
+func (c *cluster) currentLeader() int {
 	leader, highest := -1, 0
-	for _, i := range c.alive() {
-		term, leads := c.peers[i].GetState()
-		if leads {
+	for _, i := range c.connectedPeers() {
+		term, isLeader := c.peers[i].GetState()
+		if isLeader {
 			c.checker.recordLeader(i, term)
 		}
 		if term > highest {
 			leader, highest = -1, term
 		}
-		if leads && term == highest {
+		if isLeader && term == highest {
 			leader = i
 		}
 	}
 	return leader
 }
 
-// noLeader checks that the connected peers, which are a minority, have no leader
+// wantNoLeader checks that the connected peers, which are a minority, have no leader
 // for a while, once an old leader has stepped down.
-func (c *cluster) noLeader() {
+func (c *cluster) wantNoLeader() {
 	c.t.Helper()
-	hasLeader := func() bool { return c.leaderNow() >= 0 }
-	if !c.until(2*electionTimeout, func() bool { return !hasLeader() }) || c.until(2*electionTimeout, hasLeader) {
-		c.fatal("there is a leader among %v, which are not a majority", c.alive())
+	hasLeader := func() bool { return c.currentLeader() >= 0 }
+	if !c.waitUntil(2*electionTimeout, func() bool { return !hasLeader() }) || c.waitUntil(2*electionTimeout, hasLeader) {
+		c.fatal("there is a leader among %v, which are not a majority", c.connectedPeers())
 	}
 }
 
-// command returns a new, unique command.
-func (c *cluster) command() []byte {
+// newCommand returns a new, unique command.
+func (c *cluster) newCommand() []byte {
 	c.serial++
 	return fmt.Appendf(nil, "command %d", c.serial)
 }
 
-// agree waits until the given number of peers have applied a new command, and returns its index. It retries at the
-// current leader.
-func (c *cluster) agree(peers int) int {
+// commitOnPeers starts a new command, waits until the given number of peers have applied it, and returns its index.
+// If the command is not applied in time, it is started again at the current leader.
+func (c *cluster) commitOnPeers(peerCount int) int {
 	c.t.Helper()
-	return c.agreeOn(c.command(), peers)
+	return c.commitCommand(c.newCommand(), peerCount)
 }
 
-func (c *cluster) agreeOn(command []byte, peers int) int {
+func (c *cluster) commitCommand(command []byte, peerCount int) int {
 	c.t.Helper()
 	for deadline := time.Now().Add(agreementLimit); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		index := c.startAnywhere(command)
 		if index < 0 {
 			continue
 		}
-		if c.until(min(2*time.Second, time.Until(deadline)), func() bool { return c.isCommitted(index, command, peers) }) {
+		if c.waitUntil(min(2*time.Second, time.Until(deadline)), func() bool { return c.isCommitted(index, command, peerCount) }) {
 			return index
 		}
 		c.stopIfFailed()
 	}
-	c.fatal("no agreement of %d peers on %.20q within %v", peers, command, agreementLimit)
+	c.fatal("no agreement of %d peers on %.20q within %v", peerCount, command, agreementLimit)
 	return 0
 }
 
 // startAnywhere starts a command at a peer that considers itself the leader. It returns the index, or -1 if there is no
 // such peer.
 func (c *cluster) startAnywhere(command []byte) int {
-	for _, i := range c.alive() {
+	for _, i := range c.connectedPeers() {
 		commandCopy := bytes.Clone(command)
-		index, term, leads := c.peers[i].Start(commandCopy)
+		index, term, isLeader := c.peers[i].Start(commandCopy)
 		clear(commandCopy) // The peer must have copied the command.
-		if leads {
+		if isLeader {
 			c.checker.recordLeader(i, term)
 			return index
 		}
@@ -347,31 +349,31 @@ func (c *cluster) startAnywhere(command []byte) int {
 // mustStart starts a command at one peer, which must be the leader.
 func (c *cluster) mustStart(peer int) (index, term int) {
 	c.t.Helper()
-	index, term, leads := c.peers[peer].Start(c.command())
-	if !leads {
+	index, term, isLeader := c.peers[peer].Start(c.newCommand())
+	if !isLeader {
 		c.fatal("peer %d is not the leader", peer)
 	}
 	return index, term
 }
 
 func (c *cluster) isCommitted(index int, command []byte, peers int) bool {
-	n, committed := c.checker.committed(index)
+	n, committed := c.checker.appliedBy(index)
 	return n >= peers && committed == string(command)
 }
 
-// caughtUp waits until all connected peers have applied everything.
-func (c *cluster) caughtUp() {
+// waitUntilCaughtUp waits until all connected peers have applied everything.
+func (c *cluster) waitUntilCaughtUp() {
 	c.t.Helper()
-	if !c.until(agreementLimit, func() bool {
-		n, _ := c.checker.committed(c.checker.length())
-		return n >= len(c.alive())
+	if !c.waitUntil(agreementLimit, func() bool {
+		n, _ := c.checker.appliedBy(c.checker.logLength())
+		return n >= len(c.connectedPeers())
 	}) {
 		c.fatal("the connected peers have not caught up within %v", agreementLimit)
 	}
 }
 
-// others returns all peers but one, in random order.
-func (c *cluster) others(except int) []int {
+// otherPeers returns all peers except the given one, in random order. With -1, it returns all peers.
+func (c *cluster) otherPeers(except int) []int {
 	var list []int
 	for i := range c.peers {
 		if i != except {
@@ -385,8 +387,8 @@ func (c *cluster) others(except int) []int {
 	return list
 }
 
-// stateMax returns the size of the largest state that a peer has saved.
-func (c *cluster) stateMax() int {
+// largestStateBytes returns the size of the largest state that a peer has saved.
+func (c *cluster) largestStateBytes() int {
 	size := 0
 	for _, p := range c.persisters {
 		size = max(size, p.RaftStateSize())
@@ -434,8 +436,8 @@ func (d *disk) RaftStateSize() int {
 	return len(d.state)
 }
 
-// count returns the number of saves.
-func (d *disk) count() int {
+// saveCount returns the number of saves.
+func (d *disk) saveCount() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.saves
@@ -447,7 +449,7 @@ func (d *disk) close(onLateSave func()) {
 	d.onLateSave = onLateSave
 }
 
-func (d *disk) closed() bool {
+func (d *disk) isClosed() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.onLateSave != nil

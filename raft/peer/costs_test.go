@@ -9,73 +9,73 @@ import (
 
 // Without faults, the bytes of a command are sent to each follower once.
 func TestBytes(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		_, before := c.net.sent(-1)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		_, before := c.net.traffic(-1)
 		payload := 0
 		for i := range 10 {
 			command := append(fmt.Appendf(nil, "%d ", i), bytes.Repeat([]byte{byte('a' + i)}, 5000)...)
-			if index := c.agreeOn(command, 3); index != i+2 {
+			if index := c.commitCommand(command, 3); index != i+2 {
 				c.fatal("command %d is at index %d", i+2, index)
 			}
 			payload += len(command)
 		}
-		_, after := c.net.sent(-1)
-		if used, limit := after-before, 2*payload+100_000; used > limit {
-			c.fatal("ten commands of 5,000 bytes took %d bytes on the network, more than %d", used, limit)
+		_, after := c.net.traffic(-1)
+		if sentBytes, limit := after-before, 2*payload+100_000; sentBytes > limit {
+			c.fatal("ten commands of 5,000 bytes took %d bytes on the network, more than %d", sentBytes, limit)
 		} else {
-			c.t.Logf("ten commands of 5,000 bytes to two followers: %d bytes of overhead in addition to 2 times %d bytes of commands", used-2*payload, payload)
+			c.t.Logf("ten commands of 5,000 bytes to two followers: %d bytes of overhead in addition to 2 times %d bytes of commands", sentBytes-2*payload, payload)
 		}
 	})
 }
 
 // A burst of large commands is not sent again while it is in flight.
 func TestBytesOfABurst(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		leader := c.leader()
-		_, before := c.net.sent(-1)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		leader := c.waitForLeader()
+		_, before := c.net.traffic(-1)
 		const n, size = 100, 10_000
 		last := 0
 		for i := range n {
 			command := append(fmt.Appendf(nil, "burst %d ", i), make([]byte, size)...)
-			index, _, leads := c.peers[leader].Start(command)
-			if !leads {
+			index, _, isLeader := c.peers[leader].Start(command)
+			if !isLeader {
 				c.fatal("peer %d does not lead any more", leader)
 			}
 			last = index
 		}
-		if !c.until(agreementLimit, func() bool { k, _ := c.checker.committed(last); return k == 3 }) {
+		if !c.waitUntil(agreementLimit, func() bool { k, _ := c.checker.appliedBy(last); return k == 3 }) {
 			c.fatal("the burst is not committed within %v", agreementLimit)
 		}
-		_, after := c.net.sent(-1)
-		if used, limit := after-before, 2*n*size*11/10; used > limit {
-			c.fatal("%d commands of %d bytes took %d bytes on the network, more than %d", n, size, used, limit)
+		_, after := c.net.traffic(-1)
+		if sentBytes, limit := after-before, 2*n*size*11/10; sentBytes > limit {
+			c.fatal("%d commands of %d bytes took %d bytes on the network, more than %d", n, size, sentBytes, limit)
 		}
 	})
 }
 
 // Elections, commits and idle time need few calls.
 func TestCalls(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		leader := c.leader()
-		if calls, _ := c.net.sent(-1); calls < 1 || calls > 30 {
-			c.fatal("the first election took %d calls", calls)
+	runScenario(t, 3, func(c *cluster) {
+		leader := c.waitForLeader()
+		if calls, _ := c.net.traffic(-1); calls < 1 || calls > 30 {
+			c.fatal("the first election took %d calls, want 1 to 30", calls)
 		}
 
-		c.agree(3)
-		before, _ := c.net.sent(-1)
+		c.commitOnPeers(3)
+		before, _ := c.net.traffic(-1)
 		const commandCount = 10
 		last := 0
 		for range commandCount {
 			last, _ = c.mustStart(leader)
 		}
-		if !c.until(agreementLimit, func() bool { n, _ := c.checker.committed(last); return n == 3 }) {
+		if !c.waitUntil(agreementLimit, func() bool { n, _ := c.checker.appliedBy(last); return n == 3 }) {
 			c.fatal("command %d is not committed", last)
 		}
-		after, _ := c.net.sent(-1)
-		if used := after - before; used > (commandCount+1+3)*3 {
-			c.fatal("%d commands took %d calls", commandCount, used)
+		after, _ := c.net.traffic(-1)
+		if calls := after - before; calls > (commandCount+1+3)*3 {
+			c.fatal("%d commands took too many calls: %d", commandCount, calls)
 		}
 
 		time.Sleep(time.Second)
@@ -83,18 +83,19 @@ func TestCalls(t *testing.T) {
 	})
 }
 
-// checkIdleCalls checks that a peer gets at most ten calls per second from each other peer.
-// The leader is not checked.
+// checkIdleCalls checks that each peer, except the given leader, gets at most
+// ten calls per second from each sender. The argument senders is the number of
+// peers that may call it.
 func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 	c.t.Helper()
 	for range seconds {
 		before := make([]int, len(c.peers))
 		for i := range c.peers {
-			before[i], _ = c.net.sent(i)
+			before[i], _ = c.net.traffic(i)
 		}
 		time.Sleep(time.Second)
 		for i := range c.peers {
-			after, _ := c.net.sent(i)
+			after, _ := c.net.traffic(i)
 			if i != leader && after-before[i] > 10*senders {
 				c.fatal("in an idle group, peer %d got %d calls in a second from %d others", i, after-before[i], senders)
 			}
@@ -104,10 +105,10 @@ func (c *cluster) checkIdleCalls(leader, senders, seconds int) {
 
 // A group without a quorum makes few calls too, even though most calls hang and the campaigns of its peers fail.
 func TestIdleCallsWithoutAQuorum(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
+	runScenario(t, 3, func(c *cluster) {
 		c.net.setFaults(netFaults{hanging: true})
-		leader := c.leader()
-		c.unlink(c.others(leader)...)
+		leader := c.waitForLeader()
+		c.disconnect(c.otherPeers(leader)...)
 		time.Sleep(3 * electionTimeout)
 		c.checkIdleCalls(-1, 2, 10)
 	})
@@ -116,23 +117,23 @@ func TestIdleCallsWithoutAQuorum(t *testing.T) {
 // While calls to one follower hang for seconds, the other peers continue. When that follower is reachable again, it
 // catches up at once.
 func TestHangingCallsHoldNothingUp(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
+	runScenario(t, 3, func(c *cluster) {
 		c.net.setFaults(netFaults{hanging: true})
-		c.agree(3)
-		absent := c.others(c.leader())[0]
-		c.unlink(absent)
+		c.commitOnPeers(3)
+		absent := c.otherPeers(c.waitForLeader())[0]
+		c.disconnect(absent)
 		for range 20 {
-			began := time.Now()
-			c.agree(2)
-			if took := time.Since(began); took > time.Second {
+			start := time.Now()
+			c.commitOnPeers(2)
+			if took := time.Since(start); took > time.Second {
 				c.fatal("two peers took %v to agree while the calls to the third peer hung", took)
 			}
 			time.Sleep(200 * time.Millisecond)
 		}
-		c.link(absent)
-		began := time.Now()
-		c.agree(3)
-		if took := time.Since(began); took > 2*time.Second {
+		c.reconnect(absent)
+		start := time.Now()
+		c.commitOnPeers(3)
+		if took := time.Since(start); took > 2*time.Second {
 			c.fatal("the third peer took %v to catch up", took)
 		}
 	})

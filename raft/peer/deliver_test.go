@@ -11,8 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// TestWireForm checks that messages survive encoding with gob, and stay small. This includes a refusal, whose fields
-// are all zero.
+// TestWireForm checks that messages survive encoding with gob, and stay small.
+// The messages include a refusal, whose fields are all zero, because gob omits
+// zero values.
 func TestWireForm(t *testing.T) {
 	args := DeliverArgs{From: 0, To: 2, Requests: []Request{
 		{Term: 1, RequestVote: &RequestVote{PreVote: true, LastLogIndex: 3, LastLogTerm: 1}},
@@ -31,11 +32,11 @@ func TestWireForm(t *testing.T) {
 	decode(encode(args), &gotArgs)
 	decode(encode(reply), &gotReply)
 	if !reflect.DeepEqual(args, gotArgs) || !reflect.DeepEqual(reply, gotReply) {
-		t.Errorf("%+v\nis read back as\n%+v\n%+v\nas\n%+v", args, gotArgs, reply, gotReply)
+		t.Errorf("gob changed a message:\narguments %+v\nwere decoded as %+v\nreply %+v\nwas decoded as %+v", args, gotArgs, reply, gotReply)
 	}
 	heartbeat := DeliverArgs{From: 1, To: 2, Requests: []Request{{Term: 2, AppendEntries: &AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2}}}}
 	if n := len(encode(heartbeat)); n > 600 {
-		t.Errorf("a heartbeat has %d bytes, gob's description of the types included", n)
+		t.Errorf("a heartbeat has %d bytes, gob's description of the types included; want at most 600", n)
 	}
 }
 
@@ -116,7 +117,7 @@ func deliverHostileRequests(t *testing.T, data []byte) {
 		case 2:
 			rp.compact(int(d.number()), []byte{d.byte()})
 		case 3:
-			drive(t, rp)
+			runUntilIdle(t, rp)
 			state := rp.encode()
 			reopened, err := openReplica(3, 1, func(n int) int { return int(d.byte()) % n }, state, rp.snapshot.data)
 			if err != nil {
@@ -137,27 +138,27 @@ func deliverHostileRequests(t *testing.T, data []byte) {
 			for range d.byte() % 4 {
 				args.Requests = append(args.Requests, d.request())
 			}
-			if rp.admits(args) {
+			if rp.isValidCall(args) {
 				rp.deliver(args)
 			}
 		}
 		if d.flag() {
-			drive(t, rp)
+			runUntilIdle(t, rp)
 		}
 	}
-	drive(t, rp)
+	runUntilIdle(t, rp)
 }
 
 // FuzzDeliver delivers requests that no correct peer sends.
 func FuzzDeliver(f *testing.F) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for range 20 {
-		f.Add(noise(rng, 500))
+		f.Add(randomBytes(rng, 500))
 	}
 	f.Fuzz(deliverHostileRequests)
 }
 
-func noise(rng *rand.Rand, n int) []byte {
+func randomBytes(rng *rand.Rand, n int) []byte {
 	data := make([]byte, n)
 	for i := range data {
 		data[i] = byte(rng.Uint32())
@@ -170,7 +171,7 @@ func TestHostileDeliveries(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
 	for range size.Of(t, 300, 1000) {
-		deliverHostileRequests(t, noise(rng, 800))
+		deliverHostileRequests(t, randomBytes(rng, 800))
 	}
 }
 
@@ -181,8 +182,8 @@ func TestStrangeCalls(t *testing.T) {
 	voteAndAppend := []Request{{Term: 7, RequestVote: &RequestVote{}, AppendEntries: &AppendEntries{}}}
 	voteAndSnapshot := []Request{{Term: 7, RequestVote: &RequestVote{}, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 3, LastIncludedTerm: 2, CommandIndex: 1}}}
 	bubble.Test(t, func(t *testing.T) {
-		p := &disk{}
-		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, p, make(chan ApplyMsg, 100))
+		persister := &disk{}
+		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, persister, make(chan ApplyMsg, 100))
 		defer rf.Kill()
 		for _, args := range []*DeliverArgs{
 			nil,
@@ -197,12 +198,12 @@ func TestStrangeCalls(t *testing.T) {
 			{From: 0, To: 1, Requests: voteAndAppend},
 			{From: 0, To: 1, Requests: voteAndSnapshot},
 			{From: 0, To: 1, Requests: []Request{{Term: 1<<64 - 1, RequestVote: &RequestVote{}}}},
-			{From: 0, To: 1, Requests: slices.Repeat(vote, laneMax+1)},
+			{From: 0, To: 1, Requests: slices.Repeat(vote, queuedRequestsMax+1)},
 		} {
 			var reply DeliverReply
 			rf.Deliver(args, &reply)
-			if term, _ := rf.GetState(); len(reply.Answers) > 0 || reply.Installed || term != 0 || p.count() > 0 {
-				t.Errorf("%+v is answered with %+v, in term %d, after %d saves", args, reply, term, p.count())
+			if term, _ := rf.GetState(); len(reply.Answers) > 0 || reply.Installed || term != 0 || persister.saveCount() > 0 {
+				t.Errorf("%+v is answered with %+v, in term %d, after %d saves; want the call to be ignored", args, reply, term, persister.saveCount())
 			}
 		}
 	})
@@ -237,14 +238,14 @@ func TestImpossibleSnapshots(t *testing.T) {
 			rp.deliver(&DeliverArgs{From: 0, To: 1, Requests: []Request{{Term: 2, AppendEntries: &AppendEntries{LeaderCommit: 3, Entries: []Entry{
 				{Term: 1, Noop: true}, {Term: 1, Command: []byte("a")}, {Term: 1, Command: []byte("b")}, {Term: 1, Noop: true}, {Term: 1, Command: []byte("c")},
 			}}}}})
-			drive(t, rp)
-			if rp.delivered != 2 {
-				t.Fatalf("%d commands are handed out", rp.delivered)
+			runUntilIdle(t, rp)
+			if rp.deliveredCommands != 2 {
+				t.Fatalf("%d commands are handed out, want 2", rp.deliveredCommands)
 			}
 			w := rp.deliver(&DeliverArgs{From: 0, To: 1, Requests: []Request{{Term: 2, InstallSnapshot: &InstallSnapshot{
 				LastIncludedIndex: c.index, LastIncludedTerm: c.term, CommandIndex: c.command, Data: []byte("state"),
 			}}}})
-			drive(t, rp)
+			runUntilIdle(t, rp)
 			if accepted := rp.snapshot.index > 0; accepted != c.wantAccepted || w.reply.Installed != (c.wantAccepted || c.alreadyApplied) {
 				t.Errorf("the snapshot was accepted: %t; the reply says Installed: %t", accepted, w.reply.Installed)
 			}

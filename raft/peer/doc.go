@@ -29,16 +29,16 @@
 //     the Save that it depends on has returned.
 //   - All traffic uses one RPC, "Raft.Deliver", handled by [Raft.Deliver]. Its
 //     arguments are plain exported structs that gob and similar encodings can
-//     carry as they are. The reply carries the answers. The peer holds no lock
+//     carry as they are. The reply carries an answer to each request. The peer holds no lock
 //     during a Call or while it writes to applyCh.
 //   - Kill stops the peer and does not close applyCh.
 //
-// A group elects a leader within 5 seconds and commits commands within 10 on a
-// network that loses a tenth of the calls and a tenth of the replies, delays some
-// by seconds, reorders the others, and lets lost calls hang for seconds. Peers
-// may crash and restart in the meantime. An idle leader makes 8.3 calls per
-// second to each follower. If nothing is lost or reordered, a command is sent to
-// each follower once.
+// A group elects a leader within 5 seconds and commits commands within 10
+// seconds, even on a bad network. Such a network loses a tenth of the calls
+// and a tenth of the replies, delays some by seconds, reorders the others, and
+// lets lost calls hang for seconds. Peers may crash and restart in the
+// meantime. An idle leader makes 8.3 calls per second to each follower. If
+// nothing is lost or reordered, a command is sent to each follower once.
 //
 // # What it refuses
 //
@@ -55,14 +55,14 @@
 //
 // # How it works
 //
-//	inputs      Start, Snapshot, Deliver, replies and ticks step the core under one
+//	inputs      Start, Snapshot, Deliver, replies and ticks are passed to the core under one
 //	            lock, each for microseconds.
-//	loop        One goroutine carries out what the core returns, turn by turn: pass
+//	loop        One goroutine carries out what the core returns, in turns (iterations): pass
 //	            requests to the lanes, call Save once for everything since the last
 //	            turn, then release answers and committed entries.
 //	lanes       A lane is the queue of requests for one other peer. Each lane has
 //	            its own goroutine, which makes a call with all of the waiting
-//	            requests, and the next call when that one returns or after 20 ms (up to
+//	            requests, and makes the next call when that one returns or after 20 ms (up to
 //	            200 ms for large ones). So calls stay in order on a good network, and a
 //	            call that hangs does not hold up the next. At most 256 calls per peer are
 //	            in progress. The queue is bounded too; Raft repairs what is dropped.

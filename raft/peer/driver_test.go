@@ -14,19 +14,21 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// gate is a persister whose Save blocks while the gate is shut.
-type gate struct {
+// gatedPersister is a persister whose Save blocks between calls of the methods
+// shut and release.
+type gatedPersister struct {
 	disk
 	// blockedSaves counts the calls of Save that are blocked.
 	blockedSaves atomic.Int32
 
 	// mu guards released.
 	mu sync.Mutex
-	// released is nil while the gate is open. Otherwise Save waits until this channel is closed.
+	// released is nil unless saves are blocked. Otherwise Save waits until this
+	// channel is closed.
 	released chan struct{}
 }
 
-func (g *gate) Save(state, snapshot []byte) {
+func (g *gatedPersister) Save(state, snapshot []byte) {
 	g.mu.Lock()
 	released := g.released
 	g.mu.Unlock()
@@ -38,14 +40,14 @@ func (g *gate) Save(state, snapshot []byte) {
 	g.disk.Save(state, snapshot)
 }
 
-func (g *gate) shut() {
+func (g *gatedPersister) shut() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.released = make(chan struct{})
 }
 
-// release opens the gate. It may be called repeatedly.
-func (g *gate) release() {
+// release unblocks the saves. It may be called repeatedly.
+func (g *gatedPersister) release() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.released != nil {
@@ -62,7 +64,7 @@ func (failingEnd) Call(string, any, any) bool { return false }
 // A peer replies to a vote request only after it has saved the vote. In the meantime, GetState must not block.
 func TestAnswersWaitForTheDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		g := &gate{}
+		g := &gatedPersister{}
 		rf := Make([]ClientEnd{failingEnd{}, failingEnd{}, failingEnd{}}, 1, g, make(chan ApplyMsg, 100))
 		defer rf.Kill()
 		g.shut()
@@ -75,19 +77,19 @@ func TestAnswersWaitForTheDisk(t *testing.T) {
 		}()
 		synctest.Wait()
 		if answered.Load() || g.blockedSaves.Load() != 1 {
-			t.Fatalf("answered %t with %d saves in progress", answered.Load(), g.blockedSaves.Load())
+			t.Fatalf("while the disk is blocked: answered %t with %d saves in progress, want no answer and one save", answered.Load(), g.blockedSaves.Load())
 		}
-		if term, leads := rf.GetState(); term != 7 || leads {
-			t.Errorf("while it saves, GetState says term %d, leader %t", term, leads)
+		if term, isLeader := rf.GetState(); term != 7 || isLeader {
+			t.Errorf("while it saves, GetState says term %d, leader %t; want a follower in term 7", term, isLeader)
 		}
 		g.release()
 		synctest.Wait()
 		if !answered.Load() || len(reply.Answers) != 1 || reply.Answers[0].RequestVote == nil || !reply.Answers[0].RequestVote.Granted {
-			t.Fatalf("answered %t with %+v", answered.Load(), reply.Answers)
+			t.Fatalf("after the save: answered %t with %+v, want one granted vote", answered.Load(), reply.Answers)
 		}
-		p, _, err := decodeState(g.ReadRaftState())
-		if err != nil || p.hardState.Term != 7 || p.hardState.Vote != idOf(0) {
-			t.Errorf("granted, but what is saved is %+v, %v", p.hardState, err)
+		header, _, err := decodeState(g.ReadRaftState())
+		if err != nil || header.hardState.Term != 7 || header.hardState.Vote != idOf(0) {
+			t.Errorf("the vote was granted, but the saved term and vote are %+v (error: %v)", header.hardState, err)
 		}
 	})
 }
@@ -96,7 +98,7 @@ func TestAnswersWaitForTheDisk(t *testing.T) {
 // busy are saved together.
 func TestStartDoesNotWaitForTheDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		g := &gate{}
+		g := &gatedPersister{}
 		applyCh := make(chan ApplyMsg, 1000)
 		rf := Make([]ClientEnd{failingEnd{}}, 0, g, applyCh)
 		defer rf.Kill()
@@ -104,17 +106,17 @@ func TestStartDoesNotWaitForTheDisk(t *testing.T) {
 
 		g.shut()
 		defer g.release()
-		before := g.count()
+		before := g.saveCount()
 		for n := 1; n <= 100; n++ {
-			if index, _, leads := rf.Start([]byte("x")); index != n || !leads {
-				t.Fatalf("command %d is at index %d, leader %t", n, index, leads)
+			if index, _, isLeader := rf.Start([]byte("x")); index != n || !isLeader {
+				t.Fatalf("command %d is at index %d, leader %t", n, index, isLeader)
 			}
 		}
 		synctest.Wait()
 		g.release()
 		synctest.Wait()
-		if saves := g.count() - before; len(applyCh) != 100 || saves > 3 {
-			t.Errorf("%d of 100 commands applied after %d saves", len(applyCh), saves)
+		if saves := g.saveCount() - before; len(applyCh) != 100 || saves > 3 {
+			t.Errorf("%d of 100 commands applied after %d saves, want all after at most 3", len(applyCh), saves)
 		}
 	})
 }
@@ -135,8 +137,8 @@ func TestApplyingCommandsMakesRoomForMore(t *testing.T) {
 		command := make([]byte, 1<<20)
 		for applied < 24 {
 			for {
-				index, _, leads := rf.Start(command)
-				if !leads {
+				index, _, isLeader := rf.Start(command)
+				if !isLeader {
 					break
 				}
 				started++
@@ -145,7 +147,7 @@ func TestApplyingCommandsMakesRoomForMore(t *testing.T) {
 				}
 			}
 			if started-applied > 20 {
-				t.Fatalf("%d commands of a megabyte are in progress", started-applied)
+				t.Fatalf("%d commands of a megabyte are in progress, want at most 20", started-applied)
 			}
 			select {
 			case m := <-applyCh:
@@ -189,13 +191,13 @@ func TestTicksGoOnUnderLoad(t *testing.T) {
 			rf.Snapshot(m.CommandIndex, nil)
 		}
 		rf.mu.Lock()
-		ticks := rf.replica.votes.age
+		ticks := rf.replica.voteRetry.age
 		rf.mu.Unlock()
 		if ticks > 50 {
 			return
 		}
 		if m.CommandIndex > 10_000_000 {
-			t.Fatalf("%d ticks in the time of %d commands", ticks, n)
+			t.Fatalf("the peer got only %d ticks while it applied %d commands, want more than 50", ticks, n)
 		}
 	}
 }
@@ -221,21 +223,22 @@ func TestNoLockIsHeldInCalls(t *testing.T) {
 		end.rf.Store(rf)
 		time.Sleep(time.Minute)
 		if term, _ := rf.GetState(); term < 1 {
-			t.Errorf("after a minute the term is %d", term)
+			t.Errorf("after a minute the term is %d, want at least 1", term)
 		}
 		rf.Kill()
 	})
 }
 
-// hangingEnd is a ClientEnd whose calls return only when the channel closed is closed.
+// hangingEnd is a ClientEnd whose calls block until its channel unblock is
+// closed.
 type hangingEnd struct {
 	callCount atomic.Int32
-	closed    chan struct{}
+	unblock   chan struct{}
 }
 
 func (n *hangingEnd) Call(string, any, any) bool {
 	n.callCount.Add(1)
-	<-n.closed
+	<-n.unblock
 	return false
 }
 
@@ -243,14 +246,14 @@ func (n *hangingEnd) Call(string, any, any) bool {
 // them.
 func TestCallsThatNeverReturnAreBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		end := &hangingEnd{closed: make(chan struct{})}
+		end := &hangingEnd{unblock: make(chan struct{})}
 		rf := Make([]ClientEnd{nil, end, end}, 0, &disk{}, make(chan ApplyMsg))
 		time.Sleep(5 * time.Minute)
 		if n := end.callCount.Load(); n != 2*callsMax {
 			t.Errorf("after five minutes %d calls to two peers are in progress, want the limit of %d for each", n, callsMax)
 		}
 		rf.Kill()
-		close(end.closed)
+		close(end.unblock)
 	})
 }
 
@@ -276,11 +279,11 @@ func TestKillStopsEverything(t *testing.T) {
 // snapshot replaces any other snapshot.
 func TestLaneQueue(t *testing.T) {
 	var queue []Request
-	for n := range 3 * laneMax {
+	for n := range 3 * queuedRequestsMax {
 		queue = enqueue(queue, Request{Term: uint64(n + 1), AppendEntries: &AppendEntries{}})
 	}
-	if len(queue) != laneMax || queue[laneMax-1].Term != 3*laneMax {
-		t.Errorf("%d requests wait, the last of term %d", len(queue), queue[len(queue)-1].Term)
+	if len(queue) != queuedRequestsMax || queue[queuedRequestsMax-1].Term != 3*queuedRequestsMax {
+		t.Errorf("%d requests wait, the last of term %d; want a full queue that ends with the newest request", len(queue), queue[len(queue)-1].Term)
 	}
 	queue = nil
 	for n := range 10 {
@@ -289,6 +292,6 @@ func TestLaneQueue(t *testing.T) {
 		queue = enqueue(queue, Request{Term: 1, InstallSnapshot: &InstallSnapshot{LastIncludedIndex: uint64(n)}})
 	}
 	if len(queue) != 3 || queue[2].AppendEntries.LeaderCommit != 9 || queue[1].InstallSnapshot.LastIncludedIndex != 9 {
-		t.Errorf("the queue is %+v", queue)
+		t.Errorf("the queue is %+v, want three requests that end with the newest snapshot and the newest heartbeat", queue)
 	}
 }

@@ -10,16 +10,16 @@ import (
 )
 
 func TestInitialElection(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		leader := c.leader()
+	runScenario(t, 3, func(c *cluster) {
+		leader := c.waitForLeader()
 		term, _ := c.peers[leader].GetState()
 		if term < 1 {
-			c.fatal("peer %d leads term %d", leader, term)
+			c.fatal("peer %d leads term %d, want a term of at least 1", leader, term)
 		}
 		// Without a failure, the leader and the term must not change.
-		if c.until(3*electionTimeout, func() bool {
-			currentTerm, leads := c.peers[leader].GetState()
-			return currentTerm != term || !leads
+		if c.waitUntil(3*electionTimeout, func() bool {
+			currentTerm, isLeader := c.peers[leader].GetState()
+			return currentTerm != term || !isLeader
 		}) {
 			c.fatal("leader %d of term %d was replaced without a failure", leader, term)
 		}
@@ -32,38 +32,38 @@ func TestInitialElection(t *testing.T) {
 }
 
 func TestReElection(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		first := c.leader()
-		c.unlink(first)
-		second := c.leader()
+	runScenario(t, 3, func(c *cluster) {
+		firstLeader := c.waitForLeader()
+		c.disconnect(firstLeader)
+		secondLeader := c.waitForLeader()
 
 		// The old leader's return must not disturb the new leader.
-		c.link(first)
-		if c.leader() != second {
-			c.fatal("the return of peer %d took the leadership from %d", first, second)
+		c.reconnect(firstLeader)
+		if c.waitForLeader() != secondLeader {
+			c.fatal("the return of peer %d took the leadership from %d", firstLeader, secondLeader)
 		}
 
 		// Without a quorum there is no leader.
-		follower := c.others(second)[0]
-		c.unlink(second, follower)
-		c.noLeader()
+		follower := c.otherPeers(secondLeader)[0]
+		c.disconnect(secondLeader, follower)
+		c.wantNoLeader()
 
-		c.link(follower)
-		c.leader()
-		c.link(second)
-		c.leader()
+		c.reconnect(follower)
+		c.waitForLeader()
+		c.reconnect(secondLeader)
+		c.waitForLeader()
 	})
 }
 
 func TestManyElections(t *testing.T) {
-	scenario(t, 7, func(c *cluster) {
-		c.leader()
+	runScenario(t, 7, func(c *cluster) {
+		c.waitForLeader()
 		for range size.Of(c.t, 4, 12) {
-			absent := c.others(-1)[:3]
-			c.unlink(absent...)
-			c.leader()
-			c.link(absent...)
-			c.leader()
+			absent := c.otherPeers(-1)[:3]
+			c.disconnect(absent...)
+			c.waitForLeader()
+			c.reconnect(absent...)
+			c.waitForLeader()
 			c.stopIfFailed()
 		}
 	})
@@ -71,39 +71,39 @@ func TestManyElections(t *testing.T) {
 
 // Leaders are disconnected again and again, on the worst network.
 func TestElectionsInAStorm(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(allFaults)
 		for range size.Of(c.t, 4, 15) {
-			leader := c.leader()
-			c.unlink(leader)
-			c.leader()
-			c.link(leader)
+			leader := c.waitForLeader()
+			c.disconnect(leader)
+			c.waitForLeader()
+			c.reconnect(leader)
 		}
 	})
 }
 
 // A leader that cannot reach any other peer steps down.
 func TestLoneLeaderSteps(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		leader := c.leader()
-		c.unlink(leader)
-		if !c.until(electionLimit, func() bool { _, leads := c.peers[leader].GetState(); return !leads }) {
+	runScenario(t, 3, func(c *cluster) {
+		leader := c.waitForLeader()
+		c.disconnect(leader)
+		if !c.waitUntil(electionLimit, func() bool { _, isLeader := c.peers[leader].GetState(); return !isLeader }) {
 			c.fatal("peer %d still leads, alone, after %v", leader, electionLimit)
 		}
 	})
 }
 
 func TestOnePeerAlone(t *testing.T) {
-	scenarioWith(t, 1, 3, func(c *cluster) {
+	runScenarioWithSnapshots(t, 1, 3, func(c *cluster) {
 		for n := 1; n <= 10; n++ {
-			if index := c.agree(1); index != n {
+			if index := c.commitOnPeers(1); index != n {
 				c.fatal("command %d is at index %d", n, index)
 			}
 		}
 		c.crash(0)
 		c.start(0)
-		c.caughtUp()
-		if index := c.agree(1); index != 11 {
+		c.waitUntilCaughtUp()
+		if index := c.commitOnPeers(1); index != 11 {
 			c.fatal("after a restart command 11 is at index %d", index)
 		}
 	})
@@ -135,15 +135,15 @@ func TestTermOfACommand(t *testing.T) {
 
 // Kill is final and may be called twice.
 func TestKill(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		leader := c.leader()
+	runScenario(t, 3, func(c *cluster) {
+		leader := c.waitForLeader()
 		rf := c.peers[leader]
 		c.crash(leader)
 		rf.Kill()
-		if index, _, leads := rf.Start([]byte("late")); leads || index != -1 {
+		if index, _, isLeader := rf.Start([]byte("late")); isLeader || index != -1 {
 			c.fatal("a dead peer leads: index %d", index)
 		}
-		if _, leads := rf.GetState(); leads {
+		if _, isLeader := rf.GetState(); isLeader {
 			c.fatal("a dead peer leads")
 		}
 		rf.Snapshot(1, nil)
@@ -162,15 +162,15 @@ func TestNobodyReads(t *testing.T) {
 		rf := Make(make([]ClientEnd, 1), 0, &disk{}, applyCh)
 		time.Sleep(2 * electionTimeout)
 		for n := 1; n <= 100; n++ {
-			if index, _, leads := rf.Start([]byte("x")); !leads || index != n {
-				t.Fatalf("command %d is at index %d, leader %t", n, index, leads)
+			if index, _, isLeader := rf.Start([]byte("x")); !isLeader || index != n {
+				t.Fatalf("command %d is at index %d, leader %t", n, index, isLeader)
 			}
 		}
 		synctest.Wait()
 		rf.Kill()
 		select {
 		case m := <-applyCh:
-			t.Fatalf("after Kill: %+v", m)
+			t.Fatalf("applyCh delivered %+v after Kill", m)
 		default:
 		}
 	})

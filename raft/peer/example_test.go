@@ -19,7 +19,8 @@ func Example() {
 		defer rf.Kill()
 		net.join(me, rf)
 	}
-	// await reads a peer's applyCh until it delivers word.
+	// await reads a peer's applyCh until it delivers the given word. It returns
+	// false after the timeout.
 	await := func(me int, word string, timeout time.Duration) bool {
 		for timeout := time.After(timeout); ; {
 			select {

@@ -6,33 +6,36 @@ import (
 )
 
 const (
-	// holdBack is how long the next call to a peer waits for the previous one to return. Waiting keeps the calls in
-	// order, and batches the requests made in the meantime. It is limited because a lost call can hang for seconds.
+	// callWait is how long the next call to a peer waits for the previous call to
+	// return. Waiting keeps the calls in order, and batches the requests made in
+	// the meantime. The wait is limited because a lost call can hang for seconds.
 	//
-	// A large call adds holdBackPerByte for each byte, which corresponds to 20 MB/s. Otherwise a later call could
-	// overtake it, and its entries would be sent twice. The total is capped at holdBackMax, far below an election
+	// A large call adds callWaitPerByte for each byte, which corresponds to 20
+	// MB/s. Otherwise a later call could overtake it, and its entries would be
+	// sent twice. The total is capped at callWaitMax, far below an election
 	// timeout.
-	holdBack        = 20 * time.Millisecond
-	holdBackPerByte = 50 * time.Nanosecond
-	holdBackMax     = 200 * time.Millisecond
+	callWait        = 20 * time.Millisecond
+	callWaitPerByte = 50 * time.Nanosecond
+	callWaitMax     = 200 * time.Millisecond
 	// callsMax is how many calls to one peer may be in progress. At the limit
 	// nothing is sent to it until one returns. An unreachable peer gets one call
 	// with a heartbeat every 120 ms, so the limit is not reached if calls hang
 	// for less than half a minute.
 	callsMax = 256
-	// laneMax is how many requests may wait for a call. Beyond it the oldest is
+	// queuedRequestsMax is how many requests may wait for a call. Beyond it the oldest is
 	// dropped, and Raft repairs the loss.
-	laneMax = 64
+	queuedRequestsMax = 64
 )
 
 // deliverMethod is the RPC's name, as passed to Call.
 const deliverMethod = "Raft.Deliver"
 
-// lane queues the requests for one peer and sends them in batches.
+// lane is the queue of requests for one other peer. Its goroutine sends them
+// in batches, one batch for each call.
 type lane struct {
-	from, to int
-	end      ClientEnd
-	stop     chan struct{}
+	from, to  int
+	clientEnd ClientEnd
+	stop      chan struct{}
 	// onResult handles the result of a call. It is called without a lock.
 	onResult func(to int, args *DeliverArgs, reply *DeliverReply, ok bool)
 	wake     chan struct{}
@@ -46,7 +49,7 @@ type lane struct {
 
 func newLane(from, to int, end ClientEnd, stop chan struct{}, onResult func(int, *DeliverArgs, *DeliverReply, bool)) *lane {
 	return &lane{
-		from: from, to: to, end: end, stop: stop, onResult: onResult,
+		from: from, to: to, clientEnd: end, stop: stop, onResult: onResult,
 		wake:     make(chan struct{}, 1),
 		inFlight: make(chan struct{}, callsMax),
 	}
@@ -78,7 +81,7 @@ func enqueue(queue []Request, r Request) []Request {
 			}
 		}
 	}
-	if len(queue) >= laneMax {
+	if len(queue) >= queuedRequestsMax {
 		queue = append(queue[:0], queue[1:]...)
 	}
 	return append(queue, r)
@@ -94,7 +97,7 @@ func (l *lane) take() []Request {
 
 // run makes the calls, each with all requests that wait at that time.
 func (l *lane) run() {
-	timer := time.NewTimer(holdBack)
+	timer := time.NewTimer(callWait)
 	defer timer.Stop()
 	for {
 		select {
@@ -114,7 +117,7 @@ func (l *lane) run() {
 		}
 		returned := make(chan struct{})
 		go l.call(requests, returned)
-		timer.Reset(holdBackFor(requests))
+		timer.Reset(callWaitFor(requests))
 		select {
 		case <-returned:
 		case <-timer.C:
@@ -124,14 +127,14 @@ func (l *lane) run() {
 	}
 }
 
-// holdBackFor returns how long a call with these requests holds back the next
-// one.
-func holdBackFor(requests []Request) time.Duration {
+// callWaitFor returns how long the next call waits at most for a call with
+// these requests.
+func callWaitFor(requests []Request) time.Duration {
 	size := 0
 	for i := range requests {
 		size += requests[i].bytes()
 	}
-	return min(holdBack+time.Duration(size)*holdBackPerByte, holdBackMax)
+	return min(callWait+time.Duration(size)*callWaitPerByte, callWaitMax)
 }
 
 // call makes one call. Kill does not wait for this goroutine to end, because how long that
@@ -139,7 +142,7 @@ func holdBackFor(requests []Request) time.Duration {
 func (l *lane) call(requests []Request, returned chan struct{}) {
 	args := &DeliverArgs{From: l.from, To: l.to, Requests: requests}
 	reply := &DeliverReply{}
-	ok := l.end.Call(deliverMethod, args, reply)
+	ok := l.clientEnd.Call(deliverMethod, args, reply)
 	<-l.inFlight
 	l.onResult(l.to, args, reply, ok)
 	close(returned)

@@ -7,9 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// memoryLog is a peer's log. It serves the core as its raft.LogReader, keeps the
-// encoded form for the persister, and translates between log indexes and command
-// numbers.
+// memoryLog is a peer's log. It serves the core as its raft.LogReader, and
+// keeps the encoded form for the persister. It also translates between log
+// indexes and command numbers, which differ because no-op entries have no
+// command number:
 //
 //	index      base  base+1  base+2  base+3
 //	entry        |   no-op   put     put
@@ -122,12 +123,12 @@ func (l *memoryLog) commandsThrough(i raft.Index) int {
 
 // indexOf returns the log index of a command. It returns false if the command is
 // not in this log.
-func (l *memoryLog) indexOf(command int) (raft.Index, bool) {
-	if command <= l.baseCommands || command > l.commandsThrough(l.LastIndex()) {
+func (l *memoryLog) indexOf(commandIndex int) (raft.Index, bool) {
+	if commandIndex <= l.baseCommands || commandIndex > l.commandsThrough(l.LastIndex()) {
 		return 0, false
 	}
 	n := sort.Search(len(l.entries), func(n int) bool {
-		return l.commandsThrough(l.base+1+raft.Index(n)) >= command
+		return l.commandsThrough(l.base+1+raft.Index(n)) >= commandIndex
 	})
 	return l.base + 1 + raft.Index(n), true
 }

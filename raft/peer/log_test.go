@@ -112,7 +112,7 @@ func (w *logAndList) compare() {
 		}
 	}
 	if _, err := l.Entries(l.base, w.last()+1, 100); !errors.Is(err, raft.ErrCompacted) {
-		w.t.Fatalf("the entry at base: %v", err)
+		w.t.Fatalf("reading the entry before the first one returned %v, want ErrCompacted", err)
 	}
 	w.compareEncoded()
 }

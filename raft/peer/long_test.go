@@ -30,6 +30,7 @@ func TestLongSnapshotAllCrash(t *testing.T)               { TestSnapshotAllCrash
 func TestLongSnapshotOfEveryCommand(t *testing.T)         { TestSnapshotOfEveryCommand(t) }
 func TestLongNumbersOfCommands(t *testing.T)              { TestNumbersOfCommands(t) }
 
-// The property test runs again with more cases, because only the Makefile's quick targets limit their number.
+// The property test runs again here, with more cases: the Makefile limits
+// their number only in its quick targets.
 
 func TestLongLogAgreesWithAList(t *testing.T) { TestLogAgreesWithAList(t) }

@@ -104,7 +104,8 @@ func dispatch(rf *Raft, method string, raw []byte) []byte {
 	return encode(reply)
 }
 
-// depart decides at random whether a request is delayed or lost.
+// depart decides at random whether a request is delayed or lost. The result
+// hang is how long the call blocks if it is lost.
 func (net *network) depart(w *wire, size int) (delay time.Duration, lost bool, hang time.Duration) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
@@ -127,8 +128,8 @@ func (net *network) returned() {
 	net.pendingCalls--
 }
 
-// quiet reports whether no call is in progress.
-func (net *network) quiet() bool {
+// isIdle reports whether no call is in progress.
+func (net *network) isIdle() bool {
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	return net.pendingCalls == 0
@@ -205,9 +206,9 @@ func (net *network) intn(n int) int {
 	return net.rng.IntN(n)
 }
 
-// sent returns how many calls went to peer i (or to all, if i is negative), and
-// the bytes of all calls.
-func (net *network) sent(i int) (calls, bytes int) {
+// traffic returns the number of calls that went to peer i, or to all peers if
+// i is negative. It also returns the total size of the calls to all peers.
+func (net *network) traffic(i int) (calls, bytes int) {
 	net.mu.Lock()
 	defer net.mu.Unlock()
 	for to, n := range net.calls {

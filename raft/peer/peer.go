@@ -91,9 +91,10 @@ type Raft struct {
 	running sync.WaitGroup
 }
 
-// Make starts the peer at position me in the slice peers, with the persister's state, and returns at
-// once. Commands and snapshots arrive on applyCh until Kill, starting with the
-// persister's snapshot if there is one.
+// Make starts a peer with the persister's state, and returns at once. The
+// argument me is the peer's own position in the slice peers. Commands and
+// snapshots arrive on applyCh until Kill, starting with the persister's
+// snapshot if there is one.
 //
 // Make panics if the persister holds anything but the state of this peer, because a peer that has lost its vote or its
 // log must not continue. It also panics if persister is nil, or if the ClientEnd of another peer is nil.
@@ -119,7 +120,7 @@ func Make(peers []ClientEnd, me int, persister Persister, applyCh chan ApplyMsg)
 		wake:      make(chan struct{}, 1),
 		stop:      make(chan struct{}),
 	}
-	rf.applier = newApplier(applyCh, rf.stop, rf.applied)
+	rf.applier = newApplier(applyCh, rf.stop, rf.reportApplied)
 	if rp.snapshot.index > 0 {
 		rf.applier.push(delivery{snapshot: rp.snapshot, through: rp.snapshot.index})
 	}
@@ -163,11 +164,12 @@ func (rf *Raft) GetState() (term int, isLeader bool) {
 	return int(rf.replica.core.Term()), rf.replica.core.Role() == raft.Leader && !rf.killed
 }
 
-// Snapshot tells the peer that the argument data is a snapshot of the state after the command at index,
+// Snapshot gives the peer a snapshot of the state after the command at index,
 // which must have come through applyCh. When Snapshot returns, the log through
-// index has been deleted and the persister holds data. The call has no effect if
-// index is not later than that of the last snapshot, or if that command has not
-// been delivered yet. Snapshot copies data. The reader of applyCh may call it.
+// index has been deleted and the persister holds the snapshot. The call has no
+// effect if index is not above that of the last snapshot, or if that command
+// has not been delivered yet. Snapshot copies the data. The reader of applyCh
+// may call it.
 func (rf *Raft) Snapshot(index int, data []byte) {
 	data = bytes.Clone(data)
 	rf.mu.Lock()
@@ -175,7 +177,7 @@ func (rf *Raft) Snapshot(index int, data []byte) {
 		rf.mu.Unlock()
 		return
 	}
-	w := rf.replica.wait(0)
+	w := rf.replica.addWaiter(0)
 	rf.mu.Unlock()
 	rf.await(w)
 }
@@ -184,7 +186,7 @@ func (rf *Raft) Snapshot(index int, data []byte) {
 // the answers depend on has been saved. It drops invalid requests.
 func (rf *Raft) Deliver(args *DeliverArgs, reply *DeliverReply) {
 	rf.mu.Lock()
-	if rf.killed || !rf.replica.admits(args) {
+	if rf.killed || !rf.replica.isValidCall(args) {
 		rf.mu.Unlock()
 		return
 	}
@@ -212,8 +214,8 @@ func (rf *Raft) Kill() {
 	rf.running.Wait()
 }
 
-// await waits until the loop has released the waiter w. It returns false if the peer is
-// killed first.
+// await waits until the loop has saved the state that the waiter depends on.
+// It returns false if the peer is killed first.
 func (rf *Raft) await(w *waiter) bool {
 	rf.signal()
 	select {
@@ -255,11 +257,13 @@ func (rf *Raft) loop() {
 	}
 }
 
-// turn runs one iteration of the loop and reports whether there may be more work. It sends requests before it saves the
-// state, because the core holds back those that must wait. It releases answers and committed entries afterwards.
+// turn runs one iteration of the loop and reports whether there may be more
+// work. It sends requests before it saves the state. This is safe because the
+// core withholds the requests that depend on unsaved state. It releases
+// answers and committed entries after the save.
 func (rf *Raft) turn() bool {
 	rf.mu.Lock()
-	if rf.killed || !rf.replica.ready() {
+	if rf.killed || !rf.replica.hasWork() {
 		rf.mu.Unlock()
 		return false
 	}
@@ -272,13 +276,13 @@ func (rf *Raft) turn() bool {
 	if t.save {
 		rf.persister.Save(t.state, t.snapshot)
 		rf.mu.Lock()
-		rf.replica.saved(&t)
+		rf.replica.reportSaved(&t)
 		rf.mu.Unlock()
 	}
 	for _, d := range t.deliveries {
 		rf.applier.push(d)
 	}
-	for _, w := range t.done {
+	for _, w := range t.releasedWaiters {
 		close(w.done)
 	}
 	return true
@@ -295,9 +299,9 @@ func (rf *Raft) handleResult(to int, args *DeliverArgs, reply *DeliverReply, ok 
 	rf.signal()
 }
 
-// applied tells the core that the reader has taken everything through an index,
-// so that it can hand out more.
-func (rf *Raft) applied(through raft.Index) {
+// reportApplied tells the core that the reader of applyCh has received all
+// entries through an index, so that the core can hand out more.
+func (rf *Raft) reportApplied(through raft.Index) {
 	rf.mu.Lock()
 	defer rf.mu.Unlock()
 	rf.replica.core.Applied(through)

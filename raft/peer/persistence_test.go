@@ -21,27 +21,27 @@ func (c *cluster) restart(peers ...int) {
 }
 
 func TestRestarts(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
 		c.restart(0, 1, 2)
-		c.agree(3)
+		c.commitOnPeers(3)
 
-		leader := c.leader()
+		leader := c.waitForLeader()
 		c.restart(leader)
-		c.agree(3)
+		c.commitOnPeers(3)
 
-		leader = c.leader()
+		leader = c.waitForLeader()
 		c.crash(leader)
-		c.agree(2)
+		c.commitOnPeers(2)
 		c.start(leader)
-		c.caughtUp()
+		c.waitUntilCaughtUp()
 
-		follower := c.others(c.leader())[0]
+		follower := c.otherPeers(c.waitForLeader())[0]
 		c.crash(follower)
-		c.agree(2)
+		c.commitOnPeers(2)
 		c.start(follower)
-		c.agree(3)
-		if n := c.checker.length(); n < 6 {
+		c.commitOnPeers(3)
+		if n := c.checker.logLength(); n < 6 {
 			c.fatal("only %d of the six commands are in the log", n)
 		}
 	})
@@ -49,55 +49,56 @@ func TestRestarts(t *testing.T) {
 
 // Different majorities commit commands while the other peers are down.
 func TestRestartsOfChangingMajorities(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
+	runScenario(t, 5, func(c *cluster) {
 		for range size.Of(c.t, 2, 5) {
-			c.agree(5)
-			first := c.leader()
-			rest := c.others(first)
+			c.commitOnPeers(5)
+			firstLeader := c.waitForLeader()
+			rest := c.otherPeers(firstLeader)
 			c.crash(rest[0])
 			c.crash(rest[1])
-			c.agree(3)
+			c.commitOnPeers(3)
 
-			c.crash(first)
+			c.crash(firstLeader)
 			c.crash(rest[2])
 			c.crash(rest[3])
 			c.start(rest[0])
 			c.start(rest[1])
 			time.Sleep(electionTimeout)
 			c.start(rest[2])
-			c.agree(3)
+			c.commitOnPeers(3)
 
 			c.start(rest[3])
-			c.start(first)
+			c.start(firstLeader)
 		}
-		c.agree(5)
+		c.commitOnPeers(5)
 	})
 }
 
-// A leader and a follower crash after they have committed a command with a third
-// peer, which is disconnected later. The command stays committed.
+// A leader and a follower commit a command while the third peer is
+// disconnected, and then both crash. The command must stay committed when the
+// old leader restarts and forms a majority with the third peer.
 func TestRestartOfALeaderWithAPartition(t *testing.T) {
-	scenario(t, 3, func(c *cluster) {
-		c.agree(3)
-		leader := c.leader()
-		rest := c.others(leader)
-		c.unlink(rest[1])
-		c.agree(2)
+	runScenario(t, 3, func(c *cluster) {
+		c.commitOnPeers(3)
+		leader := c.waitForLeader()
+		rest := c.otherPeers(leader)
+		c.disconnect(rest[1])
+		c.commitOnPeers(2)
 		c.crash(leader)
 		c.crash(rest[0])
-		c.link(rest[1])
+		c.reconnect(rest[1])
 		c.start(leader)
-		c.agree(2)
+		c.commitOnPeers(2)
 		c.start(rest[0])
-		c.agree(3)
+		c.commitOnPeers(3)
 	})
 }
 
 // TestFigure8 is a randomized version of Figure 8 of the Raft paper. Leaders crash with entries that may or may not be
 // on a majority.
 func TestFigure8(t *testing.T) {
-	scenario(t, 5, func(c *cluster) {
-		c.agree(1)
+	runScenario(t, 5, func(c *cluster) {
+		c.commitOnPeers(1)
 		running := 5
 		for range size.Of(c.t, 60, 400) {
 			leader := -1
@@ -105,7 +106,7 @@ func TestFigure8(t *testing.T) {
 				if rf == nil {
 					continue
 				}
-				if _, _, leads := rf.Start(c.command()); leads {
+				if _, _, isLeader := rf.Start(c.newCommand()); isLeader {
 					leader = i
 				}
 			}
@@ -129,30 +130,30 @@ func TestFigure8(t *testing.T) {
 				c.start(i)
 			}
 		}
-		c.agree(5)
+		c.commitOnPeers(5)
 	})
 }
 
 // TestFigure8Unreliable is like TestFigure8, but with partitions, on a network that loses and reorders messages.
 func TestFigure8Unreliable(t *testing.T) {
-	figure8(t, netFaults{lossy: true}, netFaults{lossy: true, reordering: true})
+	runFigure8(t, netFaults{lossy: true}, netFaults{lossy: true, reordering: true})
 }
 
 // TestFigure8InAStorm is like TestFigure8Unreliable, but with all network faults.
-func TestFigure8InAStorm(t *testing.T) { figure8(t, netFaults{lossy: true, late: true}, allFaults) }
+func TestFigure8InAStorm(t *testing.T) { runFigure8(t, netFaults{lossy: true, late: true}, allFaults) }
 
-func figure8(t *testing.T, initial, later netFaults) {
-	scenario(t, 5, func(c *cluster) {
-		c.net.setFaults(initial)
-		c.agree(1)
+func runFigure8(t *testing.T, initialFaults, laterFaults netFaults) {
+	runScenario(t, 5, func(c *cluster) {
+		c.net.setFaults(initialFaults)
+		c.commitOnPeers(1)
 		rounds := size.Of(c.t, 100, 600)
 		for n := range rounds {
 			if n == rounds/5 {
-				c.net.setFaults(later)
+				c.net.setFaults(laterFaults)
 			}
 			leader := -1
 			for i, rf := range c.peers {
-				if _, _, leads := rf.Start(c.command()); leads && c.linked[i] {
+				if _, _, isLeader := rf.Start(c.newCommand()); isLeader && c.connected[i] {
 					leader = i
 				}
 			}
@@ -162,31 +163,32 @@ func figure8(t *testing.T, initial, later netFaults) {
 				time.Sleep(time.Duration(c.net.intn(13)) * time.Millisecond)
 			}
 			if leader >= 0 && c.net.intn(2) == 0 {
-				c.unlink(leader)
+				c.disconnect(leader)
 			}
-			if i := c.net.intn(5); len(c.alive()) < 3 && !c.linked[i] {
-				c.link(i)
+			if i := c.net.intn(5); len(c.connectedPeers()) < 3 && !c.connected[i] {
+				c.reconnect(i)
 			}
 			c.stopIfFailed()
 		}
-		c.link(0, 1, 2, 3, 4)
-		c.agree(5)
+		c.reconnect(0, 1, 2, 3, 4)
+		c.commitOnPeers(5)
 	})
 }
 
-func TestChurn(t *testing.T) { churn(t, netFaults{}, 20) }
+func TestChurn(t *testing.T) { runChurn(t, netFaults{}, 20) }
 
-func TestUnreliableChurn(t *testing.T) { churn(t, netFaults{lossy: true}, 5) }
+func TestUnreliableChurn(t *testing.T) { runChurn(t, netFaults{lossy: true}, 5) }
 
 // With all faults and half of the peers down, it is acceptable that nothing is committed.
-func TestChurnInAStorm(t *testing.T) { churn(t, allFaults, 0) }
+func TestChurnInAStorm(t *testing.T) { runChurn(t, allFaults, 0) }
 
-// churn crashes, restarts, disconnects and reconnects peers while clients write. In the end, every command that a
-// client saw committed must be in the log. There must be at least minConfirmed such commands. The quiet period after
-// the churn is long enough to commit that many.
-func churn(t *testing.T, faults netFaults, minConfirmed int) {
-	scenario(t, 5, func(c *cluster) {
-		c.agree(5)
+// runChurn crashes, restarts, disconnects and reconnects peers while clients
+// write. In the end, every command that a client saw committed must be in the
+// log, and there must be at least minConfirmed such commands. A period without
+// faults follows the churn, and is long enough to commit that many.
+func runChurn(t *testing.T, faults netFaults, minConfirmed int) {
+	runScenario(t, 5, func(c *cluster) {
+		c.commitOnPeers(5)
 		c.net.setFaults(faults)
 		clients := newClients(c, 3)
 		for range size.Of(c.t, 6, 20) {
@@ -200,14 +202,14 @@ func churn(t *testing.T, faults netFaults, minConfirmed int) {
 				c.start(i)
 			}
 		}
-		c.link(0, 1, 2, 3, 4)
+		c.reconnect(0, 1, 2, 3, 4)
 		clients.lock.Unlock()
 		// Give the clients a quiet period, because the churn may never have left a stable majority.
 		time.Sleep(3 * electionTimeout)
 		confirmed := clients.stop()
 		c.net.setFaults(netFaults{})
-		c.agree(5)
-		c.caughtUp()
+		c.commitOnPeers(5)
+		c.waitUntilCaughtUp()
 		for index, command := range confirmed {
 			if !c.isCommitted(index, []byte(command), 5) {
 				c.fatal("command %d, %q, was confirmed to a client and is gone", index, command)
@@ -216,7 +218,7 @@ func churn(t *testing.T, faults netFaults, minConfirmed int) {
 		if len(confirmed) < minConfirmed {
 			c.fatal("through the whole churn only %d commands were confirmed", len(confirmed))
 		}
-		c.t.Logf("%d commands confirmed, %d in the log", len(confirmed), c.checker.length())
+		c.t.Logf("%d commands confirmed, %d in the log", len(confirmed), c.checker.logLength())
 	})
 }
 
@@ -224,13 +226,13 @@ func (c *cluster) churnOnce(clients *clients) {
 	clients.lock.Lock()
 	defer clients.lock.Unlock()
 	if i := c.net.intn(5); c.net.intn(10) < 2 {
-		c.unlink(i)
+		c.disconnect(i)
 	}
 	if i := c.net.intn(5); c.net.intn(10) < 5 {
 		if c.peers[i] == nil {
 			c.start(i)
 		}
-		c.link(i)
+		c.reconnect(i)
 	}
 	if i := c.net.intn(5); c.net.intn(10) < 2 {
 		c.crash(i)
@@ -243,7 +245,7 @@ type clients struct {
 	// lock guards the cluster's peers while a client uses them.
 	lock    sync.RWMutex
 	running sync.WaitGroup
-	ended   atomic.Bool
+	stopped atomic.Bool
 
 	// mu guards confirmed.
 	mu        sync.Mutex
@@ -259,13 +261,13 @@ func newClients(c *cluster, n int) *clients {
 }
 
 func (cl *clients) stop() map[int]string {
-	cl.ended.Store(true)
+	cl.stopped.Store(true)
 	cl.running.Wait()
 	return cl.confirmed
 }
 
 func (cl *clients) write(id int) {
-	for n := 0; !cl.ended.Load() && !cl.c.checker.hasFailed(); n++ {
+	for n := 0; !cl.stopped.Load() && !cl.c.checker.hasFailed(); n++ {
 		command := fmt.Sprintf("client %d writes %d", id, n)
 		index := cl.start(command)
 		// Wait a while for the command to commit. If it does not, its outcome is unknown, and the client moves on.
@@ -291,7 +293,7 @@ func (cl *clients) start(command string) int {
 		if rf == nil {
 			continue
 		}
-		if i, _, leads := rf.Start([]byte(command)); leads {
+		if i, _, isLeader := rf.Start([]byte(command)); isLeader {
 			index = i
 		}
 	}

@@ -10,7 +10,8 @@ import (
 // The core needs a group id. A peer has only one group, so any id will do.
 const group raft.GroupID = 1
 
-// No group reaches these limits. Above them, the ints in the API would overflow.
+// termMax and indexMax keep terms and indexes within the ints of the API. No
+// real group reaches them.
 const (
 	termMax  = raft.Term(math.MaxInt64)
 	indexMax = raft.Index(math.MaxInt64)
@@ -38,17 +39,17 @@ type replica struct {
 	// snapshot is the latest snapshot, whether taken locally or received from a leader. The next turn compacts the log
 	// through it. It is replaced, never modified.
 	snapshot *snapshot
-	// unsaved is true if the persister does not have the latest snapshot yet.
-	unsaved bool
-	// installs lists the snapshots received from leaders since the last turn.
-	installs []*snapshot
-	// delivered is the number of commands passed to the applier, including those in snapshots.
-	delivered int
+	// snapshotUnsaved is true if the persister does not have the latest snapshot yet.
+	snapshotUnsaved bool
+	// installedSnapshots lists the snapshots received from leaders since the last turn.
+	installedSnapshots []*snapshot
+	// deliveredCommands is the number of commands passed to the applier, including those in snapshots.
+	deliveredCommands int
 
-	waiting []*waiter
+	waiters []*waiter
 	// streams is indexed by peer number.
-	streams []stream
-	votes   voteRetry
+	streams   []stream
+	voteRetry voteRetry
 }
 
 // snapshot is the state after the log entry at index. commandCount is the number of commands that it includes.
@@ -64,7 +65,7 @@ type snapshot struct {
 // each heartbeat interval until the campaign is decided. The core sends them only
 // once, so on a bad network an election would otherwise need several campaigns.
 type voteRetry struct {
-	requests []outgoing
+	requests []outgoingRequest
 	// age counts the ticks since the requests were first sent.
 	age int
 	due bool
@@ -77,7 +78,8 @@ type waiter struct {
 	reply DeliverReply
 	// done is closed by the loop when the wait is over.
 	done chan struct{}
-	// saved is true once a turn has taken the waiter's state to be saved. The following turn releases the waiter.
+	// saved is true once a turn has begun to save the state that the waiter
+	// depends on. The following turn releases the waiter.
 	saved bool
 }
 
@@ -94,23 +96,24 @@ type stream struct {
 
 // turn holds the work for one iteration of the loop, which processes the fields in order.
 type turn struct {
-	requests []outgoing
+	requests []outgoingRequest
 	save     bool
 	state    []byte
 	snapshot []byte
 	// ack acknowledges the core's write. Its Seq is 0 if there was none.
-	ack        raft.WriteAck
-	deliveries []delivery
-	done       []*waiter
+	ack             raft.WriteAck
+	deliveries      []delivery
+	releasedWaiters []*waiter
 }
 
-// outgoing is a request to a peer.
-type outgoing struct {
+// outgoingRequest is a request to a peer.
+type outgoingRequest struct {
 	to      int
 	request Request
 }
 
-// openReplica starts the peer at position me in a group of peerCount peers, with the persister's state.
+// openReplica starts a peer from the persister's state and snapshot. The
+// argument me is its position in a group of peerCount peers.
 func openReplica(peerCount, me int, random func(int) int, state, snapshotData []byte) (*replica, error) {
 	if me < 0 || me >= peerCount {
 		return nil, fmt.Errorf("its number is out of range")
@@ -151,24 +154,24 @@ func (rp *replica) restore(peerCount int, state, snapshotData []byte) error {
 		}
 		return nil
 	}
-	p, entries, err := decodeState(state)
+	header, entries, err := decodeState(state)
 	switch {
 	case err != nil:
 		return err
-	case p.peers != peerCount || p.me != rp.me:
-		return fmt.Errorf("%w: it belongs to peer %d of %d", errState, p.me, p.peers)
-	case p.snapshotSum != rp.snapshot.checksum:
+	case header.peerCount != peerCount || header.me != rp.me:
+		return fmt.Errorf("%w: it belongs to peer %d of %d", errState, header.me, header.peerCount)
+	case header.snapshotSum != rp.snapshot.checksum:
 		return fmt.Errorf("%w: it does not belong to the snapshot of %d bytes", errState, len(snapshotData))
-	case p.hardState.Term > termMax || p.hardState.Vote > idOf(peerCount-1):
-		return fmt.Errorf("%w: it has a vote in term %d for peer %d", errState, p.hardState.Term, peerOf(p.hardState.Vote))
+	case header.hardState.Term > termMax || header.hardState.Vote > idOf(peerCount-1):
+		return fmt.Errorf("%w: it has a vote in term %d for peer %d", errState, header.hardState.Term, peerOf(header.hardState.Vote))
 	}
-	rp.log.reset(p.base, p.baseTerm, p.commands)
+	rp.log.reset(header.base, header.baseTerm, header.commandCount)
 	rp.log.replace(entries)
-	rp.hardState = p.hardState
-	rp.delivered = p.commands
-	rp.snapshot.index = p.base
-	rp.snapshot.term = p.baseTerm
-	rp.snapshot.commandCount = p.commands
+	rp.hardState = header.hardState
+	rp.deliveredCommands = header.commandCount
+	rp.snapshot.index = header.base
+	rp.snapshot.term = header.baseTerm
+	rp.snapshot.commandCount = header.commandCount
 	return nil
 }
 
@@ -178,9 +181,10 @@ func (rp *replica) start(command []byte) (int, bool) {
 	if err != nil {
 		return -1, false
 	}
-	// memoryLog has the entries that were handed out to be saved. The leader has
-	// appended more since: commands, and one no-op if the term has just started
-	// (section 8). A leader does not accept entries from others.
+	// Compute the command's number. rp.log has only the entries that the core has
+	// handed out to be saved. The entries after them are this leader's own,
+	// because a leader accepts none from others. They are all commands, except for
+	// one no-op if the term has just started (section 8).
 	last := rp.log.LastIndex()
 	n := rp.log.commandsThrough(last) + int(i-last)
 	if rp.log.lastTerm() != term {
@@ -192,11 +196,11 @@ func (rp *replica) start(command []byte) (int, bool) {
 // compact accepts a snapshot from the state machine, taken after the given
 // command. It returns false if the snapshot is not newer than the last one, or if
 // the command was not delivered yet.
-func (rp *replica) compact(command int, data []byte) bool {
-	if command <= rp.snapshot.commandCount || command > rp.delivered {
+func (rp *replica) compact(commandIndex int, data []byte) bool {
+	if commandIndex <= rp.snapshot.commandCount || commandIndex > rp.deliveredCommands {
 		return false
 	}
-	i, ok := rp.log.indexOf(command)
+	i, ok := rp.log.indexOf(commandIndex)
 	if !ok {
 		return false
 	}
@@ -204,16 +208,16 @@ func (rp *replica) compact(command int, data []byte) bool {
 	if err != nil {
 		return false
 	}
-	rp.snapshot = &snapshot{index: i, term: term, commandCount: command, data: data, checksum: checksum(data)}
-	rp.unsaved = true
+	rp.snapshot = &snapshot{index: i, term: term, commandCount: commandIndex, data: data, checksum: checksum(data)}
+	rp.snapshotUnsaved = true
 	return true
 }
 
 // tick advances the time by one tick.
 func (rp *replica) tick() {
 	rp.core.Tick()
-	rp.votes.age++
-	rp.votes.due = rp.votes.age%heartbeatTicks == 0 && len(rp.votes.requests) > 0
+	rp.voteRetry.age++
+	rp.voteRetry.due = rp.voteRetry.age%heartbeatTicks == 0 && len(rp.voteRetry.requests) > 0
 	for i := range rp.streams {
 		s := &rp.streams[i]
 		s.age++
@@ -224,23 +228,24 @@ func (rp *replica) tick() {
 	}
 }
 
-// wait adds a waiter for the next turn.
-func (rp *replica) wait(from raft.ReplicaID) *waiter {
+// addWaiter adds a waiter for the next turn; see waiter.from for the argument.
+func (rp *replica) addWaiter(from raft.ReplicaID) *waiter {
 	w := &waiter{from: from, done: make(chan struct{})}
-	rp.waiting = append(rp.waiting, w)
+	rp.waiters = append(rp.waiters, w)
 	return w
 }
 
-// admits checks the envelope of a call, before any request in it.
-func (rp *replica) admits(args *DeliverArgs) bool {
+// isValidCall checks the sender, the receiver and the number of requests of a
+// call. It does not check the requests themselves.
+func (rp *replica) isValidCall(args *DeliverArgs) bool {
 	return args != nil && args.To == rp.me && args.From != rp.me &&
-		args.From >= 0 && args.From < len(rp.streams) && len(args.Requests) <= laneMax
+		args.From >= 0 && args.From < len(rp.streams) && len(args.Requests) <= queuedRequestsMax
 }
 
-// deliver steps another peer's requests. Requests that the core refuses are
-// dropped, because a correct peer does not send them.
+// deliver passes another peer's requests to the core. Requests that the core
+// refuses are dropped, because a correct peer does not send them.
 func (rp *replica) deliver(args *DeliverArgs) *waiter {
-	w := rp.wait(idOf(args.From))
+	w := rp.addWaiter(idOf(args.From))
 	for i := range args.Requests {
 		r := &args.Requests[i]
 		if r.InstallSnapshot != nil && r.RequestVote == nil && r.AppendEntries == nil {
@@ -254,9 +259,9 @@ func (rp *replica) deliver(args *DeliverArgs) *waiter {
 	return w
 }
 
-// install installs a leader's snapshot and reports whether that state, or a later
-// one, is in place. The next turn saves state and log together, and no answer
-// leaves before that.
+// install installs a leader's snapshot and reports whether the peer now has
+// that state or a later one. The next turn saves the snapshot and the log
+// together, and no answer leaves before that.
 func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapshot) bool {
 	s := &snapshot{index: raft.Index(b.LastIncludedIndex), term: raft.Term(b.LastIncludedTerm), commandCount: int(b.CommandIndex), data: b.Data}
 	if !rp.core.WantsSnapshot(from, term, s.index) {
@@ -272,9 +277,9 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 	}
 	s.checksum = checksum(s.data)
 	rp.snapshot = s
-	rp.delivered = s.commandCount
-	rp.unsaved = true
-	rp.installs = append(rp.installs, s)
+	rp.deliveredCommands = s.commandCount
+	rp.snapshotUnsaved = true
+	rp.installedSnapshots = append(rp.installedSnapshots, s)
 	return true
 }
 
@@ -282,7 +287,7 @@ func (rp *replica) install(from raft.ReplicaID, term raft.Term, b *InstallSnapsh
 // of commands must not go back, and must not exceed the number of entries. If our
 // log has the snapshot's last entry, both must count the same number of commands.
 func (rp *replica) validSnapshot(s *snapshot) bool {
-	if s.index > indexMax || s.commandCount < rp.delivered || s.commandCount > int(s.index) {
+	if s.index > indexMax || s.commandCount < rp.deliveredCommands || s.commandCount > int(s.index) {
 		return false
 	}
 	if term, err := rp.log.Term(s.index); err == nil && term == s.term {
@@ -329,22 +334,22 @@ func (rp *replica) endStream(to int, index raft.Index, ok bool) {
 	rp.core.SnapshotDone(idOf(to), index, ok)
 }
 
-// ready reports whether a turn has anything to do.
-func (rp *replica) ready() bool {
-	return rp.core.HasReady() || rp.unsaved || len(rp.waiting) > 0 || rp.votes.due
+// hasWork reports whether a turn has anything to do.
+func (rp *replica) hasWork() bool {
+	return rp.core.HasReady() || rp.snapshotUnsaved || len(rp.waiters) > 0 || rp.voteRetry.due
 }
 
 // turn returns all work that is due. Its requests may be sent at once, because the core holds back those that must
 // wait. Answers are added to the replies of their waiters.
 func (rp *replica) turn() turn {
 	rd := rp.core.Ready()
-	t := turn{save: rd.Write.Seq != 0 || rp.unsaved}
+	t := turn{save: rd.Write.Seq != 0 || rp.snapshotUnsaved}
 	rp.write(&rd.Write)
 	if t.save {
 		t.state = rp.encode()
 		t.snapshot = rp.snapshot.data
 		t.ack = ackOf(&rd.Write)
-		rp.unsaved = false
+		rp.snapshotUnsaved = false
 	}
 	rp.distribute(&t, rd.Messages)
 	rp.retryVotes(&t)
@@ -372,10 +377,11 @@ func (rp *replica) write(w *raft.Write) {
 	}
 }
 
-// installedAt returns the received snapshot at index i, to which the core resets the log. This need not be the latest
-// snapshot, because a later one causes no reset if the log already has its last entry.
+// installedAt returns the received snapshot at index i, to which the core
+// resets the log. This need not be the latest snapshot received: a snapshot
+// causes no reset if the log already has its last entry.
 func (rp *replica) installedAt(i raft.Index) *snapshot {
-	for _, s := range rp.installs {
+	for _, s := range rp.installedSnapshots {
 		if s.index == i {
 			return s
 		}
@@ -385,13 +391,13 @@ func (rp *replica) installedAt(i raft.Index) *snapshot {
 
 // encode returns the state to be saved.
 func (rp *replica) encode() []byte {
-	p := persisted{
-		peers: len(rp.streams), me: rp.me,
+	header := stateHeader{
+		peerCount: len(rp.streams), me: rp.me,
 		hardState: rp.hardState,
-		base:      rp.log.base, baseTerm: rp.log.baseTerm, commands: rp.log.baseCommands,
+		base:      rp.log.base, baseTerm: rp.log.baseTerm, commandCount: rp.log.baseCommands,
 		snapshotSum: rp.snapshot.checksum,
 	}
-	return p.encode(rp.log.encoded.bytes)
+	return header.encode(rp.log.encoded.bytes)
 }
 
 func ackOf(w *raft.Write) raft.WriteAck {
@@ -402,28 +408,29 @@ func ackOf(w *raft.Write) raft.WriteAck {
 	return ack
 }
 
-// saved tells the core that a turn's state is durable.
-func (rp *replica) saved(t *turn) {
+// reportSaved tells the core that a turn's state is durable.
+func (rp *replica) reportSaved(t *turn) {
 	if t.ack.Seq != 0 {
 		rp.core.Persisted(t.ack)
 	}
 }
 
-// distribute separates the core's messages into requests and answers. An answer
-// goes to every waiter of its receiver, because any of their calls may be lost
-// and a repeated answer does no harm.
+// distribute separates the core's messages into requests and answers. An
+// answer for a peer is added to the reply of every waiting call from that
+// peer, because any of those replies may be lost and a repeated answer does no
+// harm.
 func (rp *replica) distribute(t *turn, messages []raft.Message) {
 	for i := range messages {
 		m := &messages[i]
 		if r, ok := requestOf(m); ok {
-			t.requests = append(t.requests, outgoing{peerOf(m.To), r})
+			t.requests = append(t.requests, outgoingRequest{peerOf(m.To), r})
 			continue
 		}
 		a, ok := answerOf(m)
 		if !ok {
 			panic(fmt.Sprintf("peer: the core sent a %T, which has no wire format", m.Body))
 		}
-		for _, w := range rp.waiting {
+		for _, w := range rp.waiters {
 			if w.from == m.To {
 				w.reply.Answers = append(w.reply.Answers, a)
 			}
@@ -434,31 +441,31 @@ func (rp *replica) distribute(t *turn, messages []raft.Message) {
 // retryVotes remembers the vote requests that this turn sends, or repeats those
 // of the current campaign. A peer that has answered gives the same answer again.
 func (rp *replica) retryVotes(t *turn) {
-	var voteRequests []outgoing
+	var voteRequests []outgoingRequest
 	for _, o := range t.requests {
 		if o.request.RequestVote != nil {
 			voteRequests = append(voteRequests, o)
 		}
 	}
-	due := rp.votes.due
-	rp.votes.due = false
+	due := rp.voteRetry.due
+	rp.voteRetry.due = false
 	switch role := rp.core.Role(); {
 	case len(voteRequests) > 0:
-		rp.votes = voteRetry{requests: voteRequests}
+		rp.voteRetry = voteRetry{requests: voteRequests}
 	case role != raft.PreCandidate && role != raft.Candidate:
-		rp.votes.requests = nil
+		rp.voteRetry.requests = nil
 	case due && rp.votesAreCurrent():
-		t.requests = append(t.requests, rp.votes.requests...)
+		t.requests = append(t.requests, rp.voteRetry.requests...)
 	}
 }
 
 // votesAreCurrent reports whether the remembered requests belong to the current
 // campaign: a pre-vote asks about the next term, a vote about the current one.
 func (rp *replica) votesAreCurrent() bool {
-	if len(rp.votes.requests) == 0 {
+	if len(rp.voteRetry.requests) == 0 {
 		return false
 	}
-	r := &rp.votes.requests[0].request
+	r := &rp.voteRetry.requests[0].request
 	term := rp.core.Term()
 	if r.RequestVote.PreVote {
 		return rp.core.Role() == raft.PreCandidate && raft.Term(r.Term) == term+1
@@ -467,12 +474,12 @@ func (rp *replica) votesAreCurrent() bool {
 }
 
 // streamTo returns the request that sends a follower the snapshot.
-func (rp *replica) streamTo(to int) outgoing {
+func (rp *replica) streamTo(to int) outgoingRequest {
 	s := rp.snapshot
 	rp.streams[to].inProgress = true
 	rp.streams[to].lost = false
 	rp.streams[to].age = 0
-	return outgoing{to, Request{
+	return outgoingRequest{to, Request{
 		Term: uint64(rp.core.Term()),
 		InstallSnapshot: &InstallSnapshot{
 			LastIncludedIndex: uint64(s.index), LastIncludedTerm: uint64(s.term),
@@ -484,37 +491,38 @@ func (rp *replica) streamTo(to int) outgoing {
 // handOut queues what the state machine has to apply: a leader's snapshot, then
 // the committed entries after it.
 func (rp *replica) handOut(t *turn, committed []raft.Entry) {
-	if n := len(rp.installs); n > 0 {
-		s := rp.installs[n-1]
-		rp.installs = nil
+	if n := len(rp.installedSnapshots); n > 0 {
+		s := rp.installedSnapshots[n-1]
+		rp.installedSnapshots = nil
 		t.deliveries = append(t.deliveries, delivery{snapshot: s, through: s.index})
 	}
 	if len(committed) == 0 {
 		return
 	}
-	d := delivery{entries: committed, commandsBefore: rp.delivered, through: committed[len(committed)-1].Index}
+	d := delivery{entries: committed, commandsBefore: rp.deliveredCommands, through: committed[len(committed)-1].Index}
 	for i := range committed {
 		if committed[i].Kind == raft.EntryCommand {
-			rp.delivered++
+			rp.deliveredCommands++
 		}
 	}
 	t.deliveries = append(t.deliveries, d)
 }
 
-// release completes the waiters whose answers are final. If this turn saves state, the core releases the answers that
-// depend on it only in the next turn. So new waiters are then kept for one more turn.
+// release adds to t the waiters whose replies are complete. If this turn saves
+// state, the core produces the answers that depend on that state only in the
+// next turn. So new waiters are then kept for one more turn.
 func (rp *replica) release(t *turn) {
-	keep := rp.waiting[:0]
-	for _, w := range rp.waiting {
+	keep := rp.waiters[:0]
+	for _, w := range rp.waiters {
 		if w.saved || !t.save {
-			t.done = append(t.done, w)
+			t.releasedWaiters = append(t.releasedWaiters, w)
 			continue
 		}
 		w.saved = true
 		keep = append(keep, w)
 	}
-	clear(rp.waiting[len(keep):])
-	rp.waiting = keep
+	clear(rp.waiters[len(keep):])
+	rp.waiters = keep
 }
 
 var _ raft.LogReader = (*memoryLog)(nil)

@@ -27,70 +27,70 @@ func checksum(data []byte) uint32 { return crc32.Checksum(data, castagnoli) }
 // errState means that the persisted state is damaged or was not written by this package.
 var errState = errors.New("the persisted state cannot be read")
 
-// persisted is the header of the persisted state.
-type persisted struct {
-	peers, me int
-	hardState raft.HardState
-	base      raft.Index
-	baseTerm  raft.Term
-	// commands is the number of commands through base.
-	commands int
+// stateHeader is the header of the persisted state.
+type stateHeader struct {
+	peerCount, me int
+	hardState     raft.HardState
+	base          raft.Index
+	baseTerm      raft.Term
+	// commandCount is the number of commands through base.
+	commandCount int
 	// snapshotSum is the checksum of the snapshot that belongs to this state.
 	snapshotSum uint32
 }
 
 // encode returns the header followed by the encoded entries, in new memory that
 // the persister may keep.
-func (p *persisted) encode(entries []byte) []byte {
+func (h *stateHeader) encode(entries []byte) []byte {
 	b := make([]byte, 0, headerBytes+len(entries))
 	b = append(b, stateMagic...)
 	// The checksum is filled in below.
 	b = binary.BigEndian.AppendUint32(b, 0)
-	b = binary.BigEndian.AppendUint32(b, uint32(p.peers))
-	b = binary.BigEndian.AppendUint32(b, uint32(p.me))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.hardState.Term))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.hardState.Vote))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.base))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.baseTerm))
-	b = binary.BigEndian.AppendUint64(b, uint64(p.commands))
-	b = binary.BigEndian.AppendUint32(b, p.snapshotSum)
+	b = binary.BigEndian.AppendUint32(b, uint32(h.peerCount))
+	b = binary.BigEndian.AppendUint32(b, uint32(h.me))
+	b = binary.BigEndian.AppendUint64(b, uint64(h.hardState.Term))
+	b = binary.BigEndian.AppendUint64(b, uint64(h.hardState.Vote))
+	b = binary.BigEndian.AppendUint64(b, uint64(h.base))
+	b = binary.BigEndian.AppendUint64(b, uint64(h.baseTerm))
+	b = binary.BigEndian.AppendUint64(b, uint64(h.commandCount))
+	b = binary.BigEndian.AppendUint32(b, h.snapshotSum)
 	b = append(b, entries...)
 	binary.BigEndian.PutUint32(b[len(stateMagic):], checksum(b[checksumFrom:]))
 	return b
 }
 
-// decodeState decodes the result of persisted.encode. For any other input it returns an
+// decodeState decodes the result of stateHeader.encode. For any other input it returns an
 // error.
-func decodeState(b []byte) (persisted, []raft.Entry, error) {
+func decodeState(b []byte) (stateHeader, []raft.Entry, error) {
 	switch {
 	case len(b) < headerBytes:
-		return persisted{}, nil, fmt.Errorf("%w: it has %d bytes, less than the header's %d", errState, len(b), headerBytes)
+		return stateHeader{}, nil, fmt.Errorf("%w: it has %d bytes, less than the header's %d", errState, len(b), headerBytes)
 	case string(b[:len(stateMagic)]) != stateMagic:
-		return persisted{}, nil, fmt.Errorf("%w: it starts with %q instead of %q", errState, b[:len(stateMagic)], stateMagic)
+		return stateHeader{}, nil, fmt.Errorf("%w: it starts with %q instead of %q", errState, b[:len(stateMagic)], stateMagic)
 	case binary.BigEndian.Uint32(b[len(stateMagic):]) != checksum(b[checksumFrom:]):
-		return persisted{}, nil, fmt.Errorf("%w: wrong checksum", errState)
+		return stateHeader{}, nil, fmt.Errorf("%w: wrong checksum", errState)
 	}
-	p := persisted{
-		peers:       int(binary.BigEndian.Uint32(b[8:])),
-		me:          int(binary.BigEndian.Uint32(b[12:])),
-		hardState:   raft.HardState{Term: raft.Term(binary.BigEndian.Uint64(b[16:])), Vote: raft.ReplicaID(binary.BigEndian.Uint64(b[24:]))},
-		base:        raft.Index(binary.BigEndian.Uint64(b[32:])),
-		baseTerm:    raft.Term(binary.BigEndian.Uint64(b[40:])),
-		commands:    int(binary.BigEndian.Uint64(b[48:])),
-		snapshotSum: binary.BigEndian.Uint32(b[56:]),
+	header := stateHeader{
+		peerCount:    int(binary.BigEndian.Uint32(b[8:])),
+		me:           int(binary.BigEndian.Uint32(b[12:])),
+		hardState:    raft.HardState{Term: raft.Term(binary.BigEndian.Uint64(b[16:])), Vote: raft.ReplicaID(binary.BigEndian.Uint64(b[24:]))},
+		base:         raft.Index(binary.BigEndian.Uint64(b[32:])),
+		baseTerm:     raft.Term(binary.BigEndian.Uint64(b[40:])),
+		commandCount: int(binary.BigEndian.Uint64(b[48:])),
+		snapshotSum:  binary.BigEndian.Uint32(b[56:]),
 	}
-	if p.base > indexMax || (p.base == 0) != (p.baseTerm == 0) || p.commands < 0 || p.commands > int(p.base) {
-		return persisted{}, nil, fmt.Errorf("%w: the header says %d commands through entry %d of term %d", errState, p.commands, p.base, p.baseTerm)
+	if header.base > indexMax || (header.base == 0) != (header.baseTerm == 0) || header.commandCount < 0 || header.commandCount > int(header.base) {
+		return stateHeader{}, nil, fmt.Errorf("%w: the header says %d commands through entry %d of term %d", errState, header.commandCount, header.base, header.baseTerm)
 	}
-	entries, err := decodeEntries(b[headerBytes:], p.base)
-	return p, entries, err
+	entries, err := decodeEntries(b[headerBytes:], header.base)
+	return header, entries, err
 }
 
 // encodedEntries are the log's entries in their persisted form. They are kept so
 // that saving a longer log only has to encode the new entries.
 type encodedEntries struct {
 	bytes []byte
-	// ends[i] is the offset in bytes at which entry i ends.
+	// ends holds, for each entry, the offset in the field bytes at which it ends.
 	ends []int
 }
 
@@ -140,13 +140,13 @@ func decodeEntries(b []byte, base raft.Index) ([]raft.Entry, error) {
 	var entries []raft.Entry
 	for len(b) > 0 {
 		e := raft.Entry{Index: base + 1 + raft.Index(len(entries))}
-		head, n := binary.Uvarint(b)
-		if n <= 0 || head>>1 == 0 {
+		termAndFlag, n := binary.Uvarint(b)
+		if n <= 0 || termAndFlag>>1 == 0 {
 			return nil, fmt.Errorf("%w: invalid term of entry %d", errState, e.Index)
 		}
-		e.Term = raft.Term(head >> 1)
+		e.Term = raft.Term(termAndFlag >> 1)
 		b = b[n:]
-		if head&1 == 0 {
+		if termAndFlag&1 == 0 {
 			size, n := binary.Uvarint(b)
 			if n <= 0 || size > uint64(len(b)-n) {
 				return nil, fmt.Errorf("%w: invalid length of entry %d", errState, e.Index)

@@ -20,11 +20,11 @@ func someState() (state, snapshot []byte) {
 		{Index: 8, Term: 300, Kind: raft.EntryCommand},
 	})
 	snapshot = []byte("the state at command 4")
-	p := persisted{
-		peers: 3, me: 1, hardState: raft.HardState{Term: 301, Vote: idOf(2)},
-		base: l.base, baseTerm: l.baseTerm, commands: l.baseCommands, snapshotSum: checksum(snapshot),
+	header := stateHeader{
+		peerCount: 3, me: 1, hardState: raft.HardState{Term: 301, Vote: idOf(2)},
+		base: l.base, baseTerm: l.baseTerm, commandCount: l.baseCommands, snapshotSum: checksum(snapshot),
 	}
-	return p.encode(l.encoded.bytes), snapshot
+	return header.encode(l.encoded.bytes), snapshot
 }
 
 func TestStateIsReadBack(t *testing.T) {
@@ -32,7 +32,7 @@ func TestStateIsReadBack(t *testing.T) {
 	// The no-op takes 1 byte. The next entry takes 7: term, length and five bytes of data. The last takes 3: a two-byte
 	// term and a zero length.
 	if len(state) != headerBytes+1+7+3 {
-		t.Errorf("the state has %d bytes: doc.go says otherwise", len(state))
+		t.Errorf("the state has %d bytes, which does not match the format in doc.go", len(state))
 	}
 	rp, err := openReplica(3, 1, func(int) int { return 0 }, state, snapshot)
 	if err != nil {
@@ -43,7 +43,7 @@ func TestStateIsReadBack(t *testing.T) {
 		t.Errorf("the core started with the wrong state: %+v", s)
 	}
 	if rp.snapshot.commandCount != 4 || rp.snapshot.term != 2 || rp.log.commandsThrough(8) != 6 {
-		t.Errorf("snapshot %+v, %d commands through entry 8", rp.snapshot, rp.log.commandsThrough(8))
+		t.Errorf("the snapshot is %+v and there are %d commands through entry 8; want a snapshot of 4 commands in term 2, and 6 commands", rp.snapshot, rp.log.commandsThrough(8))
 	}
 	if reencoded := rp.encode(); string(reencoded) != string(state) {
 		t.Errorf("the state is saved again as %x, want %x", reencoded, state)
@@ -68,11 +68,11 @@ func TestStateThatIsNotOurs(t *testing.T) {
 		{"not a state", 1, 3, []byte("noise"), snapshot, "less than the header's 60"},
 		{"truncated", 1, 3, state[:len(state)-1], snapshot, "wrong checksum"},
 		{"longer", 1, 3, append([]byte(string(state)), 0), snapshot, "wrong checksum"},
-		{"a bit of the vote", 1, 3, flipBits(31, 1), snapshot, "wrong checksum"},
-		{"a bit of an entry", 1, 3, flipBits(len(state)-4, 1), snapshot, "wrong checksum"},
+		{"a flipped bit of the vote", 1, 3, flipBits(31, 1), snapshot, "wrong checksum"},
+		{"a flipped bit of an entry", 1, 3, flipBits(len(state)-4, 1), snapshot, "wrong checksum"},
 		{"another version", 1, 3, flipBits(3, 3), snapshot, `starts with "fpr2"`},
-		{"another peer's", 0, 3, state, snapshot, "belongs to peer 1 of 3"},
-		{"a larger group's", 1, 2, state, snapshot, "belongs to peer 1 of 3"},
+		{"another peer's state", 0, 3, state, snapshot, "belongs to peer 1 of 3"},
+		{"a larger group's state", 1, 2, state, snapshot, "belongs to peer 1 of 3"},
 		{"another snapshot", 1, 3, state, []byte("the state at command 5"), "does not belong to the snapshot"},
 		{"no snapshot", 1, 3, state, nil, "does not belong to the snapshot"},
 		{"a snapshot alone", 1, 3, nil, snapshot, "but no state"},
@@ -121,54 +121,54 @@ func FuzzState(f *testing.F) {
 	f.Add(state, snapshot)
 	f.Add(state[:headerBytes], snapshot)
 	f.Add([]byte{}, []byte{})
-	p := persisted{peers: 3, me: 1, hardState: raft.HardState{Term: 3}, baseTerm: 2}
-	f.Add(p.encode(nil), []byte{}) // This state has a base term but no entry.
+	header := stateHeader{peerCount: 3, me: 1, hardState: raft.HardState{Term: 3}, baseTerm: 2}
+	f.Add(header.encode(nil), []byte{}) // This state has a base term but no entry.
 	f.Fuzz(func(t *testing.T, state, snapshot []byte) {
 		if len(state) >= headerBytes {
 			copy(state, stateMagic)
 			binary.BigEndian.PutUint32(state[56:], checksum(snapshot))
 			binary.BigEndian.PutUint32(state[4:], checksum(state[checksumFrom:]))
 		}
-		p, entries, err := decodeState(state)
+		header, entries, err := decodeState(state)
 		if err != nil {
 			return
 		}
 		l := memoryLog{}
-		l.reset(p.base, p.baseTerm, p.commands)
+		l.reset(header.base, header.baseTerm, header.commandCount)
 		l.replace(entries)
-		decoded, decodedEntries, err := decodeState(p.encode(l.encoded.bytes))
-		if err != nil || decoded != p || len(decodedEntries) != len(entries) {
-			t.Fatalf("%+v with %d entries is read back as %+v with %d: %v", p, len(entries), decoded, len(decodedEntries), err)
+		decoded, decodedEntries, err := decodeState(header.encode(l.encoded.bytes))
+		if err != nil || decoded != header || len(decodedEntries) != len(entries) {
+			t.Fatalf("%+v with %d entries is read back as %+v with %d: %v", header, len(entries), decoded, len(decodedEntries), err)
 		}
 		for i := range decodedEntries {
 			if !sameEntry(&decodedEntries[i], &entries[i]) {
 				t.Fatalf("entry %+v is read back as %+v", entries[i], decodedEntries[i])
 			}
 		}
-		if p.peers > 5 {
+		if header.peerCount > 5 {
 			return
 		}
-		rp, err := openReplica(p.peers, p.me, func(n int) int { return n - 1 }, state, snapshot)
+		rp, err := openReplica(header.peerCount, header.me, func(n int) int { return n - 1 }, state, snapshot)
 		if err != nil {
 			return
 		}
 		for range 3 * electionTicks {
 			rp.tick()
-			drive(t, rp)
+			runUntilIdle(t, rp)
 		}
 	})
 }
 
-// drive runs a peer's turns until it is idle. Saves and applies complete at once.
-func drive(t *testing.T, rp *replica) {
+// runUntilIdle runs a peer's turns until it is idle. Saves and applies complete at once.
+func runUntilIdle(t *testing.T, rp *replica) {
 	t.Helper()
-	for n := 0; rp.ready(); n++ {
+	for n := 0; rp.hasWork(); n++ {
 		if n > 1000 {
 			t.Fatal("the peer never runs out of turns")
 		}
 		turn := rp.turn()
 		if turn.save {
-			rp.saved(&turn)
+			rp.reportSaved(&turn)
 		}
 		for _, d := range turn.deliveries {
 			rp.core.Applied(d.through)

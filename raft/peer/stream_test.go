@@ -6,10 +6,11 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// These are the numbers of the two followers. The first has the whole log, and the second needs a snapshot.
+// These are the positions of the two followers among the peers. The first has
+// the whole log, and the second needs a snapshot.
 const (
-	upToDate = 1
-	lagging  = 2
+	upToDatePeer = 1
+	laggingPeer  = 2
 )
 
 // newLeaderWithLaggard returns the leader of three peers, just after it has sent a snapshot to the lagging follower.
@@ -21,9 +22,9 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 	}
 	for rp.core.Role() != raft.Leader {
 		rp.tick()
-		for _, r := range requestsOf(rp) {
+		for _, r := range runAndCollectRequests(rp) {
 			if v := r.RequestVote; v != nil {
-				deliverReply(rp, upToDate, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
+				deliverReply(rp, upToDatePeer, Answer{Term: r.Term, RequestVote: &RequestVoteReply{PreVote: v.PreVote, Granted: true}})
 			}
 		}
 	}
@@ -32,13 +33,13 @@ func newLeaderWithLaggard(t *testing.T) *replica {
 			t.Fatal("the leader refused a command")
 		}
 	}
-	requestsOf(rp)
-	deliverReply(rp, upToDate, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
-	requestsOf(rp)
+	runAndCollectRequests(rp)
+	deliverReply(rp, upToDatePeer, Answer{Term: 1, AppendEntries: &AppendEntriesReply{Success: true, MatchIndex: 4}})
+	runAndCollectRequests(rp)
 	if !rp.compact(3, []byte("abc")) {
 		t.Fatal("the snapshot was refused")
 	}
-	requestsOf(rp)
+	runAndCollectRequests(rp)
 	if n := ticksUntilSnapshot(rp, 10*heartbeatTicks); n < 0 {
 		t.Fatalf("no snapshot was sent to a follower without a log: %+v", rp.core.Status())
 	}
@@ -50,18 +51,18 @@ func deliverReply(rp *replica, from int, a Answer) {
 	rp.handleResult(from, &DeliverArgs{}, &DeliverReply{Answers: []Answer{a}}, true)
 }
 
-// requestsOf runs all turns and collects the requests to the lagging follower and
+// runAndCollectRequests runs all turns and collects the requests to the lagging follower and
 // the vote requests to the other follower.
-func requestsOf(rp *replica) (list []Request) {
-	for rp.ready() {
+func runAndCollectRequests(rp *replica) (list []Request) {
+	for rp.hasWork() {
 		t := rp.turn()
 		for _, o := range t.requests {
-			if o.to == lagging || o.request.RequestVote != nil {
+			if o.to == laggingPeer || o.request.RequestVote != nil {
 				list = append(list, o.request)
 			}
 		}
 		if t.save {
-			rp.saved(&t)
+			rp.reportSaved(&t)
 		}
 		for _, d := range t.deliveries {
 			rp.core.Applied(d.through)
@@ -70,18 +71,19 @@ func requestsOf(rp *replica) (list []Request) {
 	return list
 }
 
-// ticksUntilSnapshot ticks until a snapshot is sent, while the follower replies to
-// every heartbeat with an empty log. It returns -1 if none is sent within that
-// many ticks.
+// ticksUntilSnapshot ticks the leader until it sends a snapshot, and returns
+// the number of ticks. Meanwhile the lagging follower replies to every
+// heartbeat as a peer with an empty log would. The result is -1 if no snapshot
+// is sent within the limit.
 func ticksUntilSnapshot(rp *replica, limit int) int {
 	for n := range limit {
 		rp.tick()
-		for _, r := range requestsOf(rp) {
+		for _, r := range runAndCollectRequests(rp) {
 			if r.InstallSnapshot != nil {
 				return n
 			}
 			if a := r.AppendEntries; a != nil {
-				deliverReply(rp, lagging, Answer{Term: r.Term, AppendEntries: &AppendEntriesReply{Success: a.PrevLogIndex == 0, RejectedPrev: a.PrevLogIndex, ConflictIndex: 1}})
+				deliverReply(rp, laggingPeer, Answer{Term: r.Term, AppendEntries: &AppendEntriesReply{Success: a.PrevLogIndex == 0, RejectedPrev: a.PrevLogIndex, ConflictIndex: 1}})
 			}
 		}
 	}
@@ -95,7 +97,7 @@ func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
 	for _, factor := range []int{1, 2, 4, 8, 8} {
 		n := ticksUntilSnapshot(rp, 10*snapshotTicks)
 		if want := factor * snapshotTicks; n < want-1 || n > want+heartbeatTicks {
-			t.Fatalf("sent again after %d ticks, want %d", n, want)
+			t.Fatalf("the snapshot was sent again after %d ticks, want %d", n, want)
 		}
 	}
 }
@@ -104,11 +106,11 @@ func TestSnapshotThatHangsIsSentAgain(t *testing.T) {
 // and not before.
 func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
-	lost := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.handleResult(lagging, lost, &DeliverReply{}, false)
+	lostCall := &DeliverArgs{To: laggingPeer, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
+	rp.handleResult(laggingPeer, lostCall, &DeliverReply{}, false)
 	for range heartbeatTicks {
 		rp.tick()
-		for _, r := range requestsOf(rp) {
+		for _, r := range runAndCollectRequests(rp) {
 			if r.InstallSnapshot != nil {
 				t.Fatal("the snapshot was sent again to a silent follower")
 			}
@@ -122,9 +124,9 @@ func TestSnapshotThatIsLostIsSentAgain(t *testing.T) {
 // An installed snapshot is not sent again. Entries follow it.
 func TestSnapshotThatArrived(t *testing.T) {
 	rp := newLeaderWithLaggard(t)
-	arrived := &DeliverArgs{To: lagging, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
-	rp.handleResult(lagging, arrived, &DeliverReply{Installed: true}, true)
-	for _, r := range requestsOf(rp) {
+	installedCall := &DeliverArgs{To: laggingPeer, Requests: []Request{{InstallSnapshot: &InstallSnapshot{LastIncludedIndex: 4}}}}
+	rp.handleResult(laggingPeer, installedCall, &DeliverReply{Installed: true}, true)
+	for _, r := range runAndCollectRequests(rp) {
 		if r.InstallSnapshot != nil {
 			t.Error("an installed snapshot was sent again")
 		}
@@ -132,9 +134,9 @@ func TestSnapshotThatArrived(t *testing.T) {
 	if _, ok := rp.start([]byte("d")); !ok {
 		t.Fatal("the leader refused a command")
 	}
-	requests := requestsOf(rp)
+	requests := runAndCollectRequests(rp)
 	if len(requests) != 1 || requests[0].AppendEntries == nil || requests[0].AppendEntries.PrevLogIndex != 4 || len(requests[0].AppendEntries.Entries) != 1 {
-		t.Errorf("after a snapshot at 4 the follower gets %+v", requests)
+		t.Errorf("after a snapshot at 4 the follower gets %+v, want only the entry after it", requests)
 	}
 }
 
@@ -146,9 +148,9 @@ func TestSnapshotsDoNotGrowAnUnreadApplyQueue(t *testing.T) {
 		a.push(delivery{snapshot: &snapshot{index: raft.Index(10*n + 1)}, through: raft.Index(10*n + 1)})
 	}
 	if d, ok := a.pop(); !ok || d.snapshot == nil || d.through != 101 {
-		t.Errorf("the first delivery is %+v", d)
+		t.Errorf("the first delivery is %+v, want the last snapshot", d)
 	}
 	if d, ok := a.pop(); ok {
-		t.Errorf("the delivery after the last snapshot is %+v", d)
+		t.Errorf("the delivery after the last snapshot is %+v, want none", d)
 	}
 }

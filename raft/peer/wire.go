@@ -76,8 +76,10 @@ type RequestVoteReply struct {
 	Granted bool
 }
 
-// AppendEntriesReply answers AppendEntries and InstallSnapshot. The fields are
-// those of raft.AppendEntriesReply.
+// AppendEntriesReply answers AppendEntries and InstallSnapshot. On success,
+// MatchIndex is the index through which the follower's log is saved and
+// matches the leader's. On failure, the other fields tell the leader where the
+// logs diverge, as in raft.AppendEntriesReply.
 type AppendEntriesReply struct {
 	Success       bool
 	MatchIndex    uint64

@@ -22,13 +22,13 @@ func TestNumbersOfCommands(t *testing.T) {
 		w := newWorld(t, 3)
 		actions := []func(*rapid.T){
 			w.tick, w.forceCampaign, w.start, w.start, w.start, w.deliver, w.deliver, w.deliver, w.deliver,
-			w.settle, w.settle, w.settle, w.snapshot, w.snapshot, w.snapshot, w.crash, w.disconnect, w.depose,
+			w.deliverAll, w.deliverAll, w.deliverAll, w.snapshot, w.snapshot, w.snapshot, w.crash, w.disconnect, w.depose,
 		}
 		for range steps {
 			rapid.SampledFrom(actions).Draw(t, "action")(t)
 			w.checkInvariants()
 		}
-		seen.add(&w.seen)
+		seen.add(&w.coverage)
 	})
 	if seen.asPromised == 0 || seen.installed == 0 || seen.replaced == 0 || seen.restored == 0 {
 		t.Fatalf("the test did not cover all cases: %+v", seen)
@@ -62,14 +62,14 @@ type world struct {
 	calls    []call
 	// log holds command n at index n-1, as the first peer applied it.
 	log []string
-	// promised maps each command to the index that Start returned.
-	promised map[string]int
+	// promisedIndexes maps each command to the index that Start returned.
+	promisedIndexes map[string]int
 	// snapshots maps a command's index to the snapshot taken there.
 	snapshots map[int]*snapshot
 	serial    int
 	// disconnected is the disconnected peer, or -1.
 	disconnected int
-	seen         coverage
+	coverage     coverage
 }
 
 // machine is one peer: the replica, what it has saved and what it has applied.
@@ -80,14 +80,15 @@ type machine struct {
 	applied  int
 }
 
-// call is a request in transit. If reply is set, it is the reply in transit.
+// call is a request in transit or, if the field reply is set, the reply to
+// that request in transit.
 type call struct {
 	args  DeliverArgs
 	reply *DeliverReply
 }
 
 func newWorld(t *rapid.T, n int) *world {
-	w := &world{t: t, promised: make(map[string]int), snapshots: make(map[int]*snapshot), disconnected: -1}
+	w := &world{t: t, promisedIndexes: make(map[string]int), snapshots: make(map[int]*snapshot), disconnected: -1}
 	for range n {
 		w.machines = append(w.machines, &machine{})
 	}
@@ -106,7 +107,7 @@ func (w *world) open(i int) {
 	m.rp = rp
 	m.applied = rp.snapshot.commandCount
 	if m.applied > 0 {
-		w.seen.restored++
+		w.coverage.restored++
 	}
 }
 
@@ -142,7 +143,7 @@ func (w *world) startAt(i int) {
 	w.serial++
 	command := fmt.Sprint("command ", w.serial)
 	if n, ok := w.machines[i].rp.start([]byte(command)); ok {
-		w.promised[command] = n
+		w.promisedIndexes[command] = n
 	}
 }
 
@@ -167,12 +168,12 @@ func (w *world) disconnect(t *rapid.T) {
 	w.disconnected = rapid.IntRange(-1, len(w.machines)-1).Draw(t, "away")
 }
 
-// depose lets a disconnected leader accept commands while another peer is elected
-// and accepts some too. When all are connected again, the first leader's commands
-// are lost.
+// depose disconnects a peer and starts a command there, which it accepts if it
+// is the leader. Meanwhile another peer is elected and accepts a command too.
+// When all are connected again, the first leader's command is lost.
 func (w *world) depose(t *rapid.T) {
 	i := w.pick(t)
-	w.settle(t)
+	w.deliverAll(t)
 	w.disconnected = i
 	w.startAt(i)
 	w.runTurns(i, 0)
@@ -181,15 +182,15 @@ func (w *world) depose(t *rapid.T) {
 		w.machines[other].rp.tick()
 	}
 	w.runTurns(other, 0)
-	w.settle(t)
+	w.deliverAll(t)
 	w.startAt(other)
 	w.runTurns(other, 0)
-	w.settle(t)
+	w.deliverAll(t)
 	w.disconnected = -1
 }
 
-// settle delivers all calls in order until none is left.
-func (w *world) settle(*rapid.T) {
+// deliverAll delivers all calls in order until none is left.
+func (w *world) deliverAll(*rapid.T) {
 	for n := 0; len(w.calls) > 0 && n < 1000; n++ {
 		c := w.calls[0]
 		w.calls = w.calls[1:]
@@ -209,7 +210,7 @@ func (w *world) deliverCall(c call) {
 		return
 	}
 	rp := w.machines[i].rp
-	if !rp.admits(&c.args) {
+	if !rp.isValidCall(&c.args) {
 		w.t.Fatalf("peer %d refuses a correct call: %+v", i, c.args)
 	}
 	waiter := rp.deliver(&c.args)
@@ -244,7 +245,7 @@ func (w *world) crash(t *rapid.T) {
 // runTurns runs a peer's turns as Raft.loop does.
 func (w *world) runTurns(i, crashPoint int) {
 	m := w.machines[i]
-	for n := 0; m.rp.ready(); n++ {
+	for n := 0; m.rp.hasWork(); n++ {
 		if n > 1000 {
 			w.t.Fatalf("peer %d: never runs out of turns", i)
 		}
@@ -252,7 +253,7 @@ func (w *world) runTurns(i, crashPoint int) {
 		t := m.rp.turn()
 		if n := len(oldEntries); n > 0 {
 			if term, err := m.rp.log.Term(oldEntries[n-1].Index); err == nil && term != oldEntries[n-1].Term {
-				w.seen.replaced++
+				w.coverage.replaced++
 			}
 		}
 		for _, o := range t.requests {
@@ -270,12 +271,12 @@ func (w *world) runTurns(i, crashPoint int) {
 			return
 		}
 		if t.save {
-			m.rp.saved(&t)
+			m.rp.reportSaved(&t)
 		}
 		for k := range t.deliveries {
 			w.apply(i, &t.deliveries[k])
 		}
-		for _, waiter := range t.done {
+		for _, waiter := range t.releasedWaiters {
 			close(waiter.done)
 		}
 	}
@@ -292,7 +293,7 @@ func (w *world) apply(i int, d *delivery) {
 			w.t.Fatalf("peer %d gets a snapshot at %d after command %d", i, s.commandCount, m.applied)
 		}
 		m.applied = s.commandCount
-		w.seen.installed++
+		w.coverage.installed++
 	}
 	if d.snapshot == nil && d.commandsBefore != m.applied {
 		w.t.Fatalf("peer %d gets the commands after %d, but has applied %d", i, d.commandsBefore, m.applied)
@@ -315,8 +316,8 @@ func (w *world) check(i, n int, command string) {
 	if w.log[n-1] != command {
 		w.t.Fatalf("peer %d applies %q as command %d, another applied %q", i, command, n, w.log[n-1])
 	}
-	if promised, ok := w.promised[command]; ok {
-		w.seen.asPromised++
+	if promised, ok := w.promisedIndexes[command]; ok {
+		w.coverage.asPromised++
 		if promised != n {
 			w.t.Fatalf("Start gave %q the number %d, it is applied as %d", command, promised, n)
 		}
@@ -328,10 +329,10 @@ func (w *world) snapshot(t *rapid.T) {
 	m := w.machines[i]
 	n := rapid.IntRange(0, m.applied+1).Draw(t, "through")
 	data := fmt.Appendf(nil, "state %d", n)
-	before := m.rp.snapshot.commandCount
+	previousIndex := m.rp.snapshot.commandCount
 	ok := m.rp.compact(n, data)
-	if ok != (n > before && n <= m.applied) {
-		t.Fatalf("peer %d has a snapshot at %d and has applied %d; compact returned %t for command %d", i, before, m.applied, ok, n)
+	if ok != (n > previousIndex && n <= m.applied) {
+		t.Fatalf("peer %d has a snapshot at %d and has applied %d; compact returned %t for command %d", i, previousIndex, m.applied, ok, n)
 	}
 	if !ok {
 		return
