@@ -15,7 +15,7 @@ type Violation struct {
 // Error returns the property followed by the detail.
 func (v *Violation) Error() string { return v.Property + ": " + v.Detail }
 
-func violated(property, format string, args ...any) error {
+func newViolation(property, format string, args ...any) error {
 	return &Violation{Property: property, Detail: fmt.Sprintf(format, args...)}
 }
 
@@ -33,8 +33,8 @@ type Checker struct {
 	// committed[i-1] describes the committed entry at index i.
 	committed []committedEntry
 	observed  map[raft.ReplicaID]*observation
-	// rules is nil in tests that construct messages by hand, because its checks work only if they see every vote being
-	// sent.
+	// rules checks how the core votes and changes memberships. It is nil in tests
+	// that construct messages by hand, because it must see every vote being sent.
 	rules *rules
 	// Cuts counts how often a log has lost durable entries; see Disk.Cut. After that, committed entries may no longer
 	// be durable on a quorum.
@@ -57,7 +57,7 @@ type committedEntry struct {
 // leaderTerm is the leader of a term, with its log at the election.
 type leaderTerm struct {
 	leader raft.ReplicaID
-	log    view
+	log    logView
 }
 
 // observation is the last observed state of a running replica.
@@ -80,7 +80,7 @@ func NewChecker() *Checker {
 	}
 }
 
-// Watch adds a replica to the group.
+// Watch adds a replica to those that the checker observes.
 func (c *Checker) Watch(r *Replica) { c.replicas[r.Member.Replica] = r }
 
 // Committed returns the highest index that any replica knows to be committed.
@@ -103,26 +103,26 @@ func (c *Checker) chainOf(i raft.Index) uint64 {
 	return c.committed[i-1].chain
 }
 
-// view mirrors a core's log, as reconstructed from its writes. For each entry it holds the chain, which is the hash of
+// logView mirrors a core's log, as reconstructed from its writes. For each entry it holds the chain, which is the hash of
 // the log through that entry.
-type view struct {
+type logView struct {
 	base      raft.Index
 	baseChain uint64
 	terms     []raft.Term
 	chains    []uint64
 }
 
-func (v *view) open(d *Disk) {
-	*v = view{base: d.base, baseChain: d.baseChain}
+func (v *logView) open(d *Disk) {
+	*v = logView{base: d.base, baseChain: d.baseChain}
 	for i := range d.entries {
 		v.terms = append(v.terms, d.entries[i].Term)
 		v.chains = append(v.chains, d.chains[i])
 	}
 }
 
-func (v *view) last() raft.Index { return v.base + raft.Index(len(v.chains)) }
+func (v *logView) last() raft.Index { return v.base + raft.Index(len(v.chains)) }
 
-func (v *view) chainAt(i raft.Index) (uint64, bool) {
+func (v *logView) chainAt(i raft.Index) (uint64, bool) {
 	switch {
 	case i == v.base:
 		return v.baseChain, true
@@ -132,19 +132,19 @@ func (v *view) chainAt(i raft.Index) (uint64, bool) {
 	return 0, false
 }
 
-func (v *view) copy() view {
+func (v *logView) copy() logView {
 	c := *v
 	c.terms = append([]raft.Term(nil), v.terms...)
 	c.chains = append([]uint64(nil), v.chains...)
 	return c
 }
 
-// written updates the view of the log and checks Log Matching: if two logs have
+// checkWrite updates the view of the log and checks Log Matching: if two logs have
 // an entry with the same index and term, they are equal through that entry.
-func (c *Checker) written(r *Replica, w *raft.Write) error {
+func (c *Checker) checkWrite(r *Replica, w *raft.Write) error {
 	v := &r.view
 	if w.Reset != nil {
-		*v = view{base: w.Reset.Index, baseChain: c.chainOf(w.Reset.Index)}
+		*v = logView{base: w.Reset.Index, baseChain: c.chainOf(w.Reset.Index)}
 	}
 	if len(w.Entries) == 0 {
 		return nil
@@ -159,22 +159,22 @@ func (c *Checker) written(r *Replica, w *raft.Write) error {
 	v.chains = v.chains[:keep:keep]
 	for i := range w.Entries {
 		e := &w.Entries[i]
-		hash = chain(hash, e)
+		hash = chainHash(hash, e)
 		v.terms = append(v.terms, e.Term)
 		v.chains = append(v.chains, hash)
 		p := position{e.Index, e.Term}
 		if knownHash, ok := c.chains[p]; ok && knownHash != hash {
-			return violated("Log Matching", "entry %[2]d of term %[3]d at replica %[1]d differs from the same entry at another replica, or the entries before it do", r.Member.Replica, e.Index, e.Term)
+			return newViolation("Log Matching", "entry %[2]d of term %[3]d at replica %[1]d differs from the same entry at another replica, or the entries before it do", r.Member.Replica, e.Index, e.Term)
 		}
 		c.chains[p] = hash
 	}
-	return c.rules.written(r, w)
+	return c.rules.checkWrite(r, w)
 }
 
-// sent checks that the term, vote and entries on which a message depends are on disk.
-func (c *Checker) sent(r *Replica, m *raft.Message) error {
+// checkSentMessage checks that the term, vote and entries on which a message depends are on disk.
+func (c *Checker) checkSentMessage(r *Replica, m *raft.Message) error {
 	d, id := r.Disk, r.Member.Replica
-	if err := c.rules.sent(r, m); err != nil {
+	if err := c.rules.checkSentMessage(r, m); err != nil {
 		return err
 	}
 	switch b := m.Body.(type) {
@@ -226,32 +226,32 @@ func (c *Checker) checkAcknowledged(r *Replica, m *raft.Message, b *raft.AppendE
 	return nil
 }
 
-// handedOut checks that an entry is durable at this replica before it is applied.
-func (c *Checker) handedOut(r *Replica, e *raft.Entry) error {
+// checkHandedOut checks that an entry is durable at this replica before it is applied.
+func (c *Checker) checkHandedOut(r *Replica, e *raft.Entry) error {
 	if e.Index > r.Disk.LastIndex() {
 		return fmt.Errorf("applied before durable: replica %d gets entry %d to apply, but its disk ends at %d", r.Member.Replica, e.Index, r.Disk.LastIndex())
 	}
 	return nil
 }
 
-// applied checks State Machine Safety: no two replicas apply different entries at
+// checkApplied checks State Machine Safety: no two replicas apply different entries at
 // the same index.
-func (c *Checker) applied(r *Replica) error {
+func (c *Checker) checkApplied(r *Replica) error {
 	i := r.Machine.Applied
 	if i > c.Committed() {
-		return violated("State Machine Safety", "replica %d applies entry %d, which nobody has committed", r.Member.Replica, i)
+		return newViolation("State Machine Safety", "replica %d applies entry %d, which nobody has committed", r.Member.Replica, i)
 	}
 	if c.committed[i-1].chain != r.Machine.Chain {
-		return violated("State Machine Safety", "replica %d has another state at index %d", r.Member.Replica, i)
+		return newViolation("State Machine Safety", "replica %d has another state at index %d", r.Member.Replica, i)
 	}
 	return nil
 }
 
-// crashed forgets a replica's observed state, because its term and commit index may go back after a restart.
-func (c *Checker) crashed(r *Replica) { delete(c.observed, r.Member.Replica) }
+// forgetObservation forgets a replica's observed state, because its term and commit index may go back after a restart.
+func (c *Checker) forgetObservation(r *Replica) { delete(c.observed, r.Member.Replica) }
 
-// stepped checks a replica's state after a step, once all Readys have been processed.
-func (c *Checker) stepped(r *Replica) error {
+// checkAfterStep checks a replica's state after a step, once all Readys have been processed.
+func (c *Checker) checkAfterStep(r *Replica) error {
 	if err := r.Core.CheckInvariants(); err != nil {
 		return err
 	}
@@ -286,20 +286,22 @@ func (c *Checker) checkLeader(r *Replica, previous, current *observation) error 
 	id := r.Member.Replica
 	if previous.role == raft.Leader && previous.term == current.term {
 		if hash, ok := r.view.chainAt(previous.last); current.last < previous.last || ok && hash != previous.chain {
-			return violated("Leader Append-Only", "leader %d of term %d changed its log, which ended at %d", id, current.term, previous.last)
+			return newViolation("Leader Append-Only", "leader %d of term %d changed its log, which ended at %d", id, current.term, previous.last)
 		}
 		return nil
 	}
 	if other := c.leaders[current.term]; other != nil {
-		return violated("Election Safety", "replicas %d and %d lead term %d", other.leader, id, current.term)
+		return newViolation("Election Safety", "replicas %d and %d lead term %d", other.leader, id, current.term)
 	}
-	if err := c.rules.elected(r); err != nil {
+	if err := c.rules.checkElection(r); err != nil {
 		return err
 	}
 	c.leaders[current.term] = &leaderTerm{leader: id, log: r.view.copy()}
 	c.terms = append(c.terms, current.term)
 	for i, entry := range c.committed {
-		// A leader that is elected late, in an older term, need not have the entry.
+		// The entry was committed in this leader's term or a later one, so the leader
+		// need not have it. That happens if delayed votes elect a leader in an old
+		// term.
 		if entry.commitTerm >= current.term {
 			continue
 		}
@@ -317,7 +319,7 @@ func (c *Checker) checkLeaderHad(t raft.Term, i raft.Index) error {
 		return nil
 	}
 	if got, ok := leader.log.chainAt(i); !ok || got != c.committed[i-1].chain {
-		return violated("Leader Completeness", "leader %d of term %d was elected without committed entry %d of term %d", leader.leader, t, i, c.committed[i-1].term)
+		return newViolation("Leader Completeness", "leader %d of term %d was elected without committed entry %d of term %d", leader.leader, t, i, c.committed[i-1].term)
 	}
 	return nil
 }
@@ -334,7 +336,7 @@ func (c *Checker) checkCommit(r *Replica, from raft.Index, current *observation)
 		term := r.view.terms[i-r.view.base-1]
 		if i <= c.Committed() {
 			if c.committed[i-1].chain != hash {
-				return violated("State Machine Safety", "replica %d commits entry %d of term %d, but the committed one has term %d", id, i, term, c.committed[i-1].term)
+				return newViolation("State Machine Safety", "replica %d commits entry %d of term %d, but the committed one has term %d", id, i, term, c.committed[i-1].term)
 			}
 			continue
 		}

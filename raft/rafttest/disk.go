@@ -20,12 +20,12 @@ type Disk struct {
 	baseTerm raft.Term
 	// entries starts at index base+1.
 	entries []raft.Entry
-	// chains[i] is the hash of the log through entries[i]; see chain.
+	// chains[i] is the hash of the log through entries[i]; see chainHash.
 	chains []uint64
 	// baseChain is the hash of the log through base.
 	baseChain uint64
 
-	waiting []raft.Write
+	unsynced []raft.Write
 	// chainOf returns the hash of the log through a committed index. It supplies baseChain after a reset.
 	chainOf func(raft.Index) uint64
 }
@@ -86,14 +86,14 @@ func (d *Disk) chainAt(i raft.Index) (uint64, bool) {
 // of the last one.
 func (d *Disk) Sync(n int) raft.WriteAck {
 	var ack raft.WriteAck
-	for _, w := range d.waiting[:n] {
+	for _, w := range d.unsynced[:n] {
 		d.store(w)
 		ack = raft.WriteAck{Seq: w.Seq}
 		if k := len(w.Entries); k > 0 {
 			ack.Last, ack.LastTerm = w.Entries[k-1].Index, w.Entries[k-1].Term
 		}
 	}
-	d.waiting = append([]raft.Write(nil), d.waiting[n:]...)
+	d.unsynced = append([]raft.Write(nil), d.unsynced[n:]...)
 	return ack
 }
 
@@ -121,13 +121,14 @@ func (d *Disk) store(w raft.Write) {
 		hash = d.chains[keep-1]
 	}
 	for _, e := range w.Entries {
-		hash = chain(hash, &e)
+		hash = chainHash(hash, &e)
 		d.entries = append(d.entries, e)
 		d.chains = append(d.chains, hash)
 	}
 }
 
-// Compact removes the log through i, but not beyond what is flushed.
+// Compact removes the entries through index i, but none that the flushed state
+// machine has not applied.
 func (d *Disk) Compact(i raft.Index) {
 	i = min(i, d.Flushed.Applied, d.LastIndex())
 	if i <= d.base {
@@ -141,10 +142,11 @@ func (d *Disk) Compact(i raft.Index) {
 	d.base = i
 }
 
-// Crash makes the oldest unsynced writes durable, as many as keep says, and loses the rest.
+// Crash simulates a crash. The argument keep is the number of unsynced writes,
+// oldest first, that become durable. The others are lost.
 func (d *Disk) Crash(keep int) {
 	d.Sync(keep)
-	d.waiting = nil
+	d.unsynced = nil
 }
 
 // Cut loses the last n entries of the durable log. A replica must notice this
@@ -172,9 +174,9 @@ func (d *Disk) memberships() []raft.IndexedMembership {
 	return list
 }
 
-// chain returns the hash of a log through e, given the hash through the entry
-// prevHash it. Equal hashes mean equal logs.
-func chain(prevHash uint64, e *raft.Entry) uint64 {
+// chainHash returns the hash of a log through the entry e, given the hash
+// through the previous entry. Equal hashes mean equal logs.
+func chainHash(prevHash uint64, e *raft.Entry) uint64 {
 	h := prevHash*0x9E3779B97F4A7C15 + uint64(e.Index)
 	h = (h^uint64(e.Term))*0xBF58476D1CE4E5B9 + uint64(e.Kind)
 	for _, b := range e.Data {

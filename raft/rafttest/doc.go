@@ -14,9 +14,11 @@
 //     disk, that committed entries are durable on a quorum, and that operations
 //     are linearizable.
 //
-// A turn processes everything that a core has ready. The chain at an index is the hash of a log through that entry,
-// so equal chains mean equal logs. To cut a log is to remove durable entries from its end, as a faulty disk would. The
-// replica is then suspect: it must not vote until a leader has repaired its log.
+// A turn processes everything that a core has ready. The chain at an index is
+// the hash of a log through that entry, so equal chains mean equal logs. To
+// cut a log is to remove durable entries from its end, as a faulty disk would.
+// The replica is then suspect: it must not vote until a leader has repaired
+// its log. To flush a state machine is to make its current state durable.
 //
 // Nothing here reads a clock or starts a goroutine.
 //

@@ -7,9 +7,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// profile is the environment that is drawn from a seed. Some profiles have rare faults of many kinds, and others
-// frequent faults of a few kinds, so that different seeds test really different situations. Times are upper bounds in
-// virtual milliseconds.
+// profile holds the parameters of a simulation, which are drawn from its seed.
+// Some profiles have rare faults of many kinds, and others frequent faults of
+// a few kinds, so that different seeds test really different situations. The
+// times are upper bounds, in virtual milliseconds. opEvery, flushEvery and
+// faultEvery bound the intervals between client operations, flushes and
+// faults.
 type profile struct {
 	voters int
 	// dropRate, repeatRate and lateRate are the shares of messages, in thousandths, that are lost, duplicated, or
@@ -24,7 +27,7 @@ type profile struct {
 	opEvery       int64
 	flushEvery    int64
 	faultEvery    int64
-	// burstMax is the most writes that a client proposes at once.
+	// burstMax is the largest number of writes that a client proposes at once.
 	burstMax int
 	// leaderCrashes is the percentage of new leaders that crash soon after their election.
 	leaderCrashes int
@@ -63,16 +66,16 @@ func drawProfile(rng *rand.Rand) profile {
 		memberChanges: rng.IntN(2) == 0,
 	}
 	if rng.IntN(6) == 0 {
-		p.shortLeaderships(pick(3, 3, 5))
+		p.useShortLeaderships(pick(3, 3, 5))
 	}
 	p.lateCommits = rng.IntN(2) == 0
 	return p
 }
 
-// shortLeaderships creates the situation of figure 8 of the paper: leaders that
+// useShortLeaderships creates the situation of figure 8 of the paper: leaders that
 // crash soon after their election, with entries on some disks and not on others,
 // and messages with a single entry.
-func (p *profile) shortLeaderships(voters int) {
+func (p *profile) useShortLeaderships(voters int) {
 	p.voters = voters
 	p.leaderCrashes = 70
 	p.smallLimits = true
@@ -120,12 +123,12 @@ func (p profile) network(rng *rand.Rand) network {
 	}
 }
 
-// faultTurn causes one fault, or ends one.
-func (s *Sim) faultTurn() {
-	if s.healed {
+// injectFault causes one fault, or ends one.
+func (s *Sim) injectFault() {
+	if s.faultsEnded {
 		return
 	}
-	r := s.anyUp()
+	r := s.pickRunningReplica()
 	if r == nil {
 		return
 	}
@@ -140,9 +143,9 @@ func (s *Sim) faultTurn() {
 		s.network.heal()
 		s.planFailureDetection()
 	case 6:
-		s.transfer(s.orLeader(r))
+		s.transfer(s.preferLeader(r))
 	case 7, 8:
-		s.changeMembers(s.orLeader(r))
+		s.changeMembers(s.preferLeader(r))
 	case 9:
 		s.traceEvent("pause", r.Member.Replica, 0, 0)
 		r.pausedUntil = s.now + 20 + s.rng.Int64N(200)
@@ -151,17 +154,18 @@ func (s *Sim) faultTurn() {
 	case 11:
 		s.traceEvent("campaign", r.Member.Replica, 0, 0)
 		r.Core.Campaign()
-		s.settle(r)
+		s.runTurn(r)
 	case 12:
 		for _, other := range s.replicas {
 			r.Core.Unreachable(other.Member.Replica)
 		}
-		s.settle(r)
+		s.runTurn(r)
 	}
 }
 
-// orLeader returns the leader most of the time, and r otherwise. Many operations work only at the leader.
-func (s *Sim) orLeader(r *simReplica) *simReplica {
+// preferLeader usually returns the leader, and otherwise the given replica.
+// Many operations work only at the leader.
+func (s *Sim) preferLeader(r *simReplica) *simReplica {
 	if l := s.currentLeader(); l != nil && l.pausedUntil <= s.now && s.rng.IntN(4) > 0 {
 		return l
 	}
@@ -175,11 +179,11 @@ func (s *Sim) maybeCrashLeader(r *simReplica) {
 		return
 	}
 	r.leaderTerm = r.Core.Term()
-	if s.healed || s.rng.IntN(100) >= s.profile.leaderCrashes {
+	if s.faultsEnded || s.rng.IntN(100) >= s.profile.leaderCrashes {
 		return
 	}
 	s.afterOnReplica(r, s.rng.Int64N(2*(s.profile.delayMax+s.profile.syncTimeMax)), func() {
-		if !s.healed {
+		if !s.faultsEnded {
 			s.crash(r)
 			s.planRestart(r)
 		}
@@ -242,14 +246,14 @@ func (s *Sim) planFailureDetection() {
 			} else {
 				r.Core.Wake()
 			}
-			s.settle(r)
+			s.runTurn(r)
 		}
 	})
 }
 
-// sleepTurn lets idle leaders try to fall asleep.
-func (s *Sim) sleepTurn() {
-	if !s.profile.sleeping || s.healed {
+// trySleep lets idle leaders try to fall asleep.
+func (s *Sim) trySleep() {
+	if !s.profile.sleeping || s.faultsEnded {
 		return
 	}
 	for _, r := range s.replicas {
@@ -260,7 +264,7 @@ func (s *Sim) sleepTurn() {
 			s.result.Sleeps++
 			s.traceEvent("sleep", r.Member.Replica, 0, 0)
 		}
-		s.settle(r)
+		s.runTurn(r)
 	}
 }
 
@@ -274,7 +278,7 @@ func (s *Sim) transfer(r *simReplica) {
 		s.traceEvent("transfer", r.Member.Replica, uint64(to), 0)
 		s.result.Transfers++
 	}
-	s.settle(r)
+	s.runTurn(r)
 }
 
 // changeMembers proposes a membership change: add a learner, promote learners to
@@ -316,11 +320,12 @@ func (s *Sim) changeMembers(r *simReplica) {
 			s.create(*added, raft.Membership{})
 		}
 	}
-	s.settle(r)
+	s.runTurn(r)
 }
 
-// cutLog crashes a replica and removes entries from the end of its durable log. It affects only one replica at a time,
-// because the group survives this fault only on a minority.
+// cutLog crashes a replica and removes entries from the end of its durable
+// log. It affects only one replica at a time, because the group survives this
+// fault only if it hits a minority of the replicas.
 func (s *Sim) cutLog(r *simReplica) {
 	if s.profile.memberChanges || s.profile.voters < 3 {
 		return
@@ -340,9 +345,9 @@ func (s *Sim) cutLog(r *simReplica) {
 	s.planRestart(r)
 }
 
-// flushTurn flushes a state machine and sometimes compacts its log.
-func (s *Sim) flushTurn() {
-	r := s.anyUp()
+// flushSomeReplica flushes a state machine and sometimes compacts its log.
+func (s *Sim) flushSomeReplica() {
+	r := s.pickRunningReplica()
 	if r == nil {
 		return
 	}
@@ -353,10 +358,10 @@ func (s *Sim) flushTurn() {
 	s.traceEvent("flush", r.Member.Replica, uint64(r.Disk.Flushed.Applied), uint64(r.Disk.FirstIndex()))
 }
 
-// heal ends all faults. From then on the group must make progress.
-func (s *Sim) heal() {
+// endFaults ends all faults. From then on the group must make progress.
+func (s *Sim) endFaults() {
 	s.traceEvent("healed", 0, 0, 0)
-	s.healed = true
+	s.faultsEnded = true
 	s.network.stopFaults()
 	for _, r := range s.replicas {
 		r.pausedUntil = min(r.pausedUntil, s.now)
@@ -368,8 +373,10 @@ func (s *Sim) heal() {
 	s.every(func() int64 { return tickEvery }, s.lookForProgress)
 }
 
-// lookForProgress proposes another entry and waits until all members have applied
-// it, no membership change is in progress, and no replica is suspect.
+// lookForProgress is called periodically after the faults have ended. It
+// proposes a marker entry. It ends the simulation once all members have
+// applied that entry, no membership change is in progress, and no replica is
+// suspect.
 func (s *Sim) lookForProgress() {
 	if s.done || s.err != nil {
 		return
@@ -381,7 +388,7 @@ func (s *Sim) lookForProgress() {
 	if s.marker.term != leader.Core.Term() {
 		if i, t, err := leader.Core.Propose([]byte("marker")); err == nil {
 			s.marker = position{i, t}
-			s.settle(leader)
+			s.runTurn(leader)
 		}
 		return
 	}

@@ -6,9 +6,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Machine is a state machine that has applied everything through Applied. Its
-// state is the hash of all applied entries, so any difference between two
-// machines is visible.
+// Machine is a state machine that has applied all entries through the index
+// Applied, whose term is Term. Its state, Chain, is the hash of all applied
+// entries, so any difference between two machines is visible.
 type Machine struct {
 	Applied    raft.Index
 	Term       raft.Term
@@ -30,7 +30,7 @@ func (m *Machine) apply(e *raft.Entry) error {
 	}
 	m.Applied = e.Index
 	m.Term = e.Term
-	m.Chain = chain(m.Chain, e)
+	m.Chain = chainHash(m.Chain, e)
 	return nil
 }
 

@@ -51,7 +51,8 @@ func (n *network) stopFaults() {
 	n.dropRate, n.repeatRate, n.lateRate = 0, 0, 0
 }
 
-// split blocks all messages between the two sides, or only those from a to b.
+// split blocks all messages between the sides a and b. If oneWay is true, it
+// blocks only those from a to b.
 func (n *network) split(a, b []raft.ReplicaID, oneWay bool) {
 	for _, x := range a {
 		for _, y := range b {

@@ -7,16 +7,17 @@ import (
 )
 
 // operations tracks the clients' operations and checks that they are
-// linearizable. All replicas pass through the same states (State Machine Safety),
-// so every operation takes effect at an index: a write at the index of its entry,
-// a read at the index of the state that answered it. The history is linearizable
-// if and only if, whenever operation A ended before operation B began, B does not take effect at a lower index than A.
+// linearizable. All replicas pass through the same states (State Machine
+// Safety), so every operation takes effect at an index: a write at the index
+// of its entry, a read at the index of the state that answered it. The history
+// is linearizable if and only if no operation takes effect at a lower index
+// than an operation that had ended before it began.
 type operations struct {
 	nextID uint64
-	// pending holds the unfinished reads by id.
-	pending map[uint64]*operation
-	// writes holds the unfinished writes in the order of proposal.
-	writes []*operation
+	// pendingReads holds the unfinished reads by id.
+	pendingReads map[uint64]*operation
+	// pendingWrites holds the unfinished writes in the order of proposal.
+	pendingWrites []*operation
 	// completedIndex is the highest index at which a completed operation took effect.
 	completedIndex raft.Index
 	// addedInEpoch holds the epoch at which each added replica became a member.
@@ -35,34 +36,34 @@ type operation struct {
 }
 
 func (o *operations) forget(id raft.ReplicaID) {
-	for k, op := range o.pending {
+	for k, op := range o.pendingReads {
 		if op.replica == id {
-			delete(o.pending, k)
+			delete(o.pendingReads, k)
 		}
 	}
-	kept := o.writes[:0]
-	for _, op := range o.writes {
+	kept := o.pendingWrites[:0]
+	for _, op := range o.pendingWrites {
 		if op.replica != id {
 			kept = append(kept, op)
 		}
 	}
-	o.writes = kept
+	o.pendingWrites = kept
 }
 
 // complete records that an operation took effect at index.
 func (s *Sim) complete(op *operation, index raft.Index, kind string) {
 	if index < op.indexAtStart {
-		s.fail(violated("Linearizability", "%s %d at replica %d takes effect at index %d, but an operation that ended before it started took effect at index %d", kind, op.id, op.replica, index, op.indexAtStart))
+		s.fail(newViolation("Linearizability", "%s %d at replica %d takes effect at index %d, but an operation that ended before it started took effect at index %d", kind, op.id, op.replica, index, op.indexAtStart))
 	}
 	s.ops.completedIndex = max(s.ops.completedIndex, index)
 }
 
-// clientTurn starts an operation at some replica.
-func (s *Sim) clientTurn() {
-	if s.healed && s.marker.index != 0 {
+// startOperation starts an operation at some replica.
+func (s *Sim) startOperation() {
+	if s.faultsEnded && s.marker.index != 0 {
 		return
 	}
-	r := s.anyUp()
+	r := s.pickRunningReplica()
 	if r == nil {
 		return
 	}
@@ -76,11 +77,11 @@ func (s *Sim) clientTurn() {
 	default:
 		s.leaseRead(r)
 	}
-	s.settle(r)
+	s.runTurn(r)
 }
 
-// anyUp returns a running replica, preferably the leader.
-func (s *Sim) anyUp() *simReplica {
+// pickRunningReplica returns a running replica, preferably the leader.
+func (s *Sim) pickRunningReplica() *simReplica {
 	var running []*simReplica
 	for _, r := range s.replicas {
 		if r.Up() && r.pausedUntil <= s.now {
@@ -105,7 +106,7 @@ func (s *Sim) write(r *simReplica) {
 		return
 	}
 	s.traceEvent("write", r.Member.Replica, uint64(index), uint64(term))
-	s.ops.writes = append(s.ops.writes, &operation{id: s.ops.nextID, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex, entry: position{index, term}})
+	s.ops.pendingWrites = append(s.ops.pendingWrites, &operation{id: s.ops.nextID, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex, entry: position{index, term}})
 }
 
 // afterApply is called after r has applied entries. It completes the writes that were proposed at r, and the reads that
@@ -113,8 +114,8 @@ func (s *Sim) write(r *simReplica) {
 func (s *Sim) afterApply(r *simReplica, entries []raft.Entry) {
 	for i := range entries {
 		applied := position{entries[i].Index, entries[i].Term}
-		kept := s.ops.writes[:0]
-		for _, op := range s.ops.writes {
+		kept := s.ops.pendingWrites[:0]
+		for _, op := range s.ops.pendingWrites {
 			switch {
 			case op.replica != r.Member.Replica || op.entry.index != applied.index:
 				kept = append(kept, op)
@@ -123,7 +124,7 @@ func (s *Sim) afterApply(r *simReplica, entries []raft.Entry) {
 				s.complete(op, applied.index, "write")
 			}
 		}
-		s.ops.writes = kept
+		s.ops.pendingWrites = kept
 	}
 	s.completeReads(r)
 }
@@ -135,17 +136,17 @@ func (s *Sim) read(r *simReplica) {
 		return
 	}
 	s.traceEvent("read", r.Member.Replica, id, 0)
-	s.ops.pending[id] = &operation{id: id, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex}
+	s.ops.pendingReads[id] = &operation{id: id, replica: r.Member.Replica, indexAtStart: s.ops.completedIndex}
 }
 
 // handleReadStates handles the answers to ReadIndex.
 func (s *Sim) handleReadStates(r *simReplica) {
 	for _, rs := range r.Reads {
-		op := s.ops.pending[rs.ID]
+		op := s.ops.pendingReads[rs.ID]
 		switch {
 		case op == nil:
 		case !rs.OK:
-			delete(s.ops.pending, rs.ID)
+			delete(s.ops.pendingReads, rs.ID)
 		default:
 			op.index = rs.Index
 		}
@@ -157,13 +158,13 @@ func (s *Sim) handleReadStates(r *simReplica) {
 // completeReads completes the reads whose index has been applied.
 func (s *Sim) completeReads(r *simReplica) {
 	var ready []*operation
-	for _, op := range s.ops.pending {
+	for _, op := range s.ops.pendingReads {
 		if op.replica == r.Member.Replica && op.index != 0 && op.index <= r.Machine.Applied {
 			ready = append(ready, op)
 		}
 	}
 	for _, op := range ready {
-		delete(s.ops.pending, op.id)
+		delete(s.ops.pendingReads, op.id)
 		s.result.Reads++
 		s.complete(op, r.Machine.Applied, "read")
 	}

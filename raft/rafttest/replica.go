@@ -28,7 +28,7 @@ type Replica struct {
 	Snapshots []raft.Member
 	toApply   []raft.Entry
 
-	view    view
+	view    logView
 	options raft.Options
 	checker *Checker
 }
@@ -61,7 +61,8 @@ func (r *Replica) Start(options raft.Options, random func(int) int) error {
 	return nil
 }
 
-// Crash stops the replica. The oldest unsynced writes survive, as many as keep says, and the rest are lost.
+// Crash stops the replica. The argument keep is the number of unsynced writes,
+// oldest first, that survive. The others are lost.
 func (r *Replica) Crash(keep int) {
 	r.Core, r.Machine = nil, nil
 	r.Outbox = nil
@@ -69,14 +70,14 @@ func (r *Replica) Crash(keep int) {
 	r.Snapshots = nil
 	r.toApply = nil
 	r.Disk.Crash(keep)
-	r.checker.crashed(r)
+	r.checker.forgetObservation(r)
 }
 
 // Up reports whether the replica is running.
 func (r *Replica) Up() bool { return r.Core != nil }
 
 // Unsynced returns the number of writes that wait for a sync.
-func (r *Replica) Unsynced() int { return len(r.Disk.waiting) }
+func (r *Replica) Unsynced() int { return len(r.Disk.unsynced) }
 
 // Unapplied returns the number of entries that wait to be applied.
 func (r *Replica) Unapplied() int { return len(r.toApply) }
@@ -86,18 +87,18 @@ func (r *Replica) Turn() error {
 	for r.Core.HasReady() {
 		rd := r.Core.Ready()
 		if rd.Write.Seq != 0 {
-			r.Disk.waiting = append(r.Disk.waiting, rd.Write)
-			if err := r.checker.written(r, &rd.Write); err != nil {
+			r.Disk.unsynced = append(r.Disk.unsynced, rd.Write)
+			if err := r.checker.checkWrite(r, &rd.Write); err != nil {
 				return err
 			}
 		}
 		for i := range rd.Messages {
-			if err := r.checker.sent(r, &rd.Messages[i]); err != nil {
+			if err := r.checker.checkSentMessage(r, &rd.Messages[i]); err != nil {
 				return err
 			}
 		}
 		for i := range rd.Committed {
-			if err := r.checker.handedOut(r, &rd.Committed[i]); err != nil {
+			if err := r.checker.checkHandedOut(r, &rd.Committed[i]); err != nil {
 				return err
 			}
 		}
@@ -107,12 +108,12 @@ func (r *Replica) Turn() error {
 		r.toApply = append(r.toApply, rd.Committed...)
 	}
 	if r.Suspect && !r.Core.Suspect() {
-		if err := r.checker.rules.trusted(r); err != nil {
+		if err := r.checker.rules.checkRepaired(r); err != nil {
 			return err
 		}
 	}
 	r.Suspect = r.Core.Suspect()
-	return r.checker.stepped(r)
+	return r.checker.checkAfterStep(r)
 }
 
 // Persist syncs the oldest n writes and reports them to the core.
@@ -132,7 +133,7 @@ func (r *Replica) Apply(n int) ([]raft.Entry, error) {
 		if err := r.Machine.apply(&entries[i]); err != nil {
 			return nil, fmt.Errorf("replica %d: %w", r.Member.Replica, err)
 		}
-		if err := r.checker.applied(r); err != nil {
+		if err := r.checker.checkApplied(r); err != nil {
 			return nil, err
 		}
 	}
@@ -162,8 +163,8 @@ func (r *Replica) Install(m raft.Message, snapshot *Machine, crash bool) error {
 	return r.Turn()
 }
 
-// Stream returns a snapshot of the applied state and the message that goes with
-// it.
+// Stream returns what a leader streams to the given follower: a snapshot of
+// the applied state, and the InstallSnapshot message that describes it.
 func (r *Replica) Stream(to raft.ReplicaID) (*Machine, raft.Message) {
 	snapshot := r.Machine.copy()
 	return snapshot, raft.Message{

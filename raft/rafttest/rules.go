@@ -14,8 +14,8 @@ type rules struct {
 	votes map[campaign]map[raft.ReplicaID]bool
 	// transfers holds the campaigns that were started by a TimeoutNow.
 	transfers map[campaign]bool
-	// joint holds the index of each replica's latest membership entry, if that is a joint membership.
-	joint map[raft.ReplicaID]raft.Index
+	// jointIndexes holds the index of each replica's latest membership entry, if that is a joint membership.
+	jointIndexes map[raft.ReplicaID]raft.Index
 }
 
 // campaign identifies a candidate in a term.
@@ -26,21 +26,21 @@ type campaign struct {
 
 func newRules() *rules {
 	return &rules{
-		votes:     make(map[campaign]map[raft.ReplicaID]bool),
-		transfers: make(map[campaign]bool),
-		joint:     make(map[raft.ReplicaID]raft.Index),
+		votes:        make(map[campaign]map[raft.ReplicaID]bool),
+		transfers:    make(map[campaign]bool),
+		jointIndexes: make(map[raft.ReplicaID]raft.Index),
 	}
 }
 
-// sent records votes and checks the rules for leases: a leader gives up its lease before a transfer, and a replica does
+// checkSentMessage records votes and checks the rules for leases: a leader gives up its lease before a transfer, and a replica does
 // not vote right after it starts.
-func (c *rules) sent(r *Replica, m *raft.Message) error {
+func (c *rules) checkSentMessage(r *Replica, m *raft.Message) error {
 	if c == nil {
 		return nil
 	}
 	switch b := m.Body.(type) {
 	case *raft.TimeoutNow:
-		if _, held := r.Core.LeaseRead(); held {
+		if _, hasLease := r.Core.LeaseRead(); hasLease {
 			return fmt.Errorf("lease: leader %d transfers its leadership in term %d and keeps its lease", r.Member.Replica, m.Term)
 		}
 	case *raft.RequestVote:
@@ -63,8 +63,8 @@ func (c *rules) sent(r *Replica, m *raft.Message) error {
 	return nil
 }
 
-// elected checks that a new leader has the votes of every required majority.
-func (c *rules) elected(r *Replica) error {
+// checkElection checks that a new leader has the votes of every required majority.
+func (c *rules) checkElection(r *Replica) error {
 	if c == nil {
 		return nil
 	}
@@ -84,15 +84,15 @@ func (c *rules) elected(r *Replica) error {
 	return nil
 }
 
-// written checks that a leader does not change the membership before it has committed an entry of its term, and does
+// checkWrite checks that a leader does not change the membership before it has committed an entry of its term, and does
 // not leave joint consensus before the joint entry is committed.
-func (c *rules) written(r *Replica, w *raft.Write) error {
+func (c *rules) checkWrite(r *Replica, w *raft.Write) error {
 	if c == nil {
 		return nil
 	}
 	id := r.Member.Replica
-	if len(w.Entries) > 0 && w.Entries[0].Index <= c.joint[id] || w.Reset != nil {
-		delete(c.joint, id)
+	if len(w.Entries) > 0 && w.Entries[0].Index <= c.jointIndexes[id] || w.Reset != nil {
+		delete(c.jointIndexes, id)
 	}
 	for i := range w.Entries {
 		e := &w.Entries[i]
@@ -103,10 +103,10 @@ func (c *rules) written(r *Replica, w *raft.Write) error {
 		if err != nil {
 			return err
 		}
-		jointIndex := c.joint[id]
-		delete(c.joint, id)
+		jointIndex := c.jointIndexes[id]
+		delete(c.jointIndexes, id)
 		if m.Joint() {
-			c.joint[id] = e.Index
+			c.jointIndexes[id] = e.Index
 		}
 		if r.Core.Role() != raft.Leader || e.Term != r.Core.Term() {
 			continue
@@ -122,9 +122,10 @@ func (c *rules) written(r *Replica, w *raft.Write) error {
 	return nil
 }
 
-// trusted checks that a replica stops being suspect only when it has all entries that were committed when its log was
-// cut.
-func (c *rules) trusted(r *Replica) error {
+// checkRepaired is called when a replica stops being suspect. It checks that
+// the replica again has all entries that were committed when its log lost its
+// end.
+func (c *rules) checkRepaired(r *Replica) error {
 	if c == nil {
 		return nil
 	}

@@ -47,8 +47,8 @@ type SimResult struct {
 // Timings in virtual milliseconds.
 const (
 	tickEvery = 10
-	// healedWithin is the time after the end of the faults within which the group must make progress.
-	healedWithin = 4000
+	// progressDeadline is the time after the end of the faults within which the group must make progress.
+	progressDeadline = 4000
 )
 
 // Sim simulates one group.
@@ -63,10 +63,10 @@ type Sim struct {
 
 	checker *Checker
 	// replicas is sorted by id, and includes removed replicas.
-	replicas []*simReplica
-	lastID   raft.ReplicaID
-	ops      operations
-	healed   bool
+	replicas    []*simReplica
+	lastID      raft.ReplicaID
+	ops         operations
+	faultsEnded bool
 	// marker is an entry that is proposed after the faults have ended, to check for progress.
 	marker position
 	done   bool
@@ -100,7 +100,7 @@ func RunSim(o SimOptions) SimResult {
 	s.options = s.profile.options()
 	s.network = s.profile.network(rng)
 	s.result.Profile = s.profile.String()
-	s.ops.pending = map[uint64]*operation{}
+	s.ops.pendingReads = map[uint64]*operation{}
 
 	s.run(o.Duration)
 	s.result.Err = s.err
@@ -152,14 +152,14 @@ func (s *Sim) create(m raft.Member, initial raft.Membership) *simReplica {
 
 // plan schedules the periodic events and the end of the faults.
 func (s *Sim) plan(duration int64) {
-	s.every(func() int64 { return 1 + s.rng.Int64N(s.profile.opEvery) }, s.clientTurn)
-	s.every(func() int64 { return 5 + s.rng.Int64N(s.profile.flushEvery) }, s.flushTurn)
-	s.every(func() int64 { return 5 + s.rng.Int64N(s.profile.faultEvery) }, s.faultTurn)
-	s.every(func() int64 { return tickEvery }, s.sleepTurn)
-	s.after(duration, s.heal)
-	s.after(duration+healedWithin, func() {
+	s.every(func() int64 { return 1 + s.rng.Int64N(s.profile.opEvery) }, s.startOperation)
+	s.every(func() int64 { return 5 + s.rng.Int64N(s.profile.flushEvery) }, s.flushSomeReplica)
+	s.every(func() int64 { return 5 + s.rng.Int64N(s.profile.faultEvery) }, s.injectFault)
+	s.every(func() int64 { return tickEvery }, s.trySleep)
+	s.after(duration, s.endFaults)
+	s.after(duration+progressDeadline, func() {
 		if !s.done {
-			s.fail(violated("Liveness", "no progress %d ms after the faults ended: %s", int64(healedWithin), s.describe()))
+			s.fail(newViolation("Liveness", "no progress %d ms after the faults ended: %s", int64(progressDeadline), s.describe()))
 		}
 	})
 }
@@ -171,8 +171,10 @@ func (s *Sim) every(interval func() int64, action func()) {
 	})
 }
 
-// traceEvent adds an event to the trace and to its hash. a and b are two numbers whose meaning depends on the event.
-// The hash includes the length and the first letter of the event's name, so renaming an event can change it.
+// traceEvent adds an event to the trace and to its hash. The arguments a and b
+// are two numbers whose meaning depends on the event. The hash includes the
+// length and the first letter of the event's name, so renaming an event can
+// change the hash.
 func (s *Sim) traceEvent(name string, id raft.ReplicaID, a, b uint64) {
 	h := s.result.Hash
 	for _, v := range [...]uint64{uint64(s.now), uint64(len(name)), uint64(name[0]), uint64(id), a, b} {
@@ -236,7 +238,7 @@ func (s *Sim) start(r *simReplica) {
 	s.traceEvent("start", r.Member.Replica, uint64(r.Disk.LastIndex()), uint64(r.Disk.Flushed.Applied))
 	r.nextTick = s.now + 1 + s.rng.Int64N(tickEvery)
 	s.planTick(r)
-	s.settle(r)
+	s.runTurn(r)
 }
 
 func (s *Sim) planTick(r *simReplica) {
@@ -245,7 +247,7 @@ func (s *Sim) planTick(r *simReplica) {
 		r.Core.Tick()
 		r.Ticks++
 		s.planTick(r)
-		s.settle(r)
+		s.runTurn(r)
 	})
 }
 
@@ -259,8 +261,8 @@ func (s *Sim) crash(r *simReplica) {
 	s.ops.forget(r.Member.Replica)
 }
 
-// settle processes the core's Readys, as the driver does.
-func (s *Sim) settle(r *simReplica) {
+// runTurn processes the core's Readys, as the driver does.
+func (s *Sim) runTurn(r *simReplica) {
 	if err := r.Turn(); err != nil {
 		s.fail(err)
 		return
@@ -274,18 +276,19 @@ func (s *Sim) settle(r *simReplica) {
 
 // checkLeases checks that no other replica holds a lease when a leader is elected. It skips replicas that are paused or
 // have overdue ticks, because their driver would not use a lease.
-func (s *Sim) checkLeases(elected *simReplica) {
+func (s *Sim) checkLeases(newLeader *simReplica) {
 	for _, r := range s.replicas {
-		if r == elected || !r.Up() || r.pausedUntil > s.now || r.nextTick <= s.now {
+		if r == newLeader || !r.Up() || r.pausedUntil > s.now || r.nextTick <= s.now {
 			continue
 		}
-		if _, held := r.Core.LeaseRead(); held && r.Core.Term() < elected.Core.Term() {
-			s.fail(fmt.Errorf("lease: replica %d is elected in term %d while %d holds a lease of term %d", elected.Member.Replica, elected.Core.Term(), r.Member.Replica, r.Core.Term()))
+		if _, hasLease := r.Core.LeaseRead(); hasLease && r.Core.Term() < newLeader.Core.Term() {
+			s.fail(fmt.Errorf("lease: replica %d is elected in term %d while %d holds a lease of term %d", newLeader.Member.Replica, newLeader.Core.Term(), r.Member.Replica, r.Core.Term()))
 		}
 	}
 }
 
-// dispatch distributes the results of a turn.
+// dispatch handles the output of a replica's turn: it sends messages and
+// snapshots, completes reads, and schedules syncs and applies.
 func (s *Sim) dispatch(r *simReplica) {
 	out := r.Outbox
 	r.Outbox = nil
@@ -337,7 +340,7 @@ func (s *Sim) deliver(m raft.Message) {
 		s.trace(fmt.Sprintf("%6d  %-10s %3d  %s%s", s.now, "deliver", m.To, Describe(&m), refused))
 	}
 	s.traceEvent("step", m.To, uint64(m.From), uint64(m.Term))
-	s.settle(r)
+	s.runTurn(r)
 }
 
 func (s *Sim) sync(r *simReplica) {
@@ -370,13 +373,14 @@ func (s *Sim) apply(r *simReplica) {
 // maybeRetire stops a replica whose applied state says that it was removed.
 func (s *Sim) maybeRetire(r *simReplica) {
 	m := r.Machine.Membership
-	if _, member := m.Member(r.Member.Replica); !member && m.Epoch > 0 && !m.Joint() && s.addedBefore(r.Member.Replica, m.Epoch) {
+	if _, isMember := m.Member(r.Member.Replica); !isMember && m.Epoch > 0 && !m.Joint() && s.addedBefore(r.Member.Replica, m.Epoch) {
 		s.retire(r)
 	}
 }
 
-// addedBefore reports whether the replica was added before the given epoch. Its absence from an earlier membership does
-// not mean that it was removed.
+// addedBefore reports whether the replica was added before the membership with
+// the given epoch. Only then does its absence from that membership mean that
+// it was removed.
 func (s *Sim) addedBefore(id raft.ReplicaID, epoch uint64) bool {
 	return epoch > s.ops.addedInEpoch[id]
 }
@@ -401,7 +405,7 @@ func (s *Sim) stream(leader *simReplica, to raft.Member) {
 	}
 	s.afterOnReplica(leader, transferTime+2, func() {
 		leader.Core.SnapshotDone(to.Replica, snapshot.Applied, installed)
-		s.settle(leader)
+		s.runTurn(leader)
 	})
 }
 
@@ -410,7 +414,7 @@ func (s *Sim) install(m raft.Message, snapshot *Machine) bool {
 	if r == nil || !r.Up() || r.pausedUntil > s.now {
 		return false
 	}
-	crash := !s.healed && s.rng.IntN(10) == 0
+	crash := !s.faultsEnded && s.rng.IntN(10) == 0
 	s.traceEvent("install", m.To, uint64(snapshot.Applied), uint64(m.Term))
 	if err := r.Install(m, snapshot, crash); err != nil {
 		s.fail(err)

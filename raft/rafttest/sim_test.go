@@ -28,16 +28,16 @@ func TestSimulation(t *testing.T) {
 	n := cmp.Or(*seeds, size.Of(t, 100, 1000))
 	var total SimResult
 	var mu sync.Mutex
-	var next atomic.Uint64
+	var lastSeed atomic.Uint64
 	var wg sync.WaitGroup
 	for range runtime.GOMAXPROCS(0) {
 		wg.Add(1)
 		go func() {
 			defer wg.Done()
-			for s := next.Add(1); s <= uint64(n) && !t.Failed(); s = next.Add(1) {
+			for s := lastSeed.Add(1); s <= uint64(n) && !t.Failed(); s = lastSeed.Add(1) {
 				r := RunSim(SimOptions{Seed: s, Duration: *duration})
 				mu.Lock()
-				add(&total, r)
+				addResult(&total, r)
 				if r.Err != nil {
 					t.Errorf("seed %d: %v\nprofile: %s\nthe last 60 events are printed too; to see all of them, run\n    go test ./raft/rafttest -run 'TestSimulation$' -seed %d -duration %d", s, r.Err, r.Profile, s, *duration)
 					replay(t, s, 60)
@@ -68,7 +68,7 @@ func replay(t *testing.T, runSeed uint64, eventsMax int) {
 	}
 }
 
-func add(total *SimResult, r SimResult) {
+func addResult(total *SimResult, r SimResult) {
 	total.Events += r.Events
 	total.Committed += r.Committed
 	total.Writes += r.Writes
@@ -88,7 +88,7 @@ func TestSameSeedSameTrace(t *testing.T) {
 	for s := uint64(1); s <= 20; s++ {
 		a, b := RunSim(SimOptions{Seed: s}), RunSim(SimOptions{Seed: s})
 		if a.Hash != b.Hash || a.Events != b.Events {
-			t.Errorf("seed %d: hash %x after %d events, then %x after %d", s, a.Hash, a.Events, b.Hash, b.Events)
+			t.Errorf("seed %d: the first run has hash %x after %d events, but the second has hash %x after %d events", s, a.Hash, a.Events, b.Hash, b.Events)
 		}
 	}
 }
