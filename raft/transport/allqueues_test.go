@@ -27,11 +27,11 @@ func TestQueuesShareOneLimit(t *testing.T) {
 	}
 	fill(&stalled, 1, 20e6)
 	if stalled.count != 1 {
-		t.Errorf("a message beyond the limit left %d in the queue, want 1", stalled.count)
+		t.Errorf("a message beyond the limit left %d messages in the queue, want 1", stalled.count)
 	}
 	stalled.clear()
 	healthy.take(nil, 1<<30, 100)
 	if shared.bytes.Load() != 0 || shared.count.Load() != 0 {
-		t.Errorf("empty queues count as %d with %d bytes", shared.count.Load(), shared.bytes.Load())
+		t.Errorf("after emptying the queues, the shared counters show %d queues with %d bytes, want 0 and 0", shared.count.Load(), shared.bytes.Load())
 	}
 }

@@ -28,7 +28,8 @@ func newBucket(bytesPerSecond int) *bucket {
 	return b
 }
 
-// setRate changes the rate. It forgives the debt, which may take very long to pay at the old rate.
+// setRate changes the rate. It cancels the debt, so that no caller keeps
+// waiting for a time that was computed from the old rate.
 func (b *bucket) setRate(bytesPerSecond int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

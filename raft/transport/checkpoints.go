@@ -9,12 +9,16 @@ import (
 // Checkpoints gives access to the replicas of one node, as they were at an index of their log. If the Handler
 // implements it, the transport serves it to peers.
 type Checkpoints interface {
-	// TakeCheckpoint appends a checkpoint to the log of a group that the node leads, and returns its index. It does
-	// not wait for the commit. holder is the replica that wants to stop applying there, or 0.
+	// TakeCheckpoint appends a checkpoint entry to the log of a group that the
+	// node leads, and returns its index. It does not wait for the commit. The
+	// argument holder is a replica that must stop applying entries at that index,
+	// or 0 if there is none.
 	TakeCheckpoint(ctx context.Context, group raft.GroupID, holder raft.ReplicaID) (raft.Index, error)
-	// ReadCheckpoint reads the beginning of a range.
+	// ReadCheckpoint returns the first records of a key range, as they were at the
+	// checkpoint.
 	ReadCheckpoint(ctx context.Context, c Checkpoint, req PieceRequest) (Piece, error)
-	// ReleaseCheckpoint says that c is not needed any more.
+	// ReleaseCheckpoint says that the checkpoint is not needed any more, and
+	// reports the result of comparing it.
 	ReleaseCheckpoint(ctx context.Context, c Checkpoint, outcome Outcome) error
 }
 
@@ -57,8 +61,10 @@ type Piece struct {
 	Resume []byte
 	// Damaged is true if the replica knows of damage anywhere in its state.
 	Damaged bool
-	// Unconfirmed is true if the replica has taken part in a copy that no third replica confirmed. If it agrees with
-	// another replica, that proves little, because one of them may have copied from the other.
+	// Unconfirmed is true if a repair has copied records from or to this replica
+	// without a third replica confirming them. If the replica then agrees with
+	// another one, that proves little, because one of them may have copied from
+	// the other.
 	Unconfirmed bool
 }
 

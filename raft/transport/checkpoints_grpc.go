@@ -121,7 +121,8 @@ func (s *checkpointService) Read(ctx context.Context, req *flotillav1.ReadCheckp
 		if err != nil || len(piece.Records) == 0 {
 			return err
 		}
-		// Charge at most one chunk, so that a huge record at a low rate does not make the caller time out.
+		// Count at most the size of one snapshot chunk against the rate limit.
+		// Otherwise a huge record at a low rate would make the caller time out.
 		return s.t.snapshotsOut.bucket.wait(ctx, s.t.opts.Clock(), int(min(piece.Bytes, SnapshotChunkBytesMax)))
 	})
 	resp := &flotillav1.CheckpointPiece{

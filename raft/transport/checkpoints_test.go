@@ -33,24 +33,24 @@ func TestCheckpointCallsArriveUnchanged(t *testing.T) {
 	a, b := startPair(t)
 	peer := a.CheckpointsOf(b.id)
 	if index, err := peer.TakeCheckpoint(t.Context(), 4, 2); index != 42 {
-		t.Errorf("take: %d, %v", index, err)
+		t.Errorf("TakeCheckpoint returned %d and error %v, want 42", index, err)
 	}
 	c := Checkpoint{Replica: raft.ReplicaKey{Group: 4, Replica: 2}, Index: 42}
 	for _, req := range []PieceRequest{{}, {Lo: []byte("a"), Hi: []byte("b"), BytesMax: 9, DigestOnly: true}} {
 		want, _ := newRecorder().ReadCheckpoint(t.Context(), c, req)
 		if got, err := peer.ReadCheckpoint(t.Context(), c, req); !reflect.DeepEqual(got, want) {
-			t.Errorf("read: got %+v, %v, want %+v", got, err, want)
+			t.Errorf("ReadCheckpoint returned %+v and error %v, want %+v", got, err, want)
 		}
 	}
 	outcome := Outcome{Different: true, Unanimous: true, Lo: []byte{1}, Hi: []byte{2}}
 	if err := peer.ReleaseCheckpoint(t.Context(), c, outcome); err == nil || !strings.Contains(err.Error(), "released 42 {true true [1] [2]}") {
-		t.Errorf("release: %v", err)
+		t.Errorf("ReleaseCheckpoint returned %v, want an error that echoes its arguments", err)
 	}
 
 	foreign := a.envelopeTo(b.id)
 	foreign.ClusterId = "another"
 	_, err := (&checkpointService{t: b.Transport}).Read(t.Context(), &flotillav1.ReadCheckpointRequest{Envelope: foreign})
 	if status.Code(err) != codes.FailedPrecondition {
-		t.Errorf("a call from another cluster: %v", err)
+		t.Errorf("a call from another cluster returned %v, want FailedPrecondition", err)
 	}
 }

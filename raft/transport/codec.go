@@ -39,14 +39,16 @@ func (e envelope) encode() *flotillav1.Envelope {
 }
 
 func decodeEnvelope(e *flotillav1.Envelope) envelope {
-	// The clone lets the garbage collector free the batch while the envelope is in use.
+	// The cluster ID points into the batch's memory. Cloning it lets the batch be
+	// freed while the envelope is in use.
 	return envelope{clusterID: strings.Clone(e.GetClusterId()), from: raft.NodeID(e.GetFromNode()), to: raft.NodeID(e.GetToNode()), boot: e.GetBoot(),
 		protocols: protocol.Reported(e.GetProtocol(), e.GetOldestProtocol())}
 }
 
-// check refuses an envelope unless it comes from another node of this cluster, is meant for this
-// node, and the two builds understand each other.
-func (e envelope) check(self Identity, ours protocol.Range) error {
+// check refuses an envelope unless it comes from another node of this cluster
+// and is meant for this node. The feature levels of the two nodes must be
+// compatible too.
+func (e envelope) check(self Identity, ourLevels protocol.Range) error {
 	switch {
 	case e.from == 0 && e.to == 0 && e.clusterID == "":
 		return errors.New("no envelope")
@@ -59,11 +61,11 @@ func (e envelope) check(self Identity, ours protocol.Range) error {
 	case e.from == 0 || e.boot == 0:
 		return fmt.Errorf("invalid envelope: node id %d, boot number %d", e.from, e.boot)
 	}
-	return protocol.Check(protocol.Node{Name: nameOf(self.Self), Range: ours}, protocol.Node{Name: nameOf(e.from), Range: e.protocols})
+	return protocol.Check(protocol.Node{Name: nodeName(self.Self), Range: ourLevels}, protocol.Node{Name: nodeName(e.from), Range: e.protocols})
 }
 
-// nameOf returns the name of a node in messages about refusals.
-func nameOf(node raft.NodeID) string { return fmt.Sprintf("node %d", node) }
+// nodeName returns the name of a node in messages about refusals.
+func nodeName(node raft.NodeID) string { return fmt.Sprintf("node %d", node) }
 
 // batchEncoder encodes batches and reuses their memory: the result of encode is valid until the
 // next call.
@@ -87,7 +89,8 @@ func (a *arena[T]) next() *T {
 	return a.items[a.used-1]
 }
 
-// appendMessage and replyMessage are the two messages of the hot path. Each is a single allocation.
+// appendMessage and replyMessage hold the protobuf structs of the two most
+// frequent messages, so that each message takes a single allocation.
 type appendMessage struct {
 	message flotillav1.RaftMessage
 	oneof   flotillav1.RaftMessage_AppendEntries
@@ -203,14 +206,15 @@ func encodeRare(body raft.Body) *flotillav1.RaftMessage {
 	return out
 }
 
-// decodeBatch appends the valid messages of a batch to dst, and returns how many were invalid. newerErr is set if a
-// message was dropped because it needs a newer version of the program. The decoded messages share no memory with the
-// batch.
-func decodeBatch(batch *flotillav1.RaftBatch, dst []raft.Message) (ms []raft.Message, invalid int, newerErr error) {
+// decodeBatch appends the valid messages of a batch to dst, and returns how
+// many were invalid. newerErr is set if a message was dropped because only a
+// newer version of Flotilla understands it. The decoded messages share no
+// memory with the batch.
+func decodeBatch(batch *flotillav1.RaftBatch, dst []raft.Message) (ms []raft.Message, invalidCount int, newerErr error) {
 	for _, m := range batch.GetMessages() {
 		decoded, err := decodeMessage(m)
 		if err != nil {
-			invalid++
+			invalidCount++
 			if errors.Is(err, raft.ErrNewerVersion) {
 				newerErr = err
 			}
@@ -218,7 +222,7 @@ func decodeBatch(batch *flotillav1.RaftBatch, dst []raft.Message) (ms []raft.Mes
 		}
 		dst = append(dst, decoded)
 	}
-	return dst, invalid, newerErr
+	return dst, invalidCount, newerErr
 }
 
 // decodeMessage refuses messages that no correct peer sends: with an id of 0, from a replica to
@@ -307,7 +311,8 @@ func decodeAppendEntries(b *flotillav1.AppendEntries) (raft.Body, error) {
 		if start := len(data); len(e.GetData()) > 0 {
 			data = append(data, e.GetData()...)
 			out.Entries[i].Data = data[start:len(data):len(data)]
-			// e is reused for the next batch, and would otherwise keep the data alive.
+			// The protobuf entry is reused for the next batch. Drop its reference, so that
+			// the batch's buffer can be freed.
 			e.Data = nil
 		}
 	}
@@ -364,11 +369,11 @@ func encodePing(envelope *flotillav1.Envelope, p ping) *flotillav1.LivenessPing 
 		Seq:      p.seq, ClockMs: p.clock,
 		EchoBoot: p.echoBoot, EchoSeq: p.echoSeq, EchoDelayUs: p.echoDelay.Microseconds(),
 		RttUs:   -1,
-		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finder,
-		Pace: uint32(p.requested), Receiving: p.receiving, Watches: p.watches,
+		Leaving: p.leaving, DiskFull: p.diskFull, Finder: p.finderOpen,
+		Pace: uint32(p.requestedPace), Receiving: p.receiving, Watches: p.isWatcher,
 	}
-	if p.silent != nil {
-		out.Silent = convertIDs[uint64](*p.silent)
+	if p.silentPeers != nil {
+		out.Silent = convertIDs[uint64](*p.silentPeers)
 	}
 	if p.roster != nil {
 		out.Roster = &flotillav1.LivenessRoster{Serving: convertIDs[uint64](p.roster.serving)}
@@ -385,11 +390,11 @@ func decodePing(boot uint64, p *flotillav1.LivenessPing) ping {
 	out := ping{
 		boot: boot, seq: p.GetSeq(), clock: p.GetClockMs(),
 		echoBoot: p.GetEchoBoot(), echoSeq: p.GetEchoSeq(), echoDelay: -1, rtt: -1,
-		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finder: p.GetFinder(),
-		requested: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), watches: p.GetWatches(),
+		leaving: p.GetLeaving(), diskFull: p.GetDiskFull(), finderOpen: p.GetFinder(),
+		requestedPace: min(pace(p.GetPace()), paceQuick), receiving: p.GetReceiving(), isWatcher: p.GetWatches(),
 	}
 	if silent := p.GetSilent(); len(silent) > 0 {
-		out.silent = new(convertIDs[raft.NodeID](silent))
+		out.silentPeers = new(convertIDs[raft.NodeID](silent))
 	}
 	if r := p.GetRoster(); r != nil {
 		out.roster = &roster{serving: convertIDs[raft.NodeID](r.GetServing())}

@@ -44,7 +44,7 @@ func everyMessage() []raft.Message {
 	return ms
 }
 
-func overTheWire(t testing.TB, batch *flotillav1.RaftBatch) *flotillav1.RaftBatch {
+func encodeAndDecode(t testing.TB, batch *flotillav1.RaftBatch) *flotillav1.RaftBatch {
 	t.Helper()
 	wire, err := proto.Marshal(batch)
 	if err != nil {
@@ -61,20 +61,20 @@ func overTheWire(t testing.TB, batch *flotillav1.RaftBatch) *flotillav1.RaftBatc
 func TestCodecKeepsEveryField(t *testing.T) {
 	var e batchEncoder
 	want := everyMessage()
-	bare := []raft.Message{
+	emptyMessages := []raft.Message{
 		{Group: 1, From: 3, To: 4, Term: 1, Body: &raft.AppendEntries{}},
 		{Group: 1, From: 3, To: 4, Term: 1, Body: &raft.AppendEntriesReply{}},
 	}
 	for round := range 3 {
-		for _, ms := range [][]raft.Message{want, bare} {
-			got, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
+		for _, ms := range [][]raft.Message{want, emptyMessages} {
+			got, invalid, _ := decodeBatch(encodeAndDecode(t, e.encode(nil, ms)), nil)
 			e.release()
 			if invalid != 0 || len(got) != len(ms) {
 				t.Fatalf("round %d: %d of %d messages were decoded, and %d were invalid", round, len(got), len(ms), invalid)
 			}
 			for i := range ms {
 				if !reflect.DeepEqual(got[i], ms[i]) {
-					t.Errorf("round %d: %T was decoded as\n%+v %+v, was\n%+v %+v", round, ms[i].Body, got[i], got[i].Body, ms[i], ms[i].Body)
+					t.Errorf("round %d: %T was decoded as\n%+v %+v, want\n%+v %+v", round, ms[i].Body, got[i], got[i].Body, ms[i], ms[i].Body)
 				}
 			}
 		}
@@ -103,30 +103,30 @@ func TestCodecTestSetsEveryField(t *testing.T) {
 
 func TestSizesAreUpperBounds(t *testing.T) {
 	var e batchEncoder
-	big := everyMessage()
-	for i := range big {
-		big[i].Group = math.MaxUint64
-		big[i].From = math.MaxUint64
-		big[i].Term = math.MaxUint64
-		if a, ok := big[i].Body.(*raft.AppendEntries); ok {
+	largest := everyMessage()
+	for i := range largest {
+		largest[i].Group = math.MaxUint64
+		largest[i].From = math.MaxUint64
+		largest[i].Term = math.MaxUint64
+		if a, ok := largest[i].Body.(*raft.AppendEntries); ok {
 			for j := range a.Entries {
 				a.Entries[j].Index, a.Entries[j].Term = math.MaxUint64, math.MaxUint64
 			}
 		}
-		encoded := proto.Size(e.encode(nil, big[i:i+1]))
-		if bound := messageBytes(&big[i]); encoded > bound {
-			t.Errorf("%T takes %d bytes, want at most the estimate of %d", big[i].Body, encoded, bound)
+		encoded := proto.Size(e.encode(nil, largest[i:i+1]))
+		if bound := messageBytes(&largest[i]); encoded > bound {
+			t.Errorf("%T takes %d bytes, want at most the estimate of %d", largest[i].Body, encoded, bound)
 		}
 		e.release()
 	}
 }
 
 func TestCodecDropsWhatIsMalformed(t *testing.T) {
-	good := func() *flotillav1.RaftMessage {
+	validMessage := func() *flotillav1.RaftMessage {
 		return &flotillav1.RaftMessage{Group: 2, From: 1, To: 2, Term: 3, Body: &flotillav1.RaftMessage_AppendEntries{
 			AppendEntries: &flotillav1.AppendEntries{PrevLogIndex: 4, PrevLogTerm: 2, Entries: []*flotillav1.RaftEntry{{Index: 5, Term: 3}}}}}
 	}
-	if _, err := decodeMessage(good()); err != nil {
+	if _, err := decodeMessage(validMessage()); err != nil {
 		t.Fatal(err)
 	}
 	for name, corrupt := range map[string]func(*flotillav1.RaftMessage, *flotillav1.AppendEntries){
@@ -158,9 +158,9 @@ func TestCodecDropsWhatIsMalformed(t *testing.T) {
 			m.Body = &flotillav1.RaftMessage_AppendEntriesReply{AppendEntriesReply: &flotillav1.AppendEntriesReply{MatchIndex: math.MaxUint64}}
 		},
 	} {
-		bad := good()
+		bad := validMessage()
 		corrupt(bad, bad.GetAppendEntries())
-		ms, invalid, _ := decodeBatch(&flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{good(), bad, nil, good()}}, nil)
+		ms, invalid, _ := decodeBatch(&flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{validMessage(), bad, nil, validMessage()}}, nil)
 		if len(ms) != 2 || invalid != 2 {
 			t.Errorf("%s: %d messages passed and %d were dropped, want 2 and 2", name, len(ms), invalid)
 		}
@@ -189,19 +189,19 @@ func TestEnvelopeCheck(t *testing.T) {
 		bad := good
 		corrupt(&bad)
 		if bad.check(self, ours) == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("an envelope with %s was accepted", name)
 		}
 	}
 }
 
 func TestEnvelopeKeepsEveryField(t *testing.T) {
 	want := envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Range{Current: 5, Oldest: 4}}
-	if got := decodeEnvelope(overTheWire(t, &flotillav1.RaftBatch{Envelope: want.encode()}).GetEnvelope()); got != want {
+	if got := decodeEnvelope(encodeAndDecode(t, &flotillav1.RaftBatch{Envelope: want.encode()}).GetEnvelope()); got != want {
 		t.Errorf("%+v was decoded as %+v", want, got)
 	}
 	node := &Transport{opts: Options{Levels: protocol.NewLevels(5, 4, nil)}}
 	if sent := node.envelopeTo(2); sent.Protocol != 5 || sent.OldestProtocol != 4 {
-		t.Errorf("a stream of a node with levels 4 to 5 begins with %v", sent)
+		t.Errorf("a stream of a node with levels 4 to 5 begins with the envelope %v, want those levels", sent)
 	}
 }
 
@@ -226,7 +226,7 @@ func TestDecodedMessagesShareNothing(t *testing.T) {
 		ms, invalid, _ := decodeBatch(in, nil)
 		clear(wire)
 		if invalid != 0 || !reflect.DeepEqual(ms, sent) {
-			t.Errorf("batch %d: %d invalid, decoded:\n%+v", n, invalid, ms)
+			t.Errorf("batch %d: %d messages were invalid, or the decoded ones differ from those sent:\n%+v", n, invalid, ms)
 		}
 	}
 }
@@ -256,9 +256,9 @@ func FuzzDecodeBatch(f *testing.F) {
 		}
 		// Valid messages must still be valid after they are encoded again.
 		var e batchEncoder
-		decodedAgain, invalid, _ := decodeBatch(overTheWire(t, e.encode(nil, ms)), nil)
+		decodedAgain, invalid, _ := decodeBatch(encodeAndDecode(t, e.encode(nil, ms)), nil)
 		if invalid != 0 || len(decodedAgain) != len(ms) {
-			t.Fatalf("%d messages passed, then %d and %d invalid", len(ms), len(decodedAgain), invalid)
+			t.Fatalf("%d messages were valid, but after encoding them again %d are valid and %d invalid", len(ms), len(decodedAgain), invalid)
 		}
 	})
 }

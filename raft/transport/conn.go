@@ -25,9 +25,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// peerConn holds the two gRPC connections to a peer at one address. While neither node wants pings, it is idle: it has
-// no streams, and closes its connections after idleTime. If the peer's address changes, a new peerConn replaces this
-// one.
+// peerConn holds the two gRPC connections to a peer at one address. While
+// neither node wants pings, it is idle: it has no streams, and closes its
+// connections after idleTime. If the peer's address changes, a new peerConn
+// replaces this one.
 type peerConn struct {
 	t    *Transport
 	p    *peer
@@ -99,7 +100,7 @@ func (pc *peerConn) dial(ctx context.Context, addr string) (net.Conn, error) {
 		return nil, err
 	}
 	s := &socket{Conn: conn, t: pc.t}
-	s.readAt.Store(&pc.p.answeredAt)
+	s.readAt.Store(&pc.p.outboundReadAt)
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	pc.socket = s
@@ -130,7 +131,7 @@ func (pc *peerConn) redialIfSilent(now, silentSince time.Time, timeout time.Dura
 	}
 	pc.mu.Unlock()
 	if expired && socket.Close() == nil {
-		pc.t.count.streamsCancelled.Add(1)
+		pc.t.counters.streamsCancelled.Add(1)
 	}
 }
 
@@ -154,10 +155,10 @@ func (t *Transport) newConn(addr string, dial dialFunc, extraOptions ...grpc.Dia
 
 func (pc *peerConn) start() {
 	pc.wg.Add(2)
-	go pc.maintainStream(pc.sendMessages, func() { pc.t.count.droppedUnreachable.Add(uint64(pc.p.clearQueue())) })
+	go pc.maintainStream(pc.sendMessages, func() { pc.t.counters.droppedUnreachable.Add(uint64(pc.p.clearQueue())) })
 	go pc.maintainStream(pc.sendPings, func() {
-		if pc.p.broken() {
-			pc.t.announce()
+		if pc.p.markBroken() {
+			pc.t.signalChange()
 		}
 	})
 }
@@ -173,11 +174,15 @@ func (pc *peerConn) close() {
 // errIdle ends a stream because neither node wants pings any more.
 var errIdle = errors.New("the line rests")
 
-// maintainStream calls runStream to open one stream after another while pings are wanted, until the peerConn is closed.
-// It calls onBroken whenever a stream ends unexpectedly.
+// maintainStream keeps a stream open while pings are wanted, until the
+// peerConn is closed. The function runStream opens one stream and returns when
+// it ends. The function onBroken is called whenever a stream ends
+// unexpectedly.
 func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, onBroken func()) {
 	defer pc.wg.Done()
-	// twinSince is when the peer began refusing us with errTwin, or zero if it is not doing so.
+	// twinSince is when the peer began refusing us because it is connected to
+	// another process with our node ID (errTwin). It is zero if the peer is not
+	// doing so.
 	var twinSince time.Time
 	for failures := 0; pc.ctx.Err() == nil; {
 		active, _ := pc.p.activity()
@@ -187,7 +192,7 @@ func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, o
 			return
 		}
 		_, idle := pc.p.activity()
-		began := pc.t.opts.Clock()
+		start := pc.t.opts.Clock()
 		err := runStream(idle)
 		if pc.ctx.Err() != nil || errors.Is(err, errIdle) {
 			continue
@@ -197,15 +202,15 @@ func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, o
 		case status.Code(err) != status.Code(errTwin):
 			twinSince = time.Time{}
 		case twinSince.IsZero():
-			twinSince = began
-		case began.Sub(twinSince) > pc.t.opts.Timing.TwinAfter:
+			twinSince = start
+		case start.Sub(twinSince) > pc.t.opts.Timing.TwinAfter:
 			pc.t.opts.OnTwin(fmt.Errorf("%s is already running: %s is connected to another process with the same data or a copy of it. If this is the copy, delete it",
-				nameOf(pc.t.identity.Self), nameOf(pc.p.id)))
+				nodeName(pc.t.identity.Self), nodeName(pc.p.id)))
 		}
-		pc.t.count.streamsBroken.Add(1)
+		pc.t.counters.streamsBroken.Add(1)
 		pc.logStreamEnd(err)
 		failures++
-		if pc.t.opts.Clock().Sub(began) > backoffMax {
+		if pc.t.opts.Clock().Sub(start) > backoffMax {
 			failures = 0
 		}
 		pc.pause(failures, err)
@@ -215,17 +220,18 @@ func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, o
 // reconnectBackoff is the pause after a stream has broken.
 var reconnectBackoff = backoff.Backoff{First: backoffBase, Most: backoffMax, Factor: backoffMultiplier}
 
-// pause waits before the next attempt to open a stream. The pause grows with the number of failures, and ends early if
-// a ping from the peer arrives. If the peer has refused us, it always lasts RefusedPause. If the connection is down,
-// pause then also waits for gRPC's own backoff.
+// pause waits before the next attempt to open a stream. The wait grows with
+// the number of failures, and ends early if a ping from the peer arrives. If
+// the peer has refused us, the wait always lasts RefusedPause. If the
+// connection is down, the method then also waits for gRPC's own backoff.
 func (pc *peerConn) pause(failures int, err error) {
-	pause := reconnectBackoff.Wait(failures)
-	revived := pc.p.revival()
+	delay := reconnectBackoff.Wait(failures)
+	revived := pc.p.revivedChannel()
 	if status.Code(err) == codes.FailedPrecondition {
-		pause = pc.t.opts.Timing.RefusedPause
+		delay = pc.t.opts.Timing.RefusedPause
 		revived = nil
 	}
-	timer := time.NewTimer(pause)
+	timer := time.NewTimer(delay)
 	defer timer.Stop()
 	select {
 	case <-timer.C:
@@ -262,7 +268,7 @@ func (pc *peerConn) logStreamEnd(err error) {
 		return
 	}
 	if status.Code(err) == codes.FailedPrecondition {
-		if pc.t.refusals.Record(nameOf(pc.p.id), text) {
+		if pc.t.refusals.Record(nodeName(pc.p.id), text) {
 			pc.t.log.Warn("peer refuses this node", "peer", pc.p.id, "addr", pc.addr, "err", text)
 		}
 		return
@@ -270,16 +276,16 @@ func (pc *peerConn) logStreamEnd(err error) {
 	pc.t.log.Info("stream to peer ended, reconnecting", "peer", pc.p.id, "addr", pc.addr, "err", text)
 }
 
-// connected is called when the peer is up. It resets the redial backoff and the suppression of repeated log lines.
-func (pc *peerConn) connected() {
+// resetAfterPeerUp is called when the peer is up. It resets the redial backoff and the suppression of repeated log lines.
+func (pc *peerConn) resetAfterPeerUp() {
 	pc.mu.Lock()
 	defer pc.mu.Unlock()
 	pc.lastLogged = ""
 	pc.redials = 0
 }
 
-// outgoing is an open stream to the peer.
-type outgoing struct {
+// outgoingStream is an open stream to the peer.
+type outgoingStream struct {
 	// ctx is done when the stream has ended.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -287,9 +293,10 @@ type outgoing struct {
 	ended chan error
 }
 
-// watch waits in the background until the stream ends. The peer sends nothing before that.
-func watch(ctx context.Context, cancel context.CancelFunc, stream grpc.ClientStream) *outgoing {
-	o := &outgoing{ctx: ctx, cancel: cancel, ended: make(chan error, 1)}
+// watchStream starts a goroutine that waits until the stream ends. The peer
+// sends nothing before that.
+func watchStream(ctx context.Context, cancel context.CancelFunc, stream grpc.ClientStream) *outgoingStream {
+	o := &outgoingStream{ctx: ctx, cancel: cancel, ended: make(chan error, 1)}
 	go func() {
 		err := stream.RecvMsg(new(flotillav1.RaftClosed))
 		if err == nil {
@@ -301,14 +308,15 @@ func watch(ctx context.Context, cancel context.CancelFunc, stream grpc.ClientStr
 	return o
 }
 
-// end cancels the stream, waits for its watcher and returns why it ended.
-func (o *outgoing) end() error {
+// end cancels the stream, waits for the goroutine of watchStream, and returns
+// why the stream ended.
+func (o *outgoingStream) end() error {
 	o.cancel()
 	return <-o.ended
 }
 
 // finish closes a stream gracefully, so that the peer does not conclude that this node has died.
-func (o *outgoing) finish(stream grpc.ClientStream) error {
+func (o *outgoingStream) finish(stream grpc.ClientStream) error {
 	defer time.AfterFunc(finishTime, o.cancel).Stop()
 	// CloseSend never returns an error.
 	stream.CloseSend()
@@ -319,12 +327,13 @@ func (o *outgoing) finish(stream grpc.ClientStream) error {
 // finishTime is how long a stream waits for the peer to confirm its end.
 const finishTime = time.Second
 
-// isOutdated reports whether a stream must end because this node has since been prepared for a feature level that the
-// peer does not support. announcedLevel is the level that was sent when the stream began. The next stream announces the
-// new level, and the peer refuses it.
-func (pc *peerConn) isOutdated(announcedLevel uint32) bool {
+// isOutdated reports whether a stream must end because this node now requires
+// a feature level that the peer does not support. sentLevel is the level that
+// this node required when the stream began. The next stream's envelope carries
+// the new level, and the peer refuses that stream.
+func (pc *peerConn) isOutdated(sentLevel uint32) bool {
 	prepared := pc.t.opts.Levels.Prepared()
-	return prepared != announcedLevel && pc.p.highestLevel.Load() < prepared
+	return prepared != sentLevel && pc.p.highestLevel.Load() < prepared
 }
 
 // sendMessages runs one stream of messages until it breaks.
@@ -335,14 +344,14 @@ func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
 	if err != nil {
 		return err
 	}
-	out := watch(ctx, cancel, stream)
+	out := watchStream(ctx, cancel, stream)
 	envelope := pc.t.envelopeTo(pc.p.id)
-	announcedLevel := envelope.OldestProtocol
+	sentLevel := envelope.OldestProtocol
 	if pc.send(stream, envelope, nil) == nil {
-		pc.t.count.streamsOpened.Add(1)
+		pc.t.counters.streamsOpened.Add(1)
 		pc.t.log.Debug("stream to peer opened", "peer", pc.p.id, "addr", pc.addr)
 		for err == nil {
-			err = pc.sendBatch(out.ctx, idle, stream, announcedLevel)
+			err = pc.sendBatch(out.ctx, idle, stream, sentLevel)
 		}
 		if errors.Is(err, errIdle) {
 			return out.finish(stream)
@@ -354,7 +363,7 @@ func (pc *peerConn) sendMessages(idle <-chan struct{}) error {
 type messagesClient = grpc.ClientStreamingClient[flotillav1.RaftBatch, flotillav1.RaftClosed]
 
 // sendBatch waits until messages are queued and sends as many as fit in one batch.
-func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, announcedLevel uint32) error {
+func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream messagesClient, sentLevel uint32) error {
 	for {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -373,8 +382,8 @@ func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream 
 			return ctx.Err()
 		}
 	}
-	if pc.isOutdated(announcedLevel) {
-		pc.t.count.droppedUnreachable.Add(uint64(len(pc.batch)))
+	if pc.isOutdated(sentLevel) {
+		pc.t.counters.droppedUnreachable.Add(uint64(len(pc.batch)))
 		clear(pc.batch)
 		return context.Canceled
 	}
@@ -386,7 +395,7 @@ func (pc *peerConn) sendBatch(ctx context.Context, idle <-chan struct{}, stream 
 func (pc *peerConn) send(stream messagesClient, envelope *flotillav1.Envelope, ms []raft.Message) error {
 	err := stream.Send(pc.encoder.encode(envelope, ms))
 	pc.encoder.release()
-	count := &pc.t.count
+	count := &pc.t.counters
 	if err != nil {
 		count.droppedUnreachable.Add(uint64(len(ms)))
 		return err
@@ -410,17 +419,17 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 	if err != nil {
 		return err
 	}
-	out := watch(ctx, cancel, stream)
+	out := watchStream(ctx, cancel, stream)
 	timing := &pc.t.opts.Timing
-	quick := tick.New(timing.PingInterval)
-	slow := tick.New(slowPings * timing.PingInterval)
-	defer quick.Stop()
-	defer slow.Stop()
+	quickTicker := tick.New(timing.PingInterval)
+	slowTicker := tick.New(slowPingFactor * timing.PingInterval)
+	defer quickTicker.Stop()
+	defer slowTicker.Stop()
 	envelope := pc.t.envelopeTo(pc.p.id)
-	announcedLevel := envelope.OldestProtocol
+	sentLevel := envelope.OldestProtocol
 	var sentRoster *roster
 	for {
-		if pc.isOutdated(announcedLevel) {
+		if pc.isOutdated(sentLevel) {
 			return out.end()
 		}
 		state := pc.p.state()
@@ -428,20 +437,20 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 			var next ping
 			next, state = pc.p.nextPing(pc.t.opts.Clock(), pc.t.opts.Wall())
 			next.leaving = pc.t.leaving.Load()
-			next.finder = pc.t.finder.Load()
+			next.finderOpen = pc.t.finderOpen.Load()
 			sentRoster = pc.t.policy.annotate(&next, state, sentRoster)
 			if stream.Send(encodePing(envelope, next)) != nil {
 				return out.end()
 			}
 			envelope = nil
-			pc.t.count.pingsSent.Add(1)
+			pc.t.counters.pingsSent.Add(1)
 		}
-		ticker := quick
+		ticker := quickTicker
 		switch state.pace {
 		case paceNone:
 			return out.finish(stream)
 		case paceSlow:
-			ticker = slow
+			ticker = slowTicker
 		}
 		select {
 		case <-ticker.C:

@@ -30,8 +30,8 @@ type delay struct {
 	duration time.Duration
 }
 
-// note records a delay. It ignores one that is not positive.
-func (s *delayEstimator) note(now time.Time, lateBy time.Duration) {
+// record records a delay. It ignores one that is not positive.
+func (s *delayEstimator) record(now time.Time, lateBy time.Duration) {
 	if lateBy > 0 {
 		s.last = delay{now, lateBy}
 	}

@@ -2,8 +2,10 @@ package transport
 
 import "github.com/flotilla-kv/flotilla/raft"
 
-// TellDiskFull sets the disk fullness level that this node reports in its pings. 0 means that there is enough space,
-// and higher levels mean less space. Peers that are added later do not get the level, so call it regularly.
+// TellDiskFull sets how full this node's disk is, for its pings to report.
+// Level 0 means that there is enough space, and higher levels mean less space.
+// Peers that are added later do not get the level, so call this method
+// regularly.
 func (t *Transport) TellDiskFull(level uint32) {
 	peers := t.peers.Load()
 	if peers == nil {
@@ -17,8 +19,9 @@ func (t *Transport) TellDiskFull(level uint32) {
 	}
 }
 
-// DiskFull returns the level that a node last reported; see TellDiskFull. It returns 0 if the node has reported none,
-// which is the case for earlier versions.
+// DiskFull returns how full a node's disk is according to its last ping; see
+// TellDiskFull. It returns 0 if the node has not reported that, as nodes of
+// earlier versions never do.
 func (t *Transport) DiskFull(node raft.NodeID) uint32 {
 	if t.peers.Load() == nil {
 		return 0

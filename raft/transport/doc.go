@@ -1,5 +1,6 @@
 // Package transport carries Raft messages, liveness pings and snapshots between the nodes of a cluster. A node uses one
 // gRPC connection to a peer for the messages of all groups, and a second one for snapshots.
+//
 // # Terms
 //
 //   - The boot number identifies one process of a node. A twin is a second process with the same node ID.
@@ -8,8 +9,8 @@
 //   - A peer is up if it confirms our pings, and silent if it is pinged but does not confirm them.
 //   - The watcher is the one node that pings all others. Its roster lists the nodes that serve clients.
 //   - Lateness is the time by which timeouts are extended because this node or a peer has recently been slow.
-//   - A feature level says which formats the nodes of a cluster may use. A node that is prepared for a level refuses
-//     peers that do not support it.
+//   - A feature level says which formats the nodes of a cluster may use. A node is prepared for a level once it may use those formats, and then refuses
+//     peers that do not support the level.
 //   - A checkpoint is a log index at which each replica keeps a read-only view of its state. A piece is a bounded part
 //     of such a view.
 //   - The finder port is the port on which Redis clients discover the nodes of the cluster.
@@ -30,18 +31,19 @@
 //
 // # What it refuses
 //
-// A stream, if its first message names another cluster, another recipient, or this node as the
+// It refuses a stream if the stream's first message names another cluster, another recipient, or this node as the
 // sender, or if the builds of the two nodes do not understand each other. The answer is
 // FailedPrecondition. The sender logs it once, and tries again every RefusedPause.
 //
-// A stream of a node, while another process of the same node is up. The answer is
+// It refuses a stream from a node while another process of the same node is up. The answer is
 // AlreadyExists; see Options.OnTwin.
 //
-// A stream of a process that Options.Admit does not accept. The answer is Unavailable.
+// It refuses a stream from a process that Options.Admit does not accept. The answer is Unavailable.
 //
-// A Raft message that has no body or one of a later version, an id of 0, the same sender and
-// recipient, a term or index above 2^63, or entries with gaps. It is dropped and counted. The
-// core, not the transport, decides whether a message fits the state of its group.
+// It drops and counts a Raft message that has no body or a body of a later
+// version, an id of 0, the same sender and recipient, a term or index above
+// 2^63, or entries with gaps. The core, not the transport, decides whether a
+// message fits the state of its group.
 //
 // No input from the network can make this package panic.
 //
@@ -69,7 +71,9 @@
 //
 // # Who is pinged
 //
-// Each ping carries the pace at which its sender wants pings. Both nodes use the faster of their two requests.
+// Each ping carries the pace at which its sender wants pings. Both nodes use
+// the faster of their two requests. This table shows at which pace a node
+// requests pings from which peers:
 //
 //	every PingInterval   partners (SetPartners); any peer for two seconds after Ask, or after a Send
 //	                     while it was not pinged; all peers while one of them runs an earlier version
@@ -91,16 +95,20 @@
 // they are. Any bytes from the peer count as a sign of life too (see Listener), and so does a ping that reports that
 // our bytes are arriving.
 //
-// A delayed ping makes the sender's clock look slow. So for five seconds the transport prefers the
-// reading with the shortest delay.
+// A delayed ping makes the sender's clock look slow. So, of the readings of a
+// peer's clock from the last five seconds, the transport prefers the one with
+// the shortest delay.
 //
-// If a ping arrives and our own is overdue, we send ours at once, because its timer can be late. Each
-// Go timer belongs to a processor. While that processor does marking work for the garbage collector and all others
-// are busy, the timer does not fire. Marking can take longer than SuspectAfter.
+// If a ping arrives and our own next ping is overdue, we send ours at once,
+// because the timer for it can be late. Each Go timer belongs to a processor.
+// While that processor does marking work for the garbage collector and all
+// others are busy, the timer does not fire. Marking can take longer than
+// SuspectAfter.
 //
-// A node whose handler makes no progress (see ProgressHandler) sends no pings, so that the others
-// consider it down. After a process itself has been paused, it first gives its peers SuspectAfter
-// to be heard again.
+// A node whose handler makes no progress (see ProgressHandler) sends no pings,
+// so that the others consider it down. After a process has been paused, it
+// waits for SuspectAfter before it marks any peer as down, because it has not
+// yet read their pings.
 //
 // A node that is short of CPU looks like a dead one, and treating it as dead adds load everywhere. So a node tracks the
 // recent delays of its own timer and of each peer's confirmations, and extends its timeouts by three times the delay.

@@ -5,7 +5,7 @@ import "github.com/flotilla-kv/flotilla/raft"
 // TellFinder immediately tells the peers whether this node's finder port is open. Redis clients use that port to
 // discover the nodes of the cluster.
 func (t *Transport) TellFinder(open bool) {
-	t.finder.Store(open)
+	t.finderOpen.Store(open)
 	if peers := t.peers.Load(); peers != nil {
 		for _, p := range *peers {
 			signal(p.pingNow)
@@ -13,8 +13,9 @@ func (t *Transport) TellFinder(open bool) {
 	}
 }
 
-// Finder reports whether a peer's finder port was open according to its last ping. It returns false for earlier
-// versions, which do not report this.
+// Finder reports whether a peer's finder port was open according to its last
+// ping. It returns false for a peer of an earlier version, which does not
+// report this.
 func (t *Transport) Finder(node raft.NodeID) bool {
 	if t.peers.Load() == nil {
 		return false
@@ -25,5 +26,5 @@ func (t *Transport) Finder(node raft.NodeID) bool {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.link.finder
+	return p.link.finderOpen
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func encoded(f *testing.F, m proto.Message) []byte {
+func mustMarshal(f *testing.F, m proto.Message) []byte {
 	f.Helper()
 	b, err := proto.Marshal(m)
 	if err != nil {
@@ -29,10 +29,10 @@ func encoded(f *testing.F, m proto.Message) []byte {
 // and a header must survive being encoded again.
 func FuzzSnapshotWire(f *testing.F) {
 	h := testHeader()
-	f.Add(encoded(f, h.encode()))
-	f.Add(encoded(f, chunk{number: 3, data: []byte("data"), last: true}.encode()))
-	f.Add(encoded(f, snapshotReply{next: 4, refusal: refusalBusy, message: "m"}.encode()))
-	f.Add(encoded(f, encodePing(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), ping{boot: 3, seq: 5, clock: 7, echoSeq: 2, echoBoot: 9, rtt: time.Second})))
+	f.Add(mustMarshal(f, h.encode()))
+	f.Add(mustMarshal(f, chunk{number: 3, data: []byte("data"), last: true}.encode()))
+	f.Add(mustMarshal(f, snapshotReply{next: 4, refusal: refusalBusy, message: "m"}.encode()))
+	f.Add(mustMarshal(f, encodePing(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), ping{boot: 3, seq: 5, clock: 7, echoSeq: 2, echoBoot: 9, rtt: time.Second})))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		header := new(flotillav1.SnapshotHeader)
 		if proto.Unmarshal(b, header) == nil {
@@ -41,7 +41,7 @@ func FuzzSnapshotWire(f *testing.F) {
 					t.Fatalf("an invalid message was accepted: %+v", h)
 				}
 				if decoded, err := decodeHeader(h.encode()); err != nil || !reflect.DeepEqual(decoded, h) {
-					t.Fatalf("%+v became %+v, %v", h, decoded, err)
+					t.Fatalf("encoding and decoding %+v returned %+v and error %v", h, decoded, err)
 				}
 			}
 		}
@@ -68,7 +68,7 @@ func FuzzSnapshotWire(f *testing.F) {
 				l.expire(now, time.Second)
 			}
 			if l.rtt < -1 {
-				t.Fatalf("a round trip of %v", l.rtt)
+				t.Fatalf("the measured round trip is negative: %v", l.rtt)
 			}
 		}
 	})
@@ -112,19 +112,19 @@ func (k *snapshotSink) HandleSnapshot(_ context.Context, _ raft.NodeID, _ Snapsh
 func FuzzSnapshotStream(f *testing.F) {
 	h := testHeader()
 	hello := &flotillav1.SnapshotChunk{Envelope: envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), Header: h.encode(), Transfer: 1}
-	stream := func(chunks ...*flotillav1.SnapshotChunk) (b []byte) {
+	encodeStream := func(chunks ...*flotillav1.SnapshotChunk) (b []byte) {
 		for _, c := range chunks {
-			data := encoded(f, c)
+			data := mustMarshal(f, c)
 			b = append(append(b, byte(len(data)>>8), byte(len(data))), data...)
 		}
 		return b
 	}
-	f.Add(stream(hello, chunk{data: []byte("a")}.encode(), chunk{number: 1, data: []byte("b"), last: true}.encode()))
-	f.Add(stream(hello, chunk{number: 1}.encode()))
-	f.Add(stream(hello, chunk{cancel: true}.encode()))
-	f.Add(stream(hello, &flotillav1.SnapshotChunk{Data: []byte("x"), Checksum: 1}))
-	f.Add(stream(hello, hello, hello))
-	f.Add(stream(chunk{data: []byte("a"), last: true}.encode()))
+	f.Add(encodeStream(hello, chunk{data: []byte("a")}.encode(), chunk{number: 1, data: []byte("b"), last: true}.encode()))
+	f.Add(encodeStream(hello, chunk{number: 1}.encode()))
+	f.Add(encodeStream(hello, chunk{cancel: true}.encode()))
+	f.Add(encodeStream(hello, &flotillav1.SnapshotChunk{Data: []byte("x"), Checksum: 1}))
+	f.Add(encodeStream(hello, hello, hello))
+	f.Add(encodeStream(chunk{data: []byte("a"), last: true}.encode()))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
@@ -143,15 +143,15 @@ func FuzzSnapshotStream(f *testing.F) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		k := new(snapshotSink)
-		if err := tr.Start(Identity{ClusterID: "c", Self: 2, Boot: 1}, k); err != nil {
+		sink := new(snapshotSink)
+		if err := tr.Start(Identity{ClusterID: "c", Self: 2, Boot: 1}, sink); err != nil {
 			t.Fatal(err)
 		}
 		_ = (&bulkService{t: tr}).Snapshot(s)
 		cancel()   // gRPC also cancels the context when its handler returns.
 		tr.Close() // Close waits for the handler.
-		if !bytes.HasPrefix(want, k.received) || k.done && (!complete || len(k.received) != len(want)) {
-			t.Fatalf("the handler received %q of %q; it saw the end: %v; the stream was complete: %v", k.received, want, k.done, complete)
+		if !bytes.HasPrefix(want, sink.received) || sink.done && (!complete || len(sink.received) != len(want)) {
+			t.Fatalf("the handler received %q of %q; it saw the end: %v; the stream was complete: %v", sink.received, want, sink.done, complete)
 		}
 	})
 }

@@ -17,47 +17,48 @@ import (
 // startNodeAtLevel starts a node whose build supports feature levels up to highest.
 func startNodeAtLevel(t *testing.T, id raft.NodeID, highest uint32, log *bytes.Buffer) (*testNode, *protocol.Levels) {
 	levels := protocol.NewLevels(highest, 1, func(uint32) error { return nil })
-	return startNode(t, nodeSpec{id: id, change: func(o *Options) {
+	return startNode(t, nodeSpec{id: id, editOptions: func(o *Options) {
 		o.Levels = levels
 		o.Timing.RefusedPause = time.Millisecond
 		o.Logger = slog.New(slog.NewTextHandler(log, nil))
 	}}), levels
 }
 
-// TestPreparedNodesLeaveOlderBuilds checks that, once a node is prepared for feature level 2, it immediately stops
-// exchanging messages with a build that supports only level 1, although their streams are open. Streams to other nodes
-// stay open.
+// TestPreparedNodesLeaveOlderBuilds prepares a node for feature level 2, which
+// makes it require that level. The node must immediately stop exchanging
+// messages with a build that supports only level 1, although their streams are
+// open. Streams to other nodes must stay open.
 func TestPreparedNodesLeaveOlderBuilds(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		// Read each log only after its node has stopped.
 		var logs [3]bytes.Buffer
 		a, levels := startNodeAtLevel(t, 1, 2, &logs[0])
-		old, _ := startNodeAtLevel(t, 2, 1, &logs[1])
-		other, _ := startNodeAtLevel(t, 3, 2, &logs[2])
-		introduce(t, a, old, other)
-		awaitUp(t, a, old, other)
-		a.Send(old.id, []raft.Message{numberedMessage(1)})
-		old.Send(a.id, []raft.Message{numberedMessage(1)})
-		wait.For(t, "messages arrive at level 1", func() bool { return a.messageCount(old.id) == 1 && old.messageCount(a.id) == 1 })
+		oldNode, _ := startNodeAtLevel(t, 2, 1, &logs[1])
+		newNode, _ := startNodeAtLevel(t, 3, 2, &logs[2])
+		introduce(t, a, oldNode, newNode)
+		awaitUp(t, a, oldNode, newNode)
+		a.Send(oldNode.id, []raft.Message{numberedMessage(1)})
+		oldNode.Send(a.id, []raft.Message{numberedMessage(1)})
+		wait.For(t, "messages arrive at level 1", func() bool { return a.messageCount(oldNode.id) == 1 && oldNode.messageCount(a.id) == 1 })
 
 		if err := levels.Prepare(2); err != nil {
 			t.Fatal(err)
 		}
-		a.Send(old.id, []raft.Message{numberedMessage(2)})
-		old.Send(a.id, []raft.Message{numberedMessage(2)})
-		wait.For(t, "the two consider each other down", func() bool { return !a.Alive(old.id) && !old.Alive(a.id) })
-		wait.For(t, "both refuse", func() bool { return a.Stats().StreamsRefused > 2 && old.Stats().StreamsRefused > 2 })
-		if a.messageCount(old.id) != 1 || old.messageCount(a.id) != 1 {
-			t.Errorf("%d and %d messages arrived, want only those from before", a.messageCount(old.id), old.messageCount(a.id))
+		a.Send(oldNode.id, []raft.Message{numberedMessage(2)})
+		oldNode.Send(a.id, []raft.Message{numberedMessage(2)})
+		wait.For(t, "the two consider each other down", func() bool { return !a.Alive(oldNode.id) && !oldNode.Alive(a.id) })
+		wait.For(t, "both refuse", func() bool { return a.Stats().StreamsRefused > 2 && oldNode.Stats().StreamsRefused > 2 })
+		if a.messageCount(oldNode.id) != 1 || oldNode.messageCount(a.id) != 1 {
+			t.Errorf("%d and %d messages arrived, want only those from before the level was raised", a.messageCount(oldNode.id), oldNode.messageCount(a.id))
 		}
-		if got := a.eventLine() + "; " + other.eventLine(); strings.Contains(got, "down 3") || strings.Contains(got, "down 1") {
+		if got := a.eventLine() + "; " + newNode.eventLine(); strings.Contains(got, "down 3") || strings.Contains(got, "down 1") {
 			t.Errorf("a node of the same build was down: %s", got)
 		}
-		for i, n := range []*testNode{a, old, other} {
+		for i, n := range []*testNode{a, oldNode, newNode} {
 			n.stop()
 			const reason = "node 2 supports feature levels up to 1, but node 1 requires level 2: upgrade node 2 first, to release 0.2.0 or a later one"
 			want := 1
-			if n == other {
+			if n == newNode {
 				want = 0
 			}
 			if got := strings.Count(logs[i].String(), reason); got != want {
@@ -77,9 +78,9 @@ func TestMessagesOfANewerVersion(t *testing.T) {
 	snapshot := &flotillav1.RaftMessage{Group: 1, From: 1, To: 2, Term: 1, Body: &flotillav1.RaftMessage_InstallSnapshot{
 		InstallSnapshot: &flotillav1.InstallSnapshot{Snapshot: &flotillav1.SnapshotMark{Index: 1, Term: 1, Membership: []byte{99}}}}}
 	for name, m := range map[string]*flotillav1.RaftMessage{"entry": entry, "body": body, "membership": snapshot} {
-		ms, invalid, newerErr := decodeBatch(overTheWire(t, &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{m}}), nil)
+		ms, invalid, newerErr := decodeBatch(encodeAndDecode(t, &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{m}}), nil)
 		if len(ms) != 0 || invalid != 1 || newerErr == nil || strings.Contains(newerErr.Error(), "malformed") {
-			t.Errorf("%s: %d messages, %d invalid, %v", name, len(ms), invalid, newerErr)
+			t.Errorf("unknown %s: %d messages were accepted and %d dropped, with error %v; want one dropped as coming from a newer version", name, len(ms), invalid, newerErr)
 		}
 	}
 }

@@ -24,32 +24,39 @@ type ping struct {
 	rtt time.Duration
 	// leaving is true if the sender is about to stop.
 	leaving bool
-	// diskFull says how full the sender's disk is; see Transport.TellDiskFull.
+	// diskFull says how full the sender's disk is. 0 means that there is enough
+	// space.
 	diskFull uint32
-	// finder is true if the sender's finder port is open; see Transport.TellFinder.
-	finder bool
-	// requested is the pace at which the sender wants pings.
-	requested pace
+	// finderOpen is true if the sender's finder port, on which Redis clients
+	// discover the nodes, is open.
+	finderOpen bool
+	// requestedPace is the pace at which the sender wants pings.
+	requestedPace pace
 	// receiving is true if the sender has got bytes from the receiver since it sent its previous ping.
 	receiving bool
-	// watches is true if the sender is the cluster's watcher; see Transport.WatchAll.
-	watches bool
-	// silent lists the peers that do not answer the sender. It is set only in pings to the watcher. It is a pointer
-	// because Ping must stay comparable.
-	silent *[]raft.NodeID
-	// roster is set only by the watcher, and only if it differs from the last one sent on this stream.
+	// isWatcher is true if the sender is the cluster's watcher, the one node that
+	// pings all others.
+	isWatcher bool
+	// silentPeers lists the peers that do not answer the sender. It is set only in
+	// pings to the watcher. It is a pointer because the exported type Ping must
+	// stay comparable.
+	silentPeers *[]raft.NodeID
+	// roster lists the nodes that serve clients. Only the watcher sets it, and
+	// only if it differs from the last one sent on this stream.
 	roster *roster
 }
 
-// sentMax is the number of recent pings whose send times are remembered. The echo of an older ping yields no round-trip
+// sendTimesMax is the number of recent pings whose send times are remembered. The echo of an older ping yields no round-trip
 // time.
-const sentMax = 64
+const sendTimesMax = 64
 
-// If a peer's clock seems to have gone back, its ping may just have been delayed. So the earlier reading is kept for
-// clockHold, and only then do we accept that the clock was set back.
-// A step back of more than clockLagMax is accepted at once. Such a step cannot be caused by a delay, because the clock
-// in a ping that took so long is ignored. Without this rule, a clock that was briefly ahead would stay in use for
-// seconds, and brief errors on two nodes could overlap.
+// If a peer's clock seems to have gone back, its ping may just have been
+// delayed. So the earlier reading is kept for clockHold, and only then do we
+// accept that the clock was set back. A step back of more than clockLagMax is
+// accepted at once. No delay can cause such a step, because we ignore the
+// clock in a ping that was delayed for so long. Without this exception, a
+// peer's clock that was briefly ahead would stay in use for seconds, and brief
+// clock errors on two nodes could seem to happen at the same time.
 const (
 	clockHold   = 5 * time.Second
 	clockLagMax = time.Second
@@ -65,8 +72,8 @@ type link struct {
 
 	// seq is the sequence number of our last ping.
 	seq uint64
-	// sentAt[i%sentMax] is the time at which ping i was sent.
-	sentAt [sentMax]time.Time
+	// sentAt[i%sendTimesMax] is the time at which ping i was sent.
+	sentAt [sendTimesMax]time.Time
 	// staleSeq is the sequence number through which echoes are ignored as stale.
 	staleSeq uint64
 
@@ -86,18 +93,18 @@ type link struct {
 	echoSeq uint64
 	// confirmedAt is when the latest confirmation arrived. It is reset when the connection breaks.
 	confirmedAt time.Time
-	// readAt is when bytes last arrived on the inbound connection from the peer.
-	readAt time.Time
-	// answeredAt is when bytes last arrived on our outbound connection, for example in a handshake.
-	answeredAt time.Time
+	// inboundReadAt is when bytes last arrived on the inbound connection from the peer.
+	inboundReadAt time.Time
+	// outboundReadAt is when bytes last arrived on our outbound connection, for example in a handshake.
+	outboundReadAt time.Time
 	// delays tracks how late the peer's confirmations have recently been.
 	delays delayEstimator
 
-	// watches, leaving, finder and diskFull are copied from the peer's last ping.
-	watches  bool
-	leaving  bool
-	finder   bool
-	diskFull uint32
+	// isWatcher, leaving, finderOpen and diskFull are copied from the peer's last ping.
+	isWatcher  bool
+	leaving    bool
+	finderOpen bool
+	diskFull   uint32
 	// selfDiskFull is the diskFull value for our own pings.
 	selfDiskFull uint32
 
@@ -115,15 +122,15 @@ type reportedState struct {
 }
 
 func newLink(selfBoot uint64) link {
-	return link{selfBoot: selfBoot, rtt: -1, pacing: pacing{configured: paceQuick, peerRequested: paceNone, requested: paceQuick, pace: paceQuick}}
+	return link{selfBoot: selfBoot, rtt: -1, pacing: pacing{configuredPace: paceQuick, peerRequestedPace: paceNone, requestedPace: paceQuick, pace: paceQuick}}
 }
 
 // nextPing returns the ping to send now. clock is this node's wall clock in Unix milliseconds.
 func (l *link) nextPing(now time.Time, clock int64) ping {
-	receiving := l.readAt.After(l.sentAt[l.seq%sentMax])
+	receiving := l.inboundReadAt.After(l.sentAt[l.seq%sendTimesMax])
 	l.seq++
-	l.sentAt[l.seq%sentMax] = now
-	p := ping{boot: l.selfBoot, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, requested: l.requested, receiving: receiving}
+	l.sentAt[l.seq%sendTimesMax] = now
+	p := ping{boot: l.selfBoot, seq: l.seq, clock: clock, rtt: l.rtt, diskFull: l.selfDiskFull, requestedPace: l.requestedPace, receiving: receiving}
 	if l.boot != 0 {
 		p.echoBoot = l.boot
 		p.echoSeq = l.heardSeq
@@ -138,7 +145,7 @@ func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (ne
 	if p.boot != l.boot {
 		newBoot = true
 		// Confirmations from the earlier process say nothing about the new one.
-		l.down()
+		l.markDown()
 		l.boot = p.boot
 		l.heardSeq = 0
 		l.rtt = -1
@@ -155,12 +162,12 @@ func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (ne
 	l.heardAt = now
 	l.leaving = p.leaving
 	l.diskFull = p.diskFull
-	l.finder = p.finder
-	l.peerRequested = p.requested
-	l.legacy = p.requested == paceUnspecified
-	l.watches = p.watches
+	l.finderOpen = p.finderOpen
+	l.peerRequestedPace = p.requestedPace
+	l.legacy = p.requestedPace == paceUnspecified
+	l.isWatcher = p.isWatcher
 	if l.legacy {
-		l.peerRequested = paceQuick
+		l.peerRequestedPace = paceQuick
 	}
 	confirms, slowRoundTrip := l.handleEcho(now, p)
 	if l.pace != paceNone && (confirms || p.receiving && l.up) {
@@ -172,33 +179,37 @@ func (l *link) handlePing(now time.Time, p ping, suspectAfter time.Duration) (ne
 	return newBoot
 }
 
-// handleEcho handles the echo in a ping. confirms is true if it acknowledges a newer ping than any echo before.
-// slowRoundTrip is true if the round trip was too long for a reliable reading of the peer's clock.
+// handleEcho handles the echo in a ping, which names the last of our pings
+// that the peer has received. The result confirms is true if that ping is
+// newer than any echoed before. slowRoundTrip is true if the round trip was
+// too long for a reliable reading of the peer's clock.
 func (l *link) handleEcho(now time.Time, p ping) (confirms, slowRoundTrip bool) {
 	if p.echoBoot != l.selfBoot || p.echoSeq <= l.staleSeq || p.echoSeq > l.seq {
 		return false, false
 	}
 	confirms = p.echoSeq > l.echoSeq
 	l.echoSeq = max(l.echoSeq, p.echoSeq)
-	if l.seq-p.echoSeq >= sentMax {
+	if l.seq-p.echoSeq >= sendTimesMax {
 		return confirms, true
 	}
-	sent := l.sentAt[p.echoSeq%sentMax]
-	if sent.After(l.provenAt) {
-		l.provenAt = sent
+	sentAt := l.sentAt[p.echoSeq%sendTimesMax]
+	if sentAt.After(l.provenAt) {
+		l.provenAt = sentAt
 	}
-	if rtt := now.Sub(sent) - p.echoDelay; rtt >= 0 && p.echoDelay >= 0 {
+	if rtt := now.Sub(sentAt) - p.echoDelay; rtt >= 0 && p.echoDelay >= 0 {
 		l.rtt = rtt
 	}
 	return confirms, l.rtt > clockLagMax
 }
 
-// confirm records that the peer receives what we send. A long gap since the previous confirmation means that the peer
-// is slow, and extends its timeout. A very long gap is treated as an outage, and does not.
+// confirm records that the peer receives what we send. A long gap since the
+// previous confirmation means that the peer is slow, and extends its timeout.
+// A very long gap is treated as an outage instead, and does not extend the
+// timeout.
 func (l *link) confirm(now time.Time, suspectAfter time.Duration) {
 	gap := now.Sub(l.confirmedAt)
 	if l.pace == paceQuick && l.confirmedAt.After(l.paceChangedAt) && gap < redialAfter*l.timeout(now, suspectAfter) {
-		l.delays.note(now, gap-suspectAfter*3/5)
+		l.delays.record(now, gap-suspectAfter*3/5)
 	}
 	l.confirmedAt = now
 	l.up = true
@@ -210,11 +221,12 @@ func (l *link) timeout(now time.Time, suspectAfter time.Duration) time.Duration 
 	return suspectAfter + l.delays.lateness(now)
 }
 
-// readClock keeps the reading with the least delay: a delay can only make the peer's clock look
-// slow. See clockHold.
+// readClock records a reading of the peer's clock. It prefers the reading with
+// the least delay, which is the one that is furthest ahead, because a delay
+// can only make the clock look slow. See clockHold.
 func (l *link) readClock(now time.Time, clock int64) {
-	ahead := clock - l.clockNow(now)
-	if l.clockAt.IsZero() || now.Sub(l.clockAt) > clockHold || ahead >= 0 || ahead < -clockLagMax.Milliseconds() {
+	aheadMs := clock - l.clockNow(now)
+	if l.clockAt.IsZero() || now.Sub(l.clockAt) > clockHold || aheadMs >= 0 || aheadMs < -clockLagMax.Milliseconds() {
 		l.clock = clock
 		l.clockAt = now
 	}
@@ -223,13 +235,14 @@ func (l *link) readClock(now time.Time, clock int64) {
 // clockNow estimates the peer's clock now.
 func (l *link) clockNow(now time.Time) int64 { return l.clock + now.Sub(l.clockAt).Milliseconds() }
 
-// hasTwin reports whether a process of the peer with another boot number is up. A process that is
-// about to stop does not count.
+// hasTwin reports whether a process of the peer with another boot number than
+// the given one is up. A process that is about to stop does not count.
 func (l *link) hasTwin(boot uint64, now time.Time, suspectAfter time.Duration) bool {
 	return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)
 }
 
-// isFresh reports whether, within the timeout, a ping of the peer has arrived and we have sent a ping that the peer has
+// isFresh reports whether two things have happened within the timeout: a ping
+// of the peer has arrived, and we have sent a ping that the peer has
 // confirmed.
 func (l *link) isFresh(now time.Time, timeout time.Duration) bool {
 	return now.Sub(l.heardAt) < timeout && now.Sub(l.provenAt) < timeout
@@ -242,20 +255,20 @@ func (l *link) isFresh(now time.Time, timeout time.Duration) bool {
 // therefore a fifth shorter here, so that a dead peer is detected just as early.
 func (l *link) hasTraffic(now time.Time, timeout time.Duration) bool {
 	timeout -= timeout / 5
-	return now.Sub(l.confirmedAt) < timeout || now.Sub(l.readAt) < timeout && l.heardAt.Sub(l.confirmedAt) < timeout/2
+	return now.Sub(l.confirmedAt) < timeout || now.Sub(l.inboundReadAt) < timeout && l.heardAt.Sub(l.confirmedAt) < timeout/2
 }
 
 // inGracePeriod reports whether the pace has changed too recently for the peer to have adopted it. The period is longer
 // if a handshake is in progress, because the peer may have to open its own connection too.
 func (l *link) inGracePeriod(now time.Time, timeout time.Duration) bool {
-	if !l.up && l.answeredAt.After(l.paceChangedAt) {
+	if !l.up && l.outboundReadAt.After(l.paceChangedAt) {
 		timeout *= redialAfter
 	}
 	return now.Sub(l.paceChangedAt) < timeout
 }
 
 // expire marks the peer as silent if it has confirmed nothing for too long. It reports whether it was up.
-func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
+func (l *link) expire(now time.Time, suspectAfter time.Duration) (wentDown bool) {
 	if l.silent || l.pace == paceNone {
 		return false
 	}
@@ -265,19 +278,19 @@ func (l *link) expire(now time.Time, suspectAfter time.Duration) (down bool) {
 	}
 	l.staleSeq = l.seq
 	l.silent = true
-	return l.down()
+	return l.markDown()
 }
 
-// broken marks the peer as silent, because its connection was refused or reset. Confirmations of earlier
+// markBroken marks the peer as silent, because its connection was refused or reset. Confirmations of earlier
 // pings no longer count.
-func (l *link) broken() (down bool) {
+func (l *link) markBroken() (wentDown bool) {
 	l.staleSeq = l.seq
 	l.confirmedAt = time.Time{}
 	l.silent = l.pace != paceNone
-	return l.down()
+	return l.markDown()
 }
 
-func (l *link) down() (wasUp bool) {
+func (l *link) markDown() (wasUp bool) {
 	l.provenAt = time.Time{}
 	if !l.up {
 		return false
@@ -287,8 +300,8 @@ func (l *link) down() (wasUp bool) {
 	return true
 }
 
-// changes returns the changes to report to the handler: a down, an up, or a down followed by an up. A
-// removed peer is down.
+// changes reports whether the peer has gone down or come up since the last
+// call. If both are true, it went down first. A removed peer counts as down.
 func (l *link) changes(removed bool) (down, up bool) {
 	isUp := l.up && !removed
 	down = l.reported.up && (!isUp || l.reported.downCount != l.downCount)
@@ -321,7 +334,7 @@ func (l *Liveness) Expire(now time.Time, suspectAfter time.Duration) {
 }
 
 // Broken marks the node as down, because its connection was refused or reset.
-func (l *Liveness) Broken() { l.link.broken() }
+func (l *Liveness) Broken() { l.link.markBroken() }
 
 // News reports whether the node has gone down or come up since the last call, and its boot number. If both are true, it
 // went down first.
@@ -350,8 +363,9 @@ type PeerLiveness struct {
 	Boot uint64
 	// HeardAt is when the peer's last ping arrived, or zero if none has.
 	HeardAt time.Time
-	// ProvenAt is the send time of the latest ping that the peer has confirmed, or zero if it has confirmed none since
-	// the connection last broke. Whatever the peer does on receiving a ping, it has done at or after this time.
+	// ProvenAt is the send time of the latest ping that the peer has confirmed, or
+	// zero if it has confirmed none since the connection last broke. So the peer
+	// has received a ping from this node at or after this time.
 	ProvenAt time.Time
 	// RTT is the round-trip time, or -1 if it is unknown.
 	RTT time.Duration

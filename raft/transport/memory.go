@@ -103,7 +103,7 @@ func (m *Memory) Crash(node raft.NodeID) {
 	m.packets = slices.DeleteFunc(m.packets, func(p packet) bool { return p.from == node || p.to == node })
 	for _, n := range m.nodes {
 		if p := n.peer(node); p != nil && !m.faults[[2]raft.NodeID{node, n.id.Self}].Cut {
-			p.broken()
+			p.markBroken()
 			n.notify(p)
 		}
 	}
@@ -119,12 +119,12 @@ func (m *Memory) SetFaults(from, to raft.NodeID, f Faults) {
 func (m *Memory) Partition(sides ...[]raft.NodeID) {
 	for _, a := range m.nodes {
 		for _, b := range m.nodes {
-			together := slices.ContainsFunc(sides, func(side []raft.NodeID) bool {
+			onSameSide := slices.ContainsFunc(sides, func(side []raft.NodeID) bool {
 				return slices.Contains(side, a.id.Self) && slices.Contains(side, b.id.Self)
 			})
 			pair := [2]raft.NodeID{a.id.Self, b.id.Self}
 			f := m.faults[pair]
-			f.Cut = !together
+			f.Cut = !onSameSide
 			m.faults[pair] = f
 		}
 	}
@@ -136,7 +136,8 @@ func (m *Memory) Heal() { clear(m.faults) }
 // Dropped returns how many batches and pings were lost so far.
 func (m *Memory) Dropped() uint64 { return m.dropped }
 
-// Next returns the time by which Turn must be called again.
+// Next returns the time at which the next ping or packet is due. Turn must be
+// called by then.
 func (m *Memory) Next() time.Time {
 	next := m.now().Add(m.timing.PingInterval)
 	for _, n := range m.nodes {
@@ -166,7 +167,7 @@ func (m *Memory) Turn() (delivered int) {
 	}
 	for _, n := range slices.Clone(m.nodes) {
 		for _, p := range n.peers {
-			if p.judge(now, m.timing.SuspectAfter, true).down {
+			if p.checkLiveness(now, m.timing.SuspectAfter, true).wentDown {
 				n.notify(p)
 			}
 		}
@@ -209,10 +210,10 @@ func (m *Memory) post(p packet) {
 func (m *Memory) enqueue(p packet, reorder bool) {
 	m.lastNumber++
 	p.number = m.lastNumber
-	waiting, oldest := 0, -1
+	inTransit, oldest := 0, -1
 	for i := range m.packets {
 		if q := &m.packets[i]; q.from == p.from && q.to == p.to {
-			waiting++
+			inTransit++
 			if oldest < 0 {
 				oldest = i
 			}
@@ -221,7 +222,7 @@ func (m *Memory) enqueue(p packet, reorder bool) {
 			}
 		}
 	}
-	if waiting >= packetsMax {
+	if inTransit >= packetsMax {
 		m.packets = slices.Delete(m.packets, oldest, oldest+1)
 		m.dropped++
 	}
@@ -240,7 +241,7 @@ func (m *Memory) deliver(now time.Time, p packet) int {
 		return 0
 	}
 	if p.ping != nil {
-		to.pinged(now, from, p.ping)
+		to.handlePing(now, from, p.ping)
 		return 0
 	}
 	batch := new(flotillav1.RaftBatch)
@@ -290,7 +291,7 @@ func (n *MemoryNode) ping(now time.Time) {
 	}
 }
 
-func (n *MemoryNode) pinged(now time.Time, from *MemoryNode, wire []byte) {
+func (n *MemoryNode) handlePing(now time.Time, from *MemoryNode, wire []byte) {
 	in := new(flotillav1.LivenessPing)
 	if err := proto.Unmarshal(wire, in); err != nil {
 		// This package encoded the ping, so an error is a bug.
@@ -332,8 +333,9 @@ func (n *MemoryNode) Send(to raft.NodeID, ms []raft.Message) {
 	n.encoder.release()
 }
 
-// SendSnapshot calls the receiver's handler, which reads directly from the function nextChunk. A cut link or a dropped
-// packet breaks the transfer. The errors are those of Transport.SendSnapshot.
+// SendSnapshot calls the receiver's handler, which reads directly from the
+// function nextChunk. The faults Cut and Drop break the transfer. The errors
+// are those of Transport.SendSnapshot.
 func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	target := n.net.node(to)
 	if n.peer(to) == nil {
@@ -348,7 +350,7 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 		return target == nil || target.handler == nil || n.net.node(to) != target || n.net.node(n.id.Self) != n ||
 			f.Cut || f.Drop > 0 && n.net.rand.Float64() < f.Drop
 	}
-	ended := false
+	sawEOF := false
 	if isBroken() {
 		return ErrSnapshotBroken
 	}
@@ -363,8 +365,8 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 			return nil, readErr
 		}
 		data, err := nextChunk()
-		ended = errors.Is(err, io.EOF)
-		if err != nil && !ended {
+		sawEOF = errors.Is(err, io.EOF)
+		if err != nil && !sawEOF {
 			readErr = err
 		}
 		return slices.Clone(data), err
@@ -374,7 +376,7 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 		return readErr
 	case err != nil:
 		return fmt.Errorf("%w: %s", ErrSnapshotRefused, err)
-	case !ended:
+	case !sawEOF:
 		return fmt.Errorf("%w: the handler did not read the whole snapshot", ErrSnapshotRefused)
 	}
 	return nil
@@ -383,7 +385,7 @@ func (n *MemoryNode) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapsho
 // Alive reports whether a node is up; see Transport.Alive.
 func (n *MemoryNode) Alive(node raft.NodeID) bool {
 	if p := n.peer(node); p != nil {
-		return p.up()
+		return p.isUp()
 	}
 	return node == n.id.Self
 }

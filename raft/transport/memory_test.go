@@ -50,7 +50,7 @@ func (w *memoryWorld) run(d time.Duration) {
 	w.Turn()
 }
 
-func (w *memoryWorld) terms(to, from raft.NodeID) (terms []int) {
+func (w *memoryWorld) receivedTerms(to, from raft.NodeID) (terms []int) {
 	for _, m := range w.recorders[to].messagesFrom(from) {
 		terms = append(terms, int(m.Term))
 	}
@@ -62,7 +62,7 @@ func TestMemoryLiveness(t *testing.T) {
 	w.run(time.Second)
 	for _, id := range []raft.NodeID{1, 2, 3} {
 		if !w.node[1].Alive(id) || len(w.node[id].Clocks()) != 3 {
-			t.Fatalf("node %d: alive %v, clocks %v", id, w.node[1].Alive(id), w.node[id].Clocks())
+			t.Fatalf("node %d is alive: %v, and knows the clocks %v; want it alive, with three clocks", id, w.node[1].Alive(id), w.node[id].Clocks())
 		}
 	}
 	// Node 1 receives nothing from node 2. Node 2 notices because its pings are no longer echoed.
@@ -80,7 +80,7 @@ func TestMemoryLiveness(t *testing.T) {
 	w.boot(2, 2)
 	w.run(time.Second)
 	if got := w.recorders[1].eventLine(); got != "up 2/1, up 3/1, down 2, up 2/1, down 2, up 2/2" {
-		t.Errorf("events %q", got)
+		t.Errorf("node 1 saw the events %q, want node 2 to go down and come up twice, the second time with boot number 2", got)
 	}
 	w.Partition([]raft.NodeID{1, 3}, []raft.NodeID{2})
 	w.run(time.Second)
@@ -91,8 +91,8 @@ func TestMemoryLiveness(t *testing.T) {
 
 func TestMemoryMessages(t *testing.T) {
 	w := newMemoryWorld(7, 1, 2)
-	slow := Faults{DelayMax: 50 * time.Millisecond}
-	w.SetFaults(1, 2, slow)
+	faults := Faults{DelayMax: 50 * time.Millisecond}
+	w.SetFaults(1, 2, faults)
 	want := make([]int, 200)
 	for i := range want {
 		want[i] = i + 1
@@ -100,20 +100,20 @@ func TestMemoryMessages(t *testing.T) {
 		w.run(ms)
 	}
 	w.run(time.Second)
-	if got := w.terms(2, 1); !slices.Equal(got, want) {
-		t.Errorf("out of order: %v", got)
+	if got := w.receivedTerms(2, 1); !slices.Equal(got, want) {
+		t.Errorf("the messages arrived as %v, want all of them in order", got)
 	}
-	slow.Reorder = true
-	slow.Drop = 0.3
-	slow.Duplicate = 0.3
-	w.SetFaults(1, 2, slow)
+	faults.Reorder = true
+	faults.Drop = 0.3
+	faults.Duplicate = 0.3
+	w.SetFaults(1, 2, faults)
 	w.boot(2, 2)
 	for i := range want {
 		w.node[1].Send(2, []raft.Message{numberedMessage(i + 1)})
 		w.run(ms)
 	}
 	w.run(time.Second)
-	got := w.terms(2, 1)
+	got := w.receivedTerms(2, 1)
 	if slices.IsSorted(got) {
 		t.Error("no message was reordered")
 	}
@@ -155,7 +155,7 @@ func TestMemoryReplays(t *testing.T) {
 			w.node[raft.NodeID(i%3+1)].Send(raft.NodeID((i+1)%3+1), []raft.Message{numberedMessage(i + 1)})
 			w.run(5 * ms)
 		}
-		return fmt.Sprint(w.terms(2, 1), w.terms(3, 2), w.terms(1, 3), w.recorders[1].eventLine(), w.Dropped())
+		return fmt.Sprint(w.receivedTerms(2, 1), w.receivedTerms(3, 2), w.receivedTerms(1, 3), w.recorders[1].eventLine(), w.Dropped())
 	}
 	if a, b := history(5), history(5); a != b {
 		t.Errorf("the same seed gave different histories:\n%s\n%s", a, b)
@@ -171,7 +171,7 @@ func TestMemorySnapshot(t *testing.T) {
 	w.recorders[2].onSnapshot(readInto(&got))
 	next, want := chunkSource(5, 100)
 	if err := w.node[1].SendSnapshot(t.Context(), 2, testHeader(), next); err != nil || string(got) != string(want) {
-		t.Errorf("%v, %d bytes of %d", err, len(got), len(want))
+		t.Errorf("SendSnapshot returned %v and delivered %d of %d bytes, want all of them", err, len(got), len(want))
 	}
 	next, _ = chunkSource(50, 100)
 	calls := 0
@@ -183,6 +183,6 @@ func TestMemorySnapshot(t *testing.T) {
 		return next()
 	})
 	if !errors.Is(err, ErrSnapshotBroken) {
-		t.Errorf("cut in the middle: %v", err)
+		t.Errorf("SendSnapshot returned %v after the network was cut, want ErrSnapshotBroken", err)
 	}
 }

@@ -54,8 +54,9 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// Dial defaults to TCP. Tests replace it to inject network faults.
 	Dial dialFunc
-	// Levels holds the node's feature levels. The default is the levels that this build has before an operator has
-	// finished an upgrade.
+	// Levels holds the feature levels that the node supports and requires. The
+	// default is the levels that this build has before an operator has finished an
+	// upgrade.
 	Levels *protocol.Levels
 	Limits Limits
 	Timing Timing
@@ -76,9 +77,10 @@ type Options struct {
 
 // Limits bounds the resources of the transport. A zero field selects the default.
 type Limits struct {
-	// QueueMessages and QueueBytes limit the queue of messages to one peer. When it is full, the
-	// oldest messages are dropped. Default 65,536 and 32 MiB: enough for an election in every group
-	// of a node, and for more appends than the windows of a busy leader allow.
+	// QueueMessages and QueueBytes limit the queue of messages to one peer. When
+	// it is full, the oldest messages are dropped. The defaults are 65,536 and 32
+	// MiB. That is enough for an election in every group of a node, and for more
+	// entries than a busy leader may have in flight.
 	QueueMessages int
 	QueueBytes    int
 	// AllQueuesBytes limits the queues to all peers together. Beyond it, a queue that has more than an equal share
@@ -108,10 +110,12 @@ type Timing struct {
 	ConnectTimeout time.Duration
 	// RefusedPause is the pause before retrying a peer that has refused this node. Default 1 s.
 	RefusedPause time.Duration
-	// TwinAfter is the delay before Options.OnTwin is called. Default 1 s.
+	// TwinAfter is how long a peer must have refused this process as a duplicate
+	// before Options.OnTwin is called. Default 1 s.
 	TwinAfter time.Duration
-	// SnapshotGrace is the time within which an interrupted snapshot can be resumed. Default 10 s. A long-running
-	// transfer gets a tenth of its age if that is more, up to ten minutes.
+	// SnapshotGrace is the time within which an interrupted snapshot can be
+	// resumed. Default 10 s. For a long-running transfer, the time is a tenth of
+	// the transfer's age if that is more, up to ten minutes.
 	SnapshotGrace time.Duration
 }
 
@@ -119,8 +123,8 @@ type Timing struct {
 const (
 	// ReceiveBytesMax is the largest gRPC message that a node accepts. ServerOptions sets it.
 	ReceiveBytesMax = limits.ReceiveBytesMax
-	// messageBytesMax is the largest Raft message that is sent. A larger one has an entry that no
-	// peer could receive. It is dropped and counted.
+	// messageBytesMax is the size of the largest Raft message that is sent. A
+	// larger message is dropped and counted, because no peer could receive it.
 	messageBytesMax = limits.MessageBytesMax - 1<<20
 	// SnapshotChunkBytesMax is the largest chunk of a snapshot.
 	SnapshotChunkBytesMax = 4 << 20
@@ -226,7 +230,8 @@ func (t Timing) check() error {
 	return nil
 }
 
-// streamsMax limits the streams and calls on one connection. Each may buffer a window of data.
+// streamsMax limits the streams and calls on one connection, because each may
+// buffer a whole flow-control window of data.
 const streamsMax = 1024
 
 // ServerOptions returns the options that the node's gRPC server needs for this transport. They

@@ -14,12 +14,13 @@ const (
 )
 
 const (
-	// slowPings is the time between two slow pings, as a multiple of PingInterval.
-	slowPings = 10
+	// slowPingFactor is the time between two slow pings, as a multiple of PingInterval.
+	slowPingFactor = 10
 	// askDuration is how long one call of Transport.Ask keeps the pings going.
 	askDuration = 2 * time.Second
-	// peerRequestTTL applies to a peer that is not up. It is the time after that peer's last ping for which the pace
-	// that it requested stays in effect. If the peer returns, its pings renew the request.
+	// peerRequestTTL is how long the pace that a peer has requested stays in
+	// effect after its last ping, if that peer is not up. If the peer returns, its
+	// pings renew the request.
 	peerRequestTTL = 5 * time.Second
 )
 
@@ -28,18 +29,18 @@ type pacing struct {
 	// slowEvery is the time between two pings at paceSlow.
 	slowEvery time.Duration
 
-	// configured is the pace that the pingPolicy has set for this peer.
-	configured pace
+	// configuredPace is the pace that the pingPolicy has set for this peer.
+	configuredPace pace
 	// askedUntil is the time until which Transport.Ask raises our request to paceQuick.
 	askedUntil time.Time
-	// peerRequested is the pace that the peer requests.
-	peerRequested pace
+	// peerRequestedPace is the pace that the peer requests.
+	peerRequestedPace pace
 	// legacy is true if the peer's last ping had paceUnspecified.
 	legacy bool
 
-	// requested is the pace that our pings request.
-	requested pace
-	pace      pace
+	// requestedPace is the pace that our pings request.
+	requestedPace pace
+	pace          pace
 	// paceChangedAt is when pace last changed, or zero if it never has.
 	paceChangedAt time.Time
 }
@@ -47,24 +48,24 @@ type pacing struct {
 // updatePace recomputes the pace, and reports whether a ping should be sent at once.
 func (l *link) updatePace(now time.Time) (changed bool) {
 	if !l.up && now.Sub(l.heardAt) > peerRequestTTL {
-		l.peerRequested = paceNone
+		l.peerRequestedPace = paceNone
 	}
-	requested := l.configured
+	requestedPace := l.configuredPace
 	// A peer that is not up gets quick pings, because slow ones would take seconds to show that it is back.
-	if now.Before(l.askedUntil) || requested == paceSlow && !l.up {
-		requested = paceQuick
+	if now.Before(l.askedUntil) || requestedPace == paceSlow && !l.up {
+		requestedPace = paceQuick
 	}
-	next := max(requested, l.peerRequested)
-	changed = requested != l.requested || next != l.pace
-	l.requested = requested
-	if next != l.pace {
+	nextPace := max(requestedPace, l.peerRequestedPace)
+	changed = requestedPace != l.requestedPace || nextPace != l.pace
+	l.requestedPace = requestedPace
+	if nextPace != l.pace {
 		if l.pace == paceNone {
 			// Echoes of pings from before the idle period must not count as confirmations.
 			l.staleSeq = l.seq
 		}
-		l.pace = next
+		l.pace = nextPace
 		l.paceChangedAt = now
-		if next == paceNone {
+		if nextPace == paceNone {
 			l.resetIdle()
 		}
 	}
@@ -74,15 +75,17 @@ func (l *link) updatePace(now time.Time) (changed bool) {
 // resetIdle clears the state that becomes stale when the pings stop.
 func (l *link) resetIdle() {
 	l.confirmedAt = time.Time{}
-	l.down()
+	l.markDown()
 	l.silent = false
 	l.diskFull = 0
-	l.watches = false
+	l.isWatcher = false
 	l.delays = delayEstimator{}
 }
 
-// allowance returns the extra time that a peer gets to confirm a ping at the current pace. If the pings of the two
-// nodes cross, a confirmation takes two intervals.
+// allowance returns the extra time that a peer gets to confirm a ping at the
+// current pace. If our ping arrives just after the peer has sent its own, the
+// confirmation comes only with the peer's next ping, so it can take two
+// intervals.
 func (l *link) allowance() time.Duration {
 	if l.pace == paceSlow {
 		return l.slowEvery * 5 / 2

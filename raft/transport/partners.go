@@ -7,8 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pingPolicy decides which peers this node pings. It also holds the watcher's roster, which covers the peers that this
-// node does not ping; see WatchAll.
+// pingPolicy decides which peers this node pings. It also holds the roster,
+// the list of serving nodes that the cluster's watcher sends. The roster
+// covers the peers that this node does not ping; see WatchAll.
 type pingPolicy struct {
 	// mu guards the fields below. It is acquired before peer.mu.
 	mu sync.Mutex
@@ -18,8 +19,8 @@ type pingPolicy struct {
 	isWatcher bool
 	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
 	legacy bool
-	// silent lists the peers that do not answer. The slice is replaced, never modified.
-	silent []raft.NodeID
+	// silentPeers lists the peers that do not answer. The slice is replaced, never modified.
+	silentPeers []raft.NodeID
 	// roster is the latest roster that this node has built or received, or nil.
 	roster *roster
 	// rosterCurrent is true if the node that built roster is up and is still the watcher.
@@ -32,9 +33,10 @@ type roster struct {
 	serving []raft.NodeID
 }
 
-// wantedLocked returns the pace at which this node wants to ping a peer. Earlier versions do not support rosters, so
-// all nodes ping each other while any node runs one.
-func (c *pingPolicy) wantedLocked(node raft.NodeID) pace {
+// wantedPaceLocked returns the pace at which this node wants to ping a peer.
+// Earlier versions do not support rosters, so all nodes ping each other while
+// any node runs such a version.
+func (c *pingPolicy) wantedPaceLocked(node raft.NodeID) pace {
 	switch {
 	case c.partners == nil || c.partners[node] || c.legacy:
 		return paceQuick
@@ -51,7 +53,7 @@ func (t *Transport) updatePolicy(change func(*pingPolicy)) {
 	defer c.mu.Unlock()
 	change(c)
 	for id, p := range *t.peers.Load() {
-		p.setWantedPace(now, c.wantedLocked(id))
+		p.setWantedPace(now, c.wantedPaceLocked(id))
 	}
 }
 
@@ -67,11 +69,12 @@ func (t *Transport) SetPartners(nodes []raft.NodeID) {
 
 // WatchAll sets whether this node is the cluster's watcher. The watcher also pings the peers that are not its partners,
 // at a tenth of the rate, and tells all peers which nodes serve; see Serves. A cluster should have one watcher.
-func (t *Transport) WatchAll(watches bool) {
-	t.updatePolicy(func(c *pingPolicy) { c.isWatcher = watches })
+func (t *Transport) WatchAll(isWatcher bool) {
+	t.updatePolicy(func(c *pingPolicy) { c.isWatcher = isWatcher })
 }
 
-// Ask pings a node like a partner for two seconds, so that either Alive or Silent soon returns true for it.
+// Ask pings a node every PingInterval for the next two seconds, so that either
+// Alive or Silent soon returns true for it.
 func (t *Transport) Ask(node raft.NodeID) {
 	if p := t.peer(node); p != nil {
 		p.ask(t.opts.Clock())
@@ -85,9 +88,10 @@ func (t *Transport) Silent(node raft.NodeID) bool {
 	return p != nil && p.state().silent
 }
 
-// Serves reports whether a peer is up, has its finder port open and is not about to stop. If this node does not ping
-// the peer, the answer comes from the watcher's roster. In that case, current is false if no watcher is up, and the
-// answer may be arbitrarily stale.
+// Serves reports whether a peer serves clients: it is up, has its finder port
+// open and is not about to stop. If this node does not ping the peer, the
+// answer comes from the watcher's roster. If no watcher is up in that case,
+// the result current is false, and the answer may be arbitrarily stale.
 func (t *Transport) Serves(node raft.NodeID) (serves, current bool) {
 	p := t.peer(node)
 	if p == nil {
@@ -108,15 +112,16 @@ func (c *pingPolicy) servesLocked(p *peer) (serves, current bool) {
 	return serves, c.rosterCurrent
 }
 
-// publishSurvey records a survey, and immediately pings the peers that need to learn of its changes.
+// publishSurvey records the result of a periodic check of all peers. It
+// immediately pings the peers that need to learn of a change.
 func (t *Transport) publishSurvey(s survey) {
 	t.lateness.Store(int64(s.lateness))
 	c := &t.policy
 	c.mu.Lock()
 	legacyChanged := c.legacy != s.legacy
-	silentChanged := !slices.Equal(c.silent, s.silent)
+	silentChanged := !slices.Equal(c.silentPeers, s.silentPeers)
 	rosterChanged := false
-	c.silent = s.silent
+	c.silentPeers = s.silentPeers
 	c.rosterCurrent = c.isWatcher || s.roster != nil
 	if c.isWatcher {
 		if r := t.rosterLocked(); c.roster == nil || !slices.Equal(c.roster.serving, r.serving) {
@@ -132,7 +137,7 @@ func (t *Transport) publishSurvey(s survey) {
 	}
 	if rosterChanged || silentChanged {
 		for _, p := range *t.peers.Load() {
-			if rosterChanged || p.state().watches {
+			if rosterChanged || p.state().isWatcher {
 				signal(p.pingNow)
 			}
 		}
@@ -143,7 +148,7 @@ func (t *Transport) publishSurvey(s survey) {
 func (t *Transport) rosterLocked() *roster {
 	peers := *t.peers.Load()
 	serving := make([]raft.NodeID, 0, len(peers)+1)
-	if t.finder.Load() && !t.leaving.Load() {
+	if t.finderOpen.Load() && !t.leaving.Load() {
 		serving = append(serving, t.identity.Self)
 	}
 	for id, p := range peers {
@@ -155,15 +160,17 @@ func (t *Transport) rosterLocked() *roster {
 	return &roster{serving}
 }
 
-// annotate adds the silent peers to a ping for the watcher, and a changed roster to a ping from the watcher. lastSent
-// is the last roster sent on the stream, and the result is its new value.
+// annotate completes an outgoing ping. If the recipient is the watcher, it
+// adds our silent peers. If this node is the watcher, it adds the roster
+// unless that equals lastSent, the last roster sent on the stream. It returns
+// the new value for lastSent.
 func (c *pingPolicy) annotate(p *ping, recipient peerState, lastSent *roster) *roster {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if recipient.watches {
-		p.silent = new(c.silent)
+	if recipient.isWatcher {
+		p.silentPeers = new(c.silentPeers)
 	}
-	p.watches = c.isWatcher
+	p.isWatcher = c.isWatcher
 	if c.isWatcher && c.roster != lastSent {
 		p.roster = c.roster
 		return c.roster
@@ -171,13 +178,13 @@ func (c *pingPolicy) annotate(p *ping, recipient peerState, lastSent *roster) *r
 	return lastSent
 }
 
-// checkSilent makes the watcher ping, at the quick pace, the nodes that a peer reports as silent. The watcher thus
+// pingReportedSilent makes the watcher ping, at the quick pace, the nodes that a peer reports as silent. The watcher thus
 // detects a dead node almost as soon as that node's partners do.
-func (t *Transport) checkSilent(nodes []raft.NodeID) {
+func (t *Transport) pingReportedSilent(nodes []raft.NodeID) {
 	t.policy.mu.Lock()
-	watches := t.policy.isWatcher
+	isWatcher := t.policy.isWatcher
 	t.policy.mu.Unlock()
-	if watches {
+	if isWatcher {
 		for _, node := range nodes {
 			t.Ask(node)
 		}

@@ -13,7 +13,7 @@ import (
 func startUnpartnered(t *testing.T, n int) (nodes []*testNode, networks []*faultyNet) {
 	for i := range n {
 		network := newFaultyNet(t)
-		node := startNode(t, nodeSpec{id: raft.NodeID(i + 1), change: func(o *Options) { o.Dial = network.dial }})
+		node := startNode(t, nodeSpec{id: raft.NodeID(i + 1), editOptions: func(o *Options) { o.Dial = network.dial }})
 		node.SetPartners(nil)
 		node.TellFinder(true)
 		nodes = append(nodes, node)
@@ -23,14 +23,14 @@ func startUnpartnered(t *testing.T, n int) (nodes []*testNode, networks []*fault
 	return nodes, networks
 }
 
-// pingsIn waits for the given number of seconds, and returns how many pings the node sent meanwhile.
-func (n *testNode) pingsIn(seconds time.Duration) uint64 {
+// countPings waits for the given number of seconds, and returns how many pings the node sent meanwhile.
+func (n *testNode) countPings(seconds time.Duration) uint64 {
 	before := n.Stats().PingsSent
 	time.Sleep(seconds * time.Second)
 	return n.Stats().PingsSent - before
 }
 
-func (f *faultyNet) dials() int {
+func (f *faultyNet) dialCount() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return len(f.conns)
@@ -47,24 +47,24 @@ func TestTheHigherRequestedPingRateApplies(t *testing.T) {
 			pings uint64
 		}{
 			{"nobody requests pings", func() {}, 0},
-			{"a partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
-			{"a partner of a node that watches", func() { b.WatchAll(true) }, 30},
-			{"watched", func() { a.SetPartners(nil) }, 3},
-			{"no longer watched", func() { b.WatchAll(false) }, 0},
-			{"watched again", func() { a.WatchAll(true) }, 3},
+			{"b is a's partner", func() { a.SetPartners([]raft.NodeID{2}) }, 30},
+			{"b is a's partner and the watcher", func() { b.WatchAll(true) }, 30},
+			{"b is only the watcher", func() { a.SetPartners(nil) }, 3},
+			{"b stops being the watcher", func() { b.WatchAll(false) }, 0},
+			{"a becomes the watcher", func() { a.WatchAll(true) }, 3},
 		} {
 			step.action()
 			time.Sleep(time.Second + time.Millisecond)
 			for _, n := range nodes {
 				other := 3 - n.id
-				got := n.pingsIn(3)
+				got := n.countPings(3)
 				if got != step.pings || n.Alive(other) != (got > 0) || n.Silent(other) || n.Stats().PeerDowns > 0 {
 					t.Errorf("%s: node %d sends %d pings, want %d; its events: %s", step.name, n.id, got, step.pings, n.eventLine())
 				}
 			}
 		}
-		if dials := networks[0].dials(); dials != 1 {
-			t.Errorf("a node has made %d connections", dials)
+		if dials := networks[0].dialCount(); dials != 1 {
+			t.Errorf("a node has made %d connections, want 1", dials)
 		}
 	})
 }
@@ -76,10 +76,10 @@ func TestAMessageOrALivenessQueryWakesAnIdleConnection(t *testing.T) {
 		a.Send(2, []raft.Message{numberedMessage(1)})
 		time.Sleep(50 * ms)
 		if b.messageCount(1) != 1 || !a.Alive(2) || !b.Alive(1) {
-			t.Fatalf("%d messages have arrived; events: %q and %q", b.messageCount(1), a.eventLine(), b.eventLine())
+			t.Fatalf("%d messages have arrived; events: %q and %q; want one message, and both nodes up", b.messageCount(1), a.eventLine(), b.eventLine())
 		}
 		time.Sleep(askDuration + time.Second)
-		if a.pingsIn(2*idleTime/time.Second) > 0 || b.Alive(1) {
+		if a.countPings(2*idleTime/time.Second) > 0 || b.Alive(1) {
 			t.Error("the pings continue after the message was delivered")
 		}
 		networks[0].mu.Lock()
@@ -90,7 +90,7 @@ func TestAMessageOrALivenessQueryWakesAnIdleConnection(t *testing.T) {
 		}
 		defer networks[0].stall()()
 		a.Ask(2)
-		time.Sleep(testSuspect - ms)
+		time.Sleep(testSuspectAfter - ms)
 		if a.Silent(2) {
 			t.Error("a node counts as silent before SuspectAfter has passed")
 		}
@@ -108,11 +108,11 @@ func TestBesideAnEarlierVersionAllArePartners(t *testing.T) {
 		a := nodes[0]
 		nodes[1].stop()
 		for seq := range uint64(30) {
-			a.handlePing(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requested: paceUnspecified}, nil)
+			a.handlePing(envelope{from: 2, boot: 1}, ping{boot: 1, seq: seq + 1, requestedPace: paceUnspecified}, nil)
 			time.Sleep(100 * ms)
 		}
 		if pace := a.peer(2).state().pace; pace != paceQuick || !a.Alive(3) {
-			t.Errorf("the pace with the old node is %d, and the third one is alive: %t", pace, a.Alive(3))
+			t.Errorf("the pace with the old node is %d, and the third one is alive: %t; want the quick pace and a live node", pace, a.Alive(3))
 		}
 	})
 }
@@ -124,22 +124,22 @@ func TestTheWatcherReportsWhichNodesServe(t *testing.T) {
 		nodes, networks := startUnpartnered(t, 4)
 		nodes[0].WatchAll(true)
 		nodes[1].SetPartners([]raft.NodeID{3})
-		expect := func(delay time.Duration, node raft.NodeID, serves, current bool) {
+		wantServes := func(delay time.Duration, node raft.NodeID, serves, current bool) {
 			t.Helper()
 			time.Sleep(delay)
 			if s, c := nodes[3].Serves(node); s != serves || c != current {
-				t.Errorf("after %v, node %d serves: %t, and that is current: %t", delay, node, s, c)
+				t.Errorf("after %v, node %d serves: %t, and that is current: %t; want %t and %t", delay, node, s, c, serves, current)
 			}
 		}
-		expect(3*time.Second, 3, true, true)
+		wantServes(3*time.Second, 3, true, true)
 		heal := networks[2].stall()
-		expect(2*testSuspect+150*ms, 3, false, true)
+		wantServes(2*testSuspectAfter+150*ms, 3, false, true)
 		heal()
 		wait.For(t, "it serves again", func() bool { serves, _ := nodes[3].Serves(3); return serves })
 		nodes[1].Leave()
-		expect(150*ms, 2, false, true)
+		wantServes(150*ms, 2, false, true)
 		nodes[0].stop()
-		expect(100*ms, 3, true, false)
+		wantServes(100*ms, 3, true, false)
 	})
 }
 
@@ -149,7 +149,7 @@ func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 		a := nodes[0]
 		a.SetPartners([]raft.NodeID{2})
 		awaitUp(t, nodes...)
-		stutter := func(times int) {
+		stallRepeatedly := func(times int) {
 			for range times {
 				heal := networks[0].stall()
 				time.Sleep(900 * ms)
@@ -157,11 +157,11 @@ func TestASlowPeerKeepsItsConnectionAndGetsMoreTime(t *testing.T) {
 				time.Sleep(300 * ms)
 			}
 		}
-		stutter(3)
+		stallRepeatedly(3)
 		downs := a.Stats().PeerDowns
-		stutter(20)
-		if downsAfter := a.Stats().PeerDowns; downs == 0 || downsAfter > downs || networks[0].dials()+networks[1].dials() > 2 {
-			t.Errorf("the peer was down %d times at first, and %d in all, with %d connections", downs, downsAfter, networks[0].dials())
+		stallRepeatedly(20)
+		if downsAfter := a.Stats().PeerDowns; downs == 0 || downsAfter > downs || networks[0].dialCount()+networks[1].dialCount() > 2 {
+			t.Errorf("the peer was down %d times at first, and %d in all, with %d connections; want it down only at first, and no new connection", downs, downsAfter, networks[0].dialCount())
 		}
 		time.Sleep(time.Minute)
 		if lateness := a.Lateness(); lateness != 0 {
@@ -177,21 +177,21 @@ func TestConnectionsToASilentPeerAreReplacedMoreAndMoreRarely(t *testing.T) {
 		awaitUp(t, nodes...)
 		defer networks[0].stall()()
 		time.Sleep(time.Minute)
-		if dials := networks[0].dials(); dials < 5 || dials > 10 {
-			t.Errorf("%d connections in a minute", dials)
+		if dials := networks[0].dialCount(); dials < 5 || dials > 10 {
+			t.Errorf("the node made %d connections in a minute, want 5 to 10", dials)
 		}
 	})
 }
 
 func TestALateNodeWaitsLonger(t *testing.T) {
-	w, now := pauseWatch{suspectAfter: testSuspect, last: timeAt(0)}, time.Hour
-	w.mayJudge(timeAt(now))
+	w, now := pauseWatch{suspectAfter: testSuspectAfter, lastCheck: timeAt(0)}, time.Hour
+	w.mayMarkDown(timeAt(now))
 	if lateness := w.delays.lateness(timeAt(now)); lateness > delayFactor*delayStep {
 		t.Errorf("after a single pause, timeouts are extended by %v", lateness)
 	}
 	for range 5 {
 		now += 500 * ms
-		w.mayJudge(timeAt(now))
+		w.mayMarkDown(timeAt(now))
 	}
 	if lateness := w.delays.lateness(timeAt(now)); lateness < time.Second {
 		t.Errorf("with ticks that take 500 ms, timeouts are extended by only %v", lateness)
@@ -200,14 +200,14 @@ func TestALateNodeWaitsLonger(t *testing.T) {
 
 // Bulk data that node a sends delays a's pings for seconds. Neither node may consider the other dead.
 func TestLinkBytesAreASignOfLife(t *testing.T) {
-	a, b := upPair(t)
+	a, b := newUpLinks(t)
 	now := 30 * ms
 	for range 50 {
 		now += 100 * ms
 		a.nextPing(timeAt(now), 0)
-		b.readAt = timeAt(now)
-		exchange(b, a, now+ms, ms)
-		if a.expire(timeAt(now+90*ms), testSuspect) || b.expire(timeAt(now+90*ms), testSuspect) {
+		b.inboundReadAt = timeAt(now)
+		sendPing(b, a, now+ms, ms)
+		if a.expire(timeAt(now+90*ms), testSuspectAfter) || b.expire(timeAt(now+90*ms), testSuspectAfter) {
 			t.Fatalf("after %v, a considers b up: %t, and b considers a up: %t", now, a.up, b.up)
 		}
 	}
@@ -215,9 +215,9 @@ func TestLinkBytesAreASignOfLife(t *testing.T) {
 	for range 6 {
 		now += 100 * ms
 		b.nextPing(timeAt(now), 0)
-		b.readAt = timeAt(now)
-		exchange(a, b, now, ms)
-		b.expire(timeAt(now+2*ms), testSuspect)
+		b.inboundReadAt = timeAt(now)
+		sendPing(a, b, now, ms)
+		b.expire(timeAt(now+2*ms), testSuspectAfter)
 	}
 	if b.up {
 		t.Error("a peer that receives no pings stays up because its bytes arrive")
@@ -230,18 +230,18 @@ func TestPeersThatAreLateInTurnGiveAllMoreTime(t *testing.T) {
 		interval time.Duration
 		want     time.Duration
 	}{
-		"one peer":   {[]raft.NodeID{2, 2, 2}, time.Second, 0},
-		"together":   {[]raft.NodeID{2, 3, 4}, time.Millisecond, 0},
-		"far apart":  {[]raft.NodeID{2, 3, 4}, time.Minute, 0},
-		"two":        {[]raft.NodeID{2, 3}, time.Second, 300 * time.Millisecond},
-		"many times": {[]raft.NodeID{2, 3, 2, 4, 3, 2}, time.Second, 3 * time.Second},
+		"one peer":                     {[]raft.NodeID{2, 2, 2}, time.Second, 0},
+		"three peers at the same time": {[]raft.NodeID{2, 3, 4}, time.Millisecond, 0},
+		"three peers minutes apart":    {[]raft.NodeID{2, 3, 4}, time.Minute, 0},
+		"two peers in turn":            {[]raft.NodeID{2, 3}, time.Second, 300 * time.Millisecond},
+		"several peers repeatedly":     {[]raft.NodeID{2, 3, 2, 4, 3, 2}, time.Second, 3 * time.Second},
 	} {
-		w := pauseWatch{suspectAfter: 500 * time.Millisecond, last: time.Unix(1e9, 0)}
+		w := pauseWatch{suspectAfter: 500 * time.Millisecond, lastCheck: time.Unix(1e9, 0)}
 		for _, peer := range c.peers {
-			w.last = w.last.Add(c.interval)
-			w.peerLate(peer, delay{w.last, time.Second})
+			w.lastCheck = w.lastCheck.Add(c.interval)
+			w.recordPeerDelay(peer, delay{w.lastCheck, time.Second})
 		}
-		if got := w.delays.lateness(w.last); got != c.want {
+		if got := w.delays.lateness(w.lastCheck); got != c.want {
 			t.Errorf("%s: the timeouts of all peers are extended by %v, want %v", name, got, c.want)
 		}
 	}

@@ -18,9 +18,9 @@ type peer struct {
 
 	// highestLevel is the highest feature level that the peer supports, or 0 before its first ping.
 	highestLevel atomic.Uint32
-	// readAt and answeredAt are when bytes last arrived on the inbound and on the outbound connection. They are nil
-	// until then.
-	readAt, answeredAt atomic.Pointer[time.Time]
+	// inboundReadAt and outboundReadAt are when bytes last arrived on the inbound
+	// and on the outbound connection. They are nil until then.
+	inboundReadAt, outboundReadAt atomic.Pointer[time.Time]
 
 	// mu guards the fields below. It is never held during calls to the handler or the network.
 	mu    sync.Mutex
@@ -29,12 +29,14 @@ type peer struct {
 	conn  *peerConn
 	// revived is closed and replaced when a ping arrives while the peer is not up.
 	revived chan struct{}
-	// active is closed while the two nodes ping each other, and idle is closed while they do not.
+	// The channel active is in the closed state while the two nodes ping each
+	// other, and the channel idle while they do not. Goroutines wait on them for a
+	// change.
 	active chan struct{}
 	idle   chan struct{}
 	// roster is the last roster that the peer has sent, or nil.
 	roster *roster
-	// silentAt is when the method judge first found the peer silent. It is zero if the peer is not silent.
+	// silentAt is when the method checkLiveness first found the peer silent. It is zero if the peer is not silent.
 	silentAt time.Time
 	removed  bool
 }
@@ -51,9 +53,9 @@ func newPeer(id raft.NodeID, self Identity, opts *Options) *peer {
 		active:  make(chan struct{}),
 		idle:    make(chan struct{}),
 	}
-	p.link.slowEvery = slowPings * opts.Timing.PingInterval
-	p.link.configured = paceNone
-	p.link.requested = paceNone
+	p.link.slowEvery = slowPingFactor * opts.Timing.PingInterval
+	p.link.configuredPace = paceNone
+	p.link.requestedPace = paceNone
 	p.link.pace = paceNone
 	close(p.idle)
 	return p
@@ -77,11 +79,11 @@ func (p *peer) updatePaceLocked(now time.Time) {
 
 // setWantedPace sets the pace that this node wants. A faster pace takes effect at once, and a slower one at the next periodic
 // check.
-func (p *peer) setWantedPace(now time.Time, wanted pace) {
+func (p *peer) setWantedPace(now time.Time, wantedPace pace) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.link.configured = wanted
-	if wanted > p.link.requested {
+	p.link.configuredPace = wantedPace
+	if wantedPace > p.link.requestedPace {
 		p.updatePaceLocked(now)
 	}
 }
@@ -103,8 +105,8 @@ func (p *peer) activity() (active, idle <-chan struct{}) {
 
 // peerState is a copy of a peer's liveness state.
 type peerState struct {
-	pace                        pace
-	up, silent, legacy, watches bool
+	pace                          pace
+	up, silent, legacy, isWatcher bool
 	// serves is true if the peer is up, has its finder port open, and is not about to stop.
 	serves bool
 	roster *roster
@@ -118,17 +120,17 @@ func (p *peer) state() peerState {
 
 func (p *peer) stateLocked() peerState {
 	l := &p.link
-	return peerState{pace: l.pace, up: l.up, silent: l.silent, legacy: l.legacy, watches: l.watches && l.up,
-		serves: l.up && l.finder && !l.leaving, roster: p.roster}
+	return peerState{pace: l.pace, up: l.up, silent: l.silent, legacy: l.legacy, isWatcher: l.isWatcher && l.up,
+		serves: l.up && l.finderOpen && !l.leaving, roster: p.roster}
 }
 
-// noteBytesLocked copies the arrival times that the sockets have recorded into the link.
-func (p *peer) noteBytesLocked() {
-	if lastRead := p.readAt.Load(); lastRead != nil {
-		p.link.readAt = *lastRead
+// copyReadTimesLocked copies the arrival times that the sockets have recorded into the link.
+func (p *peer) copyReadTimesLocked() {
+	if lastInboundRead := p.inboundReadAt.Load(); lastInboundRead != nil {
+		p.link.inboundReadAt = *lastInboundRead
 	}
-	if lastAnswer := p.answeredAt.Load(); lastAnswer != nil {
-		p.link.answeredAt = *lastAnswer
+	if lastOutboundRead := p.outboundReadAt.Load(); lastOutboundRead != nil {
+		p.link.outboundReadAt = *lastOutboundRead
 	}
 }
 
@@ -167,7 +169,7 @@ func (p *peer) clearQueue() (dropped int) {
 func (p *peer) nextPing(now time.Time, clock int64) (ping, peerState) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.noteBytesLocked()
+	p.copyReadTimesLocked()
 	return p.link.nextPing(now, clock), p.stateLocked()
 }
 
@@ -175,7 +177,7 @@ func (p *peer) nextPing(now time.Time, clock int64) (ping, peerState) {
 func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (changed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	wasUp, downs := p.link.up, p.link.downCount
+	wasUp, downCount := p.link.up, p.link.downCount
 	if p.link.handlePing(now, in, suspectAfter) || p.link.up && !wasUp {
 		// The peer needs our echo to consider us up, so do not wait for the next tick.
 		signal(p.pingNow)
@@ -190,14 +192,15 @@ func (p *peer) handlePing(now time.Time, in ping, suspectAfter time.Duration) (c
 		close(p.revived)
 		p.revived = make(chan struct{})
 	}
-	return p.link.up != wasUp || p.link.downCount != downs
+	return p.link.up != wasUp || p.link.downCount != downCount
 }
 
-// pingIfLate sends a ping now if the pace is quick and none was sent since the given time.
+// pingIfLate sends a ping now if the pace is quick and no ping was sent since
+// the given time.
 func (p *peer) pingIfLate(since time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.link.pace == paceQuick && p.link.sentAt[p.link.seq%sentMax].Before(since) {
+	if p.link.pace == paceQuick && p.link.sentAt[p.link.seq%sendTimesMax].Before(since) {
 		signal(p.pingNow)
 	}
 }
@@ -208,17 +211,17 @@ func (p *peer) hasTwin(boot uint64, now time.Time, suspectAfter time.Duration) b
 	return p.link.hasTwin(boot, now, suspectAfter)
 }
 
-func (p *peer) broken() (down bool) {
+func (p *peer) markBroken() (wentDown bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.link.broken()
+	return p.link.markBroken()
 }
 
-// verdict is the result of the periodic check of one peer.
-type verdict struct {
+// checkResult is the result of the periodic check of one peer.
+type checkResult struct {
 	peerState
-	// down is true if the peer went down in this check.
-	down bool
+	// wentDown is true if the peer went down in this check.
+	wentDown bool
 	// silentSince is when the peer became silent.
 	silentSince time.Time
 	// lateness is the current extension of the peer's timeout.
@@ -227,15 +230,15 @@ type verdict struct {
 	delay delay
 }
 
-// judge is the periodic check of a peer. It updates the pace and, if mayExpire is set, marks the peer as silent if it
+// checkLiveness is the periodic check of a peer. It updates the pace and, if mayExpire is set, marks the peer as silent if it
 // has timed out.
-func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) verdict {
+func (p *peer) checkLiveness(now time.Time, suspectAfter time.Duration, mayExpire bool) checkResult {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	l := &p.link
 	wasUp := l.up
 	if mayExpire {
-		p.noteBytesLocked()
+		p.copyReadTimesLocked()
 		l.expire(now, suspectAfter)
 	}
 	p.updatePaceLocked(now)
@@ -244,23 +247,23 @@ func (p *peer) judge(now time.Time, suspectAfter time.Duration, mayExpire bool) 
 	} else if p.silentAt.IsZero() {
 		p.silentAt = now
 	}
-	return verdict{p.stateLocked(), wasUp && !l.up, p.silentAt, l.delays.lateness(now), l.delays.last}
+	return checkResult{p.stateLocked(), wasUp && !l.up, p.silentAt, l.delays.lateness(now), l.delays.last}
 }
 
-func (p *peer) up() bool {
+func (p *peer) isUp() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.link.up
 }
 
-// monitored reports whether this node pings the peer permanently, as a partner or as the watcher.
-func (p *peer) monitored() bool {
+// isMonitored reports whether this node pings the peer permanently, as a partner or as the watcher.
+func (p *peer) isMonitored() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.link.configured != paceNone
+	return p.link.configuredPace != paceNone
 }
 
-func (p *peer) leaving() bool {
+func (p *peer) isLeaving() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.link.leaving
@@ -272,7 +275,7 @@ func (p *peer) currentConn() *peerConn {
 	return p.conn
 }
 
-func (p *peer) revival() <-chan struct{} {
+func (p *peer) revivedChannel() <-chan struct{} {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.revived

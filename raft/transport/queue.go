@@ -10,7 +10,8 @@ import (
 // oldest: Raft tolerates the loss, and new messages often supersede old ones.
 type queue struct {
 	messagesMax, bytesMax int
-	// shared is shared with the queues to the other peers. It is nil if they have no common limit.
+	// shared enforces the common limit of the queues to all peers. It is nil if
+	// there is no such limit.
 	shared *allQueues
 
 	// ring is a circular buffer whose length is a power of two.
@@ -21,7 +22,8 @@ type queue struct {
 	bytes int
 }
 
-// longQueueBytes is the size from which a queue counts towards the common limit. Shorter queues touch no shared state.
+// longQueueBytes is the size from which a queue counts towards the common
+// limit of all queues. Shorter queues do not update the shared counters.
 const longQueueBytes = 256 << 10
 
 // allQueues counts the long queues of a transport, and their bytes.
@@ -30,9 +32,9 @@ type allQueues struct {
 	count, bytes atomic.Int64
 }
 
-// overfull reports whether adding addedBytes to a queue that holds queueBytes would exceed both the common limit and
+// wouldOverflow reports whether adding addedBytes to a queue that holds queueBytes would exceed both the common limit and
 // that queue's equal share of it.
-func (a *allQueues) overfull(queueBytes, addedBytes int) bool {
+func (a *allQueues) wouldOverflow(queueBytes, addedBytes int) bool {
 	if a == nil || queueBytes < longQueueBytes {
 		return false
 	}
@@ -54,7 +56,7 @@ func (q *queue) setBytes(bytes int) {
 // push appends m and returns how many old messages it displaced.
 func (q *queue) push(m raft.Message) (dropped int) {
 	size := messageBytes(&m)
-	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.shared.overfull(q.bytes, size)) {
+	for q.count > 0 && (q.count >= q.messagesMax || q.bytes+size > q.bytesMax || q.shared.wouldOverflow(q.bytes, size)) {
 		q.pop()
 		dropped++
 	}

@@ -13,7 +13,7 @@ func TestQueueAgainstASlice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := queue{messagesMax: rapid.IntRange(1, 100).Draw(t, "messagesMax"), bytesMax: rapid.IntRange(1, 20_000).Draw(t, "bytesMax")}
 		var model []raft.Message
-		bytes := func() (sum int) {
+		modelBytes := func() (sum int) {
 			for i := range model {
 				sum += messageBytes(&model[i])
 			}
@@ -24,7 +24,7 @@ func TestQueueAgainstASlice(t *testing.T) {
 				m := largeMessage(rapid.IntRange(1, 1<<20).Draw(t, "n"), rapid.IntRange(0, 3000).Draw(t, "size"))
 				dropped := q.push(m)
 				model = append(model, m)
-				for len(model) > 1 && (len(model) > q.messagesMax || bytes() > q.bytesMax) {
+				for len(model) > 1 && (len(model) > q.messagesMax || modelBytes() > q.bytesMax) {
 					model = model[1:]
 					dropped--
 				}
@@ -48,13 +48,13 @@ func TestQueueAgainstASlice(t *testing.T) {
 			},
 			"clear": func(t *rapid.T) {
 				if got := q.clear(); got != len(model) {
-					t.Fatalf("cleared %d, want %d", got, len(model))
+					t.Fatalf("clear dropped %d messages, want %d", got, len(model))
 				}
 				model = nil
 			},
 			"": func(t *rapid.T) {
-				if q.count != len(model) || q.bytes != bytes() {
-					t.Fatalf("holds %d messages of %d bytes, want %d of %d", q.count, q.bytes, len(model), bytes())
+				if q.count != len(model) || q.bytes != modelBytes() {
+					t.Fatalf("the queue holds %d messages of %d bytes, want %d of %d", q.count, q.bytes, len(model), modelBytes())
 				}
 			},
 		})

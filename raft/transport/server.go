@@ -34,23 +34,23 @@ type inboundKey struct {
 	from raft.NodeID
 }
 
-// inbound is a stream from a peer. There is one of each kind for each peer. A new one replaces the
-// old one, whose connection may be half open.
-type inbound struct {
+// inboundStream is a stream from a peer. There is one of each kind for each
+// peer. A new one replaces the old one, whose connection may be half open.
+type inboundStream struct {
 	key inboundKey
 	// superseded is closed when a newer stream replaces this one.
 	superseded chan struct{}
 }
 
-// inbounds are the current streams from peers.
-type inbounds struct {
+// inboundStreams are the current streams from peers.
+type inboundStreams struct {
 	// mu guards streams.
 	mu      sync.Mutex
-	streams map[inboundKey]*inbound
+	streams map[inboundKey]*inboundStream
 }
 
-// adopt registers a stream as the current one for its kind and sender, and supersedes the previous one.
-func (s *inbounds) adopt(in *inbound, kind streamKind, from raft.NodeID) {
+// register registers a stream as the current one for its kind and sender, and supersedes the previous one.
+func (s *inboundStreams) register(in *inboundStream, kind streamKind, from raft.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	in.key = inboundKey{kind, from}
@@ -61,7 +61,7 @@ func (s *inbounds) adopt(in *inbound, kind streamKind, from raft.NodeID) {
 }
 
 // remove removes a stream that has ended, unless a newer one has replaced it.
-func (s *inbounds) remove(in *inbound) {
+func (s *inboundStreams) remove(in *inboundStream) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.streams[in.key] == in {
@@ -69,7 +69,7 @@ func (s *inbounds) remove(in *inbound) {
 	}
 }
 
-func (in *inbound) isSuperseded() bool {
+func (in *inboundStream) isSuperseded() bool {
 	select {
 	case <-in.superseded:
 		return true
@@ -87,11 +87,11 @@ var (
 // serve runs the function receiveLoop, which reads the stream until it ends. It returns when that function does, or
 // earlier if a newer stream replaces this one or the transport closes. gRPC then ends the stream,
 // which also ends receiveLoop.
-func (t *Transport) serve(receiveLoop func(in *inbound) error) error {
+func (t *Transport) serve(receiveLoop func(in *inboundStream) error) error {
 	if !t.enter() {
 		return errStopping
 	}
-	in := &inbound{superseded: make(chan struct{})}
+	in := &inboundStream{superseded: make(chan struct{})}
 	ended := make(chan error, 1)
 	go func() {
 		defer t.wg.Done()
@@ -114,9 +114,9 @@ func (t *Transport) admit(wireEnvelope *flotillav1.Envelope) (envelope, error) {
 	if err := t.check(e); err != nil {
 		return e, err
 	}
-	t.refusals.Forget(nameOf(e.from))
+	t.refusals.Forget(nodeName(e.from))
 	if p := t.peer(e.from); p != nil && p.hasTwin(e.boot, t.opts.Clock(), t.opts.Timing.SuspectAfter) {
-		t.count.streamsRefused.Add(1)
+		t.counters.streamsRefused.Add(1)
 		return e, errTwin
 	}
 	return e, t.checkAdmit(e)
@@ -139,15 +139,15 @@ func (t *Transport) check(e envelope) error {
 	if err == nil {
 		return nil
 	}
-	t.count.streamsRefused.Add(1)
-	if t.refusals.Record(nameOf(e.from), err.Error()) {
+	t.counters.streamsRefused.Add(1)
+	if t.refusals.Record(nodeName(e.from), err.Error()) {
 		t.log.Warn("stream refused", "from", e.from, "err", err)
 	}
 	return status.Error(codes.FailedPrecondition, err.Error())
 }
 
-// checkLevel refuses an open stream if this node has meanwhile been prepared for a feature level
-// that the sender does not support.
+// checkLevel refuses an open stream if this node has meanwhile begun to
+// require a feature level that the sender does not support.
 func (t *Transport) checkLevel(e envelope) error {
 	if e.protocols.Current >= t.opts.Levels.Prepared() {
 		return nil
@@ -157,56 +157,56 @@ func (t *Transport) checkLevel(e envelope) error {
 
 // Messages receives the Raft messages of a peer.
 func (s *raftService) Messages(stream grpc.ClientStreamingServer[flotillav1.RaftBatch, flotillav1.RaftClosed]) error {
-	return s.t.serve(func(in *inbound) error { return s.t.receiveMessages(in, stream) })
+	return s.t.serve(func(in *inboundStream) error { return s.t.receiveMessages(in, stream) })
 }
 
-func (t *Transport) receiveMessages(in *inbound, stream grpc.ServerStream) error {
+func (t *Transport) receiveMessages(in *inboundStream, stream grpc.ServerStream) error {
 	batch := new(flotillav1.RaftBatch)
-	borrowed := &wire.Borrowed[*flotillav1.RaftBatch]{Message: batch}
-	defer borrowed.Free()
-	if err := stream.RecvMsg(borrowed); err != nil {
-		return endOf(err)
+	pooledBatch := &wire.Borrowed[*flotillav1.RaftBatch]{Message: batch}
+	defer pooledBatch.Free()
+	if err := stream.RecvMsg(pooledBatch); err != nil {
+		return ignoreEOF(err)
 	}
 	sender, err := t.admit(batch.GetEnvelope())
 	if err != nil {
 		return err
 	}
-	t.inbounds.adopt(in, messageStream, sender.from)
+	t.inbounds.register(in, messageStream, sender.from)
 	var ms []raft.Message
 	for {
 		if err := cmp.Or(t.checkLevel(sender), t.checkAdmit(sender)); err != nil {
 			return err
 		}
 		ms = t.deliver(in, sender.from, batch, ms)
-		if err := stream.RecvMsg(borrowed); err != nil {
-			return endOf(err)
+		if err := stream.RecvMsg(pooledBatch); err != nil {
+			return ignoreEOF(err)
 		}
-		if repeated := batch.GetEnvelope(); repeated != nil && decodeEnvelope(repeated) != sender {
-			t.count.streamsRefused.Add(1)
+		if repeatedEnvelope := batch.GetEnvelope(); repeatedEnvelope != nil && decodeEnvelope(repeatedEnvelope) != sender {
+			t.counters.streamsRefused.Add(1)
 			return status.Error(codes.FailedPrecondition, "the envelope changed within a stream")
 		}
 	}
 }
 
 // deliver passes a batch to the handler. It reuses the memory of ms and returns it.
-func (t *Transport) deliver(in *inbound, from raft.NodeID, batch *flotillav1.RaftBatch, ms []raft.Message) []raft.Message {
+func (t *Transport) deliver(in *inboundStream, from raft.NodeID, batch *flotillav1.RaftBatch, ms []raft.Message) []raft.Message {
 	ms, invalid, newerErr := decodeBatch(batch, ms[:0])
 	if invalid > 0 {
-		t.count.droppedInvalid.Add(uint64(invalid))
+		t.counters.droppedInvalid.Add(uint64(invalid))
 	}
-	if newerErr != nil && t.refusals.Record(nameOf(from), newerErr.Error()) {
+	if newerErr != nil && t.refusals.Record(nodeName(from), newerErr.Error()) {
 		t.log.Error("dropped a message of a newer version: start that version on this node too", "from", from, "err", newerErr)
 	}
 	if len(ms) == 0 || in.isSuperseded() || t.ctx.Err() != nil {
 		return ms
 	}
-	t.count.batchesReceived.Add(1)
-	t.count.messagesReceived.Add(uint64(len(ms)))
+	t.counters.batchesReceived.Add(1)
+	t.counters.messagesReceived.Add(uint64(len(ms)))
 	bytes := 0
 	for i := range ms {
 		bytes += messageBytes(&ms[i])
 	}
-	t.count.bytesReceived.Add(uint64(bytes))
+	t.counters.bytesReceived.Add(uint64(bytes))
 	t.handler.HandleMessages(from, ms)
 	clear(ms)
 	return ms
@@ -214,19 +214,19 @@ func (t *Transport) deliver(in *inbound, from raft.NodeID, batch *flotillav1.Raf
 
 // Liveness receives the pings of a peer.
 func (s *raftService) Liveness(stream grpc.ClientStreamingServer[flotillav1.LivenessPing, flotillav1.RaftClosed]) error {
-	return s.t.serve(func(in *inbound) error { return s.t.receivePings(in, stream) })
+	return s.t.serve(func(in *inboundStream) error { return s.t.receivePings(in, stream) })
 }
 
-func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
-	p := new(flotillav1.LivenessPing)
-	if err := stream.RecvMsg(p); err != nil {
-		return endOf(err)
+func (t *Transport) receivePings(in *inboundStream, stream grpc.ServerStream) error {
+	wirePing := new(flotillav1.LivenessPing)
+	if err := stream.RecvMsg(wirePing); err != nil {
+		return ignoreEOF(err)
 	}
-	sender, err := t.admit(p.GetEnvelope())
+	sender, err := t.admit(wirePing.GetEnvelope())
 	if err != nil {
 		return err
 	}
-	t.inbounds.adopt(in, livenessStream, sender.from)
+	t.inbounds.register(in, livenessStream, sender.from)
 	socket := t.socketOf(stream.Context())
 	var lastRoster *roster
 	for {
@@ -237,13 +237,13 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 			t.pingsEnded(in, sender.from, err)
 			return err
 		}
-		received := decodePing(sender.boot, p)
+		received := decodePing(sender.boot, wirePing)
 		lastRoster = cmp.Or(received.roster, lastRoster)
 		received.roster = lastRoster
 		t.handlePing(sender, received, socket)
-		if err := stream.RecvMsg(p); err != nil {
+		if err := stream.RecvMsg(wirePing); err != nil {
 			t.pingsEnded(in, sender.from, err)
-			return endOf(err)
+			return ignoreEOF(err)
 		}
 	}
 }
@@ -251,42 +251,42 @@ func (t *Transport) receivePings(in *inbound, stream grpc.ServerStream) error {
 // handlePing handles one ping. It ignores nodes that were not registered with SetAddr, so that unknown senders use no
 // memory. sock is the socket on which the ping arrived, or nil.
 func (t *Transport) handlePing(sender envelope, p ping, sock *socket) {
-	t.count.pingsReceived.Add(1)
-	from := t.peer(sender.from)
-	if from == nil {
+	t.counters.pingsReceived.Add(1)
+	senderPeer := t.peer(sender.from)
+	if senderPeer == nil {
 		return
 	}
-	from.highestLevel.Store(sender.protocols.Current)
+	senderPeer.highestLevel.Store(sender.protocols.Current)
 	now := t.opts.Clock()
 	timing := &t.opts.Timing
 	if sock != nil {
-		sock.readAt.Store(&from.readAt)
+		sock.readAt.Store(&senderPeer.inboundReadAt)
 	}
-	if from.handlePing(now, p, timing.SuspectAfter) {
-		t.announce()
+	if senderPeer.handlePing(now, p, timing.SuspectAfter) {
+		t.signalChange()
 	}
-	if p.silent != nil {
-		t.checkSilent(*p.silent)
+	if p.silentPeers != nil {
+		t.pingReportedSilent(*p.silentPeers)
 	}
-	from.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
-	if pc := from.currentConn(); pc != nil {
+	senderPeer.pingIfLate(now.Add(-timing.PingInterval * 3 / 2))
+	if pc := senderPeer.currentConn(); pc != nil {
 		pc.resetBackoff()
 	}
 }
 
 // pingsEnded marks a peer as down if its stream of pings was reset. A graceful close does not count, because the peer
 // is then only going idle or switching connections.
-func (t *Transport) pingsEnded(in *inbound, from raft.NodeID, err error) {
+func (t *Transport) pingsEnded(in *inboundStream, from raft.NodeID, err error) {
 	if errors.Is(err, io.EOF) || in.isSuperseded() || t.ctx.Err() != nil {
 		return
 	}
-	if p := t.peer(from); p != nil && p.broken() {
-		t.announce()
+	if p := t.peer(from); p != nil && p.markBroken() {
+		t.signalChange()
 	}
 }
 
-// endOf converts a stream's read error into the result of the RPC. io.EOF is a normal end.
-func endOf(err error) error {
+// ignoreEOF converts a stream's read error into the result of the RPC. io.EOF is a normal end.
+func ignoreEOF(err error) error {
 	if errors.Is(err, io.EOF) {
 		return nil
 	}

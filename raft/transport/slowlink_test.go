@@ -31,7 +31,7 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 			}
 			n := &testNode{Transport: tr, recorder: newRecorder(), id: id, addr: ip + ":7000"}
 			n.server = grpc.NewServer(ServerOptions()...)
-			n.served = make(chan struct{})
+			n.serveDone = make(chan struct{})
 			l, err := host.Listen(t.Context(), "tcp", n.addr)
 			if err != nil {
 				t.Fatal(err)
@@ -41,7 +41,7 @@ func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a
 				t.Fatal(err)
 			}
 			go func() {
-				defer close(n.served)
+				defer close(n.serveDone)
 				n.server.Serve(tr.Listener(l))
 			}()
 			t.Cleanup(n.stop)
@@ -59,7 +59,7 @@ func TestAMessageMayTakeLongerThanAllTimeouts(t *testing.T) {
 		a.Send(2, []raft.Message{largeMessage(1, 800_000)})
 		time.Sleep(45 * time.Second)
 		if b.messageCount(1) != 1 || a.eventLine() != "up 2/1" || b.eventLine() != "up 1/1" {
-			t.Errorf("%d messages have arrived; events: %q and %q", b.messageCount(1), a.eventLine(), b.eventLine())
+			t.Errorf("%d messages have arrived; events: %q and %q; want one message, and no node down", b.messageCount(1), a.eventLine(), b.eventLine())
 		}
 	})
 }
@@ -70,7 +70,7 @@ func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 	onSlowLink(t, func(t *testing.T, network *memnet.Network, a, b *testNode) {
 		a.SetPartners(nil) // Pings would only slow the test down.
 		b.SetPartners(nil)
-		results := b.installs()
+		results := b.acceptSnapshots()
 		next, want := chunkSource(12, 500_000)
 		time.AfterFunc(4*time.Minute, func() {
 			network.Cut(hostA, hostB)
@@ -81,7 +81,7 @@ func TestASlowSnapshotOutlastsAnOutage(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := await(t, results); !bytes.Equal(got.data, want) || b.Stats().SnapshotsResumed != 1 {
-			t.Errorf("%d of %d bytes have arrived, after %d breaks", len(got.data), len(want), b.Stats().SnapshotsResumed)
+			t.Errorf("%d of %d bytes have arrived, after %d resumptions; want all bytes after one", len(got.data), len(want), b.Stats().SnapshotsResumed)
 		}
 	})
 }

@@ -79,11 +79,11 @@ type transferKey struct {
 // transfer is an incoming snapshot. It outlives the streams that carry it, so that it can be resumed. At most one
 // stream carries it at a time.
 type transfer struct {
-	key    transferKey
-	header SnapshotHeader
-	began  time.Time
-	ctx    context.Context
-	cancel context.CancelCauseFunc
+	key       transferKey
+	header    SnapshotHeader
+	startedAt time.Time
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
 	// chunks passes chunks from the stream to the handler.
 	chunks chan *pooledChunk
 	// done is closed when the handler has returned. err then holds its result.
@@ -148,20 +148,20 @@ func (r *snapshotReceiver) serve(stream snapshotServer, chunks <-chan *pooledChu
 		return nil
 	}
 	// The first message is never freed, because the envelope and the header may point into it.
-	hello := first.Message
-	sender, err := r.t.admit(hello.GetEnvelope())
+	firstMessage := first.Message
+	sender, err := r.t.admit(firstMessage.GetEnvelope())
 	if err != nil {
 		return err
 	}
-	header, err := decodeHeader(hello.GetHeader())
+	header, err := decodeHeader(firstMessage.GetHeader())
 	if errors.Is(err, raft.ErrNewerVersion) {
 		return stream.Send(snapshotReply{refusal: refusalNotWanted, message: err.Error()}.encode())
 	}
 	if err != nil {
 		return stream.Send(snapshotReply{refusal: refusalDamaged, message: err.Error()}.encode())
 	}
-	key := transferKey{from: sender.from, boot: sender.boot, id: hello.GetTransfer()}
-	tr, c, refusal := r.attach(key, header, hello.GetNumber())
+	key := transferKey{from: sender.from, boot: sender.boot, id: firstMessage.GetTransfer()}
+	tr, c, refusal := r.attach(key, header, firstMessage.GetNumber())
 	if tr == nil {
 		return stream.Send(refusal.encode())
 	}
@@ -183,7 +183,7 @@ func (r *snapshotReceiver) attach(key transferKey, header SnapshotHeader, firstC
 			return nil, nil, refusal
 		}
 	} else {
-		r.t.count.snapshotsResumed.Add(1)
+		r.t.counters.snapshotsResumed.Add(1)
 	}
 	old := tr.carrier
 	tr.carrier = c
@@ -203,29 +203,30 @@ func (r *snapshotReceiver) beginLocked(key transferKey, header SnapshotHeader, f
 	if firstChunk != 0 {
 		return nil, snapshotReply{refusal: refusalUnknown, message: "the receiver does not know this transfer, it may have expired"}
 	}
-	r.replaceLocked(header)
+	r.cancelReplacedLocked(header)
 	if r.active >= r.t.opts.Limits.SnapshotReceivesMax {
-		r.giveUpOneLocked()
+		r.cancelOneDetachedLocked()
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is busy with other snapshots"}
 	}
 	if !r.t.enter() {
 		return nil, snapshotReply{refusal: refusalBusy, message: "the receiver is stopping"}
 	}
-	tr := &transfer{key: key, header: header, began: r.t.opts.Clock()}
+	tr := &transfer{key: key, header: header, startedAt: r.t.opts.Clock()}
 	tr.chunks = make(chan *pooledChunk)
 	tr.done = make(chan struct{})
 	tr.ctx, tr.cancel = context.WithCancelCause(r.t.ctx)
 	r.transfers[key] = tr
 	r.active++
-	r.t.count.snapshotsTakenIn.Add(1)
+	r.t.counters.snapshotsReceiving.Add(1)
 	go r.install(tr)
 	return tr, snapshotReply{}
 }
 
-// replaceLocked cancels a transfer for the same replica that has no stream, because another sender
-// has begun. The new transfer is refused until the handler of the old one has returned, and then
-// retried.
-func (r *snapshotReceiver) replaceLocked(h SnapshotHeader) {
+// cancelReplacedLocked is called when a sender begins a transfer with the
+// given header. It cancels any other transfer for the same replica that
+// currently has no stream. If no slot is free, the new transfer is refused
+// until the handler of the old one has returned, and the sender retries it.
+func (r *snapshotReceiver) cancelReplacedLocked(h SnapshotHeader) {
 	for _, tr := range r.transfers {
 		if tr.carrier == nil && !tr.isDone() && tr.header.Group == h.Group && tr.header.To == h.To {
 			tr.cancel(fmt.Errorf("%w: another sender has taken over", ErrSnapshotBroken))
@@ -233,9 +234,9 @@ func (r *snapshotReceiver) replaceLocked(h SnapshotHeader) {
 	}
 }
 
-// giveUpOneLocked cancels a transfer without a stream, whose sender may never return. That makes
+// cancelOneDetachedLocked cancels a transfer without a stream, whose sender may never return. That makes
 // room for the next attempt of another sender.
-func (r *snapshotReceiver) giveUpOneLocked() {
+func (r *snapshotReceiver) cancelOneDetachedLocked() {
 	for _, tr := range r.transfers {
 		if tr.carrier == nil && !tr.isDone() {
 			tr.cancel(fmt.Errorf("%w: cancelled in favour of another snapshot", ErrSnapshotBroken))
@@ -253,14 +254,15 @@ func (tr *transfer) isDone() bool {
 	}
 }
 
-// detach ends the caller's role as carrier. If no other stream continues the transfer within
-// SnapshotGrace, it is cancelled.
+// detach ends the caller's role as the carrier of a transfer. If no other
+// stream continues the transfer within SnapshotGrace, the transfer is
+// cancelled.
 func (r *snapshotReceiver) detach(tr *transfer, c *carrier) {
 	r.mu.Lock()
 	if tr.carrier == c {
 		tr.carrier = nil
 		if !tr.isDone() {
-			grace := r.t.opts.Timing.graceAfter(r.t.opts.Clock().Sub(tr.began))
+			grace := r.t.opts.Timing.graceAfter(r.t.opts.Clock().Sub(tr.startedAt))
 			tr.expiry = time.AfterFunc(grace, func() {
 				tr.cancel(fmt.Errorf("%w: the sender did not resume it in time", ErrSnapshotBroken))
 			})
@@ -296,11 +298,11 @@ func (r *snapshotReceiver) install(tr *transfer) {
 		tr.expiry.Stop()
 	}
 	r.active--
-	r.t.count.snapshotsTakenIn.Add(-1)
+	r.t.counters.snapshotsReceiving.Add(-1)
 	if err != nil {
-		r.t.count.snapshotsFailed.Add(1)
+		r.t.counters.snapshotsFailed.Add(1)
 	} else {
-		r.t.count.snapshotsReceived.Add(1)
+		r.t.counters.snapshotsReceived.Add(1)
 	}
 	r.finished = append(r.finished, tr.key)
 	if len(r.finished) > finishedMax {
@@ -402,7 +404,7 @@ func (r *snapshotReceiver) carryChunk(tr *transfer, c *carrier, stream snapshotS
 		return errSuperseded
 	}
 	tr.nextNumber++
-	r.t.count.snapshotBytesReceived.Add(uint64(len(decoded.data)))
+	r.t.counters.snapshotBytesReceived.Add(uint64(len(decoded.data)))
 	return stream.Send(snapshotReply{next: tr.nextNumber}.encode())
 }
 

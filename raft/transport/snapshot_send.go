@@ -39,8 +39,8 @@ type snapshotSender struct {
 	// slots is a semaphore that limits the concurrent transfers.
 	slots  chan struct{}
 	bucket *bucket
-	// transfers generates transfer IDs.
-	transfers atomic.Uint64
+	// lastTransferID generates transfer IDs.
+	lastTransferID atomic.Uint64
 }
 
 func newSnapshotSender(t *Transport) *snapshotSender {
@@ -77,15 +77,15 @@ func (t *Transport) SendSnapshot(ctx context.Context, to raft.NodeID, h Snapshot
 	case <-t.ctx.Done():
 		return ErrClosed
 	}
-	t.count.snapshotsSending.Add(1)
-	defer t.count.snapshotsSending.Add(-1)
-	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.transfers.Add(1), nextChunk: nextChunk}
+	t.counters.snapshotsSending.Add(1)
+	defer t.counters.snapshotsSending.Add(-1)
+	s := &outgoingTransfer{t: t, p: p, header: h, id: t.snapshotsOut.lastTransferID.Add(1), nextChunk: nextChunk}
 	err := s.run(ctx)
 	if err != nil {
-		t.count.snapshotsFailed.Add(1)
+		t.counters.snapshotsFailed.Add(1)
 		return err
 	}
-	t.count.snapshotsSent.Add(1)
+	t.counters.snapshotsSent.Add(1)
 	return nil
 }
 
@@ -97,7 +97,8 @@ type outgoingTransfer struct {
 	id        uint64
 	nextChunk func() ([]byte, error)
 
-	// window holds the unacknowledged chunks, starting with chunk number acked.
+	// window holds the unacknowledged chunks. The number of the first one equals
+	// the field acked.
 	window []chunk
 	// acked is the number of chunks that the receiver has acknowledged.
 	acked uint64
@@ -105,8 +106,8 @@ type outgoingTransfer struct {
 	complete bool
 	// failed is true if nextChunk has returned an error or an oversized chunk.
 	failed bool
-	// spare holds the buffers of acknowledged chunks for reuse.
-	spare [][]byte
+	// spareBuffers holds the buffers of acknowledged chunks for reuse.
+	spareBuffers [][]byte
 }
 
 // errStreamBroken means that another stream may continue the transfer.
@@ -114,8 +115,8 @@ var errStreamBroken = errors.New("stream broken")
 
 func (s *outgoingTransfer) run(ctx context.Context) error {
 	timing := s.t.opts.Timing
-	began := s.t.opts.Clock()
-	deadline := began.Add(timing.SnapshotGrace)
+	start := s.t.opts.Clock()
+	deadline := start.Add(timing.SnapshotGrace)
 	for failures := 0; ; failures++ {
 		ackedBefore := s.acked
 		err := s.stream(ctx)
@@ -129,7 +130,7 @@ func (s *outgoingTransfer) run(ctx context.Context) error {
 		}
 		now := s.t.opts.Clock()
 		if s.acked > ackedBefore {
-			deadline = now.Add(timing.graceAfter(now.Sub(began)))
+			deadline = now.Add(timing.graceAfter(now.Sub(start)))
 			failures = 0
 		}
 		if now.After(deadline) {
@@ -159,7 +160,7 @@ func (s *outgoingTransfer) stream(ctx context.Context) error {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return streamError(err)
 	}
-	replies := listen(stream)
+	replies := readReplies(stream)
 	err = s.sendChunks(ctx, stream, replies)
 	if ctx.Err() != nil || s.failed {
 		s.giveUp(stream, replies, cancel)
@@ -191,7 +192,7 @@ func streamError(err error) error {
 // sendChunks sends chunks as far as the window allows, beginning with the one that the receiver's
 // first reply asks for.
 func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient, replies *replies) error {
-	reply, err := replies.wait(ctx)
+	reply, err := replies.waitForReply(ctx)
 	if err != nil {
 		return err
 	}
@@ -199,9 +200,9 @@ func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient
 		return err
 	}
 	if s.acked > 0 {
-		s.t.count.snapshotsResumed.Add(1)
+		s.t.counters.snapshotsResumed.Add(1)
 	}
-	for cursor := s.acked; ; {
+	for nextNumber := s.acked; ; {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
@@ -211,21 +212,21 @@ func (s *outgoingTransfer) sendChunks(ctx context.Context, stream snapshotClient
 			if done, err := s.handleReply(reply); done || err != nil {
 				return err
 			}
-			cursor = max(cursor, s.acked)
+			nextNumber = max(nextNumber, s.acked)
 		}
-		c, ok, err := s.chunkAt(cursor)
+		c, ok, err := s.chunkAt(nextNumber)
 		if err != nil {
 			s.failed = true
 			return err
 		}
 		if !ok {
-			replies.await(ctx)
+			replies.waitForSignal(ctx)
 			continue
 		}
 		if err := s.sendChunk(ctx, stream, c); err != nil {
 			return err
 		}
-		cursor++
+		nextNumber++
 	}
 }
 
@@ -240,7 +241,7 @@ func (s *outgoingTransfer) sendChunk(ctx context.Context, stream snapshotClient,
 	if err := stream.Send(c.encode()); err != nil && !errors.Is(err, io.EOF) {
 		return streamError(err)
 	}
-	s.t.count.snapshotBytesSent.Add(uint64(len(c.data)))
+	s.t.counters.snapshotBytesSent.Add(uint64(len(c.data)))
 	return nil
 }
 
@@ -274,9 +275,9 @@ func (s *outgoingTransfer) chunkAt(number uint64) (chunk, bool, error) {
 
 func (s *outgoingTransfer) copyToBuffer(data []byte) []byte {
 	var buf []byte
-	if n := len(s.spare); n > 0 {
-		buf = s.spare[n-1]
-		s.spare = s.spare[:n-1]
+	if n := len(s.spareBuffers); n > 0 {
+		buf = s.spareBuffers[n-1]
+		s.spareBuffers = s.spareBuffers[:n-1]
 	}
 	return append(buf[:0], data...)
 }
@@ -301,7 +302,7 @@ func (s *outgoingTransfer) handleReply(r snapshotReply) (done bool, err error) {
 	n := int(r.next - s.acked)
 	for _, c := range s.window[:n] {
 		if cap(c.data) > 0 {
-			s.spare = append(s.spare, c.data)
+			s.spareBuffers = append(s.spareBuffers, c.data)
 		}
 	}
 	s.window = slices.Delete(s.window, 0, n)
@@ -324,7 +325,7 @@ type replies struct {
 	err    error
 }
 
-func listen(stream snapshotClient) *replies {
+func readReplies(stream snapshotClient) *replies {
 	r := &replies{arrived: make(chan struct{}, 1), ended: make(chan struct{})}
 	go r.read(stream)
 	return r
@@ -364,15 +365,15 @@ func (r *replies) poll() (reply snapshotReply, isNew bool, err error) {
 	return snapshotReply{}, false, nil
 }
 
-// await returns when poll may return something new, or when ctx is done.
-func (r *replies) await(ctx context.Context) {
+// waitForSignal returns when poll may return something new, or when ctx is done.
+func (r *replies) waitForSignal(ctx context.Context) {
 	select {
 	case <-r.arrived:
 	case <-ctx.Done():
 	}
 }
 
-func (r *replies) wait(ctx context.Context) (snapshotReply, error) {
+func (r *replies) waitForReply(ctx context.Context) (snapshotReply, error) {
 	for {
 		reply, isNew, err := r.poll()
 		if isNew || err != nil {
@@ -381,6 +382,6 @@ func (r *replies) wait(ctx context.Context) (snapshotReply, error) {
 		if ctx.Err() != nil {
 			return snapshotReply{}, ctx.Err()
 		}
-		r.await(ctx)
+		r.waitForSignal(ctx)
 	}
 }

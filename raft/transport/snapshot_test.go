@@ -45,14 +45,14 @@ func chunkSource(count, size int) (next func() ([]byte, error), data []byte) {
 func readAll(next func() ([]byte, error)) ([]byte, error) {
 	var all []byte
 	for {
-		piece, err := next()
+		chunkData, err := next()
 		if errors.Is(err, io.EOF) {
 			return all, nil
 		}
 		if err != nil {
 			return all, err
 		}
-		all = append(all, piece...)
+		all = append(all, chunkData...)
 	}
 }
 
@@ -62,8 +62,8 @@ type installResult struct {
 	err    error
 }
 
-// installs makes the node accept snapshots, and returns a channel that reports each of them.
-func (n *testNode) installs() <-chan installResult {
+// acceptSnapshots makes the node accept snapshots, and returns a channel that reports each of them.
+func (n *testNode) acceptSnapshots() <-chan installResult {
 	out := make(chan installResult, 10)
 	n.onSnapshot(func(_ context.Context, _ raft.NodeID, h SnapshotHeader, next func() ([]byte, error)) error {
 		data, err := readAll(next)
@@ -93,7 +93,7 @@ func (r *recorder) onSnapshot(fn func(context.Context, raft.NodeID, SnapshotHead
 func TestSnapshotArrivesWhole(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a, b := startPair(t)
-		results := b.installs()
+		results := b.acceptSnapshots()
 		for _, count := range []int{0, 1, 20} {
 			next, want := chunkSource(count, 100_000)
 			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
@@ -108,10 +108,10 @@ func TestSnapshotArrivesWhole(t *testing.T) {
 			}
 		}
 		if s := a.Stats(); s.SnapshotsSent != 3 || s.SnapshotsSending != 0 || s.SnapshotBytesSent != 21*100_000 {
-			t.Errorf("sender's stats %+v", s)
+			t.Errorf("the sender's stats are %+v, want 3 finished snapshots of 21 chunks in total", s)
 		}
 		if s := b.Stats(); s.SnapshotsReceived != 3 || s.SnapshotsTakenIn != 0 || s.SnapshotBytesReceived != 21*100_000 {
-			t.Errorf("receiver's stats %+v", s)
+			t.Errorf("the receiver's stats are %+v, want 3 finished snapshots of 21 chunks in total", s)
 		}
 	})
 }
@@ -120,11 +120,11 @@ func TestSnapshotArrivesWhole(t *testing.T) {
 func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
-		results := b.installs()
+		results := b.acceptSnapshots()
 		next, want := chunkSource(60, 50_000)
 		sent := 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
@@ -141,7 +141,7 @@ func TestSnapshotSurvivesBrokenStreams(t *testing.T) {
 			t.Errorf("%d bytes arrived, not the %d sent", len(got.data), len(want))
 		}
 		if a.Stats().SnapshotsResumed < 3 || b.Stats().SnapshotsResumed < 3 {
-			t.Errorf("resumed %d and %d times, want 3", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
+			t.Errorf("the sender resumed %d times and the receiver %d times, want at least 3 each", a.Stats().SnapshotsResumed, b.Stats().SnapshotsResumed)
 		}
 	})
 }
@@ -151,7 +151,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 	run := func(name string, test func(t *testing.T, a, b *testNode)) {
 		t.Run(name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
-				a, b := startNode(t, nodeSpec{id: 1, change: shortGrace}), startNode(t, nodeSpec{id: 2, change: shortGrace})
+				a, b := startNode(t, nodeSpec{id: 1, editOptions: shortGrace}), startNode(t, nodeSpec{id: 2, editOptions: shortGrace})
 				introduce(t, a, b)
 				awaitUp(t, a, b)
 				test(t, a, b)
@@ -166,7 +166,7 @@ func TestSnapshotOutcomes(t *testing.T) {
 		next, _ := chunkSource(50, 100_000)
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		if !errors.Is(err, ErrSnapshotRefused) || !bytes.Contains([]byte(err.Error()), []byte("have a newer one")) {
-			t.Errorf("%v, want the handler's refusal", err)
+			t.Errorf("SendSnapshot returned %v, want the handler's refusal", err)
 		}
 	})
 	run("handler stops before the end", func(t *testing.T, a, b *testNode) {
@@ -176,11 +176,11 @@ func TestSnapshotOutcomes(t *testing.T) {
 		})
 		next, _ := chunkSource(5, 1000)
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotRefused) {
-			t.Errorf("%v: half a snapshot counts as installed", err)
+			t.Errorf("SendSnapshot returned %v although the handler read only one chunk, want ErrSnapshotRefused", err)
 		}
 	})
 	run("source fails", func(t *testing.T, a, b *testNode) {
-		results := b.installs()
+		results := b.acceptSnapshots()
 		next, _ := chunkSource(5, 1000)
 		errSource, calls := errors.New("disk"), 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
@@ -191,14 +191,14 @@ func TestSnapshotOutcomes(t *testing.T) {
 			return next()
 		})
 		if !errors.Is(err, errSource) {
-			t.Errorf("%v, want the source's error", err)
+			t.Errorf("SendSnapshot returned %v, want the source's error", err)
 		}
 		if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
-			t.Errorf("the receiver's handler saw %v after %d bytes", got.err, len(got.data))
+			t.Errorf("the receiver's handler saw %v after %d bytes, want ErrSnapshotBroken", got.err, len(got.data))
 		}
 	})
 	run("cancelled", func(t *testing.T, a, b *testNode) {
-		results := b.installs()
+		results := b.acceptSnapshots()
 		ctx, cancel := context.WithCancel(t.Context())
 		next, _ := chunkSource(1000, 1000)
 		calls := 0
@@ -210,33 +210,33 @@ func TestSnapshotOutcomes(t *testing.T) {
 			return next()
 		})
 		if !errors.Is(err, context.Canceled) {
-			t.Errorf("%v, want canceled", err)
+			t.Errorf("SendSnapshot returned %v, want context.Canceled", err)
 		}
 		if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
-			t.Errorf("the receiver's handler saw %v", got.err)
+			t.Errorf("the receiver's handler saw %v, want ErrSnapshotBroken", got.err)
 		}
 	})
 	run("chunk too large", func(t *testing.T, a, b *testNode) {
-		b.installs()
+		b.acceptSnapshots()
 		next, _ := chunkSource(1, SnapshotChunkBytesMax+1)
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotTooLarge) {
-			t.Errorf("%v", err)
+			t.Errorf("SendSnapshot returned %v, want ErrSnapshotTooLarge", err)
 		}
 	})
 	run("unknown peer", func(t *testing.T, a, b *testNode) {
 		if err := a.SendSnapshot(contextWithDeadline(t), 9, testHeader(), nil); !errors.Is(err, ErrUnknownPeer) {
-			t.Errorf("%v", err)
+			t.Errorf("SendSnapshot returned %v, want ErrUnknownPeer", err)
 		}
 	})
 	run("nobody there", func(t *testing.T, a, b *testNode) {
 		a.SetAddr(5, "127.0.0.1:1")
 		next, _ := chunkSource(1, 10)
 		if err := a.SendSnapshot(contextWithDeadline(t), 5, testHeader(), next); !errors.Is(err, ErrSnapshotBroken) {
-			t.Errorf("%v", err)
+			t.Errorf("SendSnapshot returned %v, want ErrSnapshotBroken", err)
 		}
 	})
 	run("receiver restarts", func(t *testing.T, a, b *testNode) {
-		results := b.installs()
+		results := b.acceptSnapshots()
 		next, _ := chunkSource(100, 1000)
 		calls := 0
 		err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), func() ([]byte, error) {
@@ -244,13 +244,13 @@ func TestSnapshotOutcomes(t *testing.T) {
 			if calls == 50 {
 				b.stop()
 				restarted := startNode(t, nodeSpec{id: 2, boot: 2, addr: b.addr})
-				restarted.installs()
+				restarted.acceptSnapshots()
 				introduce(t, a, restarted)
 			}
 			return next()
 		})
 		if !errors.Is(err, ErrSnapshotBroken) {
-			t.Errorf("%v, want broken", err)
+			t.Errorf("SendSnapshot returned %v, want ErrSnapshotBroken", err)
 		}
 		if got := await(t, results); got.err == nil {
 			t.Error("the old process installed an incomplete snapshot")
@@ -261,10 +261,10 @@ func TestSnapshotOutcomes(t *testing.T) {
 func TestSnapshotSenderThatVanishes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		a := startNode(t, nodeSpec{id: 1})
-		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Timing.SnapshotGrace = 200 * time.Millisecond }})
+		b := startNode(t, nodeSpec{id: 2, editOptions: func(o *Options) { o.Timing.SnapshotGrace = 200 * time.Millisecond }})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
-		results := b.installs()
+		results := b.acceptSnapshots()
 		next, _ := chunkSource(100, 1000)
 		calls := 0
 		done := make(chan error, 1)
@@ -278,7 +278,7 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 		})
 		<-done
 		if got := await(t, results); !errors.Is(got.err, ErrSnapshotBroken) {
-			t.Errorf("the handler saw %v", got.err)
+			t.Errorf("the handler saw %v, want ErrSnapshotBroken", got.err)
 		}
 		wait.For(t, "the slot is free", func() bool { return b.Stats().SnapshotsTakenIn == 0 })
 	})
@@ -287,7 +287,7 @@ func TestSnapshotSenderThatVanishes(t *testing.T) {
 func TestSnapshotLimits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		limitToOne := func(o *Options) { o.Limits.SnapshotReceivesMax = 1; o.Limits.SnapshotSendsMax = 1 }
-		a, b, c := startNode(t, nodeSpec{id: 1, change: limitToOne}), startNode(t, nodeSpec{id: 2, change: limitToOne}), startNode(t, nodeSpec{id: 3})
+		a, b, c := startNode(t, nodeSpec{id: 1, editOptions: limitToOne}), startNode(t, nodeSpec{id: 2, editOptions: limitToOne}), startNode(t, nodeSpec{id: 3})
 		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
 		started, release := make(chan struct{}, 10), make(chan struct{})
@@ -297,28 +297,28 @@ func TestSnapshotLimits(t *testing.T) {
 			_, err := readAll(next)
 			return err
 		})
-		c.installs()
-		first := make(chan error, 1)
+		c.acceptSnapshots()
+		firstResult := make(chan error, 1)
 		go func() {
 			next, _ := chunkSource(3, 1000)
-			first <- a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
+			firstResult <- a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next)
 		}()
 		<-started
 		next, _ := chunkSource(3, 1000)
 		if err := c.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); !errors.Is(err, ErrSnapshotBusy) {
-			t.Errorf("a second snapshot: %v, want busy", err)
+			t.Errorf("a second snapshot to the same receiver returned %v, want ErrSnapshotBusy", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 		defer cancel()
 		if err := a.SendSnapshot(ctx, 3, testHeader(), next); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("a second send: %v, want it to wait for its slot", err)
+			t.Errorf("a second snapshot from the same sender returned %v, want it to wait for its slot", err)
 		}
 		close(release)
-		if err := <-first; err != nil {
+		if err := <-firstResult; err != nil {
 			t.Error(err)
 		}
 		if err := a.SendSnapshot(contextWithDeadline(t), 3, testHeader(), next); err != nil {
-			t.Errorf("after the slot is free: %v", err)
+			t.Errorf("SendSnapshot failed although the slot is free again: %v", err)
 		}
 	})
 }
@@ -335,22 +335,22 @@ func TestSnapshotWithoutASender(t *testing.T) {
 	other := testHeader()
 	other.Group++
 	t.Run("makes room", func(t *testing.T) {
-		loopback.Virtual(t, func(t *testing.T) { snapshotWithoutASender(t, 1, other) })
+		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 1, other) })
 	})
 	t.Run("is replaced", func(t *testing.T) {
-		loopback.Virtual(t, func(t *testing.T) { snapshotWithoutASender(t, 4, testHeader()) })
+		loopback.Virtual(t, func(t *testing.T) { testSnapshotWithoutASender(t, 4, testHeader()) })
 	})
 }
 
-func snapshotWithoutASender(t *testing.T, receivesMax int, second SnapshotHeader) {
+func testSnapshotWithoutASender(t *testing.T, receivesMax int, secondHeader SnapshotHeader) {
 	a, c := startNode(t, nodeSpec{id: 1}), startNode(t, nodeSpec{id: 3})
-	b := startNode(t, nodeSpec{id: 2, change: func(o *Options) {
+	b := startNode(t, nodeSpec{id: 2, editOptions: func(o *Options) {
 		o.Limits.SnapshotReceivesMax = receivesMax
 		o.Timing.SnapshotGrace = time.Hour
 	}})
 	introduce(t, a, b, c)
 	awaitUp(t, a, b, c)
-	results := b.installs()
+	results := b.acceptSnapshots()
 	ctx, cancel := context.WithCancel(t.Context())
 	stream, err := flotillav1.NewBulkClient(a.peer(2).currentConn().bulk).Snapshot(ctx)
 	if err != nil {
@@ -373,14 +373,14 @@ func snapshotWithoutASender(t *testing.T, receivesMax int, second SnapshotHeader
 	wait.For(t, "the sender is gone", senderGone)
 	wait.For(t, "a snapshot from another sender is accepted", func() bool {
 		next, _ := chunkSource(1, 10)
-		err := c.SendSnapshot(contextWithDeadline(t), 2, second, next)
+		err := c.SendSnapshot(contextWithDeadline(t), 2, secondHeader, next)
 		if err != nil && !errors.Is(err, ErrSnapshotBusy) {
 			t.Fatal(err)
 		}
 		return err == nil
 	})
 	for range 2 {
-		if ended := await(t, results); errors.Is(ended.err, ErrSnapshotBroken) {
+		if result := await(t, results); errors.Is(result.err, ErrSnapshotBroken) {
 			return
 		}
 	}
@@ -398,41 +398,41 @@ func bulkStream(t *testing.T, from, to *testNode) snapshotClient {
 }
 
 func TestSnapshotDamagedOnTheWay(t *testing.T) {
-	good := func(number uint64) *flotillav1.SnapshotChunk {
+	validChunk := func(number uint64) *flotillav1.SnapshotChunk {
 		return chunk{number: number, data: []byte("some bytes")}.encode()
 	}
-	flipped := good(1)
+	flipped := validChunk(1)
 	flipped.Data = []byte("some bytez")
 	for i, c := range []struct {
 		name   string
 		second *flotillav1.SnapshotChunk
 	}{
 		{"a bit flipped", flipped},
-		{"a chunk left out", good(2)},
+		{"a chunk left out", validChunk(2)},
 		{"a huge chunk", chunk{number: 1, data: make([]byte, SnapshotChunkBytesMax+1)}.encode()},
 		{"a second header in the middle", &flotillav1.SnapshotChunk{Header: (&SnapshotHeader{}).encode(), Number: 1}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			loopback.Virtual(t, func(t *testing.T) {
 				a, b := startPair(t)
-				results := b.installs()
+				results := b.acceptSnapshots()
 				stream, header := bulkStream(t, a, b), testHeader()
 				stream.Send(&flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Transfer: uint64(1000 + i)})
-				stream.Send(good(0))
-				stream.Send(good(0)) // A repeated chunk is harmless.
+				stream.Send(validChunk(0))
+				stream.Send(validChunk(0)) // A repeated chunk is harmless.
 				stream.Send(c.second)
 				got := await(t, results)
 				if !errors.Is(got.err, ErrSnapshotDamaged) {
-					t.Errorf("the handler saw %v after %q", got.err, got.data)
+					t.Errorf("the handler saw %v after %q, want ErrSnapshotDamaged", got.err, got.data)
 				}
 				for {
 					reply, err := stream.Recv()
 					if err != nil {
-						t.Fatalf("no verdict: %v", err)
+						t.Fatalf("the stream ended without a final reply: %v", err)
 					}
 					if r := decodeSnapshotReply(reply); r.refusal != refusalNone || r.installed {
 						if r.installed || r.refusal != refusalDamaged || r.message == "" {
-							t.Errorf("verdict %+v, want damaged and why", r)
+							t.Errorf("the final reply is %+v, want refusalDamaged with a message", r)
 						}
 						return
 					}
@@ -455,12 +455,12 @@ func TestSnapshotHelloRefused(t *testing.T) {
 			{"no header", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2)}},
 			{"an unknown transfer", &flotillav1.SnapshotChunk{Envelope: a.envelopeTo(2), Header: header.encode(), Number: 5}},
 		} {
-			results := b.installs()
+			results := b.acceptSnapshots()
 			stream := bulkStream(t, a, b)
 			stream.Send(c.hello)
 			reply, err := stream.Recv()
 			if err == nil && (reply.GetRefusal() == refusalNone || reply.GetMessage() == "") {
-				t.Errorf("%s: reply %v", c.name, reply)
+				t.Errorf("%s: the reply is %v, want a refusal with a message", c.name, reply)
 			}
 			if len(results) != 0 {
 				t.Errorf("%s: the handler was called", c.name)
@@ -480,38 +480,38 @@ func TestBucketHoldsTheRate(t *testing.T) {
 	}
 	// 5,000 bytes at 1,000 per second take 5 s, minus the initial burst.
 	if total < 4800*time.Millisecond || total > 5*time.Second {
-		t.Errorf("5,000 bytes at 1,000/s took %v", total)
+		t.Errorf("5,000 bytes at 1,000/s took %v, want about 5 s", total)
 	}
 	now = now.Add(time.Hour)
 	if wait, _ := b.take(now, 100); wait != 0 {
-		t.Errorf("after a pause: waits %v", wait)
+		t.Errorf("after an idle hour the wait is %v, want none", wait)
 	}
 	if wait, _ := b.take(now, 1000); wait < 900*time.Millisecond {
 		t.Errorf("the bucket has saved up more than its burst: the wait is only %v", wait)
 	}
 	if wait, _ := newBucket(-1).take(now, 1<<30); wait != 0 {
-		t.Errorf("no limit: waits %v", wait)
+		t.Errorf("without a limit the wait is %v, want none", wait)
 	}
 }
 
 func TestSnapshotRate(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Limits.SnapshotBytesPerSecond = 1 << 20 }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
-		b.installs()
+		b.acceptSnapshots()
 		next, _ := chunkSource(8, 64<<10)
 		start := time.Now()
 		if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), next); err != nil {
 			t.Fatal(err)
 		}
 		if took := time.Since(start); took < 300*time.Millisecond {
-			t.Errorf("512 KiB at 1 MiB/s took %v", took)
+			t.Errorf("512 KiB at 1 MiB/s took only %v, want at least 300 ms", took)
 		}
 	})
 }
 
-// readInto returns a snapshot handler that stores the data in got.
+// readInto returns a snapshot handler that stores the snapshot's data in *got.
 func readInto(got *[]byte) func(context.Context, raft.NodeID, SnapshotHeader, func() ([]byte, error)) error {
 	return func(_ context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) (err error) {
 		*got, err = readAll(next)
@@ -526,26 +526,27 @@ func TestHowLongAChunkIsValid(t *testing.T) {
 		const count, size = 200, 100_000
 		for _, reuse := range []bool{false, true} {
 			a := startNode(t, nodeSpec{id: 1})
-			b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.ReuseChunks = reuse }})
+			b := startNode(t, nodeSpec{id: 2, editOptions: func(o *Options) { o.ReuseChunks = reuse }})
 			introduce(t, a, b)
 			source, want := chunkSource(count, size)
 			var kept [][]byte
 			buffers := make(map[*byte]bool)
 			b.onSnapshot(func(ctx context.Context, _ raft.NodeID, _ SnapshotHeader, next func() ([]byte, error)) error {
 				for {
-					piece, err := next()
+					chunkData, err := next()
 					if err != nil {
 						return nil // The transport fails the transfer unless err is io.EOF.
 					}
-					buffers[&piece[0]] = true
+					buffers[&chunkData[0]] = true
 					if reuse {
-						// Wait for the rest of the window, which would overwrite a chunk that was freed too early.
+						// Wait until the sender has sent all chunks that its window allows. They would
+						// overwrite this chunk if it was freed too early.
 						for sent := uint64(min(count, len(kept)+4) * size); a.Stats().SnapshotBytesSent < sent && ctx.Err() == nil; {
 							time.Sleep(100 * time.Microsecond)
 						}
-						piece = bytes.Clone(piece)
+						chunkData = bytes.Clone(chunkData)
 					}
-					kept = append(kept, piece)
+					kept = append(kept, chunkData)
 				}
 			})
 			if err := a.SendSnapshot(contextWithDeadline(t), 2, testHeader(), source); err != nil {

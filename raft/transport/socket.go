@@ -13,7 +13,8 @@ import (
 type socket struct {
 	net.Conn
 	t *Transport
-	// readAt points to the variable in which Read stores the time. If it is nil, nothing is recorded.
+	// readAt points to the variable in which Read stores the time at which bytes
+	// arrive. If it is nil, nothing is recorded.
 	readAt atomic.Pointer[atomic.Pointer[time.Time]]
 }
 

@@ -50,7 +50,7 @@ type counters struct {
 	peerUps, peerDowns                                                  atomic.Uint64
 	snapshotsSent, snapshotsReceived, snapshotsFailed, snapshotsResumed atomic.Uint64
 	snapshotBytesSent, snapshotBytesReceived                            atomic.Uint64
-	snapshotsSending, snapshotsTakenIn                                  atomic.Int64
+	snapshotsSending, snapshotsReceiving                                atomic.Int64
 }
 
 func (c *counters) read() Stats {
@@ -70,6 +70,6 @@ func (c *counters) read() Stats {
 		SnapshotsSent: c.snapshotsSent.Load(), SnapshotsReceived: c.snapshotsReceived.Load(),
 		SnapshotsFailed: c.snapshotsFailed.Load(), SnapshotsResumed: c.snapshotsResumed.Load(),
 		SnapshotBytesSent: c.snapshotBytesSent.Load(), SnapshotBytesReceived: c.snapshotBytesReceived.Load(),
-		SnapshotsSending: c.snapshotsSending.Load(), SnapshotsTakenIn: c.snapshotsTakenIn.Load(),
+		SnapshotsSending: c.snapshotsSending.Load(), SnapshotsTakenIn: c.snapshotsReceiving.Load(),
 	}
 }

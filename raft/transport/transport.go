@@ -50,9 +50,9 @@ func isStuck(h Handler) bool {
 
 // Transport connects this node to all others.
 type Transport struct {
-	opts  Options
-	log   *slog.Logger
-	count counters
+	opts     Options
+	log      *slog.Logger
+	counters counters
 	// refusals suppresses repeated log lines about refused streams, in both directions.
 	refusals protocol.Refusals
 
@@ -65,8 +65,9 @@ type Transport struct {
 	changed chan struct{}
 	// leaving is true once Leave has been called.
 	leaving atomic.Bool
-	// finder is the value of the last call to TellFinder.
-	finder atomic.Bool
+	// finderOpen is true if this node's finder port is open, according to the last
+	// call to TellFinder.
+	finderOpen atomic.Bool
 
 	// peers is never modified, only replaced, so that reading it takes no lock.
 	peers atomic.Pointer[map[raft.NodeID]*peer]
@@ -77,7 +78,7 @@ type Transport struct {
 	// sockets maps the remote address of each inbound connection to its *inboundSocket.
 	sockets sync.Map
 
-	inbounds     inbounds
+	inbounds     inboundStreams
 	snapshotsOut *snapshotSender
 	snapshotsIn  *snapshotReceiver
 
@@ -109,7 +110,7 @@ func New(opts Options) (*Transport, error) {
 		opts:     opts,
 		log:      opts.Logger,
 		changed:  make(chan struct{}, 1),
-		inbounds: inbounds{streams: make(map[inboundKey]*inbound)},
+		inbounds: inboundStreams{streams: make(map[inboundKey]*inboundStream)},
 	}
 	t.ctx, t.cancel = context.WithCancel(context.Background())
 	t.peers.Store(new(map[raft.NodeID]*peer))
@@ -166,7 +167,8 @@ func (t *Transport) Close() {
 	t.wg.Wait()
 }
 
-// enter adds a goroutine to wg. It returns false if the transport is not started or is closed.
+// enter adds a goroutine to t.wg, so that Close waits for it. It returns
+// false, and adds nothing, if the transport is not started or is closed.
 func (t *Transport) enter() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -205,7 +207,7 @@ func (t *Transport) SetAddr(node raft.NodeID, addr string) error {
 	t.replaceConn(p, pc)
 	t.storePeer(node, p)
 	t.policy.mu.Lock()
-	p.setWantedPace(t.opts.Clock(), t.policy.wantedLocked(node))
+	p.setWantedPace(t.opts.Clock(), t.policy.wantedPaceLocked(node))
 	t.policy.mu.Unlock()
 	pc.start()
 	t.log.Info("peer has a new address", "peer", node, "addr", addr)
@@ -268,7 +270,7 @@ func (t *Transport) RemovePeer(node raft.NodeID) {
 	p.mu.Unlock()
 	t.removed = append(t.removed, p)
 	t.retire(pc)
-	t.announce()
+	t.signalChange()
 	t.log.Info("peer removed", "peer", node)
 }
 
@@ -278,7 +280,7 @@ func (t *Transport) RemovePeer(node raft.NodeID) {
 func (t *Transport) Send(to raft.NodeID, ms []raft.Message) {
 	p := t.peer(to)
 	if p == nil {
-		t.count.droppedUnknownPeer.Add(uint64(len(ms)))
+		t.counters.droppedUnknownPeer.Add(uint64(len(ms)))
 		return
 	}
 	for i := range ms {
@@ -289,7 +291,7 @@ func (t *Transport) Send(to raft.NodeID, ms []raft.Message) {
 	}
 	dropped, idle := p.push(ms)
 	if dropped > 0 {
-		t.count.droppedQueueFull.Add(uint64(dropped))
+		t.counters.droppedQueueFull.Add(uint64(dropped))
 	}
 	if idle {
 		p.ask(t.opts.Clock())
@@ -304,7 +306,7 @@ func (t *Transport) withoutTooLarge(to raft.NodeID, ms []raft.Message) []raft.Me
 			kept = append(kept, ms[i])
 			continue
 		}
-		t.count.droppedTooLarge.Add(1)
+		t.counters.droppedTooLarge.Add(1)
 		t.log.Error("dropped a message that is too large for any peer", "peer", to, "group", ms[i].Group, "bytes", size, "max", messageBytesMax)
 	}
 	return kept
@@ -328,8 +330,8 @@ func (t *Transport) envelopeTo(node raft.NodeID) *flotillav1.Envelope {
 	return envelope{clusterID: t.identity.ClusterID, from: t.identity.Self, to: node, boot: t.identity.Boot, protocols: t.opts.Levels.Range()}.encode()
 }
 
-// announce wakes notifyLoop after a peer has gone up or down.
-func (t *Transport) announce() { signal(t.changed) }
+// signalChange wakes notifyLoop after a peer has gone up or down.
+func (t *Transport) signalChange() { signal(t.changed) }
 
 // notifyLoop calls the handler's PeerUp and PeerDown until the transport closes.
 func (t *Transport) notifyLoop() {
@@ -361,21 +363,21 @@ func (t *Transport) notifyPeerChange(p *peer) {
 	down, up, boot := p.changes()
 	// Peers that are pinged only temporarily, as after Ask, come up all the time. Log those at debug level.
 	level := slog.LevelDebug
-	if p.monitored() {
+	if p.isMonitored() {
 		level = slog.LevelInfo
 	}
 	if down {
 		if p.state().pace != paceNone {
-			t.count.peerDowns.Add(1)
+			t.counters.peerDowns.Add(1)
 			t.log.Info("peer down", "peer", p.id)
 		}
 		t.handler.PeerDown(p.id)
 	}
 	if up {
-		t.count.peerUps.Add(1)
+		t.counters.peerUps.Add(1)
 		t.log.Log(t.ctx, level, "peer up", "peer", p.id, "boot", boot)
 		if pc := p.currentConn(); pc != nil {
-			pc.connected()
+			pc.resetAfterPeerUp()
 		}
 		t.handler.PeerUp(p.id, boot)
 	}
@@ -394,7 +396,7 @@ func (t *Transport) sortedPeers() []*peer {
 // within SuspectAfter. For this node it is true, and for a node that is not pinged it is false.
 func (t *Transport) Alive(node raft.NodeID) bool {
 	if p := t.peer(node); p != nil {
-		return p.up()
+		return p.isUp()
 	}
 	return t.isSelf(node)
 }
@@ -410,7 +412,7 @@ func (t *Transport) Leave() {
 // Leaving reports whether a peer has announced that it is about to stop.
 func (t *Transport) Leaving(node raft.NodeID) bool {
 	p := t.peer(node)
-	return p != nil && p.leaving()
+	return p != nil && p.isLeaving()
 }
 
 // Boot returns the boot number in the last ping of a node, or false if none has arrived.
@@ -487,4 +489,4 @@ func (t *Transport) Peers() []PeerStatus {
 }
 
 // Stats returns the current values of the counters.
-func (t *Transport) Stats() Stats { return t.count.read() }
+func (t *Transport) Stats() Stats { return t.counters.read() }

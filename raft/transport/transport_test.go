@@ -70,15 +70,15 @@ func TestBothWaysAmongThree(t *testing.T) {
 func TestWallClock(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const wallMs = 1_000_000
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Wall = func() int64 { return wallMs } }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Wall = func() int64 { return wallMs } }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		if ms, ok := a.Clock(1); !ok || ms != wallMs {
-			t.Errorf("its own clock shows %d, %v", ms, ok)
+			t.Errorf("the node reads its own clock as %d (ok: %v), want the value of Options.Wall", ms, ok)
 		}
 		if ms, ok := b.Clock(1); !ok || ms < wallMs || ms > wallMs+time.Second.Milliseconds() {
-			t.Errorf("its peer reads %d, %v", ms, ok)
+			t.Errorf("the peer reads the node's clock as %d (ok: %v), want about the value of Options.Wall", ms, ok)
 		}
 	})
 }
@@ -87,7 +87,7 @@ func TestWallClock(t *testing.T) {
 func TestStalledReceiverIsBounded(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const queueBytes = 1 << 20
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Limits.QueueBytes = queueBytes; o.Limits.BatchBytes = 256 << 10 }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Limits.QueueBytes = queueBytes; o.Limits.BatchBytes = 256 << 10 }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
@@ -95,8 +95,8 @@ func TestStalledReceiverIsBounded(t *testing.T) {
 		b.recorder.mu.Lock()
 		b.gate = gate
 		b.recorder.mu.Unlock()
-		var open sync.Once
-		release := func() { open.Do(func() { close(gate) }) }
+		var releaseOnce sync.Once
+		release := func() { releaseOnce.Do(func() { close(gate) }) }
 		defer release()
 
 		const n = 1000
@@ -151,8 +151,8 @@ func TestReconnectsToARestartedPeer(t *testing.T) {
 // timeout.
 func TestAResetConnectionMarksThePeerDownAtOnce(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
-		a, b := startNode(t, nodeSpec{id: 1, change: slow}), startNode(t, nodeSpec{id: 2, change: slow})
+		longTimeout := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
+		a, b := startNode(t, nodeSpec{id: 1, editOptions: longTimeout}), startNode(t, nodeSpec{id: 2, editOptions: longTimeout})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		b.stop()
@@ -163,10 +163,10 @@ func TestAResetConnectionMarksThePeerDownAtOnce(t *testing.T) {
 // A reset of the peer's connection to this node must count too, because it may be the only sign of a failure.
 func TestAResetIncomingConnectionMarksThePeerDown(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		slow := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
+		longTimeout := func(o *Options) { o.Timing.SuspectAfter = time.Hour }
 		network := newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { slow(o); o.Dial = network.dial }})
-		b := startNode(t, nodeSpec{id: 2, change: slow})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { longTimeout(o); o.Dial = network.dial }})
+		b := startNode(t, nodeSpec{id: 2, editOptions: longTimeout})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		network.refuse(true)
@@ -180,7 +180,7 @@ func TestAResetIncomingConnectionMarksThePeerDown(t *testing.T) {
 func TestASilentPeerIsMarkedDown(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
@@ -203,7 +203,7 @@ func TestHalfOpenConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		dial := func(o *Options) { o.Dial = network.dial }
-		a, b := startNode(t, nodeSpec{id: 1, change: dial}), startNode(t, nodeSpec{id: 2, change: dial})
+		a, b := startNode(t, nodeSpec{id: 1, editOptions: dial}), startNode(t, nodeSpec{id: 2, editOptions: dial})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		start := time.Now()
@@ -222,8 +222,8 @@ func TestHalfOpenConnections(t *testing.T) {
 func TestHalfOpenAfterAReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		netA, netB := newFaultyNet(t), newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = netA.dial }})
-		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) { o.Dial = netB.dial }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Dial = netA.dial }})
+		b := startNode(t, nodeSpec{id: 2, editOptions: func(o *Options) { o.Dial = netB.dial }})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
 		start := time.Now()
@@ -242,15 +242,15 @@ func TestOneWayIsNotAlive(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
 		network.refuse(true)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		wait.For(t, "a hears b", func() bool { l, _ := a.Liveness(2); return l.Boot == 1 && a.Stats().PingsReceived > 10 })
 		if a.Alive(2) || b.Alive(1) {
-			t.Fatalf("alive: a says %v, b says %v; only b's messages arrive", a.Alive(2), b.Alive(1))
+			t.Fatalf("a considers b alive: %v, and b considers a alive: %v; want neither, because only b's messages arrive", a.Alive(2), b.Alive(1))
 		}
 		if got := a.eventLine() + b.eventLine(); got != "" {
-			t.Errorf("events %q", got)
+			t.Errorf("the handlers saw the events %q, want none", got)
 		}
 		network.refuse(false)
 		awaitUp(t, a, b)
@@ -261,7 +261,7 @@ func TestOneWayIsNotAlive(t *testing.T) {
 func TestSuspicionCancelsABlockedSend(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		network := newFaultyNet(t)
-		a := startNode(t, nodeSpec{id: 1, change: func(o *Options) { o.Dial = network.dial }})
+		a := startNode(t, nodeSpec{id: 1, editOptions: func(o *Options) { o.Dial = network.dial }})
 		b := startNode(t, nodeSpec{id: 2})
 		introduce(t, a, b)
 		awaitUp(t, a, b)
@@ -309,7 +309,7 @@ func TestStrangersAreRefused(t *testing.T) {
 					return strings.Contains(conn.lastLogged, c.wantText)
 				})
 				if b.messageCount(1) != 0 || a.Alive(c.expectedID) || a.eventLine() != "" {
-					t.Errorf("%d messages passed, alive %v, events %q", b.messageCount(1), a.Alive(c.expectedID), a.eventLine())
+					t.Errorf("%d messages arrived, the peer is alive: %v, and the events are %q; want no contact at all", b.messageCount(1), a.Alive(c.expectedID), a.eventLine())
 				}
 			})
 		})
@@ -320,18 +320,18 @@ func TestStrangersAreRefused(t *testing.T) {
 // Once the first process is gone, they accept the second.
 func TestTwins(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		twins := make(chan error, 100)
+		twinErrors := make(chan error, 100)
 		a := startNode(t, nodeSpec{id: 1})
-		first := startNode(t, nodeSpec{id: 2, boot: 5, change: func(o *Options) {
+		first := startNode(t, nodeSpec{id: 2, boot: 5, editOptions: func(o *Options) {
 			o.OnTwin = func(err error) { t.Errorf("OnTwin was called for the first process: %v", err) }
 		}})
 		introduce(t, a, first)
 		awaitUp(t, a, first)
-		second := startNode(t, nodeSpec{id: 2, boot: 6, change: func(o *Options) {
+		second := startNode(t, nodeSpec{id: 2, boot: 6, editOptions: func(o *Options) {
 			o.Timing.TwinAfter = 200 * time.Millisecond
 			o.OnTwin = func(err error) {
 				select {
-				case twins <- err:
+				case twinErrors <- err:
 				default:
 				}
 			}
@@ -340,7 +340,7 @@ func TestTwins(t *testing.T) {
 			t.Fatal(err)
 		}
 		select {
-		case err := <-twins:
+		case err := <-twinErrors:
 			if !strings.Contains(err.Error(), "node 2 is already running: node 1 is connected") {
 				t.Error(err)
 			}
@@ -348,13 +348,13 @@ func TestTwins(t *testing.T) {
 			t.Fatal("OnTwin was not called for the second process")
 		}
 		if boot, _ := a.Boot(2); boot != 5 || !a.Alive(2) || a.eventLine() != "up 2/5" {
-			t.Errorf("the peer hears boot %d: %s", boot, a.eventLine())
+			t.Errorf("the peer knows boot number %d and saw the events %s, want only the first process with boot number 5", boot, a.eventLine())
 		}
 		first.stop()
 		introduce(t, a, second)
 		awaitUp(t, a, second)
 		if boot, _ := a.Boot(2); boot != 6 {
-			t.Errorf("the peer hears boot %d", boot)
+			t.Errorf("after the first process has stopped, the peer knows boot number %d, want 6", boot)
 		}
 	})
 }
@@ -381,7 +381,7 @@ func TestRefusalsAreLoggedOnce(t *testing.T) {
 		var logs [2]bytes.Buffer
 		var nodes [2]*testNode
 		for i := range nodes {
-			nodes[i] = startNode(t, nodeSpec{id: raft.NodeID(i + 1), cluster: fmt.Sprint("cluster-", i), change: func(o *Options) {
+			nodes[i] = startNode(t, nodeSpec{id: raft.NodeID(i + 1), cluster: fmt.Sprint("cluster-", i), editOptions: func(o *Options) {
 				o.Logger = slog.New(slog.NewTextHandler(&logs[i], nil))
 				o.Timing.RefusedPause = time.Millisecond
 			}})
@@ -394,7 +394,7 @@ func TestRefusalsAreLoggedOnce(t *testing.T) {
 			n.stop()
 			for _, line := range []string{"stream refused", "peer refuses this node"} {
 				if got := strings.Count(logs[i].String(), line); got != 1 {
-					t.Errorf("node %d says %q %d times:\n%s", n.id, line, got, logs[i].String())
+					t.Errorf("node %d has logged %q %d times, want once:\n%s", n.id, line, got, logs[i].String())
 				}
 			}
 		}
@@ -439,7 +439,7 @@ func TestLifeCycle(t *testing.T) {
 	}
 	tr.Send(2, []raft.Message{numberedMessage(1)}) // A message sent before Start is dropped.
 	if err := tr.SetAddr(2, "127.0.0.1:1"); !errors.Is(err, ErrNotStarted) {
-		t.Errorf("SetAddr before Start: %v", err)
+		t.Errorf("SetAddr before Start returned %v, want ErrNotStarted", err)
 	}
 	for _, id := range []Identity{{}, {ClusterID: "x", Self: 1}, {ClusterID: "x", Boot: 1}, {Self: 1, Boot: 1}} {
 		if tr.Start(id, newRecorder()) == nil {
@@ -451,15 +451,15 @@ func TestLifeCycle(t *testing.T) {
 		t.Fatal(err)
 	}
 	if tr.Start(id, newRecorder()) == nil {
-		t.Error("started twice")
+		t.Error("a second Start succeeded")
 	}
 	tr.Close()
 	tr.Close()
 	if err := tr.SetAddr(2, "127.0.0.1:1"); !errors.Is(err, ErrClosed) {
-		t.Errorf("SetAddr after Close: %v", err)
+		t.Errorf("SetAddr after Close returned %v, want ErrClosed", err)
 	}
 	if err := tr.SendSnapshot(t.Context(), 2, SnapshotHeader{}, nil); !errors.Is(err, ErrClosed) {
-		t.Errorf("SendSnapshot after Close: %v", err)
+		t.Errorf("SendSnapshot after Close returned %v, want ErrClosed", err)
 	}
 	for _, bad := range []Options{
 		{Limits: Limits{QueueBytes: -1}},
@@ -474,10 +474,10 @@ func TestLifeCycle(t *testing.T) {
 }
 
 func TestNoGoroutineIsLeft(t *testing.T) {
-	noGoroutineLeft(t, func() {
+	wantNoGoroutineLeft(t, func() {
 		// This test runs in real time, where a busy machine can delay pings.
 		overTCP := func(o *Options) { o.Dial, o.Timing.SuspectAfter = nil, time.Hour }
-		a, b, c := startNode(t, nodeSpec{id: 1, change: overTCP}), startNode(t, nodeSpec{id: 2, change: overTCP}), startNode(t, nodeSpec{id: 3, change: overTCP})
+		a, b, c := startNode(t, nodeSpec{id: 1, editOptions: overTCP}), startNode(t, nodeSpec{id: 2, editOptions: overTCP}), startNode(t, nodeSpec{id: 3, editOptions: overTCP})
 		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
 		a.SetAddr(4, porttest.Closed(t))
@@ -493,20 +493,22 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 	})
 }
 
-// A node whose ping timer does not fire must stay up. Here the timer is set to an hour, but the node's clock runs so
-// fast that an hour passes in 36 ms.
+// A node whose ping timer does not fire must stay up, by sending an overdue
+// ping whenever one arrives. Here the timer is set to an hour and never fires.
+// But the node's clock runs so fast that an hour passes in 36 ms, so its pings
+// are overdue.
 func TestLatePingsAreSentWithoutATimer(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		began := time.Now()
+		start := time.Now()
 		a := startNode(t, nodeSpec{id: 1})
-		b := startNode(t, nodeSpec{id: 2, change: func(o *Options) {
+		b := startNode(t, nodeSpec{id: 2, editOptions: func(o *Options) {
 			o.Timing.PingInterval = time.Hour
 			o.Timing.SuspectAfter = 10_000 * time.Hour
-			o.Clock = func() time.Time { return began.Add(100_000 * time.Since(began)) }
+			o.Clock = func() time.Time { return start.Add(100_000 * time.Since(start)) }
 		}})
 		introduce(t, a, b)
-		wait.For(t, "ten pings", func() bool { return a.count.pingsReceived.Load() >= 10 && a.Alive(b.id) })
-		if sent, limit := a.count.pingsSent.Load(), 5+2*uint64(time.Since(began)/a.opts.Timing.PingInterval); sent > limit {
+		wait.For(t, "ten pings", func() bool { return a.counters.pingsReceived.Load() >= 10 && a.Alive(b.id) })
+		if sent, limit := a.counters.pingsSent.Load(), 5+2*uint64(time.Since(start)/a.opts.Timing.PingInterval); sent > limit {
 			t.Errorf("the other node has sent %d pings, want at most %d: it answers pings although its own are in time", sent, limit)
 		}
 	})

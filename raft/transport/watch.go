@@ -14,7 +14,7 @@ func (t *Transport) watchPeers() {
 	timing := t.opts.Timing
 	ticker := tick.New(timing.PingInterval / 2)
 	defer ticker.Stop()
-	self := pauseWatch{suspectAfter: timing.SuspectAfter, last: t.opts.Clock()}
+	watch := pauseWatch{suspectAfter: timing.SuspectAfter, lastCheck: t.opts.Clock()}
 	for {
 		select {
 		case <-ticker.C:
@@ -23,8 +23,8 @@ func (t *Transport) watchPeers() {
 			return
 		}
 		now := t.opts.Clock()
-		mayJudge := self.mayJudge(now)
-		t.publishSurvey(t.judgePeers(now, &self, mayJudge))
+		mayMarkDown := watch.mayMarkDown(now)
+		t.publishSurvey(t.checkPeers(now, &watch, mayMarkDown))
 	}
 }
 
@@ -32,78 +32,79 @@ func (t *Transport) watchPeers() {
 // meanwhile, so it must not mark peers as down for suspectAfter. Shorter delays show that it is short of CPU, and
 // extend the timeouts of all peers.
 type pauseWatch struct {
-	suspectAfter   time.Duration
-	last           time.Time
-	judgeNotBefore time.Time
-	delays         delayEstimator
-	// latePeer and latePeerAt identify the last delay that peerLate has counted.
+	suspectAfter      time.Duration
+	lastCheck         time.Time
+	markDownNotBefore time.Time
+	delays            delayEstimator
+	// latePeer and latePeerAt identify the last delay that recordPeerDelay has counted.
 	latePeer   raft.NodeID
 	latePeerAt time.Time
 }
 
-// mayJudge is called at each periodic check. It records how late the check is, and reports whether peers may be marked
+// mayMarkDown is called at each periodic check. It records how late the check is, and reports whether peers may be marked
 // as down now.
-func (w *pauseWatch) mayJudge(now time.Time) bool {
-	gap := now.Sub(w.last)
+func (w *pauseWatch) mayMarkDown(now time.Time) bool {
+	gap := now.Sub(w.lastCheck)
 	if gap > w.suspectAfter/2 {
-		w.judgeNotBefore = now.Add(w.suspectAfter)
+		w.markDownNotBefore = now.Add(w.suspectAfter)
 	}
-	w.delays.note(now, gap-w.suspectAfter/4)
-	w.last = now
-	return !now.Before(w.judgeNotBefore)
+	w.delays.record(now, gap-w.suspectAfter/4)
+	w.lastCheck = now
+	return !now.Before(w.markDownNotBefore)
 }
 
-// peerLate records a peer's delay. If different peers are late one after another, there is probably a common cause, so
+// recordPeerDelay records a peer's delay. If different peers are late one after another, there is probably a common cause, so
 // the timeouts of all peers are extended. Peers that are late at the same time count only once, because a single pause
 // of this node's network would explain that.
-func (w *pauseWatch) peerLate(peer raft.NodeID, d delay) {
+func (w *pauseWatch) recordPeerDelay(peer raft.NodeID, d delay) {
 	if peer == w.latePeer || d.time.Sub(w.latePeerAt) < w.suspectAfter {
 		return
 	}
 	if d.time.Sub(w.latePeerAt) < 2*delayHalfLife {
-		w.delays.note(w.last, d.duration)
+		w.delays.record(w.lastCheck, d.duration)
 	}
 	w.latePeer = peer
 	w.latePeerAt = d.time
 }
 
-// survey summarizes one check of all peers.
+// survey summarizes one periodic check of all peers.
 type survey struct {
 	// legacy is true if any peer runs an earlier version that does not negotiate the pace.
 	legacy bool
-	// silent lists the silent peers in ascending order.
-	silent []raft.NodeID
-	// roster comes from a peer that is the watcher and is up. It is nil if there is no such peer.
+	// silentPeers lists the silent peers in ascending order.
+	silentPeers []raft.NodeID
+	// roster is the list of serving nodes that the watcher has sent. It is nil if
+	// no peer that is up is the watcher.
 	roster *roster
 	// lateness is the largest timeout extension of any peer or of this process.
 	lateness time.Duration
 }
 
-// judgePeers marks peers that have timed out as silent, and replaces the connections to those that have long been
+// checkPeers marks peers that have timed out as silent, and replaces the connections to those that have long been
 // silent.
-func (t *Transport) judgePeers(now time.Time, self *pauseWatch, mayJudge bool) survey {
-	lateness := self.delays.lateness(now)
+func (t *Transport) checkPeers(now time.Time, watch *pauseWatch, mayMarkDown bool) survey {
+	lateness := watch.delays.lateness(now)
 	s := survey{lateness: lateness}
 	suspectAfter := t.opts.Timing.SuspectAfter + lateness
 	for _, p := range *t.peers.Load() {
-		v := p.judge(now, suspectAfter, mayJudge)
-		if v.down {
-			t.announce()
+		v := p.checkLiveness(now, suspectAfter, mayMarkDown)
+		if v.wentDown {
+			t.signalChange()
 		}
-		self.peerLate(p.id, v.delay)
+		watch.recordPeerDelay(p.id, v.delay)
 		s.legacy = s.legacy || v.legacy
 		s.lateness = max(s.lateness, v.lateness)
-		if v.watches && v.roster != nil {
+		if v.isWatcher && v.roster != nil {
 			s.roster = v.roster
 		}
 		if v.silent {
-			s.silent = append(s.silent, p.id)
-			if pc := p.currentConn(); pc != nil && mayJudge {
+			s.silentPeers = append(s.silentPeers, p.id)
+			if pc := p.currentConn(); pc != nil && mayMarkDown {
 				pc.redialIfSilent(now, v.silentSince, suspectAfter+v.lateness)
 			}
 		}
 	}
-	slices.Sort(s.silent)
+	slices.Sort(s.silentPeers)
 	return s
 }
 

@@ -89,11 +89,11 @@ func (r *recorder) messagesFrom(node raft.NodeID) []raft.Message {
 type testNode struct {
 	*Transport
 	*recorder
-	id     raft.NodeID
-	addr   string
-	server *grpc.Server
-	served chan struct{}
-	once   sync.Once
+	id        raft.NodeID
+	addr      string
+	server    *grpc.Server
+	serveDone chan struct{}
+	once      sync.Once
 }
 
 // nodeSpec configures a test node. Zero fields get defaults.
@@ -101,9 +101,9 @@ type nodeSpec struct {
 	id   raft.NodeID
 	boot uint64
 	// addr is the address to listen on. If it is empty, the node uses a free port.
-	addr    string
-	cluster string
-	change  func(*Options)
+	addr        string
+	cluster     string
+	editOptions func(*Options)
 }
 
 func startNode(t testing.TB, spec nodeSpec) *testNode {
@@ -118,8 +118,8 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 		spec.addr = loopback.Any
 	}
 	opts := Options{Dial: loopback.Dialer(t), Logger: slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelDebug}))}
-	if spec.change != nil {
-		spec.change(&opts)
+	if spec.editOptions != nil {
+		spec.editOptions(&opts)
 	}
 	tr, err := New(opts)
 	if err != nil {
@@ -128,14 +128,14 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 	listener := loopback.Listen(t, spec.addr)
 	n := &testNode{
 		Transport: tr, recorder: newRecorder(), id: spec.id, addr: listener.Addr().String(),
-		server: grpc.NewServer(ServerOptions()...), served: make(chan struct{}),
+		server: grpc.NewServer(ServerOptions()...), serveDone: make(chan struct{}),
 	}
 	tr.Register(n.server)
 	if err := tr.Start(Identity{ClusterID: spec.cluster, Self: spec.id, Boot: spec.boot}, n.recorder); err != nil {
 		t.Fatal(err)
 	}
 	go func() {
-		defer close(n.served)
+		defer close(n.serveDone)
 		n.server.Serve(tr.Listener(listener))
 	}()
 	t.Cleanup(n.stop)
@@ -146,7 +146,7 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 func (n *testNode) stop() {
 	n.once.Do(func() {
 		n.server.Stop()
-		<-n.served
+		<-n.serveDone
 		n.Close()
 	})
 }
@@ -167,14 +167,14 @@ func awaitUp(t testing.TB, nodes ...*testNode) {
 	t.Helper()
 	for _, a := range nodes {
 		for _, b := range nodes {
-			wait.For(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) && (a == b || a.toldUp(b.id)) })
+			wait.For(t, fmt.Sprintf("node %d sees node %d alive", a.id, b.id), func() bool { return a.Alive(b.id) && (a == b || a.wasReportedUp(b.id)) })
 		}
 	}
 }
 
-// toldUp reports whether the last event for a peer says that it is up. Events lag behind Alive, and a peer that goes up
+// wasReportedUp reports whether the last event for a peer says that it is up. Events lag behind Alive, and a peer that goes up
 // and down again within that lag causes no event.
-func (r *recorder) toldUp(peer raft.NodeID) bool {
+func (r *recorder) wasReportedUp(peer raft.NodeID) bool {
 	events := r.eventLine() + ","
 	return strings.LastIndex(events, fmt.Sprintf("up %d/", peer)) > strings.LastIndex(events, fmt.Sprintf("down %d,", peer))
 }
@@ -188,7 +188,7 @@ func startPair(t testing.TB) (a, b *testNode) {
 	return a, b
 }
 
-// testLog sends log lines to the test, until it is over.
+// testLog passes log lines to t.Log until the test has ended.
 type testLog struct{ t testing.TB }
 
 func (l testLog) Write(line []byte) (int, error) {
@@ -209,20 +209,20 @@ func largeMessage(n, size int) raft.Message {
 		Entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryCommand, Data: make([]byte, size)}}}}
 }
 
-// noGoroutineLeft fails if fn leaves goroutines of this package or of gRPC.
-func noGoroutineLeft(t *testing.T, fn func()) {
+// wantNoGoroutineLeft fails if fn leaves goroutines of this package or of gRPC.
+func wantNoGoroutineLeft(t *testing.T, fn func()) {
 	t.Helper()
-	before := ownGoroutines()
+	before := transportGoroutines()
 	fn()
 	wait.NoError(t, func() error {
-		if remaining := ownGoroutines(); len(remaining) > len(before) {
+		if remaining := transportGoroutines(); len(remaining) > len(before) {
 			return fmt.Errorf("%d goroutines before, %d left:\n%s", len(before), len(remaining), strings.Join(remaining, "\n\n"))
 		}
 		return nil
 	})
 }
 
-func ownGoroutines() []string {
+func transportGoroutines() []string {
 	buf := make([]byte, 4<<20)
 	all := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n")
 	var matching []string
@@ -245,9 +245,9 @@ type faultyNet struct {
 	// stalled, if set, blocks all reads and writes until it is closed.
 	stalled chan struct{}
 	conns   []net.Conn
-	// dead is shared by the connections made since the last call of makeHalfOpen. Once it is closed, they carry no more
+	// halfOpen is shared by the connections made since the last call of makeHalfOpen. Once it is closed, they carry no more
 	// data.
-	dead chan struct{}
+	halfOpen chan struct{}
 }
 
 func newFaultyNet(t *testing.T) *faultyNet { return &faultyNet{connect: loopback.Dialer(t)} }
@@ -256,15 +256,15 @@ func newFaultyNet(t *testing.T) *faultyNet { return &faultyNet{connect: loopback
 func (f *faultyNet) makeHalfOpen() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	close(f.deadLocked())
-	f.dead = nil
+	close(f.halfOpenChannelLocked())
+	f.halfOpen = nil
 }
 
-func (f *faultyNet) deadLocked() chan struct{} {
-	if f.dead == nil {
-		f.dead = make(chan struct{})
+func (f *faultyNet) halfOpenChannelLocked() chan struct{} {
+	if f.halfOpen == nil {
+		f.halfOpen = make(chan struct{})
 	}
-	return f.dead
+	return f.halfOpen
 }
 
 func (f *faultyNet) dial(ctx context.Context, addr string) (net.Conn, error) {
@@ -280,9 +280,9 @@ func (f *faultyNet) dial(ctx context.Context, addr string) (net.Conn, error) {
 	}
 	f.mu.Lock()
 	f.conns = append(f.conns, conn)
-	dead := f.deadLocked()
+	halfOpen := f.halfOpenChannelLocked()
 	f.mu.Unlock()
-	return &faultyConn{Conn: conn, f: f, closed: make(chan struct{}), dead: dead}, nil
+	return &faultyConn{Conn: conn, f: f, closed: make(chan struct{}), halfOpen: halfOpen}, nil
 }
 
 func (f *faultyNet) refuse(refused bool) {
@@ -316,9 +316,9 @@ func (f *faultyNet) stall() (heal func()) {
 	}
 }
 
-func (f *faultyNet) waitIfBlocked(closed, dead chan struct{}) {
+func (f *faultyNet) waitIfBlocked(closed, halfOpen chan struct{}) {
 	select {
-	case <-dead:
+	case <-halfOpen:
 		<-closed
 	default:
 	}
@@ -335,20 +335,20 @@ func (f *faultyNet) waitIfBlocked(closed, dead chan struct{}) {
 
 type faultyConn struct {
 	net.Conn
-	f      *faultyNet
-	closed chan struct{}
-	dead   chan struct{}
-	once   sync.Once
+	f        *faultyNet
+	closed   chan struct{}
+	halfOpen chan struct{}
+	once     sync.Once
 }
 
 func (c *faultyConn) Write(b []byte) (int, error) {
-	c.f.waitIfBlocked(c.closed, c.dead)
+	c.f.waitIfBlocked(c.closed, c.halfOpen)
 	return c.Conn.Write(b)
 }
 
 func (c *faultyConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
-	c.f.waitIfBlocked(c.closed, c.dead)
+	c.f.waitIfBlocked(c.closed, c.halfOpen)
 	return n, err
 }
 

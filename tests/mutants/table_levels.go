@@ -30,7 +30,7 @@ func levelMutants() []*mutant {
 		{
 			name:    "older-build-still-told",
 			breaks:  "a prepared node sends nothing to older builds",
-			changes: in("raft/transport/conn.go", "return prepared != announcedLevel && pc.p.highestLevel.Load() < prepared", "return prepared != announcedLevel && pc.p.highestLevel.Load() < prepared && false"),
+			changes: in("raft/transport/conn.go", "return prepared != sentLevel && pc.p.highestLevel.Load() < prepared", "return prepared != sentLevel && pc.p.highestLevel.Load() < prepared && false"),
 			killers: by("./raft/transport", "TestPreparedNodesLeaveOlderBuilds"),
 		},
 	}

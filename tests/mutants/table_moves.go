@@ -109,7 +109,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "abandoned-snapshot-refuses-others",
 			breaks:  "an incoming snapshot whose sender is gone is replaced by the next leader's",
-			changes: in("raft/transport/snapshot_receive.go", "\tr.replaceLocked(header)\n", ""),
+			changes: in("raft/transport/snapshot_receive.go", "\tr.cancelReplacedLocked(header)\n", ""),
 			killers: by("./raft/transport", "TestSnapshotWithoutASender"),
 		},
 		{

@@ -7,7 +7,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "pings-go-one-way",
 			breaks:  "a node pings every peer that asks for pings",
-			changes: in("raft/transport/pace.go", "next := max(requested, l.peerRequested)", "next := requested"),
+			changes: in("raft/transport/pace.go", "nextPace := max(requestedPace, l.peerRequestedPace)", "nextPace := requestedPace"),
 			killers: by(transport, "TestTheHigherRequestedPingRateApplies"),
 		},
 		{
@@ -19,7 +19,7 @@ func pingMutants() []*mutant {
 		{
 			name:    "watcher-ignores-reports",
 			breaks:  "the watcher quickly pings a node that another node reports as silent",
-			changes: in("raft/transport/server.go", "if p.silent != nil {", "if false {"),
+			changes: in("raft/transport/server.go", "if p.silentPeers != nil {", "if false {"),
 			killers: by(transport, "TestTheWatcherReportsWhichNodesServe"),
 		},
 		{
