@@ -6,30 +6,30 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// unackedMax is how many bytes of responses a shard may have to keep for a client that has stopped writing to it.
-const unackedMax = 64 << 10
+// unackedBytesMax is how many bytes of responses a shard may have to keep for a client that has stopped writing to it.
+const unackedBytesMax = 64 << 10
 
 // acknowledge tells a shard that it may discard the recorded responses to a session's writes. The next write does that
 // too, so a separate message is sent only if the responses are large and no write is in flight.
 func (r *Router) acknowledge(now time.Time, n number, results []*flotillav1.Result, frameResults []byte) {
 	window := n.session.shards[n.shard]
-	window.unacked += len(frameResults)
+	window.unackedBytes += len(frameResults)
 	for _, result := range results {
-		window.unacked += len(result.GetValue())
+		window.unackedBytes += len(result.GetValue())
 	}
-	if window.unacked < unackedMax || len(window.held) > 0 || r.closing {
+	if window.unackedBytes < unackedBytesMax || len(window.held) > 0 || r.closing {
 		return
 	}
 	ack, ok := n.session.newNumber(n.shard)
 	if !ok {
 		return
 	}
-	window.unacked = 0
-	w := ack.id()
+	window.unackedBytes = 0
+	writeID := ack.id()
 	c := &Call{
 		Request: &flotillav1.Request{
-			Shard:   uint64(w.Shard),
-			Outcome: &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq, Lowest: w.Seq},
+			Shard:   uint64(writeID.Shard),
+			Outcome: &flotillav1.Outcome{ClientId: writeID.Client, BirthMs: writeID.BirthMS, Seq: writeID.Seq, Lowest: writeID.Seq},
 		},
 		Deadline:     now.Add(closingTimeout),
 		kind:         kindOutcome,

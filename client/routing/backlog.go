@@ -10,14 +10,14 @@ import (
 
 // On a slow link, a request or its response may still be queued behind others when the attempt times out. A retry would
 // only lengthen the queue. So the timeout restarts with each late response to an earlier request, and with each sign of
-// life. A failed node sends neither, so its attempts time out as usual.
+// life (an empty message from the node). A failed node sends neither, so its attempts time out as usual.
 
 // largeBytes is the size above which every client sends a request over a second connection, which has its own queue.
 const largeBytes = 1 << 20
 
 // backlog describes a connection's most recent late response: when its request was sent, and when it arrived.
 type backlog struct {
-	sent, arrived time.Time
+	sentAt, arrivedAt time.Time
 }
 
 // backlog returns the backlog of the connection that the current attempt uses.
@@ -30,7 +30,7 @@ func (c *Call) backlog() *backlog {
 
 // attemptTimeout is how long a node may take to answer a call.
 func (r *Router) attemptTimeout(c *Call) time.Duration {
-	return r.options.AttemptTimeout<<min(c.history.silences, silencesMax) + limits.ExtraTime(c.loggedBytes())
+	return r.options.AttemptTimeout<<min(c.history.timeouts, timeoutDoublingsMax) + limits.ExtraTime(c.loggedBytes())
 }
 
 // lateAfter returns the latency from which a response counts as late. It is also the tolerance for reordering: groups
@@ -39,8 +39,8 @@ func (r *Router) lateAfter() time.Duration { return r.options.AttemptTimeout / 4
 
 // noteServed records that a node has carried out the current attempt of a call.
 func (r *Router) noteServed(now time.Time, c *Call) {
-	if now.Sub(c.attempt.sent) >= r.lateAfter() {
-		*c.backlog() = backlog{sent: c.attempt.sent, arrived: now}
+	if now.Sub(c.attempt.sentAt) >= r.lateAfter() {
+		*c.backlog() = backlog{sentAt: c.attempt.sentAt, arrivedAt: now}
 	}
 }
 
@@ -49,16 +49,16 @@ func (r *Router) waitsInBacklog(now time.Time, c *Call) bool {
 	if c.state != stateInFlight || c.attempt.local || c.mayTakeLong() {
 		return false
 	}
-	var progress time.Time
-	if b := c.backlog(); b.sent.Sub(c.attempt.sent) < r.lateAfter() {
-		progress = b.arrived
+	var progressAt time.Time
+	if b := c.backlog(); b.sentAt.Sub(c.attempt.sentAt) < r.lateAfter() {
+		progressAt = b.arrivedAt
 	}
 	// An urgent call ignores signs of life, because its next attempt bypasses the queue.
-	if sign := c.attempt.link.signOfLife; sign.After(progress) && !c.Urgent {
-		progress = sign
+	if sign := c.attempt.link.signOfLife; sign.After(progressAt) && !c.Urgent {
+		progressAt = sign
 	}
-	end := earlier(progress.Add(r.attemptTimeout(c)), c.Deadline)
-	if !progress.After(c.attempt.sent) || !now.Before(end) {
+	end := earlier(progressAt.Add(r.attemptTimeout(c)), c.Deadline)
+	if !progressAt.After(c.attempt.sentAt) || !now.Before(end) {
 		return false
 	}
 	r.timers.set(c, end)
@@ -74,7 +74,7 @@ func (r *Router) SignOfLife(now time.Time, addr string) {
 
 // wasDelayed reports whether a node has sent a sign of life during the current attempt or an earlier one.
 func (c *Call) wasDelayed() bool {
-	return c.history.delayed || c.state == stateInFlight && c.attempt.link.signOfLife.After(c.attempt.sent)
+	return c.history.delayed || c.state == stateInFlight && c.attempt.link.signOfLife.After(c.attempt.sentAt)
 }
 
 // tooLateToRetry reports whether a large write that was refused has too little time left for another attempt. That
@@ -84,10 +84,10 @@ func (c *Call) wasDelayed() bool {
 // commit time is capped at the time since the refusals began, so that a brief overload does not end a call that has a
 // short timeout.
 func (c *Call) tooLateToRetry(now time.Time) bool {
-	refused := c.kind == kindWrite && c.history.last == Cause(flotillav1.Code_BUSY) && c.attempt.id != 0
-	if !refused || c.Bytes <= frame.CommandBytesMax {
+	wasRefused := c.kind == kindWrite && c.history.lastCause == Cause(flotillav1.Code_BUSY) && c.attempt.id != 0
+	if !wasRefused || c.Bytes <= frame.CommandBytesMax {
 		return false
 	}
-	commit := min(time.Second+limits.ExtraTime(c.Bytes), now.Sub(c.history.busySince))
-	return max(now.Sub(c.attempt.sent), commit) > c.Deadline.Sub(now)
+	commitTime := min(time.Second+limits.ExtraTime(c.Bytes), now.Sub(c.history.busySince))
+	return max(now.Sub(c.attempt.sentAt), commitTime) > c.Deadline.Sub(now)
 }

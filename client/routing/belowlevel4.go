@@ -42,20 +42,20 @@ func (r *Router) adaptRequest(now time.Time, c *Call) bool {
 	if len(c.Request.GetFrame()) == 0 || r.hasFrames() {
 		return true
 	}
-	fault := "the frame is malformed"
+	message := "the frame is malformed"
 	if c.unframe() {
-		fault = r.spreadFault(c)
+		message = r.spreadRefusal(c)
 	}
-	if fault != "" {
-		r.refuse(now, c, ReasonInvalid, fault)
+	if message != "" {
+		r.refuse(now, c, ReasonInvalid, message)
 	}
-	return fault == ""
+	return message == ""
 }
 
 func (c *Call) isUnframed() bool { return c.framing.opCounts != nil }
 
 // unframe replaces the call's request by one with the operations of its frame. It returns false if a command is
-// malformed or skipped. The router's own frames have no such commands.
+// malformed or marked as skipped. The frames that the router builds itself have no such commands.
 func (c *Call) unframe() bool {
 	c.findLaneShards()
 	q := &flotillav1.Request{Spread: len(c.laneShards) > 1, GraceMs: c.Request.GraceMs}
@@ -158,7 +158,7 @@ func (c *Call) repack() {
 	}
 	c.numbered = false
 	c.frameState.inDoubt = false
-	c.frameState.skips = nil
+	c.frameState.endedParts = nil
 	c.encode()
 	c.unframe()
 }

@@ -18,11 +18,11 @@ func BenchmarkCall(b *testing.B) {
 			r.MapChanged(now, testMap(10))
 			var out Output
 			answer := &flotillav1.Response{Results: []*flotillav1.Result{{}}}
-			turn := func() {
+			roundTrip := func() {
 				r.Submit(now, &Call{Request: request, Deadline: now.Add(time.Second)})
 				r.Take(&out)
-				for _, to := range out.Connect {
-					r.LinkUp(now, to.Addr)
+				for _, target := range out.Connect {
+					r.LinkUp(now, target.Addr)
 					r.Take(&out)
 				}
 				answer.Id = out.Sends[0].Request.GetId()
@@ -30,11 +30,11 @@ func BenchmarkCall(b *testing.B) {
 				r.Response(now, answer)
 				r.Take(&out)
 			}
-			// The first turn makes the connection.
-			turn()
+			// The first round trip makes the connection.
+			roundTrip()
 			b.ReportAllocs()
 			for b.Loop() {
-				turn()
+				roundTrip()
 			}
 		})
 	}

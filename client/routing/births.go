@@ -22,21 +22,21 @@ type sessions struct {
 // sessionSeries is a series of sessions, each of which replaces the previous one. All take their birth from the same
 // clock.
 type sessionSeries struct {
-	clock clock
+	clock groupClock
 	// current is nil if the next write has to start a new session.
 	current *session
 }
 
-// clock tracks the time that a group reported in a refusal. It advances with the monotonic clock, so corrections of the
-// client's wall clock do not affect it.
-type clock struct {
+// groupClock tracks the time that a group reported in a refusal. It advances with the monotonic clock, so corrections
+// of the client's wall clock do not affect it.
+type groupClock struct {
 	// ms is the reported time in Unix milliseconds.
 	ms int64
 	// reportedAt is when the report arrived. If it is zero, there was no report, and Options.Births supplies the time.
 	reportedAt time.Time
 }
 
-func (s *sessions) timeOf(c clock, now time.Time) int64 {
+func (s *sessions) timeOf(c groupClock, now time.Time) int64 {
 	if c.reportedAt.IsZero() {
 		return s.options.Births(now)
 	}
@@ -59,20 +59,20 @@ func (s *sessions) next(now time.Time, group raft.GroupID) *session {
 	return series.current
 }
 
-// refused replaces a session that a group has refused. groupMS is the group's time. It is 0 for servers of release
-// 0.1.0, which do not send it.
-func (s *sessions) refused(now time.Time, group raft.GroupID, refused *session, groupMS int64) {
+// handleRefusal replaces a session that a group has refused. groupMS is the group's time. It is 0 for servers of
+// release 0.1.0, which do not send it.
+func (s *sessions) handleRefusal(now time.Time, group raft.GroupID, refusedSession *session, groupMS int64) {
 	series := s.seriesOf(group)
 	switch {
-	case series.current != refused:
+	case series.current != refusedSession:
 		// The session has already been replaced.
 		return
-	case groupMS == 0 && !refused.accepted:
+	case groupMS == 0 && !refusedSession.accepted:
 		// No group has confirmed this clock, so fall back to the client's.
-		series.clock = clock{}
+		series.clock = groupClock{}
 	case groupMS == 0:
 		// The session was accepted before, so it has merely expired and the clock is right.
-	case series == &s.common && refused.accepted:
+	case series == &s.common && refusedSession.accepted:
 		series = &sessionSeries{}
 		if s.byGroup == nil {
 			s.byGroup = make(map[raft.GroupID]*sessionSeries)
@@ -80,14 +80,16 @@ func (s *sessions) refused(now time.Time, group raft.GroupID, refused *session, 
 		s.byGroup[group] = series
 		fallthrough
 	default:
-		series.clock = clock{ms: groupMS, reportedAt: now}
+		series.clock = groupClock{ms: groupMS, reportedAt: now}
 	}
 	series.current = nil
 }
 
 // find returns the session of a write, or nil if that session has been replaced.
 func (s *sessions) find(w WriteID) *session {
-	matches := func(c *session) bool { return c != nil && c.id == w.Client && c.birthMS == w.BirthMS }
+	matches := func(candidate *session) bool {
+		return candidate != nil && candidate.id == w.Client && candidate.birthMS == w.BirthMS
+	}
 	if matches(s.common.current) {
 		return s.common.current
 	}
@@ -99,7 +101,7 @@ func (s *sessions) find(w WriteID) *session {
 	return nil
 }
 
-// drop forgets groups that are not in the map.
-func (s *sessions) drop(isGone func(raft.GroupID) bool) {
+// dropGroups forgets groups that are not in the map.
+func (s *sessions) dropGroups(isGone func(raft.GroupID) bool) {
 	maps.DeleteFunc(s.byGroup, func(group raft.GroupID, _ *sessionSeries) bool { return isGone(group) })
 }

@@ -31,7 +31,7 @@ func newTimedGroups(t *testing.T, clientAhead *time.Duration) *timedGroups {
 }
 
 // serve answers requests until none is left, and returns how many it has refused.
-func (g *timedGroups) serve() (refused int) {
+func (g *timedGroups) serve() (refusalCount int) {
 	g.t.Helper()
 	for len(g.sends) > 0 {
 		q := g.sends[0].Request
@@ -39,7 +39,7 @@ func (g *timedGroups) serve() (refused int) {
 		groupTime := g.now.Add(g.clockAhead[raft.GroupID(q.GetGroup())])
 		age := groupTime.Sub(time.UnixMilli(q.GetSession().GetBirthMs()))
 		if q.Session != nil && (age >= time.Hour || age < -time.Minute) {
-			refused++
+			refusalCount++
 			g.answer(q, flotillav1.Code_SESSION_EXPIRED, func(p *flotillav1.Response) {
 				if !g.omitsTime {
 					p.ClockMs = groupTime.UnixMilli()
@@ -56,29 +56,29 @@ func (g *timedGroups) serve() (refused int) {
 			}
 		})
 	}
-	g.refusals += refused
-	return refused
+	g.refusals += refusalCount
+	return refusalCount
 }
 
 // write writes to a shard and returns how many requests were refused on the way.
 func (g *timedGroups) write(shard int) int {
 	g.t.Helper()
 	g.submit(put(shardmap.ShardID(shard)))
-	refused := g.serve()
+	refusalCount := g.serve()
 	g.expectSuccess()
-	return refused
+	return refusalCount
 }
 
 // TestAClientWithAWrongClockWrites checks that the first write takes one extra round trip, however wrong the client's
 // clock is. The writes of the next hours need none, even if the clock is corrected.
 func TestAClientWithAWrongClockWrites(t *testing.T) {
 	const year = 365 * 24 * time.Hour
-	for _, ahead := range []time.Duration{0, 30 * time.Second, 90 * time.Second, 2 * time.Hour, year, -50 * time.Minute, -2 * time.Hour, -year} {
-		t.Run(ahead.String(), func(t *testing.T) {
-			clientAhead := ahead
+	for _, skew := range []time.Duration{0, 30 * time.Second, 90 * time.Second, 2 * time.Hour, year, -50 * time.Minute, -2 * time.Hour, -year} {
+		t.Run(skew.String(), func(t *testing.T) {
+			clientAhead := skew
 			g := newTimedGroups(t, &clientAhead)
 			want := 0
-			if ahead > time.Minute || ahead <= -time.Hour {
+			if skew > time.Minute || skew <= -time.Hour {
 				want = 1
 			}
 			for i := range 300 {
@@ -88,7 +88,7 @@ func TestAClientWithAWrongClockWrites(t *testing.T) {
 				g.write(i % 4)
 				g.now = g.now.Add(time.Minute)
 			}
-			if ahead == -50*time.Minute {
+			if skew == -50*time.Minute {
 				// Each group ends the first session after 10 minutes.
 				want = 2
 			}
@@ -131,8 +131,8 @@ func TestGroupsWithDifferentTimes(t *testing.T) {
 // TestManyWritesMeetAWrongClock sends concurrent writes, with and without a lane, to groups with different times. All
 // must succeed.
 func TestManyWritesMeetAWrongClock(t *testing.T) {
-	ahead := -3 * time.Hour
-	g := newTimedGroups(t, &ahead)
+	clientAhead := -3 * time.Hour
+	g := newTimedGroups(t, &clientAhead)
 	g.clockAhead[3] = 2 * time.Hour
 	var lane Lane
 	const writes = 400
@@ -144,39 +144,39 @@ func TestManyWritesMeetAWrongClock(t *testing.T) {
 		}
 	}
 	g.serve()
-	if len(g.ended) != writes {
-		t.Fatalf("%d of %d writes have ended", len(g.ended), writes)
+	if len(g.deliveries) != writes {
+		t.Fatalf("%d of %d writes have ended", len(g.deliveries), writes)
 	}
-	for _, d := range g.ended {
+	for _, d := range g.deliveries {
 		if d.Failure != nil {
 			t.Fatalf("a write failed: %+v", d.Failure)
 		}
 	}
 	if len(g.sessions) > 4 {
-		t.Errorf("%d sessions for two groups", len(g.sessions))
+		t.Errorf("%d sessions were used for two groups, want at most 4", len(g.sessions))
 	}
 }
 
 // TestGroupsThatDoNotReportTheirTime checks that the client falls back to its own clock after a refusal without a time.
 // That clock may have been corrected meanwhile.
 func TestGroupsThatDoNotReportTheirTime(t *testing.T) {
-	ahead := 2 * time.Hour
-	g := newTimedGroups(t, &ahead)
+	clientAhead := 2 * time.Hour
+	g := newTimedGroups(t, &clientAhead)
 	g.write(0)
 	g.omitsTime = true
 	g.clockAhead[2], g.clockAhead[3] = -3*time.Hour, -3*time.Hour
 	g.submit(put(0))
 	g.serve()
 	g.expectFailure(ReasonSessionExpired, false)
-	ahead = -3 * time.Hour
+	clientAhead = -3 * time.Hour
 	g.write(0)
 }
 
 // TestGroupsWithDifferentTimesTakePartInOneTransaction checks that a transaction uses a separate session for each
 // group.
 func TestGroupsWithDifferentTimesTakePartInOneTransaction(t *testing.T) {
-	var ahead time.Duration
-	g := newTimedGroups(t, &ahead)
+	var clientAhead time.Duration
+	g := newTimedGroups(t, &clientAhead)
 	m := testMap(2)
 	m.Level = protocol.Level2
 	g.do(func() { g.r.MapChanged(g.now, m) })
@@ -185,10 +185,10 @@ func TestGroupsWithDifferentTimesTakePartInOneTransaction(t *testing.T) {
 		g.do(func() {
 			g.r.Submit(g.now, &Call{Request: puts(0, 1), Deadline: g.now.Add(10 * time.Second), Blind: true})
 		})
-		refused := g.serve()
+		refusalCount := g.serve()
 		g.expectSuccess()
-		if i > 0 && refused > 0 {
-			t.Fatalf("transaction %d was refused %d times", i, refused)
+		if i > 0 && refusalCount > 0 {
+			t.Fatalf("transaction %d was refused %d times", i, refusalCount)
 		}
 	}
 }

@@ -10,7 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// chainBench has a lane whose first request to shard 0 is in flight.
+// chainBench has a lane whose first request to shard 0 is in flight. The calls that wait behind it can then travel
+// together in one frame, as a chain.
 type chainBench struct {
 	*bench
 	lane  Lane
@@ -23,7 +24,7 @@ func newChainBench(t *testing.T, level uint32) *chainBench {
 	m.Level = level
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submitIn(&b.lane, put(0))
-	b.first = b.sent(1)
+	b.first = b.takeRequest(1)
 	return b
 }
 
@@ -35,25 +36,25 @@ func (b *chainBench) queue(requests ...*flotillav1.Request) (calls []*Call) {
 	return calls
 }
 
-// release answers the first request, and returns the next one.
-func (b *chainBench) release() *flotillav1.Request {
+// answerFirst answers the first request, and returns the next one.
+func (b *chainBench) answerFirst() *flotillav1.Request {
 	b.t.Helper()
 	b.answer(b.first, flotillav1.Code_OK)
 	b.expectSuccess()
-	return b.sent(1)
+	return b.takeRequest(1)
 }
 
-func (b *chainBench) cancel(c *Call, possible bool) *Failure {
+func (b *chainBench) cancel(c *Call, mayHaveEffect bool) *Failure {
 	b.t.Helper()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	return b.expectFailure(ReasonCancelled, possible)
+	return b.expectFailure(ReasonCancelled, mayHaveEffect)
 }
 
 // expectOneByOne checks that the calls travel by themselves and in order, and answers them.
 func (b *chainBench) expectOneByOne(calls ...*Call) {
 	b.t.Helper()
 	for i, c := range calls {
-		q := b.sent(1)
+		q := b.takeRequest(1)
 		if !slices.Equal(q.Ops, c.Request.Ops) {
 			b.t.Fatalf("sent %v, want call %d by itself", q, i)
 		}
@@ -72,11 +73,11 @@ func (b *chainBench) expectIdle() {
 }
 
 // followsFlags returns the Follows flag of each command in a frame.
-func followsFlags(q *flotillav1.Request) (all []bool) {
+func followsFlags(q *flotillav1.Request) (flags []bool) {
 	for _, c := range frame.All(q.Frame) {
-		all = append(all, c.Follows)
+		flags = append(flags, c.Follows)
 	}
-	return all
+	return flags
 }
 
 // putOfSize returns a put with a value of the given size.
@@ -90,23 +91,23 @@ func TestWaitingCallsOfALaneShareAFrame(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0), put(0), get(0), get(0))
 	b.cancel(calls[1], false)
-	q := b.release()
+	q := b.answerFirst()
 	if !slices.Equal(followsFlags(q), []bool{false, true, true}) {
-		t.Fatalf("got the Follows flags %v", followsFlags(q))
+		t.Fatalf("got the Follows flags %v, want false, true, true", followsFlags(q))
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(10, 11, 12))
 	for i, c := range []*Call{calls[0], calls[2], calls[3]} {
-		if d := b.ended[i]; d.Call != c || d.Response.GetResults()[0].GetVersion() != uint64(10+i) {
-			t.Fatalf("call %d got %+v", i, d)
+		if d := b.deliveries[i]; d.Call != c || d.Response.GetResults()[0].GetVersion() != uint64(10+i) {
+			t.Fatalf("call %d of the chain got %+v, want its own result", i, d)
 		}
 	}
-	b.ended = nil
-	q = b.sent(1)
+	b.deliveries = nil
+	q = b.takeRequest(1)
 	if len(commandShards(q)) != 2 || q.Session != nil {
 		t.Fatalf("sent %v, want the reads", q)
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(12, 12))
-	b.ended = nil
+	b.deliveries = nil
 	b.expectIdle()
 }
 
@@ -115,14 +116,14 @@ func TestAChainFollowsNoOtherCaller(t *testing.T) {
 	calls := b.queue(put(0), put(0), put(0))
 	b.r.options.FrameCalls = 1
 	b.submit(put(2))
-	other := b.sent(1)
+	otherFrame := b.takeRequest(1)
 	b.submit(put(0))
 	b.answer(b.first, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.submit(put(0))
 	b.cancel(calls[0], false)
-	if q := b.nextFrame(other); !slices.Equal(followsFlags(q), []bool{false, false, true, false}) {
-		t.Errorf("got the Follows flags %v", followsFlags(q))
+	if q := b.nextFrame(otherFrame); !slices.Equal(followsFlags(q), []bool{false, false, true, false}) {
+		t.Errorf("got the Follows flags %v, want false, false, true, false", followsFlags(q))
 	}
 }
 
@@ -134,13 +135,13 @@ func TestALongChainTakesFewFrames(t *testing.T) {
 		}
 		b.answer(b.first, flotillav1.Code_OK)
 		for _, n := range want {
-			q := b.sent(1)
+			q := b.takeRequest(1)
 			if len(commandShards(q)) != n {
 				t.Fatalf("a frame has %d puts of %d bytes, want %d", len(commandShards(q)), bytes, n)
 			}
 			b.answer(q, flotillav1.Code_OK, answeredWith(slices.Repeat([]uint64{1}, n)...))
 		}
-		b.ended = nil
+		b.deliveries = nil
 		b.expectIdle()
 	}
 }
@@ -154,12 +155,12 @@ func TestAChainEndsBeforeACallThatCannotJoinItsFrame(t *testing.T) {
 		"a large value":    {put(0), putOfSize(frame.CommandBytesMax)},
 		"a stale read":     {get(0), stale},
 		"a transaction":    {put(0), puts(0, 3)},
-		"a caller's frame": {put(0), framed(0, 2)},
+		"a caller's frame": {put(0), preframedPuts(0, 2)},
 	} {
 		b := newChainBench(t, protocol.Level4)
 		b.queue(q[0], q[0], q[1], q[0])
-		if sent := b.release(); len(commandShards(sent)) != 2 {
-			t.Errorf("with %s behind two calls, the lane sends %v", name, sent)
+		if sent := b.answerFirst(); len(commandShards(sent)) != 2 {
+			t.Errorf("with %s behind two calls, the lane sends %v, want a frame with just the two calls", name, sent)
 		}
 	}
 }
@@ -167,7 +168,7 @@ func TestAChainEndsBeforeACallThatCannotJoinItsFrame(t *testing.T) {
 func TestTheRefusedCallsOfAChainGoOnInOrder(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0), put(0))
-	q := b.release()
+	q := b.answerFirst()
 	calls = append(calls, b.queue(get(0))...)
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 0, 0, 0))
 	b.expectSuccess()
@@ -179,9 +180,9 @@ func TestTheRefusedCallsOfAChainGoOnInOrder(t *testing.T) {
 func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), put(0))
-	b.answer(b.release(), flotillav1.Code_INVALID)
+	b.answer(b.answerFirst(), flotillav1.Code_INVALID)
 	// The first call is the invalid one.
-	b.answer(b.sent(1), flotillav1.Code_INVALID)
+	b.answer(b.takeRequest(1), flotillav1.Code_INVALID)
 	b.expectFailure(ReasonInvalid, false)
 	b.expectOneByOne(calls[1:]...)
 	b.expectIdle()
@@ -189,17 +190,17 @@ func TestAChainWhoseFrameIsRefusedGoesOnInOrder(t *testing.T) {
 
 func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
-	short := &Call{Request: put(0), Deadline: b.now.Add(time.Millisecond), Lane: &b.lane}
-	b.do(func() { b.r.Submit(b.now, short) })
+	shortCall := &Call{Request: put(0), Deadline: b.now.Add(time.Millisecond), Lane: &b.lane}
+	b.do(func() { b.r.Submit(b.now, shortCall) })
 	b.queue(put(0), get(0))
-	q := b.release()
+	q := b.answerFirst()
 	b.advanceTime()
 	b.expectFailure(ReasonDeadline, true)
 	// The next call waits, because the chain is still in flight.
 	b.expectQuiet()
 	b.answer(q, flotillav1.Code_OK, answeredWith(6, 7))
 	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 7 {
-		t.Fatalf("the other call got %+v", d)
+		t.Fatalf("the other call got %+v, want version 7", d)
 	}
 }
 
@@ -208,15 +209,15 @@ func TestACallOfAChainEndsAtItsOwnDeadline(t *testing.T) {
 func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0), get(0))
-	q := b.release()
-	if one, other := b.cancel(calls[0], true), b.cancel(calls[1], true); one.Write == other.Write {
-		t.Errorf("both writes are %+v", one.Write)
+	q := b.answerFirst()
+	if firstFailure, secondFailure := b.cancel(calls[0], true), b.cancel(calls[1], true); firstFailure.Write == secondFailure.Write {
+		t.Errorf("both writes have the ID %+v, want different IDs", firstFailure.Write)
 	}
-	closing := b.sent(1)
-	if closing.Outcome.GetSeq() != q.Session.Seq {
-		t.Fatalf("sent %v: the chain could take effect after it", closing)
+	closeRequest := b.takeRequest(1)
+	if closeRequest.Outcome.GetSeq() != q.Session.Seq {
+		t.Fatalf("sent %v, want an Outcome request that closes the chain's number", closeRequest)
 	}
-	b.answer(closing, flotillav1.Code_OK)
+	b.answer(closeRequest, flotillav1.Code_OK)
 	b.expectOneByOne(calls[2])
 	b.expectIdle()
 }
@@ -226,11 +227,11 @@ func TestTheNumberOfAGivenUpChainIsClosedOnce(t *testing.T) {
 func TestAGivenUpCallIsNotSentUnderANewNumber(t *testing.T) {
 	b := newChainBench(t, protocol.Level4)
 	calls := b.queue(put(0), put(0))
-	q := b.release()
+	q := b.answerFirst()
 	b.cancel(calls[1], true)
 	b.answer(q, flotillav1.Code_SESSION_EXPIRED)
-	if again := b.sent(1); again.Session.ClientId == q.Session.ClientId || !slices.Equal(commandShards(again), []int{0, -1}) {
-		t.Fatalf("sent %v under %v", commandShards(again), again.Session)
+	if retry := b.takeRequest(1); retry.Session.ClientId == q.Session.ClientId || !slices.Equal(commandShards(retry), []int{0, -1}) {
+		t.Fatalf("sent %v in the session %v, want a new session, with the second command skipped", commandShards(retry), retry.Session)
 	}
 }
 
@@ -239,18 +240,18 @@ func TestAGivenUpCallIsNotSentUnderANewNumber(t *testing.T) {
 func TestASerialLaneSendsOperationsWithoutAFrame(t *testing.T) {
 	b := &chainBench{lane: Lane{Serial: true}}
 	b.bench, b.first = busyBench(t)
-	b.queue(framed(0))
+	b.queue(preframedPuts(0))
 	b.answer(b.nextFrame(b.first), flotillav1.Code_OK, answeredWith(0))
 	b.expectSuccess()
 	b.expectOneByOne(b.queue(put(0))...)
 
 	// Cancelling this write makes later calls wait in a queue.
 	cancelled := b.queue(put(0))
-	b.sent(1)
+	b.takeRequest(1)
 	b.cancel(cancelled[0], true)
 	calls := b.queue(put(0), put(0))
 	// The first request closes the number.
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectOneByOne(calls...)
 	b.expectIdle()
 }

@@ -41,20 +41,20 @@ func gets(shards ...shardmap.ShardID) *flotillav1.Request {
 }
 
 // stepToNode removes and returns the request of a step that was sent to the given node.
-func (b *bench) stepToNode(to raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Request {
+func (b *bench) stepToNode(node raft.NodeID, step flotillav1.Txn_Step) *flotillav1.Request {
 	b.t.Helper()
 	for i, s := range b.sends {
-		if s.To.Addr == addrOf(to) && s.Request.GetTxn().GetStep() == step {
+		if s.To.Addr == addrOf(node) && s.Request.GetTxn().GetStep() == step {
 			b.sends = append(b.sends[:i:i], b.sends[i+1:]...)
 			return s.Request
 		}
 	}
-	b.t.Fatalf("no %v sent to node %d, but %v", step, to, b.sends)
+	b.t.Fatalf("no %v was sent to node %d; the sent requests are %v", step, node, b.sends)
 	return nil
 }
 
-// compared sets the verdict of a step in which all compares hold.
-func compared(p *flotillav1.Response) { p.Verdict = flotillav1.Txn_COMPARED }
+// comparesHold sets the verdict of a step in which all compares hold.
+func comparesHold(p *flotillav1.Response) { p.Verdict = flotillav1.Txn_COMPARED }
 
 func versions(values ...uint64) (results []*flotillav1.Result) {
 	for _, v := range values {
@@ -70,23 +70,23 @@ func TestAWriteToTwoGroupsIsPreparedAndDecided(t *testing.T) {
 	probe := b.stepToNode(2, flotillav1.Txn_READ)
 	b.expectQuiet()
 	if txn := prepare.Txn; prepare.Shard != 2 || prepare.Group != 2 || len(txn.Parts) != 2 || txn.Parts[0].Shard != 0 || txn.Home.GetShard() != 3 || txn.Wait {
-		t.Fatalf("sent %v", prepare)
+		t.Fatalf("sent %v, want a Prepare for shards 0 and 2 that names shard 3 as the home and does not wait", prepare)
 	}
 	b.answer(probe, flotillav1.Code_OK)
 	b.expectQuiet()
-	b.answer(prepare, flotillav1.Code_OK, compared)
+	b.answer(prepare, flotillav1.Code_OK, comparesHold)
 	decide := b.stepToNode(2, flotillav1.Txn_DECIDE)
 	if txn := decide.Txn; txn.Verdict != flotillav1.Txn_COMPARED || !txn.Results || len(txn.Participants) != 1 ||
 		txn.Participants[0].Seq != prepare.Session.Seq || txn.Participants[0].Shard != 2 || decide.Session.Seq != prepare.Txn.Home.Seq {
-		t.Fatalf("sent %v after %v", decide, prepare)
+		t.Fatalf("sent %v after %v, want a Decide that lists this Prepare and has the number that it announced", decide, prepare)
 	}
-	b.answer(decide, flotillav1.Code_OK, compared, func(p *flotillav1.Response) {
+	b.answer(decide, flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) {
 		p.Results = versions(11, 13)
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: 2, Results: versions(10, 12)}}
 	})
 	d := b.takeDelivery()
 	if d.Failure != nil || !d.Response.Compared {
-		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
+		t.Fatalf("ended with the failure %+v and the response %v, want a success", d.Failure, d.Response)
 	}
 	for i, want := range []uint64{11, 10, 13, 12} {
 		if got := d.Response.Results[i].Version; got != want {
@@ -119,7 +119,7 @@ func wideMap(revision uint64) *shardmap.Map {
 func (b *bench) warmUp(shard shardmap.ShardID) {
 	b.t.Helper()
 	b.submit(get(shard))
-	b.answer(b.sent(raft.NodeID(1)), flotillav1.Code_OK)
+	b.answer(b.takeRequest(raft.NodeID(1)), flotillav1.Code_OK)
 	b.expectSuccess()
 }
 
@@ -132,7 +132,7 @@ func (b *bench) stepToShard(shard shardmap.ShardID, step flotillav1.Txn_Step) *f
 			return s.Request
 		}
 	}
-	b.t.Fatalf("no %v sent to shard %d, but %v", step, shard, b.sends)
+	b.t.Fatalf("no %v was sent to shard %d; the sent requests are %v", step, shard, b.sends)
 	return nil
 }
 
@@ -141,13 +141,13 @@ func (b *bench) acceptPrepares(shards ...shardmap.ShardID) (decide *flotillav1.R
 	b.t.Helper()
 	last := len(shards) - 1
 	for _, shard := range shards[:last] {
-		b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+		b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 	}
 	return b.stepToShard(shards[last], flotillav1.Txn_DECIDE)
 }
 
-// decided fills in the response to a Decide that has one operation in each shard.
-func decided(participants ...shardmap.ShardID) func(*flotillav1.Response) {
+// committedBy fills in the response to a Decide that has one operation in each shard.
+func committedBy(participants ...shardmap.ShardID) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		p.Verdict = flotillav1.Txn_COMPARED
 		p.Results = versions(1)
@@ -157,22 +157,22 @@ func decided(participants ...shardmap.ShardID) func(*flotillav1.Response) {
 	}
 }
 
-func locked(p *flotillav1.Response) { p.Locked = true }
+func keyIsLocked(p *flotillav1.Response) { p.Locked = true }
 
-func verdict(v flotillav1.Txn_Verdict) func(*flotillav1.Response) {
+func verdictIs(v flotillav1.Txn_Verdict) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) { p.Verdict = v }
 }
 
 func TestShardsOfOneGroupNeedOnlyADecide(t *testing.T) {
 	b := txnBench(t)
 	b.submit(puts(3, 1))
-	q := b.sent(2)
+	q := b.takeRequest(2)
 	if txn := q.Txn; txn.GetStep() != flotillav1.Txn_DECIDE || len(txn.Participants) != 0 || txn.Verdict != flotillav1.Txn_COMPARED || txn.Results || q.Shard != 3 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want a Decide to shard 3 without participants", q)
 	}
-	b.answer(q, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(21, 23) })
+	b.answer(q, flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) { p.Results = versions(21, 23) })
 	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 23 {
-		t.Fatalf("answered %v", d.Response)
+		t.Fatalf("the response is %v, want version 23 first", d.Response)
 	}
 }
 
@@ -180,31 +180,31 @@ func TestPreparesGoOutTogetherUntilOneMeetsALock(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 2, 3))
-	first, refused, late := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE), b.stepToShard(2, flotillav1.Txn_PREPARE)
-	b.answer(first, flotillav1.Code_OK, compared)
-	b.answer(refused, flotillav1.Code_BUSY, locked)
+	acceptedPrepare, refusedPrepare, latePrepare := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE), b.stepToShard(2, flotillav1.Txn_PREPARE)
+	b.answer(acceptedPrepare, flotillav1.Code_OK, comparesHold)
+	b.answer(refusedPrepare, flotillav1.Code_BUSY, keyIsLocked)
 
 	// The router releases every group that may have prepared. It then prepares them one by one, and lets each wait for
 	// locks.
-	for _, q := range []*flotillav1.Request{first, late} {
+	for _, q := range []*flotillav1.Request{acceptedPrepare, latePrepare} {
 		r := b.stepToShard(shardmap.ShardID(q.Shard), flotillav1.Txn_RESOLVE)
 		if n := r.Txn.Participant; r.Txn.Verdict != flotillav1.Txn_ABORTED || n.Seq != q.Session.Seq || n.ClientId != q.Session.ClientId || n.Shard != q.Shard || r.Session != nil {
 			t.Fatalf("%v does not release %v", r, q.Session)
 		}
-		b.answer(r, flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+		b.answer(r, flotillav1.Code_OK, verdictIs(flotillav1.Txn_ABORTED))
 	}
 	for shard := range shardmap.ShardID(3) {
-		q := b.sent(1)
+		q := b.takeRequest(1)
 		if q.Shard != uint64(shard) || !q.Txn.GetWait() || q.Txn.Home.GetSeq() != 16 {
-			t.Fatalf("sent %v", q)
+			t.Fatalf("sent %v, want a Prepare to shard %d that waits for locks", q, shard)
 		}
-		b.answer(q, flotillav1.Code_OK, compared)
+		b.answer(q, flotillav1.Code_OK, comparesHold)
 	}
-	decide := b.sent(1)
+	decide := b.takeRequest(1)
 	// This response arrives too late to matter.
-	b.answer(late, flotillav1.Code_OK, compared)
+	b.answer(latePrepare, flotillav1.Code_OK, comparesHold)
 	b.expectQuiet()
-	b.answer(decide, flotillav1.Code_OK, decided(0, 1, 2))
+	b.answer(decide, flotillav1.Code_OK, committedBy(0, 1, 2))
 	b.expectSuccess()
 }
 
@@ -214,12 +214,12 @@ func TestABusyGroupDoesNotHoldUpTheOthers(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.expectQuiet()
 	b.advanceTime()
-	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, committedBy(0, 1))
 	b.expectSuccess()
 }
 
@@ -231,11 +231,11 @@ func TestAFalseCompareEndsTheCallWithoutADecision(t *testing.T) {
 	b.submit(q)
 	first, second := b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE)
 	if len(first.Txn.Parts[0].Compares) != 0 || len(second.Txn.Parts[0].Compares) != 1 {
-		t.Fatalf("sent %v and %v", first, second)
+		t.Fatalf("sent %v and %v, want the compare only in the second", first, second)
 	}
-	b.answer(second, flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED))
+	b.answer(second, flotillav1.Code_OK, verdictIs(flotillav1.Txn_NOT_COMPARED))
 	if d := b.takeDelivery(); d.Failure != nil || d.Response.Compared || len(d.Response.Results) != 0 {
-		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
+		t.Fatalf("ended with the failure %+v and the response %v, want a false condition and no results", d.Failure, d.Response)
 	}
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.stepToShard(1, flotillav1.Txn_RESOLVE)
@@ -249,22 +249,22 @@ func TestTheOtherwiseBranchIsDecided(t *testing.T) {
 	q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: keyIn(0)}}
 	q.Otherwise = gets(3, 0, 3).Ops
 	b.submit(q)
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED))
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdictIs(flotillav1.Txn_NOT_COMPARED))
 	decide := b.stepToShard(3, flotillav1.Txn_DECIDE)
 	if decide.Txn.Verdict != flotillav1.Txn_NOT_COMPARED {
-		t.Fatalf("sent %v", decide)
+		t.Fatalf("sent %v, want the verdict NOT_COMPARED", decide)
 	}
-	b.answer(decide, flotillav1.Code_OK, verdict(flotillav1.Txn_NOT_COMPARED), func(p *flotillav1.Response) {
+	b.answer(decide, flotillav1.Code_OK, verdictIs(flotillav1.Txn_NOT_COMPARED), func(p *flotillav1.Response) {
 		p.Results = versions(1, 3)
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: 0, Results: versions(2)}}
 	})
 	d := b.takeDelivery()
 	if d.Response.GetCompared() || len(d.Response.GetResults()) != 3 {
-		t.Fatalf("answered %v", d.Response)
+		t.Fatalf("the response is %v, want the 3 results of the other branch", d.Response)
 	}
 	for i, r := range d.Response.Results {
 		if r.Version != uint64(i+1) {
-			t.Errorf("result %d is %v", i, r)
+			t.Errorf("result %d is %v, want version %d", i, r, i+1)
 		}
 	}
 }
@@ -306,9 +306,9 @@ func TestABlindCallerDoesNotWaitForParticipants(t *testing.T) {
 			if c.wantsResults {
 				return
 			}
-			b.answer(decide, flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(make([]uint64, len(decide.Txn.Parts[0].Ops))...) })
+			b.answer(decide, flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) { p.Results = versions(make([]uint64, len(decide.Txn.Parts[0].Ops))...) })
 			if d := b.takeDelivery(); d.Failure != nil || len(d.Response.Results) != len(q.Ops) || d.Response.Results[0].GetStatus() != flotillav1.Result_DONE {
-				t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
+				t.Fatalf("ended with the failure %+v and the response %v, want a result for each operation", d.Failure, d.Response)
 			}
 		})
 	}
@@ -324,7 +324,7 @@ func TestACallThatEndsBeforeItsDecideHasNoEffect(t *testing.T) {
 			b := wideBench(t)
 			b.warmUp(3)
 			c := b.submit(puts(0, 1, 3))
-			b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+			b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 			b.stepToShard(1, flotillav1.Txn_PREPARE)
 			end(b, c)
 			b.expectFailure(ReasonDeadline, false)
@@ -343,7 +343,7 @@ func TestACallThatEndsAfterItsDecideMayHaveHadAnEffect(t *testing.T) {
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	f := b.expectFailure(ReasonCancelled, true)
 	if s := decide.Session; f.Write != (WriteID{Client: s.ClientId, BirthMS: s.BirthMs, Shard: 3, Seq: s.Seq}) {
-		t.Errorf("the write is %+v, the home's number %v", f.Write, s)
+		t.Errorf("the write has the ID %+v, want the home's number %v", f.Write, s)
 	}
 	// The participant is not released, because that could leave the transaction half applied.
 	b.expectQuiet()
@@ -353,16 +353,16 @@ func TestAPrepareThatMovedIsNotFollowed(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 2, 3))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 	b.answer(b.stepToShard(2, flotillav1.Txn_PREPARE), flotillav1.Code_MOVED, ownerIs(5))
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
-	prepare := b.sent(1)
+	prepare := b.takeRequest(1)
 	if prepare.Shard != 0 || prepare.Txn.Wait || prepare.Session.Seq != 8 {
-		t.Fatalf("sent %v", prepare)
+		t.Fatalf("sent %v, want a new Prepare to shard 0 with number 8", prepare)
 	}
-	b.answer(prepare, flotillav1.Code_OK, compared)
-	if decide := b.sent(1); len(decide.Txn.Parts) != 2 || decide.Group != 5 || decide.Session.Seq != 10 {
-		t.Fatalf("sent %v: the home has both shards by now", decide)
+	b.answer(prepare, flotillav1.Code_OK, comparesHold)
+	if decide := b.takeRequest(1); len(decide.Txn.Parts) != 2 || decide.Group != 5 || decide.Session.Seq != 10 {
+		t.Fatalf("sent %v, want a Decide with both shards that the home now has", decide)
 	}
 }
 
@@ -372,14 +372,14 @@ func TestAMapMayMoveAStepThatWaits(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, keyIsLocked)
 	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY)
 	m := wideMap(11)
 	m.Shards[0] = shardmap.Assignment{Group: 3, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.advanceTime()
-	if q := b.sent(1); q.Txn.Step != flotillav1.Txn_PREPARE || q.Group != 3 || q.Session.Seq != 10 {
-		t.Fatalf("sent %v: the new group got a step that was meant for another", q)
+	if q := b.takeRequest(1); q.Txn.Step != flotillav1.Txn_PREPARE || q.Group != 3 || q.Session.Seq != 10 {
+		t.Fatalf("sent %v, want a Prepare to group 3 with a new number", q)
 	}
 }
 
@@ -389,34 +389,34 @@ func TestAGroupThatFailsDoesNotKeepOthersLocked(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 1, 3))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 	for range redirectsMax + 1 {
 		b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_NO_QUORUM)
 	}
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.advanceTime()
-	probe := b.sent(1)
+	probe := b.takeRequest(1)
 	if probe.Shard != 1 || probe.Txn.Step != flotillav1.Txn_READ {
-		t.Fatalf("sent %v", probe)
+		t.Fatalf("sent %v, want a probe of shard 1", probe)
 	}
 	b.answer(probe, flotillav1.Code_OK)
-	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, committedBy(0, 1))
 	b.expectSuccess()
 }
 
 func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 	b := txnBench(t)
 	b.submit(puts(1, 3))
-	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2), func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 1}} })
+	b.answer(b.takeRequest(2), flotillav1.Code_MOVED, ownerIs(2), func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 1}} })
 	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 1 {
-		t.Fatalf("sent %v", prepare)
+		t.Fatalf("sent %v, want a Prepare to shard 1", prepare)
 	}
 
 	b = txnBench(t)
 	b.submit(puts(1, 3))
 	refreshesBefore := b.refreshes
 	// The response does not say which shard has moved.
-	b.answer(b.sent(2), flotillav1.Code_MOVED, ownerIs(2))
+	b.answer(b.takeRequest(2), flotillav1.Code_MOVED, ownerIs(2))
 	b.expectQuiet()
 	if b.refreshes == refreshesBefore {
 		t.Fatal("the router did not ask for a new map")
@@ -426,7 +426,7 @@ func TestWhichOfSeveralShardsHasMoved(t *testing.T) {
 	m.Shards[3] = shardmap.Assignment{Group: 2, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	if prepare := b.stepToNode(1, flotillav1.Txn_PREPARE); prepare.Shard != 3 {
-		t.Fatalf("sent %v", prepare)
+		t.Fatalf("sent %v, want a Prepare to shard 3", prepare)
 	}
 }
 
@@ -440,10 +440,10 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		decide := b.acceptPrepares(0, 3)
 		b.answer(decide, flotillav1.Code_UNKNOWN)
 		b.advanceTime()
-		again := b.stepToShard(3, flotillav1.Txn_DECIDE)
-		expectSameNumber(t, decide, again)
-		b.answer(again, flotillav1.Code_MOVED, ownerIs(4))
-		q := b.sent(1)
+		retry := b.stepToShard(3, flotillav1.Txn_DECIDE)
+		expectSameNumber(t, decide, retry)
+		b.answer(retry, flotillav1.Code_MOVED, ownerIs(4))
+		q := b.takeRequest(1)
 		if o := q.Outcome; q.Group != 4 || q.Shard != 3 || o.GetSeq() != decide.Session.Seq || o.GetClientId() != decide.Session.ClientId {
 			t.Fatalf("sent %v, want an Outcome request for %v", q, decide.Session)
 		}
@@ -457,23 +457,23 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_NOT_APPLIED))
 		b.stepToShard(0, flotillav1.Txn_RESOLVE)
 		if prepare := b.stepToShard(0, flotillav1.Txn_PREPARE); prepare.Session.Seq != 6 {
-			t.Fatalf("sent %v", prepare)
+			t.Fatalf("sent %v, want a Prepare with the new number 6", prepare)
 		}
 	})
 	t.Run("applied", func(t *testing.T) {
 		b, q := start(t)
 		b.answer(q, flotillav1.Code_OK, outcome(flotillav1.OutcomeState_APPLIED))
-		decide := b.sent(1)
+		decide := b.takeRequest(1)
 		if decide.Group != 4 || decide.Txn.GetStep() != flotillav1.Txn_DECIDE || decide.Session.Seq != 4 {
-			t.Fatalf("sent %v", decide)
+			t.Fatalf("sent %v, want the Decide again, to group 4", decide)
 		}
 		// The router follows this move, because only the response is missing.
 		b.answer(decide, flotillav1.Code_MOVED, ownerIs(2))
-		decide = b.sent(1)
+		decide = b.takeRequest(1)
 		if decide.Group != 2 {
-			t.Fatalf("sent %v", decide)
+			t.Fatalf("sent %v, want the Decide to follow its shard to group 2", decide)
 		}
-		b.answer(decide, flotillav1.Code_OK, decided(0))
+		b.answer(decide, flotillav1.Code_OK, committedBy(0))
 		b.expectSuccess()
 		b.expectQuiet()
 	})
@@ -493,25 +493,25 @@ func TestADecideThatMovedIsCleared(t *testing.T) {
 }
 
 func TestAnExpiredSessionIsReplacedUnlessTheDecideIsInDoubt(t *testing.T) {
-	for _, doubt := range []bool{false, true} {
+	for _, inDoubt := range []bool{false, true} {
 		b := wideBench(t)
 		b.warmUp(3)
 		b.submit(puts(0, 3))
 		decide := b.acceptPrepares(0, 3)
-		if doubt {
+		if inDoubt {
 			b.answer(decide, flotillav1.Code_UNKNOWN)
 			b.advanceTime()
 			decide = b.stepToShard(3, flotillav1.Txn_DECIDE)
 		}
 		b.answer(decide, flotillav1.Code_SESSION_EXPIRED)
-		if doubt {
+		if inDoubt {
 			b.expectFailure(ReasonSessionExpired, true)
 			b.expectQuiet()
 			continue
 		}
 		b.stepToShard(0, flotillav1.Txn_RESOLVE)
-		if again := b.stepToShard(0, flotillav1.Txn_PREPARE); again.Session.ClientId == decide.Session.ClientId {
-			t.Fatalf("%v is in the old session", again)
+		if retry := b.stepToShard(0, flotillav1.Txn_PREPARE); retry.Session.ClientId == decide.Session.ClientId {
+			t.Fatalf("%v is in the old session", retry)
 		}
 	}
 }
@@ -522,11 +522,11 @@ func TestAClosedTransactionStartsAnew(t *testing.T) {
 	b.submit(puts(0, 3))
 	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_UNKNOWN)
 	b.advanceTime()
-	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, verdictIs(flotillav1.Txn_ABORTED))
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.advanceTime()
-	if again := b.stepToShard(0, flotillav1.Txn_PREPARE); again.Session.Seq != 6 || !again.Txn.Wait {
-		t.Fatalf("sent %v", again)
+	if retry := b.stepToShard(0, flotillav1.Txn_PREPARE); retry.Session.Seq != 6 || !retry.Txn.Wait {
+		t.Fatalf("sent %v, want a Prepare with the new number 6 that waits for locks", retry)
 	}
 }
 
@@ -538,9 +538,9 @@ func TestARefusedTransactionHasNoEffect(t *testing.T) {
 	b.submit(puts(0, 3))
 	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_UNKNOWN)
 	b.advanceTime()
-	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_INVALID, verdict(flotillav1.Txn_ABORTED), func(p *flotillav1.Response) { p.Message = "too long" })
+	b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_INVALID, verdictIs(flotillav1.Txn_ABORTED), func(p *flotillav1.Response) { p.Message = "too long" })
 	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
-		t.Errorf("the message is %q", f.Message)
+		t.Errorf("the message is %q, want that of the response", f.Message)
 	}
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 }
@@ -551,24 +551,24 @@ func TestPreparesAreRepeatedWhileTheTransactionWaits(t *testing.T) {
 	b.submit(puts(0, 1, 3))
 	prepares := []*flotillav1.Request{b.stepToShard(0, flotillav1.Txn_PREPARE), b.stepToShard(1, flotillav1.Txn_PREPARE)}
 	// The other Prepare gets no response, but may have taken effect.
-	b.answer(prepares[0], flotillav1.Code_OK, compared)
+	b.answer(prepares[0], flotillav1.Code_OK, comparesHold)
 	began := b.now
 	for i := range 5 {
 		b.advanceTime()
 		for shard, first := range prepares {
-			again := b.stepToShard(shardmap.ShardID(shard), flotillav1.Txn_PREPARE)
-			expectSameNumber(t, first, again)
-			if waited := b.now.Sub(began); len(again.Txn.Parts) != 0 || waited != time.Duration(i+1)*keepAliveEvery {
-				t.Fatalf("after %v sent %v", waited, again)
+			keepAlive := b.stepToShard(shardmap.ShardID(shard), flotillav1.Txn_PREPARE)
+			expectSameNumber(t, first, keepAlive)
+			if waited := b.now.Sub(began); len(keepAlive.Txn.Parts) != 0 || waited != time.Duration(i+1)*keepAliveEvery {
+				t.Fatalf("after %v sent %v, want a Prepare without parts at each keepAliveEvery", waited, keepAlive)
 			}
 			if i != 2 {
-				b.answer(again, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], compared)
+				b.answer(keepAlive, []flotillav1.Code{flotillav1.Code_OK, flotillav1.Code_BUSY}[shard], comparesHold)
 			}
 		}
 		b.expectQuiet()
 	}
 	b.advanceTime()
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, verdictIs(flotillav1.Txn_ABORTED))
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
 	b.stepToShard(1, flotillav1.Txn_RESOLVE)
 }
@@ -578,9 +578,9 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b.submit(puts(0, 3))
 	probe := b.stepToShard(3, flotillav1.Txn_READ)
 	if len(probe.Txn.Parts) != 1 || len(probe.Txn.Parts[0].Ops) != 0 {
-		t.Fatalf("sent %v", probe)
+		t.Fatalf("sent %v, want a probe without operations", probe)
 	}
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
 	b.expectQuiet()
 	for range redirectsMax {
 		b.answer(probe, flotillav1.Code_NO_QUORUM)
@@ -592,7 +592,7 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
 	if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) {
-		t.Errorf("the last cause is %v", f.Last)
+		t.Errorf("the last cause is %v, want no quorum", f.Last)
 	}
 
 	b = wideBench(t)
@@ -600,9 +600,9 @@ func TestAHomeThatWasNotHeardFromIsAskedFirst(t *testing.T) {
 	b.now = b.now.Add(answerAgeMax)
 	b.submit(puts(0, 3))
 	// The home has responded recently, so it gets no probe yet.
-	prepare := b.sent(1)
+	prepare := b.takeRequest(1)
 	b.now = b.now.Add(time.Millisecond)
-	b.answer(prepare, flotillav1.Code_OK, compared)
+	b.answer(prepare, flotillav1.Code_OK, comparesHold)
 	b.answer(b.stepToShard(3, flotillav1.Txn_READ), flotillav1.Code_OK)
 	b.stepToShard(3, flotillav1.Txn_DECIDE)
 }
@@ -616,13 +616,13 @@ func TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive(t *testing.T) {
 	decide := b.acceptPrepares(0, 3)
 	b.submit(put(0))
 	if s := b.stepToShard(0, flotillav1.Txn_STEP_UNSPECIFIED).Session; s.Seq != 6 || s.Lowest != 2 || s.Watermark != 1 {
-		t.Fatalf("the next write has the session %v", s)
+		t.Fatalf("the next write has the session %v, want Seq 6, Lowest 2 and Watermark 1", s)
 	}
-	b.answer(decide, flotillav1.Code_OK, decided(0))
+	b.answer(decide, flotillav1.Code_OK, committedBy(0))
 	b.expectSuccess()
 	b.submit(put(0))
-	if s := b.sent(1).Session; s.Lowest != 6 {
-		t.Fatalf("after the answer the session is %v", s)
+	if s := b.takeRequest(1).Session; s.Lowest != 6 {
+		t.Fatalf("after the answer the session is %v, want Lowest 6", s)
 	}
 }
 
@@ -636,7 +636,7 @@ func TestALostConnectionEndsAllStepsOnce(t *testing.T) {
 	b.sends = nil
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), nil, nil) })
 	if len(b.sends) > 1 {
-		t.Fatalf("sent %v: one group has both shards", b.sends)
+		t.Fatalf("sent %v, want one request, because one group now has both shards", b.sends)
 	}
 }
 
@@ -644,7 +644,7 @@ func TestAnIncompleteAnswerIsAFault(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(puts(0, 3))
-	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.Results = versions(1) })
+	b.answer(b.acceptPrepares(0, 3), flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) { p.Results = versions(1) })
 	b.expectFailure(ReasonInternal, true)
 
 	b.submit(puts(0, 3))
@@ -658,7 +658,7 @@ func TestScansAndTooLargeRequestsStayInOneShard(t *testing.T) {
 	q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}})
 	b.submit(q)
 	if f := b.expectFailure(ReasonCrossShard, false); f.Message == "" {
-		t.Error("no message")
+		t.Error("the failure has no message")
 	}
 	q = new(flotillav1.Request)
 	for i := range limits.EntryOpsMax + 1 {
@@ -682,13 +682,13 @@ func TestNodesResolveThroughTheRouter(t *testing.T) {
 	b.answer(b.stepToNode(2, flotillav1.Txn_RESOLVE), flotillav1.Code_MOVED, ownerIs(2))
 	q := b.stepToNode(1, flotillav1.Txn_RESOLVE)
 	if q.Session != nil || q.Txn.Participant.Seq != 4 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want the Resolve unchanged", q)
 	}
 	b.answer(q, flotillav1.Code_UNKNOWN)
 	b.advanceTime()
-	b.answer(b.stepToNode(1, flotillav1.Txn_RESOLVE), flotillav1.Code_OK, verdict(flotillav1.Txn_ABORTED))
+	b.answer(b.stepToNode(1, flotillav1.Txn_RESOLVE), flotillav1.Code_OK, verdictIs(flotillav1.Txn_ABORTED))
 	if d := b.takeDelivery(); d.Response.GetVerdict() != flotillav1.Txn_ABORTED {
-		t.Fatalf("ended with %+v", d)
+		t.Fatalf("ended with %+v, want the verdict ABORTED", d)
 	}
 }
 
@@ -706,19 +706,19 @@ func TestResultsOfAllGroupsHaveOneLimit(t *testing.T) {
 		wantMessage string
 	}{
 		{"write", write, limits.EntryResultBytesMax / 2, ""},
-		{"large write", write, limits.EntryResultBytesMax/2 + 1, overLimit(limits.EntryResultBytesMax)},
+		{"large write", write, limits.EntryResultBytesMax/2 + 1, overLimitMessage(limits.EntryResultBytesMax)},
 		{"read", read, 28 << 20, ""},
-		{"large read", read, 29 << 20, overLimit(limits.RequestResultBytesMax)},
+		{"large read", read, 29 << 20, overLimitMessage(limits.RequestResultBytesMax)},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			b := wideBench(t)
 			b.warmUp(3)
 			b.submit(c.request)
 			for _, shard := range []shardmap.ShardID{0, 1} {
-				b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
+				b.answer(b.stepToShard(shard, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold, func(p *flotillav1.Response) { p.ResultBytes = c.bytes })
 			}
 			if c.wantMessage == "" {
-				b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, decided(0, 1))
+				b.answer(b.stepToShard(3, flotillav1.Txn_DECIDE), flotillav1.Code_OK, committedBy(0, 1))
 				b.expectSuccess()
 				return
 			}

@@ -17,11 +17,12 @@ import (
 type frameState struct {
 	// parts lists the calls that have not ended, in the order of their commands.
 	parts []*Call
-	// skips lists the parts that have ended, and that the next attempt must skip.
-	skips []*Call
+	// endedParts lists the parts that have ended, and that the next attempt must skip.
+	endedParts []*Call
 	// bytes is the total size of the parts that were added.
 	bytes int
-	// round is the number of the round in which the frame was sent, or 0 if it was sent outside a round.
+	// round identifies the round, the set of frames with which this one was sent. It is 0 if the frame was sent by
+	// itself.
 	round uint64
 	// inDoubt is true if a part has ended with an unknown outcome.
 	inDoubt bool
@@ -45,22 +46,22 @@ func (c *Call) addPart(part *Call) {
 // encode makes the request of a frame from its parts.
 func (c *Call) encode() {
 	encoded := make([]byte, 0, c.frameState.bytes+commandBytes*len(c.frameState.parts))
-	n := 0
+	commandCount := 0
 	var previousLane *Lane
 	for _, part := range c.frameState.parts {
 		if part.isPreframed() {
 			encoded = frame.Join(encoded, part.Request.Frame)
 		} else {
-			follows := previousLane != nil && previousLane == part.Lane
-			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), Follows: follows}
+			followsInChain := previousLane != nil && previousLane == part.Lane
+			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), Follows: followsInChain}
 			encoded = wire.AppendCommand(encoded, head, part.Request.Ops...)
 		}
-		part.framing.first = n
-		n += part.framing.commands
+		part.framing.firstCommand = commandCount
+		commandCount += part.framing.commands
 		previousLane = part.Lane
 	}
 	c.Request = &flotillav1.Request{Frame: encoded, Owner: commonOwner(c.frameState.parts)}
-	c.framing.commands = n
+	c.framing.commands = commandCount
 }
 
 // commandBytes is a generous estimate of a command's encoded size, excluding its keys and values.
@@ -79,12 +80,12 @@ func (r *Router) dropPart(now time.Time, part *Call, inDoubt bool) {
 	if len(f.frameState.parts) == 0 {
 		r.finish(now, f, nil, r.failure(f, ReasonCancelled))
 	} else if f.state != stateFilling {
-		f.frameState.skips = append(f.frameState.skips, part)
+		f.frameState.endedParts = append(f.frameState.endedParts, part)
 	}
 }
 
 // hasDroppedParts reports whether a call is a frame whose request still has commands of parts that have ended.
-func (c *Call) hasDroppedParts() bool { return c.isFrame() && len(c.frameState.skips) > 0 }
+func (c *Call) hasDroppedParts() bool { return c.isFrame() && len(c.frameState.endedParts) > 0 }
 
 // skipDropped makes the next attempt of a frame skip the parts that were dropped. All commands keep their indexes,
 // because callers may ask for their outcome.
@@ -93,12 +94,12 @@ func (c *Call) skipDropped() {
 		return
 	}
 	skipped := make([]bool, c.framing.commands)
-	for _, part := range c.frameState.skips {
+	for _, part := range c.frameState.endedParts {
 		for i := range part.framing.commands {
-			skipped[part.framing.first+i] = true
+			skipped[part.framing.firstCommand+i] = true
 		}
 	}
-	c.frameState.skips = nil
+	c.frameState.endedParts = nil
 	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
 	for i, command := range frame.All(c.Request.Frame) {
 		if skipped[i] {
@@ -122,13 +123,13 @@ func (r *Router) endParts(now time.Time, f *Call, p *flotillav1.Response, failur
 
 // answerParts splits the response to a frame among its parts.
 func (r *Router) answerParts(now time.Time, f *Call, p *flotillav1.Response) {
-	unread := p.GetFrame()
+	unreadAnswers := p.GetFrame()
 	nextCommand := 0
 	for _, c := range f.frameState.parts {
-		_, rest, _ := frame.CutAnswers(unread, c.framing.first-nextCommand)
+		_, rest, _ := frame.CutAnswers(unreadAnswers, c.framing.firstCommand-nextCommand)
 		answers, rest, ok := frame.CutAnswers(rest, c.framing.commands)
-		unread = rest
-		nextCommand = c.framing.first + c.framing.commands
+		unreadAnswers = rest
+		nextCommand = c.framing.firstCommand + c.framing.commands
 		response := c.newResponse()
 		response.Compared = true
 		response.Group = p.Group
@@ -206,7 +207,7 @@ func (r *Router) refusedInFrame(now time.Time, c *Call) {
 	case c.isPreframed():
 		r.finish(now, c, &flotillav1.Response{Compared: true, Frame: frame.Refusals(c.framing.commands)}, nil)
 	case c.Lane != nil:
-		r.holdAgain(now, c)
+		r.requeue(now, c)
 	default:
 		r.start(now, c)
 	}
@@ -218,9 +219,9 @@ func (c *Call) writeID() WriteID {
 	case f == nil && c.numbered:
 		return c.number.id()
 	case f != nil && f.numbered && f.isUnframed():
-		return f.number.id().ofCommand(allCommands)
+		return f.number.id().withCommandIndex(allCommands)
 	case f != nil && f.numbered:
-		return f.number.id().ofCommand(c.framing.first)
+		return f.number.id().withCommandIndex(c.framing.firstCommand)
 	}
 	return WriteID{}
 }

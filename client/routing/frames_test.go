@@ -20,7 +20,7 @@ func busyBench(t *testing.T) (*bench, *flotillav1.Request) {
 	b.r.options.FrameCalls = 1
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.submit(put(0))
-	return b, b.sent(1)
+	return b, b.takeRequest(1)
 }
 
 // nextFrame answers the frame of a busyBench, and returns the one that has filled meanwhile.
@@ -28,18 +28,18 @@ func (b *bench) nextFrame(first *flotillav1.Request) *flotillav1.Request {
 	b.t.Helper()
 	b.answer(first, flotillav1.Code_OK, answeredWith(1))
 	b.expectSuccess()
-	return b.sent(1)
+	return b.takeRequest(1)
 }
 
 // answeredWith answers each command of a frame with a version, or refuses it if that is 0.
 func answeredWith(versions ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		for _, v := range versions {
-			from := len(p.Frame)
+			start := len(p.Frame)
 			result := frame.Result{Version: v}
 			p.Frame = frame.BeginAnswer(p.Frame)
 			if v != 0 {
-				p.Frame = frame.EndAnswer(result.Append(p.Frame), from)
+				p.Frame = frame.EndAnswer(result.Append(p.Frame), start)
 			}
 		}
 	}
@@ -56,8 +56,8 @@ func commandShards(q *flotillav1.Request) (shards []int) {
 	return shards
 }
 
-// framed returns a preframed request with one put in each shard.
-func framed(shards ...shardmap.ShardID) *flotillav1.Request {
+// preframedPuts returns a preframed request with one put in each shard.
+func preframedPuts(shards ...shardmap.ShardID) *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for _, s := range shards {
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes, Shard: uint32(s), Follows: true},
@@ -69,19 +69,19 @@ func framed(shards ...shardmap.ShardID) *flotillav1.Request {
 func TestCallsShareTheNextFrame(t *testing.T) {
 	b, first := busyBench(t)
 	b.submit(put(2))
-	b.submit(framed(0, 2))
+	b.submit(preframedPuts(0, 2))
 	b.submit(put(0))
 	b.expectQuiet()
 	q := b.nextFrame(first)
 	if !slices.Equal(commandShards(q), []int{2, 0, 2, 0}) || q.Shard != 2 || q.Session.GetSeq() == 0 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want a numbered frame for shards 2, 0, 2 and 0", q)
 	}
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 6, 0, 7))
 	var want flotillav1.Response
 	answeredWith(6, 0)(&want)
-	if e := b.ended; len(e) != 3 || e[0].Response.Results[0].Version != 5 || e[2].Response.Results[0].Version != 7 ||
+	if e := b.deliveries; len(e) != 3 || e[0].Response.Results[0].Version != 5 || e[2].Response.Results[0].Version != 7 ||
 		string(e[1].Response.Frame) != string(want.Frame) {
-		t.Errorf("the calls end with %v", e)
+		t.Errorf("the calls end with %v, want each to get its own part of the response", e)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestFewCallsNeedNoFrame(t *testing.T) {
 		for _, s := range sends {
 			b.answer(s.Request, flotillav1.Code_OK)
 			if len(s.Request.Ops) != 1 {
-				t.Fatalf("sent %v", s.Request)
+				t.Fatalf("sent %v, want one operation without a frame", s.Request)
 			}
 			b.expectSuccess()
 		}
@@ -108,7 +108,7 @@ func TestFewCallsNeedNoFrame(t *testing.T) {
 	b = spreadBench(t)
 	for range 2 * frameCallsDefault {
 		b.submit(put(0))
-		if q := b.sent(1); len(q.Frame) > 0 {
+		if q := b.takeRequest(1); len(q.Frame) > 0 {
 			t.Fatal("a frame is sent below level 4")
 		}
 	}
@@ -119,9 +119,9 @@ func TestAFrameWaitsOnlyBriefly(t *testing.T) {
 	began := b.now
 	b.submit(put(2))
 	b.advanceTime()
-	b.sent(1)
+	b.takeRequest(1)
 	if b.now.Sub(began) != frameWaitMax {
-		t.Errorf("the frame has waited for %v", b.now.Sub(began))
+		t.Errorf("the frame has waited for %v, want %v", b.now.Sub(began), frameWaitMax)
 	}
 }
 
@@ -134,7 +134,7 @@ func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
 	b.answer(first, flotillav1.Code_OK, answeredWith(1))
 	b.expectSuccess()
 	if len(b.sends) != 2 {
-		t.Errorf("the next round has %v", b.sends)
+		t.Errorf("sent %v, want the frames of both groups together", b.sends)
 	}
 
 	// This time the first group never responds.
@@ -142,9 +142,9 @@ func TestFramesOfSeveralGroupsLeaveTogether(t *testing.T) {
 	began := b.now
 	b.submit(put(1))
 	b.advanceTime()
-	b.sent(2)
+	b.takeRequest(2)
 	if b.now.Sub(began) != roundWaitMax {
-		t.Errorf("the other group has waited for %v", b.now.Sub(began))
+		t.Errorf("the other group has waited for %v, want %v", b.now.Sub(began), roundWaitMax)
 	}
 }
 
@@ -155,11 +155,11 @@ func TestARefusedCommandTravelsByItself(t *testing.T) {
 	q := b.nextFrame(first)
 	b.answer(q, flotillav1.Code_OK, answeredWith(0, 3))
 	b.expectSuccess()
-	alone := b.sent(1)
-	if len(alone.Ops) != 1 || alone.Shard != 0 || alone.Session.Seq <= q.Session.Seq {
-		t.Fatalf("sent %v", alone)
+	singleRequest := b.takeRequest(1)
+	if len(singleRequest.Ops) != 1 || singleRequest.Shard != 0 || singleRequest.Session.Seq <= q.Session.Seq {
+		t.Fatalf("sent %v, want the refused put by itself, with a new number", singleRequest)
 	}
-	b.answer(alone, flotillav1.Code_OK)
+	b.answer(singleRequest, flotillav1.Code_OK)
 	b.expectSuccess()
 }
 
@@ -174,14 +174,14 @@ func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
 		if inDoubt {
 			b.answer(q, flotillav1.Code_UNKNOWN)
 			b.advanceTime()
-			q = b.sent(1)
+			q = b.takeRequest(1)
 		}
 		b.answer(q, flotillav1.Code_MOVED, ownerIs(3))
 		if inDoubt {
-			expectSameNumber(t, q, b.sent(2))
+			expectSameNumber(t, q, b.takeRequest(2))
 		} else if s := b.sends; len(s) != 2 || s[0].Request.Group != 2 || s[1].Request.Group != 3 ||
 			len(s[1].Request.Ops) != 1 {
-			t.Errorf("sent %v", s)
+			t.Errorf("sent %v, want each call by itself, to the owner of its shard", s)
 		}
 	}
 }
@@ -190,35 +190,35 @@ func TestAFrameFollowsItsShardOnlyInDoubt(t *testing.T) {
 // effect" must have none, and a call with an unknown outcome must be able to query it.
 func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	b, first := busyBench(t)
-	unsent, dropped, unknown := b.submit(put(0)), b.submit(put(0)), b.submit(put(2))
+	unsentCall, droppedCall, inDoubtCall := b.submit(put(0)), b.submit(put(0)), b.submit(put(2))
 	b.submit(put(0))
-	cancel := func(c *Call, possible bool) *Failure {
+	cancel := func(c *Call, mayHaveEffect bool) *Failure {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		return b.expectFailure(ReasonCancelled, possible)
+		return b.expectFailure(ReasonCancelled, mayHaveEffect)
 	}
-	cancel(unsent, false)
+	cancel(unsentCall, false)
 	q := b.nextFrame(first)
-	w := cancel(unknown, true).Write
+	w := cancel(inDoubtCall, true).Write
 	b.answer(q, flotillav1.Code_BUSY)
-	cancel(dropped, false)
+	cancel(droppedCall, false)
 	// Forget must keep the number, because the last call still needs it.
 	b.r.Forget(w)
 	b.advanceTime()
-	again := b.sent(1)
-	expectSameNumber(t, q, again)
-	if !slices.Equal(commandShards(again), []int{-1, -1, 0}) || commandShards(q)[0] != 0 {
-		t.Fatalf("the write is %+v, and the frame has %v", w, commandShards(again))
+	retry := b.takeRequest(1)
+	expectSameNumber(t, q, retry)
+	if !slices.Equal(commandShards(retry), []int{-1, -1, 0}) || commandShards(q)[0] != 0 {
+		t.Fatalf("the write has the ID %+v, and the retried frame has the shards %v; want the first two commands skipped", w, commandShards(retry))
 	}
-	b.answer(again, flotillav1.Code_OK, answeredWith(0, 4, 5))
+	b.answer(retry, flotillav1.Code_OK, answeredWith(0, 4, 5))
 	b.expectSuccess()
 	b.submit(put(0))
-	if lowest := b.sent(1).Session.Lowest; lowest > q.Session.Seq {
+	if lowest := b.takeRequest(1).Session.Lowest; lowest > q.Session.Seq {
 		t.Errorf("the shard may forget the answers below %d, but a caller may ask for %d", lowest, q.Session.Seq)
 	}
 	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
 	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
-	if asked := b.sent(1); asked.Shard != q.Shard || asked.Outcome.Seq != q.Session.Seq || asked.Outcome.Command != 2 {
-		t.Errorf("the Outcome request for the second command of number %d is %v", q.Session.Seq, asked)
+	if outcomeRequest := b.takeRequest(1); outcomeRequest.Shard != q.Shard || outcomeRequest.Outcome.Seq != q.Session.Seq || outcomeRequest.Outcome.Command != 2 {
+		t.Errorf("the Outcome request for the second command of number %d is %v", q.Session.Seq, outcomeRequest)
 	}
 }
 
@@ -228,26 +228,26 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	b, first := busyBench(t)
 	lane := &Lane{Serial: true}
 	b.submit(put(0))
-	late := &Call{Request: framed(2), Deadline: b.now.Add(time.Second), Lane: lane}
-	b.do(func() { b.r.Submit(b.now, late) })
+	expiringCall := &Call{Request: preframedPuts(2), Deadline: b.now.Add(time.Second), Lane: lane}
+	b.do(func() { b.r.Submit(b.now, expiringCall) })
 	q := b.nextFrame(first)
 	b.advanceTime()
 	b.expectFailure(ReasonDeadline, true)
-	b.submitIn(lane, framed(2))
-	closing := b.sent(1)
-	if closing.Outcome.GetSeq() != q.Session.Seq || closing.Shard != q.Shard {
-		t.Fatalf("sent %v", closing)
+	b.submitIn(lane, preframedPuts(2))
+	closeRequest := b.takeRequest(1)
+	if closeRequest.Outcome.GetSeq() != q.Session.Seq || closeRequest.Shard != q.Shard {
+		t.Fatalf("sent %v, want an Outcome request that closes the frame's number", closeRequest)
 	}
 	b.answer(q, flotillav1.Code_UNKNOWN)
-	b.answer(closing, flotillav1.Code_OK)
+	b.answer(closeRequest, flotillav1.Code_OK)
 	// The backoff after the failure ends before the lane's next frame is due.
 	b.advanceTime()
-	again := b.sent(1)
-	expectSameNumber(t, q, again)
-	if again.Session.Lowest > again.Session.Seq {
-		t.Fatalf("the frame has lost its number: %v", again.Session)
+	retry := b.takeRequest(1)
+	expectSameNumber(t, q, retry)
+	if retry.Session.Lowest > retry.Session.Seq {
+		t.Fatalf("the frame has lost its number: %v", retry.Session)
 	}
-	b.answer(again, flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = true })
+	b.answer(retry, flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = true })
 	if s := b.sends; len(s) != 2 || len(s[0].Request.Frame) == 0 || len(s[1].Request.Ops) != 1 {
 		t.Errorf("sent %v, want the lane's next frame and the other call by itself", s)
 	}
@@ -255,15 +255,15 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 
 func TestClosingSendsNoFrame(t *testing.T) {
 	b, _ := busyBench(t)
-	waiting := b.submit(put(2))
+	waitingCall := b.submit(put(2))
 	b.do(func() { b.r.CancelAll(b.now, ReasonClosed) })
-	for _, d := range b.ended {
-		if d.Failure.Possible == (d.Call == waiting) {
-			t.Errorf("a call ends with %+v", d.Failure)
+	for _, d := range b.deliveries {
+		if d.Failure.Possible == (d.Call == waitingCall) {
+			t.Errorf("a call ends with %+v, want an unknown outcome only for the call that was sent", d.Failure)
 		}
 	}
-	if len(b.sends) > 0 || len(b.ended) != 2 {
-		t.Errorf("%d requests were sent, and %d calls have ended", len(b.sends), len(b.ended))
+	if len(b.sends) > 0 || len(b.deliveries) != 2 {
+		t.Errorf("%d requests were sent, and %d calls have ended; want 0 and 2", len(b.sends), len(b.deliveries))
 	}
 }
 
@@ -276,17 +276,17 @@ func TestOnlyACallThatAFrameHasAnsweredIsReusable(t *testing.T) {
 		b.do(func() { b.r.Submit(b.now, c) })
 		return c
 	}
-	answered, refused, cancelled, queued := submit(nil), submit(nil), submit(nil), submit(new(Lane))
+	answeredCall, refusedCall, cancelledCall, queuedCall := submit(nil), submit(nil), submit(nil), submit(new(Lane))
 	q := b.nextFrame(first)
-	b.do(func() { b.r.Cancel(b.now, cancelled, ReasonCancelled) })
+	b.do(func() { b.r.Cancel(b.now, cancelledCall, ReasonCancelled) })
 	b.answer(q, flotillav1.Code_OK, answeredWith(5, 0, 6, 7))
-	b.answer(b.sent(1), flotillav1.Code_OK)
-	for i, c := range []*Call{answered, refused, cancelled, queued} {
-		if c.state != stateDone || c.Reusable() != (c == answered) {
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
+	for i, c := range []*Call{answeredCall, refusedCall, cancelledCall, queuedCall} {
+		if c.state != stateDone || c.Reusable() != (c == answeredCall) {
 			t.Errorf("call %d has state %d, and is reusable: %t", i, c.state, c.Reusable())
 		}
 	}
-	if p := answered.Memory; p.Id != 0 || len(p.Results) != 1 || p.Results[0].Version != 5 {
-		t.Errorf("Call.Memory holds %v", p)
+	if p := answeredCall.Memory; p.Id != 0 || len(p.Results) != 1 || p.Results[0].Version != 5 {
+		t.Errorf("Call.Memory holds %v, want only the result with version 5", p)
 	}
 }

@@ -80,15 +80,15 @@ func (d *fuzzInput) request() *flotillav1.Request {
 	return q
 }
 
-// response returns an arbitrary response. Its ID is usually one of those in sent.
-func (d *fuzzInput) response(sent []uint64) *flotillav1.Response {
+// response returns an arbitrary response. Its ID is usually one of those in sentIDs.
+func (d *fuzzInput) response(sentIDs []uint64) *flotillav1.Response {
 	p := &flotillav1.Response{Code: flotillav1.Code(int32(d.byte()%12) - 1), Message: "m", Group: d.number(), LeaderNode: d.number()}
 	if d.byte()%3 == 0 {
 		p.Code = flotillav1.Code_OK
 	}
 	p.Id = d.number()
-	if len(sent) > 0 && d.byte()%8 != 0 {
-		p.Id = sent[int(d.byte())%len(sent)]
+	if len(sentIDs) > 0 && d.byte()%8 != 0 {
+		p.Id = sentIDs[int(d.byte())%len(sentIDs)]
 	}
 	if d.byte()%4 == 0 {
 		p.LeaderAddr = fmt.Sprint("node", d.byte()%5)
@@ -122,7 +122,7 @@ func FuzzRouter(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		d := &fuzzInput{rest: data}
-		x := &fuzzedRouter{t: t, now: time.UnixMilli(1_700_000_000_000), open: map[*Call]bool{}, requests: map[uint64]*flotillav1.Request{}}
+		x := &fuzzedRouter{t: t, now: time.UnixMilli(1_700_000_000_000), openCalls: map[*Call]bool{}, requests: map[uint64]*flotillav1.Request{}}
 		x.r = New(Options{Rand: d.number, PreferNode: raft.NodeID(d.byte() % 4), PreferZone: "a"})
 		lanes := []*Lane{nil, new(Lane), new(Lane)}
 		for len(d.rest) > 0 {
@@ -131,39 +131,39 @@ func FuzzRouter(f *testing.F) {
 				x.r.MapChanged(x.now, d.shardMap())
 			case 1, 2, 3:
 				c := &Call{Request: d.request(), Deadline: x.now.Add(time.Duration(d.byte()) * 20 * time.Millisecond), Lane: lanes[d.byte()%3]}
-				x.open[c] = true
+				x.openCalls[c] = true
 				x.r.Submit(x.now, c)
 			case 4, 5, 6, 7:
-				x.answer(d.response(x.sent()))
+				x.answer(d.response(x.recentIDs()))
 			case 8:
 				x.now = x.now.Add(time.Duration(d.number()%uint64(time.Hour)) + time.Duration(d.byte())*time.Millisecond)
 				x.r.Tick(x.now)
 			case 9:
-				x.r.LinkDown(x.now, fmt.Sprint("node", d.byte()%5), nil, x.sent()[:min(len(x.sent()), int(d.byte()%3))])
+				x.r.LinkDown(x.now, fmt.Sprint("node", d.byte()%5), nil, x.recentIDs()[:min(len(x.recentIDs()), int(d.byte()%3))])
 			case 10:
 				x.r.LinkUp(x.now, fmt.Sprint("node", d.byte()%5))
 			case 11:
-				for c := range x.open {
+				for c := range x.openCalls {
 					x.r.Cancel(x.now, c, ReasonCancelled)
 					break
 				}
 			}
-			x.take()
+			x.takeOutput()
 		}
 		x.r.CancelAll(x.now, ReasonClosed)
-		x.take()
-		if len(x.open) > 0 || x.r.Calls() > 0 {
-			t.Fatalf("%d calls never ended, %d are still counted", len(x.open), x.r.Calls())
+		x.takeOutput()
+		if len(x.openCalls) > 0 || x.r.Calls() > 0 {
+			t.Fatalf("%d calls never ended, %d are still counted", len(x.openCalls), x.r.Calls())
 		}
 	})
 }
 
 // fuzzedRouter holds a router and what the fuzzer knows about its calls.
 type fuzzedRouter struct {
-	t    *testing.T
-	r    *Router
-	now  time.Time
-	open map[*Call]bool
+	t         *testing.T
+	r         *Router
+	now       time.Time
+	openCalls map[*Call]bool
 	// requests maps IDs to the requests that were sent.
 	requests map[uint64]*flotillav1.Request
 	ids      []uint64
@@ -171,18 +171,18 @@ type fuzzedRouter struct {
 	handlingSuccess bool
 }
 
-// sent returns the IDs of the latest requests, whether or not they were answered.
-func (x *fuzzedRouter) sent() []uint64 { return x.ids[max(0, len(x.ids)-8):] }
+// recentIDs returns the IDs of the latest requests, whether or not they were answered.
+func (x *fuzzedRouter) recentIDs() []uint64 { return x.ids[max(0, len(x.ids)-8):] }
 
 func (x *fuzzedRouter) answer(p *flotillav1.Response) {
-	x.handlingSuccess = ruleFor(Cause(p.GetCode())).next == stepDeliver
+	x.handlingSuccess = ruleFor(Cause(p.GetCode())).next == actionDeliver
 	x.r.Response(x.now, p)
-	x.take()
+	x.takeOutput()
 	x.handlingSuccess = false
 }
 
-// take checks and records the router's output. It ignores requests for connections.
-func (x *fuzzedRouter) take() {
+// takeOutput checks and records the router's output. It ignores requests for connections.
+func (x *fuzzedRouter) takeOutput() {
 	var out Output
 	x.r.Take(&out)
 	for _, s := range out.Sends {
@@ -197,13 +197,13 @@ func (x *fuzzedRouter) take() {
 		x.ids = append(x.ids, id)
 	}
 	for _, e := range out.Deliveries {
-		if !x.open[e.Call] {
+		if !x.openCalls[e.Call] {
 			x.t.Fatalf("a call ended twice: %+v", e)
 		}
-		delete(x.open, e.Call)
+		delete(x.openCalls, e.Call)
 		switch {
 		case (e.Response == nil) == (e.Failure == nil):
-			x.t.Fatalf("ended with %v and %v", e.Response, e.Failure)
+			x.t.Fatalf("a call ended with the response %v and the failure %v, want exactly one of them", e.Response, e.Failure)
 		case e.Response != nil && !x.handlingSuccess:
 			x.t.Fatalf("a call succeeded without a successful response: %v", e.Response)
 		case e.Failure != nil && e.Failure.Possible && kindOf(e.Call.Request) != kindWrite:
@@ -211,6 +211,6 @@ func (x *fuzzedRouter) take() {
 		}
 	}
 	if !out.Wake.IsZero() && out.Wake.Sub(x.now) > math.MaxInt64/2 {
-		x.t.Fatalf("wakes at %v", out.Wake)
+		x.t.Fatalf("the router wants a Tick at %v, which is absurdly late", out.Wake)
 	}
 }

@@ -11,30 +11,32 @@ import (
 // A node sends reads on behalf of its clients, which Request.Owner identifies. If a client disconnects, the router
 // cancels its slow reads and tells the leaders to stop working on them. Writes are not cancelled.
 
-// goneCheck is how long a read must be in flight before the router checks its owner, and the interval between checks.
-const goneCheck = 100 * time.Millisecond
+// ownerCheckInterval is how long a read must be in flight before the router checks its owner, and the interval between
+// checks.
+const ownerCheckInterval = 100 * time.Millisecond
 
-// mayBeDropped reports whether a call is a read that can wait at its leader, and that only its owner needs.
+// mayBeDropped reports whether a call may be cancelled when its owner disconnects. That is true for a read with Redis
+// commands, which may take long at the leader, and whose result only its owner needs.
 func (c *Call) mayBeDropped() bool {
 	return c.Request.GetOwner() != 0 && c.kind == kindRead && !c.internal && hasRedisCommands(c.Request)
 }
 
-// watchOwner schedules dropGone if the call is one that it may cancel.
+// watchOwner schedules a run of cancelOrphanedReads, if that function may have to cancel the call.
 func (r *Router) watchOwner(now time.Time, c *Call) {
-	if r.options.Gone != nil && r.goneAt.IsZero() && c.mayBeDropped() {
-		r.goneAt = now.Add(goneCheck)
+	if r.options.Gone != nil && r.ownerCheckAt.IsZero() && c.mayBeDropped() {
+		r.ownerCheckAt = now.Add(ownerCheckInterval)
 	}
 }
 
-// dropGone cancels the reads whose owners have disconnected. It does nothing before Router.goneAt.
-func (r *Router) dropGone(now time.Time) {
-	if r.goneAt.IsZero() || now.Before(r.goneAt) {
+// cancelOrphanedReads cancels the reads whose owners have disconnected. It does nothing before Router.ownerCheckAt.
+func (r *Router) cancelOrphanedReads(now time.Time) {
+	if r.ownerCheckAt.IsZero() || now.Before(r.ownerCheckAt) {
 		return
 	}
-	r.goneAt = time.Time{}
+	r.ownerCheckAt = time.Time{}
 	var dropped []*Call
 	for _, c := range r.inFlight {
-		if c.mayBeDropped() && now.Sub(c.attempt.sent) >= goneCheck && r.options.Gone(c.Request.Owner) {
+		if c.mayBeDropped() && now.Sub(c.attempt.sentAt) >= ownerCheckInterval && r.options.Gone(c.Request.Owner) {
 			dropped = append(dropped, c)
 		} else {
 			r.watchOwner(now, c)

@@ -6,13 +6,13 @@ import (
 
 func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
 	b := newBench(t)
-	gone := false
-	b.r.options.Gone = func(uint64) bool { return gone }
-	for _, reads := range []bool{false, true} {
+	isGone := false
+	b.r.options.Gone = func(uint64) bool { return isGone }
+	for _, isRead := range []bool{false, true} {
 		q := withReplyLimit(longCommand(), 0)
-		q.Ops[0].GetRun().Reads = reads
+		q.Ops[0].GetRun().Reads = isRead
 		b.submit(q)
-		b.sent(1)
+		b.takeRequest(1)
 	}
 	wake := func() {
 		var out Output
@@ -22,13 +22,13 @@ func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
 	}
 	wake()
 	b.expectQuiet()
-	gone = true
+	isGone = true
 	wake()
-	if notice := b.sent(1); !notice.OwnerGone || notice.Owner != 7 {
-		t.Errorf("sent %v", notice)
+	if notice := b.takeRequest(1); !notice.OwnerGone || notice.Owner != 7 {
+		t.Errorf("sent %v, want a notice that owner 7 has gone", notice)
 	}
 	b.expectFailure(ReasonCancelled, false)
 	if b.r.Calls() != 1 {
-		t.Error("the write must go on")
+		t.Error("the write was cancelled too, want it to continue")
 	}
 }

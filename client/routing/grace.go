@@ -17,13 +17,14 @@ const probePauseMin = time.Second
 // probePause returns the probe interval. It doubles with each attempt that timed out, because a busy machine may
 // respond late.
 func (c *Call) probePause() time.Duration {
-	return probePauseMin << min(c.history.silences, silencesMax)
+	return probePauseMin << min(c.history.timeouts, timeoutDoublingsMax)
 }
 
 // mayTakeLong reports whether the current attempt may run up to and beyond the call's deadline.
 func (c *Call) mayTakeLong() bool { return c.Request.GetGraceMs() > 0 && !c.attempt.local }
 
-// startGrace extends a deadline by Request.GraceMs if it passes while a node runs the call's Redis commands.
+// startGrace begins the grace period of a call: if its deadline passes while a node runs its Redis commands, the
+// deadline is extended by Request.GraceMs.
 func (r *Router) startGrace(now time.Time, c *Call) {
 	if c.Request.GetGraceMs() == 0 || c.state != stateInFlight || now.Before(c.Deadline) {
 		return

@@ -20,7 +20,7 @@ func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 	b.t.Helper()
 	for until := b.now.Add(d); b.now.Before(until); {
 		b.advanceTime()
-		probe := b.sent(node)
+		probe := b.takeRequest(node)
 		if len(probe.Ops) > 0 {
 			b.t.Fatal("the command was sent again")
 		}
@@ -33,9 +33,9 @@ func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 func TestACommandGetsMoreTimeWhileANodeWorksOnIt(t *testing.T) {
 	b := newBench(t)
 	b.submit(longCommand())
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.GraceMs != 60_000 || q.TimeoutMs != 10_000 {
-		t.Errorf("the node is told of %d ms, and of %d more", q.TimeoutMs, q.GraceMs)
+		t.Errorf("the request has a timeout of %d ms and a grace period of %d ms, want 10000 and 60000", q.TimeoutMs, q.GraceMs)
 	}
 	b.keepWorking(1, 30*time.Second)
 	b.answer(q, flotillav1.Code_OK)
@@ -45,19 +45,19 @@ func TestACommandGetsMoreTimeWhileANodeWorksOnIt(t *testing.T) {
 // TestALongCommandFailsOverFromASilentNode checks that a long command goes to another node as quickly as any other
 // command if its node stops responding.
 func TestALongCommandFailsOverFromASilentNode(t *testing.T) {
-	for _, worked := range []time.Duration{0, 5 * time.Second, 30 * time.Second} {
+	for _, workTime := range []time.Duration{0, 5 * time.Second, 30 * time.Second} {
 		b := newBench(t)
 		b.submit(longCommand())
-		first := b.sent(1)
-		b.keepWorking(1, worked)
+		first := b.takeRequest(1)
+		b.keepWorking(1, workTime)
 		failedAt := b.now
 		b.advanceTime()
 		// This request is a probe.
-		b.sent(1)
+		b.takeRequest(1)
 		b.advanceTime()
-		expectSameNumber(t, first, b.sent(2))
+		expectSameNumber(t, first, b.takeRequest(2))
 		if silence := b.now.Sub(failedAt); silence > attemptTimeoutDefault {
-			t.Errorf("after %v of work, another node is asked after %v", worked, silence)
+			t.Errorf("after %v of work, another node is asked after %v", workTime, silence)
 		}
 	}
 }
@@ -70,10 +70,10 @@ func TestProbesAreShared(t *testing.T) {
 		b.now = b.now.Add(10 * time.Millisecond)
 	}
 	b.sends = nil
-	begun := b.now
+	start := b.now
 	b.keepWorking(1, 5*time.Second)
 	if b.r.lastID > 10+6 {
-		t.Errorf("%d probes in %v", b.r.lastID-10, b.now.Sub(begun))
+		t.Errorf("%d probes in %v, want at most 6", b.r.lastID-10, b.now.Sub(start))
 	}
 }
 
@@ -82,16 +82,16 @@ func TestProbesAreShared(t *testing.T) {
 func TestALongCommandIsSentAgain(t *testing.T) {
 	b := newBench(t)
 	b.submit(longCommand())
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.keepWorking(1, 30*time.Second)
 	b.answer(first, flotillav1.Code_UNKNOWN)
 	b.advanceTime()
-	again := b.sent(1)
-	expectSameNumber(t, first, again)
+	retry := b.takeRequest(1)
+	expectSameNumber(t, first, retry)
 	b.keepWorking(1, 30*time.Second)
-	b.answer(again, flotillav1.Code_BUSY)
-	for begun := b.now; len(b.ended) == 0; b.advanceTime() {
-		if b.now.Sub(begun) > takeoverTime+time.Second {
+	b.answer(retry, flotillav1.Code_BUSY)
+	for start := b.now; len(b.deliveries) == 0; b.advanceTime() {
+		if b.now.Sub(start) > takeoverTime+time.Second {
 			t.Fatal("the command is repeated for too long")
 		}
 		for _, s := range b.sends {

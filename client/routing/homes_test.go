@@ -9,8 +9,8 @@ import (
 )
 
 // command returns a Redis command with one key in each shard.
-func command(reads bool, shards ...shardmap.ShardID) *flotillav1.Request {
-	run := &flotillav1.Run{Args: [][]byte{[]byte("del")}, Reads: reads}
+func command(isReadOnly bool, shards ...shardmap.ShardID) *flotillav1.Request {
+	run := &flotillav1.Run{Args: [][]byte{[]byte("del")}, Reads: isReadOnly}
 	for i, s := range shards {
 		run.Args, run.Keys = append(run.Args, keyIn(s)), append(run.Keys, uint32(1+i))
 	}
@@ -24,19 +24,19 @@ func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	expectShard := func(q *flotillav1.Request, want shardmap.ShardID) *flotillav1.Request {
 		t.Helper()
 		b.submit(q)
-		sent := b.sent(1)
-		if sent.Shard != uint64(want) {
-			t.Fatalf("the command went to shard %d, want %d", sent.Shard, want)
+		request := b.takeRequest(1)
+		if request.Shard != uint64(want) {
+			t.Fatalf("the command went to shard %d, want %d", request.Shard, want)
 		}
-		return sent
+		return request
 	}
 	complete := func(q *flotillav1.Request) { b.answer(q, flotillav1.Code_OK); b.expectSuccess() }
 	b.answer(expectShard(command(false, 0, 1), 1), flotillav1.Code_ELSEWHERE, func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 3}} })
-	again := b.sent(1)
-	if again.Shard != 3 {
-		t.Fatalf("the command was sent again to shard %d, want 3", again.Shard)
+	retry := b.takeRequest(1)
+	if retry.Shard != 3 {
+		t.Fatalf("the command was sent again to shard %d, want 3", retry.Shard)
 	}
-	complete(again)
+	complete(retry)
 	complete(expectShard(command(false, 0, 2), 3))
 	// This command has another first key.
 	complete(expectShard(command(false, 1, 0), 1))

@@ -13,12 +13,12 @@ func TestALaneHoldsBackCallsBehindARetry(t *testing.T) {
 	b.submitIn(&lane, put(0))
 	b.submitIn(&lane, get(0))
 	// The read is not sent yet.
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.answer(first, flotillav1.Code_NOT_LEADER, leaderIs(2))
-	again := b.sent(2)
-	b.answer(again, flotillav1.Code_OK)
+	retry := b.takeRequest(2)
+	b.answer(retry, flotillav1.Code_OK)
 	b.expectSuccess()
-	if q := b.sent(2); q.GetSession() != nil {
+	if q := b.takeRequest(2); q.GetSession() != nil {
 		t.Fatalf("expected the read, sent %v", q)
 	}
 }
@@ -29,7 +29,7 @@ func TestALaneDoesNotHoldBackOtherShards(t *testing.T) {
 	b.submitIn(&lane, put(0))
 	b.submitIn(&lane, put(1))
 	if len(b.sends) != 2 {
-		t.Fatalf("%d requests sent", len(b.sends))
+		t.Fatalf("%d requests sent, want 2", len(b.sends))
 	}
 }
 
@@ -38,18 +38,18 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	var lane Lane
 	c := b.submitIn(&lane, put(0))
 	b.submitIn(&lane, put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	b.expectFailure(ReasonCancelled, true)
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.GetOutcome().GetSeq() != first.GetSession().GetSeq() || q.GetOutcome().GetClientId() != first.GetSession().GetClientId() {
-		t.Fatalf("sent %v: the abandoned write could take effect after it", q)
+		t.Fatalf("sent %v, want an Outcome request that closes the abandoned write's number", q)
 	}
 	b.answer(q, flotillav1.Code_BUSY)
 	b.advanceTime()
-	b.answer(b.sent(1), flotillav1.Code_OK)
-	if next := b.sent(1); next.GetSession().GetSeq() != 4 || next.GetSession().GetLowest() != 4 {
-		t.Fatalf("sent %v", next)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
+	if next := b.takeRequest(1); next.GetSession().GetSeq() != 4 || next.GetSession().GetLowest() != 4 {
+		t.Fatalf("sent %v, want the second write, with Seq and Lowest 4", next)
 	}
 }
 
@@ -57,25 +57,25 @@ func TestAGivenUpWriteIsClosedWhenAnotherCallFollows(t *testing.T) {
 	b := newBench(t)
 	var lane Lane
 	c := b.submitIn(&lane, put(0))
-	b.sent(1)
+	b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	b.expectFailure(ReasonCancelled, true)
 	b.expectQuiet()
 	b.submitIn(&lane, get(0))
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.GetOutcome() == nil {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want an Outcome request", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatal("the lane keeps a queue")
 	}
 }
 
-// ordinary is the step of a request that is not part of a transaction.
-const ordinary = flotillav1.Txn_STEP_UNSPECIFIED
+// noStep is the value of Txn.Step for a request that is not part of a transaction.
+const noStep = flotillav1.Txn_STEP_UNSPECIFIED
 
 func TestATransactionWaitsUntilItIsFirstInAllItsShards(t *testing.T) {
 	b := wideBench(t)
@@ -88,20 +88,20 @@ func TestATransactionWaitsUntilItIsFirstInAllItsShards(t *testing.T) {
 	b.submitIn(lane, put(3))
 	// This write is independent of the transaction.
 	b.submitIn(lane, put(1))
-	low, high, other := b.stepToShard(0, ordinary), b.stepToShard(3, ordinary), b.stepToShard(1, ordinary)
+	shard0Write, shard3Write, shard1Write := b.stepToShard(0, noStep), b.stepToShard(3, noStep), b.stepToShard(1, noStep)
 	b.expectQuiet()
-	b.answer(other, flotillav1.Code_OK)
+	b.answer(shard1Write, flotillav1.Code_OK)
 	b.expectSuccess()
-	b.answer(low, flotillav1.Code_OK)
+	b.answer(shard0Write, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.expectQuiet()
-	b.answer(high, flotillav1.Code_OK)
+	b.answer(shard3Write, flotillav1.Code_OK)
 	b.expectSuccess()
 	decide := b.acceptPrepares(0, 3)
 	b.expectQuiet()
-	b.answer(decide, flotillav1.Code_OK, decided(0))
+	b.answer(decide, flotillav1.Code_OK, committedBy(0))
 	b.expectSuccess()
-	b.answer(b.stepToShard(3, ordinary), flotillav1.Code_OK)
+	b.answer(b.stepToShard(3, noStep), flotillav1.Code_OK)
 	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatalf("%d queues are left", len(lane.queues))
@@ -114,12 +114,12 @@ func TestATransactionKeepsItsPlacesThroughAllAttempts(t *testing.T) {
 	lane := new(Lane)
 	b.submitIn(lane, puts(0, 1, 3))
 	b.submitIn(lane, put(0))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, locked)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
+	b.answer(b.stepToShard(1, flotillav1.Txn_PREPARE), flotillav1.Code_BUSY, keyIsLocked)
 	b.stepToShard(0, flotillav1.Txn_RESOLVE)
-	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, decided(0, 1))
+	b.answer(b.acceptPrepares(0, 1, 3), flotillav1.Code_OK, committedBy(0, 1))
 	b.expectSuccess()
-	b.stepToShard(0, ordinary)
+	b.stepToShard(0, noStep)
 }
 
 // TestAnUnknownTransactionIsClosedBeforeTheNextCall checks that the lane closes the transaction's number for each shard
@@ -136,12 +136,12 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 		if next == 3 {
 			b.submitIn(lane, put(3))
 		}
-		q := b.sent(2)
+		q := b.takeRequest(2)
 		if q.Shard != 3 || q.Outcome.GetSeq() != number.Seq || q.Outcome.GetClientId() != number.ClientId {
 			t.Fatalf("sent %v, want an Outcome request for %v", q, number)
 		}
 		b.answer(q, flotillav1.Code_OK)
-		b.answer(b.stepToShard(next, ordinary), flotillav1.Code_OK)
+		b.answer(b.stepToShard(next, noStep), flotillav1.Code_OK)
 		b.expectSuccess()
 	}
 	if len(lane.queues) != 0 {
@@ -162,13 +162,13 @@ func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
 	b.expectFailure(ReasonDeadline, true)
-	if q := b.stepToShard(3, ordinary); q.Outcome == nil {
+	if q := b.stepToShard(3, noStep); q.Outcome == nil {
 		t.Fatalf("sent %v to the home, want an Outcome request for the transaction", q)
 	}
-	b.answer(b.stepToShard(0, ordinary), flotillav1.Code_OK)
+	b.answer(b.stepToShard(0, noStep), flotillav1.Code_OK)
 	b.expectSuccess()
 	b.submitIn(lane, get(1))
-	b.answer(b.stepToShard(1, ordinary), flotillav1.Code_OK)
+	b.answer(b.stepToShard(1, noStep), flotillav1.Code_OK)
 	b.expectSuccess()
 	b.expectQuiet()
 }
@@ -177,13 +177,13 @@ func TestATransactionThatEndsWhileItWaitsFreesItsPlaces(t *testing.T) {
 	b := wideBench(t)
 	lane := new(Lane)
 	b.submitIn(lane, put(0))
-	first := b.stepToShard(0, ordinary)
+	first := b.stepToShard(0, noStep)
 	c := b.submitIn(lane, puts(0, 3))
 	b.submitIn(lane, put(3))
 	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	b.expectFailure(ReasonCancelled, false)
-	b.answer(b.stepToShard(3, ordinary), flotillav1.Code_OK)
+	b.answer(b.stepToShard(3, noStep), flotillav1.Code_OK)
 	b.expectSuccess()
 	b.answer(first, flotillav1.Code_OK)
 	b.expectSuccess()
@@ -196,14 +196,14 @@ func TestASerialLaneHasNoQueues(t *testing.T) {
 	b := newBench(t)
 	lane := Lane{Serial: true}
 	b.submitIn(&lane, put(0))
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if len(lane.queues) != 0 {
 		t.Fatal("the call is in a queue")
 	}
 	b.answer(q, flotillav1.Code_INVALID)
 	b.expectFailure(ReasonInvalid, false)
 	if len(lane.queues) != 0 {
-		t.Fatal("a call without an effect has left a queue")
+		t.Fatal("a queue remains after a call that had no effect")
 	}
 }
 
@@ -216,7 +216,7 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	var numbers []uint64
 	for range 2 {
 		calls = append(calls, b.submitIn(&lane, put(0)))
-		numbers = append(numbers, b.sent(1).GetSession().GetSeq())
+		numbers = append(numbers, b.takeRequest(1).GetSession().GetSeq())
 	}
 	for _, c := range calls {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
@@ -225,13 +225,13 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	b.expectQuiet()
 	b.submitIn(&lane, get(0))
 	for _, seq := range numbers {
-		q := b.sent(1)
+		q := b.takeRequest(1)
 		if q.GetOutcome().GetSeq() != seq {
-			t.Fatalf("sent %v: write %d could take effect after it", q, seq)
+			t.Fatalf("sent %v, want an Outcome request that closes number %d", q, seq)
 		}
 		b.answer(q, flotillav1.Code_OK)
 	}
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 	if len(lane.queues) != 0 {
 		t.Fatal("the lane keeps a queue")

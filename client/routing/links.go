@@ -17,8 +17,8 @@ const (
 type link struct {
 	target Target
 	state  linkState
-	// waiting lists the calls that wait for the connection to be established.
-	waiting []*Call
+	// waitingCalls lists the calls that wait for the connection to be established.
+	waitingCalls []*Call
 
 	// delay is the current reconnect backoff. A response resets it to 0.
 	delay time.Duration
@@ -36,8 +36,8 @@ type link struct {
 	probedAt time.Time
 	// localReadTimedOut is true if a local read has timed out since the last message arrived.
 	localReadTimedOut bool
-	// ending is true if the router has asked the driver to disconnect.
-	ending bool
+	// isEnding is true if the router has asked the driver to disconnect.
+	isEnding bool
 
 	// smallBacklog and largeBacklog track queueing on the connections for small and for large requests.
 	smallBacklog, largeBacklog backlog
@@ -77,13 +77,13 @@ func (r *Router) retarget(l *link) {
 // endIfDisplaced closes a connection if another node has taken over its address. A tunnelled connection would still
 // lead to the old node.
 func (r *Router) endIfDisplaced(l *link) {
-	if l.state == linkUp && !l.ending && r.routes.displaced(l.target) {
-		l.ending = true
+	if l.state == linkUp && !l.isEnding && r.routes.isDisplaced(l.target) {
+		l.isEnding = true
 		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
 	}
 }
 
-// usable reports whether a node can be tried now: it is connected, or it is time to
+// usable returns a function that reports whether a node can be tried now: it is connected, or it is time to
 // connect.
 func (r *Router) usable(now time.Time) func(addr string) bool {
 	return func(addr string) bool {
@@ -102,10 +102,10 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	l.receivedAt = now
 	l.silentSince = time.Time{}
 	l.localReadTimedOut = false
-	l.ending = false
+	l.isEnding = false
 	r.endIfDisplaced(l)
-	waiting := l.waiting
-	l.waiting = nil
+	waiting := l.waitingCalls
+	l.waitingCalls = nil
 	for _, c := range waiting {
 		switch {
 		case c.state != stateLinking || c.attempt.link != l:
@@ -121,16 +121,15 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 // ErrForeign is the cause of LinkDown if the node belongs to another cluster.
 var ErrForeign = errors.New("it belongs to another cluster")
 
-// LinkDown says that a connection broke or could not be made. unsent are the IDs of
-// requests that had not left yet. If the cause is ErrForeign, no request over the
-// connection had an effect.
+// LinkDown says that a connection broke or could not be made. The parameter unsent has the IDs of the requests that had
+// not left yet. If the cause is ErrForeign, no request over the connection had an effect.
 func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint64) {
 	l := r.links[addr]
 	if l == nil || l.state == linkIdle {
 		return
 	}
-	waiting := l.waiting
-	l.waiting = nil
+	waiting := l.waitingCalls
+	l.waitingCalls = nil
 	wasHealthy := l.state == linkUp && l.delay == 0
 	l.state = linkIdle
 	l.delay = min(max(l.delay*13/10, reconnectMin), reconnectMax)
@@ -150,24 +149,25 @@ func (r *Router) LinkDown(now time.Time, addr string, cause error, unsent []uint
 	}
 	for _, id := range unsent {
 		if c := r.inFlight[id]; c != nil && c.attempt.link == l {
-			r.failed(now, c, l.cause, l.message)
+			r.handleFailure(now, c, l.cause, l.message)
 		}
 	}
-	sent := r.sentOver(l)
-	for _, c := range sent {
+	sentCalls := r.sentOver(l)
+	for _, c := range sentCalls {
 		// The call may have ended during this loop, because one failed step of a transaction ends the other steps.
 		if c.state == stateInFlight {
-			r.failed(now, c, inFlightCause, l.message)
+			r.handleFailure(now, c, inFlightCause, l.message)
 		}
 	}
 	for _, c := range waiting {
 		if c.state == stateLinking && c.attempt.link == l {
-			r.failed(now, c, l.cause, l.message)
+			r.handleFailure(now, c, l.cause, l.message)
 		}
 	}
-	// If only this link was cut, the other members will name the same leader, which a node can still reach through a
-	// third node. Reconnecting while the members are being asked saves several round trips.
-	if r.options.Self != nil && wasHealthy && len(sent) > 0 && inFlightCause == CauseLost {
+	// If only this link was cut, the other members will name the same leader again. A router on a node can still reach
+	// that leader, because the new connection can go through a third node. Reconnecting while the members are being
+	// asked saves several round trips.
+	if r.options.Self != nil && wasHealthy && len(sentCalls) > 0 && inFlightCause == CauseLost {
 		r.connect(l)
 	}
 }
@@ -192,11 +192,11 @@ const silenceMax = time.Second
 func (r *Router) checkSilence(now time.Time, c *Call) {
 	l := c.attempt.link
 	switch {
-	case c.state != stateInFlight || c.attempt.local || l.state != linkUp || l.ending || l.receivedAt.After(c.attempt.sent):
+	case c.state != stateInFlight || c.attempt.local || l.state != linkUp || l.isEnding || l.receivedAt.After(c.attempt.sentAt):
 	case l.silentSince.IsZero():
 		l.silentSince = now
 	case now.Sub(l.silentSince) >= silenceMax:
-		l.ending = true
+		l.isEnding = true
 		r.out.Disconnect = append(r.out.Disconnect, l.target.Addr)
 	}
 }
@@ -233,7 +233,7 @@ func (r *Router) dropLinks() {
 	}
 	var unusedAddrs []string
 	for addr, l := range r.links {
-		if !isNeeded[addr] && len(l.waiting) == 0 && l.state != linkConnecting {
+		if !isNeeded[addr] && len(l.waitingCalls) == 0 && l.state != linkConnecting {
 			unusedAddrs = append(unusedAddrs, addr)
 		}
 	}

@@ -12,17 +12,17 @@ func localBench(t *testing.T) *bench {
 	b := newBench(t)
 	b.r.options.Self = func() raft.NodeID { return 2 }
 	b.submit(get(0))
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 	return b
 }
 
-// load starts so many reads that the next one goes to the local replica.
-func (b *bench) load() {
+// startManyReads starts so many reads that the next one goes to the local replica.
+func (b *bench) startManyReads() {
 	b.t.Helper()
 	for range localReadsDefault - 1 {
 		b.submit(get(0))
-		if b.sent(1).Nearby {
+		if b.takeRequest(1).Nearby {
 			b.t.Fatal("a read at the leader is marked Nearby")
 		}
 	}
@@ -30,28 +30,28 @@ func (b *bench) load() {
 
 func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 	b := localBench(t)
-	b.load()
+	b.startManyReads()
 	b.submit(get(0))
-	local := b.sent(2)
-	if !local.Nearby {
+	localRead := b.takeRequest(2)
+	if !localRead.Nearby {
 		t.Fatal("the read at the local replica is not marked Nearby")
 	}
-	b.answer(local, flotillav1.Code_OK)
+	b.answer(localRead, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.submit(put(0))
-	write := b.sent(1)
+	write := b.takeRequest(1)
 	b.submit(get(0))
 	// Reads go to the leader while a write to the group is in flight.
-	b.sent(1)
+	b.takeRequest(1)
 	b.answer(write, flotillav1.Code_OK)
 	b.expectSuccess()
 	// Shard 1 is in a group without other reads, whose preferred leader is node 2.
 	b.submit(get(1))
-	b.sent(2)
+	b.takeRequest(2)
 	q := get(0)
 	q.Consistency = flotillav1.Consistency_LEASE
 	b.submit(q)
-	b.sent(1)
+	b.takeRequest(1)
 }
 
 // TestALocalReadDoesNotConfirmTheLeader checks that the response to a local read does not count as the leader's. The
@@ -59,14 +59,14 @@ func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 func TestALocalReadDoesNotConfirmTheLeader(t *testing.T) {
 	b := localBench(t)
 	b.r.options.Self = func() raft.NodeID { return 1 }
-	b.load()
+	b.startManyReads()
 	b.submit(get(0))
-	read := b.sent(1)
+	read := b.takeRequest(1)
 	b.now = b.now.Add(1)
 	b.answer(read, flotillav1.Code_OK)
 	b.expectSuccess()
 	if confirmed := b.r.routes.group(2).answeredAt.Equal(b.now); !read.Nearby || confirmed {
-		t.Errorf("a follower may answer: %t; the answer counts as the leader's: %t", read.Nearby, confirmed)
+		t.Errorf("the read has Nearby %t, want true; its answer counts as the leader's: %t, want false", read.Nearby, confirmed)
 	}
 }
 
@@ -74,7 +74,7 @@ func TestALocalReadDoesNotConfirmTheLeader(t *testing.T) {
 // Later reads go to the leader too, for a while.
 func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 	for name, injectFailure := range map[string]func(*bench, *flotillav1.Request){
-		"it says so":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) },
+		"it names the leader":    func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1)) },
 		"it knows no leader":     func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_NOT_LEADER) },
 		"it is gone":             func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_UNAVAILABLE) },
 		"it has too much to do":  func(b *bench, q *flotillav1.Request) { b.answer(q, flotillav1.Code_BUSY) },
@@ -83,21 +83,21 @@ func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := localBench(t)
-			b.load()
+			b.startManyReads()
 			b.submit(get(0))
 			began := b.now
-			injectFailure(b, b.sent(2))
+			injectFailure(b, b.takeRequest(2))
 			if waited := b.now.Sub(began); waited > localTimeout {
-				t.Errorf("went on after %v", waited)
+				t.Errorf("the read went to the leader only after %v", waited)
 			}
-			if again := b.sent(1); again.Nearby {
+			if retry := b.takeRequest(1); retry.Nearby {
 				t.Error("the read at the leader is marked Nearby")
 			}
 			b.submit(get(0))
-			b.sent(1)
+			b.takeRequest(1)
 			b.now = b.now.Add(localPauseMin)
 			b.submit(get(0))
-			b.sent(2)
+			b.takeRequest(2)
 		})
 	}
 }
@@ -105,15 +105,15 @@ func TestAFailedLocalReadGoesToTheLeader(t *testing.T) {
 // TestALocalReadWaitsForTheWriteBeforeIt checks that a lane also orders local reads.
 func TestALocalReadWaitsForTheWriteBeforeIt(t *testing.T) {
 	b := localBench(t)
-	b.load()
+	b.startManyReads()
 	lane := new(Lane)
 	b.submitIn(lane, put(0))
-	write := b.sent(1)
+	write := b.takeRequest(1)
 	b.submitIn(lane, get(0))
 	b.expectQuiet()
 	b.answer(write, flotillav1.Code_OK)
 	b.expectSuccess()
-	b.sent(2)
+	b.takeRequest(2)
 }
 
 // TestCommandsThatAFollowerCannotRun checks that commands go to the leader if a follower refuses them because they use
@@ -123,7 +123,7 @@ func TestCommandsThatAFollowerCannotRun(t *testing.T) {
 	run := &flotillav1.Run{Args: [][]byte{[]byte("eval_ro"), []byte("return 1"), []byte("1"), keyIn(0)}, Keys: []uint32{3}, Reads: true}
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Run{Run: run}}}, Follower: true}
 	b.submit(q)
-	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 }

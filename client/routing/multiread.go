@@ -11,9 +11,9 @@ import (
 // keys. When all have responded, each is asked whether any of its keys has changed since. If none has, all values were
 // current at the time of the last group's read.
 //
-// Under constant writes this may never succeed, so after changedMax failed attempts the read locks the keys. If the
-// values are too large for a locking transaction, the read is retried until the deadline.
-const changedMax = 3
+// Under constant writes this may never succeed, so after readAttemptsMax failed attempts the read locks the keys. If
+// the values are too large for a locking transaction, the read is retried until the deadline.
+const readAttemptsMax = 3
 
 // msgKeysChanging is the error message of a large read that keeps conflicting with writes.
 const msgKeysChanging = "other clients wrote the keys each time before all had been read"
@@ -21,8 +21,8 @@ const msgKeysChanging = "other clients wrote the keys each time before all had b
 // readProgress is the progress of a read-only transaction.
 type readProgress struct {
 	results []*flotillav1.Result
-	// writes holds each shard's write count at the time of the read.
-	writes map[uint64]uint64
+	// writeCounts holds each shard's write count at the time of the read.
+	writeCounts map[uint64]uint64
 	// pendingGroups counts the groups that have not responded in the current phase.
 	pendingGroups int
 	// checking is true in the second phase, which checks whether keys have changed.
@@ -37,10 +37,10 @@ type readProgress struct {
 	withheldBytes int
 }
 
-// read starts the first phase, in which all groups read their keys. Stale reads have no second phase.
-func (r *Router) read(now time.Time, t *transaction) {
+// startRead starts the first phase, in which all groups read their keys. Stale reads have no second phase.
+func (r *Router) startRead(now time.Time, t *transaction) {
 	q := t.call.Request
-	t.reads = readProgress{results: make([]*flotillav1.Result, len(q.GetOps())), writes: make(map[uint64]uint64), repeats: t.reads.repeats}
+	t.reads = readProgress{results: make([]*flotillav1.Result, len(q.GetOps())), writeCounts: make(map[uint64]uint64), repeats: t.reads.repeats}
 	r.sendReads(now, t)
 }
 
@@ -49,15 +49,15 @@ func (r *Router) sendReads(now time.Time, t *transaction) {
 	parties := t.parties
 	t.reads.pendingGroups = len(parties)
 	for _, p := range parties {
-		if q := t.call.Request; t.method == methodEach {
-			r.request(now, p, kindRead, &flotillav1.Request{
+		if q := t.call.Request; t.method == methodStale {
+			r.sendRequest(now, p, kindRead, &flotillav1.Request{
 				Consistency: q.GetConsistency(),
 				StalenessMs: q.GetStalenessMs(),
 				Follower:    q.GetFollower(),
 				Ops:         p.parts[0].wire.Ops,
 			})
 		} else {
-			r.request(now, p, kindRead, &flotillav1.Request{
+			r.sendRequest(now, p, kindRead, &flotillav1.Request{
 				Consistency: q.GetConsistency(),
 				Txn:         &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: t.reads.requestParts(p.parts)},
 			})
@@ -76,7 +76,7 @@ func (s *readProgress) requestParts(parts []*part) []*flotillav1.TxnPart {
 	}
 	checks := make([]*flotillav1.TxnPart, len(parts))
 	for i, p := range parts {
-		checks[i] = &flotillav1.TxnPart{Shard: p.wire.Shard, Ops: p.wire.Ops, Since: s.writes[p.wire.Shard], Check: true}
+		checks[i] = &flotillav1.TxnPart{Shard: p.wire.Shard, Ops: p.wire.Ops, Since: s.writeCounts[p.wire.Shard], Check: true}
 	}
 	return checks
 }
@@ -85,18 +85,18 @@ func (s *readProgress) requestParts(parts []*part) []*flotillav1.TxnPart {
 // steps, including probes, must go to leaders.
 func (t *transaction) fetchesValues() bool { return t.method != methodCommit && !t.reads.checking }
 
-// readAnswered continues a read after an answer.
-func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
+// handleReadResponse continues a read after an answer.
+func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Response) {
 	t := c.party.txn
 	s := &t.reads
-	if need := int(p.GetNeedBytes()); need > 0 {
-		s.withheldBytes += need
+	if neededBytes := int(p.GetNeedBytes()); neededBytes > 0 {
+		s.withheldBytes += neededBytes
 	} else if !s.addAnswer(t.method, c.party.parts, p) {
 		r.failInternally(now, t, msgIncomplete)
 		return
 	}
 	if s.bytes > limits.RequestResultBytesMax {
-		r.refuse(now, t.call, ReasonInvalid, overLimit(limits.RequestResultBytesMax))
+		r.refuse(now, t.call, ReasonInvalid, overLimitMessage(limits.RequestResultBytesMax))
 		return
 	}
 	s.pendingGroups--
@@ -106,7 +106,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 	switch {
 	case s.withheldBytes > 0 || t.call.exceedsReplyLimit(s.bytes):
 		r.endWithNeedBytes(now, t.call, s.bytes+s.withheldBytes)
-	case t.method == methodEach, len(t.parties) == 1, s.checking && !s.changed:
+	case t.method == methodStale, len(t.parties) == 1, s.checking && !s.changed:
 		r.finish(now, t.call, &flotillav1.Response{Compared: true, Results: s.results, Group: p.GetGroup()}, nil)
 	case !s.checking:
 		s.checking = true
@@ -114,7 +114,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 	default:
 		s.repeats++
 		switch {
-		case s.repeats < changedMax:
+		case s.repeats < readAttemptsMax:
 			r.startAttempt(now, t)
 		case s.bytes > limits.EntryResultBytesMax:
 			r.retryTxn(now, t, Cause(flotillav1.Code_BUSY), msgKeysChanging)
@@ -127,7 +127,7 @@ func (r *Router) readAnswered(now time.Time, c *Call, p *flotillav1.Response) {
 
 // addAnswer adds what a group has answered. It returns false if something is missing.
 func (s *readProgress) addAnswer(m method, parts []*part, p *flotillav1.Response) bool {
-	if m == methodEach {
+	if m == methodStale {
 		s.bytes += valueBytes(p.GetResults())
 		return collect(s.results, parts, true, p.GetResults())
 	}
@@ -143,7 +143,7 @@ func (s *readProgress) addAnswer(m method, parts []*part, p *flotillav1.Response
 		case !collect(s.results, parts[i:i+1], true, answer.GetResults()):
 			return false
 		default:
-			s.writes[part.wire.Shard] = answer.GetWrites()
+			s.writeCounts[part.wire.Shard] = answer.GetWrites()
 			s.bytes += valueBytes(answer.GetResults())
 		}
 	}

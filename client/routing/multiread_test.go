@@ -18,21 +18,21 @@ func withVersion(version uint64, shards ...uint64) func(*flotillav1.Response) {
 	}
 }
 
-// changed fills in the response to a check for changed keys.
-func changed(shard shardmap.ShardID, hasChanged bool) func(*flotillav1.Response) {
+// checkResult fills in the response to a check for changed keys.
+func checkResult(shard shardmap.ShardID, hasChanged bool) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		p.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(shard), Changed: hasChanged}}
 	}
 }
 
-// takeReads removes and returns the reads of shards 0 and 3. If check is true, they must be checks for changes since
+// takeReads removes and returns the reads of shards 0 and 3. If isCheck is true, they must be checks for changes since
 // the given version.
-func (b *bench) takeReads(check bool, since uint64) (low, high *flotillav1.Request) {
+func (b *bench) takeReads(isCheck bool, sinceVersion uint64) (low, high *flotillav1.Request) {
 	b.t.Helper()
 	low, high = b.stepToShard(0, flotillav1.Txn_READ), b.stepToShard(3, flotillav1.Txn_READ)
 	for _, q := range []*flotillav1.Request{low, high} {
-		if p := q.Txn.Parts[0]; q.Session != nil || len(p.Ops) != 1 || p.Check != check || p.Since != since {
-			b.t.Fatalf("sent %v, want check %v since %d", q, check, since)
+		if p := q.Txn.Parts[0]; q.Session != nil || len(p.Ops) != 1 || p.Check != isCheck || p.Since != sinceVersion {
+			b.t.Fatalf("sent %v, want check %v since %d", q, isCheck, sinceVersion)
 		}
 	}
 	b.expectQuiet()
@@ -47,47 +47,47 @@ func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 	b.expectQuiet()
 	b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
 	low, high = b.takeReads(true, 7)
-	b.answer(low, flotillav1.Code_OK, changed(0, true))
-	b.answer(high, flotillav1.Code_OK, changed(3, false))
+	b.answer(low, flotillav1.Code_OK, checkResult(0, true))
+	b.answer(high, flotillav1.Code_OK, checkResult(3, false))
 
 	// A key has changed, so both shards are read again.
 	low, high = b.takeReads(false, 0)
 	b.answer(low, flotillav1.Code_OK, withVersion(8, 0))
 	b.answer(high, flotillav1.Code_OK, withVersion(8, 3), func(p *flotillav1.Response) { p.Parts[0].Results[0].Version = 9 })
 	low, high = b.takeReads(true, 8)
-	b.answer(low, flotillav1.Code_OK, changed(0, false))
-	b.answer(high, flotillav1.Code_OK, changed(3, false))
+	b.answer(low, flotillav1.Code_OK, checkResult(0, false))
+	b.answer(high, flotillav1.Code_OK, checkResult(3, false))
 	d := b.takeDelivery()
 	if d.Failure != nil || !d.Response.Compared || d.Response.Results[0].Version != 9 || d.Response.Results[1].Version != 8 {
-		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
+		t.Fatalf("ended with the failure %+v and the response %v, want the versions 9 and 8", d.Failure, d.Response)
 	}
 }
 
 func TestAReadOfOneGroupNeedsOneMessage(t *testing.T) {
 	b := txnBench(t)
 	b.submit(gets(1, 3))
-	b.answer(b.sent(2), flotillav1.Code_OK, withVersion(4, 1, 3))
+	b.answer(b.takeRequest(2), flotillav1.Code_OK, withVersion(4, 1, 3))
 	if d := b.takeDelivery(); d.Failure != nil || len(d.Response.Results) != 2 {
-		t.Fatalf("ended with %+v, %v", d.Failure, d.Response)
+		t.Fatalf("ended with the failure %+v and the response %v, want 2 results", d.Failure, d.Response)
 	}
 }
 
 func TestKeysThatChangeAllTheTimeAreLocked(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
-	for range changedMax {
+	for range readAttemptsMax {
 		low, high := b.takeReads(false, 0)
 		b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
 		b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 		low, high = b.takeReads(true, 7)
-		b.answer(low, flotillav1.Code_OK, changed(0, true))
-		b.answer(high, flotillav1.Code_OK, changed(3, false))
+		b.answer(low, flotillav1.Code_OK, checkResult(0, true))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, false))
 	}
 	decide := b.acceptPrepares(0, 3)
 	if !decide.Txn.Results {
-		t.Fatalf("sent %v", decide)
+		t.Fatalf("sent %v, want a Decide that asks for results", decide)
 	}
-	b.answer(decide, flotillav1.Code_OK, decided(0))
+	b.answer(decide, flotillav1.Code_OK, committedBy(0))
 	b.expectSuccess()
 }
 
@@ -113,9 +113,9 @@ func TestAReadFollowsItsShards(t *testing.T) {
 	low, high := b.takeReads(false, 0)
 	b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 	b.answer(low, flotillav1.Code_MOVED, ownerIs(5))
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.Group != 5 || len(q.Txn.Parts) != 2 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want one read of both shards at group 5", q)
 	}
 	b.answer(q, flotillav1.Code_OK, withVersion(7, 0, 3))
 	b.expectSuccess()
@@ -130,7 +130,7 @@ func TestStaleReadsAreSplit(t *testing.T) {
 	for i, shard := range []shardmap.ShardID{0, 3} {
 		q := b.stepToShard(shard, flotillav1.Txn_STEP_UNSPECIFIED)
 		if q.Txn != nil || q.Consistency != flotillav1.Consistency_STALE || q.StalenessMs != 50 || len(q.Ops) != i+1 {
-			t.Fatalf("sent %v", q)
+			t.Fatalf("sent %v, want a plain stale read with %d operations", q, i+1)
 		}
 		if shard == 0 {
 			b.answer(q, flotillav1.Code_MOVED, ownerIs(2+1))
@@ -188,8 +188,8 @@ func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 	low, high := b.takeReads(false, 0)
 	b.answer(low, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2, 0))
 	b.answer(high, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2+1, 3))
-	if f := b.expectFailure(ReasonInvalid, false); f.Message != overLimit(limits.RequestResultBytesMax) {
-		t.Errorf("failed with %q", f.Message)
+	if f := b.expectFailure(ReasonInvalid, false); f.Message != overLimitMessage(limits.RequestResultBytesMax) {
+		t.Errorf("failed with %q, want the message about the size limit", f.Message)
 	}
 	b.expectQuiet()
 }
@@ -199,17 +199,17 @@ func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
-	attempt := func(changes bool) {
+	attempt := func(hasChanged bool) {
 		low, high := b.takeReads(false, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2, 0))
 		b.answer(high, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2+1, 3))
 		low, high = b.takeReads(true, 7)
-		b.answer(low, flotillav1.Code_OK, changed(0, changes))
-		b.answer(high, flotillav1.Code_OK, changed(3, false))
+		b.answer(low, flotillav1.Code_OK, checkResult(0, hasChanged))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, false))
 	}
-	for i := range 2 * changedMax {
+	for i := range 2 * readAttemptsMax {
 		attempt(true)
-		if i+1 >= changedMax {
+		if i+1 >= readAttemptsMax {
 			b.expectQuiet()
 			b.advanceTime()
 		}
@@ -221,17 +221,17 @@ func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 func TestALargeReadSaysWhyItTookTooLong(t *testing.T) {
 	b := wideBench(t)
 	c := b.submit(gets(0, 3))
-	for range changedMax {
+	for range readAttemptsMax {
 		low, high := b.takeReads(false, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax, 0))
 		b.answer(high, flotillav1.Code_OK, withValueSize(1, 3))
 		low, high = b.takeReads(true, 7)
-		b.answer(low, flotillav1.Code_OK, changed(0, true))
-		b.answer(high, flotillav1.Code_OK, changed(3, true))
+		b.answer(low, flotillav1.Code_OK, checkResult(0, true))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, true))
 	}
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
 	if f := b.expectFailure(ReasonDeadline, false); f.Message != msgKeysChanging || f.Last != Cause(flotillav1.Code_BUSY) {
-		t.Errorf("failed with %v %q", f.Last, f.Message)
+		t.Errorf("failed with %v %q, want busy with msgKeysChanging", f.Last, f.Message)
 	}
 }

@@ -16,7 +16,8 @@ import (
 // part is what a call does in one shard.
 type part struct {
 	wire *flotillav1.TxnPart
-	// indexes holds the position in the caller's request of each of wire.Ops (0) and wire.Otherwise (1).
+	// indexes holds the position of each operation in the caller's request: indexes[0] for wire.Ops, and indexes[1] for
+	// wire.Otherwise.
 	indexes [2][]int
 	// group is the shard's owner in the current attempt.
 	group raft.GroupID
@@ -26,7 +27,7 @@ func (p *part) shard() shardmap.ShardID { return shardmap.ShardID(p.wire.Shard) 
 
 // split divides a request by shards, in ascending order. ok is false if it has scans or
 // clears, which name no key.
-func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
+func split(q *flotillav1.Request, shardCount int) (parts []*part, ok bool) {
 	ok = true
 	byShard := make(map[shardmap.ShardID]*part)
 	partOfShard := func(shard shardmap.ShardID) *part {
@@ -38,7 +39,7 @@ func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 		}
 		return p
 	}
-	partOfKey := func(key []byte) *part { return partOfShard(shardmap.Shard(key, shards)) }
+	partOfKey := func(key []byte) *part { return partOfShard(shardmap.Shard(key, shardCount)) }
 	for _, program := range q.GetPrograms() {
 		p := partOfShard(shardmap.ShardID(program.GetShard()))
 		p.wire.Programs = append(p.wire.Programs, program)
@@ -67,8 +68,8 @@ func split(q *flotillav1.Request, shards int) (parts []*part, ok bool) {
 	return parts, ok
 }
 
-// overLimit returns the error message for results that are too large. Groups use the same text.
-func overLimit(bytesMax int) string {
+// overLimitMessage returns the error message for results that are too large. Groups use the same text.
+func overLimitMessage(bytesMax int) string {
 	return fmt.Sprintf("the results pass %d bytes: ask for less at once", bytesMax)
 }
 
@@ -79,8 +80,8 @@ func valueBytes(results []*flotillav1.Result) (n int) {
 	return n
 }
 
-// tooLarge says which limit of a feature level a request exceeds. It returns "" if it exceeds none.
-func tooLarge(q *flotillav1.Request, level uint32) string {
+// exceededLimit says which limit of a feature level a request exceeds. It returns "" if it exceeds none.
+func exceededLimit(q *flotillav1.Request, level uint32) string {
 	opsMax, bytesMax := limits.OfRequest(level)
 	if len(q.GetPrograms()) > 0 && level >= protocol.Level3 {
 		// The request holds the changes made by Redis commands, which have their own limits.
@@ -99,9 +100,9 @@ func tooLarge(q *flotillav1.Request, level uint32) string {
 	return ""
 }
 
-// branchOf returns the element of part.indexes that describes the operations that ran.
-func branchOf(compared bool) int {
-	if compared {
+// branchOf returns the index into part.indexes of the operations that ran: 0 for Ops, and 1 for Otherwise.
+func branchOf(conditionsHold bool) int {
+	if conditionsHold {
 		return 0
 	}
 	return 1
@@ -109,9 +110,9 @@ func branchOf(compared bool) int {
 
 // collect puts the results of some parts where the caller expects them. It reports whether
 // there was one for each operation.
-func collect(dst []*flotillav1.Result, parts []*part, compared bool, results []*flotillav1.Result) bool {
+func collect(dst []*flotillav1.Result, parts []*part, conditionsHold bool, results []*flotillav1.Result) bool {
 	for _, p := range parts {
-		for _, i := range p.indexes[branchOf(compared)] {
+		for _, i := range p.indexes[branchOf(conditionsHold)] {
 			if len(results) == 0 {
 				return false
 			}
@@ -125,9 +126,9 @@ func collect(dst []*flotillav1.Result, parts []*part, compared bool, results []*
 // needsResults reports whether the caller needs one of the part's results. A caller that has set Call.Blind does not
 // need the results of puts that always succeed and return nothing but a version.
 func (p *part) needsResults(blind bool) bool {
-	needed := func(op *flotillav1.Op) bool {
+	isNeeded := func(op *flotillav1.Op) bool {
 		put := op.GetPut()
 		return !blind || put == nil || put.GetPrevious() || put.GetCondition() != flotillav1.Put_ALWAYS
 	}
-	return slices.ContainsFunc(p.wire.Ops, needed) || slices.ContainsFunc(p.wire.Otherwise, needed)
+	return slices.ContainsFunc(p.wire.Ops, isNeeded) || slices.ContainsFunc(p.wire.Otherwise, isNeeded)
 }

@@ -20,10 +20,10 @@ func TestANodeReconnectsWhileItAsksAnotherMember(t *testing.T) {
 		return slices.ContainsFunc(out.Connect, func(to Target) bool { return to.Addr == addrOf(1) })
 	}
 	if !reconnects() {
-		t.Error("it does not reconnect after a busy connection has broken")
+		t.Error("the router does not reconnect after a busy connection has broken")
 	}
 	if reconnects() {
-		t.Error("it does not pause after that attempt has failed")
+		t.Error("the router reconnects at once after the reconnection has failed, want a pause")
 	}
 }
 
@@ -31,7 +31,7 @@ func TestALinkFollowsItsAddressToAnotherNode(t *testing.T) {
 	for _, state := range []shardmap.NodeState{shardmap.NodeRemoved, shardmap.NodeUp} {
 		b := newBench(t)
 		b.submit(put(0))
-		b.answer(b.sent(1), flotillav1.Code_OK)
+		b.answer(b.takeRequest(1), flotillav1.Code_OK)
 		b.do(func() { b.r.LinkDown(b.now, addrOf(1), nil, nil) })
 		m := testMap(11)
 		m.Nodes[0].State = state
@@ -55,10 +55,10 @@ func swappedMap() *shardmap.Map {
 func TestSwappedAddressesEndAConnection(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.do(func() { b.r.MapChanged(b.now, swappedMap()) })
-	if !slices.Equal(b.closed, []string{addrOf(1)}) {
-		t.Errorf("closed %v, want the connection to node 1", b.closed)
+	if !slices.Equal(b.closedAddrs, []string{addrOf(1)}) {
+		t.Errorf("closed %v, want the connection to node 1", b.closedAddrs)
 	}
 	if to := b.r.Leader(b.now, 2); to != (Target{Node: 1, Addr: addrOf(2)}) {
 		t.Errorf("a watch goes to %v, want node 1 at its new address", to)
@@ -71,7 +71,7 @@ func TestAddressesAreSwappedWhileConnecting(t *testing.T) {
 		b.r.Submit(b.now, &Call{Request: put(0), Deadline: b.now.Add(reconnectMax)})
 		b.r.MapChanged(b.now, swappedMap())
 	})
-	if !slices.Equal(b.closed, []string{addrOf(1)}) {
-		t.Errorf("closed %v, want the connection to node 1", b.closed)
+	if !slices.Equal(b.closedAddrs, []string{addrOf(1)}) {
+		t.Errorf("closed %v, want the connection to node 1", b.closedAddrs)
 	}
 }

@@ -8,8 +8,9 @@ import (
 )
 
 // A caller limits the size of the response with Request.ReplyBytes. A larger response is replaced by one that only has
-// NeedBytes. The router delivers that without a retry, because only the caller can reserve more memory. A write has had
-// no effect in this case, and its caller submits it again under a new number.
+// NeedBytes, the size that the response would need. The router delivers that without a retry, because only the caller
+// can reserve more memory. A write has had no effect in this case. Its caller submits it again, and it gets a new
+// sequence number.
 
 // replyLimit returns the response size limit for an attempt. It is 0 (unlimited) once a write may have had an effect.
 func (c *Call) replyLimit() uint64 {

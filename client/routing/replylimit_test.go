@@ -16,13 +16,13 @@ func withReplyLimit(q *flotillav1.Request, replyBytes uint64) *flotillav1.Reques
 	return q
 }
 
-// demandRoom responds that a request needs a higher size limit.
-func (b *bench) demandRoom(q *flotillav1.Request, need uint64) {
+// answerNeedBytes responds that a request needs a higher size limit.
+func (b *bench) answerNeedBytes(q *flotillav1.Request, neededBytes uint64) {
 	b.t.Helper()
 	if q.Owner != 7 || q.ReplyBytes == 0 {
-		b.t.Fatalf("sent %v", q)
+		b.t.Fatalf("sent %v, want owner 7 and a size limit", q)
 	}
-	b.answer(q, flotillav1.Code_BUSY, func(p *flotillav1.Response) { p.NeedBytes = need })
+	b.answer(q, flotillav1.Code_BUSY, func(p *flotillav1.Response) { p.NeedBytes = neededBytes })
 }
 
 // expectNeedBytes checks that a call has ended with the given NeedBytes.
@@ -37,20 +37,20 @@ func (b *bench) expectNeedBytes(length uint64) {
 func TestAReadThatNeedsRoomIsNotRetried(t *testing.T) {
 	b := wideBench(t)
 	b.submit(withReplyLimit(gets(0), 100))
-	b.demandRoom(b.sent(1), 500)
+	b.answerNeedBytes(b.takeRequest(1), 500)
 	b.expectNeedBytes(500)
 
 	b.submit(withReplyLimit(gets(3, 0), 100))
 	low, high := b.takeReads(false, 0)
-	b.demandRoom(low, 500)
-	b.demandRoom(high, 300)
+	b.answerNeedBytes(low, 500)
+	b.answerNeedBytes(high, 300)
 	b.expectNeedBytes(800)
 }
 
 func TestEachPartOfAFrameHasItsOwnReplyLimit(t *testing.T) {
 	b, _ := busyBench(t)
 	b.submit(withReplyLimit(gets(0), 1))
-	b.answer(b.sent(1), flotillav1.Code_OK, answeredWith(5))
+	b.answer(b.takeRequest(1), flotillav1.Code_OK, answeredWith(5))
 	b.expectNeedBytes(4)
 
 	q := new(flotillav1.Request)
@@ -58,28 +58,28 @@ func TestEachPartOfAFrameHasItsOwnReplyLimit(t *testing.T) {
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{}, gets(0).Ops...)
 	}
 	b.submit(withReplyLimit(q, 10))
-	sent := b.sent(1)
+	sent := b.takeRequest(1)
 	b.answer(sent, flotillav1.Code_OK, answeredWith(5, 6, 7))
 	var want flotillav1.Response
 	answeredWith(5, 0, 0)(&want)
 	if got := b.takeDelivery().Response; sent.Owner != 7 || !bytes.Equal(got.Frame, want.Frame) {
-		t.Errorf("sent %v, and ended with %v", sent, got)
+		t.Errorf("sent %v, and ended with %v; want owner 7, and only the first command's result", sent, got)
 	}
 }
 
 func TestAWriteAsksForRoomOnlyIfItHadNoEffect(t *testing.T) {
 	b := wideBench(t)
 	b.submit(withReplyLimit(puts(0), 100))
-	b.demandRoom(b.sent(1), 500)
+	b.answerNeedBytes(b.takeRequest(1), 500)
 	b.expectNeedBytes(500)
 
 	b.submit(withReplyLimit(puts(0), 100))
-	b.answer(b.sent(1), flotillav1.Code_UNKNOWN)
+	b.answer(b.takeRequest(1), flotillav1.Code_UNKNOWN)
 	if len(b.sends) == 0 {
 		b.advanceTime()
 	}
-	if again := b.sends[0].Request; again.ReplyBytes != 0 {
-		t.Errorf("after an unknown outcome, sent %v", again)
+	if retry := b.sends[0].Request; retry.ReplyBytes != 0 {
+		t.Errorf("after an unknown outcome, sent %v, want no size limit", retry)
 	}
 }
 
@@ -87,10 +87,10 @@ func TestATransactionThatNeedsRoomReleasesItsLocks(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
 	b.submit(withReplyLimit(puts(0, 3), 100))
-	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, compared)
-	b.demandRoom(b.stepToShard(3, flotillav1.Txn_DECIDE), 500)
+	b.answer(b.stepToShard(0, flotillav1.Txn_PREPARE), flotillav1.Code_OK, comparesHold)
+	b.answerNeedBytes(b.stepToShard(3, flotillav1.Txn_DECIDE), 500)
 	if q := b.stepToShard(0, flotillav1.Txn_RESOLVE); q.Txn.Verdict != flotillav1.Txn_ABORTED {
-		t.Errorf("sent %v", q)
+		t.Errorf("sent %v, want a Resolve that aborts", q)
 	}
 	b.expectNeedBytes(1000)
 }

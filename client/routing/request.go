@@ -17,7 +17,8 @@ const (
 	kindRead kind = iota
 	// kindWrite requests are numbered. If the response is lost, they may have had an effect.
 	kindWrite
-	// kindOutcome requests query, close or resolve a number. They are idempotent.
+	// kindOutcome requests query the outcome of a write, close its sequence number, or end a transaction. They are
+	// idempotent.
 	kindOutcome
 )
 
@@ -41,19 +42,22 @@ func hasRedisCommands(q *flotillav1.Request) bool {
 	return len(q.GetOps()) > 0 && q.GetOps()[0].GetRun() != nil
 }
 
-// home returns the shard in which a request with Redis commands is numbered and run. It picks a shard of the group with
-// the highest ID among the owners of the keys. That group's leader commits the changes in all groups. A write across
-// groups goes to a group with an even higher ID if commands with the same first key were recently redirected there.
+// homeShard returns the shard in which a request with Redis commands gets its sequence number and runs. Among the
+// groups that own the keys, it picks the one with the highest ID, whose leader commits the changes in all groups.
+//
+// There is one exception for a write across groups. If commands with the same first key were recently redirected to a
+// group with an even higher ID, the write goes there.
+//
 // spansGroups is true if the keys are in several groups. ok is false if the shard does not exist.
-func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {
-	shards := len(r.routes.owners)
-	found := false
+func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.ShardID, spansGroups, ok bool) {
+	shardCount := len(r.routes.owners)
+	hasKey := false
 	visit := func(key []byte) {
-		s := shardmap.Shard(key, shards)
-		spansGroups = spansGroups || found && r.routes.owner(s) != r.routes.owner(home)
-		if !found || r.routes.owner(s) > r.routes.owner(home) {
+		s := shardmap.Shard(key, shardCount)
+		spansGroups = spansGroups || hasKey && r.routes.owner(s) != r.routes.owner(home)
+		if !hasKey || r.routes.owner(s) > r.routes.owner(home) {
 			home = s
-			found = true
+			hasKey = true
 		}
 	}
 	for _, c := range q.GetCompares() {
@@ -64,15 +68,15 @@ func (r *Router) home(now time.Time, q *flotillav1.Request) (home shardmap.Shard
 			visit(key)
 		}
 	}
-	if !found {
+	if !hasKey {
 		home = shardmap.ShardID(q.GetShard())
 	}
 	if spansGroups && kindOf(q) == kindWrite {
-		if last, known := r.homes.Find(firstKey(q), now); known && r.routes.owner(last) > r.routes.owner(home) {
-			home = last
+		if redirectShard, isKnown := r.homes.Find(firstKey(q), now); isKnown && r.routes.owner(redirectShard) > r.routes.owner(home) {
+			home = redirectShard
 		}
 	}
-	return home, spansGroups, uint64(home) < uint64(shards)
+	return home, spansGroups, uint64(home) < uint64(shardCount)
 }
 
 // firstKey is the first key of a request with Redis commands, nil if it names none.
@@ -94,17 +98,17 @@ func opsBytes(ops []*flotillav1.Op) (sum int) {
 
 // appendShards adds the shards of the keys of a request's operations, and returns all in ascending order, each once. ok is
 // false if there is a scan or a clear.
-func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shards int) (_ []shardmap.ShardID, ok bool) {
+func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shardCount int) (_ []shardmap.ShardID, ok bool) {
 	ok = true
 	for _, op := range q.GetOps() {
 		if run := op.GetRun(); run != nil {
 			for key := range keyname.Of(run) {
-				dst = append(dst, shardmap.Shard(key, shards))
+				dst = append(dst, shardmap.Shard(key, shardCount))
 			}
 			continue
 		}
 		key, hasKey := wire.Key(op)
-		dst = append(dst, shardmap.Shard(key, shards))
+		dst = append(dst, shardmap.Shard(key, shardCount))
 		ok = ok && hasKey
 	}
 	slices.Sort(dst)
@@ -114,15 +118,15 @@ func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shards int) (_ 
 // shardOf is the shard of all keys in a request. If the request names no key, it is
 // the request's own Shard. ok is false if the keys are in different shards or the
 // shard does not exist.
-func shardOf(q *flotillav1.Request, shards int) (id shardmap.ShardID, ok bool) {
-	var found, split bool
+func shardOf(q *flotillav1.Request, shardCount int) (id shardmap.ShardID, ok bool) {
+	var hasKey, spansShards bool
 	visit := func(key []byte) {
-		s := shardmap.Shard(key, shards)
-		if found && s != id {
-			split = true
+		s := shardmap.Shard(key, shardCount)
+		if hasKey && s != id {
+			spansShards = true
 		}
 		id = s
-		found = true
+		hasKey = true
 	}
 	for _, c := range q.GetCompares() {
 		visit(c.GetKey())
@@ -134,8 +138,8 @@ func shardOf(q *flotillav1.Request, shards int) (id shardmap.ShardID, ok bool) {
 			}
 		}
 	}
-	if !found {
+	if !hasKey {
 		id = shardmap.ShardID(q.GetShard())
 	}
-	return id, !split && uint64(id) < uint64(shards)
+	return id, !spansShards && uint64(id) < uint64(shardCount)
 }

@@ -15,8 +15,8 @@ const (
 	redirectsMax = 3
 	// renewalsMax limits the new sessions for one call. Two groups with different clocks need up to three.
 	renewalsMax = 4
-	// silencesMax limits how often the attempt timeout doubles.
-	silencesMax = 4
+	// timeoutDoublingsMax limits how often the attempt timeout doubles.
+	timeoutDoublingsMax = 4
 
 	failureWaitMin = 4 * time.Millisecond
 	failureWaitMax = 100 * time.Millisecond
@@ -32,9 +32,9 @@ const (
 type history struct {
 	// attempts counts the requests that were sent.
 	attempts int
-	// message and last describe why the last attempt failed.
-	message string
-	last    Cause
+	// message and lastCause describe why the last attempt failed.
+	message   string
+	lastCause Cause
 	// mayHaveEffect is true if an attempt that has ended may have had an effect.
 	mayHaveEffect bool
 	// damageMessage is the last message of a replica that has refused the call because of damaged data.
@@ -49,8 +49,8 @@ type history struct {
 	// renewals counts how often the call needed a new session.
 	renewals int
 
-	// waited is the time spent on a failed local read. It is deducted from the next attempt's timeout.
-	waited time.Duration
+	// localReadTime is the time spent on a failed local read. It is deducted from the next attempt's timeout.
+	localReadTime time.Duration
 
 	// busySince is when the current series of "busy" responses began.
 	busySince time.Time
@@ -61,20 +61,20 @@ type history struct {
 	failures int
 	// busyBackoffs counts the consecutive backoffs after "busy" responses.
 	busyBackoffs int
-	// silences counts the attempts that timed out.
-	silences int
+	// timeouts counts the attempts that timed out.
+	timeouts int
 	// delayed is true if a node has sent a sign of life during a failed attempt.
 	delayed bool
 }
 
-// failed decides what follows a failed attempt.
-func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
+// handleFailure decides what follows a failed attempt.
+func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message string) {
 	c.history.delayed = c.wasDelayed()
 	r.untrack(c)
 	c.state = stateWaiting
 	rule := ruleFor(cause)
 	h := &c.history
-	h.last = cause
+	h.lastCause = cause
 	h.message = message
 	if strings.HasPrefix(message, protocol.Damaged) {
 		h.damageMessage = message
@@ -84,7 +84,7 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 	}
 	h.mayHaveEffect = h.mayHaveEffect || rule.mayHaveEffect && c.kind == kindWrite
 	if c.numbered && flotillav1.Code(cause) == flotillav1.Code_BUSY {
-		c.number.session.shards[c.shard].forget()
+		c.number.session.shards[c.shard].forgetAbandoned()
 	}
 	if rule.refresh {
 		r.refresh()
@@ -93,26 +93,26 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
-	if c.isFrame() && rule.next == stepFollowMove && !h.mayHaveEffect {
+	if c.isFrame() && rule.next == actionFollowMove && !h.mayHaveEffect {
 		// The frame does not follow its shard, because most of its commands are for shards that have not moved.
 		r.dissolve(now, c)
 		return
 	}
 	r.shortenGrace(now, c)
 	switch rule.next {
-	case stepGiveUp:
+	case actionGiveUp:
 		r.giveUp(now, c, cause)
-	case stepRenumber:
+	case actionRenumber:
 		r.renumber(now, c)
-	case stepRehome:
+	case actionRehome:
 		if h.redirects < redirectsMax {
 			h.redirects++
 			r.start(now, c)
 			return
 		}
-		r.wait(now, c, rule)
-	case stepFollowLeader, stepFollowMove, stepOtherMember:
-		if rule.next == stepOtherMember {
+		r.backOff(now, c, rule)
+	case actionFollowLeader, actionFollowMove, actionOtherMember:
+		if rule.next == actionOtherMember {
 			r.skipMember(c)
 		}
 		if h.redirects < redirectsMax && r.routeHasChanged(c, rule.next) {
@@ -120,12 +120,12 @@ func (r *Router) failed(now time.Time, c *Call, cause Cause, message string) {
 			r.start(now, c)
 			return
 		}
-		if rule.next == stepOtherMember && r.routes.owner(c.shard) == c.attempt.group {
+		if rule.next == actionOtherMember && r.routes.owner(c.shard) == c.attempt.group {
 			r.routes.dropHint(c.shard)
 		}
-		r.wait(now, c, rule)
+		r.backOff(now, c, rule)
 	default:
-		r.wait(now, c, rule)
+		r.backOff(now, c, rule)
 	}
 }
 
@@ -138,26 +138,26 @@ func (r *Router) skipMember(c *Call) {
 
 // routeHasChanged reports whether the route now leads to another node than the one that
 // just failed. If so, the next attempt need not wait.
-func (r *Router) routeHasChanged(c *Call, next step) bool {
+func (r *Router) routeHasChanged(c *Call, next action) bool {
 	owner := r.routes.owner(c.shard)
 	g := r.routes.group(owner)
 	if g == nil {
 		return false
 	}
 	switch next {
-	case stepFollowMove:
+	case actionFollowMove:
 		return owner != c.attempt.group
-	case stepFollowLeader:
-		return c.anyReplica() || g.leader.Addr != "" && g.leader.Addr != c.attempt.link.target.Addr
+	case actionFollowLeader:
+		return c.allowsAnyReplica() || g.leader.Addr != "" && g.leader.Addr != c.attempt.link.target.Addr
 	}
 	return len(g.members) > 1
 }
 
-// wait puts off the next attempt. Waits grow up to a limit, but their number has no
+// backOff puts off the next attempt. Waits grow up to a limit, but their number has no
 // limit: a group may be without a majority for minutes and then come back, so only
 // the deadline ends the call.
-func (r *Router) wait(now time.Time, c *Call, rule rule) {
-	if c.holdsUp(rule) {
+func (r *Router) backOff(now time.Time, c *Call, rule rule) {
+	if c.wouldHoldUpOthers(rule) {
 		r.finish(now, c, nil, r.failure(c, reasonStep))
 		return
 	}
@@ -178,7 +178,7 @@ func (r *Router) wait(now time.Time, c *Call, rule rule) {
 	h.redirects = 0
 	c.state = stateWaiting
 	retryAt := now.Add(delay)
-	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || h.last == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin {
+	if c.tooLateToRetry(now) || retryAt.After(c.Deadline) || h.lastCause == CauseLocked && c.Deadline.Sub(retryAt) < lockWaitMin {
 		retryAt = c.Deadline
 	}
 	r.timers.set(c, retryAt)
@@ -196,13 +196,13 @@ func (r *Router) jitter(minWait, maxWait time.Duration, earlierBackoffs int) tim
 // giveUp ends a call that no further attempt can help. If the call is a frame
 // and was refused, its parts are tried one by one instead.
 func (r *Router) giveUp(now time.Time, c *Call, cause Cause) {
-	invalid := flotillav1.Code(cause) == flotillav1.Code_INVALID || cause == CauseNoSpace
-	if invalid && c.isFrame() && !c.history.mayHaveEffect {
+	isRefused := flotillav1.Code(cause) == flotillav1.Code_INVALID || cause == CauseNoSpace
+	if isRefused && c.isFrame() && !c.history.mayHaveEffect {
 		r.dissolve(now, c)
 		return
 	}
 	reason := ReasonInternal
-	if invalid {
+	if isRefused {
 		reason = ReasonInvalid
 	}
 	r.finish(now, c, nil, r.failure(c, reason))

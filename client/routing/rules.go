@@ -81,23 +81,23 @@ func (c Cause) leadsElsewhere() bool {
 	return c == CauseUnsent || c == Cause(flotillav1.Code_NOT_LEADER)
 }
 
-// step is what to do after an attempt.
-type step uint8
+// action is what to do after an attempt.
+type action uint8
 
 const (
-	stepDeliver      step = iota // deliver the response
-	stepFollowLeader             // retry at the leader that the response names, or else at another member
-	stepFollowMove               // retry at the group that the response names
-	stepOtherMember              // retry at another member of the group
-	stepWait                     // retry after a backoff
-	stepRenumber                 // retry in a new session, if no attempt can have had an effect
-	stepRehome                   // retry with a new number in the shard that the response names
-	stepGiveUp                   // end the call: another attempt would not help
+	actionDeliver      action = iota // deliver the response
+	actionFollowLeader               // retry at the leader that the response names, or else at another member
+	actionFollowMove                 // retry at the group that the response names
+	actionOtherMember                // retry at another member of the group
+	actionWait                       // retry after a backoff
+	actionRenumber                   // retry in a new session, if no attempt can have had an effect
+	actionRehome                     // retry with a new number in the shard that the response names
+	actionGiveUp                     // end the call: another attempt would not help
 )
 
 // rule says what follows from a cause.
 type rule struct {
-	next step
+	next action
 	// mayHaveEffect is true if the attempt may have had an effect, or may still have one.
 	mayHaveEffect bool
 	// busy is true if the node is healthy, but cannot accept the request now.
@@ -110,40 +110,40 @@ type rule struct {
 func ruleFor(c Cause) rule {
 	switch c {
 	case CauseLost, CauseSilent:
-		return rule{next: stepOtherMember, mayHaveEffect: true}
+		return rule{next: actionOtherMember, mayHaveEffect: true}
 	case CauseUnsent, CauseForeign:
-		return rule{next: stepOtherMember}
+		return rule{next: actionOtherMember}
 	case causeLeaderOnly:
-		return rule{next: stepFollowLeader}
+		return rule{next: actionFollowLeader}
 	case CauseNobody:
-		return rule{next: stepWait, refresh: true}
+		return rule{next: actionWait, refresh: true}
 	case CauseWindow, CauseLocked, CauseClosed:
-		return rule{next: stepWait, busy: true}
+		return rule{next: actionWait, busy: true}
 	case CauseNoSpace:
-		return rule{next: stepGiveUp}
+		return rule{next: actionGiveUp}
 	}
 	switch flotillav1.Code(c) {
 	case flotillav1.Code_OK:
-		return rule{next: stepDeliver}
+		return rule{next: actionDeliver}
 	case flotillav1.Code_NOT_LEADER:
-		return rule{next: stepFollowLeader}
+		return rule{next: actionFollowLeader}
 	case flotillav1.Code_MOVED:
-		return rule{next: stepFollowMove, refresh: true}
+		return rule{next: actionFollowMove, refresh: true}
 	case flotillav1.Code_BUSY:
-		return rule{next: stepWait, busy: true}
+		return rule{next: actionWait, busy: true}
 	case flotillav1.Code_UNKNOWN:
-		return rule{next: stepWait, mayHaveEffect: true}
+		return rule{next: actionWait, mayHaveEffect: true}
 	case flotillav1.Code_SESSION_EXPIRED:
-		return rule{next: stepRenumber}
+		return rule{next: actionRenumber}
 	case flotillav1.Code_INVALID:
-		return rule{next: stepGiveUp}
+		return rule{next: actionGiveUp}
 	case flotillav1.Code_UNAVAILABLE:
-		return rule{next: stepOtherMember, refresh: true}
+		return rule{next: actionOtherMember, refresh: true}
 	case flotillav1.Code_NO_QUORUM:
-		return rule{next: stepOtherMember}
+		return rule{next: actionOtherMember}
 	case flotillav1.Code_ELSEWHERE:
-		return rule{next: stepRehome, refresh: true}
+		return rule{next: actionRehome, refresh: true}
 	}
 	// INTERNAL, or a code of a newer server. Nothing is known about the outcome.
-	return rule{next: stepGiveUp, mayHaveEffect: true}
+	return rule{next: actionGiveUp, mayHaveEffect: true}
 }

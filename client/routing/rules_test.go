@@ -14,16 +14,17 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// bench drives a router step by step. A test supplies the events, and inspects the router's output.
+// bench is a test bench, not a benchmark. It drives a router step by step: a test supplies the events, and inspects the
+// router's output.
 type bench struct {
-	t     *testing.T
-	r     *Router
-	now   time.Time
-	sends []Send
-	ended []Delivery
+	t          *testing.T
+	r          *Router
+	now        time.Time
+	sends      []Send
+	deliveries []Delivery
 	// refreshes counts how often the router has asked for a new map.
-	refreshes int
-	closed    []string
+	refreshes   int
+	closedAddrs []string
 }
 
 // testMap returns a map with four shards. The even ones belong to group 2, and the odd ones to group 3. Each group has
@@ -68,15 +69,16 @@ func emptyBench(t *testing.T) *bench {
 	return &bench{t: t, r: New(Options{Rand: random.Uint64}), now: time.UnixMilli(1_700_000_000_000)}
 }
 
-// do runs a step and collects the router's output. Connections succeed at once.
-func (b *bench) do(step func()) {
-	step()
+// do calls the function event, which passes an event to the router, and collects the router's output. Connections
+// succeed at once.
+func (b *bench) do(event func()) {
+	event()
 	for {
 		var out Output
 		b.r.Take(&out)
 		b.sends = append(b.sends, out.Sends...)
-		b.ended = append(b.ended, out.Deliveries...)
-		b.closed = append(b.closed, out.Disconnect...)
+		b.deliveries = append(b.deliveries, out.Deliveries...)
+		b.closedAddrs = append(b.closedAddrs, out.Disconnect...)
 		if out.Refresh {
 			b.refreshes++
 		}
@@ -105,16 +107,16 @@ func (b *bench) submitIn(lane *Lane, q *flotillav1.Request) *Call {
 	return c
 }
 
-// sent checks that exactly one request was sent, to the given node. It removes and returns that request.
-func (b *bench) sent(to raft.NodeID) *flotillav1.Request {
+// takeRequest checks that exactly one request was sent, to the given node. It removes and returns that request.
+func (b *bench) takeRequest(node raft.NodeID) *flotillav1.Request {
 	b.t.Helper()
 	if len(b.sends) != 1 {
 		b.t.Fatalf("%d requests sent, want 1", len(b.sends))
 	}
 	s := b.sends[0]
 	b.sends = nil
-	if s.To.Addr != addrOf(to) {
-		b.t.Fatalf("sent to %s, want node %d", s.To.Addr, to)
+	if s.To.Addr != addrOf(node) {
+		b.t.Fatalf("sent to %s, want node %d", s.To.Addr, node)
 	}
 	return s.Request
 }
@@ -122,8 +124,8 @@ func (b *bench) sent(to raft.NodeID) *flotillav1.Request {
 // expectQuiet checks that no request was sent and no call has ended.
 func (b *bench) expectQuiet() {
 	b.t.Helper()
-	if len(b.sends) != 0 || len(b.ended) != 0 {
-		b.t.Fatalf("%d requests sent and %d calls ended, want none", len(b.sends), len(b.ended))
+	if len(b.sends) != 0 || len(b.deliveries) != 0 {
+		b.t.Fatalf("%d requests sent and %d calls ended, want none", len(b.sends), len(b.deliveries))
 	}
 }
 
@@ -133,8 +135,8 @@ func (b *bench) answer(q *flotillav1.Request, code flotillav1.Code, edits ...fun
 	for range q.GetOps() {
 		p.Results = append(p.Results, &flotillav1.Result{Version: 1})
 	}
-	for _, m := range edits {
-		m(p)
+	for _, edit := range edits {
+		edit(p)
 	}
 	b.do(func() { b.r.Response(b.now, p) })
 }
@@ -151,38 +153,38 @@ func ownerIs(id raft.GroupID) func(*flotillav1.Response) {
 func (b *bench) advanceTime() {
 	b.t.Helper()
 	for range 100 {
-		at := b.r.timers.next()
-		if at.IsZero() {
-			b.t.Fatal("nothing to wait for")
+		wakeAt := b.r.timers.next()
+		if wakeAt.IsZero() {
+			b.t.Fatal("the router has no timer to wait for")
 		}
-		b.now = at
+		b.now = wakeAt
 		b.do(func() { b.r.Tick(b.now) })
-		if len(b.sends)+len(b.ended) > 0 {
+		if len(b.sends)+len(b.deliveries) > 0 {
 			return
 		}
 	}
-	b.t.Fatal("nothing happens")
+	b.t.Fatal("after 100 ticks, no request was sent and no call has ended")
 }
 
 // takeDelivery checks that exactly one call has ended. It removes and returns the delivery.
 func (b *bench) takeDelivery() Delivery {
 	b.t.Helper()
-	if len(b.ended) != 1 {
-		b.t.Fatalf("%d calls ended, want 1", len(b.ended))
+	if len(b.deliveries) != 1 {
+		b.t.Fatalf("%d calls ended, want 1", len(b.deliveries))
 	}
-	d := b.ended[0]
-	b.ended = nil
+	d := b.deliveries[0]
+	b.deliveries = nil
 	return d
 }
 
-func (b *bench) expectFailure(reason Reason, possible bool) *Failure {
+func (b *bench) expectFailure(reason Reason, mayHaveEffect bool) *Failure {
 	b.t.Helper()
 	d := b.takeDelivery()
 	if d.Failure == nil {
 		b.t.Fatalf("answered %v, want a failure", d.Response)
 	}
-	if d.Failure.Reason != reason || d.Failure.Possible != possible {
-		b.t.Fatalf("failed with reason %d, possible %v; want %d, %v", d.Failure.Reason, d.Failure.Possible, reason, possible)
+	if d.Failure.Reason != reason || d.Failure.Possible != mayHaveEffect {
+		b.t.Fatalf("failed with reason %d, possible %v; want %d, %v", d.Failure.Reason, d.Failure.Possible, reason, mayHaveEffect)
 	}
 	return d.Failure
 }
@@ -208,9 +210,9 @@ func expectSameNumber(t *testing.T, first, retry *flotillav1.Request) {
 func TestAWriteGoesToThePreferredLeaderFirst(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(1))
-	q := b.sent(2)
+	q := b.takeRequest(2)
 	if q.GetGroup() != 3 || q.GetShard() != 1 || q.GetSession().GetSeq() != 2 || q.GetSession().GetLowest() != 2 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want group 3, shard 1, and Seq and Lowest 2", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
 	b.expectSuccess()
@@ -219,36 +221,36 @@ func TestAWriteGoesToThePreferredLeaderFirst(t *testing.T) {
 func TestANamedLeaderIsAskedAtOnceAndRemembered(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.answer(first, flotillav1.Code_NOT_LEADER, leaderIs(3))
-	again := b.sent(3)
-	expectSameNumber(t, first, again)
+	retry := b.takeRequest(3)
+	expectSameNumber(t, first, retry)
 	b.submit(get(2))
 	// Shard 2 is in the same group, so its read goes to the same leader.
-	b.sent(3)
+	b.takeRequest(3)
 }
 
 func TestALateNotLeaderDoesNotUnseatTheNewLeader(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	slow := b.sent(1)
+	slowRead := b.takeRequest(1)
 	b.submit(get(0))
-	b.answer(b.sent(1), flotillav1.Code_NOT_LEADER, leaderIs(3))
-	b.answer(b.sent(3), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_NOT_LEADER, leaderIs(3))
+	b.answer(b.takeRequest(3), flotillav1.Code_OK)
 	b.expectSuccess()
-	b.answer(slow, flotillav1.Code_NOT_LEADER)
-	b.sent(3)
+	b.answer(slowRead, flotillav1.Code_NOT_LEADER)
+	b.takeRequest(3)
 }
 
 func TestWithoutALeaderOtherMembersAreAskedAfterAWait(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_NOT_LEADER)
+	b.answer(b.takeRequest(1), flotillav1.Code_NOT_LEADER)
 	b.expectQuiet()
 	b.advanceTime()
-	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER)
+	b.answer(b.takeRequest(2), flotillav1.Code_NOT_LEADER)
 	b.advanceTime()
-	b.sent(3)
+	b.takeRequest(3)
 }
 
 func TestNodesThatRedirectToEachOtherCauseNoTightLoop(t *testing.T) {
@@ -262,12 +264,12 @@ func TestNodesThatRedirectToEachOtherCauseNoTightLoop(t *testing.T) {
 			t.Fatal("ten requests without a pause")
 		}
 		q := b.sends[0].Request
-		other := raft.NodeID(2)
+		namedLeader := raft.NodeID(2)
 		if b.sends[0].To.Addr == addrOf(2) {
-			other = 1
+			namedLeader = 1
 		}
 		b.sends = nil
-		b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(other))
+		b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(namedLeader))
 	}
 	if next := b.r.timers.next(); !next.After(began) {
 		t.Fatalf("next try at %v, not after %v", next, began)
@@ -277,15 +279,15 @@ func TestNodesThatRedirectToEachOtherCauseNoTightLoop(t *testing.T) {
 func TestBusyWaitsOnTheSameRouteAndDoesNotLengthenOtherWaits(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	q := first
 	for range 100 {
 		b.answer(q, flotillav1.Code_BUSY)
 		b.advanceTime()
-		if len(b.ended) > 0 {
+		if len(b.deliveries) > 0 {
 			break
 		}
-		q = b.sent(1)
+		q = b.takeRequest(1)
 		expectSameNumber(t, first, q)
 	}
 	if q.GetId() < 50 {
@@ -297,31 +299,31 @@ func TestBusyWaitsOnTheSameRouteAndDoesNotLengthenOtherWaits(t *testing.T) {
 	if waited := b.now.Sub(began); waited > failureWaitMin {
 		t.Fatalf("the first wait after a failure took %v", waited)
 	}
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 }
 
 func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
 	b := newBench(t)
 	c := b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_BUSY)
+	b.answer(b.takeRequest(1), flotillav1.Code_BUSY)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
 	f := b.expectFailure(ReasonDeadline, false)
 	if f.Last != Cause(flotillav1.Code_BUSY) {
-		t.Fatalf("the last cause is %v", f.Last)
+		t.Fatalf("the last cause is %v, want busy", f.Last)
 	}
 }
 
 func TestMovedFollowsTheOwnerAndRefreshesTheMap(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	refreshesBefore := b.refreshes
 	b.answer(first, flotillav1.Code_MOVED, ownerIs(3))
-	q := b.sent(2)
+	q := b.takeRequest(2)
 	if q.GetGroup() != 3 {
-		t.Fatalf("asked group %d", q.GetGroup())
+		t.Fatalf("asked group %d, want 3", q.GetGroup())
 	}
 	expectSameNumber(t, first, q)
 	if b.refreshes == refreshesBefore {
@@ -336,32 +338,32 @@ func TestMovedFollowsTheOwnerAndRefreshesTheMap(t *testing.T) {
 func TestAResponseNamesTheShardsNextGroup(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_OK, ownerIs(3))
+	b.answer(b.takeRequest(1), flotillav1.Code_OK, ownerIs(3))
 	b.expectSuccess()
 	b.submit(put(0))
-	if q := b.sent(2); q.GetGroup() != 3 {
-		t.Errorf("group %d is asked", q.GetGroup())
+	if q := b.takeRequest(2); q.GetGroup() != 3 {
+		t.Errorf("group %d is asked, want 3", q.GetGroup())
 	}
 }
 
 func TestMovedHoldsUntilAMapKnowsALaterOwner(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
-	b.answer(b.sent(2), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_MOVED, ownerIs(3))
+	b.answer(b.takeRequest(2), flotillav1.Code_OK)
 	b.expectSuccess()
 
 	// This map is newer, but does not have the move yet.
 	b.do(func() { b.r.MapChanged(b.now, testMap(11)) })
 	if owner := b.r.routes.owner(0); owner != 3 {
-		t.Fatalf("group %d after a map that knows nothing of the move", owner)
+		t.Fatalf("the owner is group %d after a map without the move, want 3", owner)
 	}
-	later := testMap(12)
+	newerMap := testMap(12)
 	// The shard has moved back.
-	later.Shards[0] = shardmap.Assignment{Group: 2, Generation: 3}
-	b.do(func() { b.r.MapChanged(b.now, later) })
+	newerMap.Shards[0] = shardmap.Assignment{Group: 2, Generation: 3}
+	b.do(func() { b.r.MapChanged(b.now, newerMap) })
 	if owner := b.r.routes.owner(0); owner != 2 {
-		t.Fatalf("group %d after a map of a later generation", owner)
+		t.Fatalf("the owner is group %d after a map with a higher generation, want 2", owner)
 	}
 }
 
@@ -370,17 +372,17 @@ func TestMovedHoldsUntilAMapKnowsALaterOwner(t *testing.T) {
 func TestMovedToADeletedGroup(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
+	b.answer(b.takeRequest(1), flotillav1.Code_MOVED, ownerIs(9))
 	// The router finds no route to group 9, and waits.
 	b.advanceTime()
-	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(9))
+	b.answer(b.takeRequest(1), flotillav1.Code_MOVED, ownerIs(9))
 	var owners []raft.GroupID
 	b.do(func() { owners = []raft.GroupID{b.r.Owner(0), b.r.Owner(0)} })
 	if !slices.Equal(owners, []raft.GroupID{0, 2}) {
-		t.Errorf("a watch is sent to groups %d", owners)
+		t.Errorf("a watch is sent to groups %d, want 0 and then 2", owners)
 	}
 	b.advanceTime()
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 }
 
@@ -389,7 +391,7 @@ func TestMovedToADeletedGroup(t *testing.T) {
 func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
+	b.answer(b.takeRequest(1), flotillav1.Code_MOVED, ownerIs(3))
 	for range 20 {
 		q := b.sends[0].Request
 		b.sends = nil
@@ -410,17 +412,17 @@ func TestMovedToAGroupThatDoesNotAnswer(t *testing.T) {
 func TestMovedToAGroupThatKnowsNothing(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_MOVED, ownerIs(3))
-	b.answer(b.sent(2), flotillav1.Code_MOVED)
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_MOVED, ownerIs(3))
+	b.answer(b.takeRequest(2), flotillav1.Code_MOVED)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 }
 
 func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
 	b := newBench(t)
-	ahead := testMap(20)
-	ahead.Shards[0] = shardmap.Assignment{Group: 3, Generation: 5}
-	b.do(func() { b.r.MapChanged(b.now, ahead) })
+	movedMap := testMap(20)
+	movedMap.Shards[0] = shardmap.Assignment{Group: 3, Generation: 5}
+	b.do(func() { b.r.MapChanged(b.now, movedMap) })
 	b.do(func() { b.r.MapChanged(b.now, testMap(21)) })
 	if owner := b.r.routes.owner(0); owner != 3 {
 		t.Fatalf("got group %d, the owner in the older generation", owner)
@@ -430,13 +432,13 @@ func TestTheHigherGenerationWinsOverANewerMap(t *testing.T) {
 func TestMovedFromAnOutdatedAttemptIsIgnored(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	slow := b.sent(1)
+	slowRead := b.takeRequest(1)
 	m := testMap(11)
 	m.Shards[0] = shardmap.Assignment{Group: 3, Generation: 2}
 	b.do(func() { b.r.MapChanged(b.now, m) })
-	b.answer(slow, flotillav1.Code_MOVED, ownerIs(9))
-	if q := b.sent(2); q.GetGroup() != 3 {
-		t.Fatalf("asked group %d", q.GetGroup())
+	b.answer(slowRead, flotillav1.Code_MOVED, ownerIs(9))
+	if q := b.takeRequest(2); q.GetGroup() != 3 {
+		t.Fatalf("asked group %d, want 3", q.GetGroup())
 	}
 }
 
@@ -448,7 +450,7 @@ func TestABrokenConnectionSendsAllToAnotherMemberUnderTheirNumbers(t *testing.T)
 	b.sends = nil
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), errors.New("reset"), nil) })
 	if len(b.sends) != 2 {
-		t.Fatalf("%d requests sent again", len(b.sends))
+		t.Fatalf("%d requests sent again, want 2", len(b.sends))
 	}
 	expectSameNumber(t, first, b.sends[0].Request)
 	expectSameNumber(t, second, b.sends[1].Request)
@@ -465,12 +467,12 @@ func TestABrokenConnectionSendsAllToAnotherMemberUnderTheirNumbers(t *testing.T)
 func TestADeadLeaderThatIsStillNamedIsNotAsked(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	b.sent(1)
+	b.takeRequest(1)
 	b.do(func() { b.r.LinkDown(b.now, addrOf(1), errors.New("reset"), nil) })
-	b.answer(b.sent(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
+	b.answer(b.takeRequest(2), flotillav1.Code_NOT_LEADER, leaderIs(1))
 	b.expectQuiet()
 	b.advanceTime()
-	b.sent(3)
+	b.takeRequest(3)
 }
 
 func TestWhetherAWriteMayHaveHappened(t *testing.T) {
@@ -484,8 +486,8 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 		return func(b *bench, q *flotillav1.Request) { b.answer(q, code) }
 	}
 	for name, test := range map[string]struct {
-		event    func(*bench, *flotillav1.Request)
-		possible bool
+		event         func(*bench, *flotillav1.Request)
+		mayHaveEffect bool
 	}{
 		"lost":        {lost, true},
 		"unsent":      {unsent, false},
@@ -500,15 +502,15 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 			for _, q := range []*flotillav1.Request{put(0), get(0)} {
 				b := newBench(t)
 				c := b.submit(q)
-				test.event(b, b.sent(1))
+				test.event(b, b.takeRequest(1))
 				// Refuse all retries, so that only the first attempt can have had an effect.
 				for len(b.sends) > 0 {
-					again := b.sends[0].Request
+					retry := b.sends[0].Request
 					b.sends = nil
-					b.answer(again, flotillav1.Code_BUSY)
+					b.answer(retry, flotillav1.Code_BUSY)
 				}
 				b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-				b.expectFailure(ReasonCancelled, test.possible && c.kind == kindWrite)
+				b.expectFailure(ReasonCancelled, test.mayHaveEffect && c.kind == kindWrite)
 			}
 		})
 	}
@@ -519,26 +521,26 @@ func TestWhetherAWriteMayHaveHappened(t *testing.T) {
 func TestAWriteThatWaitedForALockHadNoEffect(t *testing.T) {
 	b := newBench(t)
 	c := b.submit(put(0))
-	for len(b.ended) == 0 {
-		q := b.sent(1)
+	for len(b.deliveries) == 0 {
+		q := b.takeRequest(1)
 		b.now = b.now.Add(time.Duration(q.TimeoutMs) * time.Millisecond * 9 / 10)
-		b.answer(q, flotillav1.Code_BUSY, locked)
+		b.answer(q, flotillav1.Code_BUSY, keyIsLocked)
 		b.advanceTime()
 	}
 	if f := b.expectFailure(ReasonDeadline, false); f.Last != CauseLocked || !b.now.Equal(c.Deadline) {
-		t.Errorf("the last cause is %v, %v before the deadline", f.Last, c.Deadline.Sub(b.now))
+		t.Errorf("the last cause is %v, %v before the deadline; want a lock conflict, at the deadline", f.Last, c.Deadline.Sub(b.now))
 	}
 }
 
 func TestAWriteUnderWayAtItsDeadlineMayHaveHappened(t *testing.T) {
 	b := newBench(t)
 	c := b.submit(put(0))
-	b.sent(1)
+	b.takeRequest(1)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
 	f := b.expectFailure(ReasonDeadline, true)
 	if f.Write.Seq != 2 || f.Write.Shard != 0 || f.Write.Client == 0 {
-		t.Fatalf("the write has the ID %+v", f.Write)
+		t.Fatalf("the write has the ID %+v, want number 2 in shard 0", f.Write)
 	}
 }
 
@@ -546,10 +548,10 @@ func TestAnUnreachableClusterIsADefiniteFailure(t *testing.T) {
 	b := newBench(t)
 	c := &Call{Request: put(0), Deadline: b.now.Add(time.Second)}
 	b.r.Submit(b.now, c)
-	for !b.now.After(c.Deadline) && len(b.ended) == 0 {
+	for !b.now.After(c.Deadline) && len(b.deliveries) == 0 {
 		var out Output
 		b.r.Take(&out)
-		b.ended = append(b.ended, out.Deliveries...)
+		b.deliveries = append(b.deliveries, out.Deliveries...)
 		for _, to := range out.Connect {
 			b.r.LinkDown(b.now, to.Addr, errors.New("refused"), nil)
 		}
@@ -560,35 +562,35 @@ func TestAnUnreachableClusterIsADefiniteFailure(t *testing.T) {
 	}
 	f := b.expectFailure(ReasonDeadline, false)
 	if f.Last != CauseUnsent {
-		t.Fatalf("the last cause is %v", f.Last)
+		t.Fatalf("the last cause is %v, want an unreachable node", f.Last)
 	}
 }
 
 func TestAnUnansweredWriteIsRetriedElsewhereWithTheSameNumber(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.advanceTime()
-	expectSameNumber(t, first, b.sent(2))
+	expectSameNumber(t, first, b.takeRequest(2))
 }
 
 func TestAnExpiredSessionIsReplacedIfNothingCanHaveHappened(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.answer(first, flotillav1.Code_SESSION_EXPIRED)
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.GetSession().GetClientId() == first.GetSession().GetClientId() || q.GetSession().GetSeq() != 2 {
-		t.Fatalf("renumbered from %v to %v", first.GetSession(), q.GetSession())
+		t.Fatalf("renumbered from %v to %v, want the first number of a new session", first.GetSession(), q.GetSession())
 	}
 }
 
 func TestAnExpiredSessionEndsAWriteThatMayHaveHappened(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_UNKNOWN)
+	b.answer(b.takeRequest(1), flotillav1.Code_UNKNOWN)
 	b.advanceTime()
-	b.answer(b.sent(1), flotillav1.Code_SESSION_EXPIRED)
+	b.answer(b.takeRequest(1), flotillav1.Code_SESSION_EXPIRED)
 	b.expectFailure(ReasonSessionExpired, true)
 }
 
@@ -596,36 +598,36 @@ func TestAClockThatIsWrongEndsInAnError(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	for range renewalsMax + 1 {
-		b.answer(b.sent(1), flotillav1.Code_SESSION_EXPIRED)
+		b.answer(b.takeRequest(1), flotillav1.Code_SESSION_EXPIRED)
 	}
 	b.expectFailure(ReasonSessionExpired, false)
 }
 
 func TestSessionsAreRenewedAndOldNumbersFinishUnderTheOldOne(t *testing.T) {
 	b := newBench(t)
-	slow := &Call{Request: put(0), Deadline: b.now.Add(2 * time.Hour)}
-	b.do(func() { b.r.Submit(b.now, slow) })
-	first := b.sent(1)
+	slowCall := &Call{Request: put(0), Deadline: b.now.Add(2 * time.Hour)}
+	b.do(func() { b.r.Submit(b.now, slowCall) })
+	first := b.takeRequest(1)
 	b.now = b.now.Add(51 * time.Minute)
 	b.submit(put(0))
-	renewed := b.sent(1)
+	renewed := b.takeRequest(1)
 	if renewed.GetSession().GetClientId() == first.GetSession().GetClientId() || renewed.GetSession().GetSeq() != 2 {
-		t.Fatalf("after 51 minutes a write has %v", renewed.GetSession())
+		t.Fatalf("after 51 minutes a write has %v, want the first number of a new session", renewed.GetSession())
 	}
 	if b.now.UnixMilli() != renewed.GetSession().GetBirthMs() {
-		t.Fatalf("the new session was born at %d", renewed.GetSession().GetBirthMs())
+		t.Fatalf("the new session was born at %d, want the current time", renewed.GetSession().GetBirthMs())
 	}
 	b.answer(first, flotillav1.Code_BUSY)
 	b.advanceTime()
-	expectSameNumber(t, first, b.sent(1))
+	expectSameNumber(t, first, b.takeRequest(1))
 }
 
 func TestARefusedRequestEndsAtOnce(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.answer(b.sent(1), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "too long" })
+	b.answer(b.takeRequest(1), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "too long" })
 	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
-		t.Fatalf("the message is %q", f.Message)
+		t.Fatalf("the message is %q, want that of the response", f.Message)
 	}
 }
 
@@ -638,7 +640,7 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 		c := &Call{Request: put(0), Deadline: start.Add(5 * time.Minute)}
 		b.do(func() { b.r.Submit(b.now, c) })
 		attempts := 0
-		for len(b.ended) == 0 {
+		for len(b.deliveries) == 0 {
 			if len(b.sends) == 0 {
 				b.advanceTime()
 				continue
@@ -654,7 +656,7 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 		}
 		waited := b.now.Sub(start)
 		if perSecond := float64(attempts) / waited.Seconds(); perSecond < 5 || perSecond > 100 {
-			t.Errorf("%d attempts in %v", attempts, waited)
+			t.Errorf("%d attempts in %v, want 5 to 100 a second", attempts, waited)
 		}
 		if outage < 5*time.Minute {
 			b.expectSuccess()
@@ -664,7 +666,7 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 			continue
 		}
 		if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) || !b.now.Equal(c.Deadline) {
-			t.Errorf("ended after %v, the last cause is %v", waited, f.Last)
+			t.Errorf("ended after %v, the last cause is %v; want the deadline, and no quorum", waited, f.Last)
 		}
 	}
 }
@@ -679,7 +681,7 @@ func TestCallsWaitForTheFirstMapInTheirOrder(t *testing.T) {
 	}
 	b.do(func() { b.r.MapChanged(b.now, testMap(1)) })
 	if len(b.sends) != 2 || b.sends[0].Request.GetSession().GetSeq() != 2 || b.sends[1].Request.GetSession().GetSeq() != 4 {
-		t.Fatalf("sent %v", b.sends)
+		t.Fatalf("sent %v, want two writes with the numbers 2 and 4", b.sends)
 	}
 }
 
@@ -691,7 +693,7 @@ func TestAShardWithoutOwnerWaitsForTheMap(t *testing.T) {
 	b.submit(put(0))
 	b.expectQuiet()
 	b.do(func() { b.r.MapChanged(b.now, testMap(2)) })
-	b.sent(1)
+	b.takeRequest(1)
 }
 
 func TestKeysInDifferentShardsAreRefusedUntilTheUpgradeIsFinished(t *testing.T) {
@@ -700,7 +702,7 @@ func TestKeysInDifferentShardsAreRefusedUntilTheUpgradeIsFinished(t *testing.T) 
 	q.Ops = append(q.Ops, put(1).Ops...)
 	b.submit(q)
 	if f := b.expectFailure(ReasonCrossShard, false); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
-		t.Errorf("the message is %q", f.Message)
+		t.Errorf("the message is %q, want it to mention the upgrade and tags", f.Message)
 	}
 }
 
@@ -709,7 +711,7 @@ func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 	for _, shard := range []uint64{4, 1 << 63, 1<<64 - 1} {
 		b.submit(&flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{}}}}})
 		if f := b.expectFailure(ReasonInvalid, false); !strings.Contains(f.Message, "does not exist") {
-			t.Errorf("the message is %q", f.Message)
+			t.Errorf("the message is %q, want it to say that the shard does not exist", f.Message)
 		}
 	}
 }
@@ -723,7 +725,7 @@ func TestAMapWithAnotherNumberOfShardsIsIgnored(t *testing.T) {
 	smallerMap.Shards = smallerMap.Shards[:2]
 	b.do(func() { b.r.MapChanged(b.now, smallerMap) })
 	if r := b.r.Map().Revision; r != 10 {
-		t.Errorf("routes by the map of revision %d", r)
+		t.Errorf("the router uses the map of revision %d, want 10", r)
 	}
 	b.do(func() { b.r.LinkDown(b.now, addrOf(b.sends[0].To.Node), nil, nil) })
 }
@@ -739,14 +741,14 @@ func TestFollowerReadsGoRoundAndMayPreferANode(t *testing.T) {
 		b.sends = nil
 	}
 	if len(seen) != 3 {
-		t.Fatalf("three follower reads went to %v", seen)
+		t.Fatalf("three follower reads went to %v, want three different nodes", seen)
 	}
 	b.r.options.PreferNode = 3
 	for range 3 {
 		q := get(0)
 		q.Consistency = flotillav1.Consistency_STALE
 		b.submit(q)
-		b.sent(3)
+		b.takeRequest(3)
 	}
 }
 
@@ -767,23 +769,23 @@ func TestReadsDoNotWaitForALostNode(t *testing.T) {
 	b.do(func() { b.r.LinkDown(b.now, addrOf(2), nil, nil) })
 	b.sends = nil
 	b.now = b.now.Add(time.Second)
-	var connecting, sent []string
+	var connectAddrs, readAddrs []string
 	for range 6 {
 		read()
 		var out Output
 		b.r.Take(&out)
 		for _, s := range out.Sends {
-			sent = append(sent, s.To.Addr)
+			readAddrs = append(readAddrs, s.To.Addr)
 		}
 		for _, to := range out.Connect {
-			connecting = append(connecting, to.Addr)
+			connectAddrs = append(connectAddrs, to.Addr)
 		}
 	}
-	if len(sent) != 6 || slices.Contains(sent, addrOf(2)) {
-		t.Errorf("while node 2 is connected, six reads went to %v", sent)
+	if len(readAddrs) != 6 || slices.Contains(readAddrs, addrOf(2)) {
+		t.Errorf("while the router reconnects to node 2, the reads went to %v, want six to other nodes", readAddrs)
 	}
-	if !slices.Equal(connecting, []string{addrOf(2)}) {
-		t.Errorf("connections were asked for to %v, want one to node 2", connecting)
+	if !slices.Equal(connectAddrs, []string{addrOf(2)}) {
+		t.Errorf("connections were asked for to %v, want one to node 2", connectAddrs)
 	}
 	b.do(func() { b.r.LinkUp(b.now, addrOf(2)) })
 	for range 3 {
@@ -805,7 +807,7 @@ func TestLearnersAreNotAsked(t *testing.T) {
 		q := get(0)
 		q.Follower = true
 		b.submit(q)
-		b.sent(2)
+		b.takeRequest(2)
 	}
 }
 
@@ -816,23 +818,23 @@ func TestAnOlderMapIsIgnored(t *testing.T) {
 		m.Nodes = nil
 		b.do(func() { b.r.MapChanged(b.now, m) })
 	}
-	other := testMap(11)
-	other.ClusterID = "other"
-	other.Nodes = nil
-	b.do(func() { b.r.MapChanged(b.now, other) })
+	otherClusterMap := testMap(11)
+	otherClusterMap.ClusterID = "other"
+	otherClusterMap.Nodes = nil
+	b.do(func() { b.r.MapChanged(b.now, otherClusterMap) })
 	b.submit(get(0))
-	b.sent(1)
+	b.takeRequest(1)
 }
 
 func TestOneFailureRefreshesTheRoutesOfAllGroupsLedThere(t *testing.T) {
 	b := newBench(t)
 	for shard, leader := range []raft.NodeID{1, 2} {
 		b.submit(get(shardmap.ShardID(shard)))
-		q := b.sent(leader)
+		q := b.takeRequest(leader)
 		if leader == 2 {
 			// Node 1 now leads both groups.
 			b.answer(q, flotillav1.Code_NOT_LEADER, leaderIs(1))
-			q = b.sent(1)
+			q = b.takeRequest(1)
 		}
 		b.answer(q, flotillav1.Code_OK)
 		b.expectSuccess()
@@ -851,7 +853,7 @@ func TestOneFailureRefreshesTheRoutesOfAllGroupsLedThere(t *testing.T) {
 
 func TestReconnectingIsPacedAndAnAnswerResetsThePace(t *testing.T) {
 	b := newBench(t)
-	connects := func(d time.Duration) (n int) {
+	countConnects := func(d time.Duration) (n int) {
 		end := b.now.Add(d)
 		c := &Call{Request: get(0), Deadline: end}
 		b.r.Submit(b.now, c)
@@ -869,15 +871,15 @@ func TestReconnectingIsPacedAndAnAnswerResetsThePace(t *testing.T) {
 		}
 		return n
 	}
-	if n := connects(20 * time.Second); n < 60 || n > 200 {
-		t.Fatalf("%d attempts to connect to three nodes in 20 s", n)
+	if n := countConnects(20 * time.Second); n < 60 || n > 200 {
+		t.Fatalf("%d attempts to connect to three nodes in 20 s, want 60 to 200", n)
 	}
 	b.now = b.now.Add(time.Minute)
-	b.ended = nil
+	b.deliveries = nil
 	b.submit(get(0))
-	to := b.sends[0].To.Addr
+	addr := b.sends[0].To.Addr
 	b.answer(b.sends[0].Request, flotillav1.Code_OK)
-	if l := b.r.links[to]; l.delay != 0 {
+	if l := b.r.links[addr]; l.delay != 0 {
 		t.Fatalf("after an answer a node is tried again after %v", l.delay)
 	}
 }
@@ -894,7 +896,7 @@ func TestQuickTriesComeBackAfterAWait(t *testing.T) {
 			b.answer(q, flotillav1.Code_UNAVAILABLE)
 		}
 		if tries != redirectsMax+1 {
-			t.Fatalf("%d tries in round %d", tries, round)
+			t.Fatalf("%d tries in round %d, want %d", tries, round, redirectsMax+1)
 		}
 		b.advanceTime()
 	}
@@ -903,68 +905,68 @@ func TestQuickTriesComeBackAfterAWait(t *testing.T) {
 func TestTheNumberOfAGivenUpWriteIsHeldForOutcome(t *testing.T) {
 	b := newBench(t)
 	c := b.submit(put(0))
-	b.sent(1)
+	b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 	f := b.expectFailure(ReasonCancelled, true)
 	b.submit(put(0))
-	if q := b.sent(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
-		t.Fatalf("the next write has the session %v: Outcome would find nothing", q.GetSession())
+	if q := b.takeRequest(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
+		t.Fatalf("the next write has the session %v, want Lowest 2, so that Outcome can find the first write", q.GetSession())
 	}
 	b.r.Forget(f.Write)
 	b.submit(put(0))
-	if q := b.sent(1); q.GetSession().GetLowest() != 4 {
-		t.Fatalf("after Forget, a write has the session %v", q.GetSession())
+	if q := b.takeRequest(1); q.GetSession().GetLowest() != 4 {
+		t.Fatalf("after Forget, a write has the session %v, want Lowest 4", q.GetSession())
 	}
 }
 
 func TestANodeThatLeftTheMapIsDisconnected(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
-	b.answer(b.sent(1), flotillav1.Code_OK)
+	b.answer(b.takeRequest(1), flotillav1.Code_OK)
 	b.expectSuccess()
 	m := testMap(11)
 	m.Nodes = m.Nodes[1:]
 	b.do(func() { b.r.MapChanged(b.now, m) })
-	if len(b.closed) != 1 || b.closed[0] != addrOf(1) {
-		t.Fatalf("disconnected %v", b.closed)
+	if len(b.closedAddrs) != 1 || b.closedAddrs[0] != addrOf(1) {
+		t.Fatalf("disconnected %v, want node 1", b.closedAddrs)
 	}
 }
 
 func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
-	for _, x := range []struct {
+	for _, test := range []struct {
 		name string
-		// heard is true if other data arrives on the connection between the two timeouts.
-		heard  bool
-		closed int
+		// dataArrives is true if other data arrives on the connection between the two timeouts.
+		dataArrives bool
+		wantCloses  int
 	}{{"silent", false, 1}, {"slow", true, 0}} {
-		t.Run(x.name, func(t *testing.T) {
+		t.Run(test.name, func(t *testing.T) {
 			b := newBench(t)
-			wait := func(deadline time.Duration) {
-				c := &Call{Request: get(0), Deadline: b.now.Add(deadline)}
+			timeOutRead := func(timeout time.Duration) {
+				c := &Call{Request: get(0), Deadline: b.now.Add(timeout)}
 				b.do(func() { b.r.Submit(b.now, c) })
 				b.now = c.Deadline
 				b.do(func() { b.r.Tick(b.now) })
 				b.expectFailure(ReasonDeadline, false)
 			}
-			wait(time.Second)
-			wait(time.Second / 2)
-			if len(b.closed) != 0 {
-				t.Fatalf("given up after %v", time.Second/2)
+			timeOutRead(time.Second)
+			timeOutRead(time.Second / 2)
+			if len(b.closedAddrs) != 0 {
+				t.Fatalf("the connection was given up after only %v of silence", time.Second/2)
 			}
-			if x.heard {
+			if test.dataArrives {
 				b.do(func() { b.r.Heard(b.now, addrOf(1)) })
 			}
-			wait(time.Second)
-			wait(time.Second / 2)
-			if len(b.closed) != x.closed {
-				t.Fatalf("disconnected %v", b.closed)
+			timeOutRead(time.Second)
+			timeOutRead(time.Second / 2)
+			if len(b.closedAddrs) != test.wantCloses {
+				t.Fatalf("disconnected %v, want %d connections", b.closedAddrs, test.wantCloses)
 			}
-			if x.closed > 0 {
+			if test.wantCloses > 0 {
 				b.do(func() { b.r.LinkDown(b.now, addrOf(1), nil, nil) })
 				b.sends = nil
 				b.submit(get(0))
 				// Another member is asked, because the leader may have changed.
-				b.sent(2)
+				b.takeRequest(2)
 			}
 		})
 	}
@@ -973,7 +975,7 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 func TestAnUnexpectedAnswerIsIgnored(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	b.answer(q, flotillav1.Code_OK)
 	b.expectSuccess()
 	b.answer(q, flotillav1.Code_OK)
@@ -990,28 +992,28 @@ func TestCancelAllEndsEveryCallAndStartsNone(t *testing.T) {
 	b.submit(get(1))
 	b.sends = nil
 	b.do(func() { b.r.CancelAll(b.now, ReasonClosed) })
-	if len(b.ended) != 4 || len(b.sends) != 0 || b.r.Calls() != 0 {
-		t.Fatalf("%d ended, %d sent, %d left", len(b.ended), len(b.sends), b.r.Calls())
+	if len(b.deliveries) != 4 || len(b.sends) != 0 || b.r.Calls() != 0 {
+		t.Fatalf("%d calls ended, %d requests were sent, and %d calls are left; want 4, 0 and 0", len(b.deliveries), len(b.sends), b.r.Calls())
 	}
-	possible := 0
-	for _, d := range b.ended {
+	inDoubtCount := 0
+	for _, d := range b.deliveries {
 		if d.Failure.Possible {
-			possible++
+			inDoubtCount++
 		}
 	}
-	if possible != 1 {
-		t.Fatalf("%d writes may have happened, one was sent", possible)
+	if inDoubtCount != 1 {
+		t.Fatalf("%d writes may have happened, one was sent", inDoubtCount)
 	}
 }
 
 func TestEveryCodeHasARule(t *testing.T) {
 	for code := range flotillav1.Code_name {
 		r := ruleFor(Cause(code))
-		if code != int32(flotillav1.Code_INTERNAL) && r.next == stepGiveUp && r.mayHaveEffect {
+		if code != int32(flotillav1.Code_INTERNAL) && r.next == actionGiveUp && r.mayHaveEffect {
 			t.Errorf("%v falls through to the last rule", flotillav1.Code(code))
 		}
 	}
-	if r := ruleFor(Cause(4711)); r.next != stepGiveUp || !r.mayHaveEffect {
+	if r := ruleFor(Cause(4711)); r.next != actionGiveUp || !r.mayHaveEffect {
 		t.Error("a code of a newer server must end the call and leave its outcome open")
 	}
 }

@@ -20,28 +20,28 @@ type WriteID struct {
 	Seq     uint64
 }
 
-// The writes in a frame share its number. To tell them apart, WriteID.Seq has the marker inFrame in its highest bits,
-// which no real number reaches, followed by the index of the command. An application that stores the exported fields of a
-// WriteID therefore loses nothing.
+// The writes in a frame share its number. To tell them apart, WriteID.Seq has the marker inFrameMarker in its highest
+// bits, which no real number reaches, followed by the index of the command. An application that stores the exported
+// fields of a WriteID therefore loses nothing.
 const (
-	inFrame      = 0x1f << 59
-	commandShift = 48
+	inFrameMarker = 0x1f << 59
+	commandShift  = 48
 	// allCommands replaces the index if all commands have the same outcome; see belowlevel4.go.
 	allCommands = 0x7ff
 )
 
-func (w WriteID) ofCommand(index int) WriteID {
-	w.Seq |= inFrame | uint64(index)<<commandShift
+func (w WriteID) withCommandIndex(index int) WriteID {
+	w.Seq |= inFrameMarker | uint64(index)<<commandShift
 	return w
 }
 
-// askAboutCommand rewrites an Outcome request for a write in a frame. It unpacks Seq into the frame's number and the
+// unpackOutcomeSeq rewrites an Outcome request for a write in a frame. It unpacks Seq into the frame's number and the
 // command's index, which groups expect in separate fields.
-func (c *Call) askAboutCommand() {
-	if seq := c.Request.GetOutcome().GetSeq(); seq&inFrame == inFrame {
+func (c *Call) unpackOutcomeSeq() {
+	if seq := c.Request.GetOutcome().GetSeq(); seq&inFrameMarker == inFrameMarker {
 		c.Request = proto.CloneOf(c.Request)
 		c.Request.Outcome.Seq = seq % (1 << commandShift)
-		if index := uint32(seq &^ inFrame >> commandShift); index != allCommands {
+		if index := uint32(seq &^ inFrameMarker >> commandShift); index != allCommands {
 			c.Request.Outcome.Command = index + 1
 		}
 	}
@@ -57,8 +57,8 @@ type session struct {
 	accepted bool
 	shards   map[shardmap.ShardID]*numberWindow
 
-	// last is the most recently issued number. All shards share one series of even numbers. Watermarks are odd.
-	last uint64
+	// lastSeq is the most recently issued number. All shards share one series of even numbers. Watermarks are odd.
+	lastSeq uint64
 	// recent lists issued numbers in ascending order. Those below their shard's lowest are removed lazily.
 	recent []issuedNumber
 }
@@ -68,12 +68,12 @@ type issuedNumber struct {
 	window *numberWindow
 }
 
-// passed reports whether the lowest number that is still needed in the shard is above this number.
-func (g issuedNumber) passed() bool { return g.seq < g.window.lowest() }
+// isPassed reports whether the number is no longer needed, because it is below its shard's lowest needed number.
+func (n issuedNumber) isPassed() bool { return n.seq < n.window.lowest() }
 
 // watermark returns a bound below which no caller waits for a response in any shard. It never equals an issued number.
 func (s *session) watermark() uint64 {
-	for len(s.recent) > 1 && s.recent[0].passed() {
+	for len(s.recent) > 1 && s.recent[0].isPassed() {
 		s.recent = s.recent[1:]
 	}
 	return s.recent[0].seq - 1
@@ -118,35 +118,37 @@ func (n number) fill(s *flotillav1.Session) {
 	s.Watermark = n.session.watermark()
 	if len(window.held) == 1 {
 		// Lowest acknowledges all earlier responses.
-		window.unacked = 0
+		window.unackedBytes = 0
 	}
 }
 
+// finish records that the caller will not ask for the response again, so that the shard may discard it.
 func (n number) finish() {
 	if !n.borrowed {
 		n.session.shards[n.shard].setState(n.seq, numberFinished)
 	}
 }
 
+// abandon records that the caller has given up without knowing the outcome. The shard keeps the response for a while.
 func (n number) abandon() { n.session.shards[n.shard].setState(n.seq, numberAbandoned) }
 
 // newNumber returns the next number for a shard. ok is false while the shard's window is full.
 func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
-	n := s.shards[shard]
-	if n == nil {
-		n = new(numberWindow)
-		s.shards[shard] = n
+	window := s.shards[shard]
+	if window == nil {
+		window = new(numberWindow)
+		s.shards[shard] = window
 	}
-	if !n.open(s.last + 2) {
+	if !window.open(s.lastSeq + 2) {
 		return number{session: s, shard: shard}, false
 	}
-	s.last += 2
+	s.lastSeq += 2
 	if len(s.recent) == cap(s.recent) {
-		unpassed := slices.DeleteFunc(s.recent, issuedNumber.passed)
+		unpassed := slices.DeleteFunc(s.recent, issuedNumber.isPassed)
 		s.recent = slices.Grow(unpassed, len(unpassed)+recentSpare)
 	}
-	s.recent = append(s.recent, issuedNumber{s.last, n})
-	return number{session: s, shard: shard, seq: s.last}, true
+	s.recent = append(s.recent, issuedNumber{s.lastSeq, window})
+	return number{session: s, shard: shard, seq: s.lastSeq}, true
 }
 
 // These constants limit a session's numbers in one shard. The shard keeps the response for every number at or above
@@ -174,10 +176,10 @@ const (
 type numberWindow struct {
 	// held lists the numbers in ascending order, starting at the lowest one whose response is still needed.
 	held []heldNumber
-	// last is the most recently issued number.
-	last uint64
-	// unacked is the size of the responses that the shard keeps at least until the next write.
-	unacked int
+	// lastSeq is the most recently issued number.
+	lastSeq uint64
+	// unackedBytes is the size of the responses that the shard keeps at least until the next write.
+	unackedBytes int
 }
 
 type heldNumber struct {
@@ -186,49 +188,50 @@ type heldNumber struct {
 }
 
 // lowest is the number below which no caller waits for an answer.
-func (n *numberWindow) lowest() uint64 {
-	if len(n.held) == 0 {
-		return n.last + 1
+func (w *numberWindow) lowest() uint64 {
+	if len(w.held) == 0 {
+		return w.lastSeq + 1
 	}
-	return n.held[0].seq
+	return w.held[0].seq
 }
 
 // open adds a number that is higher than all others. It returns false if the window is full.
-func (n *numberWindow) open(seq uint64) bool {
-	if len(n.held) >= windowMax {
+func (w *numberWindow) open(seq uint64) bool {
+	if len(w.held) >= windowMax {
 		return false
 	}
-	n.held = append(n.held, heldNumber{seq, numberOpen})
-	n.last = seq
-	n.advance()
+	w.held = append(w.held, heldNumber{seq, numberOpen})
+	w.lastSeq = seq
+	w.advance()
 	return true
 }
 
 // setState sets the state of a number, and advances lowest.
-func (n *numberWindow) setState(seq uint64, s numberState) {
-	i, found := slices.BinarySearchFunc(n.held, seq, func(h heldNumber, seq uint64) int { return cmp.Compare(h.seq, seq) })
+func (w *numberWindow) setState(seq uint64, s numberState) {
+	i, found := slices.BinarySearchFunc(w.held, seq, func(h heldNumber, seq uint64) int { return cmp.Compare(h.seq, seq) })
 	if found {
-		n.held[i].state = s
-		n.advance()
+		w.held[i].state = s
+		w.advance()
 	}
 }
 
-// forget releases the responses to abandoned writes. It is called when the shard may have no room for more responses.
-func (n *numberWindow) forget() {
-	for i := range n.held {
-		if n.held[i].state == numberAbandoned {
-			n.held[i].state = numberFinished
+// forgetAbandoned releases the responses to abandoned writes. It is called when the shard may have no room for more
+// responses.
+func (w *numberWindow) forgetAbandoned() {
+	for i := range w.held {
+		if w.held[i].state == numberAbandoned {
+			w.held[i].state = numberFinished
 		}
 	}
-	n.advance()
+	w.advance()
 }
 
-func (n *numberWindow) advance() {
-	for len(n.held) > 0 {
-		if s := n.held[0].state; s == numberOpen || s == numberAbandoned && len(n.held) <= abandonedMax {
+func (w *numberWindow) advance() {
+	for len(w.held) > 0 {
+		if s := w.held[0].state; s == numberOpen || s == numberAbandoned && len(w.held) <= abandonedMax {
 			return
 		}
-		n.held = n.held[1:]
+		w.held = w.held[1:]
 	}
-	n.held = nil
+	w.held = nil
 }

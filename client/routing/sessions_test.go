@@ -17,31 +17,31 @@ func TestNumbersAgainstAModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := newSession(1, 1)
 		// The test makes too few numbers for an abandoned one to expire.
-		var held, open []number
-		last := uint64(0)
+		var heldNumbers, openNumbers []number
+		lastSeq := uint64(0)
 		for range 200 {
-			if i := rapid.IntRange(-2, len(open)-1).Draw(t, "ends"); i >= 0 {
-				if n := open[i]; rapid.IntRange(0, 30).Draw(t, "abandoned") == 30 {
+			if i := rapid.IntRange(-2, len(openNumbers)-1).Draw(t, "ends"); i >= 0 {
+				if n := openNumbers[i]; rapid.IntRange(0, 30).Draw(t, "abandoned") == 30 {
 					n.abandon()
 				} else {
 					n.finish()
-					held = slices.DeleteFunc(held, func(other number) bool { return other == n })
+					heldNumbers = slices.DeleteFunc(heldNumbers, func(other number) bool { return other == n })
 				}
-				open = slices.Delete(open, i, i+1)
+				openNumbers = slices.Delete(openNumbers, i, i+1)
 				continue
 			}
 			n, ok := s.newNumber(shardmap.ShardID(rapid.IntRange(0, 5).Draw(t, "shard")))
-			if !ok || n.seq <= last || n.seq%2 != 0 {
-				t.Fatalf("number %d after %d: %v", n.seq, last, ok)
+			if !ok || n.seq <= lastSeq || n.seq%2 != 0 {
+				t.Fatalf("got number %d after %d (ok: %v), want a higher, even number", n.seq, lastSeq, ok)
 			}
-			held = append(held, n)
-			open = append(open, n)
-			last = n.seq
-			var sent flotillav1.Session
-			n.fill(&sent)
-			first := held[slices.IndexFunc(held, func(other number) bool { return other.shard == n.shard })]
-			if sent.Lowest != first.seq || sent.Watermark != held[0].seq-1 {
-				t.Fatalf("sent %v while %v are held", &sent, held)
+			heldNumbers = append(heldNumbers, n)
+			openNumbers = append(openNumbers, n)
+			lastSeq = n.seq
+			var session flotillav1.Session
+			n.fill(&session)
+			first := heldNumbers[slices.IndexFunc(heldNumbers, func(other number) bool { return other.shard == n.shard })]
+			if session.Lowest != first.seq || session.Watermark != heldNumbers[0].seq-1 {
+				t.Fatalf("the session %v has the wrong bounds for the held numbers %v", &session, heldNumbers)
 			}
 		}
 	})
@@ -86,16 +86,16 @@ func TestAnAbandonedNumberIsHeldForOutcomeButNotForEver(t *testing.T) {
 // A session is replaced if the cluster's time falls far behind its birth.
 func TestSessionsUseTheClusterTime(t *testing.T) {
 	now := time.UnixMilli(5_000_000)
-	cluster := int64(1_000_000)
-	r := New(Options{Rand: func() uint64 { return 1 }, Births: func(time.Time) int64 { return cluster }})
+	clusterTimeMS := int64(1_000_000)
+	r := New(Options{Rand: func() uint64 { return 1 }, Births: func(time.Time) int64 { return clusterTimeMS }})
 	first := r.sessions.next(now, 2)
-	if first.birthMS != cluster {
-		t.Fatalf("born at %d, the cluster's time is %d", first.birthMS, cluster)
+	if first.birthMS != clusterTimeMS {
+		t.Fatalf("born at %d, the cluster's time is %d", first.birthMS, clusterTimeMS)
 	}
 	if r.sessions.next(now.Add(time.Hour), 2) != first || r.sessions.next(now.Add(-time.Hour), 2) != first {
 		t.Error("the node's clock jumped, and the session was given up")
 	}
-	cluster -= 2 * setBackMax.Milliseconds()
+	clusterTimeMS -= 2 * setBackMax.Milliseconds()
 	if r.sessions.next(now, 2) == first {
 		t.Error("a session that was born in the future was kept")
 	}
@@ -105,26 +105,26 @@ func TestSessionsUseTheClusterTime(t *testing.T) {
 // The shard keeps the response until then.
 func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b := newBench(t)
-	large := func(p *flotillav1.Response) { p.Results[0].Value = make([]byte, unackedMax) }
+	withLargeValue := func(p *flotillav1.Response) { p.Results[0].Value = make([]byte, unackedBytesMax) }
 	b.submit(put(0))
-	first := b.sent(1)
+	first := b.takeRequest(1)
 	b.submit(put(0))
-	second := b.sent(1)
-	b.answer(first, flotillav1.Code_OK, large)
+	second := b.takeRequest(1)
+	b.answer(first, flotillav1.Code_OK, withLargeValue)
 	b.expectSuccess()
 	// No acknowledgement is sent while the second write is in flight.
 	b.expectQuiet()
 	b.answer(second, flotillav1.Code_OK)
 	b.expectSuccess()
-	ack := b.sent(1)
+	ack := b.takeRequest(1)
 	if o := ack.GetOutcome(); o.GetSeq() != 6 || o.GetLowest() != 6 || ack.GetSession() != nil {
-		t.Fatalf("sent %v", ack)
+		t.Fatalf("sent %v, want an Outcome request with Seq and Lowest 6", ack)
 	}
 	b.answer(ack, flotillav1.Code_OK)
 	b.submit(put(0))
-	q := b.sent(1)
+	q := b.takeRequest(1)
 	if q.GetSession().GetSeq() != 8 || q.GetSession().GetLowest() != 8 {
-		t.Fatalf("the next write is %v", q)
+		t.Fatalf("the next write is %v, want Seq and Lowest 8", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
 	b.expectSuccess()
@@ -136,8 +136,8 @@ func TestLargeAnswersAreAcknowledged(t *testing.T) {
 func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
-	b.sent(1)
-	for len(b.ended) == 0 {
+	b.takeRequest(1)
+	for len(b.deliveries) == 0 {
 		b.advanceTime()
 		b.sends = nil
 	}
@@ -145,12 +145,12 @@ func TestAbandonedNumbersMakeRoom(t *testing.T) {
 	b.submit(put(0))
 	q := b.sends[0].Request
 	if q.GetSession().GetLowest() != 2 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want Lowest 2, which keeps the abandoned number", q)
 	}
 	b.sends = nil
 	b.answer(q, flotillav1.Code_BUSY)
 	b.advanceTime()
 	if q := b.sends[0].Request; q.GetSession().GetSeq() != 4 || q.GetSession().GetLowest() != 4 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want Seq and Lowest 4, which gives up the abandoned number", q)
 	}
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// chooseLevel gives odd seeds level 4. The others have level 2, level 3, or level 3 that rises to 4.
+// chooseLevel chooses the cluster's feature level. Odd seeds get level 4. The others get level 2, level 3, or level 3
+// that rises to 4 during the run.
 func (s *simulation) chooseLevel(seed uint64) {
 	switch {
 	case seed%2 == 1:
@@ -22,9 +23,9 @@ func (s *simulation) chooseLevel(seed uint64) {
 	case seed%6 == 4:
 		s.levelRises = true
 		s.level = protocol.Level3
-		s.after(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
+		s.schedule(time.Duration(1000+s.random.IntN(6000))*time.Millisecond, func() {
 			s.level = protocol.Level4
-			s.after(s.shortDelay(), s.publishMap)
+			s.schedule(s.shortDelay(), s.publishMap)
 		})
 	}
 }
@@ -37,15 +38,16 @@ func (s *simulation) checkAttempt(q *flotillav1.Request) {
 	}
 	n := simNumber{shardmap.ShardID(q.Shard), q.Session.GetClientId(), q.Session.GetSeq()}
 	sameValue := func(a, b *flotillav1.Op) bool { return string(a.GetPut().Value) == string(b.GetPut().Value) }
-	switch first := s.unframed[n]; {
+	switch first := s.firstAttempts[n]; {
 	case first != nil && (first.Spread != q.Spread || !slices.EqualFunc(first.Ops, q.Ops, sameValue)):
-		s.t.Fatalf("sent %v after %v", q, first)
+		s.t.Fatalf("sent %v after %v, want the same operations under the same number", q, first)
 	case q.Session != nil && len(q.Ops) > 0:
-		s.unframed[n] = q
+		s.firstAttempts[n] = q
 	}
 }
 
-// choosesFrame decides whether a call is preframed. It picks some of the calls that level 3 can run as one request.
+// choosesFrame decides whether the caller encodes a call as a frame itself. It picks some of the calls that feature
+// level 3 can run as one request.
 func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
 	if s.levelRises && c.lane >= 0 {
 		// If the level rises while the call waits in its lane, it is sent as a frame, whose commands may be refused
@@ -57,22 +59,22 @@ func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
 		return false
 	}
 	owner := s.router.routes.owner
-	elsewhere := func(id shardmap.ShardID) bool { return owner(id) != owner(shards[0]) }
-	return !slices.ContainsFunc(shards, elsewhere) && (len(shards) > 1 || s.random.IntN(8) == 0)
+	isInOtherGroup := func(id shardmap.ShardID) bool { return owner(id) != owner(shards[0]) }
+	return !slices.ContainsFunc(shards, isInOtherGroup) && (len(shards) > 1 || s.random.IntN(8) == 0)
 }
 
 // frameOf returns a request with a command for each operation of q.
 func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
 	head := frame.Head{Follows: true}
-	framed := new(flotillav1.Request)
-	if c.write {
+	request := new(flotillav1.Request)
+	if c.isWrite {
 		head.Kind = frame.Writes
 	}
 	for i, op := range q.Ops {
 		head.Shard = uint32(c.shards[i])
-		framed.Frame = wire.AppendCommand(framed.Frame, head, op)
+		request.Frame = wire.AppendCommand(request.Frame, head, op)
 	}
-	return framed
+	return request
 }
 
 // readAnswers decodes the response to a call's frame into results.
@@ -88,12 +90,12 @@ func (s *simulation) readAnswers(c *simCall) {
 
 // applySpread is the state machine for a spread request that writes. A refusal closes its number.
 func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
-	index, done, refusal := home.open(q.Session, s.groupTime(group))
+	index, isRecorded, refusal := home.lookUp(q.Session, s.groupTime(group))
 	if refusal != nil {
 		refusal.Replayed = refusal.Verdict == flotillav1.Txn_ABORTED
 		return refusal
 	}
-	if !done {
+	if !isRecorded {
 		p := s.runSpread(q, group)
 		if p.Code != flotillav1.Code_OK {
 			home.answers[q.Session.ClientId][q.Session.Seq] = simClosed
@@ -106,7 +108,7 @@ func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group ra
 	}
 	answer, _, _ := frame.CutAnswer(home.frames[index])
 	results, _ := wire.AppendResults(nil, answer)
-	return &flotillav1.Response{Compared: true, Replayed: done, Results: results}
+	return &flotillav1.Response{Compared: true, Replayed: isRecorded, Results: results}
 }
 
 // runSpread carries out all operations of a spread request, or none.
@@ -115,8 +117,8 @@ func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *floti
 		key, _ := wire.Key(op)
 		return s.shards[shardmap.Shard(key, len(s.shards))]
 	}
-	unavailable := func(op *flotillav1.Op) bool { return shardOf(op).owner != group || shardOf(op).lock != nil }
-	if slices.ContainsFunc(q.Ops, unavailable) {
+	isUnavailable := func(op *flotillav1.Op) bool { return shardOf(op).owner != group || shardOf(op).lock != nil }
+	if slices.ContainsFunc(q.Ops, isUnavailable) {
 		return &flotillav1.Response{Code: flotillav1.Code_INVALID}
 	}
 	p := &flotillav1.Response{Compared: true}
@@ -134,18 +136,18 @@ func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *floti
 
 // applyFrame is the state machine for a frame of writes. The shard of the frame's number records the response.
 func (s *simulation) applyFrame(home *simShard, q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
-	index, done, refusal := home.open(q.Session, s.groupTime(group))
+	index, isRecorded, refusal := home.lookUp(q.Session, s.groupTime(group))
 	if refusal != nil {
 		// The verdict ABORTED means that the number is closed.
 		refusal.Replayed = refusal.Verdict == flotillav1.Txn_ABORTED
 		return refusal
 	}
-	if !done {
+	if !isRecorded {
 		index = len(home.frames)
 		home.frames = append(home.frames, s.runFrame(q, group))
 		home.answers[q.Session.ClientId][q.Session.Seq] = index
 	}
-	return &flotillav1.Response{Compared: true, Replayed: done, Frame: home.frames[index]}
+	return &flotillav1.Response{Compared: true, Replayed: isRecorded, Frame: home.frames[index]}
 }
 
 // runFrame carries out the commands of a frame, and refuses some.
@@ -158,27 +160,27 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 			continue
 		}
 		if c.Follows {
-			s.chained++
+			s.chainedCount++
 		}
 		if c.Kind == frame.Writes {
 			ops, _ := wire.AppendOps(nil, c)
 			shard.log = append(shard.log, string(ops[0].GetPut().GetValue()))
 			s.txns.recordState(s)
 		}
-		from := len(answers)
+		start := len(answers)
 		result := frame.Result{Version: uint64(len(shard.log)), Number: int64(len(shard.log))}
-		answers = frame.EndAnswer(result.Append(frame.BeginAnswer(answers)), from)
+		answers = frame.EndAnswer(result.Append(frame.BeginAnswer(answers)), start)
 	}
 	return answers
 }
 
 // burst submits n calls on one shard in one lane, so that they wait for each other.
-func (s *simulation) burst(first, n int) {
+func (s *simulation) burst(firstID, n int) {
 	lane := s.random.IntN(3)
 	shard := s.anyShard()
-	write := s.random.IntN(3) > 0
+	isWrite := s.random.IntN(3) > 0
 	s.hadBursts = true
 	for i := range n {
-		s.after(time.Duration(i), func() { s.begin(first+i, lane, shard, write != (s.random.IntN(6) == 0)) })
+		s.schedule(time.Duration(i), func() { s.begin(firstID+i, lane, shard, isWrite != (s.random.IntN(6) == 0)) })
 	}
 }

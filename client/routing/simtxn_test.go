@@ -52,7 +52,7 @@ type simTxns struct {
 // simState records the number of writes in each shard from a given time on. A transaction counts in all its shards as
 // soon as it is decided.
 type simState struct {
-	at          time.Time
+	time        time.Time
 	writeCounts []int
 }
 
@@ -111,7 +111,7 @@ func simVerdict(parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
 
 func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotillav1.Response {
 	txn := q.Txn
-	lead := s.shards[q.Shard]
+	leadShard := s.shards[q.Shard]
 	s.txns.counts[txn.Step.String()]++
 	if txn.Step == flotillav1.Txn_RESOLVE {
 		return s.release(simNumberOf(txn.Participant))
@@ -121,16 +121,16 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 		intent.heardAt = s.now
 		return &flotillav1.Response{Verdict: intent.verdict}
 	}
-	done := false
+	isRecorded := false
 	if txn.Step != flotillav1.Txn_READ {
-		var refused *flotillav1.Response
-		if _, done, refused = lead.open(q.Session, s.groupTime(group)); refused.GetVerdict() == flotillav1.Txn_ABORTED {
+		var refusal *flotillav1.Response
+		if _, isRecorded, refusal = leadShard.lookUp(q.Session, s.groupTime(group)); refusal.GetVerdict() == flotillav1.Txn_ABORTED {
 			return &flotillav1.Response{Verdict: flotillav1.Txn_ABORTED}
-		} else if refused != nil {
-			return refused
+		} else if refusal != nil {
+			return refusal
 		}
 	}
-	if done {
+	if isRecorded {
 		return s.answerTxn(txn, number)
 	}
 	if len(txn.Parts) == 0 {
@@ -159,7 +159,7 @@ func (s *simulation) serveTxn(group raft.GroupID, q *flotillav1.Request) *flotil
 		for _, part := range txn.Parts {
 			s.shards[part.Shard].lock = intent
 		}
-		s.after(300*time.Millisecond, func() { s.askHomeIfSilent(intent) })
+		s.schedule(300*time.Millisecond, func() { s.askHomeIfSilent(intent) })
 		return &flotillav1.Response{Verdict: intent.verdict}
 	}
 	s.decide(txn, number)
@@ -185,7 +185,7 @@ func (s *simulation) decide(txn *flotillav1.Txn, number simNumber) {
 	s.carryOut(number, txn.Parts, d.verdict)
 	s.txns.recordState(s)
 	for _, n := range d.participants {
-		s.after(s.shortDelay(), func() { s.resolve(n, d) })
+		s.schedule(s.shortDelay(), func() { s.resolve(n, d) })
 	}
 }
 
@@ -217,17 +217,17 @@ func (s *simulation) carryOut(number simNumber, parts []*flotillav1.TxnPart, ver
 // resolve tells a participant what was decided, until it has confirmed.
 func (s *simulation) resolve(number simNumber, d *simDecision) {
 	if s.chance(10) || s.leaders[s.shards[number.shard].owner] == 0 {
-		s.after(20*time.Millisecond, func() { s.resolve(number, d) })
+		s.schedule(20*time.Millisecond, func() { s.resolve(number, d) })
 		return
 	}
 	if intent := s.txns.intents[number]; intent != nil {
-		s.settle(intent, d.verdict)
+		s.endIntent(intent, d.verdict)
 	}
 	d.unconfirmed--
 }
 
-// settle ends an intent.
-func (s *simulation) settle(intent *simIntent, verdict flotillav1.Txn_Verdict) {
+// endIntent ends an intent.
+func (s *simulation) endIntent(intent *simIntent, verdict flotillav1.Txn_Verdict) {
 	delete(s.txns.intents, intent.number)
 	for _, part := range intent.parts {
 		s.shards[part.Shard].lock = nil
@@ -239,9 +239,9 @@ func (s *simulation) settle(intent *simIntent, verdict flotillav1.Txn_Verdict) {
 	s.carryOut(intent.number, intent.parts, verdict)
 }
 
-// closeNumber closes a number.
+// closeNumber records that no write with the number can take effect any more.
 func (s *simulation) closeNumber(n simNumber) {
-	s.shards[n.shard].close(&flotillav1.Outcome{ClientId: n.client, Seq: n.seq})
+	s.shards[n.shard].closeNumber(&flotillav1.Outcome{ClientId: n.client, Seq: n.seq})
 }
 
 // release handles a Resolve from the client. The client must only release transactions that were not decided.
@@ -250,7 +250,7 @@ func (s *simulation) release(number simNumber) *flotillav1.Response {
 		if s.txns.decisions[intent.home] != nil {
 			s.t.Errorf("%v was released after %v had decided", number, intent.home)
 		}
-		s.settle(intent, flotillav1.Txn_ABORTED)
+		s.endIntent(intent, flotillav1.Txn_ABORTED)
 	} else if s.txns.answers[number] != nil {
 		s.t.Errorf("%v was released after it had been carried out", number)
 	} else {
@@ -266,7 +266,7 @@ func (s *simulation) askHomeIfSilent(intent *simIntent) {
 	}
 	home := s.shards[intent.home.shard]
 	if wait := 300*time.Millisecond - s.now.Sub(intent.heardAt); wait > 0 || s.leaders[home.owner] == 0 {
-		s.after(max(wait, 20*time.Millisecond), func() { s.askHomeIfSilent(intent) })
+		s.schedule(max(wait, 20*time.Millisecond), func() { s.askHomeIfSilent(intent) })
 		return
 	}
 	if d := s.txns.decisions[intent.home]; d != nil {
@@ -275,7 +275,7 @@ func (s *simulation) askHomeIfSilent(intent *simIntent) {
 	}
 	s.txns.counts["ask"]++
 	s.closeNumber(intent.home)
-	s.settle(intent, flotillav1.Txn_ABORTED)
+	s.endIntent(intent, flotillav1.Txn_ABORTED)
 }
 
 // answerTxn returns the recorded response to a step.
@@ -318,7 +318,8 @@ func (s *simulation) readParts(parts []*flotillav1.TxnPart) *flotillav1.Response
 	return p
 }
 
-// checkTxns checks that no lock is left, and that each read of several shards saw a state that existed at one moment.
+// checkTxns checks that no lock is left, and that each read of several shards saw a state that existed at one point in
+// time.
 func (s *simulation) checkTxns() {
 	if len(s.txns.intents) > 0 {
 		s.t.Errorf("%d intents are left", len(s.txns.intents))
@@ -329,20 +330,20 @@ func (s *simulation) checkTxns() {
 		}
 	}
 	for _, c := range s.calls {
-		if len(c.shards) > 1 && !c.write && c.delivery.Failure == nil && !s.existed(c) {
+		if len(c.shards) > 1 && !c.isWrite && c.delivery.Failure == nil && !s.stateExisted(c) {
 			s.t.Errorf("%s read %v of the shards %v, a state that never existed", c.tag, c.delivery.Response.GetResults(), c.shards)
 		}
 	}
 }
 
-// existed reports whether the state that a read returned existed at some moment during the read.
-func (s *simulation) existed(c *simCall) bool {
+// stateExisted reports whether the state that a read returned existed at some time during the read.
+func (s *simulation) stateExisted(c *simCall) bool {
 	previous := simState{writeCounts: make([]int, len(s.shards))}
-	for _, m := range append(slices.Clone(s.txns.states), simState{at: c.endedAt.Add(1)}) {
-		if !m.at.Before(c.began) && !previous.at.After(c.endedAt) && c.saw(previous.writeCounts) {
+	for _, state := range append(slices.Clone(s.txns.states), simState{time: c.endedAt.Add(1)}) {
+		if !state.time.Before(c.beganAt) && !previous.time.After(c.endedAt) && c.saw(previous.writeCounts) {
 			return true
 		}
-		previous = m
+		previous = state
 	}
 	return false
 }

@@ -44,19 +44,19 @@ func TestSimulation(t *testing.T) {
 type simCall struct {
 	call *Call
 	// tag names the call, and is the value that it writes.
-	tag   string
-	write bool
+	tag     string
+	isWrite bool
 	// compareFails is true if the call has a compare that does not hold.
 	compareFails bool
-	// framed is true if the call is preframed.
-	framed bool
+	// isPreframed is true if the call is preframed.
+	isPreframed bool
 	// lane is the index of the call's lane, or -1.
 	lane   int
 	shards []shardmap.ShardID
-	// orders holds the call's position in its lane for each of its shards.
-	orders []int
-	began  time.Time
-	ended  bool
+	// lanePositions holds the call's position in its lane for each of its shards.
+	lanePositions []int
+	beganAt       time.Time
+	hasEnded      bool
 	// endedAt is when the call ended.
 	endedAt  time.Time
 	delivery Delivery
@@ -66,7 +66,7 @@ type simCall struct {
 func (c *simCall) result(i int) *flotillav1.Result { return c.delivery.Response.GetResults()[i] }
 
 // simShard is the true state of a shard, whichever group serves it. It has the log of the values that were written, and
-// a table of responses as in RIFL.
+// the response to each write, with which it detects retries.
 type simShard struct {
 	log []string
 	// answers maps a client and a number to the version that was written.
@@ -82,9 +82,9 @@ type simShard struct {
 }
 
 type simEvent struct {
-	at  time.Time
-	seq int
-	do  func()
+	dueAt time.Time
+	seq   int
+	do    func()
 }
 
 type simulation struct {
@@ -100,16 +100,17 @@ type simulation struct {
 	groupAhead map[raft.GroupID]time.Duration
 	// clientAhead is how far the client's clock is ahead.
 	clientAhead time.Duration
-	// links maps an address to the incarnation of its connection, which is positive while the connection is up.
-	links   map[string]int
-	pending map[string][]uint64
+	// links maps an address to the epoch, or serial number, of its connection. The value is 0 while the connection is
+	// down.
+	links      map[string]int
+	pendingIDs map[string][]uint64
 	// unsentIDs holds the IDs of the requests that were reported as unsent.
 	unsentIDs   map[uint64]bool
 	epoch       int
 	mapRevision uint64
 	calls       []*simCall
 	lanes       []*Lane
-	orders      map[[2]int]int
+	laneLengths map[[2]int]int
 	hostile     bool
 	// extraDelay is an additional delay for each message.
 	extraDelay time.Duration
@@ -118,10 +119,10 @@ type simulation struct {
 	level      uint32
 	levelRises bool
 	hadBursts  bool
-	// chained counts the commands that have run in one request after another command of their lane.
-	chained int
-	// unframed holds the first attempt of each number whose request has operations.
-	unframed map[simNumber]*flotillav1.Request
+	// chainedCount counts the commands that have run in one request after another command of their lane.
+	chainedCount int
+	// firstAttempts holds the first attempt of each number whose request has operations.
+	firstAttempts map[simNumber]*flotillav1.Request
 }
 
 const simGroups = 2
@@ -133,18 +134,18 @@ func simulate(t *testing.T, seed uint64) {
 	s.chooseLevel(seed)
 	const calls, bursts, burstCalls = 250, 15, 6
 	for i := range calls {
-		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.submit(i) })
+		s.schedule(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.submit(i) })
 	}
 	for i := range bursts {
-		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.burst(calls+i*burstCalls, burstCalls) })
+		s.schedule(time.Duration(s.random.IntN(8000))*time.Millisecond, func() { s.burst(calls+i*burstCalls, burstCalls) })
 	}
 	for range 90 {
-		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, s.injectFault)
+		s.schedule(time.Duration(s.random.IntN(8000))*time.Millisecond, s.injectFault)
 	}
 	if s.random.IntN(4) == 0 {
-		s.after(time.Duration(s.random.IntN(8000))*time.Millisecond, s.crash)
+		s.schedule(time.Duration(s.random.IntN(8000))*time.Millisecond, s.crash)
 	}
-	s.after(9*time.Second, func() { s.hostile = false })
+	s.schedule(9*time.Second, func() { s.hostile = false })
 	s.run()
 	s.check()
 }
@@ -158,7 +159,7 @@ func TestTransactionsOverASlowConnection(t *testing.T) {
 	// Run until the router has a map.
 	s.run()
 	s.router.options.AttemptTimeout = attemptTimeoutDefault
-	c := &simCall{tag: "slow", write: true, lane: -1, shards: []shardmap.ShardID{0, 1}, began: s.now}
+	c := &simCall{tag: "slow", isWrite: true, lane: -1, shards: []shardmap.ShardID{0, 1}, beganAt: s.now}
 	c.call = &Call{Request: puts(c.shards...), Deadline: s.now.Add(time.Minute), Owner: c}
 	for _, op := range c.call.Request.Ops {
 		op.GetPut().Value = []byte(c.tag)
@@ -167,29 +168,29 @@ func TestTransactionsOverASlowConnection(t *testing.T) {
 	s.router.Submit(s.now, c.call)
 	s.run()
 	s.check()
-	if asked := s.txns.counts["ask"]; asked > 0 {
-		t.Errorf("participants asked the home %d times", asked)
+	if askCount := s.txns.counts["ask"]; askCount > 0 {
+		t.Errorf("participants asked the home %d times", askCount)
 	}
 }
 
 func newSimulation(t *testing.T, seed uint64) *simulation {
 	random := rand.New(rand.NewPCG(seed, 77))
 	s := &simulation{
-		t:          t,
-		random:     random,
-		now:        simBegin,
-		leaders:    map[raft.GroupID]raft.NodeID{2: 1, 3: 2},
-		groupAhead: make(map[raft.GroupID]time.Duration),
-		links:      make(map[string]int),
-		pending:    make(map[string][]uint64),
-		unsentIDs:  make(map[uint64]bool),
-		lanes:      []*Lane{{}, {}, {}},
-		orders:     make(map[[2]int]int),
-		hostile:    true,
-		level:      protocol.Level2,
-		txns:       newSimTxns(),
+		t:           t,
+		random:      random,
+		now:         simBegin,
+		leaders:     map[raft.GroupID]raft.NodeID{2: 1, 3: 2},
+		groupAhead:  make(map[raft.GroupID]time.Duration),
+		links:       make(map[string]int),
+		pendingIDs:  make(map[string][]uint64),
+		unsentIDs:   make(map[uint64]bool),
+		lanes:       []*Lane{{}, {}, {}},
+		laneLengths: make(map[[2]int]int),
+		hostile:     true,
+		level:       protocol.Level2,
+		txns:        newSimTxns(),
 
-		unframed: make(map[simNumber]*flotillav1.Request),
+		firstAttempts: make(map[simNumber]*flotillav1.Request),
 	}
 	s.restart()
 	for i := range 4 {
@@ -201,7 +202,7 @@ func newSimulation(t *testing.T, seed uint64) *simulation {
 			generation: 1,
 		})
 	}
-	s.after(time.Millisecond, s.publishMap)
+	s.schedule(time.Millisecond, s.publishMap)
 	return s
 }
 
@@ -227,13 +228,13 @@ func (s *simulation) restart() {
 // crash replaces the client. Requests that it has sent may still arrive.
 func (s *simulation) crash() {
 	for _, c := range s.calls {
-		if !c.ended {
-			c.ended = true
+		if !c.hasEnded {
+			c.hasEnded = true
 			c.endedAt = s.now
-			c.delivery = Delivery{Failure: &Failure{Reason: ReasonClosed, Possible: c.write}}
+			c.delivery = Delivery{Failure: &Failure{Reason: ReasonClosed, Possible: c.isWrite}}
 		}
 	}
-	s.links, s.pending, s.unsentIDs = make(map[string]int), make(map[string][]uint64), make(map[uint64]bool)
+	s.links, s.pendingIDs, s.unsentIDs = make(map[string]int), make(map[string][]uint64), make(map[uint64]bool)
 	for range 3 {
 		s.lanes = append(s.lanes, new(Lane))
 	}
@@ -241,11 +242,11 @@ func (s *simulation) crash() {
 	s.publishMap()
 }
 
-func (s *simulation) after(d time.Duration, do func()) {
+func (s *simulation) schedule(d time.Duration, do func()) {
 	s.seq++
-	e := simEvent{at: s.now.Add(d), seq: s.seq, do: do}
+	e := simEvent{dueAt: s.now.Add(d), seq: s.seq, do: do}
 	index, _ := slices.BinarySearchFunc(s.events, e, func(a, b simEvent) int {
-		if c := a.at.Compare(b.at); c != 0 {
+		if c := a.dueAt.Compare(b.dueAt); c != 0 {
 			return c
 		}
 		return a.seq - b.seq
@@ -266,13 +267,13 @@ func (s *simulation) run() {
 		if steps > 500_000 {
 			s.t.Fatal("the simulation does not end")
 		}
-		s.take()
+		s.takeOutput()
 		wake := s.router.timers.next()
 		switch {
-		case len(s.events) > 0 && (wake.IsZero() || !s.events[0].at.After(wake)):
+		case len(s.events) > 0 && (wake.IsZero() || !s.events[0].dueAt.After(wake)):
 			e := s.events[0]
 			s.events = s.events[1:]
-			s.now = e.at
+			s.now = e.dueAt
 			e.do()
 		case !wake.IsZero():
 			s.now = wake
@@ -284,36 +285,36 @@ func (s *simulation) run() {
 	}
 }
 
-func (s *simulation) take() {
+func (s *simulation) takeOutput() {
 	var out Output
 	s.router.Take(&out)
 	for _, to := range out.Connect {
 		s.connect(to.Addr)
 	}
 	for _, addr := range out.Disconnect {
-		s.after(s.shortDelay(), func() { s.breakLink(addr) })
+		s.schedule(s.shortDelay(), func() { s.breakLink(addr) })
 	}
 	for _, send := range out.Sends {
 		s.send(send)
 	}
 	for _, d := range out.Deliveries {
 		c := d.Call.Owner.(*simCall)
-		if c.ended {
+		if c.hasEnded {
 			s.t.Fatalf("%s was delivered twice", c.tag)
 		}
 		if s.now.After(c.call.Deadline) {
 			s.t.Fatalf("%s was delivered %v after its deadline", c.tag, s.now.Sub(c.call.Deadline))
 		}
-		c.ended = true
+		c.hasEnded = true
 		c.endedAt = s.now
 		c.delivery = d
-		if d.Failure == nil && c.framed {
+		if d.Failure == nil && c.isPreframed {
 			s.readAnswers(c)
 		}
 		s.trace("%s ended: %v, %+v", c.tag, d.Response, d.Failure)
 	}
 	if out.Refresh {
-		s.after(s.shortDelay(), s.publishMap)
+		s.schedule(s.shortDelay(), s.publishMap)
 	}
 }
 
@@ -351,10 +352,10 @@ func (s *simulation) submit(i int) {
 	s.begin(i, s.random.IntN(4)-1, shards, s.random.IntN(3) > 0)
 }
 
-func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
-	c := &simCall{tag: fmt.Sprintf("w%d", i), write: write, lane: lane, shards: shards, began: s.now}
+func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, isWrite bool) {
+	c := &simCall{tag: fmt.Sprintf("w%d", i), isWrite: isWrite, lane: lane, shards: shards, beganAt: s.now}
 	q := gets(c.shards...)
-	if c.write {
+	if c.isWrite {
 		q = puts(c.shards...)
 		for _, op := range q.Ops {
 			op.GetPut().Value = []byte(c.tag)
@@ -366,8 +367,8 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	} else if c.lane < 0 {
 		q.Follower = s.random.IntN(2) == 0
 	}
-	c.framed = s.choosesFrame(c, q)
-	if c.framed {
+	c.isPreframed = s.choosesFrame(c, q)
+	if c.isPreframed {
 		q = s.frameOf(c, q)
 	}
 	c.call = &Call{Request: q, Deadline: s.now.Add(time.Duration(200+s.random.IntN(6000)) * time.Millisecond), Owner: c}
@@ -375,8 +376,8 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 		c.lane += len(s.lanes) - 3
 		c.call.Lane = s.lanes[c.lane]
 		for _, shard := range c.shards {
-			s.orders[[2]int{c.lane, int(shard)}]++
-			c.orders = append(c.orders, s.orders[[2]int{c.lane, int(shard)}])
+			s.laneLengths[[2]int{c.lane, int(shard)}]++
+			c.lanePositions = append(c.lanePositions, s.laneLengths[[2]int{c.lane, int(shard)}])
 		}
 	}
 	s.calls = append(s.calls, c)
@@ -384,7 +385,7 @@ func (s *simulation) begin(i, lane int, shards []shardmap.ShardID, write bool) {
 	s.trace("%s submitted: %v", c.tag, q)
 	router.Submit(s.now, c.call)
 	if s.random.IntN(20) == 0 {
-		s.after(s.shortDelay(), func() {
+		s.schedule(s.shortDelay(), func() {
 			if s.router == router {
 				router.Cancel(s.now, c.call, ReasonCancelled)
 			}
@@ -404,9 +405,9 @@ func (s *simulation) injectFault() {
 			// A shard with a lock does not move.
 			return
 		}
-		to := raft.GroupID(2 + s.random.IntN(simGroups))
-		s.groupAhead[to] = max(s.groupAhead[to], s.groupAhead[shard.owner])
-		shard.owner = to
+		newOwner := raft.GroupID(2 + s.random.IntN(simGroups))
+		s.groupAhead[newOwner] = max(s.groupAhead[newOwner], s.groupAhead[shard.owner])
+		shard.owner = newOwner
 		shard.generation++
 	case 2:
 		s.breakLink(addrOf(raft.NodeID(1 + s.random.IntN(3))))
@@ -421,7 +422,7 @@ func (s *simulation) injectFault() {
 	}
 	for g, leader := range s.leaders {
 		if leader == 0 {
-			s.after(300*time.Millisecond, func() {
+			s.schedule(300*time.Millisecond, func() {
 				if s.leaders[g] == 0 {
 					s.leaders[g] = raft.NodeID(1 + s.random.IntN(3))
 				}
@@ -453,7 +454,7 @@ func (s *simulation) connect(addr string) {
 	s.epoch++
 	epoch := s.epoch
 	router := s.router
-	s.after(s.shortDelay(), func() {
+	s.schedule(s.shortDelay(), func() {
 		if s.router != router {
 			return
 		}
@@ -474,13 +475,13 @@ func (s *simulation) breakLink(addr string) {
 	}
 	s.links[addr] = 0
 	var unsent []uint64
-	for _, id := range s.pending[addr] {
+	for _, id := range s.pendingIDs[addr] {
 		if s.random.IntN(3) == 0 {
 			unsent = append(unsent, id)
 			s.unsentIDs[id] = true
 		}
 	}
-	s.pending[addr] = nil
+	s.pendingIDs[addr] = nil
 	s.router.LinkDown(s.now, addr, errors.New("reset"), unsent)
 }
 
@@ -490,7 +491,7 @@ func (s *simulation) send(send Send) {
 	epoch := s.links[send.To.Addr]
 	router := s.router
 	unsentIDs := s.unsentIDs
-	s.pending[addr] = append(s.pending[addr], send.Request.GetId())
+	s.pendingIDs[addr] = append(s.pendingIDs[addr], send.Request.GetId())
 	delay := s.extraDelay + s.shortDelay()
 	if s.chance(3) {
 		delay += time.Duration(s.random.IntN(4000)) * time.Millisecond
@@ -502,16 +503,16 @@ func (s *simulation) send(send Send) {
 			return
 		}
 		p.Id = id
-		s.after(s.extraDelay+s.shortDelay(), func() {
+		s.schedule(s.extraDelay+s.shortDelay(), func() {
 			if s.links[addr] == epoch && s.router == router {
 				router.Heard(s.now, addr)
 				router.Response(s.now, p)
 			}
 		})
 	}
-	s.after(delay, func() {
+	s.schedule(delay, func() {
 		if s.router == router {
-			s.pending[addr] = slices.DeleteFunc(s.pending[addr], func(other uint64) bool { return other == id })
+			s.pendingIDs[addr] = slices.DeleteFunc(s.pendingIDs[addr], func(other uint64) bool { return other == id })
 		}
 		if unsentIDs[id] {
 			return
@@ -527,14 +528,14 @@ func (s *simulation) send(send Send) {
 func (s *simulation) handle(node raft.NodeID, q *flotillav1.Request, deadline time.Time, reply func(*flotillav1.Response)) {
 	p := s.serve(node, q)
 	s.trace("node %d: %v -> %v", node, q, p)
-	locked := p.GetLocked() && (q.GetTxn().GetStep() != flotillav1.Txn_PREPARE || q.Txn.Wait)
+	waitsForLock := p.GetLocked() && (q.GetTxn().GetStep() != flotillav1.Txn_PREPARE || q.Txn.Wait)
 	switch {
-	case !locked && p != simNotReady:
+	case !waitsForLock && p != simNotReady:
 		reply(p)
-	case s.now.Before(deadline) && locked:
-		s.after(time.Millisecond, func() { s.handle(node, q, deadline, reply) })
+	case s.now.Before(deadline) && waitsForLock:
+		s.schedule(time.Millisecond, func() { s.handle(node, q, deadline, reply) })
 	case s.now.Before(deadline):
-		s.after(time.Millisecond, func() {
+		s.schedule(time.Millisecond, func() {
 			s.handle(node, q, deadline, func(p *flotillav1.Response) {
 				if p.GetCode() != flotillav1.Code_OK {
 					// The step has already taken effect, so it must not look refused.
@@ -576,7 +577,7 @@ func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.
 	case q.GetTxn() != nil:
 		return s.serveTxn(group, q)
 	case q.GetOutcome() != nil:
-		return shard.close(q.GetOutcome())
+		return shard.closeNumber(q.GetOutcome())
 	case q.Spread && q.Session == nil:
 		return s.runSpread(q, group)
 	case len(q.Frame) > 0 && q.Session == nil:
@@ -590,7 +591,7 @@ func (s *simulation) serve(node raft.NodeID, q *flotillav1.Request) *flotillav1.
 		}
 		return p
 	case s.chance(5):
-		s.after(time.Duration(s.random.IntN(500))*time.Millisecond, func() {
+		s.schedule(time.Duration(s.random.IntN(500))*time.Millisecond, func() {
 			if shard.owner == group && shard.lock == nil {
 				s.apply(shard, q, group)
 			}
@@ -609,7 +610,7 @@ func (s *simulation) apply(shard *simShard, q *flotillav1.Request, group raft.Gr
 	}
 	p := shard.apply(q, s.groupTime(group))
 	if p.Code == flotillav1.Code_OK {
-		s.chained += len(q.Ops) - 1
+		s.chainedCount += len(q.Ops) - 1
 	}
 	// The verdict ABORTED means that the number is closed.
 	p.Replayed = p.Replayed || p.Verdict == flotillav1.Txn_ABORTED
@@ -621,26 +622,26 @@ func (s *simulation) groupTime(group raft.GroupID) time.Time { return s.now.Add(
 
 // apply is the shard's state machine.
 func (h *simShard) apply(q *flotillav1.Request, groupTime time.Time) *flotillav1.Response {
-	first, done, refusal := h.open(q.GetSession(), groupTime)
+	firstVersion, isRecorded, refusal := h.lookUp(q.GetSession(), groupTime)
 	if refusal != nil {
 		return refusal
 	}
-	if !done {
-		first = len(h.log) + 1
+	if !isRecorded {
+		firstVersion = len(h.log) + 1
 		for _, op := range q.GetOps() {
 			h.log = append(h.log, string(op.GetPut().GetValue()))
 		}
-		h.answers[q.Session.ClientId][q.Session.Seq] = first
+		h.answers[q.Session.ClientId][q.Session.Seq] = firstVersion
 	}
-	p := &flotillav1.Response{Code: flotillav1.Code_OK, Compared: true, Replayed: done}
+	p := &flotillav1.Response{Code: flotillav1.Code_OK, Compared: true, Replayed: isRecorded}
 	for i := range q.GetOps() {
-		p.Results = append(p.Results, &flotillav1.Result{Version: uint64(first + i)})
+		p.Results = append(p.Results, &flotillav1.Result{Version: uint64(firstVersion + i)})
 	}
 	return p
 }
 
-// open looks up the number of a write. It returns the recorded version, or a response that refuses the number.
-func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (version int, done bool, refusal *flotillav1.Response) {
+// lookUp looks up the number of a write. It returns the recorded version, or a response that refuses the number.
+func (h *simShard) lookUp(session *flotillav1.Session, groupTime time.Time) (version int, isRecorded bool, refusal *flotillav1.Response) {
 	client := session.GetClientId()
 	seq := session.GetSeq()
 	if age := groupTime.Sub(time.UnixMilli(session.GetBirthMs())); h.expired[client] || age >= time.Hour || age < -time.Minute {
@@ -658,11 +659,11 @@ func (h *simShard) open(session *flotillav1.Session, groupTime time.Time) (versi
 			delete(h.answers[client], old)
 		}
 	}
-	version, done = h.answers[client][seq]
+	version, isRecorded = h.answers[client][seq]
 	if version == simClosed {
 		return 0, false, &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "closed", Verdict: flotillav1.Txn_ABORTED}
 	}
-	return version, done, nil
+	return version, isRecorded, nil
 }
 
 // answered reports whether a write has a recorded response.
@@ -671,8 +672,8 @@ func (h *simShard) answered(session *flotillav1.Session) bool {
 	return done
 }
 
-// close handles an Outcome request.
-func (h *simShard) close(o *flotillav1.Outcome) *flotillav1.Response {
+// closeNumber handles an Outcome request.
+func (h *simShard) closeNumber(o *flotillav1.Outcome) *flotillav1.Response {
 	client := o.GetClientId()
 	seq := o.GetSeq()
 	p := &flotillav1.Response{Code: flotillav1.Code_OK, Outcome: flotillav1.OutcomeState_APPLIED}
@@ -702,7 +703,7 @@ func (s *simulation) checkNumbers() {
 		var session flotillav1.Session
 		c.number.fill(&session)
 		if session.GetLowest() > session.GetSeq() || session.GetWatermark() >= session.GetLowest() {
-			s.t.Fatalf("%v is in flight", &session)
+			s.t.Fatalf("the bounds of the session %v have passed its own number, which is in flight", &session)
 		}
 	}
 }
@@ -721,7 +722,7 @@ func (s *simulation) check() {
 	}
 	outcomes := make(map[string]int)
 	for _, c := range s.calls {
-		if !c.ended {
+		if !c.hasEnded {
 			s.t.Fatalf("%s was never delivered", c.tag)
 		}
 		f := c.delivery.Failure
@@ -733,16 +734,16 @@ func (s *simulation) check() {
 		default:
 			outcomes["failed"]++
 		}
-		if c.write {
+		if c.isWrite {
 			s.checkWrite(c, f, position)
 		}
 	}
 	s.checkLanes(position)
 	s.checkTxns()
 	if outcomes["ok"] < len(s.calls)/2 {
-		s.t.Errorf("only %v of %d calls: the simulation tests nothing", outcomes, len(s.calls))
+		s.t.Errorf("the outcomes are %v, so fewer than half of the %d calls succeeded: the simulation tests nothing", outcomes, len(s.calls))
 	}
-	if s.hadBursts && s.chained == 0 {
+	if s.hadBursts && s.chainedCount == 0 {
 		s.t.Error("no lane had a chain: the simulation tests nothing")
 	}
 	if s.router.Calls() != 0 || len(s.router.inFlight) != 0 {
@@ -752,28 +753,28 @@ func (s *simulation) check() {
 
 // checkWrite checks that a write took effect in all its shards or in none, in agreement with its result.
 func (s *simulation) checkWrite(c *simCall, f *Failure, position []map[string]int) {
-	applied := 0
+	appliedCount := 0
 	for i, shard := range c.shards {
 		logPosition := position[shard][c.tag]
 		if logPosition != 0 {
-			applied++
+			appliedCount++
 		}
 		if f == nil && !c.compareFails && c.result(i).GetVersion() != uint64(logPosition) {
 			s.t.Errorf("%s was told version %d in shard %d, took effect at %d", c.tag, c.result(i).GetVersion(), shard, logPosition)
 		}
 	}
 	switch {
-	case applied != 0 && applied != len(c.shards):
-		s.t.Errorf("%s took effect in %d of the shards %v", c.tag, applied, c.shards)
-	case c.compareFails && applied != 0:
+	case appliedCount != 0 && appliedCount != len(c.shards):
+		s.t.Errorf("%s took effect in %d of the shards %v", c.tag, appliedCount, c.shards)
+	case c.compareFails && appliedCount != 0:
 		s.t.Errorf("%s took effect though a compare did not hold", c.tag)
 	case f == nil && c.delivery.Response.GetCompared() == c.compareFails:
-		s.t.Errorf("%s was told compared = %v", c.tag, c.compareFails)
-	case f == nil && applied == 0 && !c.compareFails:
+		s.t.Errorf("the response to %s has Compared = %v, want the opposite", c.tag, c.compareFails)
+	case f == nil && appliedCount == 0 && !c.compareFails:
 		s.t.Errorf("%s was answered and did not take effect", c.tag)
 	case f != nil && !f.Possible && f.Reason == ReasonSessionExpired:
 		s.t.Errorf("%s failed because clocks were wrong", c.tag)
-	case f != nil && !f.Possible && applied != 0:
+	case f != nil && !f.Possible && appliedCount != 0:
 		s.t.Errorf("%s failed definitely (reason %d, last %v) and took effect", c.tag, f.Reason, f.Last)
 	}
 }
@@ -790,21 +791,21 @@ type laneEntry struct {
 func (s *simulation) checkLanes(position []map[string]int) {
 	for lane := range s.lanes {
 		for shard := range s.shards {
-			highest, answered := 0, 0
+			highestPosition, ackedPosition := 0, 0
 			for _, e := range s.queue(lane, shardmap.ShardID(shard), position) {
 				switch {
-				case e.write && e.logPosition != 0 && e.logPosition < highest:
+				case e.isWrite && e.logPosition != 0 && e.logPosition < highestPosition:
 					s.t.Errorf("%s of lane %d took effect before its predecessor, or before an earlier read", e.tag, lane)
-				case !e.write && e.delivery.Failure == nil && e.logPosition < answered:
+				case !e.isWrite && e.delivery.Failure == nil && e.logPosition < ackedPosition:
 					s.t.Errorf("read %s of lane %d missed a write before it", e.tag, lane)
 				}
-				if e.write && e.delivery.Failure == nil {
-					answered = max(answered, e.logPosition)
+				if e.isWrite && e.delivery.Failure == nil {
+					ackedPosition = max(ackedPosition, e.logPosition)
 				}
-				highest = max(highest, e.logPosition)
-				if !e.write && e.delivery.Failure == nil {
+				highestPosition = max(highestPosition, e.logPosition)
+				if !e.isWrite && e.delivery.Failure == nil {
 					// The next write must come after all writes that the read saw.
-					highest = max(highest, e.logPosition+1)
+					highestPosition = max(highestPosition, e.logPosition+1)
 				}
 			}
 		}
@@ -817,7 +818,7 @@ func (s *simulation) queue(lane int, shard shardmap.ShardID, position []map[stri
 		i := slices.Index(c.shards, shard)
 		switch {
 		case c.lane != lane || i < 0:
-		case c.write:
+		case c.isWrite:
 			queue = append(queue, laneEntry{c, position[shard][c.tag]})
 		case c.delivery.Failure == nil:
 			queue = append(queue, laneEntry{c, int(c.result(i).GetNumber())})

@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// admitSpread admits a call with Request.Spread. The call is routed by its highest shard, but waits in the lane's
-// queues of all its shards. The group refuses it unless it serves them all.
+// admitSpread admits a spread request: independent operations on several shards of one group (Request.Spread). The call
+// is routed by its highest shard, but waits in the lane's queues of all its shards. The group refuses it unless it
+// serves them all.
 func (r *Router) admitSpread(now time.Time, c *Call) {
 	var ok bool
 	c.laneShards, ok = appendShards(c.laneShardsBuf[:0], c.Request, len(r.routes.owners))
@@ -20,15 +21,15 @@ func (r *Router) admitSpread(now time.Time, c *Call) {
 		return
 	}
 	c.shard = c.laneShards[len(c.laneShards)-1]
-	if fault := r.spreadFault(c); fault != "" {
-		r.refuse(now, c, ReasonInvalid, fault)
+	if message := r.spreadRefusal(c); message != "" {
+		r.refuse(now, c, ReasonInvalid, message)
 		return
 	}
 	r.begin(now, c)
 }
 
-// spreadFault says why no single group can serve all shards of a call. It returns "" if one can.
-func (r *Router) spreadFault(c *Call) string {
+// spreadRefusal says why no single group can serve all shards of a call. It returns "" if one can.
+func (r *Router) spreadRefusal(c *Call) string {
 	group := r.routes.owner(c.shard)
 	switch {
 	case c.Request.GetSpread() && r.routes.current.Level < protocol.Level3:

@@ -22,6 +22,7 @@ func spreadBench(t *testing.T) *bench {
 	return b
 }
 
+// spread marks a request as a spread request: independent operations on several shards of one group.
 func spread(q *flotillav1.Request) *flotillav1.Request {
 	q.Spread = true
 	return q
@@ -40,9 +41,9 @@ func commands(shards ...shardmap.ShardID) *flotillav1.Request {
 func TestASpreadRequestIsOneMessage(t *testing.T) {
 	b := spreadBench(t)
 	b.submit(spread(puts(3, 1, 3)))
-	q := b.sent(2)
+	q := b.takeRequest(2)
 	if !q.Spread || q.Shard != 3 || len(q.Ops) != 3 || q.Txn != nil || q.Session.GetSeq() != 2 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want one spread request with 3 operations, numbered in shard 3", q)
 	}
 	b.answer(q, flotillav1.Code_OK)
 	b.expectSuccess()
@@ -70,9 +71,9 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 	for _, recorded := range []bool{true, false} {
 		b := spreadBench(t)
 		b.submit(spread(puts(1, 3)))
-		b.answer(b.sent(2), flotillav1.Code_UNKNOWN)
+		b.answer(b.takeRequest(2), flotillav1.Code_UNKNOWN)
 		b.advanceTime()
-		b.answer(b.sent(2), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = recorded })
+		b.answer(b.takeRequest(2), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Replayed = recorded })
 		b.expectFailure(ReasonInvalid, !recorded)
 	}
 }
@@ -82,23 +83,23 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 	for _, tt := range []struct {
 		request *flotillav1.Request
-		// other is the request's second shard. The first is 3.
-		other shardmap.ShardID
+		// otherShard is the request's second shard. The first is 3.
+		otherShard shardmap.ShardID
 	}{{spread(puts(1, 3)), 1}, {spread(commands(1, 3)), 1}, {commands(3, 1), 1}, {commands(0, 3), 0}} {
 		b := spreadBench(t)
 		lane := new(Lane)
 		c := b.submitIn(lane, tt.request)
-		number := b.sent(2).Session
-		b.submitIn(lane, put(tt.other))
+		number := b.takeRequest(2).Session
+		b.submitIn(lane, put(tt.otherShard))
 		b.expectQuiet()
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 		b.expectFailure(ReasonCancelled, true)
-		closing := b.sent(2)
-		if closing.Shard != 3 || closing.Outcome.GetSeq() != number.Seq {
-			t.Fatalf("sent %v, want an Outcome request for %v", closing, number)
+		closeRequest := b.takeRequest(2)
+		if closeRequest.Shard != 3 || closeRequest.Outcome.GetSeq() != number.Seq {
+			t.Fatalf("sent %v, want an Outcome request for %v", closeRequest, number)
 		}
-		b.answer(closing, flotillav1.Code_OK)
-		b.answer(b.sent(raft.NodeID(1+tt.other%2)), flotillav1.Code_OK)
+		b.answer(closeRequest, flotillav1.Code_OK)
+		b.answer(b.takeRequest(raft.NodeID(1+tt.otherShard%2)), flotillav1.Code_OK)
 		b.expectSuccess()
 	}
 }
@@ -136,23 +137,23 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 		}{{put(0), 8}, {puts(0, 0), 16}, {get(0), 64}} {
 			b := newChainBench(t, level)
 			opsPerCall := len(tt.call.Ops)
-			waiting := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
+			waitingCalls := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
 			b.answer(b.first, flotillav1.Code_OK)
 			b.expectSuccess()
 			for range tt.requests {
-				q := b.sent(1)
+				q := b.takeRequest(1)
 				if len(q.Ops) != calls*opsPerCall/tt.requests || q.Spread || len(q.Frame) > 0 {
 					t.Fatalf("at level %d, a request has %d operations like %v", level, len(q.Ops), tt.call)
 				}
 				b.answer(q, flotillav1.Code_OK, resultsUpTo(len(q.Ops)))
-				for i, d := range b.ended {
+				for i, d := range b.deliveries {
 					results := d.Response.GetResults()
-					if d.Call != waiting[i] || len(results) != opsPerCall || results[0].Version != uint64(i*opsPerCall+1) {
-						t.Fatalf("call %d of a request got %+v", i, d)
+					if d.Call != waitingCalls[i] || len(results) != opsPerCall || results[0].Version != uint64(i*opsPerCall+1) {
+						t.Fatalf("call %d of a request got %+v, want its own results", i, d)
 					}
 				}
-				waiting = waiting[len(b.ended):]
-				b.ended = nil
+				waitingCalls = waitingCalls[len(b.deliveries):]
+				b.deliveries = nil
 			}
 			b.expectIdle()
 		}
@@ -182,7 +183,7 @@ func TestOperationsExcludedFromAnUnframedChain(t *testing.T) {
 func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(put(0), put(0), put(0))
-	b.answer(b.release(), flotillav1.Code_INVALID)
+	b.answer(b.answerFirst(), flotillav1.Code_INVALID)
 	b.expectOneByOne(calls...)
 	b.expectIdle()
 }
@@ -193,25 +194,25 @@ func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(putOfSize(1), putOfSize(2))
-	q := b.release()
+	q := b.answerFirst()
 	b.answer(q, flotillav1.Code_UNKNOWN)
 	w := b.cancel(calls[0], true).Write
 	b.r.Forget(w)
 	b.raiseLevel()
 	b.advanceTime()
-	again := b.sent(1)
-	expectSameNumber(t, q, again)
-	if !slices.Equal(valueSizes(again), []int{1, 2}) || again.Session.Lowest > q.Session.Seq {
-		t.Fatalf("sent %v after %v", again, q)
+	retry := b.takeRequest(1)
+	expectSameNumber(t, q, retry)
+	if !slices.Equal(valueSizes(retry), []int{1, 2}) || retry.Session.Lowest > q.Session.Seq {
+		t.Fatalf("sent %v after %v, want the same operations, and the number still held", retry, q)
 	}
-	b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
+	b.answer(retry, flotillav1.Code_OK, resultsUpTo(2))
 	if d := b.takeDelivery(); d.Response.GetResults()[0].GetVersion() != 2 {
-		t.Fatalf("the other call got %+v", d)
+		t.Fatalf("the other call got %+v, want version 2", d)
 	}
 	question := &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq}
 	b.submit(&flotillav1.Request{Shard: uint64(w.Shard), Outcome: question})
-	if asked := b.sent(1).Outcome; asked.Seq != q.Session.Seq || asked.Command != 0 {
-		t.Errorf("the Outcome request for number %d is %v", q.Session.Seq, asked)
+	if outcomeRequest := b.takeRequest(1).Outcome; outcomeRequest.Seq != q.Session.Seq || outcomeRequest.Command != 0 {
+		t.Errorf("the Outcome request for number %d is %v", q.Session.Seq, outcomeRequest)
 	}
 }
 
@@ -219,40 +220,40 @@ func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
 	for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_SESSION_EXPIRED} {
 		b := newChainBench(t, protocol.Level3)
 		calls := b.queue(putOfSize(1), putOfSize(2), putOfSize(3))
-		q := b.release()
+		q := b.answerFirst()
 		b.cancel(calls[0], true)
 		b.answer(q, code)
 		if code == flotillav1.Code_BUSY {
 			b.advanceTime()
 		}
-		again := b.sent(1)
-		renumbered := again.Session.ClientId != q.Session.ClientId || again.Session.Seq != q.Session.Seq
-		if !renumbered || !slices.Equal(valueSizes(again), []int{2, 3}) {
-			t.Fatalf("sent %v after %v", again, q)
+		retry := b.takeRequest(1)
+		renumbered := retry.Session.ClientId != q.Session.ClientId || retry.Session.Seq != q.Session.Seq
+		if !renumbered || !slices.Equal(valueSizes(retry), []int{2, 3}) {
+			t.Fatalf("sent %v after %v, want the two remaining calls under a new number", retry, q)
 		}
-		b.answer(again, flotillav1.Code_OK, resultsUpTo(2))
-		if e := b.ended; len(e) != 2 || e[1].Response.GetResults()[0].GetVersion() != 2 {
-			t.Fatalf("the calls end with %v", e)
+		b.answer(retry, flotillav1.Code_OK, resultsUpTo(2))
+		if e := b.deliveries; len(e) != 2 || e[1].Response.GetResults()[0].GetVersion() != 2 {
+			t.Fatalf("the calls end with %v, want two, of which the second has version 2", e)
 		}
 	}
 }
 
 func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
 	b := spreadBench(t)
-	preframed := framed(3, 1)
+	preframed := preframedPuts(3, 1)
 	preframed.Frame = wire.AppendCommand(preframed.Frame, frame.Head{Kind: frame.Writes, Shard: 1}, puts(1, 1).Ops...)
 	preframed.GraceMs = 1000
 	b.submit(preframed)
-	q := b.sent(2)
+	q := b.takeRequest(2)
 	// A caller may reuse its frame when the call has ended.
 	clear(preframed.Frame)
 	want := spread(puts(3, 1, 1, 1))
 	if got := (&flotillav1.Request{Ops: q.Ops, Spread: q.Spread, Frame: q.Frame}); !proto.Equal(got, want) ||
 		q.Shard != 3 || q.GraceMs != 1000 {
-		t.Fatalf("sent %v", q)
+		t.Fatalf("sent %v, want the frame's operations as a spread request to shard 3", q)
 	}
-	full := &flotillav1.Result{Status: 2, Value: []byte("v"), Version: 3, Existed: true, Number: -4, ExpireAtMs: 5, Type: 6}
-	results := []*flotillav1.Result{full, {}, {Version: 1}, {Version: 2}}
+	fullResult := &flotillav1.Result{Status: 2, Value: []byte("v"), Version: 3, Existed: true, Number: -4, ExpireAtMs: 5, Type: 6}
+	results := []*flotillav1.Result{fullResult, {}, {Version: 1}, {Version: 2}}
 	b.answer(q, flotillav1.Code_OK, func(p *flotillav1.Response) { p.Results = results })
 	answers := b.takeDelivery().Response.GetFrame()
 	for _, want := range [][]*flotillav1.Result{results[:1], results[1:2], results[2:]} {
@@ -266,19 +267,19 @@ func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
 }
 
 func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
-	skipped := framed(1)
+	skipped := preframedPuts(1)
 	malformed := frame.End(append(frame.Begin(nil, frame.Head{}), 0xff), 0)
 	for _, c := range frame.All(skipped.Frame) {
 		c.Skip()
 	}
-	for _, q := range []*flotillav1.Request{framed(0, 1), skipped, {Frame: malformed}} {
+	for _, q := range []*flotillav1.Request{preframedPuts(0, 1), skipped, {Frame: malformed}} {
 		b := spreadBench(t)
 		b.submit(q)
 		b.expectFailure(ReasonInvalid, false)
 		b.expectQuiet()
 	}
 	b := txnBench(t)
-	b.submit(framed(1, 3))
+	b.submit(preframedPuts(1, 3))
 	b.expectFailure(ReasonInvalid, false)
 }
 
@@ -287,12 +288,12 @@ func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
 func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(putOfSize(1), putOfSize(2), putOfSize(3))
-	q := b.release()
+	q := b.answerFirst()
 	redirect := &flotillav1.Response{Id: q.Id, Code: flotillav1.Code_NOT_LEADER}
 	leaderIs(2)(redirect)
 	b.r.Response(b.now, redirect)
 	b.cancel(calls[0], false)
-	if got, want := valueSizes(b.sent(2)), []int{2, 3}; !slices.Equal(got, want) {
+	if got, want := valueSizes(b.takeRequest(2)), []int{2, 3}; !slices.Equal(got, want) {
 		t.Errorf("sent values of the sizes %v, want %v", got, want)
 	}
 }
@@ -301,9 +302,9 @@ func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
 // lane.
 func TestTheLevelCountsWhenAFrameStarts(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
-	b.queue(framed(0, 2))
+	b.queue(preframedPuts(0, 2))
 	b.raiseLevel()
-	if q := b.release(); !slices.Equal(commandShards(q), []int{0, 2}) {
+	if q := b.answerFirst(); !slices.Equal(commandShards(q), []int{0, 2}) {
 		t.Errorf("sent %v, want a frame for shards 0 and 2", q)
 	}
 }

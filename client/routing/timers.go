@@ -4,7 +4,7 @@ import "time"
 
 // timer is when Tick has to look at a call.
 type timer struct {
-	at time.Time
+	dueAt time.Time
 	// position is the call's index in the heap plus one, or 0 if the call is not in the heap.
 	position int
 }
@@ -14,13 +14,13 @@ type timer struct {
 type timers struct{ heap []*Call }
 
 // set sets the timer of a call, and adds the call if it is not in the heap.
-func (t *timers) set(c *Call, at time.Time) {
-	c.timer.at = at
+func (t *timers) set(c *Call, dueAt time.Time) {
+	c.timer.dueAt = dueAt
 	if c.timer.position == 0 {
 		t.heap = append(t.heap, c)
 		c.timer.position = len(t.heap)
 	}
-	t.down(t.up(c.timer.position - 1))
+	t.siftDown(t.siftUp(c.timer.position - 1))
 }
 
 // remove removes a call, if it is in the heap.
@@ -34,14 +34,14 @@ func (t *timers) remove(c *Call) {
 	t.heap = t.heap[:last]
 	c.timer.position = 0
 	if index < last {
-		t.down(t.up(index))
+		t.siftDown(t.siftUp(index))
 	}
 }
 
 // due returns a call whose time has come, nil if there is none. The call stays in the
 // heap.
 func (t *timers) due(now time.Time) *Call {
-	if len(t.heap) == 0 || t.heap[0].timer.at.After(now) {
+	if len(t.heap) == 0 || t.heap[0].timer.dueAt.After(now) {
 		return nil
 	}
 	return t.heap[0]
@@ -52,7 +52,7 @@ func (t *timers) next() time.Time {
 	if len(t.heap) == 0 {
 		return time.Time{}
 	}
-	return t.heap[0].timer.at
+	return t.heap[0].timer.dueAt
 }
 
 func (t *timers) swap(i, j int) {
@@ -60,10 +60,10 @@ func (t *timers) swap(i, j int) {
 	t.heap[i].timer.position, t.heap[j].timer.position = i+1, j+1
 }
 
-func (t *timers) up(i int) int {
+func (t *timers) siftUp(i int) int {
 	for i > 0 {
 		parent := (i - 1) / 2
-		if !t.heap[i].timer.at.Before(t.heap[parent].timer.at) {
+		if !t.heap[i].timer.dueAt.Before(t.heap[parent].timer.dueAt) {
 			break
 		}
 		t.swap(i, parent)
@@ -72,18 +72,18 @@ func (t *timers) up(i int) int {
 	return i
 }
 
-func (t *timers) down(i int) {
+func (t *timers) siftDown(i int) {
 	for {
-		least := i
+		earliest := i
 		for child := 2*i + 1; child <= 2*i+2 && child < len(t.heap); child++ {
-			if t.heap[child].timer.at.Before(t.heap[least].timer.at) {
-				least = child
+			if t.heap[child].timer.dueAt.Before(t.heap[earliest].timer.dueAt) {
+				earliest = child
 			}
 		}
-		if least == i {
+		if earliest == i {
 			return
 		}
-		t.swap(i, least)
-		i = least
+		t.swap(i, earliest)
+		i = earliest
 	}
 }

@@ -26,8 +26,8 @@ type transaction struct {
 
 	// parties is sorted by group. The last one is the home group, which decides the transaction.
 	parties []*party
-	// ordered is true if the groups are prepared one at a time and wait for locked keys.
-	ordered bool
+	// isSequential is true if the groups are prepared one at a time and wait for locked keys.
+	isSequential bool
 	// mustProbe is true if no group may be prepared until all have recently responded.
 	mustProbe bool
 	// attempt is incremented when an attempt ends.
@@ -48,8 +48,8 @@ const (
 	methodCommit method = iota
 	// methodSnapshot reads a consistent snapshot without locks; see multiread.go.
 	methodSnapshot
-	// methodEach sends an independent stale read to each shard.
-	methodEach
+	// methodStale sends an independent stale read to each shard.
+	methodStale
 )
 
 // party is a group that takes part in an attempt.
@@ -59,18 +59,18 @@ type party struct {
 	// parts is sorted by shard.
 	parts  []*part
 	number number
-	// step is the step in progress, or nil.
+	// step is the request to the group that is in progress, such as a Prepare, or nil.
 	step *Call
 	// keepAlive is the keep-alive Prepare in progress, or nil.
 	keepAlive *Call
 	// isPrepared is true once the group has prepared.
 	isPrepared bool
-	// compared is true if all compares of the parts succeeded.
-	compared bool
+	// conditionsHold is true if all compares of the parts succeeded.
+	conditionsHold bool
 	// mayBePrepared is true if a Prepare may have reached the group.
 	mayBePrepared bool
-	// bytes is an upper bound on the total size of the values in the group's results.
-	bytes int
+	// resultBytes is an upper bound on the total size of the values in the group's results.
+	resultBytes int
 }
 
 // leadShard returns the party's highest shard, by which its steps are routed and numbered.
@@ -78,10 +78,10 @@ func (p *party) leadShard() shardmap.ShardID { return p.parts[len(p.parts)-1].sh
 
 func (t *transaction) home() *party { return t.parties[len(t.parties)-1] }
 
-// atHome reports whether t.parts[i] belonged to the home group in the last attempt.
-func (t *transaction) atHome(i int) bool {
-	return slices.ContainsFunc(t.parts, func(lead *part) bool {
-		return lead.shard() == t.call.number.shard && lead.group == t.parts[i].group
+// isAtHome reports whether t.parts[i] belonged to the home group in the last attempt.
+func (t *transaction) isAtHome(i int) bool {
+	return slices.ContainsFunc(t.parts, func(homePart *part) bool {
+		return homePart.shard() == t.call.number.shard && homePart.group == t.parts[i].group
 	})
 }
 
@@ -90,10 +90,10 @@ func (t *transaction) participants() []*party { return t.parties[:len(t.parties)
 // admitTransaction admits a call whose keys are not all in one shard.
 func (r *Router) admitTransaction(now time.Time, c *Call) {
 	parts, ok := split(c.Request, len(r.routes.owners))
-	sizeFault := tooLarge(c.Request, r.routes.current.Level)
+	limitMessage := exceededLimit(c.Request, r.routes.current.Level)
 	switch {
 	case len(parts) == 0 || c.kind == kindOutcome:
-		r.refuse(now, c, ReasonInvalid, noShard(c.Request.GetShard(), len(r.routes.owners)))
+		r.refuse(now, c, ReasonInvalid, noShardMessage(c.Request.GetShard(), len(r.routes.owners)))
 		return
 	case !ok:
 		r.refuse(now, c, ReasonCrossShard, "a scan or clear cannot be part of a transaction on several shards")
@@ -101,8 +101,8 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 	case r.routes.current.Level < protocol.Level2:
 		r.refuse(now, c, ReasonCrossShard, "the cluster must first finish its upgrade (flotilla upgrade finish); until then, give the keys a common {tag}")
 		return
-	case sizeFault != "":
-		r.refuse(now, c, ReasonInvalid, sizeFault)
+	case limitMessage != "":
+		r.refuse(now, c, ReasonInvalid, limitMessage)
 		return
 	}
 	c.txn = &transaction{call: c, parts: parts, method: methodOf(c)}
@@ -113,8 +113,8 @@ func (r *Router) admitTransaction(now time.Time, c *Call) {
 	r.begin(now, c)
 }
 
-func noShard(shard uint64, shards int) string {
-	return fmt.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shards)
+func noShardMessage(shard uint64, shardCount int) string {
+	return fmt.Sprintf("shard %d does not exist: there are %d shards, numbered from 0", shard, shardCount)
 }
 
 // refuse ends a call whose request is invalid.
@@ -130,7 +130,7 @@ func methodOf(c *Call) method {
 	case c.kind != kindRead || len(c.Request.GetCompares()) > 0:
 		return methodCommit
 	case c.Request.GetConsistency() == flotillav1.Consistency_STALE:
-		return methodEach
+		return methodStale
 	}
 	return methodSnapshot
 }
@@ -139,7 +139,7 @@ func methodOf(c *Call) method {
 func (r *Router) startAttempt(now time.Time, t *transaction) {
 	c := t.call
 	if !r.findParties(t) {
-		r.failed(now, c, CauseNobody, "")
+		r.handleFailure(now, c, CauseNobody, "")
 		return
 	}
 	if slices.ContainsFunc(t.participants(), (*party).answersPrograms) {
@@ -155,18 +155,18 @@ func (r *Router) startAttempt(now time.Time, t *transaction) {
 	}
 	c.state = stateStepping
 	// Prepare large parts one at a time, or they would keep all groups busy at once.
-	t.ordered = t.ordered || c.Bytes > len(t.parties)*limits.PieceBytes
+	t.isSequential = t.isSequential || c.Bytes > len(t.parties)*limits.PieceBytes
 	r.timers.set(c, c.Deadline)
 	switch t.method {
 	case methodCommit:
 		if !r.assignNumbers(now, t) {
-			r.failed(now, c, CauseWindow, "")
+			r.handleFailure(now, c, CauseWindow, "")
 			return
 		}
 		r.scheduleKeepAlive(now, t)
 		r.advance(now, t)
 	default:
-		r.read(now, t)
+		r.startRead(now, t)
 	}
 }
 
@@ -182,7 +182,7 @@ func (r *Router) findParties(t *transaction) bool {
 			return false
 		}
 		index, found := slices.BinarySearchFunc(t.parties, owner, func(p *party, id raft.GroupID) int { return cmp.Compare(p.group, id) })
-		if !found || t.method == methodEach {
+		if !found || t.method == methodStale {
 			t.parties = slices.Insert(t.parties, index, &party{txn: t, group: owner})
 		}
 		t.parties[index].parts = append(t.parties[index].parts, part)
@@ -196,8 +196,8 @@ func (r *Router) assignNumbers(now time.Time, t *transaction) bool {
 		var ok bool
 		p.number, ok = r.sessions.next(now, p.group).newNumber(p.leadShard())
 		if !ok {
-			for _, taken := range t.parties[:i] {
-				taken.number.finish()
+			for _, numberedParty := range t.parties[:i] {
+				numberedParty.number.finish()
 			}
 			t.forgetAttempt()
 			return false
@@ -206,13 +206,13 @@ func (r *Router) assignNumbers(now time.Time, t *transaction) bool {
 	return true
 }
 
-// step sends a step of a transaction to a group.
-func (r *Router) step(now time.Time, p *party, kind kind, txn *flotillav1.Txn) {
-	r.request(now, p, kind, &flotillav1.Request{Txn: txn})
+// sendStep sends a step of a transaction to a group.
+func (r *Router) sendStep(now time.Time, p *party, kind kind, txn *flotillav1.Txn) {
+	r.sendRequest(now, p, kind, &flotillav1.Request{Txn: txn})
 }
 
-// request sends a group a request on behalf of a transaction.
-func (r *Router) request(now time.Time, p *party, kind kind, q *flotillav1.Request) {
+// sendRequest sends a group a request on behalf of a transaction.
+func (r *Router) sendRequest(now time.Time, p *party, kind kind, q *flotillav1.Request) {
 	p.step = r.newStep(p, kind, q)
 	r.start(now, p.step)
 }
@@ -256,8 +256,8 @@ func (r *Router) drop(c *Call) {
 	}
 }
 
-// pinned reports whether a step must go to its party's group, and must not follow a shard that moves.
-func (c *Call) pinned() bool {
+// isPinned reports whether a step must go to its party's group, and must not follow a shard that moves.
+func (c *Call) isPinned() bool {
 	return c.party != nil && c.Request.Txn != nil && !c.party.txn.decided
 }
 
@@ -268,32 +268,32 @@ func (c *Call) endsStep(cause Cause) bool {
 		return false
 	case cause == CauseLocked, flotillav1.Code(cause) == flotillav1.Code_BUSY:
 		// The group may be busy with transactions that wait for locks of this one.
-		return c.prepares() && !c.Request.Txn.Wait
+		return c.isPrepare() && !c.Request.Txn.Wait
 	case flotillav1.Code(cause) == flotillav1.Code_MOVED:
-		return c.pinned()
+		return c.isPinned()
 	}
 	return cause == CauseClosed || flotillav1.Code(cause) == flotillav1.Code_SESSION_EXPIRED
 }
 
-// prepares reports whether a call is a Prepare.
-func (c *Call) prepares() bool {
+// isPrepare reports whether a call is a Prepare.
+func (c *Call) isPrepare() bool {
 	return c.party != nil && c.Request.GetTxn().GetStep() == flotillav1.Txn_PREPARE
 }
 
-// holdsUp reports whether backing off would needlessly keep keys locked in other groups. In that case the transaction
-// aborts its attempt instead. It cannot do so once a Decide may have had an effect.
-func (c *Call) holdsUp(rule rule) bool {
+// wouldHoldUpOthers reports whether backing off would needlessly keep keys locked in other groups. In that case the
+// transaction aborts its attempt instead. It cannot do so once a Decide may have had an effect.
+func (c *Call) wouldHoldUpOthers(rule rule) bool {
 	if c.party == nil || rule.busy {
 		return false
 	}
 	t := c.party.txn
 	othersHaveLocks := t.method == methodCommit && len(t.parties) > 1 && !t.mustProbe
 	mayBeDecided := t.decided || t.inDoubt || c.kind == kindOutcome || c.history.mayHaveEffect
-	return c.prepares() || othersHaveLocks && !mayBeDecided
+	return c.isPrepare() || othersHaveLocks && !mayBeDecided
 }
 
-// stepEnded continues a transaction after a step.
-func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Failure) {
+// handleStepEnd continues a transaction after a step.
+func (r *Router) handleStepEnd(now time.Time, c *Call, p *flotillav1.Response, f *Failure) {
 	party := c.party
 	t := c.party.txn
 	if c.Request.Times && p != nil && len(t.call.Steps) < stepsMax {
@@ -301,7 +301,7 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	}
 	if party.keepAlive == c {
 		party.keepAlive = nil
-		if f != nil && f.Last == CauseClosed && !t.uncertain() {
+		if f != nil && f.Last == CauseClosed && !t.mayHaveEffect() {
 			r.retryTxn(now, t, CauseClosed, f.Message)
 		}
 		return
@@ -311,18 +311,18 @@ func (r *Router) stepEnded(now time.Time, c *Call, p *flotillav1.Response, f *Fa
 	t.call.history.delayed = t.call.history.delayed || f != nil && f.Delayed
 	switch {
 	case f != nil:
-		r.stepFailed(now, c, f)
+		r.handleStepFailure(now, c, f)
 	case t.method == methodCommit && p.GetNeedBytes() > 0:
 		r.endTxnWithNeedBytes(now, t, int(p.NeedBytes))
 	case t.method == methodCommit:
-		r.stepAnswered(now, c, p)
+		r.handleStepResponse(now, c, p)
 	default:
-		r.readAnswered(now, c, p)
+		r.handleReadResponse(now, c, p)
 	}
 }
 
-// stepFailed decides what follows a step that no retry can help.
-func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
+// handleStepFailure decides what follows a step that no retry can help.
+func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 	t := c.party.txn
 	if c.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE {
 		t.inDoubt = t.inDoubt || f.Possible
@@ -330,7 +330,7 @@ func (r *Router) stepFailed(now time.Time, c *Call, f *Failure) {
 		c.party.mayBePrepared = c.party.mayBePrepared || f.Possible
 	}
 	h := &t.call.history
-	h.last = f.Last
+	h.lastCause = f.Last
 	h.message = f.Message
 	switch {
 	case f.Reason != reasonStep:
@@ -349,39 +349,39 @@ func (r *Router) retryTxn(now time.Time, t *transaction, cause Cause, message st
 	c := t.call
 	h := &t.call.history
 	rule := ruleFor(cause)
-	expired := flotillav1.Code(cause) == flotillav1.Code_SESSION_EXPIRED
-	if expired {
+	isExpired := flotillav1.Code(cause) == flotillav1.Code_SESSION_EXPIRED
+	if isExpired {
 		h.renewals++
 	}
 	renewalLimit := renewalsMax * len(t.parties)
-	rerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
-	r.release(now, t)
-	h.last = cause
+	isRerouted := slices.ContainsFunc(t.parts, func(p *part) bool { return r.routes.owner(p.shard()) != p.group })
+	r.abortAttempt(now, t)
+	h.lastCause = cause
 	h.message = message
-	t.ordered = t.ordered || rule.busy
-	t.mustProbe = !rule.busy && !expired && rule.next != stepFollowMove
+	t.isSequential = t.isSequential || rule.busy
+	t.mustProbe = !rule.busy && !isExpired && rule.next != actionFollowMove
 	if rule.refresh {
 		r.refresh()
 	}
-	retriesAtOnce := h.redirects < redirectsMax && (rerouted || cause == CauseLocked)
+	retriesAtOnce := h.redirects < redirectsMax && (isRerouted || cause == CauseLocked)
 	switch {
 	case h.renewals > renewalLimit:
 		r.finish(now, c, nil, r.failure(c, ReasonSessionExpired))
-	case expired, retriesAtOnce:
+	case isExpired, retriesAtOnce:
 		h.redirects++
 		r.startAttempt(now, t)
 	default:
-		r.wait(now, c, rule)
+		r.backOff(now, c, rule)
 	}
 }
 
-// uncertain reports whether the current attempt may have had an effect, or may still have one.
-func (t *transaction) uncertain() bool {
+// mayHaveEffect reports whether the current attempt may have had an effect, or may still have one.
+func (t *transaction) mayHaveEffect() bool {
 	if t.inDoubt || t.decided || len(t.parties) == 0 {
 		return t.inDoubt || t.decided
 	}
 	step := t.home().step
-	return step != nil && step.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE && step.uncertain()
+	return step != nil && step.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE && step.mayHaveEffect()
 }
 
 // addStepHistory adds the attempts and errors of the steps in progress to h.
@@ -392,8 +392,8 @@ func (t *transaction) addStepHistory(h *history) {
 		}
 		h.attempts += p.step.history.attempts
 		h.delayed = h.delayed || p.step.wasDelayed()
-		if last := p.step.history.last; last != causeNone {
-			h.last = last
+		if last := p.step.history.lastCause; last != causeNone {
+			h.lastCause = last
 			h.message = p.step.history.message
 			h.damageMessage = p.step.history.damageMessage
 		}
@@ -402,8 +402,8 @@ func (t *transaction) addStepHistory(h *history) {
 
 // conclude cleans up after the last attempt of a transaction.
 func (r *Router) conclude(now time.Time, t *transaction) {
-	if !t.uncertain() {
-		r.release(now, t)
+	if !t.mayHaveEffect() {
+		r.abortAttempt(now, t)
 		return
 	}
 	for _, p := range t.parties {

@@ -28,29 +28,30 @@ func (r *Router) noteTransfer(now time.Time, c *Call, p *flotillav1.Response) {
 	}
 }
 
-// extend postpones a deadline that expires during a large transfer, and resets the timer. It reports whether it did.
-func (r *Router) extend(now time.Time, c *Call) bool {
+// extendDeadline postpones a deadline that expires during a large transfer, and resets the timer. It reports whether it
+// did.
+func (r *Router) extendDeadline(now time.Time, c *Call) bool {
 	if now.Before(c.Deadline) || !now.Before(c.DeadlineMax) {
 		return false
 	}
-	var progress time.Time
+	var progressAt time.Time
 	switch c.state {
 	case stateInFlight:
-		progress = c.attempt.link.transferredAt
+		progressAt = c.attempt.link.transferredAt
 	case stateHeld, stateInFrame, stateFilling, stateStepping:
 		// The call waits for other calls, which have their own deadlines.
-		progress = r.transferredAt
+		progressAt = r.transferredAt
 	}
-	end := earlier(progress.Add(r.options.AttemptTimeout), c.DeadlineMax)
-	if !now.Before(end) {
+	newDeadline := earlier(progressAt.Add(r.options.AttemptTimeout), c.DeadlineMax)
+	if !now.Before(newDeadline) {
 		return false
 	}
-	c.Deadline = end
+	c.Deadline = newDeadline
 	c.history.extended = true
 	if c.state == stateStepping && c.txn.method == methodCommit {
 		r.keepAlive(now, c.txn)
 	} else {
-		r.timers.set(c, end)
+		r.timers.set(c, newDeadline)
 	}
 	return true
 }

@@ -35,25 +35,26 @@ func (r *Router) Leader(now time.Time, group raft.GroupID) Target {
 		r.refresh()
 		return Target{}
 	}
-	return g.leaderOr(r.usable(now))
+	return g.leaderOrCandidate(r.usable(now))
 }
 
 // Watching records that a member serves a watch, which shows that it is the group's leader.
 func (r *Router) Watching(group raft.GroupID, member Target) {
 	if g := r.routes.group(group); g != nil {
-		g.answered(member)
+		g.recordLeaderAnswer(member)
 	}
 }
 
-// WatchMoved records that the group "from" has told a watch that a shard has moved to the group "to".
-func (r *Router) WatchMoved(shard shardmap.ShardID, from, to raft.GroupID) {
+// WatchMoved records that oldGroup has told a watch that a shard has moved to newGroup.
+func (r *Router) WatchMoved(shard shardmap.ShardID, oldGroup, newGroup raft.GroupID) {
 	r.refresh()
 	if r.routes.current != nil && int(shard) < len(r.routes.owners) {
-		r.routes.moved(shard, from, to)
+		r.routes.recordMove(shard, oldGroup, newGroup)
 	}
 }
 
-// WatchEnded records that a watch ended at a member. code is that of the response, or OK if there was no response.
+// WatchEnded records that a watch ended at a member. The parameter code is the code of the member's response, or OK if
+// there was no response. For NOT_LEADER, leader and addr name the leader that the member knows.
 func (r *Router) WatchEnded(group raft.GroupID, member Target, code flotillav1.Code, leader raft.NodeID, addr string) {
 	g := r.routes.group(group)
 	if g == nil {
@@ -61,7 +62,7 @@ func (r *Router) WatchEnded(group raft.GroupID, member Target, code flotillav1.C
 	}
 	switch code {
 	case flotillav1.Code_NOT_LEADER:
-		g.notLeader(member, r.routes.node(leader, addr))
+		g.recordNotLeader(member, r.routes.node(leader, addr))
 	case flotillav1.Code_BUSY:
 	default:
 		g.skip(member)

@@ -41,17 +41,17 @@ func (b *bench) expectReadAt(shard shardmap.ShardID, node raft.NodeID) *flotilla
 
 func (b *bench) serveAt(node raft.NodeID) *flotillav1.Request {
 	b.t.Helper()
-	q := b.sent(node)
+	q := b.takeRequest(node)
 	b.answer(q, flotillav1.Code_OK)
 	b.expectSuccess()
 	return q
 }
 
 // refuseLocalRead makes node 3 refuse a read of shard 0, and then lets the leader answer it.
-func (b *bench) refuseLocalRead(more ...func(*flotillav1.Response)) {
+func (b *bench) refuseLocalRead(edits ...func(*flotillav1.Response)) {
 	b.t.Helper()
 	b.submit(get(0))
-	b.answer(b.sent(3), flotillav1.Code_NOT_LEADER, append(more, leaderIs(1))...)
+	b.answer(b.takeRequest(3), flotillav1.Code_NOT_LEADER, append(edits, leaderIs(1))...)
 	if b.serveAt(1).Nearby {
 		b.t.Error("the leader gets a nearby read")
 	}
@@ -72,7 +72,7 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 	for name, c := range map[string]struct {
 		zones  string
 		q      *flotillav1.Request
-		to     raft.NodeID
+		node   raft.NodeID
 		nearby bool
 	}{
 		"a get":                         {"abc", get(0), 3, true},
@@ -91,11 +91,11 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 			b := zoneBench(t, c.zones)
 			// A write in flight makes no difference.
 			b.submit(put(0))
-			b.sent(1)
+			b.takeRequest(1)
 			b.submit(c.q)
-			// A follower of 0.3.0 would answer a follower read even if the key has just expired.
-			if q := b.sent(c.to); q.Nearby != c.nearby || q.Follower != c.q.Follower {
-				t.Errorf("sent %v", q)
+			// A follower of release 0.3.0 would answer a follower read even if the key has just expired.
+			if q := b.takeRequest(c.node); q.Nearby != c.nearby || q.Follower != c.q.Follower {
+				t.Errorf("sent %v, want Nearby %t and an unchanged Follower", q, c.nearby)
 			}
 		})
 	}
@@ -104,11 +104,11 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 func TestLeadersCheckWhatTheZoneHasRead(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(gets(0, 3))
-	for _, to := range [][2]raft.NodeID{{3, 3}, {1, 2}} {
+	for _, nodes := range [][2]raft.NodeID{{3, 3}, {1, 2}} {
 		sends := b.sends
 		b.sends = nil
-		if len(sends) != 2 || sends[0].To.Node != to[0] || sends[1].To.Node != to[1] {
-			t.Fatalf("sent %v, want to the nodes %v", sends, to)
+		if len(sends) != 2 || sends[0].To.Node != nodes[0] || sends[1].To.Node != nodes[1] {
+			t.Fatalf("sent %v, want to the nodes %v", sends, nodes)
 		}
 		b.answer(sends[0].Request, flotillav1.Code_OK, withVersion(7, 0))
 		b.answer(sends[1].Request, flotillav1.Code_OK, withVersion(7, 3))
@@ -123,19 +123,19 @@ func TestATransactionAsksLeadersWhetherTheyAnswer(t *testing.T) {
 	b.now = b.now.Add(2 * answerAgeMax)
 	b.submit(puts(0, 3))
 	if q := b.stepToShard(3, flotillav1.Txn_READ); q.Nearby {
-		t.Errorf("sent %v", q)
+		t.Errorf("sent %v, want a probe of the leader", q)
 	}
 }
 
 func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(get(0))
-	early := b.sent(3)
+	earlyRead := b.takeRequest(3)
 	for pause := localPauseMin; pause < 4*localPauseMax; pause *= 2 {
 		b.refuseLocalRead()
 		if pause == localPauseMin {
 			// A read that was sent before the failure does not end the pause.
-			b.answer(early, flotillav1.Code_OK)
+			b.answer(earlyRead, flotillav1.Code_OK)
 			b.expectSuccess()
 		}
 		// The pause does not affect other groups.
@@ -145,7 +145,7 @@ func TestAReplicaThatHasFailedGetsOneTrial(t *testing.T) {
 		b.now = b.now.Add(1)
 	}
 	b.submit(get(0))
-	trial := b.sent(3)
+	trial := b.takeRequest(3)
 	b.expectReadAt(0, 1)
 	b.answer(trial, flotillav1.Code_OK)
 	b.expectSuccess()
@@ -160,7 +160,7 @@ func TestAReadThatNeedsTheLeaderCausesNoPause(t *testing.T) {
 
 func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
 	b := zoneBench(t, "acc")
-	b.r.favourite = 1
+	b.r.zoneStartIndex = 1
 	b.refuseLocalRead()
 	b.expectReadAt(0, 2)
 	b.now = b.now.Add(localPauseMin)
@@ -173,7 +173,7 @@ func TestAnotherReplicaInTheZoneTakesOver(t *testing.T) {
 func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(get(0))
-	b.sent(3)
+	b.takeRequest(3)
 	began := b.now
 	b.advanceTime()
 	if q := b.serveAt(1); b.now.Sub(began) != localTimeout || q.TimeoutMs != 1000 {
@@ -189,10 +189,10 @@ func TestNoReadWaitsForASilentNodeInTheZone(t *testing.T) {
 func TestTheLeaderGetsHalfOfAShortDeadline(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.do(func() { b.r.Submit(b.now, &Call{Request: get(0), Deadline: b.now.Add(200 * time.Millisecond)}) })
-	b.sent(3)
+	b.takeRequest(3)
 	b.advanceTime()
 	if q := b.serveAt(1); q.TimeoutMs != 100 {
-		t.Errorf("the leader got %d ms", q.TimeoutMs)
+		t.Errorf("the leader got %d ms, want 100", q.TimeoutMs)
 	}
 }
 
@@ -213,7 +213,7 @@ func TestReadsFollowTheMembersInTheZone(t *testing.T) {
 	m.Groups[0].Members = m.Groups[0].Members[:2]
 	b.do(func() { b.r.MapChanged(b.now, m) })
 	b.expectReadAt(0, 1)
-	if paused := b.r.routes.group(2).local.paused; len(paused) > 0 {
+	if paused := b.r.routes.group(2).local.pauses; len(paused) > 0 {
 		t.Errorf("former members are remembered: %v", paused)
 	}
 	b.do(func() { b.r.MapChanged(b.now, zonedMap(12, "acb")) })

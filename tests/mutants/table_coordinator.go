@@ -7,19 +7,19 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "released-after-decide",
 			breaks:  "once Decide was sent, the client does not give a transaction up on its own",
-			changes: in("client/routing/transaction.go", "\tif !t.uncertain() {\n\t\tr.release(now, t)", "\tif true {\n\t\tr.release(now, t)"),
+			changes: in("client/routing/transaction.go", "\tif !t.mayHaveEffect() {\n\t\tr.abortAttempt(now, t)", "\tif true {\n\t\tr.abortAttempt(now, t)"),
 			killers: by(routing, "TestACallThatEndsAfterItsDecideMayHaveHadAnEffect"),
 		},
 		{
 			name:    "unanswered-prepares-not-released",
 			breaks:  "abandoning an attempt also closes the numbers whose Prepare got no response",
-			changes: in("client/routing/commit.go", "p.mayBePrepared || p.step != nil && p.step.uncertain()", "p.mayBePrepared"),
+			changes: in("client/routing/commit.go", "p.mayBePrepared || p.step != nil && p.step.mayHaveEffect()", "p.mayBePrepared"),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
 		{
 			name:    "waits-for-locks-in-any-order",
 			breaks:  "transactions that wait for locks take them in the order of groups",
-			changes: in("client/routing/commit.go", "\t\tif t.ordered {\n\t\t\tbreak\n\t\t}\n", ""),
+			changes: in("client/routing/commit.go", "\t\tif t.isSequential {\n\t\t\tbreak\n\t\t}\n", ""),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
 		{
@@ -37,7 +37,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "locked-while-a-group-is-down",
 			breaks:  "an unresponsive group does not keep the keys of other groups locked",
-			changes: in("client/routing/retry.go", "if c.holdsUp(rule) {", "if false {"),
+			changes: in("client/routing/retry.go", "if c.wouldHoldUpOthers(rule) {", "if false {"),
 			killers: by(routing, "TestAGroupThatFailsDoesNotKeepOthersLocked"),
 		},
 		{
@@ -49,7 +49,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "step-follows-one-shard",
 			breaks:  "a step goes to the group that has all its parts, or to none",
-			changes: in("client/routing/attempt.go", "if c.pinned() && c.attempt.group != c.party.group {", "if false {"),
+			changes: in("client/routing/attempt.go", "if c.isPinned() && c.attempt.group != c.party.group {", "if false {"),
 			killers: by(routing, "TestAMapMayMoveAStepThatWaits"),
 		},
 		{
@@ -73,7 +73,7 @@ func coordinatorMutants() []*mutant {
 		{
 			name:    "unknown-transaction-overtaken",
 			breaks:  "a transaction with an unknown outcome cannot take effect after the next call in any shard of its home group",
-			changes: in("client/routing/lane.go", "(c.txn == nil || c.txn.atHome(i)) {", "i == 0 {"),
+			changes: in("client/routing/lane.go", "(c.txn == nil || c.txn.isAtHome(i)) {", "i == 0 {"),
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{

@@ -19,7 +19,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "local-read-confirms-the-leader",
 			breaks:  "a response that may have come from a follower says nothing about the leader",
-			changes: in("client/routing/router.go", " && !current.selfLeads", ""),
+			changes: in("client/routing/router.go", " && !attempt.selfLeads", ""),
 			killers: by(routing, "TestALocalReadDoesNotConfirmTheLeader"),
 		},
 		{
@@ -192,7 +192,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-outcome-of-another-command",
 			breaks:  "a caller finds the outcome of its own write",
-			changes: in(parts, "ofCommand(c.framing.first)", "ofCommand(0)"),
+			changes: in(parts, "withCommandIndex(c.framing.firstCommand)", "withCommandIndex(0)"),
 			killers: by(routing, keepsPlace),
 		},
 		{
@@ -204,7 +204,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-in-doubt-is-dissolved",
 			breaks:  "a write takes effect at most once, even if its shard moves",
-			changes: in("client/routing/retry.go", "stepFollowMove && !h.mayHaveEffect {", "stepFollowMove {"),
+			changes: in("client/routing/retry.go", "actionFollowMove && !h.mayHaveEffect {", "actionFollowMove {"),
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
 		{
@@ -216,7 +216,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "chain-passes-a-refused-call",
 			breaks:  "the calls of a lane take effect in order, even within a frame",
-			changes: in(parts, "Follows: follows}", "Follows: follows && false}"),
+			changes: in(parts, "Follows: followsInChain}", "Follows: followsInChain && false}"),
 			killers: by(routing, "TestSimulation"),
 		},
 		{

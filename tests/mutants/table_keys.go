@@ -157,13 +157,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "large-answers-kept",
 			breaks:  "a client acknowledges large responses at once",
-			changes: in("client/routing/acknowledge.go", "if window.unacked < unackedMax ||", "if true ||"),
+			changes: in("client/routing/acknowledge.go", "if window.unackedBytes < unackedBytesMax ||", "if true ||"),
 			killers: by(routing, "TestLargeAnswersAreAcknowledged"),
 		},
 		{
 			name:    "unknown-taken-for-failed",
 			breaks:  "if a write was sent and not answered, the error says that it may have happened",
-			changes: in("client/routing/rules.go", "return rule{next: stepOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: stepOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
+			changes: in("client/routing/rules.go", "return rule{next: actionOtherMember, mayHaveEffect: true}\n\tcase CauseUnsent, CauseForeign:", "return rule{next: actionOtherMember}\n\tcase CauseUnsent, CauseForeign:"),
 			killers: by(routing, "TestWhetherAWriteMayHaveHappened"),
 		},
 		{
@@ -175,13 +175,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "sent-to-the-silent-for-ever",
 			breaks:  "a client that was sent to an unresponsive group returns to the owner in the map",
-			changes: in("client/routing/retry.go", "if rule.next == stepOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
+			changes: in("client/routing/retry.go", "if rule.next == actionOtherMember && r.routes.owner(c.shard) == c.attempt.group {", "if false {"),
 			killers: by(routing, "TestMovedToAGroupThatDoesNotAnswer"),
 		},
 		{
 			name:    "last-answers-unheard",
 			breaks:  "a response from a shard that is moving away also tells the client the new group",
-			changes: in("client/routing/router.go", "newOwner != 0 && r.routes.moved(", "newOwner != 0 && newOwner == current.group && r.routes.moved("),
+			changes: in("client/routing/router.go", "newOwner != 0 && r.routes.recordMove(", "newOwner != 0 && newOwner == attempt.group && r.routes.recordMove("),
 			killers: by(routing, "TestAResponseNamesTheShardsNextGroup"),
 		},
 		{
@@ -193,13 +193,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "told-time-ignored",
 			breaks:  "after a refusal, the next session uses the group's time as its creation time",
-			changes: in("client/routing/births.go", "series.clock = clock{ms: groupMS, reportedAt: now}", "series.clock = clock{}"),
+			changes: in("client/routing/births.go", "series.clock = groupClock{ms: groupMS, reportedAt: now}", "series.clock = groupClock{}"),
 			killers: by(routing, "TestAClientWithAWrongClockWrites"),
 		},
 		{
 			name:    "one-session-for-groups-with-different-times",
 			breaks:  "writes that alternate between groups with different times do not replace the session each time",
-			changes: in("client/routing/births.go", "case series == &s.common && refused.accepted:", "case false:"),
+			changes: in("client/routing/births.go", "case series == &s.common && refusedSession.accepted:", "case false:"),
 			killers: by(routing, "TestGroupsWithDifferentTimes"),
 		},
 		{

@@ -73,7 +73,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "serial-lane-forgets-unknown-writes",
 			breaks:  "a write with an unknown outcome cannot take effect after a later call",
-			changes: in("client/routing/lane.go", "c.unqueued && !unknown {", "c.unqueued {"),
+			changes: in("client/routing/lane.go", "c.unqueued && !isOutcomeUnknown {", "c.unqueued {"),
 			killers: by(routing, "TestASerialLaneClosesAllNumbersThatWereGivenUp"),
 		},
 		{
@@ -97,7 +97,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "wrong-owner-is-asked-for-ever",
 			breaks:  "a client finds a shard that is served",
-			changes: in("client/routing/routes.go", "case to == 0:", "case to == 0 && false:"),
+			changes: in("client/routing/routes.go", "case newGroup == 0:", "case newGroup == 0 && false:"),
 			killers: by(routing, "TestMovedToAGroupThatKnowsNothing"),
 		},
 		{
