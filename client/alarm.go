@@ -12,10 +12,11 @@ type alarm struct {
 	mu sync.Mutex
 	// next is when the alarm fires next, or zero if it is not set.
 	next time.Time
-	poke chan struct{}
+	// changed wakes run after next was moved to an earlier time.
+	changed chan struct{}
 }
 
-func newAlarm() *alarm { return &alarm{poke: make(chan struct{}, 1)} }
+func newAlarm() *alarm { return &alarm{changed: make(chan struct{}, 1)} }
 
 // set makes the alarm fire no later than the given time. A zero time has no effect.
 func (a *alarm) set(due time.Time) {
@@ -23,17 +24,18 @@ func (a *alarm) set(due time.Time) {
 		return
 	}
 	a.mu.Lock()
-	sooner := a.next.IsZero() || due.Before(a.next)
-	if sooner {
+	isSooner := a.next.IsZero() || due.Before(a.next)
+	if isSooner {
 		a.next = due
 	}
 	a.mu.Unlock()
-	if sooner {
-		poke(a.poke)
+	if isSooner {
+		poke(a.changed)
 	}
 }
 
-// run calls the function ring at the times that were set, until ctx ends. That function must set the next time.
+// run calls the function ring at the times that were set, until ctx ends. That function must call set to schedule the
+// next call.
 func (a *alarm) run(ctx context.Context, clock func() time.Time, ring func()) {
 	timer := time.NewTimer(time.Hour)
 	defer timer.Stop()
@@ -49,7 +51,7 @@ func (a *alarm) run(ctx context.Context, clock func() time.Time, ring func()) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.poke:
+		case <-a.changed:
 		case <-timer.C:
 			a.mu.Lock()
 			a.next = time.Time{}

@@ -73,7 +73,7 @@ func (c *Client) batch(ctx context.Context, method string, ops []Op, options []R
 func (c *Client) runParts(ctx context.Context, parts []*batchPart, options []ReadOption, ops []Op, results []OpResult) (requestCount int, failures []error) {
 	requests := make([]*flotillav1.Request, len(parts))
 	for i, part := range parts {
-		requests[i] = readRequest(options, part.wire...)
+		requests[i] = readRequest(options, part.wireOps...)
 	}
 	for i, a := range c.doAll(ctx, requests) {
 		part := parts[i]
@@ -96,7 +96,7 @@ type batchPart struct {
 	shard shardmap.ShardID
 	// positions holds the position of each operation in the batch.
 	positions []int
-	wire      []*flotillav1.Op
+	wireOps   []*flotillav1.Op
 	// valueCount counts the operations that may return a value.
 	valueCount int
 	bytes      int
@@ -106,8 +106,8 @@ type batchPart struct {
 	mayWrite bool
 }
 
-// canRetryAfter reports whether p can be retried after the parts that follow it in the batch. That must not reorder
-// conflicting operations on its shard.
+// canRetryAfter reports whether p can be retried although the parts that follow it in the batch have already run. That
+// is not allowed if one of them is for the same shard, and either it or p may write.
 func (p *batchPart) canRetryAfter(laterParts []*batchPart) bool {
 	return !slices.ContainsFunc(laterParts, func(l *batchPart) bool { return l.shard == p.shard && (l.mayWrite || p.mayWrite) })
 }
@@ -116,22 +116,22 @@ func (p *batchPart) canRetryAfter(laterParts []*batchPart) bool {
 func (p *batchPart) splitByOp() []*batchPart {
 	parts := make([]*batchPart, len(p.positions))
 	for i := range parts {
-		parts[i] = &batchPart{shard: p.shard, positions: p.positions[i : i+1], wire: p.wire[i : i+1]}
+		parts[i] = &batchPart{shard: p.shard, positions: p.positions[i : i+1], wireOps: p.wireOps[i : i+1]}
 	}
 	return parts
 }
 
 // splitBatch distributes ops over requests. It keeps their order within a shard.
-func splitBatch(ops []Op, database, shards int) []*batchPart {
+func splitBatch(ops []Op, database, shardCount int) []*batchPart {
 	var parts []*batchPart
 	lastParts := make(map[shardmap.ShardID]*batchPart)
 	for i, op := range ops {
-		shard, isCrossShard := op.shard(database, shards)
+		shard, isCrossShard := op.shard(database, shardCount)
 		part := lastParts[shard]
 		isCommand := op.wire.GetRun() != nil
-		values := returnsValue(op.wire)
+		valueCount := valueCountOf(op.wire)
 		bytes := wire.Bytes(op.wire)
-		if part == nil || isCrossShard || part.hasCommands != isCommand || len(part.positions) >= limits.MergedOpsMax || part.valueCount+values > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
+		if part == nil || isCrossShard || part.hasCommands != isCommand || len(part.positions) >= limits.MergedOpsMax || part.valueCount+valueCount > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
 			part = &batchPart{shard: shard, hasCommands: isCommand}
 			parts = append(parts, part)
 			if !isCrossShard {
@@ -139,16 +139,16 @@ func splitBatch(ops []Op, database, shards int) []*batchPart {
 			}
 		}
 		part.positions = append(part.positions, i)
-		part.wire = append(part.wire, op.wire)
-		part.valueCount += values
+		part.wireOps = append(part.wireOps, op.wire)
+		part.valueCount += valueCount
 		part.bytes += bytes
 		part.mayWrite = part.mayWrite || op.wire.GetGet() == nil
 	}
 	return parts
 }
 
-// returnsValue returns 1 if the result of op may contain a value, and 0 otherwise.
-func returnsValue(op *flotillav1.Op) int {
+// valueCountOf returns 1 if the result of op may contain a value, and 0 otherwise.
+func valueCountOf(op *flotillav1.Op) int {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get, *flotillav1.Op_Run:
 		return 1
@@ -183,7 +183,7 @@ func (p *batchPart) fill(results []OpResult, ops []Op, a answer) error {
 // order. They share connections, so their default deadline is based on their total size.
 func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []answer {
 	answers := make([]answer, len(requests))
-	calls := make([]*pending, 0, len(requests))
+	calls := make([]*pendingCall, 0, len(requests))
 	totalBytes := 0
 	for _, q := range requests {
 		totalBytes += requestBytes(q)
@@ -201,7 +201,7 @@ func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []an
 			continue
 		}
 		unanswered.Add(1)
-		p := &pending{done: func(r *flotillav1.Response, err error) {
+		p := &pendingCall{done: func(r *flotillav1.Response, err error) {
 			answers[i] = answer{r, err}
 			unanswered.Done()
 		}}
@@ -216,7 +216,7 @@ func (c *Client) doAll(ctx context.Context, requests []*flotillav1.Request) []an
 }
 
 // cancelAll ends calls whose context has ended.
-func (c *Client) cancelAll(ctx context.Context, calls []*pending) {
+func (c *Client) cancelAll(ctx context.Context, calls []*pendingCall) {
 	reason := cancelReason(ctx)
 	c.step(func(r *routing.Router, now time.Time) {
 		for _, p := range calls {

@@ -20,21 +20,21 @@ import (
 func TestTheMethods(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 3).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 
 		if _, err := c.Get(ctx, "k"); !errors.Is(err, ErrNotFound) {
 			t.Fatalf("get of an absent key: %v", err)
 		}
-		put, err := c.Put(ctx, "k", []byte("one"))
-		if err != nil || put.Version == 0 || put.Existed {
-			t.Fatalf("put: %+v, %v", put, err)
+		putResult, err := c.Put(ctx, "k", []byte("one"))
+		if err != nil || putResult.Version == 0 || putResult.Existed {
+			t.Fatalf("put: %+v, %v", putResult, err)
 		}
 		item, err := c.Get(ctx, "k")
-		if err != nil || string(item.Value) != "one" || item.Version != put.Version || item.Key != "k" {
+		if err != nil || string(item.Value) != "one" || item.Version != putResult.Version || item.Key != "k" {
 			t.Fatalf("get: %+v, %v", item, err)
 		}
-		if put, err = c.Put(ctx, "k", []byte("two"), Previous(), TTL(1500*time.Microsecond)); err != nil || string(put.Previous) != "one" {
-			t.Fatalf("put with previous: %+v, %v", put, err)
+		if putResult, err = c.Put(ctx, "k", []byte("two"), Previous(), TTL(1500*time.Microsecond)); err != nil || string(putResult.Previous) != "one" {
+			t.Fatalf("put with previous: %+v, %v", putResult, err)
 		}
 		if item, _ = c.Get(ctx, "k"); item.Expires.UnixMilli() != 2 {
 			t.Fatalf("a TTL of 1.5 ms became %v", item.Expires)
@@ -63,7 +63,7 @@ func TestTheMethods(t *testing.T) {
 func TestConditions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		if _, err := c.CompareAndSwap(ctx, "k", nil, []byte("a")); err != nil {
 			t.Fatal(err)
 		}
@@ -89,7 +89,7 @@ func TestConditions(t *testing.T) {
 func TestEmptyValues(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		if put, err := c.Put(ctx, "k", nil, Previous()); err != nil || put.Previous != nil {
 			t.Fatalf("the value before a first put is %#v, %v", put.Previous, err)
 		}
@@ -142,7 +142,7 @@ func TestKeysOfAnotherType(t *testing.T) {
 			return &flotillav1.Response{Compared: true, Results: []*flotillav1.Result{{Status: flotillav1.Result_WRONG_TYPE, Existed: true, Type: 1, Version: 7}}}, false
 		}
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		if item, err := c.Get(ctx, "k"); !errors.Is(err, ErrWrongType) {
 			t.Errorf("Get: %+v, %v", item, err)
 		}
@@ -158,9 +158,9 @@ func TestKeysOfAnotherType(t *testing.T) {
 func TestExpiryOptions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		const year = 365 * 24 * time.Hour
-		for name, x := range map[string]struct {
+		for name, test := range map[string]struct {
 			option PutOption
 			ms     int64
 		}{
@@ -172,10 +172,10 @@ func TestExpiryOptions(t *testing.T) {
 			"an item without expiry": {ExpireAt(Item{}.Expires), 0},
 			"the Unix epoch":         {ExpireAt(time.Unix(0, 0)), 1},
 		} {
-			if _, err := c.Put(ctx, "k", nil, x.option); err != nil {
+			if _, err := c.Put(ctx, "k", nil, test.option); err != nil {
 				t.Fatal(err)
 			}
-			if item, err := c.Get(ctx, "k"); err != nil || !item.Expires.Equal(expiry(x.ms)) {
+			if item, err := c.Get(ctx, "k"); err != nil || !item.Expires.Equal(expiry(test.ms)) {
 				t.Errorf("%s: expires %v, %v", name, item.Expires, err)
 			}
 		}
@@ -194,8 +194,8 @@ func TestExpiryOptions(t *testing.T) {
 func TestLaterExpiryOptions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
-		for name, x := range map[string]struct {
+		ctx := contextWithTimeout(t, 10*time.Second)
+		for name, test := range map[string]struct {
 			options []PutOption
 			ms      int64
 		}{
@@ -204,7 +204,7 @@ func TestLaterExpiryOptions(t *testing.T) {
 			"TTL 0 after a negative TTL":          {[]PutOption{TTL(-1), TTL(0)}, 0},
 			"the zero time after a real time":     {[]PutOption{ExpireAt(time.Unix(1, 0)), ExpireAt(time.Time{})}, 0},
 		} {
-			if r, err := c.Txn().Then(PutOp("k", nil, x.options...)).Commit(ctx); err != nil || !r.Results[0].Item.Expires.Equal(expiry(x.ms)) {
+			if r, err := c.Txn().Then(PutOp("k", nil, test.options...)).Commit(ctx); err != nil || !r.Results[0].Item.Expires.Equal(expiry(test.ms)) {
 				t.Errorf("%s: %+v, %v", name, r.Results, err)
 			}
 		}
@@ -215,7 +215,7 @@ func TestLaterExpiryOptions(t *testing.T) {
 func TestDeleteVersion(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		if deleted, err := c.Delete(ctx, "k", DeleteVersion(0)); err != nil || deleted.Existed {
 			t.Errorf("version 0 of an absent key: %+v, %v", deleted, err)
 		}
@@ -238,15 +238,15 @@ func TestAnotherCluster(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		c := f.client(Options{})
-		if _, err := c.Put(within(t, 10*time.Second), "k", nil); err != nil {
+		if _, err := c.Put(contextWithTimeout(t, 10*time.Second), "k", nil); err != nil {
 			t.Fatal(err)
 		}
-		f.change(func() { f.id = "new" })
+		f.withLock(func() { f.clusterID = "new" })
 		// noEffectCount counts the writes that are known to have had no effect. Others may hit their deadline during an
 		// attempt.
 		noEffectCount := 0
 		for range 20 {
-			_, err := c.Incr(within(t, 300*time.Millisecond), "k", 1)
+			_, err := c.Incr(contextWithTimeout(t, 300*time.Millisecond), "k", 1)
 			if !errors.Is(err, ErrUnknownOutcome) {
 				noEffectCount++
 				if !errors.Is(err, ErrOtherCluster) || !errors.Is(err, ErrUnavailable) {
@@ -260,7 +260,7 @@ func TestAnotherCluster(t *testing.T) {
 		if noEffectCount < 3 {
 			t.Errorf("only %d writes are known to have had no effect", noEffectCount)
 		}
-		if _, err := f.client(Options{}).Put(within(t, 10*time.Second), "k", nil); err != nil {
+		if _, err := f.client(Options{}).Put(contextWithTimeout(t, 10*time.Second), "k", nil); err != nil {
 			t.Errorf("a new client: %v", err)
 		}
 	})
@@ -269,17 +269,17 @@ func TestAnotherCluster(t *testing.T) {
 func TestTxn(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{})
-		ctx := within(t, 10*time.Second)
-		move := func() (TxnResult, error) {
+		ctx := contextWithTimeout(t, 10*time.Second)
+		commit := func() (TxnResult, error) {
 			return c.Txn().If(Absent("a{7}")).
 				Then(PutOp("a{7}", []byte("x")), IncrOp("n{7}", 1)).
 				Else(GetOp("a{7}"), GetOp("b{7}")).Commit(ctx)
 		}
-		r, err := move()
+		r, err := commit()
 		if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[1].Number != 1 {
 			t.Fatalf("first: %+v, %v", r, err)
 		}
-		r, err = move()
+		r, err = commit()
 		if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || !errors.Is(r.Results[1].Err, ErrNotFound) {
 			t.Fatalf("second: %+v, %v", r, err)
 		}
@@ -295,27 +295,27 @@ func TestTxnOnSeveralShards(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		low, high := keyOf(2, "a"), keyOf(5, "b")
-		move := func() (TxnResult, error) {
+		commit := func() (TxnResult, error) {
 			return c.Txn().If(Absent(low), Absent(high)).
 				Then(PutOp(high, []byte("x")), IncrOp(low, 3)).
 				Else(GetOp(high), GetOp(low), GetOp(keyOf(3, "c"))).Commit(ctx)
 		}
-		r, err := move()
+		r, err := commit()
 		if err != nil || !r.Succeeded || len(r.Results) != 2 || r.Results[0].Item.Version == 0 || r.Results[1].Number != 3 || r.Shards != 3 {
 			t.Fatalf("first: %+v, %v", r, err)
 		}
-		r, err = move()
+		r, err = commit()
 		if err != nil || r.Succeeded || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || !errors.Is(r.Results[2].Err, ErrNotFound) {
 			t.Fatalf("second: %+v, %v", r, err)
 		}
-		decisionsBefore := len(f.decided)
+		decisionsBefore := len(f.decisions)
 		r, err = c.Txn().Then(GetOp(high), GetOp(low)).Commit(ctx)
 		if err != nil || string(r.Results[0].Item.Value) != "x" || string(r.Results[1].Item.Value) != "3" || r.Shards != 2 {
 			t.Fatalf("a read: %+v, %v", r, err)
 		}
-		if len(f.decided) != decisionsBefore {
+		if len(f.decisions) != decisionsBefore {
 			t.Error("a read-only transaction wrote a log entry")
 		}
 	})
@@ -326,7 +326,7 @@ func TestTxnSkipsVersions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		puts := []Op{PutOp(keyOf(0, "a"), []byte("1")), PutOp(keyOf(1, "b"), []byte("2"))}
 		commits := []func() error{
 			func() error { _, err := c.Txn().Then(puts...).Commit(ctx); return err },
@@ -342,8 +342,8 @@ func TestTxnSkipsVersions(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if len(f.decided) != 3 || !f.decided[0].GetResults() || f.decided[1].GetResults() || f.decided[2].GetResults() {
-			t.Errorf("decided %v", f.decided)
+		if len(f.decisions) != 3 || !f.decisions[0].GetResults() || f.decisions[1].GetResults() || f.decisions[2].GetResults() {
+			t.Errorf("got the decisions %v, want 3, of which only the first asks for results", f.decisions)
 		}
 	})
 }
@@ -355,8 +355,8 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 		for _, want := range []Outcome{Applied, NotApplied} {
 			f := newFakeCluster(t, 2)
 			c := f.client(Options{})
-			ctx, giveUp := context.WithCancel(within(t, 10*time.Second))
-			f.change(func() {
+			ctx, giveUp := context.WithCancel(contextWithTimeout(t, 10*time.Second))
+			f.withLock(func() {
 				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 					if q.GetTxn().GetStep() != flotillav1.Txn_DECIDE {
 						return nil, false
@@ -373,9 +373,9 @@ func TestTxnOnSeveralShardsWithUnknownOutcome(t *testing.T) {
 			if !errors.As(err, &unknown) {
 				t.Fatalf("without an answer: %v", err)
 			}
-			f.change(func() { f.intercept = nil })
-			if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != want || err != nil {
-				t.Errorf("%v, %v; want %v", got, err, want)
+			f.withLock(func() { f.intercept = nil })
+			if got, err := c.Outcome(contextWithTimeout(t, 10*time.Second), unknown.Write); got != want || err != nil {
+				t.Errorf("Outcome returned %v, %v; want %v", got, err, want)
 			}
 		}
 	})
@@ -395,7 +395,7 @@ func TestErrCrossShard(t *testing.T) {
 		}
 		f = newFakeCluster(t, 1)
 		f.level = 1
-		_, err := f.client(Options{}).Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "a"), nil)).Commit(within(t, 10*time.Second))
+		_, err := f.client(Options{}).Txn().Then(PutOp(keyOf(0, "a"), nil), PutOp(keyOf(1, "a"), nil)).Commit(contextWithTimeout(t, 10*time.Second))
 		if !errors.Is(err, ErrCrossShard) || !strings.Contains(err.Error(), "flotilla upgrade finish") {
 			t.Errorf("at level 1: %v", err)
 		}
@@ -406,7 +406,7 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		for name, do := range map[string]func() error{
 			"empty key":   func() error { _, err := c.Get(ctx, ""); return err },
 			"long key":    func() error { _, err := c.Get(ctx, strings.Repeat("k", KeyBytesMax+1)); return err },
@@ -443,8 +443,8 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		if f.requests != 0 {
-			t.Errorf("%d requests reached the server", f.requests)
+		if f.requestCount != 0 {
+			t.Errorf("%d requests reached the server, want none", f.requestCount)
 		}
 		if _, err := c.Put(ctx, strings.Repeat("k", KeyBytesMax), make([]byte, ValueBytesMax)); err != nil {
 			t.Errorf("at the limits: %v", err)
@@ -455,16 +455,16 @@ func TestBadInputIsRefusedBeforeItIsSent(t *testing.T) {
 // load increments one counter per worker. It counts the increments that were acknowledged, and those with an
 // unknown outcome.
 type load struct {
-	stop    chan struct{}
-	workers sync.WaitGroup
-	acked   []atomic.Int64
-	unknown []atomic.Int64
-	failed  atomic.Int64
-	err     atomic.Value
+	stop          chan struct{}
+	workers       sync.WaitGroup
+	ackedCounts   []atomic.Int64
+	unknownCounts []atomic.Int64
+	failed        atomic.Int64
+	err           atomic.Value
 }
 
 func startLoad(c *Client, workers int) *load {
-	l := &load{stop: make(chan struct{}), acked: make([]atomic.Int64, workers), unknown: make([]atomic.Int64, workers)}
+	l := &load{stop: make(chan struct{}), ackedCounts: make([]atomic.Int64, workers), unknownCounts: make([]atomic.Int64, workers)}
 	for i := range workers {
 		l.workers.Go(func() {
 			for {
@@ -476,9 +476,9 @@ func startLoad(c *Client, workers int) *load {
 				_, err := c.Incr(context.Background(), fmt.Sprintf("counter-%d", i), 1)
 				switch {
 				case err == nil:
-					l.acked[i].Add(1)
+					l.ackedCounts[i].Add(1)
 				case errors.Is(err, ErrUnknownOutcome):
-					l.unknown[i].Add(1)
+					l.unknownCounts[i].Add(1)
 				default:
 					l.failed.Add(1)
 					l.err.Store(err)
@@ -490,8 +490,8 @@ func startLoad(c *Client, workers int) *load {
 }
 
 func (l *load) total() (n int64) {
-	for i := range l.acked {
-		n += l.acked[i].Load()
+	for i := range l.ackedCounts {
+		n += l.ackedCounts[i].Load()
 	}
 	return n
 }
@@ -499,8 +499,8 @@ func (l *load) total() (n int64) {
 // awaitProgress waits until more increments have been acknowledged.
 func (l *load) awaitProgress(t *testing.T) {
 	t.Helper()
-	before := l.total()
-	wait.For(t, "progress under load", func() bool { return l.total() > before+int64(2*len(l.acked)) })
+	totalBefore := l.total()
+	wait.For(t, "progress under load", func() bool { return l.total() > totalBefore+int64(2*len(l.ackedCounts)) })
 }
 
 // stopAndCheck stops the load, and checks that no increment failed, was lost or took effect twice.
@@ -511,12 +511,12 @@ func (l *load) stopAndCheck(t *testing.T, c *Client) {
 	if n := l.failed.Load(); n > 0 {
 		t.Errorf("%d increments failed, the last: %v", n, l.err.Load())
 	}
-	for i := range l.acked {
-		item, err := c.Get(within(t, 5*time.Second), fmt.Sprintf("counter-%d", i))
+	for i := range l.ackedCounts {
+		item, err := c.Get(contextWithTimeout(t, 5*time.Second), fmt.Sprintf("counter-%d", i))
 		if err != nil {
 			t.Fatal(err)
 		}
-		acked, unknown := l.acked[i].Load(), l.unknown[i].Load()
+		acked, unknown := l.ackedCounts[i].Load(), l.unknownCounts[i].Load()
 		var value int64
 		fmt.Sscan(string(item.Value), &value)
 		if value < acked || value > acked+unknown {
@@ -532,11 +532,11 @@ func TestLeadersMoveUnderLoad(t *testing.T) {
 		l := startLoad(c, 20)
 		for i := range 12 {
 			l.awaitProgress(t)
-			f.change(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
+			f.withLock(func() { f.leaders[uint64(2+i%2)] = uint64(1 + i%3) })
 		}
 		// Group 2 has no leader for 100 ms, as during an election.
-		f.change(func() { f.leaders[2] = 0 })
-		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2] = 3 }) })
+		f.withLock(func() { f.leaders[2] = 0 })
+		time.AfterFunc(100*time.Millisecond, func() { f.withLock(func() { f.leaders[2] = 3 }) })
 		l.awaitProgress(t)
 		l.stopAndCheck(t, c)
 	})
@@ -549,8 +549,9 @@ func TestShardsMoveUnderLoad(t *testing.T) {
 		l := startLoad(c, 20)
 		for i := range 30 {
 			l.awaitProgress(t)
-			f.change(func() {
+			f.withLock(func() {
 				s := f.shards[i%fakeShards]
+				// Move the shard to the other group. The IDs of the two groups are 2 and 3.
 				s.group, s.generation = 5-s.group, s.generation+1
 				if i%3 == 0 {
 					f.publish()
@@ -569,8 +570,8 @@ func TestANodeDiesUnderLoad(t *testing.T) {
 		l.awaitProgress(t)
 		// Stop the node while it has requests in flight.
 		f.nodes[0].server.Stop()
-		f.change(func() { f.leaders[2], f.leaders[3] = 0, 0 })
-		time.AfterFunc(100*time.Millisecond, func() { f.change(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
+		f.withLock(func() { f.leaders[2], f.leaders[3] = 0, 0 })
+		time.AfterFunc(100*time.Millisecond, func() { f.withLock(func() { f.leaders[2], f.leaders[3] = 3, 2 }) })
 		l.awaitProgress(t)
 		l.awaitProgress(t)
 		l.stopAndCheck(t, c)
@@ -613,17 +614,17 @@ func TestBusyUntilTheDeadline(t *testing.T) {
 			return &flotillav1.Response{Code: flotillav1.Code_BUSY, Message: "queue full"}, false
 		}
 		c := f.client(Options{})
-		if _, err := c.WaitMap(within(t, 10*time.Second)); err != nil {
+		if _, err := c.WaitMap(contextWithTimeout(t, 10*time.Second)); err != nil {
 			t.Fatal(err)
 		}
 		for range 20 {
-			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
+			_, err := c.Put(contextWithTimeout(t, 100*time.Millisecond), "k", nil)
 			if errors.Is(err, ErrUnknownOutcome) {
 				// The deadline expired during an attempt, which is allowed. Try again.
 				continue
 			}
 			if !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("Put at a busy node: got %v, want ErrBusy and DeadlineExceeded", err)
 			}
 			return
 		}
@@ -645,12 +646,12 @@ func TestAWriteThatWasSentAndNotAnswered(t *testing.T) {
 				return nil, true
 			}
 			c := f.client(Options{})
-			_, err := c.Put(within(t, 100*time.Millisecond), "k", []byte("v"))
+			_, err := c.Put(contextWithTimeout(t, 100*time.Millisecond), "k", []byte("v"))
 			var unknown *UnknownOutcomeError
 			if !errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &unknown) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("Put without a response: got %v, want ErrUnknownOutcome and DeadlineExceeded", err)
 			}
-			got, err := c.Outcome(within(t, 5*time.Second), unknown.Write)
+			got, err := c.Outcome(contextWithTimeout(t, 5*time.Second), unknown.Write)
 			want := NotApplied
 			if applied {
 				want = Applied
@@ -670,7 +671,7 @@ func TestOutcomeOfARefusedWrite(t *testing.T) {
 		if _, err := c.Put(t.Context(), "k", []byte("v")); err != nil {
 			t.Fatal(err)
 		}
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				if q.GetSession() == nil {
 					return nil, false
@@ -690,10 +691,10 @@ func TestOutcomeOfARefusedWrite(t *testing.T) {
 			},
 		} {
 			var unknown *UnknownOutcomeError
-			if err := write(within(t, 100*time.Millisecond)); !errors.As(err, &unknown) {
-				t.Fatalf("%s: got %v", name, err)
+			if err := write(contextWithTimeout(t, 100*time.Millisecond)); !errors.As(err, &unknown) {
+				t.Fatalf("%s: got %v, want an unknown outcome", name, err)
 			}
-			if got, err := c.Outcome(within(t, 5*time.Second), unknown.Write); got != Refused || err != nil {
+			if got, err := c.Outcome(contextWithTimeout(t, 5*time.Second), unknown.Write); got != Refused || err != nil {
 				t.Errorf("%s: outcome is %v (%v), want refused", name, got, err)
 			}
 		}
@@ -705,9 +706,9 @@ func TestAnUnansweredReadDoesNotReportAnUnknownOutcome(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		c := f.client(Options{})
-		_, err := c.Get(within(t, 50*time.Millisecond), "k")
+		_, err := c.Get(contextWithTimeout(t, 50*time.Millisecond), "k")
 		if errors.Is(err, ErrUnknownOutcome) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("Get without a response: got %v, want DeadlineExceeded without ErrUnknownOutcome", err)
 		}
 	})
 }
@@ -728,7 +729,7 @@ func TestACallerWhoCancels(t *testing.T) {
 		}()
 		_, err := c.Put(ctx, "k", nil)
 		if !errors.Is(err, context.Canceled) || !errors.Is(err, ErrUnknownOutcome) {
-			t.Fatalf("got %v", err)
+			t.Fatalf("a cancelled Put: got %v, want Canceled and ErrUnknownOutcome", err)
 		}
 		if _, err := c.Put(ctx, "k", nil); !errors.Is(err, context.Canceled) || errors.Is(err, ErrUnknownOutcome) {
 			t.Fatalf("with a context that had ended: %v", err)
@@ -740,12 +741,12 @@ func TestNoNodeIsReachable(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+		if _, err := c.Put(contextWithTimeout(t, 5*time.Second), "k", nil); err != nil {
 			t.Fatal(err)
 		}
 		f.nodes[0].server.Stop()
 		wait.For(t, "the client notices", func() bool {
-			_, err := c.Put(within(t, 100*time.Millisecond), "k", nil)
+			_, err := c.Put(contextWithTimeout(t, 100*time.Millisecond), "k", nil)
 			return errors.Is(err, ErrUnavailable) && !errors.Is(err, ErrUnknownOutcome)
 		})
 		newClient, err := New(Options{Servers: []string{f.nodes[0].addr}, Dialer: f.dialer()})
@@ -753,7 +754,7 @@ func TestNoNodeIsReachable(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer newClient.Close()
-		_, err = newClient.Put(within(t, 200*time.Millisecond), "k", nil)
+		_, err = newClient.Put(contextWithTimeout(t, 200*time.Millisecond), "k", nil)
 		if !errors.Is(err, ErrUnavailable) || errors.Is(err, ErrUnknownOutcome) || !strings.Contains(err.Error(), f.nodes[0].addr) || strings.Contains(err.Error(), "rpc error") {
 			t.Fatalf("without a map: %v", err)
 		}
@@ -769,37 +770,37 @@ func TestEveryErrorOfSubmitHasACode(t *testing.T) {
 			q.TimeoutMs = 50
 			errs := make(chan error, 1)
 			c.Submit(q, func(_ *flotillav1.Response, err error) { errs <- err })
-			var coded interface{ Code() flotillav1.Code }
-			if err := <-errs; !errors.As(err, &coded) {
-				t.Fatalf("no code: %v", err)
+			var codedErr interface{ Code() flotillav1.Code }
+			if err := <-errs; !errors.As(err, &codedErr) {
+				t.Fatalf("the error has no method Code: %v", err)
 			}
-			return coded.Code()
+			return codedErr.Code()
 		}
 		for _, code := range []flotillav1.Code{flotillav1.Code_BUSY, flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_MOVED, flotillav1.Code_INVALID, flotillav1.Code_NOT_LEADER} {
-			f.change(func() {
+			f.withLock(func() {
 				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 					return &flotillav1.Response{Code: code}, false
 				}
 			})
 			if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != code {
-				t.Errorf("%v became %v", code, got)
+				t.Errorf("the node responded with %v, but the error has the code %v", code, got)
 			}
 		}
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		})
 		if got := errorCode(writeRequest(incrOp("k", 1))); got != flotillav1.Code_UNKNOWN {
-			t.Errorf("a lost answer became %v", got)
+			t.Errorf("a write without a response has the code %v, want UNKNOWN", got)
 		}
 		if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
-			t.Errorf("a lost answer to a read became %v", got)
+			t.Errorf("a read without a response has the code %v, want UNAVAILABLE", got)
 		}
 		if got := errorCode(&flotillav1.Request{}); got != flotillav1.Code_INVALID {
-			t.Errorf("an empty request became %v", got)
+			t.Errorf("an empty request has the code %v, want INVALID", got)
 		}
 		c.Close()
 		if got := errorCode(readRequest(nil, getOp([]byte("k")))); got != flotillav1.Code_UNAVAILABLE {
-			t.Errorf("a closed client says %v", got)
+			t.Errorf("a request to a closed client has the code %v, want UNAVAILABLE", got)
 		}
 	})
 }
@@ -811,9 +812,9 @@ func TestNoQuorumIsNamed(t *testing.T) {
 			return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM, Message: "group 2 has 1 of 3"}, false
 		}
 		c := f.client(Options{})
-		_, err := c.Get(within(t, 100*time.Millisecond), "k")
+		_, err := c.Get(contextWithTimeout(t, 100*time.Millisecond), "k")
 		if !errors.Is(err, ErrNoQuorum) || !strings.Contains(err.Error(), "group 2 has 1 of 3") {
-			t.Fatalf("got %v", err)
+			t.Fatalf("got %v, want ErrNoQuorum with the node's message", err)
 		}
 	})
 }
@@ -824,11 +825,11 @@ func TestAClusterThatIsNotYetMade(t *testing.T) {
 		f.noMap = true
 		c := f.client(Options{})
 		wait.For(t, "the error says why", func() bool {
-			_, err := c.Get(within(t, 50*time.Millisecond), "k")
+			_, err := c.Get(contextWithTimeout(t, 50*time.Millisecond), "k")
 			return errors.Is(err, ErrUnavailable) && strings.Contains(err.Error(), "not initialised")
 		})
-		f.change(func() { f.noMap = false })
-		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+		f.withLock(func() { f.noMap = false })
+		if _, err := c.Put(contextWithTimeout(t, 5*time.Second), "k", nil); err != nil {
 			t.Fatalf("after init: %v", err)
 		}
 	})
@@ -838,7 +839,7 @@ func TestManyCallersShareMessages(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		if _, err := c.Put(within(t, 5*time.Second), "warm", nil); err != nil {
+		if _, err := c.Put(contextWithTimeout(t, 5*time.Second), "warm", nil); err != nil {
 			t.Fatal(err)
 		}
 		const calls = 4000
@@ -861,11 +862,11 @@ func TestManyCallersShareMessages(t *testing.T) {
 		done.Wait()
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if failed.Load() > 0 || f.requests < calls {
-			t.Fatalf("%d failed, %d arrived", failed.Load(), f.requests)
+		if failed.Load() > 0 || f.requestCount < calls {
+			t.Fatalf("%d calls failed and %d requests arrived, want no failure and a request for each call", failed.Load(), f.requestCount)
 		}
-		if f.messages > calls/4 {
-			t.Errorf("%d calls took %d messages", calls, f.messages)
+		if f.messageCount > calls/4 {
+			t.Errorf("%d calls took %d messages", calls, f.messageCount)
 		}
 		if goroutines > 100 {
 			t.Errorf("%d goroutines for %d calls", goroutines, calls)
@@ -907,9 +908,9 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 			})
 		}
 		done.Wait()
-		item, err := c.Get(within(t, 5*time.Second), "log")
+		item, err := c.Get(contextWithTimeout(t, 5*time.Second), "log")
 		if err != nil || string(item.Value) != want {
-			t.Fatalf("%v, the log is %q", err, item.Value)
+			t.Fatalf("got the error %v and the value %q, want the appended numbers in order", err, item.Value)
 		}
 		if !slices.IsSortedFunc(order, func(a, b string) int { return len(a) - len(b) }) {
 			t.Fatalf("answered in the order %v", order)
@@ -920,15 +921,15 @@ func TestALaneKeepsItsOrder(t *testing.T) {
 func TestClosingEndsEverything(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
-		before := runtime.NumGoroutine()
+		goroutinesBefore := runtime.NumGoroutine()
 		c, err := New(Options{Servers: f.addrs(), Dialer: f.dialer()})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+		if _, err := c.Put(contextWithTimeout(t, 5*time.Second), "k", nil); err != nil {
 			t.Fatal(err)
 		}
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		})
 		errs := make(chan error, 2)
@@ -937,14 +938,14 @@ func TestClosingEndsEverything(t *testing.T) {
 		wait.For(t, "both are under way", func() bool {
 			f.mu.Lock()
 			defer f.mu.Unlock()
-			return f.requests >= 3
+			return f.requestCount >= 3
 		})
 		if err := c.Close(); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 {
 			if err := <-errs; !errors.Is(err, ErrClosed) {
-				t.Errorf("ended with %v", err)
+				t.Errorf("a call in progress ended with %v, want ErrClosed", err)
 			}
 		}
 		if _, err := c.Get(context.Background(), "k"); !errors.Is(err, ErrClosed) {
@@ -956,7 +957,7 @@ func TestClosingEndsEverything(t *testing.T) {
 		for _, n := range f.nodes {
 			n.server.Stop()
 		}
-		wait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= before })
+		wait.For(t, "no goroutine is left", func() bool { return runtime.NumGoroutine() <= goroutinesBefore })
 	})
 }
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 )
 
-// collection is a key with its client. Its methods and functions run commands and convert their replies.
+// collection holds what Hash, List, Set, SortedSet and Stream have in common: the key, the client and the read options.
 type collection struct {
 	client      *Client
 	key         string
@@ -41,20 +41,20 @@ func runOnElements[T string | []byte](ctx context.Context, c collection, name st
 }
 
 func toAnySlice[T any](list []T) []any {
-	all := make([]any, len(list))
+	values := make([]any, len(list))
 	for i, v := range list {
-		all[i] = v
+		values[i] = v
 	}
-	return all
+	return values
 }
 
 // flattenFields returns alternating names and values, sorted by name.
 func flattenFields(fields map[string][]byte) []any {
-	var all []any
+	var args []any
 	for _, name := range slices.Sorted(maps.Keys(fields)) {
-		all = append(all, name, fields[name])
+		args = append(args, name, fields[name])
 	}
-	return all
+	return args
 }
 
 // fieldsOf converts a reply of alternating names and values into a map.

@@ -17,7 +17,7 @@ import (
 func TestDo(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 2).client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		replyText := func(name string, args ...any) string {
 			t.Helper()
 			r, err := c.Do(ctx, name, args...)
@@ -36,7 +36,7 @@ func TestDo(t *testing.T) {
 			t.Errorf("SET replies %q", got)
 		}
 		if got := replyText("GET", binary); got != binary {
-			t.Errorf("%q became %q", binary, got)
+			t.Errorf("SET wrote %q, but GET returned %q", binary, got)
 		}
 		for _, arg := range []any{7, int8(7), int16(7), int32(7), int64(7), uint(7), uint8(7), uint16(7), uint32(7), uint64(7), float32(7), float64(7), "7"} {
 			if got := replyText("ECHO", arg); got != "7" {
@@ -66,7 +66,7 @@ func TestInvalidCommands(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		run := func(name string, args ...any) error { _, err := c.Do(ctx, name, args...); return err }
 		commit := func(txn *Txn) error { _, err := txn.Commit(ctx); return err }
 		get := CommandOp("GET", "a")
@@ -89,8 +89,8 @@ func TestInvalidCommands(t *testing.T) {
 				t.Errorf("%s: %v", name, err)
 			}
 		}
-		if f.requests != 0 {
-			t.Errorf("%d requests reached the server", f.requests)
+		if f.requestCount != 0 {
+			t.Errorf("%d requests reached the server", f.requestCount)
 		}
 	})
 }
@@ -113,8 +113,8 @@ func TestACommandTakesEffectOnce(t *testing.T) {
 			return nil, false
 		}
 		c := f.client(Options{})
-		ctx := within(t, 20*time.Second)
-		queue, done := c.List(keyOf(0, "queue")), c.List(keyOf(1, "done"))
+		ctx := contextWithTimeout(t, 20*time.Second)
+		queue, doneList := c.List(keyOf(0, "queue")), c.List(keyOf(1, "done"))
 		for i := range 4 {
 			if n, err := queue.PushRight(ctx, fmt.Append(nil, i)); err != nil || n != int64(i+1) {
 				t.Fatalf("push %d: length %d, %v", i, n, err)
@@ -124,11 +124,11 @@ func TestACommandTakesEffectOnce(t *testing.T) {
 			t.Errorf("popped %q, %v", first, err)
 		}
 		for i := range 3 {
-			if _, err := c.Txn().Then(CommandOp("LMOVE", queue.key, done.key, "LEFT", "RIGHT"), CommandOp("INCR", keyOf(2, "n"))).Commit(ctx); err != nil {
+			if _, err := c.Txn().Then(CommandOp("LMOVE", queue.key, doneList.key, "LEFT", "RIGHT"), CommandOp("INCR", keyOf(2, "n"))).Commit(ctx); err != nil {
 				t.Fatalf("move %d: %v", i, err)
 			}
 		}
-		moved, err := done.Range(ctx, 0, -1)
+		moved, err := doneList.Range(ctx, 0, -1)
 		if err != nil || string(bytes.Join(moved, nil)) != "123" {
 			t.Errorf("moved %q, %v", moved, err)
 		}
@@ -136,7 +136,7 @@ func TestACommandTakesEffectOnce(t *testing.T) {
 			t.Errorf("counted %q, %v", item.Value, err)
 		}
 		if attempts < 3*8 {
-			t.Errorf("only %d attempts: no answer was lost", attempts)
+			t.Errorf("only %d attempts were made, want 3 for each of the 8 writes", attempts)
 		}
 	})
 }
@@ -152,15 +152,15 @@ func TestACommandWithoutAnAnswer(t *testing.T) {
 			return nil, q.GetOutcome() == nil
 		}
 		c := f.client(Options{})
-		_, err := c.Set("a").Add(within(t, 100*time.Millisecond), "x")
+		_, err := c.Set("a").Add(contextWithTimeout(t, 100*time.Millisecond), "x")
 		var unknown *UnknownOutcomeError
 		if !errors.As(err, &unknown) || !errors.Is(err, context.DeadlineExceeded) || !strings.HasPrefix(err.Error(), `sadd "a": `) {
 			t.Fatalf("a write: %v", err)
 		}
-		if got, err := c.Outcome(within(t, 10*time.Second), unknown.Write); got != Applied {
-			t.Errorf("the write is %v, %v", got, err)
+		if got, err := c.Outcome(contextWithTimeout(t, 10*time.Second), unknown.Write); got != Applied {
+			t.Errorf("Outcome returned %v, %v; want applied", got, err)
 		}
-		if _, err := c.Set("a").Members(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+		if _, err := c.Set("a").Members(contextWithTimeout(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("a read: %v", err)
 		}
 	})
@@ -170,10 +170,10 @@ func TestTxnOfCommands(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		// The two keys are in different groups.
 		index, user := keyOf(0, "index"), keyOf(5, "user")
-		add := func(version uint64) TxnResult {
+		addUser := func(version uint64) TxnResult {
 			t.Helper()
 			r, err := c.Txn().If(VersionIs(user, version), Absent("lock")).
 				Then(CommandOp("HSET", user, "name", "ann"), CommandOp("LPUSH", user, "x"), CommandOp("SADD", index, "ann", "bob")).Commit(ctx)
@@ -182,21 +182,21 @@ func TestTxnOfCommands(t *testing.T) {
 			}
 			return r
 		}
-		r := add(0)
+		r := addUser(0)
 		if !r.Succeeded || r.Shards != 3 || len(r.Results) != 3 || r.Results[0].Item.Key != user || !errors.Is(r.Results[1].Err, ErrWrongType) {
 			t.Fatalf("first: %+v", r)
 		}
 		if n, err := r.Results[2].Reply.Int(); n != 2 || err != nil {
-			t.Errorf("added %d, %v", n, err)
+			t.Errorf("SADD added %d members (%v), want 2", n, err)
 		}
-		if r = add(0); r.Succeeded || len(r.Results) != 0 {
+		if r = addUser(0); r.Succeeded || len(r.Results) != 0 {
 			t.Errorf("when the key exists: %+v", r)
 		}
-		found, err := c.MultiGet(ctx, []string{user})
-		if err != nil || !errors.Is(found[0].Err, ErrWrongType) {
-			t.Fatalf("%+v, %v", found, err)
+		results, err := c.MultiGet(ctx, []string{user})
+		if err != nil || !errors.Is(results[0].Err, ErrWrongType) {
+			t.Fatalf("MultiGet of a hash returned %+v, %v; want ErrWrongType in its result", results, err)
 		}
-		if r = add(found[0].Item.Version); !r.Succeeded {
+		if r = addUser(results[0].Item.Version); !r.Succeeded {
 			t.Errorf("with the version of a hash: %+v", r)
 		}
 	})
@@ -207,7 +207,7 @@ func TestBatchOfCommands(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		if _, err := c.WaitMap(ctx); err != nil {
 			t.Fatal(err)
 		}
@@ -227,10 +227,10 @@ func TestBatchOfCommands(t *testing.T) {
 			}
 		}
 		if n, _ := results[101].Reply.Int(); n != 100 || !errors.Is(results[102].Err, ErrWrongType) || results[103].Err != nil {
-			t.Errorf("then %+v", results[100:])
+			t.Errorf("the operations after the pushes returned %+v, want the length 100 and ErrWrongType only from SADD", results[100:])
 		}
-		if f.requests > 12 {
-			t.Errorf("%d requests", f.requests)
+		if f.requestCount > 12 {
+			t.Errorf("the batch took %d requests, want at most 12", f.requestCount)
 		}
 
 		// A cross-shard command gets its own request, because sharing one would reorder its neighbours.
@@ -252,7 +252,7 @@ func TestEvalSendsKeysAndArguments(t *testing.T) {
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false
 		}
 		c := f.client(Options{})
-		c.Eval(within(t, 10*time.Second), "return 1", []string{"a", "b"}, "x", 2.5)
+		c.Eval(contextWithTimeout(t, 10*time.Second), "return 1", []string{"a", "b"}, "x", 2.5)
 		if want := `["EVAL" "return 1" "2" "a" "b" "x" "2.5"] [3 4]`; !slices.Equal(args, []string{want}) {
 			t.Errorf("sent %s, want %s", args, want)
 		}

@@ -43,65 +43,65 @@ func (c *Client) withStoredKeys(q *flotillav1.Request) (*flotillav1.Request, err
 	return q, mapper.err()
 }
 
-// keyMapper rewrites keys in place to the names under which a database stores them. It never writes for database 0,
-// because such requests are not cloned and may be read concurrently.
+// keyMapper rewrites keys in place to the names under which a database stores them. It never modifies a request for
+// database 0, because such requests are not cloned and may be read concurrently.
 type keyMapper struct {
 	database int
 	// sawReserved is true if a key with the reserved prefix was seen.
 	sawReserved bool
 }
 
-func (n *keyMapper) err() error {
+func (m *keyMapper) err() error {
 	switch {
-	case n.database >= Databases:
+	case m.database >= Databases:
 		return fmt.Errorf("%w: there are only the databases 0 to %d", ErrInvalid, Databases-1)
-	case n.sawReserved:
+	case m.sawReserved:
 		return fmt.Errorf("%w: no key can begin with the bytes ff fe 66 6c 6f 74 00 ff", ErrInvalid)
 	}
 	return nil
 }
 
 // mapKey rewrites a key, or a bound of a range. An empty one stays empty.
-func (n *keyMapper) mapKey(name *[]byte) {
+func (m *keyMapper) mapKey(name *[]byte) {
 	if len(*name) > 0 {
-		n.mapPrefix(name)
+		m.mapPrefix(name)
 	}
 }
 
-func (n *keyMapper) mapPrefix(name *[]byte) {
-	n.sawReserved = n.sawReserved || keyname.Reserved(*name)
-	if n.database != 0 {
-		*name = keyname.In(n.database, *name)
+func (m *keyMapper) mapPrefix(name *[]byte) {
+	m.sawReserved = m.sawReserved || keyname.Reserved(*name)
+	if m.database != 0 {
+		*name = keyname.In(m.database, *name)
 	}
 }
 
-func (n *keyMapper) mapOp(op *flotillav1.Op) {
+func (m *keyMapper) mapOp(op *flotillav1.Op) {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
-		n.mapKey(&o.Get.Key)
+		m.mapKey(&o.Get.Key)
 	case *flotillav1.Op_Put:
-		n.mapKey(&o.Put.Key)
+		m.mapKey(&o.Put.Key)
 	case *flotillav1.Op_Delete:
-		n.mapKey(&o.Delete.Key)
+		m.mapKey(&o.Delete.Key)
 	case *flotillav1.Op_Append:
-		n.mapKey(&o.Append.Key)
+		m.mapKey(&o.Append.Key)
 	case *flotillav1.Op_Incr:
-		n.mapKey(&o.Incr.Key)
+		m.mapKey(&o.Incr.Key)
 	case *flotillav1.Op_Expire:
-		n.mapKey(&o.Expire.Key)
+		m.mapKey(&o.Expire.Key)
 	case *flotillav1.Op_Splice:
-		n.mapKey(&o.Splice.Key)
+		m.mapKey(&o.Splice.Key)
 	case *flotillav1.Op_Scan:
-		n.mapKey(&o.Scan.Start)
-		n.mapKey(&o.Scan.End)
-		n.mapPrefix(&o.Scan.Prefix)
+		m.mapKey(&o.Scan.Start)
+		m.mapKey(&o.Scan.End)
+		m.mapPrefix(&o.Scan.Prefix)
 	case *flotillav1.Op_Clear:
-		n.mapKey(&o.Clear.Start)
-		n.mapKey(&o.Clear.End)
-		n.mapPrefix(&o.Clear.Prefix)
+		m.mapKey(&o.Clear.Start)
+		m.mapKey(&o.Clear.End)
+		m.mapPrefix(&o.Clear.Prefix)
 	case *flotillav1.Op_Run:
-		if n.database != 0 {
-			o.Run.Database = uint32(n.database)
+		if m.database != 0 {
+			o.Run.Database = uint32(m.database)
 		}
 	}
 }

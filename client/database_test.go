@@ -17,9 +17,9 @@ import (
 
 func TestDatabases(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 20*time.Second)
-		r, three, seven := resultChecker{t}, zero.Database(3), zero.Database(7)
-		for i, c := range []*Client{zero, three, seven} {
+		db0, ctx := newFakeCluster(t, 1).client(Options{}), contextWithTimeout(t, 20*time.Second)
+		r, db3, db7 := resultChecker{t}, db0.Database(3), db0.Database(7)
+		for i, c := range []*Client{db0, db3, db7} {
 			_, err := c.Put(ctx, "k", fmt.Append(nil, i))
 			r.wantNoError(err)
 			_, err = c.Hash("h").Incr(ctx, "f", int64(i))
@@ -27,37 +27,37 @@ func TestDatabases(t *testing.T) {
 			_, err = c.Batch(ctx, PutOp("{a}", nil), IncrOp("b", int64(i)), CommandOp("RPUSH", "l", i))
 			r.wantNoError(err)
 		}
-		for i, c := range []*Client{zero, three, seven} {
+		for i, c := range []*Client{db0, db3, db7} {
 			item, err := c.Get(ctx, "k")
-			r.want(fmt.Sprintf("k %d", i), item.Key+" "+string(item.Value), err)
+			r.expect(fmt.Sprintf("k %d", i), item.Key+" "+string(item.Value), err)
 			n, err := c.Hash("h").Incr(ctx, "f", 0)
-			r.want(fmt.Sprint(i), n, err)
+			r.expect(fmt.Sprint(i), n, err)
 			result, err := c.Txn().If(VersionIs("k", item.Version)).Then(CommandOp("LLEN", "l"), CommandOp("DEL", "none")).Commit(ctx)
-			r.want("true", result.Succeeded, err)
+			r.expect("true", result.Succeeded, err)
 			result, err = c.Txn().If(ValueIs("k", fmt.Append(nil, i))).Then(GetOp("b"), DeleteOp("{a}")).Commit(ctx)
-			r.want(fmt.Sprintf("true b %d", i), fmt.Sprint(result.Succeeded, " ", result.Results[0].Item.Key, " ", string(result.Results[0].Item.Value)), err)
+			r.expect(fmt.Sprintf("true b %d", i), fmt.Sprint(result.Succeeded, " ", result.Results[0].Item.Key, " ", string(result.Results[0].Item.Value)), err)
 			var keys []string
 			for item, err := range c.Scan(ctx) {
 				r.wantNoError(err)
 				keys = append(keys, item.Key)
 			}
-			r.want("[b h k l]", keys, nil)
+			r.expect("[b h k l]", keys, nil)
 			for item, err := range c.Scan(ctx, Range("h", "l"), Prefix("k")) {
-				r.want("k", item.Key, err)
+				r.expect("k", item.Key, err)
 			}
 		}
 
-		reply, err := three.Do(ctx, "COPY", "k", "copy", "DB", 7)
+		reply, err := db3.Do(ctx, "COPY", "k", "copy", "DB", 7)
 		r.wantNoError(err)
 		n, err := reply.Int()
-		r.want("1", n, err)
-		item, err := seven.Get(ctx, "copy")
-		r.want("1", string(item.Value), err)
-		_, err = three.Clear(ctx)
+		r.expect("1", n, err)
+		item, err := db7.Get(ctx, "copy")
+		r.expect("1", string(item.Value), err)
+		_, err = db3.Clear(ctx)
 		r.wantNoError(err)
-		for i, c := range []*Client{zero, three, seven} {
+		for i, c := range []*Client{db0, db3, db7} {
 			n, err := c.Count(ctx)
-			r.want([]string{"4", "0", "5"}[i], n, err)
+			r.expect([]string{"4", "0", "5"}[i], n, err)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func TestEveryOperationIsKnown(t *testing.T) {
 
 func TestWrongDatabasesAndNames(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		zero, ctx := newFakeCluster(t, 1).client(Options{}), within(t, 10*time.Second)
+		db0, ctx := newFakeCluster(t, 1).client(Options{}), contextWithTimeout(t, 10*time.Second)
 		wantInvalid := func(_ any, err error) {
 			t.Helper()
 			if !errors.Is(err, ErrInvalid) {
@@ -98,16 +98,16 @@ func TestWrongDatabasesAndNames(t *testing.T) {
 			}
 		}
 		for _, n := range []int{-1, 16, 259} {
-			wantInvalid(zero.Database(n).Get(ctx, "k"))
-			wantInvalid(zero.Database(n).Count(ctx))
-			wantInvalid(zero.Database(n).Batch(ctx, GetOp("k")))
-			wantInvalid(zero.Database(n).Do(ctx, "HLEN", "h"))
+			wantInvalid(db0.Database(n).Get(ctx, "k"))
+			wantInvalid(db0.Database(n).Count(ctx))
+			wantInvalid(db0.Database(n).Batch(ctx, GetOp("k")))
+			wantInvalid(db0.Database(n).Do(ctx, "HLEN", "h"))
 		}
 		storedKey := string(keyname.In(3, []byte("k")))
-		wantInvalid(zero.Get(ctx, storedKey))
-		wantInvalid(zero.Database(3).Put(ctx, storedKey, nil))
-		wantInvalid(zero.Txn().If(Exists(storedKey)).Then(GetOp("k")).Commit(ctx))
-		wantInvalid(zero.Count(ctx, Prefix(storedKey[:10])))
-		wantInvalid(zero.Do(ctx, "SELECT", 3))
+		wantInvalid(db0.Get(ctx, storedKey))
+		wantInvalid(db0.Database(3).Put(ctx, storedKey, nil))
+		wantInvalid(db0.Txn().If(Exists(storedKey)).Then(GetOp("k")).Commit(ctx))
+		wantInvalid(db0.Count(ctx, Prefix(storedKey[:10])))
+		wantInvalid(db0.Do(ctx, "SELECT", 3))
 	})
 }

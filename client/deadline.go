@@ -8,13 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// transferFactor is the maximum number of timeouts for which the client waits during a large transfer.
+// transferFactor limits the wait for a large transfer to this multiple of the timeout.
 const transferFactor = 30
 
 // deadline is when a call times out, according to Options.Clock. The router enforces it, so a call needs no timer.
 type deadline struct {
 	expires time.Time
-	// latest is how far a large transfer may extend the deadline; see routing.Call.DeadlineMax.
+	// latest is the time up to which a large transfer may extend expires. It is zero if no extension is allowed.
 	latest time.Time
 }
 
@@ -35,9 +35,9 @@ func (c *Client) deadlineOf(ctx context.Context, bytes int) deadline {
 	return d
 }
 
-// bounded adds Options.Timeout to a context without a deadline. Do not use it for calls that may transfer a lot of
-// data.
-func (c *Client) bounded(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout adds Options.Timeout to a context without a deadline. Do not use it for calls that may transfer a
+// lot of data.
+func (c *Client) withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
@@ -48,11 +48,11 @@ func (c *Client) bounded(ctx context.Context) (context.Context, context.CancelFu
 // function again, if a large message was still arriving.
 func (c *Client) whileReceiving(ctx context.Context, wait func(context.Context) error) (err error) {
 	for range transferFactor {
-		before := c.dialer.longMessages.Load()
-		waitCtx, cancel := c.bounded(ctx)
+		longMessagesBefore := c.dialer.longMessages.Load()
+		waitCtx, cancel := c.withDefaultTimeout(ctx)
 		err = wait(waitCtx)
 		cancel()
-		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || c.dialer.longMessages.Load() == before {
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil || c.dialer.longMessages.Load() == longMessagesBefore {
 			break
 		}
 	}

@@ -14,10 +14,10 @@ import (
 func TestALargeValueGetsTheSameTimeOnEveryPath(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		var last time.Duration
+		var lastTimeout time.Duration
 		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 			if len(q.Ops) > 0 {
-				last = time.Duration(q.TimeoutMs) * time.Millisecond
+				lastTimeout = time.Duration(q.TimeoutMs) * time.Millisecond
 			}
 			return nil, false
 		}
@@ -27,18 +27,18 @@ func TestALargeValueGetsTheSameTimeOnEveryPath(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			f.change(func() { timeout = last })
+			f.withLock(func() { timeout = lastTimeout })
 			return timeout
 		}
 		value := make([]byte, ValueBytesMax)
 		want := timeoutOf(c.Put(t.Context(), "k", nil)) + limits.ExtraTime(len(value))
-		put := timeoutOf(c.Put(t.Context(), "k", value))
-		batch := timeoutOf(c.Batch(t.Context(), PutOp("k", value)))
+		putTimeout := timeoutOf(c.Put(t.Context(), "k", value))
+		batchTimeout := timeoutOf(c.Batch(t.Context(), PutOp("k", value)))
 		done := make(chan error, 1)
 		c.Submit(writeRequest(putOp("k", value, nil)), func(_ *flotillav1.Response, err error) { done <- err })
-		submit := timeoutOf(nil, <-done)
-		if put != want || batch != want || submit != want {
-			t.Errorf("the attempts of Put, Batch and Submit got %v, %v and %v, want %v", put, batch, submit, want)
+		submitTimeout := timeoutOf(nil, <-done)
+		if putTimeout != want || batchTimeout != want || submitTimeout != want {
+			t.Errorf("the attempts of Put, Batch and Submit got %v, %v and %v, want %v", putTimeout, batchTimeout, submitTimeout, want)
 		}
 	})
 }

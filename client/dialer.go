@@ -41,7 +41,7 @@ func (t Target) reach() reach.Target {
 
 // Dial implements Dialer.
 func (d *clusterDialer) Dial(ctx context.Context, target Target, deliver func([]*flotillav1.Response, error)) (Conn, error) {
-	incoming := &inflow{callback: deliver, receiving: func() {
+	incoming := &inflow{callback: deliver, onReceiving: func() {
 		d.longMessages.Add(1)
 		d.receiving(target.Addr)
 	}}

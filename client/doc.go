@@ -98,6 +98,10 @@
 //   - Session: numbers the writes of a client, so that a write takes effect once even if it is sent again.
 //   - Lane: the requests of one caller. Those for the same shard take effect in order.
 //   - Link: the client's connections to one node.
+//   - Router: the state machine of package routing.
+//   - Moment: a reading of a group's hybrid logical clock.
+//   - Place: the key of one holder or waiter in the queue of a [Lock].
+//   - Claim: the write with which the first waiter of a [Lock] marks its place as the holder.
 //   - Gate: the semaphore that enforces [Options].CallsMax and [Options].BytesMax.
 //   - Frame: small commands of many callers, which a node's Redis port packs into one request.
 //   - Sign of life: an empty message, with which a node says that it is still working on requests.

@@ -81,9 +81,9 @@ var (
 
 // ConditionError reports a condition that was not met. It matches ErrConditionFailed.
 type ConditionError struct {
-	// Found is the current item. Its Value is set if the condition was IfVersion, IfValue or DeleteVersion, or with
-	// the option Previous. Value is nil if the response had no room for it, which can happen above 11 MiB: then read
-	// the key. If the key does not exist, only Key is set.
+	// Found is the key's current item. Its Value is set if the condition was IfVersion, IfValue or DeleteVersion, or if
+	// the write had the option Previous. Value is nil if the response had no room for it, which can happen above 11
+	// MiB: then read the key. If the key does not exist, only Key is set.
 	Found Item
 	// Present says whether the key exists.
 	Present bool
@@ -155,7 +155,7 @@ func (e *UnknownOutcomeError) Is(target error) bool { return target == ErrUnknow
 // Unwrap returns the cause.
 func (e *UnknownOutcomeError) Unwrap() error { return e.Cause }
 
-// Code is the code for an unknown outcome; see Client.Submit.
+// Code returns the response code UNKNOWN. Every error that Client.Submit passes to its callback has this method.
 func (e *UnknownOutcomeError) Code() flotillav1.Code { return flotillav1.Code_UNKNOWN }
 
 // clip shortens a long key for an error message.

@@ -194,11 +194,11 @@ func ExampleClient_Eval() {
 	if _, err := c.Put(ctx, "stock", []byte("5")); err != nil {
 		log.Fatal(err)
 	}
-	const take = `
+	const takeScript = `
 		if tonumber(redis.call('GET', KEYS[1])) < tonumber(ARGV[1]) then return false end
 		return redis.call('DECRBY', KEYS[1], ARGV[1])`
 	for range 2 {
-		remaining, err := c.Eval(ctx, take, []string{"stock"}, 3)
+		remaining, err := c.Eval(ctx, takeScript, []string{"stock"}, 3)
 		if err != nil {
 			log.Fatal(err)
 		}

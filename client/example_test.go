@@ -209,8 +209,8 @@ func ExampleClient_CompareAndSwap() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		changed := fmt.Appendf(nil, "%s,bob", item.Value)
-		_, err = c.CompareAndSwap(ctx, "members", item.Value, changed)
+		newValue := fmt.Appendf(nil, "%s,bob", item.Value)
+		_, err = c.CompareAndSwap(ctx, "members", item.Value, newValue)
 		if errors.Is(err, client.ErrConditionFailed) {
 			// Another client changed the value first, so try again.
 			continue
@@ -218,7 +218,7 @@ func ExampleClient_CompareAndSwap() {
 		if err != nil {
 			log.Fatal(err)
 		}
-		fmt.Printf("%s\n", changed)
+		fmt.Printf("%s\n", newValue)
 		return
 	}
 	// Output: ann,bob
@@ -282,8 +282,8 @@ func ExampleClient_Txn_transfer() {
 
 	// balances reads two accounts atomically.
 	balances := func(a, b string) (values [2]int, versions [2]uint64, err error) {
-		read, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
-		for i, r := range read.Results {
+		result, err := c.Txn().Then(client.GetOp(a), client.GetOp(b)).Commit(ctx)
+		for i, r := range result.Results {
 			if r.Err != nil {
 				return values, versions, fmt.Errorf("%s: %w", r.Item.Key, r.Err)
 			}
@@ -375,7 +375,7 @@ func ExampleClient_WatchPrefix() {
 			log.Fatal(err)
 		}
 	}
-	next := func(w *client.Watcher) {
+	printNextEvent := func(w *client.Watcher) {
 		event, err := w.Next(ctx)
 		if err != nil {
 			log.Fatal(err)
@@ -388,7 +388,7 @@ func ExampleClient_WatchPrefix() {
 		log.Fatal(err)
 	}
 	put("job:1")
-	next(w)
+	printNextEvent(w)
 	// A real program stores the token where it finds it after a restart.
 	token := w.Token()
 	w.Close()
@@ -401,7 +401,7 @@ func ExampleClient_WatchPrefix() {
 		log.Fatal(err)
 	}
 	defer w.Close()
-	next(w)
+	printNextEvent(w)
 	// Output:
 	// put job:1 new
 	// put job:2 new

@@ -54,13 +54,13 @@ func explain(f *routing.Failure) error {
 	switch f.Reason {
 	case routing.ReasonDeadline:
 		if strings.HasPrefix(f.Message, protocol.Damaged) {
-			return interrupted(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
+			return interruptedError(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
 		}
 		causes := causeErrors(f.Last)
 		if f.Delayed && !f.Possible && !slices.Contains(causes, ErrBusy) {
-			return interrupted(context.DeadlineExceeded, "the node or the link is overloaded: "+detail, append(causes, ErrBusy)...)
+			return interruptedError(context.DeadlineExceeded, "the node or the link is overloaded: "+detail, append(causes, ErrBusy)...)
 		}
-		return interrupted(context.DeadlineExceeded, detail, causes...)
+		return interruptedError(context.DeadlineExceeded, detail, causes...)
 	case routing.ReasonCancelled:
 		return context.Canceled
 	case routing.ReasonClosed:
@@ -86,9 +86,10 @@ func invalidOrDenied(message string) error {
 	return &explainedError{withPrefix(ErrInvalid.Error(), message), []error{ErrInvalid}}
 }
 
-// interrupted returns the error for an operation whose context ended before it was complete. ctxErr is the context's
-// error, and detail describes what the operation was waiting for. The result also matches the remaining arguments.
-func interrupted(ctxErr error, detail string, wrapped ...error) error {
+// interruptedError returns the error for an operation whose context ended before it was complete. ctxErr is the
+// context's error, and detail describes what the operation was waiting for. The result matches ctxErr and each error in
+// wrapped.
+func interruptedError(ctxErr error, detail string, wrapped ...error) error {
 	summary := "cancelled"
 	if errors.Is(ctxErr, context.DeadlineExceeded) {
 		summary = "timed out"
@@ -118,7 +119,7 @@ func detailOf(f *routing.Failure) string {
 	return withPrefix(f.Last.String(), f.Message)
 }
 
-// causeErrors are the errors that a call matches because of its last attempt.
+// causeErrors returns the errors that a failed call should match, given why its last attempt failed.
 func causeErrors(c routing.Cause) []error {
 	switch c {
 	case routing.CauseUnsent, routing.CauseNoMap, routing.CauseNobody, routing.CauseLost, routing.CauseSilent:

@@ -12,21 +12,21 @@ import (
 // runCommands runs Redis commands as the nodes do, on keys in any shards.
 func (f *fakeCluster) runCommands(q *flotillav1.Request) *flotillav1.Response {
 	env := &commands.Env{Space: keyspace.New(f, 1_000), Random: rand.New(rand.NewPCG(1, 2))}
-	p := &flotillav1.Response{Compared: true}
+	response := &flotillav1.Response{Compared: true}
 	for _, c := range q.GetCompares() {
 		if c.GetTarget() != flotillav1.Compare_VERSION {
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "a request with Redis commands can only compare versions"}
 		}
-		p.Compared = p.Compared && env.Space.Stored(c.GetKey()).HasVersion(c.GetVersion())
+		response.Compared = response.Compared && env.Space.Stored(c.GetKey()).HasVersion(c.GetVersion())
 	}
 	for _, op := range q.GetOps() {
 		if op.GetRun() == nil || len(q.GetOtherwise()) > 0 {
 			return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "a request has either Redis commands or other operations"}
 		}
-		if p.Compared {
+		if response.Compared {
 			env.Space.Select(int(op.GetRun().GetDatabase()))
 			r := commands.Run(env, op.GetRun().GetArgs())
-			p.Results = append(p.Results, &flotillav1.Result{Value: r.Append(nil)})
+			response.Results = append(response.Results, &flotillav1.Result{Value: r.Append(nil)})
 		}
 	}
 	changes, _ := env.Space.Take()
@@ -37,9 +37,9 @@ func (f *fakeCluster) runCommands(q *flotillav1.Request) *flotillav1.Response {
 			delete(shard.items, string(c.Key))
 			continue
 		}
-		shard.items[string(c.Key)] = &fakeItem{value: c.Body, version: shard.writeCount, expire: c.Expires, kind: c.Kind}
+		shard.items[string(c.Key)] = &fakeItem{value: c.Body, version: shard.writeCount, expireAtMS: c.Expires, kind: c.Kind}
 	}
-	return p
+	return response
 }
 
 // Load implements keyspace.Source.
@@ -48,7 +48,7 @@ func (f *fakeCluster) Load(key []byte) (keyspace.Stored, bool, error) {
 	if item == nil {
 		return keyspace.Stored{}, true, nil
 	}
-	return keyspace.Stored{Version: item.version, Expires: item.expire, Kind: item.kind, Body: item.value}, true, nil
+	return keyspace.Stored{Version: item.version, Expires: item.expireAtMS, Kind: item.kind, Body: item.value}, true, nil
 }
 
 func (f *fakeCluster) shardOf(key []byte) *fakeShard {

@@ -35,42 +35,42 @@ type fakeCluster struct {
 	// leaders maps each group to its leader's node, or to 0 if it has none.
 	leaders  map[uint64]uint64
 	revision uint64
-	// id is the cluster ID.
-	id      string
-	changed chan struct{}
-	noMap   bool
+	// clusterID is the ID that the nodes report.
+	clusterID string
+	changed   chan struct{}
+	noMap     bool
 	// mapDelay delays each map that is sent.
 	mapDelay time.Duration
 	// level is the feature level of the cluster.
 	level uint32
 	// prepared holds the prepared parts of transactions, keyed by shard, client and sequence number.
 	prepared map[[3]uint64][]*flotillav1.TxnPart
-	// decided records the decisions of transactions in order.
-	decided []*flotillav1.Txn
+	// decisions records the decisions of transactions in order.
+	decisions []*flotillav1.Txn
 	// intercept is called for each request, with mu held. It may return a response to send instead of the normal
 	// one, or drop the request.
 	intercept func(node uint64, q *flotillav1.Request) (p *flotillav1.Response, drop bool)
 	// watch serves the Watch calls. It must be set before a client watches.
 	watch func(node uint64, q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error
-	// messages counts the messages received on Batch streams.
-	messages int
-	requests int
+	// messageCount counts the messages received on Batch streams.
+	messageCount int
+	requestCount int
 }
 
 type fakeShard struct {
 	group, generation uint64
 	writeCount        uint64
 	items             map[string]*fakeItem
-	// answers holds the response to each write, keyed by client and sequence number. A nil response means that Outcome
-	// has reported the write as not applied, so it must never take effect.
-	answers map[[2]uint64]*flotillav1.Response
+	// responses holds the response to each write, keyed by client and sequence number. A nil response means that
+	// Outcome has reported the write as not applied, so it must never take effect.
+	responses map[[2]uint64]*flotillav1.Response
 }
 
 type fakeItem struct {
-	value   []byte
-	version uint64
-	expire  int64
-	kind    keyspace.Kind
+	value      []byte
+	version    uint64
+	expireAtMS int64
+	kind       keyspace.Kind
 }
 
 // fakeNode is one server of a fakeCluster.
@@ -90,14 +90,14 @@ const (
 
 // newFakeCluster starts a cluster of n nodes, which stops when the test ends.
 func newFakeCluster(t *testing.T, n int) *fakeCluster {
-	f := &fakeCluster{t: t, leaders: map[uint64]uint64{2: 1, 3: uint64(min(2, n))}, revision: 1, id: "fake", changed: make(chan struct{}),
+	f := &fakeCluster{t: t, leaders: map[uint64]uint64{2: 1, 3: uint64(min(2, n))}, revision: 1, clusterID: "fake", changed: make(chan struct{}),
 		level: 2, prepared: make(map[[3]uint64][]*flotillav1.TxnPart)}
 	for i := range fakeShards {
 		f.shards = append(f.shards, &fakeShard{
 			group:      uint64(2 + i%fakeGroups),
 			generation: 1,
 			items:      make(map[string]*fakeItem),
-			answers:    make(map[[2]uint64]*flotillav1.Response),
+			responses:  make(map[[2]uint64]*flotillav1.Response),
 		})
 	}
 	for i := range n {
@@ -106,14 +106,14 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 		flotillav1.RegisterKVServer(node.server, node)
 		flotillav1.RegisterClusterServer(node.server, node)
 		f.nodes = append(f.nodes, node)
-		served := make(chan struct{})
+		stopped := make(chan struct{})
 		go func() {
-			defer close(served)
+			defer close(stopped)
 			node.server.Serve(listener)
 		}()
 		t.Cleanup(func() {
 			node.server.Stop()
-			<-served
+			<-stopped
 		})
 	}
 	return f
@@ -154,14 +154,14 @@ func (f *fakeCluster) client(options Options) *Client {
 	return c
 }
 
-// change calls the given function with the cluster's lock held.
-func (f *fakeCluster) change(do func()) {
+// withLock calls the given function with the cluster's lock held.
+func (f *fakeCluster) withLock(do func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	do()
 }
 
-// publish announces the current state as a new map. The caller must hold f.mu, as a function passed to f.change does.
+// publish announces the current state as a new map. The caller must hold f.mu, as a function passed to f.withLock does.
 func (f *fakeCluster) publish() {
 	f.revision++
 	close(f.changed)
@@ -169,7 +169,7 @@ func (f *fakeCluster) publish() {
 }
 
 func (f *fakeCluster) wireMap() *flotillav1.ShardMap {
-	m := &flotillav1.ShardMap{ClusterId: f.id, Revision: f.revision, Level: f.level}
+	m := &flotillav1.ShardMap{ClusterId: f.clusterID, Revision: f.revision, Level: f.level}
 	for _, s := range f.shards {
 		m.Shards = append(m.Shards, &flotillav1.Assignment{Group: s.group, Generation: s.generation})
 	}
@@ -244,15 +244,15 @@ func (n *fakeNode) Batch(stream grpc.BidiStreamingServer[flotillav1.BatchRequest
 			return nil
 		}
 		var isOtherCluster bool
-		n.cluster.change(func() { isOtherCluster = m.GetClusterId() != n.cluster.id })
+		n.cluster.withLock(func() { isOtherCluster = m.GetClusterId() != n.cluster.clusterID })
 		if isOtherCluster {
 			return status.Error(codes.FailedPrecondition, "another cluster")
 		}
 		var answers []*flotillav1.Response
-		n.cluster.change(func() {
-			n.cluster.messages++
+		n.cluster.withLock(func() {
+			n.cluster.messageCount++
 			for _, q := range m.GetRequests() {
-				n.cluster.requests++
+				n.cluster.requestCount++
 				if p := n.serve(q); p != nil {
 					p.Id = q.GetId()
 					answers = append(answers, p)
@@ -296,11 +296,11 @@ func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1
 	}
 	key := [2]uint64{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 	if q.GetSession() != nil {
-		if p, ok := shard.answers[key]; ok {
+		if p, ok := shard.responses[key]; ok {
 			if p == nil {
 				return &flotillav1.Response{Code: flotillav1.Code_INVALID, Message: "the number is closed"}
 			}
-			replay := *respCopy(p)
+			replay := *copyResponse(p)
 			replay.Replayed = true
 			return &replay
 		}
@@ -315,7 +315,7 @@ func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1
 		p = shard.transact(q)
 	}
 	if q.GetSession() != nil {
-		shard.answers[key] = respCopy(p)
+		shard.responses[key] = copyResponse(p)
 	}
 	return p
 }
@@ -324,23 +324,23 @@ func (f *fakeCluster) apply(shard *fakeShard, q *flotillav1.Request) *flotillav1
 func (h *fakeShard) transact(q *flotillav1.Request) *flotillav1.Response {
 	for _, cmp := range q.GetCompares() {
 		if !h.holds(cmp) {
-			return &flotillav1.Response{Results: h.ops(q.GetOtherwise())}
+			return &flotillav1.Response{Results: h.runOps(q.GetOtherwise())}
 		}
 	}
-	return &flotillav1.Response{Compared: true, Results: h.ops(q.GetOps())}
+	return &flotillav1.Response{Compared: true, Results: h.runOps(q.GetOps())}
 }
 
-func respCopy(p *flotillav1.Response) *flotillav1.Response {
+func copyResponse(p *flotillav1.Response) *flotillav1.Response {
 	return &flotillav1.Response{Code: p.Code, Compared: p.Compared, Results: p.Results, Verdict: p.Verdict, Parts: p.Parts}
 }
 
 func (h *fakeShard) outcome(key [2]uint64) *flotillav1.Response {
-	answer := h.answers[key]
+	answer := h.responses[key]
 	if answer == nil {
-		h.answers[key] = nil
+		h.responses[key] = nil
 		return &flotillav1.Response{Outcome: flotillav1.OutcomeState_NOT_APPLIED}
 	}
-	p := respCopy(answer)
+	p := copyResponse(answer)
 	p.Compared = p.Compared || p.Verdict == flotillav1.Txn_COMPARED
 	p.Outcome = flotillav1.OutcomeState_APPLIED
 	return p
@@ -359,7 +359,7 @@ func (h *fakeShard) holds(cmp *flotillav1.Compare) bool {
 	return item != nil && bytes.Equal(item.value, cmp.GetValue())
 }
 
-func (h *fakeShard) op(op *flotillav1.Op) *flotillav1.Result {
+func (h *fakeShard) runOp(op *flotillav1.Op) *flotillav1.Result {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		return h.get(o.Get.GetKey())
@@ -385,7 +385,7 @@ func (h *fakeShard) op(op *flotillav1.Op) *flotillav1.Result {
 	case *flotillav1.Op_Expire:
 		r := h.get(o.Expire.GetKey())
 		if r.Status == flotillav1.Result_DONE {
-			h.items[string(o.Expire.GetKey())].expire = o.Expire.GetTtlMs() + o.Expire.GetExpireAtMs()
+			h.items[string(o.Expire.GetKey())].expireAtMS = o.Expire.GetTtlMs() + o.Expire.GetExpireAtMs()
 		}
 		return r
 	case *flotillav1.Op_Scan:
@@ -409,9 +409,9 @@ func (h *fakeShard) get(key []byte) *flotillav1.Result {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 	}
 	if item.kind != keyspace.String {
-		return &flotillav1.Result{Status: flotillav1.Result_WRONG_TYPE, Version: item.version, ExpireAtMs: item.expire, Existed: true, Type: uint32(item.kind)}
+		return &flotillav1.Result{Status: flotillav1.Result_WRONG_TYPE, Version: item.version, ExpireAtMs: item.expireAtMS, Existed: true, Type: uint32(item.kind)}
 	}
-	return &flotillav1.Result{Value: item.value, Version: item.version, ExpireAtMs: item.expire, Existed: true}
+	return &flotillav1.Result{Value: item.value, Version: item.version, ExpireAtMs: item.expireAtMS, Existed: true}
 }
 
 func (h *fakeShard) put(p *flotillav1.Put) *flotillav1.Result {
@@ -431,16 +431,16 @@ func (h *fakeShard) put(p *flotillav1.Put) *flotillav1.Result {
 		r.Status = flotillav1.Result_CONDITION_FAILED
 		return r
 	}
-	w := h.write(p.GetKey(), p.GetValue(), p.GetTtlMs()+p.GetExpireAtMs(), r.GetExisted(), 0)
+	writeResult := h.write(p.GetKey(), p.GetValue(), p.GetTtlMs()+p.GetExpireAtMs(), r.GetExisted(), 0)
 	if p.GetPrevious() {
-		w.Value = r.GetValue()
+		writeResult.Value = r.GetValue()
 	}
-	return w
+	return writeResult
 }
 
 func (h *fakeShard) write(key, value []byte, expire int64, existed bool, number int64) *flotillav1.Result {
 	h.writeCount++
-	h.items[string(key)] = &fakeItem{value: value, version: h.writeCount, expire: expire}
+	h.items[string(key)] = &fakeItem{value: value, version: h.writeCount, expireAtMS: expire}
 	return &flotillav1.Result{Version: h.writeCount, Existed: existed, Number: number, ExpireAtMs: expire}
 }
 
@@ -458,25 +458,25 @@ func (h *fakeShard) incr(i *flotillav1.Incr) *flotillav1.Result {
 }
 
 func (h *fakeShard) scan(s *flotillav1.Scan) *flotillav1.Result {
-	var all []string
+	var keys []string
 	for key := range h.items {
 		inRange := key >= string(s.GetStart()) && (len(s.GetEnd()) == 0 || key < string(s.GetEnd()))
 		if inRange && bytes.HasPrefix([]byte(key), s.GetPrefix()) && keyname.Reserved([]byte(key)) == keyname.Reserved(s.GetPrefix()) {
-			all = append(all, key)
+			keys = append(keys, key)
 		}
 	}
-	slices.Sort(all)
+	slices.Sort(keys)
 	limit := int(s.GetLimit())
 	if limit == 0 {
 		limit = 10
 	}
 	r := &flotillav1.Result{}
-	if len(all) > limit {
-		r.Next = []byte(all[limit])
-		all = all[:limit]
+	if len(keys) > limit {
+		r.Next = []byte(keys[limit])
+		keys = keys[:limit]
 	}
-	r.Count = uint64(len(all))
-	for _, key := range all {
+	r.Count = uint64(len(keys))
+	for _, key := range keys {
 		if s.GetCountOnly() {
 			break
 		}
@@ -498,8 +498,8 @@ func keyOf(shard int, prefix string) string {
 	}
 }
 
-// within returns a context that ends after d, or when the test ends.
-func within(t *testing.T, d time.Duration) context.Context {
+// contextWithTimeout returns a context that ends after d, or when the test ends.
+func contextWithTimeout(t *testing.T, d time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), d)
 	t.Cleanup(cancel)
 	return ctx

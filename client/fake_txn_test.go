@@ -15,7 +15,7 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 			shard := f.shards[part.GetShard()]
 			answer := &flotillav1.TxnAnswer{Shard: part.GetShard(), Writes: shard.writeCount, Changed: part.GetCheck() && part.GetSince() != shard.writeCount}
 			if !part.GetCheck() {
-				answer.Results = shard.ops(part.GetOps())
+				answer.Results = shard.runOps(part.GetOps())
 			}
 			p.Parts = append(p.Parts, answer)
 		}
@@ -25,23 +25,23 @@ func (f *fakeCluster) transact(q *flotillav1.Request) *flotillav1.Response {
 		return &flotillav1.Response{Verdict: f.verdict(flotillav1.Txn_COMPARED, txn.GetParts())}
 	case flotillav1.Txn_DECIDE:
 		verdict := f.verdict(txn.GetVerdict(), txn.GetParts())
-		p := &flotillav1.Response{Verdict: verdict, Compared: verdict == flotillav1.Txn_COMPARED, Results: f.run(txn.GetParts(), verdict)}
+		p := &flotillav1.Response{Verdict: verdict, Compared: verdict == flotillav1.Txn_COMPARED, Results: f.runBranch(txn.GetParts(), verdict)}
 		for _, participant := range txn.GetParticipants() {
-			results := f.run(f.prepared[[3]uint64{participant.GetShard(), participant.GetClientId(), participant.GetSeq()}], verdict)
+			results := f.runBranch(f.prepared[[3]uint64{participant.GetShard(), participant.GetClientId(), participant.GetSeq()}], verdict)
 			if txn.GetResults() {
 				p.Parts = append(p.Parts, &flotillav1.TxnAnswer{Shard: participant.GetShard(), Results: results})
 			}
 		}
-		f.decided = append(f.decided, txn)
+		f.decisions = append(f.decisions, txn)
 		return p
 	}
 	// RESOLVE does nothing, so the prepared operations never run.
 	return &flotillav1.Response{}
 }
 
-// verdict returns NOT_COMPARED if a comparison of one of the parts fails. Otherwise it returns soFar, the verdict of
-// the parts that were checked earlier.
-func (f *fakeCluster) verdict(soFar flotillav1.Txn_Verdict, parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
+// verdict returns NOT_COMPARED, which means that a condition is false, if a comparison of one of the parts fails.
+// Otherwise it returns earlierVerdict, the verdict of the parts that were checked before these.
+func (f *fakeCluster) verdict(earlierVerdict flotillav1.Txn_Verdict, parts []*flotillav1.TxnPart) flotillav1.Txn_Verdict {
 	for _, part := range parts {
 		for _, cmp := range part.GetCompares() {
 			if !f.shards[part.GetShard()].holds(cmp) {
@@ -49,24 +49,24 @@ func (f *fakeCluster) verdict(soFar flotillav1.Txn_Verdict, parts []*flotillav1.
 			}
 		}
 	}
-	return soFar
+	return earlierVerdict
 }
 
-// run runs the branch that was decided.
-func (f *fakeCluster) run(parts []*flotillav1.TxnPart, verdict flotillav1.Txn_Verdict) (results []*flotillav1.Result) {
+// runBranch runs the operations of the parts: Otherwise if the verdict is NOT_COMPARED, and else Ops.
+func (f *fakeCluster) runBranch(parts []*flotillav1.TxnPart, verdict flotillav1.Txn_Verdict) (results []*flotillav1.Result) {
 	for _, part := range parts {
 		ops := part.GetOps()
 		if verdict == flotillav1.Txn_NOT_COMPARED {
 			ops = part.GetOtherwise()
 		}
-		results = append(results, f.shards[part.GetShard()].ops(ops)...)
+		results = append(results, f.shards[part.GetShard()].runOps(ops)...)
 	}
 	return results
 }
 
-func (h *fakeShard) ops(ops []*flotillav1.Op) (results []*flotillav1.Result) {
+func (h *fakeShard) runOps(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 	for _, op := range ops {
-		results = append(results, h.op(op))
+		results = append(results, h.runOp(op))
 	}
 	return results
 }

@@ -38,8 +38,8 @@ func FuzzAnswers(f *testing.F) {
 		if r, err := singleResult(answer{response: p}); err == nil {
 			_ = statusError("key", r)
 			itemOf("key", r)
-			if p := pageOf(r, &flotillav1.Scan{Start: []byte("k")}); p.err == nil && p.next != nil && string(p.next) <= "k" {
-				t.Fatalf("a scan goes on at %q", p.next)
+			if p := pageOf(r, &flotillav1.Scan{Start: []byte("k")}); p.err == nil && p.nextStart != nil && string(p.nextStart) <= "k" {
+				t.Fatalf("a scan that began at \"k\" continues at %q, want a greater key", p.nextStart)
 			}
 		} else if !errors.Is(err, ErrInternal) {
 			t.Fatal(err)
@@ -95,10 +95,10 @@ func FuzzMap(f *testing.F) {
 // the stream must end with ErrInternal.
 func FuzzWatchAnswers(f *testing.F) {
 	for _, p := range []*flotillav1.WatchResponse{
-		{Parts: []*flotillav1.WatchPart{part(partBegin, 0, 0, 5), part(partChanges, 0, 5, 7, 6, 7), part(partMoved, 0, 0, 7)}},
-		{Parts: []*flotillav1.WatchPart{part(partBegin, 1, 0, 9), part(partState, 1, 0, 9, 3), part(partStateEnd, 1, 0, 9), part(partChanges, 1, 9, 10, 10)}},
-		{Parts: []*flotillav1.WatchPart{part(partBegin, 1, 0, 9), part(partChanges, 1, 9, 10, 10), part(partCompacted, 1, 0, 4)}},
-		{Parts: []*flotillav1.WatchPart{part(partChanges, 0, 0, 1<<63, 1), part(99, 7, 1, 1)}},
+		{Parts: []*flotillav1.WatchPart{watchPart(partBegin, 0, 0, 5), watchPart(partChanges, 0, 5, 7, 6, 7), watchPart(partMoved, 0, 0, 7)}},
+		{Parts: []*flotillav1.WatchPart{watchPart(partBegin, 1, 0, 9), watchPart(partState, 1, 0, 9, 3), watchPart(partStateEnd, 1, 0, 9), watchPart(partChanges, 1, 9, 10, 10)}},
+		{Parts: []*flotillav1.WatchPart{watchPart(partBegin, 1, 0, 9), watchPart(partChanges, 1, 9, 10, 10), watchPart(partCompacted, 1, 0, 4)}},
+		{Parts: []*flotillav1.WatchPart{watchPart(partChanges, 0, 0, 1<<63, 1), watchPart(99, 7, 1, 1)}},
 	} {
 		b, err := proto.Marshal(p)
 		if err != nil {
@@ -123,7 +123,7 @@ func FuzzWatchAnswers(f *testing.F) {
 			0: {id: 0},
 			1: {id: 1, start: flotillav1.WatchFrom_STATE},
 		}}
-		seen := make(map[int]shardEvents)
+		eventsByShard := make(map[int]shardEvents)
 		for _, part := range p.GetParts() {
 			if err := s.handlePart(Target{}, part); err != nil {
 				if !errors.Is(err, ErrInternal) {
@@ -136,7 +136,7 @@ func FuzzWatchAnswers(f *testing.F) {
 					if e.Shard != int(part.GetShard()) {
 						t.Fatalf("%v produced an event for shard %d", part, e.Shard)
 					}
-					seen[e.Shard] = seen[e.Shard].record(t, &e)
+					eventsByShard[e.Shard] = eventsByShard[e.Shard].record(t, &e)
 				}
 			}
 		}
@@ -187,8 +187,8 @@ func FuzzReplies(f *testing.F) {
 		}
 		_, listErr := r.List()
 		_, err = r.Bytes()
-		if null := errors.Is(err, ErrNotFound) && errors.Is(listErr, ErrNotFound); r.IsNull() != null || !null && (err == nil) == (listErr == nil) {
-			t.Fatalf("as a string: %v, as a list: %v", err, listErr)
+		if isNull := errors.Is(err, ErrNotFound) && errors.Is(listErr, ErrNotFound); r.IsNull() != isNull || !isNull && (err == nil) == (listErr == nil) {
+			t.Fatalf("Bytes returned the error %v and List %v; want ErrNotFound from both for null, and otherwise exactly one error", err, listErr)
 		}
 		_, _ = r.Int()
 		_, _ = r.Float()
@@ -196,8 +196,8 @@ func FuzzReplies(f *testing.F) {
 		_, _ = fieldsOf(r)
 		_, _ = poppedElement(r)
 		_, _ = scoredMembers(r)
-		_, _ = entries(r)
-		_, _ = firstEntries(r)
-		_, _ = claimPage(r)
+		_, _ = entriesOf(r)
+		_, _ = firstStreamEntries(r)
+		_, _ = claimResultOf(r)
 	})
 }

@@ -12,7 +12,7 @@ type gate struct {
 	// mu guards the fields below.
 	mu           sync.Mutex
 	calls, bytes int
-	waiting      []*gateWaiter
+	waiters      []*gateWaiter
 	closed       bool
 }
 
@@ -34,9 +34,10 @@ func (g *gate) weight(bytes int) int { return min(bytes, g.bytesMax) }
 func (g *gate) tryEnter(bytes int) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.waiting) == 0 && g.takeRoom(g.weight(bytes))
+	return len(g.waiters) == 0 && g.takeRoom(g.weight(bytes))
 }
 
+// takeRoom admits a call of the given weight if both limits allow it. The caller must hold mu.
 func (g *gate) takeRoom(weight int) bool {
 	if g.calls >= g.callsMax || g.bytes+weight > g.bytesMax {
 		return false
@@ -62,12 +63,12 @@ func (g *gate) wait(ctx context.Context, bytes int) error {
 		g.mu.Unlock()
 		return ErrClosed
 	}
-	if len(g.waiting) == 0 && g.takeRoom(g.weight(bytes)) {
+	if len(g.waiters) == 0 && g.takeRoom(g.weight(bytes)) {
 		g.mu.Unlock()
 		return nil
 	}
 	w := &gateWaiter{bytes: bytes, done: make(chan struct{})}
-	g.waiting = append(g.waiting, w)
+	g.waiters = append(g.waiters, w)
 	g.mu.Unlock()
 	select {
 	case <-w.done:
@@ -90,9 +91,9 @@ func (g *gate) errIfClosed() error {
 func (g *gate) giveUp(ctx context.Context, w *gateWaiter) error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	for i, other := range g.waiting {
+	for i, other := range g.waiters {
 		if other == w {
-			g.waiting = append(g.waiting[:i], g.waiting[i+1:]...)
+			g.waiters = append(g.waiters[:i], g.waiters[i+1:]...)
 			g.admitWaiters()
 			return tooManyCallsError(ctx)
 		}
@@ -104,7 +105,7 @@ func (g *gate) giveUp(ctx context.Context, w *gateWaiter) error {
 }
 
 func tooManyCallsError(ctx context.Context) error {
-	return interrupted(ctx.Err(), "too many calls of this client are in progress")
+	return interruptedError(ctx.Err(), "too many calls of this client are in progress")
 }
 
 // leave releases the share of an admitted call.
@@ -121,9 +122,9 @@ func (g *gate) releaseRoom(bytes int) {
 }
 
 func (g *gate) admitWaiters() {
-	for len(g.waiting) > 0 && g.takeRoom(g.weight(g.waiting[0].bytes)) {
-		close(g.waiting[0].done)
-		g.waiting = g.waiting[1:]
+	for len(g.waiters) > 0 && g.takeRoom(g.weight(g.waiters[0].bytes)) {
+		close(g.waiters[0].done)
+		g.waiters = g.waiters[1:]
 	}
 }
 
@@ -132,8 +133,8 @@ func (g *gate) close() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.closed = true
-	for _, w := range g.waiting {
+	for _, w := range g.waiters {
 		close(w.done)
 	}
-	g.waiting = nil
+	g.waiters = nil
 }

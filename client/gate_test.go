@@ -22,7 +22,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 	}
 	entered := make(chan int, 2)
 	for i := range 2 {
-		waiting := len(g.waiting)
+		waiterCount := len(g.waiters)
 		go func() {
 			if g.wait(ctx, 60-20*i) == nil {
 				entered <- i
@@ -31,7 +31,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 		wait.For(t, "the call to wait at the gate", func() bool {
 			g.mu.Lock()
 			defer g.mu.Unlock()
-			return len(g.waiting) == waiting+1
+			return len(g.waiters) == waiterCount+1
 		})
 	}
 	if g.tryEnter(1) {
@@ -47,7 +47,7 @@ func TestTheGateBoundsCallsAndBytesInOrder(t *testing.T) {
 		t.Fatalf("%d calls and %d bytes left", g.calls, g.bytes)
 	}
 	if !g.tryEnter(1000) {
-		t.Fatal("a request larger than the bound must go alone")
+		t.Fatal("an empty gate refused a request that is larger than the byte limit")
 	}
 }
 
@@ -59,15 +59,15 @@ func TestACanceledWaitLeavesTheGateEmpty(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
 	if err := g.wait(ctx, 1); !errors.Is(err, context.Canceled) {
-		t.Fatal(err)
+		t.Fatalf("wait with a cancelled context returned %v, want Canceled", err)
 	}
 	g.leave(1)
-	if g.calls != 0 || g.bytes != 0 || len(g.waiting) != 0 {
-		t.Fatalf("%d calls, %d bytes, %d waiting", g.calls, g.bytes, len(g.waiting))
+	if g.calls != 0 || g.bytes != 0 || len(g.waiters) != 0 {
+		t.Fatalf("%d calls, %d bytes, %d waiting; want an empty gate", g.calls, g.bytes, len(g.waiters))
 	}
 	g.close()
 	if err := g.wait(context.Background(), 1); !errors.Is(err, ErrClosed) {
-		t.Fatal(err)
+		t.Fatalf("wait at a closed gate returned %v, want ErrClosed", err)
 	}
 }
 
@@ -76,18 +76,18 @@ func TestPastItsBoundSubmitIsBusyAndMethodsWait(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) { return nil, true }
 		c := f.client(Options{CallsMax: 1})
-		first := make(chan error, 1)
-		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { first <- err })
-		second := make(chan error, 1)
-		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { second <- err })
-		if err := <-second; !errors.Is(err, ErrBusy) {
-			t.Fatal(err)
+		firstErr := make(chan error, 1)
+		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { firstErr <- err })
+		secondErr := make(chan error, 1)
+		c.Submit(writeRequest(incrOp("k", 1)), func(_ *flotillav1.Response, err error) { secondErr <- err })
+		if err := <-secondErr; !errors.Is(err, ErrBusy) {
+			t.Fatalf("Submit at a full gate failed with %v, want ErrBusy", err)
 		}
-		if _, err := c.Incr(within(t, 50*time.Millisecond), "k", 1); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
-			t.Fatal(err)
+		if _, err := c.Incr(contextWithTimeout(t, 50*time.Millisecond), "k", 1); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+			t.Fatalf("Incr at a full gate returned %v, want DeadlineExceeded without ErrUnknownOutcome", err)
 		}
 		c.Close()
-		<-first
+		<-firstErr
 	})
 }
 
@@ -95,7 +95,7 @@ func TestAWaitCanceledAsItIsAdmittedFreesItsSlot(t *testing.T) {
 	g := newGate(1, 100)
 	g.tryEnter(1)
 	w := &gateWaiter{bytes: 1, done: make(chan struct{})}
-	g.waiting = append(g.waiting, w)
+	g.waiters = append(g.waiters, w)
 	// The waiter is admitted.
 	g.leave(1)
 	<-w.done
@@ -114,7 +114,7 @@ func TestEveryCallLeavesTheGate(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		c := newFakeCluster(t, 1).client(Options{CallsMax: 2})
 		for range 10 {
-			if _, err := c.Incr(within(t, 5*time.Second), "k", 1); err != nil {
+			if _, err := c.Incr(contextWithTimeout(t, 5*time.Second), "k", 1); err != nil {
 				t.Fatal(err)
 			}
 			done := make(chan error, 1)
@@ -137,15 +137,15 @@ func TestEndsOfTransactionsPassAFullGate(t *testing.T) {
 		f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) { return nil, q.GetTxn() == nil }
 		c := f.client(Options{CallsMax: 1})
 		c.Submit(writeRequest(incrOp("k", 1)), func(*flotillav1.Response, error) {})
-		for step, passes := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
+		for step, shouldPass := range map[flotillav1.Txn_Step]bool{flotillav1.Txn_RESOLVE: true, flotillav1.Txn_ASK: true, flotillav1.Txn_PREPARE: false} {
 			errs := make(chan error, 1)
 			c.Submit(&flotillav1.Request{Txn: &flotillav1.Txn{Step: step}}, func(_ *flotillav1.Response, err error) { errs <- err })
-			if err := <-errs; passes && err != nil || !passes && !errors.Is(err, ErrInvalid) {
+			if err := <-errs; shouldPass && err != nil || !shouldPass && !errors.Is(err, ErrInvalid) {
 				t.Errorf("%v: %v", step, err)
 			}
 		}
 		if c.gate.calls != 1 {
-			t.Errorf("%d calls at the gate", c.gate.calls)
+			t.Errorf("the gate counts %d calls, want 1", c.gate.calls)
 		}
 	})
 }

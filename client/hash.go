@@ -18,9 +18,9 @@ func (h Hash) Get(ctx context.Context, field string) ([]byte, error) {
 
 // MultiGet atomically reads the given fields, and returns those that exist.
 func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte, error) {
-	found := make(map[string][]byte, len(fields))
+	valueByField := make(map[string][]byte, len(fields))
 	if len(fields) == 0 {
-		return found, nil
+		return valueByField, nil
 	}
 	values, err := runAndConvert(ctx, h.collection, Reply.bytes, "HMGET", append([]any{h.key}, toAnySlice(fields)...)...)
 	switch {
@@ -31,10 +31,10 @@ func (h Hash) MultiGet(ctx context.Context, fields ...string) (map[string][]byte
 	}
 	for i, value := range values {
 		if value != nil {
-			found[fields[i]] = value
+			valueByField[fields[i]] = value
 		}
 	}
-	return found, nil
+	return valueByField, nil
 }
 
 // All returns all fields.

@@ -18,14 +18,14 @@ const (
 // inflow delivers the messages of a connection. The node's signs of life (empty messages) would be stuck behind a large
 // message, so inflow generates them itself while one is arriving.
 type inflow struct {
-	// receiving, if not nil, is called before each generated sign of life.
-	receiving func()
+	// onReceiving, if not nil, is called before each generated sign of life.
+	onReceiving func()
 	// bytes counts the bytes received since the last delivery.
 	bytes atomic.Int64
 
 	// mu serializes the deliveries, and guards the fields below.
 	mu sync.Mutex
-	// callback is the callback that receives the deliveries. It is nil after the connection has failed.
+	// callback receives the deliveries. It is nil after the connection has failed.
 	callback func([]*flotillav1.Response, error)
 	// thresholdTime is when bytes reached inflowBytes, or zero.
 	thresholdTime time.Time
@@ -46,6 +46,7 @@ func (f *inflow) restart() {
 	f.thresholdTime = time.Time{}
 }
 
+// count records that bytes have arrived. It generates a sign of life if they seem to belong to a large message.
 func (f *inflow) count(bytes int) {
 	if f.bytes.Add(int64(bytes)) < inflowBytes || !f.mu.TryLock() {
 		return
@@ -56,8 +57,8 @@ func (f *inflow) count(bytes int) {
 		f.thresholdTime = time.Now()
 	case f.callback != nil && time.Since(f.thresholdTime) >= inflowPeriod:
 		f.restart()
-		if f.receiving != nil {
-			f.receiving()
+		if f.onReceiving != nil {
+			f.onReceiving()
 		}
 		f.callback(nil, nil)
 	}

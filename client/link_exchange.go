@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// exchangesMax limits the exchanges of a link. Each takes some memory at the node, even while it waits.
+// exchangesMax limits the concurrent exchanges (single-message streams, see below) of a link. Each takes some memory at
+// the node, even while it waits.
 const exchangesMax = 32
 
 // exchange is a gRPC stream that carries a single message of large requests. A node that has no memory for a message
@@ -54,9 +55,10 @@ func (l *link) exchangeAll(ctx context.Context, conn *grpcConn) {
 			cancel()
 			<-slots
 		})
-		// gRPC buffers the first message immediately, but blocks on the empty second one until the first has been sent.
-		// This keeps exchanges from competing for a slow link. If sending fails, the receiver gets the error.
-		if err == nil && stream.Send(&flotillav1.BatchRequest{ClusterId: conn.cluster, Requests: requests}) == nil {
+		// Send returns at once for the first message, which gRPC buffers. Sending an empty second message blocks until
+		// the first has left. This keeps exchanges from competing for a slow link. If sending fails, the receiving
+		// goroutine gets the error.
+		if err == nil && stream.Send(&flotillav1.BatchRequest{ClusterId: conn.clusterID, Requests: requests}) == nil {
 			_ = stream.Send(new(flotillav1.BatchRequest))
 		}
 	}
@@ -102,7 +104,7 @@ func (x *exchange) receive(stream flotillav1.KV_BatchClient) {
 // fail ends the link, unless the stream has merely reached its deadline. In that case its calls have timed out too.
 func (x *exchange) fail(err error) {
 	if status.Code(err) != codes.DeadlineExceeded && time.Now().Before(x.deadline) {
-		x.link.received(nil, markOtherCluster(err))
+		x.link.handleDelivery(nil, markOtherCluster(err))
 	}
 }
 

@@ -10,18 +10,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// A node admits the messages of a connection one after another. So a link opens two more connections if it needs them:
-// one for large requests, which others must not wait for, and one for urgent requests, which must not wait for others.
+// A node admits the messages of a connection one after another. So a link opens up to two more connections, called side
+// connections. One is for large requests, so that they do not delay others. The other is for urgent requests, so that
+// others do not delay them.
 
 const (
 	// congestedBytes is the message size above which a link expects its first connection to be throttled.
 	congestedBytes = admit.Small / 2
-	// sideDials limits the attempts to open the connection for large requests.
-	sideDials = 5
+	// sideDialsMax limits the attempts to open the connection for large requests.
+	sideDialsMax = 5
 )
 
-// side queues the requests for one of a link's additional connections.
-type side struct {
+// sideQueue queues the requests for one of a link's additional connections.
+type sideQueue struct {
 	// poke signals that the queue may be non-empty.
 	poke chan struct{}
 
@@ -32,7 +33,7 @@ type side struct {
 	queuedAt []time.Time
 }
 
-func (s *side) push(q *flotillav1.Request) {
+func (s *sideQueue) push(q *flotillav1.Request) {
 	s.mu.Lock()
 	position := len(s.queue)
 	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small {
@@ -47,7 +48,7 @@ func (s *side) push(q *flotillav1.Request) {
 }
 
 // next waits for the requests of the next message. It returns none if ctx has ended.
-func (s *side) next(ctx context.Context) (requests []*flotillav1.Request, queuedAt []time.Time) {
+func (s *sideQueue) next(ctx context.Context) (requests []*flotillav1.Request, queuedAt []time.Time) {
 	for ctx.Err() == nil {
 		s.mu.Lock()
 		n, _ := messageLength(s.queue)
@@ -69,7 +70,7 @@ func (s *side) next(ctx context.Context) (requests []*flotillav1.Request, queued
 	return nil, nil
 }
 
-func (s *side) takeAll() []*flotillav1.Request {
+func (s *sideQueue) takeAll() []*flotillav1.Request {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	queue := s.queue
@@ -82,7 +83,7 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 	small = message[:0]
 	for _, q := range message {
 		size := requestBytes(q)
-		if size > messageBytesMax || l.direct.Load() && size > admit.Small && len(q.Frame) == 0 {
+		if size > messageBytesMax || l.isDirect.Load() && size > admit.Small && len(q.Frame) == 0 {
 			l.startLarge.Do(func() { l.client.goroutines.Go(func() { l.pumpLarge(ctx, firstConn) }) })
 			l.large.push(q)
 		} else {
@@ -97,7 +98,7 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 func (l *link) pumpLarge(ctx context.Context, firstConn Conn) {
 	conn, err := l.dialSide(ctx)
 	if err == nil {
-		defer closeWith(ctx, conn)()
+		defer closeWhenDone(ctx, conn)()
 	} else {
 		// The node may be at its connection limit, so share the first connection.
 		conn = firstConn
@@ -106,7 +107,7 @@ func (l *link) pumpLarge(ctx context.Context, firstConn Conn) {
 	case isDirect:
 		l.exchangeAll(ctx, directConn)
 	case err != nil:
-		l.received(nil, err)
+		l.handleDelivery(nil, err)
 	default:
 		l.sendAll(ctx, conn, &l.large)
 	}
@@ -121,23 +122,23 @@ func (l *link) pumpUrgent(ctx context.Context, firstConn *grpcConn) {
 	conn, err := l.dial(ctx)
 	if err != nil {
 		// The node may be at its connection limit. A separate stream on the first connection also helps.
-		conn, err = openBatch(ctx, firstConn.cc, firstConn.cluster, l.received)
+		conn, err = openBatch(ctx, firstConn.cc, firstConn.clusterID, l.handleDelivery)
 	}
 	if err == nil {
-		defer closeWith(ctx, conn)()
+		defer closeWhenDone(ctx, conn)()
 		err = conn.Send(requests)
 	}
 	if err != nil {
-		l.received(nil, err)
+		l.handleDelivery(nil, err)
 		return
 	}
 	l.sendAll(ctx, conn, &l.urgent)
 }
 
-func (l *link) sendAll(ctx context.Context, conn Conn, queue *side) {
+func (l *link) sendAll(ctx context.Context, conn Conn, queue *sideQueue) {
 	for requests, _ := queue.next(ctx); len(requests) > 0; requests, _ = queue.next(ctx) {
 		if err := conn.Send(requests); err != nil {
-			l.received(nil, err)
+			l.handleDelivery(nil, err)
 			return
 		}
 	}
@@ -146,14 +147,14 @@ func (l *link) sendAll(ctx context.Context, conn Conn, queue *side) {
 func (l *link) dialSide(ctx context.Context) (Conn, error) {
 	conn, err := l.dial(ctx)
 	// Retry, because the node may only be busy.
-	for tries := 1; err != nil && tries < sideDials && ctx.Err() == nil; tries++ {
+	for tries := 1; err != nil && tries < sideDialsMax && ctx.Err() == nil; tries++ {
 		conn, err = l.dial(ctx)
 	}
 	return conn, err
 }
 
-// closeWith closes a connection when ctx ends, or when the returned function is called.
-func closeWith(ctx context.Context, conn Conn) (closeNow func()) {
+// closeWhenDone closes a connection when ctx ends, or when the returned function is called.
+func closeWhenDone(ctx context.Context, conn Conn) (closeNow func()) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	return func() {
 		stop()

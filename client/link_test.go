@@ -18,10 +18,10 @@ import (
 
 // stuckDialer makes a connection whose Send blocks until fail is closed, and then fails.
 type stuckDialer struct {
-	entered chan struct{}
-	fail    chan struct{}
-	once    sync.Once
-	dialled atomic.Bool
+	sendEntered chan struct{}
+	fail        chan struct{}
+	once        sync.Once
+	dialled     atomic.Bool
 }
 
 // Dial succeeds only once. After that, the node is unreachable.
@@ -35,7 +35,7 @@ func (d *stuckDialer) Dial(context.Context, Target, func([]*flotillav1.Response,
 var errBroken = errors.New("broken")
 
 func (d *stuckDialer) Send([]*flotillav1.Request) error {
-	d.once.Do(func() { close(d.entered) })
+	d.once.Do(func() { close(d.sendEntered) })
 	<-d.fail
 	return errBroken
 }
@@ -46,16 +46,16 @@ func (d *stuckDialer) Close() error { return nil }
 func TestOnlySentWritesHaveAnUnknownOutcome(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		d := &stuckDialer{entered: make(chan struct{}), fail: make(chan struct{})}
+		d := &stuckDialer{sendEntered: make(chan struct{}), fail: make(chan struct{})}
 		m, err := mapcodec.Decode(f.wireMap())
 		if err != nil {
 			t.Fatal(err)
 		}
 		c := f.client(Options{Dialer: d, Maps: fixedMap{m}})
 		errs := make(chan error, 3)
-		put := func() { _, err := c.Put(within(t, 300*time.Millisecond), "k", nil); errs <- err }
+		put := func() { _, err := c.Put(contextWithTimeout(t, 300*time.Millisecond), "k", nil); errs <- err }
 		go put()
-		<-d.entered
+		<-d.sendEntered
 		go put()
 		go put()
 		wait.For(t, "two are queued", func() bool {
@@ -69,18 +69,18 @@ func TestOnlySentWritesHaveAnUnknownOutcome(t *testing.T) {
 			return false
 		})
 		close(d.fail)
-		var unknown int
+		var unknownCount int
 		for range 3 {
 			err := <-errs
 			if !errors.Is(err, context.DeadlineExceeded) {
 				t.Error(err)
 			}
 			if errors.Is(err, ErrUnknownOutcome) {
-				unknown++
+				unknownCount++
 			}
 		}
-		if unknown != 1 {
-			t.Errorf("got %d writes with an unknown outcome, want 1", unknown)
+		if unknownCount != 1 {
+			t.Errorf("got %d writes with an unknown outcome, want 1", unknownCount)
 		}
 	})
 }
@@ -92,10 +92,10 @@ func TestAMessageIsBounded(t *testing.T) {
 		batch []*flotillav1.Request
 		want  int
 	}{
-		"one":        {[]*flotillav1.Request{small}, 1},
-		"many":       {slices.Repeat([]*flotillav1.Request{small}, 3*messageRequestsMax), messageRequestsMax},
-		"large":      {[]*flotillav1.Request{large, small}, 1},
-		"then large": {[]*flotillav1.Request{small, large}, 1},
+		"one":               {[]*flotillav1.Request{small}, 1},
+		"many":              {slices.Repeat([]*flotillav1.Request{small}, 3*messageRequestsMax), messageRequestsMax},
+		"large":             {[]*flotillav1.Request{large, small}, 1},
+		"small, then large": {[]*flotillav1.Request{small, large}, 1},
 	} {
 		if n, _ := messageLength(test.batch); n != test.want {
 			t.Errorf("%s: %d requests in a message, want %d", name, n, test.want)
@@ -110,8 +110,8 @@ func (f fixedMap) Current() *shardmap.Map   { return f.m }
 func (f fixedMap) Changed() <-chan struct{} { return nil }
 func (f fixedMap) Refresh(uint64)           {}
 
-// delayingDialer makes connections that never respond. Each request is followed by a sign of life while signsLeft is
-// positive.
+// delayingDialer makes connections that never respond. While signsLeft is positive, each request is followed by a sign
+// of life: an empty message with which a node says that it delays requests.
 type delayingDialer struct {
 	signsLeft atomic.Int32
 	deliver   func([]*flotillav1.Response, error)
@@ -147,9 +147,9 @@ func TestADelayedReadTimesOutAsBusy(t *testing.T) {
 			}
 			d := new(delayingDialer)
 			d.signsLeft.Store(test.signs)
-			_, err = f.client(Options{Dialer: d, Maps: fixedMap{m}}).Get(within(t, test.timeout), "k")
+			_, err = f.client(Options{Dialer: d, Maps: fixedMap{m}}).Get(contextWithTimeout(t, test.timeout), "k")
 			if !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrBusy) != (test.signs > 0) {
-				t.Errorf("%s: got %v", test.name, err)
+				t.Errorf("%s: got %v, want DeadlineExceeded, with ErrBusy only after a sign of life", test.name, err)
 			}
 		})
 	}

@@ -17,16 +17,17 @@ import (
 type LockOption func(*lockSpec)
 
 type lockSpec struct {
-	name  string
-	ttl   time.Duration
-	value []byte
-	waits bool
+	name       string
+	ttl        time.Duration
+	value      []byte
+	shouldWait bool
 }
 
 const (
 	lockTTLDefault = 10 * time.Second
 	lockTTLMin     = 100 * time.Millisecond
-	// lockValueBytesMax keeps the queue small, which the node reads for each waiter.
+	// lockValueBytesMax limits LockValue. It keeps the lock's queue small, which matters because the node reads the
+	// queue for each waiter.
 	lockValueBytesMax = 4 << 10
 	// unlockGrace is how long Unlock continues after its context has ended. It also applies to a claim, the write with
 	// which the first waiter in the queue marks itself as the holder.
@@ -62,15 +63,15 @@ type Lock struct {
 	ctx context.Context
 	end context.CancelCauseFunc
 
-	// version is the latest known version of key. Only renew changes it.
+	// version is the latest known version of the entry's key. Only the method renew changes it.
 	version uint64
-	// claimed is set before the write is sent that marks this lock's entry as the holder.
+	// claimed is set just before the client sends the write that marks this lock's entry as the holder.
 	claimed atomic.Bool
 
-	// unlocks counts the calls of Unlock.
-	unlocks atomic.Int64
-	// vanished is true if the first call of Unlock found the key missing.
-	vanished atomic.Bool
+	// unlockCalls counts the calls of Unlock.
+	unlockCalls atomic.Int64
+	// keyWasMissing is true if the first call of Unlock found the key missing.
+	keyWasMissing atomic.Bool
 
 	// mu guards renewedAt.
 	mu sync.Mutex
@@ -103,13 +104,13 @@ var (
 // but Scan, Watch and Clear treat them like any others. If they are deleted, the holder loses the lock, and the
 // waiters queue up again.
 func (c *Client) Lock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	return c.lock(ctx, lockSpec{name: name, waits: true}, options)
+	return c.lock(ctx, lockSpec{name: name, shouldWait: true}, options)
 }
 
 // TryLock is like Lock, but fails with ErrLocked if it would have to wait for another caller. It does not wait through
 // outages either: Options.Timeout applies.
 func (c *Client) TryLock(ctx context.Context, name string, options ...LockOption) (*Lock, error) {
-	ctx, cancel := c.bounded(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	return c.lock(ctx, lockSpec{name: name}, options)
 }
@@ -167,7 +168,7 @@ func isTransient(err error) bool {
 func (l *Lock) Token() uint64 { return l.token }
 
 // Held returns a condition for Txn.If and Tx.Require, in the lock's database. It is true if the holder still has the
-// lock at the moment when the transaction takes effect, whatever any clock says.
+// lock at the time when the transaction takes effect, whatever any clock says.
 func (l *Lock) Held() Compare { return Exists(l.key) }
 
 // Context returns a context for the work that needs the lock. It ends at Unlock, at Client.Close, or a fifth of the TTL
@@ -180,7 +181,7 @@ func (l *Lock) Held() Compare { return Exists(l.key) }
 // caller may acquire the lock in that time.
 //
 // Its methods Err and Done look at the clock. So a process that was paused learns at once that it has lost the lock.
-// A context that is derived from it learns that a moment later.
+// A context that is derived from it learns that slightly later.
 func (l *Lock) Context() context.Context { return lockContext{l.ctx, l} }
 
 type lockContext struct {
@@ -254,12 +255,12 @@ func (l *Lock) keepAlive() {
 
 // renew extends the TTL of the lock's key.
 func (l *Lock) renew() error {
-	claimed := l.claimed.Load()
+	isClaimed := l.claimed.Load()
 	condition := IfPresent()
-	if !claimed { // The claim may overtake this write, and must not be undone by it.
+	if !isClaimed { // The write that marks the entry as the holder may overtake this one, and must not be undone.
 		condition = IfVersion(l.version)
 	}
-	version, err := l.writePlace(l.ctx, claimed, condition)
+	version, err := l.writePlace(l.ctx, isClaimed, condition)
 	l.version = max(l.version, version)
 	return err
 }
@@ -273,15 +274,15 @@ func (l *Lock) renew() error {
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.checkExpiry()
 	l.end(errUnlocked)
-	l.unlocks.Add(1)
-	missing, err := l.leave(ctx)
+	l.unlockCalls.Add(1)
+	missing, err := l.leaveQueue(ctx)
 	// If Unlock was called more than once, another call may have deleted the key.
-	if missing && l.unlocks.Load() == 1 {
-		l.vanished.Store(true)
+	if missing && l.unlockCalls.Load() == 1 {
+		l.keyWasMissing.Store(true)
 	}
 	if cause := context.Cause(l.ctx); cause != errUnlocked {
 		err = cause
-	} else if l.vanished.Load() {
+	} else if l.keyWasMissing.Load() {
 		err = errLockDeleted
 	}
 	if err != nil {
@@ -290,10 +291,10 @@ func (l *Lock) Unlock(ctx context.Context) error {
 	return nil
 }
 
-// leave deletes the lock's key, and is idempotent. missing is true if the key was already gone, and no attempt of this
-// call can have deleted it.
-func (l *Lock) leave(ctx context.Context) (missing bool, err error) {
-	ctx, stop := l.client.bounded(ctx)
+// leaveQueue deletes the lock's key, and is idempotent. missing is true if the key was already gone, and no attempt of
+// this call can have deleted it.
+func (l *Lock) leaveQueue(ctx context.Context) (missing bool, err error) {
+	ctx, stop := l.client.withDefaultTimeout(ctx)
 	defer stop()
 	ctx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()

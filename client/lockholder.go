@@ -22,9 +22,9 @@ type Holder struct {
 // holder. After that they report the lock as free. It is longer than the pause of a waiter that polls.
 const handoverMax = time.Second
 
-// holderAt returns the holder of a lock, given the first entry of its queue. handover is true if that entry has not
+// holderOf returns the holder of a lock, given the first entry of its queue. isHandover is true if that entry has not
 // claimed the lock yet.
-func holderAt(first lockqueue.Place) (h Holder, handover bool) {
+func holderOf(first lockqueue.Place) (h Holder, isHandover bool) {
 	if !first.Claimed {
 		return Holder{}, first.Token != 0
 	}
@@ -54,8 +54,8 @@ func (c *Client) holder(ctx context.Context, name string) (Holder, error) {
 	deadline := time.Now().Add(handoverMax)
 	for tries := 0; ; tries++ {
 		_, first, err := c.placeBefore(ctx, name, lockqueue.Front)
-		h, handover := holderAt(first)
-		if err != nil || !handover || !time.Now().Before(deadline) {
+		h, isHandover := holderOf(first)
+		if err != nil || !isHandover || !time.Now().Before(deadline) {
 			return h, err
 		}
 		if err := tick.Sleep(ctx, min(lockPauses.Wait(tries), time.Until(deadline))); err != nil {
@@ -84,16 +84,16 @@ func (c *Client) watchHolder(ctx context.Context, name string, yield func(Holder
 		return err
 	}
 	defer m.Close()
-	var yielded *Holder
+	var lastHolder *Holder
 	for {
 		h, changed, err := mirroredHolder(ctx, m, prefix)
 		if err != nil {
 			return err
 		}
-		if (yielded == nil || h.Token != yielded.Token) && !yield(h) {
+		if (lastHolder == nil || h.Token != lastHolder.Token) && !yield(h) {
 			return nil
 		}
-		yielded = &h
+		lastHolder = &h
 		select {
 		case <-changed:
 		case <-ctx.Done():
@@ -102,7 +102,8 @@ func (c *Client) watchHolder(ctx context.Context, name string, yield func(Holder
 	}
 }
 
-// mirroredHolder is like Client.holder for a mirror of the queue. changed is closed when the result may be outdated.
+// mirroredHolder returns the holder of a lock according to a mirror of its queue. Like Client.holder, it waits up to
+// handoverMax for a claim. The channel changed is closed when the result may be outdated.
 func mirroredHolder(ctx context.Context, m *Mirror, prefix string) (h Holder, changed <-chan struct{}, err error) {
 	timeout := time.After(handoverMax)
 	for m.Err() == nil {
@@ -111,7 +112,7 @@ func mirroredHolder(ctx context.Context, m *Mirror, prefix string) (h Holder, ch
 		for _, item := range m.Items() {
 			search.Offer(len(item.Key), item.Value, item.Version)
 		}
-		if h, handover := holderAt(search.Found); !handover {
+		if h, isHandover := holderOf(search.Found); !isHandover {
 			return h, changed, nil
 		}
 		select {

@@ -13,9 +13,9 @@ import (
 )
 
 // A lock is a queue with one key, called a place, for each holder or waiter. Package lockqueue defines the format. A
-// waiter watches only its predecessor. When that is deleted, the waiter looks for a predecessor again, because the
-// deleted place may have been that of a waiter that gave up. If there is none, it claims the lock, and watches its own
-// place from then on.
+// waiter watches only the place before its own. When that place is deleted, the waiter looks for a predecessor again,
+// because the deleted place may have been that of a waiter that gave up. If there is no predecessor, the waiter claims
+// the lock by marking its place as the holder, and watches its own place from then on.
 
 // lockNameBytesMax is small enough for a key to contain the name twice.
 const lockNameBytesMax = 1 << 10
@@ -47,7 +47,8 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 	if err != nil {
 		return "", p, err
 	}
-	// Current nodes filter each page down to one place. Nodes of release 0.4.0 send all, so filter here too.
+	// Current nodes return at most one place for each page of the scan. Nodes of release 0.4.0 return all places, so
+	// filter here too.
 	search := lockqueue.Search{PrefixBytes: len(prefix), Before: token}
 	for item, err := range c.Scan(ctx, Prefix(prefix), scanOption(func(s *scanSpec) { s.placeBefore = token })) {
 		if err != nil {
@@ -60,7 +61,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 	return key, search.Found, nil
 }
 
-// acquire takes a new place in the queue, and waits until it is the first. After an error it has left the queue.
+// acquire takes a new place in the queue, and waits until that place is the first. If it fails, it gives up the place.
 func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	prefix, err := queuePrefix(spec.name)
 	if err != nil {
@@ -68,27 +69,27 @@ func (c *Client) acquire(ctx context.Context, spec lockSpec) (*Lock, error) {
 	}
 	spec.value = bytes.Clone(spec.value)
 	l := &Lock{client: c, spec: spec, key: lockqueue.NewKey(prefix), renewedAt: c.options.Clock()}
-	put, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
+	putResult, err := c.Put(ctx, l.key, lockqueue.Place{Value: spec.value}.Encode(), TTL(spec.ttl))
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		l.abandon(ctx, unknown.Write)
 	}
 	if err != nil {
 		return nil, err
 	}
-	l.token = put.Version
-	l.version = put.Version
+	l.token = putResult.Version
+	l.version = putResult.Version
 	l.ctx, l.end = context.WithCancelCause(context.WithoutCancel(ctx))
-	if !c.background(l.keepAlive) {
+	if !c.goBackground(l.keepAlive) {
 		l.end(errLockClosed)
 	}
 	if err := l.awaitTurn(ctx); err != nil {
 		l.end(errUnlocked)
 		// If this fails, the place expires.
-		l.leave(ctx)
+		l.leaveQueue(ctx)
 		return nil, err
 	}
 	// If the client is closed, keepAlive ends the lock.
-	c.background(l.watchPlace)
+	c.goBackground(l.watchPlace)
 	return l, nil
 }
 
@@ -97,7 +98,7 @@ func (l *Lock) abandon(ctx context.Context, writeID WriteID) {
 	graceCtx, cancel := withGrace(ctx, unlockGrace)
 	defer cancel()
 	if outcome, err := l.client.Outcome(graceCtx, writeID); err == nil && outcome != NotApplied {
-		l.leave(ctx)
+		l.leaveQueue(ctx)
 	}
 }
 
@@ -137,7 +138,7 @@ func (l *Lock) claimOrWait(ctx context.Context) (claimed bool, err error) {
 	case p.Token == 0 || p.Token >= l.token:
 		l.end(errLockDeleted)
 		return false, nil
-	case !l.spec.waits:
+	case !l.spec.shouldWait:
 		return false, ErrLocked
 	default:
 		return false, l.client.awaitGone(ctx, key, l.client.watchUntilGone)
@@ -194,7 +195,8 @@ func (l *Lock) watchPlace() {
 	}
 }
 
-// awaitGone waits until a key was deleted, has expired, or was in the range of a clear.
+// awaitGone waits until a key was deleted, has expired, or was in the range of a clear. It uses the function watch, and
+// polls while that function returns errNoWatch.
 func (c *Client) awaitGone(ctx context.Context, key string, watch func(context.Context, string) error) error {
 	return c.watchOrPoll(ctx, func() error { return watch(ctx, key) }, func() (gone bool, err error) {
 		_, err = c.Get(ctx, key)

@@ -22,7 +22,7 @@ const passwordBytesMax = 4 << 10
 var errNoLogins = errors.New("a user and password need a finished upgrade to release 0.4.0: " +
 	"run flotilla upgrade finish")
 
-func (o *Options) logsIn() bool { return o.User != "" || o.Password != "" }
+func (o *Options) hasLogin() bool { return o.User != "" || o.Password != "" }
 
 // addLogin replaces the Dialer by one that sends the user and the password with each call.
 func (o *Options) addLogin() error {

@@ -23,7 +23,7 @@ func TestALoginNeedsNewNodes(t *testing.T) {
 		m := &shardmap.Map{ClusterID: "c", Revision: 1, Level: level, Shards: make([]shardmap.Assignment, 1)}
 		_, err := w.update(mapcodec.Version{}, mapcodec.Encode(m))
 		if !errors.Is(err, want) || (w.Current() == nil) != (want != nil) {
-			t.Errorf("level %d: %v, and the map is %v", level, err, w.Current())
+			t.Errorf("at level %d, got the error %v and the map %v; want errNoLogins below level 4, and a map from then on", level, err, w.Current())
 		}
 	}
 }
@@ -41,10 +41,10 @@ func TestALoginIsSentOrRefused(t *testing.T) {
 			t.Errorf("%.40v is accepted", o)
 		}
 	}
-	shared := new(GRPCDialer)
-	o := Options{Servers: []string{"127.0.0.1:1"}, Dialer: shared, User: "app"}
-	if err := o.validateAndSetDefaults(); err != nil || len(shared.Options) > 0 {
-		t.Errorf("%v; the caller's dialer has %d options", err, len(shared.Options))
+	callersDialer := new(GRPCDialer)
+	o := Options{Servers: []string{"127.0.0.1:1"}, Dialer: callersDialer, User: "app"}
+	if err := o.validateAndSetDefaults(); err != nil || len(callersDialer.Options) > 0 {
+		t.Errorf("got the error %v, and the caller's dialer has %d options; want no error and an unchanged dialer", err, len(callersDialer.Options))
 	}
 }
 

@@ -46,21 +46,21 @@ func startNodes() (stop func()) {
 	command.Env = append(os.Environ(), nodesOnlyEnv+"=1")
 	command.Stderr = os.Stderr
 	stdin, stdout := must(command.StdinPipe()), must(command.StdoutPipe())
-	check(command.Start())
+	panicOnError(command.Start())
 	var names []string
 	lines := bufio.NewScanner(stdout)
 	for lines.Scan() && lines.Text() != "" {
 		name, value, _ := strings.Cut(lines.Text(), "=")
-		check(os.Setenv(name, value))
+		panicOnError(os.Setenv(name, value))
 		names = append(names, name)
 	}
 	return func() {
 		// A later test must start its own nodes.
 		for _, name := range names {
-			check(os.Unsetenv(name))
+			panicOnError(os.Unsetenv(name))
 		}
-		check(stdin.Close())
-		check(command.Wait())
+		panicOnError(stdin.Close())
+		panicOnError(command.Wait())
 	}
 }
 
@@ -71,12 +71,12 @@ func runNodes() {
 	defer t.Close()
 	ca, files := tlstest.NewCA(t, "examples"), tlstest.FilesIn(t.TempDir())
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
-	plain, secured := nodetest.OnLoopback(t), nodetest.OnLoopback(t)
-	secured.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
-	secured.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
-	plain.Found(1, cluster.Shape{Groups: 2})
-	secured.Found(1, cluster.Shape{Groups: 2})
-	fmt.Printf("FLOTILLA_SERVER=%s\nFLOTILLA_TLS_SERVER=%s\n", plain.GRPC(0), secured.GRPC(0))
+	plainCluster, tlsCluster := nodetest.OnLoopback(t), nodetest.OnLoopback(t)
+	tlsCluster.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
+	tlsCluster.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
+	plainCluster.Found(1, cluster.Shape{Groups: 2})
+	tlsCluster.Found(1, cluster.Shape{Groups: 2})
+	fmt.Printf("FLOTILLA_SERVER=%s\nFLOTILLA_TLS_SERVER=%s\n", plainCluster.GRPC(0), tlsCluster.GRPC(0))
 	fmt.Printf("FLOTILLA_TLS_CA=%s\nFLOTILLA_TLS_CERT=%s\nFLOTILLA_TLS_KEY=%s\n\n", files.CA, files.Cert, files.Key)
 	io.Copy(io.Discard, os.Stdin)
 }
@@ -107,13 +107,13 @@ func runsExamples(runFlag string) bool {
 	return false
 }
 
-func check(err error) {
+func panicOnError(err error) {
 	if err != nil {
 		panic(err)
 	}
 }
 
 func must[T any](v T, err error) T {
-	check(err)
+	panicOnError(err)
 	return v
 }

@@ -44,7 +44,7 @@ func TestTheExamplesAreShort(t *testing.T) {
 			}
 		}
 		if lines < 3 || lines > limit {
-			t.Errorf("%d lines, want at most %d:\n%s", lines, limit, code)
+			t.Errorf("%d lines, want from 3 to %d:\n%s", lines, limit, code)
 		}
 	}
 }

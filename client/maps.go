@@ -41,9 +41,9 @@ type mapWatch struct {
 	servers []string
 	dialer  *clusterDialer
 	// conns is shared with the client's key watches if they use the same dialer. That saves the node a connection.
-	conns  *watchConns
-	logsIn bool
-	logger *slog.Logger
+	conns    *watchConns
+	hasLogin bool
+	logger   *slog.Logger
 	// refreshSignal signals that Refresh was called.
 	refreshSignal chan struct{}
 	// firstTimeout is the timeout for the first map of a watch.
@@ -72,7 +72,7 @@ func newMapWatch(options Options, dialer *clusterDialer) *mapWatch {
 		servers:        options.Servers,
 		dialer:         dialer,
 		conns:          new(watchConns),
-		logsIn:         options.logsIn(),
+		hasLogin:       options.hasLogin(),
 		logger:         options.Logger,
 		refreshSignal:  make(chan struct{}, 1),
 		firstTimeout:   timeLimit{initial: mapFirstTimeout},
@@ -147,9 +147,9 @@ func (w *mapWatch) run(ctx context.Context) {
 	refresher.Go(func() { w.refreshLoop(ctx) })
 	defer refresher.Wait()
 	pauses := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}
-	waits := 0
-	for turn := 0; ctx.Err() == nil; turn++ {
-		addr := pickServer(w.knownAddrs(), turn)
+	retries := 0
+	for attempt := 0; ctx.Err() == nil; attempt++ {
+		addr := pickServer(w.knownAddrs(), attempt)
 		began := time.Now()
 		gotMap, err := w.watch(ctx, addr)
 		w.firstTimeout.recordAttempt(gotMap, time.Since(began))
@@ -158,13 +158,13 @@ func (w *mapWatch) run(ctx context.Context) {
 		}
 		w.recordFailure(fmt.Errorf("%s: %w", addr, readableError(err)))
 		if gotMap {
-			waits = 0
+			retries = 0
 			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
 		}
-		if tick.Sleep(ctx, pauses.Wait(waits)) != nil {
+		if tick.Sleep(ctx, pauses.Wait(retries)) != nil {
 			return
 		}
-		waits++
+		retries++
 	}
 }
 
@@ -213,7 +213,7 @@ func (w *mapWatch) refreshLoop(ctx context.Context) {
 	pauses := backoff.Backoff{First: refreshPauseMin, Most: refreshPauseMax, Factor: 1.5}
 	unchangedTries := 0
 	var lastMap *shardmap.Map
-	for turn := 0; ; turn++ {
+	for attempt := 0; ; attempt++ {
 		idleSince := time.Now()
 		select {
 		case <-ctx.Done():
@@ -225,7 +225,7 @@ func (w *mapWatch) refreshLoop(ctx context.Context) {
 		}
 		if w.takeRefreshRequest() {
 			began := time.Now()
-			err := w.get(ctx, pickServer(w.otherAddrs(), turn))
+			err := w.get(ctx, pickServer(w.otherAddrs(), attempt))
 			w.refreshTimeout.recordAttempt(err == nil, time.Since(began))
 			if err != nil {
 				w.recordFailure(err)
@@ -261,8 +261,8 @@ func (w *mapWatch) get(ctx context.Context, addr string) error {
 var errOtherCluster = errors.New("the node belongs to another cluster")
 
 // update decodes the map in a message, which may be a delta against base. It stores the map if it is newer.
-func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (mapcodec.Version, error) {
-	v, err := base.Next(wire)
+func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (mapcodec.Version, error) {
+	v, err := base.Next(message)
 	if err != nil {
 		return v, err
 	}
@@ -271,7 +271,7 @@ func (w *mapWatch) update(base mapcodec.Version, wire *flotillav1.ShardMap) (map
 	if w.current != nil && v.Map.ClusterID != w.current.ClusterID {
 		return v, errOtherCluster
 	}
-	if w.logsIn && v.Map.Level < protocol.Level4 {
+	if w.hasLogin && v.Map.Level < protocol.Level4 {
 		return v, errNoLogins
 	}
 	if w.current != nil && v.Map.Revision <= w.current.Revision {
@@ -355,4 +355,4 @@ func (w *mapWatch) otherAddrs() []string {
 	return slices.DeleteFunc(addrs, func(a string) bool { return a == w.watchedAddr })
 }
 
-func pickServer(addrs []string, turn int) string { return addrs[turn%len(addrs)] }
+func pickServer(addrs []string, attempt int) string { return addrs[attempt%len(addrs)] }

@@ -44,13 +44,13 @@ func TestTheWatchAndTheRefreshBringNewMaps(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
 		c := f.client(Options{})
-		if _, err := c.WaitMap(within(t, 5*time.Second)); err != nil {
+		if _, err := c.WaitMap(contextWithTimeout(t, 5*time.Second)); err != nil {
 			t.Fatal(err)
 		}
-		f.change(func() { f.publish() })
+		f.withLock(func() { f.publish() })
 		wait.For(t, "the watch brings revision 2", func() bool { return c.Map().Revision == 2 })
 		// Change the map without notifying the watch.
-		f.change(func() { f.revision++ })
+		f.withLock(func() { f.revision++ })
 		c.maps.Refresh(2)
 		wait.For(t, "the refresh brings revision 3", func() bool { return c.Map().Revision == 3 })
 	})
@@ -63,15 +63,15 @@ func TestAnotherClustersMapIsRefused(t *testing.T) {
 		if err := w.get(t.Context(), f.nodes[0].addr); err != nil {
 			t.Fatal(err)
 		}
-		other := f.wireMap()
-		other.ClusterId, other.Revision = "other", 99
-		if _, err := w.update(w.version(), other); !errors.Is(err, errOtherCluster) {
-			t.Fatalf("got %v", err)
+		otherMap := f.wireMap()
+		otherMap.ClusterId, otherMap.Revision = "other", 99
+		if _, err := w.update(w.version(), otherMap); !errors.Is(err, errOtherCluster) {
+			t.Fatalf("the map of another cluster: got %v, want errOtherCluster", err)
 		}
-		bad := f.wireMap()
-		bad.Revision, bad.Shards = 99, bad.Shards[:3]
-		if _, err := w.update(w.version(), bad); err == nil || w.Current().Revision != 1 {
-			t.Fatalf("three shards: %v", err)
+		invalidMap := f.wireMap()
+		invalidMap.Revision, invalidMap.Shards = 99, invalidMap.Shards[:3]
+		if _, err := w.update(w.version(), invalidMap); err == nil || w.Current().Revision != 1 {
+			t.Fatalf("a map with three shards: got %v, want an error and the old map", err)
 		}
 	})
 }
@@ -91,7 +91,7 @@ func TestAMapOverASlowLink(t *testing.T) {
 		}()
 		wait.For(t, "the watch brings the first map", func() bool { return w.Current() != nil })
 		// Change the map without notifying the watch.
-		f.change(func() { f.revision++ })
+		f.withLock(func() { f.revision++ })
 		wait.For(t, "a refresh brings the next map", func() bool {
 			w.Refresh(1)
 			return w.Current().Revision == 2
@@ -116,8 +116,8 @@ func TestAClientAtTheRedisPort(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		if _, err := c.Get(within(t, time.Second), "k"); err == nil || !strings.Contains(err.Error(), "Redis") {
-			t.Errorf("the error is %v", err)
+		if _, err := c.Get(contextWithTimeout(t, time.Second), "k"); err == nil || !strings.Contains(err.Error(), "Redis") {
+			t.Errorf("got %v, want an error that mentions the Redis port", err)
 		}
 	})
 }

@@ -36,7 +36,8 @@ type Mirror struct {
 	database int
 	// shouldKeep reports whether the key of an EventPut belongs in the mirror.
 	shouldKeep func(Event) bool
-	// loading holds the shards that are between an EventReset and its EventComplete. Only advance uses it.
+	// loading holds the keys received so far for the shards that are between an EventReset and its EventComplete. Only
+	// the method advance uses it.
 	loading map[int]shardItems
 	// ended is closed when follow has returned.
 	ended chan struct{}
@@ -45,7 +46,8 @@ type Mirror struct {
 	mu sync.RWMutex
 	// shards holds the keys of the shards that have been loaded.
 	shards map[int]shardItems
-	// freshness maps each shard to the shardSet that records when it was last confirmed to be up to date.
+	// freshness says when each shard was last confirmed to be up to date. The shards of one watch stream share a
+	// shardSet, which holds that time.
 	freshness map[int]*shardSet
 	changed   chan struct{}
 	err       error
@@ -67,8 +69,8 @@ func (c *Client) Mirror(ctx context.Context, prefix string) (*Mirror, error) {
 	return m, nil
 }
 
-// isOrdinary reports whether an EventPut is about neither a lock nor a key of TypeEtcd. A mirror cannot follow the
-// latter: some clears do not delete such keys, and an EventClear does not say whether they were deleted.
+// isOrdinary reports whether the key of an EventPut is neither a lock's key nor of TypeEtcd. A mirror cannot follow
+// keys of TypeEtcd: some clears do not delete them, and an EventClear does not say whether they were deleted.
 func isOrdinary(e Event) bool {
 	return e.Type != TypeEtcd && (e.Expires.IsZero() || !lockqueue.IsPlace(e.Key, e.Value))
 }
@@ -91,7 +93,7 @@ func (c *Client) mirror(ctx context.Context, prefix string, shouldKeep func(Even
 		m.freshness[int(shard)] = initialSet
 	}
 	err = m.load(ctx)
-	if err == nil && !c.background(m.follow) {
+	if err == nil && !c.goBackground(m.follow) {
 		err = ErrClosed
 	}
 	if err != nil {
@@ -106,7 +108,7 @@ func (m *Mirror) load(ctx context.Context) error {
 	for len(m.shards) < len(m.watcher.positions) {
 		err := m.watcher.client.whileReceiving(ctx, m.advance)
 		if errors.Is(err, context.DeadlineExceeded) {
-			return interrupted(err, "the keys could not be loaded"+m.watcher.failureSuffix(), ErrUnavailable)
+			return interruptedError(err, "the keys could not be loaded"+m.watcher.failureSuffix(), ErrUnavailable)
 		}
 		if err != nil {
 			return err
@@ -210,16 +212,16 @@ func (m *Mirror) Get(key string) (Item, bool) {
 	return item, found
 }
 
-// Items returns all keys that the mirror has at one moment, in ascending order. Do not change their Values.
+// Items returns all keys that the mirror has at one point in time, in ascending order. Do not change their Values.
 func (m *Mirror) Items() []Item {
-	var all []Item
+	var snapshot []Item
 	m.mu.RLock()
 	for _, items := range m.shards {
-		all = slices.AppendSeq(all, maps.Values(items))
+		snapshot = slices.AppendSeq(snapshot, maps.Values(items))
 	}
 	m.mu.RUnlock()
-	slices.SortFunc(all, func(a, b Item) int { return strings.Compare(a.Key, b.Key) })
-	return all
+	slices.SortFunc(snapshot, func(a, b Item) int { return strings.Compare(a.Key, b.Key) })
+	return snapshot
 }
 
 // Changed returns a channel that is closed at the next change, or when the mirror has ended. To miss no change, call it
@@ -243,8 +245,8 @@ func (m *Mirror) Changed() <-chan struct{} {
 // Age normally stays below 3 s, even if no key changes. It grows while any shard is out of reach, is loading, or waits
 // for the decision of a transaction, and after the mirror has ended. A health check might fail above 10 s.
 //
-// A node of 0.4.0 does not say how far it lags, so each of its messages counts as a confirmation. Age is then too low
-// while the mirror is behind or a transaction is undecided.
+// A node of release 0.4.0 does not say how far it lags, so each of its messages counts as a confirmation. Age is then
+// too low while the mirror is behind or a transaction is undecided.
 func (m *Mirror) Age() (age time.Duration) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

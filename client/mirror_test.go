@@ -16,18 +16,18 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 		f, messages := newFakeCluster(t, 1), make(chan *flotillav1.WatchResponse)
 		defer close(messages)
 		c := f.client(Options{})
-		cluster, err := c.WaitMap(t.Context())
+		shardMap, err := c.WaitMap(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
-		shard := uint64(shardmap.Shard([]byte("{m}"), len(cluster.Shards)))
+		shard := uint64(shardmap.Shard([]byte("{m}"), len(shardMap.Shards)))
 		relay := func(_ *flotillav1.WatchRequest, stream watchSender) {
 			for p := <-messages; p != nil; p = <-messages {
 				_ = stream.Send(p)
 			}
 		}
 		f.scriptWatches(func(q *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, shard, 0, 1), part(partStateEnd, shard, 0, 1, 1))
+			sendParts(stream, watchPart(partBegin, shard, 0, 1), watchPart(partStateEnd, shard, 0, 1, 1))
 			relay(q, stream)
 		}, relay, relay)
 		m, err := c.Mirror(t.Context(), "{m}")
@@ -37,7 +37,8 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 		defer m.Close()
 		const lag = time.Hour
 		began := time.Now()
-		send := func(wantVersion uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
+		// sendAndCheck sends a message to the watch, and checks which version of the key the mirror shows afterwards.
+		sendAndCheck := func(wantVersion uint64, unfinished bool, parts ...*flotillav1.WatchPart) {
 			t.Helper()
 			messages <- &flotillav1.WatchResponse{Parts: parts, Unfinished: unfinished, LagMs: uint32(lag.Milliseconds())}
 			time.Sleep(time.Second)
@@ -45,16 +46,16 @@ func TestAMirrorHoldsBackHalfATransaction(t *testing.T) {
 				t.Fatalf("the mirror has version %s, want %d: %v", got, wantVersion, m.Err())
 			}
 		}
-		send(1, true, part(partChanges, shard, 1, 2, 2))
-		send(3, false, part(partChanges, shard, 2, 3, 3))
-		send(3, true, part(partChanges, shard, 3, 4, 4))
+		sendAndCheck(1, true, watchPart(partChanges, shard, 1, 2, 2))
+		sendAndCheck(3, false, watchPart(partChanges, shard, 2, 3, 3))
+		sendAndCheck(3, true, watchPart(partChanges, shard, 3, 4, 4))
 		messages <- nil
-		send(3, true, part(partBegin, shard, 0, 4))
-		send(4, false)
-		send(4, false, part(partChanges, shard, 4, 5, 5), part(partCompacted, shard, 0, 6))
+		sendAndCheck(3, true, watchPart(partBegin, shard, 0, 4))
+		sendAndCheck(4, false)
+		sendAndCheck(4, false, watchPart(partChanges, shard, 4, 5, 5), watchPart(partCompacted, shard, 0, 6))
 		messages <- nil
-		send(7, false, part(partBegin, shard, 0, 7), part(partStateEnd, shard, 0, 7, 7))
-		send(7, false, part(partChanges, shard, 7, 8))
+		sendAndCheck(7, false, watchPart(partBegin, shard, 0, 7), watchPart(partStateEnd, shard, 0, 7, 7))
+		sendAndCheck(7, false, watchPart(partChanges, shard, 7, 8))
 		if age := m.Age(); age < time.Since(began) {
 			t.Errorf("the age is %v, although the node lags by %v", age, lag)
 		}

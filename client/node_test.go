@@ -38,7 +38,7 @@ func TestCommandsOnANode(t *testing.T) {
 	c := connect(t)
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
-	from, to := inTwoGroups(t, c, "node:jobs")
+	source, destination := inTwoGroups(t, c, "node:jobs")
 
 	// Workers move elements between groups, and some responses get lost. Each element is moved once.
 	var elements [][]byte
@@ -50,9 +50,9 @@ func TestCommandsOnANode(t *testing.T) {
 		workers.Go(func() {
 			for {
 				shortCtx, cancel := context.WithTimeout(ctx, 8*time.Millisecond)
-				_, err := c.Do(shortCtx, "BLMOVE", from, to, "LEFT", "RIGHT", 0)
+				_, err := c.Do(shortCtx, "BLMOVE", source, destination, "LEFT", "RIGHT", 0)
 				cancel()
-				if n, lenErr := c.List(to).Len(ctx); lenErr != nil || n == int64(len(elements)) {
+				if n, lenErr := c.List(destination).Len(ctx); lenErr != nil || n == int64(len(elements)) {
 					return
 				}
 				if err != nil && !errors.Is(err, context.DeadlineExceeded) {
@@ -62,32 +62,32 @@ func TestCommandsOnANode(t *testing.T) {
 			}
 		})
 	}
-	if _, err := c.List(from).PushRight(ctx, elements...); err != nil {
+	if _, err := c.List(source).PushRight(ctx, elements...); err != nil {
 		t.Fatal(err)
 	}
 	workers.Wait()
-	moved, err := c.List(to).Range(ctx, 0, -1)
+	moved, err := c.List(destination).Range(ctx, 0, -1)
 	slices.SortFunc(moved, bytes.Compare)
 	if err != nil || !slices.EqualFunc(moved, elements, bytes.Equal) {
 		t.Errorf("moved %s, %v", moved, err)
 	}
 
 	// The methods for keys work with all types.
-	if err := c.Expire(ctx, to, time.Hour); err != nil {
+	if err := c.Expire(ctx, destination, time.Hour); err != nil {
 		t.Error(err)
 	}
-	if r, err := c.Do(ctx, "TTL", to); err != nil {
+	if r, err := c.Do(ctx, "TTL", destination); err != nil {
 		t.Error(err)
 	} else if seconds, err := r.Int(); seconds < 3500 || err != nil {
-		t.Errorf("%d seconds left, %v", seconds, err)
+		t.Errorf("TTL returned %d seconds (%v), want nearly an hour", seconds, err)
 	}
-	if r, err := c.Delete(ctx, to); err != nil || !r.Existed {
+	if r, err := c.Delete(ctx, destination); err != nil || !r.Existed {
 		t.Errorf("delete: %+v, %v", r, err)
 	}
 	if r, err := c.Do(ctx, "KEYS", "node:jobs*"); err != nil {
 		t.Error(err)
 	} else if keys, err := r.Strings(); len(keys) != 0 || err != nil {
-		t.Errorf("left: %q, %v", keys, err)
+		t.Errorf("KEYS returned %q, %v; want no keys", keys, err)
 	}
 }
 
@@ -130,7 +130,7 @@ func TestPassedTTL(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 		if item, err := c.Get(ctx, key); !errors.Is(err, client.ErrNotFound) {
-			t.Errorf("%s: there is %q, which expires at %v, %v", name, item.Value, item.Expires, err)
+			t.Errorf("%s: Get returned %q, which expires at %v, and the error %v; want ErrNotFound", name, item.Value, item.Expires, err)
 		}
 	}
 }
@@ -163,14 +163,14 @@ func TestAllOrNothingOnANode(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return outcomes(r)
+		return describeResults(r)
 	}
 	for range size.Of(t, 100, 3000) {
 		key := func() string { return keys[rng.IntN(2)] }
 		value := func() []byte { return []byte(values[rng.IntN(len(values))]) }
 		ops := func() (ops []client.Op) {
 			for range rng.IntN(4) {
-				all := []client.Op{
+				choices := []client.Op{
 					client.GetOp(key()), client.IncrOp(key(), 1),
 					client.AppendOp(key(), value()), client.PutOp(key(), value()),
 					client.PutOp(key(), value(), client.IfAbsent()), client.PutOp(key(), value(), client.IfPresent()),
@@ -180,7 +180,7 @@ func TestAllOrNothingOnANode(t *testing.T) {
 					client.DeleteOp(key(), client.DeletePrevious()),
 					client.DeleteOp(key(), client.DeleteVersion(1<<50)),
 				}
-				ops = append(ops, all[rng.IntN(len(all))])
+				ops = append(ops, choices[rng.IntN(len(choices))])
 			}
 			return ops
 		}
@@ -189,40 +189,40 @@ func TestAllOrNothingOnANode(t *testing.T) {
 		setupOps = setupOps[:1+rng.IntN(3)]
 		condition := []client.Compare{client.Exists(key()), client.Absent(key()),
 			client.ValueIs(key(), value())}[rng.IntN(3)]
-		then, otherwise := ops(), ops()
+		thenOps, elseOps := ops(), ops()
 		for _, c := range []*client.Client{allOrNothing, plain} {
 			if _, err := c.Txn().Then(setupOps...).Commit(ctx); err != nil {
 				t.Fatal(err)
 			}
 		}
-		before := content(allOrNothing)
-		want, err := plain.Txn().If(condition).Then(then...).Else(otherwise...).Commit(ctx)
+		contentBefore := content(allOrNothing)
+		want, err := plain.Txn().If(condition).Then(thenOps...).Else(elseOps...).Commit(ctx)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got, err := allOrNothing.Txn().If(condition).Then(then...).Else(otherwise...).AllOrNothing().Commit(ctx)
+		got, err := allOrNothing.Txn().If(condition).Then(thenOps...).Else(elseOps...).AllOrNothing().Commit(ctx)
 		var wantErr, gotErr *client.OpError
 		if errors.As(want.Err(), &wantErr) {
 			if !errors.As(err, &gotErr) || gotErr.Index != wantErr.Index ||
-				reason(gotErr.Err) != reason(wantErr.Err) || content(allOrNothing) != before {
-				t.Fatalf("%v, want %v; %s has become %s", err, wantErr, before, content(allOrNothing))
+				failureKind(gotErr.Err) != failureKind(wantErr.Err) || content(allOrNothing) != contentBefore {
+				t.Fatalf("got the error %v, want %v; the keys were %s and are now %s, want no change", err, wantErr, contentBefore, content(allOrNothing))
 			}
-		} else if err != nil || outcomes(got) != outcomes(want) || content(allOrNothing) != content(plain) {
-			t.Fatalf("on %s: %s, %v; want %s", before, outcomes(got), err, outcomes(want))
+		} else if err != nil || describeResults(got) != describeResults(want) || content(allOrNothing) != content(plain) {
+			t.Fatalf("on %s: %s, %v; want %s", contentBefore, describeResults(got), err, describeResults(want))
 		}
 	}
 }
 
-// outcomes describes the results of a transaction, without their versions.
-func outcomes(r client.TxnResult) string {
+// describeResults describes the results of a transaction, without their versions.
+func describeResults(r client.TxnResult) string {
 	text := fmt.Sprint(r.Succeeded)
 	for _, result := range r.Results {
-		text += fmt.Sprintf(" [%q %d %v]", result.Item.Value, result.Number, reason(result.Err))
+		text += fmt.Sprintf(" [%q %d %v]", result.Item.Value, result.Number, failureKind(result.Err))
 	}
 	return text
 }
 
-func reason(err error) error {
+func failureKind(err error) error {
 	if errors.Is(err, client.ErrConditionFailed) {
 		return client.ErrConditionFailed
 	}
@@ -232,31 +232,31 @@ func reason(err error) error {
 // AllOrNothing holds while another client keeps switching the second account between a number and a text.
 func TestAllOrNothingWhileOthersWrite(t *testing.T) {
 	c, ctx := connect(t), t.Context()
-	from, to := inTwoGroups(t, c, "node:account")
-	if _, err := c.Batch(ctx, client.DeleteOp(from), client.DeleteOp(to)); err != nil {
+	source, destination := inTwoGroups(t, c, "node:account")
+	if _, err := c.Batch(ctx, client.DeleteOp(source), client.DeleteOp(destination)); err != nil {
 		t.Fatal(err)
 	}
 	var writer sync.WaitGroup
 	writer.Go(func() {
 		for i := range 60 {
-			if _, err := c.Put(ctx, to, []byte([]string{"text", "0"}[i%2])); err != nil {
+			if _, err := c.Put(ctx, destination, []byte([]string{"text", "0"}[i%2])); err != nil {
 				t.Error(err)
 			}
 		}
 	})
 	transfers := int64(0)
 	for range 30 {
-		r, err := c.Txn().Then(client.IncrOp(from, -1), client.IncrOp(to, 1)).AllOrNothing().Commit(ctx)
+		r, err := c.Txn().Then(client.IncrOp(source, -1), client.IncrOp(destination, 1)).AllOrNothing().Commit(ctx)
 		if err == nil {
 			transfers++
 		}
 		if r.Err() != nil || err != nil && !errors.Is(err, client.ErrNotAnInteger) {
-			t.Error(r.Err(), err)
+			t.Errorf("an operation failed with %v and Commit with %v, want only ErrNotAnInteger from Commit", r.Err(), err)
 		}
 	}
 	writer.Wait()
-	if balance, err := c.Incr(ctx, from, 0); err != nil || balance != -transfers {
-		t.Errorf("%d transfers have left %d, %v", transfers, balance, err)
+	if balance, err := c.Incr(ctx, source, 0); err != nil || balance != -transfers {
+		t.Errorf("after %d transfers of 1 from an empty account, its balance is %d (%v)", transfers, balance, err)
 	}
 }
 
@@ -268,7 +268,7 @@ func TestClearCountsOnANode(t *testing.T) {
 	}
 	for _, want := range []uint64{2, 0} {
 		if n, err := c.Clear(t.Context(), client.Prefix("node:cleared:")); err != nil || n != want {
-			t.Errorf("%d keys, %v; want %d", n, err, want)
+			t.Errorf("Clear counted %d keys, %v; want %d", n, err, want)
 		}
 	}
 }

@@ -14,14 +14,14 @@ func TestNoSpaceIsTyped(t *testing.T) {
 	const message = "no space left on the nodes of group 3 (n1, n2)"
 	f := &routing.Failure{Reason: routing.ReasonInvalid, Last: routing.CauseNoSpace, Message: message}
 	err := errorOf(f)
-	var coded interface{ Code() flotillav1.Code }
-	if !errors.Is(err, ErrNoSpace) || errors.Is(err, ErrUnknownOutcome) || err.Error() != message || !errors.As(err, &coded) || coded.Code() != flotillav1.Code_INVALID {
-		t.Errorf("got %v", err)
+	var codedErr interface{ Code() flotillav1.Code }
+	if !errors.Is(err, ErrNoSpace) || errors.Is(err, ErrUnknownOutcome) || err.Error() != message || !errors.As(err, &codedErr) || codedErr.Code() != flotillav1.Code_INVALID {
+		t.Errorf("got %v, want ErrNoSpace with the node's message and the code INVALID", err)
 	}
 	// The Redis port of a node checks for this method.
 	var noSpaceErr interface{ NoSpace() bool }
 	if !errors.As(err, &noSpaceErr) || !noSpaceErr.NoSpace() {
-		t.Errorf("%v does not tell that there is no space", err)
+		t.Errorf("%v has no method NoSpace that returns true", err)
 	}
 	f.Possible = true
 	err = errorOf(f)

@@ -19,8 +19,8 @@ type readOption func(*flotillav1.Request)
 
 func (o readOption) applyRead(q *flotillav1.Request) { o(q) }
 
-// Lease has no effect on released nodes: the read is linearizable, and costs as much as a default read. Only test
-// builds let the leader serve it under a lease, without asking its followers.
+// Lease asks the leader to serve a read under its lease, without asking its followers. Only test builds of a node do
+// that. Release builds ignore the option: the read is linearizable, and costs as much as a default read.
 func Lease() ReadOption {
 	return readOption(func(q *flotillav1.Request) { q.Consistency = flotillav1.Consistency_LEASE })
 }
@@ -148,7 +148,8 @@ func DeleteVersion(version uint64) DeleteOption {
 // noVersion is a version that no key reaches. In a request, 0 would mean any version.
 const noVersion = math.MaxUint64
 
-// millis rounds up, because 0 would mean no expiry.
+// millis converts a duration to milliseconds. It rounds up, because 0 would mean no expiry. A negative duration gives
+// 0.
 func millis(d time.Duration) int64 {
 	if d <= 0 {
 		return 0

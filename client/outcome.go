@@ -49,7 +49,7 @@ func (o Outcome) String() string {
 // to the shard w.Shard. If the write has shared a request with other writes, w.Shard may not be the shard of its key,
 // but another shard of the same group.
 func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
-	p, err := c.do(ctx, &flotillav1.Request{
+	response, err := c.do(ctx, &flotillav1.Request{
 		Shard:   uint64(w.Shard),
 		Outcome: &flotillav1.Outcome{ClientId: w.Client, BirthMs: w.BirthMS, Seq: w.Seq},
 	})
@@ -57,9 +57,9 @@ func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 		return 0, fmt.Errorf("outcome: %w", err)
 	}
 	c.step(func(r *routing.Router, _ time.Time) { r.Forget(w) })
-	switch p.GetOutcome() {
+	switch response.GetOutcome() {
 	case flotillav1.OutcomeState_APPLIED:
-		if conditionsFailed(p) {
+		if conditionsFailed(response) {
 			return Refused, nil
 		}
 		return Applied, nil
@@ -72,10 +72,10 @@ func (c *Client) Outcome(ctx context.Context, w WriteID) (Outcome, error) {
 }
 
 // conditionsFailed reports whether the recorded response to a write shows that its conditions did not hold.
-func conditionsFailed(p *flotillav1.Response) bool {
-	if !p.GetCompared() {
+func conditionsFailed(response *flotillav1.Response) bool {
+	if !response.GetCompared() {
 		return true
 	}
 	conditionFailed := func(r *flotillav1.Result) bool { return r.GetStatus() == flotillav1.Result_CONDITION_FAILED }
-	return len(p.GetResults()) > 0 && !slices.ContainsFunc(p.GetResults(), func(r *flotillav1.Result) bool { return !conditionFailed(r) })
+	return len(response.GetResults()) > 0 && !slices.ContainsFunc(response.GetResults(), func(r *flotillav1.Result) bool { return !conditionFailed(r) })
 }

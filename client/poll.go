@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// Locks and blocking commands use a watch only to learn when to check a key again. If no watch is available, they poll.
+// errNoWatch makes a caller poll. Locks and blocking commands use a watch only to learn when to check a key again, so
+// they can poll if no watch is available.
 
 var errNoWatch = errors.New("no watch is available")
 
@@ -22,7 +23,7 @@ var rewatchPauses = backoff.Backoff{First: time.Second, Most: 8 * time.Second}
 
 var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Most: 500 * time.Millisecond}
 
-// endIfBusy is the WatchOption of a caller that can poll.
+// endIfBusy is a WatchOption for a caller that can poll. It makes the watch end with errNoWatch if no node serves it.
 func endIfBusy(s *watchSpec) { s.endsIfBusy = true }
 
 // watchOrPoll calls the function watch. If that fails with errNoWatch, it calls the function poll repeatedly for a

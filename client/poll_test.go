@@ -44,14 +44,14 @@ func silentWatch(ctx context.Context) (WatchStream, error) {
 
 func withStubWatches(t *testing.T, level uint32, watch func(context.Context) (WatchStream, error)) (*fakeCluster, *Client, *stubWatches) {
 	f := newFakeCluster(t, 1)
-	f.change(func() { f.level = level })
+	f.withLock(func() { f.level = level })
 	d := &stubWatches{Dialer: f.dialer(), watch: watch}
 	return f, f.client(Options{Dialer: d, Maps: f.client(Options{}).maps, Timeout: 2 * time.Second}), d
 }
 
 func mustLock(t *testing.T, c *Client, name string) *Lock {
 	t.Helper()
-	l, err := c.Lock(within(t, 10*time.Second), name, LockTTL(time.Hour))
+	l, err := c.Lock(contextWithTimeout(t, 10*time.Second), name, LockTTL(time.Hour))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -88,7 +88,7 @@ func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
 func TestShortLocksOpenFewConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		_, c, d := withStubWatches(t, 5, silentWatch)
-		hold := func(duration time.Duration, wantDials, wantCloses int64) {
+		holdLock := func(duration time.Duration, wantDials, wantCloses int64) {
 			t.Helper()
 			l := mustLock(t, c, "job")
 			time.Sleep(duration)
@@ -96,12 +96,12 @@ func TestShortLocksOpenFewConnections(t *testing.T) {
 				t.Fatalf("%d dials and %d closes, want %d and %d: %v", d.dials.Load(), d.closes.Load(), wantDials, wantCloses, err)
 			}
 		}
-		hold(holderWatchDelay/2, 0, 0)
+		holdLock(holderWatchDelay/2, 0, 0)
 		for range 2 * watchConnIdleMax / time.Second {
-			hold(time.Second, 1, 0)
+			holdLock(time.Second, 1, 0)
 		}
 		time.Sleep(2 * watchConnIdleMax)
-		hold(time.Second, 2, 1)
+		holdLock(time.Second, 2, 1)
 		c.Close()
 		if d.closes.Load() != 2 {
 			t.Error("Close has left a connection open")
@@ -132,7 +132,7 @@ func TestAPopWithoutAWatchOutlastsAnOutage(t *testing.T) {
 		loopback.Virtual(t, func(t *testing.T) {
 			f, c, d := withStubWatches(t, 2, watch)
 			outageEnds := time.Now().Add(20 * time.Second)
-			f.change(func() {
+			f.withLock(func() {
 				f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 					return nil, d.streams.Load() > 0 && time.Now().Before(outageEnds)
 				}
@@ -155,8 +155,8 @@ func TestAFullConnectionGetsNoFurtherWatch(t *testing.T) {
 	d := new(stubWatches)
 	for range 2*nodeStreamsMax + 1 {
 		conn, err := conns.acquire(d, Target{Addr: "node"})
-		if err != nil || conn.users > nodeStreamsMax {
-			t.Fatalf("got %+v, %v", conn, err)
+		if err != nil || conn.streamCount > nodeStreamsMax {
+			t.Fatalf("acquire returned %+v, %v; want a connection within the node's limit of streams", conn, err)
 		}
 		acquired = append(acquired, conn)
 	}

@@ -148,13 +148,13 @@ func convertChunks[T any](r Reply, n int, convert func([]Reply) (T, error)) ([]T
 	if len(list)%n != 0 {
 		return nil, errUnexpectedReply
 	}
-	all := make([]T, 0, len(list)/n)
+	values := make([]T, 0, len(list)/n)
 	for ; len(list) > 0; list = list[n:] {
 		value, err := convert(list[:n])
 		if err != nil {
 			return nil, err
 		}
-		all = append(all, value)
+		values = append(values, value)
 	}
-	return all, nil
+	return values, nil
 }

@@ -8,26 +8,27 @@ import (
 	"github.com/flotilla-kv/flotilla/client/routing"
 )
 
-// A call with its request and response takes more than a kilobyte. Allocating that costs more than sending the call,
-// if it shares a request with other small calls (a frame). So the most frequent kinds of calls are pooled.
+// A call with its request and response takes more than a kilobyte. If the call travels in a frame, a request that it
+// shares with other small calls, then allocating that memory costs more than sending the call. So the most frequent
+// kinds of calls are pooled.
 
-// framePendings pools the calls that have a Request.Frame.
-var framePendings = sync.Pool{New: func() any { return &pending{call: routing.Call{Memory: new(flotillav1.Response)}} }}
+// framePendings pools the calls whose request is already a frame, that is, has Request.Frame set.
+var framePendings = sync.Pool{New: func() any { return &pendingCall{call: routing.Call{Memory: new(flotillav1.Response)}} }}
 
 // newPending returns the call for a request that is submitted.
-func newPending(q *flotillav1.Request) *pending {
+func newPending(q *flotillav1.Request) *pendingCall {
 	if len(q.GetFrame()) == 0 {
-		return &pending{call: routing.Call{Request: q}}
+		return &pendingCall{call: routing.Call{Request: q}}
 	}
-	p := framePendings.Get().(*pending)
+	p := framePendings.Get().(*pendingCall)
 	p.call.Request = q
 	return p
 }
 
 // release returns a delivered call to framePendings if it came from there and is reusable.
-func (p *pending) release() {
+func (p *pendingCall) release() {
 	if memory := p.call.Memory; memory != nil && p.call.Reusable() {
-		*p = pending{}
+		*p = pendingCall{}
 		memory.Frame = nil
 		p.call.Memory = memory
 		framePendings.Put(p)
@@ -36,7 +37,7 @@ func (p *pending) release() {
 
 // keyCall holds all memory that a Get or a Put needs, in one allocation.
 type keyCall struct {
-	pending
+	pendingCall
 	request flotillav1.Request
 	ops     [1]*flotillav1.Op
 	op      flotillav1.Op
@@ -88,8 +89,8 @@ func newPut(key string, value []byte, options []PutOption) *keyCall {
 // run is like Client.doChecked. The Result is valid only until k.release is called, but the bytes of its Value stay
 // valid afterwards.
 func (k *keyCall) run(ctx context.Context, c *Client, operation, key string) (*flotillav1.Result, error) {
-	p, err := c.await(ctx, &k.pending)
-	return checkedResult(operation, key, answer{p, err})
+	response, err := c.await(ctx, &k.pendingCall)
+	return checkedResult(operation, key, answer{response, err})
 }
 
 // release returns k to the pool, unless a connection may still be sending the request.

@@ -10,25 +10,25 @@ import (
 )
 
 // Any shard may have the first key of a scan, so all must be asked. A scan with a limit of n asks them in three waves.
-// Once it has n keys, no key after the nth can be in the result. That key becomes the end of the range for the next
-// wave, so most shards return nothing. The price is two more round trips.
+// Once it has n keys, no key after the nth can be in the result. So the nth key becomes the end of the range for the
+// next wave, so most shards return nothing. The price is two more round trips.
 
 // waveShardsMin is the number of shards below which waves are not worth their round trips.
 const waveShardsMin = 64
 
 // readFirstPages reads the first page of every shard. Only shards with keys get a cursor.
-func (s *merge) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
+func (s *scanMerger) readFirstPages(ctx context.Context, m *shardmap.Map, shards []uint32) error {
 	n := len(shards)
 	limit := s.spec.limit
 	if n == 1 {
-		return s.readWave(ctx, m, shards, s.clamp(scanPageMax))
+		return s.readWave(ctx, m, shards, s.clampPageSize(scanPageMax))
 	}
-	size := s.clamp(scanFirstPage)
-	if n < waveShardsMin || limit <= 0 || limit > n/4*size {
-		return s.readWave(ctx, m, shards, size)
+	pageSize := s.clampPageSize(scanFirstPageKeys)
+	if n < waveShardsMin || limit <= 0 || limit > n/4*pageSize {
+		return s.readWave(ctx, m, shards, pageSize)
 	}
 	for _, wave := range [][]uint32{shards[:n/16], shards[n/16 : n/4], shards[n/4:]} {
-		if err := s.readWave(ctx, m, wave, min(size, 2+limit/len(wave))); err != nil {
+		if err := s.readWave(ctx, m, wave, min(pageSize, 2+limit/len(wave))); err != nil {
 			return err
 		}
 		s.narrow()
@@ -37,7 +37,7 @@ func (s *merge) readFirstPages(ctx context.Context, m *shardmap.Map, shards []ui
 }
 
 // narrow lowers the end of the range if the cursors have enough keys for the limit. No request may be in progress.
-func (s *merge) narrow() {
+func (s *scanMerger) narrow() {
 	var keys []string
 	for _, cur := range s.heap {
 		for _, item := range cur.items {
@@ -48,17 +48,17 @@ func (s *merge) narrow() {
 		return
 	}
 	slices.Sort(keys)
-	last := keys[s.spec.limit-1]
-	s.spec.end = []byte(last) // The end is exclusive, but a cursor has this key already.
+	lastKey := keys[s.spec.limit-1]
+	s.spec.end = []byte(lastKey) // The end is exclusive, but a cursor has this key already.
 	for _, cur := range s.heap {
-		if string(cur.next) >= last {
-			cur.next = nil
+		if string(cur.nextStart) >= lastKey {
+			cur.nextStart = nil
 		}
 	}
 }
 
-// readWave reads first pages of up to size keys from some shards, and adds their cursors to the heap.
-func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, size int) error {
+// readWave reads first pages of at most pageSize keys from some shards, and adds their cursors to the heap.
+func (s *scanMerger) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, pageSize int) error {
 	var pendingReads []chan firstPages
 	for len(shards) > 0 {
 		groupShards, rest := shardscan.Cut(m, shards)
@@ -69,18 +69,18 @@ func (s *merge) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, 
 			select {
 			case s.slots <- struct{}{}:
 				defer func() { <-s.slots }()
-				result <- s.readGroupShards(ctx, groupShards, size)
+				result <- s.readGroupShards(ctx, groupShards, pageSize)
 			case <-ctx.Done():
 				result <- firstPages{err: ctx.Err()}
 			}
 		})
 	}
 	for _, result := range pendingReads {
-		first := <-result
-		if first.err != nil {
-			return first.err
+		pages := <-result
+		if pages.err != nil {
+			return pages.err
 		}
-		for _, cur := range first.cursors {
+		for _, cur := range pages.cursors {
 			if err := s.fill(ctx, cur); err != nil {
 				return err
 			}
@@ -100,9 +100,9 @@ type firstPages struct {
 }
 
 // readGroupShards reads the first pages of some shards of a group.
-func (s *merge) readGroupShards(ctx context.Context, groupShards []uint32, size int) (first firstPages) {
+func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, pageSize int) (firstRead firstPages) {
 	for len(groupShards) > 0 {
-		q := shardscan.Ask(s.spec.request(0, s.spec.start, size), groupShards, 0)
+		q := shardscan.Ask(s.spec.request(0, s.spec.start, pageSize), groupShards, 0)
 		response, err := s.client.do(ctx, q)
 		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
 		if err != nil {
@@ -113,13 +113,13 @@ func (s *merge) readGroupShards(ctx context.Context, groupShards []uint32, size 
 			if p.err != nil {
 				return firstPages{err: p.err}
 			}
-			if len(p.items) > 0 || p.next != nil {
+			if len(p.items) > 0 || p.nextStart != nil {
 				shard := shardmap.ShardID(groupShards[result.Index])
-				size := s.clamp(min(size*4, scanPageMax))
-				first.cursors = append(first.cursors, &cursor{shard: shard, items: p.items, next: p.next, pageSize: size})
+				nextSize := s.clampPageSize(min(pageSize*4, scanPageMax))
+				firstRead.cursors = append(firstRead.cursors, &cursor{shard: shard, items: p.items, nextStart: p.nextStart, pageSize: nextSize})
 			}
 		}
 		groupShards = groupShards[shardsDone:]
 	}
-	return first
+	return firstRead
 }

@@ -24,7 +24,7 @@ func newFilledCluster(t *testing.T, n int) (*fakeCluster, *Client, []string) {
 		keys = append(keys, key)
 		ops = append(ops, PutOp(key, []byte(key)))
 	}
-	results, err := c.Batch(within(t, 10*time.Second), ops...)
+	results, err := c.Batch(contextWithTimeout(t, 10*time.Second), ops...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -39,7 +39,7 @@ func newFilledCluster(t *testing.T, n int) (*fakeCluster, *Client, []string) {
 func scanKeys(t *testing.T, c *Client, options ...ScanOption) []string {
 	t.Helper()
 	var keys []string
-	for item, err := range c.Scan(within(t, 10*time.Second), options...) {
+	for item, err := range c.Scan(contextWithTimeout(t, 10*time.Second), options...) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,7 +52,7 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		_, c, keys := newFilledCluster(t, 3000)
 		if got := scanKeys(t, c); !slices.Equal(got, keys) {
-			t.Fatalf("%d keys of %d, in order: %v", len(got), len(keys), slices.IsSorted(got))
+			t.Fatalf("the scan returned %d keys, want %d; they are sorted: %v", len(got), len(keys), slices.IsSorted(got))
 		}
 		if got := scanKeys(t, c, Prefix("key-01")); !slices.Equal(got, keys[100:200]) {
 			t.Fatalf("by prefix: %d keys from %v", len(got), got[:1])
@@ -68,19 +68,19 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 		}
 		for i, wantKey := range []string{"key-0000", "key-0001"} {
 			n := 0
-			for got, err := range c.Scan(within(t, 5*time.Second)) {
+			for got, err := range c.Scan(contextWithTimeout(t, 5*time.Second)) {
 				n++
 				if n <= i {
 					continue
 				}
 				if err != nil || got.Key != wantKey || string(got.Value) != wantKey {
-					t.Fatalf("%+v, %v", got, err)
+					t.Fatalf("the scan yielded %+v, %v; want the key %q", got, err, wantKey)
 				}
 				// Leaving the loop early must not leak goroutines.
 				break
 			}
 		}
-		if n, err := c.Count(within(t, 10*time.Second)); err != nil || n != 3000 {
+		if n, err := c.Count(contextWithTimeout(t, 10*time.Second)); err != nil || n != 3000 {
 			t.Fatalf("count: %d, %v", n, err)
 		}
 	})
@@ -89,11 +89,11 @@ func TestScanMergesAllShardsInOrder(t *testing.T) {
 func TestClearDeletesWhatAScanCovers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		_, c, keys := newFilledCluster(t, 300)
-		if n, err := c.Clear(within(t, 5*time.Second), Prefix("key-01")); err != nil || n != 100 {
-			t.Fatalf("%d, %v", n, err)
+		if n, err := c.Clear(contextWithTimeout(t, 5*time.Second), Prefix("key-01")); err != nil || n != 100 {
+			t.Fatalf("Clear returned %d, %v; want 100", n, err)
 		}
 		if got := scanKeys(t, c); !slices.Equal(got, slices.Concat(keys[:100], keys[200:])) {
-			t.Fatalf("%d keys are left", len(got))
+			t.Fatalf("%d keys are left, want the 200 without the prefix", len(got))
 		}
 	})
 }
@@ -102,23 +102,23 @@ func TestScanOfARoutingKeyAsksOneShard(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, _ := newFilledCluster(t, 10)
 		for i := range 5 {
-			if _, err := c.Put(within(t, 5*time.Second), fmt.Sprintf("user:{7}:%d", i), nil); err != nil {
+			if _, err := c.Put(contextWithTimeout(t, 5*time.Second), fmt.Sprintf("user:{7}:%d", i), nil); err != nil {
 				t.Fatal(err)
 			}
 		}
-		before := 0
-		f.change(func() { before = f.requests })
+		requestsBefore := 0
+		f.withLock(func() { requestsBefore = f.requestCount })
 		if got := scanKeys(t, c, Prefix("user:{7}")); len(got) != 5 {
-			t.Fatalf("got %v", got)
+			t.Fatalf("the scan returned %v, want 5 keys", got)
 		}
-		f.change(func() {
-			if f.requests != before+1 {
-				t.Errorf("%d requests", f.requests-before)
+		f.withLock(func() {
+			if f.requestCount != requestsBefore+1 {
+				t.Errorf("the scan took %d requests, want 1", f.requestCount-requestsBefore)
 			}
 		})
 		for prefix, want := range map[string]bool{"a{b}": true, "a{b": false, "{}x": false, "a{}{b}": false, "ab": false, "{x}{y": true} {
 			if hasCompleteTag([]byte(prefix)) != want {
-				t.Errorf("prefix %q: %v", prefix, !want)
+				t.Errorf("hasCompleteTag(%q) is %v, want %v", prefix, !want, want)
 			}
 		}
 	})
@@ -128,7 +128,7 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, keys := newFilledCluster(t, 2000)
 		n := 0
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 				n++
 				if n%5 == 0 {
@@ -139,7 +139,7 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 			}
 		})
 		if got := scanKeys(t, c); !slices.Equal(got, keys) {
-			t.Fatalf("%d keys of %d", len(got), len(keys))
+			t.Fatalf("the scan returned %d keys, want all %d in order", len(got), len(keys))
 		}
 	})
 }
@@ -147,22 +147,22 @@ func TestScanGoesOnWhileShardsMove(t *testing.T) {
 func TestScanEndsWithItsError(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, _ := newFilledCluster(t, 100)
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(uint64, *flotillav1.Request) (*flotillav1.Response, bool) {
 				return &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}, false
 			}
 		})
 		yields := 0
-		for _, err := range c.Scan(within(t, 100*time.Millisecond)) {
+		for _, err := range c.Scan(contextWithTimeout(t, 100*time.Millisecond)) {
 			yields++
 			if !errors.Is(err, ErrNoQuorum) {
-				t.Fatalf("got %v", err)
+				t.Fatalf("got %v, want ErrNoQuorum", err)
 			}
 		}
 		if yields != 1 {
-			t.Fatalf("yielded %d times", yields)
+			t.Fatalf("yielded %d times, want once", yields)
 		}
-		for _, err := range c.Scan(within(t, time.Second), InShard(fakeShards)) {
+		for _, err := range c.Scan(contextWithTimeout(t, time.Second), InShard(fakeShards)) {
 			if !errors.Is(err, ErrInvalid) {
 				t.Fatalf("a shard that does not exist: %v", err)
 			}
@@ -174,9 +174,9 @@ func TestMultiGetFansOut(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, keys := newFilledCluster(t, 500)
 		requestsBefore, messagesBefore := 0, 0
-		f.change(func() { requestsBefore, messagesBefore = f.requests, f.messages })
+		f.withLock(func() { requestsBefore, messagesBefore = f.requestCount, f.messageCount })
 		requestedKeys := append(slices.Clone(keys), "absent")
-		results, err := c.MultiGet(within(t, 5*time.Second), requestedKeys, Follower())
+		results, err := c.MultiGet(contextWithTimeout(t, 5*time.Second), requestedKeys, Follower())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -188,11 +188,11 @@ func TestMultiGetFansOut(t *testing.T) {
 		if !errors.Is(results[len(keys)].Err, ErrNotFound) {
 			t.Fatalf("the absent one: %+v", results[len(keys)])
 		}
-		f.change(func() {
-			if n := f.requests - requestsBefore; n > len(keys)/4 {
+		f.withLock(func() {
+			if n := f.requestCount - requestsBefore; n > len(keys)/4 {
 				t.Errorf("%d requests for %d keys", n, len(keys))
 			}
-			t.Logf("%d requests in %d messages", f.requests-requestsBefore, f.messages-messagesBefore)
+			t.Logf("%d requests in %d messages", f.requestCount-requestsBefore, f.messageCount-messagesBefore)
 		})
 	})
 }
@@ -207,12 +207,12 @@ func TestABatchKeepsTheOrderOfAShardAndReportsFailures(t *testing.T) {
 			want += fmt.Sprintf("%d,", i)
 		}
 		ops = append(ops, GetOp("log"))
-		results, err := c.Batch(within(t, 5*time.Second), ops...)
+		results, err := c.Batch(contextWithTimeout(t, 5*time.Second), ops...)
 		if err != nil || string(results[400].Item.Value) != want {
-			t.Fatalf("%v, %+v", err, results[400])
+			t.Fatalf("Batch returned %v, and its Get %+v; want the appended numbers in order", err, results[400])
 		}
-		good, bad := keyOf(0, "a"), keyOf(1, "a")
-		f.change(func() {
+		acceptedKey, refusedKey := keyOf(0, "a"), keyOf(1, "a")
+		f.withLock(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				if q.GetShard() == 1 {
 					return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false
@@ -220,9 +220,9 @@ func TestABatchKeepsTheOrderOfAShardAndReportsFailures(t *testing.T) {
 				return nil, false
 			}
 		})
-		results, err = c.Batch(within(t, 5*time.Second), PutOp(bad, nil), PutOp(good, nil), IncrOp(good+"", 1))
+		results, err = c.Batch(contextWithTimeout(t, 5*time.Second), PutOp(refusedKey, nil), PutOp(acceptedKey, nil), IncrOp(acceptedKey+"", 1))
 		if !errors.Is(err, ErrInvalid) || !errors.Is(results[0].Err, ErrInvalid) || results[1].Err != nil || !errors.Is(results[2].Err, ErrNotAnInteger) {
-			t.Fatalf("%v, %+v", err, results)
+			t.Fatalf("Batch returned %v and %+v; want the results ErrInvalid, nil and ErrNotAnInteger", err, results)
 		}
 	})
 }
@@ -232,7 +232,7 @@ func TestABatchKeepsTheOrderOfAShardAndReportsFailures(t *testing.T) {
 func TestValuesThatAreTooLargeTogether(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, keys := newFilledCluster(t, 100)
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				if len(q.GetOps()) > 1 {
 					return &flotillav1.Response{Code: flotillav1.Code_INVALID}, false
@@ -240,7 +240,7 @@ func TestValuesThatAreTooLargeTogether(t *testing.T) {
 				return nil, false
 			}
 		})
-		results, err := c.MultiGet(within(t, 10*time.Second), keys)
+		results, err := c.MultiGet(contextWithTimeout(t, 10*time.Second), keys)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -256,9 +256,9 @@ func TestValuesThatAreTooLargeTogether(t *testing.T) {
 				want += fmt.Sprintf("%d,", i)
 			}
 		}
-		results, err = c.Batch(within(t, 10*time.Second), ops...)
-		if item, _ := c.Get(within(t, 5*time.Second), "log"); !errors.Is(err, ErrInvalid) || !errors.Is(results[0].Err, ErrInvalid) || string(item.Value) != want {
-			t.Errorf("%v, %v, %.100q, want %q", err, results[0].Err, item.Value, want)
+		results, err = c.Batch(contextWithTimeout(t, 10*time.Second), ops...)
+		if item, _ := c.Get(contextWithTimeout(t, 5*time.Second), "log"); !errors.Is(err, ErrInvalid) || !errors.Is(results[0].Err, ErrInvalid) || string(item.Value) != want {
+			t.Errorf("Batch returned %v, its first result has %v, and the value is %.100q; want ErrInvalid twice, and %q", err, results[0].Err, item.Value, want)
 		}
 	})
 }
@@ -277,34 +277,34 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 	next := 0
 	for _, part := range splitBatch(ops, 0, fakeShards) {
 		values, bytes := 0, 0
-		for i, op := range part.wire {
-			values += returnsValue(op)
+		for i, op := range part.wireOps {
+			values += valueCountOf(op)
 			bytes += wire.Bytes(op)
 			if part.positions[i] != next {
 				t.Fatalf("got op %d, want op %d", part.positions[i], next)
 			}
 			next++
 		}
-		if len(part.wire) > limits.MergedOpsMax || values > limits.MergedValuesMax || bytes > limits.MergedBytesMax {
-			t.Errorf("a request of %d ops, %d values, %d bytes", len(part.wire), values, bytes)
+		if len(part.wireOps) > limits.MergedOpsMax || values > limits.MergedValuesMax || bytes > limits.MergedBytesMax {
+			t.Errorf("a request of %d ops, %d values, %d bytes", len(part.wireOps), values, bytes)
 		}
 	}
 	if next != len(ops) {
-		t.Fatalf("%d ops of %d", next, len(ops))
+		t.Fatalf("the parts have %d ops, want %d", next, len(ops))
 	}
 }
 
 func TestAScanThatIsLeftEarlyWaitsForNothing(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f, c, _ := newFilledCluster(t, 2000)
-		f.change(func() {
+		f.withLock(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 				// Drop the requests for the third page of each shard.
-				return nil, q.GetOps()[0].GetScan().GetLimit() > 4*scanFirstPage
+				return nil, q.GetOps()[0].GetScan().GetLimit() > 4*scanFirstPageKeys
 			}
 		})
 		start, n := time.Now(), 0
-		for _, err := range c.Scan(within(t, 30*time.Second)) {
+		for _, err := range c.Scan(contextWithTimeout(t, 30*time.Second)) {
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -337,18 +337,18 @@ func TestScanTakesReadOptions(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		var seen flotillav1.Consistency
-		f.change(func() {
+		var consistency flotillav1.Consistency
+		f.withLock(func() {
 			f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
-				seen = q.GetConsistency()
+				consistency = q.GetConsistency()
 				return nil, false
 			}
 		})
-		if _, err := c.Count(within(t, 10*time.Second), Stale(time.Second), InShard(3)); err != nil {
+		if _, err := c.Count(contextWithTimeout(t, 10*time.Second), Stale(time.Second), InShard(3)); err != nil {
 			t.Fatal(err)
 		}
-		if seen != flotillav1.Consistency_STALE {
-			t.Errorf("sent as %v", seen)
+		if consistency != flotillav1.Consistency_STALE {
+			t.Errorf("the request has the consistency %v, want STALE", consistency)
 		}
 	})
 }

@@ -14,9 +14,9 @@ type traffic struct {
 	inflow          inflow
 }
 
-// newTraffic returns new counters. If receiving is not nil, it is called periodically while a large message arrives.
-func newTraffic(receiving func()) *traffic {
-	return &traffic{inflow: inflow{receiving: receiving, callback: func([]*flotillav1.Response, error) {}}}
+// newTraffic returns new counters. If onReceiving is not nil, it is called periodically while a large message arrives.
+func newTraffic(onReceiving func()) *traffic {
+	return &traffic{inflow: inflow{onReceiving: onReceiving, callback: func([]*flotillav1.Response, error) {}}}
 }
 
 func (t *traffic) count(bytes int) {
@@ -29,8 +29,9 @@ func (t *traffic) countMessage() {
 	t.inflow.deliver(nil, nil)
 }
 
-// silenceTimer cancels a stream whose next message does not arrive within watchSilence. A large message can take longer
-// on a slow link, so the timer restarts while the connection receives large messages, for up to transferFactor periods.
+// silenceTimer cancels a stream whose next message does not arrive within one period of length watchSilence. A large
+// message can take longer on a slow link. So the timer restarts while the connection receives large messages, for up to
+// transferFactor periods.
 type silenceTimer struct {
 	traffic   *traffic
 	onSilence func()

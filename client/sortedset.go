@@ -68,8 +68,8 @@ func (z SortedSet) Range(ctx context.Context, first, last int64) ([]ScoredMember
 	return runAndConvert(ctx, z.collection, scoredMembers, name, z.key, first, last, "WITHSCORES")
 }
 
-// RangeByScore returns the members with scores from low to high, inclusive, but at most limit of them. If limit is
-// not positive, it returns all.
+// RangeByScore returns the members whose scores are in the closed interval [low, high]. If limit is positive, it
+// returns at most that many.
 func (z SortedSet) RangeByScore(ctx context.Context, low, high float64, limit int) ([]ScoredMember, error) {
 	name, from, to := "ZRANGEBYSCORE", low, high
 	if z.descending {

@@ -29,20 +29,20 @@ func (s Stream) Add(ctx context.Context, fields map[string][]byte) (id string, e
 	return runAndConvert(ctx, s.collection, Reply.Text, "XADD", append([]any{s.key, "*"}, flattenFields(fields)...)...)
 }
 
-// Range returns the entries with IDs from first to last, inclusive, but at most limit of them. If limit is not
-// positive, it returns all. To continue after an ID, put "(" in front of it.
+// Range returns the entries whose IDs are in the closed interval [first, last]. If limit is positive, it returns at
+// most that many. To continue after an ID, put "(" in front of it.
 func (s Stream) Range(ctx context.Context, first, last string, limit int) ([]StreamEntry, error) {
 	args := []any{s.key, first, last}
 	if limit > 0 {
 		args = append(args, "COUNT", limit)
 	}
-	return runAndConvert(ctx, s.collection, entries, "XRANGE", args...)
+	return runAndConvert(ctx, s.collection, entriesOf, "XRANGE", args...)
 }
 
 // Read returns the entries after an ID, but at most limit of them if limit is positive. If there are none, it
 // waits for one until ctx ends. "0" reads from the beginning, "$" only what is added from now on.
 func (s Stream) Read(ctx context.Context, after string, limit int) ([]StreamEntry, error) {
-	return runAndConvert(ctx, s.collection, firstEntries, "XREAD", "COUNT", limit, "BLOCK", 0, "STREAMS", s.key, after)
+	return runAndConvert(ctx, s.collection, firstStreamEntries, "XREAD", "COUNT", limit, "BLOCK", 0, "STREAMS", s.key, after)
 }
 
 // Len returns the number of entries.
@@ -50,7 +50,7 @@ func (s Stream) Len(ctx context.Context) (int64, error) {
 	return runAndConvert(ctx, s.collection, Reply.Int, "XLEN", s.key)
 }
 
-// Trim removes the oldest entries so that at most length remain. It returns how many it has removed.
+// Trim removes the oldest entries until the stream has at most the given length. It returns how many it has removed.
 func (s Stream) Trim(ctx context.Context, length int64) (int64, error) {
 	return runAndConvert(ctx, s.collection, Reply.Int, "XTRIM", s.key, "MAXLEN", length)
 }
@@ -83,7 +83,7 @@ func (g StreamGroup) Create(ctx context.Context, after string) error {
 // Read returns entries that no consumer of the group has got yet, but at most limit of them if limit is positive. If
 // there are none, it waits for one until ctx ends. A consumer is created when its name is first used.
 func (g StreamGroup) Read(ctx context.Context, consumer string, limit int) ([]StreamEntry, error) {
-	return runAndConvert(ctx, g.collection, firstEntries, "XREADGROUP", "GROUP", g.name, consumer, "COUNT", limit, "BLOCK", 0, "STREAMS", g.key, ">")
+	return runAndConvert(ctx, g.collection, firstStreamEntries, "XREADGROUP", "GROUP", g.name, consumer, "COUNT", limit, "BLOCK", 0, "STREAMS", g.key, ">")
 }
 
 // Ack acknowledges entries, so that they are not delivered again. It returns how many of them were waiting for that.
@@ -101,12 +101,12 @@ func (g StreamGroup) Claim(ctx context.Context, consumer string, idle time.Durat
 	if limit <= 0 {
 		limit = claimDefault
 	}
-	for from := "0-0"; ; {
-		page, err := runAndConvert(ctx, g.collection, claimPage, "XAUTOCLAIM", g.key, g.name, consumer, millis(idle), from, "COUNT", limit)
+	for startID := "0-0"; ; {
+		page, err := runAndConvert(ctx, g.collection, claimResultOf, "XAUTOCLAIM", g.key, g.name, consumer, millis(idle), startID, "COUNT", limit)
 		if err != nil || len(page.entries) > 0 || page.next == "0-0" {
 			return page.entries, err
 		}
-		from = page.next
+		startID = page.next
 	}
 }
 
@@ -119,7 +119,7 @@ type claimResult struct {
 	entries []StreamEntry
 }
 
-func claimPage(r Reply) (page claimResult, err error) {
+func claimResultOf(r Reply) (page claimResult, err error) {
 	parts, err := r.List()
 	switch {
 	case err != nil:
@@ -129,12 +129,12 @@ func claimPage(r Reply) (page claimResult, err error) {
 	}
 	page.next, err = parts[0].Text()
 	if err == nil {
-		page.entries, err = entries(parts[1])
+		page.entries, err = entriesOf(parts[1])
 	}
 	return page, err
 }
 
-func entries(r Reply) ([]StreamEntry, error) {
+func entriesOf(r Reply) ([]StreamEntry, error) {
 	return convertPairs(r, func(id, fields Reply) (e StreamEntry, err error) {
 		e.ID, err = id.Text()
 		if err == nil {
@@ -144,9 +144,9 @@ func entries(r Reply) ([]StreamEntry, error) {
 	})
 }
 
-// firstEntries returns the entries of the first stream in a reply of XREAD or XREADGROUP.
-func firstEntries(r Reply) ([]StreamEntry, error) {
-	streams, err := convertPairs(r, func(_, list Reply) ([]StreamEntry, error) { return entries(list) })
+// firstStreamEntries returns the entries of the first stream in a reply of XREAD or XREADGROUP.
+func firstStreamEntries(r Reply) ([]StreamEntry, error) {
+	streams, err := convertPairs(r, func(_, list Reply) ([]StreamEntry, error) { return entriesOf(list) })
 	switch {
 	case err != nil:
 		return nil, err

@@ -41,7 +41,7 @@ func (c *Client) Publish(ctx context.Context, channel string, payload []byte) (r
 // methods are safe for concurrent use.
 //
 // While the subscription is not interrupted, messages arrive at most once, and those of one publisher on one channel
-// arrive in order. They are not stored. If the node fails, or the program falls too far behind (about 32 MiB, or a
+// arrive in order. They are not stored. If the node fails, or the application falls too far behind (about 32 MiB, or a
 // minute), the client subscribes again, and Next returns ErrMissed once. Messages from just before the interruption may
 // then be repeated. Messages are also lost silently while the publisher's node cannot reach the subscriber's node. If
 // every message counts, use a Stream or a Watcher.
@@ -52,8 +52,8 @@ type Subscription struct {
 	// ctx is cancelled when the subscription ends, with the reason as its cause.
 	ctx context.Context
 	end context.CancelCauseFunc
-	// begun is closed when a node first confirms the subscription.
-	begun      chan struct{}
+	// confirmed is closed when a node first confirms the subscription.
+	confirmed  chan struct{}
 	deliveries chan delivery
 	// ended is closed when run has returned.
 	ended chan struct{}
@@ -87,7 +87,7 @@ func (c *Client) SubscribePatterns(ctx context.Context, patterns ...string) (*Su
 func (c *Client) subscribe(ctx context.Context, channels, patterns []string) (*Subscription, error) {
 	s := &Subscription{
 		client: c, channels: bytesOfAll(channels), patterns: bytesOfAll(patterns),
-		begun: make(chan struct{}), deliveries: make(chan delivery), ended: make(chan struct{}),
+		confirmed: make(chan struct{}), deliveries: make(chan delivery), ended: make(chan struct{}),
 	}
 	if err := s.begin(ctx); err != nil {
 		return nil, fmt.Errorf("subscribe: %w", err)
@@ -96,11 +96,11 @@ func (c *Client) subscribe(ctx context.Context, channels, patterns []string) (*S
 }
 
 func bytesOfAll(names []string) [][]byte {
-	all := make([][]byte, len(names))
+	encoded := make([][]byte, len(names))
 	for i, name := range names {
-		all[i] = []byte(name)
+		encoded[i] = []byte(name)
 	}
-	return all
+	return encoded
 }
 
 // begin starts run, and waits until a node has confirmed the subscription.
@@ -109,17 +109,17 @@ func (s *Subscription) begin(ctx context.Context) error {
 	if _, ok := c.options.Dialer.(WatchDialer); !ok {
 		return errNoSubscriptions
 	}
-	ctx, cancel := c.bounded(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	if _, err := c.WaitMap(ctx); err != nil {
 		return err
 	}
 	s.ctx, s.end = context.WithCancelCause(context.Background())
-	if !c.background(s.run) {
+	if !c.goBackground(s.run) {
 		return ErrClosed
 	}
 	select {
-	case <-s.begun:
+	case <-s.confirmed:
 		return nil
 	case <-s.ended:
 		return context.Cause(s.ctx)
@@ -128,7 +128,7 @@ func (s *Subscription) begin(ctx context.Context) error {
 	s.Close()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return interrupted(ctx.Err(), cmp.Or(s.lastFailure, errSilent).Error(), ErrUnavailable)
+	return interruptedError(ctx.Err(), cmp.Or(s.lastFailure, errSilent).Error(), ErrUnavailable)
 }
 
 var (
@@ -137,15 +137,15 @@ var (
 	errSilent          = errors.New("no answer")
 )
 
-// run keeps the subscription at some node until it ends.
+// run keeps the subscription at some node until the subscription ends.
 func (s *Subscription) run() {
 	defer close(s.ended)
 	stopWatchingClose := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
 	defer stopWatchingClose()
-	pauses := backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}
+	pauses := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax}
 	lastAddr := ""
 	for tries := 0; ; tries++ {
-		if addr := s.tryAll(lastAddr); addr != "" {
+		if addr := s.tryNodes(lastAddr); addr != "" {
 			tries = 0
 			lastAddr = addr
 		}
@@ -155,10 +155,10 @@ func (s *Subscription) run() {
 	}
 }
 
-// tryAll tries the nodes in turn until one serves the subscription. When that stream ends, it returns the node's
-// address. It returns "" if no node served it, and ends the subscription after a permanent error. ErrDenied is
-// permanent only if no other node accepts, because a node may not know of a new user or password yet.
-func (s *Subscription) tryAll(lastAddr string) (servingAddr string) {
+// tryNodes tries the nodes in turn until one serves the subscription. When that node's stream ends, tryNodes returns
+// the node's address. It returns "" if no node served it, and ends the subscription after a permanent error. ErrDenied
+// is permanent only if no other node accepts, because a node may not know of a new user or password yet.
+func (s *Subscription) tryNodes(lastAddr string) (servingAddr string) {
 	m := s.client.Map()
 	nodes := subscriptionNodes(m, s.client.options.PreferZone, lastAddr)
 	unusableNodes := 0
@@ -232,8 +232,8 @@ func (s *Subscription) listen(target Target) (served bool, err error) {
 	q := &flotillav1.SubscribeRequest{ClusterId: target.ClusterID, Channels: s.channels, Patterns: s.patterns}
 	stream, err := flotillav1.NewChannelsClient(grpcWatch.cc).Subscribe(ctx, q)
 	for err == nil {
-		var p *flotillav1.SubscribeResponse
-		p, err = stream.Recv()
+		var response *flotillav1.SubscribeResponse
+		response, err = stream.Recv()
 		if err != nil {
 			break
 		}
@@ -243,7 +243,7 @@ func (s *Subscription) listen(target Target) (served bool, err error) {
 			served = true
 			s.handleConfirmation()
 		}
-		for _, m := range p.GetMessages() {
+		for _, m := range response.GetMessages() {
 			s.deliver(delivery{message: Message{string(m.Channel), nonNil(m.Payload), string(m.Pattern)}})
 		}
 		silence.start()
@@ -252,13 +252,13 @@ func (s *Subscription) listen(target Target) (served bool, err error) {
 }
 
 // handleConfirmation handles a node's confirmation. The first one unblocks Subscribe, and later ones deliver ErrMissed. The
-// subscription is active again by then, so a program that reloads its data after ErrMissed misses no later change.
+// subscription is active again by then, so an application that reloads its data after ErrMissed misses no later change.
 func (s *Subscription) handleConfirmation() {
 	select {
-	case <-s.begun:
+	case <-s.confirmed:
 		s.deliver(delivery{err: ErrMissed})
 	default:
-		close(s.begun)
+		close(s.confirmed)
 	}
 }
 

@@ -28,10 +28,10 @@ func (c *Client) Count(ctx context.Context, options ...ScanOption) (uint64, erro
 // several shards. Limit and KeysOnly have no effect. From feature level 4 on, a Clear of all keys does not delete keys
 // of TypeEtcd.
 //
-// It returns how many keys there were just before. The number is 0 if the user may not read them, or if
-// counting them takes more than half of the call's time.
+// It returns how many of these keys existed just before the deletion. The number is 0 if the user may not read them, or
+// if counting them takes more than half of the call's time.
 func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, error) {
-	ctx, cancel := c.bounded(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	deadline, _ := ctx.Deadline()
 	countCtx, stop := context.WithTimeout(ctx, time.Until(deadline)/2)
@@ -55,7 +55,7 @@ func (c *Client) Clear(ctx context.Context, options ...ScanOption) (uint64, erro
 // last key. sweep then continues from there.
 func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest func(s *scanSpec, start []byte) *flotillav1.Request) (uint64, error) {
 	spec := newScanSpec(options)
-	ctx, cancel := c.bounded(ctx)
+	ctx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	m, err := c.WaitMap(ctx)
 	if err != nil {
@@ -68,7 +68,7 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest fun
 	// Each request covers a list of shards of one group. shardLists[i] is the list of requests[i].
 	var shardLists [][]uint32
 	var requests []*flotillav1.Request
-	add := func(groupShards []uint32, start []byte) {
+	addRequest := func(groupShards []uint32, start []byte) {
 		shardLists = append(shardLists, groupShards)
 		requests = append(requests, shardscan.Ask(newRequest(&spec, start), groupShards, 0))
 	}
@@ -77,7 +77,7 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest fun
 		if isScan {
 			groupShards, _ = shardscan.Cut(m, shards)
 		}
-		add(groupShards, spec.start)
+		addRequest(groupShards, spec.start)
 		shards = shards[len(groupShards):]
 	}
 	total := uint64(0)
@@ -93,11 +93,11 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest fun
 			for _, page := range pages {
 				total += page.GetCount()
 				if next := userKey(page.GetNext()); len(next) > 0 {
-					add(groupShards[page.Index:][:1], next)
+					addRequest(groupShards[page.Index:][:1], next)
 				}
 			}
 			if shardsDone < len(groupShards) {
-				add(groupShards[shardsDone:], spec.start)
+				addRequest(groupShards[shardsDone:], spec.start)
 			}
 		}
 	}

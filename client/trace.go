@@ -17,7 +17,7 @@ const tracerName = "github.com/flotilla-kv/flotilla/client"
 
 // trace runs a call in a span. If the span is recorded, the response includes the node's timings, which become child
 // spans. So nodes need no collector, and clock skew does not matter.
-func (c *Client) trace(ctx context.Context, p *pending) (r *flotillav1.Response, err error) {
+func (c *Client) trace(ctx context.Context, p *pendingCall) (r *flotillav1.Response, err error) {
 	q := p.call.Request
 	ctx, span := c.startSpan(ctx, nameOf(q))
 	defer func() { endSpan(span, err) }()
@@ -28,7 +28,7 @@ func (c *Client) trace(ctx context.Context, p *pending) (r *flotillav1.Response,
 	began := time.Now()
 	r, err = c.call(ctx, p)
 	for _, s := range p.call.Steps {
-		c.traceNode(c.tracePart(ctx, s.Name, s.Sent, s.Answered), s.Sent, s.Answered, s.Times)
+		c.traceNode(c.tracePhase(ctx, s.Name, s.Sent, s.Answered), s.Sent, s.Answered, s.Times)
 	}
 	if err != nil {
 		return r, err
@@ -52,10 +52,10 @@ func endSpan(span trace.Span, err error) {
 	span.End()
 }
 
-// tracePart records a child span for a completed phase.
-func (c *Client) tracePart(ctx context.Context, name string, from, to time.Time, attributes ...attribute.KeyValue) context.Context {
-	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithTimestamp(from), trace.WithAttributes(attributes...))
-	span.End(trace.WithTimestamp(to))
+// tracePhase records a child span for a completed phase.
+func (c *Client) tracePhase(ctx context.Context, name string, start, end time.Time, attributes ...attribute.KeyValue) context.Context {
+	ctx, span := c.options.Tracer.Tracer(tracerName).Start(ctx, name, trace.WithTimestamp(start), trace.WithAttributes(attributes...))
+	span.End(trace.WithTimestamp(end))
 	return ctx
 }
 
@@ -72,10 +72,10 @@ func (c *Client) traceNode(ctx context.Context, sentAt, answeredAt time.Time, r 
 	applyTime := min(micros(r.GetApplyUs()), logTime)
 	nodeEnd := answeredAt.Add(-(answeredAt.Sub(sentAt) - nodeTime) / 2)
 
-	ctx = c.tracePart(ctx, "node", nodeEnd.Add(-nodeTime), nodeEnd, attribute.Int64("flotilla.node", int64(r.GetNode())), attribute.Int64("flotilla.group", int64(r.GetGroup())))
+	ctx = c.tracePhase(ctx, "node", nodeEnd.Add(-nodeTime), nodeEnd, attribute.Int64("flotilla.node", int64(r.GetNode())), attribute.Int64("flotilla.group", int64(r.GetGroup())))
 	if logTime > 0 {
-		c.tracePart(ctx, "log", nodeEnd.Add(-logTime), nodeEnd.Add(-applyTime))
-		c.tracePart(ctx, "apply", nodeEnd.Add(-applyTime), nodeEnd)
+		c.tracePhase(ctx, "log", nodeEnd.Add(-logTime), nodeEnd.Add(-applyTime))
+		c.tracePhase(ctx, "apply", nodeEnd.Add(-applyTime), nodeEnd)
 	}
 }
 
@@ -85,7 +85,7 @@ func nameOf(q *flotillav1.Request) string {
 		return "TXN"
 	}
 	op := q.GetOps()[0]
-	if args := op.GetRun().GetArgs(); len(args) > 0 && len(args[0]) <= commandBytesMax {
+	if args := op.GetRun().GetArgs(); len(args) > 0 && len(args[0]) <= commandNameBytesMax {
 		return strings.ToUpper(strings.ToValidUTF8(string(args[0]), "?"))
 	}
 	m := op.ProtoReflect()
@@ -95,5 +95,5 @@ func nameOf(q *flotillav1.Request) string {
 	return "UNKNOWN"
 }
 
-// commandBytesMax is the length of the longest Redis command name that is used as a span name.
-const commandBytesMax = 32
+// commandNameBytesMax is the length of the longest Redis command name that is used as a span name.
+const commandNameBytesMax = 32

@@ -61,10 +61,10 @@ func TestTrace(t *testing.T) {
 }
 
 // withParents returns the name of each span, followed by the name of its parent.
-func withParents(t *testing.T, all []trace.ReadOnlySpan) (names []string) {
-	for _, s := range slices.SortedFunc(slices.Values(all), byName) {
+func withParents(t *testing.T, spans []trace.ReadOnlySpan) (names []string) {
+	for _, s := range slices.SortedFunc(slices.Values(spans), byName) {
 		parent := ""
-		for _, p := range all {
+		for _, p := range spans {
 			if p.SpanContext().SpanID() != s.Parent().SpanID() {
 				continue
 			}

@@ -111,8 +111,8 @@ func ValueIs(key string, value []byte) Compare {
 type Txn struct {
 	client        *Client
 	compares      []*flotillav1.Compare
-	then          []Op
-	otherwise     []Op
+	thenOps       []Op
+	elseOps       []Op
 	skipsVersions bool
 	allOrNothing  bool
 }
@@ -130,13 +130,13 @@ func (t *Txn) If(compares ...Compare) *Txn {
 
 // Then adds operations to run if all conditions are true.
 func (t *Txn) Then(ops ...Op) *Txn {
-	t.then = append(t.then, ops...)
+	t.thenOps = append(t.thenOps, ops...)
 	return t
 }
 
 // Else adds operations to run if a condition is false.
 func (t *Txn) Else(ops ...Op) *Txn {
-	t.otherwise = append(t.otherwise, ops...)
+	t.elseOps = append(t.elseOps, ops...)
 	return t
 }
 
@@ -180,31 +180,31 @@ func (t *Txn) commit(ctx context.Context) (TxnResult, error) {
 	if err != nil {
 		return TxnResult{}, err
 	}
-	p, err := t.client.await(ctx, &pending{call: routing.Call{Request: request, Blind: t.skipsVersions}})
+	response, err := t.client.await(ctx, &pendingCall{call: routing.Call{Request: request, Blind: t.skipsVersions}})
 	if err != nil {
 		return TxnResult{}, err
 	}
-	executedOps := t.then
-	if !p.GetCompared() {
-		executedOps = t.otherwise
+	executedOps := t.thenOps
+	if !response.GetCompared() {
+		executedOps = t.elseOps
 	}
-	results, err := opResults(executedOps, p.GetResults())
+	results, err := opResults(executedOps, response.GetResults())
 	if err != nil {
 		return TxnResult{}, err
 	}
-	return TxnResult{Succeeded: p.GetCompared(), Results: results, Shards: t.shards()}, nil
+	return TxnResult{Succeeded: response.GetCompared(), Results: results, Shards: t.shards()}, nil
 }
 
 func (t *Txn) request() (*flotillav1.Request, error) {
-	if err := opsError(slices.Concat(t.then, t.otherwise)); err != nil {
+	if err := opsError(slices.Concat(t.thenOps, t.elseOps)); err != nil {
 		return nil, err
 	}
 	q := &flotillav1.Request{
 		Compares:  t.compares,
-		Ops:       wireOps(t.then),
-		Otherwise: wireOps(t.otherwise),
+		Ops:       wireOps(t.thenOps),
+		Otherwise: wireOps(t.elseOps),
 	}
-	return q, commandRequest(q)
+	return q, adaptCommandRequest(q)
 }
 
 // opsError says which operation cannot be sent, and why.
@@ -224,7 +224,7 @@ func (t *Txn) shards() int {
 	for _, cmp := range t.compares {
 		seen[shardmap.Shard(keyname.In(t.client.database, cmp.GetKey()), shardCount)] = struct{}{}
 	}
-	for _, ops := range [2][]Op{t.then, t.otherwise} {
+	for _, ops := range [2][]Op{t.thenOps, t.elseOps} {
 		for _, op := range ops {
 			for _, key := range op.keys(t.client.database) {
 				seen[shardmap.Shard(key, shardCount)] = struct{}{}
@@ -235,19 +235,19 @@ func (t *Txn) shards() int {
 }
 
 func wireOps(ops []Op) []*flotillav1.Op {
-	wire := make([]*flotillav1.Op, len(ops))
+	encoded := make([]*flotillav1.Op, len(ops))
 	for i, op := range ops {
-		wire[i] = op.wire
+		encoded[i] = op.wire
 	}
-	return wire
+	return encoded
 }
 
-func opResults(ops []Op, wire []*flotillav1.Result) ([]OpResult, error) {
-	if len(wire) != len(ops) {
-		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(wire), len(ops))
+func opResults(ops []Op, wireResults []*flotillav1.Result) ([]OpResult, error) {
+	if len(wireResults) != len(ops) {
+		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(wireResults), len(ops))
 	}
 	results := make([]OpResult, len(ops))
-	for i, r := range wire {
+	for i, r := range wireResults {
 		results[i] = opResult(ops[i], r)
 	}
 	return results, nil

@@ -70,7 +70,7 @@ var (
 var conflictPauses = backoff.Backoff{First: time.Millisecond, Most: 50 * time.Millisecond}
 
 func (t *Txn) hasCommands() bool {
-	return slices.ContainsFunc(slices.Concat(t.then, t.otherwise), func(op Op) bool { return op.wire.GetRun() != nil })
+	return slices.ContainsFunc(slices.Concat(t.thenOps, t.elseOps), func(op Op) bool { return op.wire.GetRun() != nil })
 }
 
 // readsFirst reports whether the client has to read keys and evaluate the transaction itself. That is needed for
@@ -83,27 +83,27 @@ func (t *Txn) readsFirst() bool {
 	return t.allOrNothing || slices.ContainsFunc(t.compares, needsMoreThanVersion) && t.hasCommands()
 }
 
-// commitAfterReading is Commit for a transaction that reads first.
+// commitAfterReading is Commit for a transaction that the client has to evaluate itself; see readsFirst.
 func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	if t.allOrNothing && t.hasCommands() {
 		return TxnResult{}, errAllOrNothingCommands
 	}
 	// Validate both branches, although only one will be sent.
-	if _, err := (&Txn{then: t.then, otherwise: t.otherwise}).request(); err != nil {
+	if _, err := (&Txn{thenOps: t.thenOps, elseOps: t.elseOps}).request(); err != nil {
 		return TxnResult{}, err
 	}
 	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
-	retryCtx, cancel := t.client.bounded(ctx)
+	retryCtx, cancel := t.client.withDefaultTimeout(ctx)
 	defer cancel()
 	for tries := 0; ; tries++ {
-		keys, versionChecks, err := t.readFirst(ctx)
+		keys, versionChecks, err := t.readKeys(ctx)
 		if err != nil {
 			return TxnResult{}, err
 		}
 		conditionsHold := firstUnmet(t.compares, keys) == nil
-		ops := t.then
+		ops := t.thenOps
 		if !conditionsHold {
-			ops = t.otherwise
+			ops = t.elseOps
 		}
 		for i, op := range ops {
 			if err := t.predict(op, keys[op.key]); err != nil {
@@ -113,7 +113,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 		if len(ops) == 0 && len(t.compares) > 0 {
 			return TxnResult{Succeeded: conditionsHold, Results: []OpResult{}, Shards: t.shards()}, nil
 		}
-		result, err := (&Txn{client: t.client, compares: versionChecks, then: ops,
+		result, err := (&Txn{client: t.client, compares: versionChecks, thenOps: ops,
 			skipsVersions: t.skipsVersions}).commit(ctx)
 		if err != nil {
 			return TxnResult{}, err
@@ -127,9 +127,9 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 	}
 }
 
-// readFirst reads a snapshot of the keys that determine the transaction's result. The conditions in versionChecks are
+// readKeys reads a snapshot of the keys that determine the transaction's result. The conditions in versionChecks are
 // true as long as none of these keys is modified.
-func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
+func (t *Txn) readKeys(ctx context.Context) (keys map[string]*predictedKey, versionChecks []*flotillav1.Compare, err error) {
 	var gets []Op
 	getByKey := make(map[string]*flotillav1.Get)
 	addGet := func(key string, needsValue bool) {
@@ -143,7 +143,7 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, ver
 	for _, c := range t.compares {
 		addGet(string(c.GetKey()), c.GetTarget() == flotillav1.Compare_VALUE)
 	}
-	for _, op := range slices.Concat(t.then, t.otherwise) {
+	for _, op := range slices.Concat(t.thenOps, t.elseOps) {
 		if t.allOrNothing && mayFail(op.wire) {
 			addGet(op.key, op.wire.GetIncr() != nil || op.wire.GetPut().GetCondition() == flotillav1.Put_IF_VALUE)
 		}
@@ -170,11 +170,11 @@ func (t *Txn) readFirst(ctx context.Context) (keys map[string]*predictedKey, ver
 
 // readAll reads a consistent snapshot of keys.
 func (c *Client) readAll(ctx context.Context, gets []*flotillav1.Op) ([]*flotillav1.Result, error) {
-	p, err := c.do(ctx, readRequest(nil, gets...))
-	if err == nil && len(p.GetResults()) != len(gets) {
-		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(p.GetResults()), len(gets))
+	response, err := c.do(ctx, readRequest(nil, gets...))
+	if err == nil && len(response.GetResults()) != len(gets) {
+		return nil, fmt.Errorf("%w: got %d results for %d operations", ErrInternal, len(response.GetResults()), len(gets))
 	}
-	return p.GetResults(), err
+	return response.GetResults(), err
 }
 
 // firstUnmet returns the key of the first condition that is false, nil if all are true.
@@ -287,15 +287,15 @@ func (t *Txn) predict(op Op, k *predictedKey) error {
 }
 
 // add predicts the result of an IncrOp.
-func (k *predictedKey) add(by int64) error {
+func (k *predictedKey) add(amount int64) error {
 	n, _ := strconv.ParseInt(string(k.item.Value[:min(len(k.item.Value), 21)]), 10, 64)
 	switch {
 	case k.exists && strconv.FormatInt(n, 10) != string(k.item.Value):
 		return ErrNotAnInteger
-	case by > 0 && n > math.MaxInt64-by, by < 0 && n < math.MinInt64-by:
+	case amount > 0 && n > math.MaxInt64-amount, amount < 0 && n < math.MinInt64-amount:
 		return ErrOverflow
 	}
-	sum := strconv.AppendInt(nil, n+by, 10)
+	sum := strconv.AppendInt(nil, n+amount, 10)
 	k.write(sum, len(sum))
 	return nil
 }

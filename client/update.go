@@ -29,7 +29,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		return fmt.Errorf("update: %w: the function is nil", ErrInvalid)
 	}
 	// This timeout limits only the retries. Each request has its own default deadline, which depends on its size.
-	retryCtx, cancel := c.bounded(ctx)
+	retryCtx, cancel := c.withDefaultTimeout(ctx)
 	defer cancel()
 	var prefetchKeys []string
 	for tries := 0; ; tries++ {
@@ -37,7 +37,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		err := tx.run(f)
 		isOutage := errors.Is(tx.err, ErrUnknownOutcome) || errors.Is(tx.err, ErrNoQuorum)
 		switch {
-		case errors.Is(tx.err, errConflict):
+		case errors.Is(tx.err, errConflict): // Try again.
 		case tries > 0 && errors.Is(tx.err, context.DeadlineExceeded) && !isOutage:
 			return fmt.Errorf("update: %w: %w", errContended, tx.err)
 		default:
@@ -46,7 +46,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Wait(tries))); err != nil {
 			return fmt.Errorf("update: %w: %w", errContended, err)
 		}
-		prefetchKeys = tx.readKeys()
+		prefetchKeys = tx.keysRead()
 	}
 }
 
@@ -67,7 +67,7 @@ type Tx struct {
 	keys       map[string]*txKey
 	writes     []Op
 	conditions []*flotillav1.Compare
-	// err is why the attempt must not commit, even if the function ignores the error.
+	// err is why the attempt must not commit. It stays set even if the application's function ignores the error.
 	err error
 }
 
@@ -75,13 +75,13 @@ type Tx struct {
 type txKey struct {
 	// readResult is nil if the key was not read. All results of an attempt were current at the time of its latest read.
 	readResult *flotillav1.Result
-	// isUsed is true if the function has seen the result, so that the commit depends on it.
+	// isUsed is true if the application's function has seen the result, so that the commit depends on it.
 	isUsed bool
 	// lastWrite is the last write, or nil if there is none. Its Value is nil after a delete.
 	lastWrite *Item
 }
 
-func (tx *Tx) key(name string) *txKey {
+func (tx *Tx) keyState(name string) *txKey {
 	if tx.keys[name] == nil {
 		tx.keys[name] = new(txKey)
 	}
@@ -119,13 +119,13 @@ func (tx *Tx) Get(key string) (Item, error) {
 // Prefetch reads keys with one request, so that Get has them at hand. Use it for more than a few keys: otherwise each
 // Get takes a request, which also checks all keys that were read before. After an error the attempt has failed.
 func (tx *Tx) Prefetch(keys ...string) error {
-	missing := tx.missing(keys)
+	missing := tx.unknownKeys(keys)
 	if tx.err != nil || len(missing) == 0 {
 		return tx.err
 	}
 	prefetchKeys := tx.prefetchKeys
 	tx.prefetchKeys = nil
-	err := tx.read(tx.missing(slices.Concat(missing, prefetchKeys)))
+	err := tx.read(tx.unknownKeys(slices.Concat(missing, prefetchKeys)))
 	if errors.Is(err, ErrInvalid) && len(prefetchKeys) > 0 {
 		// With the prefetched keys, the response may have been too large.
 		err = tx.read(missing)
@@ -136,23 +136,23 @@ func (tx *Tx) Prefetch(keys ...string) error {
 	return tx.err
 }
 
-// missing returns the keys that have to be read, each once.
-func (tx *Tx) missing(keys []string) []string {
+// unknownKeys returns the keys that have to be read, each once.
+func (tx *Tx) unknownKeys(keys []string) []string {
 	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(keys))), func(name string) bool {
 		k := tx.keys[name]
 		return k != nil && (k.readResult != nil || k.lastWrite != nil)
 	})
 }
 
-// readKeys returns the keys that the attempt has read.
-func (tx *Tx) readKeys() []string {
-	unread := func(name string) bool { return tx.keys[name].readResult == nil }
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(tx.keys)), unread)
+// keysRead returns the keys that the attempt has read.
+func (tx *Tx) keysRead() []string {
+	isUnread := func(name string) bool { return tx.keys[name].readResult == nil }
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(tx.keys)), isUnread)
 }
 
 // read reads new keys, and checks in the same snapshot whether the keys read earlier have changed.
 func (tx *Tx) read(newKeys []string) error {
-	oldKeys := tx.readKeys()
+	oldKeys := tx.keysRead()
 	names := slices.Concat(oldKeys, newKeys)
 	ops := make([]*flotillav1.Op, len(names))
 	for i, name := range names {
@@ -164,7 +164,7 @@ func (tx *Tx) read(newKeys []string) error {
 		return err
 	}
 	for i, r := range results {
-		k := tx.key(names[i])
+		k := tx.keyState(names[i])
 		switch {
 		case i >= len(oldKeys):
 			k.readResult = r
@@ -186,13 +186,13 @@ func (tx *Tx) Put(key string, value []byte, options ...PutOption) {
 		tx.err = fmt.Errorf("put %q: %w", clip(key), errTxOptions)
 	}
 	tx.writes = append(tx.writes, op)
-	tx.key(key).lastWrite = &Item{Key: key, Value: value}
+	tx.keyState(key).lastWrite = &Item{Key: key, Value: value}
 }
 
 // Delete deletes a key of any type when the transaction commits. It is not an error if the key does not exist.
 func (tx *Tx) Delete(key string) {
 	tx.writes = append(tx.writes, DeleteOp(key))
-	tx.key(key).lastWrite = &Item{Key: key}
+	tx.keyState(key).lastWrite = &Item{Key: key}
 }
 
 // Require adds conditions, such as Lock.Held, that must hold when the transaction commits. They do not see its writes.
@@ -203,7 +203,7 @@ func (tx *Tx) Require(conditions ...Compare) {
 	}
 }
 
-// run makes the attempt. If another one should follow, tx.err matches errConflict afterwards.
+// run calls f and commits its writes. If the attempt has hit a conflict, tx.err matches errConflict afterwards.
 func (tx *Tx) run(f func(*Tx) error) error {
 	err := f(tx)
 	if err != nil {
@@ -221,16 +221,16 @@ func (tx *Tx) run(f func(*Tx) error) error {
 
 func (tx *Tx) commit() error {
 	var versionChecks []*flotillav1.Compare
-	for _, name := range tx.readKeys() {
+	for _, name := range tx.keysRead() {
 		if k := tx.keys[name]; k.isUsed {
 			versionChecks = append(versionChecks, VersionIs(name, k.readResult.GetVersion()).wire)
 		}
 	}
 	if len(tx.writes) == 0 {
 		// The reads were consistent at the time of the last one, so only the conditions remain to be checked.
-		return tx.check(versionChecks)
+		return tx.checkConditions(versionChecks)
 	}
-	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks), then: tx.writes}
+	txn := &Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks), thenOps: tx.writes}
 	result, err := txn.SkipVersions().commit(tx.ctx)
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		result.Succeeded, err = tx.client.tookEffect(tx.ctx, unknown)
@@ -238,19 +238,19 @@ func (tx *Tx) commit() error {
 	if err != nil || result.Succeeded {
 		return err
 	}
-	if err := tx.check(nil); err != nil {
+	if err := tx.checkConditions(nil); err != nil {
 		return err
 	}
 	return errConflict
 }
 
-// check reads keys to verify the conditions of Require and the given version compares. It does nothing if Require was
-// not called.
-func (tx *Tx) check(versionChecks []*flotillav1.Compare) error {
+// checkConditions reads keys to verify the conditions of Require and the given version checks. It does nothing if
+// Require was not called.
+func (tx *Tx) checkConditions(versionChecks []*flotillav1.Compare) error {
 	if len(tx.conditions) == 0 {
 		return nil
 	}
-	keys, _, err := (&Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks)}).readFirst(tx.ctx)
+	keys, _, err := (&Txn{client: tx.client, compares: slices.Concat(tx.conditions, versionChecks)}).readKeys(tx.ctx)
 	if err != nil {
 		return err
 	}

@@ -34,7 +34,7 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	if err != nil {
 		return Reply{}, err
 	}
-	if r, err := c.runToEnd(ctx, op); err != nil || !r.IsNull() {
+	if r, err := c.runWithGrace(ctx, op); err != nil || !r.IsNull() {
 		return r, err
 	}
 	waitCtx, stop := context.WithCancel(ctx)
@@ -57,12 +57,12 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 			if err != nil {
 				return Reply{}, err
 			}
-			if r, err := c.runToEnd(ctx, op); err != nil || !r.IsNull() {
+			if r, err := c.runWithGrace(ctx, op); err != nil || !r.IsNull() {
 				return r, err
 			}
 		case <-timedOut:
 			if isPolling.Load() { // An element may have come since the last poll.
-				return c.runToEnd(ctx, op)
+				return c.runWithGrace(ctx, op)
 			}
 			return Reply{reply.Null()}, nil
 		case <-ctx.Done():
@@ -71,10 +71,10 @@ func (c *Client) runOrWait(ctx context.Context, op Op, keyPositions []int, timeo
 	}
 }
 
-func waitInterrupted(ctx context.Context) error { return interrupted(ctx.Err(), errNull.Error()) }
+func waitInterrupted(ctx context.Context) error { return interruptedError(ctx.Err(), errNull.Error()) }
 
-// followKey sends nil on the channel whenever the key may have changed. When the watch ends, it sends the error. It
-// sets isPolling if it falls back to polling.
+// followKey sends nil on the channel changed whenever the key may have changed. When the watch ends, it sends the
+// error. It sets isPolling if it falls back to polling.
 func (c *Client) followKey(ctx context.Context, key string, changed chan<- error, isPolling *atomic.Bool) {
 	signal := func() {
 		select {
@@ -114,8 +114,8 @@ func (c *Client) watchChanges(ctx context.Context, key string, signal func()) er
 	return err
 }
 
-// runToEnd runs a command, and waits for the response until answerGrace after ctx has ended.
-func (c *Client) runToEnd(ctx context.Context, op Op) (Reply, error) {
+// runWithGrace runs a command, and waits for the response until answerGrace after ctx has ended.
+func (c *Client) runWithGrace(ctx context.Context, op Op) (Reply, error) {
 	if ctx.Err() != nil {
 		return Reply{}, waitInterrupted(ctx)
 	}
@@ -140,19 +140,20 @@ func withGrace(ctx context.Context, grace time.Duration) (context.Context, conte
 	}
 }
 
-// fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now.
+// fixLastIDs replaces "$" in an XREAD by the last ID that the stream has now. Otherwise each new run of the command
+// would skip the entries that were added since the previous run.
 func (c *Client) fixLastIDs(ctx context.Context, op Op) (Op, error) {
-	var failure error
+	var runErr error
 	args, errorReply := catalog.FixLastIDs(op.wire.GetRun().Args, func(args [][]byte) reply.Reply {
 		r, err := c.run(ctx, commandOp(args), nil)
 		if err != nil {
-			failure = err
+			runErr = err
 			return reply.Error(err.Error())
 		}
 		return r.value
 	})
 	if errorReply != nil {
-		return op, failure
+		return op, runErr
 	}
 	run := op.wire.GetRun()
 	op.wire = &flotillav1.Op{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: args, Keys: run.Keys, Reads: run.Reads}}}

@@ -16,7 +16,7 @@ func TestAPopWaitsForAnElement(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		c := f.client(Options{})
-		ctx := within(t, 10*time.Second)
+		ctx := contextWithTimeout(t, 10*time.Second)
 		queue := c.List(keyOf(0, "queue"))
 		push := func() {
 			if _, err := queue.PushRight(ctx, []byte("job")); err != nil {
@@ -24,13 +24,13 @@ func TestAPopWaitsForAnElement(t *testing.T) {
 			}
 		}
 		f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, 0, 0, 5))
-			wait.For(t, "the key is read again when the watch has begun", func() (read bool) {
-				f.change(func() { read = len(f.shards[0].answers) == 2 })
-				return read
+			sendParts(stream, watchPart(partBegin, 0, 0, 5))
+			wait.For(t, "the key is read again when the watch has begun", func() (hasRun bool) {
+				f.withLock(func() { hasRun = len(f.shards[0].responses) == 2 })
+				return hasRun
 			})
 			push()
-			sendParts(stream, part(partChanges, 0, 5, 6, 6))
+			sendParts(stream, watchPart(partChanges, 0, 5, 6, 6))
 		})
 		if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
 			t.Errorf("popped %q, %v", got, err)
@@ -44,24 +44,24 @@ func TestHowAWaitEnds(t *testing.T) {
 		c := f.client(Options{})
 		key := keyOf(0, "queue")
 		beginAndIdle := func(_ *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, 0, 0, 5))
+			sendParts(stream, watchPart(partBegin, 0, 0, 5))
 			<-stream.Context().Done()
 		}
 		f.scriptWatches(beginAndIdle, beginAndIdle, beginAndIdle, beginAndIdle)
 
-		if r, err := c.Do(within(t, 10*time.Second), "BLPOP", key, 0.05); err != nil || !r.IsNull() {
+		if r, err := c.Do(contextWithTimeout(t, 10*time.Second), "BLPOP", key, 0.05); err != nil || !r.IsNull() {
 			t.Errorf("after its timeout: %v, %v", r, err)
 		}
-		if _, err := c.List(key).PopLeftWait(within(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
+		if _, err := c.List(key).PopLeftWait(contextWithTimeout(t, 100*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("after its deadline: %v", err)
 		}
-		if _, err := c.Stream(key).Read(within(t, 100*time.Millisecond), "$", 1); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := c.Stream(key).Read(contextWithTimeout(t, 100*time.Millisecond), "$", 1); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("a read after its deadline: %v", err)
 		}
-		if _, err := c.Set(key).Add(within(t, 10*time.Second), "x"); err != nil {
+		if _, err := c.Set(key).Add(contextWithTimeout(t, 10*time.Second), "x"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := c.Stream(key).Read(within(t, 10*time.Second), "$", 1); !errors.Is(err, ErrWrongType) {
+		if _, err := c.Stream(key).Read(contextWithTimeout(t, 10*time.Second), "$", 1); !errors.Is(err, ErrWrongType) {
 			t.Errorf("a key of another type: %v", err)
 		}
 		time.AfterFunc(50*time.Millisecond, func() { c.Close() })
@@ -83,11 +83,11 @@ func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 				return context.WithTimeout(ctx, 100*time.Millisecond)
 			},
 		} {
-			if _, err := queue.PushRight(within(t, 10*time.Second), []byte("job")); err != nil {
+			if _, err := queue.PushRight(contextWithTimeout(t, 10*time.Second), []byte("job")); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := newContext(context.Background())
-			f.change(func() {
+			f.withLock(func() {
 				f.intercept = func(_ uint64, q *flotillav1.Request) (*flotillav1.Response, bool) {
 					if _, hasDeadline := ctx.Deadline(); !hasDeadline {
 						cancel()
@@ -99,7 +99,7 @@ func TestAWaitThatEndsLosesNoElement(t *testing.T) {
 			if got, err := queue.PopLeftWait(ctx); string(got) != "job" || err != nil {
 				t.Errorf("popped %q, %v", got, err)
 			}
-			f.change(func() { f.intercept = nil })
+			f.withLock(func() { f.intercept = nil })
 		}
 	})
 }

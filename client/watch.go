@@ -75,7 +75,7 @@ type watchSpec struct {
 	start       flotillav1.WatchFrom_Start
 	version     uint64
 	token       []byte
-	tokenGiven  bool
+	hasToken    bool
 	// namesOnly is true for WatchNames.
 	namesOnly bool
 	// endsIfBusy makes the watch end with errNoWatch if a node has no room for it, or if its streams do not begin.
@@ -93,7 +93,7 @@ func FromVersion(version uint64) WatchOption {
 
 // FromToken resumes an earlier watch of the same key or prefix. See Watcher.Token.
 func FromToken(token []byte) WatchOption {
-	return func(s *watchSpec) { s.token, s.tokenGiven = token, true }
+	return func(s *watchSpec) { s.token, s.hasToken = token, true }
 }
 
 // WithState begins with the current keys. For each shard they come between an EventReset and
@@ -103,14 +103,14 @@ func WithState() WatchOption {
 }
 
 const (
-	// watchQueue limits the messages that are buffered for Next. Each has at most 256 KiB plus one value.
-	watchQueue = 16
+	// watchQueueMax limits the messages that are buffered for Next. Each has at most 256 KiB plus one value.
+	watchQueueMax = 16
 	// watchSilence is the timeout for a stream's next message. Nodes send one at least every two seconds.
 	watchSilence = 4 * time.Second
 	// watchStableAfter is how long a stream must last to reset the backoff.
 	watchStableAfter = time.Second
-	watchWaitMin     = 4 * time.Millisecond
-	watchWaitMax     = 500 * time.Millisecond
+	watchBackoffMin  = 4 * time.Millisecond
+	watchBackoffMax  = 500 * time.Millisecond
 	// watchMapPeriod is the interval between lookups for a shard that has no owner.
 	watchMapPeriod = 100 * time.Millisecond
 )
@@ -118,7 +118,7 @@ const (
 // Watcher is a watch of a key or prefix. It continues when shards move, leaders change or
 // connections break, until it is closed or its context ends.
 //
-// The cluster keeps recent changes only. If the program does not call Next often enough, or
+// The cluster keeps recent changes only. If the application does not call Next often enough, or
 // if the node that had kept the changes restarts, the watcher cannot deliver them all. It
 // then sends an EventReset and the current keys.
 type Watcher struct {
@@ -138,7 +138,8 @@ type Watcher struct {
 
 	// mu guards unreadyShards, err and lastFailure.
 	mu sync.Mutex
-	// unreadyShards counts the shards with WatchFrom_NOW whose watch has not begun.
+	// unreadyShards counts the shards that are to be watched from now on (WatchFrom_NOW), and whose watch has not
+	// begun.
 	unreadyShards int
 	// err is why the watch ended.
 	err error
@@ -148,8 +149,8 @@ type Watcher struct {
 	watchPosition
 }
 
-// watchPosition is the position of Next. Until the watch is ready, recordBegin updates it under Watcher.mu. After that,
-// only the goroutine that calls Next uses it.
+// watchPosition says how far Next has delivered the events. Until the watch is ready, recordBegin updates it under
+// Watcher.mu. After that, only the goroutine that calls Next uses it.
 type watchPosition struct {
 	// batch holds the events that Next returns one by one.
 	batch     watchItem
@@ -163,8 +164,8 @@ type watchPosition struct {
 // shardPosition is the position of Next in one shard.
 type shardPosition struct {
 	version uint64
-	// partial is true between an EventReset and its EventComplete.
-	partial bool
+	// isLoading is true between an EventReset and its EventComplete.
+	isLoading bool
 }
 
 // watchItem is a message for Next: events of one shard. After them, the shard has been delivered up to lastVersion.
@@ -172,7 +173,8 @@ type watchItem struct {
 	shard       shardmap.ShardID
 	events      []Event
 	lastVersion uint64
-	partial     bool
+	// isLoading is true if the item is between an EventReset and its EventComplete.
+	isLoading bool
 	// confirmation is set only in the watch of a Mirror. The other fields are then zero.
 	confirmation *confirmation
 }
@@ -182,8 +184,8 @@ type watchItem struct {
 //
 // With FromVersion or FromToken, the watch reports the changes after that position, even if they precede the call.
 // Otherwise a write that was acknowledged before the call is not reported as a change, and is among the keys of
-// WithState. For that, the watch first waits for transactions that are writing its keys, as a read does. A node of 0.4.0
-// does not wait, so it may report an acknowledged transaction over several groups as a change.
+// WithState. For that, the watch first waits for transactions that are writing its keys, as a read does. A node of
+// release 0.4.0 does not wait, so it may report an acknowledged transaction over several groups as a change.
 func (c *Client) Watch(ctx context.Context, key string, options ...WatchOption) (*Watcher, error) {
 	w, err := c.newWatcher(ctx, watchSpec{key: []byte(key), start: flotillav1.WatchFrom_NOW}, options)
 	if err != nil {
@@ -229,7 +231,7 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 	w := &Watcher{
 		client:         c,
 		spec:           spec,
-		items:          make(chan watchItem, watchQueue),
+		items:          make(chan watchItem, watchQueueMax),
 		returnedShards: make(chan shardReturn),
 		ready:          make(chan struct{}),
 		ended:          make(chan struct{}),
@@ -241,7 +243,7 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 	}
 	w.ctx, w.stop = context.WithCancel(ctx)
 	for _, s := range shards {
-		w.positions[s.id] = shardPosition{version: s.version, partial: s.start == flotillav1.WatchFrom_STATE}
+		w.positions[s.id] = shardPosition{version: s.version, isLoading: s.start == flotillav1.WatchFrom_STATE}
 		if s.start == flotillav1.WatchFrom_NOW && !spec.namesOnly {
 			w.unreadyShards++
 		}
@@ -257,7 +259,7 @@ func (c *Client) newWatcher(ctx context.Context, spec watchSpec, options []Watch
 
 // runWatcher starts the watcher's goroutine, unless the client is closed.
 func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
-	started := c.background(func() {
+	started := c.goBackground(func() {
 		stopWatchingClose := context.AfterFunc(c.ctx, func() { w.fail(ErrClosed) })
 		defer stopWatchingClose()
 		defer close(w.ended)
@@ -270,7 +272,7 @@ func (c *Client) runWatcher(w *Watcher, shards []*watchShard) bool {
 }
 
 func (w *Watcher) waitReady(ctx context.Context) error {
-	waitCtx, cancel := w.client.bounded(ctx)
+	waitCtx, cancel := w.client.withDefaultTimeout(ctx)
 	defer cancel()
 	select {
 	case <-w.ready:
@@ -282,7 +284,7 @@ func (w *Watcher) waitReady(ctx context.Context) error {
 		if w.spec.endsIfBusy && ctx.Err() == nil {
 			return errNoWatch
 		}
-		return interrupted(waitCtx.Err(), "the watch could not begin"+w.failureSuffix(), ErrUnavailable)
+		return interruptedError(waitCtx.Err(), "the watch could not begin"+w.failureSuffix(), ErrUnavailable)
 	}
 }
 
@@ -309,13 +311,13 @@ func (s *watchSpec) shards(m *shardmap.Map) ([]*watchShard, error) {
 	} else if hasCompleteTag(s.prefix) {
 		first, n = shardmap.Shard(s.prefix, n), 1
 	}
-	all := make([]watchShard, n)
+	backing := make([]watchShard, n)
 	shards := make([]*watchShard, n)
-	for i := range all {
-		all[i] = watchShard{id: first + shardmap.ShardID(i), start: s.start, version: s.version}
-		shards[i] = &all[i]
+	for i := range backing {
+		backing[i] = watchShard{id: first + shardmap.ShardID(i), start: s.start, version: s.version}
+		shards[i] = &backing[i]
 	}
-	if s.tokenGiven {
+	if s.hasToken {
 		return shards, s.readToken(shards, m)
 	}
 	return shards, nil
@@ -342,7 +344,7 @@ func (w *Watcher) Next(ctx context.Context) (Event, error) {
 			return Event{}, err
 		}
 		if len(w.batch.events) == 0 {
-			w.positions[w.batch.shard] = shardPosition{w.batch.lastVersion, w.batch.partial}
+			w.positions[w.batch.shard] = shardPosition{w.batch.lastVersion, w.batch.isLoading}
 		}
 	}
 }
@@ -361,7 +363,7 @@ func (w *Watcher) nextItem(ctx context.Context) (watchItem, error) {
 func (w *Watcher) pop() Event {
 	e := w.batch.events[0]
 	w.batch.events = w.batch.events[1:]
-	position := shardPosition{e.Version, w.batch.partial}
+	position := shardPosition{e.Version, w.batch.isLoading}
 	if len(w.batch.events) == 0 {
 		position.version = w.batch.lastVersion
 	}
@@ -376,7 +378,7 @@ func (w *Watcher) Close() error {
 	return nil
 }
 
-// fail ends the watch. The first error counts.
+// fail ends the watch with an error. Only the error of the first call is kept.
 func (w *Watcher) fail(err error) {
 	w.mu.Lock()
 	if w.err == nil {
@@ -424,9 +426,9 @@ func (w *Watcher) Token() []byte {
 	b = binary.BigEndian.AppendUint32(b, w.spec.hash())
 	b = binary.AppendUvarint(b, uint64(w.shardCount))
 	for id := range shardmap.ShardID(w.shardCount) {
-		if position, watched := w.positions[id]; watched && position.partial {
+		if position, isWatched := w.positions[id]; isWatched && position.isLoading {
 			b = binary.AppendUvarint(b, 0)
-		} else if watched {
+		} else if isWatched {
 			b = binary.AppendUvarint(b, position.version+1)
 		}
 	}
@@ -488,23 +490,23 @@ func (s *watchSpec) readToken(shards []*watchShard, m *shardmap.Map) error {
 }
 
 // eventOf decodes an event.
-func eventOf(shard shardmap.ShardID, p *flotillav1.WatchEvent) (Event, error) {
-	e := Event{Shard: int(shard), Version: p.GetVersion(), Key: string(userKey(p.GetKey())), Value: p.GetValue(), Expires: expiry(p.GetExpireAtMs())}
-	e.Database, _ = keyname.Split(p.GetKey())
-	switch p.GetKind() {
+func eventOf(shard shardmap.ShardID, message *flotillav1.WatchEvent) (Event, error) {
+	e := Event{Shard: int(shard), Version: message.GetVersion(), Key: string(userKey(message.GetKey())), Value: message.GetValue(), Expires: expiry(message.GetExpireAtMs())}
+	e.Database, _ = keyname.Split(message.GetKey())
+	switch message.GetKind() {
 	case flotillav1.WatchEvent_PUT:
 		e.Value = nonNil(e.Value)
-		e.Type = typeOf(p.GetType())
+		e.Type = typeOf(message.GetType())
 	case flotillav1.WatchEvent_DELETE:
 		e.Kind = EventDelete
 	case flotillav1.WatchEvent_EXPIRED:
 		e.Kind = EventExpired
 	case flotillav1.WatchEvent_CLEAR:
 		e.Kind = EventClear
-		e.End = string(userKey(p.GetEnd()))
-		e.Prefix = string(userKey(p.GetPrefix()))
+		e.End = string(userKey(message.GetEnd()))
+		e.Prefix = string(userKey(message.GetPrefix()))
 	default:
-		return Event{}, fmt.Errorf("%w: unknown kind of event: %v", ErrInternal, p.GetKind())
+		return Event{}, fmt.Errorf("%w: unknown kind of event: %v", ErrInternal, message.GetKind())
 	}
 	return e, nil
 }

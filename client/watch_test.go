@@ -23,8 +23,9 @@ import (
 
 type watchSender = grpc.ServerStreamingServer[flotillav1.WatchResponse]
 
-// part returns a WatchPart for one shard, with a put of one key at each of the given versions.
-func part(kind flotillav1.WatchPart_Kind, shard, after, version uint64, versions ...uint64) *flotillav1.WatchPart {
+// watchPart returns a WatchPart for one shard. The parameters after and version become its fields After and Version. It
+// has a put of one key for each of the remaining versions.
+func watchPart(kind flotillav1.WatchPart_Kind, shard, after, version uint64, versions ...uint64) *flotillav1.WatchPart {
 	p := &flotillav1.WatchPart{Kind: kind, Shard: shard, After: after, Version: version}
 	for _, v := range versions {
 		p.Events = append(p.Events, &flotillav1.WatchEvent{Key: []byte("k"), Value: fmt.Append(nil, v), Version: v})
@@ -41,7 +42,7 @@ func sendParts(stream watchSender, parts ...*flotillav1.WatchPart) {
 func (f *fakeCluster) scriptWatches(scripts ...func(q *flotillav1.WatchRequest, stream watchSender)) (requestsSoFar func() []string) {
 	var mu sync.Mutex
 	var requests []string
-	f.change(func() {
+	f.withLock(func() {
 		f.watch = func(node uint64, q *flotillav1.WatchRequest, stream watchSender) error {
 			mu.Lock()
 			n := len(requests)
@@ -69,15 +70,15 @@ func (f *fakeCluster) scriptWatches(scripts ...func(q *flotillav1.WatchRequest, 
 // nextEvents reads n events, and formats each as kind@version.
 func nextEvents(t *testing.T, w *Watcher, n int) string {
 	t.Helper()
-	var all []string
+	var events []string
 	for range n {
-		e, err := w.Next(within(t, 10*time.Second))
+		e, err := w.Next(contextWithTimeout(t, 10*time.Second))
 		if err != nil {
-			t.Fatalf("after %q: %v", all, err)
+			t.Fatalf("after %q: %v", events, err)
 		}
-		all = append(all, fmt.Sprintf("%v@%d", e.Kind, e.Version))
+		events = append(events, fmt.Sprintf("%v@%d", e.Kind, e.Version))
 	}
-	return strings.Join(all, " ")
+	return strings.Join(events, " ")
 }
 
 const (
@@ -94,25 +95,25 @@ const (
 func TestAWatchGoesOnElsewhere(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
-		moved := part(partMoved, 0, 0, 9)
+		moved := watchPart(partMoved, 0, 0, 9)
 		moved.Group = 3
 		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
 				_ = stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 3, LeaderAddr: f.nodes[2].addr})
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 5))
-				sendParts(stream, part(partChanges, 0, 5, 7, 6, 7))
+				sendParts(stream, watchPart(partBegin, 0, 0, 5))
+				sendParts(stream, watchPart(partChanges, 0, 5, 7, 6, 7))
 			}, // The stream ends here.
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 7), part(partChanges, 0, 6, 8, 7, 8), part(partChanges, 0, 8, 9), moved)
+				sendParts(stream, watchPart(partBegin, 0, 0, 7), watchPart(partChanges, 0, 6, 8, 7, 8), watchPart(partChanges, 0, 8, 9), moved)
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 9), part(partChanges, 0, 9, 10, 10))
+				sendParts(stream, watchPart(partBegin, 0, 0, 9), watchPart(partChanges, 0, 9, 10, 10))
 				<-stream.Context().Done()
 			},
 		)
-		w, err := f.client(Options{}).Watch(within(t, 20*time.Second), keyOf(0, "k"))
+		w, err := f.client(Options{}).Watch(contextWithTimeout(t, 20*time.Second), keyOf(0, "k"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -141,7 +142,7 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 		c, key := f.client(Options{}), keyOf(0, "k")
 		var v uint64
 		for range 2 {
-			item, err := c.Put(within(t, 5*time.Second), key, []byte("a large string"))
+			item, err := c.Put(contextWithTimeout(t, 5*time.Second), key, []byte("a large string"))
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -155,26 +156,26 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 		}
 		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, v-1), asLargeStrings(part(partChanges, 0, v-1, v, v)), asLargeStrings(part(partChanges, 0, v, v+1, v+1)))
+				sendParts(stream, watchPart(partBegin, 0, 0, v-1), asLargeStrings(watchPart(partChanges, 0, v-1, v, v)), asLargeStrings(watchPart(partChanges, 0, v, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, v+1), asLargeStrings(part(partStateEnd, 0, 0, v+1, v+1)))
+				sendParts(stream, watchPart(partBegin, 0, 0, v+1), asLargeStrings(watchPart(partStateEnd, 0, 0, v+1, v+1)))
 				<-stream.Context().Done()
 			},
 		)
-		w, err := c.Watch(within(t, 20*time.Second), key, FromVersion(v-1))
+		w, err := c.Watch(contextWithTimeout(t, 20*time.Second), key, FromVersion(v-1))
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, kind := range []EventKind{EventPut, EventReset, EventPut, EventComplete} {
-			e, err := w.Next(within(t, 10*time.Second))
+			e, err := w.Next(contextWithTimeout(t, 10*time.Second))
 			if err != nil || e.Kind != kind || kind == EventPut && string(e.Value) != "a large string" {
-				t.Fatalf("%v %q, %v, want %v", e.Kind, e.Value, err, kind)
+				t.Fatalf("got an event %v with the value %q and the error %v, want an event %v", e.Kind, e.Value, err, kind)
 			}
 		}
 		if got := requestsSoFar(); len(got) != 2 || !strings.Contains(got[1], "STATE") {
-			t.Errorf("asked %q", got)
+			t.Errorf("got the requests %q, want two, of which the second asks for the current keys", got)
 		}
 	})
 }
@@ -183,21 +184,21 @@ func TestAWatchReadsLargeStrings(t *testing.T) {
 func TestAGapEndsAWatch(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for name, parts := range map[string][]*flotillav1.WatchPart{
-			"changes":     {part(partBegin, 0, 0, 5), part(partChanges, 0, 6, 7, 7)},
-			"begin":       {part(partBegin, 0, 0, 6)},
-			"moved":       {part(partBegin, 0, 0, 5), part(partMoved, 0, 0, 6)},
-			"other shard": {part(partBegin, 1, 0, 5)},
-			"state":       {part(partBegin, 0, 0, 5), part(partState, 0, 0, 5, 1)},
+			"changes":     {watchPart(partBegin, 0, 0, 5), watchPart(partChanges, 0, 6, 7, 7)},
+			"begin":       {watchPart(partBegin, 0, 0, 6)},
+			"moved":       {watchPart(partBegin, 0, 0, 5), watchPart(partMoved, 0, 0, 6)},
+			"other shard": {watchPart(partBegin, 1, 0, 5)},
+			"state":       {watchPart(partBegin, 0, 0, 5), watchPart(partState, 0, 0, 5, 1)},
 		} {
 			f := newFakeCluster(t, 1)
 			f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, parts...) })
-			w, err := f.client(Options{}).Watch(within(t, 10*time.Second), keyOf(0, "k"), FromVersion(5))
+			w, err := f.client(Options{}).Watch(contextWithTimeout(t, 10*time.Second), keyOf(0, "k"), FromVersion(5))
 			// Watch itself fails if the gap arrives before it returns.
 			if err == nil {
-				_, err = w.Next(within(t, 5*time.Second))
+				_, err = w.Next(contextWithTimeout(t, 5*time.Second))
 			}
 			if !errors.Is(err, ErrInternal) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: got %v, want ErrInternal", name, err)
 			}
 		}
 	})
@@ -208,25 +209,25 @@ func TestALostStreamIsNotTheEnd(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var streams atomic.Int64
-		f.change(func() {
+		f.withLock(func() {
 			f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 				switch n := uint64(streams.Add(1)); n {
 				case 4:
 					return stream.Send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: "a hole"})
 				default:
-					sendParts(stream, part(partBegin, 0, 0, 4+n), part(partChanges, 0, 4+n, 5+n, 5+n))
+					sendParts(stream, watchPart(partBegin, 0, 0, 4+n), watchPart(partChanges, 0, 4+n, 5+n, 5+n))
 					return status.Error(codes.Internal, "stream terminated by RST_STREAM")
 				}
 			}
 		})
-		w, err := f.client(Options{}).Watch(within(t, 20*time.Second), keyOf(0, "k"))
+		w, err := f.client(Options{}).Watch(contextWithTimeout(t, 20*time.Second), keyOf(0, "k"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := nextEvents(t, w, 3); got != "put@6 put@7 put@8" {
 			t.Errorf("got the events %s", got)
 		}
-		if _, err := w.Next(within(t, 5*time.Second)); !errors.Is(err, ErrInternal) || !strings.Contains(err.Error(), "a hole") {
+		if _, err := w.Next(contextWithTimeout(t, 5*time.Second)); !errors.Is(err, ErrInternal) || !strings.Contains(err.Error(), "a hole") {
 			t.Errorf("the watch ended with %v", err)
 		}
 	})
@@ -238,8 +239,8 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		var streams atomic.Int64
 		// The first streams fail as unavailable, which never ends a watch.
-		const unavailableStreams = 2 * foreignTries
-		f.change(func() {
+		const unavailableStreams = 2 * otherClusterTriesMax
+		f.withLock(func() {
 			f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 				n := uint64(streams.Add(1) - 1)
 				if n < unavailableStreams {
@@ -247,21 +248,21 @@ func TestAWatchOfAnotherCluster(t *testing.T) {
 				}
 				n -= unavailableStreams
 				// The right cluster responds again just before the limit is reached.
-				if turn := n / foreignTries; n%foreignTries == 0 && turn < 3 {
-					sendParts(stream, part(partBegin, 0, 0, 5+turn), part(partChanges, 0, 5+turn, 6+turn, 6+turn))
+				if round := n / otherClusterTriesMax; n%otherClusterTriesMax == 0 && round < 3 {
+					sendParts(stream, watchPart(partBegin, 0, 0, 5+round), watchPart(partChanges, 0, 5+round, 6+round, 6+round))
 					return nil
 				}
 				return status.Error(codes.FailedPrecondition, "this is cluster b, not a")
 			}
 		})
-		w, err := f.client(Options{}).Watch(within(t, 30*time.Second), keyOf(0, "k"))
+		w, err := f.client(Options{}).Watch(contextWithTimeout(t, 30*time.Second), keyOf(0, "k"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		if got := nextEvents(t, w, 3); got != "put@6 put@7 put@8" {
 			t.Errorf("got the events %s", got)
 		}
-		if _, err := w.Next(within(t, 20*time.Second)); !errors.Is(err, ErrOtherCluster) {
+		if _, err := w.Next(contextWithTimeout(t, 20*time.Second)); !errors.Is(err, ErrOtherCluster) {
 			t.Errorf("the watch ended with %v", err)
 		}
 	})
@@ -274,16 +275,18 @@ func TestACompactedShardIsReset(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
 		requestsSoFar := f.scriptWatches(
-			func(_ *flotillav1.WatchRequest, stream watchSender) { sendParts(stream, part(partCompacted, 0, 0, 8)) },
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 9), part(partState, 0, 0, 9, 3, 4), part(partStateEnd, 0, 0, 9, 9))
-				sendParts(stream, part(partChanges, 0, 9, 10, 10), part(partChanges, 0, 10, 12))
+				sendParts(stream, watchPart(partCompacted, 0, 0, 8))
+			},
+			func(_ *flotillav1.WatchRequest, stream watchSender) {
+				sendParts(stream, watchPart(partBegin, 0, 0, 9), watchPart(partState, 0, 0, 9, 3, 4), watchPart(partStateEnd, 0, 0, 9, 9))
+				sendParts(stream, watchPart(partChanges, 0, 9, 10, 10), watchPart(partChanges, 0, 10, 12))
 				<-stream.Context().Done()
 			},
 		)
 		c := f.client(Options{})
 		key := keyOf(0, "k")
-		w, err := c.Watch(within(t, 20*time.Second), key, FromVersion(5))
+		w, err := c.Watch(contextWithTimeout(t, 20*time.Second), key, FromVersion(5))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -295,32 +298,32 @@ func TestACompactedShardIsReset(t *testing.T) {
 			}
 			tokens = append(tokens, w.Token())
 		}
-		if _, err := w.Next(within(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := w.Next(contextWithTimeout(t, 50*time.Millisecond)); !errors.Is(err, context.DeadlineExceeded) {
 			t.Fatalf("want no further event, got: %v", err)
 		}
 		// No event matched, but the token has still advanced.
 		tokens = append(tokens, w.Token())
 		for i, want := range []string{"0 AFTER @5", "0 STATE @0", "0 AFTER @9", "0 AFTER @10", "0 AFTER @12"} {
-			resumed, err := c.Watch(within(t, 10*time.Second), key, FromToken(tokens[i]))
+			resumed, err := c.Watch(contextWithTimeout(t, 10*time.Second), key, FromToken(tokens[i]))
 			if err != nil {
 				t.Fatal(err)
 			}
 			wait.For(t, "asked "+want, func() bool { return len(requestsSoFar()) == 3+i })
 			resumed.Close()
 			if got := requestsSoFar()[2+i]; !strings.HasSuffix(got, want) {
-				t.Errorf("with token %d it asked %s", i, got)
+				t.Errorf("with token %d the watch requested %s, want %s", i, got, want)
 			}
 		}
-		if _, err := c.Watch(within(t, time.Second), keyOf(0, "other"), FromToken(tokens[0])); !errors.Is(err, ErrInvalid) {
+		if _, err := c.Watch(contextWithTimeout(t, time.Second), keyOf(0, "other"), FromToken(tokens[0])); !errors.Is(err, ErrInvalid) {
 			t.Errorf("a token of another key: %v", err)
 		}
 		foreignToken := slices.Clone(tokens[0])
 		foreignToken[1]++
-		if _, err := c.Watch(within(t, time.Second), key, FromToken(foreignToken)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "another cluster") {
+		if _, err := c.Watch(contextWithTimeout(t, time.Second), key, FromToken(foreignToken)); !errors.Is(err, ErrInvalid) || !strings.Contains(err.Error(), "another cluster") {
 			t.Errorf("a token of another cluster: %v", err)
 		}
 		for i := range tokens[0] {
-			if _, err := c.Watch(within(t, time.Second), key, FromToken(tokens[0][:i])); !errors.Is(err, ErrInvalid) {
+			if _, err := c.Watch(contextWithTimeout(t, time.Second), key, FromToken(tokens[0][:i])); !errors.Is(err, ErrInvalid) {
 				t.Errorf("a token cut to %d bytes: %v", i, err)
 			}
 		}
@@ -331,30 +334,30 @@ func TestACompactedShardIsReset(t *testing.T) {
 func TestACompactedShardIsTriedLessAndLess(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		for name, parts := range map[string][]*flotillav1.WatchPart{
-			"at once":        {part(partCompacted, 0, 0, 8)},
-			"when it begins": {part(partBegin, 0, 0, 9), part(partState, 0, 0, 9, 3), part(partCompacted, 0, 0, 10)},
+			"at once":        {watchPart(partCompacted, 0, 0, 8)},
+			"when it begins": {watchPart(partBegin, 0, 0, 9), watchPart(partState, 0, 0, 9, 3), watchPart(partCompacted, 0, 0, 10)},
 		} {
 			f := newFakeCluster(t, 1)
 			var streams atomic.Int64
-			f.change(func() {
+			f.withLock(func() {
 				f.watch = func(_ uint64, _ *flotillav1.WatchRequest, stream watchSender) error {
 					streams.Add(1)
 					sendParts(stream, parts...)
 					return nil
 				}
 			})
-			w, err := f.client(Options{}).Watch(within(t, 20*time.Second), keyOf(0, "k"), WithState())
+			w, err := f.client(Options{}).Watch(contextWithTimeout(t, 20*time.Second), keyOf(0, "k"), WithState())
 			if err != nil {
 				t.Fatal(err)
 			}
-			for ctx := within(t, time.Second); ; {
+			for ctx := contextWithTimeout(t, time.Second); ; {
 				if _, err := w.Next(ctx); err != nil {
 					break
 				}
 			}
 			// The pauses double from 4 ms, and jitter shortens each by at most half.
 			if n := streams.Load(); n < 3 || n > 12 {
-				t.Errorf("compacted %s: it was tried %d times", name, n)
+				t.Errorf("compacted %s: the watch opened %d streams, want 3 to 12", name, n)
 			}
 			w.Close()
 		}
@@ -370,7 +373,7 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 		// latest one.
 		streamCounts, shardCounts := make(map[uint64]int), make(map[uint64]int)
 		begun := make(map[uint64]bool)
-		f.change(func() {
+		f.withLock(func() {
 			f.watch = func(_ uint64, q *flotillav1.WatchRequest, stream watchSender) error {
 				mu.Lock()
 				streamCounts[q.Group]++
@@ -389,12 +392,12 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 				}()
 				var parts []*flotillav1.WatchPart
 				for _, s := range q.Shards {
-					parts = append(parts, part(partBegin, s.Shard, 0, s.Version))
+					parts = append(parts, watchPart(partBegin, s.Shard, 0, s.Version))
 				}
 				sendParts(stream, parts...)
 				if isFirstFullStream && q.Group == 2 {
 					for i := range 3 {
-						moved := part(partMoved, uint64(2*i), 0, 0)
+						moved := watchPart(partMoved, uint64(2*i), 0, 0)
 						moved.Group = 3
 						sendParts(stream, moved)
 					}
@@ -403,7 +406,7 @@ func TestAPrefixHasAStreamForEachGroup(t *testing.T) {
 				return nil
 			}
 		})
-		w, err := f.client(Options{}).WatchPrefix(within(t, 10*time.Second), "")
+		w, err := f.client(Options{}).WatchPrefix(contextWithTimeout(t, 10*time.Second), "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -447,7 +450,7 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 			t.Errorf("refused: %v", err)
 		}
 		f.scriptWatches(func(q *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, q.Shards[0].Shard, 0, 5))
+			sendParts(stream, watchPart(partBegin, q.Shards[0].Shard, 0, 5))
 			<-stream.Context().Done()
 		})
 		// Use the default timeout, because 50 ms may be too short for a watch to begin.
@@ -479,26 +482,26 @@ func TestWatchesThatDoNotBegin(t *testing.T) {
 func TestAWatchThatIsNotReadWaits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
-		const messages = 5 * watchQueue
+		const messages = 5 * watchQueueMax
 		f.scriptWatches(func(_ *flotillav1.WatchRequest, stream watchSender) {
-			sendParts(stream, part(partBegin, 0, 0, 0))
+			sendParts(stream, watchPart(partBegin, 0, 0, 0))
 			for v := range uint64(messages) {
-				sendParts(stream, part(partChanges, 0, v, v+1, v+1))
+				sendParts(stream, watchPart(partChanges, 0, v, v+1, v+1))
 			}
 			<-stream.Context().Done()
 		})
 		c := f.client(Options{})
-		w, err := c.Watch(within(t, 20*time.Second), keyOf(0, "k"))
+		w, err := c.Watch(contextWithTimeout(t, 20*time.Second), keyOf(0, "k"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer w.Close()
-		wait.For(t, "the queue is full", func() bool { return len(w.items) == watchQueue })
-		if _, err := c.Put(within(t, 5*time.Second), "k", nil); err != nil {
+		wait.For(t, "the queue is full", func() bool { return len(w.items) == watchQueueMax })
+		if _, err := c.Put(contextWithTimeout(t, 5*time.Second), "k", nil); err != nil {
 			t.Fatal(err)
 		}
 		for v := range uint64(messages) {
-			if e, err := w.Next(within(t, 5*time.Second)); err != nil || e.Version != v+1 {
+			if e, err := w.Next(contextWithTimeout(t, 5*time.Second)); err != nil || e.Version != v+1 {
 				t.Fatalf("got version %d after %d: %v", e.Version, v, err)
 			}
 		}
@@ -511,15 +514,15 @@ func TestASilentNodeIsLeft(t *testing.T) {
 		f := newFakeCluster(t, 3)
 		requestsSoFar := f.scriptWatches(
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 5))
+				sendParts(stream, watchPart(partBegin, 0, 0, 5))
 				<-stream.Context().Done()
 			},
 			func(_ *flotillav1.WatchRequest, stream watchSender) {
-				sendParts(stream, part(partBegin, 0, 0, 5), part(partChanges, 0, 5, 6, 6))
+				sendParts(stream, watchPart(partBegin, 0, 0, 5), watchPart(partChanges, 0, 5, 6, 6))
 				<-stream.Context().Done()
 			},
 		)
-		w, err := f.client(Options{}).Watch(within(t, 20*time.Second), keyOf(0, "k"))
+		w, err := f.client(Options{}).Watch(contextWithTimeout(t, 20*time.Second), keyOf(0, "k"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -529,7 +532,7 @@ func TestASilentNodeIsLeft(t *testing.T) {
 			t.Errorf("got the events %s and the requests %q", got, requestsSoFar())
 		}
 		if took := time.Since(began); took > watchSilence+time.Second {
-			t.Errorf("it took %v", took)
+			t.Errorf("leaving the silent node took %v", took)
 		}
 	})
 }

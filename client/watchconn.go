@@ -34,27 +34,28 @@ type WatchStream interface {
 var _ WatchDialer = (*GRPCDialer)(nil)
 
 const (
-	// watchConnUsersMax limits the streams on one connection. A node allows 1,024, and gRPC blocks any beyond that.
-	watchConnUsersMax = 1000
+	// watchConnStreamsMax limits the streams on one connection. A node allows 1,024, and gRPC blocks any beyond that.
+	watchConnStreamsMax = 1000
 	// watchConnIdleMax is how long a connection without streams stays open for the next watch.
 	watchConnIdleMax = 10 * time.Second
 )
 
 // watchConns are the connections that watches share, usually one for each node.
 type watchConns struct {
-	// mu guards byAddr, and the fields users and idleTimer of each connection.
+	// mu guards byAddr, and the fields streamCount and idleTimer of each connection.
 	mu     sync.Mutex
 	byAddr map[string][]*watchConn
 }
 
 type watchConn struct {
 	WatchConn
-	addr  string
-	users int
-	// idleTimer closes the connection. It is nil while there are users.
+	addr        string
+	streamCount int
+	// idleTimer closes the connection. It is nil while there are streams.
 	idleTimer *time.Timer
 }
 
+// acquire returns a connection to the target for one more stream. The caller must pass it to release or releaseHealthy.
 func (s *watchConns) acquire(d WatchDialer, target Target) (*watchConn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -77,14 +78,14 @@ func (s *watchConns) acquire(d WatchDialer, target Target) (*watchConn, error) {
 			cc.Expect(target.reach())
 		}
 	}
-	conn.users++
+	conn.streamCount++
 	return conn, nil
 }
 
 // reuse returns a connection that has room for a stream, or nil. The lock must be held.
 func (s *watchConns) reuse(addr string) *watchConn {
 	for _, conn := range s.byAddr[addr] {
-		if conn.users < watchConnUsersMax {
+		if conn.streamCount < watchConnStreamsMax {
 			conn.stopIdling()
 			return conn
 		}
@@ -99,23 +100,23 @@ func (c *watchConn) stopIdling() {
 	}
 }
 
-// release undoes acquire, and closes the connection if it has no other user. If isUnusable is true, for example
+// release undoes acquire, and closes the connection if it has no other stream. If isUnusable is true, for example
 // because the node has gone silent, no later watch uses the connection.
 func (s *watchConns) release(conn *watchConn, isUnusable bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	conn.users--
-	if isUnusable || conn.users == 0 {
+	conn.streamCount--
+	if isUnusable || conn.streamCount == 0 {
 		s.retire(conn)
 	}
 }
 
-// releaseHealthy undoes acquire for a connection that has not failed. It stays open for a while even without users.
+// releaseHealthy undoes acquire for a connection that has not failed. It stays open for a while even without streams.
 func (s *watchConns) releaseHealthy(conn *watchConn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	conn.users--
-	if conn.users > 0 {
+	conn.streamCount--
+	if conn.streamCount > 0 {
 		return
 	}
 	if !slices.Contains(s.byAddr[conn.addr], conn) {
@@ -133,13 +134,13 @@ func (s *watchConns) releaseHealthy(conn *watchConn) {
 	conn.idleTimer = timer
 }
 
-// retire keeps later watches from using a connection, and closes it if it has no users. The lock must be held.
+// retire keeps later watches from using a connection, and closes it if it has no streams. The lock must be held.
 func (s *watchConns) retire(conn *watchConn) {
 	s.byAddr[conn.addr] = slices.DeleteFunc(s.byAddr[conn.addr], func(c *watchConn) bool { return c == conn })
 	if len(s.byAddr[conn.addr]) == 0 {
 		delete(s.byAddr, conn.addr)
 	}
-	if conn.users == 0 {
+	if conn.streamCount == 0 {
 		conn.stopIdling()
 		conn.Close()
 	}

@@ -12,31 +12,32 @@ import (
 // confirmPeriod is the shortest time between two confirmations of a stream.
 const confirmPeriod = 100 * time.Millisecond
 
-// confirmation states that the preceding items contain all writes to its shards that were acknowledged before its time.
+// confirmation states that the items queued before it contain all writes to the listed shards that were acknowledged
+// before the time in its field time.
 type confirmation struct {
 	shards *shardSet
 	time   time.Time
 }
 
-// shardSet lists the shards that a stream follows. Confirmations share it until a shard begins or ends, so that the
-// cost of a heartbeat does not depend on the number of shards.
+// shardSet lists the shards that a stream follows. Successive confirmations point to the same set until a shard joins
+// or leaves the stream. So the cost of a confirmation does not depend on the number of shards.
 type shardSet struct {
 	ids []int
 	// confirmedAt is the latest confirmation that the mirror has processed, or zero. The mirror's lock guards it.
 	confirmedAt time.Time
 }
 
-// hold keeps events back until a message says that their transactions are complete.
-func (s *watchStream) hold(sh *watchShard, events []Event) {
+// holdEvents keeps events back until a message says that their transactions are complete.
+func (s *watchStream) holdEvents(sh *watchShard, events []Event) {
 	sh.held = append(sh.held, events...)
 	if len(sh.held) > 0 {
 		s.heldShards = append(s.heldShards, sh.id)
 	}
 }
 
-// release queues the held events. It is called after a message that leaves no transaction unfinished. With that
+// releaseEvents queues the held events. It is called after a message that leaves no transaction unfinished. With that
 // message, the stream is up to date as of the given time.
-func (s *watchStream) release(upToDateAt time.Time) error {
+func (s *watchStream) releaseEvents(upToDateAt time.Time) error {
 	for _, id := range s.heldShards {
 		// A shard that has left the stream may have done so in the middle of a transaction.
 		if sh := s.shards[id]; sh != nil && len(sh.held) > 0 {
@@ -54,7 +55,7 @@ func (s *watchStream) release(upToDateAt time.Time) error {
 	if s.confirmedShards == nil {
 		s.confirmedShards = new(shardSet)
 		for _, sh := range s.shards {
-			if sh.begun && sh.start == flotillav1.WatchFrom_AFTER {
+			if sh.hasBegun && sh.start == flotillav1.WatchFrom_AFTER {
 				s.confirmedShards.ids = append(s.confirmedShards.ids, int(sh.id))
 			}
 		}

@@ -8,8 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// WatchNames watches which keys change in all databases, for programs that keep a cache. It costs less than WatchPrefix, because
-// events have no values and the current keys are never sent. It needs feature level 3, and cannot be resumed from a token.
+// WatchNames watches which keys change in all databases, for applications that keep a cache. It costs less than
+// WatchPrefix, because events have no values and the current keys are never sent. It needs feature level 3, and cannot
+// be resumed from a token.
 //
 // It returns immediately. The watch of each shard begins with an EventComplete, and reports all changes from then on.
 // An EventReset means that the shard's watch is interrupted, for example by an election. Until the next EventComplete,
@@ -18,7 +19,8 @@ func (c *Client) WatchNames(ctx context.Context) (*Watcher, error) {
 	return c.WatchNamesWithPrefix(ctx, "")
 }
 
-// WatchNamesWithPrefix is WatchNames for the keys of database 0 that have a prefix. An empty one means all keys of all databases.
+// WatchNamesWithPrefix is like WatchNames, but only for the keys of database 0 that have the prefix. An empty prefix
+// means all keys of all databases.
 func (c *Client) WatchNamesWithPrefix(ctx context.Context, prefix string) (*Watcher, error) {
 	m, err := c.WaitMap(ctx)
 	if err == nil && m.Level < protocol.Level3 {

@@ -26,9 +26,9 @@ type watchShard struct {
 	start flotillav1.WatchFrom_Start
 	// version is the last version that was queued for Next, if start is WatchFrom_AFTER.
 	version uint64
-	// begun is true once the current stream has begun to serve the shard.
-	begun   bool
-	begunAt time.Time
+	// hasBegun is true once the current stream has begun to serve the shard.
+	hasBegun bool
+	begunAt  time.Time
 	// tries counts the failed streams since the last event.
 	tries int
 	// otherClusterTries counts the consecutive streams that reached a node of another cluster.
@@ -37,12 +37,13 @@ type watchShard struct {
 
 	// continuous is true if WatchNames has queued an EventComplete, and no EventReset since.
 	continuous bool
-	// held buffers events up to version until their transactions are complete. Only a Mirror needs it. The events are
-	// kept if the shard changes streams.
+	// held buffers events that were received, but whose transactions are not complete yet. The field version already
+	// covers them. Only a Mirror holds events back. They are kept if the shard changes streams.
 	held []Event
 }
 
-// shardReturn returns shards from a stream to the watchPlacer.
+// shardReturn is the message with which a stream hands shards back to the watchPlacer, which puts them into new
+// streams.
 type shardReturn struct {
 	stream *watchStream
 	shards []*watchShard
@@ -63,76 +64,76 @@ type watchPlacer struct {
 }
 
 // run keeps every shard in a stream until the watch ends. Then it waits for the streams.
-func (g *watchPlacer) run(shards []*watchShard) {
-	g.idle = shards
+func (p *watchPlacer) run(shards []*watchShard) {
+	p.idle = shards
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	for g.ctx.Err() == nil {
-		if next := g.startStreams(); next > 0 {
+	for p.ctx.Err() == nil {
+		if next := p.startStreams(); next > 0 {
 			timer.Reset(next)
 		}
 		select {
 		case <-timer.C:
-		case b := <-g.returnedShards:
-			g.takeBack(b)
-		case <-g.ctx.Done():
+		case returned := <-p.returnedShards:
+			p.takeBack(returned)
+		case <-p.ctx.Done():
 		}
 	}
-	for len(g.streams) > 0 {
-		g.takeBack(<-g.returnedShards)
+	for len(p.streams) > 0 {
+		p.takeBack(<-p.returnedShards)
 	}
 }
 
-func (g *watchPlacer) takeBack(b shardReturn) {
-	if b.streamEnded {
-		delete(g.streams, b.stream)
+func (p *watchPlacer) takeBack(returned shardReturn) {
+	if returned.streamEnded {
+		delete(p.streams, returned.stream)
 	}
 	now := time.Now()
 	tries := 0
-	for _, s := range b.shards {
-		if s.begun && s.start == flotillav1.WatchFrom_AFTER && now.Sub(s.begunAt) > watchStableAfter {
+	for _, s := range returned.shards {
+		if s.hasBegun && s.start == flotillav1.WatchFrom_AFTER && now.Sub(s.begunAt) > watchStableAfter {
 			s.tries = 0
 		}
 		tries = max(tries, s.tries)
-		s.begun = false
+		s.hasBegun = false
 		s.retryAt = now
 	}
-	g.idle = append(g.idle, b.shards...)
-	if b.stopped {
+	p.idle = append(p.idle, returned.shards...)
+	if returned.stopped {
 		return
 	}
 	// All shards wait equally long, so that they share the next stream.
 	var wait time.Duration
-	if b.needsBackoff || tries > 1 {
-		wait = g.backoff(tries)
+	if returned.needsBackoff || tries > 1 {
+		wait = p.backoff(tries)
 	}
-	for _, s := range b.shards {
+	for _, s := range returned.shards {
 		s.retryAt = now.Add(wait)
 		s.tries++
 	}
 }
 
 // backoff returns an exponential backoff, which jitter reduces by up to half.
-func (g *watchPlacer) backoff(tries int) time.Duration {
-	return backoff.Backoff{First: watchWaitMin, Most: watchWaitMax}.Jittered(tries, g.client.options.Rand())
+func (p *watchPlacer) backoff(tries int) time.Duration {
+	return backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax}.Jittered(tries, p.client.options.Rand())
 }
 
 // startStreams starts streams for idle shards. If a group already has a stream, that stream is stopped, so that the
 // next one covers all its shards. The result is the delay until the next call, or 0 if none is needed before a stream
 // returns shards.
-func (g *watchPlacer) startStreams() (next time.Duration) {
+func (p *watchPlacer) startStreams() (nextDelay time.Duration) {
 	now := time.Now()
 	byGroup := make(map[raft.GroupID][]*watchShard)
-	var order []raft.GroupID
-	stillIdle := g.idle[:0]
+	var groups []raft.GroupID
+	stillIdle := p.idle[:0]
 	postpone := func(s *watchShard, d time.Duration) {
 		stillIdle = append(stillIdle, s)
-		if next == 0 || d < next {
-			next = d
+		if nextDelay == 0 || d < nextDelay {
+			nextDelay = d
 		}
 	}
-	owners := g.owners()
-	for i, s := range g.idle {
+	owners := p.owners()
+	for i, s := range p.idle {
 		if d := s.retryAt.Sub(now); d > 0 {
 			postpone(s, d)
 			continue
@@ -143,36 +144,36 @@ func (g *watchPlacer) startStreams() (next time.Duration) {
 			continue
 		}
 		if byGroup[group] == nil {
-			order = append(order, group)
+			groups = append(groups, group)
 		}
 		byGroup[group] = append(byGroup[group], s)
 	}
-	for _, group := range order {
-		if s := g.streamOf(group); s != nil {
+	for _, group := range groups {
+		if s := p.streamOf(group); s != nil {
 			s.stop()
 			stillIdle = append(stillIdle, byGroup[group]...)
 			continue
 		}
-		g.open(group, byGroup[group])
+		p.open(group, byGroup[group])
 	}
-	clear(g.idle[len(stillIdle):])
-	g.idle = stillIdle
-	return next
+	clear(p.idle[len(stillIdle):])
+	p.idle = stillIdle
+	return nextDelay
 }
 
 // owners returns the group of each idle shard.
-func (g *watchPlacer) owners() []raft.GroupID {
-	groups := make([]raft.GroupID, len(g.idle))
-	g.client.step(func(r *routing.Router, _ time.Time) {
-		for i, s := range g.idle {
+func (p *watchPlacer) owners() []raft.GroupID {
+	groups := make([]raft.GroupID, len(p.idle))
+	p.client.step(func(r *routing.Router, _ time.Time) {
+		for i, s := range p.idle {
 			groups[i] = r.Owner(s.id)
 		}
 	})
 	return groups
 }
 
-func (g *watchPlacer) streamOf(group raft.GroupID) *watchStream {
-	for s := range g.streams {
+func (p *watchPlacer) streamOf(group raft.GroupID) *watchStream {
+	for s := range p.streams {
 		if s.group == group {
 			return s
 		}
@@ -180,13 +181,13 @@ func (g *watchPlacer) streamOf(group raft.GroupID) *watchStream {
 	return nil
 }
 
-func (g *watchPlacer) open(group raft.GroupID, shards []*watchShard) {
-	s := &watchStream{watcher: g.Watcher, group: group, shards: make(map[shardmap.ShardID]*watchShard, len(shards))}
+func (p *watchPlacer) open(group raft.GroupID, shards []*watchShard) {
+	s := &watchStream{watcher: p.Watcher, group: group, shards: make(map[shardmap.ShardID]*watchShard, len(shards))}
 	for _, sh := range shards {
 		s.shards[sh.id] = sh
 	}
-	s.ctx, s.stop = context.WithCancel(g.ctx)
-	g.streams[s] = struct{}{}
+	s.ctx, s.stop = context.WithCancel(p.ctx)
+	p.streams[s] = struct{}{}
 	go s.run()
 }
 
@@ -214,17 +215,17 @@ type watchStream struct {
 func (s *watchStream) run() {
 	needsBackoff, stopped := s.read()
 	s.stop()
-	b := shardReturn{stream: s, needsBackoff: needsBackoff, stopped: stopped, streamEnded: true}
+	returned := shardReturn{stream: s, needsBackoff: needsBackoff, stopped: stopped, streamEnded: true}
 	for _, sh := range s.shards {
-		b.shards = append(b.shards, sh)
+		returned.shards = append(returned.shards, sh)
 		if s.watcher.spec.namesOnly && !stopped {
 			s.reportInterruption(sh)
 		}
-		if s.watcher.spec.endsIfBusy && !stopped && !sh.begun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
+		if s.watcher.spec.endsIfBusy && !stopped && !sh.hasBegun && (s.silent.Load() || sh.tries >= retriesBeforePolling) {
 			s.watcher.fail(errNoWatch)
 		}
 	}
-	s.watcher.returnedShards <- b
+	s.watcher.returnedShards <- returned
 }
 
 // read reads the stream until it ends. needsBackoff is true if the next stream should back off, because no better node is
@@ -267,10 +268,10 @@ func (s *watchStream) read() (needsBackoff, stopped bool) {
 	return s.reportEnd(leader, lastMessage), false
 }
 
-// foreignTries is how many streams in a row may meet a node of another cluster before the watch
+// otherClusterTriesMax is how many streams in a row may meet a node of another cluster before the watch
 // fails. It happens for a while if another cluster's node has taken over an address, until the
 // next map arrives.
-const foreignTries = 10
+const otherClusterTriesMax = 10
 
 // recordOtherCluster records whether this stream met a node of another cluster. It returns true if that
 // has happened too often to all shards.
@@ -282,7 +283,7 @@ func (s *watchStream) recordOtherCluster(isOtherCluster bool) (shouldFail bool) 
 			continue
 		}
 		sh.otherClusterTries++
-		shouldFail = shouldFail && sh.otherClusterTries >= foreignTries
+		shouldFail = shouldFail && sh.otherClusterTries >= otherClusterTriesMax
 	}
 	return shouldFail
 }
@@ -332,34 +333,34 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 	stream, err := conn.Watch(s.ctx, s.request(target))
 	for err == nil {
 		silence.start()
-		var p *flotillav1.WatchResponse
-		p, err = stream.Recv()
+		var response *flotillav1.WatchResponse
+		response, err = stream.Recv()
 		if err != nil {
 			break
 		}
 		// Stop the timer, because the code below may block until Next is called.
 		silence.stop()
-		switch p.GetCode() {
+		switch response.GetCode() {
 		case flotillav1.Code_OK:
 		case flotillav1.Code_INVALID:
-			return p, invalidOrDenied(p.GetMessage())
+			return response, invalidOrDenied(response.GetMessage())
 		case flotillav1.Code_INTERNAL:
-			return p, fmt.Errorf("%w: %w: %s", ErrInternal, errWatchGap, p.GetMessage())
+			return response, fmt.Errorf("%w: %w: %s", ErrInternal, errWatchGap, response.GetMessage())
 		default:
-			return p, nil
+			return response, nil
 		}
-		if len(p.GetParts()) > 0 {
+		if len(response.GetParts()) > 0 {
 			// The router must know the group's logical clock, so that later requests are ordered after these events.
-			s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.Learn(p.GetMoment()) })
+			s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.Learn(response.GetMoment()) })
 		}
-		upToDateAt := time.Now().Add(-time.Duration(p.GetLagMs()) * time.Millisecond)
-		for _, part := range p.GetParts() {
+		upToDateAt := time.Now().Add(-time.Duration(response.GetLagMs()) * time.Millisecond)
+		for _, part := range response.GetParts() {
 			if err := s.handlePart(target, part); err != nil {
 				return nil, err
 			}
 		}
-		if s.watcher.spec.forMirror && !p.GetUnfinished() {
-			err = s.release(upToDateAt)
+		if s.watcher.spec.forMirror && !response.GetUnfinished() {
+			err = s.releaseEvents(upToDateAt)
 		}
 	}
 	// Other codes, even Internal, may come from the connection instead of the node.
@@ -376,10 +377,10 @@ func (s *watchStream) receive(conn *watchConn, target Target) (lastMessage *flot
 
 func (s *watchStream) request(target Target) *flotillav1.WatchRequest {
 	q := &flotillav1.WatchRequest{ClusterId: target.ClusterID, Group: uint64(s.group), Key: s.watcher.spec.key, Prefix: s.watcher.spec.prefix, Names: s.watcher.spec.namesOnly}
-	all := make([]flotillav1.WatchFrom, len(s.shards))
-	q.Shards = make([]*flotillav1.WatchFrom, 0, len(all))
+	backing := make([]flotillav1.WatchFrom, len(s.shards))
+	q.Shards = make([]*flotillav1.WatchFrom, 0, len(backing))
 	for _, sh := range s.shards {
-		from := &all[len(q.Shards)]
+		from := &backing[len(q.Shards)]
 		from.Shard = uint64(sh.id)
 		from.Start = sh.start
 		from.Version = sh.version
@@ -405,11 +406,11 @@ func (s *watchStream) handlePart(target Target, p *flotillav1.WatchPart) error {
 	case flotillav1.WatchPart_STATE, flotillav1.WatchPart_STATE_END:
 		return s.handleState(sh, p)
 	case flotillav1.WatchPart_MOVED:
-		if sh.begun && sh.start == flotillav1.WatchFrom_AFTER && p.GetVersion() != sh.version {
+		if sh.hasBegun && sh.start == flotillav1.WatchFrom_AFTER && p.GetVersion() != sh.version {
 			return s.gapError(sh, p.GetVersion())
 		}
 		s.watcher.client.step(func(r *routing.Router, _ time.Time) { r.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup())) })
-		if s.watcher.spec.namesOnly && !sh.begun {
+		if s.watcher.spec.namesOnly && !sh.hasBegun {
 			// Report an interruption, because it may be long before any group serves the shard.
 			s.reportInterruption(sh)
 		}
@@ -441,7 +442,7 @@ func (s *watchStream) giveBack(sh *watchShard, needsBackoff bool) {
 }
 
 func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) error {
-	if sh.begun {
+	if sh.hasBegun {
 		return s.gapError(sh, version)
 	}
 	if !s.served {
@@ -450,7 +451,7 @@ func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) 
 			r.Watching(s.group, routing.Target{Node: target.Node, Addr: target.Addr})
 		})
 	}
-	sh.begun = true
+	sh.hasBegun = true
 	sh.begunAt = time.Now()
 	switch sh.start {
 	case flotillav1.WatchFrom_NOW:
@@ -466,7 +467,7 @@ func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) 
 		if version != sh.version {
 			return s.gapError(sh, version)
 		}
-		s.hold(sh, nil) // An earlier stream may have left events.
+		s.holdEvents(sh, nil) // An earlier stream may have left events.
 	}
 	if s.watcher.spec.namesOnly {
 		s.reportResumption(sh)
@@ -476,20 +477,20 @@ func (s *watchStream) startShard(target Target, sh *watchShard, version uint64) 
 
 // handleChanges queues the events after the shard's version. Earlier ones are duplicates.
 func (s *watchStream) handleChanges(sh *watchShard, p *flotillav1.WatchPart) error {
-	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() > sh.version {
+	if !sh.hasBegun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() > sh.version {
 		return s.gapError(sh, p.GetAfter())
 	}
 	versionBefore := sh.version
 	var events []Event
-	for _, received := range p.GetEvents() {
-		if received.GetVersion() <= sh.version {
+	for _, wireEvent := range p.GetEvents() {
+		if wireEvent.GetVersion() <= sh.version {
 			continue
 		}
-		e, err := eventOf(sh.id, received)
+		e, err := eventOf(sh.id, wireEvent)
 		if err != nil {
 			return err
 		}
-		if received.GetType() == largestring.Type {
+		if wireEvent.GetType() == largestring.Type {
 			version, err := s.readString(&e)
 			if err == nil && version != e.Version {
 				// The event's value has been overwritten, so the shard's keys must be loaded again.
@@ -506,7 +507,7 @@ func (s *watchStream) handleChanges(sh *watchShard, p *flotillav1.WatchPart) err
 	}
 	sh.version = max(sh.version, p.GetVersion())
 	if s.watcher.spec.forMirror {
-		s.hold(sh, events)
+		s.holdEvents(sh, events)
 	} else if err := s.push(sh, events, false); err != nil {
 		sh.version = versionBefore
 		return err
@@ -517,16 +518,16 @@ func (s *watchStream) handleChanges(sh *watchShard, p *flotillav1.WatchPart) err
 
 // handleState queues the current keys, as of the version at which the shard began.
 func (s *watchStream) handleState(sh *watchShard, p *flotillav1.WatchPart) error {
-	if !sh.begun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
+	if !sh.hasBegun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
 		return s.gapError(sh, p.GetVersion())
 	}
 	var events []Event
-	for _, received := range p.GetEvents() {
-		e, err := eventOf(sh.id, received)
+	for _, wireEvent := range p.GetEvents() {
+		e, err := eventOf(sh.id, wireEvent)
 		if err != nil {
 			return err
 		}
-		if received.GetType() == largestring.Type {
+		if wireEvent.GetType() == largestring.Type {
 			version, err := s.readString(&e)
 			if err != nil {
 				return err
@@ -575,8 +576,8 @@ var errQueueFull = errors.New("the queue is full before the watch is ready")
 
 // push queues events for Next, and blocks if the queue is full. Before Watch has returned, nothing drains the queue. So
 // in that case a full queue ends the stream, and another stream begins later.
-func (s *watchStream) push(sh *watchShard, events []Event, partial bool) error {
-	return s.queue(watchItem{shard: sh.id, events: events, lastVersion: sh.version, partial: partial})
+func (s *watchStream) push(sh *watchShard, events []Event, isLoading bool) error {
+	return s.queue(watchItem{shard: sh.id, events: events, lastVersion: sh.version, isLoading: isLoading})
 }
 
 func (s *watchStream) queue(item watchItem) error {

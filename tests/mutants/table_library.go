@@ -30,7 +30,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "unlock-hides-a-loss",
 			breaks:  "Unlock reports that the lock was lost",
-			changes: in("client/lock.go", "l.vanished.Store(true)", "l.vanished.Store(false)"),
+			changes: in("client/lock.go", "l.keyWasMissing.Store(true)", "l.keyWasMissing.Store(false)"),
 			killers: by("./tests/virtual", "TestUnlockReportsALostLock"),
 		},
 		{

@@ -72,7 +72,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-half-a-transaction",
 			breaks:  "a mirror shows whole transactions within a shard",
-			changes: in("client/watchstream.go", " && !p.GetUnfinished()", ""),
+			changes: in("client/watchstream.go", " && !response.GetUnfinished()", ""),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -120,7 +120,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-messages-come-twice",
 			breaks:  "a message arrives at most once",
-			changes: in("client/subscribe.go", "range p.GetMessages()", "range slices.Repeat(p.GetMessages(), 2)"),
+			changes: in("client/subscribe.go", "range response.GetMessages()", "range slices.Repeat(response.GetMessages(), 2)"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -132,7 +132,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-holder-misses-a-clear",
 			breaks:  "a holder learns at once that its key is gone",
-			changes: in("client/lockqueue.go", "c.background(l.watchPlace)", "_ = l.watchPlace"),
+			changes: in("client/lockqueue.go", "c.goBackground(l.watchPlace)", "_ = l.watchPlace"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
