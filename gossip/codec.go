@@ -39,12 +39,12 @@ type Hint struct {
 const (
 	metaVersion = 1
 	// metaBytesMax stays below 512 bytes, beyond which memberlist panics.
-	metaBytesMax   = 480
-	clusterMax     = 48
-	shortAddrMax   = 72
-	zoneMax        = 32
-	releaseMax     = 16
-	metaFixedBytes = 1 + 8 + 8 + 2 + 2
+	metaBytesMax      = 480
+	clusterIDBytesMax = 48
+	shortAddrBytesMax = 72
+	zoneBytesMax      = 32
+	releaseBytesMax   = 16
+	metaFixedBytes    = 1 + 8 + 8 + 2 + 2
 )
 
 const (
@@ -55,17 +55,17 @@ const (
 var errMalformed = errors.New("malformed")
 
 // encode encodes the metadata in the format that the package comment describes. It truncates Zone and Release if they
-// are too long, and fails if ClusterID or Addr is too long. An address longer than shortAddrMax is stored in longAddr,
-// and the addr field then holds fallbackAddr.
+// are too long, and fails if ClusterID or Addr is too long. An address longer than shortAddrBytesMax is stored in
+// longAddr, and the addr field then holds fallbackAddr.
 func (m Meta) encode(fallbackAddr string) ([]byte, error) {
-	if len(m.ClusterID) > clusterMax {
-		return nil, fmt.Errorf("the cluster id has %d bytes, at most %d are allowed", len(m.ClusterID), clusterMax)
+	if len(m.ClusterID) > clusterIDBytesMax {
+		return nil, fmt.Errorf("the cluster id has %d bytes, at most %d are allowed", len(m.ClusterID), clusterIDBytesMax)
 	}
 	if len(m.Addr) > limits.AddressBytesMax {
 		return nil, fmt.Errorf("the address %s has %d bytes, at most %d are allowed", m.Addr, len(m.Addr), limits.AddressBytesMax)
 	}
 	node, addr := m.Node, m.Addr
-	isLongAddr := len(addr) > shortAddrMax
+	isLongAddr := len(addr) > shortAddrBytesMax
 	if isLongAddr {
 		node, addr = 0, fallbackAddr
 	}
@@ -75,7 +75,7 @@ func (m Meta) encode(fallbackAddr string) ([]byte, error) {
 	b = binary.BigEndian.AppendUint64(b, uint64(node))
 	b = binary.BigEndian.AppendUint16(b, m.RespPort)
 	b = binary.BigEndian.AppendUint16(b, m.HTTPPort)
-	for _, field := range []string{m.ClusterID, truncate(addr, shortAddrMax), truncate(m.Zone, zoneMax), truncate(m.Release, releaseMax)} {
+	for _, field := range []string{m.ClusterID, truncate(addr, shortAddrBytesMax), truncate(m.Zone, zoneBytesMax), truncate(m.Release, releaseBytesMax)} {
 		b = append(b, byte(len(field)))
 		b = append(b, field...)
 	}
@@ -99,7 +99,7 @@ func (m Meta) encode(fallbackAddr string) ([]byte, error) {
 	return b, nil
 }
 
-func truncate(s string, bytes int) string { return s[:min(len(s), bytes)] }
+func truncate(s string, bytesMax int) string { return s[:min(len(s), bytesMax)] }
 
 // decodeMeta decodes the result of encode. It ignores the fields that a newer release adds at
 // the end.
@@ -117,7 +117,7 @@ func decodeMeta(b []byte) (Meta, error) {
 	for _, field := range []struct {
 		target   *string
 		bytesMax int
-	}{{&m.ClusterID, clusterMax}, {&m.Addr, shortAddrMax}, {&m.Zone, zoneMax}, {&m.Release, releaseMax}} {
+	}{{&m.ClusterID, clusterIDBytesMax}, {&m.Addr, shortAddrBytesMax}, {&m.Zone, zoneBytesMax}, {&m.Release, releaseBytesMax}} {
 		if len(rest) == 0 || int(rest[0]) > field.bytesMax || len(rest) < 1+int(rest[0]) {
 			return Meta{}, errMalformed
 		}
@@ -127,7 +127,7 @@ func decodeMeta(b []byte) (Meta, error) {
 	if len(rest) < 9 || len(rest) < 9+int(rest[8]) {
 		return m, nil
 	}
-	if int(rest[8]) > shortAddrMax {
+	if int(rest[8]) > shortAddrBytesMax {
 		m.Node = raft.NodeID(binary.BigEndian.Uint64(rest))
 		m.Addr = string(rest[9 : 9+int(rest[8])])
 	}

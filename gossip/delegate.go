@@ -63,41 +63,41 @@ func (d *delegate) MergeRemoteState(b []byte, _ bool) {
 // NotifyJoin handles a new member.
 func (d *delegate) NotifyJoin(node *memberlist.Node) {
 	d.gossip.addMember(node)
-	d.changed()
+	d.notifyChange()
 }
 
 // NotifyLeave handles a member that has left or is considered dead.
 func (d *delegate) NotifyLeave(node *memberlist.Node) {
 	d.gossip.removeMember(node.Name)
-	d.changed()
+	d.notifyChange()
 }
 
 // NotifyUpdate handles a member's new metadata.
 func (d *delegate) NotifyUpdate(node *memberlist.Node) {
 	d.gossip.addMember(node)
-	d.changed()
+	d.notifyChange()
 }
 
-func (d *delegate) changed() {
+func (d *delegate) notifyChange() {
 	if d.gossip.options.OnChange != nil {
 		d.gossip.options.OnChange()
 	}
 }
 
 // NotifyAlive refuses members of another cluster.
-func (d *delegate) NotifyAlive(peer *memberlist.Node) error { return d.check(peer) }
+func (d *delegate) NotifyAlive(peer *memberlist.Node) error { return d.checkPeer(peer) }
 
 // NotifyMerge refuses to merge with another cluster.
 func (d *delegate) NotifyMerge(peers []*memberlist.Node) error {
 	for _, peer := range peers {
-		if err := d.check(peer); err != nil {
+		if err := d.checkPeer(peer); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d *delegate) check(peer *memberlist.Node) error {
+func (d *delegate) checkPeer(peer *memberlist.Node) error {
 	meta, err := decodeMeta(peer.Meta)
 	if err != nil {
 		return fmt.Errorf("%s: %w metadata", peer.Name, err)

@@ -24,15 +24,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-func start(t *testing.T, id string, change func(*Options)) *Gossip {
+func start(t *testing.T, id string, adjust func(*Options)) *Gossip {
 	t.Helper()
 	options := Options{
 		RandomID: id,
 		Listen:   "127.0.0.1:0",
 		Meta:     Meta{Boot: uint64(time.Now().UnixNano()), Addr: "127.0.0.1:1" + id, Zone: "z", Release: "1.0"},
 	}
-	if change != nil {
-		change(&options)
+	if adjust != nil {
+		adjust(&options)
 	}
 	g, err := Start(options)
 	if err != nil {
@@ -49,9 +49,9 @@ func stopOnce(g *Gossip) {
 	}
 }
 
-func joins(others ...*Gossip) func(*Options) {
+func withSeeds(seeds ...*Gossip) func(*Options) {
 	return func(o *Options) {
-		for _, other := range others {
+		for _, other := range seeds {
 			o.Join = append(o.Join, other.Addr())
 		}
 	}
@@ -60,13 +60,13 @@ func joins(others ...*Gossip) func(*Options) {
 func TestNodesFindEachOther(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
-	b := start(t, "2", joins(a))
-	c := start(t, "3", joins(b))
+	b := start(t, "2", withSeeds(a))
+	c := start(t, "3", withSeeds(b))
 	wait.For(t, "all see two others", func() bool {
 		return len(a.Members()) == 2 && len(b.Members()) == 2 && len(c.Members()) == 2
 	})
 	if m := a.Members()[0]; m.Addr != "127.0.0.1:12" || m.Zone != "z" || m.Release != "1.0" {
-		t.Errorf("a sees %+v", m)
+		t.Errorf("node a has the member %+v, want the metadata of node b", m)
 	}
 }
 
@@ -89,8 +89,8 @@ func TestLonely(t *testing.T) {
 		o.Listen, o.Join = ownAddr, []string{unusedAddr, "localhost:" + port}
 		o.Logger = slog.New(slog.NewTextHandler(&logs, nil))
 	})
-	wait.For(t, "it is lonely", func() bool { return slices.Equal(a.Lonely(), []string{unusedAddr}) })
-	wait.For(t, "it says so", func() bool { return strings.Contains(logs.String(), "no node answers at the gossip addresses") })
+	wait.For(t, "the node reports the unused address", func() bool { return slices.Equal(a.Lonely(), []string{unusedAddr}) })
+	wait.For(t, "the node logs a warning", func() bool { return strings.Contains(logs.String(), "no node answers at the gossip addresses") })
 	start(t, "2", func(o *Options) { o.Listen = unusedAddr })
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && a.Lonely() == nil })
 }
@@ -98,7 +98,7 @@ func TestLonely(t *testing.T) {
 func TestUpdatedMetaSpreads(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
-	b := start(t, "2", joins(a))
+	b := start(t, "2", withSeeds(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	if err := b.UpdateMeta(Meta{Node: 7, ClusterID: "c", Addr: "127.0.0.1:12"}); err != nil {
 		t.Fatal(err)
@@ -112,13 +112,13 @@ func TestUpdatedMetaSpreads(t *testing.T) {
 func TestAnotherClusterIsRefused(t *testing.T) {
 	inCluster := func(cluster string, seeds ...*Gossip) func(*Options) {
 		return func(options *Options) {
-			joins(seeds...)(options)
+			withSeeds(seeds...)(options)
 			options.Meta.ClusterID = cluster
 		}
 	}
 	a := start(t, "1", inCluster("red"))
-	fresh := start(t, "2", inCluster("", a))
-	wait.For(t, "a node without a cluster may join", func() bool { return len(a.Members()) == 1 && len(fresh.Members()) == 1 })
+	unregistered := start(t, "2", inCluster("", a))
+	wait.For(t, "a node without a cluster may join", func() bool { return len(a.Members()) == 1 && len(unregistered.Members()) == 1 })
 	blue := start(t, "3", inCluster("blue", a))
 	if _, err := blue.list.Join([]string{a.Addr()}); err == nil {
 		t.Error("a member of blue joined red")
@@ -139,7 +139,7 @@ func TestNodeComesBackElsewhere(t *testing.T) {
 	a := start(t, "1", nil)
 	asNode2At := func(addr string) func(*Options) {
 		return func(o *Options) {
-			joins(a)(o)
+			withSeeds(a)(o)
 			o.Meta.Node, o.Meta.Addr = 2, addr
 		}
 	}
@@ -165,7 +165,7 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 		network, ips := memnet.New(), []string{"127.0.0.1", "127.0.0.2", "127.0.0.3"}
 		onHost := func(ip string, others ...*Gossip) func(*Options) {
 			return func(o *Options) {
-				joins(others...)(o)
+				withSeeds(others...)(o)
 				o.Network, o.Listen = network.Host(ip), ip+":7001"
 			}
 		}
@@ -191,7 +191,7 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 		for range 30 {
 			time.Sleep(100 * time.Millisecond)
 			if !allSee(2, a, b, c)() {
-				t.Fatal("a node that half of the packets reach was given up")
+				t.Fatal("a node was declared dead while only half of the packets were lost")
 			}
 		}
 		setLossRate(0)
@@ -211,7 +211,7 @@ func TestAForgedNameDoesNotDisplaceAMember(t *testing.T) {
 	t.Parallel()
 	var logs syncBuffer
 	a := start(t, "1", func(o *Options) { o.Logger = slog.New(slog.NewTextHandler(&logs, nil)) })
-	b := start(t, "2", joins(a))
+	b := start(t, "2", withSeeds(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	genuine := a.Members()[0]
 	forged := start(t, "2", func(o *Options) { o.Meta.Boot, o.Meta.Addr = b.meta.Boot, "127.0.0.1:1666" })
@@ -252,7 +252,7 @@ func TestHintsAndHighWater(t *testing.T) {
 	revisions := make(chan uint64, 16)
 	a := start(t, "1", nil)
 	b := start(t, "2", func(o *Options) {
-		joins(a)(o)
+		withSeeds(a)(o)
 		o.OnHint = func(h Hint) { hints <- h }
 		o.OnHighWater = func(r uint64) { revisions <- r }
 	})
@@ -262,18 +262,18 @@ func TestHintsAndHighWater(t *testing.T) {
 	a.SetHighWater(41)
 	// A lower revision is not broadcast.
 	a.SetHighWater(40)
-	for got := 0; got < 2; {
+	for receivedCount := 0; receivedCount < 2; {
 		select {
 		case h := <-hints:
 			if h != want {
 				t.Errorf("hint %+v, want %+v", h, want)
 			}
-			got++
+			receivedCount++
 		case r := <-revisions:
 			if r != 41 {
 				t.Errorf("revision %d, want 41", r)
 			}
-			got++
+			receivedCount++
 		case <-time.After(wait.Deadline):
 			t.Fatal("hint or revision did not arrive")
 		}
@@ -286,7 +286,7 @@ func TestHintsAndHighWater(t *testing.T) {
 func TestKey(t *testing.T) {
 	withKey := func(key string, seeds ...*Gossip) func(*Options) {
 		return func(options *Options) {
-			joins(seeds...)(options)
+			withSeeds(seeds...)(options)
 			options.Key = []byte(key)
 		}
 	}
@@ -296,20 +296,20 @@ func TestKey(t *testing.T) {
 	for _, key := range []string{"fedcba9876543210", ""} {
 		stranger := start(t, "3", withKey(key, a))
 		if _, err := stranger.list.Join([]string{a.Addr()}); err == nil {
-			t.Errorf("key %q joined", key)
+			t.Errorf("a node with the key %q has joined, want it refused", key)
 		}
 		if n := len(a.Members()); n != 1 {
 			t.Errorf("a sees %d members, want its friend", n)
 		}
 	}
 	if _, err := Start(Options{RandomID: "x", Listen: "127.0.0.1:0", Key: []byte("short")}); err == nil {
-		t.Error("a key of 5 bytes was taken")
+		t.Error("a key of 5 bytes was accepted")
 	}
 }
 
 func TestNoiseIsIgnored(t *testing.T) {
 	a := start(t, "1", nil)
-	b := start(t, "2", joins(a))
+	b := start(t, "2", withSeeds(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	conn, err := net.Dial("udp", a.Addr())
 	if err != nil {
@@ -330,7 +330,7 @@ func TestNoiseIsIgnored(t *testing.T) {
 func TestOversizeStreams(t *testing.T) {
 	t.Parallel()
 	a := start(t, "1", nil)
-	b := start(t, "2", joins(a))
+	b := start(t, "2", withSeeds(a))
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 })
 	// mapEntry encodes an entry of a msgpack map.
 	mapEntry := func(name string, n uint64) []byte {
@@ -378,7 +378,7 @@ func TestOversizeStreams(t *testing.T) {
 func TestPortInUse(t *testing.T) {
 	a := start(t, "1", nil)
 	if _, err := Start(Options{RandomID: "2", Listen: a.Addr()}); err == nil || !strings.Contains(err.Error(), a.Addr()) {
-		t.Errorf("a taken port: %v", err)
+		t.Errorf("Start at a port in use returned %v, want an error that names the address", err)
 	}
 }
 
@@ -399,13 +399,13 @@ func TestOnlyTheLatestBootOfEachMemberIsKept(t *testing.T) {
 }
 
 func TestMetaHasTheEtcdAddressIfItFits(t *testing.T) {
-	long := strings.Repeat("x", limits.AddressBytesMax)
+	longText := strings.Repeat("x", limits.AddressBytesMax)
 	for _, c := range []struct {
 		// addr and etcd are the lengths of the two addresses.
 		addr, etcd int
 		fits       bool
-	}{{10, 10, true}, {10, len(long), true}, {shortAddrMax + 1, 100, true}, {len(long), len(long), false}} {
-		m := Meta{Node: 7, Addr: long[:c.addr], EtcdAddr: long[:c.etcd]}
+	}{{10, 10, true}, {10, len(longText), true}, {shortAddrBytesMax + 1, 100, true}, {len(longText), len(longText), false}} {
+		m := Meta{Node: 7, Addr: longText[:c.addr], EtcdAddr: longText[:c.etcd]}
 		b, err := m.encode("10.0.0.1:7000")
 		if !c.fits {
 			m.EtcdAddr = ""
@@ -430,11 +430,11 @@ func TestMetaHasTheMemory(t *testing.T) {
 }
 
 func TestMetaFitsAndRoundTrips(t *testing.T) {
-	long := strings.Repeat("x", 300)
-	full := Meta{Boot: 1 << 60, Node: 1 << 61, ClusterID: long[:clusterMax], Addr: long[:limits.AddressBytesMax], RespPort: 65535, HTTPPort: 1, Zone: long, Release: long}
-	for _, bytes := range []int{0, 1, shortAddrMax, shortAddrMax + 1, limits.AddressBytesMax} {
-		m := full
-		m.Addr = long[:bytes]
+	longText := strings.Repeat("x", 300)
+	fullMeta := Meta{Boot: 1 << 60, Node: 1 << 61, ClusterID: longText[:clusterIDBytesMax], Addr: longText[:limits.AddressBytesMax], RespPort: 65535, HTTPPort: 1, Zone: longText, Release: longText}
+	for _, addrBytes := range []int{0, 1, shortAddrBytesMax, shortAddrBytesMax + 1, limits.AddressBytesMax} {
+		m := fullMeta
+		m.Addr = longText[:addrBytes]
 		b, err := m.encode("10.0.0.1:7000")
 		if err != nil {
 			t.Fatal(err)
@@ -442,23 +442,23 @@ func TestMetaFitsAndRoundTrips(t *testing.T) {
 		if len(b) > metaBytesMax {
 			t.Errorf("%d bytes, want at most %d", len(b), metaBytesMax)
 		}
-		m.Zone, m.Release = long[:zoneMax], long[:releaseMax]
+		m.Zone, m.Release = longText[:zoneBytesMax], longText[:releaseBytesMax]
 		if got, err := decodeMeta(b); err != nil || got != m {
 			t.Errorf("got %+v (%v), want %+v", got, err, m)
 		}
 		// An older release reads only up to the Release field. If the real address does not fit there, that release
 		// must see a usable address, and no node ID.
-		if m.Addr = "10.0.0.1:7000"; bytes > shortAddrMax {
-			if old, err := decodeMeta(b[:metaFixedBytes+1+clusterMax+1+len(m.Addr)+1+zoneMax+1+releaseMax]); err != nil || old.Node != 0 || old.Addr != m.Addr {
-				t.Errorf("an older release reads %+v (%v)", old, err)
+		if m.Addr = "10.0.0.1:7000"; addrBytes > shortAddrBytesMax {
+			if oldMeta, err := decodeMeta(b[:metaFixedBytes+1+clusterIDBytesMax+1+len(m.Addr)+1+zoneBytesMax+1+releaseBytesMax]); err != nil || oldMeta.Node != 0 || oldMeta.Addr != m.Addr {
+				t.Errorf("an older release reads %+v (%v), want the fallback address and no node ID", oldMeta, err)
 			}
 		}
 	}
-	if _, err := (Meta{ClusterID: long}).encode(""); err == nil {
-		t.Error("an overlong cluster id was taken")
+	if _, err := (Meta{ClusterID: longText}).encode(""); err == nil {
+		t.Error("an overlong cluster id was accepted")
 	}
-	if _, err := (Meta{Addr: long}).encode(""); err == nil {
-		t.Error("an overlong address was taken")
+	if _, err := (Meta{Addr: longText}).encode(""); err == nil {
+		t.Error("an overlong address was accepted")
 	}
 }
 

@@ -18,8 +18,8 @@ const (
 	joinsMax = 16
 	// rememberedMax limits the addresses from Options.Remembered that are tried in one round.
 	rememberedMax = 3
-	// diagnoseMax is the timeout for Options.Diagnose.
-	diagnoseMax = 2 * time.Second
+	// diagnoseTimeout is the timeout for Options.Diagnose.
+	diagnoseTimeout = 2 * time.Second
 )
 
 // attempt is the outcome of trying to join through one address.
@@ -44,8 +44,8 @@ func (a attempt) String() string {
 func (g *Gossip) joinForever() {
 	lastContact := time.Now()
 	wasMember := false
-	for turn := 0; ; turn++ {
-		failedAttempts := g.join(g.ctx, append(slices.Clone(g.options.Join), g.nextRememberedAddrs(turn)...))
+	for round := 0; ; round++ {
+		failedAttempts := g.join(g.ctx, append(slices.Clone(g.options.Join), g.nextRememberedAddrs(round)...))
 		if g.ctx.Err() != nil {
 			return
 		}
@@ -57,7 +57,7 @@ func (g *Gossip) joinForever() {
 			g.setLonely(nil)
 		} else {
 			if !wasMember {
-				pause = backoff.Backoff{First: joinPauseMin, Most: joinPauseMax}.Wait(turn + 1)
+				pause = backoff.Backoff{First: joinPauseMin, Most: joinPauseMax}.Wait(round + 1)
 			}
 			g.diagnose(failedAttempts)
 			hasDiagnosis := slices.ContainsFunc(failedAttempts, func(a attempt) bool { return a.diagnosis != "" })
@@ -74,23 +74,23 @@ func (g *Gossip) joinForever() {
 }
 
 // nextRememberedAddrs returns the next few addresses from Options.Remembered. Successive rounds cycle through all of them.
-func (g *Gossip) nextRememberedAddrs(turn int) []string {
+func (g *Gossip) nextRememberedAddrs(round int) []string {
 	if g.options.Remembered == nil {
 		return nil
 	}
-	all := slices.DeleteFunc(g.options.Remembered(), func(addr string) bool { return slices.Contains(g.options.Join, addr) })
-	if len(all) <= rememberedMax {
-		return all
+	candidates := slices.DeleteFunc(g.options.Remembered(), func(addr string) bool { return slices.Contains(g.options.Join, addr) })
+	if len(candidates) <= rememberedMax {
+		return candidates
 	}
 	selected := make([]string, rememberedMax)
 	for i := range selected {
-		selected[i] = all[(turn*rememberedMax+i)%len(all)]
+		selected[i] = candidates[(round*rememberedMax+i)%len(candidates)]
 	}
 	return selected
 }
 
-// Meet immediately tries each seed address whose node is not a member, and returns those that do not answer. Members
-// then contains the nodes that have answered, and all nodes that they know.
+// Meet immediately tries to join through each seed address whose node is not a member, and returns the addresses that
+// do not answer. Afterwards, the method Members lists the nodes that have answered, and all nodes that they know.
 func (g *Gossip) Meet(ctx context.Context) (silentAddrs []string) {
 	for _, a := range g.join(ctx, g.options.Join) {
 		silentAddrs = append(silentAddrs, a.addr)
@@ -132,13 +132,13 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 	}
 	errs := make([]error, min(len(targets), joinsMax))
 	var joins sync.WaitGroup
-	answered := false
+	hasMember := false
 	nonMembers := 0
 	for i, target := range targets[:len(errs)] {
 		switch gossipAddr := target.String(); {
 		case gossipAddr == g.addr:
 		case g.isMember(gossipAddr):
-			answered = true
+			hasMember = true
 		default:
 			nonMembers++
 			joins.Go(func() { _, errs[i] = g.list.Join([]string{gossipAddr}) })
@@ -146,12 +146,12 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 	}
 	joins.Wait()
 	failures := slices.DeleteFunc(errs, func(err error) bool { return err == nil })
-	if !answered && nonMembers > 0 && len(failures) == nonMembers {
+	if !hasMember && nonMembers > 0 && len(failures) == nonMembers {
 		return errors.Join(failures...)
 	}
 	if len(targets) == 1 {
 		g.mu.Lock()
-		g.resolved[addr] = targets[0].String()
+		g.resolvedAddrs[addr] = targets[0].String()
 		g.mu.Unlock()
 	}
 	return nil
@@ -160,7 +160,7 @@ func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 // isJoined reports whether the node that was last found at a seed address is still a member.
 func (g *Gossip) isJoined(addr string) bool {
 	g.mu.Lock()
-	gossipAddr := g.resolved[addr]
+	gossipAddr := g.resolvedAddrs[addr]
 	g.mu.Unlock()
 	return gossipAddr != "" && g.isMember(gossipAddr)
 }
@@ -190,7 +190,7 @@ func (g *Gossip) isExpectedHost(host string) bool {
 			return true
 		}
 	}
-	for addr, gossipAddr := range g.resolved {
+	for addr, gossipAddr := range g.resolvedAddrs {
 		if isOnHost(addr) || isOnHost(gossipAddr) {
 			return true
 		}
@@ -203,7 +203,7 @@ func (g *Gossip) diagnose(failedAttempts []attempt) {
 	if g.options.Diagnose == nil {
 		return
 	}
-	ctx, cancel := context.WithTimeout(g.ctx, diagnoseMax)
+	ctx, cancel := context.WithTimeout(g.ctx, diagnoseTimeout)
 	defer cancel()
 	var diagnoses sync.WaitGroup
 	for i := range failedAttempts[:min(len(failedAttempts), joinsMax)] {
@@ -215,18 +215,18 @@ func (g *Gossip) diagnose(failedAttempts []attempt) {
 // setLonely records the failed attempts that Lonely reports. The argument is nil if there are other members. setLonely
 // logs a warning when the node becomes isolated.
 func (g *Gossip) setLonely(failedAttempts []attempt) {
-	var lonely []string
+	var descriptions []string
 	var errs []error
 	for _, a := range failedAttempts {
-		lonely = append(lonely, a.String())
+		descriptions = append(descriptions, a.String())
 		errs = append(errs, a.err)
 	}
 	g.mu.Lock()
-	becameLonely := len(lonely) > 0 && len(g.lonelyAddrs) == 0
-	g.lonelyAddrs = lonely
+	becameLonely := len(descriptions) > 0 && len(g.lonelyAddrs) == 0
+	g.lonelyAddrs = descriptions
 	g.mu.Unlock()
 	if becameLonely {
-		g.logger.Warn("no node answers at the gossip addresses to join: check the addresses, and that all nodes have the same gossip key", "addresses", lonely,
+		g.logger.Warn("no node answers at the gossip addresses to join: check the addresses, and that all nodes have the same gossip key", "addresses", descriptions,
 			"error", strings.Join(strings.Fields(errors.Join(errs...).Error()), " "))
 	}
 }
@@ -253,8 +253,8 @@ func (g *Gossip) Silent() []string {
 	return slices.DeleteFunc(silent, func(addr string) bool { return g.isJoined(addr) || g.isMember(addr) })
 }
 
-// Lonely returns the seed addresses if none of them has answered for some seconds, each with the reason if it is known.
-// It returns nil if there are other members.
+// Lonely reports that the node is isolated. If no seed address has answered for some seconds, it returns them all, each
+// with the reason if it is known. It returns nil if there are other members.
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

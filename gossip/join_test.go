@@ -24,7 +24,7 @@ func TestListensAtTheConfiguredAddress(t *testing.T) {
 		g := start(t, "1", func(o *Options) { o.Listen = listen })
 		host, port, _ := net.SplitHostPort(g.Addr())
 		if host != "127.0.0.1" {
-			t.Errorf("%s: others are told %s", listen, g.Addr())
+			t.Errorf("listening at %s advertises %s, want 127.0.0.1", listen, g.Addr())
 		}
 		// This fails if the port is open at all addresses.
 		for _, network := range []string{"tcp", "udp"} {
@@ -36,7 +36,7 @@ func TestListensAtTheConfiguredAddress(t *testing.T) {
 	for _, listen := range []string{"a..b:0", "[fe80::1%lo]:0", "127.0.0.1", "127.0.0.1:x"} {
 		if g, err := Start(Options{RandomID: "x", Listen: listen}); err == nil {
 			g.Stop()
-			t.Errorf("%s was taken, and opens %s", listen, g.Addr())
+			t.Errorf("the invalid address %s was accepted, and opened %s", listen, g.Addr())
 		}
 	}
 }
@@ -64,9 +64,9 @@ func TestAdvertisedName(t *testing.T) {
 			t.Errorf("--advertise %s: others are told %s, want %s", advertise, host, want)
 		}
 		// If the port is open at all addresses, an IP address is advertised as it was given.
-		advertised := g.advertised(netip.IPv4Unspecified()).String()
+		advertised := g.advertisedIP(netip.IPv4Unspecified()).String()
 		if isAddress := !hosts.IsName(advertise); isAddress && advertised != advertise {
-			t.Errorf("--advertise %s: others are told %s of a port that is open everywhere", advertise, advertised)
+			t.Errorf("--advertise %s with a port on all interfaces advertises %s, want the given address", advertise, advertised)
 		}
 	}
 }
@@ -80,14 +80,14 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silentListener.Close()
-	dead := []string{porttest.Closed(t), "a..b:7001", silentListener.Addr().String()}
+	deadAddrs := []string{porttest.Closed(t), "a..b:7001", silentListener.Addr().String()}
 	a := start(t, "1", nil)
 	_, port, _ := net.SplitHostPort(a.Addr())
-	withSeed := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(dead), "localhost:"+port) })
+	withSeed := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(deadAddrs), "localhost:"+port) })
 	wait.For(t, "it is found among the addresses given", func() bool { return len(withSeed.Members()) == 1 })
 	withRemembered := start(t, "3", func(o *Options) {
-		o.Join = dead
-		o.Remembered = func() []string { return append(slices.Repeat(dead[:1], 5), a.Addr()) }
+		o.Join = deadAddrs
+		o.Remembered = func() []string { return append(slices.Repeat(deadAddrs[:1], 5), a.Addr()) }
 	})
 	wait.For(t, "it is found among those remembered", func() bool { return len(withRemembered.Members()) == 2 })
 }
@@ -97,23 +97,23 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 func TestOneJoinNameMayResolveToAllNodes(t *testing.T) {
 	t.Parallel()
 	var mu sync.Mutex
-	var all []netip.AddrPort
-	service := func(o *Options) {
+	var serviceAddrs []netip.AddrPort
+	joinThroughService := func(o *Options) {
 		o.Join = []string{"service:7001"}
 		o.lookup = func(context.Context, string) ([]netip.AddrPort, error) {
 			mu.Lock()
 			defer mu.Unlock()
-			return slices.Clone(all), nil
+			return slices.Clone(serviceAddrs), nil
 		}
 	}
 	var nodes []*Gossip
 	for i := range 4 {
-		g := start(t, fmt.Sprint(i), service)
+		g := start(t, fmt.Sprint(i), joinThroughService)
 		nodes = append(nodes, g)
 		// Add the last two nodes to the name.
 		if i == 1 || i == 3 {
 			mu.Lock()
-			all = append(all, netip.MustParseAddrPort(nodes[i].Addr()), netip.MustParseAddrPort(nodes[i-1].Addr()))
+			serviceAddrs = append(serviceAddrs, netip.MustParseAddrPort(nodes[i].Addr()), netip.MustParseAddrPort(nodes[i-1].Addr()))
 			mu.Unlock()
 			nodes[i].Meet(t.Context())
 		}
@@ -125,21 +125,21 @@ func TestOneJoinNameMayResolveToAllNodes(t *testing.T) {
 
 // Meet returns when it has tried each address. The nodes that responded are then members.
 func TestMeet(t *testing.T) {
-	dead := porttest.Closed(t)
+	deadAddr := porttest.Closed(t)
 	a := start(t, "1", nil)
-	b := start(t, "2", func(o *Options) { o.Join = []string{a.Addr(), dead} })
-	if silent := b.Meet(t.Context()); !slices.Equal(silent, []string{dead}) || len(b.Members()) != 1 {
-		t.Errorf("silent %v, members %v", silent, b.Members())
+	b := start(t, "2", func(o *Options) { o.Join = []string{a.Addr(), deadAddr} })
+	if silent := b.Meet(t.Context()); !slices.Equal(silent, []string{deadAddr}) || len(b.Members()) != 1 {
+		t.Errorf("Meet returned %v and the members are %v, want the dead address and one member", silent, b.Members())
 	}
 }
 
 func TestNamesThatAreLong(t *testing.T) {
-	long := strings.Repeat("n", 63) + "." + strings.Repeat("s", 63) + ".namespace.svc.cluster.local:7000"
-	a := start(t, "1", func(o *Options) { o.Meta.Node, o.Meta.Addr = 1, long })
-	b := start(t, "2", joins(a))
+	longAddr := strings.Repeat("n", 63) + "." + strings.Repeat("s", 63) + ".namespace.svc.cluster.local:7000"
+	a := start(t, "1", func(o *Options) { o.Meta.Node, o.Meta.Addr = 1, longAddr })
+	b := start(t, "2", withSeeds(a))
 	wait.For(t, "the long name has arrived", func() bool {
 		members := b.Members()
-		return len(members) == 1 && members[0].Addr == long && members[0].Node == 1
+		return len(members) == 1 && members[0].Addr == longAddr && members[0].Node == 1
 	})
 }
 
@@ -169,10 +169,10 @@ func TestStrangersAreSummedUp(t *testing.T) {
 	if lines := strings.Count(logs.String(), "\n"); lines != 1 {
 		t.Errorf("40 strangers made %d lines, want 1:\n%s", lines, logs.String())
 	}
-	other := start(t, "2", func(o *Options) { joins(a)(o); o.Key = []byte("fedcba9876543210") })
+	otherKeyNode := start(t, "2", func(o *Options) { withSeeds(a)(o); o.Key = []byte("fedcba9876543210") })
 	wait.For(t, "the other key is logged", func() bool { return strings.Contains(logs.String(), "--gossip-key-file") })
 	for range 3 {
-		other.Meet(t.Context())
+		otherKeyNode.Meet(t.Context())
 	}
 	if lines := strings.Count(logs.String(), "\n"); lines != 2 {
 		t.Errorf("%d lines, want 2:\n%s", lines, logs.String())

@@ -28,10 +28,10 @@ type logWriter struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// lastLogged is when an invalid packet was last logged.
-	lastLogged time.Time
-	// suppressed counts the invalid packets since lastLogged.
-	suppressed int
+	// lastLoggedAt is when an invalid packet was last logged.
+	lastLoggedAt time.Time
+	// suppressedCount counts the invalid packets since lastLoggedAt.
+	suppressedCount int
 	// keyWarnedAt maps a host to the time of the last warning about its key.
 	keyWarnedAt map[string]time.Time
 }
@@ -63,24 +63,24 @@ func (w *logWriter) logInvalidPacket(message, sender string) {
 		host = sender
 	}
 	if isKeyMismatch(message, w.isExpectedHost(host)) {
-		if w.shouldLogKey(host) {
+		if w.shouldWarnAboutKey(host) {
 			w.logger.Warn("a node has a different gossip key, or none: give all nodes the same --gossip-key-file", "from", host, "error", message)
 		}
 		return
 	}
 	w.mu.Lock()
 	now := w.now()
-	suppressed := w.suppressed
-	isDue := now.Sub(w.lastLogged) >= logInterval
+	suppressedCount := w.suppressedCount
+	isDue := now.Sub(w.lastLoggedAt) >= logInterval
 	if isDue {
-		w.lastLogged = now
-		w.suppressed = 0
+		w.lastLoggedAt = now
+		w.suppressedCount = 0
 	} else {
-		w.suppressed++
+		w.suppressedCount++
 	}
 	w.mu.Unlock()
 	if isDue {
-		w.logger.Info("the gossip port ignored an invalid packet", "from", sender, "error", message, "not_logged_before", suppressed)
+		w.logger.Info("the gossip port ignored an invalid packet", "from", sender, "error", message, "not_logged_before", suppressedCount)
 	}
 }
 
@@ -98,8 +98,8 @@ func isKeyMismatch(message string, isKnownHost bool) bool {
 	return isKnownHost && (strings.Contains(message, "decrypt") || strings.Contains(message, "not encrypted"))
 }
 
-// shouldLogKey reports whether a warning about the key of a host is due, and records the time if so.
-func (w *logWriter) shouldLogKey(host string) bool {
+// shouldWarnAboutKey reports whether a warning about the key of a host is due, and records the time if so.
+func (w *logWriter) shouldWarnAboutKey(host string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	now := w.now()

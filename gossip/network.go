@@ -91,7 +91,7 @@ func (t *networkTransport) accept() {
 func (t *networkTransport) receive() {
 	buffer := make([]byte, packetBytesMax)
 	for {
-		n, from, err := t.packetConn.ReadFrom(buffer)
+		n, sender, err := t.packetConn.ReadFrom(buffer)
 		if err != nil && !t.waitToRetry() {
 			return
 		}
@@ -99,7 +99,7 @@ func (t *networkTransport) receive() {
 			continue
 		}
 		select {
-		case t.packets <- &memberlist.Packet{Buf: bytes.Clone(buffer[:n]), From: from, Timestamp: time.Now()}:
+		case t.packets <- &memberlist.Packet{Buf: bytes.Clone(buffer[:n]), From: sender, Timestamp: time.Now()}:
 		case <-t.ctx.Done():
 		}
 	}
@@ -111,9 +111,9 @@ func (t *networkTransport) FinalAdvertiseAddr(ip string, port int) (net.IP, int,
 }
 
 func (t *networkTransport) WriteTo(b []byte, addr string) (time.Time, error) {
-	to, err := netip.ParseAddrPort(addr)
+	destination, err := netip.ParseAddrPort(addr)
 	if err == nil {
-		_, err = t.packetConn.WriteTo(b, net.UDPAddrFromAddrPort(to))
+		_, err = t.packetConn.WriteTo(b, net.UDPAddrFromAddrPort(destination))
 	}
 	return time.Now(), err
 }

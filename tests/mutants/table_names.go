@@ -18,13 +18,13 @@ func nameMutants() []*mutant {
 		{
 			name:    "long-name-in-the-short-field",
 			breaks:  "an address that older releases cannot read comes after the part that they read",
-			changes: in("gossip/codec.go", "isLongAddr := len(addr) > shortAddrMax", "isLongAddr := false"),
+			changes: in("gossip/codec.go", "isLongAddr := len(addr) > shortAddrBytesMax", "isLongAddr := false"),
 			killers: by("./gossip", "TestMetaFitsAndRoundTrips"),
 		},
 		{
 			name:    "gossip-open-to-all",
 			breaks:  "gossip listens only at the address of the given name",
-			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = bind.String(), port", "c.BindAddr, c.BindPort = host, port"),
+			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = listenIP.String(), port", "c.BindAddr, c.BindPort = host, port"),
 			killers: by("./gossip", "TestListensAtTheConfiguredAddress"),
 		},
 	}
