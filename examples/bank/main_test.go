@@ -16,10 +16,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-const asBank = "RUN_AS_BANK"
+const runAsBankEnv = "RUN_AS_BANK"
 
 func TestMain(m *testing.M) {
-	if os.Getenv(asBank) != "" {
+	if os.Getenv(runAsBankEnv) != "" {
 		main()
 		return
 	}
@@ -37,7 +37,7 @@ func start(t *testing.T, args ...string) *bank {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*wait.Deadline)
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, os.Args[0], args...)
-	cmd.Env, cmd.Stderr = append(os.Environ(), asBank+"=1"), os.Stderr
+	cmd.Env, cmd.Stderr = append(os.Environ(), runAsBankEnv+"=1"), os.Stderr
 	in, err := cmd.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func (b *bank) kill() {
 	_ = b.cmd.Wait()
 }
 
-func (b *bank) want(t *testing.T, line, answer string) {
+func (b *bank) expectAnswer(t *testing.T, line, answer string) {
 	t.Helper()
 	fmt.Fprintln(b.in, line)
 	b.out.Scan()
@@ -79,12 +79,12 @@ func TestTheBankSurvivesKills(t *testing.T) {
 	for i := range banks {
 		sum := 10 * (i + 1)
 		for branch := 1; branch <= 4; branch++ {
-			banks[i].want(t, fmt.Sprint(branch, " mint shop 10"), fmt.Sprintf("mint has %d, shop has %d", -sum, sum))
+			banks[i].expectAnswer(t, fmt.Sprint(branch, " mint shop 10"), fmt.Sprintf("mint has %d, shop has %d", -sum, sum))
 		}
 		banks[i].kill()
-		banks[(i+1)%3].want(t, "1 shop rent 100", fmt.Sprint("error: shop lacks ", 100-sum))
+		banks[(i+1)%3].expectAnswer(t, "1 shop rent 100", fmt.Sprint("error: shop lacks ", 100-sum))
 		banks[i] = open(i)
 	}
-	banks[2].want(t, "4 shop rent 30", "shop has 0, rent has 30")
-	banks[2].want(t, "5 shop rent 30", "error: want a branch from 1 to 4")
+	banks[2].expectAnswer(t, "4 shop rent 30", "shop has 0, rent has 30")
+	banks[2].expectAnswer(t, "5 shop rent 30", "error: want a branch from 1 to 4")
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/redis/go-redis/v9/logging"
 )
 
-// A job stays in the list "working" while a worker does it. Valkey Cluster needs the common {tag}.
-const waiting, working = "{jobs}:waiting", "{jobs}:working"
+// A job stays in workingList while a worker processes it. Valkey Cluster needs the common {tag}.
+const waitingList, workingList = "{jobs}:waiting", "{jobs}:working"
 
 var ctx = context.Background()
 
@@ -39,12 +39,12 @@ func main() {
 	// Do not log failed connections.
 	logging.Disable()
 	queue := connect(strings.Split(*servers, ","), *sentinel, *cluster)
-	if err := queue.Del(ctx, waiting, working).Err(); err != nil {
+	if err := queue.Del(ctx, waitingList, workingList).Err(); err != nil {
 		log.Fatal(err)
 	}
 	fmt.Println("Kill servers now, and start them again.")
-	// pushed holds the jobs whose push was acknowledged, and done holds those that were processed.
-	var pushed, done sync.Map
+	// pushedJobs holds the jobs whose push was acknowledged, and doneJobs holds those that were processed.
+	var pushedJobs, doneJobs sync.Map
 	var doneTwice atomic.Int64
 	end := time.Now().Add(*duration)
 	var workers sync.WaitGroup
@@ -52,18 +52,18 @@ func main() {
 		workers.Go(func() {
 			for n := 0; time.Now().Before(end); n++ {
 				job := fmt.Sprintf("job %d of worker %d", n, worker)
-				if err := queue.LPush(ctx, waiting, job).Err(); err == nil {
-					pushed.Store(job, true)
+				if err := queue.LPush(ctx, waitingList, job).Err(); err == nil {
+					pushedJobs.Store(job, true)
 				}
 				if n < 100 {
 					// Build a backlog first, so that jobs are always waiting.
 					continue
 				}
-				if job, err := queue.LMove(ctx, waiting, working, "RIGHT", "LEFT").Result(); err == nil {
-					if _, wasDone := done.LoadOrStore(job, true); wasDone {
+				if job, err := queue.LMove(ctx, waitingList, workingList, "RIGHT", "LEFT").Result(); err == nil {
+					if _, wasDone := doneJobs.LoadOrStore(job, true); wasDone {
 						doneTwice.Add(1)
 					}
-					queue.LRem(ctx, working, 1, job)
+					queue.LRem(ctx, workingList, 1, job)
 				}
 			}
 		})
@@ -71,10 +71,10 @@ func main() {
 	workers.Wait()
 
 	acknowledged, lost := 0, 0
-	remaining := append(jobsIn(queue, waiting), jobsIn(queue, working)...)
-	for job := range pushed.Range {
+	remaining := append(jobsIn(queue, waitingList), jobsIn(queue, workingList)...)
+	for job := range pushedJobs.Range {
 		acknowledged++
-		if _, isDone := done.Load(job); !isDone && !slices.Contains(remaining, job.(string)) {
+		if _, isDone := doneJobs.Load(job); !isDone && !slices.Contains(remaining, job.(string)) {
 			lost++
 		}
 	}
