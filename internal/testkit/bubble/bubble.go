@@ -21,10 +21,10 @@ func Test(t *testing.T, f func(*testing.T)) {
 	synctest.Test(t, f)
 }
 
-var singleProcessor processors
+var singleProcessor processorLimit
 
-// processors limits the process to one processor while any bubble is running.
-type processors struct {
+// processorLimit limits the process to one processor while any bubble is running.
+type processorLimit struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	bubbles int
@@ -32,7 +32,7 @@ type processors struct {
 	originalProcs int
 }
 
-func (p *processors) enter() {
+func (p *processorLimit) enter() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.bubbles++
@@ -41,7 +41,7 @@ func (p *processors) enter() {
 	}
 }
 
-func (p *processors) leave() {
+func (p *processorLimit) leave() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.bubbles--

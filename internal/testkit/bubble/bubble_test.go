@@ -9,7 +9,7 @@ import (
 
 // With plain synctest.Test, this test would crash the process under the race detector.
 func TestTimersDoNotCrashTheRaceDetector(t *testing.T) {
-	before := runtime.GOMAXPROCS(0)
+	procsBefore := runtime.GOMAXPROCS(0)
 	for range 100 {
 		Test(t, func(t *testing.T) {
 			var timers []*time.Timer
@@ -30,7 +30,7 @@ func TestTimersDoNotCrashTheRaceDetector(t *testing.T) {
 			running.Wait()
 		})
 	}
-	if after := runtime.GOMAXPROCS(0); after != before {
-		t.Errorf("%d processors after the tests, %d before", after, before)
+	if procsAfter := runtime.GOMAXPROCS(0); procsAfter != procsBefore {
+		t.Errorf("%d processors after the tests, %d before", procsAfter, procsBefore)
 	}
 }

@@ -36,12 +36,12 @@ func (c *Cluster) DialTLS(ctx context.Context, addr string, config *tls.Config) 
 		config = config.Clone()
 		config.ServerName, _, _ = net.SplitHostPort(addr)
 	}
-	secure := tls.Client(conn, config)
-	if err := secure.HandshakeContext(ctx); err != nil {
+	tlsConn := tls.Client(conn, config)
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		conn.Close()
 		return nil, err
 	}
-	return secure, nil
+	return tlsConn, nil
 }
 
 // DialOption makes a gRPC connection use the cluster's network.
@@ -68,7 +68,7 @@ func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
 	return c.client(client.Options{}, config, nodes)
 }
 
-// ClientIn is like Client, for a program in the given zone.
+// ClientIn is like Client, for an application in the given zone.
 func (c *Cluster) ClientIn(zone string) *client.Client {
 	c.t.Helper()
 	return c.client(client.Options{PreferZone: zone}, c.TLS, nil)
@@ -166,8 +166,8 @@ func (c *Cluster) open(addr string, config *tls.Config, options ...grpc.DialOpti
 	return conn
 }
 
-// conns caches the harness's own connections.
-type conns struct {
+// connCache caches the harness's own connections.
+type connCache struct {
 	// mu guards byAddr.
 	mu     sync.Mutex
 	byAddr map[string]cachedConn
@@ -178,12 +178,12 @@ type cachedConn struct {
 	config *tls.Config
 }
 
-func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientConn) *grpc.ClientConn {
+func (c *connCache) get(addr string, config *tls.Config, open func() *grpc.ClientConn) *grpc.ClientConn {
 	c.mu.Lock()
-	old, ok := c.byAddr[addr]
-	if ok && old.config == config {
+	cached, ok := c.byAddr[addr]
+	if ok && cached.config == config {
 		c.mu.Unlock()
-		return old.ClientConn
+		return cached.ClientConn
 	}
 	if c.byAddr == nil {
 		c.byAddr = make(map[string]cachedConn)
@@ -192,12 +192,12 @@ func (c *conns) get(addr string, config *tls.Config, open func() *grpc.ClientCon
 	c.byAddr[addr] = cachedConn{conn, config}
 	c.mu.Unlock()
 	if ok {
-		old.Close()
+		cached.Close()
 	}
 	return conn
 }
 
-func (c *conns) forget(addr string) {
+func (c *connCache) forget(addr string) {
 	c.mu.Lock()
 	conn, ok := c.byAddr[addr]
 	delete(c.byAddr, addr)
@@ -207,12 +207,12 @@ func (c *conns) forget(addr string) {
 	}
 }
 
-func (c *conns) close() {
+func (c *connCache) close() {
 	c.mu.Lock()
-	all := c.byAddr
+	connsByAddr := c.byAddr
 	c.byAddr = nil
 	c.mu.Unlock()
-	for _, conn := range all {
+	for _, conn := range connsByAddr {
 		conn.Close()
 	}
 }

@@ -36,7 +36,7 @@ type Life interface {
 }
 
 // Shape has the arguments of flotilla init. 0 stands for the backend's default. The number of groups
-// is fixed until a test changes that with Set.
+// is fixed until a test changes that with SetSetting.
 type Shape struct{ Shards, Replicas, Groups int }
 
 // Node holds the properties of a node that survive a restart. A test may change them while the node is down.
@@ -57,14 +57,14 @@ type Cluster struct {
 	Nodes []*Node
 	// TLS is the configuration of the harness's own connections. If it is nil, they use plain text.
 	TLS *tls.Config
-	// LeadersRest makes Settle also wait until each group is led by its preferred node. After a restart
-	// that can take half a minute, so it is the default only in virtual time.
+	// LeadersRest makes Settle also wait until each group is led by its preferred node. After a restart that can take
+	// half a minute, so it is the default only in virtual time.
 	LeadersRest bool
 
 	t       testing.TB
 	backend Backend
 	dir     string
-	conns   conns
+	conns   connCache
 }
 
 // New returns a cluster without nodes. Tests get theirs from a backend's package.

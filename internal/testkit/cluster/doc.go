@@ -1,6 +1,6 @@
 // Package cluster is the harness for all tests that need whole nodes. A [Cluster] starts, kills and restarts nodes,
-// connects clients, sends administrative commands, and waits until the cluster has settled. [Cluster.Found] founds,
-// that is, creates and initialises a cluster. A [Life] is one run of a node.
+// connects clients, sends administrative commands, and waits until the cluster has settled, that is, has nothing left
+// to do by itself. [Cluster.Bootstrap] creates and initialises a cluster. A [NodeRun] is one run of a node.
 //
 // A [Backend] runs the nodes:
 //

@@ -14,20 +14,21 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Agree waits until the judgement of the status, the web page and the metric flotilla_concerns all show a concern of the
-// given kind and level. The config group must have a leader, and the cluster must not use TLS.
+// Agree waits until three sources all show a concern of the given kind and level: the status as report.Judge sees it,
+// the web page, and the metric flotilla_concerns. A concern is something in the cluster's state that an operator should
+// know of. The config group must have a leader, and the cluster must not use TLS.
 func (c *Cluster) Agree(kind concern.Kind, level report.Level) {
 	c.t.Helper()
-	has := func(all []report.Concern) bool {
-		return slices.ContainsFunc(all, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
+	hasConcern := func(concerns []report.Concern) bool {
+		return slices.ContainsFunc(concerns, func(candidate report.Concern) bool { return candidate.Kind == kind && candidate.Level == level })
 	}
 	wait.NoError(c.t, func() error {
 		time.Sleep(time.Second)
 		leader := c.Leader(uint64(raft.ConfigGroup))
-		judged := report.Judge(c.Status(), time.Now()).Concerns
-		shown, err := c.concernsOnPage(leader)
-		if err != nil || !has(judged) || !has(shown) {
-			return fmt.Errorf("the status has %v and the page has %v (error: %v), want the %s %s", judged, shown, err, level, kind)
+		statusConcerns := report.Judge(c.Status(), time.Now()).Concerns
+		pageConcerns, err := c.concernsOnPage(leader)
+		if err != nil || !hasConcern(statusConcerns) || !hasConcern(pageConcerns) {
+			return fmt.Errorf("the status has %v and the page has %v (error: %v), want the %s %s", statusConcerns, pageConcerns, err, level, kind)
 		}
 		if series := fmt.Sprintf("flotilla_concerns{kind=%q}", kind); c.Metric(leader, series) == 0 {
 			return fmt.Errorf("%s is 0", series)

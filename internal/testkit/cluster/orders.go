@@ -57,7 +57,7 @@ func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 func (c *Cluster) Set(name, value string) {
 	c.t.Helper()
 	c.callAnyNode(func(i int) error {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
 		_, err := flotillav1.NewSettingsClient(c.Conn(i)).SetSetting(ctx, &flotillav1.SetSettingRequest{Name: name, Value: value})
 		return err
@@ -69,7 +69,7 @@ func (c *Cluster) ID(i int) uint64 {
 	c.t.Helper()
 	m := c.Map()
 	for _, n := range m.Nodes {
-		if c.index(m, n.Id) == i {
+		if c.nodeIndex(m, n.Id) == i {
 			return n.Id
 		}
 	}
@@ -93,7 +93,7 @@ func (c *Cluster) Leader(group uint64) (leader int) {
 		s, err := c.StatusAt(i)
 		for _, g := range s.GetGroups() {
 			if g.Id == group && c.isNodeRunning(m, g.LeaderNode) {
-				leader = c.index(m, g.LeaderNode)
+				leader = c.nodeIndex(m, g.LeaderNode)
 				return nil
 			}
 		}
@@ -115,7 +115,7 @@ func (c *Cluster) Busiest() int {
 	m, groupsLed := c.Map(), make([]int, len(c.Nodes))
 	for _, g := range c.Status().Groups {
 		if c.isNodeRunning(m, g.LeaderNode) {
-			groupsLed[c.index(m, g.LeaderNode)]++
+			groupsLed[c.nodeIndex(m, g.LeaderNode)]++
 		}
 	}
 	return slices.MaxFunc(c.Running(), func(a, b int) int { return groupsLed[a] - groupsLed[b] })
@@ -124,9 +124,9 @@ func (c *Cluster) Busiest() int {
 // MoveShardOf moves the shard of a key to the next group, and returns the move when it is done.
 func (c *Cluster) MoveShardOf(key string) *flotillav1.Move {
 	c.t.Helper()
-	shard, from := c.Locate(key)
+	shard, oldGroup := c.Locate(key)
 	groups := slices.DeleteFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == uint64(raft.ConfigGroup) })
-	position := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == from })
+	position := slices.IndexFunc(groups, func(g *flotillav1.Group) bool { return g.Id == oldGroup })
 	return c.MoveShard(shard, groups[(position+1)%len(groups)].Id)
 }
 
@@ -150,10 +150,10 @@ func (c *Cluster) MoveShard(shard, toGroup uint64) *flotillav1.Move {
 func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
 	c.t.Helper()
 	c.callAnyNode(func(i int) error {
-		ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
-		all, err := c.Operator(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
-		for _, m := range all.GetMoves() {
+		response, err := c.Operator(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
+		for _, m := range response.GetMoves() {
 			if m.Id == id && m.Ended != "" {
 				move = m
 				return nil

@@ -13,17 +13,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// askTimeout limits one call to a node, which may be paused or cut off.
-const askTimeout = 10 * time.Second
+// callTimeout limits one call to a node, which may be paused or cut off.
+const callTimeout = 10 * time.Second
 
 // Settle waits until the cluster has nothing left to do by itself:
 //
 //   - Each running node is ready, counts as up, and has the newest shard map. The other nodes count as down.
-//   - Each group has a leader and knows its shards. With LeadersRest, no group whose members all run is about to
-//     change its leader.
+//   - Each group has a leader and knows its shards. With WaitForPreferredLeaders, no group whose members all run is
+//     about to change its leader.
 //   - Each replica on a running node is a voter that has caught up.
 //   - No shard moves.
-//   - If all nodes run, the cluster waits for nothing, and all groups have their copies.
+//   - If all nodes run, the cluster waits for nothing, and all groups have all their replicas.
 //
 // Clients may be busy meanwhile. All links must work, and each group needs a majority.
 func (c *Cluster) Settle() {
@@ -57,7 +57,7 @@ func (c *Cluster) Unsettled() error {
 		return fmt.Errorf("shard %d is moving", s.Moves[0].Shard)
 	}
 	allRun := !slices.ContainsFunc(m.Nodes, func(n *flotillav1.Node) bool { return n.State != "removed" && !c.isNodeRunning(m, n.Id) })
-	if problems := unfinished(s); allRun && len(problems) > 0 {
+	if problems := unfinishedWork(s); allRun && len(problems) > 0 {
 		return fmt.Errorf("the status has problems: %q", problems)
 	}
 	// This comes last, so that the map has not changed during the other checks.
@@ -73,22 +73,22 @@ func (c *Cluster) Unsettled() error {
 	return nil
 }
 
-// unfinished lists the work in progress and the problems of groups. It omits problems with disks and TLS files,
+// unfinishedWork lists the work in progress and the problems of groups. It omits problems with disks and TLS files,
 // which need an operator.
-func unfinished(s *flotillav1.ClusterStatus) []string {
-	all := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsForMoreNodes(s, what) })
-	needOperator := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
+func unfinishedWork(s *flotillav1.ClusterStatus) []string {
+	descriptions := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsForMoreNodes(s, what) })
+	operatorKinds := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
 	for _, c := range report.Judge(s, time.Now()).Concerns {
-		if c.Level == report.Problem && !slices.Contains(needOperator, c.Kind) {
-			all = append(all, c.Text)
+		if c.Level == report.Problem && !slices.Contains(operatorKinds, c.Kind) {
+			descriptions = append(descriptions, c.Text)
 		}
 	}
-	return all
+	return descriptions
 }
 
 func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
 	for _, n := range m.Nodes {
-		if runs := c.isNodeRunning(m, n.Id); n.State == "up" && !runs || n.State == "down" && runs {
+		if isRunning := c.isNodeRunning(m, n.Id); n.State == "up" && !isRunning || n.State == "down" && isRunning {
 			return fmt.Errorf("%s counts as %s", n.Name, n.State)
 		}
 	}
@@ -96,10 +96,10 @@ func (c *Cluster) unsettledNodes(m *flotillav1.ShardMap) error {
 }
 
 func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterStatus) error {
-	for _, planned := range m.Groups {
-		position := slices.IndexFunc(s.Groups, func(g *flotillav1.GroupStatus) bool { return g.Id == planned.Id })
+	for _, plannedGroup := range m.Groups {
+		position := slices.IndexFunc(s.Groups, func(g *flotillav1.GroupStatus) bool { return g.Id == plannedGroup.Id })
 		if position < 0 {
-			return fmt.Errorf("the status lacks group %d", planned.Id)
+			return fmt.Errorf("the status lacks group %d", plannedGroup.Id)
 		}
 		g := s.Groups[position]
 		// While a member is down, another node may lead instead of the preferred one.
@@ -107,11 +107,11 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 		switch {
 		case !c.isNodeRunning(m, g.LeaderNode):
 			return fmt.Errorf("group %d has no leader", g.Id)
-		case c.LeadersRest && allRun && g.LeaderNode != planned.PreferredNode && c.isNodeRunning(m, planned.PreferredNode):
-			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, planned.PreferredNode)
+		case c.LeadersRest && allRun && g.LeaderNode != plannedGroup.PreferredNode && c.isNodeRunning(m, plannedGroup.PreferredNode):
+			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, plannedGroup.PreferredNode)
 		case g.Level != 0 && g.Level < s.Level:
 			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)
-		case g.Joint || len(g.Replicas) != len(planned.Members):
+		case g.Joint || len(g.Replicas) != len(plannedGroup.Members):
 			return fmt.Errorf("the membership of group %d is changing", g.Id)
 		}
 		for _, r := range g.Replicas {
@@ -119,7 +119,7 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 				return fmt.Errorf("the replica of group %d on node %d is catching up", g.Id, r.NodeId)
 			}
 		}
-		for _, member := range planned.Members {
+		for _, member := range plannedGroup.Members {
 			if member.Learner && c.isNodeRunning(m, member.NodeId) {
 				return fmt.Errorf("the replica of group %d on node %d is a learner in the map", g.Id, member.NodeId)
 			}
@@ -129,12 +129,12 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 }
 
 func (c *Cluster) isNodeRunning(m *flotillav1.ShardMap, id uint64) bool {
-	i := c.index(m, id)
+	i := c.nodeIndex(m, id)
 	return i >= 0 && c.Runs(i)
 }
 
-// index returns the number of the node with an ID, or -1.
-func (c *Cluster) index(m *flotillav1.ShardMap, id uint64) int {
+// nodeIndex returns the number of the node with an ID, or -1.
+func (c *Cluster) nodeIndex(m *flotillav1.ShardMap, id uint64) int {
 	for _, n := range m.Nodes {
 		if n.Id == id && n.State != "removed" {
 			return slices.IndexFunc(c.Nodes, func(node *Node) bool { return node.Name == n.Name })
@@ -145,7 +145,7 @@ func (c *Cluster) index(m *flotillav1.ShardMap, id uint64) int {
 
 // StatusAt asks a node for the cluster's status. Any goroutine may call it.
 func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	s, err := c.Operator(i).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 	if err != nil {
@@ -156,7 +156,7 @@ func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 
 // mapAt returns a node's own shard map, or the cluster's latest one if linearizable is true.
 func (c *Cluster) mapAt(i int, linearizable bool) (*flotillav1.ShardMap, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	m, err := c.Operator(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable})
 	if err != nil {

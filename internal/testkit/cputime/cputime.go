@@ -6,7 +6,7 @@ import "time"
 
 // Of returns the CPU time that the process uses while the given function runs. The test must not be parallel.
 func Of(work func()) time.Duration {
-	before := used()
+	usedBefore := used()
 	work()
-	return used() - before
+	return used() - usedBefore
 }

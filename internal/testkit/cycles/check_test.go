@@ -25,14 +25,14 @@ func parse(t *testing.T, history string) (txns []Txn) {
 		}
 		txn := Txn{Name: fields[0]}
 		begin, end, _ := strings.Cut(strings.TrimSuffix(fields[1], ":"), "-")
-		txn.Begin = number(t, begin)
+		txn.Begin = parseTime(t, begin)
 		switch end {
 		case "?":
 			txn.Outcome = Unknown
 		case "!":
 			txn.Outcome, txn.End = Aborted, txn.Begin
 		default:
-			txn.End = number(t, end)
+			txn.End = parseTime(t, end)
 		}
 		for _, text := range fields[2:] {
 			txn.Ops = append(txn.Ops, parseOp(t, text))
@@ -42,7 +42,7 @@ func parse(t *testing.T, history string) (txns []Txn) {
 	return txns
 }
 
-func number(t *testing.T, text string) time.Duration {
+func parseTime(t *testing.T, text string) time.Duration {
 	t.Helper()
 	var n int
 	if _, err := fmt.Sscan(text, &n); err != nil {
@@ -64,7 +64,7 @@ func parseOp(t *testing.T, text string) Op {
 		return Op{Kind: ReadList, Key: key, Value: rest}
 	}
 	digits := strings.TrimRight(rest, "vwxyz")
-	o := Op{Kind: Write, Key: key, Version: uint64(number(t, digits)), Value: rest[len(digits):]}
+	o := Op{Kind: Write, Key: key, Version: uint64(parseTime(t, digits)), Value: rest[len(digits):]}
 	if sign == '?' {
 		o.Kind = Read
 	}
@@ -72,7 +72,7 @@ func parseOp(t *testing.T, text string) Op {
 }
 
 func TestCheck(t *testing.T) {
-	for _, test := range []struct{ name, history, want, why string }{
+	for _, test := range []struct{ name, history, want, wantReason string }{
 		{"nothing", ``, "", ""},
 		{"pairs", `
 			A 0-9: a+1 b+1
@@ -183,31 +183,31 @@ func TestCheck(t *testing.T) {
 				}
 				return
 			}
-			if a.Name != test.want || !strings.Contains(a.Error(), test.why) {
-				t.Fatalf("found %v\nwant %s because %s", a, test.want, test.why)
+			if a.Name != test.want || !strings.Contains(a.Error(), test.wantReason) {
+				t.Fatalf("found %v\nwant %s because %s", a, test.want, test.wantReason)
 			}
 		})
 	}
 }
 
-// serial returns the history of a correct store: transactions take effect one after the other, at
+// serialHistory returns the history of a correct store: transactions take effect one after the other, at
 // some time between their begin and their end.
-func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
+func serialHistory(rng *rand.Rand, txnCount, keyCount, clientCount int) []Txn {
 	lists, versions := make(map[string]string), make(map[string]uint64)
-	history := make([]Txn, 0, txns+1)
-	for i := range txns {
+	history := make([]Txn, 0, txnCount+1)
+	for i := range txnCount {
 		effectTime := time.Duration(10 * i)
-		t := Txn{Name: fmt.Sprint("T", i), Begin: max(0, effectTime-time.Duration(rng.IntN(10*clients))), End: effectTime + time.Duration(rng.IntN(10*clients))}
-		applied := true
+		t := Txn{Name: fmt.Sprint("T", i), Begin: max(0, effectTime-time.Duration(rng.IntN(10*clientCount))), End: effectTime + time.Duration(rng.IntN(10*clientCount))}
+		isApplied := true
 		if rng.IntN(20) == 0 {
-			t.Outcome, applied = Unknown, rng.IntN(2) == 0
+			t.Outcome, isApplied = Unknown, rng.IntN(2) == 0
 		}
 		for range 1 + rng.IntN(4) {
-			key := fmt.Sprint("l", rng.IntN(keys))
+			key := fmt.Sprint("l", rng.IntN(keyCount))
 			switch rng.IntN(4) {
 			case 0:
 				o := Op{Kind: Append, Key: key, Value: fmt.Sprintf("%d.%d,", i, len(t.Ops))}
-				if applied {
+				if isApplied {
 					lists[key] += o.Value
 				}
 				t.Ops = append(t.Ops, o)
@@ -216,7 +216,7 @@ func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
 			case 2:
 				key = "r" + key
 				o := Op{Kind: Write, Key: key, Value: fmt.Sprintf("%d.%d", i, len(t.Ops))}
-				if applied {
+				if isApplied {
 					versions[key]++
 				}
 				if t.Outcome == Committed {
@@ -232,7 +232,7 @@ func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
 		}
 		history = append(history, t)
 	}
-	last := Txn{Name: "last", Begin: time.Duration(10 * (txns + clients)), End: time.Duration(10 * (txns + clients + 1))}
+	last := Txn{Name: "last", Begin: time.Duration(10 * (txnCount + clientCount)), End: time.Duration(10 * (txnCount + clientCount + 1))}
 	for key, list := range lists {
 		last.Ops = append(last.Ops, Op{Kind: ReadList, Key: key, Value: list})
 	}
@@ -242,7 +242,7 @@ func serial(rng *rand.Rand, txns, keys, clients int) []Txn {
 func TestSerialHistories(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		if a := Check(serial(rng, 1+rng.IntN(200), 1+rng.IntN(5), 1+rng.IntN(10))); a != nil {
+		if a := Check(serialHistory(rng, 1+rng.IntN(200), 1+rng.IntN(5), 1+rng.IntN(10))); a != nil {
 			t.Fatalf("seed %d: %v", seed, a)
 		}
 	}
@@ -258,10 +258,10 @@ func TestWrongHistories(t *testing.T) {
 				return false
 			}
 			elements := strings.SplitAfter(strings.TrimSuffix(o.Value, ","), ",")
-			lost := strings.TrimSuffix(elements[len(elements)-1], ",") + ","
-			o.Value = strings.TrimSuffix(o.Value, lost)
+			lostElement := strings.TrimSuffix(elements[len(elements)-1], ",") + ","
+			o.Value = strings.TrimSuffix(o.Value, lostElement)
 			return slices.ContainsFunc(h, func(t Txn) bool {
-				return t.Outcome == Committed && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lost })
+				return t.Outcome == Committed && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lostElement })
 			})
 		},
 		// A read lacks the last element, which was acknowledged before the read began.
@@ -272,10 +272,10 @@ func TestWrongHistories(t *testing.T) {
 				return false
 			}
 			offset := strings.LastIndexByte(strings.TrimSuffix(o.Value, ","), ',') + 1
-			lost := o.Value[offset:]
+			lostElement := o.Value[offset:]
 			o.Value = o.Value[:offset]
 			return slices.ContainsFunc(h, func(t Txn) bool {
-				return h[i].Outcome == Committed && t.Outcome == Committed && t.End < h[i].Begin && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lost })
+				return h[i].Outcome == Committed && t.Outcome == Committed && t.End < h[i].Begin && slices.ContainsFunc(t.Ops, func(o Op) bool { return o.Kind == Append && o.Value == lostElement })
 			})
 		},
 		// A read returns an outdated version of a register.
@@ -293,20 +293,20 @@ func TestWrongHistories(t *testing.T) {
 	}
 	for name, change := range changes {
 		t.Run(name, func(t *testing.T) {
-			changed := 0
+			changedCount := 0
 			for seed := range uint64(1000) {
 				rng := rand.New(rand.NewPCG(seed, 0))
-				h := serial(rng, 100, 3, 4)
+				h := serialHistory(rng, 100, 3, 4)
 				if !change(rng, h) {
 					continue
 				}
-				changed++
+				changedCount++
 				if a := Check(h); a == nil {
 					t.Fatalf("seed %d: the change was not found", seed)
 				}
 			}
-			if changed < 50 {
-				t.Fatalf("only %d histories were changed", changed)
+			if changedCount < 50 {
+				t.Fatalf("only %d histories were changed", changedCount)
 			}
 		})
 	}
@@ -314,22 +314,22 @@ func TestWrongHistories(t *testing.T) {
 
 // pick returns a random operation for which the given function returns true, or nil.
 func pick(rng *rand.Rand, h []Txn, fits func(Op) bool) *Op {
-	var all []*Op
+	var candidates []*Op
 	for i := range h {
 		for j := range h[i].Ops {
 			if fits(h[i].Ops[j]) {
-				all = append(all, &h[i].Ops[j])
+				candidates = append(candidates, &h[i].Ops[j])
 			}
 		}
 	}
-	if len(all) == 0 {
+	if len(candidates) == 0 {
 		return nil
 	}
-	return all[rng.IntN(len(all))]
+	return candidates[rng.IntN(len(candidates))]
 }
 
 func BenchmarkCheck(b *testing.B) {
-	h := serial(rand.New(rand.NewPCG(1, 0)), 40_000, 1000, 64)
+	h := serialHistory(rand.New(rand.NewPCG(1, 0)), 40_000, 1000, 64)
 	ops := 0
 	for _, t := range h {
 		ops += len(t.Ops)
@@ -343,20 +343,20 @@ func BenchmarkCheck(b *testing.B) {
 }
 
 // A read that misses a completed write is an anomaly only if both are from the same client, and the read is not
-// marked as Early.
+// marked as MayReadStale.
 func TestRealTimeOrderIsRequiredOnlyWithinAClient(t *testing.T) {
 	for _, c := range []struct {
-		reader int
-		early  bool
-		fails  bool
+		reader       int
+		mayReadStale bool
+		wantAnomaly  bool
 	}{{0, false, true}, {1, false, false}, {0, true, false}} {
-		found := Check([]Txn{
+		anomaly := Check([]Txn{
 			{Name: "append", End: 1, Ops: []Op{{Kind: Append, Key: "x", Value: "1,"}}},
-			{Name: "miss", Client: c.reader, Early: c.early, Begin: 2, End: 3, Ops: []Op{{Kind: ReadList, Key: "x"}}},
+			{Name: "miss", Client: c.reader, Early: c.mayReadStale, Begin: 2, End: 3, Ops: []Op{{Kind: ReadList, Key: "x"}}},
 			{Name: "see", Begin: 4, End: 5, Ops: []Op{{Kind: ReadList, Key: "x", Value: "1,"}}},
 		})
-		if (found != nil) != c.fails {
-			t.Errorf("%+v: %v", c, found)
+		if (anomaly != nil) != c.wantAnomaly {
+			t.Errorf("%+v: Check returned %v", c, anomaly)
 		}
 	}
 }

@@ -1,13 +1,14 @@
 // Package cycles tests whether transactions on many keys are strictly serializable. [Check] takes a whole history,
 // looks for an order of all transactions that explains every result, and names the anomaly if there is none. It
-// finds Adya's anomalies as Elle does: it derives dependencies between transactions from their results, and looks
-// for a cycle among them.
+// finds the isolation anomalies of Adya's classification (G0, G1 and G2), as Jepsen's checker Elle does: it derives
+// dependencies between transactions from their results, and looks for a cycle among them.
 //
 // # What is recorded
 //
-// Lists reveal the most. Every element is appended once, and ends in a comma. So each read shows which transactions
-// came before it, and in which order. Registers reveal less: a result has the version that was written or read, and
-// a higher version was written later.
+// A key is either a list, to which transactions append, or a register, which they overwrite. Lists reveal the most.
+// Every element is appended once, and ends in a comma. So each read shows which transactions came before it, and in
+// which order. Registers reveal less: a result has the version that was written or read, and a higher version was
+// written later.
 //
 // The checker has no false alarms, and needs no search: a history of 100,000 operations takes less
 // than a second. But it only knows what was read. End a history with a read of all keys.

@@ -9,26 +9,27 @@ import (
 type reason uint8
 
 const (
-	// auxiliary marks an edge that only continues another edge.
-	auxiliary reason = iota
-	// overwrites (ww) means that the second transaction wrote a later version.
-	overwrites
-	// reads (wr) means that the second transaction read what the first wrote.
-	reads
-	// misses (rw) means that the first transaction did not read what the second wrote.
-	misses
-	// follows means that the first transaction had ended when the second began.
-	follows
+	// reasonAuxiliary marks an edge that leaves a node which is no transaction. It only continues the edge into that
+	// node.
+	reasonAuxiliary reason = iota
+	// reasonOverwrites (ww) means that the second transaction wrote a later version.
+	reasonOverwrites
+	// reasonReads (wr) means that the second transaction read what the first wrote.
+	reasonReads
+	// reasonMisses (rw) means that the first transaction did not read what the second wrote.
+	reasonMisses
+	// reasonFollows means that the first transaction had ended when the second began.
+	reasonFollows
 )
 
-// weights are chosen so that the cheapest cycle is the one that violates the weakest isolation level.
-var weights = [...]int64{auxiliary: 0, overwrites: 1, reads: 1e4, misses: 1e8, follows: 1e12}
+// edgeWeights are chosen so that the cheapest cycle is the one that violates the weakest isolation level.
+var edgeWeights = [...]int64{reasonAuxiliary: 0, reasonOverwrites: 1, reasonReads: 1e4, reasonMisses: 1e8, reasonFollows: 1e12}
 
 // edge leads to a node that comes later. key is the index of the object that causes the dependency, and position is
 // the offset or version in that object.
 type edge struct {
 	to       int32
-	why      reason
+	reason   reason
 	key      int32
 	position int64
 }
@@ -52,7 +53,7 @@ func (g graph) add(from int32, e edge) {
 // is Tarjan's algorithm, without recursion.
 func (g graph) cyclicComponent() []int32 {
 	var (
-		next int32 = 1
+		nextNumber int32 = 1
 		// number is each node's position in the search, or 0 if it has not been reached yet.
 		number = make([]int32, len(g))
 		// lowest is the lowest number that is reachable from each node.
@@ -65,8 +66,8 @@ func (g graph) cyclicComponent() []int32 {
 		isOnStack = make([]bool, len(g))
 	)
 	enter := func(n int32) {
-		number[n], lowest[n], isOnStack[n] = next, next, true
-		next++
+		number[n], lowest[n], isOnStack[n] = nextNumber, nextNumber, true
+		nextNumber++
 		path = append(path, n)
 		stack = append(stack, n)
 	}
@@ -116,16 +117,16 @@ type step struct {
 // startsMax limits the nodes of a component from which cycles are searched.
 const startsMax = 300
 
-// cycle returns the cheapest cycle in a strongly connected component.
-func (g graph) cycle(component []int32) (best []step) {
+// cheapestCycle returns the cheapest cycle in a strongly connected component.
+func (g graph) cheapestCycle(component []int32) (best []step) {
 	inComponent := make(map[int32]bool, len(component))
 	for _, n := range component {
 		inComponent[n] = true
 	}
-	var cheapest int64
+	var bestCost int64
 	for _, start := range component[:min(len(component), startsMax)] {
-		if steps, cost := g.cheapestCycleThrough(start, inComponent); best == nil || cost < cheapest {
-			best, cheapest = steps, cost
+		if steps, cost := g.cheapestCycleThrough(start, inComponent); best == nil || cost < bestCost {
+			best, bestCost = steps, cost
 		}
 	}
 	return best
@@ -145,7 +146,7 @@ func (g graph) cheapestCycleThrough(start int32, inComponent map[int32]bool) ([]
 			continue
 		}
 		for _, e := range g[r.node] {
-			cost := r.cost + weights[e.why]
+			cost := r.cost + edgeWeights[e.reason]
 			if knownCost, ok := costs[e.to]; inComponent[e.to] && (!ok || cost < knownCost) {
 				costs[e.to], stepInto[e.to] = cost, step{r.node, e}
 				heap.Push(&queue, reachedNode{e.to, cost})

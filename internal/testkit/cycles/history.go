@@ -13,8 +13,8 @@ type Txn struct {
 	Client     int
 	Begin, End time.Duration
 	Outcome    Outcome
-	// Early is true if the transaction may read an earlier state, so that a write that it missed may still precede
-	// it.
+	// Early is true if the transaction is allowed to read an outdated state. A write that it missed may then still
+	// precede it.
 	Early bool
 	// Ops holds the operations in the order in which they ran.
 	Ops []Op

@@ -19,7 +19,7 @@ import (
 // Dropping the response would not have that effect, because the client would send the write again and get the
 // recorded response. So the response is replaced by an error that makes the client give up.
 func DialOption(shouldLose func() bool) grpc.DialOption {
-	losses := &losses{shouldLose: shouldLose, lost: make(map[writeID]bool), prepared: make(map[writeID]bool)}
+	losses := &losses{shouldLose: shouldLose, lost: make(map[writeID]bool), hasPreparedWrite: make(map[writeID]bool)}
 	return grpc.WithChainStreamInterceptor(func(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn,
 		method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 		inner, err := open(ctx, desc, cc, method, options...)
@@ -38,11 +38,12 @@ type writeID struct{ client, seq uint64 }
 type losses struct {
 	shouldLose func() bool
 
-	// mu guards lost and prepared.
+	// mu guards lost and hasPreparedWrite.
 	mu   sync.Mutex
 	lost map[writeID]bool
-	// prepared has the decisions for which a participant was asked to prepare a write.
-	prepared map[writeID]bool
+	// hasPreparedWrite marks the transactions in which a participant was asked to prepare a write. The key is the ID of
+	// the request that decides the transaction.
+	hasPreparedWrite map[writeID]bool
 }
 
 func (l *losses) isLost(write writeID) bool {
@@ -69,7 +70,7 @@ type stream struct {
 func (s *stream) SendMsg(m any) error {
 	s.mu.Lock()
 	for _, q := range m.(*flotillav1.BatchRequest).GetRequests() {
-		if q.GetSession() != nil && s.losses.decides(q) {
+		if q.GetSession() != nil && s.losses.isDecidingWrite(q) {
 			s.writes[q.GetId()] = writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}
 		}
 	}
@@ -77,9 +78,9 @@ func (s *stream) SendMsg(m any) error {
 	return s.ClientStream.SendMsg(m)
 }
 
-// decides reports whether a request is the one with which a write takes effect.
+// isDecidingWrite reports whether a request is the one with which a write takes effect.
 // A read over several groups may have a decision too, but its outcome is never unknown.
-func (l *losses) decides(q *flotillav1.Request) bool {
+func (l *losses) isDecidingWrite(q *flotillav1.Request) bool {
 	ops := slices.Concat(q.GetOps(), q.GetOtherwise())
 	for _, p := range q.GetTxn().GetParts() {
 		ops = append(ops, slices.Concat(p.GetOps(), p.GetOtherwise())...)
@@ -90,11 +91,11 @@ func (l *losses) decides(q *flotillav1.Request) bool {
 	switch txn := q.GetTxn(); txn.GetStep() {
 	case flotillav1.Txn_PREPARE:
 		if hasWrites {
-			l.prepared[writeID{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
+			l.hasPreparedWrite[writeID{txn.GetHome().GetClientId(), txn.GetHome().GetSeq()}] = true
 		}
 		return false
 	case flotillav1.Txn_DECIDE:
-		return hasWrites || l.prepared[writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
+		return hasWrites || l.hasPreparedWrite[writeID{q.GetSession().GetClientId(), q.GetSession().GetSeq()}]
 	}
 	return hasWrites
 }
@@ -106,8 +107,8 @@ func (s *stream) RecvMsg(m any) error {
 	}
 	responses := m.(*flotillav1.BatchResponse).GetResponses()
 	for i, p := range responses {
-		decided := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
-		if write, isWrite := s.takeRequest(p.GetId()); isWrite && decided && s.losses.isLost(write) {
+		tookEffect := p.GetCode() == flotillav1.Code_OK && p.GetVerdict() != flotillav1.Txn_ABORTED
+		if write, isWrite := s.takeRequest(p.GetId()); isWrite && tookEffect && s.losses.isLost(write) {
 			responses[i] = &flotillav1.Response{Id: p.GetId(), Code: flotillav1.Code_INTERNAL, Message: lostMessage}
 		}
 	}

@@ -40,8 +40,8 @@ const piecesPerSecond = 20
 
 // add sends data.
 func (s *stream) add(data []byte) {
-	s.link.writes++
-	s.link.sent += len(data)
+	s.link.packetCount++
+	s.link.sentBytes += len(data)
 	size := len(data)
 	if s.link.rate > 0 {
 		size = max(1, s.link.rate/piecesPerSecond)
@@ -62,23 +62,25 @@ func (s *stream) arrival(bytes int) time.Time {
 	return s.sentAt.Add(s.link.delay)
 }
 
-// arrived reports whether the link has delivered what was due at a time.
-func (s *stream) arrived(due time.Time) bool { return passed(s.link.due(due)) && !s.link.holds(due) }
+// hasArrived reports whether the link has delivered what was due at a time.
+func (s *stream) hasArrived(due time.Time) bool {
+	return hasPassed(s.link.actualArrival(due)) && !s.link.holdsBack(due)
+}
 
-// next returns when the reader should check again, or zero if it must wait to be woken.
-func (s *stream) next() time.Time {
+// nextCheck returns when the reader should check again, or zero if it must wait to be woken.
+func (s *stream) nextCheck() time.Time {
 	due := s.endAt
 	if len(s.chunks) > 0 {
 		due = s.chunks[0].arrivesAt
 	}
-	if s.link.holds(due) {
+	if s.link.holdsBack(due) {
 		return time.Time{}
 	}
-	return s.link.due(due)
+	return s.link.actualArrival(due)
 }
 
 func (s *stream) take(p []byte) (n int) {
-	for n < len(p) && len(s.chunks) > 0 && s.arrived(s.chunks[0].arrivesAt) {
+	for n < len(p) && len(s.chunks) > 0 && s.hasArrived(s.chunks[0].arrivesAt) {
 		first := &s.chunks[0]
 		copied := copy(p[n:], first.data)
 		n += copied
@@ -109,17 +111,17 @@ func (c *conn) Read(p []byte) (int, error) {
 		switch {
 		case c.closed:
 			return 0, c.opError("read", net.ErrClosed)
-		case passed(c.readDeadline):
+		case hasPassed(c.readDeadline):
 			return 0, c.opError("read", os.ErrDeadlineExceeded)
 		}
 		if taken := c.in.take(p); taken > 0 || len(p) == 0 {
 			n.wake(&c.in.writable)
 			return taken, nil
 		}
-		if len(c.in.chunks) == 0 && c.in.arrived(c.in.endAt) {
+		if len(c.in.chunks) == 0 && c.in.hasArrived(c.in.endAt) {
 			return 0, io.EOF
 		}
-		n.sleep(&c.in.readable, c.readDeadline, c.in.next())
+		n.sleep(&c.in.readable, c.readDeadline, c.in.nextCheck())
 	}
 }
 
@@ -131,9 +133,9 @@ func (c *conn) Write(p []byte) (written int, err error) {
 		switch {
 		case !c.out.endAt.IsZero():
 			return written, c.opError("write", net.ErrClosed)
-		case passed(c.writeDeadline):
+		case hasPassed(c.writeDeadline):
 			return written, c.opError("write", os.ErrDeadlineExceeded)
-		case c.out.readerClosed && c.in.arrived(c.in.endAt):
+		case c.out.readerClosed && c.in.hasArrived(c.in.endAt):
 			return written, c.opError("write", os.NewSyscallError("write", syscall.ECONNRESET))
 		}
 		if fitBytes := min(len(p)-written, windowBytes-c.out.bytes); fitBytes > 0 {
@@ -148,11 +150,11 @@ func (c *conn) Write(p []byte) (written int, err error) {
 		if written == len(p) {
 			return written, nil
 		}
-		var reset time.Time
-		if c.out.readerClosed && !c.in.link.holds(c.in.endAt) {
-			reset = c.in.endAt
+		var resetAt time.Time
+		if c.out.readerClosed && !c.in.link.holdsBack(c.in.endAt) {
+			resetAt = c.in.endAt
 		}
-		n.sleep(&c.out.writable, c.writeDeadline, reset)
+		n.sleep(&c.out.writable, c.writeDeadline, resetAt)
 	}
 }
 

@@ -13,17 +13,17 @@ import (
 // Host is one process at an IP address. Its methods match those of [net.Dialer] and [net.ListenConfig], but ignore
 // the network argument.
 type Host struct {
-	net    *Network
-	ip     netip.Addr
-	open   map[socket]struct{}
-	killed bool
+	net         *Network
+	ip          netip.Addr
+	openSockets map[socket]struct{}
+	killed      bool
 }
 
 type socket interface{ close() }
 
 // Host returns a new process at an IP address.
 func (n *Network) Host(ip string) *Host {
-	return &Host{net: n, ip: netip.MustParseAddr(ip), open: make(map[socket]struct{})}
+	return &Host{net: n, ip: netip.MustParseAddr(ip), openSockets: make(map[socket]struct{})}
 }
 
 // Kill closes all sockets of the host, so that its peers read the end of their streams and its ports refuse
@@ -33,7 +33,7 @@ func (h *Host) Kill() {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	h.killed = true
-	for s := range h.open {
+	for s := range h.openSockets {
 		if port, ok := s.(interface{ release() }); ok {
 			port.release()
 		} else {
@@ -90,12 +90,12 @@ func (h *Host) Listen(_ context.Context, _, address string) (net.Listener, error
 	n := h.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	addr, err := h.bind(address, func(at netip.AddrPort) bool { return n.listeners[at] != nil })
+	addr, err := h.bind(address, func(addr netip.AddrPort) bool { return n.listeners[addr] != nil })
 	if err != nil {
 		return nil, err
 	}
 	l := &listener{host: h, addr: addr}
-	n.listeners[addr], h.open[l] = l, struct{}{}
+	n.listeners[addr], h.openSockets[l] = l, struct{}{}
 	return l, nil
 }
 
@@ -121,11 +121,11 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 		switch {
 		case ctx.Err() != nil:
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(addr), Err: ctx.Err()}
-		case !passed(connectedAt):
+		case !hasPassed(connectedAt):
 			n.sleep(&dialing, connectedAt)
 		case h.killed:
 			return nil, syscallError("dial", addr, syscall.ENETDOWN)
-		case outbound.cut() || inbound.cut():
+		case outbound.isCut() || inbound.isCut():
 			n.sleep(&dialing)
 		case n.listeners[addr] == nil:
 			return nil, syscallError("dial", addr, syscall.ECONNREFUSED)
@@ -139,7 +139,7 @@ func (h *Host) DialContext(ctx context.Context, _, address string) (net.Conn, er
 type listener struct {
 	host     *Host
 	addr     netip.AddrPort
-	arrived  signal
+	arrivals signal
 	queue    []*conn
 	deadline time.Time
 	closed   bool
@@ -149,15 +149,15 @@ type listener struct {
 }
 
 // connect makes both ends of a stream, and returns the caller's.
-func (l *listener) connect(from *Host) *conn {
+func (l *listener) connect(client *Host) *conn {
 	n := l.host.net
-	toServer, toClient := &stream{link: n.link(from.ip, l.host.ip)}, &stream{link: n.link(l.host.ip, from.ip)}
-	clientEnd := &conn{host: from, in: toClient, out: toServer, local: n.freePort(from.ip), remote: l.addr}
+	toServer, toClient := &stream{link: n.link(client.ip, l.host.ip)}, &stream{link: n.link(l.host.ip, client.ip)}
+	clientEnd := &conn{host: client, in: toClient, out: toServer, local: n.freePort(client.ip), remote: l.addr}
 	serverEnd := &conn{host: l.host, in: toServer, out: toClient, local: l.addr, remote: clientEnd.local}
-	from.open[clientEnd], l.host.open[serverEnd] = struct{}{}, struct{}{}
+	client.openSockets[clientEnd], l.host.openSockets[serverEnd] = struct{}{}, struct{}{}
 	l.queue = append(l.queue, serverEnd)
 	l.connections++
-	n.wake(&l.arrived)
+	n.wake(&l.arrivals)
 	return clientEnd
 }
 
@@ -169,20 +169,20 @@ func (l *listener) Accept() (net.Conn, error) {
 		switch {
 		case l.closed:
 			return nil, net.ErrClosed
-		case passed(l.deadline):
+		case hasPassed(l.deadline):
 			return nil, os.ErrDeadlineExceeded
 		case len(l.queue) > 0:
 			c := l.queue[0]
 			l.queue = l.queue[1:]
 			return c, nil
 		}
-		n.sleep(&l.arrived, l.deadline)
+		n.sleep(&l.arrivals, l.deadline)
 	}
 }
 
 // SetDeadline works like net.TCPListener.SetDeadline.
 func (l *listener) SetDeadline(t time.Time) error {
-	return l.host.net.setDeadline(&l.deadline, t, &l.arrived)
+	return l.host.net.setDeadline(&l.deadline, t, &l.arrivals)
 }
 
 func (n *Network) setDeadline(deadline *time.Time, t time.Time, waiters *signal) error {
@@ -201,14 +201,14 @@ func (h *Host) close(s socket) error {
 	h.net.mu.Lock()
 	defer h.net.mu.Unlock()
 	s.close()
-	delete(h.open, s)
+	delete(h.openSockets, s)
 	return nil
 }
 
 func (l *listener) close() {
 	l.release()
 	l.closed = true
-	l.host.net.wake(&l.arrived)
+	l.host.net.wake(&l.arrivals)
 }
 
 // release frees the port.
@@ -218,7 +218,7 @@ func (l *listener) release() {
 	}
 	for _, c := range l.queue {
 		c.close()
-		delete(l.host.open, c)
+		delete(l.host.openSockets, c)
 	}
 	l.queue = nil
 }

@@ -16,7 +16,7 @@ import (
 	"time"
 )
 
-// Latency is how long data takes in one direction, unless Delay says otherwise. It must not be 0: virtual time
+// Latency is how long data takes in one direction, unless SetDelay says otherwise. It must not be 0: virtual time
 // advances only while all goroutines are blocked, so a busy client would stop it.
 const Latency = time.Millisecond
 
@@ -53,29 +53,29 @@ type link struct {
 	cutAt time.Time
 	// rate limits each stream, in bytes per second. Zero means unlimited.
 	rate int
-	// Data that was due between replayFrom and replayTo is delayed by the length of that interval; see Replay.
+	// Data that was due between replayFrom and replayTo is delayed by the length of that interval; see HealAndReplay.
 	replayFrom, replayTo time.Time
 
-	// writes is the count that Packets returns.
-	writes int
-	// sent is the count that Sent returns.
-	sent int
+	// packetCount counts the packets, and the writes to streams.
+	packetCount int
+	// sentBytes counts the bytes that were written to streams.
+	sentBytes int
 }
 
-func (l *link) cut() bool { return !l.cutAt.IsZero() }
+func (l *link) isCut() bool { return !l.cutAt.IsZero() }
 
-// holds reports whether the link holds back data that would arrive at the given time.
-func (l *link) holds(arrival time.Time) bool { return l.cut() && arrival.After(l.cutAt) }
+// holdsBack reports whether the link holds back data that would arrive at the given time.
+func (l *link) holdsBack(arrival time.Time) bool { return l.isCut() && arrival.After(l.cutAt) }
 
-// due returns the actual arrival time of data that would arrive at the given time without a Replay.
-func (l *link) due(arrival time.Time) time.Time {
+// actualArrival returns the actual arrival time of data that would arrive at the given time without HealAndReplay.
+func (l *link) actualArrival(arrival time.Time) time.Time {
 	if arrival.After(l.replayFrom) && !arrival.After(l.replayTo) {
 		return arrival.Add(l.replayTo.Sub(l.replayFrom))
 	}
 	return arrival
 }
 
-func (l *link) loses() bool { return l.cut() || l.loss > 0 && rand.Float64() < l.loss }
+func (l *link) losesPacket() bool { return l.isCut() || l.loss > 0 && rand.Float64() < l.loss }
 
 func (n *Network) link(from, to netip.Addr) *link {
 	r := route{from, to}
@@ -95,7 +95,7 @@ func (n *Network) change(from, to string, f func(*link)) {
 // Cut stops all traffic from one host to another. The other direction keeps working.
 func (n *Network) Cut(from, to string) {
 	n.change(from, to, func(l *link) {
-		if !l.cut() {
+		if !l.isCut() {
 			l.cutAt = time.Now()
 		}
 	})
@@ -108,7 +108,7 @@ func (n *Network) Heal(from, to string) { n.change(from, to, func(l *link) { l.c
 // act on a request before it learns that the sender has given up.
 func (n *Network) Replay(from, to string) {
 	n.change(from, to, func(l *link) {
-		if l.cut() {
+		if l.isCut() {
 			l.replayFrom, l.replayTo, l.cutAt = l.cutAt, time.Now(), time.Time{}
 		}
 	})
@@ -139,7 +139,7 @@ func (n *Network) Limit(from, to string, bytesPerSecond int) {
 func (n *Network) Sent(from, to string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).sent
+	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).sentBytes
 }
 
 // Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
@@ -154,7 +154,7 @@ func (n *Network) Packets(host string) (packets int) {
 	from := netip.MustParseAddr(host)
 	for r, l := range n.links {
 		if r.from == from && r.to != from {
-			packets += l.writes
+			packets += l.packetCount
 		}
 	}
 	return packets
@@ -194,19 +194,19 @@ func (n *Network) sleep(s *signal, times ...time.Time) {
 		n.waiting[s] = struct{}{}
 	}
 	changed := s.changed
-	var first time.Time
+	var earliest time.Time
 	for _, t := range times {
-		if !t.IsZero() && (first.IsZero() || t.Before(first)) {
-			first = t
+		if !t.IsZero() && (earliest.IsZero() || t.Before(earliest)) {
+			earliest = t
 		}
 	}
 	n.mu.Unlock()
 	defer n.mu.Lock()
-	if first.IsZero() {
+	if earliest.IsZero() {
 		<-changed
 		return
 	}
-	timer := time.NewTimer(time.Until(first))
+	timer := time.NewTimer(time.Until(earliest))
 	defer timer.Stop()
 	select {
 	case <-changed:
@@ -214,5 +214,5 @@ func (n *Network) sleep(s *signal, times ...time.Time) {
 	}
 }
 
-// passed reports whether a time has come. The zero time never does.
-func passed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }
+// hasPassed reports whether a time has come. The zero time never does.
+func hasPassed(t time.Time) bool { return !t.IsZero() && !time.Now().Before(t) }

@@ -14,9 +14,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-const a, b = "10.0.0.1", "10.0.0.2"
+const ipA, ipB = "10.0.0.1", "10.0.0.2"
 
-// pair is a connection from host a to host b.
+// pair is a connection from host a, at ipA, to host b, at ipB.
 type pair struct {
 	*testing.T
 	net        *Network
@@ -27,10 +27,10 @@ type pair struct {
 func withPair(t *testing.T, test func(p pair)) {
 	bubble.Test(t, func(t *testing.T) {
 		p := pair{T: t, net: New()}
-		p.a, p.b = p.net.Host(a), p.net.Host(b)
-		l, err := p.b.Listen(t.Context(), "tcp", b+":7000")
+		p.a, p.b = p.net.Host(ipA), p.net.Host(ipB)
+		l, err := p.b.Listen(t.Context(), "tcp", ipB+":7000")
 		p.wantErr(err, nil)
-		p.endA, err = p.a.DialContext(t.Context(), "tcp", b+":7000")
+		p.endA, err = p.a.DialContext(t.Context(), "tcp", ipB+":7000")
 		p.wantErr(err, nil)
 		p.endB, err = l.Accept()
 		p.wantErr(err, nil)
@@ -58,9 +58,9 @@ func (p pair) wantRead(c net.Conn, text string, want error, wantDuration time.Du
 
 func TestDelaysKeepTheOrder(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Delay(a, b, 50*time.Millisecond)
+		p.net.Delay(ipA, ipB, 50*time.Millisecond)
 		io.WriteString(p.endA, "slow ")
-		p.net.Delay(a, b, 0)
+		p.net.Delay(ipA, ipB, 0)
 		io.WriteString(p.endA, "fast")
 		p.endA.Close()
 		p.wantRead(p.endB, "slow fast", nil, 50*time.Millisecond)
@@ -70,7 +70,7 @@ func TestDelaysKeepTheOrder(t *testing.T) {
 
 func TestALimitSlowsAStream(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Limit(a, b, 10)
+		p.net.Limit(ipA, ipB, 10)
 		io.WriteString(p.endA, "12")
 		io.WriteString(p.endA, "3")
 		p.wantRead(p.endB, "1", nil, 100*time.Millisecond+Latency)
@@ -81,36 +81,36 @@ func TestALimitSlowsAStream(t *testing.T) {
 
 func TestACutHoldsOneDirection(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Cut(a, b)
+		p.net.Cut(ipA, ipB)
 		io.WriteString(p.endA, "held")
 		io.WriteString(p.endB, "passes")
 		p.wantRead(p.endA, "passes", nil, Latency)
 		p.wantRead(p.endB, "", os.ErrDeadlineExceeded, time.Second)
 		ctx, cancel := context.WithTimeout(p.Context(), time.Second)
 		defer cancel()
-		_, err := p.b.DialContext(ctx, "tcp", a+":1")
+		_, err := p.b.DialContext(ctx, "tcp", ipA+":1")
 		p.wantErr(err, context.DeadlineExceeded)
-		time.AfterFunc(time.Second/2, func() { p.net.Heal(a, b) })
+		time.AfterFunc(time.Second/2, func() { p.net.Heal(ipA, ipB) })
 		p.wantRead(p.endB, "held", nil, time.Second/2)
 	})
 }
 
 func TestAKillIsHeardUnlessTheLinkIsCut(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Cut(b, a)
+		p.net.Cut(ipB, ipA)
 		p.b.Kill()
 		p.wantRead(p.endA, "", os.ErrDeadlineExceeded, time.Second)
 		p.net.HealAll()
 		p.wantRead(p.endA, "", io.EOF, 0)
 		_, err := io.WriteString(p.endA, "late")
 		p.wantErr(err, syscall.ECONNRESET)
-		_, err = p.a.DialContext(p.Context(), "tcp", b+":7000")
+		_, err = p.a.DialContext(p.Context(), "tcp", ipB+":7000")
 		p.wantErr(err, syscall.ECONNREFUSED)
-		_, err = p.net.Host(b).Listen(p.Context(), "tcp", b+":7000")
+		_, err = p.net.Host(ipB).Listen(p.Context(), "tcp", ipB+":7000")
 		p.wantErr(err, nil)
-		_, err = p.net.Host(b).Listen(p.Context(), "tcp", ":7000")
+		_, err = p.net.Host(ipB).Listen(p.Context(), "tcp", ":7000")
 		p.wantErr(err, syscall.EADDRINUSE)
-		_, err = p.b.DialContext(p.Context(), "tcp", b+":7000")
+		_, err = p.b.DialContext(p.Context(), "tcp", ipB+":7000")
 		p.wantErr(err, syscall.ENETDOWN)
 	})
 }
@@ -134,20 +134,20 @@ func TestAWriterWaitsForItsReader(t *testing.T) {
 
 func TestPacketsAreLostOnACutLink(t *testing.T) {
 	withPair(t, func(p pair) {
-		from, err := p.a.ListenPacket(p.Context(), "udp", a+":0")
+		senderConn, err := p.a.ListenPacket(p.Context(), "udp", ipA+":0")
 		p.wantErr(err, nil)
-		to, err := p.b.ListenPacket(p.Context(), "udp", b+":7000")
+		receiverConn, err := p.b.ListenPacket(p.Context(), "udp", ipB+":7000")
 		p.wantErr(err, nil)
-		p.net.Cut(a, b)
-		from.WriteTo([]byte("cut"), to.LocalAddr())
-		p.net.Heal(a, b)
-		p.net.Lose(a, b, 1)
-		from.WriteTo([]byte("lost"), to.LocalAddr())
-		p.net.Lose(a, b, 0)
-		from.WriteTo([]byte("arrives"), to.LocalAddr())
+		p.net.Cut(ipA, ipB)
+		senderConn.WriteTo([]byte("cut"), receiverConn.LocalAddr())
+		p.net.Heal(ipA, ipB)
+		p.net.Lose(ipA, ipB, 1)
+		senderConn.WriteTo([]byte("lost"), receiverConn.LocalAddr())
+		p.net.Lose(ipA, ipB, 0)
+		senderConn.WriteTo([]byte("arrives"), receiverConn.LocalAddr())
 		buffer := make([]byte, 100)
-		if n, sender, err := to.ReadFrom(buffer); string(buffer[:n]) != "arrives" || sender.String() != from.LocalAddr().String() {
-			p.Errorf("%q from %v: %v", buffer[:n], sender, err)
+		if n, sender, err := receiverConn.ReadFrom(buffer); string(buffer[:n]) != "arrives" || sender.String() != senderConn.LocalAddr().String() {
+			p.Errorf("read %q from %v (%v), want only the last packet", buffer[:n], sender, err)
 		}
 	})
 }

@@ -16,9 +16,9 @@ const packetsMax = 1024
 
 // mailbox implements net.PacketConn.
 type mailbox struct {
-	host    *Host
-	addr    netip.AddrPort
-	arrived signal
+	host     *Host
+	addr     netip.AddrPort
+	arrivals signal
 	// packets is sorted by arrival time.
 	packets  []packet
 	deadline time.Time
@@ -35,12 +35,12 @@ func (h *Host) ListenPacket(_ context.Context, _, address string) (net.PacketCon
 	n := h.net
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	addr, err := h.bind(address, func(at netip.AddrPort) bool { return n.mailboxes[at] != nil })
+	addr, err := h.bind(address, func(addr netip.AddrPort) bool { return n.mailboxes[addr] != nil })
 	if err != nil {
 		return nil, err
 	}
 	m := &mailbox{host: h, addr: addr}
-	n.mailboxes[addr], h.open[m] = m, struct{}{}
+	n.mailboxes[addr], h.openSockets[m] = m, struct{}{}
 	return m, nil
 }
 
@@ -52,12 +52,12 @@ func (m *mailbox) ReadFrom(p []byte) (int, net.Addr, error) {
 		switch {
 		case m.closed:
 			return 0, nil, net.ErrClosed
-		case passed(m.deadline):
+		case hasPassed(m.deadline):
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(m.packets) == 0:
-			n.sleep(&m.arrived, m.deadline)
-		case !passed(m.packets[0].arrivesAt):
-			n.sleep(&m.arrived, m.deadline, m.packets[0].arrivesAt)
+			n.sleep(&m.arrivals, m.deadline)
+		case !hasPassed(m.packets[0].arrivesAt):
+			n.sleep(&m.arrivals, m.deadline, m.packets[0].arrivesAt)
 		default:
 			first := m.packets[0]
 			m.packets = m.packets[1:]
@@ -78,13 +78,13 @@ func (m *mailbox) WriteTo(p []byte, addr net.Addr) (int, error) {
 		return 0, net.ErrClosed
 	}
 	link, receiver := n.link(m.host.ip, to.Addr()), n.mailboxes[to]
-	link.writes++
-	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.loses() {
+	link.packetCount++
+	if m.host.killed || receiver == nil || len(receiver.packets) == packetsMax || link.losesPacket() {
 		return len(p), nil
 	}
 	receiver.packets = append(receiver.packets, packet{chunk{time.Now().Add(link.delay), bytes.Clone(p)}, m.addr})
 	slices.SortStableFunc(receiver.packets, func(a, b packet) int { return a.arrivesAt.Compare(b.arrivesAt) })
-	n.wake(&receiver.arrived)
+	n.wake(&receiver.arrivals)
 	return len(p), nil
 }
 
@@ -93,7 +93,7 @@ func (m *mailbox) Close() error { return m.host.close(m) }
 func (m *mailbox) close() {
 	m.release()
 	m.closed = true
-	m.host.net.wake(&m.arrived)
+	m.host.net.wake(&m.arrivals)
 }
 
 // release frees the port.
@@ -109,7 +109,7 @@ func (m *mailbox) LocalAddr() net.Addr { return net.UDPAddrFromAddrPort(m.addr) 
 func (m *mailbox) SetDeadline(t time.Time) error { return m.SetReadDeadline(t) }
 
 func (m *mailbox) SetReadDeadline(t time.Time) error {
-	return m.host.net.setDeadline(&m.deadline, t, &m.arrived)
+	return m.host.net.setDeadline(&m.deadline, t, &m.arrivals)
 }
 
 // SetWriteDeadline does nothing, because a write never waits.

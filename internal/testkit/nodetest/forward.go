@@ -6,13 +6,14 @@ import (
 	"syscall"
 )
 
-// Forwarded is an address on a caller's own machine that no node advertises. It exists only for the dialer of Forward.
+// Forwarded is an address on a caller's own machine that no node advertises. It exists only for the dialer that
+// ForwardingDialer returns.
 const Forwarded = "127.0.0.1:17000"
 
 // Dialer connects to an address.
 type Dialer = func(ctx context.Context, addr string) (net.Conn, error)
 
-// Forward returns a dialer that connects Forwarded to the gRPC port of node i, as kubectl port-forward would. It
+// Forward returns a dialer that connects ForwardedAddr to the gRPC port of node i, as kubectl port-forward would. It
 // passes all other addresses to the fallback dialer.
 func (c *Cluster) Forward(i int, fallback Dialer) Dialer {
 	target := c.GRPC(i)

@@ -2,7 +2,7 @@
 // internal/testkit/cluster/embedded for how it works.
 //
 //	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-//		c.Found(3, cluster.Shape{})
+//		c.Bootstrap(3, cluster.Shape{})
 //		c.Kill(c.LeaderOf("key"))
 //		...
 //	})

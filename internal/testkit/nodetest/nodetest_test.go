@@ -16,19 +16,19 @@ func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
 		if _, err := kv.Put(t.Context(), "key", []byte("value")); err != nil {
 			t.Fatal(err)
 		}
-		before := time.Now()
+		start := time.Now()
 		for i := range c.Nodes {
 			c.Kill(i)
 		}
-		if took := time.Since(before); took != 0 || len(c.Running()) > 0 {
-			t.Errorf("the kills took %v, and nodes %v run", took, c.Running())
+		if took := time.Since(start); took != 0 || len(c.Running()) > 0 {
+			t.Errorf("the kills took %v, and nodes %v run; want no time and no running node", took, c.Running())
 		}
 		for i := range c.Nodes {
 			c.Start(i)
 		}
 		c.Settle()
 		if item, err := kv.Get(t.Context(), "key"); string(item.Value) != "value" {
-			t.Errorf("the key has %q: %v", item.Value, err)
+			t.Errorf("after the restart, Get returned %q, %v; want the written value", item.Value, err)
 		}
 	})
 }
@@ -65,8 +65,8 @@ func TestSettledMeansAtRest(t *testing.T) {
 			t.Logf("%s: settled after %v", step.name, time.Since(began))
 			revision, terms := state()
 			time.Sleep(40 * time.Second)
-			if r, n := state(); r != revision || n != terms {
-				t.Errorf("after %s the map went from revision %d to %d, and there were %d elections", step.name, revision, r, n-terms)
+			if newRevision, newTerms := state(); newRevision != revision || newTerms != terms {
+				t.Errorf("after %s the map went from revision %d to %d, and there were %d elections", step.name, revision, newRevision, newTerms-terms)
 			}
 		}
 	})

@@ -16,10 +16,10 @@ const DevPorts = 39
 
 // Blocks lie below the ports that systems hand out for ":0" and for outgoing connections.
 const (
-	blockFirst = 20_000
-	blocks     = 1_500
-	devFirst   = 16_000
-	devBlocks  = 100
+	blockFirst    = 20_000
+	blockCount    = 1_500
+	devFirst      = 16_000
+	devBlockCount = 100
 )
 
 // Block returns the first of BlockPorts consecutive free ports. They belong to the test until it ends, even while
@@ -28,24 +28,24 @@ const (
 // The port after the block stays open in the meantime. It is the lock that keeps the tests of other processes away.
 func Block(t testing.TB) int {
 	t.Helper()
-	return reserve(t, blockFirst, blocks, BlockPorts)
+	return reserve(t, blockFirst, blockCount, BlockPorts)
 }
 
-// DevBlock is like Block with DevPorts ports. The result is a --base-port for up to four nodes.
+// DevBlock is like ReserveBlock with DevPorts ports. The result is a --base-port for up to four nodes.
 func DevBlock(t testing.TB) int {
 	t.Helper()
-	return reserve(t, devFirst, devBlocks, DevPorts)
+	return reserve(t, devFirst, devBlockCount, DevPorts)
 }
 
-func reserve(t testing.TB, firstPort, blocks, ports int) int {
+func reserve(t testing.TB, firstPort, blockCount, portCount int) int {
 	t.Helper()
-	for _, i := range rand.Perm(blocks) {
-		first := firstPort + i*(ports+1)
-		lock, err := net.Listen("tcp", loopback(first+ports))
+	for _, i := range rand.Perm(blockCount) {
+		first := firstPort + i*(portCount+1)
+		lock, err := net.Listen("tcp", loopback(first+portCount))
 		if err != nil {
 			continue
 		}
-		if areFree(first, ports) {
+		if areFree(first, portCount) {
 			t.Cleanup(func() { lock.Close() })
 			return first
 		}
@@ -55,8 +55,8 @@ func reserve(t testing.TB, firstPort, blocks, ports int) int {
 	return 0
 }
 
-func areFree(first, ports int) bool {
-	for port := first; port < first+ports; port++ {
+func areFree(firstPort, portCount int) bool {
+	for port := firstPort; port < firstPort+portCount; port++ {
 		listener, err := net.Listen("tcp", loopback(port))
 		if err != nil {
 			return false

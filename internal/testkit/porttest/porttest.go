@@ -17,13 +17,13 @@ func Closed(t testing.TB) string {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	keep := func(c net.Conn, err error) {
+	keepOpen := func(c net.Conn, err error) {
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
 	}
-	keep(net.Dial("tcp", listener.Addr().String()))
-	keep(listener.Accept())
+	keepOpen(net.Dial("tcp", listener.Addr().String()))
+	keepOpen(listener.Accept())
 	return listener.Addr().String()
 }

@@ -61,11 +61,11 @@ func pooled(messages ...string) (parameter string) {
 	return parameter
 }
 
-func (p plugin) files(all []string) []string {
+func (p plugin) files(allFiles []string) []string {
 	if p.onlyFiles == nil {
-		return all
+		return allFiles
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(file string) bool { return !slices.Contains(p.onlyFiles, path.Base(file)) })
+	return slices.DeleteFunc(slices.Clone(allFiles), func(file string) bool { return !slices.Contains(p.onlyFiles, path.Base(file)) })
 }
 
 func run(root string, files []string) error {

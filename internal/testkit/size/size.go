@@ -1,6 +1,6 @@
 // Package size lets one test run in two sizes: a quick one in "make test", and a long one in "make ci".
 //
-// The test takes its numbers of seeds or rounds from [Of]. A file with the build tag long runs it again:
+// The test takes its numbers of seeds or rounds from [Choose]. A file with the build tag long runs it again:
 //
 //	func TestLongSeeds(t *testing.T) { TestSeeds(t) }
 package size

@@ -12,7 +12,7 @@ import (
 // FS is a disk without a page cache, which serves any number of reads at the same time.
 type FS struct {
 	vfs.FS
-	// Read counts the bytes of ReadAt, and Written those of Write.
+	// ReadBytes counts the bytes of ReadAt, and WrittenBytes those of Write.
 	Read, Written atomic.Int64
 	// Announced counts the calls of Prefetch.
 	Announced atomic.Int64

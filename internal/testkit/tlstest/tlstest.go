@@ -113,7 +113,7 @@ func (ca *CA) User(t testing.TB, name string) Pair {
 }
 
 // Issue issues a client's certificate. The given function may modify it before it is signed.
-func (ca *CA) Issue(t testing.TB, change func(*x509.Certificate)) Pair {
+func (ca *CA) Issue(t testing.TB, adjust func(*x509.Certificate)) Pair {
 	t.Helper()
 	template := &x509.Certificate{
 		SerialNumber: serial(t),
@@ -123,7 +123,7 @@ func (ca *CA) Issue(t testing.TB, change func(*x509.Certificate)) Pair {
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
-	change(template)
+	adjust(template)
 	key := newKey(t)
 	der, err := x509.CreateCertificate(rand.Reader, template, ca.certificate, key.Public(), ca.key)
 	if err != nil {
@@ -136,7 +136,7 @@ func (ca *CA) Issue(t testing.TB, change func(*x509.Certificate)) Pair {
 	return Pair{Cert: encode("CERTIFICATE", der), Key: encode("PRIVATE KEY", keyDER)}
 }
 
-// Expired makes a certificate expired. Like NotYetValid, it is an argument for Issue.
+// Expired makes a certificate expired. Like MakeNotYetValid, it is an argument for Issue.
 func Expired(c *x509.Certificate)     { c.NotAfter = time.Now().Add(-time.Minute) }
 func NotYetValid(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Minute) }
 
@@ -179,11 +179,11 @@ func (f Files) Write(t testing.TB, pair Pair, cas ...*CA) {
 // Replace atomically replaces a file.
 func Replace(t testing.TB, path string, content []byte) {
 	t.Helper()
-	next := path + ".next"
-	if err := os.WriteFile(next, content, 0o600); err != nil {
+	tempPath := path + ".next"
+	if err := os.WriteFile(tempPath, content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Rename(next, path); err != nil {
+	if err := os.Rename(tempPath, path); err != nil {
 		t.Fatal(err)
 	}
 }

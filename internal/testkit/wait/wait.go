@@ -1,7 +1,7 @@
 // Package wait is the one way in which tests poll. It works in real and in virtual time.
 //
 // A test that only needs something to happen uses [For] or [NoError], whose deadline is generous.
-// A test that checks a promised time uses [Promised], in virtual time.
+// A test that checks a promised time uses [WithinPromise], in virtual time.
 package wait
 
 import (
@@ -57,14 +57,14 @@ func Promised(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Poll calls the function check until it returns nil or a [Final] error, or until a call that began at the limit or
-// later has failed. So a process that was suspended gets one more check. Any goroutine may call Poll.
+// Poll calls the function check until it returns nil or an error marked with [Permanent], or until a call that began at
+// the limit or later has failed. So a process that was suspended gets one more check. Any goroutine may call Poll.
 func Poll(limit time.Duration, check func() error) error {
 	end := time.Now().Add(limit)
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
 		isLastCheck := !time.Now().Before(end)
 		err := check()
-		if f, ok := errors.AsType[final](err); ok {
+		if f, ok := errors.AsType[finalError](err); ok {
 			return f.error
 		}
 		if err == nil {
@@ -78,6 +78,6 @@ func Poll(limit time.Duration, check func() error) error {
 }
 
 // Final marks an error that further waiting cannot fix, so that polling stops.
-func Final(err error) error { return final{err} }
+func Final(err error) error { return finalError{err} }
 
-type final struct{ error }
+type finalError struct{ error }

@@ -12,9 +12,9 @@ import (
 func TestPoll(t *testing.T) {
 	const limit = 1234 * time.Millisecond
 	for name, c := range map[string]struct {
-		check func(elapsed time.Duration) error
-		want  error
-		took  time.Duration
+		check        func(elapsed time.Duration) error
+		want         error
+		wantDuration time.Duration
 	}{
 		"at once":              {func(time.Duration) error { return nil }, nil, 0},
 		"never":                {func(time.Duration) error { return io.EOF }, io.EOF, limit},
@@ -30,8 +30,8 @@ func TestPoll(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				began := time.Now()
 				err := Poll(limit, func() error { return c.check(time.Since(began)) })
-				if took := time.Since(began); !errors.Is(err, c.want) || took != c.took {
-					t.Errorf("%v after %v, want %v after %v", err, took, c.want, c.took)
+				if took := time.Since(began); !errors.Is(err, c.want) || took != c.wantDuration {
+					t.Errorf("%v after %v, want %v after %v", err, took, c.want, c.wantDuration)
 				}
 			})
 		})

@@ -63,7 +63,7 @@ type Cluster[N Node] struct {
 	t       testing.TB
 	start   Starter[N]
 	clients *memnet.Host
-	log     *tail
+	log     *logTail
 	// latestRuns holds the latest run of each node.
 	latestRuns map[int]*nodeRun[N]
 	// stopping tracks the nodes that were killed and are still closing their stores.
@@ -72,7 +72,7 @@ type Cluster[N Node] struct {
 
 // OnLoopback returns a cluster without nodes, in real time. A node that is killed there still closes its stores.
 func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
-	c := &Cluster[N]{t: t, start: start, log: new(tail), latestRuns: make(map[int]*nodeRun[N])}
+	c := &Cluster[N]{t: t, start: start, log: new(logTail), latestRuns: make(map[int]*nodeRun[N])}
 	c.Cluster = cluster.New(t, backend[N]{c})
 	t.Cleanup(c.close)
 	return c
@@ -80,10 +80,10 @@ func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
 
 // close ends all nodes. It runs after the cleanups of the clients.
 func (c *Cluster[N]) close() {
-	for _, l := range c.latestRuns {
-		if l.Runs() {
-			l.checkHealth()
-			c.stopping.Go(l.end)
+	for _, run := range c.latestRuns {
+		if run.Runs() {
+			run.checkHealth()
+			c.stopping.Go(run.end)
 		}
 	}
 	c.stopping.Wait()
@@ -141,10 +141,10 @@ func (b backend[N]) Launch(i int) cluster.Life {
 	if err != nil {
 		b.t.Fatalf("start %s: %v", o.Name, err)
 	}
-	l := &nodeRun[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
-	l.host, _ = o.Network.(*memnet.Host)
-	b.latestRuns[i] = l
-	return l
+	run := &nodeRun[N]{c: b.Cluster, spec: b.Nodes[i], node: n}
+	run.host, _ = o.Network.(*memnet.Host)
+	b.latestRuns[i] = run
+	return run
 }
 
 // The defaults of a Shape are small, so that tests can look at every shard.
@@ -174,21 +174,21 @@ func (b backend[N]) Dial(ctx context.Context, network, addr string) (net.Conn, e
 // tailLines is how many lines of the log a failed test shows.
 const tailLines = 200
 
-// tail keeps the last lines that were written to it. Each write is a line.
-type tail struct {
+// logTail keeps the last lines that were written to it. Each write is a line.
+type logTail struct {
 	// mu guards lines.
 	mu    sync.Mutex
 	lines []string
 }
 
-func (t *tail) Write(line []byte) (int, error) {
+func (t *logTail) Write(line []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.lines = append(t.lines[max(0, len(t.lines)+1-tailLines):], string(line))
 	return len(line), nil
 }
 
-func (t *tail) String() string {
+func (t *logTail) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return strings.Join(t.lines, "")

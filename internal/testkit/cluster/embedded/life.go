@@ -30,44 +30,44 @@ type nodeRun[N Node] struct {
 	failed bool
 }
 
-func (l *nodeRun[N]) Runs() bool { return !l.ended.Load() }
+func (r *nodeRun[N]) Runs() bool { return !r.ended.Load() }
 
-func (l *nodeRun[N]) Ready() error {
-	if !l.Runs() {
-		return wait.Final(fmt.Errorf("%s does not run", l.spec.Name))
+func (r *nodeRun[N]) Ready() error {
+	if !r.Runs() {
+		return wait.Final(fmt.Errorf("%s does not run", r.spec.Name))
 	}
 	select {
-	case err := <-l.node.Failed():
-		return wait.Final(fmt.Errorf("%s has failed: %w", l.spec.Name, err))
+	case err := <-r.node.Failed():
+		return wait.Final(fmt.Errorf("%s has failed: %w", r.spec.Name, err))
 	default:
 	}
-	if waiting := l.node.WaitingFor(); len(waiting) > 0 {
-		return fmt.Errorf("%s waits for %s", l.spec.Name, strings.Join(waiting, ", "))
+	if waitReasons := r.node.WaitingFor(); len(waitReasons) > 0 {
+		return fmt.Errorf("%s waits for %s", r.spec.Name, strings.Join(waitReasons, ", "))
 	}
 	return nil
 }
 
 // checkHealth fails the test if the node has failed unexpectedly.
-func (l *nodeRun[N]) checkHealth() {
+func (r *nodeRun[N]) checkHealth() {
 	select {
-	case err := <-l.node.Failed():
-		l.c.t.Errorf("%s has failed: %v", l.spec.Name, err)
+	case err := <-r.node.Failed():
+		r.c.t.Errorf("%s has failed: %v", r.spec.Name, err)
 	default:
 	}
 }
 
-func (l *nodeRun[N]) Stop() {
-	l.checkHealth()
-	l.node.HandOver(context.Background())
-	l.end()
+func (r *nodeRun[N]) Stop() {
+	r.checkHealth()
+	r.node.HandOver(context.Background())
+	r.end()
 }
 
-func (l *nodeRun[N]) end() {
-	l.ended.Store(true)
+func (r *nodeRun[N]) end() {
+	r.ended.Store(true)
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	if err := l.node.Stop(ctx); err != nil && !l.failed {
-		l.c.t.Errorf("stop %s: %v", l.spec.Name, err)
+	if err := r.node.Stop(ctx); err != nil && !r.failed {
+		r.c.t.Errorf("stop %s: %v", r.spec.Name, err)
 	}
 }
 
@@ -76,38 +76,38 @@ func (l *nodeRun[N]) end() {
 // blocked. The copy has what the kernel would keep of a killed process.
 //
 // On loopback, the node stops without handing over its leaderships. The caller may cut off its network first.
-func (l *nodeRun[N]) Kill() {
-	t := l.c.t
+func (r *nodeRun[N]) Kill() {
+	t := r.c.t
 	t.Helper()
-	if !l.Runs() {
+	if !r.Runs() {
 		return
 	}
-	l.checkHealth()
-	if l.host == nil {
-		l.end()
+	r.checkHealth()
+	if r.host == nil {
+		r.end()
 		return
 	}
-	oldDir, newDir := l.spec.DataDir, filepath.Join(t.TempDir(), l.spec.Name)
+	oldDir, newDir := r.spec.DataDir, filepath.Join(t.TempDir(), r.spec.Name)
 	synctest.Wait()
 	if err := copyDir(newDir, oldDir); err != nil {
 		t.Fatal(err)
 	}
-	l.host.Kill()
-	l.ended.Store(true)
-	l.spec.DataDir = newDir
-	l.c.stopping.Go(func() {
-		l.end()
+	r.host.Kill()
+	r.ended.Store(true)
+	r.spec.DataDir = newDir
+	r.c.stopping.Go(func() {
+		r.end()
 		// If this fails, the test's cleanup removes the directory.
 		os.RemoveAll(oldDir)
 	})
 }
 
-func copyDir(to, from string) error {
-	return filepath.WalkDir(from, func(path string, entry fs.DirEntry, err error) error {
+func copyDir(toDir, fromDir string) error {
+	return filepath.WalkDir(fromDir, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
-		target := filepath.Join(to, strings.TrimPrefix(path, from))
+		target := filepath.Join(toDir, strings.TrimPrefix(path, fromDir))
 		if entry.IsDir() {
 			return os.Mkdir(target, 0o700)
 		}
@@ -115,14 +115,15 @@ func copyDir(to, from string) error {
 	})
 }
 
-// copyFile makes a sparse copy, because the ballast file and new segments are large and contain only zeros.
-func copyFile(to, from string) error {
-	source, err := os.Open(from)
+// copyFile makes a sparse copy, because a node's ballast file (which reserves disk space) and its new log segments are
+// large and contain only zeros.
+func copyFile(toPath, fromPath string) error {
+	source, err := os.Open(fromPath)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
-	target, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600)
+	target, err := os.OpenFile(toPath, os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}

@@ -26,7 +26,8 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 	t.Helper()
 	now := time.Now()
 	bubble.Test(t, func(t *testing.T) {
-		// A bubble begins in the year 2000, before the process started and its certificates became valid.
+		// The virtual time of testing/synctest begins in the year 2000, before the process started and its certificates
+		// became valid.
 		time.Sleep(time.Until(now))
 		test(t, InBubble(t, start))
 	})
@@ -34,8 +35,8 @@ func Virtual[N Node](t *testing.T, start Starter[N], test func(*testing.T, *Clus
 
 // InBubble returns a cluster without nodes, for a test that runs in virtual time. It has a network of its own.
 func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
-	net := memnet.New()
-	clients := net.Host(ClientHost)
+	network := memnet.New()
+	clients := network.Host(ClientHost)
 	var c *Cluster[N]
 	hangTimer := time.AfterFunc(hangTimeout, func() {
 		debug.SetTraceback("all")
@@ -47,7 +48,7 @@ func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
 		time.Sleep(lingerMax)
 	})
 	c = OnLoopback(t, start)
-	c.Net, c.clients, c.LeadersRest = net, clients, true
+	c.Net, c.clients, c.LeadersRest = network, clients, true
 	return c
 }
 

@@ -19,7 +19,7 @@ func At(t testing.TB, c *cluster.Cluster, i int) *redis.Client {
 	return With(t, c, redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
 }
 
-// With is like At, with the given address, login and certificates.
+// With is like DialNode, with the given address, login and certificates.
 func With(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.Client {
 	config := o.TLSConfig
 	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
