@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
+// errIndispensable means that a recovered replica has unreadable records that it must not delete.
 var errIndispensable = errors.New("the state machine cannot do without the unreadable records")
 
 // isEssential reports whether the records in a range are essential to the state machine.
@@ -31,10 +32,10 @@ func (r *replica) beginAcceptingDamage() {
 	r.repair.patch.notBefore = time.Time{}
 }
 
-// acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. If a
-// comparison has found that its values differ from those of the replicas that are now lost, it keeps them nevertheless.
-// It deletes the unreadable ranges if ReplicaSpec.Dispensable allows that for all of them. The caller has paused the
-// apply queue.
+// acceptDamage declares the survivor of a recovery undamaged, because no other replica is left to repair it. The
+// survivor keeps its values even if a comparison has found that they differ from those of the replicas that are now
+// lost. The method deletes the unreadable ranges if ReplicaSpec.Dispensable allows that for all of them. The caller has
+// paused the apply queue.
 func (r *replica) acceptDamage() error {
 	unreadable := r.state.Unreadable()
 	if slices.ContainsFunc(unreadable, r.isEssential) {
@@ -80,7 +81,7 @@ func (r *replica) deleteUnreadable(keys statestore.KeyRange) error {
 		if piece.Status == transport.PieceUnreadable {
 			next = piece.Resume
 		}
-		if !splits(next, keys) {
+		if !isStrictlyInside(next, keys) {
 			return patch.Finish()
 		}
 		keys.Lo = next

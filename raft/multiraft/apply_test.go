@@ -18,7 +18,7 @@ func TestASnapshotDropsTheQueuedEntriesThatItCovers(t *testing.T) {
 	q.pause()
 	q.skipTo(3)
 	if i := q.appliedIndex(); i != 3 {
-		t.Errorf("applied through %d", i)
+		t.Errorf("after a snapshot at 3 the applied index is %d, want 3", i)
 	}
 	if batch := q.nextBatch(1 << 20); batch != nil {
 		t.Errorf("a paused queue returned %+v", batch)

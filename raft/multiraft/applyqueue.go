@@ -21,10 +21,11 @@ type applyQueue struct {
 	closed  bool
 	// halted is true from a failure on damaged data until the state is repaired.
 	halted bool
-	// stepThrough is the index through which entries are applied one at a time, to retry a batch that has failed.
+	// stepThrough is the last index of the entries that are applied one at a time. That is how a failed batch is
+	// retried.
 	stepThrough raft.Index
-	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying then stops at the next
-	// checkpoint that this replica has requested.
+	// holdWanted is true while a patch (a repair of unreadable key ranges) is running. Applying is then put on hold at
+	// the next checkpoint that this replica has requested.
 	holdWanted bool
 	// heldIndex is the index of the checkpoint at which applying has stopped, or 0.
 	heldIndex raft.Index
@@ -33,6 +34,7 @@ type applyQueue struct {
 // applyStage says whether an applier works on a replica.
 type applyStage uint8
 
+// These are the values of applyStage.
 const (
 	notScheduled applyStage = iota
 	// scheduled means that the replica is queued in appliers.ready.
@@ -183,14 +185,16 @@ func (q *applyQueue) isStepping() bool {
 	return q.applied < q.stepThrough
 }
 
-// wantHold requests that applying stop at the next call to reachedHold. endHold cancels the request.
+// wantHold requests that applying stop at the next call to the method reachedHold. The method endHold cancels the
+// request.
 func (q *applyQueue) wantHold() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	q.holdWanted = true
 }
 
-// reachedHold is called after the replica has applied a checkpoint that it requested itself.
+// reachedHold is called after the replica has applied a checkpoint that it requested itself. It stops applying at that
+// index if wantHold has been called.
 func (q *applyQueue) reachedHold(index raft.Index) {
 	q.mu.Lock()
 	defer q.mu.Unlock()

@@ -37,12 +37,12 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			w := newWorld(t, 3, func(o *Options) { o.Limits.FollowerKeepBytes = 1 })
 			w.group(group, 1, 1, 2, 3)
 			w.mustPropose(group, "first")
-			_, stored, err := w.nodes[1].host.Applied(group, 0, 0, 1)
+			_, lastStored, err := w.nodes[1].host.Applied(group, 0, 0, 1)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, n := range w.nodes {
-				n.host.KeepLogs([]KeptLog{{After: map[raft.GroupID]raft.Index{group: stored}, For: keepTime}})
+				n.host.KeepLogs([]KeptLog{{After: map[raft.GroupID]raft.Index{group: lastStored}, For: keepTime}})
 			}
 			for i := range 20 {
 				w.mustPropose(group, fmt.Sprint("more", i))
@@ -50,9 +50,9 @@ func TestAnArchiveFindsTheLogAgain(t *testing.T) {
 			w.idle(2 * time.Minute) // The nodes flush and compact their logs.
 			test.action(w)
 			for id, n := range w.nodes {
-				entries, _, err := n.host.Applied(group, stored, 0, 1<<20)
+				entries, _, err := n.host.Applied(group, lastStored, 0, 1<<20)
 				if lost := errors.Is(err, ErrCompacted); lost != test.wantLost || !lost && (err != nil || len(entries) < 20) {
-					t.Errorf("node %d: %d entries, %v, want them to be lost: %v", id, len(entries), err, test.wantLost)
+					t.Errorf("node %d: Applied returned %d entries and error %v; entries should be compacted: %v", id, len(entries), err, test.wantLost)
 				}
 			}
 		})
@@ -76,7 +76,7 @@ func TestWhatArchivesNeed(t *testing.T) {
 	} {
 		k := &keptLogs{now, test.logs}
 		if got := k.firstNeeded(2, 10, now.Add(10*time.Minute)); got != test.want {
-			t.Errorf("%s: %d, want %d", test.name, got, test.want)
+			t.Errorf("%s: the log is kept from entry %d on, want %d", test.name, got, test.want)
 		}
 		if got := k.firstNeeded(raft.ConfigGroup, 10, now); got != 0 {
 			t.Errorf("%s: the log of the config group is kept from %d on", test.name, got)

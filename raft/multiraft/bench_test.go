@@ -63,11 +63,11 @@ func BenchmarkReadIndex(b *testing.B) {
 }
 
 // benchGroups calls the given operation for the groups in rotation, each time on the leader's host.
-func benchGroups(b *testing.B, groups, inFlight int, operation func(*Host, raft.GroupID, func(error))) {
+func benchGroups(b *testing.B, groupCount, inFlight int, operation func(*Host, raft.GroupID, func(error))) {
 	c := newClusterOn(b, 3, nil, func(int) (vfs.FS, string) { return vfs.Default, b.TempDir() })
 	m := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}, {Replica: 3, Node: 3}}}
-	leaders := make([]*Host, groups)
-	for i := range groups {
+	leaders := make([]*Host, groupCount)
+	for i := range groupCount {
 		g := raft.GroupID(i + 2)
 		for _, n := range c.nodes {
 			c.must(n.host.Start(ReplicaSpec{
@@ -76,7 +76,7 @@ func benchGroups(b *testing.B, groups, inFlight int, operation func(*Host, raft.
 			}))
 		}
 	}
-	for i := range groups {
+	for i := range groupCount {
 		leaders[i] = c.leader(raft.GroupID(i + 2)).host
 		c.mustPropose(raft.GroupID(i+2), "0123456789abcdef")
 	}
@@ -91,7 +91,7 @@ func benchGroups(b *testing.B, groups, inFlight int, operation func(*Host, raft.
 	b.ResetTimer()
 	for i := range b.N {
 		tokens <- struct{}{}
-		operation(leaders[i%groups], raft.GroupID(i%groups+2), done)
+		operation(leaders[i%groupCount], raft.GroupID(i%groupCount+2), done)
 	}
 	for range inFlight {
 		tokens <- struct{}{}
@@ -99,7 +99,7 @@ func benchGroups(b *testing.B, groups, inFlight int, operation func(*Host, raft.
 	b.StopTimer()
 	b.ReportMetric(float64(b.N)/b.Elapsed().Seconds(), "ops/s")
 	if n := failed.Load(); n > 0 {
-		b.Errorf("%d failed", n)
+		b.Errorf("%d operations failed", n)
 	}
 }
 

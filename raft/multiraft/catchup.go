@@ -27,8 +27,8 @@ type catchUp struct {
 	index raft.Index
 	// minLag is the follower's smallest lag so far, in entries.
 	minLag raft.Index
-	// since is when minLag last decreased.
-	since time.Time
+	// lastProgress is when minLag last decreased.
+	lastProgress time.Time
 	// sendTime is how long it took to send the snapshot.
 	sendTime time.Duration
 }
@@ -36,7 +36,7 @@ type catchUp struct {
 // keepLogFor keeps the log for a member that has received a snapshot at index.
 func (r *replica) keepLogFor(follower raft.Member, index raft.Index, sendTime time.Duration) {
 	r.catchUps = slices.DeleteFunc(r.catchUps, func(c catchUp) bool { return c.follower.Replica == follower.Replica })
-	c := catchUp{follower: follower, index: index, minLag: math.MaxUint64, since: r.worker.h.now(), sendTime: sendTime}
+	c := catchUp{follower: follower, index: index, minLag: math.MaxUint64, lastProgress: r.worker.h.now(), sendTime: sendTime}
 	r.catchUps = append(r.catchUps, c)
 }
 
@@ -56,14 +56,14 @@ func (c *catchUp) lastIndex(status *raft.Status) (raft.Index, bool) {
 func (c *catchUp) update(lag raft.Index, now time.Time, diskFull bool) bool {
 	if lag < c.minLag {
 		c.minLag = lag
-		c.since = now
+		c.lastProgress = now
 	}
-	waited := now.Sub(c.since)
+	waited := now.Sub(c.lastProgress)
 	return lag > 0 && (waited < catchUpTimeout || waited < c.sendTime && !diskFull)
 }
 
-// pinNow tells the core at once which entries a new snapshot needs, so that the followers learn it before they next
-// compact their logs.
+// pinNow tells the core at once which entries a follower will need after the snapshot that is being sent. The other
+// followers then learn to keep these entries before they next compact their logs.
 func (r *replica) pinNow() {
 	if r.phase == running {
 		status := r.core.Status()

@@ -31,19 +31,20 @@ type changeTracker struct {
 }
 
 // Changes returns the groups that may have changed since the last call, or all groups if includeAll is true. Sleeping
-// groups add nothing to its cost. If it returns false, the caller must call it again with includeAll true. That happens
-// on the first call, after a long pause, and if a worker has stopped or is stuck.
+// groups add nothing to its cost. If it returns false, the caller must call it again with includeAll true. It returns
+// false if a worker has stopped or is stuck. Without includeAll, it also does so on the first call, and may do so after
+// a long pause.
 //
 // Changes must not be called concurrently. Like Status, it waits for the workers.
 func (h *Host) Changes(includeAll bool) (c Changes, ok bool) {
 	for _, w := range h.workers {
-		part, ok := ask(w, func() *Changes { return w.changes(includeAll) })
-		if !ok || part == nil {
+		workerChanges, ok := ask(w, func() *Changes { return w.changes(includeAll) })
+		if !ok || workerChanges == nil {
 			return Changes{}, false
 		}
-		c.Led = append(c.Led, part.Led...)
-		c.Others = append(c.Others, part.Others...)
-		c.Running += part.Running
+		c.Led = append(c.Led, workerChanges.Led...)
+		c.Others = append(c.Others, workerChanges.Others...)
+		c.Running += workerChanges.Running
 	}
 	return c, true
 }

@@ -9,52 +9,52 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// mirror tracks the groups that a host leads, using only Changes.
+// mirror tracks the groups that a host leads, using only the results of Host.Changes.
 type mirror struct {
-	led     map[raft.GroupID]GroupStatus
-	running int
-	// reported counts the groups in all results of Changes.
-	reported int
+	ledGroups    map[raft.GroupID]GroupStatus
+	replicaCount int
+	// reportedCount counts the groups in all results of Changes.
+	reportedCount int
 }
 
 func (m *mirror) update(t *testing.T, h *Host) {
 	t.Helper()
-	c, ok := h.Changes(m.led == nil)
+	c, ok := h.Changes(m.ledGroups == nil)
 	if !ok {
 		t.Fatal("Changes failed, although it was called recently")
 	}
-	if m.led == nil {
-		m.led = make(map[raft.GroupID]GroupStatus)
+	if m.ledGroups == nil {
+		m.ledGroups = make(map[raft.GroupID]GroupStatus)
 	}
 	for _, s := range c.Led {
-		m.led[s.Key.Group] = s
+		m.ledGroups[s.Key.Group] = s
 	}
 	for _, g := range c.Others {
-		delete(m.led, g)
+		delete(m.ledGroups, g)
 	}
-	m.running = c.Running
-	m.reported += len(c.Led) + len(c.Others)
+	m.replicaCount = c.Running
+	m.reportedCount += len(c.Led) + len(c.Others)
 }
 
 // compare fails unless the mirror has what Statuses returns.
 func (m *mirror) compare(t *testing.T, h *Host, phase string) {
 	t.Helper()
 	statuses := h.Statuses()
-	led := make(map[raft.GroupID]GroupStatus)
+	ledGroups := make(map[raft.GroupID]GroupStatus)
 	for _, s := range statuses {
 		if s.Role == raft.Leader {
-			led[s.Key.Group] = s
+			ledGroups[s.Key.Group] = s
 		}
 	}
-	for g, s := range led {
-		mirrored := m.led[g]
+	for g, s := range ledGroups {
+		mirrored := m.ledGroups[g]
 		mirrored.Applied = s.Applied // Changes does not track the applied index.
 		if !reflect.DeepEqual(mirrored, s) {
 			t.Fatalf("%s: group %d is\n%+v according to Statuses, but according to Changes it is\n%+v", phase, g, s, mirrored)
 		}
 	}
-	if len(led) != len(m.led) || len(statuses) != m.running {
-		t.Fatalf("%s: the node leads %d groups of %d, but according to Changes %d of %d", phase, len(led), len(statuses), len(m.led), m.running)
+	if len(ledGroups) != len(m.ledGroups) || len(statuses) != m.replicaCount {
+		t.Fatalf("%s: the node leads %d groups of %d, but according to Changes %d of %d", phase, len(ledGroups), len(statuses), len(m.ledGroups), m.replicaCount)
 	}
 }
 
@@ -68,7 +68,7 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 	if _, ok := w.nodes[1].host.Changes(false); ok {
 		t.Error("the first call returned incremental changes")
 	}
-	follow := func(phase string, d time.Duration) {
+	runAndCompare := func(phase string, d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); {
 			w.run(70 * time.Millisecond)
 			for id, m := range mirrors {
@@ -79,31 +79,31 @@ func TestChangesLeadToTheStatuses(t *testing.T) {
 			}
 		}
 	}
-	follow("after the start", 5*time.Second)
+	runAndCompare("after the start", 5*time.Second)
 	for _, m := range mirrors {
-		m.reported = 0
+		m.reportedCount = 0
 	}
-	follow("asleep", time.Second)
+	runAndCompare("asleep", time.Second)
 	for id, m := range mirrors {
-		if m.reported > 0 {
-			t.Errorf("node %d reported %d groups while all slept", id, m.reported)
+		if m.reportedCount > 0 {
+			t.Errorf("node %d reported %d groups while all slept", id, m.reportedCount)
 		}
 	}
 	w.mustPropose(5, "a")
-	follow("after a command", time.Second)
+	runAndCompare("after a command", time.Second)
 	w.crash(3)
-	follow("without node 3", 3*time.Second)
+	runAndCompare("without node 3", 3*time.Second)
 	mirrors[3] = new(mirror)
 	w.startNode(3)
-	follow("with node 3 again", 3*time.Second)
+	runAndCompare("with node 3 again", 3*time.Second)
 	w.isolate(1)
-	follow("with node 1 alone", 3*time.Second)
+	runAndCompare("with node 1 alone", 3*time.Second)
 	w.heal(1)
-	follow("with all again", 3*time.Second)
+	runAndCompare("with all again", 3*time.Second)
 	if err := w.nodes[2].host.Remove(raft.ReplicaKey{Group: 7, Replica: 2}); err != nil {
 		t.Fatal(err)
 	}
-	follow("without a replica", time.Second)
+	runAndCompare("without a replica", time.Second)
 }
 
 // Removed replicas must not stay in memory just because Changes was called once.

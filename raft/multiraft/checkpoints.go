@@ -62,7 +62,7 @@ func (h *Host) TakeCheckpoint(_ context.Context, group raft.GroupID, holder raft
 		case err != nil:
 			err = fmt.Errorf("%w: %w", ErrBusy, err)
 		}
-		r.idle = 0
+		r.idleTicks = 0
 		r.worker.touch(r)
 	})
 	if !ran {
@@ -199,8 +199,8 @@ func (r *replica) readPiece(ctx context.Context, view *statestore.View, req tran
 }
 
 // resumeAfter returns the first key after failedKey at which reading may succeed again, or nil. The last key of an
-// unreadable range is usually the readable key that follows the damaged block. That key is tried too, because this
-// replica may have its last good copy.
+// unreadable range is usually the readable key that follows the damaged block. Reading resumes at that key rather than
+// after it, because this replica may have the key's last good copy.
 func resumeAfter(failedKey []byte, unreadable []statestore.KeyRange) []byte {
 	for _, badRange := range unreadable {
 		for _, key := range [][]byte{bytes.TrimSuffix(badRange.Hi, []byte{0}), badRange.Hi} {

@@ -46,11 +46,11 @@ type Verdict struct {
 type Finding uint8
 
 const (
-	// NotChecked means that the replica was down, slow or new, or that too few others could be read.
+	// NotChecked means that the replica was down, slow or new, or that too few other replicas could be read.
 	NotChecked Finding = iota
 	// Equal means that the replica has the same records as a majority of the voters.
 	Equal
-	// Unreadable means that the replica has met a damaged block.
+	// Unreadable means that the replica could not read the whole range because of a damaged block.
 	Unreadable
 	// Different means that a majority of the voters agree on other records. The replica halts until it is repaired.
 	Different
@@ -68,7 +68,7 @@ func (f Finding) String() string {
 
 var errNoPeers = errors.New("comparing replicas needs Options.Peers")
 
-// Compare is CompareRange for all keys from the given one on.
+// Compare is like CompareRange, for the range that begins at the given key and has no upper bound.
 func (h *Host) Compare(ctx context.Context, group raft.GroupID, from []byte) (Comparison, error) {
 	return h.CompareRange(ctx, group, statestore.KeyRange{Lo: from})
 }
@@ -94,8 +94,8 @@ func (h *Host) CompareTrusting(ctx context.Context, group raft.GroupID, keys sta
 	return c, err
 }
 
-// compare implements CompareTrusting, and also returns the reading on which each verdict is based. Once a majority
-// agrees, it waits for the other replicas only for the duration grace.
+// compare implements CompareTrusting. It also returns the readings (the replicas' answers) on which the verdicts are
+// based. Once a majority agrees, it waits for the other replicas only for the duration grace.
 func (r *replica) compare(
 	ctx context.Context, keys statestore.KeyRange, grace time.Duration, trusted raft.NodeID,
 ) (Comparison, []*reading, error) {
@@ -120,15 +120,15 @@ func (r *replica) compare(
 	} else {
 		c.Next, err = r.skipUnreadable(readings, keys)
 	}
-	for i, response := range readings {
+	for i, answer := range readings {
 		outcome := transport.Outcome{Different: verdicts[i].Finding == Different}
-		if response.piece.Unconfirmed && response.isUnanimous(readings) {
+		if answer.piece.Unconfirmed && answer.isUnanimous(readings) {
 			outcome = transport.Outcome{Unanimous: true, Lo: keys.Lo, Hi: keys.Hi}
 			if c.Next != nil {
 				outcome.Hi = c.Next
 			}
 		}
-		if err := response.release(ctx, outcome); err != nil && outcome.Different {
+		if err := answer.release(ctx, outcome); err != nil && outcome.Different {
 			verdicts[i].Reason = "it could not be marked: " + err.Error()
 		}
 	}
@@ -178,7 +178,7 @@ func readAroundDamage(ctx context.Context, readings []*reading, keys statestore.
 		keys.Hi = reference.piece.Next
 	}
 	for _, a := range readings {
-		if a.err == nil && !a.complete() && a.contradicts(ctx, reference.source, keys) {
+		if a.err == nil && !a.isComplete() && a.contradicts(ctx, reference.source, keys) {
 			a.contradicted = reference
 		}
 	}
@@ -201,21 +201,22 @@ type reading struct {
 	contradicted *reading
 }
 
-func (a *reading) complete() bool { return a.err == nil && a.piece.Status == transport.PieceRead }
+// isComplete reports whether the replica has read its piece without an error and without meeting damage.
+func (a *reading) isComplete() bool { return a.err == nil && a.piece.Status == transport.PieceRead }
 
 func (a *reading) equals(b *reading) bool {
-	return a.complete() && b.complete() && a.piece.Digest == b.piece.Digest
+	return a.isComplete() && b.isComplete() && a.piece.Digest == b.piece.Digest
 }
 
 // differsFrom reports whether the records of this reading are known to differ from those of reading b, which must be
 // complete.
 func (a *reading) differsFrom(b *reading) bool {
-	return a.complete() && !a.equals(b) || a.contradicted != nil && a.contradicted.equals(b)
+	return a.isComplete() && !a.equals(b) || a.contradicted != nil && a.contradicted.equals(b)
 }
 
 // winsDisputes reports whether this reading is taken as correct if no majority agrees.
 func (a *reading) winsDisputes() bool {
-	return a.trusted && a.isVoter && a.complete() && !a.piece.Damaged
+	return a.trusted && a.isVoter && a.isComplete() && !a.piece.Damaged
 }
 
 // newReadings returns an empty reading for each member. The reading of a member that needs a snapshot fails at once, so
@@ -237,8 +238,9 @@ func (r *replica) newReadings(index raft.Index, trusted raft.NodeID) (readings [
 	return readings
 }
 
-// judge returns a verdict for each reading. reference is a reading of the majority, or else the trusted one, or else
-// the first complete one. It is nil if none is complete.
+// judge returns a verdict for each reading. It also returns the reference, which is the reading that the others are
+// judged against: a reading of the majority, or else the trusted one, or else the first complete one. The reference is
+// nil if no reading is complete.
 func judge(readings []*reading) (verdicts []Verdict, reference *reading) {
 	reference, isMajority := referenceOf(readings)
 	disagree := slices.ContainsFunc(readings, func(a *reading) bool { return a.differsFrom(reference) })
@@ -249,7 +251,7 @@ func judge(readings []*reading) (verdicts []Verdict, reference *reading) {
 		case a.err != nil:
 			v.Reason = a.err.Error()
 			v.NeedsCopy = a.needsCopy()
-		case !a.complete() && !a.differsFrom(reference):
+		case !a.isComplete() && !a.differsFrom(reference):
 			v.Finding = Unreadable
 		case decided && a.equals(reference):
 			v.Finding = Equal
@@ -281,7 +283,7 @@ func referenceOf(readings []*reading) (reference *reading, isMajority bool) {
 		if equalVoters > voters/2 && !a.isInDoubt(readings) {
 			return a, true
 		}
-		if reference == nil && a.complete() || a.winsDisputes() {
+		if reference == nil && a.isComplete() || a.winsDisputes() {
 			reference = a
 		}
 	}

@@ -13,27 +13,27 @@ import (
 
 var errDisputed = errors.New("the replicas disagree about the damaged range")
 
-// confirm verifies a piece that another replica has read from the start of the range keys. It returns errDisputed if
-// the readable records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because
-// failed reads are slow. complete is true if s could read the whole piece.
-func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (complete bool, err error) {
+// confirm checks a piece that another replica has read from the start of the given range. It returns errDisputed if the
+// readable records of s differ from the piece. It skips damaged parts of s in exponentially growing steps, because
+// failed reads are slow. The result isComplete is true if s could read the whole piece.
+func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece transport.Piece) (isComplete bool, err error) {
 	if piece.Next != nil {
 		keys.Hi = piece.Next
 	}
 	records := piece.Records
 	for skipCount := 1; ; skipCount = min(2*skipCount, pieceBytes) {
-		got, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
+		ownPiece, err := s.read(ctx, transport.PieceRequest{Lo: keys.Lo, Hi: keys.Hi, BytesMax: math.MaxInt64, DigestOnly: true})
 		if err != nil {
 			return false, nil
 		}
 		n := len(records)
-		if got.Status == transport.PieceUnreadable {
-			n = countBefore(records, got.Next)
+		if ownPiece.Status == transport.PieceUnreadable {
+			n = countBefore(records, ownPiece.Next)
 		}
-		if got.Digest != digestOf(records[:n]) {
+		if ownPiece.Digest != digestOf(records[:n]) {
 			return false, errDisputed
 		}
-		if got.Status == transport.PieceRead {
+		if ownPiece.Status == transport.PieceRead {
 			// skipCount is 1 only in the first iteration, when nothing has been skipped yet.
 			return skipCount == 1, nil
 		}
@@ -41,11 +41,11 @@ func (s *source) confirm(ctx context.Context, keys statestore.KeyRange, piece tr
 		if n+skipCount < len(records) {
 			skipped.Hi = records[n+skipCount].Key
 		}
-		if splits(got.Resume, skipped) {
-			skipped.Hi = got.Resume
+		if isStrictlyInside(ownPiece.Resume, skipped) {
+			skipped.Hi = ownPiece.Resume
 		}
 		// Stop if the damage extends to the end of the range.
-		if !splits(skipped.Hi, keys) {
+		if !isStrictlyInside(skipped.Hi, keys) {
 			return false, nil
 		}
 		keys.Lo = skipped.Hi
@@ -63,7 +63,7 @@ func (s *source) contradicts(ctx context.Context, other *source, keys statestore
 		if _, err := s.confirm(ctx, keys, piece); err != nil {
 			return true
 		}
-		if !splits(piece.Next, keys) {
+		if !isStrictlyInside(piece.Next, keys) {
 			break
 		}
 		keys.Lo = piece.Next
@@ -77,7 +77,7 @@ func countBefore(records []transport.Record, key []byte) int {
 	return n
 }
 
-// splits reports whether a key lies strictly between the bounds of a range. A nil key does not.
-func splits(key []byte, keys statestore.KeyRange) bool {
+// isStrictlyInside reports whether a key lies strictly between the bounds of a range. It returns false for a nil key.
+func isStrictlyInside(key []byte, keys statestore.KeyRange) bool {
 	return bytes.Compare(key, keys.Lo) > 0 && (keys.Hi == nil || bytes.Compare(key, keys.Hi) < 0)
 }

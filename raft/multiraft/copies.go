@@ -25,12 +25,12 @@ var ErrCompacted = raft.ErrCompacted
 type copiedLog struct {
 	// mu guards the fields below.
 	mu sync.Mutex
-	// lowest holds the first entry requested in the current period of copyRetention and in the previous one. 0 means
+	// firstRequested holds the first entry requested in the current period of copyRetention and in the previous one. 0 means
 	// that there was no request.
-	lowest [2]raft.Index
-	// since is the start of the current period.
-	since time.Time
-	// lastRequest is the time of the last request, which asked for the entries after lastAfter.
+	firstRequested [2]raft.Index
+	// periodStart is when the current period began.
+	periodStart time.Time
+	// lastRequest is the time of the last request. That request asked for the entries after the index lastAfter.
 	lastRequest time.Time
 	lastAfter   raft.Index
 }
@@ -42,19 +42,19 @@ func (c *copiedLog) keepAfter(lastCopied raft.Index, now time.Time) {
 	c.forgetOld(now)
 	c.lastRequest = now
 	c.lastAfter = lastCopied
-	if c.lowest[0] == 0 || lastCopied < c.lowest[0] {
-		c.lowest[0] = lastCopied + 1
+	if c.firstRequested[0] == 0 || lastCopied < c.firstRequested[0] {
+		c.firstRequested[0] = lastCopied + 1
 	}
 }
 
 // forgetOld starts a new period if the current one has ended.
 func (c *copiedLog) forgetOld(now time.Time) {
-	if age := now.Sub(c.since); age >= copyRetention {
-		c.lowest[1] = c.lowest[0]
-		c.lowest[0] = 0
-		c.since = now
+	if age := now.Sub(c.periodStart); age >= copyRetention {
+		c.firstRequested[1] = c.firstRequested[0]
+		c.firstRequested[0] = 0
+		c.periodStart = now
 		if age >= 2*copyRetention {
-			c.lowest[1] = 0
+			c.firstRequested[1] = 0
 		}
 	}
 }
@@ -64,7 +64,7 @@ func (c *copiedLog) firstNeeded(now time.Time, limit raft.Index) raft.Index {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.forgetOld(now)
-	for _, needed := range c.lowest {
+	for _, needed := range c.firstRequested {
 		if needed != 0 {
 			limit = min(limit, needed)
 		}
@@ -134,14 +134,14 @@ type KeptLog struct {
 	// After maps each group to the last index that the archive has stored. For a group that is not listed, the archive
 	// needs the whole remaining log.
 	After map[raft.GroupID]raft.Index
-	// For is how long the host keeps the entries.
+	// For is how long the host keeps the entries, counted from the call to KeepLogs.
 	For time.Duration
 }
 
 // keptLogs records the last call to KeepLogs. It is immutable.
 type keptLogs struct {
-	since time.Time
-	logs  []KeptLog
+	calledAt time.Time
+	logs     []KeptLog
 }
 
 // KeepLogs makes the host keep the entries that archives need, up to the limit set by ArchiveLogMax. Each call replaces
@@ -161,12 +161,12 @@ func (k *keptLogs) firstNeeded(g raft.GroupID, first raft.Index, now time.Time) 
 		return 0
 	}
 	for _, log := range k.logs {
-		stored, known := log.After[g]
+		lastStored, known := log.After[g]
 		if !known {
-			stored = first - 1
+			lastStored = first - 1
 		}
-		if now.Sub(k.since) < log.For && stored+1 >= first && (needed == 0 || stored+1 < needed) {
-			needed = stored + 1
+		if now.Sub(k.calledAt) < log.For && lastStored+1 >= first && (needed == 0 || lastStored+1 < needed) {
+			needed = lastStored + 1
 		}
 	}
 	return needed

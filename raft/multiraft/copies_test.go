@@ -14,16 +14,16 @@ func TestFollowed(t *testing.T) {
 	}
 	entries, applied, err := host.Applied(2, 0, 0, 1)
 	if err != nil || len(entries) != 1 {
-		t.Fatal(entries, applied, err)
+		t.Fatalf("Applied returned entries %v, index %d and error %v, want one entry", entries, applied, err)
 	}
 	if !host.Followed(2) {
-		t.Error("Followed is false although the copy lacks the last entries")
+		t.Error("Followed is false although the caller of Applied lacks the last entries")
 	}
 	if _, _, err := host.Applied(2, applied, 0, 1); err != nil || host.Followed(2) {
-		t.Errorf("Followed is true although the copy has everything (%v)", err)
+		t.Errorf("Followed is true although the caller of Applied has all entries (%v)", err)
 	}
 	if _, _, err := host.Applied(2, 1, 0, 1); err != nil || !host.Followed(2) {
-		t.Errorf("Followed is false although another copy lacks the last entries (%v)", err)
+		t.Errorf("Followed is false although another caller of Applied lacks the last entries (%v)", err)
 	}
 	w.run(FollowedFor)
 	if host.Followed(2) {

@@ -30,20 +30,22 @@ type Repair struct {
 
 // repair holds the state for repairing a replica or one of its followers.
 type repair struct {
-	// since is when the replica has learned of its damage. Only the worker uses it.
+	// since is when the replica learned of its damage. Only the worker uses it.
 	since time.Time
 	// patch tracks the attempts to fetch the unreadable ranges. Only the worker uses it.
 	patch patchAttempts
 	// witnessChecks has an element for each follower that waits for a snapshot. Only the worker uses it.
 	witnessChecks map[raft.ReplicaID]witnessCheck
-	confirmation  confirmation
-	// lost is the result of Host.Lost.
+	// confirmation tracks the comparisons that will clear the replica's "unconfirmed" mark; see unconfirmed.go.
+	confirmation confirmation
+	// lost holds the unreadable ranges that no member could supply. Host.Lost returns them.
 	lost atomic.Pointer[[]statestore.KeyRange]
 	// holdUntil is when the replica applies entries again, unless a snapshot is arriving. Only the worker uses it.
 	holdUntil time.Time
 	// backoffUntil is the end of diskFullBackoff. Only the worker uses it.
 	backoffUntil time.Time
-	// suspended is true if the core was told raft.Halted because of a suspension. Only the worker uses it.
+	// suspended is true if the core was told that the replica is halted, and the reason is a suspended state machine
+	// (see suspend.go) rather than damaged data. Only the worker uses it.
 	suspended bool
 	// stalled is true while the replica applies no entries.
 	stalled atomic.Bool
@@ -102,7 +104,7 @@ func (r *replica) updateDamage() {
 		log.Warn("suspended replica continues")
 	case damage == raft.Whole:
 		log.Info("damaged replica has been repaired")
-		r.repaired()
+		r.finishRepair()
 	case damage == raft.Unreadable:
 		log.Warn("replica is damaged and waits for a repair")
 	default:
@@ -122,8 +124,8 @@ func (r *replica) updateDamage() {
 	r.worker.touch(r)
 }
 
-// repaired resets the repair state and calls Options.OnRepair.
-func (r *replica) repaired() {
+// finishRepair resets the repair state and calls Options.OnRepair.
+func (r *replica) finishRepair() {
 	h := r.worker.h
 	r.repair.holdUntil = time.Time{}
 	r.repair.backoffUntil = time.Time{}
@@ -197,20 +199,21 @@ func (r *replica) handOverDamaged() {
 // condition only after that follower has replied.
 func (r *replica) checkHealthyVoterRemains(voters []raft.Member) error {
 	status := r.core.Status()
-	isHealthy := make(map[raft.ReplicaID]bool)
+	healthByReplica := make(map[raft.ReplicaID]bool)
 	for _, p := range status.Progress {
-		isHealthy[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
+		healthByReplica[p.Member.Replica] = p.Damage == raft.Whole && p.Match > 0 && r.worker.h.alive(p.Member.Node)
 	}
-	isHealthy[r.key.Replica] = r.core.Damage() == raft.Whole
-	healthy := func(m raft.Member) bool { return isHealthy[m.Replica] }
+	healthByReplica[r.key.Replica] = r.core.Damage() == raft.Whole
+	isHealthy := func(m raft.Member) bool { return healthByReplica[m.Replica] }
 	isRemoved := func(m raft.Member) bool { return !slices.Contains(voters, m) }
-	if len(voters) > 0 && !slices.ContainsFunc(voters, healthy) && slices.ContainsFunc(status.Membership.Voters, isRemoved) {
+	if len(voters) > 0 && !slices.ContainsFunc(voters, isHealthy) && slices.ContainsFunc(status.Membership.Voters, isRemoved) {
 		return fmt.Errorf("%w: all voters that would remain in group %d are damaged or do not answer", raft.ErrNotCaughtUp, r.key.Group)
 	}
 	return nil
 }
 
-// limitHaltedLogs records which logs are too large for a halted replica.
+// limitHaltedLogs records for each replica whether its log exceeds Limits.HaltedLogBytes. If the replica is halted, it
+// then refuses new entries.
 func (h *Host) limitHaltedLogs(sizes map[raft.ReplicaKey]int64) {
 	for key, size := range sizes {
 		if r, ok := h.find(key.Group); ok && r.key == key {

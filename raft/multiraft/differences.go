@@ -28,34 +28,35 @@ func (c *Comparison) addDifferences(ctx context.Context, readings []*reading, re
 	if c.Next != nil {
 		keys.Hi = c.Next
 	}
-	for i, response := range readings {
-		if response.complete() && response.piece.Digest != reference.piece.Digest {
-			got := &recordCursor{source: response.source, remaining: keys}
+	for i, answer := range readings {
+		if answer.isComplete() && answer.piece.Digest != reference.piece.Digest {
+			got := &recordCursor{source: answer.source, remaining: keys}
 			want := &recordCursor{source: reference.source, remaining: keys}
 			c.Replicas[i].Differences = differences(ctx, got, want)
 		}
 	}
 }
 
-func differences(ctx context.Context, got, want *recordCursor) (found []Difference) {
-	for len(found) < differencesMax && got.fill(ctx) && want.fill(ctx) {
+// differences walks through the records of two replicas in key order, and returns the first ones that differ.
+func differences(ctx context.Context, got, want *recordCursor) (diffs []Difference) {
+	for len(diffs) < differencesMax && got.fill(ctx) && want.fill(ctx) {
 		switch {
 		case got.precedes(want):
-			r := got.pop()
-			found = append(found, Difference{Key: r.Key, Got: excerpt(r.Value)})
+			record := got.pop()
+			diffs = append(diffs, Difference{Key: record.Key, Got: excerpt(record.Value)})
 		case want.precedes(got):
-			r := want.pop()
-			found = append(found, Difference{Key: r.Key, Want: excerpt(r.Value)})
+			record := want.pop()
+			diffs = append(diffs, Difference{Key: record.Key, Want: excerpt(record.Value)})
 		case len(got.records) == 0:
-			return found
+			return diffs
 		default:
-			g, w := got.pop(), want.pop()
-			if !bytes.Equal(g.Value, w.Value) {
-				found = append(found, Difference{Key: g.Key, Got: excerpt(g.Value), Want: excerpt(w.Value)})
+			gotRecord, wantRecord := got.pop(), want.pop()
+			if !bytes.Equal(gotRecord.Value, wantRecord.Value) {
+				diffs = append(diffs, Difference{Key: gotRecord.Key, Got: excerpt(gotRecord.Value), Want: excerpt(wantRecord.Value)})
 			}
 		}
 	}
-	return found
+	return diffs
 }
 
 // excerpt copies the beginning of a value. It never returns nil.
@@ -68,7 +69,8 @@ type recordCursor struct {
 	source    *source
 	remaining statestore.KeyRange
 	records   []transport.Record
-	ended     bool
+	// ended is true once the last piece of the range has been read.
+	ended bool
 }
 
 // fill reads the next piece if records is empty, and returns false if that fails. If records is still empty afterwards,

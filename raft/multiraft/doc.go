@@ -16,6 +16,8 @@
 //   - A patch repairs a replica by replacing only its unreadable key ranges with the records of other replicas.
 //   - A witness is a further replica that confirms records before they are copied. A copy without one is unconfirmed.
 //   - The mark of a snapshot is the index and term of its last entry, with the membership at that point.
+//   - The applied record is the record in the state store that holds a replica's applied index, term and membership.
+//   - A dispute is a difference between replicas in which no majority of the voters says who is right.
 //   - A copier reads a group's log from outside the cluster. An archive is a copier that keeps a continuous backup.
 //   - The survivor is the one replica from which a group was recovered after it had lost its majority.
 //
@@ -67,9 +69,9 @@
 //
 // A follower with ReplicaSpec.Lazy collects its entries until its next tick, unless a read waits for them.
 //
-// The core hands out at most UnappliedBytes of entries that are not applied yet; the rest waits in
-// the log. So the applier wakes the worker only if the core may be waiting for that limit.
-// Otherwise the worker learns of the applied index in its next turn.
+// The core hands out at most UnappliedBytes of entries that are not applied yet; the rest waits in the log. The applier
+// wakes the worker only if the core may have reached that limit. Otherwise the worker learns of the applied index in
+// its next turn.
 //
 // Only durable entries are applied. The state store is not synced, because the Raft log is its
 // write-ahead log.
@@ -115,10 +117,9 @@
 //  7. For one election timeout, other snapshots are refused. A leader that was elected during the
 //     transfer learns in this time what the follower has.
 //
-// After a crash between steps 3 and 5, the applied index is beyond the end of the log. If the state
-// has the mark of a snapshot, the log begins there. Otherwise the log has lost entries, and all
-// replicas of the node are suspect: each neither votes nor acknowledges until a leader has caught
-// it up.
+// After a crash between steps 3 and 5, the applied index is beyond the end of the log. If the state has the mark of a
+// snapshot, the log begins there. If it has none, the log has lost entries, and all replicas of the node are suspect:
+// each neither votes nor acknowledges until a leader has caught it up.
 //
 // # Damage
 //
@@ -149,7 +150,7 @@
 // released or has been idle for a minute. Reading a view does not involve the appliers.
 //
 // [Host.Compare] takes a checkpoint, and asks each replica for the digest of a bounded range. A replica that differs
-// from a majority of the voters is marked, and halts until a snapshot has replaced its state. Without such a majority
+// from a majority of the voters is marked as different, and halts until a snapshot has replaced its state. Without such a majority
 // nothing is marked, unless an operator chooses a replica with [Host.CompareTrusting].
 //
 // A replica whose applied record is unreadable starts halted, at the beginning of its log. It keeps and acknowledges

@@ -43,7 +43,7 @@ func (h *Host) PeerUp(node raft.NodeID, _ uint64) {
 	for _, w := range h.workers {
 		w.inbox.call(func() { w.nodeUp(node) })
 	}
-	h.sends.startDue()
+	h.snapshotSender.startDue()
 }
 
 // PeerDown reports that a node is dead or has restarted.
@@ -77,7 +77,7 @@ func (w *worker) nodeUp(node raft.NodeID) {
 		if _, isMember := r.memberOn(node); isMember && r.view.Role == raft.Leader && r.phase != frozen {
 			// This also stops a group that is in the middle of falling asleep without that node.
 			r.core.Wake()
-			r.idle = 0
+			r.idleTicks = 0
 			w.touch(r)
 		}
 	}
@@ -94,8 +94,9 @@ func (r *replica) scheduleCampaign(base, gap time.Duration) {
 	r.campaign = campaign{scheduled: true, base: base, gap: gap}
 }
 
-// startCampaigns starts up to limit of the due campaigns, the most overdue first. A campaign in progress is already
-// counted, so it is retried regardless of the limit; see also countedAttemptsMax.
+// startCampaigns starts the campaigns that are due, the most overdue first. It starts no more new campaigns than the
+// argument limit allows. A campaign in progress is retried regardless, because the caller has already subtracted it
+// from the limit; see also countedAttemptsMax.
 func (w *worker) startCampaigns(due []*replica, limit int) {
 	slices.SortStableFunc(due, func(a, b *replica) int {
 		return cmp.Or(a.campaign.nextAttempt.Compare(b.campaign.nextAttempt), cmp.Compare(a.key.Group, b.key.Group))
@@ -150,7 +151,7 @@ func (r *replica) campaignDue(now time.Time) bool {
 	}
 	if c.nextAttempt.IsZero() {
 		rank := r.rank()
-		// The replica is not a voter.
+		// A negative rank means that the replica is not a voter.
 		if rank < 0 {
 			c.scheduled = false
 			return false
@@ -175,7 +176,8 @@ func (r *replica) rank() int {
 	}
 	rank, n := 0, len(m.Voters)
 	if campaignsLast := r.worker.h.opts.CampaignsLast; campaignsLast != nil && campaignsLast() {
-		// Add an offset to the usual rank. If several such nodes all had the same last rank, they would split the vote.
+		// Add an offset to the usual rank. If all nodes that campaign last had the same rank, they would split the
+		// vote.
 		rank = n
 	}
 	if r.spec.Preferred == self {
@@ -207,11 +209,11 @@ func (r *replica) quorumAlive() bool {
 }
 
 func (r *replica) majorityAlive(voters []raft.Member) bool {
-	n := 0
+	aliveCount := 0
 	for _, v := range voters {
 		if r.worker.h.alive(v.Node) {
-			n++
+			aliveCount++
 		}
 	}
-	return n > len(voters)/2
+	return aliveCount > len(voters)/2
 }

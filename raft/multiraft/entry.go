@@ -20,23 +20,23 @@ var errEntry = errors.New("cannot decode command entry")
 const commandOverhead = binary.MaxVarintLen32
 
 // encodeCommands encodes the data of one entry. The package comment shows the format.
-func encodeCommands(stamp int64, props []proposal) []byte {
+func encodeCommands(stamp int64, proposals []proposal) []byte {
 	size := entryHeaderBytes + binary.MaxVarintLen32
-	for i := range props {
-		size += commandOverhead + len(props[i].command)
+	for i := range proposals {
+		size += commandOverhead + len(proposals[i].command)
 	}
 	data := make([]byte, 0, size)
 	data = append(data, entryVersion)
 	data = binary.BigEndian.AppendUint64(data, uint64(stamp))
-	data = binary.AppendUvarint(data, uint64(len(props)))
-	for i := range props {
-		data = binary.AppendUvarint(data, uint64(len(props[i].command)))
-		data = append(data, props[i].command...)
+	data = binary.AppendUvarint(data, uint64(len(proposals)))
+	for i := range proposals {
+		data = binary.AppendUvarint(data, uint64(len(proposals[i].command)))
+		data = append(data, proposals[i].command...)
 	}
 	return data
 }
 
-// decodeCommands appends the commands of an entry to dst. They share the memory of data.
+// decodeCommands appends the commands of an entry to dst. The commands share memory with the argument data.
 func decodeCommands(data []byte, dst [][]byte) (stamp int64, commands [][]byte, err error) {
 	if len(data) < entryHeaderBytes {
 		return 0, nil, fmt.Errorf("%w: %d bytes", errEntry, len(data))
@@ -65,8 +65,8 @@ func decodeCommands(data []byte, dst [][]byte) (stamp int64, commands [][]byte, 
 	return stamp, dst, nil
 }
 
-// DecodeEntry returns the leader's timestamp and the commands of a command entry. The commands share the memory of
-// data.
+// DecodeEntry returns the leader's timestamp and the commands of a command entry. The commands share memory with the
+// argument data.
 func DecodeEntry(data []byte) (stamp int64, commands [][]byte, err error) {
 	return decodeCommands(data, nil)
 }

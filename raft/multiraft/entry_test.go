@@ -12,19 +12,19 @@ func TestCommandsComeBackAsTheyWent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		commands := rapid.SliceOf(rapid.SliceOfN(rapid.Byte(), 0, 300)).Draw(t, "commands")
 		stamp := rapid.Int64().Draw(t, "stamp")
-		var props []proposal
+		var proposals []proposal
 		for _, c := range commands {
-			props = append(props, proposal{command: c})
+			proposals = append(proposals, proposal{command: c})
 		}
-		data := encodeCommands(stamp, props)
+		data := encodeCommands(stamp, proposals)
 		prefix := [][]byte{{1}}
 		gotStamp, got, err := decodeCommands(data, prefix)
 		if err != nil || gotStamp != stamp || len(got) != len(commands)+1 {
-			t.Fatalf("stamp %d -> %d, %d commands -> %d, %v", stamp, gotStamp, len(commands), len(got)-1, err)
+			t.Fatalf("stamp %d was decoded as %d, and %d commands as %d; error: %v", stamp, gotStamp, len(commands), len(got)-1, err)
 		}
 		for i := range commands {
 			if !bytes.Equal(got[i+1], commands[i]) {
-				t.Fatalf("command %d: %x -> %x", i, commands[i], got[i+1])
+				t.Fatalf("command %d: %x was decoded as %x", i, commands[i], got[i+1])
 			}
 		}
 	})
@@ -34,7 +34,7 @@ func TestADamagedEntryIsRefused(t *testing.T) {
 	intact := encodeCommands(7, []proposal{{command: []byte("one")}, {command: []byte("two")}})
 	for n := range len(intact) {
 		if _, _, err := decodeCommands(intact[:n], nil); !errors.Is(err, errEntry) {
-			t.Errorf("cut to %d of %d bytes: %v", n, len(intact), err)
+			t.Errorf("decoding the first %d of %d bytes returned %v, want errEntry", n, len(intact), err)
 		}
 	}
 	for name, data := range map[string][]byte{
@@ -44,7 +44,7 @@ func TestADamagedEntryIsRefused(t *testing.T) {
 		"impossible length": append(bytes.Clone(intact[:9]), 1, 0xff, 0xff, 0xff, 0x7f),
 	} {
 		if _, _, err := decodeCommands(data, nil); !errors.Is(err, errEntry) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: decoding returned %v, want errEntry", name, err)
 		}
 	}
 }

@@ -56,7 +56,8 @@ func (e *NotLeaderError) Is(target error) bool { return target == ErrNotLeader }
 
 // EpochError means that a membership change was planned for an older epoch of the membership.
 type EpochError struct {
-	Group       raft.GroupID
+	Group raft.GroupID
+	// Asked is the epoch for which the change was planned. Have is the group's current epoch.
 	Asked, Have uint64
 }
 

@@ -20,8 +20,8 @@ type Log interface {
 	LogEntries
 }
 
-// LogRecords are the log store's records of replicas. The methods return when the change is
-// durable.
+// LogRecords is the part of the log store that records which replicas exist on this node. The methods that make a
+// change return when it is durable.
 type LogRecords interface {
 	Create(id raft.ReplicaKey, first raft.Membership) error
 	Remove(id raft.ReplicaKey) error
@@ -30,7 +30,7 @@ type LogRecords interface {
 	ClearSuspect(id raft.ReplicaKey) error
 }
 
-// LogEntries are the logs of the replicas.
+// LogEntries is the part of the log store that reads and writes the replicas' entries.
 type LogEntries interface {
 	Load(id raft.ReplicaKey) (logstore.State, error)
 	Reader(id raft.ReplicaKey) raft.LogReader
@@ -64,13 +64,14 @@ type Transport interface {
 
 // Host runs the replicas of this node.
 type Host struct {
-	opts        Options
-	log         *slog.Logger
-	workers     []*worker
-	appliers    *appliers
-	sends       *snapshotSender
-	patches     *patches
-	views       views
+	opts           Options
+	log            *slog.Logger
+	workers        []*worker
+	appliers       *appliers
+	snapshotSender *snapshotSender
+	patches        *patches
+	views          views
+	// arrivals counts the bytes of incoming snapshots.
 	arrivals    arrivals
 	partners    partners
 	trimmer     *trimmer
@@ -89,7 +90,7 @@ type Host struct {
 	inFlight atomic.Int64
 	// reads counts the unanswered reads.
 	reads atomic.Int64
-	// slowUntil is the time, in Unix nanoseconds, until which other nodes should lead; see slowDisk.
+	// slowUntil is the time, in Unix nanoseconds, until which other nodes should lead because this node's disk is slow.
 	slowUntil atomic.Int64
 	stats     counters
 }

@@ -29,7 +29,7 @@ type turnInput struct {
 	reads     []read
 	// calls holds functions to run on the worker's goroutine.
 	calls []func()
-	// ifStopped holds functions to run if the worker stops before it has run the functions in the field calls.
+	// ifStopped holds functions that run instead of those in the field calls if the worker stops first.
 	ifStopped []func()
 }
 
@@ -64,8 +64,8 @@ type inbox struct {
 	wake chan struct{}
 
 	// mu guards the fields below.
-	mu sync.Mutex
-	in turnInput
+	mu    sync.Mutex
+	input turnInput
 	// bytes is the size of the queued messages.
 	bytes  int64
 	closed bool
@@ -96,9 +96,9 @@ func signal(wake chan struct{}) {
 	}
 }
 
-func (b *inbox) propose(p proposal) bool { return add(b, &b.in.proposals, p) }
-func (b *inbox) read(rd read) bool       { return add(b, &b.in.reads, rd) }
-func (b *inbox) call(fn func()) bool     { return add(b, &b.in.calls, fn) }
+func (b *inbox) propose(p proposal) bool { return add(b, &b.input.proposals, p) }
+func (b *inbox) read(rd read) bool       { return add(b, &b.input.reads, rd) }
+func (b *inbox) call(fn func()) bool     { return add(b, &b.input.calls, fn) }
 
 // callOr runs fn on the worker's goroutine. If the worker stops before that, it calls ifStopped instead.
 func (b *inbox) callOr(fn, ifStopped func()) {
@@ -108,28 +108,28 @@ func (b *inbox) callOr(fn, ifStopped func()) {
 		ifStopped()
 		return
 	}
-	b.in.calls = append(b.in.calls, fn)
-	b.in.ifStopped = append(b.in.ifStopped, ifStopped)
+	b.input.calls = append(b.input.calls, fn)
+	b.input.ifStopped = append(b.input.ifStopped, ifStopped)
 	b.mu.Unlock()
 	signal(b.wake)
 }
 
-// acked tells the worker that writes are durable.
-func (b *inbox) acked(acks []ack) {
+// addAcks tells the worker that writes are durable.
+func (b *inbox) addAcks(acks []ack) {
 	b.mu.Lock()
 	if !b.closed {
-		b.in.acks = append(b.in.acks, acks...)
+		b.input.acks = append(b.input.acks, acks...)
 	}
 	b.mu.Unlock()
 	signal(b.wake)
 }
 
-// wasApplied tells the worker that the replica's applied index has changed. If the argument wake is false, the worker
+// addApplied tells the worker that the replica's applied index has changed. If the argument wake is false, the worker
 // sees the change only when it next runs for another reason.
-func (b *inbox) wasApplied(r *replica, wake bool) {
+func (b *inbox) addApplied(r *replica, wake bool) {
 	b.mu.Lock()
 	if !b.closed {
-		b.in.applied = append(b.in.applied, r)
+		b.input.applied = append(b.input.applied, r)
 	}
 	b.mu.Unlock()
 	if wake {
@@ -150,7 +150,7 @@ func (b *inbox) deliver(from raft.NodeID, ms []raft.Message) (dropped int) {
 			break
 		}
 		b.bytes += messageBytes(&ms[i])
-		b.in.messages = append(b.in.messages, inboundMessage{from, ms[i]})
+		b.input.messages = append(b.input.messages, inboundMessage{from, ms[i]})
 	}
 	b.mu.Unlock()
 	signal(b.wake)
@@ -161,8 +161,8 @@ func (b *inbox) deliver(from raft.NodeID, ms []raft.Message) (dropped int) {
 func (b *inbox) swap(empty turnInput) turnInput {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	in := b.in
-	b.in = empty
+	in := b.input
+	b.input = empty
 	b.bytes = 0
 	return in
 }
@@ -172,16 +172,16 @@ func (b *inbox) close() turnInput {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.closed = true
-	in := b.in
-	b.in = turnInput{}
+	in := b.input
+	b.input = turnInput{}
 	return in
 }
 
-// pending reports whether there is input.
-func (b *inbox) pending() bool {
+// hasInput reports whether there is input.
+func (b *inbox) hasInput() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	in := &b.in
+	in := &b.input
 	return len(in.acks)+len(in.applied)+len(in.messages)+len(in.proposals)+len(in.reads)+len(in.calls) > 0
 }
 

@@ -46,10 +46,10 @@ func (r *replica) transfer(to raft.ReplicaID) error {
 	if to == 0 {
 		to = r.successor()
 	}
-	if to == 0 || !r.reaches(to) {
+	if to == 0 || !r.canReach(to) {
 		return ErrNoTarget
 	}
-	r.idle = 0
+	r.idleTicks = 0
 	err := r.core.TransferLeadership(to)
 	if err == nil {
 		r.transferredAt = r.worker.now
@@ -58,9 +58,9 @@ func (r *replica) transfer(to raft.ReplicaID) error {
 	return err
 }
 
-// reaches reports whether this node can reach a voter's node. The node that requested the transfer may have different
+// canReach reports whether this node can reach a voter's node. The node that requested the transfer may have different
 // connectivity. A transfer to an unreachable voter would block proposals and then fail.
-func (r *replica) reaches(voter raft.ReplicaID) bool {
+func (r *replica) canReach(voter raft.ReplicaID) bool {
 	for _, m := range r.core.Membership().Voters {
 		if m.Replica == voter {
 			return m.Node == r.worker.h.opts.Self || r.worker.h.opts.Transport.Alive(m.Node)
@@ -80,15 +80,15 @@ func (r *replica) awaitsSuccessor() bool {
 	return r.core.Leader() == 0 && r.core.Role() == raft.Follower && !r.transferredAt.IsZero() && r.worker.now.Sub(r.transferredAt) < successorWait
 }
 
-// successor returns the voter with the longest log, among those on live nodes that are not about to
-// stop; 0 if there is none. If several have equally long logs, it prefers the one on the preferred
-// node. It leaves out voters with more damage than this replica.
+// successor returns the voter with the longest log, among those on live nodes that are not about to stop. It returns 0
+// if there is none. If several have equally long logs, it prefers the one on the preferred node. It leaves out voters
+// with more damage than this replica.
 func (r *replica) successor() raft.ReplicaID {
 	return r.successorAmong(func(p raft.ProgressStatus) bool { return p.Damage <= r.core.Damage() })
 }
 
-// successorAmong is like successor, but considers the voters for which the function eligible returns true.
-func (r *replica) successorAmong(eligible func(raft.ProgressStatus) bool) raft.ReplicaID {
+// successorAmong is like successor, but considers the voters for which the function isEligible returns true.
+func (r *replica) successorAmong(isEligible func(raft.ProgressStatus) bool) raft.ReplicaID {
 	var best raft.ReplicaID
 	var bestMatch raft.Index
 	m := r.core.Membership()
@@ -97,7 +97,7 @@ func (r *replica) successorAmong(eligible func(raft.ProgressStatus) bool) raft.R
 		if !m.IsVoter(p.Member.Replica) || p.Member.Replica == r.key.Replica || p.Suspect || !transport.Alive(p.Member.Node) || transport.Leaving(p.Member.Node) {
 			continue
 		}
-		if !eligible(p) {
+		if !isEligible(p) {
 			continue
 		}
 		if best == 0 || p.Match > bestMatch || p.Match == bestMatch && p.Member.Node == r.spec.Preferred {

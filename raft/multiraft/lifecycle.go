@@ -90,11 +90,11 @@ func (l *lifecycle) unclaim(g raft.GroupID) {
 
 // prepare builds a replica from the two stores.
 func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) {
-	first, err := h.record(key, spec.First)
+	firstMembership, err := h.record(key, spec.First)
 	if err != nil {
 		return nil, err
 	}
-	stored, err := h.opts.Log.Load(key)
+	logState, err := h.opts.Log.Load(key)
 	if err != nil {
 		return nil, err
 	}
@@ -105,24 +105,24 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 		return nil, appliedErr
 	case appliedErr != nil:
 		// The replica halts at the start of its log and keeps all entries, because it has acknowledged them.
-		applied, term, membership = startOf(stored, first)
+		applied, term, membership = startOf(logState, firstMembership)
 	case applied == 0:
-		membership = first
+		membership = firstMembership
 	}
 	r := &replica{key: key, worker: h.workerOf(key.Group), spec: spec, state: state, appliedMembership: membership}
 	r.awakeIndex = -1
 	r.log = h.opts.Log.Reader(key)
-	r.suspect = stored.Suspect
+	r.suspect = logState.Suspect
 	r.appliedUnreadable = appliedErr != nil
 	_, r.wasMember = membership.Member(key.Replica)
 	r.apply.init(applied)
 	r.outcomes.applied = applied
 	r.core, err = raft.New(raft.Config{
 		Group: key.Group, Replica: key.Replica,
-		Log: r.log, HardState: stored.HardState,
+		Log: r.log, HardState: logState.HardState,
 		Applied: applied, AppliedTerm: term, Membership: membership,
-		LogMemberships: stored.Memberships,
-		Suspect:        stored.Suspect,
+		LogMemberships: logState.Memberships,
+		Suspect:        logState.Suspect,
 		Rand:           h.rand.intN,
 		Options:        h.coreOptions(spec),
 	})
@@ -141,12 +141,12 @@ func (h *Host) prepare(key raft.ReplicaKey, spec ReplicaSpec) (*replica, error) 
 }
 
 // startOf returns the index and term of the entry that precedes the first one in the log, and the membership to start
-// with. The membership has Epoch 0 if the log was compacted without keeping one. The replica must then not vote,
-// because it could elect a replica that a recovery has excluded.
-func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, raft.Membership) {
+// with. The membership has Epoch 0 if the log was compacted without a copy of the membership. The replica must then not
+// vote, because it could elect a replica that a recovery has excluded.
+func startOf(log logstore.State, firstMembership raft.Membership) (raft.Index, raft.Term, raft.Membership) {
 	switch {
 	case log.First == 1:
-		return 0, 0, first
+		return 0, 0, firstMembership
 	case log.SnapshotMark != nil:
 		return log.First - 1, log.FirstTerm, log.SnapshotMark.Membership
 	}
@@ -155,7 +155,7 @@ func startOf(log logstore.State, first raft.Membership) (raft.Index, raft.Term, 
 
 // record durably adds a replica to the log store and returns its first membership. If the replica is already there, it
 // returns the stored membership and ignores the one that was passed.
-func (h *Host) record(key raft.ReplicaKey, first raft.Membership) (raft.Membership, error) {
+func (h *Host) record(key raft.ReplicaKey, firstMembership raft.Membership) (raft.Membership, error) {
 	l := &h.lifecycle
 	l.mu.Lock()
 	recorded, ok := l.recorded[key]
@@ -163,13 +163,13 @@ func (h *Host) record(key raft.ReplicaKey, first raft.Membership) (raft.Membersh
 	if ok {
 		return recorded, nil
 	}
-	if err := h.opts.Log.Create(key, first); err != nil {
+	if err := h.opts.Log.Create(key, firstMembership); err != nil {
 		return raft.Membership{}, err
 	}
 	l.mu.Lock()
-	l.recorded[key] = first
+	l.recorded[key] = firstMembership
 	l.mu.Unlock()
-	return first, nil
+	return firstMembership, nil
 }
 
 func (h *Host) coreOptions(spec ReplicaSpec) raft.Options {
@@ -207,13 +207,13 @@ func (h *Host) Remove(key raft.ReplicaKey) error {
 		if !r.worker.run(func() { r.worker.drop(r) }) {
 			return ErrStopped
 		}
-		h.sends.forget(r)
+		h.snapshotSender.forget(r)
 		r.apply.close()
 		h.views.dropReplica(key)
 	}
-	// The record must be deleted before the state. After a crash in between, the next start then
-	// deletes state that has no record; see reconcileStores. In the other order it would find a log
-	// without its state, which looks like a log that has lost entries.
+	// The log store's record of the replica must be deleted before the state. After a crash in between, the next start
+	// then deletes the state that has no record; see reconcileStores. In the other order it would find a log without
+	// its state, which looks like a log that has lost entries.
 	h.lifecycle.mu.Lock()
 	delete(h.lifecycle.recorded, key)
 	h.lifecycle.mu.Unlock()

@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// jointChange is a ChangeMembership call that waits for the end of its joint phase. The leader leaves that phase
-// automatically.
+// jointChange is a ChangeMembership call that waits for the end of its joint phase, in which both the old and the new
+// voters must agree. The leader leaves that phase automatically.
 type jointChange struct {
 	// epoch is the epoch of the joint membership.
 	epoch uint64
@@ -54,7 +54,7 @@ func (r *replica) proposeMembership(epoch uint64, voters, learners []raft.Member
 		done(err)
 		return
 	}
-	r.idle = 0
+	r.idleTicks = 0
 	w := r.worker
 	onResult := func(res Result) { w.changeApplied(r, res, done) }
 	r.outcomes.add(index, term, []proposal{{r: r, done: onResult}}, w.now)
@@ -94,8 +94,8 @@ func (r *replica) membershipApplied(m raft.Membership) {
 		"voters", len(m.Voters), "outgoing", len(m.Outgoing), "learners", len(m.Learners))
 }
 
-// answerChanges completes the matching changes with err. Even if err is ErrUnknown, the group still leaves the joint
-// phase when it can.
+// answerChanges completes the changes for which the function match returns true, with the given error. Even if that is
+// ErrUnknown, the group still leaves the joint phase when it can.
 func (r *replica) answerChanges(err error, match func(jointChange) bool) {
 	kept := r.changes[:0]
 	for _, c := range r.changes {
@@ -109,9 +109,10 @@ func (r *replica) answerChanges(err error, match func(jointChange) bool) {
 	r.changes = kept
 }
 
-// Recover makes the replica on this node the only voter of its group; see raft.Raft.Recover. It returns before the
-// change is durable, and OnLeader reports when the replica has become leader. A damaged replica keeps all records that
-// it can read, even wrong ones; see ReplicaSpec.Dispensable.
+// Recover makes the replica on this node the only voter of its group. The new membership gets the given epoch, and the
+// group then ignores lost replicas whose IDs are below floor; see raft.Raft.Recover. Recover returns before the change
+// is durable, and OnLeader reports when the replica has become leader. A damaged replica keeps all records that it can
+// read, even wrong ones; see ReplicaSpec.Dispensable.
 func (h *Host) Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) error {
 	r, ok := h.find(key.Group)
 	if !ok || r.key != key {
@@ -124,7 +125,7 @@ func (h *Host) Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) 
 		case r.phase == frozen:
 			err = raft.ErrMembershipPending
 		default:
-			r.idle = 0
+			r.idleTicks = 0
 			err = r.core.Recover(epoch, floor)
 			if err == nil {
 				r.worker.h.log.Warn("recovering the group from this replica alone", "group", key.Group, "replica", key.Replica, "epoch", epoch)

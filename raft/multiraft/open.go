@@ -21,7 +21,7 @@ func Open(opts Options) (*Host, error) {
 		return nil, err
 	}
 	h.appliers = newAppliers(h, opts.Appliers)
-	h.sends = newSnapshotSender(h)
+	h.snapshotSender = newSnapshotSender(h)
 	h.trimmer = newTrimmer(h)
 	h.watchdog = newWatchdog(h)
 	h.watchdog.watchLog(&h.logActivity)
@@ -84,11 +84,11 @@ func (h *Host) reconcileStores() error {
 		if index <= h.opts.Log.Reader(key).LastIndex() {
 			continue
 		}
-		_, installed, err := state.SnapshotMark()
+		_, isFromSnapshot, err := state.SnapshotMark()
 		if err != nil && !statestore.IsDamage(err) {
 			return err
 		}
-		logLost = logLost || !installed
+		logLost = logLost || !isFromSnapshot
 	}
 	if logLost {
 		h.log.Warn("the log has lost entries: the state is ahead of it. All replicas are suspect and do not vote until leaders have caught them up")
@@ -106,7 +106,7 @@ func (h *Host) RunOnce() (more bool) {
 	for r := h.appliers.next(false); r != nil; r = h.appliers.next(false) {
 		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
-	h.sends.runManual()
+	h.snapshotSender.runManual()
 	h.trimmer.trim()
 	h.watchdog.checkManual()
 	return h.Pending()
@@ -115,7 +115,7 @@ func (h *Host) RunOnce() (more bool) {
 // Pending reports whether there is work for RunOnce.
 func (h *Host) Pending() bool {
 	for _, w := range h.workers {
-		if w.inbox.pending() || len(w.touched) > 0 {
+		if w.inbox.hasInput() || len(w.touched) > 0 {
 			return true
 		}
 	}
@@ -123,10 +123,10 @@ func (h *Host) Pending() bool {
 }
 
 // Close stops the host. Unfinished proposals and reads end with ErrUnknown or ErrStopped. The
-// caller must close the transport before, and the stores afterwards.
+// caller must close the transport before this call, and the stores after it.
 func (h *Host) Close() {
 	h.lifecycle.close()
-	h.sends.close()
+	h.snapshotSender.close()
 	h.patches.close(!h.opts.Manual)
 	for _, w := range h.workers {
 		w.requestStop()

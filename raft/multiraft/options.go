@@ -32,9 +32,9 @@ type Options struct {
 	Rand *rand.Rand
 	// If Manual is true, the host starts no goroutines, and the caller drives it with RunOnce.
 	Manual bool
-	// Go is used to run functions that block during a snapshot transfer or a repair. The functions return when Close is
-	// called.
-	// By default each gets a goroutine or, with Manual, runs inside RunOnce.
+	// Go starts a function in the background. The host uses it for work that blocks during a snapshot transfer or a
+	// repair. Those functions return when Close is called. By default each gets a goroutine or, with Manual, runs
+	// inside RunOnce.
 	Go func(func())
 	// Peers gives access to the checkpoints of another node; see transport.Transport.CheckpointsOf. If it is nil, replicas
 	// cannot be compared, and only snapshots repair them. If Manual is true, the options Go and Sleep must be set as
@@ -54,7 +54,8 @@ type Options struct {
 	// OnRemoved is called when a replica has applied its own removal from the group. It has the same restrictions as
 	// OnLeader, and must arrange for another goroutine to call Remove.
 	OnRemoved func(raft.ReplicaKey)
-	// OnPartners is called when Host.Partners has changed. It has the same restrictions as OnLeader.
+	// OnPartners is called when the set of nodes that share a group with this one has changed; see Host.Partners. It
+	// has the same restrictions as OnLeader.
 	OnPartners func()
 	// OnDifference is called at the leader for each comparison that finds a replica Different or Disputed, including
 	// those that the host makes before a repair. It may block, which delays only that comparison.

@@ -37,9 +37,10 @@ type proposal struct {
 type waiter struct {
 	index raft.Index
 	term  raft.Term
-	since time.Time
-	props []proposal
-	next  *waiter
+	// since is when the entry was proposed.
+	since     time.Time
+	proposals []proposal
+	next      *waiter
 }
 
 // readWaiter holds reads that wait until index is applied.
@@ -60,15 +61,15 @@ type outcomes struct {
 	reads []readWaiter
 }
 
-// add makes props wait for the entry with this index and term.
-func (o *outcomes) add(index raft.Index, term raft.Term, props []proposal, now time.Time) {
+// add makes the proposals wait for the entry with this index and term.
+func (o *outcomes) add(index raft.Index, term raft.Term, proposals []proposal, now time.Time) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.waiters == nil {
 		o.waiters = make(map[raft.Index]*waiter)
 	}
-	o.waiters[index] = &waiter{index: index, term: term, since: now, props: props, next: o.waiters[index]}
-	o.count += len(props)
+	o.waiters[index] = &waiter{index: index, term: term, since: now, proposals: proposals, next: o.waiters[index]}
+	o.count += len(proposals)
 }
 
 // removeAt removes and returns the waiters for index.
@@ -80,8 +81,8 @@ func (o *outcomes) removeAt(index raft.Index) *waiter {
 		return nil
 	}
 	delete(o.waiters, index)
-	for x := w; x != nil; x = x.next {
-		o.count -= len(x.props)
+	for linked := w; linked != nil; linked = linked.next {
+		o.count -= len(linked.proposals)
 	}
 	return w
 }
@@ -106,7 +107,7 @@ func (o *outcomes) advance(index raft.Index) (ready []read) {
 }
 
 // addReads makes reads wait for index. It returns false if index is already applied.
-func (o *outcomes) addReads(index raft.Index, reads []read) (waits bool) {
+func (o *outcomes) addReads(index raft.Index, reads []read) (mustWait bool) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if index <= o.applied {
@@ -175,8 +176,8 @@ func (o *outcomes) remove(match func(raft.Index, *waiter) bool) (removed []*wait
 			continue
 		}
 		delete(o.waiters, index)
-		for x := w; x != nil; x = x.next {
-			o.count -= len(x.props)
+		for linked := w; linked != nil; linked = linked.next {
+			o.count -= len(linked.proposals)
 		}
 		removed = append(removed, w)
 	}
@@ -184,7 +185,7 @@ func (o *outcomes) remove(match func(raft.Index, *waiter) bool) (removed []*wait
 	return removed
 }
 
-// waiting returns how many proposals and reads wait.
+// waiting returns the numbers of proposals and reads that are waiting.
 func (o *outcomes) waiting() (proposals, reads int) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -204,8 +205,8 @@ func (h *Host) answer(p proposal, res Result) {
 }
 
 func (h *Host) answerAll(w *waiter, res Result) {
-	for i := range w.props {
-		h.answer(w.props[i], res)
+	for i := range w.proposals {
+		h.answer(w.proposals[i], res)
 	}
 }
 

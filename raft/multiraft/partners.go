@@ -8,7 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// partners tracks the nodes with which this node shares a group. It counts the members on each of them.
+// partners tracks the nodes with which this node shares a group. For each such node it counts the members that the node
+// hosts, over all groups.
 type partners struct {
 	// mu guards members.
 	mu      sync.Mutex

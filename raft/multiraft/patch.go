@@ -67,6 +67,7 @@ func (p *patches) end() {
 	p.wg.Done()
 }
 
+// close cancels the running patches. If block is true, it waits until they have returned.
 func (p *patches) close(block bool) {
 	p.mu.Lock()
 	p.cancel()
@@ -86,8 +87,8 @@ type patchAttempts struct {
 }
 
 // Lost returns the unreadable ranges of this node's replica that no member could supply in the last attempt to repair
-// them, although all members have answered. A member that has halted at another index may still be able to read them.
-// The caller must not change the result.
+// them, although all members answered. A member that has halted at another index may still be able to read them. The
+// caller must not change the result.
 func (h *Host) Lost(group raft.GroupID) []statestore.KeyRange {
 	if r, ok := h.find(group); ok && r.state.Damaged() {
 		if lost := r.repair.lost.Load(); lost != nil {
@@ -145,10 +146,10 @@ func (r *replica) startPatch() {
 	}
 	h.opts.Go(func() {
 		defer h.patches.end()
-		began := h.now()
+		start := h.now()
 		err := attempt()
 		if h.patches.ctx.Err() == nil {
-			r.worker.run(func() { r.patchEnded(h.now().Sub(began), err) })
+			r.worker.run(func() { r.patchEnded(h.now().Sub(start), err) })
 		}
 	})
 }
@@ -218,7 +219,7 @@ func (r *replica) reachOwnCheckpoint(ctx context.Context) (index raft.Index, err
 
 // patchHalted patches a halted replica, which cannot advance to a checkpoint. This works if other replicas are at the
 // same index, typically because the same entry hit damaged records on each. Their batches may have started at different
-// entries, so each replica retries its failed batch one entry at a time, until all halt just before that entry.
+// entries. So each replica retries its failed batch one entry at a time, until all halt just before the failing entry.
 func (r *replica) patchHalted(ctx context.Context, p *patcher) error {
 	var index raft.Index
 	err := r.whilePaused(func() (err error) {

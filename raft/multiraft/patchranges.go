@@ -82,6 +82,7 @@ func (p *patcher) patchAroundGaps(ctx context.Context, keys statestore.KeyRange)
 	}
 }
 
+// noteGap adds a gap to p.lost if no replica can read it. It merges adjacent gaps.
 func (p *patcher) noteGap(gap *gapError) {
 	switch last := len(p.lost) - 1; {
 	case !errors.Is(gap.cause, errLost):
@@ -132,7 +133,7 @@ func (p *patcher) nextPiece(ctx context.Context, keys statestore.KeyRange) (tran
 			gap.cause = fmt.Errorf("replica on node %d: %w", s.member.Node, err)
 		case piece.Status == transport.PieceRead || len(piece.Records) > 0:
 			return piece, p.confirmPiece(ctx, keys, piece, s)
-		case splits(piece.Resume, gap.keys):
+		case isStrictlyInside(piece.Resume, gap.keys):
 			gap.keys.Hi = piece.Resume
 		}
 	}
@@ -146,22 +147,22 @@ func (p *patcher) nextPiece(ctx context.Context, keys statestore.KeyRange) (tran
 // does not wait if the supplier is damaged too, because the supplier and this replica could halt at different entries
 // meanwhile.
 func (p *patcher) confirmPiece(ctx context.Context, keys statestore.KeyRange, piece transport.Piece, supplier *source) error {
-	var confirmed, absent bool
+	var isConfirmed, hasAbsentSource bool
 	for _, s := range p.sources {
 		if s == supplier {
 			continue
 		}
-		complete, err := s.confirm(ctx, keys, piece)
+		isComplete, err := s.confirm(ctx, keys, piece)
 		if err != nil {
 			return err
 		}
-		confirmed = confirmed || complete && !s.unconfirmed && !supplier.unconfirmed
-		absent = absent || s.isAbsent()
+		isConfirmed = isConfirmed || isComplete && !s.unconfirmed && !supplier.unconfirmed
+		hasAbsentSource = hasAbsentSource || s.isAbsent()
 	}
 	switch {
-	case confirmed:
+	case isConfirmed:
 		return nil
-	case absent && p.waitForWitness && !piece.Damaged:
+	case hasAbsentSource && p.waitForWitness && !piece.Damaged:
 		return errAwaitsWitness
 	}
 	if _, err := p.local.confirm(ctx, keys, piece); err != nil {

@@ -87,7 +87,7 @@ func (r *replica) propose() {
 		index, term, err := r.core.Propose(encodeCommands(stamp, r.queuedProposals[:n]))
 		switch {
 		case err == nil:
-			r.proposed(index, term, n)
+			r.awaitEntry(index, term, n)
 		case errors.Is(err, raft.ErrUncommittedFull), errors.Is(err, raft.ErrTransferring):
 			return
 		case errors.Is(err, raft.ErrNotLeader):
@@ -113,18 +113,18 @@ func (r *replica) nextEntryCount() int {
 	return n
 }
 
-// proposed makes the first n queued proposals wait for the entry with this index and term.
-func (r *replica) proposed(index raft.Index, term raft.Term, n int) {
-	props := r.queuedProposals[:n:n]
-	for i := range props {
+// awaitEntry makes the first n queued proposals wait for the entry with this index and term.
+func (r *replica) awaitEntry(index raft.Index, term raft.Term, n int) {
+	proposals := r.queuedProposals[:n:n]
+	for i := range proposals {
 		// The entry holds a copy of the command.
-		props[i].command = nil
+		proposals[i].command = nil
 	}
 	r.queuedProposals = r.queuedProposals[n:]
 	if len(r.queuedProposals) == 0 {
 		r.queuedProposals = nil
 	}
-	r.outcomes.add(index, term, props, r.worker.now)
+	r.outcomes.add(index, term, proposals, r.worker.now)
 	r.worker.h.stats.entriesProposed.Add(1)
 	r.worker.h.stats.commandsProposed.Add(uint64(n))
 }

@@ -12,8 +12,8 @@ import (
 type ReadOptions struct {
 	// Lease allows the leader to answer from its lease, if it holds one.
 	Lease bool
-	// Follower allows reads at a follower. It asks the leader for the index, and waits until that
-	// is applied here.
+	// Follower allows reads at a follower. The follower asks the leader for the index, and waits until it has applied
+	// that index.
 	Follower bool
 	// Stale, if not 0, allows reusing an earlier read index that was requested at most this long ago and is applied on
 	// this node. If there is no such index, the read proceeds according to the other fields.
@@ -62,8 +62,8 @@ const promptLag = 64
 type confirmedIndex struct {
 	index       raft.Index
 	requestedAt time.Time
-	// wall is the same time on the wall clock, in Unix milliseconds.
-	wall int64
+	// wallMs is requestedAt on the wall clock, in Unix milliseconds.
+	wallMs int64
 }
 
 // recentIndex returns the last confirmed index, and whether it is applied and no older than the given bound.
@@ -74,15 +74,16 @@ func (r *replica) recentIndex(now time.Time, bound time.Duration) (raft.Index, b
 	}
 	// The monotonic clock stops while the machine is suspended, and the wall clock can be set back. So use the larger
 	// of the two ages.
-	age := max(now.Sub(last.requestedAt), time.Duration(now.UnixMilli()-last.wall)*time.Millisecond)
+	age := max(now.Sub(last.requestedAt), time.Duration(now.UnixMilli()-last.wallMs)*time.Millisecond)
 	return last.index, age <= bound && r.apply.appliedIndex() >= last.index
 }
 
 // read is a ReadIndex that is not answered yet.
 type read struct {
-	r     *replica
-	opt   ReadOptions
-	done  func(raft.Index, error)
+	r    *replica
+	opt  ReadOptions
+	done func(raft.Index, error)
+	// since is when ReadIndex was called.
 	since time.Time
 	// leaseIndex is the read index obtained from the lease, or 0. If the read has to wait for that index to be applied, the
 	// lease must be checked again before it is answered.
@@ -109,8 +110,9 @@ func (rs *indexRequests) len() int { return len(rs.pending) }
 // next request. It waits no longer, because the request may have been lost.
 const indexRequestWait = 20 * time.Millisecond
 
-// isRecent reports whether it is too early for another request.
-func (rs *indexRequests) isRecent(now time.Time) bool {
+// hasRecentRequest reports whether an unanswered request is younger than indexRequestWait. It is then too early for
+// another one.
+func (rs *indexRequests) hasRecentRequest(now time.Time) bool {
 	n := len(rs.pending)
 	return n > 0 && now.Sub(rs.pending[n-1].requestedAt) < indexRequestWait
 }
@@ -148,7 +150,7 @@ func (rs *indexRequests) drain() (reads []read) {
 // requestIndex handles the reads that have arrived since the last turn. It answers those that a lease covers. All others
 // share one request.
 func (r *replica) requestIndex() {
-	if len(r.queuedReads) == 0 || r.core.Role() != raft.Leader && r.indexRequests.isRecent(r.worker.now) || r.awaitsSuccessor() {
+	if len(r.queuedReads) == 0 || r.core.Role() != raft.Leader && r.indexRequests.hasRecentRequest(r.worker.now) || r.awaitsSuccessor() {
 		return
 	}
 	reads := r.queuedReads
@@ -190,9 +192,8 @@ func (r *replica) refuseReads(reads []read, match func(*read) bool) (kept []read
 	return kept
 }
 
-// leaseReads answers the reads that the lease covers and returns the others. The reads arrived
-// before this turn read the clock. So anything that happens after the check of the lease is
-// concurrent with them.
+// leaseReads answers the reads that the lease covers and returns the others. The reads arrived before this turn took
+// the current time. So anything that happens after the check of the lease is concurrent with them.
 func (r *replica) leaseReads(reads []read) (others []read) {
 	index, ok := r.core.LeaseRead()
 	if !ok {

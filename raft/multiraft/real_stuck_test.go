@@ -28,7 +28,7 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		c.group(3, 1, 2, 3)
 		c.mustPropose(3, "a")
 		wait.For(c.t, "node 1 leads", func() bool {
-			leader := c.leading(3)
+			leader := c.currentLeader(3)
 			if leader != nil && leader != c.node(1) {
 				_ = leader.host.Transfer(3, 1) // Another node won the election.
 			}
@@ -42,14 +42,14 @@ func TestAStuckWorkerOverTheRealTransport(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
 		if start, err := time.Now(), c.node(1).host.Drain(ctx); err == nil || time.Since(start) > 200*time.Millisecond {
-			t.Errorf("Drain took %v: %v", time.Since(start), err)
+			t.Errorf("with a stuck worker, Drain took %v and returned %v; want an error within 200 ms", time.Since(start), err)
 		}
 		wait.For(c.t, "another node leads", func() bool {
 			m, _, ok := c.node(2).host.Leader(3)
 			return ok && m.Node != 1
 		})
 		if c.node(2).tr.Alive(1) {
-			t.Error("the node looks alive")
+			t.Error("node 2 considers node 1 alive, although a worker of node 1 is stuck")
 		}
 		if stats := c.node(1).host.Stats(); stats.Standstills != 1 {
 			t.Errorf("the host was stuck %d times, want once", stats.Standstills)

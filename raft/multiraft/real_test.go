@@ -28,18 +28,20 @@ import (
 type cluster struct {
 	t testing.TB
 	// id is unique to this cluster. Another test may reuse a stopped node's port, and its nodes must then refuse ours.
-	id   string
+	id string
+	// tune, if set, changes the options of each host.
 	tune func(*Options)
 	// nodes holds node i at index i-1.
 	nodes []*clusterNode
 }
 
 type clusterNode struct {
-	c      *cluster
-	id     raft.NodeID
-	fs     vfs.FS
-	dir    string
-	addr   string
+	c    *cluster
+	id   raft.NodeID
+	fs   vfs.FS
+	dir  string
+	addr string
+	// boot counts the starts of the node.
 	boot   uint64
 	log    *logstore.Store
 	states *statestore.Store
@@ -54,7 +56,7 @@ type clusterNode struct {
 	beforeApply func()
 }
 
-// lockedTally is a tally that the test can read while entries are applied.
+// lockedTally is a tally (the tests' counting state machine) that the test can read while entries are applied.
 type lockedTally struct {
 	mu sync.Mutex
 	tally
@@ -228,14 +230,14 @@ func (c *cluster) leader(g raft.GroupID) *clusterNode {
 	c.t.Helper()
 	var leader *clusterNode
 	wait.For(c.t, fmt.Sprintf("group %d has a leader", g), func() bool {
-		leader = c.leading(g)
+		leader = c.currentLeader(g)
 		return leader != nil
 	})
 	return leader
 }
 
-// leading returns the running node that considers itself the group's leader, or nil.
-func (c *cluster) leading(g raft.GroupID) *clusterNode {
+// currentLeader returns the running node that considers itself the group's leader, or nil.
+func (c *cluster) currentLeader(g raft.GroupID) *clusterNode {
 	for _, n := range c.nodes {
 		if n.host != nil {
 			if m, _, ok := n.host.Leader(g); ok && m.Node == n.id {
@@ -297,7 +299,7 @@ func (c *cluster) waitForAgreement(g raft.GroupID, count uint64) {
 		}
 		for _, h := range hashes {
 			if h != hashes[0] {
-				c.t.Fatalf("group %d: hashes %x", g, hashes)
+				c.t.Fatalf("group %d: the replicas have applied different commands; their hashes are %x", g, hashes)
 			}
 		}
 		return true
@@ -311,20 +313,20 @@ func TestOverTheRealStoresAndTransport(t *testing.T) {
 		c.group(3, 1, 2, 3)
 		for i := range 20 {
 			if res := c.mustPropose(2, fmt.Sprintf("k=%d", i)); res.Value != uint64(i+1) {
-				t.Fatalf("command %d: %+v", i, res)
+				t.Fatalf("command %d returned %+v, want the number of commands so far", i, res)
 			}
 		}
 		for _, n := range c.nodes {
 			c.mustRead(n, 2)
 			if v, _, _ := n.states.Replica(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)}).Get([]byte("kk")); string(v) != "19" {
-				t.Fatalf("node %d reads %q", n.id, v)
+				t.Fatalf("node %d reads %q, want 19", n.id, v)
 			}
 		}
 
 		leader := int(c.leader(2).id)
 		c.stop(leader)
 		if res := c.mustPropose(2, "x"); res.Value != uint64(21) {
-			t.Fatalf("%+v", res)
+			t.Fatalf("the first command after the leader stopped returned %+v, want the value 21", res)
 		}
 		c.start(leader)
 		c.mustPropose(3, "y")
@@ -341,8 +343,8 @@ func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 		})
 		c.group(2, 1, 2, 3)
 		c.mustPropose(2, "first")
-		absent := int(c.leader(2).id)%3 + 1
-		c.stop(absent)
+		stoppedNode := int(c.leader(2).id)%3 + 1
+		c.stop(stoppedNode)
 		// Write more entries than a leader sends without an acknowledgement. Otherwise the messages still queued in the
 		// transport could catch the node up when it returns.
 		for range 100 {
@@ -353,9 +355,9 @@ func TestASnapshotOverTheRealStoresAndTransport(t *testing.T) {
 			state, err := n.log.Load(raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(n.id)})
 			return err == nil && state.First > 100
 		})
-		c.start(absent)
+		c.start(stoppedNode)
 		c.waitForAgreement(2, 101)
-		wait.For(c.t, "the node has installed a snapshot", func() bool { return c.node(absent).host.Stats().SnapshotsInstalled > 0 })
+		wait.For(c.t, "the node has installed a snapshot", func() bool { return c.node(stoppedNode).host.Stats().SnapshotsInstalled > 0 })
 	})
 }
 
@@ -375,7 +377,7 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := c.node(1).host.Stats().Leaders; n != 0 {
-			t.Errorf("%d groups are still led here", n)
+			t.Errorf("%d groups are still led by node 1 after Drain", n)
 		}
 		c.stop(1)
 		for g := raft.GroupID(2); g < 2+groups; g++ {
@@ -384,9 +386,9 @@ func TestDrainMovesAllLeaders(t *testing.T) {
 	})
 }
 
-// stallable prepares the state machines of groups that start later, so that the test can block them. Once the returned
+// makeStallable prepares the state machines of groups that start later, so that the test can block them. Once the returned
 // function is called with a node, that node's state machines block until the channel gate is closed.
-func (c *cluster) stallable(gate <-chan struct{}) (stall func(*clusterNode)) {
+func (c *cluster) makeStallable(gate <-chan struct{}) (stall func(*clusterNode)) {
 	var stalled atomic.Pointer[clusterNode]
 	for _, n := range c.nodes {
 		n.beforeApply = func() {
@@ -406,39 +408,39 @@ func TestAStalledApplyAtTheLeader(t *testing.T) {
 		gate := make(chan struct{})
 		openGate := sync.OnceFunc(func() { close(gate) })
 		t.Cleanup(openGate)
-		stall := c.stallable(gate)
+		stall := c.makeStallable(gate)
 		c.group(2, 1, 2, 3)
 		leader := c.leader(2)
 		stall(leader)
 		_, term, _ := leader.host.Leader(2)
-		var answered, busy atomic.Int64
+		var answeredCount, busyCount atomic.Int64
 		command := make([]byte, 1000)
 		for range 1000 {
 			leader.host.Propose(2, command, func(r Result) {
 				switch {
 				case r.Err == nil:
-					answered.Add(1)
+					answeredCount.Add(1)
 				case errors.Is(r.Err, ErrBusy):
-					busy.Add(1)
+					busyCount.Add(1)
 				default:
-					t.Errorf("%+v", r)
+					t.Errorf("a proposal returned %+v, want success or ErrBusy", r)
 				}
 			})
 		}
-		if b := busy.Load(); b < 800 {
-			t.Errorf("%d of 1000 refused, with room for less than 200", b)
+		if b := busyCount.Load(); b < 800 {
+			t.Errorf("only %d of 1000 proposals were refused, although the limit admits fewer than 200", b)
 		}
 		turns := leader.host.Stats().Turns
 		wait.For(c.t, "some heartbeats pass", func() bool { return leader.host.Stats().Turns > turns+40 })
 		if _, termAfter, _ := leader.host.Leader(2); termAfter != term {
 			t.Errorf("the term went from %d to %d while the leader's state machine was blocked", term, termAfter)
 		}
-		if n := answered.Load(); n != 0 {
+		if n := answeredCount.Load(); n != 0 {
 			t.Errorf("%d proposals were answered although nothing was applied", n)
 		}
 		openGate()
-		wait.For(c.t, "all are answered", func() bool { return answered.Load()+busy.Load() == 1000 })
-		c.waitForAgreement(2, uint64(answered.Load()))
+		wait.For(c.t, "all are answered", func() bool { return answeredCount.Load()+busyCount.Load() == 1000 })
+		c.waitForAgreement(2, uint64(answeredCount.Load()))
 	})
 }
 
@@ -450,7 +452,7 @@ func TestAStalledApplyAtAFollower(t *testing.T) {
 		gate := make(chan struct{})
 		openGate := sync.OnceFunc(func() { close(gate) })
 		t.Cleanup(openGate)
-		stall := c.stallable(gate)
+		stall := c.makeStallable(gate)
 		c.group(2, 1, 2, 3)
 		follower := c.node(int(c.leader(2).id)%3 + 1)
 		stall(follower)
@@ -479,7 +481,7 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		groups := raft.GroupID(200)
 		c := newCluster(t, 3, func(o *Options) { o.Timing.SleepAfter = 200 * time.Millisecond })
-		before := runtime.NumGoroutine()
+		goroutinesBefore := runtime.NumGoroutine()
 		for g := raft.GroupID(2); g < 2+groups; g++ {
 			c.group(g, 1, 2, 3)
 		}
@@ -500,9 +502,9 @@ func TestManyGroupsStartElectAndSleep(t *testing.T) {
 		}
 		wait.For(c.t, "all have a leader", allHaveLeaders)
 		wait.For(c.t, "all sleep", allAsleep)
-		// There are 600 replicas.
-		if n := runtime.NumGoroutine(); n > before+100 {
-			t.Errorf("there were %d goroutines before %d groups were started, and %d afterwards", before, groups, n)
+		// There are 600 replicas, so a goroutine for each would exceed this bound.
+		if n := runtime.NumGoroutine(); n > goroutinesBefore+100 {
+			t.Errorf("there were %d goroutines before %d groups were started, and %d afterwards", goroutinesBefore, groups, n)
 		}
 		turns := c.node(1).host.stats.turns.Load()
 		time.Sleep(300 * time.Millisecond)

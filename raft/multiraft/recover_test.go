@@ -67,7 +67,7 @@ func TestAGroupIsRecoveredFromOneReplica(t *testing.T) {
 	w.until("the learner is a member", func() bool { return done })
 	propose("d")
 	w.until("the learner has applied all commands", func() bool {
-		tally := w.nodes[4].tally[2]
+		tally := w.nodes[4].machines[2]
 		return tally != nil && tally.count == 4
 	})
 }
@@ -105,6 +105,6 @@ func TestASurvivorRefusesASnapshotFromLostReplicas(t *testing.T) {
 	w.run(5 * time.Second)
 	s, _ := w.nodes[3].host.Status(2)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n > 0 || s.Membership.Epoch != 1000 || s.Role != raft.Leader {
-		t.Fatalf("%d snapshots were installed, and the status is %+v", n, s)
+		t.Fatalf("the survivor has installed %d snapshots and has the status %+v; want no snapshot, and a leader at epoch 1000", n, s)
 	}
 }

@@ -19,8 +19,8 @@ type slowDisk struct {
 }
 
 const (
-	// slowSync is how long this node's disk may be behind the majority. A sync that coincides with
-	// a flush or a busy neighbour takes much less.
+	// slowSync is how long this node's disk may lag behind the disks of the majority. Even a sync that coincides with a
+	// flush, or with another process's disk activity, takes much less time.
 	slowSync = 300 * time.Millisecond
 	// yieldTime is how long other nodes should lead after this node's disk was slow.
 	yieldTime = 30 * time.Second
@@ -31,7 +31,7 @@ const (
 
 // watchDisk transfers the leadership if this node's disk holds the group back.
 func (r *replica) watchDisk(now time.Time) {
-	d := &r.disk
+	d := &r.slowDisk
 	if r.core.Role() != raft.Leader {
 		*d = slowDisk{}
 		return

@@ -7,9 +7,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// SnapshotProgress reports the progress of a snapshot for a replica. The replica's log lag does not show this, because
-// it drops only once the whole snapshot is installed.
+// SnapshotProgress reports the progress of a snapshot for a replica. The replica's log lag does not show this progress,
+// because the lag shrinks only once the whole snapshot is installed.
 type SnapshotProgress struct {
+	// For is the replica that receives the snapshot.
 	For raft.ReplicaKey
 	// Received is the number of bytes received so far, if the replica is on this node. Each attempt starts at 0.
 	Received int64
@@ -21,7 +22,7 @@ type SnapshotProgress struct {
 // Snapshots lists the snapshots that this node is receiving, and those that it has queued for learners. It does not
 // wait for the workers.
 func (h *Host) Snapshots() []SnapshotProgress {
-	return append(h.arrivals.list(), h.sends.queued()...)
+	return append(h.arrivals.list(), h.snapshotSender.queued()...)
 }
 
 // arrivals counts the bytes of the snapshots that are being received.
@@ -66,10 +67,10 @@ func (a *arrivals) list() (result []SnapshotProgress) {
 func (s *snapshotSender) queued() (result []SnapshotProgress) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, w := range slices.Concat(s.waiting, s.comparing) {
-		voters := w.r.voters.Load()
-		if isVoter := voters != nil && slices.Contains(*voters, w.to.Node); !isVoter && !w.failed && s.h.alive(w.to.Node) {
-			result = append(result, SnapshotProgress{For: raft.ReplicaKey{Group: w.r.key.Group, Replica: w.to.Replica}, Queued: true})
+	for _, request := range slices.Concat(s.waiting, s.comparing) {
+		voters := request.r.voters.Load()
+		if isVoter := voters != nil && slices.Contains(*voters, request.to.Node); !isVoter && !request.failed && s.h.alive(request.to.Node) {
+			result = append(result, SnapshotProgress{For: raft.ReplicaKey{Group: request.r.key.Group, Replica: request.to.Replica}, Queued: true})
 		}
 	}
 	return result

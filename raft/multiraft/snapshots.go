@@ -25,8 +25,8 @@ type sendRequest struct {
 	r         *replica
 	to        raft.Member
 	notBefore time.Time
-	// began is when the last attempt started.
-	began time.Time
+	// startedAt is when the last attempt started.
+	startedAt time.Time
 	// failed is true if the last attempt failed for a reason other than a busy receiver.
 	failed bool
 	// forRepair is true if the follower needs the snapshot only because it is damaged.
@@ -47,10 +47,11 @@ type snapshotSender struct {
 	mu      sync.Mutex
 	waiting []sendRequest
 	running int
-	// marks has an element for every waiting or running send.
+	// marks has an element for every waiting or running send. A mark here is only the index of the snapshot's last
+	// entry.
 	marks  map[raft.ReplicaKey]sendMarks
 	closed bool
-	// comparing lists the sends for which mayOverwrite is comparing the replicas.
+	// comparing lists the sends that wait while the leader compares its state with other replicas; see mayOverwrite.
 	comparing []sendRequest
 }
 
@@ -70,7 +71,7 @@ func (s *snapshotSender) enqueue(r *replica, to raft.Member, forRepair bool) {
 	if _, known := s.marks[r.key][to.Replica]; !known {
 		s.setMark(r.key, to.Replica, 0)
 		check := r.repair.witnessChecks[to.Replica]
-		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.nextOffer(), failed: check.blocked()})
+		s.waiting = append(s.waiting, sendRequest{r: r, to: to, forRepair: forRepair, notBefore: check.nextOffer(), failed: check.isBlocked()})
 	}
 	s.mu.Unlock()
 	// For a dead node, PeerUp starts the send. Avoid scanning the queue until then, because thousands of groups may
@@ -152,7 +153,7 @@ func (s *snapshotSender) sendNext() bool {
 		return true
 	}
 	if req.forRepair && req.r.state.Damaged() {
-		// A damaged leader cannot repair the follower, and further offers would only keep it from applying.
+		// A damaged leader cannot repair the follower, and further offers would only keep the follower from applying.
 		s.reportResult(req, 0, false)
 		return true
 	}
@@ -160,7 +161,7 @@ func (s *snapshotSender) sendNext() bool {
 		s.reportResult(req, 0, false)
 		return true
 	}
-	req.began = s.h.now()
+	req.startedAt = s.h.now()
 	index, err := s.stream(req)
 	switch {
 	case err == nil:
@@ -234,7 +235,7 @@ func (s *snapshotSender) reportResult(req sendRequest, index raft.Index, ok bool
 			r.core.SnapshotDone(req.to.Replica, index, ok)
 			if ok {
 				delete(r.repair.witnessChecks, req.to.Replica)
-				r.keepLogFor(req.to, index, s.h.now().Sub(req.began))
+				r.keepLogFor(req.to, index, s.h.now().Sub(req.startedAt))
 			} else {
 				r.keepAllUntil = s.h.now().Add(keepAfterRefusal)
 			}
@@ -261,8 +262,8 @@ func (s *snapshotSender) dropMark(req sendRequest) {
 	}
 }
 
-// lowestMark returns the lowest index of the snapshots that are being sent; 0 if there are none.
-// The replica's log after it must be kept.
+// lowestMark returns the lowest index of the snapshots that are being sent, or 0 if there are none. The replica's log
+// after that index must be kept.
 func (s *snapshotSender) lowestMark(key raft.ReplicaKey) (lowest raft.Index) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -298,29 +299,29 @@ func (s *snapshotSender) close() {
 
 // HandleSnapshot installs a snapshot. It returns nil when the new state is durable and the core has
 // been told. The function nextChunk returns the chunks and then io.EOF.
-func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
-	r, ok := h.find(s.Group)
-	if !ok || r.key.Replica != s.To {
+func (h *Host) HandleSnapshot(ctx context.Context, from raft.NodeID, header transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
+	r, ok := h.find(header.Group)
+	if !ok || r.key.Replica != header.To {
 		h.stats.unknownGroup.Add(1)
-		return fmt.Errorf("group %d replica %d: %w", s.Group, s.To, ErrNoGroup)
+		return fmt.Errorf("group %d replica %d: %w", header.Group, header.To, ErrNoGroup)
 	}
-	if err := r.acceptSnapshot(s); err != nil {
+	if err := r.acceptSnapshot(header); err != nil {
 		return err
 	}
-	h.log.Info("receiving snapshot", "group", s.Group, "replica", s.To, "peer", from, "index", s.Mark.Index)
-	err := r.receiveSnapshot(ctx, s, nextChunk)
+	h.log.Info("receiving snapshot", "group", header.Group, "replica", header.To, "peer", from, "index", header.Mark.Index)
+	err := r.receiveSnapshot(ctx, header, nextChunk)
 	if err != nil {
-		h.log.Warn("snapshot not installed", "group", s.Group, "replica", s.To, "index", s.Mark.Index, "err", err)
+		h.log.Warn("snapshot not installed", "group", header.Group, "replica", header.To, "index", header.Mark.Index, "err", err)
 		return err
 	}
 	h.stats.snapshotsInstalled.Add(1)
-	h.log.Info("snapshot installed", "group", s.Group, "replica", s.To, "index", s.Mark.Index)
+	h.log.Info("snapshot installed", "group", header.Group, "replica", header.To, "index", header.Mark.Index)
 	return nil
 }
 
 // acceptSnapshot returns nil if the replica accepts the snapshot. The replica then refuses other snapshots until this
 // one has ended.
-func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refusal error) {
+func (r *replica) acceptSnapshot(header transport.SnapshotHeader) (refusal error) {
 	ran := r.worker.run(func() {
 		if r.installing {
 			refusal = fmt.Errorf("%w: the replica is receiving another one", ErrSnapshotRefused)
@@ -343,7 +344,7 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refusal error) {
 			return
 		}
 		r.holdForRepair()
-		refusal = r.checkWanted(s)
+		refusal = r.checkWanted(header)
 		r.installing = refusal == nil
 	})
 	if !ran {
@@ -355,28 +356,28 @@ func (r *replica) acceptSnapshot(s transport.SnapshotHeader) (refusal error) {
 // checkWanted returns nil if the replica wants the snapshot, otherwise the reason. The sender need not be
 // the leader any more: the content of a snapshot is committed, and sending a large one may take
 // longer than a leader's term.
-func (r *replica) checkWanted(s transport.SnapshotHeader) error {
+func (r *replica) checkWanted(header transport.SnapshotHeader) error {
 	switch {
 	case r.phase == gone:
 		return ErrStopped
 	case r.suspension.err() != nil:
 		return fmt.Errorf("%w: the replica was suspended during the transfer", ErrSnapshotRefused)
-	case !r.core.WantsSnapshot(s.From, s.Term, s.Mark.Index):
-		return fmt.Errorf("%w: the replica already has the entries through %d", ErrSnapshotRefused, s.Mark.Index)
+	case !r.core.WantsSnapshot(header.From, header.Term, header.Mark.Index):
+		return fmt.Errorf("%w: the replica already has the entries through %d", ErrSnapshotRefused, header.Mark.Index)
 	}
 	return nil
 }
 
 // receiveSnapshot writes the snapshot beside the replica's state, and then replaces the state. It pauses the apply
 // queue only for the replacement.
-func (r *replica) receiveSnapshot(ctx context.Context, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
-	install := r.state.NewInstall(s.Mark)
+func (r *replica) receiveSnapshot(ctx context.Context, header transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
+	install := r.state.NewInstall(header.Mark)
 	// Abort does nothing after Finish.
 	defer install.Abort()
 	arrivals := &r.worker.h.arrivals
 	err := addAll(ctx, install, arrivals.count(r.key, nextChunk))
 	if err == nil {
-		err = r.whilePaused(func() error { return r.replaceState(s, install) })
+		err = r.whilePaused(func() error { return r.replaceState(header, install) })
 	}
 	arrivals.end(r.key)
 	r.worker.run(func() {
@@ -413,9 +414,9 @@ func addAll(ctx context.Context, install *statestore.Install, nextChunk func() (
 // begin after the snapshot's mark, and when that is durable, the core acknowledges the snapshot.
 // The apply queue is paused meanwhile. The core must take no step after it has agreed to the snapshot and
 // before it is told that the state is replaced.
-func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.Install) (refusal error) {
+func (r *replica) replaceState(header transport.SnapshotHeader, install *statestore.Install) (refusal error) {
 	ran := r.worker.run(func() {
-		refusal = r.checkWanted(s)
+		refusal = r.checkWanted(header)
 		if refusal == nil {
 			r.phase = frozen
 		}
@@ -426,20 +427,20 @@ func (r *replica) replaceState(s transport.SnapshotHeader, install *statestore.I
 	if refusal != nil {
 		return refusal
 	}
-	err := r.installState(s, install)
+	err := r.installState(header, install)
 	if errors.Is(err, ErrStopped) {
 		// The replica stays frozen, because its state is unknown.
 		return err
 	}
-	r.worker.run(func() { r.unfreeze(s, err == nil) })
+	r.worker.run(func() { r.unfreeze(header, err == nil) })
 	return err
 }
 
 // installState replaces the state and restores the state machine from it. If that fails because of damaged data or a
 // full disk, the old state remains. Any other failure stops the host and returns ErrStopped.
-func (r *replica) installState(s transport.SnapshotHeader, install *statestore.Install) error {
+func (r *replica) installState(header transport.SnapshotHeader, install *statestore.Install) error {
 	r.worker.h.views.dropReplica(r.key)
-	if s.Unconfirmed {
+	if header.Unconfirmed {
 		r.markUnconfirmed()
 	}
 	err := install.Finish()
@@ -451,20 +452,20 @@ func (r *replica) installState(s transport.SnapshotHeader, install *statestore.I
 	}
 	h := r.worker.h
 	if err != nil {
-		h.fail(fmt.Errorf("group %d replica %d: snapshot at %d: %w", r.key.Group, r.key.Replica, s.Mark.Index, err))
+		h.fail(fmt.Errorf("group %d replica %d: snapshot at %d: %w", r.key.Group, r.key.Replica, header.Mark.Index, err))
 		return fmt.Errorf("%w: %w", ErrStopped, err)
 	}
-	r.appliedMembership = s.Mark.Membership
-	r.apply.skipTo(s.Mark.Index)
-	r.machine.Committed(s.Mark.Index)
-	waiters, ready := r.outcomes.skipTo(s.Mark.Index)
+	r.appliedMembership = header.Mark.Membership
+	r.apply.skipTo(header.Mark.Index)
+	r.machine.Committed(header.Mark.Index)
+	waiters, readyReads := r.outcomes.skipTo(header.Mark.Index)
 	h.failWaiters(waiters, ErrUnknown)
-	h.readsReady(r, s.Mark.Index, ready)
+	h.readsReady(r, header.Mark.Index, readyReads)
 	return nil
 }
 
 // unfreeze lets the core continue, and tells it whether the state was replaced.
-func (r *replica) unfreeze(s transport.SnapshotHeader, installed bool) {
+func (r *replica) unfreeze(header transport.SnapshotHeader, installed bool) {
 	if r.phase == gone {
 		return
 	}
@@ -472,7 +473,7 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, installed bool) {
 	r.worker.touch(r)
 	if installed {
 		r.appliedUnreadable = false
-		r.stepInstalled(s)
+		r.stepInstalled(header)
 		// If the leader has changed during the transfer, the new one keeps offering its own snapshot. Refuse it until a
 		// heartbeat reply has told that leader that log entries may now suffice.
 		h := r.worker.h
@@ -486,11 +487,12 @@ func (r *replica) unfreeze(s transport.SnapshotHeader, installed bool) {
 	r.updateDamage()
 }
 
-func (r *replica) stepInstalled(s transport.SnapshotHeader) {
-	m := raft.Message{Group: s.Group, From: s.From, To: s.To, Term: s.Term, Body: &raft.InstallSnapshot{Snapshot: s.Mark}}
+// stepInstalled tells the core that the snapshot has replaced the state.
+func (r *replica) stepInstalled(header transport.SnapshotHeader) {
+	m := raft.Message{Group: header.Group, From: header.From, To: header.To, Term: header.Term, Body: &raft.InstallSnapshot{Snapshot: header.Mark}}
 	if err := r.core.Step(m); err != nil {
-		r.worker.h.fail(fmt.Errorf("group %d replica %d: the core refuses a snapshot that is already installed: %w", s.Group, s.To, err))
+		r.worker.h.fail(fmt.Errorf("group %d replica %d: the core refuses a snapshot that is already installed: %w", header.Group, header.To, err))
 		return
 	}
-	r.membershipApplied(s.Mark.Membership)
+	r.membershipApplied(header.Mark.Membership)
 }

@@ -12,8 +12,8 @@ import (
 const (
 	// checkpointWait is how long a replica may take to reach a checkpoint.
 	checkpointWait = 5 * time.Second
-	// sourceWait is used instead of checkpointWait once this node has reached the checkpoint. It is short, because a
-	// replica applies nothing during a patch.
+	// sourceWait is how long another replica may take to reach a checkpoint that this node has already reached. It is
+	// short, because a replica applies nothing while it is being patched.
 	sourceWait = time.Second
 	// pieceTimeout limits the read of one piece.
 	pieceTimeout = 20 * time.Second
@@ -36,7 +36,8 @@ type source struct {
 	id     transport.Checkpoint
 	// err is the first read error. Later reads return it at once, so that a slow replica costs only one timeout.
 	err error
-	// unconfirmed is true if a read has shown that the replica is marked as unconfirmed.
+	// unconfirmed is true if a read has shown that the replica is marked as unconfirmed: it has copied records that no
+	// further replica could check.
 	unconfirmed bool
 }
 
@@ -99,7 +100,8 @@ func digestOf(records []transport.Record) uint64 {
 	return sum.hash.Sum64()
 }
 
-// release closes the replica's view. If that fails, the view expires.
+// release tells the replica the outcome, and makes it close its view. If that fails, the view is closed once it has
+// been idle for a while.
 func (s *source) release(ctx context.Context, outcome transport.Outcome) error {
 	if !s.h.alive(s.member.Node) {
 		return errNodeDown

@@ -46,7 +46,7 @@ type Applied struct {
 	Floor raft.ReplicaID
 	// Commands share memory with the log. Do not modify them, and copy any data that must be kept.
 	Commands [][]byte
-	// Waited is true if a proposer on this node waits for the results. Otherwise Apply may leave them nil.
+	// Waited is true if a proposer on this node is waiting for the results. Otherwise Apply may leave the results nil.
 	Waited bool
 }
 
@@ -66,8 +66,8 @@ type ReplicaSpec struct {
 	// Lazy makes a follower apply its entries only once per tick, which saves CPU under load. It still applies them at
 	// once if a read or a proposal is waiting.
 	//
-	// Lazy also turns off the special treatment of group 1. If Lazy is false, that group is taken to be
-	// raft.ConfigGroup, whose leader announces each commit to the followers at once.
+	// Lazy has a second effect, on group 1 only. If Lazy is false, that group is taken to be raft.ConfigGroup, whose
+	// leader announces each commit to the followers at once. If Lazy is true, group 1 is treated like any other group.
 	Lazy bool
 	// HaltOnDamage halts only this replica, instead of the whole host, if Apply or the first Restored encounters
 	// damaged data. It requires statestore.Options.OnDamage. After a halt, the next call to the state machine is
@@ -86,9 +86,9 @@ type ReplicaSpec struct {
 // applyEntries applies entries, usually in one batch of the state store. It adds to s the waiters
 // that must be answered afterwards.
 func (r *replica) applyEntries(entries []raft.Entry, s *applyScratch) error {
-	next := r.apply.appliedIndex() + 1
-	if entries[0].Index != next {
-		assert.Failed("group %d replica %d applies entry %d behind %d", r.key.Group, r.key.Replica, entries[0].Index, next-1)
+	nextIndex := r.apply.appliedIndex() + 1
+	if entries[0].Index != nextIndex {
+		assert.Failed("group %d replica %d applies entry %d behind %d", r.key.Group, r.key.Replica, entries[0].Index, nextIndex-1)
 	}
 	for len(entries) > 0 {
 		n, err := r.applyBatch(entries, s)
@@ -125,13 +125,13 @@ func (r *replica) applyEntry(b *statestore.Batch, e *raft.Entry, s *applyScratch
 	w := r.outcomes.removeAt(e.Index)
 	// The applier now owns the waiter and must answer it, even after an error.
 	if w != nil {
-		s.answers = append(s.answers, answer{waiter: w, term: e.Term})
+		s.answers = append(s.answers, appliedWaiter{waiter: w, term: e.Term})
 	}
 	firstResult := len(s.results)
 	switch e.Kind {
 	case raft.EntryNoop:
 	case raft.EntryCommand:
-		if err := r.applyCommands(b, e, s, waitedFor(w, e.Term)); err != nil {
+		if err := r.applyCommands(b, e, s, hasWaiterForTerm(w, e.Term)); err != nil {
 			return err
 		}
 	case raft.EntryMembership:
@@ -162,8 +162,8 @@ func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScra
 		s.results = append(s.results, nil)
 	}
 	if r.spec.Isolated {
-		r.suspension.setCalling(true)
-		defer r.suspension.setCalling(false)
+		r.suspension.setInApply(true)
+		defer r.suspension.setInApply(false)
 	}
 	return r.machine.Apply(b, Applied{
 		Index:    e.Index,
@@ -175,8 +175,8 @@ func (r *replica) applyCommands(b *statestore.Batch, e *raft.Entry, s *applyScra
 	}, s.results[firstResult:len(s.results):len(s.results)])
 }
 
-// waitedFor reports whether a proposer waits for the entry of this term.
-func waitedFor(w *waiter, term raft.Term) bool {
+// hasWaiterForTerm reports whether a proposer waits for the entry of this term.
+func hasWaiterForTerm(w *waiter, term raft.Term) bool {
 	for ; w != nil; w = w.next {
 		if w.term == term {
 			return true

@@ -42,6 +42,8 @@ type Stats struct {
 	// UnconfirmedCopies counts the snapshot offers and patch pieces whose records no second replica could confirm.
 	UnconfirmedCopies uint64
 
+	// Groups is the number of replicas on this node. Awake and Leaders count those that are not asleep, and those that
+	// lead.
 	Groups  int
 	Awake   int
 	Leaders int
@@ -67,11 +69,11 @@ type counters struct {
 func (h *Host) Stats() Stats {
 	s := h.Counters()
 	for _, w := range h.workers {
-		part, _ := ask(w, w.countGroups)
-		s.Groups += part.Groups
-		s.Awake += part.Awake
-		s.Leaders += part.Leaders
-		s.ApplyLag += part.ApplyLag
+		workerStats, _ := ask(w, w.countGroups)
+		s.Groups += workerStats.Groups
+		s.Awake += workerStats.Awake
+		s.Leaders += workerStats.Leaders
+		s.ApplyLag += workerStats.ApplyLag
 	}
 	return s
 }
@@ -91,7 +93,7 @@ func (w *worker) countGroups() (s Stats) {
 	return s
 }
 
-// Counters is Stats without the numbers that only the workers know, such as Groups. It never waits.
+// Counters is like Stats, but omits the numbers that only the workers know, such as Groups. It never waits.
 func (h *Host) Counters() Stats {
 	c := &h.stats
 	return Stats{

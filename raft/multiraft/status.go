@@ -57,8 +57,9 @@ type GroupStatus struct {
 // replicas know only their own.
 type MemberStatus struct {
 	raft.Member
-	Learner    bool
-	Alive      bool
+	Learner bool
+	Alive   bool
+	// MatchKnown is true if this replica knows Match, the last entry that the member is known to have.
 	MatchKnown bool
 	Match      raft.Index
 	// UnderWay is the number of entries in flight to the member, or 0 if its node is down.
@@ -101,11 +102,11 @@ func (h *Host) Status(g raft.GroupID) (GroupStatus, bool) {
 func (h *Host) Statuses() []GroupStatus {
 	var all []GroupStatus
 	for _, w := range h.workers {
-		statuses, _ := ask(w, func() (some []GroupStatus) {
+		statuses, _ := ask(w, func() (workerStatuses []GroupStatus) {
 			for _, r := range w.groups {
-				some = append(some, r.status())
+				workerStatuses = append(workerStatuses, r.status())
 			}
-			return some
+			return workerStatuses
 		})
 		all = append(all, statuses...)
 	}

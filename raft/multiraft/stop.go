@@ -18,7 +18,7 @@ func (l *lifecycle) fail(cause error) bool {
 }
 
 // failAfter is like fail, but calls the given function before OnFatal.
-func (h *Host) failAfter(beforeReport func() error, err error) {
+func (h *Host) failAfter(beforeOnFatal func() error, err error) {
 	if !h.lifecycle.fail(err) {
 		return
 	}
@@ -27,7 +27,7 @@ func (h *Host) failAfter(beforeReport func() error, err error) {
 		w.requestStop()
 	}
 	report := func() {
-		err = errors.Join(err, beforeReport())
+		err = errors.Join(err, beforeOnFatal())
 		if h.opts.OnFatal != nil {
 			h.opts.OnFatal(err)
 		}
@@ -44,14 +44,14 @@ func (w *worker) requestStop() {
 	w.stopOnce.Do(func() {
 		close(w.stop)
 		if w.h.opts.Manual {
-			w.answerWaiting()
+			w.failPendingRequests()
 		}
 	})
 }
 
-// answerWaiting fails all outstanding requests when the worker stops. It discards the functions in the inbox; callers
-// of worker.run and of the function ask see that w.stopped is closed.
-func (w *worker) answerWaiting() {
+// failPendingRequests fails all outstanding requests when the worker stops. It discards the functions in the inbox.
+// Goroutines that wait in worker.run or in the function ask notice this because w.stopped is closed.
+func (w *worker) failPendingRequests() {
 	defer close(w.stopped)
 	in := w.inbox.close()
 	for i := range in.proposals {

@@ -30,8 +30,8 @@ type suspension struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// calling is true during a call of Apply.
-	calling bool
+	// inApply is true during a call to StateMachine.Apply.
+	inApply bool
 	// detached is true if the applier of the current batch has been detached from the pool.
 	detached bool
 	// checks counts the watchdog checks that a detached applier has spent in the current call to Apply.
@@ -53,40 +53,40 @@ func (h *Host) Suspended(group raft.GroupID) error {
 	return nil
 }
 
-// setCalling is called before and after each call to Apply.
-func (s *suspension) setCalling(calling bool) {
+// setInApply is called before and after each call to Apply.
+func (s *suspension) setInApply(inApply bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.calling = calling
+	s.inApply = inApply
 	s.checks = 0
 }
 
-// detachApplier detaches the applier whose activity is p from the pool, if it is inside a call to Apply of this
+// detachApplier detaches the applier with the given activity from the pool, if it is inside a call to Apply of this
 // replica. It reports whether it did so.
-func (r *replica) detachApplier(p *activity) bool {
+func (r *replica) detachApplier(applier *activity) bool {
 	s := &r.suspension
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.calling || s.detached || p.replica.Load() != r {
+	if !s.inApply || s.detached || applier.replica.Load() != r {
 		return false
 	}
 	s.detached = true
-	p.idle()
+	applier.markIdle()
 	// Count the replacement. The detached applier stays counted too, so that Close waits for it.
 	r.worker.h.appliers.running.Add(1)
 	return true
 }
 
 // releaseApplier is called after each batch, and reports whether the applier was detached. If it was, and the replica
-// was suspended with ErrHanging, the suspension ends. If it was not detached, this method marks the applier as idle.
-func (r *replica) releaseApplier(p *activity) (detached bool) {
+// was suspended with ErrHanging, the suspension ends. If the applier was not detached, this method marks it as idle.
+func (r *replica) releaseApplier(applier *activity) (detached bool) {
 	s := &r.suspension
 	s.mu.Lock()
 	detached = s.detached
 	s.detached = false
 	s.mu.Unlock()
 	if !detached {
-		p.idle()
+		applier.markIdle()
 	} else if s.reason.CompareAndSwap(&ErrHanging, nil) {
 		r.worker.h.Damaged(r.key)
 	}

@@ -19,7 +19,7 @@ func (w *worker) tick() {
 	}
 	w.tickedThrough = w.tickedThrough.Add(time.Duration(n) * interval)
 	excusedCount := w.excusedTicks(n)
-	campaigning := 0
+	campaignCount := 0
 	var due []*replica
 	for _, r := range w.awake {
 		if r.phase == frozen {
@@ -28,13 +28,13 @@ func (w *worker) tick() {
 		w.touch(r)
 		r.tick(n, excusedCount, w.now)
 		if r.campaigning() {
-			campaigning++
+			campaignCount++
 		}
 		if r.campaignDue(w.now) {
 			due = append(due, r)
 		}
 	}
-	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaigning)
+	w.startCampaigns(due, w.h.opts.Limits.CampaignsMax-campaignCount)
 }
 
 // excusedTicks returns how many of n ticks must not count towards timeouts; see raft.Raft.Excuse. The proportion is chosen
@@ -47,9 +47,9 @@ func (w *worker) excusedTicks(n int) int {
 	return wholeTicks
 }
 
-// maxTicksAtOnce limits the ticks that a replica gets at once after the process was paused. The
-// replica should read the messages in the inbox before it considers its leader dead. A group with
-// leases gets all ticks, because otherwise a lease would last too long.
+// maxTicksAtOnce limits the ticks that a replica gets at once after the process was paused. The replica should read the
+// messages in the inbox before it considers its leader dead. A group with leases gets all ticks, because otherwise a
+// lease would last too long.
 const maxTicksAtOnce = 3
 
 // tick advances the replica by n ticks. The first excusedCount of them do not count towards timeouts.
@@ -75,7 +75,7 @@ func (r *replica) tick(n, excusedCount int, now time.Time) {
 	if r.core.Damage() != raft.Whole {
 		r.advanceRepair()
 	}
-	r.idle += n
+	r.idleTicks += n
 	r.trySleep()
 }
 
@@ -92,7 +92,7 @@ func (r *replica) expire(now time.Time) {
 // trySleep makes a leader without work fall asleep. Its followers then do the same.
 func (r *replica) trySleep() {
 	h := r.worker.h
-	if r.idle < h.opts.Timing.ticks(h.opts.Timing.SleepAfter) || r.view.Role != raft.Leader {
+	if r.idleTicks < h.opts.Timing.ticks(h.opts.Timing.SleepAfter) || r.view.Role != raft.Leader {
 		return
 	}
 	if !r.hasPendingRequests() && !r.installing {

@@ -34,11 +34,13 @@ type trimmer struct {
 	scanPause time.Duration
 	// retaining is true if the last scan retained entries that only a member or an archive needs.
 	retaining bool
-	durable   map[raft.ReplicaKey]raft.Index
+	// durable maps each replica to the last entry whose effects the state store has flushed.
+	durable map[raft.ReplicaKey]raft.Index
 
-	// mu guards repaired, which lists the replicas whose suspect mark is to be cleared.
+	// mu guards caughtUp, which lists the replicas that are no longer suspect. Their mark in the log store is still to
+	// be cleared.
 	mu       sync.Mutex
-	repaired []raft.ReplicaKey
+	caughtUp []raft.ReplicaKey
 }
 
 func newTrimmer(h *Host) *trimmer {
@@ -76,7 +78,7 @@ func (t *trimmer) noteApply(start time.Time) {
 // noteLogRepaired records that a suspect replica has been caught up.
 func (t *trimmer) noteLogRepaired(key raft.ReplicaKey) {
 	t.mu.Lock()
-	t.repaired = append(t.repaired, key)
+	t.caughtUp = append(t.caughtUp, key)
 	t.mu.Unlock()
 	signal(t.wake)
 }
@@ -95,7 +97,7 @@ func (t *trimmer) loop() {
 			return
 		}
 		t.trim()
-		t.h.sends.startDue()
+		t.h.snapshotSender.startDue()
 	}
 }
 
@@ -136,28 +138,29 @@ func (t *trimmer) trim() {
 		keepBytes = min(keepBytes, keepBytesFull)
 		archiveBytes = 0
 	}
-	overBudget := total(sizes) > keepBytes
+	overBudget := totalBytes(sizes) > keepBytes
 	if !flushed && !overBudget && !t.retaining {
 		return
 	}
 	uses := t.collect(sizes)
 	compactions, overBudget := planCompactions(uses, keepBytes, archiveBytes)
-	t.retaining = holdsBack(uses)
+	t.retaining = retainsFlushedEntries(uses)
 	t.compactAll(compactions)
 	if overBudget {
 		t.flush()
 	}
 }
 
-func total(sizes map[raft.ReplicaKey]int64) (sum int64) {
+func totalBytes(sizes map[raft.ReplicaKey]int64) (sum int64) {
 	for _, size := range sizes {
 		sum += size
 	}
 	return sum
 }
 
-// holdsBack reports whether any log is kept only because a member or an archive needs it.
-func holdsBack(uses []logUse) bool {
+// retainsFlushedEntries reports whether any log keeps entries that the state store has flushed, because a member or an
+// archive needs them.
+func retainsFlushedEntries(uses []logUse) bool {
 	for _, u := range uses {
 		if min(u.needed, u.pinned) <= u.durable || u.archive != 0 && u.archive <= u.durable {
 			return true
@@ -168,10 +171,10 @@ func holdsBack(uses []logUse) bool {
 
 func (t *trimmer) clearSuspects() {
 	t.mu.Lock()
-	repaired := t.repaired
-	t.repaired = nil
+	caughtUp := t.caughtUp
+	t.caughtUp = nil
 	t.mu.Unlock()
-	for _, key := range repaired {
+	for _, key := range caughtUp {
 		if err := t.h.opts.Log.ClearSuspect(key); err != nil {
 			t.h.log.Warn("could not clear the suspect mark of a replica", "group", key.Group, "replica", key.Replica, "err", err)
 			continue
@@ -191,7 +194,7 @@ func (t *trimmer) flushIfOld(now time.Time) {
 // whole limit, and differs between nodes. Replicas get the same entries at the same time, and if they also flushed
 // together, no majority would be left to respond quickly.
 func flushAge(limit time.Duration, node raft.NodeID) time.Duration {
-	// The stride gives consecutive node IDs very different ages.
+	// Multiplying by the stride gives consecutive node IDs very different ages.
 	const steps, stride = 16, 5
 	return limit - limit/4*time.Duration(node*stride%steps)/steps
 }
@@ -286,12 +289,13 @@ func (t *trimmer) compact(c compaction, membership raft.Membership) {
 	}
 }
 
-// firstPinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received, or
-// last+1 if there is none. It also passes this index to the core, which tells the followers.
+// firstPinned returns the first entry that a follower needs after a snapshot that it is receiving or has just received.
+// If there is no such follower, it returns the last index of the log plus 1. It also passes the index to the core,
+// which tells the followers.
 func (r *replica) firstPinned(status *raft.Status) raft.Index {
 	const none = ^raft.Index(0)
 	first := none
-	if mark := r.worker.h.sends.lowestMark(r.key); mark != 0 {
+	if mark := r.worker.h.snapshotSender.lowestMark(r.key); mark != 0 {
 		first = mark + 1
 	}
 	now := r.worker.h.now()

@@ -35,8 +35,8 @@ type compaction struct {
 // planCompactions decides which entries to delete from the logs of a node. It deletes entries that are
 // durable in the state store, except those that a member still needs. If the logs are then still
 // larger than budget, it also deletes entries that only a member needs, from the largest log first.
-// It never deletes entries that are not durable, or that are needed after a snapshot. overBudget reports that the logs
-// are still larger than budget, so that only a flush of the state store can help.
+// It never deletes entries that are not durable, or that are needed after a snapshot. The result overBudget is true if
+// the logs remain larger than budget, so that only a flush of the state store can help.
 //
 // Entries that only an archive needs do not count against budget. archiveBudget limits their size separately.
 func planCompactions(uses []logUse, budget, archiveBudget int64) (compactions []compaction, overBudget bool) {

@@ -42,7 +42,7 @@ func TestWhatTheLogKeeps(t *testing.T) {
 				got[c.key.Group] = c.through
 			}
 			if overBudget != test.overBudget || len(got) != len(test.want) {
-				t.Fatalf("got %v over %v, want %v over %v", got, overBudget, test.want, test.overBudget)
+				t.Fatalf("compacted through %v with overBudget %v, want %v with overBudget %v", got, overBudget, test.want, test.overBudget)
 			}
 			for g, through := range test.want {
 				if got[g] != through {
@@ -82,7 +82,7 @@ func TestTheLogThatArchivesNeed(t *testing.T) {
 				got[c.key.Group] = c.through
 			}
 			if !maps.Equal(got, test.want) || overBudget {
-				t.Errorf("got %v, over %v, want %v", got, overBudget, test.want)
+				t.Errorf("compacted through %v with overBudget %v, want %v within the budget", got, overBudget, test.want)
 			}
 		})
 	}
@@ -110,7 +110,7 @@ func TestNoCutGoesBehindWhatIsDurableOrPinned(t *testing.T) {
 		for _, c := range compactions {
 			u := uses[c.key.Group-2]
 			if c.through > u.durable || c.through >= u.pinned {
-				t.Fatalf("%+v is compacted through %d", u, c.through)
+				t.Fatalf("%+v is compacted through %d, beyond its durable or pinned index", u, c.through)
 			}
 		}
 	})

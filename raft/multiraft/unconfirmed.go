@@ -39,7 +39,8 @@ func (r *replica) markUnconfirmed() {
 	}
 }
 
-// noteUnanimous is called if all voters have the same records in [lo, hi).
+// noteUnanimous is called if all voters have the same records in [lo, hi). It clears the mark once that is known of all
+// keys.
 func (r *replica) noteUnanimous(lo, hi []byte) error {
 	if r.state.Unconfirmed() && r.repair.confirmation.extend(lo, hi) {
 		return r.state.SetUnconfirmed(false)
@@ -54,7 +55,7 @@ func (c *confirmation) restart() {
 }
 
 // extend adds a range unless that would leave a gap, and reports whether all keys are covered.
-func (c *confirmation) extend(lo, hi []byte) (complete bool) {
+func (c *confirmation) extend(lo, hi []byte) (coversAllKeys bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if bytes.Compare(lo, c.upTo) > 0 {

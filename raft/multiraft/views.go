@@ -40,7 +40,8 @@ type keptView struct {
 	borrowed bool
 }
 
-// add keeps the view that the function openView returns, unless that is nil or the checkpoint has a view already.
+// add calls the function openView and keeps the view that it returns, unless that is nil. It does nothing if the
+// checkpoint already has a view.
 func (vs *views) add(id transport.Checkpoint, now time.Time, openView func() *statestore.View) {
 	vs.mu.Lock()
 	if vs.closed || vs.find(id) != nil {

@@ -8,14 +8,14 @@ import (
 
 func TestSmallAppliesRarelyWakeTheWorker(t *testing.T) {
 	var wake workerWake
-	woken := 0
+	wakeCount := 0
 	for range 100 {
-		if wake.applied(100, 8000, true) {
-			woken++
+		if wake.noteBatch(100, 8000, true) {
+			wakeCount++
 		}
 	}
-	if woken != 5 {
-		t.Errorf("the worker was woken %d times, want 5: once for each quarter of the limit that was applied", woken)
+	if wakeCount != 5 {
+		t.Errorf("the worker was woken %d times, want 5: once for each quarter of the limit that was applied", wakeCount)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestNoCoreWaitsForEver(t *testing.T) {
 			part := queue[0]
 			queue = queue[1:]
 			appliedBytes += part
-			if wake.applied(part, limit, len(queue) == 0) {
+			if wake.noteBatch(part, limit, len(queue) == 0) {
 				turn()
 			}
 		}

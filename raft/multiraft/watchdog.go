@@ -35,9 +35,9 @@ type activity struct {
 	replica atomic.Pointer[replica]
 }
 
-func (p *activity) busy() { p.transitions.Add(1) }
+func (p *activity) markBusy() { p.transitions.Add(1) }
 
-func (p *activity) idle() {
+func (p *activity) markIdle() {
 	p.replica.Store(nil)
 	p.transitions.Add(1)
 }
@@ -45,8 +45,8 @@ func (p *activity) idle() {
 // logActivity counts the writes that were submitted to the log store, and those that have completed.
 type logActivity struct{ submitted, done atomic.Uint64 }
 
-// watched is a part of the host that the watchdog monitors: a worker, an applier or the log.
-type watched struct {
+// watchedPart is a part of the host that the watchdog monitors: a worker, an applier or the log.
+type watchedPart struct {
 	// name identifies the part in messages, for example "worker 1".
 	name string
 	// progress returns a counter that changes whenever the part makes progress, and whether the part is busy.
@@ -64,10 +64,10 @@ type watched struct {
 	stuck         bool
 }
 
-// check updates p.stuck and reports whether it has changed. A busy part is stuck after limit*factor checks without
-// progress. If the disk is full, parts that wait for the disk are never stuck: the disks of all nodes may be full, and
-// reads still work.
-func (p *watched) check(limit int, diskFull bool) (changed bool) {
+// check updates p.stuck and reports whether it has changed. A busy part is stuck after checksMax*p.factor checks
+// without progress. If the disk is full, parts that wait for the disk are never stuck: the disks of all nodes may be
+// full, and reads still work.
+func (p *watchedPart) check(checksMax int, diskFull bool) (changed bool) {
 	count, busy := p.progress()
 	if !busy || count != p.lastCount || diskFull && p.factor == diskFactor {
 		p.lastCount = count
@@ -76,7 +76,7 @@ func (p *watched) check(limit int, diskFull bool) (changed bool) {
 		p.stalledChecks++
 	}
 	wasStuck := p.stuck
-	p.stuck = p.stalledChecks >= limit*p.factor
+	p.stuck = p.stalledChecks >= checksMax*p.factor
 	return p.stuck != wasStuck
 }
 
@@ -85,7 +85,7 @@ func (p *watched) check(limit int, diskFull bool) (changed bool) {
 // pause of the whole process does not trigger it.
 type watchdog struct {
 	h     *Host
-	parts []*watched
+	parts []*watchedPart
 	// stuck names the stuck part for Host.Stuck. It is nil if nothing is stuck.
 	stuck atomic.Pointer[string]
 	// noRoom is true while the disk is full; see Host.NoRoom.
@@ -111,7 +111,7 @@ func newWatchdog(h *Host) *watchdog {
 
 // watch starts monitoring a worker or an applier.
 func (wd *watchdog) watch(name string, p *activity, factor int) {
-	wd.parts = append(wd.parts, &watched{
+	wd.parts = append(wd.parts, &watchedPart{
 		name: name, stackMarker: fmt.Sprintf("%q:%q", partLabel, wd.h.label(name)), factor: factor, replica: p.replica.Load,
 		progress: func() (uint64, bool) {
 			count := p.transitions.Load()
@@ -122,7 +122,7 @@ func (wd *watchdog) watch(name string, p *activity, factor int) {
 
 // watchLog starts monitoring the log.
 func (wd *watchdog) watchLog(p *logActivity) {
-	wd.parts = append(wd.parts, &watched{
+	wd.parts = append(wd.parts, &watchedPart{
 		name: "the log", stackMarker: "logstore.(*Store).writeLoop", factor: diskFactor, replica: func() *replica { return nil },
 		progress: func() (uint64, bool) {
 			done := p.done.Load()
@@ -165,11 +165,11 @@ func (wd *watchdog) checkManual() {
 // check checks all parts.
 func (wd *watchdog) check() {
 	diskFull := wd.noRoom.Load()
-	limit := max(1, int(wd.h.opts.Timing.StuckAfter/watchEvery)) * wd.factor
-	var firstStuck *watched
-	var changed []*watched
+	checksMax := max(1, int(wd.h.opts.Timing.StuckAfter/watchEvery)) * wd.factor
+	var firstStuck *watchedPart
+	var changed []*watchedPart
 	for _, p := range wd.parts {
-		if p.check(limit, diskFull) {
+		if p.check(checksMax, diskFull) {
 			changed = append(changed, p)
 		}
 		if p.stuck && firstStuck == nil {
@@ -177,7 +177,7 @@ func (wd *watchdog) check() {
 		}
 	}
 	wd.publish(firstStuck)
-	wd.replaceSlowAppliers(limit)
+	wd.replaceSlowAppliers(checksMax)
 	// Log only after publishing, because whatever blocks the part may block logging too.
 	for _, p := range changed {
 		wd.logChange(p)
@@ -185,7 +185,7 @@ func (wd *watchdog) check() {
 }
 
 // publish makes the host silent if a part is stuck, or ends the silence. firstStuck is nil if no part is stuck.
-func (wd *watchdog) publish(firstStuck *watched) {
+func (wd *watchdog) publish(firstStuck *watchedPart) {
 	wasStuck := wd.stuck.Load() != nil
 	switch {
 	case firstStuck != nil && !wasStuck:
@@ -205,14 +205,14 @@ func (wd *watchdog) publish(firstStuck *watched) {
 }
 
 // String returns the name of the part and the group that it works for.
-func (p *watched) String() string {
+func (p *watchedPart) String() string {
 	if r := p.replica(); r != nil {
 		return fmt.Sprintf("%s (group %d)", p.name, r.key.Group)
 	}
 	return p.name
 }
 
-func (wd *watchdog) logChange(p *watched) {
+func (wd *watchdog) logChange(p *watchedPart) {
 	if !p.stuck {
 		wd.h.log.Warn("a stuck part of this node makes progress again", "what", p.name)
 		return
@@ -257,12 +257,12 @@ func stackOf(text string) string {
 	if err := pprof.Lookup("goroutine").WriteTo(&dump, 1); err != nil {
 		return err.Error()
 	}
-	for record := range strings.SplitSeq(dump.String(), "\n\n") {
-		if !strings.Contains(record, text) {
+	for goroutine := range strings.SplitSeq(dump.String(), "\n\n") {
+		if !strings.Contains(goroutine, text) {
 			continue
 		}
 		var calls []string
-		for line := range strings.Lines(record) {
+		for line := range strings.Lines(goroutine) {
 			// #	0x4a5b6c	path/package.function+0x12	/path/file.go:123
 			fields := strings.Fields(line)
 			if len(fields) != 4 || !strings.HasPrefix(fields[1], "0x") || len(calls) == framesMax {

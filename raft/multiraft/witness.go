@@ -41,9 +41,9 @@ type witnessCheck struct {
 	lastUsed time.Time
 	// took is the total duration of the steps so far.
 	took time.Duration
-	// next is where the comparison continues, unless it is done.
-	next []byte
-	done bool
+	// nextKey is where the comparison continues. It has no meaning once done is true.
+	nextKey []byte
+	done    bool
 	// leaderFinding is the finding about the leader in the last step.
 	leaderFinding Finding
 	// failures counts the consecutive attempts in which no witness could be read.
@@ -54,13 +54,14 @@ type witnessCheck struct {
 	unconfirmed bool
 }
 
-// blocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
-func (w witnessCheck) blocked() bool {
+// isBlocked reports whether the last step has shown that the leader's state is unfit for a snapshot.
+func (w witnessCheck) isBlocked() bool {
 	return w.leaderFinding != Equal && w.leaderFinding != NotChecked
 }
 
-// keepsWaiting records that a witness is absent, and returns false once witnessTimeout has passed.
-func (w *witnessCheck) keepsWaiting() bool {
+// noteAbsentWitness records that a witness is absent. It returns true as long as the leader should wait for the
+// witness, which is until witnessTimeout has passed.
+func (w *witnessCheck) noteAbsentWitness() bool {
 	if w.waitingSince.IsZero() {
 		w.waitingSince = w.lastUsed
 	}
@@ -75,34 +76,34 @@ func (w *witnessCheck) giveUp() {
 }
 
 // mayOverwrite reports whether the leader may send its state to a follower now.
-func (r *replica) mayOverwrite(ctx context.Context, s sendRequest) bool {
+func (r *replica) mayOverwrite(ctx context.Context, request sendRequest) bool {
 	h := r.worker.h
 	if h.opts.Peers == nil || !r.state.CanBeMarked() {
 		return true
 	}
-	defer h.sends.noteComparing(s)()
+	defer h.snapshotSender.noteComparing(request)()
 	for ctx.Err() == nil {
-		var w witnessCheck
+		var check witnessCheck
 		var isWanted, hasWitness, mayCommit bool
 		r.worker.run(func() {
-			w, isWanted = r.witnessFor(s.to)
+			check, isWanted = r.witnessFor(request.to)
 			hasWitness = isWanted && r.hasWitness()
-			mayCommit = isWanted && r.mayCommitWithout(s.to)
+			mayCommit = isWanted && r.mayCommitWithout(request.to)
 		})
 		switch {
 		case !isWanted:
 			return false
-		case w.done && !w.unconfirmed:
+		case check.done && !check.unconfirmed:
 			return true
-		case w.done || !hasWitness || !mayCommit:
+		case check.done || !hasWitness || !mayCommit:
 			r.noteUnconfirmedCopy(hasWitness)
-			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", s.to.Replica)
+			h.log.Info("no other replica can confirm the whole snapshot", "group", r.key.Group, "to", request.to.Replica)
 			return true
 		}
-		advanced := r.witnessStep(ctx, &w, s)
-		w.took += h.now().Sub(w.lastUsed)
-		w.lastUsed = h.now()
-		r.worker.run(func() { r.repair.witnessChecks[s.to.Replica] = w })
+		advanced := r.witnessStep(ctx, &check, request)
+		check.took += h.now().Sub(check.lastUsed)
+		check.lastUsed = h.now()
+		r.worker.run(func() { r.repair.witnessChecks[request.to.Replica] = check })
 		if !advanced {
 			break
 		}
@@ -111,38 +112,38 @@ func (r *replica) mayOverwrite(ctx context.Context, s sendRequest) bool {
 }
 
 // witnessStep compares the next range, and returns false if that has to be repeated later.
-func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s sendRequest) (advanced bool) {
-	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: w.next}, witnessGrace, 0)
-	w.leaderFinding = NotChecked
-	var confirmed, metDamage bool
+func (r *replica) witnessStep(ctx context.Context, check *witnessCheck, request sendRequest) (advanced bool) {
+	c, readings, err := r.compare(ctx, statestore.KeyRange{Lo: check.nextKey}, witnessGrace, 0)
+	check.leaderFinding = NotChecked
+	var isConfirmed, metDamage bool
 	if i := slices.IndexFunc(readings, r.isLocal); i >= 0 {
 		local := readings[i]
-		w.leaderFinding = c.Replicas[i].Finding
-		confirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != local && a.equals(local) })
-		w.unconfirmed = w.unconfirmed || local.mayBeCopied(readings) && !local.isUnanimous(readings)
-		metDamage = local.complete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
+		check.leaderFinding = c.Replicas[i].Finding
+		isConfirmed = slices.ContainsFunc(readings, func(a *reading) bool { return a != local && a.equals(local) })
+		check.unconfirmed = check.unconfirmed || local.mayBeCopied(readings) && !local.isUnanimous(readings)
+		metDamage = local.isComplete() && slices.ContainsFunc(c.Replicas, func(v Verdict) bool { return v.Finding == Unreadable })
 	}
-	// The group may be unable to commit a checkpoint until this follower has its snapshot.
-	urgent := !s.forRepair && errors.Is(err, errLags) && slices.Contains(*r.voters.Load(), s.to.Node)
+	// The snapshot is urgent if the group may be unable to commit a checkpoint until this follower has it.
+	isUrgent := !request.forRepair && errors.Is(err, errLags) && slices.Contains(*r.voters.Load(), request.to.Node)
 	witnessAbsent := err != nil || slices.ContainsFunc(readings, func(a *reading) bool { return a.isVoter && a.isAbsent() })
 	switch {
-	case w.blocked():
+	case check.isBlocked():
 		return false
-	case confirmed:
-		w.failures = 0
-	case witnessAbsent && !urgent && w.keepsWaiting():
+	case isConfirmed:
+		check.failures = 0
+	case witnessAbsent && !isUrgent && check.noteAbsentWitness():
 		return false
-	case w.failures < witnessTries-1 && !urgent:
-		w.failures++
+	case check.failures < witnessTries-1 && !isUrgent:
+		check.failures++
 		return false
 	case metDamage:
-		w.unconfirmed = true
+		check.unconfirmed = true
 	default:
-		w.giveUp()
+		check.giveUp()
 		return true
 	}
-	w.next = c.Next
-	w.done = c.Next == nil
+	check.nextKey = c.Next
+	check.done = c.Next == nil
 	return true
 }
 
@@ -151,9 +152,9 @@ func (r *replica) witnessStep(ctx context.Context, w *witnessCheck, s sendReques
 func (r *replica) hasWitness() bool {
 	status := r.core.Status()
 	return slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
-		applies := p.State != raft.Snapshot && p.Damage != raft.Halted
-		expected := status.Membership.IsVoter(p.Member.Replica) || r.worker.h.alive(p.Member.Node)
-		return applies && expected && p.Member.Replica != r.key.Replica
+		canApply := p.State != raft.Snapshot && p.Damage != raft.Halted
+		isExpected := status.Membership.IsVoter(p.Member.Replica) || r.worker.h.alive(p.Member.Node)
+		return canApply && isExpected && p.Member.Replica != r.key.Replica
 	})
 }
 
@@ -166,7 +167,7 @@ func (r *replica) mayCommitWithout(follower raft.Member) bool {
 	cannotAck := func(m raft.Member) bool { return r.needsSnapshot(m) || !r.worker.h.alive(m.Node) }
 	membership := r.core.Membership()
 	for _, voters := range [][]raft.Member{membership.Voters, membership.Outgoing} {
-		if acking := slices.DeleteFunc(slices.Clone(voters), cannotAck); len(acking) <= len(voters)/2 && slices.Contains(voters, follower) {
+		if ackingVoters := slices.DeleteFunc(slices.Clone(voters), cannotAck); len(ackingVoters) <= len(voters)/2 && slices.Contains(voters, follower) {
 			return false
 		}
 	}
@@ -174,9 +175,9 @@ func (r *replica) mayCommitWithout(follower raft.Member) bool {
 }
 
 // witnessFor returns the state of the comparison for a follower, and whether that follower still wants a snapshot.
-func (r *replica) witnessFor(follower raft.Member) (w witnessCheck, isWanted bool) {
+func (r *replica) witnessFor(follower raft.Member) (check witnessCheck, isWanted bool) {
 	if r.phase != running {
-		return w, false
+		return check, false
 	}
 	progress := r.core.Status().Progress
 	wantsSnapshot := func(id raft.ReplicaID) bool {
@@ -186,19 +187,19 @@ func (r *replica) witnessFor(follower raft.Member) (w witnessCheck, isWanted boo
 	}
 	maps.DeleteFunc(r.repair.witnessChecks, func(id raft.ReplicaID, _ witnessCheck) bool { return !wantsSnapshot(id) })
 	if !wantsSnapshot(follower.Replica) {
-		return w, false
+		return check, false
 	}
-	w = r.repair.witnessChecks[follower.Replica]
+	check = r.repair.witnessChecks[follower.Replica]
 	now := r.worker.h.now()
-	if w.term != r.core.Term() || now.Sub(w.lastUsed) > witnessTTL+witnessTTLFactor*w.took {
-		w = witnessCheck{term: r.core.Term()}
+	if check.term != r.core.Term() || now.Sub(check.lastUsed) > witnessTTL+witnessTTLFactor*check.took {
+		check = witnessCheck{term: r.core.Term()}
 	}
-	w.lastUsed = now
+	check.lastUsed = now
 	if r.repair.witnessChecks == nil {
 		r.repair.witnessChecks = make(map[raft.ReplicaID]witnessCheck)
 	}
-	r.repair.witnessChecks[follower.Replica] = w
-	return w, true
+	r.repair.witnessChecks[follower.Replica] = check
+	return check, true
 }
 
 // nextOffer returns the earliest time for another snapshot to the follower.

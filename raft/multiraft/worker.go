@@ -26,7 +26,8 @@ type worker struct {
 	awake []*replica
 	// tickedThrough is the time up to which ticks have been delivered.
 	tickedThrough time.Time
-	// excusedFraction is the fraction of a tick that worker.excusedTicks carries over to its next call.
+	// excusedFraction is the fraction of a tick that worker.excusedTicks carries over to its next call. Excused ticks
+	// do not count towards timeouts.
 	excusedFraction float64
 
 	// now is the time at which the current turn began.
@@ -49,7 +50,7 @@ type worker struct {
 // turnOutput is what a turn sends and writes, for all groups together.
 type turnOutput struct {
 	messages map[raft.NodeID][]raft.Message
-	// nodes lists the keys of the map messages in the order of first use.
+	// nodes lists the receivers of the messages, in the order in which each got its first message.
 	nodes  []raft.NodeID
 	writes []logstore.Write
 	// acks are delivered to the inbox when the writes are durable.
@@ -86,7 +87,7 @@ func (w *worker) setAwake(r *replica, awake bool) {
 	case awake && r.awakeIndex < 0:
 		r.awakeIndex = len(w.awake)
 		w.awake = append(w.awake, r)
-		r.idle = 0
+		r.idleTicks = 0
 	case !awake && r.awakeIndex >= 0:
 		last := w.awake[len(w.awake)-1]
 		w.awake[r.awakeIndex] = last

@@ -14,33 +14,33 @@ func TestAGroupElectsProposesAndReads(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 2, 1, 2, 3)
 	if leader := w.leader(2); leader != 2 {
-		t.Fatalf("node %d leads, preferred was 2", leader)
+		t.Fatalf("node %d leads, want the preferred node 2", leader)
 	}
 	for i := 1; i <= 10; i++ {
 		res := w.propose(2, 2, fmt.Sprintf("k=%d", i))
 		if res.Err != nil || res.Value != uint64(i) {
-			t.Fatalf("command %d: %+v", i, res)
+			t.Fatalf("command %d returned %+v, want its number as the value", i, res)
 		}
 	}
 	res := w.propose(1, 2, "no")
 	var notLeader *NotLeaderError
 	if !errors.As(res.Err, &notLeader) || notLeader.Leader.Node != 2 || !errors.Is(res.Err, ErrNotLeader) {
-		t.Fatalf("at a follower: %v", res.Err)
+		t.Fatalf("a proposal at a follower returned %v, want a NotLeaderError that names node 2", res.Err)
 	}
 	for _, id := range w.nodeIDs {
 		index, err := w.read(id, 2, ReadOptions{Follower: true})
 		if err != nil || index < 11 {
-			t.Fatalf("read at node %d: index %d, %v", id, index, err)
+			t.Fatalf("read at node %d: got index %d and error %v, want at least index 11", id, index, err)
 		}
-		if v, ok, _ := w.nodes[id].tally[2].state.Get([]byte("kk")); !ok || string(v) != "10" {
-			t.Fatalf("node %d reads %q", id, v)
+		if v, ok, _ := w.nodes[id].machines[2].state.Get([]byte("kk")); !ok || string(v) != "10" {
+			t.Fatalf("node %d reads %q, want 10", id, v)
 		}
 	}
 	if _, err := w.read(3, 2, ReadOptions{}); !errors.Is(err, ErrNotLeader) {
-		t.Fatalf("read at a follower that was not asked to forward: %v", err)
+		t.Fatalf("a read at a follower without ReadOptions.Follower returned %v, want ErrNotLeader", err)
 	}
 	if res := w.propose(1, 9, "x"); !errors.Is(res.Err, ErrNoGroup) {
-		t.Fatalf("unknown group: %v", res.Err)
+		t.Fatalf("a proposal for an unknown group returned %v, want ErrNoGroup", res.Err)
 	}
 	w.waitForAgreement(2, 10)
 }
@@ -58,14 +58,14 @@ func TestProposalsOfATurnShareAnEntryAndKeepTheirOrder(t *testing.T) {
 	w.until("all are answered", func() bool { return len(got) == 100 })
 	for i, r := range got {
 		if r.Err != nil || r.Value != uint64(i+1) {
-			t.Fatalf("answer %d is %+v", i, r)
+			t.Fatalf("answer %d is %+v, want the results in the order of the proposals", i, r)
 		}
 		if i > 0 && r.Index < got[i-1].Index {
 			t.Fatalf("answer %d belongs to entry %d, but the previous answer belongs to the later entry %d", i, r.Index, got[i-1].Index)
 		}
 	}
 	if entries := w.nodes[1].host.Stats().EntriesProposed - before; entries != 10 {
-		t.Errorf("100 commands of 90 bytes became %d entries of up to 1000", entries)
+		t.Errorf("100 commands of 90 bytes became %d entries of up to 1000 bytes, want 10", entries)
 	}
 }
 
@@ -83,7 +83,7 @@ func TestADeadLeaderIsReplacedAndComesBack(t *testing.T) {
 		t.Errorf("the election took %v, although the leader was known to be dead", took)
 	}
 	if res := w.mustPropose(2, "b"); res.Value != uint64(2) {
-		t.Fatalf("%+v", res)
+		t.Fatalf("the second command returned %+v, want the value 2", res)
 	}
 	w.startNode(1)
 	w.mustPropose(2, "c")
@@ -103,7 +103,7 @@ func TestAllCrashAtOnce(t *testing.T) {
 		w.startNode(id)
 	}
 	if res := w.mustPropose(2, "after"); res.Value != uint64(21) {
-		t.Fatalf("after the restart the next command is number %v", res.Value)
+		t.Fatalf("after the restart the next command is number %v, want 21", res.Value)
 	}
 	w.waitForAgreement(2, 21)
 }
@@ -133,7 +133,7 @@ func TestARestartAppliesEachEntryOnce(t *testing.T) {
 		for round := range rounds {
 			for i := range commands {
 				command := fmt.Sprintf("#%d.%d", round, i)
-				v, _, err := w.nodes[id].tally[2].state.Get([]byte(command))
+				v, _, err := w.nodes[id].machines[2].state.Get([]byte(command))
 				if err != nil || string(v) != "x" {
 					t.Errorf("node %d: command %s was applied %d times (%v)", id, command, len(v), err)
 				}
@@ -148,33 +148,33 @@ func TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
-	var replaced *Result
-	w.nodes[1].host.Propose(2, []byte("lost"), func(r Result) { replaced = &r })
+	var replacedResult *Result
+	w.nodes[1].host.Propose(2, []byte("lost"), func(r Result) { replacedResult = &r })
 	w.until("the proposal is in the log", func() bool { s, _ := w.nodes[1].host.Status(2); return s.Last > s.Commit })
 	w.isolate(1)
 	w.run(100 * time.Millisecond)
-	if replaced != nil {
-		t.Fatalf("the proposal completed before its outcome was known: %+v", replaced)
+	if replacedResult != nil {
+		t.Fatalf("the proposal completed before its outcome was known: %+v", replacedResult)
 	}
 	w.until("another leads", func() bool { return w.leader(2) != 1 })
 	w.mustPropose(2, "b")
 	w.heal(1)
-	w.until("the proposal is answered", func() bool { return replaced != nil })
-	if !errors.Is(replaced.Err, ErrNotLeader) {
-		t.Fatalf("a replaced proposal got %+v, want ErrNotLeader", replaced)
+	w.until("the proposal is answered", func() bool { return replacedResult != nil })
+	if !errors.Is(replacedResult.Err, ErrNotLeader) {
+		t.Fatalf("a replaced proposal got %+v, want ErrNotLeader", replacedResult)
 	}
 	w.mustPropose(2, "c")
 	w.waitForAgreement(2, 3)
 
 	leader := w.leader(2)
-	var undecided *Result
-	w.nodes[leader].host.Propose(2, []byte("open"), func(r Result) { undecided = &r })
+	var undecidedResult *Result
+	w.nodes[leader].host.Propose(2, []byte("open"), func(r Result) { undecidedResult = &r })
 	w.until("the proposal is in the log", func() bool { s, _ := w.nodes[leader].host.Status(2); return s.Last > s.Commit })
 	w.isolate(leader)
 	start := w.now
-	w.until("the proposal has timed out", func() bool { return undecided != nil })
-	if !errors.Is(undecided.Err, ErrUnknown) || w.now.Sub(start) < 9*time.Second {
-		t.Fatalf("after %v: %+v", w.now.Sub(start), undecided)
+	w.until("the proposal has timed out", func() bool { return undecidedResult != nil })
+	if !errors.Is(undecidedResult.Err, ErrUnknown) || w.now.Sub(start) < 9*time.Second {
+		t.Fatalf("after %v the isolated leader's proposal returned %+v, want ErrUnknown after about 10 s", w.now.Sub(start), undecidedResult)
 	}
 }
 
@@ -193,7 +193,7 @@ func TestAFollowerCatchesUpFromTheLog(t *testing.T) {
 	w.startNode(3)
 	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
-		t.Errorf("%d snapshots although the log was kept", n)
+		t.Errorf("node 3 installed %d snapshots, although the log was kept", n)
 	}
 }
 
@@ -233,14 +233,14 @@ func TestTheNextLeaderHasTheLogToo(t *testing.T) {
 			w.mustPropose(2, "by another leader")
 			flushAndTrim()
 			w.startNode(5)
-			w.until("it has caught up", func() bool {
+			w.until("node 5 has caught up", func() bool {
 				s, _ := w.nodes[5].host.Status(2)
-				return s.Applied >= 52 && w.nodes[5].tally[2].count == 52
+				return s.Applied >= 52 && w.nodes[5].machines[2].count == 52
 			})
 			if n := w.nodes[5].host.Stats().SnapshotsInstalled; n != 0 {
-				t.Errorf("%d snapshots although the log was kept", n)
+				t.Errorf("node 5 installed %d snapshots, although the log was kept", n)
 			}
-			// When all members are back, nothing is kept.
+			// When all members are back, no log is kept for them.
 			for id := raft.NodeID(1); id <= 5; id++ {
 				if w.nodes[id].host == nil {
 					w.startNode(id)
@@ -276,7 +276,7 @@ func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	w.startNode(3)
 	w.waitForAgreement(2, 51)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
-		t.Errorf("%d snapshots installed", n)
+		t.Errorf("node 3 installed %d snapshots, want 1", n)
 	}
 	for i := range 20 {
 		w.mustPropose(2, fmt.Sprint(i))
@@ -288,7 +288,7 @@ func TestAFollowerCatchesUpBySnapshot(t *testing.T) {
 	w.mustPropose(2, "last")
 	w.waitForAgreement(2, 72)
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 0 {
-		t.Errorf("%d snapshots after the restart", n)
+		t.Errorf("node 3 installed %d snapshots after its restart, want none", n)
 	}
 }
 
@@ -300,7 +300,7 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 	}
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		if leader := w.leader(g); leader != raft.NodeID(g%3+1) {
-			t.Errorf("group %d is led by %d", g, leader)
+			t.Errorf("group %d is led by node %d, want its preferred node", g, leader)
 		}
 	}
 	allAsleep := func() bool {
@@ -320,7 +320,7 @@ func TestIdleGroupsSleepAndWake(t *testing.T) {
 		t.Error("messages are in flight although all groups sleep")
 	}
 	if res := w.mustPropose(5, "work"); res.Value != uint64(1) {
-		t.Errorf("%+v", res)
+		t.Errorf("the first command of a sleeping group returned %+v, want the value 1", res)
 	}
 	w.until("all sleep again", allAsleep)
 	w.crash(2)
@@ -361,7 +361,7 @@ func TestANodeIsBackWhileItsLeaderFallsAsleep(t *testing.T) {
 	w.run(100 * time.Millisecond)
 	w.startOn(3, ReplicaSpec{Group: 2, Replica: 3})
 	w.until("the third replica has caught up", func() bool {
-		m := w.nodes[3].tally[2]
+		m := w.nodes[3].machines[2]
 		return m != nil && m.count == 1
 	})
 }
@@ -381,7 +381,7 @@ func TestStampsFollowTheLowerMedian(t *testing.T) {
 	w.group(2, 1, 1, 2, 3)
 	stamp := func() int64 {
 		w.mustPropose(2, "x")
-		return w.nodes[w.leader(2)].tally[2].lastStamp
+		return w.nodes[w.leader(2)].machines[2].lastStamp
 	}
 	w.leader(2)
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
@@ -393,7 +393,7 @@ func TestStampsFollowTheLowerMedian(t *testing.T) {
 	}
 	w.nodes[3].skew = -time.Hour
 	if got := stamp(); got > w.now.Add(-time.Hour).UnixMilli() {
-		t.Errorf("when most clocks went back by an hour, the stamp is %d at %d", got, w.now.UnixMilli())
+		t.Errorf("when most clocks went back by an hour, the stamp is %d and the true time %d; want the stamp an hour behind", got, w.now.UnixMilli())
 	}
 }
 
@@ -413,12 +413,12 @@ func TestNothingIsStampedByTooFewClocks(t *testing.T) {
 	leader.host.Propose(2, []byte("y"), func(r Result) { result = &r })
 	w.run(10 * time.Millisecond)
 	if s, _ := leader.host.Status(2); result != nil || s.Role != raft.Leader || s.Last != s.Commit {
-		t.Fatalf("without the clocks: %+v, %+v", result, s)
+		t.Fatalf("without the other clocks, the proposal has the result %+v and the leader the status %+v; want no result and no new entry", result, s)
 	}
 	w.heal(leader.id)
 	w.until("the command is carried out", func() bool { return result != nil })
-	if last := leader.tally[2].lastStamp; result.Err != nil || last > w.now.UnixMilli() {
-		t.Errorf("%v; stamped %d at %d", result.Err, last, w.now.UnixMilli())
+	if last := leader.machines[2].lastStamp; result.Err != nil || last > w.now.UnixMilli() {
+		t.Errorf("the proposal returned %v and was stamped %d at time %d; want success and no stamp from the future", result.Err, last, w.now.UnixMilli())
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 type comparedWorld struct {
 	*world
 	repairs []Repair
+	// reports holds the comparisons that were passed to Options.OnDifference.
 	reports []Comparison
 }
 
@@ -66,7 +67,8 @@ func (w *world) corrupt(id raft.NodeID, key string, value []byte) {
 	w.nodes[id].states.Flush()
 }
 
-// wantValues checks a key on each node.
+// wantValues checks the value of a key on each node. It takes one expected value for each node, in the order of the
+// nodes.
 func (w *world) wantValues(key string, want ...string) {
 	w.t.Helper()
 	for i, id := range w.nodeIDs {
@@ -76,8 +78,8 @@ func (w *world) wantValues(key string, want ...string) {
 	}
 }
 
-// wantFindings compares the replicas of group 2 until a step finds one that is not Equal, or all keys are compared. It
-// checks the findings of the last step.
+// wantFindings compares the replicas of group 2, range by range, until a replica is not Equal or all keys are compared.
+// It checks the findings for the last range, one for each replica.
 func (w *world) wantFindings(want ...Finding) (c Comparison) {
 	w.t.Helper()
 	for {
@@ -128,14 +130,14 @@ func TestHealthyReplicasAreEqualUnderLoad(t *testing.T) {
 }
 
 func TestADifferentReplicaIsRepaired(t *testing.T) {
-	v := []byte("v")
+	value := []byte("v")
 	for _, d := range []Difference{
-		{Key: []byte("k4"), Got: []byte("w"), Want: v},
-		{Key: []byte("k4"), Got: []byte{}, Want: v},
-		{Key: []byte("k4"), Want: v},
-		{Key: []byte("k45"), Got: v},
-		{Key: []byte("!first"), Got: v},
-		{Key: []byte("~last"), Got: v},
+		{Key: []byte("k4"), Got: []byte("w"), Want: value},
+		{Key: []byte("k4"), Got: []byte{}, Want: value},
+		{Key: []byte("k4"), Want: value},
+		{Key: []byte("k45"), Got: value},
+		{Key: []byte("!first"), Got: value},
+		{Key: []byte("~last"), Got: value},
 	} {
 		for _, id := range []raft.NodeID{1, 3} {
 			w := newComparedWorld(t)
@@ -151,7 +153,7 @@ func TestADifferentReplicaIsRepaired(t *testing.T) {
 			w.waitUntilUndamaged()
 			w.wantValues(string(d.Key), string(d.Want), string(d.Want), string(d.Want))
 			if len(w.reports) != 1 || len(w.repairs) != 1 || !w.repairs[0].Snapshot {
-				t.Errorf("reports %+v, repairs %+v", w.reports, w.repairs)
+				t.Errorf("got the reports %+v and the repairs %+v, want one report and one repair by snapshot", w.reports, w.repairs)
 			}
 		}
 	}
@@ -164,7 +166,7 @@ func TestADifferentReplicaStaysHaltedAfterARestart(t *testing.T) {
 	w.crash(3)
 	w.startNode(3)
 	if _, err := w.stateOf(3).Snapshot(); !errors.Is(err, statestore.ErrDifferent) || w.statusOf(3).Damage != raft.Halted {
-		t.Errorf("snapshot: %v, status: %+v", err, w.statusOf(3))
+		t.Errorf("after the restart, Snapshot returned %v and the status is %+v; want ErrDifferent and a halted replica", err, w.statusOf(3))
 	}
 	w.waitUntilUndamaged()
 	w.wantValues("k4", "v", "v", "v")
@@ -188,22 +190,22 @@ func TestASlowReplicaIsNotChecked(t *testing.T) {
 	w.wantFindings(Equal, Equal, NotChecked)
 	w.nodes[3].noSync = false
 	views := &w.nodes[3].host.views
-	w.until("it has reached the checkpoint", func() bool { return len(views.kept) == 1 })
+	w.until("node 3 has reached the checkpoint", func() bool { return len(views.kept) == 1 })
 	w.idle(viewIdleMax)
 	w.until("its view has expired", func() bool { return len(views.kept) == 0 })
 }
 
 func TestLearnersDoNotOutvoteVoters(t *testing.T) {
-	read := func(voter bool, digest uint64) *reading {
-		return &reading{source: new(source), isVoter: voter, piece: transport.Piece{Digest: digest}}
+	newReading := func(isVoter bool, digest uint64) *reading {
+		return &reading{source: new(source), isVoter: isVoter, piece: transport.Piece{Digest: digest}}
 	}
-	verdicts, _ := judge([]*reading{read(true, 1), read(false, 1), read(false, 1), read(true, 2), read(true, 2)})
+	verdicts, _ := judge([]*reading{newReading(true, 1), newReading(false, 1), newReading(false, 1), newReading(true, 2), newReading(true, 2)})
 	for i, want := range []Finding{Different, Different, Different, Equal, Equal} {
 		if verdicts[i].Finding != want {
 			t.Errorf("replica %d is %v, want %v", i, verdicts[i].Finding, want)
 		}
 	}
-	if verdicts, _ := judge([]*reading{read(true, 1), read(true, 2)}); verdicts[1].Finding != Disputed {
+	if verdicts, _ := judge([]*reading{newReading(true, 1), newReading(true, 2)}); verdicts[1].Finding != Disputed {
 		t.Errorf("if two voters disagree, the finding is %v, want Disputed", verdicts[1].Finding)
 	}
 }
@@ -226,9 +228,9 @@ func TestALateVerdictIsIgnored(t *testing.T) {
 	w.corrupt(3, "k0", []byte("w"))
 	w.wantFindings(Equal, Equal, Different)
 	w.waitUntilUndamaged()
-	old := transport.Checkpoint{Replica: replicaOn(3), Index: index}
-	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), old, transport.Outcome{Different: true}); err == nil || w.stateOf(3).Different() {
-		t.Errorf("the repaired replica was marked: %v", err)
+	oldCheckpoint := transport.Checkpoint{Replica: replicaOn(3), Index: index}
+	if err := w.nodes[3].host.ReleaseCheckpoint(t.Context(), oldCheckpoint, transport.Outcome{Different: true}); err == nil || w.stateOf(3).Different() {
+		t.Errorf("an outcome from before the repair was accepted, or has marked the replica as different; error: %v", err)
 	}
 }
 
@@ -239,6 +241,6 @@ func TestViewsAreBounded(t *testing.T) {
 	}
 	w.run(time.Second)
 	if kept := len(w.nodes[2].host.views.kept); kept != replicaViewsMax {
-		t.Errorf("%d views are open", kept)
+		t.Errorf("%d views are open, want replicaViewsMax", kept)
 	}
 }

@@ -28,7 +28,7 @@ func (w *world) damage(key string, nodes ...raft.NodeID) {
 		n, replica := w.nodes[id], raft.ReplicaKey{Group: 2, Replica: raft.ReplicaID(id)}
 		n.states.Damage(replica, []byte(key), []byte(key+"\x00"))
 		if _, _, err := n.host.opts.States.Replica(replica).Get([]byte(key)); !statestore.IsDamage(err) {
-			w.t.Fatalf("reading the damaged key: %v", err)
+			w.t.Fatalf("reading the damaged key returned %v, want an error about damage", err)
 		}
 	}
 	w.step()
@@ -64,7 +64,7 @@ func TestAnOfferStopsADamagedFollowerForAWhile(t *testing.T) {
 	w.damage("#a", 3)
 	offer := snapshotHeader(w.statusOf(3), w.statusOf(3).Applied-1)
 	if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, offer, nil); !errors.Is(err, ErrSnapshotRefused) {
-		t.Fatalf("a snapshot that is older than the state: %v", err)
+		t.Fatalf("a snapshot that is older than the state got %v, want ErrSnapshotRefused", err)
 	}
 	index := w.mustPropose(2, "b").Index
 	w.run(time.Second)
@@ -82,7 +82,7 @@ func TestARepairBacksOffWhenTheDiskIsFull(t *testing.T) {
 		diskFull := func() ([]byte, error) { return nil, statestore.ErrNoRoom }
 		header := snapshotHeader(w.statusOf(3), w.statusOf(3).Applied)
 		if err := w.nodes[3].host.HandleSnapshot(t.Context(), 1, header, diskFull); !errors.Is(err, want) {
-			t.Fatalf("got %v, want %v", err, want)
+			t.Fatalf("HandleSnapshot returned %v, want %v", err, want)
 		}
 	}
 	offer(statestore.ErrNoRoom)
@@ -111,10 +111,10 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 	w.crash(1)
 	w.mustPropose(2, "b")
 	if s := w.statusOf(3); s.Damage != raft.Halted {
-		t.Fatalf("after a start that could not restore the state machine: %+v", s)
+		t.Fatalf("after a start that could not restore the state machine, the status is %+v, want a halted replica", s)
 	}
 	if _, err := w.read(3, 2, ReadOptions{Follower: true}); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("a read at the halted replica: %v", err)
+		t.Errorf("a read at the halted replica returned %v, want ErrNotLeader", err)
 	}
 	if err := w.nodes[2].host.Transfer(2, 3); err == nil {
 		t.Error("the halted replica is given the leadership")
@@ -126,6 +126,7 @@ func TestAHaltedReplicaVotesAndAcknowledges(t *testing.T) {
 		t.Fatalf("removing all undamaged voters returned %v, want ErrNotCaughtUp", changeErr)
 	}
 
+	// Hosts that start from now on send snapshots again.
 	w.tune = nil
 	w.startNode(1)
 	w.mustPropose(2, strings.Repeat("x", 20_000))
@@ -149,6 +150,7 @@ func TestAHaltedReplicaWithTheLongestLogHandsOver(t *testing.T) {
 	w.mustPropose(2, "#a")
 	w.until("3 halts", func() bool { return w.statusOf(3).Damage == raft.Halted })
 	w.crash(1)
+	// Hosts that start from now on send snapshots again.
 	w.tune = nil
 	w.startNode(2)
 	w.until("3 is repaired", func() bool { return w.statusOf(3).Damage == raft.Whole })

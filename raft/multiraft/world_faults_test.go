@@ -29,7 +29,7 @@ func TestAMemberIsReplaced(t *testing.T) {
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 14})
 	var epochErr *EpochError
 	if err := change(7, voters, []raft.Member{newcomer}); !errors.As(err, &epochErr) || epochErr.Have != 1 {
-		t.Fatalf("change for another epoch: %v", err)
+		t.Fatalf("a change for the wrong epoch returned %v, want an EpochError with epoch 1", err)
 	}
 	if err := change(1, voters, []raft.Member{newcomer}); err != nil {
 		t.Fatal(err)
@@ -44,19 +44,19 @@ func TestAMemberIsReplaced(t *testing.T) {
 	})
 	s, _ := w.nodes[leader].host.Status(2)
 	if s.Membership.Joint() || s.Membership.Epoch != 4 || s.Membership.IsVoter(3) || !s.Membership.IsVoter(14) {
-		t.Fatalf("%+v", s.Membership)
+		t.Fatalf("the membership is %+v, want epoch 4 with replica 14 instead of replica 3", s.Membership)
 	}
 	w.until("the removed replica has applied its own removal", func() bool { return len(w.nodes[3].removed) == 1 })
 	key := raft.ReplicaKey{Group: 2, Replica: 3}
 	if err := w.nodes[3].host.Remove(key); err != nil {
 		t.Fatal(err)
 	}
-	delete(w.nodes[3].tally, 2)
+	delete(w.nodes[3].machines, 2)
 	if err := w.nodes[3].host.Start(ReplicaSpec{Group: 2, Replica: 3}); !errors.Is(err, logstore.ErrOldReplica) {
-		t.Fatalf("a removed replica starts again: %v", err)
+		t.Fatalf("starting a removed replica returned %v, want ErrOldReplica", err)
 	}
 	if applied, _, _, _ := w.nodes[3].host.opts.States.Replica(key).Applied(); applied != 0 {
-		t.Errorf("the removed replica left state at %d", applied)
+		t.Errorf("the removed replica left state with applied index %d", applied)
 	}
 	w.mustPropose(2, "b")
 	w.waitForAgreement(2, 2)
@@ -70,7 +70,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 	w.group(2, 1, 1, 2, 3)
 	w.leader(2)
 	if err := w.nodes[2].host.Transfer(2, 3); !errors.Is(err, ErrNotLeader) {
-		t.Fatalf("transfer at a follower: %v", err)
+		t.Fatalf("Transfer at a follower returned %v, want ErrNotLeader", err)
 	}
 	// A proposal during the transfer waits until the new leader is known. It is then committed, or refused with the new
 	// leader's name, but never lost.
@@ -81,7 +81,7 @@ func TestLeadershipIsHandedOver(t *testing.T) {
 		res := w.propose(1, 2, "x")
 		var notLeader *NotLeaderError
 		if res.Err != nil && (!errors.As(res.Err, &notLeader) || notLeader.Leader.Node != 3) {
-			t.Fatalf("%+v", res)
+			t.Fatalf("a proposal during the transfer returned %+v, want success or a NotLeaderError that names node 3", res)
 		}
 	}
 	w.until("3 leads", func() bool { return w.leader(2) == 3 })
@@ -99,7 +99,7 @@ func TestLeadershipIsNotHandedToAnUnreachableNode(t *testing.T) {
 	w.isolate(3)
 	w.until("1 notices that 3 is out of reach", func() bool { return !w.nodes[1].host.opts.Transport.Alive(3) })
 	if err := w.nodes[1].host.Transfer(2, 3); !errors.Is(err, ErrNoTarget) {
-		t.Errorf("transfer to a node out of reach: %v", err)
+		t.Errorf("Transfer to an unreachable node returned %v, want ErrNoTarget", err)
 	}
 	w.mustPropose(2, "goes on")
 }
@@ -133,47 +133,47 @@ func TestADiskThatStandsStill(t *testing.T) {
 		w.nodes[id].noSync = true
 	}
 	command := make([]byte, 1000)
-	answers, busy := 0, 0
+	successCount, busyCount := 0, 0
 	propose := func() {
 		w.nodes[1].host.Propose(2, command, func(r Result) {
 			switch {
 			case r.Err == nil:
-				answers++
+				successCount++
 			case errors.Is(r.Err, ErrBusy):
-				busy++
+				busyCount++
 			default:
-				t.Fatalf("%+v", r)
+				t.Fatalf("a proposal returned %+v, want success or ErrBusy", r)
 			}
 		})
 	}
 	admitted := 0
-	for busy == 0 {
+	for busyCount == 0 {
 		propose()
 		admitted++
 		w.step()
 	}
-	admitted -= busy
+	admitted -= busyCount
 	if admitted > 100 {
 		t.Errorf("%d commands of 1000 bytes were admitted with a limit of 100,000 bytes", admitted)
 	}
 	w.run(4 * time.Second)
-	if w.leader(2) != 1 || answers != 0 {
-		t.Errorf("leader %d, %d answers", w.leader(2), answers)
+	if w.leader(2) != 1 || successCount != 0 {
+		t.Errorf("with stalled disks, node %d leads and %d proposals succeeded; want node 1 and none", w.leader(2), successCount)
 	}
 	if queued := w.nodes[1].log.Queued(); queued > 50 {
-		t.Errorf("%d writes queued at the log", queued)
+		t.Errorf("%d writes are queued at the log, want at most 50", queued)
 	}
 	urgentDone := false
 	w.nodes[1].host.ProposeUrgent(2, command, func(r Result) { urgentDone = r.Err == nil })
 	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = false
 	}
-	w.until("all are answered", func() bool { return answers == admitted && urgentDone })
+	w.until("all are answered", func() bool { return successCount == admitted && urgentDone })
 	if inFlight := w.nodes[1].host.Stats().InFlightBytes; inFlight != 0 {
-		t.Errorf("%d bytes are still counted", inFlight)
+		t.Errorf("%d bytes are still counted as in flight", inFlight)
 	}
 	if r, _ := w.nodes[1].host.find(2); r.inFlight.Load() != 0 {
-		t.Errorf("%d bytes of the group are still counted", r.inFlight.Load())
+		t.Errorf("%d bytes of the group are still counted as in flight", r.inFlight.Load())
 	}
 }
 
@@ -296,7 +296,7 @@ func TestACrashBetweenInstallAndReset(t *testing.T) {
 	n.noSync = false
 	w.startNode(3)
 	if s, _ := n.host.Status(2); s.Suspect || s.Applied < 31 {
-		t.Fatalf("after the crash: %+v", s)
+		t.Fatalf("after the crash the status is %+v, want a replica that is not suspect and has applied the snapshot", s)
 	}
 	w.mustPropose(2, "last")
 	w.waitForAgreement(2, 32)
@@ -317,13 +317,13 @@ func TestTheLogIsResetBehindTheInstall(t *testing.T) {
 	n := w.nodes[3]
 	log := n.store.Reader(raft.ReplicaKey{Group: 2, Replica: 3})
 	var first, unflushed raft.Index
-	n.tally[2].onRestored = func() {
+	n.machines[2].onRestored = func() {
 		first = log.FirstIndex()
 		unflushed = raft.Index(n.states.Unflushed())
 	}
 	w.until("the snapshot is in place", func() bool { return n.host.Stats().SnapshotsInstalled == 1 })
 	if first != 1 || unflushed != 0 {
-		t.Errorf("when the state was in place the log began at %d, and a crash would have lost %d commits", first, unflushed)
+		t.Errorf("when the state was in place the log began at %d, and a crash would have lost %d commits; want 1 and 0", first, unflushed)
 	}
 	w.until("the log is reset to the snapshot", func() bool { return log.FirstIndex() > 30 })
 	w.waitForAgreement(2, 31)
@@ -343,7 +343,7 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 	w.startNode(3)
 	n := w.nodes[3]
 	restored := false
-	n.tally[2].onRestored = func() {
+	n.machines[2].onRestored = func() {
 		restored = true
 		r, _ := n.host.find(2)
 		before := r.core.Status()
@@ -351,7 +351,7 @@ func TestTheCoreStandsStillWhileItsStateIsReplaced(t *testing.T) {
 		w.now = w.now.Add(3 * time.Second)
 		r.worker.turn()
 		if after := r.core.Status(); after.Term != before.Term || after.Role != before.Role {
-			t.Errorf("the core went from %+v to %+v", before, after)
+			t.Errorf("while the snapshot was installed, the core went from %+v to %+v", before, after)
 		}
 	}
 	w.until("the snapshot is in place", func() bool { return n.host.Stats().SnapshotsInstalled == 1 })
@@ -376,12 +376,12 @@ func TestWhatCannotBeAppliedStopsTheHost(t *testing.T) {
 	w.until("both are answered", func() bool { return len(got) == 2 })
 	for _, err := range got {
 		if !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrStopped) {
-			t.Errorf("%v", err)
+			t.Errorf("a proposal returned %v, want ErrUnknown or ErrStopped", err)
 		}
 	}
 	n.host.Propose(2, []byte("later"), func(r Result) { got = append(got, r.Err) })
 	if len(got) != 3 || !errors.Is(got[2], ErrStopped) {
-		t.Errorf("after the stop: %v", got)
+		t.Errorf("the proposals returned %v, want ErrStopped for the third, which came after the stop", got)
 	}
 }
 
@@ -399,11 +399,11 @@ func TestAQueuedChangeOfMembersIsAnsweredAtClose(t *testing.T) {
 func TestACopierAtTheBeginningKeepsTheWholeLog(t *testing.T) {
 	var copied copiedLog
 	now := time.Now()
-	for _, after := range []raft.Index{5, 0, 7} {
-		copied.keepAfter(after, now)
+	for _, lastCopied := range []raft.Index{5, 0, 7} {
+		copied.keepAfter(lastCopied, now)
 	}
 	if first := copied.firstNeeded(now, 100); first != 1 {
-		t.Errorf("the log is kept from entry %d", first)
+		t.Errorf("the log is kept from entry %d, want 1", first)
 	}
 }
 
@@ -419,9 +419,9 @@ func TestLeaseReadsEndWithTheLease(t *testing.T) {
 	h := w.nodes[leader].host
 	var index raft.Index
 	h.ReadIndex(2, ReadOptions{Lease: true}, func(i raft.Index, err error) { index = i })
-	sent := len(w.inFlight)
+	packetsBefore := len(w.inFlight)
 	h.RunOnce()
-	if index == 0 || len(w.inFlight) > sent {
+	if index == 0 || len(w.inFlight) > packetsBefore {
 		t.Fatalf("a lease read sent messages, or was not answered at once: index %d", index)
 	}
 	// Isolate the leader, and pause it for longer than a lease. It must process the overdue ticks before the read.
@@ -447,10 +447,10 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 	leader := w.leader(2)
 	w.run(300 * time.Millisecond)
 	n := w.nodes[leader]
-	waiting, waitingAtStall, stalled := 0, 0, false
-	n.tally[2].beforeApply = func() {
-		n.tally[2].beforeApply = nil
-		waitingAtStall = waiting
+	waitingReads, waitingAtStall, stalled := 0, 0, false
+	n.machines[2].beforeApply = func() {
+		n.machines[2].beforeApply = nil
+		waitingAtStall = waitingReads
 		stalled = true
 		w.isolate(leader)
 		w.now = w.now.Add(2 * time.Second)
@@ -458,9 +458,9 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 	n.host.Propose(2, []byte("b"), func(Result) {})
 	// One of these reads arrives after the command "b" is committed, but before it is applied.
 	for !stalled {
-		waiting++
+		waitingReads++
 		n.host.ReadIndex(2, ReadOptions{Lease: true}, func(_ raft.Index, err error) {
-			waiting--
+			waitingReads--
 			if err == nil && stalled {
 				t.Error("a read was served by a lease that expired while the read waited")
 			}
@@ -519,7 +519,7 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 		answers int
 	}
 	outcomes := map[string]*outcome{}
-	down, isolated := raft.NodeID(0), raft.NodeID(0)
+	downNode, isolatedNode := raft.NodeID(0), raft.NodeID(0)
 	for i := range 6000 {
 		w.step()
 		if rng.IntN(4) == 0 {
@@ -533,24 +533,24 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 		}
 		switch rng.IntN(600) {
 		case 0:
-			if down == 0 && isolated == 0 {
-				down = raft.NodeID(rng.IntN(3) + 1)
-				w.crash(down)
+			if downNode == 0 && isolatedNode == 0 {
+				downNode = raft.NodeID(rng.IntN(3) + 1)
+				w.crash(downNode)
 			}
 		case 1, 2:
-			if down != 0 {
-				w.startNode(down)
-				down = 0
+			if downNode != 0 {
+				w.startNode(downNode)
+				downNode = 0
 			}
 		case 3:
-			if down == 0 && isolated == 0 {
-				isolated = raft.NodeID(rng.IntN(3) + 1)
-				w.isolate(isolated)
+			if downNode == 0 && isolatedNode == 0 {
+				isolatedNode = raft.NodeID(rng.IntN(3) + 1)
+				w.isolate(isolatedNode)
 			}
 		case 4, 5:
-			if isolated != 0 {
-				w.heal(isolated)
-				isolated = 0
+			if isolatedNode != 0 {
+				w.heal(isolatedNode)
+				isolatedNode = 0
 			}
 		case 6:
 			if n := w.nodes[raft.NodeID(rng.IntN(3)+1)]; n.host != nil {
@@ -567,18 +567,18 @@ func runSeed(t *testing.T, seed uint64) (acknowledged int) {
 	for _, id := range w.nodeIDs {
 		w.nodes[id].noSync = false
 	}
-	if down != 0 {
-		w.startNode(down)
+	if downNode != 0 {
+		w.startNode(downNode)
 	}
-	if isolated != 0 {
-		w.heal(isolated)
+	if isolatedNode != 0 {
+		w.heal(isolatedNode)
 	}
 	for g := raft.GroupID(2); g < 5; g++ {
 		w.waitForAgreement(g, w.mustPropose(g, "end").Value.(uint64))
 	}
 	w.run(4 * time.Second)
 	for command, o := range outcomes {
-		v, _, err := w.nodes[1].tally[o.group].state.Get([]byte(command))
+		v, _, err := w.nodes[1].machines[o.group].state.Get([]byte(command))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -609,7 +609,7 @@ func TestALeaderWithASlowDiskTransfersLeadership(t *testing.T) {
 	w.mustPropose(2, "a")
 	w.run(6 * time.Second)
 	if w.leader(2) != 1 {
-		t.Fatalf("node %d leads", w.leader(2))
+		t.Fatalf("node %d leads, want the preferred node 1", w.leader(2))
 	}
 	load := func(d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); {
@@ -625,13 +625,13 @@ func TestALeaderWithASlowDiskTransfersLeadership(t *testing.T) {
 	load(3 * time.Second)
 	leader := w.leader(2)
 	if leader == 1 || !w.nodes[1].host.SlowDisk() {
-		t.Fatalf("node %d leads, slow %t", leader, w.nodes[1].host.SlowDisk())
+		t.Fatalf("node %d leads, and SlowDisk on node 1 is %t; want another leader and true", leader, w.nodes[1].host.SlowDisk())
 	}
 	// Even in an election, the slow node must be the last choice.
 	w.crash(leader)
 	load(3 * time.Second)
 	if next := w.leader(2); next == 1 {
-		t.Errorf("node %d leads", next)
+		t.Errorf("node %d leads, although its disk is slow", next)
 	}
 	w.startNode(leader)
 	w.nodes[1].syncTime = 0
@@ -658,11 +658,11 @@ func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 		w.group(g, 1, 1, 2, 3)
 		w.mustPropose(g, "before")
 	}
-	const quiet, busy = 2, 3
+	const quietGroup, busyGroup = 2, 3
 	writes := uint64(1)
 	run := func(d time.Duration) {
 		for end := w.now.Add(d); w.now.Before(end); w.run(20 * time.Millisecond) {
-			w.nodes[1].host.Propose(busy, []byte("x"), func(r Result) {
+			w.nodes[1].host.Propose(busyGroup, []byte("x"), func(r Result) {
 				if r.Err != nil {
 					t.Fatalf("after %d writes: %v", writes, r.Err)
 				}
@@ -675,13 +675,13 @@ func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	w.isolate(3)
 	// The longest random timeout is twice Timing.Election.
 	run(10 * 2 * w.nodes[3].host.opts.Timing.Election)
-	if s, _ := w.nodes[3].host.Status(busy); s.Role == raft.Follower {
+	if s, _ := w.nodes[3].host.Status(busyGroup); s.Role == raft.Follower {
 		t.Fatalf("the isolated follower has not campaigned, so the test proves nothing")
 	}
 	w.heal(3)
 	run(3 * time.Second)
-	w.waitForAgreement(quiet, 1)
-	w.waitForAgreement(busy, writes)
+	w.waitForAgreement(quietGroup, 1)
+	w.waitForAgreement(busyGroup, writes)
 	for i, after := range w.nodes[1].host.Statuses() {
 		if after.Role != raft.Leader || after.Term != before[i].Term {
 			t.Errorf("group %d: it was the leader of term %d and is %v of term %d", after.Key.Group, before[i].Term, after.Role, after.Term)

@@ -66,9 +66,9 @@ func TestManyGroupsThatWereAloneElect(t *testing.T) {
 }
 
 // replace replaces a member with a new replica, which must be on a node that has no replica of the group yet.
-func (w *world) replace(g raft.GroupID, old, added raft.Member) {
+func (w *world) replace(g raft.GroupID, oldMember, newMember raft.Member) {
 	w.t.Helper()
-	w.startOn(added.Node, ReplicaSpec{Group: g, Replica: added.Replica})
+	w.startOn(newMember.Node, ReplicaSpec{Group: g, Replica: newMember.Replica})
 	change := func(description string, learners []raft.Member, newVoters func(current []raft.Member) []raft.Member) {
 		w.until(description, func() bool {
 			leader := w.nodes[w.leader(g)].host
@@ -80,19 +80,19 @@ func (w *world) replace(g raft.GroupID, old, added raft.Member) {
 			return err == nil
 		})
 	}
-	change("a learner joins", []raft.Member{added}, func(current []raft.Member) []raft.Member { return current })
+	change("a learner joins", []raft.Member{newMember}, func(current []raft.Member) []raft.Member { return current })
 	change("the learner replaces the old voter", nil, func(current []raft.Member) []raft.Member {
-		return append(slices.DeleteFunc(current, func(m raft.Member) bool { return m == old }), added)
+		return append(slices.DeleteFunc(current, func(m raft.Member) bool { return m == oldMember }), newMember)
 	})
 	w.run(50 * time.Millisecond)
-	if len(w.nodes[old.Node].removed) == 0 {
-		w.t.Errorf("replica %d was not told that it is removed", old.Replica)
+	if len(w.nodes[oldMember.Node].removed) == 0 {
+		w.t.Errorf("replica %d was not told that it is removed", oldMember.Replica)
 	}
-	w.nodes[old.Node].removed = nil
-	if err := w.nodes[old.Node].host.Remove(raft.ReplicaKey{Group: g, Replica: old.Replica}); err != nil {
+	w.nodes[oldMember.Node].removed = nil
+	if err := w.nodes[oldMember.Node].host.Remove(raft.ReplicaKey{Group: g, Replica: oldMember.Replica}); err != nil {
 		w.t.Fatal(err)
 	}
-	delete(w.nodes[old.Node].tally, g)
+	delete(w.nodes[oldMember.Node].machines, g)
 }
 
 // A replica that was away during membership changes does not know its new leader. It must still reply to that leader,
@@ -100,11 +100,11 @@ func (w *world) replace(g raft.GroupID, old, added raft.Member) {
 func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 	w := newWorld(t, 5, nil)
 	w.group(2, 1, 1, 2, 3)
-	third := raft.Member{Replica: 3, Node: 3}
+	thirdMember := raft.Member{Replica: 3, Node: 3}
 	for id := raft.ReplicaID(4); id < 40; id++ {
-		next := raft.Member{Replica: id, Node: 7 - third.Node} // Alternate between nodes 4 and 3.
-		w.replace(2, third, next)
-		third = next
+		next := raft.Member{Replica: id, Node: 7 - thirdMember.Node} // Alternate between nodes 4 and 3.
+		w.replace(2, thirdMember, next)
+		thirdMember = next
 	}
 	w.mustPropose(2, "all know")
 	w.waitForAgreement(2, 1)
@@ -121,7 +121,7 @@ func TestAReplicaThatOutlivedManyMembersAnswersANewOne(t *testing.T) {
 		return leader == newcomer.Node
 	})
 	w.heal(1)
-	w.crash(third.Node)
+	w.crash(thirdMember.Node)
 	var err error
 	for range 10 {
 		if err = w.propose(newcomer.Node, 2, "by replica 1 and the newcomer").Err; err == nil {
@@ -144,7 +144,7 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	took := cputime.Of(func() {
 		for i := range groups {
 			if got := s.lowestMark(keyOf(i)); got != raft.Index(i) {
-				t.Fatalf("group %d: mark %d", i, got)
+				t.Fatalf("lowestMark of group %d returned %d, want the index that was set", i, got)
 			}
 		}
 	})
@@ -154,6 +154,7 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	}
 }
 
+// deadNodes is a Transport for which all other nodes are dead.
 type deadNodes struct{ Transport }
 
 func (deadNodes) Alive(raft.NodeID) bool { return false }

@@ -26,6 +26,7 @@ type slowLink struct {
 	// idleAt is when the messages in flight will have arrived.
 	idleAt time.Time
 
+	// streams holds the unfinished snapshot streams, and running is the one that was resumed last.
 	streams []*slowStream
 	running *slowStream
 }
@@ -54,15 +55,15 @@ func (l *slowLink) send(from raft.NodeID, ms []raft.Message) {
 	}
 }
 
-// carry pauses the running stream for the time that a snapshot chunk needs to reach the node.
-func (l *slowLink) carry(to raft.NodeID, chunk []byte) {
+// delayChunk pauses the running stream for the time that a snapshot chunk needs to reach the node.
+func (l *slowLink) delayChunk(to raft.NodeID, chunk []byte) {
 	if l != nil && to == l.to && len(chunk) > 0 {
 		l.running.yield(time.Duration(int64(len(chunk)) * int64(time.Second) / l.snapshotRate))
 	}
 }
 
-// begin starts a host's snapshot stream as a coroutine. It implements Options.Go.
-func (l *slowLink) begin(stream func()) {
+// startStream starts a host's snapshot stream as a coroutine. It implements Options.Go.
+func (l *slowLink) startStream(stream func()) {
 	s := &slowStream{resumeAt: l.w.now}
 	s.advance, _ = iter.Pull(func(yield func(time.Duration) bool) {
 		s.yield = yield
@@ -81,9 +82,9 @@ func (l *slowLink) run() {
 			continue
 		}
 		l.running = s
-		wait, more := s.advance()
-		s.resumeAt = l.w.now.Add(wait)
-		if !more {
+		delay, hasMore := s.advance()
+		s.resumeAt = l.w.now.Add(delay)
+		if !hasMore {
 			l.streams = slices.DeleteFunc(l.streams, func(other *slowStream) bool { return other == s })
 		}
 	}
@@ -99,7 +100,7 @@ func newSlowLinkWorld(t *testing.T) *world {
 	w := newWorld(t, 3, func(o *Options) {
 		o.Limits.LogKeepBytes = logBudget
 		o.Timing.FlushAfter = time.Second
-		o.Go = link.begin
+		o.Go = link.startStream
 	})
 	link.w = w
 	w.link = link
@@ -126,34 +127,34 @@ func (w *world) runUnderLoad(timeout time.Duration, description string, conditio
 		}
 		w.nodes[1].host.Propose(2, command, func(r Result) {
 			if r.Err != nil {
-				w.t.Errorf("a write: %v", r.Err)
+				w.t.Errorf("a write failed: %v", r.Err)
 			}
 		})
 	}
 }
 
-func (w *world) logBytes(id raft.NodeID) int64 { return total(w.nodes[id].store.Sizes()) }
+func (w *world) logBytes(id raft.NodeID) int64 { return totalBytes(w.nodes[id].store.Sizes()) }
 
 // A node needs a snapshot over a slow link, while its group takes writes and keeps little of its log. The entries
 // written during the snapshot exceed the log's budget. They must be kept anyway, or the node would need one snapshot
 // after another.
 func TestASnapshotLandsThoughLittleOfTheLogIsKept(t *testing.T) {
 	w := newSlowLinkWorld(t)
-	installed := func() uint64 { return w.nodes[3].host.Stats().SnapshotsInstalled }
-	w.runUnderLoad(10*time.Second, "the snapshot is installed", func() bool { return installed() == 1 })
-	if lag := w.applied(1, 2) - w.applied(3, 2); lag*4000 < 4*logBudget {
+	installedCount := func() uint64 { return w.nodes[3].host.Stats().SnapshotsInstalled }
+	w.runUnderLoad(10*time.Second, "the snapshot is installed", func() bool { return installedCount() == 1 })
+	if lag := w.appliedIndex(1, 2) - w.appliedIndex(3, 2); lag*4000 < 4*logBudget {
 		t.Fatalf("only %d commands were written during the snapshot, too few to prove anything", lag)
 	}
-	w.runUnderLoad(10*time.Second, "node 3 has caught up", func() bool { return w.applied(1, 2) <= w.applied(3, 2)+1 })
+	w.runUnderLoad(10*time.Second, "node 3 has caught up", func() bool { return w.appliedIndex(1, 2) <= w.appliedIndex(3, 2)+1 })
 	end := w.now.Add(5 * time.Second)
 	w.runUnderLoad(6*time.Second, "five seconds are over", func() bool { return w.now.After(end) })
-	if n := installed(); n != 1 {
+	if n := installedCount(); n != 1 {
 		t.Errorf("the follower has installed %d snapshots, want 1", n)
 	}
-	if kept := w.logBytes(1); kept > 4*logBudget {
-		t.Errorf("the log keeps %d bytes for a node that has caught up", kept)
+	if keptBytes := w.logBytes(1); keptBytes > 4*logBudget {
+		t.Errorf("the log keeps %d bytes for a node that has caught up", keptBytes)
 	}
-	w.waitForAgreement(2, w.nodes[1].tally[2].count)
+	w.waitForAgreement(2, w.nodes[1].machines[2].count)
 }
 
 // A node that has its snapshot but keeps falling behind must not prevent log compaction.
@@ -211,9 +212,9 @@ func TestANewLeaderSendsNoSecondSnapshot(t *testing.T) {
 	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 {
 		t.Errorf("the follower has installed %d snapshots, want 1", n)
 	}
-	w.waitForAgreement(2, w.nodes[2].tally[2].count)
-	if kept := w.logBytes(2); kept > 0 {
-		t.Errorf("the new leader still keeps %d bytes of log", kept)
+	w.waitForAgreement(2, w.nodes[2].machines[2].count)
+	if keptBytes := w.logBytes(2); keptBytes > 0 {
+		t.Errorf("the new leader still keeps %d bytes of log", keptBytes)
 	}
 }
 
@@ -232,8 +233,8 @@ func TestTheLogWaitsLongerAfterALongSnapshot(t *testing.T) {
 	w.inFlight = nil
 	w.startNode(3)
 	w.run(10 * time.Second)
-	if w.applied(3, 2) != w.applied(1, 2) || w.nodes[1].host.Stats().SnapshotsSent != 1 {
-		t.Errorf("the follower has applied %d entries of %d", w.applied(3, 2), w.applied(1, 2))
+	if w.appliedIndex(3, 2) != w.appliedIndex(1, 2) || w.nodes[1].host.Stats().SnapshotsSent != 1 {
+		t.Errorf("the follower has applied %d entries of %d; want all of them, after exactly one snapshot", w.appliedIndex(3, 2), w.appliedIndex(1, 2))
 	}
 }
 
@@ -252,7 +253,7 @@ func TestFollowersKeepTheLogAfterASnapshot(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.run(30 * time.Second)
-	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 || w.applied(3, 2) != w.applied(2, 2) {
-		t.Errorf("after %d snapshots the follower has applied %d entries of %d", n, w.applied(3, 2), w.applied(2, 2))
+	if n := w.nodes[3].host.Stats().SnapshotsInstalled; n != 1 || w.appliedIndex(3, 2) != w.appliedIndex(2, 2) {
+		t.Errorf("after %d snapshots the follower has applied %d entries of %d", n, w.appliedIndex(3, 2), w.appliedIndex(2, 2))
 	}
 }

@@ -16,7 +16,7 @@ func (w *world) damageRange(id raft.NodeID, lo, hi string) {
 	n := w.nodes[id]
 	n.states.Damage(replicaOn(id), []byte(lo), []byte(hi))
 	if _, _, err := n.host.opts.States.Replica(replicaOn(id)).Get([]byte(lo)); !statestore.IsDamage(err) {
-		w.t.Fatalf("reading the damaged key: %v", err)
+		w.t.Fatalf("reading the damaged key returned %v, want an error about damage", err)
 	}
 }
 
@@ -39,7 +39,7 @@ func TestDamageOnEveryReplicaIsPatchedUnderLoad(t *testing.T) {
 		}
 	}
 	if len(w.repairs) != 3 {
-		t.Errorf("repairs: %+v", w.repairs)
+		t.Errorf("got the repairs %+v, want one for each of the three replicas", w.repairs)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestLostRangesAreNamedAndKept(t *testing.T) {
 	w.mustPropose(2, "#a")
 	w.wantValues("k2", "v", "v", "v")
 	if c := w.wantFindings(Unreadable, Unreadable, Unreadable); string(c.Next) != "k3" {
-		t.Errorf("the comparison continues at %q", c.Next)
+		t.Errorf("the comparison continues at %q, want k3, the end of the lost range", c.Next)
 	}
 }
 
@@ -69,7 +69,7 @@ func TestNothingIsLostWhileAReplicaIsDown(t *testing.T) {
 	w.damage("k2", 1, 2)
 	w.run(5 * time.Second)
 	if lost := w.nodes[2].host.Lost(2); lost != nil {
-		t.Errorf("lost: %q", lost)
+		t.Errorf("node 2 reports %q as lost, although node 3 has not been asked", lost)
 	}
 	w.startNode(3)
 	w.waitUntilUndamaged()
@@ -195,7 +195,7 @@ func TestAnIdleReplicaSuppliesOneThatHasHaltedAtItsIndex(t *testing.T) {
 	c := transport.Checkpoint{Replica: replicaOn(2), Index: w.statusOf(2).Applied}
 	piece, err := w.nodes[2].host.ReadCheckpoint(t.Context(), c, transport.PieceRequest{Lo: []byte("k1"), Hi: []byte("k3"), BytesMax: 100})
 	if err != nil || len(piece.Records) != 2 {
-		t.Errorf("got %+v, %v", piece, err)
+		t.Errorf("ReadCheckpoint at the applied index returned %+v and error %v, want two records", piece, err)
 	}
 }
 
@@ -205,7 +205,7 @@ func TestAPatchWaitsForAWitnessOnlyForAWhile(t *testing.T) {
 	w.damageRange(3, "k1", "k2")
 	w.idle(witnessTimeout + 2*time.Second)
 	if len(w.repairs) != 1 || w.repairs[0].Snapshot || w.repairs[0].Took < witnessTimeout {
-		t.Errorf("repairs: %+v", w.repairs)
+		t.Errorf("got the repairs %+v, want one patch that waited for witnessTimeout", w.repairs)
 	}
 }
 
@@ -233,12 +233,12 @@ func TestRecordsBesideLostOnesArePatched(t *testing.T) {
 		for i := range 10 {
 			key := fmt.Sprint("k", i)
 			if got := w.nodes[id].states.HasDamageAt(replicaOn(id), []byte(key)); got != (i == 3 || i == 6) {
-				t.Errorf("%s is unreadable on node %d: %v", key, id, got)
+				t.Errorf("HasDamageAt(%s) on node %d is %v, want true only for k3 and k6", key, id, got)
 			}
 			w.wantValues(key, "v", "v", "v")
 		}
 		if lost := w.nodes[id].host.Lost(2); len(lost) != 2 {
-			t.Errorf("node %d has lost %q", id, lost)
+			t.Errorf("node %d reports %q as lost, want two ranges", id, lost)
 		}
 	}
 }
@@ -258,6 +258,6 @@ func TestReplicasThatHaltApartKeepTheirRecords(t *testing.T) {
 	w.wantValues("#b", "xx", "x", "x")
 	w.wantValues("k1", "v", "v", "v")
 	if len(w.repairs) > 0 || len(w.nodes[1].host.Lost(2)) != 1 {
-		t.Errorf("repairs: %+v, lost: %q", w.repairs, w.nodes[1].host.Lost(2))
+		t.Errorf("got the repairs %+v and the lost ranges %q, want no repair and one lost range", w.repairs, w.nodes[1].host.Lost(2))
 	}
 }

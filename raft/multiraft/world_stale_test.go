@@ -14,32 +14,33 @@ import (
 func (w *world) cutBetween(a, b []raft.NodeID, block bool) {
 	for _, x := range a {
 		for _, y := range b {
-			hx, hy := w.nodes[x].host, w.nodes[y].host
+			hostX, hostY := w.nodes[x].host, w.nodes[y].host
 			if wasBlocked := w.blocked[[2]raft.NodeID{x, y}]; wasBlocked == block {
 				continue
 			}
 			w.blocked[[2]raft.NodeID{x, y}], w.blocked[[2]raft.NodeID{y, x}] = block, block
 			switch {
-			case hx == nil || hy == nil:
+			case hostX == nil || hostY == nil:
 			case block:
-				hx.PeerDown(y)
-				hy.PeerDown(x)
+				hostX.PeerDown(y)
+				hostY.PeerDown(x)
 			default:
-				hx.PeerUp(y, w.nodes[y].boot)
-				hy.PeerUp(x, w.nodes[x].boot)
+				hostX.PeerUp(y, w.nodes[y].boot)
+				hostY.PeerUp(x, w.nodes[x].boot)
 			}
 		}
 	}
 }
 
-// staleRead starts a stale read and returns without waiting for it.
+// staleRead starts a stale read and returns without waiting for it. The results point to variables that are set when
+// the read ends.
 func (w *world) staleRead(id raft.NodeID, g raft.GroupID, bound time.Duration) (answered *bool, err *error) {
 	answered, err = new(bool), new(error)
 	w.nodes[id].host.ReadIndex(g, ReadOptions{Follower: true, Stale: bound}, func(_ raft.Index, e error) { *answered, *err = true, e })
 	return answered, err
 }
 
-func (w *world) applied(id raft.NodeID, g raft.GroupID) raft.Index {
+func (w *world) appliedIndex(id raft.NodeID, g raft.GroupID) raft.Index {
 	r, ok := w.nodes[id].host.find(g)
 	if !ok {
 		return 0
@@ -68,7 +69,7 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 	w.until("all sleep", allAsleep)
 	for _, id := range w.nodeIDs {
 		if answered, err := w.staleRead(id, 2, 10*time.Second); !*answered || *err != nil {
-			t.Errorf("node %d, within the bound: answered at once %v, %v", id, *answered, *err)
+			t.Errorf("node %d: a read within the bound has answered=%v and error %v, want an immediate success", id, *answered, *err)
 		}
 	}
 	w.step()
@@ -79,7 +80,7 @@ func TestAStaleReadAsksOncePerBoundAndLetsAQuietGroupSleep(t *testing.T) {
 	if answered, _ := w.staleRead(3, 2, 10*time.Second); *answered {
 		t.Error("a read was served at once although the last read index was older than the bound")
 	}
-	w.until("it is answered", func() bool { a, _ := w.staleRead(3, 2, time.Second); return *a })
+	w.until("it is answered", func() bool { answered, _ := w.staleRead(3, 2, time.Second); return *answered })
 }
 
 // Either clock can understate the age. The monotonic clock stops while the machine is suspended, and the wall clock can
@@ -99,9 +100,9 @@ func TestTheAgeOfAnAnswerIsTheGreaterOfTwoClocks(t *testing.T) {
 		{time.Second, time.Hour, false},
 		{3 * time.Second, -time.Hour, false},
 	} {
-		r.confirmedIndex.Store(&confirmedIndex{index: 7, requestedAt: start, wall: start.Add(-test.wallJump).UnixMilli()})
+		r.confirmedIndex.Store(&confirmedIndex{index: 7, requestedAt: start, wallMs: start.Add(-test.wallJump).UnixMilli()})
 		if _, ok := r.recentIndex(start.Add(test.elapsed), 2*time.Second); ok != test.want {
-			t.Errorf("%+v: recent %v", test, ok)
+			t.Errorf("in the case %+v, recentIndex returned %v", test, ok)
 		}
 	}
 }
@@ -134,7 +135,7 @@ func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 	answered, err := w.staleRead(2, 2, time.Second)
 	w.until("the read ends", func() bool { return *answered })
 	if *err == nil {
-		t.Fatalf("the read was served at index %d, but index %d was committed over two seconds ago", w.applied(2, 2), res.Index)
+		t.Fatalf("the read was served at index %d, but index %d was committed over two seconds ago", w.appliedIndex(2, 2), res.Index)
 	}
 }
 
@@ -152,8 +153,9 @@ func TestStaleReadsStayWithinTheirBound(t *testing.T) {
 	}
 }
 
-// staleTally counts the reads that were served: immediate ones, those that had to ask the leader for a read index, and
-// those immediate ones that missed an acknowledged write, as their bound allows.
+// staleTally counts the reads that were served. The immediate ones were answered at once, and those counted in
+// viaLeader had to ask the leader for a read index. The outdated ones are immediate reads that missed an acknowledged
+// write, as their bound allows.
 type staleTally struct{ immediate, viaLeader, outdated int }
 
 func (a *staleTally) add(b staleTally) {
@@ -162,6 +164,7 @@ func (a *staleTally) add(b staleTally) {
 	a.outdated += b.outdated
 }
 
+// staleWorld is a world that checks random stale reads against the writes that were acknowledged.
 type staleWorld struct {
 	*world
 	rng *rand.Rand
@@ -171,14 +174,14 @@ type staleWorld struct {
 }
 
 type ackedWrite struct {
-	at    time.Time
-	index raft.Index
+	ackedAt time.Time
+	index   raft.Index
 }
 
 // ackedBy returns the highest index that was acknowledged by the given time.
 func (s *staleWorld) ackedBy(deadline time.Time) (highest raft.Index) {
 	for _, a := range s.acked {
-		if !a.at.After(deadline) {
+		if !a.ackedAt.After(deadline) {
 			highest = max(highest, a.index)
 		}
 	}
@@ -192,11 +195,11 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 	s.group(2, 1, 1, 2, 3, 4, 5)
 	// isolated holds the nodes that are cut off from the others.
 	var isolated []raft.NodeID
-	down := raft.NodeID(0)
-	busy := true
+	downNode := raft.NodeID(0)
+	isWriting := true
 	for range 8000 {
 		s.step()
-		if busy && s.rng.IntN(20) == 0 {
+		if isWriting && s.rng.IntN(20) == 0 {
 			s.write()
 		}
 		if s.rng.IntN(10) == 0 {
@@ -211,15 +214,15 @@ func runStaleSeed(t *testing.T, seed uint64) staleTally {
 			s.cutBetween(isolated, s.nodesExcept(isolated), false)
 			isolated = nil
 		case 3:
-			if down == 0 {
-				down = s.anyNode()
-				s.crash(down)
+			if downNode == 0 {
+				downNode = s.anyNode()
+				s.crash(downNode)
 			} else {
-				s.startNode(down)
-				down = 0
+				s.startNode(downNode)
+				downNode = 0
 			}
 		case 4, 5:
-			busy = !busy
+			isWriting = !isWriting
 		}
 	}
 	if t.Failed() {
@@ -265,16 +268,16 @@ func (s *staleWorld) checkStaleRead() {
 	}
 	start := s.now
 	bound := []time.Duration{50, 300, 1000, 3000}[s.rng.IntN(4)] * time.Millisecond
-	returned := false
+	callHasReturned := false
 	h.ReadIndex(2, ReadOptions{Follower: true, Stale: bound}, func(_ raft.Index, err error) {
 		if err != nil {
 			return
 		}
-		applied := s.applied(id, 2)
+		applied := s.appliedIndex(id, 2)
 		if required := s.ackedBy(start.Add(-bound)); applied < required {
 			s.t.Errorf("node %d, bound %v: the read took %v and saw index %d, but %v before it began, index %d was acknowledged", id, bound, s.now.Sub(start), applied, bound, required)
 		}
-		if returned {
+		if callHasReturned {
 			s.sum.viaLeader++
 			return
 		}
@@ -283,5 +286,5 @@ func (s *staleWorld) checkStaleRead() {
 			s.sum.outdated++
 		}
 	})
-	returned = true
+	callHasReturned = true
 }

@@ -22,9 +22,9 @@ func (w *world) crashWithoutRecord(ids ...raft.NodeID) {
 
 func TestOneAppliedRecordIsEnough(t *testing.T) {
 	for _, keepBytes := range []int64{1, 1 << 20} {
-		for _, lags := range []bool{false, true} {
+		for _, node3Lags := range []bool{false, true} {
 			w := newComparedWorld(t, func(o *Options) { o.Limits.FollowerKeepBytes = keepBytes })
-			if lags {
+			if node3Lags {
 				w.crash(3) // Only a damaged replica can win the next election.
 			}
 			w.mustPropose(2, "#a")
@@ -34,7 +34,7 @@ func TestOneAppliedRecordIsEnough(t *testing.T) {
 			if s := w.statusOf(2); s.Damage != raft.Halted || s.Suspect || (s.Applied > 0) != (keepBytes == 1) {
 				t.Fatalf("want a halted replica at the start of its log: %+v", s)
 			}
-			if lags {
+			if node3Lags {
 				w.startNode(3)
 			}
 			w.waitUntilUndamaged()
@@ -110,6 +110,6 @@ func TestLeftoverStateWithoutItsAppliedRecordIsDeleted(t *testing.T) {
 	_ = log.Close()
 	w.startNode(3)
 	if n.states.HasDamage(key) {
-		t.Error("the state is still there")
+		t.Error("the damaged state of the removed replica still exists after the start")
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// suspectAfter is how long a node must be silent before the others consider it dead.
-const suspectAfter = 500 * time.Millisecond
+// deadAfter is how long a node must be silent before the others consider it dead.
+const deadAfter = 500 * time.Millisecond
 
 // detectSilence simulates the failure detector. It tells a node and its peers when the node has stopped sending pings,
 // and when it resumes.
@@ -30,7 +30,7 @@ func (w *world) detectSilence(id raft.NodeID) {
 		n.silentSince = time.Time{}
 	case n.silentSince.IsZero():
 		n.silentSince = w.now
-	case !n.consideredDead && w.now.Sub(n.silentSince) >= suspectAfter:
+	case !n.consideredDead && w.now.Sub(n.silentSince) >= deadAfter:
 		for _, other := range w.nodeIDs {
 			if other != id && w.linked(id, other) {
 				w.nodes[other].host.PeerDown(id)
@@ -44,12 +44,12 @@ func (w *world) detectSilence(id raft.NodeID) {
 // stallWorker blocks a group's worker until the returned function is called.
 func (n *worldNode) stallWorker(g raft.GroupID) (resume func()) {
 	w := n.host.workerOf(g)
-	w.activity.busy()
+	w.activity.markBusy()
 	w.activity.replica.Store(w.groups[g])
 	n.stalledWorker = w
 	return func() {
 		n.stalledWorker = nil
-		w.activity.idle()
+		w.activity.markIdle()
 	}
 }
 
@@ -67,7 +67,7 @@ func (n *worldNode) runOnce() bool {
 		h.appliers.applyNext(r, &h.scratch, &h.appliers.activities[0])
 	}
 	h.watchdog.checkManual()
-	return slices.ContainsFunc(others, func(w *worker) bool { return w.inbox.pending() || len(w.touched) > 0 })
+	return slices.ContainsFunc(others, func(w *worker) bool { return w.inbox.hasInput() || len(w.touched) > 0 })
 }
 
 // TestAStuckWorkerLosesItsGroups checks that other nodes take over the sleeping groups of a stuck worker. Followers
@@ -81,7 +81,7 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	}
 	w.until("all groups sleep", func() bool { return w.nodes[1].host.Stats().Awake == 0 })
 	if leader := w.leader(2); leader != 1 {
-		t.Fatalf("node %d leads", leader)
+		t.Fatalf("node %d leads, want the preferred node 1", leader)
 	}
 	othersLead := func() bool {
 		for g := raft.GroupID(2); g < 2+groups; g++ {
@@ -95,7 +95,7 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 	resume := w.nodes[1].stallWorker(2)
 	w.run(4 * time.Second)
 	if part := w.nodes[1].host.Stuck(); part != "" {
-		t.Fatalf("%s is stuck after four seconds", part)
+		t.Fatalf("%s is stuck after four seconds, which is before StuckAfter", part)
 	}
 	start := w.now
 	w.until("others lead", othersLead)
@@ -103,10 +103,10 @@ func TestAStuckWorkerLosesItsGroups(t *testing.T) {
 		t.Errorf("after the first four seconds, it took another %v until other nodes led", took)
 	}
 	if part := w.nodes[1].host.Stuck(); part != "worker 0 (group 2)" {
-		t.Errorf("Stuck returned %q", part)
+		t.Errorf("Stuck returned %q, want worker 0 with group 2", part)
 	}
-	if logged := strings.Count(strings.Join(w.trace, "\n"), "a part of this node is stuck"); logged != 1 {
-		t.Errorf("the stall was logged %d times, want once", logged)
+	if logCount := strings.Count(strings.Join(w.trace, "\n"), "a part of this node is stuck"); logCount != 1 {
+		t.Errorf("the stall was logged %d times, want once", logCount)
 	}
 	for g := raft.GroupID(2); g < 2+groups; g++ {
 		var res *Result
@@ -131,6 +131,7 @@ func TestSlowDisksAreNotMistakenForDeadNodes(t *testing.T) {
 	w := newWorld(t, 3, nil)
 	w.group(2, 1, 1, 2, 3)
 	w.mustPropose(2, "a")
+	// load proposes commands for the given time, and returns the highest number of times that any node has gone silent.
 	load := func(d time.Duration) (silences uint64) {
 		for end := w.now.Add(d); w.now.Before(end); w.run(50 * time.Millisecond) {
 			for _, id := range w.nodeIDs {

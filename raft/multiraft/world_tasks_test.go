@@ -28,14 +28,15 @@ func (ts *tasks) resumeAll() {
 	due := ts.paused
 	ts.paused = nil
 	for _, resume := range due {
-		if _, more := resume(); more {
+		if _, isUnfinished := resume(); isUnfinished {
 			ts.paused = append(ts.paused, resume)
 		}
 		ts.yield = nil
 	}
 }
 
-// sleep advances the world's time by d. Both tasks and the test itself may call it.
+// sleep returns when the world's time has advanced by d. A task yields meanwhile. If the test itself is the caller, it
+// steps the world.
 func (w *world) sleep(ctx context.Context, d time.Duration) error {
 	yield := w.tasks.yield
 	for end := w.now.Add(d); w.now.Before(end) && ctx.Err() == nil; {
@@ -63,6 +64,7 @@ type worldPeer struct {
 	id raft.NodeID
 }
 
+// reach waits for the simulated network delay, and returns the peer's host.
 func (p worldPeer) reach(ctx context.Context) (*Host, error) {
 	if err := p.w.sleep(ctx, 5*time.Millisecond); err != nil {
 		return nil, err

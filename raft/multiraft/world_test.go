@@ -28,7 +28,7 @@ type tally struct {
 	hash  uint64
 	// lastStamp is the stamp of the last command.
 	lastStamp int64
-	// before, if set, is called before each entry is applied.
+	// beforeApply, if set, is called before each entry is applied.
 	beforeApply func()
 	// onRestored, if set, is called after the state was restored.
 	onRestored func()
@@ -96,7 +96,8 @@ type world struct {
 	nodeIDs  []raft.NodeID
 	inFlight []packet
 	blocked  map[[2]raft.NodeID]bool
-	tune     func(*Options)
+	// tune, if set, changes the options of each host that starts.
+	tune func(*Options)
 	// delayMax is the maximum delay of a message.
 	delayMax time.Duration
 	trace    []string
@@ -115,6 +116,7 @@ type worldNode struct {
 	store  *logstore.ModelStore
 	// host is nil while the node is down.
 	host *Host
+	// boot counts the starts of the node.
 	boot uint64
 
 	// leaving is true if the node has announced that it is stopping.
@@ -134,11 +136,13 @@ type worldNode struct {
 	// lastSync is the time of the last sync.
 	lastSync time.Time
 	// skew is how far the node's wall clock is ahead.
-	skew    time.Duration
-	tally   map[raft.GroupID]*tally
+	skew     time.Duration
+	machines map[raft.GroupID]*tally
+	// removed lists the replicas that Options.OnRemoved has reported.
 	removed []raft.ReplicaKey
 }
 
+// packet holds messages that are in flight between two nodes.
 type packet struct {
 	arrival  time.Time
 	from, to raft.NodeID
@@ -173,7 +177,7 @@ func (w *world) startNode(id raft.NodeID) {
 	}
 	n.store = store
 	n.boot++
-	n.tally = map[raft.GroupID]*tally{}
+	n.machines = map[raft.GroupID]*tally{}
 	opts := Options{
 		Self: id, Log: store, Transport: n, Manual: true, Workers: 2,
 		States: statestore.OpenModel(n.states, func() {
@@ -212,9 +216,9 @@ func (w *world) startNode(id raft.NodeID) {
 
 // connect tells two nodes that they can reach each other.
 func (w *world) connect(a, b raft.NodeID) {
-	for _, p := range [][2]raft.NodeID{{a, b}, {b, a}} {
-		n := w.nodes[p[0]]
-		n.host.PeerUp(p[1], w.nodes[p[1]].boot)
+	for _, pair := range [][2]raft.NodeID{{a, b}, {b, a}} {
+		n := w.nodes[pair[0]]
+		n.host.PeerUp(pair[1], w.nodes[pair[1]].boot)
 	}
 }
 
@@ -224,7 +228,7 @@ func (w *world) startOn(id raft.NodeID, spec ReplicaSpec) {
 	spec.HaltOnDamage = w.haltOnDamage
 	spec.NewStateMachine = func(*statestore.Replica) StateMachine {
 		m := &tally{}
-		n.tally[spec.Group] = m
+		n.machines[spec.Group] = m
 		return m
 	}
 	if err := n.host.Start(spec); err != nil {
@@ -336,16 +340,16 @@ func (w *world) idle(d time.Duration) {
 }
 
 // until runs until the condition holds, and fails the test after a minute of simulated time.
-func (w *world) until(what string, ok func() bool) {
+func (w *world) until(description string, condition func() bool) {
 	w.t.Helper()
 	for end := w.now.Add(time.Minute); w.now.Before(end); {
-		if ok() {
+		if condition() {
 			return
 		}
 		w.step()
 	}
 	w.dump()
-	w.t.Fatalf("not within a minute: %s", what)
+	w.t.Fatalf("not within a minute: %s", description)
 }
 
 func (w *world) dump() {
@@ -403,7 +407,7 @@ func (w *world) mustPropose(g raft.GroupID, command string) Result {
 		w.run(100 * time.Millisecond)
 	}
 	w.dump()
-	w.t.Fatalf("group %d takes no proposal", g)
+	w.t.Fatalf("group %d has refused 20 attempts at a proposal", g)
 	return Result{}
 }
 
@@ -423,7 +427,7 @@ func (w *world) waitForAgreement(g raft.GroupID, count uint64) {
 		var first *tally
 		for _, id := range w.nodeIDs {
 			n := w.nodes[id]
-			m := n.tally[g]
+			m := n.machines[g]
 			if n.host == nil || m == nil {
 				continue
 			}
@@ -460,7 +464,7 @@ func (n *worldNode) SendSnapshot(ctx context.Context, to raft.NodeID, h transpor
 	}
 	err := n.w.nodes[to].host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
 		chunk, err := next()
-		n.w.link.carry(to, chunk)
+		n.w.link.delayChunk(to, chunk)
 		if !n.w.linked(n.id, to) {
 			return nil, io.ErrUnexpectedEOF
 		}
@@ -489,6 +493,7 @@ func (n *worldNode) Clocks() (clocks []int64) {
 	return clocks
 }
 
+// testWriter adds the log lines of a node to the world's trace.
 type testWriter struct {
 	w  *world
 	id raft.NodeID

@@ -17,7 +17,7 @@ func TestANodeCanCampaignLast(t *testing.T) {
 		term := w.statusOf(1).Term
 		w.crash(1)
 		if leader := w.leader(2); leader == lastNode || w.statusOf(leader).Term != term+1 {
-			t.Errorf("with node %d campaigning last, node %d leads in term %d, after term %d", lastNode, leader, w.statusOf(leader).Term, term)
+			t.Errorf("with node %d campaigning last, node %d leads in term %d, after term %d; want another node to win the next term", lastNode, leader, w.statusOf(leader).Term, term)
 		}
 	}
 }
@@ -37,6 +37,6 @@ func TestANewLeaderDoesNotAssumeASilentVoterIsIntact(t *testing.T) {
 	w.nodes[w.leader(2)].host.ChangeMembership(2, 1, voters, nil, func(err error) { changeErr = err })
 	w.run(time.Second)
 	if !errors.Is(changeErr, raft.ErrNotCaughtUp) {
-		t.Errorf("removing a voter: %v", changeErr)
+		t.Errorf("a change that leaves only a damaged and a silent voter returned %v, want ErrNotCaughtUp", changeErr)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
+// keepNoLog makes hosts keep no entries for lagging members, so that those need a snapshot.
 func keepNoLog(o *Options) { o.Limits.LogKeepBytes = 1 }
 
 // leaveBehind stops a node, and compacts the log entries that it would need. The world must use keepNoLog.
@@ -67,7 +68,7 @@ func TestALearnerIsQueuedWhileItsLeaderCompares(t *testing.T) {
 	// Make replica 3 look like a learner, because Snapshots lists only learners.
 	r.voters.Store(&[]raft.NodeID{1, 2})
 	if got, want := leader.Snapshots(), []SnapshotProgress{{For: replicaOn(3), Queued: true}}; !slices.Equal(got, want) {
-		t.Errorf("got %v, want %v", got, want)
+		t.Errorf("Snapshots returned %v, want %v", got, want)
 	}
 }
 
@@ -141,7 +142,7 @@ func TestAnOperatorDecidesADispute(t *testing.T) {
 			}
 			w.idle(5 * time.Second)
 			if v := w.trust(3); v[0].Finding != Disputed || !v[2].NeedsCopy {
-				t.Fatalf("trusting a replica that cannot be read: %+v", v)
+				t.Fatalf("trusting a replica that cannot be read gave the verdicts %+v, want a dispute, and NeedsCopy for node 3", v)
 			}
 			w.trust(trusted)
 			w.idle(disputePause + 5*time.Second)
@@ -155,7 +156,7 @@ func TestATrustedReplicaDoesNotOverrideAMajority(t *testing.T) {
 	w := newComparedWorld(t)
 	w.corrupt(1, "k9", []byte("w"))
 	if v := w.trust(1); v[0].Finding != Different || v[1].Finding != Equal {
-		t.Errorf("got %+v", v)
+		t.Errorf("got the verdicts %+v, want the trusted node 1 to be Different and node 2 Equal", v)
 	}
 }
 
@@ -165,7 +166,7 @@ func TestADamagedReplicaWinsNoDispute(t *testing.T) {
 	w.corrupt(1, "k9", []byte("w"))
 	w.damage("k1", 2)
 	if v := w.trust(2); v[0].Finding != Disputed {
-		t.Errorf("got %+v", v)
+		t.Errorf("got the verdicts %+v, want a dispute", v)
 	}
 }
 
@@ -212,8 +213,8 @@ func TestACopyIsConfirmedByTheNextPass(t *testing.T) {
 	}
 }
 
-// moveToFour moves the replica of a node to node 4.
-func (w *world) moveToFour(old raft.NodeID) {
+// moveToNode4 moves the replica of a node to node 4.
+func (w *world) moveToNode4(oldNode raft.NodeID) {
 	w.t.Helper()
 	change := func(voters, learners []raft.Member) {
 		leader := w.leader(2)
@@ -224,10 +225,10 @@ func (w *world) moveToFour(old raft.NodeID) {
 		})
 		w.idle(witnessTimeout + 5*time.Second)
 	}
-	voters, added := slices.Clone(w.statusOf(old).Membership.Voters), raft.Member{Replica: 4, Node: 4}
+	voters, newMember := slices.Clone(w.statusOf(oldNode).Membership.Voters), raft.Member{Replica: 4, Node: 4}
 	w.startOn(4, ReplicaSpec{Group: 2, Replica: 4})
-	change(slices.Clone(voters), []raft.Member{added})
-	change(append(slices.DeleteFunc(voters, func(m raft.Member) bool { return m.Node == old }), added), nil)
+	change(slices.Clone(voters), []raft.Member{newMember})
+	change(append(slices.DeleteFunc(voters, func(m raft.Member) bool { return m.Node == oldNode }), newMember), nil)
 }
 
 func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
@@ -246,7 +247,7 @@ func TestCopiesOfAnUnconfirmedCopyOutvoteNobody(t *testing.T) {
 		w.crash(2)
 		damage(w)
 		w.idle(witnessTimeout + 5*time.Second)
-		w.moveToFour(replacedNode)
+		w.moveToNode4(replacedNode)
 		w.startNode(2)
 		w.idle(5 * time.Second)
 		w.wantFindings(Disputed, Disputed, Disputed)
