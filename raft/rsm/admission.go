@@ -20,8 +20,8 @@ var errNotAdmitted = errors.New("the two nodes have not admitted each other")
 type peerStatus struct {
 	// admittedBoot is the boot number of the process whose messages and requests are accepted, or 0.
 	admittedBoot uint64
-	// trusted is true if the process at the node's address may get messages.
-	trusted bool
+	// maySend is true if this host may send messages to the process at the node's address.
+	maySend bool
 	// greeted is true once an attempt to greet the node has ended. lastErr is the error of the latest attempt.
 	greeted bool
 	lastErr error
@@ -30,9 +30,9 @@ type peerStatus struct {
 // isRefused reports whether the latest greeting has shown that the two nodes must not work together.
 func (s peerStatus) isRefused() bool { return errors.As(s.lastErr, new(refusal)) }
 
-// starting reports whether the host is still validating its data directory with the other nodes. It serves no requests
+// isStarting reports whether the host is still validating its data directory with the other nodes. It serves no requests
 // until then.
-func (ps *peers) starting() bool {
+func (ps *peers) isStarting() bool {
 	select {
 	case <-ps.started:
 		return false
@@ -47,7 +47,7 @@ func (ps *peers) finishStart() {
 	defer timer.Stop()
 	for withinStartWait := true; ps.awaitsAnswers(withinStartWait); {
 		select {
-		case <-ps.answered:
+		case <-ps.greetingEnded:
 		case <-timer.C:
 			withinStartWait = false
 		case <-ps.host.Done():
@@ -60,6 +60,8 @@ func (ps *peers) finishStart() {
 	}
 }
 
+// awaitsAnswers reports whether the start must still wait for another node. Within startWait, it waits until all nodes
+// have answered a greeting. It also waits, without a limit, while a node reports a second process with this node's ID.
 func (ps *peers) awaitsAnswers(withinStartWait bool) bool {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
@@ -79,9 +81,9 @@ func (ps *peers) noteGreeting(p *peer, err error) {
 	p.greeted = true
 	p.lastErr = err
 	if err == nil || p.isRefused() {
-		p.trusted = err == nil
+		p.maySend = err == nil
 	}
-	signal(ps.answered)
+	signal(ps.greetingEnded)
 }
 
 // admit accepts a node's process with the given boot number, replacing its earlier processes.
@@ -100,7 +102,7 @@ func (ps *peers) admit(node raft.NodeID, addr string, boot uint64) {
 
 // refuse stops accepting a process, logs the reason once, and returns it as a refusal.
 func (ps *peers) refuse(node raft.NodeID, boot uint64, reason error) error {
-	if ps.logged.Record(fmt.Sprint(node, boot), reason.Error()) {
+	if ps.loggedRefusals.Record(fmt.Sprint(node, boot), reason.Error()) {
 		ps.host.options.Logger.Error("cannot work with another node", "peer", node, "err", reason)
 	}
 	ps.mu.Lock()
@@ -111,8 +113,9 @@ func (ps *peers) refuse(node raft.NodeID, boot uint64, reason error) error {
 	return refusal{reason}
 }
 
-// admits implements transport.Options.Admit.
-func (ps *peers) admits(node raft.NodeID, boot uint64) error {
+// checkAdmitted returns an error unless the node's process with this boot number is admitted. It implements
+// transport.Options.Admit.
+func (ps *peers) checkAdmitted(node raft.NodeID, boot uint64) error {
 	ps.mu.RLock()
 	defer ps.mu.RUnlock()
 	if p := ps.known[node]; p == nil || p.admittedBoot != boot || boot == 0 {
@@ -136,15 +139,15 @@ func (ps *peers) isConnecting(node raft.NodeID) bool {
 	return known && (s.lastErr == nil || errors.Is(s.lastErr, errStarting)) && ps.stream(node) == nil
 }
 
-// guardedTransport sends only to trusted nodes. The receiver's check is not enough: a node of another cluster may have
-// admitted this host at a time when that node did not belong to any cluster yet.
+// guardedTransport sends only to nodes that this host has greeted successfully. The receiver's check is not enough: a
+// node of another cluster may have admitted this host at a time when that node did not belong to any cluster yet.
 type guardedTransport struct {
 	*transport.Transport
 	peers *peers
 }
 
 func (t guardedTransport) Send(to raft.NodeID, ms []raft.Message) {
-	if s, _ := t.peers.statusOf(to); s.trusted {
+	if s, _ := t.peers.statusOf(to); s.maySend {
 		t.Transport.Send(to, ms)
 	}
 }
@@ -152,7 +155,7 @@ func (t guardedTransport) Send(to raft.NodeID, ms []raft.Message) {
 func (t guardedTransport) SendSnapshot(
 	ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, next func() ([]byte, error),
 ) error {
-	if s, _ := t.peers.statusOf(to); !s.trusted {
+	if s, _ := t.peers.statusOf(to); !s.maySend {
 		return errNotAdmitted
 	}
 	return t.Transport.SendSnapshot(ctx, to, h, next)

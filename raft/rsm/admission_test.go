@@ -22,11 +22,11 @@ func (w *world) startOnlyMember() {
 func TestAnOlderCopyOfAnOnlyMemberStops(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startOnlyMember()
-		old := w.copyDisk(1)
+		oldDisk := w.copyDisk(1)
 		w.wantAdd(1, 2)
 		time.Sleep(2 * stampEvery)
 		w.kill(1)
-		w.swapDisk(1, old)
+		w.swapDisk(1, oldDisk)
 		w.wantStop(w.options(1), "older copy")
 	})
 }
@@ -65,7 +65,7 @@ func TestAnEmptyMajorityWaitsForAPortThatOpensLate(t *testing.T) {
 		time.Sleep(startWait / 2)
 		w.start(3)
 		for _, node := range []raft.NodeID{1, 2} {
-			_, err := add(w.within(callMax), w.groupAt(node), "k")
+			_, err := add(w.timeout(callMax), w.groupAt(node), "k")
 			wantError(t, err, "with another directory", ErrClosed)
 		}
 	})
@@ -97,7 +97,7 @@ func TestForgottenNodesAreFoundAfterAPartition(t *testing.T) {
 				t.Fatal("node 4 has forgotten no address")
 			}
 			w.net.HealAll()
-			_, err := add(w.within(time.Minute), w.groupAt(4), "k")
+			_, err := add(w.timeout(time.Minute), w.groupAt(4), "k")
 			w.must(err)
 		})
 	}
@@ -118,7 +118,7 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 		w.kill(2)
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(2, 3)
-		_, err = add(w.within(2*callMax), w.groupAt(2), "k")
+		_, err = add(w.timeout(2*callMax), w.groupAt(2), "k")
 		w.must(err)
 		w.start(1)
 		w.wantProblem(1, callMax, "put [3] into option Banned")
@@ -128,7 +128,7 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 			w.kill(node)
 			w.start(node)
 		}
-		w.must(w.groupAt(1).RemoveMember(w.within(2*callMax), 3))
+		w.must(w.groupAt(1).RemoveMember(w.timeout(2*callMax), 3))
 		w.wantAdd(1, 3)
 		wait.Promised(t, callMax, w.groupAt(1).Err)
 		w.wantNoService(3, "has node 3 in its option Banned")

@@ -21,9 +21,9 @@ const (
 	backupHeadBytes = len(backupMagic) + 1 + 8 + crc32.Size
 )
 
-// Backup writes a consistent snapshot of the group's keys and values to w. They include all commands that had
-// taken effect when Backup was called. Commands go on meanwhile. Like [Group.Read], it works at any member,
-// and needs a majority to begin.
+// Backup writes a consistent snapshot of the group's keys and values to w. The snapshot includes all commands that had
+// taken effect when Backup was called. The group keeps applying commands meanwhile. Like [Group.Read], Backup works at
+// any member, and needs a majority to begin.
 //
 // After an error, what was written is incomplete, and Restore refuses it. Neither ctx nor Close
 // interrupts a write that blocks.
@@ -31,10 +31,10 @@ func (g *Group) Backup(ctx context.Context, w io.Writer) error {
 	if w == nil {
 		return errors.New("rsm: Backup needs a writer")
 	}
-	if err := g.host.life.enter(); err != nil {
+	if err := g.host.lifetime.enter(); err != nil {
 		return err
 	}
-	defer g.host.life.leave()
+	defer g.host.lifetime.leave()
 	snapshot, err := g.snapshot(ctx)
 	if err == nil {
 		err = errors.Join(g.writeBackup(ctx, w, snapshot), snapshot.Close())
@@ -45,8 +45,8 @@ func (g *Group) Backup(ctx context.Context, w io.Writer) error {
 	return nil
 }
 
-// snapshot returns a current snapshot that has no unfinished restore. Unlike the view of a read, it may be
-// kept for hours.
+// snapshot returns a current snapshot of the local replica. It fails while a restore is unfinished. Unlike the view of
+// a read, the snapshot may be kept for hours.
 func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
 	replica := g.local.Load().replica
 	var phaseBefore phase
@@ -76,7 +76,7 @@ func (g *Group) snapshot(ctx context.Context) (*statestore.Snapshot, error) {
 }
 
 func (g *Group) writeBackup(ctx context.Context, w io.Writer, snapshot *statestore.Snapshot) error {
-	chunk := seal(binary.BigEndian.AppendUint64(append([]byte(backupMagic), backupVersion), uint64(g.id)))
+	chunk := appendChecksum(binary.BigEndian.AppendUint64(append([]byte(backupMagic), backupVersion), uint64(g.id)))
 	for {
 		err := cmp.Or(g.host.Err(), ctx.Err())
 		if err != nil {
@@ -112,7 +112,7 @@ func readBackupHead(r io.Reader) (raft.GroupID, error) {
 	if err != nil {
 		return 0, err
 	}
-	_, intact := unseal(head)
+	_, intact := cutChecksum(head)
 	fields, isBackup := bytes.CutPrefix(head, []byte(backupMagic))
 	switch {
 	case !isBackup:
@@ -144,11 +144,11 @@ func readBackupKeys(r io.Reader, visit func(key, value []byte) error) error {
 	return err
 }
 
-// seal appends the checksum of b.
-func seal(b []byte) []byte { return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)) }
+// appendChecksum returns b followed by its checksum.
+func appendChecksum(b []byte) []byte { return binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b)) }
 
-// unseal removes the checksum, and reports whether it is right.
-func unseal(b []byte) (content []byte, intact bool) {
+// cutChecksum removes the checksum from the end of b, and reports whether it is correct.
+func cutChecksum(b []byte) (content []byte, intact bool) {
 	end := len(b) - crc32.Size
 	if end < 0 {
 		return nil, false

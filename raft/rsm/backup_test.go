@@ -37,24 +37,24 @@ func withBackup(t *testing.T, test func(t *testing.T, w *world, backup []byte, k
 			keys[fmt.Sprint("key", i)] = fmt.Sprint("value", i)
 		}
 		for key, value := range keys {
-			_, err := source.Propose(w.within(time.Minute), []byte(key+"="+value))
+			_, err := source.Propose(w.timeout(time.Minute), []byte(key+"="+value))
 			w.must(err)
 		}
 		var backup bytes.Buffer
-		w.must(source.Backup(w.within(callMax), &backup))
+		w.must(source.Backup(w.timeout(callMax), &backup))
 		test(t, w, backup.Bytes(), keys)
 	})
 }
 
 func (w *world) restore(node raft.NodeID, backup io.Reader) error {
-	return w.groupAt(node).Restore(w.within(time.Minute), sourceGroup, backup)
+	return w.groupAt(node).Restore(w.timeout(time.Minute), sourceGroup, backup)
 }
 
 func (w *world) wantKeys(want map[string]string, nodes ...raft.NodeID) {
 	w.t.Helper()
 	for _, node := range nodes {
 		got := make(map[string]string)
-		w.must(w.groupAt(node).Read(w.within(time.Minute), func(v *View) error {
+		w.must(w.groupAt(node).Read(w.timeout(time.Minute), func(v *View) error {
 			for key, value := range v.Prefix("") {
 				got[key] = string(value)
 			}
@@ -74,8 +74,8 @@ func (f callbackReader) Read([]byte) (int, error) {
 	return 0, io.EOF
 }
 
-// interrupted returns a reader that calls f in the middle of a backup.
-func interrupted(backup []byte, f func()) io.Reader {
+// interruptedReader returns a reader that calls f in the middle of a backup.
+func interruptedReader(backup []byte, f func()) io.Reader {
 	half := len(backup) / 2
 	return io.MultiReader(bytes.NewReader(backup[:half]), callbackReader(f), bytes.NewReader(backup[half:]))
 }
@@ -84,7 +84,7 @@ func TestARestoreSurvivesTheLossOfTheLeader(t *testing.T) {
 	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
 		leader, _, _ := w.roles()
 		w.start(4)
-		w.must(w.restore(4, interrupted(backup, func() { w.kill(leader) })))
+		w.must(w.restore(4, interruptedReader(backup, func() { w.kill(leader) })))
 		w.start(leader)
 		w.wantKeys(keys, 1, 2, 3)
 		w.wantAdd(1, 42)
@@ -97,7 +97,7 @@ func TestARestoreSurvivesTheLossOfTheLeader(t *testing.T) {
 func TestABadBackupHasNoEffect(t *testing.T) {
 	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
 		if group, err := VerifyBackup(iotest.OneByteReader(bytes.NewReader(backup))); group != sourceGroup || err != nil {
-			t.Fatalf("got the group %d and %v", group, err)
+			t.Fatalf("VerifyBackup returned group %d and error %v, want the source group", group, err)
 		}
 		badBackups := [][]byte{append(slices.Clone(backup), 0)}
 		for i := range backup {
@@ -105,21 +105,21 @@ func TestABadBackupHasNoEffect(t *testing.T) {
 			flipped[i] ^= 1 << (i % 8)
 			badBackups = append(badBackups, flipped, backup[:i])
 		}
-		for i, bad := range badBackups {
-			_, err := VerifyBackup(bytes.NewReader(bad))
+		for i, badBackup := range badBackups {
+			_, err := VerifyBackup(bytes.NewReader(badBackup))
 			wantError(t, err, "", ErrBadBackup)
 			if i%75 == 0 {
-				wantError(t, w.restore(1, bytes.NewReader(bad)), "", ErrBadBackup)
+				wantError(t, w.restore(1, bytes.NewReader(badBackup)), "", ErrBadBackup)
 				w.wantKeys(nil, 3)
 			}
 		}
 		head := slices.Clone(backup[:backupHeadBytes-4])
 		head[len(backupMagic)]++
-		wantError(t, w.restore(1, bytes.NewReader(seal(head))), "version 2", ErrBadBackup, raft.ErrNewerVersion)
+		wantError(t, w.restore(1, bytes.NewReader(appendChecksum(head))), "version 2", ErrBadBackup, raft.ErrNewerVersion)
 		wantError(t, w.groupAt(1).Restore(t.Context(), 1, bytes.NewReader(backup)), "is of group 7, not of group 1")
 
 		ctx, cancel := context.WithCancel(t.Context())
-		wantError(t, w.groupAt(1).Restore(ctx, sourceGroup, interrupted(backup, cancel)), "", context.Canceled)
+		wantError(t, w.groupAt(1).Restore(ctx, sourceGroup, interruptedReader(backup, cancel)), "", context.Canceled)
 		w.wantKeys(nil, 1, 2, 3)
 		w.wantAdd(2, 1)
 	})
@@ -128,7 +128,7 @@ func TestABadBackupHasNoEffect(t *testing.T) {
 func TestHalfARestoreIsNeverVisible(t *testing.T) {
 	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
 		damaged := bytes.ReplaceAll(backup, []byte("key0"), []byte("kex0"))
-		err := w.restore(1, interrupted(damaged, func() { w.kill(1) }))
+		err := w.restore(1, interruptedReader(damaged, func() { w.kill(1) }))
 		wantError(t, err, "could not undo", ErrRestoring)
 		if errors.Is(err, ErrUnknownOutcome) {
 			t.Errorf("the restore cannot have succeeded, but the error is %q", err)
@@ -136,11 +136,11 @@ func TestHalfARestoreIsNeverVisible(t *testing.T) {
 		w.must(w.node(2).Close())
 		w.must(w.node(3).Close())
 		w.start(1, 2, 3)
-		_, err = add(w.within(time.Minute), w.groupAt(2), "k")
+		_, err = add(w.timeout(time.Minute), w.groupAt(2), "k")
 		wantError(t, err, "", ErrRestoring)
-		_, err = read(w.within(callMax), w.groupAt(3), "k")
+		_, err = read(w.timeout(callMax), w.groupAt(3), "k")
 		wantError(t, err, "", ErrRestoring)
-		wantError(t, w.groupAt(1).Backup(w.within(callMax), io.Discard), "", ErrRestoring)
+		wantError(t, w.groupAt(1).Backup(w.timeout(callMax), io.Discard), "", ErrRestoring)
 
 		w.must(w.restore(3, bytes.NewReader(backup)))
 		w.wantKeys(keys, 1, 2, 3)
@@ -149,19 +149,19 @@ func TestHalfARestoreIsNeverVisible(t *testing.T) {
 
 func TestTheLaterOfTwoRestoresWins(t *testing.T) {
 	withBackup(t, func(t *testing.T, w *world, backup []byte, keys map[string]string) {
-		err := w.restore(1, interrupted(backup, func() { w.must(w.restore(2, bytes.NewReader(backup))) }))
+		err := w.restore(1, interruptedReader(backup, func() { w.must(w.restore(2, bytes.NewReader(backup))) }))
 		wantError(t, err, "another restore")
 		w.wantKeys(keys, 1, 2, 3)
 	})
 }
 
-// busyWriter runs a function before each write.
-type busyWriter struct {
+// callbackWriter runs a function before each write.
+type callbackWriter struct {
 	bytes.Buffer
 	beforeWrite func()
 }
 
-func (b *busyWriter) Write(p []byte) (int, error) {
+func (b *callbackWriter) Write(p []byte) (int, error) {
 	b.beforeWrite()
 	return b.Buffer.Write(p)
 }
@@ -171,27 +171,27 @@ func TestABackupShowsTheMomentOfItsCall(t *testing.T) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		sum := 0
-		backup := &busyWriter{beforeWrite: func() {
+		backup := &callbackWriter{beforeWrite: func() {
 			sum++
 			w.wantAdd(leader, sum)
 		}}
 		backup.beforeWrite()
-		w.must(w.groupAt(follower).Backup(w.within(time.Minute), backup))
+		w.must(w.groupAt(follower).Backup(w.timeout(time.Minute), backup))
 		target := w.node(3).groups[2]
-		w.must(target.Restore(w.within(time.Minute), 1, backup))
-		if got, err := read(w.within(callMax), target, "k"); got != 1 || err != nil {
-			t.Fatalf("got %d, %v, want 1", got, err)
+		w.must(target.Restore(w.timeout(time.Minute), 1, backup))
+		if got, err := read(w.timeout(callMax), target, "k"); got != 1 || err != nil {
+			t.Fatalf("the restored counter is %d (error: %v), want 1, its value when Backup was called", got, err)
 		}
 	})
 }
 
 func TestCutControlCommandsStayOutOfTheLog(t *testing.T) {
-	command := encodeCommand(ticket{}, piece{key: []byte("key"), value: []byte("value")}.appendTo(phase{parts: 1}.encode()))
+	command := encodeCommand(ticket{}, piece{key: []byte("key"), value: []byte("value")}.appendTo(phase{partCount: 1}.encode()))
 	command[0] = controlVersion
 	for n := range len(command) + 1 {
 		isValid := n == len(command) || n == headerBytes+phaseBytes
 		if err := checkCommand(command[:n]); (err == nil) != isValid {
-			t.Errorf("the first %d bytes: got %v", n, err)
+			t.Errorf("checkCommand of the first %d bytes returned %v; only a command that ends after its phase or after its piece is valid", n, err)
 		}
 	}
 }

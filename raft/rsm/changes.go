@@ -20,7 +20,8 @@ type change struct {
 	value []byte
 }
 
-// changes buffers the writes of one command. A few small writes need no allocation. Values stay valid until reset.
+// changes buffers the writes of one command. A few small writes need no allocation. Values stay valid until the method
+// reset is called.
 type changes struct {
 	list []change
 	// indexes maps each key to its position in list. It is nil while list is short.
@@ -28,7 +29,7 @@ type changes struct {
 	smallValues []byte
 }
 
-// find returns the change of a key, or nil. It is valid until the next put.
+// find returns the change of a key, or nil. The result is valid until the next call to the method put.
 func (c *changes) find(key string) *change {
 	if c.indexes != nil {
 		if index, found := c.indexes[key]; found {
@@ -74,15 +75,16 @@ func (c *changes) put(key string, value []byte) {
 	}
 }
 
-// within returns the changes in a range, sorted. An empty end means no end.
-func (c *changes) within(start, end string) (found []change) {
+// sortedInRange returns the changes of the keys in [start, end), sorted by key. If end is empty, the range has no upper
+// bound.
+func (c *changes) sortedInRange(start, end string) (sorted []change) {
 	for _, entry := range c.list {
 		if entry.key >= start && (end == "" || entry.key < end) {
-			found = append(found, entry)
+			sorted = append(sorted, entry)
 		}
 	}
-	slices.SortFunc(found, func(a, b change) int { return strings.Compare(a.key, b.key) })
-	return found
+	slices.SortFunc(sorted, func(a, b change) int { return strings.Compare(a.key, b.key) })
+	return sorted
 }
 
 func (c *changes) reset() {

@@ -34,15 +34,15 @@ const (
 // requests. The phase is zero until the first one is applied.
 type phase struct {
 	stage stage
-	// restore is the random id of the latest restore.
-	restore uint64
-	// parts counts the commands of that restore.
-	parts uint64
+	// restoreID is the random id of the latest restore.
+	restoreID uint64
+	// partCount counts the control commands of that restore so far.
+	partCount uint64
 }
 
 func (p phase) encode() []byte {
-	b := binary.BigEndian.AppendUint64([]byte{byte(p.stage)}, p.restore)
-	return binary.BigEndian.AppendUint64(b, p.parts)
+	b := binary.BigEndian.AppendUint64([]byte{byte(p.stage)}, p.restoreID)
+	return binary.BigEndian.AppendUint64(b, p.partCount)
 }
 
 func decodePhase(b []byte) (p phase, rest []byte, err error) {
@@ -115,7 +115,8 @@ func eachPiece(b []byte, visit func(piece) error) error {
 	return nil
 }
 
-// checkControl refuses a control command, with its header, that the machine could not decode.
+// checkControl returns an error if the state machine could not decode a control command. The argument includes the
+// command's header.
 func checkControl(command []byte) error {
 	_, pieces, err := decodePhase(command[min(len(command), headerBytes):])
 	return cmp.Or(err, eachPiece(pieces, func(piece) error { return nil }))
@@ -131,7 +132,7 @@ func (m *machine) dispatch(b *statestore.Batch, command []byte) (outcome []byte)
 	refusal := m.phase.refusal()
 	switch {
 	case command[0] == controlVersion && m.phase.stage != stageDeleted:
-		refusal = m.control(b, command[headerBytes:])
+		refusal = m.applyControl(b, command[headerBytes:])
 	case refusal == nil:
 		return m.run(b, command[headerBytes:])
 	}
@@ -141,29 +142,30 @@ func (m *machine) dispatch(b *statestore.Batch, command []byte) (outcome []byte)
 	return []byte{outcomeResult}
 }
 
-// control applies a control command, or returns why it has no effect.
-func (m *machine) control(b *statestore.Batch, command []byte) (refusal error) {
-	next, pieces, _ := decodePhase(command) // checkCommand has accepted it.
+// applyControl applies a control command, or returns why it has no effect.
+func (m *machine) applyControl(b *statestore.Batch, command []byte) (refusal error) {
+	nextPhase, pieces, _ := decodePhase(command) // checkCommand has accepted it.
 	restoring := m.phase.stage == stageRestoring
-	sameRestore := restoring && m.phase.restore == next.restore
+	sameRestore := restoring && m.phase.restoreID == nextPhase.restoreID
 	switch {
-	case next.stage == stageDeleted:
-	case next.stage == stageAborted && sameRestore:
+	case nextPhase.stage == stageDeleted:
+	case nextPhase.stage == stageAborted && sameRestore:
 		deleteData(b)
-		next.stage = stageServing
-	case next.parts == 1 && restoring:
-		deleteData(b)
-	case next.parts == 1:
+		nextPhase.stage = stageServing
+	case nextPhase.partCount == 1 && restoring:
+		deleteData(b) // A new restore takes over from an unfinished one.
+	case nextPhase.partCount == 1:
+		// The first part of a restore needs an empty group.
 		for range m.state.Range("", "") {
 			return errNotEmpty
 		}
-	case !sameRestore || next.parts != m.phase.parts+1:
+	case !sameRestore || nextPhase.partCount != m.phase.partCount+1:
 		return errInterrupted
 	}
 	err := eachPiece(pieces, func(p piece) error { return m.storePiece(b, p) })
 	m.state.err = cmp.Or(m.state.err, err)
-	m.phase = next
-	b.Set([]byte(phaseKey), next.encode())
+	m.phase = nextPhase
+	b.Set([]byte(phaseKey), nextPhase.encode())
 	return nil
 }
 

@@ -17,7 +17,8 @@ import (
 
 func blobOf(key string) []byte { return bitrot.Value(key, 64<<10) }
 
-// blobs adds two commands to counters. "put KEY" stores a value that fills a block, and "get KEY" returns it.
+// blobs is a state machine that adds two commands to the state machine counters. "put KEY" stores a value that fills a
+// block, and "get KEY" returns it.
 func blobs(s *State, command []byte) ([]byte, error) {
 	switch verb, key, _ := strings.Cut(string(command), " "); verb {
 	case "put":
@@ -35,7 +36,7 @@ func (w *world) startWithBlobs() {
 	w.applyFuncs = map[raft.NodeID]ApplyFunc{1: blobs, 2: blobs, 3: blobs}
 	w.startAndMeet()
 	for _, key := range "abcde" {
-		_, err := w.groupAt(1).Propose(w.within(callMax), []byte("put "+string(key)))
+		_, err := w.groupAt(1).Propose(w.timeout(callMax), []byte("put "+string(key)))
 		w.must(err)
 	}
 	for _, node := range w.founders {
@@ -44,8 +45,8 @@ func (w *world) startWithBlobs() {
 	}
 }
 
-// flip flips a bit at the first occurrence of text in each file of a directory.
-func (w *world) flip(node raft.NodeID, dir string, text []byte) {
+// flipBit flips a bit at the first occurrence of the given text in each file of a directory.
+func (w *world) flipBit(node raft.NodeID, dir string, text []byte) {
 	w.t.Helper()
 	fs := w.node(node).disk
 	names, err := fs.List(dir)
@@ -67,11 +68,11 @@ func (w *world) flip(node raft.NodeID, dir string, text []byte) {
 }
 
 func (w *world) flipBlob(node raft.NodeID, key string) {
-	w.flip(node, "data/state/pebble", blobOf(key)[32:48])
+	w.flipBit(node, "data/state/pebble", blobOf(key)[32:48])
 }
 
 func (w *world) readBlob(node raft.NodeID, key string) error {
-	return w.groupAt(node).Read(w.within(callMax), func(v *View) error {
+	return w.groupAt(node).Read(w.timeout(callMax), func(v *View) error {
 		if value, _ := v.Get(key); !bytes.Equal(value, blobOf(key)) {
 			return errors.New("the value is wrong")
 		}
@@ -85,7 +86,7 @@ func TestAFlippedBitIsRepaired(t *testing.T) {
 		w.kill(3)
 		w.flipBlob(3, "c")
 		w.start(3)
-		_, err := w.groupAt(3).Propose(w.within(callMax), []byte("get c"))
+		_, err := w.groupAt(3).Propose(w.timeout(callMax), []byte("get c"))
 		w.must(err)
 		wait.Promised(t, 2*callMax, func() error { return w.readBlob(3, "c") })
 		w.wantAdd(3, 2)
@@ -99,7 +100,7 @@ func TestFilesAreCheckedInTheBackground(t *testing.T) {
 		w.applyFuncs = map[raft.NodeID]ApplyFunc{1: blobs}
 		w.tune = func(_ raft.NodeID, o *Options) { o.checkFilesEvery = 10 * time.Second }
 		w.start(1)
-		_, err := w.groupAt(1).Propose(w.within(callMax), []byte("put c"))
+		_, err := w.groupAt(1).Propose(w.timeout(callMax), []byte("put c"))
 		w.must(errors.Join(err, w.node(1).stores.states.Flush()))
 		w.flipBlob(1, "c")
 		w.wantProblem(1, 2*time.Minute, "is damaged")

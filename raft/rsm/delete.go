@@ -22,8 +22,8 @@ func (g *Group) Delete(ctx context.Context) error {
 		return fmt.Errorf("rsm: delete group %d: %w", g.id, err)
 	}
 	// The deletion is committed. Waiting only makes sure that this host no longer lists the group.
-	for r := g.retries(ctx); !g.fate().deleted && r.ended(nil) == nil; {
-		r.pause(nil)
+	for retry := g.retries(ctx); !g.fate().isDeleted && retry.checkEnded(nil) == nil; {
+		retry.pause(nil)
 	}
 	return nil
 }
@@ -32,14 +32,14 @@ func (g *Group) Delete(ctx context.Context) error {
 // groups with the same ID, deleting one does not affect the existing replicas of the other.
 func (g *Group) hasDeletedID() bool {
 	h := g.host
-	return g.fate().deleted || h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recorded[g.id], h.options.Self)
+	return g.fate().isDeleted || h.ledger.hasDeleted(g.id) && !g.founders.owns(h.recordedReplicas[g.id], h.options.Self)
 }
 
-// committed is called by a replica's machine when its changes are visible, and after a start.
-func (g *Group) committed(replica raft.ReplicaID, p phase) {
+// onCommitted is called by a replica's state machine when its changes are visible, and after a start.
+func (g *Group) onCommitted(replica raft.ReplicaID, currentPhase phase) {
 	g.applied.fire()
-	if p.stage == stageDeleted {
-		g.host.life.spawn(func() { g.recordDeletion(replica) })
+	if currentPhase.stage == stageDeleted {
+		g.host.lifetime.spawn(func() { g.recordDeletion(replica) })
 	}
 }
 
@@ -51,21 +51,21 @@ func (g *Group) recordDeletion(replica raft.ReplicaID) {
 		err = g.host.ledger.add(decision{group: g.name(), floor: m.Floor})
 	}
 	if err != nil {
-		g.host.life.fail(err)
+		g.host.lifetime.fail(err)
 	}
 }
 
 // removeDeleted deletes the replicas of deleted groups, whether or not the application has opened them.
 func (h *Host) removeDeleted() error {
 	for _, value := range h.groups.Range {
-		if g := value.(*Group); g.fate().deleted {
+		if g := value.(*Group); g.fate().isDeleted {
 			if err := g.forget(); err != nil {
 				return err
 			}
 		}
 	}
 	for _, record := range h.raft.Recorded() {
-		if h.ledger.fate(nameOf(record.ID)).deleted && !h.isOpen(record.ID.Group) {
+		if h.ledger.fate(nameOf(record.ID)).isDeleted && !h.isOpen(record.ID.Group) {
 			if err := h.raft.Remove(record.ID); err != nil {
 				return err
 			}

@@ -21,7 +21,7 @@ func TestADecisionShutsOutRelease040(t *testing.T) {
 		}
 		w.startOnlyMember()
 		wantAccepted(true)
-		w.must(w.groupAt(2).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(2).Delete(w.timeout(time.Minute)))
 		wantAccepted(false)
 		w.kill(1)
 		w.groups = 0
@@ -33,7 +33,7 @@ func TestADecisionShutsOutRelease040(t *testing.T) {
 func TestADeletedIDIsRefusedWithOtherFounders(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startOnlyMember()
-		w.must(w.groupAt(2).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(2).Delete(w.timeout(time.Minute)))
 		w.founders = []raft.NodeID{1, 2, 3}
 		for _, node := range []raft.NodeID{1, 2} {
 			_, err := w.node(node).Group(1, w.founders, counters)

@@ -26,6 +26,7 @@
 //   - The boot number identifies one process of a node. It grows with each start.
 //   - A stamp is a number that a data directory issues as it makes progress. Stamps only grow, so they reveal an older
 //     copy of the directory.
+//   - A partner is a node with which this node shares a group.
 //   - The roster is a node's list of the nodes that it knows, each with its directory ID, address and latest stamp.
 //   - A greeting is the handshake in which two nodes compare their rosters.
 //   - A twin is a second process that runs with the same node ID.
@@ -33,6 +34,10 @@
 //     replica ID below which all other replicas are excluded.
 //   - A decision records a recovery or a deletion of a group. The ledger is a node's file of all decisions.
 //   - A replica is fenced if a decision forbids it to serve.
+//   - A control command is a command that this package proposes and applies itself, to restore or delete a group. The
+//     phase record is the record in a group's state that says whether the group serves, is being restored, or is
+//     deleted.
+//   - Release 0.4.0 is an earlier release that a node can still work with. It knows neither greetings nor decisions.
 //
 // # At most once
 //
@@ -44,9 +49,9 @@
 //
 // # Restores
 //
-// A restore is a numbered series of control commands, which write keys into an empty group. From the first
-// to the last, the phase record makes the group refuse reads and other commands. The last one is proposed
-// only after the backup's checksum is verified.
+// A restore is a numbered series of control commands, which write keys into an empty group. From the first of them to
+// the last, the phase record makes the group refuse reads and other commands. The last one is proposed only after the
+// backup's checksum is verified.
 //
 // # Decisions
 //
@@ -86,10 +91,10 @@
 // processes refuse each other. Otherwise both merge the rosters durably. Any two majorities of a group share a node ID,
 // so two histories of that group cannot mix. Options.Banned excludes a node from this comparison.
 //
-// A directory also issues increasing stamps: one at each start, which is the boot number, and one every two
-// seconds while it applies entries. It remembers the gap before each start. If another node has seen a
-// stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas become suspect,
-// as if the log had lost entries: they do not vote until a leader has caught them up.
+// A directory also issues increasing stamps: one at each start, which is the boot number, and one every two seconds
+// while it applies entries. It remembers the gap between the last stamp before each start and the first stamp after it.
+// If another node has seen a stamp in such a gap, or beyond the latest, the directory is an older copy. Its replicas
+// become suspect, as if the log had lost entries: they do not vote until a leader has caught them up.
 //
 // A starting host only queries the other nodes. They record and admit it only after all reachable nodes have responded
 // to it, so a wrong directory leaves no trace in their rosters. docs/raft-faults.md lists what stays undetected.
@@ -106,5 +111,5 @@
 //	request   id(8) length(4) | operation(1) group(8) hash of the founders(4) body
 //	answer    id(8) length(4) | status(1) body
 //
-// On a second stream the server sends its decisions, in the format of the file.
+// On a second stream the server sends its decisions, in the same format as the ledger file.
 package rsm

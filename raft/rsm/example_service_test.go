@@ -33,8 +33,8 @@ func ExampleMemState() {
 	_, err := state.Apply(register, []byte("shop"))
 	check(err)
 	_, err = state.Apply(register, []byte("shop"))
-	since, _ := state.Get("name/shop")
-	fmt.Println(errors.Is(err, errTaken), string(since))
+	registeredAt, _ := state.Get("name/shop")
+	fmt.Println(errors.Is(err, errTaken), string(registeredAt))
 	// Output: true 2000-01-01 01:00:00 +0000 UTC
 }
 

@@ -46,7 +46,7 @@ func runFaults(t *testing.T, seed uint64, rounds int) {
 		stop()
 		clients.Wait()
 		for i, h := range histories {
-			sum, err := add(w.within(4*callMax), w.node(1).groups[raft.GroupID(i+1)], "k")
+			sum, err := add(w.timeout(4*callMax), w.node(1).groups[raft.GroupID(i+1)], "k")
 			w.must(err)
 			w.must(h.check(sum - 1))
 		}
@@ -55,15 +55,17 @@ func runFaults(t *testing.T, seed uint64, rounds int) {
 			f.snapshots += p.raft.Stats().SnapshotsInstalled
 		}
 		if calls := len(histories[0].calls); f.snapshots == 0 || calls < 50*rounds {
-			t.Errorf("too little has happened: %d snapshots, %d calls", f.snapshots, calls)
+			t.Errorf("the run had %d snapshots and %d calls, too few to prove anything", f.snapshots, calls)
 		}
 	})
 }
 
+// faults injects faults into a world.
 type faults struct {
 	*world
 	random *rand.Rand
-	// snapshots counts the snapshots installed by nodes that were later killed.
+	// snapshots counts the snapshots that were installed. The count of a node is added when it is killed, and at the
+	// end.
 	snapshots uint64
 }
 
@@ -71,8 +73,8 @@ func (f *faults) pause() { time.Sleep(time.Duration(300+f.random.IntN(1500)) * t
 
 func (f *faults) anyNode() raft.NodeID { return raft.NodeID(1 + f.random.IntN(5)) }
 
-// status picks a random group, and returns its status at the leader.
-func (f *faults) status() (raft.GroupID, Status) {
+// randomGroupStatus picks a random group, and returns its status at the leader.
+func (f *faults) randomGroupStatus() (raft.GroupID, Status) {
 	id := raft.GroupID(1 + f.random.IntN(f.groups))
 	for range 100 {
 		for node := raft.NodeID(1); node <= 5; node++ {
@@ -94,14 +96,14 @@ func (f *faults) restart(node raft.NodeID) {
 }
 
 func (f *faults) killLeader() {
-	_, s := f.status()
+	_, s := f.randomGroupStatus()
 	f.restart(s.Leader)
 }
 
 // loseAnswers lets requests reach a leader, but drops its responses. The leader may then be killed before it can
 // deliver them.
 func (f *faults) loseAnswers() {
-	_, s := f.status()
+	_, s := f.randomGroupStatus()
 	for range 2 {
 		if node := f.anyNode(); node != s.Leader {
 			f.net.Cut(ipOf(s.Leader), ipOf(node))
@@ -115,7 +117,7 @@ func (f *faults) loseAnswers() {
 }
 
 func (f *faults) isolateLeader() {
-	_, s := f.status()
+	_, s := f.randomGroupStatus()
 	f.isolate(s.Leader)
 	f.pause()
 	f.net.HealAll() // The abandoned requests arrive now.
@@ -123,15 +125,15 @@ func (f *faults) isolateLeader() {
 
 // replaceMember adds one node and removes another, while a random node restarts.
 func (f *faults) replaceMember() {
-	id, s := f.status()
-	added, caller, victim := f.anyNode(), f.anyNode(), f.anyNode()
-	for slices.Contains(s.Members, added) {
-		added = f.anyNode()
+	id, s := f.randomGroupStatus()
+	newMember, caller, victim := f.anyNode(), f.anyNode(), f.anyNode()
+	for slices.Contains(s.Members, newMember) {
+		newMember = f.anyNode()
 	}
-	removed := s.Members[f.random.IntN(len(s.Members))]
-	g, ctx := f.node(caller).groups[id], f.within(30*time.Second)
+	oldMember := s.Members[f.random.IntN(len(s.Members))]
+	g, ctx := f.node(caller).groups[id], f.timeout(30*time.Second)
 	done := make(chan error, 1)
-	go func() { done <- errors.Join(g.AddMember(ctx, added), g.RemoveMember(ctx, removed)) }()
+	go func() { done <- errors.Join(g.AddMember(ctx, newMember), g.RemoveMember(ctx, oldMember)) }()
 	time.Sleep(time.Duration(f.random.IntN(10_000)) * time.Microsecond)
 	if victim != caller {
 		f.restart(victim)
@@ -193,13 +195,13 @@ func (h *history) call(ctx context.Context, t *testing.T, g *Group, random *rand
 // outcome. The check assigns it to the earliest such addition that is not yet assigned, which is the best candidate.
 func (h *history) check(finalSum int) error {
 	adds, reads := make(map[int]call), make(map[int][]call)
-	var unknown []call
+	var unknownCalls []call
 	slices.SortFunc(h.calls, func(a, b call) int { return a.begin - b.begin })
 	for _, c := range h.calls {
 		_, duplicate := adds[c.sum]
 		switch {
 		case c.end == math.MaxInt:
-			unknown = append(unknown, c)
+			unknownCalls = append(unknownCalls, c)
 		case c.sum > finalSum:
 			return fmt.Errorf("%+v is lost: the final sum is %d", c, finalSum)
 		case !c.isAdd:
@@ -210,18 +212,18 @@ func (h *history) check(finalSum int) error {
 			adds[c.sum] = c
 		}
 	}
-	// latest is the call that began last among those ordered so far.
+	// latest is the call that began last among the calls that have been put in order so far.
 	var latest call
 	for sum := range finalSum + 1 {
 		ordered := reads[sum]
 		if c, known := adds[sum]; known {
 			ordered = slices.Insert(ordered, 0, c)
 		} else if sum > 0 {
-			if len(unknown) == 0 {
+			if len(unknownCalls) == 0 {
 				return fmt.Errorf("no call is left for the sum %d: a command has counted twice", sum)
 			}
-			ordered = slices.Insert(ordered, 0, unknown[0])
-			unknown = unknown[1:]
+			ordered = slices.Insert(ordered, 0, unknownCalls[0])
+			unknownCalls = unknownCalls[1:]
 		}
 		for _, c := range ordered {
 			if c.end < latest.begin {

@@ -17,30 +17,33 @@ var (
 	errSyncingDecisions = errors.New("the node has just started, and is asking the others whether the group was recovered")
 )
 
-// clearance remembers the checks that a group has passed at this node.
-type clearance struct {
+// passedChecks remembers the checks that a group has passed at this node, so that they are not repeated for each
+// request.
+type passedChecks struct {
 	// decisionsFetched is true once the host has finished fetching decisions after its start; see decisionSync.
 	decisionsFetched atomic.Bool
-	// floor identifies the latest recovery that this node has applied as the survivor, by its raft.Membership.Floor.
+	// floor identifies the latest recovery that this node has applied as the survivor. It is that recovery's
+	// raft.Membership.Floor.
 	floor atomic.Uint64
 }
 
+// fate returns what the recorded recoveries and deletions mean for this group.
 func (g *Group) fate() fate { return g.host.ledger.fate(g.name()) }
 
 // refusal returns an error if no replica of the group may serve.
 func (f fate) refusal() error {
 	switch {
-	case f.deleted:
+	case f.isDeleted:
 		return ErrDeleted
-	case f.split:
+	case f.isSplit:
 		return errSplit
 	}
 	return nil
 }
 
-// fenced returns why a recorded recovery or deletion forbids a replica to serve, or nil. A fenced replica keeps its
-// data until a leader of the recovered group is found, because it may be the last copy.
-func (g *Group) fenced(replica raft.ReplicaID) error {
+// checkNotFenced returns why a recorded recovery or deletion forbids a replica to serve, or nil. Such a replica is
+// called fenced. It keeps its data until a leader of the recovered group is found, because it may be the last copy.
+func (g *Group) checkNotFenced(replica raft.ReplicaID) error {
 	switch f := g.fate(); {
 	case f.refusal() != nil:
 		return f.refusal()
@@ -57,43 +60,43 @@ func (g *Group) fenced(replica raft.ReplicaID) error {
 // hasApplied reports whether the surviving replica has applied its recovery. That is not the case after a crash in
 // Recover, or if the directory was restored from an earlier copy.
 func (g *Group) hasApplied(recovery decision) bool {
-	if g.cleared.floor.Load() == uint64(recovery.floor) {
+	if g.passedChecks.floor.Load() == uint64(recovery.floor) {
 		return true
 	}
-	if g.host.life.enter() != nil {
+	if g.host.lifetime.enter() != nil {
 		return false
 	}
-	defer g.host.life.leave()
+	defer g.host.lifetime.leave()
 	_, _, m, err := g.host.stores.states.Replica(g.key(recovery.survivor)).Applied()
 	if err != nil || m.Floor != recovery.floor {
 		return false
 	}
-	g.cleared.floor.Store(uint64(m.Floor))
+	g.passedChecks.floor.Store(uint64(m.Floor))
 	return true
 }
 
-// mayServe returns why the replica must not take commands or serve reads now, or nil.
-func (g *Group) mayServe(l *local) error {
-	if err := g.unready(); err != nil {
+// checkMayServe returns why the replica must not take commands or serve reads now, or nil.
+func (g *Group) checkMayServe(state *localState) error {
+	if err := g.checkReady(); err != nil {
 		return err
 	}
 	switch {
-	case g.cleared.decisionsFetched.Load():
-	case l.leader == 0:
+	case g.passedChecks.decisionsFetched.Load():
+	case state.leader == 0:
 		// The replica may still be starting, so the host does not know yet whose decisions it needs.
-		return cmp.Or(g.fenced(l.replica), errNoLeader)
+		return cmp.Or(g.checkNotFenced(state.replica), errNoLeader)
 	case !g.host.decisionsSynced():
-		return cmp.Or(g.fenced(l.replica), errSyncingDecisions)
+		return cmp.Or(g.checkNotFenced(state.replica), errSyncingDecisions)
 	default:
-		g.cleared.decisionsFetched.Store(true)
+		g.passedChecks.decisionsFetched.Store(true)
 	}
-	return g.fenced(l.replica)
+	return g.checkNotFenced(state.replica)
 }
 
 // isCurrent reports whether a membership belongs to the only history of the group that may continue.
 func (g *Group) isCurrent(m raft.Membership) bool {
 	f := g.fate()
-	return !f.split && m.Floor == f.latest.floor
+	return !f.isSplit && m.Floor == f.latest.floor
 }
 
 // checkJoin rejects a replica ID that the current membership cannot have added, because joining would replace the local
@@ -106,10 +109,10 @@ func (g *Group) checkJoin(replica raft.ReplicaID) error {
 	return f.refusal()
 }
 
-// enforce acts on new decisions until the host ends. It first finishes the deletions that a crash has interrupted.
-func (h *Host) enforce() {
+// enforceDecisions acts on new decisions until the host ends. It first finishes the deletions that a crash has interrupted.
+func (h *Host) enforceDecisions() {
 	for seenCount := 0; ; {
-		decisions, ledgerGrown := h.ledger.after(seenCount)
+		decisions, ledgerGrown := h.ledger.decisionsAfter(seenCount)
 		seenCount += len(decisions)
 		for _, d := range decisions {
 			if g, isOpen := h.find(d.group.id); isOpen && g.name() == d.group {
@@ -117,7 +120,7 @@ func (h *Host) enforce() {
 			}
 		}
 		if err := h.removeDeleted(); err != nil {
-			h.life.fail(err)
+			h.lifetime.fail(err)
 		}
 		select {
 		case <-ledgerGrown:
@@ -129,18 +132,18 @@ func (h *Host) enforce() {
 
 // announceFence wakes the calls that wait for the local replica if it has been fenced.
 func (g *Group) announceFence() {
-	old := g.local.Load()
-	err := g.fenced(old.replica)
+	oldState := g.local.Load()
+	err := g.checkNotFenced(oldState.replica)
 	if err == nil {
 		return
 	}
 	if err == errSplit || err == errExcluded {
 		g.host.options.Logger.Warn("the replica on this node no longer serves", "group", g.id, "reason", err)
 	}
-	next := *old
-	next.changed = make(chan struct{})
+	newState := *oldState
+	newState.changed = make(chan struct{})
 	// If the swap fails, another goroutine has just woken the calls.
-	if g.local.CompareAndSwap(old, &next) {
-		close(old.changed)
+	if g.local.CompareAndSwap(oldState, &newState) {
+		close(oldState.changed)
 	}
 }

@@ -15,10 +15,11 @@ import (
 )
 
 const (
-	// otherFoundersText marks the response of a node with a different founder list. Release 0.4.0 has no status code
-	// for that.
+	// otherFoundersText marks the response of a node that has a different list of founders, the nodes with which the
+	// group began. The text is needed because release 0.4.0 has no status code for that.
 	otherFoundersText = "has opened the group with other founders"
-	// inquiryPause is the minimum interval at which a group compares its founders with other nodes.
+	// inquiryPause is the minimum interval between inquiries, in which a group compares its founders with those of
+	// other nodes.
 	inquiryPause = 500 * time.Millisecond
 	// inquiryPoll is how often an inquiry checks whether a node has finished connecting.
 	inquiryPoll = 10 * time.Millisecond
@@ -47,7 +48,7 @@ func (g *Group) correctFounders(oldReplica raft.ReplicaID) error {
 	case !slices.Contains(g.founders.nodes, h.options.Self):
 		// Keep the old replica's record, because the new list may be wrong too. Without the record, the node would
 		// appear to have left the group.
-		g.misfounded = oldReplica
+		g.wrongFoundersReplica = oldReplica
 		return nil
 	}
 	newReplica := g.founders.member(1, h.options.Self).Replica
@@ -66,15 +67,15 @@ func (g *Group) correctFounders(oldReplica raft.ReplicaID) error {
 func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error) {
 	s := &g.host.stores
 	key := g.key(replica)
-	stored, err := s.log.Load(key)
+	logState, err := s.log.Load(key)
 	switch {
-	case err != nil, stored.Suspect, len(stored.Memberships) > 0:
+	case err != nil, logState.Suspect, len(logState.Memberships) > 0:
 		return false, err
 	case !onlyFounder:
-		return stored.HardState == raft.HardState{} && stored.Last == 0, nil
+		return logState.HardState == raft.HardState{} && logState.Last == 0, nil
 	}
-	for next := stored.First; next <= stored.Last; {
-		entries, err := s.log.Reader(key).Entries(next, stored.Last+1, messageBytes)
+	for next := logState.First; next <= logState.Last; {
+		entries, err := s.log.Reader(key).Entries(next, logState.Last+1, messageBytes)
 		if err != nil || slices.ContainsFunc(entries, func(e raft.Entry) bool { return e.Kind != raft.EntryNoop }) {
 			return false, err
 		}
@@ -88,10 +89,10 @@ func (g *Group) isUnused(replica raft.ReplicaID, onlyFounder bool) (bool, error)
 	if err != nil {
 		return false, err
 	}
-	keys := view.NewIter([]byte{dataPrefix}, []byte{slotPrefix + 1})
-	empty := !keys.First()
-	err = cmp.Or(keys.Close(), view.Close())
-	return empty && err == nil, err
+	iter := view.NewIter([]byte{dataPrefix}, []byte{slotPrefix + 1})
+	isEmpty := !iter.First()
+	err = cmp.Or(iter.Close(), view.Close())
+	return isEmpty && err == nil, err
 }
 
 // needsConfirmation reports whether a replica would start a new group as its sole founder. In that case no election
@@ -110,7 +111,7 @@ func (g *Group) inquire() {
 	if !g.health.inquiring.CompareAndSwap(false, true) {
 		return
 	}
-	h.life.spawn(func() {
+	h.lifetime.spawn(func() {
 		defer g.health.inquiring.Store(false)
 		select {
 		case <-h.peers.started:
@@ -127,7 +128,7 @@ func (g *Group) inquire() {
 		} else if g.health.otherFounders.Swap(&reason) == nil {
 			h.options.Logger.Error("nodes disagree about the founders of a group", "group", g.id, "err", reason)
 		}
-		_ = tick.Sleep(h.life.ctx, inquiryPause) // An error does not matter, because the goroutine ends here anyway.
+		_ = tick.Sleep(h.lifetime.ctx, inquiryPause) // An error does not matter, because the goroutine ends here anyway.
 	})
 }
 
@@ -135,21 +136,22 @@ func (g *Group) inquire() {
 // because some may not respond.
 func (g *Group) findOtherFounders(nodes []raft.NodeID) (reason error) {
 	h := g.host
-	ctx, cancel := context.WithTimeout(h.life.ctx, startWait)
+	ctx, cancel := context.WithTimeout(h.lifetime.ctx, startWait)
 	defer cancel()
 	for slices.ContainsFunc(nodes, h.peers.isConnecting) && tick.Sleep(ctx, inquiryPoll) == nil {
 	}
 	answers := make(chan answer, len(nodes))
-	pending := 0
+	pendingCount := 0
 	for _, node := range nodes {
 		if stream := h.peers.stream(node); stream != nil {
+			// A request to join with the replica ID 0 changes nothing, but the receiver checks its founders.
 			if id := stream.send(g.request(opJoin, make([]byte, 8)), answers); id != 0 {
-				defer stream.take(id)
-				pending++
+				defer stream.removeWaiter(id)
+				pendingCount++
 			}
 		}
 	}
-	for timeout := time.After(upkeepWait); pending > 0; pending-- {
+	for timeout := time.After(upkeepWait); pendingCount > 0; pendingCount-- {
 		select {
 		case a := <-answers:
 			if bytes.Contains(a.body, []byte(otherFoundersText)) {

@@ -35,7 +35,8 @@ type greeting struct {
 	// Version is the version of the sender's roster. The field Has is the latest version of the recipient's roster that
 	// the sender has seen.
 	Version, Has uint64
-	// Brief is true if the roster has only the sender and the recipient.
+	// Brief is true if the recipient already knows this version of the roster. The field Roster then lists only the
+	// sender and the recipient.
 	Brief bool
 	// Connected lists the nodes to which the sender has a stream. It is empty in a brief greeting.
 	Connected []raft.NodeID `json:",omitempty"`
@@ -56,15 +57,16 @@ type refusal struct{ error }
 type unreachableError struct{ error }
 
 var (
-	// errTwin temporarily rejects a process while another one with the same node ID is alive. The rejected process gets
-	// errIsTwin. If the rejections continue, that process is stopped by its own transport.
+	// errTwin temporarily rejects a process while another one with the same node ID, its twin, is alive. The rejected
+	// process gets errIsTwin. If the rejections continue, that process is stopped by its own transport.
 	errTwin   = errors.New("another process of that node is running")
 	errIsTwin = errors.New("it hears another process of this node")
 
 	errGreetingLate = errors.New("no answer")
 )
 
-func greetings() *grpc.ServiceDesc {
+// greetingServiceDesc describes the gRPC service that handles greetings.
+func greetingServiceDesc() *grpc.ServiceDesc {
 	handle := func(h any, _ context.Context, decode func(any) error, _ grpc.UnaryServerInterceptor) (any, error) {
 		var request wrapperspb.BytesValue
 		if err := decode(&request); err != nil {
@@ -83,7 +85,7 @@ func greetings() *grpc.ServiceDesc {
 // newGreeting returns a greeting for a node. seenVersion is the version of this host's roster that the node has seen,
 // or 0.
 func (h *Host) newGreeting(to raft.NodeID, seenVersion uint64) *greeting {
-	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.starting()}
+	g := &greeting{Cluster: []byte(h.options.Cluster), To: to, Starting: h.peers.isStarting()}
 	g.Roster, g.Version = h.stores.identity.copyFor(to, seenVersion)
 	g.Brief = g.Version == seenVersion
 	if !g.Brief {
@@ -117,10 +119,10 @@ func (h *Host) checkParties(cluster string, from, to raft.NodeID) error {
 // serveGreeting handles a greeting. It returns its roster even to a node that it refuses, so that the caller can detect
 // the conflict too.
 func (h *Host) serveGreeting(request []byte) ([]byte, error) {
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return nil, err
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	g, err := h.decodeGreeting(request)
 	if err != nil {
 		return nil, grpcstatus.Error(codes.FailedPrecondition, err.Error())
@@ -169,7 +171,7 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 	case err != nil:
 		return h.peers.refuse(node, 0, err)
 	case theirGreeting.Twin:
-		h.transport.Ask(node) // The transport ends this process only if its pings are refused.
+		h.transport.Ask(node) // Ping the node. The transport ends this process only if its pings are refused.
 		return errIsTwin
 	}
 	*exchanged = versions{ours: ourGreeting.Version, theirs: theirGreeting.Version}
@@ -182,37 +184,37 @@ func (h *Host) greet(ctx context.Context, node raft.NodeID, exchanged *versions,
 // handleGreeting admits the sender of a greeting, or returns why it cannot. It stops the host if the greeting shows
 // that the host's own directory is wrong.
 func (h *Host) handleGreeting(g *greeting) error {
-	node, sender := g.Roster.Self, g.Roster.own()
-	if g.Brief && h.peers.admits(node, sender.Boot) != nil {
+	node, sender := g.Roster.Self, g.Roster.ownRecord()
+	if g.Brief && h.peers.checkAdmitted(node, sender.Boot) != nil {
 		return errNotAdmitted
 	}
-	if h.stores.identity.mayHave(node, sender.Dir) && (h.probeTwin(node, sender.Boot) || h.hasLiveTwin(node, sender.Boot)) {
+	if h.stores.identity.mayHaveDir(node, sender.Dir) && (h.probeTwin(node, sender.Boot) || h.hasLiveTwin(node, sender.Boot)) {
 		return errTwin
 	}
-	accept := !g.Starting && !h.peers.starting()
-	changed, err := h.stores.identity.examine(&g.Roster, accept)
+	mayAccept := !g.Starting && !h.peers.isStarting()
+	changed, err := h.stores.identity.examine(&g.Roster, mayAccept)
 	switch {
 	case errors.As(err, new(wrongDirError)):
 		h.options.Logger.Error("this node stops", "dir", h.options.Dir, "err", err)
-		h.life.fail(fmt.Errorf("%s: %w", h.options.Dir, err))
+		h.lifetime.fail(fmt.Errorf("%s: %w", h.options.Dir, err))
 		return err
 	case err != nil:
 		return h.peers.refuse(node, sender.Boot, err)
-	case !accept:
+	case !mayAccept:
 		if g.Starting {
 			delete(g.Roster.Nodes, node)
 		}
-		if h.peers.starting() {
+		if h.peers.isStarting() {
 			// These nodes may also know whether this host's directory is wrong.
 			h.peers.learnAll(&g.Roster)
 		}
 		return errStarting
 	}
 	h.peers.admit(node, sender.Addr, sender.Boot)
-	for _, connected := range g.Connected {
+	for _, thirdNode := range g.Connected {
 		// This host may have forgotten the node during a partition.
-		n := g.Roster.Nodes[connected]
-		h.peers.learn(connected, n.Addr, n.Boot)
+		record := g.Roster.Nodes[thirdNode]
+		h.peers.learn(thirdNode, record.Addr, record.Boot)
 	}
 	if changed {
 		h.peers.announceRoster()
@@ -222,8 +224,8 @@ func (h *Host) handleGreeting(g *greeting) error {
 
 // hasLiveTwin reports whether another process of a node is alive.
 func (h *Host) hasLiveTwin(node raft.NodeID, boot uint64) bool {
-	l, _ := h.transport.Liveness(node)
-	return l.Up && l.Boot != boot && !h.transport.Leaving(node)
+	liveness, _ := h.transport.Liveness(node)
+	return liveness.Up && liveness.Boot != boot && !h.transport.Leaving(node)
 }
 
 // probeTwin reports whether a stream to another process of a node is open. The stream may have outlived a crash, so
@@ -237,17 +239,17 @@ func (h *Host) probeTwin(node raft.NodeID, boot uint64) bool {
 	return !h.transport.Silent(node) && !h.transport.Leaving(node)
 }
 
-// admitUngreeted admits a process of release 0.4.0. Nothing is known about its directory.
+// admitUngreeted admits a process of release 0.4.0, which sends no greeting. Nothing is known about its directory.
 func (h *Host) admitUngreeted(ctx context.Context, node raft.NodeID, addr string, boot uint64) error {
 	select {
 	case <-h.peers.started:
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return err
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	if h.hasLiveTwin(node, boot) {
 		return errTwin
 	}

@@ -21,19 +21,19 @@ type Group struct {
 	apply    ApplyFunc
 	slots    slots
 	// applied fires when the replica has applied entries.
-	applied event
-	cleared clearance
-	health  health
+	applied      event
+	passedChecks passedChecks
+	health       health
 
-	// local is never nil.
-	local atomic.Pointer[local]
+	// local holds this node's replica ID and the leader that the replica knows. It is never nil.
+	local atomic.Pointer[localState]
 	// lastLeader is the node that the last search for the leader found, or 0.
 	lastLeader atomic.Uint64
 	// replacing is held while the replica is started or removed.
 	replacing sync.Mutex
-	// misfounded is a stopped, unused replica that was created with a different founder list. It is guarded by
-	// replacing.
-	misfounded raft.ReplicaID
+	// wrongFoundersReplica is a stopped, unused replica that was created with a different founder list. It is guarded by
+	// the mutex replacing.
+	wrongFoundersReplica raft.ReplicaID
 }
 
 // Group opens the group with this id, which must not be 0. Call it once after each Open, at every node
@@ -44,10 +44,10 @@ type Group struct {
 // list. Any other node has no replica until [Group.AddMember] gives it one. A wrong list can be
 // corrected at the next start, unless the group has run with it.
 func (h *Host) Group(id raft.GroupID, founders []raft.NodeID, apply ApplyFunc) (*Group, error) {
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return nil, err
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	g, err := h.openGroup(id, founders, apply)
 	if err != nil {
 		return nil, fmt.Errorf("rsm: open group %d: %w", id, cmp.Or(h.Err(), err))
@@ -69,7 +69,7 @@ func (h *Host) openGroup(id raft.GroupID, nodes []raft.NodeID, apply ApplyFunc) 
 	if g.hasDeletedID() {
 		return nil, ErrDeleted
 	}
-	g.local.Store(&local{changed: make(chan struct{})})
+	g.local.Store(&localState{changed: make(chan struct{})})
 	g.replacing.Lock()
 	defer g.replacing.Unlock()
 	if _, alreadyOpen := h.groups.LoadOrStore(id, g); alreadyOpen {
@@ -95,7 +95,7 @@ func (h *Host) find(id raft.GroupID) (*Group, bool) {
 // Calling Propose again submits a new command.
 //
 // After an error that matches [ErrUnknownOutcome] the command may have taken effect, or may still do
-// so. After any other error it has none. An error of the ApplyFunc is returned as a [*RejectedError].
+// so. After any other error it has no effect. An error of the ApplyFunc is returned as a [*RejectedError].
 func (g *Group) Propose(ctx context.Context, command []byte) (result []byte, err error) {
 	if err := checkCommandSize(command); err != nil {
 		return nil, err
@@ -112,13 +112,13 @@ func checkCommandSize(command []byte) error {
 
 // propose proposes a command of the application, or a control command.
 func (g *Group) propose(ctx context.Context, version byte, command []byte) (result []byte, err error) {
-	t := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
-	t.slot, t.number, err = g.slots.take(ctx)
+	ticket := ticket{node: g.host.options.Self, boot: g.host.stores.boot}
+	ticket.slot, ticket.number, err = g.slots.take(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("rsm: group %d: %w: %d other proposals are waiting", g.id, err, slotsMax)
 	}
-	defer g.slots.release(t.slot)
-	encoded := encodeCommand(t, command)
+	defer g.slots.release(ticket.slot)
+	encoded := encodeCommand(ticket, command)
 	encoded[0] = version
 	a, outcomeUnknown, err := g.askLeader(ctx, opPropose, encoded)
 	switch {
@@ -131,7 +131,8 @@ func (g *Group) propose(ctx context.Context, version byte, command []byte) (resu
 }
 
 // Read calls the given function once, with a view of this node's replica, and returns that function's error. The view
-// includes all commands that had taken effect when Read was called, at any node. Commands go on meanwhile.
+// includes all commands that had taken effect when Read was called, at any node. The group keeps applying commands
+// meanwhile.
 //
 // Read needs the leader and a majority, and tries again until ctx ends. It writes nothing to a disk.
 // At a node without a replica it returns [ErrNotMember]. If the node's replica has halted, it returns
@@ -141,40 +142,40 @@ func (g *Group) Read(ctx context.Context, read func(*View) error) error {
 		return errors.New("rsm: Read needs a function")
 	}
 	var reason error
-	for r := g.retries(ctx); ; {
-		l := g.local.Load()
-		if err := r.ended(reason); err != nil {
+	for retry := g.retries(ctx); ; {
+		state := g.local.Load()
+		if err := retry.checkEnded(reason); err != nil {
 			return fmt.Errorf("rsm: read group %d: %w", g.id, err)
 		}
-		if err := g.fenced(l.replica); err != nil && err != errUnfinished {
+		if err := g.checkNotFenced(state.replica); err != nil && err != errUnfinished {
 			return fmt.Errorf("read group %d: %w", g.id, err)
 		}
-		if l.replica == 0 {
+		if state.replica == 0 {
 			return fmt.Errorf("read group %d: %w", g.id, ErrNotMember)
 		}
-		if err := g.halted(); err != nil {
+		if err := g.checkNotHalted(); err != nil {
 			return fmt.Errorf("rsm: read group %d: %w", g.id, err)
 		}
-		index, err := g.readIndex(ctx, l)
+		index, err := g.readIndex(ctx, state)
 		if err == nil {
 			var done bool
-			done, err = g.readAt(l.replica, index, read)
+			done, err = g.readAt(state.replica, index, read)
 			if done {
 				return err
 			}
 		}
 		reason = err
-		r.pause(l.changed)
+		retry.pause(state.changed)
 	}
 }
 
-// readIndex returns an index that the replica has applied, and that includes all that was committed
-// before the call.
-func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
-	if err := g.mayServe(l); err != nil {
+// readIndex returns an index that the replica has applied, and that covers all entries that were committed before the
+// call.
+func (g *Group) readIndex(ctx context.Context, state *localState) (raft.Index, error) {
+	if err := g.checkMayServe(state); err != nil {
 		return 0, err
 	}
-	if l.leader == 0 {
+	if state.leader == 0 {
 		return 0, errNoLeader
 	}
 	var index raft.Index
@@ -186,34 +187,34 @@ func (g *Group) readIndex(ctx context.Context, l *local) (raft.Index, error) {
 	select {
 	case err := <-done:
 		return index, err
-	case <-l.changed:
+	case <-state.changed:
 	case <-ctx.Done():
 	case <-g.host.Done():
 	}
-	return 0, fmt.Errorf("the leader, node %d, has not confirmed the read", l.leader)
+	return 0, fmt.Errorf("the leader, node %d, has not confirmed the read", state.leader)
 }
 
-// readAt calls readFunc with a view of a replica, if the replica has applied index. done is false if the caller should
-// try again.
+// readAt calls readFunc with a view of a replica, if the replica has applied the given index. The result done is false
+// if the caller should try again.
 func (g *Group) readAt(replica raft.ReplicaID, index raft.Index, readFunc func(*View) error) (done bool, err error) {
 	h := g.host
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return false, err
 	}
-	defer h.life.leave()
-	stored, err := h.stores.states.Replica(g.key(replica)).View()
+	defer h.lifetime.leave()
+	storeView, err := h.stores.states.Replica(g.key(replica)).View()
 	if err != nil {
 		return false, err
 	}
-	v := &View{get: stored.Get, newIter: stored.NewIter}
+	v := &View{get: storeView.Get, newIter: storeView.NewIter}
 	defer func() {
 		v.get = nil
-		err = cmp.Or(v.err, stored.Close(), err)
+		err = cmp.Or(v.err, storeView.Close(), err)
 	}()
-	if applied, err := stored.Index(); err != nil || applied < index {
+	if applied, err := storeView.Index(); err != nil || applied < index {
 		return false, cmp.Or(err, errors.New("the replica was removed"))
 	}
-	p, err := readPhase(stored.Get)
+	p, err := readPhase(storeView.Get)
 	if err := cmp.Or(err, p.refusal()); err != nil {
 		return true, fmt.Errorf("read group %d: %w", g.id, err)
 	}
@@ -245,12 +246,12 @@ type Status struct {
 // fenced the replica.
 func (g *Group) Status() Status {
 	s, ok := g.host.raft.Status(g.id)
-	if !ok || g.fenced(s.Key.Replica) != nil {
+	if !ok || g.checkNotFenced(s.Key.Replica) != nil {
 		return Status{}
 	}
 	m := s.Membership
 	return Status{
 		Leader: s.Leader.Node, Members: nodesOf(m.Voters, m.Outgoing), Joining: nodesOf(m.Learners), Applied: s.Applied,
-		Term: s.Term, Committed: s.Commit, Unreachable: unreachable(s), Behind: behind(s),
+		Term: s.Term, Committed: s.Commit, Unreachable: unreachableNodes(s), Behind: lagByNode(s),
 	}
 }

@@ -19,7 +19,7 @@ func TestEveryNodeProposesAndEveryMemberReads(t *testing.T) {
 		for node := raft.NodeID(1); node <= 4; node++ {
 			w.wantAdd(node, int(node))
 			w.wantRead(node%3+1, int(node))
-			_, err := w.groupAt(node).Propose(w.within(callMax), []byte("refuse k"))
+			_, err := w.groupAt(node).Propose(w.timeout(callMax), []byte("refuse k"))
 			wantError(t, err, "k: refused", errRefused)
 			if _, rejected := errors.AsType[*RejectedError](err); !rejected || errors.Is(err, ErrUnknownOutcome) {
 				t.Fatalf("got %#v, want a rejection", err)
@@ -41,17 +41,17 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 			leader, _, third := w.roles()
 			w.wantAdd(proposer, 1)
 			w.net.Cut(ipOf(leader), ipOf(proposer))
-			var proposing sync.WaitGroup
-			defer proposing.Wait()
-			proposing.Go(func() {
-				if got, err := add(w.within(2*callMax), w.groupAt(proposer), "k"); got != 2 || err != nil {
+			var proposers sync.WaitGroup
+			defer proposers.Wait()
+			proposers.Go(func() {
+				if got, err := add(w.timeout(2*callMax), w.groupAt(proposer), "k"); got != 2 || err != nil {
 					t.Errorf("node %d got %d, %v, want the result of its first attempt", proposer, got, err)
 				}
 			})
 			time.Sleep(100 * time.Millisecond)
 			w.wantAdd(third, 3) // This shows that the command has taken effect.
 			w.kill(leader)
-			proposing.Wait()
+			proposers.Wait()
 			w.wantRead(third, 3)
 		})
 	}
@@ -60,7 +60,7 @@ func TestALostAnswerIsRepeated(t *testing.T) {
 func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1)
-		_, err := add(w.within(time.Second), w.groupAt(1), "k")
+		_, err := add(w.timeout(time.Second), w.groupAt(1), "k")
 		wantError(t, err, "no leader is known", context.DeadlineExceeded)
 		if errors.Is(err, ErrUnknownOutcome) {
 			t.Fatalf("a command that was never sent has an unknown outcome: %v", err)
@@ -69,7 +69,7 @@ func TestErrorsSayWhetherACommandMayTakeEffect(t *testing.T) {
 		leader, follower, third := w.roles()
 		w.wantAdd(follower, 1)
 		w.net.Cut(ipOf(leader), ipOf(follower))
-		_, err = add(w.within(100*time.Millisecond), w.groupAt(follower), "k")
+		_, err = add(w.timeout(100*time.Millisecond), w.groupAt(follower), "k")
 		wantError(t, err, "node 2 has not answered", ErrUnknownOutcome, context.DeadlineExceeded)
 		w.wantRead(third, 2)
 	})
@@ -82,7 +82,7 @@ func TestAMemberThatIsCutOffDoesNotRead(t *testing.T) {
 		w.wantAdd(leader, 1)
 		w.wantRead(leader, 1)
 		w.isolate(leader)
-		_, err := read(w.within(100*time.Millisecond), w.groupAt(leader), "k")
+		_, err := read(w.timeout(100*time.Millisecond), w.groupAt(leader), "k")
 		wantError(t, err, "has not confirmed", context.DeadlineExceeded)
 		w.wantAdd(follower, 2)
 		w.net.HealAll()
@@ -110,21 +110,21 @@ func TestMoreProposalsThanSlots(t *testing.T) {
 		const proposals = slotsMax + 100
 		w.start(1, 2, 3)
 		_, follower, _ := w.roles()
-		ctx, g := w.within(callMax), w.groupAt(follower)
-		var proposing sync.WaitGroup
-		var seen sync.Map
+		ctx, g := w.timeout(callMax), w.groupAt(follower)
+		var proposers sync.WaitGroup
+		var seenSums sync.Map
 		for range proposals {
-			proposing.Go(func() {
+			proposers.Go(func() {
 				n, err := add(ctx, g, "k")
-				if _, duplicate := seen.LoadOrStore(n, true); duplicate || err != nil {
+				if _, duplicate := seenSums.LoadOrStore(n, true); duplicate || err != nil {
 					t.Errorf("got %d, %v, want a new sum", n, err)
 				}
 			})
 		}
-		proposing.Wait()
+		proposers.Wait()
 		w.wantRead(follower, proposals)
-		if g.slots.created > slotsMax {
-			t.Errorf("%d slots were used, want at most %d", g.slots.created, slotsMax)
+		if g.slots.createdCount > slotsMax {
+			t.Errorf("%d slots were used, want at most %d", g.slots.createdCount, slotsMax)
 		}
 	})
 }
@@ -155,9 +155,9 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 		w.start(2)
 		wantLedByNode2(2)
 		time.Sleep(comparePoll + upkeepEvery) // A restart makes the leaders compare the replicas once.
-		before := w.node(2).transport.Stats().MessagesReceived
+		messagesBefore := w.node(2).transport.Stats().MessagesReceived
 		time.Sleep(2 * upkeepEvery)
-		if got := w.node(2).transport.Stats().MessagesReceived - before; got != 0 {
+		if got := w.node(2).transport.Stats().MessagesReceived - messagesBefore; got != 0 {
 			t.Errorf("idle groups have sent %d messages", got)
 		}
 	})
@@ -171,13 +171,13 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 		leader, follower, _ := w.roles() // Group 4 has the same roles.
 		bytesSent := func(id raft.GroupID) int {
 			time.Sleep(5 * time.Second)
-			before := w.net.Sent(ipOf(leader), ipOf(follower))
+			bytesBefore := w.net.Sent(ipOf(leader), ipOf(follower))
 			for range 50 {
-				_, err := add(w.within(callMax), w.node(leader).groups[id], "k")
+				_, err := add(w.timeout(callMax), w.node(leader).groups[id], "k")
 				w.must(err)
 				time.Sleep(time.Millisecond)
 			}
-			return w.net.Sent(ipOf(leader), ipOf(follower)) - before
+			return w.net.Sent(ipOf(leader), ipOf(follower)) - bytesBefore
 		}
 		if group1Bytes, group4Bytes := bytesSent(1), bytesSent(4); group1Bytes > group4Bytes*12/10 {
 			t.Errorf("the leader has sent %d bytes for group 1, and %d for group 4", group1Bytes, group4Bytes)
@@ -192,18 +192,18 @@ func TestFollowersApplyLazily(t *testing.T) {
 		w.start(1, 2, 3)
 		leader, follower, third := w.roles()
 		const commands = 40
-		batches := make(map[raft.Index]bool)
+		appliedIndexes := make(map[raft.Index]bool)
 		for n := 1; n <= commands; n++ {
 			w.wantAdd(leader, n)
-			began := time.Now()
+			start := time.Now()
 			w.wantRead(follower, n)
-			if time.Since(began) > 5*memnet.Latency {
-				t.Fatalf("a read at a follower has taken %v", time.Since(began))
+			if time.Since(start) > 5*memnet.Latency {
+				t.Fatalf("a read at a follower has taken %v", time.Since(start))
 			}
-			batches[w.groupAt(third).Status().Applied] = true
+			appliedIndexes[w.groupAt(third).Status().Applied] = true
 		}
-		if len(batches) > commands/4 {
-			t.Errorf("a follower without reads has applied %d commands in %d batches", commands, len(batches))
+		if len(appliedIndexes) > commands/4 {
+			t.Errorf("a follower without reads has applied %d commands in %d batches", commands, len(appliedIndexes))
 		}
 		wait.Promised(t, 200*time.Millisecond, func() error {
 			if got, want := w.groupAt(third).Status().Applied, w.groupAt(leader).Status().Applied; got != want {

@@ -14,13 +14,14 @@ import (
 type health struct {
 	// otherFounders is set if another node has opened the group with other founders.
 	otherFounders atomic.Pointer[error]
-	// unconfirmed is true while the only founder of a new group has not made sure that the other nodes agree.
+	// unconfirmed is true while this node is the only founder of a new group, and has not made sure that the other
+	// nodes agree with that.
 	unconfirmed atomic.Bool
 	// inquiring is true while a goroutine asks other nodes for their founders.
 	inquiring atomic.Bool
 	// suspect is true if the replica has lost log entries, as of the latest periodic check; see Host.upkeep.
 	suspect atomic.Bool
-	// disputed is true if the latest comparison at this node has found replicas that differ, and no majority.
+	// disputed is true if the latest comparison at this node has found replicas that differ, and no majority agrees.
 	disputed atomic.Bool
 }
 
@@ -36,30 +37,30 @@ var (
 //
 //   - a replica that has halted at [ErrUnknownCommand], or whose ApplyFunc has not returned for five seconds;
 //   - a replica that waits for a repair and, at the leader, replicas that differ without a majority;
-//   - a mistake that may keep the group from electing a leader, such as other founders or nodes of another cluster;
+//   - a mistake that may keep the group from electing a leader, such as differing lists of founders, or nodes of another cluster;
 //   - a running member that this node cannot work with, even if the others have a leader;
 //   - a replica that a recovery has excluded, and a group that was deleted;
 //   - the error of [Host.Err].
 //
-// An election, or members that are down, are no error. [Group.Status] shows those.
+// An election, or members that are down, do not count as errors. [Group.Status] shows those.
 func (g *Group) Err() error {
 	h := g.host
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return err
 	}
-	defer h.life.leave()
-	l := g.local.Load()
-	err := cmp.Or(h.Err(), g.fenced(l.replica), h.raft.Suspended(g.id))
+	defer h.lifetime.leave()
+	state := g.local.Load()
+	err := cmp.Or(h.Err(), g.checkNotFenced(state.replica), h.raft.Suspended(g.id))
 	switch {
 	case err != nil:
-	case l.replica != 0 && h.stores.states.Replica(g.key(l.replica)).Damaged():
+	case state.replica != 0 && h.stores.states.Replica(g.key(state.replica)).Damaged():
 		err = errDamaged
-	case l.leader == h.options.Self && g.health.disputed.Load():
+	case state.leader == h.options.Self && g.health.disputed.Load():
 		err = errDisputed
-	case l.replica != 0 && !g.reachesLeader(), g.health.unconfirmed.Load():
-		err = g.mistake()
-	case l.replica != 0:
-		err = g.refusedMember()
+	case state.replica != 0 && !g.reachesLeader(), g.health.unconfirmed.Load():
+		err = g.findMistake()
+	case state.replica != 0:
+		err = g.checkMembersAdmitted()
 	}
 	if err != nil {
 		return fmt.Errorf("rsm: group %d: %w", g.id, err)
@@ -67,8 +68,8 @@ func (g *Group) Err() error {
 	return nil
 }
 
-// refusedMember returns why this node cannot work with a member, or nil. That member may be the one with the right data.
-func (g *Group) refusedMember() error {
+// checkMembersAdmitted returns why this node cannot work with a member, or nil. That member may be the one with the right data.
+func (g *Group) checkMembersAdmitted() error {
 	for _, node := range g.host.raft.Partners() {
 		// Call Status last, because it has to wait for the group's worker.
 		if s, _ := g.host.peers.statusOf(node); s.isRefused() && slices.Contains(g.Status().Members, node) {
@@ -84,8 +85,8 @@ func (g *Group) reachesLeader() bool {
 	return leader == g.host.options.Self || g.host.peers.stream(leader) != nil
 }
 
-// mistake returns a known configuration or data problem that may explain why the group has no leader, or nil.
-func (g *Group) mistake() error {
+// findMistake returns a known configuration or data problem that may explain why the group has no leader, or nil.
+func (g *Group) findMistake() error {
 	if reason := g.health.otherFounders.Load(); reason != nil {
 		return *reason
 	}
@@ -106,8 +107,8 @@ func (g *Group) mistake() error {
 // explain adds the likely root cause, if one is known, to the error of a failed call.
 func (g *Group) explain(reason error) error {
 	cause := g.host.raft.Suspended(g.id)
-	if cause == nil && (!g.reachesLeader() || g.unready() != nil) {
-		cause = cmp.Or(g.mistake(), g.unreached())
+	if cause == nil && (!g.reachesLeader() || g.checkReady() != nil) {
+		cause = cmp.Or(g.findMistake(), g.checkReachable())
 	}
 	if cause == nil {
 		return reason
@@ -115,8 +116,8 @@ func (g *Group) explain(reason error) error {
 	return fmt.Errorf("%w (%v)", reason, cause)
 }
 
-// unreached returns why a node that may lead cannot be reached, or nil.
-func (g *Group) unreached() error {
+// checkReachable returns why a node that may lead cannot be reached, or nil.
+func (g *Group) checkReachable() error {
 	for node := range g.candidates() {
 		s, known := g.host.peers.statusOf(node)
 		if s.lastErr != nil {
@@ -129,10 +130,10 @@ func (g *Group) unreached() error {
 	return nil
 }
 
-// unready returns an error while the replica must not serve yet, even if it is the leader.
-func (g *Group) unready() error {
+// checkReady returns an error while the replica must not serve yet, even if it is the leader.
+func (g *Group) checkReady() error {
 	switch {
-	case g.host.peers.starting():
+	case g.host.peers.isStarting():
 		return errStarting
 	case g.health.unconfirmed.Load():
 		g.inquire()
@@ -141,8 +142,8 @@ func (g *Group) unready() error {
 	return nil
 }
 
-// halted returns an error if the replica applies nothing until the program is started again.
-func (g *Group) halted() error {
+// checkNotHalted returns an error if the replica applies nothing until the program is started again.
+func (g *Group) checkNotHalted() error {
 	if err := g.host.raft.Suspended(g.id); errors.Is(err, multiraft.ErrSuspend) {
 		return err
 	}

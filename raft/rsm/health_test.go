@@ -24,8 +24,9 @@ func outdatedAt(err error, nodes ...raft.NodeID) map[raft.NodeID]ApplyFunc {
 	return applyFuncs
 }
 
+// proposeNew proposes a command that the state machines from outdatedAt do not know. For the others it adds 1.
 func (w *world) proposeNew(node raft.NodeID) error {
-	_, err := w.groupAt(node).Propose(w.within(callMax), []byte("new k"))
+	_, err := w.groupAt(node).Propose(w.timeout(callMax), []byte("new k"))
 	return err
 }
 
@@ -35,15 +36,15 @@ func TestAnUnknownCommandHaltsOnlyItsReplica(t *testing.T) {
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
 		time.Sleep(2 * upkeepEvery)
-		changes := w.node(2).raft.Stats().LeaderChanges
+		leaderChanges := w.node(2).raft.Stats().LeaderChanges
 		time.Sleep(2 * upkeepEvery)
-		if s := w.node(2).raft.Stats(); s.LeaderChanges != changes || s.SnapshotsInstalled > 0 {
+		if s := w.node(2).raft.Stats(); s.LeaderChanges != leaderChanges || s.SnapshotsInstalled > 0 {
 			t.Errorf("the halted replica has tried to lead, or has skipped the command: %+v", s)
 		}
 		_, err := read(t.Context(), w.groupAt(2), "k")
 		wantError(t, err, `"new k"`, ErrUnknownCommand)
 		wantError(t, w.groupAt(2).Err(), "halted", ErrUnknownCommand)
-		_, err = read(w.within(callMax), w.node(2).groups[2], "k")
+		_, err = read(w.timeout(callMax), w.node(2).groups[2], "k")
 		w.must(err)
 		w.kill(3)
 		w.wantAdd(2, 3) // The halted replica still counts for the majority.
@@ -96,8 +97,8 @@ func TestTwoReplicasThatDifferAreReported(t *testing.T) {
 		w.startAndMeet()
 		w.must(w.proposeNew(2))
 		w.wantProblem(2, 2*comparePoll, "replicas differ")
-		w.must(w.groupAt(2).RemoveMember(w.within(callMax), 1))
-		w.wantProblem(2, 2*comparePoll, "<nil>")
+		w.must(w.groupAt(2).RemoveMember(w.timeout(callMax), 1))
+		w.wantProblem(2, 2*comparePoll, "<nil>") // The error must go away.
 	})
 }
 
@@ -117,11 +118,11 @@ func TestCommandsThatHangStopOnlyTheirGroups(t *testing.T) {
 		w.tune = func(_ raft.NodeID, o *Options) { o.appliers = hangingGroups - 1 }
 		w.startAndMeet()
 		for id := range raft.GroupID(hangingGroups) {
-			_, err := w.node(1).groups[id+1].Propose(w.within(time.Second), []byte("hang k"))
+			_, err := w.node(1).groups[id+1].Propose(w.timeout(time.Second), []byte("hang k"))
 			wantError(t, err, "", ErrUnknownOutcome)
 		}
 		for range 4 {
-			_, err := add(w.within(callMax), w.node(1).groups[hangingGroups+1], "k")
+			_, err := add(w.timeout(callMax), w.node(1).groups[hangingGroups+1], "k")
 			w.must(err)
 			time.Sleep(5 * time.Second)
 		}

@@ -21,8 +21,8 @@ import (
 
 // Host is one node: a directory, a port, and the groups that share them.
 type Host struct {
-	options Options
-	life    life
+	options  Options
+	lifetime lifetime
 
 	listener  net.Listener
 	stores    stores
@@ -35,12 +35,12 @@ type Host struct {
 	ledger       ledger
 	decisionSync decisionSync
 
-	// recorded holds the replicas that Open found on disk. It is never modified.
-	recorded map[raft.GroupID]raft.ReplicaID
+	// recordedReplicas holds the replicas that Open found on disk. It is never modified.
+	recordedReplicas map[raft.GroupID]raft.ReplicaID
 	// groups maps raft.GroupID to *Group.
 	groups sync.Map
-	// changed wakes the goroutine that runs updateTransport.
-	changed chan struct{}
+	// peersChanged wakes the goroutine that runs updateTransport.
+	peersChanged chan struct{}
 	// tasks is a semaphore that limits the goroutines that serve requests.
 	tasks chan struct{}
 
@@ -58,18 +58,18 @@ func Open(options Options) (*Host, error) {
 		return nil, fmt.Errorf("rsm: %w", err)
 	}
 	h := &Host{
-		options: options,
-		changed: make(chan struct{}, 1),
-		tasks:   make(chan struct{}, tasksMax),
-		closed:  make(chan struct{}),
+		options:      options,
+		peersChanged: make(chan struct{}, 1),
+		tasks:        make(chan struct{}, tasksMax),
+		closed:       make(chan struct{}),
 	}
-	h.life.ctx, h.life.cancel = context.WithCancelCause(context.Background())
+	h.lifetime.ctx, h.lifetime.cancel = context.WithCancelCause(context.Background())
 	if err := h.open(); err != nil {
-		h.life.cancel(ErrClosed)
+		h.lifetime.cancel(ErrClosed)
 		return nil, fmt.Errorf("rsm: %w", errors.Join(err, h.closeParts()))
 	}
 	// A failed host must close at once: while it answers pings, idle groups elect no other leader.
-	context.AfterFunc(h.life.ctx, func() {
+	context.AfterFunc(h.lifetime.ctx, func() {
 		h.closeErr = h.closeParts()
 		close(h.closed)
 	})
@@ -90,7 +90,7 @@ func (h *Host) open() error {
 	if err := h.ledger.open(h.options.fs, h.options.Dir, &h.stores.identity); err != nil {
 		return err
 	}
-	h.decisionSync.began = time.Now()
+	h.decisionSync.startedAt = time.Now()
 	if err := h.peers.open(h); err != nil {
 		return err
 	}
@@ -99,21 +99,21 @@ func (h *Host) open() error {
 	}
 	h.server = grpc.NewServer(append(transport.ServerOptions(), grpc.Creds(creds))...)
 	h.transport.Register(h.server)
-	h.server.RegisterService(service(), h)
-	h.server.RegisterService(greetings(), h)
-	h.life.spawn(func() {
+	h.server.RegisterService(requestServiceDesc(), h)
+	h.server.RegisterService(greetingServiceDesc(), h)
+	h.lifetime.spawn(func() {
 		if err := h.server.Serve(h.transport.Listener(h.listener)); err != nil {
-			h.life.fail(err)
+			h.lifetime.fail(err)
 		}
 	})
-	h.life.spawn(h.enforce)
-	h.life.spawn(h.peers.finishStart)
-	h.life.spawn(h.peers.findForgotten)
-	h.life.spawn(h.updateTransport)
-	h.life.spawn(h.stampProgress)
-	h.life.spawn(h.checkFiles)
-	h.life.spawn(h.compareReplicas)
-	h.life.spawn(h.upkeep)
+	h.lifetime.spawn(h.enforceDecisions)
+	h.lifetime.spawn(h.peers.finishStart)
+	h.lifetime.spawn(h.peers.findForgotten)
+	h.lifetime.spawn(h.updateTransport)
+	h.lifetime.spawn(h.stampProgress)
+	h.lifetime.spawn(h.checkFiles)
+	h.lifetime.spawn(h.compareReplicas)
+	h.lifetime.spawn(h.upkeep)
 	return nil
 }
 
@@ -124,7 +124,7 @@ func (h *Host) listen() (err error) {
 	if o.Network != nil {
 		listen = o.Network.Listen
 	}
-	h.listener, err = listen(h.life.ctx, "tcp", o.Listen)
+	h.listener, err = listen(h.lifetime.ctx, "tcp", o.Listen)
 	if err != nil {
 		return err
 	}
@@ -139,20 +139,20 @@ func (h *Host) listen() (err error) {
 func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 	o := &h.options
 	// The state store may call back before the multiraft host exists.
-	var opened atomic.Pointer[multiraft.Host]
-	err := h.stores.open(*o, h.life.fail, func() {
-		if host := opened.Load(); host != nil {
+	var raftHost atomic.Pointer[multiraft.Host]
+	err := h.stores.open(*o, h.lifetime.fail, func() {
+		if host := raftHost.Load(); host != nil {
 			host.Flushed()
 		}
 	}, func(key raft.ReplicaKey) {
-		if host := opened.Load(); host != nil {
+		if host := raftHost.Load(); host != nil {
 			host.Damaged(key)
 		}
 	})
 	if err != nil {
 		return err
 	}
-	transportOptions := transport.Options{Logger: o.Logger, Credentials: creds, ReuseChunks: true, OnTwin: h.life.fail, Admit: h.peers.admits}
+	transportOptions := transport.Options{Logger: o.Logger, Credentials: creds, ReuseChunks: true, OnTwin: h.lifetime.fail, Admit: h.peers.checkAdmitted}
 	if o.Network != nil {
 		transportOptions.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			return o.Network.DialContext(ctx, "tcp", addr)
@@ -171,8 +171,8 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 		OnLeader:     h.leaderChanged,
 		OnDifference: h.replicasDiffer,
 		OnRemoved:    h.replicaRemoved,
-		OnPartners:   func() { signal(h.changed) },
-		OnFatal:      h.life.fail,
+		OnPartners:   func() { signal(h.peersChanged) },
+		OnFatal:      h.lifetime.fail,
 		Lateness:     h.transport.Lateness,
 		Limits:       o.limits,
 		Appliers:     o.appliers,
@@ -180,10 +180,10 @@ func (h *Host) openRaft(creds credentials.TransportCredentials) error {
 	if err != nil {
 		return err
 	}
-	opened.Store(h.raft)
-	h.recorded = make(map[raft.GroupID]raft.ReplicaID)
+	raftHost.Store(h.raft)
+	h.recordedReplicas = make(map[raft.GroupID]raft.ReplicaID)
 	for _, record := range h.raft.Recorded() {
-		h.recorded[record.ID.Group] = record.ID.Replica
+		h.recordedReplicas[record.ID.Group] = record.ID.Replica
 	}
 	return h.transport.Start(transport.Identity{ClusterID: o.Cluster, Self: o.Self, Boot: h.stores.boot}, h.raft)
 }
@@ -199,17 +199,17 @@ func (h *Host) openGossip() (err error) {
 		Meta:     gossip.Meta{Boot: h.stores.boot, Node: o.Self, ClusterID: o.Cluster, Addr: o.Addr},
 		Logger:   o.Logger,
 		Network:  o.Network,
-		OnChange: func() { signal(h.changed) },
+		OnChange: func() { signal(h.peersChanged) },
 	})
 	return err
 }
 
-// updateTransport tells the transport whom to ping, and which addresses gossip has found, until the host ends.
+// updateTransport tells the transport which nodes to ping, and which addresses gossip has found, until the host ends.
 func (h *Host) updateTransport() {
 	for {
 		select {
-		case <-h.changed:
-		case <-h.life.ctx.Done():
+		case <-h.peersChanged:
+		case <-h.lifetime.ctx.Done():
 			return
 		}
 		h.transport.SetPartners(h.raft.Partners())
@@ -229,29 +229,29 @@ func (h *Host) Addr() string { return h.options.Addr }
 
 // Done is closed when the host ends: by Close, or by itself, for example because its disk has failed or
 // is full. After a failure the program should exit.
-func (h *Host) Done() <-chan struct{} { return h.life.ctx.Done() }
+func (h *Host) Done() <-chan struct{} { return h.lifetime.ctx.Done() }
 
 // Err returns nil until Done is closed. Then it returns ErrClosed, together with the failure if there
 // was one.
-func (h *Host) Err() error { return h.life.err() }
+func (h *Host) Err() error { return h.lifetime.err() }
 
-// handOverMax limits how long Close waits for other nodes to take over.
+// handOverMax limits how long Close waits for other nodes to take over its leaderships.
 const handOverMax = 2 * time.Second
 
 // Close hands this node's leaderships to other nodes, ends the calls that wait, and closes the port and
 // the directory. The node stays a member of its groups. Close waits for the functions that were passed to Read and for
 // running ApplyFuncs, so those must not call Close. Further calls return the same result.
 func (h *Host) Close() error {
-	if h.life.enter() == nil {
-		ctx, cancel := context.WithTimeout(h.life.ctx, handOverMax)
-		h.life.leaving.Store(true)
+	if h.lifetime.enter() == nil {
+		ctx, cancel := context.WithTimeout(h.lifetime.ctx, handOverMax)
+		h.lifetime.leaving.Store(true)
 		h.transport.Leave()
 		// If the transfer fails, the remaining groups hold an election.
 		_ = h.raft.Drain(ctx)
 		cancel()
-		h.life.leave()
+		h.lifetime.leave()
 	}
-	h.life.cancel(ErrClosed)
+	h.lifetime.cancel(ErrClosed)
 	<-h.closed
 	return h.closeErr
 }
@@ -266,7 +266,7 @@ func (h *Host) closeParts() (err error) {
 	if h.transport != nil {
 		h.transport.Close()
 	}
-	h.life.wait()
+	h.lifetime.wait()
 	if h.gossip != nil {
 		err = errors.Join(err, h.gossip.Stop())
 	}

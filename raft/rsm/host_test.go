@@ -20,7 +20,7 @@ func TestBadOptionsAreExplained(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.start(1)
 		const ifGiven = tls.VerifyClientCertIfGiven
-		for text, change := range map[string]func(*Options){
+		for wantText, change := range map[string]func(*Options){
 			"Dir is required":              func(o *Options) { o.Dir = "" },
 			"node id 0: want 1 to 65535":   func(o *Options) { o.Self = 0 },
 			"node id 65536":                func(o *Options) { o.Peers[65536] = "10.0.0.9:1" },
@@ -39,14 +39,14 @@ func TestBadOptionsAreExplained(t *testing.T) {
 			o := w.options(2)
 			change(&o)
 			_, err := Open(o)
-			wantError(t, err, text)
+			wantError(t, err, wantText)
 		}
 		w.start(2) // No failed Open may have kept the port.
-		for text, founders := range map[string][]raft.NodeID{
+		for wantText, founders := range map[string][]raft.NodeID{
 			"0 founders": nil, "founder twice": {1, 2, 1}, "node id 0": {0}, "already open": {1, 2, 3},
 		} {
 			_, err := w.node(2).Group(1, founders, counters)
-			wantError(t, err, text)
+			wantError(t, err, wantText)
 		}
 		_, err := w.node(2).Group(0, w.founders, counters)
 		wantError(t, err, "begin at 1")
@@ -97,10 +97,10 @@ func TestCloseWaitsForARead(t *testing.T) {
 		w.founders = []raft.NodeID{1}
 		w.start(1)
 		w.wantAdd(1, 1)
-		var closing sync.WaitGroup
-		defer closing.Wait()
+		var closer sync.WaitGroup
+		defer closer.Wait()
 		w.must(w.groupAt(1).Read(t.Context(), func(v *View) error {
-			closing.Go(func() { w.node(1).Close() })
+			closer.Go(func() { w.node(1).Close() })
 			select {
 			case <-w.node(1).closed:
 				return errors.New("the stores were closed under a view")
@@ -185,7 +185,7 @@ func TestStrangersAreRefused(t *testing.T) {
 			}
 			w.start(1, 2, 4)
 			w.wantAdd(1, 1)
-			if _, err := add(w.within(time.Second), w.groupAt(4), "k"); err == nil {
+			if _, err := add(w.timeout(time.Second), w.groupAt(4), "k"); err == nil {
 				t.Errorf("a node with %s has changed the state", name)
 			}
 			w.wantRead(2, 1)

@@ -19,7 +19,8 @@ import (
 // that field is longer than a stamp.
 const decidedMark = "decided"
 
-// identity keeps a host's roster in the log store, so that the roster is lost or copied together with the votes.
+// identity keeps a host's roster (its list of known nodes) in the log store, so that the roster is lost or copied
+// together with the votes.
 type identity struct {
 	log *logstore.Store
 
@@ -30,12 +31,12 @@ type identity struct {
 	version uint64
 	// unsaved is true if the roster has changes that need not be durable at once.
 	unsaved bool
-	// suspect is true if the directory has turned out to be an older copy. The process still reports its gaps (the
-	// ranges of stamps that it has skipped), so that nodes that have seen a later stamp refuse it, but it no longer
-	// stores them.
+	// suspect is true if the directory has turned out to be an older copy. The process then no longer stores its gaps
+	// (the ranges of stamps that it has skipped). It still reports them, so that nodes that have seen a later stamp
+	// refuse it.
 	suspect bool
-	// decided is true if the directory has decidedMark.
-	decided bool
+	// hasDecision is true if the directory has decidedMark.
+	hasDecision bool
 }
 
 // diskLock is a mutex that may be held while the disk hangs. Unlike sync.Mutex, it lets the virtual time of tests
@@ -51,9 +52,11 @@ type wrongDirError struct{ error }
 // errStarting defers admission while either node is still validating its directory.
 var errStarting = errors.New("the node is starting, and asks the others whether its directory is the right one")
 
-// nextStamp returns a stamp that is higher than last. It uses the current time if that is high enough, so that an older
-// copy of a directory does not repeat a stamp.
-func nextStamp(last uint64) uint64 { return max(last+1, uint64(max(0, time.Now().UnixNano()))) }
+// nextStamp returns a stamp that is higher than the given one. It uses the current time if that is high enough, so that
+// an older copy of a directory does not repeat a stamp.
+func nextStamp(lastStamp uint64) uint64 {
+	return max(lastStamp+1, uint64(max(0, time.Now().UnixNano())))
+}
 
 // claim checks that the log is this node's, and durably takes the next boot number. It returns the node's own record.
 func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
@@ -65,8 +68,8 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 		return nodeRecord{}, fmt.Errorf("%s belongs to node %d of cluster %q, not to node %d of cluster %q",
 			o.Dir, id.Node, id.ClusterID, o.Self, o.Cluster)
 	}
-	i.decided = len(id.LastNodes) > 8 && string(id.LastNodes[8:]) == decidedMark
-	if len(id.LastNodes) != 8 && !i.decided {
+	i.hasDecision = len(id.LastNodes) > 8 && string(id.LastNodes[8:]) == decidedMark
+	if len(id.LastNodes) != 8 && !i.hasDecision {
 		return nodeRecord{}, fmt.Errorf("%s belongs to another kind of program", o.Dir)
 	}
 	r := roster{Self: o.Self, Nodes: make(map[raft.NodeID]nodeRecord)}
@@ -76,10 +79,10 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 		}
 	}
 	r.drop(o.Banned)
-	last := binary.BigEndian.Uint64(id.LastNodes)
-	boot := nextStamp(last)
+	lastStamp := binary.BigEndian.Uint64(id.LastNodes)
+	boot := nextStamp(lastStamp)
 	r.Nodes[o.Self] = nodeRecord{Dir: id.RandomID, Addr: o.Addr, Boot: boot, Stamp: boot}
-	r.Gaps = append(r.Gaps[max(0, len(r.Gaps)+1-gapsMax):], gap{After: last, Before: boot})
+	r.Gaps = append(r.Gaps[max(0, len(r.Gaps)+1-gapsMax):], gap{After: lastStamp, Before: boot})
 	if log.Cut() {
 		r.Gaps = nil // The log store has made all replicas suspect already.
 	}
@@ -87,13 +90,14 @@ func (i *identity) claim(log *logstore.Store, o Options) (nodeRecord, error) {
 	i.log = log
 	i.roster = r
 	i.version = 1
-	return r.own(), i.saveWith(id)
+	return r.ownRecord(), i.saveWith(id)
 }
 
-// saveWith stores the roster in id. LastNodes has the latest stamp, because release 0.4.0 continues from there.
+// saveWith adds the roster to the given identity, and stores that durably. The field LastNodes gets the latest stamp,
+// because release 0.4.0 derives its next boot number from it.
 func (i *identity) saveWith(id logstore.Identity) (err error) {
-	id.LastNodes = binary.BigEndian.AppendUint64(nil, i.roster.own().Stamp)
-	if i.decided {
+	id.LastNodes = binary.BigEndian.AppendUint64(nil, i.roster.ownRecord().Stamp)
+	if i.hasDecision {
 		id.LastNodes = append(id.LastNodes, decidedMark...)
 	}
 	stored := i.roster
@@ -118,20 +122,19 @@ func (i *identity) saveLocked() error {
 func (i *identity) markDecided() error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if i.decided {
+	if i.hasDecision {
 		return nil
 	}
-	i.decided = true
+	i.hasDecision = true
 	err := i.saveLocked()
-	i.decided = err == nil
+	i.hasDecision = err == nil
 	return err
 }
 
-// changedLocked saves the roster immediately if it has gained a directory or an address, as the argument gained
-// indicates.
-// Otherwise it leaves the saving to the method flush.
-func (i *identity) changedLocked(gained bool) error {
-	if !gained {
+// noteChangeLocked is called after a change of the roster. If hasNewInfo is true, the roster has gained a directory or
+// an address, and is saved immediately. Otherwise the saving is left to the method flush.
+func (i *identity) noteChangeLocked(hasNewInfo bool) error {
+	if !hasNewInfo {
 		i.unsaved = true
 		return nil
 	}
@@ -139,11 +142,11 @@ func (i *identity) changedLocked(gained bool) error {
 	return i.saveLocked()
 }
 
-// stampLocked durably takes a stamp that is later than the given one.
-func (i *identity) stampLocked(after uint64) error {
-	previous := i.roster.own()
+// stampLocked durably takes a new stamp that is higher than minStamp.
+func (i *identity) stampLocked(minStamp uint64) error {
+	previous := i.roster.ownRecord()
 	record := previous
-	record.Stamp = nextStamp(max(record.Stamp, after))
+	record.Stamp = nextStamp(max(record.Stamp, minStamp))
 	i.roster.Nodes[i.roster.Self] = record
 	err := i.saveLocked()
 	if err != nil {
@@ -152,7 +155,7 @@ func (i *identity) stampLocked(after uint64) error {
 	return err
 }
 
-// flush saves what is unsaved. If the node has made progress, it also takes a new stamp.
+// flush saves the unsaved changes of the roster. If the node has made progress, it also takes a new stamp.
 func (i *identity) flush(progressed bool) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -172,77 +175,77 @@ func (i *identity) copyFor(node raft.NodeID, seenVersion uint64) (roster, uint64
 	defer i.mu.Unlock()
 	r := &i.roster
 	if seenVersion == i.version {
-		return roster{Self: r.Self, Nodes: map[raft.NodeID]nodeRecord{r.Self: r.own(), node: r.Nodes[node]}}, seenVersion
+		return roster{Self: r.Self, Nodes: map[raft.NodeID]nodeRecord{r.Self: r.ownRecord(), node: r.Nodes[node]}}, seenVersion
 	}
 	return roster{Self: r.Self, Nodes: maps.Clone(r.Nodes), Gaps: slices.Clone(r.Gaps)}, i.version
 }
 
-// mayHave reports whether a node is known with this directory, or with none.
-func (i *identity) mayHave(node raft.NodeID, dir string) bool {
+// mayHaveDir reports whether a node is known with this directory, or with none.
+func (i *identity) mayHaveDir(node raft.NodeID, dir string) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	known := i.roster.Nodes[node].Dir
-	return known == "" || known == dir
+	knownDir := i.roster.Nodes[node].Dir
+	return knownDir == "" || knownDir == dir
 }
 
-// examine returns an error if another node's roster contradicts this one. Otherwise, if accept is true, it merges the
+// examine returns an error if another node's roster contradicts this one. Otherwise, if mayMerge is true, it merges the
 // two, and reports whether that added a directory or an address.
-func (i *identity) examine(other *roster, accept bool) (gained bool, err error) {
+func (i *identity) examine(other *roster, mayMerge bool) (hasNewInfo bool, err error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	r := &i.roster
 	if r.disagrees(other, r.Self) && r.isAlone() {
-		return false, i.replacedLocked(other)
+		return false, i.handleWrongDirLocked(other)
 	}
 	if err := r.conflict(other); err != nil {
 		return false, err
 	}
 	switch {
-	case r.hasSkipped(other), other.Nodes[r.Self].Stamp > r.own().Stamp:
-		return false, i.outdatedLocked(other)
+	case r.hasSkipped(other), other.Nodes[r.Self].Stamp > r.ownRecord().Stamp:
+		return false, i.handleOlderCopyLocked(other)
 	case other.hasSkipped(r):
 		return false, fmt.Errorf("node %d runs on an older copy of its directory", other.Self)
-	case !accept:
+	case !mayMerge:
 		return false, nil
 	}
-	gained = r.merge(other)
-	return gained, i.changedLocked(gained)
+	hasNewInfo = r.merge(other)
+	return hasNewInfo, i.noteChangeLocked(hasNewInfo)
 }
 
-// replacedLocked returns the error that stops a host that uses another directory's node ID. It stores the address of
-// the node that revealed this, so that the next start asks that node before it serves.
-func (i *identity) replacedLocked(other *roster) error {
-	i.roster.put(other.Self, nodeRecord{Addr: other.own().Addr})
+// handleWrongDirLocked returns the error that stops a host whose node ID belongs to another directory. It stores the
+// address of the node that revealed this, so that the next start asks that node before it serves.
+func (i *identity) handleWrongDirLocked(other *roster) error {
+	i.roster.put(other.Self, nodeRecord{Addr: other.ownRecord().Addr})
 	reason := fmt.Errorf("node %d knows node %d with another directory: this one is new, or belongs to another cluster. "+
 		"Put the right one back, or start with an empty directory and a new ID, add that ID to the groups, and remove the old one",
 		other.Self, i.roster.Self)
 	return wrongDirError{errors.Join(reason, i.saveLocked())}
 }
 
-// outdatedLocked returns the error that stops a host whose directory is an older copy. It marks all replicas as
+// handleOlderCopyLocked returns the error that stops a host whose directory is an older copy. It marks all replicas as
 // suspect, which makes a restart safe, and then advances the stamp, so that the next start is not refused.
-func (i *identity) outdatedLocked(other *roster) error {
+func (i *identity) handleOlderCopyLocked(other *roster) error {
 	reason := fmt.Errorf("the directory is an older copy: node %d has seen a later state of it. "+
 		"Put the right one back, or start the node again: its replicas then vote when leaders have caught them up", other.Self)
 	err := i.log.MarkSuspect()
 	if err == nil {
-		seen := other.Nodes[i.roster.Self]
+		seenRecord := other.Nodes[i.roster.Self]
 		i.suspect = true
-		err = i.stampLocked(max(seen.Boot, seen.Stamp))
+		err = i.stampLocked(max(seenRecord.Boot, seenRecord.Stamp))
 	}
 	return wrongDirError{errors.Join(reason, err)}
 }
 
 // noteAddr records the address of a node of release 0.4.0, which sends no roster.
-func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (gained bool, err error) {
-	reported := nodeRecord{Addr: addr, Boot: boot}
-	if err := reported.check(node); err != nil {
+func (i *identity) noteAddr(node raft.NodeID, addr string, boot uint64) (hasNewInfo bool, err error) {
+	record := nodeRecord{Addr: addr, Boot: boot}
+	if err := record.check(node); err != nil {
 		return false, err
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	gained = i.roster.learn(node, reported)
-	return gained, i.changedLocked(gained)
+	hasNewInfo = i.roster.learn(node, record)
+	return hasNewInfo, i.noteChangeLocked(hasNewInfo)
 }
 
 // forgetAddr drops the address of a node that is gone.

@@ -41,7 +41,7 @@ func (w *world) wantStop(o Options, text string) {
 	defer h.Close()
 	g, err := h.Group(1, w.founders, counters)
 	if err == nil {
-		_, err = add(w.within(4*callMax), g, "k")
+		_, err = add(w.timeout(4*callMax), g, "k")
 		wantError(w.t, err, "", ErrClosed)
 	}
 	wantError(w.t, err, text)
@@ -58,11 +58,13 @@ func (w *world) wantProblem(node raft.NodeID, limit time.Duration, text string) 
 	})
 }
 
+// wantNoService checks that a read, a proposal and Group.Err at a node all return an error that contains the given
+// text.
 func (w *world) wantNoService(node raft.NodeID, text string) {
 	w.t.Helper()
-	_, err := read(w.within(callMax), w.groupAt(node), "k")
+	_, err := read(w.timeout(callMax), w.groupAt(node), "k")
 	wantError(w.t, err, text)
-	_, err = add(w.within(time.Second), w.groupAt(node), "k")
+	_, err = add(w.timeout(time.Second), w.groupAt(node), "k")
 	wantError(w.t, err, text)
 	wantError(w.t, w.groupAt(node).Err(), text)
 }
@@ -103,7 +105,7 @@ func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
 }
 
 func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
-	for text, wrongDisk := range map[string]func(*world) *vfs.MemFS{
+	for wantText, wrongDisk := range map[string]func(*world) *vfs.MemFS{
 		"node 1 knows node 3 with another directory": func(*world) *vfs.MemFS { return vfs.NewCrashableMem() },
 		"the directory is an older copy":             func(w *world) *vfs.MemFS { return w.copyDisk(3) },
 	} {
@@ -118,14 +120,14 @@ func TestANodeThatHasLostCommandsDoesNotVote(t *testing.T) {
 			w.kill(3)
 			w.start(1)
 			w.swapDisk(3, disk)
-			w.wantStop(w.options(3), text)
-			if strings.Contains(text, "older") {
+			w.wantStop(w.options(3), wantText)
+			if strings.Contains(wantText, "older") {
 				w.start(3)
 				w.wantNoService(3, "has lost log entries")
 			}
 			w.start(2)
 			w.wantRead(1, 3)
-			if strings.Contains(text, "older") {
+			if strings.Contains(wantText, "older") {
 				w.wantRead(3, 3)
 				time.Sleep(time.Second)
 				w.kill(2)
@@ -168,13 +170,13 @@ func (w *world) twinOf(node raft.NodeID) Options {
 }
 
 // withHalfOf returns the options of a stopped node, with a copy of its disk in which the directory dir ("log" or
-// "state") comes from another disk. If other is nil, that directory is missing.
-func (w *world) withHalfOf(node raft.NodeID, dir string, other *vfs.MemFS) Options {
+// "state") comes from otherDisk. If otherDisk is nil, that directory is missing.
+func (w *world) withHalfOf(node raft.NodeID, dir string, otherDisk *vfs.MemFS) Options {
 	o := w.options(node)
 	o.fs = w.copyDisk(node)
 	w.must(o.fs.RemoveAll("data/" + dir))
-	if other != nil {
-		_, err := vfs.Clone(other, o.fs, "data/"+dir, "data/"+dir)
+	if otherDisk != nil {
+		_, err := vfs.Clone(otherDisk, o.fs, "data/"+dir, "data/"+dir)
 		w.must(err)
 	}
 	return o
@@ -192,6 +194,7 @@ func TestTheLogAndTheStateBelongTogether(t *testing.T) {
 	})
 }
 
+// listOnlyNodeOne makes node 1 the only peer in the options.
 func listOnlyNodeOne(node raft.NodeID, o *Options) {
 	o.Addr = addrOf(node)
 	o.Peers = map[raft.NodeID]string{1: addrOf(1)}
@@ -202,8 +205,8 @@ func TestNodesLearnAndKeepAddresses(t *testing.T) {
 		w.tune = listOnlyNodeOne
 		w.founders = []raft.NodeID{1}
 		w.start(1, 2, 3)
-		w.must(w.groupAt(2).AddMember(w.within(callMax), 2))
-		w.must(w.groupAt(3).AddMember(w.within(callMax), 3))
+		w.must(w.groupAt(2).AddMember(w.timeout(callMax), 2))
+		w.must(w.groupAt(3).AddMember(w.timeout(callMax), 3))
 		w.kill(1)
 		w.wantAdd(2, 1)
 		w.kill(2)
@@ -244,7 +247,7 @@ func TestOnlyUnneededNodesAreForgotten(t *testing.T) {
 		w.start(1)
 		w.wantAdd(1, 3)
 		if got := w.node(1).peers.nodes(); !slices.Equal(got, []raft.NodeID{2, 3}) {
-			t.Errorf("node 1 connects to %v, want the members", got)
+			t.Errorf("node 1 connects to %v, want only the other members, 2 and 3", got)
 		}
 		w.start(4)
 		w.wantAdd(4, 4)
@@ -259,7 +262,7 @@ func TestWrongFoundersAreExplainedAndCorrected(t *testing.T) {
 			w.founders = wrongFounders
 			w.start(3)
 			// If node 4 is listed, the start waits for it.
-			_, err := add(w.within(startWait+time.Second), w.groupAt(3), "k")
+			_, err := add(w.timeout(startWait+time.Second), w.groupAt(3), "k")
 			wantError(t, err, fmt.Sprint("other founders: [1 2 3], and this node with ", wrongFounders))
 			w.kill(3)
 		}
@@ -344,7 +347,7 @@ func TestNothingIsSentToAnAddressThatWasNotGreeted(t *testing.T) {
 func TestAFounderThatHasLeftNeverFoundsAgain(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startAndMeet()
-		w.must(w.groupAt(3).RemoveMember(w.within(callMax), 3))
+		w.must(w.groupAt(3).RemoveMember(w.timeout(callMax), 3))
 		w.wantNoReplica(3, 2*upkeepEvery)
 		for _, w.founders = range [][]raft.NodeID{{3}, {1, 3}, {2, 3}, {1, 2, 3, 4}, {1, 2, 3}} {
 			w.kill(3)

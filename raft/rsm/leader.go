@@ -32,15 +32,15 @@ var errNoLeader = errors.New("no leader is known: a majority of the members must
 
 // retries paces the attempts of one call.
 type retries struct {
-	ctx    context.Context
-	group  *Group
-	pauses int
+	ctx        context.Context
+	group      *Group
+	pauseCount int
 }
 
 func (g *Group) retries(ctx context.Context) retries { return retries{ctx: ctx, group: g} }
 
-// ended returns an error if the call must give up. reason is why the last attempt has failed, or nil.
-func (r *retries) ended(reason error) error {
+// checkEnded returns an error if the call must give up. The argument reason is why the last attempt has failed, or nil.
+func (r *retries) checkEnded(reason error) error {
 	err := cmp.Or(r.group.host.Err(), r.ctx.Err())
 	if err == nil || reason == nil {
 		return err
@@ -50,10 +50,10 @@ func (r *retries) ended(reason error) error {
 
 // pause waits before the next attempt, at most until the channel wake is closed.
 func (r *retries) pause(wake <-chan struct{}) {
-	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMax}.Jittered(r.pauses, rand.Uint64()))
+	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMax}.Jittered(r.pauseCount, rand.Uint64()))
 	defer timer.Stop()
-	r.pauses++
-	if g := r.group; r.pauses > inquireAfter && g.local.Load().leader == 0 {
+	r.pauseCount++
+	if g := r.group; r.pauseCount > inquireAfter && g.local.Load().leader == 0 {
 		g.inquire()
 	}
 	select {
@@ -65,7 +65,7 @@ func (r *retries) pause(wake <-chan struct{}) {
 }
 
 func (g *Group) request(op operation, body []byte) request {
-	return request{op: op, group: g.id, founders: g.founders.hash, body: body}
+	return request{op: op, group: g.id, foundersHash: g.founders.hash, body: body}
 }
 
 // askLeader repeats a request until the leader has carried it out. After an error, outcomeUnknown reports whether
@@ -73,12 +73,12 @@ func (g *Group) request(op operation, body []byte) request {
 func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a answer, outcomeUnknown bool, err error) {
 	var reason error
 	timeout := searchWaitFirst
-	for r := g.retries(ctx); ; {
-		l := g.local.Load()
-		if err := cmp.Or(r.ended(reason), g.fate().refusal()); err != nil {
+	for retry := g.retries(ctx); ; {
+		state := g.local.Load()
+		if err := cmp.Or(retry.checkEnded(reason), g.fate().refusal()); err != nil {
 			return answer{}, outcomeUnknown, err
 		}
-		a, maybeArrived := g.tryLeader(ctx, l, timeout, g.request(op, body))
+		a, maybeArrived := g.tryLeader(ctx, state, timeout, g.request(op, body))
 		if maybeArrived {
 			outcomeUnknown = true
 			timeout = min(2*timeout, searchWaitMax)
@@ -90,23 +90,23 @@ func (g *Group) askLeader(ctx context.Context, op operation, body []byte) (a ans
 			return answer{}, outcomeUnknown, a.err()
 		}
 		reason = a.err()
-		r.pause(l.changed)
+		retry.pause(state.changed)
 	}
 }
 
-// tryLeader makes one attempt. A member sends the request to its known leader, and waits until that responds or is
-// replaced. Any other node searches for the leader. maybeArrived is true if the request may have arrived but its
-// outcome is unknown.
-func (g *Group) tryLeader(ctx context.Context, l *local, timeout time.Duration, r request) (a answer, maybeArrived bool) {
-	switch fenceErr := g.fenced(l.replica); {
-	case l.replica == 0 || fenceErr == errExcluded:
+// tryLeader makes one attempt. A member sends the request to its known leader, and waits until that leader responds or
+// is replaced. Any other node searches for the leader. The result maybeArrived is true if the request may have arrived
+// but its outcome is unknown.
+func (g *Group) tryLeader(ctx context.Context, state *localState, timeout time.Duration, r request) (a answer, maybeArrived bool) {
+	switch fenceErr := g.checkNotFenced(state.replica); {
+	case state.replica == 0 || fenceErr == errExcluded:
 		return g.search(ctx, timeout, r)
 	case fenceErr != nil:
 		return failure(statusRetry, fenceErr), false
-	case l.leader == 0:
+	case state.leader == 0:
 		return failure(statusRetry, errNoLeader), false
 	}
-	a = g.call(ctx, l.changed, l.leader, r)
+	a = g.call(ctx, state.changed, state.leader, r)
 	return a, a.status == statusUnknown
 }
 
@@ -120,16 +120,16 @@ func (g *Group) search(ctx context.Context, timeout time.Duration, r request) (a
 		if node == g.host.options.Self || g.host.transport.Silent(node) {
 			continue
 		}
-		switch got := g.callWithin(ctx, timeout, node, r); got.status {
+		switch response := g.callWithin(ctx, timeout, node, r); response.status {
 		case statusElsewhere:
 		case statusUnknown:
-			a = got
+			a = response
 			maybeArrived = true
 			// Ping the node, so that later searches skip it if it is down.
 			g.host.transport.Ask(node)
 		default:
 			g.lastLeader.Store(uint64(node))
-			return got, maybeArrived
+			return response, maybeArrived
 		}
 	}
 	return a, maybeArrived
@@ -138,15 +138,15 @@ func (g *Group) search(ctx context.Context, timeout time.Duration, r request) (a
 // candidates yields all known nodes, first those that are likely to lead.
 func (g *Group) candidates() iter.Seq[raft.NodeID] {
 	return func(yield func(raft.NodeID) bool) {
-		last := raft.NodeID(g.lastLeader.Load())
-		if last != 0 && !yield(last) {
+		lastLeader := raft.NodeID(g.lastLeader.Load())
+		if lastLeader != 0 && !yield(lastLeader) {
 			return
 		}
 		others := slices.DeleteFunc(g.host.peers.nodes(), func(node raft.NodeID) bool {
 			return slices.Contains(g.founders.nodes, node)
 		})
 		for _, node := range slices.Concat(g.founders.nodes, others) {
-			if node != last && !yield(node) {
+			if node != lastLeader && !yield(node) {
 				return
 			}
 		}
@@ -179,7 +179,7 @@ func (g *Group) call(ctx context.Context, abandon <-chan struct{}, node raft.Nod
 	case <-h.Done():
 	}
 	if conn != nil {
-		conn.take(r.id)
+		conn.removeWaiter(r.id)
 	}
 	return failure(statusUnknown, fmt.Errorf("node %d has not answered", node))
 }

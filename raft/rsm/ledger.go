@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// The package comment explains decisions, and shows their format.
+// A decision records a recovery or a deletion of a group. The package comment shows the format.
 const (
 	ledgerName    = "decisions"
 	ledgerVersion = 1
@@ -24,8 +24,8 @@ const (
 
 // groupName tells apart groups that have the same id and different founders.
 type groupName struct {
-	id       raft.GroupID
-	founders uint32
+	id           raft.GroupID
+	foundersHash uint32
 }
 
 func (g *Group) name() groupName { return groupName{g.id, g.founders.hash} }
@@ -37,7 +37,8 @@ func nameOf(key raft.ReplicaKey) groupName {
 // decision is a recovery or a deletion of a group.
 type decision struct {
 	group groupName
-	// floor is the raft.Membership.Floor that the recovery sets, or that was current at the deletion.
+	// floor is the raft.Membership.Floor that the recovery sets, or that was current at the deletion. Replicas with
+	// lower IDs are excluded from the group, except for the survivor.
 	floor raft.ReplicaID
 	// survivor is the replica from which the group is recovered. It is 0 in a deletion.
 	survivor raft.ReplicaID
@@ -49,16 +50,16 @@ func encodeDecisions(decisions []decision) []byte {
 	b := []byte{ledgerVersion}
 	for _, d := range decisions {
 		b = binary.BigEndian.AppendUint64(b, uint64(d.group.id))
-		b = binary.BigEndian.AppendUint32(b, d.group.founders)
+		b = binary.BigEndian.AppendUint32(b, d.group.foundersHash)
 		b = binary.BigEndian.AppendUint64(b, uint64(d.floor))
 		b = binary.BigEndian.AppendUint64(b, uint64(d.survivor))
 		b = binary.BigEndian.AppendUint32(b, d.earlierRecoveries)
 	}
-	return seal(b)
+	return appendChecksum(b)
 }
 
 func decodeDecisions(b []byte) (decisions []decision, err error) {
-	b, intact := unseal(b)
+	b, intact := cutChecksum(b)
 	switch {
 	case intact && len(b) > 0 && b[0] > ledgerVersion:
 		return nil, fmt.Errorf("the list of decisions was %w: it has version %d", raft.ErrNewerVersion, b[0])
@@ -81,10 +82,10 @@ type fate struct {
 	recoveries uint32
 	// latest is the recovery with the highest floor.
 	latest decision
-	// split is true if the latest recovery did not know of all others, so that there are two histories.
-	split bool
-	// deleted is true if the group was deleted. A deletion by replicas that a recovery has excluded does not count.
-	deleted bool
+	// isSplit is true if the latest recovery did not know of all others, so that there are two histories.
+	isSplit bool
+	// isDeleted is true if the group was deleted. A deletion by replicas that a recovery has excluded does not count.
+	isDeleted bool
 }
 
 func fateOf(decisions []decision) (f fate) {
@@ -97,8 +98,8 @@ func fateOf(decisions []decision) (f fate) {
 			f.latest = d
 		}
 	}
-	f.split = f.recoveries > f.latest.earlierRecoveries+1
-	f.deleted = !f.split && slices.ContainsFunc(decisions, func(d decision) bool {
+	f.isSplit = f.recoveries > f.latest.earlierRecoveries+1
+	f.isDeleted = !f.isSplit && slices.ContainsFunc(decisions, func(d decision) bool {
 		return d.survivor == 0 && d.floor == f.latest.floor
 	})
 	return f
@@ -109,9 +110,11 @@ type ledger struct {
 	fs       vfs.FS
 	path     string
 	identity *identity
-	grown    event
+	// grown fires when decisions are added.
+	grown event
 
-	// writing is held while the file is replaced. The goroutine that holds it may read the fields below without mu.
+	// writing is held while the file is replaced. The goroutine that holds it may read the fields below without locking
+	// mu.
 	writing sync.Mutex
 
 	// mu guards the following fields.
@@ -119,7 +122,7 @@ type ledger struct {
 	// decisions is append-only. Nodes forward it in order, so each decision follows those that its author knew of.
 	decisions []decision
 	byGroup   map[groupName][]decision
-	// names has the keys of byGroup for each id.
+	// names maps each group ID to the keys of byGroup that have this ID.
 	names map[raft.GroupID][]groupName
 }
 
@@ -182,12 +185,12 @@ func (l *ledger) publish(decisions []decision) {
 	}
 }
 
-// after returns the decisions after the first n, and a channel that is closed when there may be more.
-func (l *ledger) after(n int) ([]decision, <-chan struct{}) {
-	grown := l.grown.next()
+// decisionsAfter returns the decisions after the first n, and a channel that is closed when there may be more.
+func (l *ledger) decisionsAfter(n int) ([]decision, <-chan struct{}) {
+	ledgerGrown := l.grown.next()
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.decisions[n:], grown
+	return l.decisions[n:], ledgerGrown
 }
 
 func (l *ledger) fate(group groupName) fate {
@@ -200,5 +203,5 @@ func (l *ledger) fate(group groupName) fate {
 func (l *ledger) hasDeleted(id raft.GroupID) bool {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return slices.ContainsFunc(l.names[id], func(group groupName) bool { return fateOf(l.byGroup[group]).deleted })
+	return slices.ContainsFunc(l.names[id], func(group groupName) bool { return fateOf(l.byGroup[group]).isDeleted })
 }

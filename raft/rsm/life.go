@@ -7,16 +7,16 @@ import (
 	"sync/atomic"
 )
 
-// life coordinates the shutdown of a host. It signals the end, and counts the goroutines that still use the host's
+// lifetime coordinates the shutdown of a host. It signals the end, and counts the goroutines that still use the host's
 // components.
-type life struct {
+type lifetime struct {
 	// ctx is canceled when the host ends. Its cause matches ErrClosed.
 	ctx    context.Context
 	cancel context.CancelCauseFunc
 	// leaving is true once Close has begun.
 	leaving atomic.Bool
 
-	// mu guards closed and calls of users.Add.
+	// mu guards the field closed, and calls to users.Add.
 	mu sync.RWMutex
 	// closed is true once the method wait has been called.
 	closed bool
@@ -24,13 +24,13 @@ type life struct {
 }
 
 // fail ends the host, because it cannot go on safely.
-func (l *life) fail(err error) { l.cancel(fmt.Errorf("%w after a failure: %w", ErrClosed, err)) }
+func (l *lifetime) fail(err error) { l.cancel(fmt.Errorf("%w after a failure: %w", ErrClosed, err)) }
 
 // err returns why the host has ended, or nil.
-func (l *life) err() error { return context.Cause(l.ctx) }
+func (l *lifetime) err() error { return context.Cause(l.ctx) }
 
 // enter keeps the host's components open until the caller calls the method leave. It fails if they are being closed.
-func (l *life) enter() error {
+func (l *lifetime) enter() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if l.closed {
@@ -40,11 +40,11 @@ func (l *life) enter() error {
 	return nil
 }
 
-func (l *life) leave() { l.users.Done() }
+func (l *lifetime) leave() { l.users.Done() }
 
 // spawn runs f in a goroutine, and keeps the host's components open until f returns. It returns false if they are
 // already being closed.
-func (l *life) spawn(f func()) bool {
+func (l *lifetime) spawn(f func()) bool {
 	if l.enter() != nil {
 		return false
 	}
@@ -56,7 +56,7 @@ func (l *life) spawn(f func()) bool {
 }
 
 // wait waits until all users have left. The host must have ended.
-func (l *life) wait() {
+func (l *lifetime) wait() {
 	l.mu.Lock()
 	l.closed = true
 	l.mu.Unlock()

@@ -23,23 +23,23 @@ type timeoutHandler struct {
 }
 
 func (h timeoutHandler) Handle(ctx context.Context, r slog.Record) error {
-	overdue := h.overdue.Load()
-	if overdue >= overdueLinesMax {
+	overdueCount := h.overdue.Load()
+	if overdueCount >= overdueLinesMax {
 		return nil
 	}
 	r = r.Clone()
-	written, abandoned := make(chan error), make(chan struct{})
+	result, abandoned := make(chan error), make(chan struct{})
 	go func() {
 		err := h.Handler.Handle(ctx, r)
 		select {
-		case written <- err:
+		case result <- err:
 		case <-abandoned:
 			h.overdue.Add(-1)
 		}
 	}()
-	if overdue == 0 {
+	if overdueCount == 0 {
 		select {
-		case err := <-written:
+		case err := <-result:
 			return err
 		case <-time.After(logWait):
 		}

@@ -20,7 +20,7 @@ func TestALogThatBlocksStopsNothing(t *testing.T) {
 			}
 		}
 		w.startAndMeet()
-		out.blocks.Store(true)
+		out.isBlocking.Store(true)
 		w.kill(3)
 		w.start(3)
 		time.Sleep(logWait)
@@ -30,8 +30,8 @@ func TestALogThatBlocksStopsNothing(t *testing.T) {
 
 // blockingLog is a log whose output may block.
 type blockingLog struct {
-	blocks   atomic.Bool
-	released chan struct{}
+	isBlocking atomic.Bool
+	released   chan struct{}
 }
 
 func (l *blockingLog) Enabled(context.Context, slog.Level) bool { return true }
@@ -39,7 +39,7 @@ func (l *blockingLog) WithAttrs([]slog.Attr) slog.Handler       { return l }
 func (l *blockingLog) WithGroup(string) slog.Handler            { return l }
 
 func (l *blockingLog) Handle(context.Context, slog.Record) error {
-	if l.blocks.Load() {
+	if l.isBlocking.Load() {
 		<-l.released
 	}
 	return nil

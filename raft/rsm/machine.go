@@ -29,20 +29,22 @@ type ApplyFunc func(state *State, command []byte) (result []byte, err error)
 // The package comment shows the formats.
 const (
 	commandVersion = 1
-	// slotBytes is the size of the node ID and the slot number.
+	// slotBytes is the size of the node ID and the slot number. Each running proposal of a node holds one of its
+	// numbered slots.
 	slotBytes = 4
-	// serialBytes is the size of the boot number and the proposal number.
+	// serialBytes is the size of a proposal's serial, which consists of the boot number and the proposal number.
 	serialBytes = 16
 	headerBytes = 1 + slotBytes + serialBytes
 
 	dataPrefix = 'd'
 	slotPrefix = 's'
 
+	// An encoded outcome begins with one of these bytes.
 	outcomeResult     = 0
 	outcomeRejected   = 1
 	outcomeSuperseded = 2
-	// outcomeLater means that the command must be proposed again. It is neither stored nor sent.
-	outcomeLater = 3
+	// outcomeRetry means that the command must be proposed again. It is neither stored nor sent.
+	outcomeRetry = 3
 )
 
 const (
@@ -57,7 +59,7 @@ const (
 	textBytesMax = 4 << 10
 )
 
-// ticket identifies a proposal.
+// ticket identifies a proposal, so that it takes effect at most once. See "At most once" in the package comment.
 type ticket struct {
 	node         raft.NodeID
 	slot         uint16
@@ -87,16 +89,16 @@ func checkCommand(b []byte) error {
 	return nil
 }
 
-// machine implements multiraft.StateMachine. All that it keeps in memory is also in the store, so a snapshot
-// needs no work.
+// machine implements multiraft.StateMachine. Everything that it keeps in memory is also in the store, so it need not
+// write anything for a snapshot.
 type machine struct {
 	apply ApplyFunc
 	// state has no pending changes between commands.
 	state State
 	// key is scratch space.
 	key []byte
-	// bytes is the size of the changes and results of the current entry.
-	bytes int
+	// entryBytes is the size of the changes and results of the current entry.
+	entryBytes int
 	// serials caches the serials stored since the last call of Restored, keyed by node and slot.
 	serials map[[slotBytes]byte]*[serialBytes]byte
 	// phase caches the stored phase record.
@@ -108,7 +110,7 @@ type machine struct {
 func (m *machine) Finish(*statestore.Batch) {}
 func (m *machine) Committed(raft.Index)     { m.onCommitted(m.phase) }
 
-// Restored forgets the serials, because a snapshot may have later ones, and reads the phase.
+// Restored clears the cached serials, because a snapshot may have later ones, and reads the phase record.
 func (m *machine) Restored(r *statestore.Replica) (err error) {
 	m.serials = nil
 	// The snapshot may have repaired the damage that caused the error.
@@ -124,7 +126,7 @@ func (m *machine) Apply(b *statestore.Batch, e multiraft.Applied, results []any)
 	s.newIter = b.Iter
 	s.stamp = e.Stamp
 	defer func() { s.get, s.newIter = nil, nil }()
-	m.bytes = 0
+	m.entryBytes = 0
 	for i, command := range e.Commands {
 		outcome, err := m.applyOnce(b, command)
 		if err != nil {
@@ -145,23 +147,23 @@ func (m *machine) applyOnce(b *statestore.Batch, command []byte) (outcome []byte
 	}
 	slot, serial := [slotBytes]byte(command[1:]), command[1+slotBytes:headerBytes]
 	m.key = append(append(m.key[:0], slotPrefix), slot[:]...)
-	last := m.serials[slot]
-	if last == nil || bytes.Compare(serial, last[:]) <= 0 {
+	lastSerial := m.serials[slot]
+	if lastSerial == nil || bytes.Compare(serial, lastSerial[:]) <= 0 {
 		if outcome, err := m.recordedOutcome(b, serial); outcome != nil || err != nil {
 			return outcome, err
 		}
 	}
-	if m.bytes > entryBytesMax {
-		return []byte{outcomeLater}, nil
+	if m.entryBytes > entryBytesMax {
+		return []byte{outcomeRetry}, nil
 	}
 	outcome = m.dispatch(b, command)
-	m.bytes += len(outcome) + m.state.bytes
+	m.entryBytes += len(outcome) + m.state.bytes
 	m.state.reset()
 	b.SetJoined(m.key, serial, outcome)
-	if last == nil {
-		last = m.addSlot(slot)
+	if lastSerial == nil {
+		lastSerial = m.addSlot(slot)
 	}
-	copy(last[:], serial)
+	copy(lastSerial[:], serial)
 	return outcome, m.state.err
 }
 
@@ -207,7 +209,7 @@ func (m *machine) run(b *statestore.Batch, command []byte) (outcome []byte) {
 	if err == nil && len(result) > resultBytesMax {
 		err = fmt.Errorf("%w: the result has %d bytes, at most %d", ErrTooLarge, len(result), resultBytesMax)
 	}
-	if err := cmp.Or(s.exceeded, err); err != nil {
+	if err := cmp.Or(s.limitErr, err); err != nil {
 		return encodeRejection(err)
 	}
 	s.writeTo(b)

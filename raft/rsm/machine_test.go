@@ -29,14 +29,14 @@ func newSoloMachine(apply ApplyFunc) *soloMachine {
 }
 
 // applyTicket applies a command in an entry of its own.
-func (a *soloMachine) applyTicket(t ticket, command string) (string, error) {
-	b := a.replica.NewBatch()
+func (m *soloMachine) applyTicket(t ticket, command string) (string, error) {
+	b := m.replica.NewBatch()
 	defer b.Close()
-	a.index++
+	m.index++
 	results := make([]any, 1)
 	entry := multiraft.Applied{Stamp: 1500, Commands: [][]byte{encodeCommand(t, []byte(command))}, Waited: true}
-	err := a.Apply(b, entry, results)
-	b.SetApplied(a.index, 1, raft.Membership{})
+	err := m.Apply(b, entry, results)
+	b.SetApplied(m.index, 1, raft.Membership{})
 	if err := errors.Join(err, b.Commit()); err != nil {
 		return "", err
 	}
@@ -44,12 +44,12 @@ func (a *soloMachine) applyTicket(t ticket, command string) (string, error) {
 	return string(result), err
 }
 
-func (a *soloMachine) applyNext(command string) (string, error) {
-	return a.applyTicket(ticket{node: 1, number: uint64(a.index)}, command)
+func (m *soloMachine) applyNext(command string) (string, error) {
+	return m.applyTicket(ticket{node: 1, number: uint64(m.index)}, command)
 }
 
 func TestASlotAppliesEachSerialOnce(t *testing.T) {
-	a := newSoloMachine(counters)
+	m := newSoloMachine(counters)
 	for _, step := range []struct {
 		name          string
 		ticket        ticket
@@ -67,7 +67,7 @@ func TestASlotAppliesEachSerialOnce(t *testing.T) {
 		{"the earlier process, late", ticket{1, 0, 5, 300}, "add k", "", ErrUnknownOutcome},
 		{"the next command", ticket{1, 0, 6, 2}, "add k", "5", nil},
 	} {
-		if got, err := a.applyTicket(step.ticket, step.command); got != step.want || !errors.Is(err, step.err) {
+		if got, err := m.applyTicket(step.ticket, step.command); got != step.want || !errors.Is(err, step.err) {
 			t.Fatalf("%s: got %q, %v, want %q, %v", step.name, got, err, step.want, step.err)
 		}
 	}
@@ -92,31 +92,32 @@ func TestASnapshotReplacesTheSerials(t *testing.T) {
 
 // TestManyChanges runs a command with more than changesKeptMax changes, which are stored differently.
 func TestManyChanges(t *testing.T) {
-	const keys = 2 * changesKeptMax
+	const keyCount = 2 * changesKeptMax
 	value := func(key, round int) string { return strings.Repeat(fmt.Sprint(round), key) }
-	a := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
+	m := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
 		for round := range len(command) {
-			for key := range keys {
+			for key := range keyCount {
 				s.Set(fmt.Sprint(key), []byte(value(key, round)))
 			}
 		}
-		for key := range keys {
+		for key := range keyCount {
 			if got, ok := s.Get(fmt.Sprint(key)); !ok || string(got) != value(key, 1) {
 				return nil, fmt.Errorf("key %d has %q, %t", key, got, ok)
 			}
 		}
 		return fmt.Append(nil, len(maps.Collect(s.Prefix("")))), nil
 	})
-	// The second command reads what the first one stored.
-	for _, rounds := range []string{"..", ""} {
-		if got, err := a.applyNext(rounds); got != fmt.Sprint(keys) {
-			t.Errorf("got %q, %v, want %d keys", got, err, keys)
+	// The length of a command is its number of rounds of writes. So the second command only reads what the first one
+	// stored.
+	for _, command := range []string{"..", ""} {
+		if got, err := m.applyNext(command); got != fmt.Sprint(keyCount) {
+			t.Errorf("got %q, %v, want %d keys", got, err, keyCount)
 		}
 	}
 }
 
 func TestLimitsRejectACommand(t *testing.T) {
-	a := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
+	m := newSoloMachine(func(s *State, command []byte) ([]byte, error) {
 		if string(command) == "count" {
 			return fmt.Append(nil, len(maps.Collect(s.Prefix(""))), " ", s.Time().Format(time.StampMilli)), nil
 		}
@@ -134,24 +135,24 @@ func TestLimitsRejectACommand(t *testing.T) {
 		return nil, nil
 	})
 	for _, limit := range []string{"key", "changes", "result"} {
-		_, err := a.applyNext(limit)
+		_, err := m.applyNext(limit)
 		wantError(t, err, limit, ErrTooLarge)
 	}
-	if got, err := a.applyNext("count"); got != "0 Jan  1 00:00:01.500" {
+	if got, err := m.applyNext("count"); got != "0 Jan  1 00:00:01.500" {
 		t.Errorf("got %q, %v, want no keys and the entry's time", got, err)
 	}
 }
 
 func TestStateIsLikeAMap(t *testing.T) {
-	keys := rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]byte{0, 'a', 0xff}), 0, 2), func(b []byte) string {
+	keyGen := rapid.Map(rapid.SliceOfN(rapid.SampledFrom([]byte{0, 'a', 0xff}), 0, 2), func(b []byte) string {
 		return string(b)
 	})
 	rapid.Check(t, func(t *rapid.T) {
 		committed := map[string]string{}
-		a := newSoloMachine(func(s *State, _ []byte) ([]byte, error) {
+		m := newSoloMachine(func(s *State, _ []byte) ([]byte, error) {
 			model := maps.Clone(committed)
 			for range rapid.IntRange(0, 12).Draw(t, "steps") {
-				key, value := keys.Draw(t, "key"), keys.Draw(t, "value")
+				key, value := keyGen.Draw(t, "key"), keyGen.Draw(t, "value")
 				switch rapid.IntRange(0, 5).Draw(t, "step") {
 				case 0:
 					s.Delete(key)
@@ -184,13 +185,14 @@ func TestStateIsLikeAMap(t *testing.T) {
 			return nil, nil
 		})
 		for range 10 {
-			if _, err := a.applyNext(""); err != nil && !errors.Is(err, errRefused) {
+			if _, err := m.applyNext(""); err != nil && !errors.Is(err, errRefused) {
 				t.Fatal(err)
 			}
 		}
 	})
 }
 
+// wantKeys checks that an iterator yields exactly the matching keys of the model, in order.
 func wantKeys(t *rapid.T, keys func(func(string, []byte) bool), model map[string]string, matches func(string) bool) {
 	var got, want []string
 	for key, value := range keys {
@@ -211,13 +213,13 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 		w.start(1, 2, 3)
 		leader, follower, _ := w.roles()
 		w.wantAdd(follower, 1)
-		newer := encodeCommand(ticket{node: 1}, []byte("add k"))
-		newer[0]++
+		newerCommand := encodeCommand(ticket{node: 1}, []byte("add k"))
+		newerCommand[0]++
 		for op := range opLead + 2 {
-			for _, body := range [][]byte{nil, {1}, []byte("8 bytes."), newer} {
+			for _, body := range [][]byte{nil, {1}, []byte("8 bytes."), newerCommand} {
 				a := w.groupAt(follower).callWithin(t.Context(), callMax, leader, w.groupAt(follower).request(op, body))
 				if op != opMembership && a.status != statusRefused && a.status != statusRetry {
-					t.Errorf("operation %d with %q got the answer %d %q", op, body, a.status, a.body)
+					t.Errorf("operation %d with %q got the answer %d %q, want a refusal or a request to retry", op, body, a.status, a.body)
 				}
 			}
 		}
@@ -226,7 +228,7 @@ func TestBadRequestsChangeNothing(t *testing.T) {
 }
 
 func FuzzRecords(f *testing.F) {
-	f.Add(request{id: 1, op: opPropose, group: 2, founders: 3, body: []byte("body")}.appendTo(nil))
+	f.Add(request{id: 1, op: opPropose, group: 2, foundersHash: 3, body: []byte("body")}.appendTo(nil))
 	f.Add(answer{id: 1, body: encodeRejection(errRefused)}.appendTo(nil))
 	f.Add(answer{id: 1, body: []byte{outcomeRejected, 9, 'x'}}.appendTo([]byte{}))
 	f.Fuzz(func(t *testing.T, message []byte) {

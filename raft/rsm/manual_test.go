@@ -11,6 +11,7 @@ func TestTheManualQuotesTheExample(t *testing.T) {
 	checkQuotes(t, "docs/raft-service.md", "example_service_test.go")
 }
 
+// checkQuotes checks that each block of Go code in a page of the manual occurs in the given source file.
 func checkQuotes(t *testing.T, page, source string) {
 	readFile := func(path string) string {
 		b, err := os.ReadFile(path)

@@ -11,12 +11,12 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// AddMember gives a node a replica of the group, and returns when that has caught up and votes. The node
-// must run, and must have opened the group. Any node may call it, also the new one. It does nothing if
+// AddMember gives a node a replica of the group, and returns when that replica has caught up and votes. The node must
+// be running, and must have opened the group. Any node may call AddMember, including the new one. It does nothing if
 // the node is a member.
 //
-// If ctx ends first, the node may be left as joining: it gets the log, but does not vote. Call AddMember
-// again, or RemoveMember.
+// If ctx ends first, the node may remain in Status.Joining: it gets the log, but does not vote. Call AddMember again,
+// or RemoveMember.
 func (g *Group) AddMember(ctx context.Context, node raft.NodeID) error {
 	if err := g.changeMembers(ctx, node, g.stepToAdd); err != nil {
 		return fmt.Errorf("rsm: add node %d to group %d: %w", node, g.id, err)
@@ -47,14 +47,14 @@ func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step member
 		return err
 	}
 	var reason error
-	for r := g.retries(ctx); ; r.pause(nil) {
-		if err := r.ended(reason); err != nil {
+	for retry := g.retries(ctx); ; retry.pause(nil) {
+		if err := retry.checkEnded(reason); err != nil {
 			return err
 		}
 		a, _, err := g.askLeader(ctx, opMembership, nil)
-		if err != nil && reason != nil && r.ended(nil) != nil {
+		if err != nil && reason != nil && retry.checkEnded(nil) != nil {
 			// The previous failure is more informative than the canceled query.
-			return r.ended(reason)
+			return retry.checkEnded(reason)
 		} else if err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func (g *Group) changeMembers(ctx context.Context, node raft.NodeID, step member
 		case a.status == statusRefused:
 			return a.err()
 		case a.status == statusOK:
-			r = g.retries(ctx)
+			retry = g.retries(ctx)
 			reason = nil
 		case a.status == statusRetry || reason == nil:
 			reason = a.err()
@@ -86,13 +86,13 @@ func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.Node
 	if slices.ContainsFunc(m.Voters, isOnNode(node)) {
 		return answer{}, true
 	}
-	// With a zero learner, opJoin only checks that the node is ready. So a wrong node ID changes nothing.
+	// With the replica ID 0, opJoin only checks that the node is ready. So a wrong node ID changes nothing.
 	var learner raft.Member
 	if i := slices.IndexFunc(m.Learners, isOnNode(node)); i >= 0 {
 		learner = m.Learners[i]
 	}
-	join := g.request(opJoin, binary.BigEndian.AppendUint64(nil, uint64(learner.Replica)))
-	if a := g.callWithin(ctx, searchWaitFirst, node, join); a.status != statusOK {
+	joinRequest := g.request(opJoin, binary.BigEndian.AppendUint64(nil, uint64(learner.Replica)))
+	if a := g.callWithin(ctx, searchWaitFirst, node, joinRequest); a.status != statusOK {
 		return a, false
 	}
 	if learner.Replica == 0 {
@@ -101,7 +101,7 @@ func (g *Group) stepToAdd(ctx context.Context, m raft.Membership, node raft.Node
 		m.Voters = append(m.Voters, learner)
 		m.Learners = slices.DeleteFunc(m.Learners, isOnNode(node))
 	}
-	return g.change(ctx, m), false
+	return g.tryChange(ctx, m), false
 }
 
 func (g *Group) stepToRemove(ctx context.Context, m raft.Membership, node raft.NodeID) (a answer, done bool) {
@@ -113,11 +113,11 @@ func (g *Group) stepToRemove(ctx context.Context, m raft.Membership, node raft.N
 	if len(m.Voters) == 0 {
 		return failure(statusRefused, errors.New("it is the last member")), false
 	}
-	return g.change(ctx, m), false
+	return g.tryChange(ctx, m), false
 }
 
-// change makes one attempt to change the membership to m. It succeeds only if m.Epoch is still the current epoch.
-func (g *Group) change(ctx context.Context, m raft.Membership) answer {
+// tryChange makes one attempt to change the membership to m. It succeeds only if m.Epoch is still the current epoch.
+func (g *Group) tryChange(ctx context.Context, m raft.Membership) answer {
 	if m.Epoch >= epochMax {
 		return failure(statusRefused, errors.New("the group has had too many changes of members"))
 	}

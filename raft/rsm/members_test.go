@@ -45,16 +45,16 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.wantAdd(1, 1)
 		time.Sleep(3 * time.Second)
 		w.start(4, 5) // The founders do not list these nodes as peers.
-		w.must(w.groupAt(4).AddMember(w.within(callMax), 4))
+		w.must(w.groupAt(4).AddMember(w.timeout(callMax), 4))
 		w.wantRead(4, 1)
 		if got := w.node(4).raft.Stats().SnapshotsInstalled; got != 1 {
 			t.Errorf("the new member has installed %d snapshots, want 1", got)
 		}
-		w.must(w.groupAt(1).AddMember(w.within(callMax), 5))
-		w.must(w.groupAt(1).AddMember(w.within(callMax), 5))
+		w.must(w.groupAt(1).AddMember(w.timeout(callMax), 5))
+		w.must(w.groupAt(1).AddMember(w.timeout(callMax), 5))
 		w.wantMembers(1, 1, 2, 3, 4, 5)
 		for _, node := range w.founders {
-			w.must(w.groupAt(node).RemoveMember(w.within(2*callMax), node))
+			w.must(w.groupAt(node).RemoveMember(w.timeout(2*callMax), node))
 			w.wantNoReplica(node, 2*upkeepEvery)
 		}
 		w.wantMembers(4, 4, 5)
@@ -63,7 +63,7 @@ func TestAGroupMovesToOtherNodes(t *testing.T) {
 		w.start(1) // A removed founder must not found the group again.
 		w.wantNoReplica(1, 0)
 		w.wantAdd(1, 2)
-		w.must(w.groupAt(1).AddMember(w.within(callMax), 1))
+		w.must(w.groupAt(1).AddMember(w.timeout(callMax), 1))
 		w.wantRead(1, 2)
 	})
 }
@@ -74,13 +74,13 @@ func TestAMemberThatWasAwayLearnsOfItsRemoval(t *testing.T) {
 		w.wantAdd(3, 1)
 		removeWhileAway := func() {
 			w.kill(3)
-			w.must(w.groupAt(1).RemoveMember(w.within(callMax), 3))
+			w.must(w.groupAt(1).RemoveMember(w.timeout(callMax), 3))
 			time.Sleep(time.Second)
 			w.start(3)
 		}
 		removeWhileAway()
 		// Add node 3 again before it has noticed its removal.
-		w.must(w.groupAt(1).AddMember(w.within(upkeepEvery-1), 3))
+		w.must(w.groupAt(1).AddMember(w.timeout(upkeepEvery-1), 3))
 		w.wantRead(3, 1)
 		removeWhileAway()
 		w.wantNoReplica(3, 2*upkeepEvery)
@@ -105,14 +105,14 @@ func TestChangesThatWouldStopAGroupAreRefused(t *testing.T) {
 		w.start(1, 2, 3)
 		w.roles()
 		wantError(t, w.groupAt(1).AddMember(t.Context(), 0), "want 1 to 65535")
-		wantError(t, w.groupAt(1).AddMember(w.within(time.Second), 9), "node 9 is not connected", context.DeadlineExceeded)
+		wantError(t, w.groupAt(1).AddMember(w.timeout(time.Second), 9), "node 9 is not connected", context.DeadlineExceeded)
 		w.kill(3)
 		time.Sleep(time.Second)
-		wantError(t, w.groupAt(1).RemoveMember(w.within(time.Second), 1), "only 1 of the nodes [2 3] are up")
+		wantError(t, w.groupAt(1).RemoveMember(w.timeout(time.Second), 1), "only 1 of the nodes [2 3] are up")
 		w.wantMembers(1, 1, 2, 3)
-		w.must(w.groupAt(1).RemoveMember(w.within(callMax), 3))
-		w.must(w.groupAt(1).RemoveMember(w.within(callMax), 2))
-		wantError(t, w.groupAt(1).RemoveMember(w.within(callMax), 1), "it is the last member")
+		w.must(w.groupAt(1).RemoveMember(w.timeout(callMax), 3))
+		w.must(w.groupAt(1).RemoveMember(w.timeout(callMax), 2))
+		wantError(t, w.groupAt(1).RemoveMember(w.timeout(callMax), 1), "it is the last member")
 		w.wantAdd(1, 1)
 	})
 }
@@ -123,11 +123,11 @@ func TestOtherFoundersAreKeptApart(t *testing.T) {
 		w.wantAdd(1, 1)
 		w.founders = []raft.NodeID{1, 2, 3, 4}
 		w.start(3, 4)
-		_, err := add(w.within(time.Second), w.groupAt(3), "k")
+		_, err := add(w.timeout(time.Second), w.groupAt(3), "k")
 		if err == nil || errors.Is(err, ErrUnknownOutcome) || w.groupAt(3).Status().Applied != 0 {
-			t.Fatalf("a node with other founders takes part: %v, %+v", err, w.groupAt(3).Status())
+			t.Fatalf("a node with other founders takes part in the group: its proposal returned %v, and its status is %+v", err, w.groupAt(3).Status())
 		}
-		wantError(t, w.groupAt(1).AddMember(w.within(time.Second), 4), "other founders: [1 2 3 4]")
+		wantError(t, w.groupAt(1).AddMember(w.timeout(time.Second), 4), "other founders: [1 2 3 4]")
 
 		w.kill(1)
 		h, err := Open(w.options(1))

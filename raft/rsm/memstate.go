@@ -38,28 +38,28 @@ var errNotDeterministic = errors.New("rsm: the ApplyFunc is not deterministic: t
 
 // Apply applies a command, and returns what [Group.Propose] would. It calls the ApplyFunc twice, as two replicas
 // do, and fails without effect if the calls disagree.
-func (t *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err error) {
-	if apply == nil || t.replica == nil {
+func (m *MemState) Apply(apply ApplyFunc, command []byte) (result []byte, err error) {
+	if apply == nil || m.replica == nil {
 		return nil, errors.New("rsm: Apply needs a function, and a state from NewMemState")
 	}
 	if err := checkCommandSize(command); err != nil {
 		return nil, err
 	}
-	b, discarded := t.replica.NewBatch(), t.replica.NewBatch()
-	defer b.Close()
-	defer discarded.Close()
-	first, second := t.runTrial(b, apply, command), t.runTrial(discarded, apply, command)
+	batch, discardedBatch := m.replica.NewBatch(), m.replica.NewBatch()
+	defer batch.Close()
+	defer discardedBatch.Close()
+	first, second := m.runTrial(batch, apply, command), m.runTrial(discardedBatch, apply, command)
 	if err := cmp.Or(first.err, second.err); err != nil {
 		return nil, err
 	}
 	if !first.equals(second) {
 		return nil, errNotDeterministic
 	}
-	b.SetApplied(1, 1, raft.Membership{})
-	if err := b.Commit(); err != nil {
+	batch.SetApplied(1, 1, raft.Membership{})
+	if err := batch.Commit(); err != nil {
 		return nil, err
 	}
-	t.disk.Flush() // The model keeps all versions that are not flushed.
+	m.disk.Flush() // The model keeps all versions that are not flushed.
 	return decodeOutcome(first.outcome)
 }
 
@@ -71,8 +71,8 @@ type trial struct {
 }
 
 // runTrial runs a command on a new machine, which writes to b.
-func (t *MemState) runTrial(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
-	m := machine{apply: apply, state: State{View: View{get: b.Get, newIter: b.Iter}, stamp: t.Now.UnixMilli()}}
+func (mem *MemState) runTrial(b *statestore.Batch, apply ApplyFunc, command []byte) trial {
+	m := machine{apply: apply, state: State{View: View{get: b.Get, newIter: b.Iter}, stamp: mem.Now.UnixMilli()}}
 	commandCopy := bytes.Clone(command)
 	outcome := m.run(b, commandCopy)
 	m.state.get = nil
@@ -84,7 +84,7 @@ func (t *MemState) runTrial(b *statestore.Batch, apply ApplyFunc, command []byte
 	case outcome[0] != outcomeResult:
 		return trial{outcome: outcome}
 	}
-	return trial{outcome: outcome, changes: m.state.changes.within("", "")}
+	return trial{outcome: outcome, changes: m.state.changes.sortedInRange("", "")}
 }
 
 func (t trial) equals(other trial) bool {

@@ -8,7 +8,7 @@ import (
 func TestAMemStateKeepsOnlyWhatAGroupWould(t *testing.T) {
 	state := NewMemState()
 	if result, err := state.Apply(counters, []byte("add k")); string(result) != "1" || err != nil {
-		t.Fatalf("got %q, %v", result, err)
+		t.Fatalf("the first addition returned %q and error %v, want 1", result, err)
 	}
 	_, err := state.Apply(counters, []byte("refuse k"))
 	wantError(t, err, "", errRefused)

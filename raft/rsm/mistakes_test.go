@@ -37,7 +37,7 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 				}
 			})
 		}
-		allMistakes := []func(){m.wipe, m.runCopy, m.swap, m.restoreOld, m.wrongFounders, m.wrongPeers, m.secondCluster}
+		allMistakes := []func(){m.wipeDisk, m.runCopy, m.mixUpDisks, m.restoreOld, m.useWrongFounders, m.useWrongPeers, m.runSecondCluster}
 		for range rounds {
 			for _, i := range m.random.Perm(len(allMistakes)) {
 				m.drawRoles()
@@ -47,33 +47,35 @@ func runMistakes(t *testing.T, seed uint64, rounds int) {
 		}
 		stop()
 		clients.Wait()
-		sum, err := add(w.within(4*callMax), w.groupAt(1), "k")
+		sum, err := add(w.timeout(4*callMax), w.groupAt(1), "k")
 		w.must(err)
 		w.must(h.check(sum - 1))
 		for _, node := range w.founders {
 			w.wantRead(node, sum)
 		}
 		if sum < 20*rounds {
-			t.Errorf("too little has happened: %d additions", sum)
+			t.Errorf("the run had only %d additions, too few to prove anything", sum)
 		}
 	})
 }
 
+// mistakes makes an operator's mistakes in a world.
 type mistakes struct {
 	faults
 	// victim is the node at which the mistake happens. witness is the node that stays reachable and can detect the
 	// mistake. third is the remaining node, which is often down or isolated.
 	victim, witness, third raft.NodeID
-	// foreign holds the disks of another cluster with the same IDs and addresses.
-	foreign map[raft.NodeID]*vfs.MemFS
+	// foreignDisks holds the disks of another cluster with the same IDs and addresses.
+	foreignDisks map[raft.NodeID]*vfs.MemFS
 }
 
+// runOtherCluster runs a first cluster, keeps its disks in foreignDisks, and gives the nodes empty ones.
 func (m *mistakes) runOtherCluster() {
 	m.startAndMeet()
-	m.foreign = make(map[raft.NodeID]*vfs.MemFS)
+	m.foreignDisks = make(map[raft.NodeID]*vfs.MemFS)
 	for _, node := range m.founders {
 		m.kill(node)
-		m.foreign[node] = m.swapDisk(node, vfs.NewCrashableMem())
+		m.foreignDisks[node] = m.swapDisk(node, vfs.NewCrashableMem())
 	}
 }
 
@@ -83,8 +85,8 @@ func (m *mistakes) drawRoles() {
 	m.pause()
 }
 
-// endanger kills the victim after the witness has missed some commands. It often kills or isolates the third node too.
-func (m *mistakes) endanger() {
+// killVictim kills the victim after the witness has missed some commands. It often kills or isolates the third node too.
+func (m *mistakes) killVictim() {
 	m.isolate(m.witness)
 	m.pause()
 	m.kill(m.victim)
@@ -111,7 +113,7 @@ func (m *mistakes) restoreService() {
 		}
 	}
 	for _, node := range m.founders {
-		_, err := read(m.within(4*callMax), m.groupAt(node), "k")
+		_, err := read(m.timeout(4*callMax), m.groupAt(node), "k")
 		m.must(err)
 		wait.Promised(m.t, callMax, func() error {
 			if m.node(node).raft.Recorded()[0].Suspect {
@@ -128,8 +130,8 @@ func (m *mistakes) withDisk(node raft.NodeID, disk *vfs.MemFS) Options {
 	return o
 }
 
-func (m *mistakes) wipe() {
-	m.endanger()
+func (m *mistakes) wipeDisk() {
+	m.killVictim()
 	m.wantStop(m.withDisk(m.victim, vfs.NewCrashableMem()), "another directory")
 }
 
@@ -140,61 +142,61 @@ func (m *mistakes) runCopy() {
 	m.wantStop(m.twinOf(m.victim), "is already running")
 }
 
-func (m *mistakes) swap() {
-	m.endanger()
+func (m *mistakes) mixUpDisks() {
+	m.killVictim()
 	m.wantStop(m.withDisk(m.victim, m.copyDisk(m.third)), "belongs to node")
 	m.wantStop(m.withHalfOf(m.victim, "state", m.copyDisk(m.third)), "belong to different nodes")
-	m.wantStop(m.withHalfOf(m.victim, "log", m.foreign[m.victim]), "belong to different nodes")
+	m.wantStop(m.withHalfOf(m.victim, "log", m.foreignDisks[m.victim]), "belong to different nodes")
 }
 
 // restoreOld starts the victim on an older copy. The operator then keeps that copy, or puts the right disk back.
 func (m *mistakes) restoreOld() {
-	old := m.copyDisk(m.victim)
-	_, err := add(m.within(callMax), m.groupAt(m.victim), "other")
+	oldDisk := m.copyDisk(m.victim)
+	_, err := add(m.timeout(callMax), m.groupAt(m.victim), "other")
 	m.must(err)
 	time.Sleep(3 * stampEvery)
-	m.endanger()
-	m.wantStop(m.withDisk(m.victim, old), "older copy")
+	m.killVictim()
+	m.wantStop(m.withDisk(m.victim, oldDisk), "older copy")
 	if m.random.IntN(2) == 0 {
-		m.swapDisk(m.victim, old)
+		m.swapDisk(m.victim, oldDisk)
 	}
 	m.start(m.victim)
 	m.pause()
 }
 
-func (m *mistakes) wrongFounders() {
-	m.endanger()
+func (m *mistakes) useWrongFounders() {
+	m.killVictim()
 	correctFounders := m.founders
 	m.founders = [][]raft.NodeID{{m.victim}, {m.victim, m.witness}, {1, 2, 3, 4}}[m.random.IntN(3)]
 	m.wantStop(m.options(m.victim), "founded by other nodes")
 	m.founders = correctFounders
 }
 
-func (m *mistakes) wrongPeers() {
-	m.endanger()
+func (m *mistakes) useWrongPeers() {
+	m.killVictim()
 	m.tune = func(_ raft.NodeID, o *Options) {
 		o.Peers[m.witness], o.Peers[m.third] = o.Peers[m.third], o.Peers[m.witness]
 	}
 	m.start(m.victim)
 	m.tune = nil
-	_, err := read(m.within(callMax), m.groupAt(m.victim), "k")
+	_, err := read(m.timeout(callMax), m.groupAt(m.victim), "k")
 	wantError(m.t, err, "listens at this address")
 	m.kill(m.victim)
 }
 
-// secondCluster runs a majority of the other cluster while the witness is still running.
-func (m *mistakes) secondCluster() {
+// runSecondCluster runs a majority of the other cluster while the witness is still running.
+func (m *mistakes) runSecondCluster() {
 	m.kill(m.victim)
 	m.kill(m.third)
 	var g *Group
 	for _, node := range []raft.NodeID{m.victim, m.third} {
-		h, err := Open(m.withDisk(node, m.foreign[node]))
+		h, err := Open(m.withDisk(node, m.foreignDisks[node]))
 		m.must(err)
 		defer h.Close()
 		g, err = h.Group(1, m.founders, counters)
 		m.must(err)
 	}
-	if sum, err := read(m.within(callMax), g, "k"); sum != 1 || err != nil {
+	if sum, err := read(m.timeout(callMax), g, "k"); sum != 1 || err != nil {
 		m.t.Fatalf("the other cluster reads %d, %v, want 1", sum, err)
 	}
 	m.wantProblem(m.witness, callMax, "different clusters")

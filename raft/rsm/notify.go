@@ -20,19 +20,19 @@ func (g *Group) Watch(ctx context.Context, read func(*View) error) error {
 		return errors.New("rsm: Watch needs a function")
 	}
 	for {
-		applied := g.applied.next()
-		l := g.local.Load()
-		called := false
+		entriesApplied := g.applied.next()
+		state := g.local.Load()
+		wasCalled := false
 		err := g.Read(ctx, func(v *View) error {
-			called = true
+			wasCalled = true
 			return read(v)
 		})
-		if err != nil && (called || !errors.Is(err, ErrRestoring)) {
+		if err != nil && (wasCalled || !errors.Is(err, ErrRestoring)) {
 			return err
 		}
 		select {
-		case <-applied:
-		case <-l.changed:
+		case <-entriesApplied:
+		case <-state.changed:
 		case <-ctx.Done():
 		case <-g.host.Done():
 		}
@@ -49,20 +49,20 @@ func (g *Group) WhileLeader(ctx context.Context, job func(context.Context) error
 	if job == nil {
 		return errors.New("rsm: WhileLeader needs a function")
 	}
-	for r := g.retries(ctx); ; {
-		l := g.local.Load()
-		if err := r.ended(nil); err != nil {
+	for retry := g.retries(ctx); ; {
+		state := g.local.Load()
+		if err := retry.checkEnded(nil); err != nil {
 			return fmt.Errorf("rsm: group %d: %w", g.id, err)
 		}
 		switch {
-		case g.fate().deleted:
+		case g.fate().isDeleted:
 			return fmt.Errorf("group %d: %w", g.id, ErrDeleted)
-		case l.leader != g.host.options.Self:
-			g.awaitChange(ctx, l)
-		case g.mayServe(l) != nil:
-			r.pause(l.changed)
+		case state.leader != g.host.options.Self:
+			g.awaitChange(ctx, state)
+		case g.checkMayServe(state) != nil:
+			retry.pause(state.changed)
 		default:
-			if err := g.runJob(ctx, l, job); err != nil {
+			if err := g.runJob(ctx, state, job); err != nil {
 				return err
 			}
 		}
@@ -70,16 +70,16 @@ func (g *Group) WhileLeader(ctx context.Context, job func(context.Context) error
 }
 
 // runJob runs the job of one leadership. Unless the job fails, it returns when that leadership has ended.
-func (g *Group) runJob(ctx context.Context, l *local, job func(context.Context) error) error {
-	var watching sync.WaitGroup
-	defer watching.Wait()
+func (g *Group) runJob(ctx context.Context, state *localState, job func(context.Context) error) error {
+	var watchers sync.WaitGroup
+	defer watchers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	watching.Go(func() {
-		g.awaitChange(ctx, l)
+	watchers.Go(func() {
+		g.awaitChange(ctx, state)
 		cancel()
 	})
-	watching.Go(func() { g.wakeIfCutOff(ctx, l) })
+	watchers.Go(func() { g.wakeIfCutOff(ctx, state) })
 	if err := job(ctx); err != nil && ctx.Err() == nil {
 		return err
 	}
@@ -92,19 +92,20 @@ const cutOffEvery = 500 * time.Millisecond
 
 // wakeIfCutOff makes an idle leader step down if it loses its majority. Otherwise it would stay idle, and its job would
 // never be canceled.
-func (g *Group) wakeIfCutOff(ctx context.Context, l *local) {
+func (g *Group) wakeIfCutOff(ctx context.Context, state *localState) {
 	for tick.Sleep(ctx, cutOffEvery) == nil {
 		if s, exists := g.host.raft.Status(g.id); exists && !s.HasQuorum {
 			// The read is only a way to wake the replica.
-			_, _ = g.readIndex(ctx, l)
+			_, _ = g.readIndex(ctx, state)
 		}
 	}
 }
 
-// awaitChange waits until l is replaced, or ctx or the host has ended.
-func (g *Group) awaitChange(ctx context.Context, l *local) {
+// awaitChange waits until the local replica or its leader differs from the given state, or until ctx or the host has
+// ended.
+func (g *Group) awaitChange(ctx context.Context, state *localState) {
 	select {
-	case <-l.changed:
+	case <-state.changed:
 	case <-ctx.Done():
 	case <-g.host.Done():
 	}

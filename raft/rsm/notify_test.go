@@ -15,25 +15,25 @@ import (
 func TestWatchSeesTheLatestState(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
-		var seen atomic.Int64
-		ended := make(chan error, 1)
-		ctx := w.within(time.Minute)
+		var seenCount atomic.Int64
+		watchResult := make(chan error, 1)
+		ctx := w.timeout(time.Minute)
 		go func() {
-			ended <- w.groupAt(3).Watch(ctx, func(v *View) error {
-				seen.Store(int64(count(v, "k")))
+			watchResult <- w.groupAt(3).Watch(ctx, func(v *View) error {
+				seenCount.Store(int64(count(v, "k")))
 				return nil
 			})
 		}()
-		wait.For(t, "the first call", func() bool { return seen.Load() == 1 })
+		wait.For(t, "the first call", func() bool { return seenCount.Load() == 1 })
 		w.wantAdd(1, 2)
-		wait.For(t, "the change", func() bool { return seen.Load() == 2 })
+		wait.For(t, "the change", func() bool { return seenCount.Load() == 2 })
 		wait.For(t, "the group sleeps", func() bool { return w.node(2).Stats().Awake == 0 })
 		w.kill(2)
 		w.wantAdd(1, 3)
-		wait.For(t, "the change of the next leader", func() bool { return seen.Load() == 3 })
+		wait.For(t, "the change that the next leader commits", func() bool { return seenCount.Load() == 3 })
 		wantError(t, w.groupAt(1).Watch(ctx, func(*View) error { return errRefused }), "", errRefused)
 		w.must(w.groupAt(1).Delete(ctx))
-		wantError(t, <-ended, "", ErrDeleted)
+		wantError(t, <-watchResult, "", ErrDeleted)
 	})
 }
 
@@ -41,12 +41,12 @@ func TestAJobFollowsTheLeadership(t *testing.T) {
 	inWorld(t, 1, func(t *testing.T, w *world) {
 		w.startAndAddOne(1, 2, 3)
 		var running [4]atomic.Bool
-		ended := make(chan error, 3)
+		results := make(chan error, 3)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		for _, node := range w.founders {
 			go func() {
-				ended <- w.groupAt(node).WhileLeader(ctx, func(ctx context.Context) error {
+				results <- w.groupAt(node).WhileLeader(ctx, func(ctx context.Context) error {
 					running[node].Store(true)
 					defer running[node].Store(false)
 					<-ctx.Done()
@@ -54,18 +54,18 @@ func TestAJobFollowsTheLeadership(t *testing.T) {
 				})
 			}()
 		}
-		onlyAtTwo := func() bool { return running[2].Load() && !running[1].Load() && !running[3].Load() }
-		wait.For(t, "the job runs at the leader", onlyAtTwo)
+		runsOnlyAtNode2 := func() bool { return running[2].Load() && !running[1].Load() && !running[3].Load() }
+		wait.For(t, "the job runs at the leader", runsOnlyAtNode2)
 		wait.For(t, "the group sleeps", func() bool { return w.node(2).Stats().Awake == 0 })
 		w.isolate(2)
 		wait.For(t, "the job has moved", func() bool { return !running[2].Load() && running[1].Load() != running[3].Load() })
 		w.net.HealAll()
-		wait.For(t, "the job is back", onlyAtTwo)
+		wait.For(t, "the job is back", runsOnlyAtNode2)
 		wantError(t, w.groupAt(2).WhileLeader(ctx, func(context.Context) error { return errRefused }), "", errRefused)
 		w.must(w.node(2).Close())
-		wantError(t, <-ended, "", ErrClosed)
+		wantError(t, <-results, "", ErrClosed)
 		cancel()
-		wantError(t, errors.Join(<-ended, <-ended), "", context.Canceled)
+		wantError(t, errors.Join(<-results, <-results), "", context.Canceled)
 	})
 }
 

@@ -29,11 +29,11 @@ type Options struct {
 	// Self is this node's id, from 1 to 65535. It is permanently tied to Dir. If a node loses Dir, it must
 	// come back under a new id, because it has forgotten its votes. The others refuse the old one.
 	Self raft.NodeID
-	// Peers has the HOST:PORT of the nodes, and may include this one. Nodes tell each other the addresses
-	// that they know, and keep them in Dir. So a new node needs to list only one that runs.
+	// Peers has the HOST:PORT of the nodes, and may include this one. Nodes tell each other the addresses that they
+	// know, and keep them in Dir. So a new node needs to list only one running node.
 	Peers map[raft.NodeID]string
-	// Addr is the HOST:PORT at which the others reach this node. Default: Peers[Self]. Port 0 takes a
-	// free one.
+	// Addr is the HOST:PORT at which the others reach this node. Default: Peers[Self]. With port 0, the host picks a
+	// free port.
 	Addr string
 	// Listen is the address to listen at, if that is not Addr: for example ":7000" in a container.
 	Listen string

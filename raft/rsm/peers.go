@@ -31,14 +31,14 @@ const (
 	regreetPause = 100 * time.Millisecond
 )
 
-// peers are the other nodes, each with the stream for this node's requests.
+// peers tracks the other nodes, each with the stream for this node's requests.
 type peers struct {
 	host *Host
 	// started is closed when the host may serve.
 	started chan struct{}
-	// answered is signaled when an attempt to greet a node ends.
-	answered chan struct{}
-	logged   protocol.Refusals
+	// greetingEnded is signaled when an attempt to greet a node ends.
+	greetingEnded  chan struct{}
+	loggedRefusals protocol.Refusals
 
 	// mu guards known and its values.
 	mu    sync.RWMutex
@@ -49,8 +49,8 @@ type peer struct {
 	peerStatus
 	// wake is signaled when the node should be greeted again.
 	wake chan struct{}
-	// fixed is true if the address is from Options.Peers.
-	fixed bool
+	// hasFixedAddr is true if the address is from Options.Peers.
+	hasFixedAddr bool
 	// boot is the boot number of the process that announced the address.
 	boot uint64
 	// stream is nil while the node is not connected.
@@ -65,7 +65,7 @@ func (ps *peers) open(h *Host) error {
 	ps.host = h
 	ps.known = make(map[raft.NodeID]*peer)
 	ps.started = make(chan struct{})
-	ps.answered = make(chan struct{}, 1)
+	ps.greetingEnded = make(chan struct{}, 1)
 	for node, addr := range h.options.Peers {
 		if !h.options.mayConnect(node) {
 			continue
@@ -73,10 +73,10 @@ func (ps *peers) open(h *Host) error {
 		if err := ps.setLocked(node, addr); err != nil {
 			return err
 		}
-		ps.known[node].fixed = true
+		ps.known[node].hasFixedAddr = true
 	}
-	for node, n := range r.Nodes {
-		ps.updateAddrLocked(node, n.Addr, n.Boot)
+	for node, record := range r.Nodes {
+		ps.updateAddrLocked(node, record.Addr, record.Boot)
 	}
 	return nil
 }
@@ -92,8 +92,8 @@ func (ps *peers) learn(node raft.NodeID, addr string, boot uint64) {
 }
 
 func (ps *peers) learnAll(r *roster) {
-	for node, n := range r.Nodes {
-		ps.learn(node, n.Addr, n.Boot)
+	for node, record := range r.Nodes {
+		ps.learn(node, record.Addr, record.Boot)
 	}
 }
 
@@ -120,7 +120,7 @@ func (ps *peers) updateAddrLocked(node raft.NodeID, addr string, boot uint64) {
 	if !ps.host.options.mayConnect(node) || checkNode(node) != nil || checkAddr(addr) != nil {
 		return
 	}
-	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && p.fixed {
+	if p := ps.known[node]; p == nil && len(ps.known) >= peersMax || p != nil && p.hasFixedAddr {
 		return
 	}
 	if ps.setLocked(node, addr) == nil {
@@ -135,7 +135,7 @@ func (ps *peers) setLocked(node raft.NodeID, addr string) error {
 	if ps.known[node] == nil {
 		p := &peer{wake: make(chan struct{}, 1)}
 		ps.known[node] = p
-		ps.host.life.spawn(func() { ps.keepConnected(node, p) })
+		ps.host.lifetime.spawn(func() { ps.keepConnected(node, p) })
 	}
 	return nil
 }
@@ -143,27 +143,27 @@ func (ps *peers) setLocked(node raft.NodeID, addr string) error {
 // forget drops a node that is gone. It returns false if the host still needs the node.
 func (ps *peers) forget(node raft.NodeID) bool {
 	h := ps.host
-	needed := slices.Contains(h.raft.Partners(), node)
+	isNeeded := slices.Contains(h.raft.Partners(), node)
 	ps.mu.Lock()
-	needed = needed || ps.known[node].fixed
-	if !needed {
+	isNeeded = isNeeded || ps.known[node].hasFixedAddr
+	if !isNeeded {
 		delete(ps.known, node)
 		h.transport.RemovePeer(node)
 	}
 	ps.mu.Unlock()
-	if !needed {
+	if !isNeeded {
 		h.stores.identity.forgetAddr(node)
 	}
-	return !needed
+	return !isNeeded
 }
 
 // findForgotten periodically exchanges a full greeting with a random node while the host has forgotten some addresses. The
 // response lists the nodes that are alive. Otherwise two nodes that have forgotten each other might never reconnect.
 func (ps *peers) findForgotten() {
 	h := ps.host
-	for tick.Sleep(h.life.ctx, min(findForgottenEvery, h.options.forgetAfter)) == nil {
+	for tick.Sleep(h.lifetime.ctx, min(findForgottenEvery, h.options.forgetAfter)) == nil {
 		if nodes := ps.connected(); len(nodes) > 0 && h.stores.identity.lacksAddrs() {
-			_ = h.greet(h.life.ctx, nodes[rand.IntN(len(nodes))], new(versions)) // The next round tries again.
+			_ = h.greet(h.lifetime.ctx, nodes[rand.IntN(len(nodes))], new(versions)) // The next round tries again.
 		}
 	}
 }
@@ -198,15 +198,15 @@ func (ps *peers) setStream(node raft.NodeID, s *stream) {
 
 // keepConnected maintains a stream to a node, reconnecting until the host ends or forgets the node.
 func (ps *peers) keepConnected(node raft.NodeID, p *peer) {
-	pauses := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
+	retryBackoff := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
 	lastReached := time.Now()
 	for failures := 0; time.Since(lastReached) < ps.host.options.forgetAfter || !ps.forget(node); failures++ {
-		if accepted := ps.run(node, p); accepted {
+		if accepted := ps.runStream(node, p); accepted {
 			failures = 0
 			lastReached = time.Now()
 		}
 		select {
-		case <-time.After(pauses.Wait(failures)):
+		case <-time.After(retryBackoff.Wait(failures)):
 		case <-p.wake:
 		case <-ps.host.Done():
 			return
@@ -233,9 +233,9 @@ func (ps *peers) keepGreeting(ctx context.Context, node raft.NodeID, p *peer, ex
 	}
 }
 
-// run greets a node, and then runs one stream until it breaks.
-func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
-	ctx, cancel := context.WithCancel(ps.host.life.ctx)
+// runStream greets a node, and then runs one stream until it breaks.
+func (ps *peers) runStream(node raft.NodeID, p *peer) (accepted bool) {
+	ctx, cancel := context.WithCancel(ps.host.lifetime.ctx)
 	defer cancel()
 	var exchanged versions
 	previous, _ := ps.statusOf(node)
@@ -254,13 +254,13 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	}
 	s := &stream{out: newOutbox[request](), waiting: make(map[uint64]chan<- answer)}
 	ps.setStream(node, s)
-	var sending sync.WaitGroup
-	sending.Go(func() {
+	var senders sync.WaitGroup
+	senders.Go(func() {
 		defer cancel()
 		// receiveAll returns the same error.
 		_ = s.out.drain(ctx, grpcStream)
 	})
-	sending.Go(func() {
+	senders.Go(func() {
 		defer cancel()
 		ps.keepGreeting(ctx, node, p, exchanged)
 	})
@@ -268,13 +268,13 @@ func (ps *peers) run(node raft.NodeID, p *peer) (accepted bool) {
 	cancel()
 	ps.setStream(node, nil)
 	s.end(failure(statusUnknown, fmt.Errorf("the connection to node %d broke: %w", node, err)))
-	sending.Wait()
+	senders.Wait()
 	return true
 }
 
 // connect opens a stream, and waits until the node has accepted it.
-func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error) {
-	grpcStream, err := ps.dial(ctx, node, service().Streams[0])
+func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messageStream, error) {
+	grpcStream, err := ps.dial(ctx, node, requestServiceDesc().Streams[0])
 	if err == nil {
 		_, err = receive(grpcStream)
 	}
@@ -282,7 +282,7 @@ func (ps *peers) connect(ctx context.Context, node raft.NodeID) (messages, error
 }
 
 // dial opens a stream to a node that was just greeted.
-func (ps *peers) dial(ctx context.Context, node raft.NodeID, kind grpc.StreamDesc) (messages, error) {
+func (ps *peers) dial(ctx context.Context, node raft.NodeID, streamDesc grpc.StreamDesc) (messageStream, error) {
 	h := ps.host
 	conn, ok := h.transport.Conn(node)
 	if !ok {
@@ -295,5 +295,5 @@ func (ps *peers) dial(ctx context.Context, node raft.NodeID, kind grpc.StreamDes
 		keyBoot, strconv.FormatUint(h.stores.boot, 10),
 		keyGreets, "1",
 		keyAddr, h.options.Addr)
-	return conn.NewStream(ctx, &kind, "/"+serviceName+"/"+kind.StreamName)
+	return conn.NewStream(ctx, &streamDesc, "/"+serviceName+"/"+streamDesc.StreamName)
 }

@@ -16,8 +16,8 @@ import (
 
 const (
 	// A node counts as lost if it answers none of lossSurveys surveys, which are lossPause apart. A survey asks all
-	// nodes about their replicas of the group.
-	// That is long enough for a host that has just started to connect, and for an election.
+	// nodes about their replicas of the group. Together the surveys take long enough for a host that has just started
+	// to connect, and for an election.
 	lossSurveys = 4
 	lossPause   = 1500 * time.Millisecond
 	// recoveryEpochs is the amount by which a recovery raises the epoch. It must exceed the number of membership
@@ -31,8 +31,8 @@ type Loss struct {
 	Nodes []raft.NodeID
 	// Last is the last log entry that is kept. No surviving node can tell how many entries came after it.
 	Last raft.Index
-	// Token accepts this loss if it is passed to [Group.Recover]. It is valid for one recovery of this group at
-	// this node, also after a restart. So it does no harm if it is left in a program's flags.
+	// Token is passed to [Group.Recover] to accept this loss. It is valid for one recovery of this group at this node,
+	// also after a restart. So it does no harm if it is left in a program's flags.
 	Token string
 }
 
@@ -73,12 +73,12 @@ func (g *Group) Recover(ctx context.Context, acceptLoss string) error {
 // old replicas are not fenced.
 func (g *Group) applyRecovery(ctx context.Context, recovery decision) error {
 	h := g.host
-	if err := h.life.enter(); err != nil {
+	if err := h.lifetime.enter(); err != nil {
 		return err
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	if err := h.ledger.add(recovery); err != nil {
-		h.life.fail(err)
+		h.lifetime.fail(err)
 		return err
 	}
 	if err := h.raft.Recover(g.key(recovery.survivor), epochOf(recovery.floor), recovery.floor); err != nil {
@@ -96,13 +96,13 @@ func (g *Group) planRecovery(ctx context.Context) (Loss, decision, error) {
 	if err != nil {
 		return Loss{}, decision{}, err
 	}
-	epoch := max(e.members.Epoch, epochOf(e.fate.latest.floor)) + recoveryEpochs
+	epoch := max(e.membership.Epoch, epochOf(e.fate.latest.floor)) + recoveryEpochs
 	if epoch >= epochMax {
 		return Loss{}, decision{}, errors.New("the group has had too many recoveries and changes of members")
 	}
-	local := e.reports[e.self]
-	recovery := decision{group: g.name(), floor: raft.ReplicaID(epoch << epochShift), survivor: local.Replica, earlierRecoveries: e.fate.recoveries}
-	loss := Loss{Nodes: e.lost(), Last: local.Last}
+	ownReport := e.reports[e.self]
+	recovery := decision{group: g.name(), floor: raft.ReplicaID(epoch << epochShift), survivor: ownReport.Replica, earlierRecoveries: e.fate.recoveries}
+	loss := Loss{Nodes: e.lostNodes(), Last: ownReport.Last}
 	facts := fmt.Append(encodeDecisions([]decision{recovery}), loss.Nodes, loss.Last, g.host.stores.randomID)
 	sum := sha256.Sum256(facts)
 	loss.Token = fmt.Sprintf("%d-%x", g.id, sum[:4])
@@ -112,9 +112,9 @@ func (g *Group) planRecovery(ctx context.Context) (Loss, decision, error) {
 // evidence is what a node has found out about a group that it is asked to recover.
 type evidence struct {
 	self raft.NodeID
-	// members is the latest membership in this node's log.
-	members raft.Membership
-	fate    fate
+	// membership is the latest membership in this node's log.
+	membership raft.Membership
+	fate       fate
 	// reports has the latest report of each node, including this one.
 	reports reports
 }
@@ -125,14 +125,14 @@ func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
 	for round := 1; ; round++ {
 		s, exists := h.raft.Status(g.id)
 		switch {
-		case g.fate().deleted:
+		case g.fate().isDeleted:
 			return e, ErrDeleted
 		case !exists:
 			return e, cmp.Or(h.Err(), ErrNotMember)
 		}
-		e.members = s.Membership
+		e.membership = s.Membership
 		e.fate = g.fate()
-		maps.Copy(e.reports, g.survey(ctx, append(h.peers.nodes(), e.self), e.members))
+		maps.Copy(e.reports, g.survey(ctx, append(h.peers.nodes(), e.self), e.membership))
 		if err := cmp.Or(h.Err(), ctx.Err()); err != nil || round == lossSurveys {
 			return e, err
 		}
@@ -144,19 +144,19 @@ func (g *Group) gatherEvidence(ctx context.Context) (evidence, error) {
 
 // check returns why the group must not be recovered at this node, or nil.
 func (e evidence) check() error {
-	local := e.reports[e.self]
+	ownReport := e.reports[e.self]
 	for _, node := range e.reports.nodes() {
 		if err := e.checkNode(node); err != nil {
 			return err
 		}
 	}
-	if !local.Fenced && e.hasMajority(e.members.Voters) && (!e.members.Joint() || e.hasMajority(e.members.Outgoing)) {
+	if !ownReport.Fenced && e.hasMajority(e.membership.Voters) && (!e.membership.Joint() || e.hasMajority(e.membership.Outgoing)) {
 		return errors.New("a majority of the members is up, so it needs no recovery")
 	}
-	if !local.Usable {
+	if !ownReport.Usable {
 		return errors.New("the replica on this node is empty or damaged")
 	}
-	if best := e.best(); best != e.self {
+	if best := e.bestNode(); best != e.self {
 		return fmt.Errorf("node %d has the best replica that is left: recover the group there", best)
 	}
 	return nil
@@ -191,20 +191,20 @@ func (e evidence) hasMajority(voters []raft.Member) bool {
 	return liveVoters > len(voters)/2
 }
 
-// best returns the node with the most up-to-date log among the replicas that share this one's history. Ties go to the
+// bestNode returns the node with the most up-to-date log among the replicas that share this one's history. Ties go to the
 // lowest ID, so that only one survivor succeeds if all of them try.
-func (e evidence) best() raft.NodeID {
-	local := e.reports[e.self]
+func (e evidence) bestNode() raft.NodeID {
+	ownReport := e.reports[e.self]
 	candidates := slices.DeleteFunc(e.reports.nodes(), func(node raft.NodeID) bool {
 		r := e.reports[node]
-		return !r.Usable || r.Floor != local.Floor || r.Survivor != local.Survivor
+		return !r.Usable || r.Floor != ownReport.Floor || r.Survivor != ownReport.Survivor
 	})
 	return slices.MaxFunc(candidates, func(a, b raft.NodeID) int {
-		x, y := e.reports[a], e.reports[b]
-		return cmp.Or(cmp.Compare(x.LastTerm, y.LastTerm), cmp.Compare(x.Last, y.Last), cmp.Compare(b, a))
+		reportA, reportB := e.reports[a], e.reports[b]
+		return cmp.Or(cmp.Compare(reportA.LastTerm, reportB.LastTerm), cmp.Compare(reportA.Last, reportB.Last), cmp.Compare(b, a))
 	})
 }
 
-func (e evidence) lost() []raft.NodeID {
-	return slices.DeleteFunc(nodesOf(e.members.All()), func(node raft.NodeID) bool { return e.reports[node].Usable })
+func (e evidence) lostNodes() []raft.NodeID {
+	return slices.DeleteFunc(nodesOf(e.membership.All()), func(node raft.NodeID) bool { return e.reports[node].Usable })
 }

@@ -26,15 +26,15 @@ func (w *world) startAndAddOne(nodes ...raft.NodeID) {
 
 func (w *world) recoverAt(node raft.NodeID) Loss {
 	w.t.Helper()
-	loss, err := w.groupAt(node).PlanRecovery(w.within(time.Minute))
+	loss, err := w.groupAt(node).PlanRecovery(w.timeout(time.Minute))
 	w.must(err)
-	w.must(w.groupAt(node).Recover(w.within(time.Minute), loss.Token))
+	w.must(w.groupAt(node).Recover(w.timeout(time.Minute), loss.Token))
 	return loss
 }
 
 func (w *world) wantNoRecovery(node raft.NodeID, reason string) {
 	w.t.Helper()
-	_, err := w.groupAt(node).PlanRecovery(w.within(time.Minute))
+	_, err := w.groupAt(node).PlanRecovery(w.timeout(time.Minute))
 	wantError(w.t, err, reason)
 }
 
@@ -56,7 +56,7 @@ func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(1)
 		w.kill(2)
-		wantError(t, w.groupAt(3).Recover(w.within(time.Minute), "yes"), "does not accept the loss of the nodes [1 2]")
+		wantError(t, w.groupAt(3).Recover(w.timeout(time.Minute), "yes"), "does not accept the loss of the nodes [1 2]")
 		loss := w.recoverAt(3)
 		w.wantAdd(3, 2)
 		w.kill(3)
@@ -66,21 +66,21 @@ func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 		w.net.Delay(ipOf(3), ipOf(1), 300*time.Millisecond)
 		w.net.Delay(ipOf(3), ipOf(2), 300*time.Millisecond)
 		w.start(1, 2)
-		if got, err := add(w.within(time.Minute), w.groupAt(2), "k"); got != 3 || err != nil {
-			t.Fatalf("got %d, %v, want 3", got, err)
+		if got, err := add(w.timeout(time.Minute), w.groupAt(2), "k"); got != 3 || err != nil {
+			t.Fatalf("an addition at a lost node returned %d and error %v, want 3 from the survivor", got, err)
 		}
-		_, err := read(w.within(callMax), w.groupAt(1), "k")
+		_, err := read(w.timeout(callMax), w.groupAt(1), "k")
 		wantError(t, err, "", ErrNotMember)
 		w.net.Delay(ipOf(3), ipOf(1), 0)
 		w.net.Delay(ipOf(3), ipOf(2), 0)
 		w.awaitNoReplica(1, 2)
-		w.must(w.groupAt(1).AddMember(w.within(time.Minute), 1))
-		w.must(w.groupAt(1).AddMember(w.within(time.Minute), 2))
+		w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 1))
+		w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 2))
 		w.wantRead(2, 3)
 
 		w.kill(1)
 		w.kill(2)
-		wantError(t, w.groupAt(3).Recover(w.within(time.Minute), loss.Token), "does not accept")
+		wantError(t, w.groupAt(3).Recover(w.timeout(time.Minute), loss.Token), "does not accept")
 	})
 }
 
@@ -114,9 +114,9 @@ func TestOnlyTheBestSurvivorRecovers(t *testing.T) {
 		w.start(4)
 		w.wantNoRecovery(4, "node 5 has the best replica")
 		if loss := w.recoverAt(5); !slices.Equal(loss.Nodes, []raft.NodeID{1, 2, 3}) {
-			t.Errorf("the lost nodes are %v", loss.Nodes)
+			t.Errorf("the lost nodes are %v, want 1, 2 and 3", loss.Nodes)
 		}
-		w.must(w.groupAt(5).AddMember(w.within(time.Minute), 4))
+		w.must(w.groupAt(5).AddMember(w.timeout(time.Minute), 4))
 		w.wantRead(4, 2)
 	})
 }
@@ -129,7 +129,7 @@ func TestFencedReplicasAreKeptIfTheSurvivorIsLostToo(t *testing.T) {
 		w.recoverAt(3)
 		w.kill(3)
 		w.start(1, 2) // Only node 4 can tell them about the recovery.
-		_, err := add(w.within(5*time.Second), w.groupAt(2), "k")
+		_, err := add(w.timeout(5*time.Second), w.groupAt(2), "k")
 		wantError(t, err, "")
 		w.wantNoRecovery(2, "node 1 has the best replica")
 		w.recoverAt(1)
@@ -146,10 +146,10 @@ func TestTwoRecoveriesStopBothSides(t *testing.T) {
 		w.recoverAt(3)
 		w.wantAdd(3, 2)
 		w.net.HealAll()
-		wait.For(t, "both survivors know of the two recoveries", func() bool { return w.groupAt(1).fate().split && w.groupAt(3).fate().split })
-		_, err := add(w.within(callMax), w.groupAt(1), "k")
+		wait.For(t, "both survivors know of the two recoveries", func() bool { return w.groupAt(1).fate().isSplit && w.groupAt(3).fate().isSplit })
+		_, err := add(w.timeout(callMax), w.groupAt(1), "k")
 		wantError(t, err, "recovered at two nodes")
-		_, err = read(w.within(callMax), w.groupAt(3), "k")
+		_, err = read(w.timeout(callMax), w.groupAt(3), "k")
 		wantError(t, err, "recovered at two nodes")
 		w.recoverAt(3)
 		w.awaitNoReplica(1)
@@ -162,12 +162,12 @@ func TestACrashInARecoveryLeavesTheGroupFenced(t *testing.T) {
 		w.startAndAddOne(1, 2, 3)
 		w.kill(2)
 		w.kill(3)
-		_, recovery, err := w.groupAt(1).planRecovery(w.within(time.Minute))
+		_, recovery, err := w.groupAt(1).planRecovery(w.timeout(time.Minute))
 		w.must(err)
 		w.must(w.node(1).ledger.add(recovery))
 		w.kill(1)
 		w.start(1, 3)
-		_, err = add(w.within(5*time.Second), w.groupAt(1), "k")
+		_, err = add(w.timeout(5*time.Second), w.groupAt(1), "k")
 		wantError(t, err, "if it was interrupted, repeat it")
 		w.recoverAt(1)
 		w.wantAdd(3, 2)
@@ -179,11 +179,11 @@ func TestTheOldMajorityCannotHarmARecoveredGroup(t *testing.T) {
 		w.startAndAddOne(1, 2, 3)
 		w.isolate(3)
 		w.recoverAt(3)
-		w.must(w.groupAt(1).RemoveMember(w.within(time.Minute), 3))
-		w.must(w.groupAt(1).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(1).RemoveMember(w.timeout(time.Minute), 3))
+		w.must(w.groupAt(1).Delete(w.timeout(time.Minute)))
 		w.net.HealAll()
 		wait.For(t, "the survivor knows of the deletion", func() bool {
-			decisions, _ := w.node(3).ledger.after(0)
+			decisions, _ := w.node(3).ledger.decisionsAfter(0)
 			return len(decisions) == 2
 		})
 		wantError(t, w.groupAt(3).join(w.groupAt(3).founders.member(9, 3).Replica), "recovered without")
@@ -202,13 +202,13 @@ func TestADeletedGroupStaysDeleted(t *testing.T) {
 		w.startAndAddOne(1, 2, 3, 4)
 		wantGroups(4, 1, 2)
 		w.kill(3)
-		w.must(w.groupAt(4).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(4).Delete(w.timeout(time.Minute)))
 		wantGroups(4, 2)
-		_, err := add(w.within(callMax), w.groupAt(4), "k")
+		_, err := add(w.timeout(callMax), w.groupAt(4), "k")
 		wantError(t, err, "", ErrDeleted)
-		_, err = read(w.within(callMax), w.groupAt(1), "k")
+		_, err = read(w.timeout(callMax), w.groupAt(1), "k")
 		wantError(t, err, "", ErrDeleted)
-		w.must(w.groupAt(2).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(2).Delete(w.timeout(time.Minute)))
 		w.awaitNoReplica(1, 2)
 
 		w.kill(1)
@@ -258,7 +258,7 @@ func TestAGroupRecoversFromOlderCopies(t *testing.T) {
 		w.wantAdd(1, 2)
 		w.kill(1)
 		w.start(1)
-		w.must(w.groupAt(2).AddMember(w.within(time.Minute), 2))
+		w.must(w.groupAt(2).AddMember(w.timeout(time.Minute), 2))
 		w.wantRead(2, 2)
 	})
 }
@@ -272,7 +272,7 @@ func TestDecisionsStayInTheirCluster(t *testing.T) {
 		w.node(1).disk = vfs.NewCrashableMem()
 		w.node(2).disk = vfs.NewCrashableMem()
 		w.start(1, 2)
-		w.must(w.groupAt(1).Delete(w.within(time.Minute)))
+		w.must(w.groupAt(1).Delete(w.timeout(time.Minute)))
 		w.start(3)
 		w.recoverAt(3)
 		w.wantAdd(3, 2)
@@ -295,7 +295,7 @@ func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
 		w.net.Limit(ipOf(3), ipOf(1), 40_000)
 		w.net.Limit(ipOf(3), ipOf(2), 40_000)
 		w.start(1, 2)
-		_, err := read(w.within(time.Minute), w.groupAt(2), "k")
+		_, err := read(w.timeout(time.Minute), w.groupAt(2), "k")
 		wantError(t, err, "", ErrNotMember)
 	})
 }

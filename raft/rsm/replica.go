@@ -55,7 +55,7 @@ func (f founders) member(epoch uint64, node raft.NodeID) raft.Member {
 	return raft.Member{Replica: raft.ReplicaID(id), Node: node}
 }
 
-// owns reports whether a replica ID belongs to this founder list and to the given node.
+// owns reports whether a replica ID belongs to this list of founders and to the given node.
 func (f founders) owns(replica raft.ReplicaID, node raft.NodeID) bool {
 	return epochOf(replica) > 0 && f.member(epochOf(replica), node).Replica == replica
 }
@@ -71,8 +71,8 @@ func (f founders) membership() raft.Membership {
 	return m
 }
 
-// local is an immutable snapshot of this node's replica ID and leader for a group.
-type local struct {
+// localState is an immutable snapshot of this node's replica ID and leader for a group.
+type localState struct {
 	// replica is 0 if this node has no replica.
 	replica raft.ReplicaID
 	// leader is the leader known to the replica, or 0.
@@ -87,30 +87,31 @@ func (g *Group) key(replica raft.ReplicaID) raft.ReplicaKey {
 
 // setReplica publishes a new replica ID, or 0 for none. The caller must hold g.replacing.
 func (g *Group) setReplica(replica raft.ReplicaID) {
-	close(g.local.Swap(&local{replica: replica, changed: make(chan struct{})}).changed)
+	close(g.local.Swap(&localState{replica: replica, changed: make(chan struct{})}).changed)
 }
 
-// leaderChanged is multiraft's OnLeader.
+// leaderChanged records the new leader of a group, and wakes the calls that wait for one. It is
+// multiraft.Options.OnLeader.
 func (h *Host) leaderChanged(c multiraft.LeaderChange) {
 	g, ok := h.find(c.Group)
 	if !ok {
 		return
 	}
-	old := g.local.Load()
-	next := &local{replica: c.Replica, leader: c.Leader.Node, changed: make(chan struct{})}
+	oldState := g.local.Load()
+	newState := &localState{replica: c.Replica, leader: c.Leader.Node, changed: make(chan struct{})}
 	// Ignore the change if the replica is being removed.
-	if old.replica == c.Replica && g.local.CompareAndSwap(old, next) {
-		close(old.changed)
+	if oldState.replica == c.Replica && g.local.CompareAndSwap(oldState, newState) {
+		close(oldState.changed)
 	}
-	if next.leader != 0 && !g.health.unconfirmed.Load() {
+	if newState.leader != 0 && !g.health.unconfirmed.Load() {
 		g.health.otherFounders.Store(nil)
 	}
 }
 
-// replicaRemoved is multiraft's OnRemoved.
+// replicaRemoved starts deleting a replica that its group has removed. It is multiraft.Options.OnRemoved.
 func (h *Host) replicaRemoved(key raft.ReplicaKey) {
 	if g, ok := h.find(key.Group); ok {
-		h.life.spawn(func() { g.retire(key.Replica) })
+		h.lifetime.spawn(func() { g.retire(key.Replica) })
 	}
 }
 
@@ -120,7 +121,7 @@ func (g *Group) resume() error {
 		return ErrDeleted
 	}
 	self := g.host.options.Self
-	if replica, ok := g.host.recorded[g.id]; ok {
+	if replica, ok := g.host.recordedReplicas[g.id]; ok {
 		if !g.founders.owns(replica, self) {
 			return g.correctFounders(replica)
 		}
@@ -137,14 +138,14 @@ func (g *Group) resume() error {
 }
 
 // start starts a replica. The caller must hold g.replacing.
-func (g *Group) start(replica raft.ReplicaID, first raft.Membership) error {
+func (g *Group) start(replica raft.ReplicaID, firstMembership raft.Membership) error {
 	g.health.unconfirmed.Store(g.needsConfirmation(replica))
 	// Publish the replica first, because it may learn of a leader before Start returns.
 	g.setReplica(replica)
 	err := g.host.raft.Start(multiraft.ReplicaSpec{
-		Group: g.id, Replica: replica, First: first, Lazy: true, HaltOnDamage: true, Isolated: true,
+		Group: g.id, Replica: replica, First: firstMembership, Lazy: true, HaltOnDamage: true, Isolated: true,
 		NewStateMachine: func(*statestore.Replica) multiraft.StateMachine {
-			return &machine{apply: g.apply, onCommitted: func(p phase) { g.committed(replica, p) }}
+			return &machine{apply: g.apply, onCommitted: func(p phase) { g.onCommitted(replica, p) }}
 		},
 	})
 	if err != nil {
@@ -178,14 +179,14 @@ func (g *Group) retire(replica raft.ReplicaID) {
 		return
 	}
 	if err := g.remove(); err != nil {
-		g.host.life.fail(err)
+		g.host.lifetime.fail(err)
 	}
 }
 
 // remove deletes the replica, if there is one. The caller must hold g.replacing.
 func (g *Group) remove() error {
-	replica := cmp.Or(g.local.Load().replica, g.misfounded)
-	g.misfounded = 0
+	replica := cmp.Or(g.local.Load().replica, g.wrongFoundersReplica)
+	g.wrongFoundersReplica = 0
 	if replica == 0 {
 		return nil
 	}

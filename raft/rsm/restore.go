@@ -19,9 +19,9 @@ const (
 	abortWait = 5 * time.Second
 )
 
-// Restore fills a group that has no keys from a backup. The argument from is the id of the group that was backed up,
-// which may be in another cluster. A backup of any other group is refused. Call Restore at one node, member
-// or not. The data reaches the replicas through the log.
+// Restore fills a group that has no keys from a backup. The argument sourceGroup is the ID of the group that was backed
+// up, which may be in another cluster. A backup of any other group is refused. Call Restore at one node, member or not.
+// The data reaches the replicas through the log.
 //
 // The keys appear all at once, after the backup's checksum is verified. Until then, reads and commands may
 // fail with [ErrRestoring]. After an error the group is empty again, which may take five seconds beyond
@@ -30,9 +30,9 @@ const (
 //   - If the error matches ErrRestoring, or the process has died, the group may go on refusing calls. Call
 //     Restore again, at any node.
 //   - If it matches [ErrUnknownOutcome], the restore may have succeeded.
-func (g *Group) Restore(ctx context.Context, from raft.GroupID, backup io.Reader) error {
+func (g *Group) Restore(ctx context.Context, sourceGroup raft.GroupID, backup io.Reader) error {
 	r := restorer{group: g, id: rand.Uint64(), partBytes: cmp.Or(g.host.options.partBytes, partBytesDefault)}
-	if err := r.run(ctx, from, backup); err != nil {
+	if err := r.run(ctx, sourceGroup, backup); err != nil {
 		return fmt.Errorf("rsm: restore group %d: %w", g.id, errors.Join(err, r.abort(ctx)))
 	}
 	return nil
@@ -43,19 +43,19 @@ type restorer struct {
 	group     *Group
 	id        uint64
 	partBytes int
-	// parts counts the commands that were proposed.
-	parts uint64
+	// partCount counts the commands that were proposed.
+	partCount uint64
 	// pieces holds the encoded pieces of the next command.
 	pieces []byte
 }
 
-func (r *restorer) run(ctx context.Context, from raft.GroupID, backup io.Reader) error {
-	source, err := readBackupHead(backup)
+func (r *restorer) run(ctx context.Context, sourceGroup raft.GroupID, backup io.Reader) error {
+	backupGroup, err := readBackupHead(backup)
 	if err != nil {
 		return err
 	}
-	if source != from {
-		return fmt.Errorf("the backup is of group %d, not of group %d", source, from)
+	if backupGroup != sourceGroup {
+		return fmt.Errorf("the backup is of group %d, not of group %d", backupGroup, sourceGroup)
 	}
 	if err := r.group.checkMembersKnowControl(ctx); err != nil {
 		return err
@@ -82,12 +82,12 @@ func (r *restorer) add(ctx context.Context, key, value []byte) error {
 }
 
 // send proposes the buffered pieces. Passing stageServing completes the restore.
-func (r *restorer) send(ctx context.Context, next stage) error {
-	r.parts++
-	command := append(phase{stage: next, restore: r.id, parts: r.parts}.encode(), r.pieces...)
+func (r *restorer) send(ctx context.Context, nextStage stage) error {
+	r.partCount++
+	command := append(phase{stage: nextStage, restoreID: r.id, partCount: r.partCount}.encode(), r.pieces...)
 	r.pieces = r.pieces[:0]
 	_, err := r.group.propose(ctx, controlVersion, command)
-	if next != stageServing && errors.Is(err, ErrUnknownOutcome) {
+	if nextStage != stageServing && errors.Is(err, ErrUnknownOutcome) {
 		// The restore has failed, whatever becomes of this part.
 		return cmp.Or(r.group.host.Err(), ctx.Err(), errInterrupted)
 	}
@@ -96,12 +96,12 @@ func (r *restorer) send(ctx context.Context, next stage) error {
 
 // abort removes what the restore has stored. It has no effect on a restore that is complete, or on another one.
 func (r *restorer) abort(ctx context.Context) error {
-	if r.parts == 0 {
+	if r.partCount == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), abortWait)
 	defer cancel()
-	_, err := r.group.propose(ctx, controlVersion, phase{stage: stageAborted, restore: r.id}.encode())
+	_, err := r.group.propose(ctx, controlVersion, phase{stage: stageAborted, restoreID: r.id}.encode())
 	if err == nil || errors.Is(err, errInterrupted) || errors.Is(err, ErrDeleted) {
 		return nil
 	}

@@ -32,7 +32,7 @@ type nodeRecord struct {
 	Dir string `json:",omitempty"`
 	// Addr is empty if the node has been unreachable for a long time.
 	Addr string `json:",omitempty"`
-	// Boot is the first stamp of the node's latest process.
+	// Boot is the boot number of the node's latest process, which is the first stamp that this process has issued.
 	Boot uint64 `json:",omitempty"`
 	// Stamp is the latest stamp received directly from the node.
 	Stamp uint64 `json:",omitempty"`
@@ -41,15 +41,15 @@ type nodeRecord struct {
 // gap lies between the last stamp of a process and the first of the next. The directory has issued no stamp in between.
 type gap struct{ After, Before uint64 }
 
-func (r *roster) own() nodeRecord { return r.Nodes[r.Self] }
+func (r *roster) ownRecord() nodeRecord { return r.Nodes[r.Self] }
 
 // check returns an error if the roster is malformed.
 func (r *roster) check() error {
-	if own := r.own(); own.Dir == "" || own.Boot == 0 || len(r.Nodes) > rosterMax || len(r.Gaps) > gapsMax {
+	if record := r.ownRecord(); record.Dir == "" || record.Boot == 0 || len(r.Nodes) > rosterMax || len(r.Gaps) > gapsMax {
 		return errors.New("the list of nodes is incomplete or too long")
 	}
-	for node, n := range r.Nodes {
-		if err := n.check(node); err != nil {
+	for node, record := range r.Nodes {
+		if err := record.check(node); err != nil {
 			return err
 		}
 	}
@@ -65,8 +65,8 @@ func (n nodeRecord) check(node raft.NodeID) error {
 
 // isAlone reports whether no other node has ever been admitted with its directory.
 func (r *roster) isAlone() bool {
-	for node, n := range r.Nodes {
-		if node != r.Self && n.Dir != "" {
+	for node, record := range r.Nodes {
+		if node != r.Self && record.Dir != "" {
 			return false
 		}
 	}
@@ -75,25 +75,25 @@ func (r *roster) isAlone() bool {
 
 // disagrees reports whether two rosters know a node with different directories.
 func (r *roster) disagrees(other *roster, node raft.NodeID) bool {
-	ours, theirs := r.Nodes[node].Dir, other.Nodes[node].Dir
-	return ours != "" && theirs != "" && ours != theirs
+	ourDir, theirDir := r.Nodes[node].Dir, other.Nodes[node].Dir
+	return ourDir != "" && theirDir != "" && ourDir != theirDir
 }
 
 // conflict returns an error if two rosters cannot belong to one cluster.
 func (r *roster) conflict(other *roster) error {
-	disputed := slices.DeleteFunc(slices.Sorted(maps.Keys(other.Nodes)), func(node raft.NodeID) bool {
+	disputedNodes := slices.DeleteFunc(slices.Sorted(maps.Keys(other.Nodes)), func(node raft.NodeID) bool {
 		return !r.disagrees(other, node)
 	})
-	if len(disputed) == 0 {
+	if len(disputedNodes) == 0 {
 		return nil
 	}
 	remedy := fmt.Sprintf("If both belong to one cluster, put %v into option Banned at all nodes, "+
-		"as docs/raft-faults.md describes", disputed)
+		"as docs/raft-faults.md describes", disputedNodes)
 	if r.disagrees(other, r.Self) || r.disagrees(other, other.Self) {
 		remedy = "Stop the one that is wrong. It can come back with an empty directory and a new ID"
 	}
 	return fmt.Errorf("nodes %d and %d belong to different clusters, or a node has lost its data: "+
-		"they know the nodes %v with different directories. %s", r.Self, other.Self, disputed, remedy)
+		"they know the nodes %v with different directories. %s", r.Self, other.Self, disputedNodes, remedy)
 }
 
 // drop deletes the records of some nodes.
@@ -106,52 +106,52 @@ func (r *roster) drop(nodes []raft.NodeID) {
 // hasSkipped reports whether another node has seen a stamp that this directory never issued, which means that the
 // directory is an older copy.
 func (r *roster) hasSkipped(other *roster) bool {
-	seen := other.Nodes[r.Self]
-	if seen.Dir != r.own().Dir {
+	seenRecord := other.Nodes[r.Self]
+	if seenRecord.Dir != r.ownRecord().Dir {
 		return false
 	}
-	return seen.Boot > r.own().Boot || slices.ContainsFunc(r.Gaps, func(g gap) bool {
-		return g.contains(seen.Boot) || g.contains(seen.Stamp)
+	return seenRecord.Boot > r.ownRecord().Boot || slices.ContainsFunc(r.Gaps, func(g gap) bool {
+		return g.contains(seenRecord.Boot) || g.contains(seenRecord.Stamp)
 	})
 }
 
 func (g gap) contains(stamp uint64) bool { return g.After < stamp && stamp < g.Before }
 
 // merge adds what an admitted node knows. It returns true if a directory or an address is new.
-func (r *roster) merge(other *roster) (gained bool) {
+func (r *roster) merge(other *roster) (hasNewInfo bool) {
 	r.makeRoomFor(other.Self)
-	sender := other.own()
+	sender := other.ownRecord()
 	sender.Stamp = max(sender.Stamp, r.Nodes[other.Self].Stamp)
-	gained = r.put(other.Self, sender)
+	hasNewInfo = r.put(other.Self, sender)
 	for node, reported := range other.Nodes {
 		if node != other.Self && r.learn(node, reported) {
-			gained = true
+			hasNewInfo = true
 		}
 	}
-	return gained
+	return hasNewInfo
 }
 
 // learn accepts a record from a third node if it is newer or more complete. It keeps the known stamp, which may later
-// expose an older copy of the directory.
-func (r *roster) learn(node raft.NodeID, reported nodeRecord) (gained bool) {
-	known := r.Nodes[node]
-	addsDir := known.Dir == "" && reported.Dir != ""
-	isLater := known.Dir == reported.Dir && reported.Boot > known.Boot
+// expose an older copy of the directory. It returns true if the directory or the address is new.
+func (r *roster) learn(node raft.NodeID, reported nodeRecord) (hasNewInfo bool) {
+	knownRecord := r.Nodes[node]
+	addsDir := knownRecord.Dir == "" && reported.Dir != ""
+	isLater := knownRecord.Dir == reported.Dir && reported.Boot > knownRecord.Boot
 	if node == r.Self || !addsDir && !isLater {
 		return false
 	}
-	reported.Stamp = known.Stamp
+	reported.Stamp = knownRecord.Stamp
 	return r.put(node, reported)
 }
 
 // put sets a record if there is room. It returns true if the directory or the address is new.
-func (r *roster) put(node raft.NodeID, n nodeRecord) (gained bool) {
+func (r *roster) put(node raft.NodeID, record nodeRecord) (hasNewInfo bool) {
 	old, known := r.Nodes[node]
 	if !known && len(r.Nodes) >= rosterMax {
 		return false
 	}
-	r.Nodes[node] = n
-	return old.Dir != n.Dir || old.Addr != n.Addr
+	r.Nodes[node] = record
+	return old.Dir != record.Dir || old.Addr != record.Addr
 }
 
 // makeRoomFor drops the oldest of the nodes that are gone, if the roster is full.

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// TestLongRows covers the rows of docs/raft-faults.md that no quick test covers. Node 2 leads when a fault begins.
+// TestLongRows covers the rows of the tables of faults in docs/raft-faults.md that no quick test covers. Node 2 leads
+// when a fault begins.
 func TestLongRows(t *testing.T) {
 	for name, row := range map[string]func(*testing.T, *world){
 		"killed while starting": func(_ *testing.T, w *world) {
@@ -32,11 +33,11 @@ func TestLongRows(t *testing.T) {
 		"the log hangs": func(t *testing.T, w *world) {
 			released := make(chan struct{})
 			defer close(released)
-			w.startThenSync(func() error { <-released; return nil })
+			w.startWithSyncHook(func() error { <-released; return nil })
 			w.wantAddWithin(1, 20*time.Second, 2)
 		},
 		"a slow disk": func(_ *testing.T, w *world) {
-			w.startThenSync(func() error {
+			w.startWithSyncHook(func() error {
 				time.Sleep(500 * time.Millisecond)
 				return nil
 			})
@@ -80,17 +81,17 @@ func TestLongRows(t *testing.T) {
 			time.Sleep(3 * time.Second)
 			w.net.Limit(ipOf(2), ipOf(4), 16<<10)
 			w.start(4)
-			if err := w.groupAt(1).AddMember(w.within(2*time.Second), 4); err == nil {
+			if err := w.groupAt(1).AddMember(w.timeout(2*time.Second), 4); err == nil {
 				t.Fatal("the copy has ended too early for this test")
 			}
 			w.kill(4)
 			w.net.Limit(ipOf(2), ipOf(4), 1<<30)
 			w.start(4)
-			w.must(w.groupAt(1).AddMember(w.within(time.Minute), 4))
+			w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 4))
 			w.must(w.readBlob(4, "c"))
 		},
 		"a full disk": func(t *testing.T, w *world) {
-			w.startThenSync(func() error { return syscall.ENOSPC })
+			w.startWithSyncHook(func() error { return syscall.ENOSPC })
 			w.wantAdd(1, 2)
 			wantError(t, w.node(2).Err(), "no space")
 		},
@@ -98,7 +99,7 @@ func TestLongRows(t *testing.T) {
 			w.startAndMeet()
 			time.Sleep(2 * stampEvery)
 			w.kill(3)
-			w.flip(3, "data/log/segments", []byte("add k"))
+			w.flipBit(3, "data/log/segments", []byte("add k"))
 			w.start(3)
 			w.wantRead(3, 1)
 			time.Sleep(time.Second)
@@ -109,8 +110,8 @@ func TestLongRows(t *testing.T) {
 			w.startAndMeet()
 			time.Sleep(2 * stampEvery)
 			w.kill(3)
-			w.flip(3, "data/log/segments", []byte("add k"))
-			w.flip(3, "data/log", []byte("FLVO"))
+			w.flipBit(3, "data/log/segments", []byte("add k"))
+			w.flipBit(3, "data/log", []byte("FLVO"))
 			w.wantStop(w.options(3), "votes")
 		},
 		"different records at all replicas": func(t *testing.T, w *world) {
@@ -149,7 +150,7 @@ func TestLongRows(t *testing.T) {
 			w.net.Cut(ipOf(1), ipOf(2))
 			w.net.Cut(ipOf(2), ipOf(1))
 			w.wantAdd(3, 2)
-			_, err := read(w.within(callMax), w.groupAt(1), "k")
+			_, err := read(w.timeout(callMax), w.groupAt(1), "k")
 			wantError(t, err, "no leader")
 			w.net.HealAll()
 			w.wantAddWithin(1, 2*callMax, 3)
@@ -166,26 +167,26 @@ func TestLongRows(t *testing.T) {
 		},
 		"a clock that was ahead": func(_ *testing.T, w *world) {
 			w.startAndMeet()
-			old := w.copyDisk(3)
-			i := &w.node(3).stores.identity
-			i.mu.Lock()
-			w.must(i.stampLocked(uint64(time.Now().Add(time.Hour).UnixNano())))
-			i.mu.Unlock()
+			oldDisk := w.copyDisk(3)
+			identity := &w.node(3).stores.identity
+			identity.mu.Lock()
+			w.must(identity.stampLocked(uint64(time.Now().Add(time.Hour).UnixNano())))
+			identity.mu.Unlock()
 			w.kill(3)
 			w.start(3)
 			w.wantAdd(3, 2)
 			w.kill(3)
-			w.swapDisk(3, old)
+			w.swapDisk(3, oldDisk)
 			w.wantStop(w.options(3), "older copy")
 			w.start(3)
 			w.wantAdd(3, 3)
 		},
 		"two of three have older copies": func(t *testing.T, w *world) {
 			w.startAndMeet()
-			for node, old := range map[raft.NodeID]*vfs.MemFS{1: w.copyDisk(1), 3: w.copyDisk(3)} {
+			for node, oldDisk := range map[raft.NodeID]*vfs.MemFS{1: w.copyDisk(1), 3: w.copyDisk(3)} {
 				time.Sleep(2 * stampEvery)
 				w.kill(node)
-				w.swapDisk(node, old)
+				w.swapDisk(node, oldDisk)
 				w.wantStop(w.options(node), "older copy")
 			}
 			time.Sleep(callMax)
@@ -203,27 +204,29 @@ func TestLongRows(t *testing.T) {
 
 func (w *world) wantAddWithin(node raft.NodeID, limit time.Duration, want int) {
 	w.t.Helper()
-	if got, err := add(w.within(limit), w.groupAt(node), "k"); got != want || err != nil {
+	if got, err := add(w.timeout(limit), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("add at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
 
-// startThenSync starts the founders. From then on, each sync of the log at node 2 first calls the given function, and
+// startWithSyncHook starts the founders. From then on, each sync of the log at node 2 first calls the given function, and
 // fails if that does.
-func (w *world) startThenSync(sync func() error) {
-	var begun atomic.Bool
+func (w *world) startWithSyncHook(onSync func() error) {
+	var isHookActive atomic.Bool
 	w.tune = func(node raft.NodeID, o *Options) {
 		o.fs = errorfs.Wrap(o.fs, errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if node == 2 && begun.Load() && op.Kind == errorfs.OpFileSyncData && strings.Contains(op.Path, "segments") {
-				return sync()
+			if node == 2 && isHookActive.Load() && op.Kind == errorfs.OpFileSyncData && strings.Contains(op.Path, "segments") {
+				return onSync()
 			}
 			return nil
 		}))
 	}
 	w.startAndMeet()
-	begun.Store(true)
+	isHookActive.Store(true)
 }
 
+// restartWithFlips starts the founders and writes the blobs. It then restarts each node with a flipped bit in the blob
+// that the map names for it.
 func (w *world) restartWithFlips(keys map[raft.NodeID]string) {
 	w.startWithBlobs()
 	for node, key := range keys {

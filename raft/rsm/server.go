@@ -31,10 +31,11 @@ const (
 	keyGreets  = "rsm-greets" // Release 0.4.0 does not send it.
 )
 
-// tasksMax limits the requests other than proposals that a host works on. Further ones are told to retry.
+// tasksMax limits the requests other than proposals that a host works on at the same time. The senders of further ones
+// are told to retry.
 const tasksMax = 256
 
-func service() *grpc.ServiceDesc {
+func requestServiceDesc() *grpc.ServiceDesc {
 	return &grpc.ServiceDesc{
 		ServiceName: serviceName,
 		HandlerType: (*any)(nil),
@@ -66,11 +67,11 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 			}
 		})
 	}
-	receiving := h.life.spawn(func() {
+	isReceiving := h.lifetime.spawn(func() {
 		for ctx.Err() == nil {
 			message, err := receive(s)
 			if err == nil {
-				err = h.peers.admits(from, boot)
+				err = h.peers.checkAdmitted(from, boot)
 			}
 			if err == nil {
 				err = eachRequest(message, serve)
@@ -80,7 +81,7 @@ func (h *Host) serveStream(s grpc.ServerStream) error {
 			}
 		}
 	})
-	if !receiving {
+	if !isReceiving {
 		return ErrClosed
 	}
 	return out.drain(ctx, s)
@@ -104,7 +105,7 @@ func (h *Host) admit(ctx context.Context) (from raft.NodeID, boot uint64, err er
 	if err == nil && header(keyGreets) == "" {
 		err = h.admitUngreeted(ctx, from, header(keyAddr), boot)
 	}
-	return from, boot, cmp.Or(err, h.peers.admits(from, boot))
+	return from, boot, cmp.Or(err, h.peers.checkAdmitted(from, boot))
 }
 
 // serve handles a request from any node without blocking. It calls the function done exactly once, unless the host ends
@@ -116,7 +117,7 @@ func (h *Host) serve(r request, done func(answer)) {
 		h.runTask(func() answer { return h.serveInspect(r) }, done)
 	case !ok:
 		done(failure(statusElsewhere, fmt.Errorf("node %d has not opened the group", h.options.Self)))
-	case r.founders != g.founders.hash:
+	case r.foundersHash != g.founders.hash:
 		reason := fmt.Errorf("node %d %s: %v", h.options.Self, otherFoundersText, g.founders.nodes)
 		done(failure(statusElsewhere, reason))
 	default:
@@ -126,7 +127,7 @@ func (h *Host) serve(r request, done func(answer)) {
 
 // serve is Host.serve for a request of this group.
 func (g *Group) serve(r request, done func(answer)) {
-	if err := g.mayServe(g.local.Load()); err != nil && r.op != opJoin {
+	if err := g.checkMayServe(g.local.Load()); err != nil && r.op != opJoin {
 		done(failure(statusElsewhere, err))
 		return
 	}
@@ -141,7 +142,7 @@ func (g *Group) serve(r request, done func(answer)) {
 func (h *Host) runTask(task func() answer, done func(answer)) {
 	select {
 	case h.tasks <- struct{}{}:
-		h.life.spawn(func() {
+		h.lifetime.spawn(func() {
 			defer func() { <-h.tasks }()
 			done(task())
 		})
@@ -174,7 +175,7 @@ func (g *Group) serveProposal(command []byte, done func(answer)) {
 	}
 	g.host.raft.Propose(g.id, command, func(r multiraft.Result) {
 		outcome, _ := r.Value.([]byte)
-		if len(outcome) > 0 && outcome[0] == outcomeLater {
+		if len(outcome) > 0 && outcome[0] == outcomeRetry {
 			r.Err = multiraft.ErrBusy
 		}
 		if errors.Is(r.Err, multiraft.ErrDamaged) {
@@ -265,7 +266,8 @@ func (g *Group) serveJoin(replica raft.ReplicaID) answer {
 	return answerTo(g.join(replica), nil)
 }
 
-// leadLagMax is how many entries the target of a leadership transfer may lag. Proposals wait while it catches up.
+// leadLagMax is how many entries the target of a leadership transfer may lag. Proposals wait while the target catches
+// up.
 const leadLagMax = 64
 
 func (g *Group) serveLead(replica raft.ReplicaID) answer {

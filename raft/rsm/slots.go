@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// slotsMax limits the proposals of one node that a group works on. Further ones wait.
+// slotsMax limits the unfinished proposals of one node for one group. Further ones wait.
 const slotsMax = 4096
 
 // slots allocates this node's proposal slots for one group. A proposal holds a slot until it returns. The group stores
@@ -18,10 +18,10 @@ type slots struct {
 	mu sync.Mutex
 	// free is a stack, so that few distinct slots are used and the group stores few records.
 	free []uint16
-	// created is the number of slots created so far.
-	created uint16
-	// number is the sequence number of the latest proposal.
-	number uint64
+	// createdCount is the number of slots created so far.
+	createdCount uint16
+	// lastNumber is the sequence number of the latest proposal.
+	lastNumber uint64
 }
 
 // take waits for a free slot. It also returns a sequence number that is higher than all earlier ones in this process.
@@ -42,11 +42,11 @@ func (s *slots) take(ctx context.Context) (slot uint16, number uint64, err error
 		slot = s.free[n-1]
 		s.free = s.free[:n-1]
 	} else {
-		slot = s.created
-		s.created++
+		slot = s.createdCount
+		s.createdCount++
 	}
-	s.number++
-	return slot, s.number, nil
+	s.lastNumber++
+	return slot, s.lastNumber, nil
 }
 
 func (s *slots) release(slot uint16) {

@@ -23,23 +23,24 @@ func decisionsStream() grpc.StreamDesc {
 	}
 }
 
-// serveDecisions sends all decisions, and then each new one. An empty list says that the caller has them all.
+// serveDecisions sends all decisions, and then each new one. An empty list tells the receiver that it now has all of
+// them.
 func (h *Host) serveDecisions(s grpc.ServerStream) error {
 	if _, _, err := h.admit(s.Context()); err != nil {
 		return grpcstatus.Error(codes.FailedPrecondition, err.Error())
 	}
-	for sent := 0; ; {
-		batch, grown := h.ledger.after(sent)
+	for sentCount := 0; ; {
+		batch, ledgerGrown := h.ledger.decisionsAfter(sentCount)
 		batch = batch[:min(len(batch), messageBytes/decisionBytes)]
 		if err := s.SendMsg(wrapperspb.Bytes(encodeDecisions(batch))); err != nil {
 			return err
 		}
-		sent += len(batch)
+		sentCount += len(batch)
 		if len(batch) > 0 {
 			continue
 		}
 		select {
-		case <-grown:
+		case <-ledgerGrown:
 		case <-s.Context().Done():
 			return s.Context().Err()
 		}
@@ -58,7 +59,7 @@ func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, onBroken f
 	case err != nil:
 		return err
 	default:
-		h.life.spawn(func() {
+		h.lifetime.spawn(func() {
 			defer onBroken()
 			for h.receiveDecisions(stream) == nil {
 			}
@@ -69,7 +70,7 @@ func (h *Host) followDecisions(ctx context.Context, node raft.NodeID, onBroken f
 }
 
 // receiveDecisions stores decisions until the sender has no more.
-func (h *Host) receiveDecisions(stream messages) error {
+func (h *Host) receiveDecisions(stream messageStream) error {
 	for {
 		message, err := receive(stream)
 		if err != nil {
@@ -80,7 +81,7 @@ func (h *Host) receiveDecisions(stream messages) error {
 			return err
 		}
 		if err := h.ledger.add(batch...); err != nil {
-			h.life.fail(err)
+			h.lifetime.fail(err)
 			return err
 		}
 	}
@@ -97,19 +98,19 @@ const (
 // decisionSync tracks the fetching of other nodes' decisions after a start. The host serves nothing meanwhile, because
 // its groups may have been recovered without it.
 type decisionSync struct {
-	began time.Time
+	startedAt time.Time
 	// fetched has a key for each node whose decisions have arrived.
 	fetched sync.Map
 }
 
 // decisionsSynced reports whether the host has the decisions of all known nodes, or has waited long enough for them.
 func (h *Host) decisionsSynced() bool {
-	waited := time.Since(h.decisionSync.began)
+	waited := time.Since(h.decisionSync.startedAt)
 	if waited >= slowDecisionSyncMax {
 		return true
 	}
 	return !slices.ContainsFunc(slices.Concat(h.peers.nodes(), h.raft.Partners()), func(node raft.NodeID) bool {
-		if _, heard := h.decisionSync.fetched.Load(node); heard || node == h.options.Self {
+		if _, isFetched := h.decisionSync.fetched.Load(node); isFetched || node == h.options.Self {
 			return false
 		}
 		s, _ := h.peers.statusOf(node)

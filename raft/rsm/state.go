@@ -14,7 +14,7 @@ import (
 const (
 	keyBytesMax     = 64<<10 - 1
 	changesBytesMax = 64 << 20
-	// changeOverheadBytes counts for each change, so that their number is limited too.
+	// changeOverheadBytes is added to the size of each change, so that the number of changes is limited too.
 	changeOverheadBytes = 32
 )
 
@@ -42,8 +42,8 @@ type State struct {
 	stamp int64
 	// bytes is the size of the changes.
 	bytes int
-	// exceeded describes the first limit that the command has exceeded.
-	exceeded error
+	// limitErr describes the first limit that the command has exceeded.
+	limitErr error
 }
 
 func (v *View) mustBeValid() {
@@ -81,8 +81,8 @@ func (v *View) Prefix(prefix string) iter.Seq2[string, []byte] {
 	return v.Range(prefix, string(end))
 }
 
-// Range iterates in byte order over the keys from start up to, but not including, end. An empty end
-// means no end. A command may change keys in the loop, which still sees them as they were when it began.
+// Range iterates in byte order over the keys from start up to, but not including, end. If end is empty, there is no
+// upper bound. A command may change keys in the loop, which still sees them as they were when it began.
 func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 	return func(yield func(string, []byte) bool) {
 		v.mustBeValid()
@@ -95,28 +95,28 @@ func (v *View) Range(start, end string) iter.Seq2[string, []byte] {
 		}
 		storeIter := v.newIter(v.storedKey(start), hi)
 		defer func() { v.err = cmp.Or(v.err, storeIter.Close()) }()
-		merge(storeIter, v.changes.within(start, end), yield)
+		merge(storeIter, v.changes.sortedInRange(start, end), yield)
 	}
 }
 
 // merge yields the stored keys with the changes applied.
 func merge(storeIter *statestore.Iter, changes []change, yield func(string, []byte) bool) {
-	for more := storeIter.First(); more || len(changes) > 0; {
+	for hasStored := storeIter.First(); hasStored || len(changes) > 0; {
 		var key string
-		if more {
+		if hasStored {
 			key = string(storeIter.Key()[1:])
 		}
-		if len(changes) == 0 || more && key < changes[0].key {
+		if len(changes) == 0 || hasStored && key < changes[0].key {
 			if !yield(key, bytes.Clone(storeIter.Value())) {
 				return
 			}
-			more = storeIter.Next()
+			hasStored = storeIter.Next()
 			continue
 		}
 		c := changes[0]
 		changes = changes[1:]
-		if more && key == c.key {
-			more = storeIter.Next()
+		if hasStored && key == c.key {
+			hasStored = storeIter.Next()
 		}
 		if c.value != nil && !yield(c.key, bytes.Clone(c.value)) {
 			return
@@ -135,11 +135,11 @@ func (s *State) change(key string, value []byte) {
 	s.mustBeValid()
 	s.bytes += len(key) + len(value) + changeOverheadBytes
 	switch {
-	case s.exceeded != nil:
+	case s.limitErr != nil:
 	case len(key) > keyBytesMax:
-		s.exceeded = fmt.Errorf("%w: a key has %d bytes, at most %d", ErrTooLarge, len(key), keyBytesMax)
+		s.limitErr = fmt.Errorf("%w: a key has %d bytes, at most %d", ErrTooLarge, len(key), keyBytesMax)
 	case s.bytes > changesBytesMax:
-		s.exceeded = fmt.Errorf("%w: the command changes more than %d bytes", ErrTooLarge, changesBytesMax)
+		s.limitErr = fmt.Errorf("%w: the command changes more than %d bytes", ErrTooLarge, changesBytesMax)
 	}
 	// Record the change even beyond a limit, because the command may loop until it sees the change.
 	s.changes.put(key, value)
@@ -154,7 +154,7 @@ func (s *State) Time() time.Time { return time.UnixMilli(s.stamp).UTC() }
 func (s *State) reset() {
 	s.changes.reset()
 	s.bytes = 0
-	s.exceeded = nil
+	s.limitErr = nil
 }
 
 // writeTo adds the changes to a batch.

@@ -13,7 +13,7 @@ type Stats struct {
 	multiraft.Stats
 	// Unavailable counts the replicas on this node that know no leader, reach no majority, or must not serve.
 	Unavailable int
-	// Degraded counts the other replicas whose group has a member that this node does not reach.
+	// Degraded counts the replicas that are available, but whose group has a member that this node does not reach.
 	Degraded int
 	// LogBytes is the approximate size of the logs of all replicas.
 	LogBytes int64
@@ -22,18 +22,18 @@ type Stats struct {
 // Stats returns the current metrics without asking other nodes. It wakes no idle group. The result is
 // zero after the host has closed.
 func (h *Host) Stats() Stats {
-	if h.life.enter() != nil {
+	if h.lifetime.enter() != nil {
 		return Stats{}
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	stats := Stats{Stats: h.raft.Stats()}
 	for _, s := range h.raft.Statuses() {
 		g, isOpen := h.find(s.Key.Group)
 		switch {
 		case !isOpen:
-		case s.Leader.Node == 0 || !s.HasQuorum || s.Damage != raft.Whole || g.fenced(s.Key.Replica) != nil:
+		case s.Leader.Node == 0 || !s.HasQuorum || s.Damage != raft.Whole || g.checkNotFenced(s.Key.Replica) != nil:
 			stats.Unavailable++
-		case len(unreachable(s)) > 0:
+		case len(unreachableNodes(s)) > 0:
 			stats.Degraded++
 		}
 	}
@@ -43,44 +43,44 @@ func (h *Host) Stats() Stats {
 	return stats
 }
 
-// unreachable returns the nodes of the members that do not answer this node's pings, ascending.
-func unreachable(s multiraft.GroupStatus) []raft.NodeID {
-	var silent []raft.Member
+// unreachableNodes returns the nodes of the members that do not answer this node's pings, ascending.
+func unreachableNodes(s multiraft.GroupStatus) []raft.NodeID {
+	var silentMembers []raft.Member
 	for _, m := range s.Members {
 		if !m.Alive {
-			silent = append(silent, m.Member)
+			silentMembers = append(silentMembers, m.Member)
 		}
 	}
-	return nodesOf(silent)
+	return nodesOf(silentMembers)
 }
 
-// behind returns Status.Behind.
-func behind(s multiraft.GroupStatus) map[raft.NodeID]uint64 {
+// lagByNode returns how many committed entries each member lacks, or nil if the replica does not lead.
+func lagByNode(s multiraft.GroupStatus) map[raft.NodeID]uint64 {
 	if s.Role != raft.Leader {
 		return nil
 	}
-	entries := make(map[raft.NodeID]uint64)
+	lags := make(map[raft.NodeID]uint64)
 	for _, m := range s.Members {
-		entries[m.Node] = uint64(s.Commit - min(s.Commit, m.Match))
+		lags[m.Node] = uint64(s.Commit - min(s.Commit, m.Match))
 	}
-	return entries
+	return lags
 }
 
 // Groups lists the groups that this host has opened or has a replica of, ascending. After a restart
 // it tells a program which groups to open. It does not ask other nodes.
 func (h *Host) Groups() []raft.GroupID {
-	if h.life.enter() != nil {
+	if h.lifetime.enter() != nil {
 		return nil
 	}
-	defer h.life.leave()
+	defer h.lifetime.leave()
 	var ids []raft.GroupID
 	for _, record := range h.raft.Recorded() {
-		if !h.ledger.fate(nameOf(record.ID)).deleted {
+		if !h.ledger.fate(nameOf(record.ID)).isDeleted {
 			ids = append(ids, record.ID.Group)
 		}
 	}
 	for _, value := range h.groups.Range {
-		if g := value.(*Group); !g.fate().deleted {
+		if g := value.(*Group); !g.fate().isDeleted {
 			ids = append(ids, g.id)
 		}
 	}

@@ -42,8 +42,8 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 		return err
 	}
 	stateDir := o.fs.PathJoin(o.Dir, "state")
-	stored, _ := s.log.Identity()
-	hasOwner, err := datadir.CheckOwner(o.fs, stateDir, stored.RandomID)
+	logIdentity, _ := s.log.Identity()
+	hasOwner, err := datadir.CheckOwner(o.fs, stateDir, logIdentity.RandomID)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

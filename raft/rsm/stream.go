@@ -28,8 +28,9 @@ func (s *stream) send(r request, answers chan<- answer) (id uint64) {
 	return r.id
 }
 
-// take stops waiting for a request. It returns the channel for its answer, or nil if none waits.
-func (s *stream) take(id uint64) chan<- answer {
+// removeWaiter stops waiting for the answer to a request. It returns the channel for that answer, or nil if nobody
+// waits for it.
+func (s *stream) removeWaiter(id uint64) chan<- answer {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	answers := s.waiting[id]
@@ -38,14 +39,14 @@ func (s *stream) take(id uint64) chan<- answer {
 }
 
 // receiveAll delivers answers until the stream breaks.
-func (s *stream) receiveAll(conn messages) error {
+func (s *stream) receiveAll(conn messageStream) error {
 	for {
 		message, err := receive(conn)
 		if err != nil {
 			return err
 		}
 		err = eachAnswer(message, func(a answer) {
-			if answers := s.take(a.id); answers != nil {
+			if answers := s.removeWaiter(a.id); answers != nil {
 				answers <- a
 			}
 		})

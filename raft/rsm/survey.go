@@ -12,7 +12,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// surveyWait limits how long a survey waits for a node.
+// surveyWait limits how long a survey waits for a node. A survey asks several nodes about their replicas of a group.
 const surveyWait = 2 * time.Second
 
 // report describes a node's replica of a group. It is the JSON response to opInspect.
@@ -23,7 +23,7 @@ type report struct {
 	Reaches []raft.NodeID
 	// Usable is true if the group could be recovered from the node's replica.
 	Usable bool
-	// Fenced is true if a decision forbids the replica to serve.
+	// Fenced is true if a recorded recovery or deletion forbids the replica to serve.
 	Fenced bool
 	// Leads is true if the replica is the leader, and reaches a majority.
 	Leads bool
@@ -37,6 +37,7 @@ type report struct {
 	Floor, Survivor raft.ReplicaID
 }
 
+// obstacleOld is the Obstacle of a node whose release cannot answer a survey.
 const obstacleOld = "runs version 0.4.0: upgrade it first"
 
 // serveInspect reports on a group, which need not be open.
@@ -45,9 +46,9 @@ func (h *Host) serveInspect(r request) answer {
 	if err != nil {
 		return failure(statusRefused, err)
 	}
-	result := h.inspect(groupName{r.group, r.founders})
+	result := h.inspect(groupName{r.group, r.foundersHash})
 	for _, node := range nodesOf(m.All()) {
-		h.transport.Ask(node) // The next survey sees the result.
+		h.transport.Ask(node) // Ping the node. The next survey sees the result.
 		if h.transport.Alive(node) {
 			result.Reaches = append(result.Reaches, node)
 		}
@@ -73,7 +74,7 @@ func (h *Host) inspect(name groupName) report {
 	_, isMember := s.Membership.Member(s.Key.Replica)
 	return report{
 		Usable:  isMember && s.Last > 0 && s.Damage == raft.Whole,
-		Fenced:  g.fenced(s.Key.Replica) != nil,
+		Fenced:  g.checkNotFenced(s.Key.Replica) != nil,
 		Leads:   s.Role == raft.Leader && s.HasQuorum,
 		Suspect: s.Suspect,
 		Replica: s.Key.Replica, Last: s.Last, LastTerm: s.LastTerm,
@@ -86,17 +87,17 @@ type reports map[raft.NodeID]report
 
 func (rs reports) nodes() []raft.NodeID { return slices.Sorted(maps.Keys(rs)) }
 
-// survey asks all of the nodes at once about the group, and about the members of m.
+// survey asks all of the nodes at once about their replicas of the group, and about which members of m they can reach.
 func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membership) reports {
 	ctx, cancel := context.WithTimeout(ctx, surveyWait)
 	defer cancel()
 	question := g.request(opInspect, m.Encode())
 	answers := make([]*report, len(nodes))
-	var asking sync.WaitGroup
+	var calls sync.WaitGroup
 	for i, node := range nodes {
-		asking.Go(func() { answers[i] = g.askForReport(ctx, node, question) })
+		calls.Go(func() { answers[i] = g.askForReport(ctx, node, question) })
 	}
-	asking.Wait()
+	calls.Wait()
 	result := make(reports)
 	for i, node := range nodes {
 		if answers[i] != nil {
@@ -108,7 +109,7 @@ func (g *Group) survey(ctx context.Context, nodes []raft.NodeID, m raft.Membersh
 
 // askForReport returns nil if the node does not answer.
 func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question request) *report {
-	for r := g.retries(ctx); r.ended(nil) == nil && !g.host.transport.Silent(node); r.pause(nil) {
+	for retry := g.retries(ctx); retry.checkEnded(nil) == nil && !g.host.transport.Silent(node); retry.pause(nil) {
 		switch a := g.call(ctx, nil, node, question); a.status {
 		case statusRefused:
 			return &report{Obstacle: obstacleOld}
@@ -123,7 +124,8 @@ func (g *Group) askForReport(ctx context.Context, node raft.NodeID, question req
 	return nil
 }
 
-// checkMembersKnowControl returns an error if a live member is too old to apply control commands.
+// checkMembersKnowControl returns an error if a live member runs a release that cannot apply control commands, which
+// restore and delete a group.
 func (g *Group) checkMembersKnowControl(ctx context.Context) error {
 	a, _, err := g.askLeader(ctx, opMembership, nil)
 	if err != nil {

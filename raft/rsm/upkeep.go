@@ -17,13 +17,13 @@ const (
 	// upkeepWait is the timeout of maintenance requests.
 	upkeepWait = 500 * time.Millisecond
 
-	// extraWitnesses is how many nodes get a host's stamps although they share no group with it.
+	// extraWitnesses is how many nodes get a host's stamps although they share no group with it; see stampProgress.
 	extraWitnesses = 3
 )
 
 // upkeep periodically checks the replicas until the host ends. It does not wake healthy idle groups.
 func (h *Host) upkeep() {
-	ctx := h.life.ctx
+	ctx := h.lifetime.ctx
 	for tick.Sleep(ctx, upkeepEvery) == nil {
 		for _, s := range h.raft.Statuses() {
 			g, ok := h.find(s.Key.Group)
@@ -31,8 +31,8 @@ func (h *Host) upkeep() {
 				g.health.suspect.Store(s.Suspect)
 			}
 			switch {
-			case !ok || h.life.leaving.Load():
-			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica) || g.fenced(s.Key.Replica) != nil:
+			case !ok || h.lifetime.leaving.Load():
+			case s.Leader.Node == 0 || !s.Membership.IsVoter(s.Key.Replica) || g.checkNotFenced(s.Key.Replica) != nil:
 				g.inquire()
 				g.checkRemoved(ctx, s.Key.Replica)
 			case h.shouldLead(s):
@@ -71,26 +71,26 @@ func (g *Group) checkRemoved(ctx context.Context, replica raft.ReplicaID) {
 // stampProgress issues a new stamp whenever the replicas have applied entries, and sends it to some other nodes, the
 // witnesses. They can then detect an older copy of the directory, whose latest stamp is lower.
 func (h *Host) stampProgress() {
-	var stampedAt uint64
-	for tick.Sleep(h.life.ctx, stampEvery) == nil {
+	var appliedAtLastStamp uint64
+	for tick.Sleep(h.lifetime.ctx, stampEvery) == nil {
 		applied := h.raft.Stats().EntriesApplied
-		progressed := applied != stampedAt
+		progressed := applied != appliedAtLastStamp
 		if h.stores.identity.flush(progressed) != nil {
 			return // The log store has ended the host.
 		}
 		if progressed {
 			h.peers.regreet(h.witnesses())
 		}
-		stampedAt = applied
+		appliedAtLastStamp = applied
 	}
 }
 
-// witnesses returns the nodes that share a group with this host, plus a few others in case there are none. It picks the
-// IDs that follow its own, to spread the work over all nodes.
+// witnesses returns the nodes that share a group with this host, plus a few others in case there are none. For the
+// others it picks the IDs that follow its own, to spread the work over all nodes.
 func (h *Host) witnesses() []raft.NodeID {
 	partners := h.raft.Partners()
 	others := slices.DeleteFunc(h.peers.connected(), func(node raft.NodeID) bool { return slices.Contains(partners, node) })
-	next, _ := slices.BinarySearch(others, h.options.Self)
-	others = slices.Concat(others[next:], others[:next])
+	start, _ := slices.BinarySearch(others, h.options.Self)
+	others = slices.Concat(others[start:], others[:start])
 	return append(partners, others[:min(len(others), extraWitnesses)]...)
 }

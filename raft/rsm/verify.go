@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	// checkFilesEvery is the time in which a host reads all its files.
+	// checkFilesEvery is the period within which a host reads all of its files once.
 	checkFilesEvery = 7 * 24 * time.Hour
 	// compareEvery is the time between two comparisons of a group whose members keep running.
 	compareEvery = 24 * time.Hour
@@ -44,32 +44,33 @@ func (h *Host) checkFiles() {
 		OnProblem: func(filecheck.Problem, bool) {}, // The checker logs it.
 	})
 	checker.SetPeriod(cmp.Or(o.checkFilesEvery, checkFilesEvery))
-	checker.Run(h.life.ctx)
+	checker.Run(h.lifetime.ctx)
 }
 
 // pass is one comparison of all keys of a group, at its leader.
 type pass struct {
 	// boots holds the boot numbers of the members that were live when the pass began. A restarted member may run a
 	// different ApplyFunc.
-	boots map[raft.ReplicaID]uint64
-	began time.Time
-	// next is the key at which the pass continues.
-	next []byte
+	boots     map[raft.ReplicaID]uint64
+	startedAt time.Time
+	// nextKey is the key at which the pass continues.
+	nextKey []byte
 	// due is when the next pass begins at the latest. It is zero until this one has ended.
 	due time.Time
-	// unequal is true if a live replica was not found equal. disputed is true if no majority agreed either.
+	// unequal is true if a live replica was not found equal. The field disputed is true if replicas differed and no
+	// majority agreed.
 	unequal, disputed bool
 }
 
 // compareReplicas compares the groups that this node leads, until the host ends. It compares one range of each group in
 // turn, so that a large group does not hold up the others.
 func (h *Host) compareReplicas() {
-	ctx := h.life.ctx
+	ctx := h.lifetime.ctx
 	var passes map[raft.GroupID]*pass
 	for tick.Sleep(ctx, comparePoll) == nil {
 		passes = h.planPasses(passes)
 		pending := slices.Sorted(maps.Keys(passes))
-		for began := time.Now(); len(pending) > 0 && time.Since(began) < compareAgainAfter; {
+		for start := time.Now(); len(pending) > 0 && time.Since(start) < compareAgainAfter; {
 			pending = slices.DeleteFunc(pending, func(id raft.GroupID) bool { return !h.compareStep(id, passes[id]) })
 		}
 	}
@@ -79,7 +80,7 @@ func (h *Host) compareReplicas() {
 func (h *Host) planPasses(previous map[raft.GroupID]*pass) map[raft.GroupID]*pass {
 	passes := make(map[raft.GroupID]*pass)
 	for _, s := range h.raft.Statuses() {
-		if g, isOpen := h.find(s.Key.Group); !isOpen || s.Role != raft.Leader || g.fenced(s.Key.Replica) != nil {
+		if g, isOpen := h.find(s.Key.Group); !isOpen || s.Role != raft.Leader || g.checkNotFenced(s.Key.Replica) != nil {
 			continue
 		}
 		p := previous[s.Key.Group]
@@ -93,16 +94,16 @@ func (h *Host) planPasses(previous map[raft.GroupID]*pass) map[raft.GroupID]*pas
 			h.setDisputed(s.Key.Group, false)
 			continue
 		}
-		if p == nil || !p.due.IsZero() && (time.Now().After(p.due) || p.lacks(boots)) {
-			p = &pass{boots: boots, began: time.Now()}
+		if p == nil || !p.due.IsZero() && (time.Now().After(p.due) || p.lacksProcess(boots)) {
+			p = &pass{boots: boots, startedAt: time.Now()}
 		}
 		passes[s.Key.Group] = p
 	}
 	return passes
 }
 
-// lacks reports whether any of the given processes, identified by their boot numbers, was not part of this pass.
-func (p *pass) lacks(boots map[raft.ReplicaID]uint64) bool {
+// lacksProcess reports whether any of the given processes, identified by their boot numbers, was not part of this pass.
+func (p *pass) lacksProcess(boots map[raft.ReplicaID]uint64) bool {
 	for replica, boot := range boots {
 		if p.boots[replica] != boot {
 			return true
@@ -112,11 +113,11 @@ func (p *pass) lacks(boots map[raft.ReplicaID]uint64) bool {
 }
 
 // compareStep compares the next range of a group, and then pauses to limit the rate. It returns true if another step can follow at once.
-func (h *Host) compareStep(id raft.GroupID, p *pass) (more bool) {
+func (h *Host) compareStep(id raft.GroupID, p *pass) (canContinue bool) {
 	if !p.due.IsZero() || h.Err() != nil {
 		return false
 	}
-	c, err := h.raft.Compare(h.life.ctx, id, p.next)
+	c, err := h.raft.Compare(h.lifetime.ctx, id, p.nextKey)
 	if err != nil {
 		// The next round retries.
 		return false
@@ -125,17 +126,17 @@ func (h *Host) compareStep(id raft.GroupID, p *pass) (more bool) {
 		p.unequal = p.unequal || v.Finding != multiraft.Equal && p.boots[v.Member.Replica] != 0
 		p.disputed = p.disputed || v.Finding == multiraft.Disputed
 	}
-	p.next = c.Next
-	if p.next == nil {
+	p.nextKey = c.Next
+	if p.nextKey == nil {
 		pause := compareEvery
 		if p.unequal {
-			pause = min(pause, compareAgainAfter+comparePauseFactor*time.Since(p.began))
+			pause = min(pause, compareAgainAfter+comparePauseFactor*time.Since(p.startedAt))
 		}
 		p.due = time.Now().Add(pause)
 		h.setDisputed(id, p.disputed)
 	}
 	pause := time.Duration(c.Bytes) * time.Second / compareBytesPerSecond
-	return tick.Sleep(h.life.ctx, pause) == nil && p.next != nil
+	return tick.Sleep(h.lifetime.ctx, pause) == nil && p.nextKey != nil
 }
 
 func (h *Host) setDisputed(id raft.GroupID, disputed bool) {
@@ -144,7 +145,8 @@ func (h *Host) setDisputed(id raft.GroupID, disputed bool) {
 	}
 }
 
-// replicasDiffer is multiraft's OnDifference. It logs a key, because the repair destroys the evidence.
+// replicasDiffer is multiraft.Options.OnDifference. It logs the first key that differs, because the repair destroys the
+// evidence.
 func (h *Host) replicasDiffer(id raft.GroupID, c multiraft.Comparison) {
 	for _, v := range c.Replicas {
 		if v.Finding == multiraft.Disputed {
@@ -167,7 +169,8 @@ func firstDifference(v multiraft.Verdict) string {
 	return "the result or the error of a command"
 }
 
-// checkpointsOf is multiraft's Peers.
+// checkpointsOf gives access to the checkpoints of another node, for comparisons and repairs. It is
+// multiraft.Options.Peers.
 func (h *Host) checkpointsOf(node raft.NodeID) transport.Checkpoints {
 	return peerCheckpoints{h.transport.CheckpointsOf(node)}
 }

@@ -38,9 +38,9 @@ type request struct {
 	id    uint64
 	op    operation
 	group raft.GroupID
-	// founders is the hash of the group's founder list.
-	founders uint32
-	body     []byte
+	// foundersHash is the hash of the group's founder list.
+	foundersHash uint32
+	body         []byte
 }
 
 // status is the outcome of a request. Unless it is statusOK, the response body is an error message.
@@ -83,7 +83,7 @@ func (a answer) size() int  { return recordHeadBytes + answerHeadBytes + len(a.b
 func (r request) appendTo(b []byte) []byte {
 	b = append(appendHead(b, r.id, r.size()), byte(r.op))
 	b = binary.BigEndian.AppendUint64(b, uint64(r.group))
-	return append(binary.BigEndian.AppendUint32(b, r.founders), r.body...)
+	return append(binary.BigEndian.AppendUint32(b, r.foundersHash), r.body...)
 }
 
 func (a answer) appendTo(b []byte) []byte {
@@ -96,7 +96,7 @@ func appendHead(b []byte, id uint64, size int) []byte {
 
 var errRecord = errors.New("rsm: cannot decode a record")
 
-// eachRecord visits the records of a message. Each must have headBytes after its length.
+// eachRecord visits the records of a message. Each must have at least headBytes bytes after its length.
 func eachRecord(message []byte, headBytes int, visit func(id uint64, rest []byte)) error {
 	for len(message) > 0 {
 		if len(message) < recordHeadBytes {
@@ -116,8 +116,8 @@ func eachRecord(message []byte, headBytes int, visit func(id uint64, rest []byte
 // eachRequest visits the requests of a message. They share its memory.
 func eachRequest(message []byte, visit func(request)) error {
 	return eachRecord(message, requestHeadBytes, func(id uint64, b []byte) {
-		group, founders := raft.GroupID(binary.BigEndian.Uint64(b[1:])), binary.BigEndian.Uint32(b[9:])
-		visit(request{id: id, op: operation(b[0]), group: group, founders: founders, body: b[requestHeadBytes:]})
+		group, foundersHash := raft.GroupID(binary.BigEndian.Uint64(b[1:])), binary.BigEndian.Uint32(b[9:])
+		visit(request{id: id, op: operation(b[0]), group: group, foundersHash: foundersHash, body: b[requestHeadBytes:]})
 	})
 }
 
@@ -128,13 +128,13 @@ func eachAnswer(message []byte, visit func(answer)) error {
 	})
 }
 
-// messages is either end of a gRPC stream.
-type messages interface {
+// messageStream is either end of a gRPC stream.
+type messageStream interface {
 	SendMsg(m any) error
 	RecvMsg(m any) error
 }
 
-func receive(stream messages) ([]byte, error) {
+func receive(stream messageStream) ([]byte, error) {
 	var m wrapperspb.BytesValue
 	err := stream.RecvMsg(&m)
 	return m.GetValue(), err
@@ -143,7 +143,7 @@ func receive(stream messages) ([]byte, error) {
 const (
 	// messageBytes is the size at which a message is full.
 	messageBytes = 1 << 20
-	// outboxBytesMax is the queue size above which push fails.
+	// outboxBytesMax is the size of the queue above which outbox.push fails.
 	outboxBytesMax = 64 << 20
 )
 
@@ -199,7 +199,7 @@ func (o *outbox[R]) next() []byte {
 }
 
 // drain sends the records until ctx ends or the stream breaks.
-func (o *outbox[R]) drain(ctx context.Context, stream messages) error {
+func (o *outbox[R]) drain(ctx context.Context, stream messageStream) error {
 	for {
 		select {
 		case <-o.wake:

@@ -69,8 +69,8 @@ type world struct {
 	// applyFuncs holds the state machines of nodes that do not run counters.
 	applyFuncs map[raft.NodeID]ApplyFunc
 	log        logTail
-	// ending tracks the killed hosts that are still closing.
-	ending sync.WaitGroup
+	// closingHosts tracks the killed hosts that are still closing.
+	closingHosts sync.WaitGroup
 
 	// mu guards nodes.
 	mu    sync.Mutex
@@ -80,9 +80,9 @@ type world struct {
 // process is one run of a node, from its start until it stops.
 type process struct {
 	*Host
-	groups map[raft.GroupID]*Group
-	socket *memnet.Host
-	disk   *vfs.MemFS
+	groups  map[raft.GroupID]*Group
+	netHost *memnet.Host
+	disk    *vfs.MemFS
 }
 
 // inWorld runs a test in a world whose groups are founded by nodes 1 to 3. No node is running yet.
@@ -97,9 +97,9 @@ func inWorld(t *testing.T, groups int, test func(*testing.T, *world)) {
 
 func (w *world) close() {
 	for _, p := range w.nodes {
-		w.ending.Go(func() { p.Close() })
+		w.closingHosts.Go(func() { p.Close() })
 	}
-	w.ending.Wait()
+	w.closingHosts.Wait()
 	time.Sleep(time.Minute) // Let the timers of gRPC and gossip expire.
 	if w.t.Failed() {
 		w.t.Logf("the last lines of the log:\n%s", strings.Join(w.log.lines, ""))
@@ -135,7 +135,7 @@ func (w *world) start(nodes ...raft.NodeID) {
 		h, err := Open(o)
 		w.must(err)
 		p := &process{Host: h, groups: make(map[raft.GroupID]*Group)}
-		p.socket = o.Network.(*memnet.Host)
+		p.netHost = o.Network.(*memnet.Host)
 		p.disk = vfs.Root(o.fs).(*vfs.MemFS)
 		apply, hasCustom := w.applyFuncs[node]
 		if !hasCustom {
@@ -170,10 +170,10 @@ func (w *world) kill(node raft.NodeID) {
 		w.t.Errorf("node %d has failed: %v", node, err)
 	}
 	synctest.Wait()
-	p.socket.Kill()
+	p.netHost.Kill()
 	p.disk = p.disk.CrashClone(vfs.CrashCloneCfg{})
-	p.life.cancel(ErrClosed)
-	w.ending.Go(func() { p.Close() })
+	p.lifetime.cancel(ErrClosed)
+	w.closingHosts.Go(func() { p.Close() })
 }
 
 // isolate cuts a node off from nodes 1 to 5.
@@ -200,7 +200,8 @@ func (w *world) roles() (leader, follower, third raft.NodeID) {
 	return 2, 1, 3
 }
 
-func (w *world) within(limit time.Duration) context.Context {
+// timeout returns a context that ends after the given time.
+func (w *world) timeout(limit time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(w.t.Context(), limit)
 	w.t.Cleanup(cancel)
 	return ctx
@@ -216,20 +217,23 @@ func (w *world) must(err error) {
 // callMax is the time limit for a call, including an election.
 const callMax = 3 * time.Second
 
+// wantAdd adds 1 to the counter "k" of group 1 at a node, and checks the new sum.
 func (w *world) wantAdd(node raft.NodeID, want int) {
 	w.t.Helper()
-	if got, err := add(w.within(callMax), w.groupAt(node), "k"); got != want || err != nil {
+	if got, err := add(w.timeout(callMax), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("add at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
 
+// wantRead reads the counter "k" of group 1 at a node, and checks its value.
 func (w *world) wantRead(node raft.NodeID, want int) {
 	w.t.Helper()
-	if got, err := read(w.within(callMax), w.groupAt(node), "k"); got != want || err != nil {
+	if got, err := read(w.timeout(callMax), w.groupAt(node), "k"); got != want || err != nil {
 		w.t.Fatalf("read at node %d: got %d, %v, want %d", node, got, err, want)
 	}
 }
 
+// wantError checks that err contains the given text and matches all targets.
 func wantError(t *testing.T, err error, text string, targets ...error) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), text) {
