@@ -63,17 +63,17 @@ func BenchmarkViewGet(b *testing.B) {
 	if err := s.Flush(); err != nil {
 		b.Fatal(err)
 	}
-	for _, gets := range []int{1, 10} {
-		b.Run(fmt.Sprintf("gets=%d", gets), func(b *testing.B) {
+	for _, getCount := range []int{1, 10} {
+		b.Run(fmt.Sprintf("gets=%d", getCount), func(b *testing.B) {
 			b.ReportAllocs()
 			for n := 0; n < b.N; n++ {
 				v, err := r.View()
 				if err != nil {
 					b.Fatal(err)
 				}
-				for i := range gets {
+				for i := range getCount {
 					if _, ok, err := v.Get(fmt.Appendf(nil, "key%06d", (n+i)%10_000)); err != nil || !ok {
-						b.Fatal(ok, err)
+						b.Fatalf("Get in a view returned ok=%v and error %v, want an existing key", ok, err)
 					}
 				}
 				if err := v.Close(); err != nil {
@@ -86,7 +86,7 @@ func BenchmarkViewGet(b *testing.B) {
 		b.ReportAllocs()
 		for n := 0; n < b.N; n++ {
 			if _, ok, err := r.Get(fmt.Appendf(nil, "key%06d", n%10_000)); err != nil || !ok {
-				b.Fatal(ok, err)
+				b.Fatalf("Get returned ok=%v and error %v, want an existing key", ok, err)
 			}
 		}
 	})
@@ -105,9 +105,9 @@ func BenchmarkGetFromFiles(b *testing.B) {
 	defer closeTest(b, s)
 	r := s.Replica(key(2, 1))
 	for _, n := range rand.Perm(keys) {
-		put(b, r, 1, fmt.Sprintf("%s=%s", numbered(n), noise(1000)(n)))
+		put(b, r, 1, fmt.Sprintf("%s=%s", numberedKey(n), noise(1000)(n)))
 	}
-	if err := s.Reclaim(false, never); err != nil {
+	if err := s.Reclaim(false, neverEnoughSpace); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
@@ -115,7 +115,7 @@ func BenchmarkGetFromFiles(b *testing.B) {
 	for b.Loop() {
 		v, err := r.View()
 		for i := 0; i < keysPerView && err == nil; i++ {
-			value, _, err = v.GetInto(numbered(rand.N(keys)), value)
+			value, _, err = v.GetInto(numberedKey(rand.N(keys)), value)
 		}
 		if err != nil {
 			b.Fatal(err)

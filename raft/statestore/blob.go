@@ -18,18 +18,20 @@ const (
 	// referenceDepthMax limits the number of blob files that one table refers to. Above the
 	// limit, a compaction copies the values. Each reference takes about 60 bytes of memory.
 	referenceDepthMax = 1000
-	// garbageMax is the share of dead values in all blob files above which Pebble rewrites the emptiest file.
+	// garbageMax is the share of dead values in all blob files above which Pebble rewrites the file with the most dead
+	// values.
 	garbageMax = 0.2
 	// garbageMaxReclaiming replaces garbageMax during Reclaim.
 	garbageMaxReclaiming = 0.02
 )
 
-// separation is the state behind the policy that decides which values Pebble separates into blob files.
-// Pebble reads the policy under its lock, so nothing here may block.
+// separation is the state behind the policy that decides which values Pebble stores in blob files, separately from
+// their keys. Pebble reads the policy under its lock, so nothing here may block.
 type separation struct {
 	// bytesMin is separatedBytesMin, except in tests.
 	bytesMin int
-	// enabled is true from feature level 5 on. Older releases would panic at a damaged blob file or a full disk.
+	// enabled is true from feature level 5 on. Older releases would panic if a blob file were damaged, or if the disk
+	// became full while one is written.
 	enabled atomic.Bool
 	// mayRewrite is true while Pebble may rewrite blob files. A failure clears it, because Pebble would retry at once.
 	mayRewrite atomic.Bool
@@ -88,9 +90,9 @@ func blobNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
 	return numberBefore(".blob", fs, path)
 }
 
-// pinVersion returns Pebble's list of files, which stays valid until release is called.
-// That list is the only record of the live blob files. currentVersion must be
-// db.DebugCurrentVersion. It is a parameter because its result type is internal to Pebble.
+// pinVersion returns Pebble's list of files, which stays valid until the returned function release is called. That list
+// is the only record of the live blob files. The argument currentVersion must be db.DebugCurrentVersion. It is a
+// parameter because its result type is internal to Pebble.
 func pinVersion[V comparable](db *pebble.DB, currentVersion func() V) (version V, release func()) {
 	for {
 		version = currentVersion()
@@ -126,13 +128,13 @@ func (e *pebbleEngine) liveBlob(number uint64) (_ blobFile, ok bool) {
 
 // blobsOf lists the live blob files that the given tables refer to.
 func (e *pebbleEngine) blobsOf(tables []pebble.SSTableInfo) []blobFile {
-	used := make(map[uint64]bool)
+	isUsed := make(map[uint64]bool)
 	for _, t := range tables {
 		for _, id := range t.GetBlobReferenceFiles() {
-			used[uint64(id)] = true
+			isUsed[uint64(id)] = true
 		}
 	}
-	return slices.DeleteFunc(e.blobFiles(), func(f blobFile) bool { return !used[f.id] })
+	return slices.DeleteFunc(e.blobFiles(), func(f blobFile) bool { return !isUsed[f.id] })
 }
 
 // referenceIn returns the position of the file among the references of a table, or -1.

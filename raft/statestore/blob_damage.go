@@ -13,9 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/filecheck"
 )
 
-// locateInBlob finds the keys whose values are unreadable in a blob file. A blob file
-// contains no keys, so it reads the tables that refer to the file. It ignores damage that
-// no table refers to.
+// locateInBlob finds the keys whose values are unreadable in a blob file. A blob file contains no keys, so this method
+// reads the tables that refer to the file. It ignores damage that no table refers to.
 func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 	finder := &locator{lastReadOffset: -1}
 	err := e.withTables(allKeys(), func(tables []pebble.SSTableInfo) error {
@@ -27,46 +26,46 @@ func (e *pebbleEngine) locateInBlob(f blobFile) (fileDamage, error) {
 			defer reader.close()
 			_, err = reader.blocks()
 		}
-		unusable := finder.noteError(err)
+		isFileUnusable := finder.noteError(err)
 		lostByBlock := make(map[blob.BlockID]bool)
 		isLost := func(id blob.BlockID) bool {
 			if _, known := lostByBlock[id]; !known {
-				lostByBlock[id] = unusable || finder.noteError(reader.checkBlock(id))
+				lostByBlock[id] = isFileUnusable || finder.noteError(reader.checkBlock(id))
 			}
 			return lostByBlock[id]
 		}
 		for _, t := range f.usersAmong(tables) {
-			keys, err := e.lostKeys(t, f, isLost)
+			lostSpans, err := e.lostKeys(t, f, isLost)
 			if err != nil {
 				return err
 			}
-			finder.found.spans = finder.found.spans.with(keys...)
+			finder.damage.spans = finder.damage.spans.with(lostSpans...)
 		}
 		return nil
 	})
-	finder.found.inBlob = true
-	return finder.found, cmp.Or(e.closedErr(), err, finder.err)
+	finder.damage.inBlob = true
+	return finder.damage, cmp.Or(e.closedErr(), err, finder.err)
 }
 
 // lostKeys returns the keys of a table whose values are in lost blocks of a blob file.
 // Adjacent keys of one replica share a span.
-func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (keys []span, err error) {
+func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(blob.BlockID) bool) (lostSpans []span, err error) {
 	reference, wasPreviousLost := f.referenceIn(t), false
 	visit := func(key []byte, value blob.Handle, followsVisited bool) {
 		valueLost := int(value.BlobFileID) == reference && isLost(value.BlockID)
-		switch last := len(keys) - 1; {
+		switch last := len(lostSpans) - 1; {
 		case !valueLost:
-		case followsVisited && wasPreviousLost && splitPrefix(key) == splitPrefix(keys[last].lo):
-			keys[last].hi = keyAfter(key)
+		case followsVisited && wasPreviousLost && splitPrefix(key) == splitPrefix(lostSpans[last].lo):
+			lostSpans[last].hi = keyAfter(key)
 		default:
-			keys = append(keys, span{bytes.Clone(key), keyAfter(key)})
+			lostSpans = append(lostSpans, span{bytes.Clone(key), keyAfter(key)})
 		}
 		wasPreviousLost = valueLost
 	}
 	if err := e.eachSeparated(t, boundsOf(t), visit); !IsDamage(err) {
-		return keys, err
+		return lostSpans, err
 	}
-	// The table is damaged too, and gets its own spans.
+	// The table is damaged too. Report that, so that its own unreadable spans are recorded, and visit only the rest.
 	tableDamage, err := e.locate(fileNumber(t))
 	if err != nil {
 		return nil, err
@@ -78,17 +77,17 @@ func (e *pebbleEngine) lostKeys(t pebble.SSTableInfo, f blobFile, isLost func(bl
 	}
 	for _, s := range readable {
 		if e.eachSeparated(t, s, visit) != nil {
-			keys = append(keys, s)
+			lostSpans = append(lostSpans, s)
 		}
 	}
-	return keys, nil
+	return lostSpans, nil
 }
 
-// scrubBlob checks a blob file for damage, by reading it from the disk. It returns an error only if the
-// store or the meter has aborted the check.
-func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found filecheck.Finding, abortErr error) {
+// scrubBlob checks a blob file for damage, by reading it from the disk. It returns an error only if the check was
+// aborted, because the store closes or because the rate limiter, meter, has returned an error.
+func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (finding filecheck.Finding, abortErr error) {
 	if err := e.beginScrub(); err != nil {
-		return found, err
+		return finding, err
 	}
 	defer e.scrubs.running.Done()
 	reader, cause := e.openBlob(number, func(f vfs.File) vfs.File {
@@ -102,13 +101,13 @@ func (e *pebbleEngine) scrubBlob(number uint64, meter filecheck.Meter) (found fi
 		reader.close()
 	}
 	if cause == nil || abortErr != nil {
-		return found, abortErr
+		return finding, abortErr
 	}
-	return e.handleUnreadable(number, cause, found), nil
+	return e.handleUnreadable(number, cause, finding), nil
 }
 
-// rewriteValues repairs a damaged blob file if Pebble can still read all live keys in the
-// damaged spans. That is the case if their values are cached or were overwritten.
+// rewriteValues repairs a damaged blob file if Pebble can still read all live keys in the damaged spans. That is the
+// case if their values are cached or were overwritten.
 func (e *pebbleEngine) rewriteValues(file uint64, damaged spans) error {
 	for _, s := range damaged {
 		keys := [][]byte{s.lo}

@@ -16,7 +16,7 @@ func (w *sweepRig) freshBlob() tableBlock {
 	w.writeRows(1)
 	w.compact()
 	time.Sleep(2 * garbagePause)
-	return w.nth("values", 1)
+	return w.nthBlock("values", 1)
 }
 
 func TestAReadFindsDamageInABlobFile(t *testing.T) {
@@ -26,16 +26,16 @@ func TestAReadFindsDamageInABlobFile(t *testing.T) {
 		b := w.store.Replica(id).NewBatch()
 		it := b.Iter(nil, nil)
 		for ok := it.First(); ok; ok = it.Next() {
-			w.expect(len(it.Value()) == 1500, "%s has %d bytes", it.Key(), len(it.Value()))
+			w.expect(len(it.Value()) == 1500, "%s has %d bytes, want 1500", it.Key(), len(it.Value()))
 		}
 		b.SetApplied(1000, 1, membership())
 		w.expect(IsDamage(it.Close()) && IsDamage(b.Commit()), "the batch has not noticed the damage")
 		time.Sleep(time.Second)
 		w.restartOn(afterPowerCut(w.fs))
 		ranges := w.store.Replica(id).Unreadable()
-		w.expect(len(ranges) == 1 && slices.Equal(w.store.Damaged(), []raft.ReplicaKey{id}), "%q of %v are unreadable", ranges, w.store.Damaged())
-		for _, row := range w.readable(id) {
-			w.expect(!span{ranges[0].Lo, ranges[0].Hi}.contains(rowKey(row)), "row %d is readable", row)
+		w.expect(len(ranges) == 1 && slices.Equal(w.store.Damaged(), []raft.ReplicaKey{id}), "the ranges %q are unreadable and the replicas %v are marked, want one range in group 3", ranges, w.store.Damaged())
+		for _, row := range w.readableRows(id) {
+			w.expect(!span{ranges[0].Lo, ranges[0].Hi}.contains(rowKey(row)), "row %d is readable, although it is in the unreadable range", row)
 		}
 		w.heal()
 	})
@@ -57,9 +57,9 @@ func TestARewriteWaitsForTheRepair(t *testing.T) {
 		w.expect(isNotExist(err) && !r.Damaged(), "the damaged file is still there")
 
 		// The rewritten file has a new number, while the tables still refer to it by its old number.
-		w.flipCold(w.nth("values", 2))
+		w.flipCold(w.nthBlock("values", 2))
 		w.scrub()
-		w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
+		w.expect(len(w.store.Damaged()) == 1, "the replicas %v are marked, want one", w.store.Damaged())
 		w.heal()
 	})
 }
@@ -73,7 +73,7 @@ func TestDamagedValuesThatAreCachedOrOverwrittenNeedNoRepair(t *testing.T) {
 			}
 			w.flip(b, 0)
 			w.scrub()
-			w.expect(len(w.store.Damaged()) == 1, "%v are marked", w.store.Damaged())
+			w.expect(len(w.store.Damaged()) == 1, "the replicas %v are marked, want one", w.store.Damaged())
 			if !cached {
 				w.writeRows(1)
 			}
@@ -104,7 +104,7 @@ func TestOpenRefusesAMissingBlobFileBesideAnUnknownOne(t *testing.T) {
 		w.close()
 		w.must(w.fs.Rename(path, "state/pebble/000999.blob"))
 		_, err := Open(w.options())
-		w.expect(errors.As(err, new(*DamagedError)), "Open has returned %v", err)
+		w.expect(errors.As(err, new(*DamagedError)), "Open has returned %v, want a DamagedError", err)
 		w.must(w.fs.Rename("state/pebble/000999.blob", path))
 		w.open()
 		w.check(true)

@@ -16,10 +16,11 @@ const (
 	deletedBytesMin = 1 << 20
 )
 
+// deletedSpans is the queue of deleted ranges that wait for a compaction.
 type deletedSpans struct {
 	// mu guards the field below.
-	mu  sync.Mutex
-	all []span
+	mu     sync.Mutex
+	queued []span
 }
 
 // noteDeleted queues a span for compactDeleted.
@@ -29,17 +30,18 @@ func (s *separation) noteDeleted(deleted span) {
 	}
 	s.deleted.mu.Lock()
 	defer s.deleted.mu.Unlock()
-	if len(s.deleted.all) < deletedSpansMax {
-		s.deleted.all = append(s.deleted.all, deleted)
+	if len(s.deleted.queued) < deletedSpansMax {
+		s.deleted.queued = append(s.deleted.queued, deleted)
 	}
 	signal(s.due)
 }
 
+// take removes and returns all queued spans.
 func (d *deletedSpans) take() []span {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	all := d.all
-	d.all = nil
+	all := d.queued
+	d.queued = nil
 	return all
 }
 

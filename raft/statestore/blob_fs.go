@@ -126,20 +126,22 @@ type createdBlob struct {
 	abandoned bool
 }
 
-func (f *createdBlob) Write(p []byte) (written int, err error) {
+// Write writes all of p. If the disk is full, the write fails and the file is abandoned, except for the last write to
+// the file, which is retried.
+func (f *createdBlob) Write(p []byte) (writtenBytes int, err error) {
 	for {
-		n, err := f.File.Write(p[written:])
-		written += n
+		n, err := f.File.Write(p[writtenBytes:])
+		writtenBytes += n
 		if _, isFull := errors.AsType[*disk.FullError](err); !isFull {
-			return written, f.haltOn(err)
+			return writtenBytes, f.haltOn(err)
 		}
 		if !calledBy("(*fileBufferedWritable).Finish") {
 			f.abandoned = true
-			return written, err
+			return writtenBytes, err
 		}
 		f.fs.engine.stop.NoteFull()
 		if !f.fs.engine.sleep(lastWriteRetry) { // Otherwise Close would block until disk space is freed.
-			return written, f.haltOn(err)
+			return writtenBytes, f.haltOn(err)
 		}
 	}
 }
@@ -160,7 +162,7 @@ func (f *createdBlob) Close() error {
 	return f.haltOn(err)
 }
 
-// haltOn halts the store and blocks forever, unless err is nil or the file is abandoned.
+// haltOn halts the store and blocks forever, unless err is nil or the file is abandoned. In those cases it returns nil.
 func (f *createdBlob) haltOn(err error) error {
 	if err != nil && !f.abandoned {
 		f.fs.engine.halt(fmt.Errorf("write %s: %w", f.name, err))

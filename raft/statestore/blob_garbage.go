@@ -14,10 +14,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Pebble frees the space of dead values by rewriting a blob file without them. Each table
-// file lists the values that it needs. After a range is cut out of a table, that list still
-// includes the removed values. A rewrite would then free nothing and be repeated forever,
-// so the store compacts such tables first.
+// Pebble frees the space of dead values by rewriting a blob file without them. Each table file lists the values that it
+// needs. After a range is cut out of a table, that list still includes the removed values. A rewrite would then free
+// nothing and be repeated forever, so the store compacts such tables first.
 
 const (
 	// garbagePause is the time from an excise or a failed rewrite to the next attempt.
@@ -63,14 +62,14 @@ func (e *pebbleEngine) checkRewrite() error {
 		if !isLive {
 			return pebble.ErrCancelledCompaction
 		}
-		needed, err := e.neededBlocks(f, f.usersAmong(tables))
+		blockIDs, err := e.neededBlocks(f, f.usersAmong(tables))
 		if err != nil {
 			return err
 		}
 		if e.damage.damageMap.Load().files[f.number].exists() {
 			return errKnownDamage
 		}
-		err = e.checkBlocks(f, needed)
+		err = e.checkBlocks(f, blockIDs)
 		if IsDamage(err) {
 			e.reportDamage(f.number, e.blobPath(f.number), err)
 		}
@@ -79,7 +78,7 @@ func (e *pebbleEngine) checkRewrite() error {
 }
 
 // neededBlocks returns the blocks of a blob file that the given tables need.
-func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (needed []blob.BlockID, err error) {
+func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (blockIDs []blob.BlockID, err error) {
 	for _, t := range tables {
 		if t.Virtual {
 			return nil, errCutTable
@@ -87,7 +86,7 @@ func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (ne
 		err := e.readTable(t, func(reader *sstable.Reader) error {
 			return readValueList(reader, func(list *colblk.ReferenceLivenessBlockDecoder) {
 				for _, values := range sstable.DecodeBlobRefLivenessEncoding(list.LivenessAtReference(f.referenceIn(t))) {
-					needed = append(needed, values.BlockID)
+					blockIDs = append(blockIDs, values.BlockID)
 				}
 			})
 		})
@@ -98,7 +97,7 @@ func (e *pebbleEngine) neededBlocks(f blobFile, tables []pebble.SSTableInfo) (ne
 			return nil, err
 		}
 	}
-	return needed, nil
+	return blockIDs, nil
 }
 
 // readValueList calls visit with a table file's list of separated values, if it has one.
@@ -131,7 +130,8 @@ func (e *pebbleEngine) checkBlocks(f blobFile, blocks []blob.BlockID) error {
 	return nil
 }
 
-// garbageLoop removes obstacles to the rewriting of blob files, until the store closes.
+// garbageLoop compacts deleted ranges, and the tables that keep Pebble from rewriting blob files, until the store
+// closes.
 func (e *pebbleEngine) garbageLoop() {
 	e.onEach(e.separation.due, func() {
 		if !e.separation.enabled.Load() || !e.sleep(garbagePause) || e.stop.Err() != nil {

@@ -18,25 +18,25 @@ func TestLongBytesOfLargeValues(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		l := newLoadRig(t, vfs.NewMem(), func(o *Options) { o.MemTableBytes = 16 << 20 })
 		defer closeTest(t, l)
-		expect := func(phase string, writtenPercent, storedPercent int) {
+		checkPhase := func(phase string, writtenPercent, storedPercent int) {
 			l.must(l.Flush())
 			storedBytes := l.storedBytes()
 			writtenBytes := int(l.disk.Written.Swap(0))
 			t.Logf("%s: wrote %.2f and stores %.2f times the data", phase, float64(writtenBytes)/dataBytes, float64(storedBytes)/dataBytes)
-			l.atMost("bytes written", writtenBytes, dataBytes/100*writtenPercent)
-			l.atMost("bytes stored", storedBytes, dataBytes/100*storedPercent)
+			l.wantAtMost("bytes written", writtenBytes, dataBytes/100*writtenPercent)
+			l.wantAtMost("bytes stored", storedBytes, dataBytes/100*storedPercent)
 		}
 		value := noise(valueBytes)(0)
 		sameValue := func(int) []byte { return value }
 		l.load(2, keys, sameValue)
-		expect("load", 110, 105)
+		checkPhase("load", 110, 105)
 		l.load(2, keys, sameValue)
-		expect("overwrite", 200, 175)
+		checkPhase("overwrite", 200, 175)
 		for n := 0; n < keys; n += keys / shards {
-			l.commit(2, func(b *Batch) { b.DeleteRange(numbered(n), numbered(n+keys/shards)) })
+			l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(n), numberedKey(n+keys/shards)) })
 		}
-		expect("clear", 100, 75)
-		l.must(l.Reclaim(true, never))
-		expect("reclaim", 100, 1)
+		checkPhase("clear", 100, 75)
+		l.must(l.Reclaim(true, neverEnoughSpace))
+		checkPhase("reclaim", 100, 1)
 	})
 }

@@ -67,8 +67,8 @@ func (f *checkedBlob) ReadAt(p []byte, offset int64) (int, error) {
 }
 
 func (f *checkedBlob) checkFooter(footer []byte) error {
-	sum, last := block.Checksummer{Type: block.ChecksumTypeCRC32c}, len(footer)-1
-	if sum.Checksum(footer[4:last], footer[last]) != binary.LittleEndian.Uint32(footer) {
+	checksummer, last := block.Checksummer{Type: block.ChecksumTypeCRC32c}, len(footer)-1
+	if checksummer.Checksum(footer[4:last], footer[last]) != binary.LittleEndian.Uint32(footer) {
 		return errors.New("checksum mismatch in the footer")
 	}
 	if number := binary.LittleEndian.Uint64(footer[blobFooterNumberOffset:]); number != f.number {
@@ -83,7 +83,7 @@ type blobReader struct {
 	fetcher blob.ValueFetcher
 }
 
-// openBlob opens a blob file. Its reads go through the result of wrap.
+// openBlob opens a blob file. Its reads go through the file that the function wrap returns.
 func (e *pebbleEngine) openBlob(number uint64, wrap func(vfs.File) vfs.File) (*blobReader, error) {
 	f, err := openCheckedBlob(e.fs, e.blobPath(number))
 	if err != nil {
@@ -167,8 +167,8 @@ func (e *pebbleEngine) eachSeparated(t pebble.SSTableInfo, s span, visit func(ke
 	})
 }
 
-// The following types implement interfaces of Pebble whose methods have internal types. Those cannot be named here, so
-// the constructors infer them from their arguments.
+// The following types implement interfaces of Pebble whose methods have internal types. Those types cannot be named
+// here, so the constructors infer them from their arguments.
 
 // soleBlob gives a blob.ValueFetcher the same file for each ID.
 type soleBlob[ID, Number ~uint64] struct{ file *blob.FileReader }
@@ -185,21 +185,21 @@ func (s soleBlob[ID, Number]) GetValueReader(context.Context, Number) (blob.Valu
 	return s.file, func() {}, nil
 }
 
-// byPosition gives each blob file an ID: its position among the references of a table, plus one. Zero means no file.
-type byPosition[ID ~uint64] struct{}
+// positionReferences gives each blob file an ID: its position among the references of a table, plus one. Zero means no file.
+type positionReferences[ID ~uint64] struct{}
 
-func newByPosition[ID ~uint64](ID) byPosition[ID] { return byPosition[ID]{} }
+func newPositionReferences[ID ~uint64](ID) positionReferences[ID] { return positionReferences[ID]{} }
 
 // BlobFileIDByID implements sstable.BlobReferences.
-func (byPosition[ID]) BlobFileIDByID(position blob.ReferenceID) ID { return ID(position) + 1 }
+func (positionReferences[ID]) BlobFileIDByID(position blob.ReferenceID) ID { return ID(position) + 1 }
 
 // IDByBlobFileID implements sstable.BlobReferences.
-func (byPosition[ID]) IDByBlobFileID(id ID) (blob.ReferenceID, bool) {
+func (positionReferences[ID]) IDByBlobFileID(id ID) (blob.ReferenceID, bool) {
 	return blob.ReferenceID(id - 1), true
 }
 
-// handlesOnly returns the blob context for a table iterator that does not read separated
+// handlesOnlyContext returns the blob context for a table iterator that does not read separated
 // values.
-func handlesOnly() sstable.TableBlobContext {
-	return sstable.TableBlobContext{References: newByPosition(blob.Handle{}.BlobFileID)}
+func handlesOnlyContext() sstable.TableBlobContext {
+	return sstable.TableBlobContext{References: newPositionReferences(blob.Handle{}.BlobFileID)}
 }

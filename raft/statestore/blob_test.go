@@ -74,7 +74,7 @@ func (l *loadRig) compact() {
 	l.must(l.pebble().db.Compact(l.Context(), allKeys().lo, allKeys().hi, false))
 }
 
-func numbered(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
+func numberedKey(n int) []byte { return fmt.Appendf(nil, "key%06d", n) }
 
 // noise returns a generator of incompressible values of the given size.
 func noise(size int) func(int) []byte {
@@ -93,34 +93,34 @@ func (l *loadRig) commit(group uint64, change func(*Batch)) {
 	l.must(b.Commit())
 }
 
-// load writes the keys 0 to keys-1 in random order.
-func (l *loadRig) load(group uint64, keys int, value func(int) []byte) {
-	for _, n := range rand.New(rand.NewPCG(1, uint64(l.index))).Perm(keys) {
-		l.commit(group, func(b *Batch) { b.Set(numbered(n), value(n)) })
+// load writes the keys with the numbers 0 to keyCount-1, in random order.
+func (l *loadRig) load(group uint64, keyCount int, value func(int) []byte) {
+	for _, n := range rand.New(rand.NewPCG(1, uint64(l.index))).Perm(keyCount) {
+		l.commit(group, func(b *Batch) { b.Set(numberedKey(n), value(n)) })
 	}
 }
 
-// deleteEach deletes every nth of the keys 0 to keys-1.
-func (l *loadRig) deleteEach(nth, keys int) {
+// deleteEach deletes every nth of the keys with the numbers 0 to keyCount-1.
+func (l *loadRig) deleteEach(nth, keyCount int) {
 	l.commit(2, func(b *Batch) {
-		for n := 0; n < keys; n += nth {
-			b.Delete(numbered(n))
+		for n := 0; n < keyCount; n += nth {
+			b.Delete(numberedKey(n))
 		}
 	})
 }
 
 // verify checks all values of a group, and returns their number.
-func (l *loadRig) verify(group uint64, value func(int) []byte) (keys int) {
+func (l *loadRig) verify(group uint64, value func(int) []byte) (keyCount int) {
 	it := l.Replica(key(group, 1)).NewIter(nil, nil)
 	for ok := it.First(); ok; ok = it.Next() {
 		var n int
 		if _, err := fmt.Sscanf(string(it.Key()), "key%d", &n); err != nil || !bytes.Equal(it.Value(), value(n)) {
 			l.Errorf("%s has a wrong value", it.Key())
 		}
-		keys++
+		keyCount++
 	}
 	l.must(it.Close())
-	return keys
+	return keyCount
 }
 
 // storedBytes returns the size of the files with data, once the background work has ended.
@@ -138,23 +138,23 @@ func (l *loadRig) storedBytes() (size int) {
 	return size
 }
 
-func (l *loadRig) atMost(what string, got, limit int) {
+func (l *loadRig) wantAtMost(description string, got, limit int) {
 	l.Helper()
 	if got > limit {
-		l.Errorf("%s: %d, want at most %d", what, got, limit)
+		l.Errorf("%s: %d, want at most %d", description, got, limit)
 	}
 }
 
-// never is the callback for a Reclaim that must not end early.
-func never() bool { return false }
+// neverEnoughSpace is the callback for a Reclaim that must not end early.
+func neverEnoughSpace() bool { return false }
 
 func TestLargeValuesAreWrittenOnce(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2, 100, noise(100_000))
 		l.compact()
-		l.atMost("bytes written", int(l.disk.Written.Load()), 11_000_000)
+		l.wantAtMost("bytes written", int(l.disk.Written.Load()), 11_000_000)
 		copyTo(l.T, l.Replica(key(2, 1)), l.Replica(key(3, 1)))
-		l.atMost("keys that a snapshot lacks", 100-l.verify(3, noise(100_000)), 0)
+		l.wantAtMost("keys that a snapshot lacks", 100-l.verify(3, noise(100_000)), 0)
 	})
 }
 
@@ -166,7 +166,7 @@ func TestNoBlobFilesWhileAnUpgradeCanBeUndone(t *testing.T) {
 		l.load(2, 4, noise(100_000))
 		l.compact()
 		if n := len(l.pebble().blobFiles()); n > 0 != (level == protocol.Level5) {
-			t.Errorf("%d blob files at level %d", n, level)
+			t.Errorf("%d blob files at feature level %d, want some at level 5 and none below", n, level)
 		}
 	}
 }
@@ -186,7 +186,9 @@ func TestSeparatedDocumentsAreCompressed(t *testing.T) {
 		}
 		var bytesWithoutBlobs int
 		loadTest(t, func(l *loadRig) { bytesWithoutBlobs = loadAndMeasure(l) }, withoutBlobs)
-		loadTest(t, func(l *loadRig) { l.atMost("bytes stored", loadAndMeasure(l), min(bytesWithoutBlobs*21/20, 1_000_000)) })
+		loadTest(t, func(l *loadRig) {
+			l.wantAtMost("bytes stored", loadAndMeasure(l), min(bytesWithoutBlobs*21/20, 1_000_000))
+		})
 	}
 }
 
@@ -195,13 +197,13 @@ func TestDeadValuesAreFreed(t *testing.T) {
 		l.load(2, 300, noise(10_000))
 		l.compact()
 		l.deleteEach(10, 300)
-		l.must(l.Reclaim(false, never))
-		l.atMost("bytes after Reclaim", l.storedBytes(), 2_800_000)
+		l.must(l.Reclaim(false, neverEnoughSpace))
+		l.wantAtMost("bytes after Reclaim", l.storedBytes(), 2_800_000)
 		l.deleteEach(2, 300)
 		l.compact()
-		l.atMost("bytes without Reclaim", l.storedBytes(), 1_900_000)
+		l.wantAtMost("bytes without Reclaim", l.storedBytes(), 1_900_000)
 		l.reopen()
-		l.atMost("lost keys", 150-l.verify(2, noise(10_000)), 0)
+		l.wantAtMost("lost keys", 150-l.verify(2, noise(10_000)), 0)
 	})
 }
 
@@ -216,9 +218,9 @@ func TestTheValuesOfADestroyedReplicaAreFreed(t *testing.T) {
 		l.must(l.Replica(key(3, 1)).Destroy())
 		estimate, err := l.Replica(key(2, 1)).EstimateBytes(nil, nil)
 		l.must(err)
-		l.atMost("the estimate of a neighbor", int(estimate), 60_000)
-		l.atMost("bytes stored", l.storedBytes(), 120_000)
-		l.atMost("lost keys", 20-l.verify(2, noise(separatedBytesMin))-l.verify(4, noise(separatedBytesMin)), 0)
+		l.wantAtMost("the estimate of a neighbor", int(estimate), 60_000)
+		l.wantAtMost("bytes stored", l.storedBytes(), 120_000)
+		l.wantAtMost("lost keys", 20-l.verify(2, noise(separatedBytesMin))-l.verify(4, noise(separatedBytesMin)), 0)
 	}, func(o *Options) { o.MemTableBytes = 64 << 20 })
 }
 
@@ -227,9 +229,9 @@ func TestTheValuesOfADeletedRangeAreFreed(t *testing.T) {
 		l.pebble().pointDeletesMax = 0
 		l.load(2, 30, noise(100_000))
 		l.compact()
-		l.commit(2, func(b *Batch) { b.DeleteRange(numbered(5), nil) })
-		l.atMost("bytes stored", l.storedBytes(), 700_000)
-		l.atMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
+		l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(5), nil) })
+		l.wantAtMost("bytes stored", l.storedBytes(), 700_000)
+		l.wantAtMost("lost keys", 5-l.verify(2, noise(100_000)), 0)
 	})
 }
 
@@ -238,10 +240,10 @@ func TestEstimatesOfSeparatedValues(t *testing.T) {
 		l.load(2, 100, func(n int) []byte { return append(noise(20_000)(n), make([]byte, 20_000)...) })
 		l.must(l.Flush())
 		for range 2 {
-			for _, keys := range []int{5, 30, 90} {
-				got, err := l.Replica(key(2, 1)).EstimateBytes(numbered(10), numbered(10+keys))
-				if want := int64(keys * 21_000); err != nil || got < want*8/10 || got > want*12/10 {
-					l.Errorf("%d keys take %d bytes, want about %d: %v", keys, got, want, err)
+			for _, keyCount := range []int{5, 30, 90} {
+				got, err := l.Replica(key(2, 1)).EstimateBytes(numberedKey(10), numberedKey(10+keyCount))
+				if want := int64(keyCount * 21_000); err != nil || got < want*8/10 || got > want*12/10 {
+					l.Errorf("%d keys take %d bytes, want about %d: %v", keyCount, got, want, err)
 				}
 			}
 			l.compact()
@@ -257,7 +259,7 @@ func (l *loadRig) churn() error {
 		return err
 	}
 	l.deleteEach(2, 12)
-	return l.Reclaim(false, never)
+	return l.Reclaim(false, neverEnoughSpace)
 }
 
 func TestPowerCutsWithBlobFiles(t *testing.T) {
@@ -265,18 +267,18 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 		mem := vfs.NewCrashableMem()
 		var mu sync.Mutex
 		var crashedDisks []*vfs.MemFS
-		var armed atomic.Bool
+		var isRecording atomic.Bool
 		l := newLoadRig(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
 			mu.Lock()
 			defer mu.Unlock()
-			if armed.Load() && op.Kind != errorfs.OpFileWrite {
+			if isRecording.Load() && op.Kind != errorfs.OpFileWrite {
 				crashedDisks = append(crashedDisks, afterPowerCut(mem))
 			}
 			return nil
 		})))
-		armed.Store(true)
+		isRecording.Store(true)
 		l.must(l.churn())
-		l.atMost("bytes stored", l.storedBytes(), 70_000)
+		l.wantAtMost("bytes stored", l.storedBytes(), 70_000)
 		closeTest(t, l)
 		var lastIndex raft.Index
 		for i, crashedDisk := range crashedDisks {
@@ -284,12 +286,12 @@ func TestPowerCutsWithBlobFiles(t *testing.T) {
 			index, err := l.Replica(key(2, 1)).Index()
 			// The durable states are those of churn's flushes: 12 keys at index 12, and 6 keys at index 13.
 			if keys := l.verify(2, noise(10_000)); err != nil || index < lastIndex || keys != map[raft.Index]int{12: 12, 13: 6}[index] {
-				t.Errorf("cut %d has left %d keys at index %d: %v", i, keys, index, err)
+				t.Errorf("power cut %d has left %d keys at index %d (error: %v), want the state of a flush that is no older than at the previous cut", i, keys, index, err)
 			}
 			lastIndex = index
 			closeTest(t, l)
 		}
-		l.atMost("commits that the last cut has lost", int(l.index-lastIndex), 0)
+		l.wantAtMost("commits that the last cut has lost", int(l.index-lastIndex), 0)
 	})
 }
 
@@ -306,7 +308,7 @@ func TestAFullDiskWithBlobFiles(t *testing.T) {
 				if opsUntilFull.Add(-1) == 0 {
 					fullSince.Store(new(time.Now()))
 				}
-				if began := fullSince.Load(); began != nil && time.Since(*began) < 3*time.Second {
+				if start := fullSince.Load(); start != nil && time.Since(*start) < 3*time.Second {
 					return syscall.ENOSPC
 				}
 				return nil
@@ -317,8 +319,8 @@ func TestAFullDiskWithBlobFiles(t *testing.T) {
 			space.Opened()
 			opsUntilFull.Store(n)
 			l.must(l.churn())
-			l.atMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.storedBytes(), 70_000)
-			l.atMost("lost keys", 6-l.verify(2, noise(10_000)), 0)
+			l.wantAtMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.storedBytes(), 70_000)
+			l.wantAtMost("lost keys", 6-l.verify(2, noise(10_000)), 0)
 			wasFull = fullSince.Load() != nil
 		})
 	}
@@ -340,7 +342,7 @@ func TestAFailedSyncOfABlobFileStopsTheStore(t *testing.T) {
 		})), func(o *Options) { o.OnFatal = func(err error) { fatal <- err } })
 		_ = l.churn()
 		if err := l.Close(); !errors.Is(err, syscall.EIO) || !errors.Is(<-fatal, syscall.EIO) {
-			t.Errorf("in a rewrite %v: %v", inRewrite, err)
+			t.Errorf("with inRewrite=%v, Close returned %v; want EIO from Close and from OnFatal", inRewrite, err)
 		}
 	}
 }
@@ -350,17 +352,17 @@ func TestClearingReadsLittle(t *testing.T) {
 	const shards, shardBytes = 8, 480_000
 	for _, size := range []int{1000, 40_000} {
 		loadTest(t, func(l *loadRig) {
-			keys := shardBytes / size
-			l.load(2, shards*keys, noise(size))
+			keysPerShard := shardBytes / size
+			l.load(2, shards*keysPerShard, noise(size))
 			l.compact()
 			l.reopen()
 			time.Sleep(time.Second)
-			before := l.disk.Read.Load()
+			bytesBefore := l.disk.Read.Load()
 			for shard := range shards {
-				l.commit(2, func(b *Batch) { b.DeleteRange(numbered(shard*keys), numbered((shard+1)*keys)) })
+				l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(shard*keysPerShard), numberedKey((shard+1)*keysPerShard)) })
 			}
-			l.atMost("bytes read", int(l.disk.Read.Load()-before), shards*shardBytes/50)
-			l.atMost("keys left", l.verify(2, noise(size)), 0)
+			l.wantAtMost("bytes read", int(l.disk.Read.Load()-bytesBefore), shards*shardBytes/50)
+			l.wantAtMost("keys left", l.verify(2, noise(size)), 0)
 		})
 	}
 }

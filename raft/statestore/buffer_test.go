@@ -34,7 +34,7 @@ func TestTableSortsAsBytesDo(t *testing.T) {
 			if table.find(hashKey(key), key) == 0 {
 				want = append(want, key)
 			}
-			table.set(hashKey(key), key, nil, []byte("v"), batchCommit, batchSeen)
+			table.set(hashKey(key), key, nil, []byte("v"), batchCommit, batchViewedCommit)
 		}
 		slices.SortFunc(want, bytes.Compare)
 		var got [][]byte
@@ -53,13 +53,13 @@ func TestValuesThatGrowTakeWhatTheyNeed(t *testing.T) {
 	key, value := []byte("k"), []byte{}
 	for n := range 100_000 {
 		value = append(value, byte(n))
-		table.set(hashKey(key), key, value[:n/2], value[n/2:], batchCommit, batchSeen)
+		table.set(hashKey(key), key, value[:n/2], value[n/2:], batchCommit, batchViewedCommit)
 	}
 	if got, _, _ := table.get(hashKey(key), key, nil, batchCommit); !bytes.Equal(got, value) {
 		t.Fatal("the value differs from what was written")
 	}
 	if limit := 8 * len(value); table.arena.capacity() > limit {
-		t.Fatalf("a value of %d bytes takes %d", len(value), table.arena.capacity())
+		t.Fatalf("a value of %d bytes takes %d bytes of memory, want at most 8 times its size", len(value), table.arena.capacity())
 	}
 }
 
@@ -126,23 +126,23 @@ func checkViewHasOneNumber(t *testing.T, r *Replica, keys []string) {
 			t.Error(err)
 		}
 	}()
-	seen := make(map[string]bool)
+	seenValues := make(map[string]bool)
 	for _, k := range keys {
 		value, ok, err := v.Get([]byte(k))
 		if err != nil || !ok {
-			t.Errorf("%s: %v %v", k, ok, err)
+			t.Errorf("Get(%s) returned ok=%v and error %v, want an existing key", k, ok, err)
 		}
-		seen[string(value)] = true
+		seenValues[string(value)] = true
 	}
 	iter := v.NewIter(nil, nil)
 	for ok := iter.First(); ok; ok = iter.Next() {
-		seen[string(iter.Value())] = true
+		seenValues[string(iter.Value())] = true
 	}
 	if err := iter.Close(); err != nil {
 		t.Error(err)
 	}
-	if len(seen) != 1 {
-		t.Errorf("a view saw %v", seen)
+	if len(seenValues) != 1 {
+		t.Errorf("a view saw the values %v, want the same value for all keys", seenValues)
 	}
 }
 
@@ -171,7 +171,7 @@ func TestWritingOverFlushes(t *testing.T) {
 		t.Fatal("nothing was flushed")
 	}
 	if index, err := r.DurableApplied(); err != nil || index != 1 {
-		t.Fatalf("durable is %d, %v", index, err)
+		t.Fatalf("the durable index is %d (error: %v), want 1", index, err)
 	}
 }
 
@@ -229,7 +229,7 @@ func TestCloseReturnsWhenTheDiskFailsUnderADrain(t *testing.T) {
 		select {
 		case err := <-closed:
 			if err == nil {
-				t.Fatal("closed without an error")
+				t.Fatal("Close returned no error, although the disk has failed")
 			}
 		case <-time.After(testDeadline):
 			t.Fatal("Close hangs")
@@ -253,7 +253,7 @@ func TestARangeDeletionCoversCommitsMadeWhileItsBatchWasOpen(t *testing.T) {
 		}
 		wantContent(t, r, "b=2")
 		if index, _, _, err := r.Applied(); err != nil || index != 3 {
-			t.Fatalf("applied is %d, %v", index, err)
+			t.Fatalf("the applied index is %d (error: %v), want 3", index, err)
 		}
 	})
 }
@@ -263,7 +263,7 @@ func TestAnEmptyUpperBoundIsABound(t *testing.T) {
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1")
 		if got := content(t, r.NewIter(nil, []byte{})); got != "" {
-			t.Fatalf("holds %q", got)
+			t.Fatalf("an iterator with an empty upper bound finds %q, want nothing", got)
 		}
 	})
 }
@@ -277,7 +277,7 @@ func TestACommitAfterCloseIsRefused(t *testing.T) {
 	b.Set([]byte("b"), []byte("2"))
 	b.SetApplied(2, 1, membership())
 	if err := b.Commit(); !errors.Is(err, ErrClosed) {
-		t.Fatalf("committed: %v", err)
+		t.Fatalf("Commit after Close returned %v, want ErrClosed", err)
 	}
 }
 
@@ -295,7 +295,7 @@ func TestOnlyAFlushResetsTheCount(t *testing.T) {
 		t.Fatal("a drain has reset the count")
 	}
 	if err := s.Flush(); err != nil || unflushed.Load() != 0 {
-		t.Fatalf("%d bytes count as unflushed after a flush, %v", unflushed.Load(), err)
+		t.Fatalf("%d bytes count as unflushed after a flush (error: %v), want 0", unflushed.Load(), err)
 	}
 }
 
@@ -306,7 +306,7 @@ func TestResettingATableCostsOnlyItsCurrentContent(t *testing.T) {
 	for _, n := range []int{20_000, 10} {
 		for i := range n {
 			key := fmt.Append(nil, i)
-			table.set(hashKey(key), key, nil, key, batchCommit, batchSeen)
+			table.set(hashKey(key), key, nil, key, batchCommit, batchViewedCommit)
 		}
 		if n == 20_000 {
 			table.reset()
@@ -334,7 +334,7 @@ func TestCommitsGoOnDuringAFlush(t *testing.T) {
 	select {
 	case <-slots:
 	case err := <-flushed:
-		t.Fatalf("flushed without a drain that takes a slot: %v", err)
+		t.Fatalf("Flush returned %v before any drain had taken a slot", err)
 	}
 	put(t, r, 2, "a=2")
 	wantContent(t, r, "a=2")
@@ -342,7 +342,7 @@ func TestCommitsGoOnDuringAFlush(t *testing.T) {
 	case err := <-flushed:
 		// Release the drain, so that Close does not wait for it.
 		slots <- struct{}{}
-		t.Fatalf("flushed before the drain has ended: %v", err)
+		t.Fatalf("Flush returned %v before the drain had ended", err)
 	case slots <- struct{}{}:
 	}
 	if err := <-flushed; err != nil {

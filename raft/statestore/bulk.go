@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// runBytesMin is the size from which a run gets a file of its own. A file costs a
-// sync, so shorter runs share one with their neighbors.
+// runBytesMin is the size from which a run, a series of new keys with no stored key among them, gets a file of its own.
+// A file costs a sync, so shorter runs share one with their neighbors.
 const runBytesMin = 256 << 10
 
 // ingest writes the sorted content of a table as finished files, and adds them to Pebble
@@ -71,7 +71,7 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 	}
 	defer func() { err = errors.Join(err, storedKeys.Close()) }()
 	fullKey := bytes.Clone(prefix)
-	unassigned := 0 // This is the position of the first key that is not in a part yet.
+	firstUnassigned := 0 // This is the position of the first key that is not in a part yet.
 	for start, end := 0, 0; start < len(sorted); start = max(end, start+1) {
 		fullKey = append(fullKey[:prefixBytes], t.refKey(sorted[start])...)
 		hasNextStored := storedKeys.SeekGE(fullKey) && bytes.HasPrefix(storedKeys.Key(), prefix)
@@ -89,18 +89,19 @@ func (e *pebbleEngine) splitAtRuns(prefix []byte, t *table, sorted []ref) (parts
 		if runBytes < e.runBytes {
 			continue
 		}
-		if unassigned < start {
-			parts = append(parts, sorted[unassigned:start])
+		if firstUnassigned < start {
+			parts = append(parts, sorted[firstUnassigned:start])
 		}
 		parts = append(parts, sorted[start:end])
-		unassigned = end
+		firstUnassigned = end
 	}
-	if parts != nil && unassigned < len(sorted) {
-		parts = append(parts, sorted[unassigned:])
+	if parts != nil && firstUnassigned < len(sorted) {
+		parts = append(parts, sorted[firstUnassigned:])
 	}
 	for _, part := range parts {
-		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the
-		// block before the file's first key, so check that this block is readable; see widen.
+		// To ingest a file between two keys of an existing table, Pebble splits that table. It then needs the block
+		// before the file's first key, so check that this block is readable. The method widen explains what Pebble does
+		// otherwise.
 		fullKey = append(fullKey[:prefixBytes], t.refKey(part[0])...)
 		storedKeys.SeekLTWithLimit(fullKey, fullKey)
 		if err := storedKeys.Error(); err != nil {
@@ -139,8 +140,8 @@ func (e *pebbleEngine) writeFile(name string, prefix []byte, t *table, sorted []
 // abortIngest handles a failed write. If the disk is only full, it removes the files and
 // returns nil, because a memtable can wait for disk space. Other errors stop the store.
 func (e *pebbleEngine) abortIngest(files []string, err error) error {
-	var full *disk.FullError
-	if !errors.As(err, &full) {
+	var fullErr *disk.FullError
+	if !errors.As(err, &fullErr) {
 		return e.fail(fmt.Errorf("write bulk data: %w", err))
 	}
 	e.removeAll(files)

@@ -141,7 +141,7 @@ func TestBulkDataCanDeleteKeys(t *testing.T) {
 	mustLoad(t, r, 3, 0)
 	mustDrain(t, s)
 	if got := content(t, r.NewIter(nil, []byte("b"))); got != "" {
-		t.Errorf("%s is back", got)
+		t.Errorf("the replica has %s, although the key was deleted", got)
 	}
 }
 
@@ -172,12 +172,12 @@ func TestBulkDataIsReportedAsFlushed(t *testing.T) {
 func TestPowerCutDuringBulkData(t *testing.T) {
 	const parts = 3
 	mem := vfs.NewCrashableMem()
-	var recording atomic.Bool
+	var isRecording atomic.Bool
 	var mu sync.Mutex
 	var clones []*vfs.MemFS
 	s := openTest(t, testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
 		// A write changes nothing durable until the next sync.
-		if recording.Load() && op.Kind != errorfs.OpFileWrite {
+		if isRecording.Load() && op.Kind != errorfs.OpFileWrite {
 			mu.Lock()
 			defer mu.Unlock()
 			clones = append(clones, afterPowerCut(mem))
@@ -187,12 +187,12 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 	r := s.Replica(key(2, 1))
 	put(t, r, 1, "a=early", "g=1", "s=1")
 	mustDrain(t, s)
-	recording.Store(true)
+	isRecording.Store(true)
 	for part := range parts {
 		mustLoad(t, r, raft.Index(2+part), part)
 		mustDrain(t, s)
 	}
-	recording.Store(false)
+	isRecording.Store(false)
 	finalDisk := afterPowerCut(mem)
 	closeTest(t, s)
 	seenIndexes := make(map[raft.Index]bool)
@@ -204,7 +204,7 @@ func TestPowerCutDuringBulkData(t *testing.T) {
 			t.Fatalf("index %d (%v), want %d after the last drain", index, err, 1+parts)
 		}
 		if _, exists, err := r.Get([]byte("a")); exists != (index > 0) || err != nil {
-			t.Fatalf("at index %d the key of entry 1 exists: %v (%v)", index, exists, err)
+			t.Fatalf("at index %d, Get of the key of entry 1 returned exists=%v (error: %v), want it to exist from index 1 on", index, exists, err)
 		}
 		wantLoaded(t, r, index, max(0, int(index)-1))
 		seenIndexes[index] = true
@@ -267,7 +267,7 @@ func TestAFailedSyncOfBulkDataStopsTheStore(t *testing.T) {
 	r := s.Replica(key(2, 1))
 	mustLoad(t, r, 1, 0)
 	if err := s.Flush(); err == nil {
-		t.Fatal("the flush has succeeded")
+		t.Fatal("the flush has succeeded, although a sync has failed")
 	}
 	if err := <-fatal; !errors.Is(err, syscall.EIO) {
 		t.Errorf("the store stopped with %v, want the error of the disk", err)

@@ -26,8 +26,8 @@ func (w *sweepRig) flipCold(blocks ...tableBlock) {
 	w.open()
 }
 
-// readable lists the rows of a replica whose values can be read.
-func (w *sweepRig) readable(id raft.ReplicaKey) (rows []int) {
+// readableRows lists the rows of a replica whose values can be read.
+func (w *sweepRig) readableRows(id raft.ReplicaKey) (rows []int) {
 	for row := range sweepRows[id.Group] {
 		if _, ok, _ := w.store.Replica(id).Get(sweepKey(id, row)); ok {
 			rows = append(rows, row)
@@ -38,14 +38,14 @@ func (w *sweepRig) readable(id raft.ReplicaKey) (rows []int) {
 
 func TestUnreadableRangesAreNarrow(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("data", 1), w.nth("data", 4))
+		w.flipCold(w.nthBlock("data", 1), w.nthBlock("data", 4))
 		w.scrub()
 		w.restartOn(afterPowerCut(w.fs))
 		ranges := w.store.Replica(key(3, 1)).Unreadable()
-		w.expect(len(ranges) == 2 && len(w.store.Damaged()) == 1, "%q are unreadable, and %v are marked", ranges, w.store.Damaged())
+		w.expect(len(ranges) == 2 && len(w.store.Damaged()) == 1, "%q are unreadable, and %v are marked; want two ranges and one replica", ranges, w.store.Damaged())
 		for _, keyRange := range ranges {
 			rows := strings.Count(content(w.t, w.model.Replica(key(3, 1)).NewIter(keyRange.Lo, keyRange.Hi)), "row")
-			w.expect(rows <= blockBytes/1500+2, "%q has %d rows", keyRange, rows)
+			w.expect(rows <= blockBytes/1500+2, "%q has %d rows, want at most those of one block and its two neighbors", keyRange, rows)
 		}
 	})
 }
@@ -59,10 +59,10 @@ func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 				b = tableBlock{path: blocks[len(blocks)-1].path, Handle: block.Handle{Length: 1}}
 			}
 			w.flipCold(b)
-			readableBefore := w.readable(key(3, 1))
+			readableBefore := w.readableRows(key(3, 1))
 			w.destroy(key(2, 1))
 			w.restartOn(afterPowerCut(w.fs))
-			w.expect(slices.Equal(readableBefore, w.readable(key(3, 1))), "of the rows %v, only %v are left", readableBefore, w.readable(key(3, 1)))
+			w.expect(slices.Equal(readableBefore, w.readableRows(key(3, 1))), "of the rows %v, only %v are left", readableBefore, w.readableRows(key(3, 1)))
 			w.compact()
 			w.expect(fileText(w.t, w.fs, "state/kept/"+w.fs.PathBase(b.path)) != nil, "the damaged file is gone")
 			w.heal()
@@ -72,7 +72,7 @@ func TestANeighbourKeepsWhatIsReadable(t *testing.T) {
 
 func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("data", 0))
+		w.flipCold(w.nthBlock("data", 0))
 		w.engine().salvageBytes = 0
 		w.destroy(key(2, 1))
 		_, err := w.store.Replica(key(3, 1)).DurableApplied()
@@ -83,9 +83,9 @@ func TestASalvageBeyondItsLimitKeepsTheAppliedRecord(t *testing.T) {
 
 func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("data", 0))
+		w.flipCold(w.nthBlock("data", 0))
 		w.scrub()
-		var drained sync.WaitGroup
+		var drainer sync.WaitGroup
 		var once sync.Once
 		e := w.engine()
 		observe := func() {
@@ -96,17 +96,17 @@ func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 			// and drain at exactly this point.
 			once.Do(func() {
 				w.commit(key(3, 1), func(b *Batch) { b.Set(rowKey(1), []byte("late")) })
-				drained.Go(func() { _ = e.drain() })
+				drainer.Go(func() { _ = e.drain() })
 				if e.buffers.writes.TryRLock() {
 					e.buffers.writes.RUnlock()
-					drained.Wait()
+					drainer.Wait()
 				}
 			})
 		}
 		w.observe.Store(&observe)
 		w.destroy(key(2, 1))
 		w.observe.Store(nil)
-		drained.Wait()
+		drainer.Wait()
 		w.close()
 		w.open()
 		wantGet(w.t, w.store.Replica(key(3, 1)).Get, "row01", "late")
@@ -115,7 +115,7 @@ func TestASalvageLosesNoConcurrentCommit(t *testing.T) {
 
 func TestHolesSurviveTheDamageOfTheirList(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("data", 0))
+		w.flipCold(w.nthBlock("data", 0))
 		w.destroy(key(2, 1))
 		w.flipCold(tableBlock{path: "state/" + damageMapName, Handle: block.Handle{Offset: 16, Length: 1}})
 		w.heal()
@@ -124,7 +124,7 @@ func TestHolesSurviveTheDamageOfTheirList(t *testing.T) {
 
 func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("data", 0))
+		w.flipCold(w.nthBlock("data", 0))
 		w.destroy(key(2, 1))
 		w.engine().pointDeletesMax = 0
 		b := w.store.Replica(key(3, 1)).NewBatch()
@@ -133,13 +133,13 @@ func TestABatchWithARangeDeletionSeesHoles(t *testing.T) {
 		_, _, err := b.Get([]byte("a"))
 		it := b.Iter(nil, nil)
 		it.First()
-		w.expect(IsDamage(it.Close()) && IsDamage(err), "a read has succeeded")
+		w.expect(IsDamage(it.Close()) && IsDamage(err), "a read in a hole has succeeded, want an error about damage")
 	})
 }
 
 func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flipCold(w.nth("range deletions", 0))
+		w.flipCold(w.nthBlock("range deletions", 0))
 		for range cutDepth + 8 {
 			w.writeRows(20)
 			w.commit(key(3, 1), func(*Batch) {})
@@ -148,7 +148,7 @@ func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
 		w.must(w.store.Flush())
 		time.Sleep(time.Minute)
 		depth := w.engine().db.Metrics().Levels[0].Sublevels
-		w.expect(depth < cutDepth, "level 0 has the depth %d", depth)
+		w.expect(depth < cutDepth, "level 0 has the depth %d, want less than cutDepth", depth)
 		w.heal()
 	})
 }
@@ -156,14 +156,14 @@ func TestUnrepairedDamageDoesNotBlockWrites(t *testing.T) {
 func TestADamagedFilterIsRewritten(t *testing.T) {
 	for n := range 3 {
 		sweepTest(t, 0, func(w *sweepRig) {
-			b := w.nth("filter", n)
+			b := w.nthBlock("filter", n)
 			w.flipCold(b)
 			for _, id := range w.ids.list() {
 				w.checkReplica(w.store.Replica(id), nil)
 			}
 			time.Sleep(10 * time.Second)
 			file, _ := tableNumberIn(w.fs, b.path)
-			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "%v remains, or %v are marked", b, w.store.Damaged())
+			w.expect(len(w.engine().tablesIn(file))+len(w.store.Damaged()) == 0, "the file of the block %v has not been rewritten, or the replicas %v are marked", b, w.store.Damaged())
 			w.check(true)
 		})
 	}
@@ -190,7 +190,7 @@ func TestADamageMarkIsClearedWhenTheDamageIsGone(t *testing.T) {
 	} {
 		sweepTest(t, 0, func(w *sweepRig) {
 			w.name = name
-			prepare(w, w.nth("data", 0))
+			prepare(w, w.nthBlock("data", 0))
 			w.expect(len(w.store.Damaged()) > 0, "nothing is marked")
 			time.Sleep(4 * recheckFirst)
 			w.expect(len(w.store.Damaged()) == 0, "%v are still marked", w.store.Damaged())
@@ -202,7 +202,7 @@ func TestADamageMarkIsClearedWhenTheDamageIsGone(t *testing.T) {
 
 func TestAppliedRecordsAreRescuedFromMemory(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		w.flip(w.nth("footer", 2), 0)
+		w.flip(w.nthBlock("footer", 2), 0)
 		w.scrub()
 		synctest.Wait()
 		w.restartOn(afterPowerCut(w.fs))
@@ -226,14 +226,14 @@ func TestOpenRefusesTablesThatDoNotMatchTheManifest(t *testing.T) {
 		},
 	} {
 		sweepTest(t, 0, func(w *sweepRig) {
-			oldest, newest := w.nth("footer", 0).path, w.nth("footer", 2).path
+			oldest, newest := w.nthBlock("footer", 0).path, w.nthBlock("footer", 2).path
 			w.close()
 			w.must(change(w, oldest, newest))
 			s, err := Open(w.options())
 			if err == nil {
 				w.store = s
 			}
-			w.expect(errors.As(err, new(*DamagedError)), "%s: %v", name, err)
+			w.expect(errors.As(err, new(*DamagedError)), "%s: Open returned %v, want a DamagedError", name, err)
 		})
 	}
 }
@@ -245,7 +245,7 @@ func TestAnExciseBesideDamageLosesNothing(t *testing.T) {
 	d.flip(2, 99)
 	s := openTest(t, d.options)
 	if err := s.Replica(key(3, 1)).Destroy(); !errors.Is(err, errExciseUnreadable) {
-		t.Fatalf("Destroy has returned %v", err)
+		t.Fatalf("Destroy has returned %v, want errExciseUnreadable", err)
 	}
 }
 
@@ -262,7 +262,7 @@ func TestBulkDataBesideDamage(t *testing.T) {
 		w.must(w.store.Flush())
 		w.compact()
 		// This block holds b1. Pebble would skip it if it were near the applied record.
-		w.flipCold(w.nth("data", 6))
+		w.flipCold(w.nthBlock("data", 6))
 		w.engine().runBytes = 1000
 		w.commit(id, func(b *Batch) {
 			b.Bulk()
@@ -277,12 +277,12 @@ func TestBulkDataBesideDamage(t *testing.T) {
 func TestEachBitOfAFooter(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		synctest.Wait()
-		b := w.nth("footer", 1)
+		b := w.nthBlock("footer", 1)
 		file, _ := tableNumberIn(w.fs, b.path)
 		for bit := range 8 * b.Length {
 			w.flip(b, bit)
 			d, err := w.engine().locate(file)
-			w.expect(d.exists() && err == nil, "bit %d: %v, %v", bit, d, err)
+			w.expect(d.exists() && err == nil, "with bit %d flipped, locate returned %v and error %v, want damage", bit, d, err)
 			w.flip(b, bit)
 		}
 	})
@@ -292,7 +292,7 @@ func TestEachBitOfAFooter(t *testing.T) {
 // virtual time stands still and the test hangs.
 func TestAStoreWithAMissingTableComesToRest(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
-		b := w.nth("missing", 2)
+		b := w.nthBlock("missing", 2)
 		w.close()
 		w.damage(b)
 		w.open()

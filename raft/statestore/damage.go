@@ -32,11 +32,11 @@ func (s *Store) Damaged() []raft.ReplicaKey { return s.engine.damaged().list() }
 // and Options.OnMended.
 func (r *Replica) Damaged() bool { return r.engine.damaged().has(r.id) }
 
-// Contain durably marks the replica as damaged after a read has failed with err. It returns false if err is another
-// kind of failure, or if damage stops this store.
+// Contain durably marks the replica as damaged after a read has failed with err, so that the store can keep running. It
+// returns false if err is another kind of failure, or if this store stops on damage.
 func (r *Replica) Contain(err error) bool { return IsDamage(err) && r.engine.contain(r.id, err) }
 
-// marks is the set of damaged replicas.
+// marks is a set of replicas that have a mark, such as "damaged". It is safe for concurrent use.
 type marks struct {
 	mu  sync.Mutex // mu guards ids.
 	ids map[raft.ReplicaKey]bool

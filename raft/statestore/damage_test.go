@@ -76,7 +76,7 @@ func (d *damageRig) flip(g uint64, row int) {
 func (d *damageRig) readDamagedRow(s *Store, g uint64, row int) {
 	d.t.Helper()
 	if _, found, err := s.Replica(key(g, 1)).Get(rowKey(row)); !IsDamage(err) {
-		d.t.Fatalf("a damaged row: found %v, %v", found, err)
+		d.t.Fatalf("Get of a damaged row returned found=%v and error %v, want an error about damage", found, err)
 	}
 }
 
@@ -129,14 +129,14 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 
 	s = openTest(t, d.options)
 	if len(s.Damaged()) != 2 {
-		t.Fatalf("after a restart, the marked replicas are %v", s.Damaged())
+		t.Fatalf("after a restart, the marked replicas are %v, want two", s.Damaged())
 	}
 	oldView, err := s.Replica(key(2, 1)).View()
 	d.must(err)
 	d.must(d.receive(s.Replica(key(2, 1))).Finish())
 	_, _, err = oldView.Get(rowKey(50))
 	if !IsDamage(err) {
-		t.Errorf("a view from before the repair: %v", err)
+		t.Errorf("a view from before the repair returned %v, want an error about damage", err)
 	}
 	d.expectScrub(s, 1, 0)
 	_ = oldView.Close()
@@ -150,7 +150,7 @@ func TestDamageMarksItsReplicaUntilItIsReplaced(t *testing.T) {
 	for g := uint64(2); g <= 3; g++ {
 		for row := range 100 {
 			if value, _, err := s.Replica(key(g, 1)).Get(rowKey(row)); string(value) != rowValue(g, row) {
-				t.Fatalf("group %d row %d: %.10q, %v", g, row, value, err)
+				t.Fatalf("group %d row %d has the wrong value %.10q (error: %v)", g, row, value, err)
 			}
 		}
 	}
@@ -162,7 +162,7 @@ func TestDamageThatACompactionFinds(t *testing.T) {
 	s := openTest(t, d.options)
 	defer closeTest(t, s)
 	if err := d.compact(s); !IsDamage(err) {
-		t.Fatalf("the compaction: %v", err)
+		t.Fatalf("the compaction returned %v, want an error about damage", err)
 	}
 	d.waitMarked(s, key(3, 1))
 	d.must(d.receive(s.Replica(key(3, 1))).Finish())
@@ -207,7 +207,7 @@ func TestDamageIsNotForgottenByAReader(t *testing.T) {
 		return it.Close()
 	}
 	if err := seekTwice(r.NewIter(nil, nil)); !IsDamage(err) {
-		t.Errorf("an iterator that has passed damage: %v", err)
+		t.Errorf("an iterator that has passed damage returned %v from Close, want an error about damage", err)
 	}
 	for name, read := range map[string]func(*Batch){
 		"Get":         func(b *Batch) { _, _, _ = b.Get(rowKey(50)) },
@@ -218,7 +218,7 @@ func TestDamageIsNotForgottenByAReader(t *testing.T) {
 		read(b)
 		b.SetApplied(2, 1, membership())
 		if err := b.Commit(); !IsDamage(err) {
-			t.Errorf("a commit after a failed %s: %v", name, err)
+			t.Errorf("a commit after a failed %s returned %v, want an error about damage", name, err)
 		}
 	}
 	snapshot, err := r.Snapshot()
@@ -228,6 +228,6 @@ func TestDamageIsNotForgottenByAReader(t *testing.T) {
 		_, err = snapshot.Next()
 	}
 	if !IsDamage(err) {
-		t.Errorf("a snapshot ends with %v", err)
+		t.Errorf("a snapshot ends with %v, want an error about damage", err)
 	}
 }

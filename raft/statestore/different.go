@@ -46,7 +46,7 @@ func (e *pebbleEngine) markDifferent(id raft.ReplicaKey) error {
 	if !e.survivesDamage() {
 		return errNoMarks
 	}
-	// A different replica also counts as damaged, so that the owner repairs it.
+	// A different replica also counts as damaged, so that the store's user repairs it.
 	return e.damage.withRepairLock(func() error {
 		if e.different().has(id) {
 			return nil

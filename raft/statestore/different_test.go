@@ -16,7 +16,7 @@ func TestDifferentUntilReplaced(t *testing.T) {
 	s = openTest(t, d.options)
 	r := s.Replica(key(2, 1))
 	if _, err := r.Snapshot(); !errors.Is(err, ErrDifferent) || !r.Damaged() || s.Replica(key(3, 1)).Different() {
-		t.Errorf("after a restart, %v are marked, and a snapshot returns %v", s.Damaged(), err)
+		t.Errorf("after a restart, %v are marked, and a snapshot returns %v; want only group 2 marked, and ErrDifferent", s.Damaged(), err)
 	}
 	d.must(d.receive(r).Finish())
 	closeTest(t, s)
@@ -38,6 +38,6 @@ func TestUnconfirmedUntilDestroyed(t *testing.T) {
 	s = openTest(t, d.options)
 	defer closeTest(t, s)
 	if kept, destroyed := s.Replica(key(2, 1)), s.Replica(key(3, 1)); !kept.Unconfirmed() || kept.Damaged() || destroyed.Unconfirmed() {
-		t.Errorf("unconfirmed: %v and %v; damaged: %v", kept.Unconfirmed(), destroyed.Unconfirmed(), s.Damaged())
+		t.Errorf("Unconfirmed is %v for the kept replica and %v for the destroyed one, and %v are damaged; want true, false and none", kept.Unconfirmed(), destroyed.Unconfirmed(), s.Damaged())
 	}
 }

@@ -13,8 +13,9 @@
 //   - A table is either a hash table of writes in memory (the type table), or one of Pebble's sorted tables
 //     on disk (an sstable). The code for files, compactions and damage means the latter.
 //   - To drain a write buffer is to write its content to Pebble. A flush then makes it durable.
+//   - The applied record is the record in which a replica stores its applied index, term and membership.
 //   - A separated value is stored in a blob file. The sstable with its key only refers to it.
-//   - A span is a range of keys that include the prefix of their replica.
+//   - A span is a range of keys in the shared store. Its bounds include the prefix that identifies a replica.
 //   - To excise a span, or cut it out, is Pebble's way to remove it from the sstables without rewriting
 //     them. The rest of such an sstable is a cut table (a virtual one, in Pebble's words).
 //   - A mark is a durable flag on a replica: damaged, different or unconfirmed. (A raft.SnapshotMark is
@@ -23,6 +24,7 @@
 //   - A scrub reads files only to check them for damage.
 //   - A patch replaces one range of a replica with records from another replica.
 //   - A salvage copies the readable records out of a span before it is excised.
+//   - The hot table is a cache of recently used keys, in front of Pebble.
 //   - A hole is a span from which damage was excised, so that keys may be missing in it.
 //
 // # Contract
@@ -61,8 +63,8 @@
 // is flushed, because until then the Raft log must keep these entries. Reads look
 // into the buffer first. See docs/decisions/0007.
 //
-// Background compactions and flushes pause between steps, for up to four seconds in total,
-// unless they are behind. Store.Flush never pauses.
+// Background compactions and flushes pause between steps, for up to four seconds in total, unless they lag behind the
+// writes. Store.Flush never pauses.
 //
 // # The hot table
 //

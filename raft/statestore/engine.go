@@ -8,10 +8,10 @@ import "github.com/flotilla-kv/flotilla/raft"
 type engine interface {
 	// get returns a copy of a value. Here and elsewhere, the copy may use the memory of buf.
 	get(key, buf []byte) (value []byte, ok bool, err error)
-	// prefetch implements the hint of a Prefetcher. It receives the hashes of keys without
-	// the prefix, and may modify the slice.
+	// prefetch loads keys into the CPU's caches for a Prefetcher. It receives the hashes of keys without the prefix,
+	// and may modify the slice.
 	prefetch(prefix []byte, hashes []uint32)
-	// waitsForDisk implements Replica.WaitsForDisk.
+	// waitsForDisk reports whether reads have recently had to wait for the disk.
 	waitsForDisk() bool
 	// lookAhead reads keys into the caches until their values exceed bytesMax, and returns
 	// their size. It may modify the slice.
@@ -30,6 +30,7 @@ type engine interface {
 	newReader(lo, hi []byte) (rawView, error)
 	// newSnapshot is like newView, but may be kept for long.
 	newSnapshot(lo, hi []byte) (rawView, error)
+	// newInstall starts to replace all of [lo, hi), including the applied record.
 	newInstall(lo, hi []byte) rawInstall
 	// newPatch is like newInstall for one range of a replica's keys. It keeps the applied record.
 	newPatch(target span) rawInstall
@@ -93,7 +94,7 @@ type rawBatch interface {
 	set(key, head, tail []byte)
 	delete(key []byte)
 	deleteRange(lo, hi []byte)
-	// bulk is the hint of Batch.Bulk.
+	// bulk marks the batch as one that adds many new keys; see Batch.Bulk.
 	bulk()
 	// changes returns the number of changes. A key that was set twice may count
 	// once.

@@ -12,8 +12,7 @@ import (
 // would be charged to every shard with a key in that block. So if a table is small compared
 // to its separated values, the store reads its records and adds up the value lengths.
 
-// countRatioMin is the ratio of separated bytes to table bytes above which the store reads
-// the records.
+// countRatioMin is the ratio of separated bytes to table bytes above which the store reads the records.
 const countRatioMin = 4
 
 // separatedSize is the size of a table's separated values.
@@ -50,8 +49,8 @@ const estimateTriesMax = 3
 
 func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 	for range estimateTriesMax {
-		sizes, blocksSuffice := e.separatedSizes(s)
-		if blocksSuffice {
+		sizes, isBlockEstimateGood := e.separatedSizes(s)
+		if isBlockEstimateGood {
 			break
 		}
 		if bytes, ok := e.estimateByRecords(s, sizes); ok {
@@ -61,16 +60,16 @@ func (e *pebbleEngine) estimateWithBlobs(s span) (int64, error) {
 	return e.estimateByBlocks(s)
 }
 
-// separatedSizes returns an entry for each table that overlaps a span. blocksSuffice is true if Pebble's
-// estimate by blocks is good enough.
-func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, blocksSuffice bool) {
+// separatedSizes returns an entry for each table that overlaps a span. isBlockEstimateGood is true if Pebble's estimate
+// by blocks is good enough.
+func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separatedSize, isBlockEstimateGood bool) {
 	version, release := pinVersion(e.db, e.db.DebugCurrentVersion)
 	defer release()
 	if version.BlobFiles.Count() == 0 {
 		return nil, true
 	}
 	sizes = make(map[pebble.TableNum]separatedSize)
-	blocksSuffice = true
+	isBlockEstimateGood = true
 	keys := pebble.KeyRange{Start: s.lo, End: s.hi}
 	for level := range version.Levels {
 		for t := range version.Overlaps(level, keys.UserKeyBounds()).All() {
@@ -78,7 +77,7 @@ func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separat
 			for _, reference := range t.BlobReferences {
 				size.uncompressedBytes += float64(reference.ValueSize)
 			}
-			if t.Virtual { // Pebble has scaled only one of the two sizes.
+			if t.Virtual { // For a cut table, Pebble has scaled down only the uncompressed size.
 				size.storedBytes = 0
 				for _, reference := range t.BlobReferences {
 					file, _ := version.BlobFiles.LookupPhysical(reference.FileID)
@@ -86,10 +85,10 @@ func (e *pebbleEngine) separatedSizes(s span) (sizes map[pebble.TableNum]separat
 				}
 			}
 			sizes[t.TableNum] = size
-			blocksSuffice = blocksSuffice && !size.needsRecordScan(pebble.SSTableInfo{TableInfo: t.TableInfo(), Virtual: t.Virtual}, s)
+			isBlockEstimateGood = isBlockEstimateGood && !size.needsRecordScan(pebble.SSTableInfo{TableInfo: t.TableInfo(), Virtual: t.Virtual}, s)
 		}
 	}
-	return sizes, blocksSuffice
+	return sizes, isBlockEstimateGood
 }
 
 // needsRecordScan reports whether the records of a table have to be read to estimate a span.

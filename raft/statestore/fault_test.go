@@ -20,6 +20,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
+// afterPowerCut returns a copy of a disk with only the data that was synced.
 func afterPowerCut(fs *vfs.MemFS) *vfs.MemFS {
 	return fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 }
@@ -78,17 +79,17 @@ func install(r *Replica, mark raft.SnapshotMark, chunks [][]byte) error {
 func TestPowerCutDuringInstall(t *testing.T) {
 	mark, chunks, content := sourceSnapshot(t)
 	mem := vfs.NewCrashableMem()
-	var recording atomic.Bool
+	var isRecording atomic.Bool
 	var clones []*vfs.MemFS
 	var mu sync.Mutex
-	finished := make(chan struct{})
+	installFinished := make(chan struct{})
 	o := testOptions(t, errorfs.Wrap(mem, observer(func(op errorfs.Op) error {
-		if recording.Load() {
+		if isRecording.Load() {
 			if op.Kind == errorfs.OpCreate && path.Dir(op.Path) == "state/pebble" && path.Ext(op.Path) == ".sst" {
 				// This is a flush, which Finish must wait for. Delay it, so that the test
 				// notices if Finish does not wait.
 				select {
-				case <-finished:
+				case <-installFinished:
 				case <-time.After(200 * time.Millisecond):
 				}
 			}
@@ -106,16 +107,16 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		t.Fatal(err)
 	}
 	put(t, r, 10, "old=unflushed")
-	recording.Store(true)
+	isRecording.Store(true)
 	if err := install(r, mark, chunks); err != nil {
 		t.Fatal(err)
 	}
-	recording.Store(false)
+	isRecording.Store(false)
 	finalDisk := afterPowerCut(mem)
-	close(finished)
+	close(installFinished)
 	closeTest(t, s)
 	oldStates, newStates := 0, 0
-	check := func(n int, clone *vfs.MemFS, finished bool) {
+	check := func(n int, clone *vfs.MemFS, wasFinished bool) {
 		s := openTest(t, testOptions(t, clone))
 		defer closeTest(t, s)
 		r := s.Replica(key(2, 7))
@@ -125,19 +126,19 @@ func TestPowerCutDuringInstall(t *testing.T) {
 		}
 		got := fmtContent(t, r)
 		switch {
-		case index == 9 && got == "old=flushed" && !finished, index == 10 && got == "old=unflushed" && !finished:
+		case index == 9 && got == "old=flushed" && !wasFinished, index == 10 && got == "old=unflushed" && !wasFinished:
 			oldStates++
 		case index == 500 && got == content:
 			newStates++
 			if _, ok, err := r.SnapshotMark(); err != nil || !ok {
-				t.Errorf("cut %d: no mark: %v", n, err)
+				t.Errorf("power cut %d: the new state has no snapshot mark (error: %v)", n, err)
 			}
 		default:
-			t.Errorf("cut %d: index %d with %.60q", n, index, got)
+			t.Errorf("power cut %d has left index %d with %.60q, want the old state or the new one", n, index, got)
 		}
 		wantContent(t, s.Replica(key(3, 1)), "other=1")
 		if leftovers, err := clone.List("state/install"); err != nil || len(leftovers) != 0 {
-			t.Errorf("cut %d: left behind: %v, %v", n, leftovers, err)
+			t.Errorf("power cut %d: the files %v are left after a restart (error: %v)", n, leftovers, err)
 		}
 	}
 	for n, clone := range clones {
@@ -171,12 +172,12 @@ func TestDestroyIsDurable(t *testing.T) {
 		if err := r.Destroy(); err != nil {
 			t.Fatal(err)
 		}
-		after := afterPowerCut(mem)
+		crashedDisk := afterPowerCut(mem)
 		closeTest(t, s)
-		s = openTest(t, testOptions(t, after))
+		s = openTest(t, testOptions(t, crashedDisk))
 		wantContent(t, s.Replica(key(2, 1)), "")
 		if index, _, _, err := s.Replica(key(2, 1)).Applied(); err != nil || index != 0 {
-			t.Errorf("flushed %v: applied %d, %v", flushed, index, err)
+			t.Errorf("with flushed=%v, the applied index after Destroy and a power cut is %d (error: %v), want 0", flushed, index, err)
 		}
 		closeTest(t, s)
 	}
@@ -217,23 +218,23 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 			}
 			s := openTest(t, o)
 			opsUntilFailure.Store(n)
-			var durable atomic.Int64
-			go churn(s, mark, chunks, &durable, fatal)
+			var durableIndex atomic.Int64
+			go churn(s, mark, chunks, &durableIndex, fatal)
 			select {
 			case <-fatal:
 			case <-time.After(testDeadline):
 				t.Fatalf("%s at %d: OnFatal was not called", failure.name, n)
 			}
-			reportedDurable := durable.Load()
+			reportedDurable := durableIndex.Load()
 			clone := afterPowerCut(mem)
 			if err := s.Close(); err == nil {
-				t.Errorf("%s at %d: closes without an error", failure.name, n)
+				t.Errorf("%s at operation %d: the store closes without an error", failure.name, n)
 			}
 			s = openTest(t, testOptions(t, clone))
 			r := s.Replica(key(2, 7))
 			index, _, _, err := r.Applied()
 			if err != nil || int64(index) < reportedDurable {
-				t.Errorf("%s at %d: applied %d (%v), %d was durable", failure.name, n, index, err, reportedDurable)
+				t.Errorf("%s at operation %d: the applied index is %d (error: %v), although %d was reported as durable", failure.name, n, index, err, reportedDurable)
 			}
 			if _, installed, _ := r.SnapshotMark(); installed {
 				wantContent(t, r, content)
@@ -247,7 +248,7 @@ func TestFailedDiskStopsTheStoreOnce(t *testing.T) {
 }
 
 // churn uses a store until its disk fails. It may stay blocked in the store forever.
-func churn(s *Store, mark raft.SnapshotMark, chunks [][]byte, durable *atomic.Int64, stop <-chan struct{}) {
+func churn(s *Store, mark raft.SnapshotMark, chunks [][]byte, durableIndex *atomic.Int64, stop <-chan struct{}) {
 	r := s.Replica(key(2, 7))
 	for index := mark.Index; ; index += 10 {
 		select {
@@ -262,11 +263,11 @@ func churn(s *Store, mark raft.SnapshotMark, chunks [][]byte, durable *atomic.In
 		if b.Commit() != nil || s.Flush() != nil {
 			return
 		}
-		durable.Store(int64(index - 1))
+		durableIndex.Store(int64(index - 1))
 		if install(r, mark, chunks) != nil {
 			return
 		}
-		durable.Store(int64(index))
+		durableIndex.Store(int64(index))
 	}
 }
 
@@ -286,7 +287,7 @@ func TestInstallTablesAreRemovedByAbort(t *testing.T) {
 		t.Fatal(err)
 	}
 	if files, _ := fs.List("state/install"); len(files) != 0 {
-		t.Errorf("left behind: %v", files)
+		t.Errorf("Abort has left the files %v behind", files)
 	}
 	wantContent(t, s.Replica(key(2, 1)), "")
 }

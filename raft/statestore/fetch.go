@@ -28,7 +28,7 @@ type Prefetcher struct {
 	replica *Replica
 	// hashes holds the hashes of the keys added since the last Flush.
 	hashes []uint32
-	// diskBytes is how much may still be read ahead from the disk.
+	// diskBytes is how many more bytes may be read ahead from the disk.
 	diskBytes int
 	// keys are the keys since the last Flush, with the prefix. They are kept only while diskBytes is positive.
 	keys [][]byte
@@ -103,7 +103,7 @@ func (h *hotTable) fetch(version dataVersion, hashes []uint32) {
 // fetch loads the entries with the given hashes. It returns the hashes that have no entry,
 // reusing the slice. t may be nil.
 func (t *table) fetch(hashes []uint32) (missing []uint32) {
-	if t == nil || t.keys == 0 {
+	if t == nil || t.keyCount == 0 {
 		return hashes
 	}
 	missing = hashes[:0]
@@ -111,21 +111,21 @@ func (t *table) fetch(hashes []uint32) (missing []uint32) {
 	for i := 0; i < len(hashes); i += fetchedAtOnce { // slices.Chunk would make the caller's hashes escape to the heap.
 		chunk := hashes[i:min(len(hashes), i+fetchedAtOnce)]
 		t.index.load(chunk)
-		found := buf[:0]
+		refs := buf[:0]
 		for _, hash := range chunk {
 			if n, _ := t.index.next(hash, hash); n != 0 {
-				found = append(found, ref{entry: n})
+				refs = append(refs, ref{entry: n})
 			} else {
 				missing = append(missing, hash)
 			}
 		}
-		t.load(found, fetchValues)
+		t.load(refs, fetchValues)
 	}
 	return missing
 }
 
-// fetched yields the entries of refs, and prefetches them in groups.
-func (t *table) fetched(refs []ref, depth fetchDepth) iter.Seq[*tableEntry] {
+// prefetchedEntries yields the entries of refs, and prefetches them in groups.
+func (t *table) prefetchedEntries(refs []ref, depth fetchDepth) iter.Seq[*tableEntry] {
 	return func(yield func(*tableEntry) bool) {
 		for i, r := range refs {
 			if i%fetchedAtOnce == 0 {
@@ -157,7 +157,8 @@ func appendHashes(hashes []uint32, entries []tableEntry) []uint32 {
 	return hashes
 }
 
-// load reads the first slot of each hash. Here and below, the sum and noinline keep the compiler from removing the reads.
+// load reads the first slot of each hash, to bring it into the CPU's cache. Here and below, the returned sum and the
+// directive noinline keep the compiler from removing the reads.
 //
 //go:noinline
 func (x *index) load(hashes []uint32) (sum uint32) {

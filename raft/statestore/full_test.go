@@ -99,9 +99,9 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 // flush. At the next start it has everything that was flushed before.
 func TestCloseOnAFullDisk(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		var full atomic.Bool
+		var isFull atomic.Bool
 		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if full.Load() && needsSpace(op) {
+			if isFull.Load() && needsSpace(op) {
 				return syscall.ENOSPC
 			}
 			return nil
@@ -117,10 +117,10 @@ func TestCloseOnAFullDisk(t *testing.T) {
 			t.Fatal(err)
 		}
 		put(t, r, 2, "b=2")
-		full.Store(true)
+		isFull.Store(true)
 		space.Close()
 		closeTest(t, s)
-		full.Store(false)
+		isFull.Store(false)
 		s = openTest(t, testOptions(t, fs))
 		wantContent(t, s.Replica(key(2, 1)), "a=1")
 		closeTest(t, s)
@@ -131,9 +131,9 @@ func TestCloseOnAFullDisk(t *testing.T) {
 // still being drained. Pebble must not be closed before the drain ends.
 func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		var full atomic.Bool
+		var isFull atomic.Bool
 		fs := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-			if full.Load() && needsSpace(op) {
+			if isFull.Load() && needsSpace(op) {
 				return syscall.ENOSPC
 			}
 			return nil
@@ -145,7 +145,7 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 		space.Opened()
 		e := s.engine.(*pebbleEngine)
 		put(t, s.Replica(key(2, 1)), 1, "a=1")
-		full.Store(true)
+		isFull.Store(true)
 		// The flush is retried every second.
 		if err := e.asyncFlush(); err != nil {
 			t.Fatal(err)
@@ -162,7 +162,7 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 		})
 		closeTest(t, s)
 		time.Sleep(closeUnflushedMax)
-		full.Store(false)
+		isFull.Store(false)
 		closeTest(t, openTest(t, testOptions(t, fs)))
 	})
 }
@@ -173,11 +173,11 @@ func TestReclaim(t *testing.T) {
 	defer closeTest(t, s)
 	size := func() uint64 { return s.engine.(*pebbleEngine).db.Metrics().DiskSpaceUsage() }
 	r := s.Replica(key(2, 1))
-	const keys = 400
+	const keyCount = 400
 	// The value is random, so that it cannot be compressed.
 	value := make([]byte, 8<<10)
 	rand.NewChaCha8([32]byte{}).Read(value)
-	for i := range keys {
+	for i := range keyCount {
 		b := r.NewBatch()
 		b.Set(fmt.Appendf(nil, "k%03d", i), value)
 		b.SetApplied(raft.Index(i+1), 1, membership())
@@ -188,12 +188,12 @@ func TestReclaim(t *testing.T) {
 	if err := s.Reclaim(false, func() bool { return false }); err != nil {
 		t.Fatal(err)
 	}
-	before := size()
+	bytesBefore := size()
 	b := r.NewBatch()
-	for i := range keys {
+	for i := range keyCount {
 		b.Delete(fmt.Appendf(nil, "k%03d", i))
 	}
-	b.SetApplied(raft.Index(keys+1), 1, membership())
+	b.SetApplied(raft.Index(keyCount+1), 1, membership())
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
@@ -203,8 +203,8 @@ func TestReclaim(t *testing.T) {
 		if err := s.Reclaim(true, func() bool { return false }); err != nil {
 			return wait.Final(err)
 		}
-		if after := size(); after > before/4 {
-			return fmt.Errorf("%d bytes before the deletes, and %d after them", before, after)
+		if bytesAfter := size(); bytesAfter > bytesBefore/4 {
+			return fmt.Errorf("%d bytes before the deletes, and %d after them", bytesBefore, bytesAfter)
 		}
 		return nil
 	})

@@ -11,9 +11,9 @@ import (
 // streamSeed returns a complete stream with a few records.
 func streamSeed() []byte {
 	w := newStreamWriter()
-	w.record([]byte("a"), []byte("1"))
-	w.record([]byte("b"), nil)
-	w.record([]byte("c"), make([]byte, 300))
+	w.addRecord([]byte("a"), []byte("1"))
+	w.addRecord([]byte("b"), nil)
+	w.addRecord([]byte("c"), make([]byte, 300))
 	w.end()
 	return w.pending
 }
@@ -22,11 +22,11 @@ func streamSeed() []byte {
 // be refused and change nothing, or be installed completely. An installed state
 // must give the same stream again.
 func FuzzInstall(f *testing.F) {
-	valid := streamSeed()
-	f.Add(valid, uint16(7))
-	f.Add(valid, uint16(1000))
-	f.Add(valid[:len(valid)-1], uint16(3))
-	f.Add(append(valid[:len(valid):len(valid)], 1), uint16(50))
+	validStream := streamSeed()
+	f.Add(validStream, uint16(7))
+	f.Add(validStream, uint16(1000))
+	f.Add(validStream[:len(validStream)-1], uint16(3))
+	f.Add(append(validStream[:len(validStream):len(validStream)], 1), uint16(50))
 	f.Add([]byte{streamVersion, 0xff, 0xff, 0xff, 0xff, 0x0f}, uint16(2))
 	f.Add([]byte{streamVersion, 0xff, 0xff, 0xff, 0x1f, 'k'}, uint16(100))
 	f.Fuzz(func(t *testing.T, stream []byte, chunkBytes uint16) {
@@ -40,7 +40,7 @@ func FuzzInstall(f *testing.F) {
 		mark := raft.SnapshotMark{Index: 9, Term: 2, Membership: fuzzMembership()}
 		if err := installAll(replica, mark, stream, int(chunkBytes)+1); err != nil {
 			if !errors.Is(err, ErrBadStream) {
-				t.Fatalf("refused by %v", err)
+				t.Fatalf("the install failed with %v, want ErrBadStream", err)
 			}
 			if _, ok, err := replica.Get([]byte("old")); !ok || err != nil {
 				t.Fatalf("a refused stream changed the state: %v", err)
@@ -48,15 +48,15 @@ func FuzzInstall(f *testing.F) {
 			return
 		}
 		if index, _, _, err := replica.Applied(); index != 9 || err != nil {
-			t.Fatalf("applied is %d, %v", index, err)
+			t.Fatalf("the applied index is %d (error: %v), want 9", index, err)
 		}
 		target := OpenModel(NewModel(), nil).Replica(raft.ReplicaKey{Group: 2, Replica: 4})
-		resent := drainSnapshot(t, replica)
+		resent := readSnapshot(t, replica)
 		if err := installAll(target, mark, resent, len(resent)); err != nil {
 			t.Fatalf("what was installed cannot be sent on: %v", err)
 		}
-		if resentAgain := drainSnapshot(t, target); string(resentAgain) != string(resent) {
-			t.Fatalf("%d bytes became %d", len(resent), len(resentAgain))
+		if resentAgain := readSnapshot(t, target); string(resentAgain) != string(resent) {
+			t.Fatalf("a stream of %d bytes has changed after an install and a new snapshot; it now has %d bytes", len(resent), len(resentAgain))
 		}
 	})
 }
@@ -78,7 +78,7 @@ func installAll(target *Replica, mark raft.SnapshotMark, stream []byte, chunkByt
 	return install.Finish()
 }
 
-func drainSnapshot(t *testing.T, r *Replica) (stream []byte) {
+func readSnapshot(t *testing.T, r *Replica) (stream []byte) {
 	t.Helper()
 	s, err := r.Snapshot()
 	if err != nil {
@@ -105,7 +105,7 @@ func FuzzApplied(f *testing.F) {
 			return
 		}
 		if decoded, err := decodeApplied(encodeApplied(a)); err != nil || decoded.Index != a.Index || decoded.Term != a.Term || decoded.installed != a.installed {
-			t.Fatalf("%+v became %+v, %v", a, decoded, err)
+			t.Fatalf("%+v was encoded and then decoded as %+v (error: %v)", a, decoded, err)
 		}
 	})
 }

@@ -8,8 +8,8 @@ import (
 
 // Limits of the hot table.
 const (
-	// hotParts is the number of parts, each with its own lock. With more parts, fetch would
-	// have too few keys for each.
+	// hotParts is the number of parts, each with its own lock. With more parts, the method fetch would get too few keys
+	// for each part to be useful.
 	hotParts = 8
 	// hotEntryBytesMax limits the combined size of a key and its value. A larger entry is
 	// cheaper to look up in Pebble.
@@ -31,8 +31,8 @@ type hotTable struct {
 	namespaces atomic.Uint64
 }
 
-// hotPart has two generations of entries. When the young one is full, the old one is dropped. An entry that is used in
-// the old one is copied to the young one, and there it hides the original.
+// hotPart has two generations of entries. When the young one is full, the old one is dropped. If an entry of the old
+// generation is used, it is copied to the young one, where it hides the original.
 type hotPart struct {
 	mu sync.Mutex // mu guards the fields below.
 	// young and old are nil until the first entry is added.
@@ -43,9 +43,9 @@ type hotPart struct {
 
 // dataVersion identifies a state of a replica's data in Pebble.
 type dataVersion struct {
-	// namespace is the prefix of the replica's entries. It changes when a write to Pebble
-	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are
-	// evicted like any unused entry.
+	// namespace is a number that precedes the replica's keys in the hot table. It changes when a write to Pebble
+	// bypasses the hot table, and is 0 during that write. Entries of former namespaces are evicted like any unused
+	// entry.
 	namespace uint64
 	// drains counts the replica's drains, starting at 1. Each entry records, in its field commit, the value
 	// that this counter had when the entry was added. The entry is valid in that version and in later ones.
@@ -69,8 +69,9 @@ func (v dataVersion) hash(keyHash uint32) uint32 { return keyHash + uint32(v.nam
 // bits.
 func (h *hotTable) partOf(hash uint32) *hotPart { return &h.parts[uint64(hash)*hotParts>>32] }
 
-// get returns a copy of a key's value in a version. found is false on a cache miss.
-func (h *hotTable) get(version dataVersion, key, into []byte) (value []byte, exists, found bool) {
+// get returns a copy of a key's value in a version. The result found is false on a cache miss. On a hit, exists says
+// whether the key has a value.
+func (h *hotTable) get(version dataVersion, key, valueBuf []byte) (value []byte, exists, found bool) {
 	if version.namespace == 0 {
 		return nil, false, false
 	}
@@ -86,7 +87,7 @@ func (h *hotTable) get(version dataVersion, key, into []byte) (value []byte, exi
 	p.hits++
 	exists = !entry.deleted
 	if exists {
-		value = copyInto(into, t.valueOf(entry))
+		value = copyInto(valueBuf, t.valueOf(entry))
 	}
 	if t == p.old {
 		p.put(hash, name, value, exists, entry.commit, h.partBytes)
@@ -186,8 +187,8 @@ func (s *storedState) isChanging(key []byte) bool {
 
 // read returns the value that Pebble has for a key in a version. It calls readPebble on a miss in
 // the hot table.
-func (b *buffer) read(version dataVersion, key, into []byte, readPebble func() ([]byte, bool, error)) ([]byte, bool, error) {
-	if value, exists, found := b.owner.hot.get(version, key, into); found {
+func (b *buffer) read(version dataVersion, key, buf []byte, readPebble func() ([]byte, bool, error)) ([]byte, bool, error) {
+	if value, exists, found := b.owner.hot.get(version, key, buf); found {
 		return value, exists, nil
 	}
 	value, exists, err := readPebble()
@@ -208,7 +209,7 @@ func (b *buffer) read(version dataVersion, key, into []byte, readPebble func() (
 func (b *buffer) write(t *table, pause func()) error {
 	b.mu.Lock()
 	b.stored.draining = t
-	next := dataVersion{b.stored.namespace, b.stored.drains + 1}
+	nextVersion := dataVersion{b.stored.namespace, b.stored.drains + 1}
 	b.mu.Unlock()
 	if err := b.apply(t, pause); err != nil {
 		return err
@@ -216,14 +217,14 @@ func (b *buffer) write(t *table, pause func()) error {
 	var hashes [fetchedAtOnce]uint32
 	for entries := range t.chunks() {
 		pause()
-		b.owner.hot.fetch(next, appendHashes(hashes[:0], entries))
+		b.owner.hot.fetch(nextVersion, appendHashes(hashes[:0], entries))
 		for i := range entries {
 			switch e := &entries[i]; {
 			case e.isSuperseded:
 			case t.bulk || e.keyLen+e.valueLen > hotEntryBytesMax:
-				b.owner.hot.forget(next, t.keyOf(e))
+				b.owner.hot.forget(nextVersion, t.keyOf(e))
 			default:
-				b.owner.hot.add(next, t.keyOf(e), t.valueOf(e), !e.deleted)
+				b.owner.hot.add(nextVersion, t.keyOf(e), t.valueOf(e), !e.deleted)
 			}
 		}
 	}

@@ -47,10 +47,10 @@ func TestAKeyStaysHotThroughFlushes(t *testing.T) {
 		wantGet(t, oldView.Get, "read", "1")
 		wantGet(t, r.Get, "read", value)
 	}
-	large := strings.Repeat("v", hotEntryBytesMax)
-	put(t, r, 5, "read="+large)
+	largeValue := strings.Repeat("v", hotEntryBytesMax)
+	put(t, r, 5, "read="+largeValue)
 	flush(t, s)
-	wantGet(t, r.Get, "read", large)
+	wantGet(t, r.Get, "read", largeValue)
 }
 
 func TestBulkDataIsHotOnlyAfterARead(t *testing.T) {
@@ -101,32 +101,32 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 	o.HotBytes = hotParts << 9
 	s := openTest(t, o)
 	defer closeTest(t, s)
-	const keys, commits = 300, 60
+	const keyCount, commitCount = 300, 60
 	r := s.Replica(key(2, 1))
-	var committed atomic.Int64
+	var lastCommit atomic.Int64
 	commit := func(n int) {
 		var pairs []string
-		for k := range keys {
+		for k := range keyCount {
 			pairs = append(pairs, fmt.Sprint(k, "=", n))
 		}
 		put(t, r, raft.Index(n), pairs...)
-		committed.Store(int64(n))
+		lastCommit.Store(int64(n))
 		flush(t, s)
 	}
 	commit(1)
 	var readers sync.WaitGroup
 	defer readers.Wait()
-	defer committed.Store(commits)
+	defer lastCommit.Store(commitCount)
 	for range 2 {
 		readers.Go(func() {
-			for minCommit := committed.Load(); minCommit < commits && !t.Failed(); minCommit = committed.Load() {
+			for minCommit := lastCommit.Load(); minCommit < commitCount && !t.Failed(); minCommit = lastCommit.Load() {
 				view, err := r.View()
 				if err != nil {
 					t.Error(err)
 					return
 				}
 				applied, _, _, _ := view.Applied()
-				for k := range keys {
+				for k := range keyCount {
 					viewValue, _, _ := view.Get(fmt.Append(nil, k))
 					latestValue, _, _ := r.Get(fmt.Append(nil, k))
 					if n, _ := strconv.ParseInt(string(latestValue), 10, 64); string(viewValue) != fmt.Sprint(applied) || n < minCommit {
@@ -138,7 +138,7 @@ func TestReadersSeeNoOutdatedValue(t *testing.T) {
 			}
 		})
 	}
-	for n := 2; n <= commits; n++ {
+	for n := 2; n <= commitCount; n++ {
 		commit(n)
 	}
 }
@@ -224,6 +224,6 @@ func TestDeletingSmallRangesKeepsHotKeys(t *testing.T) {
 	b.SetApplied(2, 1, raft.Membership{})
 	err := b.Commit()
 	if _, exists, _ := r.Get([]byte("39a")); err != nil || exists || !isHot(r, "read") {
-		t.Errorf("the deleted key is there: %t; the other one is hot: %t; %v", exists, isHot(r, "read"), err)
+		t.Errorf("the deleted key exists: %t, want false; the other key is hot: %t, want true; error: %v", exists, isHot(r, "read"), err)
 	}
 }

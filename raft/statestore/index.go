@@ -56,9 +56,9 @@ func (x *index) next(hash, position uint32) (entry int32, nextPosition uint32) {
 func (x *index) add(s indexSlot) {
 	p := x.partOf(s.hash)
 	p.keys++
-	if old := p.slots; p.slotsNeeded() > len(old) {
+	if oldSlots := p.slots; p.slotsNeeded() > len(oldSlots) {
 		p.slots = make([]indexSlot, p.slotsNeeded())
-		for _, s := range old {
+		for _, s := range oldSlots {
 			if s.entry != 0 {
 				p.place(s)
 			}

@@ -14,12 +14,12 @@ func TestKeysWithEqualHashesStayApart(t *testing.T) {
 	hashOf := func(i int) uint32 { return math.MaxUint32 - uint32(i%3) }
 	for _, keyCount := range []int{100, 40} {
 		for i := range keyCount {
-			table.set(hashOf(i), fmt.Append(nil, i), nil, fmt.Append(nil, keyCount+i), batchCommit, batchSeen)
+			table.set(hashOf(i), fmt.Append(nil, i), nil, fmt.Append(nil, keyCount+i), batchCommit, batchViewedCommit)
 		}
 		for i := range 2 * keyCount {
 			value, _, found := table.get(hashOf(i), fmt.Append(nil, i), nil, batchCommit)
 			if found != (i < keyCount) || found && string(value) != fmt.Sprint(keyCount+i) {
-				t.Fatalf("key %d of %d: found %t, value %q", i, keyCount, found, value)
+				t.Fatalf("key %d in a table of %d keys has the wrong result: found %t, value %q", i, keyCount, found, value)
 			}
 		}
 		if missing := table.fetch([]uint32{hashOf(0), 7, hashOf(1)}); !slices.Equal(missing, []uint32{7}) {

@@ -21,7 +21,7 @@ type Install struct {
 	ended bool
 }
 
-// NewInstall starts to receive a snapshot. mark has its index, term and membership.
+// NewInstall starts to receive a snapshot. The argument mark has the snapshot's index, term and membership.
 func (r *Replica) NewInstall(mark raft.SnapshotMark) *Install {
 	in := &Install{replica: r, mark: mark, raw: r.engine.newInstall(r.prefix, r.end), stream: newStreamReader()}
 	in.err = in.raw.add(r.prefix, encodeApplied(appliedRecord{SnapshotMark: mark, installed: true}))

@@ -9,14 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// A transaction that has locked its keys keeps all of its values in one record.
+// Records can be very large, because a transaction that has locked its keys keeps all of its values in one record.
 func TestLongSnapshotOfAVeryLargeRecord(t *testing.T) {
 	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
 		put(t, a, 40, "intent="+strings.Repeat("v", limits.RequestBytesMax))
 		copyTo(t, a, b)
 		if value, _, err := b.Get([]byte("intent")); len(value) != limits.RequestBytesMax {
-			t.Errorf("%d bytes, %v", len(value), err)
+			t.Errorf("the copied record has %d bytes (error: %v), want RequestBytesMax", len(value), err)
 		}
 	})
 }

@@ -16,18 +16,18 @@ func (l *loadRig) slowDown() {
 	l.disk.SetDelay(time.Millisecond)
 	r := l.Replica(key(9, 1))
 	for n := 0; !r.WaitsForDisk(); n++ {
-		if _, ok, err := r.Get(numbered(n)); !ok {
+		if _, ok, err := r.Get(numberedKey(n)); !ok {
 			l.Fatalf("the store has not noticed %d slow reads: %v", n, err)
 		}
 	}
 	l.disk.TakePeak()
 }
 
-// prefetch prefetches the keys 0 to keys-1, and returns the number of bytes read.
-func (l *loadRig) prefetch(keys int) int {
+// prefetch prefetches the keys with the numbers 0 to keyCount-1, and returns the number of bytes read.
+func (l *loadRig) prefetch(keyCount int) int {
 	bytesBefore, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
-	for n := range keys {
-		p.Add(numbered(n))
+	for n := range keyCount {
+		p.Add(numberedKey(n))
 	}
 	p.Flush()
 	return int(l.disk.Read.Load() - bytesBefore)
@@ -49,11 +49,11 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 				l.Errorf("%d reads were in flight, want %d; %d read-ahead hints were given", got, wantInFlight, l.disk.Announced.Load()-hintsBefore)
 			}
 			for n := range keys {
-				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(blockBytes)(n)))
+				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numberedKey(n)), string(noise(blockBytes)(n)))
 			}
-			l.atMost("reads in flight afterwards", l.disk.TakePeak(), 0)
+			l.wantAtMost("reads in flight afterwards", l.disk.TakePeak(), 0)
 			time.Sleep(2 * time.Second)
-			l.atMost("bytes read ahead after a pause", l.prefetch(keys+20), 0)
+			l.wantAtMost("bytes read ahead after a pause", l.prefetch(keys+20), 0)
 		}, func(o *Options) { o.Cache = cache })
 	}
 }
@@ -62,6 +62,6 @@ func TestLookingAheadEndsAtItsLimit(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2, 260, noise(32<<10))
 		l.slowDown()
-		l.atMost("bytes read ahead", l.prefetch(260), lookAheadBytesMax+(lookAheadWidth+2)*32<<10)
+		l.wantAtMost("bytes read ahead", l.prefetch(260), lookAheadBytesMax+(lookAheadWidth+2)*32<<10)
 	})
 }

@@ -31,9 +31,9 @@ type mergedIter struct {
 	seekKey []byte
 }
 
-// merged returns an iterator over the keys of the iterator base, in which the given items take precedence.
+// newMergedIter returns an iterator over the keys of the iterator base, in which the given items take precedence.
 // Closing it calls the function release.
-func merged(base rawIter, prefix []byte, items []tableItem, release func()) rawIter {
+func newMergedIter(base rawIter, prefix []byte, items []tableItem, release func()) rawIter {
 	if len(items) == 0 {
 		if release != nil {
 			release()
@@ -152,8 +152,8 @@ func (m *mergedIter) stepBase() {
 	}
 }
 
-// choose selects the next current key from items and base. An item hides the same
-// key in base. If the item is a deletion, both are skipped.
+// choose selects the next current key from m.items and m.base. An item hides the same key in m.base. If the item is a
+// deletion, both are skipped.
 func (m *mergedIter) choose() bool {
 	direction := 1
 	if m.isBackward {

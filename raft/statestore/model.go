@@ -124,11 +124,11 @@ func (m *Model) change(generation uint64, ops []modelOp) error {
 	if generation != m.generation {
 		return ErrClosed
 	}
-	next := m.newest().Clone()
+	newTree := m.newest().Clone()
 	for _, op := range ops {
-		op(next)
+		op(newTree)
 	}
-	m.versions = append(m.versions, next)
+	m.versions = append(m.versions, newTree)
 	return nil
 }
 
@@ -156,12 +156,12 @@ func (m *Model) replace(generation uint64, lo, hi []byte, pairs []modelPair, cle
 }
 
 func deleteSpan(tree *modelTree, lo, hi []byte) {
-	var doomed []modelPair
+	var pairs []modelPair
 	ascend(tree, lo, hi, func(p modelPair) bool {
-		doomed = append(doomed, p)
+		pairs = append(pairs, p)
 		return true
 	})
-	for _, p := range doomed {
+	for _, p := range pairs {
 		tree.Delete(p)
 	}
 }
@@ -324,7 +324,8 @@ func (b *modelBatch) bulk()        {}
 func (b *modelBatch) changes() int { return len(b.ops) }
 func (b *modelBatch) bytes() int   { return b.size }
 
-func (b *modelBatch) read() *modelTree {
+// treeWithOps returns the state as reads of this batch see it.
+func (b *modelBatch) treeWithOps() *modelTree {
 	if b.scratch == nil {
 		b.scratch = b.engine.model.cloneNewest()
 		for _, op := range b.ops {
@@ -338,12 +339,12 @@ func (b *modelBatch) get(key, _ []byte) ([]byte, bool, error) {
 	if err := b.engine.check(slices.Concat(b.prefix, key)); err != nil {
 		return nil, false, err
 	}
-	value, ok := treeGet(b.read(), slices.Concat(b.prefix, key))
+	value, ok := treeGet(b.treeWithOps(), slices.Concat(b.prefix, key))
 	return value, ok, nil
 }
 
 func (b *modelBatch) newIter(lo, hi []byte) (rawIter, error) {
-	return &modelIter{engine: b.engine, tree: b.read().Clone(), lo: lo, hi: hi}, nil
+	return &modelIter{engine: b.engine, tree: b.treeWithOps().Clone(), lo: lo, hi: hi}, nil
 }
 
 func (b *modelBatch) commit() error {

@@ -11,13 +11,13 @@ import (
 // modelDamage is the damage of a Model. The model's lock guards all fields except the
 // marks.
 type modelDamage struct {
-	// spans is all damage, and located is the part that reads have found.
+	// spans holds all damage. The field located holds the part of it that reads have found.
 	spans, located spans
-	// records holds, for each replica, the content of the applied record that is unreadable. A record with
+	// unreadableRecords holds, for each replica, the content of the applied record that is unreadable. A record with
 	// other content was written later, and is readable.
-	records  map[raft.ReplicaKey]string
-	onDamage func(raft.ReplicaKey)
-	marks    marks
+	unreadableRecords map[raft.ReplicaKey]string
+	onDamage          func(raft.ReplicaKey)
+	marks             marks
 
 	different, unconfirmed marks
 }
@@ -36,7 +36,7 @@ func (d *modelDamage) clearSpan(s span) {
 // clearReplica removes all damage of a replica.
 func (d *modelDamage) clearReplica(s span) {
 	d.different.remove(splitPrefix(s.lo))
-	delete(d.records, splitPrefix(s.lo))
+	delete(d.unreadableRecords, splitPrefix(s.lo))
 	d.clearSpan(s)
 }
 
@@ -58,10 +58,10 @@ func (m *Model) DamageApplied(id raft.ReplicaKey) {
 	if !ok {
 		return
 	}
-	if m.damage.records == nil {
-		m.damage.records = make(map[raft.ReplicaKey]string)
+	if m.damage.unreadableRecords == nil {
+		m.damage.unreadableRecords = make(map[raft.ReplicaKey]string)
 	}
-	m.damage.records[id] = string(record)
+	m.damage.unreadableRecords[id] = string(record)
 	m.damage.spans = m.damage.spans.with(span{prefix, keyAfter(prefix)})
 }
 
@@ -113,7 +113,7 @@ func (m *Model) locate(key []byte) bool {
 	if !d.spans.contains(key) {
 		return false
 	}
-	if record, _ := treeGet(m.newest(), key); len(key) == prefixBytes && string(record) != d.records[id] {
+	if record, _ := treeGet(m.newest(), key); len(key) == prefixBytes && string(record) != d.unreadableRecords[id] {
 		return false
 	}
 	for _, s := range d.spans.within(spanOf(id)) {

@@ -31,7 +31,7 @@ func (i *modelIter) moveTo(p *modelPair, isBeforeFirst bool) bool {
 	return p != nil
 }
 
-// firstFrom returns the first key from lo on.
+// firstFrom returns the first pair whose key is not less than lo.
 func (i *modelIter) firstFrom(lo []byte) (found *modelPair) {
 	if bytes.Compare(lo, i.lo) < 0 {
 		lo = i.lo
@@ -43,7 +43,7 @@ func (i *modelIter) firstFrom(lo []byte) (found *modelPair) {
 	return found
 }
 
-// lastBefore returns the last key less than hi. If hi is nil there is no bound.
+// lastBefore returns the last pair whose key is less than hi. If hi is nil there is no bound.
 func (i *modelIter) lastBefore(hi []byte) (found *modelPair) {
 	if hi == nil || i.hi != nil && bytes.Compare(hi, i.hi) > 0 {
 		hi = i.hi

@@ -24,7 +24,7 @@ func TestNewerVersionsAreNotTreatedAsDamage(t *testing.T) {
 	errStream := newStreamReader().add([]byte{streamVersion + 1, 0}, nil)
 	for name, err := range map[string]error{"applied record": errApplied, "snapshot stream": errStream} {
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(err.Error(), "bad") {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got the error %v, want ErrNewerVersion and no mention of bad data", name, err)
 		}
 	}
 }
@@ -50,12 +50,12 @@ func TestTableFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tables := 0
+	tableCount := 0
 	for _, name := range names {
 		if !strings.HasSuffix(name, ".sst") {
 			continue
 		}
-		tables++
+		tableCount++
 		f, err := fs.Open("state/pebble/" + name)
 		if err != nil {
 			t.Fatal(err)
@@ -69,8 +69,8 @@ func TestTableFormat(t *testing.T) {
 			t.Errorf("table %s ends with %q, want %q", name, end, releasedFooter)
 		}
 	}
-	if tables < 2 {
-		t.Errorf("the store has %d tables, want one for each feature level", tables)
+	if tableCount < 2 {
+		t.Errorf("the store has %d tables, want one for each feature level", tableCount)
 	}
 }
 
@@ -87,21 +87,21 @@ func TestPebbleFormat(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if found, err := strconv.Atoi(text); err != nil || found != releasedFormat {
+	if format, err := strconv.Atoi(text); err != nil || format != releasedFormat {
 		t.Errorf("the store has format %q, want %d", text, releasedFormat)
 	}
-	for _, newer := range []int{releasedFormat + 1, int(pebble.FormatNewest) + 100} {
-		if err := marker.Move(strconv.Itoa(newer)); err != nil {
+	for _, newerFormat := range []int{releasedFormat + 1, int(pebble.FormatNewest) + 100} {
+		if err := marker.Move(strconv.Itoa(newerFormat)); err != nil {
 			t.Fatal(err)
 		}
 		_, err = Open(o)
 		var formatErr *disk.FormatError
 		var damagedErr *DamagedError
-		if !errors.As(err, &formatErr) || formatErr.Found != newer || errors.As(err, &damagedErr) {
-			t.Errorf("format %d: %v", newer, err)
+		if !errors.As(err, &formatErr) || formatErr.Found != newerFormat || errors.As(err, &damagedErr) {
+			t.Errorf("Open of format %d returned %v, want a FormatError", newerFormat, err)
 		}
-		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebbleFormatMarker); err != nil || text != strconv.Itoa(newer) {
-			t.Errorf("format %d: afterwards the store says %q: %v", newer, text, err)
+		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebbleFormatMarker); err != nil || text != strconv.Itoa(newerFormat) {
+			t.Errorf("Open has changed the format marker from %d to %q (error: %v)", newerFormat, text, err)
 		}
 	}
 	if err := errors.Join(marker.Move(strconv.Itoa(releasedFormat)), marker.Close()); err != nil {

@@ -12,7 +12,7 @@ import (
 type order struct {
 	// mu guards the fields below, because concurrent readers update the order.
 	mu sync.Mutex
-	// settled holds the bulk of the entries. It is replaced, never modified.
+	// settled holds most of the entries. It is replaced, never modified.
 	settled []int32
 	// recent holds the few remaining entries. It is replaced, never modified.
 	recent []int32
@@ -34,7 +34,7 @@ const (
 	// filteredPerSorted is roughly how many keys can be tested against a range in the time
 	// that it takes to sort one.
 	filteredPerSorted = 128
-	// Filtering does not pay for a range with more than 1/filteredPart of the unsorted keys.
+	// Filtering is not worthwhile for a range with more than 1/filteredPart of the unsorted keys.
 	filteredPart = 16
 )
 
@@ -46,14 +46,14 @@ func (t *table) prefersFiltering(lo, hi []byte) bool {
 	o := &t.order
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	unsorted, passCost := t.entries.len-o.sortedCount, t.entries.len/filteredPerSorted
-	if o.filterCost+passCost >= unsorted/2 {
+	unsortedCount, passCost := t.entries.len-o.sortedCount, t.entries.len/filteredPerSorted
+	if o.filterCost+passCost >= unsortedCount/2 {
 		return false
 	}
 	matches := 0
 	for range t.candidates(lo, hi) {
 		matches++
-		if matches > unsorted/filteredPart {
+		if matches > unsortedCount/filteredPart {
 			return false
 		}
 	}
@@ -112,23 +112,22 @@ func (t *table) search(numbers []int32, key []byte) int {
 	return sort.Search(len(numbers), func(i int) bool { return string(t.numberedKey(numbers[i])) >= string(key) })
 }
 
-// window returns the first items in [from, hi) as of a commit, and looks at no
-// more than keysMax keys. If there may be more, end is the key to continue from;
-// otherwise it is nil.
-func (t *table) window(from, hi []byte, commit uint64, keysMax int) (items []tableItem, end []byte) {
-	if t == nil || t.keys == 0 {
+// window returns the first items in [lo, hi) as of a commit, and looks at no more than keysMax keys. If there may be
+// more items, the result end is the key to continue from. Otherwise it is nil.
+func (t *table) window(lo, hi []byte, commit uint64, keysMax int) (items []tableItem, end []byte) {
+	if t == nil || t.keyCount == 0 {
 		return nil, nil
 	}
 	settled, recent := t.sorted()
-	settled = settled[t.search(settled, from):]
-	recent = recent[t.search(recent, from):]
+	settled = settled[t.search(settled, lo):]
+	recent = recent[t.search(recent, lo):]
 	for len(settled)+len(recent) > 0 {
-		next := &settled
+		nextList := &settled
 		if len(settled) == 0 || len(recent) > 0 && string(t.numberedKey(recent[0])) < string(t.numberedKey(settled[0])) {
-			next = &recent
+			nextList = &recent
 		}
-		number := (*next)[0]
-		*next = (*next)[1:]
+		number := (*nextList)[0]
+		*nextList = (*nextList)[1:]
 		key := t.numberedKey(number)
 		if hi != nil && string(key) >= string(hi) {
 			break
@@ -163,10 +162,10 @@ type bufferScan struct {
 }
 
 // begin returns the first window, starting at a key.
-func (s *bufferScan) begin(from []byte) []tableItem {
-	s.next = from
+func (s *bufferScan) begin(startKey []byte) []tableItem {
+	s.next = startKey
 	s.size = windowFirst
-	if string(from) < string(s.lo) {
+	if string(startKey) < string(s.lo) {
 		s.next = s.lo
 	}
 	return s.take()
@@ -185,8 +184,8 @@ func (s *bufferScan) take() []tableItem {
 		s.next = newerEnd
 	}
 	if s.next != nil {
-		olderItems = upTo(olderItems, s.next)
-		newerItems = upTo(newerItems, s.next)
+		olderItems = itemsBefore(olderItems, s.next)
+		newerItems = itemsBefore(newerItems, s.next)
 	}
 	return mergeItems(olderItems, newerItems)
 }
@@ -206,8 +205,8 @@ func (s *bufferScan) all() []tableItem {
 	return s.view.collect(s.lo, s.hi)
 }
 
-// upTo returns the items before a key.
-func upTo(items []tableItem, end []byte) []tableItem {
+// itemsBefore returns the items whose keys are less than end.
+func itemsBefore(items []tableItem, end []byte) []tableItem {
 	i, _ := slices.BinarySearchFunc(items, end, func(item tableItem, end []byte) int {
 		if string(item.key) < string(end) {
 			return -1

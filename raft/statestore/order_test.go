@@ -39,7 +39,7 @@ func TestAWindowedScanReturnsTheContentAsOfItsStart(t *testing.T) {
 			write(rng.IntN(20))
 		}
 		if fmt.Sprint(got) != want {
-			t.Fatalf("at %d from %s to %s:\n got %v\nwant %v", scanCommit, lo, hi, got, want)
+			t.Fatalf("the scan at commit %d from %s to %s:\n got %v\nwant %v", scanCommit, lo, hi, got, want)
 		}
 	}
 }
@@ -70,11 +70,11 @@ func TestOnlyLargeOrFrequentScansSortATable(t *testing.T) {
 				items = append(items, scan.take()...)
 			}
 			if len(items) != c.keys {
-				t.Fatalf("%+v: a scan has %d keys", c, len(items))
+				t.Fatalf("%+v: a scan has the wrong number of keys, %d", c, len(items))
 			}
 		}
 		if sorted := table.order.sortedCount > 0; sorted != c.wantSorted {
-			t.Errorf("%+v: sorted is %v", c, sorted)
+			t.Errorf("in the case %+v, the table was sorted: %v", c, sorted)
 		}
 	}
 }

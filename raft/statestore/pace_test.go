@@ -106,9 +106,9 @@ func TestAFlushRestsUnlessCommitsPileUp(t *testing.T) {
 			first.drained = make(chan struct{})
 			time.AfterFunc(c.drainTime, func() { close(first.drained) })
 			c.pileUp(s)
-			began := time.Now()
-			if err := s.drainSlowly(); err != nil || time.Since(began) != c.drainTime+c.wantPause {
-				t.Errorf("case %d takes %v: %v", i, time.Since(began), err)
+			start := time.Now()
+			if err := s.drainSlowly(); err != nil || time.Since(start) != c.drainTime+c.wantPause {
+				t.Errorf("in case %d the flush takes %v (error: %v), want the time of the drain plus the expected pause", i, time.Since(start), err)
 			}
 		})
 	}
@@ -125,21 +125,21 @@ func TestNobodyWaitsForARestingDrain(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			s := openTest(t, testOptions(t, vfs.NewMem()))
 			defer closeTest(t, s)
-			set, a, b := s.engine.(*pebbleEngine).buffers, s.Replica(key(2, 1)), s.Replica(key(3, 1))
+			allBuffers, a, b := s.engine.(*pebbleEngine).buffers, s.Replica(key(2, 1)), s.Replica(key(3, 1))
 			put(t, a, 1, "key=value")
 			put(t, b, 1, "key=value")
-			set.slots <- struct{}{}
+			allBuffers.slots <- struct{}{}
 			flushed := make(chan error)
-			go func() { flushed <- set.drainSlowly() }()
+			go func() { flushed <- allBuffers.drainSlowly() }()
 			time.Sleep(time.Second)
-			<-set.slots
+			<-allBuffers.slots
 			time.Sleep(time.Second + pauseStep/2)
 			if a.BufferedBytes() == 0 {
 				t.Error("the drain does not pause")
 			}
-			began := time.Now()
-			if err := waitForDrain(set.forKey(a.prefix), set.forKey(b.prefix)); err != nil || time.Since(began) > 0 {
-				t.Errorf("%s waits for %v: %v", name, time.Since(began), err)
+			start := time.Now()
+			if err := waitForDrain(allBuffers.forKey(a.prefix), allBuffers.forKey(b.prefix)); err != nil || time.Since(start) > 0 {
+				t.Errorf("%s waits for %v (error: %v), want no wait", name, time.Since(start), err)
 			}
 			if err := <-flushed; err != nil {
 				t.Error(err)

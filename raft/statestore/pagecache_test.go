@@ -24,11 +24,11 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 			}
 			syncsUntilFailure := n
 			fs.FailSync(func(string) bool { syncsUntilFailure--; return syncsUntilFailure < 0 })
-			durable := raft.Index(1)
-			for index := durable + 1; index < 5 && !fs.Failed(); index++ {
+			durableIndex := raft.Index(1)
+			for index := durableIndex + 1; index < 5 && !fs.Failed(); index++ {
 				put(t, r, index, fmt.Sprint("key=", index))
 				if s.Flush() == nil {
-					durable = index
+					durableIndex = index
 				}
 			}
 			if fs.Failed() {
@@ -37,9 +37,9 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 			// Restart several times, as systemd would.
 			for range 3 {
 				fs = fs.AfterKill(0)
-				durable = checkDurable(t, openFailing(t, fs), seed, n, durable)
+				durableIndex = checkDurable(t, openFailing(t, fs), seed, n, durableIndex)
 			}
-			checkDurable(t, openFailing(t, fs.AfterPowerCut(0)), seed, n, durable)
+			checkDurable(t, openFailing(t, fs.AfterPowerCut(0)), seed, n, durableIndex)
 		}
 	}
 	if failures < 40 {
@@ -54,6 +54,7 @@ func openFailing(t *testing.T, fs *disktest.FS) *Store {
 	return openTest(t, o)
 }
 
+// checkDurable checks that the durable index has not gone back and matches the content. It returns that index.
 func checkDurable(t *testing.T, s *Store, seed uint64, failingSync int, wasDurable raft.Index) raft.Index {
 	t.Helper()
 	r := s.Replica(key(2, 1))

@@ -15,7 +15,7 @@ func TestPatchReplacesARange(t *testing.T) {
 		r, source := s.Replica(key(2, 1)), OpenModel(NewModel(), nil).Replica(key(2, 2))
 		put(t, source, 2, "a=new", "b=new", "d=new")
 		if err := patchFrom(source, r, KeyRange{}); !errors.Is(err, ErrNoState) {
-			t.Errorf("a patch of a replica without state: %v", err)
+			t.Errorf("a patch of a replica without state returned %v, want ErrNoState", err)
 		}
 		put(t, r, 1, "a=hot", "b=hot")
 		flush(t, s)
@@ -33,7 +33,7 @@ func TestPatchReplacesARange(t *testing.T) {
 		for _, keyRange := range []KeyRange{{[]byte("b"), []byte("d")}, {}} {
 			err := patchFrom(source, r, keyRange)
 			if index, _ := r.DurableApplied(); index != 3 || err != nil {
-				t.Errorf("after a patch of %q, index %d is durable: %v", keyRange, index, err)
+				t.Errorf("after a patch of %q, index %d is durable (error: %v), want 3", keyRange, index, err)
 			}
 		}
 		wantContent(t, r, "a=new b=new d=new")
@@ -51,7 +51,7 @@ func TestPatchRefusesWrongKeys(t *testing.T) {
 				_ = p.Add([]byte(k), nil)
 			}
 			if err := p.Finish(); !errors.Is(err, ErrBadStream) || p.Abort() != nil {
-				t.Errorf("%q in the range %q: %v", c[2:], c[:2], err)
+				t.Errorf("a patch with the keys %q in the range %q returned %v, want ErrBadStream", c[2:], c[:2], err)
 			}
 		}
 		wantContent(t, r, "b=old")
@@ -90,7 +90,7 @@ func TestPatchKeepsTheMarkOfADifferentReplica(t *testing.T) {
 	sweepTest(t, 0, func(w *sweepRig) {
 		r := w.store.Replica(key(3, 1))
 		w.must(errors.Join(r.MarkDifferent(), patchFrom(r, r, KeyRange{})))
-		w.expect(r.Damaged() && r.Different(), "the mark is gone")
+		w.expect(r.Damaged() && r.Different(), "a patch has removed the mark of a different replica")
 	})
 }
 
@@ -119,15 +119,15 @@ func TestARepairLeavesTheReserveOfTheDisk(t *testing.T) {
 		o, limitedDisk := w.options(), &smallDisk{FS: w.fs, spareBytes: 2 << 20}
 		o.FS = limitedDisk
 		w.store = openTest(w.t, o)
-		r, truth := w.store.Replica(key(2, 1)), w.model.Replica(key(2, 1))
+		r, modelReplica := w.store.Replica(key(2, 1)), w.model.Replica(key(2, 1))
 		noise := make([]byte, 60_000)
 		for i := range noise {
 			noise[i] = byte(w.rng.Int())
 		}
 		for row := range 80 {
-			put(w.t, truth, 9, string(rowKey(row))+"="+string(noise))
+			put(w.t, modelReplica, 9, string(rowKey(row))+"="+string(noise))
 		}
-		stream, _ := streamOf(truth)
+		stream, _ := streamOf(modelReplica)
 		freeAfterRefusal := func() uint64 {
 			w.must(r.MarkDifferent())
 			in := r.NewInstall(raft.SnapshotMark{Index: 9, Term: 1, Membership: membership()})
@@ -138,7 +138,7 @@ func TestARepairLeavesTheReserveOfTheDisk(t *testing.T) {
 		}
 		w.expect(freeAfterRefusal() >= smallReserve, "the repair has used the reserve")
 		limitedDisk.spareBytes = 7 << 20
-		copyTo(w.t, truth, r)
+		copyTo(w.t, modelReplica, r)
 		limitedDisk.spareBytes = 2 << 20
 		w.expect(freeAfterRefusal() == smallReserve+limitedDisk.spareBytes, "the repair has begun to write, although the size of the old copy shows that it cannot fit")
 	})

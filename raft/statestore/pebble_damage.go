@@ -18,7 +18,7 @@ import (
 // arguments are the group ID and the replica ID.
 const markName = "DAMAGED-%d-%d"
 
-// containment is the state that lets a store continue with damaged tables.
+// containment is the state that lets a store keep running with damaged tables.
 type containment struct {
 	dir      string
 	log      *slog.Logger
@@ -39,12 +39,11 @@ type containment struct {
 	different marks
 	// unconfirmed has the marks of SetUnconfirmed, which do not mean damage.
 	unconfirmed marks
-	// recordless holds the replicas whose applied record was unreadable when Contain marked
-	// them. They run without knowing their state, so they stay marked until an Install or
-	// the next Open, even if the damage goes away.
+	// recordless holds the replicas whose applied record was unreadable when Replica.Contain marked them. They run
+	// without knowing their state, so they stay marked until an Install or the next Open, even if the damage goes away.
 	recordless marks
-	// unlocated has the marked replicas whose damage has not been located. They stay in it until the method
-	// recheck has read their files.
+	// unlocated has the marked replicas for which the store does not know yet which keys are unreadable. They stay in
+	// this set until the method recheck has read their files.
 	unlocated marks
 }
 
@@ -144,33 +143,34 @@ func (e *pebbleEngine) resumeContainment(files []uint64) error {
 	return e.examine(slices.AppendSeq(files, maps.Keys(e.damage.damageMap.Load().files))...)
 }
 
-// examine reads files, and brings the map and the marks up to date. The caller holds repairLock.
+// examine reads files to locate their damage, and brings the damage map and the marks up to date. The caller holds
+// repairLock.
 func (e *pebbleEngine) examine(files ...uint64) error {
-	located := make(map[uint64]fileDamage)
+	damageByFile := make(map[uint64]fileDamage)
 	for _, file := range files {
 		d, err := e.locate(file)
 		if err != nil {
 			return fmt.Errorf("locate the damage in %s: %w", e.damagedPath(file, d), err)
 		}
-		located[file] = d
+		damageByFile[file] = d
 	}
 	oldFiles := e.damage.damageMap.Load().files
-	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, located) }); err != nil {
+	if err := e.changeMap(func(m *damageMap) { maps.Copy(m.files, damageByFile) }); err != nil {
 		return err
 	}
 	// rescueApplied rewrites the applied records in damaged spans. Give it only the spans that have changed. A
 	// failed rescue is reported as damage, and must not trigger another rescue.
-	var changed spans
+	var changedSpans spans
 	for file, d := range e.damage.damageMap.Load().files {
 		if !slices.EqualFunc(d.spans, oldFiles[file].spans, span.equal) {
-			changed = changed.with(d.spans...)
+			changedSpans = changedSpans.with(d.spans...)
 		}
 		if !oldFiles[file].exists() {
 			e.damage.log.Error("a file is damaged", "file", e.damagedPath(file, d), "unreadable_ranges", len(d.spans), "err", d.cause.Error())
 			signal(e.damage.damageFound)
 		}
 	}
-	return errors.Join(e.rescueApplied(changed, e.owners()), e.updateMarks())
+	return errors.Join(e.rescueApplied(changedSpans, e.owners()), e.updateMarks())
 }
 
 // owners returns the sorted replicas that may have data in the store. It includes those of
@@ -179,17 +179,17 @@ func (e *pebbleEngine) owners() []raft.ReplicaKey {
 	if !e.survivesDamage() {
 		return nil
 	}
-	var all marks
+	var ids marks
 	for _, id := range slices.Concat(e.damage.replicas(), e.damage.marks.list()) {
-		all.add(id)
+		ids.add(id)
 	}
 	for _, s := range e.damage.damageMap.Load().inFiles() {
-		all.add(splitPrefix(s.lo))
+		ids.add(splitPrefix(s.lo))
 		if len(s.hi) > prefixBytes {
-			all.add(splitPrefix(s.hi))
+			ids.add(splitPrefix(s.hi))
 		}
 	}
-	return all.list()
+	return ids.list()
 }
 
 // updateMarks marks the replicas that have unreadable spans, and removes the marks that no

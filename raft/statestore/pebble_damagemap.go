@@ -112,28 +112,28 @@ func (c *containment) loadMap(fs vfs.FS) error {
 // changeMap durably replaces the map by a changed copy. It drops the damage that is no longer in a live table. The
 // caller holds repairLock.
 func (e *pebbleEngine) changeMap(change func(*damageMap)) error {
-	old := e.damage.damageMap.Load()
-	m := &damageMap{files: maps.Clone(old.files), holes: old.holes}
+	oldMap := e.damage.damageMap.Load()
+	m := &damageMap{files: maps.Clone(oldMap.files), holes: oldMap.holes}
 	change(m)
 	for file, d := range m.files {
 		tables := e.tablesIn(file)
-		var live spans
+		var liveSpans spans
 		for _, t := range tables {
-			live = live.with(d.spans.within(boundsOf(t))...)
+			liveSpans = liveSpans.with(d.spans.within(boundsOf(t))...)
 		}
-		d.spans = live
+		d.spans = liveSpans
 		m.files[file] = d
 		if len(tables) == 0 || !d.exists() {
 			delete(m.files, file)
 		}
 	}
-	if text := m.encode(); !bytes.Equal(text, old.encode()) {
+	if text := m.encode(); !bytes.Equal(text, oldMap.encode()) {
 		if err := e.storeMap(text); err != nil {
 			return e.fail(fmt.Errorf("store the unreadable ranges: %w", err))
 		}
 	}
 	e.damage.damageMap.Store(m)
-	if len(old.holes) > 0 {
+	if len(oldMap.holes) > 0 {
 		e.dropKeptFiles()
 	}
 	return nil

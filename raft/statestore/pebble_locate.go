@@ -31,7 +31,7 @@ type fileDamage struct {
 	inFilter bool
 	// inBlob is true for a blob file. Its spans do not include the keys on each side.
 	inBlob bool
-	// offsets are the positions of damaged blocks.
+	// offsets are the positions of damaged blocks in the file.
 	offsets []int64
 	// cause is the first failure.
 	cause error
@@ -44,7 +44,7 @@ func (d fileDamage) exists() bool { return len(d.spans) > 0 || d.inFilter }
 type locator struct {
 	vfs.File
 	reader *sstable.Reader
-	found  fileDamage
+	damage fileDamage
 	// lastReadOffset is the position of the block that was read last, or -1.
 	lastReadOffset int64
 	// err is the first failure that does not prove damage.
@@ -88,53 +88,53 @@ func (e *pebbleEngine) locate(file uint64) (fileDamage, error) {
 		l.reader = reader
 		err = readRangeDeletions(reader)
 	}
-	unusable := l.noteError(err)
+	isFileUnusable := l.noteError(err)
 	for _, t := range tables {
-		if unusable || l.noteError(readIndexEnds(reader, t)) {
-			l.found.spans = l.found.spans.with(boundsOf(t))
+		if isFileUnusable || l.noteError(readIndexEnds(reader, t)) {
+			l.damage.spans = l.damage.spans.with(boundsOf(t))
 		} else {
 			l.scan(boundsOf(t))
 		}
 	}
-	if !unusable {
+	if !isFileUnusable {
 		l.checkFilter()
 		if l.noteError(readValueList(reader, func(*colblk.ReferenceLivenessBlockDecoder) {})) {
-			l.found.inFilter = true
+			l.damage.inFilter = true
 		}
-		l.found.spans = e.withDeletions(l.found.spans)
+		l.damage.spans = e.withDeletions(l.damage.spans)
 	}
-	return l.found, cmp.Or(e.closedErr(), l.err)
+	return l.damage, cmp.Or(e.closedErr(), l.err)
 }
 
 // withDeletions adds the range deletions that begin or end in damaged spans. An iterator that meets one
 // jumps to the other end of the deletion, even if that is outside the iterator's bounds.
 func (e *pebbleEngine) withDeletions(damaged spans) spans {
 	for {
-		wider := damaged
+		widened := damaged
 		for _, s := range damaged {
 			for _, t := range e.tablesOver(s) {
-				_ = e.readTable(t, func(reader *sstable.Reader) error { // If this table is damaged, it gets its own spans.
+				_ = e.readTable(t, func(reader *sstable.Reader) error { // If this table is damaged too, that is located separately.
 					return eachRangeDeletion(reader, func(deleted span) {
 						deleted = deleted.within(boundsOf(t))
 						if s.contains(deleted.lo) || s.contains(deleted.hi) {
-							wider = wider.with(deleted)
+							widened = widened.with(deleted)
 						}
 					})
 				})
 			}
 		}
-		if slices.EqualFunc(wider, damaged, span.equal) {
+		if slices.EqualFunc(widened, damaged, span.equal) {
 			return damaged
 		}
-		damaged = wider
+		damaged = widened
 	}
 }
 
 // noteError records the result of a read, and reports whether it is an error.
 func (l *locator) noteError(err error) bool {
 	if IsDamage(err) {
-		l.found.cause = cmp.Or(l.found.cause, err)
-		l.found.offsets = append(l.found.offsets, l.lastReadOffset)
+		l.damage.cause = cmp.Or(l.damage.cause, err)
+		l.damage.offsets = append(l.damage.offsets, l.lastReadOffset)
 	} else {
 		l.err = cmp.Or(l.err, err)
 	}
@@ -143,47 +143,47 @@ func (l *locator) noteError(err error) bool {
 
 // scan finds the unreadable spans of one table. Like Pebble's iterators, it looks one key beyond both ends.
 func (l *locator) scan(table span) {
-	add := func(lo, hi []byte) { l.found.spans = l.found.spans.with(span{lo, hi}.within(table)) }
+	add := func(lo, hi []byte) { l.damage.spans = l.damage.spans.with(span{lo, hi}.within(table)) }
 	if l.noteError(iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekLT(table.lo, 0) })) {
 		add(table.lo, keyAfter(table.lo))
 	}
-	for from := table.lo; less(from, table.hi) && l.err == nil; {
-		lastReadable, err := readKeys(l.reader, from, table.hi)
+	for start := table.lo; less(start, table.hi) && l.err == nil; {
+		lastReadable, err := readKeys(l.reader, start, table.hi)
 		if !l.noteError(err) {
 			return
 		}
-		lo := higher(lastReadable, from)
+		lo := higher(lastReadable, start)
 		nextReadable := l.keyAfterDamage(lo, table.hi)
 		add(lo, keyAfter(nextReadable))
-		from = higher(nextReadable, keyAfter(lo))
+		start = higher(nextReadable, keyAfter(lo))
 	}
 }
 
 // keyAfterDamage returns a readable key after the block that has just failed. If there is none, it returns
 // the upper bound, end.
-func (l *locator) keyAfterDamage(from, end []byte) []byte {
-	next := end
-	for len(l.found.offsets) <= badBlocksMax {
+func (l *locator) keyAfterDamage(start, end []byte) []byte {
+	nextKey := end
+	for len(l.damage.offsets) <= badBlocksMax {
 		separator := l.separatorOf(l.lastReadOffset)
 		if separator == nil {
 			break
 		}
 		err := iterate(l.reader, nil, nil, func(it sstable.Iterator) {
 			if kv := it.SeekGE(keyAfter(separator), 0); kv != nil {
-				next = bytes.Clone(kv.K.UserKey)
+				nextKey = bytes.Clone(kv.K.UserKey)
 			}
 		})
 		if !l.noteError(err) {
-			return next
+			return nextKey
 		}
 	}
 	// The index cannot tell where the damage ends, so scan backward until a read fails.
-	l.noteError(iterate(l.reader, from, nil, func(it sstable.Iterator) {
+	l.noteError(iterate(l.reader, start, nil, func(it sstable.Iterator) {
 		for kv := it.SeekLT(end, 0); kv != nil; kv = it.Prev() {
-			next = bytes.Clone(kv.K.UserKey)
+			nextKey = bytes.Clone(kv.K.UserKey)
 		}
 	}))
-	return next
+	return nextKey
 }
 
 // separatorOf returns the index's upper bound for the keys of the block at an offset, or nil if that is not known.
@@ -212,9 +212,9 @@ func (l *locator) separatorOf(offset int64) (separator []byte) {
 // checkFilter records whether the Bloom filter is damaged. It looks up a key, because a lookup reads the
 // filter first.
 func (l *locator) checkFilter() {
-	absent := []byte{0xff}
-	err := iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekPrefixGE(absent, absent, 0) })
-	l.found.inFilter = !slices.Contains(l.found.offsets, l.lastReadOffset) && l.noteError(err)
+	absentKey := []byte{0xff}
+	err := iterate(l.reader, nil, nil, func(it sstable.Iterator) { it.SeekPrefixGE(absentKey, absentKey, 0) })
+	l.damage.inFilter = !slices.Contains(l.damage.offsets, l.lastReadOffset) && l.noteError(err)
 }
 
 // readBlock reads and checks one block. The result must be released.
@@ -247,13 +247,13 @@ func eachRangeDeletion(reader *sstable.Reader, visit func(span)) error {
 	return err
 }
 
-// readKeys reads the keys in [from, end) of a file, and the one after them. It returns the last one in the range that it
-// could read, or nil.
-func readKeys(reader *sstable.Reader, from, end []byte) (last []byte, err error) {
+// readKeys reads the keys in [start, end) of a file, and the one after them. It returns the last key in the range that
+// it could read, or nil.
+func readKeys(reader *sstable.Reader, start, end []byte) (lastKey []byte, err error) {
 	err = iterate(reader, nil, nil, func(it sstable.Iterator) {
-		for kv := it.SeekGE(from, 0); kv != nil && less(kv.K.UserKey, end); kv = it.Next() {
-			last = append(last[:0], kv.K.UserKey...)
+		for kv := it.SeekGE(start, 0); kv != nil && less(kv.K.UserKey, end); kv = it.Next() {
+			lastKey = append(lastKey[:0], kv.K.UserKey...)
 		}
 	})
-	return last, err
+	return lastKey, err
 }

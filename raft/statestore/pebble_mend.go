@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// The store checks after recheckFirst whether damage is still there. The pause then doubles up to recheckMax.
+// The store checks after recheckFirst whether damage is still there. The pause between checks then doubles up to
+// recheckMax.
 const (
 	recheckFirst = time.Minute
 	recheckMax   = time.Hour
@@ -25,22 +26,22 @@ const compactWaitMax = time.Minute
 // mendLoop repairs the damage that needs no data from another replica. It runs no timer
 // while there is no damage.
 func (e *pebbleEngine) mendLoop() {
-	var due <-chan time.Time
+	var recheckDue <-chan time.Time
 	pause := recheckFirst
 	for e.stop.Err() == nil {
 		select {
 		case <-e.damage.damageFound:
 			pause = recheckFirst
 			e.tryOrWarn(e.mendFilters)
-		case <-due:
+		case <-recheckDue:
 			pause = min(2*pause, recheckMax)
 			e.tryOrWarn(e.recheck)
 		case <-e.closing:
 			return
 		}
-		due = nil
+		recheckDue = nil
 		if len(e.damage.damageMap.Load().files)+len(e.damage.unlocated.list()) > 0 {
-			due = time.After(pause)
+			recheckDue = time.After(pause)
 		}
 	}
 }
@@ -163,15 +164,15 @@ func (e *pebbleEngine) rewriteKey(key []byte) error {
 }
 
 // rescueApplied writes the applied records in damaged spans again, if memory still has them. A replica that starts
-// without its record cannot vote. The caller holds repairLock.
+// without its applied record may be unable to vote. The caller holds repairLock.
 func (e *pebbleEngine) rescueApplied(damaged spans, owners []raft.ReplicaKey) error {
-	rescued := false
+	anyRescued := false
 	for _, id := range owners {
 		if prefix := spanOf(id).lo; damaged.contains(prefix) && e.appliedInTables(prefix) == nil {
-			rescued = e.rewriteKey(prefix) == nil || rescued
+			anyRescued = e.rewriteKey(prefix) == nil || anyRescued
 		}
 	}
-	if !rescued {
+	if !anyRescued {
 		return nil
 	}
 	_, err := e.db.AsyncFlush()

@@ -10,12 +10,13 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 )
 
-// errHole is the result of a read that may have missed a key.
+// errHole is the result of a read that may have missed a key, because the key's range is a hole: damage was cut out of
+// it.
 var errHole error = damageError{errors.New("this range was damaged, and has not been repaired yet")}
 
-// openWithHoles returns a view of Pebble, and the holes in it. A hole is recorded before it
-// is cut, and forgotten after it is filled. So the damage map matches the view if the map
-// did not change while the view was being opened.
+// openWithHoles calls the function open to get a view of Pebble, and also returns the holes in that view. A hole is
+// recorded before it is cut, and forgotten after it is filled. So the damage map matches the view if the map did not
+// change while the view was being opened.
 func openWithHoles[V io.Closer](c *containment, open func() (V, error)) (V, spans, error) {
 	for {
 		m := c.damageMap.Load()

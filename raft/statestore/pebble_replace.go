@@ -13,7 +13,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// widenTriesMax limits how often a replacement finds further damage at its ends before it gives up.
+// widenTriesMax limits how often the method widen finds further damage at the ends of a span before it gives up.
 const widenTriesMax = 32
 
 // replace atomically replaces a span of one replica by the content of files. The caller
@@ -30,22 +30,22 @@ func (e *pebbleEngine) ingestOver(s span, files []string) error {
 	return err
 }
 
-// cutOut widens the required span until both ends lie in readable blocks, and calls the function excise
-// with the result. The caller supplies new content only for the replaced span, which may be empty. For the
-// rest of the widened span, cutOut copies the readable records into files, which it also passes to excise.
-// It records the parts that it could not copy as holes. The caller holds repairLock.
+// cutOut widens the span requiredSpan until both ends lie in readable blocks, and calls the function excise with the
+// result. The caller supplies new content only for replacedSpan, which may be empty. For the rest of the widened span,
+// cutOut copies the readable records into files, which it also passes to excise. It records the parts that it could not
+// copy as holes. The caller holds repairLock.
 //
 // If it fails with ErrNoRoom or because of damage, nothing has changed. Any other failure stops the store.
-func (e *pebbleEngine) cutOut(required, replaced span, excise func(widened span, salvaged []string) error) error {
+func (e *pebbleEngine) cutOut(requiredSpan, replacedSpan span, excise func(widened span, salvaged []string) error) error {
 	err := e.stop.Try(func() error {
-		widened, err := e.widen(required)
+		widened, err := e.widen(requiredSpan)
 		if err != nil {
 			return err
 		}
-		if widened.equal(replaced) {
+		if widened.equal(replacedSpan) {
 			return excise(widened, nil)
 		}
-		return e.salvageAndExcise(widened, replaced, excise)
+		return e.salvageAndExcise(widened, replacedSpan, excise)
 	})
 	if err == nil || errors.Is(err, ErrNoRoom) || errors.Is(err, ErrClosed) || IsDamage(err) && e.survivesDamage() {
 		return err
@@ -53,7 +53,7 @@ func (e *pebbleEngine) cutOut(required, replaced span, excise func(widened span,
 	return e.fail(fmt.Errorf("replace a range: %w", err))
 }
 
-func (e *pebbleEngine) salvageAndExcise(widened, replaced span, excise func(span, []string) error) error {
+func (e *pebbleEngine) salvageAndExcise(widened, replacedSpan span, excise func(span, []string) error) error {
 	e.buffers.writes.Lock()
 	defer e.buffers.writes.Unlock()
 	// The copies will be durable, so the commits that they come from must be durable too.
@@ -62,7 +62,7 @@ func (e *pebbleEngine) salvageAndExcise(widened, replaced span, excise func(span
 	}
 	s := &salvage{engine: e, out: e.newFiles(), bytesLeft: e.salvageBytes}
 	defer s.out.abort()
-	if err := s.copyAll(spans{widened}.without(replaced)); err != nil {
+	if err := s.copyAll(spans{widened}.without(replacedSpan)); err != nil {
 		return err
 	}
 	oldHoles := e.damage.damageMap.Load().holes
@@ -79,7 +79,7 @@ func (e *pebbleEngine) salvageAndExcise(widened, replaced span, excise func(span
 	return err
 }
 
-// flushMemTables makes the data durable that the buffers have written to Pebble.
+// flushMemTables makes durable everything that the buffers have written to Pebble.
 func (e *pebbleEngine) flushMemTables() error {
 	flushed, err := e.db.AsyncFlush()
 	if err != nil {

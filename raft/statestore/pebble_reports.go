@@ -24,8 +24,8 @@ const (
 	// took, up to locatePauseMax.
 	locatePauseFactor = 10
 	locatePauseMax    = time.Second
-	// cutDepth is the depth of level 0 at which the store cuts out damage that makes compactions fail. Pebble
-	// stops all writes at a depth of 200, and reads become slow long before.
+	// cutDepth is the depth of level 0, in overlapping files, at which the store cuts out damage that makes compactions
+	// fail. Pebble stops all writes at a depth of 200, and reads become slow long before.
 	cutDepth = 32
 )
 
@@ -41,6 +41,7 @@ type report struct {
 
 // reports holds the reports that wait for locateLoop, at most one for each file.
 type reports struct {
+	// added wakes locateLoop.
 	added chan struct{}
 	// compactionsBlocked is true while there is damage on which a compaction has failed.
 	compactionsBlocked atomic.Bool
@@ -58,8 +59,8 @@ func (r *reports) add(file uint64, cause error, inCompaction bool) {
 	if r.byFile == nil {
 		r.byFile = make(map[uint64]report)
 	}
-	old := r.byFile[file]
-	r.byFile[file] = report{isNew: old.isNew || !errors.Is(cause, errKnownDamage), inCompaction: old.inCompaction || inCompaction}
+	previous := r.byFile[file]
+	r.byFile[file] = report{isNew: previous.isNew || !errors.Is(cause, errKnownDamage), inCompaction: previous.inCompaction || inCompaction}
 	signal(r.added)
 }
 
@@ -86,9 +87,9 @@ func calledBy(name string) bool {
 	var stack [128]uintptr
 	frames := runtime.CallersFrames(stack[:runtime.Callers(2, stack[:])])
 	for {
-		frame, more := frames.Next()
+		frame, hasMore := frames.Next()
 		found := strings.HasSuffix(frame.Function, "."+name) && strings.Contains(frame.Function, "/pebble/v2")
-		if found || !more {
+		if found || !hasMore {
 			return found
 		}
 	}
@@ -151,7 +152,7 @@ func (e *pebbleEngine) locateLoop() {
 	blockingFiles := make(map[uint64]bool) // These files have failed a compaction.
 	runLocked := func(work func() error) { e.tryOrWarn(func() error { return e.damage.withRepairLock(work) }) }
 	e.onEach(e.damage.reports.added, func() {
-		began := time.Now()
+		start := time.Now()
 		for file, r := range e.damage.reports.take() {
 			if r.inCompaction {
 				blockingFiles[file] = true
@@ -172,7 +173,7 @@ func (e *pebbleEngine) locateLoop() {
 		if len(blockingFiles) == 0 {
 			e.damage.reports.failures.Store(0)
 		}
-		e.sleep(min(locatePauseFactor*time.Since(began), locatePauseMax))
+		e.sleep(min(locatePauseFactor*time.Since(start), locatePauseMax))
 	})
 }
 

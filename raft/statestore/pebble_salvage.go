@@ -12,11 +12,10 @@ import (
 )
 
 const (
-	// salvageBytesMax limits a salvage to a few seconds, because no buffer can be drained
-	// meanwhile. A salvage copies the newest records first. Records beyond the limit remain only in the files
-	// in keptDir.
+	// salvageBytesMax limits a salvage to a few seconds, because no buffer can be drained meanwhile. A salvage copies
+	// the newest records first. Records beyond the limit remain only in the files in keptDir.
 	salvageBytesMax = 128 << 20
-	// salvageKeyCost is what each lookup counts towards that limit.
+	// salvageKeyCost is the number of bytes that each lookup counts towards that limit.
 	salvageKeyCost = 256
 	// keptDir has hard links to the files from which holes were cut, until all holes are repaired.
 	keptDir = "kept"
@@ -35,6 +34,7 @@ type salvage struct {
 	holes spans
 }
 
+// copyAll copies the readable records of the given spans, which lie to the left and to the right of the replaced span.
 func (s *salvage) copyAll(sides spans) error {
 	owners := s.engine.owners()
 	for _, side := range sides {
@@ -56,14 +56,14 @@ func (s *salvage) copyAll(sides spans) error {
 
 // copyPart copies a span of one replica.
 func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
-	keys, complete := s.liveKeys(part)
-	if !complete {
+	keys, isComplete := s.liveKeys(part)
+	if !isComplete {
 		keys = s.storedKeys(part, tables)
 	}
 	for _, key := range keys {
 		value, ok, err := getCopy(s.engine.db, nil, key)
 		if IsDamage(err) {
-			complete = false
+			isComplete = false
 			continue
 		}
 		if ok && err == nil {
@@ -73,7 +73,7 @@ func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
 			return err
 		}
 	}
-	if !complete {
+	if !isComplete {
 		s.holes = s.holes.with(part)
 		s.engine.keepFiles(tables)
 	}
@@ -81,17 +81,17 @@ func (s *salvage) copyPart(part span, tables []pebble.SSTableInfo) error {
 }
 
 // liveKeys lists the keys of a span if Pebble can read all of them, for example from its cache.
-func (s *salvage) liveKeys(part span) (keys [][]byte, complete bool) {
+func (s *salvage) liveKeys(part span) (keys [][]byte, isComplete bool) {
 	bytesLeft := s.bytesLeft
-	complete = s.engine.scanLive(part, func(key, value []byte) bool {
+	isComplete = s.engine.scanLive(part, func(key, value []byte) bool {
 		keys = append(keys, bytes.Clone(key))
 		bytesLeft -= salvageKeyCost + len(key) + len(value)
 		return bytesLeft > 0
 	})
-	if complete {
+	if isComplete {
 		s.bytesLeft = bytesLeft
 	}
-	return keys, complete
+	return keys, isComplete
 }
 
 // scanLive calls visit with Pebble's records in a span, until it returns false. It reports whether it reached the end.
@@ -109,7 +109,7 @@ func (e *pebbleEngine) scanLive(s span, visit func(key, value []byte) bool) bool
 
 // storedKeys lists the keys of a span that occur in readable blocks, in order.
 func (s *salvage) storedKeys(part span, tables []pebble.SSTableInfo) [][]byte {
-	keys := [][]byte{part.lo} // This may be the applied record, which is copied regardless of the limit.
+	keys := [][]byte{part.lo} // This key may be that of the applied record, which is copied regardless of the limit.
 	files := s.engine.damage.damageMap.Load().files
 	for _, t := range tables {
 		bounds := part.within(boundsOf(t))

@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// A table is a range of keys in a file. Several tables share a file after a part was cut out of it.
+// In Pebble, a table is a range of keys in a file. Several tables share a file after a part was cut out of that file.
 
 // endOf returns the first key after a table.
 func endOf(t pebble.SSTableInfo) []byte {
@@ -48,6 +48,7 @@ func tableNumberIn(fs vfs.FS, path string) (file uint64, ok bool) {
 	return numberBefore(".sst", fs, path)
 }
 
+// numberBefore returns the number that precedes the extension in the name of a file.
 func numberBefore(extension string, fs vfs.FS, path string) (file uint64, ok bool) {
 	digits, ok := strings.CutSuffix(fs.PathBase(path), extension)
 	file, err := strconv.ParseUint(digits, 10, 64)
@@ -133,7 +134,7 @@ func (e *pebbleEngine) readTable(t pebble.SSTableInfo, visit func(*sstable.Reade
 
 // iterate calls visit with an iterator over [lo, hi) of a file, and returns the error of its last move.
 func iterate(reader *sstable.Reader, lo, hi []byte, visit func(sstable.Iterator)) error {
-	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, handlesOnly())
+	iter, err := reader.NewIter(sstable.NoTransforms, lo, hi, handlesOnlyContext())
 	if err != nil {
 		return err
 	}
@@ -187,11 +188,11 @@ type openedTable struct {
 	number uint64
 }
 
-func (f *openedTable) ReadAt(p []byte, at int64) (int, error) {
-	if !f.fs.readsKnownDamage && slices.Contains(f.fs.engine.damage.damageMap.Load().files[f.number].offsets, at) {
+func (f *openedTable) ReadAt(p []byte, offset int64) (int, error) {
+	if !f.fs.readsKnownDamage && slices.Contains(f.fs.engine.damage.damageMap.Load().files[f.number].offsets, offset) {
 		return 0, f.fs.asDamage(f.number, errKnownDamage)
 	}
-	n, err := f.File.ReadAt(p, at)
+	n, err := f.File.ReadAt(p, offset)
 	return n, f.fs.asDamage(f.number, err)
 }
 
@@ -200,7 +201,7 @@ var inconsistentFile = regexp.MustCompile(`(?m)^L\d: (\d+): `)
 
 // openDB opens Pebble. If the store survives damage, it accepts files that are truncated or
 // missing, and returns them.
-func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err error) {
+func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damagedFiles []uint64, err error) {
 	missingBlobs, err := e.replaceMissingBlobs(dir)
 	if err != nil {
 		return nil, nil, err
@@ -209,7 +210,7 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 	if openErr == nil || !e.survivesDamage() {
 		return db, missingBlobs, openErr
 	}
-	var missing []uint64
+	var missingFiles []uint64
 	for _, match := range inconsistentFile.FindAllStringSubmatch(openErr.Error(), -1) {
 		file, _ := strconv.ParseUint(match[1], 10, 64)
 		reader, err := e.openTable(e.tablePath(file), func(f vfs.File) vfs.File { return f })
@@ -220,29 +221,29 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damaged []uint64, err 
 			return nil, nil, openErr
 		}
 		if isNotExist(err) {
-			missing = append(missing, file)
+			missingFiles = append(missingFiles, file)
 		}
-		damaged = append(damaged, file)
+		damagedFiles = append(damagedFiles, file)
 	}
-	if len(damaged) == 0 || len(missing) > 0 && !e.manifestIsCurrent(dir, missing) {
+	if len(damagedFiles) == 0 || len(missingFiles) > 0 && !e.manifestIsCurrent(dir, missingFiles) {
 		return nil, nil, openErr
 	}
 	// Create the missing files, because Pebble treats an empty file as damaged, but cannot
 	// handle a missing one.
-	for _, file := range missing {
+	for _, file := range missingFiles {
 		if err := disk.WriteFile(e.fs, e.tablePath(file), nil); err != nil {
 			return nil, nil, err
 		}
 	}
 	e.options.DisableConsistencyCheck = true
 	db, err = e.stop.Open(dir, e.options)
-	return db, append(damaged, missingBlobs...), err
+	return db, append(damagedFiles, missingBlobs...), err
 }
 
 // manifestIsCurrent reports whether the manifest names all files that are newer than a
-// missing one. If not, the manifest may have lost its end. The data would then be in those
+// missingFiles one. If not, the manifest may have lost its end. The data would then be in those
 // files, and opening the store would delete them.
-func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
+func (e *pebbleEngine) manifestIsCurrent(dir string, missingFiles []uint64) bool {
 	tables, blobs, readErr := e.namedFiles(dir)
 	names, err := e.fs.List(dir)
 	return readErr == nil && err == nil && !slices.ContainsFunc(names, func(name string) bool {
@@ -250,7 +251,7 @@ func (e *pebbleEngine) manifestIsCurrent(dir string, missing []uint64) bool {
 		if !hasData {
 			file, hasData = blobNumberIn(e.fs, name)
 		}
-		return hasData && file > slices.Min(missing) && !tables[file] && !blobs[file]
+		return hasData && file > slices.Min(missingFiles) && !tables[file] && !blobs[file]
 	})
 }
 
@@ -281,26 +282,26 @@ func (e *pebbleEngine) namedFiles(dir string) (tables, blobs map[uint64]bool, er
 
 // replaceMissingBlobs creates an empty file for each missing blob file, and returns their numbers. Pebble would open
 // without them, and panic at the first read.
-func (e *pebbleEngine) replaceMissingBlobs(dir string) (missing []uint64, err error) {
+func (e *pebbleEngine) replaceMissingBlobs(dir string) (missingFiles []uint64, err error) {
 	if !e.separation.enabled.Load() {
 		return nil, nil
 	}
 	_, blobs, _ := e.namedFiles(dir) // If this fails, the store is new or will not open.
 	for file := range blobs {
 		if _, err := e.fs.Stat(e.blobPath(file)); isNotExist(err) {
-			missing = append(missing, file)
+			missingFiles = append(missingFiles, file)
 		}
 	}
-	if len(missing) == 0 {
+	if len(missingFiles) == 0 {
 		return nil, nil
 	}
-	if !e.survivesDamage() || !e.manifestIsCurrent(dir, missing) {
-		return nil, fmt.Errorf("%s is missing", e.blobPath(slices.Min(missing)))
+	if !e.survivesDamage() || !e.manifestIsCurrent(dir, missingFiles) {
+		return nil, fmt.Errorf("%s is missing", e.blobPath(slices.Min(missingFiles)))
 	}
-	for _, file := range missing {
+	for _, file := range missingFiles {
 		if err := disk.WriteFile(e.fs, e.blobPath(file), nil); err != nil {
 			return nil, err
 		}
 	}
-	return missing, nil
+	return missingFiles, nil
 }

@@ -39,9 +39,9 @@ func (l *list[T]) add(x T) {
 
 // reset empties the list and keeps the memory that was in use.
 func (l *list[T]) reset() {
-	used := min(len(l.pieces), max(1, (l.len+pieceLen-1)/pieceLen))
-	clear(l.pieces[used:])
-	l.pieces = l.pieces[:used]
+	usedPieces := min(len(l.pieces), max(1, (l.len+pieceLen-1)/pieceLen))
+	clear(l.pieces[usedPieces:])
+	l.pieces = l.pieces[:usedPieces]
 	for i := range l.pieces {
 		l.pieces[i] = l.pieces[i][:0]
 	}

@@ -14,11 +14,11 @@ func TestATableGrowsByLittle(t *testing.T) {
 	var table table
 	value := make([]byte, 100)
 	for i := range 100_000 {
-		before := table.capacity()
+		bytesBefore := table.capacity()
 		key := fmt.Append(nil, i)
-		table.set(hashKey(key), key, nil, value, batchCommit, batchSeen)
-		if growth := table.capacity() - before; growth > growthMax {
-			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, before, growth)
+		table.set(hashKey(key), key, nil, value, batchCommit, batchViewedCommit)
+		if growth := table.capacity() - bytesBefore; growth > growthMax {
+			t.Fatalf("key %d makes a table of %d bytes grow by %d", i, bytesBefore, growth)
 		}
 	}
 }

@@ -15,11 +15,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// pair applies the same operations to a store on Pebble and to the model, and
-// compares them. The memtable is so large that Pebble only flushes on request,
-// with one exception: an install or destroy may also flush the data of other
+// storePair applies the same operations to a store on Pebble and to the model, and compares them. The memtable is so
+// large that Pebble only flushes on request, with one exception: an install or destroy may also flush the data of other
 // replicas.
-type pair struct {
+type storePair struct {
 	t           *rapid.T
 	fs          *vfs.MemFS
 	model       *Model
@@ -32,13 +31,13 @@ type pair struct {
 // heldViews are views of both stores from the same moment.
 type heldViews struct{ pebble, model *View }
 
-func newPair(t *rapid.T) *pair {
-	p := &pair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
+func newStorePair(t *rapid.T) *storePair {
+	p := &storePair{t: t, fs: vfs.NewCrashableMem(), model: NewModel()}
 	p.open()
 	return p
 }
 
-func (p *pair) open() {
+func (p *storePair) open() {
 	store, err := Open(Options{Dir: "state", FS: p.fs, Logger: quiet(), MemTableBytes: 4 << 20, OnFatal: func(err error) { panic(err) }})
 	if err != nil {
 		p.t.Fatalf("open: %v", err)
@@ -51,55 +50,55 @@ func (p *pair) open() {
 }
 
 // compareStores applies an operation to both stores and compares the results.
-func compareStores(p *pair, operation func(*Store) string) {
+func compareStores(p *storePair, operation func(*Store) string) {
 	p.t.Helper()
 	if got, want := operation(p.pebbleStore), operation(p.modelStore); got != want {
 		p.t.Fatalf("the store has\n%s\nand the model\n%s", got, want)
 	}
 }
 
-func (p *pair) id() raft.ReplicaKey {
+func (p *storePair) drawID() raft.ReplicaKey {
 	return key(rapid.Uint64Range(2, 3).Draw(p.t, "group"), rapid.Uint64Range(1, 2).Draw(p.t, "replica"))
 }
 
-func (p *pair) key(name string) []byte {
+func (p *storePair) drawKey(name string) []byte {
 	return rapid.SliceOfN(rapid.SampledFrom([]byte("abcd\x00\xff")), 1, 2).Draw(p.t, name)
 }
 
-func (p *pair) bound(name string) []byte {
+func (p *storePair) drawBound(name string) []byte {
 	if rapid.IntRange(0, 3).Draw(p.t, name+" open") == 0 {
 		return nil
 	}
-	return p.key(name)
+	return p.drawKey(name)
 }
 
-// span draws two bounds in ascending order, because callers must not swap them.
-func (p *pair) span() (lo, hi []byte) {
-	lo = p.bound("lo")
-	hi = p.bound("hi")
+// drawSpan draws two bounds in ascending order, because callers must not swap them.
+func (p *storePair) drawSpan() (lo, hi []byte) {
+	lo = p.drawBound("lo")
+	hi = p.drawBound("hi")
 	if hi != nil && string(lo) > string(hi) {
 		lo, hi = hi, lo
 	}
 	return lo, hi
 }
 
-func (p *pair) commit(*rapid.T) { p.batch(func(*Batch) {}) }
+func (p *storePair) commit(*rapid.T) { p.batch(func(*Batch) {}) }
 
 // bulk flushes after the commit, because the model does not know that bulk data
 // becomes durable early.
-func (p *pair) bulk(t *rapid.T) {
+func (p *storePair) bulk(t *rapid.T) {
 	p.batch((*Batch).Bulk)
 	p.flush(t)
 }
 
 // batch applies a batch of several operations, with reads in between.
-func (p *pair) batch(prepare func(*Batch)) {
-	id := p.id()
+func (p *storePair) batch(prepare func(*Batch)) {
+	id := p.drawID()
 	p.index++
 	var ops []func(*Batch) string
 	for range rapid.IntRange(0, 8).Draw(p.t, "ops") {
-		k := p.key("key")
-		lo, hi := p.span()
+		k := p.drawKey("key")
+		lo, hi := p.drawSpan()
 		switch rapid.IntRange(0, 7).Draw(p.t, "op") {
 		case 0, 1, 2:
 			v := fmt.Appendf(nil, "v%d", rapid.IntRange(0, 99).Draw(p.t, "value"))
@@ -118,7 +117,7 @@ func (p *pair) batch(prepare func(*Batch)) {
 		case 5:
 			ops = append(ops, func(b *Batch) string { return getText(b.Get(k)) })
 		case 6:
-			moves := p.moves()
+			moves := p.drawMoves()
 			ops = append(ops, func(b *Batch) string { return scanText(b.Iter(lo, hi)) + applyMoves(b.Iter(lo, hi), moves) })
 		}
 	}
@@ -141,11 +140,11 @@ func (p *pair) batch(prepare func(*Batch)) {
 }
 
 // drain drains the buffer of one replica or of all.
-func (p *pair) drain(*rapid.T) {
+func (p *storePair) drain(*rapid.T) {
 	e := p.pebbleStore.engine.(*pebbleEngine)
 	drain := e.buffers.drain
 	if rapid.Bool().Draw(p.t, "one") {
-		b := e.buffers.forKey(appendPrefix(nil, p.id()))
+		b := e.buffers.forKey(appendPrefix(nil, p.drawID()))
 		drain = b.drain
 		if rapid.Bool().Draw(p.t, "in the background") {
 			drain = func() error {
@@ -154,7 +153,7 @@ func (p *pair) drain(*rapid.T) {
 				if b.table == nil {
 					return nil
 				}
-				return b.rotate(noPause)
+				return b.startBackgroundDrain(noPause)
 			}
 		}
 	}
@@ -164,8 +163,8 @@ func (p *pair) drain(*rapid.T) {
 }
 
 // openView creates a view that stays open during later operations.
-func (p *pair) openView(*rapid.T) {
-	id := p.id()
+func (p *storePair) openView(*rapid.T) {
+	id := p.drawID()
 	var h heldViews
 	for _, v := range []struct {
 		view  **View
@@ -181,14 +180,14 @@ func (p *pair) openView(*rapid.T) {
 }
 
 // compareView compares a pair of open views, and may close it.
-func (p *pair) compareView(*rapid.T) {
+func (p *storePair) compareView(*rapid.T) {
 	if len(p.openViews) == 0 {
 		return
 	}
 	i := rapid.IntRange(0, len(p.openViews)-1).Draw(p.t, "view")
-	h, k := p.openViews[i], p.key("get")
-	lo, hi := p.span()
-	moves := p.moves()
+	h, k := p.openViews[i], p.drawKey("get")
+	lo, hi := p.drawSpan()
+	moves := p.drawMoves()
 	text := func(v *View) string {
 		return getText(v.Get(k)) + scanText(v.NewIter(nil, nil)) + applyMoves(v.NewIter(lo, hi), moves)
 	}
@@ -202,23 +201,23 @@ func (p *pair) compareView(*rapid.T) {
 	}
 }
 
-func (h heldViews) close(p *pair) {
+func (h heldViews) close(p *storePair) {
 	if err := errors.Join(h.pebble.Close(), h.model.Close()); err != nil {
 		p.t.Fatalf("close view: %v", err)
 	}
 }
 
-func (p *pair) closeViews() {
+func (p *storePair) closeViews() {
 	for _, h := range p.openViews {
 		h.close(p)
 	}
 	p.openViews = nil
 }
 
-// moves draws a list of iterator moves.
-func (p *pair) moves() (moves []func(*Iter) bool) {
+// drawMoves draws a list of iterator moves.
+func (p *storePair) drawMoves() (moves []func(*Iter) bool) {
 	for range rapid.IntRange(0, 8).Draw(p.t, "moves") {
-		k := p.key("seek")
+		k := p.drawKey("seek")
 		moves = append(moves, rapid.SampledFrom([]func(*Iter) bool{
 			(*Iter).First, (*Iter).Last, (*Iter).Next, (*Iter).Prev, (*Iter).Next, (*Iter).Prev,
 			func(i *Iter) bool { return i.SeekGE(k) },
@@ -253,8 +252,8 @@ func scanText(iter *Iter) string {
 }
 
 // transfer replaces one replica's state by another's, as a snapshot does.
-func (p *pair) transfer(*rapid.T) {
-	from, to := p.id(), p.id()
+func (p *storePair) transfer(*rapid.T) {
+	from, to := p.drawID(), p.drawID()
 	compareStores(p, func(s *Store) string {
 		snapshot, err := s.Replica(from).Snapshot()
 		if errors.Is(err, ErrNoState) {
@@ -281,30 +280,30 @@ func (p *pair) transfer(*rapid.T) {
 	p.syncModel()
 }
 
-func (p *pair) destroy(*rapid.T) {
-	id := p.id()
+func (p *storePair) destroy(*rapid.T) {
+	id := p.drawID()
 	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Replica(id).Destroy()) })
 	p.syncModel()
 }
 
 // syncModel flushes the model if Pebble has flushed everything on its own.
-func (p *pair) syncModel() {
+func (p *storePair) syncModel() {
 	if durableText(p, p.pebbleStore) == appliedText(p, p.pebbleStore) {
 		p.model.Flush()
 	}
 }
 
-func (p *pair) flush(*rapid.T) {
+func (p *storePair) flush(*rapid.T) {
 	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Flush()) })
 }
 
-func (p *pair) reopen(*rapid.T) {
+func (p *storePair) reopen(*rapid.T) {
 	p.closeViews()
 	compareStores(p, func(s *Store) string { return fmt.Sprint(s.Close()) })
 	p.open()
 }
 
-func (p *pair) crash(*rapid.T) {
+func (p *storePair) crash(*rapid.T) {
 	p.closeViews()
 	clone := p.fs.CrashClone(vfs.CrashCloneCfg{RNG: rand.New(rand.NewPCG(1, 1))})
 	if err := p.pebbleStore.Close(); err != nil {
@@ -315,10 +314,10 @@ func (p *pair) crash(*rapid.T) {
 	p.open()
 }
 
-func durableText(p *pair, s *Store) string { return eachText(p, s.EachDurable) }
-func appliedText(p *pair, s *Store) string { return eachText(p, s.EachApplied) }
+func durableText(p *storePair, s *Store) string { return eachText(p, s.EachDurable) }
+func appliedText(p *storePair, s *Store) string { return eachText(p, s.EachApplied) }
 
-func eachText(p *pair, each func(func(raft.ReplicaKey, raft.Index)) error) string {
+func eachText(p *storePair, each func(func(raft.ReplicaKey, raft.Index)) error) string {
 	text := ""
 	if err := each(func(id raft.ReplicaKey, index raft.Index) { text += fmt.Sprint(id, index, " ") }); err != nil {
 		p.t.Fatalf("list: %v", err)
@@ -326,37 +325,37 @@ func eachText(p *pair, each func(func(raft.ReplicaKey, raft.Index)) error) strin
 	return text
 }
 
-func (p *pair) compare(*rapid.T) {
+func (p *storePair) compare(*rapid.T) {
 	// Listing is rare, because it drains the buffers.
 	if rapid.IntRange(0, 3).Draw(p.t, "list") == 0 {
 		compareStores(p, func(s *Store) string { return appliedText(p, s) })
 	}
 	compareStores(p, func(s *Store) string { return durableText(p, s) })
-	id, k := p.id(), p.key("get")
-	lo, hi := p.span()
-	moves := p.moves()
+	id, k := p.drawID(), p.drawKey("get")
+	lo, hi := p.drawSpan()
+	moves := p.drawMoves()
 	compareStores(p, func(s *Store) string {
 		return p.replicaText(s.Replica(id), k, lo, hi) + applyMoves(s.Replica(id).NewIter(lo, hi), moves)
 	})
 }
 
-func (p *pair) replicaText(r *Replica, k, lo, hi []byte) string {
-	keys := r.NewPrefetcher()
+func (p *storePair) replicaText(r *Replica, k, lo, hi []byte) string {
+	prefetcher := r.NewPrefetcher()
 	for _, key := range slices.Repeat([][]byte{k, lo, hi}, fetchedAtOnce) {
-		keys.Add(key)
+		prefetcher.Add(key)
 	}
-	keys.Flush()
+	prefetcher.Flush()
 	view, err := r.View()
 	if err != nil {
 		p.t.Fatalf("view: %v", err)
 	}
 	index, term, m, err := view.Applied()
-	mark, installed, merr := r.SnapshotMark()
-	durable, derr := r.DurableApplied()
+	mark, installed, markErr := r.SnapshotMark()
+	durable, durableErr := r.DurableApplied()
 	text := []string{
 		scanText(r.NewIter(nil, nil)), scanText(r.NewIter(lo, hi)), scanText(view.NewIter(lo, hi)),
 		getText(r.Get(k)), getText(view.Get(k)),
-		fmt.Sprint(index, term, m, err, mark, installed, merr, durable, derr),
+		fmt.Sprint(index, term, m, err, mark, installed, markErr, durable, durableErr),
 	}
 	if err := view.Close(); err != nil {
 		p.t.Fatalf("close view: %v", err)
@@ -366,7 +365,7 @@ func (p *pair) replicaText(r *Replica, k, lo, hi []byte) string {
 
 func TestModelAgreesWithPebble(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		p := newPair(t)
+		p := newStorePair(t)
 		defer func() {
 			p.closeViews()
 			if err := p.pebbleStore.Close(); err != nil {

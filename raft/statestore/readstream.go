@@ -5,9 +5,10 @@ import (
 	"io"
 )
 
-// ReadStream reads the chunks of a Snapshot from r, and calls visit for each record, in the order of the keys. visit
-// must not keep its arguments. The checksum comes last, so the records can be trusted only if ReadStream returns nil.
-// The error is ErrBadStream if the stream is damaged or incomplete, or if other data follows it.
+// ReadStream reads the chunks of a Snapshot from r, and calls the function visit for each record, in the order of the
+// keys. That function must not keep its arguments. The checksum comes last, so the records can be trusted only if
+// ReadStream returns nil. The error is ErrBadStream if the stream is damaged or incomplete, or if other data follows
+// it.
 func ReadStream(r io.Reader, visit func(key, value []byte) error) error {
 	stream, chunk := newStreamReader(), make([]byte, 64<<10)
 	for {

@@ -56,8 +56,8 @@ func (s *Store) Reclaim(onlyDeleted bool, hasEnoughSpace func() bool) error {
 		if IsDamage(err) && e.survivesDamage() {
 			continue // It shares a table with a damaged replica.
 		}
-		var full *disk.FullError
-		if err != nil && !errors.As(err, &full) && ctx.Err() == nil && !errors.Is(err, pebble.ErrCancelledCompaction) {
+		var fullErr *disk.FullError
+		if err != nil && !errors.As(err, &fullErr) && ctx.Err() == nil && !errors.Is(err, pebble.ErrCancelledCompaction) {
 			return fmt.Errorf("reclaim room of group %d: %w", id.Group, err)
 		}
 	}

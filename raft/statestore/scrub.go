@@ -102,9 +102,9 @@ func spansPrefix(t pebble.SSTableInfo, prefix []byte) bool {
 // scrubFile checks the live tables in a file for damage. It returns an error only if the check could not be
 // completed. A file has several tables after a range was cut out of it, which may also happen during the
 // check.
-func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (found filecheck.Finding, abortErr error) {
+func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string, meter filecheck.Meter) (finding filecheck.Finding, abortErr error) {
 	if err := e.beginScrub(); err != nil {
-		return found, err
+		return finding, err
 	}
 	defer e.scrubs.running.Done()
 	meterOrAbort := func(bytes int) error {
@@ -119,7 +119,7 @@ func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string,
 		mustRescan = false
 		levels, err := e.db.SSTables()
 		if err != nil {
-			return found, err
+			return finding, err
 		}
 		for _, t := range slices.Concat(levels...) {
 			if fileNumber(t) != number || checkedTables[t.FileNum] || !mayHold(t, group) {
@@ -128,46 +128,46 @@ func (e *pebbleEngine) scrubFile(group raft.GroupID, number uint64, path string,
 			checkedTables[t.FileNum] = true
 			cause := e.scrubTable(t, path, meterOrAbort)
 			if abortErr != nil {
-				return found, abortErr
+				return finding, abortErr
 			}
 			if cause != nil {
 				mustRescan = true
-				found = e.handleUnreadable(number, cause, found)
+				finding = e.handleUnreadable(number, cause, finding)
 			}
 		}
 	}
-	return found, nil
+	return finding, nil
 }
 
 // handleUnreadable marks the replicas whose repair will remove the damage from a file, or rewrites a file that has lost no
 // record. It returns the given finding, with the result added.
-func (e *pebbleEngine) handleUnreadable(file uint64, cause error, found filecheck.Finding) filecheck.Finding {
+func (e *pebbleEngine) handleUnreadable(file uint64, cause error, finding filecheck.Finding) filecheck.Finding {
 	var damage fileDamage
-	var marked []raft.ReplicaKey
+	var markedReplicas []raft.ReplicaKey
 	if IsDamage(cause) && e.survivesDamage() {
 		err := e.damage.withRepairLock(func() error {
 			err := e.stop.Try(func() error { return e.examine(file) })
 			damage = e.damage.damageMap.Load().files[file]
-			marked = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
+			markedReplicas = slices.DeleteFunc(e.damaged().list(), func(id raft.ReplicaKey) bool { return !damage.spans.overlaps(spanOf(id)) })
 			return err
 		})
 		if err != nil {
 			cause = fmt.Errorf("%w: %w", err, cause)
 		} else if !damage.exists() {
-			return found // A repair has just removed the damage, or the file was readable when examine read it again.
+			return finding // A repair has just removed the damage, or the file was readable when examine read it again.
 		}
 	}
 	switch {
-	case len(marked) > 0:
-		found.Replicas = marked
+	case len(markedReplicas) > 0:
+		finding.Replicas = markedReplicas
 	case damage.inFilter:
 		e.tryOrWarn(func() error { return e.rewriteFile(file) })
-		found.Cause = cause
-		found.Repaired = len(e.tablesIn(file)) == 0
+		finding.Cause = cause
+		finding.Repaired = len(e.tablesIn(file)) == 0
 	case len(e.tablesIn(file)) > 0:
-		found.Cause = cause
+		finding.Cause = cause
 	}
-	return found
+	return finding
 }
 
 // scrubTable reads all blocks that a table needs from the disk.

@@ -53,15 +53,15 @@ func (fs *mirrorFS) Create(name string, category vfs.DiskWriteCategory) (vfs.Fil
 }
 
 // Rename implements vfs.FS. Pebble writes its options to a temporary file first.
-func (fs *mirrorFS) Rename(from, to string) error {
-	if strings.HasPrefix(fs.PathBase(to), "OPTIONS-") {
-		content, err := filecheck.ReadSmall(fs.FS, from, math.MaxInt64)
+func (fs *mirrorFS) Rename(oldName, newName string) error {
+	if strings.HasPrefix(fs.PathBase(newName), "OPTIONS-") {
+		content, err := filecheck.ReadSmall(fs.FS, oldName, math.MaxInt64)
 		if err != nil {
 			return err
 		}
-		fs.options = map[string][]byte{to: content}
+		fs.options = map[string][]byte{newName: content}
 	}
-	return fs.FS.Rename(from, to)
+	return fs.FS.Rename(oldName, newName)
 }
 
 // manifestFile is a manifest that Pebble writes. Pebble calls only Write, Sync and Close.
@@ -127,8 +127,8 @@ func (e *pebbleEngine) mirroredFile(path string, content []byte, isNeeded func()
 			return filecheck.Finding{}, err
 		}
 		defer e.scrubs.running.Done()
-		stored, cause := filecheck.ReadSmall(e.fs, path, int64(len(content)))
-		if cause == nil && !bytes.Equal(stored, content) {
+		storedContent, cause := filecheck.ReadSmall(e.fs, path, int64(len(content)))
+		if cause == nil && !bytes.Equal(storedContent, content) {
 			cause = errors.New("its content differs from what was written")
 		}
 		if cause == nil || !isNeeded() {

@@ -25,7 +25,7 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 		}
 		_, problems := d.checkFiles(d.files(s, 0))
 		if len(problems) != 3 || !problems[0].Repaired || !problems[1].Repaired || !problems[2].Repaired {
-			t.Fatalf("found %v", problems)
+			t.Fatalf("the check found %v, want three repaired files", problems)
 		}
 		newReplica := key(uint64(5+i), 1)
 		put(t, s.Replica(newReplica), 1, "k=v")
@@ -35,7 +35,7 @@ func TestScrubRepairsTheFilesThatOpenNeeds(t *testing.T) {
 
 		s = openTest(t, d.options)
 		if _, found, err := s.Replica(newReplica).Get([]byte("k")); !found || s.Level() != protocol.Level5 {
-			t.Errorf("a write after the repair: found %v, %v, at level %d", found, err, s.Level())
+			t.Errorf("a key that was written after the repair has found=%v (error: %v) at feature level %d, want true at level 5", found, err, s.Level())
 		}
 		closeTest(t, s)
 	}
@@ -49,7 +49,7 @@ func TestOpenKeepsTheTablesIfTheMarkerIsMissing(t *testing.T) {
 	d.must(os.Remove(markers[0]))
 	_, err := Open(d.options)
 	if remaining, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(remaining, tables) {
-		t.Fatalf("%v; %d of %d tables are left", err, len(remaining), len(tables))
+		t.Fatalf("Open returned %v and left %d of %d tables, want a DamagedError and all tables", err, len(remaining), len(tables))
 	}
 }
 
@@ -74,7 +74,7 @@ func TestOpenRefusesDamageWithinTheManifest(t *testing.T) {
 		d.flipByteOf(m.path, int64(offset))
 		_, err := Open(d.options)
 		if remaining, _ := filepath.Glob(filepath.Join(dir, "*.sst")); !errors.As(err, new(*DamagedError)) || !slices.Equal(remaining, tables) {
-			t.Fatalf("byte %d: %v; %d of %d tables are left", offset, err, len(remaining), len(tables))
+			t.Fatalf("with byte %d damaged, Open returned %v and left %d of %d tables, want a DamagedError and all tables", offset, err, len(remaining), len(tables))
 		}
 		d.flipByteOf(m.path, int64(offset))
 	}

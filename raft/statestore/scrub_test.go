@@ -25,11 +25,11 @@ import (
 func (d *damageRig) checkFiles(files []filecheck.File) (replicas []raft.ReplicaKey, problems []filecheck.Finding) {
 	d.t.Helper()
 	for _, f := range files {
-		found, err := f.Check(d.t.Context(), filecheck.Unmetered)
+		finding, err := f.Check(d.t.Context(), filecheck.Unmetered)
 		d.must(err)
-		replicas = append(replicas, found.Replicas...)
-		if found.Cause != nil {
-			problems = append(problems, found)
+		replicas = append(replicas, finding.Replicas...)
+		if finding.Cause != nil {
+			problems = append(problems, finding)
 		}
 	}
 	return replicas, problems
@@ -44,9 +44,9 @@ func (d *damageRig) files(s *Store, group raft.GroupID) []filecheck.File {
 // expectScrub checks all files of a store, and expects the given numbers of damaged replicas and of other problems.
 func (d *damageRig) expectScrub(s *Store, wantReplicas, wantProblems int) {
 	d.t.Helper()
-	damaged, found := d.checkFiles(d.files(s, 0))
-	if len(damaged) != wantReplicas || len(s.Damaged()) != wantReplicas || len(found) != wantProblems || len(d.fatal) > 0 {
-		d.t.Fatalf("found %v and %v, marked %v, with %d fatal errors", damaged, found, s.Damaged(), len(d.fatal))
+	damaged, problems := d.checkFiles(d.files(s, 0))
+	if len(damaged) != wantReplicas || len(s.Damaged()) != wantReplicas || len(problems) != wantProblems || len(d.fatal) > 0 {
+		d.t.Fatalf("the scrub has an unexpected result: damaged replicas %v, other problems %v, marked replicas %v, %d fatal errors", damaged, problems, s.Damaged(), len(d.fatal))
 	}
 }
 
@@ -85,11 +85,11 @@ func TestScrubOfAGroup(t *testing.T) {
 	}
 	f := d.files(s, 2)[0]
 	if found, err := f.Check(t.Context(), func(int) error { return context.Canceled }); err == nil || found.Cause != nil {
-		t.Errorf("a cancelled check: %v, %v", found, err)
+		t.Errorf("a canceled check returned %v and error %v, want an error and no finding", found, err)
 	}
 	closeTest(t, s)
 	if _, err := f.Check(t.Context(), filecheck.Unmetered); !errors.Is(err, ErrClosed) {
-		t.Errorf("after Close: %v", err)
+		t.Errorf("a check after Close returned %v, want ErrClosed", err)
 	}
 }
 
@@ -155,7 +155,7 @@ func TestScrubRaisesNoFalseAlarm(t *testing.T) {
 		seenTables = append(seenTables, slices.Concat(levels...)...)
 		files = append(files, d.files(s, 0)...)
 		if replicas, problems := d.checkFiles(files); len(replicas)+len(problems) > 0 {
-			t.Fatalf("found %v and %v", replicas, problems)
+			t.Fatalf("the check of an intact store reports the damaged replicas %v and the problems %v", replicas, problems)
 		}
 	}
 	d.must(d.receive(s.Replica(key(3, 1))).Finish())

@@ -22,7 +22,7 @@ type Snapshot struct {
 	iter rawIter
 	// valid is true if iter is at a record.
 	valid bool
-	// chunks is the number of chunks that iter has read.
+	// chunks is the number of chunks that the current iterator has filled.
 	chunks int
 	// resumeKey is the key, with its prefix, at which the next iterator begins.
 	resumeKey []byte
@@ -93,7 +93,7 @@ func (s *Snapshot) fill() error {
 		if err := s.iter.Error(); err != nil {
 			return err
 		}
-		s.stream.record(s.iter.Key()[prefixBytes:], value)
+		s.stream.addRecord(s.iter.Key()[prefixBytes:], value)
 	}
 	if !s.valid {
 		if err := errors.Join(s.iter.Error(), s.closeIter()); err != nil {

@@ -41,8 +41,10 @@ func higher(a, b []byte) []byte {
 func (s span) isEmpty() bool            { return !less(s.lo, s.hi) }
 func (s span) equal(o span) bool        { return bytes.Equal(s.lo, o.lo) && bytes.Equal(s.hi, o.hi) }
 func (s span) contains(key []byte) bool { return !less(key, s.lo) && less(key, s.hi) }
-func (s span) within(o span) span       { return span{higher(s.lo, o.lo), lower(s.hi, o.hi)} }
-func (s span) overlaps(o span) bool     { return !s.within(o).isEmpty() }
+
+// within returns the intersection of two spans.
+func (s span) within(o span) span   { return span{higher(s.lo, o.lo), lower(s.hi, o.hi)} }
+func (s span) overlaps(o span) bool { return !s.within(o).isEmpty() }
 
 // spans is a set of keys. Its elements are sorted and do not touch each other. No method changes its receiver.
 type spans []span
@@ -54,8 +56,8 @@ func (ss spans) contains(key []byte) bool {
 func (ss spans) overlaps(o span) bool { return slices.ContainsFunc(ss, o.overlaps) }
 
 // with returns the union.
-func (ss spans) with(more ...span) (union spans) {
-	all := slices.DeleteFunc(slices.Concat(ss, more), span.isEmpty)
+func (ss spans) with(others ...span) (union spans) {
+	all := slices.DeleteFunc(slices.Concat(ss, others), span.isEmpty)
 	slices.SortFunc(all, func(a, b span) int { return bytes.Compare(a.lo, b.lo) })
 	for _, s := range all {
 		if last := len(union) - 1; last >= 0 && !less(union[last].hi, s.lo) {

@@ -20,7 +20,7 @@ type spares struct {
 	tables []*table
 	// bytes is the total size of the tables' memory.
 	bytes int
-	// unusedTables is the smallest length that the list has had since dropUnused last ran. That many tables
+	// unusedTables is the smallest length that the list of tables has had since dropUnused last ran. That many tables
 	// were not needed in that time.
 	unusedTables int
 	// dropTimer calls dropUnused. It is nil while there are no tables.
@@ -43,9 +43,8 @@ func (s *spares) take() *table {
 	return t
 }
 
-// give keeps a table for reuse, unless a view still uses it or the limit is
-// reached.
-func (s *spares) give(t *table) {
+// put keeps a table for reuse, unless a view still uses it or the limit is reached.
+func (s *spares) put(t *table) {
 	if t.views.Load() > 0 {
 		return
 	}

@@ -9,23 +9,23 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 	s := spares{bytesMax: 1 << 20}
 	defer s.close()
 	for range 4 {
-		s.give(new(table))
+		s.put(new(table))
 	}
 	// The first call drops nothing, because the demand is not known yet.
 	s.dropUnused()
 	if len(s.tables) != 4 {
 		t.Fatalf("%d tables after the first call, want 4", len(s.tables))
 	}
-	used := s.take()
-	s.give(used)
+	usedTable := s.take()
+	s.put(usedTable)
 	s.dropUnused()
 	if len(s.tables) != 1 {
 		t.Fatalf("%d tables, want the one that was in use", len(s.tables))
 	}
-	if s.take() != used {
+	if s.take() != usedTable {
 		t.Fatal("a new table was made although a spare existed")
 	}
-	s.give(used)
+	s.put(usedTable)
 	s.dropUnused()
 	s.dropUnused()
 	if len(s.tables) != 0 || s.dropTimer != nil {
@@ -36,10 +36,10 @@ func TestSparesKeepWhatIsInUse(t *testing.T) {
 func TestASpareTableWithAnOpenViewIsNotReused(t *testing.T) {
 	s := spares{bytesMax: 1 << 20}
 	defer s.close()
-	viewed := new(table)
-	viewed.views.Store(1)
-	s.give(viewed)
-	if s.take() == viewed {
+	viewedTable := new(table)
+	viewedTable.views.Store(1)
+	s.put(viewedTable)
+	if s.take() == viewedTable {
 		t.Fatal("a table with an open view was reused")
 	}
 }
@@ -51,12 +51,12 @@ func TestSparesAreBounded(t *testing.T) {
 	s := spares{bytesMax: limit}
 	defer s.close()
 	for range 8 {
-		large := new(table)
+		largeTable := new(table)
 		for i := range 10_000 {
 			key := fmt.Append(nil, i)
-			large.set(hashKey(key), key, nil, key, batchCommit, batchSeen)
+			largeTable.set(hashKey(key), key, nil, key, batchCommit, batchViewedCommit)
 		}
-		s.give(large)
+		s.put(largeTable)
 	}
 	keptBytes := 0
 	for _, spare := range s.tables {
@@ -76,17 +76,17 @@ func TestSparesAreBounded(t *testing.T) {
 // TestATableThatWasHardlyUsedIsNotKept checks that a replica with few writes does not keep
 // the large table of a busy one forever.
 func TestATableThatWasHardlyUsedIsNotKept(t *testing.T) {
-	const keys, keptBytesMax = 20_000, 256 << 10
+	const keyCount, keptBytesMax = 20_000, 256 << 10
 	var table table
-	fill := func(keys int) {
-		for i := range keys {
+	fill := func(keyCount int) {
+		for i := range keyCount {
 			key := fmt.Append(nil, i)
-			table.set(hashKey(key), key, nil, make([]byte, 100), batchCommit, batchSeen)
+			table.set(hashKey(key), key, nil, make([]byte, 100), batchCommit, batchViewedCommit)
 		}
 		table.reset()
 	}
-	fill(keys)
-	if table.capacity() < keys*100 {
+	fill(keyCount)
+	if table.capacity() < keyCount*100 {
 		t.Fatalf("%d bytes are kept of a table that was full", table.capacity())
 	}
 	fill(1)

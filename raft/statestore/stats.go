@@ -18,10 +18,10 @@ type Stats struct {
 	DebtBytes uint64
 	// BlobBytes is the size of the files with large values, and GarbageBytes the part of it that is no longer needed.
 	BlobBytes, GarbageBytes uint64
-	// Stalls counts how often Pebble has blocked all writes, and Stalled is their total time.
+	// Stalls counts how often Pebble has blocked all writes, and Stalled is the total time for which it has done so.
 	Stalls  uint64
 	Stalled time.Duration
-	// KeyHits and KeyMisses count the lookups in the hot table.
+	// KeyHits and KeyMisses count the lookups in the hot table, the store's cache of keys.
 	KeyHits, KeyMisses uint64
 	// BlockHits and BlockMisses count the lookups in the block cache, by all stores that share it.
 	BlockHits, BlockMisses uint64
@@ -44,8 +44,9 @@ func (s *Store) Stats() Stats {
 	return stats
 }
 
-// WriteRate returns how many bytes a second the owner should commit at most, because compactions are behind. Zero means
-// no limit. The store does not enforce it, but blocks all commits if compactions fall much further behind. The call is cheap.
+// WriteRate returns how many bytes a second the caller should commit at most, because compactions lag behind the
+// writes. Zero means no limit. The store does not enforce it, but blocks all commits if compactions fall much further
+// behind. The call is cheap.
 func (s *Store) WriteRate() int64 {
 	if e, ok := s.engine.(*pebbleEngine); ok {
 		return e.gauges.writeRate.Load()

@@ -55,18 +55,18 @@ func TestStatsCountStallsAndHits(t *testing.T) {
 		defer func() { closeTest(t, l) }()
 		time.AfterFunc(5*time.Second, func() { close(fs.release) })
 		for range memTablesMax {
-			l.must(l.pebble().db.Set(l.Replica(key(2, 1)).key(numbered(0)), make([]byte, 200<<10), pebble.NoSync))
+			l.must(l.pebble().db.Set(l.Replica(key(2, 1)).key(numberedKey(0)), make([]byte, 200<<10), pebble.NoSync))
 		}
 		if s := l.Stats(); s.Stalls == 0 || s.Stalled != 5*time.Second {
-			t.Errorf("%d stalls took %v", s.Stalls, s.Stalled)
+			t.Errorf("%d stalls took %v, want at least one stall and 5 s in total", s.Stalls, s.Stalled)
 		}
 		l.load(2, 2, noise(10))
 		l.reopen()
 		for _, n := range []int{0, 0, 0, 1, 1} {
-			wantGet(t, l.Replica(key(2, 1)).Get, string(numbered(n)), string(noise(10)(n)))
+			wantGet(t, l.Replica(key(2, 1)).Get, string(numberedKey(n)), string(noise(10)(n)))
 		}
 		if s := l.Stats(); s.KeyHits != 3 || s.KeyMisses != 2 || s.BlockHits == 0 || s.BlockMisses == 0 {
-			t.Errorf("%+v", s)
+			t.Errorf("the statistics are %+v, want 3 key hits, 2 key misses, and some hits and misses of blocks", s)
 		}
 	})
 }
@@ -79,7 +79,7 @@ func TestBackgroundWorkFollowsCoresAndMemory(t *testing.T) {
 		s := openTest(t, o)
 		e := s.engine.(*pebbleEngine)
 		if _, compactions := e.options.CompactionConcurrencyRange(); compactions != c.compactions || cap(e.buffers.slots) != c.drains {
-			t.Errorf("%+v: %d compactions and %d drains", c, compactions, cap(e.buffers.slots))
+			t.Errorf("in the case %+v, the store allows %d compactions and %d drains", c, compactions, cap(e.buffers.slots))
 		}
 		closeTest(t, s)
 		o.Cache.Unref()

@@ -64,7 +64,8 @@ func (s *Store) EachApplied(visit func(raft.ReplicaKey, raft.Index)) error {
 	return s.eachIndex(s.engine.newIter, (*Replica).Index, visit)
 }
 
-// eachIndex scans the applied records. If the scan meets damage, it looks up the remaining ones with indexOf.
+// eachIndex scans the applied records. If the scan meets damage, it looks up the remaining ones with the function
+// indexOf.
 func (s *Store) eachIndex(open func(lo, hi []byte) (rawIter, error), indexOf func(*Replica) (raft.Index, error), visit func(raft.ReplicaKey, raft.Index)) error {
 	var lastVisited []byte
 	err := scanApplied(open, func(id raft.ReplicaKey, index raft.Index) {
@@ -120,7 +121,8 @@ func scanApplied(open func(lo, hi []byte) (rawIter, error), visit func(raft.Repl
 // Level returns the feature level that the store is prepared for.
 func (s *Store) Level() uint32 { return s.engine.level() }
 
-// Prepare durably prepares the store for a feature level; see disk.Claim.
+// Prepare durably allows the store to use the formats of a feature level. Releases that do not know that level then
+// refuse the store; see disk.Claim.
 func (s *Store) Prepare(level uint32) error { return s.engine.prepare(level) }
 
 // Flush makes all previous commits durable.
@@ -142,6 +144,7 @@ func appendPrefix(buf []byte, id raft.ReplicaKey) []byte {
 	return binary.BigEndian.AppendUint64(buf, uint64(id.Replica))
 }
 
+// splitPrefix returns the replica that a key belongs to. It reads only the key's prefix.
 func splitPrefix(prefix []byte) raft.ReplicaKey {
 	return raft.ReplicaKey{
 		Group:   raft.GroupID(binary.BigEndian.Uint64(prefix)),

@@ -46,6 +46,7 @@ func closeTest(t testing.TB, s io.Closer) {
 	}
 }
 
+// key returns the ID of a replica.
 func key(group, replica uint64) raft.ReplicaKey {
 	return raft.ReplicaKey{Group: raft.GroupID(group), Replica: raft.ReplicaID(replica)}
 }
@@ -129,7 +130,7 @@ func TestReplicasDoNotSeeEachOther(t *testing.T) {
 			t.Fatal(err)
 		}
 		if fmt.Sprint(seen) != "[{2 1} {2 2}]" {
-			t.Fatalf("replicas are %v", seen)
+			t.Fatalf("replicas are %v, want the two that have state", seen)
 		}
 	})
 }
@@ -151,13 +152,13 @@ func TestBatchReadsItsOwnWrites(t *testing.T) {
 		b.SetJoined([]byte("d"), []byte("he"), []byte("ad"))
 		wantGet(t, b.Get, "d", "head")
 		if got := content(t, b.Iter([]byte("b"), nil)); got != "c=3 d=head" {
-			t.Fatalf("batch iterates %q", got)
+			t.Fatalf("batch iterates over %q, want c=3 d=head", got)
 		}
 		// The batch is not committed yet.
 		wantContent(t, r, "a=1 b=1 c=1 d=1")
 		// A key that was set twice may count once.
 		if n := b.Changes(); n < 4 || n > 5 {
-			t.Fatalf("the batch has %d changes", n)
+			t.Fatalf("the batch has %d changes, want 4 or 5", n)
 		}
 		b.SetApplied(2, 1, membership())
 		if err := b.Commit(); err != nil {
@@ -167,6 +168,7 @@ func TestBatchReadsItsOwnWrites(t *testing.T) {
 	})
 }
 
+// wantGet checks the value of a key. The empty string means that the key must not exist.
 func wantGet(t testing.TB, get func([]byte) ([]byte, bool, error), key, value string) {
 	t.Helper()
 	got, ok, err := get([]byte(key))
@@ -181,26 +183,26 @@ func TestBatchIsRefused(t *testing.T) {
 		b := r.NewBatch()
 		b.Set([]byte("a"), nil)
 		if err := b.Commit(); !errors.Is(err, ErrNoApplied) {
-			t.Errorf("without an applied record: %v", err)
+			t.Errorf("Commit without an applied record returned %v, want ErrNoApplied", err)
 		}
 		b = r.NewBatch()
 		b.SetApplied(1, 1, membership())
 		b.Set(nil, []byte("overwrites the applied record"))
 		if err := b.Commit(); !errors.Is(err, ErrEmptyKey) {
-			t.Errorf("empty key: %v", err)
+			t.Errorf("Commit after Set of the empty key returned %v, want ErrEmptyKey", err)
 		}
 		b = r.NewBatch()
 		b.SetApplied(1, 1, membership())
 		b.SetJoined(nil, []byte("overwrites"), []byte("it too"))
 		if err := b.Commit(); !errors.Is(err, ErrEmptyKey) {
-			t.Errorf("empty key: %v", err)
+			t.Errorf("Commit after SetJoined of the empty key returned %v, want ErrEmptyKey", err)
 		}
 		wantContent(t, r, "")
 		if index, _, _, err := r.Applied(); index != 0 || err != nil {
-			t.Errorf("applied is %d, %v", index, err)
+			t.Errorf("the applied index is %d (error: %v), want 0", index, err)
 		}
 		if _, _, err := r.Get(nil); !errors.Is(err, ErrEmptyKey) {
-			t.Errorf("get: %v", err)
+			t.Errorf("Get of the empty key returned %v, want ErrEmptyKey", err)
 		}
 	})
 }
@@ -257,10 +259,10 @@ func TestViewIsUnaffectedByLaterWrites(t *testing.T) {
 			wantGet(t, v.Get, "b", "1")
 			wantGet(t, v.Get, "c", "")
 			if got := content(t, v.NewIter(nil, nil)); got != "a=1 b=1" {
-				t.Fatalf("view holds %q", got)
+				t.Fatalf("view holds %q, want a=1 b=1", got)
 			}
 			if index, _, _, err := v.Applied(); err != nil || index != 7 {
-				t.Fatalf("view is of %d, %v", index, err)
+				t.Fatalf("the view has the applied index %d (error: %v), want 7", index, err)
 			}
 		}
 		check()
@@ -291,7 +293,7 @@ func copyTo(t testing.TB, source, target *Replica) raft.SnapshotMark {
 			t.Fatal(err)
 		}
 		if len(chunk) > ChunkBytes {
-			t.Fatalf("a chunk has %d bytes", len(chunk))
+			t.Fatalf("a chunk has %d bytes, want at most ChunkBytes", len(chunk))
 		}
 		if err := install.Add(chunk); err != nil {
 			t.Fatal(err)
@@ -306,26 +308,26 @@ func copyTo(t testing.TB, source, target *Replica) raft.SnapshotMark {
 func TestInstallReplacesTheState(t *testing.T) {
 	onBothEngines(t, func(t *testing.T, s *Store) {
 		a, b := s.Replica(key(2, 1)), s.Replica(key(2, 2))
-		big := strings.Repeat("v", 3*ChunkBytes+17)
-		put(t, a, 40, "a=1", "big="+big, "c=3")
+		bigValue := strings.Repeat("v", 3*ChunkBytes+17)
+		put(t, a, 40, "a=1", "big="+bigValue, "c=3")
 		put(t, b, 9, "a=old", "old=1")
 		mark := copyTo(t, a, b)
 		if mark.Index != 40 || mark.Term != 1 || mark.Membership.Epoch != 1 {
-			t.Fatalf("mark is %+v", mark)
+			t.Fatalf("the snapshot's mark is %+v, want index 40, term 1 and epoch 1", mark)
 		}
-		wantContent(t, b, "a=1 big="+big+" c=3")
+		wantContent(t, b, "a=1 big="+bigValue+" c=3")
 		if index, err := b.DurableApplied(); err != nil || index != 40 {
-			t.Fatalf("durable index is %d, %v", index, err)
+			t.Fatalf("the durable index is %d (error: %v), want 40", index, err)
 		}
 		if got, ok, err := b.SnapshotMark(); err != nil || !ok || got.Index != 40 {
-			t.Fatalf("mark after install: %+v %v %v", got, ok, err)
+			t.Fatalf("after the install, SnapshotMark returned %+v, %v and error %v, want index 40", got, ok, err)
 		}
 		put(t, b, 41, "d=4")
 		if _, ok, err := b.SnapshotMark(); err != nil || ok {
-			t.Fatalf("the mark outlives an apply: %v %v", ok, err)
+			t.Fatalf("after a later commit, SnapshotMark returned ok=%v and error %v, want no mark", ok, err)
 		}
 		if _, err := s.Replica(key(5, 5)).Snapshot(); !errors.Is(err, ErrNoState) {
-			t.Fatalf("snapshot of a replica without state: %v", err)
+			t.Fatalf("snapshot of a replica without state returned %v, want ErrNoState", err)
 		}
 	})
 }
@@ -340,11 +342,11 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer closeTest(t, snapshot)
-		valid, err := snapshot.Next()
+		validStream, err := snapshot.Next()
 		if err != nil {
 			t.Fatal(err)
 		}
-		try := func(name string, stream []byte) {
+		wantRefused := func(name string, stream []byte) {
 			t.Helper()
 			install := b.NewInstall(snapshot.Mark)
 			err := install.Add(stream)
@@ -352,21 +354,21 @@ func TestBadStreamsAreRefusedAndChangeNothing(t *testing.T) {
 				err = finishErr
 			}
 			if !errors.Is(err, ErrBadStream) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("%s: the install returned %v, want ErrBadStream", name, err)
 			}
 			if err := install.Abort(); err != nil {
 				t.Errorf("%s: abort: %v", name, err)
 			}
 		}
-		for n := range valid {
-			try(fmt.Sprintf("cut at %d", n), valid[:n])
+		for n := range validStream {
+			wantRefused(fmt.Sprintf("cut at %d", n), validStream[:n])
 		}
-		for n := range valid {
-			flipped := bytes.Clone(valid)
+		for n := range validStream {
+			flipped := bytes.Clone(validStream)
 			flipped[n] ^= 0x10
-			try(fmt.Sprintf("flipped at %d", n), flipped)
+			wantRefused(fmt.Sprintf("flipped at %d", n), flipped)
 		}
-		try("twice", append(bytes.Clone(valid), valid...))
+		wantRefused("twice", append(bytes.Clone(validStream), validStream...))
 		wantContent(t, b, "mine=1")
 	})
 }
@@ -428,7 +430,7 @@ func TestCloseFlushesAndReopenFindsIt(t *testing.T) {
 	r := s.Replica(key(2, 1))
 	put(t, r, 3, "a=1")
 	if index, err := r.DurableApplied(); err != nil || index != 0 {
-		t.Fatalf("durable before a flush: %d, %v", index, err)
+		t.Fatalf("the durable index before a flush is %d (error: %v), want 0", index, err)
 	}
 	if err := s.AsyncFlush(); err != nil {
 		t.Fatal(err)
@@ -439,7 +441,7 @@ func TestCloseFlushesAndReopenFindsIt(t *testing.T) {
 		t.Fatal("OnFlushed was not called")
 	}
 	if index, err := r.DurableApplied(); err != nil || index != 3 {
-		t.Fatalf("durable after OnFlushed: %d, %v", index, err)
+		t.Fatalf("the durable index after OnFlushed is %d (error: %v), want 3", index, err)
 	}
 	put(t, r, 4, "b=2")
 	closeTest(t, s)
@@ -453,7 +455,7 @@ func TestCloseFlushesAndReopenFindsIt(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Join(seen, " ") != "{2 1} 4" {
-		t.Fatalf("durable: %v", seen)
+		t.Fatalf("EachDurable lists %v, want one replica at index 4", seen)
 	}
 }
 
@@ -462,14 +464,14 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 	o := testOptions(t, fs)
 	s := openTest(t, o)
 	if _, err := Open(o); !errors.Is(err, disk.ErrInUse) {
-		t.Errorf("second open: %v", err)
+		t.Errorf("a second Open returned %v, want ErrInUse", err)
 	}
 	closeTest(t, s)
 	if err := disk.WriteFile(fs, "state/FORMAT", []byte("flotilla statestore 7\n")); err != nil {
 		t.Fatal(err)
 	}
-	var newer *disk.FormatError
-	if _, err := Open(o); !errors.As(err, &newer) || newer.Found != 7 {
-		t.Errorf("newer format: %v", err)
+	var formatErr *disk.FormatError
+	if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.Found != 7 {
+		t.Errorf("Open of a newer format returned %v, want a FormatError", err)
 	}
 }

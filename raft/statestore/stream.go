@@ -40,7 +40,7 @@ func newStreamWriter() *streamWriter {
 	return &streamWriter{pending: []byte{streamVersion}, hash: xxhash.New()}
 }
 
-func (w *streamWriter) record(key, value []byte) {
+func (w *streamWriter) addRecord(key, value []byte) {
 	w.records++
 	w.pending = append(binary.AppendUvarint(w.pending, uint64(len(key))), key...)
 	w.pending = append(binary.AppendUvarint(w.pending, uint64(len(value))), value...)
@@ -73,14 +73,14 @@ type streamReader struct {
 	// lastKey is the last decoded key.
 	lastKey []byte
 	// hash covers all bytes before pending.
-	hash  *xxhash.Digest
-	begun bool
-	ended bool
+	hash     *xxhash.Digest
+	hasBegun bool
+	ended    bool
 }
 
 func newStreamReader() *streamReader { return &streamReader{hash: xxhash.New()} }
 
-// add decodes all records that are complete with this chunk. visit must not keep
+// add decodes all records that are complete with this chunk, and passes them to the function visit, which must not keep
 // its arguments.
 func (r *streamReader) add(chunk []byte, visit func(key, value []byte) error) error {
 	r.pending = append(r.pending, chunk...)
@@ -111,14 +111,14 @@ func (r *streamReader) decodeNext(p []byte, visit func(key, value []byte) error)
 		return 0, nil
 	case r.ended:
 		return 0, fmt.Errorf("%w: %d extra bytes at the end", ErrBadStream, len(p))
-	case !r.begun:
+	case !r.hasBegun:
 		if p[0] > streamVersion {
 			return 0, newerStreamError(p[0])
 		}
 		if p[0] != streamVersion {
 			return 0, fmt.Errorf("%w: unknown version %d", ErrBadStream, p[0])
 		}
-		r.begun = true
+		r.hasBegun = true
 		return 1, nil
 	case p[0] == 0:
 		return r.end(p)
@@ -152,8 +152,8 @@ func (e newerStreamError) Error() string {
 // Unwrap returns ErrBadStream too, because the effect is the same: the replica keeps its old state.
 func (e newerStreamError) Unwrap() []error { return []error{raft.ErrNewerVersion, ErrBadStream} }
 
-// cutField reads a length and that many bytes. n is 0 if p does not contain all of
-// them.
+// cutField reads a length and that many bytes. The result n is the number of bytes read, or 0 if p does not contain all
+// of them.
 func cutField(p []byte) (content []byte, n int, err error) {
 	length, n := binary.Uvarint(p)
 	if n < 0 || length > streamFieldBytesMax {

@@ -11,11 +11,11 @@ import (
 )
 
 // encodeStream passes the chunks of a stream of records to onChunk.
-func encodeStream(records int, value []byte, onChunk func(chunk []byte)) {
+func encodeStream(recordCount int, value []byte, onChunk func(chunk []byte)) {
 	w, key := newStreamWriter(), make([]byte, 8)
-	for i := range records {
+	for i := range recordCount {
 		binary.BigEndian.PutUint64(key, uint64(i))
-		for w.record(key, value); len(w.pending) >= ChunkBytes; w.dropChunk() {
+		for w.addRecord(key, value); len(w.pending) >= ChunkBytes; w.dropChunk() {
 			onChunk(w.chunk())
 		}
 	}

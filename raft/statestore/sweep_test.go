@@ -42,13 +42,15 @@ func sweepKey(id raft.ReplicaKey, row int) []byte {
 // sweepRig is for tests that sweep over the blocks of a store and damage them. It has a store with several
 // tables, and a model with the content that the store should have.
 type sweepRig struct {
-	t     *testing.T
+	t *testing.T
+	// name describes the case in failure messages.
 	name  string
 	rng   *rand.Rand
 	fs    *vfs.MemFS
 	store *Store
 	model *Store
-	ids   marks
+	// ids lists the replicas that exist.
+	ids marks
 	// separatedBytesMin is the smallest size of a value that goes to a blob file.
 	separatedBytesMin int
 	// lacksFile is true if a file was removed from the open store. Open would fail if a
@@ -220,8 +222,8 @@ func (w *sweepRig) blocks() (all []tableBlock) {
 	return all
 }
 
-// nth returns the nth block of a kind.
-func (w *sweepRig) nth(kind string, n int) tableBlock {
+// nthBlock returns the nth block of a kind.
+func (w *sweepRig) nthBlock(kind string, n int) tableBlock {
 	return slices.DeleteFunc(w.blocks(), func(b tableBlock) bool { return b.kind != kind })[n]
 }
 
@@ -239,6 +241,8 @@ func (w *sweepRig) flip(b tableBlock, bit uint64) {
 	w.must(errors.Join(f.Sync(), f.Close()))
 }
 
+// damage damages a block according to its kind. It removes or truncates the file, makes the block a bad sector, or
+// flips a bit.
 func (w *sweepRig) damage(b tableBlock) {
 	if _, err := w.fs.Stat(b.path); err != nil {
 		return
@@ -268,10 +272,10 @@ func (w *sweepRig) scrub() {
 // reads outside the unreadable ranges must not fail.
 func (w *sweepRig) check(isLocated bool) {
 	w.t.Helper()
-	for _, each := range []func(func(raft.ReplicaKey, raft.Index)) error{w.store.EachApplied, w.store.EachDurable} {
+	for _, listReplicas := range []func(func(raft.ReplicaKey, raft.Index)) error{w.store.EachApplied, w.store.EachDurable} {
 		listed := map[raft.ReplicaKey]raft.Index{}
 		damaged := w.store.Damaged()
-		w.must(each(func(id raft.ReplicaKey, index raft.Index) { listed[id] = index }))
+		w.must(listReplicas(func(id raft.ReplicaKey, index raft.Index) { listed[id] = index }))
 		for _, id := range w.ids.list() {
 			want, _ := w.model.Replica(id).Index()
 			mayBeMissing := !isLocated || slices.Contains(damaged, id)
@@ -294,26 +298,28 @@ func (w *sweepRig) checkReplica(r *Replica, unreadable []KeyRange) {
 	defer view.Close()
 	wantIndex, _ := model.Index()
 	index, err := r.Index()
-	w.expect(index == wantIndex || IsDamage(err) && len(unreadable) > 0, "%v: index %d, %v", r.id, index, err)
+	w.expect(index == wantIndex || IsDamage(err) && len(unreadable) > 0, "%v has the wrong index %d (error: %v)", r.id, index, err)
 	for row := range sweepRows[r.id.Group] {
 		k := sweepKey(r.id, row)
 		want, wantOK, _ := model.Get(k)
-		mayFail := slices.ContainsFunc(unreadable, func(x KeyRange) bool { return !less(k, x.Lo) && (x.Hi == nil || less(k, x.Hi)) })
+		mayFail := slices.ContainsFunc(unreadable, func(keyRange KeyRange) bool {
+			return !less(k, keyRange.Lo) && (keyRange.Hi == nil || less(k, keyRange.Hi))
+		})
 		for _, get := range []func([]byte) ([]byte, bool, error){view.Get, r.Get} {
 			got, ok, err := get(k)
-			w.expect(err == nil && ok == wantOK && string(got) == string(want) || IsDamage(err) && mayFail, "%v row %d: found %v, %v", r.id, row, ok, err)
+			w.expect(err == nil && ok == wantOK && string(got) == string(want) || IsDamage(err) && mayFail, "%v row %d has a wrong result: found %v, error %v", r.id, row, ok, err)
 		}
 	}
 	w.checkScan(r.NewIter, model, KeyRange{}, len(unreadable) > 0)
-	from := []byte{0}
-	for _, x := range unreadable {
-		if x.Lo != nil {
-			w.checkScan(view.NewIter, model, KeyRange{from, x.Lo}, false)
+	start := []byte{0}
+	for _, keyRange := range unreadable {
+		if keyRange.Lo != nil {
+			w.checkScan(view.NewIter, model, KeyRange{start, keyRange.Lo}, false)
 		}
-		from = x.Hi
+		start = keyRange.Hi
 	}
-	if from != nil {
-		w.checkScan(view.NewIter, model, KeyRange{Lo: from}, false)
+	if start != nil {
+		w.checkScan(view.NewIter, model, KeyRange{Lo: start}, false)
 	}
 	got, err := streamOf(r)
 	want, _ := streamOf(model)
@@ -450,7 +456,7 @@ func (w *sweepRig) heal() {
 	w.check(true)
 	names, err := w.fs.List("state")
 	w.must(err)
-	w.expect(len(w.store.Damaged()) == 0 && !slices.Contains(names, keptDir) && !slices.Contains(names, damageMapName), "left over: %v", names)
+	w.expect(len(w.store.Damaged()) == 0 && !slices.Contains(names, keptDir) && !slices.Contains(names, damageMapName), "marks or files of the damage are left; the directory has %v", names)
 }
 
 // sweepTest runs a test in virtual time, with all values in tables.
@@ -476,36 +482,36 @@ func TestDamageOfEachBlock(t *testing.T) {
 }
 
 func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRig)), neededKind string) {
-	var count int
+	var blockCount int
 	lastOfKind := map[string]int{}
 	sweepTest(t, 0, func(w *sweepRig) {
 		for i, b := range w.blocks() {
 			lastOfKind[b.kind] = i
-			count++
+			blockCount++
 		}
 		// These calls panic if the store lacks such a block.
-		w.nth(neededKind, 0)
-		w.nth("range deletions", 0)
+		w.nthBlock(neededKind, 0)
+		w.nthBlock("range deletions", 0)
 	})
-	for seed := range count * size.Of(t, 1, 8) {
+	for seed := range blockCount * size.Of(t, 1, 8) {
 		if size.Of(t, seed%5 != 0 && !slices.Contains(slices.Collect(maps.Values(lastOfKind)), seed), false) {
 			continue
 		}
 		sweepTest(t, seed, func(w *sweepRig) {
-			blocks, round := w.blocks(), seed/count
+			blocks, round := w.blocks(), seed/blockCount
 			chosen := []tableBlock{blocks[seed%len(blocks)]}
 			for range round / 2 % 4 {
 				chosen = append(chosen, blocks[w.rng.IntN(len(blocks))])
 			}
-			closed := (seed%count+round)%2 == 0
-			w.name = fmt.Sprintf("seed %d, closed %v, %v", seed, closed, chosen)
-			if closed {
+			isClosed := (seed%blockCount+round)%2 == 0
+			w.name = fmt.Sprintf("seed %d, closed %v, %v", seed, isClosed, chosen)
+			if isClosed {
 				w.close()
 			}
 			for _, b := range chosen {
 				w.damage(b)
 			}
-			if closed {
+			if isClosed {
 				w.open()
 			}
 			if w.rng.IntN(2) == 0 {

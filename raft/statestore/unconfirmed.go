@@ -22,7 +22,7 @@ func (r *Replica) SetUnconfirmed(marked bool) error {
 	return r.engine.setUnconfirmed(r.id, marked)
 }
 
-// Unconfirmed returns the mark of SetUnconfirmed.
+// Unconfirmed reports whether the replica has the mark that SetUnconfirmed sets.
 func (r *Replica) Unconfirmed() bool { return r.engine.unconfirmed().has(r.id) }
 
 func (e *pebbleEngine) unconfirmed() *marks { return &e.damage.unconfirmed }
