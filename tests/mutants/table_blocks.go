@@ -84,7 +84,7 @@ func blockMutants() []*mutant {
 		{
 			name:    "block-old-manifest-opened",
 			breaks:  "a missing table is not accepted if the manifest may be outdated",
-			changes: in("raft/statestore/pebble_tables.go", "len(missing) > 0 &&", "false &&"),
+			changes: in("raft/statestore/pebble_tables.go", "len(missingFiles) > 0 &&", "false &&"),
 			killers: by("./raft/statestore", "TestOpenRefusesTablesThatDoNotMatchTheManifest"),
 		},
 		{

@@ -74,13 +74,13 @@ func compareMutants() []*mutant {
 		{
 			name:    "catch-up-unwitnessed",
 			breaks:  "a leader also compares its state before a snapshot for a lagging follower",
-			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!s.forRepair"),
+			changes: in("raft/multiraft/witness.go", "!r.state.CanBeMarked()", "!request.forRepair"),
 			killers: by("./raft/multiraft", "TestAWrongLeaderSendsNoSnapshotToALaggingFollower"),
 		},
 		{
 			name:    "patch-confirmed-up-to-damage",
 			breaks:  "a replica also confirms the records after its own damage",
-			changes: in("raft/multiraft/confirm.go", "!splits(skipped.Hi, keys)", "skipCount > 0"),
+			changes: in("raft/multiraft/confirm.go", "!isStrictlyInside(skipped.Hi, keys)", "skipCount > 0"),
 			killers: by("./raft/multiraft", "TestAPartlyDamagedReplicaContradictsAPatch"),
 		},
 		{
@@ -92,7 +92,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "patch-unconfirmed",
 			breaks:  "a patch takes no piece about which replicas disagree",
-			changes: in("raft/multiraft/confirm.go", "got.Digest != digestOf(records[:n])", "false"),
+			changes: in("raft/multiraft/confirm.go", "ownPiece.Digest != digestOf(records[:n])", "false"),
 			killers: append(by("./raft/multiraft", "TestAPatchDoesNotSpreadAWrongRecord"), sim),
 		},
 		{
@@ -116,7 +116,7 @@ func compareMutants() []*mutant {
 		{
 			name:    "gap-ends-patch",
 			breaks:  "a patch continues after records that no replica can read",
-			changes: in("raft/multiraft/patchranges.go", "case splits(piece.Resume, gap.keys):", "case false:"),
+			changes: in("raft/multiraft/patchranges.go", "case isStrictlyInside(piece.Resume, gap.keys):", "case false:"),
 			killers: by("./raft/multiraft", "TestRecordsBesideLostOnesArePatched"),
 		},
 		{
@@ -140,19 +140,19 @@ func compareMutants() []*mutant {
 		{
 			name:    "recordless-forgets-recovery",
 			breaks:  "a replica without its applied record remembers a recovery",
-			changes: in("raft/multiraft/lifecycle.go", "log.SnapshotMark.Membership", "first"),
+			changes: in("raft/multiraft/lifecycle.go", "log.SnapshotMark.Membership", "firstMembership"),
 			killers: by("./raft/multiraft", "TestASurvivorWithoutItsAppliedRecordIgnoresLostReplicas"),
 		},
 		{
 			name:    "patch-impatient",
 			breaks:  "a patch waits for an absent replica that could confirm it",
-			changes: in("raft/multiraft/patchranges.go", "absent && p.waitForWitness", "absent && false"),
+			changes: in("raft/multiraft/patchranges.go", "hasAbsentSource && p.waitForWitness", "hasAbsentSource && false"),
 			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
 		},
 		{
 			name:    "snapshot-impatient",
 			breaks:  "a snapshot waits for an absent replica that could confirm it",
-			changes: in("raft/multiraft/witness.go", "!urgent && w.keepsWaiting()", "false"),
+			changes: in("raft/multiraft/witness.go", "!isUrgent && check.noteAbsentWitness()", "false"),
 			killers: by("./raft/multiraft", "TestARepairWaitsForAWitnessThatRestarts"),
 		},
 		{

@@ -24,7 +24,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "small-scan-sorts-the-buffer",
 			breaks:  "a rare scan of a few keys holds up no commits",
-			changes: in("raft/statestore/order.go", "matches > unsorted/filteredPart", "matches > 0"),
+			changes: in("raft/statestore/order.go", "matches > unsortedCount/filteredPart", "matches > 0"),
 			killers: by(statestore, "TestOnlyLargeOrFrequentScansSortATable"),
 		},
 		{
@@ -61,7 +61,7 @@ func lookupMutants() []*mutant {
 		{
 			name:    "bulk-leaves-a-hot-value",
 			breaks:  "a value that bypasses the hot table removes the earlier value from it",
-			changes: in("raft/statestore/hot.go", "b.owner.hot.forget(next, t.keyOf(e))", ""),
+			changes: in("raft/statestore/hot.go", "b.owner.hot.forget(nextVersion, t.keyOf(e))", ""),
 			killers: by(statestore, "TestBulkDataIsHotOnlyAfterARead"),
 		},
 		{
@@ -74,7 +74,7 @@ func lookupMutants() []*mutant {
 			name:   "hot-key-not-updated",
 			breaks: "a drain updates the hot table",
 			changes: in("raft/statestore/hot.go",
-				"b.owner.hot.add(next, t.keyOf(e), t.valueOf(e), !e.deleted)", ""),
+				"b.owner.hot.add(nextVersion, t.keyOf(e), t.valueOf(e), !e.deleted)", ""),
 			killers: by(statestore, "TestAKeyStaysHotThroughFlushes"),
 		},
 		{

@@ -49,7 +49,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "handed-to-who-is-out-of-reach",
 			breaks:  "a leader does not hand over to a node that it cannot reach",
-			changes: in("raft/multiraft/leadership.go", "if to == 0 || !r.reaches(to) {", "if to == 0 {"),
+			changes: in("raft/multiraft/leadership.go", "if to == 0 || !r.canReach(to) {", "if to == 0 {"),
 			killers: by(multiraft, "TestLeadershipIsNotHandedToAnUnreachableNode"),
 		},
 		{
@@ -107,9 +107,9 @@ func nodeMutants() []*mutant {
 		{
 			name:   "log-reset-before-the-install",
 			breaks: "the log is reset to a snapshot only when the snapshot's state is durable",
-			changes: in("raft/multiraft/snapshots.go", "\terr := r.installState(s, install)\n", `	r.worker.run(func() {
+			changes: in("raft/multiraft/snapshots.go", "\terr := r.installState(header, install)\n", `	r.worker.run(func() {
 		r.phase = running
-		r.stepInstalled(s)
+		r.stepInstalled(header)
 		r.worker.touch(r)
 		r.phase = frozen
 		if r.core.HasReady() {
@@ -117,7 +117,7 @@ func nodeMutants() []*mutant {
 			r.worker.appendWrites()
 		}
 	})
-	err := r.installState(s, install)
+	err := r.installState(header, install)
 `),
 			killers: by(multiraft, "TestTheLogIsResetBehindTheInstall"),
 		},
@@ -136,7 +136,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "answered-for-another-term",
 			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
-			changes: in("raft/multiraft/apply.go", "if w.term != pending.term {", "if false {"),
+			changes: in("raft/multiraft/apply.go", "if w.term != applied.term {", "if false {"),
 			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
 		},
 		{
@@ -166,7 +166,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "cut-log-not-noticed",
 			breaks:  "if the state is ahead of the log without a snapshot's mark, the log was cut",
-			changes: in("raft/multiraft/open.go", "logLost = logLost || !installed", "logLost = logLost && !installed"),
+			changes: in("raft/multiraft/open.go", "logLost = logLost || !isFromSnapshot", "logLost = logLost && !isFromSnapshot"),
 			killers: by(multiraft, "TestAStateAheadOfItsLogMakesSuspect"),
 		},
 		{

@@ -37,19 +37,19 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-admits-a-twin",
 			breaks:  "a copy of a running node does not take its place",
-			changes: in("raft/rsm/greeting.go", "if h.stores.identity.mayHave(", "if false && h.stores.identity.mayHave("),
+			changes: in("raft/rsm/greeting.go", "if h.stores.identity.mayHaveDir(", "if false && h.stores.identity.mayHaveDir("),
 			killers: by(rsm, "TestACopyOfARunningNodeStops"),
 		},
 		{
 			name:    "rsm-guard-hears-a-refused-node",
 			breaks:  "only admitted processes are heard",
-			changes: in("raft/rsm/host.go", ", Admit: h.peers.admits", ""),
+			changes: in("raft/rsm/host.go", ", Admit: h.peers.checkAdmitted", ""),
 			killers: by(rsm, "TestOnlyAdmittedProcessesAreHeard"),
 		},
 		{
 			name:    "rsm-guard-sends-to-anybody",
 			breaks:  "only processes that have completed the handshake get messages",
-			changes: in("raft/rsm/admission.go", "(to); s.trusted {", "(to); s.trusted || true {"),
+			changes: in("raft/rsm/admission.go", "(to); s.maySend {", "(to); s.maySend || true {"),
 			killers: by(rsm, "TestNothingIsSentToAnAddressThatWasNotGreeted"),
 		},
 		{
@@ -61,7 +61,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-forgets-addresses",
 			breaks:  "nodes find each other without the one that they list",
-			changes: in("raft/rsm/peers.go", "ps.updateAddrLocked(node, n.Addr, n.Boot)", "ps.updateAddrLocked(node, \"\", n.Boot)"),
+			changes: in("raft/rsm/peers.go", "ps.updateAddrLocked(node, record.Addr, record.Boot)", "ps.updateAddrLocked(node, \"\", record.Boot)"),
 			killers: by(rsm, "TestNodesLearnAndKeepAddresses"),
 		},
 		{
@@ -85,13 +85,13 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-hang-stops-all-groups",
 			breaks:  "a command that hangs stops only its group",
-			changes: in("raft/multiraft/watchdog.go", "\twd.replaceSlowAppliers(limit)\n", ""),
+			changes: in("raft/multiraft/watchdog.go", "\twd.replaceSlowAppliers(checksMax)\n", ""),
 			killers: by(rsm, "TestCommandsThatHangStopOnlyTheirGroups"),
 		},
 		{
 			name:    "rsm-guard-trusts-a-new-program",
 			breaks:  "replicas are compared after a restart",
-			changes: in("raft/rsm/verify.go", " || p.lacks(boots)", ""),
+			changes: in("raft/rsm/verify.go", " || p.lacksProcess(boots)", ""),
 			killers: by(rsm, "TestANodeThatWasUpgradedTooLateIsRepaired"),
 		},
 		{
@@ -103,7 +103,7 @@ func rsmGuardMutants() []*mutant {
 		{
 			name:    "rsm-guard-checks-no-files",
 			breaks:  "a host finds damage that nobody reads",
-			changes: in("raft/rsm/host.go", "\th.life.spawn(h.checkFiles)\n", ""),
+			changes: in("raft/rsm/host.go", "\th.lifetime.spawn(h.checkFiles)\n", ""),
 			killers: by(rsm, "TestFilesAreCheckedInTheBackground"),
 		},
 		{
