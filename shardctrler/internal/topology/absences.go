@@ -26,7 +26,7 @@ func (s *State) Absences() (absences []Absence) {
 		}
 		a := Absence{Node: n.ID, Since: n.Since - DownAfter.Milliseconds()}
 		if willReplace && s.hasSpareNode(n.ID) {
-			a.ReplacedAt = a.Since + s.silenceAllowed(n).Milliseconds()
+			a.ReplacedAt = a.Since + s.allowedSilence(n).Milliseconds()
 		}
 		absences = append(absences, a)
 	}
@@ -40,6 +40,7 @@ func (s *State) hasSpareNode(id raft.NodeID) bool {
 	})
 }
 
+// hasMember reports whether a group has a replica on a node.
 func hasMember(g Group, id raft.NodeID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id })
 }
@@ -47,9 +48,9 @@ func hasMember(g Group, id raft.NodeID) bool {
 // tooManyDown reports whether more than a third of the nodes are down. Then the cause is probably a common one,
 // such as the network, so nothing is replaced. An operator can remove nodes that are permanently lost.
 //
-// A node that is down and holds no data counts as removed, so that failures that were already repaired do not
-// accumulate. A replica of the config group is not counted as data, because it stays until another node is free to
-// take it.
+// A node that is down and holds no data is left out of the count. Its replicas have already been replaced, and such old
+// failures must not add up to the limit. A replica of the config group is not counted as data, because it stays until
+// another node is free to take it.
 func (s *State) tooManyDown() bool {
 	down, others := 0, 0
 	for _, n := range s.Nodes {

@@ -16,12 +16,13 @@ func apply(s *State, index raft.Index, stamp int64, commands []Command) (next *S
 	}
 	if d.copied[recordMove] {
 		d.beginMoves()
-		d.forgetMoves()
+		d.deleteOldMoves()
 	}
 	next, changed = d.finish()
 	return next, answers, changed
 }
 
+// apply applies one command to the draft, and returns its result, which is an error if the command is refused.
 func (d *draft) apply(c Command) any {
 	if init, ok := c.(Init); ok {
 		return valueOrError(d.init(init))
@@ -33,13 +34,13 @@ func (d *draft) apply(c Command) any {
 	case Register:
 		return valueOrError(d.register(c))
 	case Commit:
-		return d.commit(c)
+		return d.applyCommit(c)
 	case Finish:
 		return errorOrNil(d.finishOperation(c))
 	case Observe:
 		return errorOrNil(d.observe(c))
 	case Prefer:
-		return d.order(c, func() any { return errorOrNil(d.prefer(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.prefer(c)) })
 	case ReportMove:
 		return errorOrNil(d.reportMove(c))
 	case StallMove:
@@ -69,27 +70,27 @@ func (d *draft) apply(c Command) any {
 	case AdoptGroup:
 		return errorOrNil(d.adoptGroup(c))
 	case RemakeShard:
-		return d.order(c, func() any { return errorOrNil(d.remakeShard(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.remakeShard(c)) })
 	case OrderMove:
-		return d.order(c, func() any { return valueOrError(d.orderMove(c)) })
+		return d.applyOrder(c, func() any { return valueOrError(d.orderMove(c)) })
 	case FinishMove:
-		return d.order(c, func() any { return errorOrNil(d.finishMove(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.finishMove(c)) })
 	case CancelMove:
-		return d.order(c, func() any { return errorOrNil(d.cancelMove(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.cancelMove(c)) })
 	case AddGroups:
-		return d.order(c, func() any { return valueOrError(d.addGroups(c)) })
+		return d.applyOrder(c, func() any { return valueOrError(d.addGroups(c)) })
 	case RemoveGroup:
-		return d.order(c, func() any { return valueOrError(d.removeGroup(c)) })
+		return d.applyOrder(c, func() any { return valueOrError(d.removeGroup(c)) })
 	case DrainNode:
-		return d.order(c, func() any { return errorOrNil(d.drainNode(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.drainNode(c)) })
 	case RemoveNode:
-		return d.order(c, func() any { return errorOrNil(d.removeNode(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.removeNode(c)) })
 	case RaiseLevel:
-		return d.order(c, func() any { return errorOrNil(d.raiseLevel(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.raiseLevel(c)) })
 	case RecoverGroup:
-		return d.order(c, func() any { return errorOrNil(d.recoverGroup(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.recoverGroup(c)) })
 	case Set:
-		return d.order(c, func() any { return errorOrNil(d.set(c)) })
+		return d.applyOrder(c, func() any { return errorOrNil(d.applySet(c)) })
 	case PutUser:
 		return errorOrNil(d.putUser(c))
 	case DeleteUsers:
@@ -101,9 +102,9 @@ func (d *draft) apply(c Command) any {
 		d.noteRestore(c)
 		return nil
 	case Signed:
-		return d.signed(c)
+		return d.applyWithUser(c)
 	case Once:
-		return d.once(c)
+		return d.applyOnce(c)
 	}
 	return Invalidf("unknown command %T", c)
 }
@@ -116,7 +117,7 @@ func valueOrError[T any](v T, err error) any {
 	return v
 }
 
-// errorOrNil returns the result of a command that has no value.
+// errorOrNil converts the error of a command that has no other result. It returns nil if the command succeeded.
 func errorOrNil(err error) any {
 	if err != nil {
 		return err
@@ -145,6 +146,8 @@ func (d *draft) finishOperation(c Finish) error {
 	return nil
 }
 
+// commitOne checks one planned operation against the state. If it still fits, it either takes effect at once or becomes
+// pending.
 func (d *draft) commitOne(o Operation) error {
 	if o.Body == nil {
 		return errors.New("an operation without a body")
@@ -188,8 +191,8 @@ func (d *draft) commitOne(o Operation) error {
 	return Invalidf("unknown operation %T", o.Body)
 }
 
-// checkPending refuses a second operation on a group, and more operations than the
-// limit.
+// checkPending refuses a new operation if its group already has a pending one, or if operationsMax operations are
+// pending. A pending Settle is the exception: checkPending ends it, to make way for an operation of another kind.
 func (d *draft) checkPending(id raft.GroupID, next Body) error {
 	o, pending := d.PendingFor(id)
 	_, isSettle := next.(Settle)
@@ -206,19 +209,19 @@ func (d *draft) checkPending(id raft.GroupID, next Body) error {
 	return nil
 }
 
-// commit adds the operations that still fit the state. It stores them as a decision if the command includes the
+// applyCommit adds the operations that still fit the state. It stores them as a decision if the command includes the
 // planner's inputs.
-func (d *draft) commit(c Commit) Committed {
-	refused := make([]error, len(c.Operations))
+func (d *draft) applyCommit(c Commit) Committed {
+	refusals := make([]error, len(c.Operations))
 	if c.Applied != 0 {
 		d.decision = d.LastDecision + 1
 	}
-	decision := Decision{ID: d.decision, Time: d.Time, Planned: clipped(c.Operations), Made: make([]OperationID, len(c.Operations)), Scene: c.Scene}
+	decision := Decision{ID: d.decision, Time: d.Time, Planned: withClippedReasons(c.Operations), Made: make([]OperationID, len(c.Operations)), Scene: c.Scene}
 	accepted := false
 	for i, o := range c.Operations {
 		lastOperation := d.LastOperation
-		refused[i] = d.commitOne(o)
-		if refused[i] == nil {
+		refusals[i] = d.commitOne(o)
+		if refusals[i] == nil {
 			accepted = true
 			if d.LastOperation > lastOperation {
 				decision.Made[i] = d.LastOperation
@@ -229,5 +232,5 @@ func (d *draft) commit(c Commit) Committed {
 	if c.Applied != 0 && accepted {
 		d.addDecision(decision)
 	}
-	return Committed{Refused: refused}
+	return Committed{Refused: refusals}
 }

@@ -15,15 +15,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// run is a test cluster that applies commands to a state, one per entry.
-type run struct {
+// testCluster applies commands to a state, one per log entry.
+type testCluster struct {
 	state *State
 	index raft.Index
 }
 
-func newRun() *run { return &run{state: new(State)} }
+func newTestCluster() *testCluster { return &testCluster{state: new(State)} }
 
-func (r *run) apply(c Command) any {
+func (r *testCluster) apply(c Command) any {
 	r.index++
 	next, answers, _ := apply(r.state, r.index, int64(r.index)*1000, []Command{c})
 	r.state = next
@@ -60,7 +60,7 @@ func allUp(s *State) Observed {
 // bringUpCommands returns the commands of a complete bring-up of a cluster.
 func bringUpCommands(t testing.TB) []Command {
 	t.Helper()
-	r := newRun()
+	r := newTestCluster()
 	var commands []Command
 	mustApply := func(c Command) {
 		commands = append(commands, c)
@@ -92,31 +92,31 @@ func bringUpCommands(t testing.TB) []Command {
 }
 
 func TestBringUpCommandsProduceTheRequestedCluster(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	s := r.state
 	if got := s.Config(); got.Num != 1 || len(got.Groups) != 4 || len(got.Owners) != 512 || got.Reason == "" {
-		t.Errorf("config %d with %d groups: %q", got.Num, len(got.Groups), got.Reason)
+		t.Errorf("got config %d with %d groups and the reason %q, want config 1 with 4 groups, 512 shards and a reason", got.Num, len(got.Groups), got.Reason)
 	}
-	for _, g := range s.replicaGroups() {
+	for _, g := range s.dataGroups() {
 		if n := len(s.ShardsOf(g.ID)); !g.Born || len(g.Members) != 3 || n != 128 {
-			t.Errorf("group %+v with %d shards", g, n)
+			t.Errorf("got the group %+v with %d shards, want it born, with 3 members and 128 shards", g, n)
 		}
 	}
 	config, _ := s.Group(raft.ConfigGroup)
 	if len(config.Members) != 3 || config.Members[0].First {
-		t.Errorf("config group %+v", config)
+		t.Errorf("the config group is %+v, want 3 members, none of them marked as First", config)
 	}
 	if len(s.Operations) != 0 || s.LastOperation == 0 {
-		t.Errorf("%d operations pending, last %d", len(s.Operations), s.LastOperation)
+		t.Errorf("%d operations are pending, and the last ID is %d; want none pending and a last ID above 0", len(s.Operations), s.LastOperation)
 	}
 	kinds := make(map[string]int)
 	for i, e := range s.Events {
 		kinds[e.Kind]++
 		if e.Reason == "" || (i > 0 && e.ID != s.Events[i-1].ID+1) {
-			t.Errorf("event %+v", e)
+			t.Errorf("the event %+v has no reason, or its ID does not follow the previous one", e)
 		}
 	}
 	for _, kind := range []string{"init", "register", "create-groups", "birth", "birth-done", "change-membership", "change-membership-done"} {
@@ -127,16 +127,16 @@ func TestBringUpCommandsProduceTheRequestedCluster(t *testing.T) {
 }
 
 func TestInitOnlyOnce(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	if got := r.apply(Register{Registration: registrationOf("b")}); got != ErrNotInitialised {
-		t.Errorf("register before init: %v", got)
+		t.Errorf("Register before Init returned %v, want ErrNotInitialised", got)
 	}
 	if got := r.apply(initCommand(16, 3, 2)); got != (Registered{ClusterID: "cluster", Node: 1}) {
-		t.Fatalf("init: %v", got)
+		t.Fatalf("Init returned %v, want node 1 of the cluster", got)
 	}
 	before := r.state
 	if got := r.apply(initCommand(32, 1, 1)); got != ErrInitialised {
-		t.Errorf("second init: %v", got)
+		t.Errorf("a second Init returned %v, want ErrInitialised", got)
 	}
 	if r.state.Policy != before.Policy || len(r.state.Shards) != 16 || r.state.Revision != before.Revision {
 		t.Error("a refused init changed the state")
@@ -144,23 +144,23 @@ func TestInitOnlyOnce(t *testing.T) {
 }
 
 func TestRegister(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(16, 3, 2))
 	first := r.apply(Register{Registration: registrationOf("b")})
 	if first != (Registered{ClusterID: "cluster", Node: 2}) {
-		t.Fatalf("first: %v", first)
+		t.Fatalf("the first Register returned %v, want node 2", first)
 	}
 	revision := r.state.Revision
 	if again := r.apply(Register{Registration: registrationOf("b")}); again != first || r.state.Revision != revision {
-		t.Errorf("again: %v, revision %d was %d", again, r.state.Revision, revision)
+		t.Errorf("a repeated Register returned %v at revision %d, want the same node and still revision %d", again, r.state.Revision, revision)
 	}
-	moved := registrationOf("b")
-	moved.Addr = "elsewhere:7000"
-	if again := r.apply(Register{Node: 2, ClusterID: "cluster", Registration: moved}); again != first {
-		t.Errorf("moved: %v", again)
+	newAddress := registrationOf("b")
+	newAddress.Addr = "elsewhere:7000"
+	if again := r.apply(Register{Node: 2, ClusterID: "cluster", Registration: newAddress}); again != first {
+		t.Errorf("Register with a new address returned %v, want the same node as before", again)
 	}
 	if n, _ := r.state.Map().Node(2); n.Addr != "elsewhere:7000" || r.state.Revision == revision {
-		t.Errorf("the map has %q at revision %d", n.Addr, r.state.Revision)
+		t.Errorf("the map has the address %q at revision %d, want the new address and a new revision", n.Addr, r.state.Revision)
 	}
 	var taken *NameTakenError
 	sameName := Registration{RandomID: "thief", Name: "b", Addr: "x:1"}
@@ -178,18 +178,18 @@ func TestRegister(t *testing.T) {
 		"rename to taken": {Registration: Registration{RandomID: "random-b", Name: "a", Addr: "b:7000"}},
 	} {
 		if err, refused := r.apply(invalid).(error); !refused {
-			t.Errorf("%s was accepted", name)
+			t.Errorf("the invalid registration %s was accepted", name)
 		} else if err.Error() == "" {
-			t.Errorf("%s: no text", name)
+			t.Errorf("the invalid registration %s was refused with an empty error text", name)
 		}
 	}
 	if len(r.state.Nodes) != 2 || r.state.LastNode != 2 {
-		t.Errorf("nodes %v", r.state.Nodes)
+		t.Errorf("after the refused registrations, the nodes are %v, want only nodes 1 and 2", r.state.Nodes)
 	}
 }
 
 func TestRemovedNodeDoesNotReturn(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(16, 3, 2))
 	r.apply(Register{Registration: registrationOf("b")})
 	d := newDraft(r.state, r.index+1, 0)
@@ -198,7 +198,7 @@ func TestRemovedNodeDoesNotReturn(t *testing.T) {
 	d.putNode(n)
 	r.state, _ = d.finish()
 	if got, _ := r.apply(Register{Node: 2, Registration: registrationOf("b")}).(error); !errors.Is(got, ErrNodeRemoved) {
-		t.Errorf("a removed node: %v", got)
+		t.Errorf("registering a removed node returned %v, want ErrNodeRemoved", got)
 	}
 	fresh := registrationOf("b")
 	fresh.RandomID = "fresh"
@@ -212,7 +212,7 @@ func TestRemovedNodeDoesNotReturn(t *testing.T) {
 
 // Committing the same plan again, as a second leader might, has no effect.
 func TestPlanCommittedTwice(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	commands := bringUpCommands(t)
 	for i, c := range commands {
 		commit, isCommit := c.(Commit)
@@ -224,7 +224,7 @@ func TestPlanCommittedTwice(t *testing.T) {
 		answer := r.apply(commit).(Committed)
 		for j, err := range answer.Refused {
 			if err == nil {
-				t.Errorf("command %d: operation %d was taken twice: %+v", i, j, commit.Operations[j])
+				t.Errorf("command %d: operation %d was accepted twice: %+v", i, j, commit.Operations[j])
 			}
 		}
 		if len(before.Operations) != len(r.state.Operations) || before.Revision != r.state.Revision || before.LastOperation != r.state.LastOperation {
@@ -234,7 +234,7 @@ func TestPlanCommittedTwice(t *testing.T) {
 }
 
 func TestChangeMembershipIsChecked(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(16, 1, 1))
 	for _, name := range []string{"b", "c"} {
 		r.apply(Register{Registration: registrationOf(name)})
@@ -253,12 +253,12 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 		"nobody":                    {Group: 1, Epoch: 1},
 	} {
 		if got := r.apply(Commit{Operations: []Operation{{Body: c}}}).(Committed); got.Refused[0] == nil {
-			t.Errorf("%s was accepted", name)
+			t.Errorf("the invalid membership change %s was accepted", name)
 		}
 	}
-	good := ChangeMembership{Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2, Learner: true}, {Node: 3, Learner: true}}}
-	if got := r.apply(Commit{Operations: []Operation{{Body: good}}}).(Committed); got.Refused[0] != nil {
-		t.Fatalf("refused: %v", got.Refused[0])
+	valid := ChangeMembership{Group: 1, Epoch: 1, Members: []shardmap.Member{voter, {Node: 2, Learner: true}, {Node: 3, Learner: true}}}
+	if got := r.apply(Commit{Operations: []Operation{{Body: valid}}}).(Committed); got.Refused[0] != nil {
+		t.Fatalf("a valid membership change was refused: %v", got.Refused[0])
 	}
 	g, _ := r.state.Group(1)
 	want := []shardmap.Member{{Replica: 1, Node: 1, First: true}, {Replica: 2, Node: 2, Learner: true}, {Replica: 3, Node: 3, Learner: true}}
@@ -270,7 +270,7 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	g, _ = r.state.Group(1)
 	last := r.state.Events[len(r.state.Events)-1]
 	if len(r.state.Operations) != 0 || g.Epoch != 4 || len(g.Members) != 2 || g.LastReplica != 3 || last.Kind != "change-membership-refused" {
-		t.Errorf("group %+v, last event %+v", g, last)
+		t.Errorf("the group is %+v, and the last event is %+v; want the observed membership and a refused change", g, last)
 	}
 	if removed, known := r.state.Removed(raft.ReplicaKey{Group: 1, Replica: 2}); !removed || !known {
 		t.Error("replica 2 was never removed")
@@ -288,12 +288,12 @@ func TestChangeMembershipIsChecked(t *testing.T) {
 	first.First = true
 	r.apply(Observe{Group: 1, Epoch: 5, Members: []shardmap.Member{first}})
 	if g, ok := r.state.Map().Group(1); !ok || len(g.Members) != 1 || g.First(g.Members[0].Replica).Epoch != 0 {
-		t.Errorf("after a change: %+v", g)
+		t.Errorf("after a membership change, the group is %+v, want one member that is not marked as First", g)
 	}
 }
 
 func TestBirthOnlyOnce(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
@@ -315,23 +315,23 @@ func TestBoundsOfTheState(t *testing.T) {
 	}
 	s, _ := d.finish()
 	if len(s.Events) != eventsMax || s.Events[0].ID != 11 || len(s.Events[0].Reason) != reasonMax {
-		t.Errorf("%d events from %d", len(s.Events), s.Events[0].ID)
+		t.Errorf("%d events are stored from ID %d on, want eventsMax from ID 11 on, with truncated reasons", len(s.Events), s.Events[0].ID)
 	}
 	if len(s.Configs) != configsMax || s.Configs[0].Num != 11 {
-		t.Errorf("%d configs from %d", len(s.Configs), s.Configs[0].Num)
+		t.Errorf("%d configs are stored from number %d on, want configsMax from number 11 on", len(s.Configs), s.Configs[0].Num)
 	}
 	var forgotten *ForgottenConfigError
 	if _, err := s.Query(10); !errors.As(err, &forgotten) || forgotten.Oldest != 11 {
-		t.Errorf("config 10: %v", err)
+		t.Errorf("the query for the deleted config 10 returned %v, want a ForgottenConfigError", err)
 	}
 	if c, err := s.Query(11); err != nil || c.Num != 11 {
-		t.Errorf("config 11: %v %v", c, err)
+		t.Errorf("the query for config 11 returned %v, %v; want that config", c, err)
 	}
 	if c, err := s.Query(0); err != nil || c.Num != configsMax+10 {
-		t.Errorf("the latest: %v %v", c, err)
+		t.Errorf("the query for the latest config returned %v, %v; want the one that was added last", c, err)
 	}
 	if _, err := s.Query(configsMax + 11); !errors.Is(err, ErrNoConfig) {
-		t.Errorf("a future config: %v", err)
+		t.Errorf("the query for a future config returned %v, want ErrNoConfig", err)
 	}
 }
 
@@ -408,7 +408,7 @@ func TestRestoredEqualsApplied(t *testing.T) {
 			s = applyStored(t, s, records, index, stamp, encoded, results)
 			twin = applyStored(t, twin, newMemoryRecords(), index, stamp, encoded, twinResults)
 			if !reflect.DeepEqual(results, twinResults) {
-				t.Fatalf("answers differ: %v and %v", results, twinResults)
+				t.Fatalf("two replicas got different results for the same entry: %v and %v", results, twinResults)
 			}
 			checkState(t, before, s)
 		}
@@ -417,7 +417,7 @@ func TestRestoredEqualsApplied(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !slices.Equal(encodedState(s), encodedState(restored)) {
-			t.Fatalf("restored\n%+v\napplied\n%+v", restored, s)
+			t.Fatalf("the restored state\n%+v\ndiffers from the applied state\n%+v", restored, s)
 		}
 		if !slices.Equal(encodedState(s), encodedState(twin)) {
 			t.Fatal("two replicas with the same log differ")
@@ -446,17 +446,17 @@ func checkState(t *rapid.T, before, s *State) {
 		t.Fatal("an id, the level or the time went back")
 	}
 	if before.Initialised() && before.ClusterID != s.ClusterID {
-		t.Fatal("another cluster")
+		t.Fatal("an entry has changed the cluster ID")
 	}
 	for _, n := range before.Nodes {
 		if current, ok := s.node(n.ID); !ok || current.RandomID != n.RandomID {
-			t.Fatalf("node %d became another one", n.ID)
+			t.Fatalf("node %d has disappeared, or its random ID has changed", n.ID)
 		}
 	}
 	names := make(map[string]bool)
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved && names[n.Name] {
-			t.Fatalf("two nodes are %q", n.Name)
+			t.Fatalf("two nodes have the name %q", n.Name)
 		}
 		names[n.Name] = true
 	}
@@ -464,7 +464,7 @@ func checkState(t *rapid.T, before, s *State) {
 	for _, o := range s.Operations {
 		id, _ := o.Group()
 		if hasOperation[id] {
-			t.Fatalf("two operations on group %d", id)
+			t.Fatalf("two operations are pending on group %d", id)
 		}
 		hasOperation[id] = true
 	}

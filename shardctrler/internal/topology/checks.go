@@ -13,9 +13,9 @@ import (
 type Checks struct {
 	// Since is when the checks began, or when their period was last changed.
 	Since int64
-	// Verified is a time after which every file has been read and every replica compared at least once, or 0.
+	// The field Verified is a time after which every file has been read and every replica compared at least once, or 0.
 	Verified int64
-	// Found and Repaired count all findings.
+	// The field Found counts all findings of damage so far, and the field Repaired counts all repairs.
 	Found, Repaired uint64
 	// Findings holds the latest findingsKept findings, oldest first.
 	Findings []Finding
@@ -25,7 +25,7 @@ type Checks struct {
 type Pass struct {
 	Group raft.GroupID
 	Began int64
-	// Next is where the pass continues. All replicas were equal before that key.
+	// Next is the key at which the pass continues. All replicas were equal for the keys before it.
 	Next string
 	// Bytes is the size of the records before Next.
 	Bytes int64
@@ -35,9 +35,10 @@ type Pass struct {
 type Comparison struct {
 	// Pass is the pass in progress, unless its Next is empty.
 	Pass
-	// Verified is when the last complete pass began, and Size is how many bytes it compared.
+	// The field Verified is when the last complete pass began, and Size is how many bytes it compared.
 	Verified, Size int64
-	// Disputed is when the replicas last differed without a majority. It is 0 if a later pass was complete.
+	// The field Disputed is the time of the last dispute, in which the replicas differed and no majority of them
+	// agreed. It is reset to 0 when a pass that began after the dispute is complete.
 	Disputed int64
 	// Shards has the shards with disputed records, in ascending order. It is empty if any shard may be affected.
 	Shards []uint64
@@ -46,7 +47,7 @@ type Comparison struct {
 // ReportPasses records the progress of comparisons. A pass with an empty Next is complete. Its result is nil.
 type ReportPasses struct {
 	Passes []Pass
-	// Verified replaces Checks.Verified if it is later.
+	// The field Verified is the new value for Checks.Verified. It is ignored unless it is later than the stored value.
 	Verified int64
 }
 

@@ -31,7 +31,7 @@ func newCheckedCluster(t *testing.T, level uint32) *checkedCluster {
 		}
 		return answers[0]
 	}
-	initCmd := auto(16)
+	initCmd := autoGroups(16)
 	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", level, registrationOf("a")
 	c.apply(initCmd)
 	return c
@@ -53,31 +53,31 @@ func TestVerifyEvery(t *testing.T) {
 	c := newCheckedCluster(t, 5)
 	for _, d := range []time.Duration{time.Millisecond, 366 * day, -time.Hour} {
 		if c.apply(set(d)) == nil || c.Policy.Setting(SettingVerifyEvery) != "7d" {
-			t.Errorf("%v is accepted", d)
+			t.Errorf("the invalid period %v was accepted", d)
 		}
 	}
 	for _, d := range []time.Duration{time.Minute, 0, 7 * day} {
 		if err := c.apply(set(d)); err != nil || c.Map().VerifyEvery != d || c.Checks.Since != c.now {
-			t.Errorf("%v: %v, and the period is %v since %d", d, err, c.Map().VerifyEvery, c.Checks.Since)
+			t.Errorf("setting the period to %v returned %v, and the period is %v since %d; want the new period since now", d, err, c.Map().VerifyEvery, c.Checks.Since)
 		}
-		if differs, err := c.Decisions[len(c.Decisions)-1].Replay(); differs != "" || err != nil {
-			t.Errorf("replay of %v: %s, %v", d, differs, err)
+		if difference, err := c.Decisions[len(c.Decisions)-1].Replay(); difference != "" || err != nil {
+			t.Errorf("the replay of setting the period to %v returned the difference %s and the error %v, want neither", d, difference, err)
 		}
 	}
 }
 
 func TestOnlyALaterCompletePassEndsADispute(t *testing.T) {
 	c := newCheckedCluster(t, 5)
-	early := c.now
+	earlyMs := c.now
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{7, 1 << 40}})
 	c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: []uint64{3, 7}})
-	c.reportPass(early, "")
-	late := c.now
-	if r := c.reportPass(late, "k"); r.Verified != early || !slices.Equal(r.Shards, []uint64{3, 7}) {
+	c.reportPass(earlyMs, "")
+	lateMs := c.now
+	if r := c.reportPass(lateMs, "k"); r.Verified != earlyMs || !slices.Equal(r.Shards, []uint64{3, 7}) {
 		t.Errorf("after an early pass and half a late one: %+v", r)
 	}
-	if r := c.reportPass(late, ""); r.Verified != late || r.Disputed != 0 || len(c.Comparisons) != 1 {
-		t.Errorf("after a late pass: %+v", c.Comparisons)
+	if r := c.reportPass(lateMs, ""); r.Verified != lateMs || r.Disputed != 0 || len(c.Comparisons) != 1 {
+		t.Errorf("after a complete pass that began after the dispute, the records are %+v, want one, without a dispute", c.Comparisons)
 	}
 }
 
@@ -89,7 +89,7 @@ func TestPassesCountAfterTheClocksWereAhead(t *testing.T) {
 	c.now -= (365 * day).Milliseconds()
 	began := c.now
 	if r := c.reportPass(began, ""); r.Verified != began || c.Checks.Verified > c.now || c.Checks.Since > c.now {
-		t.Errorf("at %d: %+v, %+v", c.now, r, c.Checks)
+		t.Errorf("after the clocks were set back to %d, the records are %+v and %+v; want the new pass counted, and no future time", c.now, r, c.Checks)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestFindingsCountOnceAndAreBounded(t *testing.T) {
 		add()
 	}
 	if c.Checks.Found != 100 || len(c.Checks.Findings) != findingsKept || len(c.Events)-before != findingEvents+1 {
-		t.Errorf("%+v, with %d events", c.Checks, len(c.Events)-before)
+		t.Errorf("after 100 findings, the summary is %+v, with %d events; want all counted, but findings and events limited", c.Checks, len(c.Events)-before)
 	}
 	c.now += findingWindow.Milliseconds()
 	add()
@@ -119,6 +119,6 @@ func TestADisputeAboutAnyShardIsNotNarrowed(t *testing.T) {
 		c.apply(ReportDispute{Group: raft.ConfigGroup, Shards: shards})
 	}
 	if r := c.Comparison(raft.ConfigGroup); r.Disputed == 0 || len(r.Shards) > 0 {
-		t.Errorf("the record is %+v", r)
+		t.Errorf("the record is %+v, want a dispute about any shard", r)
 	}
 }

@@ -16,11 +16,12 @@ import (
 // yield raft.ErrNewerVersion.
 var errMalformed = errors.New("malformed")
 
-// codec encodes or decodes commands and records. Each type has a single method that lists its fields in the order
-// of the format, so the two directions always agree. Encoding never modifies a field, because the state is shared.
+// codec encodes or decodes commands and records. The flag reading selects the direction. Each type has a single method
+// that lists its fields in the order of the format, so the two directions always agree. Encoding never modifies a
+// field, because other goroutines may be reading the state.
 //
-// After the first error everything reads as zero, so callers check once, at the end. It
-// never allocates more than the input can hold.
+// After the first error everything reads as zero, so callers check once, at the end. The codec never allocates more
+// than the input can hold.
 type codec struct {
 	// b holds the output so far, or the remaining input.
 	b       []byte
@@ -38,7 +39,8 @@ func (c *codec) failNewer(format string, args ...any) {
 	c.failAs(raft.ErrNewerVersion, format, args...)
 }
 
-// failTag records the error for an unknown tag. Tags begin at 1.
+// failTag records the error for an unknown tag. Tags begin at 1, so tag 0 is malformed. Any other tag must come from a
+// newer release.
 func (c *codec) failTag(what string, tag byte) {
 	if tag == 0 {
 		c.fail("%s without a tag", what)
@@ -46,9 +48,9 @@ func (c *codec) failTag(what string, tag byte) {
 	c.failNewer("%s with tag %d", what, tag)
 }
 
-func (c *codec) failAs(class error, format string, args ...any) {
+func (c *codec) failAs(sentinel error, format string, args ...any) {
 	if c.err == nil {
-		c.err = fmt.Errorf("%w: %w", class, fmt.Errorf(format, args...))
+		c.err = fmt.Errorf("%w: %w", sentinel, fmt.Errorf(format, args...))
 	}
 	c.b = nil
 }
@@ -100,15 +102,15 @@ func (c *codec) fields(fields ...any) {
 		case *DecisionID:
 			c.uint((*uint64)(v))
 		case *[]uint64:
-			numbers(c, v)
+			codeNumbers(c, v)
 		case *[]raft.NodeID:
-			numbers(c, v)
+			codeNumbers(c, v)
 		case *[]raft.GroupID:
-			numbers(c, v)
+			codeNumbers(c, v)
 		case *[]shardmap.ShardID:
-			numbers(c, v)
+			codeNumbers(c, v)
 		case *[]shardmap.Member:
-			list(c, v, c.member)
+			codeList(c, v, c.member)
 		case *shardmap.NodeState:
 			c.state("node", (*byte)(v), byte(shardmap.NodeRemoved))
 		case *MoveState:
@@ -119,8 +121,8 @@ func (c *codec) fields(fields ...any) {
 	}
 }
 
-// list writes or reads a count and that many elements.
-func list[T any](c *codec, s *[]T, element func(*T)) {
+// codeList writes or reads a count and that many elements.
+func codeList[T any](c *codec, s *[]T, element func(*T)) {
 	for i := range c.count(len(*s)) {
 		if c.reading {
 			*s = append(*s, *new(T))
@@ -129,9 +131,9 @@ func list[T any](c *codec, s *[]T, element func(*T)) {
 	}
 }
 
-// numbers is like list, specialised for numbers, of which there may be one for each shard.
-func numbers[T ~uint64](c *codec, s *[]T) {
-	list(c, s, func(v *T) {
+// codeNumbers is like codeList, specialised for numbers, of which there may be one for each shard.
+func codeNumbers[T ~uint64](c *codec, s *[]T) {
+	codeList(c, s, func(v *T) {
 		number := uint64(*v)
 		c.uint(&number)
 		if c.reading {
@@ -234,7 +236,7 @@ func (c *codec) flags(values ...*bool) {
 	}
 }
 
-// state writes or reads an enum as one byte. Values above highest are malformed.
+// state writes or reads an enum as one byte. A value above the given highest one is malformed.
 func (c *codec) state(what string, v *byte, highest byte) {
 	c.byte(v)
 	if c.reading && *v > highest {
@@ -274,6 +276,6 @@ func (c *codec) reason(v *string) {
 		c.text(v)
 		return
 	}
-	short := clip(*v)
-	c.text(&short)
+	truncated := clip(*v)
+	c.text(&truncated)
 }

@@ -31,6 +31,7 @@ const (
 	tagStallMove
 	// The following tags need feature level 2.
 	tagRaiseLevel
+	// tagRegisterAt and tagInitAt are for a Register and an Init that also carry a feature level.
 	tagRegisterAt
 	tagInitAt
 	// The following tags need feature level 3.
@@ -97,7 +98,8 @@ func DecodeCommand(b []byte) (Command, error) {
 	return v, nil
 }
 
-// command writes the fields of v. When reading, v is nil, and it returns the decoded command of the given tag.
+// command writes or reads the fields of a command with the given tag. When writing, v is the command. When reading, v
+// is nil, and the result is the decoded command.
 func (c *codec) command(tag byte, v Command) Command {
 	switch tag {
 	case tagInit, tagInitAt:
@@ -121,7 +123,7 @@ func (c *codec) command(tag byte, v Command) Command {
 		})
 	case tagCommit:
 		return codeFields(v, func(v *Commit) {
-			list(c, &v.Operations, c.operation)
+			codeList(c, &v.Operations, c.operation)
 			c.fields(&v.Applied, &v.Scene)
 		})
 	case tagFinish:
@@ -143,7 +145,7 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, func(v *ReportMove) { c.fields(&v.Move, &v.State, &v.Pause, &v.Bytes) })
 	case tagAddGroups:
 		return codeFields(v, func(v *AddGroups) {
-			list(c, &v.Groups, c.newGroup)
+			codeList(c, &v.Groups, c.newGroup)
 			c.fields(&v.Config)
 		})
 	case tagRemoveGroup:
@@ -159,7 +161,7 @@ func (c *codec) command(tag byte, v Command) Command {
 	case tagReportShards:
 		return codeFields(v, func(v *ReportShards) {
 			c.fields(&v.Operation, &v.Epoch)
-			list(c, &v.Shards, func(s *Claim) { c.fields(&s.Shard, &s.Generation, &s.Serves, &s.HandedOff) })
+			codeList(c, &v.Shards, func(s *Claim) { c.fields(&s.Shard, &s.Generation, &s.Serves, &s.HandedOff) })
 		})
 	case tagAdoptGroup:
 		return codeFields(v, func(v *AdoptGroup) { c.fields(&v.Group, &v.Epoch, &v.Members) })
@@ -179,7 +181,7 @@ func (c *codec) command(tag byte, v Command) Command {
 			c.reason(&v.Told)
 		})
 	case tagDeleteUsers:
-		return codeFields(v, func(v *DeleteUsers) { list(c, &v.Names, c.text) })
+		return codeFields(v, func(v *DeleteUsers) { codeList(c, &v.Names, c.text) })
 	case tagEnforce:
 		return codeFields(v, func(v *Enforce) { c.fields(&v.On) })
 	case tagSigned:
@@ -192,7 +194,7 @@ func (c *codec) command(tag byte, v Command) Command {
 		return codeFields(v, c.once)
 	case tagReportPasses:
 		return codeFields(v, func(v *ReportPasses) {
-			list(c, &v.Passes, c.pass)
+			codeList(c, &v.Passes, c.pass)
 			c.fields(&v.Verified)
 		})
 	case tagReportDispute:
@@ -200,12 +202,12 @@ func (c *codec) command(tag byte, v Command) Command {
 	case tagReportFindings:
 		return codeFields(v, func(v *ReportFindings) {
 			c.fields(&v.Node)
-			list(c, &v.Findings, c.finding)
+			codeList(c, &v.Findings, c.finding)
 		})
 	case tagReportFailures:
 		return codeFields(v, func(v *ReportFailures) {
 			c.fields(&v.Node)
-			list(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause, &f.Severe) })
+			codeList(c, &v.Failures, func(f *Failure) { c.fields(&f.Number, &f.Age, &f.Cause, &f.Severe) })
 		})
 	case tagReportAbsence:
 		return codeFields(v, func(v *ReportAbsence) { c.fields(&v.Node) })
@@ -216,6 +218,7 @@ func (c *codec) command(tag byte, v Command) Command {
 	return nil
 }
 
+// signed writes or reads a UserOrder, which contains another command.
 func (c *codec) signed(v *Signed) {
 	var tag byte
 	if !c.reading {
@@ -230,6 +233,7 @@ func (c *codec) signed(v *Signed) {
 	v.Order = c.command(tag, v.Order)
 }
 
+// once writes or reads a OnceOrder, which may contain another command.
 func (c *codec) once(v *Once) {
 	var tag byte
 	if v.Order != nil {
@@ -274,7 +278,7 @@ func (c *codec) body(tag byte, v Body) Body {
 	switch tag {
 	case tagCreateGroups:
 		return codeFields(v, func(v *CreateGroups) {
-			list(c, &v.Groups, c.newGroup)
+			codeList(c, &v.Groups, c.newGroup)
 			c.fields(&v.Owners)
 		})
 	case tagSetNodeState:
@@ -298,7 +302,7 @@ func (c *codec) body(tag byte, v Body) Body {
 	case tagReassign:
 		return codeFields(v, func(v *Reassign) {
 			c.fields(&v.Config)
-			list(c, &v.Shards, c.reassigned)
+			codeList(c, &v.Shards, c.reassigned)
 			c.fields(&v.Expected.Group, &v.Expected.Weight)
 		})
 	case tagNoteEffect:
@@ -310,9 +314,9 @@ func (c *codec) body(tag byte, v Body) Body {
 	case tagRebalance:
 		return codeFields(v, func(v *Rebalance) {
 			c.fields(&v.Config)
-			list(c, &v.Add, c.newGroup)
+			codeList(c, &v.Add, c.newGroup)
 			c.fields(&v.Remove)
-			list(c, &v.Shards, c.reassigned)
+			codeList(c, &v.Shards, c.reassigned)
 		})
 	}
 	c.failTag("an operation", tag)

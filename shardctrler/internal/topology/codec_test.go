@@ -78,7 +78,7 @@ func TestCommandsRoundTrip(t *testing.T) {
 		encoded := EncodeCommand(c)
 		decoded, err := DecodeCommand(encoded)
 		if err != nil || !reflect.DeepEqual(c, decoded) {
-			t.Errorf("%+v became %+v: %v", c, decoded, err)
+			t.Errorf("encoding and decoding %+v returned %+v, %v; want the same command", c, decoded, err)
 		}
 		for cut := range encoded {
 			if _, err := DecodeCommand(encoded[:cut]); err == nil {
@@ -98,7 +98,7 @@ func TestDrawnCommandsRoundTrip(t *testing.T) {
 		c := drawCommand(t, s)
 		redecoded, err := DecodeCommand(EncodeCommand(c))
 		if err != nil || !reflect.DeepEqual(EncodeCommand(redecoded), EncodeCommand(c)) {
-			t.Fatalf("%+v became %+v: %v", c, redecoded, err)
+			t.Fatalf("encoding and decoding %+v returned %+v, %v; want the same command", c, redecoded, err)
 		}
 	})
 }
@@ -117,7 +117,7 @@ func FuzzDecodeCommand(f *testing.F) {
 			t.Fatalf("%+v cannot be read again: %v", c, err)
 		}
 		if err == nil && len(b) < reasonMax && !reflect.DeepEqual(c, redecoded) {
-			t.Fatalf("%+v became %+v", c, redecoded)
+			t.Fatalf("encoding and decoding %+v returned %+v, want the same command", c, redecoded)
 		}
 		// Every command that can be decoded can be applied.
 		s, _, _ := apply(new(State), 1, 1, []Command{initCommand(16, 1, 2), c, Register{Registration: registrationOf("b")}, c})

@@ -14,7 +14,7 @@ type Command interface {
 }
 
 // Init creates the cluster with its first node, and the config group with a replica on that node. It is refused
-// with ErrInitialised if there is a cluster already. Its result is Registered.
+// with ErrInitialised if there is a cluster already. Its result has the type Registered.
 type Init struct {
 	ClusterID string
 	Shards    uint64
@@ -22,7 +22,8 @@ type Init struct {
 	Groups    uint64
 	// ReplaceAfter is the initial value of Policy.ReplaceAfter.
 	ReplaceAfter uint64
-	First        Registration
+	// First describes the first node.
+	First Registration
 	// Level is the initial feature level of the cluster. Zero means level 1.
 	Level uint32
 	// AutoGroups is the initial value of Policy.AutoGroups. It is ignored below feature level 4.
@@ -30,14 +31,14 @@ type Init struct {
 }
 
 // Register adds a node and gives it an ID. A node whose random ID is known keeps its ID, and its addresses are
-// updated. Its result is Registered.
+// updated. Its result has the type Registered.
 type Register struct {
 	// ClusterID and Node are the identity in the node's data directory. They are zero for a new node.
 	ClusterID string
 	Node      raft.NodeID
 	Registration
-	// Highest is the highest feature level that the node supports. It must be 0 as long as
-	// the cluster has level 1, and be set afterwards.
+	// Highest is the highest feature level that the node supports. It must be 0 as long as the cluster has level 1.
+	// From level 2 on, it must be set.
 	Highest uint32
 }
 
@@ -54,8 +55,8 @@ type Prefer struct {
 	Node  raft.NodeID
 }
 
-// DrainNode moves all replicas and leaderships away from a node and gives it no new ones. If the field Back is set,
-// it ends the drain instead. Its result is nil.
+// DrainNode moves all replicas and leaderships away from a node and gives it no new ones. If the field Back is true,
+// the command undoes a drain instead, so that the node gets replicas again. Its result is nil.
 type DrainNode struct {
 	Node raft.NodeID
 	Back bool
@@ -66,7 +67,7 @@ type DrainNode struct {
 type RemoveNode struct{ Node raft.NodeID }
 
 // AddGroups creates groups, on an operator's request. It makes one config, which gives them their share of the
-// shards. Its result is Added.
+// shards. Its result is an AddGroupsResult.
 type AddGroups struct {
 	Groups []NewGroup
 	// Config is the latest config that the caller knows. If there is a newer one, the command is refused, because
@@ -80,15 +81,15 @@ type Added struct {
 	Config shardmap.ConfigNum
 }
 
-// RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result has
-// the type Left.
+// RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result is a
+// RemoveGroupResult.
 type RemoveGroup struct{ Group raft.GroupID }
 
 // Left is the result of RemoveGroup.
 type Left struct{ Config shardmap.ConfigNum }
 
 // OrderMove moves a shard to a group and pins it there, on an operator's request. It makes at most one config. Its
-// result is Ordered.
+// result is an OrderMoveResult.
 type OrderMove struct {
 	Shard shardmap.ShardID
 	// To is the target group. Zero unpins the shard, so that the planner may move it.
@@ -110,8 +111,8 @@ type CancelMove struct{ Move OperationID }
 // feature level 5. Its result is nil.
 type FinishMove struct{ Move OperationID }
 
-// ReportMove records the progress of a move, as the leader of the target group reports it. It has no effect if that
-// is recorded already. Its result is nil.
+// ReportMove records the progress of a move, as the leader of the target group reports it. It has no effect if the move
+// is already in that state. Its result is nil.
 type ReportMove struct {
 	Move  OperationID
 	State MoveState
@@ -128,8 +129,8 @@ type StallMove struct {
 }
 
 // Commit adds planned operations to the state. Each operation is checked again, and is refused individually if it
-// no longer fits the state. So it is safe to commit a plan twice, or to commit the plan of a former leader. Its
-// result is Committed.
+// no longer fits the state. So it is safe to commit a plan twice, or to commit the plan of a former leader. Its result
+// has the type Committed.
 type Commit struct {
 	Operations []Operation
 	// Applied is the index of the state that the plan was made from. If it is 0, no decision is stored.
@@ -138,8 +139,8 @@ type Commit struct {
 	Scene []byte
 }
 
-// Committed is the result of Commit. It has an error for each operation, which is nil if the operation was
-// accepted.
+// Committed is the result of Commit. Its field Refused has one element for each operation: the reason why it was
+// refused, or nil if it was accepted.
 type Committed struct{ Refused []error }
 
 // Finish ends a pending operation. The field Done says that the group's leader has carried it out; otherwise it was
@@ -151,7 +152,7 @@ type Finish struct {
 }
 
 // Observe reports a group's membership and its epoch, as its own log has decided them. A membership in its joint
-// phase must not be reported. It has no effect unless the epoch is new. Its result is nil.
+// phase must not be reported. It has no effect unless the epoch is higher than the recorded one. Its result is nil.
 type Observe struct {
 	Group   raft.GroupID
 	Epoch   uint64
@@ -189,7 +190,8 @@ type ReportShards struct {
 type Claim struct {
 	Shard      shardmap.ShardID
 	Generation shardmap.Generation
-	Serves     bool
+	// Serves is true if the group serves the shard to clients.
+	Serves bool
 	// HandedOff is true if the group has a complete copy, and served the shard until it handed it off.
 	HandedOff bool
 }

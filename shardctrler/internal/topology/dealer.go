@@ -9,14 +9,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// dealer moves shards from groups above their target weight to groups below it. Each move lowers the sum of the
-// squared differences, so the process terminates. A group either gives or takes shards, never both.
+// dealer redistributes shards, as a card dealer does with cards. It reassigns them from groups above their target
+// weight to groups below it. A shard's weight measures its size; see the type sizes. Each move lowers the sum of the
+// squared differences between the groups' weights and their targets, so the process terminates. A group either gives or
+// takes shards, never both.
 type dealer struct {
 	*layout
 	// serving holds the serving groups, sorted by ID.
 	serving []*dealerGroup
-	// weight is the total weight of all shards.
-	weight float64
+	// totalWeight is the total weight of all shards.
+	totalWeight float64
 	// loads holds the load of each shard. A group takes shards only up to a load of loadMax. If loads is nil, there
 	// is no limit.
 	loads   map[shardmap.ShardID]uint64
@@ -29,16 +31,18 @@ type dealerGroup struct {
 	// nodes are the nodes that need room for the group's shards.
 	nodes []raft.NodeID
 	// shards are the shards that may move, lightest first.
-	shards         []shardmap.ShardID
+	shards []shardmap.ShardID
+	// weight is the total weight of the group's shards, and target is the weight that it should have.
 	weight, target float64
 	load           uint64
-	// leaves is true if the group must give away all its shards.
-	leaves bool
-	// full is true if the group takes no shards.
-	full       bool
-	gave, took bool
+	// isLeaving is true if the group must give away all its shards.
+	isLeaving bool
+	// isFull is true if the group takes no shards.
+	isFull             bool
+	hasGiven, hasTaken bool
 }
 
+// surplus returns how far the group is above its target weight. It is negative if the group is below.
 func (group *dealerGroup) surplus() float64 { return group.weight - group.target }
 
 // newDealer returns a dealer with the shards as the config assigns them. The caller sets the targets.
@@ -46,10 +50,10 @@ func (p *planner) newDealer() *dealer {
 	d, config := &dealer{layout: &p.layout}, p.state.Config()
 	groups := make(map[raft.GroupID]*dealerGroup)
 	for _, id := range p.state.servingGroups() {
-		group := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.draining), weight: p.groupUse(id).weight}
+		group := &dealerGroup{id: id, nodes: slices.DeleteFunc(slices.Clone(p.groupUse(id).nodes), p.isDraining), weight: p.groupUse(id).weight}
 		groups[id] = group
 		d.serving = append(d.serving, group)
-		d.weight += group.weight
+		d.totalWeight += group.weight
 	}
 	for i, owner := range config.Owners {
 		if _, pinned := slices.BinarySearch(config.Pinned, shardmap.ShardID(i)); !pinned && groups[owner] != nil {
@@ -58,9 +62,10 @@ func (p *planner) newDealer() *dealer {
 	}
 	for _, group := range d.serving {
 		slices.SortFunc(group.shards, func(a, b shardmap.ShardID) int {
-			// Among shards of equal weight, one that has not arrived yet leaves first, because that saves a move.
-			absent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != group.id }
-			return cmp.Or(cmp.Compare(p.sizes.weight(a), p.sizes.weight(b)), falseFirst(absent(a), absent(b)), cmp.Compare(a, b))
+			// Among shards of equal weight, one that has not arrived yet leaves first, because reassigning it before it
+			// is copied saves a move.
+			isAbsent := func(s shardmap.ShardID) bool { return p.state.Shards[s].Group != group.id }
+			return cmp.Or(cmp.Compare(p.sizes.weight(a), p.sizes.weight(b)), falseFirst(isAbsent(a), isAbsent(b)), cmp.Compare(a, b))
 		})
 	}
 	return d
@@ -78,21 +83,21 @@ func falseFirst(a, b bool) int {
 }
 
 // deal moves at most the given number of shards, and returns the moves sorted by shard.
-func (d *dealer) deal(limit int) (moved []Reassigned) {
+func (d *dealer) deal(movesLimit int) (moved []Reassigned) {
 	bySurplus := func(a, b *dealerGroup) int {
 		return cmp.Or(cmp.Compare(a.surplus(), b.surplus()), cmp.Compare(a.id, b.id))
 	}
 	remaining := slices.SortedFunc(slices.Values(d.serving), bySurplus)
-	for len(remaining) > 1 && len(moved) < limit {
+	for len(remaining) > 1 && len(moved) < movesLimit {
 		from, to := remaining[len(remaining)-1], remaining[0]
-		movable := d.countWorthMoving(from, to)
-		if from.took || movable == 0 {
+		movableCount := d.countWorthMoving(from, to)
+		if from.hasTaken || movableCount == 0 {
 			remaining = remaining[:len(remaining)-1]
 			continue
 		}
-		i := d.choose(from, to, movable)
+		i := d.choose(from, to, movableCount)
 		remaining = remaining[1:]
-		if to.gave || to.full || i < 0 {
+		if to.hasGiven || to.isFull || i < 0 {
 			continue
 		}
 		moved = append(moved, d.move(from, to, i))
@@ -121,10 +126,10 @@ func (d *dealer) countLighter(group *dealerGroup, weightMax float64) int {
 }
 
 // choose returns the index of the shard to move, among the first n shards of the source group. It picks the
-// heaviest shard that takes neither group past its target, or else a lightest one. It returns -1 if the target
-// group can take none of them.
+// heaviest shard with which neither group overshoots its target weight, or else one of the lightest. It returns -1 if
+// the receiving group can take none of them.
 func (d *dealer) choose(from, to *dealerGroup, n int) int {
-	if !from.leaves {
+	if !from.isLeaving {
 		n = min(n, d.countLighter(from, max(d.sizes.weight(from.shards[0]), min(from.surplus(), -to.surplus()))))
 	}
 	for i, shard := range slices.Backward(from.shards[:n]) {
@@ -135,13 +140,14 @@ func (d *dealer) choose(from, to *dealerGroup, n int) int {
 	return -1
 }
 
+// move reassigns the shard at index i of one group to another group.
 func (d *dealer) move(from, to *dealerGroup, i int) Reassigned {
 	shard := from.shards[i]
 	from.shards = slices.Delete(from.shards, i, i+1)
 	from.weight -= d.sizes.weight(shard)
 	to.weight += d.sizes.weight(shard)
 	to.load += d.loads[shard]
-	from.gave, to.took = true, true
+	from.hasGiven, to.hasTaken = true, true
 	d.assign(from.nodes, to.nodes, d.sizes.bytes[shard])
 	return Reassigned{Shard: shard, To: to.id}
 }

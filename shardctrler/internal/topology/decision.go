@@ -17,11 +17,12 @@ type Decision struct {
 	// Time is in Unix milliseconds.
 	Time int64
 
-	// Planned holds the operations of a plan. The field Made holds the ID of each operation, or 0 if it was
-	// refused.
+	// The field Planned holds the operations of a plan. The field Made has the same length. It holds the ID that each
+	// operation got when it was committed, or 0 if the operation was refused.
 	Planned []Operation
 	Made    []OperationID
-	// Order is the operator's encoded command. Digest is a hash of the state after that command.
+	// Order is the operator's encoded command, or nil if the decision is a plan. Digest is a hash of the state after
+	// that command.
 	Order  []byte
 	Digest uint64
 
@@ -34,6 +35,7 @@ const (
 	decisionsMax = 1_024
 	// decisionBytesMax limits the total size. Beyond it, the oldest decisions are deleted.
 	decisionBytesMax = 8 << 20
+	// sceneMax limits the stored bytes of a decision's inputs. sceneUnpackedMax limits them after decompression.
 	sceneMax         = 1 << 20
 	sceneUnpackedMax = 64 << 20
 )
@@ -59,11 +61,11 @@ func (d *Decision) size() int {
 
 // CommitPlan returns the command that commits a plan, with the inputs of the plan.
 func CommitPlan(s *State, o Observed, planned []Operation) Commit {
-	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.needed(planned))}
+	return Commit{Operations: planned, Applied: s.Applied, Scene: packScene(s, o.withoutUnusedLoads(planned))}
 }
 
-// Replay makes the decision again from the stored inputs, and describes the difference, or returns "" if there is
-// none. It does not compare reasons, because another release may word them differently.
+// Replay makes the decision again from the stored inputs. It describes how the result differs from the stored decision,
+// or returns "" if they are the same. It does not compare reasons, because another release may word them differently.
 func (d *Decision) Replay() (difference string, err error) {
 	inputs, err := decodeScene(d.Scene)
 	if err != nil {
@@ -93,8 +95,8 @@ func (d *Decision) replayOrder(inputs scene) (difference string, err error) {
 		return "", err
 	}
 	after, answers, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{c})
-	if refused, ok := answers[0].(error); ok {
-		return fmt.Sprintf("the order would be refused: %v", refused), nil
+	if refusal, ok := answers[0].(error); ok {
+		return fmt.Sprintf("the order would be refused: %v", refusal), nil
 	}
 	if digestOf(after) != d.Digest {
 		return "the order would lead to another state", nil
@@ -111,11 +113,11 @@ func digestOf(s *State) uint64 {
 	return h.Sum64()
 }
 
-// order applies an order of an operator and stores it as a decision.
-func (d *draft) order(c Command, applyCommand func() any) any {
+// applyOrder applies an order of an operator and stores it as a decision.
+func (d *draft) applyOrder(c Command, applyCommand func() any) any {
 	var sceneBefore []byte
-	// Earlier commands of the same entry have changed the state.
-	if d.changed() {
+	// If earlier commands of the same entry have changed the state, the order starts from the draft, not from d.base.
+	if d.hasChanged() {
 		sceneBefore = encodeScene(&d.State, Observed{})
 	}
 	lastEvent := d.LastEvent
@@ -139,13 +141,13 @@ func (d *draft) order(c Command, applyCommand func() any) any {
 	return answer
 }
 
-// clipped returns a copy of the operations with their reasons truncated for storage.
-func clipped(operations []Operation) []Operation {
-	kept := slices.Clone(operations)
-	for i := range kept {
-		kept[i].Reason = clip(kept[i].Reason)
+// withClippedReasons returns a copy of the operations with their reasons truncated for storage.
+func withClippedReasons(operations []Operation) []Operation {
+	copies := slices.Clone(operations)
+	for i := range copies {
+		copies[i].Reason = clip(copies[i].Reason)
 	}
-	return kept
+	return copies
 }
 
 // addDecision stores a decision, and deletes the oldest ones beyond the limits.
@@ -163,5 +165,5 @@ func (d *draft) addDecision(decision Decision) {
 	}
 }
 
-// decisionOf finds a decision.
-func (s *State) decisionOf(id DecisionID) (Decision, bool) { return find(s.Decisions, id) }
+// findDecision finds a decision.
+func (s *State) findDecision(id DecisionID) (Decision, bool) { return find(s.Decisions, id) }

@@ -14,7 +14,7 @@ func facts(x *Explanation) string { return strings.Join(x.Facts, "\n") }
 
 // The explanation of a decision covers everything from the observed load to the measured effect.
 func TestADecisionIsKeptWithItsInputs(t *testing.T) {
-	w := &loadWorld{run: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
+	w := &loadWorld{testCluster: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
 	for i := range w.state.Shards {
 		w.loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Writes: 20}
 	}
@@ -24,10 +24,10 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 		observed := w.observe()
 		planned, moving := Plan(w.state, observed), len(w.state.MovingShards())
 		if len(planned) > 0 {
-			w.must(t, CommitPlan(w.state, observed, planned))
+			w.mustApply(t, CommitPlan(w.state, observed, planned))
 		}
 		for _, m := range w.state.MovesUnderWay() {
-			w.must(t, ReportMove{Move: m.ID, State: MoveDone, Pause: 4_000})
+			w.mustApply(t, ReportMove{Move: m.ID, State: MoveDone, Pause: 4_000})
 		}
 		return len(planned) + moving
 	}
@@ -38,24 +38,24 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	s := w.state
 	if len(s.Decisions) != 3 || s.LastDecision != 3 {
-		t.Fatalf("%d decisions, the last %d", len(s.Decisions), s.LastDecision)
+		t.Fatalf("%d decisions are stored, and the last has ID %d; want 3 and 3", len(s.Decisions), s.LastDecision)
 	}
-	explained := func(id DecisionID) *Explanation {
+	explain := func(id DecisionID) *Explanation {
 		x, err := ExplainDecision(s, id)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return x
 	}
-	balance, moves, effect := explained(1), explained(2), explained(3)
+	balancing, moves, effect := explain(1), explain(2), explain(3)
 	for _, want := range []string{"the planner decided it", "inputs: nodes 1 up, 2 up, 3 up, 4 up; 5 groups", "loads (1 is", "group 3 11540", "balance-load: group 3 has a load of 11540",
 		"shard 5 alone causes 9000", "took effect at once", "the decision is the same", "expected: group 3 is left with a load of 9000", "measured: it has 9000"} {
-		if !strings.Contains(facts(balance), want) {
-			t.Errorf("the explanation lacks %q:\n%s", want, facts(balance))
+		if !strings.Contains(facts(balancing), want) {
+			t.Errorf("the explanation lacks %q:\n%s", want, facts(balancing))
 		}
 	}
-	if len(balance.Parts) != explainedParts || len(balance.Parts[0].Candidates) != 4 {
-		t.Errorf("parts %+v", balance.Parts)
+	if len(balancing.Parts) != explainedParts || len(balancing.Parts[0].Candidates) != 4 {
+		t.Errorf("the explanation has the parts %+v, want explainedParts of them, with 4 candidates in the first", balancing.Parts)
 	}
 	if _, err := CheckExplained(s, w.observe(), 0); err != nil {
 		t.Error(err)
@@ -64,9 +64,9 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	if c := hot.Candidates[hotGroup-2]; !c.Chosen || !strings.Contains(strings.Join(c.For, "\n"), "its other shards move away") {
 		t.Errorf("the explanation does not say why the hot shard stays: %+v", c)
 	}
-	moved := balance.Parts[0].Subject
-	if !strings.HasPrefix(moved, "shard ") || !strings.Contains(facts(balance.Parts[0]), "from group 3 to") {
-		t.Errorf("%+v", balance.Parts[0])
+	moved := balancing.Parts[0].Subject
+	if !strings.HasPrefix(moved, "shard ") || !strings.Contains(facts(balancing.Parts[0]), "from group 3 to") {
+		t.Errorf("the first part is %+v, want a shard that leaves group 3", balancing.Parts[0])
 	}
 	for _, want := range []string{"number of operations: 127", "from group 3 to group", "done in", "with a pause of 4ms", "and 63 more operations"} {
 		if !strings.Contains(facts(moves), want) {
@@ -81,11 +81,11 @@ func TestADecisionIsKeptWithItsInputs(t *testing.T) {
 	}
 	for _, e := range s.Events {
 		if (e.Kind == "move" || e.Kind == "move-done") && e.Decision != 2 {
-			t.Fatalf("%+v", e)
+			t.Fatalf("the event %+v of a move does not belong to decision 2", e)
 		}
 	}
 	if _, err := ExplainDecision(s, 9); err == nil || !strings.Contains(err.Error(), "1 to 3") {
-		t.Errorf("an unknown decision: %v", err)
+		t.Errorf("explaining an unknown decision returned %v, want an error that lists the stored ones", err)
 	}
 }
 
@@ -98,12 +98,12 @@ func TestReplayNoticesADifference(t *testing.T) {
 	if len(planned) == 0 {
 		t.Fatal("nothing is planned")
 	}
-	r.must(t, CommitPlan(r.state, observed, planned))
+	r.mustApply(t, CommitPlan(r.state, observed, planned))
 	d := r.state.Decisions[0]
 	if difference, err := d.Replay(); difference != "" || err != nil {
-		t.Fatalf("%s, %v", difference, err)
+		t.Fatalf("the replay of a plan returned the difference %s and the error %v, want neither", difference, err)
 	}
-	d.Planned = clipped(d.Planned)
+	d.Planned = withClippedReasons(d.Planned)
 	d.Planned[0].Reason = "because"
 	if difference, _ := d.Replay(); difference != "" {
 		t.Errorf("Replay reports a different wording as a difference: %q", difference)
@@ -111,7 +111,7 @@ func TestReplayNoticesADifference(t *testing.T) {
 	body := d.Planned[0].Body
 	d.Planned[0].Body = DestroyGroup{Group: 9}
 	if difference, _ := d.Replay(); !strings.Contains(difference, "destroy-group") {
-		t.Errorf("another operation: %q", difference)
+		t.Errorf("with another stored operation, Replay returned the difference %q, want it to name that operation", difference)
 	}
 	d.Planned[0].Body = body
 	d.Planned = d.Planned[:len(d.Planned)-1]
@@ -122,14 +122,14 @@ func TestReplayNoticesADifference(t *testing.T) {
 	if _, err := d.Replay(); err == nil {
 		t.Error("Replay succeeded without a scene")
 	}
-	r.must(t, OrderMove{Shard: 7, To: r.state.Shards[8].Group})
+	r.mustApply(t, OrderMove{Shard: 7, To: r.state.Shards[8].Group})
 	order := r.state.Decisions[1]
 	if difference, err := order.Replay(); difference != "" || err != nil {
-		t.Fatalf("%s, %v", difference, err)
+		t.Fatalf("the replay of an order returned the difference %s and the error %v, want neither", difference, err)
 	}
-	r.must(t, CancelMove{Move: r.state.Moves[0].ID})
-	r.must(t, ReportMove{Move: r.state.Moves[0].ID, State: MoveCancelled})
-	r.must(t, CancelMove{Move: r.state.Moves[0].ID})
+	r.mustApply(t, CancelMove{Move: r.state.Moves[0].ID})
+	r.mustApply(t, ReportMove{Move: r.state.Moves[0].ID, State: MoveCancelled})
+	r.mustApply(t, CancelMove{Move: r.state.Moves[0].ID})
 	if n := len(r.state.Decisions); n != 3 {
 		t.Errorf("%d decisions after an order that is carried out already", n)
 	}
@@ -147,35 +147,35 @@ func TestReplayNoticesADifference(t *testing.T) {
 // that were refused.
 func TestALatePlanIsKeptAsItWasMade(t *testing.T) {
 	r := afterBringUp(t)
-	r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}, {Nodes: []raft.NodeID{2, 3, 4}}}})
+	r.mustApply(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}, {Nodes: []raft.NodeID{2, 3, 4}}}})
 	observed := allUp(r.state)
 	planned := Plan(r.state, observed)
-	plan := CommitPlan(r.state, observed, planned)
-	r.must(t, Commit{Operations: planned[:1]})
+	commit := CommitPlan(r.state, observed, planned)
+	r.mustApply(t, Commit{Operations: planned[:1]})
 	r.apply(Register{Registration: registrationOf("e")})
-	refused := r.apply(plan).(Committed).Refused
+	refused := r.apply(commit).(Committed).Refused
 	if len(refused) < 2 || refused[0] == nil || refused[1] != nil {
-		t.Fatalf("got the refusals %v", refused)
+		t.Fatalf("got the refusals %v, want only the first operation refused", refused)
 	}
 	order, err := ExplainDecision(r.state, r.state.Decisions[0].ID)
 	if err != nil || len(order.Parts) != 1 || len(order.Parts[0].Candidates) != 4 || !strings.Contains(order.Parts[0].Candidates[1].For[0], "gets 2") {
-		t.Errorf("the order is explained by %+v, %v", order, err)
+		t.Errorf("the order is explained by %+v, %v; want one part with 4 candidates, of which the second gets 2 replicas", order, err)
 	}
 	// This is the plan's decision, which follows the order's.
 	d := r.state.Decisions[1]
 	if d.Made[0] != 0 || d.Made[1] == 0 {
-		t.Errorf("made %v", d.Made)
+		t.Errorf("the operations got the IDs %v, want 0 only for the first, which was refused", d.Made)
 	}
 	if difference, err := d.Replay(); difference != "" || err != nil {
-		t.Errorf("%s, %v", difference, err)
+		t.Errorf("the replay of the late plan returned the difference %s and the error %v, want neither", difference, err)
 	}
 	if x, _ := ExplainDecision(r.state, d.ID); !strings.Contains(facts(x), "refused, because the state had changed") {
-		t.Errorf("%s", facts(x))
+		t.Errorf("the explanation does not mention the refused operation:\n%s", facts(x))
 	}
-	refusals := r.apply(plan).(Committed).Refused
+	refusals := r.apply(commit).(Committed).Refused
 	for _, err := range refusals {
 		if err == nil && len(r.state.Decisions) == 2 {
-			t.Errorf("got the refusals %v", refusals)
+			t.Errorf("committing the plan again returned the refusals %v: an operation was accepted, but no decision was stored", refusals)
 		}
 	}
 }
@@ -187,13 +187,13 @@ func TestDecisionsAreBounded(t *testing.T) {
 		d.addDecision(Decision{ID: DecisionID(i + 1)})
 	}
 	if n := len(d.Decisions); n != decisionsMax || d.Decisions[0].ID != 11 {
-		t.Errorf("%d decisions from %d on", n, d.Decisions[0].ID)
+		t.Errorf("%d decisions are stored from ID %d on, want decisionsMax from ID 11 on", n, d.Decisions[0].ID)
 	}
 	for i := range 20 {
 		d.addDecision(Decision{ID: DecisionID(decisionsMax + 11 + i), Scene: make([]byte, sceneMax)})
 	}
 	if n := len(d.Decisions); n > decisionBytesMax/sceneMax {
-		t.Errorf("%d decisions of %d bytes", n, sceneMax)
+		t.Errorf("%d decisions of %d bytes each are stored, which exceeds decisionBytesMax", n, sceneMax)
 	}
 	if !d.touched[recordKey{recordDecision, 11}] {
 		t.Error("the record of a dropped decision is not deleted")
@@ -204,14 +204,14 @@ func TestDecisionsAreBounded(t *testing.T) {
 // error.
 func TestScenesRoundTrip(t *testing.T) {
 	r := afterBringUp(t)
-	w := &loadWorld{run: *r, loads: map[shardmap.ShardID]ShardLoad{3: {Shard: 3, Reads: 1, Writes: 1 << 40, Bytes: 7}}}
+	w := &loadWorld{testCluster: *r, loads: map[shardmap.ShardID]ShardLoad{3: {Shard: 3, Reads: 1, Writes: 1 << 40, Bytes: 7}}}
 	observed := w.observe()
 	observed.Groups[2].Members[1].Stalled, observed.Groups[2].Members[1].Lag = true, -1
 	for _, b := range [][]byte{encodeScene(r.state, observed), packScene(r.state, observed)} {
 		got, err := decodeScene(b)
 		if err != nil || !reflect.DeepEqual(got.observed, observed) || !reflect.DeepEqual(got.state.Shards, r.state.Shards) ||
 			!reflect.DeepEqual(got.state.Groups, r.state.Groups) || !reflect.DeepEqual(got.state.Nodes, r.state.Nodes) {
-			t.Fatalf("%v: %+v", err, got)
+			t.Fatalf("decoding an encoded scene returned the error %v and %+v, want the original inputs", err, got)
 		}
 		for cut := range len(b) {
 			if _, err := decodeScene(b[:cut]); err == nil {

@@ -19,66 +19,68 @@ type Disk struct {
 // These fractions limit how full the planner makes a disk.
 const (
 	fillMax = 0.85
-	// fillMargin is the headroom below fillMax that a copy must leave if it only serves balancing. It keeps a
+	// fillMargin is the headroom below fillMax that a copy must leave free if its only purpose is balancing. It keeps a
 	// replica that has left a full disk from returning as soon as a little data is deleted.
 	fillMargin = 0.05
-	// lendablePart is the fraction of the free space above the reserve that moves may borrow, even beyond fillMax.
+	// lendablePart is the fraction of the free space above the reserve that a shard move may use temporarily for a
+	// second copy, even beyond fillMax.
 	lendablePart = 0.25
 )
 
-// unlimited is the room on a disk whose size is not known.
-const unlimited = 1 << 60
+// unlimitedRoom is the room on a disk whose size is not known.
+const unlimitedRoom = 1 << 60
 
 // space is the planner's accounting of a disk, in bytes.
 type space struct {
 	// capacity is the size of the disk, or less if other programs use most of it. It is 0 if unknown.
 	capacity int64
-	// stored is the size of the node's replicas.
-	stored int64
-	// spare is the free space below fillMax. It is negative if the disk is fuller than that.
-	spare int64
-	// lendable is the space that moves may borrow; see lendablePart.
-	lendable int64
+	// storedBytes is the size of the node's replicas.
+	storedBytes int64
+	// spareBytes is the free space below fillMax. It is negative if the disk is fuller than that.
+	spareBytes int64
+	// lendableBytes is the space that shard moves may use temporarily: lendablePart of the free space above the
+	// reserve.
+	lendableBytes int64
 
-	// learning is the size of the learners on the node.
-	learning int64
-	// moving is the size of the shards that are moving to the node's groups.
-	moving int64
-	// assigned is the size of all incoming shards, including those whose moves have not started.
-	assigned int64
-	// released is the size of the shards and replicas that will leave the node.
-	released int64
+	// learnerBytes is the size of the learners on the node.
+	learnerBytes int64
+	// movingBytes is the size of the shards that are moving to the node's groups.
+	movingBytes int64
+	// assignedBytes is the size of all incoming shards, including those whose moves have not started.
+	assignedBytes int64
+	// releasedBytes is the size of the shards and replicas that will leave the node.
+	releasedBytes int64
 }
 
-// measure sets the capacity and the spare bytes. The field stored must already be set.
+// measure sets the capacity and the spare bytes. The field storedBytes must already be set.
 func (s *space) measure(d Disk) {
 	if d.Total == 0 {
-		s.spare = unlimited
+		s.spareBytes = unlimitedRoom
 		return
 	}
-	free, total := int64(min(d.Free, unlimited)), int64(min(d.Total, unlimited))
+	free, total := int64(min(d.Free, unlimitedRoom)), int64(min(d.Total, unlimitedRoom))
 	// Do not count the space that other programs use as capacity. A laptop's disk may be 90 % full, and still have
 	// room for a thousand times the node's data.
-	s.capacity = max(1, min(total, 2*(s.stored+free)))
-	s.spare = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimited)))
-	s.lendable = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimited))))
+	s.capacity = max(1, min(total, 2*(s.storedBytes+free)))
+	s.spareBytes = free - max(int64((1-fillMax)*float64(s.capacity)), int64(min(d.Reserve, unlimitedRoom)))
+	s.lendableBytes = int64(lendablePart * float64(free-int64(min(d.Reserve, unlimitedRoom))))
 }
 
 // room returns the space that is left for further copies.
-func (s *space) room() int64 { return s.spare - s.learning - s.assigned }
+func (s *space) room() int64 { return s.spareBytes - s.learnerBytes - s.assignedBytes }
 
 // roomNow is like room, but ignores the shards whose moves have not started.
-func (s *space) roomNow() int64 { return s.spare - s.learning - s.moving }
+func (s *space) roomNow() int64 { return s.spareBytes - s.learnerBytes - s.movingBytes }
 
-// roomForBalance is like room, for copies that only serve balancing.
+// roomForBalance is like room, for copies whose only purpose is balancing. They must leave fillMargin free.
 func (s *space) roomForBalance() int64 { return s.room() - int64(fillMargin*float64(s.capacity)) }
 
 // roomAfterMoves returns what roomForBalance will be when all planned moves have ended.
-func (s *space) roomAfterMoves() int64 { return s.roomForBalance() + s.released }
+func (s *space) roomAfterMoves() int64 { return s.roomForBalance() + s.releasedBytes }
 
-// overfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended. Learners do
+// isOverfull reports whether the disk is beyond fillMax, or will be so when all planned moves have ended. Learners do
 // not count, because the free space may already reflect their bytes.
-func (s *space) overfull() bool { return s.spare-s.assigned+s.released < 0 }
+func (s *space) isOverfull() bool { return s.spareBytes-s.assignedBytes+s.releasedBytes < 0 }
 
 // CheckRoom refuses an order that needs more room than the disks have: a move, a drain, or a higher
 // number of replicas. Other orders pass, and so do those that the state machine will refuse.
@@ -112,11 +114,11 @@ func CheckRoom(s *State, o Observed, order Command) error {
 }
 
 func checkRoomForMove(s *State, o Observed, c OrderMove) error {
-	if newDraft(s, s.Applied+1, s.Time).checkOrder(c) != nil || s.Shards[c.Shard].Group == c.To {
+	if newDraft(s, s.Applied+1, s.Time).checkOrderedMove(c) != nil || s.Shards[c.Shard].Group == c.To {
 		return nil
 	}
 	l := layoutOf(s, o.atLevel(s))
-	l.countsTwice = true // This check is not replayed, so it need not wait for a feature level.
+	l.countsTwice = true // Plans count a second copy only from level 5 on, so that old ones replay. This check is never replayed.
 	bytes := l.sizes.bytes[c.Shard]
 	room, node := l.roomForMove(l.groupUse(s.Shards[c.Shard].Group).nodes, l.groupUse(c.To).nodes)
 	if bytes <= max(0, room) {
@@ -130,19 +132,19 @@ func checkRoomForMove(s *State, o Observed, c OrderMove) error {
 
 // missingBytes places each replica that a group lacks as a plan would, and returns how many bytes do not fit.
 func (p *planner) missingBytes() (missing int64) {
-	for _, g := range p.state.replicaGroups() {
+	for _, g := range p.state.dataGroups() {
 		if g.Leaving {
 			continue
 		}
 		var occupied []Site
 		for _, m := range g.Members {
-			if p.keeps(m.Node) {
+			if p.keepsReplicas(m.Node) {
 				occupied = append(occupied, Site{ID: m.Node, Zone: p.nodeUse(m.Node).zone})
 			}
 		}
 		bytes := p.bytesOf(g.ID)
-		for range p.lacks(g) {
-			candidates := slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool { return isAmong(occupied, s.ID) })
+		for range p.missingReplicas(g) {
+			candidates := slices.DeleteFunc(slices.Clone(p.liveSites), func(s Site) bool { return isAmong(occupied, s.ID) })
 			if len(candidates) == 0 {
 				// The group lacks nodes, not disk space.
 				break
@@ -150,7 +152,7 @@ func (p *planner) missingBytes() (missing int64) {
 			to := slices.MaxFunc(candidates, func(a, b Site) int { return cmp.Compare(p.nodeUse(a.ID).room(), p.nodeUse(b.ID).room()) })
 			withRoom := slices.DeleteFunc(candidates, func(s Site) bool { return p.nodeUse(s.ID).room() < bytes })
 			if len(withRoom) > 0 {
-				to = p.zoning.pickSites(withRoom, occupied, 1, func(a, b Site, _ []Site) int { return p.emptier(a, b) })[0]
+				to = p.zoning.pickSites(withRoom, occupied, 1, func(a, b Site, _ []Site) int { return p.compareFullnessWithReplica(a, b) })[0]
 			}
 			missing += max(0, bytes-max(0, p.nodeUse(to.ID).room()))
 			p.addLearner(g.ID, to.ID)
@@ -160,8 +162,9 @@ func (p *planner) missingBytes() (missing int64) {
 	return missing
 }
 
-// gainers returns the nodes of a target group that are not also nodes of the source group. When a shard moves
-// between the two groups, only these nodes need the space permanently.
-func gainers(to, from []raft.NodeID) []raft.NodeID {
-	return slices.DeleteFunc(slices.Clone(to), func(id raft.NodeID) bool { return slices.Contains(from, id) })
+// subtractNodes returns the nodes that are not among the excluded ones. When a shard moves, only the nodes of the
+// target minus those of the source need space for it permanently, and only the nodes of the source minus those of the
+// target gain space.
+func subtractNodes(nodes, excluded []raft.NodeID) []raft.NodeID {
+	return slices.DeleteFunc(slices.Clone(nodes), func(id raft.NodeID) bool { return slices.Contains(excluded, id) })
 }

@@ -22,16 +22,26 @@
 //
 // # Terms
 //
-//   - An order is a command of an operator. Its receipt is its stored outcome.
+//   - An order is a command of an operator. Its receipt is its stored outcome, which a repeated order gets back.
+//   - The shard table (State.Shards) says which group serves each shard. A data group is any group but the config
+//     group.
+//   - A move copies a shard from a source group to a target group. At the hand-off, the source stops serving it.
+//   - A node is live if it is up, responds, and is not unfit (see below). It is silent while it does not respond.
+//   - To drain a node is to move all its replicas to other nodes.
+//   - A feature level says what nodes may write. It rises when an operator finishes an upgrade.
+//   - The load of a shard measures its requests. Its weight measures its size, and is 1 for a shard of the usual size.
 //   - A decision is a plan or an order. Its scene is the inputs that it was made from.
 //   - A draft is a State while a log entry is changing it.
 //   - The Birth of a new group gives it its first shards. The group is then born.
 //   - The epoch of a group numbers its memberships. The generation of a shard grows whenever another group serves it.
 //   - A pinned shard stays in the group to which an operator has moved it.
 //   - A hot group has had far more load than the others for some time.
-//   - A node that keeps failing is on probation: the planner avoids it. It is unfit if it also loses its replicas.
+//   - A node that keeps failing is on probation: the planner avoids it. If it keeps failing for long, it is unfit,
+//     and its replicas move to other nodes.
 //   - A site is a node with its zone, as a candidate for a replica.
 //   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
+//     In a dispute, replicas differ and no majority of them agrees.
+//   - After a recovery, a group is in doubt until a Settle operation has compared its shards with the shard table.
 //
 // # Invariants
 //
@@ -87,7 +97,7 @@
 //
 // u is a uvarint, i a signed varint, t a length (u) and that many bytes, b a byte, and
 // x* a count (u) and that many x. The first byte is the version: 2 for commands, 3 for
-// records. Times are Unix milliseconds.
+// records. Times are Unix milliseconds. "Likewise" means from the same feature level on as the line above.
 //
 // Commands have their tag in the second byte:
 //
@@ -113,13 +123,13 @@
 //	20 RaiseLevel   level u, prepared node u*, by t
 //	21 Register     highest level of the node u, then as 2; from level 2 on
 //	22 Init         level u, then as 1; for a cluster that begins with level 2 or higher. From level 4 on, then auto groups b
-//	23 PutUser      name t, rules t, revision before u, told t; this and the following from level 3 on
+//	23 PutUser      name t, rules t, base revision u, redacted rules t; this and the following from level 3 on
 //	24 DeleteUsers  name t*
-//	25 Enforce      on b
-//	26 Signed       user t, then the tag and the fields of another command
-//	27 NoteRestore  told t
+//	25 SetEnforced  on b
+//	26 UserOrder    user t, then the tag and the fields of another command
+//	27 NoteRestore  description t
 //	28 Set          name t, number u, text t; from level 4 on
-//	29 Once         id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
+//	29 OnceOrder    id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
 //	                command; likewise
 //	30 ReportFailures node u, (number u, age in nanoseconds i, cause t, severe b)*; from level 5 on
 //	31 EndProbation node u, number u; likewise

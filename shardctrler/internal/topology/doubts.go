@@ -22,22 +22,23 @@ type tableDiff struct {
 	missing []shardmap.ShardID
 	// orphaned are the shards that the group has handed off and that no group has reported.
 	orphaned []Claim
-	// final is true if the report is final: no shard is moving or unexplained.
-	final bool
-	// settled is true if the report is final, and no other group may have a shard that this group handed off.
-	settled bool
+	// isFinal is true if the group need not report again: its report is for the current membership, it takes part in no
+	// move, and each reported shard either matches the table or is in one of the lists above.
+	isFinal bool
+	// isSettled is true if the report is final, and no other group may have a shard that this group handed off.
+	isSettled bool
 }
 
 // diffWithTable compares a group's report with the table. It skips the shards of known moves. Those moves end
 // first, and then the group is compared again.
 func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
-	moving, lost := s.MovingShards(), s.missing()
+	moving, missingShards := s.MovingShards(), s.missingShards()
 	// A group that has not reported yet may have the shards that this group handed off.
-	_, unreported := s.Unreported(g.ID)
+	_, hasUnreported := s.Unreported(g.ID)
 	claimed := make(map[shardmap.ShardID]bool)
-	diff := tableDiff{final: c.Epoch != 0 && c.Epoch == g.Epoch}
+	diff := tableDiff{isFinal: c.Epoch != 0 && c.Epoch == g.Epoch}
 	for _, m := range moving {
-		diff.final = diff.final && m.From != g.ID && m.To != g.ID
+		diff.isFinal = diff.isFinal && m.From != g.ID && m.To != g.ID
 	}
 	awaitsReport := false
 	for _, claim := range c.Shards {
@@ -51,13 +52,13 @@ func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 		case isMoving || claim.Serves && assignment.Group == g.ID && assignment.Generation == claim.Generation:
 		case claim.Serves && claim.Generation > assignment.Generation:
 			diff.newer = append(diff.newer, claim)
-		case claim.HandedOff && (assignment == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || lost[claim.Shard]):
-			awaitsReport = awaitsReport || unreported
-			if !unreported {
+		case claim.HandedOff && (assignment == shardmap.Assignment{Group: g.ID, Generation: claim.Generation} || missingShards[claim.Shard]):
+			awaitsReport = awaitsReport || hasUnreported
+			if !hasUnreported {
 				diff.orphaned = append(diff.orphaned, Claim{Shard: claim.Shard, Generation: assignment.Generation})
 			}
 		default:
-			diff.final = false
+			diff.isFinal = false
 		}
 	}
 	for i, assignment := range s.Shards {
@@ -66,12 +67,12 @@ func (s *State) diffWithTable(g Group, c ReportShards) tableDiff {
 			diff.missing = append(diff.missing, shard)
 		}
 	}
-	diff.settled = diff.final && !awaitsReport
+	diff.isSettled = diff.isFinal && !awaitsReport
 	return diff
 }
 
-// reportShards corrects the table from a group's report. The operation ends when the table reflects all the group's
-// shards.
+// reportShards corrects the table from a group's report. The Settle operation ends when the table reflects all the
+// group's shards.
 func (d *draft) reportShards(c ReportShards) error {
 	o, pending := d.Operation(c.Operation)
 	b, ok := o.Body.(Settle)
@@ -80,15 +81,16 @@ func (d *draft) reportShards(c ReportShards) error {
 	}
 	g, _ := d.Group(b.Group)
 	diff := d.diffWithTable(g, c)
-	d.takeShards(g.ID, diff.newer)
-	// A copy that was handed off in a forgotten move is the best remaining copy. An operator may order the shard to
-	// be created again.
-	d.takeShards(g.ID, slices.DeleteFunc(slices.Clone(diff.orphaned), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
+	d.recordServedShards(g.ID, diff.newer)
+	// The group has handed off the orphaned shards, but no group has received them. Its copies are the best that
+	// remain, so the table assigns the shards to it. They count as missing until an operator orders them to be created
+	// again.
+	d.recordServedShards(g.ID, slices.DeleteFunc(slices.Clone(diff.orphaned), func(c Claim) bool { return d.Shards[c.Shard].Group == g.ID }))
 	for _, c := range diff.orphaned {
-		diff.missing = withPin(diff.missing, c.Shard)
+		diff.missing = withShard(diff.missing, c.Shard)
 	}
-	if !diff.settled {
-		if doubt, _ := d.doubt(g.ID); diff.final && !doubt.Told {
+	if !diff.isSettled {
+		if doubt, _ := d.doubt(g.ID); diff.isFinal && !doubt.Told {
 			doubt.Group, doubt.Told = g.ID, true
 			d.putDoubt(doubt)
 		}
@@ -106,27 +108,27 @@ func (d *draft) reportShards(c ReportShards) error {
 	return nil
 }
 
-// takeShards records that a group serves shards, and assigns them to it.
-func (d *draft) takeShards(group raft.GroupID, claims []Claim) {
+// recordServedShards records that a group serves shards, and assigns them to it.
+func (d *draft) recordServedShards(group raft.GroupID, claims []Claim) {
 	if len(claims) == 0 {
 		return
 	}
 	config := d.Config()
-	owners := slices.Clone(d.assigned())
-	found := make(map[shardmap.ShardID]bool)
+	owners := slices.Clone(d.ownersForNewConfig())
+	isFound := make(map[shardmap.ShardID]bool)
 	for _, claim := range claims {
 		if previousOwner := d.Shards[claim.Shard].Group; previousOwner != group {
 			// The previous owner may still serve its outdated copy.
 			d.addDoubt(previousOwner)
 		}
 		d.setOwner(claim.Shard, shardmap.Assignment{Group: group, Generation: claim.Generation})
-		found[claim.Shard] = true
+		isFound[claim.Shard] = true
 		if len(owners) > 0 {
 			owners[claim.Shard] = group
 		}
 	}
 	for _, doubt := range slices.Clone(d.Doubts) {
-		stillMissing := slices.DeleteFunc(slices.Clone(doubt.Missing), func(s shardmap.ShardID) bool { return found[s] })
+		stillMissing := slices.DeleteFunc(slices.Clone(doubt.Missing), func(s shardmap.ShardID) bool { return isFound[s] })
 		if len(stillMissing) == len(doubt.Missing) {
 			continue
 		}
@@ -149,10 +151,10 @@ func (d *draft) takeShards(group raft.GroupID, claims []Claim) {
 	d.addEvent("take-shards", subjectGroup(group), reason)
 }
 
-// remadeGenerations is added to the generation of a shard that is created again. It exceeds any number of
+// remakeGenerationJump is added to the generation of a shard that is created again. It exceeds any number of
 // generations that the table can have missed, so that neither an old map nor an old copy that reappears wins over
 // the new shard.
-const remadeGenerations = 1 << 10
+const remakeGenerationJump = 1 << 10
 
 func (d *draft) remakeShard(c RemakeShard) error {
 	if uint64(c.Shard) >= uint64(len(d.Shards)) {
@@ -178,22 +180,22 @@ func (d *draft) remakeShard(c RemakeShard) error {
 		return Stalef("group %d has not reported its shards since the recovery, and may have shard %d: bring the group back or recover it. If it is lost for good, run `flotilla group remove %d`", g, c.Shard, g)
 	}
 	if to != assignment.Group {
-		d.forgetMove(c.Shard)
-		// The lost group must be checked if it comes back.
+		d.abandonMove(c.Shard)
+		// If the lost group comes back, it must report its shards, because it still has an old copy of this one.
 		d.addDoubt(assignment.Group)
 	}
-	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: assignment.Generation + remadeGenerations})
+	d.setOwner(c.Shard, shardmap.Assignment{Group: to, Generation: assignment.Generation + remakeGenerationJump})
 	doubt, _ = d.doubt(to)
 	doubt.Group = to
-	doubt.Remake = withPin(doubt.Remake, c.Shard)
+	doubt.Remake = withShard(doubt.Remake, c.Shard)
 	doubt.Settled = false
 	d.putDoubt(doubt)
 	d.addEvent("remake-shard", subjectShard(c.Shard), fmt.Sprintf("an operator has it begin without keys at group %d: nobody has them any more", to))
 	return nil
 }
 
-// Unreported returns a group that has not reported its shards yet. It ignores the group that is given as the
-// argument.
+// Unreported looks for a group in doubt that has not reported its shards yet, and returns false if there is none. It
+// ignores the group that is given as the argument.
 func (s *State) Unreported(except raft.GroupID) (raft.GroupID, bool) {
 	for _, doubt := range s.Doubts {
 		if doubt.Group != except && !doubt.Settled && !doubt.Told && len(doubt.Remake) == 0 && !s.isLost(doubt.Group) {
@@ -209,8 +211,8 @@ func (s *State) isLost(id raft.GroupID) bool {
 	return ok && g.Leaving && !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return s.IsUp(m.Node) })
 }
 
-// forgetMove ends the move of a shard whose source is lost.
-func (d *draft) forgetMove(shard shardmap.ShardID) {
+// abandonMove ends the move of a shard whose source is lost.
+func (d *draft) abandonMove(shard shardmap.ShardID) {
 	if m, isMoving := d.moveOf(shard); isMoving {
 		m.State, m.Ended = MoveCancelled, d.Time
 		d.putMove(m)
@@ -242,11 +244,12 @@ func (s *State) SettleTable(group raft.GroupID) (table []shardmap.Assignment, re
 	return table, doubt.Remake
 }
 
-// IsNews reports whether the response to a Settle would change the state.
+// IsNews reports whether a group's response to a Settle contains anything new, so that committing it would change the
+// state.
 func (s *State) IsNews(settle Operation, c ReportShards) bool {
 	id, _ := settle.Group()
 	g, _ := s.Group(id)
 	doubt, _ := s.doubt(id)
 	diff := s.diffWithTable(g, c)
-	return diff.settled || len(diff.newer) > 0 || !doubt.Told && diff.final
+	return diff.isSettled || len(diff.newer) > 0 || !doubt.Told && diff.isFinal
 }

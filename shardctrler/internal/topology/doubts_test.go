@@ -12,19 +12,19 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// rolledBack is a cluster whose config group was recovered from an earlier state. truth is the actual state of the
-// groups and nodes.
-type rolledBack struct {
+// rolledBackCluster is a cluster whose config group was recovered from an earlier state. The field actual is the real
+// state of the groups and nodes.
+type rolledBackCluster struct {
 	*rapid.T
-	run
-	truth *State
+	testCluster
+	actual *State
 	// answer is the result of the last command.
 	answer         any
 	lastReplicaIDs map[raft.GroupID]raft.ReplicaID
 	leaders        map[raft.GroupID]raft.NodeID
 }
 
-func (w *rolledBack) must(c Command) {
+func (w *rolledBackCluster) mustApply(c Command) {
 	w.Helper()
 	w.answer = w.apply(c)
 	if err, refused := w.answer.(error); refused {
@@ -33,17 +33,17 @@ func (w *rolledBack) must(c Command) {
 }
 
 // observe returns an observation of the actual groups.
-func (w *rolledBack) observe() Observed {
+func (w *rolledBackCluster) observe() Observed {
 	var o Observed
 	for _, n := range w.state.Nodes {
-		actual, _ := w.truth.node(n.ID)
-		if actual.State == shardmap.NodeRemoved {
+		actualNode, _ := w.actual.node(n.ID)
+		if actualNode.State == shardmap.NodeRemoved {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Silent: DownAfter})
 		} else {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
 		}
 	}
-	for _, g := range w.truth.Groups {
+	for _, g := range w.actual.Groups {
 		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node}
 		for _, m := range g.Members {
 			if m.Node == w.leaders[g.ID] {
@@ -57,14 +57,14 @@ func (w *rolledBack) observe() Observed {
 }
 
 // turn commits and carries out one round of the reconciler's commands. It returns false if there was nothing to do.
-func (w *rolledBack) turn() (busy bool) {
+func (w *rolledBackCluster) turn() (busy bool) {
 	o := w.observe()
 	commands := Observations(w.state, o)
 	if planned := Plan(w.state, o); len(commands) == 0 && len(planned) > 0 {
 		commands = append(commands, CommitPlan(w.state, o, planned))
 	}
 	for _, c := range commands {
-		w.must(c)
+		w.mustApply(c)
 		if planned, ok := c.(Commit); ok {
 			for i, err := range w.answer.(Committed).Refused {
 				if err != nil {
@@ -79,26 +79,26 @@ func (w *rolledBack) turn() (busy bool) {
 	}
 	for _, m := range w.state.MovesUnderWay() {
 		busy = true
-		w.truth.Shards[m.Shard] = shardmap.Assignment{Group: m.To, Generation: m.Generation + 1}
-		w.must(ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
+		w.actual.Shards[m.Shard] = shardmap.Assignment{Group: m.To, Generation: m.Generation + 1}
+		w.mustApply(ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
 	}
 	w.checkReplicas()
 	return busy || len(commands) > 0
 }
 
-func (w *rolledBack) carryOut(op Operation) {
+func (w *rolledBackCluster) carryOut(op Operation) {
 	id, _ := op.Group()
-	g, exists := w.truth.Group(id)
+	g, exists := w.actual.Group(id)
 	switch b := op.Body.(type) {
 	case Settle:
 		c := ReportShards{Operation: op.ID, Epoch: g.Epoch}
-		for i, assignment := range w.truth.Shards {
+		for i, assignment := range w.actual.Shards {
 			if assignment.Group == id {
 				c.Shards = append(c.Shards, Claim{Shard: shardmap.ShardID(i), Generation: assignment.Generation, Serves: true})
 			}
 		}
 		if w.state.IsNews(op, c) {
-			w.must(c)
+			w.mustApply(c)
 		}
 	case ChangeMembership:
 		for _, m := range b.Members {
@@ -109,19 +109,19 @@ func (w *rolledBack) carryOut(op Operation) {
 			w.lastReplicaIDs[id] = max(w.lastReplicaIDs[id], m.Replica)
 		}
 		g.Members, g.Epoch = slices.Clone(b.Members), b.Epoch+1
-		i := slices.IndexFunc(w.truth.Groups, func(o Group) bool { return o.ID == id })
-		w.truth.Groups[i] = g
+		i := slices.IndexFunc(w.actual.Groups, func(o Group) bool { return o.ID == id })
+		w.actual.Groups[i] = g
 	case TransferLeader:
 		w.leaders[id] = b.To
-		w.must(Finish{Operation: op.ID, Done: exists})
+		w.mustApply(Finish{Operation: op.ID, Done: exists})
 	default:
-		w.must(Finish{Operation: op.ID, Done: exists})
+		w.mustApply(Finish{Operation: op.ID, Done: exists})
 	}
 }
 
 // checkReplicas checks that no actual member of a group counts as removed.
-func (w *rolledBack) checkReplicas() {
-	for _, g := range w.truth.Groups {
+func (w *rolledBackCluster) checkReplicas() {
+	for _, g := range w.actual.Groups {
 		for _, m := range g.Members {
 			if removed, _ := w.state.Removed(raft.ReplicaKey{Group: g.ID, Replica: m.Replica}); removed && g.ID != raft.ConfigGroup {
 				w.Fatalf("replica %d of group %d counts as removed: the group has %s", m.Replica, g.ID, membersText(g.Members))
@@ -140,31 +140,31 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		world.settle()
 		oldState, oldIndex := world.state, world.index
-		forgotten := rapid.IntRange(0, 12).Draw(t, "forgotten")
+		lostEvents := rapid.IntRange(0, 12).Draw(t, "forgotten")
 		for i := range 12 {
-			if i == 12-forgotten {
+			if i == 12-lostEvents {
 				oldState, oldIndex = world.state, world.index
 			}
-			world.event(i)
+			world.randomEvent(i)
 			clear(world.dead)
 			world.settle()
 		}
-		truth := *world.state
-		truth.Groups, truth.Shards = slices.Clone(truth.Groups), slices.Clone(truth.Shards)
-		w := &rolledBack{T: t, run: run{state: oldState, index: oldIndex}, truth: &truth, lastReplicaIDs: world.lastReplicaIDs, leaders: make(map[raft.GroupID]raft.NodeID)}
+		actual := *world.state
+		actual.Groups, actual.Shards = slices.Clone(actual.Groups), slices.Clone(actual.Shards)
+		w := &rolledBackCluster{T: t, testCluster: testCluster{state: oldState, index: oldIndex}, actual: &actual, lastReplicaIDs: world.lastReplicaIDs, leaders: make(map[raft.GroupID]raft.NodeID)}
 
 		takeOver := TakeOver{ClusterID: "new", From: "cluster", Floor: 1 << 30}
 		if _, refused := w.apply(TakeOver{ClusterID: "new", From: "another"}).(error); !refused {
 			t.Fatal("another cluster is taken over")
 		}
-		w.must(takeOver)
+		w.mustApply(takeOver)
 		if revision := w.state.Revision; w.apply(takeOver) != nil || w.state.Revision != revision {
 			t.Fatal("a repeated TakeOver had an effect")
 		}
 		w.checkReplicas()
-		for _, n := range truth.Nodes {
+		for _, n := range actual.Nodes {
 			if n.State != shardmap.NodeRemoved {
-				w.must(Register{ClusterID: "new", Node: n.ID, Registration: n.Registration})
+				w.mustApply(Register{ClusterID: "new", Node: n.ID, Registration: n.Registration})
 			}
 		}
 		for round := 0; w.turn(); round++ {
@@ -172,16 +172,16 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 				t.Fatalf("the recovery does not converge: doubts %+v, operations %+v, planned %+v, commands %+v, last %+v", w.state.Doubts, w.state.Operations, Plan(w.state, w.observe()), Observations(w.state, w.observe()), w.state.Events[len(w.state.Events)-6:])
 			}
 			// An operator removes again the groups whose removal was lost.
-			for _, g := range w.state.replicaGroups() {
-				if _, exists := truth.Group(g.ID); !exists && !g.Leaving && len(w.state.Doubts) <= 1+len(w.state.replicaGroups())-len(truth.replicaGroups()) {
+			for _, g := range w.state.dataGroups() {
+				if _, exists := actual.Group(g.ID); !exists && !g.Leaving && len(w.state.Doubts) <= 1+len(w.state.dataGroups())-len(actual.dataGroups()) {
 					w.apply(RemoveGroup{Group: g.ID})
 				}
 			}
 		}
-		if !reflect.DeepEqual(w.state.Shards, truth.Shards) {
-			t.Fatalf("the table is %v, the shards are %v; doubts %+v", w.state.Shards, truth.Shards, w.state.Doubts)
+		if !reflect.DeepEqual(w.state.Shards, actual.Shards) {
+			t.Fatalf("the table is %v, the shards are %v; doubts %+v", w.state.Shards, actual.Shards, w.state.Doubts)
 		}
-		for _, g := range truth.Groups {
+		for _, g := range actual.Groups {
 			if recorded, _ := w.state.Group(g.ID); !SameMembers(recorded.Members, SortedMembers(g.Members)) {
 				t.Fatalf("group %d has the members %s, but the state says %s", g.ID, membersText(g.Members), membersText(recorded.Members))
 			}

@@ -20,7 +20,8 @@ type draft struct {
 	// decision is the ID of the decision that is being applied, or 0.
 	decision DecisionID
 	// author is the user who gave the order that is being applied, or empty.
-	author  string
+	author string
+	// copied has the kinds of records whose slices this entry has copied. touched has the records that it has changed.
 	copied  map[recordKind]bool
 	touched map[recordKey]bool
 }
@@ -35,8 +36,8 @@ func newDraft(s *State, index raft.Index, stamp int64) *draft {
 }
 
 // setTime sets the time from an entry's stamp. At feature level 1, the time never runs backward. From level 2 on,
-// it does if the clocks were ahead and have been corrected. Future times in the live records are then reset to the
-// present, so that nothing appears to have begun in the future.
+// it does if the clocks were ahead and have been corrected. Future times in the records that are still in use are then
+// reset to the present, so that nothing appears to have begun in the future.
 func (d *draft) setTime(stamp int64) {
 	aheadMs := d.Time - stamp
 	if !d.Has(protocol.Level2) || aheadMs <= clockSlack {
@@ -72,7 +73,7 @@ func (d *draft) setTime(stamp int64) {
 // leaders always differ a little.
 const clockSlack = int64(time.Second / time.Millisecond)
 
-// finish returns the new state and the records to store, in order. The state is a copy:
+// finish returns the new state and the sorted keys of the records to store. The state is a copy:
 // a pointer into the draft would keep the draft in memory, and with it all earlier
 // states.
 func (d *draft) finish() (*State, []recordKey) {
@@ -87,8 +88,9 @@ func (d *draft) finish() (*State, []recordKey) {
 	return &next, keys
 }
 
-// changed reports whether the entry has changed anything so far.
-func (d *draft) changed() bool { return len(d.touched) > 1 }
+// hasChanged reports whether the entry has changed anything so far, apart from the meta record, which every entry
+// changes.
+func (d *draft) hasChanged() bool { return len(d.touched) > 1 }
 
 func (d *draft) touchMeta() { d.touched[recordKey{kind: recordMeta}] = true }
 
@@ -108,7 +110,7 @@ func copyOnWrite[T any](d *draft, kind recordKind, s []T) []T {
 }
 
 // put replaces the element of the sorted slice s that has the key of v, or inserts v.
-func put[T stored](d *draft, s *[]T, v T) {
+func put[T storedElement](d *draft, s *[]T, v T) {
 	k := v.key()
 	*s = copyOnWrite(d, k.kind, *s)
 	i, found := search(*s, k.id)
@@ -121,7 +123,7 @@ func put[T stored](d *draft, s *[]T, v T) {
 }
 
 // remove deletes the element with the given ID from s.
-func remove[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
+func remove[T storedElement, ID ~uint64](d *draft, s *[]T, id ID) {
 	var none T
 	k := recordKey{none.key().kind, uint64(id)}
 	*s = slices.DeleteFunc(copyOnWrite(d, k.kind, *s), func(v T) bool { return v.key() == k })
@@ -129,14 +131,14 @@ func remove[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
 }
 
 // removeIfPresent is like remove, but touches no record if there is no such element.
-func removeIfPresent[T stored, ID ~uint64](d *draft, s *[]T, id ID) {
+func removeIfPresent[T storedElement, ID ~uint64](d *draft, s *[]T, id ID) {
 	if _, exists := find(*s, id); exists {
 		remove(d, s, id)
 	}
 }
 
 // removeOldest deletes the first element of s.
-func removeOldest[T stored](d *draft, s *[]T) {
+func removeOldest[T storedElement](d *draft, s *[]T) {
 	d.touched[(*s)[0].key()] = true
 	*s = (*s)[1:]
 }
@@ -189,7 +191,7 @@ func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardma
 		d.addEvent(NoteEffect{}.Kind(), "cluster", fmt.Sprintf("config %d was replaced before it was known what it brought", previous.Num))
 	}
 	c := Config{Num: d.Config().Num + 1, Created: d.Time, Reason: clip(reason), Owners: owners, Pinned: pinned}
-	for _, g := range d.replicaGroups() {
+	for _, g := range d.dataGroups() {
 		cg := ConfigGroup{ID: g.ID}
 		for _, m := range g.Members {
 			cg.Nodes = append(cg.Nodes, m.Node)
@@ -201,7 +203,7 @@ func (d *draft) addConfig(reason string, owners []raft.GroupID, pinned []shardma
 	if len(d.Configs) > configsKept(len(owners)) {
 		removeOldest(d, &d.Configs)
 	}
-	d.dropQueued(owners)
+	d.cancelQueuedMoves(owners)
 	d.mapChanged()
 }
 
@@ -210,18 +212,18 @@ func configsKept(shards int) int {
 	return max(configsMin, min(configsMax, configOwnersMax/max(1, shards)))
 }
 
-// assigned returns the owners that a new config starts from. At feature level 1, the result is empty if the config
-// group was recovered from before its first config. The new config then has no owners either.
-func (s *State) assigned() []raft.GroupID {
+// ownersForNewConfig returns the owners that a new config starts from. At feature level 1, the result is empty if the
+// config group was recovered from before its first config. The new config then has no owners either.
+func (s *State) ownersForNewConfig() []raft.GroupID {
 	if s.Has(protocol.Level2) {
 		return s.owners()
 	}
 	return s.Config().Owners
 }
 
-// dropQueued cancels the moves that have not begun and whose shard is now assigned to
+// cancelQueuedMoves cancels the moves that have not begun and whose shard is now assigned to
 // another group. The planner then plans the right move.
-func (d *draft) dropQueued(owners []raft.GroupID) {
+func (d *draft) cancelQueuedMoves(owners []raft.GroupID) {
 	if len(owners) == 0 {
 		// The config has no owners; see State.owners.
 		return

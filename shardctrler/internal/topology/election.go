@@ -9,25 +9,25 @@ import (
 )
 
 // leaderBalancer chooses a leader for each of a set of groups, so that all nodes lead the same number of groups per
-// core. It stays within the memberships, and changes few leaders.
+// core. It changes no membership, and as few leaders as it can.
 type leaderBalancer struct {
 	// groups holds the nodes that could lead each group.
 	groups  [][]raft.NodeID
 	leaders []raft.NodeID
-	// led is how many groups each node leads, including groups that were not added. A hot group counts several
-	// times.
-	led   map[raft.NodeID]float64
-	cores func(raft.NodeID) float64
+	// ledCounts is how many groups each node leads. The caller may also count groups here that it does not pass to the
+	// method add, because their leaders must stay. A hot group counts several times.
+	ledCounts map[raft.NodeID]float64
+	cores     func(raft.NodeID) float64
 }
 
 func newLeaderBalancer(cores func(raft.NodeID) float64) *leaderBalancer {
-	return &leaderBalancer{led: make(map[raft.NodeID]float64), cores: cores}
+	return &leaderBalancer{ledCounts: make(map[raft.NodeID]float64), cores: cores}
 }
 
 // add adds a group with its current leader. A leader that is not among the given nodes will be replaced.
 func (lb *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
 	if slices.Contains(nodes, leader) {
-		lb.led[leader]++
+		lb.ledCounts[leader]++
 	} else {
 		leader = 0
 	}
@@ -35,37 +35,38 @@ func (lb *leaderBalancer) add(nodes []raft.NodeID, leader raft.NodeID) {
 	lb.leaders = append(lb.leaders, leader)
 }
 
-// fill gives each group without a leader the candidate that leads the fewest groups.
-func (lb *leaderBalancer) fill() {
+// assignLeaderless gives each group without a leader the candidate that leads the fewest groups.
+func (lb *leaderBalancer) assignLeaderless() {
 	for g, nodes := range lb.groups {
 		if lb.leaders[g] == 0 {
 			lb.leaders[g] = slices.MinFunc(nodes, func(a, b raft.NodeID) int {
 				return cmp.Or(cmp.Compare(lb.loadIfTaking(a), lb.loadIfTaking(b)), cmp.Compare(a, b))
 			})
-			lb.led[lb.leaders[g]]++
+			lb.ledCounts[lb.leaders[g]]++
 		}
 	}
 }
 
-// leadMargin is a hysteresis. Between equal nodes, a leadership moves only if one of them leads over 1.5 groups
-// more than the other. It moves back only if the load of a hot group changes by the load of a whole group.
+// leadMargin keeps leaderships from moving back and forth. Between equal nodes, a leadership moves only if their counts
+// of led groups differ by more than 1.5, which is twice the margin. Hot groups make these counts fractional. After a
+// leadership has moved, a count must change by at least one whole group before the leadership moves back.
 const leadMargin = 0.75
 
 // loadIfTaking and loadIfGiving measure how busy a node is. A node may pass a leadership to another if its
 // loadIfGiving is above the other's loadIfTaking. A node that leads nothing accepts from any node.
 func (lb *leaderBalancer) loadIfTaking(n raft.NodeID) float64 {
-	if lb.led[n] == 0 {
+	if lb.ledCounts[n] == 0 {
 		return 0
 	}
-	return (lb.led[n] + leadMargin) / lb.cores(n)
+	return (lb.ledCounts[n] + leadMargin) / lb.cores(n)
 }
 
 func (lb *leaderBalancer) loadIfGiving(n raft.NodeID) float64 {
-	return (lb.led[n] - leadMargin) / lb.cores(n)
+	return (lb.ledCounts[n] - leadMargin) / lb.cores(n)
 }
 
-// balance passes leaderships from the busiest nodes to less busy ones, through a chain of groups if necessary. When
-// no such chain is left, the assignment is optimal.
+// balance passes leaderships from the busiest nodes to less busy ones, through a chain of groups if necessary: node A
+// passes one group to node B, which passes another to node C. When no such chain is left, the assignment is optimal.
 func (lb *leaderBalancer) balance() {
 	// byLeader holds the sorted indexes of the groups that each node leads.
 	byLeader := make(map[raft.NodeID][]int)
@@ -78,7 +79,7 @@ func (lb *leaderBalancer) balance() {
 
 // improve passes one leadership on, over the shortest chain of groups. It reports whether there was a chain.
 func (lb *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
-	givers := slices.DeleteFunc(slices.Collect(maps.Keys(byLeader)), func(n raft.NodeID) bool { return lb.led[n] < 2 })
+	givers := slices.DeleteFunc(slices.Collect(maps.Keys(byLeader)), func(n raft.NodeID) bool { return lb.ledCounts[n] < 2 })
 	slices.SortFunc(givers, func(a, b raft.NodeID) int {
 		return cmp.Or(cmp.Compare(lb.loadIfGiving(b), lb.loadIfGiving(a)), cmp.Compare(a, b))
 	})
@@ -92,7 +93,7 @@ func (lb *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
 		reachedVia[from] = -1
 		for queue := []raft.NodeID{from}; len(queue) > 0; queue = queue[1:] {
 			if lb.loadIfTaking(queue[0]) < lb.loadIfGiving(from) {
-				lb.pass(from, queue[0], reachedVia, byLeader)
+				lb.passAlongChain(from, queue[0], reachedVia, byLeader)
 				return true
 			}
 			for _, g := range byLeader[queue[0]] {
@@ -108,10 +109,10 @@ func (lb *leaderBalancer) improve(byLeader map[raft.NodeID][]int) bool {
 	return false
 }
 
-// pass moves a leadership along the chain that the method improve has found.
-func (lb *leaderBalancer) pass(from, to raft.NodeID, reachedVia map[raft.NodeID]int, byLeader map[raft.NodeID][]int) {
-	lb.led[from]--
-	lb.led[to]++
+// passAlongChain moves a leadership along the chain that the method improve has found.
+func (lb *leaderBalancer) passAlongChain(from, to raft.NodeID, reachedVia map[raft.NodeID]int, byLeader map[raft.NodeID][]int) {
+	lb.ledCounts[from]--
+	lb.ledCounts[to]++
 	for node := to; node != from; {
 		g := reachedVia[node]
 		previousLeader := lb.leaders[g]

@@ -36,15 +36,17 @@ type InvalidError struct{ Why string }
 
 func (e *InvalidError) Error() string { return e.Why }
 
+// Invalidf returns an *InvalidError with a formatted reason.
 func Invalidf(format string, args ...any) error {
 	return &InvalidError{Why: fmt.Sprintf(format, args...)}
 }
 
-// StaleError refuses a command or call that does not fit the present state.
+// StaleError refuses a command or call that does not fit the present state. It may succeed in another state.
 type StaleError struct{ Why string }
 
 func (e *StaleError) Error() string { return e.Why }
 
+// Stalef returns a *StaleError with a formatted reason.
 func Stalef(format string, args ...any) error {
 	return &StaleError{Why: fmt.Sprintf(format, args...)}
 }

@@ -14,36 +14,40 @@ import (
 // Explanation says why something is where it is, and why it is not elsewhere.
 type Explanation struct {
 	Subject string
-	// Facts describe the current state, since when and why it holds, and what is under way.
+	// Facts are sentences that say where the subject is, since when and why, and what is under way for it.
 	Facts []string
 	// Candidates are the possible locations, sorted by ID.
 	Candidates []Candidate
 	// Events are the subject's events, oldest first.
 	Events []Event
-	// Parts explain the subjects of a decision, as of the time of the decision.
+	// Parts is set for a decision. It explains the shards and groups that the decision concerns, as they were at that
+	// time.
 	Parts []*Explanation
 }
 
 // Candidate is a group that could have a shard, or a node that could have a replica.
 type Candidate struct {
-	ID      uint64
-	Name    string
-	Chosen  bool
+	ID     uint64
+	Name   string
+	Chosen bool
+	// For and Against list the reasons for and against choosing this candidate.
 	For     []string
 	Against []string
 }
 
-// explainedEvents is how many events an explanation shows.
+// explainedEvents limits the number of events in an explanation.
 const explainedEvents = 20
 
 func (x *Explanation) addFact(format string, args ...any) {
 	x.Facts = append(x.Facts, fmt.Sprintf(format, args...))
 }
 
+// pro adds a reason for the candidate.
 func (c *Candidate) pro(format string, args ...any) {
 	c.For = append(c.For, fmt.Sprintf(format, args...))
 }
 
+// con adds a reason against the candidate.
 func (c *Candidate) con(format string, args ...any) {
 	c.Against = append(c.Against, fmt.Sprintf(format, args...))
 }
@@ -71,31 +75,31 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	}
 	config := s.Config()
 	config.Owners = s.owners()
-	assigned := config.Owners[shard]
+	assignedGroup := config.Owners[shard]
 	assigningConfig, known := s.assignedSince(shard)
 	x.addFact("it is in group %d (generation %d)", assignment.Group, assignment.Generation)
 	if known {
-		x.addFact("it has been assigned to group %d since config %d (%s): %s", assigned, assigningConfig.Num, TimeText(assigningConfig.Created), assigningConfig.Reason)
+		x.addFact("it has been assigned to group %d since config %d (%s): %s", assignedGroup, assigningConfig.Num, TimeText(assigningConfig.Created), assigningConfig.Reason)
 	} else {
-		x.addFact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assigned, assigningConfig.Num)
+		x.addFact("it has been assigned to group %d since config %d or earlier; the reason is no longer stored", assignedGroup, assigningConfig.Num)
 	}
 	_, pinned := slices.BinarySearch(config.Pinned, shard)
 	if pinned {
-		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assigned)
+		x.addFact("an operator pinned it to group %d: it stays there until it is unpinned or the group is removed", assignedGroup)
 	}
 	if m, moving := s.moveOf(shard); moving {
 		x.addFact("move %d from group %d to group %d is under way (%v): %s", m.ID, m.From, m.To, m.State, m.Reason)
 		if m.Stalled {
 			x.addFact("the move has made no progress for %v: see `flotilla move list` for what it waits for", StalledAfter)
 		}
-	} else if stalled := s.stalledGroups(); assignment.Group != assigned && (stalled[assignment.Group] || stalled[assigned]) {
+	} else if stalled := s.stalledGroups(); assignment.Group != assignedGroup && (stalled[assignment.Group] || stalled[assignedGroup]) {
 		x.addFact("its move waits, because another move from or to one of its groups makes no progress: see `flotilla move list`")
-	} else if assignment.Group != assigned {
+	} else if assignment.Group != assignedGroup {
 		x.addFact("its move is not planned yet: at most %d moves are planned at a time", movesMax)
 	}
 	p := newPlanner(s, o)
 	if bytes := p.sizes.bytes[shard]; bytes > 0 {
-		x.addFact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usual))
+		x.addFact("it takes about %s on each disk, and the usual shard %s", bytesize.Text(bytes), bytesize.Text(p.sizes.usualBytes))
 	}
 	shardLoad, groupLoad := x.addLoad(s, p, shard)
 	shardCounts := make(map[raft.GroupID]int)
@@ -103,8 +107,8 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		shardCounts[g]++
 	}
 	quota := shardQuotas(config.Owners, config.Pinned, s.servingGroups())
-	for _, g := range s.replicaGroups() {
-		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == assigned}
+	for _, g := range s.dataGroups() {
+		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == assignedGroup}
 		n := shardCounts[g.ID]
 		switch {
 		case g.Leaving:
@@ -120,18 +124,18 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 		case c.Chosen:
 			c.pro("shards have not been rebalanced since it got this one; it has %d shards, and its share would be %d", n, quota[g.ID])
 		case pinned:
-			c.con("the shard is pinned to group %d", assigned)
+			c.con("the shard is pinned to group %d", assignedGroup)
 		case n >= quota[g.ID]:
 			c.con("it has %d shards, and its share is %d", n, quota[g.ID])
 		default:
 			c.pro("it has %d shards, and its share would be %d", n, quota[g.ID])
 			c.con("shards move only when groups are added or removed, or when loads or sizes differ clearly")
 		}
-		observed, isObserved := p.group(g.ID)
+		observed, hasReport := p.observedGroup(g.ID)
 		switch {
-		case !isObserved || shardLoad == 0:
+		case !hasReport || shardLoad == 0:
 		case g.ID != assignment.Group:
-			c.compareLoads(loadAt(s, observed)+shardLoad, groupLoad, assignment.Group)
+			c.compareLoads(servedLoad(s, observed)+shardLoad, groupLoad, assignment.Group)
 		case 2*shardLoad > groupLoad && groupLoad >= overloadMin:
 			c.pro("the shard causes %d%% of the group's load, and would do so in any group: if the group has too much, its other shards move away", 100*shardLoad/groupLoad)
 		}
@@ -141,8 +145,8 @@ func ExplainShard(s *State, o Observed, shard shardmap.ShardID) (*Explanation, e
 	return x, nil
 }
 
-// assignedSince returns the config that assigned a shard to its current group. The result known is false if that
-// config is no longer stored.
+// assignedSince returns the config that assigned a shard to its current group. If that config is no longer stored, it
+// returns the oldest stored one and false.
 func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool) {
 	i := len(s.Configs) - 1
 	for i > 0 && s.Configs[i-1].owner(shard) == s.Configs[i].owner(shard) {
@@ -153,19 +157,19 @@ func (s *State) assignedSince(shard shardmap.ShardID) (since Config, known bool)
 
 // addLoad adds a fact about the load of the shard and of its group, and returns both loads. They are 0 if unknown.
 func (x *Explanation) addLoad(s *State, p *planner, shard shardmap.ShardID) (shardLoad, groupLoad uint64) {
-	observed, known := p.group(s.Shards[shard].Group)
+	observed, known := p.observedGroup(s.Shards[shard].Group)
 	if !known || observed.Measured == 0 {
 		return 0, 0
 	}
-	ownLoad := ShardLoad{Shard: shard}
+	thisShard := ShardLoad{Shard: shard}
 	for _, l := range observed.Loads {
 		if l.Shard == shard {
-			ownLoad = l
+			thisShard = l
 		}
 	}
-	groupLoad = loadAt(s, observed)
-	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(ownLoad), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
-	return ownLoad.weight(), groupLoad
+	groupLoad = servedLoad(s, observed)
+	x.addFact("its load is %s; the %d shards of group %d have %d together (1 is one operation or 4 KiB a second)", loadText(thisShard), len(s.ShardsOf(observed.ID)), observed.ID, groupLoad)
+	return thisShard.total(), groupLoad
 }
 
 // compareLoads compares the load that a group would have with the shard to that of the
@@ -198,13 +202,13 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 		want = len(g.Members)
 	}
 	x.addFact("its members (replica@node) are %s (membership epoch %d); it should have %d replicas", membersText(g.Members), g.Epoch, want)
-	if use := p.groupUse(id); use.served > 0 {
-		x.addFact("its %d shards take about %s on each disk, of %s in the cluster", use.shards, bytesize.Text(use.served), bytesize.Text(p.bytes))
+	if use := p.groupUse(id); use.servedBytes > 0 {
+		x.addFact("its %d shards take about %s on each disk, of %s in the cluster", use.shardCount, bytesize.Text(use.servedBytes), bytesize.Text(p.bytes))
 	}
 	if g.Leaving {
 		x.addFact("it is being removed; it still has %d shards", len(s.ShardsOf(id)))
 	}
-	observed, known := p.group(id)
+	observed, known := p.observedGroup(id)
 	switch {
 	case !known || observed.Leader == 0:
 		x.addFact("its leader is not known")
@@ -228,24 +232,24 @@ func ExplainGroup(s *State, o Observed, id raft.GroupID) (*Explanation, error) {
 			}
 		}
 	}
-	zones := make(map[string]int)
+	replicasByZone := make(map[string]int)
 	for _, m := range g.Members {
 		n, _ := s.node(m.Node)
-		zones[n.Zone]++
+		replicasByZone[n.Zone]++
 	}
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeRemoved {
 			continue
 		}
-		x.Candidates = append(x.Candidates, p.explainNode(g, n, zones, picked[n.ID]))
+		x.Candidates = append(x.Candidates, p.explainNode(g, n, replicasByZone, picked[n.ID]))
 	}
 	x.addEvents(s)
 	return x, nil
 }
 
-// explainNode lists the reasons for and against placing a replica of the group on a node. The argument picked is
+// explainNode lists the reasons for and against placing a replica of the group on a node. The argument isPicked is
 // true if the next plan places one there.
-func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool) Candidate {
+func (p *planner) explainNode(g Group, n Node, replicasByZone map[string]int, isPicked bool) Candidate {
 	c := Candidate{ID: uint64(n.ID), Name: n.Name}
 	i := slices.IndexFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 	c.Chosen = i >= 0
@@ -253,7 +257,7 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 	case n.State == shardmap.NodeDraining:
 		c.con("it is being drained")
 	case n.State == shardmap.NodeDown:
-		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.silenceAllowed(n))
+		c.con("it is down; its replicas are replaced when it has been silent for %v", p.state.allowedSilence(n))
 	case !p.observedNode(n.ID).Alive:
 		c.con("it does not respond")
 	}
@@ -263,40 +267,40 @@ func (p *planner) explainNode(g Group, n Node, zones map[string]int, picked bool
 	if n.State == shardmap.NodeDown && p.tooManyDown {
 		c.pro("more than a third of the nodes are down, so nothing is replaced")
 	}
-	switch others := zones[n.Zone]; {
-	case p.zoning.unknown(n.Zone):
+	switch zoneReplicas := replicasByZone[n.Zone]; {
+	case p.zoning.isUnknown(n.Zone):
 		c.con("it has no zone, so it may fail together with any zone: restart it with --zone")
-	case n.Zone == "" && others == len(g.Members):
+	case n.Zone == "" && zoneReplicas == len(g.Members):
 		// The cluster has no zones.
-	case c.Chosen && others == 1:
+	case c.Chosen && zoneReplicas == 1:
 		c.pro("no other node in zone %q has a replica of the group", n.Zone)
 	case c.Chosen:
-		c.con("zone %q has %d replicas of the group", n.Zone, others)
-	case others > 0:
-		c.con("zone %q has %d replicas of the group", n.Zone, others)
+		c.con("zone %q has %d replicas of the group", n.Zone, zoneReplicas)
+	case zoneReplicas > 0:
+		c.con("zone %q has %d replicas of the group", n.Zone, zoneReplicas)
 	default:
 		c.pro("zone %q has no replica of the group", n.Zone)
 	}
-	holdings := p.holdsText(n.ID)
+	holdings := p.holdingsText(n.ID)
 	const placementRule = "zones with the fewest replicas of the group come first, then nodes with the fewest replicas for the size of their disks"
-	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return p.fuller(a.Node, b.Node) }).Node
+	fullest := slices.MaxFunc(g.Members, func(a, b shardmap.Member) int { return p.compareFullness(a.Node, b.Node) }).Node
 	switch {
 	case c.Chosen:
 		c.pro("it has a replica of the group, and %s in all; replicas move only to nodes that are clearly emptier", holdings)
 		if g.Members[i].Learner {
 			c.pro("the replica is a learner, and votes when it has caught up")
 		}
-	case picked:
+	case isPicked:
 		c.pro("it gets the next replica: %s; this node has %s", placementRule, holdings)
 	case p.isLive(n.ID) && p.hasReported(n.ID) && !p.hasRoom(n.ID, g.ID):
 		c.con("the group needs %s, and the disk has room for %s until it is %.0f %% full",
 			bytesize.Text(p.bytesOf(g.ID)), bytesize.Text(max(0, p.nodeUse(n.ID).room())), 100*fillMax)
-	case p.lacks(g) > 0:
+	case p.missingReplicas(g) > 0:
 		c.con("another node gets the next replica: %s; this node has %s", placementRule, holdings)
-	case evens(p.nodeUse(fullest), p.nodeUse(n.ID), max(1, p.groupUse(g.ID).replica)):
-		c.pro("it has %s, and a node of the group has %s", holdings, p.holdsText(fullest))
+	case makesMoreEven(p.nodeUse(fullest), p.nodeUse(n.ID), max(1, p.groupUse(g.ID).replicaWeight)):
+		c.pro("it has %s, and a node of the group has %s", holdings, p.holdingsText(fullest))
 	default:
-		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", holdings, p.holdsText(fullest))
+		c.con("it has %s; replicas move only from nodes that are clearly fuller, and the fullest of the group has %s", holdings, p.holdingsText(fullest))
 	}
 	return c
 }
@@ -321,7 +325,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		if slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == id }) {
 			replicaGroups = append(replicaGroups, fmt.Sprint(g.ID))
 		}
-		if observed, known := p.group(g.ID); known && observed.Leader == id {
+		if observed, known := p.observedGroup(g.ID); known && observed.Leader == id {
 			ledGroups = append(ledGroups, fmt.Sprint(g.ID))
 		}
 		if g.Preferred == id {
@@ -332,7 +336,7 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 	x.addFact("it leads these groups: %s; it is the preferred leader of: %s", listText(ledGroups), listText(preferredFor))
 	if use := p.nodeUse(id); use.capacity > 0 {
 		x.addFact("it stores %s, and has room for %s more until its disk is %.0f %% full; it has %.0f cores",
-			bytesize.Text(use.stored), bytesize.Text(max(0, use.room())), 100*fillMax, use.cores)
+			bytesize.Text(use.storedBytes), bytesize.Text(max(0, use.room())), 100*fillMax, use.cores)
 	}
 	if s.Policy.Paused {
 		x.addFact("balancing is off, so replicas and leaders move only for repairs and orders")
@@ -344,16 +348,16 @@ func ExplainNode(s *State, o Observed, id raft.NodeID) (*Explanation, error) {
 		x.addFact("it is drained: you can stop it, and remove it with `flotilla node remove %s`", n.Name)
 	case n.State == shardmap.NodeDown && p.tooManyDown:
 		x.addFact("it is down; more than a third of the nodes are down, so nothing is replaced until some return or are removed")
-	case n.State == shardmap.NodeDown && !p.unfit[id] && observed.Silent < s.silenceAllowed(n):
-		x.addFact("it has been down for %v; its replicas are replaced after %v", observed.Silent.Round(time.Second), s.silenceAllowed(n))
+	case n.State == shardmap.NodeDown && !p.unfit[id] && observed.Silent < s.allowedSilence(n):
+		x.addFact("it has been down for %v; its replicas are replaced after %v", observed.Silent.Round(time.Second), s.allowedSilence(n))
 	case n.State == shardmap.NodeDown && len(replicaGroups) > 0:
 		x.addFact("its replicas are being replaced on other nodes, if there are enough")
 	}
-	for _, site := range p.live {
+	for _, site := range p.liveSites {
 		c := Candidate{ID: uint64(site.ID), Chosen: site.ID == id}
 		other, _ := s.node(site.ID)
 		c.Name = other.Name
-		c.pro("it has %s, not counting the config group", p.holdsText(site.ID))
+		c.pro("it has %s, not counting the config group", p.holdingsText(site.ID))
 		x.Candidates = append(x.Candidates, c)
 	}
 	x.addEvents(s)

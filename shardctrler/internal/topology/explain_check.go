@@ -12,45 +12,47 @@ import (
 // CheckExplained is for tests. It checks the explanations of everything in s, and of the decisions whose ID is
 // higher than the given one. It returns the ID of the last decision.
 //
-// Each explanation must have facts, and each candidate must have a reason. The chosen candidate must be the
-// assigned one. The explanation of a shard must name its group, and since when and why it is there. A decision must
-// give reasons for its choice, and must be the same when replayed.
-func CheckExplained(s *State, o Observed, after DecisionID) (last DecisionID, err error) {
-	c := explainCheck{state: s, observed: o, next: make(map[replicaAt]bool)}
+// Each explanation must have facts, and each candidate must have a reason. The candidates that are marked as chosen
+// must be the group that a shard is assigned to, or the nodes of a group's members. The explanation of a shard must
+// name its group, and since when and why it is there. A decision must give reasons for its choice, and a replay must
+// produce the same decision.
+func CheckExplained(s *State, o Observed, afterID DecisionID) (lastID DecisionID, err error) {
+	c := explainCheck{state: s, observed: o, plannedMembers: make(map[groupAndNode]bool)}
 	for _, planned := range Plan(s, o) {
 		if change, ok := planned.Body.(ChangeMembership); ok {
 			for _, m := range change.Members {
-				c.next[replicaAt{change.Group, m.Node}] = true
+				c.plannedMembers[groupAndNode{change.Group, m.Node}] = true
 			}
 		}
 	}
 	for _, g := range s.Groups {
-		c.group(g)
+		c.checkGroup(g)
 	}
 	for _, n := range s.Nodes {
-		c.add(ExplainNode(s, o, n.ID))
+		c.checkExplanation(ExplainNode(s, o, n.ID))
 	}
 	for i, assignment := range s.Shards {
-		c.shard(shardmap.ShardID(i), assignment)
+		c.checkShard(shardmap.ShardID(i), assignment)
 	}
-	for last = after; last < s.LastDecision; last++ {
-		if _, kept := s.decisionOf(last + 1); kept {
-			c.decision(last + 1)
+	for lastID = afterID; lastID < s.LastDecision; lastID++ {
+		if _, isStored := s.findDecision(lastID + 1); isStored {
+			c.checkDecision(lastID + 1)
 		}
 	}
-	return last, c.err
+	return lastID, c.err
 }
 
+// explainCheck holds the state of one call of CheckExplained.
 type explainCheck struct {
 	state    *State
 	observed Observed
-	// next holds the members of the planned memberships.
-	next map[replicaAt]bool
+	// plannedMembers holds the members of the planned memberships.
+	plannedMembers map[groupAndNode]bool
 	// err is the first failure.
 	err error
 }
 
-type replicaAt struct {
+type groupAndNode struct {
 	group raft.GroupID
 	node  raft.NodeID
 }
@@ -61,8 +63,8 @@ func (c *explainCheck) fail(format string, args ...any) {
 	}
 }
 
-// add checks an explanation with its parts.
-func (c *explainCheck) add(x *Explanation, err error) *Explanation {
+// checkExplanation checks an explanation with its parts.
+func (c *explainCheck) checkExplanation(x *Explanation, err error) *Explanation {
 	if err != nil {
 		c.fail("it is not explained: %w", err)
 		return new(Explanation)
@@ -76,25 +78,25 @@ func (c *explainCheck) add(x *Explanation, err error) *Explanation {
 		}
 	}
 	for _, part := range x.Parts {
-		c.add(part, nil)
+		c.checkExplanation(part, nil)
 	}
 	return x
 }
 
-func (c *explainCheck) group(g Group) {
-	for _, candidate := range c.add(ExplainGroup(c.state, c.observed, g.ID)).Candidates {
+func (c *explainCheck) checkGroup(g Group) {
+	for _, candidate := range c.checkExplanation(ExplainGroup(c.state, c.observed, g.ID)).Candidates {
 		isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return uint64(m.Node) == candidate.ID })
 		if candidate.Chosen != isMember {
 			c.fail("group %d has members %s; node %d: %+v", g.ID, membersText(g.Members), candidate.ID, candidate)
 		}
-		if !isMember && c.next[replicaAt{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
+		if !isMember && c.plannedMembers[groupAndNode{g.ID, raft.NodeID(candidate.ID)}] && len(candidate.For) == 0 {
 			c.fail("group %d gets a replica on node %d next, and nothing speaks for it: %+v", g.ID, candidate.ID, candidate)
 		}
 	}
 }
 
-func (c *explainCheck) shard(id shardmap.ShardID, assignment shardmap.Assignment) {
-	x := c.add(ExplainShard(c.state, c.observed, id))
+func (c *explainCheck) checkShard(id shardmap.ShardID, assignment shardmap.Assignment) {
+	x := c.checkExplanation(ExplainShard(c.state, c.observed, id))
 	if len(c.state.Configs) == 0 {
 		return
 	}
@@ -122,13 +124,13 @@ func (c *explainCheck) lastReassignment(id shardmap.ShardID) (reassigning *Confi
 	return reassigning
 }
 
-func (c *explainCheck) decision(id DecisionID) {
-	x := c.add(ExplainDecision(c.state, id))
-	text, allEvents := strings.Join(x.Facts, "\n"), len(c.state.Events) < eventsMax
-	if !strings.Contains(text, sameReplayed) || allEvents && strings.Contains(text, endUnknown) {
+func (c *explainCheck) checkDecision(id DecisionID) {
+	x := c.checkExplanation(ExplainDecision(c.state, id))
+	text, hasAllEvents := strings.Join(x.Facts, "\n"), len(c.state.Events) < eventsMax
+	if !strings.Contains(text, replaySameText) || hasAllEvents && strings.Contains(text, endUnknownText) {
 		c.fail("decision %d:\n%s", id, text)
 	}
-	d, _ := c.state.decisionOf(id)
+	d, _ := c.state.findDecision(id)
 	// chosen holds the group that the decision itself chose for each shard.
 	chosen := make(map[string]raft.GroupID)
 	for _, o := range slices.Backward(d.Planned) {

@@ -12,26 +12,27 @@ import (
 
 // These constants limit the length of a decision's explanation.
 const (
+	// explainedOperations limits the operations that are listed.
 	explainedOperations = 64
-	// explainedParts limits the subjects whose candidates are shown.
+	// explainedParts limits Explanation.Parts, the shards and groups that are explained in detail.
 	explainedParts = 4
 )
 
 // CheckExplained looks for these texts.
 const (
-	sameReplayed = "replayed with the same inputs, the decision is the same"
-	endUnknown   = "ended; its outcome is no longer stored"
+	replaySameText = "replayed with the same inputs, the decision is the same"
+	endUnknownText = "ended; its outcome is no longer stored"
 )
 
 // ExplainDecision says what was decided, from which inputs, what the outcome was, and whether a replay gives the
 // same result.
 func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
-	d, known := s.decisionOf(id)
+	d, known := s.findDecision(id)
 	switch {
 	case !known && id != 0 && id <= s.LastDecision:
-		return nil, Invalidf("decision %d is no longer stored; the stored ones are %s", id, keptText(s))
+		return nil, Invalidf("decision %d is no longer stored; the stored ones are %s", id, storedDecisionsText(s))
 	case !known:
-		return nil, Invalidf("there is no decision %d; the stored ones are %s", id, keptText(s))
+		return nil, Invalidf("there is no decision %d; the stored ones are %s", id, storedDecisionsText(s))
 	}
 	x := &Explanation{Subject: fmt.Sprintf("decision %d", id)}
 	if d.Order != nil {
@@ -61,7 +62,7 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	case difference != "":
 		x.addFact("replayed with the same inputs, the decision would differ: %s", difference)
 	default:
-		x.addFact(sameReplayed)
+		x.addFact(replaySameText)
 	}
 	if err == nil {
 		inputs.state.Configs = s.configsUntil(inputs.state.Configs)
@@ -76,7 +77,7 @@ func ExplainDecision(s *State, id DecisionID) (*Explanation, error) {
 	return x, nil
 }
 
-func keptText(s *State) string {
+func storedDecisionsText(s *State) string {
 	if len(s.Decisions) == 0 {
 		return "none"
 	}
@@ -150,7 +151,7 @@ func (x *Explanation) addInputs(inputs scene) {
 	var loads []string
 	for _, g := range inputs.observed.Groups {
 		if g.Measured > 0 {
-			loads = append(loads, fmt.Sprintf("group %d %d", g.ID, loadAt(inputs.state, g)))
+			loads = append(loads, fmt.Sprintf("group %d %d", g.ID, servedLoad(inputs.state, g)))
 		}
 	}
 	x.addFact("loads (1 is one operation or 4 KiB a second): %s", strings.Join(loads, ", "))
@@ -158,30 +159,30 @@ func (x *Explanation) addInputs(inputs scene) {
 
 // OperationText says what an operation does.
 func OperationText(o Operation) string {
-	what := o.Body.Kind()
+	text := o.Body.Kind()
 	if g, onGroup := o.Body.onGroup(); onGroup {
-		what += " of " + subjectGroup(g)
+		text += " of " + subjectGroup(g)
 	}
 	switch b := o.Body.(type) {
 	case StartMove:
-		what = fmt.Sprintf("move of shard %d from group %d to group %d", b.Shard, b.From, b.To)
+		text = fmt.Sprintf("move of shard %d from group %d to group %d", b.Shard, b.From, b.To)
 	case SetNodeState:
-		what = fmt.Sprintf("node %d is %v", b.Node, b.State)
+		text = fmt.Sprintf("node %d is %v", b.Node, b.State)
 	case SetPreferred:
-		what = fmt.Sprintf("preference of node %d as leader of group %d", b.Node, b.Group)
+		text = fmt.Sprintf("preference of node %d as leader of group %d", b.Node, b.Group)
 	case DestroyGroup:
-		what = fmt.Sprintf("removal of group %d", b.Group)
+		text = fmt.Sprintf("removal of group %d", b.Group)
 	}
-	return what
+	return text
 }
 
 // outcomeText describes an operation and its outcome.
 func outcomeText(s *State, o Operation, id OperationID) string {
-	what := OperationText(o)
+	description := OperationText(o)
 	if id == 0 {
-		return fmt.Sprintf("%s: %s: refused, because the state had changed", what, o.Reason)
+		return fmt.Sprintf("%s: %s: refused, because the state had changed", description, o.Reason)
 	}
-	return fmt.Sprintf("operation %d: %s: %s: %s", id, what, o.Reason, endText(s, o, id))
+	return fmt.Sprintf("operation %d: %s: %s: %s", id, description, o.Reason, endText(s, o, id))
 }
 
 // endText says how an operation ended.
@@ -199,13 +200,13 @@ func endText(s *State, o Operation, id OperationID) string {
 	if _, onGroup := o.Body.onGroup(); !onGroup && !isMove {
 		return "took effect at once"
 	} else if i < 0 {
-		return endUnknown
+		return endUnknownText
 	}
-	word := "done"
+	outcome := "done"
 	if strings.HasSuffix(s.Events[i].Kind, "-refused") {
-		word = "not done"
+		outcome = "not done"
 	}
-	return fmt.Sprintf("%s at %s (%s)", word, TimeText(s.Events[i].Time), strings.TrimPrefix(s.Events[i].Reason, fmt.Sprintf("operation %d: ", id)))
+	return fmt.Sprintf("%s at %s (%s)", outcome, TimeText(s.Events[i].Time), strings.TrimPrefix(s.Events[i].Reason, fmt.Sprintf("operation %d: ", id)))
 }
 
 func moveText(m Move) string {
@@ -222,7 +223,7 @@ func moveText(m Move) string {
 
 // addOrderedMoves adds the moves that an order has started.
 func (x *Explanation) addOrderedMoves(s *State, id DecisionID) {
-	d, _ := s.decisionOf(id)
+	d, _ := s.findDecision(id)
 	for _, m := range s.Moves {
 		if m.Decision == id && d.Order != nil {
 			x.addFact("move %d of shard %d from group %d to group %d: %s", m.ID, m.Shard, m.From, m.To, moveText(m))
@@ -248,11 +249,11 @@ func (x *Explanation) addEffect(s *State, inputs scene, d *Decision) {
 	if replicas := inputs.state.replicasAt(node); replicas > 0 {
 		x.addFact("expected: the %d replicas of node %d move to other nodes; %d are left", replicas, node, s.replicasAt(node))
 	}
-	after, _, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{order})
-	before, newOwners := inputs.state.owners(), after.owners()
+	stateAfter, _, _ := apply(inputs.state, inputs.state.Applied+1, d.Time, []Command{order})
+	oldOwners, newOwners := inputs.state.owners(), stateAfter.owners()
 	targets := make(map[shardmap.ShardID]raft.GroupID)
-	for i := range before {
-		if before[i] != newOwners[i] {
+	for i := range oldOwners {
+		if oldOwners[i] != newOwners[i] {
 			targets[shardmap.ShardID(i)] = newOwners[i]
 		}
 	}
@@ -265,7 +266,7 @@ func (x *Explanation) addEffect(s *State, inputs scene, d *Decision) {
 			arrived++
 		}
 	}
-	x.addFact("expected: config %d assigns %d shards to other groups; %d have arrived", after.Config().Num, len(targets), arrived)
+	x.addFact("expected: config %d assigns %d shards to other groups; %d have arrived", stateAfter.Config().Num, len(targets), arrived)
 	var decisions []string
 	for _, m := range s.Moves {
 		if text := fmt.Sprint(m.Decision); m.Decision > d.ID && targets[m.Shard] == m.To && !slices.Contains(decisions, text) {
@@ -297,28 +298,30 @@ func (x *Explanation) addReassignEffect(s *State, d *Decision) {
 		if s.Config().Num > configNum {
 			x.addFact("its effect was not measured, because config %d came before the loads had settled", configNum+1)
 		} else {
-			x.addFact("its effect is measured when no shard has moved for %v", loadSettle)
+			x.addFact("its effect is measured when no shard has moved for %v", loadSettleTime)
 		}
 	}
 }
 
-// configsUntil returns the stored configs that precede the given latest ones, followed by those.
+// configsUntil restores the history of configs for a decision, whose inputs hold only the config that was current then.
+// It returns the stored configs that are older than the given ones, followed by the given ones.
 func (s *State) configsUntil(latest []Config) []Config {
 	if len(latest) == 0 {
 		return nil
 	}
-	before := slices.IndexFunc(s.Configs, func(c Config) bool { return c.Num >= latest[0].Num })
-	if before < 0 {
-		before = len(s.Configs)
+	olderCount := slices.IndexFunc(s.Configs, func(c Config) bool { return c.Num >= latest[0].Num })
+	if olderCount < 0 {
+		olderCount = len(s.Configs)
 	}
-	return append(slices.Clone(s.Configs[:before]), latest...)
+	return append(slices.Clone(s.Configs[:olderCount]), latest...)
 }
 
-// addParts explains the first subjects of the decision, as of its time.
+// addParts explains up to explainedParts of the shards and groups that the decision concerns, as they were when it was
+// made.
 func (x *Explanation) addParts(inputs scene, d *Decision) {
 	add := func(part *Explanation, err error) {
-		same := func(p *Explanation) bool { return p.Subject == part.Subject }
-		if err == nil && len(x.Parts) < explainedParts && !slices.ContainsFunc(x.Parts, same) {
+		hasSameSubject := func(p *Explanation) bool { return p.Subject == part.Subject }
+		if err == nil && len(x.Parts) < explainedParts && !slices.ContainsFunc(x.Parts, hasSameSubject) {
 			part.Events = nil
 			x.Parts = append(x.Parts, part)
 		}
@@ -349,15 +352,15 @@ func (x *Explanation) addParts(inputs scene, d *Decision) {
 }
 
 // explainReassigned says why the balancing of loads chose a group for a shard.
-func explainReassigned(inputs *State, o Observed, moved Reassigned, reason string) *Explanation {
+func explainReassigned(state *State, o Observed, moved Reassigned, reason string) *Explanation {
 	x := &Explanation{Subject: subjectShard(moved.Shard)}
-	p, from := newPlanner(inputs, o), inputs.Shards[moved.Shard].Group
+	p, from := newPlanner(state, o), state.Shards[moved.Shard].Group
 	x.addFact("it was assigned from group %d to group %d: %s", from, moved.To, reason)
-	x.addLoad(inputs, p, moved.Shard)
-	for _, g := range inputs.replicaGroups() {
+	x.addLoad(state, p, moved.Shard)
+	for _, g := range state.dataGroups() {
 		c := Candidate{ID: uint64(g.ID), Chosen: g.ID == moved.To}
-		observed, _ := p.group(g.ID)
-		switch load := loadAt(inputs, observed); {
+		observed, _ := p.observedGroup(g.ID)
+		switch load := servedLoad(state, observed); {
 		case c.Chosen:
 			c.pro("its load was %d; a shard goes to the group with the lowest load, counting the shards that the same plan gave it before", load)
 		case g.ID == from:
@@ -373,7 +376,7 @@ func explainReassigned(inputs *State, o Observed, moved Reassigned, reason strin
 }
 
 // explainPlacement says why new groups were placed on their nodes.
-func explainPlacement(inputs *State, order AddGroups) *Explanation {
+func explainPlacement(state *State, order AddGroups) *Explanation {
 	x := &Explanation{Subject: "the nodes of the new groups"}
 	x.addFact("replicas go to the nodes with the fewest replicas for the size of their disks, and those of a group to different zones if possible")
 	newReplicas := make(map[raft.NodeID]int)
@@ -385,9 +388,9 @@ func explainPlacement(inputs *State, order AddGroups) *Explanation {
 			newReplicas[id]++
 		}
 	}
-	for _, n := range inputs.Nodes {
+	for _, n := range state.Nodes {
 		c := Candidate{ID: uint64(n.ID), Name: n.Name, Chosen: newReplicas[n.ID] > 0}
-		holdings := fmt.Sprintf("it had %d replicas, in zone %q", inputs.replicasAt(n.ID), n.Zone)
+		holdings := fmt.Sprintf("it had %d replicas, in zone %q", state.replicasAt(n.ID), n.Zone)
 		switch {
 		case n.State == shardmap.NodeRemoved:
 			continue

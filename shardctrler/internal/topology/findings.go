@@ -11,14 +11,16 @@ import (
 
 // The kinds of findings are also the kinds of their events.
 const (
-	FindingDamaged   = "damage-found"
+	FindingDamaged = "damage-found"
+	// FindingDifferent means that the replicas of a group differ.
 	FindingDifferent = "replicas-differ"
 	FindingRepaired  = "damage-repaired"
-	FindingLost      = "repair-impossible"
+	// FindingLost means that data is lost, because the damage cannot be repaired.
+	FindingLost = "repair-impossible"
 )
 
 const (
-	// findingsKept bounds Checks.Findings.
+	// findingsKept is how many of the latest findings the state keeps, in Checks.Findings.
 	findingsKept = 8
 	// A node's findings cause at most findingEvents events within findingWindow. Further ones are only counted, so
 	// that a dying disk does not push all other events out of the event log.
@@ -45,7 +47,8 @@ type Journal struct {
 	Node raft.NodeID
 	// Number is the number of the last recorded finding.
 	Number uint64
-	// Events counts the findings in the window that began at Since.
+	// The field Since is when the current findingWindow began, in Unix milliseconds. The field Events counts the
+	// findings in that window, including those that caused no event.
 	Since  int64
 	Events uint64
 }

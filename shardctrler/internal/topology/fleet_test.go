@@ -43,36 +43,40 @@ type fleet struct {
 	distort func(*Observed)
 	// notes are the notes of the last plan.
 	notes Notes
-	// planned counts the planned operations.
-	planned int
+	// plannedCount counts the planned operations.
+	plannedCount int
 }
 
 func newFleet(t testing.TB, initCmd Init, bytes int64, nodes []machine) *fleet {
 	initCmd.ClusterID, initCmd.Level, initCmd.First = "fleet", cmp.Or(initCmd.Level, protocol.Level5), registrationOf("n1")
 	initCmd.First.Zone = nodes[0].zone
 	f := &fleet{t: t, dryRun: newDryRun(new(State), Observed{}), distort: func(*Observed) {}}
-	f.bytes = make([]int64, initCmd.Shards)
-	f.must(initCmd)
+	f.shardBytes = make([]int64, initCmd.Shards)
+	f.mustOrder(initCmd)
 	f.start(nodes[0])
 	f.join(nodes[1:]...)
 	f.settle()
 	f.resize(bytes)
 	f.settle()
-	f.copied = 0
+	f.copiedBytes = 0
 	return f
 }
 
-// auto returns an Init with which the planner chooses the number of groups. With fixed, that number stays as given.
-func auto(shards uint64) Init  { return Init{Shards: shards, Replicas: 3, Groups: 4, AutoGroups: true} }
-func fixed(groups uint64) Init { return Init{Shards: 1024, Replicas: 3, Groups: groups} }
+// autoGroups returns an Init with which the planner chooses the number of groups. With fixedGroups, that number stays
+// as given.
+func autoGroups(shards uint64) Init {
+	return Init{Shards: shards, Replicas: 3, Groups: 4, AutoGroups: true}
+}
+func fixedGroups(groups uint64) Init { return Init{Shards: 1024, Replicas: 3, Groups: groups} }
 
-func (f *fleet) must(c Command) {
+func (f *fleet) mustOrder(c Command) {
 	f.t.Helper()
 	if err := f.order(c); err != nil {
-		f.t.Fatalf("%+v: %v", c, err)
+		f.t.Fatalf("the command %+v was refused: %v", c, err)
 	}
 }
 
+// order applies an operator's command, unless the disks lack room for it.
 func (f *fleet) order(c Command) error {
 	if err := CheckRoom(f.state, f.observe(), c); err != nil {
 		return err
@@ -80,29 +84,31 @@ func (f *fleet) order(c Command) error {
 	return f.apply(c)
 }
 
+// start adds the observation of the node that has registered last.
 func (f *fleet) start(m machine) {
-	f.now.Nodes = append(f.now.Nodes, ObservedNode{ID: f.state.LastNode, Alive: true, Ready: true, Cores: m.cores,
+	f.observed.Nodes = append(f.observed.Nodes, ObservedNode{ID: f.state.LastNode, Alive: true, Ready: true, Cores: m.cores,
 		Disk: Disk{Free: m.disk, Total: m.disk, Reserve: min(512*mb, m.disk/4)}})
 }
 
+// join registers and starts a node for each machine.
 func (f *fleet) join(nodes ...machine) {
 	for _, m := range nodes {
 		r := registrationOf(fmt.Sprint("n", f.state.LastNode+1))
 		r.Zone = m.zone
-		f.must(Register{Registration: r, Highest: f.state.Level})
+		f.mustOrder(Register{Registration: r, Highest: f.state.Level})
 		f.start(m)
 	}
 }
 
 // resize spreads the given number of bytes evenly over the shards.
 func (f *fleet) resize(bytes int64) {
-	for i := range f.bytes {
-		f.bytes[i] = bytes / int64(len(f.bytes))
+	for i := range f.shardBytes {
+		f.shardBytes[i] = bytes / int64(len(f.shardBytes))
 	}
 }
 
-func (f *fleet) data() (bytes int64) {
-	for _, b := range f.bytes {
+func (f *fleet) dataBytes() (bytes int64) {
+	for _, b := range f.shardBytes {
 		bytes += b
 	}
 	return bytes
@@ -110,8 +116,8 @@ func (f *fleet) data() (bytes int64) {
 
 // silence makes the selected nodes silent for d. If d is 0, they are alive again.
 func (f *fleet) silence(d time.Duration, selected func(Node) bool) {
-	for i := range f.now.Nodes {
-		observed := &f.now.Nodes[i]
+	for i := range f.observed.Nodes {
+		observed := &f.observed.Nodes[i]
 		if n, _ := f.state.node(observed.ID); selected(n) {
 			observed.Alive, observed.Ready, observed.Silent = d == 0, d == 0, d
 		}
@@ -120,10 +126,10 @@ func (f *fleet) silence(d time.Duration, selected func(Node) bool) {
 
 func inZone(zone string) func(Node) bool { return func(n Node) bool { return n.Zone == zone } }
 
-// load gives every shard the base load, plus its entry in the map hot.
-func (f *fleet) load(baseLoad uint64, hot map[shardmap.ShardID]uint64) {
+// setLoads gives every shard the base load, plus its entry in the map hot.
+func (f *fleet) setLoads(baseLoad uint64, hot map[shardmap.ShardID]uint64) {
 	f.loads = nil
-	for i := range shardmap.ShardID(len(f.bytes)) {
+	for i := range shardmap.ShardID(len(f.shardBytes)) {
 		f.loads = append(f.loads, ShardLoad{Shard: i, Reads: baseLoad + hot[i]})
 	}
 }
@@ -134,7 +140,7 @@ func (f *fleet) plannerInput() Observed {
 	overloaded := Overloaded(f.state, o)
 	for i := range o.Groups {
 		if overloaded[o.Groups[i].ID] {
-			o.Groups[i].Over = loadSettle
+			o.Groups[i].Over = loadSettleTime
 		}
 	}
 	f.distort(&o)
@@ -150,11 +156,11 @@ func (f *fleet) step() bool {
 	if len(planned) == 0 && len(f.state.Operations) == 0 && len(f.state.MovingShards()) == 0 {
 		return false
 	}
-	f.planned += len(planned)
+	f.plannedCount += len(planned)
 	commit := Commit{Operations: planned}
 	// Skip the replay in large clusters, because it takes as long as the plan.
-	replays := len(f.state.Nodes) <= 20
-	if replays {
+	shouldReplay := len(f.state.Nodes) <= 20
+	if shouldReplay {
 		commit = CommitPlan(f.state, o, planned)
 	}
 	f.index++
@@ -164,7 +170,7 @@ func (f *fleet) step() bool {
 			f.t.Fatalf("%s (%s) is refused: %v", OperationText(planned[i]), planned[i].Reason, err)
 		}
 	}
-	if replays && len(planned) > 0 {
+	if shouldReplay && len(planned) > 0 {
 		if difference, err := next.Decisions[len(next.Decisions)-1].Replay(); difference != "" || err != nil {
 			f.t.Fatalf("the replay differs: %s, %v", difference, err)
 		}
@@ -176,7 +182,7 @@ func (f *fleet) step() bool {
 		f.t.Fatal(err)
 	}
 	for id, bytes := range f.storedBytes() {
-		if disk := f.now.node(id).Disk.Total; bytes > before[id] && float64(bytes) > fillMax*float64(disk)+1 {
+		if disk := f.observed.node(id).Disk.Total; bytes > before[id] && float64(bytes) > fillMax*float64(disk)+1 {
 			f.t.Fatalf("node %d is filled from %d to %d of %d bytes", id, before[id], bytes, disk)
 		}
 	}
@@ -190,11 +196,11 @@ func (f *fleet) checkSecondCopies(stored map[raft.NodeID]int64) {
 	for _, m := range f.state.MovingShards() {
 		to, _ := f.state.Group(m.To)
 		for _, member := range to.Members {
-			arriving[member.Node] += f.bytes[m.Shard]
+			arriving[member.Node] += f.shardBytes[m.Shard]
 		}
 	}
 	for id, bytes := range arriving {
-		disk, storedBytes := float64(f.now.node(id).Disk.Total), float64(stored[id])
+		disk, storedBytes := float64(f.observed.node(id).Disk.Total), float64(stored[id])
 		if f.state.Has(protocol.Level5) && float64(bytes) > max(fillMax*disk-storedBytes, lendablePart*(disk-storedBytes))+1 {
 			f.t.Fatalf("node %d has %.0f of %.0f bytes, and gets %d more", id, storedBytes, disk, bytes)
 		}
@@ -211,33 +217,33 @@ func (f *fleet) settle() {
 	}
 }
 
-// copies runs the planner until it has nothing left to do, and returns how many times the data was copied since the
-// last call.
-func (f *fleet) copies() float64 {
+// settleAndCountCopies runs the planner until it has nothing left to do, and returns how many times the data was copied
+// since the last call.
+func (f *fleet) settleAndCountCopies() float64 {
 	f.t.Helper()
 	f.settle()
-	copied := f.copied
-	f.copied = 0
-	return float64(copied) / float64(f.data())
+	copied := f.copiedBytes
+	f.copiedBytes = 0
+	return float64(copied) / float64(f.dataBytes())
 }
 
 // ledBytes returns the size of the groups that each node should lead.
 func (f *fleet) ledBytes() map[raft.NodeID]int64 {
 	groups, led := f.groupBytes(), make(map[raft.NodeID]int64)
-	for _, g := range f.state.replicaGroups() {
+	for _, g := range f.state.dataGroups() {
 		led[g.Preferred] += groups[g.ID]
 	}
 	return led
 }
 
-// spreadOf returns the largest deviation of a node that is up from the mean, as a fraction of the mean.
-func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (deviation float64) {
-	up := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
+// largestDeviation returns the largest deviation of a node that is up from the mean, as a fraction of the mean.
+func (f *fleet) largestDeviation(bytes map[raft.NodeID]int64) (deviation float64) {
+	upNodes := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.State != shardmap.NodeUp })
 	mean := 0.0
-	for _, n := range up {
-		mean += float64(bytes[n.ID]) / float64(len(up))
+	for _, n := range upNodes {
+		mean += float64(bytes[n.ID]) / float64(len(upNodes))
 	}
-	for _, n := range up {
+	for _, n := range upNodes {
 		deviation = max(deviation, math.Abs(float64(bytes[n.ID])/mean-1))
 	}
 	return deviation
@@ -247,15 +253,15 @@ func (f *fleet) spreadOf(bytes map[raft.NodeID]int64) (deviation float64) {
 // much in size, because the smallest zone still has a copy of everything.
 func (f *fleet) checkEven(when string) {
 	f.t.Helper()
-	stored, led := f.spreadOf(f.storedBytes()), f.spreadOf(f.ledBytes())
+	stored, led := f.largestDeviation(f.storedBytes()), f.largestDeviation(f.ledBytes())
 	limit := 0.15
-	live := newPlanner(f.state, f.observe()).live
-	if zones := slices.Collect(maps.Values(zonesOf(live))); len(zones) == 3 {
+	live := newPlanner(f.state, f.observe()).liveSites
+	if zones := slices.Collect(maps.Values(countByZone(live))); len(zones) == 3 {
 		limit = max(limit, float64(len(live))/float64(3*slices.Min(zones))-1+0.09)
 	}
 	if stored > limit || led > 0.15 {
 		f.t.Errorf("%s: with %d groups, stored bytes differ by %.0f %% from the mean, and led bytes by %.0f %%",
-			when, len(f.state.replicaGroups()), 100*stored, 100*led)
+			when, len(f.state.dataGroups()), 100*stored, 100*led)
 	}
 	f.checkZones(when)
 }
@@ -269,11 +275,11 @@ func (f *fleet) checkZones(when string) {
 			n, _ := f.state.node(m.Node)
 			zones[n.Zone]++
 			if 2*zones[n.Zone] >= len(g.Members) || m.Learner || n.State != shardmap.NodeUp {
-				f.t.Fatalf("%s: group %d has %s, with %d in zone %s", when, g.ID, membersText(g.Members), zones[n.Zone], n.Zone)
+				f.t.Fatalf("%s: group %d has the members %s, with %d in zone %s; want only voters that are up, and a minority in each zone", when, g.ID, membersText(g.Members), zones[n.Zone], n.Zone)
 			}
 		}
 		if g.ID != raft.ConfigGroup && len(g.Members) != int(f.state.Policy.Replicas) {
-			f.t.Fatalf("%s: group %d has %s", when, g.ID, membersText(g.Members))
+			f.t.Fatalf("%s: group %d has the members %s, which is not the configured number of replicas", when, g.ID, membersText(g.Members))
 		}
 	}
 }
@@ -283,10 +289,10 @@ func (f *fleet) shrinkTo(lastID raft.NodeID) {
 	f.t.Helper()
 	leaving := slices.DeleteFunc(slices.Clone(f.state.Nodes), func(n Node) bool { return n.ID <= lastID || n.State == shardmap.NodeRemoved })
 	for _, n := range leaving {
-		f.must(DrainNode{Node: n.ID})
+		f.mustOrder(DrainNode{Node: n.ID})
 	}
 	f.settle()
 	for _, n := range leaving {
-		f.must(RemoveNode{Node: n.ID})
+		f.mustOrder(RemoveNode{Node: n.ID})
 	}
 }

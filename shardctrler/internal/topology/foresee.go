@@ -12,48 +12,50 @@ import (
 type dryRun struct {
 	state *State
 	index raft.Index
-	now   Observed
+	// observed holds the nodes and their disks as they were at the start.
+	observed Observed
 	// members holds the membership of each group according to its own log.
 	members map[raft.GroupID][]shardmap.Member
 	leaders map[raft.GroupID]raft.NodeID
 
-	// bytes holds the size of each shard.
-	bytes []int64
+	// shardBytes holds the size of each shard.
+	shardBytes []int64
 	// loads is sorted by shard.
 	loads []ShardLoad
-	// stored is what each node stored when the disks in the field now were measured.
-	stored map[raft.NodeID]int64
-	copied int64
+	// storedAtStart is how many bytes each node stored when the disks in the field observed were measured.
+	storedAtStart map[raft.NodeID]int64
+	// copiedBytes is the total size of all simulated copies.
+	copiedBytes int64
 }
 
 func newDryRun(s *State, o Observed) *dryRun {
 	o = o.atLevel(s)
-	f := &dryRun{state: s, index: s.Revision, now: Observed{Nodes: slices.Clone(o.Nodes), ZonesArriving: o.ZonesArriving}, bytes: sizesOf(s, o).bytes,
+	f := &dryRun{state: s, index: s.Revision, observed: Observed{Nodes: slices.Clone(o.Nodes), ZonesArriving: o.ZonesArriving}, shardBytes: sizesOf(s, o).bytes,
 		members: make(map[raft.GroupID][]shardmap.Member), leaders: make(map[raft.GroupID]raft.NodeID)}
 	for _, g := range o.Groups {
 		f.leaders[g.ID] = g.Leader
-		f.loads = append(f.loads, ownLoads(s.Shards, g.ID, g.Loads)...)
+		f.loads = append(f.loads, servedShardLoads(s.Shards, g.ID, g.Loads)...)
 	}
 	slices.SortFunc(f.loads, func(a, b ShardLoad) int { return cmp.Compare(a.Shard, b.Shard) })
-	f.stored = f.storedBytes()
+	f.storedAtStart = f.storedBytes()
 	return f
 }
 
 // assumeMedianHardware gives the median cores and disk to each node that has not reported its own.
 func (f *dryRun) assumeMedianHardware() {
 	var cores, millicores, disks, rooms, reserves []uint64
-	for _, n := range f.now.Nodes {
+	for _, n := range f.observed.Nodes {
 		if n.Cores > 0 {
 			cores = append(cores, n.Cores)
 			disks = append(disks, n.Disk.Total)
 			reserves = append(reserves, n.Disk.Reserve)
 			millicores = append(millicores, n.Millicores)
-			rooms = append(rooms, n.Disk.Free+uint64(f.stored[n.ID]))
+			rooms = append(rooms, n.Disk.Free+uint64(f.storedAtStart[n.ID]))
 		}
 	}
-	for i := range f.now.Nodes {
-		if n := &f.now.Nodes[i]; n.Cores == 0 {
-			free := max(0, int64(median(rooms))-f.stored[n.ID])
+	for i := range f.observed.Nodes {
+		if n := &f.observed.Nodes[i]; n.Cores == 0 {
+			free := max(0, int64(median(rooms))-f.storedAtStart[n.ID])
 			n.Millicores = median(millicores)
 			n.Cores, n.Disk = max(1, median(cores)), Disk{Free: uint64(free), Total: median(disks), Reserve: median(reserves)}
 		}
@@ -64,7 +66,7 @@ func (f *dryRun) assumeMedianHardware() {
 func (f *dryRun) groupBytes() map[raft.GroupID]int64 {
 	groups := make(map[raft.GroupID]int64, len(f.state.Groups))
 	for i, assignment := range f.state.Shards {
-		groups[assignment.Group] += f.bytes[i]
+		groups[assignment.Group] += f.shardBytes[i]
 	}
 	return groups
 }
@@ -82,19 +84,19 @@ func (f *dryRun) storedBytes() map[raft.NodeID]int64 {
 	return stored
 }
 
-// sizes returns what the leaders would report.
+// sizes returns the sizes of the groups, as their leaders would report them.
 func (f *dryRun) sizes() map[raft.GroupID]GroupSize {
 	sizes := make(map[raft.GroupID]GroupSize, len(f.state.Groups))
 	shards := make(map[raft.GroupID][]int64, len(f.state.Groups))
 	for i, assignment := range f.state.Shards {
-		shards[assignment.Group] = append(shards[assignment.Group], f.bytes[i])
+		shards[assignment.Group] = append(shards[assignment.Group], f.shardBytes[i])
 	}
 	for id, bytes := range shards {
 		sizes[id] = GroupSize{Known: true, Usual: uint64(median(bytes))}
 	}
 	for i, assignment := range f.state.Shards {
-		if size := sizes[assignment.Group]; uint64(f.bytes[i]) != size.Usual {
-			size.Unusual = append(size.Unusual, ShardSize{shardmap.ShardID(i), uint64(f.bytes[i])})
+		if size := sizes[assignment.Group]; uint64(f.shardBytes[i]) != size.Usual {
+			size.Unusual = append(size.Unusual, ShardSize{shardmap.ShardID(i), uint64(f.shardBytes[i])})
 			sizes[assignment.Group] = size
 		}
 	}
@@ -114,39 +116,39 @@ func (f *dryRun) apply(commands ...Command) error {
 }
 
 func (f *dryRun) alive(id raft.NodeID) bool {
-	return f.now.node(id).Alive
+	return f.observed.node(id).Alive
 }
 
 // leader returns the node that would lead a group, or 0 if the group has no majority.
 func (f *dryRun) leader(id raft.GroupID) raft.NodeID {
-	voters, up, first := 0, 0, raft.NodeID(0)
+	voters, liveVoters, leaderNode := 0, 0, raft.NodeID(0)
 	for _, m := range f.members[id] {
 		if m.Learner {
 			continue
 		}
 		voters++
 		if f.alive(m.Node) {
-			up++
-			if first == 0 || m.Node == f.leaders[id] {
-				first = m.Node
+			liveVoters++
+			if leaderNode == 0 || m.Node == f.leaders[id] {
+				leaderNode = m.Node
 			}
 		}
 	}
-	if up <= voters/2 {
+	if liveVoters <= voters/2 {
 		return 0
 	}
-	f.leaders[id] = first
-	return first
+	f.leaders[id] = leaderNode
+	return leaderNode
 }
 
 // observe returns what the planner would see after a long wait. No group counts as overloaded, so no shard moves
 // because of its load.
 func (f *dryRun) observe() Observed {
-	o := Observed{Nodes: slices.Clone(f.now.Nodes), Quiet: loadSettle, Steady: joinWait, ZonesArriving: f.now.ZonesArriving}
+	o := Observed{Nodes: slices.Clone(f.observed.Nodes), Quiet: loadSettleTime, Steady: joinWait, ZonesArriving: f.observed.ZonesArriving}
 	stored, sizes := f.storedBytes(), f.sizes()
 	for i := range o.Nodes {
 		n := &o.Nodes[i]
-		n.Disk.Free = uint64(max(0, int64(n.Disk.Free)+f.stored[n.ID]-stored[n.ID]))
+		n.Disk.Free = uint64(max(0, int64(n.Disk.Free)+f.storedAtStart[n.ID]-stored[n.ID]))
 	}
 	loads := make(map[raft.GroupID][]ShardLoad)
 	for _, l := range f.loads {
@@ -161,7 +163,7 @@ func (f *dryRun) observe() Observed {
 		if leader == 0 {
 			continue
 		}
-		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader, Measured: loadSettle, Loads: loads[g.ID], Size: sizes[g.ID]}
+		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: leader, Measured: loadSettleTime, Loads: loads[g.ID], Size: sizes[g.ID]}
 		for _, m := range f.members[g.ID] {
 			lag := int64(0)
 			if !f.alive(m.Node) {
@@ -174,7 +176,7 @@ func (f *dryRun) observe() Observed {
 	return o
 }
 
-// carryOut completes all pending operations and moves at once. Moves do not wait for their turn.
+// carryOut completes all pending operations and moves at once. It ignores the limits on concurrent moves.
 func (f *dryRun) carryOut() error {
 	var commands []Command
 	groups := f.groupBytes()
@@ -187,7 +189,7 @@ func (f *dryRun) carryOut() error {
 		switch b := o.Body.(type) {
 		case ChangeMembership:
 			if hasLeader {
-				f.copied += int64(b.Added) * groups[id]
+				f.copiedBytes += int64(b.Added) * groups[id]
 				f.members[id] = slices.Clone(b.Members)
 				commands = append(commands, Observe{Group: id, Epoch: b.Epoch + 1, Members: b.Members})
 				continue
@@ -214,7 +216,7 @@ func (f *dryRun) carryOut() error {
 		state := MoveCancelled
 		if !m.Cancel {
 			state = MoveDone
-			f.copied += int64(len(f.members[m.To])) * f.bytes[m.Shard]
+			f.copiedBytes += int64(len(f.members[m.To])) * f.shardBytes[m.Shard]
 		}
 		commands = append(commands, ReportMove{Move: m.ID, State: state, Bytes: -1})
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
+// recordBirth records that a group has received its first shards.
 func (d *draft) recordBirth(id raft.GroupID) {
 	if g, ok := d.Group(id); ok && !g.Born {
 		g.Born = true
@@ -46,8 +47,9 @@ func (d *draft) createGroup(g NewGroup, initial bool) raft.GroupID {
 	return group.ID
 }
 
+// checkCreate refuses a CreateGroups if there are groups already, or if it does not match the policy.
 func (d *draft) checkCreate(c CreateGroups) error {
-	if len(d.replicaGroups()) > 0 || len(d.Configs) > 0 {
+	if len(d.dataGroups()) > 0 || len(d.Configs) > 0 {
 		return Stalef("the first groups exist already")
 	}
 	if uint64(len(c.Groups)) != d.Policy.Groups || len(c.Owners) != len(d.Shards) || len(c.Groups) >= groupsMax {
@@ -115,7 +117,7 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 			return Added{}, err
 		}
 	}
-	d.fixGroups()
+	d.turnOffAutoGroups()
 	var added Added
 	for _, g := range c.Groups {
 		added.Groups = append(added.Groups, d.createGroup(g, false))
@@ -130,12 +132,12 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	return added, nil
 }
 
-// Join returns the command that adds n groups on the emptiest live nodes. The command is refused unless the given
-// config number is the latest. The number 0 skips that check.
+// Join returns the command that adds n groups on the emptiest live nodes. When the command is applied, it is refused
+// unless the given config number is still the latest. The config number 0 skips that check.
 func Join(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
 	p := newPlanner(s, observed)
-	if want := int(s.Policy.Replicas); len(p.live) < want {
-		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.live), want)
+	if want := int(s.Policy.Replicas); len(p.liveSites) < want {
+		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveSites), want)
 	}
 	if n <= 0 || n > groupsAddedMax {
 		return nil, Invalidf("%d groups: want 1 to %d at once", n, groupsAddedMax)
@@ -149,14 +151,14 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	case c.Group == raft.ConfigGroup:
 		return Left{}, Invalidf("group %d is the config group and cannot be removed", c.Group)
 	case !ok:
-		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.replicaGroups()))
+		return Left{}, Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.dataGroups()))
 	case g.Leaving:
 		// This is a retry. The first response may have been lost.
 		return Left{Config: d.Config().Num}, nil
 	case len(d.servingGroups()) == 1:
 		return Left{}, Invalidf("group %d is the last group that takes shards: add another one first with `flotilla group add`", c.Group)
 	}
-	d.fixGroups()
+	d.turnOffAutoGroups()
 	g.Leaving = true
 	d.putGroup(g)
 	reason := fmt.Sprintf("an operator removes group %d", c.Group)
@@ -165,9 +167,9 @@ func (d *draft) removeGroup(c RemoveGroup) (Left, error) {
 	return Left{Config: d.Config().Num}, nil
 }
 
-// rebalance makes a config in which each serving group has its share, with the fewest
-// moves. Shards that are pinned to a group that leaves are no longer pinned.
-func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.assigned(), reason) }
+// rebalance makes a config in which each group that is not being removed has an equal share of the shards, with the
+// fewest moves. Shards that are pinned to a group that leaves are no longer pinned.
+func (d *draft) rebalance(reason string) { d.rebalanceFrom(d.ownersForNewConfig(), reason) }
 
 // rebalanceFrom is like rebalance, but starts from the given owners instead of those in the config.
 func (d *draft) rebalanceFrom(owners []raft.GroupID, reason string) {

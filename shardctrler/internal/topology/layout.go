@@ -9,71 +9,75 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// layout is an index of what each node and each group has. It is built once for each plan, in time that is linear
-// in the size of the cluster. The planner then updates it with each decision.
+// layout is an index of the replicas, shards and bytes of each node and each group. It is built once for each plan, in
+// time that is linear in the size of the cluster. The planner then updates it with each operation that it plans.
 type layout struct {
 	sizes  sizes
 	nodes  map[raft.NodeID]*nodeUse
 	groups map[raft.GroupID]*groupUse
-	// routes is ordered by the first shard of each route.
+	// routes has one element for each pair of groups between which shards must move. It is sorted by the lowest shard
+	// of each.
 	routes []*route
 	// bytes is the size of one copy of all data.
 	bytes int64
-	// changes counts the pending membership changes.
-	changes int
-	// countsTwice is true if a node in both groups of a move needs room for a second copy. That is so from feature level 5 on.
+	// pendingChanges counts the pending membership changes.
+	pendingChanges int
+	// countsTwice is true if a node in both groups of a move needs room for a second copy. The planner allows for that
+	// from feature level 5 on.
 	countsTwice bool
 }
 
-// nodeUse is what a node has, counting pending changes.
+// nodeUse holds the replicas and the disk usage of a node. It includes the effect of pending changes.
 type nodeUse struct {
 	space
 	zone string
-	// size is the capacity relative to the median disk. It is exactly 1 if the capacity is close to the median or
-	// unknown.
-	size float64
+	// relativeSize is the capacity relative to the median disk. It is exactly 1 if the capacity is close to the median
+	// or unknown.
+	relativeSize float64
 	// cores is 1 if the node has not reported its cores.
 	cores float64
-	// replicas is the total weight of the node's replicas, excluding the config group and groups that are being
+	// totalWeight is the total weight of the node's replicas, excluding the config group and groups that are being
 	// removed.
-	replicas float64
-	// count is the number of those replicas.
-	count int
-	// incoming is the number of replicas that the node is receiving.
-	incoming int
+	totalWeight float64
+	// replicaCount is the number of those replicas.
+	replicaCount int
+	// incomingReplicas is the number of replicas that the node is receiving.
+	incomingReplicas int
 }
 
-// add adds replicas of the given weight. A negative number removes them.
+// add counts the given number of replicas, each with the given weight. A negative number of replicas removes them.
 func (n *nodeUse) add(weight float64, replicas int) {
 	if weight > 0 {
-		n.replicas += weight * float64(replicas)
-		n.count += replicas
+		n.totalWeight += weight * float64(replicas)
+		n.replicaCount += replicas
 	}
 }
 
-// fill returns how full the node would be with extraWeight added. If all disks and groups are equal, that is
+// fullness returns how full the node would be with extraWeight added. If all disks and groups are equal, that is
 // the number of replicas.
-func (n *nodeUse) fill(extraWeight float64) float64 { return (n.replicas + extraWeight) / n.size }
+func (n *nodeUse) fullness(extraWeight float64) float64 {
+	return (n.totalWeight + extraWeight) / n.relativeSize
+}
 
-// groupUse is what a group has.
+// groupUse holds the members of a group and the size of its shards.
 type groupUse struct {
 	nodes []raft.NodeID
 	// members is the membership after any pending change.
 	members []shardmap.Member
-	// shards is the number of shards that the group serves.
-	shards int
-	// served is the total size of those shards, in bytes.
-	served int64
-	// largest is the size of the largest of those shards.
-	largest int64
-	// assigned is the total size of the shards that the config assigns to the group.
-	assigned int64
+	// shardCount is the number of shards that the group serves.
+	shardCount int
+	// servedBytes is the total size of those shards, in bytes.
+	servedBytes int64
+	// largestShardBytes is the size of the largest of those shards.
+	largestShardBytes int64
+	// assignedBytes is the total size of the shards that the config assigns to the group.
+	assignedBytes int64
 	// weight is the total weight of the assigned shards.
 	weight float64
-	// replica is the weight of one replica. It is 1 unless the group is far larger than the others. Shard moves
+	// replicaWeight is the weight of one replica. It is 1 unless the group is far larger than the others. Shard moves
 	// even out smaller differences. If replica placement reacted to those too, the two would undo each other's
 	// work.
-	replica float64
+	replicaWeight float64
 }
 
 // route holds the shards that one group serves and that the config assigns to another.
@@ -100,7 +104,7 @@ func layoutOf(s *State, o Observed) layout {
 	for _, op := range s.Operations {
 		if c, ok := op.Body.(ChangeMembership); ok {
 			l.groupUse(c.Group).members = c.Members
-			l.changes++
+			l.pendingChanges++
 		}
 	}
 	l.addShards(s)
@@ -115,7 +119,7 @@ func layoutOf(s *State, o Observed) layout {
 func (l *layout) nodeUse(id raft.NodeID) *nodeUse {
 	n := l.nodes[id]
 	if n == nil {
-		n = &nodeUse{size: 1, cores: 1, space: space{spare: unlimited}}
+		n = &nodeUse{relativeSize: 1, cores: 1, space: space{spareBytes: unlimitedRoom}}
 		l.nodes[id] = n
 	}
 	return n
@@ -133,7 +137,7 @@ func (l *layout) groupUse(id raft.GroupID) *groupUse {
 
 // bytesOf returns the room that a new replica of a group needs.
 func (l *layout) bytesOf(id raft.GroupID) int64 {
-	return max(l.groupUse(id).served, l.groupUse(id).assigned)
+	return max(l.groupUse(id).servedBytes, l.groupUse(id).assignedBytes)
 }
 
 func (l *layout) addShards(s *State) {
@@ -153,10 +157,10 @@ func (l *layout) addShards(s *State) {
 			r.shards = append(r.shards, shard)
 		}
 		l.bytes += bytes
-		from.shards++
-		from.served += bytes
-		from.largest = max(from.largest, bytes)
-		to.assigned += bytes
+		from.shardCount++
+		from.servedBytes += bytes
+		from.largestShardBytes = max(from.largestShardBytes, bytes)
+		to.assignedBytes += bytes
 		to.weight += l.sizes.weight(shard)
 	}
 }
@@ -169,15 +173,15 @@ func (l *layout) addReplicas(s *State) {
 	for _, g := range s.Groups {
 		use := l.groupUse(g.ID)
 		if g.ID != raft.ConfigGroup && !g.Leaving {
-			use.replica = dampen(max(1, use.weight*float64(len(serving))/max(1, totalWeight)))
+			use.replicaWeight = dampen(max(1, use.weight*float64(len(serving))/max(1, totalWeight)))
 		}
 		for _, m := range use.members {
 			if m.Learner {
 				l.addLearner(g.ID, m.Node)
 				continue
 			}
-			l.nodeUse(m.Node).add(use.replica, 1)
-			l.nodeUse(m.Node).stored += use.served
+			l.nodeUse(m.Node).add(use.replicaWeight, 1)
+			l.nodeUse(m.Node).storedBytes += use.servedBytes
 		}
 	}
 }
@@ -185,41 +189,41 @@ func (l *layout) addReplicas(s *State) {
 // addLearner counts a replica that a node is to receive.
 func (l *layout) addLearner(group raft.GroupID, node raft.NodeID) {
 	n := l.nodeUse(node)
-	n.incoming++
-	n.add(l.groupUse(group).replica, 1)
-	n.learning += l.groupUse(group).served
+	n.incomingReplicas++
+	n.add(l.groupUse(group).replicaWeight, 1)
+	n.learnerBytes += l.groupUse(group).servedBytes
 }
 
 // release counts a replica that is to leave a node.
 func (l *layout) release(group raft.GroupID, node raft.NodeID) {
 	n := l.nodeUse(node)
-	n.add(l.groupUse(group).replica, -1)
-	n.released += l.groupUse(group).assigned
+	n.add(l.groupUse(group).replicaWeight, -1)
+	n.releasedBytes += l.groupUse(group).assignedBytes
 }
 
-// sameSize is the fraction of the median disk by which disks may differ and still count as equal.
-const sameSize = 0.05
+// sameSizeTolerance is the fraction of the median disk by which disks may differ and still count as equal.
+const sameSizeTolerance = 0.05
 
 func (l *layout) addDisks(s *State, o Observed) {
 	var capacities []int64
-	for _, seen := range o.Nodes {
-		if n, _ := s.node(seen.ID); n.State == shardmap.NodeRemoved {
+	for _, observed := range o.Nodes {
+		if n, _ := s.node(observed.ID); n.State == shardmap.NodeRemoved {
 			continue
 		}
-		n := l.nodeUse(seen.ID)
-		n.cores = float64(max(1, seen.Cores))
-		if seen.Millicores > 0 {
-			n.cores = min(n.cores, float64(seen.Millicores)/1000)
+		n := l.nodeUse(observed.ID)
+		n.cores = float64(max(1, observed.Cores))
+		if observed.Millicores > 0 {
+			n.cores = min(n.cores, float64(observed.Millicores)/1000)
 		}
-		n.measure(seen.Disk)
+		n.measure(observed.Disk)
 		if n.capacity > 0 {
 			capacities = append(capacities, n.capacity)
 		}
 	}
 	medianCapacity := median(capacities)
 	for _, n := range l.nodes {
-		if size := float64(n.capacity) / float64(max(1, medianCapacity)); n.capacity > 0 && math.Abs(size-1) > sameSize {
-			n.size = size
+		if size := float64(n.capacity) / float64(max(1, medianCapacity)); n.capacity > 0 && math.Abs(size-1) > sameSizeTolerance {
+			n.relativeSize = size
 		}
 	}
 }
@@ -252,20 +256,20 @@ func (l *layout) addMoves(s *State) {
 func (l *layout) addMove(from, to raft.GroupID, bytes int64) {
 	for _, id := range l.groupUse(to).nodes {
 		if l.countsTwice || !slices.Contains(l.groupUse(from).nodes, id) {
-			l.nodeUse(id).moving += bytes
+			l.nodeUse(id).movingBytes += bytes
 		}
 	}
 }
 
-// roomForMove returns the largest shard that could start to move from the nodes of one group to those of another, and
-// the node that limits it.
+// roomForMove returns the size of the largest shard that could start to move from the nodes of one group to those of
+// another, and the node that limits it.
 func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.NodeID) {
 	room = math.MaxInt64
 	for _, id := range to {
 		n := l.nodeUse(id)
 		nodeRoom := n.roomNow()
 		if slices.Contains(from, id) {
-			nodeRoom = l.roomForSecondCopy(n, from, to) - n.learning - n.moving
+			nodeRoom = l.roomForSecondCopy(n, from, to) - n.learnerBytes - n.movingBytes
 		}
 		if nodeRoom < room {
 			room, tightest = nodeRoom, id
@@ -275,34 +279,34 @@ func (l *layout) roomForMove(from, to []raft.NodeID) (room int64, tightest raft.
 }
 
 // roomForSecondCopy returns the room for a shard on a node that is in both groups of its move, and so stores it
-// twice until the move ends. If the move frees another disk, it may borrow space. Otherwise a full cluster could
-// not grow.
+// twice until the move ends. If the move frees space on another node, the second copy may exceed fillMax; see
+// lendablePart. Otherwise a full cluster could not grow.
 func (l *layout) roomForSecondCopy(n *nodeUse, from, to []raft.NodeID) int64 {
 	switch {
 	case !l.countsTwice:
-		return unlimited
-	case len(gainers(from, to)) > 0:
-		return max(n.spare, n.lendable)
+		return unlimitedRoom
+	case len(subtractNodes(from, to)) > 0:
+		return max(n.spareBytes, n.lendableBytes)
 	}
-	return n.spare
+	return n.spareBytes
 }
 
 // assign counts bytes that are to move from the nodes of one group to those of another.
 func (l *layout) assign(from, to []raft.NodeID, bytes int64) {
-	for _, id := range gainers(to, from) {
-		l.nodeUse(id).assigned += bytes
+	for _, id := range subtractNodes(to, from) {
+		l.nodeUse(id).assignedBytes += bytes
 	}
-	for _, id := range gainers(from, to) {
-		l.nodeUse(id).released += bytes
+	for _, id := range subtractNodes(from, to) {
+		l.nodeUse(id).releasedBytes += bytes
 	}
 }
 
-// mayAssign reports whether the nodes of a group have room for more bytes from those of another. The bytes belong to
-// one or more shards, and the argument largest is the size of the largest of them.
-func (l *layout) mayAssign(from, to []raft.NodeID, bytes, largest int64) bool {
+// mayAssign reports whether the nodes of a target group have room for bytes that move there from the nodes of a source
+// group. The bytes may belong to several shards, of which the largest has largestShardBytes.
+func (l *layout) mayAssign(from, to []raft.NodeID, bytes, largestShardBytes int64) bool {
 	return !slices.ContainsFunc(to, func(id raft.NodeID) bool {
 		if slices.Contains(from, id) {
-			return l.roomForSecondCopy(l.nodeUse(id), from, to) < largest
+			return l.roomForSecondCopy(l.nodeUse(id), from, to) < largestShardBytes
 		}
 		return l.nodeUse(id).roomForBalance() < bytes
 	})

@@ -15,14 +15,14 @@ import (
 // [State.Has], and keep the behaviour of earlier levels.
 
 // ErrLevelRose refuses a registration that was proposed before the feature level rose, and
-// does not say which levels the node supports. It can be repeated at once.
+// does not say which levels the node supports. The node can register again at once.
 var ErrLevelRose = errors.New("the cluster's feature level has just risen: register again")
 
 // RaiseLevel raises the feature level of the cluster. It is refused if a member of the cluster is not among Nodes.
 // Its result is nil.
 type RaiseLevel struct {
 	Level uint32
-	// Nodes are the nodes that are prepared for the level.
+	// Nodes are the nodes that support the level and have marked their files with it.
 	Nodes []raft.NodeID
 	// The field By says who asked for the upgrade and why. It appears in the event.
 	By string
@@ -41,8 +41,9 @@ func (d *draft) raiseLevel(c RaiseLevel) error {
 	}
 	previousLevel := d.FeatureLevel()
 	d.setLevel(c.Level)
-	// The config has no owners; see State.assigned.
-	if len(d.replicaGroups()) > 0 && len(d.Config().Owners) == 0 {
+	// At level 1, a recovery may have left a config that assigns no shards. From level 2 on, each config must assign
+	// them all.
+	if len(d.dataGroups()) > 0 && len(d.Config().Owners) == 0 {
 		d.addConfig("the config group was recovered from before its first config: each shard belongs where it is", d.owners(), nil)
 	}
 	d.addEvent("raise-level", "cluster", fmt.Sprintf("from feature level %d to %d, by %s; prepared nodes: %s", previousLevel, c.Level, c.By, IDsText(c.Nodes)))

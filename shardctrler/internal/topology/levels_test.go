@@ -16,7 +16,7 @@ import (
 )
 
 // applyAt applies a command with a time stamp.
-func (r *run) applyAt(stamp time.Duration, c Command) any {
+func (r *testCluster) applyAt(stamp time.Duration, c Command) any {
 	r.index++
 	next, answers, _ := apply(r.state, r.index, stamp.Milliseconds(), []Command{c})
 	r.state = next
@@ -24,7 +24,7 @@ func (r *run) applyAt(stamp time.Duration, c Command) any {
 }
 
 // restored returns the state as a node has it after a restart, or after it has received a snapshot.
-func (r *run) restored(t testing.TB) *State {
+func (r *testCluster) restored(t testing.TB) *State {
 	t.Helper()
 	records := newMemoryRecords()
 	for _, key := range recordKeysOf(r.state) {
@@ -71,18 +71,18 @@ func TestRaiseLevel(t *testing.T) {
 	if _, stored := r.state.record(recordKey{kind: recordLevel}); stored {
 		t.Error("level 1 has a record: nodes of the first release cannot read it")
 	}
-	r.refuses(t, RaiseLevel{Level: 2, Nodes: nodes[:3]}, "node 4 (d)")
-	r.refuses(t, RaiseLevel{Level: 1, Nodes: nodes}, "already")
+	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: nodes[:3]}, "node 4 (d)")
+	r.wantRefusal(t, RaiseLevel{Level: 1, Nodes: nodes}, "already")
 	if r.state.Has(protocol.Level2) || r.state.Revision != revision {
 		t.Fatal("a refused command had an effect")
 	}
-	r.must(t, RaiseLevel{Level: 2, Nodes: nodes, By: "the operator"})
-	r.refuses(t, RaiseLevel{Level: 2, Nodes: nodes}, "already")
+	r.mustApply(t, RaiseLevel{Level: 2, Nodes: nodes, By: "the operator"})
+	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: nodes}, "already")
 	if m := r.state.Map(); m.Level != 2 || m.Revision <= uint64(revision) {
 		t.Errorf("the map has level %d in revision %d, before it was %d", m.Level, m.Revision, revision)
 	}
 	if e := r.state.Events[len(r.state.Events)-1]; e.Kind != "raise-level" || !strings.Contains(e.Reason, "from feature level 1 to 2, by the operator") {
-		t.Errorf("the last event is %+v", e)
+		t.Errorf("the last event is %+v, want a raise-level event that names the levels and the operator", e)
 	}
 	if got := r.restored(t); got.Level != 2 {
 		t.Errorf("after a restart the level is %d", got.Level)
@@ -95,17 +95,17 @@ func TestRaiseLevel(t *testing.T) {
 // A removed node does not block an upgrade, because it can no longer be asked.
 func TestARemovedNodeDoesNotCount(t *testing.T) {
 	r := afterBringUp(t)
-	r.must(t, Register{Registration: registrationOf("e")})
-	r.refuses(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}, "node 5 (e)")
-	r.must(t, RemoveNode{Node: 5})
-	r.must(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	r.mustApply(t, Register{Registration: registrationOf("e")})
+	r.wantRefusal(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}, "node 5 (e)")
+	r.mustApply(t, RemoveNode{Node: 5})
+	r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 }
 
 func TestAClusterCanBeginAtALevel(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	c := initCommand(16, 3, 2)
 	c.Level = 2
-	r.must(t, c)
+	r.mustApply(t, c)
 	if r.state.FeatureLevel() != 2 || r.restored(t).Level != 2 {
 		t.Errorf("it begins at %d, after a restart at %d", r.state.FeatureLevel(), r.restored(t).Level)
 	}
@@ -116,10 +116,10 @@ func TestForeseeANodeAtEachLevel(t *testing.T) {
 	r := afterBringUp(t)
 	for _, raise := range []Command{nil, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}}} {
 		if raise != nil {
-			r.must(t, raise)
+			r.mustApply(t, raise)
 		}
 		if _, err := Foresee(t.Context().Err, r.state, allUp(r.state), WhatIf{Add: []string{"z"}}); err != nil {
-			t.Errorf("at level %d: %v", r.state.FeatureLevel(), err)
+			t.Errorf("at level %d, a dry run that adds a node failed: %v", r.state.FeatureLevel(), err)
 		}
 	}
 }
@@ -128,10 +128,10 @@ func TestForeseeANodeAtEachLevel(t *testing.T) {
 // leader's survey of the members and its proposal are separate steps.
 func TestNoOldNodeAtALevel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRun()
+		r := newTestCluster()
 		r.apply(initCommand(16, 3, 2))
-		// old records whether each node, by random ID, currently runs an old release.
-		old := make(map[string]bool)
+		// isOldRelease records whether each node, by random ID, currently runs an old release.
+		isOldRelease := make(map[string]bool)
 		// surveyed holds the members at the leader's last survey. It is nil if one of them was old.
 		var surveyed []raft.NodeID
 		// unproposed holds the registrations that have been checked but not yet proposed.
@@ -147,10 +147,10 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 				if _, _, err := r.state.CheckRegister(c); err == nil {
 					if _, known := r.state.byRandomID(c.RandomID); known && isOld && surveyed != nil {
-						// The node's files are prepared, so an old build cannot open them.
+						// The survey has marked the node's files with the new level, so an old build cannot open them.
 						continue
 					}
-					old[c.RandomID] = isOld
+					isOldRelease[c.RandomID] = isOld
 					unproposed = append(unproposed, c)
 				}
 			case 1, 2:
@@ -159,10 +159,10 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 					unproposed = unproposed[1:]
 				}
 			case 3:
-				// All members are asked and prepared.
+				// The leader asks all members for their levels, and has them mark their files with the new one.
 				surveyed = nil
 				for _, n := range r.state.Nodes {
-					if old[n.RandomID] {
+					if isOldRelease[n.RandomID] {
 						surveyed = nil
 						break
 					}
@@ -174,7 +174,7 @@ func TestNoOldNodeAtALevel(t *testing.T) {
 				}
 			}
 			for _, n := range r.state.Nodes {
-				if r.state.Has(protocol.Level2) && old[n.RandomID] {
+				if r.state.Has(protocol.Level2) && isOldRelease[n.RandomID] {
 					t.Fatalf("node %s is a member at level 2, and does not support it", n.Name)
 				}
 			}
@@ -188,12 +188,12 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 	for level := uint32(1); level <= 2; level++ {
 		r := afterBringUp(t)
 		if level == 2 {
-			r.must(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+			r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 		}
 		now := time.Duration(r.state.Time) * time.Millisecond
 		r.applyAt(now+ahead, Commit{Operations: []Operation{{Body: SetNodeState{3, shardmap.NodeDown}}}})
 		if n, _ := r.state.node(3); n.State != shardmap.NodeDown {
-			t.Fatalf("node 3 is %+v", n)
+			t.Fatalf("node 3 is %+v, want it down", n)
 		}
 		r.applyAt(now+ahead-500*time.Millisecond, Prefer{Group: 2, Node: 2})
 		if r.state.Time != (now + ahead).Milliseconds() {
@@ -213,7 +213,7 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 			t.Errorf("the time is %d and node 3 is down since %d, want %d", r.state.Time, n.Since, want)
 		}
 		if e := r.state.Events[len(r.state.Events)-1]; e.Kind != "clocks-set-back" || !strings.Contains(e.Reason, "1h59m59s") {
-			t.Errorf("the last event is %+v", e)
+			t.Errorf("the last event is %+v, want a clocks-set-back event with the difference", e)
 		}
 	}
 }
@@ -221,7 +221,7 @@ func TestTimeFollowsClocksBack(t *testing.T) {
 // After the clocks are set back, no time lies in the future, and no move has a negative duration.
 func TestMovesWhenClocksAreSetBack(t *testing.T) {
 	r := afterBringUp(t)
-	r.must(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	r.mustApply(t, RaiseLevel{Level: 2, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	now := time.Duration(r.state.Time) * time.Millisecond
 	assignment := r.state.Shards[0]
 	to := raft.GroupID(2 + 3 - assignment.Group)
@@ -232,7 +232,7 @@ func TestMovesWhenClocksAreSetBack(t *testing.T) {
 	r.applyAt(now+time.Minute, ReportMove{Move: ordered.Move, State: MoveDone, Bytes: 1})
 	m, _ := r.state.Move(ordered.Move)
 	if m.State != MoveDone || m.Started > m.Ended || m.Turn > m.Ended || m.Ended > r.state.Time {
-		t.Errorf("at %d the move is %+v", r.state.Time, m)
+		t.Errorf("at the time %d the move is %+v, want it done, with its times in order and none in the future", r.state.Time, m)
 	}
 	if _, err := CheckExplained(r.state, allUp(r.state), 0); err != nil {
 		t.Error(err)
@@ -241,42 +241,42 @@ func TestMovesWhenClocksAreSetBack(t *testing.T) {
 
 // The config group is recovered from a state without data groups. It adopts two groups, and one of them is removed.
 func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
-	for _, raise := range []string{"never", "at first", "at last"} {
-		t.Run("level 2 "+raise, func(t *testing.T) {
-			r := newRun()
-			r.must(t, initCommand(16, 1, 2))
+	for _, raiseWhen := range []string{"never", "at first", "at last"} {
+		t.Run("level 2 "+raiseWhen, func(t *testing.T) {
+			r := newTestCluster()
+			r.mustApply(t, initCommand(16, 1, 2))
 			raiseCmd := RaiseLevel{Level: 2, Nodes: []raft.NodeID{1}}
-			if raise == "at first" {
-				r.must(t, raiseCmd)
+			if raiseWhen == "at first" {
+				r.mustApply(t, raiseCmd)
 			}
-			r.must(t, TakeOver{ClusterID: "new", From: "cluster"})
-			first := raft.GroupID(r.state.Lost.Groups.After + 1)
+			r.mustApply(t, TakeOver{ClusterID: "new", From: "cluster"})
+			firstGroup := raft.GroupID(r.state.Lost.Groups.After + 1)
 			for i := range raft.GroupID(2) {
-				r.must(t, AdoptGroup{Group: first + i, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1}}})
+				r.mustApply(t, AdoptGroup{Group: firstGroup + i, Epoch: 1, Members: []shardmap.Member{{Replica: 1, Node: 1}}})
 			}
-			r.must(t, RemoveGroup{Group: first})
+			r.mustApply(t, RemoveGroup{Group: firstGroup})
 			Plan(r.state, allUp(r.state))
 			r.state = r.restored(t)
 			for _, shard := range []shardmap.ShardID{0, 15} {
 				if _, err := ExplainShard(r.state, allUp(r.state), shard); err != nil {
 					t.Error(err)
 				}
-				r.apply(OrderMove{Shard: shard, To: first + 1})
+				r.apply(OrderMove{Shard: shard, To: firstGroup + 1})
 			}
 			r.apply(AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1}}}})
-			if raise == "never" {
+			if raiseWhen == "never" {
 				return
 			}
-			if raise == "at last" {
-				r.must(t, raiseCmd)
+			if raiseWhen == "at last" {
+				r.mustApply(t, raiseCmd)
 			}
-			r.settle(t, first)
+			r.settle(t, firstGroup)
 			for i, assignment := range r.state.Shards {
-				if owner := r.state.Config().Owners[i]; assignment.Group != owner || assignment.Group == first {
+				if owner := r.state.Config().Owners[i]; assignment.Group != owner || assignment.Group == firstGroup {
 					t.Errorf("shard %d is at group %d and assigned to %d", i, assignment.Group, owner)
 				}
 			}
-			if _, exists := r.state.Group(first); exists {
+			if _, exists := r.state.Group(firstGroup); exists {
 				t.Error("the group was never removed")
 			}
 		})
@@ -284,7 +284,7 @@ func TestRecoveredFromBeforeTheFirstConfig(t *testing.T) {
 }
 
 // settle carries out plans until nothing is left to plan. The two adopted groups hold alternate shards.
-func (r *run) settle(t *testing.T, first raft.GroupID) {
+func (r *testCluster) settle(t *testing.T, firstGroup raft.GroupID) {
 	t.Helper()
 	for range 200 {
 		for _, o := range slices.Clone(r.state.Operations) {
@@ -292,19 +292,19 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 			case Settle:
 				report := ReportShards{Operation: o.ID, Epoch: 1}
 				for i, assignment := range r.state.Shards {
-					if assignment.Group == b.Group || assignment.Group == 0 && first+raft.GroupID(i%2) == b.Group {
+					if assignment.Group == b.Group || assignment.Group == 0 && firstGroup+raft.GroupID(i%2) == b.Group {
 						report.Shards = append(report.Shards, Claim{Shard: shardmap.ShardID(i), Generation: max(1, assignment.Generation), Serves: true})
 					}
 				}
-				r.must(t, report)
+				r.mustApply(t, report)
 			case ChangeMembership:
-				r.must(t, Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
+				r.mustApply(t, Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 			default:
-				r.must(t, Finish{Operation: o.ID, Done: true})
+				r.mustApply(t, Finish{Operation: o.ID, Done: true})
 			}
 		}
 		for _, m := range r.state.MovesUnderWay() {
-			r.must(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
+			r.mustApply(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
 		}
 		observed := allUp(r.state)
 		for i := range observed.Groups {
@@ -314,7 +314,7 @@ func (r *run) settle(t *testing.T, first raft.GroupID) {
 		if len(planned) == 0 && len(r.state.Operations) == 0 && len(r.state.MovingShards()) == 0 {
 			return
 		}
-		r.must(t, Commit{Operations: planned})
+		r.mustApply(t, Commit{Operations: planned})
 	}
 	t.Fatal("planning does not converge")
 }
@@ -327,7 +327,7 @@ func TestNewerIsNotDamaged(t *testing.T) {
 	for what, b := range map[string][]byte{"a command": withTag(tagReportFindings + 1), "the last tag": withTag(255), "a version": {commandVersion + 1, 1}, "an operation": operation} {
 		_, err := DecodeCommand(b)
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
-			t.Errorf("%s of a newer release: %v", what, err)
+			t.Errorf("decoding %s of a newer release returned %v, want ErrNewerVersion", what, err)
 		}
 	}
 	s := new(State)
@@ -336,20 +336,20 @@ func TestNewerIsNotDamaged(t *testing.T) {
 		"a record's format": s.load(recordKey{kind: recordMeta}.encode(), []byte{recordVersion + 1, 1}),
 	} {
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(fmt.Sprint(err), "malformed") {
-			t.Errorf("%s of a newer release: %v", what, err)
+			t.Errorf("loading %s of a newer release returned %v, want ErrNewerVersion", what, err)
 		}
 	}
 	for what, b := range map[string][]byte{"no tag": withTag(0), "an old version": {commandVersion - 1, 1}, "a cut command": withTag(tagCommit)[:2]} {
 		if _, err := DecodeCommand(b); !errors.Is(err, errMalformed) || errors.Is(err, raft.ErrNewerVersion) {
-			t.Errorf("%s: %v", what, err)
+			t.Errorf("decoding a command with %s returned %v, want errMalformed", what, err)
 		}
 	}
 }
 
 // lastIndexOf returns the index of the last occurrence of a byte, or -1.
-func lastIndexOf(b []byte, what byte) int {
+func lastIndexOf(b []byte, value byte) int {
 	for i := len(b) - 1; i >= 0; i-- {
-		if b[i] == what {
+		if b[i] == value {
 			return i
 		}
 	}

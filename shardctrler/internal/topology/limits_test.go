@@ -12,7 +12,7 @@ import (
 // A cluster whose machines have been replaced for years still accepts new nodes, and still refuses the removed
 // ones.
 func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(16, 1, 1))
 	join := func(name string) raft.NodeID {
 		answer := r.apply(Register{Registration: registrationOf(name)})
@@ -38,20 +38,20 @@ func TestNodesThatWereRemovedDoNotCount(t *testing.T) {
 		}
 	}
 	if len(r.state.Nodes) > nodesMax {
-		t.Errorf("%d nodes are kept", len(r.state.Nodes))
+		t.Errorf("%d nodes are kept, want at most nodesMax", len(r.state.Nodes))
 	}
 }
 
 // If Init accepts a number of groups, the planner must be able to create them, because Init cannot be repeated.
 func TestThePlannerCanCreateAnyGroupCountThatInitAccepts(t *testing.T) {
 	for _, groups := range []uint64{shardmap.ShardsMax, groupsMax - 1} {
-		r := newRun()
+		r := newTestCluster()
 		if err, refused := r.apply(initCommand(shardmap.ShardsMax, 1, groups)).(error); refused {
 			t.Logf("%d groups: %v", groups, err)
 			continue
 		}
 		committed := r.apply(Commit{Operations: Plan(r.state, allUp(r.state))}).(Committed)
-		if err := errors.Join(committed.Refused...); err != nil || len(r.state.replicaGroups()) != int(groups) {
+		if err := errors.Join(committed.Refused...); err != nil || len(r.state.dataGroups()) != int(groups) {
 			t.Errorf("Init accepted %d groups, but they cannot be created: %v", groups, err)
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// loadAt returns the total load of the shards that a group serves.
-func loadAt(s *State, g ObservedGroup) uint64 {
-	g.Loads = ownLoads(s.Shards, g.ID, g.Loads)
-	return g.weight()
+// servedLoad returns the total load of the shards that a group serves.
+func servedLoad(s *State, g ObservedGroup) uint64 {
+	g.Loads = servedShardLoads(s.Shards, g.ID, g.Loads)
+	return g.totalLoad()
 }
 
 // ShardLoad is the smoothed load that clients put on a shard, per second.
@@ -24,20 +24,20 @@ type ShardLoad struct {
 	Bytes uint64
 }
 
-// weight is the load as one number; see shardmap.Load.
-func (l ShardLoad) weight() uint64 { return shardmap.Load(l.Reads, l.Writes, l.Bytes) }
+// total combines the operations and the bytes into one number.
+func (l ShardLoad) total() uint64 { return shardmap.Load(l.Reads, l.Writes, l.Bytes) }
 
-// weight is the load of all reported shards.
-func (g ObservedGroup) weight() (sum uint64) {
+// totalLoad is the load of all reported shards.
+func (g ObservedGroup) totalLoad() (sum uint64) {
 	for _, l := range g.Loads {
-		sum += l.weight()
+		sum += l.total()
 	}
 	return sum
 }
 
-// ownLoads returns the loads of the shards that a group serves. After a move, clients keep sending requests to the
-// old group for a while.
-func ownLoads(shards []shardmap.Assignment, group raft.GroupID, loads []ShardLoad) []ShardLoad {
+// servedShardLoads returns the loads of the shards that a group serves. A group also reports loads of other shards:
+// after a move, clients keep sending requests to the old group for a while.
+func servedShardLoads(shards []shardmap.Assignment, group raft.GroupID, loads []ShardLoad) []ShardLoad {
 	return slices.DeleteFunc(slices.Clone(loads), func(l ShardLoad) bool {
 		return uint64(l.Shard) >= uint64(len(shards)) || shards[l.Shard].Group != group
 	})
@@ -52,7 +52,7 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	if len(r.Shards) == 0 || len(r.Shards) > reassignsMax {
 		return Invalidf("%d shards to be reassigned: it must be 1 to %d", len(r.Shards), reassignsMax)
 	}
-	owners, err := d.reassigned(r.Shards, d.servingGroups())
+	owners, err := d.ownersAfter(r.Shards, d.servingGroups())
 	if err != nil {
 		return err
 	}
@@ -62,6 +62,7 @@ func (d *draft) reassign(o Operation, r Reassign) error {
 	return nil
 }
 
+// noteEffect records that the effect of the last Reassign has been measured.
 func (d *draft) noteEffect(o Operation, n NoteEffect) error {
 	config := d.Config()
 	if config.Num != n.Config || config.Expected.Group == 0 || config.Noted {
@@ -75,5 +76,5 @@ func (d *draft) noteEffect(o Operation, n NoteEffect) error {
 
 // loadText formats a load for a message.
 func loadText(l ShardLoad) string {
-	return fmt.Sprintf("%d, from %d reads, %d writes and %d bytes a second", l.weight(), l.Reads, l.Writes, l.Bytes)
+	return fmt.Sprintf("%d, from %d reads, %d writes and %d bytes a second", l.total(), l.Reads, l.Writes, l.Bytes)
 }

@@ -43,12 +43,12 @@ func TestLongYearsOfSmallClusters(t *testing.T) {
 func TestLongClustersOfAnySizeAreEven(t *testing.T) {
 	for n := 15; n <= 48; n++ {
 		all := machines(n+9, "abc", 2, 100*gb)
-		f := newFleet(t, auto(1024), 10*gb, all[:3])
+		f := newFleet(t, autoGroups(1024), 10*gb, all[:3])
 		f.join(all[3:n]...)
 		f.settle()
 		f.checkEven(fmt.Sprint(n, " nodes"))
 		for _, replicas := range []uint64{5, 3} {
-			f.must(Set{Name: SettingReplicas, Number: replicas})
+			f.mustOrder(Set{Name: SettingReplicas, Number: replicas})
 			f.settle()
 			f.checkEven(fmt.Sprint(n, " nodes with ", replicas, " replicas"))
 		}
@@ -65,19 +65,19 @@ func TestLongMixedZonesComeToRest(t *testing.T) { mixZones(t, 100) }
 func TestLongTheDefaultShardsReach150Nodes(t *testing.T) {
 	const bytesPerNode = 15 << 40 / 150
 	all := machines(150, "abc", 16, 500*gb)
-	f := newFleet(t, auto(1024), 30*bytesPerNode, all[:30])
+	f := newFleet(t, autoGroups(1024), 30*bytesPerNode, all[:30])
 	var largest int64
 	for _, nodes := range []int{60, 66, 99, 150} {
 		f.join(all[len(f.state.Nodes):nodes]...)
-		copies := f.copies()
+		copies := f.settleAndCountCopies()
 		f.resize(int64(nodes) * bytesPerNode)
 		f.settle()
 		largest = slices.Max(slices.Collect(maps.Values(f.groupBytes())))
 		t.Logf("%d nodes: %d groups of up to %d GiB; stored within %.0f %%, led within %.0f %%; copied %.2f times", nodes,
-			len(f.state.replicaGroups()), largest/gb, 100*f.spreadOf(f.storedBytes()), 100*f.spreadOf(f.ledBytes()), copies)
+			len(f.state.dataGroups()), largest/gb, 100*f.largestDeviation(f.storedBytes()), 100*f.largestDeviation(f.ledBytes()), copies)
 	}
 	f.checkEven("at the end")
 	if largest > bytesPerGroup || len(f.notes.Advice)+len(f.notes.Warnings) > 0 {
-		t.Errorf("the largest group has %d GiB: %q", largest/gb, f.notes)
+		t.Errorf("the largest group has %d GiB, and the planner's notes are %q; want at most bytesPerGroup and no notes", largest/gb, f.notes)
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// observe records a membership that the group's own log has decided. It ends the
-// pending operation that asked for it, or that it made obsolete.
+// observe records a membership that the group's own log has decided. It ends a pending membership change: as done if
+// this is the requested membership, and otherwise as refused.
 func (d *draft) observe(c Observe) error {
 	g, ok := d.Group(c.Group)
 	if !ok {
@@ -82,8 +82,8 @@ func (d *draft) commitTransfer(o Operation, t TransferLeader) error {
 	return nil
 }
 
-// commitChange gives the new replicas their IDs and assigns them to their nodes. From
-// then on the map names them, and the nodes create them as learners.
+// commitChange gives the new replicas their IDs and assigns them to their nodes. From then on the shard map lists the
+// replicas, and the nodes create them as learners.
 func (d *draft) commitChange(o Operation, c ChangeMembership) error {
 	g, ok := d.Group(c.Group)
 	if !ok || g.Epoch != c.Epoch {
@@ -113,7 +113,7 @@ func (d *draft) commitChange(o Operation, c ChangeMembership) error {
 }
 
 // unassign withdraws the replicas that a change would have added, so that nodes need not run them. If the change
-// still takes effect, the method observe marks them as Gone.
+// still takes effect, the method observe sets their field Gone.
 func (d *draft) unassign(c ChangeMembership) {
 	g, ok := d.Group(c.Group)
 	if !ok || c.Added == 0 || g.Epoch != c.Epoch || c.Added > len(c.Members) {
@@ -126,8 +126,8 @@ func (d *draft) unassign(c ChangeMembership) {
 	d.putGroup(g)
 }
 
-// checkMembers refuses a membership with unknown replicas or nodes, with a node twice,
-// with a new replica that votes before it has caught up, or without voters.
+// checkMembers refuses a membership that has an unknown replica or node, two replicas on one node, a new replica that
+// is not a learner, or no voter.
 func (d *draft) checkMembers(g Group, members []shardmap.Member) error {
 	if len(members) > replicasMax {
 		return Invalidf("%d members of group %d: at most %d", len(members), g.ID, replicasMax)

@@ -9,12 +9,12 @@ import (
 )
 
 const (
-	// movesKept limits the stored moves that have ended. The oldest is deleted first.
+	// movesKept is how many ended moves stay in the state. The oldest is deleted first.
 	movesKept = 1_000
 	// movesMax limits the active moves of the planner. It plans more when some have ended.
 	movesMax = 256
-	// ordersMax limits all active moves, including those of operators. Further orders are refused.
-	ordersMax = 4_096
+	// activeMovesMax limits all active moves, including those of operators. Further orders are refused.
+	activeMovesMax = 4_096
 	// MovesPerGroup limits the running moves out of a group, and separately those into it.
 	MovesPerGroup = 2
 	// MovesPerNode is the same limit for all groups with the same preferred leader. Stalled moves do not count.
@@ -25,7 +25,7 @@ const (
 
 // beginMoves begins the oldest waiting moves, as far as the limits allow.
 func (d *draft) beginMoves() {
-	running := moveLoad{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
+	running := moveCounts{groups: make(map[moveEnd]int), nodes: make(map[moveEnd]int)}
 	for _, m := range d.MovesUnderWay() {
 		running.add(&d.State, m)
 	}
@@ -38,43 +38,44 @@ func (d *draft) beginMoves() {
 	}
 }
 
-// moveEnd identifies a group or node as the source or the target of moves.
+// moveEnd is one side of a move. It identifies a group or node as the source or the target of moves.
 type moveEnd struct {
 	id       uint64
 	isTarget bool
 }
 
-// moveLoad counts the moves that are running.
-type moveLoad struct {
-	all           int
+// moveCounts counts the moves that are running.
+type moveCounts struct {
+	total         int
 	groups, nodes map[moveEnd]int
 }
 
-func (l *moveLoad) add(s *State, m Move) {
+func (l *moveCounts) add(s *State, m Move) {
 	l.groups[moveEnd{uint64(m.From), false}]++
 	l.groups[moveEnd{uint64(m.To), true}]++
 	if !m.Stalled {
-		l.all++
+		l.total++
 		l.nodes[s.leaderEnd(m.From, false)]++
 		l.nodes[s.leaderEnd(m.To, true)]++
 	}
 }
 
 // hasRoom reports whether the limits allow m to begin.
-func (l *moveLoad) hasRoom(s *State, m Move) bool {
+func (l *moveCounts) hasRoom(s *State, m Move) bool {
 	nodeHasRoom := func(end moveEnd) bool { return end.id == 0 || l.nodes[end] < MovesPerNode }
-	return l.all < MovesAtOnce && l.groups[moveEnd{uint64(m.From), false}] < MovesPerGroup && l.groups[moveEnd{uint64(m.To), true}] < MovesPerGroup &&
+	return l.total < MovesAtOnce && l.groups[moveEnd{uint64(m.From), false}] < MovesPerGroup && l.groups[moveEnd{uint64(m.To), true}] < MovesPerGroup &&
 		nodeHasRoom(s.leaderEnd(m.From, false)) && nodeHasRoom(s.leaderEnd(m.To, true))
 }
 
-// leaderEnd returns the moveEnd of a group's preferred leader. Its id is 0 if the group has none.
+// leaderEnd returns the key under which the moves of a group's preferred leader are counted. Its id is 0 if the group
+// has no preferred leader.
 func (s *State) leaderEnd(id raft.GroupID, isTarget bool) moveEnd {
 	g, _ := s.Group(id)
 	return moveEnd{uint64(g.Preferred), isTarget}
 }
 
-// forgetMoves deletes the oldest ended moves beyond the limit.
-func (d *draft) forgetMoves() {
+// deleteOldMoves deletes the oldest ended moves beyond the limit.
+func (d *draft) deleteOldMoves() {
 	ended := 0
 	for i := range d.Moves {
 		if !d.Moves[i].Active() {
@@ -97,14 +98,14 @@ func (d *draft) orderMove(c OrderMove) (Ordered, error) {
 			return Ordered{Move: m.ID, Config: d.Config().Num}, nil
 		}
 	}
-	if err := d.checkOrder(c); err != nil {
+	if err := d.checkOrderedMove(c); err != nil {
 		return Ordered{}, err
 	}
 	reason := fmt.Sprintf("an operator wants shard %d at group %d", c.Shard, c.To)
 	config := d.Config()
 	owners := slices.Clone(d.owners())
 	owners[c.Shard] = c.To
-	d.addConfig(reason, owners, withPin(config.Pinned, c.Shard))
+	d.addConfig(reason, owners, withShard(config.Pinned, c.Shard))
 	ordered := Ordered{Config: d.Config().Num}
 	if assignment := d.Shards[c.Shard]; assignment.Group != c.To {
 		_, pinned := slices.BinarySearch(config.Pinned, c.Shard)
@@ -121,16 +122,16 @@ func (d *draft) unpin(shard shardmap.ShardID) (Ordered, error) {
 	if uint64(shard) >= uint64(len(d.Shards)) {
 		return Ordered{}, Invalidf("there is no shard %d: the shards are 0 to %d", shard, len(d.Shards)-1)
 	}
-	if remaining := withoutPin(config.Pinned, shard); len(remaining) < len(config.Pinned) {
+	if remaining := withoutShard(config.Pinned, shard); len(remaining) < len(config.Pinned) {
 		reason := fmt.Sprintf("an operator wants shard %d pinned no more", shard)
-		d.addConfig(reason, d.assigned(), remaining)
+		d.addConfig(reason, d.ownersForNewConfig(), remaining)
 		d.addEvent("unpin", subjectShard(shard), reason)
 	}
 	return Ordered{Config: d.Config().Num}, nil
 }
 
-// checkOrder refuses an impossible move. The error says what the operator can do instead.
-func (d *draft) checkOrder(c OrderMove) error {
+// checkOrderedMove refuses an impossible move. The error says what the operator can do instead.
+func (d *draft) checkOrderedMove(c OrderMove) error {
 	if len(d.Configs) == 0 {
 		return Stalef("the cluster has no groups yet: they are created when enough nodes are up")
 	}
@@ -145,7 +146,7 @@ func (d *draft) checkOrder(c OrderMove) error {
 			return Stalef("the shards of group %d are still being checked after a recovery: try again in a moment", id)
 		}
 	}
-	if d.missing()[c.Shard] {
+	if d.missingShards()[c.Shard] {
 		return Stalef("shard %d is lost: `flotilla shard remake %d` creates it again without keys", c.Shard, c.Shard)
 	}
 	if m, moving := d.moveOf(c.Shard); moving {
@@ -156,7 +157,7 @@ func (d *draft) checkOrder(c OrderMove) error {
 			c.Shard, m.From, m.To, m.ID, m.ID)
 	}
 	if d.Shards[c.Shard].Group == c.To && d.owners()[c.Shard] == c.To {
-		return Invalidf("shard %d is already in group %d; the other groups are %s", c.Shard, c.To, d.takersText(c.To))
+		return Invalidf("shard %d is already in group %d; the other groups are %s", c.Shard, c.To, d.otherTargetsText(c.To))
 	}
 	active := 0
 	for i := range d.Moves {
@@ -164,7 +165,7 @@ func (d *draft) checkOrder(c OrderMove) error {
 			active++
 		}
 	}
-	if active >= ordersMax {
+	if active >= activeMovesMax {
 		return Stalef("%d moves are under way, which is the limit: wait for some with `flotilla move wait`", active)
 	}
 	return nil
@@ -178,19 +179,19 @@ func (d *draft) checkTarget(id raft.GroupID) error {
 	g, ok := d.Group(id)
 	switch {
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", id, groupsText(d.replicaGroups()))
+		return Invalidf("there is no group %d; the groups are %s", id, groupsText(d.dataGroups()))
 	case g.Leaving:
-		return Stalef("group %d is being removed; the other groups are %s", id, d.takersText(id))
+		return Stalef("group %d is being removed; the other groups are %s", id, d.otherTargetsText(id))
 	case !g.Born:
 		return Stalef("group %d is being created: try again when it has a leader", id)
 	}
 	return nil
 }
 
-// startMove creates a move.
-func (d *draft) startMove(s StartMove, reason string, pinned bool) OperationID {
+// startMove creates a move. The argument wasPinned says whether the shard was pinned to its source.
+func (d *draft) startMove(s StartMove, reason string, wasPinned bool) OperationID {
 	m := Move{ID: d.nextOperation(), Shard: s.Shard, From: s.From, To: s.To, Generation: s.Generation,
-		Reason: clip(reason), Decision: d.decision, Started: d.Time, Bytes: -1, Pinned: pinned}
+		Reason: clip(reason), Decision: d.decision, Started: d.Time, Bytes: -1, Pinned: wasPinned}
 	d.putMove(m)
 	d.addMoveEvent(m, "move", reason)
 	return m.ID
@@ -240,7 +241,7 @@ func (d *draft) cancelMove(c CancelMove) error {
 	owners, pinned := slices.Clone(d.owners()), config.Pinned
 	owners[m.Shard] = m.From
 	if !m.Pinned {
-		pinned = withoutPin(pinned, m.Shard)
+		pinned = withoutShard(pinned, m.Shard)
 	}
 	d.addConfig(reason, owners, pinned)
 	d.addEvent("cancel-move", subjectShard(m.Shard), reason)
@@ -282,13 +283,14 @@ func (d *draft) reportMove(c ReportMove) error {
 	if m.State == MoveServed && c.State != MoveDone {
 		return Invalidf("move %d cannot be %v: it is %v", m.ID, c.State, m.State)
 	}
-	// A new leader of the target has seen only the end of the pause, so keep the longest one that was reported.
+	// The pause is the time in which no group served the shard. A new leader of the target has seen only its end, so
+	// keep the longest pause that was reported.
 	m.Pause = max(m.Pause, c.Pause)
 	if c.Bytes >= 0 {
 		m.Bytes = c.Bytes
 	}
 	if m.State == MoveOrdered && (c.State == MoveServed || c.State == MoveDone) {
-		d.handedOver(m)
+		d.recordHandOff(m)
 	}
 	if c.State == MoveFailed {
 		d.setOwner(m.Shard, shardmap.Assignment{Group: m.From, Generation: m.Generation + 2})
@@ -319,8 +321,8 @@ func (d *draft) stallMove(c StallMove) error {
 	return nil
 }
 
-// handedOver records that the target serves the shard.
-func (d *draft) handedOver(m Move) {
+// recordHandOff records that the target serves the shard.
+func (d *draft) recordHandOff(m Move) {
 	d.setOwner(m.Shard, shardmap.Assignment{Group: m.To, Generation: m.Generation + 1})
 	if m.Cancel {
 		d.keepAt(m, m.To, fmt.Sprintf("the wish to cancel move %d came after the hand-off: shard %d is at group %d", m.ID, m.Shard, m.To))
@@ -339,16 +341,16 @@ func (d *draft) keepAt(m Move, group raft.GroupID, reason string) {
 	d.addMoveEvent(m, "keep-shard", reason)
 }
 
-// withoutPin returns a copy of a list of shards without the given shard.
-func withoutPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
-	return slices.DeleteFunc(slices.Clone(pinned), func(s shardmap.ShardID) bool { return s == shard })
+// withoutShard returns a copy of a list of shards without the given shard.
+func withoutShard(shards []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
+	return slices.DeleteFunc(slices.Clone(shards), func(s shardmap.ShardID) bool { return s == shard })
 }
 
-// withPin returns a sorted list of shards with the given shard added.
-func withPin(pinned []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
-	i, found := slices.BinarySearch(pinned, shard)
+// withShard returns a sorted list of shards with the given shard added.
+func withShard(shards []shardmap.ShardID, shard shardmap.ShardID) []shardmap.ShardID {
+	i, found := slices.BinarySearch(shards, shard)
 	if found {
-		return pinned
+		return shards
 	}
-	return slices.Insert(slices.Clone(pinned), i, shard)
+	return slices.Insert(slices.Clone(shards), i, shard)
 }

@@ -13,16 +13,16 @@ import (
 )
 
 // afterBringUp returns a cluster of four nodes with four groups and 512 shards.
-func afterBringUp(t testing.TB) *run {
+func afterBringUp(t testing.TB) *testCluster {
 	t.Helper()
-	r := newRun()
+	r := newTestCluster()
 	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
 	return r
 }
 
-func (r *run) must(t testing.TB, c Command) any {
+func (r *testCluster) mustApply(t testing.TB, c Command) any {
 	t.Helper()
 	answer := r.apply(c)
 	if err, refused := answer.(error); refused {
@@ -31,8 +31,8 @@ func (r *run) must(t testing.TB, c Command) any {
 	return answer
 }
 
-// refuses checks that a command is refused with a text that contains wantText, and that it changes nothing.
-func (r *run) refuses(t testing.TB, c Command, wantText string) {
+// wantRefusal checks that a command is refused with a text that contains wantText, and that it changes nothing.
+func (r *testCluster) wantRefusal(t testing.TB, c Command, wantText string) {
 	t.Helper()
 	before := *r.state
 	err, refused := r.apply(c).(error)
@@ -51,63 +51,63 @@ func TestOrderMove(t *testing.T) {
 	if to == raft.ConfigGroup {
 		to = 2
 	}
-	r.refuses(t, OrderMove{Shard: 7, To: from}, "already")
-	r.refuses(t, OrderMove{Shard: 512, To: to}, "the shards are 0 to 511")
-	r.refuses(t, OrderMove{Shard: 7, To: 99}, "the groups are 2-5")
-	r.refuses(t, OrderMove{Shard: 7, To: raft.ConfigGroup}, "config group")
-	r.refuses(t, CancelMove{Move: 999}, "no move 999")
+	r.wantRefusal(t, OrderMove{Shard: 7, To: from}, "already")
+	r.wantRefusal(t, OrderMove{Shard: 512, To: to}, "the shards are 0 to 511")
+	r.wantRefusal(t, OrderMove{Shard: 7, To: 99}, "the groups are 2-5")
+	r.wantRefusal(t, OrderMove{Shard: 7, To: raft.ConfigGroup}, "config group")
+	r.wantRefusal(t, CancelMove{Move: 999}, "no move 999")
 
-	ordered := r.must(t, OrderMove{Shard: 7, To: to}).(Ordered)
+	ordered := r.mustApply(t, OrderMove{Shard: 7, To: to}).(Ordered)
 	m, ok := r.state.Move(ordered.Move)
 	if !ok || m.Shard != 7 || m.From != from || m.To != to || m.Generation != 1 || m.State != MoveOrdered {
-		t.Fatalf("ordered %+v, the move is %+v", ordered, m)
+		t.Fatalf("the order returned %+v, and the move is %+v; want an ordered move of shard 7 in generation 1", ordered, m)
 	}
 	if c := r.state.Config(); c.Num != 2 || ordered.Config != 2 || c.Owners[7] != to || !slices.Equal(c.Pinned, []shardmap.ShardID{7}) {
-		t.Errorf("config %d: owner %d, pinned %v", c.Num, c.Owners[7], c.Pinned)
+		t.Errorf("config %d assigns shard 7 to group %d and pins %v, want config 2 with the shard pinned to the target", c.Num, c.Owners[7], c.Pinned)
 	}
 	if r.state.Shards[7].Group != from {
 		t.Error("the table says that the shard has moved")
 	}
-	r.refuses(t, OrderMove{Shard: 7, To: from}, fmt.Sprintf("move cancel %d", m.ID))
+	r.wantRefusal(t, OrderMove{Shard: 7, To: from}, fmt.Sprintf("move cancel %d", m.ID))
 
-	r.must(t, ReportMove{Move: m.ID, State: MoveServed, Pause: 1500, Bytes: 70})
+	r.mustApply(t, ReportMove{Move: m.ID, State: MoveServed, Pause: 1500, Bytes: 70})
 	if assignment := r.state.Shards[7]; assignment.Group != to || assignment.Generation != 2 {
 		t.Errorf("served by the target, the shard is %+v", assignment)
 	}
-	r.refuses(t, CancelMove{Move: m.ID}, fmt.Sprintf("flotilla shard move 7 %d", from))
-	r.refuses(t, OrderMove{Shard: 7, To: from}, "still being verified")
-	r.must(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
+	r.wantRefusal(t, CancelMove{Move: m.ID}, fmt.Sprintf("flotilla shard move 7 %d", from))
+	r.wantRefusal(t, OrderMove{Shard: 7, To: from}, "still being verified")
+	r.mustApply(t, ReportMove{Move: m.ID, State: MoveDone, Bytes: -1})
 	m, _ = r.state.Move(m.ID)
 	if m.State != MoveDone || m.Ended == 0 || m.Pause != 1500 || m.Bytes != 70 {
-		t.Errorf("%+v", m)
+		t.Errorf("the move is %+v, want it done, with the pause and the bytes of the first report", m)
 	}
-	index := r.state.LastEvent
-	r.must(t, ReportMove{Move: m.ID, State: MoveDone})
-	if r.state.LastEvent != index {
+	lastEvent := r.state.LastEvent
+	r.mustApply(t, ReportMove{Move: m.ID, State: MoveDone})
+	if r.state.LastEvent != lastEvent {
 		t.Error("a repeated report produced an event")
 	}
 }
 
 func TestCancelMove(t *testing.T) {
-	for _, late := range []bool{false, true} {
+	for _, isTooLate := range []bool{false, true} {
 		r := afterBringUp(t)
 		from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
-		id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
-		r.must(t, CancelMove{Move: id})
-		r.must(t, CancelMove{Move: id})
+		id := r.mustApply(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
+		r.mustApply(t, CancelMove{Move: id})
+		r.mustApply(t, CancelMove{Move: id})
 		if c := r.state.Config(); c.Num != 3 || c.Owners[0] != from || len(c.Pinned) != 0 {
 			t.Errorf("config %d assigns the shard to group %d, and pins %v", c.Num, c.Owners[0], c.Pinned)
 		}
 		endState, wantGroup, generation := MoveCancelled, from, shardmap.Generation(1)
-		if late {
+		if isTooLate {
 			endState, wantGroup, generation = MoveDone, to, 2
 		}
-		r.must(t, ReportMove{Move: id, State: endState})
+		r.mustApply(t, ReportMove{Move: id, State: endState})
 		if assignment := r.state.Shards[0]; assignment.Group != wantGroup || assignment.Generation != generation {
-			t.Errorf("late %v: the shard is %+v", late, assignment)
+			t.Errorf("cancelled too late: %v; the shard has the wrong assignment %+v", isTooLate, assignment)
 		}
 		if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
-			t.Errorf("late %v: got the plan %+v, want none", late, planned)
+			t.Errorf("late %v: got the plan %+v, want none", isTooLate, planned)
 		}
 	}
 }
@@ -116,19 +116,19 @@ func TestCancelMove(t *testing.T) {
 func TestUnpin(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
-	r.must(t, ReportMove{Move: r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move, State: MoveDone, Bytes: -1})
-	r.must(t, CancelMove{Move: r.must(t, OrderMove{Shard: 0, To: from}).(Ordered).Move})
+	r.mustApply(t, ReportMove{Move: r.mustApply(t, OrderMove{Shard: 0, To: to}).(Ordered).Move, State: MoveDone, Bytes: -1})
+	r.mustApply(t, CancelMove{Move: r.mustApply(t, OrderMove{Shard: 0, To: from}).(Ordered).Move})
 	if pinned := r.state.Config().Pinned; !slices.Equal(pinned, []shardmap.ShardID{0}) {
 		t.Fatalf("got the pinned shards %v, want [0]", pinned)
 	}
 	num := r.state.Config().Num
 	// The second order has nothing to do.
 	for range 2 {
-		if ordered := r.must(t, OrderMove{}).(Ordered); ordered.Move != 0 || ordered.Config != num+1 || len(r.state.Config().Pinned) != 0 {
-			t.Errorf("%+v makes %+v", ordered, r.state.Config())
+		if ordered := r.mustApply(t, OrderMove{}).(Ordered); ordered.Move != 0 || ordered.Config != num+1 || len(r.state.Config().Pinned) != 0 {
+			t.Errorf("unpinning returned %+v, and the config is %+v; want no move, one new config and no pins", ordered, r.state.Config())
 		}
 	}
-	r.refuses(t, OrderMove{Shard: 1 << 40}, "no shard")
+	r.wantRefusal(t, OrderMove{Shard: 1 << 40}, "no shard")
 }
 
 // A queued move is cancelled when its shard is no longer assigned to the target.
@@ -136,13 +136,13 @@ func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
 	for _, shard := range r.state.ShardsOf(from)[:MovesPerGroup+1] {
-		r.must(t, OrderMove{Shard: shard, To: to})
+		r.mustApply(t, OrderMove{Shard: shard, To: to})
 	}
 	queued := r.state.Moves[MovesPerGroup]
 	if queued.Begun {
 		t.Fatalf("%+v does not wait for its turn", queued)
 	}
-	r.must(t, RemoveGroup{Group: to})
+	r.mustApply(t, RemoveGroup{Group: to})
 	if m, _ := r.state.Move(queued.ID); m.State != MoveCancelled {
 		t.Errorf("the move still goes to a group that is being removed: %+v", m)
 	}
@@ -151,7 +151,7 @@ func TestAQueuedMoveFollowsTheConfig(t *testing.T) {
 // The concurrent moves of a node are limited, however many groups it leads.
 func TestMovesAtANode(t *testing.T) {
 	d := newDraft(afterBringUp(t).state, 1_000, 1_000_000)
-	groups := slices.Clone(d.replicaGroups())
+	groups := slices.Clone(d.dataGroups())
 	for _, g := range groups {
 		g.Preferred = 1
 		d.putGroup(g)
@@ -168,10 +168,10 @@ func TestMovesAtANode(t *testing.T) {
 func TestARefusedShardStays(t *testing.T) {
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
-	id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
-	r.must(t, ReportMove{Move: id, State: MoveFailed})
+	id := r.mustApply(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
+	r.mustApply(t, ReportMove{Move: id, State: MoveFailed})
 	if assignment := r.state.Shards[0]; assignment.Group != from || assignment.Generation != 3 {
-		t.Errorf("the shard is %+v", assignment)
+		t.Errorf("after the failed move, the shard is assigned to %+v, want the source in generation 3", assignment)
 	}
 	if planned := Plan(r.state, allUp(r.state)); len(planned) != 0 {
 		t.Errorf("the failed move is planned again: %+v", planned)
@@ -182,7 +182,7 @@ func TestARefusedShardStays(t *testing.T) {
 // only grows. No limit is exceeded, and a move that has begun never goes back to waiting.
 func TestMovesInAnyOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		r := newRun()
+		r := newTestCluster()
 		for _, c := range smallBringUpCommands() {
 			r.apply(c)
 		}
@@ -202,7 +202,7 @@ func TestMovesInAnyOrder(t *testing.T) {
 			if planned := Plan(r.state, allUp(r.state)); len(planned) > 0 {
 				r.apply(Commit{Operations: planned})
 				if again := Plan(r.state, allUp(r.state)); slices.ContainsFunc(again, func(o Operation) bool { _, ok := o.Body.(StartMove); return ok }) {
-					t.Fatalf("planned %+v, and then %+v", planned, again)
+					t.Fatalf("after committing the plan %+v, the next plan %+v starts moves again", planned, again)
 				}
 			}
 		}
@@ -211,7 +211,7 @@ func TestMovesInAnyOrder(t *testing.T) {
 
 func smallBringUpCommands() []Command {
 	commands := []Command{initCommand(16, 1, 4)}
-	r := newRun()
+	r := newTestCluster()
 	r.apply(commands[0])
 	for range 8 {
 		planned := Plan(r.state, allUp(r.state))
@@ -246,7 +246,7 @@ func checkMoves(t *rapid.T, before, after *State) {
 		if m.Active() {
 			moving[m.Shard] = m.ID
 			if m.State == MoveOrdered && (assignment.Group != m.From || assignment.Generation != m.Generation) || m.State == MoveServed && (assignment.Group != m.To || assignment.Generation != m.Generation+1) {
-				t.Fatalf("the shard is %+v in %+v", assignment, m)
+				t.Fatalf("the assignment %+v of a shard does not match the state of its move %+v", assignment, m)
 			}
 		}
 	}
@@ -255,15 +255,15 @@ func checkMoves(t *rapid.T, before, after *State) {
 			t.Fatalf("shard %d went from %+v to %+v", i, previous, assignment)
 		}
 	}
-	from, into := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
+	movesOut, movesIn := make(map[raft.GroupID]int), make(map[raft.GroupID]int)
 	underWay := after.MovesUnderWay()
 	for _, m := range underWay {
-		from[m.From]++
-		if from[m.From] > MovesPerGroup {
+		movesOut[m.From]++
+		if movesOut[m.From] > MovesPerGroup {
 			t.Fatalf("too many moves from group %d: %+v", m.From, underWay)
 		}
-		into[m.To]++
-		if into[m.To] > MovesPerGroup {
+		movesIn[m.To]++
+		if movesIn[m.To] > MovesPerGroup {
 			t.Fatalf("too many moves into group %d: %+v", m.To, underWay)
 		}
 	}
@@ -303,12 +303,12 @@ func TestAStalledMoveHoldsUpOnlyItsGroups(t *testing.T) {
 
 	r := afterBringUp(t)
 	from, to := r.state.Shards[0].Group, r.state.Shards[1].Group
-	id := r.must(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
-	r.must(t, StallMove{Move: id, Stalled: true})
+	id := r.mustApply(t, OrderMove{Shard: 0, To: to}).(Ordered).Move
+	r.mustApply(t, StallMove{Move: id, Stalled: true})
 	if stalled := r.state.stalledGroups(); !stalled[from] || !stalled[to] || len(stalled) != 2 {
-		t.Errorf("%v are stalled", stalled)
+		t.Errorf("the groups with stalled moves are %v, want the source and the target", stalled)
 	}
-	r.must(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
+	r.mustApply(t, ReportMove{Move: id, State: MoveServed, Bytes: -1})
 	if stalled := r.state.stalledGroups(); len(stalled) != 0 {
 		t.Errorf("%v are stalled after a step of the move", stalled)
 	}
@@ -329,7 +329,7 @@ func TestOthersArePlannedBesideStalledMoves(t *testing.T) {
 		s, _ := d.finish()
 		planned := Plan(s, allUp(s))
 		if starts := slices.ContainsFunc(planned, func(o Operation) bool { return o.Body.Kind() == "move" }); starts != stalled {
-			t.Errorf("stalled %v: got the plan %+v", stalled, planned)
+			t.Errorf("with stalled = %v, the plan is %+v; want a new move only if the others are stalled", stalled, planned)
 		}
 	}
 }
@@ -339,11 +339,11 @@ func TestExplainShard(t *testing.T) {
 	text := func(x *Explanation) string { return strings.Join(x.Facts, "\n") }
 	x, err := ExplainShard(r.state, Observed{}, 7)
 	if err != nil || !strings.Contains(text(x), "since config 1") || len(x.Candidates) != 4 {
-		t.Fatalf("%+v, %v", x, err)
+		t.Fatalf("ExplainShard returned %+v, %v; want 4 candidates and a fact about config 1", x, err)
 	}
 	from := r.state.Shards[7].Group
 	to := r.state.Shards[8].Group
-	id := r.must(t, OrderMove{Shard: 7, To: to}).(Ordered).Move
+	id := r.mustApply(t, OrderMove{Shard: 7, To: to}).(Ordered).Move
 	x, _ = ExplainShard(r.state, Observed{}, 7)
 	for _, want := range []string{fmt.Sprintf("it is in group %d (generation", from), fmt.Sprintf("assigned to group %d since config 2", to), "pinned", fmt.Sprintf("move %d from group", id)} {
 		if !strings.Contains(text(x), want) {
@@ -351,7 +351,7 @@ func TestExplainShard(t *testing.T) {
 		}
 	}
 	if len(x.Events) != 1 || x.Events[0].Kind != "move" {
-		t.Errorf("events %+v", x.Events)
+		t.Errorf("the explanation has the events %+v, want only that of the move", x.Events)
 	}
 	if _, err := ExplainShard(r.state, Observed{}, 9999); err == nil {
 		t.Error("ExplainShard accepted a shard that does not exist")
@@ -363,7 +363,7 @@ func TestOnlyAServedMoveCanBeFinished(t *testing.T) {
 	for id := range OperationID(4) {
 		err := d.finishMove(FinishMove{Move: id})
 		if m, _ := d.Move(id); m.Forced != (id == 2) || m.Forced != (err == nil) {
-			t.Errorf("move %d is %+v: %v", id, m, err)
+			t.Errorf("after FinishMove, move %d is %+v, and the error is %v; want success only for the served move 2", id, m, err)
 		}
 	}
 }

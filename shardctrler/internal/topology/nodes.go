@@ -74,13 +74,13 @@ func (r Registration) Check() error {
 }
 
 func (d *draft) register(c Register) (Registered, error) {
-	known, isKnown, err := d.CheckRegister(c)
+	knownNode, isKnown, err := d.CheckRegister(c)
 	switch {
 	case err != nil:
 		return Registered{}, err
 	case isKnown:
-		return d.registerAgain(known, c.Registration), nil
-	case len(d.Nodes) >= nodesMax && !d.forgetNode():
+		return d.registerAgain(knownNode, c.Registration), nil
+	case len(d.Nodes) >= nodesMax && !d.deleteRemovedNode():
 		return Registered{}, ErrTooManyNodes
 	}
 	// A node keeps an ID that it got before the config group was recovered.
@@ -94,13 +94,13 @@ func (d *draft) register(c Register) (Registered, error) {
 	return Registered{ClusterID: d.ClusterID, Node: id}, nil
 }
 
-// forgetNode makes room for a new node by deleting the record of the first removed node that has no replicas. It
-// reports whether there was one. If the deleted node comes back, it is refused, because its ID is unknown. But
-// an unknown ID is accepted if the lost part of a recovered log may have assigned it. So nodes with such IDs are
-// never deleted.
-func (d *draft) forgetNode() bool {
+// deleteRemovedNode makes room for a new node by deleting the record of the first removed node that has no replicas. It
+// reports whether there was one. If the deleted node comes back, it is refused, because its ID is unknown. IDs in
+// State.Lost are an exception: they are accepted even if unknown, because log entries that a recovery has lost may have
+// assigned them. So the records of nodes with such IDs are never deleted.
+func (d *draft) deleteRemovedNode() bool {
 	i := slices.IndexFunc(d.Nodes, func(n Node) bool {
-		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.has(uint64(n.ID)) && d.replicasAt(n.ID) == 0
+		return n.State == shardmap.NodeRemoved && !d.Lost.Nodes.contains(uint64(n.ID)) && d.replicasAt(n.ID) == 0
 	})
 	if i < 0 {
 		return false
@@ -109,8 +109,9 @@ func (d *draft) forgetNode() bool {
 	return true
 }
 
-// CheckRegister returns the registering node if it is already known, or the reason to refuse it.
-func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) {
+// CheckRegister returns an error if a registration would be refused. Otherwise, if the node has registered before, it
+// returns its record and true.
+func (s *State) CheckRegister(c Register) (knownNode Node, isKnown bool, err error) {
 	if err := c.Registration.Check(); err != nil {
 		return Node{}, false, err
 	}
@@ -120,25 +121,26 @@ func (s *State) CheckRegister(c Register) (known Node, isKnown bool, err error) 
 	if c.ClusterID != "" && c.ClusterID != s.ClusterID {
 		return Node{}, false, fmt.Errorf("%w: it belongs to %s, and this cluster is %s", ErrOtherCluster, c.ClusterID, s.ClusterID)
 	}
-	known, isKnown = s.byRandomID(c.RandomID)
+	knownNode, isKnown = s.byRandomID(c.RandomID)
 	nodeWithID, idTaken := s.node(c.Node)
 	// A node without a random ID is a placeholder that addUnknownNodes has added.
 	idTaken = idTaken && nodeWithID.RandomID != ""
 	switch {
-	case isKnown && known.State == shardmap.NodeRemoved:
+	case isKnown && knownNode.State == shardmap.NodeRemoved:
 		return Node{}, false, ErrNodeRemoved
-	case isKnown && c.Node != 0 && c.Node != known.ID:
-		return Node{}, false, fmt.Errorf("%w: it says that it is node %d, but its random ID is that of node %d", ErrUnknownNode, c.Node, known.ID)
-	case !isKnown && c.Node != 0 && (idTaken || !s.Lost.Nodes.has(uint64(c.Node))):
+	case isKnown && c.Node != 0 && c.Node != knownNode.ID:
+		return Node{}, false, fmt.Errorf("%w: it says that it is node %d, but its random ID is that of node %d", ErrUnknownNode, c.Node, knownNode.ID)
+	case !isKnown && c.Node != 0 && (idTaken || !s.Lost.Nodes.contains(uint64(c.Node))):
 		return Node{}, false, fmt.Errorf("%w: it says that it is node %d", ErrUnknownNode, c.Node)
 	}
-	other, taken := s.byName(c.Name)
-	// Rebuild adds nodes without their random IDs.
-	rebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == ""
-	if taken && other.RandomID != c.RandomID && !rebuilt {
+	other, nameTaken := s.byName(c.Name)
+	// The function Rebuild adds nodes without their random IDs. Such a record belongs to the node with the same ID and
+	// name.
+	isRebuilt := s.Has(protocol.Level5) && other.ID == c.Node && other.RandomID == ""
+	if nameTaken && other.RandomID != c.RandomID && !isRebuilt {
 		return Node{}, false, &NameTakenError{Name: c.Name, Node: other.ID}
 	}
-	return known, isKnown, nil
+	return knownNode, isKnown, nil
 }
 
 // registerAgain updates the registration of a known node.
@@ -158,8 +160,8 @@ func (r Registration) String() string {
 		r.Name, r.Zone, r.Addr, r.GossipAddr, r.RespAddr, r.HTTPAddr, r.Version)
 }
 
-// setNodeState records that a node went down or came back. It changes no node that an
-// operator has removed, and a drained node stays drained.
+// setNodeState records that a node went down or came back. It refuses to change a node that an operator has removed. A
+// node that was being drained when it went down is drained again when it comes back.
 func (d *draft) setNodeState(o Operation, c SetNodeState) error {
 	n, ok := d.node(c.Node)
 	goesDown := ok && c.State == shardmap.NodeDown && (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining)
@@ -219,7 +221,7 @@ func (d *draft) checkDrain(n Node) error {
 		}
 	}
 	replicas := d.replicasAt(n.ID)
-	if replicas > 0 && len(d.replicaGroups()) > 0 && nodesUp < d.Policy.Replicas {
+	if replicas > 0 && len(d.dataGroups()) > 0 && nodesUp < d.Policy.Replicas {
 		return Stalef("node %d has %d replicas. Without it %d nodes are up, and a group needs %d: add a node first", n.ID, replicas, nodesUp, d.Policy.Replicas)
 	}
 	return nil
@@ -267,7 +269,7 @@ func (d *draft) removeNode(c RemoveNode) error {
 // checkQuorumsWithout refuses to remove a node if a group would have no majority without it.
 func (d *draft) checkQuorumsWithout(n Node) error {
 	for _, g := range d.Groups {
-		voters, up, isVoter := 0, 0, false
+		voters, votersUp, isVoter := 0, 0, false
 		for _, m := range g.Members {
 			if m.Learner {
 				continue
@@ -278,11 +280,11 @@ func (d *draft) checkQuorumsWithout(n Node) error {
 				continue
 			}
 			if node, ok := d.node(m.Node); ok && (node.State == shardmap.NodeUp || node.State == shardmap.NodeDraining) {
-				up++
+				votersUp++
 			}
 		}
-		if isVoter && up <= voters/2 && !(g.Leaving && len(d.ShardsOf(g.ID)) == 0) {
-			return Stalef("group %d would have no majority: %d of its %d voters are up without node %d. Bring back this node or another one of the group first", g.ID, up, voters, n.ID)
+		if isVoter && votersUp <= voters/2 && !(g.Leaving && len(d.ShardsOf(g.ID)) == 0) {
+			return Stalef("group %d would have no majority: %d of its %d voters are up without node %d. Bring back this node or another one of the group first", g.ID, votersUp, voters, n.ID)
 		}
 	}
 	return nil

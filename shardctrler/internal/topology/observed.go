@@ -16,12 +16,14 @@ type Observed struct {
 	Nodes []ObservedNode
 	// Groups is sorted by ID. It has only the groups whose leaders have reported.
 	Groups []ObservedGroup
-	// Quiet is the time since a config was last created or a shard last moved, as far as this node knows. Loads
-	// that were measured before that no longer apply.
+	// The field Quiet is the time since a config was last created or a shard last moved, as far as this node knows.
+	// Loads that were measured before then are outdated.
 	Quiet time.Duration
-	// Steady is the time since a node last joined, was drained or was removed, as far as this node knows.
+	// The field Steady is the time since a node last joined, was drained or was removed, as far as this node knows.
 	Steady time.Duration
-	// ZonesArriving is the result of State.ZonesArriving. It is an input, because a recorded decision has no events.
+	// ZonesArriving is true while a rolling restart is giving the nodes their zones. State.ZonesArriving derives that
+	// from the events. The planner cannot call that method itself, because the stored inputs of a decision omit the
+	// events.
 	ZonesArriving bool
 }
 
@@ -64,7 +66,8 @@ type ObservedGroup struct {
 	Leader raft.NodeID
 	Term   raft.Term
 	Epoch  uint64
-	Joint  bool
+	// Joint is true while a membership change is in its joint phase or not committed yet.
+	Joint bool
 	// Members is sorted by replica ID.
 	Members []ObservedMember
 	// Hold is true if leadership must not be transferred now, because the leader is new or a transfer has just
@@ -76,13 +79,13 @@ type ObservedGroup struct {
 	Measured time.Duration
 	Over     time.Duration
 	Loads    []ShardLoad
-	// Cooling is true if the group was hot less than CoolFor ago.
+	// Cooling is true if the group was hot less than CoolDownTime ago.
 	Cooling bool
 	Size    GroupSize
 }
 
-// Hot reports whether the group has had far more load than the others for at least loadSettle.
-func (g ObservedGroup) Hot() bool { return g.Over >= loadSettle }
+// Hot reports whether the group has had far more load than the others for at least loadSettleTime.
+func (g ObservedGroup) Hot() bool { return g.Over >= loadSettleTime }
 
 // ObservedMember is a member as its leader sees it.
 type ObservedMember struct {
@@ -91,9 +94,9 @@ type ObservedMember struct {
 	Lag int64
 	// Stalled is true for a learner that has made no progress for a long time.
 	Stalled bool
-	// Damaged is true if a part of its data is unreadable or wrong.
+	// Damaged is true if a part of the member's data is unreadable or wrong.
 	Damaged bool
-	// Unrepaired is how long it has been damaged. It is 0 while a repair makes progress.
+	// The field Unrepaired is how long the member has been damaged. It is 0 while a repair makes progress.
 	Unrepaired time.Duration
 }
 
@@ -104,7 +107,7 @@ func Observations(s *State, o Observed) []Command {
 		g, known := s.Group(observed.ID)
 		switch members := membersOf(observed.Members); {
 		case observed.Joint:
-		case !known && s.Lost.Groups.has(uint64(observed.ID)):
+		case !known && s.Lost.Groups.contains(uint64(observed.ID)):
 			commands = append(commands, AdoptGroup{Group: observed.ID, Epoch: observed.Epoch, Members: members})
 		case known && observed.Epoch > g.Epoch:
 			commands = append(commands, Observe{Group: observed.ID, Epoch: observed.Epoch, Members: members})

@@ -12,7 +12,7 @@ import (
 type Operation struct {
 	// ID is 0 until the operation is committed.
 	ID OperationID
-	// At is when the operation was committed, in Unix milliseconds.
+	// The field At is when the operation was committed, in Unix milliseconds.
 	At int64
 	// Reason is for people to read. No code may depend on its wording.
 	Reason string
@@ -81,7 +81,7 @@ type Reassign struct {
 	Expected Expectation
 }
 
-// Reassigned is a shard with its new group.
+// Reassigned names a shard and the group that it is newly assigned to.
 type Reassigned struct {
 	Shard shardmap.ShardID
 	To    raft.GroupID
@@ -90,7 +90,8 @@ type Reassigned struct {
 // Expectation is the load that a Reassign should leave a group with.
 type Expectation struct {
 	// Group is 0 if there is no expectation.
-	Group  raft.GroupID
+	Group raft.GroupID
+	// Weight is the expected load of the group.
 	Weight uint64
 }
 
@@ -133,7 +134,7 @@ func (DestroyGroup) onGroup() (raft.GroupID, bool) { return 0, false }
 
 // The following operations are carried out by the leader of their group.
 
-// Birth tells a new group which shards it starts with.
+// Birth initialises a new group: it tells the group which shards it starts with.
 type Birth struct {
 	Group      raft.GroupID
 	Generation shardmap.Generation
@@ -155,7 +156,8 @@ type ChangeMembership struct {
 	// Epoch is the membership epoch that the operation was planned for.
 	Epoch   uint64
 	Members []shardmap.Member
-	// Added is the number of new members. It is set when they get their IDs, which are the highest in Members.
+	// The field Added is the number of new members. It is set when they get their replica IDs, which are higher than
+	// those of all other members.
 	Added int
 }
 

@@ -20,9 +20,9 @@ func isAmong(sites []Site, id raft.NodeID) bool {
 	return slices.ContainsFunc(sites, func(s Site) bool { return s.ID == id })
 }
 
-// pickSites chooses n different nodes for a group that already has replicas on the occupied sites. It prefers the
-// least crowded zone, then the node that the function compare orders first, then the lowest ID. That function also
-// receives the sites chosen so far. The result is shorter if there are too few sites.
+// pickSites chooses n different nodes for a group that already has replicas on the occupied sites. It prefers the zone
+// with the fewest replicas of the group, then the node that the function compare sorts first, then the lowest ID. That
+// function also receives the sites that were chosen so far. The result is shorter if there are too few sites.
 func (z zoning) pickSites(sites, occupied []Site, n int, compare func(a, b Site, chosen []Site) int) []Site {
 	chosen := slices.Clone(occupied)
 	remaining := slices.Clone(sites)
@@ -42,29 +42,30 @@ func (z zoning) pickSites(sites, occupied []Site, n int, compare func(a, b Site,
 	return chosen[len(occupied):]
 }
 
-// emptier orders nodes by how full they would be with another replica.
-func (l *layout) emptier(a, b Site) int {
+// compareFullnessWithReplica compares two nodes by how full they would be with another replica. The emptier one sorts
+// first.
+func (l *layout) compareFullnessWithReplica(a, b Site) int {
 	first, second := l.nodeUse(a.ID), l.nodeUse(b.ID)
-	return cmp.Or(falseFirst(first.overfull(), second.overfull()), cmp.Compare(first.fill(1), second.fill(1)))
+	return cmp.Or(falseFirst(first.isOverfull(), second.isOverfull()), cmp.Compare(first.fullness(1), second.fullness(1)))
 }
 
 // placeGroups chooses the nodes of n new groups, and counts their replicas in the layout. There must be at
 // least as many live nodes as replicas.
 func (p *planner) placeGroups(n int) []NewGroup {
-	partners, balancer := make(partners), p.newLeaderBalancer()
-	for _, g := range p.state.replicaGroups() {
+	partners, balancer := make(partnerSets), p.newLeaderBalancer()
+	for _, g := range p.state.dataGroups() {
 		if !g.Leaving {
 			partners.add(p.groupUse(g.ID).nodes)
-			balancer.led[g.Preferred]++
+			balancer.ledCounts[g.Preferred]++
 		}
 	}
 	compare := func(a, b Site, chosen []Site) int {
-		if order := p.emptier(a, b); order != 0 {
+		if order := p.compareFullnessWithReplica(a, b); order != 0 {
 			return order
 		}
 		return cmp.Compare(partners.cost(a.ID, chosen), partners.cost(b.ID, chosen))
 	}
-	groups, sites := make([]NewGroup, n), p.trusted(p.live, int(p.state.Policy.Replicas))
+	groups, sites := make([]NewGroup, n), p.trustedSites(p.liveSites, int(p.state.Policy.Replicas))
 	for i := range groups {
 		for _, s := range p.zoning.pickSites(sites, nil, int(p.state.Policy.Replicas), compare) {
 			groups[i].Nodes = append(groups[i].Nodes, s.ID)
@@ -73,7 +74,7 @@ func (p *planner) placeGroups(n int) []NewGroup {
 		partners.add(groups[i].Nodes)
 		balancer.add(p.bestLeaders(groups[i].Nodes), 0)
 	}
-	balancer.fill()
+	balancer.assignLeaderless()
 	balancer.balance()
 	for i, leader := range balancer.leaders {
 		groups[i].Preferred = leader
@@ -81,14 +82,14 @@ func (p *planner) placeGroups(n int) []NewGroup {
 	return groups
 }
 
-// partners maps each node to the nodes that share a group with it.
-type partners map[raft.NodeID]map[raft.NodeID]bool
+// partnerSets maps each node to the nodes that share a group with it.
+type partnerSets map[raft.NodeID]map[raft.NodeID]bool
 
-// partnersWanted is how many partners a node should have. If it has few partners and fails, those few must take
-// over all its work and rebuild all its replicas. If it has many, it sends many pings.
+// partnersWanted is how many partners (nodes that share a group with it) a node should have. If it has few partners and
+// fails, those few must take over all its work and rebuild all its replicas. If it has many, it sends many pings.
 const partnersWanted = 6
 
-func (p partners) add(group []raft.NodeID) {
+func (p partnerSets) add(group []raft.NodeID) {
 	for _, a := range group {
 		if p[a] == nil {
 			p[a] = make(map[raft.NodeID]bool)
@@ -101,9 +102,9 @@ func (p partners) add(group []raft.NodeID) {
 	}
 }
 
-// cost counts the sites that are poor companions for a node in a new group. While both nodes need more partners,
-// an existing partner is a poor companion. Once either has enough, a node that is not yet a partner is.
-func (p partners) cost(id raft.NodeID, sites []Site) (cost int) {
+// cost counts the sites that a node should not share a new group with. While both nodes have fewer than partnersWanted
+// partners, a site counts if it is already a partner. Once either has enough, a site counts if it is not a partner yet.
+func (p partnerSets) cost(id raft.NodeID, sites []Site) (cost int) {
 	for _, s := range sites {
 		if wantMore := max(len(p[id]), len(p[s.ID])) < partnersWanted; p[id][s.ID] == wantMore {
 			cost++

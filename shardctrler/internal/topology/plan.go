@@ -28,17 +28,17 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 		return nil, Notes{}
 	}
 	p := newPlanner(s, o)
-	p.nodeStates()
+	p.planNodeStates()
 	p.warnOfProbations()
-	p.createGroups()
-	p.births()
+	p.planFirstGroups()
+	p.planBirths()
 	// All further steps depend on the set of groups, so they wait if it changes.
 	if !p.regroup() {
-		p.moves()
-		p.replicas()
-		p.preferences()
-		p.leaders()
-		p.destroy()
+		p.planMoves()
+		p.planReplicas()
+		p.planPreferredLeaders()
+		p.planLeaderTransfers()
+		p.planDestroyGroups()
 		p.balanceLoad()
 		p.balanceBytes()
 		p.settleDoubts()
@@ -46,8 +46,8 @@ func PlanWithNotes(s *State, o Observed) ([]Operation, Notes) {
 	return p.operations, p.notes
 }
 
-// nodeStates plans the state changes of nodes that went down or came back.
-func (p *planner) nodeStates() {
+// planNodeStates plans the state changes of nodes that went down or came back.
+func (p *planner) planNodeStates() {
 	for _, n := range p.state.Nodes {
 		switch observed := p.observedNode(n.ID); {
 		case (n.State == shardmap.NodeUp || n.State == shardmap.NodeDraining) && observed.Silent >= DownAfter:
@@ -58,11 +58,12 @@ func (p *planner) nodeStates() {
 	}
 }
 
-// settleDoubts asks the groups in doubt for their shards, if nothing else is pending for them.
+// settleDoubts asks the groups in doubt for their shards, if no other operation is pending for them. A group is in
+// doubt after a recovery, when its shards may differ from the shard table.
 func (p *planner) settleDoubts() {
 	for _, doubt := range p.state.Doubts {
 		g, exists := p.state.Group(doubt.Group)
-		observed, known := p.group(doubt.Group)
+		observed, known := p.observedGroup(doubt.Group)
 		if _, pending := p.state.PendingFor(doubt.Group); doubt.Settled || !exists || !g.Born || pending || p.pending[g.ID] || !known || observed.Leader == 0 {
 			continue
 		}

@@ -19,10 +19,11 @@ import (
 const (
 	// deadBand is the deviation from the mean up to which nodes and groups are left alone.
 	deadBand = 0.10
-	// bytesGain is the fraction of the mean by which a plan must improve a node or group outside the dead band.
+	// bytesGain is the least improvement for which shards move. A plan must bring some node or group that is outside
+	// the dead band closer to the mean, by this fraction of the mean.
 	bytesGain = 0.02
-	// shareTolerance is how far the share of a group may differ from the mean. It is well below overloadFactor, so that a
-	// large group does not count as overloaded.
+	// shareTolerance is the fraction by which the target size of a group, its share, may differ from the mean. It is
+	// well below overloadFactor, so that a large group does not count as overloaded.
 	shareTolerance = 0.12
 	// A group takes no shard that would raise its load above loadTakeFactor times the mean; see overloadFactor.
 	loadTakeFactor = 1.2
@@ -39,7 +40,7 @@ const (
 // balanceBytes moves shards from groups that are too large to groups that are too small.
 func (p *planner) balanceBytes() {
 	s := p.state
-	if !s.Has(protocol.Level4) || !p.atRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
+	if !s.Has(protocol.Level4) || !p.isAtRest() || p.regrouping || s.MembershipsChanging() || len(p.restarting) > 0 {
 		return
 	}
 	groups := s.servingGroups()
@@ -54,7 +55,7 @@ func (p *planner) balanceBytes() {
 	}
 	d := p.newDealer()
 	for i, share := range sharesFor(nodes, len(groups)) {
-		d.serving[i].target = share * d.weight / float64(len(groups))
+		d.serving[i].target = share * d.totalWeight / float64(len(groups))
 	}
 	p.limitLoads(d)
 	p.keepLastShards(d)
@@ -62,20 +63,20 @@ func (p *planner) balanceBytes() {
 	for i, group := range d.serving {
 		weights[i] = group.weight
 	}
-	after, worst := deviations(gauges, weights), -1
+	after, worstIndex := deviations(gauges, weights), -1
 	for i := range gauges {
-		improved := math.Abs(before[i]) > gauges[i].band && math.Abs(before[i])-math.Abs(after[i]) >= bytesGain
-		if improved && (worst < 0 || math.Abs(before[i]) > math.Abs(before[worst])) {
-			worst = i
+		improved := math.Abs(before[i]) > gauges[i].tolerance && math.Abs(before[i])-math.Abs(after[i]) >= bytesGain
+		if improved && (worstIndex < 0 || math.Abs(before[i]) > math.Abs(before[worstIndex])) {
+			worstIndex = i
 		}
 	}
-	if worst >= 0 && p.worthwhile(moved) {
+	if worstIndex >= 0 && p.isWorthwhile(moved) {
 		p.add(Rebalance{Config: s.Config().Num, Shards: moved}, "%s %.0f %% of its share, and %.0f %% after %s have moved",
-			gauges[worst].subject(), 100*(1+before[worst]), 100*(1+after[worst]), p.shardsText(moved))
+			gauges[worstIndex].subject(), 100*(1+before[worstIndex]), 100*(1+after[worstIndex]), p.shardsText(moved))
 	}
 }
 
-func (p *planner) worthwhile(moved []Reassigned) bool {
+func (p *planner) isWorthwhile(moved []Reassigned) bool {
 	bytes := int64(0)
 	for _, m := range moved {
 		bytes += p.sizes.bytes[m.Shard]
@@ -83,17 +84,18 @@ func (p *planner) worthwhile(moved []Reassigned) bool {
 	return p.state.Policy.AutoGroups || len(moved) >= worthwhileShards || bytes >= worthwhileBytes
 }
 
-// limitLoads keeps the dealer from giving a group so much load that balanceLoad would move it away again.
+// limitLoads keeps the dealer, which redistributes the shards, from giving a group so much load that balanceLoad would
+// move it away again.
 func (p *planner) limitLoads(d *dealer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
 	overloaded, sum := Overloaded(p.state, p.observed), uint64(0)
 	for _, group := range d.serving {
-		observed, _ := p.group(group.id)
-		for _, l := range ownLoads(p.state.Shards, group.id, observed.Loads) {
-			d.loads[l.Shard] = l.weight()
-			group.load += l.weight()
+		observed, _ := p.observedGroup(group.id)
+		for _, l := range servedShardLoads(p.state.Shards, group.id, observed.Loads) {
+			d.loads[l.Shard] = l.total()
+			group.load += l.total()
 		}
-		group.full = observed.Cooling
+		group.isFull = observed.Cooling
 		if !overloaded[group.id] {
 			sum += group.load
 		}
@@ -102,29 +104,29 @@ func (p *planner) limitLoads(d *dealer) {
 	d.loadMax = uint64(max(loadTakeFactor*mean, overloadMin*loadTakeFactor/overloadFactor))
 }
 
-// gauge is a sum of group sizes with a target value. It measures what a node stores, what a node leads, or the size
-// of one group.
+// gauge is a quantity that balancing tries to bring to a target value. It is the total size of some groups: those that
+// a node stores, those that a node leads, or a single group.
 type gauge struct {
 	// format describes the gauge given its id, such as "node %d stores".
 	format string
 	id     uint64
 	// groups holds indexes into the list of serving groups.
 	groups []int
-	// share is the target value, in units of the mean group size.
-	share float64
-	// band is the tolerated deviation.
-	band float64
+	// target is the target value, in units of the mean group size.
+	target float64
+	// tolerance is the tolerated deviation.
+	tolerance float64
 }
 
 func (g *gauge) subject() string { return fmt.Sprintf(g.format, g.id) }
 
-// deviation returns the fraction by which the gauge exceeds its share. The mean of the given sizes must be 1.
+// deviation returns the fraction by which the gauge exceeds its target. The mean of the given sizes must be 1.
 func (g *gauge) deviation(sizes []float64) float64 {
 	sum := 0.0
 	for _, i := range g.groups {
 		sum += sizes[i]
 	}
-	return sum/g.share - 1
+	return sum/g.target - 1
 }
 
 // deviations returns the deviation of each gauge, given the weights of the groups.
@@ -155,14 +157,15 @@ func (p *planner) gauges(groups []raft.GroupID) (nodes, all []gauge) {
 	band := deadBand
 	if p.state.Policy.AutoGroups {
 		band += shareTolerance
-		// While a node is down or on probation, others have its replicas and leaders, perhaps only for minutes.
-		if p.demand().down == 0 && !slices.ContainsFunc(p.state.Failures, FailureRecord.onProbation) {
+		// While a node is down or on probation, other nodes have its replicas and leaderships. That may last only
+		// minutes, so it must not change the sizes of groups.
+		if p.demand().downNodes == 0 && !slices.ContainsFunc(p.state.Failures, FailureRecord.onProbation) {
 			nodes = p.nodeGauges(groups)
 		}
 	}
 	all = slices.Clone(nodes)
 	for i, id := range groups {
-		all = append(all, gauge{format: "group %d has", id: uint64(id), groups: []int{i}, share: 1, band: band})
+		all = append(all, gauge{format: "group %d has", id: uint64(id), groups: []int{i}, target: 1, tolerance: band})
 	}
 	return nodes, all
 }
@@ -176,40 +179,43 @@ func (p *planner) nodeGauges(groups []raft.GroupID) []gauge {
 			storedGroups[m.Node] = append(storedGroups[m.Node], i)
 		}
 	}
-	if counted, all := p.cores(); counted < all {
-		// A single large machine must not cause data to move.
+	if counted, all := p.liveCores(); counted < all {
+		// One node has more cores than any other. Ignore who leads, because a single large machine must not cause data
+		// to move.
 		ledGroups = nil
 	}
 	return slices.Concat(
-		p.gaugesOf("node %d stores", storedGroups, func(n *nodeUse) float64 { return n.size }),
+		p.gaugesOf("node %d stores", storedGroups, func(n *nodeUse) float64 { return n.relativeSize }),
 		p.gaugesOf("node %d leads", ledGroups, func(n *nodeUse) float64 { return n.cores }))
 }
 
-// gaugesOf returns a gauge for each node that has groups. Their shares are proportional to the results of capacityOf.
+// gaugesOf returns a gauge for each node that has groups. Their targets are proportional to the results of capacityOf.
 func (p *planner) gaugesOf(format string, groupsByNode map[raft.NodeID][]int, capacityOf func(*nodeUse) float64) (gauges []gauge) {
 	groups, totalCapacity := 0, 0.0
-	for _, s := range p.live {
+	for _, s := range p.liveSites {
 		if len(groupsByNode[s.ID]) > 0 {
-			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], share: capacityOf(p.nodeUse(s.ID)), band: deadBand})
+			gauges = append(gauges, gauge{format: format, id: uint64(s.ID), groups: groupsByNode[s.ID], target: capacityOf(p.nodeUse(s.ID)), tolerance: deadBand})
 			groups += len(groupsByNode[s.ID])
 			totalCapacity += capacityOf(p.nodeUse(s.ID))
 		}
 	}
 	for i := range gauges {
-		gauges[i].share *= float64(groups) / totalCapacity
+		gauges[i].target *= float64(groups) / totalCapacity
 	}
 	return gauges
 }
 
 const (
+	// shareRounds is the number of steps of the gradient descent in sharesFor.
 	shareRounds = 60
-	// sharePull weighs a group's deviation from the mean against a node's deviation.
+	// sharePull is how much a group's deviation from the mean size counts, relative to a node's deviation from its
+	// target.
 	sharePull = 0.02
-	// shareSteep is the deviation beyond which the fourth power outweighs the square.
+	// shareSteep is the deviation beyond which the term with its fourth power outweighs the term with its square.
 	shareSteep = 0.05
 )
 
-// sharesFor returns the sizes of n groups, with a mean of 1, that bring the gauges nearest to their shares. It
+// sharesFor returns the sizes of n groups, with a mean of 1, that bring the gauges nearest to their targets. It
 // minimises the squares and fourth powers of the deviations by gradient descent, so the worst gauges count
 // most. The result does not depend on the present sizes, so it does not change when shards move.
 func sharesFor(gauges []gauge, n int) []float64 {
@@ -220,11 +226,11 @@ func sharesFor(gauges []gauge, n int) []float64 {
 		}
 		for _, g := range gauges {
 			deviation := g.deviation(shares)
-			steep := deviation * deviation / (shareSteep * shareSteep)
+			steepness := deviation * deviation / (shareSteep * shareSteep)
 			for _, i := range g.groups {
-				slope[i] += deviation * (1 + steep) / g.share
+				slope[i] += deviation * (1 + steepness) / g.target
 				// This term assumes that all groups of the gauge change alike.
-				curvature[i] += (1 + 3*steep) * float64(len(g.groups)) / (g.share * g.share)
+				curvature[i] += (1 + 3*steepness) * float64(len(g.groups)) / (g.target * g.target)
 			}
 		}
 		for i := range shares {

@@ -14,7 +14,7 @@ func isDamaged(m ObservedMember) bool { return m.Damaged }
 
 func (g ObservedGroup) hasDamage() bool { return slices.ContainsFunc(g.Members, isDamaged) }
 
-// withoutDamage returns the group as if all its members were intact. It does not change the members of g.
+// withoutDamage returns the group as if all its members were intact. It copies the members, so g is not modified.
 func (g ObservedGroup) withoutDamage() ObservedGroup {
 	if !g.hasDamage() {
 		return g
@@ -35,7 +35,7 @@ func (p *planner) isIntact(m ObservedMember) bool {
 
 // lacksIntact reports whether a group has damaged members, and none that is known to be intact.
 func (p *planner) lacksIntact(id raft.GroupID) bool {
-	observed, _ := p.group(id)
+	observed, _ := p.observedGroup(id)
 	return observed.hasDamage() && !slices.ContainsFunc(observed.Members, p.isIntact)
 }
 
@@ -46,8 +46,8 @@ func (p *planner) risksData(observed ObservedGroup, staying []ObservedMember) bo
 	return observed.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(observed.Members, leavesWithData)
 }
 
-// CheckLastWhole refuses to remove a node that is down if all other voters of one of its groups are damaged. The node
-// could never return to repair them.
+// CheckLastWhole refuses to remove a node that is down if all other voters of one of its groups are damaged or down.
+// The node may have the last intact copy, and once it is removed, it can never return to repair the others.
 func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
 	if n, known := s.node(node); !known || n.State != shardmap.NodeDown {
 		return nil
@@ -64,21 +64,22 @@ func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
 	return nil
 }
 
-// overdue reports whether a member has been damaged for as long as the setting replace-after, without a repair.
-func (p *planner) overdue(m ObservedMember) bool {
+// isRepairOverdue reports whether a member has been damaged for as long as the duration of the setting replace-after,
+// without a repair.
+func (p *planner) isRepairOverdue(m ObservedMember) bool {
 	return m.Damaged && m.Unrepaired >= p.state.Policy.replaceAfter()
 }
 
 // keepsVoter reports whether a voter stays. A voter whose repair is overdue leaves if another node can take over.
 func (p *planner) keepsVoter(observed ObservedGroup, m ObservedMember) bool {
-	if !p.keeps(m.Node) {
+	if !p.keepsReplicas(m.Node) {
 		return false
 	}
-	if !p.overdue(m) || p.lacksIntact(observed.ID) {
+	if !p.isRepairOverdue(m) || p.lacksIntact(observed.ID) {
 		return true
 	}
 	_, learners := splitMembers(observed.Members)
-	return len(learners) == 0 && len(p.takers(observed.ID, observed.Members)) == 0
+	return len(learners) == 0 && len(p.sitesWithRoom(observed.ID, observed.Members)) == 0
 }
 
 // addDamage adds the damaged replicas of a group, and what the planner does about them.

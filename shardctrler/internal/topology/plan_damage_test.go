@@ -68,16 +68,16 @@ func TestAnUnrepairedReplicaIsReplaced(t *testing.T) {
 	}
 	f := probationFleet(t, 3)
 	f.damage(2, replaceAfterDefault, f.members(2)[0])
-	if f.copies() > 0 || len(f.notes.Warnings) > 0 {
-		t.Errorf("without a spare node: %s, %q", membersText(f.members(2)), f.notes.Warnings)
+	if f.settleAndCountCopies() > 0 || len(f.notes.Warnings) > 0 {
+		t.Errorf("without a spare node, the members are %s and the warnings are %q; want no copy and no warning", membersText(f.members(2)), f.notes.Warnings)
 	}
 }
 
 func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 	for name, loseNode := range map[string]func(*fleet, raft.NodeID){
 		"surplus": func(*fleet, raft.NodeID) {},
-		"drained": func(f *fleet, id raft.NodeID) { f.must(DrainNode{Node: id}) },
-		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfterDefault, only(id)) },
+		"drained": func(f *fleet, id raft.NodeID) { f.mustOrder(DrainNode{Node: id}) },
+		"down":    func(f *fleet, id raft.NodeID) { f.silence(replaceAfterDefault, isNode(id)) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := probationFleet(t, 4)
@@ -90,7 +90,7 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 			loseNode(f, members[0].Node)
 			f.wantReplicas(2, true, members...)
 			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); (err != nil) != (name == "down") {
-				t.Errorf("an operator removes the node: %v", err)
+				t.Errorf("the check for removing the node returned %v, want a refusal only if the node is down", err)
 			}
 			f.damage(2, 0, members[:2]...)
 			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); err != nil {
@@ -129,10 +129,10 @@ func TestThePlannerSeesNoDamageBelowLevel5(t *testing.T) {
 	f.damage(2, time.Hour, f.members(2)[0])
 	observed, old := f.plannerInput(), *f.state
 	old.Level = 4
-	if g, _ := newPlanner(&old, observed).group(2); g.hasDamage() || g.Members[0].Unrepaired != 0 {
-		t.Errorf("at level 4 the planner sees %+v", g.Members)
+	if g, _ := newPlanner(&old, observed).observedGroup(2); g.hasDamage() || g.Members[0].Unrepaired != 0 {
+		t.Errorf("at level 4 the planner sees %+v, want no damage", g.Members)
 	}
-	if g, _ := newPlanner(f.state, observed).group(2); !g.hasDamage() {
-		t.Errorf("at level 5 the planner sees %+v", g.Members)
+	if g, _ := newPlanner(f.state, observed).observedGroup(2); !g.hasDamage() {
+		t.Errorf("at level 5 the planner sees %+v, want the damage", g.Members)
 	}
 }

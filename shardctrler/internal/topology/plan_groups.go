@@ -14,27 +14,27 @@ const (
 	transfersMax = 16
 	// DownAfter is how long a node must be silent to count as down.
 	DownAfter = 5 * time.Second
-	// LearnerLagMax is how many entries a learner may lag when it becomes a voter. It
-	// gets the rest while the joint step commits.
+	// LearnerLagMax is how many entries a learner may lag when it becomes a voter. It receives the remaining entries
+	// while the joint step commits.
 	LearnerLagMax = 64
-	// transferLagMax is how many entries a new leader may lag, so that the group pauses
-	// only for an election.
+	// transferLagMax is how many entries the target of a leader transfer may lag. The limit ensures that the group
+	// pauses only for an election, not for the target to catch up.
 	transferLagMax = 64
 )
 
-// createGroups creates the first groups when there are enough nodes.
-func (p *planner) createGroups() {
+// planFirstGroups creates the first groups when there are enough nodes.
+func (p *planner) planFirstGroups() {
 	s := p.state
-	if len(s.replicaGroups()) > 0 || len(s.Configs) > 0 {
+	if len(s.dataGroups()) > 0 || len(s.Configs) > 0 {
 		return
 	}
-	if uint64(len(p.live)) < s.Policy.Replicas {
+	if uint64(len(p.liveSites)) < s.Policy.Replicas {
 		return
 	}
 	groups := p.placeGroups(int(s.Policy.Groups))
 	p.add(CreateGroups{Groups: groups, Owners: firstOwners(len(s.Shards), len(groups))},
 		"enough nodes are up (%d): create %d groups of %d replicas for %d shards",
-		len(p.live), len(groups), s.Policy.Replicas, len(s.Shards))
+		len(p.liveSites), len(groups), s.Policy.Replicas, len(s.Shards))
 }
 
 // firstOwners spreads shards evenly over n groups, which it names by their index.
@@ -50,9 +50,9 @@ func firstOwners(shards, n int) []uint64 {
 	return owners
 }
 
-// births tells new groups which shards they start with. The first groups get their shards of config 1, and all
+// planBirths tells new groups which shards they start with. The first groups get their shards of config 1, and all
 // others start empty.
-func (p *planner) births() {
+func (p *planner) planBirths() {
 	inFlight := 0
 	for _, o := range p.state.Operations {
 		if _, ok := o.Body.(Birth); ok {
@@ -67,8 +67,8 @@ func (p *planner) births() {
 		case g.Born || p.pending[g.ID]:
 			continue
 		case g.Leaving && !p.state.Unsettled(g.ID):
-			// A group that was adopted after a recovery is not skipped, because it may have shards that it
-			// must report first.
+			// A group that is being removed needs no Birth. A group in doubt after a recovery gets one anyway, because
+			// it may have shards, and must be born before it can report them.
 			continue
 		case g.Initial:
 			p.add(Birth{Group: g.ID, Generation: 1}, "the new group gets its shards of config 1")
@@ -79,10 +79,10 @@ func (p *planner) births() {
 	}
 }
 
-// destroy deletes the groups that are being removed and have no shards left.
-func (p *planner) destroy() {
-	for _, g := range p.state.replicaGroups() {
-		if !g.Leaving || p.groupUse(g.ID).shards > 0 || p.state.Unsettled(g.ID) && !p.state.accounted() {
+// planDestroyGroups deletes the groups that are being removed and have no shards left.
+func (p *planner) planDestroyGroups() {
+	for _, g := range p.state.dataGroups() {
+		if !g.Leaving || p.groupUse(g.ID).shardCount > 0 || p.state.Unsettled(g.ID) && !p.state.allShardsLocated() {
 			continue
 		}
 		if !slices.ContainsFunc(p.state.Moves, func(m Move) bool { return m.Active() && (m.From == g.ID || m.To == g.ID) }) {

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// leaders transfers leadership to the preferred nodes, and away from nodes on probation.
-func (p *planner) leaders() {
+// planLeaderTransfers transfers leadership to the preferred nodes, and away from nodes on probation.
+func (p *planner) planLeaderTransfers() {
 	inFlight := 0
 	for _, o := range p.state.Operations {
 		if _, ok := o.Body.(TransferLeader); ok {
@@ -21,7 +21,7 @@ func (p *planner) leaders() {
 		if inFlight >= transfersMax {
 			return
 		}
-		observed, known := p.group(g.ID)
+		observed, known := p.observedGroup(g.ID)
 		if !known || !g.Born || p.pending[g.ID] || p.newPreferred[g.ID] {
 			continue
 		}
@@ -32,19 +32,19 @@ func (p *planner) leaders() {
 		} else if to := p.standIns[g.ID]; p.shouldTransfer(g, observed, to) {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d stands in while node %d is down", to, g.Preferred)
 			inFlight++
-		} else if to, ok := p.reliefFor(g, observed); ok {
+		} else if to, ok := p.replacementLeader(g, observed); ok {
 			p.add(TransferLeader{Group: g.ID, Epoch: g.Epoch, To: to}, "node %d leads, but is on probation", observed.Leader)
 			inFlight++
 		}
 	}
 }
 
-// shouldTransfer reports whether a node could take over now.
+// shouldTransfer reports whether the leadership of a group can safely be transferred to the given node now.
 func (p *planner) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID) bool {
 	if to == 0 || observed.Leader == 0 || observed.Leader == to || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return false
 	}
-	if !p.isLive(to) || !p.observedNode(to).Ready || !p.trusts(to) && p.trusts(observed.Leader) {
+	if !p.isLive(to) || !p.observedNode(to).Ready || !p.isTrusted(to) && p.isTrusted(observed.Leader) {
 		return false
 	}
 	isBeingCopied := func(m ObservedMember) bool { return m.Learner && !m.caughtUp() && !m.Stalled }
@@ -57,15 +57,15 @@ func (p *planner) shouldTransfer(g Group, observed ObservedGroup, to raft.NodeID
 	})
 }
 
-// preferences chooses other preferred leaders if the present ones cannot lead, or to
+// planPreferredLeaders chooses other preferred leaders if the present ones cannot lead, or to
 // spread leaders more evenly.
-func (p *planner) preferences() {
+func (p *planner) planPreferredLeaders() {
 	balancer, hot := p.newLeaderBalancer(), p.hotGroups()
 	var groups, awaitingRestart []Group
-	for _, g := range p.state.replicaGroups() {
-		candidates := p.couldLead(g)
+	for _, g := range p.state.dataGroups() {
+		candidates := p.leaderCandidates(g)
 		leader, stays := g.Preferred, slices.Contains(candidates, g.Preferred)
-		if observed, known := p.group(g.ID); known && !stays {
+		if observed, known := p.observedGroup(g.ID); known && !stays {
 			leader = observed.Leader
 		}
 		switch {
@@ -73,27 +73,27 @@ func (p *planner) preferences() {
 		case g.Born && p.restarting[g.Preferred] && hasMember(g, g.Preferred):
 			awaitingRestart = append(awaitingRestart, g)
 		case !g.Born || hot[g.ID] > 0 && stays:
-			balancer.led[g.Preferred] += max(1, hot[g.ID])
+			balancer.ledCounts[g.Preferred] += max(1, hot[g.ID])
 		default:
 			groups = append(groups, g)
 			balancer.add(candidates, leader)
 		}
 	}
-	balancer.fill()
-	if p.balances() {
+	balancer.assignLeaderless()
+	if p.mayBalance() {
 		balancer.balance()
 	}
-	p.chooseStandIns(awaitingRestart, balancer.led)
+	p.chooseStandIns(awaitingRestart, balancer.ledCounts)
 	for i, to := range balancer.leaders {
 		if g := groups[i]; to != g.Preferred && len(p.newPreferred) < preferencesMax {
 			p.newPreferred[g.ID] = true
-			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.leadersText(g), g.Preferred)
+			p.add(SetPreferred{Group: g.ID, Node: to}, "%s; node %d was preferred before", p.preferenceReason(g), g.Preferred)
 		}
 	}
 }
 
-func (p *planner) leadersText(g Group) string {
-	if !p.trusts(g.Preferred) {
+func (p *planner) preferenceReason(g Group) string {
+	if !p.isTrusted(g.Preferred) {
 		return "avoid leaders that are on probation"
 	}
 	if zone := p.state.Policy.LeaderZone; zone != "" {
@@ -106,8 +106,8 @@ func (p *planner) newLeaderBalancer() *leaderBalancer {
 	return newLeaderBalancer(func(id raft.NodeID) float64 { return p.nodeUse(id).cores })
 }
 
-// couldLead returns the nodes among which the preferred leader of a group is chosen.
-func (p *planner) couldLead(g Group) (candidates []raft.NodeID) {
+// leaderCandidates returns the nodes among which the preferred leader of a group is chosen.
+func (p *planner) leaderCandidates(g Group) (candidates []raft.NodeID) {
 	for _, m := range g.Members {
 		if n, ok := p.state.node(m.Node); !m.Learner && ok && n.State == shardmap.NodeUp && !p.restarting[n.ID] {
 			candidates = append(candidates, m.Node)
@@ -119,11 +119,11 @@ func (p *planner) couldLead(g Group) (candidates []raft.NodeID) {
 // bestLeaders narrows nodes down to those that are not on probation, and then to those in the zone for leaders.
 func (p *planner) bestLeaders(nodes []raft.NodeID) []raft.NodeID {
 	zone := p.state.Policy.LeaderZone
-	return preferring(preferring(nodes, p.trusts), func(id raft.NodeID) bool { return zone == "" || p.nodeUse(id).zone == zone })
+	return goodNodesOrAll(goodNodesOrAll(nodes, p.isTrusted), func(id raft.NodeID) bool { return zone == "" || p.nodeUse(id).zone == zone })
 }
 
-// preferring returns the nodes that are good, or all of them if none is.
-func preferring(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.NodeID {
+// goodNodesOrAll returns the nodes for which isGood is true, or all nodes if it is true for none.
+func goodNodesOrAll(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.NodeID {
 	isBad := func(id raft.NodeID) bool { return !isGood(id) }
 	if !slices.ContainsFunc(nodes, isGood) || !slices.ContainsFunc(nodes, isBad) {
 		return nodes
@@ -131,23 +131,23 @@ func preferring(nodes []raft.NodeID, isGood func(raft.NodeID) bool) []raft.NodeI
 	return slices.DeleteFunc(slices.Clone(nodes), isBad)
 }
 
-// hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. The
-// leaders of hot groups get fewer other groups.
+// hotGroups returns the hot groups, each with its load as a multiple of the mean load of the other groups. A node that
+// leads a hot group is given fewer other groups to lead.
 func (p *planner) hotGroups() map[raft.GroupID]float64 {
 	if !p.state.Has(protocol.Level4) || !slices.ContainsFunc(p.observed.Groups, ObservedGroup.Hot) {
 		return nil
 	}
-	hot, others, sum := make(map[raft.GroupID]float64), 0, 0.0
+	hot, otherGroups, sum := make(map[raft.GroupID]float64), 0, 0.0
 	for _, g := range p.observed.Groups {
-		if load := float64(loadAt(p.state, g)); g.Hot() {
+		if load := float64(servedLoad(p.state, g)); g.Hot() {
 			hot[g.ID] = load
 		} else if g.ID != raft.ConfigGroup {
-			others++
+			otherGroups++
 			sum += load
 		}
 	}
 	for id := range hot {
-		hot[id] /= max(sum/float64(max(1, others)), overloadMin/overloadFactor)
+		hot[id] /= max(sum/float64(max(1, otherGroups)), overloadMin/overloadFactor)
 	}
 	return hot
 }

@@ -14,9 +14,9 @@ import (
 
 // These are the thresholds of balancing by load. Shards move only if that makes a clear and lasting difference.
 const (
-	// loadSettle is how long loads must have been measured, shards must have been at rest, and a group must have
-	// been overloaded, before load is balanced.
-	loadSettle = 30 * time.Second
+	// loadSettleTime is how long three conditions must have held before load is balanced: the leaders have measured
+	// their loads, no shard has moved, and the group has been overloaded.
+	loadSettleTime = 30 * time.Second
 	// overloadMin is the load below which a group is never overloaded.
 	overloadMin = 1_000
 	// A group is overloaded if its load exceeds overloadFactor times the mean.
@@ -25,65 +25,65 @@ const (
 	loadGain = 0.10
 	// movableLoadMin is the fraction of the mean load below which a shard is not moved.
 	movableLoadMin = 0.001
-	// isolateLoadMin is the fraction of a group's load that the other shards in the group of a hot shard must have
-	// together. If they have less, they are not moved away.
+	// isolateLoadMin applies to a group with one hot shard. Its other shards move away only if together they cause at
+	// least this fraction of the group's load.
 	isolateLoadMin = 0.2
-	// reassignsMax limits the shards of one Reassign. The rest follow when these have settled.
+	// reassignsMax limits the shards of one Reassign. Further shards follow in a later plan.
 	reassignsMax = 256
 )
 
-// atRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
-func (p *planner) atRest() bool {
+// isAtRest reports whether nothing else is planned, no shard has moved for a while, and all loads are known.
+func (p *planner) isAtRest() bool {
 	s := p.state
 	anyMoves := len(p.routes) > 0 || len(s.MovingShards()) > 0
-	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettle || anyMoves || len(p.operations) > 0 || !p.balances() {
+	if len(s.Config().Owners) == 0 || p.observed.Quiet < loadSettleTime || anyMoves || len(p.operations) > 0 || !p.mayBalance() {
 		return false
 	}
-	return !slices.ContainsFunc(s.replicaGroups(), func(g Group) bool {
-		observed, _ := p.group(g.ID)
-		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < loadSettle)
+	return !slices.ContainsFunc(s.dataGroups(), func(g Group) bool {
+		observed, _ := p.observedGroup(g.ID)
+		return !g.Leaving && (!g.Born || observed.Leader == 0 || observed.Measured < loadSettleTime)
 	})
 }
 
 // balanceLoad moves shards away from groups that have far more load than the others.
 func (p *planner) balanceLoad() {
 	s := p.state
-	if !p.atRest() {
+	if !p.isAtRest() {
 		return
 	}
 	config, groups := s.Config(), s.servingGroups()
-	b := &loadBalance{weights: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
+	b := &loadBalance{loads: make(map[raft.GroupID]uint64), hottest: make(map[raft.GroupID]placedShard)}
 	for _, id := range groups {
-		observed, _ := p.group(id)
-		for _, l := range ownLoads(s.Shards, id, observed.Loads) {
-			b.weights[id] += l.weight()
+		observed, _ := p.observedGroup(id)
+		for _, l := range servedShardLoads(s.Shards, id, observed.Loads) {
+			b.loads[id] += l.total()
 			if _, pinned := slices.BinarySearch(config.Pinned, l.Shard); !pinned {
-				b.shards = append(b.shards, placedShard{l.Shard, id, l.weight()})
+				b.shards = append(b.shards, placedShard{l.Shard, id, l.total()})
 			}
-			if b.hottest[id].weight < l.weight() {
-				b.hottest[id] = placedShard{l.Shard, id, l.weight()}
+			if b.hottest[id].load < l.total() {
+				b.hottest[id] = placedShard{l.Shard, id, l.total()}
 			}
 		}
 	}
 	if e := config.Expected; e.Group != 0 && !config.Noted {
-		load, others := b.weights[e.Group], uint64(0)
-		for g, weight := range b.weights {
+		load, highestOtherLoad := b.loads[e.Group], uint64(0)
+		for g, otherLoad := range b.loads {
 			if g != e.Group {
-				others = max(others, weight)
+				highestOtherLoad = max(highestOtherLoad, otherLoad)
 			}
 		}
-		p.add(NoteEffect{config.Num, load, others}, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
-			config.Num, e.Group, e.Weight, load, others)
+		p.add(NoteEffect{config.Num, load, highestOtherLoad}, "config %d was expected to leave group %d with a load of %d; it has %d, and no other group has more than %d",
+			config.Num, e.Group, e.Weight, load, highestOtherLoad)
 		return
 	}
-	b.isHot = func(id raft.GroupID) bool { observed, _ := p.group(id); return observed.Hot() }
-	// Assume that the target may get all shards of the source.
+	b.isHot = func(id raft.GroupID) bool { observed, _ := p.observedGroup(id); return observed.Hot() }
+	// Be cautious: the target must have room for all shards of the source.
 	b.hasRoom = func(to, from raft.GroupID) bool {
-		return to == from || p.mayAssign(p.groupUse(from).nodes, p.groupUse(to).nodes, p.groupUse(from).served, p.groupUse(from).largest)
+		return to == from || p.mayAssign(p.groupUse(from).nodes, p.groupUse(to).nodes, p.groupUse(from).servedBytes, p.groupUse(from).largestShardBytes)
 	}
 	b.balance(groups)
 	if len(b.moved) > 0 {
-		expected := Expectation{b.reliefs[0].group, b.weights[b.reliefs[0].group]}
+		expected := Expectation{b.reliefs[0].group, b.loads[b.reliefs[0].group]}
 		p.add(Reassign{Config: config.Num, Shards: b.moved, Expected: expected}, "%s", b.reason())
 	}
 }
@@ -91,88 +91,90 @@ func (p *planner) balanceLoad() {
 // Overloaded returns the groups that have far more load than the others.
 func Overloaded(s *State, o Observed) map[raft.GroupID]bool {
 	type group struct {
-		id     raft.GroupID
-		weight uint64
+		id   raft.GroupID
+		load uint64
 	}
 	var groups []group
 	sum := uint64(0)
 	for _, g := range o.Groups {
 		if g.Measured > 0 {
-			groups = append(groups, group{g.ID, loadAt(s, g)})
-			sum += groups[len(groups)-1].weight
+			groups = append(groups, group{g.ID, servedLoad(s, g)})
+			sum += groups[len(groups)-1].load
 		}
 	}
-	slices.SortStableFunc(groups, func(a, b group) int { return cmp.Compare(b.weight, a.weight) })
+	slices.SortStableFunc(groups, func(a, b group) int { return cmp.Compare(b.load, a.load) })
 	overloaded := make(map[raft.GroupID]bool)
 	// Each group is compared with the mean of the groups that have at most its load.
 	for i, g := range groups {
-		if g.weight < overloadMin || float64(g.weight)*float64(len(groups)-i) <= overloadFactor*float64(sum) {
+		if g.load < overloadMin || float64(g.load)*float64(len(groups)-i) <= overloadFactor*float64(sum) {
 			break
 		}
 		overloaded[g.id] = true
-		sum -= g.weight
+		sum -= g.load
 	}
 	return overloaded
 }
 
 // loadBalance is one attempt to balance the loads.
 type loadBalance struct {
-	weights map[raft.GroupID]uint64
+	loads map[raft.GroupID]uint64
 	// hottest holds the shard with the most load in each group, pinned or not.
 	hottest map[raft.GroupID]placedShard
 	// shards are the shards that may move.
 	shards []placedShard
 	moved  []Reassigned
-	// limit is the maximum length of moved.
-	limit   int
-	isHot   func(raft.GroupID) bool
-	hasRoom func(to, from raft.GroupID) bool
+	// movesLimit is the maximum length of moved.
+	movesLimit int
+	isHot      func(raft.GroupID) bool
+	hasRoom    func(to, from raft.GroupID) bool
 
-	// reliefs is ordered by load, highest first.
+	// reliefs is sorted by the load of the groups, highest first.
 	reliefs []relief
 }
 
 // placedShard is a shard with its load and its group.
 type placedShard struct {
-	shard  shardmap.ShardID
-	group  raft.GroupID
-	weight uint64
+	shard shardmap.ShardID
+	group raft.GroupID
+	load  uint64
 }
 
 // relief describes how the load of one overloaded group is reduced.
 type relief struct {
-	group               raft.GroupID
-	mean, before, after uint64
-	// hot is the shard that causes most of the group's load. Its weight is 0 if there is none.
-	hot placedShard
+	group raft.GroupID
+	// highestLoadAfter is the highest load among this group and those that have received its shards.
+	meanLoad, loadBefore, highestLoadAfter uint64
+	// hotShard is the shard that causes most of the group's load. Its load is 0 if there is none.
+	hotShard placedShard
 	// shards is the number of shards that leave the group.
 	shards int
 }
 
 // balance relieves the groups in the order of their load, highest first. It usually moves the shards that even out
 // the groups best. If a single shard has more load than a group should have, moving it would not help, so the
-// other shards of its group move away instead. A group drops out of the mean once it has been handled.
+// other shards of its group move away instead. Once a group has been handled, it no longer counts toward the mean load.
 func (b *loadBalance) balance(groups []raft.GroupID) {
 	remaining := slices.Clone(groups)
-	b.limit = reassignsMax
-	for len(remaining) > 1 && len(b.moved) < b.limit {
+	b.movesLimit = reassignsMax
+	for len(remaining) > 1 && len(b.moved) < b.movesLimit {
 		sum := uint64(0)
 		for _, g := range remaining {
-			sum += b.weights[g]
+			sum += b.loads[g]
 		}
-		r := relief{mean: sum / uint64(len(remaining))}
-		r.group = b.extreme(remaining, func(a, other uint64) bool { return a > other })
-		r.before = b.weights[r.group]
-		if r.before < overloadMin || float64(r.before) <= overloadFactor*float64(r.mean) {
+		r := relief{meanLoad: sum / uint64(len(remaining))}
+		r.group = b.bestGroup(remaining, func(a, other uint64) bool { return a > other })
+		r.loadBefore = b.loads[r.group]
+		if r.loadBefore < overloadMin || float64(r.loadBefore) <= overloadFactor*float64(r.meanLoad) {
 			break
 		}
-		takers := slices.DeleteFunc(slices.Clone(remaining), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
-		if unlimitedRelief := r; b.isHot(r.group) && len(takers) > 1 && b.clone(len(b.shards)).relieve(&unlimitedRelief, takers) {
-			// Move only up to the limit now. The rest follow when these shards have settled.
-			attempt := b.clone(b.limit)
-			attempt.relieve(&r, takers)
+		targets := slices.DeleteFunc(slices.Clone(remaining), func(g raft.GroupID) bool { return !b.hasRoom(g, r.group) })
+		if trialRelief := r; b.isHot(r.group) && len(targets) > 1 && b.clone(len(b.shards)).relieve(&trialRelief, targets) {
+			// The trial without a limit has shown that moving shards is worthwhile. Now move only as many as the limit
+			// allows. Further shards follow in a later plan.
+			attempt := b.clone(b.movesLimit)
+			attempt.relieve(&r, targets)
 			r.shards = len(attempt.moved) - len(b.moved)
-			b.weights, b.shards, b.moved = attempt.weights, attempt.shards, attempt.moved
+			b.loads, b.shards, b.moved = attempt.loads, attempt.shards, attempt.moved
 			b.reliefs = append(b.reliefs, r)
 		}
 		remaining = slices.DeleteFunc(remaining, func(g raft.GroupID) bool { return g == r.group })
@@ -180,34 +182,34 @@ func (b *loadBalance) balance(groups []raft.GroupID) {
 	slices.SortFunc(b.moved, func(a, b Reassigned) int { return cmp.Compare(a.Shard, b.Shard) })
 }
 
-// clone returns a copy of b for a tentative plan, with a limit of at least the given one.
+// clone returns a copy of b for a tentative plan. The copy may move at least the given number of shards.
 func (b *loadBalance) clone(limit int) *loadBalance {
-	return &loadBalance{weights: maps.Clone(b.weights), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), limit: max(limit, b.limit)}
+	return &loadBalance{loads: maps.Clone(b.loads), hottest: b.hottest, shards: slices.Clone(b.shards), moved: slices.Clone(b.moved), movesLimit: max(limit, b.movesLimit)}
 }
 
 // relieve moves shards of a group to the groups with the lowest load, and reports
 // whether that is worthwhile.
-func (b *loadBalance) relieve(r *relief, remaining []raft.GroupID) bool {
-	if hot := b.hottest[r.group]; hot.weight > r.mean && 2*hot.weight > r.before {
-		r.hot = hot
-		b.isolate(r, remaining)
-		return float64(r.before-b.weights[r.group]) >= isolateLoadMin*float64(r.before)
+func (b *loadBalance) relieve(r *relief, targets []raft.GroupID) bool {
+	if hot := b.hottest[r.group]; hot.load > r.meanLoad && 2*hot.load > r.loadBefore {
+		r.hotShard = hot
+		b.isolate(r, targets)
+		return float64(r.loadBefore-b.loads[r.group]) >= isolateLoadMin*float64(r.loadBefore)
 	}
-	b.evenOut(r, remaining)
-	return float64(r.after) <= (1-loadGain)*float64(r.before)
+	b.evenOut(r, targets)
+	return float64(r.highestLoadAfter) <= (1-loadGain)*float64(r.loadBefore)
 }
 
 // evenOut moves the shards that even out the loads best, until the group has about the
 // mean.
-func (b *loadBalance) evenOut(r *relief, remaining []raft.GroupID) {
-	for len(b.moved) < b.limit && b.weights[r.group] > r.mean {
-		to := b.idlest(remaining)
-		best, lowest := -1, b.weights[r.group]
+func (b *loadBalance) evenOut(r *relief, targets []raft.GroupID) {
+	for len(b.moved) < b.movesLimit && b.loads[r.group] > r.meanLoad {
+		to := b.idlest(targets)
+		best, lowest := -1, b.loads[r.group]
 		for i, s := range b.shards {
-			if !b.movable(s, r) {
+			if !b.isMovable(s, r) {
 				continue
 			}
-			if after := max(b.weights[r.group]-s.weight, b.weights[to]+s.weight); after < lowest {
+			if after := max(b.loads[r.group]-s.load, b.loads[to]+s.load); after < lowest {
 				best, lowest = i, after
 			}
 		}
@@ -216,32 +218,32 @@ func (b *loadBalance) evenOut(r *relief, remaining []raft.GroupID) {
 		}
 		b.move(r, best, to)
 	}
-	r.after = max(r.after, b.weights[r.group])
+	r.highestLoadAfter = max(r.highestLoadAfter, b.loads[r.group])
 }
 
 // isolate moves all shards of the group except the hot one, the heaviest first.
-func (b *loadBalance) isolate(r *relief, remaining []raft.GroupID) {
+func (b *loadBalance) isolate(r *relief, targets []raft.GroupID) {
 	var neighbours []int
 	for i, s := range b.shards {
-		if b.movable(s, r) && s.shard != r.hot.shard {
+		if b.isMovable(s, r) && s.shard != r.hotShard.shard {
 			neighbours = append(neighbours, i)
 		}
 	}
-	slices.SortStableFunc(neighbours, func(i, j int) int { return cmp.Compare(b.shards[j].weight, b.shards[i].weight) })
-	for _, i := range neighbours[:min(len(neighbours), b.limit-len(b.moved))] {
-		b.move(r, i, b.idlest(remaining))
+	slices.SortStableFunc(neighbours, func(i, j int) int { return cmp.Compare(b.shards[j].load, b.shards[i].load) })
+	for _, i := range neighbours[:min(len(neighbours), b.movesLimit-len(b.moved))] {
+		b.move(r, i, b.idlest(targets))
 	}
 }
 
-func (b *loadBalance) movable(s placedShard, r *relief) bool {
-	return s.group == r.group && float64(s.weight) >= movableLoadMin*float64(r.mean)
+func (b *loadBalance) isMovable(s placedShard, r *relief) bool {
+	return s.group == r.group && float64(s.load) >= movableLoadMin*float64(r.meanLoad)
 }
 
-// move assigns a shard to a group.
+// move assigns the shard at index i of b.shards to a group.
 func (b *loadBalance) move(r *relief, i int, to raft.GroupID) {
 	s := &b.shards[i]
-	b.weights[s.group] -= s.weight
-	b.weights[to] += s.weight
+	b.loads[s.group] -= s.load
+	b.loads[to] += s.load
 	s.group = to
 	if i := slices.IndexFunc(b.moved, func(m Reassigned) bool { return m.Shard == s.shard }); i >= 0 {
 		// This plan has already moved the shard once.
@@ -249,18 +251,18 @@ func (b *loadBalance) move(r *relief, i int, to raft.GroupID) {
 	} else {
 		b.moved = append(b.moved, Reassigned{s.shard, to})
 	}
-	r.after = max(r.after, b.weights[to])
+	r.highestLoadAfter = max(r.highestLoadAfter, b.loads[to])
 }
 
 func (b *loadBalance) idlest(groups []raft.GroupID) raft.GroupID {
-	return b.extreme(groups, func(a, other uint64) bool { return a < other })
+	return b.bestGroup(groups, func(a, other uint64) bool { return a < other })
 }
 
-// extreme returns the group whose load is the best according to isBetter. Ties go to the lowest ID.
-func (b *loadBalance) extreme(groups []raft.GroupID, isBetter func(a, other uint64) bool) raft.GroupID {
+// bestGroup returns the group whose load is the best according to isBetter. Ties go to the lowest ID.
+func (b *loadBalance) bestGroup(groups []raft.GroupID, isBetter func(a, other uint64) bool) raft.GroupID {
 	best := groups[0]
 	for _, g := range groups[1:] {
-		if isBetter(b.weights[g], b.weights[best]) {
+		if isBetter(b.loads[g], b.loads[best]) {
 			best = g
 		}
 	}
@@ -277,11 +279,11 @@ func (b *loadBalance) reason() string {
 			texts = append(texts, fmt.Sprintf("and %d more groups", len(b.reliefs)-i))
 			break
 		}
-		text := fmt.Sprintf("group %d has a load of %d, %.1f times the mean of %d", r.group, r.before, float64(r.before)/float64(max(r.mean, 1)), r.mean)
-		if r.hot.weight > 0 {
-			text += fmt.Sprintf("; shard %d alone causes %d, so the other shards leave", r.hot.shard, r.hot.weight)
+		text := fmt.Sprintf("group %d has a load of %d, %.1f times the mean of %d", r.group, r.loadBefore, float64(r.loadBefore)/float64(max(r.meanLoad, 1)), r.meanLoad)
+		if r.hotShard.load > 0 {
+			text += fmt.Sprintf("; shard %d alone causes %d, so the other shards leave", r.hotShard.shard, r.hotShard.load)
 		}
-		texts = append(texts, fmt.Sprintf("%s: %d shards move to groups with less load, and %d remains", text, r.shards, b.weights[r.group]))
+		texts = append(texts, fmt.Sprintf("%s: %d shards move to groups with less load, and %d remains", text, r.shards, b.loads[r.group]))
 	}
 	return strings.Join(texts, "; ")
 }

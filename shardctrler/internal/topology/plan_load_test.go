@@ -17,13 +17,13 @@ import (
 // drawLoads gives a few shards a high load, and all others a low one.
 func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
 	loads := make(map[shardmap.ShardID]ShardLoad)
-	usual := rapid.Uint64Range(0, 200).Draw(t, "usual")
+	baseLoad := rapid.Uint64Range(0, 200).Draw(t, "usual")
 	for i := range shards {
-		loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Reads: usual, Bytes: usual * 100}
+		loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Reads: baseLoad, Bytes: baseLoad * 100}
 	}
 	for range rapid.IntRange(0, 6).Draw(t, "hot") {
 		i := shardmap.ShardID(rapid.IntRange(0, shards-1).Draw(t, "shard"))
-		loads[i] = ShardLoad{Shard: i, Reads: usual, Writes: rapid.Uint64Range(0, 50_000).Draw(t, "writes")}
+		loads[i] = ShardLoad{Shard: i, Reads: baseLoad, Writes: rapid.Uint64Range(0, 50_000).Draw(t, "writes")}
 	}
 	return loads
 }
@@ -32,7 +32,7 @@ func drawLoads(t *rapid.T, shards int) map[shardmap.ShardID]ShardLoad {
 func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []ShardLoad {
 	var groupLoads []ShardLoad
 	for _, shard := range s.ShardsOf(g) {
-		if l := loads[shard]; l.weight() > 0 {
+		if l := loads[shard]; l.total() > 0 {
 			groupLoads = append(groupLoads, l)
 		}
 	}
@@ -41,18 +41,18 @@ func loadsAt(s *State, g raft.GroupID, loads map[shardmap.ShardID]ShardLoad) []S
 
 // loadWorld is a cluster in which all groups are healthy and complete every operation at once.
 type loadWorld struct {
-	run
+	testCluster
 	loads map[shardmap.ShardID]ShardLoad
 }
 
 func (w *loadWorld) observe() Observed {
-	o := Observed{Quiet: loadSettle}
+	o := Observed{Quiet: loadSettleTime}
 	for _, n := range w.state.Nodes {
 		o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
 	}
 	for _, g := range w.state.Groups {
 		observed := ObservedGroup{ID: g.ID, Epoch: g.Epoch, Term: 1, Leader: g.Members[0].Node, Hold: true,
-			Measured: loadSettle, Over: loadSettle, Loads: loadsAt(w.state, g.ID, w.loads)}
+			Measured: loadSettleTime, Over: loadSettleTime, Loads: loadsAt(w.state, g.ID, w.loads)}
 		for _, m := range g.Members {
 			observed.Members = append(observed.Members, ObservedMember{Member: m})
 		}
@@ -61,10 +61,10 @@ func (w *loadWorld) observe() Observed {
 	return o
 }
 
-// weights returns the loads of the groups, highest first.
-func (w *loadWorld) weights() (weights []uint64) {
+// groupLoads returns the loads of the groups, highest first.
+func (w *loadWorld) groupLoads() (weights []uint64) {
 	for _, g := range w.observe().Groups {
-		weights = append(weights, g.weight())
+		weights = append(weights, g.totalLoad())
 	}
 	slices.Sort(weights)
 	slices.Reverse(weights)
@@ -80,7 +80,7 @@ func plannedReassign(t interface{ Fatalf(string, ...any) }, s *State, o Observed
 	for _, op := range plan {
 		if _, ok := op.Body.(Reassign); ok {
 			if len(plan) > 1 {
-				t.Fatalf("loads are balanced together with %+v", plan)
+				t.Fatalf("the plan %+v has other operations besides the Reassign", plan)
 			}
 			return op, true
 		}
@@ -115,7 +115,7 @@ func (w *loadWorld) carryOut(t interface{ Fatalf(string, ...any) }, o Operation)
 func TestLoadsAreEvenedOut(t *testing.T) {
 	base := *afterBringUp(t)
 	rapid.Check(t, func(t *rapid.T) {
-		w := &loadWorld{run: base, loads: drawLoads(t, len(base.state.Shards))}
+		w := &loadWorld{testCluster: base, loads: drawLoads(t, len(base.state.Shards))}
 		for range rapid.IntRange(0, 5).Draw(t, "pins") {
 			shard := shardmap.ShardID(rapid.IntRange(0, len(base.state.Shards)-1).Draw(t, "pinned"))
 			w.apply(OrderMove{Shard: shard, To: w.state.Shards[shard].Group})
@@ -128,13 +128,13 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 			if !planned {
 				break
 			}
-			before, config := w.weights(), w.state.Config().Num
+			before, config := w.groupLoads(), w.state.Config().Num
 			w.carryOut(t, o)
 			if current := w.state.Config().Num; current != config+1 {
 				t.Fatalf("%+v makes config %d after config %d", o, current, config)
 			}
-			if after := w.weights(); slices.Compare(after, before) >= 0 {
-				t.Fatalf("%s: the groups had %d and have %d", o.Reason, before, after)
+			if after := w.groupLoads(); slices.Compare(after, before) >= 0 {
+				t.Fatalf("after the Reassign (%s), the loads of the groups went from %d to %d, want the highest ones lower", o.Reason, before, after)
 			}
 			if round > 10 {
 				t.Fatal("balancing does not converge")
@@ -166,7 +166,7 @@ func TestLoadsAreEvenedOut(t *testing.T) {
 
 // A hot shard stays in its group, and the other shards leave.
 func TestAHotShardIsIsolated(t *testing.T) {
-	w := &loadWorld{run: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
+	w := &loadWorld{testCluster: *afterBringUp(t), loads: make(map[shardmap.ShardID]ShardLoad)}
 	for i := range w.state.Shards {
 		w.loads[shardmap.ShardID(i)] = ShardLoad{Shard: shardmap.ShardID(i), Writes: 20}
 	}
@@ -179,7 +179,7 @@ func TestAHotShardIsIsolated(t *testing.T) {
 			break
 		}
 		if !strings.Contains(o.Reason, "shard 5 alone causes 9000") {
-			t.Errorf("the reason is %q", o.Reason)
+			t.Errorf("the reason is %q, want it to name the hot shard", o.Reason)
 		}
 		w.carryOut(t, o)
 	}
@@ -218,9 +218,9 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 	}{
 		"all is known":             {hot, func(*Observed) {}, true},
 		"the load is low":          {lowLoads, func(*Observed) {}, false},
-		"shards moved just now":    {hot, func(o *Observed) { o.Quiet = loadSettle - 1 }, false},
-		"the overload is recent":   {hot, func(o *Observed) { o.Groups[2].Over = loadSettle - 1 }, false},
-		"a leader is new":          {hot, func(o *Observed) { o.Groups[2].Measured = loadSettle - 1 }, false},
+		"shards moved just now":    {hot, func(o *Observed) { o.Quiet = loadSettleTime - 1 }, false},
+		"the overload is recent":   {hot, func(o *Observed) { o.Groups[2].Over = loadSettleTime - 1 }, false},
+		"a leader is new":          {hot, func(o *Observed) { o.Groups[2].Measured = loadSettleTime - 1 }, false},
 		"a group has not reported": {hot, func(o *Observed) { o.Groups = slices.Delete(o.Groups, 2, 3) }, false},
 		"the load is at a former owner": {hot, func(o *Observed) {
 			for i := range o.Groups {
@@ -231,7 +231,7 @@ func TestLoadsThatMoveNothing(t *testing.T) {
 		}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := &loadWorld{run: *afterBringUp(t), loads: c.loads}
+			w := &loadWorld{testCluster: *afterBringUp(t), loads: c.loads}
 			if w.state.Shards[1].Group != w.state.Shards[9].Group {
 				t.Fatal("shards 1 and 9 are not of one group")
 			}

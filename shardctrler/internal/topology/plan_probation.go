@@ -11,21 +11,22 @@ import (
 // This file has the planner's rules for nodes on probation. Such a node is the last choice, but is not ruled out,
 // because an unreliable replica or leader is better than none.
 
-// shortUptime is how long a node on probation must run after a failure for its next absence to count as a new one.
+// If a node on probation goes down within shortUptime of its last failure, that counts as a continuation of its
+// failures, not as a new outage.
 const shortUptime = time.Minute
 
-// trusts reports whether a node is not on probation.
-func (p *planner) trusts(id raft.NodeID) bool {
+// isTrusted reports whether a node is not on probation.
+func (p *planner) isTrusted(id raft.NodeID) bool {
 	_, onProbation := p.state.probation(id)
 	return !onProbation
 }
 
-// trusted returns the sites that are not on probation. If those are fewer than the needed number, it adds some of
-// the others.
-func (p *planner) trusted(sites []Site, needed int) []Site {
-	chosen := slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !p.trusts(s.ID) })
+// trustedSites returns the sites that are not on probation. If those are fewer than the needed number, it adds sites on
+// probation until there are enough.
+func (p *planner) trustedSites(sites []Site, needed int) []Site {
+	chosen := slices.DeleteFunc(slices.Clone(sites), func(s Site) bool { return !p.isTrusted(s.ID) })
 	for _, s := range sites {
-		if len(chosen) < needed && !p.trusts(s.ID) {
+		if len(chosen) < needed && !p.isTrusted(s.ID) {
 			chosen = append(chosen, s)
 		}
 	}
@@ -36,40 +37,40 @@ func (p *planner) trusted(sites []Site, needed int) []Site {
 // replicas are replaced even while they run. It returns none if the other nodes are too few to hold all replicas
 // of a group.
 func (p *planner) findUnfit() map[raft.NodeID]bool {
-	unfit, others := make(map[raft.NodeID]bool), uint64(0)
+	unfit, reliableNodes := make(map[raft.NodeID]bool), uint64(0)
 	for _, n := range p.state.Nodes {
 		switch record, onProbation := p.state.probation(n.ID); {
-		case !onProbation && p.keeps(n.ID):
-			others++
-		case onProbation && record.last()-record.Since >= p.state.Policy.replaceAfter().Milliseconds():
+		case !onProbation && p.keepsReplicas(n.ID):
+			reliableNodes++
+		case onProbation && record.lastFailureAt()-record.Since >= p.state.Policy.replaceAfter().Milliseconds():
 			unfit[n.ID] = true
 		}
 	}
-	if p.tooManyDown || others < p.state.Policy.Replicas {
+	if p.tooManyDown || reliableNodes < p.state.Policy.Replicas {
 		return nil
 	}
 	return unfit
 }
 
-// silenceAllowed returns how long a node that is down may be silent before its replicas are replaced. If a node on
+// allowedSilence returns how long a node that is down may be silent before its replicas are replaced. If a node on
 // probation goes down within shortUptime, the time since its first failure counts toward replace-after.
-func (s *State) silenceAllowed(n Node) time.Duration {
+func (s *State) allowedSilence(n Node) time.Duration {
 	record, onProbation := s.probation(n.ID)
 	silentSince := n.Since - DownAfter.Milliseconds()
-	if !onProbation || silentSince-record.last() >= shortUptime.Milliseconds() {
+	if !onProbation || silentSince-record.lastFailureAt() >= shortUptime.Milliseconds() {
 		return s.Policy.replaceAfter()
 	}
 	failingFor := time.Duration(max(0, silentSince-record.Since)) * time.Millisecond
 	return max(0, s.Policy.replaceAfter()-failingFor).Round(time.Second)
 }
 
-// reliefFor returns the node that should take over a group now, because its leader is on probation.
-func (p *planner) reliefFor(g Group, observed ObservedGroup) (raft.NodeID, bool) {
-	if p.trusts(observed.Leader) || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
+// replacementLeader returns the node that should take over a group now, because its leader is on probation.
+func (p *planner) replacementLeader(g Group, observed ObservedGroup) (raft.NodeID, bool) {
+	if p.isTrusted(observed.Leader) || observed.Joint || observed.Hold || observed.Epoch != g.Epoch {
 		return 0, false
 	}
 	to, ok := p.successor(observed.Members)
-	return to, ok && p.trusts(to)
+	return to, ok && p.isTrusted(to)
 }
 
 // warnOfProbations lists the nodes on probation for the status.

@@ -13,12 +13,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// This file decides how many groups there are. Decision 28 in docs/decisions has the reasons for the numbers.
+// This file decides how many groups there are. Design decision 28 in docs/decisions has the reasons for the numbers.
 
 const (
-	// coresPerGroup is how many cores of its leader's node one group can use.
+	// coresPerGroup is how many cores one group can keep busy on the node of its leader.
 	coresPerGroup = 2
-	// bytesPerGroup is small enough that a replica is copied within minutes.
+	// bytesPerGroup is the intended size of a group. It is small enough that a replica is copied within minutes.
 	bytesPerGroup = 16 << 30
 	// groupsPerNode is the fewest groups for each node. With one group per node, nodes in zones of unequal size
 	// could not store equal amounts.
@@ -29,7 +29,7 @@ const (
 	// groupsTolerance is the factor by which the number of groups may differ from the ideal.
 	groupsTolerance = 1.25
 	// leadsTolerance is the factor by which the number of groups that a node leads may differ from the mean.
-	// Unequal group sizes can make up for that much.
+	// A node that leads fewer groups can lead larger ones, which compensates for up to this factor.
 	leadsTolerance = 1.2
 
 	// joinWait is how long the set of nodes must be stable before groups are added or removed. Nodes often join
@@ -42,33 +42,34 @@ type demand struct {
 	nodes, shards int
 	cores         float64
 	bytes         int64
-	// down counts the unresponsive nodes, which the field nodes does not include.
-	down int
+	// downNodes counts the unresponsive nodes, which the field nodes does not include.
+	downNodes int
 }
 
+// demand collects the inputs that determine the number of groups.
 func (p *planner) demand() demand {
-	d := demand{nodes: len(p.live), shards: len(p.state.Shards), bytes: p.bytes}
-	d.cores, _ = p.cores()
+	d := demand{nodes: len(p.liveSites), shards: len(p.state.Shards), bytes: p.bytes}
+	d.cores, _ = p.liveCores()
 	for _, n := range p.state.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain && !p.isLive(n.ID) {
-			d.down++
+			d.downNodes++
 		}
 	}
 	return d
 }
 
-// cores returns the cores that count for the number and sizes of groups, and all cores of the live nodes. From
-// feature level 5 on, the largest node counts like the second largest, so that one machine cannot rearrange the
-// cluster.
-func (p *planner) cores() (counted, all float64) {
+// liveCores returns two sums over the live nodes. The second is all their cores. The first determines the number and
+// sizes of groups. From feature level 5 on, it counts the largest node like the second largest, so that one machine
+// cannot rearrange the cluster.
+func (p *planner) liveCores() (counted, all float64) {
 	largest, second := 0.0, 0.0
-	for _, s := range p.live {
+	for _, s := range p.liveSites {
 		cores := p.nodeUse(s.ID).cores
 		all += cores
 		second = max(second, min(largest, cores))
 		largest = max(largest, cores)
 	}
-	if !p.state.Has(protocol.Level5) || len(p.live) < 2 {
+	if !p.state.Has(protocol.Level5) || len(p.liveSites) < 2 {
 		return all, all
 	}
 	return all - (largest - second), all
@@ -78,34 +79,34 @@ func (d demand) String() string {
 	return fmt.Sprintf("%d nodes with %g cores and %s of data", d.nodes, math.Round(10*d.cores)/10, bytesize.Text(d.bytes))
 }
 
-// needed is the number of groups that the cores and the data need.
-func (d demand) needed() float64 {
+// neededGroups is the number of groups that the cores and the data need.
+func (d demand) neededGroups() float64 {
 	return max(float64(d.nodes), d.cores/coresPerGroup, float64(d.bytes)/bytesPerGroup)
 }
 
 // perNodeMax returns the most groups per node that the number of shards allows.
 func (d demand) perNodeMax() float64 {
-	return float64(max(1, d.shards/shardsPerGroup/(d.nodes+d.down)))
+	return float64(max(1, d.shards/shardsPerGroup/(d.nodes+d.downNodes)))
 }
 
-// ideal is the best number of groups for each node, before it is rounded.
-func (d demand) ideal() float64 {
-	return min(d.perNodeMax(), max(groupsPerNode, d.needed()/float64(d.nodes)))
+// idealPerNode is the best number of groups for each node, before it is rounded.
+func (d demand) idealPerNode() float64 {
+	return min(d.perNodeMax(), max(groupsPerNode, d.neededGroups()/float64(d.nodes)))
 }
 
-// groups returns how many groups the cluster should have, given its current and its initial number. A new number is
-// a multiple of the number of nodes, so that all nodes lead equally many groups.
-func (d demand) groups(current, initial int) int {
+// wantedGroups returns how many groups the cluster should have, given its current and its initial number. A new number
+// is a multiple of the number of nodes, so that all nodes lead equally many groups.
+func (d demand) wantedGroups(current, initial int) int {
 	isNearIdeal := func(perNode float64) bool {
-		return perNode*groupsTolerance >= d.ideal() && perNode <= groupsTolerance*d.ideal()
+		return perNode*groupsTolerance >= d.idealPerNode() && perNode <= groupsTolerance*d.idealPerNode()
 	}
 	totalGroups := func(perNode float64) int { return min(int(perNode)*d.nodes, d.shards, groupsMax/2) }
 	perNode := float64(current) / float64(d.nodes)
 	switch {
-	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.needed():
+	case current == initial && current >= d.nodes && float64(current)*groupsTolerance >= d.neededGroups():
 		// A small cluster keeps its initial groups.
 		return current
-	case d.down > 0 && current >= d.nodes && perNode*groupsTolerance >= d.ideal():
+	case d.downNodes > 0 && current >= d.nodes && perNode*groupsTolerance >= d.idealPerNode():
 		// The nodes that are down may return.
 		return current
 	case isNearIdeal(perNode) && math.Ceil(perNode) <= leadsTolerance*perNode && math.Floor(perNode)*leadsTolerance >= perNode:
@@ -113,20 +114,20 @@ func (d demand) groups(current, initial int) int {
 	case isNearIdeal(perNode) && isNearIdeal(math.Round(perNode)):
 		return totalGroups(min(d.perNodeMax(), math.Round(perNode)))
 	}
-	return totalGroups(math.Round(d.ideal()))
+	return totalGroups(math.Round(d.idealPerNode()))
 }
 
 // regroup adds or removes groups, and reports whether it has planned that.
 func (p *planner) regroup() bool {
 	s := p.state
 	current, d := len(s.servingGroups()), p.demand()
-	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.informed {
+	if len(s.Config().Owners) == 0 || len(s.Doubts) > 0 || d.nodes < int(s.Policy.Replicas) || !p.allReported {
 		return false
 	}
-	// sharedGroups is the best number of groups if groups have several shards each.
-	sharedGroups := d.groups(current, int(s.Policy.Groups))
-	want, separate := sharedGroups, p.separates(d, current)
-	if separate {
+	// sharedGroups is the best number of groups, unless each shard is to have its own group.
+	sharedGroups := d.wantedGroups(current, int(s.Policy.Groups))
+	want, wantsGroupPerShard := sharedGroups, p.needsGroupPerShard(d, current)
+	if wantsGroupPerShard {
 		want = d.shards
 	}
 	p.adviseOnGroups(d, current, want)
@@ -137,20 +138,20 @@ func (p *planner) regroup() bool {
 		return p.removeGroups(lostNewGroups, "the nodes of new groups were lost before these had a leader")
 	}
 	switch {
-	case want == current || !p.balances():
+	case want == current || !p.mayBalance():
 		return false
 	case p.observed.Steady < joinWait:
 		p.regrouping = true
 		return false
-	case want > current && separate && p.separateShards(d):
+	case want > current && wantsGroupPerShard && p.separateShards(d):
 		return true
-	case want > current && separate && sharedGroups <= current:
+	case want > current && wantsGroupPerShard && sharedGroups <= current:
 		return false
 	case want > current:
 		p.addGroups(sharedGroups-current, fmt.Sprintf("%v need %d groups", d, sharedGroups))
 		return true
 	}
-	return p.allLed() && p.removeGroups(p.dispensable(current-want), fmt.Sprintf("%v need only %d groups", d, want))
+	return p.allHaveLeaders() && p.removeGroups(p.groupsToRemove(current-want), fmt.Sprintf("%v need only %d groups", d, want))
 }
 
 // adviseOnGroups adds advice if the number of groups or shards limits the cluster.
@@ -166,7 +167,7 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 		}
 		p.advise("with %d shards, groups have at least %s on average, so repairs are slow: %s", d.shards, bytesize.Text(groupBytes), remedy)
 	}
-	tooFew := want > current && (current < d.nodes || float64(2*current) < d.needed())
+	tooFew := want > current && (current < d.nodes || float64(2*current) < d.neededGroups())
 	tooMany := current > 4*want
 	if s.Policy.AutoGroups || !tooFew && !tooMany {
 		return
@@ -182,10 +183,10 @@ func (p *planner) adviseOnGroups(d demand, current, want int) {
 
 // lostNewGroups returns the new groups that lost their nodes before they had a leader, and so will never have one.
 func (p *planner) lostNewGroups() (groups []raft.GroupID) {
-	for _, g := range p.state.replicaGroups() {
+	for _, g := range p.state.dataGroups() {
 		lost := 0
 		for _, m := range g.Members {
-			if !p.keeps(m.Node) && !p.draining(m.Node) {
+			if !p.keepsReplicas(m.Node) && !p.isDraining(m.Node) {
 				lost++
 			}
 		}
@@ -196,10 +197,10 @@ func (p *planner) lostNewGroups() (groups []raft.GroupID) {
 	return groups
 }
 
-// allLed reports whether each group has a leader.
-func (p *planner) allLed() bool {
+// allHaveLeaders reports whether each group has a leader.
+func (p *planner) allHaveLeaders() bool {
 	return !slices.ContainsFunc(p.state.Groups, func(g Group) bool {
-		observed, _ := p.group(g.ID)
+		observed, _ := p.observedGroup(g.ID)
 		return observed.Leader == 0
 	})
 }
@@ -211,7 +212,7 @@ func (p *planner) addGroups(n int, reason string) {
 	for i, g := range b.Add {
 		d.serving = append(d.serving, &dealerGroup{id: p.state.LastGroup + 1 + raft.GroupID(i), nodes: g.Nodes})
 	}
-	share := d.weight / float64(len(d.serving))
+	share := d.totalWeight / float64(len(d.serving))
 	for _, group := range d.serving[len(d.serving)-n:] {
 		group.target = share
 	}
@@ -230,21 +231,22 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 		return false
 	}
 	d := p.newDealer()
-	freed := 0.0
+	freedWeight := 0.0
 	for _, group := range d.serving {
-		if _, group.leaves = slices.BinarySearch(groups, group.id); group.leaves {
-			freed += group.weight
+		if _, group.isLeaving = slices.BinarySearch(groups, group.id); group.isLeaving {
+			freedWeight += group.weight
 		}
 	}
 	for _, group := range d.serving {
-		group.target = group.weight + freed/float64(len(d.serving)-len(groups))
-		if group.leaves {
-			// A negative target makes the group give first, and keep giving.
-			group.target, group.full = -d.weight, true
+		group.target = group.weight + freedWeight/float64(len(d.serving)-len(groups))
+		if group.isLeaving {
+			// With a negative target weight, the group always has the largest surplus, so the dealer takes all its
+			// shards.
+			group.target, group.isFull = -d.totalWeight, true
 		}
 	}
 	b := Rebalance{Config: p.state.Config().Num, Remove: groups, Shards: d.deal(len(p.state.Shards))}
-	if slices.ContainsFunc(d.serving, func(group *dealerGroup) bool { return group.leaves && len(group.shards) > 0 }) {
+	if slices.ContainsFunc(d.serving, func(group *dealerGroup) bool { return group.isLeaving && len(group.shards) > 0 }) {
 		// Undo the dealer's assignments.
 		p.layout = layoutOf(p.state, p.observed)
 		return false
@@ -253,23 +255,23 @@ func (p *planner) removeGroups(groups []raft.GroupID, reason string) bool {
 	return true
 }
 
-// dispensable returns up to n groups to remove, sorted by ID. It prefers those whose replicas would have to be
-// copied anyway, and then those on the fullest nodes. Groups with pinned shards stay.
-func (p *planner) dispensable(n int) (groups []raft.GroupID) {
+// groupsToRemove returns up to n groups to remove, sorted by ID. It prefers those that lack replicas, because removing
+// them saves the copies for the repair, and then those on the fullest nodes. Groups with pinned shards stay.
+func (p *planner) groupsToRemove(n int) (groups []raft.GroupID) {
 	type candidate struct {
-		id     raft.GroupID
-		copies int
-		nodes  []*nodeUse
+		id              raft.GroupID
+		missingReplicas int
+		nodes           []*nodeUse
 	}
 	config, pinned := p.state.Config(), make(map[raft.GroupID]bool)
 	for _, shard := range config.Pinned {
 		pinned[config.Owners[shard]] = true
 	}
 	var remaining []candidate
-	for _, g := range p.state.replicaGroups() {
-		c := candidate{id: g.ID, copies: p.lacks(g)}
+	for _, g := range p.state.dataGroups() {
+		c := candidate{id: g.ID, missingReplicas: p.missingReplicas(g)}
 		for _, m := range g.Members {
-			if p.keeps(m.Node) {
+			if p.keepsReplicas(m.Node) {
 				c.nodes = append(c.nodes, p.nodeUse(m.Node))
 			}
 		}
@@ -277,22 +279,22 @@ func (p *planner) dispensable(n int) (groups []raft.GroupID) {
 			remaining = append(remaining, c)
 		}
 	}
-	removed := make(map[*nodeUse]float64)
-	fill := func(c candidate) (sum float64) {
+	removedWeight := make(map[*nodeUse]float64)
+	fullness := func(c candidate) (sum float64) {
 		for _, n := range c.nodes {
-			sum += n.fill(-removed[n])
+			sum += n.fullness(-removedWeight[n])
 		}
 		return sum
 	}
 	for len(groups) < n && len(remaining) > 0 {
 		best := slices.MaxFunc(remaining, func(a, b candidate) int {
-			if a.copies != b.copies {
-				return cmp.Compare(a.copies, b.copies)
+			if a.missingReplicas != b.missingReplicas {
+				return cmp.Compare(a.missingReplicas, b.missingReplicas)
 			}
-			return cmp.Or(cmp.Compare(fill(a), fill(b)), cmp.Compare(a.id, b.id))
+			return cmp.Or(cmp.Compare(fullness(a), fullness(b)), cmp.Compare(a.id, b.id))
 		})
 		for _, n := range best.nodes {
-			removed[n] += p.groupUse(best.id).replica
+			removedWeight[n] += p.groupUse(best.id).replicaWeight
 		}
 		groups = append(groups, best.id)
 		remaining = slices.DeleteFunc(remaining, func(c candidate) bool { return c.id == best.id })

@@ -29,37 +29,37 @@ type stableGroup struct {
 	leader raft.NodeID
 }
 
-// replicas gives each group the replicas that it should have, and then evens out the zones and the disks.
-func (p *planner) replicas() {
-	for _, g := range p.state.replicaGroups() {
+// planReplicas gives each group the replicas that it should have, and then evens out the zones and the disks.
+func (p *planner) planReplicas() {
+	for _, g := range p.state.dataGroups() {
 		if p.pending[g.ID] {
 			p.expectSwap(g)
 		}
 	}
 	for _, g := range p.state.Groups {
-		p.groupReplicas(g)
+		p.planGroupReplicas(g)
 	}
-	if len(p.roomless) > 0 {
+	if len(p.groupsWithoutRoom) > 0 {
 		p.warn("groups %s lack replicas, because a disk would be more than %.0f %% full: add nodes, enlarge disks or delete data",
-			IDsText(p.roomless), 100*fillMax)
+			IDsText(p.groupsWithoutRoom), 100*fillMax)
 	}
-	if p.informed {
+	if p.allReported {
 		// Moving replicas between zones is a repair, so it runs even while balancing is off.
-		p.rezone()
+		p.evenOutZones()
 	}
-	if p.balances() {
-		p.spread()
+	if p.mayBalance() {
+		p.spreadReplicas()
 	}
 }
 
-// expectSwap releases the replica that a pending learner will replace, so that no other group gives up a replica on
-// the same node.
+// expectSwap finds the voter that a pending learner will replace, and counts it in the layout as having left its node.
+// Otherwise the node would still look too full, and another group would move a replica away from it too.
 func (p *planner) expectSwap(g Group) {
 	var incoming, kept []ObservedMember
 	for _, m := range p.groupUse(g.ID).members {
 		if m.Learner {
 			incoming = append(incoming, ObservedMember{Member: m})
-		} else if p.keeps(m.Node) {
+		} else if p.keepsReplicas(m.Node) {
 			kept = append(kept, ObservedMember{Member: m})
 		}
 	}
@@ -69,35 +69,35 @@ func (p *planner) expectSwap(g Group) {
 	}
 }
 
-// lacks returns how many more healthy replicas a group should have, counting learners.
-func (p *planner) lacks(g Group) int {
+// missingReplicas returns how many more healthy replicas a group should have, counting learners.
+func (p *planner) missingReplicas(g Group) int {
 	want := int(p.state.Policy.Replicas)
 	if g.ID == raft.ConfigGroup {
 		want = len(g.Members)
 	}
 	for _, m := range g.Members {
-		if p.keeps(m.Node) {
+		if p.keepsReplicas(m.Node) {
 			want--
 		}
 	}
 	return max(0, want)
 }
 
-// keeps reports whether a node keeps the replicas that it has.
-func (p *planner) keeps(id raft.NodeID) bool {
+// keepsReplicas reports whether a node keeps the replicas that it has.
+func (p *planner) keepsReplicas(id raft.NodeID) bool {
 	n, ok := p.state.node(id)
 	switch {
 	case !ok || n.State == shardmap.NodeRemoved || n.Drain || p.unfit[id]:
 		return false
 	case n.State == shardmap.NodeDown:
-		return p.tooManyDown || p.observedNode(id).Silent < p.state.silenceAllowed(n)
+		return p.tooManyDown || p.observedNode(id).Silent < p.state.allowedSilence(n)
 	}
 	return true
 }
 
-// groupReplicas plans the next step of a group, if it needs one.
-func (p *planner) groupReplicas(g Group) {
-	observed, known := p.group(g.ID)
+// planGroupReplicas plans the next step of a group, if it needs one.
+func (p *planner) planGroupReplicas(g Group) {
+	observed, known := p.observedGroup(g.ID)
 	if !known || observed.Joint || observed.Epoch != g.Epoch || p.pending[g.ID] || !g.Born {
 		return
 	}
@@ -109,11 +109,11 @@ func (p *planner) groupReplicas(g Group) {
 		// No healthy voter is left, so an operator must recover the group.
 		return
 	}
-	switch need := size - len(kept); {
-	case need > 0 && len(learners) == 0 && !observed.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
-	case need > 0:
-		p.fill(g, observed, voters, kept, usable[:min(len(usable), need)], size)
-	case need < 0 && g.ID != raft.ConfigGroup:
+	switch missingVoters := size - len(kept); {
+	case missingVoters > 0 && len(learners) == 0 && !observed.hasDamage() && p.mayBeRemovedFirst(g, voters, size):
+	case missingVoters > 0:
+		p.planRepair(g, observed, voters, kept, usable[:min(len(usable), missingVoters)], size)
+	case missingVoters < 0 && g.ID != raft.ConfigGroup:
 		p.shrink(g, observed, kept, size, fmt.Sprintf("groups should have %d replicas", size))
 	case len(usable) > 0 && g.ID != raft.ConfigGroup:
 		p.swap(g, observed, kept, usable[0])
@@ -124,9 +124,9 @@ func (p *planner) groupReplicas(g Group) {
 		p.replaceVoters(g, observed, kept, nil, "replicas on drained or lost nodes and unneeded learners leave")
 	case observed.hasDamage(): // Balancing waits for the repair.
 	case g.ID == raft.ConfigGroup:
-		p.rezoneConfig(g, observed, voters)
+		p.evenOutConfigZones(g, observed, voters)
 	case !g.Leaving:
-		p.stable = append(p.stable, stableGroup{g, voters, observed.Leader})
+		p.stableGroups = append(p.stableGroups, stableGroup{g, voters, observed.Leader})
 	}
 }
 
@@ -134,32 +134,33 @@ func (p *planner) groupReplicas(g Group) {
 // node is kept until it has stalled.
 func (p *planner) staysLearner(g Group, m ObservedMember) bool {
 	switch {
-	case m.Stalled || p.overdue(m) || g.gone(m.Replica):
+	case m.Stalled || p.isRepairOverdue(m) || g.isGone(m.Replica):
 		return false
 	case p.isLive(m.Node):
 		return true
 	}
-	// A learner that has caught up never stalls, so the silence of its node must be limited instead.
+	// A learner that has caught up is never marked as stalled. It is given up when its node has been silent for
+	// StalledAfter.
 	canStall := !m.caughtUp() || p.observedNode(m.Node).Silent < StalledAfter
-	return g.ID != raft.ConfigGroup && p.keeps(m.Node) && canStall
+	return g.ID != raft.ConfigGroup && p.keepsReplicas(m.Node) && canStall
 }
 
-// mayBeRemovedFirst reports whether a group lacks replicas only because nodes are being drained, and the group
-// itself may be removed before those replicas need to move.
+// mayBeRemovedFirst reports whether a group should not get new replicas yet, because the whole group may soon be
+// removed. That applies only if it lacks replicas because nodes are being drained, not because they are lost.
 func (p *planner) mayBeRemovedFirst(g Group, voters []ObservedMember, size int) bool {
-	return g.ID != raft.ConfigGroup && !p.hasLost(voters) && len(voters) >= size && (p.regrouping || g.Leaving && p.giving[g.ID])
+	return g.ID != raft.ConfigGroup && !p.hasLostVoter(voters) && len(voters) >= size && (p.regrouping || g.Leaving && p.losesShards[g.ID])
 }
 
-// hasLost reports whether one of the voters is on a node that is lost.
-func (p *planner) hasLost(voters []ObservedMember) bool {
-	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keeps(m.Node) && !p.draining(m.Node) })
+// hasLostVoter reports whether one of the voters is on a node that is lost.
+func (p *planner) hasLostVoter(voters []ObservedMember) bool {
+	return slices.ContainsFunc(voters, func(m ObservedMember) bool { return !p.keepsReplicas(m.Node) && !p.isDraining(m.Node) })
 }
 
 // shrink removes a group's surplus voters. It picks unresponsive voters first, then damaged ones, then those in the
 // most crowded zone, then those on probation, and then those on the fullest nodes. The leader stays if possible.
 func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember, size int, reason string) {
 	p.repairing = true
-	if p.changes >= changesMax {
+	if p.pendingChanges >= changesMax {
 		return
 	}
 	leader := observed.Leader
@@ -169,11 +170,11 @@ func (p *planner) shrink(g Group, observed ObservedGroup, kept []ObservedMember,
 	for len(kept) > size {
 		outgoing := slices.MaxFunc(kept, func(a, b ObservedMember) int {
 			return cmp.Or(falseFirst(!p.isLive(a.Node), !p.isLive(b.Node)), falseFirst(a.Damaged, b.Damaged),
-				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!p.trusts(a.Node), !p.trusts(b.Node)),
-				falseFirst(a.Node != leader, b.Node != leader), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+				cmp.Compare(p.crowdingOf(a, kept), p.crowdingOf(b, kept)), falseFirst(!p.isTrusted(a.Node), !p.isTrusted(b.Node)),
+				falseFirst(a.Node != leader, b.Node != leader), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 		})
 		p.release(g.ID, outgoing.Node)
-		kept = without(kept, outgoing)
+		kept = withoutMember(kept, outgoing)
 	}
 	p.replaceVoters(g, observed, kept, nil, reason)
 }
@@ -183,51 +184,53 @@ func (p *planner) wantedSize(g Group, voters []ObservedMember) int {
 	if g.ID != raft.ConfigGroup {
 		return int(p.state.Policy.Replicas)
 	}
-	candidates := p.trusted(p.live, ConfigReplicasMin)
+	candidates := p.trustedSites(p.liveSites, ConfigReplicasMin)
 	if size := nextConfigSize(len(voters), len(candidates)); size > 0 && !p.weakensZones(len(voters), size) {
 		return size
 	}
-	// Unless it shrinks to survive the loss of a zone, the config group shrinks only if an operator drains or
-	// removes nodes and no others are free. A node that is merely down may come back with its log.
-	kept, free := 0, 0
+	// The config group shrinks here only if an operator drains or removes nodes, and no other nodes can take their
+	// replicas. (evenOutConfigZones may also shrink it, so that it survives the loss of a zone.) A node that is merely
+	// down may come back with its log.
+	keptVoters, freeNodes := 0, 0
 	for _, m := range voters {
 		if n, ok := p.state.node(m.Node); ok && n.State != shardmap.NodeRemoved && !n.Drain {
-			kept++
+			keptVoters++
 		}
 	}
-	for _, s := range p.live {
+	for _, s := range p.liveSites {
 		if !slices.ContainsFunc(voters, func(m ObservedMember) bool { return m.Node == s.ID }) {
-			free++
+			freeNodes++
 		}
 	}
-	if kept+free >= len(voters) {
+	if keptVoters+freeNodes >= len(voters) {
 		return len(voters)
 	}
-	size := kept
+	size := keptVoters
 	for _, s := range configSizes {
-		if s <= kept+free {
+		if s <= keptVoters+freeNodes {
 			size = max(size, s)
 		}
 	}
 	return size
 }
 
-// fill plans the next step for a group that has too few healthy voters. The argument kept holds the healthy voters,
-// and usable holds the learners that stay, at most as many as the group needs.
-func (p *planner) fill(g Group, observed ObservedGroup, voters, kept, usable []ObservedMember, size int) {
+// planRepair plans the next step for a group that has too few healthy voters. The argument kept holds the healthy
+// voters. The argument usable holds the learners that may become voters, at most as many as the group needs. The group
+// should have size voters.
+func (p *planner) planRepair(g Group, observed ObservedGroup, voters, kept, usable []ObservedMember, size int) {
 	missing := size - len(kept) - len(usable)
-	takers := p.trusted(p.takers(g.ID, observed.Members), missing)
+	candidates := p.trustedSites(p.sitesWithRoom(g.ID, observed.Members), missing)
 	// Balancing waits for repairs, but not for those that cannot be done.
-	p.repairing = p.repairing || g.ID != raft.ConfigGroup && len(usable)+len(takers) > 0
-	if missing > 0 && len(takers) == 0 && p.informed && len(p.live) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
-		p.roomless = append(p.roomless, g.ID)
+	p.repairing = p.repairing || g.ID != raft.ConfigGroup && len(usable)+len(candidates) > 0
+	if missing > 0 && len(candidates) == 0 && p.allReported && len(p.liveSites) >= len(observed.Members)+missing-(len(voters)-len(kept)) {
+		p.groupsWithoutRoom = append(p.groupsWithoutRoom, g.ID)
 	}
-	if missing > 0 && p.changes < changesMax {
+	if missing > 0 && p.pendingChanges < changesMax {
 		// An urgent repair must not wait until the best node is free.
-		if g.ID == raft.ConfigGroup || p.hasLost(voters) {
-			takers = slices.DeleteFunc(takers, p.busy)
+		if g.ID == raft.ConfigGroup || p.hasLostVoter(voters) {
+			candidates = slices.DeleteFunc(candidates, p.isBusy)
 		}
-		picked := p.pickNow(takers, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
+		picked := p.pickIdleSites(candidates, p.sitesOf(append(slices.Clone(kept), usable...)), missing)
 		if g.ID == raft.ConfigGroup && len(kept) == len(voters) && len(picked) < missing {
 			// The config group grows by two voters at once, or not at all.
 			return
@@ -248,14 +251,15 @@ func (p *planner) fill(g Group, observed ObservedGroup, voters, kept, usable []O
 	// While there are too few healthy voters, some unhealthy ones stay.
 	unhealthy := slices.DeleteFunc(slices.Clone(voters), func(m ObservedMember) bool { return slices.Contains(kept, m) })
 	slices.SortStableFunc(unhealthy, func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.badness(a.Node), p.badness(b.Node)), falseFirst(a.Damaged, b.Damaged))
+		return cmp.Or(cmp.Compare(p.unavailability(a.Node), p.unavailability(b.Node)), falseFirst(a.Damaged, b.Damaged))
 	})
 	staying := append(slices.Clone(kept), unhealthy[:min(len(unhealthy), max(0, missing))]...)
 	p.replaceVoters(g, observed, staying, usable, "the learners have caught up")
 }
 
-// badness ranks a node whose replica is leaving. A lower rank means that the replica is more useful.
-func (p *planner) badness(id raft.NodeID) int {
+// unavailability ranks a node whose replica is leaving: 0 if the node runs, 1 if it is down, and 2 if it was removed.
+// If some such replicas must stay, those with the lowest rank do.
+func (p *planner) unavailability(id raft.NodeID) int {
 	n, _ := p.state.node(id)
 	switch n.State {
 	case shardmap.NodeDraining, shardmap.NodeUp:
@@ -268,7 +272,7 @@ func (p *planner) badness(id raft.NodeID) int {
 
 // addLearners plans a membership with the given voters and learners, plus a new learner on each picked site.
 func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked []Site, format string, args ...any) {
-	if p.changes >= changesMax {
+	if p.pendingChanges >= changesMax {
 		return
 	}
 	members := append(membersOf(voters), membersOf(learners)...)
@@ -276,14 +280,14 @@ func (p *planner) addLearners(g Group, voters, learners []ObservedMember, picked
 		members = append(members, shardmap.Member{Node: s.ID, Learner: true})
 		p.addLearner(g.ID, s.ID)
 	}
-	p.changes++
+	p.pendingChanges++
 	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: members}, format, args...)
 }
 
 // replaceVoters gives a group its new voters: those that stay and the promoted learners. If
 // the leader does not stay, it transfers leadership first, if possible.
 func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promoted []ObservedMember, reason string) {
-	if p.changes >= changesMax || len(staying)+len(promoted) == 0 {
+	if p.pendingChanges >= changesMax || len(staying)+len(promoted) == 0 {
 		return
 	}
 	if p.risksData(observed, slices.Concat(staying, promoted)) {
@@ -309,7 +313,7 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 		// The new membership would have no majority.
 		return
 	}
-	p.changes++
+	p.pendingChanges++
 	p.add(ChangeMembership{Group: g.ID, Epoch: g.Epoch, Members: SortedMembers(members)}, "%s: the members of group %d become %s", reason, g.ID, membersText(SortedMembers(members)))
 }
 
@@ -317,8 +321,9 @@ func (p *planner) replaceVoters(g Group, observed ObservedGroup, staying, promot
 // majority cannot commit cannot be undone.
 //
 // It is not enough that a node counts as alive. A node that has just failed still counts as alive for a while.
-// After the config group has got a new leader, all nodes count as alive at first. But a failed node lacks the
-// latest entries. In the config group, those include the operation for this change.
+// After the config group has got a new leader, all nodes count as alive at first. A failed node can be recognised by
+// its lag, however, because it lacks the latest entries. In the config group, even a lag of one entry counts, because
+// that entry may be the operation that led to this change.
 func (p *planner) countPresent(g Group, voters []ObservedMember) (present int) {
 	lagMax := int64(LearnerLagMax)
 	if g.ID == raft.ConfigGroup {
@@ -343,27 +348,27 @@ func (p *planner) successor(voters []ObservedMember) (raft.NodeID, bool) {
 	if len(candidates) == 0 {
 		return 0, false
 	}
-	return preferring(candidates, p.trusts)[0], true
+	return goodNodesOrAll(candidates, p.isTrusted)[0], true
 }
 
-// takers returns the nodes that have room for a replica of a group, and are not among its members.
-func (p *planner) takers(id raft.GroupID, members []ObservedMember) []Site {
-	return slices.DeleteFunc(slices.Clone(p.live), func(s Site) bool {
+// sitesWithRoom returns the nodes that have room for a replica of a group, and are not among its members.
+func (p *planner) sitesWithRoom(id raft.GroupID, members []ObservedMember) []Site {
+	return slices.DeleteFunc(slices.Clone(p.liveSites), func(s Site) bool {
 		return !p.hasRoom(s.ID, id) || slices.ContainsFunc(members, func(m ObservedMember) bool { return m.Node == s.ID })
 	})
 }
 
-// pickNow is like pickSites, for replicas that must be copied. If the best nodes are busy with other copies, it
+// pickIdleSites is like pickSites, for replicas that must be copied. If the best nodes are busy with other copies, it
 // picks fewer, because a replica on a worse node would have to move again.
-func (p *planner) pickNow(takers, occupied []Site, n int) []Site {
-	picked := p.zoning.pickSites(takers, occupied, n, func(a, b Site, _ []Site) int {
-		return cmp.Or(p.emptier(a, b), falseFirst(p.busy(a), p.busy(b)))
+func (p *planner) pickIdleSites(candidates, occupied []Site, n int) []Site {
+	picked := p.zoning.pickSites(candidates, occupied, n, func(a, b Site, _ []Site) int {
+		return cmp.Or(p.compareFullnessWithReplica(a, b), falseFirst(p.isBusy(a), p.isBusy(b)))
 	})
-	return slices.DeleteFunc(picked, p.busy)
+	return slices.DeleteFunc(picked, p.isBusy)
 }
 
-// busy reports whether a node is already receiving incomingMax replicas.
-func (p *planner) busy(s Site) bool { return p.nodeUse(s.ID).incoming >= incomingMax }
+// isBusy reports whether a node is already receiving incomingMax replicas.
+func (p *planner) isBusy(s Site) bool { return p.nodeUse(s.ID).incomingReplicas >= incomingMax }
 
 // mayVote reports whether all these learners can become voters now.
 func (p *planner) mayVote(learners ...ObservedMember) bool {

@@ -9,11 +9,12 @@ import (
 )
 
 // The sizes of groups are tuned to their preferred leaders, so changing the preferences would make shards move. A
-// node therefore stays preferred while it restarts, and stand-ins lead its groups in the meantime.
+// node therefore stays preferred while it restarts, and other nodes, the stand-ins, lead its groups in the meantime.
 
 // restartMax is the longest silence that counts as a restart, unless replace-after is shorter.
 const restartMax = 30 * time.Minute
 
+// findRestarting returns the nodes with data that are silent, but are expected to return soon.
 func (p *planner) findRestarting() map[raft.NodeID]bool {
 	if !p.state.Has(protocol.Level5) {
 		return nil
@@ -22,24 +23,24 @@ func (p *planner) findRestarting() map[raft.NodeID]bool {
 	for _, n := range p.state.Nodes {
 		observed := p.observedNode(n.ID)
 		isAway := !observed.Alive || n.State == shardmap.NodeDown
-		if isAway && observed.Silent < restartMax && p.keeps(n.ID) && p.trusts(n.ID) && p.nodeUse(n.ID).count > 0 {
+		if isAway && observed.Silent < restartMax && p.keepsReplicas(n.ID) && p.isTrusted(n.ID) && p.nodeUse(n.ID).replicaCount > 0 {
 			restarting[n.ID] = true
 		}
 	}
 	return restarting
 }
 
-// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The map led says
-// how many groups each node already leads.
+// chooseStandIns spreads the groups whose preferred leaders are restarting over the other nodes. The argument ledCounts
+// says how many groups each node already leads.
 func (p *planner) chooseStandIns(groups []Group, led map[raft.NodeID]float64) {
 	balancer := p.newLeaderBalancer()
-	balancer.led = led
+	balancer.ledCounts = led
 	for _, g := range groups {
-		observed, _ := p.group(g.ID)
-		balancer.add(p.couldLead(g), observed.Leader)
+		observed, _ := p.observedGroup(g.ID)
+		balancer.add(p.leaderCandidates(g), observed.Leader)
 	}
-	balancer.fill()
-	if p.balances() {
+	balancer.assignLeaderless()
+	if p.mayBalance() {
 		balancer.balance()
 	}
 	p.standIns = make(map[raft.GroupID]raft.NodeID, len(groups))

@@ -15,7 +15,7 @@ import (
 func (f *fleet) checkGroups(when string, want int) {
 	f.t.Helper()
 	f.settle()
-	if groups, used := len(f.state.replicaGroups()), len(f.state.shardCounts()); groups != want || used != want {
+	if groups, used := len(f.state.dataGroups()), len(f.state.shardCounts()); groups != want || used != want {
 		f.t.Fatalf("%s: %d of %d groups have shards, want %d; %q", when, used, groups, want, f.notes)
 	}
 }
@@ -29,11 +29,11 @@ func (f *fleet) checkAdvice(text string, want bool) {
 }
 
 func TestEachShardGetsAGroupAndBack(t *testing.T) {
-	f := newFleet(t, auto(64), 32*bytesPerGroup, machines(6, "abc", 2, 4000*gb))
+	f := newFleet(t, autoGroups(64), 32*bytesPerGroup, machines(6, "abc", 2, 4000*gb))
 	f.checkGroups("at half of the shards", 12)
 	f.resize(33 * bytesPerGroup)
-	if copies := f.copies(); copies > 3*(64-12)/64.0 {
-		t.Errorf("the data was copied %.2f times", copies)
+	if copies := f.settleAndCountCopies(); copies > 3*(64-12)/64.0 {
+		t.Errorf("the data was copied %.2f times, want each shard copied at most once to each replica", copies)
 	}
 	f.checkGroups("beyond half", 64)
 	f.checkEven("beyond half")
@@ -51,16 +51,16 @@ func TestEachShardGetsAGroupAndBack(t *testing.T) {
 }
 
 func TestALostZoneKeepsShardsSeparate(t *testing.T) {
-	f := newFleet(t, auto(64), gb, machines(9, "abc", 8, 100*gb))
-	for i := range f.now.Nodes {
-		f.now.Nodes[i].Cores = 4
+	f := newFleet(t, autoGroups(64), gb, machines(9, "abc", 8, 100*gb))
+	for i := range f.observed.Nodes {
+		f.observed.Nodes[i].Cores = 4
 	}
 	f.silence(time.Hour, inZone("c"))
 	f.checkGroups("without zone c", 64)
 }
 
 func TestFullDisksDelayTheSeparation(t *testing.T) {
-	f := newFleet(t, auto(64), 500*gb, machines(6, "abc", 2, 350*gb))
+	f := newFleet(t, autoGroups(64), 500*gb, machines(6, "abc", 2, 350*gb))
 	f.resize(570 * gb)
 	f.checkGroups("at 81 %", 12)
 	f.checkAdvice("too full", true)
@@ -70,11 +70,11 @@ func TestFullDisksDelayTheSeparation(t *testing.T) {
 }
 
 func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
-	f := newFleet(t, auto(64), 100*gb, machines(7, "abc", 2, 4000*gb))
+	f := newFleet(t, autoGroups(64), 100*gb, machines(7, "abc", 2, 4000*gb))
 	to := f.state.Shards[1].Group
-	f.must(OrderMove{Shard: 0, To: to})
-	for i := range f.bytes {
-		f.bytes[i] = gb << (i % 7)
+	f.mustOrder(OrderMove{Shard: 0, To: to})
+	for i := range f.shardBytes {
+		f.shardBytes[i] = gb << (i % 7)
 	}
 	f.checkGroups("afterwards", 64)
 	if group := f.state.Shards[0].Group; group != to {
@@ -83,12 +83,12 @@ func TestUnequalAndPinnedShardsAreSeparated(t *testing.T) {
 }
 
 func TestAdviceOnLargeGroups(t *testing.T) {
-	initCmd := auto(16)
+	initCmd := autoGroups(16)
 	initCmd.Level = protocol.Level4
 	f := newFleet(t, initCmd, 32*bytesPerGroup, machines(4, "abcd", 2, 4000*gb))
 	f.checkGroups("at level 4", 4)
 	f.checkAdvice("upgrade finish", true)
-	f.must(RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})
+	f.mustOrder(RaiseLevel{Level: protocol.Level5, Nodes: []raft.NodeID{1, 2, 3, 4}})
 	f.checkGroups("at level 5", 16)
 	f.checkAdvice("standby", false)
 	f.resize(33 * bytesPerGroup)

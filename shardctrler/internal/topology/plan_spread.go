@@ -11,53 +11,53 @@ import (
 
 // This file moves replicas from fuller disks to emptier ones.
 
-// spread moves replicas off disks that are too full, and then evens out the others.
-func (p *planner) spread() {
-	onNode := make(map[raft.NodeID][]stableGroup)
-	for _, stable := range p.stable {
+// spreadReplicas moves replicas off disks that are too full, and then evens out the others.
+func (p *planner) spreadReplicas() {
+	groupsByNode := make(map[raft.NodeID][]stableGroup)
+	for _, stable := range p.stableGroups {
 		for _, m := range stable.voters {
-			onNode[m.Node] = append(onNode[m.Node], stable)
+			groupsByNode[m.Node] = append(groupsByNode[m.Node], stable)
 		}
 	}
-	sites := slices.Clone(p.live)
-	for p.changes < changesMax {
-		slices.SortFunc(sites, func(a, b Site) int { return cmp.Or(p.fuller(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
-		if !slices.ContainsFunc(sites, func(from Site) bool { return p.relieve(from, onNode[from.ID], sites) }) {
+	sites := slices.Clone(p.liveSites)
+	for p.pendingChanges < changesMax {
+		slices.SortFunc(sites, func(a, b Site) int { return cmp.Or(p.compareFullness(b.ID, a.ID), cmp.Compare(a.ID, b.ID)) })
+		if !slices.ContainsFunc(sites, func(from Site) bool { return p.moveReplicaAway(from, groupsByNode[from.ID], sites) }) {
 			return
 		}
 	}
 }
 
-// fuller orders nodes by how urgently they need to give up a replica.
-func (l *layout) fuller(a, b raft.NodeID) int {
-	return cmp.Or(falseFirst(l.nodeUse(a).overfull(), l.nodeUse(b).overfull()), cmp.Compare(l.nodeUse(a).fill(0), l.nodeUse(b).fill(0)))
+// compareFullness compares two nodes by how urgently they need to give up a replica. The emptier one sorts first.
+func (l *layout) compareFullness(a, b raft.NodeID) int {
+	return cmp.Or(falseFirst(l.nodeUse(a).isOverfull(), l.nodeUse(b).isOverfull()), cmp.Compare(l.nodeUse(a).fullness(0), l.nodeUse(b).fullness(0)))
 }
 
-// relieve moves a replica of one of the groups away from a node, and reports whether it did. sites must be sorted
-// fullest first.
-func (p *planner) relieve(from Site, groups []stableGroup, sites []Site) bool {
+// moveReplicaAway moves a replica of one of the groups away from a node, and reports whether it did. The sites must be
+// sorted fullest first.
+func (p *planner) moveReplicaAway(from Site, groups []stableGroup, sites []Site) bool {
 	source := p.nodeUse(from.ID)
-	urgent := source.overfull()
+	urgent := source.isOverfull()
 	if !urgent && (p.repairing || p.regrouping) {
 		return false
 	}
-	// allowed caches the groups that may move into each zone.
-	allowed := make(map[string][]stableGroup)
+	// groupsByZone caches, for each zone, the groups whose replica may move into that zone.
+	groupsByZone := make(map[string][]stableGroup)
 	for _, to := range slices.Backward(sites) {
 		target := p.nodeUse(to.ID)
-		if !urgent && source.fill(0) <= (1+deadBand)*target.fill(0) {
+		if !urgent && source.fullness(0) <= (1+deadBand)*target.fullness(0) {
 			break
 		}
-		if _, known := allowed[to.Zone]; !known {
-			allowed[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(stable stableGroup) bool {
-				return p.pending[stable.group.ID] || !urgent && p.giving[stable.group.ID] || !p.keepsZones(stable.voters, from.ID, to.Zone)
+		if _, known := groupsByZone[to.Zone]; !known {
+			groupsByZone[to.Zone] = slices.DeleteFunc(slices.Clone(groups), func(stable stableGroup) bool {
+				return p.pending[stable.group.ID] || !urgent && p.losesShards[stable.group.ID] || !p.keepsZonesEven(stable.voters, from.ID, to.Zone)
 			})
 		}
-		for _, stable := range allowed[to.Zone] {
+		for _, stable := range groupsByZone[to.Zone] {
 			id := stable.group.ID
-			fits := p.trusts(to.ID) && target.incoming < incomingMax && target.roomForBalance() >= p.bytesOf(id)
-			if fits && !hasMember(stable.group, to.ID) && (urgent || evens(source, target, p.groupUse(id).replica)) {
-				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdsText(from.ID), to.ID, p.holdsText(to.ID))
+			fits := p.isTrusted(to.ID) && target.incomingReplicas < incomingMax && target.roomForBalance() >= p.bytesOf(id)
+			if fits && !hasMember(stable.group, to.ID) && (urgent || makesMoreEven(source, target, p.groupUse(id).replicaWeight)) {
+				reason := fmt.Sprintf("node %d has %s, and node %d has %s", from.ID, p.holdingsText(from.ID), to.ID, p.holdingsText(to.ID))
 				p.release(id, from.ID)
 				p.addLearners(stable.group, stable.voters, nil, []Site{to}, "%s: move one of group %d%s", reason, id, p.sizeText(id))
 				return true
@@ -67,18 +67,20 @@ func (p *planner) relieve(from Site, groups []stableGroup, sites []Site) bool {
 	return false
 }
 
-// evens reports whether moving a replica of the given weight makes two nodes more even. For equal nodes, that is so
-// if the source has at least two more replicas than the target.
-func evens(from, to *nodeUse, weight float64) bool { return to.fill(weight) <= from.fill(-weight/2) }
+// makesMoreEven reports whether moving a replica of the given weight makes two nodes more even. For equal nodes, that
+// is so if the source has at least two more replicas than the target.
+func makesMoreEven(from, to *nodeUse, weight float64) bool {
+	return to.fullness(weight) <= from.fullness(-weight/2)
+}
 
-// holdsText describes the replicas and the disk usage of a node.
-func (l *layout) holdsText(id raft.NodeID) string {
+// holdingsText describes the replicas and the disk usage of a node.
+func (l *layout) holdingsText(id raft.NodeID) string {
 	n := l.nodeUse(id)
-	text := fmt.Sprintf("%d replicas", n.count)
+	text := fmt.Sprintf("%d replicas", n.replicaCount)
 	if n.capacity > 0 {
-		text += fmt.Sprintf(" with %s on %s of disk", bytesize.Text(n.stored), bytesize.Text(n.capacity))
+		text += fmt.Sprintf(" with %s on %s of disk", bytesize.Text(n.storedBytes), bytesize.Text(n.capacity))
 	}
-	if n.overfull() {
+	if n.isOverfull() {
 		text += ", which is too full"
 	}
 	return text
@@ -86,30 +88,30 @@ func (l *layout) holdsText(id raft.NodeID) string {
 
 // sizeText gives the size of a group in parentheses, if it is known.
 func (l *layout) sizeText(id raft.GroupID) string {
-	if bytes := l.groupUse(id).served; bytes > 0 {
+	if bytes := l.groupUse(id).servedBytes; bytes > 0 {
 		return fmt.Sprintf(" (%s)", bytesize.Text(bytes))
 	}
 	return ""
 }
 
-// swap completes what rezone or spread began: a learner replaces a voter in a zone that
-// has too many, or else the voter on the fullest node. If that no longer
-// improves anything, the learner is removed.
-func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, learner ObservedMember) {
-	if !p.trusts(learner.Node) {
+// swap completes a move of a replica that evenOutZones or spreadReplicas began: a learner replaces a voter in a zone
+// that has too many, or else the voter on the fullest node. If that no longer improves anything, the learner is
+// removed.
+func (p *planner) swap(g Group, observed ObservedGroup, kept []ObservedMember, learner ObservedMember) {
+	if !p.isTrusted(learner.Node) {
 		p.release(g.ID, learner.Node)
-		p.replaceVoters(g, seen, kept, nil, "the learner's node is on probation")
+		p.replaceVoters(g, observed, kept, nil, "the learner's node is on probation")
 		return
 	}
 	outgoing, evensZones := p.voterToReplace(learner, kept)
-	if outgoing.Node == 0 || !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).overfull() && p.nodeUse(outgoing.Node).fill(0) < p.nodeUse(learner.Node).fill(0) {
+	if outgoing.Node == 0 || !evensZones && !outgoing.Damaged && !p.nodeUse(outgoing.Node).isOverfull() && p.nodeUse(outgoing.Node).fullness(0) < p.nodeUse(learner.Node).fullness(0) {
 		p.release(g.ID, learner.Node)
-		p.replaceVoters(g, seen, kept, nil, "the nodes have become even, so the learner is not needed")
+		p.replaceVoters(g, observed, kept, nil, "the nodes have become even, so the learner is not needed")
 		return
 	}
 	p.release(g.ID, outgoing.Node)
 	if p.mayVote(learner) {
-		p.replaceVoters(g, seen, without(kept, outgoing), []ObservedMember{learner}, "the learner has caught up")
+		p.replaceVoters(g, observed, withoutMember(kept, outgoing), []ObservedMember{learner}, "the learner has caught up")
 	}
 }
 
@@ -118,18 +120,18 @@ func (p *planner) swap(g Group, seen ObservedGroup, kept []ObservedMember, learn
 // the zones become more even.
 func (p *planner) voterToReplace(learner ObservedMember, kept []ObservedMember) (outgoing ObservedMember, evensZones bool) {
 	zone := p.zoneOf(learner)
-	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZones(kept, m.Node, zone) })
+	candidates := slices.DeleteFunc(slices.Clone(kept), func(m ObservedMember) bool { return !p.keepsZonesEven(kept, m.Node, zone) })
 	if len(candidates) == 0 {
 		return ObservedMember{}, false
 	}
-	crowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
+	isCrowded := func(m ObservedMember) bool { return p.zoneGain(kept, m.Node, zone) > 0 }
 	outgoing = slices.MaxFunc(candidates, func(a, b ObservedMember) int {
-		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(crowded(a), crowded(b)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(falseFirst(a.Damaged, b.Damaged), falseFirst(isCrowded(a), isCrowded(b)), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
-	return outgoing, crowded(outgoing)
+	return outgoing, isCrowded(outgoing)
 }
 
-// without returns a copy of a list of members without the given member.
-func without(members []ObservedMember, outgoing ObservedMember) []ObservedMember {
+// withoutMember returns a copy of a list of members without the given member.
+func withoutMember(members []ObservedMember, outgoing ObservedMember) []ObservedMember {
 	return slices.DeleteFunc(slices.Clone(members), func(m ObservedMember) bool { return m.Replica == outgoing.Replica })
 }

@@ -14,17 +14,17 @@ import (
 )
 
 // drawSites draws nodes in zones, sorted by ID.
-func drawSites(t *rapid.T, least int) []Site {
+func drawSites(t *rapid.T, nodesMin int) []Site {
 	zones := rapid.IntRange(1, 4).Draw(t, "zones")
 	var sites []Site
-	for i := range rapid.IntRange(least, 12).Draw(t, "nodes") {
+	for i := range rapid.IntRange(nodesMin, 12).Draw(t, "nodes") {
 		sites = append(sites, Site{ID: raft.NodeID(i + 1), Zone: fmt.Sprint("z", rapid.IntRange(1, zones).Draw(t, "zone"))})
 	}
 	return sites
 }
 
-// plannerOn returns the planner of a cluster without groups.
-func plannerOn(sites []Site, replicas int) *planner {
+// newTestPlanner returns the planner of a cluster without groups.
+func newTestPlanner(sites []Site, replicas int) *planner {
 	s := &State{Policy: Policy{Replicas: uint64(replicas)}}
 	for _, site := range sites {
 		s.Nodes = append(s.Nodes, Node{ID: site.ID, Registration: Registration{Zone: site.Zone}})
@@ -32,13 +32,13 @@ func plannerOn(sites []Site, replicas int) *planner {
 	return newPlanner(s, allUp(s))
 }
 
-// preferLeaders balances the leaders among equal nodes.
-func preferLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
+// balancedLeaders balances the leaders among equal nodes.
+func balancedLeaders(groups [][]raft.NodeID, leaders []raft.NodeID) []raft.NodeID {
 	balancer := newLeaderBalancer(func(raft.NodeID) float64 { return 1 })
 	for i, nodes := range groups {
 		balancer.add(nodes, leaders[i])
 	}
-	balancer.fill()
+	balancer.assignLeaderless()
 	balancer.balance()
 	return balancer.leaders
 }
@@ -48,8 +48,8 @@ func TestGroupsArePlacedWell(t *testing.T) {
 		replicas := rapid.IntRange(1, 5).Draw(t, "replicas")
 		sites := drawSites(t, replicas)
 		n := rapid.IntRange(1, 40).Draw(t, "groups")
-		groups := plannerOn(sites, replicas).placeGroups(n)
-		if again := plannerOn(sites, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
+		groups := newTestPlanner(sites, replicas).placeGroups(n)
+		if again := newTestPlanner(sites, replicas).placeGroups(n); !reflect.DeepEqual(groups, again) {
 			t.Fatal("the same input gave two different results")
 		}
 		zone := make(map[raft.NodeID]string)
@@ -58,13 +58,13 @@ func TestGroupsArePlacedWell(t *testing.T) {
 			zone[s.ID] = s.Zone
 			perZone[s.Zone]++
 		}
-		load := make(map[raft.NodeID]int)
+		replicaCounts := make(map[raft.NodeID]int)
 		members := make([][]raft.NodeID, len(groups))
 		leaders := make([]raft.NodeID, len(groups))
 		for i, g := range groups {
 			checkGroup(t, g, replicas, zone, perZone)
 			for _, node := range g.Nodes {
-				load[node]++
+				replicaCounts[node]++
 			}
 			members[i], leaders[i] = g.Nodes, g.Preferred
 		}
@@ -72,7 +72,7 @@ func TestGroupsArePlacedWell(t *testing.T) {
 			least, most := 1<<30, 0
 			for _, s := range sites {
 				if s.Zone == z {
-					least, most = min(least, load[s.ID]), max(most, load[s.ID])
+					least, most = min(least, replicaCounts[s.ID]), max(most, replicaCounts[s.ID])
 				}
 			}
 			if most-least > 1 {
@@ -100,13 +100,13 @@ func checkGroup(t *rapid.T, g NewGroup, replicas int, zone map[raft.NodeID]strin
 	inZone := make(map[string]int)
 	for _, n := range g.Nodes {
 		if seen[n] || zone[n] == "" {
-			t.Fatalf("group on nodes %v", g.Nodes)
+			t.Fatalf("a group is placed on the nodes %v, want known and distinct nodes", g.Nodes)
 		}
 		seen[n] = true
 		inZone[zone[n]]++
 	}
 	if len(seen) != replicas || !seen[g.Preferred] {
-		t.Fatalf("group %+v with %d replicas", g, replicas)
+		t.Fatalf("got the group %+v, want %d replicas, including the preferred leader", g, replicas)
 	}
 	for a := range perZone {
 		for b := range perZone {
@@ -123,23 +123,23 @@ func checkLeaders(t *rapid.T, groups [][]raft.NodeID, leaders []raft.NodeID) {
 	led := make(map[raft.NodeID]int)
 	for i, nodes := range groups {
 		if !slices.Contains(nodes, leaders[i]) {
-			t.Fatalf("group %d on %v is led by %d", i, nodes, leaders[i])
+			t.Fatalf("group %d on the nodes %v is led by node %d, which is not among them", i, nodes, leaders[i])
 		}
 		led[leaders[i]]++
 	}
 	for from := range led {
-		reach := map[raft.NodeID]bool{from: true}
+		reachable := map[raft.NodeID]bool{from: true}
 		for grown := true; grown; {
 			grown = false
 			for i, nodes := range groups {
 				for _, n := range nodes {
-					if reach[leaders[i]] && !reach[n] {
-						reach[n], grown = true, true
+					if reachable[leaders[i]] && !reachable[n] {
+						reachable[n], grown = true, true
 					}
 				}
 			}
 		}
-		for to := range reach {
+		for to := range reachable {
 			if led[to]+2 <= led[from] {
 				t.Fatalf("node %d leads %d, and %d could lead more than %d: %v of %v", from, led[from], to, led[to], leaders, groups)
 			}
@@ -150,11 +150,11 @@ func checkLeaders(t *rapid.T, groups [][]raft.NodeID, leaders []raft.NodeID) {
 func TestLeadersStayIfTheyCan(t *testing.T) {
 	groups := [][]raft.NodeID{{1, 2, 3}, {1, 2, 3}, {1, 2, 3}}
 	even := []raft.NodeID{3, 1, 2}
-	if got := preferLeaders(groups, even); !slices.Equal(got, even) {
-		t.Errorf("even leaders %v became %v", even, got)
+	if got := balancedLeaders(groups, even); !slices.Equal(got, even) {
+		t.Errorf("the balanced leaders %v became %v, want no change", even, got)
 	}
-	if got := preferLeaders(groups, []raft.NodeID{3, 1, 9}); got[0] != 3 || got[1] != 1 || got[2] != 2 {
-		t.Errorf("a leader that left: %v", got)
+	if got := balancedLeaders(groups, []raft.NodeID{3, 1, 9}); got[0] != 3 || got[1] != 1 || got[2] != 2 {
+		t.Errorf("after the leader of the third group has left, the leaders are %v, want [3 1 2]", got)
 	}
 }
 
@@ -179,7 +179,7 @@ func TestShardsAreBalanced(t *testing.T) {
 		moved := 0
 		for i, g := range balanced {
 			if !slices.Contains(groups, g) {
-				t.Fatalf("shard %d is given to %d", i, g)
+				t.Fatalf("shard %d is assigned to group %d, which does not exist", i, g)
 			}
 			countsAfter[g]++
 			countsBefore[owners[i]]++
@@ -193,7 +193,7 @@ func TestShardsAreBalanced(t *testing.T) {
 			}
 		}
 		if fewest := shards - mostKept(groups, countsBefore, shards); moved != fewest {
-			t.Fatalf("%d moves, %d would do", moved, fewest)
+			t.Fatalf("%d shards move, but %d would be enough", moved, fewest)
 		}
 		if again := balanceShards(balanced, nil, groups); !slices.Equal(again, balanced) {
 			t.Fatal("balancing an already balanced assignment moves shards")
@@ -229,7 +229,7 @@ func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 			voters = append(voters, ObservedMember{Lag: lag, Member: shardmap.Member{Replica: raft.ReplicaID(i + 1), Node: node}})
 		}
 		p.replaceVoters(Group{ID: g}, ObservedGroup{ID: g, Hold: true}, voters, nil, "why")
-		return p.changes == 1
+		return p.pendingChanges == 1
 	}
 	for _, x := range []struct {
 		group   raft.GroupID
@@ -254,12 +254,12 @@ func TestANewMembershipNeedsACaughtUpMajority(t *testing.T) {
 }
 
 func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(16, 3, 2))
 	for _, name := range []string{"b", "c"} {
 		r.apply(Register{Registration: registrationOf(name)})
 	}
-	change := func(o Observed) (ChangeMembership, bool) {
+	plannedChange := func(o Observed) (ChangeMembership, bool) {
 		for _, op := range Plan(r.state, o) {
 			if c, ok := op.Body.(ChangeMembership); ok {
 				return c, true
@@ -267,46 +267,46 @@ func TestConfigGroupGrowsLearnersFirst(t *testing.T) {
 		}
 		return ChangeMembership{}, false
 	}
-	first, ok := change(allUp(r.state))
+	first, ok := plannedChange(allUp(r.state))
 	if !ok || len(first.Members) != 3 || first.Members[0].Learner || !first.Members[1].Learner || !first.Members[2].Learner {
-		t.Fatalf("first %+v", first)
+		t.Fatalf("the first change is %+v, want two new learners", first)
 	}
 	r.apply(Commit{Operations: []Operation{{Body: first}}})
 	pending := r.state.Operations[0].Body.(ChangeMembership)
 	r.apply(Observe{Group: 1, Epoch: 2, Members: pending.Members})
 
-	config := func(change func(*ObservedGroup)) Observed {
+	withConfigGroup := func(modify func(*ObservedGroup)) Observed {
 		o := allUp(r.state)
-		change(&o.Groups[0])
+		modify(&o.Groups[0])
 		return o
 	}
 	for name, o := range map[string]Observed{
-		"a learner lags":         config(func(g *ObservedGroup) { g.Members[2].Lag = LearnerLagMax + 1 }),
-		"a learner is not heard": config(func(g *ObservedGroup) { g.Members[1].Lag = -1 }),
-		"a change is half done":  config(func(g *ObservedGroup) { g.Joint = true }),
-		"the epoch differs":      config(func(g *ObservedGroup) { g.Epoch++ }),
+		"a learner lags":         withConfigGroup(func(g *ObservedGroup) { g.Members[2].Lag = LearnerLagMax + 1 }),
+		"a learner is not heard": withConfigGroup(func(g *ObservedGroup) { g.Members[1].Lag = -1 }),
+		"a change is half done":  withConfigGroup(func(g *ObservedGroup) { g.Joint = true }),
+		"the epoch differs":      withConfigGroup(func(g *ObservedGroup) { g.Epoch++ }),
 	} {
-		if c, ok := change(o); ok {
+		if c, ok := plannedChange(o); ok {
 			t.Errorf("%s: got %+v, want no operation", name, c)
 		}
 	}
-	second, ok := change(allUp(r.state))
+	second, ok := plannedChange(allUp(r.state))
 	if !ok || second.Epoch != 2 || len(second.Members) != 3 || slices.ContainsFunc(second.Members, func(m shardmap.Member) bool { return m.Learner }) {
-		t.Fatalf("second %+v", second)
+		t.Fatalf("the second change is %+v, want three voters, planned for epoch 2", second)
 	}
 	// A learner whose node goes down is replaced by another.
 	r.apply(Register{Registration: registrationOf("d")})
 	o := allUp(r.state)
 	o.Nodes[2] = ObservedNode{ID: 3, Silent: 2 * DownAfter}
-	third, ok := change(o)
+	third, ok := plannedChange(o)
 	if !ok || slices.ContainsFunc(third.Members, func(m shardmap.Member) bool { return m.Node == 3 }) ||
 		!slices.ContainsFunc(third.Members, func(m shardmap.Member) bool { return m.Node == 4 && m.Learner && m.Replica == 0 }) {
-		t.Fatalf("third %+v", third)
+		t.Fatalf("the third change is %+v, want the learner on node 3 replaced by a new one on node 4", third)
 	}
 }
 
 func TestLeadersAreTransferredWhenSafe(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	for _, c := range bringUpCommands(t) {
 		r.apply(c)
 	}
@@ -323,7 +323,7 @@ func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 	}
 	planned := Plan(r.state, observe(func(*Observed, *ObservedGroup) {}))
 	if len(planned) != 1 || planned[0].Body != (TransferLeader{Group: g.ID, Epoch: g.Epoch, To: g.Preferred}) {
-		t.Fatalf("planned %+v", planned)
+		t.Fatalf("the plan is %+v, want one transfer to the preferred leader", planned)
 	}
 	for name, o := range map[string]Observed{
 		"it leads already": observe(func(_ *Observed, s *ObservedGroup) { s.Leader = g.Preferred }),
@@ -355,20 +355,20 @@ func TestLeadersAreTransferredWhenSafe(t *testing.T) {
 }
 
 func TestPlanIsBounded(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(1024, 1, 1000))
 	r.apply(Commit{Operations: Plan(r.state, allUp(r.state))})
 	planned := Plan(r.state, allUp(r.state))
 	if len(planned) != birthsMax {
-		t.Fatalf("%d births at once", len(planned))
+		t.Fatalf("the plan has %d Birth operations, want birthsMax", len(planned))
 	}
 	r.apply(Commit{Operations: planned})
 	if again := Plan(r.state, allUp(r.state)); len(again) != 0 {
-		t.Fatalf("%d more", len(again))
+		t.Fatalf("with birthsMax operations pending, the plan has %d more, want none", len(again))
 	}
 	r.apply(Finish{Operation: r.state.Operations[0].ID, Done: true})
 	if again := Plan(r.state, allUp(r.state)); len(again) != 1 {
-		t.Fatalf("%d after one was done", len(again))
+		t.Fatalf("after one Birth was done, the plan has %d operations, want 1", len(again))
 	}
 }
 
@@ -376,26 +376,26 @@ func TestPlanIsBounded(t *testing.T) {
 // permanently. The learner is dropped at once.
 func TestAChangeThatGoesThroughAfterAll(t *testing.T) {
 	r := afterBringUp(t)
-	r.must(t, Register{Registration: registrationOf("another")})
+	r.mustApply(t, Register{Registration: registrationOf("another")})
 	g, _ := r.state.Group(2)
 	node := r.state.LastNode
 	members := append(slices.Clone(g.Members), shardmap.Member{Node: node, Learner: true})
-	if refused := r.must(t, Commit{Operations: []Operation{{Body: ChangeMembership{Group: 2, Epoch: g.Epoch, Members: members}}}}).(Committed).Refused[0]; refused != nil {
-		t.Fatal(refused)
+	if refused := r.mustApply(t, Commit{Operations: []Operation{{Body: ChangeMembership{Group: 2, Epoch: g.Epoch, Members: members}}}}).(Committed).Refused[0]; refused != nil {
+		t.Fatalf("adding a learner was refused: %v", refused)
 	}
 	o, _ := r.state.PendingFor(2)
 	lateObserve := Observe{Group: 2, Epoch: g.Epoch + 1, Members: o.Body.(ChangeMembership).Members}
-	r.must(t, Finish{Operation: o.ID, Detail: "given up"})
-	r.must(t, lateObserve)
+	r.mustApply(t, Finish{Operation: o.ID, Detail: "given up"})
+	r.mustApply(t, lateObserve)
 	learner := lateObserve.Members[len(lateObserve.Members)-1].Replica
-	if g, _ = r.state.Group(2); !g.gone(learner) || g.gone(g.Members[0].Replica) {
-		t.Fatalf("the group is %+v", g)
+	if g, _ = r.state.Group(2); !g.isGone(learner) || g.isGone(g.Members[0].Replica) {
+		t.Fatalf("the group is %+v, want only the learner marked as Gone", g)
 	}
 	dropsLearner := func(o Operation) bool {
 		c, ok := o.Body.(ChangeMembership)
 		return ok && c.Group == 2 && !slices.ContainsFunc(c.Members, func(m shardmap.Member) bool { return m.Replica == learner })
 	}
 	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, dropsLearner) {
-		t.Errorf("got the plan %+v", planned)
+		t.Errorf("got the plan %+v, want it to remove the learner", planned)
 	}
 }

@@ -18,7 +18,7 @@ import (
 // quorum.
 type planWorld struct {
 	*rapid.T
-	run
+	testCluster
 	dead    map[raft.NodeID]bool
 	leaders map[raft.GroupID]raft.NodeID
 	// members holds the membership of each group according to its own log.
@@ -28,12 +28,12 @@ type planWorld struct {
 	loads          map[shardmap.ShardID]ShardLoad
 	zones          int
 
-	// explained is the last decision whose explanation has been checked.
-	explained DecisionID
+	// lastExplained is the last decision whose explanation has been checked.
+	lastExplained DecisionID
 }
 
 func newPlanWorld(t *rapid.T) *planWorld {
-	w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
+	w := &planWorld{T: t, testCluster: *newTestCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
 		members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID), loads: make(map[shardmap.ShardID]ShardLoad), zones: rapid.IntRange(1, 3).Draw(t, "zones")}
 	initCmd := initCommand(32, rapid.Uint64Range(1, 4).Draw(t, "replicas"), rapid.Uint64Range(1, 6).Draw(t, "groups"))
 	initCmd.First.Zone = "z1"
@@ -48,7 +48,7 @@ func (w *planWorld) alive(id raft.NodeID) bool {
 
 // leader returns the node that leads a group, or 0 if the group has no quorum.
 func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
-	up, leader := 0, raft.NodeID(0)
+	liveVoters, leader := 0, raft.NodeID(0)
 	voters := 0
 	for _, m := range w.members[g] {
 		if m.Learner {
@@ -56,13 +56,13 @@ func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 		}
 		voters++
 		if w.alive(m.Node) {
-			up++
+			liveVoters++
 			if leader == 0 || m.Node == w.leaders[g] {
 				leader = m.Node
 			}
 		}
 	}
-	if up <= voters/2 {
+	if liveVoters <= voters/2 {
 		return 0
 	}
 	w.leaders[g] = leader
@@ -70,7 +70,7 @@ func (w *planWorld) leader(g raft.GroupID) raft.NodeID {
 }
 
 func (w *planWorld) observe() Observed {
-	o := Observed{Quiet: loadSettle}
+	o := Observed{Quiet: loadSettleTime}
 	for _, n := range w.state.Nodes {
 		if w.alive(n.ID) {
 			o.Nodes = append(o.Nodes, ObservedNode{ID: n.ID, Alive: true, Ready: true})
@@ -94,7 +94,7 @@ func (w *planWorld) observe() Observed {
 			}
 			observed.Members = append(observed.Members, ObservedMember{Member: m, Lag: lag})
 		}
-		observed.Measured, observed.Over, observed.Loads = loadSettle, loadSettle, loadsAt(w.state, g.ID, w.loads)
+		observed.Measured, observed.Over, observed.Loads = loadSettleTime, loadSettleTime, loadsAt(w.state, g.ID, w.loads)
 		o.Groups = append(o.Groups, observed)
 	}
 	return o
@@ -112,10 +112,10 @@ func (w *planWorld) settle() {
 			return
 		}
 		if round > 400 {
-			w.Fatalf("round %d still plans %+v; pending %+v", round, planned, w.state.Operations)
+			w.Fatalf("planning does not converge: round %d still plans %+v, and %+v are pending", round, planned, w.state.Operations)
 		}
 		if len(planned) > 0 {
-			for i, err := range w.run.apply(CommitPlan(w.state, o, planned)).(Committed).Refused {
+			for i, err := range w.testCluster.apply(CommitPlan(w.state, o, planned)).(Committed).Refused {
 				if err != nil {
 					w.Fatalf("the plan's own operation %+v was refused: %v", planned[i], err)
 				}
@@ -130,18 +130,18 @@ func (w *planWorld) settle() {
 	}
 }
 
-// begin commits one plan without carrying it out.
-func (w *planWorld) begin() {
+// commitPlan commits one plan without carrying it out.
+func (w *planWorld) commitPlan() {
 	o := w.observe()
 	if planned := Plan(w.state, o); len(planned) > 0 {
-		w.run.apply(CommitPlan(w.state, o, planned))
+		w.testCluster.apply(CommitPlan(w.state, o, planned))
 	}
 	for _, m := range w.state.Moves {
 		if assignedGroup := w.state.Config().Owners[m.Shard]; m.Active() && !m.Begun && assignedGroup != m.To {
 			w.Fatalf("move %d waits for its turn, and shard %d is wanted at group %d: %+v", m.ID, m.Shard, assignedGroup, m)
 		}
 	}
-	// observe records the members of the new groups.
+	// Call observe for its side effect: it records the members of the new groups.
 	w.observe()
 }
 
@@ -156,7 +156,7 @@ func (w *planWorld) carryOut() {
 			if m.Cancel {
 				state = MoveCancelled
 			}
-			w.run.apply(ReportMove{Move: m.ID, State: state, Bytes: -1})
+			w.testCluster.apply(ReportMove{Move: m.ID, State: state, Bytes: -1})
 		}
 	}
 }
@@ -167,22 +167,22 @@ func (w *planWorld) carryOutOne(o Operation) {
 		w.members[id] = slices.Clone(g.Members)
 	}
 	if w.leader(id) == 0 {
-		w.run.apply(Finish{Operation: o.ID, Detail: "no quorum"})
+		w.testCluster.apply(Finish{Operation: o.ID, Detail: "no quorum"})
 		return
 	}
 	switch b := o.Body.(type) {
 	case ChangeMembership:
-		w.change(b)
+		w.changeMembership(b)
 	case TransferLeader:
 		w.leaders[id] = b.To
-		w.run.apply(Finish{Operation: o.ID, Done: true})
+		w.testCluster.apply(Finish{Operation: o.ID, Done: true})
 	default:
-		w.run.apply(Finish{Operation: o.ID, Done: true})
+		w.testCluster.apply(Finish{Operation: o.ID, Done: true})
 	}
 }
 
-// change applies a membership change, and checks that the group keeps its quorum.
-func (w *planWorld) change(b ChangeMembership) {
+// changeMembership applies a membership change, and checks that the group keeps its quorum.
+func (w *planWorld) changeMembership(b ChangeMembership) {
 	before := w.members[b.Group]
 	for _, m := range b.Members {
 		known := slices.ContainsFunc(before, func(o shardmap.Member) bool { return o.Replica == m.Replica && o.Node == m.Node })
@@ -197,11 +197,11 @@ func (w *planWorld) change(b ChangeMembership) {
 	if w.leader(b.Group) == 0 {
 		w.Fatalf("group %d went from %+v to %+v and has no quorum", b.Group, before, b.Members)
 	}
-	w.run.apply(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
+	w.testCluster.apply(Observe{Group: b.Group, Epoch: b.Epoch + 1, Members: b.Members})
 }
 
-// event draws one event and applies it to the cluster.
-func (w *planWorld) event(n int) {
+// randomEvent draws one event and applies it to the cluster.
+func (w *planWorld) randomEvent(n int) {
 	node := func() raft.NodeID {
 		return raft.NodeID(rapid.IntRange(1, max(1, len(w.state.Nodes))).Draw(w.T, "node"))
 	}
@@ -241,9 +241,9 @@ func (w *planWorld) event(n int) {
 		return
 	}
 	before := w.state.Config()
-	answer := w.run.apply(c)
+	answer := w.testCluster.apply(c)
 	if _, refused := answer.(error); !refused {
-		w.checkFewest(c, before, w.state.Config())
+		w.checkFewestMoves(c, before, w.state.Config())
 	}
 }
 
@@ -253,8 +253,8 @@ func (w *planWorld) reviveIfFatal(id raft.NodeID) {
 	for _, o := range w.state.Operations {
 		if b, ok := o.Body.(ChangeMembership); ok {
 			voters := slices.DeleteFunc(slices.Clone(b.Members), func(m shardmap.Member) bool { return m.Learner })
-			up := slices.DeleteFunc(slices.Clone(voters), func(m shardmap.Member) bool { return !w.alive(m.Node) })
-			if len(up) <= len(voters)/2 {
+			liveVoters := slices.DeleteFunc(slices.Clone(voters), func(m shardmap.Member) bool { return !w.alive(m.Node) })
+			if len(liveVoters) <= len(voters)/2 {
 				delete(w.dead, id)
 			}
 		}
@@ -266,9 +266,9 @@ func (w *planWorld) reviveIfFatal(id raft.NodeID) {
 	}
 }
 
-// checkFewest checks that adding or removing groups moves as few shards as possible, and leaves the groups within
+// checkFewestMoves checks that adding or removing groups moves as few shards as possible, and leaves the groups within
 // one shard of each other.
-func (w *planWorld) checkFewest(c Command, before, after Config) {
+func (w *planWorld) checkFewestMoves(c Command, before, after Config) {
 	switch c.(type) {
 	case AddGroups:
 	case RemoveGroup:
@@ -300,7 +300,7 @@ func (w *planWorld) checkFewest(c Command, before, after Config) {
 		}
 	}
 	if fewest := len(after.Owners) - mostKept(groups, countsBefore, len(after.Owners)); moved != fewest {
-		w.Fatalf("%T moves %d shards, %d would do", c, moved, fewest)
+		w.Fatalf("%T moves %d shards, but %d would be enough", c, moved, fewest)
 	}
 }
 
@@ -314,42 +314,42 @@ func (w *planWorld) check() {
 		}
 	}
 	var err error
-	if w.explained, err = CheckExplained(w.state, w.observe(), w.explained); err != nil {
+	if w.lastExplained, err = CheckExplained(w.state, w.observe(), w.lastExplained); err != nil {
 		w.Fatal(err)
 	}
-	load := make(map[raft.NodeID]int)
-	complete := true
+	replicaCounts := make(map[raft.NodeID]int)
+	allComplete := true
 	for _, g := range s.Groups {
 		if g.Leaving || !g.Born && g.ID != raft.ConfigGroup {
 			w.Fatalf("group %+v is still being removed or created", g)
 		}
 		voters, kept := 0, 0
 		for _, m := range g.Members {
-			if m.Learner && len(p.live) > 0 && !p.tooManyDown {
+			if m.Learner && len(p.liveSites) > 0 && !p.tooManyDown {
 				w.Fatalf("group %d still has a learner: %s", g.ID, membersText(g.Members))
 			}
 			voters++
-			if p.keeps(m.Node) {
+			if p.keepsReplicas(m.Node) {
 				kept++
 			}
 			if g.ID != raft.ConfigGroup {
-				load[m.Node]++
+				replicaCounts[m.Node]++
 			}
 		}
 		want := int(s.Policy.Replicas)
 		if g.ID == raft.ConfigGroup {
 			want = voters
 		}
-		if free := len(p.live); kept < want && kept < free && !(g.ID == raft.ConfigGroup) {
-			hasFreeNode := slices.ContainsFunc(p.live, func(site Site) bool {
+		if liveNodes := len(p.liveSites); kept < want && kept < liveNodes && !(g.ID == raft.ConfigGroup) {
+			hasFreeNode := slices.ContainsFunc(p.liveSites, func(site Site) bool {
 				return !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == site.ID })
 			})
 			if hasFreeNode {
-				w.Fatalf("group %d has %d of %d good replicas: %s; live %v", g.ID, kept, want, membersText(g.Members), p.live)
+				w.Fatalf("group %d has %d of %d good replicas: %s; live %v", g.ID, kept, want, membersText(g.Members), p.liveSites)
 			}
 		}
 		if kept < want {
-			complete = false
+			allComplete = false
 		}
 		leavingVoters := 0
 		for _, m := range g.Members {
@@ -362,10 +362,10 @@ func (w *planWorld) check() {
 			w.Fatalf("the config group has %d voters on nodes that are drained or removed: %s", leavingVoters, membersText(g.Members))
 		}
 		if g.ID != raft.ConfigGroup && voters > want {
-			w.Fatalf("group %d has %d voters", g.ID, voters)
+			w.Fatalf("group %d has %d voters, which is more than the policy asks for", g.ID, voters)
 		}
 	}
-	if !complete || p.tooManyDown {
+	if !allComplete || p.tooManyDown {
 		return
 	}
 	for _, g := range s.Groups {
@@ -375,11 +375,11 @@ func (w *planWorld) check() {
 		return
 	}
 	least, most := 1<<30, 0
-	for _, site := range p.live {
-		least, most = min(least, load[site.ID]), max(most, load[site.ID])
+	for _, site := range p.liveSites {
+		least, most = min(least, replicaCounts[site.ID]), max(most, replicaCounts[site.ID])
 	}
-	if most-least > 1 && len(s.replicaGroups()) > 0 {
-		w.Fatalf("the nodes have %v replicas", slices.Collect(maps.Values(load)))
+	if most-least > 1 && len(s.dataGroups()) > 0 {
+		w.Fatalf("the nodes have %v replicas, want numbers that differ by at most one", slices.Collect(maps.Values(replicaCounts)))
 	}
 }
 
@@ -391,7 +391,7 @@ func (w *planWorld) checkZones(p *planner, g Group) {
 		inZone[n.Zone]++
 		isMember[m.Node] = true
 	}
-	for _, site := range p.live {
+	for _, site := range p.liveSites {
 		for zone, n := range inZone {
 			if !isMember[site.ID] && n >= inZone[site.Zone]+2 {
 				w.Fatalf("group %d has %d replicas in zone %q and %d in zone %q, where node %d has none: %s", g.ID, n, zone, inZone[site.Zone], site.Zone, site.ID, membersText(g.Members))
@@ -406,9 +406,9 @@ func TestPlansInAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newPlanWorld(t)
 		for i := range rapid.IntRange(1, 40).Draw(t, "events") {
-			w.event(i)
+			w.randomEvent(i)
 			if rapid.IntRange(0, 2).Draw(t, "the next event comes before the plan is carried out") == 0 {
-				w.begin()
+				w.commitPlan()
 				continue
 			}
 			w.settle()
@@ -420,7 +420,7 @@ func TestPlansInAnyHistory(t *testing.T) {
 // Nothing is replaced while more than a third of the nodes are down, because the cause is probably a common one,
 // such as the network.
 func TestNothingIsReplacedInALargeFailure(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	r.apply(initCommand(64, 3, 4))
 	for i := range 8 {
 		r.apply(Register{Registration: registrationOf(fmt.Sprint("n", i))})
@@ -449,7 +449,7 @@ func TestNothingIsReplacedInALargeFailure(t *testing.T) {
 		want   bool
 	}{{1, replaceAfterDefault, true}, {1, replaceAfterDefault - time.Second, false}, {3, replaceAfterDefault, true}, {4, replaceAfterDefault, false}} {
 		if got := replaces(x.down, x.silent); got != x.want {
-			t.Errorf("%d of 9 nodes down for %v: replaced %v", x.down, x.silent, got)
+			t.Errorf("with %d of 9 nodes down for %v, got replaced = %v, want the opposite", x.down, x.silent, got)
 		}
 	}
 }
@@ -510,7 +510,7 @@ func TestForesee(t *testing.T) {
 			}
 		}
 		if !reflect.DeepEqual(shards, forecast.Shards) {
-			t.Fatalf("%+v: predicted %v, got %v", whatIf, forecast.Shards, shards)
+			t.Fatalf("%+v: the dry run predicted the moves %v, but the real ones were %v", whatIf, forecast.Shards, shards)
 		}
 		for _, l := range forecast.Leaders {
 			if slices.Contains(forecast.Waits, fmt.Sprintf("group %d would have no majority", l.Group)) {
@@ -529,7 +529,7 @@ func TestForesee(t *testing.T) {
 // Whichever group finishes first, no replica goes to a node that another replica has just left.
 func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := &planWorld{T: t, run: *newRun(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
+		w := &planWorld{T: t, testCluster: *newTestCluster(), dead: make(map[raft.NodeID]bool), leaders: make(map[raft.GroupID]raft.NodeID),
 			members: make(map[raft.GroupID][]shardmap.Member), lastReplicaIDs: make(map[raft.GroupID]raft.ReplicaID)}
 		w.apply(initCommand(32, 3, rapid.Uint64Range(1, 8).Draw(t, "groups")))
 		w.apply(Register{Registration: registrationOf("b")})
@@ -538,12 +538,12 @@ func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 		w.apply(Register{Registration: registrationOf("d")})
 		fairShare := (len(w.state.Groups) - 1) * 3 / 4
 		for round := 0; ; round++ {
-			w.begin()
+			w.commitPlan()
 			if len(w.state.Operations) == 0 {
 				break
 			}
 			if round > 400 {
-				t.Fatalf("still pending: %+v", w.state.Operations)
+				t.Fatalf("after 400 rounds, operations are still pending: %+v", w.state.Operations)
 			}
 			for i, o := range slices.Clone(w.state.Operations) {
 				if i == 0 && round%8 == 7 || rapid.Bool().Draw(t, "done") {
@@ -558,62 +558,62 @@ func TestAddingANodeCopiesNothingTwice(t *testing.T) {
 			}
 		}
 		if copied != fairShare {
-			t.Fatalf("%d replicas were copied, %d would do", copied, fairShare)
+			t.Fatalf("%d replicas were copied, but %d would be enough", copied, fairShare)
 		}
 	})
 }
 
 func TestTopologyRefusals(t *testing.T) {
 	r := afterBringUp(t)
-	r.refuses(t, RemoveGroup{Group: 1}, "config group")
-	r.refuses(t, RemoveGroup{Group: 9}, "the groups are 2-5")
-	r.refuses(t, DrainNode{Node: 9}, "no node 9")
-	r.refuses(t, DrainNode{Node: 1, Back: true}, "not being drained")
-	r.refuses(t, RemoveNode{Node: 1}, "drain it first")
-	r.refuses(t, RemoveNode{Node: 9}, "no node 9")
-	r.refuses(t, AddGroups{}, "1 to 256")
-	r.refuses(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2}}}}, "the policy is 3")
-	r.refuses(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 2}}}}, "twice")
-	again := AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}}, Config: 1}
-	r.must(t, again)
-	r.refuses(t, again, "may exist already")
-	r.must(t, RemoveGroup{Group: r.state.LastGroup})
-	r.must(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: r.state.LastGroup}}}})
-	r.must(t, DrainNode{Node: 1})
+	r.wantRefusal(t, RemoveGroup{Group: 1}, "config group")
+	r.wantRefusal(t, RemoveGroup{Group: 9}, "the groups are 2-5")
+	r.wantRefusal(t, DrainNode{Node: 9}, "no node 9")
+	r.wantRefusal(t, DrainNode{Node: 1, Back: true}, "not being drained")
+	r.wantRefusal(t, RemoveNode{Node: 1}, "drain it first")
+	r.wantRefusal(t, RemoveNode{Node: 9}, "no node 9")
+	r.wantRefusal(t, AddGroups{}, "1 to 256")
+	r.wantRefusal(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2}}}}, "the policy is 3")
+	r.wantRefusal(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 2}}}}, "twice")
+	addGroups := AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}}}, Config: 1}
+	r.mustApply(t, addGroups)
+	r.wantRefusal(t, addGroups, "may exist already")
+	r.mustApply(t, RemoveGroup{Group: r.state.LastGroup})
+	r.mustApply(t, Commit{Operations: []Operation{{Body: DestroyGroup{Group: r.state.LastGroup}}}})
+	r.mustApply(t, DrainNode{Node: 1})
 	events := len(r.state.Events)
 	// Repeat the order.
-	r.must(t, DrainNode{Node: 1})
+	r.mustApply(t, DrainNode{Node: 1})
 	if len(r.state.Events) != events {
 		t.Errorf("a repeated order produced the events %+v", r.state.Events[events:])
 	}
-	r.refuses(t, DrainNode{Node: 2}, "add a node first")
-	r.must(t, DrainNode{Node: 1, Back: true})
+	r.wantRefusal(t, DrainNode{Node: 2}, "add a node first")
+	r.mustApply(t, DrainNode{Node: 1, Back: true})
 	for _, g := range []raft.GroupID{2, 3, 4} {
 		num := r.state.Config().Num + 1
-		if left := r.must(t, RemoveGroup{Group: g}).(Left); left.Config != num {
-			t.Errorf("%+v", left)
+		if result := r.mustApply(t, RemoveGroup{Group: g}).(Left); result.Config != num {
+			t.Errorf("RemoveGroup returned %+v, want the next config number", result)
 		}
-		if again := r.must(t, RemoveGroup{Group: g}).(Left); again.Config != r.state.Config().Num || r.state.Config().Num != num {
-			t.Errorf("the same order again: %+v", again)
+		if again := r.mustApply(t, RemoveGroup{Group: g}).(Left); again.Config != r.state.Config().Num || r.state.Config().Num != num {
+			t.Errorf("a repeated RemoveGroup returned %+v, want the current config and no new one", again)
 		}
-		r.refuses(t, OrderMove{Shard: 1, To: g}, "being removed")
+		r.wantRefusal(t, OrderMove{Shard: 1, To: g}, "being removed")
 	}
-	r.refuses(t, RemoveGroup{Group: 5}, "the last")
+	r.wantRefusal(t, RemoveGroup{Group: 5}, "the last")
 	// Group 2 still has shards, and group 5 is not being removed.
 	for _, g := range []raft.GroupID{2, 5} {
 		if refused := r.apply(Commit{Operations: []Operation{{Body: DestroyGroup{Group: g}}}}).(Committed).Refused[0]; refused == nil {
-			t.Errorf("group %d is destroyed", g)
+			t.Errorf("group %d was destroyed, want a refusal", g)
 		}
 	}
-	down := func(id raft.NodeID) {
-		r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{id, shardmap.NodeDown}}}})
+	markDown := func(id raft.NodeID) {
+		r.mustApply(t, Commit{Operations: []Operation{{Body: SetNodeState{id, shardmap.NodeDown}}}})
 	}
-	down(1)
-	down(2)
-	r.refuses(t, RemoveNode{Node: 1}, "no majority")
-	r.refuses(t, DrainNode{Node: 2}, "flotilla node remove")
-	r.refuses(t, OrderMove{Shard: 1 << 63, To: 5}, "the shards are")
-	r.refuses(t, Prefer{Group: 5, Node: 2}, "it is down")
+	markDown(1)
+	markDown(2)
+	r.wantRefusal(t, RemoveNode{Node: 1}, "no majority")
+	r.wantRefusal(t, DrainNode{Node: 2}, "flotilla node remove")
+	r.wantRefusal(t, OrderMove{Shard: 1 << 63, To: 5}, "the shards are")
+	r.wantRefusal(t, Prefer{Group: 5, Node: 2}, "it is down")
 }
 
 // A removal can be repeated, because the node that handles it may be the removed one, and stop before it responds.
@@ -621,10 +621,10 @@ func TestARemovalIsRepeated(t *testing.T) {
 	r := afterBringUp(t)
 	r.apply(Register{Registration: Registration{RandomID: "more", Name: "more", Addr: "more:0"}})
 	id := r.state.Nodes[len(r.state.Nodes)-1].ID
-	r.must(t, RemoveNode{Node: id})
-	events := r.state.LastEvent
-	r.must(t, RemoveNode{Node: id})
-	if r.state.LastEvent != events {
+	r.mustApply(t, RemoveNode{Node: id})
+	lastEvent := r.state.LastEvent
+	r.mustApply(t, RemoveNode{Node: id})
+	if r.state.LastEvent != lastEvent {
 		t.Error("a repeated removal produced an event")
 	}
 }
@@ -634,13 +634,13 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 	r := afterBringUp(t)
 	o := allUp(r.state)
 	if planned := Plan(r.state, o); len(planned) > 0 {
-		t.Fatalf("planned %+v", planned)
+		t.Fatalf("with all reports, the plan is %+v, want no operation", planned)
 	}
 	for i := 1; i < len(o.Groups); i++ {
 		partial := o
 		partial.Groups = slices.Delete(slices.Clone(o.Groups), i, i+1)
 		if planned := Plan(r.state, partial); len(planned) > 0 {
-			t.Errorf("without group %d: %+v", o.Groups[i].ID, planned)
+			t.Errorf("without the report of group %d, the plan is %+v, want no operation", o.Groups[i].ID, planned)
 		}
 	}
 }
@@ -648,11 +648,11 @@ func TestAMissingReportChangesNoPreference(t *testing.T) {
 // A group whose nodes died before it had a leader can be removed.
 func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
 	r := afterBringUp(t)
-	added := r.must(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}, Preferred: 1}}}).(Added)
-	r.must(t, Commit{Operations: []Operation{{Body: Birth{Group: added.Groups[0], Generation: 1}}}})
-	r.must(t, RemoveGroup{Group: added.Groups[0]})
+	added := r.mustApply(t, AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1, 2, 3}, Preferred: 1}}}).(Added)
+	r.mustApply(t, Commit{Operations: []Operation{{Body: Birth{Group: added.Groups[0], Generation: 1}}}})
+	r.mustApply(t, RemoveGroup{Group: added.Groups[0]})
 	for range 3 {
-		r.must(t, Commit{Operations: Plan(r.state, allUp(r.state))})
+		r.mustApply(t, Commit{Operations: Plan(r.state, allUp(r.state))})
 	}
 	if _, exists := r.state.Group(added.Groups[0]); exists {
 		t.Error("the group was not removed")
@@ -661,7 +661,7 @@ func TestAGroupThatNeverStartedIsRemoved(t *testing.T) {
 
 // The replacement of a leaving replica may be in the same zone as that replica.
 func TestReplicasStayInTheirZones(t *testing.T) {
-	r := newRun()
+	r := newTestCluster()
 	initCmd := initCommand(16, 3, 1)
 	initCmd.First.Zone = "z1"
 	r.apply(initCmd)
@@ -678,7 +678,7 @@ func TestReplicasStayInTheirZones(t *testing.T) {
 			}
 		}
 	}
-	r.must(t, DrainNode{Node: 3})
+	r.mustApply(t, DrainNode{Node: 3})
 	for _, o := range Plan(r.state, allUp(r.state)) {
 		if c, ok := o.Body.(ChangeMembership); ok && c.Group == 2 {
 			if to := c.Members[len(c.Members)-1]; to.Node != 5 {
@@ -692,16 +692,16 @@ func TestReplicasStayInTheirZones(t *testing.T) {
 
 // A dry run completes for a cluster with the maximum number of shards.
 func TestForeseeManyShards(t *testing.T) {
-	r := newRun()
-	r.must(t, initCommand(shardmap.ShardsMax, 1, 4))
+	r := newTestCluster()
+	r.mustApply(t, initCommand(shardmap.ShardsMax, 1, 4))
 	for range 4 {
-		r.must(t, Commit{Operations: Plan(r.state, allUp(r.state))})
+		r.mustApply(t, Commit{Operations: Plan(r.state, allUp(r.state))})
 		for _, o := range r.state.Operations {
-			r.must(t, Finish{Operation: o.ID, Done: true})
+			r.mustApply(t, Finish{Operation: o.ID, Done: true})
 		}
 	}
 	forecast, err := Foresee(t.Context().Err, r.state, allUp(r.state), WhatIf{Command: AddGroups{Groups: []NewGroup{{Nodes: []raft.NodeID{1}}}}})
 	if want := shardmap.ShardsMax / 5; err != nil || len(forecast.Waits) > 0 || len(forecast.Shards) != want {
-		t.Errorf("%d shards would move, of %d: %v, %v", len(forecast.Shards), want, forecast.Waits, err)
+		t.Errorf("the dry run moves %d shards, want %d; remaining problems: %v; error: %v", len(forecast.Shards), want, forecast.Waits, err)
 	}
 }

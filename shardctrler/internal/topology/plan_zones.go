@@ -10,32 +10,33 @@ import (
 
 // This file keeps the replicas of each group spread over the zones.
 
-// rezone moves a replica to another zone if that is less crowded. While the zones are incomplete, it only does so if
-// the disks become more even too, or if the loss of a zone would certainly stop the group; see zoning.waits.
-func (p *planner) rezone() {
+// evenOutZones moves a replica to another zone if that is less crowded. A zone is crowded if it has many replicas of
+// the group. While some nodes with data have no zone, a replica moves only if that also evens out the disks, or if the
+// loss of a zone would certainly stop the group. The second reason is ignored while zoning.repairsWait is true.
+func (p *planner) evenOutZones() {
 	if p.repairing || p.regrouping {
 		return
 	}
-	nodes := zonesOf(p.live)
-	for _, stable := range p.stable {
-		if p.changes >= changesMax {
+	nodesByZone := countByZone(p.liveSites)
+	for _, stable := range p.stableGroups {
+		if p.pendingChanges >= changesMax {
 			return
 		}
-		if p.giving[stable.group.ID] || !p.uneven(stable.voters, nodes) {
+		if p.losesShards[stable.group.ID] || !p.hasUnevenZones(stable.voters, nodesByZone) {
 			continue
 		}
-		from, to, ok := p.betterZone(stable)
-		urgent := !p.zoning.waits && p.hasWeakZone(stable.voters)
-		if ok && (!p.zoning.incomplete || urgent || evens(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(stable.group.ID).replica)) {
+		from, to, ok := p.findZoneMove(stable)
+		urgent := !p.zoning.repairsWait && p.hasWeakZone(stable.voters)
+		if ok && (!p.zoning.incomplete || urgent || makesMoreEven(p.nodeUse(from.ID), p.nodeUse(to.ID), p.groupUse(stable.group.ID).replicaWeight)) {
 			p.release(stable.group.ID, from.ID)
-			p.addForZone(stable, from, to)
+			p.addLearnerInZone(stable, from, to)
 		}
 	}
 }
 
-// hasWeakZone reports whether a named zone has so many of the voters that the others are no majority.
+// hasWeakZone reports whether a named zone has so many of the voters that the voters outside it are not a majority.
 func (p *planner) hasWeakZone(voters []ObservedMember) bool {
-	for zone, n := range zonesOf(p.sitesOf(voters)) {
+	for zone, n := range countByZone(p.sitesOf(voters)) {
 		if zone != "" && 2*n >= len(voters) {
 			return true
 		}
@@ -43,13 +44,13 @@ func (p *planner) hasWeakZone(voters []ObservedMember) bool {
 	return false
 }
 
-// uneven reports whether one of the zones would be less crowded for one of the voters.
-func (p *planner) uneven(voters []ObservedMember, nodes map[string]int) bool {
+// hasUnevenZones reports whether some voter could move to a zone that has fewer other replicas of its group.
+func (p *planner) hasUnevenZones(voters []ObservedMember, nodesByZone map[string]int) bool {
 	for _, m := range voters {
 		if p.crowdingOf(m, voters) == 0 {
 			continue
 		}
-		for zone := range nodes {
+		for zone := range nodesByZone {
 			if p.zoneGain(voters, m.Node, zone) > 0 {
 				return true
 			}
@@ -58,49 +59,49 @@ func (p *planner) uneven(voters []ObservedMember, nodes map[string]int) bool {
 	return false
 }
 
-// keepsZones reports whether a replica could move from a node into a zone without making the zones of its
+// keepsZonesEven reports whether a replica could move from a node into a zone without making the zones of its
 // group less even.
-func (p *planner) keepsZones(voters []ObservedMember, from raft.NodeID, zone string) bool {
+func (p *planner) keepsZonesEven(voters []ObservedMember, from raft.NodeID, zone string) bool {
 	return p.zoneGain(voters, from, zone) >= 0
 }
 
-func (p *planner) addForZone(stable stableGroup, from, to Site) {
+func (p *planner) addLearnerInZone(stable stableGroup, from, to Site) {
 	reason := fmt.Sprintf("zone %q has at least two more replicas of group %d than zone %q: move one", from.Zone, stable.group.ID, to.Zone)
-	if p.zoning.unknown(from.Zone) {
+	if p.zoning.isUnknown(from.Zone) {
 		reason = fmt.Sprintf("node %d has no zone: move its replica of group %d to zone %q", from.ID, stable.group.ID, to.Zone)
 	}
 	p.addLearners(stable.group, stable.voters, nil, []Site{to}, "%s", reason)
 }
 
-// rezoneConfig is like rezone, for the config group. That group is small and all others depend on it, so it does
-// not wait for their repairs.
-func (p *planner) rezoneConfig(g Group, observed ObservedGroup, voters []ObservedMember) {
+// evenOutConfigZones is like evenOutZones, for the config group. That group is small and all others depend on it, so it
+// does not wait until the other groups are repaired.
+func (p *planner) evenOutConfigZones(g Group, observed ObservedGroup, voters []ObservedMember) {
 	stable := stableGroup{g, voters, observed.Leader}
-	mayShrink := !p.zoning.incomplete || !p.zoning.waits && p.hasWeakZone(voters)
-	survivesWithFewer := p.allLive(g) && mayShrink && p.zoning.fit(ConfigReplicasMin, zonesOf(p.sitesOf(voters)))
-	if from, to, ok := p.betterZone(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
-		p.addForZone(stable, from, to)
+	mayShrink := !p.zoning.incomplete || !p.zoning.repairsWait && p.hasWeakZone(voters)
+	survivesWithFewer := p.allRespond(g) && mayShrink && p.zoning.survivesAnyZone(ConfigReplicasMin, countByZone(p.sitesOf(voters)))
+	if from, to, ok := p.findZoneMove(stable); ok && (!p.zoning.incomplete || p.zoning.avoided) {
+		p.addLearnerInZone(stable, from, to)
 	} else if survivesWithFewer && p.weakensZones(ConfigReplicasMin, len(voters)) {
 		p.shrink(g, observed, voters, ConfigReplicasMin, "only with fewer voters the config group survives the loss of any zone")
 	}
 }
 
 // weakensZones reports whether the config group could survive the loss of any zone with the smaller number of
-// voters, but not with the larger one. It returns false if data groups have that many replicas too. It ignores
-// nodes that are silent only briefly.
+// voters, but not with the larger one. It returns false if data groups have at least the larger number of replicas,
+// because they would not survive either. A node that has been silent only briefly still counts.
 func (p *planner) weakensZones(voters, moreVoters int) bool {
-	nodes := make(map[string]int)
+	nodesByZone := make(map[string]int)
 	for _, n := range p.state.Nodes {
-		if p.keeps(n.ID) {
-			nodes[n.Zone]++
+		if p.keepsReplicas(n.ID) {
+			nodesByZone[n.Zone]++
 		}
 	}
-	return int(p.state.Policy.Replicas) < moreVoters && p.zoning.fit(voters, nodes) && !p.zoning.fit(moreVoters, nodes)
+	return int(p.state.Policy.Replicas) < moreVoters && p.zoning.survivesAnyZone(voters, nodesByZone) && !p.zoning.survivesAnyZone(moreVoters, nodesByZone)
 }
 
-// crowded returns the voter that a learner of the config group replaces. It picks the most crowded zone, the one
-// with the most voters. Within that zone it prefers a voter that is not live, and then one that does not lead.
-func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedMember {
+// configVoterToReplace returns the voter that a learner of the config group replaces. It picks the most crowded zone,
+// the one with the most voters. Within that zone it prefers a voter that is not live, and then one that does not lead.
+func (p *planner) configVoterToReplace(voters []ObservedMember, leader raft.NodeID) ObservedMember {
 	usefulness := func(m ObservedMember) int {
 		switch {
 		case !p.isLive(m.Node):
@@ -117,34 +118,34 @@ func (p *planner) crowded(voters []ObservedMember, leader raft.NodeID) ObservedM
 
 // evensZones reports whether the zone of a learner is less crowded than that of the voter it would replace.
 func (p *planner) evensZones(learner ObservedMember, voters []ObservedMember) bool {
-	return p.zoneGain(voters, p.crowded(voters, 0).Node, p.zoneOf(learner)) > 0
+	return p.zoneGain(voters, p.configVoterToReplace(voters, 0).Node, p.zoneOf(learner)) > 0
 }
 
-// swapConfig completes what rezoneConfig began.
+// swapConfig completes what evenOutConfigZones began.
 func (p *planner) swapConfig(g Group, observed ObservedGroup, kept []ObservedMember, learner ObservedMember) {
 	if !p.mayVote(learner) {
 		return
 	}
-	staying := without(kept, p.crowded(kept, observed.Leader))
+	staying := withoutMember(kept, p.configVoterToReplace(kept, observed.Leader))
 	p.replaceVoters(g, observed, staying, []ObservedMember{learner}, "the learner has caught up")
 }
 
-// betterZone finds the replica of a group that should move to another zone, and the
+// findZoneMove finds the replica of a group that should move to another zone, and the
 // emptiest node there.
-func (p *planner) betterZone(stable stableGroup) (from, to Site, ok bool) {
-	takers := slices.DeleteFunc(p.takers(stable.group.ID, stable.voters), func(s Site) bool { return p.zoning.unknown(s.Zone) })
-	picked := p.pickNow(p.trusted(takers, 0), p.sitesOf(stable.voters), 1)
+func (p *planner) findZoneMove(stable stableGroup) (from, to Site, ok bool) {
+	candidates := slices.DeleteFunc(p.sitesWithRoom(stable.group.ID, stable.voters), func(s Site) bool { return p.zoning.isUnknown(s.Zone) })
+	picked := p.pickIdleSites(p.trustedSites(candidates, 0), p.sitesOf(stable.voters), 1)
 	if len(picked) == 0 || len(stable.voters) == 0 {
 		return Site{}, Site{}, false
 	}
 	outgoing := slices.MaxFunc(stable.voters, func(a, b ObservedMember) int {
-		return cmp.Or(cmp.Compare(p.crowdingOf(a, stable.voters), p.crowdingOf(b, stable.voters)), p.fuller(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
+		return cmp.Or(cmp.Compare(p.crowdingOf(a, stable.voters), p.crowdingOf(b, stable.voters)), p.compareFullness(a.Node, b.Node), cmp.Compare(a.Node, b.Node))
 	})
 	return Site{ID: outgoing.Node, Zone: p.zoneOf(outgoing)}, picked[0], p.zoneGain(stable.voters, outgoing.Node, picked[0].Zone) > 0
 }
 
-// zonesOf counts the sites of each zone.
-func zonesOf(sites []Site) map[string]int {
+// countByZone counts the sites of each zone.
+func countByZone(sites []Site) map[string]int {
 	inZone := make(map[string]int)
 	for _, s := range sites {
 		inZone[s.Zone]++

@@ -15,13 +15,14 @@ type planner struct {
 	state    *State
 	observed Observed
 	layout
-	// live has the nodes that are up, respond and are not in the map unfit, sorted by ID.
-	live []Site
+	// liveSites has the nodes that are up, respond and do not keep failing (see the field unfit), sorted by ID.
+	liveSites []Site
 	// unfit has the nodes that lose their replicas because they keep failing.
 	unfit map[raft.NodeID]bool
-	// informed is true if all live nodes have reported their disks and cores, or if the feature level has no such
+	// allReported is true if all live nodes have reported their disks and cores, or if the feature level has no such
 	// reports.
-	informed    bool
+	allReported bool
+	// tooManyDown is true if more than a third of the nodes are down, so that no replica is replaced.
 	tooManyDown bool
 	zoning      zoning
 	// restarting has the nodes with data that are silent, but may return soon. It is empty below feature level 5.
@@ -29,50 +30,51 @@ type planner struct {
 
 	operations []Operation
 	notes      Notes
-	progress
+	stepResults
 }
 
-// progress is what earlier steps of a plan pass on to later ones.
-type progress struct {
+// stepResults is what earlier steps of a plan pass on to later ones.
+type stepResults struct {
 	// pending has the groups with a pending or planned operation.
 	pending map[raft.GroupID]bool
-	// giving has the groups whose shards are leaving. A new replica of such a group would copy data needlessly.
-	giving map[raft.GroupID]bool
+	// losesShards has the groups whose shards are leaving. A new replica of such a group would copy data needlessly.
+	losesShards map[raft.GroupID]bool
 	// newPreferred has the groups whose preferred leader this plan changes.
 	newPreferred map[raft.GroupID]bool
 	// regrouping is true if groups are about to be added or removed.
 	regrouping bool
 	// repairing is true if a group is being repaired.
 	repairing bool
-	// stable has the groups that need no change.
-	stable []stableGroup
-	// roomless has the groups that lack a replica because no disk has room.
-	roomless []raft.GroupID
+	// stableGroups has the groups that need no change.
+	stableGroups []stableGroup
+	// groupsWithoutRoom has the groups that lack a replica because no disk has room.
+	groupsWithoutRoom []raft.GroupID
 	// standIns has the nodes that should lead groups while their preferred leaders restart.
 	standIns map[raft.GroupID]raft.NodeID
 }
 
 func newPlanner(s *State, o Observed) *planner {
 	o = o.atLevel(s)
-	p := &planner{state: s, observed: o, layout: layoutOf(s, o), informed: true, tooManyDown: s.tooManyDown()}
-	p.progress = progress{pending: s.groupsWithPending(), giving: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
+	p := &planner{state: s, observed: o, layout: layoutOf(s, o), allReported: true, tooManyDown: s.tooManyDown()}
+	p.stepResults = stepResults{pending: s.groupsWithPending(), losesShards: make(map[raft.GroupID]bool), newPreferred: make(map[raft.GroupID]bool)}
 	p.unfit = p.findUnfit()
 	p.zoning = p.findZoning()
 	p.restarting = p.findRestarting()
 	for _, n := range s.Nodes {
 		if n.State == shardmap.NodeUp && p.observedNode(n.ID).Alive && !p.unfit[n.ID] {
-			p.live = append(p.live, Site{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).count})
-			p.informed = p.informed && p.hasReported(n.ID)
+			p.liveSites = append(p.liveSites, Site{ID: n.ID, Zone: n.Zone, Load: p.nodeUse(n.ID).replicaCount})
+			p.allReported = p.allReported && p.hasReported(n.ID)
 		}
 	}
 	for _, g := range s.Groups {
-		if _, hasLeader := p.group(g.ID); hasLeader {
+		if _, hasLeader := p.observedGroup(g.ID); hasLeader {
 			continue
 		}
 		for _, m := range p.groupUse(g.ID).members {
 			if m.Learner {
-				// A group without a leader sends nothing, so other copies must not wait for it.
-				p.nodeUse(m.Node).incoming--
+				// A group without a leader cannot copy anything, so its learners must not count toward the node's limit
+				// of copies.
+				p.nodeUse(m.Node).incomingReplicas--
 			}
 		}
 	}
@@ -84,8 +86,8 @@ func (p *planner) hasReported(id raft.NodeID) bool {
 	return !p.state.Has(protocol.Level4) || p.observedNode(id).Cores > 0
 }
 
-// balances reports whether the plan may balance the cluster, in addition to repairing it.
-func (p *planner) balances() bool { return p.informed && !p.state.Policy.Paused }
+// mayBalance reports whether the plan may balance the cluster, in addition to repairing it.
+func (p *planner) mayBalance() bool { return p.allReported && !p.state.Policy.Paused }
 
 // hasRoom reports whether a node can take a replica of a group. A replica of the config group always fits, because
 // it is small and everything else needs it. Replicas take precedence over shards that have not begun to move.
@@ -101,6 +103,7 @@ func (p *planner) advise(format string, args ...any) {
 	p.notes.Advice = append(p.notes.Advice, fmt.Sprintf(format, args...))
 }
 
+// add adds an operation to the plan, with a formatted reason.
 func (p *planner) add(b Body, format string, args ...any) {
 	if id, onGroup := b.onGroup(); onGroup {
 		p.pending[id] = true
@@ -111,7 +114,7 @@ func (p *planner) add(b Body, format string, args ...any) {
 // observedNode returns what is observed of a node.
 func (p *planner) observedNode(id raft.NodeID) ObservedNode { return p.observed.node(id) }
 
-func (p *planner) group(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
+func (p *planner) observedGroup(id raft.GroupID) (ObservedGroup, bool) { return p.observed.group(id) }
 
 // sitesOf returns the sites of members.
 func (p *planner) sitesOf(members []ObservedMember) []Site {
@@ -126,7 +129,7 @@ func (p *planner) zoneOf(m ObservedMember) string { return p.nodeUse(m.Node).zon
 
 // isLive reports whether a node is up, responds and is not unfit.
 func (p *planner) isLive(id raft.NodeID) bool {
-	_, found := slices.BinarySearchFunc(p.live, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
+	_, found := slices.BinarySearchFunc(p.liveSites, id, func(s Site, id raft.NodeID) int { return cmp.Compare(s.ID, id) })
 	return found
 }
 
@@ -139,10 +142,10 @@ var configSizes = [...]int{ConfigReplicasMin, 5}
 
 // nextConfigSize returns the next size of the config group, given the numbers of its voters and of live nodes. It
 // returns 0 if the group does not grow.
-func nextConfigSize(voters, live int) int {
+func nextConfigSize(voters, liveNodes int) int {
 	for _, size := range configSizes {
 		if voters < size {
-			if live < size {
+			if liveNodes < size {
 				return 0
 			}
 			return size

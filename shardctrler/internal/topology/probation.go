@@ -40,7 +40,8 @@ type FailureRecord struct {
 	Cause  string
 	// Times has the times of up to probationFailures failures, the latest last.
 	Times []int64
-	// Count is the number of failures that began or prolonged the probation. It is 0 if the node is not on probation.
+	// The field Count is the number of failures that began or prolonged the probation. It is 0 if the node is not on
+	// probation.
 	Count uint64
 	// Since is the time of the first failure that Count includes.
 	Since int64
@@ -48,19 +49,19 @@ type FailureRecord struct {
 
 func (r FailureRecord) onProbation() bool { return r.Count > 0 }
 
-// last returns the time of the latest failure.
-func (r FailureRecord) last() int64 {
+// lastFailureAt returns the time of the latest failure.
+func (r FailureRecord) lastFailureAt() int64 {
 	if len(r.Times) == 0 {
 		return 0
 	}
 	return r.Times[len(r.Times)-1]
 }
 
-// until returns when the probation ends if the node does not fail again.
-func (r FailureRecord) until() int64 { return r.last() + probationTime.Milliseconds() }
+// endsAt returns when the probation ends if the node does not fail again.
+func (r FailureRecord) endsAt() int64 { return r.lastFailureAt() + probationTime.Milliseconds() }
 
-// recent counts the failures within probationTime before now.
-func (r FailureRecord) recent(now int64) (n int) {
+// countRecent counts the failures within probationTime before now.
+func (r FailureRecord) countRecent(now int64) (n int) {
 	for _, failedAt := range r.Times {
 		if now-failedAt < probationTime.Milliseconds() {
 			n++
@@ -72,10 +73,10 @@ func (r FailureRecord) recent(now int64) (n int) {
 // text says why a node is on probation, and until when. It is stored in events, so it must not change.
 func (r FailureRecord) text() string {
 	if r.Count == 1 {
-		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(r.until()/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
+		return fmt.Sprintf("on probation until %s: it reported %s at %s", TimeText(r.endsAt()/1000*1000), r.Cause, TimeText(r.Since/1000*1000))
 	}
 	return fmt.Sprintf("on probation until %s: it has failed %d times since %s, most recently with %s",
-		TimeText(r.until()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
+		TimeText(r.endsAt()/1000*1000), r.Count, TimeText(r.Since/1000*1000), r.Cause)
 }
 
 // probation returns the record of a node, and whether the node is on probation.
@@ -123,7 +124,7 @@ func (s *State) NewFailures(id raft.NodeID, reported []Failure) (unrecorded []Fa
 // ExpiredProbations returns the commands that end the probations whose time is up.
 func (s *State) ExpiredProbations(now time.Time) (commands []Command) {
 	for _, r := range s.Failures {
-		if r.onProbation() && now.UnixMilli() >= r.until() {
+		if r.onProbation() && now.UnixMilli() >= r.endsAt() {
 			commands = append(commands, EndProbation{Node: r.Node, Number: r.Number})
 		}
 	}
@@ -147,7 +148,7 @@ func (d *draft) reportAbsence(c ReportAbsence) {
 
 func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	r, onProbation := d.probation(id)
-	failedAt := max(r.last(), d.Time-max(0, f.Age.Milliseconds()))
+	failedAt := max(r.lastFailureAt(), d.Time-max(0, f.Age.Milliseconds()))
 	r.Node, r.Number, r.Cause = id, f.Number, clip(f.Cause)
 	r.Times = append(slices.Clone(r.Times), failedAt)
 	r.Times = r.Times[max(0, len(r.Times)-probationFailures):]
@@ -160,8 +161,8 @@ func (d *draft) addFailure(id raft.NodeID, f Failure) {
 	put(d, &d.Failures, r)
 }
 
-// reviewProbation puts a node that has just failed on probation, if it fails often or severely. It does not if most
-// other nodes fail too.
+// reviewProbation puts a node that has just failed on probation, if it fails often or severely. If most nodes are
+// failing, the cause is probably a common one, so it ends all probations instead.
 func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 	if d.mostNodesFail() {
 		for _, r := range slices.Clone(d.Failures) {
@@ -170,23 +171,23 @@ func (d *draft) reviewProbation(id raft.NodeID, severe bool) {
 		return
 	}
 	r, onProbation := d.probation(id)
-	recent := r.recent(d.Time)
-	if onProbation || recent == 0 || recent < probationFailures && !severe {
+	recentCount := r.countRecent(d.Time)
+	if onProbation || recentCount == 0 || recentCount < probationFailures && !severe {
 		return
 	}
-	r.Count, r.Since = uint64(recent), r.Times[len(r.Times)-recent]
+	r.Count, r.Since = uint64(recentCount), r.Times[len(r.Times)-recentCount]
 	put(d, &d.Failures, r)
 	d.mapChanged()
 	d.addEvent("probation", subjectNode(id), r.text())
 }
 
-// mostNodesFail reports whether more than half of the nodes are on probation, or one failure short of it. After a
-// power cut, the nodes report one by one, and the first to report must not be singled out.
+// mostNodesFail reports whether more than half of the nodes are on probation, or would be with one more failure. After
+// a power cut, the nodes report one by one, and the first to report must not be singled out.
 func (s *State) mostNodesFail() bool {
 	failing, others := 0, 0
 	for _, n := range s.Nodes {
 		switch r, onProbation := s.probation(n.ID); {
-		case onProbation || r.recent(s.Time) >= probationFailures-1:
+		case onProbation || r.countRecent(s.Time) >= probationFailures-1:
 			failing++
 		case s.IsUp(n.ID) || n.State == shardmap.NodeDown && s.holdsData(n.ID):
 			others++
@@ -201,7 +202,8 @@ func (d *draft) endProbation(c EndProbation) {
 	}
 }
 
-// liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward the next one.
+// liftProbation ends the probation of a node, if it is on probation. Its recent failures still count toward another
+// probation.
 func (d *draft) liftProbation(id raft.NodeID, reason string) {
 	if r, onProbation := d.probation(id); onProbation {
 		r.Count, r.Since = 0, 0

@@ -15,7 +15,7 @@ import (
 
 // probationFleet returns a small cluster with feature level 5.
 func probationFleet(t testing.TB, nodes int) *fleet {
-	initCmd := auto(64)
+	initCmd := autoGroups(64)
 	initCmd.Level = protocol.Level5
 	f := newFleet(t, initCmd, gb, machines(nodes, "a", 2, 100*gb))
 	f.advance(24 * time.Hour)
@@ -33,7 +33,7 @@ func (f *fleet) advance(d time.Duration) {
 func (f *fleet) crash(id raft.NodeID, times int, pause time.Duration) {
 	for range times {
 		f.advance(pause)
-		f.must(ReportFailures{Node: id, Failures: []Failure{{Number: uint64(f.index), Cause: "a crash"}}})
+		f.mustOrder(ReportFailures{Node: id, Failures: []Failure{{Number: uint64(f.index), Cause: "a crash"}}})
 	}
 }
 
@@ -54,7 +54,7 @@ func (f *fleet) leadsAny(id raft.NodeID) bool {
 	return slices.ContainsFunc(f.state.Groups, func(g Group) bool { return f.leader(g.ID) == id })
 }
 
-func only(id raft.NodeID) func(Node) bool { return func(n Node) bool { return n.ID == id } }
+func isNode(id raft.NodeID) func(Node) bool { return func(n Node) bool { return n.ID == id } }
 
 func TestProbationBeginsAndEnds(t *testing.T) {
 	f := probationFleet(t, 3)
@@ -64,7 +64,7 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 	f.wantOnProbation(1)
 	staleEnd := EndProbation{Node: 1, Number: f.state.Failures[0].Number}
 	f.crash(1, 1, probationTime-time.Second)
-	f.must(staleEnd)
+	f.mustOrder(staleEnd)
 	f.advance(probationTime - time.Second)
 	f.wantOnProbation(1)
 
@@ -77,7 +77,7 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 	f.wantOnProbation()
 
 	f.crash(1, 3, time.Second)
-	f.must(Prefer{Group: 2, Node: 1})
+	f.mustOrder(Prefer{Group: 2, Node: 1})
 	f.wantOnProbation()
 	f.crash(1, 1, time.Second)
 	f.advance(-10 * time.Hour) // The clocks were ahead.
@@ -89,20 +89,20 @@ func TestProbationBeginsAndEnds(t *testing.T) {
 func TestProbationIgnoresOldAndRepeatedReports(t *testing.T) {
 	f := probationFleet(t, 3)
 	for _, id := range []raft.NodeID{1, 1, 1, 99} {
-		f.must(ReportFailures{Node: id, Failures: []Failure{{Number: 1, Age: probationTime}, {Number: 2}, {Number: 3}, {Number: 3}}})
+		f.mustOrder(ReportFailures{Node: id, Failures: []Failure{{Number: 1, Age: probationTime}, {Number: 2}, {Number: 3}, {Number: 3}}})
 	}
 	f.wantOnProbation()
 }
 
 func TestProbationMovesLeadersButNoData(t *testing.T) {
 	f := probationFleet(t, 4)
-	failing := f.leader(raft.ConfigGroup)
-	f.crash(failing, 3, time.Second)
-	if copies := f.copies(); copies > 0 || f.leadsAny(failing) {
+	failingNode := f.leader(raft.ConfigGroup)
+	f.crash(failingNode, 3, time.Second)
+	if copies := f.settleAndCountCopies(); copies > 0 || f.leadsAny(failingNode) {
 		t.Errorf("the data was copied %.2f times, and the leaders are %v", copies, f.leaders)
 	}
 	const wantReason = "on probation until 1970-01-02T00:15:03Z: it has failed 3 times since 1970-01-02T00:00:01Z, most recently with a crash"
-	x, err := ExplainNode(f.state, f.plannerInput(), failing)
+	x, err := ExplainNode(f.state, f.plannerInput(), failingNode)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,7 +113,7 @@ func TestProbationMovesLeadersButNoData(t *testing.T) {
 	}
 	f.advance(probationTime)
 	f.settle()
-	if !f.leadsAny(failing) {
+	if !f.leadsAny(failingNode) {
 		t.Error("the node leads nothing after its probation")
 	}
 }
@@ -123,13 +123,13 @@ func TestProbationMakesANodeTheLastChoice(t *testing.T) {
 	f.join(machine{"b", 2, 100 * gb})
 	f.crash(5, 3, time.Second)
 	f.settle()
-	f.silence(replaceAfterDefault, only(4))
+	f.silence(replaceAfterDefault, isNode(4))
 	f.settle()
 	if f.state.replicasAt(5) > 0 || f.state.holdsData(4) {
 		t.Fatalf("three good nodes should have all replicas: %+v", f.state.Groups)
 	}
 	f.crash(5, 1, replaceAfterDefault)
-	f.silence(replaceAfterDefault, only(3))
+	f.silence(replaceAfterDefault, isNode(3))
 	f.settle()
 	if f.state.holdsData(3) {
 		t.Error("the groups stay short of a replica, although the node on probation could take it")
@@ -140,7 +140,7 @@ func TestProbationOutlastsShortUptimes(t *testing.T) {
 	for nodes, replaced := range map[int]bool{3: false, 4: true, 5: true} {
 		f := probationFleet(t, nodes)
 		f.crash(1, 10, replaceAfterDefault/10)
-		if f.copies() > 0 {
+		if f.settleAndCountCopies() > 0 {
 			t.Errorf("%d nodes: data is copied before replace-after", nodes)
 		}
 		f.crash(1, 1, replaceAfterDefault/10)
@@ -156,12 +156,12 @@ func TestProbationShortensTheNextAbsence(t *testing.T) {
 		f := probationFleet(t, 4)
 		f.crash(1, 3, time.Minute)
 		f.advance(uptime + DownAfter)
-		f.silence(allowed-time.Second, only(1))
+		f.silence(allowed-time.Second, isNode(1))
 		f.settle()
 		if a := f.state.Absences()[0]; a.ReplacedAt-a.Since != allowed.Milliseconds() {
 			t.Errorf("after an uptime of %v: %+v, want a replacement after %v", uptime, a, allowed)
 		}
-		f.silence(allowed, only(1))
+		f.silence(allowed, isNode(1))
 		f.settle()
 		if f.state.holdsData(1) {
 			t.Errorf("after an uptime of %v, the replicas are not replaced within %v", uptime, allowed)
@@ -198,16 +198,16 @@ func TestProbationInAnyHistory(t *testing.T) {
 				f.advance(probationTime / 2)
 			case 4, 5:
 				for _, n := range f.state.Nodes {
-					f.silence(0, only(n.ID))
+					f.silence(0, isNode(n.ID))
 					if n.Drain {
-						f.must(DrainNode{Node: n.ID, Back: true})
+						f.mustOrder(DrainNode{Node: n.ID, Back: true})
 					}
 				}
 				f.settle()
 				if event == 4 {
-					f.silence(replaceAfterDefault, only(id))
+					f.silence(replaceAfterDefault, isNode(id))
 				} else {
-					f.must(DrainNode{Node: id})
+					f.mustOrder(DrainNode{Node: id})
 				}
 			default:
 				f.crash(id, 3, time.Duration(event)*replaceAfterDefault/4)
@@ -221,9 +221,9 @@ func TestProbationInAnyHistory(t *testing.T) {
 			for _, g := range f.state.Groups {
 				for _, m := range g.Members {
 					if m.Learner || g.ID != raft.ConfigGroup && (len(g.Members) != 3 || !p.isLive(m.Node)) {
-						rt.Fatalf("group %d has the members %s", g.ID, membersText(g.Members))
+						rt.Fatalf("group %d has the members %s, want only voters, and three live ones in a data group", g.ID, membersText(g.Members))
 					}
-					if !p.trusts(f.leader(g.ID)) && p.trusts(m.Node) && p.isLive(m.Node) {
+					if !p.isTrusted(f.leader(g.ID)) && p.isTrusted(m.Node) && p.isLive(m.Node) {
 						rt.Fatalf("node %d leads group %d, although node %d could", f.leader(g.ID), g.ID, m.Node)
 					}
 				}

@@ -12,7 +12,7 @@ import (
 // FeatureLevel returns the feature level of the cluster.
 func (s *State) FeatureLevel() uint32 { return max(protocol.Lowest, s.Level) }
 
-// Has reports whether the cluster has a feature level, or a higher one.
+// Has reports whether the cluster's feature level is at least the given one.
 func (s *State) Has(level uint32) bool { return s.FeatureLevel() >= level }
 
 // node finds a node by ID.
@@ -49,8 +49,8 @@ func (s *State) Group(id raft.GroupID) (Group, bool) {
 	return find(s.Groups, id)
 }
 
-// replicaGroups returns all groups except the config group.
-func (s *State) replicaGroups() []Group {
+// dataGroups returns all groups except the config group.
+func (s *State) dataGroups() []Group {
 	if len(s.Groups) > 0 && s.Groups[0].ID == raft.ConfigGroup {
 		return s.Groups[1:]
 	}
@@ -60,7 +60,7 @@ func (s *State) replicaGroups() []Group {
 // servingGroups returns the groups that should have shards, sorted by ID.
 func (s *State) servingGroups() []raft.GroupID {
 	var groups []raft.GroupID
-	for _, g := range s.replicaGroups() {
+	for _, g := range s.dataGroups() {
 		if !g.Leaving {
 			groups = append(groups, g.ID)
 		}
@@ -83,8 +83,7 @@ func (s *State) PendingFor(id raft.GroupID) (Operation, bool) {
 	return Operation{}, false
 }
 
-// groupsWithPending returns the groups with a pending operation, except Settle, which
-// gives way to others.
+// groupsWithPending returns the groups with a pending operation, except Settle, which any other operation may replace.
 func (s *State) groupsWithPending() map[raft.GroupID]bool {
 	pending := make(map[raft.GroupID]bool, len(s.Operations))
 	for _, o := range s.Operations {
@@ -102,9 +101,9 @@ func (s *State) groupsWithPending() map[raft.GroupID]bool {
 // members.
 func (s *State) MembershipsChanging() bool {
 	return slices.ContainsFunc(s.Operations, func(o Operation) bool {
-		_, ok := o.Body.(ChangeMembership)
+		_, isChange := o.Body.(ChangeMembership)
 		_, isRecover := o.Body.(Recover)
-		return ok || isRecover
+		return isChange || isRecover
 	}) ||
 		slices.ContainsFunc(s.Groups, func(g Group) bool {
 			return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner })
@@ -235,24 +234,25 @@ func (s *State) doubt(id raft.GroupID) (Doubt, bool) {
 	return find(s.Doubts, id)
 }
 
-// Unsettled reports whether a group's shards still have to be compared with the table.
+// Unsettled reports whether a group is in doubt after a recovery, and its shards still have to be compared with the
+// shard table.
 func (s *State) Unsettled(id raft.GroupID) bool {
 	doubt, inDoubt := s.doubt(id)
 	return inDoubt && !doubt.Settled
 }
 
-// accounted reports whether every shard is known to be in the group that the table names.
-func (s *State) accounted() bool {
+// allShardsLocated reports whether every shard is known to be in the group that the table names.
+func (s *State) allShardsLocated() bool {
 	if len(s.Doubts) == 0 {
 		return true
 	}
-	return len(s.missing()) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
+	return len(s.missingShards()) == 0 && !slices.ContainsFunc(s.Shards, func(assignment shardmap.Assignment) bool {
 		return assignment.Group == 0 || s.Unsettled(assignment.Group)
 	})
 }
 
-// missing returns the shards that no group has, as far as is known.
-func (s *State) missing() map[shardmap.ShardID]bool {
+// missingShards returns the shards that no group has, as far as is known.
+func (s *State) missingShards() map[shardmap.ShardID]bool {
 	missing := make(map[shardmap.ShardID]bool)
 	for _, doubt := range s.Doubts {
 		for _, shard := range doubt.Missing {
@@ -262,14 +262,14 @@ func (s *State) missing() map[shardmap.ShardID]bool {
 	return missing
 }
 
-// Removed reports whether a replica was removed from its group. The result known is false if this state has no
+// Removed reports whether a replica was removed from its group. The second result is false if this state has no
 // record of the replica. The replica may then be newer than the state, so it must not be deleted.
 func (s *State) Removed(key raft.ReplicaKey) (removed, known bool) {
 	g, ok := s.Group(key.Group)
 	doubt, _ := s.doubt(key.Group)
 	isMember := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == key.Replica })
 	switch {
-	case doubt.Members && !isMember, !ok && s.Lost.Groups.has(uint64(key.Group)):
+	case doubt.Members && !isMember, !ok && s.Lost.Groups.contains(uint64(key.Group)):
 		// The lost part of the log may have created the replica.
 		return false, false
 	case !ok:

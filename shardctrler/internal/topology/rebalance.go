@@ -9,14 +9,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Rebalance assigns shards to other groups to even out sizes, and may add or remove groups for that. It makes
-// one config, and takes effect by being committed. It exists from feature level 4 on.
+// Rebalance assigns shards to other groups to even out sizes, and may add or remove groups for that. It makes one
+// config, and takes effect as soon as it is committed. It exists from feature level 4 on.
 type Rebalance struct {
 	// Config is the config that the operation was planned for.
 	Config shardmap.ConfigNum
 	// Add lists the new groups. They get the IDs after State.LastGroup.
 	Add []NewGroup
-	// Remove is sorted. These groups are deleted when their shards have left.
+	// Remove lists the groups to remove, sorted by ID. They are deleted when their shards have left.
 	Remove []raft.GroupID
 	// Shards is sorted by shard.
 	Shards []Reassigned
@@ -82,7 +82,7 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 		}
 		serving = append(serving, s.LastGroup+1+raft.GroupID(i))
 	}
-	owners, err := s.reassigned(b.Shards, serving)
+	owners, err := s.ownersAfter(b.Shards, serving)
 	for shard, id := range owners {
 		if _, serves := slices.BinarySearch(serving, id); !serves && slices.Contains(b.Remove, id) {
 			return nil, Stalef("shard %d would stay in group %d", shard, id)
@@ -91,10 +91,10 @@ func (s *State) checkRebalance(b Rebalance) ([]raft.GroupID, error) {
 	return owners, err
 }
 
-// reassigned returns the owners of the current config with the given shards reassigned. Their new groups must
+// ownersAfter returns the owners of the current config with the given shards reassigned. Their new groups must
 // be among the serving groups, whose list must be sorted.
-func (s *State) reassigned(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
-	owners, pinned := slices.Clone(s.assigned()), s.Config().Pinned
+func (s *State) ownersAfter(shards []Reassigned, serving []raft.GroupID) ([]raft.GroupID, error) {
+	owners, pinned := slices.Clone(s.ownersForNewConfig()), s.Config().Pinned
 	for _, r := range shards {
 		if _, serves := slices.BinarySearch(serving, r.To); uint64(r.Shard) >= uint64(len(owners)) || !serves {
 			return nil, Stalef("shard %d cannot go to group %d", r.Shard, r.To)

@@ -9,13 +9,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// operationsPerMs is more operation IDs than a cluster can use in a millisecond. A map does not contain the last
-// operation ID, so Rebuild derives a higher one from the time.
+// operationsPerMs is an upper bound for the operation IDs that a cluster can use in a millisecond. A map does not
+// contain the last operation ID, so Rebuild derives a higher one from the time.
 const operationsPerMs = 1_000
 
 // Rebuild writes the records of a state that is derived from a shard map, as of a log index and a time in Unix
-// milliseconds. It is the last resort if no replica of the config group can be read. A TakeOver must follow, which
-// finds what has changed since the map was made.
+// milliseconds. It is the last resort if no replica of the config group can be read. A TakeOver command must follow. It
+// puts all groups in doubt, so that they report what has changed since the map was made.
 //
 // History, pins, pending orders and the settings that nodes do not need are lost. Balancing is turned off, so that
 // the planner does not undo what the lost pins and settings had achieved.
@@ -32,7 +32,7 @@ func Rebuild(w RecordWriter, m *shardmap.Map, index raft.Index, now int64) error
 	d.rebuildGroups(m.Groups)
 	d.rebuildUsers(m.Access)
 	d.Policy = Policy{
-		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(d.replicaGroups())), Paused: true,
+		Replicas: uint64(m.GroupReplicas), Groups: uint64(len(d.dataGroups())), Paused: true,
 		CopyRate: m.CopyRate, RightsTimeout: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName,
 		VerifyEvery: cmp.Or(m.VerifyEvery.Milliseconds(), -1),
 	}

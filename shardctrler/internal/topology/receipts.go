@@ -11,28 +11,32 @@ import (
 
 // From feature level 4 on, an order (an operator's command) takes effect once, and never after a later order on its
 // subject. The config group keeps the outcome of each order as a numbered receipt. Package internal/base/orders
-// describes what its sender does.
+// describes what the sender of an order does.
 
-// receiptsMax is how many receipts are kept. A sender that has missed more orders cannot learn its outcome.
+// receiptsMax is how many receipts are kept. If more orders are decided between two attempts of an order, its sender
+// cannot learn its outcome.
 const receiptsMax = 1_024
 
-// Once is an order with the stamp of its sender: an ID, and the number of the latest receipt that the sender knows.
-// Its result is Outcome.
+// Once wraps an order so that it takes effect at most once. It carries the stamp of its sender: an ID, and the number
+// of the latest receipt that the sender knows.
+// Its result is an Outcome.
 //
 // It leaves a receipt even if the order is refused or changes nothing. Otherwise a delayed duplicate could take
 // effect after the sender has got its response.
 type Once struct {
 	ID uint64
-	// After is the number of the latest receipt that the sender knows of.
+	// The field After is the number of the latest receipt that the sender knows of.
 	After uint64
-	// Subject is what the order concerns. Orders overtake each other only if one subject begins with the other.
+	// Subject is what the order concerns. An order is refused if another one with an overlapping subject was decided
+	// after the receipt number in the field After. Two subjects overlap if one begins with the other.
 	Subject string
 	// Note is copied into the Outcome.
 	Note []byte
 	// Order is nil if there is nothing to change.
 	Order Command
-	// Refused is true if the leader has refused this attempt. The result is then ErrOrderRefused, unless an earlier
-	// attempt has taken effect in the meantime, which may be what caused the refusal.
+	// Refused is true if the leader has refused this attempt. The result is then ErrOrderRefused. But if an earlier
+	// attempt of the same order has taken effect in the meantime, the result is its outcome, because that attempt may
+	// have caused the refusal.
 	Refused bool
 }
 
@@ -57,7 +61,7 @@ type Outcome struct {
 	Deleted uint64
 	// GroupsFixed is true if the order has changed the setting "groups" from auto to fixed.
 	GroupsFixed bool
-	// Note is what the leader found out before it proposed the order.
+	// Note is opaque data for the response, which the leader has computed before it proposed the order.
 	Note []byte
 }
 
@@ -78,8 +82,9 @@ func OutcomeOf(answer any) Outcome {
 	return Outcome{}
 }
 
-// OvertakenError refuses an order because another one on its subject was decided after its sender got its number.
-// No duplicate with that number can take effect any more.
+// OvertakenError refuses an order because another one on its subject was decided after the latest receipt that the
+// sender knew of. No duplicate with the same stamp can take effect any more. The sender may try again with the receipt
+// number in the field Latest.
 type OvertakenError struct{ Latest uint64 }
 
 func (e *OvertakenError) Error() string {
@@ -93,7 +98,7 @@ var ErrOrderForgotten = errors.New("the outcome is unknown: the config group no 
 // ErrOrderRefused confirms the leader's refusal: no attempt of the order has taken effect, and no duplicate will.
 var ErrOrderRefused = errors.New("the leader has refused the order")
 
-// Overlap reports whether orders on two subjects overtake each other.
+// Overlap reports whether one subject begins with the other. Orders on such subjects can overtake each other.
 func Overlap(a, b string) bool { return strings.HasPrefix(a, b) || strings.HasPrefix(b, a) }
 
 // LastReceipt returns the number of the latest receipt, 0 if there is none.
@@ -123,7 +128,7 @@ func (s *State) CheckOnce(c Once) (*Outcome, error) {
 	return nil, err
 }
 
-func (d *draft) once(c Once) any {
+func (d *draft) applyOnce(c Once) any {
 	switch outcome, err := d.CheckOnce(c); {
 	case err != nil:
 		return err

@@ -23,11 +23,11 @@ func TestOrdersTakeEffectOnce(t *testing.T) {
 		Once{ID: 9, Subject: "user a"}, Once{ID: 10, Subject: "user"})
 	want := Outcome{Deleted: 1, Note: []byte("note")}
 	if !reflect.DeepEqual(got[:3], []any{want, want, Outcome{}}) || !isOvertaken(got[3], 2) || !isOvertaken(got[4], 2) {
-		t.Errorf("the answers are %+v", got)
+		t.Errorf("the results are %+v, want the same outcome twice, an empty outcome, and two overtaken orders", got)
 	}
 
-	refused := Once{ID: 11, After: 2, Order: RemoveNode{Node: 99}}
-	got = applyEntry(refused, refused)
+	refusedOrder := Once{ID: 11, After: 2, Order: RemoveNode{Node: 99}}
+	got = applyEntry(refusedOrder, refusedOrder)
 	if _, isErr := got[0].(error); !isErr || isOvertaken(got[0], 3) || !isOvertaken(got[1], 3) {
 		t.Errorf("a refused order and its copy get %+v", got)
 	}
@@ -36,7 +36,7 @@ func TestOrdersTakeEffectOnce(t *testing.T) {
 	value, _ := r.state.record(r.state.Receipts[0].key())
 	err := restored.load(r.state.Receipts[0].key().encode(), value)
 	if err != nil || restored.Receipts[0].ID != 7 || restored.Receipts[0].Outcome.Deleted != 1 {
-		t.Errorf("the record has %+v: %v", restored.Receipts, err)
+		t.Errorf("the restored receipts are %+v, with the error %v; want order 7 with one deleted user", restored.Receipts, err)
 	}
 
 	for r.state.LastReceipt() <= receiptsMax {

@@ -44,11 +44,10 @@ const (
 	recordJournal    recordKind = 'j'
 )
 
-// shardsPerPage keeps the record that a moved shard rewrites at about a kilobyte.
+// shardsPerPage keeps a page at about a kilobyte. Each move of a shard rewrites the whole page.
 const shardsPerPage = 256
 
-// recordKey names a record. The id is 0 for the meta record, and the number of the page
-// for shards.
+// recordKey names a record. The id is 0 for the meta record, and the page number for a page of the shard table.
 type recordKey struct {
 	kind recordKind
 	id   uint64
@@ -67,8 +66,8 @@ func decodeRecordKey(b []byte) (recordKey, error) {
 	return recordKey{recordKind(b[0]), binary.BigEndian.Uint64(b[1:])}, nil
 }
 
-// stored is an element of the state with a record of its own.
-type stored interface{ key() recordKey }
+// storedElement is an element of the state with a record of its own.
+type storedElement interface{ key() recordKey }
 
 func (n Node) key() recordKey      { return recordKey{recordNode, uint64(n.ID)} }
 func (g Group) key() recordKey     { return recordKey{recordGroup, uint64(g.ID)} }
@@ -86,12 +85,12 @@ func (c Comparison) key() recordKey    { return recordKey{recordComparison, uint
 func (j Journal) key() recordKey       { return recordKey{recordJournal, uint64(j.Node)} }
 
 // search returns the index of the element with the given ID in the sorted slice s, and whether it exists.
-func search[T stored](s []T, id uint64) (int, bool) {
+func search[T storedElement](s []T, id uint64) (int, bool) {
 	return slices.BinarySearchFunc(s, id, func(v T, id uint64) int { return cmp.Compare(v.key().id, id) })
 }
 
 // find returns the element with the given ID in the sorted slice s.
-func find[T stored, ID ~uint64](s []T, id ID) (found T, ok bool) {
+func find[T storedElement, ID ~uint64](s []T, id ID) (found T, ok bool) {
 	i, ok := search(s, uint64(id))
 	if ok {
 		found = s[i]
@@ -122,53 +121,52 @@ func (s *State) load(key, value []byte) error {
 	return nil
 }
 
-// record writes the record with a key, or reads it into the state. It reports whether the
-// state has it.
+// record writes the record with a key, or reads it into the state. It reports whether the state has such a record.
 func (c *codec) record(s *State, k recordKey) bool {
 	switch k.kind {
 	case recordMeta:
 		c.meta(s)
 		return true
 	case recordNode:
-		return element(c, &s.Nodes, k, c.node)
+		return codeElement(c, &s.Nodes, k, c.node)
 	case recordGroup:
-		return element(c, &s.Groups, k, c.group)
+		return codeElement(c, &s.Groups, k, c.group)
 	case recordShards:
 		return c.page(&s.Shards, k.id)
 	case recordConfig:
-		return element(c, &s.Configs, k, c.config)
+		return codeElement(c, &s.Configs, k, c.config)
 	case recordOperation:
-		return element(c, &s.Operations, k, c.operation)
+		return codeElement(c, &s.Operations, k, c.operation)
 	case recordMove:
-		return element(c, &s.Moves, k, c.move)
+		return codeElement(c, &s.Moves, k, c.move)
 	case recordEvent:
-		return element(c, &s.Events, k, c.event)
+		return codeElement(c, &s.Events, k, c.event)
 	case recordDecision:
-		return element(c, &s.Decisions, k, c.decision)
+		return codeElement(c, &s.Decisions, k, c.decision)
 	case recordLost:
 		c.lost(&s.Lost)
 		return s.Lost != (Lost{})
 	case recordDoubt:
-		return element(c, &s.Doubts, k, c.doubt)
+		return codeElement(c, &s.Doubts, k, c.doubt)
 	case recordLevel:
 		c.level(&s.Level, protocol.Level2)
 		return s.Level > protocol.Level1
 	case recordUser:
-		return element(c, &s.Users, k, func(u *User) { c.fields(&u.ID, &u.Name, &u.Rules, &u.Revision) })
+		return codeElement(c, &s.Users, k, func(u *User) { c.fields(&u.ID, &u.Name, &u.Rules, &u.Revision) })
 	case recordAccess:
 		c.fields(&s.Access.Revision, &s.Access.Enforced)
 		return s.Access.Revision != 0
 	case recordReceipt:
-		return element(c, &s.Receipts, k, c.receipt)
+		return codeElement(c, &s.Receipts, k, c.receipt)
 	case recordFailures:
-		return element(c, &s.Failures, k, c.failures)
+		return codeElement(c, &s.Failures, k, c.failures)
 	case recordChecks:
 		c.checks(&s.Checks)
 		return s.Checks.Since != 0
 	case recordComparison:
-		return element(c, &s.Comparisons, k, c.comparison)
+		return codeElement(c, &s.Comparisons, k, c.comparison)
 	case recordJournal:
-		return element(c, &s.Journals, k, func(j *Journal) { c.fields(&j.Node, &j.Number, &j.Since, &j.Events) })
+		return codeElement(c, &s.Journals, k, func(j *Journal) { c.fields(&j.Node, &j.Number, &j.Since, &j.Events) })
 	case recordSettings:
 		c.settings(&s.Policy)
 		if s.Policy.VerifyEvery != 0 || c.reading && len(c.b) > 0 {
@@ -180,8 +178,9 @@ func (c *codec) record(s *State, k recordKey) bool {
 	return false
 }
 
-// element writes the element of s with a key, or reads one and appends it.
-func element[T stored](c *codec, s *[]T, k recordKey, fields func(*T)) bool {
+// codeElement writes the element of s that has the key k, or reads an element and appends it to s. It reports whether
+// there was an element.
+func codeElement[T storedElement](c *codec, s *[]T, k recordKey, fields func(*T)) bool {
 	if c.reading {
 		*s = append(*s, *new(T))
 		fields(&(*s)[len(*s)-1])
@@ -247,12 +246,12 @@ func (c *codec) node(n *Node) {
 
 func (c *codec) failures(r *FailureRecord) {
 	c.fields(&r.Node, &r.Number, &r.Cause, &r.Count, &r.Since)
-	list(c, &r.Times, c.int)
+	codeList(c, &r.Times, c.int)
 }
 
 func (c *codec) checks(v *Checks) {
 	c.fields(&v.Since, &v.Verified, &v.Found, &v.Repaired)
-	list(c, &v.Findings, c.finding)
+	codeList(c, &v.Findings, c.finding)
 }
 
 func (c *codec) finding(f *Finding) {
@@ -271,7 +270,7 @@ func (c *codec) group(g *Group) {
 }
 
 func (c *codec) shards(shards *[]shardmap.Assignment) {
-	list(c, shards, func(a *shardmap.Assignment) {
+	codeList(c, shards, func(a *shardmap.Assignment) {
 		c.uint((*uint64)(&a.Group))
 		c.uint((*uint64)(&a.Generation))
 	})
@@ -279,7 +278,7 @@ func (c *codec) shards(shards *[]shardmap.Assignment) {
 
 func (c *codec) config(v *Config) {
 	c.fields(&v.Num, &v.Created, &v.Reason)
-	list(c, &v.Groups, func(g *ConfigGroup) { c.fields(&g.ID, &g.Nodes) })
+	codeList(c, &v.Groups, func(g *ConfigGroup) { c.fields(&g.ID, &g.Nodes) })
 	c.fields(&v.Owners, &v.Pinned, &v.Expected.Group, &v.Expected.Weight, &v.Noted)
 }
 
@@ -306,10 +305,10 @@ func (c *codec) lost(l *Lost) {
 	}
 }
 
-func (c *codec) doubt(u *Doubt) {
-	c.fields(&u.Group, &u.Members)
-	c.flags(&u.Settled, &u.Told)
-	c.fields(&u.Missing, &u.Remake)
+func (c *codec) doubt(doubt *Doubt) {
+	c.fields(&doubt.Group, &doubt.Members)
+	c.flags(&doubt.Settled, &doubt.Told)
+	c.fields(&doubt.Missing, &doubt.Remake)
 }
 
 func (c *codec) decision(d *Decision) {

@@ -8,14 +8,18 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A recovery skips this many IDs, which is more than the lost part of the log can have assigned.
+// A recovery of the config group skips this many IDs of each kind, which is more than the lost part of the log can have
+// assigned.
 const (
-	lostNodes    = 10_000
-	lostGroups   = 10_000
-	LostReplicas = 1 << 20
-	lostMoves    = 1 << 32
+	skippedNodeIDs  = 10_000
+	skippedGroupIDs = 10_000
+	// LostReplicas is the number of replica IDs that each group skips.
+	LostReplicas   = 1 << 20
+	skippedMoveIDs = 1 << 32
 )
 
+// takeOver continues the state under a new cluster ID after a recovery of the config group. It skips the IDs that the
+// lost log entries may have assigned, and puts all data groups in doubt.
 func (d *draft) takeOver(c TakeOver) error {
 	switch {
 	case d.ClusterID == c.ClusterID:
@@ -27,8 +31,8 @@ func (d *draft) takeOver(c TakeOver) error {
 	}
 	d.ClusterID = c.ClusterID
 	d.endOperations("the config group has lost its majority, and goes on from an earlier state")
-	d.Lost.Nodes = skipIDs(&d.LastNode, d.Lost.Nodes, lostNodes)
-	d.Lost.Groups = skipIDs(&d.LastGroup, d.Lost.Groups, lostGroups)
+	d.Lost.Nodes = skipIDs(&d.LastNode, d.Lost.Nodes, skippedNodeIDs)
+	d.Lost.Groups = skipIDs(&d.LastGroup, d.Lost.Groups, skippedGroupIDs)
 	d.touched[recordKey{kind: recordLost}] = true
 	for _, g := range slices.Clone(d.Groups) {
 		g.LastReplica += LostReplicas
@@ -40,14 +44,15 @@ func (d *draft) takeOver(c TakeOver) error {
 		d.putGroup(g)
 	}
 	if config := d.Config(); config.Num != 0 {
-		d.addConfig("the config group was recovered", d.assigned(), config.Pinned)
+		d.addConfig("the config group was recovered", d.ownersForNewConfig(), config.Pinned)
 	}
 	d.mapChanged()
 	d.addEvent("recover-config", "cluster", fmt.Sprintf("an operator has the config group go on from one replica, as cluster %s; it was %s", c.ClusterID, c.From))
 	return nil
 }
 
-// skipIDs raises the last ID past all that may have been given out, and returns their range.
+// skipIDs adds count to the last assigned ID, and returns the range of skipped IDs. The range includes those that
+// earlier recoveries have skipped.
 func skipIDs[T ~uint64](last *T, lost Span, count uint64) Span {
 	if lost == (Span{}) {
 		lost.After = uint64(*last)
@@ -57,8 +62,8 @@ func skipIDs[T ~uint64](last *T, lost Span, count uint64) Span {
 	return lost
 }
 
-// endOperations ends all pending operations and active moves, because some of them ended in the lost part of the
-// log. A move that its target knows of continues without the config group, and the groups' reports later show how
+// endOperations ends all pending operations and active moves, because some of them may have ended in the lost part of
+// the log. A move that its target knows of continues without the config group, and the groups' reports later show how
 // it ended.
 func (d *draft) endOperations(reason string) {
 	lastEnded := d.LastOperation
@@ -77,16 +82,16 @@ func (d *draft) endOperations(reason string) {
 		}
 		d.endOperation(o, false, reason)
 	}
-	after := uint64(lastEnded)
+	lastSafeID := uint64(lastEnded)
 	if d.Lost.Moves != (Span{}) {
-		after = min(after, d.Lost.Moves.After)
+		lastSafeID = min(lastSafeID, d.Lost.Moves.After)
 	}
-	d.LastOperation += lostMoves
-	d.Lost.Moves = Span{After: after, Through: uint64(d.LastOperation)}
+	d.LastOperation += skippedMoveIDs
+	d.Lost.Moves = Span{After: lastSafeID, Through: uint64(d.LastOperation)}
 }
 
 func (d *draft) adoptGroup(c AdoptGroup) error {
-	if _, known := d.Group(c.Group); known || !d.Lost.Groups.has(uint64(c.Group)) {
+	if _, known := d.Group(c.Group); known || !d.Lost.Groups.contains(uint64(c.Group)) {
 		return nil
 	}
 	g := Group{ID: c.Group, Epoch: c.Epoch, Members: SortedMembers(c.Members)}
@@ -105,25 +110,25 @@ func (d *draft) adoptGroup(c AdoptGroup) error {
 // they register again.
 func (d *draft) addUnknownNodes(members []shardmap.Member) {
 	for _, m := range members {
-		if _, known := d.node(m.Node); !known && d.Lost.Nodes.has(uint64(m.Node)) {
+		if _, known := d.node(m.Node); !known && d.Lost.Nodes.contains(uint64(m.Node)) {
 			d.putNode(Node{ID: m.Node, Registration: Registration{Name: fmt.Sprintf("node-%d-of-before", m.Node)}, State: shardmap.NodeDown, Since: d.Time})
 		}
 	}
 }
 
-// RecoverEpochs is how far the epoch of a recovered membership is above the last one that was
-// reported: more than the lost replicas can have advanced it.
+// RecoverEpochs is how far the epoch of a recovered membership is above the last epoch that was reported. The lost
+// replicas cannot have made that many membership changes.
 const RecoverEpochs = 1 << 20
 
-// recoverGroup records the order. It cannot check whether the group is lost: the caller asks
-// the replicas first.
+// recoverGroup records an operator's order to recover a group, as a pending Recover operation. It cannot check whether
+// the group has really lost its majority, so the caller must ask the replicas first.
 func (d *draft) recoverGroup(c RecoverGroup) error {
 	g, ok := d.Group(c.Group)
 	switch {
 	case c.Group == raft.ConfigGroup:
 		return Invalidf("group %d is the config group, and it has a majority: it needs no recovery", c.Group)
 	case !ok:
-		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.replicaGroups()))
+		return Invalidf("there is no group %d; the groups are %s", c.Group, groupsText(d.dataGroups()))
 	case !g.Born:
 		return Stalef("group %d has no data yet: remove it with `flotilla group remove %d`", c.Group, c.Group)
 	case !d.IsUp(c.Node):
@@ -139,8 +144,8 @@ func (d *draft) recoverGroup(c RecoverGroup) error {
 			if b.Node == c.Node && b.Replica == c.Replica {
 				return nil
 			}
-			// The pending recovery either cannot be carried out, or was carried out before its node died too. The
-			// new epoch must be above its epoch.
+			// The pending recovery either cannot be carried out, or was carried out before its node died too. The new
+			// recovery must use a higher epoch than the pending one.
 			lastEpoch = b.Epoch
 		case ChangeMembership:
 			d.unassign(b)

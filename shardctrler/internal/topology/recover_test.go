@@ -14,63 +14,63 @@ func TestRecoverGroup(t *testing.T) {
 	r := afterBringUp(t)
 	markDown := func(ids ...raft.NodeID) {
 		for _, id := range ids {
-			r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{id, shardmap.NodeDown}}}})
+			r.mustApply(t, Commit{Operations: []Operation{{Body: SetNodeState{id, shardmap.NodeDown}}}})
 		}
 	}
 	markDown(2, 3)
-	r.refuses(t, RecoverGroup{Group: raft.ConfigGroup, Node: 1, Replica: 1}, "config group")
-	r.refuses(t, RecoverGroup{Group: 99, Node: 1, Replica: 1}, "no group 99")
+	r.wantRefusal(t, RecoverGroup{Group: raft.ConfigGroup, Node: 1, Replica: 1}, "config group")
+	r.wantRefusal(t, RecoverGroup{Group: 99, Node: 1, Replica: 1}, "no group 99")
 	before, _ := r.state.Group(2)
 	replicaAt := func(node raft.NodeID) raft.ReplicaID {
 		return before.Members[slices.IndexFunc(before.Members, func(m shardmap.Member) bool { return m.Node == node })].Replica
 	}
-	r.refuses(t, RecoverGroup{Group: 2, Node: 3, Replica: replicaAt(3)}, "not up")
-	r.refuses(t, RecoverGroup{Group: 2, Node: 1, Replica: 77}, "no replica 77")
+	r.wantRefusal(t, RecoverGroup{Group: 2, Node: 3, Replica: replicaAt(3)}, "not up")
+	r.wantRefusal(t, RecoverGroup{Group: 2, Node: 1, Replica: 77}, "no replica 77")
 	order := RecoverGroup{Group: 2, Node: 1, Replica: replicaAt(1)}
 
-	r.must(t, order)
+	r.mustApply(t, order)
 	o, pending := r.state.PendingFor(2)
 	b, isRecover := o.Body.(Recover)
 	if !pending || !isRecover || b.Node != 1 || b.Epoch <= before.Epoch || b.Floor <= before.LastReplica {
-		t.Fatalf("the pending operation is %+v", o)
+		t.Fatalf("the pending operation is %+v, want a Recover at node 1 with a higher epoch and floor", o)
 	}
 	events := len(r.state.Events)
 	// Repeat the order.
-	r.must(t, order)
+	r.mustApply(t, order)
 	if len(r.state.Events) != events {
 		t.Errorf("a repeated order produced the events %+v", r.state.Events[events:])
 	}
 	// This observation is from before the recovery.
-	r.must(t, Observe{Group: 2, Epoch: before.Epoch + 2, Members: before.Members})
+	r.mustApply(t, Observe{Group: 2, Epoch: before.Epoch + 2, Members: before.Members})
 	if _, pending := r.state.PendingFor(2); !pending {
 		t.Error("an outdated observation ended the recovery")
 	}
 	d := r.state.Decisions[len(r.state.Decisions)-1]
-	if differs, err := d.Replay(); err != nil || differs != "" {
-		t.Errorf("replay: %v, %v", differs, err)
+	if difference, err := d.Replay(); err != nil || difference != "" {
+		t.Errorf("the replay returned the error %v and the difference %v, want neither", difference, err)
 	}
 
-	r.must(t, Commit{Operations: []Operation{{Body: SetNodeState{2, shardmap.NodeUp}}}})
+	r.mustApply(t, Commit{Operations: []Operation{{Body: SetNodeState{2, shardmap.NodeUp}}}})
 	// Recover from another node, as if node 1 could not carry out the order.
-	r.must(t, RecoverGroup{Group: 2, Node: 2, Replica: replicaAt(2)})
+	r.mustApply(t, RecoverGroup{Group: 2, Node: 2, Replica: replicaAt(2)})
 	second, _ := r.state.PendingFor(2)
 	if other := second.Body.(Recover); other.Node != 2 || other.Epoch <= b.Epoch {
 		t.Fatalf("the pending recovery is %+v, want a higher epoch than %+v", other, b)
 	}
 	b = second.Body.(Recover)
-	r.must(t, Observe{Group: 2, Epoch: b.Epoch, Members: []shardmap.Member{{Replica: b.Replica, Node: 2}}})
+	r.mustApply(t, Observe{Group: 2, Epoch: b.Epoch, Members: []shardmap.Member{{Replica: b.Replica, Node: 2}}})
 	after, _ := r.state.Group(2)
 	if _, pending := r.state.PendingFor(2); pending || len(after.Members) != 1 || after.Epoch != b.Epoch {
 		t.Fatalf("after the recovery, the group is %+v", after)
 	}
 	if last := r.state.Events[len(r.state.Events)-1]; last.Kind != "recover-done" {
-		t.Errorf("the last event is %+v", last)
+		t.Errorf("the last event is %+v, want recover-done", last)
 	}
 	addsLearners := func(o Operation) bool {
 		c, ok := o.Body.(ChangeMembership)
 		return ok && c.Group == 2 && len(c.Members) == 3
 	}
 	if planned := Plan(r.state, allUp(r.state)); !slices.ContainsFunc(planned, addsLearners) {
-		t.Errorf("got the plan %+v", planned)
+		t.Errorf("got the plan %+v, want it to add two learners to group 2", planned)
 	}
 }

@@ -22,7 +22,7 @@ var releasedSums = map[uint32][]uint64{
 	2: {0x3631df92924d1e31, 0x887a022af304f8b0, 0x942d944bb4990fb2}, // 0.2.0
 	3: {0x3fdce1cd68645e37, 0x80055b58a7c83d31, 0xa32f4048fd78dec1}, // 0.3.0
 	4: {0x2d505d21d6318d66, 0xfa3cd3411cc9a813, 0xca496c9bb670acdd}, // 0.4.0
-	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0; these may change until it is released
+	5: {0x143deb8532cc7207, 0x7e6b3154773c3ef4, 0xa31b397af431ef53}, // 0.5.0, whose hashes may change until it is released
 }
 
 // Nodes of different releases form one config group, so the same log must store the same records in every release,
@@ -48,7 +48,7 @@ func sumOfHistory(t *testing.T, level uint32, seed uint64) uint64 {
 	for i := range 8_000 {
 		var encoded [][]byte
 		for range 1 + h.intN(3)/2 {
-			command := EncodeCommand(h.maybeFailure(h.atLevel(h.next())))
+			command := EncodeCommand(h.withLevel5(h.atLevel(h.next())))
 			// The hashes of level 1 do not include the commands.
 			if level > protocol.Level1 {
 				sum.Write(command)
@@ -103,15 +103,15 @@ func answerText(answer any) string {
 type history struct {
 	seed uint64
 	// level is the feature level that the cluster is raised to during the history.
-	level uint32
-	drawn uint64
-	state *State
+	level     uint32
+	drawCount uint64
+	state     *State
 }
 
 // intN returns a pseudo-random number in [0, n).
 func (h *history) intN(n int) int {
-	h.drawn++
-	x := (h.seed<<32 + h.drawn) * 0x9e3779b97f4a7c15
+	h.drawCount++
+	x := (h.seed<<32 + h.drawCount) * 0x9e3779b97f4a7c15
 	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
 	x = (x ^ x>>27) * 0x94d049bb133111eb
 	return int((x ^ x>>31) % uint64(n))
@@ -120,6 +120,7 @@ func (h *history) intN(n int) int {
 // often returns true seven times out of eight.
 func (h *history) often() bool { return h.intN(8) > 0 }
 
+// pick returns one of the choices at random, or the zero value if there is none.
 func pick[T any](h *history, choices []T) (chosen T) {
 	if len(choices) > 0 {
 		chosen = choices[h.intN(len(choices))]
@@ -411,7 +412,7 @@ func (h *history) operation() Body {
 	s := h.state
 	if len(s.Configs) == 0 {
 		if h.intN(3) > 0 {
-			return h.create()
+			return h.createGroups()
 		}
 	}
 	g := h.groupOf(h.group())
@@ -457,7 +458,7 @@ func (h *history) operation() Body {
 	return h.startMove()
 }
 
-func (h *history) create() CreateGroups {
+func (h *history) createGroups() CreateGroups {
 	var c CreateGroups
 	for range h.state.Policy.Groups {
 		c.Groups = append(c.Groups, h.newGroup())
@@ -482,14 +483,14 @@ func (h *history) startMove() Body {
 	return StartMove{Shard: h.shard(), From: h.group(), To: h.group(), Generation: 1}
 }
 
-// maybeFailure sometimes replaces a command by one about probation or damage, from level 5 on.
-func (h *history) maybeFailure(c Command) Command {
+// withLevel5 sometimes replaces a command by one about probation or damage, from level 5 on.
+func (h *history) withLevel5(c Command) Command {
 	if !h.state.Has(protocol.Level5) {
 		return c
 	}
 	switch h.intN(200) {
 	case 0, 1:
-		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Age: time.Duration(h.intN(100)) * time.Second, Cause: "a crash"}}}
+		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawCount, Age: time.Duration(h.intN(100)) * time.Second, Cause: "a crash"}}}
 	case 110:
 		began := h.state.Time - int64(h.intN(1000))
 		return ReportPasses{Passes: []Pass{{Group: h.group(), Began: began, Next: "k"[:h.intN(2)], Bytes: 9}}, Verified: began}
@@ -497,13 +498,13 @@ func (h *history) maybeFailure(c Command) Command {
 		return ReportDispute{Group: h.group(), Shards: []uint64{uint64(h.shard())}}
 	case 112:
 		kind := pick(h, []string{FindingDamaged, FindingDifferent, FindingRepaired, FindingLost})
-		return ReportFindings{Node: h.node(), Findings: []Finding{{Number: h.drawn, Kind: kind, Node: h.node(), Group: h.group()}}}
+		return ReportFindings{Node: h.node(), Findings: []Finding{{Number: h.drawCount, Kind: kind, Node: h.node(), Group: h.group()}}}
 	case 113:
 		return Set{Name: SettingVerifyEvery, Number: uint64(h.intN(4)) * uint64(day.Milliseconds()) / 2}
 	case 100:
 		return ReportAbsence{Node: h.node()}
 	case 101:
-		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawn, Cause: "a disk error", Severe: true}}}
+		return ReportFailures{Node: h.node(), Failures: []Failure{{Number: h.drawCount, Cause: "a disk error", Severe: true}}}
 	case 2:
 		r := pick(h, h.state.Failures)
 		return EndProbation{Node: r.Node, Number: r.Number}

@@ -21,7 +21,7 @@ func TestPlansOfLevel4StayTheSame(t *testing.T) {
 		draw := func() machine {
 			return machine{[]string{"", "a", "b", "c"}[random.IntN(4)], 2 << random.IntN(4), 100 * gb}
 		}
-		initCmd := auto(16 << random.IntN(4))
+		initCmd := autoGroups(16 << random.IntN(4))
 		initCmd.Level = protocol.Level4
 		f := newFleet(t, initCmd, (10+random.Int64N(74))*gb, []machine{draw(), draw(), draw()})
 		for range 5 {
@@ -40,6 +40,6 @@ func TestPlansOfLevel4StayTheSame(t *testing.T) {
 	}
 	// The same test gives this digest at commit fb908509. Other processors may round differently.
 	if got := plans.Sum64(); got != 0x3e46642d9dba242a && runtime.GOARCH == "amd64" {
-		t.Errorf("the plans have the digest %#x", got)
+		t.Errorf("the plans have the digest %#x, which differs from that of release 0.4.0", got)
 	}
 }

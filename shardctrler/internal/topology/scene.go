@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// scene is a snapshot of all that a decision depends on. It is stored with the
+// scene holds all inputs of a decision: the state and what the planner observed. It is stored with the
 // decision, so that the decision can be explained and replayed later.
 type scene struct {
 	state    *State
@@ -28,29 +28,29 @@ const (
 // moves that have ended, because no decision depends on them.
 func encodeScene(s *State, o Observed) []byte {
 	c := &codec{b: []byte{scenePlain}}
-	needed := *s
-	needed.Configs = s.Configs[max(0, len(s.Configs)-1):]
-	needed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool { return !m.Active() })
-	c.scene(&needed, &o)
+	trimmed := *s
+	trimmed.Configs = s.Configs[max(0, len(s.Configs)-1):]
+	trimmed.Moves = slices.DeleteFunc(slices.Clone(s.Moves), func(m Move) bool { return !m.Active() })
+	c.scene(&trimmed, &o)
 	return c.b
 }
 
 func (c *codec) scene(s *State, o *Observed) {
 	c.version(recordVersion)
 	c.meta(s)
-	list(c, &s.Nodes, c.node)
-	list(c, &s.Groups, c.group)
+	codeList(c, &s.Nodes, c.node)
+	codeList(c, &s.Groups, c.group)
 	c.shards(&s.Shards)
-	list(c, &s.Configs, c.config)
-	list(c, &s.Operations, c.operation)
-	list(c, &s.Moves, c.move)
+	codeList(c, &s.Configs, c.config)
+	codeList(c, &s.Operations, c.operation)
+	codeList(c, &s.Moves, c.move)
 	c.observed(o)
-	// hasMore reports whether an optional part follows. A writer decides by isWritten, and a reader by the input
-	// that is left.
+	// hasMore reports whether an optional part follows. When writing, the argument says whether the part is written.
+	// When reading, the part follows if any input is left.
 	hasMore := func(isWritten bool) bool { return isWritten || c.reading && len(c.b) > 0 }
 	if hasMore(len(s.Doubts) > 0 || s.Lost != (Lost{}) || s.Has(protocol.Level2)) {
 		c.lost(&s.Lost)
-		list(c, &s.Doubts, c.doubt)
+		codeList(c, &s.Doubts, c.doubt)
 	}
 	if hasMore(s.Has(protocol.Level2)) {
 		c.level(&s.Level, protocol.Level2)
@@ -61,7 +61,7 @@ func (c *codec) scene(s *State, o *Observed) {
 	}
 	if s.Has(protocol.Level5) {
 		c.damage(o)
-		list(c, &s.Failures, c.failures)
+		codeList(c, &s.Failures, c.failures)
 		for i := range o.Nodes {
 			c.fields(&o.Nodes[i].Millicores)
 		}
@@ -71,8 +71,8 @@ func (c *codec) scene(s *State, o *Observed) {
 	}
 }
 
-// packers are reused, because each takes a megabyte.
-var packers = sync.Pool{New: func() any {
+// compressors is a pool, because each flate.Writer takes a megabyte.
+var compressors = sync.Pool{New: func() any {
 	// NewWriter fails only for an invalid level.
 	w, _ := flate.NewWriter(io.Discard, flate.BestSpeed)
 	return w
@@ -83,8 +83,8 @@ func packScene(s *State, o Observed) []byte {
 	plain := encodeScene(s, o)
 	var packed bytes.Buffer
 	packed.WriteByte(scenePacked)
-	w := packers.Get().(*flate.Writer)
-	defer packers.Put(w)
+	w := compressors.Get().(*flate.Writer)
+	defer compressors.Put(w)
 	w.Reset(&packed)
 	_, err := w.Write(plain[1:])
 	if err == nil {
@@ -116,9 +116,9 @@ func decodeScene(b []byte) (scene, error) {
 	return scene{s, o}, s.check()
 }
 
-// needed returns the observation without the loads if none of the planned operations depends on them.
-func (o Observed) needed(planned []Operation) Observed {
-	if slices.ContainsFunc(planned, func(op Operation) bool { return byLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
+// withoutUnusedLoads returns the observation without the loads if none of the planned operations depends on them.
+func (o Observed) withoutUnusedLoads(planned []Operation) Observed {
+	if slices.ContainsFunc(planned, func(op Operation) bool { return dependsOnLoad(op.Body) }) || slices.ContainsFunc(o.Groups, ObservedGroup.Hot) {
 		return o
 	}
 	o.Quiet = 0
@@ -129,7 +129,7 @@ func (o Observed) needed(planned []Operation) Observed {
 	return o
 }
 
-func byLoad(b Body) bool {
+func dependsOnLoad(b Body) bool {
 	switch b.(type) {
 	case Reassign, NoteEffect, Rebalance:
 		return true
@@ -138,12 +138,13 @@ func byLoad(b Body) bool {
 }
 
 func (c *codec) observed(o *Observed) {
-	list(c, &o.Nodes, func(n *ObservedNode) { c.fields(&n.ID, &n.Alive, &n.Ready, &n.Silent) })
-	list(c, &o.Groups, c.observedGroup)
+	codeList(c, &o.Nodes, func(n *ObservedNode) { c.fields(&n.ID, &n.Alive, &n.Ready, &n.Silent) })
+	codeList(c, &o.Groups, c.observedGroup)
 	c.fields(&o.Quiet)
 }
 
-// capacities writes or reads the observations that feature level 4 adds. It must be called after observed.
+// capacities writes or reads the observations that feature level 4 adds. It must be called after the method observed,
+// which reads the lists of nodes and groups.
 func (c *codec) capacities(o *Observed) {
 	c.fields(&o.Steady)
 	for i := range o.Nodes {
@@ -153,7 +154,7 @@ func (c *codec) capacities(o *Observed) {
 	for i := range o.Groups {
 		size := &o.Groups[i].Size
 		c.fields(&o.Groups[i].Cooling, &size.Known, &size.Usual)
-		list(c, &size.Unusual, func(s *ShardSize) { c.fields(&s.Shard, &s.Bytes) })
+		codeList(c, &size.Unusual, func(s *ShardSize) { c.fields(&s.Shard, &s.Bytes) })
 	}
 }
 
@@ -166,7 +167,8 @@ func (c *codec) damage(o *Observed) {
 	}
 }
 
-// atLevel leaves out what a scene cannot store at the cluster's feature level, so that decisions can be replayed.
+// atLevel returns the observation without the fields that a scene cannot store at the cluster's feature level. The
+// planner must not use those fields, or a replay would decide differently.
 func (o Observed) atLevel(s *State) Observed {
 	if s.Has(protocol.Level5) {
 		return o
@@ -195,7 +197,7 @@ func (o Observed) atLevel(s *State) Observed {
 
 func (c *codec) observedGroup(g *ObservedGroup) {
 	c.fields(&g.ID, &g.Leader, &g.Term, &g.Epoch, &g.Joint, &g.Hold)
-	list(c, &g.Members, func(m *ObservedMember) {
+	codeList(c, &g.Members, func(m *ObservedMember) {
 		// The format stores each member as a list of one element.
 		if count := c.count(1); count != 1 {
 			c.fail("%d members where one is", count)
@@ -204,5 +206,5 @@ func (c *codec) observedGroup(g *ObservedGroup) {
 		c.fields(&m.Lag, &m.Stalled)
 	})
 	c.fields(&g.Measured, &g.Over)
-	list(c, &g.Loads, func(l *ShardLoad) { c.fields(&l.Shard, &l.Reads, &l.Writes, &l.Bytes) })
+	codeList(c, &g.Loads, func(l *ShardLoad) { c.fields(&l.Shard, &l.Reads, &l.Writes, &l.Bytes) })
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Policy has the settings of the cluster. Init gives them their first values. From feature level 4 on, Set
-// changes them.
+// Policy has the settings of the cluster. The command Init gives them their first values. From feature level 4 on, the
+// command Set changes them.
 type Policy struct {
 	// Replicas is the number of replicas of each group.
 	Replicas uint64
@@ -30,8 +30,8 @@ type Policy struct {
 	CopyRate uint64
 	// LeaderZone is the zone in which groups should be led. Empty means any zone.
 	LeaderZone string
-	// RightsTimeout is how long a node serves restricted users without the config group, in milliseconds. Zero
-	// means forever.
+	// RightsTimeout is how long a node keeps serving users with limited rights while it cannot reach the config group,
+	// in milliseconds. Zero means forever.
 	RightsTimeout uint64
 	// MasterName is the name that Sentinel clients ask for. Empty means shardmap.DefaultMasterName.
 	MasterName string
@@ -103,8 +103,8 @@ const (
 // Setting returns the value of a setting as an operator writes it. It is stored in events, so it must not
 // change.
 func (p Policy) Setting(name string) string {
-	choose := func(first bool, a, b string) string {
-		if first {
+	choose := func(isFirst bool, a, b string) string {
+		if isFirst {
 			return a
 		}
 		return b
@@ -135,7 +135,8 @@ func (p Policy) Setting(name string) string {
 // Set changes a setting, on an operator's request. It exists from feature level 4 on. Its result is nil.
 type Set struct {
 	Name string
-	// Number is the value in the unit of Policy. For groups, 1 is auto. For balancing, 1 is on. For verify-every, 0 is off.
+	// Number is the new value, in the same unit as the corresponding field of Policy. For the setting "groups", 1 means
+	// auto. For "balancing", 1 means on. For "verify-every", 0 means off.
 	Number uint64
 	// Text is the value of leader-zone or master-name.
 	Text string
@@ -145,7 +146,7 @@ func (Set) tag() byte { return tagSet }
 
 // Limits of the settings.
 const (
-	// copyRateMin ensures that a page of a copy arrives long before the copy counts as stalled.
+	// copyRateMin ensures that each chunk of a copy arrives long before the copy counts as stalled.
 	copyRateMin     = 64 << 10
 	copyRateMax     = 1 << 40
 	replaceAfterMin = time.Second
@@ -215,7 +216,7 @@ func (p Policy) withSetting(c Set) (Policy, error) {
 	return p, nil
 }
 
-func (d *draft) set(c Set) error {
+func (d *draft) applySet(c Set) error {
 	if !d.Has(protocol.Level4) {
 		return ErrNoSettingsYet
 	}
@@ -226,17 +227,17 @@ func (d *draft) set(c Set) error {
 	if err != nil || next == d.Policy {
 		return err
 	}
-	up, inZone := uint64(0), false
+	nodesUp, zoneHasNode := uint64(0), false
 	for _, n := range d.Nodes {
 		if n.State == shardmap.NodeUp {
-			up++
+			nodesUp++
 		}
-		inZone = inZone || n.State != shardmap.NodeRemoved && n.Zone == next.LeaderZone
+		zoneHasNode = zoneHasNode || n.State != shardmap.NodeRemoved && n.Zone == next.LeaderZone
 	}
 	switch {
-	case next.Replicas > d.Policy.Replicas && up < next.Replicas:
-		return Stalef("%d nodes are up, and a group would need %d: add nodes first", up, next.Replicas)
-	case c.Name == SettingLeaderZone && next.LeaderZone != "" && !inZone:
+	case next.Replicas > d.Policy.Replicas && nodesUp < next.Replicas:
+		return Stalef("%d nodes are up, and a group would need %d: add nodes first", nodesUp, next.Replicas)
+	case c.Name == SettingLeaderZone && next.LeaderZone != "" && !zoneHasNode:
 		return Stalef("no node is in zone %.64q: see `flotilla node list`", next.LeaderZone)
 	}
 	if c.Name == SettingVerifyEvery {
@@ -254,8 +255,9 @@ func (d *draft) setPolicy(next Policy, name, author string) {
 	d.mapChanged()
 }
 
-// fixGroups turns off the planner's control of the number of groups, which would undo an operator's order.
-func (d *draft) fixGroups() {
+// turnOffAutoGroups fixes the number of groups. Otherwise the planner would undo an operator's order to add or remove
+// groups.
+func (d *draft) turnOffAutoGroups() {
 	if next := d.Policy; next.AutoGroups {
 		next.AutoGroups = false
 		d.setPolicy(next, SettingGroups, "an order to add or remove groups")

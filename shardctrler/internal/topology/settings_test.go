@@ -12,7 +12,7 @@ import (
 func TestSettingsNeedLevel4(t *testing.T) {
 	r := afterBringUp(t)
 	if err, _ := r.apply(Set{Name: SettingGroups, Number: 1}).(error); !errors.Is(err, ErrNoSettingsYet) {
-		t.Errorf("a setting at level 1: %v", err)
+		t.Errorf("changing a setting at level 1 returned %v, want ErrNoSettingsYet", err)
 	}
 	commit := Commit{Operations: []Operation{{Body: Rebalance{Config: 1, Shards: []Reassigned{{Shard: 0, To: 3}}}}}}
 	if r.apply(commit).(Committed).Refused[0] == nil {
@@ -21,7 +21,7 @@ func TestSettingsNeedLevel4(t *testing.T) {
 }
 
 func TestWrongSettingsChangeNothing(t *testing.T) {
-	f := newFleet(t, auto(16), 0, machines(4, "ab", 2, gb))
+	f := newFleet(t, autoGroups(16), 0, machines(4, "ab", 2, gb))
 	before := f.state.Policy
 	for want, c := range map[string]Set{
 		"odd number":      {Name: SettingReplicas, Number: 2},
@@ -34,14 +34,14 @@ func TestWrongSettingsChangeNothing(t *testing.T) {
 		"no setting":      {Name: "shards"},
 	} {
 		if err := f.order(c); err == nil || !strings.Contains(err.Error(), want) || f.state.Policy != before {
-			t.Errorf("%+v: %v", c, err)
+			t.Errorf("the invalid setting %+v returned %v, want the matching refusal and an unchanged policy", c, err)
 		}
 	}
 }
 
 // Settings are stored, even when they return to their defaults.
 func TestSettingsAreStored(t *testing.T) {
-	initCmd := auto(16)
+	initCmd := autoGroups(16)
 	initCmd.ClusterID, initCmd.Level, initCmd.First = "c", 4, registrationOf("a")
 	initCmd.First.Zone = "z"
 	s, records := new(State), newMemoryRecords()
@@ -54,17 +54,17 @@ func TestSettingsAreStored(t *testing.T) {
 		s = applyStored(t, s, records, raft.Index(i+1), 0, [][]byte{EncodeCommand(c)}, make([]any, 1))
 		restored, err := Restore(records)
 		if err != nil || restored.Policy != s.Policy || s.Policy == before {
-			t.Fatalf("%+v changes %+v to %+v, and %+v is restored: %v", c, before, s.Policy, restored.Policy, err)
+			t.Fatalf("the command %+v changes the policy from %+v to %+v, and Restore returns %+v, %v; want a change that is restored", c, before, s.Policy, restored.Policy, err)
 		}
 		if m := s.Map(); m.Revision != uint64(i+1) || m.CopyRate != s.Policy.CopyRate || uint64(m.GroupReplicas) != s.Policy.Replicas {
-			t.Errorf("after %+v, the map is %+v", c, m)
+			t.Errorf("after %+v, the map is %+v, want a new revision with the current settings", c, m)
 		}
 	}
 }
 
 func TestRebalanceRefusals(t *testing.T) {
-	f := newFleet(t, auto(16), 0, machines(3, "abc", 2, gb))
-	f.must(OrderMove{Shard: 0, To: 3})
+	f := newFleet(t, autoGroups(16), 0, machines(3, "abc", 2, gb))
+	f.mustOrder(OrderMove{Shard: 0, To: 3})
 	f.settle()
 	config, group := f.state.Config().Num, NewGroup{Nodes: []raft.NodeID{1, 2, 3}}
 	refuses := func(want string, b Rebalance) {
@@ -72,7 +72,7 @@ func TestRebalanceRefusals(t *testing.T) {
 		next, answers, _ := apply(f.state, f.index+1, 0, []Command{Commit{Operations: []Operation{{Body: b}}}})
 		err := answers[0].(Committed).Refused[0]
 		if err == nil || !strings.Contains(err.Error(), want) || next.Revision != f.state.Revision {
-			t.Errorf("%+v: %v", b, err)
+			t.Errorf("the invalid operation %+v returned %v, want the matching refusal and an unchanged map", b, err)
 		}
 	}
 	refuses("planned for config", Rebalance{Config: config - 1, Add: []NewGroup{group}})
@@ -80,6 +80,6 @@ func TestRebalanceRefusals(t *testing.T) {
 	refuses("cannot go", Rebalance{Config: config, Add: []NewGroup{group}, Shards: []Reassigned{{Shard: 1, To: f.state.LastGroup + 2}}})
 	refuses("would stay", Rebalance{Config: config, Remove: []raft.GroupID{4}})
 	refuses("cannot be removed", Rebalance{Config: config, Remove: []raft.GroupID{raft.ConfigGroup}})
-	f.must(Set{Name: SettingGroups})
+	f.mustOrder(Set{Name: SettingGroups})
 	refuses("is fixed", Rebalance{Config: config, Add: []NewGroup{group}})
 }

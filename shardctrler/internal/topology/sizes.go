@@ -10,10 +10,11 @@ import (
 
 // GroupSize is the disk usage of a group's shards, as estimated by its leader's store.
 type GroupSize struct {
+	// Known is false if the leader has reported no size.
 	Known bool
-	// Usual is the size in bytes of each shard that is not in Unusual.
+	// The field Usual is the size in bytes of each shard that is not listed in the field Unusual.
 	Usual uint64
-	// Unusual is sorted by shard.
+	// The field Unusual lists the shards that have another size, sorted by shard.
 	Unusual []ShardSize
 }
 
@@ -30,8 +31,8 @@ type ShardSize struct {
 // with future data. So a shard has the weight 1 unless its size clearly differs from the usual one.
 type sizes struct {
 	// bytes is indexed by shard.
-	bytes []int64
-	usual int64
+	bytes      []int64
+	usualBytes int64
 	// noise is the expected error of one shard's estimate.
 	noise int64
 }
@@ -40,9 +41,9 @@ type sizes struct {
 // the latest writes in memory.
 const noiseBytes = 256 << 20
 
-// groupNoiseBytes is the noise of each group's estimate, because a store counts whole blocks of its files. An error
-// of up to half this value, which is four blocks, changes no weight. With thousands of groups, the sum is more than
-// noiseBytes.
+// groupNoiseBytes is by how much each group's estimate may be wrong, because a store counts whole blocks of its files.
+// An error of up to half this value (four blocks) changes no weight. The sum over all groups replaces noiseBytes if it
+// is larger, as it is with thousands of groups.
 const groupNoiseBytes = 128 << 10
 
 // shardBytesMax limits a reported size, so that no sum overflows.
@@ -51,20 +52,20 @@ const shardBytesMax = 1 << 42
 func sizesOf(s *State, o Observed) sizes {
 	noise := max(noiseBytes, groupNoiseBytes*int64(len(s.Groups)))
 	z := sizes{bytes: make([]int64, len(s.Shards)), noise: noise / int64(max(1, len(s.Shards)))}
-	usual := make(map[raft.GroupID]int64, len(o.Groups))
+	usualByGroup := make(map[raft.GroupID]int64, len(o.Groups))
 	for _, g := range o.Groups {
 		if g.Size.Known {
-			usual[g.ID] = int64(min(g.Size.Usual, shardBytesMax))
+			usualByGroup[g.ID] = int64(min(g.Size.Usual, shardBytesMax))
 		}
 	}
-	if len(usual) == 0 {
+	if len(usualByGroup) == 0 {
 		return z
 	}
-	z.usual = medianShard(s, usual)
+	z.usualBytes = medianShard(s, usualByGroup)
 	for i, assignment := range s.Shards {
-		bytes, known := usual[assignment.Group]
+		bytes, known := usualByGroup[assignment.Group]
 		if !known {
-			bytes = z.usual
+			bytes = z.usualBytes
 		}
 		z.bytes[i] = bytes
 	}
@@ -79,27 +80,28 @@ func sizesOf(s *State, o Observed) sizes {
 }
 
 // medianShard returns the median size of the shards, given the usual size in each group.
-func medianShard(s *State, usual map[raft.GroupID]int64) int64 {
-	shards := s.shardCounts()
+func medianShard(s *State, usualByGroup map[raft.GroupID]int64) int64 {
+	shardCounts := s.shardCounts()
 	var groups []raft.GroupID
 	totalShards := 0
-	for id := range usual {
+	for id := range usualByGroup {
 		groups = append(groups, id)
-		totalShards += shards[id]
+		totalShards += shardCounts[id]
 	}
-	slices.SortFunc(groups, func(a, b raft.GroupID) int { return cmp.Compare(usual[a], usual[b]) })
+	slices.SortFunc(groups, func(a, b raft.GroupID) int { return cmp.Compare(usualByGroup[a], usualByGroup[b]) })
 	shardsSoFar := 0
 	for _, id := range groups {
-		shardsSoFar += shards[id]
+		shardsSoFar += shardCounts[id]
 		if 2*shardsSoFar > totalShards {
-			return usual[id]
+			return usualByGroup[id]
 		}
 	}
 	return 0
 }
 
+// weight returns the weight of a shard. It is 1 unless the shard's size clearly differs from the usual size.
 func (z *sizes) weight(shard shardmap.ShardID) float64 {
-	ratio := float64(z.bytes[shard]+z.noise) / float64(z.usual+z.noise)
+	ratio := float64(z.bytes[shard]+z.noise) / float64(z.usualBytes+z.noise)
 	if ratio < 1 {
 		return 1 / dampen(1/ratio)
 	}

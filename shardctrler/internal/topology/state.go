@@ -47,6 +47,7 @@ type State struct {
 	ClusterID string
 	Policy    Policy
 	// Level is the feature level of the cluster; 0 and 1 are the same. See FeatureLevel.
+	// Use the method Has to test for a level.
 	Level uint32
 	// Time is the highest time stamp of an applied entry, in Unix milliseconds. From level 2 on it goes back if the
 	// clocks were ahead.
@@ -74,7 +75,8 @@ type State struct {
 	Decisions []Decision
 	// Doubts is sorted by group.
 	Doubts []Doubt
-	Lost   Lost
+	// Lost holds the IDs that may have been assigned in log entries that a recovery has lost.
+	Lost Lost
 	// Users is sorted by ID.
 	Users  []User
 	Access Access
@@ -82,7 +84,8 @@ type State struct {
 	Receipts []Receipt
 	// Failures has a record for each node that has ever reported a failure and is not removed, sorted by node.
 	Failures []FailureRecord
-	Checks   Checks
+	// Checks summarises the checks for damaged data.
+	Checks Checks
 	// Comparisons has a record for each group whose replicas have been compared, sorted by group.
 	Comparisons []Comparison
 	// Journals has a record for each node that has reported a finding and is not removed, sorted by node.
@@ -104,7 +107,7 @@ type Node struct {
 	Registration
 	ID    raft.NodeID
 	State shardmap.NodeState
-	// Drain is true if an operator is draining the node. Its State is then NodeDraining while it is up.
+	// Drain is true if an operator is draining the node. Its State is then NodeDraining, unless the node is down.
 	Drain bool
 	// Since is when State was last changed, in Unix milliseconds.
 	Since int64
@@ -144,9 +147,9 @@ type Group struct {
 	Leaving bool
 }
 
-// gone reports whether a replica became a member after its assignment was withdrawn, so
-// that no node runs it.
-func (g Group) gone(id raft.ReplicaID) bool {
+// isGone reports whether no node runs a member. That happens if the group added the replica after the config group had
+// given up the membership change.
+func (g Group) isGone(id raft.ReplicaID) bool {
 	return slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Replica == id && m.Gone })
 }
 
@@ -163,8 +166,8 @@ type Config struct {
 	// Pinned holds the shards that an operator has moved, sorted. The planner leaves each in its group while that
 	// group exists.
 	Pinned []shardmap.ShardID
-	// Expected is the load that the config should achieve, if it was made to balance loads. Noted is true once the
-	// measured result has been recorded.
+	// If the config was made to balance loads, the field Expected is the load that it should leave the busiest group
+	// with. The field Noted is true once a NoteEffect has recorded the load that was then measured.
 	Expected Expectation
 	Noted    bool
 }
@@ -203,14 +206,17 @@ type Move struct {
 	Started int64
 	// Ended is in Unix milliseconds. It is 0 while the move is active.
 	Ended int64
-	// Begun is true once the limits have let the move begin. Until then only the config group knows of the move.
+	// Begun is true once the limits on concurrent moves have let the move begin. Until then only the config group knows
+	// of the move.
 	Begun bool
-	// Turn is when it was the move's turn to begin, in Unix milliseconds, or 0 if that is unknown.
+	// Turn is the time at which the move stopped waiting for those limits and began, in Unix milliseconds, or 0 if that
+	// is unknown.
 	Turn int64
 	// Stalled is true if the move has made no progress for StalledAfter. It then blocks only other moves of its two
 	// groups.
 	Stalled bool
-	// Pinned is true if the shard was pinned to the source. Cancelling the move restores that pin.
+	// Pinned is true if the shard was pinned to the source before the move was ordered. Cancelling the move restores
+	// that pin.
 	Pinned bool
 	// Cancel is true if an operator wants the move to end before the hand-off.
 	Cancel bool
@@ -274,14 +280,14 @@ type Event struct {
 // Doubt marks a group whose shards may not be those in the shard table.
 type Doubt struct {
 	Group raft.GroupID
-	// Members is true if the group's members are in doubt too, because they may have changed. No replica then
+	// The field Members is true if the group's members are in doubt too, because they may have changed. No replica then
 	// counts as removed.
 	Members bool
 	// Settled is true once the group's shards have been compared with the table. Only Missing and Remake then
 	// remain to be handled.
 	Settled bool
-	// The field Told is true if the group has reported its shards, but cannot be settled yet. It has copies of
-	// shards that it handed off, and the groups that may have received them have not reported.
+	// The field Told is true if the group has already reported its shards, but cannot be settled yet. The group still
+	// has copies of shards that it handed off, and the groups that may have received them have not reported.
 	Told bool
 	// Missing holds the shards that the group should have and does not, sorted.
 	Missing []shardmap.ShardID
@@ -296,4 +302,5 @@ type Lost struct{ Nodes, Groups, Moves Span }
 // Span is a range of IDs: those that are higher than the field After, and not higher than the field Through.
 type Span struct{ After, Through uint64 }
 
-func (s Span) has(id uint64) bool { return id > s.After && id <= s.Through }
+// contains reports whether the range includes the ID.
+func (s Span) contains(id uint64) bool { return id > s.After && id <= s.Through }

@@ -87,7 +87,7 @@ func TestUnreadableCommandStops(t *testing.T) {
 	for _, bad := range [][]byte{nil, {9}, {1, 99}, {1, tagFinish}, append(EncodeCommand(Finish{Operation: 1}), 0)} {
 		records := newMemoryRecords()
 		if s, err := new(State).ApplyEntry(records, 1, 1, [][]byte{bad}, make([]any, 1)); err == nil || s != nil || len(records.values) > 0 {
-			t.Errorf("%x was applied", bad)
+			t.Errorf("the unreadable command %x was applied, want an error", bad)
 		}
 	}
 }
@@ -111,20 +111,20 @@ func TestAStateIsNeverModified(t *testing.T) {
 // Earlier states must not stay in memory, or the config group's memory would grow for as long as it runs.
 func TestStatesAreForgotten(t *testing.T) {
 	s := new(State)
-	var before []weak.Pointer[State]
+	var earlierStates []weak.Pointer[State]
 	for i, c := range bringUpCommands(t) {
 		s = applyStored(t, s, newMemoryRecords(), raft.Index(i+1), int64(i), [][]byte{EncodeCommand(c)}, make([]any, 1))
-		before = append(before, weak.Make(s))
+		earlierStates = append(earlierStates, weak.Make(s))
 	}
 	runtime.GC()
 	kept := 0
-	for _, w := range before[:len(before)-1] {
+	for _, w := range earlierStates[:len(earlierStates)-1] {
 		if w.Value() != nil {
 			kept++
 		}
 	}
 	if kept > 0 {
-		t.Errorf("%d of %d earlier states are still in memory", kept, len(before)-1)
+		t.Errorf("%d of %d earlier states are still in memory", kept, len(earlierStates)-1)
 	}
 	runtime.KeepAlive(s)
 }
@@ -177,9 +177,9 @@ func TestCrashReplayAndSnapshot(t *testing.T) {
 		}
 		want := encodedState(s)
 
-		to := statestore.OpenModel(statestore.NewModel(), func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 2})
-		copySnapshot(t, replica, to)
-		if !slices.Equal(encodedState(restoreFrom(t, to)), want) {
+		follower := statestore.OpenModel(statestore.NewModel(), func() {}).Replica(raft.ReplicaKey{Group: 1, Replica: 2})
+		copySnapshot(t, replica, follower)
+		if !slices.Equal(encodedState(restoreFrom(t, follower)), want) {
 			t.Fatal("the state that came by snapshot differs")
 		}
 
@@ -237,7 +237,7 @@ func TestRestoreRefusesDamage(t *testing.T) {
 		for _, bad := range [][]byte{nil, value[:len(value)-1], append([]byte{recordVersion + 1}, value[1:]...)} {
 			valid.values[key] = bad
 			if _, err := Restore(valid); err == nil {
-				t.Errorf("record %q was read from %x", key, bad)
+				t.Errorf("record %q was read from the damaged bytes %x, want an error", key, bad)
 			}
 		}
 		valid.values[key] = value

@@ -46,8 +46,8 @@ func groupsText(groups []Group) string {
 	return cmp.Or(IDsText(ids), "none")
 }
 
-// takersText lists the groups that can take shards, except for the given group.
-func (s *State) takersText(except raft.GroupID) string {
+// otherTargetsText lists the groups that can take shards, except for the given group.
+func (s *State) otherTargetsText(except raft.GroupID) string {
 	return cmp.Or(IDsText(slices.DeleteFunc(s.servingGroups(), func(id raft.GroupID) bool { return id == except })), "none")
 }
 

@@ -29,24 +29,25 @@ type Access struct {
 // PutUser creates or replaces a user. Its result is nil.
 type PutUser struct {
 	Name, Rules string
-	// The field Before is the revision of the user that the new rules are based on, or 0 for a new user. If the
+	// Before is the revision of the user on which the new rules are based, or 0 for a new user. If the
 	// user's revision differs, the command is refused with ErrUserChanged.
 	Before uint64
-	// The field Told is the text of the rules for the event, without passwords.
+	// Told is the text of the rules without passwords. It appears in the event.
 	Told string
 }
 
 // DeleteUsers deletes the named users that exist. Its result is their number, as an int.
 type DeleteUsers struct{ Names []string }
 
-// Enforce sets whether rights are enforced. Its result is nil.
+// Enforce sets whether the rights of users are enforced. Its result is nil.
 type Enforce struct{ On bool }
 
-// NoteRestore adds an event for a restore, which the data groups carry out by themselves. Its result is nil.
+// NoteRestore adds an event for a restore, of a backup. It only records the event: the data groups carry out the
+// restore by themselves. Its result is nil.
 type NoteRestore struct{ Told string }
 
-// Signed wraps an order with the name of the user who gave it, for its events. Its result is the result of the
-// order.
+// Signed wraps an order with the name of the user who gave it, so that the events of the order can name that user. Its
+// result is the result of the order.
 type Signed struct {
 	User  string
 	Order Command
@@ -87,7 +88,7 @@ func (s *State) access() shardmap.Access {
 	return a
 }
 
-func (d *draft) signed(c Signed) any {
+func (d *draft) applyWithUser(c Signed) any {
 	d.author = c.User
 	defer func() { d.author = "" }()
 	return d.apply(c.Order)

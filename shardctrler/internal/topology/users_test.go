@@ -12,20 +12,20 @@ import (
 
 func TestUsers(t *testing.T) {
 	r := afterBringUp(t)
-	r.must(t, Signed{User: "ops", Order: PutUser{Name: "app", Rules: "on", Told: "on"}})
+	r.mustApply(t, Signed{User: "ops", Order: PutUser{Name: "app", Rules: "on", Told: "on"}})
 	first := r.state.Map()
 	if want := (shardmap.Access{Revision: first.Revision, Users: []shardmap.User{{Name: "app", Rules: "on", Revision: first.Revision}}}); !reflect.DeepEqual(first.Access, want) {
 		t.Fatalf("the map has %+v, want %+v", first.Access, want)
 	}
-	r.refuses(t, PutUser{Name: "app", Rules: "off"}, "just been changed")
-	r.refuses(t, PutUser{Name: "gone", Rules: "off", Before: first.Revision}, "just been changed")
-	r.refuses(t, PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
-	r.must(t, PutUser{Name: "app", Rules: "off", Before: first.Revision})
-	r.must(t, PutUser{Name: "other", Rules: "on"})
-	r.must(t, Signed{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
-	r.must(t, Enforce{On: true})
+	r.wantRefusal(t, PutUser{Name: "app", Rules: "off"}, "just been changed")
+	r.wantRefusal(t, PutUser{Name: "gone", Rules: "off", Before: first.Revision}, "just been changed")
+	r.wantRefusal(t, PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
+	r.mustApply(t, PutUser{Name: "app", Rules: "off", Before: first.Revision})
+	r.mustApply(t, PutUser{Name: "other", Rules: "on"})
+	r.mustApply(t, Signed{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
+	r.mustApply(t, Enforce{On: true})
 	if a := r.state.Map().Access; !a.Enforced || len(a.Users) != 1 || a.Users[0].Name != "other" || a.Revision != uint64(r.state.Revision) {
-		t.Errorf("the map has %+v", a)
+		t.Errorf("the map has %+v, want enforced rights and only the user \"other\", at the latest revision", a)
 	}
 	if first.Access.Users[0].Rules != "on" {
 		t.Error("a published map has changed")
@@ -45,15 +45,15 @@ func TestUsers(t *testing.T) {
 		}
 	}
 	if !reflect.DeepEqual(restored.access(), r.state.access()) || restored.Events[0].User != "root" {
-		t.Errorf("the records have %+v and %+v", restored.access(), restored.Events)
+		t.Errorf("the restored records have the users %+v and the events %+v, want the original users and an event by root", restored.access(), restored.Events)
 	}
 }
 
 func TestAllUsersHaveALimit(t *testing.T) {
 	r, rules := afterBringUp(t), strings.Repeat("x", limits.UserBytesMax-8)
 	for i := range limits.UsersBytesMax / limits.UserBytesMax {
-		r.must(t, PutUser{Name: fmt.Sprint(i), Rules: rules})
+		r.mustApply(t, PutUser{Name: fmt.Sprint(i), Rules: rules})
 	}
-	r.refuses(t, PutUser{Name: "more", Rules: rules}, "all users")
-	r.must(t, PutUser{Name: "0", Rules: rules, Before: r.state.Users[0].Revision})
+	r.wantRefusal(t, PutUser{Name: "more", Rules: rules}, "all users")
+	r.mustApply(t, PutUser{Name: "0", Rules: rules, Before: r.state.Users[0].Revision})
 }

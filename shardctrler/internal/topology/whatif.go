@@ -16,13 +16,14 @@ type WhatIf struct {
 	Command Command
 	// Groups is the number of groups to add after the other changes.
 	Groups int
-	// Lose lists the nodes that fail permanently.
+	// The field Lose lists the nodes that fail permanently.
 	Lose []raft.NodeID
-	// Add holds the zone of each node that joins.
+	// The field Add holds the zone of each node that joins.
 	Add []string
 }
 
-// Foresight is what the planner would do after a change, if nothing else happened and every operation succeeded.
+// Foresight is a forecast of what the planner would do after a change, if nothing else happened and every operation
+// succeeded.
 type Foresight struct {
 	// Shards is sorted by shard.
 	Shards []ShardChange
@@ -31,11 +32,12 @@ type Foresight struct {
 	Leaders  []LeaderChange
 	// Steps holds the planned operations in order, with their reasons.
 	Steps []Operation
-	// Copied is the total size of all moves and new replicas, counted once for each receiving replica.
+	// The field Copied is the total size in bytes of all moves and new replicas, counted once for each receiving
+	// replica.
 	Copied uint64
 	// Nodes is sorted by node. It is empty if no sizes are known.
 	Nodes []NodeChange
-	// Waits lists what would still be missing at the end.
+	// Waits describes the problems that would remain at the end, such as a group without a majority.
 	Waits []string
 }
 
@@ -91,15 +93,15 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 			return Foresight{}, err
 		}
 		id := f.state.LastNode
-		f.now.Nodes = append(f.now.Nodes, ObservedNode{ID: id, Alive: true, Ready: true})
+		f.observed.Nodes = append(f.observed.Nodes, ObservedNode{ID: id, Alive: true, Ready: true})
 	}
 	f.assumeMedianHardware()
 	for _, id := range w.Lose {
-		i := slices.IndexFunc(f.now.Nodes, func(n ObservedNode) bool { return n.ID == id })
+		i := slices.IndexFunc(f.observed.Nodes, func(n ObservedNode) bool { return n.ID == id })
 		if n, ok := s.node(id); !ok || n.State == shardmap.NodeRemoved || i < 0 {
 			return Foresight{}, Invalidf("there is no node %d", id)
 		}
-		f.now.Nodes[i] = ObservedNode{ID: id, Silent: s.Policy.replaceAfter() + DownAfter}
+		f.observed.Nodes[i] = ObservedNode{ID: id, Silent: s.Policy.replaceAfter() + DownAfter}
 	}
 	if w.Command != nil {
 		if err := CheckRoom(f.state, f.observe(), w.Command); err != nil {
@@ -110,9 +112,9 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 		}
 	}
 	if w.Groups != 0 {
-		join, err := Join(f.state, f.observe(), w.Groups, 0)
+		addGroups, err := Join(f.state, f.observe(), w.Groups, 0)
 		if err == nil {
-			err = f.apply(join)
+			err = f.apply(addGroups)
 		}
 		if err != nil {
 			return Foresight{}, err
@@ -140,17 +142,17 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 			return Foresight{}, err
 		}
 	}
-	f.compare(s, &forecast)
-	f.compareBytes(s, &forecast)
+	f.recordChanges(s, &forecast)
+	f.recordBytes(s, &forecast)
 	return forecast, nil
 }
 
-// compare records how the state differs from the given earlier state.
-func (f *dryRun) compare(before *State, forecast *Foresight) {
+// recordChanges records how the state differs from the given earlier state.
+func (f *dryRun) recordChanges(before *State, forecast *Foresight) {
 	after := f.state
 	for i, assignment := range before.Shards {
 		if to := after.Shards[i]; to.Group != assignment.Group {
-			forecast.Shards = append(forecast.Shards, ShardChange{Shard: shardmap.ShardID(i), From: assignment.Group, To: to.Group, Bytes: uint64(f.bytes[i])})
+			forecast.Shards = append(forecast.Shards, ShardChange{Shard: shardmap.ShardID(i), From: assignment.Group, To: to.Group, Bytes: uint64(f.shardBytes[i])})
 		}
 	}
 	for _, g := range after.Groups {
@@ -197,9 +199,9 @@ func nodesOf(members []shardmap.Member) []raft.NodeID {
 	return nodes
 }
 
-// compareBytes records how much was copied, and what the groups and nodes store.
-func (f *dryRun) compareBytes(before *State, forecast *Foresight) {
-	forecast.Copied = uint64(f.copied)
+// recordBytes records how much was copied, and what the groups and nodes store.
+func (f *dryRun) recordBytes(before *State, forecast *Foresight) {
+	forecast.Copied = uint64(f.copiedBytes)
 	groups := f.groupBytes()
 	for i := range forecast.Replicas {
 		forecast.Replicas[i].Bytes = uint64(groups[forecast.Replicas[i].Group])
@@ -209,9 +211,9 @@ func (f *dryRun) compareBytes(before *State, forecast *Foresight) {
 	}
 	stored := f.storedBytes()
 	for _, n := range f.state.Nodes {
-		if n.State != shardmap.NodeRemoved || f.stored[n.ID] > 0 {
+		if n.State != shardmap.NodeRemoved || f.storedAtStart[n.ID] > 0 {
 			forecast.Nodes = append(forecast.Nodes, NodeChange{Node: n.ID, Name: n.Name,
-				Before: uint64(f.stored[n.ID]), After: uint64(stored[n.ID]), Disk: f.now.node(n.ID).Disk.Total})
+				Before: uint64(f.storedAtStart[n.ID]), After: uint64(stored[n.ID]), Disk: f.observed.node(n.ID).Disk.Total})
 		}
 	}
 }

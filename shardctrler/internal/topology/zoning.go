@@ -15,15 +15,17 @@ import (
 type zoning struct {
 	// mixed is true if some nodes have a zone and some have none.
 	mixed bool
-	// avoided is true if the planner avoids the nodes without a zone. It does if most nodes have a zone, and a
-	// group on these alone can survive the loss of any zone.
+	// avoided is true if the planner avoids the nodes without a zone. It avoids them if most nodes have a zone, and a
+	// group with replicas only on those nodes can survive the loss of any zone.
 	avoided bool
-	// incomplete is true if a node without a zone holds data. The zones may then be arriving by a rolling restart.
+	// incomplete is true if a node without a zone holds data. An operator may then be introducing zones by a rolling
+	// restart.
 	incomplete bool
-	// waits is true if the zones are incomplete, and either nodes are still getting their zones, or too few have
-	// one for the planner to avoid the others. Even a group that the loss of a zone would stop is then not
-	// repaired, because the first node of a zone would get a replica of each such group.
-	waits bool
+	// repairsWait is true if the planner postpones moving replicas for the sake of zones, even for a group that the
+	// loss of a zone would stop. Otherwise the first node of a new zone would get a replica of each such group. It is
+	// true if the field incomplete is true, and either nodes are still getting their zones, or the field avoided is
+	// false.
+	repairsWait bool
 }
 
 // zonePauseMax is the longest pause between two nodes of a rolling restart that introduces zones.
@@ -47,35 +49,35 @@ func (s *State) ZonesArriving(now time.Time) bool {
 }
 
 func (p *planner) findZoning() zoning {
-	named := make(map[string]int)
-	withZone, withoutZone, replicas := 0, 0, 0
+	nodesByZone := make(map[string]int)
+	withZone, withoutZone, unzonedReplicas := 0, 0, 0
 	for _, n := range p.state.Nodes {
 		switch {
-		case !p.keeps(n.ID):
+		case !p.keepsReplicas(n.ID):
 		case n.Zone == "":
 			withoutZone++
-			replicas += p.nodeUse(n.ID).count
+			unzonedReplicas += p.nodeUse(n.ID).replicaCount
 		default:
 			withZone++
-			named[n.Zone]++
+			nodesByZone[n.Zone]++
 		}
 	}
 	if !p.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
-	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.Fit(int(p.state.Policy.Replicas), named), incomplete: replicas > 0}
-	z.waits = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
+	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.Fit(int(p.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}
+	z.repairsWait = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
 	return z
 }
 
-// unknown reports whether a node with this zone may be in any zone.
-func (z zoning) unknown(zone string) bool { return z.mixed && zone == "" }
+// isUnknown reports whether a node with this zone may be in any zone.
+func (z zoning) isUnknown(zone string) bool { return z.mixed && zone == "" }
 
 // crowding ranks a zone as the location of a replica: the lower, the safer. It is the number of the group's other
 // replicas in that zone. An unknown zone ranks like the fullest one. If nodes without a zone are avoided, it ranks
 // after the zones that can take another replica safely, and before the rest.
 func (z zoning) crowding(zone string, others []Site) float64 {
-	if !z.unknown(zone) {
+	if !z.isUnknown(zone) {
 		return float64(countIn(others, zone))
 	}
 	fullest := 0
@@ -101,7 +103,7 @@ func countIn(sites []Site, zone string) (n int) {
 
 // crowdingOf is the crowding of one of the voters of a group.
 func (p *planner) crowdingOf(m ObservedMember, voters []ObservedMember) float64 {
-	return p.zoning.crowding(p.zoneOf(m), p.sitesBeside(voters, m.Node))
+	return p.zoning.crowding(p.zoneOf(m), p.sitesExcept(voters, m.Node))
 }
 
 // zoneGain returns by how much the crowding of a voter decreases if it moves from its node into a zone.
@@ -109,26 +111,27 @@ func (p *planner) zoneGain(voters []ObservedMember, from raft.NodeID, zone strin
 	if p.nodeUse(from).zone == zone {
 		return 0
 	}
-	others := p.sitesBeside(voters, from)
+	others := p.sitesExcept(voters, from)
 	return p.zoning.crowding(p.nodeUse(from).zone, others) - p.zoning.crowding(zone, others)
 }
 
-// sitesBeside returns the sites of the members, except the given node.
-func (p *planner) sitesBeside(members []ObservedMember, node raft.NodeID) []Site {
+// sitesExcept returns the sites of the members, except the given node.
+func (p *planner) sitesExcept(members []ObservedMember, node raft.NodeID) []Site {
 	return slices.DeleteFunc(p.sitesOf(members), func(s Site) bool { return s.ID == node })
 }
 
-// fit is like zones.Fit, but counts each voter in an unknown zone as lost with any zone.
-func (z zoning) fit(voters int, nodes map[string]int) bool {
+// survivesAnyZone reports whether the voters can be placed so that the loss of any one zone leaves a majority. A voter
+// on a node without a zone counts as lost together with whichever zone fails.
+func (z zoning) survivesAnyZone(voters int, nodesByZone map[string]int) bool {
 	if !z.mixed {
-		return zones.Fit(voters, nodes)
+		return zones.Fit(voters, nodesByZone)
 	}
 	mayFail := (voters - 1) / 2
-	for unknown := range min(nodes[""], mayFail) + 1 {
-		slots := unknown
-		for zone, n := range nodes {
+	for unzonedVoters := range min(nodesByZone[""], mayFail) + 1 {
+		slots := unzonedVoters
+		for zone, n := range nodesByZone {
 			if zone != "" {
-				slots += min(n, mayFail-unknown)
+				slots += min(n, mayFail-unzonedVoters)
 			}
 		}
 		if slots >= voters {
