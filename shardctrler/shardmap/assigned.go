@@ -23,8 +23,8 @@ func (m *Map) Replicas(node raft.NodeID) iter.Seq[raft.ReplicaKey] {
 
 // First returns the membership that a replica starts with. The group's first replicas are those with which it was
 // created. Each of them starts with all of them as voters. Any other replica gets a membership with epoch 0: it
-// starts empty, and cannot vote until the group's leader adds it. Members are marked as First only until the
-// group's first change, so either all first replicas are marked or none is.
+// starts empty, and cannot vote until the group's leader adds it. The field Member.First is cleared for all members at
+// the group's first membership change, so either all first replicas are marked or none is.
 func (g Group) First(replica raft.ReplicaID) raft.Membership {
 	if !slices.ContainsFunc(g.Members, func(m Member) bool { return m.First && m.Replica == replica }) {
 		return raft.Membership{}
@@ -91,9 +91,9 @@ func (g *Group) LikelyLeaders(hints ...raft.NodeID) (nodes []raft.NodeID) {
 		add(hint)
 	}
 	add(g.Preferred)
-	for _, learners := range [...]bool{false, true} {
+	for _, wantLearners := range [...]bool{false, true} {
 		for _, m := range g.Members {
-			if m.Learner == learners {
+			if m.Learner == wantLearners {
 				add(m.Node)
 			}
 		}

@@ -3,6 +3,9 @@
 // route requests.
 //
 // The shard of a key is the top log2(N) bits of the xxhash64 of its routing key. The number
-// of shards N is a power of two and fixed for the life of the cluster. With the top bits, a
-// future release could double N by splitting each shard in two.
+// of shards N is a power of two and fixed for the life of the cluster. With the top bits, a future release could double
+// N by splitting each shard in two.
+//
+// The controller is the config group, the Raft group that decides which nodes and groups exist. A config is its
+// numbered table that assigns shards to groups. A feature level says what nodes may write, and rises after an upgrade.
 package shardmap

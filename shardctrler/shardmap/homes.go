@@ -6,18 +6,19 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Homes remembers for a few seconds, for each key, the shard in which the last command on that key
-// got its sequence number. That shard's group is the home of the command's transaction: the group
-// that decides whether it commits. Commands on the same keys do not conflict if they all have the
-// same home. The entries are only hints.
+// Homes helps transactions on the same keys to choose the same home. The home of a transaction is the group that
+// decides whether it commits. Transactions on the same keys do not conflict if they all have the same home.
+//
+// The home is the group of the shard in which the transaction got its sequence number. For each key, Homes remembers
+// for a few seconds which shard the last transaction on that key has used. The entries are only hints.
 type Homes struct {
 	// shards is keyed by the hash of the key.
 	shards map[uint64]homeEntry
 }
 
 type homeEntry struct {
-	shard ShardID
-	until time.Time
+	shard     ShardID
+	expiresAt time.Time
 }
 
 const (
@@ -39,5 +40,5 @@ func (h *Homes) Find(key []byte, now time.Time) (shard ShardID, known bool) {
 		return 0, false
 	}
 	entry, ok := h.shards[xxhash.Sum64(key)]
-	return entry.shard, ok && now.Before(entry.until)
+	return entry.shard, ok && now.Before(entry.expiresAt)
 }

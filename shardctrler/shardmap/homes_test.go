@@ -24,6 +24,6 @@ func TestHomes(t *testing.T) {
 		h.Note(fmt.Append(nil, i), 1, now)
 	}
 	if len(h.shards) > homesMax {
-		t.Errorf("%d keys are remembered", len(h.shards))
+		t.Errorf("%d keys are remembered, want at most homesMax", len(h.shards))
 	}
 }

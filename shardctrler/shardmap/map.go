@@ -29,7 +29,8 @@ type Map struct {
 	// CopyRate limits how fast each node copies replicas and shards, in bytes per second. Zero selects the
 	// defaults.
 	CopyRate uint64
-	// RightsTimeout is how long a node serves restricted users without the config group. Zero means forever.
+	// RightsTimeout is how long a node keeps serving users with limited rights while it cannot reach the config group.
+	// Zero means forever.
 	RightsTimeout time.Duration
 	// MasterName is the name that Sentinel clients ask for. Empty means DefaultMasterName.
 	MasterName string
@@ -66,8 +67,8 @@ type Member struct {
 	// First is true if the replica belongs to the group's first membership, and starts with it. Any other replica
 	// starts empty.
 	First bool
-	// Gone is true if the controller withdrew the replica after the group had made it a member. Its node may have
-	// deleted it, and never starts it again.
+	// Gone is true if the group has made the replica a member, but the controller has withdrawn it. Its node may have
+	// deleted the replica, and never starts it again.
 	Gone bool
 }
 
@@ -89,7 +90,8 @@ type Node struct {
 // NodeState is the state of a node as the controller has recorded it.
 type NodeState uint8
 
-// The states of a node. Up and down are observed; an operator decides the others.
+// The states of a node. The controller observes whether a node is up or down. An operator decides that it is drained or
+// removed.
 const (
 	NodeUp NodeState = iota
 	NodeDraining

@@ -39,6 +39,7 @@ func CheckShards(n int) error {
 // '{' and the next '}' if there is one that is not empty, otherwise the whole key. Keys with
 // the same routing key are in the same shard.
 func RoutingKey(key []byte) []byte {
+	// An internal key that belongs to a client's key is routed like that key.
 	key = keyname.Owner(key)
 	brace := bytes.IndexByte(key, '{')
 	if brace < 0 {

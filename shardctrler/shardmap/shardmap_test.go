@@ -44,7 +44,7 @@ func TestDoublingSplits(t *testing.T) {
 		key := rapid.SliceOf(rapid.Byte()).Draw(t, "key")
 		n := 1 << rapid.IntRange(0, 15).Draw(t, "bits")
 		if a, b := Shard(key, n), Shard(key, 2*n); b/2 != a || int(b) >= 2*n {
-			t.Fatalf("shard %d of %d, %d of %d", a, n, b, 2*n)
+			t.Fatalf("a key is in shard %d of %d, but in shard %d of %d, which is not a half of the first", a, n, b, 2*n)
 		}
 	})
 }
@@ -80,10 +80,10 @@ func TestHashTags(t *testing.T) {
 
 func TestCheckShards(t *testing.T) {
 	for n := -2; n <= ShardsMax*2; n++ {
-		good := n == 1 || n == 2 || n == 4 || n == 8 || n == 16 || n == 32 || n == 64 || n == 128 || n == 256 || n == 512 ||
+		isValid := n == 1 || n == 2 || n == 4 || n == 8 || n == 16 || n == 32 || n == 64 || n == 128 || n == 256 || n == 512 ||
 			n == 1024 || n == 2048 || n == 4096 || n == 8192 || n == 16384 || n == 32768 || n == 65536
-		if err := CheckShards(n); (err == nil) != good {
-			t.Fatalf("%d shards: %v", n, err)
+		if err := CheckShards(n); (err == nil) != isValid {
+			t.Fatalf("CheckShards(%d) returned %v, want nil only for a power of two within the limits", n, err)
 		} else if err != nil && !strings.Contains(err.Error(), fmt.Sprint(n)) {
 			t.Fatalf("%q does not say what is wrong", err)
 		}
@@ -108,17 +108,17 @@ func TestLookups(t *testing.T) {
 	for _, key := range []string{"", "a", "b", "{a}x", "zzz"} {
 		s, a := m.Owner([]byte(key))
 		if s != Shard([]byte(key), 4) || a != m.Shards[s] {
-			t.Errorf("owner of %q: shard %d, %+v", key, s, a)
+			t.Errorf("Owner(%q) returned shard %d and %+v, want the key's shard and its assignment", key, s, a)
 		}
 	}
 	if g, ok := m.Group(3); !ok || g.Preferred != 1 {
-		t.Errorf("group 3: %+v %v", g, ok)
+		t.Errorf("Group(3) returned %+v, %v; want the group with the preferred leader 1", g, ok)
 	}
 	if _, ok := m.Group(4); ok {
 		t.Error("group 4 was found")
 	}
 	if n, ok := m.Node(2); !ok || n.Name != "b" || n.State.String() != "down" {
-		t.Errorf("node 2: %+v %v", n, ok)
+		t.Errorf("Node(2) returned %+v, %v; want node b, which is down", n, ok)
 	}
 	if _, ok := m.Node(0); ok {
 		t.Error("node 0 was found")
@@ -131,16 +131,16 @@ func TestAssigned(t *testing.T) {
 		t.Fatalf("node 2 has to run %v, want %v", got, want)
 	}
 	if got := slices.Collect(m.Replicas(9)); got != nil {
-		t.Errorf("node 9 has to run %v", got)
+		t.Errorf("node 9 has to run %v, want nothing", got)
 	}
 	voters := []raft.Member{{Replica: 1, Node: 1}, {Replica: 2, Node: 2}}
-	second, _ := m.Group(2)
-	if first := second.First(2); first.Epoch != 1 || !slices.Equal(first.Voters, voters) {
-		t.Errorf("a first replica starts with %+v", first)
+	group2, _ := m.Group(2)
+	if first := group2.First(2); first.Epoch != 1 || !slices.Equal(first.Voters, voters) {
+		t.Errorf("a first replica starts with %+v, want epoch 1 and all first replicas as voters", first)
 	}
 	for key := range m.Replicas(3) {
 		if g, _ := m.Group(key.Group); g.First(key.Replica).Epoch != 0 {
-			t.Errorf("a later replica starts with %+v", g.First(key.Replica))
+			t.Errorf("a replica that was added later starts with %+v, want epoch 0", g.First(key.Replica))
 		}
 	}
 }
@@ -160,7 +160,7 @@ func TestMerge(t *testing.T) {
 	before := slices.Clone(newer.Shards)
 	for _, m := range []*Map{Merge(old, newer), Merge(newer, old)} {
 		if m.Revision != 8 || m.Shards[0] != (Assignment{3, 2}) || m.Shards[3] != (Assignment{3, 4}) {
-			t.Errorf("merged %+v", m)
+			t.Errorf("Merge returned %+v, want revision 8 and the higher generation of each shard", m)
 		}
 	}
 	if !slices.Equal(before, newer.Shards) || old.Shards[3] != (Assignment{3, 4}) {
