@@ -19,10 +19,11 @@ import (
 
 var errNoUsersYet = topology.Stalef("there are no users until the upgrade of the cluster is finished: run flotilla upgrade finish")
 
-// ChangeAccess creates, changes or deletes users, switches the enforcement of their rights, or records a restore.
+// ChangeAccess creates, changes or deletes users, turns the enforcement of their rights on or off, or records the
+// restore of a backup as an event.
 // It is a method of the Access service.
 func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
+	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
 		return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.ChangeAccessResponse, error) {
 			return c.changeAccess(ctx, r)
 		}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ChangeAccessResponse, error) {
@@ -41,7 +42,7 @@ func (c *Controller) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 
 // changeAccess applies the request on the leader of the config group.
 func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
-	outcome, s, err := c.decide(ctx, order{subject: accessSubject(r),
+	outcome, s, err := c.decideOrder(ctx, order{subject: accessSubject(r),
 		command: func(s *topology.State) (topology.Command, error) { return accessCommand(s, r) }})
 	if err != nil {
 		return nil, err
@@ -49,6 +50,7 @@ func (c *Controller) changeAccess(ctx context.Context, r *flotillav1.ChangeAcces
 	return &flotillav1.ChangeAccessResponse{Revision: s.Access.Revision, Deleted: uint32(outcome.Deleted)}, nil
 }
 
+// accessSubject returns the subject of the order, which names what it changes.
 func accessSubject(r *flotillav1.ChangeAccessRequest) string {
 	switch deleted := r.GetDeleteUsers().GetNames(); {
 	case r.GetSetUser() != nil:
@@ -69,15 +71,15 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeAccessRequest_SetUser:
 		name := string(change.SetUser.GetName())
-		before, _ := s.User(name)
-		rules, err := access.Edit(name, before.Rules, toStrings(change.SetUser.GetRules()))
+		oldUser, _ := s.User(name)
+		rules, err := access.Edit(name, oldUser.Rules, toStrings(change.SetUser.GetRules()))
 		switch {
 		case err != nil:
 			return nil, topology.Invalidf("%v", err)
-		case rules == before.Rules:
+		case rules == oldUser.Rules:
 			return nil, nil
 		}
-		return topology.PutUser{Name: name, Rules: rules, Before: before.Revision, Told: redactRules(rules)}, nil
+		return topology.PutUser{Name: name, Rules: rules, Before: oldUser.Revision, Told: redactRules(rules)}, nil
 	case *flotillav1.ChangeAccessRequest_DeleteUsers:
 		var existing []string
 		for _, name := range toStrings(change.DeleteUsers.GetNames()) {
@@ -97,6 +99,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 	return nil, topology.Invalidf("the request names no change")
 }
 
+// describeRestore returns the text of the event for a restore, or for another reason to close the cluster to clients.
 func describeRestore(r *flotillav1.RestoreNote) string {
 	switch {
 	case r.GetAbandoned():

@@ -25,29 +25,29 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// settled returns nil if the cluster matches the Init request: the groups exist and have all shards, and the config
-// group has its replicas.
-func (f *fakeCluster) settled(nodes, groups, shards, voters int) error {
+// checkSettled returns nil if the cluster matches the Init request: the groups exist and have all shards, and the
+// config group has its replicas.
+func (f *fakeCluster) checkSettled(nodes, groups, shards, voters int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	born, total := 0, 0
+	bornGroups, totalShards := 0, 0
 	for id, g := range f.groups {
 		if id == raft.ConfigGroup {
 			if len(g.membership.Voters) != voters || len(g.membership.Learners) != 0 {
-				return fmt.Errorf("config group: %d voters %d learners", len(g.membership.Voters), len(g.membership.Learners))
+				return fmt.Errorf("the config group has %d voters and %d learners, which is not its final membership", len(g.membership.Voters), len(g.membership.Learners))
 			}
 			continue
 		}
 		if g.shards != nil {
-			born++
-			total += len(g.shards)
+			bornGroups++
+			totalShards += len(g.shards)
 		}
 		if g.births > 1 {
-			f.t.Errorf("group %d was born %d times", id, g.births)
+			f.t.Errorf("group %d was born %d times, want once", id, g.births)
 		}
 	}
-	if born != groups || total != shards {
-		return fmt.Errorf("%d groups born with %d shards", born, total)
+	if bornGroups != groups || totalShards != shards {
+		return fmt.Errorf("only %d groups have received their first shards, %d in all", bornGroups, totalShards)
 	}
 	for _, n := range f.nodes {
 		if !n.alive {
@@ -55,11 +55,11 @@ func (f *fakeCluster) settled(nodes, groups, shards, voters int) error {
 		}
 		m := n.ctrl.Maps().Current()
 		if m == nil || len(m.Nodes) != nodes || m.Config != 1 {
-			return fmt.Errorf("%s has no such map", n.reg.Name)
+			return fmt.Errorf("%s has no map yet that lists all nodes and has config 1", n.reg.Name)
 		}
 		for _, a := range m.Shards {
 			if a.Group < 2 || a.Generation != 1 {
-				return fmt.Errorf("%s: a shard is %+v", n.reg.Name, a)
+				return fmt.Errorf("in the map of %s, a shard is assigned to %+v, want a data group and generation 1", n.reg.Name, a)
 			}
 		}
 		if n.machine != nil && slices.ContainsFunc(n.machine.State().Groups, func(g topology.Group) bool { return !g.Born && g.ID != raft.ConfigGroup }) {
@@ -67,7 +67,7 @@ func (f *fakeCluster) settled(nodes, groups, shards, voters int) error {
 		}
 		g, _ := m.Group(raft.ConfigGroup)
 		if len(g.Members) != voters || slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Learner }) {
-			return fmt.Errorf("%s sees config members %v", n.reg.Name, g.Members)
+			return fmt.Errorf("in the map of %s, the config group has the members %v, which is not its final membership", n.reg.Name, g.Members)
 		}
 	}
 	return nil
@@ -81,7 +81,7 @@ func mustInit(t *testing.T, n *fakeNode, r *flotillav1.InitRequest) *flotillav1.
 	t.Helper()
 	answer, err := n.controller().Init(context.Background(), r)
 	if err != nil {
-		t.Fatalf("init: %v", err)
+		t.Fatalf("Init failed: %v", err)
 	}
 	return answer
 }
@@ -89,8 +89,8 @@ func mustInit(t *testing.T, n *fakeNode, r *flotillav1.InitRequest) *flotillav1.
 func waitSettled(t *testing.T, f *fakeCluster, limit time.Duration, nodes, groups, shards, voters int) time.Duration {
 	t.Helper()
 	began := time.Now()
-	if err := wait.Poll(limit, func() error { return f.settled(nodes, groups, shards, voters) }); err != nil {
-		t.Fatalf("not settled %v\n%s", err, f.describe())
+	if err := wait.Poll(limit, func() error { return f.checkSettled(nodes, groups, shards, voters) }); err != nil {
+		t.Fatalf("the cluster has not reached the requested layout: %v\n%s", err, f.describe())
 	}
 	return time.Since(began)
 }
@@ -127,12 +127,12 @@ func TestBringUp(t *testing.T) {
 		f.add("c", "z3")
 		answer := mustInit(t, a, initRequest(256, 3, 4))
 		if answer.Warning == "" || len(answer.ClusterId) != 36 {
-			t.Errorf("init answered %v", answer)
+			t.Errorf("Init returned %v, want a warning and a UUID as the cluster ID", answer)
 		}
 		took := waitSettled(t, f, 5*time.Second, 3, 4, 256, 3)
 		// The time includes two elections of 100 ms: one of the config group, and one of the other groups.
 		if took > 600*time.Millisecond {
-			t.Errorf("bring-up took %v", took)
+			t.Errorf("bring-up took %v, want at most 600 ms", took)
 		}
 		f.checkLeadersEven(t)
 	})
@@ -173,10 +173,10 @@ func TestBringUpGrowsToFive(t *testing.T) {
 		}
 		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
 		f.add("d", "z0")
-		waitFor(t, "four nodes", time.Second, func() bool { return f.settled(4, 2, 64, 3) == nil })
+		waitFor(t, "four nodes", time.Second, func() bool { return f.checkSettled(4, 2, 64, 3) == nil })
 		time.Sleep(3 * time.Second)
-		if err := f.settled(4, 2, 64, 3); err != nil {
-			t.Fatalf("four nodes: %v", err)
+		if err := f.checkSettled(4, 2, 64, 3); err != nil {
+			t.Fatalf("three seconds after a fourth node has joined: %v", err)
 		}
 		f.add("e", "z2")
 		waitSettled(t, f, 5*time.Second, 5, 2, 64, 5)
@@ -186,13 +186,13 @@ func TestBringUpGrowsToFive(t *testing.T) {
 // TestBringUpCrashingTheLeader crashes the config group's leader before or after each proposal of the bring-up, and
 // again three proposals later.
 func TestBringUpCrashingTheLeader(t *testing.T) {
-	for number := range 24 {
+	for crashAt := range 24 {
 		for _, applied := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%d-%v", number, applied), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%d-%v", crashAt, applied), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) {
 					f := newFakeCluster(t)
-					f.crash = func(proposal int, after bool) bool {
-						return (proposal == number || proposal == number+3) && after == applied
+					f.shouldCrash = func(proposal int, isApplied bool) bool {
+						return (proposal == crashAt || proposal == crashAt+3) && isApplied == applied
 					}
 					defer f.close()
 					a := f.add("a", "z1")
@@ -204,7 +204,7 @@ func TestBringUpCrashingTheLeader(t *testing.T) {
 							break
 						}
 						if time.Since(began) > 30*time.Second {
-							t.Fatalf("init: %v", err)
+							t.Fatalf("Init still fails after 30 s: %v", err)
 						}
 						time.Sleep(50 * time.Millisecond)
 					}
@@ -244,7 +244,7 @@ func (f *fakeCluster) checkHistory(t *testing.T) {
 			t.Errorf("got %d configs, want 1", len(s.Configs))
 		}
 		if !reflect.DeepEqual(s, states[0]) {
-			t.Errorf("replicas differ")
+			t.Errorf("the replicas of the config group have different states")
 		}
 	}
 }
@@ -257,16 +257,16 @@ func TestInitIsRefused(t *testing.T) {
 		ctx := context.Background()
 		for _, invalid := range []*flotillav1.InitRequest{initRequest(100, 3, 4), initRequest(256, 0, 4), initRequest(256, 10, 4), initRequest(4, 3, 5), initRequest(0, 3, 1), initRequest(1<<20, 3, 1)} {
 			if _, err := a.controller().Init(ctx, invalid); status.Code(err) != codes.InvalidArgument {
-				t.Errorf("%v: %v", invalid, err)
+				t.Errorf("Init with the invalid request %v returned %v, want InvalidArgument", invalid, err)
 			}
 		}
 		if _, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{}); status.Code(err) != codes.Unavailable || !strings.Contains(err.Error(), "flotilla init") {
-			t.Errorf("status before init: %v", err)
+			t.Errorf("GetStatus before Init returned %v, want Unavailable with the advice to run flotilla init", err)
 		}
 		mustInit(t, a, initRequest(256, 3, 4))
 		for _, n := range []*fakeNode{a, b} {
 			if _, err := n.controller().Init(ctx, initRequest(256, 3, 4)); status.Code(err) != codes.FailedPrecondition {
-				t.Errorf("a second init at %s: %v", n.reg.Name, err)
+				t.Errorf("a second Init at %s returned %v, want FailedPrecondition", n.reg.Name, err)
 			}
 		}
 		if got := a.machine.State(); len(got.Nodes) > 2 || got.Policy.Groups != 4 || len(got.Shards) != 256 {
@@ -287,17 +287,17 @@ func TestRegisterIsRefused(t *testing.T) {
 		if status.Code(err) != codes.AlreadyExists || !strings.Contains(err.Error(), "flotilla node remove a") {
 			t.Errorf("a known name with another random id: %v", err)
 		}
-		again, err := b.controller().Register(ctx, &flotillav1.RegisterRequest{Protocol: protocol.Highest, RandomId: "random-b", Name: "b", Addr: "b:7000"})
-		if err != nil || again.NodeId != 2 {
-			t.Errorf("register again: %v %v", again, err)
+		response, err := b.controller().Register(ctx, &flotillav1.RegisterRequest{Protocol: protocol.Highest, RandomId: "random-b", Name: "b", Addr: "b:7000"})
+		if err != nil || response.NodeId != 2 {
+			t.Errorf("registering node b again returned %v, %v; want node ID 2", response, err)
 		}
 		_, err = b.controller().Register(ctx, &flotillav1.RegisterRequest{Protocol: protocol.Highest, RandomId: "random-b", Name: "b", Addr: "b:7000", ClusterId: "another"})
 		if status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("another cluster: %v", err)
+			t.Errorf("registering a node of another cluster returned %v, want FailedPrecondition", err)
 		}
 		_, err = b.controller().Register(ctx, &flotillav1.RegisterRequest{Protocol: protocol.Highest, RandomId: "new", Name: "new", Addr: "b:7000", NodeId: 9})
 		if status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("an unknown node id: %v", err)
+			t.Errorf("registering an unknown node ID returned %v, want FailedPrecondition", err)
 		}
 		next := protocol.Ours().Current + 1
 		_, err = b.controller().Register(ctx, &flotillav1.RegisterRequest{RandomId: "new", Name: "new", Addr: "x:1", Protocol: next, OldestProtocol: next})
@@ -327,7 +327,7 @@ func TestRefusalOfAnotherBuildIsLoggedOnce(t *testing.T) {
 		}
 	}
 	if got := strings.Count(log.String(), "node refused"); got != 1 {
-		t.Errorf("logged %d times:\n%s", got, log.String())
+		t.Errorf("the refusal was logged %d times, want once:\n%s", got, log.String())
 	}
 }
 
@@ -417,18 +417,18 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 		ctx := context.Background()
 		linearMap, err := d.controller().GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: true})
 		if err != nil || len(linearMap.Nodes) != 4 {
-			t.Errorf("linearizable map at d: %v", err)
+			t.Errorf("a linearizable GetMap at node d did not return four nodes; error: %v", err)
 		}
 		config, err := d.controller().GetConfig(ctx, &flotillav1.GetConfigRequest{})
 		if err != nil || config.Num != 1 || len(config.Shards) != 16 || len(config.Groups) != 2 {
-			t.Errorf("config at d: %v %v", config, err)
+			t.Errorf("GetConfig at node d returned %v, %v; want config 1 with 16 shards and 2 groups", config, err)
 		}
 		if _, err := d.controller().GetConfig(ctx, &flotillav1.GetConfigRequest{Num: 2}); status.Code(err) != codes.NotFound {
-			t.Errorf("config 2: %v", err)
+			t.Errorf("GetConfig for config 2 returned %v, want NotFound", err)
 		}
 		events, err := d.controller().ListEvents(ctx, &flotillav1.ListEventsRequest{Limit: 3})
 		if err != nil || len(events.Events) != 3 {
-			t.Errorf("events at d: %v %v", events, err)
+			t.Errorf("ListEvents at node d returned %v, %v; want 3 events", events, err)
 		}
 		for _, want := range []struct {
 			key            raft.ReplicaKey
@@ -436,7 +436,7 @@ func TestWatchFollowsWithoutReplica(t *testing.T) {
 		}{{raft.ReplicaKey{Group: 2, Replica: 1}, false, true}, {raft.ReplicaKey{Group: 2, Replica: 9}, false, false}, {raft.ReplicaKey{Group: 99, Replica: 1}, false, false}} {
 			got, err := d.controller().ReplicaState(ctx, &flotillav1.ReplicaStateRequest{Group: uint64(want.key.Group), ReplicaId: uint64(want.key.Replica)})
 			if err != nil || got.Removed != want.removed || got.Known != want.known {
-				t.Errorf("%v: %v %v", want.key, got, err)
+				t.Errorf("ReplicaState of replica %v returned the wrong result: %v, %v", want.key, got, err)
 			}
 		}
 	})
@@ -457,11 +457,11 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 		if f.groups[raft.ConfigGroup].leader == b.identity.Node {
 			leader, other = b, a
 		}
-		other.lags = true
+		other.isLagging = true
 		f.mu.Unlock()
 		g, _ := leader.machine.State().Group(2)
-		kept := slices.DeleteFunc(slices.Clone(g.Members), func(m shardmap.Member) bool { return m.Replica == 1 })
-		if _, err := leader.controller().propose(t.Context(), topology.Observe{Group: 2, Epoch: g.Epoch + 1, Members: kept}); err != nil {
+		remaining := slices.DeleteFunc(slices.Clone(g.Members), func(m shardmap.Member) bool { return m.Replica == 1 })
+		if _, err := leader.controller().propose(t.Context(), topology.Observe{Group: 2, Epoch: g.Epoch + 1, Members: remaining}); err != nil {
 			t.Fatal(err)
 		}
 		if removed, _ := other.machine.State().Removed(raft.ReplicaKey{Group: 2, Replica: 1}); removed {
@@ -469,7 +469,7 @@ func TestALaggingReplicaDoesNotSayWhatIsGone(t *testing.T) {
 		}
 		got, err := other.controller().ReplicaState(t.Context(), &flotillav1.ReplicaStateRequest{Group: 2, ReplicaId: 1})
 		if err != nil || !got.Removed || !got.Known {
-			t.Errorf("a replica that was removed: %v, %v", got, err)
+			t.Errorf("ReplicaState of a removed replica returned %v, %v; want known and removed", got, err)
 		}
 		got, err = other.controller().ReplicaState(t.Context(), &flotillav1.ReplicaStateRequest{Group: 2, ReplicaId: uint64(g.LastReplica) + 1})
 		if err != nil || got.Removed || got.Known {
@@ -490,7 +490,7 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 		f.mu.Lock()
 		leaderIndex := slices.IndexFunc(nodes, func(n *fakeNode) bool { return n.identity.Node == f.groups[raft.ConfigGroup].leader })
 		leader, other := nodes[leaderIndex], nodes[(leaderIndex+1)%3]
-		other.severed = true
+		other.isSevered = true
 		f.mu.Unlock()
 		g, _ := leader.machine.State().Group(2)
 		if _, err := leader.controller().propose(t.Context(), topology.Observe{Group: 2, Epoch: g.Epoch + 1, Members: g.Members[:2]}); err != nil {
@@ -507,7 +507,7 @@ func TestAReplicaThatHearsNothingIsNotBelieved(t *testing.T) {
 			t.Error("the outdated replica still counts as fresh")
 		}
 		f.mu.Lock()
-		other.severed = false
+		other.isSevered = false
 		f.mu.Unlock()
 		waitFor(t, "the local replica to count as fresh", 5*time.Second, func() bool { _, fresh := other.controller().local(); return fresh })
 	})
@@ -524,20 +524,20 @@ func TestStatusAnswersAnyway(t *testing.T) {
 		ctx := context.Background()
 		s, err := nodes[2].controller().GetStatus(ctx, &flotillav1.GetStatusRequest{Shards: true})
 		if err != nil || len(s.Nodes) != 3 || len(s.Groups) != 5 || len(s.Shards) != 16 || len(s.WaitingFor) != 0 {
-			t.Fatalf("status: %v %v", s, err)
+			t.Fatalf("GetStatus returned %v, %v; want 3 nodes, 5 groups, 16 shards and nothing to wait for", s, err)
 		}
 		for _, shard := range s.Shards {
 			if shard.Keys != 7 || shard.State != "owned" {
-				t.Errorf("shard %v", shard)
+				t.Errorf("the status has the shard %v, want it owned, with 7 keys", shard)
 			}
 		}
 		for _, g := range s.Groups {
 			if g.LeaderNode == 0 || g.Term <= 0 || len(g.Replicas) != 3 {
-				t.Errorf("group %v", g)
+				t.Errorf("the status has the group %v, want a leader, a term and 3 replicas", g)
 			}
 		}
 		if len(s.TxnWaits) != 3 || s.TxnWaits[0].Group != 3 || s.TxnWaits[2].Group != 5 {
-			t.Errorf("transactions that wait: %v", s.TxnWaits)
+			t.Errorf("the status lists the waiting transactions %v, want one each for groups 3 to 5", s.TxnWaits)
 		}
 		nodes[1].crash()
 		began := time.Now()
@@ -546,11 +546,11 @@ func TestStatusAnswersAnyway(t *testing.T) {
 			t.Fatalf("status with a dead node: %v after %v", err, took)
 		}
 		if down := s.Nodes[nodes[1].identity.Node-1]; down.Leaders != -1 || down.Replicas != -1 || down.Node.State != "down" {
-			t.Errorf("the dead node: %v", down)
+			t.Errorf("the status shows the dead node as %v, want it down, with unknown counts", down)
 		}
 		for _, g := range s.Groups {
 			if g.LeaderNode == 0 && (g.Term != -1 || g.Replicas[0].MatchLag != -1) {
-				t.Errorf("a group without a leader: %v", g)
+				t.Errorf("the status shows a group without a leader as %v, want an unknown term and lag", g)
 			}
 		}
 	})
@@ -572,7 +572,7 @@ func TestTransferOnRequest(t *testing.T) {
 			t.Errorf("to a node that has no replica: %v", err)
 		}
 		if answer, err := nodes[1].controller().Execute(ctx, transferTo(3)); err != nil || !answer.Accepted {
-			t.Fatalf("transfer request: %v %v", answer, err)
+			t.Fatalf("the request for a transfer returned %v, %v; want it accepted", answer, err)
 		}
 		leads := func() bool { f.mu.Lock(); defer f.mu.Unlock(); return f.groups[2].leader == 3 }
 		waitFor(t, "node 3 leads group 2", 10*time.Second, leads)
@@ -601,13 +601,13 @@ func TestStoppingNodeGetsNoLeadershipBack(t *testing.T) {
 			}
 		}
 		f.mu.Unlock()
-		f.changed()
+		f.notifyAll()
 		for range 200 {
 			time.Sleep(100 * time.Millisecond)
 			f.mu.Lock()
 			for id, g := range f.groups {
 				if g.leader == 1 {
-					t.Errorf("group %d was handed back", id)
+					t.Errorf("the stopping node has got the leadership of group %d back", id)
 				}
 			}
 			f.mu.Unlock()
@@ -625,21 +625,21 @@ func TestExecuteRefuses(t *testing.T) {
 		ctx := context.Background()
 		transfer := &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: 1}}
 		if _, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: "another", OperationId: 1, Group: 2, Operation: transfer}); status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("another cluster: %v", err)
+			t.Errorf("an operation for another cluster returned %v, want FailedPrecondition", err)
 		}
 		if _, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{OperationId: 1, Group: 2, Operation: transfer}); status.Code(err) != codes.InvalidArgument {
-			t.Errorf("no cluster: %v", err)
+			t.Errorf("an operation without a cluster ID returned %v, want InvalidArgument", err)
 		}
 		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 77, Operation: transfer}); err != nil || answer.Accepted {
-			t.Errorf("no such group: %v %v", answer, err)
+			t.Errorf("an operation on an unknown group returned %v, %v; want it not accepted", answer, err)
 		}
 		stale := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}, {ReplicaId: 2, NodeId: 2}}}}
 		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: stale}); err != nil || answer.Accepted {
-			t.Errorf("an outdated epoch: %v %v", answer, err)
+			t.Errorf("a membership change for an outdated epoch returned %v, %v; want it not accepted", answer, err)
 		}
-		applied := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}
-		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: applied}); err != nil || !answer.Accepted {
-			t.Errorf("a change that was made: %v %v", answer, err)
+		alreadyApplied := &flotillav1.ExecuteRequest_ChangeMembership{ChangeMembership: &flotillav1.ChangeMembership{Members: []*flotillav1.GroupMember{{ReplicaId: 1, NodeId: 1}}}}
+		if answer, err := a.controller().Execute(ctx, &flotillav1.ExecuteRequest{ClusterId: a.identity.ClusterID, OperationId: 1, Group: 2, Epoch: 0, Operation: alreadyApplied}); err != nil || !answer.Accepted {
+			t.Errorf("a membership change that was already made returned %v, %v; want it accepted", answer, err)
 		}
 	})
 }
@@ -664,7 +664,7 @@ func TestForwardingIsPatient(t *testing.T) {
 				}
 			})
 		if answer != "done" || err != nil {
-			t.Errorf("%q, %v", answer, err)
+			t.Errorf("the slow forwarded call returned %q, %v; want it to succeed", answer, err)
 		}
 	})
 }
@@ -681,12 +681,12 @@ func TestForwardingIsBounded(t *testing.T) {
 		began := time.Now()
 		_, err := b.controller().GetConfig(context.Background(), &flotillav1.GetConfigRequest{})
 		if took := time.Since(began); status.Code(err) != codes.Unavailable || took > callTimeout+time.Second {
-			t.Errorf("%v after %v", err, took)
+			t.Errorf("GetConfig without a leader returned %v after %v, want Unavailable within callTimeout", err, took)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
 		defer cancel()
 		if _, err := b.controller().GetConfig(ctx, &flotillav1.GetConfigRequest{}); err == nil || errors.Is(err, context.Canceled) {
-			t.Errorf("with a deadline: %v", err)
+			t.Errorf("GetConfig without a leader and with a deadline returned %v, want an error other than Canceled", err)
 		}
 	})
 }

@@ -10,8 +10,8 @@ import (
 	"google.golang.org/grpc/status"
 )
 
-// An address does not identify a node, because a node of another cluster may have taken it over. That cluster also
-// has a group 2, and would report our replicas of that group as removed. Every call between controllers therefore
+// An address does not identify a node, because a node of another cluster may have taken it over. That cluster uses the
+// same group IDs, so it could report the replicas of this cluster as removed. Every call between controllers therefore
 // carries the cluster ID.
 
 // clusterKey is the header with the cluster ID.
@@ -24,13 +24,13 @@ type clusterConn struct {
 }
 
 // Invoke implements grpc.ClientConnInterface.
-func (n clusterConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
-	return n.ClientConnInterface.Invoke(metadata.AppendToOutgoingContext(ctx, clusterKey, n.cluster), method, args, reply, opts...)
+func (c clusterConn) Invoke(ctx context.Context, method string, args, reply any, opts ...grpc.CallOption) error {
+	return c.ClientConnInterface.Invoke(metadata.AppendToOutgoingContext(ctx, clusterKey, c.cluster), method, args, reply, opts...)
 }
 
 // NewStream implements grpc.ClientConnInterface.
-func (n clusterConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
-	return n.ClientConnInterface.NewStream(metadata.AppendToOutgoingContext(ctx, clusterKey, n.cluster), desc, method, opts...)
+func (c clusterConn) NewStream(ctx context.Context, desc *grpc.StreamDesc, method string, opts ...grpc.CallOption) (grpc.ClientStream, error) {
+	return c.ClientConnInterface.NewStream(metadata.AppendToOutgoingContext(ctx, clusterKey, c.cluster), desc, method, opts...)
 }
 
 // dial connects to the controller at an address. Nodes of other clusters will refuse
@@ -62,8 +62,7 @@ func (c *Controller) ServerOptions() []grpc.ServerOption {
 	}
 }
 
-// checkCaller refuses a call that is meant for another cluster. The caller should then
-// try another node.
+// checkCaller refuses a call that is meant for another cluster. The code Unavailable makes the caller try another node.
 func (c *Controller) checkCaller(ctx context.Context) error {
 	target := metadata.ValueFromIncomingContext(ctx, clusterKey)
 	if ownCluster := c.identity().ClusterID; len(target) > 0 && target[0] != ownCluster {

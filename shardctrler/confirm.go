@@ -10,16 +10,16 @@ import (
 // confirmEvery is the minimum interval between two read barriers on the config group, and also their timeout.
 const confirmEvery = time.Second
 
-// confirm checks whether this node's replica of the config group is up to date. A replica that has missed its own
-// removal hears nothing from the leader, just like a member of an idle group, and cannot tell which it is. So
-// confirm runs a read barrier (a linearizable read) whenever MapSource.Refresh asks for a newer map. While the
-// barrier times out, the map comes from other nodes.
-func (c *Controller) confirm(ctx context.Context) {
+// confirmReplica checks whether this node's replica of the config group is up to date. A replica that has missed its
+// own removal hears nothing from the leader. A member of an idle group hears nothing either, so the replica cannot tell
+// whether it was removed. Therefore confirmReplica runs a read barrier (a linearizable read) whenever MapSource.Refresh
+// asks for a newer map. As long as the barriers time out, the node fetches the map from other nodes.
+func (c *Controller) confirmReplica(ctx context.Context) {
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.maps.wanted:
+		case <-c.maps.wakeConfirmer:
 		}
 		for !c.confirmOnce(ctx) {
 			sleep(ctx, confirmEvery)

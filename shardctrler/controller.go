@@ -28,16 +28,18 @@ type Options struct {
 	Home   Home
 	Shards Shards
 	Peers  Peers
-	// Meet contacts the join addresses again, so that Peers learns of the nodes there. It returns the nodes that
-	// Peers cannot know, and the addresses at which no node responded. It is nil if there are no join addresses.
+	// The function Meet contacts the addresses of the flag --join again, so that Options.Peers learns of the nodes
+	// there. It returns the nodes that it found but that Options.Peers does not list, and the addresses at which no
+	// node responded. It is nil if there are no join addresses.
 	Meet func(context.Context) (others []Peer, silent []string)
-	// Silent returns the join addresses at which no node has responded. It is nil if there are no join addresses.
+	// The function Silent returns the join addresses at which no node has responded. It is nil if there are no join
+	// addresses.
 	Silent func() []string
 	Dial   Dialer
 	// Alive reports whether a node responds. Only the leader of the config group calls it.
 	Alive func(raft.NodeID) bool
-	// Heard reports whether a node responds to the pings of this or any other node. The controller waits longer for
-	// the report of such a node. Heard may be nil.
+	// The function Heard reports whether a node responds to the pings of this or any other node. The controller waits
+	// longer for the report of such a node. It may be nil.
 	Heard func(raft.NodeID) bool
 	// Ready reports whether the node serves everything it should, and otherwise what it
 	// waits for. It is called for each node report.
@@ -47,7 +49,8 @@ type Options struct {
 	Warnings func() []string
 	// Concerns is like Warnings, but also gives the kind and severity of each item. It may be nil.
 	Concerns func() []*flotillav1.Concern
-	// Vitals returns a new measurement for each node report. It may be nil.
+	// Vitals measures the node's use of CPU and memory, and similar figures. It is called for each node report. It may
+	// be nil.
 	Vitals func() *flotillav1.Vitals
 	// Failures lists the latest failures of this node, the oldest first. A node that keeps failing is put
 	// on probation. It is called for each node report, and may be nil.
@@ -71,11 +74,12 @@ type Options struct {
 	LastMap []byte
 	// SaveMap stores a map for the next start. It may be nil.
 	SaveMap func([]byte) error
-	// Users is updated with the users of each new map. If it is nil, the controller creates its own.
+	// Users is the node's table of users, which the controller updates from each new map. If it is nil, the controller
+	// creates a table itself.
 	Users  *access.Users
 	Logger *slog.Logger
-	// Levels are the feature levels of this node. If it is nil, the controller uses the levels of this build and
-	// prepares no files.
+	// Levels are the feature levels of this node. If it is nil, the controller uses the levels of this build and does
+	// not mark the node's files when the level rises.
 	Levels *protocol.Levels
 }
 
@@ -107,10 +111,10 @@ type Controller struct {
 	proposalSem chan struct{}
 	// upgradeSem is a semaphore that is held while this node raises the feature level.
 	upgradeSem chan struct{}
-	// refusals remembers refused registrations, so that each is logged only once.
-	refusals  protocol.Refusals
-	revisions revisions
-	orders    orderQueue
+	// loggedRefusals remembers refused registrations, so that each is logged only once.
+	loggedRefusals protocol.Refusals
+	revisions      revisionTracker
+	orders         orderQueue
 
 	stop context.CancelFunc
 	// ctx is cancelled by Close.
@@ -126,18 +130,19 @@ type Controller struct {
 	host Host
 	// machine is the state machine of the latest local replica of the config group.
 	machine *Machine
-	// unconfirmed equals machine while read barriers on the config group time out; see confirm.
+	// unconfirmed equals machine while read barriers on the config group time out; see confirmReplica. The node then
+	// does not take its map from that state machine.
 	unconfirmed *Machine
-	// refusal is the reason why the registration was refused, or empty.
-	refusal string
+	// ownRefusal is the reason why the registration was refused, or empty.
+	ownRefusal string
 	// waits describes what the reconciler's operations are waiting for.
 	waits []string
 	// awaitedNodes lists the nodes whose first report the planner is waiting for.
 	awaitedNodes []raft.NodeID
 	// notes are the warnings and advice of the reconciler's last plan.
 	notes topology.Notes
-	// hints holds the last known leader of each group.
-	hints map[raft.GroupID]raft.NodeID
+	// leaderHints holds the last known leader of each group.
+	leaderHints map[raft.GroupID]raft.NodeID
 	// lastStatus is the status that LastSeen returns.
 	lastStatus *flotillav1.ClusterStatus
 	// oversight lists the stuck operations and moves, and the drained nodes, as of the reconciler's last turn.
@@ -157,9 +162,9 @@ func New(options Options) *Controller {
 		options.Levels = protocol.NewLevels(buildLevels.Current, buildLevels.Oldest, func(uint32) error { return nil })
 	}
 	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),
-		proposalSem: make(chan struct{}, proposalsMax), hints: make(map[raft.GroupID]raft.NodeID)}
+		proposalSem: make(chan struct{}, proposalsMax), leaderHints: make(map[raft.GroupID]raft.NodeID)}
 	c.started = time.Now()
-	c.candidacy.self = options.Registration.RandomID
+	c.candidacy.ownID = options.Registration.RandomID
 	c.ctx, c.stop = context.WithCancel(context.Background())
 	c.saver.save, c.saver.logger = options.SaveMap, options.Logger
 	c.maps = newMapSource(c, options.Logger)
@@ -188,7 +193,7 @@ func (c *Controller) Attach(id Identity, host Host) {
 
 // Start starts the background work: registering the node, following the map, and reconciling.
 func (c *Controller) Start() {
-	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirm, c.followUsers, c.reconcile, c.compareInBackground}
+	loops := []func(context.Context){c.register, c.maps.run, c.saveMaps, c.confirmReplica, c.followUsers, c.reconcile, c.compareInBackground}
 	for _, run := range loops {
 		c.running.Go(func() { run(c.ctx) })
 	}
@@ -216,7 +221,7 @@ func (c *Controller) Maps() *MapSource { return c.maps }
 // WaitingFor lists what the node needs before it has an identity and a map.
 func (c *Controller) WaitingFor() []string {
 	c.mu.Lock()
-	id, refusal := c.id, c.refusal
+	id, refusal := c.id, c.ownRefusal
 	c.mu.Unlock()
 	switch {
 	case refusal != "":

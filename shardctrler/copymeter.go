@@ -14,12 +14,12 @@ import (
 // ratePeriod is the time over which the rate of copies is averaged.
 const ratePeriod = time.Minute
 
-// activityAfter is how long the count of copied bytes must stand still before the progress names the activity that
-// happens instead of copying.
+// activityAfter is how long no bytes must have been copied before the progress report says what the cluster is doing
+// instead, such as comparing.
 const activityAfter = 5 * time.Second
 
-// abandonedKept is how long a copy that was given up is remembered, in case the planner orders it again.
-const abandonedKept = 5 * time.Minute
+// abandonedRetention is how long a copy that was given up is remembered, in case the planner orders it again.
+const abandonedRetention = 5 * time.Minute
 
 type activity = flotillav1.CopyProgress_Activity
 
@@ -46,32 +46,33 @@ type copySize struct {
 // copyState is the reported state of a copy that is running or expected.
 type copyState struct {
 	copySize
-	// complete is true if the first pass over the data has ended. After that, the count of received bytes may fall
-	// without a failure.
-	complete bool
-	// forecast is true for a copy of a replica that the planner has not ordered yet.
-	forecast bool
+	// firstPassDone is true once all data has been copied, and only later changes remain. After that, the count of
+	// received bytes may fall without a failure.
+	firstPassDone bool
+	// isForecast is true for a copy of a replica that the planner has not ordered yet.
+	isForecast bool
 }
 
-// attempts is the history of one copy.
-type attempts struct {
-	// furthest is the most bytes that any attempt has received.
-	furthest int64
-	restarts int
-	// abandonedAt is when the copy was given up, and advancedAt is copyMeter.advancedAt at that time. Both are zero
-	// while the copy is open.
+// copyHistory is the history of one copy.
+type copyHistory struct {
+	// furthestBytes is the most bytes that any attempt has received.
+	furthestBytes int64
+	restarts      int
+	// abandonedAt is when the copy was given up, and advancedAt is when there was last any progress before that. Both
+	// are zero while the copy is running or expected.
 	abandonedAt, advancedAt time.Time
 }
 
-// copyMeter measures the total progress of copies. It resets when no copy is left. It does no I/O.
+// copyMeter measures the total progress of copies of shards and replicas. A copy is open while it is running or
+// expected. The idle time is the time since the last progress. The meter resets when no copy is left. It does no I/O.
 //
 // Bytes that a copy receives again after a failure do not count as done. The first retry still resets the idle time,
 // because a rolling restart can cause one. Later retries do not, so a copy that keeps failing is reported as stalled.
 // While a replica is being copied, moves that catch up or compare do not reset the idle time either. They could
 // otherwise hide that this copy is stuck.
 type copyMeter struct {
-	open    map[copyKey]copyState
-	history map[copyKey]attempts
+	openCopies map[copyKey]copyState
+	history    map[copyKey]copyHistory
 	// doneBytes is the sum of the bytes of all copies.
 	doneBytes int64
 	// finished is the total size of the copies that were seen running and have completed. It gives the compression
@@ -84,23 +85,23 @@ type copyMeter struct {
 }
 
 type progressSample struct {
-	at   time.Time
-	done int64
+	takenAt   time.Time
+	doneBytes int64
 }
 
 // update records the copies that are running or expected, and returns the progress. It takes ownership of the map
-// open. The function arrived reports whether a copy that has ended was completed rather than abandoned.
+// openCopies. The function hasArrived reports whether a copy that has ended was completed rather than abandoned.
 // The argument work is the current activity of moves besides copying.
-func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool, work activity) *flotillav1.CopyProgress {
-	before := m.doneBytes
-	ended := m.closeEnded(now, open, arrived)
-	if len(open) == 0 {
+func (m *copyMeter) update(now time.Time, openCopies map[copyKey]copyState, hasArrived func(copyKey) bool, work activity) *flotillav1.CopyProgress {
+	doneBefore := m.doneBytes
+	ended := m.closeEnded(now, openCopies, hasArrived)
+	if len(openCopies) == 0 {
 		*m = copyMeter{history: m.history}
 		return new(flotillav1.CopyProgress)
 	}
-	repeating, copied := m.addReceived(now, open)
-	advanced := ended || copied || m.advancedAt.IsZero()
-	grew := advanced || m.doneBytes > before
+	repeating, gotFurther := m.addReceived(now, openCopies)
+	advanced := ended || gotFurther || m.advancedAt.IsZero()
+	grew := advanced || m.doneBytes > doneBefore
 	if grew {
 		m.grewAt = now
 	}
@@ -114,9 +115,9 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived fu
 	if now.Sub(m.grewAt) >= activityAfter {
 		p.Activity = work
 	}
-	expansion := m.expansion()
-	for key, c := range open {
-		// A copy that has outgrown its estimate is not over yet.
+	expansion := m.expansionRatio()
+	for key, c := range openCopies {
+		// If a copy has outgrown its estimate, assume that 5 % more is left, so that it does not look complete.
 		p.LeftBytes += uint64(max(int64(float64(c.stored)*expansion)-c.received, c.received/20))
 		if float64(c.received) > 2*float64(c.stored)*m.finished.ratio()+sizeErrorBytes {
 			p.Underestimated = true
@@ -132,8 +133,8 @@ func (m *copyMeter) update(now time.Time, open map[copyKey]copyState, arrived fu
 
 // isCopyingReplica reports whether an ordered copy of a replica is open.
 func (m *copyMeter) isCopyingReplica() bool {
-	for key, c := range m.open {
-		if key.node != 0 && !c.forecast {
+	for key, c := range m.openCopies {
+		if key.node != 0 && !c.isForecast {
 			return true
 		}
 	}
@@ -141,26 +142,26 @@ func (m *copyMeter) isCopyingReplica() bool {
 }
 
 // closeEnded counts the remaining bytes of the copies that have just completed, and reports whether there were any. It
-// remembers abandoned copies for abandonedKept.
-func (m *copyMeter) closeEnded(now time.Time, open map[copyKey]copyState, arrived func(copyKey) bool) (ended bool) {
-	maps.DeleteFunc(m.history, func(_ copyKey, a attempts) bool {
-		return !a.abandonedAt.IsZero() && now.Sub(a.abandonedAt) >= abandonedKept
+// remembers abandoned copies for abandonedRetention.
+func (m *copyMeter) closeEnded(now time.Time, openCopies map[copyKey]copyState, hasArrived func(copyKey) bool) (ended bool) {
+	maps.DeleteFunc(m.history, func(_ copyKey, a copyHistory) bool {
+		return !a.abandonedAt.IsZero() && now.Sub(a.abandonedAt) >= abandonedRetention
 	})
-	expansion := m.expansion()
-	for key, c := range m.open {
-		if _, stillOpen := open[key]; stillOpen {
+	expansion := m.expansionRatio()
+	for key, c := range m.openCopies {
+		if _, stillOpen := openCopies[key]; stillOpen {
 			continue
 		}
 		a := m.history[key]
 		delete(m.history, key)
-		if !arrived(key) {
-			if a.furthest > 0 {
-				m.history[key] = attempts{furthest: a.furthest, restarts: a.restarts + 1, abandonedAt: now, advancedAt: m.advancedAt}
+		if !hasArrived(key) {
+			if a.furthestBytes > 0 {
+				m.history[key] = copyHistory{furthestBytes: a.furthestBytes, restarts: a.restarts + 1, abandonedAt: now, advancedAt: m.advancedAt}
 			}
 			continue
 		}
 		ended = true
-		m.doneBytes += max(0, int64(float64(c.stored)*expansion)-a.furthest)
+		m.doneBytes += max(0, int64(float64(c.stored)*expansion)-a.furthestBytes)
 		if c.received > 0 && c.stored > 0 {
 			m.finished.stored += c.stored
 			m.finished.received += c.received
@@ -170,40 +171,40 @@ func (m *copyMeter) closeEnded(now time.Time, open map[copyKey]copyState, arrive
 }
 
 // addReceived counts what has arrived since the last update. It reports whether a copy is repeating a failed attempt,
-// and whether a copy has got further in its first pass over the data.
-func (m *copyMeter) addReceived(now time.Time, open map[copyKey]copyState) (repeating, copied bool) {
+// and whether a copy has got further than any earlier attempt, while it is still copying the existing data.
+func (m *copyMeter) addReceived(now time.Time, openCopies map[copyKey]copyState) (repeating, gotFurther bool) {
 	if m.history == nil {
-		m.history = make(map[copyKey]attempts)
+		m.history = make(map[copyKey]copyHistory)
 	}
-	for key, c := range open {
-		a, before := m.history[key], m.open[key].received
+	for key, c := range openCopies {
+		a, receivedBefore := m.history[key], m.openCopies[key].received
 		if a.advancedAt.After(m.advancedAt) {
 			m.advancedAt = a.advancedAt // A pause between two attempts is no progress.
 		}
 		switch {
-		case c.received == 0 || c.complete:
+		case c.received == 0 || c.firstPassDone:
 			// Either a report is missing, or the data has arrived and the copy is catching up.
-			c.received = max(c.received, before)
-			open[key] = c
-		case c.received < before:
+			c.received = max(c.received, receivedBefore)
+			openCopies[key] = c
+		case c.received < receivedBefore:
 			a.restarts++
 		}
-		if a.restarts == 1 && c.received > before {
+		if a.restarts == 1 && c.received > receivedBefore {
 			m.advancedAt = now
 		}
-		repeating = repeating || 0 < c.received && c.received < a.furthest
-		copied = copied || !c.complete && c.received > a.furthest
-		m.doneBytes += max(0, c.received-a.furthest)
-		m.history[key] = attempts{furthest: max(a.furthest, c.received), restarts: a.restarts}
+		repeating = repeating || 0 < c.received && c.received < a.furthestBytes
+		gotFurther = gotFurther || !c.firstPassDone && c.received > a.furthestBytes
+		m.doneBytes += max(0, c.received-a.furthestBytes)
+		m.history[key] = copyHistory{furthestBytes: max(a.furthestBytes, c.received), restarts: a.restarts}
 	}
-	m.open = open
-	return repeating, copied
+	m.openCopies = openCopies
+	return repeating, gotFurther
 }
 
-// expansion returns how many bytes are sent for each byte on a disk.
-func (m *copyMeter) expansion() float64 {
+// expansionRatio returns how many bytes are sent for each byte on a disk.
+func (m *copyMeter) expansionRatio() float64 {
 	sum := m.finished
-	for _, c := range m.open {
+	for _, c := range m.openCopies {
 		if c.stored > 0 && c.received > c.stored && float64(c.received)/float64(c.stored) > m.finished.ratio() {
 			sum.stored += c.stored
 			sum.received += c.received
@@ -212,27 +213,28 @@ func (m *copyMeter) expansion() float64 {
 	return sum.ratio()
 }
 
+// ratio returns the bytes received for each stored byte. It is at least 1.
 func (c copySize) ratio() float64 { return max(1, float64(c.received)/float64(max(1, c.stored))) }
 
 // rate takes a sample and returns the rate in bytes per second. It returns 0 during the first second.
 func (m *copyMeter) rate(now time.Time) uint64 {
-	if len(m.samples) == 0 || now.Sub(m.samples[len(m.samples)-1].at) >= time.Second {
+	if len(m.samples) == 0 || now.Sub(m.samples[len(m.samples)-1].takenAt) >= time.Second {
 		m.samples = append(m.samples, progressSample{now, m.doneBytes})
 	}
-	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= ratePeriod {
+	for len(m.samples) > 1 && now.Sub(m.samples[1].takenAt) >= ratePeriod {
 		m.samples = m.samples[1:]
 	}
 	if len(m.samples) == 1 {
 		return 0
 	}
-	return uint64(float64(m.doneBytes-m.samples[0].done) / now.Sub(m.samples[0].at).Seconds())
+	return uint64(float64(m.doneBytes-m.samples[0].doneBytes) / now.Sub(m.samples[0].takenAt).Seconds())
 }
 
 // copySet collects the running and expected copies of a state.
 type copySet struct {
-	state *topology.State
-	sizes map[raft.GroupID]*flotillav1.GroupSize
-	open  map[copyKey]copyState
+	state      *topology.State
+	sizes      map[raft.GroupID]*flotillav1.GroupSize
+	openCopies map[copyKey]copyState
 	// behind has the voters that are damaged or have not caught up.
 	behind map[copyKey]bool
 	// work is the current activity of moves besides copying.
@@ -241,7 +243,7 @@ type copySet struct {
 
 // runningCopies returns the copies that have been ordered. It leaves out those of the config group, which are tiny.
 func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSize, reports []*flotillav1.NodeReport) copySet {
-	c := copySet{state: s, sizes: sizes, open: make(map[copyKey]copyState), behind: make(map[copyKey]bool)}
+	c := copySet{state: s, sizes: sizes, openCopies: make(map[copyKey]copyState), behind: make(map[copyKey]bool)}
 	moveReports := make(map[topology.OperationID]*flotillav1.MoveReport)
 	for _, r := range reports {
 		for _, m := range r.Moves {
@@ -270,8 +272,9 @@ func runningCopies(s *topology.State, sizes map[raft.GroupID]*flotillav1.GroupSi
 	return c
 }
 
-// activityOf returns the work of a move that its bytes do not show. A report does not say how far a comparison is, and
-// changes may replace values of the same size. For a large shard, both take minutes.
+// activityOf returns what a move is doing if its count of bytes shows no progress. A comparison has no such count.
+// While the target catches up, changes may replace values of the same size, so the count may not grow. For a large
+// shard, each of these phases takes minutes.
 func activityOf(m *flotillav1.MoveReport) activity {
 	switch isWaiting := m.GetWaitingFor() != ""; {
 	case m.GetComparing() || m.GetPhase() == phaseVerifying && !isWaiting:
@@ -293,8 +296,8 @@ func (c copySet) addForecast(f topology.Foresight) {
 	for _, change := range f.Replicas {
 		for _, node := range change.After {
 			key := copyKey{group: change.Group, node: node}
-			if _, running := c.open[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.hasVoter(key) {
-				c.addReplica(change.Group, node, copyState{forecast: true})
+			if _, running := c.openCopies[key]; !running && !change.Created && !slices.Contains(change.Before, node) && !c.hasVoter(key) {
+				c.addReplica(change.Group, node, copyState{isForecast: true})
 			}
 		}
 	}
@@ -312,21 +315,21 @@ func (c copySet) addShard(shard shardmap.ShardID, to raft.GroupID, report *floti
 	if i := slices.IndexFunc(size.Unusual, func(u topology.ShardSize) bool { return u.Shard == shard }); i >= 0 {
 		stored = size.Unusual[i].Bytes
 	}
-	c.open[copyKey{group: to, shard: shard}] = copyState{
-		copySize: copySize{stored: int64(stored), received: max(0, report.GetBytesDone())},
-		complete: report != nil && report.Phase != phaseImporting,
+	c.openCopies[copyKey{group: to, shard: shard}] = copyState{
+		copySize:      copySize{stored: int64(stored), received: max(0, report.GetBytesDone())},
+		firstPassDone: report != nil && report.Phase != phaseImporting,
 	}
 }
 
 func (c copySet) addReplica(group raft.GroupID, node raft.NodeID, state copyState) {
 	if group != raft.ConfigGroup {
 		state.stored = int64(c.sizes[group].GetBytes())
-		c.open[copyKey{group: group, node: node}] = state
+		c.openCopies[copyKey{group: group, node: node}] = state
 	}
 }
 
-// arrived reports whether the group serves the shard, or has an undamaged, caught-up voter on the node.
-func (c copySet) arrived(key copyKey) bool {
+// hasArrived reports whether the group serves the shard, or has an undamaged, caught-up voter on the node.
+func (c copySet) hasArrived(key copyKey) bool {
 	if key.node == 0 {
 		return c.state.Shards[key.shard].Group == key.group
 	}

@@ -53,7 +53,7 @@ func progressAfter(s *topology.State, seconds int64, report func(second int64) *
 	var m copyMeter
 	for second := range seconds + 1 {
 		copies := runningCopies(s, nil, []*flotillav1.NodeReport{report(second)})
-		p = m.update(time.Unix(second, 0), copies.open, copies.arrived, copies.work)
+		p = m.update(time.Unix(second, 0), copies.openCopies, copies.hasArrived, copies.work)
 	}
 	return p
 }
@@ -117,7 +117,7 @@ func TestABusyMoveDoesNotHideAStuckReplica(t *testing.T) {
 			if work == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP {
 				received += second
 			}
-			open := map[copyKey]copyState{move: {copySize: copySize{received: received}, complete: true}, replica: {forecast: second <= 100}}
+			open := map[copyKey]copyState{move: {copySize: copySize{received: received}, firstPassDone: true}, replica: {isForecast: second <= 100}}
 			p := m.update(time.Unix(second, 0), open, nil, work)
 			if want := 1000 * max(0, second-100); p.IdleMs != want {
 				t.Fatalf("%v, after %d s: got %d ms of idle time, want %d", work, second, p.IdleMs, want)
@@ -135,6 +135,6 @@ func TestAFailedMoveIsAConcernUntilItsShardMovesAgain(t *testing.T) {
 		{ID: 4, Shard: 2, State: topology.MoveDone, Ended: now.UnixMilli()},
 	}}
 	if all := NewReconciler().oversee(s, now).Concerns; len(all) != 1 || all[0].Move != 3 {
-		t.Errorf("the concerns are %v", all)
+		t.Errorf("the concerns are %v, want only one, for move 3", all)
 	}
 }

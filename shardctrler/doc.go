@@ -15,11 +15,19 @@
 //   - The epoch of a group numbers its memberships.
 //   - A new group is born when it has received its first shards.
 //   - A turn is one iteration of the reconciler.
+//   - An order is an administrative command of an operator, such as a shard move; see below.
+//   - The host of a node runs its Raft replicas.
+//   - A report is what a node says about itself and the groups that it leads.
+//   - A replica of the config group is fresh if it knows its leader and has applied all that it knows to be committed.
+//   - A replica has halted if it applies no entries until it is repaired. It is suspect if its log has lost entries.
+//   - A move copies a shard from a source group to a target group. At the hand-off, the source stops serving it.
 //   - A receipt is the stored outcome of an order. A repeated order gets it back.
-//   - A feature level says what nodes may write. It rises after an upgrade.
+//   - A feature level says what nodes may write. It rises after an upgrade. A node is prepared for a level once it
+//     has marked its files with that level, so that older releases refuse them.
 //   - A node that keeps failing is put on probation: the planner avoids it.
 //   - A concern is a problem or a warning that is shown to operators.
-//   - A pass is one comparison of a group's replicas over all keys.
+//   - A pass is one comparison of a group's replicas over all keys. A finding is damage that was found or repaired.
+//     In a dispute, replicas differ and no majority of them agrees.
 //   - After a recovery, a group's shards are in doubt until a Settle operation has
 //     decided which copy of each shard counts.
 //
@@ -38,8 +46,9 @@
 //
 // # Orders
 //
-// An order is an administrative command, such as a shard move. It takes effect at most once.
-// A new kind of order must go through the functions send and decide; see orders.go.
+// An order takes effect at most once. Each has a subject, which names what it changes. An order is overtaken if another
+// order on its subject takes effect first, and its sender must then try again.
+// A new kind of order must go through the functions sendOrder and decideOrder; see orders.go.
 //
 // # Checks for damage
 //
@@ -79,10 +88,10 @@
 //	ctrl.BeginStop() // before host.Drain hands over the leaderships
 //	ctrl.Close()     // before the host is closed
 //
-// The node implements [Home]. Found and Adopt write the identity, open the host and
-// return OverMultiraft(host). Found also starts replica 1 of group 1 with
-// First = {epoch 1, replica 1 on node 1 as the only voter}. Every replica of raft.ConfigGroup gets
-// NewStateMachine: ctrl.NewStateMachine.
+// The node implements [Home]. Its methods Found (for the first node of a new cluster) and Adopt (for a node that joins)
+// write the identity, open the host and return OverMultiraft(host). Home.Found also starts replica 1 of group 1 with
+// First = {epoch 1, replica 1 on node 1 as the only voter}. Every replica of raft.ConfigGroup gets NewStateMachine:
+// ctrl.NewStateMachine.
 //
 // The node calls ctrl.PeersChanged when gossip reports a change, and
 // ctrl.LeaderChanged when multiraft or gossip names a leader. These calls only make the

@@ -44,18 +44,18 @@ func (c *Controller) Execute(ctx context.Context, r *flotillav1.ExecuteRequest) 
 }
 
 // CarryOut executes an operation of the reconciler if the local node leads the group. The arguments
-// groups and shards give access to that node's replicas. It calls the function done at most once,
-// possibly from another goroutine, and never if the node stops. An error means that the request is
+// groups and shards give access to that node's replicas. It calls the function done at most once, possibly from another
+// goroutine. If the node stops, that call may never come. An error passed to that function means that the request is
 // invalid. The response reports every other outcome.
 func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done func(*flotillav1.ExecuteResponse, error)) {
 	st, ok := groups.Status(raft.GroupID(r.Group))
-	order, isRecover := r.Operation.(*flotillav1.ExecuteRequest_Recover)
+	recovery, isRecover := r.Operation.(*flotillav1.ExecuteRequest_Recover)
 	switch {
 	case !ok:
 		done(&flotillav1.ExecuteResponse{Message: fmt.Sprintf("this node has no replica of group %d", r.Group)}, nil)
 		return
 	case isRecover:
-		done(carryOutRecover(groups, st, order.Recover), nil)
+		done(carryOutRecover(groups, st, recovery.Recover), nil)
 		return
 	case !st.IsLeader:
 		err := &NotLeaderError{Group: st.Group, Leader: st.Leader.Node}
@@ -95,7 +95,7 @@ func CarryOut(groups Groups, shards Shards, r *flotillav1.ExecuteRequest, done f
 				return
 			}
 			answer := &flotillav1.ExecuteResponse{Accepted: true, Message: fmt.Sprintf("it has %d shards", len(remaining)), LeaderNode: uint64(st.Leader.Node), Shards: remaining}
-			if !st.changing() {
+			if !st.isChanging() {
 				answer.Epoch = st.Membership.Epoch
 			}
 			done(answer, nil)
@@ -124,7 +124,7 @@ func transferLeadership(groups Groups, st GroupStatus, target raft.NodeID) (stri
 func changeMembership(groups Groups, st GroupStatus, epoch uint64, members []shardmap.Member, finish func(string, error)) {
 	current := observedMembers(st)
 	switch {
-	case st.changing():
+	case st.isChanging():
 		finish("a membership change is under way", nil)
 		return
 	case st.Membership.Epoch > epoch && topology.SameMembers(plainMembers(current), topology.SortedMembers(members)):
@@ -145,7 +145,7 @@ func changeMembership(groups Groups, st GroupStatus, epoch uint64, members []sha
 	groups.ChangeMembership(st.Group, epoch, voters, learners, func(err error) { finish("proposed", err) })
 }
 
-// createShards creates the first shards of the group, which this node leads.
+// createShards gives a new group its first shards. This node must lead the group.
 func createShards(shards Shards, group raft.GroupID, b *flotillav1.Birth, finish func(string, error)) {
 	ids := make([]shardmap.ShardID, len(b.GetShards()))
 	for i, s := range b.GetShards() {
@@ -173,7 +173,7 @@ func (c *Controller) orderTransfer(ctx context.Context, r *flotillav1.ExecuteReq
 			_, err := c.recordSilent(ctx, s)
 			return prefer, err
 		}
-		_, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "leader", r.Group), command: command})
+		_, _, err := c.decideOrder(ctx, order{subject: subjectOf(subjectLayout, "leader", r.Group), command: command})
 		if err != nil {
 			return nil, err
 		}

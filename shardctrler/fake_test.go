@@ -41,9 +41,9 @@ type fakeCluster struct {
 	callDelay func() time.Duration
 	// meet is passed to each node as Options.Meet.
 	meet func(context.Context) ([]Peer, []string)
-	// crash, if set, is called before and after each proposal to the config group. If it returns true, the
+	// shouldCrash, if set, is called before and after each proposal to the config group. If it returns true, the
 	// proposing node crashes at that point.
-	crash func(proposal int, applied bool) bool
+	shouldCrash func(proposal int, applied bool) bool
 
 	// mu guards the fields below.
 	mu        sync.Mutex
@@ -57,9 +57,9 @@ type fakeCluster struct {
 	// refuseCopies makes the targets of moves refuse their copies.
 	refuseCopies bool
 	closed       bool
-	// heldBack is a group that stays at feature level 1.
-	heldBack raft.GroupID
-	work     sync.WaitGroup
+	// heldBackGroup is a group that stays at feature level 1.
+	heldBackGroup raft.GroupID
+	goroutines    sync.WaitGroup
 }
 
 type fakeGroup struct {
@@ -95,34 +95,34 @@ type fakeNode struct {
 	// The following fields are guarded by cluster.mu.
 	alive bool
 	// killed is true if the node is about to crash.
-	killed   bool
-	ctrl     *Controller
-	server   *grpc.Server
-	listener *bufconn.Listener
-	conns    map[string]*grpc.ClientConn
-	machine  *Machine
-	applied  int
-	stopped  chan struct{}
+	killed       bool
+	ctrl         *Controller
+	server       *grpc.Server
+	listener     *bufconn.Listener
+	conns        map[string]*grpc.ClientConn
+	machine      *Machine
+	appliedCount int
+	stopped      chan struct{}
 
 	// highestLevel is the highest feature level that the node's build supports.
 	highestLevel uint32
 	// onPrepare is called before the node's files are prepared for a level. It may be nil.
 	onPrepare func(uint32) error
 
-	// founded counts the calls of Found.
-	founded int
+	// foundCalls counts the calls of Found.
+	foundCalls int
 	// onFound is called at the end of Found. It may be nil.
 	onFound func()
 	// seesOnlyMembers hides the nodes without a cluster from this node's gossip.
 	seesOnlyMembers bool
-	// lags makes the node's replica of the config group apply entries only during a Barrier.
-	lags bool
+	// isLagging makes the node's replica of the config group apply entries only during a Barrier.
+	isLagging bool
 	// formerAddr is an outdated address that gossip still lists for the node, or empty. Nothing responds there.
 	formerAddr string
 	// lastChanges holds the statuses at the last call of Changes.
 	lastChanges map[raft.GroupID]GroupStatus
-	// severed cuts the node off from the config group without the node noticing.
-	severed bool
+	// isSevered cuts the node off from the config group without the node noticing.
+	isSevered bool
 
 	// The following fields are the node's disk, and survive a crash.
 	identity Identity
@@ -180,7 +180,7 @@ func (n *fakeNode) start() {
 		flotillav1.RegisterSettingsServer(server, ctrl.Settings())
 	}
 	f.mu.Lock()
-	// The cluster was closed after kill checked, so nothing would stop this node.
+	// The cluster may have been closed since the method kill checked that. Nothing would then stop this node.
 	if f.closed {
 		f.mu.Unlock()
 		server.Stop()
@@ -192,7 +192,7 @@ func (n *fakeNode) start() {
 	n.alive = true
 	n.ctrl, n.server, n.listener = ctrl, server, listener
 	n.conns = make(map[string]*grpc.ClientConn)
-	n.machine, n.applied = nil, 0
+	n.machine, n.appliedCount = nil, 0
 	n.stopped = make(chan struct{})
 	if _, ok := n.hosted[raft.ConfigGroup]; ok {
 		n.startMachine()
@@ -202,11 +202,11 @@ func (n *fakeNode) start() {
 	if identity.Node != 0 {
 		ctrl.Attach(identity, n)
 	}
-	f.work.Add(2)
-	go func() { defer f.work.Done(); server.Serve(listener) }()
-	go func() { defer f.work.Done(); n.follow(ctrl, stopped) }()
+	f.goroutines.Add(2)
+	go func() { defer f.goroutines.Done(); server.Serve(listener) }()
+	go func() { defer f.goroutines.Done(); n.follow(ctrl, stopped) }()
 	ctrl.Start()
-	f.changed()
+	f.notifyAll()
 }
 
 // prepare writes the feature level into the node's files.
@@ -227,7 +227,7 @@ func (n *fakeNode) prepare(level uint32) error {
 
 // startMachine starts a replica of the config group. The caller must hold cluster.mu.
 func (n *fakeNode) startMachine() {
-	n.machine, n.applied = n.ctrl.newMachine(), 0
+	n.machine, n.appliedCount = n.ctrl.newMachine(), 0
 	n.catchUp()
 }
 
@@ -253,7 +253,7 @@ func (n *fakeNode) crash() {
 	for _, c := range conns {
 		c.Close()
 	}
-	f.changed()
+	f.notifyAll()
 }
 
 func (f *fakeCluster) close() {
@@ -267,7 +267,7 @@ func (f *fakeCluster) close() {
 	for _, n := range nodes {
 		n.crash()
 	}
-	f.work.Wait()
+	f.goroutines.Wait()
 }
 
 // follow starts the replicas that the map assigns, as a node does.
@@ -306,17 +306,17 @@ func (n *fakeNode) startReplicas(m *shardmap.Map) {
 		}
 	}
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 }
 
-// changed starts an election in each group that has a majority but no leader, and notifies all controllers.
-func (f *fakeCluster) changed() {
+// notifyAll starts an election in each group that has a majority but no leader, and notifies all controllers.
+func (f *fakeCluster) notifyAll() {
 	f.mu.Lock()
 	for _, g := range f.groups {
 		if g.leader == 0 && !g.electing && f.candidate(g) != 0 {
 			g.electing = true
-			f.work.Add(1)
-			go func() { defer f.work.Done(); time.Sleep(fakeElection); f.elect(g) }()
+			f.goroutines.Add(1)
+			go func() { defer f.goroutines.Done(); time.Sleep(fakeElection); f.elect(g) }()
 		}
 	}
 	var ctrls []*Controller
@@ -341,7 +341,7 @@ func (f *fakeCluster) elect(g *fakeGroup) {
 		}
 	}
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 }
 
 // candidate returns the node that would be elected: the preferred node, or else the first live voter. It returns 0
@@ -381,12 +381,12 @@ func (f *fakeCluster) isAlive(id raft.NodeID) bool {
 // catchUp applies the outstanding entries to this node's replica of the config group.
 func (n *fakeNode) catchUp() {
 	g := n.cluster.groups[raft.ConfigGroup]
-	if n.machine == nil || g == nil || n.lags || n.severed || !n.isMember(g) {
+	if n.machine == nil || g == nil || n.isLagging || n.isSevered || !n.isMember(g) {
 		return
 	}
-	for ; n.applied < len(n.cluster.log); n.applied++ {
+	for ; n.appliedCount < len(n.cluster.log); n.appliedCount++ {
 		results := make([]any, 1)
-		if err := n.machine.applyEntry(discardRecords{}, raft.Index(n.applied+1), fakeNow(), [][]byte{n.cluster.log[n.applied]}, results); err != nil {
+		if err := n.machine.applyEntry(discardRecords{}, raft.Index(n.appliedCount+1), fakeNow(), [][]byte{n.cluster.log[n.appliedCount]}, results); err != nil {
 			panic(err)
 		}
 		n.machine.publish()
@@ -412,7 +412,7 @@ func (n *fakeNode) Found(_ context.Context, id Identity) (Host, error) {
 	f := n.cluster
 	f.mu.Lock()
 	n.identity = id
-	n.founded++
+	n.foundCalls++
 	n.hosted[raft.ConfigGroup] = 1
 	if f.groups[raft.ConfigGroup] == nil {
 		f.groups[raft.ConfigGroup] = &fakeGroup{id: raft.ConfigGroup,
@@ -420,7 +420,7 @@ func (n *fakeNode) Found(_ context.Context, id Identity) (Host, error) {
 	}
 	n.startMachine()
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 	if n.onFound != nil {
 		n.onFound()
 	}
@@ -449,16 +449,16 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 	}
 	number := f.proposals
 	f.proposals++
-	crash := f.crash
-	if crash != nil && crash(number, false) {
+	shouldCrash := f.shouldCrash
+	if shouldCrash != nil && shouldCrash(number, false) {
 		f.mu.Unlock()
 		f.kill(n)
 		return nil, errCrashed
 	}
 	f.log = append(f.log, command)
 	results := make([]any, 1)
-	n.applied++
-	if err := n.machine.applyEntry(discardRecords{}, raft.Index(n.applied), fakeNow(), [][]byte{command}, results); err != nil {
+	n.appliedCount++
+	if err := n.machine.applyEntry(discardRecords{}, raft.Index(n.appliedCount), fakeNow(), [][]byte{command}, results); err != nil {
 		panic(err)
 	}
 	n.machine.publish()
@@ -468,7 +468,7 @@ func (n *fakeNode) Propose(_ context.Context, command []byte) (any, error) {
 		}
 	}
 	f.mu.Unlock()
-	if crash != nil && crash(number, true) {
+	if shouldCrash != nil && shouldCrash(number, true) {
 		f.kill(n)
 		return nil, errCrashed
 	}
@@ -484,9 +484,9 @@ func (f *fakeCluster) kill(n *fakeNode) {
 	if killed {
 		return
 	}
-	f.work.Add(1)
+	f.goroutines.Add(1)
 	go func() {
-		defer f.work.Done()
+		defer f.goroutines.Done()
 		n.crash()
 		time.Sleep(3 * fakeElection)
 		if !f.isClosed() {
@@ -503,7 +503,7 @@ func (f *fakeCluster) isClosed() bool {
 
 func (n *fakeNode) Barrier(ctx context.Context) error {
 	n.cluster.mu.Lock()
-	if n.severed {
+	if n.isSevered {
 		n.cluster.mu.Unlock()
 		<-ctx.Done()
 		return ctx.Err()
@@ -513,10 +513,10 @@ func (n *fakeNode) Barrier(ctx context.Context) error {
 	if !n.alive || g.leader == 0 || !n.isMember(g) {
 		return &NotLeaderError{Group: raft.ConfigGroup}
 	}
-	lags := n.lags
-	n.lags = false
+	lags := n.isLagging
+	n.isLagging = false
 	n.catchUp()
-	n.lags = lags
+	n.isLagging = lags
 	return nil
 }
 
@@ -542,7 +542,7 @@ func (n *fakeNode) status(id raft.GroupID) (GroupStatus, bool) {
 		st.Membership = raft.Membership{}
 		return st, true
 	}
-	st.CaughtUp = id != raft.ConfigGroup || n.applied == len(n.cluster.log) || n.severed
+	st.CaughtUp = id != raft.ConfigGroup || n.appliedCount == len(n.cluster.log) || n.isSevered
 	st.IsLeader = g.leader != 0 && g.leader == n.identity.Node
 	for _, m := range append(slices.Clone(g.membership.Voters), g.membership.Learners...) {
 		if m.Node == g.leader {
@@ -609,7 +609,7 @@ func (n *fakeNode) Transfer(id raft.GroupID, target raft.ReplicaID) error {
 		}
 	}
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 	return nil
 }
 
@@ -621,7 +621,7 @@ func (n *fakeNode) Recover(key raft.ReplicaKey, epoch uint64, floor raft.Replica
 	g.leader = n.identity.Node
 	g.term++
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 	return nil
 }
 
@@ -644,7 +644,7 @@ func (n *fakeNode) changeMembership(id raft.GroupID, epoch uint64, voters, learn
 	}
 	g.membership = next
 	f.mu.Unlock()
-	f.changed()
+	f.notifyAll()
 	return nil
 }
 
@@ -738,7 +738,7 @@ func (n *fakeNode) Settle(id raft.GroupID, _ uint64, order *flotillav1.Settle, d
 // GroupLevel returns the cluster's level, unless the group is held back.
 func (n *fakeNode) GroupLevel(id raft.GroupID) uint32 {
 	n.cluster.mu.Lock()
-	isHeldBack := n.cluster.heldBack == id
+	isHeldBack := n.cluster.heldBackGroup == id
 	n.cluster.mu.Unlock()
 	if m := n.controller().Maps().Current(); m != nil && !isHeldBack {
 		return max(protocol.Lowest, m.Level)

@@ -20,10 +20,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// These constants limit forwarding. The node that the client called retries until the deadline. Every other node
-// forwards the call at most once.
+// These constants limit forwarding. The node that the client has called keeps retrying until the deadline. Every other
+// node forwards the call at most once.
 const (
 	hopsMax = 3
+	// hopsKey is the header that counts how often a call has been forwarded.
 	hopsKey = "flotilla-hops"
 	// callTimeout applies to calls without a deadline.
 	callTimeout = 5 * time.Second
@@ -67,10 +68,10 @@ func withCallTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeout(ctx, callTimeout)
 }
 
-// errElsewhere is returned by the local handler of a call that another node must handle.
+// errElsewhere is how a local handler says that this node cannot handle the call, so that it must be forwarded.
 var errElsewhere = errors.New("another node has to do this")
 
-// clusterMethod is a method of the Cluster service.
+// clusterMethod is a method of the Cluster service, with the request type Q and the response type A.
 type clusterMethod[Q, A any] = func(flotillav1.ClusterClient, context.Context, Q, ...grpc.CallOption) (A, error)
 
 // forward handles a call of the Cluster service by calling the function local. If that returns errElsewhere,
@@ -86,7 +87,7 @@ func forward[Q, A any](ctx context.Context, c *Controller, method clusterMethod[
 func readState[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A],
 	r Q, respond func(*topology.State) (A, error)) (A, error) {
 	return forward(ctx, c, method, r, func(ctx context.Context) (A, error) {
-		s, err := c.current(ctx)
+		s, err := c.latestState(ctx)
 		if err != nil {
 			var none A
 			return none, err
@@ -126,7 +127,7 @@ func isFinal(err error) bool {
 	return true
 }
 
-// forwardOnce tries the call locally, and then on each likely leader. timeout limits each remote attempt.
+// forwardOnce tries the call locally, and then on each likely leader. The timeout applies to each remote attempt.
 func forwardOnce[A any](ctx context.Context, c *Controller, timeout time.Duration,
 	local func(context.Context) (A, error),
 	remote func(context.Context, grpc.ClientConnInterface) (A, error)) (A, error) {
@@ -164,7 +165,7 @@ func (c *Controller) configLeaders() []raft.NodeID {
 		leader, _, _ = host.Leader(raft.ConfigGroup)
 	}
 	c.mu.Lock()
-	hint := c.hints[raft.ConfigGroup]
+	hint := c.leaderHints[raft.ConfigGroup]
 	c.mu.Unlock()
 	nodes := configNodes(c.maps.Current(), leader.Node, hint)
 	return slices.DeleteFunc(nodes, func(n raft.NodeID) bool { return n == id.Node })
@@ -173,7 +174,7 @@ func (c *Controller) configLeaders() []raft.NodeID {
 // propose commits a command and returns its result. It returns errElsewhere if this node does not lead the config
 // group.
 func (c *Controller) propose(ctx context.Context, command topology.Command) (any, error) {
-	lead, leads := c.leads()
+	leadership, leads := c.currentLeadership()
 	if !leads {
 		return nil, errElsewhere
 	}
@@ -183,7 +184,7 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	answer, err := lead.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, lead.machine.State(), command)))
+	answer, err := leadership.host.Propose(ctx, topology.EncodeCommand(withCaller(ctx, leadership.machine.State(), command)))
 	var notLeader *NotLeaderError
 	if errors.As(err, &notLeader) || errors.Is(err, ErrNoReplica) {
 		return nil, errElsewhere
@@ -197,9 +198,9 @@ func (c *Controller) propose(ctx context.Context, command topology.Command) (any
 	return answer, nil
 }
 
-// current returns the latest state of the config group, linearizably. It returns
+// latestState returns the latest state of the config group, linearizably. It returns
 // errElsewhere if this node has no replica of the config group.
-func (c *Controller) current(ctx context.Context) (*topology.State, error) {
+func (c *Controller) latestState(ctx context.Context) (*topology.State, error) {
 	_, host, machine := c.parts()
 	if host == nil || machine == nil || machine.halted.Load() {
 		return nil, errElsewhere

@@ -23,7 +23,7 @@ import (
 // A node first marks itself as a candidate, then discovers the other nodes, and then asks all of them. If two nodes
 // do this at the same time, each is a candidate before it asks the other, so at least one learns of the other. The
 // node with the lower random ID wins. The loser keeps asking until the winner has created the cluster, given up or
-// failed. If there is a cluster, the loser names it in its error.
+// failed. If the winner has created a cluster, the loser's Init fails with an error that names that cluster.
 //
 // A node remembers the nodes that have asked it and asks them in turn, because gossip may not know them yet. It
 // keeps no other state, so a failed node delays the others by a few seconds at most.
@@ -42,14 +42,14 @@ const (
 	foundingTimeout = 9 * time.Second
 	// foundingAsksMax limits both the concurrent requests and the number of remembered askers.
 	foundingAsksMax = 64
-	// askerTTL is how long an asker is remembered. By then gossip knows it.
+	// askerTTL is how long this node remembers a node that has asked it. By then gossip knows that node.
 	askerTTL = 10 * time.Second
 )
 
 // candidacy is the state of this node's attempt to create a cluster.
 type candidacy struct {
-	// self is this node's random ID.
-	self  string
+	// ownID is this node's random ID.
+	ownID string
 	state candidacyState
 }
 
@@ -68,12 +68,12 @@ const (
 func (c *candidacy) beginRound() { c.state = candidacyAsking }
 
 // handleRequest handles the request of another candidate, and reports whether this node objects.
-func (c *candidacy) handleRequest(askerID string) (objects bool) {
+func (c *candidacy) handleRequest(askerID string) (hasObjection bool) {
 	switch c.state {
 	case candidacyFounding:
 		return true
 	case candidacyAsking, candidacyYielded:
-		if askerID < c.self {
+		if askerID < c.ownID {
 			c.state = candidacyYielded
 			return false
 		}
@@ -103,7 +103,7 @@ type lockedCandidacy struct {
 }
 
 // handleRequestFrom is like handleRequest, and also remembers the asker's address.
-func (c *lockedCandidacy) handleRequestFrom(id, addr string) (objects bool) {
+func (c *lockedCandidacy) handleRequestFrom(id, addr string) (hasObjection bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.askers == nil {
@@ -129,7 +129,7 @@ func (c *lockedCandidacy) recentAskers() (peers []Peer) {
 
 // expireAskers drops the askers that are older than askerTTL.
 func (c *lockedCandidacy) expireAskers() {
-	maps.DeleteFunc(c.askers, func(_ string, at time.Time) bool { return time.Since(at) > askerTTL })
+	maps.DeleteFunc(c.askers, func(_ string, askedAt time.Time) bool { return time.Since(askedAt) > askerTTL })
 }
 
 func (c *lockedCandidacy) update(step func(*candidacy)) {
@@ -148,8 +148,8 @@ type foundingServer struct {
 // see Init.
 func (c *Controller) Founding() flotillav1.FoundingServer { return foundingServer{controller: c} }
 
-// MayFound handles the request of another candidate. It reads the cluster ID after the candidacy, because a
-// candidacy that has just ended may have set the ID.
+// MayFound handles the request of another candidate. It checks this node's candidacy first, and reads the cluster ID
+// afterwards, because a candidacy that has just ended may have created a cluster.
 func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundRequest) (*flotillav1.MayFoundResponse, error) {
 	answer := &flotillav1.MayFoundResponse{Objects: f.controller.candidacy.handleRequestFrom(r.RandomId, r.Addr)}
 	answer.ClusterId = f.controller.identity().ClusterID
@@ -159,28 +159,28 @@ func (f foundingServer) MayFound(_ context.Context, r *flotillav1.MayFoundReques
 
 // awaitAgreement waits until every reachable node without a cluster lets this node create one. The caller must withdraw the
 // candidacy in any case. The result level is the highest feature level that all known nodes support. If no node
-// responded at any join address, the result silent lists those addresses.
-func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silent []string, err error) {
+// responded at any join address, the result silentAddrs lists those addresses.
+func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAddrs []string, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, foundingTimeout, fmt.Errorf("no agreement within %s", foundingTimeout))
 	defer cancel()
 	c.candidacy.update((*candidacy).beginRound)
 	var discovered []Peer
 	// One call of Meet is enough, because a node that starts later finds this one and asks it.
 	if c.options.Meet != nil {
-		discovered, silent = c.options.Meet(ctx)
+		discovered, silentAddrs = c.options.Meet(ctx)
 	}
 	began := time.Now()
 	rounds := 0
 	for {
 		roundStart := time.Now()
 		c.candidacy.update((*candidacy).beginRound)
-		verdicts := c.askAll(ctx, slices.Concat(c.options.Peers.Peers(), discovered, c.candidacy.recentAskers()))
+		answers := c.askAll(ctx, slices.Concat(c.options.Peers.Peers(), discovered, c.candidacy.recentAskers()))
 		var objectors, unanswered []string
-		for _, v := range verdicts {
+		for _, v := range answers {
 			switch {
-			case v.cluster != "":
-				return 0, nil, fmt.Errorf("%w: the node at %s belongs to cluster %s", ErrHeardOfCluster, v.addr, v.cluster)
-			case v.objects:
+			case v.clusterID != "":
+				return 0, nil, fmt.Errorf("%w: the node at %s belongs to cluster %s", ErrHeardOfCluster, v.addr, v.clusterID)
+			case v.hasObjection:
 				objectors = append(objectors, v.addr)
 			case v.err != nil:
 				unanswered = append(unanswered, v.addr)
@@ -194,10 +194,10 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silent [
 				if len(unanswered) > 0 {
 					c.logger.Warn("creating the cluster although some known nodes did not answer", "addrs", unanswered)
 				}
-				if len(verdicts) > 0 {
-					silent = nil
+				if len(answers) > 0 {
+					silentAddrs = nil
 				}
-				return commonLevel(c.options.Levels.Highest(), verdicts), silent, nil
+				return commonLevel(c.options.Levels.Highest(), answers), silentAddrs, nil
 			}
 		}
 		sleep(ctx, backoff.Backoff{First: foundingPauseMin, Most: foundingPauseMax}.Wait(rounds))
@@ -209,10 +209,10 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silent [
 }
 
 // commonLevel returns the highest feature level that this node and all others support. A node that did not respond
-// may run the first release.
-func commonLevel(level uint32, others []verdict) uint32 {
+// may run the first release, so it counts as supporting only the lowest level.
+func commonLevel(level uint32, others []foundingAnswer) uint32 {
 	for _, v := range others {
-		level = min(level, max(protocol.Lowest, v.highest))
+		level = min(level, max(protocol.Lowest, v.highestLevel))
 	}
 	return level
 }
@@ -228,52 +228,52 @@ func disagreementError(ctx context.Context, objectors, unanswered []string) erro
 	return context.Cause(ctx)
 }
 
-// verdict is another node's response to the request to create a cluster.
-type verdict struct {
+// foundingAnswer is another node's response to the request to create a cluster.
+type foundingAnswer struct {
 	addr string
-	// cluster is the ID of the cluster that the node belongs to, or empty.
-	cluster string
-	objects bool
-	// highest is the node's highest feature level. It is 0 if the node runs the first release or did not respond.
-	highest uint32
+	// clusterID is the ID of the cluster that the node belongs to, or empty.
+	clusterID    string
+	hasObjection bool
+	// highestLevel is the node's highest feature level. It is 0 if the node runs the first release or did not respond.
+	highestLevel uint32
 	// err is set if the node did not respond.
 	err error
 }
 
 // askAll asks all peers except this node. A peer that is known to belong to a cluster
 // need not be asked.
-func (c *Controller) askAll(ctx context.Context, peers []Peer) []verdict {
+func (c *Controller) askAll(ctx context.Context, peers []Peer) []foundingAnswer {
 	ctx, cancel := context.WithTimeout(ctx, foundingRequestTimeout)
 	defer cancel()
 	seen := []string{"", c.options.Registration.Addr}
-	var verdicts []*verdict
-	slots := make(chan struct{}, foundingAsksMax)
-	var asking sync.WaitGroup
+	var pending []*foundingAnswer
+	requestSlots := make(chan struct{}, foundingAsksMax)
+	var requests sync.WaitGroup
 	for _, peer := range peers {
 		if slices.Contains(seen, peer.Addr) {
 			continue
 		}
 		seen = append(seen, peer.Addr)
-		v := &verdict{addr: peer.Addr, cluster: peer.ClusterID}
-		verdicts = append(verdicts, v)
-		if v.cluster != "" {
+		v := &foundingAnswer{addr: peer.Addr, clusterID: peer.ClusterID}
+		pending = append(pending, v)
+		if v.clusterID != "" {
 			continue
 		}
-		slots <- struct{}{}
-		asking.Go(func() {
-			defer func() { <-slots }()
+		requestSlots <- struct{}{}
+		requests.Go(func() {
+			defer func() { <-requestSlots }()
 			c.askOne(ctx, v)
 		})
 	}
-	asking.Wait()
-	answers := make([]verdict, len(verdicts))
-	for i, v := range verdicts {
+	requests.Wait()
+	answers := make([]foundingAnswer, len(pending))
+	for i, v := range pending {
 		answers[i] = *v
 	}
 	return answers
 }
 
-func (c *Controller) askOne(ctx context.Context, v *verdict) {
+func (c *Controller) askOne(ctx context.Context, v *foundingAnswer) {
 	conn, err := c.dial(v.addr)
 	if err != nil {
 		v.err = err
@@ -284,5 +284,5 @@ func (c *Controller) askOne(ctx context.Context, v *verdict) {
 		// The node runs an older release, which never objects.
 		return
 	}
-	v.cluster, v.objects, v.highest, v.err = answer.GetClusterId(), answer.GetObjects(), answer.GetProtocol(), err
+	v.clusterID, v.hasObjection, v.highestLevel, v.err = answer.GetClusterId(), answer.GetObjects(), answer.GetProtocol(), err
 }

@@ -24,17 +24,17 @@ type modelNode struct {
 	objected bool
 	// founded is true if the node has created a cluster.
 	founded bool
-	// lost is true if the node has learned of another node's cluster.
-	lost bool
-	dead bool
+	// foundOtherCluster is true if the node has learned of another node's cluster.
+	foundOtherCluster bool
+	dead              bool
 }
 
 type modelNodes [3]modelNode
 
-// steps returns all states that can follow this one.
-func (world modelNodes) steps() (next []modelNodes) {
+// successors returns all states that can follow this one.
+func (world modelNodes) successors() (next []modelNodes) {
 	for i := range world {
-		if world[i].dead || world[i].founded || world[i].lost {
+		if world[i].dead || world[i].founded || world[i].foundOtherCluster {
 			continue
 		}
 		afterStep := world
@@ -64,11 +64,11 @@ func (world *modelNodes) step(i int) {
 		if other == node || other.dead {
 			return
 		}
-		if other.handleRequest(node.self) {
+		if other.handleRequest(node.ownID) {
 			node.objected = true
 		}
 		if other.founded {
-			node.lost = true
+			node.foundOtherCluster = true
 			node.withdraw()
 		}
 	default:
@@ -82,14 +82,14 @@ func (world *modelNodes) step(i int) {
 // Three nodes try to create a cluster at the same time, and one may die. The test explores every order of their
 // requests. At most one cluster is created, and every state can still lead to one.
 func TestOneFounder(t *testing.T) {
-	var first modelNodes
-	for i := range first {
-		first[i].self = string(rune('a' + i))
+	var initial modelNodes
+	for i := range initial {
+		initial[i].ownID = string(rune('a' + i))
 	}
 	predecessors := make(map[modelNodes][]modelNodes)
-	seen := map[modelNodes]bool{first: true}
-	var ended []modelNodes
-	for pending := []modelNodes{first}; len(pending) > 0; {
+	seen := map[modelNodes]bool{initial: true}
+	var withCluster []modelNodes
+	for pending := []modelNodes{initial}; len(pending) > 0; {
 		world := pending[len(pending)-1]
 		pending = pending[:len(pending)-1]
 		founders := 0
@@ -98,13 +98,13 @@ func TestOneFounder(t *testing.T) {
 				founders++
 			}
 			if node.founded {
-				ended = append(ended, world)
+				withCluster = append(withCluster, world)
 			}
 		}
 		if founders > 1 {
-			t.Fatalf("two clusters: %+v", world)
+			t.Fatalf("two nodes create a cluster in the state %+v", world)
 		}
-		for _, next := range world.steps() {
+		for _, next := range world.successors() {
 			predecessors[next] = append(predecessors[next], world)
 			if !seen[next] {
 				seen[next] = true
@@ -114,12 +114,12 @@ func TestOneFounder(t *testing.T) {
 	}
 	// leadsToCluster has the states from which a cluster can be reached.
 	leadsToCluster := make(map[modelNodes]bool)
-	for len(ended) > 0 {
-		world := ended[len(ended)-1]
-		ended = ended[:len(ended)-1]
+	for len(withCluster) > 0 {
+		world := withCluster[len(withCluster)-1]
+		withCluster = withCluster[:len(withCluster)-1]
 		if !leadsToCluster[world] {
 			leadsToCluster[world] = true
-			ended = append(ended, predecessors[world]...)
+			withCluster = append(withCluster, predecessors[world]...)
 		}
 	}
 	for world := range seen {
@@ -163,7 +163,7 @@ func TestInitAtAllNodesAtOnce(t *testing.T) {
 			inits.Wait()
 			cluster := strings.Join(clusters, "")
 			if len(cluster) != len(NewClusterID()) {
-				t.Fatalf("seed %d: clusters %q, errors %v", seed, clusters, errs)
+				t.Fatalf("seed %d: the calls of Init created the clusters %q, with the errors %v; want exactly one cluster", seed, clusters, errs)
 			}
 			for _, err := range errs {
 				if err != nil && (status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), cluster)) {
@@ -193,8 +193,8 @@ func TestInitQueriesAnUnknownCallerInTurn(t *testing.T) {
 		b.seesOnlyMembers = true
 		f.mu.Unlock()
 		for _, v := range a.controller().askAll(t.Context(), a.Peers()) {
-			if v.objects || v.err != nil {
-				t.Fatalf("%+v", v)
+			if v.hasObjection || v.err != nil {
+				t.Fatalf("node a asked for agreement and got %+v, want no objection and no error", v)
 			}
 		}
 		// Node a now has the consent of b.
@@ -218,7 +218,7 @@ func TestInitDespiteDeadAddresses(t *testing.T) {
 		}
 		a := f.add("a", "")
 		if answer := mustInit(t, a, initRequest(16, 1, 1)); !strings.Contains(answer.Warning, "dead:7001") {
-			t.Errorf("the warning is %q", answer.Warning)
+			t.Errorf("the warning is %q, want it to name the dead address", answer.Warning)
 		}
 	})
 }
@@ -274,7 +274,7 @@ func TestInitOutlivesARival(t *testing.T) {
 		}
 		a.crash()
 		if err := <-done; err != nil || took > 3*time.Second {
-			t.Errorf("after %v: %v", took, err)
+			t.Errorf("Init at node b returned after %v with the error %v, want success within 3 s", took, err)
 		}
 	})
 }

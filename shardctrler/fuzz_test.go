@@ -23,27 +23,27 @@ import (
 // FuzzWireMap decodes maps as they come from another node or from the data directory. Each map is either refused,
 // or can be merged, queried and encoded again.
 func FuzzWireMap(f *testing.F) {
-	known := settledCluster(f).state.Map()
-	b, err := EncodeMap(known)
+	knownMap := settledCluster(f).state.Map()
+	b, err := EncodeMap(knownMap)
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b)
 	f.Add(b[:len(b)/2])
-	small, err := proto.Marshal(&flotillav1.ShardMap{ClusterId: "c", Revision: 1 << 63, Shards: []*flotillav1.Assignment{{Group: 2, Generation: 9}, {}}})
+	smallEncoded, err := proto.Marshal(&flotillav1.ShardMap{ClusterId: "c", Revision: 1 << 63, Shards: []*flotillav1.Assignment{{Group: 2, Generation: 9}, {}}})
 	if err != nil {
 		f.Fatal(err)
 	}
-	f.Add(small)
+	f.Add(smallEncoded)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		m, err := DecodeMap(b)
 		if err != nil {
 			if _, refused := errors.AsType[*topology.InvalidError](err); !refused {
-				t.Fatalf("refused by %v", err)
+				t.Fatalf("DecodeMap returned %v, want an InvalidError", err)
 			}
 			return
 		}
-		for _, merged := range []*shardmap.Map{m, shardmap.Merge(known, m), shardmap.Merge(m, known)} {
+		for _, merged := range []*shardmap.Map{m, shardmap.Merge(knownMap, m), shardmap.Merge(m, knownMap)} {
 			for id := range raft.GroupID(4) {
 				g, _ := merged.Group(id)
 				g.First(1)
@@ -166,14 +166,14 @@ func FuzzService(f *testing.F) {
 	move := add(9, &flotillav1.MoveShardRequest{Shard: 1, ToGroup: 2})
 	add(10, &flotillav1.CancelMoveRequest{})
 	add(11, &flotillav1.ListMovesRequest{})
-	grow := add(12, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 2}})
+	addGroups := add(12, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 2}})
 	add(12, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: 2, Node: 1}}})
 	add(12, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: 1}})
 	add(12, &flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"z"}, LoseNodes: []uint64{1, 1 << 63}})
 	add(13, &flotillav1.ExplainRequest{})
 	add(14, &flotillav1.WatchMapRequest{AfterRevision: 1 << 63, Origin: true})
 	f.Add(slices.Concat(register, transfer, report, register))
-	f.Add(slices.Concat(grow, move, grow))
+	f.Add(slices.Concat(addGroups, move, addGroups))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		bubble.Test(t, func(t *testing.T) {
 			cluster := newFakeCluster(t)
@@ -189,13 +189,13 @@ func FuzzService(f *testing.F) {
 				err := call(ctx, n.controller(), b[3:3+size])
 				cancel()
 				if code := status.Code(err); code == codes.Unknown || code == codes.Internal {
-					t.Fatalf("request % x: %v", b[:3+size], err)
+					t.Fatalf("the request % x returned %v, want a code other than Unknown and Internal", b[:3+size], err)
 				}
 				b = b[3+size:]
 			}
 			mapAfter, err := n.controller().GetMap(context.Background(), &flotillav1.GetMapRequest{Linearizable: true})
 			if err != nil || mapAfter.ClusterId != mapBefore.ClusterID || len(mapAfter.Shards) != len(mapBefore.Shards) {
-				t.Fatalf("the cluster is gone: %v %v", mapAfter, err)
+				t.Fatalf("after the requests, GetMap returned %v, %v; want the same cluster as before", mapAfter, err)
 			}
 		})
 	})

@@ -14,15 +14,15 @@ import (
 // Home stores a node's identity and opens its host. Both methods must be idempotent, so that they can be repeated
 // after a crash. The host that they return is running.
 type Home interface {
-	// Found makes the node the first of a new cluster. It creates replica 1 of the config
+	// Found founds a cluster: it makes the node the first of a new cluster. It creates replica 1 of the config
 	// group with this node as the only member, then stores the identity, both durably and
 	// in this order. Then it opens the host and starts the replica.
 	Found(ctx context.Context, id Identity) (Host, error)
-	// Adopt stores the identity durably and opens the host.
+	// Adopt is for a node that has joined a cluster. It stores the identity durably and opens the host.
 	Adopt(ctx context.Context, id Identity) (Host, error)
 }
 
-// Host runs this node's replicas. OverMultiraft makes one.
+// Host runs this node's replicas. The function OverMultiraft returns an implementation.
 type Host interface {
 	ConfigLog
 	Groups
@@ -55,8 +55,8 @@ type Groups interface {
 	Recover(key raft.ReplicaKey, epoch uint64, floor raft.ReplicaID) error
 }
 
-// changing reports whether a membership change is in its joint phase or not committed yet.
-func (st *GroupStatus) changing() bool { return st.Unsettled || len(st.Membership.Outgoing) > 0 }
+// isChanging reports whether a membership change is in its joint phase or not committed yet.
+func (st *GroupStatus) isChanging() bool { return st.Unsettled || len(st.Membership.Outgoing) > 0 }
 
 // GroupStatus is a group as its replica on this node knows it.
 type GroupStatus struct {
@@ -71,7 +71,8 @@ type GroupStatus struct {
 	Unsettled bool
 	// CaughtUp is true if this replica has applied everything that it knows to be committed.
 	CaughtUp bool
-	// Last, Commit, Applied and LastTerm describe this replica's log.
+	// The fields Last, Commit and Applied are this replica's last, committed and applied index. LastTerm is the term of
+	// its last entry.
 	Last, Commit, Applied raft.Index
 	LastTerm              raft.Term
 	// Suspect is true if this replica's log has lost entries.
@@ -80,21 +81,22 @@ type GroupStatus struct {
 	Lag map[raft.ReplicaID]int64
 	// UnderWay is how many of those entries are in flight to each member. Members with none may be omitted.
 	UnderWay map[raft.ReplicaID]int64
-	// Cut lists the members that have lost log entries and do not count toward a quorum yet. Only the leader knows
-	// them.
+	// The field Cut lists the members whose logs were cut short. They have lost log entries and do not count toward a
+	// quorum yet. Only the leader knows them.
 	Cut []raft.ReplicaID
 	// Damaged lists the members with unreadable data. A follower can list only itself.
 	Damaged []raft.ReplicaID
 	// Halted is true if this replica applies nothing until it is repaired. It then does not count as a leader.
 	Halted bool
-	// Different is true if this replica has halted because a majority had other data.
+	// Different is true if this replica has halted because its data differs from that of a majority.
 	Different bool
 }
 
 // GroupChanges is an optional interface of a Host. It makes a node report cheap when few groups have changed.
 type GroupChanges interface {
-	// Changes returns the groups that may have changed since the last call, or every group if all is true. It must
-	// not be called concurrently. If it returns false, the caller must ask for all groups.
+	// Changes returns the groups that may have changed since the last call, or every group if its argument is true. It
+	// must not be called concurrently. If it returns false, changes may have been lost, and the caller must ask for all
+	// groups.
 	Changes(all bool) (Changes, bool)
 }
 
@@ -139,7 +141,7 @@ type Shards interface {
 	// MoveReports reports the progress of the moves into a group.
 	MoveReports(group raft.GroupID) []*flotillav1.MoveReport
 	// Load returns the load of a group that this node leads in the given term, or nil if the load is zero or
-	// unknown. If keys is true, the result includes the keys with the most requests.
+	// unknown. If the argument keys is true, the result includes the keys with the most requests.
 	Load(group raft.GroupID, term raft.Term, keys bool) *flotillav1.GroupLoad
 	// ShardStatuses lists the shards of a group with estimates of their size.
 	ShardStatuses(group raft.GroupID) []*flotillav1.ShardStatus
@@ -147,7 +149,7 @@ type Shards interface {
 
 // BackupTimes may be implemented by the value in Options.Shards.
 type BackupTimes interface {
-	// BackedUp returns when the last complete backup of a group was made, in unix ms; 0 if there is none.
+	// BackedUp returns when the last complete backup of a group was made, in Unix milliseconds, or 0 if there is none.
 	BackedUp(group raft.GroupID) int64
 }
 
@@ -159,7 +161,8 @@ type closureReporter interface {
 
 // followerLoadReporter may be implemented by the value in Options.Shards.
 type followerLoadReporter interface {
-	// FollowerLoads returns the reads that this node serves for groups that it does not lead.
+	// FollowerLoads returns the reads that this node serves for groups that it does not lead. If the argument keys is
+	// true, the result includes the keys with the most requests.
 	FollowerLoads(keys bool) []*flotillav1.GroupLoad
 }
 

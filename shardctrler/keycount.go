@@ -33,7 +33,8 @@ func (c *Controller) CountKeyspace(ctx context.Context) (keys, expiring []int64)
 	defer cancel()
 	upNodes := *m
 	upNodes.Nodes = slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.State == shardmap.NodeDown })
-	// Nodes of release 0.3.0 cannot count keys, so the request also asks for their shards.
+	// Nodes of release 0.3.0 cannot count keys, so the request also asks for the status of each shard, which includes
+	// its number of keys.
 	reports := receivedReports(c.collect(ctx, &upNodes, &flotillav1.GetNodeReportRequest{OnlyKeys: true, Shards: true}))
 	return sumKeys(m, reports), sumExpiring(m, reports)
 }
@@ -94,7 +95,7 @@ func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 	return sum
 }
 
-// sumExpiring is sumKeys for the keys that have an expiry time.
+// sumExpiring is like sumKeys, for the keys that have an expiry time.
 func sumExpiring(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
 	expiring := new(flotillav1.KeyCounts)
 	for _, r := range reports {

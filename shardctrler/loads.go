@@ -63,11 +63,11 @@ func addLoads(a, b *flotillav1.ShardLoad) *flotillav1.ShardLoad {
 
 // groupLoads returns the load of each group, sorted by group. It omits shards that the map assigns to another
 // group.
-func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []report) (loads []*flotillav1.GroupLoad) {
+func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []nodeResponse) (loads []*flotillav1.GroupLoad) {
 	led, atFollowers := make(map[uint64]*flotillav1.GroupLoad), followerLoads(receivedReports(reports))
 	for _, r := range reports {
 		for _, l := range r.report.GetLoads() {
-			if leads(r.node, groups, l.Group) {
+			if isLeaderOf(r.node, groups, l.Group) {
 				led[l.Group] = l
 			}
 		}
@@ -84,7 +84,8 @@ func groupLoads(m *shardmap.Map, groups []*flotillav1.GroupStatus, reports []rep
 	return loads
 }
 
-// observedLoad returns the load of a group for the planner. atLeader is what its leader reports, and may be nil.
+// observedLoad returns the load of a group for the planner. The argument atLeader is what the group's leader reports,
+// and may be nil. The first result is how long the leader has been measuring.
 //
 // Below feature level 5, some followers may not report their reads. Local reads, which a node serves whether or not
 // it leads, are then ignored altogether. Otherwise the groups that such a node leads would seem busier than the

@@ -25,11 +25,11 @@ func TestReadsAtFollowersCount(t *testing.T) {
 		}
 	}
 	m := &shardmap.Map{Shards: slices.Repeat([]shardmap.Assignment{{Group: 2}}, 8)}
-	shown := groupLoads(m, []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}}, []report{{node: 1, report: reports[0]}, {node: 2, report: reports[1]}})
+	shown := groupLoads(m, []*flotillav1.GroupStatus{{Id: 2, LeaderNode: 1}}, []nodeResponse{{node: 1, report: reports[0]}, {node: 2, report: reports[1]}})
 	if len(shown) != 1 || shown[0].Shards[0].ReadsPerS != 400 {
 		t.Errorf("the status has %v, want 400 reads", shown)
 	}
 	if keys := sumByShard(atLeader, atFollowers)[0].HotKeys; len(keys) != 2 || string(keys[0].Key) != "a" || keys[0].Share != 0.625 {
-		t.Errorf("the hottest keys are %v", keys)
+		t.Errorf("the hottest keys are %v, want two, with a first at a share of 0.625", keys)
 	}
 }

@@ -17,14 +17,15 @@ type Machine struct {
 	// highestLevel is the highest feature level that this build supports.
 	highestLevel uint32
 	// applied is owned by the goroutine that applies entries.
-	applied   *topology.State
+	applied *topology.State
+	// published is the state that readers see. It lags behind the field applied until the batch is committed.
 	published atomic.Pointer[publication]
 	changed   signal
 	// halted is true while the state is outdated or wrong and the replica is waiting for a repair.
 	halted atomic.Bool
 }
 
-// publication is a state that is visible to readers, together with its shard map.
+// publication is a state that has been made visible to readers, together with its shard map.
 type publication struct {
 	state    *topology.State
 	shardMap *shardmap.Map

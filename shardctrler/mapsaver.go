@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// These constants limit how often changes that are not urgent are saved, so that saving costs a large cluster no
-// more than a small one.
+// These constants limit how often changes that are not urgent are saved, so that a node of a large cluster writes no
+// more bytes for its map than a node of a small one.
 const (
 	saveEvery          = 5 * time.Second
 	saveBytesPerSecond = 4 << 10
@@ -23,7 +23,8 @@ type mapSaver struct {
 	save   func([]byte) error
 	logger *slog.Logger
 
-	// usersRevision is the revision of the users in the map of the last save, even if that save failed.
+	// usersRevision is the revision of the users (Map.Access.Revision) in the map that was last saved. It is updated
+	// even if saving failed.
 	usersRevision atomic.Uint64
 	// saved fires after each attempt to save.
 	saved signal
@@ -64,9 +65,9 @@ func (s *mapSaver) maybeSave(now time.Time, m *shardmap.Map, self raft.NodeID) (
 	return time.Hour
 }
 
-// isUrgent reports whether the change from old to m must be saved at once. That is so if it changes something
+// isUrgent reports whether the change from the old map to m must be saved at once. That is so if it changes something
 // that a restarted node needs before it can fetch a newer map: the users, the settings for clients, the
-// addresses of nodes, or the members of the config group and of its own groups.
+// addresses of nodes, or the members of the config group and of the node's own groups.
 func isUrgent(old, m *shardmap.Map, self raft.NodeID) bool {
 	sameNode := func(a, b shardmap.Node) bool {
 		a.State = b.State

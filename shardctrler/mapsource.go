@@ -28,10 +28,10 @@ const (
 	freshCheckIntervalAlone = 10 * time.Millisecond
 	watchBackoffMin         = 20 * time.Millisecond
 	watchBackoffMax         = 500 * time.Millisecond
-	// silenceMin and silenceMax bound how long a stream may deliver no newer map before a Refresh cancels it. The
-	// time doubles with each stream that delivers none.
-	silenceMin = 250 * time.Millisecond
-	silenceMax = 4 * time.Second
+	// gracePeriodMin and gracePeriodMax bound a stream's grace period: the time that it has to deliver a newer map
+	// before a call of Refresh may cancel it. The period doubles with each stream that delivers no map.
+	gracePeriodMin = 250 * time.Millisecond
+	gracePeriodMax = 4 * time.Second
 )
 
 // MapSource keeps a node's copy of the shard map up to date, for its groups, clients and callers. While the node
@@ -39,29 +39,31 @@ const (
 // map never moves backward: the higher revision wins, and for a single shard the higher generation. The exception
 // is a map that may have come from a replica with wrong data; see distrust.
 type MapSource struct {
-	view    view
+	view    nodeView
 	users   *access.Users
 	logger  *slog.Logger
 	changed signal
-	// kick is signalled by Refresh, and wakes the watcher.
-	kick chan struct{}
-	// wanted is signalled by Refresh, and wakes Controller.confirm.
-	wanted chan struct{}
+	// wakeWatcher is signalled by Refresh, and wakes the watcher.
+	wakeWatcher chan struct{}
+	// wakeConfirmer is signalled by Refresh, and wakes Controller.confirmReplica.
+	wakeConfirmer chan struct{}
 
 	// mu guards the fields below.
 	mu sync.Mutex
 	// cluster is the ID of this node's cluster, or empty until that is known. Maps of other clusters are ignored.
 	cluster string
 	current *shardmap.Map
-	// history holds the recent maps. Its latest map is current.
+	// history holds the recent maps, so that receivers can be sent only the changes. Its latest map is the one in the
+	// field current.
 	history mapcodec.History
 	// wantAfter is the highest revision that was passed to Refresh.
 	wantAfter uint64
-	trust     trust
+	// trust says whether the current map may have come from a replica with wrong data.
+	trust trustState
 }
 
-// view is what the map source needs from its node.
-type view interface {
+// nodeView is what the map source needs from its node.
+type nodeView interface {
 	// local returns this node's replica of the config group, and whether the replica believes that it is up to
 	// date.
 	local() (m *Machine, fresh bool)
@@ -71,13 +73,13 @@ type view interface {
 	peerAddrs() []string
 	self() raft.NodeID
 	dial(addr string) (grpc.ClientConnInterface, error)
-	// News returns a channel that is closed when the result of local, the result of peerAddrs, or the config
-	// group's leader may have changed.
+	// News returns a channel that is closed when the result of the method local, the result of the method peerAddrs, or
+	// the config group's leader may have changed.
 	News() <-chan struct{}
 }
 
-func newMapSource(v view, logger *slog.Logger) *MapSource {
-	return &MapSource{view: v, users: access.NewUsers(), logger: logger, kick: make(chan struct{}, 1), wanted: make(chan struct{}, 1)}
+func newMapSource(v nodeView, logger *slog.Logger) *MapSource {
+	return &MapSource{view: v, users: access.NewUsers(), logger: logger, wakeWatcher: make(chan struct{}, 1), wakeConfirmer: make(chan struct{}, 1)}
 }
 
 // Current returns the latest map, or nil if there is none yet. The map is never modified.
@@ -107,11 +109,12 @@ func (s *MapSource) encode(receiverDigest *uint64, withUsers bool) (*shardmap.Ma
 	return m, message.Encode(withUsers)
 }
 
-// Changed returns a channel that is closed when there is a newer map. Call it before
-// Current to miss no change.
+// Changed returns a channel that is closed when there is a newer map. Call it before the method Current, so that no
+// change is missed.
 func (s *MapSource) Changed() <-chan struct{} { return s.changed.wait() }
 
-// Refresh asks for a map with a higher revision than the given one. It does not wait: see Changed.
+// Refresh asks for a map with a higher revision than the given one. It does not wait for that map. Use the method
+// Changed to wait.
 func (s *MapSource) Refresh(after uint64) {
 	if m := s.Current(); m != nil && m.Revision > after {
 		return
@@ -119,7 +122,7 @@ func (s *MapSource) Refresh(after uint64) {
 	s.mu.Lock()
 	s.wantAfter = max(s.wantAfter, after)
 	s.mu.Unlock()
-	for _, c := range []chan struct{}{s.kick, s.wanted} {
+	for _, c := range []chan struct{}{s.wakeWatcher, s.wakeConfirmer} {
 		select {
 		case c <- struct{}{}:
 		default:
@@ -185,7 +188,7 @@ type watcher struct {
 	next int
 	// pauses counts the pauses since the last new map.
 	pauses int
-	// gracePeriod is how long the current stream may deliver no newer map; see silenceMin.
+	// gracePeriod is how long the current stream may deliver no newer map; see gracePeriodMin.
 	gracePeriod time.Duration
 }
 
@@ -201,17 +204,18 @@ func (w *watcher) follow(ctx context.Context) {
 	if fresh {
 		w.pauses = 0
 		s.offerFresh(machine.Map(), trust)
-		sleep(ctx, freshCheckInterval, changed, viewChanged, s.kick)
+		sleep(ctx, freshCheckInterval, changed, viewChanged, s.wakeWatcher)
 		return
 	}
 	addr := w.address()
 	if addr == "" {
 		pause := freshCheckInterval
-		// The replica may become up to date just after its last change, and no signal announces that.
+		// The replica may become up to date shortly after its state has last changed. Nothing signals that, so poll
+		// more often.
 		if machine != nil {
 			pause = freshCheckIntervalAlone
 		}
-		sleep(ctx, pause, changed, viewChanged, s.kick)
+		sleep(ctx, pause, changed, viewChanged, s.wakeWatcher)
 		return
 	}
 	if w.stream(ctx, addr) {
@@ -221,7 +225,7 @@ func (w *watcher) follow(ctx context.Context) {
 	}
 	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.pauses)
 	w.pauses++
-	sleep(ctx, pause, viewChanged, s.kick)
+	sleep(ctx, pause, viewChanged, s.wakeWatcher)
 }
 
 // address returns the next address to watch: first the nodes that have the config
@@ -231,15 +235,15 @@ func (w *watcher) address() string {
 	if w.source.view.self() == 0 {
 		return ""
 	}
-	addrs := w.source.origins()
+	addrs := w.source.originAddrs()
 	if len(addrs) == 0 {
 		return ""
 	}
 	return addrs[w.next%len(addrs)]
 }
 
-// origins returns the addresses of other nodes that may have the config group.
-func (s *MapSource) origins() []string {
+// originAddrs returns the addresses of other nodes that may have the config group.
+func (s *MapSource) originAddrs() []string {
 	var addrs []string
 	for _, node := range configNodes(s.Current()) {
 		if node != s.view.self() {
@@ -274,10 +278,10 @@ func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	base, trust := s.version(), s.currentTrust()
-	if trust.lost {
+	if trust.isLost {
 		base = mapcodec.Version{}
 	}
-	request := &flotillav1.WatchMapRequest{Origin: true, OnlyFresh: trust.lost, Users: true, ChangesSince: new(base.Digest)}
+	request := &flotillav1.WatchMapRequest{Origin: true, OnlyFresh: trust.isLost, Users: true, ChangesSince: new(base.Digest)}
 	if base.Map != nil {
 		request.AfterRevision = base.Map.Revision
 	}
@@ -308,19 +312,20 @@ func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 }
 
 // offerIfRemoved fetches the map that clients get, and adopts it if this node is not listed. A removed node is
-// denied maps with users, but must still learn that it was removed. It keeps the users that it knows.
+// denied maps with users, but must still learn that it was removed. The node keeps the users of its previous map.
 func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInterface) bool {
-	w, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
+	encoded, err := flotillav1.NewClusterClient(conn).GetMap(ctx, new(flotillav1.GetMapRequest))
 	if err != nil {
 		return false
 	}
-	m, err := mapFromWire(w)
+	m, err := mapFromWire(encoded)
 	current := s.Current()
 	if err != nil || current == nil {
 		return false
 	}
 	if _, listed := m.Node(s.view.self()); listed {
-		// Adopting this map would give the node its revision without its users.
+		// The node is still a member. It must not adopt this map, because it would then have the new revision without
+		// the users of that revision.
 		return false
 	}
 	m.Access = current.Access
@@ -330,9 +335,9 @@ func (s *MapSource) offerIfRemoved(ctx context.Context, conn grpc.ClientConnInte
 // guard cancels a stream when the local replica is up to date, or when Refresh wants a newer map than the stream
 // delivers. Refresh may be called more often than a stream can start, so each stream gets a grace period. The
 // returned channel is closed when the guard has ended.
-func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtStart trust) <-chan struct{} {
+func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtStart trustState) <-chan struct{} {
 	s := w.source
-	w.gracePeriod = min(max(w.gracePeriod*2, silenceMin), silenceMax)
+	w.gracePeriod = min(max(w.gracePeriod*2, gracePeriodMin), gracePeriodMax)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -346,7 +351,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtS
 			if m := s.Current(); m != lastMap {
 				lastMap, lastMapAt = m, time.Now()
 			}
-			wait, kick := tick.Until(freshCheckInterval), s.kick
+			wait, kick := tick.Until(freshCheckInterval), s.wakeWatcher
 			if remaining := w.gracePeriod - time.Since(lastMapAt); remaining > 0 {
 				wait, kick = min(wait, remaining), nil
 			}
@@ -356,7 +361,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtS
 			case <-viewChanged:
 			case <-timer.C:
 			case <-kick:
-				// Check again, because gossip often announces a map just before the stream delivers it.
+				// Check again, because gossip often causes a Refresh just before the stream delivers the requested map.
 				if s.Current() == lastMap && s.isBehind() {
 					timer.Stop()
 					return

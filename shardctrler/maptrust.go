@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// trust records whether this node's map may have come from a replica of the config group that has diverged.
-type trust struct {
-	// lost is true from a call of distrust until the map is replaced.
-	lost bool
+// trustState records whether this node's map may have come from a replica of the config group that has diverged.
+type trustState struct {
+	// isLost is true from a call of distrust until the map is replaced.
+	isLost bool
 	// distrustCount counts the calls of distrust.
 	distrustCount uint64
 }
 
-func (s *MapSource) currentTrust() trust {
+func (s *MapSource) currentTrust() trustState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.trust
@@ -27,15 +27,16 @@ func (s *MapSource) currentTrust() trust {
 // because their revisions and generations need not be lower than the right ones.
 func (s *MapSource) distrust() {
 	s.mu.Lock()
-	s.trust = trust{lost: true, distrustCount: s.trust.distrustCount + 1}
+	s.trust = trustState{isLost: true, distrustCount: s.trust.distrustCount + 1}
 	s.mu.Unlock()
 	s.changed.fire()
 }
 
 // offerFresh merges m into the map, like the method offer. If the current map is distrusted, m replaces it instead.
-// atRequest is the trust at the time when m was requested.
-func (s *MapSource) offerFresh(m *shardmap.Map, atRequest trust) bool {
-	if !atRequest.lost || m == nil || !s.replace(m, atRequest) {
+// trustAtRequest is the trustState at the time when m was requested. A map that was requested before the distrust began
+// is only merged.
+func (s *MapSource) offerFresh(m *shardmap.Map, trustAtRequest trustState) bool {
+	if !trustAtRequest.isLost || m == nil || !s.replace(m, trustAtRequest) {
 		return s.offer(m)
 	}
 	s.logger.Info("replaced a shard map that came from a damaged replica of the config group", "revision", m.Revision)
@@ -43,30 +44,31 @@ func (s *MapSource) offerFresh(m *shardmap.Map, atRequest trust) bool {
 	return true
 }
 
-func (s *MapSource) replace(m *shardmap.Map, atRequest trust) bool {
+func (s *MapSource) replace(m *shardmap.Map, trustAtRequest trustState) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.trust != atRequest || m.ClusterID != s.cluster {
+	if s.trust != trustAtRequest || m.ClusterID != s.cluster {
 		return false
 	}
 	s.users.Follow(m)
 	s.current = m
 	s.history = mapcodec.History{}
 	s.history.Add(m)
-	s.trust.lost = false
+	s.trust.isLost = false
 	return true
 }
 
 var errNotFresh = status.Error(codes.Unavailable, "this node has no up-to-date replica of the config group")
 
-// checkOrigin returns an error if this node must not send its map to another node. atStart is the trust at the time
-// when that node began to watch. The code DataLoss tells the receiver to distrust the maps that it has received.
-func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, atStart trust) error {
+// checkOrigin returns an error if this node must not send its map to another node. trustAtStart is this node's
+// trustState at the time when the other node began to watch. The code DataLoss tells the receiver to distrust the maps
+// that it has received.
+func (c *Controller) checkOrigin(r *flotillav1.WatchMapRequest, trustAtStart trustState) error {
 	switch current := c.maps.currentTrust(); {
 	case !r.Origin:
-	case current.distrustCount != atStart.distrustCount:
+	case current.distrustCount != trustAtStart.distrustCount:
 		return status.Error(codes.DataLoss, "this node's shard map came from a damaged replica of the config group")
-	case current.lost:
+	case current.isLost:
 		return errNotFresh
 	case r.OnlyFresh:
 		if _, fresh := c.local(); !fresh {

@@ -28,11 +28,11 @@ func TestADistrustedMapIsReplaced(t *testing.T) {
 		t.Error("another node can still get the distrusted map")
 	}
 	s.offerFresh(wrong, before)
-	if !s.currentTrust().lost {
+	if !s.currentTrust().isLost {
 		t.Error("a map that was requested before the call of distrust has restored the trust")
 	}
 	s.offerFresh(right, s.currentTrust())
-	if s.Current() != right || !s.users.Table().Enforced || s.currentTrust().lost {
-		t.Errorf("the node has the map %+v", s.Current())
+	if s.Current() != right || !s.users.Table().Enforced || s.currentTrust().isLost {
+		t.Errorf("the node has the map %+v, want it replaced by the right map, and trusted again", s.Current())
 	}
 }

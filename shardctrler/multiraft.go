@@ -11,12 +11,12 @@ import (
 )
 
 // NewStateMachine creates the state machine for this node's replica of the config
-// group, for a multiraft.ReplicaSpec. The controller reads from the latest one.
+// group, for a multiraft.ReplicaSpec. The controller reads from the state machine that was created last.
 func (c *Controller) NewStateMachine(r *statestore.Replica) multiraft.StateMachine {
 	return hostedMachine{Machine: c.newMachine(), controller: c, replica: r}
 }
 
-// hostedMachine tells the controller if its replica of the config group is damaged.
+// hostedMachine is a Machine that also tells the controller if its replica of the config group is damaged.
 type hostedMachine struct {
 	*Machine
 	controller *Controller
@@ -151,8 +151,8 @@ func statusFromMultiraft(s multiraft.GroupStatus) GroupStatus {
 		}
 	}
 	if s.Asleep && !s.HasQuorum {
-		// An idle leader does not notice that its followers are gone. It steps down with the
-		// next request, so it does not count as a leader.
+		// An idle leader does not notice that its followers are gone. It will step down with the next request, so it
+		// already counts as a follower here.
 		st.IsLeader, st.Leader = false, raft.Member{}
 	}
 	if st.IsLeader && st.Halted {

@@ -13,7 +13,7 @@ func TestAnIdleLeaderWithoutAQuorumDoesNotCountAsLeader(t *testing.T) {
 	for _, c := range []struct{ asleep, quorum, leads bool }{{true, false, false}, {true, true, true}, {false, false, true}} {
 		s := multiraft.GroupStatus{Asleep: c.asleep, HasQuorum: c.quorum, LeaderView: multiraft.LeaderView{Role: raft.Leader, Leader: raft.Member{Replica: 1, Node: 1}}}
 		if st := statusFromMultiraft(s); st.IsLeader != c.leads || (st.Leader.Node != 0) != c.leads {
-			t.Errorf("%+v: %+v", c, st)
+			t.Errorf("for the case %+v, the status has the wrong leader: %+v", c, st)
 		}
 	}
 }

@@ -35,17 +35,17 @@ func namesInMap(m *shardmap.Map) nodeNamer {
 	}
 }
 
-// nodeNumbers finds "node 2", and "4@2", which is replica 4 at node 2.
-var nodeNumbers = regexp.MustCompile(`\b([Nn]ode |\d+@)(\d+)\b`)
+// nodeReferences finds "node 2", and "4@2", which is replica 4 at node 2.
+var nodeReferences = regexp.MustCompile(`\b([Nn]ode |\d+@)(\d+)\b`)
 
 // annotate adds the names of nodes to a text: "node 2" becomes "node 2 (n3)", and "4@2" becomes "4@n3".
-func (name nodeNamer) annotate(text string) string {
+func (namer nodeNamer) annotate(text string) string {
 	var b strings.Builder
 	end := 0
 	// match holds three pairs of offsets: the whole match, the text before the node ID, and the node ID.
-	for _, match := range nodeNumbers.FindAllStringSubmatchIndex(text, -1) {
+	for _, match := range nodeReferences.FindAllStringSubmatchIndex(text, -1) {
 		id, _ := strconv.ParseUint(text[match[4]:match[5]], 10, 64)
-		nodeName := name(raft.NodeID(id))
+		nodeName := namer(raft.NodeID(id))
 		switch {
 		case nodeName == "" || strings.HasPrefix(text[match[1]:], " ("+nodeName):
 			continue
@@ -59,19 +59,19 @@ func (name nodeNamer) annotate(text string) string {
 	return b.String() + text[end:]
 }
 
-func (name nodeNamer) annotateAll(texts []string) []string {
+func (namer nodeNamer) annotateAll(texts []string) []string {
 	annotated := make([]string, len(texts))
 	for i, text := range texts {
-		annotated[i] = name.annotate(text)
+		annotated[i] = namer.annotate(text)
 	}
 	return annotated
 }
 
-// ofSubject returns the name of the node that an event is about, or "" if the event is not about a node.
-func (name nodeNamer) ofSubject(subject string) string {
+// subjectName returns the name of the node that an event is about, or "" if the event is not about a node.
+func (namer nodeNamer) subjectName(subject string) string {
 	var id raft.NodeID
 	if _, err := fmt.Sscanf(subject, "node %d", &id); err != nil {
 		return ""
 	}
-	return name(id)
+	return namer(id)
 }

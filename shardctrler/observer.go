@@ -17,16 +17,16 @@ type Observer struct {
 	nodes map[raft.NodeID]*nodeGroups
 
 	// lastMap is the map that the last status was based on.
-	lastMap  *shardmap.Map
-	shards   map[raft.GroupID]uint64
-	answered []raft.NodeID
-	cache    map[uint64]cachedStatus
+	lastMap        *shardmap.Map
+	shardCounts    map[raft.GroupID]uint64
+	respondedNodes []raft.NodeID
+	cache          map[uint64]cachedStatus
 	// statuses holds the status of every group. It is replaced, never modified.
 	statuses []*flotillav1.GroupStatus
 }
 
-// cachedStatus is the status of a group and the leader's report that it was made from. reported is nil if there was
-// no report.
+// cachedStatus is the status of a group and the leader's report that it was made from. The field reported is nil if
+// there was no report.
 type cachedStatus struct {
 	reported, status *flotillav1.GroupStatus
 }
@@ -39,14 +39,14 @@ type nodeGroups struct {
 	ids      []uint64
 }
 
-// Observe returns a new Observer. It does not need to be closed.
+// Observe returns a new Observer, which does not need to be closed.
 func (c *Controller) Observe() *Observer {
 	return &Observer{c: c, nodes: make(map[raft.NodeID]*nodeGroups), cache: make(map[uint64]cachedStatus)}
 }
 
-// GetStatus is like Controller.GetStatus. The caller must not modify Groups. Groups is the same slice as long as no
-// group changes, and an unchanged group keeps its pointer. Lags are rounded down, and a node may be shown as ready
-// for a few seconds after it has stopped being ready.
+// GetStatus is like Controller.GetStatus. The caller must not modify the field Groups of the result. That field is the
+// same slice as long as no group changes, and an unchanged group keeps its pointer. Lags are rounded down, and a node
+// may be shown as ready for a few seconds after it has stopped being ready.
 func (o *Observer) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest) (*flotillav1.ClusterStatus, error) {
 	m, err := o.c.currentMap()
 	if err != nil {
@@ -58,31 +58,31 @@ func (o *Observer) GetStatus(ctx context.Context, r *flotillav1.GetStatusRequest
 }
 
 // collect asks all nodes for what has changed.
-func (o *Observer) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetStatusRequest) []report {
+func (o *Observer) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetStatusRequest) []nodeResponse {
 	return o.c.collectEach(ctx, m, func(node raft.NodeID) *flotillav1.GetNodeReportRequest {
 		request := reportRequest(r)
 		request.GroupsAfter = new(uint64)
-		if known := o.nodes[node]; known != nil {
-			*request.GroupsAfter = known.revision
+		if groups := o.nodes[node]; groups != nil {
+			*request.GroupsAfter = groups.revision
 		}
 		return request
 	})
 }
 
 // record stores the groups that the nodes have reported, and returns those that have changed.
-func (o *Observer) record(reports []report) (changed map[uint64]bool) {
+func (o *Observer) record(reports []nodeResponse) (changed map[uint64]bool) {
 	changed = make(map[uint64]bool)
 	for _, r := range reports {
 		if r.report == nil {
 			continue
 		}
-		known := o.nodes[r.node]
-		if known == nil {
-			known = new(nodeGroups)
-			o.nodes[r.node] = known
+		groups := o.nodes[r.node]
+		if groups == nil {
+			groups = new(nodeGroups)
+			o.nodes[r.node] = groups
 		}
-		known.record(r.report, changed)
-		r.report.Led = known.ids
+		groups.record(r.report, changed)
+		r.report.Led = groups.ids
 	}
 	return changed
 }
@@ -109,31 +109,31 @@ func (n *nodeGroups) record(r *flotillav1.NodeReport, changed map[uint64]bool) {
 }
 
 // combine returns the status of all groups of the map, as groupStatuses does.
-func (o *Observer) combine(m *shardmap.Map, reports []report, changed map[uint64]bool) []*flotillav1.GroupStatus {
-	answered := make([]raft.NodeID, 0, len(reports))
+func (o *Observer) combine(m *shardmap.Map, reports []nodeResponse, changed map[uint64]bool) []*flotillav1.GroupStatus {
+	respondedNodes := make([]raft.NodeID, 0, len(reports))
 	for _, r := range reports {
 		if r.report != nil {
-			answered = append(answered, r.node)
+			respondedNodes = append(respondedNodes, r.node)
 		}
 	}
-	rebuildAll := m != o.lastMap || !slices.Equal(answered, o.answered)
+	rebuildAll := m != o.lastMap || !slices.Equal(respondedNodes, o.respondedNodes)
 	if !rebuildAll && len(changed) == 0 {
 		return o.statuses
 	}
 	if m != o.lastMap {
 		maps.DeleteFunc(o.nodes, func(id raft.NodeID, _ *nodeGroups) bool { _, exists := m.Node(id); return !exists })
-		o.lastMap, o.shards = m, shardCounts(m)
+		o.lastMap, o.shardCounts = m, shardCounts(m)
 		o.statuses = make([]*flotillav1.GroupStatus, len(m.Groups))
 	} else {
 		o.statuses = slices.Clone(o.statuses)
 	}
-	o.answered = answered
+	o.respondedNodes = respondedNodes
 	for i := range m.Groups {
 		if rebuildAll || changed[uint64(m.Groups[i].ID)] {
 			o.statuses[i] = o.statusOf(&m.Groups[i])
 		}
 	}
-	// Some groups have been removed.
+	// If groups have been removed, drop them from the cache.
 	if len(o.cache) > len(m.Groups) {
 		maps.DeleteFunc(o.cache, func(id uint64, _ cachedStatus) bool { _, exists := m.Group(raft.GroupID(id)); return !exists })
 	}
@@ -143,25 +143,25 @@ func (o *Observer) combine(m *shardmap.Map, reports []report, changed map[uint64
 // statusOf returns the status of a group. It returns the cached pointer if nothing has changed.
 func (o *Observer) statusOf(g *shardmap.Group) *flotillav1.GroupStatus {
 	var reported *flotillav1.GroupStatus
-	for _, node := range o.answered {
+	for _, node := range o.respondedNodes {
 		if s := o.nodes[node].groups[uint64(g.ID)]; s != nil && (reported == nil || reported.Term < s.Term) {
 			reported = s
 		}
 	}
 	cached := o.cache[uint64(g.ID)]
-	if reported != nil && reported == cached.reported && cached.status.Shards == o.shards[g.ID] {
+	if reported != nil && reported == cached.reported && cached.status.Shards == o.shardCounts[g.ID] {
 		return cached.status
 	}
 	var status *flotillav1.GroupStatus
 	if reported == nil {
-		status = statusByMap(g)
+		status = statusFromMap(g)
 	} else {
 		// Copy the report, because other goroutines may be reading it.
 		status = &flotillav1.GroupStatus{Id: reported.Id, LeaderNode: reported.LeaderNode, Term: reported.Term, Replicas: reported.Replicas,
 			Born: reported.Born, Epoch: reported.Epoch, Joint: reported.Joint, Level: reported.Level, BackedUp: reported.BackedUp, Size: reported.Size,
 			Closure: reported.Closure, Outgoing: reported.Outgoing}
 	}
-	status.Shards = o.shards[g.ID]
+	status.Shards = o.shardCounts[g.ID]
 	o.cache[uint64(g.ID)] = cachedStatus{reported, status}
 	return status
 }

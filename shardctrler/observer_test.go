@@ -73,7 +73,7 @@ func TestObserverSeesTheSame(t *testing.T) {
 		}
 		checkSame("during a move")
 		if len(last.Moves) != 1 || last.Moves[0].BytesDone != 5 {
-			t.Errorf("the moves under way are %v", last.Moves)
+			t.Errorf("the moves under way are %v, want one with 5 bytes done", last.Moves)
 		}
 		nodes[1].crash()
 		checkSame("without a node")

@@ -18,9 +18,9 @@ const (
 )
 
 // orderQueue makes the leader decide orders with overlapping subjects first come, first served. An order is
-// overtaken if another order on its subject has taken effect since it got its number. It then keeps its slot while
-// its sender retries with a new number. Otherwise a stream of orders on single users could starve an order on all
-// users.
+// overtaken if another order on its subject has taken effect after the latest receipt that its sender knew of. It then
+// keeps its slot while its sender learns of the new receipts and retries. Otherwise a stream of orders on single users
+// could starve an order on all users.
 //
 // The queue is only about fairness, so it is not replicated. The receipts (the stored outcomes of orders) decide
 // what may take effect.
@@ -34,9 +34,9 @@ type orderQueue struct {
 type orderSlot struct {
 	id      uint64
 	subject string
-	// gone is closed when the slot leaves the queue.
-	gone chan struct{}
-	// expiry runs between two attempts. It is nil during the first attempt.
+	// removed is closed when the slot leaves the queue.
+	removed chan struct{}
+	// expiry removes the slot if the next attempt does not come in time. It is nil during the first attempt.
 	expiry *time.Timer
 }
 
@@ -52,7 +52,7 @@ func (q *orderQueue) join(id uint64, subject string) *orderSlot {
 			return slot
 		}
 	}
-	slot := &orderSlot{id: id, subject: subject, gone: make(chan struct{})}
+	slot := &orderSlot{id: id, subject: subject, removed: make(chan struct{})}
 	if len(q.slots) < slotsMax {
 		q.slots = append(q.slots, slot)
 	}
@@ -63,7 +63,7 @@ func (q *orderQueue) join(id uint64, subject string) *orderSlot {
 func (q *orderQueue) await(ctx context.Context, slot *orderSlot) error {
 	for earlier := q.predecessor(slot); earlier != nil; earlier = q.predecessor(slot) {
 		select {
-		case <-earlier.gone:
+		case <-earlier.removed:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -83,7 +83,8 @@ func (q *orderQueue) predecessor(slot *orderSlot) *orderSlot {
 	return nil
 }
 
-// leave ends an attempt.
+// leave ends an attempt of an order, and removes its slot. If the order was overtaken, the slot stays for
+// slotRetention, so that the next attempt can use it.
 func (q *orderQueue) leave(slot *orderSlot, overtaken bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -96,6 +97,6 @@ func (q *orderQueue) leave(slot *orderSlot, overtaken bool) {
 		slot.expiry = time.AfterFunc(slotRetention, func() { q.leave(slot, false) })
 	default:
 		q.slots = slices.Delete(q.slots, i, i+1)
-		close(slot.gone)
+		close(slot.removed)
 	}
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// Every call that changes the config group for an operator goes through the function send at the node that gets it,
-// and through the function decide at the leader. Package internal/base/orders describes the protocol.
+// Every call that changes the config group for an operator goes through the function sendOrder at the node that gets
+// it, and through the method decideOrder at the leader. Package internal/base/orders describes the protocol.
 
-// send attempts an order until it is decided. If the call already has a stamp (the order's ID and number), the
-// caller does the retrying, and send makes a single attempt.
-func send[A any](ctx context.Context, attempt func(context.Context) (A, error)) (A, error) {
+// sendOrder attempts an order until it is decided. If the call already has a stamp (the order's ID, and the number of
+// the latest receipt that its sender knows), the caller does the retrying, and sendOrder makes a single attempt.
+func sendOrder[A any](ctx context.Context, attempt func(context.Context) (A, error)) (A, error) {
 	if _, stamped := orders.Of(ctx); stamped {
 		return attempt(ctx)
 	}
@@ -27,17 +27,18 @@ func send[A any](ctx context.Context, attempt func(context.Context) (A, error)) 
 // forwardOrder is like forward, for an order.
 func forwardOrder[Q, A any](ctx context.Context, c *Controller, method clusterMethod[Q, A], r Q,
 	local func(context.Context) (A, error)) (A, error) {
-	return send(ctx, func(ctx context.Context) (A, error) { return forward(ctx, c, method, r, local) })
+	return sendOrder(ctx, func(ctx context.Context) (A, error) { return forward(ctx, c, method, r, local) })
 }
 
-// order is a request as the leader sees it.
+// order is an operator's request as the leader of the config group sees it.
 type order struct {
-	// subject names what the order changes; see topology.Once.
+	// subject names what the order changes. Two orders can overtake each other if one subject begins with the other.
 	subject string
 	// command builds the command from the latest state, or refuses the request. It returns nil if there is nothing
 	// to change.
 	command func(*topology.State) (topology.Command, error)
-	// note returns the value of topology.Outcome.Note. It is called after the function command, and may be nil.
+	// note returns data for the response, which is stored with the outcome so that a retry gets it too. It is called
+	// after the function command, and may be nil.
 	note func() []byte
 }
 
@@ -58,16 +59,16 @@ const (
 	subjectRestore = "restore/"
 )
 
-// subjectOf returns the subject of an order on one part of a parent subject. Long names may share a subject, which
-// only causes more retries.
+// subjectOf returns the subject of an order on one part of a parent subject. Names are truncated, so two long names may
+// share a subject, which only causes more retries.
 func subjectOf(parent, kind string, name any) string {
 	return fmt.Sprintf("%s%s %.64v/", parent, kind, name)
 }
 
-// decide executes an order unless it has already taken effect. It returns the outcome and a state that includes the
-// order. It returns errElsewhere if this node does not lead the config group.
-func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *topology.State, error) {
-	lead, leads := c.leads()
+// decideOrder executes an order unless it has already taken effect. It returns the outcome and a state that includes
+// the order. It returns errElsewhere if this node does not lead the config group.
+func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome, *topology.State, error) {
+	lead, leads := c.currentLeadership()
 	if !leads {
 		return topology.Outcome{}, nil, errElsewhere
 	}
@@ -79,7 +80,7 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 			return topology.Outcome{}, nil, err
 		}
 	}
-	s, err := c.current(ctx)
+	s, err := c.latestState(ctx)
 	if err != nil {
 		return topology.Outcome{}, nil, err
 	}
@@ -94,6 +95,8 @@ func (c *Controller) decide(ctx context.Context, o order) (topology.Outcome, *to
 	return outcome, lead.machine.State(), err
 }
 
+// decideOnce proposes an order together with its stamp, so that the config group stores a receipt for it. If the order
+// already has a receipt, it returns the stored outcome.
 func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
 	stamp, _ := orders.Of(ctx)
 	if !stamp.Numbered {
@@ -136,7 +139,7 @@ func (c *Controller) decideWithoutReceipt(ctx context.Context, s *topology.State
 			outcome.Note = o.makeNote()
 			return outcome, err
 		}
-		if s, err = c.current(ctx); err != nil {
+		if s, err = c.latestState(ctx); err != nil {
 			return topology.Outcome{}, err
 		}
 	}

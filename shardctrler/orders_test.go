@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// atLeader runs a test in virtual time with the only node of a cluster.
-func atLeader(t *testing.T, test func(*testing.T, *Controller)) {
+// runAtLeader runs a test in virtual time with the only node of a cluster.
+func runAtLeader(t *testing.T, test func(*testing.T, *Controller)) {
 	bubble.Test(t, func(t *testing.T) {
 		f := newFakeCluster(t)
 		defer f.close()
@@ -31,37 +31,37 @@ func atLeader(t *testing.T, test func(*testing.T, *Controller)) {
 // An earlier attempt takes effect while the leader checks a later one, and so causes that one to be refused. The
 // sender must get the outcome of the earlier attempt.
 func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
-	atLeader(t, func(t *testing.T, c *Controller) {
+	runAtLeader(t, func(t *testing.T, c *Controller) {
 		first := plainOrder(subjectUsers, topology.PutUser{Name: "app"})
 		first.note = func() []byte { return []byte("first") }
-		decided := 0
-		outcome, err := send(t.Context(), func(ctx context.Context) (topology.Outcome, error) {
+		refusals := 0
+		outcome, err := sendOrder(t.Context(), func(ctx context.Context) (topology.Outcome, error) {
 			refuse := func(*topology.State) (topology.Command, error) {
-				decided++
-				if decided == 1 {
-					if _, _, err := c.decide(ctx, first); err != nil {
+				refusals++
+				if refusals == 1 {
+					if _, _, err := c.decideOrder(ctx, first); err != nil {
 						t.Error(err)
 					}
 				}
 				return nil, topology.Stalef("the user exists")
 			}
-			outcome, _, err := c.decide(ctx, order{subject: first.subject, command: refuse})
+			outcome, _, err := c.decideOrder(ctx, order{subject: first.subject, command: refuse})
 			return outcome, err
 		})
-		if err != nil || string(outcome.Note) != "first" || decided != 1 {
-			t.Errorf("the order was decided %d times, and got %+v, %v", decided, outcome, err)
+		if err != nil || string(outcome.Note) != "first" || refusals != 1 {
+			t.Errorf("the order was decided %d times, and got %+v, %v", refusals, outcome, err)
 		}
 	})
 }
 
 func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
-	atLeader(t, func(t *testing.T, c *Controller) {
+	runAtLeader(t, func(t *testing.T, c *Controller) {
 		began, stamp := time.Now(), &orders.Stamp{ID: 1, Numbered: true, After: 1 << 40}
 		_, err := orders.Send(t.Context(), stamp, func(ctx context.Context) (any, error) {
 			return c.MoveShard(ctx, new(flotillav1.MoveShardRequest))
 		})
 		if status.Code(err) != codes.DataLoss || time.Since(began) > 0 {
-			t.Errorf("after %v: %v", time.Since(began), err)
+			t.Errorf("the forgotten order returned after %v with %v, want DataLoss at once", time.Since(began), err)
 		}
 	})
 }
@@ -70,12 +70,12 @@ func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
 // leader.
 func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 	const roundTrip = 50 * time.Millisecond
-	atLeader(t, func(t *testing.T, c *Controller) {
-		sendOrder := func(subject string, delay time.Duration) (attempts int, err error) {
-			_, err = send(t.Context(), func(ctx context.Context) (any, error) {
+	runAtLeader(t, func(t *testing.T, c *Controller) {
+		sendDelayed := func(subject string, delay time.Duration) (attempts int, err error) {
+			_, err = sendOrder(t.Context(), func(ctx context.Context) (any, error) {
 				attempts++
 				time.Sleep(delay)
-				_, _, err := c.decide(ctx, plainOrder(subject, nil))
+				_, _, err := c.decideOrder(ctx, plainOrder(subject, nil))
 				return nil, err
 			})
 			return attempts, err
@@ -86,15 +86,15 @@ func TestNarrowOrdersDoNotStarveAWideOne(t *testing.T) {
 			senders.Go(func() {
 				for streamCtx.Err() == nil {
 					began := time.Now()
-					_, err := sendOrder(subjectOf(subjectUsers, "user", i), roundTrip/10)
+					_, err := sendDelayed(subjectOf(subjectUsers, "user", i), roundTrip/10)
 					if err != nil || time.Since(began) > 2*roundTrip {
-						t.Errorf("a narrow order took %v: %v", time.Since(began), err)
+						t.Errorf("an order on one user took %v and returned %v, want success within two round trips", time.Since(began), err)
 					}
 				}
 			})
 		}
-		if attempts, err := sendOrder(subjectUsers, roundTrip); err != nil || attempts > 3 {
-			t.Errorf("after %d attempts: %v", attempts, err)
+		if attempts, err := sendDelayed(subjectUsers, roundTrip); err != nil || attempts > 3 {
+			t.Errorf("the order on all users took %d attempts and returned %v, want success within 3 attempts", attempts, err)
 		}
 		stop()
 		senders.Wait()
@@ -117,9 +117,9 @@ func TestAnAbandonedQueueSlotBrieflyDelaysOnlyItsSubject(t *testing.T) {
 			{canceledCtx, subjectUsers, fmt.Sprint("0s ", context.Canceled)},
 			{t.Context(), subjectOf(subjectUsers, "user", "a"), "1s <nil>"},
 		} {
-			p := q.join(uint64(2+i), test.subject)
-			err := q.await(test.ctx, p)
-			q.leave(p, false)
+			slot := q.join(uint64(2+i), test.subject)
+			err := q.await(test.ctx, slot)
+			q.leave(slot, false)
 			if got := fmt.Sprint(time.Since(began), err); got != test.want {
 				t.Errorf("%s: %s, want %s", test.subject, got, test.want)
 			}

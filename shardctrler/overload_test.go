@@ -35,11 +35,11 @@ func TestAReportIsAwaitedWhileItsNodeIsHeard(t *testing.T) {
 }
 
 func TestAttemptsAtASlowNodeGetMoreTime(t *testing.T) {
-	var a attempt
+	var a sendState
 	now := time.Unix(1_000, 0)
-	checkNextTimeout := func(what string, takes time.Duration, alive bool, want time.Duration) {
+	checkNextTimeout := func(what string, duration time.Duration, alive bool, want time.Duration) {
 		t.Helper()
-		now = now.Add(min(takes, a.begin(now, 2, nil).Timeout))
+		now = now.Add(min(duration, a.begin(now, 2, nil).Timeout))
 		a.adjustTimeout(TurnInput{Now: now, Self: 1, Alive: func(raft.NodeID) bool { return alive }})
 		if got := a.begin(now, 2, nil).Timeout; got != want {
 			t.Errorf("after %s the next attempt gets %v, want %v", what, got, want)

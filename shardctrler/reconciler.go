@@ -16,17 +16,17 @@ import (
 // requests to send. The Controller runs it with real nodes (reconciler_loop.go), and a simulator with simulated
 // ones.
 //
-// Its memory may be lost at any time, because operations and moves are in the replicated state and every request is
+// Its own state may be lost at any time, because operations and moves are in the replicated state and every request is
 // idempotent.
 type Reconciler struct {
-	// attempts tracks the sending of each pending operation and move.
-	attempts map[topology.OperationID]*attempt
-	// heard records when each node last responded.
-	heard   map[raft.NodeID]time.Time
-	leaders map[raft.GroupID]leadership
-	// holds maps each group to the time before which its leadership must not be transferred.
-	holds    map[raft.GroupID]time.Time
-	learners map[raft.ReplicaKey]learnerProgress
+	// attempts tracks the attempts to send each pending operation and move.
+	attempts map[topology.OperationID]*sendState
+	// heardAt records when each node last responded.
+	heardAt map[raft.NodeID]time.Time
+	leaders map[raft.GroupID]observedLeader
+	// heldUntil maps each group to the time before which its leadership must not be transferred.
+	heldUntil map[raft.GroupID]time.Time
+	learners  map[raft.ReplicaKey]learnerProgress
 	// overloadedSince records when each overloaded group became overloaded.
 	overloadedSince map[raft.GroupID]time.Time
 	// config is the number of the latest config at the last turn.
@@ -35,28 +35,28 @@ type Reconciler struct {
 	lastMoved time.Time
 
 	// hotAt records when each group last had a high load (topology.ObservedGroup.Hot). Entries expire after
-	// topology.CoolFor.
+	// topology.CoolDownTime.
 	hotAt      map[raft.GroupID]time.Time
 	capacities capacities
-	steadiness steadiness
+	steadiness nodeSetAge
 	// notes are the warnings and advice of the last plan.
 	notes topology.Notes
 
 	damaged map[raft.ReplicaKey]damageRecord
-	// absent records when each node that is down fell silent. The entry stays until the node reports again.
-	absent map[raft.NodeID]time.Time
+	// silentSince records when each node that is down fell silent. The entry stays until the node reports again.
+	silentSince map[raft.NodeID]time.Time
 }
 
 // NewReconciler returns a Reconciler that remembers nothing.
 func NewReconciler() *Reconciler {
 	return &Reconciler{
-		attempts: make(map[topology.OperationID]*attempt),
-		heard:    make(map[raft.NodeID]time.Time),
-		leaders:  make(map[raft.GroupID]leadership),
-		holds:    make(map[raft.GroupID]time.Time),
-		damaged:  make(map[raft.ReplicaKey]damageRecord),
-		absent:   make(map[raft.NodeID]time.Time),
-		hotAt:    make(map[raft.GroupID]time.Time),
+		attempts:    make(map[topology.OperationID]*sendState),
+		heardAt:     make(map[raft.NodeID]time.Time),
+		leaders:     make(map[raft.GroupID]observedLeader),
+		heldUntil:   make(map[raft.GroupID]time.Time),
+		damaged:     make(map[raft.ReplicaKey]damageRecord),
+		silentSince: make(map[raft.NodeID]time.Time),
+		hotAt:       make(map[raft.GroupID]time.Time),
 	}
 }
 
@@ -72,7 +72,8 @@ type TurnInput struct {
 	Alive func(raft.NodeID) bool
 	// Reports holds the latest report of each node that has sent one.
 	Reports []*flotillav1.NodeReport
-	// Results and Hints have arrived since the last turn.
+	// Results holds the outcomes of earlier sends, and Hints holds news about leaders. Both have arrived since the last
+	// turn.
 	Results []SendResult
 	Hints   []LeaderHint
 }
@@ -89,7 +90,7 @@ type TurnOutput struct {
 	Commands []topology.Command
 	// Sends are the requests to send. Each must produce a SendResult.
 	Sends []Send
-	// Next is the deadline for the next turn, or zero if there is none.
+	// Next is the latest time for the next turn, or zero if there is none.
 	Next time.Time
 }
 
@@ -111,17 +112,17 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 	for _, h := range in.Hints {
 		r.retryAt(in, h)
 	}
-	seen := r.observe(in)
-	out.Commands = append(out.Commands, topology.Observations(in.State, seen)...)
+	observed := r.observe(in)
+	out.Commands = append(out.Commands, topology.Observations(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)
 	if len(out.Commands) == 0 {
 		var planned []topology.Operation
-		if planned, r.notes = topology.PlanWithNotes(in.State, seen); len(planned) > 0 {
-			out.Commands = append(out.Commands, topology.CommitPlan(in.State, seen, planned))
+		if planned, r.notes = topology.PlanWithNotes(in.State, observed); len(planned) > 0 {
+			out.Commands = append(out.Commands, topology.CommitPlan(in.State, observed, planned))
 		}
 	}
-	r.send(in, seen, &out)
+	r.send(in, observed, &out)
 	return out
 }
 
@@ -132,18 +133,18 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 			delete(r.attempts, id)
 		}
 	}
-	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, at time.Time) bool { return in.Now.Sub(at) >= topology.CoolFor })
+	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, hotAt time.Time) bool { return in.Now.Sub(hotAt) >= topology.CoolFor })
 	if len(r.leaders) > len(in.State.Groups) {
-		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ leadership) bool { _, exists := in.State.Group(id); return !exists })
+		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ observedLeader) bool { _, exists := in.State.Group(id); return !exists })
 	}
-	for g, until := range r.holds {
+	for g, until := range r.heldUntil {
 		if !in.Now.Before(until) {
-			delete(r.holds, g)
+			delete(r.heldUntil, g)
 		}
 	}
 }
 
-// lostShardsPrefix begins the lines of Waits that report lost shards.
+// lostShardsPrefix begins those results of the method Waits that report lost shards.
 const lostShardsPrefix = "an operator: shards "
 
 // Waits lists what the pending operations and the stuck moves wait for, with their age.
@@ -151,8 +152,8 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 	var waits []string
 	for _, o := range s.Operations {
 		lastResponse := "sent"
-		if a := r.attempts[o.ID]; a != nil && a.last != "" {
-			lastResponse = a.last
+		if a := r.attempts[o.ID]; a != nil && a.lastResponse != "" {
+			lastResponse = a.lastResponse
 		}
 		id, _ := o.Group()
 		waits = append(waits, fmt.Sprintf("operation %d (%s of group %d, %v old): %s", o.ID, o.Body.Kind(), id,
@@ -169,7 +170,7 @@ func (r *Reconciler) Waits(s *topology.State, now time.Time) []string {
 			continue
 		}
 		waits = append(waits, fmt.Sprintf("move %d (shard %d from group %d to group %d, %v old): %s", m.ID, m.Shard, m.From, m.To,
-			now.Sub(a.began).Round(time.Second), a.last))
+			now.Sub(a.began).Round(time.Second), a.lastResponse))
 	}
 	return waits
 }

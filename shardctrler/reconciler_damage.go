@@ -16,14 +16,14 @@ type damageRecord struct {
 	term raft.Term
 	// since is when the damage was first reported.
 	since time.Time
-	// received is the most bytes that any snapshot has delivered, and grewAt is when that number last rose. So
-	// attempts that keep failing at the same point, as on a full disk, do not count as progress.
+	// received is the most bytes that any snapshot has delivered, and grewAt is when that number last rose. Only a new
+	// maximum counts, so attempts that keep failing at the same point, as on a full disk, do not count as progress.
 	received int64
 	grewAt   time.Time
 }
 
 // markUnrepaired sets how long damaged members have waited for a repair. A new leader does not know yet which
-// members are damaged. So after an election, they stay marked as damaged until they have caught up with it.
+// members are damaged. So after an election, they stay marked as damaged until they have caught up with the new leader.
 func (r *Reconciler) markUnrepaired(in TurnInput, groups []topology.ObservedGroup) {
 	copies := reportedCopies(in.Reports)
 	for _, g := range groups {

@@ -36,7 +36,7 @@ func TestHowLongAReplicaIsUnrepaired(t *testing.T) {
 		}}}
 		m := r.observe(in).Groups[1].Members[0]
 		if m.Damaged != (step.wantMinutes != notDamaged) || m.Unrepaired != max(0, step.wantMinutes)*time.Minute {
-			t.Errorf("%s: %+v", step.what, m)
+			t.Errorf("%s: the member has the wrong Damaged or Unrepaired: %+v", step.what, m)
 		}
 	}
 }

@@ -10,12 +10,13 @@ import (
 
 const (
 	// learnerTimeout is how long a learner may make no progress before it is abandoned. After a long copy, the
-	// timeout is a tenth of the copy's duration, up to learnerTimeoutMax. A copy that makes progress may take any
-	// time.
+	// timeout is a tenth of the copy's duration, up to learnerTimeoutMax. There is no limit for a copy that keeps
+	// making progress.
 	learnerTimeout    = time.Minute
 	learnerTimeoutMax = 10 * time.Minute
 	// restartsMax is how many times a snapshot may start over, for example because its sender has restarted. After
-	// that, an attempt counts as progress only once it gets further than the last counted one.
+	// that, starting over no longer counts as progress: an attempt must deliver more bytes than any attempt since the
+	// last permitted restart.
 	restartsMax = 3
 )
 
@@ -39,20 +40,21 @@ type snapshotReport struct {
 	queued   bool
 }
 
-// updated returns the progress after a report. Waiting for other copies counts as progress too.
-func (l learnerProgress) updated(now time.Time, lag int64, c snapshotReport) learnerProgress {
+// withReport returns the progress after a report. A snapshot that is queued behind other copies counts as making
+// progress.
+func (l learnerProgress) withReport(now time.Time, lag int64, c snapshotReport) learnerProgress {
 	if c.received > 0 && c.received < l.received && l.restarts < restartsMax {
 		l.received = 0
 		l.restarts++
 	}
-	isCloser := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
-	if isCloser || c.queued || c.received > l.received {
+	lagHasImproved := lag >= 0 && (lag < l.lag || l.lag < 0 || lag <= topology.LearnerLagMax)
+	if lagHasImproved || c.queued || c.received > l.received {
 		l.lag, l.received, l.progressAt = lag, max(l.received, c.received), now
 	}
 	return l
 }
 
-func (l learnerProgress) stalled(now time.Time) bool {
+func (l learnerProgress) isStalled(now time.Time) bool {
 	return now.Sub(l.progressAt) >= min(max(learnerTimeout, l.progressAt.Sub(l.began)/10), learnerTimeoutMax)
 }
 
@@ -70,8 +72,8 @@ func (r *Reconciler) markStalled(now time.Time, groups []topology.ObservedGroup,
 			if !known {
 				l = learnerProgress{lag: m.Lag, began: now, progressAt: now}
 			}
-			current[key] = l.updated(now, m.Lag, copies[key])
-			g.Members[i].Stalled = current[key].stalled(now)
+			current[key] = l.withReport(now, m.Lag, copies[key])
+			g.Members[i].Stalled = current[key].isStalled(now)
 		}
 	}
 	r.learners = current

@@ -58,11 +58,11 @@ func TestALearnerStallsOnlyWithoutProgress(t *testing.T) {
 }
 
 func TestEntriesInFlightDoNotCountAsLag(t *testing.T) {
-	self, far := raft.Member{Replica: 1, Node: 1}, raft.Member{Replica: 2, Node: 2}
-	st := GroupStatus{Group: 2, Leader: self, Membership: raft.Membership{Voters: []raft.Member{self}, Learners: []raft.Member{far}},
+	self, learner := raft.Member{Replica: 1, Node: 1}, raft.Member{Replica: 2, Node: 2}
+	st := GroupStatus{Group: 2, Leader: self, Membership: raft.Membership{Voters: []raft.Member{self}, Learners: []raft.Member{learner}},
 		Lag: map[raft.ReplicaID]int64{2: 500}, UnderWay: map[raft.ReplicaID]int64{2: 480}}
 	report := groupReport(st, true)
-	if shown, planned := report.Replicas[1].MatchLag, observedGroup(report).Members[1].Lag; shown != 500 || planned != 20 {
-		t.Errorf("a status shows a lag of %d, and the planner sees %d", shown, planned)
+	if shownLag, plannerLag := report.Replicas[1].MatchLag, observedGroup(report).Members[1].Lag; shownLag != 500 || plannerLag != 20 {
+		t.Errorf("a status shows a lag of %d, and the planner sees %d", shownLag, plannerLag)
 	}
 }

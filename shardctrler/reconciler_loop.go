@@ -17,8 +17,8 @@ import (
 const (
 	// observeEvery is the interval at which the reports of all nodes are collected.
 	observeEvery = 2 * time.Second
-	// observeOften replaces observeEvery while a membership is changing.
-	observeOften = 100 * time.Millisecond
+	// observeEveryChanging replaces observeEvery while a membership is changing.
+	observeEveryChanging = 100 * time.Millisecond
 	// turnEvery is the interval between turns if nothing happens.
 	turnEvery = time.Second
 	// turnPauseMax limits the pause after a turn, however long the turn took.
@@ -28,24 +28,24 @@ const (
 	// calmDelayPerGroup is then added to the interval once for each group, because a turn over thousands of groups is
 	// slow.
 	calmDelayPerGroup = 6 * time.Millisecond
-	// catchUpCheck is the polling interval while the config group's own membership is changing.
-	catchUpCheck = 20 * time.Millisecond
-	// firstNodesMax limits how long a new cluster waits for known nodes to register.
-	firstNodesMax  = time.Second
-	proposeTimeout = 5 * time.Second
+	// configPollEvery is the polling interval while the config group's own membership is changing.
+	configPollEvery = 20 * time.Millisecond
+	// firstNodesWaitMax limits how long a new cluster waits for known nodes to register.
+	firstNodesWaitMax = time.Second
+	proposeTimeout    = 5 * time.Second
 )
 
 // reconcile runs a new reconciler in each term in which this node leads the config group.
 func (c *Controller) reconcile(ctx context.Context) {
 	for ctx.Err() == nil {
 		viewChanged := c.News()
-		lead, leads := c.leads()
+		lead, leads := c.currentLeadership()
 		if !leads || c.stopping.Load() {
 			c.setWaits(nil, topology.Notes{}, nil)
 			sleep(ctx, turnEvery, viewChanged)
 			continue
 		}
-		l := &reconcilerLoop{leading: lead, c: c, reconciler: NewReconciler()}
+		l := &reconcilerLoop{configLeadership: lead, c: c, reconciler: NewReconciler()}
 		l.run(ctx)
 	}
 }
@@ -53,14 +53,14 @@ func (c *Controller) reconcile(ctx context.Context) {
 // reconcilerLoop connects a Reconciler to the cluster. It collects the input of a turn, executes the output, and
 // waits until another turn is needed.
 type reconcilerLoop struct {
-	leading
+	configLeadership
 	c          *Controller
 	reconciler *Reconciler
 	// state is the state at the last turn. Setting it to nil forces a turn.
 	state *topology.State
-	// next is when the next turn is due if nothing happens.
-	next time.Time
-	// busyAt is when something last happened.
+	// nextTurnAt is when the next turn is due if nothing happens.
+	nextTurnAt time.Time
+	// busyAt is when the loop last saw a change or work under way.
 	busyAt time.Time
 	// askedAt is when reports were last requested.
 	askedAt time.Time
@@ -78,17 +78,17 @@ type reconcilerLoop struct {
 	// mu guards the fields below.
 	mu      sync.Mutex
 	results []SendResult
-	reports []report
-	// asking is true while reports are being collected.
-	asking bool
-	// reported is true if reports have arrived since the last turn.
-	reported bool
+	reports []nodeResponse
+	// isCollecting is true while reports are being collected.
+	isCollecting bool
+	// hasNewReports is true if reports have arrived since the last turn.
+	hasNewReports bool
 }
 
 // run does turns until the leadership or ctx ends. It waits for the goroutines that it started.
 func (l *reconcilerLoop) run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer l.c.setSeen(nil, nil)
+	defer l.c.setLastSeen(nil, nil)
 	defer l.c.setAwaited(nil)
 	defer l.calls.Wait()
 	defer cancel()
@@ -99,13 +99,13 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	l.c.logger.Info("leading the config group", "term", l.term)
 	for ctx.Err() == nil {
 		changed, viewChanged, answered := l.machine.Changed(), l.c.News(), l.responded.wait()
-		config, hosted := l.host.Status(raft.ConfigGroup)
-		if lead, leads := l.c.leads(); !leads || lead != l.leading || !hosted || l.c.stopping.Load() {
+		configStatus, hasReplica := l.host.Status(raft.ConfigGroup)
+		if lead, leads := l.c.currentLeadership(); !leads || lead != l.configLeadership || !hasReplica || l.c.stopping.Load() {
 			return
 		}
 		wait := turnEvery
 		if state := l.machine.State(); state.Initialised() {
-			wait = l.reconcile(ctx, state, config)
+			wait = l.reconcile(ctx, state, configStatus)
 		}
 		if waited := time.Since(l.awaitingSince); waited < observeEvery {
 			wait = min(wait, time.Millisecond+waited/4)
@@ -114,8 +114,8 @@ func (l *reconcilerLoop) run(ctx context.Context) {
 	}
 }
 
-// catchUp waits until this node has applied all that earlier leaders committed. If the config group was recovered here, it
-// then gives the state the ID of this node's cluster.
+// catchUp waits until this node has applied all that earlier leaders committed. If the config group was recovered on
+// this node, its state still has the old cluster ID. catchUp then commits the new one.
 func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, proposeTimeout)
 	defer cancel()
@@ -138,29 +138,30 @@ func (l *reconcilerLoop) catchUp(ctx context.Context) error {
 
 // reconcile runs a turn, unless nothing has happened since the last one. It returns how long to wait for a change, or 0
 // if the turn has changed the state and another turn may be needed.
-func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, config GroupStatus) time.Duration {
+func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, configStatus GroupStatus) time.Duration {
 	now := time.Now()
 	if l.awaitsFirstNodes(now, state) {
-		return catchUpCheck
+		return configPollEvery
 	}
 	l.askReports(ctx, now, state)
 	l.completeUpgrade(ctx, now, state)
-	in, reported, asking := l.input(now, state, config)
+	in, hasNewReports, isCollecting := l.input(now, state, configStatus)
 	allRespond := l.reconciler.recordLiveness(in)
-	if !allRespond || state != l.state || len(in.Results) > 0 || len(state.Operations) > 0 || len(state.MovesUnderWay()) > 0 || checkDelay(in) != turnEvery {
+	if !allRespond || state != l.state || len(in.Results) > 0 || len(state.Operations) > 0 || len(state.MovesUnderWay()) > 0 || pollInterval(in) != turnEvery {
 		l.busyAt = now
-	} else if !reported && (asking || now.Before(l.next)) {
+	} else if !hasNewReports && (isCollecting || now.Before(l.nextTurnAt)) {
 		// A turn would only repeat the last one.
 		return turnEvery
 	}
 	out := l.reconciler.Turn(in)
 	l.state = state
-	l.next = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
+	l.nextTurnAt = earliest(out.Next, now.Add(turnEvery+l.calmDelay(now, state)))
 	l.c.setWaits(l.reconciler.Waits(state, now), l.reconciler.notes, l.reconciler.oversee(state, now))
 	for _, s := range out.Sends {
 		l.send(ctx, s)
 	}
-	// Pause for as long as the turn took, so that the next turn can handle the responses of many groups.
+	// Pause for as long as the turn took. Responses of many groups can then accumulate, and a single turn handles them
+	// all.
 	sleep(ctx, min(time.Since(now), turnPauseMax))
 	if len(out.Commands) > 0 {
 		if l.propose(ctx, out.Commands) {
@@ -169,9 +170,9 @@ func (l *reconcilerLoop) reconcile(ctx context.Context, state *topology.State, c
 		l.state = nil
 	}
 	if out.Next.IsZero() {
-		return checkDelay(in)
+		return pollInterval(in)
 	}
-	return min(checkDelay(in), max(time.Millisecond, out.Next.Sub(now)))
+	return min(pollInterval(in), max(time.Millisecond, out.Next.Sub(now)))
 }
 
 // awaitsFirstNodes reports whether a new cluster should wait for nodes that gossip knows, and that are about to
@@ -188,28 +189,28 @@ func (l *reconcilerLoop) awaitsFirstNodes(now time.Time, state *topology.State) 
 		registered := slices.ContainsFunc(state.Nodes, func(n topology.Node) bool { return n.Addr == p.Addr })
 		return !registered && (p.ClusterID == "" || p.ClusterID == state.ClusterID)
 	}
-	return now.Sub(l.foundedAt) < firstNodesMax && slices.ContainsFunc(l.c.options.Peers.Peers(), isJoining)
+	return now.Sub(l.foundedAt) < firstNodesWaitMax && slices.ContainsFunc(l.c.options.Peers.Peers(), isJoining)
 }
 
 // input collects the input of a turn. It also reports whether new reports have arrived, and whether more are being
 // collected.
-func (l *reconcilerLoop) input(now time.Time, state *topology.State, config GroupStatus) (in TurnInput, reported, asking bool) {
-	in = TurnInput{Now: now, State: state, Self: l.c.self(), Config: config, Alive: l.c.options.Alive, Hints: l.c.takeHints(state)}
+func (l *reconcilerLoop) input(now time.Time, state *topology.State, configStatus GroupStatus) (in TurnInput, hasNewReports, isCollecting bool) {
+	in = TurnInput{Now: now, State: state, Self: l.c.self(), Config: configStatus, Alive: l.c.options.Alive, Hints: l.c.takeHints(state)}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in.Reports, in.Results = receivedReports(l.reports), l.results
-	reported, asking = l.reported, l.asking
-	l.reported, l.results = false, nil
-	return in, reported, asking
+	hasNewReports, isCollecting = l.hasNewReports, l.isCollecting
+	l.hasNewReports, l.results = false, nil
+	return in, hasNewReports, isCollecting
 }
 
-// checkDelay returns how long to wait for a change. The wait is shorter while a membership is changing.
-func checkDelay(in TurnInput) time.Duration {
+// pollInterval returns how long to wait for a change. The wait is shorter while a membership is changing.
+func pollInterval(in TurnInput) time.Duration {
 	if _, pending := in.State.PendingFor(raft.ConfigGroup); pending || len(in.Config.Membership.Learners) > 0 {
-		return catchUpCheck
+		return configPollEvery
 	}
 	if in.State.MembershipsChanging() {
-		return observeOften
+		return observeEveryChanging
 	}
 	return turnEvery
 }
@@ -262,23 +263,23 @@ func (l *reconcilerLoop) send(ctx context.Context, s Send) {
 func (l *reconcilerLoop) askReports(ctx context.Context, now time.Time, state *topology.State) {
 	interval := observeEvery + l.calmDelay(now, state)
 	if state.MembershipsChanging() {
-		interval = observeOften + time.Duration(len(state.Groups))*calmDelayPerGroup/40
+		interval = observeEveryChanging + time.Duration(len(state.Groups))*calmDelayPerGroup/40
 	}
 	if l.awaitsReport(now, state) {
 		interval = min(interval, time.Millisecond+now.Sub(l.awaitingSince)/2)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.asking || now.Sub(l.askedAt) < interval {
+	if l.isCollecting || now.Sub(l.askedAt) < interval {
 		return
 	}
-	l.asking, l.askedAt = true, now
+	l.isCollecting, l.askedAt = true, now
 	l.calls.Go(func() {
 		m := l.machine.Map()
 		reports := l.c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
-		l.c.setSeen(m, reports)
+		l.c.setLastSeen(m, reports)
 		l.mu.Lock()
-		l.reports, l.asking, l.reported = reports, false, true
+		l.reports, l.isCollecting, l.hasNewReports = reports, false, true
 		l.mu.Unlock()
 		l.responded.fire()
 		l.measureProgress(ctx, receivedReports(reports))

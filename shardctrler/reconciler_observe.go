@@ -14,14 +14,14 @@ import (
 const (
 	// aliveFor is how long a silent node still counts as alive.
 	aliveFor = 2 * time.Second
-	// newLeaderRest is how long the planner leaves a new leader alone, because there may be more elections, or a
-	// node may be stopping. It is longer than observeEvery, so that the preferred node has reported whether it is
-	// ready.
-	newLeaderRest = 3 * time.Second
+	// newLeaderGrace is how long the planner leaves a new leader alone, because there may be more elections, or a
+	// node may be stopping. It is longer than the interval between reports (observeEvery), so that the preferred leader
+	// has reported by then whether it is ready.
+	newLeaderGrace = 3 * time.Second
 )
 
-// leadership records the leader of a group and when this node first saw it.
-type leadership struct {
+// observedLeader records the leader of a group and when this node first saw it.
+type observedLeader struct {
 	leader raft.NodeID
 	term   raft.Term
 	since  time.Time
@@ -34,7 +34,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	var o topology.Observed
 	for _, n := range in.State.Nodes {
 		observed := topology.ObservedNode{ID: n.ID, Ready: isReady(in.Reports, n.ID)}
-		if silent := in.Now.Sub(r.heard[n.ID]); silent < aliveFor {
+		if silent := in.Now.Sub(r.heardAt[n.ID]); silent < aliveFor {
 			observed.Alive = true
 		} else {
 			observed.Silent = silent
@@ -43,11 +43,11 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	}
 	others := slices.DeleteFunc(observedGroups(in.State, in.Reports), func(g topology.ObservedGroup) bool { return g.ID == raft.ConfigGroup })
 	o.Groups = slices.Insert(others, 0, topology.ObservedGroup{ID: raft.ConfigGroup, Leader: in.Config.Leader.Node, Term: in.Config.Term,
-		Epoch: in.Config.Membership.Epoch, Joint: in.Config.changing(), Members: observedMembers(in.Config)})
+		Epoch: in.Config.Membership.Epoch, Joint: in.Config.isChanging(), Members: observedMembers(in.Config)})
 	for i := range o.Groups {
 		g := &o.Groups[i]
-		_, held := r.holds[g.ID]
-		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderRest
+		_, held := r.heldUntil[g.ID]
+		g.Hold = held || in.Now.Sub(r.ledSince(in.Now, g)) < newLeaderGrace
 	}
 	r.markStalled(in.Now, o.Groups, in.Reports)
 	r.markUnrepaired(in, o.Groups)
@@ -57,7 +57,7 @@ func (r *Reconciler) observe(in TurnInput) topology.Observed {
 	}
 	o.Quiet, o.Steady = in.Now.Sub(r.lastMoved), r.steadiness.update(in.Now, in.State)
 	o.ZonesArriving = in.State.ZonesArriving(in.Now)
-	r.capacities.describe(in.State, in.Reports, &o)
+	r.capacities.addTo(in.State, in.Reports, &o)
 	return o
 }
 
@@ -67,8 +67,8 @@ func (r *Reconciler) recordLiveness(in TurnInput) (allRespond bool) {
 	allRespond = true
 	for _, n := range in.State.Nodes {
 		responds := n.ID == in.Self || in.Alive(n.ID)
-		if _, known := r.heard[n.ID]; responds || !known {
-			r.heard[n.ID] = in.Now
+		if _, known := r.heardAt[n.ID]; responds || !known {
+			r.heardAt[n.ID] = in.Now
 		}
 		allRespond = allRespond && (responds || n.State == shardmap.NodeRemoved)
 	}
@@ -85,7 +85,7 @@ func isReady(reports []*flotillav1.NodeReport, node raft.NodeID) bool {
 func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Time {
 	l := r.leaders[g.ID]
 	if l.leader != g.Leader || l.term != g.Term {
-		l = leadership{g.Leader, g.Term, now}
+		l = observedLeader{g.Leader, g.Term, now}
 		r.leaders[g.ID] = l
 	}
 	return l.since
@@ -156,8 +156,8 @@ func observedGroup(g *flotillav1.GroupStatus) topology.ObservedGroup {
 // observedMembers returns the members as the leader of the group sees them, ascending by replica.
 func observedMembers(st GroupStatus) []topology.ObservedMember {
 	var members []topology.ObservedMember
-	add := func(group []raft.Member, learner bool) {
-		for _, m := range group {
+	add := func(raftMembers []raft.Member, learner bool) {
+		for _, m := range raftMembers {
 			lag, known := st.Lag[m.Replica]
 			if !known {
 				lag = -1

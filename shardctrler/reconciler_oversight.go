@@ -15,8 +15,8 @@ import (
 const (
 	// stuckAfter is how long an operation or a move may make no progress before an operator is told.
 	stuckAfter = time.Minute
-	// failedMoveShown is how long a failed move is a concern, unless its shard moves again.
-	failedMoveShown = time.Hour
+	// failedMoveConcernTime is how long a failed move is shown to operators, unless its shard moves again.
+	failedMoveConcernTime = time.Hour
 	// stuckConcernsMax limits the concerns about operations, and separately those about moves. Thousands may have
 	// the same cause.
 	stuckConcernsMax = 20
@@ -38,21 +38,22 @@ func (r *Reconciler) stuckOperations(s *topology.State, now time.Time) (all []*f
 		group, _ := o.Group()
 		switch a := r.attempts[o.ID]; {
 		case len(all) == 2*stuckConcernsMax:
-			// Warnings may use only half of this limit, so they never crowd out a problem.
+			// The warnings of the last case may use only half of this limit, so they never crowd out the more severe
+			// problems of the next case.
 			return all
 		case s.Unsettled(group):
 			all = append(all, concern.NotReady.Problems(fmt.Sprintf("the recovery of group %d is not complete", group))...)
 		case len(all) < stuckConcernsMax && a != nil && now.Sub(a.began) >= stuckAfter:
 			all = append(all, concern.Stalled.Warnings(fmt.Sprintf("operation %d (%s of group %d) makes no progress: %s",
-				o.ID, o.Body.Kind(), group, cmp.Or(a.last, "sent")))...)
+				o.ID, o.Body.Kind(), group, cmp.Or(a.lastResponse, "sent")))...)
 		}
 	}
 	return all
 }
 
 func (r *Reconciler) stuckMoves(s *topology.State, now time.Time) (all []*flotillav1.Concern) {
-	add := func(kind concern.Kind, m topology.Move, what string) {
-		c := kind.Warnings(fmt.Sprintf("move %d (shard %d from group %d to group %d) %s", m.ID, m.Shard, m.From, m.To, what))[0]
+	add := func(kind concern.Kind, m topology.Move, problem string) {
+		c := kind.Warnings(fmt.Sprintf("move %d (shard %d from group %d to group %d) %s", m.ID, m.Shard, m.From, m.To, problem))[0]
 		c.Move = uint64(m.ID)
 		all = append(all, c)
 	}
@@ -61,8 +62,8 @@ func (r *Reconciler) stuckMoves(s *topology.State, now time.Time) (all []*flotil
 		case len(all) == stuckConcernsMax:
 			return all
 		case m.Active() && a.isStuck(now):
-			add(concern.Stalled, m, "makes no progress: "+cmp.Or(a.last, "sent"))
-		case m.State == topology.MoveFailed && now.Sub(time.UnixMilli(m.Ended)) < failedMoveShown &&
+			add(concern.Stalled, m, "makes no progress: "+cmp.Or(a.lastResponse, "sent"))
+		case m.State == topology.MoveFailed && now.Sub(time.UnixMilli(m.Ended)) < failedMoveConcernTime &&
 			!slices.ContainsFunc(s.Moves[i+1:], func(later topology.Move) bool { return later.Shard == m.Shard }):
 			add(concern.MoveFailed, m, "has failed: check the memory and the disks of the nodes of both groups")
 		}
@@ -70,7 +71,8 @@ func (r *Reconciler) stuckMoves(s *topology.State, now time.Time) (all []*flotil
 	return all
 }
 
-// isStuck reports whether a move has made no progress for stuckAfter. A move that awaits its turn has a nil attempt.
-func (a *attempt) isStuck(now time.Time) bool {
-	return a != nil && now.Sub(a.began) >= stuckAfter && now.Sub(a.progress.at) >= stuckAfter
+// isStuck reports whether a move has made no progress for stuckAfter. The receiver is nil for a move that has not begun
+// yet.
+func (a *sendState) isStuck(now time.Time) bool {
+	return a != nil && now.Sub(a.began) >= stuckAfter && now.Sub(a.progress.advancedAt) >= stuckAfter
 }

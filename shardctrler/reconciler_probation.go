@@ -31,25 +31,26 @@ func probationCommands(in TurnInput) []topology.Command {
 	return commands
 }
 
-// absenceMargin is how long before an absence the node's process must have started. Otherwise the absence does not
-// count. A restart is noticed with a delay, and its silence must not be blamed on the new process.
+// A time in which a node was down counts as a failure only if its process had started at least absenceMargin before the
+// node fell silent. Silence is noticed with a delay, so without the margin, the silence of a restart could be blamed on
+// the new process.
 const absenceMargin = 10 * time.Second
 
 // absenceCommands returns the commands that record the return of nodes that were down although their process kept
 // running. A node that has restarted reports its own crash.
 func (r *Reconciler) absenceCommands(in TurnInput) (commands []topology.Command) {
 	for _, n := range in.State.Nodes {
-		silentSince, absent := r.absent[n.ID]
+		silentSince, absent := r.silentSince[n.ID]
 		if !absent && n.State != shardmap.NodeDown {
 			continue
 		}
 		i := slices.IndexFunc(in.Reports, func(r *flotillav1.NodeReport) bool { return raft.NodeID(r.GetNodeId()) == n.ID })
 		switch {
 		case i < 0 && !absent:
-			// Any later report was made after the absence.
-			r.absent[n.ID] = r.heard[n.ID]
+			// The node has no report now, so the next one that arrives will have been made after its return.
+			r.silentSince[n.ID] = r.heardAt[n.ID]
 		case i >= 0 && n.State != shardmap.NodeDown:
-			delete(r.absent, n.ID)
+			delete(r.silentSince, n.ID)
 			uptime := time.Duration(in.Reports[i].GetUptimeMs()) * time.Millisecond
 			if in.State.Has(protocol.Level5) && uptime > in.Now.Sub(silentSince)+absenceMargin {
 				commands = append(commands, topology.ReportAbsence{Node: n.ID})

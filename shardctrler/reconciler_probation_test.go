@@ -11,7 +11,7 @@ import (
 )
 
 func TestProbationCommands(t *testing.T) {
-	r := newRun(t, 3, 16, 3, 2)
+	r := newTestCluster(t, 3, 16, 3, 2)
 	reports := []*flotillav1.NodeReport{{NodeId: 2, Failures: []*flotillav1.NodeFailure{{Number: 1}, {Number: 2}, {Number: 3}}}}
 	expect := func(when string, elapsed time.Duration, want int) {
 		t.Helper()

@@ -12,23 +12,24 @@ import (
 )
 
 const (
-	// progressKept is how long a former leader reports its progress, so that the next one can continue from there.
-	progressKept = 10 * time.Second
-	// The time between two forecasts is forecastEvery plus forecastRest times the duration of the last forecast. In a
-	// large cluster, a forecast takes seconds.
-	forecastEvery   = 5 * time.Second
-	forecastRest    = 20
-	forecastTimeout = 20 * time.Second
-	// forecastKept is how long the copies of a forecast still count while no copy is running. It is longer than the
-	// planner's pauses.
-	forecastKept = 45 * time.Second
+	// progressRetention is how long a former leader reports its progress, so that the next leader can continue from
+	// there.
+	progressRetention = 10 * time.Second
+	// The time between two forecasts is forecastEvery plus forecastPauseFactor times the duration of the last forecast.
+	// In a large cluster, a forecast takes seconds.
+	forecastEvery       = 5 * time.Second
+	forecastPauseFactor = 20
+	forecastTimeout     = 20 * time.Second
+	// forecastRetention is how long forecast copies still count as remaining work while no copy is running. It is
+	// longer than the planner's pauses between copies.
+	forecastRetention = 45 * time.Second
 )
 
 // publishedProgress is what this node last measured as the leader of the config group.
 type publishedProgress struct {
-	last *flotillav1.CopyProgress
-	at   time.Time
-	term raft.Term
+	last       *flotillav1.CopyProgress
+	measuredAt time.Time
+	term       raft.Term
 }
 
 // progressWatch measures the progress of copies during one term. The planner orders only a few copies at a time, so a
@@ -59,22 +60,22 @@ func (l *reconcilerLoop) measureProgress(ctx context.Context, reports []*flotill
 	if isFirst {
 		w.inherit(now, copies, reports)
 	}
-	running := len(copies.open) > 0 || len(s.MovesUnderWay()) > 0
-	if running {
+	isRunning := len(copies.openCopies) > 0 || len(s.MovesUnderWay()) > 0
+	if isRunning {
 		w.lastRunning = now
 	}
-	if now.Sub(w.lastRunning) < forecastKept && len(s.Doubts) == 0 {
+	if now.Sub(w.lastRunning) < forecastRetention && len(s.Doubts) == 0 {
 		if !now.Before(w.forecastDue) {
 			w.foresee(ctx, s, l.c.observeReports(s, reports))
 		}
 		copies.addForecast(w.forecast)
 	}
-	if len(copies.open) == 0 && !running {
+	if len(copies.openCopies) == 0 && !isRunning {
 		w.lastRunning = time.Time{}
 		w.forecast = topology.Foresight{}
 	}
-	p := w.meter.update(now, copies.open, copies.arrived, copies.work)
-	p.Paused = !running
+	p := w.meter.update(now, copies.openCopies, copies.hasArrived, copies.work)
+	p.Paused = !isRunning
 	l.c.setProgress(l.term, p)
 }
 
@@ -91,13 +92,13 @@ func (w *progressWatch) recordSizes(s *topology.State, reports []*flotillav1.Nod
 	}
 }
 
-// inherit continues from the progress of the former leader, if that still reports it.
+// inherit continues from the progress of the former leader, if that node still includes its progress in its report.
 func (w *progressWatch) inherit(now time.Time, copies copySet, reports []*flotillav1.NodeReport) {
 	for _, r := range reports {
-		if done := int64(r.Progress.GetDoneBytes()); done > w.meter.doneBytes {
+		if doneBytes := int64(r.Progress.GetDoneBytes()); doneBytes > w.meter.doneBytes {
 			w.meter = copyMeter{}
-			w.meter.addReceived(now, maps.Clone(copies.open)) // The inherited count includes these bytes.
-			w.meter.doneBytes = done
+			w.meter.addReceived(now, maps.Clone(copies.openCopies)) // The inherited count includes these bytes.
+			w.meter.doneBytes = doneBytes
 			w.lastRunning = now
 		}
 	}
@@ -110,11 +111,11 @@ func (w *progressWatch) foresee(ctx context.Context, s *topology.State, observed
 	began := time.Now()
 	foresight, _ := Foresee(ctx, s, observed, topology.WhatIf{})
 	w.forecast = topology.Foresight{Shards: foresight.Shards, Replicas: foresight.Replicas}
-	w.forecastDue = began.Add(forecastEvery + forecastRest*time.Since(began))
+	w.forecastDue = began.Add(forecastEvery + forecastPauseFactor*time.Since(began))
 }
 
 func (c *Controller) setProgress(term raft.Term, p *flotillav1.CopyProgress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.progress = publishedProgress{last: p, at: time.Now(), term: term}
+	c.progress = publishedProgress{last: p, measuredAt: time.Now(), term: term}
 }

@@ -13,8 +13,8 @@ import (
 const (
 	sendBackoffMin = 20 * time.Millisecond
 	sendBackoffMax = time.Second
-	// The first sendsQuick retries wait at most sendBackoffQuick, because a new group soon elects a leader.
-	sendsQuick       = 50
+	// The first quickRetries retries wait at most sendBackoffQuick, because a new group soon elects a leader.
+	quickRetries     = 50
 	sendBackoffQuick = 100 * time.Millisecond
 	// resendAfter is the delay before a membership change that was accepted but not yet observed is sent again.
 	resendAfter = 500 * time.Millisecond
@@ -31,7 +31,7 @@ const (
 const (
 	movePollMin = 10 * time.Millisecond
 	movePollMax = time.Second
-	// The interval is the move's age divided by movePollDivisor.
+	// Between those bounds, the interval is the move's age divided by movePollDivisor.
 	movePollDivisor = 8
 )
 
@@ -66,7 +66,7 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 		// The operation has ended.
 		return nil
 	}
-	a.running, a.last = false, result.Detail
+	a.running, a.lastResponse = false, result.Detail
 	a.adjustTimeout(in)
 	m, isMove := in.State.Move(result.Operation)
 	o, _ := in.State.Operation(result.Operation)
@@ -84,7 +84,7 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 		// The operation ends when the new membership is observed.
 		return nil
 	case topology.Settle:
-		return shardsReported(in.State, o, result)
+		return shardsReportCommand(in.State, o, result)
 	case topology.TransferLeader:
 		r.holdLeader(in.Now, o)
 	}
@@ -92,9 +92,9 @@ func (r *Reconciler) recordResult(in TurnInput, result SendResult) topology.Comm
 }
 
 // fail schedules the retry of a failed attempt. The first retry is immediate if the response names the leader.
-func (a *attempt) fail(now time.Time, result SendResult) {
+func (a *sendState) fail(now time.Time, result SendResult) {
 	a.failures++
-	a.target = result.Leader
+	a.nextTarget = result.Leader
 	a.notBefore = now.Add(a.backoff())
 	if result.Leader != 0 && a.failures == 1 {
 		a.notBefore = now
@@ -102,9 +102,9 @@ func (a *attempt) fail(now time.Time, result SendResult) {
 }
 
 // backoff returns how long to wait after the failures so far.
-func (a *attempt) backoff() time.Duration {
+func (a *sendState) backoff() time.Duration {
 	limit := sendBackoffQuick
-	if a.failures > sendsQuick {
+	if a.failures > quickRetries {
 		limit = sendBackoffMax
 	}
 	return backoff.Backoff{First: sendBackoffMin, Most: limit}.Wait(a.failures - 1)
@@ -112,7 +112,7 @@ func (a *attempt) backoff() time.Duration {
 
 // giveUp returns the command that ends an operation that has been refused for too long, or nil if it should be
 // retried.
-func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, result SendResult) topology.Command {
+func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *sendState, result SendResult) topology.Command {
 	age := now.Sub(a.began)
 	_, isTransfer := o.Body.(topology.TransferLeader)
 	_, isChange := o.Body.(topology.ChangeMembership)
@@ -120,7 +120,8 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, res
 	case isTransfer && age > transferTimeout:
 		r.holdLeader(now, o)
 	case isChange && result.Leader == 0 && age > changeTimeout:
-		// A new plan may fit the current state better. If the change still takes effect, the epoch will show that.
+		// A new plan may fit the current state better. If the abandoned change still takes effect, the leader will
+		// report the new membership.
 	default:
 		return nil
 	}
@@ -130,14 +131,14 @@ func (r *Reconciler) giveUp(now time.Time, o topology.Operation, a *attempt, res
 // holdLeader blocks further leader transfers in the operation's group for transferHold.
 func (r *Reconciler) holdLeader(now time.Time, o topology.Operation) {
 	g, _ := o.Group()
-	r.holds[g] = now.Add(transferHold)
+	r.heldUntil[g] = now.Add(transferHold)
 }
 
 // retryAt makes a group's failed operations and moves retry at once at its new leader.
 func (r *Reconciler) retryAt(in TurnInput, h LeaderHint) {
 	retry := func(id topology.OperationID) {
 		if a := r.attempts[id]; a != nil && !a.running && a.failures > 0 {
-			a.target, a.notBefore = h.Node, in.Now
+			a.nextTarget, a.notBefore = h.Node, in.Now
 		}
 	}
 	if o, pending := in.State.PendingFor(h.Group); pending {
@@ -150,8 +151,8 @@ func (r *Reconciler) retryAt(in TurnInput, h LeaderHint) {
 	}
 }
 
-// shardsReported converts the response to a Settle into a command. It returns nil if the response has nothing new.
-func shardsReported(s *topology.State, o topology.Operation, result SendResult) topology.Command {
+// shardsReportCommand converts the response to a Settle into a command. It returns nil if the response has nothing new.
+func shardsReportCommand(s *topology.State, o topology.Operation, result SendResult) topology.Command {
 	c := topology.ReportShards{Operation: o.ID, Epoch: result.Epoch}
 	for _, w := range result.Shards {
 		c.Shards = append(c.Shards, topology.Claim{Shard: shardmap.ShardID(w.GetShard()), Generation: shardmap.Generation(w.GetGeneration()),
@@ -165,28 +166,29 @@ func shardsReported(s *topology.State, o topology.Operation, result SendResult) 
 
 // moveProgress is what the leader of a move's target last reported.
 type moveProgress struct {
-	known bool
-	phase string
-	bytes int64
-	// at is when the move last made progress, or zero if it has made none since this node became the leader.
-	at time.Time
+	hasReport bool
+	phase     string
+	bytes     int64
+	// advancedAt is when the move last made progress, or zero if it has made none since this node became the leader of
+	// the config group.
+	advancedAt time.Time
 }
 
 // recordMove records what the leader of the target has reported, and returns the command that reports a new state.
-func (a *attempt) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
+func (a *sendState) recordMove(now time.Time, m topology.Move, result SendResult) topology.Command {
 	report, phase := result.Move, result.Move.GetPhase()
-	if activityOf(report) != noActivity || a.progress.known && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
-		a.progress.at = now
+	if activityOf(report) != noActivity || a.progress.hasReport && (a.progress.phase != phase || a.progress.bytes != report.GetBytesDone()) {
+		a.progress.advancedAt = now
 	}
-	a.progress.known, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()
-	a.last = phase
+	a.progress.hasReport, a.progress.phase, a.progress.bytes = true, phase, report.GetBytesDone()
+	a.lastResponse = phase
 	if waitingFor := report.GetWaitingFor(); waitingFor != "" {
-		a.last += ", waiting for " + waitingFor
+		a.lastResponse += ", waiting for " + waitingFor
 	}
-	a.target = result.Leader
+	a.nextTarget = result.Leader
 	state := moveStateOf(phase)
 	if m.Cancel && report.GetCancelRefused() && state == topology.MoveOrdered {
-		a.last += "; it was too late to cancel"
+		a.lastResponse += "; it was too late to cancel"
 	}
 	if state == m.State || state == topology.MoveOrdered {
 		a.notBefore = now.Add(min(max(now.Sub(a.began)/movePollDivisor, movePollMin), movePollMax))

@@ -30,32 +30,32 @@ const (
 	sendDoublingsMax = 3
 )
 
-// attempt tracks the sending of an operation or a move.
-type attempt struct {
+// sendState tracks the attempts to send an operation or a move to its group.
+type sendState struct {
 	// began is when this node first saw the operation or move.
 	began   time.Time
 	running bool
-	// The fields sent and to are the time and the destination of the last request.
-	sent time.Time
-	to   raft.NodeID
+	// sentAt and sentTo are the time and the destination of the last request.
+	sentAt time.Time
+	sentTo raft.NodeID
 	// doublings is how many times sendTimeout has been doubled.
 	doublings int
 	// failures counts consecutive failures.
 	failures  int
 	notBefore time.Time
-	// target is where to send next. If it is 0, nextNode chooses.
-	target raft.NodeID
+	// nextTarget is where to send next. If it is 0, nextNode chooses.
+	nextTarget raft.NodeID
 	// membersTried counts the members that nextNode has tried.
 	membersTried int
-	// last is the text of the last response or error.
-	last string
+	// lastResponse is the text of the last response or error.
+	lastResponse string
 	// progress is used only for moves.
 	progress moveProgress
 }
 
 // send fills out.Sends with the attempts that are due. A move is sent repeatedly, until the leader of its target
 // reports that it has ended.
-func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput) {
+func (r *Reconciler) send(in TurnInput, observed topology.Observed, out *TurnOutput) {
 	running := 0
 	for _, a := range r.attempts {
 		if a.running {
@@ -63,7 +63,7 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 		}
 	}
 	for _, o := range in.State.Operations {
-		a := r.attempt(in.Now, o.ID)
+		a := r.sendStateOf(in.Now, o.ID)
 		if running < sendsMax && a.isDue(in.Now) {
 			running++
 			to := raft.NodeID(0)
@@ -72,7 +72,7 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 				to = b.Node
 			} else {
 				group, _ := o.Group()
-				to = a.nextNode(in.State, seen, group)
+				to = a.nextNode(in.State, observed, group)
 			}
 			out.Sends = append(out.Sends, a.begin(in.Now, to, operationRequest(in.State, o)))
 		}
@@ -80,10 +80,10 @@ func (r *Reconciler) send(in TurnInput, seen topology.Observed, out *TurnOutput)
 	moves := in.State.MovesUnderWay()
 	slices.SortStableFunc(moves, func(a, b topology.Move) int { return cmp.Compare(sendLimit(b), sendLimit(a)) })
 	for _, m := range moves {
-		a := r.attempt(in.Now, m.ID)
+		a := r.sendStateOf(in.Now, m.ID)
 		if running < sendLimit(m) && a.isDue(in.Now) {
 			running++
-			out.Sends = append(out.Sends, a.begin(in.Now, a.nextNode(in.State, seen, m.To), importRequest(in.State, m)))
+			out.Sends = append(out.Sends, a.begin(in.Now, a.nextNode(in.State, observed, m.To), importRequest(in.State, m)))
 		}
 		if a.isStalled(in.Now, m) != m.Stalled {
 			out.Commands = append(out.Commands, topology.StallMove{Move: m.ID, Stalled: !m.Stalled})
@@ -105,54 +105,54 @@ func sendLimit(m topology.Move) int {
 	return sendsMax
 }
 
-// attempt returns the record of an operation or a move, and creates it if necessary.
-func (r *Reconciler) attempt(now time.Time, id topology.OperationID) *attempt {
+// sendStateOf returns the record of an operation or a move, and creates it if necessary.
+func (r *Reconciler) sendStateOf(now time.Time, id topology.OperationID) *sendState {
 	a := r.attempts[id]
 	if a == nil {
-		a = &attempt{began: now}
+		a = &sendState{began: now}
 		r.attempts[id] = a
 	}
 	return a
 }
 
-func (a *attempt) begin(now time.Time, to raft.NodeID, r *flotillav1.ExecuteRequest) Send {
-	a.running, a.sent, a.to = true, now, to
+func (a *sendState) begin(now time.Time, to raft.NodeID, r *flotillav1.ExecuteRequest) Send {
+	a.running, a.sentAt, a.sentTo = true, now, to
 	return Send{To: to, Request: r, Timeout: sendTimeout << a.doublings}
 }
 
 // adjustTimeout adapts the timeout after an attempt has ended. A dead node gets no extra time, because the next
 // attempt must soon go to the new leader.
-func (a *attempt) adjustTimeout(in TurnInput) {
-	switch took := in.Now.Sub(a.sent); {
-	case a.to != in.Self && !in.Alive(a.to) || took < sendTimeout/2:
+func (a *sendState) adjustTimeout(in TurnInput) {
+	switch elapsed := in.Now.Sub(a.sentAt); {
+	case a.sentTo != in.Self && !in.Alive(a.sentTo) || elapsed < sendTimeout/2:
 		a.doublings = 0
-	case took > sendTimeout<<a.doublings*9/10:
+	case elapsed > sendTimeout<<a.doublings*9/10:
 		a.doublings = min(a.doublings+1, sendDoublingsMax)
 	}
 }
 
-func (a *attempt) isDue(now time.Time) bool { return !a.running && !a.notBefore.After(now) }
+func (a *sendState) isDue(now time.Time) bool { return !a.running && !a.notBefore.After(now) }
 
 // isStalled reports whether a move has made no progress for topology.StalledAfter.
-func (a *attempt) isStalled(now time.Time, m topology.Move) bool {
-	since := a.progress.at
+func (a *sendState) isStalled(now time.Time, m topology.Move) bool {
+	since := a.progress.advancedAt
 	if !m.Stalled && a.began.After(since) {
 		since = a.began
 	}
 	return now.Sub(since) >= topology.StalledAfter
 }
 
-// nextNode returns the node that should get the next request for a group. That is a.target if it is set, and
+// nextNode returns the node that should get the next request for a group. That is a.nextTarget if it is set, and
 // otherwise each likely leader in turn.
-func (a *attempt) nextNode(s *topology.State, seen topology.Observed, id raft.GroupID) raft.NodeID {
-	if to := a.target; to != 0 {
-		a.target = 0
+func (a *sendState) nextNode(s *topology.State, observed topology.Observed, id raft.GroupID) raft.NodeID {
+	if to := a.nextTarget; to != 0 {
+		a.nextTarget = 0
 		return to
 	}
 	var reportedLeader raft.NodeID
 	byID := func(g topology.ObservedGroup, id raft.GroupID) int { return cmp.Compare(g.ID, id) }
-	if i, ok := slices.BinarySearchFunc(seen.Groups, id, byID); ok {
-		reportedLeader = seen.Groups[i].Leader
+	if i, ok := slices.BinarySearchFunc(observed.Groups, id, byID); ok {
+		reportedLeader = observed.Groups[i].Leader
 	}
 	g, _ := s.Group(id)
 	candidates := (&shardmap.Group{Members: g.Members, Preferred: g.Preferred}).LikelyLeaders(reportedLeader)
@@ -183,24 +183,24 @@ func operationRequest(s *topology.State, o topology.Operation) *flotillav1.Execu
 	case topology.Recover:
 		r.Operation = &flotillav1.ExecuteRequest_Recover{Recover: &flotillav1.Recover{Replica: uint64(b.Replica), Epoch: b.Epoch, Floor: uint64(b.Floor)}}
 	case topology.Settle:
-		r.Operation = &flotillav1.ExecuteRequest_Settle{Settle: settleOrder(s, b.Group)}
+		r.Operation = &flotillav1.ExecuteRequest_Settle{Settle: settleRequest(s, b.Group)}
 	}
 	return r
 }
 
-// settleOrder encodes the Settle request for a group whose shards are in doubt after a recovery. The request tells
+// settleRequest encodes the Settle request for a group whose shards are in doubt after a recovery. The request tells
 // the group which copy of each shard counts.
-func settleOrder(s *topology.State, group raft.GroupID) *flotillav1.Settle {
-	table, remade := s.SettleTable(group)
-	order := &flotillav1.Settle{LostAfter: s.Lost.Moves.After, LostThrough: s.Lost.Moves.Through}
+func settleRequest(s *topology.State, group raft.GroupID) *flotillav1.Settle {
+	table, toRemake := s.SettleTable(group)
+	request := &flotillav1.Settle{LostAfter: s.Lost.Moves.After, LostThrough: s.Lost.Moves.Through}
 	for _, assignment := range table {
-		order.Groups = append(order.Groups, uint64(assignment.Group))
-		order.Generations = append(order.Generations, uint64(assignment.Generation))
+		request.Groups = append(request.Groups, uint64(assignment.Group))
+		request.Generations = append(request.Generations, uint64(assignment.Generation))
 	}
-	for _, shard := range remade {
-		order.Anew = append(order.Anew, uint64(shard))
+	for _, shard := range toRemake {
+		request.Anew = append(request.Anew, uint64(shard))
 	}
-	return order
+	return request
 }
 
 // importRequest encodes a move.

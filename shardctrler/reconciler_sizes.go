@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// capacities remembers the last reported cores and disks of nodes and sizes of groups, so that a missing report
-// changes no plan. The zero value is ready to use.
+// capacities remembers the last reported cores and disks of nodes and sizes of groups, so that the planner decides the
+// same if a report is missing. The zero value is ready to use.
 type capacities struct {
 	nodes  map[raft.NodeID]hardware
 	groups map[raft.GroupID]topology.GroupSize
@@ -29,8 +29,8 @@ func (c *capacities) knows(node raft.NodeID) bool {
 	return known
 }
 
-// describe adds the cores, disks and sizes to an observation.
-func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeReport, o *topology.Observed) {
+// addTo adds the cores, disks and sizes to an observation.
+func (c *capacities) addTo(s *topology.State, reports []*flotillav1.NodeReport, o *topology.Observed) {
 	if c.nodes == nil {
 		c.nodes = make(map[raft.NodeID]hardware)
 	}
@@ -56,7 +56,7 @@ func (c *capacities) describe(s *topology.State, reports []*flotillav1.NodeRepor
 	c.groups = sizes
 }
 
-// nodesOnHosts returns for each node the number of nodes on its host, which share the host's cores.
+// nodesOnHosts returns for each node the number of nodes on the same machine, because they share its cores.
 func nodesOnHosts(s *topology.State) map[raft.NodeID]uint64 {
 	hosts := make(map[string][]raft.NodeID)
 	for _, n := range s.Nodes {
@@ -86,15 +86,15 @@ func observedSize(w *flotillav1.GroupSize) topology.GroupSize {
 	return size
 }
 
-// steadiness measures how long the set of nodes that should hold data has been unchanged. The zero value is ready
+// nodeSetAge measures how long the set of nodes that should hold data has been unchanged. The zero value is ready
 // to use.
-type steadiness struct {
+type nodeSetAge struct {
 	nodes []raft.NodeID
 	since time.Time
 }
 
 // update records the current set of nodes, and returns for how long it has been unchanged.
-func (m *steadiness) update(now time.Time, s *topology.State) time.Duration {
+func (m *nodeSetAge) update(now time.Time, s *topology.State) time.Duration {
 	var nodes []raft.NodeID
 	for _, n := range s.Nodes {
 		if n.State != shardmap.NodeRemoved && !n.Drain {

@@ -12,9 +12,9 @@ import (
 )
 
 // pendingBirths returns a cluster with two pending Birth operations.
-func pendingBirths(t *testing.T) *run {
+func pendingBirths(t *testing.T) *testCluster {
 	t.Helper()
-	r := newRun(t, 3, 16, 3, 2)
+	r := newTestCluster(t, 3, 16, 3, 2)
 	r.apply(t, topology.Commit{Operations: topology.Plan(r.state, allUp(r.state))})
 	// End the growth of the config group, which is not under test.
 	for _, o := range r.state.Operations {
@@ -27,19 +27,19 @@ func pendingBirths(t *testing.T) *run {
 		}
 	}
 	if len(r.state.Operations) != 2 {
-		t.Fatalf("pending %+v", r.state.Operations)
+		t.Fatalf("the pending operations are %+v, want two Birth operations", r.state.Operations)
 	}
 	return r
 }
 
 // input returns the input of a turn in which the cluster looks as observed. Nodes that the observation omits have
 // just become silent.
-func (r *run) input(reconciler *Reconciler, now time.Time, observed topology.Observed) TurnInput {
+func (r *testCluster) input(reconciler *Reconciler, now time.Time, observed topology.Observed) TurnInput {
 	in := TurnInput{Now: now, State: r.state, Alive: func(id raft.NodeID) bool {
 		return slices.ContainsFunc(observed.Nodes, func(n topology.ObservedNode) bool { return n.ID == id && n.Alive })
 	}}
 	for _, n := range r.state.Nodes {
-		reconciler.heard[n.ID] = now.Add(-aliveFor)
+		reconciler.heardAt[n.ID] = now.Add(-aliveFor)
 	}
 	for _, n := range observed.Nodes {
 		in.Reports = append(in.Reports, &flotillav1.NodeReport{NodeId: uint64(n.ID), Ready: n.Ready})
@@ -65,7 +65,7 @@ func (r *run) input(reconciler *Reconciler, now time.Time, observed topology.Obs
 }
 
 // turn runs a turn of the reconciler in which the cluster looks as observed.
-func (r *run) turn(reconciler *Reconciler, now time.Time, observed topology.Observed, results ...SendResult) TurnOutput {
+func (r *testCluster) turn(reconciler *Reconciler, now time.Time, observed topology.Observed, results ...SendResult) TurnOutput {
 	in := r.input(reconciler, now, observed)
 	in.Results = results
 	return reconciler.Turn(in)
@@ -78,65 +78,65 @@ func TestReconcilerSendsUntilAccepted(t *testing.T) {
 	noReports := topology.Observed{}
 	out := run.turn(r, now, noReports)
 	if len(out.Sends) != 2 || len(out.Commands) != 0 {
-		t.Fatalf("first turn %+v", out)
+		t.Fatalf("the first turn returned %+v, want two sends and no command", out)
 	}
-	sent := out.Sends[0]
-	id, shards := topology.OperationID(sent.Request.OperationId), sent.Request.GetBirth().GetShards()
-	g, _ := run.state.Group(raft.GroupID(sent.Request.Group))
-	if sent.To != g.Preferred || len(shards) != 8 {
-		t.Errorf("sent to %d with %d shards, preferred is %d", sent.To, len(shards), g.Preferred)
+	firstSend := out.Sends[0]
+	id, shards := topology.OperationID(firstSend.Request.OperationId), firstSend.Request.GetBirth().GetShards()
+	g, _ := run.state.Group(raft.GroupID(firstSend.Request.Group))
+	if firstSend.To != g.Preferred || len(shards) != 8 {
+		t.Errorf("sent to %d with %d shards, preferred is %d", firstSend.To, len(shards), g.Preferred)
 	}
 	// An operation is not sent again while an attempt is running.
 	if out = run.turn(r, now.Add(time.Hour), noReports); len(out.Sends) != 0 {
-		t.Fatalf("sent twice: %+v", out.Sends)
+		t.Fatalf("while the attempts are running, got the sends %+v, want none", out.Sends)
 	}
 	// A response that names the leader causes an immediate retry there.
 	out = run.turn(r, now, noReports, SendResult{Operation: id, Leader: 7, Detail: "not here"})
 	if len(out.Sends) != 1 || out.Sends[0].To != 7 {
-		t.Fatalf("after a hint %+v", out.Sends)
+		t.Fatalf("after a response that names node 7 as the leader, got the sends %+v, want one to that node", out.Sends)
 	}
 	// Other failures back off, and set the time of the next turn.
 	out = run.turn(r, now, noReports, SendResult{Operation: id, Detail: "nobody"})
 	if len(out.Sends) != 0 || !out.Next.After(now) || out.Next.Sub(now) > sendBackoffQuick {
-		t.Fatalf("after a failure %+v", out)
+		t.Fatalf("after a failure, the turn returned %+v, want no send, and the next turn after a short backoff", out)
 	}
 	// A leader hint causes an immediate retry.
 	in := run.input(r, now, noReports)
 	in.Hints = []LeaderHint{{Group: g.ID, Node: 3}}
 	out = r.Turn(in)
 	if len(out.Sends) != 1 || out.Sends[0].To != 3 {
-		t.Fatalf("after the leader appeared %+v", out)
+		t.Fatalf("after a hint that node 3 leads, the turn returned %+v, want one send to that node", out)
 	}
 	out = run.turn(r, now, noReports, SendResult{Operation: id, Accepted: true, Detail: "born"})
 	if len(out.Commands) != 1 || out.Commands[0] != (topology.Finish{Operation: id, Done: true, Detail: "born"}) {
-		t.Fatalf("accepted %+v", out.Commands)
+		t.Fatalf("after the operation was accepted, got the commands %+v, want one Finish", out.Commands)
 	}
 	// If the Finish is lost, the operation is sent again, but only after resendAfter.
 	if out = run.turn(r, now, noReports); len(out.Sends) != 0 {
-		t.Fatalf("at once: %+v", out.Sends)
+		t.Fatalf("before resendAfter has passed, got the sends %+v, want none", out.Sends)
 	}
 	if out = run.turn(r, now.Add(resendAfter), noReports); len(out.Sends) != 1 {
-		t.Fatalf("later: %+v", out.Sends)
+		t.Fatalf("after resendAfter, got the sends %+v, want one", out.Sends)
 	}
 	// A new reconciler remembers nothing, and sends all operations.
 	if out = run.turn(NewReconciler(), now, noReports); len(out.Sends) != 2 {
-		t.Fatalf("another leader sends %+v", out.Sends)
+		t.Fatalf("a new reconciler has the sends %+v, want both operations", out.Sends)
 	}
 	// An operation that has ended is forgotten, and a late response to it is ignored.
 	run.apply(t, topology.Finish{Operation: id, Done: true})
 	out = run.turn(r, now, noReports, SendResult{Operation: id, Accepted: true})
 	if len(out.Commands) != 0 || r.attempts[id] != nil {
-		t.Fatalf("after the end %+v", out)
+		t.Fatalf("after the operation has ended, the turn returned %+v, want no command, and the operation forgotten", out)
 	}
 }
 
 func TestBackoffGrowsAndIsBounded(t *testing.T) {
-	a := new(attempt)
+	a := new(sendState)
 	var last time.Duration
 	for a.failures = 1; a.failures < 200; a.failures++ {
 		d := a.backoff()
-		if d < last || d <= 0 || d > sendBackoffMax || (a.failures <= sendsQuick && d > sendBackoffQuick) {
-			t.Fatalf("failure %d waits %v after %v", a.failures, d, last)
+		if d < last || d <= 0 || d > sendBackoffMax || (a.failures <= quickRetries && d > sendBackoffQuick) {
+			t.Fatalf("the backoff after failure %d is %v, and the previous one was %v; want it to grow within its limits", a.failures, d, last)
 		}
 		last = d
 	}
@@ -179,47 +179,47 @@ func TestTransferIsGivenUpAndHeld(t *testing.T) {
 	now := time.UnixMilli(run.state.Time)
 	// A new leader is left alone. The same node in a new term counts as new too.
 	if out := run.turn(r, now, o); len(out.Commands) != 0 {
-		t.Fatalf("at once: %+v", out.Commands)
+		t.Fatalf("with a new leader, got the commands %+v, want none", out.Commands)
 	}
-	now = now.Add(newLeaderRest)
+	now = now.Add(newLeaderGrace)
 	o.Groups[1].Term++
 	if out := run.turn(r, now, o); len(out.Commands) != 0 {
 		t.Fatalf("in a new term at once: %+v", out.Commands)
 	}
-	now = now.Add(newLeaderRest)
+	now = now.Add(newLeaderGrace)
 	out := run.turn(r, now, o)
 	run.apply(t, out.Commands[0])
 	now = time.UnixMilli(run.state.Time)
 	out = run.turn(r, now, o)
 	if len(out.Sends) != 1 || out.Sends[0].To != o.Groups[1].Leader {
-		t.Fatalf("sends %+v", out.Sends)
+		t.Fatalf("got the sends %+v, want one to the current leader", out.Sends)
 	}
 	id := topology.OperationID(out.Sends[0].Request.OperationId)
-	late := now.Add(transferTimeout + time.Second)
-	out = run.turn(r, late, o, SendResult{Operation: id, Detail: "no"})
+	afterTimeout := now.Add(transferTimeout + time.Second)
+	out = run.turn(r, afterTimeout, o, SendResult{Operation: id, Detail: "no"})
 	if f, ok := out.Commands[0].(topology.Finish); !ok || f.Done {
-		t.Fatalf("not given up: %+v", out.Commands)
+		t.Fatalf("after transferTimeout, got the commands %+v, want a Finish that gives up", out.Commands)
 	}
 	run.apply(t, out.Commands[0])
-	if out = run.turn(r, late, o); len(out.Commands) != 0 {
-		t.Fatalf("tried again at once: %+v", out.Commands)
+	if out = run.turn(r, afterTimeout, o); len(out.Commands) != 0 {
+		t.Fatalf("just after giving up, got the commands %+v, want none", out.Commands)
 	}
-	if out = run.turn(r, late.Add(transferHold), o); len(out.Commands) != 1 {
-		t.Fatalf("never tried again: %+v", out.Commands)
+	if out = run.turn(r, afterTimeout.Add(transferHold), o); len(out.Commands) != 1 {
+		t.Fatalf("after transferHold, got the commands %+v, want a new transfer", out.Commands)
 	}
 }
 
 func TestSendsAreBounded(t *testing.T) {
-	run := newRun(t, 1, 256, 1, 200)
+	run := newTestCluster(t, 1, 256, 1, 200)
 	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
 	run.apply(t, topology.Commit{Operations: topology.Plan(run.state, allUp(run.state))})
 	out := run.turn(NewReconciler(), time.Unix(1, 0), topology.Observed{})
 	if len(run.state.Operations) != 200 || len(out.Sends) != sendsMax {
-		t.Fatalf("%d sent of %d", len(out.Sends), len(run.state.Operations))
+		t.Fatalf("%d of %d operations were sent, want sendsMax of 200", len(out.Sends), len(run.state.Operations))
 	}
 	for _, s := range out.Sends {
 		if s.To != raft.NodeID(1) {
-			t.Fatalf("sent to %d", s.To)
+			t.Fatalf("an operation was sent to node %d, want node 1", s.To)
 		}
 	}
 }
@@ -232,13 +232,13 @@ func TestAnUncommittedMembershipIsNotReported(t *testing.T) {
 			Membership: raft.Membership{Epoch: 9, Voters: []raft.Member{{Replica: 1, Node: 1}}}}
 		observed := observedGroup(groupReport(st, true))
 		if commands := topology.Observations(r.state, topology.Observed{Groups: []topology.ObservedGroup{observed}}); (len(commands) == 0) != unsettled {
-			t.Errorf("unsettled %v: observed %+v", unsettled, commands)
+			t.Errorf("with unsettled = %v, got the commands %+v, want an Observe only for a committed membership", unsettled, commands)
 		}
 	}
 }
 
 // The target of a move skips the comparison with the source only if the source may have been rolled back to before
-// the move. The loss of another shard of the source is no reason to skip it.
+// the move. A source that has lost some other shard is still compared.
 func TestOnlyASourceInDoubtExcusesFromComparing(t *testing.T) {
 	for _, doubt := range []topology.Doubt{{Group: 2}, {Group: 2, Settled: true, Missing: []shardmap.ShardID{9}}, {Group: 3}} {
 		s := &topology.State{Doubts: []topology.Doubt{doubt}}

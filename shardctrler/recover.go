@@ -32,15 +32,15 @@ func carryOutRecover(groups Groups, st GroupStatus, r *flotillav1.Recover) *flot
 	return &flotillav1.ExecuteResponse{Accepted: true, Message: "begun"}
 }
 
-// recoverGroup handles a request to recover a group on the leader of the config group. In a dry run it only reports
+// recoverGroup handles a request to recover a group on the leader of the config group. In a dry run, it only reports
 // which replica it would use.
 func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGroup, dryRun bool) (
 	*flotillav1.ChangeClusterResponse, error) {
-	w := new(flotillav1.ChangeClusterResponse)
+	response := new(flotillav1.ChangeClusterResponse)
 	choose := func(s *topology.State) (_ topology.Command, err error) {
 		reports := receivedReports(c.collect(ctx, s.Map(), &flotillav1.GetNodeReportRequest{ReplicaOf: r.GetGroup()}))
 		var command topology.RecoverGroup
-		if w.Recovery, command, err = planRecovery(s, reports, r); err == nil {
+		if response.Recovery, command, err = planRecovery(s, reports, r); err == nil {
 			err = s.CheckRecover(command)
 		}
 		return command, err
@@ -50,17 +50,17 @@ func (c *Controller) recoverGroup(ctx context.Context, r *flotillav1.RecoverGrou
 		if err == nil {
 			_, err = choose(s)
 		}
-		return w, err
+		return response, err
 	}
-	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: choose, note: func() []byte {
+	outcome, _, err := c.decideOrder(ctx, order{subject: subjectLayout, command: choose, note: func() []byte {
 		// Marshal cannot fail, because the message contains only numbers.
-		note, _ := proto.Marshal(w)
+		note, _ := proto.Marshal(response)
 		return note
 	}})
 	if err != nil {
 		return nil, err
 	}
-	return w, proto.Unmarshal(outcome.Note, w)
+	return response, proto.Unmarshal(outcome.Note, response)
 }
 
 // planRecovery chooses the replica to recover a group from, among those that nodes have reported. It refuses if
@@ -69,11 +69,11 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 	command := topology.RecoverGroup{Group: raft.GroupID(r.GetGroup()), Node: raft.NodeID(r.GetNode())}
 	g, ok := s.Group(command.Group)
 	if !ok || g.ID == raft.ConfigGroup {
-		// CheckRecover returns the reason for the refusal.
+		// The group cannot be recovered, and CheckRecover says why.
 		return nil, command, s.CheckRecover(command)
 	}
 	recovery := &flotillav1.Recovery{Group: r.GetGroup()}
-	var silent []raft.NodeID
+	var silentNodes []raft.NodeID
 	for _, m := range g.Members {
 		i := slices.IndexFunc(reports, func(n *flotillav1.NodeReport) bool { return raft.NodeID(n.GetNodeId()) == m.Node })
 		switch {
@@ -82,7 +82,7 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 		case i >= 0:
 			// The node has lost the replica's log.
 		case s.IsUp(m.Node):
-			silent = append(silent, m.Node)
+			silentNodes = append(silentNodes, m.Node)
 		default:
 			recovery.LostNodes = append(recovery.LostNodes, uint64(m.Node))
 		}
@@ -94,7 +94,7 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 			recovery.Moving = append(recovery.Moving, uint64(m.Shard))
 		}
 	}
-	if err := checkRecoveryNeeded(recovery.Replicas, command, silent); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
+	if err := checkRecoveryNeeded(recovery.Replicas, command, silentNodes); err != nil && (command.Node == 0 || !hasHalted(s.Map(), g.ID, reports)) {
 		return nil, command, err
 	}
 	chosen, err := chooseReplica(recovery.Replicas, command)
@@ -110,9 +110,9 @@ func planRecovery(s *topology.State, reports []*flotillav1.NodeReport, r *flotil
 	return recovery, command, nil
 }
 
-// checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. The argument silent
-// lists the nodes that are up but did not report.
-func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup, silent []raft.NodeID) error {
+// checkRecoveryNeeded refuses a recovery that is unnecessary, or that could miss a better replica. silentNodes lists
+// the nodes that are up but did not report.
+func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup, silentNodes []raft.NodeID) error {
 	if len(remaining) == 0 {
 		return topology.Stalef("no running node has a replica of group %d: start a node that has one. If all are lost, run \"flotilla group remove %d\", and then \"flotilla shard remake\" for each of its shards", c.Group, c.Group)
 	}
@@ -130,21 +130,21 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 		}
 		canVote[replica.GetReplicaId()] = !replica.GetSuspect()
 	}
-	majority := func(voters []uint64) (up int, hasMajority bool) {
+	majority := func(voters []uint64) (votersUp int, hasMajority bool) {
 		for _, id := range voters {
 			if canVote[id] {
-				up++
+				votersUp++
 			}
 		}
-		return up, up > len(voters)/2
+		return votersUp, votersUp > len(voters)/2
 	}
 	latest := slices.MaxFunc(remaining, func(a, b *flotillav1.LocalReplica) int { return cmp.Compare(a.GetEpoch(), b.GetEpoch()) })
-	up, hasMajority := majority(latest.GetVoters())
+	votersUp, hasMajority := majority(latest.GetVoters())
 	if _, hasOutgoingMajority := majority(latest.GetOutgoing()); hasMajority && (hasOutgoingMajority || len(latest.GetOutgoing()) == 0) {
-		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, up, len(latest.GetVoters()), advice)
+		return topology.Stalef("group %d has a majority, %d of %d voters are up: %s", c.Group, votersUp, len(latest.GetVoters()), advice)
 	}
-	if len(silent) > 0 && c.Node == 0 {
-		return topology.Stalef("nodes %v did not report their replicas of group %d: if they have just failed, try again in a few seconds, or name the node to recover from with --from", silent, c.Group)
+	if len(silentNodes) > 0 && c.Node == 0 {
+		return topology.Stalef("nodes %v did not report their replicas of group %d: if they have just failed, try again in a few seconds, or name the node to recover from with --from", silentNodes, c.Group)
 	}
 	return nil
 }
@@ -153,14 +153,14 @@ func checkRecoveryNeeded(remaining []*flotillav1.LocalReplica, c topology.Recove
 // recovery can repair the replica.
 func isBeyondRepair(remaining []*flotillav1.LocalReplica) bool {
 	return slices.ContainsFunc(remaining, func(l *flotillav1.LocalReplica) bool {
-		alone := slices.Equal(l.GetVoters(), []uint64{l.GetReplicaId()}) && len(l.GetOutgoing()) == 0
+		isOnlyVoter := slices.Equal(l.GetVoters(), []uint64{l.GetReplicaId()}) && len(l.GetOutgoing()) == 0
 		hasLaterEpoch := func(o *flotillav1.LocalReplica) bool { return o.GetEpoch() > l.GetEpoch() }
-		return l.GetDamaged() && alone && !slices.ContainsFunc(remaining, hasLaterEpoch)
+		return l.GetDamaged() && isOnlyVoter && !slices.ContainsFunc(remaining, hasLaterEpoch)
 	})
 }
 
 // hasHalted reports whether a group cannot be repaired, and at most one of its voters still applies entries.
-// The other voters are a majority, but they have halted, so they cannot serve clients without that one.
+// The other voters have halted. They may be a majority that can elect a leader, but they cannot serve clients.
 func hasHalted(m *shardmap.Map, group raft.GroupID, reports []*flotillav1.NodeReport) bool {
 	var damaged []*flotillav1.DamagedReplica
 	for _, r := range reports {
@@ -198,8 +198,8 @@ func chooseReplica(remaining []*flotillav1.LocalReplica, c topology.RecoverGroup
 	return bestIntact, nil
 }
 
-// compareLogs orders replicas so that the greatest would win an election. It prefers voters, and replicas that have
-// lost no log entries.
+// compareLogs orders replicas by their logs, as an election does: the greatest has the best log. It prefers voters, and
+// replicas that have lost no log entries.
 func compareLogs(a, b *flotillav1.LocalReplica) int {
 	rank := func(l *flotillav1.LocalReplica) (rank int) {
 		if slices.Contains(l.GetVoters(), l.GetReplicaId()) {

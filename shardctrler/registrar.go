@@ -71,7 +71,7 @@ func isRefusal(err error) bool {
 // register runs until the node is registered with its present addresses.
 func (c *Controller) register(ctx context.Context) {
 	r := new(registrar)
-	// The first warning is delayed, because a cluster may take a moment to start.
+	// Starting from now delays the first warning, because a cluster may need some time to start.
 	loggedAt := time.Now()
 	for ctx.Err() == nil {
 		viewChanged := c.News()
@@ -105,7 +105,8 @@ func (c *Controller) registerAddrs() []string {
 	return c.peerAddrs()
 }
 
-// registerOnce registers at addr. A node that has an identity finds the leader of the config group itself.
+// registerOnce registers at addr. A node that already has an identity ignores addr, and forwards the request to the
+// leader of the config group itself.
 // identitySem keeps registration and Init from changing the identity at the same time.
 func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithTimeout(ctx, registerTimeout)
@@ -132,7 +133,7 @@ func (c *Controller) registerOnce(ctx context.Context, addr string) error {
 	if err != nil {
 		return err
 	}
-	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
+	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
 		return flotillav1.NewClusterClient(conn).Register(ctx, request)
 	})
 	if err != nil {
@@ -179,7 +180,7 @@ func (c *Controller) storeRegistration(ctx context.Context, previous Identity, a
 		return status.Errorf(codes.FailedPrecondition, "registered as node %d of cluster %s, but this data directory belongs to node %d of cluster %s",
 			assigned.Node, assigned.ClusterID, previous.Node, previous.ClusterID)
 	}
-	// The node must prepare for the cluster's feature level before it receives any of the cluster's data.
+	// The node must mark its files with the cluster's feature level before it receives any of the cluster's data.
 	if err := c.options.Levels.Prepare(answer.GetMap().GetLevel()); err != nil {
 		return toStatus(err)
 	}

@@ -10,38 +10,39 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts every other kind of change.
+// checkRemoval refuses to remove a node that a group needs to elect a leader, and accepts all other requests.
 // The state machine only counts the nodes that are up. It does not know that some of their replicas have lost log
-// entries and cannot vote. The node may then have the only copy of those entries, and a removed node can never return.
-func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, seen topology.Observed, r *flotillav1.ChangeClusterRequest) error {
+// entries and cannot vote. The node that is to be removed may then have the only copy of those entries, and a removed
+// node can never return.
+func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) error {
 	node := raft.NodeID(r.GetRemoveNode())
 	if s.IsUp(node) {
-		return nil // The state machine refuses unless the node is drained.
+		return nil // The state machine checks running nodes: it refuses unless the node is drained.
 	}
-	if err := topology.CheckLastWhole(s, seen, node); err != nil && !r.GetAcceptLoss() {
+	if err := topology.CheckLastWhole(s, observed, node); err != nil && !r.GetAcceptLoss() {
 		return err
 	}
 	for _, g := range s.Groups {
 		isVoter := slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == node && !m.Learner })
-		if !isVoter || !g.Born || slices.ContainsFunc(seen.Groups, func(observed topology.ObservedGroup) bool { return observed.ID == g.ID }) {
+		if !isVoter || !g.Born || slices.ContainsFunc(observed.Groups, func(group topology.ObservedGroup) bool { return group.ID == g.ID }) {
 			continue
 		}
-		liveMembers := *s.Map()
-		liveMembers.Nodes = slices.DeleteFunc(slices.Clone(liveMembers.Nodes), func(n shardmap.Node) bool {
+		liveMembersMap := *s.Map()
+		liveMembersMap.Nodes = slices.DeleteFunc(slices.Clone(liveMembersMap.Nodes), func(n shardmap.Node) bool {
 			return !s.IsUp(n.ID) || !slices.ContainsFunc(g.Members, func(m shardmap.Member) bool { return m.Node == n.ID })
 		})
-		reports := receivedReports(c.collect(ctx, &liveMembers, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
-		if damaged := blockingVoters(g, reports); len(damaged) > 0 {
+		reports := receivedReports(c.collect(ctx, &liveMembersMap, &flotillav1.GetNodeReportRequest{ReplicaOf: uint64(g.ID)}))
+		if blockingNodes := blockingVoters(g, reports); len(blockingNodes) > 0 {
 			return topology.Stalef("group %d cannot elect a leader without node %d, because nodes %v have lost log entries: "+
-				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, damaged, g.ID)
+				"bring the node back. If it is permanently lost, run `flotilla group recover %d` first", g.ID, node, blockingNodes, g.ID)
 		}
 	}
 	return nil
 }
 
-// blockingVoters returns the nodes whose voters have lost log entries, unless the intact voters that have reported are
-// a majority.
-func blockingVoters(g topology.Group, reports []*flotillav1.NodeReport) (damaged []raft.NodeID) {
+// blockingVoters returns the nodes whose voters have lost log entries, and so cannot vote. It returns nil if the intact
+// voters that have reported are a majority without them.
+func blockingVoters(g topology.Group, reports []*flotillav1.NodeReport) (blockingNodes []raft.NodeID) {
 	voters, intact := 0, 0
 	for _, m := range g.Members {
 		if m.Learner {
@@ -55,11 +56,11 @@ func blockingVoters(g topology.Group, reports []*flotillav1.NodeReport) (damaged
 		if replica := reports[i].GetReplica(); replica.GetReplicaId() == uint64(m.Replica) && !replica.GetSuspect() {
 			intact++
 		} else {
-			damaged = append(damaged, m.Node)
+			blockingNodes = append(blockingNodes, m.Node)
 		}
 	}
 	if intact > voters/2 {
 		return nil
 	}
-	return damaged
+	return blockingNodes
 }

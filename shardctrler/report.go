@@ -63,7 +63,7 @@ func groupLevel(shards Shards, group raft.GroupID) uint32 {
 // groupReport converts the status of a group that this node leads to its wire form.
 func groupReport(st GroupStatus, born bool) *flotillav1.GroupStatus {
 	g := &flotillav1.GroupStatus{Id: uint64(st.Group), LeaderNode: uint64(st.Leader.Node), Term: int64(st.Term),
-		Born: born, Epoch: st.Membership.Epoch, Joint: st.changing()}
+		Born: born, Epoch: st.Membership.Epoch, Joint: st.isChanging()}
 	for _, m := range observedMembers(st) {
 		g.Replicas = append(g.Replicas, &flotillav1.ReplicaStatus{ReplicaId: uint64(m.Replica), NodeId: uint64(m.Node),
 			Role: roleOf(m, st.Leader.Replica), MatchLag: m.Lag, UnderWay: st.UnderWay[m.Replica],
@@ -105,7 +105,8 @@ func localReplica(node raft.NodeID, st GroupStatus) *flotillav1.LocalReplica {
 	return l
 }
 
-// addLevel sets the feature level if g is the config group. Options.Shards knows only the levels of data groups.
+// addLevel sets the feature level if g is the config group. describeGroup cannot set it, because Options.Shards knows
+// only the levels of data groups.
 func (c *Controller) addLevel(g *flotillav1.GroupStatus) {
 	if _, _, machine := c.parts(); raft.GroupID(g.Id) == raft.ConfigGroup && machine != nil {
 		g.Level = machine.State().FeatureLevel()

@@ -16,27 +16,27 @@ import (
 const (
 	// refreshEvery is how long a result is reused before the groups are examined again.
 	refreshEvery = 500 * time.Millisecond
-	// revisionsKept is how long the revisions are kept after the last call.
-	revisionsKept = time.Minute
-	// A readiness check examines every replica. So a ready node pauses between checks for readyPauseFactor times
-	// the duration of the last check, and at most for readyPauseMax.
+	// revisionsRetention is how long the revisions are kept after the last call.
+	revisionsRetention = time.Minute
+	// A readiness check examines every replica. So, to limit its cost, a ready node pauses between checks for
+	// readyPauseFactor times the duration of the last check, and at most for readyPauseMax.
 	readyPauseFactor = 1000
 	readyPauseMax    = 10 * time.Second
-	// busyFor is how long after its last Raft activity a group is still examined for moves and transactions. It
-	// is long enough because a waiting move or transaction is reported after one second, and then keeps the group
-	// busy until it ends. Size estimates are updated within five seconds.
+	// busyFor is how long after its last Raft activity a group is still examined for moves and transactions. It must
+	// cover two delays. A waiting move or transaction is first reported after one second, and from then on keeps the
+	// group in the set of busy groups. A size estimate is updated within five seconds of a write.
 	busyFor = 6 * time.Second
-	// fullScanEvery is how often all groups are asked for their load. Only stale reads can cause load without
-	// Raft activity in the group.
+	// fullScanEvery is how often all groups are asked for their load. Otherwise only the busy groups are asked. That
+	// misses stale reads, which cause load without any Raft activity.
 	fullScanEvery = 30 * time.Second
 	// lagStep is the granularity of reported lags. The followers of a busy group are always a few entries behind,
 	// and that should not count as a change.
 	lagStep = 256
 )
 
-// revisions numbers the changes of the groups that this node leads, so that a caller can ask for only the changes
+// revisionTracker numbers the changes of the groups that this node leads, so that a caller can ask for only the changes
 // since a revision. It does no work between calls.
-type revisions struct {
+type revisionTracker struct {
 	// mu guards the fields below. It is held while waiting for the groups' workers, which delays only other
 	// callers.
 	mu sync.Mutex
@@ -47,9 +47,9 @@ type revisions struct {
 	first  uint64
 	latest uint64
 	groups map[raft.GroupID]*trackedGroup
-	// order holds the *trackedGroup values, most recently changed first.
-	order    list.List
-	replicas int
+	// byRecency holds the *trackedGroup values, most recently changed first.
+	byRecency list.List
+	replicas  int
 
 	// busy holds the groups that may have moves, transactions or load. There are usually few.
 	busy map[raft.GroupID]*trackedGroup
@@ -64,7 +64,7 @@ type revisions struct {
 	// nextReadyCheck is when readiness is checked next.
 	nextReadyCheck time.Time
 	ready          bool
-	waiting        []string
+	waitingFor     []string
 }
 
 // trackedGroup is a group with the revision of its last change.
@@ -93,10 +93,10 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 	}
 	if !v.ready || now.After(v.nextReadyCheck) {
 		began := time.Now()
-		v.ready, v.waiting = c.options.Ready()
+		v.ready, v.waitingFor = c.options.Ready()
 		v.nextReadyCheck = now.Add(min(max(refreshEvery, readyPauseFactor*time.Since(began)), readyPauseMax))
 	}
-	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, WaitingFor: v.waiting}
+	report := &flotillav1.NodeReport{Replicas: uint64(v.replicas), Revision: v.latest, Moves: v.moves, TxnWaits: v.waits, Ready: v.ready, WaitingFor: v.waitingFor}
 	v.addGroups(report, r.GetGroupsAfter())
 	if r.HotKeys {
 		report.Loads = v.loads(c.options.Shards)
@@ -105,12 +105,12 @@ func (c *Controller) reportSince(host Host, r *flotillav1.GetNodeReportRequest) 
 }
 
 // addGroups adds the groups that have changed since a revision, or all groups if the revision is unknown.
-func (v *revisions) addGroups(report *flotillav1.NodeReport, after uint64) {
-	report.Partial = after >= v.first && after <= v.latest
-	for e := v.order.Front(); e != nil; e = e.Next() {
+func (v *revisionTracker) addGroups(report *flotillav1.NodeReport, afterRevision uint64) {
+	report.Partial = afterRevision >= v.first && afterRevision <= v.latest
+	for e := v.byRecency.Front(); e != nil; e = e.Next() {
 		g := e.Value.(*trackedGroup)
 		switch {
-		case report.Partial && g.revision <= after:
+		case report.Partial && g.revision <= afterRevision:
 			return
 		case g.status != nil:
 			report.Groups = append(report.Groups, g.status)
@@ -121,7 +121,7 @@ func (v *revisions) addGroups(report *flotillav1.NodeReport, after uint64) {
 }
 
 // loads returns the loads of the groups that have any.
-func (v *revisions) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
+func (v *revisionTracker) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 	groups := v.busy
 	if now := time.Now(); now.Sub(v.fullScanAt) >= fullScanEvery {
 		groups, v.fullScanAt = v.groups, now
@@ -140,26 +140,26 @@ func (v *revisions) loads(shards Shards) (loads []*flotillav1.GroupLoad) {
 	return loads
 }
 
-// forget frees the memory if there was no call for a while. It does not wait for a call in progress.
-func (v *revisions) forget() {
+// freeIfUnused frees the memory if there was no call for a while. It does not wait for a call in progress.
+func (v *revisionTracker) freeIfUnused() {
 	if !v.mu.TryLock() {
 		return
 	}
 	defer v.mu.Unlock()
-	if v.groups != nil && time.Since(v.refreshedAt) >= revisionsKept {
+	if v.groups != nil && time.Since(v.refreshedAt) >= revisionsRetention {
 		v.groups, v.busy, v.moves, v.waits = nil, nil, nil, nil
-		v.order.Init()
+		v.byRecency.Init()
 	}
 }
 
 // refresh records what has changed since the last call.
-func (v *revisions) refresh(c *Controller, host Host) {
+func (v *revisionTracker) refresh(c *Controller, host Host) {
 	if len(v.groups) > 2*v.replicas+1000 {
-		// Start over, because most entries are groups that this node led long ago.
+		// Start over, because most of the tracked groups are ones that this node no longer leads.
 		v.groups = nil
-		v.order.Init()
+		v.byRecency.Init()
 	}
-	changes, all, complete := changesOf(host, v.groups == nil || v.incomplete)
+	changes, listsAll, complete := changesOf(host, v.groups == nil || v.incomplete)
 	v.incomplete = !complete
 	if v.groups == nil {
 		v.groups, v.busy = make(map[raft.GroupID]*trackedGroup), make(map[raft.GroupID]*trackedGroup)
@@ -168,12 +168,12 @@ func (v *revisions) refresh(c *Controller, host Host) {
 	}
 	v.refreshedAt, v.replicas = time.Now(), changes.Replicas
 	for i := range changes.Led {
-		v.setLed(c, &changes.Led[i])
+		v.recordLedGroup(c, &changes.Led[i])
 	}
 	for _, id := range changes.Others {
 		v.setStatus(id, 0, nil)
 	}
-	if all {
+	if listsAll {
 		for id, g := range v.groups {
 			if g.activeAt != v.refreshedAt {
 				v.setStatus(id, 0, nil)
@@ -184,7 +184,7 @@ func (v *revisions) refresh(c *Controller, host Host) {
 	v.updateSizes(c.options.Shards)
 }
 
-func (v *revisions) setLed(c *Controller, st *GroupStatus) {
+func (v *revisionTracker) recordLedGroup(c *Controller, st *GroupStatus) {
 	status := describeGroup(c.options.Shards, *st)
 	c.addLevel(status)
 	for _, r := range status.Replicas {
@@ -202,8 +202,8 @@ func (v *revisions) setLed(c *Controller, st *GroupStatus) {
 	}
 }
 
-// updateSizes refreshes the sizes of the busy groups. An estimate lags a write by a few seconds.
-func (v *revisions) updateSizes(shards Shards) {
+// updateSizes refreshes the sizes of the busy groups. An estimate reflects a write only after a few seconds.
+func (v *revisionTracker) updateSizes(shards Shards) {
 	sizes, ok := shards.(GroupSizes)
 	if !ok {
 		return
@@ -218,7 +218,7 @@ func (v *revisions) updateSizes(shards Shards) {
 }
 
 // collectWaits collects the moves and transactions under way.
-func (v *revisions) collectWaits(shards Shards) {
+func (v *revisionTracker) collectWaits(shards Shards) {
 	v.moves, v.waits = nil, nil
 	txns, _ := shards.(TxnWaits)
 	for id, g := range v.busy {
@@ -240,21 +240,21 @@ func (v *revisions) collectWaits(shards Shards) {
 }
 
 // setStatus gives a group a new revision if its status has changed.
-func (v *revisions) setStatus(id raft.GroupID, term raft.Term, status *flotillav1.GroupStatus) {
+func (v *revisionTracker) setStatus(id raft.GroupID, term raft.Term, status *flotillav1.GroupStatus) {
 	g := v.groups[id]
 	switch {
 	case g == nil && status == nil:
 		return
 	case g == nil:
 		g = &trackedGroup{id: id}
-		g.element = v.order.PushFront(g)
+		g.element = v.byRecency.PushFront(g)
 		v.groups[id] = g
 	case sameStatus(g.status, status):
 		return
 	}
 	v.latest++
 	g.revision, g.term, g.status = v.latest, term, status
-	v.order.MoveToFront(g.element)
+	v.byRecency.MoveToFront(g.element)
 }
 
 func sameStatus(a, b *flotillav1.GroupStatus) bool {
@@ -269,10 +269,10 @@ func sameStatus(a, b *flotillav1.GroupStatus) bool {
 	})
 }
 
-// changesOf returns the groups that may have changed since the last call. If the result all is true, c.Led lists
+// changesOf returns the groups that may have changed since the last call. If the result listsAll is true, c.Led lists
 // every responding group that the node leads. If a group did not respond, complete is false, and the next call
 // must ask for everything.
-func changesOf(host Host, wantAll bool) (c Changes, all, complete bool) {
+func changesOf(host Host, wantAll bool) (c Changes, listsAll, complete bool) {
 	groups, tracksChanges := host.(GroupChanges)
 	if tracksChanges {
 		if !wantAll {

@@ -14,8 +14,8 @@ type quietNode struct {
 	Host
 	Shards
 	// active lists the groups that were active since the last call of Changes.
-	active []raft.GroupID
-	load   map[raft.GroupID]bool
+	active  []raft.GroupID
+	hasLoad map[raft.GroupID]bool
 	// calls counts the calls of MoveReports and Load.
 	calls int
 	// stuck makes Changes fail, as if the workers responded too late.
@@ -58,7 +58,7 @@ func (n *quietNode) MoveReports(raft.GroupID) []*flotillav1.MoveReport {
 func (n *quietNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.GroupLoad {
 	n.calls++
 	load := &flotillav1.GroupLoad{Group: uint64(id)}
-	if n.load[id] {
+	if n.hasLoad[id] {
 		load.Shards = []*flotillav1.ShardLoad{{Shard: 7}}
 	}
 	return load
@@ -67,11 +67,11 @@ func (n *quietNode) Load(id raft.GroupID, _ raft.Term, _ bool) *flotillav1.Group
 // A node with many groups examines only the active ones, and still misses no load.
 func TestQuietGroupsCostNothing(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		n := &quietNode{load: make(map[raft.GroupID]bool)}
+		n := &quietNode{hasLoad: make(map[raft.GroupID]bool)}
 		c := New(Options{Shards: n, Ready: func() (bool, []string) { return true, nil }})
 		c.Attach(Identity{ClusterID: "c", Node: 1}, n)
 		revision := uint64(0)
-		ask := func() *flotillav1.NodeReport {
+		nextReport := func() *flotillav1.NodeReport {
 			time.Sleep(time.Second)
 			r, err := c.GetNodeReport(t.Context(), &flotillav1.GetNodeReportRequest{GroupsAfter: &revision, HotKeys: true})
 			if err != nil {
@@ -80,15 +80,15 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 			revision = r.Revision
 			return r
 		}
-		if r := ask(); len(r.Groups) != 1000 || r.Partial {
-			t.Fatalf("the first report has %d groups", len(r.Groups))
+		if r := nextReport(); len(r.Groups) != 1000 || r.Partial {
+			t.Fatalf("the first report has %d groups, want all 1000", len(r.Groups))
 		}
 		for range int(busyFor / time.Second) {
-			ask()
+			nextReport()
 		}
 		n.calls = 0
 		for range 10 {
-			if r := ask(); len(r.Groups) != 0 || !r.Partial {
+			if r := nextReport(); len(r.Groups) != 0 || !r.Partial {
 				t.Fatalf("nothing has changed, and a report has %d groups", len(r.Groups))
 			}
 		}
@@ -96,34 +96,34 @@ func TestQuietGroupsCostNothing(t *testing.T) {
 			t.Errorf("%d groups were asked although nothing happens", n.calls)
 		}
 
-		n.active, n.load[5] = []raft.GroupID{5}, true
-		if r := ask(); len(r.Loads) != 1 || len(r.Groups) != 0 {
-			t.Errorf("a group that gets requests: %v", r)
+		n.active, n.hasLoad[5] = []raft.GroupID{5}, true
+		if r := nextReport(); len(r.Loads) != 1 || len(r.Groups) != 0 {
+			t.Errorf("after a group has got requests, the report is %v, want one load and no changed group", r)
 		}
 		for range int(2 * busyFor / time.Second) {
-			if r := ask(); len(r.Loads) != 1 {
+			if r := nextReport(); len(r.Loads) != 1 {
 				t.Fatalf("the load is not shown any more: %v", r)
 			}
 		}
-		delete(n.load, 5)
-		if r := ask(); len(r.Loads) != 0 {
-			t.Errorf("the load has ended: %v", r)
+		delete(n.hasLoad, 5)
+		if r := nextReport(); len(r.Loads) != 0 {
+			t.Errorf("after the load has ended, the report is %v, want no load", r)
 		}
 		// This load comes from stale reads, which cause no Raft activity in the group.
-		n.load[6] = true
+		n.hasLoad[6] = true
 		shown := false
 		for range int(fullScanEvery/time.Second) + 1 {
-			shown = len(ask().Loads) == 1
+			shown = len(nextReport().Loads) == 1
 		}
 		if !shown {
 			t.Error("a load that causes no steps is never shown")
 		}
 
-		time.Sleep(revisionsKept)
+		time.Sleep(revisionsRetention)
 		if _, err := c.GetNodeReport(t.Context(), new(flotillav1.GetNodeReportRequest)); err != nil || c.revisions.groups != nil {
 			t.Error("nobody has asked for a while, and the node still has the revisions")
 		}
-		if r := ask(); len(r.Groups) != 1000 || r.Partial {
+		if r := nextReport(); len(r.Groups) != 1000 || r.Partial {
 			t.Errorf("after the pause the report has %d groups", len(r.Groups))
 		}
 	})

@@ -38,7 +38,7 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	case <-ctx.Done():
 		return nil, toStatus(ctx.Err())
 	}
-	id, silent, err := c.foundCluster(ctx, command.ClusterID)
+	id, silentAddrs, err := c.foundCluster(ctx, command.ClusterID)
 	if err != nil {
 		return nil, toStatus(err)
 	}
@@ -55,15 +55,15 @@ func (c *Controller) Init(ctx context.Context, r *flotillav1.InitRequest) (*flot
 	if r.AutoGroups && command.Level < protocol.Level4 {
 		warning += "; the number of groups is fixed, because a node has an earlier release"
 	}
-	if len(silent) > 0 {
-		warning += "; no node answered at the addresses to join (" + strings.Join(silent, ", ") + "): if they belong to a cluster, this is a second one"
+	if len(silentAddrs) > 0 {
+		warning += "; no node answered at the addresses to join (" + strings.Join(silentAddrs, ", ") + "): if they belong to a cluster, this is a second one"
 	}
 	return &flotillav1.InitResponse{ClusterId: id.ClusterID, Warning: warning}, nil
 }
 
 // foundCluster makes this node the first of a new cluster if all other nodes agree. If an interrupted Init has already
-// done so, it returns that identity. If no node responded at any join address, silent lists those addresses.
-func (c *Controller) foundCluster(ctx context.Context, cluster string) (id Identity, silent []string, err error) {
+// done so, it returns that identity. If no node responded at any join address, silentAddrs lists those addresses.
+func (c *Controller) foundCluster(ctx context.Context, clusterID string) (id Identity, silentAddrs []string, err error) {
 	id, _, machine := c.parts()
 	if id.Node != 0 {
 		if id.Node == 1 && machine != nil && !machine.State().Initialised() && c.maps.Current() == nil {
@@ -73,23 +73,23 @@ func (c *Controller) foundCluster(ctx context.Context, cluster string) (id Ident
 	}
 	defer c.candidacy.update((*candidacy).withdraw)
 	level := uint32(0)
-	level, silent, err = c.awaitAgreement(ctx)
+	level, silentAddrs, err = c.awaitAgreement(ctx)
 	if err != nil {
 		return Identity{}, nil, err
 	}
-	id = Identity{ClusterID: cluster, Node: 1}
+	id = Identity{ClusterID: clusterID, Node: 1}
 	host, err := c.options.Home.Found(context.WithoutCancel(ctx), id)
 	if err != nil {
 		return Identity{}, nil, fmt.Errorf("creating the cluster on this node: %w", err)
 	}
 	c.Attach(id, host)
-	// The identity must be stored before the level is prepared (before the node's files are marked with it). Otherwise
-	// a prepared node without a cluster could join a cluster with a lower level. If Prepare fails, the next Init
-	// creates the cluster with the node's current level.
+	// Prepare marks the node's files with the feature level. The identity must be stored first. Otherwise a node with
+	// marked files but no cluster could join a cluster with a lower level. If Prepare fails, the next Init creates the
+	// cluster with the node's current level.
 	if err := c.options.Levels.Prepare(level); err != nil {
 		return Identity{}, nil, err
 	}
-	return id, silent, nil
+	return id, silentAddrs, nil
 }
 
 // NewClusterID returns a random UUID (version 4).
@@ -123,8 +123,8 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 	err := protocol.Check(protocol.Node{Name: "the cluster", Range: c.options.Levels.Range()},
 		protocol.Node{Name: name, Range: protocol.Reported(r.Protocol, r.OldestProtocol)})
 	if err == nil {
-		c.refusals.Forget(name)
-	} else if c.refusals.Record(name, err.Error()) {
+		c.loggedRefusals.Forget(name)
+	} else if c.loggedRefusals.Record(name, err.Error()) {
 		c.logger.Warn("node refused", "reason", err)
 	}
 	return err
@@ -133,7 +133,7 @@ func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 // registerHere registers a node at the leader. A registration that changes nothing
 // needs no log entry. The argument highest is the highest feature level that the node supports.
 func (c *Controller) registerHere(ctx context.Context, command topology.Register, highest uint32) (*flotillav1.RegisterResponse, error) {
-	lead, leads := c.leads()
+	lead, leads := c.currentLeadership()
 	if !leads {
 		return nil, errElsewhere
 	}
@@ -146,9 +146,10 @@ func (c *Controller) registerHere(ctx context.Context, command topology.Register
 		command.Highest = highest
 	}
 	if n, known, err := s.CheckRegister(command); err == nil && known {
-		// Use an order, so that a delayed duplicate cannot restore the addresses of an earlier start.
+		// Commit the change as an order, which takes effect at most once. A delayed duplicate could otherwise restore
+		// the addresses of an earlier start.
 		if n.Registration != command.Registration {
-			if _, s, err = c.decide(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
+			if _, s, err = c.decideOrder(ctx, plainOrder(subjectOf(subjectNodes, "node", n.ID), command)); err != nil {
 				return nil, err
 			}
 		}
@@ -173,7 +174,7 @@ func identityOf(r *flotillav1.RegisterResponse) Identity {
 	return Identity{ClusterID: r.GetClusterId(), Node: raft.NodeID(r.GetNodeId())}
 }
 
-// GetMap returns this node's map, or with Linearizable the latest one.
+// GetMap returns this node's map, or the latest map of the config group if the request sets Linearizable.
 func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*flotillav1.ShardMap, error) {
 	if !r.Linearizable {
 		if _, w := c.maps.encode(r.ChangesSince, false); w != nil {
@@ -189,11 +190,11 @@ func (c *Controller) GetMap(ctx context.Context, r *flotillav1.GetMapRequest) (*
 // WatchMap sends this node's map if its revision is higher than the requested one, and then each newer map, as
 // changes if the caller asks for that. It skips maps if they change faster than it can send.
 //
-// Another node's MapSource sets Origin. The stream then ends when this node's replica of the config group is no
-// longer up to date, because two nodes that watch each other would wait forever.
+// If the caller is another node's MapSource, it sets the request's field Origin. The stream then ends when this node's
+// replica of the config group is no longer up to date, because two nodes that watch each other would wait forever.
 func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerStreamingServer[flotillav1.ShardMap]) error {
 	var lastSent *shardmap.Map
-	after := r.AfterRevision
+	afterRevision := r.AfterRevision
 	checkEvery := time.Hour
 	if r.Origin {
 		checkEvery = freshCheckInterval
@@ -204,7 +205,7 @@ func (c *Controller) WatchMap(r *flotillav1.WatchMapRequest, stream grpc.ServerS
 		if err := c.checkOrigin(r, trust); err != nil {
 			return err
 		}
-		if m := c.maps.Current(); m != nil && m != lastSent && (m.Revision > after || lastSent != nil) {
+		if m := c.maps.Current(); m != nil && m != lastSent && (m.Revision > afterRevision || lastSent != nil) {
 			var w *flotillav1.ShardMap
 			if lastSent, w = c.maps.encode(receiverDigest, r.Users); w == nil {
 				continue
@@ -265,13 +266,13 @@ func (c *Controller) LocalRecords() (events *flotillav1.ListEventsResponse, sett
 }
 
 // eventsAfter returns the newest events whose ID is higher than the given one, up to the limit.
-func eventsAfter(s *topology.State, after topology.EventID, limit int) []*flotillav1.Event {
+func eventsAfter(s *topology.State, afterID topology.EventID, limit int) []*flotillav1.Event {
 	if limit <= 0 || limit > eventsLimit {
 		limit = eventsLimit
 	}
 	var out []*flotillav1.Event
 	for _, e := range s.Events[max(0, len(s.Events)-limit):] {
-		if e.ID > after {
+		if e.ID > afterID {
 			out = append(out, eventToWire(e, namesIn(s)))
 		}
 	}

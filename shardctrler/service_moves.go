@@ -18,7 +18,7 @@ func (c *Controller) MoveShard(ctx context.Context, r *flotillav1.MoveShardReque
 			reports := receivedReports(c.collect(ctx, c.liveNodes(s), new(flotillav1.GetNodeReportRequest)))
 			return command, topology.CheckRoom(s, c.observeReports(s, reports), command)
 		}
-		outcome, _, err := c.decide(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: buildCommand})
+		outcome, _, err := c.decideOrder(ctx, order{subject: subjectOf(subjectLayout, "shard", r.Shard), command: buildCommand})
 		if err != nil {
 			return nil, err
 		}
@@ -38,7 +38,7 @@ func (c *Controller) liveNodes(s *topology.State) *shardmap.Map {
 func (c *Controller) CancelMove(ctx context.Context, r *flotillav1.CancelMoveRequest) (*flotillav1.CancelMoveResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.CancelMoveResponse, error) {
 		move := topology.OperationID(r.MoveId)
-		if _, _, err := c.decide(ctx, plainOrder(subjectLayout, topology.CancelMove{Move: move})); err != nil {
+		if _, _, err := c.decideOrder(ctx, plainOrder(subjectLayout, topology.CancelMove{Move: move})); err != nil {
 			return nil, err
 		}
 		return c.awaitCancel(ctx, move)
@@ -74,11 +74,11 @@ func (c *Controller) awaitCancel(ctx context.Context, id topology.OperationID) (
 // report.
 func (c *Controller) ListMoves(ctx context.Context, r *flotillav1.ListMovesRequest) (*flotillav1.ListMovesResponse, error) {
 	return forward(ctx, c, flotillav1.ClusterClient.ListMoves, r, func(ctx context.Context) (*flotillav1.ListMovesResponse, error) {
-		s, err := c.current(ctx)
+		s, err := c.latestState(ctx)
 		if err != nil {
 			return nil, err
 		}
-		var reports []report
+		var reports []nodeResponse
 		if m := s.Map(); !r.Brief && len(s.MovingShards()) > 0 {
 			reports = c.collect(ctx, m, new(flotillav1.GetNodeReportRequest))
 		}

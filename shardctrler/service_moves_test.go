@@ -80,7 +80,7 @@ func TestAnOperatorMovesShards(t *testing.T) {
 		waitFor(t, "the move is done", 5*time.Second, func() bool { return list()[id].Phase == "done" })
 		m := list()[id]
 		if !m.Verified || m.PauseUs != 900 || m.Ended == "" || m.BytesDone != m.BytesTotal {
-			t.Errorf("%+v", m)
+			t.Errorf("the completed move is %+v, want it verified, with its pause, its end time and all bytes done", m)
 		}
 		waitFor(t, "all know the new owner", 5*time.Second, func() bool {
 			assignment := b.controller().Maps().Current().Shards[3]
@@ -93,10 +93,10 @@ func TestAnOperatorMovesShards(t *testing.T) {
 		id = move(4)
 		waitFor(t, "its progress shows", 5*time.Second, func() bool { m := list()[id]; return m.BytesDone == 5 && m.BytesTotal == 10 })
 		if _, err := b.controller().CancelMove(ctx, &flotillav1.CancelMoveRequest{MoveId: id}); err != nil {
-			t.Errorf("cancel: %v", err)
+			t.Errorf("CancelMove failed: %v", err)
 		}
 		if m := list()[id]; m.Phase != "cancelled" || m.Verified {
-			t.Errorf("cancelled, it is %+v", m)
+			t.Errorf("after CancelMove, the move is %+v, want it cancelled and not verified", m)
 		}
 		var moveIDs []uint64
 		for shard := range uint64(16) {
@@ -118,22 +118,22 @@ func TestAnOperatorMovesShards(t *testing.T) {
 		for _, id := range moveIDs {
 			for began := time.Now(); list()[id].Phase != "done"; time.Sleep(5 * time.Millisecond) {
 				if time.Since(began) > 20*time.Second {
-					t.Fatalf("move %d is %+v\n%s", id, list()[id], f.describe())
+					t.Fatalf("move %d is not done after 20 s: %+v\n%s", id, list()[id], f.describe())
 				}
 			}
 		}
 		clusterStatus, err := a.controller().GetStatus(ctx, &flotillav1.GetStatusRequest{})
 		if err != nil || len(clusterStatus.Moves) != 0 {
-			t.Errorf("%v %v", clusterStatus.GetMoves(), err)
+			t.Errorf("after all moves are done, the status has the moves %v and the error %v, want neither", clusterStatus.GetMoves(), err)
 		}
 	})
 }
 
 // The config group's leader dies before or after each proposal of a move. The move is carried out exactly once.
 func TestMovesSurviveTheControllersLeader(t *testing.T) {
-	for number := range 6 {
+	for crashAt := range 6 {
 		for _, applied := range []bool{false, true} {
-			t.Run(fmt.Sprintf("%d-%v", number, applied), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%d-%v", crashAt, applied), func(t *testing.T) {
 				bubble.Test(t, func(t *testing.T) {
 					f := newFakeCluster(t)
 					defer f.close()
@@ -148,9 +148,11 @@ func TestMovesSurviveTheControllersLeader(t *testing.T) {
 						return !slices.ContainsFunc(machine.State().Groups, func(g topology.Group) bool { return !g.Born })
 					})
 					f.mu.Lock()
-					base := f.proposals
+					proposalsBefore := f.proposals
 					f.mu.Unlock()
-					f.crash = func(proposal int, after bool) bool { return proposal == base+number && after == applied }
+					f.shouldCrash = func(proposal int, isApplied bool) bool {
+						return proposal == proposalsBefore+crashAt && isApplied == applied
+					}
 					from := c.controller().Maps().Current().Shards[5].Group
 					to := uint64(from)%4 + 2
 					order := func() error {
@@ -194,20 +196,20 @@ func TestAMoveWithoutRoomIsRefused(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 3, 4, 16, 3)
 		_, err := a.controller().MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: 0, ToGroup: 3})
 		if err == nil || !strings.Contains(err.Error(), "no room for shard 0") {
-			t.Errorf("the order: %v", err)
+			t.Errorf("MoveShard returned %v, want a refusal for lack of room", err)
 		}
 	})
 }
 
 func TestAMoveThatCatchesUpIsNotStalled(t *testing.T) {
 	for waitingFor, want := range map[string]bool{"": false, "group 2 to answer": true} {
-		a := &attempt{began: time.Unix(1000, 0)}
+		a := &sendState{began: time.Unix(1000, 0)}
 		later := a.began.Add(2 * topology.StalledAfter)
-		for _, clusterStatus := range []time.Time{a.began, later} {
-			a.recordMove(clusterStatus, topology.Move{}, SendResult{Move: &flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: waitingFor}})
+		for _, reportedAt := range []time.Time{a.began, later} {
+			a.recordMove(reportedAt, topology.Move{}, SendResult{Move: &flotillav1.MoveReport{Phase: phaseCatchingUp, WaitingFor: waitingFor}})
 		}
 		if got := a.isStalled(later, topology.Move{}); got != want {
-			t.Errorf("waiting for %q: stalled is %v", waitingFor, got)
+			t.Errorf("for a move that is waiting for %q, got stalled = %v, want the opposite", waitingFor, got)
 		}
 	}
 }

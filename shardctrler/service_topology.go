@@ -12,13 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// ChangeCluster changes groups and nodes on an operator's order. With DryRun it only
+// ChangeCluster changes groups and nodes on an operator's order. If the request sets DryRun, it only
 // says what would happen.
 func (c *Controller) ChangeCluster(ctx context.Context, r *flotillav1.ChangeClusterRequest) (*flotillav1.ChangeClusterResponse, error) {
 	local := func(ctx context.Context) (*flotillav1.ChangeClusterResponse, error) {
 		switch _, isRecover := r.Change.(*flotillav1.ChangeClusterRequest_RecoverGroup); {
 		case isRecover:
-			// A recovery has its own handling of nodes that have just failed.
+			// A recovery does not call recordSilent, because it has its own rules for nodes that have just failed.
 			return c.recoverGroup(ctx, r.GetRecoverGroup(), r.DryRun)
 		case r.DryRun:
 			return c.dryRunChange(ctx, r)
@@ -66,7 +66,7 @@ func (c *Controller) changeCluster(ctx context.Context, r *flotillav1.ChangeClus
 		}
 		return command, topology.CheckRoom(s, observed, command)
 	}
-	outcome, _, err := c.decide(ctx, order{subject: subjectLayout, command: buildCommand})
+	outcome, _, err := c.decideOrder(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {
 		return nil, err
 	}
@@ -131,17 +131,17 @@ func dryRunResponse(ctx context.Context, s *topology.State, observed topology.Ob
 	if len(r.AddNodes) > addedNodesMax {
 		return nil, topology.Invalidf("%d added nodes: want at most %d", len(r.AddNodes), addedNodesMax)
 	}
-	what := topology.WhatIf{Add: r.AddNodes}
+	whatIf := topology.WhatIf{Add: r.AddNodes}
 	var err error
 	if groups, addsGroups := r.Change.(*flotillav1.ChangeClusterRequest_AddGroups); addsGroups {
-		what.Groups = int(groups.AddGroups)
-	} else if what.Command, err = changeFromWire(s, observed, r); err != nil {
+		whatIf.Groups = int(groups.AddGroups)
+	} else if whatIf.Command, err = changeFromWire(s, observed, r); err != nil {
 		return nil, err
 	}
 	for _, id := range r.LoseNodes {
-		what.Lose = append(what.Lose, raft.NodeID(id))
+		whatIf.Lose = append(whatIf.Lose, raft.NodeID(id))
 	}
-	forecast, err := Foresee(ctx, s, observed, what)
+	forecast, err := Foresee(ctx, s, observed, whatIf)
 	if err != nil {
 		return nil, err
 	}
@@ -154,7 +154,7 @@ func Foresee(ctx context.Context, s *topology.State, o topology.Observed, w topo
 	return topology.Foresee(ctx.Err, s, o, w)
 }
 
-func foresightToWire(f topology.Foresight, name nodeNamer) *flotillav1.Foresight {
+func foresightToWire(f topology.Foresight, namer nodeNamer) *flotillav1.Foresight {
 	w := &flotillav1.Foresight{WaitingFor: f.Waits, CopiedBytes: f.Copied}
 	for _, n := range f.Nodes {
 		w.Nodes = append(w.Nodes, &flotillav1.NodeChange{NodeId: uint64(n.Node), Name: n.Name, BytesBefore: n.Before, BytesAfter: n.After, DiskTotal: n.Disk})
@@ -169,7 +169,7 @@ func foresightToWire(f topology.Foresight, name nodeNamer) *flotillav1.Foresight
 		w.Leaders = append(w.Leaders, &flotillav1.LeaderChange{Group: uint64(l.Group), From: uint64(l.From), To: uint64(l.To)})
 	}
 	for _, o := range f.Steps {
-		w.Steps = append(w.Steps, name.annotate(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
+		w.Steps = append(w.Steps, namer.annotate(fmt.Sprintf("%s: %s", topology.OperationText(o), o.Reason)))
 	}
 	return w
 }
@@ -185,10 +185,10 @@ func nodesToWire(nodes []raft.NodeID) []uint64 {
 // Explain says why a shard, a group or a node is placed as it is, or why the planner made a decision.
 func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) (*flotillav1.Explanation, error) {
 	return forward(ctx, c, flotillav1.ClusterClient.Explain, r, func(ctx context.Context) (*flotillav1.Explanation, error) {
-		if _, leads := c.leads(); !leads {
+		if _, leads := c.currentLeadership(); !leads {
 			return nil, errElsewhere
 		}
-		s, err := c.current(ctx)
+		s, err := c.latestState(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -205,15 +205,15 @@ func (c *Controller) Explain(ctx context.Context, r *flotillav1.ExplainRequest) 
 }
 
 func (c *Controller) explain(ctx context.Context, s *topology.State, r *flotillav1.ExplainRequest) (*topology.Explanation, error) {
-	switch what := r.What.(type) {
+	switch subject := r.What.(type) {
 	case *flotillav1.ExplainRequest_Shard:
-		return topology.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(what.Shard))
+		return topology.ExplainShard(s, c.observeCluster(ctx, s), shardmap.ShardID(subject.Shard))
 	case *flotillav1.ExplainRequest_Group:
-		return topology.ExplainGroup(s, c.observeCluster(ctx, s), raft.GroupID(what.Group))
+		return topology.ExplainGroup(s, c.observeCluster(ctx, s), raft.GroupID(subject.Group))
 	case *flotillav1.ExplainRequest_Node:
-		return topology.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(what.Node))
+		return topology.ExplainNode(s, c.observeCluster(ctx, s), raft.NodeID(subject.Node))
 	case *flotillav1.ExplainRequest_Decision:
-		return topology.ExplainDecision(s, topology.DecisionID(what.Decision))
+		return topology.ExplainDecision(s, topology.DecisionID(subject.Decision))
 	}
 	return nil, topology.Invalidf("the request must name a shard, a group, a node or a decision")
 }
@@ -228,20 +228,20 @@ func (c *Controller) observeReports(s *topology.State, reports []*flotillav1.Nod
 	o := c.observeLiveness(s)
 	o.Groups = observedGroups(s, reports)
 	o.ZonesArriving = s.ZonesArriving(time.Now())
-	new(capacities).describe(s, reports, &o)
+	new(capacities).addTo(s, reports, &o)
 	return o
 }
 
-func explanationToWire(x *topology.Explanation, name nodeNamer) *flotillav1.Explanation {
-	w := &flotillav1.Explanation{Subject: x.Subject, Facts: name.annotateAll(x.Facts)}
+func explanationToWire(x *topology.Explanation, namer nodeNamer) *flotillav1.Explanation {
+	w := &flotillav1.Explanation{Subject: x.Subject, Facts: namer.annotateAll(x.Facts)}
 	for _, c := range x.Candidates {
-		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: name.annotateAll(c.For), Against: name.annotateAll(c.Against)})
+		w.Candidates = append(w.Candidates, &flotillav1.Candidate{Id: c.ID, Name: c.Name, Chosen: c.Chosen, For: namer.annotateAll(c.For), Against: namer.annotateAll(c.Against)})
 	}
 	for _, e := range x.Events {
-		w.Events = append(w.Events, eventToWire(e, name))
+		w.Events = append(w.Events, eventToWire(e, namer))
 	}
 	for _, part := range x.Parts {
-		w.Parts = append(w.Parts, explanationToWire(part, name))
+		w.Parts = append(w.Parts, explanationToWire(part, namer))
 	}
 	return w
 }

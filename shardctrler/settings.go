@@ -21,7 +21,7 @@ import (
 
 // setting describes a setting of the cluster to operators.
 type setting struct {
-	name, meaning, expected string
+	name, meaning, syntax string
 	// parse parses a trimmed value, and reports whether it is well formed. The state machine checks its range.
 	parse func(value string, command *topology.Set) bool
 }
@@ -82,7 +82,8 @@ func parseTimeOrOff(value string, command *topology.Set) bool {
 	return strings.EqualFold(value, "off") || parseTime(value, command) && command.Number > 0
 }
 
-// masterName allows no spaces, because spaces separate the words of a Sentinel's messages.
+// masterName matches the valid values of the setting master-name. It allows no spaces, because spaces separate the
+// words of a Sentinel's messages.
 var masterName = regexp.MustCompile(`^[-_.:0-9A-Za-z]{1,255}$`)
 
 func parseMasterName(value string, command *topology.Set) bool {
@@ -99,7 +100,7 @@ func parseZone(value string, command *topology.Set) bool {
 	return len(value) <= zoneBytesMax
 }
 
-// zoneBytesMax keeps an oversized value out of the log. No node has a longer zone name.
+// zoneBytesMax keeps an oversized value out of the config group's log. No node can have a longer zone name.
 const zoneBytesMax = 1024
 
 // parseSetting converts a request to a command.
@@ -115,7 +116,7 @@ func parseSetting(r *flotillav1.SetSettingRequest) (topology.Set, error) {
 	}
 	command := topology.Set{Name: r.Name}
 	if !all[i].parse(strings.TrimSpace(r.Value), &command) {
-		return topology.Set{}, topology.Invalidf("%s %.64q: want %s", r.Name, r.Value, all[i].expected)
+		return topology.Set{}, topology.Invalidf("%s %.64q: want %s", r.Name, r.Value, all[i].syntax)
 	}
 	return command, nil
 }
@@ -142,7 +143,7 @@ func (c *Controller) Settings() flotillav1.SettingsServer { return settingsServe
 
 func (s settingsServer) GetSettings(ctx context.Context, r *flotillav1.GetSettingsRequest) (*flotillav1.ClusterSettings, error) {
 	answer, err := forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
-		state, err := s.controller.current(ctx)
+		state, err := s.controller.latestState(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -161,7 +162,7 @@ func (s settingsServer) SetSetting(ctx context.Context, r *flotillav1.SetSetting
 	if err != nil {
 		return nil, toStatus(err)
 	}
-	answer, err := send(ctx, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
+	answer, err := sendOrder(ctx, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
 		return forwardTo(ctx, s.controller, func(ctx context.Context) (*flotillav1.ClusterSettings, error) {
 			return s.controller.set(ctx, command)
 		}, func(ctx context.Context, conn grpc.ClientConnInterface) (*flotillav1.ClusterSettings, error) {
@@ -194,7 +195,7 @@ func (c *Controller) set(ctx context.Context, command topology.Set) (*flotillav1
 		}
 		return command, topology.CheckRoom(s, c.observeCluster(ctx, s), command)
 	}
-	_, newState, err := c.decide(ctx, order{subject: subjectLayout, command: buildCommand})
+	_, newState, err := c.decideOrder(ctx, order{subject: subjectLayout, command: buildCommand})
 	if err != nil {
 		return nil, err
 	}

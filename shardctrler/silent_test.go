@@ -34,7 +34,7 @@ func TestOrdersSeeCrashedNodes(t *testing.T) {
 			t.Fatal(err)
 		}
 		if !strings.Contains(explanation.Facts[0], "has been down since") {
-			t.Errorf("explain says %q", explanation.Facts[0])
+			t.Errorf("the explanation of the crashed node says %q, want it to say that the node is down", explanation.Facts[0])
 		}
 		if _, err := nodes[0].controller().ChangeCluster(t.Context(), &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: id}}); err != nil {
 			t.Errorf("the removal is refused: %v", err)

@@ -49,12 +49,12 @@ func TestSourceTakesWhatIsNewer(t *testing.T) {
 		t.Errorf("a higher generation of a lower revision: %+v", s.Current())
 	}
 	s.Refresh(4)
-	if len(s.kick) != 0 {
+	if len(s.wakeWatcher) != 0 {
 		t.Error("Refresh woke the watcher for a known revision")
 	}
 	s.Refresh(5)
 	s.Refresh(5)
-	if len(s.kick) != 1 {
+	if len(s.wakeWatcher) != 1 {
 		t.Error("Refresh did not wake the watcher for a new revision")
 	}
 	s.setCluster("another")
@@ -70,14 +70,14 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 	// Each step changes the map, lets time pass, and checks the total number of saves.
 	s := mapSaver{save: func([]byte) error { saves++; return nil }}
 	now, m := time.Unix(1_000, 0), smallMap(1, 1)
-	step := func(what string, change func(*shardmap.Map), after time.Duration, want int) (wait time.Duration) {
+	step := func(what string, change func(*shardmap.Map), elapsed time.Duration, want int) (wait time.Duration) {
 		t.Helper()
 		if change != nil {
 			m = new(*m)
 			m.Nodes = slices.Clone(m.Nodes)
 			change(m)
 		}
-		now = now.Add(after)
+		now = now.Add(elapsed)
 		wait = s.maybeSave(now, m, 1)
 		if saves != want {
 			t.Errorf("%s: saved %d times, want %d", what, saves, want)
@@ -109,7 +109,7 @@ func TestTheMapIsSavedSparingly(t *testing.T) {
 // countingView is the view of a node without the config group. It counts its streams, and the shards in the maps
 // that they deliver.
 type countingView struct {
-	view
+	nodeView
 	grpc.ClientConnInterface
 	shards, streams *atomic.Int64
 }
@@ -117,7 +117,7 @@ type countingView struct {
 func (countingView) local() (*Machine, bool) { return nil, false }
 
 func (t countingView) dial(addr string) (_ grpc.ClientConnInterface, err error) {
-	t.ClientConnInterface, err = t.view.dial(addr)
+	t.ClientConnInterface, err = t.nodeView.dial(addr)
 	return t, err
 }
 
@@ -152,7 +152,7 @@ func TestNodesGetChanges(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 3, 2, 64, 3)
 		first := a.controller().maps.version()
 		var shards, streams atomic.Int64
-		s := newMapSource(countingView{view: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
+		s := newMapSource(countingView{nodeView: b.controller(), shards: &shards, streams: &streams}, slog.New(slog.DiscardHandler))
 		s.setCluster(first.Map.ClusterID)
 		s.offer(first.Map)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -174,7 +174,7 @@ func TestNodesGetChanges(t *testing.T) {
 		}
 		w, err := a.controller().GetMap(ctx, &flotillav1.GetMapRequest{ChangesSince: &first.Digest})
 		if err != nil || w.Change == nil || len(w.Shards) != 0 {
-			t.Errorf("GetMap returns %v, %v", w, err)
+			t.Errorf("GetMap returned %v, %v; want only the changes", w, err)
 		}
 	})
 }
@@ -203,7 +203,7 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 				t.Fatal(err)
 			}
 			if m, err := stream.Recv(); err != nil || len(m.Nodes) != 4 {
-				t.Fatalf("origin %v: %v", origin, err)
+				t.Fatalf("with Origin = %v, the first map does not have four nodes; error: %v", origin, err)
 			}
 			began := time.Now()
 			// Drain further maps until the stream ends.
@@ -211,7 +211,7 @@ func TestOnlyOriginsServeOtherSources(t *testing.T) {
 				_, err = stream.Recv()
 			}
 			if origin && status.Code(err) != want || !origin && time.Since(began) < time.Second {
-				t.Errorf("origin %v: %v after %v", origin, err, time.Since(began))
+				t.Errorf("with Origin = %v, the stream ended with %v after %v; want Unavailable for another node, and an open stream for a client", origin, err, time.Since(began))
 			}
 		}
 	})
@@ -231,10 +231,10 @@ func TestFrequentRefreshesDoNotDelayTheMap(t *testing.T) {
 		waitSettled(t, f, 5*time.Second, 4, 2, 16, 3)
 		maps := d.controller().Maps()
 		ctx, stop := context.WithCancel(context.Background())
-		var asking sync.WaitGroup
-		defer asking.Wait()
+		var refresher sync.WaitGroup
+		defer refresher.Wait()
 		defer stop()
-		asking.Go(func() {
+		refresher.Go(func() {
 			for ctx.Err() == nil {
 				maps.Refresh(maps.Current().Revision)
 				time.Sleep(time.Millisecond)
@@ -275,13 +275,13 @@ func TestInitTwiceAtOnce(t *testing.T) {
 					t.Errorf("the policy is that of another init: %d groups", got)
 				}
 			case status.Code(err) != codes.FailedPrecondition:
-				t.Errorf("init %d: %v", i, err)
+				t.Errorf("Init number %d returned %v, want success or FailedPrecondition", i, err)
 			}
 		}
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		if succeeded != 1 || a.founded != 1 {
-			t.Errorf("%d of %d calls of Init succeeded, and the node has created a cluster %d times", succeeded, len(errs), a.founded)
+		if succeeded != 1 || a.foundCalls != 1 {
+			t.Errorf("%d of %d calls of Init succeeded, and the node has created a cluster %d times", succeeded, len(errs), a.foundCalls)
 		}
 	})
 }
@@ -313,7 +313,7 @@ func TestReportOfAnotherNode(t *testing.T) {
 
 // loneView is the view of a node that knows no other node. Its replica becomes fresh without a signal.
 type loneView struct {
-	view
+	nodeView
 	machine *Machine
 	freshAt time.Time
 }

@@ -7,13 +7,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/internal/topology"
 )
 
-// run is a test cluster that applies commands to a state, one per entry.
-type run struct {
+// testCluster applies commands to a state, one per log entry.
+type testCluster struct {
 	state *topology.State
 	index raft.Index
 }
 
-func (r *run) apply(t testing.TB, c topology.Command) any {
+func (r *testCluster) apply(t testing.TB, c topology.Command) any {
 	t.Helper()
 	r.index++
 	answers := make([]any, 1)
@@ -28,10 +28,10 @@ func (r *run) apply(t testing.TB, c topology.Command) any {
 	return answers[0]
 }
 
-// newRun returns a cluster with the given number of nodes, and no data groups yet.
-func newRun(t testing.TB, nodes, shards, replicas, groups int) *run {
+// newTestCluster returns a cluster with the given number of nodes, and no data groups yet.
+func newTestCluster(t testing.TB, nodes, shards, replicas, groups int) *testCluster {
 	t.Helper()
-	r := &run{state: new(topology.State)}
+	r := &testCluster{state: new(topology.State)}
 	node := func(i int) topology.Registration {
 		name := string(rune('a' + i))
 		return topology.Registration{RandomID: "random-" + name, Name: name, Addr: name + ":7000"}
@@ -60,9 +60,9 @@ func allUp(s *topology.State) topology.Observed {
 }
 
 // settledCluster returns a cluster of four nodes and four groups in which nothing is left to plan.
-func settledCluster(t testing.TB) *run {
+func settledCluster(t testing.TB) *testCluster {
 	t.Helper()
-	r := newRun(t, 4, 512, 3, 4)
+	r := newTestCluster(t, 4, 512, 3, 4)
 	for range 10 {
 		planned := topology.Plan(r.state, allUp(r.state))
 		if len(planned) == 0 {

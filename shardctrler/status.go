@@ -39,7 +39,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report = c.reportSince(host, r)
 		report.NodeId = uint64(id.Node)
 	} else {
-		c.revisions.forget()
+		c.revisions.freeIfUnused()
 		report = Report(id.Node, host, c.options.Shards, r)
 		for _, g := range report.Groups {
 			c.addLevel(g)
@@ -72,7 +72,7 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 		report.FollowerLoads = f.FollowerLoads(r.HotKeys)
 	}
 	report.WaitingFor = slices.Concat(report.WaitingFor, c.awaitedReports())
-	waits, notes := c.planned()
+	waits, notes := c.plannerState()
 	lost, _ := splitLostShards(waits)
 	report.PlannerWarnings = slices.Concat(notes.Warnings, lost)
 	report.PlannerAdvice = notes.Advice
@@ -87,7 +87,8 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	}
 	report.Absences = c.absences()
 	if _, _, machine := c.parts(); machine != nil {
-		// This field is read only below feature level 4, where the value never changes.
+		// Receivers use this field only below feature level 4. The number of replicas cannot change there, so even an
+		// outdated state has the right value.
 		report.GroupReplicas = uint32(machine.State().Policy.Replicas)
 	}
 	if c.stopping.Load() {
@@ -96,14 +97,14 @@ func (c *Controller) GetNodeReport(_ context.Context, r *flotillav1.GetNodeRepor
 	return report, nil
 }
 
-// report is the response of one node. Its field report is nil if the node did not respond in time.
-type report struct {
+// nodeResponse pairs a node with its report. The field report is nil if the node did not respond in time.
+type nodeResponse struct {
 	node   raft.NodeID
 	report *flotillav1.NodeReport
 }
 
 // receivedReports returns the reports that have arrived.
-func receivedReports(all []report) []*flotillav1.NodeReport {
+func receivedReports(all []nodeResponse) []*flotillav1.NodeReport {
 	var received []*flotillav1.NodeReport
 	for _, r := range all {
 		if r.report != nil {
@@ -114,18 +115,18 @@ func receivedReports(all []report) []*flotillav1.NodeReport {
 }
 
 // collect asks all nodes of the map for their reports at once.
-func (c *Controller) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetNodeReportRequest) []report {
+func (c *Controller) collect(ctx context.Context, m *shardmap.Map, r *flotillav1.GetNodeReportRequest) []nodeResponse {
 	return c.collectEach(ctx, m, func(raft.NodeID) *flotillav1.GetNodeReportRequest { return r })
 }
 
 // collectEach is like collect, with a separate request for each node.
-func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request func(raft.NodeID) *flotillav1.GetNodeReportRequest) []report {
-	reports := make([]report, len(m.Nodes))
+func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request func(raft.NodeID) *flotillav1.GetNodeReportRequest) []nodeResponse {
+	reports := make([]nodeResponse, len(m.Nodes))
 	var requests sync.WaitGroup
 	for i, n := range m.Nodes {
 		reports[i].node = n.ID
 		requests.Go(func() {
-			ctx, cancel := reportContext(ctx, func() bool { return c.hears(n.ID) })
+			ctx, cancel := reportContext(ctx, func() bool { return c.isHeard(n.ID) })
 			defer cancel()
 			reports[i].report = c.askReport(ctx, n.ID, request(n.ID))
 		})
@@ -134,13 +135,13 @@ func (c *Controller) collectEach(ctx context.Context, m *shardmap.Map, request f
 	return reports
 }
 
-func (c *Controller) hears(node raft.NodeID) bool {
+func (c *Controller) isHeard(node raft.NodeID) bool {
 	return c.options.Heard != nil && (node == c.self() || c.options.Heard(node))
 }
 
 // reportContext returns a context that ends after statusTimeout. As long as isHeard returns true, the context is
-// extended up to busyTimeout, or to half of the caller's remaining time, because the caller prefers an incomplete
-// response to none.
+// extended up to busyTimeout, or to half of the caller's remaining time, whichever is shorter. The caller prefers an
+// incomplete response to none.
 func reportContext(ctx context.Context, isHeard func() bool) (context.Context, context.CancelFunc) {
 	limit := busyTimeout
 	if deadline, ok := ctx.Deadline(); ok {
@@ -187,8 +188,8 @@ func (c *Controller) GetStatus(ctx context.Context, r *flotillav1.GetStatusReque
 }
 
 // statusOf combines the reports of the nodes.
-func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusRequest, m *shardmap.Map, reports []report, groups []*flotillav1.GroupStatus) *flotillav1.ClusterStatus {
-	waits, _ := c.planned()
+func (c *Controller) statusOf(ctx context.Context, r *flotillav1.GetStatusRequest, m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus) *flotillav1.ClusterStatus {
+	waits, _ := c.plannerState()
 	s := combineReports(m, reports, groups, waits)
 	s.Health.NowMs = time.Now().UnixMilli()
 	for _, r := range reports {
@@ -214,16 +215,16 @@ func StatusOf(m *shardmap.Map, answers []*flotillav1.NodeReport) *flotillav1.Clu
 	for _, r := range answers {
 		byNode[raft.NodeID(r.GetNodeId())] = r
 	}
-	reports := make([]report, len(m.Nodes))
+	reports := make([]nodeResponse, len(m.Nodes))
 	for i, n := range m.Nodes {
-		reports[i] = report{node: n.ID, report: byNode[n.ID]}
+		reports[i] = nodeResponse{node: n.ID, report: byNode[n.ID]}
 	}
 	return combineReports(m, reports, groupStatuses(m, reports), nil)
 }
 
-// combineReports builds the parts of a status that determine its health. waits describes what the reconciler is
-// waiting for.
-func combineReports(m *shardmap.Map, reports []report, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
+// combineReports builds the parts of a status that determine its health. The argument waits describes what the
+// reconciler is waiting for.
+func combineReports(m *shardmap.Map, reports []nodeResponse, groups []*flotillav1.GroupStatus, waits []string) *flotillav1.ClusterStatus {
 	s := &flotillav1.ClusterStatus{Level: max(protocol.Lowest, m.Level), ClusterId: m.ClusterID, ConfigNum: uint64(m.Config), ShardsTotal: uint64(len(m.Shards)), Groups: groups}
 	for i, n := range m.Nodes {
 		s.Nodes = append(s.Nodes, nodeStatus(n, reports[i].report))
@@ -235,11 +236,11 @@ func combineReports(m *shardmap.Map, reports []report, groups []*flotillav1.Grou
 	_, waits = splitLostShards(waits)
 	s.WaitingFor = append(clusterWaits(m, s.Groups), namesInMap(m).annotateAll(waits)...)
 	if len(s.WaitingFor) == 0 {
-		s.WaitingFor = fromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
+		s.WaitingFor = textsFromNodes(m, reports, (*flotillav1.NodeReport).GetWaitingFor)
 	}
-	s.Warnings = fromNodes(m, reports, (*flotillav1.NodeReport).GetWarnings)
+	s.Warnings = textsFromNodes(m, reports, (*flotillav1.NodeReport).GetWarnings)
 	for _, r := range reports {
-		if leads(r.node, groups, uint64(raft.ConfigGroup)) {
+		if isLeaderOf(r.node, groups, uint64(raft.ConfigGroup)) {
 			lost, warnings := splitLostShards(r.report.GetPlannerWarnings())
 			s.WaitingFor = append(lost, s.WaitingFor...)
 			s.Warnings = append(s.Warnings, warnings...)
@@ -273,8 +274,8 @@ func (c *Controller) LastSeen() *flotillav1.ClusterStatus {
 	return c.lastStatus
 }
 
-// setSeen stores the status that LastSeen returns. m is nil if this node no longer leads the config group.
-func (c *Controller) setSeen(m *shardmap.Map, reports []report) {
+// setLastSeen stores the status that LastSeen returns. m is nil if this node no longer leads the config group.
+func (c *Controller) setLastSeen(m *shardmap.Map, reports []nodeResponse) {
 	var seen *flotillav1.ClusterStatus
 	if m != nil {
 		seen = StatusOf(m, receivedReports(reports))
@@ -289,15 +290,15 @@ func reportRequest(r *flotillav1.GetStatusRequest) *flotillav1.GetNodeReportRequ
 	return &flotillav1.GetNodeReportRequest{Shards: r.Shards, HotKeys: r.Loads, RequestsAfterMs: r.RequestsAfterMs, Slow: r.Slow}
 }
 
-// planned returns what the reconciler here waits for, and the notes of its last plan.
-func (c *Controller) planned() (waits []string, notes topology.Notes) {
+// plannerState returns what this node's reconciler is waiting for, and the notes of its last plan.
+func (c *Controller) plannerState() (waits []string, notes topology.Notes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.waits, c.notes
 }
 
 // groupReplicas returns how many replicas each group should have, or 0 if that is unknown.
-func groupReplicas(m *shardmap.Map, reports []report) (n uint32) {
+func groupReplicas(m *shardmap.Map, reports []nodeResponse) (n uint32) {
 	if m.GroupReplicas > 0 {
 		return m.GroupReplicas
 	}
@@ -343,7 +344,7 @@ func nodeStatus(n shardmap.Node, r *flotillav1.NodeReport) *flotillav1.NodeStatu
 }
 
 // addAbsences sets the time since which each unresponsive node has been down.
-func addAbsences(nodes []*flotillav1.NodeStatus, reports []report) {
+func addAbsences(nodes []*flotillav1.NodeStatus, reports []nodeResponse) {
 	for _, r := range reports {
 		for _, a := range r.report.GetAbsences() {
 			for _, n := range nodes {
@@ -357,7 +358,7 @@ func addAbsences(nodes []*flotillav1.NodeStatus, reports []report) {
 
 // groupStatuses returns the status of each group in the map. If several leaders report a group, the highest term
 // wins. A group without a report is described from the map.
-func groupStatuses(m *shardmap.Map, reports []report) []*flotillav1.GroupStatus {
+func groupStatuses(m *shardmap.Map, reports []nodeResponse) []*flotillav1.GroupStatus {
 	byGroup := make(map[uint64]*flotillav1.GroupStatus)
 	for _, r := range reports {
 		for _, g := range r.report.GetGroups() {
@@ -372,7 +373,7 @@ func groupStatuses(m *shardmap.Map, reports []report) []*flotillav1.GroupStatus 
 		g := &m.Groups[i]
 		s := byGroup[uint64(g.ID)]
 		if s == nil {
-			s = statusByMap(g)
+			s = statusFromMap(g)
 		}
 		s.Shards = shards[g.ID]
 		statuses = append(statuses, s)
@@ -389,8 +390,8 @@ func shardCounts(m *shardmap.Map) map[raft.GroupID]uint64 {
 	return counts
 }
 
-// statusByMap describes a group that no leader has reported.
-func statusByMap(g *shardmap.Group) *flotillav1.GroupStatus {
+// statusFromMap describes a group that no leader has reported.
+func statusFromMap(g *shardmap.Group) *flotillav1.GroupStatus {
 	s := &flotillav1.GroupStatus{Id: uint64(g.ID), Term: -1, Epoch: g.Epoch}
 	for _, member := range g.Members {
 		s.Replicas = append(s.Replicas, &flotillav1.ReplicaStatus{ReplicaId: uint64(member.Replica), NodeId: uint64(member.Node),
@@ -400,10 +401,10 @@ func statusByMap(g *shardmap.Group) *flotillav1.GroupStatus {
 }
 
 // txnWaits returns the transactions that wait, as the groups' present leaders report them.
-func txnWaits(groups []*flotillav1.GroupStatus, reports []report) (waits []*flotillav1.TxnWait) {
+func txnWaits(groups []*flotillav1.GroupStatus, reports []nodeResponse) (waits []*flotillav1.TxnWait) {
 	for _, r := range reports {
 		for _, w := range r.report.GetTxnWaits() {
-			if leads(r.node, groups, w.Group) {
+			if isLeaderOf(r.node, groups, w.Group) {
 				waits = append(waits, w)
 			}
 		}
@@ -414,8 +415,8 @@ func txnWaits(groups []*flotillav1.GroupStatus, reports []report) (waits []*flot
 	return waits
 }
 
-// leads reports whether a node is the present leader of a group. groups must be sorted by ID.
-func leads(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64) bool {
+// isLeaderOf reports whether a node is the present leader of a group. groups must be sorted by ID.
+func isLeaderOf(node raft.NodeID, groups []*flotillav1.GroupStatus, group uint64) bool {
 	i, found := slices.BinarySearchFunc(groups, group, func(g *flotillav1.GroupStatus, id uint64) int { return cmp.Compare(g.Id, id) })
 	return found && groups[i].LeaderNode == uint64(node)
 }
@@ -461,8 +462,8 @@ func tooFewNodesSuffix(m *shardmap.Map) string {
 	return fmt.Sprintf(", and takes more when there are %d nodes instead of %d", topology.ConfigReplicasMin, nodes)
 }
 
-// fromNodes collects the texts that the function field returns for each report, and prefixes each with its node.
-func fromNodes(m *shardmap.Map, reports []report, field func(*flotillav1.NodeReport) []string) (all []string) {
+// textsFromNodes collects the texts that the given getter returns for each report, and prefixes each with its node.
+func textsFromNodes(m *shardmap.Map, reports []nodeResponse, field func(*flotillav1.NodeReport) []string) (all []string) {
 	for _, r := range reports {
 		for _, text := range field(r.report) {
 			all = append(all, namesInMap(m).annotate(fmt.Sprintf("node %d: %s", r.node, text)))
@@ -473,7 +474,7 @@ func fromNodes(m *shardmap.Map, reports []report, field func(*flotillav1.NodeRep
 
 // shardStatuses returns the status of every shard. The group comes from the map, and the numbers from that group's
 // leader.
-func shardStatuses(m *shardmap.Map, reports []report) []*flotillav1.ShardStatus {
+func shardStatuses(m *shardmap.Map, reports []nodeResponse) []*flotillav1.ShardStatus {
 	reported := make(map[uint64]*flotillav1.ShardStatus)
 	for _, r := range reports {
 		for _, s := range r.report.GetShards() {
@@ -498,7 +499,7 @@ func shardStatuses(m *shardmap.Map, reports []report) []*flotillav1.ShardStatus 
 
 // movesUnderWay returns the active moves for a status. It reads them from the local replica of the config group, or
 // else from a node that responds in time.
-func (c *Controller) movesUnderWay(ctx context.Context, reports []report) []*flotillav1.Move {
+func (c *Controller) movesUnderWay(ctx context.Context, reports []nodeResponse) []*flotillav1.Move {
 	if machine, fresh := c.local(); fresh {
 		return movesToWire(machine.State(), reports, true)
 	}

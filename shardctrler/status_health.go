@@ -28,17 +28,18 @@ func (c *Controller) addOwnHealth(r *flotillav1.NodeReport) {
 	if r.Vitals != nil {
 		r.Vitals.UptimeMs = r.UptimeMs
 	}
-	lead, leads := c.leads()
+	lead, leads := c.currentLeadership()
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	r.Oversight = c.oversight
-	if leads && lead.term == c.progress.term || time.Since(c.progress.at) < progressKept {
+	if leads && lead.term == c.progress.term || time.Since(c.progress.measuredAt) < progressRetention {
 		r.Progress = c.progress.last
 	}
 }
 
-// addHealth adds the concerns and the progress that the nodes report to a status that has its groups.
-func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
+// addHealth adds the concerns and the progress that the nodes report to a status. The field Groups of the status must
+// already be set.
+func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
 	s.Health = new(flotillav1.HealthFacts)
 	names := namesInMap(m)
 	for _, r := range reports {
@@ -46,7 +47,7 @@ func addHealth(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
 			s.Health.Concerns = append(s.Health.Concerns, &flotillav1.Concern{Kind: c.Kind, Problem: c.Problem,
 				NodeId: uint64(r.node), Text: names.annotate(fmt.Sprintf("node %d: %s", r.node, c.Text))})
 		}
-		if !leads(r.node, s.Groups, uint64(raft.ConfigGroup)) {
+		if !isLeaderOf(r.node, s.Groups, uint64(raft.ConfigGroup)) {
 			s.Progress = cmp.Or(s.Progress, r.report.GetProgress())
 			continue
 		}
@@ -65,7 +66,8 @@ func concernsOfNode(r *flotillav1.NodeReport) []*flotillav1.Concern {
 	return slices.Concat(r.GetConcerns(), concern.Other.Warnings(withoutKind...))
 }
 
-// concernsOfPlanner gives kinds to the planner's warnings, which are plain text in all releases.
+// concernsOfPlanner converts the planner's warnings to concerns. The warnings are plain text in all releases, so it
+// derives their kinds from the text.
 func concernsOfPlanner(r *flotillav1.NodeReport) []*flotillav1.Concern {
 	lost, warnings := splitLostShards(r.GetPlannerWarnings())
 	var all []*flotillav1.Concern

@@ -24,8 +24,8 @@ import (
 //
 //  1. The leader of the config group asks every member which levels it supports. If one does not respond or is
 //     too old, nothing changes.
-//  2. Every member prepares its files, the leader's node first. From then on the files refuse
-//     older builds.
+//  2. Every member prepares its files, which means that it marks them with the new level. The leader's node is
+//     first. From then on, older builds refuse to open the files.
 //  3. The config group commits the level, unless another node has joined since step 1.
 //  4. The leaders of the groups see the level in the shard map, and commit it to their logs.
 //
@@ -37,8 +37,8 @@ const (
 	levelAskTimeout = 1500 * time.Millisecond
 	// levelPrepareTimeout limits the wait for all nodes to prepare their files.
 	levelPrepareTimeout = 5 * time.Second
-	// completeEvery is the interval between attempts to complete an interrupted upgrade.
-	completeEvery = 5 * time.Second
+	// completeUpgradeEvery is the interval between attempts to complete an interrupted upgrade.
+	completeUpgradeEvery = 5 * time.Second
 )
 
 // levelAsksMax is how many nodes are asked at once.
@@ -65,9 +65,9 @@ func (u upgradesServer) PrepareLevel(_ context.Context, r *flotillav1.PrepareLev
 	return c.ownLevels(), nil
 }
 
-// Upgrade reports the feature levels. With Finish, it also raises the level of the cluster. If the leader of the
-// config group runs the first release, which lacks this service, the level cannot be raised, and the node that was
-// called reports the levels itself.
+// Upgrade reports the feature levels. If the request sets Finish, it also raises the level of the cluster. If the
+// leader of the config group runs the first release, which lacks this service, the level cannot be raised, and the node
+// that was called reports the levels itself.
 func (u upgradesServer) Upgrade(ctx context.Context, r *flotillav1.UpgradeRequest) (*flotillav1.UpgradeStatus, error) {
 	c := u.controller
 	answer, err := forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.UpgradeStatus, error) {
@@ -104,10 +104,10 @@ func (c *Controller) upgradeStatus(ctx context.Context) (*flotillav1.UpgradeStat
 
 // leaderState returns the latest state if this node leads the config group.
 func (c *Controller) leaderState(ctx context.Context) (*topology.State, error) {
-	if _, leads := c.leads(); !leads {
+	if _, leads := c.currentLeadership(); !leads {
 		return nil, errElsewhere
 	}
-	return c.current(ctx)
+	return c.latestState(ctx)
 }
 
 // finishUpgrade runs RaiseClusterLevel on this node. Concurrent calls run one after another.
@@ -132,7 +132,7 @@ type UpgradeSteps interface {
 	// AskLevels asks the nodes in parallel which levels they support. If level is not 0, they also prepare for it.
 	// It returns one result for each node.
 	AskLevels(ctx context.Context, nodes []raft.NodeID, level uint32) []LevelAnswer
-	// PrepareOwn prepares the leader's node.
+	// PrepareOwn marks the files of the leader's own node with the level.
 	PrepareOwn(level uint32) error
 	// RaiseLevel commits the level.
 	RaiseLevel(ctx context.Context, c RaiseLevel) error
@@ -145,8 +145,9 @@ type LevelAnswer struct {
 }
 
 // RaiseClusterLevel raises the cluster's feature level to targetLevel. If that is 0, it uses the highest level that any
-// node supports. If a node blocks the upgrade, the level stays unchanged, and answer names the node. Otherwise s is the
-// state with the new level. The initiator is named in the event.
+// node supports. If a node blocks the upgrade, the level stays unchanged, and the returned status names the node.
+// Otherwise the returned state has the new level. The initiator says who asked for the upgrade, and appears in the
+// event.
 func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint32, initiator string) (answer *flotillav1.UpgradeStatus, s *State, err error) {
 	for {
 		s, err = steps.LatestState(ctx)
@@ -155,23 +156,23 @@ func RaiseClusterLevel(ctx context.Context, steps UpgradeSteps, targetLevel uint
 		}
 		levels := survey(ctx, newLevelSurvey(s.Map(), s), steps)
 		if targetLevel != 0 {
-			levels.next = targetLevel
+			levels.targetLevel = targetLevel
 		}
-		if levels.next <= levels.level {
+		if levels.targetLevel <= levels.level {
 			return levels.status(), s, nil
 		}
 		if !levels.blocked() {
 			// Prepare this node first, so that it knows to complete the upgrade after an interruption.
-			err = steps.PrepareOwn(levels.next)
+			err = steps.PrepareOwn(levels.targetLevel)
 			if err != nil {
 				return nil, nil, err
 			}
-			levels.ask(ctx, steps, levels.next)
+			levels.ask(ctx, steps, levels.targetLevel)
 		}
 		if levels.blocked() {
 			return levels.status(), nil, nil
 		}
-		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: levels.next, Nodes: levels.ids(), By: initiator})
+		err = steps.RaiseLevel(ctx, topology.RaiseLevel{Level: levels.targetLevel, Nodes: levels.ids(), By: initiator})
 		var stale *topology.StaleError
 		// Retry after a StaleError: another node has joined, or another leader has raised the level first.
 		if err != nil && !errors.As(err, &stale) {
@@ -204,9 +205,9 @@ func (a localUpgradeSteps) RaiseLevel(ctx context.Context, c RaiseLevel) error {
 type levelSurvey struct {
 	// level is the cluster's current level.
 	level uint32
-	// next is the level to raise the cluster to.
-	next  uint32
-	nodes []*surveyedNode
+	// targetLevel is the level to raise the cluster to.
+	targetLevel uint32
+	nodes       []*surveyedNode
 }
 
 // surveyedNode is a member of the cluster with its response.
@@ -217,8 +218,8 @@ type surveyedNode struct {
 	version string
 	// downSince is when the node went down, or zero if it is not known to be down.
 	downSince time.Time
-	// answer is the node's last response, or nil.
-	answer *flotillav1.PrepareLevelResponse
+	// response is the node's last response, or nil.
+	response *flotillav1.PrepareLevelResponse
 	// err is the error of the last request.
 	err error
 }
@@ -245,7 +246,7 @@ func newLevelSurvey(m *shardmap.Map, s *topology.State) *levelSurvey {
 }
 
 // releaseOf returns the version that a node has registered. The first release registers Go's build version, such as
-// "devel", and later ones begin with their number.
+// "devel", so such a version is reported as the first release. The versions of later releases begin with a digit.
 func releaseOf(registered string) string {
 	if registered == "" || registered[0] >= '0' && registered[0] <= '9' {
 		return registered
@@ -256,9 +257,9 @@ func releaseOf(registered string) string {
 // survey asks all members which levels they support.
 func survey(ctx context.Context, levels *levelSurvey, steps UpgradeSteps) *levelSurvey {
 	levels.ask(ctx, steps, 0)
-	levels.next = levels.level
+	levels.targetLevel = levels.level
 	for _, n := range levels.nodes {
-		levels.next = max(levels.next, n.answer.GetHighest())
+		levels.targetLevel = max(levels.targetLevel, n.response.GetHighest())
 	}
 	return levels
 }
@@ -268,7 +269,7 @@ func (s *levelSurvey) ask(ctx context.Context, steps UpgradeSteps, level uint32)
 	for i, a := range steps.AskLevels(ctx, s.ids(), level) {
 		s.nodes[i].err = a.Err
 		if a.Err == nil {
-			s.nodes[i].answer = a.Answer
+			s.nodes[i].response = a.Answer
 		}
 	}
 }
@@ -282,20 +283,20 @@ func (a localUpgradeSteps) AskLevels(ctx context.Context, nodes []raft.NodeID, l
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	answers, slots := make([]LevelAnswer, len(nodes)), make(chan struct{}, levelAsksMax)
-	var asking sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, n := range nodes {
 		slots <- struct{}{}
-		asking.Go(func() {
+		requests.Go(func() {
 			defer func() { <-slots }()
 			answers[i].Answer, answers[i].Err = a.c.askLevel(ctx, n, level)
 		})
 	}
-	asking.Wait()
+	requests.Wait()
 	return answers
 }
 
-// firstRelease stands in for the response of a node that lacks the Upgrades service.
-var firstRelease = flotillav1.PrepareLevelResponse{Highest: protocol.Lowest, Prepared: protocol.Lowest, Version: protocol.Release(protocol.Lowest)}
+// firstReleaseResponse stands in for the response of a node that lacks the Upgrades service.
+var firstReleaseResponse = flotillav1.PrepareLevelResponse{Highest: protocol.Lowest, Prepared: protocol.Lowest, Version: protocol.Release(protocol.Lowest)}
 
 func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint32) (*flotillav1.PrepareLevelResponse, error) {
 	id := c.identity()
@@ -306,22 +307,23 @@ func (c *Controller) askLevel(ctx context.Context, node raft.NodeID, level uint3
 	return askAnyAddress(ctx, c.Conns(node), request, grpc.WaitForReady(c.options.Alive(node)))
 }
 
-// askAnyAddress calls a node at all its addresses in parallel, because an outdated address may never respond. For a live
-// node, callers pass grpc.WaitForReady, because the connection may be backing off after the node has restarted.
+// askAnyAddress calls a node at all its addresses in parallel, because an outdated address may never respond. For a
+// node that is alive, callers pass grpc.WaitForReady, because the connection may be backing off after the node has
+// restarted.
 func askAnyAddress(ctx context.Context, conns []grpc.ClientConnInterface, request *flotillav1.PrepareLevelRequest, options ...grpc.CallOption) (*flotillav1.PrepareLevelResponse, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answers := make([]LevelAnswer, len(conns))
-	var asking sync.WaitGroup
+	var requests sync.WaitGroup
 	for i, conn := range conns {
-		asking.Go(func() {
+		requests.Go(func() {
 			answers[i].Answer, answers[i].Err = flotillav1.NewUpgradesClient(conn).PrepareLevel(ctx, request, options...)
 			if answers[i].Err == nil {
 				cancel()
 			}
 		})
 	}
-	asking.Wait()
+	requests.Wait()
 	lastErr := errors.New("its address is not known")
 	var oldRelease *flotillav1.PrepareLevelResponse
 	for i, a := range answers {
@@ -329,7 +331,7 @@ func askAnyAddress(ctx context.Context, conns []grpc.ClientConnInterface, reques
 		case code == codes.OK:
 			return a.Answer, nil
 		case code == codes.Unimplemented:
-			oldRelease = &firstRelease
+			oldRelease = &firstReleaseResponse
 		case i == 0 || code != codes.DeadlineExceeded:
 			// Prefer any other error to a timeout, which says less.
 			lastErr = errors.New(status.Convert(a.Err).Message())
@@ -344,15 +346,15 @@ func askAnyAddress(ctx context.Context, conns []grpc.ClientConnInterface, reques
 // problem returns why a node blocks the upgrade, or "" if it does not.
 func (s *levelSurvey) problem(n *surveyedNode) string {
 	switch {
-	case s.next <= s.level:
+	case s.targetLevel <= s.level:
 		return ""
-	case n.answer == nil && n.downSince.IsZero():
-		return fmt.Sprintf("it does not answer (%v). Start it with %s; if it is lost for good, run `flotilla node remove %s`", n.err, releaseFor(s.next), n.name)
-	case n.answer == nil:
+	case n.response == nil && n.downSince.IsZero():
+		return fmt.Sprintf("it does not answer (%v). Start it with %s; if it is lost for good, run `flotilla node remove %s`", n.err, releaseFor(s.targetLevel), n.name)
+	case n.response == nil:
 		return fmt.Sprintf("it has been down for %v. Start it with %s; if it is lost for good, run `flotilla node remove %s`",
-			max(0, time.Since(n.downSince)).Round(time.Second), releaseFor(s.next), n.name)
-	case n.answer.Highest < s.next:
-		return fmt.Sprintf("it runs version %s: restart it with %s", n.answer.Version, releaseFor(s.next))
+			max(0, time.Since(n.downSince)).Round(time.Second), releaseFor(s.targetLevel), n.name)
+	case n.response.Highest < s.targetLevel:
+		return fmt.Sprintf("it runs version %s: restart it with %s", n.response.Version, releaseFor(s.targetLevel))
 	case n.err != nil:
 		return fmt.Sprintf("it could not prepare its files: %v", n.err)
 	}
@@ -381,11 +383,11 @@ func (s *levelSurvey) ids() []raft.NodeID {
 }
 
 func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
-	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.next}
+	w := &flotillav1.UpgradeStatus{Level: s.level, Next: s.targetLevel}
 	for _, n := range s.nodes {
 		node := &flotillav1.NodeLevel{NodeId: uint64(n.id), Name: n.name, Version: n.version, Problem: s.problem(n)}
-		if n.answer != nil {
-			node.Version, node.Highest, node.Prepared = n.answer.Version, n.answer.Highest, n.answer.Prepared
+		if n.response != nil {
+			node.Version, node.Highest, node.Prepared = n.response.Version, n.response.Highest, n.response.Prepared
 		}
 		w.Nodes = append(w.Nodes, node)
 		if node.Problem != "" {
@@ -395,7 +397,7 @@ func (s *levelSurvey) status() *flotillav1.UpgradeStatus {
 	return w
 }
 
-// withGroups adds the groups whose log does not have the cluster's level yet.
+// withGroups adds to the status the groups whose log does not have the cluster's level yet.
 func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *flotillav1.UpgradeStatus) *flotillav1.UpgradeStatus {
 	if !s.Has(protocol.Level2) {
 		// Every log begins at level 1.
@@ -419,13 +421,13 @@ func (c *Controller) withGroups(ctx context.Context, s *topology.State, w *floti
 // completeUpgrade raises the feature level if a node is already prepared for a higher one. That happens if an
 // upgrade was interrupted, or if the config group was recovered from a state before the upgrade.
 func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, state *topology.State) {
-	prepared := l.c.options.Levels.Prepared()
+	preparedLevel := l.c.options.Levels.Prepared()
 	l.mu.Lock()
 	for _, n := range l.reports {
-		prepared = max(prepared, n.report.GetLevel())
+		preparedLevel = max(preparedLevel, n.report.GetLevel())
 	}
 	l.mu.Unlock()
-	if state.Has(prepared) || now.Sub(l.upgradeTriedAt) < completeEvery {
+	if state.Has(preparedLevel) || now.Sub(l.upgradeTriedAt) < completeUpgradeEvery {
 		return
 	}
 	l.upgradeTriedAt = now
@@ -433,8 +435,8 @@ func (l *reconcilerLoop) completeUpgrade(ctx context.Context, now time.Time, sta
 		ctx, cancel := context.WithTimeout(ctx, levelAskTimeout+levelPrepareTimeout+proposeTimeout)
 		defer cancel()
 		initiator := fmt.Sprintf("node %d, because a node was prepared for it already", l.c.self())
-		if _, err := l.c.finishUpgrade(ctx, prepared, initiator); err != nil && ctx.Err() == nil {
-			l.c.logger.Info("cannot complete the upgrade yet", "level", prepared, "error", err)
+		if _, err := l.c.finishUpgrade(ctx, preparedLevel, initiator); err != nil && ctx.Err() == nil {
+			l.c.logger.Info("cannot complete the upgrade yet", "level", preparedLevel, "error", err)
 		}
 	})
 }

@@ -47,12 +47,12 @@ func startRolling(t *testing.T, n int) *rollingUpgrade {
 		}
 		waitFor(t, name+" registered", 5*time.Second, func() bool { _, ok := r.nodes[i].controller().Identity(); return ok })
 	}
-	waitFor(t, "a cluster", time.Minute, func() bool { return r.settled(n, 2, 16, min(n, 5)) == nil })
+	waitFor(t, "a cluster", time.Minute, func() bool { return r.checkSettled(n, 2, 16, min(n, 5)) == nil })
 	return r
 }
 
-// roll restarts nodes with this build.
-func (r *rollingUpgrade) roll(nodes ...*fakeNode) {
+// restartUpgraded restarts nodes with this build.
+func (r *rollingUpgrade) restartUpgraded(nodes ...*fakeNode) {
 	r.t.Helper()
 	for _, n := range nodes {
 		n.crash()
@@ -101,17 +101,18 @@ func (r *rollingUpgrade) upgrade(n *fakeNode, finish bool) *flotillav1.UpgradeSt
 	defer cancel()
 	s, err := n.controller().Upgrades().Upgrade(ctx, &flotillav1.UpgradeRequest{Finish: finish})
 	if err != nil {
-		r.t.Fatalf("asking %s, finish %v: %v", n.reg.Name, finish, err)
+		r.t.Fatalf("Upgrade at %s with Finish = %v failed: %v", n.reg.Name, finish, err)
 	}
 	return s
 }
 
-// finish finishes the upgrade at a node. Like the command, it waits for the groups, whose leaders must first get the new map.
+// finish finishes the upgrade at a node. Like `flotilla upgrade finish`, it waits for the groups, whose leaders must
+// first get the new map.
 func (r *rollingUpgrade) finish(n *fakeNode) *flotillav1.UpgradeStatus {
 	r.t.Helper()
 	s := r.upgrade(n, true)
 	waitFor(r.t, "the level in all groups that are not held back", 10*time.Second, func() bool {
-		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.heldBack }) {
+		if !slices.ContainsFunc(s.Groups, func(g *flotillav1.GroupLevel) bool { return raft.GroupID(g.Group) != r.heldBackGroup }) {
 			return true
 		}
 		s = r.upgrade(n, false)
@@ -138,8 +139,8 @@ func (r *rollingUpgrade) checkLevels(cluster uint32, prepared ...uint32) {
 // topLevel is the level to which the tests upgrade.
 const topLevel = protocol.Highest
 
-// once returns an onPrepare hook that calls the given function only the first time.
-func once(hook func() error) func(uint32) error {
+// firstTimeOnly returns an onPrepare hook that calls the given function only the first time.
+func firstTimeOnly(hook func() error) func(uint32) error {
 	var called atomic.Bool
 	return func(uint32) error {
 		if called.Swap(true) {
@@ -164,7 +165,7 @@ func (r *rollingUpgrade) awaitCompletion() {
 	r.t.Helper()
 	waitFor(r.t, "the level", 2*time.Minute, func() bool { return r.leader().controller().machine.State().Has(topLevel) })
 	if times := r.timesRaised(); times != 1 {
-		r.t.Errorf("the level was raised %d times", times)
+		r.t.Errorf("the level was raised %d times, want once", times)
 	}
 }
 
@@ -172,26 +173,26 @@ func TestFinishUpgrade(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		r.roll(r.nodes...)
+		r.restartUpgraded(r.nodes...)
 		for _, n := range r.nodes {
 			if s := r.upgrade(n, false); s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 0 || len(s.Nodes) != 3 || s.Nodes[2].Highest != topLevel || s.Nodes[2].Prepared != 1 {
-				t.Errorf("before, %s says %v", n.reg.Name, s)
+				t.Errorf("before the upgrade is finished, %s reports %v, want level 1 and nothing that blocks the highest level", n.reg.Name, s)
 			}
 		}
 		r.checkLevels(1, 1, 1, 1)
-		r.heldBack = 3
+		r.heldBackGroup = 3
 		if s := r.finish(r.nodes[2]); s.Level != topLevel || len(s.Groups) != 1 || s.Groups[0].Group != 3 || len(s.WaitingFor) != 1 {
-			t.Errorf("while group 3 has not followed: %v", s)
+			t.Errorf("while group 3 is held back, the status is %v, want the highest level and a wait for that group", s)
 		}
-		r.heldBack = 0
+		r.heldBackGroup = 0
 		for _, n := range r.nodes {
 			if s := r.finish(n); s.Level != topLevel || s.Next != topLevel || len(s.WaitingFor) != 0 {
-				t.Errorf("again at %s: %v", n.reg.Name, s)
+				t.Errorf("finishing again at %s returned %v, want the highest level and nothing to wait for", n.reg.Name, s)
 			}
 		}
 		r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 		if times := r.timesRaised(); times != 1 {
-			t.Errorf("the level was raised %d times", times)
+			t.Errorf("the level was raised %d times, want once", times)
 		}
 		waitFor(t, "the level in all maps", time.Minute, func() bool {
 			for _, n := range r.nodes {
@@ -210,7 +211,7 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 5)
 		defer r.close()
-		r.roll(r.nodes[:3]...)
+		r.restartUpgraded(r.nodes[:3]...)
 		r.nodes[4].crash()
 		state := func() shardmap.NodeState {
 			n, _ := r.leader().controller().machine.State().Map().Node(5)
@@ -220,10 +221,10 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 		for _, finish := range []bool{false, true} {
 			s := r.upgrade(r.nodes[0], finish)
 			if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 2 {
-				t.Fatalf("finish %v: %v", finish, s)
+				t.Fatalf("with Finish = %v, the status is %v, want level 1 and two nodes that block the upgrade", finish, s)
 			}
 			if got := s.Nodes[3]; got.Version != "0.1.0" || !strings.Contains(got.Problem, "0.1.0: restart it with release 0.5.0 or later") {
-				t.Errorf("the old node is %v", got)
+				t.Errorf("the old node is %v, want version 0.1.0 and the advice to restart it", got)
 			}
 			if got := s.Nodes[4].Problem; !strings.Contains(got, "it has been down for ") || !strings.Contains(got, "`flotilla node remove e`") {
 				t.Errorf("the problem of the silent node is %q", got)
@@ -231,12 +232,12 @@ func TestUnresponsiveOrOldMembersBlockTheUpgrade(t *testing.T) {
 		}
 		r.checkLevels(1, 1, 1, 1, 1, 1)
 
-		r.roll(r.nodes[3])
+		r.restartUpgraded(r.nodes[3])
 		if _, err := r.leader().controller().propose(context.Background(), topology.RemoveNode{Node: 5}); err != nil {
 			t.Fatal(err)
 		}
 		if s := r.upgrade(r.nodes[0], true); s.Level != topLevel {
-			t.Errorf("with node 5 removed: %v", s)
+			t.Errorf("with node 5 removed, the status is %v, want the highest level", s)
 		}
 		r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel, 1)
 	})
@@ -247,23 +248,23 @@ func TestOldLeader(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		old := r.leader()
+		oldLeader := r.leader()
 		for _, n := range r.nodes {
-			if n != old {
-				r.roll(n)
+			if n != oldLeader {
+				r.restartUpgraded(n)
 			}
 		}
-		if r.leader() != old {
+		if r.leader() != oldLeader {
 			t.Fatal("the leader has changed, so the test is ineffective")
 		}
 		for _, n := range r.nodes {
 			for _, finish := range []bool{false, true} {
-				if n == old {
+				if n == oldLeader {
 					continue
 				}
 				s := r.upgrade(n, finish)
-				if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version 0.1.0", old.reg.Name)) {
-					t.Errorf("finish %v at %s: %v", finish, n.reg.Name, s)
+				if s.Level != 1 || s.Next != topLevel || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], fmt.Sprintf("(%s): it runs version 0.1.0", oldLeader.reg.Name)) {
+					t.Errorf("with Finish = %v at %s, the status is %v, want level 1 and a wait for the old leader", finish, n.reg.Name, s)
 				}
 			}
 		}
@@ -279,7 +280,7 @@ func TestFinishIsBrokenOff(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				r := startRolling(t, 3)
 				defer r.close()
-				r.roll(r.nodes...)
+				r.restartUpgraded(r.nodes...)
 				leader := r.leader()
 				crashed := make(chan struct{})
 				killLeader := func() { r.kill(leader); close(crashed) }
@@ -287,13 +288,13 @@ func TestFinishIsBrokenOff(t *testing.T) {
 				r.mu.Lock()
 				switch crashPoint {
 				case "own files":
-					leader.onPrepare = once(func() error { killLeader(); return errors.New("the disk is gone") })
+					leader.onPrepare = firstTimeOnly(func() error { killLeader(); return errors.New("the disk is gone") })
 				case "files of another node":
-					follower.onPrepare = once(func() error { killLeader(); return nil })
+					follower.onPrepare = firstTimeOnly(func() error { killLeader(); return nil })
 				default:
-					r.crash = func(_ int, applied bool) bool {
-						if dead := applied == (crashPoint == "after the commit"); dead {
-							r.crash = nil
+					r.shouldCrash = func(_ int, applied bool) bool {
+						if shouldCrash := applied == (crashPoint == "after the commit"); shouldCrash {
+							r.shouldCrash = nil
 							close(crashed)
 							return true
 						}
@@ -323,7 +324,7 @@ func TestPreparedNodeIsEnough(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		r.roll(r.nodes...)
+		r.restartUpgraded(r.nodes...)
 		other := r.nodes[r.leader().identity.Node%3]
 		other.crash()
 		other.prepared = topLevel
@@ -340,11 +341,11 @@ func TestJoinWhileFinishing(t *testing.T) {
 			bubble.Test(t, func(t *testing.T) {
 				r := startRolling(t, 3)
 				defer r.close()
-				r.roll(r.nodes...)
+				r.restartUpgraded(r.nodes...)
 				leader := r.leader()
 				follower := r.nodes[leader.identity.Node%3]
 				r.mu.Lock()
-				leader.onPrepare = once(func() error {
+				leader.onPrepare = firstTimeOnly(func() error {
 					r.nodes = append(r.nodes, r.addRelease("late", "", release))
 					waitFor(t, "late registered", 5*time.Second, func() bool { _, ok := r.nodes[3].controller().Identity(); return ok })
 					return nil
@@ -353,15 +354,15 @@ func TestJoinWhileFinishing(t *testing.T) {
 				s := r.upgrade(follower, true)
 				if release == protocol.Highest {
 					if s.Level != topLevel || len(s.Nodes) != 4 {
-						t.Errorf("with a new node: %v", s)
+						t.Errorf("after a node of this release has joined, the status is %v, want the highest level and 4 nodes", s)
 					}
 					r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel)
 					return
 				}
 				if s.Level != 1 || len(s.WaitingFor) != 1 || !strings.Contains(s.WaitingFor[0], "(late)") {
-					t.Errorf("with an old node: %v", s)
+					t.Errorf("after a node of the first release has joined, the status is %v, want level 1 and a wait for that node", s)
 				}
-				r.roll(r.nodes[3])
+				r.restartUpgraded(r.nodes[3])
 				r.awaitCompletion()
 				r.checkLevels(topLevel, topLevel, topLevel, topLevel, topLevel)
 			})
@@ -373,18 +374,18 @@ func TestTwoFinishAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		r.roll(r.nodes...)
+		r.restartUpgraded(r.nodes...)
 		done := make(chan *flotillav1.UpgradeStatus)
 		for i := range 6 {
 			go func() { done <- r.finish(r.nodes[i%3]) }()
 		}
 		for range 6 {
 			if s := <-done; s.Level != topLevel || len(s.WaitingFor) > 0 {
-				t.Errorf("answered %v", s)
+				t.Errorf("a concurrent call returned %v, want the highest level and nothing to wait for", s)
 			}
 		}
 		if times := r.timesRaised(); times != 1 {
-			t.Errorf("the level was raised %d times", times)
+			t.Errorf("the level was raised %d times, want once", times)
 		}
 	})
 }
@@ -400,20 +401,20 @@ func TestNewClusterBeginsWithTheCommonLevel(t *testing.T) {
 				mustInit(t, r.nodes[0], initRequest(16, 1, 1))
 				waitFor(t, "b registered", time.Minute, func() bool { _, ok := r.nodes[1].controller().Identity(); return ok })
 				r.checkLevels(oldest, oldest, oldest)
-				late := r.addRelease("late", "", protocol.Lowest)
+				lateNode := r.addRelease("late", "", protocol.Lowest)
 				if oldest == protocol.Lowest {
-					waitFor(t, "late registered", time.Minute, func() bool { _, ok := late.controller().Identity(); return ok })
+					waitFor(t, "late registered", time.Minute, func() bool { _, ok := lateNode.controller().Identity(); return ok })
 					return
 				}
 				waitFor(t, "late refused", time.Minute, func() bool {
-					waits := late.controller().WaitingFor()
+					waits := lateNode.controller().WaitingFor()
 					return len(waits) == 1 && strings.Contains(waits[0], "refused") && strings.Contains(waits[0], "upgrade node late")
 				})
 				// Every node refuses an old node, not only the leader.
 				for _, n := range r.nodes {
 					_, err := n.controller().Register(context.Background(), &flotillav1.RegisterRequest{RandomId: "x", Name: "x", Addr: "x:1", Protocol: 1, OldestProtocol: 1})
 					if status.Code(err) != codes.FailedPrecondition {
-						t.Errorf("%s answers an old node with %v", n.reg.Name, err)
+						t.Errorf("%s answers the registration of an old node with %v, want FailedPrecondition", n.reg.Name, err)
 					}
 				}
 			})
@@ -433,10 +434,10 @@ func TestOnlyMembersArePrepared(t *testing.T) {
 			t.Error("a node without a cluster prepares for a level")
 		}
 		r.mu.Lock()
-		n.onPrepare = once(func() error { return errors.New("disk full") })
+		n.onPrepare = firstTimeOnly(func() error { return errors.New("disk full") })
 		r.mu.Unlock()
 		if _, err := n.controller().Init(t.Context(), initRequest(16, 1, 1)); err == nil || !strings.Contains(err.Error(), "disk full") {
-			t.Errorf("Init: %v", err)
+			t.Errorf("Init returned %v, want the error of the full disk", err)
 		}
 		n.crash()
 		if n.identity.Node != 1 {
@@ -454,12 +455,12 @@ func TestPrepareLevelIsForOneNode(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		r.roll(r.nodes...)
+		r.restartUpgraded(r.nodes...)
 		service := r.nodes[0].controller().Upgrades()
 		cluster := r.nodes[0].identity.ClusterID
 		for _, invalid := range []*flotillav1.PrepareLevelRequest{{Level: 2}, {ClusterId: cluster, NodeId: 2, Level: 2}, {ClusterId: "other", NodeId: 1, Level: 2}, {ClusterId: cluster, NodeId: 1, Level: topLevel + 1}} {
 			if answer, err := service.PrepareLevel(context.Background(), invalid); err == nil {
-				t.Errorf("%v is answered %v", invalid, answer)
+				t.Errorf("the invalid request %v returned %v, want an error", invalid, answer)
 			}
 		}
 		r.checkLevels(1, 1, 1, 1)
@@ -471,14 +472,14 @@ func TestFinishWithAnOutdatedAddress(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := startRolling(t, 3)
 		defer r.close()
-		r.roll(r.nodes...)
+		r.restartUpgraded(r.nodes...)
 		r.mu.Lock()
 		for _, n := range r.nodes {
 			n.formerAddr = "former-" + n.addr
 		}
 		r.mu.Unlock()
 		if s := r.finish(r.nodes[0]); s.Level != topLevel || len(s.WaitingFor) != 0 {
-			t.Errorf("finish: %v", s)
+			t.Errorf("finishing the upgrade returned %v, want the highest level and nothing to wait for", s)
 		}
 		r.checkLevels(topLevel, topLevel, topLevel, topLevel)
 	})

@@ -17,18 +17,20 @@ import (
 const (
 	// usersWaitMax limits how long a starting node makes its clients wait for the latest users.
 	usersWaitMax = 2 * time.Second
-	// asksPerTimeout is how often the users are checked within rights-timeout. Several checks are needed so that an
-	// election or a lost connection locks nobody out.
-	asksPerTimeout = 4
+	// checksPerTimeout is how often the users are checked within the duration of the setting rights-timeout. Several
+	// checks are needed so that an election or a lost connection locks nobody out.
+	checksPerTimeout = 4
 )
 
-// UsersRevision returns the revision of the users for a GetUsers with Latest or AwaitRevision.
+// UsersRevision handles a GetUsers request that asks only for the revision of the users. If the request sets Latest, it
+// returns the config group's revision. Otherwise it waits briefly until this node has saved the revision in
+// AwaitRevision, and returns the saved revision.
 func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRequest) (*flotillav1.Users, error) {
 	if !r.Latest {
 		return &flotillav1.Users{Revision: c.awaitUsers(ctx, r.AwaitRevision, c.saver.usersRevision.Load)}, nil
 	}
 	return forwardTo(ctx, c, func(ctx context.Context) (*flotillav1.Users, error) {
-		s, err := c.current(ctx)
+		s, err := c.latestState(ctx)
 		if err != nil {
 			return nil, err
 		}
@@ -39,7 +41,7 @@ func (c *Controller) UsersRevision(ctx context.Context, r *flotillav1.GetUsersRe
 }
 
 const (
-	// awaitUsers asks for a newer map after mapWait, and gives up after mapWaitMax.
+	// The method awaitUsers asks for a newer map after mapWait, and gives up after mapWaitMax.
 	mapWait    = 100 * time.Millisecond
 	mapWaitMax = 2 * time.Second
 )
@@ -51,8 +53,8 @@ func (c *Controller) awaitUsers(ctx context.Context, revision uint64, currentRev
 	defer cancel()
 	for began := time.Now(); ; {
 		changed, saved := c.maps.Changed(), c.saver.saved.wait()
-		if reached := currentRevision(); reached >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
-			return reached
+		if reachedRevision := currentRevision(); reachedRevision >= revision || ctx.Err() != nil || c.ctx.Err() != nil {
+			return reachedRevision
 		}
 		if time.Since(began) >= mapWait {
 			c.maps.Refresh(revision - 1)
@@ -91,8 +93,8 @@ func (c *Controller) rightsTimeout() time.Duration {
 	return 0
 }
 
-// followUsers admits the node's clients once the node has the latest users. It suspends restricted users whenever
-// the last successful check is older than rights-timeout.
+// followUsers admits the node's clients once the node has the latest users. It refuses users with limited rights
+// whenever the last successful check is older than rights-timeout.
 func (c *Controller) followUsers(ctx context.Context) {
 	// checkedAt is the last time at which the node's users were known to be up to date.
 	checkedAt := time.Now()
@@ -109,10 +111,11 @@ func (c *Controller) followUsers(ctx context.Context) {
 		if !expired {
 			limit = min(limit, timeout-now.Sub(checkedAt))
 		}
-		switch due := checkedAt.Add(timeout / asksPerTimeout); {
+		switch due := checkedAt.Add(timeout / checksPerTimeout); {
 		case timeout == 0:
 			sleep(ctx, time.Hour, changed)
-			// If the setting is on now, it has just arrived from the config group together with the users.
+			// If rights-timeout was turned on during the sleep, it has just arrived from the config group together with
+			// the users. So the users are up to date.
 			checkedAt = time.Now()
 		case now.Before(due):
 			sleep(ctx, due.Sub(now), changed)

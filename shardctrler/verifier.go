@@ -27,7 +27,8 @@ type Checker interface {
 	CompareRange(ctx context.Context, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error)
 	// Checks is called for each node report, so it must not wait for the disk.
 	Checks() *flotillav1.NodeChecks
-	// NoteLoss is called repeatedly at the leader of the config group, as long as a group cannot be repaired.
+	// NoteLoss reports data that cannot be repaired. It is called repeatedly at the leader of the config group, as long
+	// as a group cannot be repaired.
 	NoteLoss(*flotillav1.Loss)
 }
 
@@ -140,7 +141,8 @@ func (v verifier) CompareRange(ctx context.Context, r *flotillav1.CompareRangeRe
 	return nil, status.Error(codes.Unavailable, err.Error())
 }
 
-// RecordFindings turns the findings in this node's journal into events. The call may be repeated. The times of the
+// RecordFindings records in the config group the damage that this node has found or repaired, and adds an event for
+// each finding. The call may be repeated, because findings that are already recorded are skipped. The times of the
 // findings must come from the cluster's clock.
 func (c *Controller) RecordFindings(ctx context.Context, findings []*flotillav1.Finding) error {
 	_, err := c.Verifier().RecordChecks(ctx, &flotillav1.RecordChecksRequest{NodeId: uint64(c.self()), Findings: findings})
@@ -149,7 +151,7 @@ func (c *Controller) RecordFindings(ctx context.Context, findings []*flotillav1.
 
 func (v verifier) RecordChecks(ctx context.Context, r *flotillav1.RecordChecksRequest) (*flotillav1.RecordChecksResponse, error) {
 	return forwardTo(ctx, v.c, func(ctx context.Context) (*flotillav1.RecordChecksResponse, error) {
-		lead, leads := v.c.leads()
+		lead, leads := v.c.currentLeadership()
 		if !leads {
 			return nil, errElsewhere
 		}
@@ -187,8 +189,9 @@ func checkCommands(r *flotillav1.RecordChecksRequest, now int64) (commands []top
 	return commands
 }
 
-// configClock returns the time that a new entry of the config group would get, in Unix milliseconds. A single wrong
-// clock does not change it. It is 0 while too few clocks are known.
+// configClock returns the time that a new entry of the config group would get, in Unix milliseconds. That time is
+// derived from the clocks of several members, so a single wrong clock does not change it. It is 0 while too few of
+// those clocks are known.
 func configClock(host Host) int64 {
 	if h, ok := host.(multiraftHost); ok {
 		return h.host.GroupClock(raft.ConfigGroup)

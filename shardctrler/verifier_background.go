@@ -14,10 +14,11 @@ import (
 )
 
 const (
-	// The background comparison handles rangesAtOnce ranges at a time, plus one for every nodesPerRange nodes.
+	// The background comparison handles rangesAtOnce key ranges at a time, plus one for every nodesPerRange nodes.
 	rangesAtOnce  = 2
 	nodesPerRange = 8
-	// Progress is saved savesPerPeriod times in a period, and at least once in saveEveryMax.
+	// Progress is saved savesPerPeriod times within the period of the setting verify-every, and at least once in
+	// saveEveryMax.
 	savesPerPeriod = 60
 	saveEveryMax   = time.Minute
 	// After a node starts, it waits for warmUpSaves save intervals before it compares anything. Groups that are
@@ -27,10 +28,10 @@ const (
 
 // compareInBackground compares the replicas of all groups while this node leads the config group.
 func (c *Controller) compareInBackground(ctx context.Context) {
-	for started := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
+	for startedAt := time.Now(); ctx.Err() == nil && c.options.Checker != nil; {
 		viewChanged, newMap := c.News(), c.maps.Changed()
-		if lead, leads := c.leads(); leads && lead.machine.State().Has(protocol.Level5) {
-			c.compareWhileLeading(ctx, lead, started)
+		if lead, leads := c.currentLeadership(); leads && lead.machine.State().Has(protocol.Level5) {
+			c.compareWhileLeading(ctx, lead, startedAt)
 			continue
 		}
 		select {
@@ -42,18 +43,18 @@ func (c *Controller) compareInBackground(ctx context.Context) {
 }
 
 // compareWhileLeading follows a schedule until the leadership ends or the period changes.
-func (c *Controller) compareWhileLeading(ctx context.Context, lead leading, started time.Time) {
+func (c *Controller) compareWhileLeading(ctx context.Context, lead configLeadership, startedAt time.Time) {
 	var calls sync.WaitGroup
 	defer calls.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := newSchedule(lead.machine.State().VerifyEvery())
 	saveEvery := min(saveEveryMax, cmp.Or(s.period/savesPerPeriod, saveEveryMax))
-	warmAt := started.Add(warmUpSaves * saveEvery)
+	warmAt := startedAt.Add(warmUpSaves * saveEvery)
 	done, running, saveAt := make(chan *scheduledRange), 0, warmAt
 	for ctx.Err() == nil {
 		newMap, state := c.maps.Changed(), lead.machine.State()
-		if current, leads := c.leads(); !leads || current != lead || state.VerifyEvery() != s.period {
+		if current, leads := c.currentLeadership(); !leads || current != lead || state.VerifyEvery() != s.period {
 			return
 		}
 		if !time.Now().Before(saveAt) {
@@ -66,8 +67,8 @@ func (c *Controller) compareWhileLeading(ctx context.Context, lead leading, star
 		}
 		wait, clock := time.Until(saveAt), configClock(lead.host)
 		if s.period > 0 && clock > 0 && !time.Now().Before(warmAt) && running < rangesAtOnce+len(state.Nodes)/nodesPerRange {
-			r, idle := s.next(state, time.Now(), clock)
-			if wait = min(wait, idle); r != nil {
+			r, untilDue := s.next(state, time.Now(), clock)
+			if wait = min(wait, untilDue); r != nil {
 				running++
 				calls.Go(func() { c.compareScheduled(ctx, r, done) })
 			}
@@ -94,18 +95,19 @@ func (c *Controller) compareScheduled(ctx context.Context, r *scheduledRange, do
 	}
 }
 
-// savePasses records the progress of a schedule. It also records when everything was last verified, which the nodes'
-// reports no longer show once a node is down or a group is new. After a failure, the next call tries again.
+// savePasses records the progress of a schedule. It also records the time since which everything has been verified.
+// That time must be stored, because it cannot be derived from the nodes' reports while a node is down or a group is
+// new. After a failure, the next call tries again.
 func (c *Controller) savePasses(ctx context.Context, state *topology.State, s *schedule) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	verified := min(c.LastSeen().GetVerification().GetVerifiedMs(), state.OldestComparison().Verified)
 	mustReport := state.Checks.Since == 0 || verified > state.Checks.Verified+time.Second.Milliseconds()
-	for passes := s.unsaved(state); mustReport || len(passes) > 0; passes = s.unsaved(state) {
+	for passes := s.unsavedPasses(state); mustReport || len(passes) > 0; passes = s.unsavedPasses(state) {
 		if _, err := c.propose(ctx, topology.ReportPasses{Passes: passes, Verified: verified}); err != nil {
 			return
 		}
-		s.saved(passes)
+		s.markSaved(passes)
 		mustReport = false
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// rangeTimeout bounds the comparison of one range at one node.
+	// rangeTimeout bounds the comparison of one key range at one node.
 	rangeTimeout = time.Minute
 	// A comparison that an operator has started retries a range for up to rangeRetryMax, which outlasts an
 	// election.
@@ -21,7 +21,7 @@ const (
 	rangePause    = 250 * time.Millisecond
 )
 
-// verdicts has one verdict for each replica of a group.
+// verdicts holds the result of a comparison for each replica of a group.
 type verdicts []*flotillav1.ReplicaVerdict
 
 func (all verdicts) has(kind flotillav1.ReplicaVerdict_Kind) bool {
@@ -51,11 +51,11 @@ func (all verdicts) combine(next verdicts) (combined verdicts) {
 		return next
 	}
 	for _, v := range next {
-		switch before := all.forNode(v.NodeId); {
-		case before == nil && !isDamage(v):
+		switch previous := all.forNode(v.NodeId); {
+		case previous == nil && !isDamage(v):
 			v = &flotillav1.ReplicaVerdict{Group: v.Group, NodeId: v.NodeId, Reason: "it joined the group during the comparison"}
-		case before != nil && (isDamage(before) || v.Kind == flotillav1.ReplicaVerdict_EQUAL):
-			v = before
+		case previous != nil && (isDamage(previous) || v.Kind == flotillav1.ReplicaVerdict_EQUAL):
+			v = previous
 		}
 		combined = append(combined, v)
 	}
@@ -71,8 +71,8 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 	ctx, began := stream.Context(), time.Now()
 	result := new(flotillav1.CheckProgress)
 	for from := []byte(nil); ; {
-		next := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
-		step, err := v.c.compareWithRetries(ctx, next, result.Verdicts)
+		request := &flotillav1.CompareRangeRequest{Group: r.Group, From: from, TrustedNode: r.TrustedNode}
+		response, err := v.c.compareWithRetries(ctx, request, result.Verdicts)
 		if err != nil {
 			if slices.ContainsFunc(result.Verdicts, isDamage) {
 				// Send the damage found so far before returning the error.
@@ -80,9 +80,9 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 			}
 			return err
 		}
-		result.BytesDone += step.Bytes
-		result.Verdicts = verdicts(result.Verdicts).combine(step.Verdicts)
-		if from = step.Next; len(from) == 0 {
+		result.BytesDone += response.Bytes
+		result.Verdicts = verdicts(result.Verdicts).combine(response.Verdicts)
+		if from = response.Next; len(from) == 0 {
 			break
 		}
 		if err := stream.Send(&flotillav1.CheckProgress{BytesDone: result.BytesDone}); err != nil {
@@ -98,19 +98,19 @@ func (v verifier) CompareGroup(r *flotillav1.CompareGroupRequest, stream progres
 
 // compareWithRetries retries a range while the group has no leader, or while a replica that was equal so far could
 // not be checked.
-func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, soFar verdicts) (*flotillav1.CompareRangeResponse, error) {
-	worthWaiting := func(v *flotillav1.ReplicaVerdict) bool {
-		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && soFar.forNode(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
+func (c *Controller) compareWithRetries(ctx context.Context, r *flotillav1.CompareRangeRequest, earlierVerdicts verdicts) (*flotillav1.CompareRangeResponse, error) {
+	isWorthWaitingFor := func(v *flotillav1.ReplicaVerdict) bool {
+		return v.Kind == flotillav1.ReplicaVerdict_NOT_CHECKED && earlierVerdicts.forNode(v.NodeId).GetKind() == flotillav1.ReplicaVerdict_EQUAL
 	}
 	for deadline := (time.Time{}); ; sleep(ctx, rangePause) {
-		step, err := c.compareRange(ctx, r)
+		response, err := c.compareRange(ctx, r)
 		if deadline.IsZero() {
 			deadline = time.Now().Add(rangeRetryMax)
 		}
-		shouldRetry := status.Code(err) == codes.Aborted && len(soFar) > 0 ||
-			slices.ContainsFunc(step.GetVerdicts(), worthWaiting) && !slices.ContainsFunc(step.GetVerdicts(), isDamage)
+		shouldRetry := status.Code(err) == codes.Aborted && len(earlierVerdicts) > 0 ||
+			slices.ContainsFunc(response.GetVerdicts(), isWorthWaitingFor) && !slices.ContainsFunc(response.GetVerdicts(), isDamage)
 		if !shouldRetry || ctx.Err() != nil || time.Now().After(deadline) {
-			return step, err
+			return response, err
 		}
 	}
 }
@@ -128,31 +128,31 @@ func (c *Controller) compareRange(ctx context.Context, r *flotillav1.CompareRang
 		return nil, status.Errorf(codes.NotFound, "there is no group %d", group)
 	}
 	c.mu.Lock()
-	hint := c.hints[group]
+	hint := c.leaderHints[group]
 	c.mu.Unlock()
 	reason := "the group has no leader that answers"
 	for _, node := range g.LikelyLeaders(hint) {
-		step, err := c.compareRangeAt(ctx, node, r)
+		response, err := c.compareRangeAt(ctx, node, r)
 		if err != nil {
 			if status.Code(err) != codes.Unavailable {
 				reason = status.Convert(err).Message()
 			}
 			continue
 		}
-		if needsOperator(step) {
-			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: step.DisputedShards}})
+		if needsOperator(response) {
+			c.recordComparison(ctx, &flotillav1.RecordChecksRequest{Disputed: &flotillav1.Loss{Group: uint64(group), Shards: response.DisputedShards}})
 		}
-		return step, nil
+		return response, nil
 	}
 	return nil, status.Error(codes.Aborted, reason)
 }
 
 // needsOperator reports whether the comparison of a range has found a dispute that cannot wait. In a dispute,
-// replicas differ and no majority of them agrees. It cannot wait if it blocks a copy, or if all replicas were
-// checked, so that none is left to resolve it.
-func needsOperator(step *flotillav1.CompareRangeResponse) bool {
-	all := verdicts(step.Verdicts)
-	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (step.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
+// replicas differ and no majority of them agrees. A dispute cannot wait if it blocks a copy. It also cannot wait if all
+// replicas were checked, because no unchecked replica is left that could form a majority.
+func needsOperator(response *flotillav1.CompareRangeResponse) bool {
+	all := verdicts(response.Verdicts)
+	return all.has(flotillav1.ReplicaVerdict_DISPUTED) && (response.NeedsCopy || !all.has(flotillav1.ReplicaVerdict_NOT_CHECKED))
 }
 
 func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *flotillav1.CompareRangeRequest) (*flotillav1.CompareRangeResponse, error) {
@@ -162,8 +162,8 @@ func (c *Controller) compareRangeAt(ctx context.Context, node raft.NodeID, r *fl
 		return c.Verifier().CompareRange(ctx, r)
 	}
 	for _, conn := range c.Conns(node) {
-		if step, err := flotillav1.NewVerifierClient(conn).CompareRange(ctx, r); status.Code(err) != codes.Unavailable {
-			return step, err
+		if response, err := flotillav1.NewVerifierClient(conn).CompareRange(ctx, r); status.Code(err) != codes.Unavailable {
+			return response, err
 		}
 	}
 	return nil, status.Errorf(codes.Unavailable, "node %d does not lead the group, or does not answer", node)

@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// The checks are overdue after overduePeriods periods and overdueSlack. Two periods are normal, because a pass over
-// the data is dated by its beginning, but is recorded only when it has ended.
+// The checks are overdue if the oldest is older than overduePeriods times the setting verify-every, plus overdueSlack.
+// An age of two periods is normal, because a pass over the data is dated by its beginning, but is recorded only when it
+// has ended.
 const (
 	overduePeriods = 3
 	overdueSlack   = time.Minute
@@ -22,7 +23,7 @@ const (
 
 // recordedChecks returns what the config group knows about checks, if this node leads it.
 func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
-	lead, leads := c.leads()
+	lead, leads := c.currentLeadership()
 	if !leads || !lead.machine.State().Has(protocol.Level5) {
 		return nil
 	}
@@ -42,8 +43,8 @@ func (c *Controller) recordedChecks() *flotillav1.RecordedChecks {
 		SinceMs: s.Checks.Since, NowMs: configClock(lead.host)}
 }
 
-// addVerification adds the state of the checks to a status that has its groups.
-func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []report) {
+// addVerification adds the state of the checks to a status. The field Groups of the status must already be set.
+func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []nodeResponse) {
 	if m.Level < protocol.Level5 {
 		return
 	}
@@ -52,7 +53,7 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 	var recorded *flotillav1.RecordedChecks
 	for _, r := range reports {
 		v.Damaged = append(v.Damaged, r.report.GetChecks().GetDamaged()...)
-		if leads(r.node, s.Groups, uint64(raft.ConfigGroup)) {
+		if isLeaderOf(r.node, s.Groups, uint64(raft.ConfigGroup)) {
 			recorded = r.report.GetRecordedChecks()
 		}
 	}
@@ -64,10 +65,10 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 	v.Found = summary.Found
 	v.Repaired = summary.Repaired
 	v.Findings = summary.Findings
-	oldest, oldestItem := oldestCheck(m, recorded, reports)
-	v.VerifiedMs = max(summary.VerifiedMs, oldest)
-	waited := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
-	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && waited > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
+	oldestCheckMs, oldestItem := oldestCheck(m, recorded, reports)
+	v.VerifiedMs = max(summary.VerifiedMs, oldestCheckMs)
+	uncheckedMs := recorded.NowMs - max(v.VerifiedMs, recorded.SinceMs)
+	v.Overdue = v.EveryMs > 0 && recorded.SinceMs > 0 && uncheckedMs > overduePeriods*v.EveryMs+overdueSlack.Milliseconds()
 	if v.Overdue {
 		text := namesInMap(m).annotate("the checks for damage are overdue, most of all for " + oldestItem + ": run flotilla verify to see why")
 		s.Warnings = append(s.Warnings, text)
@@ -78,7 +79,7 @@ func addVerification(s *flotillav1.ClusterStatus, m *shardmap.Map, reports []rep
 
 // oldestCheck returns the time since which everything has been checked, or 0. oldestItem describes the item that has
 // gone unchecked longest.
-func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []report) (checkedAt int64, oldestItem string) {
+func oldestCheck(m *shardmap.Map, recorded *flotillav1.RecordedChecks, reports []nodeResponse) (checkedAt int64, oldestItem string) {
 	checkedAt, oldestItem = recorded.ComparedMs, fmt.Sprintf("the replicas of group %d", recorded.OldestGroup)
 	hasData := make(map[raft.NodeID]bool)
 	for _, g := range m.Groups {
@@ -160,8 +161,8 @@ func lastNotHalted(voters []*flotillav1.DamagedReplica) uint64 {
 	return 0
 }
 
-// lossOf returns why a group with these damaged voters cannot be repaired, or "" if a repair may be possible. If
-// shards is empty, any shard may be affected.
+// lossOf returns why a group with these damaged voters cannot be repaired, or "" if a repair may be possible. If the
+// returned list of shards is empty, any shard may be affected.
 func lossOf(voters []*flotillav1.DamagedReplica) (reason string, shards []uint64) {
 	running := notHalted(voters)
 	anyRunning := len(running) > 0

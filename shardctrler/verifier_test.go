@@ -30,9 +30,9 @@ type scheduleWorld struct {
 	estimate int64
 	// missesReplica reports whether one replica goes unchecked in the range with this number.
 	missesReplica func(number int) bool
-	// compared counts the comparisons of each range, and total is their sum.
-	compared map[int]int
-	total    int
+	// compared counts the comparisons of each range, and totalCompared is their sum.
+	compared      map[int]int
+	totalCompared int
 }
 
 func newScheduleWorld(groups, ranges int) *scheduleWorld {
@@ -59,7 +59,7 @@ func (w *scheduleWorld) lead(d time.Duration) {
 			continue
 		}
 		savedAt = w.now
-		passes := s.unsaved(w.state)
+		passes := s.unsavedPasses(w.state)
 		for _, p := range passes {
 			record := &w.state.Comparisons[p.Group-1]
 			record.Pass = p
@@ -67,14 +67,14 @@ func (w *scheduleWorld) lead(d time.Duration) {
 				record.Verified = p.Began
 			}
 		}
-		s.saved(passes)
+		s.markSaved(passes)
 	}
 }
 
 func (w *scheduleWorld) compare(r *scheduledRange) {
 	number, _ := strconv.Atoi(r.from)
 	w.compared[number]++
-	w.total++
+	w.totalCompared++
 	r.result = &flotillav1.CompareRangeResponse{Bytes: rangeBytes, Verdicts: verdicts{{Kind: flotillav1.ReplicaVerdict_EQUAL}}}
 	if w.missesReplica(number) {
 		r.result.Verdicts = append(r.result.Verdicts, new(flotillav1.ReplicaVerdict))
@@ -84,7 +84,7 @@ func (w *scheduleWorld) compare(r *scheduledRange) {
 	}
 }
 
-func (w *scheduleWorld) verified() bool { return w.state.OldestComparison().Verified != 0 }
+func (w *scheduleWorld) isVerified() bool { return w.state.OldestComparison().Verified != 0 }
 
 func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 	for _, estimate := range []int64{100 << 30, 10 << 30, 0} {
@@ -92,14 +92,14 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 		w.estimate = estimate
 		w.missesReplica = func(int) bool { return w.now.UTC().Hour() == 3 }
 		w.lead(aDay)
-		if w.total > w.ranges/2 {
-			t.Errorf("estimate %d: %d ranges on the first day", estimate, w.total)
+		if w.totalCompared > w.ranges/2 {
+			t.Errorf("estimate %d: %d ranges on the first day", estimate, w.totalCompared)
 		}
 		for range 4 {
 			w.lead(aDay)
 		}
-		if !w.verified() || len(w.compared) != w.ranges || w.total > 2*w.ranges {
-			t.Errorf("estimate %d: %d comparisons of %d ranges in 5 days, %+v", estimate, w.total, len(w.compared), w.state.Comparisons)
+		if !w.isVerified() || len(w.compared) != w.ranges || w.totalCompared > 2*w.ranges {
+			t.Errorf("estimate %d: %d comparisons of %d ranges in 5 days, %+v", estimate, w.totalCompared, len(w.compared), w.state.Comparisons)
 		}
 	}
 }
@@ -107,14 +107,14 @@ func TestAPassOver100GiBSurvivesDailyRestarts(t *testing.T) {
 func TestIdleGroupsAreComparedOnceInAPeriod(t *testing.T) {
 	w := newScheduleWorld(500, 1)
 	w.lead(time.Minute)
-	if w.total > 60 {
-		t.Errorf("%d groups wake in a minute", w.total)
+	if w.totalCompared > 60 {
+		t.Errorf("%d groups were compared in the first minute, want at most 60", w.totalCompared)
 	}
 	for range 13 {
 		w.lead(aDay)
 	}
-	if w.total != 1000 {
-		t.Errorf("%d comparisons in two periods, want 1000", w.total)
+	if w.totalCompared != 1000 {
+		t.Errorf("%d comparisons in two periods, want 1000", w.totalCompared)
 	}
 }
 
@@ -122,8 +122,8 @@ func TestAMissedReplicaIsNotVerifiedAndHidesNothing(t *testing.T) {
 	w := newScheduleWorld(1, 10)
 	w.missesReplica = func(number int) bool { return number == 4 }
 	w.lead(aWeek)
-	if w.verified() || w.compared[9] == 0 || w.compared[9] > 2 {
-		t.Errorf("verified: %v, compared: %v", w.verified(), w.compared)
+	if w.isVerified() || w.compared[9] == 0 || w.compared[9] > 2 {
+		t.Errorf("got verified = %v and these comparisons of each range: %v; want false, and the last range compared once or twice", w.isVerified(), w.compared)
 	}
 	w = newScheduleWorld(1, 1)
 	returnsAt := w.now.Add(aDay)
@@ -138,8 +138,8 @@ func TestATimeInTheFutureStopsNoComparison(t *testing.T) {
 	w := newScheduleWorld(1, 3)
 	w.state.Comparisons[0].Verified = w.now.Add(365 * aDay).UnixMilli()
 	w.lead(aWeek / 2)
-	if w.total != 3 {
-		t.Errorf("compared: %v", w.compared)
+	if w.totalCompared != 3 {
+		t.Errorf("got these comparisons of each range: %v, want 3 in all", w.compared)
 	}
 }
 
@@ -196,9 +196,9 @@ func TestTheOldestCheckCounts(t *testing.T) {
 		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 1, LeaderNode: 1}}}
 		leader := &flotillav1.NodeReport{Checks: &flotillav1.NodeChecks{FilesAgeMs: proto.Int64(age.Milliseconds())},
 			RecordedChecks: &flotillav1.RecordedChecks{Summary: new(flotillav1.Verification), ComparedMs: now, SinceMs: 1, NowMs: now}}
-		addVerification(s, m, []report{{1, leader}, {node: 2}})
+		addVerification(s, m, []nodeResponse{{1, leader}, {node: 2}})
 		if v := s.Verification; v.VerifiedMs != now-age.Milliseconds() || strings.Contains(fmt.Sprint(s.Warnings), "files of node 1") != overdue {
-			t.Errorf("files read %v ago: %v", age, s)
+			t.Errorf("with files that were read %v ago, the status is %v; want that time, and a warning only if it is overdue", age, s)
 		}
 	}
 }
@@ -209,7 +209,7 @@ func TestParseVerifyEvery(t *testing.T) {
 		"": refused, "0": refused, "0d": refused, "7": refused, "-1d": refused, "d": refused, "1d1": refused, "1us": refused, "9999999999d": refused} {
 		got, err := parseSetting(&flotillav1.SetSettingRequest{Name: "verify-every", Value: value})
 		if (err != nil) != (want == refused) || err == nil && got.Number != uint64(want.Milliseconds()) {
-			t.Errorf("%q: %d ms, %v", value, got.Number, err)
+			t.Errorf("parsing %q returned the wrong result: %d ms, %v", value, got.Number, err)
 		}
 	}
 }

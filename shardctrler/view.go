@@ -52,25 +52,25 @@ func (c *Controller) newMachine() *Machine {
 	return m
 }
 
-// leading identifies one leadership of the config group. If two values are equal, the node was the leader for the
-// whole time between them.
-type leading struct {
+// configLeadership identifies one leadership of the config group. If two values are equal, the node was the leader for
+// the whole time between them.
+type configLeadership struct {
 	host    Host
 	machine *Machine
 	term    raft.Term
 }
 
-// leads reports whether this node leads the config group.
-func (c *Controller) leads() (leading, bool) {
+// currentLeadership returns this node's leadership of the config group, or false if the node does not lead that group.
+func (c *Controller) currentLeadership() (configLeadership, bool) {
 	id, host, machine := c.parts()
 	if host == nil || machine == nil || machine.halted.Load() {
-		return leading{}, false
+		return configLeadership{}, false
 	}
 	leader, term, known := host.Leader(raft.ConfigGroup)
-	return leading{host, machine, term}, known && leader.Node == id.Node
+	return configLeadership{host, machine, term}, known && leader.Node == id.Node
 }
 
-// local implements view. It returns this node's replica of the config group, and whether it is up to date.
+// local implements nodeView. It returns this node's replica of the config group, and whether it is up to date.
 func (c *Controller) local() (*Machine, bool) {
 	c.mu.Lock()
 	host, machine, unconfirmed := c.host, c.machine, c.unconfirmed
@@ -82,7 +82,7 @@ func (c *Controller) local() (*Machine, bool) {
 	return machine, ok && st.Leader.Node != 0 && st.CaughtUp
 }
 
-// addrs implements view. It lists the addresses from gossip before the one in the map.
+// addrs implements nodeView. It lists the addresses from gossip before the one in the map.
 func (c *Controller) addrs(node raft.NodeID) []string {
 	id := c.identity()
 	var addrs []string
@@ -99,7 +99,7 @@ func (c *Controller) addrs(node raft.NodeID) []string {
 	return addrs
 }
 
-// peerAddrs implements view. Until the node has an identity, it includes the nodes of any cluster.
+// peerAddrs implements nodeView. Until the node has an identity, it includes the nodes of any cluster.
 func (c *Controller) peerAddrs() []string {
 	id := c.identity()
 	var addrs []string
@@ -138,33 +138,34 @@ func (c *Controller) noMap() error {
 	return errNoMap
 }
 
-// noCluster returns why this node has no cluster: there is none, or the node cannot know that.
+// noCluster returns why this node has no cluster: either no cluster exists yet, or the node cannot reach its join
+// addresses to find out.
 func (c *Controller) noCluster() error {
 	if c.options.Silent != nil {
 		if silent := c.options.Silent(); len(silent) > 0 {
-			return &aloneError{silent}
+			return &isolatedError{silent}
 		}
 	}
 	return topology.ErrNotInitialised
 }
 
-// aloneError means that a node has no cluster and cannot reach its join addresses. A cluster may well exist.
-type aloneError struct{ silent []string }
+// isolatedError means that a node has no cluster and cannot reach its join addresses. A cluster may well exist.
+type isolatedError struct{ silentAddrs []string }
 
-// aloneText is the prefix of an aloneError's text in all releases.
-const aloneText = "this node belongs to no cluster yet"
+// isolatedText is the prefix of an isolatedError's text in all releases.
+const isolatedText = "this node belongs to no cluster yet"
 
-func (e *aloneError) Error() string {
+func (e *isolatedError) Error() string {
 	return fmt.Sprintf("%s, and no node answers at %s (--join): start the nodes there, or correct the addresses. "+
-		"If the cluster exists, do not run init, which would create a second one", aloneText, strings.Join(e.silent, ", "))
+		"If the cluster exists, do not run init, which would create a second one", isolatedText, strings.Join(e.silentAddrs, ", "))
 }
 
 // Is makes the error match ErrNotInitialised.
-func (e *aloneError) Is(target error) bool { return target == topology.ErrNotInitialised }
+func (e *isolatedError) Is(target error) bool { return target == topology.ErrNotInitialised }
 
 // SaysNoCluster reports whether a node refused a call with this message because it belongs to no cluster.
 func SaysNoCluster(message string) bool {
-	return strings.Contains(message, topology.ErrNotInitialised.Error()) || strings.Contains(message, aloneText)
+	return strings.Contains(message, topology.ErrNotInitialised.Error()) || strings.Contains(message, isolatedText)
 }
 
 // News returns a channel that is closed when the identity, the peers or a leader may
@@ -178,8 +179,8 @@ func (c *Controller) PeersChanged() { c.changed.fire() }
 // own replica or from a hint. Node 0 means that there is no leader.
 func (c *Controller) LeaderChanged(group raft.GroupID, node raft.NodeID) {
 	c.mu.Lock()
-	if _, known := c.hints[group]; known || len(c.hints) < hintsMax {
-		c.hints[group] = node
+	if _, known := c.leaderHints[group]; known || len(c.leaderHints) < hintsMax {
+		c.leaderHints[group] = node
 	}
 	c.mu.Unlock()
 	c.changed.fire()
@@ -194,9 +195,9 @@ func (c *Controller) takeHints(s *topology.State) []LeaderHint {
 	defer c.mu.Unlock()
 	var hints []LeaderHint
 	take := func(group raft.GroupID) {
-		if node := c.hints[group]; node != 0 {
+		if node := c.leaderHints[group]; node != 0 {
 			hints = append(hints, LeaderHint{group, node})
-			delete(c.hints, group)
+			delete(c.leaderHints, group)
 		}
 	}
 	for _, o := range s.Operations {
@@ -214,8 +215,8 @@ func (c *Controller) takeHints(s *topology.State) []LeaderHint {
 func (c *Controller) setRefusal(refusal string) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	isNew := c.refusal != refusal
-	c.refusal = refusal
+	isNew := c.ownRefusal != refusal
+	c.ownRefusal = refusal
 	return isNew
 }
 

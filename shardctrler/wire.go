@@ -55,8 +55,8 @@ func configToWire(c topology.Config) *flotillav1.Config {
 	return w
 }
 
-func eventToWire(e topology.Event, name nodeNamer) *flotillav1.Event {
-	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: name.ofSubject(e.Subject), Reason: strings.ToValidUTF8(name.annotate(e.Reason), "?"),
+func eventToWire(e topology.Event, namer nodeNamer) *flotillav1.Event {
+	return &flotillav1.Event{Id: uint64(e.ID), Time: topology.TimeText(e.Time), Kind: e.Kind, Subject: e.Subject, Name: namer.subjectName(e.Subject), Reason: strings.ToValidUTF8(namer.annotate(e.Reason), "?"),
 		Operation: uint64(e.Operation), Decision: uint64(e.Decision), User: e.User}
 }
 
@@ -117,8 +117,8 @@ func codeOf(err error) codes.Code {
 	return codes.Unavailable
 }
 
-// movesToWire combines the moves of a state with the reports about them.
-func movesToWire(s *topology.State, reports []report, activeOnly bool) []*flotillav1.Move {
+// movesToWire converts the moves of a state, and adds the progress that the nodes have reported for them.
+func movesToWire(s *topology.State, reports []nodeResponse, activeOnly bool) []*flotillav1.Move {
 	reported := make(map[topology.OperationID]*flotillav1.MoveReport)
 	for _, r := range reports {
 		for _, m := range r.report.GetMoves() {

@@ -50,7 +50,7 @@ func commandMutants() []*mutant {
 		{
 			name:    "waits-of-former-leaders",
 			breaks:  "status shows only the transactions that wait at the current leaders",
-			changes: in("shardctrler/status.go", "if leads(r.node, groups, w.Group) {", "if true {"),
+			changes: in("shardctrler/status.go", "if isLeaderOf(r.node, groups, w.Group) {", "if true {"),
 			killers: by("./shardctrler", "TestTxnWaitsComeFromPresentLeaders"),
 		},
 		{

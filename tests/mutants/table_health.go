@@ -18,7 +18,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "zones-never-settle",
 			breaks:  "a weak zone is repaired although a node has no zone",
-			changes: in("shardctrler/internal/topology/plan_zones.go", "urgent := !p.zoning.waits &&", "urgent := false &&"),
+			changes: in("shardctrler/internal/topology/plan_zones.go", "urgent := !p.zoning.repairsWait &&", "urgent := false &&"),
 			killers: by("./shardctrler/internal/topology", "TestWeakZonesAreRepairedIfANodeIsForgotten"),
 		},
 		{
@@ -54,7 +54,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "planner-ignores-millicores",
 			breaks:  "half a core counts as half",
-			changes: in("shardctrler/internal/topology/layout.go", "if seen.Millicores > 0 {", "if false {"),
+			changes: in("shardctrler/internal/topology/layout.go", "if observed.Millicores > 0 {", "if false {"),
 			killers: by("./shardctrler/internal/topology", "TestHalfACoreCountsAsHalf"),
 		},
 		{
@@ -72,7 +72,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "repeated-copy-is-progress",
 			breaks:  "a copy that keeps failing makes no progress",
-			changes: in("shardctrler/copymeter.go", "a.restarts == 1 && c.received > before", "c.received > before"),
+			changes: in("shardctrler/copymeter.go", "a.restarts == 1 && c.received > receivedBefore", "c.received > receivedBefore"),
 			killers: by("./shardctrler", "TestACopyThatKeepsFailingMakesNoProgress"),
 		},
 		{

@@ -84,7 +84,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "first-groups-do-not-wait",
 			breaks:  "a new cluster waits for the nodes that it knows, before it places its groups",
-			changes: in("shardctrler/reconciler_loop.go", "now.Sub(l.foundedAt) < firstNodesMax", "false"),
+			changes: in("shardctrler/reconciler_loop.go", "now.Sub(l.foundedAt) < firstNodesWaitMax", "false"),
 			killers: by("./node/flotillatest", "TestTheFirstGroupsAreSpread"),
 		},
 	}

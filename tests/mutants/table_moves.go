@@ -265,7 +265,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "decision-without-what-was-seen",
 			breaks:  "a recorded decision gives the same result when it is repeated",
-			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.needed(planned))", "packScene(s, Observed{})"),
+			changes: in("shardctrler/internal/topology/decision.go", "packScene(s, o.withoutUnusedLoads(planned))", "packScene(s, Observed{})"),
 			killers: byRapid(topology, "TestPlansInAnyHistory"),
 		},
 		{
@@ -305,7 +305,7 @@ func moveMutants() []*mutant {
 			name:   "silent-learner-given-up",
 			breaks: "a copy survives a period in which its node is silent",
 			changes: in("shardctrler/internal/topology/plan_replicas.go",
-				"p.keeps(m.Node) && canStall", "false && canStall"),
+				"p.keepsReplicas(m.Node) && canStall", "false && canStall"),
 			killers: by("./shardctrler/internal/topology", "TestACopyOutlastsASilenceOfItsNode"),
 		},
 		{
@@ -326,7 +326,7 @@ func moveMutants() []*mutant {
 			name:   "silent-zone-lets-the-config-group-grow",
 			breaks: "a short silence does not give one zone the majority",
 			changes: in("shardctrler/internal/topology/plan_zones.go",
-				"if p.keeps(n.ID) {", "if p.isLive(n.ID) {"),
+				"if p.keepsReplicas(n.ID) {", "if p.isLive(n.ID) {"),
 			killers: by("./shardctrler/internal/topology", "TestTheConfigGroupSurvivesAnyZoneWithThreeVoters"),
 		},
 		{

@@ -12,7 +12,7 @@ func nameMutants() []*mutant {
 		{
 			name:    "founders-wait-for-each-other",
 			breaks:  "if two nodes want to create a cluster, only one does",
-			changes: in("shardctrler/founding.go", "if askerID < c.self {", "if false {"),
+			changes: in("shardctrler/founding.go", "if askerID < c.ownID {", "if false {"),
 			killers: by("./shardctrler", "TestOneFounder"),
 		},
 		{

@@ -19,7 +19,7 @@ func probationMutants() []*mutant {
 		{
 			name:    "leads-on-probation",
 			breaks:  "a node on probation leads nothing that another node can lead",
-			changes: in(topology+"/plan_probation.go", "return to, ok && p.trusts(to)", "return to, ok && false"),
+			changes: in(topology+"/plan_probation.go", "return to, ok && p.isTrusted(to)", "return to, ok && false"),
 			killers: by("./"+topology, "TestProbationMovesLeadersButNoData"),
 		},
 		{
