@@ -15,7 +15,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "answered-program-waits",
 			breaks:  "a retried program gets its recorded response, even if its keys are locked",
-			changes: in("shardkv/internal/machine/program_batch.go", "		case !sh.sessions.answered(p.Session):\n", "		case true:\n"),
+			changes: in("shardkv/internal/machine/program_batch.go", "		case !sh.sessions.wasAnswered(p.Session):\n", "		case true:\n"),
 			killers: by(machine, "TestAProgramIsAnsweredOnce"),
 		},
 		{
@@ -87,7 +87,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "increment-of-a-hash",
 			breaks:  "operations on strings refuse other values",
-			changes: in("shardkv/internal/machine/effects.go", "large := x.stringHead(&old); exists && old.Type != 0 && !large {", "large := x.stringHead(&old); false && large {"),
+			changes: in("shardkv/internal/machine/effects.go", "isLarge := x.stringHead(&old); exists && old.Type != 0 && !isLarge {", "isLarge := x.stringHead(&old); false && isLarge {"),
 			killers: by(machine, "TestOtherTypes"),
 		},
 		{
@@ -99,7 +99,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "pieces-of-two-leaders",
 			breaks:  "a new leader does not continue the command of the old one",
-			changes: in("shardkv/internal/machine/pieces.go", "(m.pieces.term != m.term || m.pieces.due() <= m.state.Time)", "m.pieces.due() <= m.state.Time"),
+			changes: in("shardkv/internal/machine/pieces.go", "(m.pieces.term != m.term || m.pieces.dropTime() <= m.state.Time)", "m.pieces.dropTime() <= m.state.Time"),
 			killers: by(machine, "TestPiecesOfACommandThatNeverComes"),
 		},
 		{

@@ -61,13 +61,13 @@ func clientMutants() []*mutant {
 		{
 			name:    "flushdb-clears-other-receipts",
 			breaks:  "clearing a database keeps the receipts of other databases",
-			changes: in("shardkv/internal/machine/effects.go", "if x.fromLevel3 {", "if false {"),
+			changes: in("shardkv/internal/machine/effects.go", "if x.atLeastLevel3 {", "if false {"),
 			killers: by(node, "TestOnce"),
 		},
 		{
 			name:    "receipts-outlive-flushdb",
 			breaks:  "clearing a database clears its receipts",
-			changes: in("shardkv/internal/machine/effects.go", " || x.fromLevel3 && r.Type == typeReceipt", ""),
+			changes: in("shardkv/internal/machine/effects.go", " || x.atLeastLevel3 && r.Type == typeReceipt", ""),
 			killers: by(node, "TestOnce"),
 		},
 	}

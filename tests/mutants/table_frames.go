@@ -83,13 +83,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-applied-twice",
 			breaks:  "a frame takes effect at most once",
-			changes: in(machine+"frame.go", "return a, m.record(b, s, n, a)", "return a, nil"),
+			changes: in(machine+"frame.go", "return a, m.recordAnswer(b, s, n, a)", "return a, nil"),
 			killers: seeds("TestSeeds", "200"),
 		},
 		{
 			name:    "frame-reads-a-locked-key",
 			breaks:  "a read returns no value that a decided transaction has replaced",
-			changes: in(machine+"frame_read.go", "\tif !unlocked {", "\tif !unlocked && false {"),
+			changes: in(machine+"frame_read.go", "\tif !hasNoLocks {", "\tif !hasNoLocks && false {"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{

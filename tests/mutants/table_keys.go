@@ -7,7 +7,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "retry-applied-anew",
 			breaks:  "a write takes effect once, however often it is retried",
-			changes: in("shardkv/internal/machine/exactly_once.go", "if kept, known := s.find(n.seq); known {", "if kept, known := s.find(n.seq); known && n.seq == 0 {"),
+			changes: in("shardkv/internal/machine/exactly_once.go", "if answerRef, isAnswered := s.find(n.seq); isAnswered {", "if answerRef, isAnswered := s.find(n.seq); isAnswered && n.seq == 0 {"),
 			killers: by(machine, "TestARetryIsAnsweredNotApplied"),
 		},
 		{
@@ -25,13 +25,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "refused-condition-not-recorded",
 			breaks:  "every response that depends on the state is recorded, including failed conditions",
-			changes: in("shardkv/internal/machine/apply_write.go", "\treturn a, m.record(b, sess, n, recorded)\n", "\tif len(a.Results) == 0 || a.Results[0].Status != StatusConditionFailed {\n\t\treturn a, m.record(b, sess, n, recorded)\n\t}\n\treturn a, nil\n"),
+			changes: in("shardkv/internal/machine/apply_write.go", "\treturn a, m.recordAnswer(b, sess, n, recorded)\n", "\tif len(a.Results) == 0 || a.Results[0].Status != StatusConditionFailed {\n\t\treturn a, m.recordAnswer(b, sess, n, recorded)\n\t}\n\treturn a, nil\n"),
 			killers: by(machine, "TestARefusalThatDependsOnTheStateIsRecorded"),
 		},
 		{
 			name:    "outcome-leaves-the-number-open",
 			breaks:  "a write that Outcome has reported as not applied is never applied later",
-			changes: in("shardkv/internal/machine/exactly_once.go", "\treturn a, m.record(b, s, n, a)\n", "\treturn a, nil\n"),
+			changes: in("shardkv/internal/machine/exactly_once.go", "\treturn a, m.recordAnswer(b, s, n, a)\n", "\treturn a, nil\n"),
 			killers: by(machine, "TestOutcomeClosesTheNumber"),
 		},
 		{
@@ -55,13 +55,13 @@ func keyMutants() []*mutant {
 		{
 			name:    "time-steps-back-too-early",
 			breaks:  "the group's time steps back only when no key is left that has expired by then",
-			changes: in("shardkv/internal/machine/time.go", "if ahead && m.nextExpiry > m.state.Time {", "if ahead {"),
+			changes: in("shardkv/internal/machine/time.go", "if isAhead && m.nextExpiry > m.state.Time {", "if isAhead {"),
 			killers: by(machine, "TestTimeStepsBackWhenNothingIsLeft"),
 		},
 		{
 			name:    "sessions-of-the-first-level-forgotten",
 			breaks:  "a session that ended at feature level 1 stays ended at level 2",
-			changes: in("shardkv/internal/machine/level.go", "m.endedByTime(sh, m.state.Time)", "m.save(sh)"),
+			changes: in("shardkv/internal/machine/level.go", "m.markEndedByTime(sh, m.state.Time)", "m.save(sh)"),
 			killers: by(machine, "TestAnEndedSessionStaysEnded"),
 		},
 		{
@@ -217,7 +217,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "lost-events-not-compacted",
 			breaks:  "a watcher is notified if it needs changes that the history no longer has",
-			changes: in("shardkv/internal/machine/history.go", "\tif lostEvents {\n\t\th.findBegins()\n\t}\n", ""),
+			changes: in("shardkv/internal/machine/history.go", "\tif lostEvents {\n\t\th.updateBeginVersions()\n\t}\n", ""),
 			killers: by(shardkv, "TestASlowWatchIsCompacted"),
 		},
 		{

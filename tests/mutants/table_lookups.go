@@ -108,14 +108,14 @@ func lookupMutants() []*mutant {
 			name:   "set-reads-in-a-used-shard",
 			breaks: "a SET does not read the record that it replaces",
 			changes: in("shardkv/internal/machine/collection.go",
-				" || !x.target.paged.mayHave(key) {", " {"),
+				" || !x.target.paged.mayHavePages(key) {", " {"),
 			killers: by(machine, "TestASetReadsNothingInAUsedShard"),
 		},
 		{
 			name:   "scan-misses-new-pages",
 			breaks: "a key that gets pages during a scan is in the filter",
 			changes: in("shardkv/internal/machine/paged_keys.go",
-				"\tp.filter.add(key)\n\tp.next.add(key)\n", "\tp.filter.add(key)\n"),
+				"\tp.filter.add(key)\n\tp.nextFilter.add(key)\n", "\tp.filter.add(key)\n"),
 			killers: by(machine, "TestAScanFindsAllKeysWithPages"),
 		},
 		{
@@ -175,7 +175,7 @@ func lookupMutants() []*mutant {
 			name:   "basis-ignores-a-restart",
 			breaks: "a replica knows no writes from before its start",
 			changes: in("shardkv/internal/machine/restore.go",
-				"lastWrites{floor: applied}", "lastWrites{}"),
+				"lastWrites{lastUnknownChange: applied}", "lastWrites{}"),
 			killers: basis,
 		},
 		{

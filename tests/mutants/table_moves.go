@@ -91,7 +91,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "hand-off-taken-back",
 			breaks:  "a move cannot be cancelled after the handoff",
-			changes: in("shardkv/internal/machine/move_export.go", "\t\treturn refused(\"shard %d was handed to group %d: what was decided stands\", sh.ID, sh.Peer)", "\t\tm.endExport(b, sh, ShardOwned)"),
+			changes: in("shardkv/internal/machine/move_export.go", "\t\treturn refuseInvalid(\"shard %d was handed to group %d: what was decided stands\", sh.ID, sh.Peer)", "\t\tm.endExport(b, sh, ShardOwned)"),
 			killers: byRapid(machine, "TestAMoveDoesNotShow"),
 		},
 		{
@@ -139,7 +139,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "served-before-the-time-steps-back",
 			breaks:  "a moved key does not expire early because the target's clocks were ahead",
-			changes: in("shardkv/internal/machine/move_import.go", "if m.ahead() {", "if false {"),
+			changes: in("shardkv/internal/machine/move_import.go", "if m.isTimeAhead() {", "if false {"),
 			killers: by(machine, "TestAShardWaitsForTheTime"),
 		},
 		{
@@ -157,7 +157,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "served-whatever-the-digest",
 			breaks:  "a moved shard is served only if its digest equals that of the source",
-			changes: in("shardkv/internal/machine/move_import.go", "if imported.Digest != c.Digest {", "if false {"),
+			changes: in("shardkv/internal/machine/move_import.go", "if importState.Digest != c.Digest {", "if false {"),
 			killers: by(shardkv, "TestADamageThatPassesTheChecksumIsNotServed"),
 		},
 		{

@@ -19,7 +19,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "aborted-number-not-closed",
 			breaks:  "a sequence number that the home group has reported as aborted is closed, so that no write with it takes effect",
-			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closedAnswer(abortedMessage))", "	return &Answer{Verdict: VerdictAborted}, nil"),
+			changes: in("shardkv/internal/machine/txn.go", "	return &Answer{Verdict: VerdictAborted}, m.recordAnswer(b, s, n, closedAnswer(abortedMessage))", "	return &Answer{Verdict: VerdictAborted}, nil"),
 			killers: by(machine, "TestAnAbortedNumberStaysClosed"),
 		},
 		{
@@ -73,7 +73,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "unlocked-key-never-expires",
 			breaks:  "a key that was locked when it expired is removed afterwards",
-			changes: in("shardkv/internal/machine/txn_lock.go", "		if !unindexed {", "		if unindexed {"),
+			changes: in("shardkv/internal/machine/txn_lock.go", "		if !needsIndexEntry {", "		if needsIndexEntry {"),
 			killers: by(machine, "TestLockedKeysDoNotExpire"),
 		},
 		{

@@ -62,7 +62,7 @@ type Result struct {
 	Count   uint64
 	Pairs   []Pair
 	Next    []byte
-	// omitted is true if the value is too large to be recorded; see completeAnswer.
+	// omitted is true if the value is too large to be recorded. completeAnswer reads it again for a retry.
 	omitted bool
 }
 
@@ -112,7 +112,7 @@ func (a *Answer) encode(e *encoder, head answerHead) {
 	e.uint(head.writes)
 	e.uint(head.seq)
 	e.uint(head.lowest)
-	e.byte(flag(a.Compared, answerCompared) | flag(a.Outcome == OutcomeNotApplied, answerClosed))
+	e.byte(bitIf(a.Compared, answerCompared) | bitIf(a.Outcome == OutcomeNotApplied, answerClosed))
 	if a.Outcome == OutcomeNotApplied {
 		e.bytes([]byte(a.Message))
 		return
@@ -129,7 +129,7 @@ func (r *Result) encode(e *encoder) {
 		value = nil
 	}
 	e.byte(byte(r.Status))
-	e.byte(flag(r.Existed, resultExisted) | flag(r.omitted, resultOmitted) | flag(r.Type != 0, resultTyped))
+	e.byte(bitIf(r.Existed, resultExisted) | bitIf(r.omitted, resultOmitted) | bitIf(r.Type != 0, resultTyped))
 	if r.Type != 0 {
 		e.byte(r.Type)
 	}

@@ -9,17 +9,17 @@ import (
 
 // applyWrite applies a write. If the write is a retry, it returns the recorded answer instead.
 func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
-	sh, refusal := m.serving(w.Shard)
+	sh, refusal := m.servedShard(w.Shard)
 	if refusal != nil {
 		return refusal, nil
 	}
-	if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
+	if sh.touchesLockedKey(w.Compares, w.Ops, w.Otherwise) && !sh.sessions.wasAnswered(w.Session) {
 		return refuseLocked(sh), nil
 	}
-	if m.ahead() && m.expiresAhead(w.Ops, w.Otherwise) && !sh.sessions.answered(w.Session) {
-		return refuseAhead(), nil
+	if m.isTimeAhead() && m.wouldExpireEarly(w.Ops, w.Otherwise) && !sh.sessions.wasAnswered(w.Session) {
+		return refuseTimeAhead(), nil
 	}
-	if sh.tracked() && !sh.sessions.answered(w.Session) {
+	if sh.isTracked() && !sh.sessions.wasAnswered(w.Session) {
 		if busy, err := m.clearsTooMuch(b, w, sh); busy || err != nil {
 			return Refuse(CodeBusy, fmt.Sprintf("shard %d moves: clear it in smaller parts, or later", sh.ID)), err
 		}
@@ -32,8 +32,8 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 	}
 	// A write must not acknowledge its own sequence number, or its answer would be discarded after a restart. The
 	// server refuses such writes, but applying one must not fail.
-	n := number{shard: sh, id: w.Session.ID, seq: w.Session.Seq, lowest: min(w.Session.Lowest, w.Session.Seq)}
-	sess, a, err := m.open(b, n)
+	n := writeNumber{shard: sh, id: w.Session.ID, seq: w.Session.Seq, lowest: min(w.Session.Lowest, w.Session.Seq)}
+	sess, a, err := m.openSession(b, n)
 	if sess == nil && err == nil && a.Replayed {
 		return m.completeAnswer(b, w, sh, a)
 	}
@@ -50,18 +50,18 @@ func (m *Machine) applyWrite(b *statestore.Batch, w *Write) (*Answer, error) {
 		// Close the sequence number, so that a retry of the refused write cannot take effect.
 		recorded = closedAnswer(a.Message)
 	}
-	return a, m.record(b, sess, n, recorded)
+	return a, m.recordAnswer(b, sess, n, recorded)
 }
 
 // clearsTooMuch reports whether one of the branches clears more keys than a move can keep up
 // with.
 func (m *Machine) clearsTooMuch(b *statestore.Batch, w *Write, sh *Shard) (bool, error) {
-	x := m.scratch.effectsOn(b, sh, m.state.Time, m)
-	busy, err := x.clearsTooMuch(w.Ops)
+	shardEffects := m.scratch.effectsOn(b, sh, m.state.Time, m)
+	busy, err := shardEffects.clearsTooMuch(w.Ops)
 	if busy || err != nil {
 		return busy, err
 	}
-	return x.clearsTooMuch(w.Otherwise)
+	return shardEffects.clearsTooMuch(w.Otherwise)
 }
 
 // applyPlain applies a write that has no sequence number. The shard's write count is normally persisted with the
@@ -82,7 +82,7 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	}
 	x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 	x.keepUnsplit = w.keepUnsplit
-	defer func() { m.scratch.spent += x.bytesRead }()
+	defer func() { m.scratch.workBytes += x.bytesRead }()
 	compared := true
 	for _, c := range w.Compares {
 		holds, _, err := x.holds(c)
@@ -113,10 +113,10 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 		m.save(sh)
 	}
 	for i := range a.Results {
-		m.scratch.spent += a.Results[i].size()
+		m.scratch.workBytes += a.Results[i].size()
 	}
-	if x.soonest != 0 {
-		sh.noteExpiry(x.soonest)
+	if x.earliestExpiry != 0 {
+		sh.noteExpiry(x.earliestExpiry)
 		m.noteDue(sh)
 	}
 	return a, err

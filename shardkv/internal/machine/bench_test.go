@@ -27,12 +27,12 @@ func BenchmarkApply(b *testing.B) {
 		b.Run(name, func(b *testing.B) {
 			r := newPebbleRig(b)
 			r.assignShards(b, epoch, 1)
-			const entrySize = 64
+			const commandsPerEntry = 64
 			b.ReportAllocs()
-			for i := 0; i < b.N; i += entrySize {
+			for i := 0; i < b.N; i += commandsPerEntry {
 				b.StopTimer()
 				e := entry{stamp: epoch}
-				for j := range entrySize {
+				for j := range commandsPerEntry {
 					e.commands = append(e.commands, EncodeCommand(newWrite(i+j)))
 				}
 				b.StartTimer()
@@ -53,19 +53,19 @@ func BenchmarkApplyPut(b *testing.B) {
 }
 
 func benchmarkApplyPut(b *testing.B, r *rig) {
-	const shards, clients, entrySize, batch = 64, 256, 64, 4
+	const shards, clients, commandsPerEntry, entriesPerBatch = 64, 256, 64, 4
 	r.assignShards(b, epoch, shards)
 	puts := newPutSource(shards, clients)
-	entries := make([]entry, batch)
+	entries := make([]entry, entriesPerBatch)
 	b.ReportAllocs()
 	b.ResetTimer()
 	cpuBefore := processorTime(b)
-	for i := 0; i < b.N; i += entrySize * batch {
+	for i := 0; i < b.N; i += commandsPerEntry * entriesPerBatch {
 		puts.arena.b = puts.arena.b[:0]
 		for e := range entries {
 			entries[e].stamp = epoch + int64(i)/1000
 			entries[e].commands = entries[e].commands[:0]
-			for range entrySize {
+			for range commandsPerEntry {
 				entries[e].commands = append(entries[e].commands, puts.next())
 			}
 		}
@@ -153,7 +153,7 @@ func BenchmarkTransaction(b *testing.B) {
 }
 
 func benchmarkTransaction(b *testing.B, asTransaction bool) {
-	const entrySize = 64
+	const commandsPerEntry = 64
 	r := newPebbleRig(b)
 	r.assignShards(b, epoch, 2)
 	r.raiseToHighestLevel(b, epoch)
@@ -161,16 +161,16 @@ func benchmarkTransaction(b *testing.B, asTransaction bool) {
 	b.ReportAllocs()
 	b.ResetTimer()
 	cpuBefore := processorTime(b)
-	for i := 0; i < b.N; i += entrySize {
+	for i := 0; i < b.N; i += commandsPerEntry {
 		entries := make([]entry, 4)
 		for e := range entries {
 			entries[e].stamp = epoch
 		}
 		add := func(e int, c Command) { entries[e].commands = append(entries[e].commands, EncodeCommand(c)) }
 		var homes []TxnNumber
-		for j := range entrySize {
+		for j := range commandsPerEntry {
 			seq := uint64(i + j + 1)
-			s := Session{ID: SessionID{Client: 1 + seq%entrySize, Birth: epoch}, Seq: seq, Lowest: seq}
+			s := Session{ID: SessionID{Client: 1 + seq%commandsPerEntry, Birth: epoch}, Seq: seq, Lowest: seq}
 			key := binary.BigEndian.AppendUint64(make([]byte, 0, 16), seq*7919%1_000_000)
 			ops := []Op{{Kind: OpPut, Key: key, Value: value}}
 			if !asTransaction {

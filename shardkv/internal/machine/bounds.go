@@ -10,10 +10,10 @@ import (
 // These constants are used to estimate the cost of a request. The estimate is checked against the limits before the
 // first operation runs, and must be the same at every replica.
 const (
-	// clearWork is the cost of a range deletion to all later readers, expressed in bytes.
-	clearWork = 64 << 10
-	// appendWork is the number of bytes that an append to a large string reads and writes besides the new data.
-	appendWork = 16 << 10
+	// clearWorkBytes is the cost of a range deletion to all later readers, expressed in bytes.
+	clearWorkBytes = 64 << 10
+	// appendWorkBytes is the number of bytes that an append to a large string reads and writes besides the new data.
+	appendWorkBytes = 16 << 10
 	// intBytes is the length of the longest integer that OpIncr writes.
 	intBytes = 20
 )
@@ -23,20 +23,21 @@ type budget struct {
 	view *shardView
 	// sizes has an upper bound on the size of each key's value after the operations added so far.
 	sizes map[string]int
-	// large is the set of keys that hold large strings after those operations. It is nil until one is found.
-	large map[string]bool
+	// largeKeys is the set of keys that hold large strings after those operations. It is nil until one is found.
+	largeKeys map[string]bool
 	// workBytes is an upper bound on the bytes read and written so far, and answerBytes on the size of the results.
 	workBytes   int
 	answerBytes int
-	// writtenBytesBytes is an upper bound on the bytes written so far.
+	// writtenBytes is an upper bound on the bytes written so far.
 	writtenBytes int
-	// removes is true if an operation may have removed keys, which makes the result of a later scan unpredictable.
-	removes bool
+	// mayHaveRemovedKeys is true if an operation may have removed keys, which makes the result of a later scan
+	// unpredictable.
+	mayHaveRemovedKeys bool
 }
 
-// resultHead returns the overhead that the budget charges for each recorded result, in addition to its value. It
-// matters because a recorded answer must fit into a log entry when its shard moves.
-func (m *Machine) resultHead() int {
+// resultOverheadBytes returns the overhead that the budget charges for each recorded result, in addition to its value.
+// It matters because a recorded answer must fit into a log entry when its shard moves.
+func (m *Machine) resultOverheadBytes() int {
 	if m.state.Level < protocol.Level3 {
 		return 0
 	}
@@ -48,7 +49,7 @@ func (v *shardView) checkBudget(ops []Op) (string, error) {
 	if !needsBudget(ops) {
 		return "", nil
 	}
-	b := budget{view: v, sizes: make(map[string]int), workBytes: v.bytesRead, answerBytes: v.resultHead * len(ops)}
+	b := budget{view: v, sizes: make(map[string]int), workBytes: v.bytesRead, answerBytes: v.resultOverheadBytes * len(ops)}
 	return b.addAll(ops)
 }
 
@@ -83,19 +84,19 @@ func needsBudget(ops []Op) bool {
 		return false
 	}
 	for i := range ops {
-		if !ops[i].blind() {
+		if !ops[i].isBlindWrite() {
 			return true
 		}
 	}
 	return false
 }
 
-// blind reports whether the operation runs without reading what is stored.
-func (o *Op) blind() bool {
+// isBlindWrite reports whether the operation runs without reading what is stored.
+func (o *Op) isBlindWrite() bool {
 	return o.Kind == OpPut && o.Condition == putAlways && !o.KeepTTL && !o.Previous
 }
 
-// size is the largest size that the key's value can have now.
+// size returns the largest size that the key's value can have now.
 func (b *budget) size(key []byte) (int, error) {
 	if n, known := b.sizes[string(key)]; known {
 		return n, nil
@@ -106,21 +107,21 @@ func (b *budget) size(key []byte) (int, error) {
 	}
 	n := b.view.size(&r)
 	b.sizes[string(key)] = n
-	if _, large := b.view.stringHead(&r); large {
-		if b.large == nil {
-			b.large = make(map[string]bool)
+	if _, isLarge := b.view.stringHead(&r); isLarge {
+		if b.largeKeys == nil {
+			b.largeKeys = make(map[string]bool)
 		}
-		b.large[string(key)] = true
+		b.largeKeys[string(key)] = true
 	}
 	return n, nil
 }
 
 func (b *budget) add(o *Op) error {
-	b.removes = b.removes || o.ExpireAt != 0
+	b.mayHaveRemovedKeys = b.mayHaveRemovedKeys || o.ExpireAt != 0
 	switch {
 	case o.Kind == OpClear:
-		b.workBytes += clearWork
-		b.removes = true
+		b.workBytes += clearWorkBytes
+		b.mayHaveRemovedKeys = true
 		return nil
 	case o.Kind == OpScan:
 		b.workBytes += pageReadBytesMax
@@ -128,11 +129,11 @@ func (b *budget) add(o *Op) error {
 			return nil
 		}
 		return b.addPage(o.Span)
-	case o.blind():
+	case o.isBlindWrite():
 		b.workBytes += len(o.Value)
 		b.writtenBytes += len(o.Value)
 		b.sizes[string(o.Key)] = len(o.Value)
-		delete(b.large, string(o.Key))
+		delete(b.largeKeys, string(o.Key))
 		return nil
 	}
 	oldSize, err := b.size(o.Key)
@@ -141,11 +142,11 @@ func (b *budget) add(o *Op) error {
 	}
 	limit := b.view.stringMax(o.Key)
 	newSize := o.bytesWritten(oldSize, limit)
-	switch large := b.large[string(o.Key)]; {
-	case large && o.Kind == OpAppend:
-		b.workBytes += appendWork + 2*len(o.Value)
+	switch isLarge := b.largeKeys[string(o.Key)]; {
+	case isLarge && o.Kind == OpAppend:
+		b.workBytes += appendWorkBytes + 2*len(o.Value)
 		b.writtenBytes += len(o.Value)
-	case large && !o.returnsValue():
+	case isLarge && !o.returnsValue():
 		// The operation neither reads nor writes the string's pages.
 		b.workBytes += o.bytesWritten(0, limit)
 		b.writtenBytes += o.bytesWritten(0, limit)
@@ -153,13 +154,13 @@ func (b *budget) add(o *Op) error {
 		b.workBytes += oldSize + newSize
 		b.writtenBytes += newSize
 	}
-	b.removes = b.removes || o.Kind == OpDelete || o.Kind == OpExpire
+	b.mayHaveRemovedKeys = b.mayHaveRemovedKeys || o.Kind == OpDelete || o.Kind == OpExpire
 	if o.returnsValue() {
 		b.answerBytes += oldSize
 	}
 	b.sizes[string(o.Key)] = max(oldSize, newSize)
 	if o.Kind == OpPut || o.Kind == OpDelete {
-		delete(b.large, string(o.Key))
+		delete(b.largeKeys, string(o.Key))
 	}
 	return nil
 }
@@ -167,7 +168,7 @@ func (b *budget) add(o *Op) error {
 // addPage adds the cost of one page of a scan: the keys that are stored now, plus the bytes that earlier operations
 // write. If earlier operations may remove keys, the page is unpredictable, so the maximum page size is added.
 func (b *budget) addPage(s Span) error {
-	if b.removes {
+	if b.mayHaveRemovedKeys {
 		b.answerBytes += pageBytesMax
 		return nil
 	}
@@ -182,20 +183,20 @@ func (b *budget) addPage(s Span) error {
 	return nil
 }
 
-// bytesWritten returns an upper bound on the bytes that the operation writes. n is the size of the key's current value,
-// and limit is the maximum size of a string.
-func (o *Op) bytesWritten(n, limit int) int {
+// bytesWritten returns an upper bound on the bytes that the operation writes. oldSize is the size of the key's current
+// value, and stringBytesMax is the maximum size of a string.
+func (o *Op) bytesWritten(oldSize, stringBytesMax int) int {
 	switch o.Kind {
 	case OpPut:
 		return len(o.Value)
 	case OpAppend:
-		return min(n+len(o.Value), limit)
+		return min(oldSize+len(o.Value), stringBytesMax)
 	case OpIncr:
 		return intBytes
 	case OpExpire:
-		return n
+		return oldSize
 	case OpSplice:
-		return n + len(o.Value)
+		return oldSize + len(o.Value)
 	}
 	return 0
 }

@@ -10,9 +10,9 @@ import (
 
 // changeTracker records changes of shards that take part in a move.
 //
-// At the source it records a "touch" for each changed item, so that the target can copy the item again. It also tracks
-// how the copy's digest has changed since the DigestScan began. At the target it maintains the copy's digest and writes
-// tombstones for deleted keys, until the move is verified.
+// At the source it records a "touch" for each changed item (a key, an answer, a session or a span), so that the target
+// can copy the item again. It also tracks how the copy's digest has changed since the DigestScan began. At the target
+// it maintains the copy's digest and writes tombstones for deleted keys, until the move is verified.
 type changeTracker struct {
 	// index is the index of the entry that is being applied.
 	index raft.Index
@@ -27,14 +27,14 @@ func (t *changeTracker) beginEntry(index raft.Index) {
 	t.ordinal = 0
 }
 
-// tracked reports whether changes of the shard must be recorded.
-func (sh *Shard) tracked() bool { return sh.State == ShardExporting || sh.Unverified }
+// isTracked reports whether changes of the shard must be recorded.
+func (sh *Shard) isTracked() bool { return sh.State == ShardExporting || sh.Unverified }
 
 // runningDigest returns the digest to update with each change of the shard, or nil if there is none.
 func (sh *Shard) runningDigest() *CopyDigest {
 	switch {
 	case sh.Unverified:
-		return &sh.imported.Digest
+		return &sh.importState.Digest
 	case sh.export != nil && sh.export.scan != nil:
 		return &sh.export.delta
 	}
@@ -60,8 +60,8 @@ const positionBytes = 8 + 4
 
 // markImportDirty adds the record of an unverified import to the current batch, because its digest has changed.
 func (t *changeTracker) markImportDirty(sh *Shard) {
-	if sh.Unverified && !sh.imported.dirty {
-		sh.imported.dirty = true
+	if sh.Unverified && !sh.importState.dirty {
+		sh.importState.dirty = true
 		t.imports = append(t.imports, sh)
 	}
 }
@@ -121,12 +121,12 @@ func (t *changeTracker) noteDropped(b *statestore.Batch, sh *Shard, id SessionID
 	return nil
 }
 
-// clearsMax limits how many keys one request may clear while their shard moves, unless it
+// clearedKeysMax limits how many keys one request may clear while their shard moves, unless it
 // clears all keys.
-const clearsMax = 10_000
+const clearedKeysMax = 10_000
 
-// noteCleared records that a span is about to be cleared. stored lists the span's ranges in the store.
-func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, stored []storedRange) error {
+// noteCleared records that a span is about to be cleared. The slice ranges lists the span's ranges in the store.
+func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, ranges []storedRange) error {
 	var e encoder
 	s.encode(&e)
 	t.touch(b, sh, itemSpan, e.b)
@@ -140,11 +140,11 @@ func (t *changeTracker) noteCleared(b *statestore.Batch, sh *Shard, s Span, stor
 			sh.export.cleared = sh.export.scan != nil
 		}
 		if sh.Unverified {
-			sh.imported.cleared = true
+			sh.importState.cleared = true
 		}
 		return nil
 	}
-	for _, keyRange := range stored {
+	for _, keyRange := range ranges {
 		if d == nil {
 			break
 		}

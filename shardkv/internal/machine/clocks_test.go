@@ -43,13 +43,13 @@ func putWithTTL(key string, ttl int64) Op {
 func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 	for seed := range uint64(4) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		steady, restarted := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
-		const keys = 1500
-		fill := entry{stamp: epoch}
-		for i := range keys {
-			fill.commands = append(fill.commands, EncodeCommand(plain(shardmap.ShardID(i%2), putWithTTL(fmt.Sprint("k", i), 1+rng.Int64N(3*hour)))))
+		steadyRig, restartedRig := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
+		const keyCount = 1500
+		fillEntry := entry{stamp: epoch}
+		for i := range keyCount {
+			fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(shardmap.ShardID(i%2), putWithTTL(fmt.Sprint("k", i), 1+rng.Int64N(3*hour)))))
 		}
-		log := []entry{fill, newEntry(epoch+2*hour+rng.Int64N(expiryStep), TimeOnly{})}
+		log := []entry{fillEntry, newEntry(epoch+2*hour+rng.Int64N(expiryStep), TimeOnly{})}
 		for i := range 100 {
 			c := Command(TimeOnly{})
 			if rng.IntN(3) == 0 {
@@ -57,45 +57,45 @@ func TestTimeStepsBackWhenNothingIsLeft(t *testing.T) {
 			}
 			log = append(log, newEntry(epoch+int64(10*i), c))
 		}
-		gone, steps := make(map[string]bool), 0
+		isGone, stepsBack := make(map[string]bool), 0
 		var batch []entry
 		for i, e := range log {
-			before := steady.machine.state.Time
-			steady.apply(t, e)
-			if now := steady.machine.state.Time; now < before {
-				steps++
+			timeBefore := steadyRig.machine.state.Time
+			steadyRig.apply(t, e)
+			if now := steadyRig.machine.state.Time; now < timeBefore {
+				stepsBack++
 				if now != e.stamp {
 					t.Fatalf("seed %d: entry %d has stamp %d and sets the time to %d", seed, i, e.stamp, now)
 				}
 			}
-			if i > 0 && steady.changes > 10*(expiredPerIdleEntry+expiredPerWriteEntry) {
-				t.Fatalf("seed %d: entry %d makes %d changes", seed, i, steady.changes)
+			if i > 0 && steadyRig.changeCount > 10*(expiredPerIdleEntry+expiredPerWriteEntry) {
+				t.Fatalf("seed %d: entry %d makes %d changes to the store, which is too many for one entry", seed, i, steadyRig.changeCount)
 			}
-			seen := steady.visibleKeys(t)
-			for k := range keys {
+			isVisible := steadyRig.visibleKeys(t)
+			for k := range keyCount {
 				key := fmt.Sprint("k", k)
-				if seen[key] && gone[key] {
+				if isVisible[key] && isGone[key] {
 					t.Fatalf("seed %d: %s is back after entry %d", seed, key, i)
 				}
-				gone[key] = !seen[key]
+				isGone[key] = !isVisible[key]
 			}
 			batch = append(batch, e)
 			if rng.IntN(4) == 0 || i == len(log)-1 {
-				restarted.apply(t, batch...)
+				restartedRig.apply(t, batch...)
 				batch = nil
 				if rng.IntN(2) == 0 {
-					restarted.restart(t)
+					restartedRig.restart(t)
 				}
-				a, _ := steady.contents(t)
-				if b, _ := restarted.contents(t); a != b {
+				a, _ := steadyRig.contents(t)
+				if b, _ := restartedRig.contents(t); a != b {
 					t.Fatalf("seed %d: after entry %d the replicas differ", seed, i)
 				}
 			}
 		}
-		if steps != 1 || steady.machine.state.Time != log[len(log)-1].stamp {
-			t.Fatalf("seed %d: after %d steps the time is %d ms ahead", seed, steps, steady.machine.state.Time-log[len(log)-1].stamp)
+		if stepsBack != 1 || steadyRig.machine.state.Time != log[len(log)-1].stamp {
+			t.Fatalf("seed %d: the time stepped back %d times and is %d ms ahead, want once and 0 ms", seed, stepsBack, steadyRig.machine.state.Time-log[len(log)-1].stamp)
 		}
-		if keysLeft := len(steady.visibleKeys(t)); keysLeft < keys/10 {
+		if keysLeft := len(steadyRig.visibleKeys(t)); keysLeft < keyCount/10 {
 			t.Fatalf("seed %d: %d keys are left: too few for the test to mean anything", seed, keysLeft)
 		}
 	}
@@ -111,7 +111,7 @@ func (r *rig) visibleKeys(t fataler) map[string]bool {
 	}
 	defer view.Close()
 	state, err := ReadGroup(view)
-	for _, sh := range r.machine.order {
+	for _, sh := range r.machine.sortedShards {
 		err = errors.Join(err, EachKey(view, sh.ID, sh.Incarnation, state.Time, nil, nil, func(key []byte, _ Record) error {
 			keys[string(key)] = true
 			return nil
@@ -139,20 +139,20 @@ func TestSmallDifferencesOfClocksDoNotShow(t *testing.T) {
 // ahead. The write must be refused as BUSY until the time is corrected, or the key would be lost.
 func TestAnAbsoluteExpiryWaitsForTheTime(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	fill := entry{stamp: epoch}
+	fillEntry := entry{stamp: epoch}
 	for i := range 1000 {
-		fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), 1000))))
+		fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), 1000))))
 	}
 	appliedWrite := numbered(0, alice, 3, 1, Op{Kind: OpPut, Key: []byte("old"), Value: []byte("v"), ExpireAt: epoch + hour})
 	wantCode(t, r.applyOne(t, epoch, appliedWrite), CodeOK)
-	r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
+	r.apply(t, fillEntry, newEntry(epoch+2*hour, TimeOnly{}))
 	w := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("new"), Value: []byte("v"), ExpireAt: epoch + hour})
 	wantCode(t, r.applyOne(t, epoch, w), CodeBusy)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, putWithTTL("other", 1000))), CodeOK)
 	if a := r.applyOne(t, epoch, appliedWrite); a.Refused != CodeOK || !a.Replayed {
-		t.Errorf("a write that was applied got %s", show(a))
+		t.Errorf("the retry of an applied write got %s, want its recorded answer", show(a))
 	}
-	for r.machine.ahead() {
+	for r.machine.isTimeAhead() {
 		r.applyOne(t, epoch, TimeOnly{})
 	}
 	wantCode(t, r.applyOne(t, epoch, w), CodeOK)
@@ -165,17 +165,17 @@ func TestAnAbsoluteExpiryWaitsForTheTime(t *testing.T) {
 // survive.
 func TestASessionSurvivesWrongClocks(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	first := numbered(0, alice, 1, 1, incr("n", 1))
-	wantNumber(t, r.applyOne(t, epoch, first), 1, false)
+	firstWrite := numbered(0, alice, 1, 1, incr("n", 1))
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 1, false)
 	for i, stamp := range []int64{epoch + 2*hour, epoch, epoch - 5*hour, epoch + 100*hour, epoch} {
 		r.applyOne(t, stamp, TimeOnly{})
-		wantNumber(t, r.applyOne(t, stamp, first), 1, true)
+		wantNumber(t, r.applyOne(t, stamp, firstWrite), 1, true)
 		wantNumber(t, r.applyOne(t, stamp, numbered(0, alice, uint64(i+2), 1, incr("n", 1))), int64(i+2), false)
 		r.restart(t)
 	}
-	fast, slow := SessionID{Client: 1, Birth: epoch + 90_000}, SessionID{Client: 2, Birth: epoch - hour/2}
+	fastClient, slowClient := SessionID{Client: 1, Birth: epoch + 90_000}, SessionID{Client: 2, Birth: epoch - hour/2}
 	// Clients with wrong clocks must be able to start sessions too.
-	for _, id := range []SessionID{fast, slow} {
+	for _, id := range []SessionID{fastClient, slowClient} {
 		wantCode(t, r.applyOne(t, epoch, numbered(0, id, 1, 1, incr("n", 1))), CodeOK)
 	}
 }
@@ -185,7 +185,7 @@ func TestASessionSurvivesWrongClocks(t *testing.T) {
 // accepted.
 func TestAnEndedSessionStaysEnded(t *testing.T) {
 	w := numbered(0, alice, 1, 1, incr("n", 1))
-	begin := func(t *testing.T) *rig {
+	newRigWithSession := func(t *testing.T) *rig {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		wantNumber(t, r.applyOne(t, epoch, w), 1, false)
@@ -195,16 +195,16 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		target := newRig(t)
 		target.applyOne(t, epoch, &Birth{Generation: 1})
 		target.raiseToHighestLevel(t, epoch)
-		x := &migration{from: r, to: target, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
+		x := &migration{source: r, target: target, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
 		x.mustApplyStep(target, t, MoveBeginImport, nil)
 		x.mustApplyStep(r, t, MoveBeginExport, nil)
-		for !x.pull(t, 1<<20) {
+		for !x.copyPage(t, 1<<20) {
 		}
 		beforeHandOff()
 		x.handOver(t, 1<<20)
 		return target
 	}
-	for name, end := range map[string]func(*testing.T, *rig) *rig{
+	for name, endSession := range map[string]func(*testing.T, *rig) *rig{
 		"by the leader": func(t *testing.T, r *rig) *rig {
 			r.raiseToHighestLevel(t, epoch)
 			r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour})
@@ -236,7 +236,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		},
 		"before a hand-off at level 1 that level 2 takes back": func(t *testing.T, r *rig) *rig {
 			r.applyOne(t, epoch+hour, TimeOnly{})
-			x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
+			x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
 			x.mustApplyStep(r, t, MoveBeginExport, nil)
 			x.mustApplyStep(r, t, MoveHandOff, nil)
 			r.raiseToHighestLevel(t, epoch)
@@ -245,7 +245,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			r := end(t, begin(t))
+			r := endSession(t, newRigWithSession(t))
 			for _, stamp := range []int64{epoch + 1, epoch + 3*hour, epoch + 1} {
 				a := r.applyOne(t, stamp, w)
 				wantCode(t, a, CodeSessionExpired)
@@ -256,7 +256,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 				r.restart(t)
 			}
 			if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
-				t.Errorf("the counter is %q", a.Results[0].Value)
+				t.Errorf("the counter is %q, want 1", a.Results[0].Value)
 			}
 		})
 	}
@@ -287,14 +287,14 @@ func TestARefusalReportsWhichBirthTimeIsAccepted(t *testing.T) {
 func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.machine.Limits.Sessions = 100
-	accepted := 0
+	acceptedCount := 0
 	for i := range 200 {
 		if r.applyOne(t, epoch, numbered(0, SessionID{Client: uint64(i + 1), Birth: epoch + 20*hour}, 1, 1, get("k"))).Refused == CodeOK {
-			accepted++
+			acceptedCount++
 		}
 	}
-	if accepted != 50 {
-		t.Errorf("%d sessions from the future were accepted", accepted)
+	if acceptedCount != 50 {
+		t.Errorf("%d sessions from the future were accepted, want 50", acceptedCount)
 	}
 	for i := range 200 {
 		stamp := epoch + int64(i)*hour/10
@@ -305,32 +305,32 @@ func TestClientsFromTheFutureLeaveRoom(t *testing.T) {
 // TestAMovedShardDoesNotExpireTheTargetsKeys moves a shard away from a group whose clocks are ahead. The target's own
 // keys must not expire because of that, and the shard's expired keys must not reappear.
 func TestAMovedShardDoesNotExpireTheTargetsKeys(t *testing.T) {
-	from, to := newRigAtHighestLevel(t, 1), newRig(t)
-	to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
-	to.raiseToHighestLevel(t, epoch)
-	to.applyOne(t, epoch, plain(1, putWithTTL("short", hour)))
-	fill := entry{stamp: epoch}
+	source, target := newRigAtHighestLevel(t, 1), newRig(t)
+	target.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
+	target.raiseToHighestLevel(t, epoch)
+	target.applyOne(t, epoch, plain(1, putWithTTL("short", hour)))
+	fillEntry := entry{stamp: epoch}
 	for i := range 2 * handOffExpiredMax {
-		fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), hour))))
+		fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(0, putWithTTL(fmt.Sprint("k", i), hour))))
 	}
-	fill.commands = append(fill.commands, EncodeCommand(plain(0, putWithTTL("long", 10*hour))))
-	from.apply(t, fill)
-	x := &migration{from: from, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-	x.mustApplyStep(to, t, MoveBeginImport, nil)
-	x.mustApplyStep(from, t, MoveBeginExport, nil)
-	for !x.pull(t, 1<<20) {
+	fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(0, putWithTTL("long", 10*hour))))
+	source.apply(t, fillEntry)
+	x := &migration{source: source, target: target, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x.mustApplyStep(target, t, MoveBeginImport, nil)
+	x.mustApplyStep(source, t, MoveBeginExport, nil)
+	for !x.copyPage(t, 1<<20) {
 	}
 	x.stamp = epoch + 2*hour
-	if a := x.applyStep(from, t, MoveHandOff, nil); a.Refused != CodeBusy {
+	if a := x.applyStep(source, t, MoveHandOff, nil); a.Refused != CodeBusy {
 		t.Fatalf("a copy with expired keys was handed off: %s", show(a))
 	}
-	for x.applyStep(from, t, MoveHandOff, nil).Refused == CodeBusy {
-		from.restart(t)
+	for x.applyStep(source, t, MoveHandOff, nil).Refused == CodeBusy {
+		source.restart(t)
 	}
 	x.stamp = epoch
 	x.handOver(t, 1<<20)
-	if got := to.visibleKeys(t); len(got) != 2 || !got["short"] || !got["long"] || to.machine.state.Time != epoch {
-		t.Errorf("the target has %d keys at %d ms", len(got), to.machine.state.Time-epoch)
+	if got := target.visibleKeys(t); len(got) != 2 || !got["short"] || !got["long"] || target.machine.state.Time != epoch {
+		t.Errorf("the target has %d keys, and its time is %d ms after the epoch; want the keys short and long, and 0 ms", len(got), target.machine.state.Time-epoch)
 	}
 	x.finish(t)
 }
@@ -340,44 +340,44 @@ func TestAMovedShardDoesNotExpireTheTargetsKeys(t *testing.T) {
 func TestAShardWaitsForTheTime(t *testing.T) {
 	// putTimeAhead puts the group's time two hours ahead of its clock, with more expired keys than one entry removes.
 	putTimeAhead := func(t *testing.T, r *rig) {
-		fill := entry{stamp: epoch}
+		fillEntry := entry{stamp: epoch}
 		for i := range 1000 {
-			fill.commands = append(fill.commands, EncodeCommand(plain(1, putWithTTL(fmt.Sprint("k", i), hour))))
+			fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(1, putWithTTL(fmt.Sprint("k", i), hour))))
 		}
-		r.apply(t, fill, newEntry(epoch+2*hour, TimeOnly{}))
+		r.apply(t, fillEntry, newEntry(epoch+2*hour, TimeOnly{}))
 	}
-	begin := func(t *testing.T) *migration {
-		from, to := newRigAtHighestLevel(t, 2), newRig(t)
-		to.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
-		to.raiseToHighestLevel(t, epoch)
-		from.applyOne(t, epoch, plain(0, putWithTTL("moved", hour)))
-		x := &migration{from: from, to: to, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
-		x.mustApplyStep(to, t, MoveBeginImport, nil)
-		x.mustApplyStep(from, t, MoveBeginExport, nil)
-		x.mustApplyStep(from, t, MoveHandOff, nil)
-		for !x.pull(t, 1<<20) {
+	beginMove := func(t *testing.T) *migration {
+		source, target := newRigAtHighestLevel(t, 2), newRig(t)
+		target.applyOne(t, epoch, &Birth{Generation: 1, Shards: []shardmap.ShardID{1}})
+		target.raiseToHighestLevel(t, epoch)
+		source.applyOne(t, epoch, plain(0, putWithTTL("moved", hour)))
+		x := &migration{source: source, target: target, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}}
+		x.mustApplyStep(target, t, MoveBeginImport, nil)
+		x.mustApplyStep(source, t, MoveBeginExport, nil)
+		x.mustApplyStep(source, t, MoveHandOff, nil)
+		for !x.copyPage(t, 1<<20) {
 		}
 		return x
 	}
 	for name, servingStep := range map[string]func(*testing.T, *migration) (*rig, MoveKind, func(*MoveEntry)){
 		"at its target": func(t *testing.T, x *migration) (*rig, MoveKind, func(*MoveEntry)) {
-			return x.to, MoveActivate, x.handOffState(t)
+			return x.target, MoveActivate, x.handOffState(t)
 		},
 		"back at its source": func(_ *testing.T, x *migration) (*rig, MoveKind, func(*MoveEntry)) {
-			return x.from, MoveTakeBack, nil
+			return x.source, MoveTakeBack, nil
 		},
 		"by the shard table": func(_ *testing.T, x *migration) (*rig, MoveKind, func(*MoveEntry)) {
-			return x.from, MoveSettle, func(c *MoveEntry) { c.ID, c.Generation, c.Peer = 100, 3, rigGroup }
+			return x.source, MoveSettle, func(c *MoveEntry) { c.ID, c.Generation, c.Peer = 100, 3, rigGroup }
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			x := begin(t)
-			r, kind, fill := servingStep(t, x)
+			x := beginMove(t)
+			r, kind, fillIn := servingStep(t, x)
 			putTimeAhead(t, r)
 			refusals := 0
 			for ; ; refusals++ {
 				before := r.machine.shards[movedShard].ShardRecord
-				a := x.applyStep(r, t, kind, fill)
+				a := x.applyStep(r, t, kind, fillIn)
 				if a.Refused == CodeOK {
 					break
 				}
@@ -388,13 +388,13 @@ func TestAShardWaitsForTheTime(t *testing.T) {
 				r.restart(t)
 			}
 			if refusals == 0 || refusals > 1000/expiredPerWriteEntry {
-				t.Errorf("refused %d times", refusals)
+				t.Errorf("the step was refused %d times, want at least once, and only until the expired keys are removed", refusals)
 			}
 			for range 100 {
 				r.applyOne(t, epoch, TimeOnly{})
 			}
 			if got := r.visibleKeys(t); len(got) != 1 || !got["moved"] {
-				t.Errorf("%d keys are left, and the moved one is there: %t", len(got), got["moved"])
+				t.Errorf("%d keys are left, and the moved one is there: %t; want only the moved key", len(got), got["moved"])
 			}
 		})
 	}
@@ -410,7 +410,7 @@ func TestTheLevelStays(t *testing.T) {
 	r.restart(t)
 	for _, r := range []*rig{r, other} {
 		if r.machine.Level() != protocol.Highest {
-			t.Errorf("the level is %d", r.machine.Level())
+			t.Errorf("after a restart or a snapshot the level is %d, want the highest", r.machine.Level())
 		}
 		wantNumber(t, r.applyOne(t, epoch+2*hour, w), 1, true)
 		wantCode(t, r.applyOne(t, epoch+2*hour, &RaiseLevel{Level: 1}), CodeOK)
@@ -423,14 +423,14 @@ func TestTheLevelStays(t *testing.T) {
 // TestNewerIsNotDamaged checks that records and entries of a newer release are reported as newer, not as malformed.
 func TestNewerIsNotDamaged(t *testing.T) {
 	record := GroupRecord{Level: protocol.Highest + 1}.encode()
-	newer := append([]byte{storedVersionWithLevel + 1}, record[1:]...)
+	newerRecord := append([]byte{storedVersionWithLevel + 1}, record[1:]...)
 	_, recordErr := decodeGroupRecord(record)
-	_, versionErr := decodeGroupRecord(newer)
+	_, versionErr := decodeGroupRecord(newerRecord)
 	_, levelErr := DecodeCommand(EncodeCommand(&RaiseLevel{Level: protocol.Highest + 1}), nil)
 	_, kindErr := DecodeCommand([]byte{commandVersion, 200}, nil)
 	for _, err := range []error{recordErr, versionErr, levelErr, kindErr} {
 		if !errors.Is(err, raft.ErrNewerVersion) || strings.Contains(err.Error(), "malformed") {
-			t.Errorf("refused with %v", err)
+			t.Errorf("decoding failed with %v, want ErrNewerVersion without the word malformed", err)
 		}
 	}
 }

@@ -17,6 +17,8 @@ import (
 //	import   none           may read     Load, and the Redis importer  is held
 //	freeze   are kept       are refused  nobody                        runs
 //
+// In the table, Load is the command that writes loaded records.
+//
 // While a group follows or imports, its clock is held behind the time of the data source. The source may extend a key's
 // TTL just before it expires, and with a running clock the key would expire here before that update arrives.
 //
@@ -60,23 +62,28 @@ type Closure struct {
 // roundsPerGrant is the size of the range of rounds that Close grants to a follower. Package backup subdivides it.
 const roundsPerGrant = 1 << 36
 
-// holdRoundsBehind is how far a Hold's round may lag behind the group's, because later loads can overtake the Hold.
+// holdRoundsBehind is how far a Hold's round may lag behind the group's, because a Load that was sent after the Hold
+// can be applied before it.
 const holdRoundsBehind = 1 << 20
 
 // Close closes the group. Except for a freeze, the group must be empty. Close is idempotent, except that each Close
-// with ForFollow raises the round, which fences off earlier followers. It needs level 2. From level 5 on it can also
-// give a frozen group's closure a new name, which records the phase of the freeze; see protocol.Frozen.
+// with ForFollow raises the round, which fences off earlier followers. It needs level 2.
+//
+// The name of a freeze records its phase, such as protocol.Frozen. From level 5 on, Close can change that name while
+// the group stays frozen.
 type Close struct {
+	// For is the name of the backup, follower, import or freeze.
 	For string
 	// Check makes the command a dry run.
 	Check bool
 	Why   Reason
-	// Until is the initial Closure.Until. It must be positive if Why holds the clock, and 0 otherwise.
+	// Until is the initial Closure.Until. It must be positive if the reason holds the clock, and 0 otherwise.
 	Until int64
 }
 
 // Hold raises the limit of a held clock, and records how far the group lags behind its source. It needs level 4.
 type Hold struct {
+	// For must equal the name for which the group is closed.
 	For string
 	// Until is the new Closure.Until. It is ignored if the current limit is later.
 	Until int64
@@ -88,8 +95,9 @@ type Hold struct {
 	Standby StandbyReport
 }
 
-// Open reopens a closed group. The field How determines what happens to its keys.
+// Open reopens a closed group. The field Mode determines what happens to its keys.
 type Open struct {
+	// For must equal the name for which the group is closed.
 	For string
 	How Opening
 	// If Round is not 0, the group refuses the command once it has seen a higher Load.Round. This keeps a replaced
@@ -167,12 +175,12 @@ func (c *Closure) refusal() *Answer {
 
 // refuseSuperseded returns the answer to a command with an outdated round.
 func (c *Closure) refuseSuperseded() *Answer {
-	return refused("another process has taken over writing for %s", c.For)
+	return refuseInvalid("another process has taken over writing for %s", c.For)
 }
 
 // refuseCompleted returns the answer to a command that would delete imported or restored keys after OpenSoon.
 func (c *Closure) refuseCompleted() *Answer {
-	return refused("%s is complete, and keeps its keys", c.For)
+	return refuseInvalid("%s is complete, and keeps its keys", c.For)
 }
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
@@ -240,17 +248,17 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	mayRename := c.Why == ForFreeze && m.state.Level >= protocol.Level5
 	switch {
 	case m.state.Level < protocol.Level2 || c.For == "":
-		return refused("the group has not got the feature level for restoring backups"), nil
+		return refuseInvalid("the group has not got the feature level for restoring backups"), nil
 	case c.Why != ForRestore && m.state.Level < protocol.Level4:
 		return Refuse(CodeBusy, fmt.Sprintf("group %d has not got feature level %d yet", m.group, protocol.Level4)), nil
 	case c.Why > ForFreeze || c.Until < 0 || c.Why.holdsClock() != (c.Until > 0):
-		return refused("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
+		return refuseInvalid("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
 	case closure.For == c.For && (closure.Why == c.Why || c.Check && !closure.Frozen()):
-		return &Answer{Restored: m.state.Restored == c.For, Round: closure.grant(c)}, nil
+		return &Answer{Restored: m.state.Restored == c.For, Round: closure.grantRounds(c)}, nil
 	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.For, c.For):
 		// The group stays frozen, under the new name.
 	case closure.For != "":
-		return refused("%v", closure), nil
+		return refuseInvalid("%v", closure), nil
 	case mayRename && (c.For == protocol.Thawing || c.For == protocol.Exported):
 		// A delayed copy of a rename must not freeze a group that serves again.
 		return new(Answer), nil
@@ -266,12 +274,12 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 			m.state.Followed = ""
 		}
 	}
-	return &Answer{Round: closure.grant(c)}, nil
+	return &Answer{Round: closure.grantRounds(c)}, nil
 }
 
-// grant reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run, and
-// for reasons other than ForFollow.
-func (c *Closure) grant(command *Close) uint64 {
+// grantRounds reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run,
+// and for reasons other than ForFollow.
+func (c *Closure) grantRounds(command *Close) uint64 {
 	if command.Why != ForFollow || command.Check {
 		return 0
 	}
@@ -286,9 +294,9 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 	case err != nil:
 		return nil, err
 	case len(nonEmpty) > 0 && m.state.Restored == c.For && c.Why == ForRestore:
-		return refused("backup %s is already restored", c.For), nil
+		return refuseInvalid("backup %s is already restored", c.For), nil
 	case len(nonEmpty) > 0:
-		return refused("shard %d has keys", nonEmpty[0].ID), nil
+		return refuseInvalid("shard %d has keys", nonEmpty[0].ID), nil
 	case len(m.txns.intents) > 0 && c.Why != ForRestore:
 		// ForRestore is exempt from this check, because its released behaviour must not change.
 		return Refuse(CodeBusy, "transactions are under way"), nil
@@ -298,7 +306,7 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 
 // nonEmptyShards returns the shards that store any keys or pages.
 func (m *Machine) nonEmptyShards(b *statestore.Batch) (nonEmpty []*Shard, err error) {
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if sh.State == ShardAbsent {
 			continue
 		}
@@ -316,7 +324,7 @@ func (m *Machine) nonEmptyShards(b *statestore.Batch) (nonEmpty []*Shard, err er
 func (m *Machine) applyHold(c *Hold) *Answer {
 	closure := &m.state.Closed
 	if closure.For != c.For || !closure.Why.holdsClock() {
-		a := refused("the group is not closed for %s", c.For)
+		a := refuseInvalid("the group is not closed for %s", c.For)
 		// Tell the caller whether the load was completed rather than abandoned.
 		a.Restored = c.For != "" && m.state.Restored == c.For
 		return a
@@ -340,7 +348,7 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 	case closure.For == "":
 		return &Answer{Restored: c.Round != 0 && m.state.Restored == c.For}, nil
 	case closure.For != c.For, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.How == OpenThawed):
-		return refused("%v", closure), nil
+		return refuseInvalid("%v", closure), nil
 	case c.Round != 0 && c.Round < closure.Round:
 		return closure.refuseSuperseded(), nil
 	case closure.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
@@ -378,7 +386,7 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 	}
 	for _, sh := range nonEmpty {
 		if c.How == OpenEmpty {
-			return refused("shard %d has a part of backup %s", sh.ID, c.For), nil
+			return refuseInvalid("shard %d has a part of backup %s", sh.ID, c.For), nil
 		}
 		if a, err := m.clearShard(b, sh); err != nil || a.Refused != CodeOK {
 			return a, err
@@ -388,11 +396,11 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 }
 
 // clearShard deletes all keys of a shard. scratch preallocates one answer for a command that a client waits for. The
-// write that deletes the keys must not use up that answer, so scratch.waited is false while it runs.
+// write that deletes the keys must not use up that answer, so scratch.hasWaiter is false while it runs.
 func (m *Machine) clearShard(b *statestore.Batch, sh *Shard) (*Answer, error) {
-	waited := m.scratch.waited
-	m.scratch.waited = false
-	defer func() { m.scratch.waited = waited }()
+	hadWaiter := m.scratch.hasWaiter
+	m.scratch.hasWaiter = false
+	defer func() { m.scratch.hasWaiter = hadWaiter }()
 	a, err := m.applyWrite(b, &Write{Shard: sh.ID, Ops: []Op{{Kind: OpClear, clearsVirtualEtcds: true}}})
 	if err != nil {
 		return nil, err

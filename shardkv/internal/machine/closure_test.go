@@ -54,14 +54,14 @@ func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
 		if s := r.machine.state; s.Time != until || s.Moment != epoch+hour || r.storedValue(t, "soon") == "" {
-			t.Fatalf("the group has %+v, and the key %q", s, r.storedValue(t, "soon"))
+			t.Fatalf("the group's state is %+v and the key's value is %q, want a held time and an unexpired key", s, r.storedValue(t, "soon"))
 		}
 		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until + 2000, Lag: 700})
 		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until, Lag: 500}) // This Hold was delayed.
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
 		if c := r.machine.state.Closed; c.Until != until+2000 || c.Reached != epoch+hour-500 {
-			t.Errorf("after two holds: %+v", c)
+			t.Errorf("after two Holds the closure is %+v, want the later limit and the lag of the last Hold", c)
 		}
 		if r.storedValue(t, "soon") != "" || r.storedValue(t, "later") == "" {
 			t.Error("the time did not advance exactly to the Until of the Hold")
@@ -92,7 +92,7 @@ func TestOnlyTheImportWrites(t *testing.T) {
 	}
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
 	// A participant must refuse too, because the transaction's home may be open.
-	r.wantAnswer(t, prepareIn(1, step(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ")
+	r.wantAnswer(t, newPrepare(1, stepNumber(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ")
 	r.wantAnswer(t, &Hold{For: "east"}, CodeOK, "")
 	for _, c := range []Command{
 		plain(0, incr("n", 1)),
@@ -109,7 +109,7 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		&ProgramBatch{Programs: programs(importSession(2)), Parts: parts},
 		&Decide{Session: importSession(3), Verdict: VerdictCompared, Parts: parts},
 		&Decide{Session: session(2), Verdict: VerdictCompared, Parts: parts, Programs: programs(importSession(4))},
-		prepareIn(1, step(9, 1), part(1, put("p", "v"))),
+		newPrepare(1, stepNumber(9, 1), part(1, put("p", "v"))),
 	} {
 		r.wantAnswer(t, c, CodeOK, "")
 	}
@@ -129,29 +129,29 @@ func TestOnlyTheImportWrites(t *testing.T) {
 // TestAnImportIsCompletedOrAbandoned checks that an import is either completed or abandoned, whichever comes first, and
 // never both.
 func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
-	const copied, cleared = roundsPerGrant + 1, roundsPerGrant + 2
-	complete := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
+	const copyRound, clearRound = roundsPerGrant + 1, roundsPerGrant + 2
+	completeImport := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
 	r := newRigAtHighestLevel(t, 1)
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
 	r.wantAnswer(t, loadChanges(1, put("k", "v")), CodeOK, "")
 	r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
-	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeOK, "")
-	if r.wantAnswer(t, complete(copied), CodeOK, "").Restored {
+	r.wantAnswer(t, completeImport(copyRound), CodeInvalid, "taken over")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound}, CodeOK, "")
+	if r.wantAnswer(t, completeImport(copyRound), CodeOK, "").Restored {
 		t.Error("an abandoned import counts as complete")
 	}
 
 	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
-	r.wantAnswer(t, complete(copied), CodeInvalid, "taken over")
+	r.wantAnswer(t, completeImport(copyRound), CodeInvalid, "taken over")
 	r.wantAnswer(t, loadChanges(3, put("k", "v")), CodeOK, "")
 	r.wantAnswer(t, &Open{For: "east", How: OpenCleared}, CodeInvalid, "taken over")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared}, CodeInvalid, "taken over")
-	r.wantAnswer(t, complete(cleared+1), CodeOK, "")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound}, CodeInvalid, "taken over")
+	r.wantAnswer(t, completeImport(clearRound+1), CodeOK, "")
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: cleared + 2}, CodeInvalid, "is complete")
+	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound + 2}, CodeInvalid, "is complete")
 	r.wantAnswer(t, &Open{For: "east", How: OpenRestored}, CodeOK, "")
-	if !r.wantAnswer(t, complete(cleared+1), CodeOK, "").Restored || r.storedValue(t, "k") != "v" {
+	if !r.wantAnswer(t, completeImport(clearRound+1), CodeOK, "").Restored || r.storedValue(t, "k") != "v" {
 		t.Error("a complete import counts as abandoned, or has lost its key")
 	}
 }
@@ -161,19 +161,19 @@ func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
 func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
-	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("decided", "v"))))
+	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("decided", "v"))))
 	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
 	r.restart(t)
 	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
 	r.wantAnswer(t, plain(0, del("k")), CodeUnavailable, "frozen")
-	r.wantAnswer(t, prepareIn(2, step(9, 2), part(0, del("k"))), CodeUnavailable, "frozen")
+	r.wantAnswer(t, newPrepare(2, stepNumber(9, 2), part(0, del("k"))), CodeUnavailable, "frozen")
 	r.wantAnswer(t, &Load{For: "freeze", Write: *plain(0, put("k", "w"))}, CodeInvalid, "not closed")
 	r.wantAnswer(t, &Close{For: "freeze", Check: true}, CodeInvalid, "frozen")
 	r.wantAnswer(t, &MoveEntry{Kind: MoveBeginExport, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "frozen")
-	for how := range OpenThawed {
-		r.wantAnswer(t, &Open{For: "freeze", How: how}, CodeInvalid, "frozen")
+	for mode := range OpenThawed {
+		r.wantAnswer(t, &Open{For: "freeze", How: mode}, CodeInvalid, "frozen")
 	}
-	r.wantAnswer(t, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}, CodeOK, "")
+	r.wantAnswer(t, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}, CodeOK, "")
 	r.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeOK, "")
 	r.wantAnswer(t, plain(0, put("more", "v")), CodeOK, "")
 	if r.storedValue(t, "k") != "v" || r.storedValue(t, "decided") != "v" {
@@ -197,7 +197,7 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(1, put("b", "1"), put("a", "1")), CodeInvalid, "another process")
 	if a, b := r.storedValue(t, "a"), r.storedValue(t, "b"); a != "" || b != "2" {
-		t.Errorf("a is %q and b is %q", a, b)
+		t.Errorf("a is %q and b is %q, want a deleted and b 2", a, b)
 	}
 	r.wantAnswer(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
 	r.wantAnswer(t, loadChanges(3, Op{Kind: OpClear}), CodeOK, "")
@@ -222,15 +222,15 @@ func TestClosuresSurviveTheirEncoding(t *testing.T) {
 // previous process has not written anything yet.
 func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	first := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
-	second := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	firstRound := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
+	secondRound := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
 	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(1, put("a", "1")), CodeInvalid, "another process")
-	r.wantAnswer(t, &Hold{For: "east", Round: first}, CodeInvalid, "another process")
-	r.wantAnswer(t, loadChanges(second-first+1, put("a", "1")), CodeOK, "")
+	r.wantAnswer(t, &Hold{For: "east", Round: firstRound}, CodeInvalid, "another process")
+	r.wantAnswer(t, loadChanges(secondRound-firstRound+1, put("a", "1")), CodeOK, "")
 	// This Hold is accepted although a later load of the same process has overtaken it.
-	r.wantAnswer(t, &Hold{For: "east", Round: second}, CodeOK, "")
+	r.wantAnswer(t, &Hold{For: "east", Round: secondRound}, CodeOK, "")
 }
 
 // TestAFreezeRemembersItsSuccessor checks that an ordinary freeze or thaw cannot make a group forget which cluster has
@@ -258,13 +258,13 @@ func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 // TestAStandbyKnowsHowCompleteItIs checks that a standby's progress survives restarts and delayed reports. Below level
 // 5 the progress is not stored.
 func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
-	level4, r := newRigAtLevel(t, protocol.Level4), newOneShardRig(t)
-	for _, r := range []*rig{level4, r} {
+	level4Rig, r := newRigAtLevel(t, protocol.Level4), newOneShardRig(t)
+	for _, r := range []*rig{level4Rig, r} {
 		r.wantAnswer(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
 		r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
 	}
-	if got := level4.machine.state.Closed.Standby; got != (Standby{}) {
-		t.Errorf("level 4 has stored %+v", got)
+	if got := level4Rig.machine.state.Closed.Standby; got != (Standby{}) {
+		t.Errorf("a group at level 4 has stored the progress %+v, want none", got)
 	}
 	for _, step := range []struct {
 		report StandbyReport

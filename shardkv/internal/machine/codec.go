@@ -20,8 +20,10 @@ func (e *encoder) bytes(v []byte) {
 	e.b = append(e.b, v...)
 }
 
-func (e *encoder) bool(v bool) { e.b = append(e.b, flag(v, 1)) }
-func flag(v bool, bit byte) byte {
+func (e *encoder) bool(v bool) { e.b = append(e.b, bitIf(v, 1)) }
+
+// bitIf returns bit if v is true, and 0 otherwise.
+func bitIf(v bool, bit byte) byte {
 	if v {
 		return bit
 	}
@@ -33,8 +35,9 @@ func flag(v bool, bit byte) byte {
 type decoder struct {
 	b   []byte
 	err error
-	// owned is true if the decoder has the only reference to b, so that decoded slices can be retained without a copy.
-	owned bool
+	// ownsInput is true if the decoder has the only reference to b, so that decoded slices can be retained without a
+	// copy.
+	ownsInput bool
 }
 
 func (d *decoder) fail() {

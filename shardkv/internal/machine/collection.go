@@ -37,8 +37,8 @@ const (
 // cleanupPagesMax is how many pages of deleted collections one entry removes.
 const cleanupPagesMax = 64
 
-// collection returns the ID of a collection that has pages, 0 if the record is something else.
-func (r *Record) collection() uint64 {
+// collectionID returns the ID of a collection that has pages, 0 if the record is something else.
+func (r *Record) collectionID() uint64 {
 	if r.Type&typeLarge == 0 || len(r.Value) < 8 {
 		return 0
 	}
@@ -48,7 +48,7 @@ func (r *Record) collection() uint64 {
 // releasePages schedules the removal of a key's pages, unless newRecord uses the same pages. It must be
 // called before a key is overwritten or deleted.
 func (x *effects) releasePages(key []byte, newRecord Record) error {
-	if !x.target.Paged || keyname.Hidden(key) || !x.target.paged.mayHave(key) {
+	if !x.target.Paged || keyname.Hidden(key) || !x.target.paged.mayHavePages(key) {
 		return nil
 	}
 	var old Record
@@ -56,13 +56,13 @@ func (x *effects) releasePages(key []byte, newRecord Record) error {
 	if exists {
 		old, err = decodeRecord(stored)
 	}
-	id := old.collection()
+	id := old.collectionID()
 	switch {
 	case err != nil:
 		return err
 	case id == 0:
 		return x.noteWastedRead()
-	case id == newRecord.collection():
+	case id == newRecord.collectionID():
 		return nil
 	}
 	if x.machine.state.Level >= protocol.Level4 {
@@ -88,7 +88,7 @@ func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte,
 	r := Record{Version: sh.Writes + 1, Type: typeCleanup, Value: binary.AppendUvarint(nil, firstPage)}
 	storeKey := valueKey(sh.ID, sh.Incarnation, name)
 	head := r.appendHead(nil)
-	if sh.tracked() {
+	if sh.isTracked() {
 		err = t.noteKey(b, sh, storeKey, name, head, r.Value)
 	}
 	b.SetJoined(storeKey, head, r.Value)
@@ -99,9 +99,9 @@ func storeCleanup(b *statestore.Batch, sh *Shard, t *changeTracker, name []byte,
 // cleanups is the sorted list of the names of a shard's cleanup markers. It may include markers that no longer exist.
 type cleanups []string
 
-func (r *cleanups) add(name string) {
-	if i, exists := slices.BinarySearch(*r, name); !exists {
-		*r = slices.Insert(*r, i, name)
+func (c *cleanups) add(name string) {
+	if i, exists := slices.BinarySearch(*c, name); !exists {
+		*c = slices.Insert(*c, i, name)
 	}
 }
 
@@ -111,7 +111,7 @@ func (m *Machine) runCleanups(b *statestore.Batch) error {
 		return nil
 	}
 	pagesLeft := cleanupPagesMax
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		for sh.State.Serves() && len(sh.cleanups) > 0 {
 			if pagesLeft == 0 {
 				return nil
@@ -146,20 +146,20 @@ func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, pagesL
 	}
 	err = it.Close()
 	for _, page := range pages {
-		err = errors.Join(err, m.removeHidden(b, sh, page))
+		err = errors.Join(err, m.removeInternalRecord(b, sh, page))
 	}
 	*pagesLeft -= len(pages)
 	if *pagesLeft == 0 && err == nil {
 		return storeCleanup(b, sh, &m.tracker, name, uint64(keyname.Number(pages[len(pages)-1]))+1)
 	}
 	sh.cleanups = sh.cleanups[1:]
-	return errors.Join(err, m.removeHidden(b, sh, name))
+	return errors.Join(err, m.removeInternalRecord(b, sh, name))
 }
 
 // restoreCleanups loads the names of all cleanup markers from the store.
 func (m *Machine) restoreCleanups(view *statestore.View) error {
 	from, to := keyname.Rests()
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if !sh.Paged {
 			continue
 		}
@@ -191,9 +191,10 @@ func checkNoCleanups(view *statestore.View, shard shardmap.ShardID, inc Incarnat
 	return errors.Join(err, it.Close())
 }
 
-func (m *Machine) removeHidden(b *statestore.Batch, sh *Shard, name []byte) (err error) {
+// removeInternalRecord deletes a page or a cleanup marker. That does not count as a write of the shard.
+func (m *Machine) removeInternalRecord(b *statestore.Batch, sh *Shard, name []byte) (err error) {
 	storeKey := valueKey(sh.ID, sh.Incarnation, name)
-	if sh.tracked() {
+	if sh.isTracked() {
 		err = m.tracker.noteKey(b, sh, storeKey, name)
 	}
 	b.Delete(storeKey)
@@ -222,13 +223,13 @@ func (v *shardView) visibleRanges(s Span) []storedRange {
 }
 
 // rangesToClear returns the store ranges that clearing a span deletes: its keys, and the pages of their collections.
-func (v *shardView) rangesToClear(s Span, paged bool) []storedRange {
+func (v *shardView) rangesToClear(s Span, hasPages bool) []storedRange {
 	if s.unbounded() {
 		lo, hi := v.bounds(s)
 		return []storedRange{{lo, hi}}
 	}
 	ranges := v.visibleRanges(s)
-	if !paged {
+	if !hasPages {
 		return ranges
 	}
 	for _, keyRange := range ranges {

@@ -53,7 +53,7 @@ func TestClientsSeeNoPages(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, put("\xff\xff", "last")))
 	a := r.applyOne(t, epoch, plain(0, scanAll(), Op{Kind: OpScan, Span: Span{CountOnly: true}}, get("\xff\xff")))
 	if pairs := a.Results[0].Pairs; len(pairs) != 2 || string(pairs[1].Key) != "\xff\xff" || a.Results[1].Count != 2 || a.Results[2].Version != 2 {
-		t.Errorf("two keys: %s", show(a))
+		t.Errorf("a scan, a count and a get returned %s, want two keys, the second with version 2", show(a))
 	}
 	if got := r.machine.History.allEvents(t, 500)[0]; len(got) != 2 {
 		t.Errorf("the history has %d changes, want 2", len(got))
@@ -64,8 +64,8 @@ func TestClientsSeeNoPages(t *testing.T) {
 // not fail, and must not harm other keys, even if their collections have the same IDs.
 func TestDamagedCollections(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	others := slices.Concat(largeSet("\x00", 7, 3), largeSet("a\x00", 7, 3), largeSet("aa", 8, 3), []Op{put("b", "text")})
-	r.applyOne(t, epoch, plain(0, others...))
+	otherPuts := slices.Concat(largeSet("\x00", 7, 3), largeSet("a\x00", 7, 3), largeSet("aa", 8, 3), []Op{put("b", "text")})
+	r.applyOne(t, epoch, plain(0, otherPuts...))
 	const id7, id8 = "\x00\x00\x00\x00\x00\x00\x00\x07", "\x00\x00\x00\x00\x00\x00\x00\x08"
 	manyPages := string(binary.AppendUvarint([]byte(id8), 1<<40))
 	for _, body := range []string{"", "short", id7, id7 + "\xff\xff", manyPages} {
@@ -76,7 +76,7 @@ func TestDamagedCollections(t *testing.T) {
 			t.Errorf("body %q: the record was not stored and deleted: %s", body, show(a))
 		}
 		r.checkPages(t)
-		for _, want := range others {
+		for _, want := range otherPuts {
 			read := Op{Kind: OpGet, Key: want.Key, AnyType: true}
 			if got := r.applyOne(t, epoch, plain(0, read)).Results[0]; !bytes.Equal(got.Value, want.Value) {
 				t.Errorf("body %q: key %q has the value %q, want %q", body, want.Key, got.Value, want.Value)
@@ -93,11 +93,11 @@ func TestLevelOneReservesNoNames(t *testing.T) {
 	key := string(keyname.Page([]byte("a"), 1, 2))
 	r.applyOne(t, epoch, plain(0, put(key, "x"), put("b", "x")))
 	if a := r.applyOne(t, epoch, plain(0, scanAll(), del(key))); len(a.Results[0].Pairs) != 2 || a.Results[1].Version != 3 {
-		t.Errorf("a scan and a deletion: %s", show(a))
+		t.Errorf("a scan and a deletion returned %s, want two keys and version 3", show(a))
 	}
 	r.applyOne(t, epoch, plain(0, put(key, "x")))
 	a := r.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Start: []byte("b")}}, get(key)))
 	if a.Results[0].Version != 5 || a.Results[1].Existed {
-		t.Errorf("a clear: %s", show(a))
+		t.Errorf("a clear and a get returned %s, want version 5 and an absent key", show(a))
 	}
 }

@@ -10,13 +10,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Contents visits the records of a shard's copy that are live at the given time, in name order. If pages is true, it
-// visits the pages of large collections and the receipts. Otherwise it visits the keys. Expired and deleted data is
+// Contents visits the records of a shard's copy that are live at the given time, in name order. If visitPages is true,
+// it visits the pages of large collections and the receipts. Otherwise it visits the keys. Expired and deleted data is
 // skipped even if it is still stored. visit must not retain its arguments.
-func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, pages bool, visit func(name []byte, r Record) error) error {
-	c := contents{view: view, shard: shard, inc: inc, time: time, visit: visit}
+func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, visitPages bool, visit func(name []byte, r Record) error) error {
+	c := contentsReader{view: view, shard: shard, inc: inc, time: time, visit: visit}
 	from, to := keyname.Pages()
-	if pages {
+	if visitPages {
 		return c.read(from, to, c.visitPage)
 	}
 	if err := c.read(nil, from, c.visitKey); err != nil {
@@ -38,20 +38,20 @@ func ContentsSum(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 	return s, err
 }
 
-// SumShard returns the ContentsSum of a shard's current copy. served is false if the group does not serve the shard.
-func SumShard(r *statestore.Replica, shard shardmap.ShardID, time int64) (s Sum, served bool, err error) {
-	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
+// SumShard returns the ContentsSum of a shard's current copy. isServed is false if the group does not serve the shard.
+func SumShard(r *statestore.Replica, shard shardmap.ShardID, time int64) (s Sum, isServed bool, err error) {
+	isServed, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		s, err = ContentsSum(view, shard, inc, time)
 		return err
 	})
-	return s, served, err
+	return s, isServed, err
 }
 
 // KeySum returns a digest of one key and its pages.
 func KeySum(view *statestore.View, shard shardmap.ShardID, inc Incarnation, name []byte, r Record) (s Sum, err error) {
 	s.AddContent(name, r)
-	if id := r.collection(); id != 0 {
-		c := contents{view: view, shard: shard, inc: inc}
+	if id := r.collectionID(); id != 0 {
+		c := contentsReader{view: view, shard: shard, inc: inc}
 		err = c.read(keyname.Page(name, id, 0), append(keyname.Page(name, id, math.MaxUint32), 0), func(name []byte, r Record) error {
 			s.AddContent(name, r)
 			return nil
@@ -69,21 +69,21 @@ const (
 	listReadBytesMax = 32 << 20
 )
 
-// ListShard visits the keys that begin with prefix and sort after afterKey, with their digests. more is true if a
+// ListShard visits the keys that begin with prefix and sort after afterKey, with their digests. hasMore is true if a
 // limit cut the list short. visit may retain its arguments.
 //
 // ListShard fails while the pages of a deleted key with that prefix are still being removed. If such a key were
 // restored from a backup now, the cleanup would delete its restored pages.
-func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, s Sum, expires int64)) (more, served bool, err error) {
-	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
+func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, s Sum, expires int64)) (hasMore, isServed bool, err error) {
+	isServed, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		if err := checkNoCleanups(view, shard, inc, prefix); err != nil {
 			return err
 		}
 		nameBytes := 0
 		readBytes := uint64(0)
-		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
+		hasMore, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
 			if nameBytes > listResultBytesMax || readBytes > listReadBytesMax {
-				return errFull
+				return errListFull
 			}
 			s, err := KeySum(view, shard, inc, name, r)
 			if err != nil {
@@ -96,16 +96,16 @@ func ListShard(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey [
 		})
 		return err
 	})
-	return more, served, err
+	return hasMore, isServed, err
 }
 
 // ListRecords is like ListShard, but visits the records of the keys, and reads no pages.
-func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, r Record)) (more, served bool, err error) {
+func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey []byte, visit func(name []byte, r Record)) (hasMore, served bool, err error) {
 	served, err = viewShard(r, shard, func(view *statestore.View, inc Incarnation) (err error) {
 		size := 0
-		more, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
+		hasMore, err = listKeys(view, shardView{shard: shard, inc: inc}, prefix, afterKey, func(name []byte, r Record) error {
 			if size > listResultBytesMax {
-				return errFull
+				return errListFull
 			}
 			size += len(name) + len(r.Value)
 			visit(name, r)
@@ -113,11 +113,11 @@ func ListRecords(r *statestore.Replica, shard shardmap.ShardID, prefix, afterKey
 		})
 		return err
 	})
-	return more, served, err
+	return hasMore, served, err
 }
 
-// listKeys visits up to listKeysMax keys, or fewer if visit returns errFull. more is true if keys remain.
-func listKeys(view *statestore.View, v shardView, prefix, afterKey []byte, visit func(name []byte, r Record) error) (more bool, err error) {
+// listKeys visits up to listKeysMax keys, or fewer if visit returns errListFull. hasMore is true if keys remain.
+func listKeys(view *statestore.View, v shardView, prefix, afterKey []byte, visit func(name []byte, r Record) error) (hasMore bool, err error) {
 	group, err := ReadGroup(view)
 	if err != nil {
 		return false, err
@@ -127,15 +127,15 @@ func listKeys(view *statestore.View, v shardView, prefix, afterKey []byte, visit
 		span.Start = append(bytes.Clone(afterKey), 0)
 	}
 	keyCount := 0
-	for _, part := range v.visibleRanges(span) {
-		err := eachKeyIn(view, part, group.Time, func(name []byte, r Record) error {
+	for _, keyRange := range v.visibleRanges(span) {
+		err := eachKeyIn(view, keyRange, group.Time, func(name []byte, r Record) error {
 			if keyCount == listKeysMax {
-				return errFull
+				return errListFull
 			}
 			keyCount++
 			return visit(name, r)
 		})
-		if errors.Is(err, errFull) {
+		if errors.Is(err, errListFull) {
 			return true, nil
 		}
 		if err != nil {
@@ -145,11 +145,12 @@ func listKeys(view *statestore.View, v shardView, prefix, afterKey []byte, visit
 	return false, nil
 }
 
-var errFull = errors.New("there are more")
+// errListFull stops a listing that has reached one of its limits.
+var errListFull = errors.New("there are more")
 
-// viewShard calls the function use with a view and the shard's current incarnation. served is false if the group does
-// not serve the shard.
-func viewShard(r *statestore.Replica, shard shardmap.ShardID, use func(*statestore.View, Incarnation) error) (served bool, err error) {
+// viewShard calls the function read with a view and the shard's current incarnation. isServed is false if the group
+// does not serve the shard.
+func viewShard(r *statestore.Replica, shard shardmap.ShardID, read func(*statestore.View, Incarnation) error) (isServed bool, err error) {
 	view, err := r.View()
 	if err != nil {
 		return false, err
@@ -159,7 +160,7 @@ func viewShard(r *statestore.Replica, shard shardmap.ShardID, use func(*statesto
 	if err != nil || !record.State.Serves() {
 		return false, err
 	}
-	return true, use(view, record.Incarnation)
+	return true, read(view, record.Incarnation)
 }
 
 // AddContent adds a record without its version.
@@ -168,8 +169,8 @@ func (s *Sum) AddContent(name []byte, r Record) {
 	s.add(kindValue, name, r.appendHead(nil), r.Value)
 }
 
-// contents reads the live records of one copy for Contents.
-type contents struct {
+// contentsReader reads the live records of one copy for VisitContents.
+type contentsReader struct {
 	view  *statestore.View
 	shard shardmap.ShardID
 	inc   Incarnation
@@ -183,7 +184,7 @@ type contents struct {
 }
 
 // read visits the records with names in [from, to). A nil bound is unlimited.
-func (c *contents) read(from, to []byte, visit func([]byte, Record) error) error {
+func (c *contentsReader) read(from, to []byte, visit func([]byte, Record) error) error {
 	lo, hi := valueKey(c.shard, c.inc, from), valueKey(c.shard, c.inc, to)
 	if to == nil {
 		hi = successor(hi)
@@ -202,14 +203,14 @@ func (c *contents) read(from, to []byte, visit func([]byte, Record) error) error
 	return it.Close()
 }
 
-func (c *contents) visitKey(name []byte, r Record) error {
+func (c *contentsReader) visitKey(name []byte, r Record) error {
 	if keyname.Hidden(name) || !r.liveAt(c.time) {
 		return nil
 	}
 	return c.visit(name, r)
 }
 
-func (c *contents) visitPage(name []byte, r Record) error {
+func (c *contentsReader) visitPage(name []byte, r Record) error {
 	if r.Type == typeReceipt {
 		if !r.liveAt(c.time) {
 			return nil
@@ -229,7 +230,7 @@ func (c *contents) visitPage(name []byte, r Record) error {
 				return err
 			}
 			if ownerRecord.liveAt(c.time) {
-				c.ownerCollection = ownerRecord.collection()
+				c.ownerCollection = ownerRecord.collectionID()
 			}
 		}
 	}

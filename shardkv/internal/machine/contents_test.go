@@ -15,7 +15,7 @@ func (r *rig) keyDigests(t *testing.T, prefix string) map[string]Sum {
 	digests := make(map[string]Sum)
 	more, served, err := ListShard(r.replica, 0, []byte(prefix), nil, func(name []byte, s Sum, _ int64) { digests[string(name)] = s })
 	if more || !served || err != nil {
-		t.Fatalf("more: %v, served: %v, %v", more, served, err)
+		t.Fatalf("ListShard: more is %v, served is %v, error %v; want a complete list", more, served, err)
 	}
 	return digests
 }
@@ -36,7 +36,7 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 		t.Errorf("only the digest of key a should have changed: got %v, before %v", after, before)
 	}
 	if s := after["b"]; s.Count != 21 {
-		t.Errorf("the digest of a key with 20 pages has %d records", s.Count)
+		t.Errorf("the digest of a key with 20 pages has %d records, want 21", s.Count)
 	}
 }
 
@@ -56,7 +56,7 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	}
 	for _, prefix := range [][]byte{nil, []byte("a"), keyname.In(3, []byte("b")), keyname.In(4, nil)} {
 		if err := list(prefix); err != nil {
-			t.Errorf("keys that begin with %q: %v", prefix, err)
+			t.Errorf("listing the keys that begin with %q: %v", prefix, err)
 		}
 	}
 	for range 3 {
@@ -70,8 +70,8 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 // TestAnAnswerHasRoomForLongNames lists keys whose names together exceed the size limit of a message.
 func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	const keys, messageBytesMax = 300, 16 << 20
-	for i := range keys {
+	const keyCount, messageBytesMax = 300, 16 << 20
+	for i := range keyCount {
 		r.applyOne(t, epoch, plain(0, put(fmt.Sprintf("%0*d", limits.KeyBytesMax, i), "")))
 	}
 	listedCount, afterKey := 0, []byte(nil)
@@ -84,10 +84,10 @@ func TestAnAnswerHasRoomForLongNames(t *testing.T) {
 			nameBytes += len(name)
 		})
 		if err != nil || nameBytes == 0 || nameBytes > messageBytesMax*3/4 {
-			t.Fatalf("%d bytes of names, %v", nameBytes, err)
+			t.Fatalf("one listing returned %d bytes of names and the error %v, want a non-empty list that fits into a message", nameBytes, err)
 		}
 	}
-	if listedCount != keys {
-		t.Errorf("%d keys were listed, want %d", listedCount, keys)
+	if listedCount != keyCount {
+		t.Errorf("%d keys were listed, want %d", listedCount, keyCount)
 	}
 }

@@ -10,8 +10,9 @@ import (
 )
 
 // Difference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
-// that differs although it was not changed since Activate, or "" if there is none.
-func Difference(view *statestore.View, status *ImportStatus, items []MoveItem) (differing string, err error) {
+// that differs although it was not changed since the target began to serve the copy (MoveActivate), or "" if there is
+// none.
+func Difference(view *statestore.View, status *ImportStatus, items []MoveItem) (differingName string, err error) {
 	state, err := ReadGroup(view)
 	if err != nil {
 		return "", err

@@ -14,7 +14,7 @@ import (
 // are skipped.
 const pageExaminedMax = 65_536
 
-// CopyPage is a page of items. To is where the next page continues.
+// CopyPage is a page of items. NextPosition is where the next page continues.
 type CopyPage struct {
 	Items []MoveItem
 	To    []byte
@@ -28,12 +28,12 @@ type CopyPage struct {
 }
 
 func (p *CopyPage) add(item MoveItem) {
-	p.bytesLeft -= item.bytes()
+	p.bytesLeft -= item.size()
 	p.Items = append(p.Items, item)
 }
 
-// full reports whether the page takes no more items.
-func (p *CopyPage) full() bool { return p.bytesLeft <= 0 || p.Looked >= pageExaminedMax }
+// isFull reports whether the page takes no more items.
+func (p *CopyPage) isFull() bool { return p.bytesLeft <= 0 || p.Looked >= pageExaminedMax }
 
 // copyReader reads a shard's copy from a view. It uses one iterator for all answers, because
 // creating an iterator is expensive: it examines everything in its range that the store still
@@ -79,7 +79,7 @@ func (r *copyReader) index(id SessionID) (*answerIndex, error) {
 	if x := r.indexes[id]; x != nil {
 		return x, nil
 	}
-	x := &answerIndex{slots: make(map[uint64]slot)}
+	index := &answerIndex{slots: make(map[uint64]slot)}
 	lo, hi := sessionSpan(r.shard, r.inc, id)
 	it := r.iter()
 	for ok := it.SeekGE(lo); ok && bytes.Compare(it.Key(), hi) < 0; ok = it.Next() {
@@ -88,11 +88,11 @@ func (r *copyReader) index(id SessionID) (*answerIndex, error) {
 		if !valid || err != nil {
 			return nil, errors.Join(errMalformed, err)
 		}
-		x.lowest = max(x.lowest, head.lowest)
-		x.slots[head.seq] = location.slot
+		index.lowest = max(index.lowest, head.lowest)
+		index.slots[head.seq] = location.slot
 	}
-	r.indexes[id] = x
-	return x, it.Error()
+	r.indexes[id] = index
+	return index, it.Error()
 }
 
 // content returns the content of an answer, or nil if the answer is missing or acknowledged.
@@ -114,8 +114,8 @@ func (r *copyReader) content(id SessionID, seq uint64) ([]byte, error) {
 }
 
 // ScanCopy reads a page of the copy in stored order, keys before answers. It continues after the position from, which
-// is the field To of the previous page, or nil for the first page. The page has about bytesMax bytes, and at least one
-// item if any is left.
+// is the field NextPosition of the previous page, or nil for the first page. The page has about bytesMax bytes, and at
+// least one item if any is left.
 //
 // A position is the kind of the last record that was read, followed by the key, or by session
 // and slot.
@@ -144,7 +144,7 @@ func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
 	}
 	it := r.view.NewIter(lo, hi)
 	ok := it.First()
-	for ; ok && !p.full(); ok = it.Next() {
+	for ; ok && !p.isFull(); ok = it.Next() {
 		key := bytes.Clone(it.Key()[spaceBytes:])
 		p.add(MoveItem{Kind: kindValue, Name: key, Stored: bytes.Clone(it.Value())})
 		p.To = append([]byte{kindValue}, key...)
@@ -163,7 +163,7 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 	var session SessionID
 	var index *answerIndex
 	for ok := it.SeekGE(seekKey); ok; ok = it.Next() {
-		if p.full() {
+		if p.isFull() {
 			return it.Error()
 		}
 		location, valid := splitAnswerKey(it.Key())
@@ -221,7 +221,7 @@ func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 	it := view.NewIter(append(bytes.Clone(space), append(bytes.Clone(from), 0)...), successor(space))
 	defer func() { err = errors.Join(err, it.Close(), r.close()) }()
 	ok := it.First()
-	for unreached := 0; unreached == 0; {
+	for touchesLeft := 0; touchesLeft == 0; {
 		var touches []touchRecord
 		lastTouch := make(map[string]int)
 		for ; ok && len(touches) < touchesPerRead; ok = it.Next() {
@@ -236,7 +236,7 @@ func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 			p.Done = true
 			break
 		}
-		unreached, err = p.takeTouched(r, touches, lastTouch)
+		touchesLeft, err = p.takeTouched(r, touches, lastTouch)
 		if err != nil {
 			return p, err
 		}
@@ -246,9 +246,9 @@ func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation
 
 // takeTouched adds the touched items until the page is full, and returns how many touches it did not reach. lastTouch
 // maps each item to the index of its last touch. Earlier touches of the same item are skipped.
-func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch map[string]int) (unreached int, err error) {
+func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch map[string]int) (touchesLeft int, err error) {
 	for n, t := range touches {
-		if p.full() {
+		if p.isFull() {
 			return len(touches) - n, nil
 		}
 		p.Looked++
@@ -256,7 +256,7 @@ func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch m
 		if lastTouch[t.item] != n {
 			continue
 		}
-		item, needed, err := r.presentState(t.item[0], []byte(t.item[1:]))
+		item, needed, err := r.currentState(t.item[0], []byte(t.item[1:]))
 		if err != nil {
 			return 0, err
 		}
@@ -267,8 +267,8 @@ func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch m
 	return 0, nil
 }
 
-// presentState returns the current state of a touched item. It returns false if the target does not need the item.
-func (r *copyReader) presentState(kind byte, name []byte) (item MoveItem, needed bool, err error) {
+// currentState returns the current state of a touched item. It returns false if the target does not need the item.
+func (r *copyReader) currentState(kind byte, name []byte) (item MoveItem, needed bool, err error) {
 	item = MoveItem{Kind: kind, Name: name}
 	switch kind {
 	case kindValue:
@@ -289,7 +289,7 @@ func (r *copyReader) presentState(kind byte, name []byte) (item MoveItem, needed
 		if len(name) != sessionIDBytes {
 			return item, false, errMalformed
 		}
-		x, err := r.index(sessionOf(name))
+		x, err := r.index(parseSessionID(name))
 		// The target needs the item only if the session has ended.
 		return item, err == nil && len(x.slots) == 0, err
 	case itemSpan:

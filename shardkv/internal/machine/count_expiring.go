@@ -23,22 +23,22 @@ const (
 // recountExpiring corrects c.Expiring from the expiry index, which is accurate even if only a tiny share of the keys
 // expire. Index entries can be stale, so they are checked against their keys. If there are many entries, only an evenly
 // spaced sample is checked.
-func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.View, served []Copy, budget int) error {
+func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.View, servedCopies []Copy, budget int) error {
 	entries, factor, err := c.readExpiryIndex(replica, view, budget/entriesDivisor)
 	if err != nil {
 		return err
 	}
-	serves := make(map[Copy]bool, len(served))
-	for _, shardCopy := range served {
-		serves[shardCopy] = true
+	isServed := make(map[Copy]bool, len(servedCopies))
+	for _, shardCopy := range servedCopies {
+		isServed[shardCopy] = true
 	}
-	var found, estimate KeyCount
+	var sampleCount, estimate KeyCount
 	lookups := min(len(entries), max(budget/lookupsDivisor, 1))
-	checked := 0
-	for costLimit := c.Cost + budget/2; checked < lookups && c.Cost <= costLimit; checked++ {
-		entry := entries[checked*len(entries)/lookups]
+	checkedCount := 0
+	for costLimit := c.Cost + budget/2; checkedCount < lookups && c.Cost <= costLimit; checkedCount++ {
+		entry := entries[checkedCount*len(entries)/lookups]
 		expires, key, ok := splitExpiryKey(entry)
-		if !ok || keyname.Hidden(key) || !serves[copyOfKey(entry)] {
+		if !ok || keyname.Hidden(key) || !isServed[copyOfKey(entry)] {
 			continue
 		}
 		shardCopy := copyOfKey(entry)
@@ -48,12 +48,12 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 		}
 		c.Cost += ReadCost(1, len(r.Value))
 		if db, _ := keyname.Split(key); exists && r.Expires == expires {
-			found[db]++
+			sampleCount[db]++
 		}
 	}
-	estimate.add(&found, factor*float64(len(entries))/float64(max(checked, 1)))
+	estimate.add(&sampleCount, factor*float64(len(entries))/float64(max(checkedCount, 1)))
 	for db, n := range estimate {
-		if checked < len(entries) {
+		if checkedCount < len(entries) {
 			// Stale entries may dominate a sample, so a sample never lowers the count.
 			n = max(n, c.Expiring[db])
 		}

@@ -68,15 +68,15 @@ func CountKeys(replica *statestore.Replica, view *statestore.View, budget int) (
 	}
 	c := keyCounter{replica: replica, costMin: math.MaxInt, iter: view.NewIter([]byte{kindValue}, []byte{kindValue + 1})}
 	c.iter.First()
-	unread := copies
-	for len(unread) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
-		err = c.countShard(unread[0], budget/2)
-		unread = unread[1:]
+	unreadCopies := copies
+	for len(unreadCopies) > 0 && !c.hasEnough(budget, len(copies)) && err == nil {
+		err = c.countShard(unreadCopies[0], budget/2)
+		unreadCopies = unreadCopies[1:]
 	}
-	total := c.total(len(unread))
+	total := c.total(len(unreadCopies))
 	total.Cost = c.cost
 	// The first keys of a large shard are a biased sample, because keys that expire often share a prefix.
-	needsRecount := c.large.shards > 0 || len(unread) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
+	needsRecount := c.large.shards > 0 || len(unreadCopies) > 0 && c.small.census.Expiring.sum() < expiringSampleMin
 	if err == nil && needsRecount {
 		err = total.recountExpiring(replica, view, copies, budget)
 	}
@@ -96,9 +96,9 @@ func (c *keyCounter) hasEnough(budget, shards int) bool {
 	// Tiny shards may differ by this many keys and still count as similar.
 	const tolerance = 16
 	mean := c.cost / c.small.shards
-	alike := c.costMin >= mean/2-tolerance && c.costMax <= mean*3/2+tolerance
+	areSimilar := c.costMin >= mean/2-tolerance && c.costMax <= mean*3/2+tolerance
 	// The margin above half of the budget covers the error of the sample.
-	return alike && c.cost*shards/c.small.shards > budget*9/16
+	return areSimilar && c.cost*shards/c.small.shards > budget*9/16
 }
 
 // keyCounter counts the keys of shards in ascending shard order.
@@ -107,8 +107,8 @@ type keyCounter struct {
 	iter    *statestore.Iter
 	// cost is how much of the budget has been used; see ReadCost.
 	cost int
-	// space is the store prefix of the current shard's keys.
-	space []byte
+	// keyPrefix is the store prefix of the current shard's keys.
+	keyPrefix []byte
 
 	// small covers the shards that were read completely, and large covers those that were read in part.
 	small, large shardSample
@@ -122,25 +122,25 @@ type shardSample struct {
 	census Census
 }
 
-// countShard counts the keys of a shard's copy. It reads at most limit keys.
-func (c *keyCounter) countShard(shardCopy Copy, limit int) error {
-	c.space = appendSpace(c.space[:0], kindValue, shardCopy.Shard, shardCopy.Incarnation)
-	if c.iter.Valid() && bytes.Compare(c.iter.Key(), c.space) < 0 {
-		c.iter.SeekGE(c.space)
+// countShard counts the keys of a shard's copy. It stops reading once it has used costMax of the budget.
+func (c *keyCounter) countShard(shardCopy Copy, costMax int) error {
+	c.keyPrefix = appendSpace(c.keyPrefix[:0], kindValue, shardCopy.Shard, shardCopy.Incarnation)
+	if c.iter.Valid() && bytes.Compare(c.iter.Key(), c.keyPrefix) < 0 {
+		c.iter.SeekGE(c.keyPrefix)
 	}
-	var found Census
+	var census Census
 	costBefore := c.cost
-	for costLimit := c.cost + limit; c.iter.Valid() && bytes.HasPrefix(c.iter.Key(), c.space); {
+	for costLimit := c.cost + costMax; c.iter.Valid() && bytes.HasPrefix(c.iter.Key(), c.keyPrefix); {
 		name := c.iter.Key()[spaceBytes:]
 		if db, _ := keyname.Split(name); keyname.Hidden(name) {
 			c.cost++
-			c.skipHidden(shardCopy, name)
+			c.skipInternal(shardCopy, name)
 		} else if c.cost >= costLimit {
-			return c.addLarge(shardCopy, &found, c.iter.Key())
+			return c.addLarge(shardCopy, &census, c.iter.Key())
 		} else {
-			found.Keys[db]++
+			census.Keys[db]++
 			if r, _ := decodeRecord(c.iter.Value()); r.Expires != 0 {
-				found.Expiring[db]++
+				census.Expiring[db]++
 			}
 			c.cost += ReadCost(1, len(c.iter.Value()))
 			c.iter.Next()
@@ -149,34 +149,35 @@ func (c *keyCounter) countShard(shardCopy Copy, limit int) error {
 	c.small.shards++
 	c.costMin = min(c.costMin, c.cost-costBefore)
 	c.costMax = max(c.costMax, c.cost-costBefore)
-	if found != (Census{}) {
-		c.small.census.add(&found, 1)
+	if census != (Census{}) {
+		c.small.census.add(&census, 1)
 	}
 	return nil
 }
 
-// skipHidden advances the iterator past an internal record. It skips all pages of the copy with one seek.
-func (c *keyCounter) skipHidden(shardCopy Copy, name []byte) {
-	if hidden := hiddenIn(shardCopy); bytes.Compare(name, hidden.lo[spaceBytes:]) >= 0 {
+// skipInternal advances the iterator past an internal record. It skips all pages of the copy with one seek.
+func (c *keyCounter) skipInternal(shardCopy Copy, name []byte) {
+	if hidden := internalRange(shardCopy); bytes.Compare(name, hidden.lo[spaceBytes:]) >= 0 {
 		c.iter.SeekGE(hidden.hi)
 	} else {
 		c.iter.Next()
 	}
 }
 
-// hiddenIn returns the store range of a copy's pages and cleanup markers.
-func hiddenIn(shardCopy Copy) storedRange {
+// internalRange returns the store range of a copy's pages and cleanup markers.
+func internalRange(shardCopy Copy) storedRange {
 	from, _ := keyname.Pages()
 	_, to := keyname.Span()
 	return storedRange{valueKey(shardCopy.Shard, shardCopy.Incarnation, from), valueKey(shardCopy.Shard, shardCopy.Incarnation, to)}
 }
 
-// addLarge adds a copy that was read only up to stopKey. It scales the counts in found to the size of the whole copy.
-func (c *keyCounter) addLarge(shardCopy Copy, found *Census, stopKey []byte) error {
+// addLarge adds a copy that was read only up to stopKey. It scales the counts in partialCensus to the size of the whole
+// copy.
+func (c *keyCounter) addLarge(shardCopy Copy, partialCensus *Census, stopKey []byte) error {
 	readBytes, err := c.bytesBefore(shardCopy, stopKey)
-	totalBytes, totalErr := c.bytesBefore(shardCopy, successor(c.space))
+	totalBytes, totalErr := c.bytesBefore(shardCopy, successor(c.keyPrefix))
 	c.large.shards++
-	c.large.census.add(found, sizeRatio(totalBytes, readBytes))
+	c.large.census.add(partialCensus, sizeRatio(totalBytes, readBytes))
 	return errors.Join(err, totalErr)
 }
 
@@ -191,27 +192,27 @@ func sizeRatio(totalBytes, partBytes int64) float64 {
 
 // bytesBefore estimates the size of a copy's keys before the store key end, excluding pages.
 func (c *keyCounter) bytesBefore(shardCopy Copy, end []byte) (int64, error) {
-	hidden := hiddenIn(shardCopy)
+	hidden := internalRange(shardCopy)
 	if bytes.Compare(end, hidden.lo) <= 0 {
-		return c.replica.EstimateBytes(c.space, end)
+		return c.replica.EstimateBytes(c.keyPrefix, end)
 	}
-	before, err := c.replica.EstimateBytes(c.space, hidden.lo)
-	after, afterErr := c.replica.EstimateBytes(hidden.hi, end)
-	return before + after, errors.Join(err, afterErr)
+	bytesBeforePages, err := c.replica.EstimateBytes(c.keyPrefix, hidden.lo)
+	bytesAfterPages, afterErr := c.replica.EstimateBytes(hidden.hi, end)
+	return bytesBeforePages + bytesAfterPages, errors.Join(err, afterErr)
 }
 
 // total returns the count of all shards, including an estimate for the unread ones. The estimate is the average of the
 // small shards or of the large shards, whichever were more common. So one shard with a popular hash tag does not skew
 // it.
-func (c *keyCounter) total(unread int) Census {
+func (c *keyCounter) total(unreadShards int) Census {
 	total := c.small.census
 	majority := &c.small
 	total.add(&c.large.census, 1)
 	if c.large.shards > c.small.shards {
 		majority = &c.large
 	}
-	if unread > 0 {
-		total.add(&majority.census, float64(unread)/float64(majority.shards))
+	if unreadShards > 0 {
+		total.add(&majority.census, float64(unreadShards)/float64(majority.shards))
 	}
 	return total
 }

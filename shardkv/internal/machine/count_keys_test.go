@@ -23,11 +23,11 @@ func (r *rig) census(t *testing.T, budget int) Census {
 		t.Fatal(err)
 	}
 	defer view.Close()
-	n, err := CountKeys(r.replica, view, budget)
+	census, err := CountKeys(r.replica, view, budget)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return n
+	return census
 }
 
 // TestFewKeysAreCountedExactly checks the count of each database. Pages and shards that the group does not serve must
@@ -58,8 +58,8 @@ func TestFewKeysAreCountedExactly(t *testing.T) {
 func TestManyKeysAreEstimated(t *testing.T) {
 	const budget = 4000
 	for name, test := range map[string]struct {
-		shards int
-		keysIn func(shard int) int
+		shards     int
+		keyCountOf func(shard int) int
 	}{
 		"small shards":  {64, func(shard int) int { return 290 + shard%5*5 }},
 		"large shards":  {4, func(int) int { return 6000 }},
@@ -69,7 +69,7 @@ func TestManyKeysAreEstimated(t *testing.T) {
 		r.assignShards(t, epoch, test.shards)
 		for shard := range test.shards {
 			var ops []Op
-			for range test.keysIn(shard) {
+			for range test.keyCountOf(shard) {
 				ops = append(ops, put(fmt.Sprint(random.Uint64()), fmt.Sprint(random.Uint64(), random.Uint64())))
 			}
 			r.applyOne(t, epoch, plain(shardmap.ShardID(shard), ops...))
@@ -89,22 +89,22 @@ func TestManyKeysAreEstimated(t *testing.T) {
 // TestLargeValuesUseUpTheBudget checks that large values count against the budget, because the store reads them along
 // with their keys. The second shard is therefore estimated, not read.
 func TestLargeValuesUseUpTheBudget(t *testing.T) {
-	r, large := newRig(t), string(make([]byte, 20*ReadCostBytes))
+	r, largeValue := newRig(t), string(make([]byte, 20*ReadCostBytes))
 	r.assignShards(t, epoch, 2)
-	r.applyOne(t, epoch, plain(0, put("a", large)))
+	r.applyOne(t, epoch, plain(0, put("a", largeValue)))
 	r.applyOne(t, epoch, plain(1, put("b", "1"), put("c", "1")))
 	if got := r.countKeys(t, 20); got[0] != 2 {
-		t.Errorf("got %v, want twice the first shard", got)
+		t.Errorf("the counts are %v, want twice the count of the first shard", got)
 	}
 }
 
-// fillShards stores keys in each shard. The function expires says which of them get an expiry time.
-func (r *rig) fillShards(t *testing.T, shards, keys int, expires func(shard, i int) bool) {
-	for shard := range shards {
-		ops := make([]Op, keys)
+// fillShards stores keys in each shard. The function hasExpiry says which of them get an expiry time.
+func (r *rig) fillShards(t *testing.T, shardCount, keysPerShard int, hasExpiry func(shard, i int) bool) {
+	for shard := range shardCount {
+		ops := make([]Op, keysPerShard)
 		for i := range ops {
 			ops[i] = put(fmt.Sprintf("%06d", i), "x")
-			if expires(shard, i) {
+			if hasExpiry(shard, i) {
 				ops[i].TTL = 60_000
 			}
 		}
@@ -113,23 +113,23 @@ func (r *rig) fillShards(t *testing.T, shards, keys int, expires func(shard, i i
 }
 
 func TestExpiringKeysAmongMany(t *testing.T) {
-	const shards, keys, budget = 64, 200, 16_000
+	const shardCount, keysPerShard, budget = 64, 200, 16_000
 	for name, test := range map[string]struct {
-		expires func(shard, i int) bool
-		want    int64
+		hasExpiry func(shard, i int) bool
+		want      int64
 	}{
 		"none":                     {func(_, _ int) bool { return false }, 0},
 		"a few in the sample":      {func(shard, i int) bool { return shard == 0 && i < 7 }, 7},
 		"a few outside the sample": {func(shard, i int) bool { return shard == 50 && i < 7 }, 7},
-		"half":                     {func(_, i int) bool { return i%2 == 0 }, shards * keys / 2},
+		"half":                     {func(_, i int) bool { return i%2 == 0 }, shardCount * keysPerShard / 2},
 	} {
 		r := newRig(t)
-		r.assignShards(t, epoch, shards)
+		r.assignShards(t, epoch, shardCount)
 		// Leave outdated entries in the expiry index.
-		r.fillShards(t, shards, 1, func(_, _ int) bool { return true })
-		r.fillShards(t, shards, keys, test.expires)
+		r.fillShards(t, shardCount, 1, func(_, _ int) bool { return true })
+		r.fillShards(t, shardCount, keysPerShard, test.hasExpiry)
 		got := r.census(t, budget)
-		if got.Keys[0] != shards*keys || got.Expiring[0] != test.want || got.Cost > budget/16 {
+		if got.Keys[0] != shardCount*keysPerShard || got.Expiring[0] != test.want || got.Cost > budget/16 {
 			t.Errorf("%s: %d keys, %d expire, cost %d; want %d to expire", name, got.Keys[0], got.Expiring[0], got.Cost, test.want)
 		}
 	}

@@ -10,30 +10,30 @@ import (
 // TestADatabaseIsClearedWhileItsShardMoves checks that FLUSHDB spares the other databases. If they are empty, it can
 // clear any number of keys in a moving shard.
 func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
-	fill := &Write{Shard: 0}
-	for i := range clearsMax + 1 {
-		fill.Ops = append(fill.Ops, put(fmt.Sprintf("k%05d", i), ""))
+	fillWrite := &Write{Shard: 0}
+	for i := range clearedKeysMax + 1 {
+		fillWrite.Ops = append(fillWrite.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := startMove(t, epoch, fill)
-	for _, r := range []*rig{x.from, x.to} {
+	x := startMove(t, epoch, fillWrite)
+	for _, r := range []*rig{x.source, x.target} {
 		r.raiseToHighestLevel(t, epoch)
 	}
 	wantClear := func(s Span, want Code) {
 		t.Helper()
-		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
+		wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
 	}
 	database0, database3 := Span{Start: []byte{0}}, Span{Prefix: keyname.In(3, nil)}
-	keyIn3 := string(keyname.In(3, []byte("k")))
-	x.from.applyOne(t, epoch, plain(0, put(keyIn3, "1")))
+	keyInDatabase3 := string(keyname.In(3, []byte("k")))
+	x.source.applyOne(t, epoch, plain(0, put(keyInDatabase3, "1")))
 	wantClear(database0, CodeBusy)
 	wantClear(database3, CodeOK)
 	wantClear(database0, CodeOK)
-	x.from.applyOne(t, epoch, plain(0, put(keyIn3, "2"), put("k", "3")))
+	x.source.applyOne(t, epoch, plain(0, put(keyInDatabase3, "2"), put("k", "3")))
 	wantClear(database0, CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
 	for span, want := range map[*Span]int{{}: 0, &database3: 1} {
-		if a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
+		if a := x.target.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: *span})); len(a.Results[0].Pairs) != want {
 			t.Errorf("the target has %s in %q, want %d keys", show(a), span.Prefix, want)
 		}
 	}
@@ -46,15 +46,15 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 		s.encode(&e)
 		return &Event{Kind: EventClear, Value: e.b}
 	}
-	name := func(db int) []byte { return keyname.In(db, []byte("k")) }
-	selections := []Selection{{}, {Key: name(0)}, {Prefix: keyname.In(3, nil)}, {Key: name(3)}, {Prefix: keyname.In(4, nil)}}
+	keyInDatabase := func(db int) []byte { return keyname.In(db, []byte("k")) }
+	selections := []Selection{{}, {Key: keyInDatabase(0)}, {Prefix: keyname.In(3, nil)}, {Key: keyInDatabase(3)}, {Prefix: keyname.In(4, nil)}}
 	for _, test := range []struct {
 		event *Event
 		// want lists, for each selection, whether it matches the event.
 		want string
 	}{
-		{&Event{Key: name(0)}, "[true true false false false]"},
-		{&Event{Key: name(3)}, "[false false true true false]"},
+		{&Event{Key: keyInDatabase(0)}, "[true true false false false]"},
+		{&Event{Key: keyInDatabase(3)}, "[false false true true false]"},
 		{clearEvent(Span{}), "[true true true true true]"},
 		{clearEvent(Span{Start: []byte{0}}), "[true true false false false]"},
 		{clearEvent(Span{Prefix: keyname.In(3, nil)}), "[false false true true false]"},
@@ -68,7 +68,7 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 			got = append(got, matches)
 		}
 		if fmt.Sprint(got) != test.want {
-			t.Errorf("%+v is seen by %v, want %s", test.event, got, test.want)
+			t.Errorf("the event %+v matches the selections as %v, want %s", test.event, got, test.want)
 		}
 	}
 }

@@ -19,7 +19,7 @@
 //   - A session numbers the writes of one client, so that each takes effect at most once. Its birth is the time at which
 //     the client created it. A "number" is the sequence number of a write. To close a number is to record that no write
 //     with that number can take effect any more.
-//   - A moment is a reading of a group's hybrid logical clock.
+//   - A moment is a reading of a group's hybrid logical clock. A stamp is the leader's timestamp on a log entry.
 //   - The home of a transaction on several groups is the group that decides it. The other groups are participants. An
 //     intent is what a participant stores of the transaction until it learns the verdict, which is the decision.
 //   - A program is a list of Redis commands that run together: one command, several of a pipeline, a MULTI or a script.
@@ -29,6 +29,9 @@
 //   - A page is a part of something large: of a collection or a string, in which case it is stored like a key; of the
 //     result of a scan; or of a copy that is sent to the target of a move.
 //   - A span is a range of keys. To clear a span is to delete its keys.
+//   - A "space" is the prefix that the stored records of one kind share in a copy.
+//   - A closure is the state of a group that is closed to clients, for example during a restore.
+//   - To settle a shard is to reconcile it with the shard table after a group was recovered from an earlier state.
 //   - Reserved names are the names that no client can choose for a key. Pages, receipts, the keys of Redis databases
 //     other than 0, and the keys of virtual etcds are stored under them. A virtual etcd is a separate key space that is
 //     served through etcd's API.
@@ -63,7 +66,8 @@
 // # Feature levels
 //
 // What an entry does depends on the feature level of the group. The command RaiseLevel raises it.
-// So all replicas change at the same entry, and after a restart they apply each entry as before.
+// So all replicas change at the same entry, and an entry that is replayed after a restart has the same effect as the
+// first time.
 // A build supports all levels up to protocol.Highest, and stops at an entry or record of a higher one.
 //
 // # Shards
@@ -121,16 +125,16 @@
 // From level 2 on no clock decides whether a write may be applied:
 //
 //   - The shard knows a session from its first write until the session ends. The shard has the answers to
-//     all the session's writes from the lowest number on. So a repeated write is found, whatever the time is.
+//     all the session's writes that are not acknowledged. So a repeated write is found, whatever the time is.
 //   - When the shard forgets a session, ShardRecord.Ended rises above the session's birth. Ended never falls, and
 //     moves with the shard.
 //   - A write of an unknown session is refused if the session was born before Ended. So a write that
 //     may have been applied in a forgotten session is never applied again.
-//   - Level 1 forgets sessions without raising Ended. So Ended rises to the latest birth that may have
-//     been forgotten when the group gets level 2, and when it begins to serve a copy that was handed
-//     off at level 1.
+//   - Level 1 forgets sessions without raising Ended. So in two cases Ended rises to the latest birth that may have
+//     been forgotten: when the group reaches level 2, and when it begins to serve a copy that was handed off at
+//     level 1.
 //
-// At these levels the command EndSessions ends sessions. The leader proposes it once its clock has shown for ten
+// From level 2 on, the command EndSessions ends sessions. The leader proposes it once its clock has shown for ten
 // consecutive minutes that a session is over an hour old. The birth of a new session may be up to a day in the future.
 // Such sessions live longer, so they may use at most half of the group's session limit.
 //
@@ -164,8 +168,8 @@
 // A client that writes to all shards has a session in each, so the number of sessions grows with shards times clients.
 // From level 4 on, a group that has reached half of its session limit compacts them. A client numbers its writes to all
 // shards in one series, and sends a watermark: a number that it never assigns to a write, and below which it waits for
-// no answer. The leader proposes the watermark in the command Fold. The group stores it once, and deletes the session
-// from each shard in which it has neither an answer above the watermark nor an intent.
+// no answer. The leader proposes the watermark in the command CompactSession. The group stores it once, and deletes the
+// session from each shard in which it has neither an answer above the watermark nor an intent.
 //
 // A shard that does not know a compacted session behaves as if the client had closed the watermark's number there with
 // an Outcome. A client is allowed to do that, so writes and transactions need no additional rules:
@@ -215,10 +219,10 @@
 //
 //   - AskVerdict answers from the decision, else from the recorded answer. If there is neither, it
 //     closes the number, so that a late Decide has no effect.
-//   - A Resolve without an intent closes the number, so that a late Prepare locks nothing. If it
+//   - A Resolve without an intent closes the number, so that a late Prepare locks nothing. If the Resolve
 //     says that the transaction has taken effect, the answer is the recorded one, or VerdictNone if
-//     the client has acknowledged that.
-//   - Below the session's lowest number nothing takes effect any more, so nothing has to be
+//     the client has acknowledged that answer.
+//   - Below the session's lowest unacknowledged number nothing takes effect any more, so nothing has to be
 //     recorded. The same holds for sessions that have ended.
 //   - Decisions move with the shard of their number. Activate brings them, and the source keeps its
 //     own until it deletes its copy.
@@ -289,7 +293,7 @@
 //	version  1   1
 //	kind     1   1 write, 2 birth, 3 time, 4 outcome, 5 to 21 entries of a move, 22 level, 23 end,
 //	             24 prepare, 25 decide, 26 resolve, 27 ask, 28 forget, 29 settled, 30 batch of programs,
-//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 fold, 37 batch with a basis,
+//	             31 close, 32 open, 33 load, 34 backup, 35 piece, 36 compact, 37 batch with a basis,
 //	             38 frame, 39 batch of frames, 42 close for a reason, 43 hold, 44 changes
 //
 //	write    shard uv | client 8 | birth v | seq uv | lowest uv (seq 0: not numbered)
@@ -341,7 +345,7 @@
 //	33 load      name of the backup bytes | later versions are higher than this uv | as write
 //	34 backup    time v
 //	35 piece     number of the command uv | it begins at uv | flags 1 (1 last, 2 the command adds data) | data bytes (from level 3 on)
-//	36 fold      client 8 | birth v | watermark uv (from level 4 on)
+//	36 compact   client 8 | birth v | watermark uv (from level 4 on)
 //	37 batch     index that the leader had applied uv | from v | until v | as a batch of programs (from level 4 on)
 //	38 frame     shard uv | client 8 | birth v | seq uv | lowest uv | commands bytes (from level 4 on)
 //	39 frames    as 37 | for each program: a uv count and the shards of its commands, each uv (from level 4 on)

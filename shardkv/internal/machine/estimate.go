@@ -17,7 +17,7 @@ const measuredGroupBytesMin = 4 << 20
 
 // EstimateShards returns the size of each served shard, in shard order. otherBytes is the total size of the copies that
 // are being imported, or that have moved away and are not compacted yet. It reads only the store's indexes.
-func EstimateShards(replica *statestore.Replica, view *statestore.View) (served []ShardBytes, otherBytes int64, err error) {
+func EstimateShards(replica *statestore.Replica, view *statestore.View) (servedShards []ShardBytes, otherBytes int64, err error) {
 	totalBytes, err := replica.EstimateBytes([]byte{kindValue}, []byte{kindValue + 1})
 	if err != nil {
 		return nil, 0, err
@@ -34,10 +34,10 @@ func EstimateShards(replica *statestore.Replica, view *statestore.View) (served 
 		if totalBytes >= measuredGroupBytesMin && err == nil {
 			bytes, err = EstimateCopy(replica, c)
 		}
-		served = append(served, ShardBytes{c.Shard, bytes})
+		servedShards = append(servedShards, ShardBytes{c.Shard, bytes})
 		otherBytes -= bytes
 	}
-	return served, max(0, otherBytes), err
+	return servedShards, max(0, otherBytes), err
 }
 
 // EstimateCopy returns the size of a copy's keys and values in the store's files.

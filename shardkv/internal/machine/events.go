@@ -26,9 +26,9 @@ type Event struct {
 // Layout of an encoded event: its size 4 | kind 1 (plus 16 times the type, plus 128 if large) | shard 4 | version 8 |
 // expiry 8 | size of the key 2 | key | value.
 const (
-	eventHead  = 4 + 1 + 4 + 8 + 8 + 2
-	eventLarge = 128
-	eventType  = 0x70
+	eventHeadBytes = 4 + 1 + 4 + 8 + 8 + 2
+	eventLarge     = 128
+	eventTypeMask  = 0x70
 )
 
 // put stages the event for a key that was written. Staged events become visible to watches after the commit.
@@ -42,7 +42,7 @@ func (h *History) put(sh *Shard, key []byte, r Record) {
 		h.add(sh, EventPut|eventLarge, key, nil, r.Expires)
 		return
 	}
-	h.add(sh, EventPut|EventKind(r.Type<<4)&eventType, key, nil, r.Expires)
+	h.add(sh, EventPut|EventKind(r.Type<<4)&eventTypeMask, key, nil, r.Expires)
 }
 
 // add stages an event. Its version is the shard's current write count.
@@ -51,11 +51,11 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 	if h.staged == nil {
 		h.staged = stagedMemory.Get().(*[]byte)
 	}
-	if !sh.changed {
-		sh.changed = true
-		h.touched = append(h.touched, sh)
+	if !sh.hasStagedEvents {
+		sh.hasStagedEvents = true
+		h.changedShards = append(h.changedShards, sh)
 	}
-	if !h.stripped && len(*h.staged)+eventHead+len(key)+len(value) > historyBytesMax {
+	if !h.stripped && len(*h.staged)+eventHeadBytes+len(key)+len(value) > historyBytesMax {
 		h.strip()
 	}
 	if len(value) > historyValueMax || h.stripped && len(value) > 0 {
@@ -63,7 +63,7 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 		value = nil
 	}
 	offset := len(*h.staged)
-	size := eventHead + len(key) + len(value)
+	size := eventHeadBytes + len(key) + len(value)
 	h.tooLarge = h.tooLarge || offset+size > historyBytesMax
 	if h.tooLarge {
 		return
@@ -76,27 +76,27 @@ func (h *History) add(sh *Shard, kind EventKind, key, value []byte, expires int6
 	binary.BigEndian.PutUint64(b[9:], sh.Writes)
 	binary.BigEndian.PutUint64(b[17:], uint64(expires))
 	binary.BigEndian.PutUint16(b[25:], uint16(len(key)))
-	copy(b[eventHead:], key)
-	copy(b[eventHead+len(key):], value)
+	copy(b[eventHeadBytes:], key)
+	copy(b[eventHeadBytes+len(key):], value)
 }
 
 // strip removes the values from the staged events.
 func (h *History) strip() {
 	h.stripped = true
-	kept := (*h.staged)[:0]
+	keptEvents := (*h.staged)[:0]
 	for rest := *h.staged; len(rest) > 0; {
 		size := binary.BigEndian.Uint32(rest)
 		e := rest[:size]
 		rest = rest[size:]
-		if sizeWithoutValue := eventHead + int(binary.BigEndian.Uint16(e[25:])); sizeWithoutValue < len(e) {
+		if sizeWithoutValue := eventHeadBytes + int(binary.BigEndian.Uint16(e[25:])); sizeWithoutValue < len(e) {
 			e = e[:sizeWithoutValue]
 			binary.BigEndian.PutUint32(e, uint32(sizeWithoutValue))
 			e[4] |= eventLarge
 		}
-		// Compacting in place is safe, because kept never grows into rest.
-		kept = append(kept, e...)
+		// Compacting in place is safe, because keptEvents never grows into rest.
+		keptEvents = append(keptEvents, e...)
 	}
-	*h.staged = kept
+	*h.staged = keptEvents
 }
 
 // stagedMemory is reused by the batches of all groups.
@@ -108,35 +108,35 @@ func (h *History) unstage() {
 		*h.staged = (*h.staged)[:0]
 		stagedMemory.Put(h.staged)
 	}
-	for _, sh := range h.touched {
-		sh.changed = false
+	for _, sh := range h.changedShards {
+		sh.hasStagedEvents = false
 	}
-	clear(h.touched)
+	clear(h.changedShards)
 	h.staged = nil
 	h.stripped = false
 	h.tooLarge = false
-	h.touched = h.touched[:0]
+	h.changedShards = h.changedShards[:0]
 }
 
 // CutEvent decodes the first event in b. The event shares memory with b. It returns false if
 // the event is incomplete.
 func CutEvent(b []byte) (e Event, rest []byte, complete bool) {
-	if len(b) < eventHead {
+	if len(b) < eventHeadBytes {
 		return Event{}, b, false
 	}
 	size := binary.BigEndian.Uint32(b)
 	if uint64(len(b)) < uint64(size) {
 		return Event{}, b, false
 	}
-	keyEnd := eventHead + int(binary.BigEndian.Uint16(b[25:]))
+	keyEnd := eventHeadBytes + int(binary.BigEndian.Uint16(b[25:]))
 	e = Event{
-		Kind:    EventKind(b[4] &^ (eventLarge | eventType)),
-		Type:    b[4] & eventType >> 4,
+		Kind:    EventKind(b[4] &^ (eventLarge | eventTypeMask)),
+		Type:    b[4] & eventTypeMask >> 4,
 		Large:   b[4]&eventLarge != 0,
 		Shard:   shardmap.ShardID(binary.BigEndian.Uint32(b[5:])),
 		Version: binary.BigEndian.Uint64(b[9:]),
 		Expires: int64(binary.BigEndian.Uint64(b[17:])),
-		Key:     b[eventHead:keyEnd:keyEnd],
+		Key:     b[eventHeadBytes:keyEnd:keyEnd],
 		Value:   b[keyEnd:size:size],
 	}
 	return e, b[size:], true

@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// number identifies a numbered write in one shard.
-type number struct {
+// writeNumber identifies a numbered write in one shard.
+type writeNumber struct {
 	shard *Shard
 	id    SessionID
 	seq   uint64
@@ -18,19 +18,19 @@ type number struct {
 }
 
 // answerKey is where the answer in a slot is stored. The result is valid until the next call.
-func (m *Machine) answerKey(n number, s slot) []byte {
+func (m *Machine) answerKey(n writeNumber, s slot) []byte {
 	m.scratch.key = answerLocation{shard: n.shard.ID, inc: n.shard.Incarnation, id: n.id, slot: s}.append(m.scratch.key[:0])
 	return m.scratch.key
 }
 
-// open returns the session in which to record a new write, and creates the session if necessary. If the write must not
-// be applied, it returns an answer instead: the recorded answer of an earlier attempt, or a refusal.
-func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, error) {
+// openSession returns the session in which to record a new write, and creates the session if necessary. If the write
+// must not be applied, it returns an answer instead: the recorded answer of an earlier attempt, or a refusal.
+func (m *Machine) openSession(b *statestore.Batch, n writeNumber) (*sessionState, *Answer, error) {
 	table := n.shard.sessions
 	s := table.get(n.id)
 	if s != nil {
-		if kept, known := s.find(n.seq); known {
-			a, err := m.recordedAnswer(b, n, kept)
+		if answerRef, isAnswered := s.find(n.seq); isAnswered {
+			a, err := m.recordedAnswer(b, n, answerRef)
 			if err != nil {
 				return nil, nil, err
 			}
@@ -41,7 +41,8 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		}
 	}
 	if s == nil && m.state.Level >= protocol.Level2 {
-		// Check the watermark first. closeStep may override a refusal from checkBirth, but must not override this one.
+		// Check the watermark first. The caller closeStep may override a refusal from checkBirth, but must not override
+		// the refusal of an acknowledged number.
 		if watermark := m.watermarks[n.id]; watermark != 0 && n.seq <= watermark {
 			return nil, n.refuseAcknowledged(), nil
 		}
@@ -49,15 +50,15 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 			return nil, a, nil
 		}
 	}
-	overLimit := table.full(s, n.seq, n.lowest, m.Limits)
+	overLimit := table.exceededLimit(s, n.seq, n.lowest, m.Limits)
 	if overLimit == groupFull {
-		err := m.endEarly(b, func() bool { return table.full(table.get(n.id), n.seq, n.lowest, m.Limits) == "" })
+		err := m.endEarly(b, func() bool { return table.exceededLimit(table.get(n.id), n.seq, n.lowest, m.Limits) == "" })
 		if err != nil {
 			return nil, nil, err
 		}
 		// endEarly may have ended this very session.
 		s = table.get(n.id)
-		overLimit = table.full(s, n.seq, n.lowest, m.Limits)
+		overLimit = table.exceededLimit(s, n.seq, n.lowest, m.Limits)
 	}
 	if overLimit != "" {
 		return nil, Refuse(CodeBusy, overLimit), nil
@@ -70,7 +71,7 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 		if err := m.endEarly(b, hasRoom); !hasRoom() || err != nil {
 			return nil, Refuse(CodeBusy, fmt.Sprintf("the group has %d sessions that began a moment ago", m.sessionTotals.sessions)), err
 		}
-		s, err := m.openNew(b, n.shard, n.id)
+		s, err := m.openNewSession(b, n.shard, n.id)
 		if err != nil {
 			return nil, nil, err
 		}
@@ -79,26 +80,26 @@ func (m *Machine) open(b *statestore.Batch, n number) (*sessionState, *Answer, e
 	return s, nil, nil
 }
 
-func (n number) refuseAcknowledged() *Answer {
+func (n writeNumber) refuseAcknowledged() *Answer {
 	return Refuse(CodeInvalid, fmt.Sprintf("write %d of the session was acknowledged before", n.seq))
 }
 
 // recordedAnswer reads the answer of an earlier attempt.
-func (m *Machine) recordedAnswer(b *statestore.Batch, n number, kept keptAnswer) (*Answer, error) {
-	encoded, ok, err := b.Get(m.answerKey(n, kept.slot))
+func (m *Machine) recordedAnswer(b *statestore.Batch, n writeNumber, answerRef keptAnswer) (*Answer, error) {
+	encoded, ok, err := b.Get(m.answerKey(n, answerRef.slot))
 	if err != nil {
 		return nil, err
 	}
 	if !ok {
 		return nil, fmt.Errorf("shard %d: the answer to write %d of session %x is missing", n.shard.ID, n.seq, n.id.Client)
 	}
-	m.scratch.spent += len(encoded)
+	m.scratch.workBytes += len(encoded)
 	a, head, err := decodeAnswer(encoded)
 	if err != nil {
 		return nil, err
 	}
 	if head.seq != n.seq {
-		return nil, fmt.Errorf("shard %d: slot %d of session %x holds the answer to write %d, not %d", n.shard.ID, kept.slot, n.id.Client, head.seq, n.seq)
+		return nil, fmt.Errorf("shard %d: slot %d of session %x holds the answer to write %d, not %d", n.shard.ID, answerRef.slot, n.id.Client, head.seq, n.seq)
 	}
 	if a.Outcome == OutcomeNotApplied {
 		a = Refuse(CodeInvalid, a.Message)
@@ -131,7 +132,7 @@ func (m *Machine) completeAnswer(b *statestore.Batch, w *Write, sh *Shard, a *An
 	if len(w.Ops) == 1 {
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 		old, exists, err := x.readOld(&w.Ops[0])
-		m.scratch.spent += x.bytesRead
+		m.scratch.workBytes += x.bytesRead
 		if err != nil {
 			return nil, err
 		}
@@ -150,7 +151,7 @@ func (m *Machine) checkSession(sh *Shard, id SessionID) *Answer {
 	case m.state.Level >= protocol.Level2:
 	case id.endsAt() <= m.state.Time:
 		return m.refuseSession(sh, "the session has ended")
-	case id.Birth > m.state.Time+birthAhead.Milliseconds():
+	case id.Birth > m.state.Time+birthAheadMaxAtLevel1.Milliseconds():
 		return m.refuseSession(sh, "the session was born in the future: is the client's clock right?")
 	}
 	return nil
@@ -167,7 +168,7 @@ func (m *Machine) checkBirth(sh *Shard, id SessionID) *Answer {
 	case id.Birth < sh.Ended:
 		return m.refuseSession(sh, "the session has ended")
 	case id.Birth > now+birthAheadMax.Milliseconds(),
-		id.Birth > now+birthAhead.Milliseconds() && m.sessionTotals.sessions >= m.Limits.sessionsMax()/2:
+		id.Birth > now+birthAheadMaxAtLevel1.Milliseconds() && m.sessionTotals.sessions >= m.Limits.sessionsMax()/2:
 		return m.refuseSession(sh, "the session was born in the future: is the client's clock right?")
 	}
 	return nil
@@ -188,12 +189,12 @@ func (m *Machine) refuseSession(sh *Shard, message string) *Answer {
 	return a
 }
 
-// record stores the answer in the lowest free slot, and frees the slots of acknowledged answers. Large acknowledged
-// answers are deleted, and small ones stay until they are overwritten. The new answer carries the shard's write count,
-// so deleting old answers does not lose the count.
-func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answer) error {
+// recordAnswer stores the answer in the lowest free slot, and frees the slots of acknowledged answers. Large
+// acknowledged answers are deleted, and small ones stay until they are overwritten. The new answer carries the shard's
+// write count, so deleting old answers does not lose the count.
+func (m *Machine) recordAnswer(b *statestore.Batch, s *sessionState, n writeNumber, a *Answer) error {
 	acknowledged := n.shard.sessions.acknowledge(s, n.lowest)
-	if n.shard.tracked() {
+	if n.shard.isTracked() {
 		if err := m.tracker.noteDropped(b, n.shard, n.id, acknowledged); err != nil {
 			return err
 		}
@@ -208,7 +209,7 @@ func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answ
 	a.encode(e, answerHead{writes: n.shard.Writes, seq: n.seq, lowest: s.lowest})
 	n.shard.sessions.add(s, keptAnswer{seq: n.seq, size: len(e.b), slot: freeSlot})
 	b.Set(m.answerKey(n, freeSlot), e.b)
-	if n.shard.tracked() {
+	if n.shard.isTracked() {
 		return m.tracker.noteAnswer(b, n.shard, n.id, n.seq, e.b)
 	}
 	return nil
@@ -216,7 +217,7 @@ func (m *Machine) record(b *statestore.Batch, s *sessionState, n number, a *Answ
 
 // applyOutcome reports whether a numbered write was applied. If it was not, it closes the number.
 func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error) {
-	sh, refusal := m.serving(c.Shard)
+	sh, refusal := m.servedShard(c.Shard)
 	if refusal != nil {
 		return refusal, nil
 	}
@@ -226,11 +227,11 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 	if a := m.checkSession(sh, c.ID); a != nil {
 		return a, nil
 	}
-	n := number{shard: sh, id: c.ID, seq: c.Seq, lowest: min(c.Lowest, c.Seq)}
+	n := writeNumber{shard: sh, id: c.ID, seq: c.Seq, lowest: min(c.Lowest, c.Seq)}
 	if c.ID.Birth < sh.Ended && sh.sessions.get(c.ID) == nil {
 		return &Answer{Outcome: OutcomeExpired}, nil
 	}
-	s, a, err := m.open(b, n)
+	s, a, err := m.openSession(b, n)
 	switch {
 	case err != nil:
 		return nil, err
@@ -244,7 +245,7 @@ func (m *Machine) applyOutcome(b *statestore.Batch, c *Outcome) (*Answer, error)
 		return a, nil
 	}
 	a = closedAnswer("the number was closed: its write is never applied")
-	return a, m.record(b, s, n, a)
+	return a, m.recordAnswer(b, s, n, a)
 }
 
 // noteEnd makes the machine check the shard's sessions when the first one ends.
@@ -258,12 +259,12 @@ func (m *Machine) noteEnd(sh *Shard) {
 // serve, because only a move may change those.
 func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 	m.nextSessionEnd = math.MaxInt64
-	m.endWatermarks(b, time-sessionLife.Milliseconds(), len(m.watermarks))
+	m.endWatermarks(b, time-sessionLifetime.Milliseconds(), len(m.watermarks))
 	for id := range m.watermarks {
 		m.nextSessionEnd = min(m.nextSessionEnd, id.endsAt())
 	}
 	endsLeft := sessionEndsAtOnce
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if !sh.State.Serves() {
 			continue
 		}
@@ -273,7 +274,7 @@ func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 				break
 			}
 			if m.state.Level >= protocol.Level2 {
-				m.endedThrough(sh, id.Birth)
+				m.markEndedThrough(sh, id.Birth)
 			}
 			if err := m.endSession(b, sh, id, s); err != nil {
 				return err
@@ -284,10 +285,10 @@ func (m *Machine) endSessions(b *statestore.Batch, time int64) error {
 	return nil
 }
 
-// endSession deletes a session and its answers. The answers may have carried the shard's write
-// count, so the shard's record stores it.
+// endSession deletes a session and its answers. The answers may have been the only records of the shard's current write
+// count, so it saves that count in the shard's record.
 func (m *Machine) endSession(b *statestore.Batch, sh *Shard, id SessionID, s *sessionState) error {
-	if sh.tracked() {
+	if sh.isTracked() {
 		if err := m.tracker.noteDropped(b, sh, id, s.answers()); err != nil {
 			return err
 		}
@@ -312,7 +313,7 @@ func (m *Machine) endEarly(b *statestore.Batch, hasRoom func() bool) error {
 	for endsLeft := sessionEndsAtOnce; endsLeft > 0 && !hasRoom(); endsLeft-- {
 		var oldestShard *Shard
 		oldestID := SessionID{Birth: birthLimit}
-		for _, sh := range m.order {
+		for _, sh := range m.sortedShards {
 			if id, s := sh.sessions.oldest(); s != nil && sh.State.Serves() && id.Birth < oldestID.Birth {
 				oldestShard = sh
 				oldestID = id
@@ -324,20 +325,20 @@ func (m *Machine) endEarly(b *statestore.Batch, hasRoom func() bool) error {
 		if err := m.endSession(b, oldestShard, oldestID, oldestShard.sessions.get(oldestID)); err != nil {
 			return err
 		}
-		m.endedThrough(oldestShard, oldestID.Birth)
+		m.markEndedThrough(oldestShard, oldestID.Birth)
 	}
 	return nil
 }
 
-// endedThrough makes the shard refuse all unknown sessions that were born at or before the given time.
-func (m *Machine) endedThrough(sh *Shard, birth int64) {
+// markEndedThrough makes the shard refuse all unknown sessions that were born at or before the given time.
+func (m *Machine) markEndedThrough(sh *Shard, birth int64) {
 	sh.Ended = max(sh.Ended, birth+1)
 	m.save(sh)
 }
 
-// endedByTime calls endedThrough for the sessions that a group at level 1 would have ended by the given time.
-func (m *Machine) endedByTime(sh *Shard, time int64) {
-	m.endedThrough(sh, time-sessionLife.Milliseconds())
+// markEndedByTime calls markEndedThrough for the sessions that a group at level 1 would have ended by the given time.
+func (m *Machine) markEndedByTime(sh *Shard, time int64) {
+	m.markEndedThrough(sh, time-sessionLifetime.Milliseconds())
 }
 
 // pointDeletesMax is the highest number of slots that are deleted individually rather than as a range. Most sessions

@@ -29,20 +29,20 @@ func ExpectedResults(command Command, lookup Lookup) int {
 		e.add(parts[i].Shard, parts[i].Ops, lookup)
 		e.add(parts[i].Shard, parts[i].Otherwise, lookup)
 	}
-	return int(min(e.scans*scanBytesMax+e.valueBytes*max(e.valueCount, lookupsMax)/lookupsMax, limits.EntryResultBytesMax))
+	return int(min(e.scanCount*scanBytesMax+e.valueBytes*max(e.valueCount, lookupsMax)/lookupsMax, limits.EntryResultBytesMax))
 }
 
 type resultEstimate struct {
 	// valueCount is the number of operations that may return a value. valueBytes is the total size of the values that
 	// were looked up.
 	valueCount, valueBytes int64
-	scans                  int64
+	scanCount              int64
 }
 
 func (e *resultEstimate) add(shard shardmap.ShardID, ops []Op, lookup Lookup) {
 	for i := range ops {
 		if ops[i].Kind == OpScan && !ops[i].Span.CountOnly {
-			e.scans++
+			e.scanCount++
 		}
 		if !ops[i].returnsValue() {
 			continue
@@ -63,6 +63,6 @@ func valueSize(encoded []byte) int {
 		// The error is reported when the command is applied.
 		return 0
 	}
-	view := shardView{fromLevel3: true}
+	view := shardView{atLeastLevel3: true}
 	return view.size(&record)
 }

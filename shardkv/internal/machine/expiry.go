@@ -52,22 +52,22 @@ func (m *Machine) removeExpired(b *statestore.Batch, limit int) error {
 	if m.nextExpiry > cutoff {
 		return nil
 	}
-	var due []dueKey
+	var dueKeys []dueKey
 	m.nextExpiry = math.MaxInt64
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if !sh.State.Serves() {
 			continue
 		}
-		if sh.nextExpiry <= cutoff && len(due) < limit {
+		if sh.nextExpiry <= cutoff && len(dueKeys) < limit {
 			var err error
-			due, err = sh.findExpired(b, cutoff, due, limit)
+			dueKeys, err = sh.findExpired(b, cutoff, dueKeys, limit)
 			if err != nil {
 				return err
 			}
 		}
 		m.nextExpiry = min(m.nextExpiry, sh.nextExpiry)
 	}
-	for _, d := range due {
+	for _, d := range dueKeys {
 		if err := m.removeIfExpired(b, d); err != nil {
 			return err
 		}
@@ -84,13 +84,13 @@ func (m *Machine) removeAllExpired(b *statestore.Batch, sh *Shard) (hasMore bool
 	if sh.nextExpiry > m.state.Time {
 		return false, nil
 	}
-	due, err := sh.findExpired(b, m.state.Time, nil, handOffExpiredMax)
-	for _, d := range due {
+	dueKeys, err := sh.findExpired(b, m.state.Time, nil, handOffExpiredMax)
+	for _, d := range dueKeys {
 		if err == nil {
 			err = m.removeIfExpired(b, d)
 		}
 	}
-	return len(due) == handOffExpiredMax, err
+	return len(dueKeys) == handOffExpiredMax, err
 }
 
 // dueKey is an entry of the expiry index that is due.
@@ -111,52 +111,52 @@ const (
 	frequentExpiriesMin = 16
 )
 
-// findExpired appends the shard's keys that have expired by cutoff to the list due, until the list has limit elements.
+// findExpired appends the shard's keys that have expired by cutoff to dueKeys, until that list has limit elements.
 // It updates sh.nextExpiry, the time at which the shard must be checked again.
-func (sh *Shard) findExpired(b *statestore.Batch, cutoff int64, due []dueKey, limit int) ([]dueKey, error) {
+func (sh *Shard) findExpired(b *statestore.Batch, cutoff int64, dueKeys []dueKey, limit int) ([]dueKey, error) {
 	if n := len(sh.dueKeys); n > 0 && sh.dueKeys[n-1].expires > cutoff {
 		// A refused HandOff has cached keys that are not due yet.
 		sh.dueKeys = nil
 	}
-	from := expiryKey(sh.ID, sh.Incarnation, sh.nextExpiry, nil)
-	initialLen := len(due)
+	startKey := expiryKey(sh.ID, sh.Incarnation, sh.nextExpiry, nil)
+	initialLen := len(dueKeys)
 	hasMore := true
-	for len(due) < limit && (hasMore || len(sh.dueKeys) > 0) {
+	for len(dueKeys) < limit && (hasMore || len(sh.dueKeys) > 0) {
 		if len(sh.dueKeys) == 0 {
 			var err error
-			hasMore, err = sh.lookAhead(b, from, cutoff)
+			hasMore, err = sh.lookAhead(b, startKey, cutoff)
 			if err != nil {
-				return due, err
+				return dueKeys, err
 			}
 		}
-		n := min(len(sh.dueKeys), limit-len(due))
-		due = append(due, sh.dueKeys[:n]...)
+		n := min(len(sh.dueKeys), limit-len(dueKeys))
+		dueKeys = append(dueKeys, sh.dueKeys[:n]...)
 		sh.dueKeys = sh.dueKeys[n:]
 		if n > 0 {
-			from = append(bytes.Clone(due[len(due)-1].indexKey), 0)
+			startKey = append(bytes.Clone(dueKeys[len(dueKeys)-1].indexKey), 0)
 		}
 	}
 	switch {
-	case len(due) == limit:
-		sh.nextExpiry = due[len(due)-1].expires
-	case len(due)-initialLen >= frequentExpiriesMin:
+	case len(dueKeys) == limit:
+		sh.nextExpiry = dueKeys[len(dueKeys)-1].expires
+	case len(dueKeys)-initialLen >= frequentExpiriesMin:
 		sh.nextExpiry = cutoff + 1
 	default:
 		_, end := spaceOf(kindExpiry, sh)
-		it := b.Iter(from, end)
+		it := b.Iter(startKey, end)
 		sh.nextExpiry = math.MaxInt64
 		if it.First() {
 			sh.nextExpiry, _, _ = splitExpiryKey(it.Key())
 		}
-		return due, it.Close()
+		return dueKeys, it.Close()
 	}
-	return due, nil
+	return dueKeys, nil
 }
 
 // lookAhead fills sh.dueKeys with the entries of the expiry index that are due by cutoff, starting at the store key
-// from. hasMore is true if more may be due.
-func (sh *Shard) lookAhead(b *statestore.Batch, from []byte, cutoff int64) (hasMore bool, err error) {
-	it := b.Iter(from, expiryKey(sh.ID, sh.Incarnation, cutoff+1, nil))
+// startKey. hasMore is true if more may be due.
+func (sh *Shard) lookAhead(b *statestore.Batch, startKey []byte, cutoff int64) (hasMore bool, err error) {
+	it := b.Iter(startKey, expiryKey(sh.ID, sh.Incarnation, cutoff+1, nil))
 	sh.dueKeys = nil
 	for ok := it.First(); ok && !hasMore; ok = it.Next() {
 		expires, _, valid := splitExpiryKey(it.Key())
@@ -200,13 +200,13 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 		// A locked key does not expire. unlockPart restores its index entry, which was deleted above.
 		return nil
 	}
-	if id := r.collection(); id != 0 {
+	if id := r.collectionID(); id != 0 {
 		m.cleanupPending = true
 		if err := storeCleanup(b, d.shard, &m.tracker, keyname.Rest(key, id), 0); err != nil {
 			return err
 		}
 	}
-	if d.shard.tracked() {
+	if d.shard.isTracked() {
 		err = m.tracker.noteKey(b, d.shard, storeKey, key)
 	}
 	b.Delete(storeKey)

@@ -15,35 +15,35 @@ import (
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
 	for seed := range size.Of[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		steady, restarted := newRig(t), newRig(t)
-		due := epoch + 1000
+		steadyRig, restartedRig := newRig(t), newRig(t)
+		expiryTime := epoch + 1000
 		expiringPut := func() Op {
 			o := put(fmt.Sprint("k", rng.IntN(3000)), "v")
-			o.ExpireAt = due - int64(rng.IntN(5))
+			o.ExpireAt = expiryTime - int64(rng.IntN(5))
 			return o
 		}
-		fill := entry{stamp: epoch}
+		fillEntry := entry{stamp: epoch}
 		for i := range 3000 {
-			fill.commands = append(fill.commands, EncodeCommand(plain(shardmap.ShardID(i%2), expiringPut())))
+			fillEntry.commands = append(fillEntry.commands, EncodeCommand(plain(shardmap.ShardID(i%2), expiringPut())))
 		}
-		for _, r := range []*rig{steady, restarted} {
+		for _, r := range []*rig{steadyRig, restartedRig} {
 			r.assignShards(t, epoch, 2)
-			r.apply(t, fill)
+			r.apply(t, fillEntry)
 		}
 		for i := range 70 {
-			e := newEntry(due+int64(100*i), TimeOnly{})
+			e := newEntry(expiryTime+int64(100*i), TimeOnly{})
 			if i < 15 && rng.IntN(3) == 0 {
 				e = newEntry(e.stamp, plain(shardmap.ShardID(rng.IntN(2)), expiringPut()))
 			}
-			restarted.restart(t)
-			steady.apply(t, e)
-			restarted.apply(t, e)
-			if x, y := steady.digests(t), restarted.digests(t); x != y {
+			restartedRig.restart(t)
+			steadyRig.apply(t, e)
+			restartedRig.apply(t, e)
+			if x, y := steadyRig.digests(t), restartedRig.digests(t); x != y {
 				t.Fatalf("seed %d: after %d entries one replica holds\n%+v, the one that was restarted\n%+v", seed, i+1, x, y)
 			}
 		}
-		if keysLeft := steady.digests(t)[0].Keys + steady.digests(t)[1].Keys; keysLeft > 0 || steady.machine.nextExpiry != math.MaxInt64 {
-			t.Fatalf("seed %d: %d keys are left, the next expires at %d", seed, keysLeft, steady.machine.nextExpiry)
+		if keysLeft := steadyRig.digests(t)[0].Keys + steadyRig.digests(t)[1].Keys; keysLeft > 0 || steadyRig.machine.nextExpiry != math.MaxInt64 {
+			t.Fatalf("seed %d: %d keys are left, the next expires at %d", seed, keysLeft, steadyRig.machine.nextExpiry)
 		}
 	}
 }

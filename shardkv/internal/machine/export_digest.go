@@ -39,11 +39,11 @@ func (x *Export) Digest() (CopyDigest, bool) {
 	if x == nil || x.scan == nil || x.Failed() {
 		return CopyDigest{}, false
 	}
-	scanned := x.scan.result.Load()
-	if scanned == nil {
+	scanDigest := x.scan.result.Load()
+	if scanDigest == nil {
 		return CopyDigest{}, false
 	}
-	d := *scanned
+	d := *scanDigest
 	if x.cleared {
 		d.Keys = Sum{}
 	}
@@ -65,7 +65,7 @@ type DigestScan struct {
 
 // newScans creates a DigestScan for each export that has none.
 func (m *Machine) newScans() (scans []*DigestScan, err error) {
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if sh.export == nil || sh.export.scan != nil {
 			continue
 		}
@@ -79,9 +79,9 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 	return scans, nil
 }
 
-// retryScans gives up scans that have failed, so that newScans replaces them.
+// retryScans discards scans that have failed, so that newScans replaces them.
 func (m *Machine) retryScans() {
-	for _, sh := range m.mayMove() {
+	for _, sh := range m.possiblyMovingShards() {
 		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() {
 			sh.export = &Export{HandedIn: sh.export.HandedIn}
 			m.needsDigestScan = true

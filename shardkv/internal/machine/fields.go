@@ -13,23 +13,24 @@ import (
 // harm. Virtual etcds (key spaces that are served through etcd's API) use the same mechanism to end leases and to
 // remove compacted history.
 
-// typeTimed is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8 bytes).
-const typeTimed byte = 0x10
+// typeExpiringFields is set in the type of a hash with fields that expire: its value ends with the earliest expiry (8
+// bytes).
+const typeExpiringFields byte = 0x10
 
 // sweepRetryMs is the minimum delay before a key is listed in Update.Sweeps again.
 const sweepRetryMs = 1000
 
 // FieldsDue is when the first field of a hash expires, 0 if none does or the record is something else.
 func (r *Record) FieldsDue() int64 {
-	if r.Type&typeTimed == 0 || len(r.Value) < 8 {
+	if r.Type&typeExpiringFields == 0 || len(r.Value) < 8 {
 		return 0
 	}
 	return max(int64(binary.BigEndian.Uint64(r.Value[len(r.Value)-8:])), 0)
 }
 
-// fieldsDue returns r.FieldsDue(), or 0 below level 3. Older releases do not know typeTimed, and all replicas must
-// store the same index entries.
-func (m *Machine) fieldsDue(r *Record) int64 {
+// nextFieldExpiry returns r.FieldsDue(), or 0 below level 3. Older releases do not know typeExpiringFields, and all
+// replicas must store the same index entries.
+func (m *Machine) nextFieldExpiry(r *Record) int64 {
 	if m.state.Level < protocol.Level3 {
 		return 0
 	}
@@ -37,14 +38,14 @@ func (m *Machine) fieldsDue(r *Record) int64 {
 }
 
 // indexExpiry adds a key to the expiry index. It returns the earliest time that it has added, 0 for none.
-func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (soonest int64) {
-	for _, expires := range [...]int64{r.Expires, m.fieldsDue(r)} {
+func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Record) (earliestExpiry int64) {
+	for _, expires := range [...]int64{r.Expires, m.nextFieldExpiry(r)} {
 		if expires != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, expires, key), nil)
-			soonest = Sooner(soonest, expires)
+			earliestExpiry = Sooner(earliestExpiry, expires)
 		}
 	}
-	return soonest
+	return earliestExpiry
 }
 
 // Sooner is the earlier of two expiries. 0 means never.
@@ -60,7 +61,7 @@ func Sooner(a, b int64) int64 {
 // It does so even if the key is locked. Leaving the index entry for unlockPart to restore would make replicas diverge:
 // a restarted replica does not know whether the entry became due before or after the key was locked.
 func (m *Machine) askForSweep(b *statestore.Batch, d dueKey, key []byte, r *Record) {
-	if due := m.fieldsDue(r); due == 0 || due > d.expires {
+	if fieldExpiry := m.nextFieldExpiry(r); fieldExpiry == 0 || fieldExpiry > d.expires {
 		return
 	}
 	m.sweeps = append(m.sweeps, key)

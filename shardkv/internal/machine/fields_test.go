@@ -10,13 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// timedHash returns a put of a hash whose first field expires at due.
-func timedHash(key string, due int64) Op {
-	value := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 7), uint64(due))
-	return Op{Kind: OpPut, Key: []byte(key), Type: 1 | typeLarge | typeTimed, Value: value}
+// putHashWithExpiringField returns a put of a hash whose first field expires at the time fieldExpiry.
+func putHashWithExpiringField(key string, fieldExpiry int64) Op {
+	value := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, 7), uint64(fieldExpiry))
+	return Op{Kind: OpPut, Key: []byte(key), Type: 1 | typeLarge | typeExpiringFields, Value: value}
 }
 
-// wantSweeps commits a time, and checks for which keys the machine has requested a sweep since the last call.
+// wantSweeps applies an entry with the given stamp, and checks for which keys the machine has requested a sweep since
+// the last call.
 func (r *rig) wantSweeps(t *testing.T, stamp int64, keys ...string) {
 	t.Helper()
 	r.applyOne(t, stamp, TimeOnly{})
@@ -29,11 +30,11 @@ func (r *rig) wantSweeps(t *testing.T, stamp int64, keys ...string) {
 // TestSweepsAreAskedForUntilOneIsDone checks that the machine requests a sweep of a hash when a field has expired, and
 // repeats the request until the hash changes. It covers each way in which the hash can reach the group.
 func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
-	const due = epoch + 1000
-	write := plain(0, timedHash("h", due))
-	rigWithHash := func(t *testing.T, more ...Command) *rig {
+	const fieldExpiry = epoch + 1000
+	write := plain(0, putHashWithExpiringField("h", fieldExpiry))
+	rigWithHash := func(t *testing.T, extraCommands ...Command) *rig {
 		r := newRigAtHighestLevel(t, 1)
-		r.apply(t, newEntry(epoch, append([]Command{write}, more...)...))
+		r.apply(t, newEntry(epoch, append([]Command{write}, extraCommands...)...))
 		return r
 	}
 	for name, prepare := range map[string]func(t *testing.T) *rig{
@@ -43,8 +44,8 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		},
 		"written by a transaction": func(t *testing.T) *rig {
 			r := newRigAtHighestLevel(t, 1)
-			r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, write.Ops...)))
-			r.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+			r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, write.Ops...)))
+			r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
 			return r
 		},
 		"from a snapshot": func(t *testing.T) *rig {
@@ -54,10 +55,10 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		},
 		"moved": func(t *testing.T) *rig {
 			x := startMove(t, epoch, &RaiseLevel{Level: protocol.Level3}, write)
-			x.to.raiseToHighestLevel(t, epoch)
+			x.target.raiseToHighestLevel(t, epoch)
 			x.handOver(t, 1<<20)
-			x.from.wantSweeps(t, due+hour)
-			return x.to
+			x.source.wantSweeps(t, fieldExpiry+hour)
+			return x.target
 		},
 		"from a backup": func(t *testing.T) *rig {
 			r := newRigAtHighestLevel(t, 1)
@@ -66,27 +67,27 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			for _, restarts := range []bool{false, true} {
+			for _, withRestarts := range []bool{false, true} {
 				r := prepare(t)
 				wantSweepsAt := func(stamp int64, keys ...string) {
 					t.Helper()
-					if restarts {
+					if withRestarts {
 						r.restart(t)
 					}
 					if len(keys) > 0 && r.machine.NextDue() > stamp {
-						t.Fatalf("%d ms after the field has expired, NextDue does not ask the leader for an entry", stamp-due)
+						t.Fatalf("%d ms after the field has expired, NextDue does not ask the leader for an entry", stamp-fieldExpiry)
 					}
 					r.wantSweeps(t, stamp, keys...)
 				}
-				wantSweepsAt(due - 1)
-				wantSweepsAt(due+expiryStep, "h")
-				wantSweepsAt(due + 2*expiryStep)
-				wantSweepsAt(due+3*sweepRetryMs, "h")
-				r.applyOne(t, due+3*sweepRetryMs, plain(0, timedHash("h", due+60_000)))
-				wantSweepsAt(due + 59_000)
-				wantSweepsAt(due+61_000, "h")
-				r.applyOne(t, due+61_000, plain(0, del("h")))
-				wantSweepsAt(due + 2*hour)
+				wantSweepsAt(fieldExpiry - 1)
+				wantSweepsAt(fieldExpiry+expiryStep, "h")
+				wantSweepsAt(fieldExpiry + 2*expiryStep)
+				wantSweepsAt(fieldExpiry+3*sweepRetryMs, "h")
+				r.applyOne(t, fieldExpiry+3*sweepRetryMs, plain(0, putHashWithExpiringField("h", fieldExpiry+60_000)))
+				wantSweepsAt(fieldExpiry + 59_000)
+				wantSweepsAt(fieldExpiry+61_000, "h")
+				r.applyOne(t, fieldExpiry+61_000, plain(0, del("h")))
+				wantSweepsAt(fieldExpiry + 2*hour)
 				if r.machine.nextExpiry != math.MaxInt64 {
 					t.Errorf("the hash is gone, but something is due at %d", r.machine.nextExpiry)
 				}
@@ -97,18 +98,18 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 
 func TestAnUnfinishedSweepIsContinuedAtOnce(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.applyOne(t, epoch, plain(0, timedHash("h", epoch+1000)))
+	r.applyOne(t, epoch, plain(0, putHashWithExpiringField("h", epoch+1000)))
 	r.wantSweeps(t, epoch+1100, "h")
-	r.applyOne(t, epoch+1100, plain(0, timedHash("h", epoch+1000)))
+	r.applyOne(t, epoch+1100, plain(0, putHashWithExpiringField("h", epoch+1000)))
 	r.wantSweeps(t, epoch+1100, "h")
 }
 
 func TestALockDoesNotEndSweeps(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.applyOne(t, epoch, plain(0, timedHash("h", epoch+1000)))
-	wantCode(t, r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, get("h")))), CodeOK)
+	r.applyOne(t, epoch, plain(0, putHashWithExpiringField("h", epoch+1000)))
+	wantCode(t, r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, get("h")))), CodeOK)
 	r.applyOne(t, epoch+5000, TimeOnly{})
-	r.applyOne(t, epoch+5000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+	r.applyOne(t, epoch+5000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
 	r.sweeps = nil
 	r.wantSweeps(t, epoch+8000, "h")
 }
@@ -117,38 +118,38 @@ func TestALockDoesNotEndSweeps(t *testing.T) {
 // would remove different keys on each, and their versions would diverge.
 func TestReplicasAgreeOnSweeps(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 0))
-	steady, restarted := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
-	now, seq, locked := int64(epoch), uint64(0), false
+	steadyRig, restartedRig := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
+	now, seq, isLocked := int64(epoch), uint64(0), false
 	for i := range 1000 {
 		now += rng.Int64N(400)
 		key := string(rune('a' + rng.IntN(4)))
-		o := []Op{timedHash(key, now+rng.Int64N(2000)-500), timedHash(key, now+300), expireIn(key, 1+rng.Int64N(5000)), get(key), get(key)}[rng.IntN(5)]
+		o := []Op{putHashWithExpiringField(key, now+rng.Int64N(2000)-500), putHashWithExpiringField(key, now+300), expireIn(key, 1+rng.Int64N(5000)), get(key), get(key)}[rng.IntN(5)]
 		var c Command = plain(0, o)
 		switch {
 		case rng.IntN(3) > 0:
-		case locked:
-			c = &Resolve{Number: step(0, seq), Verdict: VerdictCompared}
-			locked = false
+		case isLocked:
+			c = &Resolve{Number: stepNumber(0, seq), Verdict: VerdictCompared}
+			isLocked = false
 		default:
 			seq++
-			c = prepareIn(seq, step(9, seq), part(0, o))
-			locked = true
+			c = newPrepare(seq, stepNumber(9, seq), part(0, o))
+			isLocked = true
 		}
-		restarted.restart(t)
-		steady.applyOne(t, now, c)
-		restarted.applyOne(t, now, c)
-		steadySum, steadyKeys := steady.contents(t)
-		if restartedSum, restartedKeys := restarted.contents(t); steadySum != restartedSum || !slices.Equal(steady.sweeps, restarted.sweeps) {
+		restartedRig.restart(t)
+		steadyRig.applyOne(t, now, c)
+		restartedRig.applyOne(t, now, c)
+		steadySum, steadyKeys := steadyRig.contents(t)
+		if restartedSum, restartedKeys := restartedRig.contents(t); steadySum != restartedSum || !slices.Equal(steadyRig.sweeps, restartedRig.sweeps) {
 			t.Fatalf("after entry %d, %s, one replica holds\n%s\nthe one that was restarted\n%s", i, showCommand(c), steadyKeys, restartedKeys)
 		}
 	}
-	if len(steady.sweeps) == 0 {
+	if len(steadyRig.sweeps) == 0 {
 		t.Error("no sweep was asked for")
 	}
 }
 
 func TestNoSweepsBelowLevelThree(t *testing.T) {
-	write := plain(0, timedHash("h", epoch+1000))
+	write := plain(0, putHashWithExpiringField("h", epoch+1000))
 	if write.Level() != protocol.Level3 {
 		t.Error("fields that expire may enter the log of a group with a lower level")
 	}

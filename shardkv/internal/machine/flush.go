@@ -12,7 +12,7 @@ import (
 // served through etcd's API. Such a clear comes from commands like FLUSHALL and FLUSHDB, which applications use to
 // empty their caches.
 
-// typeEtcd is the type of a virtual etcd, without typeLarge and typeTimed.
+// typeEtcd is the type of a virtual etcd, without typeLarge and typeExpiringFields.
 const typeEtcd byte = 6
 
 // spansOf returns the spans that a clear deletes.
@@ -26,7 +26,7 @@ func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 	case err != nil:
 		return nil, err
 	case len(spans) == 0:
-		s, err = x.widened(s)
+		s, err = x.widenSpan(s)
 		return []Span{s}, err
 	case s.unbounded():
 		spans = append(spans, Span{Prefix: keyname.OtherDatabases()})
@@ -37,27 +37,27 @@ func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 // spansAroundVirtualEtcds returns spans that cover database 0 except for its virtual etcds. It returns nil if the shard
 // has none.
 func (x *effects) spansAroundVirtualEtcds() (spans []Span, err error) {
-	from := []byte{0}
-	// mayHaveOrdinaryKeys is true if there may be ordinary keys between from and the iterator.
+	spanStart := []byte{0}
+	// mayHaveOrdinaryKeys is true if there may be ordinary keys between spanStart and the iterator.
 	mayHaveOrdinaryKeys := true
 	prefix := x.storeKeyOf([]byte(keyname.Etcds))
 	it := x.iter(prefix, successor(prefix))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record
 		r, err = decodeRecord(it.Value())
-		if r.Type&^(typeLarge|typeTimed) != typeEtcd {
+		if r.Type&^(typeLarge|typeExpiringFields) != typeEtcd {
 			mayHaveOrdinaryKeys = true
 			continue
 		}
 		name := slices.Clone(it.Key()[spaceBytes:])
 		if mayHaveOrdinaryKeys {
-			spans = append(spans, Span{Start: from, End: name})
+			spans = append(spans, Span{Start: spanStart, End: name})
 		}
-		from = slices.Concat(name, []byte{0})
+		spanStart = slices.Concat(name, []byte{0})
 		mayHaveOrdinaryKeys = false
 	}
 	if len(spans) > 0 {
-		spans = append(spans, Span{Start: from})
+		spans = append(spans, Span{Start: spanStart})
 	}
 	return spans, errors.Join(err, it.Close())
 }

@@ -11,25 +11,25 @@ import (
 // TestAFlushSparesEtcds checks that FLUSHALL and FLUSHDB leave virtual etcds alone, the key spaces that are served
 // through etcd's API. The shard moves at the same time, so both groups must delete the same keys.
 func TestAFlushSparesEtcds(t *testing.T) {
-	page := func(owner string) string { return string(keyname.Page([]byte(owner), 7, 0)) }
-	etcdKeys := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", page("etcd:{a}"), page("etcd:{b}"), page("etcd:{d}")}
+	pageName := func(owner string) string { return string(keyname.Page([]byte(owner), 7, 0)) }
+	etcdKeys := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", pageName("etcd:{a}"), pageName("etcd:{b}"), pageName("etcd:{d}")}
 	keyInDatabase3 := string(keyname.In(3, []byte("etcd:{a}")))
-	ordinaryKeys := []string{"a", "etcd:{", "etcd:{c}", "etcd:{e}", "z", "\xff\xff", page("a"), page("etcd:{c}"),
-		page("\xff\xff")}
+	ordinaryKeys := []string{"a", "etcd:{", "etcd:{c}", "etcd:{e}", "z", "\xff\xff", pageName("a"), pageName("etcd:{c}"),
+		pageName("\xff\xff")}
 	allKeys := slices.Concat(etcdKeys, ordinaryKeys, []string{keyInDatabase3})
 	for name, c := range map[string]struct {
-		level    uint32
-		clear    Span
-		wantKept []string
+		level       uint32
+		clearedSpan Span
+		wantKept    []string
 	}{
 		"FLUSHALL": {protocol.Level4, Span{}, etcdKeys},
 		"FLUSHDB":  {protocol.Level4, Span{Start: []byte{0}}, append(etcdKeys[:6:6], keyInDatabase3)},
 		"a prefix": {protocol.Level4, Span{Prefix: []byte("e")},
-			[]string{"a", "z", "\xff\xff", page("a"), page("\xff\xff"), keyInDatabase3}},
+			[]string{"a", "z", "\xff\xff", pageName("a"), pageName("\xff\xff"), keyInDatabase3}},
 		"at level 3": {protocol.Level3, Span{}, nil},
 	} {
 		x := startMove(t, epoch, plain(0, put("a", "")))
-		for _, r := range []*rig{x.from, x.to} {
+		for _, r := range []*rig{x.source, x.target} {
 			r.applyOne(t, epoch, &RaiseLevel{Level: c.level})
 		}
 		for _, key := range allKeys {
@@ -41,14 +41,14 @@ func TestAFlushSparesEtcds(t *testing.T) {
 			case slices.Contains(etcdKeys, key) || key == keyInDatabase3:
 				o.Type = typeLarge | typeEtcd
 			}
-			wantCode(t, x.from.applyOne(t, epoch, plain(0, o)), CodeOK)
+			wantCode(t, x.source.applyOne(t, epoch, plain(0, o)), CodeOK)
 		}
-		x.pull(t, 1<<16)
-		wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: c.clear})), CodeOK)
+		x.copyPage(t, 1<<16)
+		wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: c.clearedSpan})), CodeOK)
 		x.handOver(t, 1<<16)
 		x.finish(t)
 		for _, key := range allKeys {
-			a := x.to.applyOne(t, epoch, plain(0, Op{Kind: OpGet, Key: []byte(key), AnyType: true}))
+			a := x.target.applyOne(t, epoch, plain(0, Op{Kind: OpGet, Key: []byte(key), AnyType: true}))
 			if exists := a.Results[0].Existed; exists != slices.Contains(c.wantKept, key) {
 				t.Errorf("%s: %q exists: %v, want the opposite", name, key, exists)
 			}
@@ -57,11 +57,11 @@ func TestAFlushSparesEtcds(t *testing.T) {
 }
 
 func TestARestoreThatIsGivenUpLeavesNoEtcd(t *testing.T) {
-	r, etcd := newRig(t), put("etcd:{a}", "")
-	etcd.Type = typeEtcd
+	r, putEtcd := newRig(t), put("etcd:{a}", "")
+	putEtcd.Type = typeEtcd
 	r.assignShards(t, epoch, 1)
 	for _, c := range []Command{
-		&RaiseLevel{Level: protocol.Level4}, &Close{For: "b"}, &Load{For: "b", Write: *plain(0, etcd)},
+		&RaiseLevel{Level: protocol.Level4}, &Close{For: "b"}, &Load{For: "b", Write: *plain(0, putEtcd)},
 		&Open{For: "b", How: OpenCleared}, &Close{For: "other"},
 	} {
 		wantCode(t, r.applyOne(t, epoch, c), CodeOK)

@@ -110,54 +110,56 @@ func (f *frameMemory) release() {
 	frameMemories.Put(f)
 }
 
-// frameWorkMax is how many bytes of values a frame may read and write. Later commands are refused.
-const frameWorkMax = 8 << 20
+// frameWorkBytesMax is how many bytes of values a frame may read and write. Once it is reached, the frame's remaining
+// commands are refused.
+const frameWorkBytesMax = 8 << 20
 
 func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	if m.state.Level < protocol.Level4 {
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d has not got the feature level for frames", m.group)), nil
 	}
-	answerShard, refusal := m.serving(c.Shard)
+	answerShard, refusal := m.servedShard(c.Shard)
 	if refusal != nil {
 		return refusal, nil
 	}
-	n := number{shard: answerShard, id: c.Session.ID, seq: c.Session.Seq, lowest: min(c.Session.Lowest, c.Session.Seq)}
-	s, a, err := m.open(b, n)
+	n := writeNumber{shard: answerShard, id: c.Session.ID, seq: c.Session.Seq, lowest: min(c.Session.Lowest, c.Session.Seq)}
+	s, a, err := m.openSession(b, n)
 	if s == nil {
 		return a, err
 	}
 	memory := frameMemories.Get().(*frameMemory)
 	defer memory.release()
 	m.prefetchFrame(c.Commands, memory)
-	var order frame.Order
-	workMax := m.scratch.spent + frameWorkMax
+	var laneOrder frame.Order
+	workMax := m.scratch.workBytes + frameWorkBytesMax
 	for _, command := range frame.All(c.Commands) {
-		hasRoom := m.scratch.spent < workMax && len(memory.answers) < frame.WriteAnswersMax
+		hasRoom := m.scratch.workBytes < workMax && len(memory.answers) < frame.WriteAnswersMax
 		ran := false
-		if order.Allows(command.Head) && !command.IsSkipped() && hasRoom {
-			ran, err = m.applyFramed(b, command, memory)
+		if laneOrder.Allows(command.Head) && !command.IsSkipped() && hasRoom {
+			ran, err = m.applyFrameCommand(b, command, memory)
 			if err != nil {
 				return nil, err
 			}
 		}
 		if !ran {
-			memory.answers = order.Refuse(command.Head, memory.answers)
+			memory.answers = laneOrder.Refuse(command.Head, memory.answers)
 		}
 	}
 	a = m.scratch.newAnswer(1)
 	a.Compared = true
 	a.Results[0] = Result{Value: bytes.Clone(memory.answers)}
-	return a, m.record(b, s, n, a)
+	return a, m.recordAnswer(b, s, n, a)
 }
 
-// applyFramed applies one command of a frame and appends its answer. It returns false if the command must be refused.
-func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, memory *frameMemory) (ran bool, err error) {
+// applyFrameCommand applies one command of a frame and appends its answer. It returns false if the command must be
+// refused.
+func (m *Machine) applyFrameCommand(b *statestore.Batch, c frame.Command, memory *frameMemory) (ran bool, err error) {
 	sh := m.shards[shardmap.ShardID(c.Shard)]
 	ops, ok := AppendOps(memory.ops[:0], c)
 	if !ok || !m.mayWrite(sh, nil, ops) {
 		return false, nil
 	}
-	if large, err := m.returnsLargeValue(b, sh, ops); large || err != nil {
+	if isLarge, err := m.returnsLargeValue(b, sh, ops); isLarge || err != nil {
 		return false, err
 	}
 	results := memory.results[:len(ops)]
@@ -175,7 +177,7 @@ func (m *Machine) applyFramed(b *statestore.Batch, c frame.Command, memory *fram
 
 // mayWrite reports whether a write can be applied to a shard now. sh is nil if the group does not know the shard.
 func (m *Machine) mayWrite(sh *Shard, compares []Compare, ops []Op) bool {
-	return sh != nil && sh.State.Serves() && !sh.touchesLockedKey(compares, ops) && !(m.ahead() && m.expiresAhead(ops))
+	return sh != nil && sh.State.Serves() && !sh.touchesLockedKey(compares, ops) && !(m.isTimeAhead() && m.wouldExpireEarly(ops))
 }
 
 // returnsLargeValue reports whether the result of an operation may have a value that is too large for a frame.
@@ -186,7 +188,7 @@ func (m *Machine) returnsLargeValue(b *statestore.Batch, sh *Shard, ops []Op) (b
 		}
 		x := m.scratch.effectsOn(b, sh, m.state.Time, m)
 		r, exists, err := x.get(ops[i].Key)
-		m.scratch.spent += x.bytesRead
+		m.scratch.workBytes += x.bytesRead
 		if err != nil || exists && x.size(&r) > frame.CommandBytesMax {
 			return true, err
 		}

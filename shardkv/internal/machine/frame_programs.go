@@ -76,8 +76,8 @@ func (p *partsMemory) release() {
 	partsMemories.Put(p)
 }
 
-// prefetchSpliced prefetches the values that the batch's splices will read.
-func (m *Machine) prefetchSpliced(parts []TxnPart) {
+// prefetchSplices prefetches the values that the batch's splices will read.
+func (m *Machine) prefetchSplices(parts []TxnPart) {
 	prefetcher := m.replica.NewPrefetcher()
 	for i := range parts {
 		for j := range parts[i].Ops {
@@ -107,7 +107,7 @@ func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, er
 	if refusal != nil || err != nil {
 		return splitBatch(c, refusal), err
 	}
-	m.prefetchSpliced(c.Parts)
+	m.prefetchSplices(c.Parts)
 	var refusedShards []shardmap.ShardID
 	for i := range c.Parts {
 		switch applied, err := m.applyPart(b, c.Parts[i:i+1], c.Basis); {
@@ -132,7 +132,7 @@ func (m *Machine) applyFrames(b *statestore.Batch, c *ProgramBatch) (*Answer, er
 func (m *Machine) applyPart(b *statestore.Batch, parts []TxnPart, basis Basis) (bool, error) {
 	part := &parts[0]
 	sh := m.shards[parts[0].Shard]
-	if !m.mayWrite(sh, part.Compares, part.Ops) || badKey(parts) != "" {
+	if !m.mayWrite(sh, part.Compares, part.Ops) || checkKeyLengths(parts) != "" {
 		return false, nil
 	}
 	if holds, err := m.comparesHold(b, sh, part.Compares, basis); !holds || err != nil {

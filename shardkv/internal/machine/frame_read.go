@@ -16,20 +16,20 @@ type FrameRead struct {
 	// Clock is the current time by the group's clocks. A get is refused if its key has expired by Clock but not by
 	// Time, because the leader must first commit the newer time.
 	Clock int64
-	// Shard returns a shard's record in View. unlocked is true if the shard is known to have no locked keys.
-	Shard func(shardmap.ShardID) (record ShardRecord, unlocked bool, err error)
+	// Shard returns a shard's record in View. hasNoLocks is true if the shard is known to have no locked keys.
+	Shard func(shardmap.ShardID) (record ShardRecord, hasNoLocks bool, err error)
 }
 
 // Answers returns the answers to the commands.
 func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 	f := frameMemories.Get().(*frameMemory)
 	defer f.release()
-	v := shardView{view: snapshotView{r.View}, time: r.Time, fromLevel3: true}
-	var order frame.Order
+	v := shardView{view: snapshotView{r.View}, time: r.Time, atLeastLevel3: true}
+	var laneOrder frame.Order
 	for _, c := range frame.All(commands) {
 		answerStart := len(f.answers)
 		answered := false
-		if order.Allows(c.Head) && !c.IsSkipped() && answerStart < frame.ReadAnswersMax {
+		if laneOrder.Allows(c.Head) && !c.IsSkipped() && answerStart < frame.ReadAnswersMax {
 			var err error
 			answered, err = r.answer(&v, c, f)
 			if err != nil {
@@ -37,7 +37,7 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 			}
 		}
 		if !answered {
-			f.answers = order.Refuse(c.Head, f.answers[:answerStart])
+			f.answers = laneOrder.Refuse(c.Head, f.answers[:answerStart])
 		}
 	}
 	return bytes.Clone(f.answers), nil
@@ -45,14 +45,14 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 
 // answer appends a command's answer to f.answers. If it returns false, it may have appended an incomplete answer.
 func (r *FrameRead) answer(v *shardView, c frame.Command, f *frameMemory) (bool, error) {
-	record, unlocked, err := r.Shard(shardmap.ShardID(c.Shard))
+	record, hasNoLocks, err := r.Shard(shardmap.ShardID(c.Shard))
 	ops, ok := AppendOps(f.ops[:0], c)
 	if err != nil || !ok || !record.State.Serves() {
 		return false, err
 	}
 	v.shard = shardmap.ShardID(c.Shard)
 	v.inc = record.Incarnation
-	if !unlocked {
+	if !hasNoLocks {
 		q := Query{Ops: ops}
 		if _, locked, err := q.LockedKey(r.View, v.shard, v.inc); locked || err != nil {
 			return false, err

@@ -20,7 +20,8 @@ type FurtherScan struct {
 	// shard.
 	ranges []storedRange
 	iter   *statestore.Iter
-	begun  bool
+	// hasSought is true once iter has been positioned.
+	hasSought bool
 	// keysLeft is the number of keys that may still be returned.
 	keysLeft    uint64
 	resultBytes int
@@ -34,7 +35,7 @@ type FurtherScan struct {
 func NewFurtherScan(
 	view *statestore.View, time int64, s Span, firstResult *Result, keysMax uint64, firstShard, lastShard shardmap.ShardID,
 ) *FurtherScan {
-	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, fromLevel3: true}, span: s, resultBytes: firstResult.size()}
+	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, atLeastLevel3: true}, span: s, resultBytes: firstResult.size()}
 	limit := uint64(scanKeysMax)
 	if s.CountOnly {
 		limit = countKeysMax
@@ -65,8 +66,8 @@ func (f *FurtherScan) Scan(shardCopy Copy) (Result, error) {
 	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.keysLeft)}
 	for _, nameRange := range f.ranges {
 		f.seekKey = AppendValueKey(f.seekKey[:0], shardCopy.Shard, shardCopy.Incarnation, nameRange.lo)
-		if !f.begun || f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0 {
-			f.begun = true
+		if !f.hasSought || f.iter.Valid() && bytes.Compare(f.iter.Key(), f.seekKey) < 0 {
+			f.hasSought = true
 			f.iter.SeekGE(f.seekKey)
 		}
 		for ; !p.full && f.iter.Valid(); f.iter.Next() {
@@ -85,8 +86,8 @@ func (f *FurtherScan) Scan(shardCopy Copy) (Result, error) {
 	f.keysLeft -= p.Count
 	f.resultBytes += p.bytes + len(p.Next)
 	f.view.bytesRead += p.bytesRead
-	if p.soonest != 0 && (f.Soonest == 0 || p.soonest < f.Soonest) {
-		f.Soonest = p.soonest
+	if p.earliestExpiry != 0 && (f.Soonest == 0 || p.earliestExpiry < f.Soonest) {
+		f.Soonest = p.earliestExpiry
 	}
 	return p.Result, nil
 }

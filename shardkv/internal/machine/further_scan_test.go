@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAFurtherScanIsLikeSingleScans compares a FurtherScan with one scan per shard, for random ranges and databases,
+// TestAFurtherScanIsLikeSingleScans compares a MultiShardScan with one scan per shard, for random ranges and databases,
 // and with some shards skipped.
 func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
-	const shards = 12
+	const shardCount = 12
 	r, random := newPebbleRig(t), rand.New(rand.NewPCG(1, 2))
-	r.assignShards(t, epoch, shards)
+	r.assignShards(t, epoch, shardCount)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Highest})
-	name := func(db, lengthMin int) []byte {
+	randomKey := func(db, lengthMin int) []byte {
 		b := make([]byte, lengthMin+random.IntN(2))
 		for i := range b {
 			b[i] = "\x00ab\xff"[random.IntN(4)]
@@ -25,9 +25,9 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 		return keyname.In(db, b)
 	}
 	for range 120 {
-		op := put(string(name(random.IntN(3), 1)), "v")
+		op := put(string(randomKey(random.IntN(3), 1)), "v")
 		op.TTL = random.Int64N(3) * 10_000
-		r.applyOne(t, epoch, plain(shardmap.ShardID(random.IntN(shards)/3*3+random.IntN(2)), op))
+		r.applyOne(t, epoch, plain(shardmap.ShardID(random.IntN(shardCount)/3*3+random.IntN(2)), op))
 	}
 	view, err := r.replica.View()
 	if err != nil {
@@ -37,23 +37,23 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 	const now = epoch + 15_000
 	for range 2000 {
 		db := random.IntN(3)
-		s := Span{Prefix: name(db, 0), Limit: random.Uint64N(5), KeysOnly: random.IntN(2) == 0}
+		s := Span{Prefix: randomKey(db, 0), Limit: random.Uint64N(5), KeysOnly: random.IntN(2) == 0}
 		s.CountOnly = random.IntN(3) == 0
 		if random.IntN(2) == 0 {
-			s.Start, s.End = name(db, 0), name(db, 1)
+			s.Start, s.End = randomKey(db, 0), randomKey(db, 1)
 		}
-		f, soonest := NewFurtherScan(view, now, s, new(Result), 0, 0, shards-1), int64(0)
-		for shard := shardmap.ShardID(0); shard < shards; shard += shardmap.ShardID(1 + random.IntN(2)) {
+		f, wantExpiry := NewFurtherScan(view, now, s, new(Result), 0, 0, shardCount-1), int64(0)
+		for shard := shardmap.ShardID(0); shard < shardCount; shard += shardmap.ShardID(1 + random.IntN(2)) {
 			inc := r.machine.shards[shard].Incarnation
 			want, expires, err := (&Query{Ops: []Op{{Kind: OpScan, Span: s}}}).Run(view, shard, inc, now)
 			got, furtherErr := f.Scan(Copy{shard, inc})
 			if err != nil || furtherErr != nil || !reflect.DeepEqual(got, want.Results[0]) {
 				t.Fatalf("%+v in shard %d: %+v, %v, want %+v, %v", s, shard, got, furtherErr, want.Results[0], err)
 			}
-			soonest = max(soonest, expires)
+			wantExpiry = max(wantExpiry, expires)
 		}
-		if err := f.Close(); err != nil || f.Soonest != soonest {
-			t.Fatalf("%+v: the soonest expiry is %d, want %d: %v", s, f.Soonest, soonest, err)
+		if err := f.Close(); err != nil || f.Soonest != wantExpiry {
+			t.Fatalf("%+v: the soonest expiry is %d, want %d: %v", s, f.Soonest, wantExpiry, err)
 		}
 	}
 }

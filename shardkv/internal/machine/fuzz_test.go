@@ -17,23 +17,23 @@ import (
 // matter for an operation are not encoded.
 func TestCommandsSurviveTheCodec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var reused Write
-		for _, d := range newLogGenerator(0, 1, 5).log(t) {
-			for _, c := range d.commands {
-				decoded, err := DecodeCommand(EncodeCommand(c), &reused)
+		var reusedWrite Write
+		for _, logEntry := range newLogGenerator(0, 1, 5).log(t) {
+			for _, c := range logEntry.commands {
+				decoded, err := DecodeCommand(EncodeCommand(c), &reusedWrite)
 				if err != nil || !bytes.Equal(EncodeCommand(decoded), EncodeCommand(c)) {
 					t.Fatalf("%#v became %#v in memory that was used before: %v", c, decoded, err)
 				}
-				once, err := DecodeCommand(EncodeCommand(c), nil)
+				decodedOnce, err := DecodeCommand(EncodeCommand(c), nil)
 				if err != nil {
-					t.Fatalf("%#v: %v", c, err)
+					t.Fatalf("decoding %#v: %v", c, err)
 				}
-				twice, err := DecodeCommand(EncodeCommand(once), nil)
-				if err != nil || fmt.Sprintf("%#v", once) != fmt.Sprintf("%#v", twice) {
-					t.Fatalf("%#v became %#v: %v", once, twice, err)
+				decodedTwice, err := DecodeCommand(EncodeCommand(decodedOnce), nil)
+				if err != nil || fmt.Sprintf("%#v", decodedOnce) != fmt.Sprintf("%#v", decodedTwice) {
+					t.Fatalf("%#v became %#v: %v", decodedOnce, decodedTwice, err)
 				}
-				if w, ok := c.(*Write); ok && (len(once.(*Write).Ops) != len(w.Ops) || once.(*Write).Session != w.Session) {
-					t.Fatalf("%#v became %#v", w, once)
+				if w, ok := c.(*Write); ok && (len(decodedOnce.(*Write).Ops) != len(w.Ops) || decodedOnce.(*Write).Session != w.Session) {
+					t.Fatalf("%#v became %#v", w, decodedOnce)
 				}
 			}
 		}
@@ -51,7 +51,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(EncodeCommand(&RaiseLevel{Level: protocol.Highest}))
 	f.Add(EncodeCommand(&EndSessions{Over: epoch}))
 	f.Add(EncodeCommand(&Settled{Floor: 3}))
-	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: step(0, 1), Verdict: VerdictCompared, Participants: []TxnNumber{step(1, 1)}}}}))
+	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: stepNumber(0, 1), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(1, 1)}}}}))
 	for _, c := range fuzzedSteps() {
 		f.Add(EncodeCommand(c))
 	}
@@ -62,13 +62,13 @@ func FuzzDecodeCommand(f *testing.F) {
 			return
 		}
 		if _, err := DecodeCommand(EncodeCommand(c), nil); err != nil {
-			t.Fatalf("%#v: %v", c, err)
+			t.Fatalf("decoding the re-encoded command %#v: %v", c, err)
 		}
 		r := newRigAtHighestLevel(t, 2)
 		batch := r.replica.NewBatch()
 		defer batch.Close()
 		if err := r.machine.Apply(batch, Entry{Index: 3, Term: 1, Stamp: epoch, Commands: [][]byte{b}}, make([]any, 1)); err != nil {
-			t.Fatalf("%#v: %v", c, err)
+			t.Fatalf("applying %#v: %v", c, err)
 		}
 	})
 }
@@ -76,11 +76,11 @@ func FuzzDecodeCommand(f *testing.F) {
 // fuzzedSteps returns the steps of a transaction whose home and participant are the same group.
 func fuzzedSteps() []Command {
 	return []Command{
-		prepareIn(1, step(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
-		decideIn(2, part(0, putWithTTL("l", 5)), part(1, appendTo("m", "x"))),
-		&AskVerdict{Home: step(1, 2), Moment: epoch + 5},
-		&Resolve{Number: step(1, 1), Verdict: VerdictCompared},
-		&Forget{Homes: []TxnNumber{step(1, 2)}},
+		newPrepare(1, stepNumber(1, 2), TxnPart{Shard: 0, Compares: []Compare{{Target: compareAbsent, Key: []byte("k")}}, Ops: []Op{put("k", "v")}, Otherwise: []Op{get("k")}}, part(1, incr("n", 1))),
+		newDecide(2, part(0, putWithTTL("l", 5)), part(1, appendTo("m", "x"))),
+		&AskVerdict{Home: stepNumber(1, 2), Moment: epoch + 5},
+		&Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared},
+		&Forget{Homes: []TxnNumber{stepNumber(1, 2)}},
 	}
 }
 
@@ -102,10 +102,10 @@ func FuzzTransactions(f *testing.F) {
 				continue
 			}
 			r.apply(t, entry{stamp: epoch, commands: [][]byte{encoded}})
-			before, _ := r.contents(t)
+			sumBefore, _ := r.contents(t)
 			r.restart(t)
 			r.applyOne(t, epoch, TimeOnly{})
-			if after, keys := r.contents(t); after != before {
+			if sumAfter, keys := r.contents(t); sumAfter != sumBefore {
 				t.Fatalf("a restart has changed the state to %q", keys)
 			}
 		}
@@ -168,7 +168,7 @@ func FuzzRestored(f *testing.F) {
 		defer b.Close()
 		e := newEntry(epoch+50, numbered(0, alice, 1, 1, incr("n", 1)), numbered(0, alice, 3, 2, put("k", "w"), get("x"), scanAll()),
 			&Outcome{Shard: 1, ID: alice, Seq: 2}, plain(1, del("k"), Op{Kind: OpClear}), TimeOnly{},
-			&AskVerdict{Home: step(1, 2)}, &Resolve{Number: step(1, 1), Verdict: VerdictCompared}, &Forget{Homes: []TxnNumber{step(1, 2)}})
+			&AskVerdict{Home: stepNumber(1, 2)}, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared}, &Forget{Homes: []TxnNumber{stepNumber(1, 2)}})
 		if err := r.machine.Apply(b, Entry{Index: 6, Term: 1, Stamp: e.stamp, Commands: e.commands, Waited: true}, make([]any, len(e.commands))); err != nil {
 			return
 		}
@@ -199,7 +199,7 @@ func FuzzAnswer(f *testing.F) {
 		}
 		headOnly, _, err := decodeAnswerHead(b)
 		if err != nil || headOnly != head {
-			t.Fatalf("the head is %+v of %+v: %v", headOnly, head, err)
+			t.Fatalf("decodeAnswerHead returned %+v, but decodeAnswer returned %+v; error: %v", headOnly, head, err)
 		}
 		var e encoder
 		a.encode(&e, head)

@@ -18,13 +18,13 @@ import (
 func (h *History) allEvents(t fataler, bufferBytes int) (events map[shardmap.ShardID][]Event) {
 	t.Helper()
 	events = make(map[shardmap.ShardID][]Event)
-	h.findBegins()
+	h.updateBeginVersions()
 	r := HistoryReader{History: h}
 	buf := make([]byte, bufferBytes)
-	for end := false; !end; {
+	for isAtEnd := false; !isAtEnd; {
 		var b []byte
-		before := r.Offset
-		b, end = r.Read(buf, func(func(shardmap.ShardID) bool) {}, nil)
+		offsetBefore := r.Offset
+		b, isAtEnd = r.Read(buf, func(func(shardmap.ShardID) bool) {}, nil)
 		b = bytes.Clone(b)
 		for complete := true; complete; {
 			var e Event
@@ -36,7 +36,7 @@ func (h *History) allEvents(t fataler, bufferBytes int) (events map[shardmap.Sha
 				b = rest
 			}
 		}
-		if !end && r.Offset == before {
+		if !isAtEnd && r.Offset == offsetBefore {
 			t.Fatalf("a reader with %d bytes makes no progress", bufferBytes)
 		}
 	}
@@ -47,12 +47,12 @@ func (e Event) String() string {
 	return fmt.Sprintf("%v %q=%q@%d/%d large=%v", e.Kind, e.Key, e.Value, e.Version, e.Expires, e.Large)
 }
 
-// compareEvents checks that a shard's history has exactly the spec's events from history.Begin on. If mayOmitValues is
-// true, any value may be omitted as too large.
+// compareEvents checks that a shard's history has exactly the spec's events from history.BeginVersion on. If
+// mayOmitValues is true, any value may be omitted as too large.
 func compareEvents(t fataler, shard shardmap.ShardID, history ShardHistory, got, want []Event, mayOmitValues bool) {
 	t.Helper()
 	if history.Through != uint64(len(want)) {
-		t.Fatalf("shard %d: the history goes through %d, there were %d writes", shard, history.Through, len(want))
+		t.Fatalf("shard %d: the history ends at version %d, want %d, the number of writes", shard, history.Through, len(want))
 	}
 	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= history.Begin })
 	want = slices.Clone(want[history.Begin:])
@@ -76,29 +76,29 @@ func compareEvents(t fataler, shard shardmap.ShardID, history ShardHistory, got,
 func TestEventsAreTheWrites(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		log := newLogGenerator(0, 1, 5).log(t)
-		s, restarted := new(spec), newRig(t)
-		replicas := []*rig{newRig(t), newRig(t), restarted}
-		for _, d := range log {
-			s.apply(d.stamp, d.commands)
+		s, restartedRig := new(spec), newRig(t)
+		replicas := []*rig{newRig(t), newRig(t), restartedRig}
+		for _, logEntry := range log {
+			s.apply(logEntry.stamp, logEntry.commands)
 		}
 		for _, r := range replicas {
 			for rest := log; len(rest) > 0; {
 				n := rapid.IntRange(1, len(rest)).Draw(t, "batch")
 				var batch []entry
-				for _, d := range rest[:n] {
-					batch = append(batch, d.entry())
+				for _, logEntry := range rest[:n] {
+					batch = append(batch, logEntry.entry())
 				}
 				r.apply(t, batch...)
 				rest = rest[n:]
-				if r == restarted && rapid.Bool().Draw(t, "restart") {
+				if r == restartedRig && rapid.Bool().Draw(t, "restart") {
 					r.restart(t)
 				}
 			}
-			got := r.machine.History.allEvents(t, rapid.IntRange(eventHead, 500).Draw(t, "piece"))
+			got := r.machine.History.allEvents(t, rapid.IntRange(eventHeadBytes, 500).Draw(t, "piece"))
 			for shard, sh := range s.shards {
 				history, _, _ := r.machine.History.Shard(shard)
-				if r != restarted && history.Begin != 0 {
-					t.Fatalf("shard %d: the history begins at %d", shard, history.Begin)
+				if r != restartedRig && history.Begin != 0 {
+					t.Fatalf("shard %d: the history begins at version %d, want 0", shard, history.Begin)
 				}
 				compareEvents(t, shard, history, got[shard], sh.events, false)
 			}
@@ -124,7 +124,7 @@ func keysAfter(t fataler, events []Event) map[string]Record {
 				t.Fatalf("span: %v", err)
 			}
 			for key := range keys {
-				if span.has(key) {
+				if span.containsKey(key) {
 					delete(keys, key)
 				}
 			}
@@ -165,13 +165,13 @@ func TestTheRing(t *testing.T) {
 				want[sh.ID] = append(want[sh.ID], e)
 			}
 			h.publish(1, nil)
-			got := h.allEvents(t, rapid.IntRange(eventHead, 20_000).Draw(t, "piece"))
+			got := h.allEvents(t, rapid.IntRange(eventHeadBytes, 20_000).Draw(t, "piece"))
 			for _, sh := range shards {
 				history, _, _ := h.Shard(sh.ID)
 				compareEvents(t, sh.ID, history, got[sh.ID], want[sh.ID], true)
 			}
-			if chargedBytes := max(0, h.ring.size()-historyBytesMin); int64(chargedBytes) != initialBudget-budget.Load() || budget.Load() < 0 {
-				t.Fatalf("the ring has %d bytes, and took %d of the budget", h.ring.size(), initialBudget-budget.Load())
+			if chargedBytes := max(0, h.ring.capacity()-historyBytesMin); int64(chargedBytes) != initialBudget-budget.Load() || budget.Load() < 0 {
+				t.Fatalf("the ring has %d bytes, and took %d of the budget, want all but historyBytesMin", h.ring.capacity(), initialBudget-budget.Load())
 			}
 		}
 		h.Close()
@@ -181,8 +181,8 @@ func TestTheRing(t *testing.T) {
 	})
 }
 
-// TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops checks that findBegins recomputes where a shard's history begins
-// only if events of that shard were dropped.
+// TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops checks that updateBeginVersions recomputes where a shard's history
+// begins only if events of that shard were dropped.
 func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	h := new(History)
 	shards := []*Shard{{ID: 0}, {ID: 1}}
@@ -203,21 +203,21 @@ func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	}
 	wantBegins := func(want0, want1 uint64) {
 		t.Helper()
-		h.findBegins()
+		h.updateBeginVersions()
 		if h.shards[0].Begin != want0 || h.shards[1].Begin != want1 {
 			t.Fatalf("the histories begin at %d and %d, want %d and %d", h.shards[0].Begin, h.shards[1].Begin, want0, want1)
 		}
 	}
 	wantBegins(1, 0) // One event was dropped.
 	h.shards[0].Begin = 0
-	wantBegins(0, 0) // No event was dropped since, so Begin is not recomputed.
+	wantBegins(0, 0) // No further event was dropped, so the start is not recomputed.
 	h.shards[0].Begin = 1
 	write(shards[0])
 	wantBegins(1, 1)
 	write(shards[1])
 	wantBegins(2, 1)
-	if first := h.shards[0].first; first != h.ring.start {
-		t.Errorf("the first event is at %d, want %d", first, h.ring.start)
+	if firstOffset := h.shards[0].firstOffset; firstOffset != h.ring.start {
+		t.Errorf("the first event is at %d, want %d", firstOffset, h.ring.start)
 	}
 	h.shards[1].Begin = 0
 	write(shards[0])
@@ -229,12 +229,12 @@ func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 	for _, c := range []struct {
 		name       string
-		events     int
+		eventCount int
 		valueBytes int
 		budget     int64
 		key        string
-		// begin is the version at which the history begins afterwards.
-		begin      uint64
+		// wantBegin is the version at which the history begins afterwards.
+		wantBegin  uint64
 		wantSuffix string
 	}{
 		{"it fits", 15, historyValueMax, 1 << 30, "k", 0, "large=false"},
@@ -256,13 +256,13 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		}
 		add("before", 10)
 		h.publish(1, nil)
-		for range c.events {
+		for range c.eventCount {
 			add(c.key, c.valueBytes)
 		}
 		h.publish(2, nil)
 		got := h.allEvents(t, 1000)[0]
-		if history, _, _ := h.Shard(0); history.Begin != c.begin || len(got) != int(history.Through-c.begin) {
-			t.Errorf("%s: the history begins at %d and has %d events", c.name, history.Begin, len(got))
+		if history, _, _ := h.Shard(0); history.Begin != c.wantBegin || len(got) != int(history.Through-c.wantBegin) {
+			t.Errorf("%s: the history begins at %d and has %d events, want all events after version %d", c.name, history.Begin, len(got), c.wantBegin)
 		}
 		for i, e := range got {
 			if i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix) || i == 0 && e.Large {
@@ -287,14 +287,14 @@ func TestNoEventIsPublishedBeforeItIsCommitted(t *testing.T) {
 	r.machine.Finish(b)
 	b.SetApplied(r.index+1, 1, raft.Membership{})
 	if history, _, _ := h.Shard(0); history.Through != 1 || len(h.allEvents(t, 100)[0]) != 1 {
-		t.Fatalf("through %d, %v before the commit", history.Through, h.allEvents(t, 100))
+		t.Fatalf("before the commit, the history ends at version %d and has the events %v, want only the first write", history.Through, h.allEvents(t, 100))
 	}
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	update := r.machine.Committed(r.index + 1)
 	if history, _, _ := h.Shard(0); history.Through != 3 || len(h.allEvents(t, 100)[0]) != 3 || !update.Changes {
-		t.Fatalf("through %d, %v after it", history.Through, h.allEvents(t, 100))
+		t.Fatalf("after the commit, the history ends at version %d and has the events %v, want all three writes", history.Through, h.allEvents(t, 100))
 	}
 }
 
@@ -302,23 +302,23 @@ func TestNoEventIsPublishedBeforeItIsCommitted(t *testing.T) {
 func TestAnIdleGroupKeepsNothing(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 4)
-	if h := &r.machine.History; h.ring.size() > 0 || h.staged != nil {
-		t.Fatalf("%d bytes before a write", h.ring.size())
+	if h := &r.machine.History; h.ring.capacity() > 0 || h.staged != nil {
+		t.Fatalf("the history has %d bytes before the first write, want 0", h.ring.capacity())
 	}
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
-	if h := &r.machine.History; h.ring.size() != historyBytesMin {
-		t.Fatalf("%d bytes for one write", h.ring.size())
+	if h := &r.machine.History; h.ring.capacity() != historyBytesMin {
+		t.Fatalf("the history has %d bytes after one write, want historyBytesMin", h.ring.capacity())
 	}
 }
 
 func TestALateHistoryUsesTheOverdraft(t *testing.T) {
 	var budget atomic.Int64
-	for _, want := range []int{historyBytesShort, 2 * historyBytesMin} {
-		h := &History{Budget: &budget, Overdraft: historyBytesShort}
+	for _, want := range []int{historyOverdraftSizeMax, 2 * historyBytesMin} {
+		h := &History{Budget: &budget, Overdraft: historyOverdraftSizeMax}
 		for h.grow() {
 		}
-		if h.ring.size() != want {
-			t.Errorf("the history has %d bytes, want %d", h.ring.size(), want)
+		if h.ring.capacity() != want {
+			t.Errorf("the history has %d bytes, want %d", h.ring.capacity(), want)
 		}
 	}
 }

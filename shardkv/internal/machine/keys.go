@@ -41,8 +41,8 @@ func groupKey() []byte { return []byte{kindGroup} }
 
 func shardKey(shard shardmap.ShardID) []byte { return appendShardKey(nil, shard) }
 
-func appendShardKey(to []byte, shard shardmap.ShardID) []byte {
-	return binary.BigEndian.AppendUint32(append(to, kindShard), uint32(shard))
+func appendShardKey(buf []byte, shard shardmap.ShardID) []byte {
+	return binary.BigEndian.AppendUint32(append(buf, kindShard), uint32(shard))
 }
 
 func importKey(shard shardmap.ShardID) []byte {
@@ -50,10 +50,10 @@ func importKey(shard shardmap.ShardID) []byte {
 }
 
 // appendSpace appends the prefix that all records of one kind have in a copy of a shard.
-func appendSpace(to []byte, kind byte, shard shardmap.ShardID, inc Incarnation) []byte {
-	to = append(to, kind)
-	to = binary.BigEndian.AppendUint32(to, uint32(shard))
-	return binary.BigEndian.AppendUint64(to, uint64(inc))
+func appendSpace(buf []byte, kind byte, shard shardmap.ShardID, inc Incarnation) []byte {
+	buf = append(buf, kind)
+	buf = binary.BigEndian.AppendUint32(buf, uint32(shard))
+	return binary.BigEndian.AppendUint64(buf, uint64(inc))
 }
 
 func valueKey(shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
@@ -61,13 +61,13 @@ func valueKey(shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
 }
 
 // AppendValueKey appends the store key for a key in a shard's copy.
-func AppendValueKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
-	return append(appendSpace(to, kindValue, shard, inc), key...)
+func AppendValueKey(buf []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
+	return append(appendSpace(buf, kindValue, shard, inc), key...)
 }
 
 // AppendLockKey appends the store key of the marker that shows that a transaction has locked key.
-func AppendLockKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
-	return append(appendSpace(to, kindLock, shard, inc), key...)
+func AppendLockKey(buf []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
+	return append(appendSpace(buf, kindLock, shard, inc), key...)
 }
 
 // answerLocation is where an answer is stored.
@@ -78,9 +78,9 @@ type answerLocation struct {
 	slot  slot
 }
 
-func (p answerLocation) append(to []byte) []byte {
-	to = p.id.append(appendSpace(to, kindAnswer, p.shard, p.inc))
-	return binary.BigEndian.AppendUint16(to, uint16(p.slot))
+func (p answerLocation) append(buf []byte) []byte {
+	buf = p.id.append(appendSpace(buf, kindAnswer, p.shard, p.inc))
+	return binary.BigEndian.AppendUint16(buf, uint16(p.slot))
 }
 
 // splitAnswerKey reads what answerLocation.append wrote.

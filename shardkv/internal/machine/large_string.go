@@ -21,15 +21,15 @@ const (
 
 // stringMax returns the maximum length of a string that is stored under key.
 func (v *shardView) stringMax(key []byte) int {
-	if v.fromLevel3 && keyname.HasPages(key) {
+	if v.atLeastLevel3 && keyname.HasPages(key) {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax
 }
 
 // stringHead returns the head of a large string. It returns false if the record is something else.
-func (v *shardView) stringHead(r *Record) (h largestring.Head, large bool) {
-	if r.Type != typeLargeString || !v.fromLevel3 {
+func (v *shardView) stringHead(r *Record) (h largestring.Head, isLarge bool) {
+	if r.Type != typeLargeString || !v.atLeastLevel3 {
 		return largestring.Head{}, false
 	}
 	return largestring.Decode(r.Value), true
@@ -37,7 +37,7 @@ func (v *shardView) stringHead(r *Record) (h largestring.Head, large bool) {
 
 // size returns the length of the value. For a large string, that includes the data in its pages.
 func (v *shardView) size(r *Record) int {
-	if h, large := v.stringHead(r); large {
+	if h, isLarge := v.stringHead(r); isLarge {
 		return h.Bytes
 	}
 	return len(r.Value)
@@ -46,11 +46,11 @@ func (v *shardView) size(r *Record) int {
 // loadString assembles a large string from its pages, and returns it as an ordinary string record. It returns other
 // records unchanged.
 func (v *shardView) loadString(key []byte, r Record) (Record, error) {
-	h, large := v.stringHead(&r)
-	if !large {
+	h, isLarge := v.stringHead(&r)
+	if !isLarge {
 		return r, nil
 	}
-	if v.room != nil && !v.room.MayAssemble(v.resultBytes+h.Bytes) {
+	if v.memoryLimiter != nil && !v.memoryLimiter.MayAssemble(v.resultBytes+h.Bytes) {
 		return r, NoRoom(h.Bytes)
 	}
 	r.Type = 0
@@ -81,7 +81,7 @@ func (v *shardView) loadForListing(key []byte, r Record) (Record, error) {
 func ReadString(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte) (r Record, exists bool, err error) {
 	r, exists, err = ReadKey(view, shard, inc, key)
 	if err == nil && exists {
-		v := shardView{view: snapshotView{view}, shard: shard, inc: inc, fromLevel3: true}
+		v := shardView{view: snapshotView{view}, shard: shard, inc: inc, atLeastLevel3: true}
 		r, err = v.loadForListing(key, r)
 	}
 	return r, exists, err
@@ -134,16 +134,16 @@ func (x *effects) appendLarge(key []byte, old Record, suffix []byte) (version ui
 
 // storeLarge stores a string with pages.
 func (x *effects) storeLarge(key []byte, r Record) (version uint64, err error) {
-	h := largestring.New(x.pagesID(key), len(r.Value))
-	text := r.Value
+	h := largestring.New(x.newPagesID(key), len(r.Value))
+	rest := r.Value
 	r.Type = typeLargeString
 	r.Value = h.Encode()
 	version, err = x.store(key, r)
 	for s := range h.Spans(0, h.Bytes) {
 		if err == nil {
-			err = x.storePage(keyname.Page(key, h.ID, s.Page), nil, largestring.Trim(text[:s.To]))
+			err = x.storePage(keyname.Page(key, h.ID, s.Page), nil, largestring.Trim(rest[:s.To]))
 		}
-		text = text[s.To:]
+		rest = rest[s.To:]
 	}
 	return version, err
 }
@@ -157,8 +157,8 @@ func (x *effects) storePage(name, oldPage, newPage []byte) (err error) {
 	return err
 }
 
-// pagesID returns a fresh ID for the pages of key. All replicas compute the same ID.
-func (x *effects) pagesID(key []byte) uint64 {
+// newPagesID returns a fresh ID for the pages of key. All replicas compute the same ID.
+func (x *effects) newPagesID(key []byte) uint64 {
 	high, _ := digestOf(kindValue, key, binary.BigEndian.AppendUint64(nil, x.target.Writes), binary.BigEndian.AppendUint64(nil, uint64(x.time)))
 	return high | 1
 }

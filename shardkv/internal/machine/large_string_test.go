@@ -16,13 +16,13 @@ import (
 // TestLimitsOfStrings checks that a string can have 64 MiB, but that the answer to a write has a lower limit.
 func TestLimitsOfStrings(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	large := strings.Repeat("0123456789abcdef", limits.StringBytesMax/16)
-	r.applyOne(t, epoch, plain(0, put("a", large[1:])))
+	largeValue := strings.Repeat("0123456789abcdef", limits.StringBytesMax/16)
+	r.applyOne(t, epoch, plain(0, put("a", largeValue[1:])))
 	if a := r.applyOne(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Number != limits.StringBytesMax {
-		t.Errorf("an append: %s", show(a)[:100])
+		t.Errorf("an append up to the limit got %s, want the maximum length", show(a)[:100])
 	}
 	if a := r.applyOne(t, epoch, plain(0, appendTo("a", "x"))); a.Results[0].Status != StatusTooLarge {
-		t.Errorf("an append beyond the limit: %s", show(a))
+		t.Errorf("an append beyond the limit got %s, want StatusTooLarge", show(a))
 	}
 	getSet, getDel := put("a", "x"), del("a")
 	getSet.Previous, getDel.Previous = true, true
@@ -33,7 +33,7 @@ func TestLimitsOfStrings(t *testing.T) {
 	}
 	for _, o := range []Op{{Kind: OpDelete, Key: []byte("a"), Version: 1 << 40}, {Kind: OpPut, Key: []byte("a"), Condition: putIfVersion, Version: 1 << 40}} {
 		if res := r.applyOne(t, epoch, plain(0, o)).Results[0]; res.Status != StatusConditionFailed || res.Version == 0 || res.Type != typeLargeString || len(res.Value) > 0 {
-			t.Errorf("a condition that is not met: status %d, version %d, type %d, %d bytes", res.Status, res.Version, res.Type, len(res.Value))
+			t.Errorf("a failed condition got status %d, version %d, type %d and %d bytes, want the version and type without the value", res.Status, res.Version, res.Type, len(res.Value))
 		}
 	}
 	if a := r.applyOne(t, epoch, plain(0, getSet, incr("b", 1))); a.Refused != CodeInvalid {
@@ -42,19 +42,19 @@ func TestLimitsOfStrings(t *testing.T) {
 	r.view(t, func(view *statestore.View) error {
 		q := Query{Ops: []Op{get("a")}}
 		a, _, err := q.Run(view, 0, r.machine.shards[0].Incarnation, epoch)
-		if err == nil && string(a.Results[0].Value) != large[1:]+"x" {
-			t.Errorf("the string has %d bytes", len(a.Results[0].Value))
+		if err == nil && string(a.Results[0].Value) != largeValue[1:]+"x" {
+			t.Errorf("a get returned %d bytes that differ from the stored string", len(a.Results[0].Value))
 		}
 		return err
 	})
 	if a := r.applyOne(t, epoch, plain(0, incr("a", 1))); a.Results[0].Status != StatusNotAnInteger {
-		t.Errorf("an increment: %s", show(a))
+		t.Errorf("an increment got %s, want StatusNotAnInteger", show(a))
 	}
 	// The names of this key's pages would be too long.
 	longKey := strings.Repeat("k", 40_000)
-	r.applyOne(t, epoch, plain(0, put(longKey, large[:limits.ValueBytesMax])))
+	r.applyOne(t, epoch, plain(0, put(longKey, largeValue[:limits.ValueBytesMax])))
 	if a := r.applyOne(t, epoch, plain(0, appendTo(longKey, "x"))); a.Results[0].Status != StatusTooLarge {
-		t.Errorf("an append to a key with a long name: %s", show(a))
+		t.Errorf("an append to a key with a long name got %s, want StatusTooLarge", show(a))
 	}
 }
 
@@ -67,7 +67,7 @@ func TestManyAppendsTogether(t *testing.T) {
 		ops = append(ops, appendTo("a", "y"))
 	}
 	if a := r.applyOne(t, epoch, plain(0, ops...)); a.Refused != CodeOK || a.Results[999].Number != 20<<20+1000 {
-		t.Errorf("%v %s", a.Refused, a.Message)
+		t.Errorf("1000 appends got code %v (%s), want all of them applied", a.Refused, a.Message)
 	}
 }
 
@@ -75,19 +75,19 @@ func TestManyAppendsTogether(t *testing.T) {
 func TestManyLargeStringsGoTogether(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	zeros := string(make([]byte, 60<<20))
-	var length, expire, remove []Op
+	var lengthOps, expireOps, deleteOps []Op
 	for i := range 5 {
 		key := fmt.Sprint(i)
 		r.applyOne(t, epoch, plain(0, put(key, zeros)))
 		o := get(key)
 		o.NoValue = true
-		length = append(length, o)
-		expire = append(expire, expireIn(key, 1000))
-		remove = append(remove, del(key))
+		lengthOps = append(lengthOps, o)
+		expireOps = append(expireOps, expireIn(key, 1000))
+		deleteOps = append(deleteOps, del(key))
 	}
-	for _, ops := range [][]Op{length, expire, remove} {
+	for _, ops := range [][]Op{lengthOps, expireOps, deleteOps} {
 		if a := r.applyOne(t, epoch, plain(0, ops...)); a.Refused != CodeOK || !a.Results[4].Existed {
-			t.Errorf("%v: %s", ops[0].Kind, a.Message)
+			t.Errorf("five operations of kind %v got %q, want all of them applied", ops[0].Kind, a.Message)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestNoLargeStringsBelowLevelThree(t *testing.T) {
 	r.view(t, func(view *statestore.View) error {
 		record, _, err := ReadKey(view, 0, r.machine.shards[0].Incarnation, []byte("a"))
 		if record.Type != 0 || string(record.Value) != "a string and more" {
-			t.Errorf("the string has type %d and value %q", record.Type, record.Value)
+			t.Errorf("the string has type %d and value %q, want a string without pages", record.Type, record.Value)
 		}
 		return err
 	})
@@ -140,9 +140,9 @@ func TestAppendsKeepTheString(t *testing.T) {
 func TestPagesOfStringsGo(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
 	text := strings.Repeat("x", 1000)
-	expiring := put("a", text)
-	expiring.ExpireAt = epoch + 1000
-	for name, o := range map[string]Op{"deleted": del("a"), "overwritten": put("a", "text"), "replaced": put("a", text+text), "expired": expiring, "cleared": {Kind: OpClear, Span: Span{Prefix: []byte("a")}}} {
+	expiringPut := put("a", text)
+	expiringPut.ExpireAt = epoch + 1000
+	for name, o := range map[string]Op{"deleted": del("a"), "overwritten": put("a", "text"), "replaced": put("a", text+text), "expired": expiringPut, "cleared": {Kind: OpClear, Span: Span{Prefix: []byte("a")}}} {
 		r := newRigAtHighestLevel(t, 1)
 		r.applyOne(t, epoch, plain(0, put("a", text), put("b", text)))
 		r.applyOne(t, epoch, plain(0, o))
@@ -161,21 +161,21 @@ func TestPagesOfStringsGo(t *testing.T) {
 // omits the value of a collection.
 func TestWatchesAndLargeStrings(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	small, large := strings.Repeat("s", limits.ValueBytesMax), strings.Repeat("l", limits.ValueBytesMax+1)
-	r.applyOne(t, epoch, plain(0, put("a", small), put("b", large)))
+	valueAtLimit, valueOverLimit := strings.Repeat("s", limits.ValueBytesMax), strings.Repeat("l", limits.ValueBytesMax+1)
+	r.applyOne(t, epoch, plain(0, put("a", valueAtLimit), put("b", valueOverLimit)))
 	if events := r.machine.History.allEvents(t, 500)[0]; len(events) != 2 || !events[0].Large || events[0].Type != 0 || !events[1].Large {
-		t.Errorf("events %v", events)
+		t.Errorf("the events are %v, want two string events without values", events)
 	}
 	r.view(t, func(view *statestore.View) error {
 		inc := r.machine.shards[0].Incarnation
 		a, _, errA := ReadString(view, 0, inc, []byte("a"))
 		b, _, errB := ReadString(view, 0, inc, []byte("b"))
-		if errA != nil || errB != nil || string(a.Text()) != small || b.Type != typeLargeString || b.Text() != nil {
-			t.Errorf("types %d and %d, %v %v", a.Type, b.Type, errA, errB)
+		if errA != nil || errB != nil || string(a.Text()) != valueAtLimit || b.Type != typeLargeString || b.Text() != nil {
+			t.Errorf("ReadString returned the types %d and %d and the errors %v and %v, want only the shorter string assembled", a.Type, b.Type, errA, errB)
 		}
 		return EachKey(view, 0, inc, epoch, nil, nil, func(key []byte, r Record) error {
-			if bytes.Equal(key, []byte("a")) != (string(r.Text()) == small) || keyname.Hidden(key) {
-				t.Errorf("%q has %d bytes", key, len(r.Text()))
+			if bytes.Equal(key, []byte("a")) != (string(r.Text()) == valueAtLimit) || keyname.Hidden(key) {
+				t.Errorf("EachKey visited %q with %d bytes, want a value only for key a, and no pages", key, len(r.Text()))
 			}
 			return nil
 		})
@@ -185,10 +185,10 @@ func TestWatchesAndLargeStrings(t *testing.T) {
 // BenchmarkStrings measures a one-byte append and a read, for strings that are stored as one record and as pages.
 func BenchmarkStrings(b *testing.B) {
 	for _, size := range []int{32 << 10, 128 << 10, 512 << 10, 2 << 20} {
-		for _, large := range []bool{false, true} {
-			b.Run(fmt.Sprintf("%dKiB/pages=%v", size>>10, large), func(b *testing.B) {
+		for _, hasPages := range []bool{false, true} {
+			b.Run(fmt.Sprintf("%dKiB/pages=%v", size>>10, hasPages), func(b *testing.B) {
 				pagingThreshold := size
-				if large {
+				if hasPages {
 					pagingThreshold = 1
 				}
 				defer largestring.SmallPages(pagingThreshold, 8<<10)()
@@ -210,7 +210,7 @@ func BenchmarkStrings(b *testing.B) {
 							q := Query{Ops: []Op{get("a")}}
 							a, _, err := q.Run(view, 0, r.machine.shards[0].Incarnation, epoch)
 							if len(a.Results[0].Value) < size-1 {
-								b.Fatal("not the string")
+								b.Fatal("the get returned less than the stored string")
 							}
 							return err
 						})
@@ -221,11 +221,11 @@ func BenchmarkStrings(b *testing.B) {
 	}
 }
 
-// recordStrings writes strings whose sizes are around the threshold for pages.
+// recordStrings is a section of TestReleasedBytes. It writes strings whose sizes are around the threshold for pages.
 func recordStrings(t *testing.T, rec *recording) {
 	r := newRig(t)
 	r.assignShards(t, rec.time, 1)
-	rec.raise(t, r)
+	rec.raiseLevel(t, r)
 	for range 40 {
 		value := bytes.Repeat([]byte{byte(rec.pick(3))}, pickOf(rec, 1, 8<<10, 100_000, 256<<10, 256<<10+1))
 		o := Op{Kind: pickOf(rec, OpPut, OpAppend, OpAppend, OpAppend, OpDelete, OpGet), Key: pickOf(rec, []byte("a"), []byte("b")), Value: value}

@@ -11,14 +11,16 @@ import (
 )
 
 // A ProgramBatch has the writes of Redis commands that the leader has run in memory. Its compares check that the keys
-// that the leader read are unchanged. A replica can skip a compare if it knows that the key has not been written since.
+// that the leader read are unchanged. A replica can skip a compare if it knows that the key has not been written since
+// the leader read it.
 // When in doubt it reads the key, with the same outcome. So this knowledge need not be the same at all replicas.
 
 // Basis describes the state from which the leader read the keys of a batch. It needs level 4.
 type Basis struct {
 	// Applied is the leader's applied index before its first read. 0 means that the batch has no basis.
 	Applied raft.Index
-	// While the group's time is in [From, Until), exactly those keys are expired that the leader saw as expired.
+	// From and Until delimit a range of the group's time. While that time is in [From, Until), the keys that the leader
+	// saw as expired are expired, and the other keys that it read are not.
 	From, Until int64
 }
 
@@ -42,8 +44,9 @@ const lastWriteSlots = 1 << 13
 type lastWrites struct {
 	// slots is allocated when the first batch with a basis is applied, so groups without programs do not pay for it.
 	slots *[lastWriteSlots]raft.Index
-	// floor is the index of the last entry that may have changed any key.
-	floor raft.Index
+	// lastUnknownChange is the index of the last entry whose changes are not in slots, so that it may have changed any
+	// key.
+	lastUnknownChange raft.Index
 	// index is the index of the entry that is being applied.
 	index raft.Index
 }
@@ -60,14 +63,14 @@ func (w *lastWrites) note(key []byte) {
 }
 
 // noteAll records that the current entry may change any key.
-func (w *lastWrites) noteAll() { w.floor = w.index }
+func (w *lastWrites) noteAll() { w.lastUnknownChange = w.index }
 
-// unchanged reports whether key is known not to have been written after the given log index.
-func (w *lastWrites) unchanged(key []byte, index raft.Index) bool {
+// isUnchangedSince reports whether key is known not to have been written after the given log index.
+func (w *lastWrites) isUnchangedSince(key []byte, index raft.Index) bool {
 	if w.slots == nil {
 		w.slots = new([lastWriteSlots]raft.Index)
 	}
-	return max(w.floor, *w.slot(key)) <= index
+	return max(w.lastUnknownChange, *w.slot(key)) <= index
 }
 
 // compareSince is like compare, but skips the keys that are known to be unchanged since the leader read them.
@@ -85,7 +88,7 @@ func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
 	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
 	for _, c := range compares {
-		knownUnchanged := m.lastWrites.unchanged(c.Key, basis.Applied) && sameExpiries
+		knownUnchanged := m.lastWrites.isUnchangedSince(c.Key, basis.Applied) && sameExpiries
 		if knownUnchanged && !m.ReadsAll {
 			continue
 		}

@@ -10,19 +10,20 @@ import (
 // level. The behaviour of a released level must not change.
 func (m *Machine) raiseLevel(c *RaiseLevel) *Answer {
 	if m.state.Level < protocol.Level2 && c.Level >= protocol.Level2 {
-		// Level 1 refuses sessions that have outlived sessionLife, but level 2 would accept them again. So wait until
-		// later entries have deleted them.
-		for _, sh := range m.order {
+		// Level 1 refuses sessions that have outlived sessionLifetime, but level 2 would accept them again. So wait
+		// until later entries have deleted them.
+		for _, sh := range m.sortedShards {
 			if _, s := sh.sessions.firstExpired(m.state.Time); s != nil && sh.State.Serves() {
 				return Refuse(CodeBusy, fmt.Sprintf("shard %d still ends sessions", sh.ID))
 			}
 		}
-		for _, sh := range m.order {
+		for _, sh := range m.sortedShards {
 			if sh.State.Serves() {
-				m.endedByTime(sh, m.state.Time)
+				m.markEndedByTime(sh, m.state.Time)
 			}
 		}
-		// Earlier recoveries do not matter, because level 1 has no transactions on several shards.
+		// Treat the shards as settled. Recoveries before this entry do not matter, because level 1 has no transactions
+		// on several shards.
 		m.state.Settled = m.floor
 	}
 	m.state.Level = max(m.state.Level, c.Level)

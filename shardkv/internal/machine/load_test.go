@@ -30,7 +30,7 @@ func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
 	expect(&Open{For: "tuesday"}, CodeInvalid, "monday is being restored")
 	expect(load("tuesday"), CodeInvalid, "not closed")
 	expect(plain(0, put("k", "v")), CodeUnavailable, "monday is being restored")
-	expect(prepareIn(1, step(9, 1), part(0, put("k", "v"))), CodeUnavailable, "monday is being restored")
+	expect(newPrepare(1, stepNumber(9, 1), part(0, put("k", "v"))), CodeUnavailable, "monday is being restored")
 	expect(load("monday"), CodeOK, "")
 	expect(&Load{For: "monday", After: 1000, Write: Write{Shard: 1}}, CodeOK, "")
 	r.restart(t)
@@ -41,7 +41,7 @@ func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
 	expect(&Open{For: "monday", How: OpenSoon}, CodeOK, "")
 	expect(&Open{For: "monday", How: OpenRestored}, CodeOK, "")
 	if a := r.applyOne(t, epoch, plain(1, get("k"))); string(a.Results[0].Value) != "v" {
-		t.Errorf("the loaded key is %s", show(a))
+		t.Errorf("a get of the loaded key returned %s, want the value v", show(a))
 	}
 	expect(load("monday"), CodeInvalid, "not closed")
 	expect(&Close{For: "monday"}, CodeInvalid, "monday is already restored")
@@ -63,11 +63,11 @@ func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
 // while opening the groups can then open the rest, instead of starting over.
 func TestARestoredGroupSaysSo(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	check := func(restored bool) {
+	wantRestored := func(want bool) {
 		t.Helper()
 		for _, c := range []*Close{{For: "monday", Check: true}, {For: "monday"}} {
-			if a := r.applyOne(t, epoch, c); a.Refused != CodeOK || a.Restored != restored {
-				t.Errorf("%+v: %v %q, restored %v, want %v", c, a.Refused, a.Message, a.Restored, restored)
+			if a := r.applyOne(t, epoch, c); a.Refused != CodeOK || a.Restored != want {
+				t.Errorf("%+v: %v %q, restored %v, want %v", c, a.Refused, a.Message, a.Restored, want)
 			}
 		}
 	}
@@ -75,19 +75,19 @@ func TestARestoredGroupSaysSo(t *testing.T) {
 	if a := r.applyOne(t, epoch, plain(0, put("k", "v"), del("k"))); a.Refused != CodeOK {
 		t.Fatalf("a group that was only checked does not serve: %s", a.Message)
 	}
-	check(false)
+	wantRestored(false)
 	if a := r.applyOne(t, epoch, &Open{For: "monday", How: OpenSoon}); a.Refused != CodeOK {
-		t.Fatal(a.Message)
+		t.Fatalf("OpenSoon was refused: %s", a.Message)
 	}
 	if a := r.applyOne(t, epoch, plain(0, put("k", "v"))); a.Refused != CodeUnavailable {
 		t.Error("the group serves too early")
 	}
 	r.restart(t)
-	check(true)
+	wantRestored(true)
 	r.applyOne(t, epoch, &Open{For: "monday", How: OpenRestored})
 	for range 2 {
 		// The group has no keys, so it can be closed for a new restore.
-		check(false)
+		wantRestored(false)
 	}
 }
 
@@ -98,9 +98,9 @@ func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, put("k", "v"), del("k")))
 	r.applyOne(t, epoch, &Close{For: "monday"})
 	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1 << 50}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1 << 50, Write: Write{Shard: 1}}))
-	for shard, through := range []uint64{1<<50 + 1, 1 << 50} {
-		if history, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); history.Begin != 1<<50 || history.Through != through {
-			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, history.Begin, history.Through, through)
+	for shard, lastVersion := range []uint64{1<<50 + 1, 1 << 50} {
+		if history, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); history.Begin != 1<<50 || history.Through != lastVersion {
+			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, history.Begin, history.Through, lastVersion)
 		}
 	}
 }
@@ -116,31 +116,31 @@ func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 		}
 		return s
 	}
-	long := strings.Repeat("x", 300<<10)
-	from := newRig(t)
-	from.assignShards(t, epoch, 1)
-	from.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
-	from.applyOne(t, epoch, plain(0, put("k", long)))
+	longValue := strings.Repeat("x", 300<<10)
+	sourceRig := newRig(t)
+	sourceRig.assignShards(t, epoch, 1)
+	sourceRig.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
+	sourceRig.applyOne(t, epoch, plain(0, put("k", longValue)))
 	// Restore a whole backup, and then single keys into a cluster that is in service.
 	for _, backup := range []string{"monday", ""} {
-		to := newRigAtHighestLevel(t, 1)
+		targetRig := newRigAtHighestLevel(t, 1)
 		if backup != "" {
-			to.applyOne(t, epoch, &Close{For: backup})
+			targetRig.applyOne(t, epoch, &Close{For: backup})
 		}
-		if a := to.applyOne(t, epoch, &Load{For: backup, Write: *plain(0, put("k", long))}); a.Refused != CodeOK {
-			t.Fatal(a.Message)
+		if a := targetRig.applyOne(t, epoch, &Load{For: backup, Write: *plain(0, put("k", longValue))}); a.Refused != CodeOK {
+			t.Fatalf("the load was refused: %s", a.Message)
 		}
-		if sum(to) != sum(from) {
+		if sum(targetRig) != sum(sourceRig) {
 			t.Errorf("backup %q: the digest differs from that of the backup", backup)
 		}
-		to.applyOne(t, epoch, &Open{For: backup, How: OpenRestored})
-		if a := to.applyOne(t, epoch, plain(0, appendTo("k", "y"), get("k"))); string(a.Results[1].Value) != long+"y" {
+		targetRig.applyOne(t, epoch, &Open{For: backup, How: OpenRestored})
+		if a := targetRig.applyOne(t, epoch, plain(0, appendTo("k", "y"), get("k"))); string(a.Results[1].Value) != longValue+"y" {
 			t.Errorf("backup %q: the string has %d bytes after an append", backup, len(a.Results[1].Value))
 		}
 	}
-	closed := newRigAtHighestLevel(t, 1)
-	closed.applyOne(t, epoch, &Close{For: "monday"})
-	if a := closed.applyOne(t, epoch, &Load{Write: *plain(0, put("k", "v"))}); a.Refused != CodeUnavailable {
+	closedRig := newRigAtHighestLevel(t, 1)
+	closedRig.applyOne(t, epoch, &Close{For: "monday"})
+	if a := closedRig.applyOne(t, epoch, &Load{Write: *plain(0, put("k", "v"))}); a.Refused != CodeUnavailable {
 		t.Errorf("some keys were loaded while a whole backup is restored: %v", a.Refused)
 	}
 }
@@ -148,31 +148,31 @@ func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 // TestContentsSum checks that copies with the same keys have the same digest, regardless of their versions and of
 // leftover records.
 func TestContentsSum(t *testing.T) {
-	const later = epoch + 60_000
+	const digestTime = epoch + 60_000
 	sum := func(r *rig) Sum {
 		t.Helper()
-		s, served, err := SumShard(r.replica, 0, later)
+		s, served, err := SumShard(r.replica, 0, digestTime)
 		if err != nil || !served {
-			t.Fatal(served, err)
+			t.Fatalf("SumShard: served is %v, error %v; want a served shard", served, err)
 		}
 		return s
 	}
 	expiring := func(key string, expires int64) Op { return Op{Kind: OpPut, Key: []byte(key), ExpireAt: expires} }
 	a, b := newRigAtHighestLevel(t, 1), newRigAtHighestLevel(t, 1)
 	a.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
-	a.applyOne(t, epoch, plain(0, put("k", "v"), expiring("e", later+1)))
+	a.applyOne(t, epoch, plain(0, put("k", "v"), expiring("e", digestTime+1)))
 
-	b.applyOne(t, epoch, plain(0, put("k", "before"), put("gone", "v"), expiring("soon", later)))
+	b.applyOne(t, epoch, plain(0, put("k", "before"), put("gone", "v"), expiring("soon", digestTime)))
 	b.applyOne(t, epoch, plain(0, largeSet("gone", 9, 300)...))
-	b.applyOne(t, epoch, plain(0, expiring("e", later+1), put("k", "v"), del("gone")))
+	b.applyOne(t, epoch, plain(0, expiring("e", digestTime+1), put("k", "v"), del("gone")))
 	b.applyOne(t, epoch, plain(0, largeSet("set", 7, 20)...))
 	if x, y := sum(a), sum(b); x != y || x.Count == 0 {
 		t.Errorf("the digests are %v and %v, want equal and not empty", x, y)
 	}
-	for _, change := range []Op{put("k", "w"), del("e"), expiring("e", later+2), put("more", "")} {
-		before := sum(b)
+	for _, change := range []Op{put("k", "w"), del("e"), expiring("e", digestTime+2), put("more", "")} {
+		sumBefore := sum(b)
 		b.applyOne(t, epoch, plain(0, change))
-		if sum(b) == before {
+		if sum(b) == sumBefore {
 			t.Errorf("%v %s does not change the digest", change.Kind, change.Key)
 		}
 	}

@@ -15,11 +15,11 @@ import (
 func TestLongManyKeysExpireTogether(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
-	const atOnce, keys = 1000, 300_000
+	const commandsPerEntry, keyCount = 1000, 300_000
 	createTime := cputime.Of(func() {
-		for first := 0; first < keys; first += atOnce {
+		for first := 0; first < keyCount; first += commandsPerEntry {
 			e := entry{stamp: epoch}
-			for i := range atOnce {
+			for i := range commandsPerEntry {
 				o := put(fmt.Sprint("k", first+i), "v")
 				o.TTL = 60_000
 				e.commands = append(e.commands, EncodeCommand(plain(0, o)))
@@ -33,7 +33,7 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 		}
 	})
 	if expireTime > 5*createTime {
-		t.Errorf("%d keys were written in %v and expired in %v", keys, createTime, expireTime)
+		t.Errorf("%d keys were written in %v and expired in %v, want at most five times as long", keyCount, createTime, expireTime)
 	}
 }
 
@@ -43,18 +43,18 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 	const sessionCount = 1 << 18
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
-	const atOnce = 1024
+	const commandsPerEntry = 1024
 	createTime := cputime.Of(func() {
-		for first := 1; first < sessionCount; first += atOnce {
+		for first := 1; first < sessionCount; first += commandsPerEntry {
 			e := entry{stamp: epoch}
-			for i := range atOnce {
+			for i := range commandsPerEntry {
 				e.commands = append(e.commands, EncodeCommand(numbered(0, SessionID{Client: uint64(first + i), Birth: epoch}, 1, 1, put("k", "v"))))
 			}
 			r.apply(t, e)
 		}
 	})
-	ended := cputime.Of(func() {
-		for stamp := epoch + sessionLife.Milliseconds(); r.machine.sessionTotals.sessions > 0; {
+	endTime := cputime.Of(func() {
+		for stamp := epoch + sessionLifetime.Milliseconds(); r.machine.sessionTotals.sessions > 0; {
 			r.applyOne(t, stamp, TimeOnly{})
 			r.view(t, func(view *statestore.View) error {
 				v := shardView{view: snapshotView{view}, inc: r.machine.shards[0].Incarnation, time: stamp}
@@ -63,8 +63,8 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 			})
 		}
 	})
-	if ended > 5*createTime {
-		t.Errorf("%d sessions were made in %v and ended in %v", sessionCount, createTime, ended)
+	if endTime > 5*createTime {
+		t.Errorf("%d sessions were made in %v and ended in %v, want at most five times as long", sessionCount, createTime, endTime)
 	}
 }
 

@@ -58,10 +58,10 @@ func TestASetReadsNothingInAUsedShard(t *testing.T) {
 // one that kept running, even if a large value has no page.
 func TestAScanFindsAllKeysWithPages(t *testing.T) {
 	for _, level := range []uint32{protocol.Level3, protocol.Level4} {
-		steady, restarted := newRigAtLevel(t, level), newRigAtLevel(t, level)
+		steadyRig, restartedRig := newRigAtLevel(t, level), newRigAtLevel(t, level)
 		applyToBoth := func(ops ...Op) {
-			steady.applyOne(t, epoch, plain(0, ops...))
-			restarted.applyOne(t, epoch, plain(0, ops...))
+			steadyRig.applyOne(t, epoch, plain(0, ops...))
+			restartedRig.applyOne(t, epoch, plain(0, ops...))
 		}
 		// wasteReads overwrites a key without pages often enough to advance the scan by the given number of steps.
 		wasteReads := func(steps int) {
@@ -79,11 +79,11 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 		lateSet := largeSet("late pages", 7, 3)
 		applyToBoth(largeSet("no page", 7, 3)[0], lateSet[0])
 		applyToBoth(largeSet("!", 7, 20*cleanupPagesMax)...)
-		restarted.restart(t)
+		restartedRig.restart(t)
 		wasteReads(1)
 		applyToBoth(largeSet("0 behind the scan", 7, 3)...)
 		wasteReads(3)
-		if (restarted.machine.shards[0].paged.filter != nil) != (level == protocol.Level4) {
+		if (restartedRig.machine.shards[0].paged.filter != nil) != (level == protocol.Level4) {
 			t.Fatal("a scan must end at level 4, and none must begin below it")
 		}
 		applyToBoth(lateSet[1:]...)
@@ -91,16 +91,17 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 		applyToBoth(del("!"))
 		for _, key := range append(largeKeys, "no page", "late pages", "0 behind the scan") {
 			applyToBoth(put(key, "value"))
-			want, _ := steady.contents(t)
-			if got, _ := restarted.contents(t); got != want {
+			want, _ := steadyRig.contents(t)
+			if got, _ := restartedRig.contents(t); got != want {
 				t.Fatalf("level %d: after %q was overwritten, the replicas differ", level, key)
 			}
 		}
 	}
 }
 
-// batchThatRead returns a batch that has read a key of shard 0 at the given time, and that writes another key.
-func (r *rig) batchThatRead(t fataler, key string, time int64) *ProgramBatch {
+// newBatchWithRead returns a batch of programs that has read a key of shard 0 at the given time, and that writes
+// another key.
+func (r *rig) newBatchWithRead(t fataler, key string, time int64) *ProgramBatch {
 	basis, version := NewBasis(r.index), uint64(0)
 	stored, exists, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
 	if record, _ := decodeRecord(stored); exists {
@@ -118,18 +119,18 @@ func (r *rig) batchThatRead(t fataler, key string, time int64) *ProgramBatch {
 func TestUndisturbedFramesReadNothing(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
-	batch := r.batchThatRead(t, "hash", epoch)
+	batch := r.newBatchWithRead(t, "hash", epoch)
 	batch.OfFrames = true
 	batch.Parts[0].Ops = []Op{put("hash", "new")}
-	set := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
-	sets := &Frame{Commands: frame.End(set.Append(frame.Begin(nil, frame.Head{Kind: frame.Writes})), 0)}
-	sets.Session = Session{ID: SessionID{Birth: epoch}, Seq: 1}
+	putOp := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
+	putFrame := &Frame{Commands: frame.End(putOp.Append(frame.Begin(nil, frame.Head{Kind: frame.Writes})), 0)}
+	putFrame.Session = Session{ID: SessionID{Birth: epoch}, Seq: 1}
 	for i, key := range []string{"hash", "string"} {
 		r.forbidReading(t, key)
-		a := r.applyOne(t, epoch, []Command{batch, sets}[i])
+		a := r.applyOne(t, epoch, []Command{batch, putFrame}[i])
 		stored, _, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
 		if record, _ := decodeRecord(stored); err != nil || string(record.Value) != "new" {
-			t.Errorf("after the answer %s, the %s has %q: %v", show(a), key, stored, err)
+			t.Errorf("after the answer %s, the key %s stores %q (error %v), want the new value", show(a), key, stored, err)
 		}
 	}
 }
@@ -138,11 +139,11 @@ func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("hash", "fields")))
 	for range 2 {
-		batch := r.batchThatRead(t, "hash", epoch)
+		batch := r.newBatchWithRead(t, "hash", epoch)
 		batch.Parts[0].Ops = []Op{put("hash", "more fields")}
 		r.forbidReading(t, "hash")
 		if a := r.applyOne(t, epoch, batch); !a.Compared {
-			t.Errorf("the batch got %s", show(a))
+			t.Errorf("the batch got %s, want it to take effect", show(a))
 		}
 		r.applyOne(t, epoch, plain(0, put("other", "value")))
 	}
@@ -151,44 +152,44 @@ func TestAnUndisturbedBatchReadsNothing(t *testing.T) {
 func TestAComparedKeyIsDeletedWithoutReading(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("list", "element")))
-	batch := r.batchThatRead(t, "list", epoch)
+	batch := r.newBatchWithRead(t, "list", epoch)
 	batch.Parts[0].Ops = []Op{{Kind: OpDelete, Key: []byte("list"), Shrinks: true}}
 	r.forbidReading(t, "list")
 	r.applyOne(t, epoch, batch)
-	if compare := r.batchThatRead(t, "list", epoch).Parts[0].Compares[0]; compare.Version != 0 {
+	if compare := r.newBatchWithRead(t, "list", epoch).Parts[0].Compares[0]; compare.Version != 0 {
 		t.Errorf("the key still has version %d", compare.Version)
 	}
 }
 
 func TestAnOperationThatShrinksNeedsLevelFour(t *testing.T) {
 	for _, o := range []Op{del("key"), put("key", "value"), {Kind: OpPut, Type: typeLargeString}} {
-		before := LevelOf([]Op{o})
+		levelWithoutShrinks := LevelOf([]Op{o})
 		o.Shrinks = true
-		if got := LevelOf([]Op{o}); got != protocol.Level4 || before >= protocol.Level4 {
-			t.Errorf("%+v needs level %d, and level %d without Shrinks", o, got, before)
+		if got := LevelOf([]Op{o}); got != protocol.Level4 || levelWithoutShrinks >= protocol.Level4 {
+			t.Errorf("%+v needs level %d, and level %d without Shrinks", o, got, levelWithoutShrinks)
 		}
 	}
 }
 
 func TestAKeyThatHasExpiredSinceItWasReadIsCompared(t *testing.T) {
-	r, expiring := newOneShardRig(t), put("key", "value")
+	r, expiringPut := newOneShardRig(t), put("key", "value")
 	// The TTL is so short that the key expires before an entry removes it.
-	expiring.TTL = expiryStep / 2
-	r.applyOne(t, epoch, plain(0, expiring))
-	if batch := r.batchThatRead(t, "key", epoch); r.applyOne(t, epoch+expiryStep/2, batch).Compared {
-		t.Error("the batch has taken effect")
+	expiringPut.TTL = expiryStep / 2
+	r.applyOne(t, epoch, plain(0, expiringPut))
+	if batch := r.newBatchWithRead(t, "key", epoch); r.applyOne(t, epoch+expiryStep/2, batch).Compared {
+		t.Error("the batch has taken effect, although the key that it read has expired")
 	}
 }
 
 func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, put("key", "value")))
-	batch := r.batchThatRead(t, "key", epoch)
+	batch := r.newBatchWithRead(t, "key", epoch)
 	// Pretend that the store was empty when the batch read the key.
 	batch.Parts[0].Compares = versionCompares("key", 0)
 	r.termChanges++
 	if r.applyOne(t, epoch, batch).Compared {
-		t.Error("the batch has taken effect")
+		t.Error("the batch has taken effect, although its compare does not hold")
 	}
 }
 
@@ -198,31 +199,31 @@ func TestABasisOfAnEarlierTermIsCompared(t *testing.T) {
 func TestABasisChangesNoOutcome(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		withBasis, withoutBasis, now := newOneShardRig(t), newOneShardRig(t), int64(epoch)
-		var waiting []*ProgramBatch
+		var pendingBatches []*ProgramBatch
 		for range 300 {
 			key := rapid.SampledFrom([]string{"a", "b"}).Draw(t, "key")
-			expiring := put(key, "value")
-			expiring.TTL = 150
+			expiringPut := put(key, "value")
+			expiringPut.TTL = 150
 			var c, commandWithoutBasis Command
 			switch step := rapid.IntRange(0, 19).Draw(t, "step"); {
 			case step < 5:
-				waiting = append(waiting, withBasis.batchThatRead(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
+				pendingBatches = append(pendingBatches, withBasis.newBatchWithRead(t, key, now+rapid.Int64Range(0, 200).Draw(t, "ahead")))
 				continue
-			case step < 11 && len(waiting) > 0:
-				c = waiting[0]
-				commandWithoutBasis = &ProgramBatch{Parts: waiting[0].Parts}
-				waiting = waiting[1:]
+			case step < 11 && len(pendingBatches) > 0:
+				c = pendingBatches[0]
+				commandWithoutBasis = &ProgramBatch{Parts: pendingBatches[0].Parts}
+				pendingBatches = pendingBatches[1:]
 			case step == 11:
 				// Simulate a snapshot that is installed in the same term.
 				if _, err := withBasis.machine.Restored(withBasis.replica); err != nil {
-					t.Fatalf("restored: %v", err)
+					t.Fatalf("reloading the machine: %v", err)
 				}
 				continue
 			case step < 15:
 				now += rapid.SampledFrom([]int64{30, 70, 160, -3000}).Draw(t, "time")
 				c, commandWithoutBasis = TimeOnly{}, TimeOnly{}
 			default:
-				ops := []Op{put(key, "value"), expiring, expiring, del(key), {Kind: OpClear}}
+				ops := []Op{put(key, "value"), expiringPut, expiringPut, del(key), {Kind: OpClear}}
 				c = plain(0, ops[step-15])
 				commandWithoutBasis = c
 			}

@@ -15,8 +15,8 @@ import (
 // TestOverPebble applies the same log to a Pebble store and to the model store. Both must end up with the same
 // contents.
 func TestOverPebble(t *testing.T) {
-	model, pebble := newRig(t), newPebbleRig(t)
-	for _, r := range []*rig{model, pebble} {
+	modelRig, pebbleRig := newRig(t), newPebbleRig(t)
+	for _, r := range []*rig{modelRig, pebbleRig} {
 		r.assignShards(t, epoch, 2)
 		for i := range 200 {
 			key := fmt.Sprint("key", i%20)
@@ -30,17 +30,17 @@ func TestOverPebble(t *testing.T) {
 			}
 		}
 	}
-	want, keys := model.contents(t)
-	if got, gotKeys := pebble.contents(t); got != want {
+	want, keys := modelRig.contents(t)
+	if got, gotKeys := pebbleRig.contents(t); got != want {
 		t.Fatalf("over Pebble:\n%q\nover the model:\n%q", gotKeys, keys)
 	}
 	for shard := range shardmap.ShardID(2) {
-		a, err := Digest(model.replica, shard)
-		b, err2 := Digest(pebble.replica, shard)
+		a, err := Digest(modelRig.replica, shard)
+		b, err2 := Digest(pebbleRig.replica, shard)
 		// Only the commands of shard 0 have a session, so only that shard stores responses.
 		wantAnswers := shard == 0
 		if err != nil || err2 != nil || a != b || a.Keys == 0 || (a.Answers > 0) != wantAnswers {
-			t.Fatalf("digests of shard %d: %+v %v, %+v %v", shard, a, err, b, err2)
+			t.Fatalf("shard %d has the digest %+v (%v) in the model and %+v (%v) in Pebble, want equal digests with keys", shard, a, err, b, err2)
 		}
 	}
 }
@@ -50,29 +50,29 @@ func TestOverPebble(t *testing.T) {
 func TestSmallEntriesWithLargeEffects(t *testing.T) {
 	for _, r := range []*rig{newRig(t), newPebbleRig(t)} {
 		r.assignShards(t, epoch, 1)
-		const keys = 40
+		const keyCount = 40
 		var commands []Command
-		for i := range uint64(keys) {
+		for i := range uint64(keyCount) {
 			key := fmt.Sprint("key", i)
-			r.applyOne(t, epoch, plain(0, put(key, strings.Repeat("v", limits.ValueBytesMax-keys))))
+			r.applyOne(t, epoch, plain(0, put(key, strings.Repeat("v", limits.ValueBytesMax-keyCount))))
 			commands = append(commands, numbered(0, alice, i+1, 1, appendTo(key, "x")))
 		}
 		for round := 1; len(commands) > 0; round++ {
-			var busy []Command
+			var busyCommands []Command
 			for i, a := range r.apply(t, newEntry(epoch, commands...)) {
 				switch {
 				case a.Refused == CodeBusy:
-					busy = append(busy, commands[i])
-				case a.Refused != CodeOK || a.Results[0].Number != limits.ValueBytesMax-keys+1:
-					t.Fatalf("round %d, command %d: %v %s %+v", round, i, a.Refused, a.Message, a.Results)
-				case len(busy) > 0:
+					busyCommands = append(busyCommands, commands[i])
+				case a.Refused != CodeOK || a.Results[0].Number != limits.ValueBytesMax-keyCount+1:
+					t.Fatalf("round %d, command %d got code %v (%s) and the results %+v, want BUSY or a single append", round, i, a.Refused, a.Message, a.Results)
+				case len(busyCommands) > 0:
 					t.Fatalf("round %d: command %d was applied after one that exceeded the limit", round, i)
 				}
 			}
-			if len(busy) == len(commands) || round == 1 && len(busy) == 0 {
-				t.Fatalf("round %d: %d of %d are busy", round, len(busy), len(commands))
+			if len(busyCommands) == len(commands) || round == 1 && len(busyCommands) == 0 {
+				t.Fatalf("round %d: %d of %d commands got BUSY, want some progress, and some BUSY in the first round", round, len(busyCommands), len(commands))
 			}
-			commands = busy
+			commands = busyCommands
 		}
 	}
 }
@@ -101,7 +101,7 @@ func TestSmallEntriesWithLargeAnswers(t *testing.T) {
 		t.Errorf("the last of %d commands was carried out: %v", len(commands), a.Refused)
 	}
 	if bytesMax := limits.EntryWorkBytesMax + limits.RequestResultBytesMax; b.Bytes() > bytesMax {
-		t.Errorf("the batch holds %d bytes, at most %d", b.Bytes(), bytesMax)
+		t.Errorf("the batch holds %d bytes, want at most %d", b.Bytes(), bytesMax)
 	}
 }
 
@@ -123,7 +123,7 @@ func TestTheDigestSeesEverything(t *testing.T) {
 	}
 	want := digest(newFilledRig())
 	if want.Keys != 2 || want.Writes != 2 {
-		t.Fatalf("digest %+v", want)
+		t.Fatalf("the digest is %+v, want 2 keys and 2 writes", want)
 	}
 	for name, w := range map[string]*Write{
 		"value":   plain(0, put("a", "2")),
@@ -137,7 +137,7 @@ func TestTheDigestSeesEverything(t *testing.T) {
 		r := newFilledRig()
 		r.applyOne(t, epoch, w)
 		if digest(r) == want {
-			t.Errorf("another %s has the same digest", name)
+			t.Errorf("the change %q does not change the digest", name)
 		}
 	}
 	r := newFilledRig()
@@ -152,7 +152,7 @@ func TestKeysExpireByGroupTime(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v"), expireIn("k", 100)))
 	if due := r.machine.NextDue(); due != epoch+100 {
-		t.Fatalf("next due %d", due-epoch)
+		t.Fatalf("the next entry is due after %d ms, want 100", due-epoch)
 	}
 	statusAt := func(stamp int64) Status { return r.applyOne(t, stamp, plain(0, get("k"))).Results[0].Status }
 	if statusAt(epoch+99) != StatusDone || statusAt(epoch+50) != StatusDone {
@@ -172,7 +172,7 @@ func TestKeysExpireByGroupTime(t *testing.T) {
 		t.Fatal("the key was not removed")
 	}
 	if r.machine.NextDue() != math.MaxInt64 {
-		t.Fatalf("something is due: %d", r.machine.NextDue()-epoch)
+		t.Fatalf("an entry is still due after %d ms, want none", r.machine.NextDue()-epoch)
 	}
 }
 
@@ -185,28 +185,28 @@ func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 	for i := range n {
 		r.applyOne(t, epoch, plain(0, Op{Kind: OpPut, Key: fmt.Append(nil, i), TTL: 50}))
 	}
-	step := int64(epoch+50)/expiryStep*expiryStep + expiryStep
+	stepTime := int64(epoch+50)/expiryStep*expiryStep + expiryStep
 	count := func(stamp int64) uint64 {
 		return r.applyOne(t, stamp, plain(0, Op{Kind: OpScan, Span: Span{CountOnly: true}})).Results[0].Count
 	}
-	if seen := count(step - 1); seen != 0 {
-		t.Fatalf("%d expired keys are seen", seen)
+	if visibleCount := count(stepTime - 1); visibleCount != 0 {
+		t.Fatalf("%d expired keys are seen", visibleCount)
 	}
-	if d, _ := Digest(r.replica, 0); d.Keys != uint64(n) || r.machine.NextDue() != step {
-		t.Fatalf("%d keys of %d are left within the step, the rest is due at %d instead of %d", d.Keys, n, r.machine.NextDue(), step)
+	if d, _ := Digest(r.replica, 0); d.Keys != uint64(n) || r.machine.NextDue() != stepTime {
+		t.Fatalf("before the next expiryStep, %d keys are stored, want %d; their removal is due at %d, want %d", d.Keys, n, r.machine.NextDue(), stepTime)
 	}
-	entries := 0
+	entryCount := 0
 	for r.machine.NextDue() != math.MaxInt64 {
-		if seen := count(step); seen != 0 {
-			t.Fatalf("%d expired keys are seen", seen)
+		if visibleCount := count(stepTime); visibleCount != 0 {
+			t.Fatalf("%d expired keys are seen", visibleCount)
 		}
-		entries++
-		if entries > 3 {
+		entryCount++
+		if entryCount > 3 {
 			t.Fatal("removing the keys takes more than 3 entries")
 		}
 	}
-	if entries != 3 {
-		t.Fatalf("%d entries removed %d keys", entries, n)
+	if entryCount != 3 {
+		t.Fatalf("%d entries removed %d keys, want 3 entries", entryCount, n)
 	}
 	if d, _ := Digest(r.replica, 0); d.Keys != 0 {
 		t.Fatalf("%d keys are left", d.Keys)
@@ -217,7 +217,7 @@ func TestBirthHappensOnce(t *testing.T) {
 	r := newRig(t)
 	wantCode(t, r.applyOne(t, epoch, plain(0, put("k", "v"))), CodeUnavailable)
 	if r.machine.Born() {
-		t.Fatal("Born is true before the Birth command")
+		t.Fatal("the machine reports shards before the Birth command")
 	}
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
@@ -254,11 +254,11 @@ func TestAShardThatWentChangesNothing(t *testing.T) {
 // of being skipped.
 func TestWhatIsNotUnderstoodStops(t *testing.T) {
 	valid := EncodeCommand(plain(0, put("k", "v")))
-	newer := bytes.Clone(valid)
-	newer[0] = commandVersion + 1
-	unknown := bytes.Clone(valid)
-	unknown[1] = 200
-	for name, b := range map[string][]byte{"newer": newer, "unknown": unknown, "short": valid[:len(valid)-1], "long": append(bytes.Clone(valid), 0), "empty": nil} {
+	newerVersion := bytes.Clone(valid)
+	newerVersion[0] = commandVersion + 1
+	unknownKind := bytes.Clone(valid)
+	unknownKind[1] = 200
+	for name, b := range map[string][]byte{"newer": newerVersion, "unknown": unknownKind, "short": valid[:len(valid)-1], "long": append(bytes.Clone(valid), 0), "empty": nil} {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		batch := r.replica.NewBatch()
@@ -279,8 +279,8 @@ func TestPagesOfAScan(t *testing.T) {
 	}
 	var keys []string
 	start := []byte(nil)
-	pages := 0
-	for ; pages < 20; pages++ {
+	pageIndex := 0
+	for ; pageIndex < 20; pageIndex++ {
 		res := r.applyOne(t, epoch, plain(0, Op{Kind: OpScan, Span: Span{Start: start}})).Results[0]
 		size := 0
 		for _, p := range res.Pairs {
@@ -288,56 +288,56 @@ func TestPagesOfAScan(t *testing.T) {
 			size += len(p.Key) + len(p.Value)
 		}
 		if size > scanBytesMax {
-			t.Fatalf("a page of %d bytes", size)
+			t.Fatalf("a page has %d bytes, want at most scanBytesMax", size)
 		}
 		start = res.Next
 		if start == nil {
 			break
 		}
 	}
-	if fmt.Sprint(keys) != "[k0 k1 k2 k3 k4 k5 k6 k7 k8 k9]" || pages != 3 {
-		t.Fatalf("%d pages: %v", pages+1, keys)
+	if fmt.Sprint(keys) != "[k0 k1 k2 k3 k4 k5 k6 k7 k8 k9]" || pageIndex != 3 {
+		t.Fatalf("the scan returned %d pages with the keys %v, want 4 pages with k0 to k9", pageIndex+1, keys)
 	}
 	r.applyOne(t, epoch, plain(0, put("k0", string(make([]byte, limits.ValueBytesMax)))))
 	if res := r.applyOne(t, epoch, plain(0, scanAll())).Results[0]; len(res.Pairs) != 1 || string(res.Next) != "k1" {
-		t.Fatalf("a large first value makes a page of %d", len(res.Pairs))
+		t.Fatalf("a large first value makes a page of %d keys, want 1", len(res.Pairs))
 	}
 }
 
 // TestASnapshotReplacesEverything checks that a snapshot replaces everything the machine had in
 // memory.
 func TestASnapshotReplacesEverything(t *testing.T) {
-	other, r := newRig(t), newRig(t)
-	other.assignShards(t, epoch, 1)
-	other.applyOne(t, epoch, plain(0, put("k", "v")))
+	snapshotSource, r := newRig(t), newRig(t)
+	snapshotSource.assignShards(t, epoch, 1)
+	snapshotSource.applyOne(t, epoch, plain(0, put("k", "v")))
 	r.assignShards(t, epoch, 3)
 	r.applyOne(t, epoch+5, numbered(2, alice, 1, 1, Op{Kind: OpPut, Key: []byte("x"), TTL: 10}))
 
 	machine := r.machine
-	other.copyTo(t, r)
+	snapshotSource.copyTo(t, r)
 	if _, err := machine.Restored(r.replica); err != nil {
 		t.Fatal(err)
 	}
 	r.machine = machine
 	if machine.NextDue() != math.MaxInt64 || machine.state.Time != epoch {
-		t.Fatalf("due %d, time %d", machine.NextDue(), machine.state.Time)
+		t.Fatalf("after the snapshot an entry is due at %d and the time is %d, want nothing due and the snapshot's time", machine.NextDue(), machine.state.Time)
 	}
 	wantCode(t, r.applyOne(t, epoch, numbered(2, alice, 1, 1, put("x", "y"))), CodeMoved)
 	a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, get("k"), put("k", "w")))
 	if string(a.Results[0].Value) != "v" || a.Replayed || a.Results[1].Version != 2 {
-		t.Fatalf("got %s", show(a))
+		t.Fatalf("a get and a put after the snapshot got %s, want the snapshot's value and version 2", show(a))
 	}
 }
 
 // TestTheGroupsTimeIsStored checks that the group's time is stored again after a snapshot has replaced it with an
 // earlier one.
 func TestTheGroupsTimeIsStored(t *testing.T) {
-	other, r := newRig(t), newRig(t)
-	other.assignShards(t, epoch, 1)
+	snapshotSource, r := newRig(t), newRig(t)
+	snapshotSource.assignShards(t, epoch, 1)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch+5, TimeOnly{})
 	machine := r.machine
-	other.copyTo(t, r)
+	snapshotSource.copyTo(t, r)
 	if _, err := machine.Restored(r.replica); err != nil {
 		t.Fatal(err)
 	}
@@ -345,7 +345,7 @@ func TestTheGroupsTimeIsStored(t *testing.T) {
 	r.applyOne(t, epoch+5, TimeOnly{})
 	r.restart(t)
 	if r.machine.state.Time != epoch+5 {
-		t.Fatalf("the group's time is %d", r.machine.state.Time-epoch)
+		t.Fatalf("the group's time is %d ms after the epoch, want 5", r.machine.state.Time-epoch)
 	}
 }
 
@@ -358,16 +358,16 @@ func TestEdgesOfExpiry(t *testing.T) {
 		t.Fatalf("the key has not expired: %s", show(a))
 	}
 	// A deleted key's expiry is not kept.
-	past := Op{Kind: OpPut, Key: []byte("k"), ExpireAt: epoch - 1}
-	keep := Op{Kind: OpPut, Key: []byte("k"), Value: []byte("w"), KeepTTL: true}
-	a = r.applyOne(t, epoch, plain(0, past, get("k"), keep, get("k")))
+	putExpired := Op{Kind: OpPut, Key: []byte("k"), ExpireAt: epoch - 1}
+	putKeepTTL := Op{Kind: OpPut, Key: []byte("k"), Value: []byte("w"), KeepTTL: true}
+	a = r.applyOne(t, epoch, plain(0, putExpired, get("k"), putKeepTTL, get("k")))
 	if a.Results[1].Status != StatusAbsent || a.Results[3].Status != StatusDone || a.Results[3].Expires != 0 {
-		t.Fatalf("got %s", show(a))
+		t.Fatalf("a put with KeepTTL over an expired key got %s, want a key without expiry", show(a))
 	}
 	// An expiry far in the future must not overflow.
 	a = r.applyOne(t, epoch, plain(0, expireIn("k", math.MaxInt64), get("k")))
 	if a.Results[1].Expires != math.MaxInt64 {
-		t.Fatalf("got %s", show(a))
+		t.Fatalf("the maximum TTL gave %s, want the expiry MaxInt64", show(a))
 	}
 }
 
@@ -378,25 +378,25 @@ func TestAValueDoesNotGrowPastItsLimit(t *testing.T) {
 	a := r.applyOne(t, epoch, plain(0, appendTo("k", "xy"), appendTo("k", "x"), appendTo("k", "x")))
 	got := [3]Status{a.Results[0].Status, a.Results[1].Status, a.Results[2].Status}
 	if got != [3]Status{StatusTooLarge, StatusDone, StatusTooLarge} || a.Results[1].Number != limits.ValueBytesMax {
-		t.Fatalf("got %s", show(a))
+		t.Fatalf("three appends got %s, want only the one that fits applied", show(a))
 	}
 }
 
 func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
-	a, b := digestOf(kindValue, []byte("a"), []byte("bc"))
-	c, d := digestOf(kindValue, []byte("ab"), []byte("c"))
-	e, f := digestOf(kindAnswer, []byte("a"), []byte("bc"))
-	if a == c && b == d || a == e && b == f {
+	high1, low1 := digestOf(kindValue, []byte("a"), []byte("bc"))
+	high2, low2 := digestOf(kindValue, []byte("ab"), []byte("c"))
+	high3, low3 := digestOf(kindAnswer, []byte("a"), []byte("bc"))
+	if high1 == high2 && low1 == low2 || high1 == high3 && low1 == low3 {
 		t.Fatal("different records have one digest")
 	}
 	var sum ShardDigest
 	// Each addition overflows the lower half, so the carry must reach the upper half.
 	for range 8 {
 		sum.Low = math.MaxUint64
-		high := sum.High
+		highBefore := sum.High
 		sum.add(kindValue, []byte("a"), []byte("bc"))
-		if sum.High != high+a+1 {
-			t.Fatalf("the sum of %x and %x has the upper half %x", high, a, sum.High)
+		if sum.High != highBefore+high1+1 {
+			t.Fatalf("the sum of %x and %x has the upper half %x", highBefore, high1, sum.High)
 		}
 	}
 }
@@ -406,25 +406,25 @@ func TestNamesAndValuesDoNotRunTogether(t *testing.T) {
 func TestWhatAnEntryAllocates(t *testing.T) {
 	// An entry in a batch of its own allocates about 8 times. The limit is higher because pools drop memory at random
 	// under the race detector.
-	const writes, perEntry = 64, 40
+	const writeCount, allocsMax = 64, 40
 	for _, noWaiters := range []bool{false, true} {
 		r := newPebbleRig(t)
 		r.assignShards(t, epoch, 4)
 		r.noWaiters = noWaiters
-		puts := newPutSource(4, 2*writes)
+		puts := newPutSource(4, 2*writeCount)
 		entries := []entry{{stamp: epoch}}
 		got := testing.AllocsPerRun(200, func() {
 			puts.arena.b = puts.arena.b[:0]
 			entries[0].commands = entries[0].commands[:0]
 			entries[0].stamp++
-			for range writes {
+			for range writeCount {
 				entries[0].commands = append(entries[0].commands, puts.next())
 			}
 			r.applyOnly(t, entries)
 		})
-		t.Logf("an entry of %d writes allocates %.1f times, noWaiters %v", writes, got, noWaiters)
-		if got > perEntry {
-			t.Errorf("an entry of %d writes allocates %.1f times, noWaiters %v: more than %d", writes, got, noWaiters, perEntry)
+		t.Logf("an entry of %d writes allocates %.1f times, noWaiters %v", writeCount, got, noWaiters)
+		if got > allocsMax {
+			t.Errorf("an entry of %d writes allocates %.1f times, noWaiters %v: more than %d", writeCount, got, noWaiters, allocsMax)
 		}
 	}
 }

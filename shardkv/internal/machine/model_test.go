@@ -25,7 +25,7 @@ type randomEntry struct {
 	commands []Command
 }
 
-func (d randomEntry) entry() entry { return newEntry(d.stamp, d.commands...) }
+func (e randomEntry) entry() entry { return newEntry(e.stamp, e.commands...) }
 
 // sessionKey identifies a session within one shard.
 type sessionKey struct {
@@ -41,75 +41,75 @@ type logGenerator struct {
 	// atLevel3 is true if the log raises the level to 3 before it writes any key.
 	atLevel3 bool
 	ids      []SessionID
-	// sent holds the numbered writes so far, so that they can be repeated.
-	sent []*Write
-	// collections counts the collections created so far.
-	collections uint64
-	seqs        map[sessionKey]uint64
-	lowest      map[sessionKey]uint64
+	// sentWrites holds the numbered writes so far, so that they can be repeated.
+	sentWrites []*Write
+	// collectionCount counts the collections created so far.
+	collectionCount uint64
+	seqs            map[sessionKey]uint64
+	lowest          map[sessionKey]uint64
 	txnGenerator
 }
 
 // newLogGenerator returns a generator whose multi-shard transactions use txnShards.
 func newLogGenerator(txnShards ...shardmap.ShardID) *logGenerator {
-	a := &logGenerator{txnGenerator: txnGenerator{txnShards: txnShards}, time: epoch, seqs: make(map[sessionKey]uint64), lowest: make(map[sessionKey]uint64)}
+	g := &logGenerator{txnGenerator: txnGenerator{txnShards: txnShards}, time: epoch, seqs: make(map[sessionKey]uint64), lowest: make(map[sessionKey]uint64)}
 	for i := range 3 {
-		a.ids = append(a.ids, SessionID{Client: uint64(i + 1), Birth: epoch})
+		g.ids = append(g.ids, SessionID{Client: uint64(i + 1), Birth: epoch})
 	}
-	return a
+	return g
 }
 
-func (a *logGenerator) log(t *rapid.T) (log []randomEntry) {
-	a.raisePercent = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
+func (g *logGenerator) log(t *rapid.T) (log []randomEntry) {
+	g.raisePercent = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
 	log = append(log, randomEntry{epoch, []Command{&Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}}}})
-	a.atLevel3 = largestring.Has(21)
-	if a.atLevel3 {
-		a.raisePercent = 100
+	g.atLevel3 = largestring.Has(21)
+	if g.atLevel3 {
+		g.raisePercent = 100
 		log = append(log, randomEntry{epoch, []Command{&RaiseLevel{Level: 3}}})
 	}
 	for range rapid.IntRange(1, 60).Draw(t, "entries") {
-		log = append(log, a.entry(t))
+		log = append(log, g.entry(t))
 	}
 	return log
 }
 
-func (a *logGenerator) entry(t *rapid.T) randomEntry {
+func (g *logGenerator) entry(t *rapid.T) randomEntry {
 	switch rapid.IntRange(0, 19).Draw(t, "clock") {
 	case 0:
 		// Enough time passes for sessions to end.
-		a.time += rapid.Int64Range(50, 70).Draw(t, "minutes") * 60_000
-		a.ids = append(a.ids, SessionID{Client: uint64(len(a.ids) + 1), Birth: a.time + rapid.Int64Range(-1, 61_000).Draw(t, "birth")})
+		g.time += rapid.Int64Range(50, 70).Draw(t, "minutes") * 60_000
+		g.ids = append(g.ids, SessionID{Client: uint64(len(g.ids) + 1), Birth: g.time + rapid.Int64Range(-1, 61_000).Draw(t, "birth")})
 	case 1:
 		// The clocks jump forward or back.
-		a.time += rapid.Int64Range(-180, 180).Draw(t, "minutes") * 60_000
-		a.ids = append(a.ids, SessionID{Client: uint64(len(a.ids) + 1), Birth: a.time + rapid.Int64Range(-2, 26).Draw(t, "birth")*3_600_000})
+		g.time += rapid.Int64Range(-180, 180).Draw(t, "minutes") * 60_000
+		g.ids = append(g.ids, SessionID{Client: uint64(len(g.ids) + 1), Birth: g.time + rapid.Int64Range(-2, 26).Draw(t, "birth")*3_600_000})
 	case 2, 3, 4:
 		// Enough time passes for keys to expire.
-		a.time += rapid.Int64Range(10, 300).Draw(t, "ms")
+		g.time += rapid.Int64Range(10, 300).Draw(t, "ms")
 	default:
-		a.time += rapid.Int64Range(0, 3).Draw(t, "ms")
+		g.time += rapid.Int64Range(0, 3).Draw(t, "ms")
 	}
-	d := randomEntry{stamp: a.time}
+	e := randomEntry{stamp: g.time}
 	if rapid.IntRange(0, 9).Draw(t, "clock back") == 0 {
-		d.stamp -= 100
+		e.stamp -= 100
 	}
 	for range rapid.IntRange(1, 4).Draw(t, "commands") {
-		d.commands = append(d.commands, a.command(t))
+		e.commands = append(e.commands, g.command(t))
 	}
-	if rapid.IntRange(1, 100).Draw(t, "raise") <= a.raisePercent {
+	if rapid.IntRange(1, 100).Draw(t, "raise") <= g.raisePercent {
 		// If the log has collections, the level must be raised before the first of them.
 		position := 0
-		if a.raisePercent < 100 {
-			position = rapid.IntRange(0, len(d.commands)).Draw(t, "raised at")
+		if g.raisePercent < 100 {
+			position = rapid.IntRange(0, len(e.commands)).Draw(t, "raised at")
 		}
-		d.commands = slices.Insert(d.commands, position, Command(&RaiseLevel{Level: 2}))
+		e.commands = slices.Insert(e.commands, position, Command(&RaiseLevel{Level: 2}))
 	}
-	return d
+	return e
 }
 
-func (a *logGenerator) command(t *rapid.T) Command {
-	if len(a.txnShards) > 0 && rapid.IntRange(0, 3).Draw(t, "step of a transaction") == 0 {
-		return a.step(t)
+func (g *logGenerator) command(t *rapid.T) Command {
+	if len(g.txnShards) > 0 && rapid.IntRange(0, 3).Draw(t, "step of a transaction") == 0 {
+		return g.step(t)
 	}
 	switch choice := rapid.IntRange(0, 19).Draw(t, "command"); {
 	case choice == 0:
@@ -117,53 +117,53 @@ func (a *logGenerator) command(t *rapid.T) Command {
 	case choice == 1:
 		return &Birth{Generation: 2, Shards: []shardmap.ShardID{9}}
 	case choice == 2 && rapid.Bool().Draw(t, "ends sessions"):
-		return &EndSessions{Over: a.time - rapid.Int64Range(-30, 30).Draw(t, "over")*60_000}
+		return &EndSessions{Over: g.time - rapid.Int64Range(-30, 30).Draw(t, "over")*60_000}
 	case choice <= 3:
-		id := rapid.SampledFrom(a.ids).Draw(t, "session")
-		return &Outcome{Shard: a.shard(t), ID: id, Seq: rapid.Uint64Range(1, 12).Draw(t, "seq")}
-	case choice <= 6 && len(a.sent) > 0:
-		return rapid.SampledFrom(a.sent).Draw(t, "again")
+		id := rapid.SampledFrom(g.ids).Draw(t, "session")
+		return &Outcome{Shard: g.shard(t), ID: id, Seq: rapid.Uint64Range(1, 12).Draw(t, "seq")}
+	case choice <= 6 && len(g.sentWrites) > 0:
+		return rapid.SampledFrom(g.sentWrites).Draw(t, "again")
 	case choice <= 9:
-		return a.write(t)
+		return g.write(t)
 	}
-	return a.numbered(t)
+	return g.numberedWrite(t)
 }
 
-func (a *logGenerator) shard(t *rapid.T) shardmap.ShardID {
+func (g *logGenerator) shard(t *rapid.T) shardmap.ShardID {
 	return rapid.SampledFrom([]shardmap.ShardID{0, 0, 0, 0, 1, 1, 5, 9}).Draw(t, "shard")
 }
 
-// numbered returns a write with the session's next number. It may skip a number.
-func (a *logGenerator) numbered(t *rapid.T) *Write {
-	w := a.write(t)
-	w.Session = a.session(t, w.Shard)
+// numberedWrite returns a write with the session's next number. It may skip a number.
+func (g *logGenerator) numberedWrite(t *rapid.T) *Write {
+	w := g.write(t)
+	w.Session = g.session(t, w.Shard)
 	if rapid.IntRange(0, 30).Draw(t, "acknowledges itself") == 0 {
 		w.Session.Lowest = w.Session.Seq + 1
 	}
-	a.sent = append(a.sent, w)
+	g.sentWrites = append(g.sentWrites, w)
 	return w
 }
 
 // session returns the next number of a random session in the shard.
-func (a *logGenerator) session(t *rapid.T, shard shardmap.ShardID) Session {
-	key := sessionKey{shard, rapid.SampledFrom(a.ids).Draw(t, "session")}
-	a.seqs[key] += rapid.Uint64Range(1, 2).Draw(t, "step")
+func (g *logGenerator) session(t *rapid.T, shard shardmap.ShardID) Session {
+	key := sessionKey{shard, rapid.SampledFrom(g.ids).Draw(t, "session")}
+	g.seqs[key] += rapid.Uint64Range(1, 2).Draw(t, "step")
 	if rapid.IntRange(0, 2).Draw(t, "acknowledges") == 0 {
-		a.lowest[key] = rapid.Uint64Range(a.lowest[key], a.seqs[key]).Draw(t, "lowest")
+		g.lowest[key] = rapid.Uint64Range(g.lowest[key], g.seqs[key]).Draw(t, "lowest")
 	}
-	return Session{ID: key.id, Seq: a.seqs[key], Lowest: a.lowest[key]}
+	return Session{ID: key.id, Seq: g.seqs[key], Lowest: g.lowest[key]}
 }
 
-func (a *logGenerator) write(t *rapid.T) *Write {
-	w := &Write{Shard: a.shard(t), Ops: a.ops(t, "ops")}
+func (g *logGenerator) write(t *rapid.T) *Write {
+	w := &Write{Shard: g.shard(t), Ops: g.ops(t, "ops")}
 	if rapid.IntRange(0, 2).Draw(t, "transaction") == 0 {
-		w.Compares = a.compares(t)
-		w.Otherwise = a.ops(t, "otherwise")
+		w.Compares = g.compares(t)
+		w.Otherwise = g.ops(t, "otherwise")
 	}
 	return w
 }
 
-func (a *logGenerator) compares(t *rapid.T) (compares []Compare) {
+func (g *logGenerator) compares(t *rapid.T) (compares []Compare) {
 	for range rapid.IntRange(1, 2).Draw(t, "compares") {
 		c := Compare{
 			Target:  rapid.SampledFrom([]Target{compareExists, compareAbsent, compareVersion, compareValue, compareContent}).Draw(t, "target"),
@@ -174,7 +174,7 @@ func (a *logGenerator) compares(t *rapid.T) (compares []Compare) {
 		if c.Target == compareContent {
 			c = ContentIs(c.Key, Record{Value: c.Value})
 			// The content of a large string is its head record, which the spec does not model.
-			if a.atLevel3 {
+			if g.atLevel3 {
 				c.Target = compareExists
 			}
 		}
@@ -183,19 +183,19 @@ func (a *logGenerator) compares(t *rapid.T) (compares []Compare) {
 	return compares
 }
 
-func (a *logGenerator) ops(t *rapid.T, label string) (ops []Op) {
+func (g *logGenerator) ops(t *rapid.T, label string) (ops []Op) {
 	for range rapid.IntRange(1, 3).Draw(t, label) {
-		if a.raisePercent == 100 && rapid.IntRange(0, 9).Draw(t, "collection") == 0 {
-			ops = append(ops, a.collection(t)...)
+		if g.raisePercent == 100 && rapid.IntRange(0, 9).Draw(t, "collection") == 0 {
+			ops = append(ops, g.collection(t)...)
 			continue
 		}
-		ops = append(ops, a.op(t))
+		ops = append(ops, g.op(t))
 	}
 	return ops
 }
 
 // collection returns random operations on a key that often holds a collection with pages.
-func (a *logGenerator) collection(t *rapid.T) (ops []Op) {
+func (g *logGenerator) collection(t *rapid.T) (ops []Op) {
 	key := rapid.SampledFrom([]string{"aa", "aa\x00"}).Draw(t, "key of a collection")
 	switch rapid.IntRange(0, 5).Draw(t, "does") {
 	case 0:
@@ -204,21 +204,21 @@ func (a *logGenerator) collection(t *rapid.T) (ops []Op) {
 		return []Op{put(key, "text")}
 	case 2:
 		o := Op{Kind: OpExpire, Key: []byte(key)}
-		a.drawExpiry(t, &o)
+		g.drawExpiry(t, &o)
 		return []Op{o}
 	}
-	a.collections++
-	o := largeSet(key, a.collections, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, cleanupPagesMax + 1}).Draw(t, "pages"))
-	a.drawExpiry(t, &o[0])
-	return o
+	g.collectionCount++
+	setOps := largeSet(key, g.collectionCount, rapid.SampledFrom([]uint64{0, 1, 1, 2, 3, 3, 3, cleanupPagesMax + 1}).Draw(t, "pages"))
+	g.drawExpiry(t, &setOps[0])
+	return setOps
 }
 
 // largeSet returns the operations that store a set with pages.
-func largeSet(key string, id, pages uint64) []Op {
-	o := put(key, string(binary.AppendUvarint(binary.BigEndian.AppendUint64(nil, id), pages)))
+func largeSet(key string, id, pageCount uint64) []Op {
+	o := put(key, string(binary.AppendUvarint(binary.BigEndian.AppendUint64(nil, id), pageCount)))
 	o.Type = 3 | typeLarge
 	ops := []Op{o}
-	for number := range pages {
+	for number := range pageCount {
 		page := put(string(keyname.Page([]byte(key), id, uint32(number))), "members")
 		page.Type = 0x20
 		ops = append(ops, page)
@@ -226,7 +226,7 @@ func largeSet(key string, id, pages uint64) []Op {
 	return ops
 }
 
-func (a *logGenerator) op(t *rapid.T) Op {
+func (g *logGenerator) op(t *rapid.T) Op {
 	o := Op{Kind: opKind(rapid.IntRange(int(OpGet), int(OpClear)).Draw(t, "op")), Key: drawKey(t)}
 	switch o.Kind {
 	case OpGet:
@@ -239,7 +239,7 @@ func (a *logGenerator) op(t *rapid.T) Op {
 		o.Previous = rapid.Bool().Draw(t, "previous")
 		o.KeepTTL = rapid.IntRange(0, 3).Draw(t, "keep ttl") == 0
 		if !o.KeepTTL {
-			a.drawExpiry(t, &o)
+			g.drawExpiry(t, &o)
 		}
 	case OpDelete:
 		o.Previous = rapid.Bool().Draw(t, "previous")
@@ -249,7 +249,7 @@ func (a *logGenerator) op(t *rapid.T) Op {
 	case OpIncr:
 		o.By = rapid.SampledFrom([]int64{1, -1, 0, 1 << 62, -1 << 63}).Draw(t, "by")
 	case OpExpire:
-		a.drawExpiry(t, &o)
+		g.drawExpiry(t, &o)
 		o.ExpireIf = rapid.SampledFrom([]ExpireIf{0, 0, IfNone, IfAny, IfLater, IfSooner, IfAny | IfLater}).Draw(t, "expire if")
 	case OpScan, OpClear:
 		o.Key = nil
@@ -258,12 +258,12 @@ func (a *logGenerator) op(t *rapid.T) Op {
 	return o
 }
 
-func (a *logGenerator) drawExpiry(t *rapid.T, o *Op) {
+func (g *logGenerator) drawExpiry(t *rapid.T, o *Op) {
 	switch rapid.IntRange(0, 3).Draw(t, "expiry") {
 	case 0:
 		o.TTL = rapid.Int64Range(1, 200).Draw(t, "ttl")
 	case 1:
-		o.ExpireAt = a.time + rapid.Int64Range(-50, 200).Draw(t, "at")
+		o.ExpireAt = g.time + rapid.Int64Range(-50, 200).Draw(t, "at")
 	}
 }
 
@@ -286,16 +286,16 @@ func drawValue(t *rapid.T) []byte {
 	return []byte(rapid.SampledFrom([]string{"", "x", "1", "-7", "007", "9223372036854775807", strings.Repeat("large", leftoverBytesMax/4)}).Draw(t, "value"))
 }
 
-// TestTheMachineIsTheSpec applies one log to the state machine and to the spec. All answers
+// TestTheMachineIsTheSpec applies one log to the state machine and to the spec, a simple reference model. All answers
 // must be equal, and all keys must be equal at the end.
 func TestTheMachineIsTheSpec(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r, s := newRig(t), new(spec)
-		for i, d := range newLogGenerator(0, 1, 5).log(t) {
-			got, want := r.apply(t, d.entry()), s.apply(d.stamp, d.commands)
+		for i, logEntry := range newLogGenerator(0, 1, 5).log(t) {
+			got, want := r.apply(t, logEntry.entry()), s.apply(logEntry.stamp, logEntry.commands)
 			for j := range want {
 				if show(got[j]) != show(want[j]) {
-					t.Fatalf("entry %d command %d %s:\n  got  %s\n  want %s", i, j, showCommand(d.commands[j]), show(got[j]), show(want[j]))
+					t.Fatalf("entry %d command %d %s:\n  got  %s\n  want %s", i, j, showCommand(logEntry.commands[j]), show(got[j]), show(want[j]))
 				}
 			}
 		}
@@ -313,38 +313,38 @@ func TestTheMachineIsTheSpec(t *testing.T) {
 func TestRestartsDoNotShow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		log := newLogGenerator(0, 1, 5).log(t)
-		steady, restarted, s := newRig(t), newRig(t), new(spec)
+		steadyRig, restartedRig, s := newRig(t), newRig(t), new(spec)
 		// steadyAnswers holds the steady replica's answers for each entry.
 		var steadyAnswers []string
-		for from := 0; from < len(log); {
-			to := from + rapid.IntRange(1, min(5, len(log)-from)).Draw(t, "batch")
-			for _, d := range log[from:to] {
-				steadyAnswers = append(steadyAnswers, showAll(steady.apply(t, d.entry())))
-				s.apply(d.stamp, d.commands)
+		for batchStart := 0; batchStart < len(log); {
+			batchEnd := batchStart + rapid.IntRange(1, min(5, len(log)-batchStart)).Draw(t, "batch")
+			for _, logEntry := range log[batchStart:batchEnd] {
+				steadyAnswers = append(steadyAnswers, showAll(steadyRig.apply(t, logEntry.entry())))
+				s.apply(logEntry.stamp, logEntry.commands)
 			}
-			from = to
-			switch rapid.IntRange(0, 5).Draw(t, "what befalls it") {
+			batchStart = batchEnd
+			switch rapid.IntRange(0, 5).Draw(t, "restart or crash") {
 			case 0:
-				restarted.restart(t)
+				restartedRig.restart(t)
 			case 1:
-				restarted.crash(t, rapid.IntRange(0, restarted.model.Unflushed()).Draw(t, "flushed"))
+				restartedRig.crash(t, rapid.IntRange(0, restartedRig.model.Unflushed()).Draw(t, "flushed"))
 			}
-			for int(restarted.index) < to {
-				i := int(restarted.index)
-				if got := showAll(restarted.apply(t, log[i].entry())); got != steadyAnswers[i] {
+			for int(restartedRig.index) < batchEnd {
+				i := int(restartedRig.index)
+				if got := showAll(restartedRig.apply(t, log[i].entry())); got != steadyAnswers[i] {
 					t.Fatalf("entry %d %v:\n  without restarts %s\n  with them        %s", i, log[i], steadyAnswers[i], got)
 				}
 			}
-			if a, b := steady.digests(t), restarted.digests(t); a != b {
-				t.Fatalf("after entry %d the digests are\n  without restarts %v\n  with them        %v", to-1, a, b)
+			if a, b := steadyRig.digests(t), restartedRig.digests(t); a != b {
+				t.Fatalf("after entry %d the digests are\n  without restarts %v\n  with them        %v", batchEnd-1, a, b)
 			}
-			if a, b := steady.writes(t), s.writes(); a != b {
-				t.Fatalf("after entry %d the shards have had %v writes, want %v", to-1, a, b)
+			if a, b := steadyRig.writes(t), s.writes(); a != b {
+				t.Fatalf("after entry %d the shards have had %v writes, want %v", batchEnd-1, a, b)
 			}
 		}
-		sum, keys := steady.contents(t)
-		if other, otherKeys := restarted.contents(t); other != sum {
-			t.Fatalf("restarts show:\n%s\n----\n%s", strings.Join(keys, "\n"), strings.Join(otherKeys, "\n"))
+		sum, keys := steadyRig.contents(t)
+		if otherSum, otherKeys := restartedRig.contents(t); otherSum != sum {
+			t.Fatalf("the replica without restarts and the one with restarts store different records:\n%s\n----\n%s", strings.Join(keys, "\n"), strings.Join(otherKeys, "\n"))
 		}
 	})
 }
@@ -370,8 +370,8 @@ func (r *rig) writes(t fataler) (counts [10]uint64) {
 	}
 	for shard, d := range r.digests(t) {
 		counts[shard] = d.Writes
-		if listed := writes[shardmap.ShardID(shard)]; listed != d.Writes {
-			t.Fatalf("shard %d has had %d writes by its digest, and %d by the listing", shard, d.Writes, listed)
+		if listedCount := writes[shardmap.ShardID(shard)]; listedCount != d.Writes {
+			t.Fatalf("shard %d has had %d writes by its digest, and %d by the listing", shard, d.Writes, listedCount)
 		}
 	}
 	return counts
@@ -395,7 +395,7 @@ func (r *rig) compareKeys(t *rapid.T, s *spec) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		v := shardView{view: snapshotView{view}, shard: id, inc: record.Incarnation, time: s.time, fromLevel3: true}
+		v := shardView{view: snapshotView{view}, shard: id, inc: record.Incarnation, time: s.time, atLeastLevel3: true}
 		got, _, err := v.scan(Span{})
 		view.Close()
 		if err != nil {
@@ -416,7 +416,7 @@ func (r *rig) checkPages(t fataler) {
 		r.applyOne(t, r.machine.state.Time, TimeOnly{})
 	}
 	r.view(t, func(view *statestore.View) error {
-		for _, sh := range r.machine.order {
+		for _, sh := range r.machine.sortedShards {
 			missingPages := 0
 			it := view.NewIter(spaceOf(kindValue, sh))
 			for ok := it.First(); ok; ok = it.Next() {
@@ -425,8 +425,8 @@ func (r *rig) checkPages(t fataler) {
 					return err
 				}
 				if record.Type == typeLargeString {
-					missingPages += r.pagesOf(t, view, it.Key(), record)
-				} else if record.collection() != 0 {
+					missingPages += r.countStringPages(t, view, it.Key(), record)
+				} else if record.collectionID() != 0 {
 					n, _ := binary.Uvarint(record.Value[8:])
 					missingPages += int(n)
 				}
@@ -442,19 +442,19 @@ func (r *rig) checkPages(t fataler) {
 	})
 }
 
-// pagesOf checks the pages of a large string, and returns how many there are.
-func (r *rig) pagesOf(t fataler, view *statestore.View, storeKey []byte, record Record) (pages int) {
+// countStringPages checks the pages of a large string, and returns how many there are.
+func (r *rig) countStringPages(t fataler, view *statestore.View, storeKey []byte, record Record) (pageCount int) {
 	h, key := largestring.Decode(record.Value), storeKey[spaceBytes:]
 	for n := range h.Pages() {
 		stored, exists, err := view.Get(append(bytes.Clone(storeKey[:spaceBytes]), keyname.Page(key, h.ID, uint32(n))...))
-		if err != nil || exists && n*h.PageBytes+len(stored)-recordHead > h.Bytes {
+		if err != nil || exists && n*h.PageBytes+len(stored)-recordHeadBytes > h.Bytes {
 			t.Fatalf("page %d of %q has %d bytes (%v)", n, key, len(stored), err)
 		}
 		if exists {
-			pages++
+			pageCount++
 		}
 	}
-	return pages
+	return pageCount
 }
 
 // TestLargeStringsAreTheSpec repeats the model tests with strings that have pages. The pages must make no visible
@@ -475,41 +475,41 @@ func showCommand(c Command) string { return strings.TrimPrefix(fmt.Sprintf("%+q"
 func TestReplicasAgree(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		log := newLogGenerator(0, 1, 5).log(t)
-		first, second, third := newRig(t), newRig(t), newRig(t)
-		third.noWaiters = true
-		snapshotAt := rapid.IntRange(1, len(log)).Draw(t, "snapshot at")
+		steadyRig, batchedRig, snapshotRig := newRig(t), newRig(t), newRig(t)
+		snapshotRig.noWaiters = true
+		snapshotIndex := rapid.IntRange(1, len(log)).Draw(t, "snapshot at")
 
-		var firstAnswers []string
-		for i, d := range log {
-			for _, a := range first.apply(t, d.entry()) {
-				firstAnswers = append(firstAnswers, show(a))
+		var steadyAnswers []string
+		for i, logEntry := range log {
+			for _, a := range steadyRig.apply(t, logEntry.entry()) {
+				steadyAnswers = append(steadyAnswers, show(a))
 			}
-			if i+1 == snapshotAt {
-				first.copyTo(t, third)
-			} else if i+1 > snapshotAt {
-				third.apply(t, d.entry())
+			if i+1 == snapshotIndex {
+				steadyRig.copyTo(t, snapshotRig)
+			} else if i+1 > snapshotIndex {
+				snapshotRig.apply(t, logEntry.entry())
 			}
 		}
-		var secondAnswers []string
+		var batchedAnswers []string
 		for rest := log; len(rest) > 0; {
 			n := rapid.IntRange(1, len(rest)).Draw(t, "batch")
 			var batch []entry
-			for _, d := range rest[:n] {
-				batch = append(batch, d.entry())
+			for _, logEntry := range rest[:n] {
+				batch = append(batch, logEntry.entry())
 			}
 			rest = rest[n:]
-			for _, a := range second.apply(t, batch...) {
-				secondAnswers = append(secondAnswers, show(a))
+			for _, a := range batchedRig.apply(t, batch...) {
+				batchedAnswers = append(batchedAnswers, show(a))
 			}
 			if rapid.Bool().Draw(t, "restart") {
-				second.restart(t)
+				batchedRig.restart(t)
 			}
 		}
-		if !slices.Equal(firstAnswers, secondAnswers) {
-			t.Fatalf("answers depend on batches or restarts:\n%s\n----\n%s", strings.Join(firstAnswers, "\n"), strings.Join(secondAnswers, "\n"))
+		if !slices.Equal(steadyAnswers, batchedAnswers) {
+			t.Fatalf("answers depend on batches or restarts:\n%s\n----\n%s", strings.Join(steadyAnswers, "\n"), strings.Join(batchedAnswers, "\n"))
 		}
-		sum, keys := first.contents(t)
-		for name, other := range map[string]*rig{"other batches and restarts": second, "from a snapshot": third} {
+		sum, keys := steadyRig.contents(t)
+		for name, other := range map[string]*rig{"other batches and restarts": batchedRig, "from a snapshot": snapshotRig} {
 			if s, k := other.contents(t); s != sum {
 				t.Fatalf("the replica with %s differs:\n%s\n----\n%s", name, strings.Join(k, "\n"), strings.Join(keys, "\n"))
 			}

@@ -17,62 +17,62 @@ type txnGenerator struct {
 	numbers []TxnNumber
 }
 
-func (a *logGenerator) step(t *rapid.T) Command {
-	c := a.newStep(t)
-	if len(a.steps) > 0 && rapid.IntRange(0, 5).Draw(t, "step again") == 0 {
-		return rapid.SampledFrom(a.steps).Draw(t, "which step")
+func (g *logGenerator) step(t *rapid.T) Command {
+	c := g.newStep(t)
+	if len(g.steps) > 0 && rapid.IntRange(0, 5).Draw(t, "step again") == 0 {
+		return rapid.SampledFrom(g.steps).Draw(t, "which step")
 	}
-	a.steps = append(a.steps, c)
+	g.steps = append(g.steps, c)
 	return c
 }
 
-func (a *logGenerator) newStep(t *rapid.T) Command {
+func (g *logGenerator) newStep(t *rapid.T) Command {
 	verdict := rapid.SampledFrom([]Verdict{VerdictCompared, VerdictCompared, VerdictNotCompared, VerdictAborted, VerdictNone}).Draw(t, "verdict")
-	moment := a.time + rapid.Int64Range(-50, 5).Draw(t, "moment")
+	moment := g.time + rapid.Int64Range(-50, 5).Draw(t, "moment")
 	choice := rapid.IntRange(0, 9).Draw(t, "kind of step")
-	if choice < 5 || len(a.numbers) == 0 {
-		parts := a.parts(t)
+	if choice < 5 || len(g.numbers) == 0 {
+		parts := g.parts(t)
 		lastShard := parts[len(parts)-1].Shard
-		session := a.session(t, lastShard)
+		session := g.session(t, lastShard)
 		step := TxnNumber{Shard: lastShard, ID: session.ID, Seq: session.Seq}
-		a.numbers = append(a.numbers, step)
+		g.numbers = append(g.numbers, step)
 		if choice < 3 {
-			return &Prepare{Shard: lastShard, Session: session, Home: a.number(t), Moment: moment, Parts: parts}
+			return &Prepare{Shard: lastShard, Session: session, Home: g.number(t), Moment: moment, Parts: parts}
 		}
 		c := &Decide{Shard: lastShard, Session: session, Verdict: verdict, Moment: moment, Parts: parts}
 		if rapid.Bool().Draw(t, "has participants") {
-			c.Participants = []TxnNumber{a.number(t)}
+			c.Participants = []TxnNumber{g.number(t)}
 		}
 		return c
 	}
 	switch choice {
 	case 5:
-		return &AskVerdict{Home: a.number(t), Moment: moment}
+		return &AskVerdict{Home: g.number(t), Moment: moment}
 	case 6:
-		return &Forget{Homes: []TxnNumber{a.number(t), a.number(t)}}
+		return &Forget{Homes: []TxnNumber{g.number(t), g.number(t)}}
 	}
-	return &Resolve{Number: a.number(t), Verdict: verdict, Moment: moment}
+	return &Resolve{Number: g.number(t), Verdict: verdict, Moment: moment}
 }
 
 // number returns the number of an earlier step, or a number that a later step may use.
-func (a *logGenerator) number(t *rapid.T) TxnNumber {
-	n := rapid.SampledFrom(a.numbers).Draw(t, "number")
+func (g *logGenerator) number(t *rapid.T) TxnNumber {
+	n := rapid.SampledFrom(g.numbers).Draw(t, "number")
 	if rapid.IntRange(0, 9).Draw(t, "later number") == 0 {
 		n.Seq += rapid.Uint64Range(1, 3).Draw(t, "later by")
 	}
 	return n
 }
 
-func (a *logGenerator) parts(t *rapid.T) (parts []TxnPart) {
-	mask := rapid.IntRange(1, 1<<len(a.txnShards)-1).Draw(t, "shards")
-	for i, shard := range a.txnShards {
+func (g *logGenerator) parts(t *rapid.T) (parts []TxnPart) {
+	mask := rapid.IntRange(1, 1<<len(g.txnShards)-1).Draw(t, "shards")
+	for i, shard := range g.txnShards {
 		if mask>>i&1 == 0 {
 			continue
 		}
-		p := TxnPart{Shard: shard, Ops: a.txnOps(t)}
+		p := TxnPart{Shard: shard, Ops: g.txnOps(t)}
 		if rapid.IntRange(0, 2).Draw(t, "compares") == 0 {
-			p.Compares = a.compares(t)
-			p.Otherwise = a.txnOps(t)
+			p.Compares = g.compares(t)
+			p.Otherwise = g.txnOps(t)
 		}
 		parts = append(parts, p)
 	}
@@ -80,8 +80,8 @@ func (a *logGenerator) parts(t *rapid.T) (parts []TxnPart) {
 }
 
 // txnOps returns operations for a multi-shard transaction. Rarely it includes a scan or clear, which is invalid there.
-func (a *logGenerator) txnOps(t *rapid.T) []Op {
-	ops := a.ops(t, "ops of a part")
+func (g *logGenerator) txnOps(t *rapid.T) []Op {
+	ops := g.ops(t, "ops of a part")
 	for i := range ops {
 		if hasSpan := ops[i].Kind == OpScan || ops[i].Kind == OpClear; hasSpan && rapid.IntRange(0, 9).Draw(t, "spans") > 0 {
 			ops[i] = incr("n", 1)

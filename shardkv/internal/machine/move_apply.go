@@ -13,7 +13,7 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	sh := m.shards[c.Shard]
 	if sh == nil {
 		if c.Kind != MoveBeginImport && c.Kind != MoveCancelImport && c.Kind != MoveSettle {
-			return refused("the group never had shard %d", c.Shard), nil
+			return refuseInvalid("the group never had shard %d", c.Shard), nil
 		}
 		sh = m.addShard(c.Shard, ShardRecord{})
 	}
@@ -42,7 +42,7 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 		return new(Answer), nil
 	}
 	if mismatch := sh.importMismatch(c); mismatch != "" {
-		return refused("%s", mismatch), nil
+		return refuseInvalid("%s", mismatch), nil
 	}
 	switch c.Kind {
 	case MoveChunk, MoveChanges:
@@ -52,7 +52,7 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	case MoveRefuse:
 		m.refuseImport(b, c, sh)
 	case MoveCancelImport:
-		sh.imported.Cancelled = true
+		sh.importState.Cancelled = true
 		m.saveImport(sh)
 	default:
 		// The only remaining kind is MoveDropImport.
@@ -61,7 +61,7 @@ func (m *Machine) applyMove(b *statestore.Batch, c *MoveEntry) (*Answer, error) 
 	return new(Answer), nil
 }
 
-func refused(format string, args ...any) *Answer {
+func refuseInvalid(format string, args ...any) *Answer {
 	return Refuse(CodeInvalid, fmt.Sprintf(format, args...))
 }
 
@@ -73,7 +73,7 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	for _, decision := range m.decisionsOf(sh.ID) {
 		m.forget(b, decision.Home)
 	}
-	sh.sessions.leave()
+	sh.sessions.detachFromTotals()
 	sh.sessions = newSessions(new(tally))
 	sh.nextExpiry = math.MaxInt64
 	sh.dueKeys = nil
@@ -90,25 +90,26 @@ func spaceOf(kind byte, sh *Shard) (lo, hi []byte) {
 	return lo, successor(lo)
 }
 
-// serve starts the background work for a copy that the group now serves: expiring keys and ending sessions.
-// handOffTime is the copy's ShardRecord.HandedTime. Keys and sessions that had expired by then must not come back, even
-// if the group's time is lower, as it can be from level 2 on.
+// beginServing starts the background work for a copy that the group now serves: expiring keys and ending sessions.
+// handOffTime is the copy's ShardRecord.HandOffTime. Keys and sessions that had expired by then must not come back,
+// even if the group's time is lower, as it can be from level 2 on.
 //
-// serve must not be called while the group's time is ahead of the clocks, because the copy's keys would expire too
-// early.
-func (m *Machine) serve(sh *Shard, handOffTime int64) {
+// beginServing must not be called while the group's time is ahead of the clocks, because the copy's keys would expire
+// too early.
+func (m *Machine) beginServing(sh *Shard, handOffTime int64) {
 	m.state.Time = max(m.state.Time, handOffTime)
 	m.raiseMoment(m.state.Time)
 	if m.state.Level >= protocol.Level2 && handOffTime != 0 {
-		m.endedByTime(sh, handOffTime)
+		m.markEndedByTime(sh, handOffTime)
 	}
 	m.txns.changes.Decided = append(m.txns.changes.Decided, m.decisionsOf(sh.ID)...)
-	sh.sessions.join(&m.sessionTotals)
+	sh.sessions.attachToTotals(&m.sessionTotals)
 	m.noteDue(sh)
 	m.noteEnd(sh)
 	m.cleanupPending = m.cleanupPending || len(sh.cleanups) > 0
 }
 
+// describe returns the shard's state for use in messages.
 func (sh *Shard) describe() string {
 	if sh.Unverified {
 		return "not yet verified"

@@ -60,7 +60,8 @@ type MoveEntry struct {
 	From, To []byte
 	// Begun is set for MoveChunk. It is the position at which the first MoveChanges starts.
 	Begun []byte
-	// Done marks the last MoveChunk. For MoveSettle, it allows a lost shard to be recreated empty.
+	// Done marks the last MoveChunk. MoveSettle uses the same field for another purpose: to allow a lost shard to be
+	// recreated empty.
 	Done  bool
 	Items []MoveItem
 
@@ -84,7 +85,7 @@ func (*MoveEntry) isCommand() {}
 func (c *MoveEntry) size() int {
 	size := 128 + len(c.From) + len(c.To)
 	for i := range c.Items {
-		size += c.Items[i].bytes()
+		size += c.Items[i].size()
 	}
 	return size
 }

@@ -15,16 +15,16 @@ import (
 func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	sameMove := sh.State == ShardImporting && sh.Migration == c.ID
 	switch {
-	case sameMove && sh.imported.Attempt == c.Attempt:
+	case sameMove && sh.importState.Attempt == c.Attempt:
 		return new(Answer)
-	case sameMove && sh.imported.Attempt > c.Attempt:
-		return refused("shard %d is at attempt %d", sh.ID, sh.imported.Attempt)
+	case sameMove && sh.importState.Attempt > c.Attempt:
+		return refuseInvalid("shard %d is at attempt %d", sh.ID, sh.importState.Attempt)
 	case sameMove:
 		m.deleteCopy(b, sh)
 	case sh.State != ShardAbsent:
-		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
+		return refuseInvalid("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
 	case c.ID <= sh.Migration || c.Generation < sh.Generation:
-		return refused("shard %d has seen migration %d and generation %d", sh.ID, sh.Migration, sh.Generation)
+		return refuseInvalid("shard %d has seen migration %d and generation %d", sh.ID, sh.Migration, sh.Generation)
 	}
 	m.state.lastIncarnation++
 	sh.State = ShardImporting
@@ -32,7 +32,7 @@ func (m *Machine) beginImport(b *statestore.Batch, c *MoveEntry, sh *Shard) *Ans
 	sh.Peer = c.Peer
 	sh.Incarnation = m.state.lastIncarnation
 	sh.sessions = newSessions(new(tally))
-	sh.imported = &Import{Generation: c.Generation, Attempt: c.Attempt}
+	sh.importState = &Import{Generation: c.Generation, Attempt: c.Attempt}
 	m.save(sh)
 	m.saveImport(sh)
 	return new(Answer)
@@ -43,21 +43,21 @@ func (sh *Shard) importMismatch(c *MoveEntry) string {
 	switch {
 	case sh.State != ShardImporting || sh.Migration != c.ID:
 		return fmt.Sprintf("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
-	case sh.imported.Attempt != c.Attempt || sh.imported.Generation != c.Generation:
-		return fmt.Sprintf("shard %d is at attempt %d of generation %d", sh.ID, sh.imported.Attempt, sh.imported.Generation)
+	case sh.importState.Attempt != c.Attempt || sh.importState.Generation != c.Generation:
+		return fmt.Sprintf("shard %d is at attempt %d of generation %d", sh.ID, sh.importState.Attempt, sh.importState.Generation)
 	}
 	return ""
 }
 
 // applyPage adds a page to the copy, if it begins where the copy ends.
 func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
-	imported := sh.imported
-	position := &imported.Scan
+	importState := sh.importState
+	position := &importState.Scan
 	if c.Kind == MoveChanges {
-		position = &imported.Position
+		position = &importState.Position
 	}
-	if imported.Refused || imported.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
-		return refused("shard %d stands elsewhere", sh.ID), nil
+	if importState.Refused || importState.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
+		return refuseInvalid("shard %d stands elsewhere", sh.ID), nil
 	}
 	for i := range c.Items {
 		if err := m.importItem(b, sh, &c.Items[i]); err != nil {
@@ -67,9 +67,9 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	*position = bytes.Clone(c.To)
 	if c.Kind == MoveChunk {
 		if len(c.From) == 0 {
-			imported.Position = bytes.Clone(c.Begun)
+			importState.Position = bytes.Clone(c.Begun)
 		}
-		imported.Scanned = c.Done
+		importState.Scanned = c.Done
 	}
 	m.saveImport(sh)
 	return new(Answer), nil
@@ -86,7 +86,7 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 		if len(item.Name) != sessionIDBytes {
 			return errMalformed
 		}
-		return m.dropSession(b, sh, sessionOf(item.Name))
+		return m.dropSession(b, sh, parseSessionID(item.Name))
 	case itemSpan:
 		s, err := DecodeSpan(item.Stored)
 		if err != nil {
@@ -99,14 +99,14 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
 	storeKey := valueKey(sh.ID, sh.Incarnation, key)
-	if sh.imported.Scanned {
+	if sh.importState.Scanned {
 		// Only a page of changes can overwrite a key. The initial scan delivers each key once.
 		old, ok, err := b.Get(storeKey)
 		if err != nil {
 			return err
 		}
 		if ok {
-			sh.imported.Digest.Keys.sub(kindValue, key, old)
+			sh.importState.Digest.Keys.sub(kindValue, key, old)
 		}
 	}
 	if stored == nil {
@@ -125,7 +125,7 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 		sh.Paged = true
 		m.save(sh)
 	}
-	sh.imported.Digest.Keys.add(kindValue, key, stored)
+	sh.importState.Digest.Keys.add(kindValue, key, stored)
 	b.Set(storeKey, stored)
 	if expires := m.indexExpiry(b, sh, key, &r); expires != 0 {
 		sh.nextExpiry = min(sh.nextExpiry, expires)
@@ -147,12 +147,12 @@ func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []b
 	if _, known := s.find(seq); known || seq < s.lowest {
 		return nil
 	}
-	if err := m.raiseImported(b, sh, id, s, lowest); err != nil {
+	if err := m.acknowledgeImported(b, sh, id, s, lowest); err != nil {
 		return err
 	}
 	if len(s.answers()) >= importedAnswersMax {
 		// An intact source cannot have that many answers.
-		sh.imported.Unequal = true
+		sh.importState.Unequal = true
 		return nil
 	}
 	location := answerLocation{shard: sh.ID, inc: sh.Incarnation, id: id, slot: s.slots.lowestFree()}
@@ -162,13 +162,13 @@ func (m *Machine) importAnswer(b *statestore.Batch, sh *Shard, name, content []b
 	e.uint(seq)
 	e.b = append(e.b, content...)
 	sh.sessions.add(s, keptAnswer{seq: seq, size: len(e.b), slot: location.slot})
-	sh.imported.Digest.Answers.add(kindAnswer, name, content)
+	sh.importState.Digest.Answers.add(kindAnswer, name, content)
 	b.Set(location.append(nil), e.b)
 	return nil
 }
 
-// raiseImported drops answers that the client no longer waits for, and takes them out of the digest.
-func (m *Machine) raiseImported(b *statestore.Batch, sh *Shard, id SessionID, s *sessionState, lowest uint64) error {
+// acknowledgeImported drops answers that the client no longer waits for, and takes them out of the digest.
+func (m *Machine) acknowledgeImported(b *statestore.Batch, sh *Shard, id SessionID, s *sessionState, lowest uint64) error {
 	for _, acknowledged := range sh.sessions.acknowledge(s, lowest) {
 		if err := m.dropAnswer(b, sh, id, acknowledged); err != nil {
 			return err
@@ -183,7 +183,7 @@ func (m *Machine) dropAnswer(b *statestore.Batch, sh *Shard, id SessionID, answe
 	if err != nil {
 		return err
 	}
-	sh.imported.Digest.Answers.sub(kindAnswer, answerName(id, answer.seq), content)
+	sh.importState.Digest.Answers.sub(kindAnswer, answerName(id, answer.seq), content)
 	b.Delete(storeKey)
 	return nil
 }
@@ -219,7 +219,7 @@ func (m *Machine) dropSession(b *statestore.Batch, sh *Shard, id SessionID) erro
 // clearImported clears a span of the copy, as the source did.
 func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	if s.unbounded() {
-		sh.imported.Digest.Keys = Sum{}
+		sh.importState.Digest.Keys = Sum{}
 		b.DeleteRange(spaceOf(kindValue, sh))
 		b.DeleteRange(spaceOf(kindExpiry, sh))
 		sh.nextExpiry = math.MaxInt64
@@ -229,7 +229,7 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 	for _, keyRange := range v.rangesToClear(s, sh.Paged) {
 		it := b.Iter(keyRange.lo, keyRange.hi)
 		for ok := it.First(); ok; ok = it.Next() {
-			sh.imported.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
+			sh.importState.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
 		}
 		if err := it.Close(); err != nil {
 			return err
@@ -241,21 +241,21 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 
 // activate serves the shard, if the copy equals what was handed off.
 func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	imported := sh.imported
-	if !imported.Scanned || imported.Refused || !bytes.Equal(imported.Position, c.To) {
-		return refused("shard %d stands elsewhere", sh.ID)
+	importState := sh.importState
+	if !importState.Scanned || importState.Refused || !bytes.Equal(importState.Position, c.To) {
+		return refuseInvalid("shard %d stands elsewhere", sh.ID)
 	}
-	if imported.Digest != c.Digest {
-		imported.Unequal = true
+	if importState.Digest != c.Digest {
+		importState.Unequal = true
 		m.saveImport(sh)
-		return refused("shard %d is not what group %d handed off: %v here, %v there", sh.ID, sh.Peer, imported.Digest, c.Digest)
+		return refuseInvalid("shard %d is not what group %d handed off: %v here, %v there", sh.ID, sh.Peer, importState.Digest, c.Digest)
 	}
-	if m.ahead() {
-		return refuseAhead()
+	if m.isTimeAhead() {
+		return refuseTimeAhead()
 	}
-	imported.writes = c.Writes
+	importState.writes = c.Writes
 	if m.state.Level >= protocol.Level5 {
-		imported.Handed = new(c.Digest)
+		importState.Handed = new(c.Digest)
 	}
 	m.saveImport(sh)
 	for _, decision := range c.Decisions {
@@ -270,7 +270,7 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	sh.Unverified = true
 	sh.historyBegin = c.Writes
 	m.save(sh)
-	m.serve(sh, c.Time)
+	m.beginServing(sh, c.Time)
 	return new(Answer)
 }
 
@@ -278,7 +278,7 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 // take the shard back, and after that the import is dropped.
 func (m *Machine) refuseImport(b *statestore.Batch, c *MoveEntry, sh *Shard) {
 	m.deleteCopy(b, sh)
-	sh.imported.Refused = true
+	sh.importState.Refused = true
 	sh.Generation = max(sh.Generation, c.Generation+1)
 	m.save(sh)
 	m.saveImport(sh)
@@ -288,7 +288,7 @@ func (m *Machine) refuseImport(b *statestore.Batch, c *MoveEntry, sh *Shard) {
 func (m *Machine) dropImport(b *statestore.Batch, sh *Shard) {
 	m.deleteCopy(b, sh)
 	b.Delete(importKey(sh.ID))
-	sh.imported = nil
+	sh.importState = nil
 	sh.State = ShardAbsent
 	m.save(sh)
 }
@@ -297,24 +297,24 @@ func (m *Machine) dropImport(b *statestore.Batch, sh *Shard) {
 // copy, and MoveDone deletes the last record of the move.
 //
 // If the copies differ, both are kept. Below level 5 this function enforces that by refusing MoveVerified. From level 5
-// on the leader enforces it, because an operator can override the rule.
+// on the leader enforces it instead, so that an operator can override the rule.
 func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
-	if sh.Migration != c.ID || sh.imported == nil || sh.State != ShardOwned && sh.State != ShardExporting {
-		return refused("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
+	if sh.Migration != c.ID || sh.importState == nil || sh.State != ShardOwned && sh.State != ShardExporting {
+		return refuseInvalid("shard %d is %s in migration %d", sh.ID, sh.describe(), sh.Migration)
 	}
 	switch c.Kind {
 	case MoveCompared:
-		sh.imported.Compared = bytes.Clone(c.To)
+		sh.importState.Compared = bytes.Clone(c.To)
 		m.saveImport(sh)
 	case MoveDiffers:
-		sh.imported.Unequal = true
+		sh.importState.Unequal = true
 		m.saveImport(sh)
 	case MoveVerified:
-		if sh.imported.Unequal && m.state.Level < protocol.Level5 {
-			return refused("shard %d is stored otherwise than it was handed off", sh.ID)
+		if sh.importState.Unequal && m.state.Level < protocol.Level5 {
+			return refuseInvalid("shard %d is stored otherwise than it was handed off", sh.ID)
 		}
 		sh.Unverified = false
-		sh.imported.Verified = true
+		sh.importState.Verified = true
 		if c.Pause != 0 {
 			sh.Pause = c.Pause
 		}
@@ -323,10 +323,10 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		m.saveImport(sh)
 	default:
 		// The only remaining kind is MoveDone.
-		if !sh.imported.Verified {
-			return refused("shard %d is not verified", sh.ID)
+		if !sh.importState.Verified {
+			return refuseInvalid("shard %d is not verified", sh.ID)
 		}
-		sh.imported = nil
+		sh.importState = nil
 		b.Delete(importKey(sh.ID))
 	}
 	return new(Answer)
@@ -334,8 +334,8 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 
 // saveImport adds the import's record to the current batch.
 func (m *Machine) saveImport(sh *Shard) {
-	if !sh.imported.dirty {
-		sh.imported.dirty = true
+	if !sh.importState.dirty {
+		sh.importState.dirty = true
 		m.tracker.imports = append(m.tracker.imports, sh)
 	}
 }

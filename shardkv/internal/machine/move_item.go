@@ -50,7 +50,7 @@ func (i *MoveItem) WellFormed(exists bool) bool {
 	return false
 }
 
-func (i *MoveItem) bytes() int { return 8 + len(i.Name) + len(i.Stored) }
+func (i *MoveItem) size() int { return 8 + len(i.Name) + len(i.Stored) }
 
 func (i *MoveItem) encode(e *encoder) {
 	e.byte(i.Kind)
@@ -78,10 +78,10 @@ func splitAnswerName(b []byte) (id SessionID, seq uint64, ok bool) {
 	if len(b) != sessionIDBytes+8 {
 		return SessionID{}, 0, false
 	}
-	return sessionOf(b), binary.BigEndian.Uint64(b[sessionIDBytes:]), true
+	return parseSessionID(b), binary.BigEndian.Uint64(b[sessionIDBytes:]), true
 }
 
-// sessionOf reads what SessionID.append wrote.
-func sessionOf(b []byte) SessionID {
+// parseSessionID reads what SessionID.append wrote.
+func parseSessionID(b []byte) SessionID {
 	return SessionID{Client: binary.BigEndian.Uint64(b), Birth: int64(binary.BigEndian.Uint64(b[8:]))}
 }

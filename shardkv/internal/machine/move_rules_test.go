@@ -14,7 +14,7 @@ func newExportingRig(t *testing.T) (*rig, *migration) {
 	t.Helper()
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	return r, x
 }
@@ -25,24 +25,24 @@ func TestACancelOfAnotherMoveIsRefused(t *testing.T) {
 	asLaterMove := func(c *MoveEntry) { c.ID = 7 }
 	r, x := newExportingRig(t)
 	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeBusy {
-		t.Errorf("while it is exported: %v", a.Refused)
+		t.Errorf("during the export, cancelling another move got %v, want BUSY", a.Refused)
 	}
 	x.mustApplyStep(r, t, MoveHandOff, nil)
 	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeBusy {
-		t.Errorf("handed off: %v", a.Refused)
+		t.Errorf("after the hand-off, cancelling another move got %v, want BUSY", a.Refused)
 	}
 	if a := x.applyStep(r, t, MoveDeleteCopy, func(c *MoveEntry) { c.ID = 5 }); a.Refused == CodeOK && r.machine.shards[0].State != ShardHandedOff {
 		t.Error("a copy was deleted by another move")
 	}
 	x.mustApplyStep(r, t, MoveTakeBack, nil)
 	if sh := r.machine.shards[0]; sh.State != ShardOwned || sh.Generation != 3 {
-		t.Errorf("after MoveTakeBack the shard is %+v", sh.ShardRecord)
+		t.Errorf("after MoveTakeBack the shard is %+v, want it owned at generation 3", sh.ShardRecord)
 	}
 	if a := x.applyStep(r, t, MoveCancelExport, asLaterMove); a.Refused != CodeOK {
 		t.Errorf("a move that never began cannot be ended: %s", a.Message)
 	}
 	if a := x.applyStep(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 7, 3 }); a.Refused == CodeOK {
-		t.Error("a move begins that was ended before")
+		t.Error("a move has begun although it was cancelled earlier")
 	}
 }
 
@@ -57,7 +57,7 @@ func TestARewrittenKeyAppearsOnceInAPage(t *testing.T) {
 	r.view(t, func(view *statestore.View) error {
 		p, err := TouchedSince(view, 0, r.machine.shards[0].Incarnation, TouchPosition(0, 0), 1<<20)
 		if err != nil || !p.Done || len(p.Items) != 2 || p.Items[0].Kind != itemSpan || p.Items[1].Kind != kindValue {
-			t.Errorf("%d items, done %v: %v", len(p.Items), p.Done, err)
+			t.Errorf("the page has %d items, Done is %v, the error is %v; want a last page with the span and then the key", len(p.Items), p.Done, err)
 		}
 		return nil
 	})
@@ -66,43 +66,43 @@ func TestARewrittenKeyAppearsOnceInAPage(t *testing.T) {
 // TestAPageEndsWithinASession checks that the answers of one session may fill several pages.
 func TestAPageEndsWithinASession(t *testing.T) {
 	r, _ := newExportingRig(t)
-	const answers, valueBytes = 64, 1 << 10
-	for seq := range uint64(answers) {
+	const answerCount, valueBytes = 64, 1 << 10
+	for seq := range uint64(answerCount) {
 		r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", valueBytes))))
 		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), Previous: true}))
 	}
 	r.view(t, func(view *statestore.View) error {
 		inc := r.machine.shards[0].Incarnation
-		var from []byte
-		pages, seen := 0, make(map[string]bool)
-		for done := false; !done; pages++ {
-			p, err := ScanCopy(view, 0, inc, from, 4*valueBytes)
-			if err != nil || pages > 200 {
-				t.Fatalf("page %d: %v", pages, err)
+		var position []byte
+		pageCount, seen := 0, make(map[string]bool)
+		for done := false; !done; pageCount++ {
+			p, err := ScanCopy(view, 0, inc, position, 4*valueBytes)
+			if err != nil || pageCount > 200 {
+				t.Fatalf("page %d: %v", pageCount, err)
 			}
 			size := 0
 			for _, item := range p.Items {
-				size += item.bytes()
+				size += item.size()
 				if seen[string(item.Name)] {
 					t.Fatalf("%q comes twice", item.Name)
 				}
 				seen[string(item.Name)] = true
 			}
 			if size > 6*valueBytes {
-				t.Fatalf("a page of %d bytes", size)
+				t.Fatalf("a page has %d bytes, far more than was asked for", size)
 			}
-			from, done = p.To, p.Done
+			position, done = p.To, p.Done
 		}
-		if len(seen) != answers+1 || pages < answers/8 {
-			t.Errorf("%d items in %d pages", len(seen), pages)
+		if len(seen) != answerCount+1 || pageCount < answerCount/8 {
+			t.Errorf("the copy has %d items in %d pages, want the key and all answers, in many pages", len(seen), pageCount)
 		}
 		return nil
 	})
 	getDel := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}
-	fill := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
-	r.applyOne(t, epoch, fill)
-	tooLarge := []Op{getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel}
-	if a := r.applyOne(t, epoch, numbered(0, alice, 1000, 1, tooLarge...)); a.Refused != CodeInvalid {
+	largePut := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
+	r.applyOne(t, epoch, largePut)
+	oversizedOps := []Op{getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel}
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1000, 1, oversizedOps...)); a.Refused != CodeInvalid {
 		t.Errorf("an answer of three values of 4 MiB is recorded: %v", a.Refused)
 	}
 }
@@ -111,8 +111,8 @@ func TestAPageEndsWithinASession(t *testing.T) {
 // together.
 func TestClearsAreCountedTogether(t *testing.T) {
 	r, _ := newExportingRig(t)
-	const keys = 1_500
-	for i := range keys {
+	const keyCount = 1_500
+	for i := range keyCount {
 		r.applyOne(t, epoch, plain(0, put(fmt.Sprint("k", i), "v")))
 	}
 	clears := func(n int) (ops []Op) {
@@ -121,13 +121,13 @@ func TestClearsAreCountedTogether(t *testing.T) {
 		}
 		return ops
 	}
-	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); a.Refused != CodeBusy {
-		t.Errorf("%d keys are cleared at once: %v", (clearsMax/keys+1)*keys, a.Refused)
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearedKeysMax/keyCount+1)...)); a.Refused != CodeBusy {
+		t.Errorf("clearing %d keys at once got %v, want BUSY", (clearedKeysMax/keyCount+1)*keyCount, a.Refused)
 	}
 	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(1)...)); a.Refused != CodeOK {
 		t.Errorf("a single clear was refused: %s", a.Message)
 	}
-	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearsMax/keys+1)...)); !a.Replayed {
+	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, clears(clearedKeysMax/keyCount+1)...)); !a.Replayed {
 		t.Errorf("a retry got %v, want the recorded answer", a.Refused)
 	}
 }
@@ -137,13 +137,13 @@ func TestClearsAreCountedTogether(t *testing.T) {
 func TestACopyWithTooManyAnswersIsRejected(t *testing.T) {
 	r := newRig(t)
 	r.apply(t, newEntry(epoch, &Birth{Generation: 1}))
-	x := &migration{to: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{target: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginImport, nil)
-	from := []byte(nil)
+	position := []byte(nil)
 	for seq := uint64(1); seq < 1<<16+10; {
 		c := x.MoveEntry
 		c.Kind = MoveChunk
-		c.From = from
+		c.From = position
 		c.To = []byte{kindAnswer, byte(seq >> 8), byte(seq)}
 		for range 4096 {
 			c.Items = append(c.Items, MoveItem{Kind: kindAnswer, Name: answerName(alice, seq), Stored: []byte{1, 0, 0}})
@@ -152,9 +152,9 @@ func TestACopyWithTooManyAnswersIsRejected(t *testing.T) {
 		if a := r.applyOne(t, epoch, &c); a.Refused != CodeOK {
 			t.Fatalf("answer %d: %s", seq, a.Message)
 		}
-		from = c.To
+		position = c.To
 	}
-	if !r.machine.shards[0].imported.Unequal {
+	if !r.machine.shards[0].importState.Unequal {
 		t.Error("the import is not marked as unequal")
 	}
 }
@@ -175,10 +175,10 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
-	scans := 0
-	r.scan = func(s *DigestScan) {
-		scans++
-		if scans == 1 {
+	scanCount := 0
+	r.runScan = func(s *DigestScan) {
+		scanCount++
+		if scanCount == 1 {
 			s.view.Close()
 			s.failed.Store(true)
 			return
@@ -187,7 +187,7 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	r.applyOne(t, epoch, plain(0, put("l", "w")))
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
@@ -195,8 +195,8 @@ func TestACopyThatCannotBeReadIsAddedUpAgain(t *testing.T) {
 	got, hasDigest := r.machine.shards[0].export.Digest()
 	r.view(t, func(view *statestore.View) error {
 		want, err := DigestCopy(view, 0, r.machine.shards[0].Incarnation, func() bool { return false })
-		if !hasDigest || got != want || scans != 2 {
-			t.Errorf("after %d scans: %v, the digest is %+v, it should be %+v", scans, hasDigest, got, want)
+		if !hasDigest || got != want || scanCount != 2 {
+			t.Errorf("after %d scans (want 2), hasDigest is %v and the digest is %+v, want %+v", scanCount, hasDigest, got, want)
 		}
 		return err
 	})
@@ -208,10 +208,10 @@ func TestATimeThatCameWithAShardStays(t *testing.T) {
 	source, x := newExportingRig(t)
 	target := newRig(t)
 	target.apply(t, newEntry(epoch, &Birth{Generation: 1}))
-	x.to = target
+	x.target = target
 	source.applyOne(t, epoch, plain(0, put("k", "v"), Op{Kind: OpPut, Key: []byte("gone"), Value: []byte("v"), TTL: 10}))
 	x.mustApplyStep(target, t, MoveBeginImport, nil)
-	for !x.pull(t, 1<<20) {
+	for !x.copyPage(t, 1<<20) {
 	}
 	source.applyOne(t, epoch+60_000, TimeOnly{})
 	// These entries have the stamps of the target's clock, which is behind.
@@ -226,14 +226,14 @@ func TestATimeThatCameWithAShardStays(t *testing.T) {
 
 // TestWhatAPageMayHold checks that WellFormed rejects items that would stop a replica.
 func TestWhatAPageMayHold(t *testing.T) {
-	good := Record{Version: 1}.appendHead(nil)
+	validRecord := Record{Version: 1}.appendHead(nil)
 	for name, c := range map[string]struct {
 		item   MoveItem
 		exists bool
 	}{
 		"no such kind":     {item: MoveItem{Kind: 'Z', Name: []byte("k")}},
-		"key":              {item: MoveItem{Kind: kindValue, Stored: good}, exists: true},
-		"record":           {item: MoveItem{Kind: kindValue, Name: []byte("k"), Stored: good[:3]}, exists: true},
+		"key":              {item: MoveItem{Kind: kindValue, Stored: validRecord}, exists: true},
+		"record":           {item: MoveItem{Kind: kindValue, Name: []byte("k"), Stored: validRecord[:3]}, exists: true},
 		"name of answer":   {item: MoveItem{Kind: kindAnswer, Name: []byte("k"), Stored: []byte{0, 0, 0}}, exists: true},
 		"answer":           {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1), Stored: []byte{1, 0, 9}}, exists: true},
 		"answer not there": {item: MoveItem{Kind: kindAnswer, Name: answerName(alice, 1)}},
@@ -245,7 +245,7 @@ func TestWhatAPageMayHold(t *testing.T) {
 			t.Errorf("%s: the malformed item was accepted", name)
 		}
 	}
-	if i := (&MoveItem{Kind: kindValue, Name: []byte("k"), Stored: good}); !i.WellFormed(true) {
-		t.Error("a key is refused")
+	if i := (&MoveItem{Kind: kindValue, Name: []byte("k"), Stored: validRecord}); !i.WellFormed(true) {
+		t.Error("a well-formed key item was rejected")
 	}
 }

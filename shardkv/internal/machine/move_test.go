@@ -16,26 +16,26 @@ import (
 // migration is a move of shard 0 between two rigs. The test drives it as the target's leader
 // would.
 type migration struct {
-	from, to *rig
+	source, target *rig
 	MoveEntry
 	stamp int64
 }
 
 const movedShard shardmap.ShardID = 0
 
-// applyStep applies an entry of the move to r. If the function fill is not nil, it may change the entry first.
-func (x *migration) applyStep(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) *Answer {
+// applyStep applies an entry of the move to r. If the function editEntry is not nil, it may change the entry first.
+func (x *migration) applyStep(r *rig, t fataler, kind MoveKind, editEntry func(*MoveEntry)) *Answer {
 	c := x.MoveEntry
 	c.Kind = kind
-	if fill != nil {
-		fill(&c)
+	if editEntry != nil {
+		editEntry(&c)
 	}
 	return r.applyOne(t, x.stamp, &c)
 }
 
-func (x *migration) mustApplyStep(r *rig, t fataler, kind MoveKind, fill func(*MoveEntry)) {
+func (x *migration) mustApplyStep(r *rig, t fataler, kind MoveKind, editEntry func(*MoveEntry)) {
 	t.Helper()
-	if a := x.applyStep(r, t, kind, fill); a.Refused != CodeOK {
+	if a := x.applyStep(r, t, kind, editEntry); a.Refused != CodeOK {
 		t.Fatalf("entry %d of the move was refused: %s", kind, a.Message)
 	}
 }
@@ -53,39 +53,39 @@ func (r *rig) view(t fataler, read func(*statestore.View) error) {
 	}
 }
 
-// pull copies one page of the initial scan or of the changes that follow it. It reports whether the source has nothing
-// more to send.
-func (x *migration) pull(t fataler, bytesMax int) (done bool) {
+// copyPage copies one page of the initial scan or of the changes that follow it. It reports whether the source has
+// nothing more to send.
+func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 	t.Helper()
-	imported, source := x.to.machine.shards[movedShard].imported, x.from.machine.shards[movedShard]
+	importState, source := x.target.machine.shards[movedShard].importState, x.source.machine.shards[movedShard]
 	var p CopyPage
-	kind, from := MoveChunk, imported.Scan
-	if imported.Scanned {
-		kind, from = MoveChanges, imported.Position
+	kind, position := MoveChunk, importState.Scan
+	if importState.Scanned {
+		kind, position = MoveChanges, importState.Position
 	}
-	x.from.view(t, func(view *statestore.View) (err error) {
-		if imported.Scanned {
-			p, err = TouchedSince(view, movedShard, source.Incarnation, from, bytesMax)
+	x.source.view(t, func(view *statestore.View) (err error) {
+		if importState.Scanned {
+			p, err = TouchedSince(view, movedShard, source.Incarnation, position, bytesMax)
 		} else {
-			p, err = ScanCopy(view, movedShard, source.Incarnation, from, bytesMax)
+			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax)
 		}
 		return err
 	})
-	if imported.Scanned && p.Done && bytes.Equal(p.To, from) {
+	if importState.Scanned && p.Done && bytes.Equal(p.To, position) {
 		return true
 	}
-	fill := func(c *MoveEntry) {
-		c.From = bytes.Clone(from)
+	setPage := func(c *MoveEntry) {
+		c.From = bytes.Clone(position)
 		c.To = p.To
 		c.Done = p.Done && kind == MoveChunk
 		c.Items = p.Items
 		c.Begun = TouchPosition(source.Begun, 0)
 	}
-	digestBefore := imported.Digest
-	x.mustApplyStep(x.to, t, kind, fill)
-	digestAfter := x.to.machine.shards[movedShard].imported.Digest
-	if a := x.applyStep(x.to, t, kind, fill); a.Refused == CodeOK && !bytes.Equal(from, p.To) {
-		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", digestBefore, digestAfter, x.to.machine.shards[movedShard].imported.Digest)
+	digestBefore := importState.Digest
+	x.mustApplyStep(x.target, t, kind, setPage)
+	digestAfter := x.target.machine.shards[movedShard].importState.Digest
+	if a := x.applyStep(x.target, t, kind, setPage); a.Refused == CodeOK && !bytes.Equal(position, p.To) {
+		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", digestBefore, digestAfter, x.target.machine.shards[movedShard].importState.Digest)
 	}
 	return kind == MoveChanges && p.Done
 }
@@ -93,16 +93,16 @@ func (x *migration) pull(t fataler, bytesMax int) (done bool) {
 // handOver hands the shard off and makes the target serve it.
 func (x *migration) handOver(t fataler, bytesMax int) {
 	t.Helper()
-	x.mustApplyStep(x.from, t, MoveHandOff, nil)
-	if a := x.applyStep(x.from, t, MoveCancelExport, nil); a.Refused == CodeOK {
+	x.mustApplyStep(x.source, t, MoveHandOff, nil)
+	if a := x.applyStep(x.source, t, MoveCancelExport, nil); a.Refused == CodeOK {
 		t.Fatalf("a hand-off was taken back")
 	}
 	// A repeated MoveBeginExport must not be refused.
-	x.mustApplyStep(x.from, t, MoveBeginExport, nil)
-	for !x.pull(t, bytesMax) {
+	x.mustApplyStep(x.source, t, MoveBeginExport, nil)
+	for !x.copyPage(t, bytesMax) {
 	}
-	x.mustApplyStep(x.to, t, MoveActivate, x.handOffState(t))
-	if sourceClock, targetClock := x.from.machine.state.Moment, x.to.machine.state.Moment; x.to.machine.Level() > protocol.Level1 && targetClock < sourceClock {
+	x.mustApplyStep(x.target, t, MoveActivate, x.handOffState(t))
+	if sourceClock, targetClock := x.source.machine.state.Moment, x.target.machine.state.Moment; x.target.machine.Level() > protocol.Level1 && targetClock < sourceClock {
 		t.Fatalf("the target's hybrid logical clock is %d, the source's was %d", targetClock, sourceClock)
 	}
 }
@@ -110,24 +110,24 @@ func (x *migration) handOver(t fataler, bytesMax int) {
 // handOffState returns a function that fills in a MoveActivate with the state that the source has handed off.
 func (x *migration) handOffState(t fataler) func(*MoveEntry) {
 	t.Helper()
-	source := x.from.machine.shards[movedShard]
+	source := x.source.machine.shards[movedShard]
 	digest, ok := source.export.Digest()
 	if !ok {
 		t.Fatalf("the source has no digest")
 	}
 	var decisions []*Decision
-	x.from.view(t, func(view *statestore.View) (err error) {
+	x.source.view(t, func(view *statestore.View) (err error) {
 		decisions, err = ReadDecisions(view, movedShard)
 		return err
 	})
 	return func(c *MoveEntry) {
-		c.To = x.to.machine.shards[movedShard].imported.Position
+		c.To = x.target.machine.shards[movedShard].importState.Position
 		c.Time = source.HandedTime
 		c.Writes = source.Writes
 		c.Digest = digest
 		c.Ended = source.Ended
 		c.Decisions = decisions
-		c.Moment = x.from.machine.state.Moment
+		c.Moment = x.source.machine.state.Moment
 	}
 }
 
@@ -136,22 +136,22 @@ func (x *migration) handOffState(t fataler) func(*MoveEntry) {
 func TestAMoveDoesNotShow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, s := newRig(t), newRig(t), new(spec)
-		generator := newLogGenerator(movedShard)
-		log := generator.log(t)
+		logGen := newLogGenerator(movedShard)
+		log := logGen.log(t)
 		s.apply(log[0].stamp, log[0].commands)
 		a.apply(t, log[0].entry())
 		b.apply(t, newEntry(log[0].stamp, &Birth{Generation: 1}))
 		var x *migration
-		owner, other := a, b
+		owner, nonOwner := a, b
 		id, generation := MigrationID(0), uint64(1)
-		for i, d := range log[1:] {
+		for i, logEntry := range log[1:] {
 			// Split the commands into one entry for each group, and note which group answers each command.
-			entries := map[*rig]*entry{a: {stamp: d.stamp}, b: {stamp: d.stamp}}
+			entries := map[*rig]*entry{a: {stamp: logEntry.stamp}, b: {stamp: logEntry.stamp}}
 			if owner == a {
 				entries[b].stamp -= rapid.Int64Range(0, 400).Draw(t, "behind")
 			}
-			var answeredBy []*rig
-			for _, c := range d.commands {
+			var answeringRigs []*rig
+			for _, c := range logEntry.commands {
 				receiver := a
 				switch c := c.(type) {
 				case *Write:
@@ -170,7 +170,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 					entries[b].commands = append(entries[b].commands, EncodeCommand(c))
 				}
 				entries[receiver].commands = append(entries[receiver].commands, EncodeCommand(c))
-				answeredBy = append(answeredBy, receiver)
+				answeringRigs = append(answeringRigs, receiver)
 			}
 			got := map[*rig][]*Answer{}
 			for _, r := range []*rig{a, b} {
@@ -179,58 +179,59 @@ func TestAMoveDoesNotShow(t *testing.T) {
 				}
 				got[r] = r.apply(t, *entries[r])
 			}
-			for j, want := range s.apply(d.stamp, d.commands) {
-				answers := got[answeredBy[j]]
-				got[answeredBy[j]] = answers[1:]
-				switch d.commands[j].(type) {
+			for j, want := range s.apply(logEntry.stamp, logEntry.commands) {
+				answers := got[answeringRigs[j]]
+				got[answeringRigs[j]] = answers[1:]
+				switch logEntry.commands[j].(type) {
 				case *RaiseLevel, *EndSessions:
 					got[b] = got[b][1:]
 				}
 				if show(answers[0]) != show(want) {
-					t.Fatalf("entry %d command %d %s:\n  got  %s\n  want %s", i, j, showCommand(d.commands[j]), show(answers[0]), show(want))
+					t.Fatalf("entry %d command %d %s:\n  got  %s\n  want %s", i, j, showCommand(logEntry.commands[j]), show(answers[0]), show(want))
 				}
 			}
-			// The level was just raised, and the next entry sets the time back. Apply that entry everywhere, so that it
-			// is not an entry of the move, which the spec does not see.
-			if Ahead(s.level, s.time, d.stamp) {
-				s.apply(d.stamp, nil)
+			// If the level was just raised, the next entry may set the time back. Apply such an entry to both groups
+			// and to the spec now. Otherwise an entry of the move would set the time back, and the spec would not see
+			// that.
+			if Ahead(s.level, s.time, logEntry.stamp) {
+				s.apply(logEntry.stamp, nil)
 				a.applyOne(t, entries[a].stamp, TimeOnly{})
 				b.applyOne(t, entries[b].stamp, TimeOnly{})
 			}
 			a.checkTally(t)
 			b.checkTally(t)
 			if rapid.IntRange(0, 7).Draw(t, "restart") == 0 {
-				rapid.SampledFrom([]*rig{a, b}).Draw(t, "whom").restart(t)
+				rapid.SampledFrom([]*rig{a, b}).Draw(t, "restarted group").restart(t)
 			}
 			if x == nil && rapid.Bool().Draw(t, "begins") {
 				id++
-				x = &migration{from: owner, to: other, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: rigGroup}}
-				x.stamp = d.stamp
-				x.mustApplyStep(other, t, MoveBeginImport, nil)
+				x = &migration{source: owner, target: nonOwner, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: rigGroup}}
+				x.stamp = logEntry.stamp
+				x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 				x.mustApplyStep(owner, t, MoveBeginExport, nil)
 			}
 			if x == nil {
 				continue
 			}
-			x.stamp = d.stamp
+			x.stamp = logEntry.stamp
 			// The target already serves the shard.
-			if owner == x.to {
+			if owner == x.target {
 				if rapid.Bool().Draw(t, "verified") {
 					x.finish(t)
 					x = nil
 				}
 				continue
 			}
-			size := rapid.SampledFrom([]int{1, 20, 200, 1 << 20}).Draw(t, "page")
+			pageBytes := rapid.SampledFrom([]int{1, 20, 200, 1 << 20}).Draw(t, "page")
 			done := false
 			for range rapid.IntRange(0, 3).Draw(t, "pages") {
-				done = x.pull(t, size)
+				done = x.copyPage(t, pageBytes)
 			}
 			switch choice := rapid.IntRange(0, 9).Draw(t, "then"); {
 			case choice == 0:
 				// Cancel the move.
 				x.mustApplyStep(owner, t, MoveCancelExport, nil)
-				x.mustApplyStep(other, t, MoveDropImport, nil)
+				x.mustApplyStep(nonOwner, t, MoveDropImport, nil)
 				if a := x.applyStep(owner, t, MoveBeginExport, nil); a.Refused == CodeOK {
 					t.Fatalf("a move that was cancelled began")
 				}
@@ -238,13 +239,13 @@ func TestAMoveDoesNotShow(t *testing.T) {
 			case choice == 1:
 				// Restart the copy.
 				x.Attempt++
-				x.mustApplyStep(other, t, MoveBeginImport, nil)
+				x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 			case done && choice < 8 && len(s.intents) > 0:
 				wantCode(t, x.applyStep(owner, t, MoveHandOff, nil), CodeBusy)
 			case done && choice < 8:
-				x.handOver(t, size)
+				x.handOver(t, pageBytes)
 				generation++
-				owner, other = other, owner
+				owner, nonOwner = nonOwner, owner
 				// The source removed the shard's expired keys, and its time did not move with the shard.
 				if s.level >= 2 {
 					s.shards[movedShard].expire(s.time, nil)
@@ -253,8 +254,8 @@ func TestAMoveDoesNotShow(t *testing.T) {
 			}
 		}
 		// Entries of the move have removed expired keys, which the spec has not done yet.
-		owner.applyOne(t, generator.time, TimeOnly{})
-		s.apply(generator.time, nil)
+		owner.applyOne(t, logGen.time, TimeOnly{})
+		s.apply(logGen.time, nil)
 		sh := owner.machine.shards[movedShard]
 		if want := s.shards[movedShard]; sh.Writes != want.writes {
 			t.Fatalf("the shard has had %d writes, want %d", sh.Writes, want.writes)
@@ -263,7 +264,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 		delete(s.shards, 5)
 		owner.compareKeys(t, s)
 		owner.checkPages(t)
-		owner.expireAll(t, epoch+1000*sessionLife.Milliseconds())
+		owner.expireAll(t, epoch+1000*sessionLifetime.Milliseconds())
 	})
 }
 
@@ -271,7 +272,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 func (r *rig) checkTally(t fataler) {
 	t.Helper()
 	var want tally
-	for _, sh := range r.machine.order {
+	for _, sh := range r.machine.sortedShards {
 		for _, s := range sh.sessions.byID {
 			if sh.State.Serves() {
 				want.sessions++
@@ -281,7 +282,7 @@ func (r *rig) checkTally(t fataler) {
 		}
 	}
 	if r.machine.sessionTotals != want {
-		t.Fatalf("counted %+v, kept %+v", r.machine.sessionTotals, want)
+		t.Fatalf("the machine's totals are %+v, but the served shards hold %+v", r.machine.sessionTotals, want)
 	}
 }
 
@@ -297,17 +298,17 @@ func (r *rig) expireAll(t fataler, stamp int64) {
 		r.applyOne(t, stamp, TimeOnly{})
 	}
 	if r.machine.sessionTotals != (tally{}) || r.machine.nextSessionEnd != math.MaxInt64 || r.machine.nextExpiry != math.MaxInt64 {
-		t.Fatalf("%+v is kept, sessions end at %d, keys expire at %d", r.machine.sessionTotals, r.machine.nextSessionEnd, r.machine.nextExpiry)
+		t.Fatalf("the session totals are %+v, sessions end at %d and keys expire at %d; want nothing left", r.machine.sessionTotals, r.machine.nextSessionEnd, r.machine.nextExpiry)
 	}
 	r.view(t, func(view *statestore.View) error {
 		for _, kind := range []byte{kindIntent, kindLock} {
 			it := view.NewIter([]byte{kind}, []byte{kind + 1})
 			if it.First() || r.machine.txns.intentBytes != 0 {
-				t.Fatalf("%q is left, %d bytes are counted", it.Key(), r.machine.txns.intentBytes)
+				t.Fatalf("the record %q is left, or %d bytes of intents are still counted; want neither", it.Key(), r.machine.txns.intentBytes)
 			}
 			it.Close()
 		}
-		for _, sh := range r.machine.order {
+		for _, sh := range r.machine.sortedShards {
 			if !sh.State.Serves() {
 				continue
 			}
@@ -326,17 +327,17 @@ func (r *rig) expireAll(t fataler, stamp int64) {
 // finish completes a move whose target already serves the shard, and checks that the move leaves nothing behind.
 func (x *migration) finish(t fataler) {
 	t.Helper()
-	sh := x.to.machine.shards[movedShard]
-	stored, err := Digest(x.to.replica, movedShard)
-	d := sh.imported.Digest
+	sh := x.target.machine.shards[movedShard]
+	storedDigest, err := Digest(x.target.replica, movedShard)
+	d := sh.importState.Digest
 	total := d.Keys.plus(d.Answers)
-	if err != nil || stored != (ShardDigest{High: total.High, Low: total.Low, Keys: d.Keys.Count, Answers: d.Answers.Count, Writes: sh.Writes}) {
-		t.Fatalf("the target stores %+v (%v), but its running digest is %+v with %d writes", stored, err, d, sh.Writes)
+	if err != nil || storedDigest != (ShardDigest{High: total.High, Low: total.Low, Keys: d.Keys.Count, Answers: d.Answers.Count, Writes: sh.Writes}) {
+		t.Fatalf("the target stores %+v (%v), but its running digest is %+v with %d writes", storedDigest, err, d, sh.Writes)
 	}
-	x.mustApplyStep(x.to, t, MoveVerified, nil)
-	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
-	x.mustApplyStep(x.to, t, MoveDone, nil)
-	for _, r := range []*rig{x.from, x.to} {
+	x.mustApplyStep(x.target, t, MoveVerified, nil)
+	x.mustApplyStep(x.source, t, MoveDeleteCopy, nil)
+	x.mustApplyStep(x.target, t, MoveDone, nil)
+	for _, r := range []*rig{x.source, x.target} {
 		r.view(t, func(view *statestore.View) error {
 			for _, kind := range []byte{kindTouch, kindTombstone, kindImport} {
 				if it := view.NewIter([]byte{kind}, []byte{kind + 1}); it.First() {
@@ -348,22 +349,22 @@ func (x *migration) finish(t fataler) {
 			return nil
 		})
 	}
-	if d, err := Digest(x.from.replica, movedShard); err != nil || d != (ShardDigest{}) {
+	if d, err := Digest(x.source.replica, movedShard); err != nil || d != (ShardDigest{}) {
 		t.Fatalf("the source still holds %+v (%v)", d, err)
 	}
 }
 
 // startMove starts a move of shard 0 between two new rigs. The source first applies the given commands.
 func startMove(t *testing.T, stamp int64, commands ...Command) *migration {
-	from, to := newRig(t), newRig(t)
-	from.assignShards(t, epoch, 1)
-	to.apply(t, newEntry(epoch, &Birth{Generation: 1}))
+	source, target := newRig(t), newRig(t)
+	source.assignShards(t, epoch, 1)
+	target.apply(t, newEntry(epoch, &Birth{Generation: 1}))
 	for _, c := range commands {
-		from.applyOne(t, epoch, c)
+		source.applyOne(t, epoch, c)
 	}
-	x := &migration{from: from, to: to, stamp: stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: rigGroup}}
-	x.mustApplyStep(to, t, MoveBeginImport, nil)
-	x.mustApplyStep(from, t, MoveBeginExport, nil)
+	x := &migration{source: source, target: target, stamp: stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: rigGroup}}
+	x.mustApplyStep(target, t, MoveBeginImport, nil)
+	x.mustApplyStep(source, t, MoveBeginExport, nil)
 	return x
 }
 
@@ -371,9 +372,9 @@ func startMove(t *testing.T, stamp int64, commands ...Command) *migration {
 // a target whose time is behind.
 func TestActivateLiftsTheTime(t *testing.T) {
 	x := startMove(t, epoch, plain(0, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), ExpireAt: epoch + 50}))
-	x.from.applyOne(t, epoch+60, TimeOnly{})
+	x.source.applyOne(t, epoch+60, TimeOnly{})
 	x.handOver(t, 1<<20)
-	if a := x.to.applyOne(t, epoch, plain(0, get("k"))); a.Results[0].Status != StatusAbsent {
+	if a := x.target.applyOne(t, epoch, plain(0, get("k"))); a.Results[0].Status != StatusAbsent {
 		t.Fatalf("the key is back: %s", show(a))
 	}
 }
@@ -382,57 +383,57 @@ func TestActivateLiftsTheTime(t *testing.T) {
 // further attempt once it has refused the generation. The source then serves the shard again.
 func TestACopyThatDiffersIsNotServed(t *testing.T) {
 	x := startMove(t, epoch, plain(0, put("k", "v")))
-	x.mustApplyStep(x.from, t, MoveHandOff, nil)
-	for !x.pull(t, 1<<20) {
+	x.mustApplyStep(x.source, t, MoveHandOff, nil)
+	for !x.copyPage(t, 1<<20) {
 	}
-	source, position := x.from.machine.shards[movedShard], x.to.machine.shards[movedShard].imported.Position
+	source, position := x.source.machine.shards[movedShard], x.target.machine.shards[movedShard].importState.Position
 	activate := func(c *MoveEntry) {
 		c.To = position
 		c.Writes = source.Writes
 		c.Digest, _ = source.export.Digest()
 	}
-	wrong := func(c *MoveEntry) { activate(c); c.Digest.Keys.Low++ }
-	if a := x.applyStep(x.to, t, MoveActivate, wrong); a.Refused == CodeOK || !x.to.machine.shards[movedShard].imported.Unequal {
+	activateWithWrongDigest := func(c *MoveEntry) { activate(c); c.Digest.Keys.Low++ }
+	if a := x.applyStep(x.target, t, MoveActivate, activateWithWrongDigest); a.Refused == CodeOK || !x.target.machine.shards[movedShard].importState.Unequal {
 		t.Fatalf("a copy that differs was activated: %s", show(a))
 	}
-	x.to.restart(t)
-	if !x.to.machine.shards[movedShard].imported.Unequal {
+	x.target.restart(t)
+	if !x.target.machine.shards[movedShard].importState.Unequal {
 		t.Fatal("the restart has lost the Unequal flag")
 	}
-	wantCode(t, x.to.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
-	x.mustApplyStep(x.to, t, MoveRefuse, nil)
-	if a := x.applyStep(x.to, t, MoveActivate, activate); a.Refused == CodeOK {
+	wantCode(t, x.target.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
+	x.mustApplyStep(x.target, t, MoveRefuse, nil)
+	if a := x.applyStep(x.target, t, MoveActivate, activate); a.Refused == CodeOK {
 		t.Fatal("the shard was activated after MoveRefuse")
 	}
-	if a := x.applyStep(x.to, t, MoveBeginImport, func(c *MoveEntry) { c.ID = 2 }); a.Refused == CodeOK {
+	if a := x.applyStep(x.target, t, MoveBeginImport, func(c *MoveEntry) { c.ID = 2 }); a.Refused == CodeOK {
 		t.Fatal("a generation that was refused is imported again")
 	}
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
-	x.mustApplyStep(x.from, t, MoveTakeBack, nil)
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, put("k", "w"))), CodeOK)
-	if sh := x.from.machine.shards[movedShard]; sh.Generation != 3 || sh.State != ShardOwned {
-		t.Fatalf("taken back at generation %d, %s", sh.Generation, sh.describe())
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, put("k", "w"))), CodeMoved)
+	x.mustApplyStep(x.source, t, MoveTakeBack, nil)
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, put("k", "w"))), CodeOK)
+	if sh := x.source.machine.shards[movedShard]; sh.Generation != 3 || sh.State != ShardOwned {
+		t.Fatalf("after MoveTakeBack the shard is at generation %d and %s, want 3 and owned", sh.Generation, sh.describe())
 	}
 }
 
 // TestALargeClearIsRefusedDuringAMove checks that a large clear is refused while the shard moves,
 // unless it clears all keys.
 func TestALargeClearIsRefusedDuringAMove(t *testing.T) {
-	fill := &Write{Shard: 0}
-	for i := range clearsMax + 1 {
-		fill.Ops = append(fill.Ops, put(fmt.Sprintf("k%05d", i), ""))
+	fillWrite := &Write{Shard: 0}
+	for i := range clearedKeysMax + 1 {
+		fillWrite.Ops = append(fillWrite.Ops, put(fmt.Sprintf("k%05d", i), ""))
 	}
-	x := startMove(t, epoch, fill)
+	x := startMove(t, epoch, fillWrite)
 	partialClear := Op{Kind: OpClear, Span: Span{Prefix: []byte("k")}}
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, partialClear)), CodeBusy)
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("k00")}})), CodeOK)
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, partialClear)), CodeOK)
-	x.from.applyOne(t, epoch, plain(0, put("a", "1")))
-	wantCode(t, x.from.applyOne(t, epoch, plain(0, Op{Kind: OpClear}, put("b", "2"))), CodeOK)
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, partialClear)), CodeBusy)
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: Span{Prefix: []byte("k00")}})), CodeOK)
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, partialClear)), CodeOK)
+	x.source.applyOne(t, epoch, plain(0, put("a", "1")))
+	wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear}, put("b", "2"))), CodeOK)
 	x.handOver(t, 1<<16)
 	x.finish(t)
-	if a := x.to.applyOne(t, epoch, plain(0, scanAll())); len(a.Results[0].Pairs) != 1 {
-		t.Fatalf("the target holds %s", show(a))
+	if a := x.target.applyOne(t, epoch, plain(0, scanAll())); len(a.Results[0].Pairs) != 1 {
+		t.Fatalf("the target holds %s, want only key b", show(a))
 	}
 }
 
@@ -440,15 +441,15 @@ func TestALargeClearIsRefusedDuringAMove(t *testing.T) {
 func TestADeletionIsAnsweredLate(t *testing.T) {
 	x := startMove(t, epoch, plain(0, put("k", "v")))
 	x.handOver(t, 1<<20)
-	x.mustApplyStep(x.to, t, MoveVerified, nil)
-	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil) // Assume that the answer is lost.
-	back := &migration{from: x.to, to: x.from, stamp: x.stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 2, Generation: 2, Attempt: 1, Peer: rigGroup}}
-	back.mustApplyStep(back.to, t, MoveBeginImport, nil)
+	x.mustApplyStep(x.target, t, MoveVerified, nil)
+	x.mustApplyStep(x.source, t, MoveDeleteCopy, nil) // Assume that the answer is lost.
+	returnMove := &migration{source: x.target, target: x.source, stamp: x.stamp, MoveEntry: MoveEntry{Shard: movedShard, ID: 2, Generation: 2, Attempt: 1, Peer: rigGroup}}
+	returnMove.mustApplyStep(returnMove.target, t, MoveBeginImport, nil)
 	// The move back is refused until the first move is done.
-	wantCode(t, back.applyStep(back.from, t, MoveBeginExport, nil), CodeBusy)
-	x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
-	x.mustApplyStep(x.to, t, MoveDone, nil)
-	back.mustApplyStep(back.from, t, MoveBeginExport, nil)
-	back.handOver(t, 1<<20)
-	back.finish(t)
+	wantCode(t, returnMove.applyStep(returnMove.source, t, MoveBeginExport, nil), CodeBusy)
+	x.mustApplyStep(x.source, t, MoveDeleteCopy, nil)
+	x.mustApplyStep(x.target, t, MoveDone, nil)
+	returnMove.mustApplyStep(returnMove.source, t, MoveBeginExport, nil)
+	returnMove.handOver(t, 1<<20)
+	returnMove.finish(t)
 }

@@ -29,32 +29,32 @@ type ImportStatus struct {
 	Import Import
 }
 
-// mayMove returns the shards that may be moving. It returns all shards only if movesChanged is set, so ordinary writes
-// do not pay for a pass over all shards.
-func (m *Machine) mayMove() []*Shard {
+// possiblyMovingShards returns the shards that may be moving. It returns all shards only if movesChanged is set, so
+// ordinary writes do not pay for a pass over all shards.
+func (m *Machine) possiblyMovingShards() []*Shard {
 	if m.movesChanged {
-		return m.order
+		return m.sortedShards
 	}
-	return m.moving
+	return m.movingShards
 }
 
-// buildMoves returns a snapshot of the current moves, and updates m.moving.
+// buildMoves returns a snapshot of the current moves, and updates m.movingShards.
 func (m *Machine) buildMoves(applied raft.Index) *Moves {
 	moves := &Moves{Applied: applied}
 	var moving []*Shard
-	for _, sh := range m.mayMove() {
-		if sh.export != nil || sh.imported != nil {
+	for _, sh := range m.possiblyMovingShards() {
+		if sh.export != nil || sh.importState != nil {
 			moving = append(moving, sh)
 		}
 		if sh.export != nil {
 			moves.Exports = append(moves.Exports, ExportStatus{sh.ID, sh.ShardRecord, *sh.export})
 		}
-		if sh.imported != nil {
-			moves.Imports = append(moves.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.imported})
+		if sh.importState != nil {
+			moves.Imports = append(moves.Imports, ImportStatus{sh.ID, sh.ShardRecord, *sh.importState})
 		}
 	}
 	m.movesChanged = false
-	m.moving = moving
+	m.movingShards = moving
 	return moves
 }
 

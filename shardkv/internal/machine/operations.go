@@ -60,7 +60,7 @@ func (o *Op) level() uint32 {
 	if o.Shrinks {
 		return protocol.Level4
 	}
-	if o.Type == typeLargeString || o.Type == typeStringPage || o.Type == typeReceipt || o.Type&typeTimed != 0 ||
+	if o.Type == typeLargeString || o.Type == typeStringPage || o.Type == typeReceipt || o.Type&typeExpiringFields != 0 ||
 		max(len(o.Value), len(o.Expected)) > limits.ValueBytesMax {
 		return protocol.Level3
 	}

@@ -17,8 +17,10 @@ import (
 // After a restart or a move there is no filter, and every write reads the old record. The filter is rebuilt by an
 // incremental scan, which takes a step whenever enough of these reads have found no pages. The scan visits only one
 // page of each large key, and the receipts (stored replies to ONCE commands), which are named like pages. So its cost
-// does not depend on the shard's other keys. The scan needs level 4. At lower levels a write must also read a large
-// value that has no stored page, and the scan would miss such a key.
+// does not depend on the shard's other keys.
+//
+// The scan needs level 4. Below that level, replacing a large value stores a cleanup marker even if the value has no
+// stored page. The scan would miss such a key, and so this replica would omit the marker.
 
 // The size of a filter, and the pace of the scan that rebuilds it.
 const (
@@ -62,18 +64,19 @@ type pagedKeys struct {
 	// wastedReads counts the reads that found no pages since the last step of a scan.
 	wastedReads int
 
-	// next is the filter that the current scan is building, or nil. Keys that get pages during the scan are added too.
-	next *keyFilter
+	// nextFilter is the filter that the current scan is building, or nil. Keys that get pages during the scan are added
+	// too.
+	nextFilter *keyFilter
 	// resumeName is the name of the page at which the scan resumes.
 	resumeName []byte
 }
 
 func (p *pagedKeys) add(key []byte) {
 	p.filter.add(key)
-	p.next.add(key)
+	p.nextFilter.add(key)
 }
 
-func (p *pagedKeys) mayHave(key []byte) bool {
+func (p *pagedKeys) mayHavePages(key []byte) bool {
 	if p.filter == nil {
 		return true
 	}
@@ -81,13 +84,14 @@ func (p *pagedKeys) mayHave(key []byte) bool {
 	return *word&mask != 0
 }
 
-// isPoor reports whether the filter is worth rebuilding. It degrades because bits stay set when keys lose their pages.
-func (p *pagedKeys) isPoor() bool {
+// needsRebuild reports whether the filter is worth rebuilding. It degrades because bits stay set when keys lose their
+// pages.
+func (p *pagedKeys) needsRebuild() bool {
 	return p.filter == nil || p.filter.setCount > 2*p.bitsAfterScan+filterBits/256
 }
 
-// notePages notes that a record with pages, or a receipt, is stored in the shard.
-func (sh *Shard) notePages(key []byte, r *Record) {
+// notePagedKey notes that a record with pages, or a receipt, is stored in the shard.
+func (sh *Shard) notePagedKey(key []byte, r *Record) {
 	if !sh.Paged {
 		// No other key has pages yet, so an empty filter is accurate.
 		sh.Paged = true
@@ -109,19 +113,19 @@ func (sh *Shard) notePage(name []byte, r *Record) {
 func (x *effects) noteWastedRead() error {
 	p := &x.target.paged
 	p.wastedReads++
-	if p.wastedReads < wastedReadsPerStep || !p.isPoor() || x.machine.state.Level < protocol.Level4 {
+	if p.wastedReads < wastedReadsPerStep || !p.needsRebuild() || x.machine.state.Level < protocol.Level4 {
 		return nil
 	}
 	pagesStart, pagesEnd := keyname.Pages()
 	p.wastedReads = 0
-	if p.next == nil {
-		p.next = new(keyFilter)
+	if p.nextFilter == nil {
+		p.nextFilter = new(keyFilter)
 		p.resumeName = pagesStart
 	}
 	it := x.iter(x.storeKeyOf(p.resumeName), x.storeKeyOf(pagesEnd))
-	for ok, records := it.First(), 0; ok; {
+	for ok, recordCount := it.First(), 0; ok; {
 		name := it.Key()[spaceBytes:]
-		if records >= stepRecords {
+		if recordCount >= stepRecords {
 			p.resumeName = bytes.Clone(name)
 			return it.Close()
 		}
@@ -132,17 +136,17 @@ func (x *effects) noteWastedRead() error {
 		case r.Type == typeReceipt || len(owner) == len(name):
 			// The record is a receipt, or its name is not a valid page name.
 			ok = it.Next()
-			records++
+			recordCount++
 		default:
-			p.next.add(owner)
-			last := keyname.Page(owner, math.MaxUint64, math.MaxUint32)
-			ok = it.SeekGE(append(x.storeKeyOf(last), 0))
-			records += seekRecords
+			p.nextFilter.add(owner)
+			lastPage := keyname.Page(owner, math.MaxUint64, math.MaxUint32)
+			ok = it.SeekGE(append(x.storeKeyOf(lastPage), 0))
+			recordCount += seekRecords
 		}
 	}
 	err := it.Close()
 	if err == nil {
-		*p = pagedKeys{filter: p.next, bitsAfterScan: p.next.setCount}
+		*p = pagedKeys{filter: p.nextFilter, bitsAfterScan: p.nextFilter.setCount}
 	}
 	return err
 }

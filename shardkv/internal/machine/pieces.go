@@ -48,13 +48,13 @@ func decodePiece(d *decoder) *Piece {
 func (c *Piece) encode(e *encoder) {
 	e.uint(c.Command)
 	e.uint(c.At)
-	e.byte(flag(c.Last, pieceIsLast) | flag(c.Adds, pieceAdds))
+	e.byte(bitIf(c.Last, pieceIsLast) | bitIf(c.Adds, pieceAdds))
 	e.bytes(c.Data)
 }
 
-// piecesLife is how long the group waits for the next piece before it drops an incomplete command. The remaining pieces
-// never arrive if the leader has failed.
-const piecesLife = time.Minute
+// piecesTimeout is how long the group waits for the next piece before it drops an incomplete command. The remaining
+// pieces never arrive if the leader has failed.
+const piecesTimeout = time.Minute
 
 // pieces describes the stored pieces of an incomplete command.
 type pieces struct {
@@ -69,12 +69,12 @@ type pieces struct {
 	time int64
 }
 
-// due is when the pieces are dropped, in the group's time; MaxInt64 if there are none.
-func (p *pieces) due() int64 {
+// dropTime is when the pieces are dropped, in the group's time; MaxInt64 if there are none.
+func (p *pieces) dropTime() int64 {
 	if len(p.offsets) == 0 {
 		return math.MaxInt64
 	}
-	return p.time + piecesLife.Milliseconds()
+	return p.time + piecesTimeout.Milliseconds()
 }
 
 func pieceKey(offset uint64) []byte { return binary.BigEndian.AppendUint64([]byte{kindPiece}, offset) }
@@ -97,12 +97,12 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 		m.keepPiece(b, c)
 		return new(Answer), nil
 	}
-	encoded, err := m.join(b, c.Data)
+	encoded, err := m.joinPieces(b, c.Data)
 	if err != nil {
 		return nil, err
 	}
 	m.dropPieces(b)
-	command, err := decodeCommand(decoder{b: encoded, owned: true}, &m.scratch.write)
+	command, err := decodeCommand(decoder{b: encoded, ownsInput: true}, &m.scratch.write)
 	if err != nil {
 		return nil, err
 	}
@@ -136,8 +136,8 @@ func splitPiece(b []byte) (command uint64, term raft.Term, time int64, data []by
 	return command, term, time, d.b, d.err
 }
 
-// join returns the command whose last piece has the given data.
-func (m *Machine) join(b *statestore.Batch, lastData []byte) ([]byte, error) {
+// joinPieces returns the command whose last piece has the given data.
+func (m *Machine) joinPieces(b *statestore.Batch, lastData []byte) ([]byte, error) {
 	encoded := make([]byte, 0, m.pieces.size+uint64(len(lastData)))
 	for _, offset := range m.pieces.offsets {
 		stored, exists, err := b.Get(pieceKey(offset))
@@ -162,7 +162,7 @@ func (m *Machine) dropPieces(b *statestore.Batch) {
 
 // dropOldPieces drops the pieces of a command that will never be complete.
 func (m *Machine) dropOldPieces(b *statestore.Batch) {
-	if len(m.pieces.offsets) > 0 && (m.pieces.term != m.term || m.pieces.due() <= m.state.Time) {
+	if len(m.pieces.offsets) > 0 && (m.pieces.term != m.term || m.pieces.dropTime() <= m.state.Time) {
 		m.dropPieces(b)
 	}
 }

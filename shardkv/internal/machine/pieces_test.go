@@ -11,11 +11,11 @@ import (
 )
 
 // piecesOf cuts a command into n pieces.
-func piecesOf(number uint64, c Command, n int) (pieces []Command) {
+func piecesOf(commandID uint64, c Command, n int) (pieces []Command) {
 	encoded := EncodeCommand(c)
 	for i := range n {
-		from, to := len(encoded)*i/n, len(encoded)*(i+1)/n
-		pieces = append(pieces, &Piece{Command: number, At: uint64(from), Last: i == n-1, Adds: true, Data: encoded[from:to]})
+		start, end := len(encoded)*i/n, len(encoded)*(i+1)/n
+		pieces = append(pieces, &Piece{Command: commandID, At: uint64(start), Last: i == n-1, Adds: true, Data: encoded[start:end]})
 	}
 	return pieces
 }
@@ -26,46 +26,46 @@ func piecesOf(number uint64, c Command, n int) (pieces []Command) {
 func TestACommandInPieces(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 1))
-		unsplit, split := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
+		unsplitRig, splitRig := newRigAtHighestLevel(t, 2), newRigAtHighestLevel(t, 2)
 		batch := &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 1, "done")}, Parts: []TxnPart{part(0, put("a", "1"), incr("n", 1)), part(1, put("b", "2"))}}
 		pieces := piecesOf(seed, batch, 2+random.IntN(4))
 		var entries []entry
 		for i, p := range pieces {
 			// Other clients write the same keys between the pieces.
 			for range random.IntN(3) {
-				between := newEntry(epoch, plain(0, incr("n", 1)))
-				unsplit.apply(t, between)
-				entries = append(entries, between)
+				otherWrite := newEntry(epoch, plain(0, incr("n", 1)))
+				unsplitRig.apply(t, otherWrite)
+				entries = append(entries, otherWrite)
 			}
 			if i < len(pieces)-1 {
-				unsplit.applyOne(t, epoch, TimeOnly{})
+				unsplitRig.applyOne(t, epoch, TimeOnly{})
 				entries = append(entries, newEntry(epoch, p))
 			}
 		}
-		want := unsplit.applyOne(t, epoch, batch)
+		want := unsplitRig.applyOne(t, epoch, batch)
 		for len(entries) > 0 {
 			n := 1 + random.IntN(len(entries))
-			split.apply(t, entries[:n]...)
+			splitRig.apply(t, entries[:n]...)
 			entries = entries[n:]
 			switch random.IntN(4) {
 			case 0:
-				split.restart(t)
+				splitRig.restart(t)
 			case 1:
-				other := newRig(t)
-				split.copyTo(t, other)
-				split = other
+				snapshotRig := newRig(t)
+				splitRig.copyTo(t, snapshotRig)
+				splitRig = snapshotRig
 			}
 		}
-		got := split.applyOne(t, epoch, pieces[len(pieces)-1])
+		got := splitRig.applyOne(t, epoch, pieces[len(pieces)-1])
 		if show(got) != show(want) {
 			t.Fatalf("seed %d: the answer is %s, want %s", seed, show(got), show(want))
 		}
-		wantSum, wantKeys := unsplit.contents(t)
-		if sum, keys := split.contents(t); sum != wantSum {
+		wantSum, wantKeys := unsplitRig.contents(t)
+		if sum, keys := splitRig.contents(t); sum != wantSum {
 			t.Fatalf("seed %d: the state is\n%v, want\n%v", seed, keys, wantKeys)
 		}
-		if a := split.applyOne(t, epoch, batch); !a.Replayed {
-			t.Fatalf("seed %d: repeated: %s", seed, show(a))
+		if a := splitRig.applyOne(t, epoch, batch); !a.Replayed {
+			t.Fatalf("seed %d: a retry got %s, want the recorded answer", seed, show(a))
 		}
 	}
 }
@@ -82,24 +82,24 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 		},
 		"another leader": func(r *rig, pieces []Command) *Answer { r.termChanges++; return r.applyOne(t, epoch, pieces[1]) },
 		"too late": func(r *rig, pieces []Command) *Answer {
-			if due := r.machine.NextDue(); due != epoch+piecesLife.Milliseconds() {
-				t.Errorf("an entry is due at %d", due-epoch)
+			if due := r.machine.NextDue(); due != epoch+piecesTimeout.Milliseconds() {
+				t.Errorf("an entry is due after %d ms, want the timeout of pieces", due-epoch)
 			}
-			return r.applyOne(t, epoch+piecesLife.Milliseconds(), pieces[1])
+			return r.applyOne(t, epoch+piecesTimeout.Milliseconds(), pieces[1])
 		},
 	} {
 		r := newRigAtHighestLevel(t, 1)
 		r.applyOne(t, epoch, TimeOnly{})
-		before, _ := r.contents(t)
+		sumBefore, _ := r.contents(t)
 		pieces := piecesOf(1, batch, 3)
 		r.applyOne(t, epoch, pieces[0])
 		if a := interrupt(r, pieces); a.Refused != CodeBusy {
-			t.Errorf("%s: %s", name, show(a))
+			t.Errorf("%s: the next piece got %s, want BUSY", name, show(a))
 		}
 		r.termChanges++
 		r.applyOne(t, epoch, TimeOnly{})
-		if after, keys := r.contents(t); name != "too late" && after != before {
-			t.Errorf("%s: the replica has %v", name, keys)
+		if sumAfter, keys := r.contents(t); name != "too late" && sumAfter != sumBefore {
+			t.Errorf("%s: the replica stores %v, want the state from before the first piece", name, keys)
 		}
 		if r.machine.NextDue() != math.MaxInt64 || len(r.machine.pieces.offsets) != 0 {
 			t.Errorf("%s: pieces are left", name)
@@ -109,17 +109,17 @@ func TestPiecesOfACommandThatNeverComes(t *testing.T) {
 
 // TestPiecesAreRefused checks that pieces are refused below level 3, beyond the size limit, and inside another piece.
 func TestPiecesAreRefused(t *testing.T) {
-	old := newRig(t)
-	old.assignShards(t, epoch, 1)
-	old.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
-	if a := old.applyOne(t, epoch, piecesOf(1, plain(0, put("a", "1")), 2)[0]); a.Refused != CodeUnavailable {
-		t.Errorf("at level 2: %s", show(a))
+	level2Rig := newRig(t)
+	level2Rig.assignShards(t, epoch, 1)
+	level2Rig.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level2})
+	if a := level2Rig.applyOne(t, epoch, piecesOf(1, plain(0, put("a", "1")), 2)[0]); a.Refused != CodeUnavailable {
+		t.Errorf("at level 2 a piece got %s, want UNAVAILABLE", show(a))
 	}
 	r := newRigAtHighestLevel(t, 1)
 	for offset := 0; offset <= limits.CommandBytesMax; offset += 8 << 20 {
 		a := r.applyOne(t, epoch, &Piece{Command: 1, At: uint64(offset), Data: make([]byte, 8<<20)})
-		if want := offset == limits.CommandBytesMax; want != (a.Refused == CodeInvalid) {
-			t.Fatalf("%d bytes: %s", offset, show(a))
+		if wantRefusal := offset == limits.CommandBytesMax; wantRefusal != (a.Refused == CodeInvalid) {
+			t.Fatalf("the piece at offset %d got %s, want a refusal only beyond the size limit", offset, show(a))
 		}
 	}
 	innerPiece := EncodeCommand(&Piece{Data: bytes.Repeat([]byte("x"), 10)})
@@ -128,11 +128,11 @@ func TestPiecesAreRefused(t *testing.T) {
 	}
 }
 
-// recordPieces records commands in pieces, some of which have a piece missing.
+// recordPieces is a section of TestReleasedBytes. It records commands in pieces, some of which have a piece missing.
 func recordPieces(t *testing.T, rec *recording) {
 	r := newRig(t)
 	r.assignShards(t, rec.time, 2)
-	rec.raise(t, r)
+	rec.raiseLevel(t, r)
 	for n := range uint64(40) {
 		rec.time += int64(rec.pick(30_000))
 		pieces := piecesOf(n, &ProgramBatch{Parts: []TxnPart{part(0, incr("n", 1), put("a", string(rec.value())))}}, 1+rec.pick(4))

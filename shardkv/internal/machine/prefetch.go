@@ -44,7 +44,7 @@ func (m *Machine) prefetchPart(prefetcher *statestore.Prefetcher, part *TxnPart)
 		prefetcher.Add(AppendValueKey(keyBuf[:0], sh.ID, sh.Incarnation, part.Compares[i].Key))
 	}
 	for i := range part.Ops {
-		if o := &part.Ops[i]; !o.blind() && !o.HasSpan() && !o.Shrinks {
+		if o := &part.Ops[i]; !o.isBlindWrite() && !o.HasSpan() && !o.Shrinks {
 			prefetcher.Add(AppendValueKey(keyBuf[:0], sh.ID, sh.Incarnation, o.Key))
 		}
 	}

@@ -26,14 +26,14 @@ func TestABatchTakesEffectAsAWhole(t *testing.T) {
 		{Shard: 2, Compares: versionCompares("b", 0), Ops: []Op{put("b", "x")}},
 	}}
 	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || a.Compared {
-		t.Fatalf("a key has changed: %s", show(a))
+		t.Fatalf("a batch whose key has changed got %s, want a failed compare", show(a))
 	}
 	if a := r.applyOne(t, epoch, plain(2, get("b"))); a.Results[0].Existed {
 		t.Fatal("half of the batch has taken effect")
 	}
 	batch.Parts[0].Compares = versionCompares("a", 1)
 	if a := r.applyOne(t, epoch, batch); a.Refused != CodeOK || !a.Compared {
-		t.Fatalf("nothing has changed: %s", show(a))
+		t.Fatalf("a batch whose keys are unchanged got %s, want it to take effect", show(a))
 	}
 	for shard, want := range map[shardmap.ShardID]string{0: "2", 2: "x"} {
 		if a := r.applyOne(t, epoch, plain(shard, get(map[shardmap.ShardID]string{0: "a", 2: "b"}[shard]))); string(a.Results[0].Value) != want {
@@ -58,10 +58,10 @@ func TestContent(t *testing.T) {
 	if contentMatches() {
 		t.Error("the comparison holds although the key does not exist")
 	}
-	for _, other := range []Record{{Type: 2, Expires: hash.Expires, Value: hash.Value}, {Type: 1, Value: hash.Value}, {Type: 1, Expires: hash.Expires, Value: []byte("fields")}} {
-		r.applyOne(t, epoch, plain(0, store(other)))
+	for _, otherRecord := range []Record{{Type: 2, Expires: hash.Expires, Value: hash.Value}, {Type: 1, Value: hash.Value}, {Type: 1, Expires: hash.Expires, Value: []byte("fields")}} {
+		r.applyOne(t, epoch, plain(0, store(otherRecord)))
 		if contentMatches() {
-			t.Errorf("%+v counts as %+v", other, hash)
+			t.Errorf("%+v counts as %+v", otherRecord, hash)
 		}
 		r.applyOne(t, epoch, plain(0, store(hash)))
 		if !contentMatches() {
@@ -88,31 +88,31 @@ func TestAProgramIsAnsweredOnce(t *testing.T) {
 	r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "first")))
 	r.restart(t)
 	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "again"))); !a.Replayed || string(a.Results[0].Value) != "first" {
-		t.Errorf("repeated: %s", show(a))
+		t.Errorf("a retry got %s, want the first answer", show(a))
 	}
-	r.applyOne(t, epoch, prepareIn(8, step(9, 8), part(0, incr("n", 1))))
+	r.applyOne(t, epoch, newPrepare(8, stepNumber(9, 8), part(0, incr("n", 1))))
 	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 1, "again"))); !a.Replayed {
-		t.Errorf("repeated while its key is locked: %s", show(a))
+		t.Errorf("a retry while its key is locked got %s, want the recorded answer", show(a))
 	}
-	r.applyOne(t, epoch, &Resolve{Number: step(0, 8), Verdict: VerdictAborted})
+	r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 8), Verdict: VerdictAborted})
 	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.Split {
-		t.Errorf("repeated with another: %s", show(a))
+		t.Errorf("a retry in a batch with a new program got %s, want a request to split the batch", show(a))
 	}
 	if a := r.applyOne(t, epoch, incrBatch(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.Split {
-		t.Errorf("the same number twice: %s", show(a))
+		t.Errorf("a batch with the same number twice got %s, want a request to split the batch", show(a))
 	}
 	unservedAnswer := programAnswer(1, 6, "")
 	unservedAnswer.Shard = 77
 	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), unservedAnswer)); !a.Split {
-		t.Errorf("with a shard that is not here: %s", show(a))
+		t.Errorf("a batch with a shard that is not served got %s, want a request to split the batch", show(a))
 	}
 	if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
-		t.Errorf("the counter is %s", a.Results[0].Value)
+		t.Errorf("the counter is %s, want 1", a.Results[0].Value)
 	}
 	sum, _ := r.contents(t)
 	r.restart(t)
 	r.applyOne(t, epoch, TimeOnly{})
-	if after, _ := r.contents(t); sum != after {
+	if sumAfter, _ := r.contents(t); sum != sumAfter {
 		t.Error("a restarted replica has another state")
 	}
 }
@@ -122,21 +122,21 @@ func TestAProgramIsAnsweredOnce(t *testing.T) {
 func TestADecisionAnswersPrograms(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	decide := func(seq uint64, p ProgramAnswer) *Decide {
-		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(9, seq)},
+		return &Decide{Shard: 1, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(9, seq)},
 			Parts: []TxnPart{part(1, incr("n", 1))}, Programs: []ProgramAnswer{p}}
 	}
 	if a := r.applyOne(t, epoch, decide(1, programAnswer(0, 7, "done"))); a.Verdict != VerdictCompared {
-		t.Fatalf("decide: %s", show(a))
+		t.Fatalf("the first Decide got %s, want VerdictCompared", show(a))
 	}
 	r.restart(t)
 	if a := r.applyOne(t, epoch, decide(2, programAnswer(0, 7, "again"))); a.Verdict != VerdictNotCompared {
-		t.Errorf("with an answered program: %s", show(a))
+		t.Errorf("a Decide with an answered program got %s, want VerdictNotCompared", show(a))
 	}
 	if a := r.applyOne(t, epoch, &ProgramBatch{Programs: []ProgramAnswer{programAnswer(0, 7, "")}}); string(a.Results[0].Value) != "done" {
-		t.Errorf("the program's answer: %s", show(a))
+		t.Errorf("a retry of the program got %s, want the reply done", show(a))
 	}
 	if a := r.applyOne(t, epoch, plain(1, get("n"))); string(a.Results[0].Value) != "1" {
-		t.Errorf("the counter is %s", a.Results[0].Value)
+		t.Errorf("the counter is %s, want 1", a.Results[0].Value)
 	}
 }
 
@@ -151,7 +151,7 @@ func TestOtherTypes(t *testing.T) {
 	getset.Previous, getdel.Previous = true, true
 	for _, op := range []Op{get("h"), incr("h", 1), {Kind: OpAppend, Key: []byte("h")}, getset, getdel} {
 		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusWrongType || a.Results[0].Type != 1 || a.Results[0].Value != nil {
-			t.Errorf("operation %d: %s", op.Kind, show(a))
+			t.Errorf("operation %d on a hash got %s, want StatusWrongType", op.Kind, show(a))
 		}
 	}
 	getAnyType, getLength := get("h"), get("h")
@@ -160,14 +160,14 @@ func TestOtherTypes(t *testing.T) {
 	r.applyOne(t, epoch, plain(0, Op{Kind: OpExpire, Key: []byte("h"), ExpireAt: epoch + 5000}))
 	a := r.applyOne(t, epoch, plain(0, getAnyType, getLength, scanAll()))
 	if got := a.Results[0]; string(got.Value) != "stored form" || got.Type != 1 || got.Expires != epoch+5000 {
-		t.Errorf("the stored value: %s", show(a))
+		t.Errorf("a get with AnyType got %s, want the stored hash with its new expiry", show(a))
 	}
 	if a.Results[1].Number != int64(len("stored form")) || a.Results[2].Pairs[0].Type != 1 || a.Results[2].Pairs[0].Value != nil {
-		t.Errorf("length and scan: %s", show(a))
+		t.Errorf("a get of the length and a scan got %s, want the length, and the type without the value", show(a))
 	}
 	r.applyOne(t, epoch, plain(0, put("h", "text")))
 	if a := r.applyOne(t, epoch, plain(0, get("h"))); string(a.Results[0].Value) != "text" || a.Results[0].Type != 0 {
-		t.Errorf("replaced: %s", show(a))
+		t.Errorf("after a put over the hash, a get returned %s, want the string", show(a))
 	}
 }
 
@@ -176,21 +176,21 @@ func TestOtherTypes(t *testing.T) {
 func TestSplice(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, put("s", "hello world")))
-	splice := func(from, cut uint64, insert string) Op {
-		return Op{Kind: OpSplice, Key: []byte("s"), From: from, Cut: cut, Value: []byte(insert), ExpireAt: epoch + 100}
+	splice := func(offset, cutBytes uint64, newText string) Op {
+		return Op{Kind: OpSplice, Key: []byte("s"), From: offset, Cut: cutBytes, Value: []byte(newText), ExpireAt: epoch + 100}
 	}
-	typed := splice(0, 1, "")
-	typed.Type = 1
-	for _, op := range []Op{splice(12, 0, "x"), splice(3, 9, "x"), splice(3, ^uint64(0), "x"), typed} {
+	spliceOfOtherType := splice(0, 1, "")
+	spliceOfOtherType.Type = 1
+	for _, op := range []Op{splice(12, 0, "x"), splice(3, 9, "x"), splice(3, ^uint64(0), "x"), spliceOfOtherType} {
 		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusConditionFailed {
-			t.Errorf("cut %d at %d: %s", op.Cut, op.From, show(a))
+			t.Errorf("a splice of %d bytes at offset %d got %s, want StatusConditionFailed", op.Cut, op.From, show(a))
 		}
 	}
 	r.applyOne(t, epoch, plain(0, splice(5, 1, ", "), splice(12, 0, "!")))
 	if a := r.applyOne(t, epoch, plain(0, get("s"))); string(a.Results[0].Value) != "hello, world!" || a.Results[0].Expires != epoch+100 {
-		t.Errorf("now: %s", show(a))
+		t.Errorf("after two splices a get returned %s, want the edited text with its expiry", show(a))
 	}
 	if a := r.applyOne(t, epoch+100, plain(0, splice(0, 0, "x"))); a.Results[0].Status != StatusConditionFailed {
-		t.Errorf("an expired key: %s", show(a))
+		t.Errorf("a splice of an expired key got %s, want StatusConditionFailed", show(a))
 	}
 }

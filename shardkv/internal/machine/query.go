@@ -32,10 +32,10 @@ type NoRoom int
 func (NoRoom) Error() string { return "there is no memory for the results" }
 
 const (
-	// roomStep is by how much results may grow before a query asks for room again.
-	roomStep = 1 << 20
-	// resultHead is an upper bound on the size of a result in a response, excluding its value.
-	resultHead = 128
+	// memoryStepBytes is by how much results may grow before a query asks for memory again.
+	memoryStepBytes = 1 << 20
+	// resultHeadBytes is an upper bound on the size of a result in a response, excluding its value.
+	resultHeadBytes = 128
 )
 
 // Clone copies the query's keys and values. A query that waits must not hold on to the message
@@ -65,9 +65,9 @@ func (q *Query) IsGet() bool {
 	return len(q.Ops) == 1 && q.Ops[0].Kind == OpGet && len(q.Compares) == 0
 }
 
-// Run answers the query from a view of the shard's copy at a group time. soonest is the
+// Run answers the query from a view of the shard's copy at a group time. earliestExpiry is the
 // earliest expiry among the keys that the answer depends on, 0 if none expires.
-func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, soonest int64, err error) {
+func (q *Query) Run(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64) (a *Answer, earliestExpiry int64, err error) {
 	return q.RunIn(view, []Copy{{shard, inc}}, time)
 }
 
@@ -78,31 +78,31 @@ type Copy struct {
 }
 
 // RunIn is like Run for operations in several shards. copies has one element per operation, or a single one for all.
-func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, soonest int64, err error) {
-	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, fromLevel3: true}
+func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answer, earliestExpiry int64, err error) {
+	v := shardView{view: snapshotView{view}, shard: copies[0].Shard, inc: copies[0].Incarnation, time: time, atLeastLevel3: true}
 	noteExpiry := func(expires int64) {
-		if expires != 0 && (soonest == 0 || expires < soonest) {
-			soonest = expires
+		if expires != 0 && (earliestExpiry == 0 || expires < earliestExpiry) {
+			earliestExpiry = expires
 		}
 	}
-	single := &singleAnswer{Answer: Answer{Compared: true}}
-	a = &single.Answer
+	answerMemory := &singleAnswer{Answer: Answer{Compared: true}}
+	a = &answerMemory.Answer
 	for _, c := range q.Compares {
-		holds, found, err := v.holds(c)
+		holds, record, err := v.holds(c)
 		if err != nil {
 			return nil, 0, err
 		}
 		if overLimit := exceededLimit(v.bytesRead, 0, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		noteExpiry(found.Expires)
+		noteExpiry(record.Expires)
 		a.Compared = a.Compared && holds
 	}
 	ops := q.Ops
 	if !a.Compared {
 		ops = q.Otherwise
 	}
-	a.Results = single.result[:]
+	a.Results = answerMemory.result[:]
 	if len(ops) != len(a.Results) {
 		a.Results = make([]Result, len(ops))
 	}
@@ -114,14 +114,14 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 			v.shard = copies[i].Shard
 			v.inc = copies[i].Incarnation
 		}
-		v.room = nil
+		v.memoryLimiter = nil
 		v.resultBytes = size
 		if ops[i].Kind == OpGet {
-			v.room = q.Room
+			v.memoryLimiter = q.Room
 		}
 		var expires int64
 		a.Results[i], expires, err = v.read(&ops[i])
-		if length, noRoom := errors.AsType[NoRoom](err); noRoom {
+		if length, isTooLarge := errors.AsType[NoRoom](err); isTooLarge {
 			size += int(length)
 			fits = false
 		} else if err != nil {
@@ -132,7 +132,7 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		if overLimit := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		if fits && q.Room != nil && size-approvedSize > roomStep {
+		if fits && q.Room != nil && size-approvedSize > memoryStepBytes {
 			approvedSize = size
 			fits = q.Room.Fits(size)
 		}
@@ -142,7 +142,7 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		}
 	}
 	if !fits {
-		return nil, 0, NoRoom(size + (len(ops)+1)*resultHead)
+		return nil, 0, NoRoom(size + (len(ops)+1)*resultHeadBytes)
 	}
-	return a, soonest, nil
+	return a, earliestExpiry, nil
 }

@@ -34,7 +34,7 @@ func ReadImport(view *statestore.View, shard shardmap.ShardID) (*Import, error) 
 	if err != nil || !ok {
 		return nil, err
 	}
-	return decodeImported(b)
+	return decodeImport(b)
 }
 
 // ShardWrites reads how many writes each shard has had.
@@ -75,7 +75,7 @@ func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (si
 			size.Keys[db]++
 		}
 		size.Records++
-		size.Bytes += int64(len(name) + len(it.Value()) - recordHead)
+		size.Bytes += int64(len(name) + len(it.Value()) - recordHeadBytes)
 	}
 	return size, it.Close()
 }
@@ -95,7 +95,7 @@ func ReadKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key
 // with the prefix, and otherwise only that key. Large strings are assembled as in ReadString. visit may retain its
 // arguments.
 func EachKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, key, prefix []byte, visit func(key []byte, r Record) error) error {
-	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, fromLevel3: true}
+	v := shardView{view: snapshotView{view}, shard: shard, inc: inc, atLeastLevel3: true}
 	ranges := v.visibleRanges(Span{Prefix: prefix})
 	if len(key) > 0 {
 		lo := valueKey(shard, inc, key)

@@ -84,8 +84,8 @@ func TestReleasedBytes(t *testing.T) {
 		"strings":  recordStrings,
 	}
 	for level := uint32(protocol.Level1); level <= protocol.Highest; level++ {
-		for name, released := range releasedBytes[level] {
-			t.Run(fmt.Sprintf("%s at level %d", name, level), func(t *testing.T) { checkReleased(t, level, sections[name], released) })
+		for name, releasedHash := range releasedBytes[level] {
+			t.Run(fmt.Sprintf("%s at level %d", name, level), func(t *testing.T) { checkReleased(t, level, sections[name], releasedHash) })
 		}
 		if len(releasedBytes[level]) < 5 {
 			t.Errorf("the bytes of level %d are not recorded", level)
@@ -93,27 +93,27 @@ func TestReleasedBytes(t *testing.T) {
 	}
 }
 
-func checkReleased(t *testing.T, level uint32, section func(*testing.T, *recording), released string) {
+func checkReleased(t *testing.T, level uint32, section func(*testing.T, *recording), releasedHash string) {
 	rec := &recording{level: level, hash: sha256.New(), random: rand.New(rand.NewPCG(1, 2)), time: epoch, seqs: make(map[sessionKey]uint64)}
 	section(t, rec)
-	if rec.answered < 30 || len(rec.refusals) == 0 {
-		t.Fatalf("only %d commands, %d kinds of refusals: too few for the test to mean anything", rec.answered, len(rec.refusals))
+	if rec.answerCount < 30 || len(rec.refusals) == 0 {
+		t.Fatalf("only %d commands, %d kinds of refusals: too few for the test to mean anything", rec.answerCount, len(rec.refusals))
 	}
-	if got := fmt.Sprintf("%x", rec.hash.Sum(nil)[:16]); got != released {
-		t.Errorf("the hash is %s, the first release has %s: replicas of both would differ", got, released)
+	if got := fmt.Sprintf("%x", rec.hash.Sum(nil)[:16]); got != releasedHash {
+		t.Errorf("the hash is %s, the first release has %s: replicas of the two releases would differ", got, releasedHash)
 	}
 }
 
 // recording hashes what state machines do with commands from a fixed random source.
 type recording struct {
-	level    uint32
-	hash     hash.Hash
-	random   *rand.Rand
-	time     int64
-	seqs     map[sessionKey]uint64
-	sent     []*Write
-	answered int
-	refusals map[string]bool
+	level       uint32
+	hash        hash.Hash
+	random      *rand.Rand
+	time        int64
+	seqs        map[sessionKey]uint64
+	sentWrites  []*Write
+	answerCount int
+	refusals    map[string]bool
 
 	// withTxnFields is true if the hash also covers the fields that only transaction steps set.
 	withTxnFields bool
@@ -121,8 +121,8 @@ type recording struct {
 	numbers []TxnNumber
 }
 
-// raise gives groups the recording's level.
-func (rec *recording) raise(t *testing.T, rigs ...*rig) {
+// raiseLevel gives groups the recording's level.
+func (rec *recording) raiseLevel(t *testing.T, rigs ...*rig) {
 	for _, r := range rigs {
 		if rec.level > protocol.Level1 {
 			r.applyOne(t, rec.time, &RaiseLevel{Level: rec.level})
@@ -138,7 +138,7 @@ func (rec *recording) apply(t *testing.T, r *rig, c Command) *Answer {
 }
 
 func (rec *recording) recordAnswer(a *Answer) {
-	rec.answered++
+	rec.answerCount++
 	if a.Refused != 0 {
 		if rec.refusals == nil {
 			rec.refusals = make(map[string]bool)
@@ -189,7 +189,7 @@ func (rec *recording) op() Op {
 		o.Previous = rec.pick(2) == 0
 		o.KeepTTL = rec.pick(4) == 0
 		if !o.KeepTTL {
-			rec.expiry(&o)
+			rec.setRandomExpiry(&o)
 		}
 	case OpDelete:
 		o.Previous = rec.pick(2) == 0
@@ -199,7 +199,7 @@ func (rec *recording) op() Op {
 	case OpIncr:
 		o.By = pickOf[int64](rec, 1, -1, 0, 1<<62, -1<<63)
 	case OpExpire:
-		rec.expiry(&o)
+		rec.setRandomExpiry(&o)
 		o.ExpireIf = ExpireIf(max(0, rec.pick(24)-8))
 	case OpScan, OpClear:
 		o.Key = nil
@@ -213,7 +213,7 @@ func (rec *recording) op() Op {
 	return o
 }
 
-func (rec *recording) expiry(o *Op) {
+func (rec *recording) setRandomExpiry(o *Op) {
 	switch rec.pick(4) {
 	case 0:
 		o.TTL = 1 + rec.random.Int64N(200)
@@ -231,8 +231,8 @@ func (rec *recording) ops() (ops []Op) {
 
 // write returns a random write to the shard, with or without a number, or repeats an earlier write.
 func (rec *recording) write(shard shardmap.ShardID) *Write {
-	if len(rec.sent) > 0 && rec.pick(6) == 0 {
-		return rec.sent[rec.pick(len(rec.sent))]
+	if len(rec.sentWrites) > 0 && rec.pick(6) == 0 {
+		return rec.sentWrites[rec.pick(len(rec.sentWrites))]
 	}
 	w := &Write{Shard: shard, Ops: rec.ops()}
 	if rec.pick(3) == 0 {
@@ -246,7 +246,7 @@ func (rec *recording) write(shard shardmap.ShardID) *Write {
 		rec.seqs[key] += 1 + uint64(rec.pick(2))
 		seq := rec.seqs[key]
 		w.Session = Session{ID: key.id, Seq: seq, Lowest: seq - min(seq, uint64(rec.pick(12)))}
-		rec.sent = append(rec.sent, w)
+		rec.sentWrites = append(rec.sentWrites, w)
 	}
 	return w
 }
@@ -274,7 +274,7 @@ func recordWrites(t *testing.T, rec *recording) {
 	rec.apply(t, r, plain(0, put("k", "v"))) // The group has no shards yet.
 	rec.apply(t, r, &Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}})
 	rec.apply(t, r, &Birth{Generation: 2, Shards: []shardmap.ShardID{9}})
-	rec.raise(t, r)
+	rec.raiseLevel(t, r)
 	for i := range 3000 {
 		rec.advanceTime()
 		var commands []Command
@@ -305,7 +305,7 @@ func recordSessions(t *testing.T, rec *recording) {
 	r := newRig(t)
 	r.machine.Limits = Limits{Sessions: 20, SessionYoung: time.Minute, AnswerBytes: 4000}
 	r.assignShards(t, epoch, 2)
-	rec.raise(t, r)
+	rec.raiseLevel(t, r)
 	for i := range 400 {
 		rec.time += int64(rec.pick(10_000))
 		id := SessionID{Client: uint64(1 + i/3), Birth: rec.time - int64(rec.pick(20_000))}
@@ -327,15 +327,15 @@ func recordRefusals(t *testing.T, rec *recording) {
 	id := SessionID{Client: 1, Birth: epoch}
 	rec.apply(t, r, &Outcome{ID: id, Seq: 1})
 	r.assignShards(t, epoch, 2)
-	rec.raise(t, r)
-	large := strings.Repeat("v", limits.ValueBytesMax)
+	rec.raiseLevel(t, r)
+	largeValue := strings.Repeat("v", limits.ValueBytesMax)
 	seq := uint64(0)
-	next := func(ops ...Op) *Write {
+	nextWrite := func(ops ...Op) *Write {
 		seq++
 		return numbered(0, id, seq, 1, ops...)
 	}
 	for _, key := range []string{"a", "b", "c"} {
-		rec.apply(t, r, next(put(key, large)))
+		rec.apply(t, r, nextWrite(put(key, largeValue)))
 	}
 	var gets, appends, clears []Op
 	for range 20 {
@@ -345,12 +345,12 @@ func recordRefusals(t *testing.T, rec *recording) {
 	for range 5000 {
 		clears = append(clears, Op{Kind: OpClear, Span: Span{Prefix: []byte("z")}}, get("n"))
 	}
-	w := next(get("n"))
+	w := nextWrite(get("n"))
 	w.Compares = []Compare{{Target: compareExists, Key: []byte("a")}, {Target: compareExists, Key: []byte("b")}, {Target: compareExists, Key: []byte("c")}, {Target: compareExists, Key: []byte("a")}}
 	commands := []Command{
-		next(gets...), next(appends...), next(clears...), w,
-		next(appendTo("a", "x")), next(incr("a", 1)), next(put("n", "9223372036854775807")), next(incr("n", 1)),
-		next(Op{Kind: OpPut, Key: []byte("a"), Value: []byte("x"), Condition: putIfVersion, Version: 99}),
+		nextWrite(gets...), nextWrite(appends...), nextWrite(clears...), w,
+		nextWrite(appendTo("a", "x")), nextWrite(incr("a", 1)), nextWrite(put("n", "9223372036854775807")), nextWrite(incr("n", 1)),
+		nextWrite(Op{Kind: OpPut, Key: []byte("a"), Value: []byte("x"), Condition: putIfVersion, Version: 99}),
 		numbered(0, id, 100, 101, put("k", "v")), numbered(1, id, 50, 3, get("k")), numbered(1, id, 2, 1, get("k")),
 		numbered(0, SessionID{Client: 2, Birth: epoch + 61_001}, 1, 1, get("k")), numbered(0, SessionID{Client: 2, Birth: epoch - 3_600_000}, 1, 1, get("k")),
 		&Outcome{ID: id, Seq: 500}, numbered(0, id, 500, 1, put("k", "v")), &Outcome{ID: id, Seq: 500}, &Outcome{ID: id, Seq: 1},
@@ -366,7 +366,7 @@ func recordRefusals(t *testing.T, rec *recording) {
 	// Together, these commands read more than one entry may.
 	var oneEntry []Command
 	for range 20 {
-		oneEntry = append(oneEntry, next(get("a")), &Outcome{ID: id, Seq: 1})
+		oneEntry = append(oneEntry, nextWrite(get("a")), &Outcome{ID: id, Seq: 1})
 	}
 	for _, a := range r.apply(t, newEntry(rec.time, oneEntry...)) {
 		rec.recordAnswer(a)
@@ -377,17 +377,17 @@ func recordRefusals(t *testing.T, rec *recording) {
 // recordMoves moves a shard back and forth while it is written. Some moves are cancelled,
 // repeated or refused, and late entries arrive.
 func recordMoves(t *testing.T, rec *recording) {
-	owner, other := newRig(t), newRig(t)
+	owner, nonOwner := newRig(t), newRig(t)
 	owner.assignShards(t, epoch, 2)
-	other.applyOne(t, epoch, &Birth{Generation: 1})
-	rec.raise(t, owner, other)
+	nonOwner.applyOne(t, epoch, &Birth{Generation: 1})
+	rec.raiseLevel(t, owner, nonOwner)
 	id, generation := MigrationID(0), uint64(1)
 	write := func(r *rig) {
 		rec.advanceTime()
 		rec.apply(t, r, rec.write(movedShard))
 	}
 	applyLateEntries := func(x *migration) {
-		for _, r := range []*rig{x.from, x.to} {
+		for _, r := range []*rig{x.source, x.target} {
 			for kind := MoveBeginExport; kind < MoveSettle; kind++ {
 				if kind == MoveChunk || kind == MoveChanges || rec.pick(3) > 0 {
 					continue
@@ -404,53 +404,53 @@ func recordMoves(t *testing.T, rec *recording) {
 			write(owner)
 		}
 		id++
-		x := &migration{from: owner, to: other, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
+		x := &migration{source: owner, target: nonOwner, stamp: rec.time, MoveEntry: MoveEntry{Shard: movedShard, ID: id, Generation: generation, Attempt: 1, Peer: otherGroup}}
 		applyLateEntries(x)
-		x.mustApplyStep(other, t, MoveBeginImport, nil)
+		x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 		x.mustApplyStep(owner, t, MoveBeginExport, nil)
 		for range 12 {
 			write(owner)
 			x.stamp = rec.time
-			x.pull(t, 1+rec.pick(400))
+			x.copyPage(t, 1+rec.pick(400))
 		}
 		applyLateEntries(x)
-		rec.recordStored(t, owner, other)
+		rec.recordStored(t, owner, nonOwner)
 		switch id % 4 {
 		case 0:
 			// Cancel the move.
-			x.mustApplyStep(other, t, MoveCancelImport, nil)
+			x.mustApplyStep(nonOwner, t, MoveCancelImport, nil)
 			x.mustApplyStep(owner, t, MoveCancelExport, nil)
-			x.mustApplyStep(other, t, MoveDropImport, nil)
+			x.mustApplyStep(nonOwner, t, MoveDropImport, nil)
 			continue
 		case 1:
 			// Restart the copy.
 			x.Attempt++
-			x.mustApplyStep(other, t, MoveBeginImport, nil)
+			x.mustApplyStep(nonOwner, t, MoveBeginImport, nil)
 		case 2:
 			// The target refuses the shard.
 			x.mustApplyStep(owner, t, MoveHandOff, nil)
-			x.mustApplyStep(other, t, MoveRefuse, nil)
+			x.mustApplyStep(nonOwner, t, MoveRefuse, nil)
 			x.mustApplyStep(owner, t, MoveTakeBack, nil)
-			x.mustApplyStep(other, t, MoveDropImport, nil)
+			x.mustApplyStep(nonOwner, t, MoveDropImport, nil)
 			generation += 2
-			rec.recordStored(t, owner, other)
+			rec.recordStored(t, owner, nonOwner)
 			continue
 		}
-		for !x.pull(t, 1000) {
+		for !x.copyPage(t, 1000) {
 		}
 		x.handOver(t, 1000)
 		generation++
-		owner, other = other, owner
+		owner, nonOwner = nonOwner, owner
 		for range 20 {
 			write(owner)
 		}
 		x.stamp = rec.time
-		rec.recordAnswer(x.applyStep(x.to, t, MoveCompared, func(c *MoveEntry) { c.To = []byte("ka") }))
+		rec.recordAnswer(x.applyStep(x.target, t, MoveCompared, func(c *MoveEntry) { c.To = []byte("ka") }))
 		applyLateEntries(x)
-		rec.recordStored(t, owner, other)
+		rec.recordStored(t, owner, nonOwner)
 		x.finish(t)
 		applyLateEntries(x)
-		rec.recordStored(t, owner, other)
+		rec.recordStored(t, owner, nonOwner)
 	}
 }
 
@@ -459,26 +459,26 @@ func recordSettled(t *testing.T, rec *recording) {
 	for stage := range 6 {
 		for _, c := range []MoveEntry{{Peer: rigGroup, Generation: 5}, {Peer: otherGroup, Generation: 5}, {Peer: rigGroup, Generation: 1}, {Peer: rigGroup, Generation: 7, Done: true}} {
 			x := startMove(t, epoch, plain(movedShard, put("k", "v")), numbered(movedShard, SessionID{Client: 1, Birth: epoch}, 1, 1, incr("n", 1)))
-			rec.raise(t, x.from, x.to)
+			rec.raiseLevel(t, x.source, x.target)
 			if stage > 0 {
-				x.pull(t, 1000)
+				x.copyPage(t, 1000)
 			}
 			if stage > 1 {
 				x.handOver(t, 1000)
 			}
 			if stage > 2 {
-				x.mustApplyStep(x.to, t, MoveVerified, nil)
+				x.mustApplyStep(x.target, t, MoveVerified, nil)
 			}
 			if stage > 3 {
-				x.mustApplyStep(x.from, t, MoveDeleteCopy, nil)
+				x.mustApplyStep(x.source, t, MoveDeleteCopy, nil)
 			}
 			if stage > 4 {
-				x.mustApplyStep(x.to, t, MoveDone, nil)
+				x.mustApplyStep(x.target, t, MoveDone, nil)
 			}
 			c.Kind = MoveSettle
 			c.Shard = movedShard
 			c.ID = 50
-			for _, r := range []*rig{x.from, x.to} {
+			for _, r := range []*rig{x.source, x.target} {
 				rec.apply(t, r, &c)
 				rec.apply(t, r, plain(movedShard, incr("n", 1)))
 				rec.recordStored(t, r)
@@ -494,7 +494,7 @@ func recordClocks(t *testing.T, rec *recording) {
 	for i := range 2000 {
 		// Raise the level late, so that some keys and sessions date from level 1.
 		if i == 100 {
-			rec.raise(t, r)
+			rec.raiseLevel(t, r)
 		}
 		rec.advanceTime()
 		shard := shardmap.ShardID(rec.pick(2))
@@ -521,9 +521,9 @@ func recordClocks(t *testing.T, rec *recording) {
 func recordTxns(t *testing.T, rec *recording) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 2)
-	rec.raise(t, r)
+	rec.raiseLevel(t, r)
 	rec.withTxnFields = true
-	number := func() TxnNumber {
+	recentNumber := func() TxnNumber {
 		if len(rec.numbers) == 0 {
 			return TxnNumber{ID: rec.session(), Seq: 1}
 		}
@@ -542,22 +542,22 @@ func recordTxns(t *testing.T, rec *recording) {
 		case choice == 0 && len(steps) > 0:
 			c = steps[rec.pick(len(steps))]
 		case choice <= 2:
-			c = &Resolve{Number: number(), Verdict: verdict, Moment: moment}
+			c = &Resolve{Number: recentNumber(), Verdict: verdict, Moment: moment}
 		case choice == 3:
-			c = &AskVerdict{Home: number(), Moment: moment}
+			c = &AskVerdict{Home: recentNumber(), Moment: moment}
 		case choice == 4:
-			c = &Forget{Homes: []TxnNumber{number()}}
+			c = &Forget{Homes: []TxnNumber{recentNumber()}}
 		default:
 			parts := rec.parts()
 			lastShard := parts[len(parts)-1].Shard
 			key := sessionKey{lastShard, rec.session()}
 			rec.seqs[key]++
-			n := Session{ID: key.id, Seq: rec.seqs[key], Lowest: rec.seqs[key] - min(rec.seqs[key], uint64(rec.pick(12)))}
-			c = &Prepare{Shard: lastShard, Session: n, Home: number(), Moment: moment, Parts: parts}
+			stepSession := Session{ID: key.id, Seq: rec.seqs[key], Lowest: rec.seqs[key] - min(rec.seqs[key], uint64(rec.pick(12)))}
+			c = &Prepare{Shard: lastShard, Session: stepSession, Home: recentNumber(), Moment: moment, Parts: parts}
 			if choice == 5 {
-				c = &Decide{Shard: lastShard, Session: n, Moment: moment, Verdict: verdict, Participants: []TxnNumber{number()}[:rec.pick(2)], Parts: parts}
+				c = &Decide{Shard: lastShard, Session: stepSession, Moment: moment, Verdict: verdict, Participants: []TxnNumber{recentNumber()}[:rec.pick(2)], Parts: parts}
 			}
-			rec.numbers = append(rec.numbers, TxnNumber{Shard: lastShard, ID: n.ID, Seq: n.Seq})
+			rec.numbers = append(rec.numbers, TxnNumber{Shard: lastShard, ID: stepSession.ID, Seq: stepSession.Seq})
 		}
 		steps = append(steps, c)
 		rec.apply(t, r, c)
@@ -591,9 +591,9 @@ func (rec *recording) parts() (parts []TxnPart) {
 // to Activate.
 func TestDigestTextAsReleased(t *testing.T) {
 	type sum struct{ high, low, count, bytes uint64 }
-	released := struct{ keys, answers sum }{sum{1, 2, 3, 4}, sum{5, 6, 7, 8}}
-	ours := CopyDigest{Keys: Sum{1, 2, 3, 4}, Answers: Sum{5, 6, 7, 8}}
-	if want := fmt.Sprintf("%+v", released); ours.String() != want {
-		t.Errorf("the digest is printed as %v, the first release has %s", ours, want)
+	releasedDigest := struct{ keys, answers sum }{sum{1, 2, 3, 4}, sum{5, 6, 7, 8}}
+	currentDigest := CopyDigest{Keys: Sum{1, 2, 3, 4}, Answers: Sum{5, 6, 7, 8}}
+	if want := fmt.Sprintf("%+v", releasedDigest); currentDigest.String() != want {
+		t.Errorf("the digest is printed as %v, the first release has %s", currentDigest, want)
 	}
 }

@@ -29,12 +29,12 @@ func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
 	}
 	m.movesChanged = true
 	applied, _, _, err := view.Applied()
-	m.lastWrites = lastWrites{floor: applied}
-	for _, sh := range m.order {
+	m.lastWrites = lastWrites{lastUnknownChange: applied}
+	for _, sh := range m.sortedShards {
 		sh.historyBegin = sh.Writes
 	}
-	m.History.restart(applied, m.order)
-	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: m.order, Scans: scans, Txns: m.allTxns()}), err
+	m.History.restart(applied, m.sortedShards)
+	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: m.sortedShards, Scans: scans, Txns: m.allTxns()}), err
 }
 
 func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
@@ -49,7 +49,7 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 			return fmt.Errorf("group %d: its own record: %w", m.group, err)
 		}
 	}
-	m.stored = m.state
+	m.storedState = m.state
 	if err := m.restoreShards(view); err != nil {
 		return fmt.Errorf("group %d: shards: %w", m.group, err)
 	}
@@ -76,17 +76,17 @@ func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {
 
 func (m *Machine) restoreShards(view *statestore.View) error {
 	clear(m.shards)
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		sh.endScan()
 	}
-	m.order = nil
-	m.dirty = nil
-	m.saved = nil
+	m.sortedShards = nil
+	m.dirtyShards = nil
+	m.savedShards = nil
 	m.sessionTotals = tally{}
 	if err := EachShard(view, func(id shardmap.ShardID, record ShardRecord) { m.addShard(id, record) }); err != nil {
 		return err
 	}
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		if sh.State == ShardExporting || sh.State == ShardHandedOff {
 			sh.export = new(Export)
 		}
@@ -94,8 +94,8 @@ func (m *Machine) restoreShards(view *statestore.View) error {
 	if err := m.restoreImports(view); err != nil {
 		return err
 	}
-	for _, sh := range m.order {
-		if sh.imported == nil && (sh.State == ShardImporting || sh.Unverified) {
+	for _, sh := range m.sortedShards {
+		if sh.importState == nil && (sh.State == ShardImporting || sh.Unverified) {
 			return fmt.Errorf("%w: shard %d is %s, but the record of its import is missing", errMalformed, sh.ID, sh.describe())
 		}
 	}
@@ -105,7 +105,7 @@ func (m *Machine) restoreShards(view *statestore.View) error {
 func (m *Machine) restoreImports(view *statestore.View) error {
 	it := view.NewIter([]byte{kindImport}, []byte{kindImport + 1})
 	for ok := it.First(); ok; ok = it.Next() {
-		imported, err := decodeImported(bytes.Clone(it.Value()))
+		importState, err := decodeImport(bytes.Clone(it.Value()))
 		var sh *Shard
 		if len(it.Key()) == kindBytes+shardBytes {
 			sh = m.shards[shardmap.ShardID(binary.BigEndian.Uint32(it.Key()[kindBytes:]))]
@@ -114,7 +114,7 @@ func (m *Machine) restoreImports(view *statestore.View) error {
 			it.Close()
 			return errMalformed
 		}
-		sh.imported = imported
+		sh.importState = importState
 	}
 	return it.Close()
 }
@@ -123,11 +123,11 @@ func (m *Machine) restoreImports(view *statestore.View) error {
 func (m *Machine) addShard(id shardmap.ShardID, record ShardRecord) *Shard {
 	sh := &Shard{ShardRecord: record, ID: id, savedWrites: record.Writes, sessions: newSessions(new(tally)), nextExpiry: math.MaxInt64}
 	if record.State.Serves() {
-		sh.sessions.join(&m.sessionTotals)
+		sh.sessions.attachToTotals(&m.sessionTotals)
 	}
 	m.shards[id] = sh
-	i, _ := slices.BinarySearchFunc(m.order, id, func(sh *Shard, id shardmap.ShardID) int { return cmp.Compare(sh.ID, id) })
-	m.order = slices.Insert(m.order, i, sh)
+	i, _ := slices.BinarySearchFunc(m.sortedShards, id, func(sh *Shard, id shardmap.ShardID) int { return cmp.Compare(sh.ID, id) })
+	m.sortedShards = slices.Insert(m.sortedShards, i, sh)
 	return sh
 }
 
@@ -161,7 +161,7 @@ func (m *Machine) restoreSessions(view *statestore.View) error {
 		return err
 	}
 	m.nextSessionEnd = math.MaxInt64
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		for id, s := range sh.sessions.byID {
 			if err := sh.sessions.rebuild(s); err != nil {
 				return fmt.Errorf("shard %d, session %x: %w", sh.ID, id.Client, err)
@@ -176,7 +176,7 @@ func (m *Machine) restoreSessions(view *statestore.View) error {
 func (m *Machine) restoreExpiries(view *statestore.View) error {
 	m.nextExpiry = math.MaxInt64
 	it := view.NewIter([]byte{kindExpiry}, []byte{kindExpiry + 1})
-	for _, sh := range m.order {
+	for _, sh := range m.sortedShards {
 		var err error
 		sh.nextExpiry, err = firstExpiry(it, sh)
 		if err != nil {

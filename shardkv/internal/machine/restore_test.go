@@ -18,21 +18,21 @@ func TestALoadChangesNoKeyOfAnOpenGroup(t *testing.T) {
 			r.wantAnswer(t, load(put(page, "v")), CodeOK, "")
 			r.wantAnswer(t, load(put("k", "v")), CodeOK, "")
 		}
-		expiring := put("k", "v")
-		expiring.ExpireAt = epoch + 1000
-		for _, op := range []Op{put(page, "w"), put(string(keyname.Page([]byte("k"), 1, 1)), "v"), put("k", "w"), expiring} {
+		expiringPut := put("k", "v")
+		expiringPut.ExpireAt = epoch + 1000
+		for _, op := range []Op{put(page, "w"), put(string(keyname.Page([]byte("k"), 1, 1)), "v"), put("k", "w"), expiringPut} {
 			r.wantAnswer(t, load(op), code, "")
 		}
 	}
 }
 
 func TestARemadeShardPassesTheVersionsOfARestore(t *testing.T) {
-	restored, remade := newRig(t), newRig(t)
-	restored.assignShards(t, epoch, 1)
-	restored.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{For: "b"}, &Load{For: "b", After: 1}))
-	remade.assignShards(t, epoch, 0)
-	remade.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level5})
-	if before, after := restored.machine.shards[0].Writes, remade.settle(t, rigGroup, 1, true).Writes; after <= before {
-		t.Errorf("versions go back from %d to %d", before, after)
+	restoredRig, recreatedRig := newRig(t), newRig(t)
+	restoredRig.assignShards(t, epoch, 1)
+	restoredRig.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{For: "b"}, &Load{For: "b", After: 1}))
+	recreatedRig.assignShards(t, epoch, 0)
+	recreatedRig.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level5})
+	if restoredVersion, recreatedVersion := restoredRig.machine.shards[0].Writes, recreatedRig.settle(t, rigGroup, 1, true).Writes; recreatedVersion <= restoredVersion {
+		t.Errorf("a restored shard is at version %d and a recreated one at %d, want the second higher", restoredVersion, recreatedVersion)
 	}
 }

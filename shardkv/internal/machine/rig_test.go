@@ -32,11 +32,11 @@ type rig struct {
 	floor raft.ReplicaID
 	// noWaiters is true if no proposal waits for the answers.
 	noWaiters bool
-	// changes is the number of changes that the last batch made to the store.
-	changes int
-	// scan runs digest scans. If it is nil, they run at once.
-	scan func(*DigestScan)
-	// sweeps holds the keys for which the machine has requested a sweep.
+	// changeCount is the number of changes that the last batch made to the store.
+	changeCount int
+	// runScan runs digest scans. If it is nil, they run at once.
+	runScan func(*DigestScan)
+	// sweeps holds the keys for which the machine has requested a sweep, which removes the expired fields of a hash.
 	sweeps []string
 }
 
@@ -87,7 +87,7 @@ func (r *rig) restart(t fataler) {
 	r.machine = New(rigGroup)
 	update, err := r.machine.Restored(r.replica)
 	if err != nil {
-		t.Fatalf("restored: %v", err)
+		t.Fatalf("reloading the machine: %v", err)
 	}
 	r.handleUpdate(t, update)
 }
@@ -98,8 +98,8 @@ func (r *rig) handleUpdate(t fataler, update Update) {
 		r.sweeps = append(r.sweeps, string(key))
 	}
 	for _, s := range update.Scans {
-		if r.scan != nil {
-			r.scan(s)
+		if r.runScan != nil {
+			r.runScan(s)
 		} else if err := s.Run(); err != nil {
 			t.Fatalf("scan: %v", err)
 		}
@@ -177,7 +177,7 @@ func (r *rig) applyOnly(t fataler, entries []entry) []any {
 	}
 	r.machine.Finish(b)
 	b.SetApplied(r.index, 1, raft.Membership{})
-	r.changes = b.Changes()
+	r.changeCount = b.Changes()
 	if err := b.Commit(); err != nil {
 		t.Fatalf("commit through %d: %v", r.index, err)
 	}
@@ -199,7 +199,7 @@ func (r *rig) assignShards(t fataler, stamp int64, n int) {
 		c.Shards = append(c.Shards, shardmap.ShardID(shard))
 	}
 	if a := r.applyOne(t, stamp, c); a.Refused != CodeOK {
-		t.Fatalf("birth was refused: %v %s", a.Refused, a.Message)
+		t.Fatalf("the Birth command was refused: %v %s", a.Refused, a.Message)
 	}
 }
 
@@ -254,7 +254,7 @@ func (r *rig) copyTo(t fataler, target *rig) {
 func get(key string) Op                 { return Op{Kind: OpGet, Key: []byte(key)} }
 func put(key, value string) Op          { return Op{Kind: OpPut, Key: []byte(key), Value: []byte(value)} }
 func del(key string) Op                 { return Op{Kind: OpDelete, Key: []byte(key)} }
-func incr(key string, by int64) Op      { return Op{Kind: OpIncr, Key: []byte(key), By: by} }
+func incr(key string, delta int64) Op   { return Op{Kind: OpIncr, Key: []byte(key), By: delta} }
 func expireIn(key string, ttl int64) Op { return Op{Kind: OpExpire, Key: []byte(key), TTL: ttl} }
 func scanAll() Op                       { return Op{Kind: OpScan} }
 func appendTo(key, value string) Op {

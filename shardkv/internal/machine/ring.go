@@ -9,11 +9,11 @@ type ring struct {
 	start, end uint64
 }
 
-func (r *ring) len() int  { return int(r.end - r.start) }
-func (r *ring) size() int { return len(r.pieces) * historyBytesMin }
+func (r *ring) len() int      { return int(r.end - r.start) }
+func (r *ring) capacity() int { return len(r.pieces) * historyBytesMin }
 
-// room is how many bytes fit without growing.
-func (r *ring) room() int { return r.size() - int(r.start%historyBytesMin) - r.len() }
+// freeBytes is how many bytes fit without growing.
+func (r *ring) freeBytes() int { return r.capacity() - int(r.start%historyBytesMin) - r.len() }
 
 func (r *ring) grow() { r.pieces = append(r.pieces, make([]byte, historyBytesMin)) }
 
@@ -27,11 +27,11 @@ func (r *ring) put(b []byte) {
 }
 
 // get copies the bytes at an offset.
-func (r *ring) get(from uint64, to []byte) {
-	for len(to) > 0 {
-		n := copy(to, r.bytesAt(from))
-		to = to[n:]
-		from += uint64(n)
+func (r *ring) get(offset uint64, buf []byte) {
+	for len(buf) > 0 {
+		n := copy(buf, r.bytesAt(offset))
+		buf = buf[n:]
+		offset += uint64(n)
 	}
 }
 

@@ -16,13 +16,13 @@ type scratch struct {
 	effects effects
 	encoder encoder
 	key     []byte
-	// spent counts the bytes of values that the current entry has read, written and returned.
-	spent int
+	// workBytes counts the bytes of values that the current entry has read, written and returned.
+	workBytes int
 
-	// waited is true if a proposer waits for the entry's answers. They then outlive the entry, so the slice answers is
-	// allocated anew for each such entry.
-	waited  bool
-	answers []singleAnswer
+	// hasWaiter is true if a proposer waits for the entry's answers. They then outlive the entry, so the slice answers
+	// is allocated anew for each such entry.
+	hasWaiter bool
+	answers   []singleAnswer
 	// sharedAnswer is reused for every answer if no proposer waits.
 	sharedAnswer Answer
 }
@@ -41,17 +41,17 @@ type singleAnswer struct {
 }
 
 // beginEntry prepares for an entry of n commands.
-func (s *scratch) beginEntry(n int, waited bool) {
-	s.spent = 0
-	s.waited = waited
-	if waited {
+func (s *scratch) beginEntry(n int, hasWaiter bool) {
+	s.workBytes = 0
+	s.hasWaiter = hasWaiter
+	if hasWaiter {
 		s.answers = make([]singleAnswer, n)
 	}
 }
 
 // newAnswer returns an answer with room for the given number of results.
 func (s *scratch) newAnswer(resultCount int) *Answer {
-	if !s.waited {
+	if !s.hasWaiter {
 		s.sharedAnswer = Answer{Results: slices.Grow(s.sharedAnswer.Results[:0], resultCount)[:resultCount]}
 		return &s.sharedAnswer
 	}
@@ -74,30 +74,30 @@ func (s *scratch) resetEncoder() *encoder {
 // effectsOn prepares effects for a write of the shard.
 func (s *scratch) effectsOn(b *statestore.Batch, sh *Shard, time int64, m *Machine) *effects {
 	s.effects = effects{
-		shardView: shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, belowLevel2: m.state.Level < protocol.Level2, fromLevel3: m.state.Level >= protocol.Level3, resultHead: m.resultHead(), key: s.effects.key},
-		batch:     b,
-		target:    sh,
-		spent:     &s.spent,
-		machine:   m,
-		tracker:   &m.tracker,
-		history:   &m.History,
-		head:      s.effects.head,
+		shardView:      shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, time: time, belowLevel2: m.state.Level < protocol.Level2, atLeastLevel3: m.state.Level >= protocol.Level3, resultOverheadBytes: m.resultOverheadBytes(), key: s.effects.key},
+		batch:          b,
+		target:         sh,
+		entryWorkBytes: &s.workBytes,
+		machine:        m,
+		tracker:        &m.tracker,
+		history:        &m.History,
+		head:           s.effects.head,
 	}
 	return &s.effects
 }
 
 // endEntry drops references to the entry's commands, and memory that is too large to keep.
 func (s *scratch) endEntry() {
-	s.write = Write{Ops: emptied(s.write.Ops, scratchOpsMax)}
-	s.effects = effects{head: s.effects.head, shardView: shardView{key: emptied(s.effects.key, scratchBytesMax)}}
-	s.shards = emptied(s.shards, scratchOpsMax)
-	s.encoder.b = emptied(s.encoder.b, scratchBytesMax)
+	s.write = Write{Ops: resetSlice(s.write.Ops, scratchOpsMax)}
+	s.effects = effects{head: s.effects.head, shardView: shardView{key: resetSlice(s.effects.key, scratchBytesMax)}}
+	s.shards = resetSlice(s.shards, scratchOpsMax)
+	s.encoder.b = resetSlice(s.encoder.b, scratchBytesMax)
 	s.answers = nil
-	s.sharedAnswer = Answer{Results: emptied(s.sharedAnswer.Results, scratchOpsMax)}
+	s.sharedAnswer = Answer{Results: resetSlice(s.sharedAnswer.Results, scratchOpsMax)}
 }
 
-// emptied clears a slice for reuse. It returns nil if the slice is too large to keep.
-func emptied[T any](s []T, limit int) []T {
+// resetSlice clears a slice for reuse. It returns nil if the slice is too large to keep.
+func resetSlice[T any](s []T, limit int) []T {
 	if cap(s) > limit {
 		return nil
 	}

@@ -23,7 +23,7 @@ func (w *Selection) Match(e *Event) (bool, error) {
 		return !keyname.Hidden(e.Key) && (e.Kind == EventClear || bytes.HasPrefix(e.Key, w.Prefix)), nil
 	}
 	if e.Kind != EventClear {
-		return w.has(e.Key), nil
+		return w.selects(e.Key), nil
 	}
 	s, err := DecodeSpan(e.Value)
 	if err != nil {
@@ -35,14 +35,14 @@ func (w *Selection) Match(e *Event) (bool, error) {
 // WrittenBy reports whether operations on single keys may change a selected key.
 func (w *Selection) WrittenBy(ops []Op) bool {
 	for i := range ops {
-		if !ops[i].Reads() && w.has(ops[i].Key) {
+		if !ops[i].Reads() && w.selects(ops[i].Key) {
 			return true
 		}
 	}
 	return false
 }
 
-func (w *Selection) has(key []byte) bool {
+func (w *Selection) selects(key []byte) bool {
 	if len(w.Key) > 0 {
 		return bytes.Equal(w.Key, key)
 	}
@@ -51,13 +51,13 @@ func (w *Selection) has(key []byte) bool {
 
 // overlaps reports whether a span may contain a selected key.
 func (w *Selection) overlaps(s *Span) bool {
-	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.unbounded() && reserved != s.reserved() {
+	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.unbounded() && reserved != s.startsInReservedNames() {
 		return false
 	}
 	if len(w.Key) > 0 {
 		return bytes.HasPrefix(w.Key, s.Prefix) && bytes.Compare(s.Start, w.Key) <= 0 && (len(s.End) == 0 || bytes.Compare(w.Key, s.End) < 0)
 	}
-	lo, hi := overlap(w.Prefix, s.Prefix)
+	lo, hi := prefixOverlap(w.Prefix, s.Prefix)
 	if lo == nil {
 		return false
 	}
@@ -70,9 +70,9 @@ func (w *Selection) overlaps(s *Span) bool {
 	return hi == nil || bytes.Compare(lo, hi) < 0
 }
 
-// overlap is the range of keys that begin with both prefixes. lo is nil if there are none, hi
+// prefixOverlap is the range of keys that begin with both prefixes. lo is nil if there are none, hi
 // is nil if the range has no end.
-func overlap(a, b []byte) (lo, hi []byte) {
+func prefixOverlap(a, b []byte) (lo, hi []byte) {
 	if len(a) < len(b) {
 		a, b = b, a
 	}

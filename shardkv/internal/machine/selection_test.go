@@ -17,12 +17,12 @@ func TestSpanOverlap(t *testing.T) {
 			keys = append(keys, string(w.Key))
 		}
 		for _, key := range keys {
-			if w.has([]byte(key)) && s.has(key) && !w.overlaps(&s) {
+			if w.selects([]byte(key)) && s.containsKey(key) && !w.overlaps(&s) {
 				t.Fatalf("%q is watched by %+v and in %+v, but overlaps returns false", key, w, s)
 			}
 		}
-		if len(w.Key) > 0 && w.overlaps(&s) && !s.has(string(w.Key)) {
-			t.Fatalf("%q meets %+v", w.Key, s)
+		if len(w.Key) > 0 && w.overlaps(&s) && !s.containsKey(string(w.Key)) {
+			t.Fatalf("overlaps returns true for the key %q, which is not in the span %+v", w.Key, s)
 		}
 	})
 }

@@ -11,18 +11,18 @@ import (
 
 // ServedName extracts the shard and the name from the store key of a key or a page. ok is false for other records, and
 // for copies of shards that the group does not serve. isRange is true if the store key is the start of a range.
-func (m *Machine) ServedName(stored []byte, isRange bool) (shard shardmap.ShardID, name []byte, ok bool) {
-	if len(stored) < spaceBytes || stored[0] != kindValue {
+func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.ShardID, name []byte, ok bool) {
+	if len(storeKey) < spaceBytes || storeKey[0] != kindValue {
 		return 0, nil, false
 	}
-	shard = shardmap.ShardID(binary.BigEndian.Uint32(stored[kindBytes:]))
-	name = stored[spaceBytes:]
+	shard = shardmap.ShardID(binary.BigEndian.Uint32(storeKey[kindBytes:]))
+	name = storeKey[spaceBytes:]
 	sh := m.shards[shard]
 	if sh == nil || !sh.State.Serves() || !isRange && keyname.Hidden(name) && !keyname.IsPage(name) {
 		return 0, nil, false
 	}
 	var space [spaceBytes]byte
-	return shard, name, string(stored[:spaceBytes]) == string(appendSpace(space[:0], kindValue, shard, sh.Incarnation))
+	return shard, name, string(storeKey[:spaceBytes]) == string(appendSpace(space[:0], kindValue, shard, sh.Incarnation))
 }
 
 // ReadContent is like ReadKey, but reports the pages of deleted collections as missing.
@@ -61,7 +61,7 @@ func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byt
 		return
 	}
 	for _, op := range load.Ops {
-		if r := (Record{Type: op.Type, Value: op.Value}); !keyname.IsPage(op.Key) && r.collection() != 0 {
+		if r := (Record{Type: op.Type, Value: op.Value}); !keyname.IsPage(op.Key) && r.collectionID() != 0 {
 			visit(load.Shard, op.Key)
 		}
 	}
@@ -71,11 +71,11 @@ func EachLoadedKey(command []byte, visit func(shard shardmap.ShardID, name []byt
 func EachPageName(view *statestore.View, shard shardmap.ShardID, inc Incarnation, key []byte,
 	visit func(name []byte)) error {
 	r, exists, err := ReadKey(view, shard, inc, key)
-	if !exists || r.collection() == 0 {
+	if !exists || r.collectionID() == 0 {
 		return err
 	}
-	c := contents{view: view, shard: shard, inc: inc}
-	id := r.collection()
+	c := contentsReader{view: view, shard: shard, inc: inc}
+	id := r.collectionID()
 	end := append(keyname.Page(key, id, math.MaxUint32), 0)
 	return c.read(keyname.Page(key, id, 0), end, func(name []byte, _ Record) error {
 		visit(name)

@@ -9,12 +9,13 @@ import (
 	"time"
 )
 
-// A session lives for sessionLife from its birth, the time at which the client created it. A session is refused if its
-// birth is too far in the future: by more than birthAhead at level 1, and by more than birthAheadMax from level 2 on.
+// A session lives for sessionLifetime from its birth, the time at which the client created it. A session is refused if
+// its birth is too far in the future: by more than birthAheadMaxAtLevel1 at level 1, and by more than birthAheadMax
+// from level 2 on.
 const (
-	sessionLife   = time.Hour
-	birthAhead    = time.Minute
-	birthAheadMax = 24 * time.Hour
+	sessionLifetime       = time.Hour
+	birthAheadMaxAtLevel1 = time.Minute
+	birthAheadMax         = 24 * time.Hour
 )
 
 // Limits on the sessions of a group. If compacting sessions does not make enough room, the oldest ones end early; see
@@ -51,16 +52,16 @@ func (l Limits) sessionsMax() int       { return cmp.Or(l.Sessions, sessionsMax)
 func (l Limits) answerBytesMax() int    { return cmp.Or(l.AnswerBytes, answersBytesMax) }
 func (l Limits) sessionAgeMinMs() int64 { return cmp.Or(l.SessionYoung, sessionAgeMin).Milliseconds() }
 
-// SessionID identifies a session: a random number, and when it was chosen.
+// SessionID identifies a session: a random number that the client has chosen, and the time at which it did so.
 type SessionID struct {
 	Client uint64
 	// Birth is the creation time in Unix milliseconds.
 	Birth int64
 }
 
-func (id SessionID) append(to []byte) []byte {
-	to = binary.BigEndian.AppendUint64(to, id.Client)
-	return binary.BigEndian.AppendUint64(to, uint64(id.Birth))
+func (id SessionID) append(buf []byte) []byte {
+	buf = binary.BigEndian.AppendUint64(buf, id.Client)
+	return binary.BigEndian.AppendUint64(buf, uint64(id.Birth))
 }
 
 func (id SessionID) encode(e *encoder) {
@@ -76,7 +77,7 @@ func (id SessionID) Compare(other SessionID) int {
 }
 
 // endsAt returns the end of the session's lifetime. At level 1 the session ends as soon as the group's time reaches it.
-func (id SessionID) endsAt() int64 { return id.Birth + sessionLife.Milliseconds() }
+func (id SessionID) endsAt() int64 { return id.Birth + sessionLifetime.Milliseconds() }
 
 // keptAnswer is an answer that the client may still ask for. The answer itself is in the store.
 type keptAnswer struct {
@@ -157,9 +158,9 @@ type tally struct {
 	bytes int
 }
 
-// answered reports whether the write has a number that was answered or acknowledged before. Such
+// wasAnswered reports whether the write has a number that was answered or acknowledged before. Such
 // a write has no effect.
-func (t *sessions) answered(write Session) bool {
+func (t *sessions) wasAnswered(write Session) bool {
 	s := t.get(write.ID)
 	if s == nil || write.Seq == 0 {
 		return false
@@ -174,32 +175,34 @@ func newSessions(totals *tally) *sessions {
 
 func (t *sessions) get(id SessionID) *sessionState { return t.byID[id] }
 
-// The messages that sessions.full returns.
+// The messages that sessions.exceededLimit returns.
 const (
 	sessionFull = "the session has too many unacknowledged answers"
 	groupFull   = "the group keeps too many unacknowledged answers"
 )
 
-// full returns an error message if a limit forbids adding an answer to s, and "" otherwise. s is nil for a new session.
+// exceededLimit returns an error message if a limit forbids adding an answer to s, and "" otherwise. s is nil for a new
+// session.
 //
 // The lowest unacknowledged number is exempt from the session's own limits. Otherwise the session could deadlock:
-// answers to later numbers could fill it, and the client can acknowledge them only after it has the lowest one.
-func (t *sessions) full(s *sessionState, seq, lowest uint64, limits Limits) string {
+// answers to later numbers could fill it, and the client can acknowledge them only after it has received the answer to
+// the lowest number.
+func (t *sessions) exceededLimit(s *sessionState, seq, lowest uint64, limits Limits) string {
 	if s == nil {
 		s = new(sessionState)
 	}
 	answers := s.answers()
-	acked, ackedBytes := 0, 0
+	ackedCount, ackedBytes := 0, 0
 	if len(answers) >= sessionAnswersMax || s.bytes >= sessionBytesMax || t.totals.answers >= answersMax || t.totals.bytes >= limits.answerBytesMax() {
-		for acked < len(answers) && answers[acked].seq < lowest {
-			ackedBytes += answers[acked].size
-			acked++
+		for ackedCount < len(answers) && answers[ackedCount].seq < lowest {
+			ackedBytes += answers[ackedCount].size
+			ackedCount++
 		}
 	}
 	switch {
-	case seq != lowest && (len(answers)-acked >= sessionAnswersMax || s.bytes-ackedBytes >= sessionBytesMax):
+	case seq != lowest && (len(answers)-ackedCount >= sessionAnswersMax || s.bytes-ackedBytes >= sessionBytesMax):
 		return sessionFull
-	case t.totals.answers-acked >= answersMax || t.totals.bytes-ackedBytes >= limits.answerBytesMax():
+	case t.totals.answers-ackedCount >= answersMax || t.totals.bytes-ackedBytes >= limits.answerBytesMax():
 		return groupFull
 	}
 	return ""
@@ -241,12 +244,12 @@ func (t *sessions) acknowledge(s *sessionState, lowest uint64) (acknowledged []k
 		n++
 	}
 	s.head += n
-	t.drop(s, answers[:n])
+	t.subtractFromCounts(s, answers[:n])
 	return answers[:n]
 }
 
-// drop subtracts answers from the counts.
-func (t *sessions) drop(s *sessionState, answers []keptAnswer) {
+// subtractFromCounts subtracts answers from the counts.
+func (t *sessions) subtractFromCounts(s *sessionState, answers []keptAnswer) {
 	for i := range answers {
 		s.bytes -= answers[i].size
 		t.totals.bytes -= answers[i].size
@@ -257,10 +260,10 @@ func (t *sessions) drop(s *sessionState, answers []keptAnswer) {
 // rebuild restores a session from the answers that were found in the store. It skips acknowledged answers and sorts the
 // rest. If a number was answered twice, the store is damaged.
 func (t *sessions) rebuild(s *sessionState) error {
-	found := s.queue
+	storedAnswers := s.queue
 	s.queue = nil
-	slices.SortFunc(found, func(a, b keptAnswer) int { return cmp.Compare(a.seq, b.seq) })
-	for _, k := range found {
+	slices.SortFunc(storedAnswers, func(a, b keptAnswer) int { return cmp.Compare(a.seq, b.seq) })
+	for _, k := range storedAnswers {
 		s.slotCount = max(s.slotCount, int(k.slot)+1)
 		if k.seq < s.lowest {
 			continue
@@ -275,15 +278,15 @@ func (t *sessions) rebuild(s *sessionState) error {
 
 // nextEnd is when the first session ends. It returns false if there is none.
 func (t *sessions) nextEnd() (int64, bool) {
-	t.setAside()
+	t.popPinned()
 	if len(t.ends) == 0 {
 		return 0, false
 	}
 	return t.ends[0].endsAt(), true
 }
 
-// setAside pops pinned sessions off the top of the heap. unpin puts them back.
-func (t *sessions) setAside() {
+// popPinned pops pinned sessions off the top of the heap. unpin puts them back.
+func (t *sessions) popPinned() {
 	for len(t.ends) > 0 {
 		s := t.byID[t.ends[0]]
 		if s == nil || s.pins == 0 {
@@ -305,7 +308,7 @@ func (t *sessions) unpin(id SessionID, s *sessionState) {
 
 // oldest is the session that ends first among those that are not pinned, nil if there is none.
 func (t *sessions) oldest() (SessionID, *sessionState) {
-	for t.setAside(); len(t.ends) > 0; t.setAside() {
+	for t.popPinned(); len(t.ends) > 0; t.popPinned() {
 		if s := t.byID[t.ends[0]]; s != nil {
 			return t.ends[0], s
 		}
@@ -326,16 +329,16 @@ func (t *sessions) firstExpired(time int64) (SessionID, *sessionState) {
 // remove removes a session.
 func (t *sessions) remove(id SessionID) {
 	s := t.byID[id]
-	t.drop(s, s.answers())
+	t.subtractFromCounts(s, s.answers())
 	delete(t.byID, id)
 	t.totals.sessions--
 }
 
-// leave subtracts these sessions from the totals of their group.
-func (t *sessions) leave() { t.join(new(tally)) }
+// detachFromTotals subtracts these sessions from the totals of their group.
+func (t *sessions) detachFromTotals() { t.attachToTotals(new(tally)) }
 
-// join moves the counts of these sessions from their current tally to the given one.
-func (t *sessions) join(totals *tally) {
+// attachToTotals moves the counts of these sessions from their current tally to the given one.
+func (t *sessions) attachToTotals(totals *tally) {
 	var counts tally
 	for _, s := range t.byID {
 		counts.sessions++

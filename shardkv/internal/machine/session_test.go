@@ -28,17 +28,17 @@ func wantNumber(t *testing.T, a *Answer, number int64, replayed bool) {
 func TestARetryIsAnsweredNotApplied(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	first := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, r.applyOne(t, epoch, first), 5, false)
-	wantNumber(t, r.applyOne(t, epoch, first), 5, true)
+	firstWrite := numbered(0, alice, 1, 1, incr("n", 5))
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, false)
+	wantNumber(t, r.applyOne(t, epoch, firstWrite), 5, true)
 	r.restart(t)
-	wantNumber(t, r.applyOne(t, epoch+1, first), 5, true)
+	wantNumber(t, r.applyOne(t, epoch+1, firstWrite), 5, true)
 
 	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, incr("n", 1))), 6, false)
 	// The first write is now acknowledged, so its answer is gone.
-	wantCode(t, r.applyOne(t, epoch, first), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, firstWrite), CodeInvalid)
 	r.restart(t)
-	wantCode(t, r.applyOne(t, epoch, first), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, firstWrite), CodeInvalid)
 	wantNumber(t, r.applyOne(t, epoch, plain(0, incr("n", 0))), 6, false)
 }
 
@@ -46,14 +46,14 @@ func TestARetryIsAnsweredNotApplied(t *testing.T) {
 func TestALargeAnswerIsKept(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	large := strings.Repeat("v", 1<<20)
-	r.applyOne(t, epoch, plain(0, put("k", large)))
+	largeValue := strings.Repeat("v", 1<<20)
+	r.applyOne(t, epoch, plain(0, put("k", largeValue)))
 	swap := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("new"), Previous: true})
 	for i := range 3 {
 		a := r.applyOne(t, epoch, swap)
 		wantCode(t, a, CodeOK)
-		if string(a.Results[0].Value) != large || a.Replayed != (i > 0) {
-			t.Fatalf("attempt %d: %d bytes, replayed %v", i, len(a.Results[0].Value), a.Replayed)
+		if string(a.Results[0].Value) != largeValue || a.Replayed != (i > 0) {
+			t.Fatalf("attempt %d returned %d bytes with Replayed %v, want the large value, replayed only for a retry", i, len(a.Results[0].Value), a.Replayed)
 		}
 		r.restart(t)
 	}
@@ -64,29 +64,29 @@ func TestAnEndedSessionNeverWrites(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	w := numbered(0, alice, 1, 1, incr("n", 1))
 	wantNumber(t, r.applyOne(t, epoch, w), 1, false)
-	end := epoch + sessionLife.Milliseconds()
-	wantNumber(t, r.applyOne(t, end-1, w), 1, true)
-	wantCode(t, r.applyOne(t, end, w), CodeSessionExpired)
+	endTime := epoch + sessionLifetime.Milliseconds()
+	wantNumber(t, r.applyOne(t, endTime-1, w), 1, true)
+	wantCode(t, r.applyOne(t, endTime, w), CodeSessionExpired)
 	if s := r.machine.shards[0].sessions; len(s.byID) != 0 || len(s.ends) != 0 || r.machine.sessionTotals != (tally{}) {
-		t.Fatalf("%d sessions are still kept, in all %+v", len(s.byID), r.machine.sessionTotals)
+		t.Fatalf("%d sessions are still kept, and the totals are %+v; want none", len(s.byID), r.machine.sessionTotals)
 	}
 	// The session stays refused, even if the clock goes back.
-	for stamp := end; stamp < end+3; stamp++ {
+	for stamp := endTime; stamp < endTime+3; stamp++ {
 		wantCode(t, r.applyOne(t, stamp-1000, w), CodeSessionExpired)
 		wantCode(t, r.applyOne(t, stamp, numbered(0, alice, 2, 1, incr("n", 1))), CodeSessionExpired)
 		r.restart(t)
 	}
-	if a := r.applyOne(t, end, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeExpired {
-		t.Fatalf("outcome %v", a.Outcome)
+	if a := r.applyOne(t, endTime, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeExpired {
+		t.Fatalf("the outcome is %v, want expired", a.Outcome)
 	}
-	wantNumber(t, r.applyOne(t, end, plain(0, incr("n", 0))), 1, false)
+	wantNumber(t, r.applyOne(t, endTime, plain(0, incr("n", 0))), 1, false)
 }
 
 func TestASessionFromTheFutureIsRefused(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	atLimit, pastLimit := alice, alice
-	atLimit.Birth, pastLimit.Birth = epoch+birthAhead.Milliseconds(), epoch+birthAhead.Milliseconds()+1
+	atLimit.Birth, pastLimit.Birth = epoch+birthAheadMaxAtLevel1.Milliseconds(), epoch+birthAheadMaxAtLevel1.Milliseconds()+1
 	wantCode(t, r.applyOne(t, epoch, numbered(0, atLimit, 1, 1, incr("n", 1))), CodeOK)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, pastLimit, 1, 1, incr("n", 1))), CodeSessionExpired)
 }
@@ -96,7 +96,7 @@ func TestOutcomeClosesTheNumber(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	for range 2 {
 		if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 1}); a.Outcome != OutcomeNotApplied {
-			t.Fatalf("outcome %v", a.Outcome)
+			t.Fatalf("the outcome of an unused number is %v, want not applied", a.Outcome)
 		}
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, incr("n", 1))), CodeInvalid)
 		r.restart(t)
@@ -104,7 +104,7 @@ func TestOutcomeClosesTheNumber(t *testing.T) {
 	wantNumber(t, r.applyOne(t, epoch, numbered(0, alice, 2, 1, incr("n", 1))), 1, false)
 	a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2})
 	if a.Outcome != OutcomeApplied || a.Results[0].Number != 1 {
-		t.Fatalf("outcome %s", show(a))
+		t.Fatalf("the outcome of an applied write is %s, want applied, with its result", show(a))
 	}
 }
 
@@ -115,21 +115,21 @@ func TestARefusalThatDependsOnTheStateIsRecorded(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 
 	unmetCondition := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("v"), Condition: putIfPresent})
-	first := r.applyOne(t, epoch, unmetCondition)
+	firstAnswer := r.applyOne(t, epoch, unmetCondition)
 	r.applyOne(t, epoch, plain(0, put("k", "there")))
-	if retry := r.applyOne(t, epoch, unmetCondition); retry.Results[0].Status != StatusConditionFailed || first.Results[0].Status != StatusConditionFailed {
-		t.Fatalf("first %s, then %s", show(first), show(retry))
+	if retry := r.applyOne(t, epoch, unmetCondition); retry.Results[0].Status != StatusConditionFailed || firstAnswer.Results[0].Status != StatusConditionFailed {
+		t.Fatalf("the first attempt got %s and the retry %s, want a failed condition for both", show(firstAnswer), show(retry))
 	}
 
 	fillLarge(t, r, 9)
-	tooMuch := numbered(0, alice, 2, 1, append([]Op{put("mark", "x")}, getLarge(9)...)...)
-	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
+	oversizedWrite := numbered(0, alice, 2, 1, append([]Op{put("mark", "x")}, getLarge(9)...)...)
+	wantCode(t, r.applyOne(t, epoch, oversizedWrite), CodeInvalid)
 	r.applyOne(t, epoch, plain(0, Op{Kind: OpClear}))
-	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, oversizedWrite), CodeInvalid)
 	r.restart(t)
-	wantCode(t, r.applyOne(t, epoch, tooMuch), CodeInvalid)
+	wantCode(t, r.applyOne(t, epoch, oversizedWrite), CodeInvalid)
 	if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 2}); a.Outcome != OutcomeNotApplied {
-		t.Fatalf("outcome %s", show(a))
+		t.Fatalf("the outcome of the refused write is %s, want not applied", show(a))
 	}
 }
 
@@ -173,11 +173,11 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 		"scans":    {put("mark", "x"), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll(), scanAll()},
 	} {
 		t.Run(name, func(t *testing.T) {
-			before, _ := Digest(r.replica, 0)
+			digestBefore, _ := Digest(r.replica, 0)
 			a := r.applyOne(t, epoch, plain(0, ops...))
 			wantCode(t, a, CodeInvalid)
-			if after, _ := Digest(r.replica, 0); after != before {
-				t.Fatalf("the shard was %+v and is %+v", before, after)
+			if digestAfter, _ := Digest(r.replica, 0); digestAfter != digestBefore {
+				t.Fatalf("a refused write has changed the digest from %+v to %+v", digestBefore, digestAfter)
 			}
 		})
 	}
@@ -199,11 +199,11 @@ func TestAFullTableSaysBusy(t *testing.T) {
 	for _, a := range r.apply(t, e) {
 		wantCode(t, a, CodeOK)
 	}
-	next := uint64(sessionAnswersMax + 1)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
-	wantCode(t, r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: next}), CodeBusy)
+	nextSeq := uint64(sessionAnswersMax + 1)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq, 1, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: nextSeq}), CodeBusy)
 	r.restart(t)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq, 1, put("k", ""))), CodeBusy)
 	for seq := range uint64(sessionAnswersMax) {
 		if seq%1000 == 0 {
 			if a := r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, put("k", ""))); !a.Replayed {
@@ -211,8 +211,8 @@ func TestAFullTableSaysBusy(t *testing.T) {
 			}
 		}
 	}
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 2, put("k", ""))), CodeOK)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next+1, 2, put("k", ""))), CodeBusy)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq, 2, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq+1, 2, put("k", ""))), CodeBusy)
 	bob := SessionID{Client: 0xb0b, Birth: epoch}
 	wantCode(t, r.applyOne(t, epoch, numbered(0, bob, 1, 1, put("k", ""))), CodeOK)
 }
@@ -227,11 +227,11 @@ func TestTheLowestNumberFindsRoom(t *testing.T) {
 		e.commands = append(e.commands, EncodeCommand(numbered(0, alice, i+2, 1, put("k", ""))))
 	}
 	r.apply(t, e)
-	next := uint64(sessionAnswersMax + 2)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, 1, put("k", ""))), CodeBusy)
+	nextSeq := uint64(sessionAnswersMax + 2)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq, 1, put("k", ""))), CodeBusy)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", ""))), CodeOK)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next, next, put("k", ""))), CodeOK)
-	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, next+1, next, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq, nextSeq, put("k", ""))), CodeOK)
+	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, nextSeq+1, nextSeq, put("k", ""))), CodeOK)
 }
 
 // TestAnOutcomeQueryAcknowledgesAnswers checks that a client with nothing more to write can acknowledge answers by
@@ -239,22 +239,22 @@ func TestTheLowestNumberFindsRoom(t *testing.T) {
 func TestAnOutcomeQueryAcknowledgesAnswers(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	large := put("k", strings.Repeat("x", 100_000))
-	large.Previous = true
+	largePut := put("k", strings.Repeat("x", 100_000))
+	largePut.Previous = true
 	for seq := range uint64(3) {
-		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, large)), CodeOK)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, largePut)), CodeOK)
 	}
 	if r.machine.sessionTotals.bytes < 200_000 {
-		t.Fatalf("the answers take %d bytes", r.machine.sessionTotals.bytes)
+		t.Fatalf("the answers take %d bytes, want at least 200000", r.machine.sessionTotals.bytes)
 	}
 	if a := r.applyOne(t, epoch, &Outcome{Shard: 0, ID: alice, Seq: 4, Lowest: 4}); a.Outcome != OutcomeNotApplied {
-		t.Errorf("got %s", show(a))
+		t.Errorf("the query got %s, want not applied", show(a))
 	}
 	for range 2 {
 		if r.machine.sessionTotals.bytes > 1000 || r.machine.sessionTotals.answers != 1 {
-			t.Errorf("%d answers take %d bytes", r.machine.sessionTotals.answers, r.machine.sessionTotals.bytes)
+			t.Errorf("%d answers take %d bytes, want one small answer", r.machine.sessionTotals.answers, r.machine.sessionTotals.bytes)
 		}
-		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 3, 1, large)), CodeInvalid)
+		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 3, 1, largePut)), CodeInvalid)
 		r.restart(t)
 	}
 }
@@ -264,26 +264,26 @@ func TestAnOutcomeQueryAcknowledgesAnswers(t *testing.T) {
 func TestARefusalOverALargeValue(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	first, second := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
-	r.applyOne(t, epoch, plain(0, put("k", first)))
+	firstValue, secondValue := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
+	r.applyOne(t, epoch, plain(0, put("k", firstValue)))
 	swap := put("k", "new")
 	swap.Condition, swap.Expected = putIfValue, []byte("expected")
 	wantConditionFailed := func(value string, replayed bool) {
 		t.Helper()
 		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap))
 		if a.Refused != CodeOK || a.Replayed != replayed || a.Results[0].Status != StatusConditionFailed || string(a.Results[0].Value) != value {
-			t.Fatalf("got %.200s", show(a))
+			t.Fatalf("the swap got %.200s, want a failed condition with the current value", show(a))
 		}
 	}
-	wantConditionFailed(first, false)
+	wantConditionFailed(firstValue, false)
 	if r.machine.sessionTotals.bytes > 200 {
-		t.Errorf("the answer takes %d bytes", r.machine.sessionTotals.bytes)
+		t.Errorf("the answer takes %d bytes, want it recorded without the value", r.machine.sessionTotals.bytes)
 	}
-	wantConditionFailed(first, true)
-	r.applyOne(t, epoch, plain(0, put("k", second)))
-	wantConditionFailed(second, true)
+	wantConditionFailed(firstValue, true)
+	r.applyOne(t, epoch, plain(0, put("k", secondValue)))
+	wantConditionFailed(secondValue, true)
 	r.restart(t)
-	wantConditionFailed(second, true)
+	wantConditionFailed(secondValue, true)
 	r.applyOne(t, epoch, plain(0, put("k", "expected")))
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap)), CodeSessionExpired)
 	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "expected" {
@@ -296,25 +296,25 @@ func TestARefusalOverALargeValue(t *testing.T) {
 func TestAReplayedAnswerHasTheValuesFromBeforeTheTransaction(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
-	before, after := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
-	r.applyOne(t, epoch, plain(0, put("k", before)))
+	oldValue, newValue := strings.Repeat("1", 10_000), strings.Repeat("2", 10_000)
+	r.applyOne(t, epoch, plain(0, put("k", oldValue)))
 	swap := put("k", "new")
 	swap.Condition, swap.Expected = putIfValue, []byte("expected")
 	for _, replayed := range []bool{false, true} {
-		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap, put("k", after)))
-		if a.Replayed != replayed || len(a.Results) != 2 || string(a.Results[0].Value) != before {
-			t.Fatalf("got %.200s", show(a))
+		a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, swap, put("k", newValue)))
+		if a.Replayed != replayed || len(a.Results) != 2 || string(a.Results[0].Value) != oldValue {
+			t.Fatalf("the transaction got %.200s, want the old value in its first result", show(a))
 		}
 	}
 }
 
 // TestARetryAfterASnapshotIsAnswered checks that a snapshot includes recorded answers.
 func TestARetryAfterASnapshotIsAnswered(t *testing.T) {
-	from, to := newRig(t), newRig(t)
-	from.assignShards(t, epoch, 1)
+	source, target := newRig(t), newRig(t)
+	source.assignShards(t, epoch, 1)
 	write := numbered(0, alice, 1, 1, incr("n", 5))
-	wantNumber(t, from.applyOne(t, epoch, write), 5, false)
-	from.copyTo(t, to)
-	wantNumber(t, to.applyOne(t, epoch, write), 5, true)
-	wantNumber(t, to.applyOne(t, epoch, plain(0, incr("n", 0))), 5, false)
+	wantNumber(t, source.applyOne(t, epoch, write), 5, false)
+	source.copyTo(t, target)
+	wantNumber(t, target.applyOne(t, epoch, write), 5, true)
+	wantNumber(t, target.applyOne(t, epoch, plain(0, incr("n", 0))), 5, false)
 }

@@ -11,7 +11,7 @@ import "github.com/flotilla-kv/flotilla/raft/statestore"
 func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	copyGeneration := sh.Generation
 	if sh.State == ShardImporting {
-		copyGeneration = sh.imported.Generation + 1
+		copyGeneration = sh.importState.Generation + 1
 	}
 	switch {
 	case sh.State != ShardAbsent && copyGeneration >= c.Generation:
@@ -20,8 +20,8 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 			return nil, err
 		}
 		m.dropShard(b, c, sh)
-	case sh.State == ShardHandedOff && m.ahead():
-		return refuseAhead(), nil
+	case sh.State == ShardHandedOff && m.isTimeAhead():
+		return refuseTimeAhead(), nil
 	case sh.State != ShardAbsent:
 		wasServed := sh.State.Serves()
 		handOffTime := sh.HandedTime
@@ -31,7 +31,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 		sh.Generation = c.Generation
 		sh.Migration = max(sh.Migration, c.ID)
 		if !wasServed {
-			m.serve(sh, handOffTime)
+			m.beginServing(sh, handOffTime)
 		}
 	case c.Done && c.Peer == m.group:
 		m.remakeShard(c, sh)
@@ -41,10 +41,10 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 
 // endImport deletes the shard's import record and its tombstones.
 func (m *Machine) endImport(b *statestore.Batch, sh *Shard) {
-	if sh.imported != nil {
+	if sh.importState != nil {
 		b.Delete(importKey(sh.ID))
 		b.DeleteRange(spaceOf(kindTombstone, sh))
-		sh.imported = nil
+		sh.importState = nil
 	}
 	sh.Unverified = false
 }
@@ -73,5 +73,5 @@ func (m *Machine) remakeShard(c *MoveEntry, sh *Shard) {
 	sh.Writes = m.versionBase() + c.Generation*writesPerGeneration
 	sh.historyBegin = sh.Writes
 	m.save(sh)
-	m.serve(sh, 0)
+	m.beginServing(sh, 0)
 }

@@ -11,7 +11,7 @@ import (
 func (r *rig) settle(t *testing.T, owner raft.GroupID, generation uint64, recreate bool) *Shard {
 	t.Helper()
 	if a := r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: movedShard, ID: 100, Generation: generation, Peer: owner, Done: recreate}); a.Refused != CodeOK {
-		t.Fatalf("refused: %s", a.Message)
+		t.Fatalf("MoveSettle was refused: %s", a.Message)
 	}
 	r.restart(t) // Restart, to check that the stored state is complete.
 	return r.machine.shards[movedShard]
@@ -24,24 +24,24 @@ func TestAnOldCopyIsDropped(t *testing.T) {
 		r := newRig(t)
 		r.assignShards(t, epoch, 1)
 		r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
-		x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+		x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 		for _, kind := range []MoveKind{MoveBeginExport, MoveHandOff} {
 			if kind <= lastStep {
 				x.mustApplyStep(r, t, kind, nil)
 			}
 		}
 		if sh := r.settle(t, otherGroup, 1, false); sh.State == ShardAbsent {
-			t.Errorf("after %d: a copy that is not older was dropped", lastStep)
+			t.Errorf("after move entry %d: a copy that is not older was dropped", lastStep)
 		}
 		if sh := r.settle(t, otherGroup, 2, false); sh.State != ShardAbsent || sh.Generation != 2 || sh.Peer != otherGroup {
-			t.Errorf("after %d: the shard is %+v", lastStep, sh.ShardRecord)
+			t.Errorf("after move entry %d: the shard is %+v, want it absent at generation 2", lastStep, sh.ShardRecord)
 		}
 		// Only the group's record, the shard's record and the applied index may remain.
 		if _, keys := r.contents(t); len(keys) > 3 {
-			t.Errorf("after %d these records are left: %q", lastStep, keys)
+			t.Errorf("after move entry %d these records are left: %q", lastStep, keys)
 		}
 		if a := r.applyOne(t, epoch, plain(movedShard, put("k", "v"))); a.Refused != CodeMoved || a.MovedTo != otherGroup {
-			t.Errorf("a write got %v, to %d", a.Refused, a.MovedTo)
+			t.Errorf("a write got code %v and the group %d, want MOVED to the other group", a.Refused, a.MovedTo)
 		}
 		if a := x.applyStep(r, t, MoveBeginImport, func(c *MoveEntry) { c.ID, c.Generation = 101, 2 }); a.Refused != CodeOK {
 			t.Errorf("the shard cannot come back: %s", a.Message)
@@ -55,49 +55,49 @@ func TestTheBestCopyLeftIsServed(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
-	x := &migration{from: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{source: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
 	x.mustApplyStep(r, t, MoveHandOff, nil)
 	if sh := r.settle(t, rigGroup, 3, false); sh.State != ShardOwned || sh.Generation != 3 {
-		t.Fatalf("the shard is %+v", sh.ShardRecord)
+		t.Fatalf("the shard is %+v, want it owned at generation 3", sh.ShardRecord)
 	}
 	if a := r.applyOne(t, epoch, plain(movedShard, get("k"))); a.Refused != CodeOK || string(a.Results[0].Value) != "v" {
-		t.Errorf("the key reads %+v", a)
+		t.Errorf("a get returned %+v, want the value v", a)
 	}
 }
 
-// TestALostShardBeginsAnew checks that a lost shard is recreated empty only on an explicit order, and that its versions
-// start above all earlier ones.
+// TestALostShardBeginsAnew checks that a lost shard is recreated empty only if an operator asks for it, and that its
+// versions start above all earlier ones.
 func TestALostShardBeginsAnew(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 0)
 	if sh := r.settle(t, rigGroup, 3, false); sh != nil && sh.State != ShardAbsent {
-		t.Fatalf("without an order the shard is %+v", sh.ShardRecord)
+		t.Fatalf("without a request to recreate it, the shard is %+v, want it absent", sh.ShardRecord)
 	}
 	if sh := r.settle(t, rigGroup, 3, true); sh.State != ShardOwned || sh.Generation != 3 {
-		t.Fatalf("the shard is %+v", sh.ShardRecord)
+		t.Fatalf("the shard is %+v, want it owned at generation 3", sh.ShardRecord)
 	}
 	a := r.applyOne(t, epoch, plain(movedShard, put("k", "v")))
 	if a.Refused != CodeOK || a.Results[0].Version <= 2*writesPerGeneration {
-		t.Errorf("the first write has version %d: %v", a.Results[0].Version, a.Refused)
+		t.Errorf("the first write has version %d and code %v, want a version above those of earlier generations", a.Results[0].Version, a.Refused)
 	}
 	if sh := r.settle(t, rigGroup, 3, true); sh.Writes != 3*writesPerGeneration+1 {
-		t.Errorf("after a second order the shard has had %d writes", sh.Writes)
+		t.Errorf("after a second request to recreate it, the shard's write count is %d, want it unchanged", sh.Writes)
 	}
 }
 
 // TestTheBestCopyLeftCanBeMoved checks that a settled copy can be moved again, even if it was never verified against
 // its source, which is gone.
 func TestTheBestCopyLeftCanBeMoved(t *testing.T) {
-	from, r := newRig(t), newRig(t)
-	from.assignShards(t, epoch, 1)
+	source, r := newRig(t), newRig(t)
+	source.assignShards(t, epoch, 1)
 	r.assignShards(t, epoch, 0)
-	x := &migration{from: from, to: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
+	x := &migration{source: source, target: r, stamp: epoch, MoveEntry: MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Attempt: 1, Peer: otherGroup}}
 	x.mustApplyStep(r, t, MoveBeginImport, nil)
-	x.mustApplyStep(from, t, MoveBeginExport, nil)
+	x.mustApplyStep(source, t, MoveBeginExport, nil)
 	x.handOver(t, 1<<20)
 	if sh := r.settle(t, rigGroup, 4, false); sh.State != ShardOwned || sh.Generation != 4 {
-		t.Fatalf("the shard is %+v", sh.ShardRecord)
+		t.Fatalf("the shard is %+v, want it owned at generation 4", sh.ShardRecord)
 	}
 	x.mustApplyStep(r, t, MoveBeginExport, func(c *MoveEntry) { c.ID, c.Generation = 101, 4 })
 }
@@ -106,10 +106,10 @@ func TestTheBestCopyLeftCanBeMoved(t *testing.T) {
 // been compared with the shard table. One of its transaction numbers may have been decided in another group.
 func TestARecoveredGroupWaitsForTheTable(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1"))))
+	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1"))))
 	r.floor = 5
 	r.applyOne(t, epoch, &Settled{Floor: 4}) // This Settled belongs to an earlier recovery.
-	steps := []Command{prepareIn(2, step(9, 2), part(0, put("b", "1"))), decideIn(3, part(0, put("c", "1"))), &AskVerdict{Home: step(0, 4)}, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}}
+	steps := []Command{newPrepare(2, stepNumber(9, 2), part(0, put("b", "1"))), newDecide(3, part(0, put("c", "1"))), &AskVerdict{Home: stepNumber(0, 4)}, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}}
 	for _, c := range steps {
 		wantCode(t, r.applyOne(t, epoch, c), CodeUnavailable)
 	}
@@ -120,7 +120,7 @@ func TestARecoveredGroupWaitsForTheTable(t *testing.T) {
 		wantCode(t, r.applyOne(t, epoch, c), CodeOK)
 	}
 	r.floor = 9 // The group is recovered again.
-	wantCode(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 4)}), CodeUnavailable)
+	wantCode(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 4)}), CodeUnavailable)
 }
 
 // TestARemadeHomeReleasesLocks asks for a verdict from a home shard that was recreated empty. Whatever the home had
@@ -130,27 +130,27 @@ func TestARemadeHomeReleasesLocks(t *testing.T) {
 	r.assignShards(t, epoch, 0)
 	r.raiseToHighestLevel(t, epoch)
 	r.settle(t, rigGroup, 3, true)
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(movedShard, 7)}), VerdictAborted)
-	wantVerdict(t, r.applyOne(t, epoch, decideIn(7, part(movedShard, put("a", "1")))), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(movedShard, 7)}), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, newDecide(7, part(movedShard, put("a", "1")))), VerdictAborted)
 }
 
 // TestALostShardLeavesItsTransactions drops one of two shards that a transaction has locked. The part in the other
 // shard must keep waiting for the home's decision.
 func TestALostShardLeavesItsTransactions(t *testing.T) {
-	for lost := range shardmap.ShardID(2) {
+	for lostShard := range shardmap.ShardID(2) {
 		r := newRigAtHighestLevel(t, 2)
-		r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1")), part(1, put("b", "1"))))
-		r.applyOne(t, epoch, prepareIn(2, step(9, 2), part(lost, put("c", "1"))))
-		r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: lost, ID: 100, Generation: 2, Peer: otherGroup})
+		r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1")), part(1, put("b", "1"))))
+		r.applyOne(t, epoch, newPrepare(2, stepNumber(9, 2), part(lostShard, put("c", "1"))))
+		r.applyOne(t, epoch, &MoveEntry{Kind: MoveSettle, Shard: lostShard, ID: 100, Generation: 2, Peer: otherGroup})
 		r.restart(t)
-		remaining := 1 - lost
-		if r.machine.shards[lost].Locked() || !r.machine.shards[remaining].Locked() || len(r.machine.txns.intents) != 1 {
-			t.Fatalf("without shard %d there are %+v", lost, r.machine.txns.intents)
+		remainingShard := 1 - lostShard
+		if r.machine.shards[lostShard].Locked() || !r.machine.shards[remainingShard].Locked() || len(r.machine.txns.intents) != 1 {
+			t.Fatalf("after shard %d was dropped the intents are %+v, want one that locks only the other shard", lostShard, r.machine.txns.intents)
 		}
-		if a := r.applyOne(t, epoch, &Resolve{Number: step(1, 1), Verdict: VerdictCompared}); a.Verdict != VerdictCompared || len(a.Results) != 1 {
-			t.Fatalf("resolved as %s", show(a))
+		if a := r.applyOne(t, epoch, &Resolve{Number: stepNumber(1, 1), Verdict: VerdictCompared}); a.Verdict != VerdictCompared || len(a.Results) != 1 {
+			t.Fatalf("Resolve got %s, want the result of the remaining part", show(a))
 		}
-		r.wantValue(t, remaining, []string{"a", "b"}[remaining], "1")
+		r.wantValue(t, remainingShard, []string{"a", "b"}[remainingShard], "1")
 		r.expireAll(t, epoch+2*hour)
 	}
 }

@@ -16,25 +16,25 @@ import (
 func TestSlotsAgainstASet(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var set slotSet
-		used := make(map[slot]bool)
+		isUsed := make(map[slot]bool)
 		for range rapid.IntRange(1, 300).Draw(t, "steps") {
 			want := slot(0)
-			for used[want] {
+			for isUsed[want] {
 				want++
 			}
 			if got := set.lowestFree(); got != want {
-				t.Fatalf("lowest free is %d, want %d of %v", got, want, used)
+				t.Fatalf("the lowest free slot is %d, want %d; in use: %v", got, want, isUsed)
 			}
 			s := slot(rapid.IntRange(0, 200).Draw(t, "slot"))
 			if rapid.IntRange(0, 3).Draw(t, "lowest") > 0 {
 				s = want
 			}
-			if used[s] {
+			if isUsed[s] {
 				set.free(s)
-				delete(used, s)
+				delete(isUsed, s)
 			} else {
 				set.occupy(s)
-				used[s] = true
+				isUsed[s] = true
 			}
 		}
 	})
@@ -68,7 +68,7 @@ func TestAnswersTakeTheLowestFreeSlot(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("large", strings.Repeat("v", leftoverBytesMax))))
-	step := func(want string, seq, lowest uint64, key string) {
+	writeAndCheck := func(want string, seq, lowest uint64, key string) {
 		t.Helper()
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq, lowest, get(key))), CodeOK)
 		if got := r.slots(t); got != want {
@@ -76,17 +76,17 @@ func TestAnswersTakeTheLowestFreeSlot(t *testing.T) {
 		}
 		r.restart(t)
 	}
-	step("0:1", 1, 1, "k")
-	step("0:2", 2, 2, "k")
-	step("0:2 1:4", 4, 2, "large")
-	step("0:2 1:4 2:3", 3, 2, "k")
-	step("0:2 1:4 2:3 3:5", 5, 2, "large")
+	writeAndCheck("0:1", 1, 1, "k")
+	writeAndCheck("0:2", 2, 2, "k")
+	writeAndCheck("0:2 1:4", 4, 2, "large")
+	writeAndCheck("0:2 1:4 2:3", 3, 2, "k")
+	writeAndCheck("0:2 1:4 2:3 3:5", 5, 2, "large")
 	// Writes 2 and 3 are acknowledged, and 6 takes one of their slots.
-	step("0:6 1:4 2:3x 3:5", 6, 4, "k")
-	step("0:6 1:4 2:7 3:5", 7, 4, "k")
+	writeAndCheck("0:6 1:4 2:3x 3:5", 6, 4, "k")
+	writeAndCheck("0:6 1:4 2:7 3:5", 7, 4, "k")
 	// Writes 4 and 5 are acknowledged. One is overwritten, and the other deleted.
-	step("0:6 1:8 2:7", 8, 6, "k")
-	step("0:9 1:8x 2:7x", 9, 9, "k")
+	writeAndCheck("0:6 1:8 2:7", 8, 6, "k")
+	writeAndCheck("0:9 1:8x 2:7x", 9, 9, "k")
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 8, 1, get("k"))), CodeInvalid)
 }
 
@@ -107,8 +107,8 @@ func TestANumberedWriteIsTwoChanges(t *testing.T) {
 			entries = append(entries, e)
 		}
 		r.apply(t, entries...)
-		if want := 2 + 2*4*(n+1); n > 0 && r.changes != want {
-			t.Fatalf("%d entries of 4 writes made %d changes, want %d", n+1, r.changes, want)
+		if want := 2 + 2*4*(n+1); n > 0 && r.changeCount != want {
+			t.Fatalf("%d entries of 4 writes made %d changes, want %d", n+1, r.changeCount, want)
 		}
 	}
 	// The group's record is written only if its time changes. A large answer is overwritten
@@ -117,8 +117,8 @@ func TestANumberedWriteIsTwoChanges(t *testing.T) {
 	for range 3 {
 		seq++
 		r.applyOne(t, epoch+4, numbered(0, alice, seq, seq, get("large"), put("k", "v")))
-		if r.changes != 3 {
-			t.Fatalf("a write made %d changes", r.changes)
+		if r.changeCount != 3 {
+			t.Fatalf("a write made %d changes, want 3", r.changeCount)
 		}
 	}
 }
@@ -137,18 +137,18 @@ func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	}
 	want := r.digests(t)
 	if want[0].Answers != 4 || want[0].Writes != 7 {
-		t.Fatalf("digest %+v", want[0])
+		t.Fatalf("the digest is %+v, want 4 answers and 7 writes", want[0])
 	}
 	// Rearrange the store as another copy might have it: without leftovers, and with the answers in other slots.
 	b := r.replica.NewBatch()
 	slotKey := func(s slot) []byte { return answerLocation{shard: 0, inc: 1, id: alice, slot: s}.append(nil) }
-	for from, to := range map[slot]slot{3: 20, 4: 2, 0: 1} {
-		stored, ok, err := r.replica.Get(slotKey(from))
+	for oldSlot, newSlot := range map[slot]slot{3: 20, 4: 2, 0: 1} {
+		stored, ok, err := r.replica.Get(slotKey(oldSlot))
 		if err != nil || !ok {
-			t.Fatal(ok, err)
+			t.Fatalf("reading slot %d: found is %v, error %v", oldSlot, ok, err)
 		}
-		b.Delete(slotKey(from))
-		b.Set(slotKey(to), stored)
+		b.Delete(slotKey(oldSlot))
+		b.Set(slotKey(newSlot), stored)
 	}
 	r.index++
 	b.SetApplied(r.index, 1, raft.Membership{})
@@ -164,7 +164,7 @@ func TestTheDigestDoesNotSeeSlots(t *testing.T) {
 	}
 	for seq := uint64(4); seq <= 6; seq++ {
 		if a := r.applyOne(t, epoch, numbered(0, alice, seq, 1, put("k", "v"))); !a.Replayed {
-			t.Fatalf("write %d: %s", seq, show(a))
+			t.Fatalf("a retry of write %d got %s, want the recorded answer", seq, show(a))
 		}
 	}
 }
@@ -179,7 +179,7 @@ func TestTheWriteCountSurvives(t *testing.T) {
 		t.Helper()
 		r.restart(t)
 		if got := r.machine.shards[0].Writes; got != want || r.digests(t)[0].Writes != want {
-			t.Fatalf("the count is %d, by digest %d, and was %d", got, r.digests(t)[0].Writes, want)
+			t.Fatalf("after a restart the write count is %d, and %d in the digest, want %d", got, r.digests(t)[0].Writes, want)
 		}
 	}
 	check()
@@ -190,9 +190,9 @@ func TestTheWriteCountSurvives(t *testing.T) {
 	}
 	r.applyOne(t, epoch, numbered(0, alice, 4, 4, get("k"))) // This write deletes the large answers.
 	check()
-	r.applyOne(t, epoch+sessionLife.Milliseconds(), TimeOnly{})
+	r.applyOne(t, epoch+sessionLifetime.Milliseconds(), TimeOnly{})
 	if got := r.digests(t)[0]; got.Answers != 0 {
-		t.Fatalf("digest %+v", got)
+		t.Fatalf("the digest is %+v, want no answers after the session has ended", got)
 	}
 	check()
 }
@@ -219,14 +219,14 @@ func TestAnswersOfAnotherCopyDoNotCount(t *testing.T) {
 		t.Fatalf("the digest was %+v, and is %+v", want[0], got[0])
 	}
 	if got := r.writes(t); got[0] != 1 || r.machine.sessionTotals.sessions != 1 {
-		t.Fatalf("%d writes, %d sessions", got[0], r.machine.sessionTotals.sessions)
+		t.Fatalf("the shard has %d writes and the group %d sessions, want 1 of each", got[0], r.machine.sessionTotals.sessions)
 	}
 	if a := r.applyOne(t, epoch, numbered(0, alice, 1, 1, put("k", "v"))); !a.Replayed || r.machine.shards[0].Writes != 1 {
-		t.Fatalf("%d writes, answered %s", r.machine.shards[0].Writes, show(a))
+		t.Fatalf("after a retry the shard has %d writes and the answer is %s, want 1 write and the recorded answer", r.machine.shards[0].Writes, show(a))
 	}
 }
 
-// TestAnAnswerInTwoSlotsIsDamage checks that Restored rejects a state with the same answer in two slots. The machine
+// TestAnAnswerInTwoSlotsIsDamage checks that Reload rejects a state with the same answer in two slots. The machine
 // never writes such a state.
 func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 	r := newRig(t)
@@ -242,7 +242,7 @@ func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := New(rigGroup).Restored(r.replica); !errors.Is(err, errMalformed) {
-		t.Fatalf("restored: %v", err)
+		t.Fatalf("reloading the machine returned %v, want errMalformed", err)
 	}
 }
 
@@ -269,11 +269,11 @@ func TestManyOpenAnswers(t *testing.T) {
 				seq++
 				// Add the higher number first.
 				if rapid.Bool().Draw(t, "back") && seq-1 >= s.lowest {
-					table.add(s, anAnswer(seq, s))
+					table.add(s, newKeptAnswer(seq, s))
 					want = append(want, seq)
 				}
 			}
-			table.add(s, anAnswer(number, s))
+			table.add(s, newKeptAnswer(number, s))
 			want = append(want, number)
 			slices.Sort(want)
 			var got []uint64
@@ -281,12 +281,12 @@ func TestManyOpenAnswers(t *testing.T) {
 				got = append(got, k.seq)
 			}
 			if !slices.Equal(got, want) || table.totals.answers != len(want) || s.bytes != 10*len(want) {
-				t.Fatalf("answers %v, counted %d of %d bytes; want %v", got, table.totals.answers, s.bytes, want)
+				t.Fatalf("the queue has %v, counted as %d answers and %d bytes; want %v, with 10 bytes each", got, table.totals.answers, s.bytes, want)
 			}
 		}
 	})
 }
 
-func anAnswer(seq uint64, s *sessionState) keptAnswer {
+func newKeptAnswer(seq uint64, s *sessionState) keptAnswer {
 	return keptAnswer{seq: seq, size: 10, slot: s.slots.lowestFree()}
 }

@@ -49,12 +49,12 @@ func (s *spec) apply(stamp int64, commands []Command) (answers []*Answer) {
 	if s.level >= 2 {
 		s.moment = max(s.moment, s.time)
 	}
-	ahead := s.level >= 2 && s.time > stamp+1000
-	if ahead {
+	isAhead := s.level >= 2 && s.time > stamp+1000
+	if isAhead {
 		s.time = (s.time + expiryStep - 1) / expiryStep * expiryStep
 	}
 	s.expire()
-	if ahead {
+	if isAhead {
 		s.time = stamp
 	}
 	for _, c := range commands {
@@ -73,16 +73,16 @@ func (s *spec) expire() {
 }
 
 func (sh *specShard) expire(cutoff int64, locks map[string]bool) {
-	var due []string
+	var expiredKeys []string
 	for key, r := range sh.keys {
 		if r.Expires != 0 && r.Expires <= cutoff && !locks[key] {
-			due = append(due, key)
+			expiredKeys = append(expiredKeys, key)
 		}
 	}
-	slices.SortFunc(due, func(a, b string) int {
+	slices.SortFunc(expiredKeys, func(a, b string) int {
 		return cmp.Or(cmp.Compare(sh.keys[a].Expires, sh.keys[b].Expires), cmp.Compare(a, b))
 	})
-	for _, key := range due {
+	for _, key := range expiredKeys {
 		sh.remove([]byte(key), EventExpired)
 	}
 }
@@ -130,7 +130,7 @@ func (s *spec) endSessions(time int64) {
 			if id.Birth+3_600_000 > time {
 				break // All remaining sessions are younger.
 			}
-			if s.prepared(shard, id) {
+			if s.hasIntent(shard, id) {
 				continue
 			}
 			delete(sh.sessions, id)
@@ -175,17 +175,17 @@ func (s *spec) write(w *Write) *Answer {
 	if refusal != nil {
 		return refusal
 	}
-	if s.touchesLock(TxnPart{Shard: w.Shard, Compares: w.Compares, Ops: w.Ops, Otherwise: w.Otherwise}) && !sh.answered(w.Session) {
+	if s.touchesLock(TxnPart{Shard: w.Shard, Compares: w.Compares, Ops: w.Ops, Otherwise: w.Otherwise}) && !sh.wasAnswered(w.Session) {
 		return &Answer{Refused: CodeBusy, Locked: true}
 	}
 	for _, o := range slices.Concat(w.Ops, w.Otherwise) {
-		if s.level >= 2 && s.time > s.stamp+1000 && o.ExpireAt > s.stamp && o.ExpireAt <= s.time && !sh.answered(w.Session) {
+		if s.level >= 2 && s.time > s.stamp+1000 && o.ExpireAt > s.stamp && o.ExpireAt <= s.time && !sh.wasAnswered(w.Session) {
 			// This entry has raised the level, and only the next one sets the time back.
 			return Refuse(CodeBusy, "")
 		}
 	}
 	if w.Session.Seq == 0 {
-		return s.branch(sh, w)
+		return s.runBranch(sh, w)
 	}
 	session, recorded, refusal := s.session(sh, w.Session.ID, w.Session.Seq)
 	switch {
@@ -198,7 +198,7 @@ func (s *spec) write(w *Write) *Answer {
 		replay.Replayed = true
 		return &replay
 	}
-	a := s.branch(sh, w)
+	a := s.runBranch(sh, w)
 	session.lowest = max(session.lowest, min(w.Session.Lowest, w.Session.Seq))
 	session.answers[w.Session.Seq] = a
 	return a
@@ -237,7 +237,7 @@ func (s *spec) lookup(sh *specShard, key []byte) (Record, bool) {
 	return r, true
 }
 
-func (s *spec) branch(sh *specShard, w *Write) *Answer {
+func (s *spec) runBranch(sh *specShard, w *Write) *Answer {
 	ops := w.Ops
 	compared := s.compare(sh, w.Compares)
 	if !compared {
@@ -268,14 +268,14 @@ func (s *spec) compare(sh *specShard, compares []Compare) bool {
 		case compareValue:
 			holds = exists && string(r.Value) == string(c.Value)
 		case compareContent:
-			holds = exists && bytes.Equal(r.content(), c.Value)
+			holds = exists && bytes.Equal(r.contentDigest(), c.Value)
 		}
 		compared = compared && holds
 	}
 	return compared
 }
 
-// write gives the key its next version.
+// write stores a string, and returns its new version.
 func (sh *specShard) write(key, value []byte, expires int64) uint64 {
 	return sh.store(key, Record{Value: value, Expires: expires})
 }
@@ -361,7 +361,7 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 		return s.scan(sh, o.Span)
 	default:
 		for key := range sh.keys {
-			if o.Span.has(key) {
+			if o.Span.containsKey(key) {
 				delete(sh.keys, key)
 			}
 		}
@@ -425,14 +425,14 @@ func (s *spec) incr(sh *specShard, o *Op, r Record, exists bool) Result {
 	return Result{Existed: exists, Number: sum, Expires: r.Expires, Version: sh.write(o.Key, []byte(fmt.Sprint(sum)), r.Expires)}
 }
 
-func (s Span) has(key string) bool {
+func (s Span) containsKey(key string) bool {
 	return key >= string(s.Start) && (len(s.End) == 0 || key < string(s.End)) && strings.HasPrefix(key, string(s.Prefix))
 }
 
 func (s *spec) scan(sh *specShard, span Span) (res Result) {
 	var keys []string
 	for key := range sh.keys {
-		if _, exists := s.lookup(sh, []byte(key)); exists && span.has(key) {
+		if _, exists := s.lookup(sh, []byte(key)); exists && span.containsKey(key) {
 			keys = append(keys, key)
 		}
 	}

@@ -48,7 +48,7 @@ func (s *spec) touchesLock(p TxnPart) bool {
 		}
 		for _, o := range slices.Concat(p.Ops, p.Otherwise) {
 			hasSpan := o.Kind == OpScan || o.Kind == OpClear
-			if !hasSpan && string(o.Key) == key || hasSpan && o.Span.has(key) {
+			if !hasSpan && string(o.Key) == key || hasSpan && o.Span.containsKey(key) {
 				return true
 			}
 		}
@@ -56,8 +56,8 @@ func (s *spec) touchesLock(p TxnPart) bool {
 	return false
 }
 
-// prepared reports whether the shard has an intent whose number belongs to the session.
-func (s *spec) prepared(shard shardmap.ShardID, id SessionID) bool {
+// hasIntent reports whether the shard has an intent whose number belongs to the session.
+func (s *spec) hasIntent(shard shardmap.ShardID, id SessionID) bool {
 	for n := range s.intents {
 		if n.Shard == shard && n.ID == id {
 			return true
@@ -66,9 +66,9 @@ func (s *spec) prepared(shard shardmap.ShardID, id SessionID) bool {
 	return false
 }
 
-func (sh *specShard) answered(n Session) bool {
-	session := sh.sessions[n.ID]
-	return session != nil && n.Seq != 0 && (n.Seq < session.lowest || session.answers[n.Seq] != nil)
+func (sh *specShard) wasAnswered(write Session) bool {
+	session := sh.sessions[write.ID]
+	return session != nil && write.Seq != 0 && (write.Seq < session.lowest || session.answers[write.Seq] != nil)
 }
 
 func (s *spec) txn(c Command) *Answer {
@@ -90,7 +90,7 @@ func (s *spec) txn(c Command) *Answer {
 		return s.resolve(c)
 	case *AskVerdict:
 		s.moment = max(s.moment, c.Moment)
-		return s.verdict(c.Home)
+		return s.askVerdict(c.Home)
 	case *Forget:
 		for _, home := range c.Homes {
 			delete(s.decisions, home)
@@ -99,13 +99,13 @@ func (s *spec) txn(c Command) *Answer {
 	return new(Answer)
 }
 
-// step returns the session of a new transaction step, or the answer if the step is refused or repeated.
-func (s *spec) step(number TxnNumber, parts []TxnPart) (*specSession, *Answer) {
+// beginStep returns the session of a new transaction step, or the answer if the step is refused or repeated.
+func (s *spec) beginStep(number TxnNumber, parts []TxnPart) (*specSession, *Answer) {
 	answerShard, refusal := s.shard(number.Shard)
 	if refusal != nil {
 		return nil, refusal
 	}
-	if !answerShard.answered(Session{ID: number.ID, Seq: number.Seq}) {
+	if !answerShard.wasAnswered(Session{ID: number.ID, Seq: number.Seq}) {
 		for _, p := range parts {
 			for _, o := range slices.Concat(p.Ops, p.Otherwise) {
 				if o.Kind == OpScan || o.Kind == OpClear {
@@ -158,15 +158,15 @@ func (s *spec) prepare(c *Prepare) *Answer {
 	if intent := s.intents[number]; intent != nil {
 		return &Answer{Verdict: intent.verdict}
 	}
-	if _, a := s.step(number, c.Parts); a != nil {
+	if _, a := s.beginStep(number, c.Parts); a != nil {
 		return a
 	}
 	compared := true
 	// Remove expired keys before locking them, so that no client sees them again.
 	for _, p := range c.Parts {
 		sh := s.shards[p.Shard]
-		for _, key := range p.names() {
-			if r, stored := sh.keys[key]; stored && r.Expires != 0 && r.Expires <= s.time {
+		for _, key := range p.keys() {
+			if r, isStored := sh.keys[key]; isStored && r.Expires != 0 && r.Expires <= s.time {
 				sh.remove([]byte(key), EventExpired)
 			}
 		}
@@ -178,15 +178,15 @@ func (s *spec) prepare(c *Prepare) *Answer {
 	return &Answer{Verdict: specVerdict(compared)}
 }
 
-// recorded returns the answer that an ordinary write with the same number would get.
-func (a *Answer) recorded() *Answer {
-	kept := *a
-	kept.Verdict = VerdictNone
-	return &kept
+// asRecorded returns the answer that an ordinary write with the same number would get.
+func (a *Answer) asRecorded() *Answer {
+	answer := *a
+	answer.Verdict = VerdictNone
+	return &answer
 }
 
-// names returns the keys of a part in the order of their appearance.
-func (p *TxnPart) names() (keys []string) {
+// keys returns the keys of a part in the order of their appearance.
+func (p *TxnPart) keys() (keys []string) {
 	for _, c := range p.Compares {
 		keys = append(keys, string(c.Key))
 	}
@@ -198,7 +198,7 @@ func (p *TxnPart) names() (keys []string) {
 
 func (s *spec) decide(c *Decide) *Answer {
 	number := TxnNumber{Shard: c.Shard, ID: c.Session.ID, Seq: c.Session.Seq}
-	session, a := s.step(number, c.Parts)
+	session, a := s.beginStep(number, c.Parts)
 	if a != nil {
 		return a
 	}
@@ -208,7 +208,7 @@ func (s *spec) decide(c *Decide) *Answer {
 	}
 	a = s.runParts(c.Parts, compared)
 	session.lowest = max(session.lowest, min(c.Session.Lowest, number.Seq))
-	session.answers[number.Seq] = a.recorded()
+	session.answers[number.Seq] = a.asRecorded()
 	if len(c.Participants) > 0 {
 		s.decisions[number] = a.Verdict
 	}
@@ -244,9 +244,9 @@ func (s *spec) resolve(c *Resolve) *Answer {
 	}
 	delete(s.intents, c.Number)
 	session := s.shards[c.Number.Shard].sessions[c.Number.ID]
-	if !s.shards[c.Number.Shard].answered(intent.prepare.Session) {
+	if !s.shards[c.Number.Shard].wasAnswered(intent.prepare.Session) {
 		session.lowest = max(session.lowest, min(intent.prepare.Session.Lowest, c.Number.Seq))
-		session.answers[c.Number.Seq] = a.recorded()
+		session.answers[c.Number.Seq] = a.asRecorded()
 	}
 	return &Answer{Compared: a.Compared, Verdict: a.Verdict, Results: a.Results}
 }
@@ -259,11 +259,11 @@ func (s *spec) resolveWithoutIntent(c *Resolve) *Answer {
 	if session := sh.sessions[c.Number.ID]; c.Verdict != VerdictAborted && (session == nil || c.Number.Seq < session.lowest || session.answers[c.Number.Seq] == nil) {
 		return new(Answer)
 	}
-	return s.close(sh, c.Number)
+	return s.closeNumber(sh, c.Number)
 }
 
-// close returns the outcome of a number. If the number is unused, it closes the number.
-func (s *spec) close(sh *specShard, number TxnNumber) *Answer {
+// closeNumber returns the outcome of a number. If the number is unused, it closes the number.
+func (s *spec) closeNumber(sh *specShard, number TxnNumber) *Answer {
 	session := sh.sessions[number.ID]
 	if session == nil && number.ID.Birth < sh.endedBefore {
 		return &Answer{Verdict: VerdictAborted}
@@ -283,7 +283,7 @@ func (s *spec) close(sh *specShard, number TxnNumber) *Answer {
 	return &Answer{Verdict: VerdictAborted}
 }
 
-func (s *spec) verdict(home TxnNumber) *Answer {
+func (s *spec) askVerdict(home TxnNumber) *Answer {
 	sh, refusal := s.shard(home.Shard)
 	if refusal != nil {
 		return refusal
@@ -291,6 +291,6 @@ func (s *spec) verdict(home TxnNumber) *Answer {
 	if v := s.decisions[home]; v != VerdictNone {
 		return &Answer{Verdict: v}
 	}
-	a := s.close(sh, home)
+	a := s.closeNumber(sh, home)
 	return &Answer{Verdict: a.Verdict}
 }

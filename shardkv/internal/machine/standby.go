@@ -22,8 +22,9 @@ type Standby struct {
 
 // StandbyReport is a change of Standby; see flotillav1.StandbyReport. Reports may arrive twice, and in any order.
 type StandbyReport struct {
-	Source       string
-	Cut          int64
+	Source string
+	Cut    int64
+	// WrittenRound means that all shards that were cleared in this round or before are complete again.
 	WrittenRound uint64
 	Finish       bool
 }

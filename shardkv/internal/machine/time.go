@@ -25,31 +25,31 @@ func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	m.clock = m.state.Closed.Limit(e.Stamp)
 	m.state.Time = max(m.state.Time, m.clock)
 	m.raiseMoment(max(m.state.Time, m.stamp))
-	ahead := m.ahead()
-	if ahead {
+	isAhead := m.isTimeAhead()
+	if isAhead {
 		// removeExpired rounds the time down, and would otherwise miss some expired keys.
 		m.state.Time = roundUpToStep(m.state.Time)
 	}
 	if err := m.removeExpired(b, expiryQuota(e.Commands)); err != nil {
 		return err
 	}
-	if ahead && m.nextExpiry > m.state.Time {
+	if isAhead && m.nextExpiry > m.state.Time {
 		m.state.Time = m.clock
 	}
 	return m.runCleanups(b)
 }
 
-// ahead reports whether the group's time has to step back to the stamp of the current entry.
-func (m *Machine) ahead() bool { return Ahead(m.state.Level, m.state.Time, m.clock) }
+// isTimeAhead reports whether the group's time has to step back to the stamp of the current entry.
+func (m *Machine) isTimeAhead() bool { return Ahead(m.state.Level, m.state.Time, m.clock) }
 
 // Ahead reports whether an entry with this stamp requires the group's time to step back.
 func Ahead(level uint32, time, stamp int64) bool {
 	return time-stepBackMin.Milliseconds() > stamp && level >= protocol.Level2
 }
 
-// refuseAhead returns the answer to a command that would lose keys if it ran before the group's time has stepped back.
-// The command must be retried. Each attempt removes more of the expired keys that delay the step.
-func refuseAhead() *Answer {
+// refuseTimeAhead returns the answer to a command that would lose keys if it ran before the group's time has stepped
+// back. The command must be retried. Each attempt removes more of the expired keys that delay the step.
+func refuseTimeAhead() *Answer {
 	return Refuse(CodeBusy, "the clocks of the group were ahead, and it still removes keys that expired then")
 }
 
@@ -61,9 +61,9 @@ func roundUpToStep(time int64) int64 {
 	return time
 }
 
-// expiresAhead reports whether an operation sets an expiry between the real clock and the group's time, which is ahead
-// of it. Such a key would expire too early.
-func (m *Machine) expiresAhead(branches ...[]Op) bool {
+// wouldExpireEarly reports whether an operation sets an expiry between the real clock and the group's time, which is
+// ahead of it. Such a key would expire too early.
+func (m *Machine) wouldExpireEarly(branches ...[]Op) bool {
 	for _, ops := range branches {
 		for i := range ops {
 			if expires := ops[i].ExpireAt; expires > m.clock && expires <= m.state.Time {

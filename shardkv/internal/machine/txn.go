@@ -130,17 +130,17 @@ func (m *Machine) raiseMoment(moment int64) {
 // earlier attempt.
 func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, parts []TxnPart, programs []ProgramAnswer) (partsRun, *Answer, error) {
 	p := partsRun{m: m, b: b, parts: parts}
-	answerShard, refusal := m.serving(step.Shard)
+	answerShard, refusal := m.servedShard(step.Shard)
 	if refusal != nil {
 		return p, refusal, nil
 	}
-	p.number = number{shard: answerShard, id: step.ID, seq: step.Seq, lowest: min(lowest, step.Seq)}
-	if answerShard.sessions.answered(Session{ID: step.ID, Seq: step.Seq}) {
+	p.number = writeNumber{shard: answerShard, id: step.ID, seq: step.Seq, lowest: min(lowest, step.Seq)}
+	if answerShard.sessions.wasAnswered(Session{ID: step.ID, Seq: step.Seq}) {
 		// A retry gets its recorded answer even if the step's other shards have moved.
-		_, a, err := m.open(b, p.number)
+		_, a, err := m.openSession(b, p.number)
 		return p, withVerdict(a), err
 	}
-	if problem := invalidParts(step, parts, programs); problem != "" {
+	if problem := validateParts(step, parts, programs); problem != "" {
 		return p, Refuse(CodeInvalid, problem), nil
 	}
 	refusal = p.findShards()
@@ -151,15 +151,15 @@ func (m *Machine) beginStep(b *statestore.Batch, step TxnNumber, lowest uint64, 
 		if sh.touchesLockedKey(parts[i].Compares, parts[i].Ops, parts[i].Otherwise) {
 			return p, refuseLocked(sh), nil
 		}
-		if m.ahead() && m.expiresAhead(parts[i].Ops, parts[i].Otherwise) {
-			return p, refuseAhead(), nil
+		if m.isTimeAhead() && m.wouldExpireEarly(parts[i].Ops, parts[i].Otherwise) {
+			return p, refuseTimeAhead(), nil
 		}
 	}
 	return p, nil, nil
 }
 
-// invalidParts returns an error message if the parts are not valid for a step, and "" otherwise.
-func invalidParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
+// validateParts returns an error message if the parts are not valid for a step, and "" otherwise.
+func validateParts(step TxnNumber, parts []TxnPart, programs []ProgramAnswer) string {
 	if step.Seq == 0 || len(parts) == 0 || parts[len(parts)-1].Shard != step.Shard {
 		return "a step of a transaction needs a number in the last of its shards"
 	}
@@ -217,18 +217,18 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 	if overLimit != "" || err != nil {
 		return Refuse(CodeInvalid, overLimit), err
 	}
-	s, a, err := m.open(b, p.number)
+	s, a, err := m.openSession(b, p.number)
 	if s == nil {
 		return a, err
 	}
 	for i, sh := range p.shards {
-		if err := m.removeNamedExpired(b, sh, &c.Parts[i]); err != nil {
+		if err := m.removeExpiredOfPart(b, sh, &c.Parts[i]); err != nil {
 			return nil, err
 		}
 	}
 	s.pins++
 	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
-	m.storeIntent(b, intent, c.encoded)
+	m.storeIntent(b, intent, c.encodedParts)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
 	a.ResultBytes = intent.ResultBytes
@@ -269,7 +269,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	if len(c.Participants) > 0 && (len(m.txns.decisions) >= decisionsMax || m.txns.decisionBytes >= decisionBytesMax) {
 		return Refuse(CodeBusy, "too many transactions of the group have not reached other groups yet"), nil
 	}
-	s, a, err := m.open(b, p.number)
+	s, a, err := m.openSession(b, p.number)
 	if s == nil {
 		return a, err
 	}
@@ -280,10 +280,10 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	// Pin the session, so that opening the sessions of the programs cannot evict it.
 	s.pins++
 	defer func() {
-		closeUnused([]number{p.number}, []*sessionState{s})
+		releaseSessions([]writeNumber{p.number}, []*sessionState{s})
 		m.noteEnd(p.number.shard)
 	}()
-	numbers, opened, refusal, openErr := m.openPrograms(b, c.Programs, verdict, p.number)
+	numbers, programSessions, refusal, openErr := m.openPrograms(b, c.Programs, verdict, p.number)
 	switch {
 	case refusal == nil:
 	case refusal.Refused == CodeBusy && !refusal.Split && openErr == nil:
@@ -301,16 +301,16 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	}
 	if overLimit != "" {
 		// Close the sequence number, so that a retry of the refused step cannot take effect.
-		closeUnused(numbers, opened)
+		releaseSessions(numbers, programSessions)
 		a := Refuse(CodeInvalid, overLimit)
 		a.Verdict = VerdictAborted
-		return a, m.record(b, s, p.number, closedAnswer(overLimit))
+		return a, m.recordAnswer(b, s, p.number, closedAnswer(overLimit))
 	}
 	a, err = p.run(verdict, m.state.Time)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.recordAll(b, c.Programs, numbers, opened); err != nil {
+	if err := m.recordAll(b, c.Programs, numbers, programSessions); err != nil {
 		return nil, err
 	}
 	if len(c.Participants) > 0 {
@@ -318,7 +318,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 		m.storeDecision(b, decision)
 		m.txns.changes.Decided = append(m.txns.changes.Decided, decision)
 	}
-	return a, m.record(b, s, p.number, a)
+	return a, m.recordAnswer(b, s, p.number, a)
 }
 
 // resolve commits or aborts an intent. The answer is recorded under the number of the Prepare. If an abort overtakes
@@ -362,16 +362,16 @@ func (m *Machine) recordResolved(b *statestore.Batch, intent *Intent, a *Answer)
 	s := answerShard.sessions.get(intent.Number.ID)
 	answerShard.sessions.unpin(intent.Number.ID, s)
 	m.noteEnd(answerShard)
-	if answerShard.sessions.answered(Session{ID: intent.Number.ID, Seq: intent.Number.Seq}) {
+	if answerShard.sessions.wasAnswered(Session{ID: intent.Number.ID, Seq: intent.Number.Seq}) {
 		return nil
 	}
-	return m.record(b, s, number{shard: answerShard, id: intent.Number.ID, seq: intent.Number.Seq, lowest: intent.lowest}, a)
+	return m.recordAnswer(b, s, writeNumber{shard: answerShard, id: intent.Number.ID, seq: intent.Number.Seq, lowest: intent.lowest}, a)
 }
 
 // resolveWithoutIntent handles a Resolve that is a duplicate, or that has overtaken its Prepare. The verdict in the
 // answer is VerdictNone if the outcome is no longer known.
 func (m *Machine) resolveWithoutIntent(b *statestore.Batch, c *Resolve) (*Answer, error) {
-	answerShard, refusal := m.serving(c.Number.Shard)
+	answerShard, refusal := m.servedShard(c.Number.Shard)
 	if refusal != nil {
 		return refusal, nil
 	}
@@ -391,8 +391,8 @@ func (m *Machine) resolveWithoutIntent(b *statestore.Batch, c *Resolve) (*Answer
 // closeStep returns the verdict that is recorded under a number. If there is none, it closes the
 // number, and the verdict is that the transaction is aborted.
 func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, step TxnNumber) (*Answer, error) {
-	n := number{shard: sh, id: step.ID, seq: step.Seq}
-	s, a, err := m.open(b, n)
+	n := writeNumber{shard: sh, id: step.ID, seq: step.Seq}
+	s, a, err := m.openSession(b, n)
 	switch {
 	case err != nil:
 		return nil, err
@@ -408,7 +408,7 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, step TxnNumber) (*An
 		return &Answer{Verdict: VerdictAborted}, nil
 	case a.Refused == CodeSessionExpired:
 		// The session's birth is too far in the future for this group, but other groups may have accepted it.
-		s, err = m.openNew(b, sh, step.ID)
+		s, err = m.openNewSession(b, sh, step.ID)
 		if err != nil {
 			return nil, err
 		}
@@ -417,20 +417,20 @@ func (m *Machine) closeStep(b *statestore.Batch, sh *Shard, step TxnNumber) (*An
 		// session may exceed its limit to close it.
 		s = sh.sessions.get(step.ID)
 		if s == nil {
-			// The shard does not know the session. Make sure that it never accepts it.
-			m.endedThrough(sh, step.ID.Birth)
+			// The shard does not know the session. Make sure that the shard never accepts this session.
+			m.markEndedThrough(sh, step.ID.Birth)
 			return &Answer{Verdict: VerdictAborted}, nil
 		}
 		if len(s.answers()) >= 2*sessionAnswersMax {
 			return a, nil
 		}
 	}
-	return &Answer{Verdict: VerdictAborted}, m.record(b, s, n, closedAnswer(abortedMessage))
+	return &Answer{Verdict: VerdictAborted}, m.recordAnswer(b, s, n, closedAnswer(abortedMessage))
 }
 
 // askVerdict returns the home group's decision. If there is none yet, it aborts the transaction permanently.
 func (m *Machine) askVerdict(b *statestore.Batch, home TxnNumber) (*Answer, error) {
-	sh, refusal := m.serving(home.Shard)
+	sh, refusal := m.servedShard(home.Shard)
 	if refusal != nil {
 		return refusal, nil
 	}

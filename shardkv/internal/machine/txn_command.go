@@ -61,8 +61,8 @@ type Prepare struct {
 	// Parts is sorted by shard.
 	Parts []TxnPart
 
-	// encoded is the encoding of Parts. It is set only in a decoded command.
-	encoded []byte
+	// encodedParts is the encoding of Parts. It is set only in a decoded command.
+	encodedParts []byte
 }
 
 // Decide carries out the home's parts and decides the transaction.
@@ -158,7 +158,7 @@ func encodeTxnParts(e *encoder, parts []TxnPart) {
 
 func decodeTxnParts(d *decoder) (parts []TxnPart) {
 	n := d.count()
-	parts = slices.Grow(parts, min(n, len(d.b)/opBytesLikely+1))
+	parts = slices.Grow(parts, min(n, len(d.b)/opBytesEstimate+1))
 	var compares []Compare
 	var ops []Op
 	for i := range n {
@@ -167,16 +167,16 @@ func decodeTxnParts(d *decoder) (parts []TxnPart) {
 		}
 		p := TxnPart{Shard: shardmap.ShardID(d.uint())}
 		p.Compares, p.Ops, p.Otherwise = decodeBranches(d, compares, ops, nil)
-		p.Compares, compares = carve(p.Compares, n-i-1)
-		p.Ops, ops = carve(p.Ops, n-i-1)
+		p.Compares, compares = splitSpare(p.Compares, n-i-1)
+		p.Ops, ops = splitSpare(p.Ops, n-i-1)
 		parts = append(parts, p)
 	}
 	return parts
 }
 
-// carve splits s into its elements and its spare capacity, so that many short lists can share one allocation. If there
-// is no spare capacity, it allocates more. remaining is the expected number of elements still to come.
-func carve[T any](s []T, remaining int) (used, spare []T) {
+// splitSpare splits s into its elements and its spare capacity, so that many short lists can share one allocation. If
+// there is no spare capacity, it allocates more. remaining is the expected number of elements still to come.
+func splitSpare[T any](s []T, remaining int) (used, spare []T) {
 	if len(s) == 0 {
 		return nil, s
 	}
@@ -206,12 +206,12 @@ func (c *Prepare) encode(e *encoder) {
 
 // decodePrepare returns a command that does not share memory with the log, because the intent retains its parts.
 func decodePrepare(d *decoder) *Prepare {
-	if !d.owned {
+	if !d.ownsInput {
 		d.b = bytes.Clone(d.b)
 	}
 	c := &Prepare{Shard: shardmap.ShardID(d.uint()), Session: decodeSession(d), Home: decodeTxnNumber(d), Moment: d.int()}
 	// The parts are the last field of the command.
-	c.encoded = d.b
+	c.encodedParts = d.b
 	c.Parts = decodeTxnParts(d)
 	return c
 }

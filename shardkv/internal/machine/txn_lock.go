@@ -97,7 +97,7 @@ func (m *Machine) trackIntent(intent *Intent, restored bool) {
 			sh.locks = make(map[string]bool)
 		}
 		if len(sh.locks) == 0 {
-			m.locksChanged = append(m.locksChanged, sh)
+			m.lockChangeShards = append(m.lockChangeShards, sh)
 		}
 		intent.Parts[i].EachKey(func(key []byte) { sh.locks[string(key)] = restored })
 	}
@@ -123,13 +123,13 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 	sh := m.shards[p.Shard]
 	v := m.viewOf(b, sh)
 	p.EachKey(func(key []byte) {
-		unindexed, isLocked := sh.locks[string(key)]
+		needsIndexEntry, isLocked := sh.locks[string(key)]
 		if !isLocked {
 			return
 		}
 		delete(sh.locks, string(key))
 		b.Delete(m.lockKey(sh, key))
-		if !unindexed {
+		if !needsIndexEntry {
 			return
 		}
 		r, _, err := v.get(key)
@@ -143,14 +143,14 @@ func (m *Machine) unlockPart(b *statestore.Batch, p *TxnPart) (lastErr error) {
 	})
 	m.noteDue(sh)
 	if len(sh.locks) == 0 {
-		m.locksChanged = append(m.locksChanged, sh)
+		m.lockChangeShards = append(m.lockChangeShards, sh)
 	}
 	return lastErr
 }
 
-// removeNamedExpired removes the keys of a part that have expired. Readers may have found them
+// removeExpiredOfPart removes the keys of a part that have expired. Readers may have found them
 // absent. So they must not reappear if the group's time steps back while they are locked.
-func (m *Machine) removeNamedExpired(b *statestore.Batch, sh *Shard, p *TxnPart) (lastErr error) {
+func (m *Machine) removeExpiredOfPart(b *statestore.Batch, sh *Shard, p *TxnPart) (lastErr error) {
 	if sh.nextExpiry > m.state.Time {
 		return nil
 	}
@@ -202,7 +202,7 @@ func (m *Machine) dropLocks(b *statestore.Batch, sh *Shard) error {
 // LockedKey returns a key of the query that is locked in the view, if there is one. The stored value of such a key may
 // be older than an acknowledged write, so the query must be retried when the key is unlocked.
 func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (key []byte, locked bool, err error) {
-	stopsAt := func(name []byte) bool {
+	isLockedOrFailed := func(name []byte) bool {
 		if !locked && err == nil {
 			_, locked, err = view.Get(appendLockKey(nil, shard, inc, name))
 			if locked {
@@ -212,19 +212,19 @@ func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Inc
 		return locked || err != nil
 	}
 	for i := range q.Compares {
-		if stopsAt(q.Compares[i].Key) {
+		if isLockedOrFailed(q.Compares[i].Key) {
 			return key, locked, err
 		}
 	}
 	for _, ops := range [...][]Op{q.Ops, q.Otherwise} {
 		for i := range ops {
 			if !ops[i].HasSpan() {
-				if stopsAt(ops[i].Key) {
+				if isLockedOrFailed(ops[i].Key) {
 					return key, locked, err
 				}
 				continue
 			}
-			key, locked, err = lockedIn(view, shard, inc, &ops[i].Span)
+			key, locked, err = findLockedKey(view, shard, inc, &ops[i].Span)
 			if locked || err != nil {
 				return key, locked, err
 			}
@@ -233,8 +233,8 @@ func (q *Query) LockedKey(view *statestore.View, shard shardmap.ShardID, inc Inc
 	return nil, false, err
 }
 
-// lockedIn finds a locked key in a span.
-func lockedIn(view *statestore.View, shard shardmap.ShardID, inc Incarnation, s *Span) (key []byte, locked bool, err error) {
+// findLockedKey finds a locked key in a span.
+func findLockedKey(view *statestore.View, shard shardmap.ShardID, inc Incarnation, s *Span) (key []byte, locked bool, err error) {
 	lo := appendSpace(nil, kindLock, shard, inc)
 	it := view.NewIter(lo, successor(lo))
 	for ok := it.First(); ok && !locked; ok = it.Next() {

@@ -26,11 +26,11 @@ func splitTxnKey(b []byte) (n TxnNumber, ok bool) {
 		return TxnNumber{}, false
 	}
 	rest := b[kindBytes+shardBytes:]
-	return TxnNumber{Shard: shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:])), ID: sessionOf(rest), Seq: binary.BigEndian.Uint64(rest[sessionIDBytes:])}, true
+	return TxnNumber{Shard: shardmap.ShardID(binary.BigEndian.Uint32(b[kindBytes:])), ID: parseSessionID(rest), Seq: binary.BigEndian.Uint64(rest[sessionIDBytes:])}, true
 }
 
-func appendLockKey(to []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
-	return append(appendSpace(to, kindLock, shard, inc), key...)
+func appendLockKey(buf []byte, shard shardmap.ShardID, inc Incarnation, key []byte) []byte {
+	return append(appendSpace(buf, kindLock, shard, inc), key...)
 }
 
 // lockKey returns the store key of the lock marker for key. The result is valid until the next call.
@@ -146,7 +146,7 @@ func eachDecision(view *statestore.View, lo, hi []byte, visit func(*Decision)) e
 func (m *Machine) restoreTxns(view *statestore.View) error {
 	m.txns.reset()
 	// The Update after a restore reports all shards anyway.
-	defer func() { m.locksChanged = nil }()
+	defer func() { m.lockChangeShards = nil }()
 	err := eachDecision(view, []byte{kindDecision}, []byte{kindDecision + 1}, m.txns.addDecision)
 	if err != nil {
 		return err

@@ -19,9 +19,9 @@ func wantVerdict(t *testing.T, a *Answer, v Verdict) {
 	}
 }
 
-// decideIn returns a Decide with one participant. The step's sequence number is recorded in the last part's shard.
-func decideIn(seq uint64, parts ...TxnPart) *Decide {
-	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{step(8, 1)}, Parts: parts}
+// newDecide returns a Decide with one participant. The step's sequence number is recorded in the last part's shard.
+func newDecide(seq uint64, parts ...TxnPart) *Decide {
+	return &Decide{Shard: parts[len(parts)-1].Shard, Session: session(seq), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(8, 1)}, Parts: parts}
 }
 
 func (r *rig) wantValue(t *testing.T, shard shardmap.ShardID, key, value string) {
@@ -35,8 +35,8 @@ func (r *rig) wantValue(t *testing.T, shard shardmap.ShardID, key, value string)
 // the recorded answer.
 func TestTheHomeRemembersWhatItDecided(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	home := step(0, 1)
-	r.applyOne(t, epoch, decideIn(1, part(0, put("a", "1"))))
+	home := stepNumber(0, 1)
+	r.applyOne(t, epoch, newDecide(1, part(0, put("a", "1"))))
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
 	r.restart(t)
@@ -50,50 +50,50 @@ func TestTheHomeRemembersWhatItDecided(t *testing.T) {
 // home must still have the decision.
 func TestADecisionOutlivesItsAnswer(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	d := decideIn(1, part(0, put("a", "1")))
+	d := newDecide(1, part(0, put("a", "1")))
 	d.Verdict = VerdictNotCompared
 	r.applyOne(t, epoch, d)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK)
 	r.applyOne(t, epoch+2*hour, &EndSessions{Over: epoch + 2*hour})
 	r.restart(t)
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 1)}), VerdictNotCompared)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 1)}), VerdictNotCompared)
 }
 
 // TestAnAbortedNumberStaysClosed asks for the verdict before the Decide arrives. The Decide must then never take
 // effect.
 func TestAnAbortedNumberStaysClosed(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	home := step(0, 3)
+	home := stepNumber(0, 3)
 	for range 2 {
 		wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictAborted)
 	}
 	r.applyOne(t, epoch, &Forget{Homes: []TxnNumber{home}})
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 4, 1, put("b", "1"))), CodeOK)
 	r.restart(t)
-	wantVerdict(t, r.applyOne(t, epoch, decideIn(3, part(0, put("a", "1")))), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, newDecide(3, part(0, put("a", "1")))), VerdictAborted)
 	r.wantValue(t, 0, "a", "")
 }
 
 // TestAReleaseOvertakesItsPrepare applies an abort before its Prepare. The Prepare must then lock nothing.
 func TestAReleaseOvertakesItsPrepare(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	wantVerdict(t, r.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictAborted}), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictAborted}), VerdictAborted)
 	r.restart(t)
-	wantVerdict(t, r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1")))), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1")))), VerdictAborted)
 	r.wantValue(t, 0, "a", "")
 }
 
 // TestALateResolveDoesNothing repeats a Resolve after the client has acknowledged the number.
 func TestALateResolveDoesNothing(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, incr("n", 1))))
+	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, incr("n", 1))))
 	// The client acknowledges the number once the home has responded.
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, put("b", "1"))), CodeOK)
-	resolve := &Resolve{Number: step(0, 1), Verdict: VerdictCompared}
+	resolve := &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}
 	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictCompared)
 	wantVerdict(t, r.applyOne(t, epoch, resolve), VerdictNone)
-	if a := r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, incr("n", 1)))); a.Refused != CodeInvalid {
-		t.Fatalf("the repeated Prepare got %s", show(a))
+	if a := r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, incr("n", 1)))); a.Refused != CodeInvalid {
+		t.Fatalf("the repeated Prepare got %s, want INVALID", show(a))
 	}
 	r.wantValue(t, 0, "n", "1")
 }
@@ -101,65 +101,65 @@ func TestALateResolveDoesNothing(t *testing.T) {
 // TestAShardIsDrainedBeforeItLeaves checks that a shard is handed off only after its last lock is released.
 func TestAShardIsDrainedBeforeItLeaves(t *testing.T) {
 	x := startMove(t, epoch, &RaiseLevel{Level: 2})
-	x.to.raiseToHighestLevel(t, epoch)
-	x.from.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", "1"))))
-	wantCode(t, x.applyStep(x.from, t, MoveHandOff, nil), CodeBusy)
-	x.from.restart(t)
-	wantCode(t, x.applyStep(x.from, t, MoveHandOff, nil), CodeBusy)
-	wantVerdict(t, x.from.applyOne(t, epoch, &Resolve{Number: step(0, 1), Verdict: VerdictCompared}), VerdictCompared)
+	x.target.raiseToHighestLevel(t, epoch)
+	x.source.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", "1"))))
+	wantCode(t, x.applyStep(x.source, t, MoveHandOff, nil), CodeBusy)
+	x.source.restart(t)
+	wantCode(t, x.applyStep(x.source, t, MoveHandOff, nil), CodeBusy)
+	wantVerdict(t, x.source.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}), VerdictCompared)
 	x.handOver(t, 1<<20)
-	x.to.wantValue(t, 0, "a", "1")
+	x.target.wantValue(t, 0, "a", "1")
 	x.finish(t)
 }
 
 // TestDecisionsMoveWithTheirShard moves a home shard whose participants do not know the decision yet. The target must
 // take over sending the decision. The source must stop, unless it takes the shard back.
 func TestDecisionsMoveWithTheirShard(t *testing.T) {
-	home := step(0, 1)
-	x := startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
-	x.to.raiseToHighestLevel(t, epoch)
-	x.mustApplyStep(x.from, t, MoveHandOff, nil)
-	if decided := x.from.machine.allTxns().Decided; len(decided) != 0 {
-		t.Errorf("the source still sends the decisions %+v", decided)
+	home := stepNumber(0, 1)
+	x := startMove(t, epoch, &RaiseLevel{Level: 2}, newDecide(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
+	x.target.raiseToHighestLevel(t, epoch)
+	x.mustApplyStep(x.source, t, MoveHandOff, nil)
+	if decisions := x.source.machine.allTxns().Decided; len(decisions) != 0 {
+		t.Errorf("the source still sends the decisions %+v", decisions)
 	}
-	wantCode(t, x.from.applyOne(t, epoch, &AskVerdict{Home: home}), CodeMoved)
-	for !x.pull(t, 1<<20) {
+	wantCode(t, x.source.applyOne(t, epoch, &AskVerdict{Home: home}), CodeMoved)
+	for !x.copyPage(t, 1<<20) {
 	}
-	x.mustApplyStep(x.to, t, MoveActivate, x.handOffState(t))
-	if decided := x.to.machine.allTxns().Decided; len(decided) != 1 || decided[0].Participants[0] != step(8, 1) {
-		t.Errorf("the target sends the decisions %+v", decided)
+	x.mustApplyStep(x.target, t, MoveActivate, x.handOffState(t))
+	if decisions := x.target.machine.allTxns().Decided; len(decisions) != 1 || decisions[0].Participants[0] != stepNumber(8, 1) {
+		t.Errorf("the target sends the decisions %+v, want the one that has moved", decisions)
 	}
-	x.to.restart(t)
-	wantVerdict(t, x.to.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	x.target.restart(t)
+	wantVerdict(t, x.target.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 	x.finish(t)
-	if sourceTxns := x.from.machine.txns; len(sourceTxns.decisions) != 0 || sourceTxns.decisionBytes != 0 {
+	if sourceTxns := x.source.machine.txns; len(sourceTxns.decisions) != 0 || sourceTxns.decisionBytes != 0 {
 		t.Errorf("the source keeps %+v", sourceTxns.decisions)
 	}
 
-	x = startMove(t, epoch, &RaiseLevel{Level: 2}, decideIn(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
-	x.mustApplyStep(x.from, t, MoveHandOff, nil)
-	x.mustApplyStep(x.to, t, MoveRefuse, nil)
-	x.mustApplyStep(x.from, t, MoveTakeBack, nil)
-	if decided := x.from.machine.allTxns().Decided; len(decided) != 1 {
-		t.Errorf("taken back, the source sends the decisions %+v", decided)
+	x = startMove(t, epoch, &RaiseLevel{Level: 2}, newDecide(1, part(0, put("a", "1"))), numbered(0, alice, 2, 2, get("a")))
+	x.mustApplyStep(x.source, t, MoveHandOff, nil)
+	x.mustApplyStep(x.target, t, MoveRefuse, nil)
+	x.mustApplyStep(x.source, t, MoveTakeBack, nil)
+	if decisions := x.source.machine.allTxns().Decided; len(decisions) != 1 {
+		t.Errorf("after MoveTakeBack the source sends the decisions %+v, want one", decisions)
 	}
-	wantVerdict(t, x.from.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
+	wantVerdict(t, x.source.applyOne(t, epoch, &AskVerdict{Home: home}), VerdictCompared)
 }
 
 // TestLockedKeysDoNotExpire lets keys reach their expiry while they are locked. The operations must run as of the time
 // of Prepare, and the keys expire afterwards.
 func TestLockedKeysDoNotExpire(t *testing.T) {
-	for _, restarts := range []bool{false, true} {
+	for _, withRestart := range []bool{false, true} {
 		r := newRigAtHighestLevel(t, 1)
 		r.applyOne(t, epoch, plain(0, putWithTTL("a", 500), putWithTTL("b", 500), putWithTTL("gone", 5)))
-		r.applyOne(t, epoch+10, prepareIn(1, step(9, 1), part(0, appendTo("a", "w"), get("gone"), putWithTTL("c", 300), get("b"))))
+		r.applyOne(t, epoch+10, newPrepare(1, stepNumber(9, 1), part(0, appendTo("a", "w"), get("gone"), putWithTTL("c", 300), get("b"))))
 		r.applyOne(t, epoch+60_000, TimeOnly{})
-		if restarts {
+		if withRestart {
 			r.restart(t)
 		}
-		a := r.applyOne(t, epoch+60_000, &Resolve{Number: step(0, 1), Verdict: VerdictCompared})
+		a := r.applyOne(t, epoch+60_000, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared})
 		if len(a.Results) != 4 || a.Results[0].Number != 2 || a.Results[1].Status != StatusAbsent || a.Results[2].Expires != epoch+310 || string(a.Results[3].Value) != "v" {
-			t.Fatalf("resolved as %s", show(a))
+			t.Fatalf("Resolve got %s, want the results as of the time of Prepare", show(a))
 		}
 		r.applyOne(t, epoch+60_000, TimeOnly{})
 		r.view(t, func(view *statestore.View) error {
@@ -178,14 +178,14 @@ func TestLockedKeysDoNotExpire(t *testing.T) {
 func TestAParticipantForgetsAnswers(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	for seq := uint64(1); seq < sessionAnswersMax+10; seq++ {
-		p := prepareIn(seq, step(9, seq), part(0, put("a", "1")))
+		p := newPrepare(seq, stepNumber(9, seq), part(0, put("a", "1")))
 		p.Session.Lowest = seq
-		for _, a := range r.apply(t, newEntry(epoch, p, &Resolve{Number: step(0, seq), Verdict: VerdictCompared})) {
+		for _, a := range r.apply(t, newEntry(epoch, p, &Resolve{Number: stepNumber(0, seq), Verdict: VerdictCompared})) {
 			wantVerdict(t, a, VerdictCompared)
 		}
 	}
 	if n := r.machine.sessionTotals.answers; n != 1 {
-		t.Errorf("%d answers are kept", n)
+		t.Errorf("%d answers are kept, want 1", n)
 	}
 }
 
@@ -199,10 +199,10 @@ func TestAFullSessionReleasesLocks(t *testing.T) {
 	}
 	r.apply(t, newEntry(epoch, commands...))
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 1<<20, 1, get("a"))), CodeBusy)
-	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: step(0, 1<<20)}), VerdictAborted)
+	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 1<<20)}), VerdictAborted)
 	commands = nil
 	for seq := range uint64(sessionAnswersMax + 10) {
-		commands = append(commands, &AskVerdict{Home: step(0, 1<<21+seq)})
+		commands = append(commands, &AskVerdict{Home: stepNumber(0, 1<<21+seq)})
 	}
 	answers := r.apply(t, newEntry(epoch, commands...))
 	// Closed numbers have a limit too.
@@ -213,8 +213,8 @@ func TestAFullSessionReleasesLocks(t *testing.T) {
 func TestLimitsOfTransactions(t *testing.T) {
 	defer largestring.SmallPages(limits.ValueBytesMax, 8<<10)()
 	r := newRigAtHighestLevel(t, 2)
-	large := string(bytes.Repeat([]byte("v"), limits.ValueBytesMax))
-	r.applyOne(t, epoch, plain(0, put("a", large)))
+	largeValue := string(bytes.Repeat([]byte("v"), limits.ValueBytesMax))
+	r.applyOne(t, epoch, plain(0, put("a", largeValue)))
 	var gets []Op
 	var compares []Compare
 	for range 100 {
@@ -233,16 +233,16 @@ func TestLimitsOfTransactions(t *testing.T) {
 		"twice":     {part(1, get("b")), part(1, get("b"))},
 	} {
 		seq++
-		if a := r.applyOne(t, epoch, prepareIn(seq, step(9, seq), parts...)); a.Refused != CodeInvalid || a.Verdict != VerdictNone {
-			t.Errorf("%s: Prepare got %s", name, show(a))
+		if a := r.applyOne(t, epoch, newPrepare(seq, stepNumber(9, seq), parts...)); a.Refused != CodeInvalid || a.Verdict != VerdictNone {
+			t.Errorf("%s: Prepare got %s, want INVALID", name, show(a))
 		}
 		if name == "otherwise" {
 			parts[0].Ops = gets
 			parts[0].Otherwise = nil
 		}
 		for range 2 {
-			if a := r.applyOne(t, epoch, decideIn(100+seq, parts...)); a.Refused != CodeInvalid {
-				t.Errorf("%s: Decide got %s", name, show(a))
+			if a := r.applyOne(t, epoch, newDecide(100+seq, parts...)); a.Refused != CodeInvalid {
+				t.Errorf("%s: Decide got %s, want INVALID", name, show(a))
 			}
 		}
 	}
@@ -255,13 +255,13 @@ func TestLimitsOfTransactions(t *testing.T) {
 // transactions.
 func TestAGroupIsFullOfTransactions(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	r.applyOne(t, epoch, prepareIn(1, step(9, 1), part(0, put("a", ""))))
+	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("a", ""))))
 	r.machine.txns.intentBytes += r.machine.intentBytesMax()
-	wantCode(t, r.applyOne(t, epoch, prepareIn(2, step(9, 2), part(0, put("b", "")))), CodeBusy)
-	wantVerdict(t, r.applyOne(t, epoch, decideIn(3, part(0, put("b", "")))), VerdictCompared)
+	wantCode(t, r.applyOne(t, epoch, newPrepare(2, stepNumber(9, 2), part(0, put("b", "")))), CodeBusy)
+	wantVerdict(t, r.applyOne(t, epoch, newDecide(3, part(0, put("b", "")))), VerdictCompared)
 	r.machine.txns.decisionBytes += decisionBytesMax
-	wantCode(t, r.applyOne(t, epoch, decideIn(4, part(0, put("b", "")))), CodeBusy)
-	withoutParticipants := decideIn(4, part(0, put("b", "")))
+	wantCode(t, r.applyOne(t, epoch, newDecide(4, part(0, put("b", "")))), CodeBusy)
+	withoutParticipants := newDecide(4, part(0, put("b", "")))
 	withoutParticipants.Participants = nil
 	wantVerdict(t, r.applyOne(t, epoch, withoutParticipants), VerdictCompared)
 }
@@ -269,16 +269,16 @@ func TestAGroupIsFullOfTransactions(t *testing.T) {
 // TestANumberIsClosedWithoutRoom fills a group with sessions that hold locks. The group has no room for another
 // session, but must still be able to abort the transactions that the locks wait for.
 func TestANumberIsClosedWithoutRoom(t *testing.T) {
-	r, other := newRigAtHighestLevel(t, 6), SessionID{Client: 2, Birth: epoch}
+	r, otherSession := newRigAtHighestLevel(t, 6), SessionID{Client: 2, Birth: epoch}
 	r.machine.Limits.Sessions = 1
-	r.applyOne(t, epoch, prepareIn(1, TxnNumber{Shard: 9, ID: other, Seq: 1}, part(0, put("a", ""))))
-	home := TxnNumber{Shard: 5, ID: other, Seq: 7}
+	r.applyOne(t, epoch, newPrepare(1, TxnNumber{Shard: 9, ID: otherSession, Seq: 1}, part(0, put("a", ""))))
+	home := TxnNumber{Shard: 5, ID: otherSession, Seq: 7}
 	if a := r.applyOne(t, epoch, &AskVerdict{Home: home}); a.Refused != CodeOK || a.Verdict != VerdictAborted {
-		t.Fatalf("the answer is %+v", a)
+		t.Fatalf("AskVerdict got %+v, want VerdictAborted", a)
 	}
 	r.machine.Limits.Sessions = 0
-	late := &Decide{Shard: 5, Session: Session{ID: other, Seq: 7, Lowest: 1}, Verdict: VerdictCompared, Parts: []TxnPart{part(5, put("b", ""))}}
-	if a := r.applyOne(t, epoch, late); a.Refused != CodeSessionExpired {
-		t.Fatalf("a late Decide: %+v", a)
+	lateDecide := &Decide{Shard: 5, Session: Session{ID: otherSession, Seq: 7, Lowest: 1}, Verdict: VerdictCompared, Parts: []TxnPart{part(5, put("b", ""))}}
+	if a := r.applyOne(t, epoch, lateDecide); a.Refused != CodeSessionExpired {
+		t.Fatalf("a late Decide got %+v, want SESSION_EXPIRED", a)
 	}
 }

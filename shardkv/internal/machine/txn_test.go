@@ -7,15 +7,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// step returns the number of a transaction step in alice's session.
-func step(shard shardmap.ShardID, seq uint64) TxnNumber {
+// stepNumber returns the number of a transaction step in alice's session.
+func stepNumber(shard shardmap.ShardID, seq uint64) TxnNumber {
 	return TxnNumber{Shard: shard, ID: alice, Seq: seq}
 }
 
 func session(seq uint64) Session { return Session{ID: alice, Seq: seq, Lowest: 1} }
 
-// prepareIn returns a Prepare for shards of one group. The step's sequence number is recorded in the last part's shard.
-func prepareIn(seq uint64, home TxnNumber, parts ...TxnPart) *Prepare {
+// newPrepare returns a Prepare for shards of one group. The step's sequence number is recorded in the last part's
+// shard.
+func newPrepare(seq uint64, home TxnNumber, parts ...TxnPart) *Prepare {
 	return &Prepare{Shard: parts[len(parts)-1].Shard, Session: session(seq), Home: home, Parts: parts}
 }
 
@@ -27,26 +28,26 @@ func TestATransactionLocksUntilItIsResolved(t *testing.T) {
 	r := newRigAtHighestLevel(t, 6)
 	home := TxnNumber{Shard: 9, ID: alice, Seq: 1}
 	r.applyOne(t, epoch, plain(0, put("a", "1")))
-	if a := r.applyOne(t, epoch, prepareIn(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictCompared {
-		t.Fatalf("prepare: %+v", a)
+	if a := r.applyOne(t, epoch, newPrepare(1, home, part(0, incr("a", 1)), part(5, put("b", "x")))); a.Verdict != VerdictCompared {
+		t.Fatalf("Prepare got %+v, want VerdictCompared", a)
 	}
 	r.restart(t)
 	for _, w := range []*Write{plain(0, get("a")), plain(0, scanAll()), plain(5, del("b"))} {
 		if a := r.applyOne(t, epoch, w); !a.Locked || a.Refused != CodeBusy {
-			t.Fatalf("a write of a locked key: %+v", a)
+			t.Fatalf("a write of a locked key got %+v, want BUSY with Locked", a)
 		}
 	}
 	wantCode(t, r.applyOne(t, epoch, plain(0, put("other", ""))), CodeOK)
-	resolve := &Resolve{Number: step(5, 1), Verdict: VerdictCompared}
+	resolve := &Resolve{Number: stepNumber(5, 1), Verdict: VerdictCompared}
 	for range 2 {
 		a := r.applyOne(t, epoch, resolve)
 		if len(a.Results) != 2 || a.Results[0].Number != 2 || a.Verdict != VerdictCompared {
-			t.Fatalf("resolve: %+v", a)
+			t.Fatalf("Resolve got %+v, want the results of both parts", a)
 		}
 	}
 	a := r.applyOne(t, epoch, plain(0, get("a")))
 	if string(a.Results[0].Value) != "2" {
-		t.Fatalf("a is %q", a.Results[0].Value)
+		t.Fatalf("key a is %q, want 2", a.Results[0].Value)
 	}
 }
 
@@ -56,7 +57,7 @@ func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
 	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
-	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultHead())
+	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultOverheadBytes())
 	for seq, c := range []struct {
 		want  uint64
 		parts []TxnPart
@@ -67,13 +68,13 @@ func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 		{1300 + 2*resultOverhead, []TxnPart{part(0, getdel), part(1, get("b"))}},
 		{2000 + 2*resultOverhead, []TxnPart{{Shard: 0, Ops: []Op{get("a")}, Otherwise: []Op{get("a"), get("a")}}}},
 	} {
-		prepare := prepareIn(uint64(seq+1), step(9, uint64(seq+1)), c.parts...)
+		prepare := newPrepare(uint64(seq+1), stepNumber(9, uint64(seq+1)), c.parts...)
 		for range 2 {
 			if a := r.applyOne(t, epoch, prepare); a.Refused != CodeOK || a.ResultBytes != c.want {
-				t.Errorf("%d: got %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.want)
+				t.Errorf("case %d: Prepare got %s with %d bytes, want %d", seq, show(a), a.ResultBytes, c.want)
 			}
 			r.restart(t)
 		}
-		r.applyOne(t, epoch, &Resolve{Number: step(prepare.Shard, uint64(seq+1)), Verdict: VerdictAborted})
+		r.applyOne(t, epoch, &Resolve{Number: stepNumber(prepare.Shard, uint64(seq+1)), Verdict: VerdictAborted})
 	}
 }

@@ -28,16 +28,16 @@ func (v snapshotView) iter(lo, hi []byte) *statestore.Iter { return v.NewIter(lo
 
 // shardView is one shard's copy in a view, at a group time.
 type shardView struct {
-	// resultHead is the overhead that the budget charges for each result; see Machine.resultHead.
-	resultHead int
+	// resultOverheadBytes is the overhead that the budget charges for each result, in addition to its value.
+	resultOverheadBytes int
 	view
 	shard shardmap.ShardID
 	inc   Incarnation
 	time  int64
 	// belowLevel2 is true if the group is at feature level 1, which has no reserved key names.
 	belowLevel2 bool
-	// fromLevel3 is true if the group has at least feature level 3, which splits large strings into pages.
-	fromLevel3 bool
+	// atLeastLevel3 is true if the group has at least feature level 3, which splits large strings into pages.
+	atLeastLevel3 bool
 
 	// bytesRead is the total size of the values that were read.
 	bytesRead int
@@ -45,7 +45,7 @@ type shardView struct {
 	key []byte
 
 	// room, if not nil, decides whether there is memory for a large string before it is read.
-	room Room
+	memoryLimiter Room
 	// resultBytes is the size of the query's results so far.
 	resultBytes int
 }
@@ -117,9 +117,9 @@ func (s *Span) pageKeys() uint64 {
 	return min(cmp.Or(s.Limit, scanKeysDefault), scanKeysMax)
 }
 
-// scan reads one page. soonest is the earliest expiry among the keys that it counted, 0 if none
+// scan reads one page. earliestExpiry is the earliest expiry among the keys that it counted, 0 if none
 // expires.
-func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
+func (v *shardView) scan(s Span) (res Result, earliestExpiry int64, err error) {
 	p := page{view: v, span: s, limit: s.pageKeys()}
 	for _, keyRange := range v.visibleRanges(s) {
 		it := v.iter(keyRange.lo, keyRange.hi)
@@ -131,11 +131,11 @@ func (v *shardView) scan(s Span) (res Result, soonest int64, err error) {
 		}
 		if err := it.Close(); err != nil || p.full {
 			v.bytesRead += p.bytesRead
-			return p.Result, p.soonest, err
+			return p.Result, p.earliestExpiry, err
 		}
 	}
 	v.bytesRead += p.bytesRead
-	return p.Result, p.soonest, nil
+	return p.Result, p.earliestExpiry, nil
 }
 
 // page is a page of a scan while it is built.
@@ -145,8 +145,8 @@ type page struct {
 	limit uint64
 
 	Result
-	// soonest is the earliest expiry among the page's keys, or 0 if none of them expires.
-	soonest int64
+	// earliestExpiry is the earliest expiry among the page's keys, or 0 if none of them expires.
+	earliestExpiry int64
 	// bytes is the size of the page's keys and values.
 	bytes int
 	// bytesRead is the size of all values that were examined.
@@ -161,41 +161,41 @@ func (p *page) add(key, stored []byte) error {
 		return err
 	}
 	size := len(key)
-	live := r.liveAt(p.view.time)
+	isLive := r.liveAt(p.view.time)
 	if !p.span.KeysOnly {
 		size += min(p.view.size(&r), limits.ValueBytesMax)
 	}
-	if p.bytesRead >= pageReadBytesMax || live && (p.Count == p.limit || len(p.Pairs) > 0 && p.bytes+size > scanBytesMax) {
+	if p.bytesRead >= pageReadBytesMax || isLive && (p.Count == p.limit || len(p.Pairs) > 0 && p.bytes+size > scanBytesMax) {
 		p.Next = append([]byte(nil), key...)
 		p.full = true
 		return nil
 	}
 	p.bytesRead += len(r.Value)
-	if !live {
+	if !isLive {
 		return nil
 	}
 	p.Count++
-	if r.Expires != 0 && (p.soonest == 0 || r.Expires < p.soonest) {
-		p.soonest = r.Expires
+	if r.Expires != 0 && (p.earliestExpiry == 0 || r.Expires < p.earliestExpiry) {
+		p.earliestExpiry = r.Expires
 	}
 	if p.span.CountOnly {
 		return nil
 	}
 	pair := Pair{Key: append([]byte(nil), key...), Record: Record{Version: r.Version, Type: r.Type, Expires: r.Expires}}
 	if !p.span.KeysOnly {
-		loaded, err := p.view.loadForListing(key, r)
+		loadedRecord, err := p.view.loadForListing(key, r)
 		if err != nil {
 			return err
 		}
-		pair.Type = loaded.Type
-		pair.Value = append([]byte(nil), loaded.Text()...)
+		pair.Type = loadedRecord.Type
+		pair.Value = append([]byte(nil), loadedRecord.Text()...)
 	}
 	p.bytes += size
 	p.Pairs = append(p.Pairs, pair)
 	return nil
 }
 
-// holds evaluates a compare.
+// holds evaluates a compare. It also returns the key's record.
 func (v *shardView) holds(c Compare) (bool, Record, error) {
 	r, exists, err := v.get(c.Key)
 	if err != nil {
@@ -209,7 +209,7 @@ func (v *shardView) holds(c Compare) (bool, Record, error) {
 	case compareVersion:
 		return (exists && r.Version == c.Version) || (!exists && c.Version == 0), r, nil
 	case compareContent:
-		return exists && bytes.Equal(r.content(), c.Value), r, nil
+		return exists && bytes.Equal(r.contentDigest(), c.Value), r, nil
 	}
 	if exists && v.size(&r) == len(c.Value) {
 		r, err = v.loadString(c.Key, r)
@@ -218,7 +218,7 @@ func (v *shardView) holds(c Compare) (bool, Record, error) {
 }
 
 // read carries out an operation that does not write.
-func (v *shardView) read(o *Op) (res Result, soonest int64, err error) {
+func (v *shardView) read(o *Op) (res Result, earliestExpiry int64, err error) {
 	if o.Kind == OpScan {
 		return v.scan(o.Span)
 	}
@@ -229,12 +229,12 @@ func (v *shardView) read(o *Op) (res Result, soonest int64, err error) {
 	if err != nil {
 		return Result{}, 0, err
 	}
-	res, soonest = v.getResult(o, r, exists)
-	return res, soonest, nil
+	res, earliestExpiry = v.getResult(o, r, exists)
+	return res, earliestExpiry, nil
 }
 
 // getResult builds the result of a get. r is used only if exists is true.
-func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, soonest int64) {
+func (v *shardView) getResult(o *Op, r Record, exists bool) (res Result, earliestExpiry int64) {
 	if !exists {
 		return Result{Status: StatusAbsent}, 0
 	}

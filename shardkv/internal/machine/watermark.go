@@ -21,10 +21,10 @@ type Fold struct {
 func (*Fold) isCommand() {}
 
 const (
-	// foldAnswersMax limits the answers that one Fold deletes. The remaining shards keep the session until the next
-	// Fold. The limit cannot count used slots instead, because a restarted replica may know of fewer slots than the
-	// others.
-	foldAnswersMax = 4096
+	// compactedAnswersMax limits the answers that one CompactSession deletes. The remaining shards keep the session
+	// until the next such command. The limit cannot count used slots instead, because a restarted replica may know of
+	// fewer slots than the others.
+	compactedAnswersMax = 4096
 	// watermarkAnswer is the message that is recorded under a watermark's number. It identifies such records in the
 	// store, so it must not change.
 	watermarkAnswer = "the number is a watermark of the session"
@@ -45,7 +45,7 @@ func watermarkKey(id SessionID) []byte { return id.append([]byte{kindWatermark})
 
 // mayCompact reports whether the shard's sessions may be compacted. A moving shard must keep them, so that they move
 // with it.
-func (sh *Shard) mayCompact() bool { return sh.State == ShardOwned && sh.imported == nil }
+func (sh *Shard) mayCompact() bool { return sh.State == ShardOwned && sh.importState == nil }
 
 // coveredBy reports whether the watermark can replace the session: it is not pinned, and has no answer above the
 // watermark.
@@ -54,15 +54,15 @@ func (s *sessionState) coveredBy(watermark uint64) bool {
 	return s.pins == 0 && len(answers) > 0 && answers[len(answers)-1].seq <= watermark
 }
 
-func (m *Machine) applyFold(b *statestore.Batch, c *Fold) (*Answer, error) {
+func (m *Machine) applyCompactSession(b *statestore.Batch, c *Fold) (*Answer, error) {
 	if m.state.Level < protocol.Level4 {
-		return refused("the group has not got the feature level for folding sessions"), nil
+		return refuseInvalid("the group has not got the feature level for folding sessions"), nil
 	}
-	var covered []*Shard
+	var coveredShards []*Shard
 	answerCount := 0
-	for _, sh := range m.order {
-		if s := sh.sessions.get(c.ID); s != nil && sh.mayCompact() && s.coveredBy(c.Watermark) && answerCount < foldAnswersMax {
-			covered = append(covered, sh)
+	for _, sh := range m.sortedShards {
+		if s := sh.sessions.get(c.ID); s != nil && sh.mayCompact() && s.coveredBy(c.Watermark) && answerCount < compactedAnswersMax {
+			coveredShards = append(coveredShards, sh)
 			answerCount += len(s.answers())
 		}
 	}
@@ -71,10 +71,10 @@ func (m *Machine) applyFold(b *statestore.Batch, c *Fold) (*Answer, error) {
 	if m.watermarks[c.ID] != 0 {
 		shardsMin = 1
 	}
-	if len(covered) < shardsMin || !m.raiseWatermark(b, c.ID, c.Watermark) {
+	if len(coveredShards) < shardsMin || !m.raiseWatermark(b, c.ID, c.Watermark) {
 		return new(Answer), nil
 	}
-	for _, sh := range covered {
+	for _, sh := range coveredShards {
 		if err := m.compactSession(b, sh, c.ID); err != nil {
 			return nil, err
 		}
@@ -126,37 +126,37 @@ func (m *Machine) raiseWatermark(b *statestore.Batch, id SessionID, watermark ui
 // as ended in all served shards, because they may have written to any shard. Handed-off shards have their own copy of
 // the watermarks.
 func (m *Machine) endWatermarks(b *statestore.Batch, birthMax int64, limit int) {
-	var ending []SessionID
+	var endingIDs []SessionID
 	for id := range m.watermarks {
 		if id.Birth <= birthMax {
-			ending = append(ending, id)
+			endingIDs = append(endingIDs, id)
 		}
 	}
-	if len(ending) == 0 {
+	if len(endingIDs) == 0 {
 		return
 	}
-	slices.SortFunc(ending, SessionID.Compare)
-	ending = ending[:min(len(ending), limit)]
-	for _, id := range ending {
+	slices.SortFunc(endingIDs, SessionID.Compare)
+	endingIDs = endingIDs[:min(len(endingIDs), limit)]
+	for _, id := range endingIDs {
 		delete(m.watermarks, id)
 		b.Delete(watermarkKey(id))
 	}
-	latestBirth := ending[len(ending)-1].Birth
-	for _, sh := range m.order {
+	latestBirth := endingIDs[len(endingIDs)-1].Birth
+	for _, sh := range m.sortedShards {
 		if sh.State.Serves() && sh.Ended <= latestBirth {
-			m.endedThrough(sh, latestBirth)
+			m.markEndedThrough(sh, latestBirth)
 		}
 	}
 }
 
-// openNew opens a session that the shard does not know, and that has not ended there. If the session was compacted, the
-// shard records the watermark as a closed number, and accepts only higher numbers. From then on the shard does not
-// depend on the group's watermark.
-func (m *Machine) openNew(b *statestore.Batch, sh *Shard, id SessionID) (*sessionState, error) {
+// openNewSession opens a session that the shard does not know, and that has not ended there. If the session was
+// compacted, the shard records the watermark as a closed number, and accepts only higher numbers. From then on the
+// shard does not depend on the group's watermark.
+func (m *Machine) openNewSession(b *statestore.Batch, sh *Shard, id SessionID) (*sessionState, error) {
 	s := sh.sessions.open(id)
 	m.noteEnd(sh)
 	if watermark := m.watermarks[id]; watermark != 0 {
-		return s, m.record(b, s, number{shard: sh, id: id, seq: watermark, lowest: watermark}, closedAnswer(watermarkAnswer))
+		return s, m.recordAnswer(b, s, writeNumber{shard: sh, id: id, seq: watermark, lowest: watermark}, closedAnswer(watermarkAnswer))
 	}
 	return s, nil
 }
@@ -166,7 +166,7 @@ func (m *Machine) recordWatermarks(b *statestore.Batch, sh *Shard) error {
 	for _, id := range slices.SortedFunc(maps.Keys(m.watermarks), SessionID.Compare) {
 		// A session that has ended here may have had answers above its watermark. It must stay unknown.
 		if sh.sessions.get(id) == nil && id.Birth >= sh.Ended {
-			if _, err := m.openNew(b, sh, id); err != nil {
+			if _, err := m.openNewSession(b, sh, id); err != nil {
 				return err
 			}
 		}
@@ -198,8 +198,8 @@ func (m *Machine) compactAfterMove(b *statestore.Batch, sh *Shard) error {
 	return nil
 }
 
-// onlyWatermark returns the watermark that a shard has recorded for a session, if it has nothing else. Otherwise it
-// returns 0.
+// onlyWatermark returns the watermark that a shard has recorded for a session, if the shard has no other answer of that
+// session. Otherwise it returns 0.
 func (m *Machine) onlyWatermark(b *statestore.Batch, sh *Shard, id SessionID) (uint64, error) {
 	s := sh.sessions.get(id)
 	headBytes := s.bytes - len(watermarkAnswer)
@@ -207,12 +207,12 @@ func (m *Machine) onlyWatermark(b *statestore.Batch, sh *Shard, id SessionID) (u
 		// The session cannot be just a watermark, so there is no need to read the store.
 		return 0, nil
 	}
-	kept := s.answers()[0]
-	a, err := m.recordedAnswer(b, number{shard: sh, id: id, seq: kept.seq}, kept)
+	answerRef := s.answers()[0]
+	a, err := m.recordedAnswer(b, writeNumber{shard: sh, id: id, seq: answerRef.seq}, answerRef)
 	if err != nil || a.Message != watermarkAnswer {
 		return 0, err
 	}
-	return kept.seq, nil
+	return answerRef.seq, nil
 }
 
 func (m *Machine) restoreWatermarks(view *statestore.View) error {
@@ -224,7 +224,7 @@ func (m *Machine) restoreWatermarks(view *statestore.View) error {
 			it.Close()
 			return errMalformed
 		}
-		id := sessionOf(it.Key()[kindBytes:])
+		id := parseSessionID(it.Key()[kindBytes:])
 		m.watermarks[id] = watermark
 		m.nextSessionEnd = min(m.nextSessionEnd, id.endsAt())
 	}

@@ -32,7 +32,7 @@ func (r *rig) incrEach(t *testing.T, stamp int64, id SessionID, shards ...shardm
 
 // moveTo moves movedShard to another rig, from start to finish.
 func (r *rig) moveTo(t fataler, target *rig, generation uint64, stamp int64) {
-	x := &migration{from: r, to: target, stamp: stamp}
+	x := &migration{source: r, target: target, stamp: stamp}
 	x.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(generation), Generation: generation, Attempt: 1}
 	x.mustApplyStep(target, t, MoveBeginImport, nil)
 	x.mustApplyStep(r, t, MoveBeginExport, nil)
@@ -49,7 +49,7 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 	for shard, r := range []*rig{b, a} {
 		r.restart(t)
 		if m := r.machine; m.sessionTotals != (tally{}) || len(m.watermarks) != 1 || m.Writes(shardmap.ShardID(shard)) != 1 {
-			t.Errorf("%+v is kept, and the watermarks %v", m.sessionTotals, m.watermarks)
+			t.Errorf("the session totals are %+v and the watermarks %v, want only one watermark", m.sessionTotals, m.watermarks)
 		}
 		retry := numbered(shardmap.ShardID(shard), id, uint64(2+2*shard), 1, incr("k", 1))
 		wantCode(t, r.applyOne(t, epoch, retry), CodeInvalid)
@@ -67,70 +67,70 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 func TestAWatermarkDoesNotReviveASession(t *testing.T) {
 	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
 	a.applyOne(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 1, 2)})
-	write, later := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionAgeMin.Milliseconds()
+	write, laterTime := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionAgeMin.Milliseconds()
 	wantCode(t, a.applyOne(t, epoch, write), CodeOK)
 	a.machine.Limits.Sessions = 1
-	a.incrEach(t, later, SessionID{Client: 2, Birth: later}, 1)
-	a.moveTo(t, b, 1, later)
-	wantCode(t, b.applyOne(t, later, write), CodeSessionExpired)
+	a.incrEach(t, laterTime, SessionID{Client: 2, Birth: laterTime}, 1)
+	a.moveTo(t, b, 1, laterTime)
+	wantCode(t, b.applyOne(t, laterTime, write), CodeSessionExpired)
 }
 
-// TestAVerdictOfAFoldedSessionFromTheFuture checks that a crowded group still closes the numbers of a compacted session
-// that was born in the future, although it refuses such sessions otherwise.
+// TestAVerdictOfAFoldedSessionFromTheFuture checks that a group with many sessions still closes the numbers of a
+// compacted session that was born in the future, although it refuses such sessions otherwise.
 func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
-	r, id := newRigWithShards(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAhead.Milliseconds()}
+	r, id := newRigWithShards(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAheadMaxAtLevel1.Milliseconds()}
 	r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)})
 	r.incrEach(t, epoch, SessionID{Client: 2, Birth: epoch}, 0, 1)
 	r.machine.Limits.Sessions = 4
 	// One number is below the watermark, and the other above it.
 	for _, seq := range []uint64{2, 6} {
 		if a := r.applyOne(t, epoch, &AskVerdict{Home: TxnNumber{ID: id, Seq: seq}}); a.Verdict != VerdictAborted {
-			t.Errorf("the number %d got %+v", seq, a)
+			t.Errorf("AskVerdict for the number %d got %+v, want VerdictAborted", seq, a)
 		}
 	}
 }
 
-// TestReplicasFoldTheSameShards checks that replicas compact the same shards if a Fold is too large for one entry. A
-// restarted replica does not know which slots were used and deleted, so that must not matter.
+// TestReplicasFoldTheSameShards checks that replicas compact the same shards if a CompactSession is too large for one
+// entry. A restarted replica does not know which slots were used and deleted, so that must not matter.
 func TestReplicasFoldTheSameShards(t *testing.T) {
-	shards, id := make([]shardmap.ShardID, foldAnswersMax/pointDeletesMax+10), SessionID{Client: 1, Birth: epoch}
+	shards, id := make([]shardmap.ShardID, compactedAnswersMax/pointDeletesMax+10), SessionID{Client: 1, Birth: epoch}
 	for i := range shards {
 		shards[i] = shardmap.ShardID(i)
 	}
-	var kept [2]tally
-	for i := range kept {
+	var totals [2]tally
+	for i := range totals {
 		r := newRigWithShards(t, shards...)
 		watermark := r.incrEach(t, epoch, id, shards...)
-		for _, sh := range r.machine.order {
+		for _, sh := range r.machine.sortedShards {
 			sh.sessions.get(id).slotCount = max(1, i*pointDeletesMax)
 		}
 		r.applyOne(t, epoch, &Fold{id, watermark})
-		kept[i] = r.machine.sessionTotals
+		totals[i] = r.machine.sessionTotals
 	}
-	if kept[0] != kept[1] {
-		t.Errorf("the replicas keep %+v", kept)
+	if totals[0] != totals[1] {
+		t.Errorf("the replicas have the session totals %+v, want them equal", totals)
 	}
 }
 
 func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	r := newRigWithShards(t, 0, 1)
 	r.machine.Limits.Sessions = 32
-	fold := func(client uint64, stamp int64) {
+	writeAndCompact := func(client uint64, stamp int64) {
 		id := SessionID{Client: client, Birth: stamp}
 		r.applyOne(t, stamp, &Fold{id, r.incrEach(t, stamp, id, 0, 1)})
 	}
-	fold(1, epoch)
-	fold(2, epoch+1)
-	fold(3, epoch+2) // The other sessions are too young to be ended.
-	later := epoch + 2*sessionAgeMin.Milliseconds()
-	fold(4, later)
+	writeAndCompact(1, epoch)
+	writeAndCompact(2, epoch+1)
+	writeAndCompact(3, epoch+2) // The other sessions are too young to be ended.
+	laterTime := epoch + 2*sessionAgeMin.Milliseconds()
+	writeAndCompact(4, laterTime)
 	if m := r.machine; len(m.watermarks) != 2 || m.sessionTotals.sessions != 2 {
-		t.Errorf("%+v is kept, and the watermarks %v", m.sessionTotals, m.watermarks)
+		t.Errorf("the session totals are %+v and the watermarks %v, want 2 sessions and 2 watermarks", m.sessionTotals, m.watermarks)
 	}
 	for i, want := range []Code{CodeSessionExpired, CodeInvalid, CodeOK} {
 		id := SessionID{Client: uint64(i + 1), Birth: epoch + int64(i)}
-		if a := r.applyOne(t, later, numbered(0, id, 2, 2, incr("k", 1))); a.Refused != want || a.Replayed != (want == CodeOK) {
-			t.Errorf("client %d retried and got %+v", id.Client, a)
+		if a := r.applyOne(t, laterTime, numbered(0, id, 2, 2, incr("k", 1))); a.Refused != want || a.Replayed != (want == CodeOK) {
+			t.Errorf("client %d retried and got %+v, want code %v", id.Client, a, want)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func TestFoldingNeedsItsLevel(t *testing.T) {
 	r.machine.Limits.Sessions = 2
 	wantCode(t, r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
 	if r.machine.Crowded() || r.machine.sessionTotals.sessions != 2 {
-		t.Errorf("%+v is kept", r.machine.sessionTotals)
+		t.Errorf("the session totals are %+v, want 2 sessions and no compaction below level 4", r.machine.sessionTotals)
 	}
 }
 
@@ -153,12 +153,12 @@ type compactionWorld struct {
 	*rand.Rand
 	groups [2]*rig
 	// owner is the index of the group that serves movedShard.
-	owner   int
-	move    *migration
-	moves   uint64
-	clients [3]compactionClient
-	sent    []*compactionWrite
-	folds   []*Fold
+	owner       int
+	move        *migration
+	moveCount   uint64
+	clients     [3]compactionClient
+	sentWrites  []*compactionWrite
+	compactions []*Fold
 }
 
 type compactionClient struct {
@@ -177,7 +177,7 @@ type compactionWrite struct {
 // TestFoldedWritesTakeEffectOnce checks that writes of compacted sessions take effect only once, and that a client that
 // still waits for an answer gets it.
 func TestFoldedWritesTakeEffectOnce(t *testing.T) {
-	folded := 0
+	compactedCount := 0
 	for seed := range uint64(size.Of(t, 12, 2000)) {
 		w := &compactionWorld{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
 		w.groups = [2]*rig{newRigWithShards(t, 0, 1, 2), newRigWithShards(t, 3, 4)}
@@ -190,10 +190,10 @@ func TestFoldedWritesTakeEffectOnce(t *testing.T) {
 		if t.Failed() {
 			t.Fatalf("with the seed %d", seed)
 		}
-		folded += len(w.groups[0].machine.watermarks) + len(w.groups[1].machine.watermarks)
+		compactedCount += len(w.groups[0].machine.watermarks) + len(w.groups[1].machine.watermarks)
 	}
-	if folded == 0 {
-		t.Error("no session was folded")
+	if compactedCount == 0 {
+		t.Error("no session was compacted")
 	}
 }
 
@@ -201,43 +201,43 @@ func (w *compactionWorld) step() {
 	c, r := &w.clients[w.IntN(len(w.clients))], w.groups[w.IntN(2)]
 	switch choice := w.IntN(20); {
 	case choice < 5:
-		w.begin(c)
+		w.beginWrite(c)
 	case choice < 11 && len(c.pending) > 0:
 		// The client receives an answer.
 		i := w.IntN(len(c.pending))
 		w.deliver(c.pending[i], true)
 		c.pending = slices.Delete(c.pending, i, i+1)
-	case choice < 14 && len(w.sent) > 0:
-		w.deliver(w.sent[max(0, len(w.sent)-1-w.IntN(20))], false)
+	case choice < 14 && len(w.sentWrites) > 0:
+		w.deliver(w.sentWrites[max(0, len(w.sentWrites)-1-w.IntN(20))], false)
 	case choice < 17:
 		watermark := c.lastSeq + 1
 		if len(c.pending) > 0 {
 			watermark = c.pending[0].Session.Seq - 1
 		}
-		w.folds = append(w.folds, &Fold{c.id, watermark})
-		r.applyOne(w, epoch, w.folds[max(0, len(w.folds)-1-w.IntN(3))])
+		w.compactions = append(w.compactions, &Fold{c.id, watermark})
+		r.applyOne(w, epoch, w.compactions[max(0, len(w.compactions)-1-w.IntN(3))])
 	case choice < 19:
 		w.advanceMove()
 	default:
-		before := fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks)
+		stateBefore := fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks)
 		r.restart(w)
-		if fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks) != before {
-			w.Errorf("%s was kept, and after a restart %v %v", before, r.machine.sessionTotals, r.machine.watermarks)
+		if fmt.Sprint(r.machine.sessionTotals, r.machine.watermarks) != stateBefore {
+			w.Errorf("a restart has changed the session totals and watermarks from %s to %v %v", stateBefore, r.machine.sessionTotals, r.machine.watermarks)
 		}
 	}
 	r.checkTally(w)
 }
 
-func (w *compactionWorld) begin(c *compactionClient) {
+func (w *compactionWorld) beginWrite(c *compactionClient) {
 	c.lastSeq += 2
 	shard, lowest := shardmap.ShardID(max(0, w.IntN(7)-2)), c.lastSeq
 	if i := slices.IndexFunc(c.pending, func(o *compactionWrite) bool { return o.Shard == shard }); i >= 0 {
 		lowest = c.pending[i].Session.Seq
 	}
 	write := numbered(shard, c.id, c.lastSeq, lowest, incr(fmt.Sprint(c.id.Client, " ", c.lastSeq), 1))
-	next := &compactionWrite{Write: write, client: c, asTransaction: shard != movedShard && w.IntN(3) == 0}
-	c.pending = append(c.pending, next)
-	w.sent = append(w.sent, next)
+	newWrite := &compactionWrite{Write: write, client: c, asTransaction: shard != movedShard && w.IntN(3) == 0}
+	c.pending = append(c.pending, newWrite)
+	w.sentWrites = append(w.sentWrites, newWrite)
 }
 
 // deliver applies a write. answerArrives is true if the client receives the answer. A transaction step stays prepared
@@ -260,8 +260,11 @@ func (w *compactionWorld) deliver(write *compactionWrite, answerArrives bool) {
 	}
 	isPending := slices.Contains(write.client.pending, write)
 	switch {
+	// The client waits, but the write was refused or has no result.
 	case isPending && a.Refused != CodeOK, answerArrives && len(a.Results) != 1:
+	// A duplicate of a finished write must not be applied.
 	case !isPending && a.Refused == CodeOK && !a.Replayed:
+	// The key must have been incremented exactly once.
 	case len(a.Results) == 1 && a.Results[0].Number != 1:
 	default:
 		return
@@ -271,23 +274,23 @@ func (w *compactionWorld) deliver(write *compactionWrite, answerArrives bool) {
 
 // advanceMove advances the current move by one step, or starts a new move.
 func (w *compactionWorld) advanceMove() {
-	from, to, x := w.groups[w.owner], w.groups[1-w.owner], w.move
+	source, target, x := w.groups[w.owner], w.groups[1-w.owner], w.move
 	switch {
 	case x == nil:
-		w.moves++
-		generation := from.machine.shards[movedShard].Generation
-		w.move = &migration{from: from, to: to, stamp: epoch}
-		w.move.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(w.moves), Generation: generation, Attempt: 1}
-		w.move.mustApplyStep(to, w, MoveBeginImport, nil)
-		w.move.mustApplyStep(from, w, MoveBeginExport, nil)
-	case from == x.to:
+		w.moveCount++
+		generation := source.machine.shards[movedShard].Generation
+		w.move = &migration{source: source, target: target, stamp: epoch}
+		w.move.MoveEntry = MoveEntry{Shard: movedShard, ID: MigrationID(w.moveCount), Generation: generation, Attempt: 1}
+		w.move.mustApplyStep(target, w, MoveBeginImport, nil)
+		w.move.mustApplyStep(source, w, MoveBeginExport, nil)
+	case source == x.target:
 		x.finish(w)
 		w.move = nil
 	case w.IntN(8) == 0:
-		x.mustApplyStep(from, w, MoveCancelExport, nil)
-		x.mustApplyStep(to, w, MoveDropImport, nil)
+		x.mustApplyStep(source, w, MoveCancelExport, nil)
+		x.mustApplyStep(target, w, MoveDropImport, nil)
 		w.move = nil
-	case x.pull(w, 200) || w.IntN(2) == 0:
+	case x.copyPage(w, 200) || w.IntN(2) == 0:
 		x.handOver(w, 200)
 		w.owner = 1 - w.owner
 	}
