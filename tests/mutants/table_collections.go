@@ -12,13 +12,13 @@ func collectionMutants() []*mutant {
 		{
 			name:    "pages-stay",
 			breaks:  "a collection's pages are removed when its key is deleted or overwritten",
-			changes: in(file, "case id == newRecord.collection():", "case true:"),
+			changes: in(file, "case id == newRecord.collectionID():", "case true:"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
 		{
 			name:    "cleared-pages-stay",
 			breaks:  "clearing a span clears the pages of the collections in it",
-			changes: in(file, "	if !paged {\n", "	if true {\n"),
+			changes: in(file, "	if !hasPages {\n", "	if true {\n"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
 		{
@@ -30,7 +30,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "separator-too-short",
 			breaks:  "an inner node of a collection leads to the child that has a key",
-			changes: in("internal/keys/keyspace/tree.go", "first[:min(n+1, len(first))]", "first[:min(n, len(first))]"),
+			changes: in("internal/keys/keyspace/tree.go", "rightKey[:min(n+1, len(rightKey))]", "rightKey[:min(n, len(rightKey))]"),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{

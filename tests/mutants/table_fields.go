@@ -22,7 +22,7 @@ func fieldMutants() []*mutant {
 		{
 			name:    "fields-leave-an-empty-hash",
 			breaks:  "a hash disappears with its last field, even before a sweep",
-			changes: in("internal/keys/keyspace/key.go", "	k.hideLapsed()\n", ""),
+			changes: in("internal/keys/keyspace/key.go", "	k.hideIfAllFieldsExpired()\n", ""),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{

@@ -69,13 +69,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-begin-allows-all",
 			breaks:  "a command that is refused does not run",
-			changes: in(program, "\t\treturn p.refuse(r)\n", "\t\tp.refuse(r)\n"),
+			changes: in(program, "\t\treturn c.refuse(r)\n", "\t\tc.refuse(r)\n"),
 			killers: programs,
 		},
 		{
 			name:    "rights-unknown-command-allowed",
 			breaks:  "no rule allows a command that only leaders have",
-			changes: in(program, "return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: clip(args[0])}", "return c, nil"),
+			changes: in(program, "return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: truncateName(args[0])}", "return c, nil"),
 			killers: inBatches("TestAUserCannotSweep"),
 		},
 		{
@@ -99,37 +99,37 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-shows-writable",
 			breaks:  "a listing leaves out keys that may only be written",
-			changes: in(program, "bool { return p.may(catalog.Read, stored) }", "bool { return p.may(0, stored) }"),
+			changes: in(program, "bool { return c.mayUse(catalog.Read, storedName) }", "bool { return c.mayUse(0, storedName) }"),
 			killers: programs,
 		},
 		{
 			name:    "rights-opens-unnamed",
 			breaks:  "a key that may only be written opens only for a command that names it",
-			changes: in(program, " && p.isArgumentKey(stored) {", " {"),
+			changes: in(program, " && c.isArgumentKey(storedName) {", " {"),
 			killers: programs,
 		},
 		{
 			name:    "rights-opens-in-any-database",
 			breaks:  "a named key opens only in the user's databases",
-			changes: in(program, "p.may(0, stored) && ", ""),
+			changes: in(program, "c.mayUse(0, storedName) && ", ""),
 			killers: inBatches("TestOnlyANamedKeyOpensWithoutTheRightToRead"),
 		},
 		{
 			name:    "rights-names-of-last-command",
 			breaks:  "each command has its own named keys",
-			changes: in(program, "	p.argumentKeys = nil\n", ""),
+			changes: in(program, "	c.argumentKeys = nil\n", ""),
 			killers: programs,
 		},
 		{
 			name:    "rights-changes-readable",
 			breaks:  "a change needs the right to write",
-			changes: in(program, "if p.may(catalog.Write, stored) {", "if p.may(0, stored) {"),
+			changes: in(program, "if c.mayUse(catalog.Write, storedName) {", "if c.mayUse(0, storedName) {"),
 			killers: programs,
 		},
 		{
 			name:    "rights-any-database",
 			breaks:  "a pattern counts only in the databases of its selector",
-			changes: in(keys, "s.hasDatabase(db) && s.hasKey(name, use) {", "s.hasKey(name, use) {"),
+			changes: in(keys, "s.allowsDatabase(db) && s.allowsKey(name, use) {", "s.allowsKey(name, use) {"),
 			killers: programs,
 		},
 		{
@@ -171,7 +171,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-page-is-a-key",
 			breaks:  "no pattern matches the name of a page",
-			changes: in(keys, "return !hidden && s.hasKey(name, use)", "return (hidden || true) && s.hasKey(name, use)"),
+			changes: in(keys, "return !isHidden && s.allowsKey(name, use)", "return (isHidden || true) && s.allowsKey(name, use)"),
 			killers: rules,
 		},
 		{
@@ -183,7 +183,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-operation-in-any-database",
 			breaks:  "an operation needs the right to its database",
-			changes: in(keys, "case !s.hasDatabase(db):", "case false:"),
+			changes: in(keys, "case !s.allowsDatabase(db):", "case false:"),
 			killers: rules,
 		},
 		{
@@ -195,7 +195,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-prefix-as-a-key",
 			breaks:  "an operation on a range needs the rights to all of its keys",
-			changes: in(keys, "return s.hasPrefix(prefix, use) }", "return s.hasKey(prefix, use) }"),
+			changes: in(keys, "return s.allowsPrefix(prefix, use) }", "return s.allowsKey(prefix, use) }"),
 			killers: rules,
 		},
 		{

@@ -18,19 +18,19 @@ func stringMutants() []*mutant {
 		{
 			name:    "string-is-cached-while-pages-are-missing",
 			breaks:  "a program that lacked pages sees them when it runs again",
-			changes: in("internal/keys/keyspace/text.go", "if len(t.key.space.missing) == 0 &&", "if"),
+			changes: in("internal/keys/keyspace/text.go", "if len(t.key.space.missingKeys) == 0 &&", "if"),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "string-is-cached-after-a-write",
 			breaks:  "a program sees what it has written to a string",
-			changes: in("internal/keys/keyspace/text.go", "	t.cached = nil\n", ""),
+			changes: in("internal/keys/keyspace/text.go", "	t.cachedBytes = nil\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
 			name:    "new-string-asks-for-its-pages",
 			breaks:  "a program on keys of several groups ends, although its new strings have other pages each time it runs",
-			changes: in("internal/keys/keyspace/text.go", "	k.loaded = k.loaded || t.key.space.newStringIDs[t.head.ID]\n", ""),
+			changes: in("internal/keys/keyspace/text.go", "	k.isLoaded = k.isLoaded || t.key.space.newStringIDs[t.head.ID]\n", ""),
 			killers: by(keyspace, "TestNewStringsAskForNoPages"),
 		},
 		{
@@ -42,13 +42,13 @@ func stringMutants() []*mutant {
 		{
 			name:    "large-string-below-level-three",
 			breaks:  "no group stores large strings as long as nodes of release 0.2.0 can be in it",
-			changes: in("shardkv/internal/machine/effects.go", "if r.Type == 0 && x.fromLevel3 &&", "if r.Type == 0 &&"),
+			changes: in("shardkv/internal/machine/effects.go", "if r.Type == 0 && x.atLeastLevel3 &&", "if r.Type == 0 &&"),
 			killers: by(machine, "TestNoLargeStringsBelowLevelThree"),
 		},
 		{
 			name:    "restore-makes-pages",
 			breaks:  "restored data is compared with the backup",
-			changes: in("shardkv/internal/machine/effects.go", "x.fromLevel3 && !x.keepUnsplit &&", "x.fromLevel3 &&"),
+			changes: in("shardkv/internal/machine/effects.go", "x.atLeastLevel3 && !x.keepUnsplit &&", "x.atLeastLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{

@@ -11,7 +11,7 @@ type Checker struct {
 	User *User
 	// InScript is true if the commands are called by a script.
 	InScript bool
-	// Refused holds the first refusedMax refusals.
+	// Refused holds the first refusalsMax refusals.
 	Refused []Refused
 
 	// call is the running command.
@@ -20,22 +20,22 @@ type Checker struct {
 	argumentKeys map[string]struct{}
 }
 
-// Refused is a refusal and where it occurred. Context is one of the constants in log.go, such as AtTop.
+// Refused is a refusal and where it occurred. Context is a constant such as ContextTopLevel.
 type Refused struct {
 	*Refusal
 	Context string
 }
 
-// refusedMax bounds Checker.Refused, because a script can catch errors in a loop.
-const refusedMax = 8
+// refusalsMax bounds Checker.Refused, because a script can catch errors in a loop.
+const refusalsMax = 8
 
-func (p *Checker) refuse(r *Refusal) (errorReply string) {
+func (c *Checker) refuse(r *Refusal) (errorReply string) {
 	context, errorReply := AtTop, r.Reply()
-	if p.InScript {
+	if c.InScript {
 		context, errorReply = InScript, r.ScriptReply()
 	}
-	if len(p.Refused) < refusedMax {
-		p.Refused = append(p.Refused, Refused{r, context})
+	if len(c.Refused) < refusalsMax {
+		c.Refused = append(c.Refused, Refused{r, context})
 	}
 	return errorReply
 }
@@ -45,77 +45,77 @@ func (p *Checker) refuse(r *Refusal) (errorReply string) {
 func (u *User) PermitArgs(db int, args [][]byte) (Call, *Refusal) {
 	c := Call{Command: catalog.Find(args), Args: args, Database: db}
 	if c.Command == nil && !u.unrestricted {
-		return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: clip(args[0])}
+		return c, &Refusal{User: u.Name, Reason: ReasonCommand, Object: truncateName(args[0])}
 	}
 	return c, u.Permit(c)
 }
 
 // Begin checks the next command. It returns the error reply, or "" if the command may run.
-func (p *Checker) Begin(db int, args [][]byte) (errorReply string) {
-	call, r := p.User.PermitArgs(db, args)
+func (c *Checker) Begin(db int, args [][]byte) (errorReply string) {
+	call, r := c.User.PermitArgs(db, args)
 	if r != nil {
-		return p.refuse(r)
+		return c.refuse(r)
 	}
-	p.call = call
-	p.argumentKeys = nil
+	c.call = call
+	c.argumentKeys = nil
 	return ""
 }
 
 // Allows reports whether Begin would allow a command.
-func (p *Checker) Allows(db int, args [][]byte) bool {
-	_, r := p.User.PermitArgs(db, args)
+func (c *Checker) Allows(db int, args [][]byte) bool {
+	_, r := c.User.PermitArgs(db, args)
 	return r == nil
 }
 
 // Shows reports whether a key may appear in a listing, such as the reply of KEYS.
-func (p *Checker) Shows(stored []byte) bool { return p.may(catalog.Read, stored) }
+func (c *Checker) Shows(storedName []byte) bool { return c.mayUse(catalog.Read, storedName) }
 
 // Open checks a key that the command is about to open. The user needs read access, unless the key is an argument that
 // Begin has already checked. For example, LPUSH opens a list but needs only write access.
-func (p *Checker) Open(stored []byte) error {
-	if p.may(catalog.Read, stored) || p.may(0, stored) && p.isArgumentKey(stored) {
+func (c *Checker) Open(storedName []byte) error {
+	if c.mayUse(catalog.Read, storedName) || c.mayUse(0, storedName) && c.isArgumentKey(storedName) {
 		return nil
 	}
-	return p.refuseKey(catalog.Read, stored)
+	return c.refuseKey(catalog.Read, storedName)
 }
 
 // Change checks a key that the command is going to change.
-func (p *Checker) Change(stored []byte) error {
-	if p.may(catalog.Write, stored) {
+func (c *Checker) Change(storedName []byte) error {
+	if c.mayUse(catalog.Write, storedName) {
 		return nil
 	}
-	return p.refuseKey(catalog.Write, stored)
+	return c.refuseKey(catalog.Write, storedName)
 }
 
-func (p *Checker) may(use catalog.Use, stored []byte) bool {
-	db, name := keyname.Split(stored)
-	return p.User.May(use, db, name)
+func (c *Checker) mayUse(use catalog.Use, storedName []byte) bool {
+	db, name := keyname.Split(storedName)
+	return c.User.May(use, db, name)
 }
 
-func (p *Checker) refuseKey(use catalog.Use, stored []byte) error {
-	_, name := keyname.Split(stored)
-	r := &Refusal{User: p.User.Name, Reason: ReasonKey, Object: clip(name), use: use}
-	p.refuse(r)
+func (c *Checker) refuseKey(use catalog.Use, storedName []byte) error {
+	_, name := keyname.Split(storedName)
+	r := &Refusal{User: c.User.Name, Reason: ReasonKey, Object: truncateName(name), use: use}
+	c.refuse(r)
 	// The error omits the key's name, which may have been built from stored data.
 	return redisError(r.Reply())
 }
 
 // isArgumentKey reports whether the key is among the arguments of the running command.
-func (p *Checker) isArgumentKey(stored []byte) bool {
-	if p.argumentKeys == nil && p.call.Command != nil {
-		p.argumentKeys = make(map[string]struct{})
-		for _, k := range p.call.Command.AppendKeys(nil, p.call.Args) {
-			p.argumentKeys[string(p.call.Args[k.At])] = struct{}{}
+func (c *Checker) isArgumentKey(storedName []byte) bool {
+	if c.argumentKeys == nil && c.call.Command != nil {
+		c.argumentKeys = make(map[string]struct{})
+		for _, k := range c.call.Command.AppendKeys(nil, c.call.Args) {
+			c.argumentKeys[string(c.call.Args[k.At])] = struct{}{}
 		}
-		// These commands write to the key of their last STORE option, which the key specifications can miss.
-		if p.call.Command.Group == "geo" || p.call.Command.Name == "sort" {
-			keyIndexes, _ := p.call.Command.KeysOf(p.call.Args)
+		// These commands write to the key of their last STORE option, which Redis's key specifications can miss.
+		if c.call.Command.Group == "geo" || c.call.Command.Name == "sort" {
+			keyIndexes, _ := c.call.Command.KeysOf(c.call.Args)
 			for _, argIndex := range keyIndexes {
-				p.argumentKeys[string(p.call.Args[argIndex])] = struct{}{}
+				c.argumentKeys[string(c.call.Args[argIndex])] = struct{}{}
 			}
 		}
 	}
-	_, name := keyname.Split(stored)
-	_, ok := p.argumentKeys[string(name)]
+	_, name := keyname.Split(storedName)
+	_, ok := c.argumentKeys[string(name)]
 	return ok
 }

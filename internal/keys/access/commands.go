@@ -43,15 +43,15 @@ var categories = func() map[string]commandSet {
 // commandRules holds the rules of a selector that begin with + or -. It keeps the rules themselves as well as the
 // resulting set, so that a rule for a category also covers commands that later releases add.
 type commandRules struct {
-	// fromAll is true if the rules in list start from +@all, and false if they start from -@all.
-	fromAll bool
-	list    []commandRule
-	// allowed is the set of commands that results from fromAll and list.
+	// startsFromAll is true if the rules in list start from +@all, and false if they start from -@all.
+	startsFromAll bool
+	list          []commandRule
+	// allowed is the set of commands that results from startsFromAll and list.
 	allowed commandSet
 }
 
 type commandRule struct {
-	allows bool
+	isAllowRule bool
 	// name is the name of a command, or of a category including its @.
 	name string
 	set  commandSet
@@ -62,7 +62,7 @@ type commandRule struct {
 	firstArg string
 }
 
-func (c *commandRules) allowsAll() bool { return c.fromAll && len(c.list) == 0 }
+func (c *commandRules) allowsAll() bool { return c.startsFromAll && len(c.list) == 0 }
 
 func (c *commandRules) allows(e *catalog.Entry, args [][]byte) bool {
 	return c.allowed.has(e) || len(args) > 1 && slices.ContainsFunc(c.list, func(r commandRule) bool {
@@ -77,23 +77,23 @@ func (c *commandRules) apply(rule string) error {
 	case err != nil:
 		return err
 	case r.name == "@all":
-		c.fromAll = r.allows
+		c.startsFromAll = r.isAllowRule
 		c.list = nil
 		c.evaluate()
 		return nil
 	}
 	countBefore := len(c.list)
 	subcommandPrefix := r.name + "|"
-	c.list = slices.DeleteFunc(c.list, func(earlier commandRule) bool {
-		return earlier.name == r.name || strings.HasPrefix(earlier.name, subcommandPrefix) || earlier.command != nil && r.set.has(earlier.command)
+	c.list = slices.DeleteFunc(c.list, func(oldRule commandRule) bool {
+		return oldRule.name == r.name || strings.HasPrefix(oldRule.name, subcommandPrefix) || oldRule.command != nil && r.set.has(oldRule.command)
 	})
 	if len(c.list) < countBefore {
 		c.evaluate()
 	}
-	before := c.allowed
+	allowedBefore := c.allowed
 	r.applyTo(&c.allowed)
 	// Keep the rule only if it has an effect, or names a category, which may grow in a later release.
-	if c.allowed != before || r.name[0] == '@' || r.command != nil && !before.has(r.command) {
+	if c.allowed != allowedBefore || r.name[0] == '@' || r.command != nil && !allowedBefore.has(r.command) {
 		c.list = append(c.list, r)
 	}
 	return nil
@@ -102,7 +102,7 @@ func (c *commandRules) apply(rule string) error {
 // evaluate recomputes c.allowed from the rules.
 func (c *commandRules) evaluate() {
 	c.allowed = commandSet{}
-	if c.fromAll {
+	if c.startsFromAll {
 		c.allowed = categories["all"]
 	}
 	for i := range c.list {
@@ -113,14 +113,14 @@ func (c *commandRules) evaluate() {
 func (r *commandRule) applyTo(allowed *commandSet) {
 	for word, bits := range r.set {
 		allowed[word] &^= bits
-		if r.allows {
+		if r.isAllowRule {
 			allowed[word] |= bits
 		}
 	}
 }
 
 func parseCommandRule(rule string) (commandRule, error) {
-	r := commandRule{allows: rule[0] == '+', name: rule[1:]}
+	r := commandRule{isAllowRule: rule[0] == '+', name: rule[1:]}
 	if category, ok := strings.CutPrefix(r.name, "@"); ok {
 		r.set, ok = categories[category]
 		if !ok {
@@ -132,12 +132,12 @@ func parseCommandRule(rule string) (commandRule, error) {
 		r.set.add(e)
 		return r, nil
 	}
-	bar := strings.LastIndexByte(r.name, '|')
-	if bar < 0 || !r.allows {
+	separatorIndex := strings.LastIndexByte(r.name, '|')
+	if separatorIndex < 0 || !r.isAllowRule {
 		return r, errUnknown
 	}
-	r.command = catalog.Named(r.name[:bar])
-	r.firstArg = r.name[bar+1:]
+	r.command = catalog.Named(r.name[:separatorIndex])
+	r.firstArg = r.name[separatorIndex+1:]
 	switch {
 	case r.command == nil:
 		return r, errUnknown
@@ -155,9 +155,9 @@ func parseCommandRule(rule string) (commandRule, error) {
 
 func (c *commandRules) rules() []string {
 	sign := map[bool]string{true: "+", false: "-"}
-	rules := []string{sign[c.fromAll] + "@all"}
+	rules := []string{sign[c.startsFromAll] + "@all"}
 	for i := range c.list {
-		rules = append(rules, sign[c.list[i].allows]+c.list[i].name)
+		rules = append(rules, sign[c.list[i].isAllowRule]+c.list[i].name)
 	}
 	return rules
 }

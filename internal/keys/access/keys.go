@@ -12,7 +12,7 @@ import (
 // May reports whether any selector allows this use of a key, regardless of the command.
 func (u *User) May(use catalog.Use, db int, name []byte) bool {
 	for i := range u.Selectors {
-		if s := &u.Selectors[i]; s.hasDatabase(db) && s.hasKey(name, use) {
+		if s := &u.Selectors[i]; s.allowsDatabase(db) && s.allowsKey(name, use) {
 			return true
 		}
 	}
@@ -21,14 +21,14 @@ func (u *User) May(use catalog.Use, db int, name []byte) bool {
 
 // MayStored is like May, but takes the key's stored name, which includes its database. Only unrestricted users may
 // access hidden, internal names.
-func (u *User) MayStored(use catalog.Use, stored []byte) bool {
-	db, name := keyname.Split(stored)
-	return u.unrestricted || !keyname.Hidden(stored) && u.May(use, db, name)
+func (u *User) MayStored(use catalog.Use, storedName []byte) bool {
+	db, name := keyname.Split(storedName)
+	return u.unrestricted || !keyname.Hidden(storedName) && u.May(use, db, name)
 }
 
 // ReadsDatabase reports whether the user may read all keys of a database.
 func (u *User) ReadsDatabase(db int) bool {
-	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.hasDatabase(db) && s.hasPrefix(nil, catalog.Read) })
+	return slices.ContainsFunc(u.Selectors, func(s Selector) bool { return s.allowsDatabase(db) && s.allowsPrefix(nil, catalog.Read) })
 }
 
 // ReadsAll reports whether the user may read all keys.
@@ -51,15 +51,15 @@ func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 
 // PermitKey is like Permit for an operation on one key, given by its stored name. The user must also be allowed
 // to run the given command. If command is nil, only the key is checked.
-func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, stored []byte) *Refusal {
-	db, name := keyname.Split(stored)
-	hidden := keyname.Hidden(stored)
-	return u.permitAs(command, use, db, name, func(s *Selector) bool { return !hidden && s.hasKey(name, use) })
+func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, storedName []byte) *Refusal {
+	db, name := keyname.Split(storedName)
+	isHidden := keyname.Hidden(storedName)
+	return u.permitWithKeyCheck(command, use, db, name, func(s *Selector) bool { return !isHidden && s.allowsKey(name, use) })
 }
 
 // PermitPrefix is like PermitKey, but requires access to all keys in db that have the prefix.
 func (u *User) PermitPrefix(command *catalog.Entry, use catalog.Use, db int, prefix []byte) *Refusal {
-	return u.permitAs(command, use, db, prefix, func(s *Selector) bool { return s.hasPrefix(prefix, use) }).markPrefix()
+	return u.permitWithKeyCheck(command, use, db, prefix, func(s *Selector) bool { return s.allowsPrefix(prefix, use) }).markPrefix()
 }
 
 // PermitListing is like PermitPrefix, for an operation that filters out the keys that the user may not read. It is
@@ -68,12 +68,13 @@ func (u *User) PermitListing(command *catalog.Entry, db int, prefix []byte) *Ref
 	overlaps := func(p pattern) bool {
 		return p.use&catalog.Read != 0 && (bytes.HasPrefix(prefix, p.prefix) || bytes.HasPrefix(p.prefix, prefix))
 	}
-	return u.permitAs(command, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).markPrefix()
+	return u.permitWithKeyCheck(command, catalog.Read, db, prefix, func(s *Selector) bool { return slices.ContainsFunc(s.keys, overlaps) }).markPrefix()
 }
 
-// permitAs returns nil if one selector allows the command and the database, and satisfies allowsKey. Otherwise it
-// returns the refusal of the selector that passed the most checks. use and name only describe the key in the refusal.
-func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []byte, allowsKey func(*Selector) bool) *Refusal {
+// permitWithKeyCheck returns nil if one selector allows the command and the database, and satisfies allowsKey.
+// Otherwise it returns the refusal of the selector that passed the most checks. The parameters use and name only
+// describe the key in the refusal.
+func (u *User) permitWithKeyCheck(command *catalog.Entry, use catalog.Use, db int, name []byte, allowsKey func(*Selector) bool) *Refusal {
 	if u.unrestricted {
 		return nil
 	}
@@ -81,7 +82,7 @@ func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []
 	for i := range u.Selectors {
 		switch s := &u.Selectors[i]; {
 		case command != nil && !s.commands.allowed.has(command):
-		case !s.hasDatabase(db):
+		case !s.allowsDatabase(db):
 			reason = max(reason, ReasonDatabase)
 		case !allowsKey(s):
 			reason = ReasonKey
@@ -89,7 +90,7 @@ func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []
 			return nil
 		}
 	}
-	r := &Refusal{User: u.Name, Reason: reason, Object: clip(name), use: use, suspended: u.suspended}
+	r := &Refusal{User: u.Name, Reason: reason, Object: truncateName(name), use: use, suspended: u.suspended}
 	switch reason {
 	case ReasonCommand:
 		r.Object = command.Name
@@ -99,16 +100,16 @@ func (u *User) permitAs(command *catalog.Entry, use catalog.Use, db int, name []
 	return r
 }
 
-// NextReadable returns the smallest name that is not less than the name from, and that the user might be allowed to
+// NextReadable returns the smallest name that is not less than startName, and that the user might be allowed to
 // read, judging by the literal prefixes of the key patterns. It returns false if the database has no such name.
-func (u *User) NextReadable(db int, from []byte) (next []byte, found bool) {
+func (u *User) NextReadable(db int, startName []byte) (next []byte, found bool) {
 	for i := range u.Selectors {
 		for _, p := range u.Selectors[i].keys {
 			switch {
-			case p.use&catalog.Read == 0 || !u.Selectors[i].hasDatabase(db):
-			case bytes.HasPrefix(from, p.prefix):
-				return from, true
-			case bytes.Compare(p.prefix, from) > 0 && (!found || bytes.Compare(p.prefix, next) < 0):
+			case p.use&catalog.Read == 0 || !u.Selectors[i].allowsDatabase(db):
+			case bytes.HasPrefix(startName, p.prefix):
+				return startName, true
+			case bytes.Compare(p.prefix, startName) > 0 && (!found || bytes.Compare(p.prefix, next) < 0):
 				next = p.prefix
 				found = true
 			}
@@ -122,7 +123,7 @@ func (u *User) NextReadable(db int, from []byte) (next []byte, found bool) {
 func (u *User) OnlyKey(command *catalog.Entry, prefix string) (onlyKey string) {
 	for i := range u.Selectors {
 		s := &u.Selectors[i]
-		if !s.commands.allowed.has(command) || !s.hasDatabase(0) {
+		if !s.commands.allowed.has(command) || !s.allowsDatabase(0) {
 			continue
 		}
 		for _, p := range s.keys {

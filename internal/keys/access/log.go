@@ -29,7 +29,7 @@ const (
 type LogEntry struct {
 	User, Object string
 	Reason       Reason
-	// Context says where the requests were refused, such as AtTop.
+	// Context says where the requests were refused, such as ContextTopLevel.
 	Context string
 	Count   uint64
 	Last    time.Time
@@ -47,7 +47,7 @@ type Log struct {
 
 // Add records a refusal.
 func (l *Log) Add(r *Refusal, context, client string) {
-	e := LogEntry{User: clip([]byte(r.User)), Object: r.Object, Reason: r.Reason, Context: context, Count: 1, Last: time.Now(), Client: client}
+	e := LogEntry{User: truncateName([]byte(r.User)), Object: r.Object, Reason: r.Reason, Context: context, Count: 1, Last: time.Now(), Client: client}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.counts[r.Reason]++

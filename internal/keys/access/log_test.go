@@ -20,12 +20,12 @@ func TestLogMergesRefusalsThatAreAlike(t *testing.T) {
 		time.Sleep(logMergeTime)
 		l.Add(r, AtTop, "second")
 		if e := l.Entries(); len(e) != 4 || e[0].Count != 2 || e[0].Client != "second" || !e[0].Last.Equal(time.Now()) {
-			t.Errorf("within the time: %+v", e)
+			t.Errorf("within logMergeTime the entries are %+v, want 4, with the first one merged", e)
 		}
 		time.Sleep(logMergeTime + 1)
 		l.Add(r, AtTop, "")
 		if e := l.Entries(); len(e) != 5 || e[0].Count != 1 {
-			t.Errorf("after the time: %+v", e)
+			t.Errorf("after logMergeTime the entries are %+v, want a fifth, new entry", e)
 		}
 	})
 }
@@ -37,10 +37,10 @@ func TestLogIsBounded(t *testing.T) {
 		l.Add(&Refusal{User: strings.Repeat("u", 1000), Reason: ReasonAuth, Object: strconv.Itoa(i)}, AtTop, "")
 	}
 	if e := l.Entries(); len(e) != logEntriesMax || e[0].Object != strconv.Itoa(n-1) || len(e[0].User) != objectBytesMax {
-		t.Errorf("%d entries, the first is %+v", len(e), e[0])
+		t.Errorf("the log has %d entries and the first is %+v, want logEntriesMax entries, the newest first, with a truncated name", len(e), e[0])
 	}
 	l.Forget()
 	if counts := l.Counts(); len(l.Entries()) != 0 || counts[ReasonAuth] != n || counts[ReasonKey] != 0 {
-		t.Errorf("after Forget: %d entries, counts %v", len(l.Entries()), counts)
+		t.Errorf("after a reset the log has %d entries and the counts %v, want no entries and unchanged counts", len(l.Entries()), counts)
 	}
 }

@@ -26,7 +26,7 @@ func CallOf(name string) Call { return Call{Command: catalog.Named(name)} }
 func ParseCall(db int, args [][]byte) (Call, error) {
 	switch e := catalog.Find(args); {
 	case e == nil:
-		return Call{}, redisError("Command '" + clip(args[0]) + "' not found")
+		return Call{}, redisError("Command '" + truncateName(args[0]) + "' not found")
 	case !e.Takes(len(args)):
 		return Call{}, redisError("wrong number of arguments for '" + e.Name + "' command")
 	case e.Name == "once":
@@ -36,7 +36,8 @@ func ParseCall(db int, args [][]byte) (Call, error) {
 	}
 }
 
-// Permit returns nil if the user may make the call, and otherwise the reason why not. It ignores User.On.
+// Permit returns nil if the user may make the call, and otherwise the reason why not. It ignores whether the user is
+// enabled.
 func (u *User) Permit(c Call) *Refusal { return u.check(&c, true) }
 
 // DryRun is like Permit, but makes only the checks that Redis makes, for ACL DRYRUN. It considers only the keys that
@@ -86,7 +87,7 @@ func (m missingRight) refusal(u *User, c *Call) *Refusal {
 		r.Object = "*"
 		r.needsAll = true
 	case m.reason == ReasonKey, m.reason == ReasonChannel:
-		r.Object = clip(c.Args[m.argIndex])
+		r.Object = truncateName(c.Args[m.argIndex])
 		r.isPattern = c.Command.Name == "psubscribe"
 	}
 	if optionIndex := sortPatternOption(c); r.needsAll && optionIndex > 0 {
@@ -100,12 +101,12 @@ func (s *Selector) check(c *Call, keys []catalog.Key) missingRight {
 		return missingRight{reason: ReasonCommand}
 	}
 	if s.databases != allDatabases {
-		if db, lacks := s.lacksDatabase(c); lacks {
+		if db, isForbidden := s.forbiddenDatabase(c); isForbidden {
 			return missingRight{reason: ReasonDatabase, db: db}
 		}
 	}
 	for _, k := range keys {
-		if !s.hasKey(c.Args[k.At], k.Use) {
+		if !s.allowsKey(c.Args[k.At], k.Use) {
 			return missingRight{reason: ReasonKey, argIndex: k.At, use: k.Use}
 		}
 	}
@@ -120,16 +121,16 @@ func (s *Selector) check(c *Call, keys []catalog.Key) missingRight {
 		lastChannelArg = len(c.Args) - 1
 	}
 	for i := 1; i <= lastChannelArg; i++ {
-		if !s.hasChannel(c.Args[i], c.Command.Name == "psubscribe") {
+		if !s.allowsChannel(c.Args[i], c.Command.Name == "psubscribe") {
 			return missingRight{reason: ReasonChannel, argIndex: i}
 		}
 	}
 	return missingRight{}
 }
 
-// lacksDatabase returns a database that the call uses and the selector does not allow, or -1 if the call needs all
-// databases. The result lacks is false if the selector allows every database that the call uses.
-func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
+// forbiddenDatabase returns a database that the call uses and the selector does not allow, or -1 if the call needs all
+// databases. The result isForbidden is false if the selector allows every database that the call uses.
+func (s *Selector) forbiddenDatabase(c *Call) (db int, isForbidden bool) {
 	var dbArgs [][]byte
 	switch args := c.Args; c.Command.Name {
 	case "flushall", "flotilla|backup", "flotilla|restore":
@@ -143,11 +144,11 @@ func (s *Selector) lacksDatabase(c *Call) (db int, lacks bool) {
 		}
 	}
 	for _, arg := range dbArgs {
-		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.hasDatabase(int(n)) {
+		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.allowsDatabase(int(n)) {
 			return int(n), true
 		}
 	}
-	return c.Database, c.Command.InDatabase && c.Command.Name != "swapdb" && !s.hasDatabase(c.Database)
+	return c.Database, c.Command.InDatabase && c.Command.Name != "swapdb" && !s.allowsDatabase(c.Database)
 }
 
 // checkUnspecified checks the accesses to keys that a command's key specifications omit.
@@ -188,7 +189,7 @@ func (s *Selector) checkUnspecified(c *Call) missingRight {
 		// The specification finds the first STORE option, but the command uses the last one.
 		return s.checkUsedKeys(c, 1, catalog.Write)
 	}
-	if allKeysUse != 0 && !s.hasPrefix(nil, allKeysUse) {
+	if allKeysUse != 0 && !s.allowsPrefix(nil, allKeysUse) {
 		return missingRight{reason: ReasonKey, use: allKeysUse}
 	}
 	return missingRight{}
@@ -205,15 +206,15 @@ func hasIncrOption(args [][]byte) bool {
 	return false
 }
 
-// checkUsedKeys checks the keys that the command really uses, according to KeysOf. The parameter skip is the number of
+// checkUsedKeys checks the keys that the command really uses, according to KeysOf. skipCount is the number of
 // leading keys to ignore.
-func (s *Selector) checkUsedKeys(c *Call, skip int, use catalog.Use) missingRight {
+func (s *Selector) checkUsedKeys(c *Call, skipCount int, use catalog.Use) missingRight {
 	if !c.Command.Takes(len(c.Args)) {
 		return missingRight{}
 	}
 	keyIndexes, _ := c.Command.KeysOf(c.Args)
-	for _, argIndex := range keyIndexes[min(skip, len(keyIndexes)):] {
-		if !s.hasKey(c.Args[argIndex], use) {
+	for _, argIndex := range keyIndexes[min(skipCount, len(keyIndexes)):] {
+		if !s.allowsKey(c.Args[argIndex], use) {
 			return missingRight{reason: ReasonKey, argIndex: argIndex, use: use}
 		}
 	}
@@ -236,7 +237,7 @@ func sortPatternOption(c *Call) int {
 	return 0
 }
 
-func (s *Selector) hasKey(name []byte, use catalog.Use) bool {
+func (s *Selector) allowsKey(name []byte, use catalog.Use) bool {
 	for i := range s.keys {
 		if p := &s.keys[i]; p.use&use == use && p.matches(name) {
 			return true
@@ -245,15 +246,15 @@ func (s *Selector) hasKey(name []byte, use catalog.Use) bool {
 	return false
 }
 
-// hasPrefix reports whether a single pattern allows this use of all keys with the prefix.
-func (s *Selector) hasPrefix(prefix []byte, use catalog.Use) bool {
+// allowsPrefix reports whether a single pattern allows this use of all keys with the prefix.
+func (s *Selector) allowsPrefix(prefix []byte, use catalog.Use) bool {
 	return slices.ContainsFunc(s.keys, func(p pattern) bool { return p.use&use == use && p.prefixOnly && bytes.HasPrefix(prefix, p.prefix) })
 }
 
-// hasChannel reports whether the selector allows a channel or a channel pattern. As in Redis, a pattern must be
+// allowsChannel reports whether the selector allows a channel or a channel pattern. As in Redis, a pattern must be
 // identical to one of the selector's, unless all channels are allowed.
-func (s *Selector) hasChannel(name []byte, isPattern bool) bool {
-	return isAll(s.channels) || slices.ContainsFunc(s.channels, func(p pattern) bool {
+func (s *Selector) allowsChannel(name []byte, isPattern bool) bool {
+	return matchesAllNames(s.channels) || slices.ContainsFunc(s.channels, func(p pattern) bool {
 		return isPattern && bytes.Equal(p.text, name) || !isPattern && p.matches(name)
 	})
 }

@@ -9,8 +9,8 @@ import (
 func TestPermit(t *testing.T) {
 	for _, c := range []struct {
 		rules, call string
-		// missing is the rule that the call needs, or "" if the call is allowed.
-		missing string
+		// missingRule is the rule that the call needs, or "" if the call is allowed.
+		missingRule string
 		// dryRunAllows is true if DRYRUN allows the call.
 		dryRunAllows bool
 	}{
@@ -47,12 +47,12 @@ func TestPermit(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%q: %v", c.call, err)
 		}
-		u, missing := userWith(t, c.rules), ""
+		u, missingRule := userWithRules(t, c.rules), ""
 		if r := u.Permit(call); r != nil {
-			_, missing = r.Missing()
+			_, missingRule = r.Missing()
 		}
-		if dryRunAllows := u.DryRun(call) == nil; missing != c.missing || dryRunAllows != c.dryRunAllows {
-			t.Errorf("%q, %q: needs %q, DRYRUN allows it: %v; want %q, %v", c.rules, c.call, missing, dryRunAllows, c.missing, c.dryRunAllows)
+		if dryRunAllows := u.DryRun(call) == nil; missingRule != c.missingRule || dryRunAllows != c.dryRunAllows {
+			t.Errorf("%q, %q: needs %q, DRYRUN allows it: %v; want %q, %v", c.rules, c.call, missingRule, dryRunAllows, c.missingRule, c.dryRunAllows)
 		}
 	}
 }
@@ -60,13 +60,13 @@ func TestPermit(t *testing.T) {
 func TestMissingRuleAllowsTheCall(t *testing.T) {
 	for _, name := range []string{"a", "", "*", "[a]", `a\`, "a?", "a\tb\n", "\x00\xff", strings.Repeat("k", 2*objectBytesMax)} {
 		for _, line := range []string{"get " + name, "set " + name + " v", "getdel " + name, "exists " + name, "publish " + name + " m"} {
-			_, r := userWith(t, "+@all").PermitArgs(0, argsOf(line))
+			_, r := userWithRules(t, "+@all").PermitArgs(0, argsOf(line))
 			_, rule := r.Missing()
-			u := userWith(t, "+@all "+rule)
+			u := userWithRules(t, "+@all "+rule)
 			if _, r := u.PermitArgs(0, argsOf(line)); r != nil {
 				t.Errorf("%.20q is still refused with the rule %.20q", line, rule)
 			}
-			if u.May(0, 0, []byte("other")) || u.Selectors[0].hasChannel([]byte("other"), false) {
+			if u.May(0, 0, []byte("other")) || u.Selectors[0].allowsChannel([]byte("other"), false) {
 				t.Errorf("the rule %.20q for %.20q allows other names", rule, line)
 			}
 		}

@@ -44,8 +44,8 @@ type Refusal struct {
 	isPattern bool
 	// option is the option of SORT, if any, that needed access to all keys.
 	option string
-	// forNodes is true if only nodes may make the request, so that no rule could allow it.
-	forNodes bool
+	// isNodeOnly is true if only nodes may make the request, so that no rule could allow it.
+	isNodeOnly bool
 	// suspended is true if the user's rights were suspended; see Users.Suspend.
 	suspended bool
 	// failedLogin is true if the caller gave a password that was not accepted.
@@ -59,7 +59,7 @@ func (u *User) RefuseOff(object string) *Refusal {
 
 // ForNodes returns the refusal for an operation that only nodes may perform.
 func ForNodes(user, operation string) *Refusal {
-	return &Refusal{User: user, Reason: ReasonCommand, Object: operation, forNodes: true}
+	return &Refusal{User: user, Reason: ReasonCommand, Object: operation, isNodeOnly: true}
 }
 
 // Suspended reports whether the refusal is temporary and local to this node; see Users.Suspend.
@@ -68,7 +68,7 @@ func (r *Refusal) Suspended() bool { return r.suspended }
 // objectBytesMax is the length to which names in a refusal are truncated.
 const objectBytesMax = 256
 
-func clip(name []byte) string { return string(name[:min(len(name), objectBytesMax)]) }
+func truncateName(name []byte) string { return string(name[:min(len(name), objectBytesMax)]) }
 
 // markPrefix marks the refused key as a prefix, and returns r, which may be nil.
 func (r *Refusal) markPrefix() *Refusal {
@@ -132,7 +132,7 @@ func (r *Refusal) Explain() string {
 	case r.suspended:
 		return fmt.Sprintf("user %q is refused for now, because this node has not reached the config group "+
 			"within the setting rights-timeout", r.User)
-	case r.forNodes:
+	case r.isNodeOnly:
 		return fmt.Sprintf("%s is only for nodes, and %q is none", r.Object, r.User)
 	}
 	action, rule := r.Missing()

@@ -20,9 +20,9 @@ type Selector struct {
 	keys      []pattern
 	channels  []pattern
 
-	// allKeys is true if keys was set by the rule ~*. Redis rejects further patterns after ~*, but accepts them after
-	// the otherwise equivalent %RW~*.
-	allKeys bool
+	// hasAllKeysRule is true if the field keys was set by the rule ~*. Redis rejects further patterns after ~*, but
+	// accepts them after the otherwise equivalent %RW~*.
+	hasAllKeysRule bool
 }
 
 const allDatabases = 1<<keyname.Databases - 1
@@ -53,17 +53,17 @@ func (p *pattern) matches(name []byte) bool {
 
 const readWrite = catalog.Read | catalog.Write
 
-// isAll reports whether one of the patterns grants full access to all names.
-func isAll(patterns []pattern) bool {
+// matchesAllNames reports whether one of the patterns grants full access to all names.
+func matchesAllNames(patterns []pattern) bool {
 	return slices.ContainsFunc(patterns, func(p pattern) bool { return string(p.text) == "*" && p.use == readWrite })
 }
 
 func (s *Selector) allowsAll() bool {
-	return s.commands.allowsAll() && s.databases == allDatabases && isAll(s.keys) && isAll(s.channels)
+	return s.commands.allowsAll() && s.databases == allDatabases && matchesAllNames(s.keys) && matchesAllNames(s.channels)
 }
 
 const (
-	errAfterAll = "Adding a pattern after the * pattern (or the '%s' flag) is not valid and does not have any effect. Try '%s' to start with an empty list of %s"
+	patternAfterAllFormat = "Adding a pattern after the * pattern (or the '%s' flag) is not valid and does not have any effect. Try '%s' to start with an empty list of %s"
 
 	errDatabase = redisError("The provided database ID is out of range")
 )
@@ -72,10 +72,10 @@ func (s *Selector) apply(rule string) error {
 	switch word := lower(rule); {
 	case word == "allkeys", word == "~*":
 		s.keys = []pattern{newPattern("*", readWrite)}
-		s.allKeys = true
+		s.hasAllKeysRule = true
 	case word == "resetkeys":
 		s.keys = nil
-		s.allKeys = false
+		s.hasAllKeysRule = false
 	case word == "allchannels", word == "&*":
 		s.channels = []pattern{newPattern("*", readWrite)}
 	case word == "resetchannels":
@@ -92,15 +92,15 @@ func (s *Selector) apply(rule string) error {
 		return s.commands.apply("-@all")
 	case word[0] == '+', word[0] == '-':
 		return s.commands.apply(word)
-	case (word[0] == '~' || word[0] == '%') && s.allKeys:
-		return redisError(fmt.Sprintf(errAfterAll, "allkeys", "resetkeys", "patterns"))
+	case (word[0] == '~' || word[0] == '%') && s.hasAllKeysRule:
+		return redisError(fmt.Sprintf(patternAfterAllFormat, "allkeys", "resetkeys", "patterns"))
 	case word[0] == '~':
 		return addPattern(&s.keys, rule[1:], readWrite)
 	case word[0] == '%':
 		letters, text, _ := strings.Cut(rule[1:], "~")
 		return addPattern(&s.keys, text, map[string]catalog.Use{"r": catalog.Read, "w": catalog.Write, "rw": readWrite, "wr": readWrite}[lower(letters)])
-	case word[0] == '&' && isAll(s.channels):
-		return redisError(fmt.Sprintf(errAfterAll, "allchannels", "resetchannels", "channels"))
+	case word[0] == '&' && matchesAllNames(s.channels):
+		return redisError(fmt.Sprintf(patternAfterAllFormat, "allchannels", "resetchannels", "channels"))
 	case word[0] == '&':
 		return addPattern(&s.channels, rule[1:], readWrite)
 	default:
@@ -145,7 +145,7 @@ func (s *Selector) Commands() []string { return s.commands.rules() }
 func (s *Selector) Keys() (rules []string) {
 	for _, p := range s.keys {
 		rule := keyRule(p.use, string(p.text))
-		if rule == "~*" && !s.allKeys {
+		if rule == "~*" && !s.hasAllKeysRule {
 			rule = "%RW~*"
 		}
 		rules = append(rules, rule)
@@ -175,18 +175,18 @@ func (s *Selector) Databases() string {
 	}
 	var numbers []string
 	for db := range keyname.Databases {
-		if s.hasDatabase(db) {
+		if s.allowsDatabase(db) {
 			numbers = append(numbers, strconv.Itoa(db))
 		}
 	}
 	return "db=" + strings.Join(numbers, ",")
 }
 
-func (s *Selector) hasDatabase(db int) bool { return s.databases>>db&1 != 0 }
+func (s *Selector) allowsDatabase(db int) bool { return s.databases>>db&1 != 0 }
 
 func (s *Selector) rules() []string {
 	rules := s.Keys()
-	if !isAll(s.channels) {
+	if !matchesAllNames(s.channels) {
 		rules = append(rules, "resetchannels")
 	}
 	rules = append(rules, s.Channels()...)

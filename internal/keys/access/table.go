@@ -21,8 +21,8 @@ type Table struct {
 	Provisional bool
 
 	byName map[string]*User
-	// stored maps each user's name to the text of its rules.
-	stored map[string]string
+	// rulesByName maps each user's name to the text of its rules.
+	rulesByName map[string]string
 	// suspended overrides the restricted users in byName with copies that have no rights. It is nil unless rights are
 	// suspended; see Users.Suspend.
 	suspended map[string]*User
@@ -174,16 +174,16 @@ func (us *Users) EndHold() { us.endHold() }
 func (us *Users) Held() <-chan struct{} { return us.holdEnded }
 
 func newTable(a shardmap.Access, oldTable *Table) *Table {
-	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), stored: make(map[string]string, len(a.Users)+1),
+	t := &Table{Revision: a.Revision, Enforced: a.Enforced, byName: make(map[string]*User, len(a.Users)+1), rulesByName: make(map[string]string, len(a.Users)+1),
 		replaced: make(chan struct{})}
-	for _, stored := range slices.Concat([]shardmap.User{{Name: Default, Rules: defaultRules}}, a.Users) {
-		u := oldTable.byName[stored.Name]
-		if u == nil || u.Revision != stored.Revision || oldTable.stored[stored.Name] != stored.Rules {
-			u = Parse(stored.Name, stored.Rules)
-			u.Revision = stored.Revision
+	for _, storedUser := range slices.Concat([]shardmap.User{{Name: Default, Rules: defaultRules}}, a.Users) {
+		u := oldTable.byName[storedUser.Name]
+		if u == nil || u.Revision != storedUser.Revision || oldTable.rulesByName[storedUser.Name] != storedUser.Rules {
+			u = Parse(storedUser.Name, storedUser.Rules)
+			u.Revision = storedUser.Revision
 		}
 		t.byName[u.Name] = u
-		t.stored[u.Name] = stored.Rules
+		t.rulesByName[u.Name] = storedUser.Rules
 	}
 	return t
 }

@@ -9,29 +9,29 @@ import (
 func TestTableFollowsTheMap(t *testing.T) {
 	nodeUsers := NewUsers()
 	follow := func(revision uint64, users ...shardmap.User) (replaced bool) {
-		before := nodeUsers.Table()
+		oldTable := nodeUsers.Table()
 		nodeUsers.Follow(&shardmap.Map{Access: shardmap.Access{Revision: revision, Users: users}})
 		select {
-		case <-before.Replaced():
+		case <-oldTable.Replaced():
 			return true
 		default:
 			return false
 		}
 	}
-	if first := nodeUsers.Table(); !first.Provisional || !follow(0) || nodeUsers.Table().Provisional || !nodeUsers.Table().User(Default).Unrestricted() {
-		t.Fatalf("before the first map: %+v, after it: %+v", first, nodeUsers.Table())
+	if initialTable := nodeUsers.Table(); !initialTable.Provisional || !follow(0) || nodeUsers.Table().Provisional || !nodeUsers.Table().User(Default).Unrestricted() {
+		t.Fatalf("the table is %+v before the first map and %+v after it, want only the first provisional", initialTable, nodeUsers.Table())
 	}
 	a, b := shardmap.User{Name: "a", Rules: "on", Revision: 1}, shardmap.User{Name: "b", Rules: "on", Revision: 2}
 	follow(2, b, a)
-	before := nodeUsers.Table()
-	if users := before.Users(); len(users) != 3 || users[0].Name != "a" || users[1].Revision != 2 || users[2].Name != Default {
-		t.Errorf("the users are %v", users)
+	oldTable := nodeUsers.Table()
+	if users := oldTable.Users(); len(users) != 3 || users[0].Name != "a" || users[1].Revision != 2 || users[2].Name != Default {
+		t.Errorf("the users are %v, want a, b and default", users)
 	}
 	if follow(2, b, a) {
 		t.Error("a map with the same users replaces the table")
 	}
 	b.Rules, b.Revision = "off", 3
-	if !follow(3, b, a) || nodeUsers.Table().User("a") != before.User("a") || nodeUsers.Table().User("b").On || !before.User("b").On {
+	if !follow(3, b, a) || nodeUsers.Table().User("a") != oldTable.User("a") || nodeUsers.Table().User("b").On || !oldTable.User("b").On {
 		t.Error("a change of b must give a new b in a new table, and keep a")
 	}
 	follow(4, b)
@@ -61,7 +61,7 @@ func TestTableAccepts(t *testing.T) {
 		}
 		table := newTable(a, new(Table))
 		if got := table.Accepts(table.User(Default), Hash([]byte(c.password))); got != c.want || table.Accepts(nil, Password{}) {
-			t.Errorf("%+v: %v", c, got)
+			t.Errorf("%+v: Accepts returned %v, or accepted a nil user", c, got)
 		}
 	}
 }

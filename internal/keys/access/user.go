@@ -40,11 +40,11 @@ func HashGiven(password, altSpelling string) (hashes Given) {
 // Among reports whether p is one of the passwords, comparing them in constant time. The zero Password means that the
 // client gave no password. It never matches, even if a rule names the all-zero hash.
 func (p Password) Among(passwords []Password) bool {
-	found := 0
+	matchBit := 0
 	for i := range passwords {
-		found |= subtle.ConstantTimeCompare(p[:], passwords[i][:])
+		matchBit |= subtle.ConstantTimeCompare(p[:], passwords[i][:])
 	}
-	return found == 1 && p != Password{}
+	return matchBit == 1 && p != Password{}
 }
 
 func (p Password) String() string { return hex.EncodeToString(p[:]) }
@@ -54,7 +54,8 @@ type User struct {
 	Name string
 	// Revision is the revision of the shard map in which the user last changed. It is 0 for an unmodified Default.
 	Revision uint64
-	On       bool
+	// On is true if the user may log in.
+	On bool
 	// NoPass is true if any password is accepted.
 	NoPass    bool
 	Passwords []Password
@@ -86,9 +87,9 @@ func (u *User) Unrestricted() bool { return u.unrestricted }
 
 // Parse parses rules that Edit has returned. It skips unknown commands, which may come from a newer release. If any
 // other rule is invalid, it returns a user without rights.
-func Parse(name, stored string) *User {
+func Parse(name, storedRules string) *User {
 	u := Nobody(name)
-	for rule := range strings.SplitSeq(stored, "\n") {
+	for rule := range strings.SplitSeq(storedRules, "\n") {
 		if u.apply(rule, true) != nil {
 			return Nobody(name)
 		}
@@ -100,7 +101,7 @@ func Parse(name, stored string) *User {
 // Edit applies the arguments of ACL SETUSER to a user's stored rules, which are "" for a new user. It returns the rules
 // to store, with passwords replaced by their hashes. If Redis would reject the rules too, the error has Redis's
 // wording; see IsRedisError.
-func Edit(name, stored string, rules []string) (string, error) {
+func Edit(name, storedRules string, rules []string) (string, error) {
 	if err := checkName(name); err != nil {
 		return "", err
 	}
@@ -111,14 +112,14 @@ func Edit(name, stored string, rules []string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	if stored == "" && name == Default {
-		stored = defaultRules
+	if storedRules == "" && name == Default {
+		storedRules = defaultRules
 	}
-	u := Parse(name, stored)
+	u := Parse(name, storedRules)
 	for _, rule := range rules {
 		switch err := u.apply(rule, false); {
 		case errors.As(err, new(redisError)):
-			return "", redisError(badRule + rule + "': " + err.Error())
+			return "", redisError(badRulePrefix + rule + "': " + err.Error())
 		case err != nil:
 			return "", fmt.Errorf("rule %q: %w", rule, err)
 		}
@@ -144,14 +145,14 @@ const (
 
 // The prefixes of the Redis errors that quote a rule.
 const (
-	badRule     = "Error in ACL SETUSER modifier '"
-	badSelector = "Unmatched parenthesis in acl selector starting at '"
+	badRulePrefix     = "Error in ACL SETUSER modifier '"
+	badSelectorPrefix = "Unmatched parenthesis in acl selector starting at '"
 )
 
 // IsRedisError reports whether an error from changing a user has Redis's wording. It takes the error's text, because
 // the error may come from another node.
 func IsRedisError(text string) bool {
-	return strings.HasPrefix(text, badRule) || strings.HasPrefix(text, badSelector) || text == string(errName) || text == string(ErrDeleteDefault)
+	return strings.HasPrefix(text, badRulePrefix) || strings.HasPrefix(text, badSelectorPrefix) || text == string(errName) || text == string(ErrDeleteDefault)
 }
 
 func checkName(name string) error {
@@ -164,9 +165,9 @@ func checkName(name string) error {
 	return nil
 }
 
-const blanks = " \t\n\v\f\r"
+const whitespace = " \t\n\v\f\r"
 
-func hasBlank(s string) bool { return strings.ContainsAny(s, blanks+"\x00") }
+func hasBlank(s string) bool { return strings.ContainsAny(s, whitespace+"\x00") }
 
 // lower converts only ASCII letters to lower case, as Redis does. With Unicode case mapping, a rule such as +get|k
 // would allow other keys too.
@@ -188,7 +189,7 @@ func joinSelectors(args []string) (rules []string, err error) {
 			n = slices.IndexFunc(args[i:], func(arg string) bool { return strings.HasSuffix(arg, ")") })
 		}
 		if n < 0 {
-			return nil, redisError(badSelector + args[i] + "'.")
+			return nil, redisError(badSelectorPrefix + args[i] + "'.")
 		}
 		rules = append(rules, strings.Join(args[i:i+n+1], " "))
 		i += n
@@ -220,7 +221,7 @@ func (u *User) apply(rule string, lenient bool) error {
 			return errors.New("quotes are not supported inside a selector: in a pattern, use ? for one")
 		}
 		u.Selectors = append(u.Selectors, newSelector())
-		return u.Selectors[len(u.Selectors)-1].applyAll(strings.FieldsFunc(rule[1:len(rule)-1], func(r rune) bool { return strings.ContainsRune(blanks, r) }), lenient)
+		return u.Selectors[len(u.Selectors)-1].applyAll(strings.FieldsFunc(rule[1:len(rule)-1], func(r rune) bool { return strings.ContainsRune(whitespace, r) }), lenient)
 	default:
 		return u.Selectors[0].applyAll([]string{rule}, lenient)
 	}

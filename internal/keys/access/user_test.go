@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// userWith converts rules to their stored form, and parses a user from that form, as a node does.
-func userWith(t testing.TB, rules string) *User {
+// userWithRules converts rules to their stored form, and parses a user from that form, as a node does.
+func userWithRules(t testing.TB, rules string) *User {
 	t.Helper()
 	stored, err := Edit("u", "", strings.Split(rules, " "))
 	if err != nil {
@@ -45,7 +45,7 @@ var editCases = map[string]string{
 
 func TestEditStoresTheRules(t *testing.T) {
 	for rules, want := range editCases {
-		if got := strings.Join(userWith(t, rules).Rules(), " "); got != want {
+		if got := strings.Join(userWithRules(t, rules).Rules(), " "); got != want {
 			t.Errorf("%q\n got %q\nwant %q", rules, got, want)
 		}
 	}
@@ -57,7 +57,7 @@ func TestEditStoresTheRules(t *testing.T) {
 func TestEditRefuses(t *testing.T) {
 	for _, c := range []struct {
 		name, rule, want string
-		redisError       bool
+		wantRedisError   bool
 	}{
 		{"a b", "on", "can't contain spaces", true},
 		{"u", "(+get", "Unmatched parenthesis", true},
@@ -77,14 +77,14 @@ func TestEditRefuses(t *testing.T) {
 		{"u", `(~"a")`, "quotes", false},
 	} {
 		_, err := Edit(c.name, "", []string{c.rule})
-		if err == nil || !strings.Contains(err.Error(), c.want) || IsRedisError(err.Error()) != c.redisError {
-			t.Errorf("%.20q %.20q: %v; want %q, Redis error: %v", c.name, c.rule, err, c.want, c.redisError)
+		if err == nil || !strings.Contains(err.Error(), c.want) || IsRedisError(err.Error()) != c.wantRedisError {
+			t.Errorf("%.20q %.20q: %v; want %q, Redis error: %v", c.name, c.rule, err, c.want, c.wantRedisError)
 		}
 	}
 }
 
 func TestParseRulesOfALaterRelease(t *testing.T) {
-	if got, want := Parse("u", "on\n+later\n+@later\n+get\n(+later +set)"), userWith(t, "on +get (+set)"); !slices.Equal(got.Rules(), want.Rules()) {
+	if got, want := Parse("u", "on\n+later\n+@later\n+get\n(+later +set)"), userWithRules(t, "on +get (+set)"); !slices.Equal(got.Rules(), want.Rules()) {
 		t.Errorf("with unknown commands: %q, want %q", got.Rules(), want.Rules())
 	}
 	if got := Parse("u", defaultRules+"\nonly-on-sundays"); !reflect.DeepEqual(got, Nobody("u")) {
@@ -97,8 +97,8 @@ func TestUnrestricted(t *testing.T) {
 		"~* &* +@all": true, "(~* &* +@all)": true, "~a %RW~* &* +@all": true,
 		"~* +@all": false, "%R~* &* +@all": false, "~* &* +@all -get": false, "~* &* +@all db=0": false, "~* &* (+@all)": false,
 	} {
-		if got := userWith(t, rules).Unrestricted(); got != want {
-			t.Errorf("%s: %v", rules, got)
+		if got := userWithRules(t, rules).Unrestricted(); got != want {
+			t.Errorf("%s: Unrestricted returned %v, want %v", rules, got, want)
 		}
 	}
 }
@@ -136,13 +136,13 @@ func FuzzRules(f *testing.F) {
 		if restored := strings.Join(u.Rules(), "\n"); restored != stored {
 			t.Fatalf("%q is stored as %q, and then as %q", text, stored, restored)
 		}
-		direct := Nobody("u")
+		unstoredUser := Nobody("u")
 		rules, _ = joinSelectors(rules)
 		for _, rule := range rules {
-			direct.apply(rule, false)
+			unstoredUser.apply(rule, false)
 		}
-		for i := range direct.Selectors {
-			if direct.Selectors[i].commands.allowed != u.Selectors[i].commands.allowed {
+		for i := range unstoredUser.Selectors {
+			if unstoredUser.Selectors[i].commands.allowed != u.Selectors[i].commands.allowed {
 				t.Fatalf("%q allows other commands than its stored form %q", text, stored)
 			}
 		}
@@ -150,7 +150,7 @@ func FuzzRules(f *testing.F) {
 			_ = r.Reply() + r.ScriptReply() + r.DryRunReply() + r.Explain()
 		}
 		if c, err := ParseCall(1, argsOf(line)); err == nil {
-			if got, want := u.Permit(c), direct.Permit(c); !reflect.DeepEqual(got, want) || got == nil && u.DryRun(c) != nil {
+			if got, want := u.Permit(c), unstoredUser.Permit(c); !reflect.DeepEqual(got, want) || got == nil && u.DryRun(c) != nil {
 				t.Fatalf("%q, %q: %v, before it was stored: %v, DRYRUN: %v", text, line, got, want, u.DryRun(c))
 			}
 		}

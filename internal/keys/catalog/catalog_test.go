@@ -24,7 +24,7 @@ func TestEntriesAreComplete(t *testing.T) {
 		case (FindAtLeader(words(strings.ToUpper(strings.ReplaceAll(e.Name, "|", " ")))) == e) != e.AtLeader:
 			t.Errorf("FindAtLeader and the entry of %s disagree on whether a leader knows it", e.Name)
 		case e.AtLeader && e.Has("blocking") != (e.Blocks != nil):
-			t.Errorf("%s has the flags %q, but blocksOf disagrees", e.Name, e.Flags)
+			t.Errorf("%s has the flags %q, but blockingParser disagrees", e.Name, e.Flags)
 		case e.AtLeader && e.Name != "sort_ro" && e.Has("movablekeys") != (e.FindKeys != nil):
 			// SORT_RO is exempt because it has no STORE option.
 			t.Errorf("%s has the flags %q, but keyFinder disagrees", e.Name, e.Flags)
@@ -35,10 +35,10 @@ func TestEntriesAreComplete(t *testing.T) {
 func TestFindRefusesWhatIsNoCommand(t *testing.T) {
 	for _, line := range []string{"", "none", "client|list", "client none", "\u212aeys *", strings.Repeat("get", 100), "client " + strings.Repeat("id", 100)} {
 		if e := Find(words(line)); e != nil {
-			t.Errorf("%q is %s", line, e.Name)
+			t.Errorf("Find(%q) returned %s, want nil", line, e.Name)
 		}
 		if e := FindAtLeader(words(line)); e != nil {
-			t.Errorf("%q is %s at a leader", line, e.Name)
+			t.Errorf("FindAtLeader(%q) returned %s, want nil", line, e.Name)
 		}
 	}
 }
@@ -148,7 +148,7 @@ func FuzzKeys(f *testing.F) {
 		for _, e := range All() {
 			for _, k := range e.AppendKeys(nil, args) {
 				if k.At < 1 || k.At >= len(args) {
-					t.Errorf("%s with %q has a key at %d", e.Name, args, k.At)
+					t.Errorf("%s with %q has a key at index %d, outside the arguments", e.Name, args, k.At)
 				}
 			}
 		}

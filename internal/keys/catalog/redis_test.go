@@ -41,7 +41,7 @@ func TestKeysOfLikeRedis(t *testing.T) {
 	for _, line := range []string{"lmpop 3 a left", "lmpop x a left", "lmpop -1 a left", "sintercard 9223372036854775807 a", "blmpop 0 0"} {
 		args := bytes.Fields([]byte(line))
 		if positions, ok := FindAtLeader(args).KeysOf(args); ok && len(positions) > 0 {
-			t.Errorf("%s: keys at %v", line, positions)
+			t.Errorf("%s: found keys at %v in an invalid call, want none", line, positions)
 		}
 	}
 }
@@ -61,7 +61,7 @@ func TestRowsLikeRedis(t *testing.T) {
 			// CI runs Redis 7.0. TestHashExpiryAsRecorded covers newer commands.
 			continue
 		}
-		flags, categories := statuses(c.Flags), statuses(c.Categories)
+		flags, categories := statusArray(c.Flags), statusArray(c.Categories)
 		row := fmt.Sprintf("*1\r\n*10\r\n$%d\r\n%s\r\n:%d\r\n%s:%d\r\n:%d\r\n:%d\r\n%s",
 			len(c.Name), c.Name, c.Arity, flags, c.Keys[0], c.Keys[1], c.Keys[2], categories)
 		if info := redis.Do(t, "command", "info", c.Name); !strings.HasPrefix(info, row) {
@@ -70,7 +70,8 @@ func TestRowsLikeRedis(t *testing.T) {
 	}
 }
 
-func statuses(words string) string {
+// statusArray encodes words as a RESP array of simple strings.
+func statusArray(words string) string {
 	list := strings.Fields(words)
 	text := fmt.Sprintf("*%d\r\n", len(list))
 	for _, word := range list {

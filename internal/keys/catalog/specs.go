@@ -27,8 +27,8 @@ type Key struct {
 	Use Use
 }
 
-// Spec is a Redis key specification. Begin and Find are its begin_search and find_keys steps. Each holds the type of
-// the step, followed by its parameters.
+// Spec is a Redis key specification. The fields Begin and Find are its begin_search and find_keys steps. Each holds the
+// type of the step, followed by its parameters.
 type Spec struct {
 	Flags, Notes string
 	Begin, Find  []string
@@ -40,12 +40,12 @@ type Spec struct {
 	// is empty, the keys begin at startIndex itself.
 	keyword    string
 	startIndex int
-	// counted is true if an argument gives the number of keys (the type "keynum").
-	counted bool
-	// find holds the parameters of find_keys. If counted is true, they are the offset of the key count, the offset of
-	// the first key, and the step. Otherwise they are the offset of the last key, the step, and a divisor for the
-	// number of remaining arguments.
-	find [3]int
+	// hasKeyCount is true if an argument gives the number of keys (the type "keynum").
+	hasKeyCount bool
+	// findParams holds the parameters of find_keys. If hasKeyCount is true, they are the offset of the key count, the
+	// offset of the first key, and the step. Otherwise they are the offset of the last key, the step, and a divisor for
+	// the number of remaining arguments.
+	findParams [3]int
 }
 
 func readSpec(fields []string) Spec {
@@ -64,9 +64,9 @@ func readSpec(fields []string) Spec {
 	if s.Begin[0] == "keyword" {
 		s.keyword = s.Begin[1]
 	}
-	s.counted = s.Find[0] == "keynum"
+	s.hasKeyCount = s.Find[0] == "keynum"
 	for i, number := range s.Find[1:] {
-		s.find[i], _ = strconv.Atoi(number)
+		s.findParams[i], _ = strconv.Atoi(number)
 	}
 	return s
 }
@@ -83,63 +83,63 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 	oldLen := len(keys)
 	for i := range e.Specs {
 		s := &e.Specs[i]
-		first := s.begin(args)
+		first := s.searchStart(args)
 		if first == 0 {
 			continue
 		}
-		first, last, step, wellFormed := s.span(args, first)
+		first, last, step, wellFormed := s.keyRange(args, first)
 		if last < first || last >= len(args) {
 			return keys[:oldLen]
 		}
 		// If the key count is malformed, Redis accepts any kind of access to the keys, and checks the destination last.
 		if !wellFormed {
-			earlierKeys := slices.Clone(keys[oldLen:])
+			destinationKeys := slices.Clone(keys[oldLen:])
 			keys = keys[:oldLen]
-			for at := first; at <= last; at += step {
-				keys = append(keys, Key{At: at})
+			for argIndex := first; argIndex <= last; argIndex += step {
+				keys = append(keys, Key{At: argIndex})
 			}
-			for _, k := range earlierKeys {
+			for _, k := range destinationKeys {
 				keys = append(keys, Key{At: k.At})
 			}
 			return keys
 		}
-		for at := first; at <= last; at += step {
-			keys = append(keys, Key{at, s.use})
+		for argIndex := first; argIndex <= last; argIndex += step {
+			keys = append(keys, Key{argIndex, s.use})
 		}
 	}
 	return keys
 }
 
-// begin returns the index at which the search for keys begins, or 0 if the specification does not apply to args.
-func (s *Spec) begin(args [][]byte) int {
+// searchStart returns the index at which the search for keys begins, or 0 if the specification does not apply to args.
+func (s *Spec) searchStart(args [][]byte) int {
 	switch {
 	case s.notKey:
 		return 0
 	case s.keyword == "":
 		return s.startIndex
 	}
-	for at := s.startIndex; at < len(args)-1; at++ {
-		if equalFold(args[at], s.keyword) {
-			return at + 1
+	for argIndex := s.startIndex; argIndex < len(args)-1; argIndex++ {
+		if equalFold(args[argIndex], s.keyword) {
+			return argIndex + 1
 		}
 	}
 	return 0
 }
 
-// span returns the positions of the keys. wellFormed is false if the key count is not a valid non-negative integer.
-func (s *Spec) span(args [][]byte, begin int) (first, last, step int, wellFormed bool) {
+// keyRange returns the positions of the keys. wellFormed is false if the key count is not a valid non-negative integer.
+func (s *Spec) keyRange(args [][]byte, start int) (first, last, step int, wellFormed bool) {
 	switch {
-	case s.counted:
-		count := args[begin+s.find[0]]
-		n, ok := syntax.ParseInt(count)
-		first = begin + s.find[1]
-		return first, first + (max(0, min(atoi(count), len(args)))-1)*s.find[2], s.find[2], ok && n >= 0
-	case s.find[0] >= 0:
-		return begin, begin + s.find[0], s.find[1], true
-	case s.find[2] == 0:
-		return begin, len(args) + s.find[0], s.find[1], true
+	case s.hasKeyCount:
+		countArg := args[start+s.findParams[0]]
+		n, ok := syntax.ParseInt(countArg)
+		first = start + s.findParams[1]
+		return first, first + (max(0, min(atoi(countArg), len(args)))-1)*s.findParams[2], s.findParams[2], ok && n >= 0
+	case s.findParams[0] >= 0:
+		return start, start + s.findParams[0], s.findParams[1], true
+	case s.findParams[2] == 0:
+		return start, len(args) + s.findParams[0], s.findParams[1], true
 	}
-	return begin, begin + (len(args)-begin)/s.find[2] - 1, s.find[1], true
+	return start, start + (len(args)-start)/s.findParams[2] - 1, s.findParams[1], true
 }
 
 // atoi parses the leading digits of arg like C's atoi, which Redis uses for key counts.
@@ -153,11 +153,11 @@ func atoi(arg []byte) int {
 	return int(int32(n))
 }
 
-// special names a command whose options decide which keys it has, or how it uses them.
-type special uint8
+// specialCommand names a command whose options decide which keys it has, or how it uses them.
+type specialCommand uint8
 
 const (
-	noSpecial special = iota
+	noSpecial specialCommand = iota
 	specialSet
 	specialBitField
 	specialSort
@@ -165,11 +165,11 @@ const (
 	specialMigrate
 )
 
-func specialKeys(name string) special {
-	return special(1 + slices.Index([]string{"set", "bitfield", "sort", "sort_ro", "migrate"}, name))
+func specialCommandOf(name string) specialCommand {
+	return specialCommand(1 + slices.Index([]string{"set", "bitfield", "sort", "sort_ro", "migrate"}, name))
 }
 
-func (s special) appendKeys(keys []Key, args [][]byte) []Key {
+func (s specialCommand) appendKeys(keys []Key, args [][]byte) []Key {
 	switch s {
 	case specialSet:
 		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "get") }) || SetCompares(args) {
@@ -179,11 +179,11 @@ func (s special) appendKeys(keys []Key, args [][]byte) []Key {
 	case specialBitField:
 		return append(keys, Key{1, bitFieldUse(args[2:])})
 	case specialMigrate:
-		return appendMigrated(keys, args)
+		return appendMigrateKeys(keys, args)
 	}
 	keys = append(keys, Key{1, Read})
-	if at := sortDestination(args); s == specialSort && at > 0 {
-		keys = append(keys, Key{at, Write})
+	if argIndex := sortDestination(args); s == specialSort && argIndex > 0 {
+		keys = append(keys, Key{argIndex, Write})
 	}
 	return keys
 }
@@ -224,7 +224,7 @@ func bitFieldUse(args [][]byte) Use {
 	return Read
 }
 
-func appendMigrated(keys []Key, args [][]byte) []Key {
+func appendMigrateKeys(keys []Key, args [][]byte) []Key {
 	hasList := slices.ContainsFunc(args[2:len(args)-1], func(arg []byte) bool { return equalFold(arg, "keys") })
 	for i := 6; hasList && i < len(args); i++ {
 		switch {
@@ -233,8 +233,8 @@ func appendMigrated(keys []Key, args [][]byte) []Key {
 		case equalFold(args[i], "auth2"):
 			i += 2
 		case equalFold(args[i], "keys"):
-			for at := i + 1; at < len(args) && len(args[3]) == 0; at++ {
-				keys = append(keys, Key{at, Read | Write})
+			for argIndex := i + 1; argIndex < len(args) && len(args[3]) == 0; argIndex++ {
+				keys = append(keys, Key{argIndex, Read | Write})
 			}
 			return keys
 		}

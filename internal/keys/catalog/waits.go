@@ -14,17 +14,17 @@ func (e *Entry) Wait(args [][]byte) (keys []int, timeout time.Duration) {
 	if e.Blocks == nil || !e.Takes(len(args)) {
 		return nil, 0
 	}
-	keys, timeout, fault := e.Blocks(args)
-	if fault != "" {
+	keys, timeout, errorReply := e.Blocks(args)
+	if errorReply != "" {
 		return nil, 0
 	}
 	return keys, timeout
 }
 
-// WaitsFor returns the type of value that the client waits for, as TYPE names it. It also returns a label, rivalry.
+// WaitsFor returns the type of value that the client waits for, as TYPE names it, and the label of the call's queue.
 // Calls with the same label compete for elements, so only one of them gets each element. The label is "" if the command
 // consumes nothing.
-func (e *Entry) WaitsFor(args [][]byte) (kind, rivalry string) {
+func (e *Entry) WaitsFor(args [][]byte) (valueType, queueLabel string) {
 	switch e.Group {
 	case "sorted-set":
 		return "zset", "zset"
@@ -43,7 +43,7 @@ func Peek(key []byte) [][][]byte {
 }
 
 // FindsNothing reports whether a call that blocks on a single key would find nothing, and so have no effect. If in
-// doubt, it returns false. peekReplies holds the replies to the commands of Peek.
+// doubt, it returns false. peekReplies holds the replies to the commands of PeekCommands.
 func (e *Entry) FindsNothing(args [][]byte, peekReplies []reply.Reply) bool {
 	if e.Group != "stream" {
 		return peekReplies[0].Text == "none"
@@ -68,19 +68,19 @@ func OnKey(args [][]byte, keys []int, keyIndex int) [][]byte {
 	if len(keys) == 1 {
 		return args
 	}
-	drop := make(map[int]bool)
+	isDropped := make(map[int]bool)
 	name := lower(args[0])
 	for _, key := range keys {
 		if key != keyIndex {
-			drop[key] = true
+			isDropped[key] = true
 			// Stream commands also have an ID argument for each key.
-			drop[key+len(keys)] = name == "xread" || name == "xreadgroup"
+			isDropped[key+len(keys)] = name == "xread" || name == "xreadgroup"
 		}
 	}
 	var rewritten [][]byte
 	for i, arg := range args {
 		switch {
-		case drop[i]:
+		case isDropped[i]:
 		case i == 2 && (name == "blmpop" || name == "bzmpop"):
 			rewritten = append(rewritten, []byte("1"))
 		default:
@@ -99,25 +99,25 @@ const ErrNoSuchKey = "ERR no such key"
 //
 // FixLastIDs executes read-only commands through the function run. If one fails, FixLastIDs returns its reply in
 // failure. The client must then get that reply, because it would miss entries if it waited.
-func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixed [][]byte, failure *reply.Reply) {
+func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixedArgs [][]byte, failure *reply.Reply) {
 	if !syntax.IsWord(args[0], "xread") {
 		return args, nil
 	}
-	o, fault := syntax.ParseStreamRead(args)
-	if fault != "" || !o.Block {
+	o, errorReply := syntax.ParseStreamRead(args)
+	if errorReply != "" || !o.Block {
 		return args, nil
 	}
-	fixed = slices.Clone(args)
+	fixedArgs = slices.Clone(args)
 	for _, key := range o.Keys() {
 		if idIndex := key + o.Streams; string(args[idIndex]) == "$" {
 			r := run([][]byte{[]byte("xinfo"), []byte("stream"), args[key]})
-			fixed[idIndex] = lastIDIn(&r)
-			if fixed[idIndex] == nil {
+			fixedArgs[idIndex] = lastIDIn(&r)
+			if fixedArgs[idIndex] == nil {
 				return nil, &r
 			}
 		}
 	}
-	return fixed, nil
+	return fixedArgs, nil
 }
 
 // lastIDIn returns the last ID from a reply of XINFO STREAM. It returns 0-0 if the stream does not exist, and nil for
@@ -134,66 +134,66 @@ func lastIDIn(r *reply.Reply) []byte {
 	return nil
 }
 
-// blocksOf returns the Entry.Blocks function of a command, or nil if it never blocks.
-func blocksOf(name string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
+// blockingParser returns the Entry.Blocks function of a command, or nil if it never blocks.
+func blockingParser(name string) func(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
 	switch name {
 	case "blpop", "brpop", "bzpopmin", "bzpopmax":
-		return keysThenTimeout
+		return parseKeysAndTimeout
 	case "blmove":
-		return blmoveBlocks
+		return parseBLMove
 	case "brpoplpush":
-		return brpoplpushBlocks
+		return parseBRPopLPush
 	case "blmpop":
-		return multiPopBlocks("left", "right")
+		return multiPopParser("left", "right")
 	case "bzmpop":
-		return multiPopBlocks("min", "max")
+		return multiPopParser("min", "max")
 	case "xread", "xreadgroup":
-		return streamsToWaitFor
+		return parseStreamWait
 	}
 	return nil
 }
 
-// keysThenTimeout implements Entry.Blocks for commands such as BLPOP, whose arguments are: key [key ...] timeout.
-func keysThenTimeout(args [][]byte) (keys []int, timeout time.Duration, fault string) {
+// parseKeysAndTimeout implements Entry.Blocks for commands such as BLPOP, whose arguments are: key [key ...] timeout.
+func parseKeysAndTimeout(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
 	last := len(args) - 1
 	for i := 1; i < last; i++ {
 		keys = append(keys, i)
 	}
-	timeout, fault = syntax.ParseTimeout(args[last])
-	return keys, timeout, fault
+	timeout, errorReply = syntax.ParseTimeout(args[last])
+	return keys, timeout, errorReply
 }
 
-func blmoveBlocks(args [][]byte) (keys []int, timeout time.Duration, fault string) {
+func parseBLMove(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
 	for _, arg := range args[3:5] {
 		if !syntax.IsWord(arg, "left") && !syntax.IsWord(arg, "right") {
 			return nil, 0, syntax.ErrSyntax
 		}
 	}
-	timeout, fault = syntax.ParseTimeout(args[5])
-	return []int{1}, timeout, fault
+	timeout, errorReply = syntax.ParseTimeout(args[5])
+	return []int{1}, timeout, errorReply
 }
 
-func brpoplpushBlocks(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-	timeout, fault = syntax.ParseTimeout(args[3])
-	return []int{1}, timeout, fault
+func parseBRPopLPush(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
+	timeout, errorReply = syntax.ParseTimeout(args[3])
+	return []int{1}, timeout, errorReply
 }
 
-// multiPopBlocks returns the Entry.Blocks function of BLMPOP or BZMPOP. Their first argument is the timeout, and
+// multiPopParser returns the Entry.Blocks function of BLMPOP or BZMPOP. Their first argument is the timeout, and
 // syntax.ParseMultiPop parses the rest.
-func multiPopBlocks(firstSide, lastSide string) func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-	return func(args [][]byte) (keys []int, timeout time.Duration, fault string) {
-		p, fault := syntax.ParseMultiPop(args, 2, firstSide, lastSide)
-		if fault == "" {
-			timeout, fault = syntax.ParseTimeout(args[1])
+func multiPopParser(firstSide, lastSide string) func(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
+	return func(args [][]byte) (keys []int, timeout time.Duration, errorReply string) {
+		p, errorReply := syntax.ParseMultiPop(args, 2, firstSide, lastSide)
+		if errorReply == "" {
+			timeout, errorReply = syntax.ParseTimeout(args[1])
 		}
-		return p.Keys, timeout, fault
+		return p.Keys, timeout, errorReply
 	}
 }
 
-func streamsToWaitFor(args [][]byte) ([]int, time.Duration, string) {
-	o, fault := syntax.ParseStreamRead(args)
-	if fault != "" || !o.Block {
-		return nil, 0, fault
+func parseStreamWait(args [][]byte) ([]int, time.Duration, string) {
+	o, errorReply := syntax.ParseStreamRead(args)
+	if errorReply != "" || !o.Block {
+		return nil, 0, errorReply
 	}
 	return o.Keys(), o.Timeout, ""
 }

@@ -1,8 +1,8 @@
 // Package follow keeps a watch on keys open for as long as a component of a node needs it.
 //
-// Three components need to learn of changes, and each has its own [Follower] for as few keys as possible. Blocked
-// clients need one key, the etcd port needs the keys in which it stores its data (the virtual etcds), and client-side
-// caching needs all keys. They do not share one watch of all keys, because such a watch sends every write in the
+// Three components need to learn of changes, and each has its own [Follower] for as few keys as possible. The component
+// for blocked Redis clients watches one key. The etcd port watches the keys in which it stores its data. Client-side
+// caching watches all keys. They do not share one watch of all keys, because such a watch sends every write in the
 // cluster to the node.
 package follow
 
@@ -39,10 +39,10 @@ type Follower struct {
 	users int
 	// stop cancels the running watch. It is nil if there is none.
 	stop context.CancelFunc
-	// begun is closed when the running watch is first established.
-	begun chan struct{}
-	// linger stops the watch after Options.Linger. It is set only while the watch has no users.
-	linger *time.Timer
+	// established is closed when the running watch is first established.
+	established chan struct{}
+	// lingerTimer stops the watch after Options.Linger. It is set only while the watch has no users.
+	lingerTimer *time.Timer
 }
 
 // New returns a Follower. Its goroutine is added to the given WaitGroup, and exits when ctx is done. Join must not be
@@ -61,17 +61,17 @@ func (f *Follower) Join() {
 		return
 	}
 	ctx, stop := context.WithCancel(f.ctx)
-	begun := make(chan struct{})
+	established := make(chan struct{})
 	f.stop = stop
-	f.begun = begun
-	f.goroutines.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(begun) })) })
+	f.established = established
+	f.goroutines.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(established) })) })
 }
 
 // Begun returns a channel that is closed when the watch is first established. The caller must have called Join.
 func (f *Follower) Begun() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.begun
+	return f.established
 }
 
 // Leave undoes Join. It does not block.
@@ -82,24 +82,24 @@ func (f *Follower) Leave() {
 	if f.users > 0 || f.ctx.Err() != nil {
 		return
 	}
-	var linger *time.Timer
-	linger = time.AfterFunc(f.options.Linger, func() {
+	var timer *time.Timer
+	timer = time.AfterFunc(f.options.Linger, func() {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		// If a user has joined in the meantime, this timer is stale.
-		if f.linger == linger {
+		if f.lingerTimer == timer {
 			f.stop()
 			f.stop = nil
-			f.linger = nil
+			f.lingerTimer = nil
 		}
 	})
-	f.linger = linger
+	f.lingerTimer = timer
 }
 
 func (f *Follower) stopLingering() {
-	if f.linger != nil {
-		f.linger.Stop()
-		f.linger = nil
+	if f.lingerTimer != nil {
+		f.lingerTimer.Stop()
+		f.lingerTimer = nil
 	}
 }
 

@@ -15,22 +15,23 @@ import (
 // watchCounts counts the watches that a Follower has opened, still has open, and
 // has seen fail.
 type watchCounts struct {
-	opened, open, failed atomic.Int32
-	fail                 chan error
+	openedCount, openCount, failedCount atomic.Int32
+	// A send on fail makes the open watch fail.
+	fail chan error
 }
 
 func inBubble(t *testing.T, test func(*testing.T, *Follower, *watchCounts)) {
 	bubble.Test(t, func(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
-		var running sync.WaitGroup
-		defer running.Wait()
+		var goroutines sync.WaitGroup
+		defer goroutines.Wait()
 		defer stop()
 		w := &watchCounts{fail: make(chan error)}
-		watch := func(ctx context.Context, begun func()) error {
-			w.opened.Add(1)
-			w.open.Add(1)
-			defer w.open.Add(-1)
-			begun()
+		watch := func(ctx context.Context, onEstablished func()) error {
+			w.openedCount.Add(1)
+			w.openCount.Add(1)
+			defer w.openCount.Add(-1)
+			onEstablished()
 			select {
 			case err := <-w.fail:
 				return err
@@ -38,16 +39,16 @@ func inBubble(t *testing.T, test func(*testing.T, *Follower, *watchCounts)) {
 				return ctx.Err()
 			}
 		}
-		failed := func(error) { w.failed.Add(1) }
-		test(t, New(ctx, &running, Options{Watch: watch, Failed: failed, Pause: time.Second, Linger: time.Minute}), w)
+		onFailure := func(error) { w.failedCount.Add(1) }
+		test(t, New(ctx, &goroutines, Options{Watch: watch, Failed: onFailure, Pause: time.Second, Linger: time.Minute}), w)
 	})
 }
 
-func (w *watchCounts) expectAfter(t *testing.T, d time.Duration, opened, open, failed int32) {
+func (w *watchCounts) expectAfter(t *testing.T, d time.Duration, wantOpened, wantOpen, wantFailed int32) {
 	t.Helper()
 	time.Sleep(d)
 	synctest.Wait()
-	got, want := [...]int32{w.opened.Load(), w.open.Load(), w.failed.Load()}, [...]int32{opened, open, failed}
+	got, want := [...]int32{w.openedCount.Load(), w.openCount.Load(), w.failedCount.Load()}, [...]int32{wantOpened, wantOpen, wantFailed}
 	if got != want {
 		t.Fatalf("opened, open and failed watches: %d, want %d", got, want)
 	}

@@ -18,7 +18,7 @@ func TestMatch(t *testing.T) {
 		{`[\]]`, "]", true}, {"[abc", "a", true}, {"[abc", "c", true}, {"[", "[", false}, {`\`, `\`, true}, {"**", "x", true}, {"[^]", "a", true},
 	} {
 		if got := Match([]byte(c.pattern), []byte(c.s)); got != c.want {
-			t.Errorf("%q with %q: %v", c.pattern, c.s, got)
+			t.Errorf("Match(%q, %q) = %v, want %v", c.pattern, c.s, got, c.want)
 		}
 	}
 	if got := Match([]byte(strings.Repeat("a*", 200)+"b"), bytes.Repeat([]byte("a"), 5000)); got {

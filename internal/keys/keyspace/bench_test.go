@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// clusterWithCollection returns a cluster that stores one collection with n elements.
-func clusterWithCollection(n int, add func(k *Key, i int)) *cluster {
-	c := &cluster{stored: make(map[string]Stored)}
+// storeWithCollection returns a store with one collection with n elements.
+func storeWithCollection(n int, add func(k *Key, i int)) *fakeStore {
+	c := &fakeStore{stored: make(map[string]Stored)}
 	space := New(c, 1)
 	for i := range n {
 		add(space.Key([]byte("k")), i)
@@ -30,33 +30,33 @@ type elementCommand func(k *Key, i int)
 // pages.
 func BenchmarkCollections(b *testing.B) {
 	member := func(i int) []byte { return []byte("member-" + strconv.Itoa(i)) }
-	hash := func(k *Key, i int) { k.Hash().Put(member(i), []byte("value")) }
-	zset := func(k *Key, i int) { k.ZSet().Put(member(i), float64(i*7919%1_000_003)) }
-	list := func(k *Key, i int) { k.List().Insert(k.List().Len(), member(i)) }
+	addToHash := func(k *Key, i int) { k.Hash().Put(member(i), []byte("value")) }
+	addToZSet := func(k *Key, i int) { k.ZSet().Put(member(i), float64(i*7919%1_000_003)) }
+	addToList := func(k *Key, i int) { k.List().Insert(k.List().Len(), member(i)) }
 	for _, kind := range []struct {
 		add      elementCommand
 		commands map[string]elementCommand
 	}{
-		{hash, map[string]elementCommand{
-			"HSET": hash,
+		{addToHash, map[string]elementCommand{
+			"HSET": addToHash,
 			"HGET": func(k *Key, i int) { k.Hash().Get(member(i)) }}},
-		{zset, map[string]elementCommand{
+		{addToZSet, map[string]elementCommand{
 			"ZADD":  func(k *Key, i int) { k.ZSet().Put(member(i), float64(i)) },
 			"ZRANK": func(k *Key, i int) { k.ZSet().Rank(member(i)) }}},
-		{list, map[string]elementCommand{
+		{addToList, map[string]elementCommand{
 			"LPUSH":  func(k *Key, i int) { k.List().Insert(0, member(i)) },
 			"LINDEX": func(k *Key, i int) { k.List().At(i % k.List().Len()) }}},
 	} {
 		for _, n := range []int{10, 1000, 100_000, 1_000_000} {
-			c := sync.OnceValue(func() *cluster { return clusterWithCollection(n, kind.add) })
+			getCluster := sync.OnceValue(func() *fakeStore { return storeWithCollection(n, kind.add) })
 			for name, command := range kind.commands {
-				b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) { measure(b, c(), n, command) })
+				b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) { measure(b, getCluster(), n, command) })
 			}
 		}
 	}
 }
 
-func measure(b *testing.B, c *cluster, n int, command elementCommand) {
+func measure(b *testing.B, c *fakeStore, n int, command elementCommand) {
 	writtenBytes := 0
 	for i := 0; b.Loop(); i++ {
 		space := New(c, 1)

@@ -15,36 +15,36 @@ import (
 
 // copyPages copies a hash, set, list or sorted set to the key dst, page by page. It returns false if that key cannot
 // have pages.
-func (l *large) copyPages(dst *Key) bool {
+func (l *largeValue) copyPages(dst *Key) bool {
 	if !dst.canHavePages() {
 		return false
 	}
-	copied := &large{pages: newPages(dst)}
-	copied.pages.next = l.pages.next
-	copied.pages.free = l.pages.free
+	copiedValue := &largeValue{pages: newPages(dst)}
+	copiedValue.pages.nextNumber = l.pages.nextNumber
+	copiedValue.pages.freeNumbers = l.pages.freeNumbers
 	// Sharing the trees is safe, because copied is only used for encoding.
-	copied.first, copied.second = l.first, l.second
+	copiedValue.first, copiedValue.second = l.first, l.second
 	dst.touch()
-	dst.state = state{exists: true, kind: l.pages.owner.kind, pages: copied.pages.id, body: copied.encode()}
+	dst.state = state{exists: true, kind: l.pages.owner.kind, pagesID: copiedValue.pages.id, body: copiedValue.encode()}
 	dst.value = nil
-	l.pages.copyBelow(l.first.root, copied.pages, 1)
-	l.pages.copyBelow(l.second.root, copied.pages, 1)
+	l.pages.copySubtree(l.first.root, copiedValue.pages, 1)
+	l.pages.copySubtree(l.second.root, copiedValue.pages, 1)
 	return true
 }
 
-// copyBelow recursively copies the pages that n refers to. They keep their page numbers.
-func (p *pages) copyBelow(n *node, dst *pages, level int) {
+// copySubtree recursively copies the pages that n refers to. They keep their page numbers.
+func (p *pages) copySubtree(n *node, dst *pages, level int) {
 	space := p.owner.space
-	space.torn = space.torn || level > levelsMax
+	space.isTorn = space.isTorn || level > levelsMax
 	for _, e := range n.elements {
-		for _, number := range slices.Concat(e.keyParts.all(), e.parts.all()) {
+		for _, number := range slices.Concat(e.keyParts.pageNumbers(), e.parts.pageNumbers()) {
 			part := p.key(number)
 			dst.store(number, KindText, part.pageBody())
-			space.torn = space.torn || !part.missing && (!part.exists || part.kind != KindText)
+			space.isTorn = space.isTorn || !part.isMissing && (!part.exists || part.kind != KindText)
 		}
 	}
 	for _, child := range n.children {
-		if space.Stopped() || len(space.missing) >= space.missingPagesMax() {
+		if space.Stopped() || len(space.missingKeys) >= space.missingPagesMax() {
 			return
 		}
 		k := p.key(child.number)
@@ -54,14 +54,14 @@ func (p *pages) copyBelow(n *node, dst *pages, level int) {
 		}
 		childNode := p.open(child.number)
 		dst.store(child.number, KindPage, childNode.encode())
-		p.copyBelow(childNode, dst, level+1)
+		p.copySubtree(childNode, dst, level+1)
 	}
 }
 
 // store creates a new page with an encoded body.
 func (p *pages) store(number uint32, kind Kind, body []byte) {
 	k := p.key(number)
-	k.loaded = true
+	k.isLoaded = true
 	k.setPage(body)
 	k.kind = kind
 }
@@ -78,7 +78,7 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 	if space.Stopped() {
 		return
 	}
-	if size <= packedMax || !canBulkLoad {
+	if size <= inlineBytesMax || !canBulkLoad {
 		for i := 0; i < len(names) && !space.Stopped(); i++ {
 			z.Put(names[i], scores[i])
 		}
@@ -101,17 +101,17 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 }
 
 // fill bulk-loads an empty tree with one element for each name. The key of element i is the low numberBytes bytes of
-// number(i), followed by the name.
-func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, value func(i int) []byte) {
+// sortNumber(i), followed by the name.
+func (t *tree) fill(names [][]byte, numberBytes int, sortNumber func(i int) uint64, valueOf func(i int) []byte) {
 	type sortKey struct {
 		number uint64
 		i      int
 	}
-	order := make([]sortKey, len(names))
-	for i := range order {
-		order[i] = sortKey{number(i), i}
+	sortKeys := make([]sortKey, len(names))
+	for i := range sortKeys {
+		sortKeys[i] = sortKey{sortNumber(i), i}
 	}
-	slices.SortFunc(order, func(a, b sortKey) int {
+	slices.SortFunc(sortKeys, func(a, b sortKey) int {
 		if a.number != b.number {
 			return cmp.Compare(a.number, b.number)
 		}
@@ -119,9 +119,9 @@ func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, 
 	})
 	var leaves []child
 	var key, lastKey, body []byte
-	for _, x := range order {
-		key = append(binary.BigEndian.AppendUint64(key[:0], x.number<<(64-8*numberBytes))[:numberBytes], names[x.i]...)
-		e := element{key: key, value: value(x.i)}
+	for _, sk := range sortKeys {
+		key = append(binary.BigEndian.AppendUint64(key[:0], sk.number<<(64-8*numberBytes))[:numberBytes], names[sk.i]...)
+		e := element{key: key, value: valueOf(sk.i)}
 		if len(leaves) == 0 || len(body)+e.bytes() > filledBytes() {
 			t.storeLeaf(leaves, body)
 			leaves = append(leaves, child{number: t.pages.newNumber(), separator: bytes.Clone(separator(lastKey, key))})
@@ -138,7 +138,7 @@ func (t *tree) fill(names [][]byte, numberBytes int, number func(i int) uint64, 
 }
 
 // filledBytes returns the target size of bulk-loaded nodes, which leaves room for later inserts.
-func filledBytes() int { return nodeMax * 7 / 8 }
+func filledBytes() int { return nodeBytesMax * 7 / 8 }
 
 // storeLeaf stores the last of the leaves, if there is one.
 func (t *tree) storeLeaf(leaves []child, body []byte) {
@@ -150,19 +150,19 @@ func (t *tree) storeLeaf(leaves []child, body []byte) {
 // buildInner builds the inner nodes above one level of nodes, and returns the root.
 func (t *tree) buildInner(children []child) *node {
 	for {
-		var level []*node
+		var levelNodes []*node
 		for _, c := range children {
-			if last := len(level) - 1; last < 0 || level[last].len() >= childrenMin && level[last].bytes+c.bytes() > filledBytes() {
-				level = append(level, new(node))
+			if last := len(levelNodes) - 1; last < 0 || levelNodes[last].len() >= childrenMin && levelNodes[last].bytes+c.bytes() > filledBytes() {
+				levelNodes = append(levelNodes, new(node))
 			}
-			n := level[len(level)-1]
+			n := levelNodes[len(levelNodes)-1]
 			n.insertChild(n.len(), c)
 		}
-		if len(level) == 1 {
-			return level[0]
+		if len(levelNodes) == 1 {
+			return levelNodes[0]
 		}
 		children = children[:0]
-		for _, n := range level {
+		for _, n := range levelNodes {
 			children = append(children, child{number: t.pages.add(n), count: n.count(), separator: n.children[0].separator})
 		}
 	}

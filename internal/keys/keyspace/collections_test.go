@@ -14,17 +14,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-func newKey() *Key { return New(&cluster{stored: make(map[string]Stored)}, 1).Key([]byte("k")) }
+func newKey() *Key { return New(&fakeStore{stored: make(map[string]Stored)}, 1).Key([]byte("k")) }
 
 // storeAndReload stores a key and loads it again. For a collection without pages, it checks that the stored body has
 // the expected size.
 func storeAndReload(t *testing.T, k *Key, bodyBytes int) *Key {
 	t.Helper()
 	changes, _ := k.space.Take()
-	if k.pages == 0 && (len(changes) != 1 || len(changes[0].Body) != bodyBytes) {
-		t.Fatalf("%d changes; the body should have %d bytes", len(changes), bodyBytes)
+	if k.pagesID == 0 && (len(changes) != 1 || len(changes[0].Body) != bodyBytes) {
+		t.Fatalf("there are %d changes, want one whose body has %d bytes", len(changes), bodyBytes)
 	}
-	c := k.space.source.(*cluster)
+	c := k.space.source.(*fakeStore)
 	c.apply(t, changes)
 	c.checkPages(t)
 	return New(c, 1).Key(k.name)
@@ -40,12 +40,12 @@ func TestLargeZSet(t *testing.T) {
 			member, score := strconv.Itoa(rng.IntN(5000)), float64(rng.IntN(100))
 			if _, exists := scores[member]; round%4 == 3 {
 				if z.Remove([]byte(member)) != exists {
-					t.Fatalf("Remove of %s is wrong", member)
+					t.Fatalf("Remove of %s misreports whether the member existed", member)
 				}
 				delete(scores, member)
 			} else {
 				if z.Put([]byte(member), score) == exists {
-					t.Fatalf("Put of %s is wrong", member)
+					t.Fatalf("Put of %s misreports whether the member is new", member)
 				}
 				scores[member] = score
 			}
@@ -84,13 +84,13 @@ func checkZSet(t *testing.T, z *ZSet, scores map[string]float64) {
 		}
 		z.Each(rank, backwards, func(member []byte, score float64) bool {
 			if !matchesRank(rank, member, score) {
-				t.Fatalf("Each: %s at rank %d", member, rank)
+				t.Fatalf("Each visited %s at rank %d, which belongs to another member", member, rank)
 			}
 			rank += step
 			return true
 		})
 		if rank != len(want) && rank != -1 {
-			t.Fatalf("Each stopped at %d", rank)
+			t.Fatalf("Each stopped at rank %d, before the end of the set", rank)
 		}
 	}
 	for score := range 101 {
@@ -117,7 +117,7 @@ func TestDeleteOfAnEntryThatIsGone(t *testing.T) {
 
 // The separator keys in inner nodes can exceed the target size of a node.
 func TestNamesWithTheSameLongBeginning(t *testing.T) {
-	k, prefix := newKey(), strings.Repeat("x", 3*nodeMax)
+	k, prefix := newKey(), strings.Repeat("x", 3*nodeBytesMax)
 	var want []string
 	for i := range 300 {
 		name := prefix + strconv.Itoa(1000+i*7%300)
@@ -126,13 +126,13 @@ func TestNamesWithTheSameLongBeginning(t *testing.T) {
 	}
 	slices.Sort(want)
 	changes, _ := k.space.Take()
-	c := k.space.source.(*cluster)
+	c := k.space.source.(*fakeStore)
 	c.apply(t, changes)
 	c.checkPages(t)
 	z := New(c, 1).Key(k.name).ZSet()
 	for i, name := range want {
 		if rank, _ := z.Rank([]byte(name)); rank != i {
-			t.Fatalf("member %d has rank %d", i, rank)
+			t.Fatalf("member %d has rank %d, want the two numbers equal", i, rank)
 		}
 	}
 	for _, name := range want {
@@ -149,7 +149,7 @@ func TestDamagedPages(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(3, 0))
 	for range size.Of(t, 300, 2000) {
-		c := &cluster{stored: make(map[string]Stored)}
+		c := &fakeStore{stored: make(map[string]Stored)}
 		space := New(c, 1)
 		space.DrawIDs(rng.Uint64)
 		for i := range 60 {
@@ -175,13 +175,13 @@ func TestDamagedPages(t *testing.T) {
 				delete(c.stored, name)
 			}
 		}
-		checkContained(t, c, []string{"h", "z", "l", "s", "copy"}, func() []Change { return useAll(New(c, 1), rng) })
+		checkChangesOnly(t, c, []string{"h", "z", "l", "s", "copy"}, func() []Change { return useAll(New(c, 1), rng) })
 	}
 }
 
-// checkContained runs a program that reads from c. The program must leave the records of c as they are, and its changes
-// must affect only the given keys and their pages.
-func checkContained(t *testing.T, c *cluster, keys []string, program func() []Change) {
+// checkChangesOnly runs a program that reads from c. The program must leave the records of c as they are, and its
+// changes must affect only the given keys and their pages.
+func checkChangesOnly(t *testing.T, c *fakeStore, keys []string, program func() []Change) {
 	t.Helper()
 	bodies := make(map[string]string)
 	for name, s := range c.stored {
@@ -280,12 +280,12 @@ func TestLargeHash(t *testing.T) {
 			name := strconv.Itoa(rng.IntN(2500))
 			if _, exists := want[name]; round%2 == 1 {
 				if h.Delete([]byte(name)) != exists {
-					t.Fatalf("Delete of %s is wrong", name)
+					t.Fatalf("Delete of %s misreports whether the field existed", name)
 				}
 				delete(want, name)
 			} else {
 				if h.Put([]byte(name), fmt.Append(nil, i)) == exists {
-					t.Fatalf("Put of %s is wrong", name)
+					t.Fatalf("Put of %s misreports whether the field is new", name)
 				}
 				want[name] = strconv.Itoa(i)
 			}
@@ -301,7 +301,7 @@ func TestLargeHash(t *testing.T) {
 func TestSmallHashIsOrdered(t *testing.T) {
 	h := newKey().Hash()
 	var want, got []string
-	for i := range orderedMax {
+	for i := range orderedFieldsMax {
 		h.Put(fmt.Append(nil, i), nil)
 		h.Get([]byte("0"))
 		want = append(want, strconv.Itoa(i))
@@ -326,8 +326,8 @@ func TestScanDuringChanges(t *testing.T) {
 	for i := range 3000 {
 		k.ZSet().Put(fmt.Append(nil, "stays", i), float64(i))
 	}
-	pages := 0
-	for cursor := uint64(0); pages == 0 || cursor != 0; pages++ {
+	callCount := 0
+	for cursor := uint64(0); callCount == 0 || cursor != 0; callCount++ {
 		cursor = k.ZSet().Scan(cursor, 10, func(member []byte, _ float64) { seen[string(member)] = true })
 		for range 500 {
 			k.ZSet().Put(fmt.Append(nil, "comes", rng.IntN(2000)), 5)
@@ -339,8 +339,8 @@ func TestScanDuringChanges(t *testing.T) {
 			t.Errorf("%s was not visited", name)
 		}
 	}
-	if pages < 5 {
-		t.Errorf("the scan took %d pages, want at least 5", pages)
+	if callCount < 5 {
+		t.Errorf("the scan took %d calls, want at least 5", callCount)
 	}
 }
 
@@ -371,10 +371,10 @@ func testSample(t *testing.T) {
 		}
 	}
 	for _, n := range []int{-1, 0, 10, math.MaxInt} {
-		visited := 0
-		z.Sample(rng, n, func([]byte, float64) { visited++ })
-		if visited != min(max(n, 0), 10) {
-			t.Errorf("Sample visited %d members when asked for %d", visited, n)
+		visitedCount := 0
+		z.Sample(rng, n, func([]byte, float64) { visitedCount++ })
+		if visitedCount != min(max(n, 0), 10) {
+			t.Errorf("Sample visited %d members when asked for %d", visitedCount, n)
 		}
 	}
 }
@@ -389,11 +389,11 @@ func TestPop(t *testing.T) {
 		}
 		popped := make(map[string]bool)
 		for _, n := range []int{0, 1, size / 3, size / 2, size} {
-			before := len(popped)
+			countBefore := len(popped)
 			for _, member := range k.Set().Pop(rng, n) {
 				popped[string(member)] = true
 			}
-			if len(popped) != min(before+n, size) || k.Set().Len() != size-len(popped) {
+			if len(popped) != min(countBefore+n, size) || k.Set().Len() != size-len(popped) {
 				t.Fatalf("after popping %d more from a set that had %d members: %d are popped in total, %d are left", n, size, len(popped), k.Set().Len())
 			}
 			for i := range size {
@@ -416,7 +416,7 @@ func TestPagesAreRemovedUnread(t *testing.T) {
 }
 
 func testPagesAreRemovedUnread(t *testing.T) {
-	c := &cluster{stored: make(map[string]Stored)}
+	c := &fakeStore{stored: make(map[string]Stored)}
 	run := func(program func(z *ZSet, s *Stream)) (reads int) {
 		space := New(c, 1)
 		program(space.Key([]byte("z")).ZSet(), space.Key([]byte("s")).Stream())
@@ -435,18 +435,18 @@ func testPagesAreRemovedUnread(t *testing.T) {
 			}
 		}
 	})
-	pages := len(c.stored)
-	reads := run(func(z *ZSet, s *Stream) {
+	pageCount := len(c.stored)
+	readCount := run(func(z *ZSet, s *Stream) {
 		z.RemoveSpan(0, z.Len())
 		z.Put([]byte("new"), 1)
 		s.RemoveGroup([]byte("g"))
 	})
-	if reads > pages/20 {
-		t.Errorf("%d of %d pages were read", reads, pages)
+	if readCount > pageCount/20 {
+		t.Errorf("%d of %d pages were read, want at most a twentieth", readCount, pageCount)
 	}
 	run(func(z *ZSet, s *Stream) {
 		if z.Len() != 1 || len(s.Groups()) != 1 || s.Groups()[0].Pending() != 5000 {
-			t.Errorf("%d members and %d groups are left", z.Len(), len(s.Groups()))
+			t.Errorf("%d members and %d groups are left, want 1 member and 1 group with all its pending entries", z.Len(), len(s.Groups()))
 		}
 	})
 }

@@ -53,14 +53,14 @@
 // collection's key changes too. So if the key and its pages were read from the same replica, only the key's version
 // must be checked.
 //
-// The Kind of the collection's key has [Large] set, and its body is:
+// The Kind of the collection's key has [FlagLarge] set, and its body is:
 //
 //	ID of the collection          8 bytes; unique among the collections that this key has held
 //	page numbers                  the first unused number, the count of free numbers, and those numbers (uvarint)
 //	tree                          number of elements, their total size (uvarint), and the root node (an item)
 //	sorted set                    a second tree: the first is ordered by score, and this one by member
-//	hash with Timed set           a second tree (see hashexpiry.go), then the latest and the earliest expiry (8 bytes each)
-//	virtual etcd                  a second tree, the head (an item), and with Timed set the time of the next sweep (8 bytes)
+//	hash with FlagTimed set       a second tree (see hashexpiry.go), then the latest and the earliest expiry (8 bytes each)
+//	virtual etcd                  a second tree, the head (an item), and with FlagTimed set the time of the next sweep (8 bytes)
 //	stream                        entries and bytes of the last block (uvarint), then a small stream's body without blocks
 //
 // The pending entries of a consumer group form a separate tree, which shares the stream's page numbers. Its root is in

@@ -6,8 +6,8 @@ import (
 	"slices"
 )
 
-// fields is a tree that maps names to values, ordered by scan position.
-type fields struct{ *tree }
+// fieldTree is a tree that maps names to values, ordered by scan position.
+type fieldTree struct{ *tree }
 
 // positionBytes is how many leading bytes of the scan position precede a name in its tree key. Ties are ordered by
 // name.
@@ -35,7 +35,7 @@ func (e element) cursor() uint64 {
 	return uint64(binary.BigEndian.Uint32(e.key))<<(63-8*positionBytes) | 1
 }
 
-func (f fields) get(name []byte) (value []byte, exists bool) {
+func (f fieldTree) get(name []byte) (value []byte, exists bool) {
 	pos, exists := f.find(fieldKey(name))
 	if !exists {
 		return nil, false
@@ -44,7 +44,7 @@ func (f fields) get(name []byte) (value []byte, exists bool) {
 	return e.value, true
 }
 
-func (f fields) put(name, value []byte) (added bool) {
+func (f fieldTree) put(name, value []byte) (isNew bool) {
 	key := fieldKey(name)
 	pos, exists := f.find(key)
 	if exists {
@@ -55,7 +55,7 @@ func (f fields) put(name, value []byte) (added bool) {
 	return true
 }
 
-func (f fields) delete(name []byte) bool {
+func (f fieldTree) delete(name []byte) bool {
 	pos, exists := f.find(fieldKey(name))
 	if exists {
 		f.remove(pos)
@@ -63,10 +63,10 @@ func (f fields) delete(name []byte) bool {
 	return exists
 }
 
-func (f fields) eachElement(visit func(element) bool) { f.each(f.at(0), false, visit) }
+func (f fieldTree) eachElement(visit func(element) bool) { f.each(f.at(0), false, visit) }
 
 // scan is the tree's equivalent of the package-level function scan.
-func (f fields) scan(cursor uint64, count int, visit func(element)) (next uint64) {
+func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uint64) {
 	if f.count <= scanPageMin || cursor == 0 && f.count <= count {
 		f.eachElement(func(e element) bool {
 			visit(e)
@@ -76,11 +76,11 @@ func (f fields) scan(cursor uint64, count int, visit func(element)) (next uint64
 	}
 	startKey := binary.BigEndian.AppendUint32(nil, uint32(cursor>>(63-8*positionBytes)))
 	pos, _ := f.find(startKey)
-	visited := 0
+	visitedCount := 0
 	lastCursor := uint64(0)
 	f.each(pos, false, func(e element) bool {
-		visited++
-		if visited > max(count, scanPageMin) && e.cursor() != lastCursor {
+		visitedCount++
+		if visitedCount > max(count, scanPageMin) && e.cursor() != lastCursor {
 			next = e.cursor()
 			return false
 		}
@@ -100,20 +100,20 @@ func (t *tree) sample(rng *rand.Rand, n int, visit func(element)) {
 		})
 		return
 	}
-	drawn := t.draw(rng, n)
-	rng.Shuffle(len(drawn), func(i, j int) { drawn[i], drawn[j] = drawn[j], drawn[i] })
-	for _, e := range drawn {
+	elements := t.randomElements(rng, n)
+	rng.Shuffle(len(elements), func(i, j int) { elements[i], elements[j] = elements[j], elements[i] })
+	for _, e := range elements {
 		visit(e)
 	}
 }
 
-// draw returns n distinct random elements in tree order. The tree must have more than n elements.
-func (t *tree) draw(rng *rand.Rand, n int) []element {
+// randomElements returns n distinct random elements in tree order. The tree must have more than n elements.
+func (t *tree) randomElements(rng *rand.Rand, n int) []element {
 	if !t.pages.owner.space.MayBuild(n * elementBytes) {
 		return nil
 	}
 	ranks := make([]int, 0, max(n, 0))
-	drawn := make([]element, 0, max(n, 0))
+	elements := make([]element, 0, max(n, 0))
 	sample(rng, n, t.count, func(i int) { ranks = append(ranks, i) })
 	slices.Sort(ranks)
 	for len(ranks) > 0 && !t.pages.owner.space.Stopped() {
@@ -125,8 +125,8 @@ func (t *tree) draw(rng *rand.Rand, n int) []element {
 			ranks = ranks[1:]
 		}
 		for ; len(ranks) > 0 && ranks[0]-leafStartRank < end; ranks = ranks[1:] {
-			drawn = append(drawn, leaf.node.elements[ranks[0]-leafStartRank].withValue())
+			elements = append(elements, leaf.node.elements[ranks[0]-leafStartRank].withValue())
 		}
 	}
-	return drawn
+	return elements
 }

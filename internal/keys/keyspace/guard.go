@@ -21,28 +21,28 @@ func (s *Space) Guard(g Guard) { s.guard = g }
 
 // Confine restricts programs that must be quick because other requests wait for them. From now on, a program is denied
 // if it calls TakesLong, or if it accesses a key for which the given function returns false.
-func (s *Space) Confine(allows func(name []byte) bool) { s.allows = allows }
+func (s *Space) Confine(allowsKey func(name []byte) bool) { s.allowsKey = allowsKey }
 
 var errConfined = errors.New("the program has to run by itself")
 
 // TakesLong declares that the current program will take more than microseconds. A confined space then denies it.
 func (s *Space) TakesLong() {
-	if s.allows != nil {
+	if s.allowsKey != nil {
 		s.deny(errConfined)
 	}
 }
 
 // BreaksConfinement reports whether the current program was denied because of Confine.
-func (s *Space) BreaksConfinement() bool { return errors.Is(s.denied, errConfined) }
+func (s *Space) BreaksConfinement() bool { return errors.Is(s.denial, errConfined) }
 
 // Denied returns the first refusal by the guard or by Confine in the current program. If it is not nil, the program's
 // results are invalid.
-func (s *Space) Denied() error { return s.denied }
+func (s *Space) Denied() error { return s.denial }
 
-// guarded returns a key after checking access. If access is denied, it returns an absent key in a throwaway space.
-func (s *Space) guarded(name []byte) *Key {
+// guardedKey returns a key after checking access. If access is denied, it returns an absent key in a throwaway space.
+func (s *Space) guardedKey(name []byte) *Key {
 	var err error
-	if s.allows != nil && !s.allows(name) {
+	if s.allowsKey != nil && !s.allowsKey(name) {
 		err = errConfined
 	} else if s.guard != nil {
 		err = s.guard.Open(name)
@@ -57,14 +57,14 @@ func (s *Space) guarded(name []byte) *Key {
 // checkChange asks the guard before a key changes. Pages need no check, because they change only together with their
 // key. Receipts (the replies that ONCE saves) need no check either, because the command itself does not write them.
 func (k *Key) checkChange() {
-	if s := k.space; s.guard != nil && s.denied == nil && !keyname.IsPage(k.name) {
+	if s := k.space; s.guard != nil && s.denial == nil && !keyname.IsPage(k.name) {
 		s.deny(s.guard.Change(k.name))
 	}
 }
 
 func (s *Space) deny(err error) {
-	if s.denied == nil {
-		s.denied = err
+	if s.denial == nil {
+		s.denial = err
 	}
 }
 

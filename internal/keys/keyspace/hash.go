@@ -10,13 +10,14 @@ type Hash struct {
 	key *Key
 	// isSet is true if this is a set, whose values are not stored.
 	isSet bool
-	// large holds the fields if they are stored in pages. In that case fields, index, scanned and bytes are unused.
-	large  *large
+	// large holds the fields if they are stored in pages. In that case fields, index, scannedCount and bytes are
+	// unused.
+	large  *largeValue
 	fields []field
-	// index maps each name to its position in fields. It is built lazily; see indexAfter.
+	// index maps each name to its position in fields. It is built lazily; see searchesBeforeIndex.
 	index map[string]int
-	// scanned counts the fields that linear searches have visited.
-	scanned int
+	// scannedCount counts the fields that linear searches have visited.
+	scannedCount int
 	// bytes is the encoded size of fields.
 	bytes int
 
@@ -26,15 +27,15 @@ type Hash struct {
 
 type field struct{ name, value []byte }
 
-// indexAfter is the number of linear searches after which a collection builds an index. The index costs about as much
-// as that many searches.
-const indexAfter = 16
+// searchesBeforeIndex is the number of linear searches after which a collection builds an index. The index costs about
+// as much as that many searches.
+const searchesBeforeIndex = 16
 
-// As in Redis, a hash keeps its insertion order if it has at most orderedMax fields, and no name or value is longer
-// than orderedBytesMax.
+// As in Redis, a hash keeps its insertion order if it has at most orderedFieldsMax fields, and no name or value is
+// longer than orderedBytesMax.
 const (
-	orderedMax      = 512
-	orderedBytesMax = 64
+	orderedFieldsMax = 512
+	orderedBytesMax  = 64
 )
 
 // Hash returns the key's value as a hash, an empty one if the key does not exist. The key must be a hash
@@ -49,20 +50,20 @@ func decodeHash(k *Key, body []byte) *Hash { return (&Hash{key: k}).decode(body)
 func decodeSet(k *Key, body []byte) *Hash  { return (&Hash{key: k, isSet: true}).decode(body) }
 
 func (h *Hash) decode(body []byte) *Hash {
-	if h.key.pages != 0 && h.key.timed && !h.isSet {
-		return h.decodeTimed(body)
+	if h.key.pagesID != 0 && h.key.hasExpiringData && !h.isSet {
+		return h.decodeWithExpiries(body)
 	}
-	if h.key.pages != 0 {
+	if h.key.pagesID != 0 {
 		h.large = decodeLarge(h.key, body)
 		return h
 	}
-	items := 0
-	eachItem(body, func([]byte) { items++ })
+	itemCount := 0
+	eachItem(body, func([]byte) { itemCount++ })
 	if !h.isSet {
-		items /= 2
+		itemCount /= 2
 	}
-	h.fields = make([]field, 0, items)
-	for range items {
+	h.fields = make([]field, 0, itemCount)
+	for range itemCount {
 		var f field
 		f.name, body, _ = nextItem(body)
 		if !h.isSet {
@@ -87,8 +88,8 @@ func (h *Hash) encode() []byte {
 	return b
 }
 
-// gone reports whether Len() == 0, without reading any pages.
-func (h *Hash) gone() bool {
+// isGone reports whether Len() == 0, without reading any pages.
+func (h *Hash) isGone() bool {
 	if h.large == nil {
 		return len(h.fields) == 0
 	}
@@ -102,25 +103,25 @@ func (h *Hash) copyTo(dst *Key) {
 		dst.body = h.appendExpiries(dst, dst.body)
 		return
 	}
-	dstHash := dst.Hash
+	openDst := dst.Hash
 	if h.isSet {
-		dstHash = func() *Hash { return dst.Set().hash }
+		openDst = func() *Hash { return dst.Set().hash }
 	}
 	h.Each(func(name, value []byte) bool {
-		dstHash().Put(name, value)
+		openDst().Put(name, value)
 		return !h.key.space.Stopped()
 	})
 }
 
 // keepsOrder reports whether the hash is small enough that Redis would keep its insertion order.
 func (h *Hash) keepsOrder() bool {
-	return !h.isSet && len(h.fields) <= orderedMax && h.bytes <= 9*packedMax &&
+	return !h.isSet && len(h.fields) <= orderedFieldsMax && h.bytes <= 9*inlineBytesMax &&
 		!slices.ContainsFunc(h.fields, func(f field) bool { return len(f.name) > orderedBytesMax || len(f.value) > orderedBytesMax })
 }
 
-// grow moves the fields to pages if they no longer fit in the key's record.
-func (h *Hash) grow() {
-	if h.bytes > packedMax && !h.keepsOrder() && h.key.canHavePages() {
+// moveToPagesIfLarge moves the fields to pages if they no longer fit in the key's record.
+func (h *Hash) moveToPagesIfLarge() {
+	if h.bytes > inlineBytesMax && !h.keepsOrder() && h.key.canHavePages() {
 		h.makeTree()
 	}
 }
@@ -152,7 +153,7 @@ func (h *Hash) reindex() {
 
 // find returns the index of a field, or -1 if it does not exist.
 func (h *Hash) find(name []byte) int {
-	if h.index == nil && h.scanned > indexAfter*len(h.fields) {
+	if h.index == nil && h.scannedCount > searchesBeforeIndex*len(h.fields) {
 		h.reindex()
 	}
 	if h.index != nil {
@@ -161,7 +162,7 @@ func (h *Hash) find(name []byte) int {
 		}
 		return -1
 	}
-	h.scanned += len(h.fields)
+	h.scannedCount += len(h.fields)
 	return slices.IndexFunc(h.fields, func(f field) bool { return string(f.name) == string(name) })
 }
 
@@ -188,19 +189,19 @@ func (h *Hash) Get(name []byte) (value []byte, exists bool) {
 }
 
 // Put sets a field and clears its expiry. It retains both slices, and reports whether the field is new.
-func (h *Hash) Put(name, value []byte) (added bool) {
-	expired := h.persist(name)
-	return h.Update(name, value) || expired
+func (h *Hash) Put(name, value []byte) (isNew bool) {
+	wasExpired := h.removeExpiry(name)
+	return h.Update(name, value) || wasExpired
 }
 
 // Update is like Put, but a field that exists keeps its expiry.
-func (h *Hash) Update(name, value []byte) (added bool) {
+func (h *Hash) Update(name, value []byte) (isNew bool) {
 	h.key.touch()
 	if h.large != nil {
-		expired := h.hasExpired(name) && h.persist(name)
-		return h.large.fields().put(name, value) || expired
+		wasExpired := h.hasExpired(name) && h.removeExpiry(name)
+		return h.large.fields().put(name, value) || wasExpired
 	}
-	defer h.grow()
+	defer h.moveToPagesIfLarge()
 	if i := h.find(name); i >= 0 {
 		h.bytes += itemBytes(value) - itemBytes(h.fields[i].value)
 		h.fields[i].value = value
@@ -213,8 +214,8 @@ func (h *Hash) Update(name, value []byte) (added bool) {
 // Delete removes a field. It reports whether there was one.
 func (h *Hash) Delete(name []byte) bool {
 	if h.large != nil {
-		expired := h.persist(name)
-		return h.large.fields().delete(name) && !expired
+		wasExpired := h.removeExpiry(name)
+		return h.large.fields().delete(name) && !wasExpired
 	}
 	i := h.find(name)
 	if i < 0 {
@@ -222,9 +223,9 @@ func (h *Hash) Delete(name []byte) bool {
 	}
 	h.key.touch()
 	h.bytes -= itemBytes(h.fields[i].name) + itemBytes(h.fields[i].value)
-	if len(h.fields) <= orderedMax {
+	if len(h.fields) <= orderedFieldsMax {
 		h.index = nil
-		h.scanned = 0
+		h.scannedCount = 0
 	} else if last := len(h.fields) - 1; i < last {
 		h.fields[i], h.fields[last] = h.fields[last], h.fields[i]
 		if h.index != nil {
@@ -268,7 +269,7 @@ func (h *Hash) Scan(cursor uint64, count int, visit func(name, value []byte)) (n
 // Sample visits n distinct random fields, or all fields if there are fewer.
 func (h *Hash) Sample(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	if h.hasExpiredFields() {
-		h.samplePresent(rng, n, visit)
+		h.sampleUnexpired(rng, n, visit)
 		return
 	}
 	if h.large != nil {
@@ -307,7 +308,7 @@ func (s *Set) Pop(rng *rand.Rand, n int) (members [][]byte) {
 		h.clear()
 	case h.large != nil:
 		var keys [][]byte
-		for _, e := range h.large.first.draw(rng, n) {
+		for _, e := range h.large.first.randomElements(rng, n) {
 			keys = append(keys, e.key)
 			add(e.name())
 		}

@@ -28,28 +28,29 @@ func expiryKey(expiry int64, name []byte) []byte {
 
 func nameKey(name []byte) []byte { return append([]byte{byName}, name...) }
 
-// decodeTimed decodes a hash with expiring fields. It reads no pages, so the result is valid even if some are missing.
-func (h *Hash) decodeTimed(body []byte) *Hash {
+// decodeWithExpiries decodes a hash with expiring fields. It reads no pages, so the result is valid even if some are
+// missing.
+func (h *Hash) decodeWithExpiries(body []byte) *Hash {
 	end := max(len(body)-2*expiryBytes, 0)
 	h.large = decodeLarge(h.key, body[:end])
-	h.lastExpiry = expiryIn(body[end:])
-	h.firstExpiry = expiryIn(body[max(len(body)-expiryBytes, 0):])
+	h.lastExpiry = decodeExpiry(body[end:])
+	h.firstExpiry = decodeExpiry(body[max(len(body)-expiryBytes, 0):])
 	return h
 }
 
-// hideLapsed marks a newly loaded key as absent if it is a hash whose fields have all expired.
-func (k *Key) hideLapsed() {
-	if !k.timed || k.kind != KindHash {
+// hideIfAllFieldsExpired marks a newly loaded key as absent if it is a hash whose fields have all expired.
+func (k *Key) hideIfAllFieldsExpired() {
+	if !k.hasExpiringData || k.kind != KindHash {
 		return
 	}
 	k.value = decodeHash(k, k.body)
-	if k.value.gone() {
+	if k.value.isGone() {
 		k.state = state{allFieldsExpired: true}
 		k.value = nil
 	}
 }
 
-func expiryIn(b []byte) int64 {
+func decodeExpiry(b []byte) int64 {
 	if len(b) < expiryBytes {
 		return 0
 	}
@@ -57,10 +58,10 @@ func expiryIn(b []byte) int64 {
 }
 
 // appendExpiries appends the latest and the earliest field expiry to body, if any field expires. It also updates the
-// timed flag of the key that will store body.
+// hasExpiringData flag of the key that will store body.
 func (h *Hash) appendExpiries(dst *Key, body []byte) []byte {
-	dst.timed = h.firstExpiry != 0
-	if !dst.timed {
+	dst.hasExpiringData = h.firstExpiry != 0
+	if !dst.hasExpiringData {
 		return body
 	}
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(body, uint64(h.lastExpiry)), uint64(h.firstExpiry))
@@ -72,7 +73,7 @@ func (k *Key) FieldsMayExpire() bool { return k.canHavePages() }
 // LastFieldExpiry returns the latest expiry of any field, in unix ms. It returns 0 if no field expires, or if the key
 // is not a hash.
 func (k *Key) LastFieldExpiry() int64 {
-	if k.Kind() != KindHash || k.pages == 0 {
+	if k.Kind() != KindHash || k.pagesID == 0 {
 		return 0
 	}
 	return k.Hash().lastExpiry
@@ -97,7 +98,7 @@ func (h *Hash) fieldByExpiryRank(rank int) (name []byte, expiry int64) {
 	if !exists || len(e.key) < 1+expiryBytes {
 		return nil, 0
 	}
-	return e.key[1+expiryBytes:], expiryIn(e.key[1:])
+	return e.key[1+expiryBytes:], decodeExpiry(e.key[1:])
 }
 
 // Expires returns the expiry of a field in unix ms, or 0 if it has none.
@@ -110,7 +111,7 @@ func (h *Hash) Expires(name []byte) int64 {
 		return 0
 	}
 	e, _ := pos.element()
-	return expiryIn(e.value)
+	return decodeExpiry(e.value)
 }
 
 // hasExpired reports whether a field has expired but is still stored.
@@ -132,7 +133,7 @@ func (h *Hash) Expire(name []byte, expiry int64) {
 	if expiry == h.Expires(name) {
 		return
 	}
-	h.persist(name)
+	h.removeExpiry(name)
 	if expiry == 0 {
 		return
 	}
@@ -150,8 +151,8 @@ func (h *Hash) Expire(name []byte, expiry int64) {
 	h.lastExpiry = max(h.lastExpiry, expiry)
 }
 
-// persist removes the expiry of a field, if it has one. It reports whether the field had expired.
-func (h *Hash) persist(name []byte) (expired bool) {
+// removeExpiry removes the expiry of a field, if it has one. It reports whether the field had expired.
+func (h *Hash) removeExpiry(name []byte) (wasExpired bool) {
 	expiry := h.Expires(name)
 	if expiry == 0 {
 		return false
@@ -167,9 +168,9 @@ func (h *Hash) persist(name []byte) (expired bool) {
 	return expiry <= h.key.space.now
 }
 
-// sweepBytes limits the work of one sweep. Without it, large fields could push a sweep over the limits of a program,
-// and every attempt would fail.
-const sweepBytes = 4 << 20
+// sweepWorkBytesMax limits the work of one sweep. Without it, large fields could push a sweep over the limits of a
+// program, and every attempt would fail.
+const sweepWorkBytesMax = 4 << 20
 
 // Sweep removes up to n expired fields of a hash, or the whole key if all fields have expired. It ignores other kinds
 // of values.
@@ -181,27 +182,27 @@ func (k *Key) Sweep(n int) {
 		return
 	}
 	h := k.Hash()
-	for workLimit := k.space.work + sweepBytes; n > 0 && h.hasExpiredFields() && k.space.work < workLimit; n-- {
+	for workLimit := k.space.workBytes + sweepWorkBytesMax; n > 0 && h.hasExpiredFields() && k.space.workBytes < workLimit; n-- {
 		name, _ := h.fieldByExpiryRank(0)
 		h.Delete(slices.Clone(name))
 	}
 }
 
-// skipWork is the work, in bytes, that is charged for skipping an expired field.
-const skipWork = 64
+// skipWorkBytes is the work, in bytes, that is charged for skipping an expired field.
+const skipWorkBytes = 64
 
-// samplePresent implements Sample for a hash that stores expired fields. It draws larger and larger samples until one
+// sampleUnexpired implements Sample for a hash that stores expired fields. It draws larger and larger samples until one
 // has enough unexpired fields.
-func (h *Hash) samplePresent(rng *rand.Rand, n int, visit func(name, value []byte)) {
+func (h *Hash) sampleUnexpired(rng *rand.Rand, n int, visit func(name, value []byte)) {
 	n = min(n, h.Len())
-	var found []field
-	for sampleSize, sampledAll := n, false; len(found) < n && !sampledAll && !h.key.space.Stopped(); sampleSize *= 4 {
-		found = found[:0]
+	var liveFields []field
+	for sampleSize, sampledAll := n, false; len(liveFields) < n && !sampledAll && !h.key.space.Stopped(); sampleSize *= 4 {
+		liveFields = liveFields[:0]
 		sampledAll = sampleSize >= h.large.first.count
-		h.large.first.sample(rng, sampleSize, h.skipExpired(func(name, value []byte) { found = append(found, field{name, value}) }))
-		h.key.space.Work(skipWork * (min(sampleSize, h.large.first.count) - len(found)))
+		h.large.first.sample(rng, sampleSize, h.skipExpired(func(name, value []byte) { liveFields = append(liveFields, field{name, value}) }))
+		h.key.space.Work(skipWorkBytes * (min(sampleSize, h.large.first.count) - len(liveFields)))
 	}
-	sample(rng, n, len(found), func(i int) { visit(found[i].name, found[i].value) })
+	sample(rng, n, len(liveFields), func(i int) { visit(liveFields[i].name, liveFields[i].value) })
 }
 
 // skipExpired wraps the function visit in a tree visitor that skips expired fields.

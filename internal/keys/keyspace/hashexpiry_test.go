@@ -8,13 +8,13 @@ import (
 	"testing"
 )
 
-// withTimedHash returns a cluster with a hash "h" whose field i expires at time 100+i.
-func withTimedHash(t *testing.T, fields int, rng *rand.Rand) *cluster {
-	c := &cluster{stored: make(map[string]Stored), now: 1}
+// storeWithExpiringHash returns a store with a hash "h" whose field i expires at time 100+i.
+func storeWithExpiringHash(t *testing.T, fieldCount int, rng *rand.Rand) *fakeStore {
+	c := &fakeStore{stored: make(map[string]Stored), now: 1}
 	space := c.space()
 	space.DrawIDs(rng.Uint64)
 	h := space.Key([]byte("h")).Hash()
-	for i := range fields {
+	for i := range fieldCount {
 		name := []byte(strconv.Itoa(i))
 		h.Put(name, name)
 		h.Expire(name, int64(100+i))
@@ -26,7 +26,7 @@ func withTimedHash(t *testing.T, fields int, rng *rand.Rand) *cluster {
 
 func TestSweepsLeaveNoPages(t *testing.T) {
 	defer SmallPages(40, 100)()
-	c := withTimedHash(t, 200, rand.New(rand.NewPCG(1, 0)))
+	c := storeWithExpiringHash(t, 200, rand.New(rand.NewPCG(1, 0)))
 	for c.now = 99; c.now < 310; c.now += 7 {
 		space := c.space()
 		space.Key([]byte("h")).Sweep(5)
@@ -34,7 +34,7 @@ func TestSweepsLeaveNoPages(t *testing.T) {
 		c.apply(t, changes)
 		c.checkPages(t)
 		if got, want := c.space().Key([]byte("h")).Hash().Len(), max(299-int(c.now), 0); got != want {
-			t.Fatalf("%d fields at %d, want %d", got, c.now, want)
+			t.Fatalf("the hash has %d fields at time %d, want %d", got, c.now, want)
 		}
 	}
 	if len(c.stored) > 0 {
@@ -45,14 +45,14 @@ func TestSweepsLeaveNoPages(t *testing.T) {
 // A lapsed hash is one whose fields have all expired. The state machine still stores it. If DEL checked only that the
 // key exists, it would miss a field that another client sets concurrently.
 func TestALapsedHashIsComparedByVersion(t *testing.T) {
-	c := withTimedHash(t, 1, rand.New(rand.NewPCG(1, 0)))
+	c := storeWithExpiringHash(t, 1, rand.New(rand.NewPCG(1, 0)))
 	c.now = 100
 	space := c.space()
 	if space.Key([]byte("h")).Delete() {
-		t.Error("the hash exists")
+		t.Error("Delete reports that the hash existed, although all its fields have expired")
 	}
 	if reads := space.Reads(); len(reads) != 1 || reads[0].Presence || reads[0].Version != c.stored["h"].Version {
-		t.Errorf("the reads are %+v", reads)
+		t.Errorf("the reads are %+v, want one that depends on the key's version", reads)
 	}
 }
 
@@ -60,11 +60,11 @@ func TestALapsedHashIsComparedByVersion(t *testing.T) {
 func TestDamagedTimedHashes(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(4, 0))
-	intact := withTimedHash(t, 40, rng).stored
+	intactRecords := storeWithExpiringHash(t, 40, rng).stored
 	for range 1000 {
-		c := &cluster{stored: maps.Clone(intact), now: 95 + rng.Int64N(50)}
-		for _, name := range slices.Sorted(maps.Keys(intact)) {
-			s := intact[name]
+		c := &fakeStore{stored: maps.Clone(intactRecords), now: 95 + rng.Int64N(50)}
+		for _, name := range slices.Sorted(maps.Keys(intactRecords)) {
+			s := intactRecords[name]
 			s.Body = slices.Clone(s.Body)
 			switch rng.IntN(8) {
 			case 0, 1:
@@ -74,7 +74,7 @@ func TestDamagedTimedHashes(t *testing.T) {
 			}
 			c.stored[name] = s
 		}
-		checkContained(t, c, []string{"h", "copy"}, func() []Change {
+		checkChangesOnly(t, c, []string{"h", "copy"}, func() []Change {
 			space := c.space()
 			k := space.Key([]byte("h"))
 			for range 10 {

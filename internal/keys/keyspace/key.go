@@ -9,14 +9,14 @@ type Key struct {
 	name []byte
 	// version is the version that was read from the source.
 	version uint64
-	// loaded is true if the key was read from the source, or was overwritten without being read.
-	loaded bool
-	// read is true if a result depends on the key's stored state.
-	read bool
-	// peeked is true if a result depends on whether the key exists; see peekExists.
-	peeked bool
-	// missing is true if the current program needed the key, but could not load it.
-	missing bool
+	// isLoaded is true if the key was read from the source, or was overwritten without being read.
+	isLoaded bool
+	// wasRead is true if a result depends on the key's stored state.
+	wasRead bool
+	// wasPeeked is true if a result depends on whether the key exists; see peekExists.
+	wasPeeked bool
+	// isMissing is true if the current program needed the key, but could not load it.
+	isMissing bool
 
 	// owner and collectionID are set if the key is a page. They identify the collection to which it belongs.
 	owner        *Key
@@ -26,34 +26,34 @@ type Key struct {
 
 	// changedEarlier is true if an earlier program in this space has changed the key.
 	changedEarlier bool
-	// rewritten is true if an earlier program has changed more than the expiry.
-	rewritten bool
-	// origin is the state before the first change of any program. It is valid if changedEarlier is true.
-	origin state
-	// originBlind is true if that first change was made without reading the key.
-	originBlind bool
+	// wasRewritten is true if an earlier program has changed more than the expiry.
+	wasRewritten bool
+	// originalState is the state before the first change of any program. It is valid if changedEarlier is true.
+	originalState state
+	// firstChangeWasBlind is true if that first change was made without reading the key.
+	firstChangeWasBlind bool
 
 	state
 	// value is the decoded body. It is nil until it is needed, and for a string without pages.
 	value collection
-	// changes says what the current program has done to the key.
-	changes change
+	// changeKind says what the current program has done to the key.
+	changeKind changeKind
 
-	// before is the state at the start of the current program. It is valid if the program has changed the key.
-	before state
-	// blind is true if the current program changed the key without loading it first.
-	blind bool
+	// stateBefore is the state at the start of the current program. It is valid if the program has changed the key.
+	stateBefore state
+	// isBlindWrite is true if the current program changed the key without loading it first.
+	isBlindWrite bool
 }
 
 // state is a key's content.
 type state struct {
 	exists bool
 	kind   Kind
-	// pages is the ID of the value's pages, or 0 if it has none.
-	pages uint64
-	// timed is true if the value has pages and contains data that expires. The body then ends with expiry times; see
-	// Timed.
-	timed bool
+	// pagesID is the ID of the value's pages, or 0 if it has none.
+	pagesID uint64
+	// hasExpiringData is true if the value has pages and contains data that expires. The body then ends with expiry
+	// times; see FlagTimed.
+	hasExpiringData bool
 	// allFieldsExpired is true if the key reads as absent, but the source still stores a hash whose fields have all
 	// expired.
 	allFieldsExpired bool
@@ -62,11 +62,11 @@ type state struct {
 	body []byte
 }
 
-// change is what a program has done to a key.
-type change uint8
+// changeKind is what a program has done to a key.
+type changeKind uint8
 
 const (
-	unchanged change = iota
+	unchanged changeKind = iota
 	// expiryChanged means that only the expiry has changed.
 	expiryChanged
 	// written means that the key was written or deleted.
@@ -76,12 +76,12 @@ const (
 // collection is the decoded value of a key that is not a string.
 type collection interface {
 	encode() []byte
-	// gone reports whether the key no longer exists because the collection is empty.
-	gone() bool
+	// isGone reports whether the key no longer exists because the collection is empty.
+	isGone() bool
 }
 
-// paged is a collection that may have pages.
-type paged interface {
+// pagedValue is a collection that may have pages.
+type pagedValue interface {
 	collection
 	// size returns the stored size in bytes.
 	size() int
@@ -89,10 +89,10 @@ type paged interface {
 }
 
 // collection returns the decoded value of a key that has pages.
-func (k *Key) collection() paged {
+func (k *Key) collection() pagedValue {
 	switch k.kind {
 	case String:
-		return k.text()
+		return k.largeString()
 	case KindHash:
 		return k.Hash()
 	case KindSet:
@@ -109,18 +109,18 @@ func (k *Key) collection() paged {
 
 // load reads the key from the source, unless it was read or overwritten before.
 func (k *Key) load() {
-	if k.loaded {
-		k.read = k.read || k.peeked
+	if k.isLoaded {
+		k.wasRead = k.wasRead || k.wasPeeked
 		return
 	}
-	if k.missing {
+	if k.isMissing {
 		// Charge every attempt, so that a program cannot loop forever on a missing key.
-		k.space.work += missingWork
+		k.space.workBytes += missingKeyWorkBytes
 		return
 	}
 	if k.space.Exhausted() {
-		k.missing = true
-		k.space.unread = append(k.space.unread, k)
+		k.isMissing = true
+		k.space.skippedKeys = append(k.space.skippedKeys, k)
 		return
 	}
 	stored, known, err := k.space.source.Load(k.name)
@@ -131,22 +131,22 @@ func (k *Key) load() {
 		}
 		return
 	case !known:
-		k.space.work += missingWork
-		k.missing = true
-		k.space.missing = append(k.space.missing, k)
+		k.space.workBytes += missingKeyWorkBytes
+		k.isMissing = true
+		k.space.missingKeys = append(k.space.missingKeys, k)
 		return
 	}
-	k.loaded = true
-	k.read = true
+	k.isLoaded = true
+	k.wasRead = true
 	k.version = stored.Version
 	if k.owner != nil {
 		k.space.loadedPages++
 	}
-	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pages: stored.pagesID(), timed: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
+	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pagesID: stored.pagesID(), hasExpiringData: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
 	// Drop the empty collection that a command may have opened while the key was missing.
 	k.value = nil
-	k.space.work += len(stored.Body)
-	k.hideLapsed()
+	k.space.workBytes += len(stored.Body)
+	k.hideIfAllFieldsExpired()
 }
 
 // Name is the key's name in its database.
@@ -158,22 +158,22 @@ func (k *Key) Name() []byte {
 // Exists reports whether the key exists.
 func (k *Key) Exists() bool {
 	k.load()
-	return k.exists && (k.value == nil || !k.value.gone())
+	return k.exists && (k.value == nil || !k.value.isGone())
 }
 
 // peekExists is like Exists, for commands that depend only on the key's existence. Their results stay valid if another
 // client changes the value in the meantime.
 func (k *Key) peekExists() bool {
-	wasRead := k.read
+	wasRead := k.wasRead
 	exists := k.Exists()
-	if k.read && !wasRead && k.owner == nil && !k.allFieldsExpired {
-		k.read = false
-		k.peeked = true
+	if k.wasRead && !wasRead && k.owner == nil && !k.allFieldsExpired {
+		k.wasRead = false
+		k.wasPeeked = true
 	}
 	return exists
 }
 
-// Kind is the type of the value. It is String if the key does not exist.
+// Kind is the type of the value. It is KindString if the key does not exist.
 func (k *Key) Kind() Kind {
 	if !k.Exists() {
 		return String
@@ -188,7 +188,7 @@ func (k *Key) Is(kind Kind) bool { return !k.Exists() || k.kind == kind }
 // this space has changed the key, because the new version is not known yet.
 func (k *Key) HasVersion(version uint64) bool {
 	k.load()
-	return !k.changedEarlier && k.changes == unchanged && k.version == version
+	return !k.changedEarlier && k.changeKind == unchanged && k.version == version
 }
 
 // Expires returns the key's expiry in unix ms, or 0 if it has none.
@@ -205,7 +205,7 @@ func (k *Key) Bytes() []byte {
 	case !k.Exists():
 		return nil
 	case k.InPages():
-		return k.text().bytes()
+		return k.largeString().bytes()
 	case k.body == nil:
 		return []byte{}
 	}
@@ -217,10 +217,10 @@ func (k *Key) Size() int {
 	if !k.Exists() {
 		return 0
 	}
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		return k.collection().size()
 	}
-	if k.changes == written && k.value != nil {
+	if k.changeKind == written && k.value != nil {
 		k.body = k.value.encode()
 	}
 	return len(k.body)
@@ -228,13 +228,13 @@ func (k *Key) Size() int {
 
 // SetBytes makes the key a string with the given value and expiry. It retains value.
 func (k *Key) SetBytes(value []byte, expires int64) {
-	k.change(written)
+	k.markChanged(written)
 	k.state = state{exists: true, expires: expires, body: value}
 	k.value = nil
 	if k.mayBeLarge(len(value)) {
-		k.makeText(value)
+		k.makeLargeString(value)
 	} else {
-		k.space.work += len(value)
+		k.space.workBytes += len(value)
 	}
 	k.removeIfExpired()
 }
@@ -250,7 +250,7 @@ func (k *Key) Delete() bool {
 
 // remove deletes the key without checking whether it exists.
 func (k *Key) remove() {
-	k.change(written)
+	k.markChanged(written)
 	k.state = state{}
 	k.value = nil
 }
@@ -261,7 +261,7 @@ func (k *Key) Expire(expiry int64) {
 	if !k.Exists() || expiry == k.expires {
 		return
 	}
-	k.change(expiryChanged)
+	k.markChanged(expiryChanged)
 	k.expires = expiry
 	k.removeIfExpired()
 }
@@ -276,10 +276,10 @@ func (k *Key) removeIfExpired() {
 // must support them; see FieldsMayExpire.
 func (k *Key) CopyTo(dst *Key) {
 	k.load()
-	if k.pages != 0 && dst == k {
+	if k.pagesID != 0 && dst == k {
 		return
 	}
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		dst.remove()
 		k.collection().copyTo(dst)
 		dst.expires = k.expires
@@ -291,90 +291,91 @@ func (k *Key) CopyTo(dst *Key) {
 	}
 	// Size brings k.body up to date.
 	k.Size()
-	dst.change(written)
+	dst.markChanged(written)
 	dst.state = state{exists: true, kind: k.kind, expires: k.expires, body: k.body}
 	dst.value = nil
-	dst.space.work += len(k.body)
+	dst.space.workBytes += len(k.body)
 }
 
-// change records that the program is about to change the key.
-func (k *Key) change(c change) {
+// markChanged records that the program is about to change the key.
+func (k *Key) markChanged(c changeKind) {
 	k.checkChange()
-	if k.changes == unchanged {
-		k.before = k.state
-		k.blind = !k.loaded
+	if k.changeKind == unchanged {
+		k.stateBefore = k.state
+		k.isBlindWrite = !k.isLoaded
 		// The stored state is being overwritten, so it must not be loaded later.
-		k.loaded = true
-		k.space.changed = append(k.space.changed, k)
+		k.isLoaded = true
+		k.space.changedKeys = append(k.space.changedKeys, k)
 	}
-	k.changes = max(k.changes, c)
+	k.changeKind = max(k.changeKind, c)
 }
 
 // undo drops what the program has done to the key.
 func (k *Key) undo() {
-	k.state = k.before
+	k.state = k.stateBefore
 	k.value = nil
-	k.changes = unchanged
-	k.loaded = !k.blind
+	k.changeKind = unchanged
+	k.isLoaded = !k.isBlindWrite
 }
 
-// result returns what the program has done to the key so far.
-func (k *Key) result() (c Change, ok bool) {
-	if k.changes == written && k.value != nil {
-		if k.value.gone() {
+// pendingChange returns what the program has done to the key so far.
+func (k *Key) pendingChange() (c Change, ok bool) {
+	if k.changeKind == written && k.value != nil {
+		if k.value.isGone() {
 			k.state = state{}
 			k.value = nil
 		} else {
 			k.body = k.value.encode()
-			k.space.work += len(k.body)
+			k.space.workBytes += len(k.body)
 		}
 	}
-	return k.changeSince(k.before, k.changes == written, k.blind)
+	return k.changeSince(k.stateBefore, k.changeKind == written, k.isBlindWrite)
 }
 
 // changeSince returns the change from the state old to the key's current state, or false if there is nothing to store.
-// rewritten is false if at most the expiry has changed. blind is true if old was not read from the source.
-func (k *Key) changeSince(old state, rewritten, blind bool) (c Change, ok bool) {
+// isRewritten is false if at most the expiry has changed. isBlind is true if the state old was not read from the
+// source.
+func (k *Key) changeSince(old state, isRewritten, isBlind bool) (c Change, ok bool) {
 	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		c.Kind |= Large
 	}
-	if k.pages != 0 && k.timed {
+	if k.pagesID != 0 && k.hasExpiringData {
 		c.Kind |= Timed
 	}
-	c.Existed = old.exists && (k.read || !k.peeked)
-	if c.Existed && old.kind == k.kind && old.pages == k.pages && old.timed == k.timed {
-		c.before = old.body
+	c.Existed = old.exists && (k.wasRead || !k.wasPeeked)
+	if c.Existed && old.kind == k.kind && old.pagesID == k.pagesID && old.hasExpiringData == k.hasExpiringData {
+		c.oldBody = old.body
 	}
 	switch {
-	case k.owner != nil && k.owner.pages != k.collectionID:
+	case k.owner != nil && k.owner.pagesID != k.collectionID:
 		// The page's collection is gone, and the state machine removes all of its pages.
 		return c, false
-	case k.kind == KindPage && k.exists && !blind && c.before != nil && string(c.before) == string(k.body):
+	case k.kind == KindPage && k.exists && !isBlind && c.oldBody != nil && string(c.oldBody) == string(k.body):
 		// The page is unchanged. For example, an append has split a full leaf at its end.
 		return c, false
-	case !k.exists && !old.exists && !old.allFieldsExpired && !blind:
+	case !k.exists && !old.exists && !old.allFieldsExpired && !isBlind:
 		// The key was absent and still is.
 		return c, false
 	case !k.exists:
 		c.Deleted = true
-	case !rewritten && k.expires == old.expires:
+	case !isRewritten && k.expires == old.expires:
 		return c, false
-	case !rewritten:
+	case !isRewritten:
 		c.Expiry = true
 	}
 	return c, true
 }
 
-// keep accepts the program's changes to the key. changed is false if they had no net effect.
-func (k *Key) keep(changed bool) {
-	if changed && !k.changedEarlier {
+// keepChanges accepts the program's changes to the key. hasChanged is false if they had no net effect.
+func (k *Key) keepChanges(hasChanged bool) {
+	if hasChanged && !k.changedEarlier {
 		k.changedEarlier = true
-		k.origin = k.before
-		k.originBlind = k.blind
+		k.originalState = k.stateBefore
+		k.firstChangeWasBlind = k.isBlindWrite
 	}
-	k.rewritten = k.rewritten || k.changes == written
-	k.changes = unchanged
+	k.wasRewritten = k.wasRewritten || k.changeKind == written
+	k.changeKind = unchanged
 }
 
 // open returns the decoded value of a key, for reading and writing. The key must not have a value of
@@ -385,9 +386,9 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 			// Drop the value only if its kind differs. Another caller may still be using an empty value of the same
 			// kind.
 			k.value = nil
-			k.pages = 0
+			k.pagesID = 0
 		}
-		k.state = state{kind: kind, pages: k.pages, allFieldsExpired: k.allFieldsExpired}
+		k.state = state{kind: kind, pagesID: k.pagesID, allFieldsExpired: k.allFieldsExpired}
 	}
 	if k.value == nil {
 		k.value = decode(k, k.body)
@@ -397,7 +398,7 @@ func open[T collection](k *Key, kind Kind, decode func(k *Key, body []byte) T) T
 
 // touch marks the key as written. It must be called before a collection changes.
 func (k *Key) touch() {
-	k.change(written)
+	k.markChanged(written)
 	k.exists = true
 }
 
@@ -405,5 +406,5 @@ func (k *Key) touch() {
 // called before a collection removes all of its elements at once.
 func (k *Key) prepareClear() {
 	k.touch()
-	k.pages = 0
+	k.pagesID = 0
 }

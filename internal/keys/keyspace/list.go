@@ -9,15 +9,15 @@ import (
 type List struct {
 	key *Key
 	// large holds the elements if they are stored in pages. In that case the fields below are unused.
-	large *large
-	// array[first:] holds the elements. The slots before first are spare room for pushes at the front.
-	array [][]byte
-	first int
+	large *largeValue
+	// array[firstIndex:] holds the elements. The slots before firstIndex are spare room for pushes at the front.
+	array      [][]byte
+	firstIndex int
 
 	// body is the encoding of the elements, except for those that were pushed at either end since the last encode.
 	body listBody
-	// head and tail count those pushed elements, at the front and at the back.
-	head, tail int
+	// pushedFront and pushedBack count those pushed elements, at the front and at the back.
+	pushedFront, pushedBack int
 	// bytes is the encoded size of all elements.
 	bytes int
 }
@@ -27,7 +27,7 @@ type List struct {
 func (k *Key) List() *List { return open(k, KindList, decodeList) }
 
 func decodeList(k *Key, body []byte) *List {
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		return &List{key: k, large: decodeLarge(k, body)}
 	}
 	count := 0
@@ -36,7 +36,7 @@ func decodeList(k *Key, body []byte) *List {
 	l.setItems(nil, count)
 	eachItem(body, func(item []byte) { l.array = append(l.array, item) })
 	n := len(body) - len(rest)
-	l.body = listBody{array: body[:n:n], to: n, high: n}
+	l.body = listBody{array: body[:n:n], end: n, high: n}
 	l.bytes = n
 	return l
 }
@@ -45,19 +45,19 @@ func (l *List) encode() []byte {
 	if l.large != nil {
 		return l.large.encode()
 	}
-	l.body.add(l.items()[:l.head], l.items()[l.Len()-l.tail:])
-	l.head, l.tail = 0, 0
+	l.body.add(l.items()[:l.pushedFront], l.items()[l.Len()-l.pushedBack:])
+	l.pushedFront, l.pushedBack = 0, 0
 	return l.body.bytes()
 }
 
 // invalidateBody discards body after one of the encoded elements has changed, so that encode starts from scratch.
 func (l *List) invalidateBody() {
 	l.body = listBody{}
-	l.head = l.Len()
-	l.tail = 0
+	l.pushedFront = l.Len()
+	l.pushedBack = 0
 }
 
-func (l *List) gone() bool { return l.Len() == 0 }
+func (l *List) isGone() bool { return l.Len() == 0 }
 
 func (l *List) size() int { return l.large.size() }
 
@@ -71,9 +71,9 @@ func (l *List) copyTo(dst *Key) {
 	})
 }
 
-// grow moves the elements to pages if they no longer fit in the key's record.
-func (l *List) grow() {
-	if l.bytes <= packedMax || !l.key.canHavePages() {
+// moveToPagesIfLarge moves the elements to pages if they no longer fit in the key's record.
+func (l *List) moveToPagesIfLarge() {
+	if l.bytes <= inlineBytesMax || !l.key.canHavePages() {
 		return
 	}
 	items := l.items()
@@ -82,19 +82,19 @@ func (l *List) grow() {
 		l.large.first.push(element{value: item})
 	}
 	l.array = nil
-	l.first = 0
+	l.firstIndex = 0
 	l.body = listBody{}
 	l.bytes = 0
 }
 
-func (l *List) items() [][]byte { return l.array[l.first:] }
+func (l *List) items() [][]byte { return l.array[l.firstIndex:] }
 
 // setItems copies items to a new array with capacity for n elements, plus spare room at each end.
 func (l *List) setItems(items [][]byte, n int) {
-	spare := n/listSpare + 4
+	spare := n/listSpareDivisor + 4
 	l.array = make([][]byte, spare, spare+n+spare)
 	l.array = append(l.array, items...)
-	l.first = spare
+	l.firstIndex = spare
 }
 
 // Len is the number of elements.
@@ -102,7 +102,7 @@ func (l *List) Len() int {
 	if l.large != nil {
 		return l.large.first.count
 	}
-	return len(l.array) - l.first
+	return len(l.array) - l.firstIndex
 }
 
 // At returns the element at an index, which must exist.
@@ -111,7 +111,7 @@ func (l *List) At(i int) []byte {
 		e, _ := l.large.first.at(i).element()
 		return e.value
 	}
-	return l.array[l.first+i]
+	return l.array[l.firstIndex+i]
 }
 
 // Put replaces the element at index i, which must exist. It retains item.
@@ -121,9 +121,9 @@ func (l *List) Put(i int, item []byte) {
 		l.large.first.replace(l.large.first.at(i), item)
 		return
 	}
-	defer l.grow()
+	defer l.moveToPagesIfLarge()
 	l.bytes += itemBytes(item) - itemBytes(l.At(i))
-	l.array[l.first+i] = item
+	l.array[l.firstIndex+i] = item
 	l.invalidateBody()
 }
 
@@ -134,21 +134,21 @@ func (l *List) Insert(i int, item []byte) {
 		l.large.first.insert(l.large.first.at(i), element{value: item})
 		return
 	}
-	defer l.grow()
+	defer l.moveToPagesIfLarge()
 	l.bytes += itemBytes(item)
-	if l.first == 0 || len(l.array) == cap(l.array) {
+	if l.firstIndex == 0 || len(l.array) == cap(l.array) {
 		l.setItems(l.items(), l.Len())
 	}
 	switch i {
 	case 0:
-		l.first--
-		l.array[l.first] = item
-		l.head++
+		l.firstIndex--
+		l.array[l.firstIndex] = item
+		l.pushedFront++
 	case l.Len():
 		l.array = append(l.array, item)
-		l.tail++
+		l.pushedBack++
 	default:
-		l.array = slices.Insert(l.array, l.first+i, item)
+		l.array = slices.Insert(l.array, l.firstIndex+i, item)
 		l.invalidateBody()
 	}
 }
@@ -164,18 +164,18 @@ func (l *List) Remove(i, n int) {
 		return
 	}
 	l.bytes -= itemsBytes(l.items()[i : i+n])
-	from := l.first + i
+	from := l.firstIndex + i
 	switch {
 	case i == 0:
-		l.body.from += itemsBytes(l.encoded(0, n))
-		l.head = max(l.head-n, 0)
-		l.tail = min(l.tail, l.Len()-n)
+		l.body.start += itemsBytes(l.encodedItems(0, n))
+		l.pushedFront = max(l.pushedFront-n, 0)
+		l.pushedBack = min(l.pushedBack, l.Len()-n)
 		clear(l.array[from : from+n])
-		l.first += n
+		l.firstIndex += n
 	case i+n == l.Len():
-		l.body.to -= itemsBytes(l.encoded(i, i+n))
-		l.head = min(l.head, i)
-		l.tail = max(l.tail-n, 0)
+		l.body.end -= itemsBytes(l.encodedItems(i, i+n))
+		l.pushedFront = min(l.pushedFront, i)
+		l.pushedBack = max(l.pushedBack-n, 0)
 		l.array = slices.Delete(l.array, from, from+n)
 	default:
 		l.array = slices.Delete(l.array, from, from+n)
@@ -183,16 +183,16 @@ func (l *List) Remove(i, n int) {
 	}
 }
 
-// encoded returns the elements in the index range [from, to) that are already in body.
-func (l *List) encoded(from, to int) [][]byte {
-	from = max(from, l.head)
-	to = min(to, l.Len()-l.tail)
+// encodedItems returns the elements in the index range [from, to) that are already in body.
+func (l *List) encodedItems(from, to int) [][]byte {
+	from = max(from, l.pushedFront)
+	to = min(to, l.Len()-l.pushedBack)
 	return l.items()[from:max(from, to)]
 }
 
 // RemoveEqual removes up to limit elements that equal item, and returns their number. It searches from the front, or
 // from the back if backwards is true.
-func (l *List) RemoveEqual(item []byte, limit int, backwards bool) (removed int) {
+func (l *List) RemoveEqual(item []byte, limit int, backwards bool) (removedCount int) {
 	if l.large != nil {
 		return l.removeEqual(item, limit, backwards)
 	}
@@ -200,20 +200,20 @@ func (l *List) RemoveEqual(item []byte, limit int, backwards bool) (removed int)
 		slices.Reverse(l.items())
 		defer func() { slices.Reverse(l.items()) }()
 	}
-	kept := slices.DeleteFunc(l.items(), func(e []byte) bool {
-		if removed == limit || !bytes.Equal(e, item) {
+	keptItems := slices.DeleteFunc(l.items(), func(e []byte) bool {
+		if removedCount == limit || !bytes.Equal(e, item) {
 			return false
 		}
 		l.key.touch()
 		l.bytes -= itemBytes(e)
-		removed++
+		removedCount++
 		return true
 	})
-	if removed > 0 {
-		l.array = l.array[:l.first+len(kept)]
+	if removedCount > 0 {
+		l.array = l.array[:l.firstIndex+len(keptItems)]
 		l.invalidateBody()
 	}
-	return removed
+	return removedCount
 }
 
 // Each visits the elements in either direction, starting at index i, until visit returns false. visit must not change

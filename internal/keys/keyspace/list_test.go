@@ -42,20 +42,20 @@ func TestListBodies(t *testing.T) {
 
 // changeList applies the same random change to l and to items, and returns the new items.
 func changeList(rng *rand.Rand, l *List, items []string) []string {
-	at := []int{0, len(items), rng.IntN(len(items) + 1)}[rng.IntN(3)]
-	n := rng.IntN(min(len(items)-at, 6) + 1)
+	index := []int{0, len(items), rng.IntN(len(items) + 1)}[rng.IntN(3)]
+	n := rng.IntN(min(len(items)-index, 6) + 1)
 	item := strconv.Itoa(rng.IntN(1 << rng.IntN(10)))
 	switch rng.IntN(12) {
 	case 0, 1:
-		l.Remove(at, n)
-		return slices.Delete(items, at, at+n)
+		l.Remove(index, n)
+		return slices.Delete(items, index, index+n)
 	case 2, 3:
 		l.Remove(len(items)-n, n)
 		return items[:len(items)-n]
 	case 4:
-		if at < len(items) {
-			l.Put(at, []byte(item))
-			items[at] = item
+		if index < len(items) {
+			l.Put(index, []byte(item))
+			items[index] = item
 		}
 		return items
 	case 5:
@@ -64,8 +64,8 @@ func changeList(rng *rand.Rand, l *List, items []string) []string {
 		}
 		return items
 	}
-	l.Insert(at, []byte(item))
-	return slices.Insert(items, at, item)
+	l.Insert(index, []byte(item))
+	return slices.Insert(items, index, item)
 }
 
 // BenchmarkQueue pushes and pops one element at a time on a queue of 100,000 elements.

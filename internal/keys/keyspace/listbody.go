@@ -4,41 +4,42 @@ package keyspace
 // re-encoded after each program. It never modifies bytes that it has returned.
 type listBody struct {
 	array []byte
-	// array[from:to] holds the encoded elements.
-	from, to int
+	// array[start:end] holds the encoded elements.
+	start, end int
 	// array[low:high] may have been returned to callers, and must not be overwritten.
 	low, high int
 }
 
-func (b *listBody) bytes() []byte { return b.array[b.from:b.to:b.to] }
+func (b *listBody) bytes() []byte { return b.array[b.start:b.end:b.end] }
 
 // add adds the elements of head at the front, and those of tail at the back.
 func (b *listBody) add(head, tail [][]byte) {
 	headBytes, tailBytes := itemsBytes(head), itemsBytes(tail)
-	if headBytes > 0 && (b.from > b.low || b.from < headBytes) || tailBytes > 0 && (b.to < b.high || len(b.array)-b.to < tailBytes) {
-		b.move(headBytes, tailBytes)
+	if headBytes > 0 && (b.start > b.low || b.start < headBytes) || tailBytes > 0 && (b.end < b.high || len(b.array)-b.end < tailBytes) {
+		b.reallocate(headBytes, tailBytes)
 	}
-	b.from -= headBytes
-	appendItems(b.array[:b.from], head)
-	appendItems(b.array[:b.to], tail)
-	b.to += tailBytes
-	b.low = min(b.low, b.from)
-	b.high = max(b.high, b.to)
+	b.start -= headBytes
+	appendItems(b.array[:b.start], head)
+	appendItems(b.array[:b.end], tail)
+	b.end += tailBytes
+	b.low = min(b.low, b.start)
+	b.high = max(b.high, b.end)
 }
 
-// move copies the elements to a new array. It leaves at least headBytes free before them, and tailBytes after them.
-func (b *listBody) move(headBytes, tailBytes int) {
+// reallocate copies the elements to a new array. It leaves at least headBytes free before them, and tailBytes after
+// them.
+func (b *listBody) reallocate(headBytes, tailBytes int) {
 	elements := b.bytes()
-	spare := (headBytes + len(elements) + tailBytes) / listSpare
-	from := spare + headBytes
-	to := from + len(elements)
-	array := make([]byte, to+tailBytes+spare)
-	copy(array[from:], elements)
-	*b = listBody{array: array, from: from, to: to, low: from, high: to}
+	spare := (headBytes + len(elements) + tailBytes) / listSpareDivisor
+	start := spare + headBytes
+	end := start + len(elements)
+	array := make([]byte, end+tailBytes+spare)
+	copy(array[start:], elements)
+	*b = listBody{array: array, start: start, end: end, low: start, high: end}
 }
 
-// A list reserves 1/listSpare of its size as spare room at each end.
-const listSpare = 8
+// A list reserves 1/listSpareDivisor of its size as spare room at each end.
+const listSpareDivisor = 8
 
 // appendItems appends all items in place. The destination must have enough capacity.
 func appendItems(dst []byte, items [][]byte) {

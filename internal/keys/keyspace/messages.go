@@ -12,12 +12,12 @@ const messageBytes = 64
 
 // Publish queues a message, which is published when the program's changes are committed. It retains the slices in m.
 func (s *Space) Publish(m Message) {
-	s.published = append(s.published, m)
-	s.work += messageBytes + len(m.Channel) + len(m.Payload)
+	s.publishedMessages = append(s.publishedMessages, m)
+	s.workBytes += messageBytes + len(m.Channel) + len(m.Payload)
 }
 
 // Published is how many messages the program has published so far.
-func (s *Space) Published() int { return len(s.published) }
+func (s *Space) Published() int { return len(s.publishedMessages) }
 
 // Audience is a Source that can tell how many subscribers would get a message.
 type Audience interface {
@@ -35,11 +35,11 @@ func (s *Space) Receivers(m *Message) int {
 	}
 	n, known := audience.Receivers(m)
 	if !known {
-		s.uncounted = append(s.uncounted, *m)
+		s.uncountedMessages = append(s.uncountedMessages, *m)
 	}
 	return n
 }
 
 // Uncounted returns the messages whose number of receivers the program needs, but the source does not know yet. If
 // there are any, all results since the last Take are invalid.
-func (s *Space) Uncounted() []Message { return s.uncounted }
+func (s *Space) Uncounted() []Message { return s.uncountedMessages }

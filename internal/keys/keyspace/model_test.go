@@ -41,29 +41,29 @@ func (c content) clone() content {
 }
 
 // step is one operation of a program on a key. The field op names the operation, and decides what the remaining fields
-// mean. The field other is the destination key of a copy.
+// mean. The field dstKey is the destination key of a copy.
 type step struct {
-	op, key, other, name, value string
-	n                           int
-	expires                     int64
+	op, key, dstKey, name, value string
+	n                            int
+	expires                      int64
 }
 
 func (s step) String() string {
-	return fmt.Sprintf("%-8s %s other %s name %s value %.10q n %d expires %d", s.op, s.key, s.other, s.name, s.value, s.n, s.expires)
+	return fmt.Sprintf("%-8s %s other %s name %s value %.10q n %d expires %d", s.op, s.key, s.dstKey, s.name, s.value, s.n, s.expires)
 }
 
-// kindOf maps each op to the type of value that it needs. Ops that are not listed map to String, and
+// kindOfOp maps each op to the type of value that it needs. Ops that are not listed map to KindString, and
 // check the type themselves.
-var kindOf = map[string]Kind{
+var kindOfOp = map[string]Kind{
 	"hput": KindHash, "hput2": KindHash, "hdelete": KindHash, "sadd": KindSet, "sremove": KindSet,
 	"linsert": KindList, "lput": KindList, "lremove": KindList, "lcut": KindList, "zput": KindZSet, "zremove": KindZSet,
 	"sempty": KindSet, "zcut": KindZSet, "zfill": KindZSet,
 }
 
-// do applies a step to the model at time now, and returns what the program observes.
-func (m model) do(s step, now int64) string {
+// applyStep applies a step to the model at time now, and returns what the program observes.
+func (m model) applyStep(s step, now int64) string {
 	c := m[s.key].clone()
-	if kind := kindOf[s.op]; kind != String {
+	if kind := kindOfOp[s.op]; kind != String {
 		if c.exists && c.kind != kind {
 			return "wrong type"
 		}
@@ -92,8 +92,8 @@ func (m model) do(s step, now int64) string {
 		if c.kind != String {
 			return "wrong type"
 		}
-		from := s.offset(len(c.text))
-		return c.text[from:min(from+len(s.value), len(c.text))]
+		offset := s.offset(len(c.text))
+		return c.text[offset:min(offset+len(s.value), len(c.text))]
 	case "delete":
 		c = content{}
 	case "expire":
@@ -102,7 +102,7 @@ func (m model) do(s step, now int64) string {
 		}
 	case "copy":
 		if c.exists {
-			m[s.other] = c.clone()
+			m[s.dstKey] = c.clone()
 		}
 	case "hput":
 		c.fields[s.name] = s.value
@@ -182,11 +182,11 @@ func (c content) String() string {
 	return fmt.Sprint(c.exists, c.kind, c.expires, c.text, c.items, c.fields, c.scores)
 }
 
-// do applies a step to a Space, and returns what the program observes.
-func do(space *Space, s step) string {
+// applyStep applies a step to a Space, and returns what the program observes.
+func applyStep(space *Space, s step) string {
 	k := space.Key([]byte(s.key))
 	name, value := []byte(s.name), []byte(s.value)
-	if kind := kindOf[s.op]; kind != String && !k.Is(kind) {
+	if kind := kindOfOp[s.op]; kind != String && !k.Is(kind) {
 		return "wrong type"
 	}
 	switch s.op {
@@ -201,22 +201,22 @@ func do(space *Space, s step) string {
 		if !k.Is(String) {
 			return "wrong type"
 		}
-		from := s.offset(k.Size())
-		return string(k.Part(from, min(from+len(value), k.Size())))
+		offset := s.offset(k.Size())
+		return string(k.Part(offset, min(offset+len(value), k.Size())))
 	case "delete":
 		k.Delete()
 	case "expire":
 		k.Expire(s.expires)
 	case "copy":
 		if k.Exists() {
-			k.CopyTo(space.Key([]byte(s.other)))
+			k.CopyTo(space.Key([]byte(s.dstKey)))
 		}
 	case "hput":
 		k.Hash().Put(name, value)
 	case "hput2":
-		one, two := k.Hash(), k.Hash()
-		one.Put(name, value)
-		two.Put([]byte("two"), value)
+		hash1, hash2 := k.Hash(), k.Hash()
+		hash1.Put(name, value)
+		hash2.Put([]byte("two"), value)
 	case "hdelete":
 		k.Hash().Delete(name)
 	case "sadd":

@@ -25,16 +25,16 @@ func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 // Clear deletes all keys of the selected database, or of all databases.
 func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false) }
 
-// Flush is like Clear, but if spareEtcds is true, it keeps the keys that hold the data of the etcd port (the virtual
-// etcds).
-func (s *Space) Flush(allDatabases, spareEtcds bool) {
+// Flush is like Clear, but if keepVirtualEtcds is true, it keeps the keys that hold the data of the etcd port (the
+// virtual etcds).
+func (s *Space) Flush(allDatabases, keepVirtualEtcds bool) {
 	prefixes := [][]byte{keyname.In(s.db, nil)}
 	if allDatabases {
 		prefixes = [][]byte{nil, keyname.OtherDatabases()}
 	}
 	for _, prefix := range prefixes {
 		for _, k := range s.list(prefix, Any) {
-			if !spareEtcds || !bytes.HasPrefix(k.name, []byte(keyname.Etcds)) || k.Kind() != KindEtcd {
+			if !keepVirtualEtcds || !bytes.HasPrefix(k.name, []byte(keyname.Etcds)) || k.Kind() != KindEtcd {
 				k.Delete()
 			}
 		}
@@ -47,17 +47,17 @@ func Any([]byte) bool { return true }
 // list returns the keys whose stored name has a prefix, and whose name within its database satisfies the function
 // matches.
 func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key) {
-	var listed [][]byte
+	var listedNames [][]byte
 	known := false
 	if l, ok := s.source.(Lister); ok {
-		listed, known = l.List(prefix)
+		listedNames, known = l.List(prefix)
 	}
 	if !known {
-		s.unlisted = append([]byte{}, prefix...)
+		s.unlistedPrefix = append([]byte{}, prefix...)
 		return nil
 	}
-	seen := make(map[*Key]struct{}, len(listed))
-	for _, name := range listed {
+	seen := make(map[*Key]struct{}, len(listedNames))
+	for _, name := range listedNames {
 		if _, nameInDB := keyname.Split(name); !matches(nameInDB) {
 			continue
 		}
@@ -71,8 +71,8 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 		}
 	}
 	// Add the keys that programs have created in this space.
-	for _, k := range s.order {
-		isMatch := k.loaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
+	for _, k := range s.keysInOrder {
+		isMatch := k.isLoaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
 		if _, isListed := seen[k]; !isListed && isMatch && k.peekExists() {
 			keys = append(keys, k)
 		}
@@ -82,4 +82,4 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 
 // Unlisted returns a stored-name prefix that the program needs to list, but the source has not listed yet. If it
 // returns true, all results since the last Take are invalid.
-func (s *Space) Unlisted() (prefix []byte, ok bool) { return s.unlisted, s.unlisted != nil }
+func (s *Space) Unlisted() (prefix []byte, ok bool) { return s.unlistedPrefix, s.unlistedPrefix != nil }

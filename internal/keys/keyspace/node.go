@@ -5,8 +5,9 @@ import (
 	"slices"
 )
 
-// nodeMax is the size in bytes above which a tree node is split. Each write of an element rewrites one node per level.
-var nodeMax = 2 << 10
+// nodeBytesMax is the size in bytes above which a tree node is split. Each write of an element rewrites one node per
+// level.
+var nodeBytesMax = 2 << 10
 
 // node is a node of a tree: a leaf with elements, or an inner node with children.
 type node struct {
@@ -47,7 +48,7 @@ type child struct {
 
 func (c child) bytes() int { return itemBytes(c.separator) + 6 }
 
-func (n *node) inner() bool { return len(n.children) > 0 }
+func (n *node) isInner() bool { return len(n.children) > 0 }
 
 func (n *node) len() int { return len(n.elements) + len(n.children) }
 
@@ -91,9 +92,9 @@ func (n *node) deleteChild(i int) {
 	n.children = slices.Delete(n.children, i, i+1)
 }
 
-// cut splits n and returns the new right node. grownIndex is the index at which n has grown. If that is the first or
-// the last index, n is split there instead of in the middle, so that sequential inserts leave full nodes.
-func (n *node) cut(grownIndex int) *node {
+// splitOffRight splits n and returns the new right node. grownIndex is the index at which n has grown. If that is the
+// first or the last index, n is split there instead of in the middle, so that sequential inserts leave full nodes.
+func (n *node) splitOffRight(grownIndex int) *node {
 	splitIndex := 1
 	switch last := n.len() - 1; grownIndex {
 	case last:
@@ -105,7 +106,7 @@ func (n *node) cut(grownIndex int) *node {
 		}
 	}
 	right := new(node)
-	if n.inner() {
+	if n.isInner() {
 		right.children = slices.Clone(n.children[splitIndex:])
 		n.children = slices.Clip(n.children[:splitIndex])
 	} else {
@@ -118,7 +119,7 @@ func (n *node) cut(grownIndex int) *node {
 }
 
 func (n *node) bytesAt(i int) int {
-	if n.inner() {
+	if n.isInner() {
 		return n.children[i].bytes()
 	}
 	return n.elements[i].bytes()
@@ -133,7 +134,7 @@ func (n *node) recountBytes() {
 
 // join merges the right sibling into n. separator is the key that separates them in their parent.
 func (n *node) join(right *node, separator []byte) {
-	if right.inner() {
+	if right.isInner() {
 		right.children[0].separator = separator
 	}
 	n.elements = append(n.elements, right.elements...)
@@ -141,7 +142,7 @@ func (n *node) join(right *node, separator []byte) {
 	n.recountBytes()
 }
 
-func (n *node) gone() bool { return false }
+func (n *node) isGone() bool { return false }
 
 // The first byte of a stored node.
 const (
@@ -162,7 +163,7 @@ func (n *node) encode() []byte {
 	for _, e := range n.elements {
 		b = appendItem(appendItem(b, e.key), e.value)
 	}
-	if n.inner() {
+	if n.isInner() {
 		b[0] = innerNode
 	}
 	for _, c := range n.children {
@@ -189,17 +190,17 @@ func decodeNode(owner *Key, id uint64, body []byte) *node {
 		return n
 	}
 	r := reader{rest: body[1:]}
-	inner := body[0] == innerNode
-	if inner {
+	isInner := body[0] == innerNode
+	if isInner {
 		n.children = make([]child, 0, r.childrenLeft())
 	} else {
-		items := 0
-		eachItem(r.rest, func([]byte) { items++ })
-		n.elements = make([]element, 0, items/2+1)
-		owner.space.elements += items / 2
+		itemCount := 0
+		eachItem(r.rest, func([]byte) { itemCount++ })
+		n.elements = make([]element, 0, itemCount/2+1)
+		owner.space.elementCount += itemCount / 2
 	}
 	for len(r.rest) > 0 {
-		if inner {
+		if isInner {
 			if c := r.child(); !r.failed {
 				n.children = append(n.children, c)
 			}

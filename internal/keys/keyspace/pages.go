@@ -8,20 +8,20 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// A collection of up to packedMax bytes is stored in its key. A larger one is split into pages, which are separate
+// A collection of up to inlineBytesMax bytes is stored in its key. A larger one is split into pages, which are separate
 // internal keys. A command reads and writes only the pages that it needs.
-var packedMax = 8 << 10
+var inlineBytesMax = 8 << 10
 
 // SmallPages lowers the size thresholds until the returned function is called, so that tests get pages and deep trees
 // from small values.
-func SmallPages(packedBytes, nodeBytes int) (restore func()) {
-	packedBefore, nodeBefore, partBefore := packedMax, nodeMax, partBytes
-	restoreStrings := largestring.SmallPages(packedBytes, max(nodeBytes/8, 3))
-	packedMax = packedBytes
-	nodeMax = nodeBytes
-	partBytes = max(packedBytes/2, 3)
+func SmallPages(inlineBytes, nodeBytes int) (restore func()) {
+	oldInlineBytes, oldNodeBytes, oldPartBytes := inlineBytesMax, nodeBytesMax, partBytes
+	restoreStrings := largestring.SmallPages(inlineBytes, max(nodeBytes/8, 3))
+	inlineBytesMax = inlineBytes
+	nodeBytesMax = nodeBytes
+	partBytes = max(inlineBytes/2, 3)
 	return func() {
-		packedMax, nodeMax, partBytes = packedBefore, nodeBefore, partBefore
+		inlineBytesMax, nodeBytesMax, partBytes = oldInlineBytes, oldNodeBytes, oldPartBytes
 		restoreStrings()
 	}
 }
@@ -64,16 +64,16 @@ type pages struct {
 	owner *Key
 	// id is unique among all collections that the key has ever held. It is 0 if no pages may be allocated.
 	id uint64
-	// next is the lowest page number that has never been used.
-	next uint32
-	// free holds up to freeMax numbers of removed pages, for reuse.
-	free []uint32
+	// nextNumber is the lowest page number that has never been used.
+	nextNumber uint32
+	// freeNumbers holds up to freeNumbersMax numbers of removed pages, for reuse.
+	freeNumbers []uint32
 }
 
 const (
-	// freeMax limits the list of free page numbers. Numbers that do not fit are never reused.
-	freeMax       = 32
-	pageNumberMax = 1<<32 - 1
+	// freeNumbersMax limits the list of free page numbers. Numbers that do not fit are never reused.
+	freeNumbersMax = 32
+	pageNumberMax  = 1<<32 - 1
 )
 
 // canHavePages reports whether the key's name is short enough for pages, whose names are longer than the key's.
@@ -96,18 +96,18 @@ func (p *pages) key(number uint32) *Key {
 // open loads and decodes a page.
 func (p *pages) open(number uint32) *node {
 	k := p.key(number)
-	wasMissing := k.missing
+	wasMissing := k.isMissing
 	k.prefetched = false
 	// A page of another kind means that the collection has changed since its key was read.
 	if k.Exists() && k.kind != KindPage {
-		p.owner.space.torn = true
+		p.owner.space.isTorn = true
 		return new(node)
 	}
 	n := open(k, KindPage, decodePage)
-	if k.missing && !wasMissing {
+	if k.isMissing && !wasMissing {
 		p.prefetch(number)
 	}
-	p.owner.space.torn = p.owner.space.torn || !k.exists && !k.missing
+	p.owner.space.isTorn = p.owner.space.isTorn || !k.exists && !k.isMissing
 	if n.incomplete {
 		// Decode the node again when the missing part has been loaded.
 		k.value = nil
@@ -116,30 +116,31 @@ func (p *pages) open(number uint32) *node {
 }
 
 // prefetch requests the pages with numbers near that of a missing page, because a program that iterates will need them
-// next. The window grows with the number of pages already read, so that a full iteration takes few runs.
+// next. The window grows with the number of pages already read, so that a full iteration needs few reruns of the
+// program.
 func (p *pages) prefetch(number uint32) {
-	if number >= p.next {
+	if number >= p.nextNumber {
 		// The number was never allocated, so the collection is damaged.
 		return
 	}
 	n := uint32(min(4*p.owner.space.loadedPages, 4096))
-	if p.owner.space.scattered {
+	if p.owner.space.expectsScatteredReads {
 		n = 4 * max(p.consecutiveReads(number, -1), p.consecutiveReads(number, 1))
 	}
-	for neighbor := number - min(n, number); neighbor < number+min(n, p.next-number); neighbor++ {
+	for neighbor := number - min(n, number); neighbor < number+min(n, p.nextNumber-number); neighbor++ {
 		k := p.key(neighbor)
-		k.prefetched = k.prefetched || !k.loaded && !k.missing
+		k.prefetched = k.prefetched || !k.isLoaded && !k.isMissing
 		k.load()
 	}
 }
 
 // consecutiveReads counts the consecutive pages that the program has read next to the given page, in the direction of
-// step. It returns 0 for a short run, which may be a coincidence.
+// step. It returns 0 for a short sequence, which may be a coincidence.
 func (p *pages) consecutiveReads(number uint32, step int32) (n uint32) {
 	const coincidenceMax, runMax = 3, 1024
 	for ; n < runMax; n++ {
 		number += uint32(step)
-		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.read || k.prefetched {
+		if k := p.owner.space.keys[string(keyname.Page(p.owner.name, p.id, number))]; k == nil || !k.wasRead || k.prefetched {
 			break
 		}
 	}
@@ -151,7 +152,7 @@ func (p *pages) consecutiveReads(number uint32, step int32) (n uint32) {
 
 // ExpectScattered declares that programs have many commands that each need different pages of a collection. Pages are
 // then prefetched only after sequential reads. Without this, each program would load whole collections.
-func (s *Space) ExpectScattered() { s.scattered = true }
+func (s *Space) ExpectScattered() { s.expectsScatteredReads = true }
 
 // add stores n in a new page, and returns the page number.
 func (p *pages) add(n *node) uint32 {
@@ -167,35 +168,35 @@ func (p *pages) add(n *node) uint32 {
 func (p *pages) allocate() (number uint32, k *Key) {
 	number = p.newNumber()
 	k = p.key(number)
-	k.loaded = true
+	k.isLoaded = true
 	return number, k
 }
 
 // newNumber allocates an unused page number.
 func (p *pages) newNumber() (number uint32) {
-	if last := len(p.free) - 1; last >= 0 {
-		number = p.free[last]
-		p.free = p.free[:last]
+	if last := len(p.freeNumbers) - 1; last >= 0 {
+		number = p.freeNumbers[last]
+		p.freeNumbers = p.freeNumbers[:last]
 		return number
 	}
-	p.next++
-	return p.next - 1
+	p.nextNumber++
+	return p.nextNumber - 1
 }
 
 // remove removes a page, which need not have been read.
 func (p *pages) remove(number uint32) {
 	p.key(number).remove()
-	if len(p.free) < freeMax {
-		p.free = append(p.free, number)
+	if len(p.freeNumbers) < freeNumbersMax {
+		p.freeNumbers = append(p.freeNumbers, number)
 	}
 }
 
 // encode returns the first part of the body of a collection's key. The state machine also reads the ID from it.
 func (p *pages) encode() []byte {
 	b := binary.BigEndian.AppendUint64(make([]byte, 0, 256), p.id)
-	b = binary.AppendUvarint(b, uint64(p.next))
-	b = binary.AppendUvarint(b, uint64(len(p.free)))
-	for _, number := range p.free {
+	b = binary.AppendUvarint(b, uint64(p.nextNumber))
+	b = binary.AppendUvarint(b, uint64(len(p.freeNumbers)))
+	for _, number := range p.freeNumbers {
 		b = binary.AppendUvarint(b, uint64(number))
 	}
 	return b
@@ -210,31 +211,31 @@ func decodePages(owner *Key, r *reader) *pages {
 	}
 	p.id = binary.BigEndian.Uint64(r.rest)
 	r.rest = r.rest[8:]
-	p.next = uint32(min(r.number(), pageNumberMax))
+	p.nextNumber = uint32(min(r.number(), pageNumberMax))
 	for n := r.number(); n > 0 && !r.failed; n-- {
-		p.free = append(p.free, uint32(min(r.number(), pageNumberMax)))
+		p.freeNumbers = append(p.freeNumbers, uint32(min(r.number(), pageNumberMax)))
 	}
-	p.free = slices.Clip(p.free)
+	p.freeNumbers = slices.Clip(p.freeNumbers)
 	return p
 }
 
-// large is a collection that has pages. Only sorted sets, hashes with expiring fields and virtual etcds use the second
-// tree.
-type large struct {
+// largeValue is a collection that has pages. Only sorted sets, hashes with expiring fields and virtual etcds use the
+// second tree.
+type largeValue struct {
 	pages         *pages
 	first, second *tree
 }
 
 // newLarge returns an empty collection with pages, and records its ID in owner.
-func newLarge(owner *Key) *large {
-	l := &large{pages: newPages(owner)}
-	owner.pages = l.pages.id
+func newLarge(owner *Key) *largeValue {
+	l := &largeValue{pages: newPages(owner)}
+	owner.pagesID = l.pages.id
 	l.first = newTree(l.pages)
 	l.second = newTree(l.pages)
 	return l
 }
 
-func (l *large) encode() []byte {
+func (l *largeValue) encode() []byte {
 	b := l.first.encode(l.pages.encode())
 	if l.second.count > 0 {
 		b = l.second.encode(b)
@@ -242,7 +243,7 @@ func (l *large) encode() []byte {
 	return b
 }
 
-func decodeLarge(owner *Key, body []byte) *large {
+func decodeLarge(owner *Key, body []byte) *largeValue {
 	r := &reader{rest: body}
 	l := decodeHead(owner, r)
 	if len(r.rest) > 0 {
@@ -252,14 +253,14 @@ func decodeLarge(owner *Key, body []byte) *large {
 }
 
 // decodeHead decodes the page numbers and the first tree of a collection, and leaves the rest in r.
-func decodeHead(owner *Key, r *reader) *large {
-	l := &large{pages: decodePages(owner, r)}
+func decodeHead(owner *Key, r *reader) *largeValue {
+	l := &largeValue{pages: decodePages(owner, r)}
 	l.first = decodeTree(l.pages, r)
 	l.second = newTree(l.pages)
 	return l
 }
 
-func (l *large) size() int { return l.first.bytes + l.second.bytes }
+func (l *largeValue) size() int { return l.first.bytes + l.second.bytes }
 
 // fields is the tree of a hash or set.
-func (l *large) fields() fields { return fields{l.first} }
+func (l *largeValue) fields() fieldTree { return fieldTree{l.first} }

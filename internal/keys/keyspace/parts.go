@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// dividedMax is the maximum size of a tree key or value: the largest element, plus a prefix of up to 8 bytes.
-const dividedMax = limits.ElementBytesMax + 8
+// dividedBytesMax is the maximum size of a tree key or value: the largest element, plus a prefix of up to 8 bytes.
+const dividedBytesMax = limits.ElementBytesMax + 8
 
 // partBytes is the page size for large keys and values.
 var partBytes = 256 << 10
@@ -26,7 +26,7 @@ type parts struct {
 // divide stores a large key or value in separate pages. It returns nil if the value is small, or if such pages are not
 // allowed.
 func (p *pages) divide(value []byte) *parts {
-	if !p.owner.space.largeStrings || p.id == 0 || !largestring.Has(len(value)) || len(value) > dividedMax {
+	if !p.owner.space.allowsLargeStrings || p.id == 0 || !largestring.Has(len(value)) || len(value) > dividedBytesMax {
 		return nil
 	}
 	s := &parts{pages: p, size: len(value)}
@@ -41,7 +41,7 @@ func (p *pages) divide(value []byte) *parts {
 // join reads and concatenates the pages. If some are missing, the result is shorter than s.size.
 func (s *parts) join() []byte {
 	space := s.pages.owner.space
-	space.work += s.size
+	space.workBytes += s.size
 	space.Handles(s.size)
 	if space.Exhausted() {
 		return nil
@@ -50,7 +50,7 @@ func (s *parts) join() []byte {
 	for _, number := range s.numbers {
 		k := s.pages.key(number)
 		part := k.pageBody()
-		space.torn = space.torn || !k.missing && (!k.exists || k.kind != KindText || len(value)+len(part) > s.size)
+		space.isTorn = space.isTorn || !k.isMissing && (!k.exists || k.kind != KindText || len(value)+len(part) > s.size)
 		if space.Stopped() {
 			return nil
 		}
@@ -63,14 +63,14 @@ func (s *parts) join() []byte {
 func (p *pages) drop(elements ...element) {
 	for _, e := range elements {
 		for _, s := range [2]*parts{e.keyParts, e.parts} {
-			for _, number := range s.all() {
+			for _, number := range s.pageNumbers() {
 				p.remove(number)
 			}
 		}
 	}
 }
 
-func (s *parts) all() []uint32 {
+func (s *parts) pageNumbers() []uint32 {
 	if s == nil {
 		return nil
 	}
@@ -107,8 +107,8 @@ func (n *node) encodeDivided() []byte {
 func (n *node) decodeDivided(p *pages, body []byte) {
 	for r := (reader{rest: body}); len(r.rest) > 0; {
 		var e element
-		e.key, e.keyParts = r.divided(p)
-		e.value, e.parts = r.divided(p)
+		e.key, e.keyParts = r.readDivided(p)
+		e.value, e.parts = r.readDivided(p)
 		if r.failed {
 			break
 		}
@@ -134,7 +134,7 @@ func appendDivided(dst, bytes []byte, location *parts) []byte {
 	return binary.AppendUvarint(dst, uint64(location.size))
 }
 
-func (r *reader) divided(p *pages) (bytes []byte, location *parts) {
+func (r *reader) readDivided(p *pages) (bytes []byte, location *parts) {
 	n := r.number()
 	if n == 0 {
 		return r.item(), nil
@@ -143,6 +143,6 @@ func (r *reader) divided(p *pages) (bytes []byte, location *parts) {
 	for ; n > 0 && !r.failed; n-- {
 		location.numbers = append(location.numbers, uint32(min(r.number(), pageNumberMax)))
 	}
-	location.size = int(min(r.number(), dividedMax))
+	location.size = int(min(r.number(), dividedBytesMax))
 	return nil, location
 }

@@ -14,24 +14,24 @@ type Pending struct {
 	Deliveries uint64
 }
 
-// pendingWork is the work, in bytes, that is charged for visiting a pending entry.
-const pendingWork = 8
+// pendingWorkBytes is the work, in bytes, that is charged for visiting a pending entry.
+const pendingWorkBytes = 8
 
 func (g *Group) decodePending(e element) Pending {
 	r := reader{rest: e.value}
-	return Pending{ID: e.id(), Consumer: g.numberedConsumer(r.number()), Delivered: int64(r.number()), Deliveries: r.number()}
+	return Pending{ID: e.id(), Consumer: g.consumerByNumber(r.number()), Delivered: int64(r.number()), Deliveries: r.number()}
 }
 
-// numberedConsumer returns the consumer with the given number. If a damaged group lacks it, the result is a
+// consumerByNumber returns the consumer with the given number. If a damaged group lacks it, the result is a
 // placeholder.
-func (g *Group) numberedConsumer(number uint64) *Consumer {
-	if g.numbered == nil {
-		g.numbered = make(map[uint64]*Consumer, len(g.Consumers))
+func (g *Group) consumerByNumber(number uint64) *Consumer {
+	if g.consumersByNumber == nil {
+		g.consumersByNumber = make(map[uint64]*Consumer, len(g.Consumers))
 		for _, c := range g.Consumers {
-			g.numbered[c.number] = c
+			g.consumersByNumber[c.number] = c
 		}
 	}
-	if c := g.numbered[number]; c != nil {
+	if c := g.consumersByNumber[number]; c != nil {
 		return c
 	}
 	return &Consumer{number: number}
@@ -57,7 +57,7 @@ func (g *Group) Each(consumer *Consumer, from EntryID, visit func(Pending) bool)
 	}
 	pos, _ := g.pending.find(idKey(from))
 	g.pending.each(pos, false, func(e element) bool {
-		g.stream.key.space.Work(pendingWork)
+		g.stream.key.space.Work(pendingWorkBytes)
 		if p := g.decodePending(e); consumer == nil || p.Consumer == consumer {
 			remaining--
 			if !visit(p) {
@@ -79,11 +79,11 @@ func (g *Group) Find(id EntryID) (Pending, bool) {
 }
 
 // Claim records that an entry was delivered to a consumer, and makes it pending for that consumer.
-func (g *Group) Claim(id EntryID, consumer *Consumer, delivered int64, deliveries uint64) {
+func (g *Group) Claim(id EntryID, consumer *Consumer, deliveryTime int64, deliveryCount uint64) {
 	g.touch()
 	consumer.Seen = g.stream.key.space.now
-	value := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 16), consumer.number), uint64(delivered))
-	value = binary.AppendUvarint(value, deliveries)
+	value := binary.AppendUvarint(binary.AppendUvarint(make([]byte, 0, 16), consumer.number), uint64(deliveryTime))
+	value = binary.AppendUvarint(value, deliveryCount)
 	pos, exists := g.pending.find(idKey(id))
 	if exists {
 		e, _ := pos.element()
@@ -91,13 +91,13 @@ func (g *Group) Claim(id EntryID, consumer *Consumer, delivered int64, deliverie
 		g.pending.replace(pos, value)
 	} else {
 		g.pending.insert(pos, element{key: idKey(id), value: value})
-		g.stream.grow()
+		g.stream.moveToPagesIfLarge()
 	}
 	consumer.Pending++
 }
 
 // Remove removes entries from the pending list, and returns how many it found there.
-func (g *Group) Remove(ids []EntryID) (removed int) {
+func (g *Group) Remove(ids []EntryID) (removedCount int) {
 	for _, id := range ids {
 		pos, exists := g.pending.find(idKey(id))
 		if !exists {
@@ -107,9 +107,9 @@ func (g *Group) Remove(ids []EntryID) (removed int) {
 		e, _ := pos.element()
 		g.decodePending(e).Consumer.Pending--
 		g.pending.remove(pos)
-		removed++
+		removedCount++
 	}
-	return removed
+	return removedCount
 }
 
 // GroupValue is a consumer group that is detached from its stream, for DUMP, RESTORE and COPY.
@@ -138,17 +138,17 @@ func (g *Group) Value() *GroupValue {
 func (s *Stream) RestoreGroup(v *GroupValue) {
 	s.AddGroup(v.Name, v.LastID, v.Read)
 	g := s.Group(v.Name)
-	restored := make(map[*Consumer]*Consumer, len(v.Consumers))
+	restoredConsumers := make(map[*Consumer]*Consumer, len(v.Consumers))
 	for _, c := range v.Consumers {
-		restored[c] = g.AddConsumer(c.Name)
+		restoredConsumers[c] = g.AddConsumer(c.Name)
 	}
 	for _, p := range v.Pending {
 		// The consumer is unknown only if the value is damaged.
-		if c := restored[p.Consumer]; c != nil {
+		if c := restoredConsumers[p.Consumer]; c != nil {
 			g.Claim(p.ID, c, p.Delivered, p.Deliveries)
 		}
 	}
-	for c, restoredConsumer := range restored {
+	for c, restoredConsumer := range restoredConsumers {
 		restoredConsumer.Seen = c.Seen
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 // ranking is a sorted set that is stored in pages. The first tree orders the members by score, and the second maps each
 // member to its score.
-type ranking struct{ *large }
+type ranking struct{ *largeValue }
 
 // scoreBytes is the size of an encoded score.
 const scoreBytes = 8
@@ -28,9 +28,9 @@ func rankBits(score float64) uint64 {
 	return ^bits
 }
 
-// scoredOf decodes a key from rankKey. It also accepts a prefix of such a key, as found in inner nodes. The result then
-// sorts at or before the member.
-func scoredOf(key []byte) scoredMember {
+// decodeRankKey decodes a key from rankKey. It also accepts a prefix of such a key, as found in inner nodes. The result
+// then sorts at or before the member.
+func decodeRankKey(key []byte) scoredMember {
 	var score [scoreBytes]byte
 	key = key[copy(score[:], key):]
 	bits := binary.BigEndian.Uint64(score[:])
@@ -43,7 +43,7 @@ func scoredOf(key []byte) scoredMember {
 }
 
 func (r ranking) score(member []byte) (score float64, exists bool) {
-	value, exists := fields{r.second}.get(member)
+	value, exists := fieldTree{r.second}.get(member)
 	return element{value: value}.score(), exists
 }
 
@@ -59,7 +59,7 @@ func (r ranking) insert(m scoredMember) {
 	key := rankKey(m.score, m.member)
 	pos, _ := r.first.find(key)
 	r.first.insert(pos, element{key: key})
-	fields{r.second}.put(m.member, binary.BigEndian.AppendUint64(nil, math.Float64bits(m.score)))
+	fieldTree{r.second}.put(m.member, binary.BigEndian.AppendUint64(nil, math.Float64bits(m.score)))
 }
 
 // removeFromScoreTree removes a member from the first tree only. The caller must then call insert or
@@ -70,7 +70,7 @@ func (r ranking) removeFromScoreTree(m scoredMember) {
 	}
 }
 
-func (r ranking) removeFromMemberTree(member []byte) { fields{r.second}.delete(member) }
+func (r ranking) removeFromMemberTree(member []byte) { fieldTree{r.second}.delete(member) }
 
 // removeSpan removes n members, starting at rank.
 func (r ranking) removeSpan(rank, n int) {
@@ -86,17 +86,17 @@ func (r ranking) removeSpan(rank, n int) {
 
 // seek returns the rank of the first member for which isBefore returns false.
 func (r ranking) seek(isBefore func(scoredMember) bool) int {
-	return r.first.rank(r.first.seek(func(key []byte) bool { return isBefore(scoredOf(key)) }))
+	return r.first.rank(r.first.seek(func(key []byte) bool { return isBefore(decodeRankKey(key)) }))
 }
 
 func (r ranking) at(rank int) scoredMember {
 	e, _ := r.first.at(rank).element()
-	return scoredOf(e.key)
+	return decodeRankKey(e.key)
 }
 
 func (r ranking) each(rank int, backwards bool, visit func(member []byte, score float64) bool) {
 	r.first.each(r.first.at(rank), backwards, func(e element) bool {
-		m := scoredOf(e.key)
+		m := decodeRankKey(e.key)
 		return visit(m.member, m.score)
 	})
 }

@@ -17,6 +17,6 @@ func (r Receipt) Body() []byte { return r.key.Bytes() }
 
 // Keep stores the receipt with an expiry in unix ms.
 func (r Receipt) Keep(body []byte, expiry int64) {
-	r.key.change(written)
+	r.key.markChanged(written)
 	r.key.state = state{exists: true, kind: KindReceipt, expires: expiry, body: body}
 }

@@ -11,14 +11,14 @@ func sample(rng *rand.Rand, n, size int, visit func(i int)) {
 		}
 		return
 	}
-	chosen := make(map[int]struct{}, max(n, 0))
+	isChosen := make(map[int]struct{}, max(n, 0))
 	// This is Floyd's sampling algorithm.
 	for i := size - n; i < size; i++ {
-		pick := rng.IntN(i + 1)
-		if _, taken := chosen[pick]; taken {
-			pick = i
+		number := rng.IntN(i + 1)
+		if _, taken := isChosen[number]; taken {
+			number = i
 		}
-		chosen[pick] = struct{}{}
-		visit(pick)
+		isChosen[number] = struct{}{}
+		visit(number)
 	}
 }

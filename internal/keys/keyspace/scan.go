@@ -20,17 +20,17 @@ func scan[T any](elements []T, name func(T) []byte, cursor uint64, count int, vi
 		}
 		return 0
 	}
-	type positioned struct {
+	type positionedElement struct {
 		position uint64
 		element  T
 	}
-	var rest []positioned
+	var rest []positionedElement
 	for _, e := range elements {
 		if position := scanPosition(name(e)); position >= cursor {
-			rest = append(rest, positioned{position, e})
+			rest = append(rest, positionedElement{position, e})
 		}
 	}
-	slices.SortFunc(rest, func(a, b positioned) int { return cmp.Compare(a.position, b.position) })
+	slices.SortFunc(rest, func(a, b positionedElement) int { return cmp.Compare(a.position, b.position) })
 	for i, p := range rest {
 		if i >= max(count, scanPageMin) && p.position != rest[i-1].position {
 			return p.position

@@ -8,12 +8,12 @@ import (
 // lazySource is a Source that returns a key only after a program has missed it
 // once.
 type lazySource struct {
-	all     map[string]Stored
+	records map[string]Stored
 	fetched map[string]bool
 }
 
 func (d *lazySource) Load(name []byte) (Stored, bool, error) {
-	return d.all[string(name)], d.fetched[string(name)], nil
+	return d.records[string(name)], d.fetched[string(name)], nil
 }
 
 // run reruns a program until it has all the keys that it needs.
@@ -34,15 +34,15 @@ func (d *lazySource) run(program func(*Space)) (runs, fetchedKeys int) {
 }
 
 func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
-	const elements = 50_000
+	const elementCount = 50_000
 	element := func(i int) []byte { return fmt.Appendf(nil, "%0100d", i) }
-	s, d := New(Empty{}, 1), &lazySource{all: make(map[string]Stored)}
+	s, d := New(Empty{}, 1), &lazySource{records: make(map[string]Stored)}
 	list := s.Key([]byte("list")).List()
-	for i := range elements {
+	for i := range elementCount {
 		list.Insert(i, element(i))
 	}
 	for _, c := range s.Changes() {
-		d.all[string(c.Key)] = Stored{Version: 1, Kind: c.Kind, Body: c.Body}
+		d.records[string(c.Key)] = Stored{Version: 1, Kind: c.Kind, Body: c.Body}
 	}
 	visit := func(s *Space, i int) {
 		if l := s.Key([]byte("list")).List(); i < l.Len() {
@@ -51,18 +51,18 @@ func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
 	}
 	_, fetchedKeys := d.run(func(s *Space) {
 		for i := range 20 {
-			visit(s, i*elements/20)
+			visit(s, i*elementCount/20)
 		}
 	})
 	if fetchedKeys > 80 {
-		t.Errorf("reading 20 elements fetched %d of %d records", fetchedKeys, len(d.all))
+		t.Errorf("reading 20 elements fetched %d of %d records", fetchedKeys, len(d.records))
 	}
 	runs, _ := d.run(func(s *Space) {
-		for i := 0; i < elements/2 && len(s.Missing()) == 0; i += 10 {
+		for i := 0; i < elementCount/2 && len(s.Missing()) == 0; i += 10 {
 			visit(s, i)
 		}
 	})
 	if runs > 20 {
-		t.Errorf("reading half of %d records in order took %d runs of the program", len(d.all), runs)
+		t.Errorf("reading half of %d records in order took %d runs of the program", len(d.records), runs)
 	}
 }

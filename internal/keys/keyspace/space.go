@@ -60,16 +60,16 @@ type Space struct {
 	db int
 	// keys holds every key that has been accessed, by stored name.
 	keys map[string]*Key
-	// order lists the same keys in order of first access.
-	order []*Key
-	// unused holds preallocated keys.
-	unused []Key
-	// changed lists the keys that the current program has changed.
-	changed []*Key
-	// missing lists the keys that the current program needs and the source does not have yet.
-	missing []*Key
-	// unread lists the keys that the current program did not load because it had exhausted its limits.
-	unread []*Key
+	// keysInOrder lists the same keys in order of first access.
+	keysInOrder []*Key
+	// spareKeys holds preallocated keys.
+	spareKeys []Key
+	// changedKeys lists the keys that the current program has changed.
+	changedKeys []*Key
+	// missingKeys lists the keys that the current program needs and the source does not have yet.
+	missingKeys []*Key
+	// skippedKeys lists the keys that the current program did not load because it had exhausted its limits.
+	skippedKeys []*Key
 	// loadedPages counts the pages that were loaded from the source.
 	loadedPages int
 	err         error
@@ -77,29 +77,29 @@ type Space struct {
 	cost
 	allowance
 	// These options are set by LiftLimits, ExpectScattered and AllowLargeStrings.
-	unlimited bool
-	scattered bool
+	unlimited             bool
+	expectsScatteredReads bool
 
-	largeStrings bool
+	allowsLargeStrings bool
 	// newStringIDs holds the IDs of large strings that were created in this space. Their pages need not be loaded.
 	newStringIDs map[uint64]bool
 
 	// guard is nil if all keys may be used.
 	guard Guard
-	// denied is the first refusal in the current program.
-	denied error
-	// allows reports whether a program may access a key. It is nil unless Confine was called.
-	allows func(name []byte) bool
+	// denial is the first refusal in the current program.
+	denial error
+	// allowsKey reports whether a program may access a key. It is nil unless Confine was called.
+	allowsKey func(name []byte) bool
 
-	// torn is true if a collection's key refers to a page that is gone; see Torn.
-	torn bool
-	// unlisted is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
-	unlisted []byte
+	// isTorn is true if a collection's key refers to a page that is gone; see Torn.
+	isTorn bool
+	// unlistedPrefix is a prefix whose keys the current program needs and the source has not listed yet; see Unlisted.
+	unlistedPrefix []byte
 
-	// published holds the messages that the current program has published.
-	published []Message
-	// uncounted holds the messages whose number of receivers the source does not know yet; see Uncounted.
-	uncounted []Message
+	// publishedMessages holds the messages that the current program has published.
+	publishedMessages []Message
+	// uncountedMessages holds the messages whose number of receivers the source does not know yet; see Uncounted.
+	uncountedMessages []Message
 }
 
 // New returns a space of keys from a source. now is the time at which the commands run, in unix ms.
@@ -108,10 +108,10 @@ func New(source Source, now int64) *Space {
 }
 
 // Expect preallocates memory for the given number of keys. It must be called before any key is accessed.
-func (s *Space) Expect(keys int) {
-	s.keys = make(map[string]*Key, keys)
-	s.order = make([]*Key, 0, keys)
-	s.unused = make([]Key, keys)
+func (s *Space) Expect(keyCount int) {
+	s.keys = make(map[string]*Key, keyCount)
+	s.keysInOrder = make([]*Key, 0, keyCount)
+	s.spareKeys = make([]Key, keyCount)
 }
 
 // DrawIDs replaces the random source from which the space generates the IDs of values with pages.
@@ -127,7 +127,7 @@ func (s *Space) Err() error { return s.err }
 // the results of the current program are invalid.
 func (s *Space) Missing() [][]byte {
 	var names [][]byte
-	for _, k := range s.missing {
+	for _, k := range s.missingKeys {
 		names = append(names, k.name)
 	}
 	return names
@@ -135,20 +135,20 @@ func (s *Space) Missing() [][]byte {
 
 // IsSpeculative reports whether the source still lacks keys, or the number of receivers of a message, so that the
 // replies of commands are only speculative.
-func (s *Space) IsSpeculative() bool { return len(s.missing)+len(s.uncounted) > 0 }
+func (s *Space) IsSpeculative() bool { return len(s.missingKeys)+len(s.uncountedMessages) > 0 }
 
-// Guesses is the name under which released programs can reach IsSpeculative.
+// Guesses is the old name of IsSpeculative. It stays because code outside this module can reach it.
 //
 // Deprecated: Use IsSpeculative.
 func (s *Space) Guesses() bool { return s.IsSpeculative() }
 
 // Torn reports whether a collection's key refers to a page that is gone, because another client changed the collection
 // between the two reads. If so, the results are invalid, and the program must run again on freshly read keys.
-func (s *Space) Torn() bool { return s.torn }
+func (s *Space) Torn() bool { return s.isTorn }
 
 // Stopped reports whether the program should stop because its results are invalid.
 func (s *Space) Stopped() bool {
-	return s.err != nil || s.torn || s.TooMuch() || s.Short() || s.unlisted != nil || s.denied != nil
+	return s.err != nil || s.isTorn || s.TooMuch() || s.Short() || s.unlistedPrefix != nil || s.denial != nil
 }
 
 // Select sets the database in which Key looks up names. The default is 0.
@@ -158,7 +158,7 @@ func (s *Space) Select(db int) { s.db = db }
 func (s *Space) Key(name []byte) *Key { return s.KeyIn(s.db, name) }
 
 // KeyIn returns a key of another database.
-func (s *Space) KeyIn(db int, name []byte) *Key { return s.guarded(keyname.In(db, name)) }
+func (s *Space) KeyIn(db int, name []byte) *Key { return s.guardedKey(keyname.In(db, name)) }
 
 // Database is the database that was selected.
 func (s *Space) Database() int { return s.db }
@@ -167,16 +167,16 @@ func (s *Space) Database() int { return s.db }
 func (s *Space) Stored(name []byte) *Key {
 	k := s.keys[string(name)]
 	if k == nil {
-		if len(s.unused) == 0 {
-			s.unused = make([]Key, 1)
+		if len(s.spareKeys) == 0 {
+			s.spareKeys = make([]Key, 1)
 		}
-		k = &s.unused[0]
-		s.unused = s.unused[1:]
+		k = &s.spareKeys[0]
+		s.spareKeys = s.spareKeys[1:]
 		k.space = s
 		k.name = name
 		s.keys[string(name)] = k
-		s.order = append(s.order, k)
-		s.built += keyBytes
+		s.keysInOrder = append(s.keysInOrder, k)
+		s.allocatedBytes += keyBytes
 	}
 	return k
 }
@@ -195,10 +195,10 @@ type Read struct {
 
 // Reads returns all keys on which programs have depended so far.
 func (s *Space) Reads() []Read {
-	reads := make([]Read, 0, len(s.order))
-	for _, k := range s.order {
-		if k.read || k.peeked {
-			reads = append(reads, Read{Key: k.name, Version: k.version, Page: k.owner != nil, Presence: !k.read})
+	reads := make([]Read, 0, len(s.keysInOrder))
+	for _, k := range s.keysInOrder {
+		if k.wasRead || k.wasPeeked {
+			reads = append(reads, Read{Key: k.name, Version: k.version, Page: k.owner != nil, Presence: !k.wasRead})
 		}
 	}
 	return reads
@@ -220,8 +220,8 @@ type Change struct {
 	// Existed is true if the key was read and existed before the change.
 	Existed bool
 
-	// before is the previous body, if the key had the same kind.
-	before []byte
+	// oldBody is the previous body, if the key had the same kind.
+	oldBody []byte
 }
 
 // Changes returns what the program has changed so far, one change for each key.
@@ -229,8 +229,8 @@ func (s *Space) Changes() []Change { return s.AppendChanges(nil) }
 
 // AppendChanges is like Changes, but appends to the given slice.
 func (s *Space) AppendChanges(changes []Change) []Change {
-	for _, k := range s.changed {
-		if c, ok := k.result(); ok {
+	for _, k := range s.changedKeys {
+		if c, ok := k.pendingChange(); ok {
 			changes = append(changes, c)
 		}
 	}
@@ -246,10 +246,10 @@ func (s *Space) Take() (changes []Change, published []Message) {
 // Keep is like Take, for a caller that has just called Changes. It avoids encoding the collections again. No key may
 // change between the two calls.
 func (s *Space) Keep() (published []Message) {
-	published = s.published
-	for _, k := range s.changed {
-		_, ok := k.changeSince(k.before, k.changes == written, k.blind)
-		k.keep(ok)
+	published = s.publishedMessages
+	for _, k := range s.changedKeys {
+		_, ok := k.changeSince(k.stateBefore, k.changeKind == written, k.isBlindWrite)
+		k.keepChanges(ok)
 	}
 	s.reset()
 	return published
@@ -257,13 +257,13 @@ func (s *Space) Keep() (published []Message) {
 
 // Net returns the combined changes of all programs that ended with Take or Keep, one change for each key.
 func (s *Space) Net() (changes []Change) {
-	for i, k := range s.order {
+	for i, k := range s.keysInOrder {
 		if !k.changedEarlier {
 			continue
 		}
-		if c, ok := k.changeSince(k.origin, k.rewritten, k.originBlind); ok {
+		if c, ok := k.changeSince(k.originalState, k.wasRewritten, k.firstChangeWasBlind); ok {
 			if changes == nil {
-				changes = make([]Change, 0, len(s.order)-i)
+				changes = make([]Change, 0, len(s.keysInOrder)-i)
 			}
 			changes = append(changes, c)
 		}
@@ -273,26 +273,26 @@ func (s *Space) Net() (changes []Change) {
 
 // Undo ends a program and drops its changes.
 func (s *Space) Undo() {
-	for _, k := range s.changed {
+	for _, k := range s.changedKeys {
 		k.undo()
 	}
 	s.reset()
 }
 
 func (s *Space) reset() {
-	for _, k := range s.missing {
-		k.missing = false
+	for _, k := range s.missingKeys {
+		k.isMissing = false
 	}
-	for _, k := range s.unread {
-		k.missing = false
+	for _, k := range s.skippedKeys {
+		k.isMissing = false
 	}
 	s.resetCost()
-	s.changed = s.changed[:0]
-	s.published = nil
-	s.missing = nil
-	s.unread = nil
-	s.unlisted = nil
-	s.torn = false
-	s.uncounted = nil
-	s.denied = nil
+	s.changedKeys = s.changedKeys[:0]
+	s.publishedMessages = nil
+	s.missingKeys = nil
+	s.skippedKeys = nil
+	s.unlistedPrefix = nil
+	s.isTorn = false
+	s.uncountedMessages = nil
+	s.denial = nil
 }

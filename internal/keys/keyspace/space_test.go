@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// cluster is a Source that stores records as a group's state machine would.
-type cluster struct {
+// fakeStore is a Source that stores records as a group's state machine would.
+type fakeStore struct {
 	stored map[string]Stored
 	// isKnown reports whether Load can return a key yet. If it is nil, all keys are available.
 	isKnown func(name string) bool
@@ -24,21 +24,21 @@ type cluster struct {
 	writes  uint64
 }
 
-func (c *cluster) Load(name []byte) (Stored, bool, error) {
+func (c *fakeStore) Load(name []byte) (Stored, bool, error) {
 	if c.isKnown != nil && !c.isKnown(string(name)) {
 		return Stored{}, false, nil
 	}
-	return c.live(string(name)), true, nil
+	return c.liveRecord(string(name)), true, nil
 }
 
-// space returns a new Space that reads from the cluster.
-func (c *cluster) space() *Space {
+// space returns a new Space that reads from the store.
+func (c *fakeStore) space() *Space {
 	s := New(c, c.now)
 	s.AllowLargeStrings()
 	return s
 }
 
-func (c *cluster) live(name string) Stored {
+func (c *fakeStore) liveRecord(name string) Stored {
 	s := c.stored[name]
 	if s.Expires != 0 && s.Expires <= c.now {
 		return Stored{}
@@ -47,11 +47,11 @@ func (c *cluster) live(name string) Stored {
 }
 
 // apply stores changes.
-func (c *cluster) apply(t *testing.T, changes []Change) {
+func (c *fakeStore) apply(t *testing.T, changes []Change) {
 	t.Helper()
 	for _, change := range changes {
 		name := string(change.Key)
-		old := c.live(name)
+		old := c.liveRecord(name)
 		if !change.Expiry {
 			c.dropPages(name, c.stored[name], change)
 		}
@@ -72,7 +72,7 @@ func (c *cluster) apply(t *testing.T, changes []Change) {
 }
 
 // dropPages removes the pages of a collection that a change replaces, as the state machine does.
-func (c *cluster) dropPages(name string, old Stored, change Change) {
+func (c *fakeStore) dropPages(name string, old Stored, change Change) {
 	if old.Kind&Large == 0 || change.Kind&Large != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
 		return
 	}
@@ -84,21 +84,21 @@ func (c *cluster) dropPages(name string, old Stored, change Change) {
 }
 
 // checkPages checks that no page is missing or leaked.
-func (c *cluster) checkPages(t *testing.T) {
+func (c *fakeStore) checkPages(t *testing.T) {
 	t.Helper()
-	used := 0
+	missingPages := 0
 	for name, s := range c.stored {
 		if s.Kind&Large == 0 {
 			continue
 		}
 		if s.Kind == Large {
-			used += c.textPages(t, name, s)
+			missingPages += c.countStringPages(t, name, s)
 			continue
 		}
 		// At time 0, expired keys are visible too.
-		space := New(&cluster{stored: c.stored}, 0)
+		space := New(&fakeStore{stored: c.stored}, 0)
 		for _, tree := range treesOf(space.Key([]byte(name))) {
-			used += checkTree(t, tree)
+			missingPages += checkTree(t, tree)
 		}
 		if space.Torn() {
 			t.Fatalf("%s lacks a page", name)
@@ -106,28 +106,28 @@ func (c *cluster) checkPages(t *testing.T) {
 	}
 	for name := range c.stored {
 		if keyname.IsPage([]byte(name)) {
-			used--
+			missingPages--
 		}
 	}
-	if used != 0 {
-		t.Fatalf("%d pages are missing (a negative number means leaked)", used)
+	if missingPages != 0 {
+		t.Fatalf("%d pages are missing (a negative number means leaked)", missingPages)
 	}
 }
 
-// textPages checks the pages of a large string, and returns how many there are.
-func (c *cluster) textPages(t *testing.T, name string, s Stored) (pages int) {
+// countStringPages checks the pages of a large string, and returns how many there are.
+func (c *fakeStore) countStringPages(t *testing.T, name string, s Stored) (pageCount int) {
 	t.Helper()
 	h := largestring.Decode(s.Body)
 	for n := range h.Pages() {
 		page, exists := c.stored[string(keyname.Page([]byte(name), h.ID, uint32(n)))]
 		if exists {
-			pages++
+			pageCount++
 		}
 		if len(page.Body) > h.PageBytes || n*h.PageBytes+len(page.Body) > h.Bytes {
 			t.Fatalf("page %d of %s has %d bytes: %+v", n, name, len(page.Body), h)
 		}
 	}
-	return pages
+	return pageCount
 }
 
 // treesOf returns the trees of a collection that has pages.
@@ -144,34 +144,34 @@ func treesOf(k *Key) []*tree {
 }
 
 // checkTree checks the counts and keys of a tree, and returns how many pages it has.
-func checkTree(t *testing.T, tree *tree) (pages int) {
+func checkTree(t *testing.T, tree *tree) (pageCount int) {
 	t.Helper()
-	count, size, last := 0, 0, ""
-	var visit func(n *node, level, from string) int
-	visit = func(n *node, level, from string) (depth int) {
-		for i, k := range n.children {
-			childNode := tree.pages.open(k.number)
-			pages++
-			if childNode.count() != k.count || childNode.len() == 0 {
-				t.Fatalf("a node has %d elements, its parent says %d", childNode.count(), k.count)
+	count, size, lastKey := 0, 0, ""
+	var visit func(n *node, level, lowerBound string) int
+	visit = func(n *node, level, lowerBound string) (depth int) {
+		for i, childRef := range n.children {
+			childNode := tree.pages.open(childRef.number)
+			pageCount++
+			if childNode.count() != childRef.count || childNode.len() == 0 {
+				t.Fatalf("a node has %d elements, its parent says %d", childNode.count(), childRef.count)
 			}
 			if i > 0 {
-				from = string(k.separator)
+				lowerBound = string(childRef.separator)
 			}
-			if d := visit(childNode, level+"-", from) + 1; depth != 0 && d != depth {
+			if d := visit(childNode, level+"-", lowerBound) + 1; depth != 0 && d != depth {
 				t.Fatal("leaves have different depths")
 			} else {
 				depth = d
 			}
 		}
 		for _, e := range n.elements {
-			pages += len(e.keyParts.all()) + len(e.parts.all())
+			pageCount += len(e.keyParts.pageNumbers()) + len(e.parts.pageNumbers())
 			count++
 			size += e.bytes()
-			if key := string(e.key); key != "" && (key <= last || key < from) {
-				t.Fatalf("the key %q is out of order: the previous key is %q, and the separator is %q", key, last, from)
+			if key := string(e.key); key != "" && (key <= lastKey || key < lowerBound) {
+				t.Fatalf("the key %q is out of order: the previous key is %q, and the separator is %q", key, lastKey, lowerBound)
 			} else {
-				last = key
+				lastKey = key
 			}
 		}
 		return depth
@@ -180,16 +180,16 @@ func checkTree(t *testing.T, tree *tree) (pages int) {
 	if count != tree.count || size != tree.bytes {
 		t.Fatalf("a tree has %d elements and %d bytes, but its counters say %d and %d", count, size, tree.count, tree.bytes)
 	}
-	return pages
+	return pageCount
 }
 
-const names = "abcdef"
+const keyNames = "abcdef"
 
 func randomStep(rng *rand.Rand, now int64) step {
 	ops := strings.Fields("see see set set write write write read delete expire expire copy copy hput hput hput2 hdelete sadd sadd sremove linsert linsert linsert linsert lput lremove lcut zput zput zput zremove zcut zfill sempty")
-	pick := func(from string) string { at := rng.IntN(len(from)); return from[at : at+1] }
+	pick := func(letters string) string { i := rng.IntN(len(letters)); return letters[i : i+1] }
 	return step{
-		op: ops[rng.IntN(len(ops))], key: pick(names), other: pick(names), name: pick(fieldNames), n: rng.IntN(4),
+		op: ops[rng.IntN(len(ops))], key: pick(keyNames), dstKey: pick(keyNames), name: pick(fieldNames), n: rng.IntN(4),
 		value:   strings.Repeat(pick("vw"), []int{0, 1, 130}[rng.IntN(3)]),
 		expires: []int64{0, 0, now - 1, now, now + 1, now + 50}[rng.IntN(6)],
 	}
@@ -198,7 +198,7 @@ func randomStep(rng *rand.Rand, now int64) step {
 // batch is a list of programs that run one after another on the same Space.
 type batch struct {
 	programs [][]step
-	undone   []bool
+	isUndone []bool
 }
 
 func randomBatch(rng *rand.Rand, now int64) (b batch) {
@@ -208,51 +208,51 @@ func randomBatch(rng *rand.Rand, now int64) (b batch) {
 			program = append(program, randomStep(rng, now))
 		}
 		b.programs = append(b.programs, program)
-		b.undone = append(b.undone, rng.IntN(3) == 0)
+		b.isUndone = append(b.isUndone, rng.IntN(3) == 0)
 	}
 	return b
 }
 
 // run runs the programs, and returns their observations and their changes.
-func (b batch) run(space *Space, load func([][]byte)) (seen [][]string, changes []Change) {
+func (b batch) run(space *Space, load func([][]byte)) (observations [][]string, changes []Change) {
 	var bodies []string
 	for i, program := range b.programs {
-		numberCollections(space, i)
+		seedCollectionIDs(space, i)
 		results := runProgram(space, program)
 		for missing := space.Missing(); len(missing) > 0; missing = space.Missing() {
 			load(missing)
 			space.Undo()
-			numberCollections(space, i)
+			seedCollectionIDs(space, i)
 			results = runProgram(space, program)
 		}
-		seen = append(seen, results)
-		if b.undone[i] {
+		observations = append(observations, results)
+		if b.isUndone[i] {
 			space.Undo()
 			continue
 		}
-		taken, _ := space.Take()
-		for _, c := range taken {
+		programChanges, _ := space.Take()
+		for _, c := range programChanges {
 			bodies = append(bodies, string(c.Body))
 		}
-		changes = append(changes, taken...)
+		changes = append(changes, programChanges...)
 	}
 	for i, c := range changes {
 		if string(c.Body) != bodies[i] {
 			panic("later programs have changed what an earlier one has written to " + string(c.Key))
 		}
 	}
-	return seen, changes
+	return observations, changes
 }
 
-// numberCollections makes the collection IDs of a program deterministic, so that every rerun draws the same ones.
-func numberCollections(space *Space, program int) {
-	id := uint64(space.now)<<20 + uint64(program)<<10
+// seedCollectionIDs makes the collection IDs of a program deterministic, so that every rerun draws the same ones.
+func seedCollectionIDs(space *Space, programIndex int) {
+	id := uint64(space.now)<<20 + uint64(programIndex)<<10
 	space.DrawIDs(func() uint64 { id += 2; return id })
 }
 
 func runProgram(space *Space, program []step) (results []string) {
 	for _, s := range program {
-		results = append(results, do(space, s))
+		results = append(results, applyStep(space, s))
 	}
 	return results
 }
@@ -275,10 +275,10 @@ var fieldNames = "xyz"
 func testRandomPrograms(t *testing.T, seeds uint64) {
 	for seed := range seeds {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		c := &cluster{stored: make(map[string]Stored), now: 1000}
+		c := &fakeStore{stored: make(map[string]Stored), now: 1000}
 		want := make(model)
 		for range 30 {
-			// Time must advance, because numberCollections derives its IDs from it.
+			// Time must advance, because seedCollectionIDs derives its IDs from it.
 			c.now += 1 + int64(rng.IntN(20))
 			for name, k := range want {
 				if k.expires != 0 && k.expires <= c.now {
@@ -289,27 +289,27 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 			known := make(map[string]bool)
 			c.isKnown = func(name string) bool { return known[name] || seed%2 == 0 }
 			space := c.space()
-			seen, changes := b.run(space, func(missing [][]byte) {
+			observations, changes := b.run(space, func(missing [][]byte) {
 				for _, name := range missing {
 					known[string(name)] = true
 				}
 			})
 			for i, program := range b.programs {
-				next := want.clone()
+				nextModel := want.clone()
 				for j, s := range program {
-					if result := next.do(s, c.now); seen[i][j] != result && s.op != "set" {
-						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, formatPrograms(b, i, j), seen[i][j], result)
+					if result := nextModel.applyStep(s, c.now); observations[i][j] != result && s.op != "set" {
+						t.Fatalf("seed %d, time %d\n%s\n sees %q\nmodel %q", seed, c.now, formatPrograms(b, i, j), observations[i][j], result)
 					}
 				}
-				if !b.undone[i] {
-					want = next
+				if !b.isUndone[i] {
+					want = nextModel
 				}
 			}
-			checkReads(t, c, b, space, seen, changes)
+			checkReads(t, c, b, space, observations, changes)
 			c.apply(t, changes)
 			c.isKnown = nil
 			c.checkPages(t)
-			for _, name := range names {
+			for _, name := range keyNames {
 				if got, want := readContent(New(c, c.now).Key([]byte(string(name)))), want[string(name)]; got.String() != want.String() {
 					t.Fatalf("seed %d: %c is stored as %s\nmodel %s\n%s", seed, name, got, want, formatPrograms(b, len(b.programs)-1, 99))
 				}
@@ -319,12 +319,12 @@ func testRandomPrograms(t *testing.T, seeds uint64) {
 }
 
 // formatPrograms formats the programs up to the given step.
-func formatPrograms(r batch, program, lastStep int) string {
+func formatPrograms(r batch, lastProgram, lastStep int) string {
 	var b strings.Builder
-	for i := range program + 1 {
-		fmt.Fprintf(&b, "program %d, undone %v\n", i, r.undone[i])
+	for i := range lastProgram + 1 {
+		fmt.Fprintf(&b, "program %d, undone %v\n", i, r.isUndone[i])
 		for j, s := range r.programs[i] {
-			if i < program || j <= lastStep {
+			if i < lastProgram || j <= lastStep {
 				fmt.Fprintln(&b, "  ", s)
 			}
 		}
@@ -334,26 +334,26 @@ func formatPrograms(r batch, program, lastStep int) string {
 
 // checkReads checks that the results depend only on the keys that Reads returns. It changes all other keys and reruns
 // the batch.
-func checkReads(t *testing.T, c *cluster, b batch, space *Space, seen [][]string, changes []Change) {
+func checkReads(t *testing.T, c *fakeStore, b batch, space *Space, observations [][]string, changes []Change) {
 	t.Helper()
-	other := &cluster{stored: make(map[string]Stored), now: c.now}
-	for _, name := range names {
-		other.stored[string(name)] = Stored{Version: 12345, Body: []byte("something else")}
+	otherStore := &fakeStore{stored: make(map[string]Stored), now: c.now}
+	for _, name := range keyNames {
+		otherStore.stored[string(name)] = Stored{Version: 12345, Body: []byte("something else")}
 	}
 	for _, read := range space.Reads() {
-		s := c.live(string(read.Key))
+		s := c.liveRecord(string(read.Key))
 		if s.Version != read.Version {
 			t.Fatalf("%s was read in version %d, not %d", read.Key, s.Version, read.Version)
 		}
 		if read.Presence && s.Version != 0 {
-			// Only the key's existence was read, and it exists in the other cluster too.
+			// Only the key's existence was read, and it exists in the other store too.
 			continue
 		}
-		other.stored[string(read.Key)] = s
+		otherStore.stored[string(read.Key)] = s
 	}
-	rerunSeen, rerunChanges := b.run(other.space(), nil)
-	if !reflect.DeepEqual(seen, rerunSeen) || !reflect.DeepEqual(changes, rerunChanges) {
-		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", seen, rerunSeen, changes, rerunChanges, formatPrograms(b, len(b.programs)-1, 99))
+	rerunObservations, rerunChanges := b.run(otherStore.space(), nil)
+	if !reflect.DeepEqual(observations, rerunObservations) || !reflect.DeepEqual(changes, rerunChanges) {
+		t.Fatalf("results depend on keys that are not in Reads:\n%v\n%v\n%+v\n%+v\n%s", observations, rerunObservations, changes, rerunChanges, formatPrograms(b, len(b.programs)-1, 99))
 	}
 }
 
@@ -366,12 +366,12 @@ func (failingSource) Load([]byte) (Stored, bool, error) {
 func TestSourceFails(t *testing.T) {
 	s := New(failingSource{}, 1)
 	if s.Stopped() || s.Key([]byte("a")).Exists() || !s.Stopped() || s.Err() == nil || len(s.Missing()) != 0 {
-		t.Errorf("error %v, stopped %v, missing %q", s.Err(), s.Stopped(), s.Missing())
+		t.Errorf("after a failed load the error is %v, the stop flag is %v and the missing keys are %q; want an error and a stop", s.Err(), s.Stopped(), s.Missing())
 	}
 }
 
 func TestTooMuchWork(t *testing.T) {
-	c := &cluster{stored: map[string]Stored{"a": {Version: 1, Body: make([]byte, limits.ValueBytesMax)}}}
+	c := &fakeStore{stored: map[string]Stored{"a": {Version: 1, Body: make([]byte, limits.ValueBytesMax)}}}
 	s := New(c, 1)
 	for range limits.RequestWorkBytesMax/limits.ValueBytesMax - 1 {
 		s.Key([]byte("b")).SetBytes(s.Key([]byte("a")).Bytes(), 0)
@@ -393,7 +393,7 @@ func TestTooMuchWork(t *testing.T) {
 // must not mistake the loaded part for the whole string.
 func TestAStoppedProgramKeepsNoPartOfAString(t *testing.T) {
 	defer largestring.SmallPages(4, 3)()
-	c := &cluster{stored: make(map[string]Stored)}
+	c := &fakeStore{stored: make(map[string]Stored)}
 	s := c.space()
 	s.Key([]byte("k")).SetBytes([]byte("a long string"), 0)
 	changes, _ := s.Take()
@@ -405,37 +405,37 @@ func TestAStoppedProgramKeepsNoPartOfAString(t *testing.T) {
 	k.Bytes()
 	s.Undo()
 	if got := string(k.Bytes()); got != "a long string" {
-		t.Errorf("the next program reads %q", got)
+		t.Errorf("the next program reads %q, want the whole string", got)
 	}
 }
 
 func TestPublish(t *testing.T) {
-	s := New(&cluster{}, 1)
+	s := New(&fakeStore{}, 1)
 	s.Publish(Message{Channel: []byte("c"), Payload: []byte("undone")})
 	s.Undo()
 	s.Publish(Message{Channel: []byte("c"), Payload: []byte("taken")})
 	if _, published := s.Take(); len(published) != 1 || string(published[0].Payload) != "taken" {
-		t.Errorf("published %v", published)
+		t.Errorf("Take returned the messages %v, want only the one that was not undone", published)
 	}
 	if _, published := s.Take(); published != nil {
-		t.Errorf("published again: %v", published)
+		t.Errorf("a second Take returned the messages %v, want none", published)
 	}
 }
 
 func TestMissingKeysAreListedOnce(t *testing.T) {
-	s := New(&cluster{isKnown: func(string) bool { return false }}, 1)
+	s := New(&fakeStore{isKnown: func(string) bool { return false }}, 1)
 	for range 3 {
 		s.Key([]byte("a")).Exists()
 		s.Key([]byte("b")).Hash().Put([]byte("f"), nil)
 	}
 	if missing := s.Missing(); !slices.EqualFunc(missing, []string{"a", "b"}, func(a []byte, b string) bool { return string(a) == b }) {
-		t.Errorf("missing %q", missing)
+		t.Errorf("the missing keys are %q, want a and b once each", missing)
 	}
 }
 
 // WATCH uses HasVersion to learn whether a key has changed. Writes by earlier programs of the same batch must count.
 func TestHasVersion(t *testing.T) {
-	c := &cluster{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
+	c := &fakeStore{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
 	s := New(c, 1)
 	a, b := s.Key([]byte("a")), s.Key([]byte("b"))
 	check := func(when string, key *Key, version uint64, want bool) {
@@ -459,14 +459,14 @@ func TestHasVersion(t *testing.T) {
 	s.Take()
 	check("after Take", a, 7, false)
 	if len(s.Reads()) != 2 {
-		t.Errorf("%d reads: the answer depends on both keys", len(s.Reads()))
+		t.Errorf("there are %d reads, want 2, because the answer depends on both keys", len(s.Reads()))
 	}
 }
 
 // A new string has no pages in the source, so the program must not ask for them. Each rerun draws a new ID, and would
 // ask for different pages forever.
 func TestNewStringsAskForNoPages(t *testing.T) {
-	c := &cluster{stored: make(map[string]Stored), isKnown: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
+	c := &fakeStore{stored: make(map[string]Stored), isKnown: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
 	s := c.space()
 	k := s.Key([]byte("k"))
 	k.Overwrite(5_000_000, []byte("x"))
@@ -477,6 +477,6 @@ func TestNewStringsAskForNoPages(t *testing.T) {
 	k.Overwrite(2_000_000, k.Part(2_000_000, 2_000_001))
 	k.CopyTo(s.Key([]byte("l")))
 	if missing := s.Missing(); len(missing) > 0 || string(s.Key([]byte("l")).Part(5_000_000, 5_000_001)) != "x" {
-		t.Errorf("missing %q", missing)
+		t.Errorf("the missing keys are %q, want none, and a correct copy", missing)
 	}
 }

@@ -2,28 +2,28 @@ package keyspace
 
 import "bytes"
 
-// spliceMin is the smallest value for which a splice is worth computing.
-const spliceMin = 512
+// spliceBytesMin is the smallest value for which a splice is worth computing.
+const spliceBytesMin = 512
 
-// IsSmallRemainder reports whether the change deletes an existing key, or shrinks its value to less than spliceMin.
+// IsSmallRemainder reports whether the change deletes an existing key, or shrinks its value to less than
+// spliceBytesMin.
 func (c *Change) IsSmallRemainder() bool {
-	return c.Existed && (c.Deleted || !c.Expiry && len(c.Body) < min(len(c.before), spliceMin))
+	return c.Existed && (c.Deleted || !c.Expiry && len(c.Body) < min(len(c.oldBody), spliceBytesMin))
 }
 
 // Splice describes the change as an edit of the previous value: at the returned offset, remove cutBytes bytes, and put
-// the bytes of insert in their place. It returns false if there was no previous value, or if a splice would save too
-// little.
-func (c *Change) Splice() (offset, cutBytes int, insert []byte, ok bool) {
+// newBytes in their place. It returns false if there was no previous value, or if a splice would save too little.
+func (c *Change) Splice() (offset, cutBytes int, newBytes []byte, ok bool) {
 	// Always splice a value that shrinks. The write then counts as a removal, which is never refused for lack of space.
-	shorter := len(c.Body) < len(c.before)
-	if len(c.before) == 0 || len(c.Body) < spliceMin && !shorter {
+	isShorter := len(c.Body) < len(c.oldBody)
+	if len(c.oldBody) == 0 || len(c.Body) < spliceBytesMin && !isShorter {
 		return 0, 0, nil, false
 	}
-	offset = commonPrefixLen(c.before, c.Body)
-	before, after := c.before[offset:], c.Body[offset:]
-	suffixBytes := commonSuffixLen(before, after)
-	insert = after[:len(after)-suffixBytes]
-	return offset, len(before) - suffixBytes, insert, shorter || len(insert) < len(c.Body)/2
+	offset = commonPrefixLen(c.oldBody, c.Body)
+	oldRest, newRest := c.oldBody[offset:], c.Body[offset:]
+	suffixBytes := commonSuffixLen(oldRest, newRest)
+	newBytes = newRest[:len(newRest)-suffixBytes]
+	return offset, len(oldRest) - suffixBytes, newBytes, isShorter || len(newBytes) < len(c.Body)/2
 }
 
 // compareBytes is the chunk size in which values are compared.

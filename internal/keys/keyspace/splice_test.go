@@ -10,7 +10,7 @@ import (
 // Splice.
 func TestSplice(t *testing.T) {
 	rng := rand.New(rand.NewPCG(3, 4))
-	random := func(n int) []byte {
+	randomBytes := func(n int) []byte {
 		b := make([]byte, n)
 		for i := range b {
 			// A small alphabet produces many equal bytes.
@@ -18,27 +18,27 @@ func TestSplice(t *testing.T) {
 		}
 		return b
 	}
-	worthwhile := 0
+	spliceCount := 0
 	for range 5000 {
-		before := random(1 + rng.IntN(8000))
-		at := rng.IntN(len(before) + 1)
-		cut := min(rng.IntN(40), len(before)-at)
-		body := slices.Concat(before[:at], random(rng.IntN(40)), before[at+cut:])
-		c := Change{Body: body, before: before}
-		offset, removedBytes, insert, ok := c.Splice()
+		oldBody := randomBytes(1 + rng.IntN(8000))
+		changeOffset := rng.IntN(len(oldBody) + 1)
+		cutBytes := min(rng.IntN(40), len(oldBody)-changeOffset)
+		body := slices.Concat(oldBody[:changeOffset], randomBytes(rng.IntN(40)), oldBody[changeOffset+cutBytes:])
+		c := Change{Body: body, oldBody: oldBody}
+		offset, removedBytes, newBytes, ok := c.Splice()
 		if !ok {
 			continue
 		}
-		worthwhile++
-		if got := slices.Concat(before[:offset], insert, before[offset+removedBytes:]); string(got) != string(body) {
-			t.Fatalf("%d bytes, changed at %d: cut %d at %d and insert %d gives another value", len(before), at, removedBytes, offset, len(insert))
+		spliceCount++
+		if got := slices.Concat(oldBody[:offset], newBytes, oldBody[offset+removedBytes:]); string(got) != string(body) {
+			t.Fatalf("a value of %d bytes was changed at offset %d; cutting %d bytes at offset %d and inserting %d does not give the new value", len(oldBody), changeOffset, removedBytes, offset, len(newBytes))
 		}
-		if len(insert) > 40 {
-			t.Fatalf("the splice inserts %d bytes, but at most 40 have changed", len(insert))
+		if len(newBytes) > 40 {
+			t.Fatalf("the splice inserts %d bytes, but at most 40 have changed", len(newBytes))
 		}
 	}
-	if worthwhile < 4000 {
-		t.Errorf("only %d of 5000 changes became splices", worthwhile)
+	if spliceCount < 4000 {
+		t.Errorf("only %d of 5000 changes became splices", spliceCount)
 	}
 }
 
@@ -50,12 +50,12 @@ func TestSmallRemainders(t *testing.T) {
 		{Change{Existed: true, Deleted: true}, true},
 		// The key was deleted without being read.
 		{Change{Deleted: true}, false},
-		{Change{Existed: true, before: []byte("ab"), Body: []byte("a")}, true},
-		{Change{Existed: true, before: []byte("ab"), Body: []byte("cd")}, false},
-		{Change{Existed: true, before: make([]byte, 2*spliceMin), Body: make([]byte, spliceMin)}, false},
+		{Change{Existed: true, oldBody: []byte("ab"), Body: []byte("a")}, true},
+		{Change{Existed: true, oldBody: []byte("ab"), Body: []byte("cd")}, false},
+		{Change{Existed: true, oldBody: make([]byte, 2*spliceBytesMin), Body: make([]byte, spliceBytesMin)}, false},
 	} {
 		if got := c.change.IsSmallRemainder(); got != c.want {
-			t.Errorf("%+v: got %t", c.change, got)
+			t.Errorf("IsSmallRemainder of %+v is %t, want %t", c.change, got, c.want)
 		}
 	}
 }

@@ -27,7 +27,7 @@ type Stream struct {
 	// groups is sorted by name.
 	groups []*Group
 	// large holds the entries if they are stored in pages. Otherwise it is nil, and they are in blocks.
-	large  *large
+	large  *largeValue
 	blocks []block
 	// length is the number of entries in blocks.
 	length int
@@ -67,8 +67,8 @@ const (
 	blockBytesMax   = 4096
 )
 
-// entryWork estimates the memory that an entry takes in a reply, excluding its fields and values.
-const entryWork = 256
+// entryWorkBytes estimates the memory that an entry takes in a reply, excluding its fields and values.
+const entryWorkBytes = 256
 
 // Stream returns the key's value as a stream, an empty one if the key does not exist. The key must be a
 // stream or absent.
@@ -77,7 +77,7 @@ func (k *Key) Stream() *Stream { return open(k, KindStream, decodeStream) }
 func decodeStream(k *Key, body []byte) *Stream {
 	s := &Stream{key: k}
 	r := reader{rest: body}
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		s.large = decodeHead(k, &r)
 		s.lastBlock = [2]int{int(r.number()), int(r.number())}
 	}
@@ -133,7 +133,7 @@ func (s *Stream) encode() []byte {
 	return b
 }
 
-func (s *Stream) gone() bool { return false }
+func (s *Stream) isGone() bool { return false }
 
 // Len is the number of entries.
 func (s *Stream) Len() int {
@@ -194,7 +194,7 @@ func (s *Stream) Add(id EntryID, fields [][]byte) {
 	}
 	if n := len(s.blocks); n == 0 || s.blocks[n-1].isFull(len(body)) {
 		s.blocks = append(s.blocks, block{})
-		defer s.grow()
+		defer s.moveToPagesIfLarge()
 	}
 	s.blocks[len(s.blocks)-1].add(Entry{id, body})
 	s.length++
@@ -213,12 +213,12 @@ func (s *Stream) Delete(id EntryID) bool {
 	if i == len(s.blocks) {
 		return false
 	}
-	rest := s.blocks[i].without(func(e Entry) bool { return e.ID == id })
-	if rest.count == s.blocks[i].count {
+	remainder := s.blocks[i].without(func(e Entry) bool { return e.ID == id })
+	if remainder.count == s.blocks[i].count {
 		return false
 	}
 	s.key.touch()
-	s.replace(i, rest)
+	s.replace(i, remainder)
 	if id.Compare(s.DeletedID) > 0 {
 		s.DeletedID = id
 	}
@@ -226,49 +226,49 @@ func (s *Stream) Delete(id EntryID) bool {
 }
 
 // replace replaces block i with the given block. If that one is empty, it removes block i.
-func (s *Stream) replace(i int, rest block) {
-	s.length += rest.count - s.blocks[i].count
-	if rest.count == 0 {
+func (s *Stream) replace(i int, newBlock block) {
+	s.length += newBlock.count - s.blocks[i].count
+	if newBlock.count == 0 {
 		s.blocks = slices.Delete(s.blocks, i, i+1)
 		return
 	}
-	s.blocks[i] = rest
+	s.blocks[i] = newBlock
 }
 
 // Trim removes up to n of the oldest entries, and returns how many it removed. If wholeBlocks is true, it removes only
 // whole blocks, and at most limit entries. A limit of 0 means unlimited.
-func (s *Stream) Trim(n int, wholeBlocks bool, limit int) (removed int) {
+func (s *Stream) Trim(n int, wholeBlocks bool, limit int) (removedCount int) {
 	if s.large != nil {
 		return s.trim(n, wholeBlocks, limit)
 	}
 	dropBlocks := 0
 	for ; dropBlocks < len(s.blocks); dropBlocks++ {
-		next := removed + s.blocks[dropBlocks].count
-		if next > n || wholeBlocks && limit > 0 && next > limit {
+		newCount := removedCount + s.blocks[dropBlocks].count
+		if newCount > n || wholeBlocks && limit > 0 && newCount > limit {
 			break
 		}
-		removed = next
+		removedCount = newCount
 	}
-	if removed == 0 && (wholeBlocks || n <= 0) {
+	if removedCount == 0 && (wholeBlocks || n <= 0) {
 		return 0
 	}
 	s.key.touch()
 	s.blocks = slices.Delete(s.blocks, 0, dropBlocks)
-	s.length -= removed
-	if remaining := n - removed; !wholeBlocks && remaining > 0 && len(s.blocks) > 0 {
+	s.length -= removedCount
+	if remaining := n - removedCount; !wholeBlocks && remaining > 0 && len(s.blocks) > 0 {
 		s.replace(0, s.blocks[0].without(func(Entry) bool {
 			remaining--
 			return remaining >= 0
 		}))
-		removed = n
+		removedCount = n
 	}
-	return removed
+	return removedCount
 }
 
 // Before is the number of entries with lower IDs.
 func (s *Stream) Before(id EntryID) (n int) {
 	if s.large != nil {
-		return s.entries().before(id)
+		return s.entries().countBefore(id)
 	}
 	i := s.seek(id)
 	for _, b := range s.blocks[:i] {
@@ -296,12 +296,12 @@ func (s *Stream) Has(id EntryID) bool {
 }
 
 // Get returns an entry.
-func (s *Stream) Get(id EntryID) (found Entry, exists bool) {
+func (s *Stream) Get(id EntryID) (entry Entry, exists bool) {
 	s.Each(id, id, false, func(e Entry) bool {
-		found, exists = e, true
+		entry, exists = e, true
 		return false
 	})
-	return found, exists
+	return entry, exists
 }
 
 // Each visits the entries in the ID range [from, to], in either direction, until visit returns false or the program is
@@ -309,7 +309,7 @@ func (s *Stream) Get(id EntryID) (found Entry, exists bool) {
 func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) {
 	if s.large != nil {
 		s.entries().visit(from, to, backwards, func(e Entry) bool {
-			s.key.space.Work(len(e.body) + entryWork)
+			s.key.space.Work(len(e.body) + entryWorkBytes)
 			return visit(e) && !s.key.space.Stopped()
 		})
 		return
@@ -332,7 +332,7 @@ func (s *Stream) Each(from, to EntryID, backwards bool, visit func(Entry) bool) 
 			if e.ID.Compare(from) < 0 || e.ID.Compare(to) > 0 {
 				continue
 			}
-			s.key.space.Work(len(e.body) + entryWork)
+			s.key.space.Work(len(e.body) + entryWorkBytes)
 			if !visit(e) || s.key.space.Stopped() {
 				return
 			}
@@ -366,10 +366,10 @@ func (b *block) entries() []Entry {
 	return entries
 }
 
-// without returns a copy of the block without the entries for which the function drop returns true.
-func (b *block) without(drop func(Entry) bool) (rest block) {
+// without returns a copy of the block without the entries for which the function shouldDrop returns true.
+func (b *block) without(shouldDrop func(Entry) bool) (rest block) {
 	for _, e := range b.entries() {
-		if !drop(e) {
+		if !shouldDrop(e) {
 			rest.add(e)
 		}
 	}

@@ -7,15 +7,15 @@ import (
 	"testing"
 )
 
-// oneKey is a Source that returns the same record for every key.
-type oneKey Stored
+// constantSource is a Source that returns the same record for every key.
+type constantSource Stored
 
-func (s oneKey) Load([]byte) (Stored, bool, error) { return Stored(s), true, nil }
+func (s constantSource) Load([]byte) (Stored, bool, error) { return Stored(s), true, nil }
 
 func streamOf(body []byte) *Stream { return spaceOf(body, 0).Key([]byte("s")).Stream() }
 
 func spaceOf(body []byte, now int64) *Space {
-	return New(oneKey{Version: 1, Kind: KindStream, Body: body}, now)
+	return New(constantSource{Version: 1, Kind: KindStream, Body: body}, now)
 }
 
 // describe formats the complete contents of a stream.
@@ -57,9 +57,9 @@ func changeStream(rng *rand.Rand, s *Stream) {
 	case g == nil && op < 5:
 		s.AddGroup(name, id, int64(rng.IntN(10))-1)
 	case g == nil || op >= 8:
-		next, _ := s.LastID.Next()
-		next.Time += rng.Uint64N(2)
-		s.Add(next, [][]byte{name, make([]byte, rng.IntN(100))})
+		nextID, _ := s.LastID.Next()
+		nextID.Time += rng.Uint64N(2)
+		s.Add(nextID, [][]byte{name, make([]byte, rng.IntN(100))})
 	case op == 2:
 		g.Remove([]EntryID{id, s.TopID(), id})
 	case op == 3:
@@ -84,12 +84,12 @@ func TestStreamsWithPagesAreStored(t *testing.T) {
 func testStreamsAreStored(t *testing.T) {
 	for seed := range uint64(10) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		c := &cluster{stored: make(map[string]Stored)}
+		c := &fakeStore{stored: make(map[string]Stored)}
 		space := New(c, 0)
 		space.DrawIDs(rng.Uint64)
 		k := space.Key([]byte("s"))
 		for step := range 150 {
-			before := describe(k.Stream())
+			contentsBefore := describe(k.Stream())
 			if rng.IntN(50) == 0 {
 				k.Delete()
 			}
@@ -98,8 +98,8 @@ func testStreamsAreStored(t *testing.T) {
 			}
 			if rng.IntN(4) == 0 {
 				space.Undo()
-				if describe(k.Stream()) != before {
-					t.Fatalf("seed %d, step %d: undone\n%s\nbefore\n%s", seed, step, describe(k.Stream()), before)
+				if describe(k.Stream()) != contentsBefore {
+					t.Fatalf("seed %d, step %d: after Undo the stream is\n%s\nwant\n%s", seed, step, describe(k.Stream()), contentsBefore)
 				}
 				continue
 			}
@@ -107,11 +107,11 @@ func testStreamsAreStored(t *testing.T) {
 			changes, _ := space.Take()
 			c.apply(t, changes)
 			c.checkPages(t)
-			stored := New(c, 0).Key([]byte("s")).Stream()
-			if got := describe(stored); got != want {
+			storedStream := New(c, 0).Key([]byte("s")).Stream()
+			if got := describe(storedStream); got != want {
 				t.Fatalf("seed %d, step %d: stored\n%s\nwant\n%s", seed, step, got, want)
 			}
-			checkConsumers(t, stored)
+			checkConsumers(t, storedStream)
 		}
 	}
 }
@@ -123,10 +123,10 @@ func checkConsumers(t *testing.T, s *Stream) {
 		pending := make(map[*Consumer]int)
 		g.Each(nil, EntryID{}, func(p Pending) bool { pending[p.Consumer]++; return true })
 		for _, c := range g.Consumers {
-			visited := 0
-			g.Each(c, EntryID{}, func(p Pending) bool { visited++; return p.Consumer == c })
-			if c.Pending != pending[c] || c.Pending != visited {
-				t.Fatalf("the group lists %d pending entries for %s, the consumer's counter says %d, and Each for the consumer visits %d", pending[c], c.Name, c.Pending, visited)
+			visitedCount := 0
+			g.Each(c, EntryID{}, func(p Pending) bool { visitedCount++; return p.Consumer == c })
+			if c.Pending != pending[c] || c.Pending != visitedCount {
+				t.Fatalf("the group lists %d pending entries for %s, the consumer's counter says %d, and Each for the consumer visits %d", pending[c], c.Name, c.Pending, visitedCount)
 			}
 		}
 	}
@@ -134,17 +134,17 @@ func checkConsumers(t *testing.T, s *Stream) {
 
 // Updating a consumer's last-seen time rewrites the stream, so an empty read must only do it occasionally.
 func TestEmptyReadsRarelyUpdateAConsumersSeenTime(t *testing.T) {
-	space := New(oneKey{}, 1000)
+	space := New(constantSource{}, 1000)
 	s := space.Key([]byte("s")).Stream()
 	s.AddGroup([]byte("g"), EntryID{}, 0)
 	s.Group([]byte("g")).AddConsumer([]byte("c"))
 	changes, _ := space.Take()
-	for _, delay := range []int64{0, seenEvery - 1, seenEvery} {
+	for _, delay := range []int64{0, seenIntervalMs - 1, seenIntervalMs} {
 		space := spaceOf(changes[0].Body, 1000+delay)
 		g := space.Key([]byte("s")).Stream().Group([]byte("g"))
 		g.See(g.Consumers[0])
-		if changes, _ := space.Take(); len(changes) > 0 != (delay == seenEvery) {
-			t.Errorf("after %d ms: %d changes", delay, len(changes))
+		if changes, _ := space.Take(); len(changes) > 0 != (delay == seenIntervalMs) {
+			t.Errorf("an empty read after %d ms makes %d changes, want a change only after the full interval", delay, len(changes))
 		}
 	}
 }
@@ -155,7 +155,7 @@ func TestDamagedStreams(t *testing.T) {
 	// Keep the whole stream in one record.
 	defer SmallPages(1<<20, 2<<10)()
 	rng := rand.New(rand.NewPCG(1, 0))
-	space := New(oneKey{}, 0)
+	space := New(constantSource{}, 0)
 	k := space.Key([]byte("s"))
 	for range 400 {
 		changeStream(rng, k.Stream())
@@ -167,7 +167,7 @@ func TestDamagedStreams(t *testing.T) {
 			body[rng.IntN(min(len(body), 1<<rng.IntN(16)))] = byte(rng.Uint32())
 		}
 		body = body[:len(body)-rng.IntN(2)*rng.IntN(len(body))]
-		before := string(body)
+		bodyBefore := string(body)
 		s := streamOf(body)
 		describe(s)
 		if s.LastID.Time < 1<<60 {
@@ -176,15 +176,15 @@ func TestDamagedStreams(t *testing.T) {
 			}
 		}
 		describe(streamOf(s.encode()))
-		if string(body) != before {
-			t.Fatalf("the source's record was modified: got %q, want %q", body, before)
+		if string(body) != bodyBefore {
+			t.Fatalf("the source's record was modified: got %q, want %q", body, bodyBefore)
 		}
 	}
 }
 
 // Adding an entry should take constant time, apart from copying the stream.
 func BenchmarkAddToLongStream(b *testing.B) {
-	space := New(oneKey{}, 0)
+	space := New(constantSource{}, 0)
 	s := space.Key([]byte("s")).Stream()
 	for i := range 50_000 {
 		s.Add(EntryID{uint64(i + 1), 0}, [][]byte{[]byte("field"), make([]byte, 60)})

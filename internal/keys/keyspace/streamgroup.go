@@ -28,14 +28,14 @@ type Group struct {
 
 	stream  *Stream
 	pending *tree
-	// numbered indexes Consumers by number. It is built on first use.
-	numbered map[uint64]*Consumer
+	// consumersByNumber indexes Consumers by number. It is built on first use.
+	consumersByNumber map[uint64]*Consumer
 	// nextNumber is greater than the number of every consumer.
 	nextNumber uint64
 	// stored is the encoded group. A change resets it to nil.
 	stored []byte
-	// opened is true once the group has been decoded. Until then, only Name is valid.
-	opened bool
+	// isDecoded is true once the group has been decoded. Until then, only Name is valid.
+	isDecoded bool
 }
 
 // Consumer is a member of a group.
@@ -60,10 +60,10 @@ func newStoredGroup(s *Stream, stored []byte) *Group {
 
 // open decodes the group on first use.
 func (g *Group) open() *Group {
-	if g.opened {
+	if g.isDecoded {
 		return g
 	}
-	g.opened = true
+	g.isDecoded = true
 	r := reader{rest: g.stored}
 	r.item()
 	g.LastID = r.id(0)
@@ -122,7 +122,7 @@ func (s *Stream) AddGroup(name []byte, lastID EntryID, entriesRead int64) bool {
 	i, exists := s.findGroup(name)
 	if !exists {
 		s.key.touch()
-		g := &Group{Name: name, LastID: lastID, Read: entriesRead, stream: s, pending: newTree(s.pages()), opened: true}
+		g := &Group{Name: name, LastID: lastID, Read: entriesRead, stream: s, pending: newTree(s.pages()), isDecoded: true}
 		s.groups = slices.Insert(s.groups, i, g)
 	}
 	return !exists
@@ -165,18 +165,19 @@ func (g *Group) AddConsumer(name []byte) *Consumer {
 		g.touch()
 		g.Consumers = slices.Insert(g.Consumers, i, &Consumer{Name: name, Seen: g.stream.key.space.now, number: g.nextNumber})
 		g.nextNumber++
-		g.numbered = nil
+		g.consumersByNumber = nil
 	}
 	return g.Consumers[i]
 }
 
-// seenEvery is the minimum interval, in ms, between updates of Seen for a consumer that polls without getting entries.
+// seenIntervalMs is the minimum interval, in ms, between updates of the last-seen time for a consumer that polls
+// without getting entries.
 // Each update is a write of the stream.
-const seenEvery = 10_000
+const seenIntervalMs = 10_000
 
 // See records that a consumer has asked for entries.
 func (g *Group) See(c *Consumer) {
-	if now := g.stream.key.space.now; now-c.Seen >= seenEvery {
+	if now := g.stream.key.space.now; now-c.Seen >= seenIntervalMs {
 		g.touch()
 		c.Seen = now
 	}
@@ -197,6 +198,6 @@ func (g *Group) RemoveConsumer(name []byte) (pending int) {
 	})
 	g.pending.removeAll(keys)
 	g.Consumers = slices.Delete(g.Consumers, i, i+1)
-	g.numbered = nil
+	g.consumersByNumber = nil
 	return c.Pending
 }

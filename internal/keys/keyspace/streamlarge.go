@@ -2,8 +2,8 @@ package keyspace
 
 import "encoding/binary"
 
-// entries holds the entries of a stream that has pages, in a tree that is keyed by ID.
-type entries struct{ *tree }
+// entryTree holds the entries of a stream that has pages, in a tree that is keyed by ID.
+type entryTree struct{ *tree }
 
 const idBytes = 16
 
@@ -38,7 +38,7 @@ func (t *tree) idAt(rank int) EntryID {
 	return e.id()
 }
 
-func (s entries) add(e Entry, startsBlock bool) {
+func (s entryTree) add(e Entry, startsBlock bool) {
 	marker := withinBlock
 	if startsBlock {
 		marker = blockStart
@@ -46,7 +46,7 @@ func (s entries) add(e Entry, startsBlock bool) {
 	s.push(element{key: idKey(e.ID), value: append(marker[:1:1], e.body...)})
 }
 
-func (s entries) delete(id EntryID) bool {
+func (s entryTree) delete(id EntryID) bool {
 	pos, exists := s.find(idKey(id))
 	if !exists {
 		return false
@@ -65,7 +65,7 @@ func (s entries) delete(id EntryID) bool {
 	return true
 }
 
-func (s entries) before(id EntryID) int {
+func (s entryTree) countBefore(id EntryID) int {
 	pos, _ := s.find(idKey(id))
 	return s.rank(pos)
 }
@@ -87,10 +87,10 @@ func (s *Stream) trim(n int, wholeBlocks bool, limit int) int {
 	return max(n, 0)
 }
 
-func (s entries) visit(from, to EntryID, backwards bool, visit func(Entry) bool) {
-	first := s.before(from)
+func (s entryTree) visit(from, to EntryID, backwards bool, visit func(Entry) bool) {
+	first := s.countBefore(from)
 	if backwards {
-		first = s.before(to)
+		first = s.countBefore(to)
 		if first == s.count || s.idAt(first) != to {
 			first--
 		}
@@ -112,9 +112,10 @@ func (s *Stream) pages() *pages {
 	return &pages{owner: s.key}
 }
 
-// grow moves the entries and the groups' pending entries to pages if they no longer fit in the key's record.
-func (s *Stream) grow() {
-	if s.large != nil || !s.key.canHavePages() || s.recordBytes() <= packedMax {
+// moveToPagesIfLarge moves the entries and the groups' pending entries to pages if they no longer fit in the key's
+// record.
+func (s *Stream) moveToPagesIfLarge() {
+	if s.large != nil || !s.key.canHavePages() || s.recordBytes() <= inlineBytesMax {
 		return
 	}
 	s.large = newLarge(s.key)
@@ -136,7 +137,7 @@ func (s *Stream) grow() {
 	}
 }
 
-// recordBytes estimates how many bytes of the key's record the method grow could move to pages.
+// recordBytes estimates how many bytes of the key's record moveToPagesIfLarge could move to pages.
 func (s *Stream) recordBytes() (size int) {
 	for i := range s.blocks {
 		size += len(s.blocks[i].body)
@@ -162,7 +163,7 @@ func (s *Stream) addLarge(e Entry) {
 	s.entries().add(e, startsBlock)
 }
 
-func (s *Stream) entries() entries { return entries{s.large.first} }
+func (s *Stream) entries() entryTree { return entryTree{s.large.first} }
 
 func (s *Stream) size() int {
 	size := s.large.size()
@@ -173,13 +174,13 @@ func (s *Stream) size() int {
 }
 
 func (s *Stream) copyTo(dst *Key) {
-	copied := dst.Stream()
+	dstStream := dst.Stream()
 	s.Each(EntryID{}, MaxEntryID, false, func(e Entry) bool {
-		copied.Add(e.ID, e.Fields())
+		dstStream.Add(e.ID, e.Fields())
 		return true
 	})
-	copied.SetCounters(s.StreamCounters)
+	dstStream.SetCounters(s.StreamCounters)
 	for _, g := range s.Groups() {
-		copied.RestoreGroup(g.Value())
+		dstStream.RestoreGroup(g.Value())
 	}
 }

@@ -7,7 +7,7 @@ import "encoding/binary"
 // commands.
 type Tables struct {
 	key       *Key
-	large     *large
+	large     *largeValue
 	head      []byte
 	sweepTime int64
 }
@@ -23,28 +23,28 @@ func decodeTables(k *Key, body []byte) *Tables {
 	t := &Tables{key: k, large: decodeHead(k, r)}
 	t.large.second = decodeTree(t.large.pages, r)
 	t.head = r.item()
-	t.sweepTime = expiryIn(r.rest)
+	t.sweepTime = decodeExpiry(r.rest)
 	return t
 }
 
 func (t *Tables) encode() []byte {
 	b := appendItem(t.large.second.encode(t.large.first.encode(t.large.pages.encode())), t.head)
-	t.key.timed = t.sweepTime != 0
-	if t.key.timed {
+	t.key.hasExpiringData = t.sweepTime != 0
+	if t.key.hasExpiringData {
 		b = binary.BigEndian.AppendUint64(b, uint64(t.sweepTime))
 	}
 	return b
 }
 
-func (t *Tables) gone() bool { return false }
+func (t *Tables) isGone() bool { return false }
 
 func (t *Tables) size() int { return t.large.size() }
 
 func (t *Tables) copyTo(dst *Key) {
 	if t.large.copyPages(dst) {
 		dst.body = t.encode()
-		dst.timed = t.sweepTime != 0
-		binary.BigEndian.PutUint64(dst.body, dst.pages)
+		dst.hasExpiringData = t.sweepTime != 0
+		binary.BigEndian.PutUint64(dst.body, dst.pagesID)
 	}
 }
 
@@ -67,7 +67,7 @@ func (t *Tables) SetHead(head []byte, sweepTime int64) {
 
 // Maps returns both maps. The first is tuned for random writes, and the second for appends.
 func (t *Tables) Maps() (first, second Table) {
-	t.large.first.scattered = true
+	t.large.first.hasScatteredWrites = true
 	return Table{t.large.first}, Table{t.large.second}
 }
 

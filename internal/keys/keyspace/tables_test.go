@@ -48,20 +48,20 @@ func (m *tablesModel) check(t *testing.T, tables *Tables, from, to string) {
 // key.
 func TestTablesAreSortedMaps(t *testing.T) {
 	defer SmallPages(200, 100)()
-	random, c := rand.New(rand.NewPCG(1, 2)), &cluster{stored: make(map[string]Stored), now: 1}
-	key := func() string { return fmt.Sprint(random.IntN(300)) }
+	random, c := rand.New(rand.NewPCG(1, 2)), &fakeStore{stored: make(map[string]Stored), now: 1}
+	randomKey := func() string { return fmt.Sprint(random.IntN(300)) }
 	name, spareName := []byte("a"), []byte("b")
 	committed := tablesModel{maps: [2]map[string]string{{}, {}}}
 	for round := range 400 {
 		s, m := c.space(), committed
 		tables := s.Key(name).Tables()
 		m.maps = [2]map[string]string{maps.Clone(m.maps[0]), maps.Clone(m.maps[1])}
-		m.head = key()
+		m.head = randomKey()
 		m.sweepTime = random.Int64N(2) * 77
 		tables.SetHead([]byte(m.head), m.sweepTime)
 		first, second := tables.Maps()
 		for range 10 {
-			i, k, value := random.IntN(2), key(), bytes.Repeat([]byte(key()), random.IntN(3)*random.IntN(70))
+			i, k, value := random.IntN(2), randomKey(), bytes.Repeat([]byte(randomKey()), random.IntN(3)*random.IntN(70))
 			if table := []Table{first, second}[i]; random.IntN(3) == 0 {
 				table.Delete([]byte(k))
 				delete(m.maps[i], k)
@@ -69,11 +69,11 @@ func TestTablesAreSortedMaps(t *testing.T) {
 				table.Put([]byte(k), value)
 				m.maps[i][k] = string(value)
 			}
-			m.check(t, tables, key(), key())
+			m.check(t, tables, randomKey(), randomKey())
 		}
 		if round%5 == 4 {
 			s.Undo()
-			committed.check(t, s.Key(name).Tables(), key(), key())
+			committed.check(t, s.Key(name).Tables(), randomKey(), randomKey())
 			continue
 		}
 		committed = m
@@ -88,7 +88,7 @@ func TestTablesAreSortedMaps(t *testing.T) {
 		changes, _ := s.Take()
 		c.apply(t, changes)
 		r := c.stored[string(name)]
-		if timed := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || timed != (m.sweepTime != 0) || timed && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
+		if hasSweepTime := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || hasSweepTime != (m.sweepTime != 0) || hasSweepTime && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
 			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.sweepTime)
 		}
 	}
@@ -102,6 +102,6 @@ func TestTablesAreSortedMaps(t *testing.T) {
 	changes, _ := s.Take()
 	c.apply(t, changes)
 	if len(c.stored) != 1 || tables.Bytes() != 0 || !c.space().Key(name).Exists() {
-		t.Errorf("empty tables have %d records and %d bytes", len(c.stored), tables.Bytes())
+		t.Errorf("empty tables have %d records and %d bytes, want one record and 0 bytes", len(c.stored), tables.Bytes())
 	}
 }

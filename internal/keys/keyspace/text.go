@@ -5,80 +5,80 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/largestring"
 )
 
-// text is a large string; see package largestring. Its pages are separate keys, like those of collections.
-type text struct {
+// largeString is a string with pages; see package largestring. Its pages are separate keys, like those of collections.
+type largeString struct {
 	key  *Key
 	head largestring.Head
-	// cached caches the whole string until the next write.
-	cached []byte
+	// cachedBytes holds the whole string until the next write.
+	cachedBytes []byte
 }
 
-func (t *text) encode() []byte { return t.head.Encode() }
+func (t *largeString) encode() []byte { return t.head.Encode() }
 
-func (t *text) gone() bool { return false }
+func (t *largeString) isGone() bool { return false }
 
-func (t *text) size() int { return t.head.Bytes }
+func (t *largeString) size() int { return t.head.Bytes }
 
 // copyTo copies the string to another key, skipping pages that are all zeros.
-func (t *text) copyTo(dst *Key) {
+func (t *largeString) copyTo(dst *Key) {
 	if !dst.mayBeLarge(t.head.Bytes) {
 		dst.SetBytes(t.bytes(), 0)
 		return
 	}
-	copied := dst.makeText(nil)
-	copied.head.Bytes = t.head.Bytes
-	copied.head.PageBytes = t.head.PageBytes
+	dstString := dst.makeLargeString(nil)
+	dstString.head.Bytes = t.head.Bytes
+	dstString.head.PageBytes = t.head.PageBytes
 	for n := range t.head.Pages() {
 		if t.shouldStop() {
 			return
 		}
 		if page := t.page(uint32(n)).pageBody(); len(page) > 0 {
-			copied.page(uint32(n)).setPage(page)
+			dstString.page(uint32(n)).setPage(page)
 		}
 	}
 }
 
 // shouldStop reports whether to stop reading pages, because the program has to run again anyway.
-func (t *text) shouldStop() bool {
-	return t.key.space.Stopped() || len(t.key.space.missing) >= missingTextPagesMax
+func (t *largeString) shouldStop() bool {
+	return t.key.space.Stopped() || len(t.key.space.missingKeys) >= missingStringPagesMax
 }
 
-// missingTextPagesMax is how many missing pages of a string a program may request in one run.
-const missingTextPagesMax = 4096
+// missingStringPagesMax is how many missing pages of a string a program may request in one run.
+const missingStringPagesMax = 4096
 
-func (t *text) page(number uint32) *Key {
+func (t *largeString) page(number uint32) *Key {
 	k := (&pages{owner: t.key, id: t.head.ID}).key(number)
-	k.loaded = k.loaded || t.key.space.newStringIDs[t.head.ID]
+	k.isLoaded = k.isLoaded || t.key.space.newStringIDs[t.head.ID]
 	return k
 }
 
 // bytes is the whole string.
-func (t *text) bytes() []byte {
-	if t.cached != nil {
-		return t.cached
+func (t *largeString) bytes() []byte {
+	if t.cachedBytes != nil {
+		return t.cachedBytes
 	}
 	// Charge the full length here, because pages of zeros are not stored and cost nothing to load.
-	t.key.space.built += t.head.Bytes
+	t.key.space.allocatedBytes += t.head.Bytes
 	b := t.read(0, t.head.Bytes)
 	// Cache the result only if no page can be missing from it.
-	if len(t.key.space.missing) == 0 && !t.key.space.Stopped() {
-		t.cached = b
+	if len(t.key.space.missingKeys) == 0 && !t.key.space.Stopped() {
+		t.cachedBytes = b
 	}
 	return b
 }
 
 // part returns the bytes in [from, to).
-func (t *text) part(from, to int) []byte {
-	if t.cached != nil {
-		return t.cached[from:to:to]
+func (t *largeString) part(from, to int) []byte {
+	if t.cachedBytes != nil {
+		return t.cachedBytes[from:to:to]
 	}
-	t.key.space.work += to - from
+	t.key.space.workBytes += to - from
 	return t.read(from, to)
 }
 
 // read assembles the bytes in [from, to) from pages. If the range is long and the program has exceeded its limits, it
 // returns an empty slice.
-func (t *text) read(from, to int) []byte {
+func (t *largeString) read(from, to int) []byte {
 	if to-from > t.head.PageBytes+8 && t.key.space.Exhausted() {
 		return []byte{}
 	}
@@ -97,10 +97,10 @@ func (t *text) read(from, to int) []byte {
 }
 
 // write overwrites the string at an offset, extending it if necessary.
-func (t *text) write(offset int, part []byte) {
+func (t *largeString) write(offset int, part []byte) {
 	t.key.touch()
 	t.head.Bytes = max(t.head.Bytes, offset+len(part))
-	t.cached = nil
+	t.cachedBytes = nil
 	for s := range t.head.Spans(offset, offset+len(part)) {
 		page := t.page(s.Page)
 		if n := s.To - s.From; n == t.head.PageBytes {
@@ -119,33 +119,33 @@ func (k *Key) pageBody() []byte {
 }
 
 func (k *Key) setPage(body []byte) {
-	k.change(written)
+	k.markChanged(written)
 	k.state = state{exists: true, kind: KindText, body: body}
-	k.space.work += len(body)
+	k.space.workBytes += len(body)
 }
 
-// text is the value of a key that has a large string.
-func (k *Key) text() *text {
+// largeString is the value of a key that has a large string.
+func (k *Key) largeString() *largeString {
 	if k.value == nil {
-		k.value = &text{key: k, head: largestring.Decode(k.body)}
+		k.value = &largeString{key: k, head: largestring.Decode(k.body)}
 	}
-	return k.value.(*text)
+	return k.value.(*largeString)
 }
 
 // InPages reports whether the key has a string with pages.
-func (k *Key) InPages() bool { return k.pages != 0 && k.kind == String }
+func (k *Key) InPages() bool { return k.pagesID != 0 && k.kind == String }
 
 // mayBeLarge reports whether a string of that size gets pages.
 func (k *Key) mayBeLarge(size int) bool {
-	return k.space.largeStrings && largestring.Has(size) && k.canHavePages()
+	return k.space.allowsLargeStrings && largestring.Has(size) && k.canHavePages()
 }
 
-// makeText sets the key to a large string with the given value. The key must be a string or absent.
-func (k *Key) makeText(value []byte) *text {
+// makeLargeString sets the key to a large string with the given value. The key must be a string or absent.
+func (k *Key) makeLargeString(value []byte) *largeString {
 	expires := k.Expires()
-	k.change(written)
-	t := &text{key: k, head: largestring.New(k.space.newID()|1, len(value))}
-	k.state = state{exists: true, pages: t.head.ID, expires: expires}
+	k.markChanged(written)
+	t := &largeString{key: k, head: largestring.New(k.space.newID()|1, len(value))}
+	k.state = state{exists: true, pagesID: t.head.ID, expires: expires}
 	k.value = t
 	if k.space.newStringIDs == nil {
 		k.space.newStringIDs = make(map[uint64]bool)
@@ -162,11 +162,11 @@ func (k *Key) makeText(value []byte) *text {
 
 // AllowLargeStrings enables pages for large strings and large elements of collections. The group that stores them must
 // have at least feature level 3.
-func (s *Space) AllowLargeStrings() { s.largeStrings = true }
+func (s *Space) AllowLargeStrings() { s.allowsLargeStrings = true }
 
 // BytesMax returns the maximum length of a string that this key can hold.
 func (k *Key) BytesMax() int {
-	if k.space.largeStrings && k.canHavePages() {
+	if k.space.allowsLargeStrings && k.canHavePages() {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax
@@ -179,7 +179,7 @@ func (k *Key) Part(from, to int) []byte {
 		return nil
 	}
 	if k.InPages() {
-		return k.text().part(from, to)
+		return k.largeString().part(from, to)
 	}
 	return k.Bytes()[from:to]
 }
@@ -190,9 +190,9 @@ func (k *Key) Overwrite(offset int, part []byte) {
 	size := max(k.Size(), offset+len(part))
 	switch {
 	case k.InPages():
-		k.text().write(offset, part)
+		k.largeString().write(offset, part)
 	case k.mayBeLarge(size):
-		k.makeText(k.Bytes()).write(offset, part)
+		k.makeLargeString(k.Bytes()).write(offset, part)
 	default:
 		value := make([]byte, size)
 		copy(value, k.Bytes())

@@ -16,17 +16,17 @@ type tree struct {
 	count int
 	// bytes is the total size of all elements.
 	bytes int
-	// scattered is true if single elements change at random positions. Each such write rewrites a leaf, so leaves are
-	// kept at half the usual size.
-	scattered bool
+	// hasScatteredWrites is true if single elements change at random positions. Each such write rewrites a leaf, so
+	// leaves are kept at half the usual size.
+	hasScatteredWrites bool
 }
 
 // splitBytes returns the size above which n is split.
 func (t *tree) splitBytes(n *node) int {
-	if t.scattered && !n.inner() {
-		return nodeMax / 2
+	if t.hasScatteredWrites && !n.isInner() {
+		return nodeBytesMax / 2
 	}
-	return nodeMax
+	return nodeBytesMax
 }
 
 func newTree(p *pages) *tree { return &tree{pages: p, root: new(node)} }
@@ -69,11 +69,11 @@ func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
 	for {
 		i := pick(n)
 		path = append(path, pathStep{n, i})
-		if !n.inner() {
+		if !n.isInner() {
 			return path
 		}
 		if len(path) == levelsMax {
-			t.pages.owner.space.torn = true
+			t.pages.owner.space.isTorn = true
 			return path
 		}
 		n = t.pages.open(n.children[i].number)
@@ -87,7 +87,7 @@ const levelsMax = 16
 // preceding leaf.
 func (t *tree) seek(isBefore func(key []byte) bool) treePath {
 	return t.descend(nil, t.root, func(n *node) int {
-		if n.inner() {
+		if n.isInner() {
 			return sort.Search(len(n.children)-1, func(i int) bool { return !isBefore(n.children[i+1].separator) })
 		}
 		return sort.Search(len(n.elements), func(i int) bool { return !isBefore(n.elements[i].key) })
@@ -97,7 +97,7 @@ func (t *tree) seek(isBefore func(key []byte) bool) treePath {
 // find returns the position where key is or would be inserted, and whether it exists.
 func (t *tree) find(key []byte) (path treePath, exists bool) {
 	path = t.descend(nil, t.root, func(n *node) int {
-		if n.inner() {
+		if n.isInner() {
 			return sort.Search(len(n.children)-1, func(i int) bool { return string(n.children[i+1].separator) > string(key) })
 		}
 		return sort.Search(len(n.elements), func(i int) bool { return string(n.elements[i].key) >= string(key) })
@@ -112,7 +112,7 @@ func (t *tree) at(rank int) treePath {
 		for ; i < len(n.children)-1 && rank >= n.children[i].count; i++ {
 			rank -= n.children[i].count
 		}
-		if n.inner() {
+		if n.isInner() {
 			return i
 		}
 		return min(max(rank, 0), len(n.elements))
@@ -139,7 +139,7 @@ func (t *tree) each(path treePath, backwards bool, visit func(element) bool) {
 		// Step back from the end of the leaf to its last element.
 		path.leaf().i--
 	}
-	for more := true; more; path, more = t.nextLeaf(path, step) {
+	for hasMore := true; hasMore; path, hasMore = t.nextLeaf(path, step) {
 		for e, exists := path.element(); exists; e, exists = path.element() {
 			if !visit(e) {
 				return
@@ -152,7 +152,7 @@ func (t *tree) each(path treePath, backwards bool, visit func(element) bool) {
 // nextLeaf goes to the next leaf if step is 1, or to the previous one if it is -1. It returns false if there is no such
 // leaf, or if the program should read no more pages.
 func (t *tree) nextLeaf(path treePath, step int) (treePath, bool) {
-	if space := t.pages.owner.space; space.Stopped() || len(space.missing) >= space.missingPagesMax() {
+	if space := t.pages.owner.space; space.Stopped() || len(space.missingKeys) >= space.missingPagesMax() {
 		return path, false
 	}
 	for d := len(path) - 2; d >= 0; d-- {
@@ -171,8 +171,9 @@ func (t *tree) nextLeaf(path treePath, step int) (treePath, bool) {
 	return path, false
 }
 
-// change marks the collection's key and the pages on a path as written. It must be called before their nodes change.
-func (t *tree) change(path treePath) {
+// markWritten marks the collection's key and the pages on a path as written. It must be called before their nodes
+// change.
+func (t *tree) markWritten(path treePath) {
 	t.pages.owner.touch()
 	for _, s := range path {
 		if s.node.page != nil {
@@ -187,7 +188,7 @@ func (t *tree) replace(path treePath, value []byte) {
 	if !path.exists() {
 		return
 	}
-	t.change(path[len(path)-1:])
+	t.markWritten(path[len(path)-1:])
 	e := &leaf.node.elements[leaf.i]
 	t.pages.drop(element{parts: e.parts})
 	oldBytes := e.bytes()
@@ -197,7 +198,7 @@ func (t *tree) replace(path treePath, value []byte) {
 	leaf.node.bytes += addedBytes
 	t.bytes += addedBytes
 	if leaf.node.needsSplit(t.splitBytes(leaf.node)) {
-		t.change(path)
+		t.markWritten(path)
 		t.split(path)
 	}
 }
@@ -206,16 +207,16 @@ func (t *tree) replace(path treePath, value []byte) {
 func (t *tree) insert(path treePath, e element) {
 	leaf := path.leaf()
 	// A path ends at an inner node only if the tree is damaged.
-	if leaf.node.inner() {
+	if leaf.node.isInner() {
 		return
 	}
-	t.change(path)
+	t.markWritten(path)
 	e.keyParts = t.pages.divide(e.key)
 	e.parts = t.pages.divide(e.value)
 	leaf.node.insertElement(leaf.i, e)
 	t.addCounts(path, 1, e.bytes())
 	t.split(path)
-	if e.keyParts != nil && !t.root.inner() {
+	if e.keyParts != nil && !t.root.isInner() {
 		// Move the large key out of the root, so that opening the collection does not have to load it.
 		t.deepen()
 	}
@@ -229,7 +230,7 @@ func (t *tree) addCounts(path treePath, count, bytes int) {
 	for _, s := range path[:len(path)-1] {
 		s.node.children[s.i].count += count
 	}
-	t.pages.owner.space.elements += count
+	t.pages.owner.space.elementCount += count
 	t.count += count
 	t.bytes += bytes
 }
@@ -245,11 +246,11 @@ func (t *tree) split(path treePath) {
 		left := path[d].node
 		parent := path[d-1]
 		grownIndex := path[d].i
-		if left.inner() && grownIndex > 0 {
+		if left.isInner() && grownIndex > 0 {
 			// The new child was inserted after the one on the path.
 			grownIndex++
 		}
-		right := left.cut(grownIndex)
+		right := left.splitOffRight(grownIndex)
 		rightChild := child{number: t.pages.add(right), count: right.count(), separator: separatorBetween(left, right)}
 		parent.node.children[parent.i].count -= rightChild.count
 		parent.node.insertChild(parent.i+1, rightChild)
@@ -266,7 +267,7 @@ func (t *tree) deepen() (childNode *node) {
 
 // separatorBetween returns a short key that is greater than all keys in left, and at most the first key in right.
 func separatorBetween(left, right *node) []byte {
-	if right.inner() {
+	if right.isInner() {
 		return right.children[0].separator
 	}
 	return separator(left.elements[len(left.elements)-1].key, right.elements[0].key)
@@ -274,24 +275,24 @@ func separatorBetween(left, right *node) []byte {
 
 // separator returns a key that separates two adjacent nodes. It takes the last key of the left node and the first key
 // of the right node, and returns the shortest prefix of the right key that is greater than the left key.
-func separator(last, first []byte) []byte {
+func separator(leftKey, rightKey []byte) []byte {
 	n := 0
-	for n < len(last) && n < len(first) && last[n] == first[n] {
+	for n < len(leftKey) && n < len(rightKey) && leftKey[n] == rightKey[n] {
 		n++
 	}
-	return first[:min(n+1, len(first))]
+	return rightKey[:min(n+1, len(rightKey))]
 }
 
 // removeSpan removes n elements, starting at the given rank.
 func (t *tree) removeSpan(rank, n int) {
 	for n > 0 {
 		path := t.at(rank)
-		removed := min(n, len(path.leaf().node.elements)-path.leaf().i)
-		if removed <= 0 {
+		removeCount := min(n, len(path.leaf().node.elements)-path.leaf().i)
+		if removeCount <= 0 {
 			return
 		}
-		t.removeSome(path, removed)
-		n -= removed
+		t.removeRun(path, removeCount)
+		n -= removeCount
 	}
 }
 
@@ -303,7 +304,7 @@ func (t *tree) removeAll(keys [][]byte) {
 			keys = keys[1:]
 			continue
 		}
-		t.removeIn(path, func(e element) bool {
+		t.removeFromLeaf(path, func(e element) bool {
 			for len(keys) > 0 && string(keys[0]) < string(e.key) {
 				keys = keys[1:]
 			}
@@ -323,9 +324,9 @@ func (t *tree) removeRanks(ranks []int) {
 		path := t.at(last)
 		// rank starts at the leaf's first element.
 		rank := last - path.leaf().i
-		from, _ := slices.BinarySearch(ranks, rank)
-		leafRanks := ranks[from:]
-		t.removeIn(path, func(element) bool {
+		firstIndex, _ := slices.BinarySearch(ranks, rank)
+		leafRanks := ranks[firstIndex:]
+		t.removeFromLeaf(path, func(element) bool {
 			found := len(leafRanks) > 0 && leafRanks[0] == rank
 			rank++
 			if found {
@@ -333,13 +334,13 @@ func (t *tree) removeRanks(ranks []int) {
 			}
 			return found
 		})
-		ranks = ranks[:from]
+		ranks = ranks[:firstIndex]
 	}
 }
 
-// removeIn removes the elements of a leaf for which shouldRemove returns true.
-func (t *tree) removeIn(path treePath, shouldRemove func(element) bool) {
-	t.change(path)
+// removeFromLeaf removes the elements of a leaf for which shouldRemove returns true.
+func (t *tree) removeFromLeaf(path treePath, shouldRemove func(element) bool) {
+	t.markWritten(path)
 	leaf := path.leaf().node
 	count := len(leaf.elements)
 	size := leaf.bytes
@@ -357,13 +358,13 @@ func (t *tree) removeIn(path treePath, shouldRemove func(element) bool) {
 // remove removes the element at a position, if there is one.
 func (t *tree) remove(path treePath) {
 	if path.exists() {
-		t.removeSome(path, 1)
+		t.removeRun(path, 1)
 	}
 }
 
-// removeSome removes n elements of one leaf, starting at a position.
-func (t *tree) removeSome(path treePath, n int) {
-	t.change(path)
+// removeRun removes n elements of one leaf, starting at a position.
+func (t *tree) removeRun(path treePath, n int) {
+	t.markWritten(path)
 	leaf := path.leaf()
 	oldBytes := leaf.node.bytes
 	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)
@@ -371,10 +372,10 @@ func (t *tree) removeSome(path treePath, n int) {
 	t.rebalance(path, -n, leaf.node.bytes-oldBytes)
 }
 
-// rebalance updates the counts and merges small nodes after elements were removed from a leaf. The parameters count and
-// bytes say by how much the leaf has changed, so they are negative.
-func (t *tree) rebalance(path treePath, count, bytes int) {
-	t.addCounts(path, count, bytes)
+// rebalance updates the counts and merges small nodes after elements were removed from a leaf. countDelta and
+// bytesDelta say by how much the leaf has changed, so they are negative.
+func (t *tree) rebalance(path treePath, countDelta, bytesDelta int) {
+	t.addCounts(path, countDelta, bytesDelta)
 	for d := len(path) - 1; d > 0 && t.shrink(path[d-1], path[d].node); d-- {
 	}
 	for len(t.root.children) == 1 {
@@ -425,7 +426,7 @@ func (t *tree) shrink(parent pathStep, n *node) bool {
 	}
 	left := t.pages.open(children[i].number)
 	right := t.pages.open(children[i+1].number)
-	if left.bytes+right.bytes > t.splitBytes(n)*3/4 || left.inner() != right.inner() || right.len() == 0 {
+	if left.bytes+right.bytes > t.splitBytes(n)*3/4 || left.isInner() != right.isInner() || right.len() == 0 {
 		return false
 	}
 	left.page.touch()

@@ -14,14 +14,14 @@ import (
 type ZSet struct {
 	key *Key
 	// large holds the members if they are stored in pages. In that case the fields below are unused.
-	large *large
+	large *largeValue
 	// leaves holds the members in order, split into non-empty chunks.
 	leaves [][]scoredMember
 	len    int
-	// scores maps each member to its score. It is built lazily; see indexAfter.
+	// scores maps each member to its score. It is built lazily; see searchesBeforeIndex.
 	scores map[string]float64
-	// scanned counts the members that linear searches have visited.
-	scanned int
+	// scannedCount counts the members that linear searches have visited.
+	scannedCount int
 	// bytes is the encoded size of all members with their scores.
 	bytes int
 }
@@ -31,22 +31,22 @@ type scoredMember struct {
 	member []byte
 }
 
-// leafMax is how many members a leaf may have. It keeps insertions cheap in large sets.
-const leafMax = 512
+// leafMembersMax is how many members a leaf may have. It keeps insertions cheap in large sets.
+const leafMembersMax = 512
 
 // ZSet returns the key's value as a sorted set, an empty one if the key does not exist. The key must be a
 // sorted set or absent.
 func (k *Key) ZSet() *ZSet { return open(k, KindZSet, decodeZSet) }
 
 func decodeZSet(k *Key, body []byte) *ZSet {
-	if k.pages != 0 {
+	if k.pagesID != 0 {
 		return &ZSet{key: k, large: decodeLarge(k, body)}
 	}
 	z := &ZSet{key: k, bytes: len(body)}
 	eachScored(body, func(scoredMember) { z.len++ })
-	all := make([]scoredMember, 0, z.len)
-	eachScored(body, func(m scoredMember) { all = append(all, m) })
-	for leaf := range slices.Chunk(all, leafMax) {
+	members := make([]scoredMember, 0, z.len)
+	eachScored(body, func(m scoredMember) { members = append(members, m) })
+	for leaf := range slices.Chunk(members, leafMembersMax) {
 		z.leaves = append(z.leaves, leaf)
 	}
 	return z
@@ -78,7 +78,7 @@ func (z *ZSet) encode() []byte {
 	return b
 }
 
-func (z *ZSet) gone() bool { return z.Len() == 0 }
+func (z *ZSet) isGone() bool { return z.Len() == 0 }
 
 func (z *ZSet) size() int { return z.large.size() }
 
@@ -94,9 +94,9 @@ func (z *ZSet) copyTo(dst *Key) {
 
 func (z *ZSet) ranking() ranking { return ranking{z.large} }
 
-// grow moves the members to pages if they no longer fit in the key's record.
-func (z *ZSet) grow() {
-	if z.bytes <= packedMax || !z.key.canHavePages() {
+// moveToPagesIfLarge moves the members to pages if they no longer fit in the key's record.
+func (z *ZSet) moveToPagesIfLarge() {
+	if z.bytes <= inlineBytesMax || !z.key.canHavePages() {
 		return
 	}
 	z.large = newLarge(z.key)
@@ -128,14 +128,14 @@ func (z *ZSet) Score(member []byte) (score float64, exists bool) {
 	if z.large != nil {
 		return z.ranking().score(member)
 	}
-	if z.scores == nil && z.scanned > indexAfter*z.len {
-		z.index()
+	if z.scores == nil && z.scannedCount > searchesBeforeIndex*z.len {
+		z.buildIndex()
 	}
 	if z.scores != nil {
 		score, exists = z.scores[string(member)]
 		return score, exists
 	}
-	z.scanned += z.len
+	z.scannedCount += z.len
 	for _, leaf := range z.leaves {
 		for _, m := range leaf {
 			if string(m.member) == string(member) {
@@ -146,7 +146,7 @@ func (z *ZSet) Score(member []byte) (score float64, exists bool) {
 	return 0, false
 }
 
-func (z *ZSet) index() {
+func (z *ZSet) buildIndex() {
 	z.scores = make(map[string]float64, z.len)
 	for _, leaf := range z.leaves {
 		for _, m := range leaf {
@@ -156,9 +156,9 @@ func (z *ZSet) index() {
 }
 
 // Put sets the score of a member, and reports whether the member is new. It retains member. The score must not be NaN.
-func (z *ZSet) Put(member []byte, score float64) (added bool) {
-	old, exists := z.Score(member)
-	if exists && old == score {
+func (z *ZSet) Put(member []byte, score float64) (isNew bool) {
+	oldScore, exists := z.Score(member)
+	if exists && oldScore == score {
 		return false
 	}
 	if score == 0 {
@@ -167,7 +167,7 @@ func (z *ZSet) Put(member []byte, score float64) (added bool) {
 	}
 	z.key.touch()
 	if exists {
-		z.drop(scoredMember{old, member})
+		z.drop(scoredMember{oldScore, member})
 	}
 	z.insert(scoredMember{score, member})
 	if z.scores != nil {
@@ -213,7 +213,7 @@ func (z *ZSet) insert(m scoredMember) {
 		z.ranking().insert(m)
 		return
 	}
-	defer z.grow()
+	defer z.moveToPagesIfLarge()
 	z.len++
 	z.bytes += 8 + itemBytes(m.member)
 	leafIndex, i := z.find(m)
@@ -227,7 +227,7 @@ func (z *ZSet) insert(m scoredMember) {
 	}
 	leaf := slices.Insert(z.leaves[leafIndex], i, m)
 	z.leaves[leafIndex] = leaf
-	if half := len(leaf) / 2; len(leaf) > leafMax {
+	if half := len(leaf) / 2; len(leaf) > leafMembersMax {
 		z.leaves[leafIndex] = leaf[:half:half]
 		z.leaves = slices.Insert(z.leaves, leafIndex+1, slices.Clone(leaf[half:]))
 	}
@@ -249,33 +249,33 @@ func (z *ZSet) drop(m scoredMember) {
 }
 
 // find returns the leaf and the index where m is or would be inserted.
-func (z *ZSet) find(m scoredMember) (leaf, i int) {
+func (z *ZSet) find(m scoredMember) (leafIndex, i int) {
 	return z.seek(func(other scoredMember) bool { return other.compare(m) < 0 })
 }
 
-func (z *ZSet) seek(isBefore func(scoredMember) bool) (leaf, i int) {
-	leaf = sort.Search(len(z.leaves), func(j int) bool { return !isBefore(z.leaves[j][len(z.leaves[j])-1]) })
-	if leaf < len(z.leaves) {
-		i = sort.Search(len(z.leaves[leaf]), func(i int) bool { return !isBefore(z.leaves[leaf][i]) })
+func (z *ZSet) seek(isBefore func(scoredMember) bool) (leafIndex, i int) {
+	leafIndex = sort.Search(len(z.leaves), func(j int) bool { return !isBefore(z.leaves[j][len(z.leaves[j])-1]) })
+	if leafIndex < len(z.leaves) {
+		i = sort.Search(len(z.leaves[leafIndex]), func(i int) bool { return !isBefore(z.leaves[leafIndex][i]) })
 	}
-	return leaf, i
+	return leafIndex, i
 }
 
 // rank returns the rank of member i of a leaf.
-func (z *ZSet) rank(leaf, i int) int {
-	for _, l := range z.leaves[:leaf] {
+func (z *ZSet) rank(leafIndex, i int) int {
+	for _, l := range z.leaves[:leafIndex] {
 		i += len(l)
 	}
 	return i
 }
 
 // locate returns the leaf and the index of a rank, which must exist.
-func (z *ZSet) locate(rank int) (leaf, i int) {
-	for rank >= len(z.leaves[leaf]) {
-		rank -= len(z.leaves[leaf])
-		leaf++
+func (z *ZSet) locate(rank int) (leafIndex, i int) {
+	for rank >= len(z.leaves[leafIndex]) {
+		rank -= len(z.leaves[leafIndex])
+		leafIndex++
 	}
-	return leaf, rank
+	return leafIndex, rank
 }
 
 // Rank returns the zero-based rank of a member in ascending order.
@@ -323,18 +323,18 @@ func (z *ZSet) Each(rank int, backwards bool, visit func(member []byte, score fl
 	if backwards {
 		step = -1
 	}
-	for leaf, i := z.locate(rank); visit(z.leaves[leaf][i].member, z.leaves[leaf][i].score); {
+	for leafIndex, i := z.locate(rank); visit(z.leaves[leafIndex][i].member, z.leaves[leafIndex][i].score); {
 		i += step
-		if i >= 0 && i < len(z.leaves[leaf]) {
+		if i >= 0 && i < len(z.leaves[leafIndex]) {
 			continue
 		}
-		leaf += step
-		if leaf < 0 || leaf == len(z.leaves) {
+		leafIndex += step
+		if leafIndex < 0 || leafIndex == len(z.leaves) {
 			return
 		}
 		i = 0
 		if backwards {
-			i = len(z.leaves[leaf]) - 1
+			i = len(z.leaves[leafIndex]) - 1
 		}
 	}
 }
@@ -342,7 +342,7 @@ func (z *ZSet) Each(rank int, backwards bool, visit func(member []byte, score fl
 // Scan is like Hash.Scan.
 func (z *ZSet) Scan(cursor uint64, count int, visit func(member []byte, score float64)) (next uint64) {
 	if z.large != nil {
-		return fields{z.large.second}.scan(cursor, count, func(e element) { visit(e.name(), e.score()) })
+		return fieldTree{z.large.second}.scan(cursor, count, func(e element) { visit(e.name(), e.score()) })
 	}
 	return scan(slices.Concat(z.leaves...), func(m scoredMember) []byte { return m.member }, cursor, count, func(m scoredMember) { visit(m.member, m.score) })
 }
@@ -351,11 +351,11 @@ func (z *ZSet) Scan(cursor uint64, count int, visit func(member []byte, score fl
 func (z *ZSet) Sample(rng *rand.Rand, n int, visit func(member []byte, score float64)) {
 	if z.large != nil {
 		z.large.first.sample(rng, n, func(e element) {
-			m := scoredOf(e.key)
+			m := decodeRankKey(e.key)
 			visit(m.member, m.score)
 		})
 		return
 	}
-	all := slices.Concat(z.leaves...)
-	sample(rng, n, len(all), func(i int) { visit(all[i].member, all[i].score) })
+	members := slices.Concat(z.leaves...)
+	sample(rng, n, len(members), func(i int) { visit(members[i].member, members[i].score) })
 }

@@ -18,9 +18,9 @@ import (
 )
 
 var (
-	// smallMax is the length of the longest string that is stored without pages.
-	smallMax  = 256 << 10
-	pageBytes = 8 << 10
+	// unpagedBytesMax is the length of the longest string that is stored without pages.
+	unpagedBytesMax = 256 << 10
+	pageBytes       = 8 << 10
 )
 
 // pageBytesMax bounds the page size. A head with a larger one is damaged.
@@ -28,13 +28,13 @@ const pageBytesMax = 1 << 20
 
 // SmallPages lowers the size threshold and the page size until the returned function is called. It is for tests.
 func SmallPages(smallBytesMax, pageSize int) (restore func()) {
-	smallBefore, pageBefore := smallMax, pageBytes
-	smallMax, pageBytes = smallBytesMax, pageSize
-	return func() { smallMax, pageBytes = smallBefore, pageBefore }
+	oldUnpagedBytesMax, oldPageBytes := unpagedBytesMax, pageBytes
+	unpagedBytesMax, pageBytes = smallBytesMax, pageSize
+	return func() { unpagedBytesMax, pageBytes = oldUnpagedBytesMax, oldPageBytes }
 }
 
 // Has reports whether a string of the given size is written in pages.
-func Has(size int) bool { return size > smallMax }
+func Has(size int) bool { return size > unpagedBytesMax }
 
 // Type is the type byte with which the record of a large string is stored.
 const Type = 0x40
@@ -65,11 +65,11 @@ func Decode(b []byte) Head {
 	id := binary.BigEndian.Uint64(b)
 	b = b[8:]
 	size, n := binary.Uvarint(b)
-	page, m := binary.Uvarint(b[max(n, 0):])
-	if n <= 0 || m <= 0 || size > limits.StringBytesMax || page == 0 || page > pageBytesMax {
+	pageSize, m := binary.Uvarint(b[max(n, 0):])
+	if n <= 0 || m <= 0 || size > limits.StringBytesMax || pageSize == 0 || pageSize > pageBytesMax {
 		return New(id, 0)
 	}
-	return Head{ID: id, Bytes: int(size), PageBytes: int(page)}
+	return Head{ID: id, Bytes: int(size), PageBytes: int(pageSize)}
 }
 
 // Pages returns the number of pages, including those that are not stored.

@@ -15,13 +15,13 @@ func TestPages(t *testing.T) {
 		h := Head{ID: 7, Bytes: 1 + rng.IntN(60), PageBytes: 1 + rng.IntN(9)}
 		want, pages := make([]byte, h.Bytes), make(map[uint32][]byte)
 		for range 10 {
-			from := rng.IntN(h.Bytes)
-			part := make([]byte, rng.IntN(h.Bytes-from+1))
+			offset := rng.IntN(h.Bytes)
+			part := make([]byte, rng.IntN(h.Bytes-offset+1))
 			for i := range part {
 				part[i] = byte(rng.IntN(3))
 			}
-			copy(want[from:], part)
-			for s := range h.Spans(from, from+len(part)) {
+			copy(want[offset:], part)
+			for s := range h.Spans(offset, offset+len(part)) {
 				pages[s.Page] = Overwrite(pages[s.Page], s.From, part[:s.To-s.From])
 				part = part[s.To-s.From:]
 			}
@@ -29,7 +29,7 @@ func TestPages(t *testing.T) {
 		got := make([]byte, h.Bytes)
 		for n, page := range pages {
 			if len(page) > h.PageBytes || int(n) >= h.Pages() || len(Trim(page)) != len(page) {
-				t.Fatalf("page %d of %+v is %v", n, h, page)
+				t.Fatalf("page %d of %+v is %v, want it trimmed and within the string", n, h, page)
 			}
 			h.Put(got, n, page)
 		}
@@ -47,13 +47,13 @@ func TestHeads(t *testing.T) {
 		}
 		for n := range b {
 			if got := Decode(b[:n]); got.Bytes != 0 || got.PageBytes == 0 {
-				t.Errorf("a damaged head is read as %+v", got)
+				t.Errorf("a damaged head is read as %+v, want an empty string", got)
 			}
 		}
 	}
 	for _, h := range []Head{{Bytes: limits.StringBytesMax + 1, PageBytes: 1}, {Bytes: 1}, {Bytes: 1, PageBytes: 1 << 40}, {Bytes: -1, PageBytes: 1}} {
 		if got := Decode(h.Encode()); got.Bytes != 0 || got.PageBytes == 0 {
-			t.Errorf("a damaged head is read as %+v", got)
+			t.Errorf("a damaged head is read as %+v, want an empty string", got)
 		}
 	}
 }

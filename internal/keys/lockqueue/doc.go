@@ -13,7 +13,8 @@
 //
 // Only the place with the lowest token may hold the lock. A value has the leading "0" until its owner has seen that it
 // is first in the queue, and has claimed the lock. This mark matters only to observers, not for mutual exclusion.
-// Clients of 0.4.0 parse it as a leading zero of the token. They never write it, so their places count as claimed.
+// Clients of release 0.4.0 parse the mark as a leading zero of the token. They never write the mark, so their places
+// count as claimed.
 //
 // Clients of different releases share locks, so this format must not change. Nodes use it only to shorten the response
 // to a scan, and clients do not depend on that.

@@ -45,9 +45,9 @@ func IsPlace(key string, value []byte) bool {
 		}
 		name = name[:len(name)/2]
 	}
-	want, valid := Prefix(name)
+	wantPrefix, valid := Prefix(name)
 	_, isValidValue := decode(value)
-	return valid && isValidValue && want == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
+	return valid && isValidValue && wantPrefix == prefix && strings.Trim(key[len(prefix):], idAlphabet) == ""
 }
 
 // Place is one entry in a lock's queue. Its owner is a client that holds the lock or waits for it.
@@ -80,10 +80,10 @@ func decode(stored []byte) (p Place, valid bool) {
 	return Place{Token: token, Claimed: len(number) == 1 || number[0] != '0', Value: value}, true
 }
 
-// Front is the lowest possible token. A Search with Before set to Front finds the first place.
+// Front is the lowest possible token. A Search with BeforeToken set to MinToken finds the first place.
 const Front = 1
 
-// Search finds the place with the highest token that is less than the field Before. If there is none, it finds the
+// Search finds the place with the highest token that is less than BeforeToken. If there is none, it finds the
 // first place. It can run in stages: search each part of a queue, and then search the places that were found. The
 // result is the same as that of one search of the whole queue.
 type Search struct {
@@ -99,14 +99,14 @@ type Search struct {
 func (s *Search) Offer(keyBytes int, value []byte, version uint64) (isBest bool) {
 	p, valid := decode(value)
 	p.Token = cmp.Or(p.Token, version)
-	switch foundToken := s.Found.Token; {
+	switch bestToken := s.Found.Token; {
 	case !valid || keyBytes != s.PrefixBytes+idBytes:
-	case foundToken == 0:
+	case bestToken == 0:
 		isBest = true
-	case foundToken < s.Before:
-		isBest = foundToken < p.Token && p.Token < s.Before
+	case bestToken < s.Before:
+		isBest = bestToken < p.Token && p.Token < s.Before
 	default:
-		isBest = p.Token < foundToken
+		isBest = p.Token < bestToken
 	}
 	if isBest {
 		s.Found = p

@@ -41,8 +41,8 @@ func TestTheFormatStays(t *testing.T) {
 // TestSearch distributes the tokens 10, 20, ... 90 over the pages of a scan at random, searches each page, and merges
 // the results.
 func TestSearch(t *testing.T) {
-	for before := uint64(Front); before <= 100; before++ {
-		merged := Search{Before: before}
+	for beforeToken := uint64(Front); beforeToken <= 100; beforeToken++ {
+		merged := Search{Before: beforeToken}
 		pages := [...]Search{merged, merged, merged}
 		for _, i := range rand.Perm(9) {
 			pages[rand.N(len(pages))].Offer(idBytes, Place{}.Encode(), uint64(10*i+10))
@@ -53,8 +53,8 @@ func TestSearch(t *testing.T) {
 			}
 		}
 		merged.Offer(idBytes+1, Place{Token: 5}.Encode(), 5)
-		if want := max((before-1)/10*10, 10); merged.Found.Token != want {
-			t.Errorf("before %d: got %d, want %d", before, merged.Found.Token, want)
+		if want := max((beforeToken-1)/10*10, 10); merged.Found.Token != want {
+			t.Errorf("the search before token %d found %d, want %d", beforeToken, merged.Found.Token, want)
 		}
 	}
 }

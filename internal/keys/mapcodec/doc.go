@@ -12,7 +12,7 @@
 // compute digests, and receivers echo them. So a new release may compute them differently, at the cost of sending one
 // full map.
 //
-// A sender keeps a [History]. A receiver keeps a [Version], and updates it with [Version.Next]. The receiver gets a
+// A sender keeps a [History]. A receiver keeps a [Version], and updates it with [Version.Apply]. The receiver gets a
 // full map in these cases: it has no map, the sender never had the receiver's map, the receiver has missed more than
 // 1,024 maps, or more than half of the elements (shards, groups and nodes) have changed.
 package mapcodec

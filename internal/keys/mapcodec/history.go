@@ -24,9 +24,9 @@ type History struct {
 	sum uint64
 	// steps is ordered from oldest to newest.
 	steps []step
-	// elements counts the shards, groups and nodes in steps. It is at most half the number of elements in the latest
-	// map, because a larger change would be no cheaper than a full map.
-	elements int
+	// elementCount counts the shards, groups and nodes in steps. It is at most half the number of elements in the
+	// latest map, because a larger change would be no cheaper than a full map.
+	elementCount int
 }
 
 // step lists the elements that differ between a map and the next one.
@@ -39,15 +39,15 @@ type step struct {
 	usersChanged bool
 }
 
-func (s *step) elements() int { return len(s.shards) + len(s.groups) + len(s.nodes) }
+func (s *step) elementCount() int { return len(s.shards) + len(s.groups) + len(s.nodes) }
 
 // Latest returns the map that was added last. Its Map is nil if there is none.
 func (h *History) Latest() Version {
 	if h.latest == nil {
 		return Version{}
 	}
-	rest := binary.LittleEndian.AppendUint64([]byte(h.latest.ClusterID), h.latest.Access.Revision)
-	return Version{Map: h.latest, Digest: (h.sum + xxhash.Sum64(rest)) | 1}
+	otherFields := binary.LittleEndian.AppendUint64([]byte(h.latest.ClusterID), h.latest.Access.Revision)
+	return Version{Map: h.latest, Digest: (h.sum + xxhash.Sum64(otherFields)) | 1}
 }
 
 // Add makes m the latest map.
@@ -61,14 +61,14 @@ func (h *History) Add(m *shardmap.Map) {
 	baseDigest := h.Latest().Digest
 	s := h.compare(old, m)
 	h.latest = m
-	if s.elements() == 0 && !s.usersChanged {
+	if s.elementCount() == 0 && !s.usersChanged {
 		return
 	}
 	s.baseDigest = baseDigest
 	h.steps = append(h.steps, s)
-	h.elements += s.elements()
-	for len(h.steps) > stepsMax || h.elements > (len(m.Shards)+len(m.Groups)+len(m.Nodes))/2 {
-		h.elements -= h.steps[0].elements()
+	h.elementCount += s.elementCount()
+	for len(h.steps) > stepsMax || h.elementCount > (len(m.Shards)+len(m.Groups)+len(m.Nodes))/2 {
+		h.elementCount -= h.steps[0].elementCount()
 		h.steps[0] = step{}
 		h.steps = h.steps[1:]
 	}
@@ -77,8 +77,8 @@ func (h *History) Add(m *shardmap.Map) {
 // compare returns the differences between two maps, and updates h.sum.
 func (h *History) compare(old, m *shardmap.Map) (s step) {
 	s.usersChanged = old.Access.Revision != m.Access.Revision
-	s.groups = groups.compare(old.Groups, m.Groups, &h.sum)
-	s.nodes = nodes.compare(old.Nodes, m.Nodes, &h.sum)
+	s.groups = groupDiffer.compare(old.Groups, m.Groups, &h.sum)
+	s.nodes = nodeDiffer.compare(old.Nodes, m.Nodes, &h.sum)
 	if len(old.Shards) > 0 && &old.Shards[0] == &m.Shards[0] {
 		return s
 	}
@@ -128,14 +128,14 @@ func (u Update) Encode(withUsers bool) *flotillav1.ShardMap {
 	if withUsers {
 		encode = EncodeForNodes
 	}
-	w := encode(u.m)
-	w.Digest = u.digest
-	w.Change = u.change
-	return w
+	message := encode(u.m)
+	message.Digest = u.digest
+	message.Change = u.change
+	return message
 }
 
 // reducedMap returns the latest map, reduced to the shards, groups and nodes that the steps have changed.
-func (h *History) reducedMap(steps []step, base uint64) (*shardmap.Map, *flotillav1.MapChange) {
+func (h *History) reducedMap(steps []step, baseDigest uint64) (*shardmap.Map, *flotillav1.MapChange) {
 	var merged step
 	for _, s := range steps {
 		merged.shards = append(merged.shards, s.shards...)
@@ -143,14 +143,14 @@ func (h *History) reducedMap(steps []step, base uint64) (*shardmap.Map, *flotill
 		merged.nodes = append(merged.nodes, s.nodes...)
 		merged.usersChanged = merged.usersChanged || s.usersChanged
 	}
-	change := &flotillav1.MapChange{Base: base, Shards: sortedSet(merged.shards), SameUsers: !merged.usersChanged}
+	change := &flotillav1.MapChange{Base: baseDigest, Shards: sortedSet(merged.shards), SameUsers: !merged.usersChanged}
 	reduced := *h.latest
 	reduced.Shards = make([]shardmap.Assignment, len(change.Shards))
 	for i, shard := range change.Shards {
 		reduced.Shards[i] = h.latest.Shards[shard]
 	}
-	reduced.Groups, change.RemovedGroups = groups.pick(h.latest.Groups, sortedSet(merged.groups))
-	reduced.Nodes, change.RemovedNodes = nodes.pick(h.latest.Nodes, sortedSet(merged.nodes))
+	reduced.Groups, change.RemovedGroups = groupDiffer.pick(h.latest.Groups, sortedSet(merged.groups))
+	reduced.Nodes, change.RemovedNodes = nodeDiffer.pick(h.latest.Nodes, sortedSet(merged.nodes))
 	if change.SameUsers {
 		reduced.Access = shardmap.Access{}
 	}

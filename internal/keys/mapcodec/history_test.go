@@ -14,12 +14,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-func largeMap(shards, nodes int) *shardmap.Map {
-	m := &shardmap.Map{ClusterID: "c", Revision: 1, Shards: make([]shardmap.Assignment, shards)}
+func largeMap(shardCount, nodeCount int) *shardmap.Map {
+	m := &shardmap.Map{ClusterID: "c", Revision: 1, Shards: make([]shardmap.Assignment, shardCount)}
 	for i := range m.Shards {
-		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(2 + i%nodes), Generation: 1}
+		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(2 + i%nodeCount), Generation: 1}
 	}
-	for i := 1; i <= nodes; i++ {
+	for i := 1; i <= nodeCount; i++ {
 		m.Nodes = append(m.Nodes, shardmap.Node{ID: raft.NodeID(i), Name: fmt.Sprint("n", i)})
 		m.Groups = append(m.Groups, shardmap.Group{ID: raft.GroupID(i), Members: []shardmap.Member{{Node: raft.NodeID(i)}}})
 	}
@@ -37,7 +37,7 @@ func withMove(m *shardmap.Map, shard int) *shardmap.Map {
 
 // replaceOrRemove returns a copy of elements in which e replaces the element with the same ID. In one of three calls it
 // only removes that element.
-func replaceOrRemove[E any, ID ~uint64](r *rand.Rand, l list[E, ID], elements []E, e E) []E {
+func replaceOrRemove[E any, ID ~uint64](r *rand.Rand, l listDiffer[E, ID], elements []E, e E) []E {
 	elements = slices.DeleteFunc(slices.Clone(elements), func(other E) bool { return l.id(other) == l.id(e) })
 	if r.IntN(3) > 0 {
 		elements = append(elements, e)
@@ -55,11 +55,11 @@ func withRandomChange(r *rand.Rand, m *shardmap.Map) *shardmap.Map {
 	case 0:
 		return withMove(m, r.IntN(len(m.Shards)))
 	case 1:
-		m.Groups = replaceOrRemove(r, groups, m.Groups, shardmap.Group{ID: raft.GroupID(1 + r.IntN(6)), Epoch: r.Uint64N(2),
+		m.Groups = replaceOrRemove(r, groupDiffer, m.Groups, shardmap.Group{ID: raft.GroupID(1 + r.IntN(6)), Epoch: r.Uint64N(2),
 			Preferred: raft.NodeID(r.IntN(2)), Members: []shardmap.Member{{Learner: r.IntN(2) == 0}}})
 	case 2:
 		node := shardmap.Node{ID: raft.NodeID(1 + r.IntN(6)), State: shardmap.NodeState(r.IntN(2))}
-		m.Nodes = replaceOrRemove(r, nodes, m.Nodes, node)
+		m.Nodes = replaceOrRemove(r, nodeDiffer, m.Nodes, node)
 	case 3:
 		m.Access = shardmap.Access{Revision: m.Access.Revision + 1, Users: []shardmap.User{{Name: fmt.Sprint(r.Int())}}}
 	case 4:
@@ -76,7 +76,7 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 		r, m := rand.New(rand.NewPCG(1, 2)), largeMap(64, 4)
 		var senders [2]History
 		var received Version
-		changes, fullMaps := 0, 0
+		changeCount, fullMapCount := 0, 0
 		for i := range 3000 {
 			m = withRandomChange(r, m)
 			h := &senders[r.IntN(2)]
@@ -86,9 +86,9 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 			}
 			w := h.Since(&received.Digest).Encode(withUsers)
 			if w.Change != nil {
-				changes++
+				changeCount++
 			} else {
-				fullMaps++
+				fullMapCount++
 			}
 			if !withUsers && w.Users != nil {
 				t.Fatalf("the map for a client contains users: %v", w)
@@ -100,14 +100,14 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 			if got, want := EncodeForNodes(received.Map), h.Since(nil).Encode(withUsers); !proto.Equal(got, want) {
 				t.Fatalf("map %d after %v\nis   %v\nwant %v", i, w, got, want)
 			}
-			var fresh History
-			fresh.Add(m)
-			if fresh.Latest().Digest != received.Digest {
+			var freshHistory History
+			freshHistory.Add(m)
+			if freshHistory.Latest().Digest != received.Digest {
 				t.Fatalf("the digest of map %d depends on the maps before it", i)
 			}
 		}
-		if changes < 100 || fullMaps < 100 {
-			t.Errorf("only %d changes and %d whole maps", changes, fullMaps)
+		if changeCount < 100 || fullMapCount < 100 {
+			t.Errorf("only %d changes and %d whole maps", changeCount, fullMapCount)
 		}
 	}
 }
@@ -117,15 +117,15 @@ func TestOnlyAReceiverFarBehindGetsTheWholeMap(t *testing.T) {
 		var h History
 		m := largeMap(shards, 8)
 		h.Add(m)
-		first := h.Latest()
+		firstVersion := h.Latest()
 		for i := range movesMax + 1 {
-			if w := h.Since(&first.Digest).change; i%movesMax == 0 && (w == nil || len(w.Shards) != i) {
-				t.Fatalf("%d shards: after %d moves the change is %v", shards, i, w)
+			if w := h.Since(&firstVersion.Digest).change; i%movesMax == 0 && (w == nil || len(w.Shards) != i) {
+				t.Fatalf("%d shards: after %d moves the change is %v, want one shard for each move", shards, i, w)
 			}
 			m = withMove(m, i)
 			h.Add(m)
 		}
-		if w := h.Since(&first.Digest).Encode(false); w.Change != nil || len(w.Shards) != shards {
+		if w := h.Since(&firstVersion.Digest).Encode(false); w.Change != nil || len(w.Shards) != shards {
 			t.Errorf("%d shards: the history is not bounded", shards)
 		}
 	}
@@ -134,17 +134,17 @@ func TestOnlyAReceiverFarBehindGetsTheWholeMap(t *testing.T) {
 func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
 	var h History
 	h.Add(largeMap(16_384, 200))
-	before := h.Latest()
-	h.Add(withMove(before.Map, 16_000))
-	w := h.Since(&before.Digest).Encode(true)
-	after, err := before.Next(w)
-	if err != nil || !reflect.DeepEqual(after, h.Latest()) || proto.Size(w) > 100 {
-		t.Fatalf("%d bytes: %v", proto.Size(w), err)
+	oldVersion := h.Latest()
+	h.Add(withMove(oldVersion.Map, 16_000))
+	w := h.Since(&oldVersion.Digest).Encode(true)
+	newVersion, err := oldVersion.Next(w)
+	if err != nil || !reflect.DeepEqual(newVersion, h.Latest()) || proto.Size(w) > 100 {
+		t.Fatalf("the change has %d bytes and applying it returned %v, want at most 100 bytes that yield the latest map", proto.Size(w), err)
 	}
-	if &after.Map.Groups[0] != &before.Map.Groups[0] || &after.Map.Nodes[0] != &before.Map.Nodes[0] {
+	if &newVersion.Map.Groups[0] != &oldVersion.Map.Groups[0] || &newVersion.Map.Nodes[0] != &oldVersion.Map.Nodes[0] {
 		t.Error("groups or nodes were copied")
 	}
-	if before.Map.Shards[16_000].Generation != 1 {
+	if oldVersion.Map.Shards[16_000].Generation != 1 {
 		t.Error("the base was modified")
 	}
 	if _, err := Decode(w); err == nil {
@@ -167,7 +167,7 @@ func TestNextRefuses(t *testing.T) {
 		v, w := base, h.Since(&base.Digest).Encode(false)
 		corrupt(&v, w)
 		if _, err := v.Next(w); err == nil {
-			t.Errorf("%s: accepted", name)
+			t.Errorf("%s: the invalid change was accepted", name)
 		}
 	}
 }
@@ -175,8 +175,8 @@ func TestNextRefuses(t *testing.T) {
 // BenchmarkMove measures what one shard move costs the sender and the receiver together, with 200 nodes.
 func BenchmarkMove(b *testing.B) {
 	for _, shards := range []int{1024, 16_384} {
-		first := largeMap(shards, 200)
-		maps := [2]*shardmap.Map{first, withMove(first, 7)}
+		firstMap := largeMap(shards, 200)
+		maps := [2]*shardmap.Map{firstMap, withMove(firstMap, 7)}
 		for name, sendChanges := range map[string]bool{"whole": false, "change": true} {
 			b.Run(fmt.Sprint(shards, "/", name), func(b *testing.B) {
 				var h History
@@ -187,16 +187,16 @@ func BenchmarkMove(b *testing.B) {
 					if sendChanges {
 						digest = &received.Digest
 					}
-					sent, _ := proto.Marshal(h.Since(digest).Encode(false))
+					encoded, _ := proto.Marshal(h.Since(digest).Encode(false))
 					w := new(flotillav1.ShardMap)
-					err := proto.Unmarshal(sent, w)
+					err := proto.Unmarshal(encoded, w)
 					if err == nil {
 						received, err = received.Next(w)
 					}
 					if err != nil {
 						b.Fatal(err)
 					}
-					b.ReportMetric(float64(len(sent)), "sent-bytes")
+					b.ReportMetric(float64(len(encoded)), "sent-bytes")
 				}
 			})
 		}

@@ -8,21 +8,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// list computes and applies differences between the groups, or the nodes, of two maps. Its methods take slices that are
-// sorted by ID.
-type list[E any, ID ~uint64] struct {
+// listDiffer computes and applies differences between the groups, or the nodes, of two maps. Its methods take slices
+// that are sorted by ID.
+type listDiffer[E any, ID ~uint64] struct {
 	id    func(E) ID
 	equal func(a, b E) bool
 	hash  func(E) uint64
 }
 
-var groups = list[shardmap.Group, raft.GroupID]{
+var groupDiffer = listDiffer[shardmap.Group, raft.GroupID]{
 	id:    func(g shardmap.Group) raft.GroupID { return g.ID },
 	equal: sameGroup,
 	hash:  func(g shardmap.Group) uint64 { return hashMessage('g', encodeGroup(g)) },
 }
 
-var nodes = list[shardmap.Node, raft.NodeID]{
+var nodeDiffer = listDiffer[shardmap.Node, raft.NodeID]{
 	id:    func(n shardmap.Node) raft.NodeID { return n.ID },
 	equal: func(a, b shardmap.Node) bool { return a == b },
 	hash:  func(n shardmap.Node) uint64 { return hashMessage('n', EncodeNode(n)) },
@@ -41,7 +41,7 @@ func sameGroup(a, b shardmap.Group) bool {
 
 // compare returns the IDs of the elements that were added, changed or removed. It also updates *sum, the sum of the
 // elements' hashes.
-func (l list[E, ID]) compare(old, current []E, sum *uint64) (ids []ID) {
+func (l listDiffer[E, ID]) compare(old, current []E, sum *uint64) (ids []ID) {
 	for len(old) > 0 || len(current) > 0 {
 		switch {
 		case len(current) == 0 || len(old) > 0 && l.id(old[0]) < l.id(current[0]):
@@ -64,10 +64,10 @@ func (l list[E, ID]) compare(old, current []E, sum *uint64) (ids []ID) {
 }
 
 // pick returns the elements with the given IDs, and the IDs that were not found.
-func (l list[E, ID]) pick(all []E, ids []ID) (found []E, missing []uint64) {
+func (l listDiffer[E, ID]) pick(elements []E, ids []ID) (found []E, missing []uint64) {
 	for _, id := range ids {
-		if i, ok := slices.BinarySearchFunc(all, id, func(e E, id ID) int { return cmp.Compare(l.id(e), id) }); ok {
-			found = append(found, all[i])
+		if i, ok := slices.BinarySearchFunc(elements, id, func(e E, id ID) int { return cmp.Compare(l.id(e), id) }); ok {
+			found = append(found, elements[i])
 		} else {
 			missing = append(missing, uint64(id))
 		}
@@ -76,22 +76,22 @@ func (l list[E, ID]) pick(all []E, ids []ID) (found []E, missing []uint64) {
 }
 
 // apply returns the list base, updated with the changed elements and without the removed ones. It does not modify base.
-func (l list[E, ID]) apply(base, changed []E, removed []uint64) []E {
+func (l listDiffer[E, ID]) apply(base, changed []E, removed []uint64) []E {
 	if len(changed) == 0 && len(removed) == 0 {
 		return base
 	}
 	removed = slices.Sorted(slices.Values(removed))
-	all := make([]E, 0, len(base)+len(changed))
+	result := make([]E, 0, len(base)+len(changed))
 	for _, e := range base {
 		id := l.id(e)
 		replaced := false
 		for ; len(changed) > 0 && l.id(changed[0]) <= id; changed = changed[1:] {
-			all = append(all, changed[0])
+			result = append(result, changed[0])
 			replaced = l.id(changed[0]) == id
 		}
 		if _, isRemoved := slices.BinarySearch(removed, uint64(id)); !isRemoved && !replaced {
-			all = append(all, e)
+			result = append(result, e)
 		}
 	}
-	return append(all, changed...)
+	return append(result, changed...)
 }

@@ -14,84 +14,84 @@ import (
 
 // EncodeForNodes is like Encode, but includes the users. The result must not be sent to clients.
 func EncodeForNodes(m *shardmap.Map) *flotillav1.ShardMap {
-	w := Encode(m)
+	message := Encode(m)
 	if a := &m.Access; a.Revision != 0 {
-		w.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced}
+		message.Users = &flotillav1.Users{Revision: a.Revision, Enforced: a.Enforced}
 		for _, u := range a.Users {
-			w.Users.Users = append(w.Users.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
+			message.Users.Users = append(message.Users.Users, &flotillav1.User{Name: u.Name, Rules: []byte(u.Rules), Revision: u.Revision})
 		}
 	}
-	return w
+	return message
 }
 
 // Encode returns m as a protobuf message, without the users.
 func Encode(m *shardmap.Map) *flotillav1.ShardMap {
-	w := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
+	message := &flotillav1.ShardMap{ClusterId: m.ClusterID, Revision: m.Revision, ConfigNum: uint64(m.Config), Level: m.Level,
 		Replicas: m.GroupReplicas, CopyRate: m.CopyRate, VerifyEveryMs: uint64(m.VerifyEvery.Milliseconds()),
 		RightsTimeoutMs: uint64(m.RightsTimeout.Milliseconds()), MasterName: m.MasterName}
 	assignments := make([]flotillav1.Assignment, len(m.Shards))
-	w.Shards = make([]*flotillav1.Assignment, len(m.Shards))
+	message.Shards = make([]*flotillav1.Assignment, len(m.Shards))
 	for i, a := range m.Shards {
-		w.Shards[i] = &assignments[i]
-		w.Shards[i].Group = uint64(a.Group)
-		w.Shards[i].Generation = uint64(a.Generation)
+		message.Shards[i] = &assignments[i]
+		message.Shards[i].Group = uint64(a.Group)
+		message.Shards[i].Generation = uint64(a.Generation)
 	}
 	for _, g := range m.Groups {
-		w.Groups = append(w.Groups, encodeGroup(g))
+		message.Groups = append(message.Groups, encodeGroup(g))
 	}
 	for _, n := range m.Nodes {
-		w.Nodes = append(w.Nodes, EncodeNode(n))
+		message.Nodes = append(message.Nodes, EncodeNode(n))
 	}
-	return w
+	return message
 }
 
-// Decode decodes a full map. It returns an error if w is only a change, has no cluster ID, or has an invalid number of
-// shards. It sorts groups and nodes by ID.
-func Decode(w *flotillav1.ShardMap) (*shardmap.Map, error) {
-	if w.GetClusterId() == "" {
-		return nil, fmt.Errorf("shard map of revision %d has no cluster ID", w.GetRevision())
+// Decode decodes a full map. It returns an error if the message is only a change, has no cluster ID, or has an invalid
+// number of shards. It sorts groups and nodes by ID.
+func Decode(message *flotillav1.ShardMap) (*shardmap.Map, error) {
+	if message.GetClusterId() == "" {
+		return nil, fmt.Errorf("shard map of revision %d has no cluster ID", message.GetRevision())
 	}
-	if w.GetChange() != nil {
-		return nil, fmt.Errorf("shard map of revision %d is only a change", w.GetRevision())
+	if message.GetChange() != nil {
+		return nil, fmt.Errorf("shard map of revision %d is only a change", message.GetRevision())
 	}
-	if err := shardmap.CheckShards(len(w.GetShards())); err != nil {
-		return nil, fmt.Errorf("shard map of revision %d: %w", w.GetRevision(), err)
+	if err := shardmap.CheckShards(len(message.GetShards())); err != nil {
+		return nil, fmt.Errorf("shard map of revision %d: %w", message.GetRevision(), err)
 	}
-	return decode(w), nil
+	return decode(message), nil
 }
 
 // millisecondsMax is the largest number of milliseconds that fits in a time.Duration.
 const millisecondsMax = math.MaxInt64 / uint64(time.Millisecond)
 
 // decode converts a full map or a change without validating it.
-func decode(w *flotillav1.ShardMap) *shardmap.Map {
+func decode(message *flotillav1.ShardMap) *shardmap.Map {
 	m := &shardmap.Map{
-		ClusterID: w.GetClusterId(),
-		Revision:  w.GetRevision(),
-		Config:    shardmap.ConfigNum(w.GetConfigNum()),
-		Shards:    make([]shardmap.Assignment, len(w.GetShards())),
-		Groups:    make([]shardmap.Group, len(w.GetGroups())),
-		Nodes:     make([]shardmap.Node, len(w.GetNodes())),
-		Level:     w.GetLevel(),
-		Access:    shardmap.Access{Revision: w.GetUsers().GetRevision(), Enforced: w.GetUsers().GetEnforced()},
+		ClusterID: message.GetClusterId(),
+		Revision:  message.GetRevision(),
+		Config:    shardmap.ConfigNum(message.GetConfigNum()),
+		Shards:    make([]shardmap.Assignment, len(message.GetShards())),
+		Groups:    make([]shardmap.Group, len(message.GetGroups())),
+		Nodes:     make([]shardmap.Node, len(message.GetNodes())),
+		Level:     message.GetLevel(),
+		Access:    shardmap.Access{Revision: message.GetUsers().GetRevision(), Enforced: message.GetUsers().GetEnforced()},
 
-		GroupReplicas: w.GetReplicas(),
-		CopyRate:      w.GetCopyRate(),
-		RightsTimeout: time.Duration(min(w.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
-		MasterName:    w.GetMasterName(),
-		VerifyEvery:   time.Duration(min(w.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
+		GroupReplicas: message.GetReplicas(),
+		CopyRate:      message.GetCopyRate(),
+		RightsTimeout: time.Duration(min(message.GetRightsTimeoutMs(), millisecondsMax)) * time.Millisecond,
+		MasterName:    message.GetMasterName(),
+		VerifyEvery:   time.Duration(min(message.GetVerifyEveryMs(), millisecondsMax)) * time.Millisecond,
 	}
-	for _, u := range w.GetUsers().GetUsers() {
+	for _, u := range message.GetUsers().GetUsers() {
 		m.Access.Users = append(m.Access.Users, shardmap.User{Name: u.GetName(), Rules: string(u.GetRules()), Revision: u.GetRevision()})
 	}
-	for i, a := range w.GetShards() {
+	for i, a := range message.GetShards() {
 		m.Shards[i] = shardmap.Assignment{Group: raft.GroupID(a.GetGroup()), Generation: shardmap.Generation(a.GetGeneration())}
 	}
-	for i, g := range w.GetGroups() {
+	for i, g := range message.GetGroups() {
 		m.Groups[i] = shardmap.Group{ID: raft.GroupID(g.GetId()), Members: DecodeMembers(g.GetMembers()),
 			Preferred: raft.NodeID(g.GetPreferredNode()), Epoch: g.GetEpoch()}
 	}
-	for i, n := range w.GetNodes() {
+	for i, n := range message.GetNodes() {
 		m.Nodes[i] = decodeNode(n)
 	}
 	slices.SortFunc(m.Groups, func(a, b shardmap.Group) int { return cmp.Compare(a.ID, b.ID) })

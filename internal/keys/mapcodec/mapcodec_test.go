@@ -63,6 +63,6 @@ func TestUnknownNodeState(t *testing.T) {
 	w := Encode(exampleMap())
 	w.Nodes[0].State = "resting"
 	if m, err := Decode(w); err != nil || m.Nodes[0].State != shardmap.NodeUp {
-		t.Errorf("got %+v, %v", m, err)
+		t.Errorf("got %+v, %v, want a map in which the node is up", m, err)
 	}
 }

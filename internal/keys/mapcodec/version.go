@@ -15,34 +15,34 @@ type Version struct {
 	Digest uint64
 }
 
-// Next returns the version that results from w, which is either a full map or a change to v. The result shares
-// unchanged parts with v.
-func (v Version) Next(w *flotillav1.ShardMap) (Version, error) {
-	change := w.GetChange()
+// Next returns the version that results from the message, which is either a full map or a change to v. The result
+// shares unchanged parts with v.
+func (v Version) Next(message *flotillav1.ShardMap) (Version, error) {
+	change := message.GetChange()
 	if change == nil {
-		m, err := Decode(w)
-		return Version{Map: m, Digest: w.GetDigest()}, err
+		m, err := Decode(message)
+		return Version{Map: m, Digest: message.GetDigest()}, err
 	}
-	if v.Map == nil || v.Digest == 0 || change.Base != v.Digest || w.ClusterId != v.Map.ClusterID {
-		return Version{}, fmt.Errorf("shard map of revision %d is a change of an unknown map", w.Revision)
+	if v.Map == nil || v.Digest == 0 || change.Base != v.Digest || message.ClusterId != v.Map.ClusterID {
+		return Version{}, fmt.Errorf("shard map of revision %d is a change of an unknown map", message.Revision)
 	}
-	m := decode(w)
+	m := decode(message)
 	isOutOfRange := func(shard uint32) bool { return uint64(shard) >= uint64(len(v.Map.Shards)) }
 	if len(change.Shards) != len(m.Shards) || slices.ContainsFunc(change.Shards, isOutOfRange) {
-		return Version{}, fmt.Errorf("shard map of revision %d changes shards that do not exist", w.Revision)
+		return Version{}, fmt.Errorf("shard map of revision %d changes shards that do not exist", message.Revision)
 	}
-	changed := m.Shards
+	changedShards := m.Shards
 	m.Shards = v.Map.Shards
-	if len(changed) > 0 {
+	if len(changedShards) > 0 {
 		m.Shards = slices.Clone(m.Shards)
 	}
 	for i, shard := range change.Shards {
-		m.Shards[shard] = changed[i]
+		m.Shards[shard] = changedShards[i]
 	}
-	m.Groups = groups.apply(v.Map.Groups, m.Groups, change.RemovedGroups)
-	m.Nodes = nodes.apply(v.Map.Nodes, m.Nodes, change.RemovedNodes)
+	m.Groups = groupDiffer.apply(v.Map.Groups, m.Groups, change.RemovedGroups)
+	m.Nodes = nodeDiffer.apply(v.Map.Nodes, m.Nodes, change.RemovedNodes)
 	if change.SameUsers {
 		m.Access = v.Map.Access
 	}
-	return Version{Map: m, Digest: w.Digest}, nil
+	return Version{Map: m, Digest: message.Digest}, nil
 }

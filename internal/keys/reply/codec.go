@@ -148,7 +148,7 @@ func (k Kind) hasElems() bool {
 
 // decodeHead decodes a reply without its elements. n is the number of elements that follow.
 func decodeHead(b []byte, depth int) (r Reply, n int, rest []byte, err error) {
-	if len(b) == 0 || Kind(b[0]) >= kinds || depth > depthMax {
+	if len(b) == 0 || Kind(b[0]) >= kindCount || depth > depthMax {
 		return r, 0, nil, ErrMalformed
 	}
 	r.Kind = Kind(b[0])

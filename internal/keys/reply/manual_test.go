@@ -13,7 +13,7 @@ func TestTheManualHasTheEncoding(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for kind := range kinds {
+	for kind := range kindCount {
 		if !regexp.MustCompile(fmt.Sprintf(`(?m)^\| (\d+, )*%d[, ]`, kind)).Match(page) {
 			t.Errorf("docs/client.md has no row for kind %d", kind)
 		}

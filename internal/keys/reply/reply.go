@@ -53,7 +53,7 @@ const (
 	KindBulkSet
 	// KindDecimal is a formatted floating-point number in Text. RESP 2 uses a bulk string.
 	KindDecimal
-	kinds
+	kindCount
 )
 
 // KindEncoded means that Data is an encoded reply. A Writer decodes it piece by piece.

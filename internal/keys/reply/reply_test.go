@@ -41,7 +41,7 @@ var examples = []struct {
 }
 
 func TestEachKindHasAnExample(t *testing.T) {
-	for kind := range kinds {
+	for kind := range kindCount {
 		found := false
 		for _, e := range examples {
 			found = found || e.reply.Kind == kind
@@ -73,12 +73,12 @@ func TestWrite(t *testing.T) {
 
 // Large values bypass the buffer, and must still stay in order with small ones.
 func TestWriteLarge(t *testing.T) {
-	large := strings.Repeat("x", writeDirectMin)
+	largeValue := strings.Repeat("x", writeDirectMin)
 	var list [][]byte
 	want := "*60\r\n"
 	for range 30 {
-		list = append(list, []byte("small"), []byte(large))
-		want += "$5\r\nsmall\r\n$16384\r\n" + large + "\r\n"
+		list = append(list, []byte("small"), []byte(largeValue))
+		want += "$5\r\nsmall\r\n$16384\r\n" + largeValue + "\r\n"
 	}
 	if toRESP(Bulks(list), false) != want {
 		t.Error("a list of small and large values is written wrongly")
@@ -117,8 +117,8 @@ func TestDecodeDamaged(t *testing.T) {
 			}
 		}
 	}
-	deep := bytes.Repeat([]byte{byte(KindArray), 1}, 1<<20)
-	if _, err := Decode(deep); err == nil {
+	nestedArrays := bytes.Repeat([]byte{byte(KindArray), 1}, 1<<20)
+	if _, err := Decode(nestedArrays); err == nil {
 		t.Error("Decode accepted a million nested arrays")
 	}
 }
@@ -161,12 +161,12 @@ func TestABuilderMakesTheSameReply(t *testing.T) {
 }
 
 func TestAnEncodedReplyIsWrittenWithoutMemory(t *testing.T) {
-	long := Array(slices.Repeat([]Reply{Array(Int(1), Bulks([][]byte{nil}))}, 1000)...)
-	r, w := Encoded(long.Append(nil)), Writer{Out: io.Discard}
+	longArray := Array(slices.Repeat([]Reply{Array(Int(1), Bulks([][]byte{nil}))}, 1000)...)
+	r, w := Encoded(longArray.Append(nil)), Writer{Out: io.Discard}
 	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false); w.Flush() }); n > 0 {
-		t.Errorf("%v allocations", n)
+		t.Errorf("writing the reply takes %v allocations, want 0", n)
 	}
 	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+Internal) {
-		t.Errorf("a damaged reply is written as %.40q", got)
+		t.Errorf("a damaged reply is written as %.40q, want an internal error", got)
 	}
 }

@@ -69,7 +69,7 @@ func (w *Writer) Reply(r *Reply, resp3 bool) {
 	case KindDecimal:
 		w.digits(',', r.Text, resp3)
 	case KindEncoded:
-		w.encoded(r.Data, resp3)
+		w.writeEncoded(r.Data, resp3)
 	default:
 		w.aggregate(r, resp3)
 	}
@@ -91,8 +91,8 @@ func (w *Writer) null(resp2 string, resp3 bool) {
 
 // line writes a status or an error. It replaces line ends in the text, which may come from a
 // client and could otherwise forge a reply.
-func (w *Writer) line(mark byte, text string) {
-	w.Buf = append(w.Buf, mark)
+func (w *Writer) line(typeByte byte, text string) {
+	w.Buf = append(w.Buf, typeByte)
 	if strings.ContainsAny(text, "\r\n") {
 		text = strings.NewReplacer("\r", " ", "\n", " ").Replace(text)
 	}
@@ -100,8 +100,8 @@ func (w *Writer) line(mark byte, text string) {
 	w.Buf = append(w.Buf, '\r', '\n')
 }
 
-func (w *Writer) number(mark byte, n int64) {
-	w.Buf = append(w.Buf, mark)
+func (w *Writer) number(typeByte byte, n int64) {
+	w.Buf = append(w.Buf, typeByte)
 	w.Buf = strconv.AppendInt(w.Buf, n, 10)
 	w.Buf = append(w.Buf, '\r', '\n')
 }
@@ -119,11 +119,11 @@ func (w *Writer) bulk(b []byte) {
 
 // text writes a bulk string, or a verbatim string if there is a format such as "txt:".
 func (w *Writer) text(format, s string) {
-	mark := byte('$')
+	typeByte := byte('$')
 	if format != "" {
-		mark = '='
+		typeByte = '='
 	}
-	w.number(mark, int64(len(format)+len(s)))
+	w.number(typeByte, int64(len(format)+len(s)))
 	w.Buf = append(w.Buf, format...)
 	w.Buf = append(w.Buf, s...)
 	w.Buf = append(w.Buf, '\r', '\n')
@@ -145,8 +145,9 @@ func (w *Writer) double(f float64, resp3 bool) {
 	w.Buf = append(AppendDouble(append(w.Buf, ','), f), '\r', '\n')
 }
 
-// encoded writes an encoded reply piece by piece. Decoded all at once, it could take a hundred times as much memory.
-func (w *Writer) encoded(b []byte, resp3 bool) {
+// writeEncoded writes an encoded reply piece by piece. Decoded all at once, it could take a hundred times as much
+// memory.
+func (w *Writer) writeEncoded(b []byte, resp3 bool) {
 	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
 		w.line('-', Internal+": "+ErrMalformed.Error())
 		return
@@ -159,7 +160,7 @@ func (w *Writer) writeFirst(b []byte, resp3 bool) (rest []byte) {
 	r, n, b, _ := decodeHead(b, 0)
 	switch {
 	case r.Kind.hasElems():
-		return w.packed(r.Kind, n, b, resp3)
+		return w.writePacked(r.Kind, n, b, resp3)
 	case r.Kind.hasList():
 		w.header(r.Kind, n, resp3)
 		for range n {
@@ -173,11 +174,11 @@ func (w *Writer) writeFirst(b []byte, resp3 bool) (rest []byte) {
 	return b
 }
 
-// packed writes an aggregate of the first n replies in b.
-func (w *Writer) packed(kind Kind, n int, b []byte, resp3 bool) (rest []byte) {
-	pairs := w.header(kind, n, resp3)
+// writePacked writes an aggregate of the first n replies in b.
+func (w *Writer) writePacked(kind Kind, n int, b []byte, resp3 bool) (rest []byte) {
+	wrapsPairs := w.header(kind, n, resp3)
 	for i := range n {
-		if pairs && i%2 == 0 {
+		if wrapsPairs && i%2 == 0 {
 			w.number('*', 2)
 		}
 		b = w.writeFirst(b, resp3)
@@ -197,10 +198,10 @@ func (w *Writer) bool(n int64, resp3 bool) {
 	}
 }
 
-// digits writes a formatted number. mark is its type byte in RESP 3.
-func (w *Writer) digits(mark byte, digits string, resp3 bool) {
+// digits writes a formatted number. typeByte is its type byte in RESP 3.
+func (w *Writer) digits(typeByte byte, digits string, resp3 bool) {
 	if resp3 {
-		w.line(mark, digits)
+		w.line(typeByte, digits)
 		return
 	}
 	w.text("", digits)
@@ -218,30 +219,30 @@ func (w *Writer) item(b []byte, resp3 bool) {
 
 // header writes the header of an aggregate with n elements. It returns true if the caller must wrap each pair of
 // elements in an array.
-func (w *Writer) header(kind Kind, n int, resp3 bool) (pairs bool) {
-	mark := byte('*')
+func (w *Writer) header(kind Kind, n int, resp3 bool) (wrapsPairs bool) {
+	typeByte := byte('*')
 	switch {
 	case resp3 && (kind == KindMap || kind == KindPairMap || kind == KindBulkMap):
-		mark = '%'
+		typeByte = '%'
 		n /= 2
 	case resp3 && (kind == KindSet || kind == KindBulkSet):
-		mark = '~'
+		typeByte = '~'
 	case resp3 && kind == KindPairs, kind == KindPairMap:
 		n /= 2
-		pairs = true
+		wrapsPairs = true
 	}
-	w.number(mark, int64(n))
-	return pairs
+	w.number(typeByte, int64(n))
+	return wrapsPairs
 }
 
 func (w *Writer) aggregate(r *Reply, resp3 bool) {
 	if r.Data != nil {
-		w.packed(r.Kind, int(r.N), r.Data, resp3)
+		w.writePacked(r.Kind, int(r.N), r.Data, resp3)
 		return
 	}
-	pairs := w.header(r.Kind, len(r.Elems), resp3)
+	wrapsPairs := w.header(r.Kind, len(r.Elems), resp3)
 	for i := range r.Elems {
-		if pairs && i%2 == 0 {
+		if wrapsPairs && i%2 == 0 {
 			w.number('*', 2)
 		}
 		w.Reply(&r.Elems[i], resp3)

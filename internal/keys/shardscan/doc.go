@@ -1,9 +1,9 @@
 // Package shardscan scans many shards with few requests. The Go client and the Redis port share it.
 //
-// A run is a list of shards of one group that share a request. [Order] sorts the shards by group, [Cut] splits off the
-// next run, [Ask] adds the run to a request, and [Read] splits the response by shard. The node always scans the first
-// shard of a run, but may stop before any later shard, for example one that has moved. The caller then requests the
-// remaining shards again, so a stale shard map only costs extra requests.
+// A run is a list of shards of one group that share a request. [SortByGroup] sorts the shards, [CutRun] splits off the
+// next run, [AddRun] adds the run to a request, and [SplitResponse] splits the response by shard. The node always scans
+// the first shard of a run, but may stop before any later shard, for example one that has moved. The caller then
+// requests the remaining shards again, so a stale shard map only costs extra requests.
 //
 // Below feature level 4, each run has a single shard, because nodes of release 0.3.0 scan only the first shard of a
 // request.

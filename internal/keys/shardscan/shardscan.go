@@ -17,12 +17,12 @@ const runsMin = 64
 // Order returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
 // only by number.
 func Order(m *shardmap.Map, from, to int) []uint32 {
-	order := make([]uint32, 0, to-from)
+	shards := make([]uint32, 0, to-from)
 	if m.Level < protocol.Level4 {
 		for shard := from; shard < to; shard++ {
-			order = append(order, uint32(shard))
+			shards = append(shards, uint32(shard))
 		}
-		return order
+		return shards
 	}
 	byGroup := make(map[raft.GroupID][]uint32)
 	for shard := from; shard < to; shard++ {
@@ -30,9 +30,9 @@ func Order(m *shardmap.Map, from, to int) []uint32 {
 		byGroup[group] = append(byGroup[group], uint32(shard))
 	}
 	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
-		order = append(order, byGroup[group]...)
+		shards = append(shards, byGroup[group]...)
 	}
-	return order
+	return shards
 }
 
 // Cut splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.

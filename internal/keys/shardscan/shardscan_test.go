@@ -38,24 +38,24 @@ func TestRuns(t *testing.T) {
 
 func TestRead(t *testing.T) {
 	for _, test := range []struct {
-		done  uint32
-		parts []uint64
-		want  string
+		furtherDone uint32
+		partShards  []uint64
+		want        string
 	}{
 		{0, nil, "[0] 1"}, {3, []uint64{5, 9}, "[0 1 3] 4"}, {2, []uint64{7}, "[0 2] 3"},
 		{4, nil, "[] 0"}, {2, []uint64{9}, "[] 0"}, {3, []uint64{7, 5}, "[] 0"}, {3, []uint64{9, 9}, "[] 0"},
 	} {
-		r := &flotillav1.Response{Results: []*flotillav1.Result{{}}, FurtherDone: test.done}
-		for _, shard := range test.parts {
+		r := &flotillav1.Response{Results: []*flotillav1.Result{{}}, FurtherDone: test.furtherDone}
+		for _, shard := range test.partShards {
 			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: shard, Results: r.Results})
 		}
-		pages, done, err := Read([]uint32{3, 5, 7, 9}, r)
+		pages, scannedShards, err := Read([]uint32{3, 5, 7, 9}, r)
 		var indexes []int
 		for _, p := range pages {
 			indexes = append(indexes, p.Index)
 		}
-		if got := fmt.Sprint(indexes, done); got != test.want || (err != nil) != (done == 0) {
-			t.Errorf("%v: %s, %v, want %s", r, got, err, test.want)
+		if got := fmt.Sprint(indexes, scannedShards); got != test.want || (err != nil) != (scannedShards == 0) {
+			t.Errorf("the response %v gives the page indexes and shard count %s and the error %v, want %s", r, got, err, test.want)
 		}
 	}
 }

@@ -2,5 +2,5 @@
 // determine a command's keys. It never accesses data. The catalog and the command implementations share it, so that
 // they agree on what a call means.
 //
-// A result named fault is the text of an error reply, or "" if the arguments are valid.
+// A result named errorReply is the text of an error reply, or "" if the arguments are valid.
 package syntax

@@ -51,9 +51,9 @@ func InvalidExpiry(command string) string {
 }
 
 // Millis parses the time argument of a command such as EXPIRE, which may be in the past. The result is in ms. It is a
-// unix time if t.At is set, and otherwise a duration. The parameter now is the current time in unix ms, and is only
-// used to detect overflow.
-func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, fault string) {
+// unix time if t.IsAbsolute is set, and otherwise a duration. The parameter now is the current time in unix ms, and is
+// only used to detect overflow.
+func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, errorReply string) {
 	n, ok := ParseInt(arg)
 	switch {
 	case !ok:
@@ -64,23 +64,23 @@ func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, fault s
 	return n * t.Unit, ""
 }
 
-// PositiveMillis is like Millis, but requires a positive argument, as SET and similar commands do.
-func (t Timing) PositiveMillis(command string, arg []byte, now int64) (ms int64, fault string) {
-	ms, fault = t.Millis(command, arg, now)
-	if fault == "" && ms <= 0 {
+// PositiveMillis is like ParseMillis, but requires a positive argument, as SET and similar commands do.
+func (t Timing) PositiveMillis(command string, arg []byte, now int64) (ms int64, errorReply string) {
+	ms, errorReply = t.Millis(command, arg, now)
+	if errorReply == "" && ms <= 0 {
 		return 0, InvalidExpiry(command)
 	}
-	return ms, fault
+	return ms, errorReply
 }
 
 // ExpireOptions are the conditions of EXPIRE.
 type ExpireOptions struct{ NX, XX, GT, LT bool }
 
-// echoedMax is how many bytes of an argument an error message quotes.
-const echoedMax = 128
+// quotedBytesMax is how many bytes of an argument an error message quotes.
+const quotedBytesMax = 128
 
 // ParseExpireOptions parses the arguments that follow the time.
-func ParseExpireOptions(args [][]byte) (o ExpireOptions, fault string) {
+func ParseExpireOptions(args [][]byte) (o ExpireOptions, errorReply string) {
 	for _, a := range args {
 		switch {
 		case IsWord(a, "nx"):
@@ -92,8 +92,8 @@ func ParseExpireOptions(args [][]byte) (o ExpireOptions, fault string) {
 		case IsWord(a, "lt"):
 			o.LT = true
 		default:
-			shown, _, _ := strings.Cut(string(a[:min(len(a), echoedMax)]), "\x00")
-			return o, "ERR Unsupported option " + shown
+			quotedArg, _, _ := strings.Cut(string(a[:min(len(a), quotedBytesMax)]), "\x00")
+			return o, "ERR Unsupported option " + quotedArg
 		}
 	}
 	switch {

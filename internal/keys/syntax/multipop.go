@@ -13,7 +13,7 @@ type MultiPop struct {
 
 // ParseMultiPop parses the arguments starting at numkeys, which is args[i]. firstSide and lastSide are the keywords for
 // the two sides, such as "left" and "right".
-func ParseMultiPop(args [][]byte, i int, firstSide, lastSide string) (p MultiPop, fault string) {
+func ParseMultiPop(args [][]byte, i int, firstSide, lastSide string) (p MultiPop, errorReply string) {
 	n, ok := ParseInt(args[i])
 	if !ok || n <= 0 {
 		return p, "ERR numkeys should be greater than 0"

@@ -39,13 +39,13 @@ func ParseInt(b []byte) (int64, bool) {
 // ParseFloat parses a number as Redis does, with C's strtod. It accepts hexadecimal numbers and infinities. It rejects
 // spaces, NaN, and numbers outside the range of a double.
 func ParseFloat(b []byte) (float64, bool) {
-	f, exact, ok := strtod(string(b))
-	return f, ok && exact
+	f, inRange, ok := strtod(string(b))
+	return f, ok && inRange
 }
 
 // ParseLoosely is like ParseFloat, but skips leading spaces, stops at a zero byte, and parses an empty string as 0. It
-// accepts a number that overflows or underflows, and then returns false in the result exact.
-func ParseLoosely(b []byte) (f float64, exact, ok bool) {
+// accepts a number that overflows or underflows, and then returns false in inRange.
+func ParseLoosely(b []byte) (f float64, inRange, ok bool) {
 	b, _, _ = bytes.Cut(b, []byte{0})
 	if len(b) == 0 {
 		return 0, true, true
@@ -56,9 +56,9 @@ func ParseLoosely(b []byte) (f float64, exact, ok bool) {
 // FloatBytesMax is the length of the longest number that Redis parses.
 const FloatBytesMax = 5 << 10
 
-// strtod parses all of s like C's strtod, but rejects NaN. The result exact is false if the number overflowed to
+// strtod parses all of s like C's strtod, but rejects NaN. inRange is false if the number overflowed to
 // infinity or underflowed to 0.
-func strtod(s string) (f float64, exact, ok bool) {
+func strtod(s string) (f float64, inRange, ok bool) {
 	if len(s) > FloatBytesMax || strings.Contains(s, "_") {
 		return 0, false, false
 	}

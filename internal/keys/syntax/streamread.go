@@ -10,22 +10,22 @@ type StreamRead struct {
 	Count           int64
 	Group, Consumer []byte
 	NoAck           bool
-	// The field first is the position of the first key, and Streams is the number of keys. The IDs follow the keys.
-	first, Streams int
+	// firstKeyIndex is the position of the first key, and StreamCount is the number of keys. The IDs follow the keys.
+	firstKeyIndex, Streams int
 }
 
 // ParseStreamRead parses the arguments of XREAD or XREADGROUP.
-func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
+func ParseStreamRead(args [][]byte) (o StreamRead, errorReply string) {
 	isGroupRead := len(args[0]) == len("xreadgroup")
-	for i := 1; i < len(args) && o.first == 0; i++ {
+	for i := 1; i < len(args) && o.firstKeyIndex == 0; i++ {
 		argsLeft := len(args) - i - 1
 		switch word := args[i]; {
 		case IsWord(word, "block") && argsLeft >= 1:
 			i++
 			o.Block = true
-			o.Timeout, fault = millisTimeout(args[i])
-			if fault != "" {
-				return o, fault
+			o.Timeout, errorReply = parseMillisTimeout(args[i])
+			if errorReply != "" {
+				return o, errorReply
 			}
 		case IsWord(word, "count") && argsLeft >= 1:
 			i++
@@ -38,7 +38,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 			if argsLeft%2 != 0 {
 				return o, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 			}
-			o.first = i + 1
+			o.firstKeyIndex = i + 1
 			o.Streams = argsLeft / 2
 		case IsWord(word, "group") && argsLeft >= 2:
 			if !isGroupRead {
@@ -57,7 +57,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 		}
 	}
 	switch {
-	case o.first == 0:
+	case o.firstKeyIndex == 0:
 		return o, ErrSyntax
 	case isGroupRead && o.Group == nil:
 		return o, "ERR Missing GROUP option for XREADGROUP"
@@ -69,7 +69,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, fault string) {
 func (o *StreamRead) Keys() []int {
 	positions := make([]int, o.Streams)
 	for i := range positions {
-		positions[i] = o.first + i
+		positions[i] = o.firstKeyIndex + i
 	}
 	return positions
 }

@@ -13,7 +13,7 @@ const (
 )
 
 // ParseTimeout parses a timeout in seconds, such as that of BLPOP.
-func ParseTimeout(arg []byte) (timeout time.Duration, fault string) {
+func ParseTimeout(arg []byte) (timeout time.Duration, errorReply string) {
 	seconds, ok := ParseFloat(arg)
 	if !ok {
 		return 0, errTimeoutFloat
@@ -23,11 +23,11 @@ func ParseTimeout(arg []byte) (timeout time.Duration, fault string) {
 	if ms < 0 || ms >= math.MaxInt64 {
 		return 0, errTimeoutNegative
 	}
-	return millis(int64(ms)), ""
+	return durationOfMillis(int64(ms)), ""
 }
 
-// millisTimeout parses a timeout in milliseconds, such as that of XREAD.
-func millisTimeout(arg []byte) (timeout time.Duration, fault string) {
+// parseMillisTimeout parses a timeout in milliseconds, such as that of XREAD.
+func parseMillisTimeout(arg []byte) (timeout time.Duration, errorReply string) {
 	ms, ok := ParseInt(arg)
 	switch {
 	case !ok:
@@ -35,10 +35,10 @@ func millisTimeout(arg []byte) (timeout time.Duration, fault string) {
 	case ms < 0:
 		return 0, errTimeoutNegative
 	}
-	return millis(ms), ""
+	return durationOfMillis(ms), ""
 }
 
-// millis converts ms to a duration, capped at the maximum of 292 years.
-func millis(ms int64) time.Duration {
+// durationOfMillis converts ms to a duration, capped at the maximum of 292 years.
+func durationOfMillis(ms int64) time.Duration {
 	return time.Duration(min(ms, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
 }

@@ -2,7 +2,7 @@ package syntax
 
 // ValueOptions holds the options of SET, MSETEX and GETEX.
 type ValueOptions struct {
-	// Absent is set by NX, and Present by XX.
+	// Absent is set by NX, and IfPresent by XX.
 	Absent, Present bool
 	// Compare is the index of the argument of IFEQ or IFNE, or 0 if there is none.
 	Compare int
@@ -26,10 +26,10 @@ const (
 	OfMSetEx
 )
 
-// ParseValueOptions parses args[from:]. If an option is repeated, the last one wins.
-func ParseValueOptions(args [][]byte, from int, command OptionsOf) (o ValueOptions, fault string) {
+// ParseValueOptions parses args[start:]. If an option is repeated, the last one wins.
+func ParseValueOptions(args [][]byte, start int, command OptionsOf) (o ValueOptions, errorReply string) {
 	setsValue := command != OfGetEx
-	for i := from; i < len(args); i++ {
+	for i := start; i < len(args); i++ {
 		a := args[i]
 		isLast := i+1 == len(args)
 		timing, isTiming := TimingOf(a)
@@ -64,6 +64,6 @@ func (o *ValueOptions) takesTime(t Timing) bool {
 	return !o.KeepExpiry && !o.Persist && (o.Time == 0 || o.Timing == t)
 }
 
-func (o *ValueOptions) takesCompare(differs bool) bool {
-	return !o.Absent && !o.Present && (o.Compare == 0 || o.Differs == differs)
+func (o *ValueOptions) takesCompare(isIfNE bool) bool {
+	return !o.Absent && !o.Present && (o.Compare == 0 || o.Differs == isIfNE)
 }
