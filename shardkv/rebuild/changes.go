@@ -25,46 +25,46 @@ type Changes struct {
 	Names map[shardmap.ShardID]map[string]struct{}
 	// Whole has the shards in which any record may have changed, for example because keys were cleared.
 	Whole map[shardmap.ShardID]bool
-	// Time is the earliest group time, in Unix milliseconds, at which a future write can run. Such a write may still
-	// extend the TTL of any key that expires after Time.
+	// Time is the earliest group time, in Unix milliseconds, at which a write after the cut can run. Such a write may
+	// still extend the TTL of any key that expires after Time.
 	Time int64
 }
 
 // tracker collects Changes from all groups.
 type tracker struct {
-	// enabled is set by the first call of Cluster.Changes.
-	enabled bool
+	// isEnabled is set by the first call of Cluster.Changes.
+	isEnabled bool
 
 	// mu guards the fields below.
-	mu      sync.Mutex
-	changes Changes
-	bytes   int
-	// loaded lists the keys with pages that were restored from a backup.
-	loaded map[shardmap.ShardID][]string
+	mu        sync.Mutex
+	changes   Changes
+	nameBytes int
+	// restoredKeys lists the keys that have pages and were restored from a backup.
+	restoredKeys map[shardmap.ShardID][]string
 }
 
 // take returns the collected changes, and resets the tracker.
 func (t *tracker) take() Changes {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	taken := t.changes
+	changes := t.changes
 	t.changes.Names = map[shardmap.ShardID]map[string]struct{}{}
 	t.changes.Whole = map[shardmap.ShardID]bool{}
-	t.enabled = true
-	t.bytes = 0
-	t.loaded = map[shardmap.ShardID][]string{}
-	return taken
+	t.isEnabled = true
+	t.nameBytes = 0
+	t.restoredKeys = map[shardmap.ShardID][]string{}
+	return changes
 }
 
-// note records that the named record has changed. If isRange is true, a range that starts at name has changed.
-func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
+// recordChange records that the named record has changed. If isRange is true, a range that starts at name has changed.
+func (t *tracker) recordChange(shard shardmap.ShardID, name []byte, isRange bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	names := t.changes.Names[shard]
 	if _, known := names[string(name)]; known && !isRange || t.changes.Whole[shard] {
 		return
 	}
-	if isRange || t.bytes > changedBytesMax {
+	if isRange || t.nameBytes > changedBytesMax {
 		t.changes.Whole[shard] = true
 		delete(t.changes.Names, shard)
 		return
@@ -74,24 +74,25 @@ func (t *tracker) note(shard shardmap.ShardID, name []byte, isRange bool) {
 		t.changes.Names[shard] = names
 	}
 	names[string(name)] = struct{}{}
-	t.bytes += len(name) + nameOverheadBytes
+	t.nameBytes += len(name) + nameOverheadBytes
 }
 
-// noteLoads records the keys with pages that the commands restore. Their pages must be reported as changed too: they
-// may have been written before tracking began, and were invisible until their key was restored.
-func (t *tracker) noteLoads(commands [][]byte) {
-	for i := 0; t.enabled && i < len(commands); i++ {
+// recordRestoredKeys records the keys that the commands restore from a backup, if those keys have pages. Their pages
+// must be reported as changed too: they may have been written before tracking began, and were invisible until their key
+// was restored.
+func (t *tracker) recordRestoredKeys(commands [][]byte) {
+	for i := 0; t.isEnabled && i < len(commands); i++ {
 		machine.EachLoadedKey(commands[i], func(shard shardmap.ShardID, name []byte) {
 			t.mu.Lock()
 			defer t.mu.Unlock()
-			t.loaded[shard] = append(t.loaded[shard], string(name))
+			t.restoredKeys[shard] = append(t.restoredKeys[shard], string(name))
 		})
 	}
 }
 
-// notePages notes the pages of the restored keys of a shard.
-func (c *Cluster) notePages(shard shardmap.ShardID) error {
-	keys := c.tracker.loaded[shard]
+// recordRestoredPages records the pages of a shard's restored keys as changed.
+func (c *Cluster) recordRestoredPages(shard shardmap.ShardID) error {
+	keys := c.tracker.restoredKeys[shard]
 	if len(keys) == 0 {
 		return nil
 	}
@@ -101,8 +102,8 @@ func (c *Cluster) notePages(shard shardmap.ShardID) error {
 	}
 	defer v.Close()
 	for _, key := range keys {
-		note := func(name []byte) { c.tracker.note(shard, name, false) }
-		if err := machine.EachPageName(v.view, shard, v.inc, []byte(key), note); err != nil {
+		recordPage := func(name []byte) { c.tracker.recordChange(shard, name, false) }
+		if err := machine.EachPageName(v.view, shard, v.incarnation, []byte(key), recordPage); err != nil {
 			return c.failure(err)
 		}
 	}
@@ -121,10 +122,10 @@ func Thaws(e raft.Entry) bool {
 // newBatch returns a new batch. Its changes are tracked if the tracker is enabled.
 func (g *group) newBatch() *statestore.Batch {
 	b := g.replica.NewBatch()
-	if g.tracker.enabled {
+	if g.tracker.isEnabled {
 		b.Observe(func(stored []byte, isRange bool) {
 			if shard, name, ok := g.machine.ServedName(stored, isRange); ok {
-				g.tracker.note(shard, name, isRange)
+				g.tracker.recordChange(shard, name, isRange)
 			}
 		})
 	}
@@ -146,23 +147,23 @@ func (c *Cluster) Applied(id raft.GroupID) raft.Index {
 }
 
 // Changes returns what Apply and Settle have changed since its last call; the first call returns only the time. All
-// groups must have reached the cut. shards is the number of shards. Afterwards View and Version work without Settle.
+// groups must have reached the cut. Afterwards View and Version work without Settle.
 // It must not be called at the same time as other methods.
-func (c *Cluster) Changes(shards int) (Changes, error) {
-	if !c.settled {
-		if err := c.findOwners(shards); err != nil {
+func (c *Cluster) Changes(shardCount int) (Changes, error) {
+	if !c.isSettled {
+		if err := c.findOwners(shardCount); err != nil {
 			return Changes{}, c.failure(err)
 		}
 	}
 	for shard := range c.owners {
-		if err := c.notePages(shardmap.ShardID(shard)); err != nil {
+		if err := c.recordRestoredPages(shardmap.ShardID(shard)); err != nil {
 			return Changes{}, err
 		}
 	}
 	changes := c.tracker.take()
 	changes.Time = math.MaxInt64
 	for _, o := range c.owners {
-		changes.Time = min(changes.Time, o.latest.Time)
+		changes.Time = min(changes.Time, o.lastUpdate.Time)
 	}
 	for _, g := range c.groups {
 		for _, intent := range g.intents {
@@ -175,9 +176,9 @@ func (c *Cluster) Changes(shards int) (Changes, error) {
 // View is a snapshot of a shard's stored records. Before Settle, it may contain only a part of a transaction. A view
 // may be read while entries are applied.
 type View struct {
-	view  *statestore.View
-	shard shardmap.ShardID
-	inc   machine.Incarnation
+	view        *statestore.View
+	shard       shardmap.ShardID
+	incarnation machine.Incarnation
 }
 
 // View returns a view of a shard, after Changes or Settle. It must be closed before the cluster.
@@ -195,14 +196,14 @@ func (v *View) Close() error { return v.view.Close() }
 
 // Get returns a key or a page, whether it has expired or not.
 func (v *View) Get(name []byte) (r Record, exists bool, err error) {
-	stored, exists, err := machine.ReadContent(v.view, v.shard, v.inc, name)
+	stored, exists, err := machine.ReadContent(v.view, v.shard, v.incarnation, name)
 	return Record{name, stored.Type, stored.Value, stored.Expires, stored.Version}, exists, err
 }
 
-// Records is like Cluster.Records, with two differences: expiry depends only on the time argument, and the revisions of
+// Records is like Cluster.Records, with two differences: expiry depends only on timeMs, and the revisions of
 // virtual etcds (key spaces that are served through etcd's API) are not raised.
-func (v *View) Records(time int64, pages bool, visit func(Record) error) error {
-	return machine.Contents(v.view, v.shard, v.inc, time, pages, func(name []byte, r machine.Record) error {
+func (v *View) Records(timeMs int64, visitPages bool, visit func(Record) error) error {
+	return machine.Contents(v.view, v.shard, v.incarnation, timeMs, visitPages, func(name []byte, r machine.Record) error {
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	})
 }

@@ -1,6 +1,6 @@
 // Package rebuild reconstructs the data of a cluster at a point in time, called the cut. The cut is a moment: a value
 // of the groups' hybrid logical clocks. The input is a snapshot of each group at any index, and all log entries after
-// it.
+// that index.
 //
 //  1. Install the state of each group.
 //  2. Apply its log, up to the first entry whose moment is later than the cut. A cause in one group never has a later

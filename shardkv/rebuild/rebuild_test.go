@@ -20,16 +20,16 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-const epoch = 1_700_000_000_000
+const startTimeMs = 1_700_000_000_000
 
-// history is the log of a group from its beginning.
-type history struct {
+// groupLog is the log of a group from its beginning.
+type groupLog struct {
 	entries []raft.Entry
 	now     int64
 }
 
 // add advances the clock by one millisecond, and appends an entry for each command.
-func (h *history) add(commands ...machine.Command) {
+func (h *groupLog) add(commands ...machine.Command) {
 	h.now++
 	for _, c := range commands {
 		encoded := machine.EncodeCommand(c)
@@ -39,9 +39,9 @@ func (h *history) add(commands ...machine.Command) {
 	}
 }
 
-// newHistory returns the log of a new group with one shard, at level 2.
-func newHistory(shard shardmap.ShardID) *history {
-	h := &history{now: epoch}
+// newGroupLog returns the log of a new group with one shard, at level 2.
+func newGroupLog(shard shardmap.ShardID) *groupLog {
+	h := &groupLog{now: startTimeMs}
 	h.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{shard}})
 	return h
 }
@@ -66,7 +66,7 @@ func emptySnapshot(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 // elements need level 3.
 func TestRecordsCarryTheirLevel(t *testing.T) {
 	if got := (Record{Type: byte(keyspace.KindText)}).Level(); got != protocol.Level3 {
-		t.Errorf("a page of a large element needs level %d", got)
+		t.Errorf("a page of a large element needs level %d, want 3", got)
 	}
 	for level, r := range map[uint32]Record{0: {Value: make([]byte, limits.ValueBytesMax)}, protocol.Level2: {Type: byte(keyspace.KindHash)}, protocol.Level3: {Type: largestring.Type}} {
 		if got := r.Level(); got != level {
@@ -75,8 +75,8 @@ func TestRecordsCarryTheirLevel(t *testing.T) {
 	}
 }
 
-// heldAt returns the keys that groups 2 and 3 held at a cut.
-func heldAt(t *testing.T, cut int64, groups ...*history) (map[string]string, error) {
+// keysAt returns the keys that groups 2 and 3 held at a cut.
+func keysAt(t *testing.T, cut int64, groups ...*groupLog) (map[string]string, error) {
 	t.Helper()
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), cut, shardkv.Limits{})
 	for i, h := range groups {
@@ -86,26 +86,26 @@ func heldAt(t *testing.T, cut int64, groups ...*history) (map[string]string, err
 			t.Fatal(err)
 		}
 		extended := *h
-		extended.add(machine.TimeOnly{Moment: epoch + 1_000_000}) // This moment is after every cut.
-		passed, err := c.Apply(id, extended.entries)
-		if !passed || err != nil {
-			t.Fatalf("group %d: %v, %v", id, passed, err)
+		extended.add(machine.TimeOnly{Moment: startTimeMs + 1_000_000}) // This moment is after every cut.
+		passedCut, err := c.Apply(id, extended.entries)
+		if !passedCut || err != nil {
+			t.Fatalf("applying the log of group %d returned %v, %v; want it to pass the cut", id, passedCut, err)
 		}
 	}
 	if err := c.Settle(2); err != nil {
 		return nil, err
 	}
-	held := make(map[string]string)
+	values := make(map[string]string)
 	for shard := range 2 {
 		err := c.Records(shardmap.ShardID(shard), 0, false, func(r Record) error {
-			held[string(r.Name)] = string(r.Value)
+			values[string(r.Name)] = string(r.Value)
 			return nil
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	return held, nil
+	return values, nil
 }
 
 func put(key, value string) machine.Op {
@@ -116,29 +116,29 @@ func put(key, value string) machine.Op {
 // Either both writes or none must be visible.
 func TestATransactionIsWholeAtEachCut(t *testing.T) {
 	for _, verdict := range []machine.Verdict{machine.VerdictCompared, machine.VerdictAborted} {
-		participantLog, homeLog := newHistory(0), newHistory(1)
-		session := machine.Session{ID: machine.SessionID{Client: 7, Birth: epoch}, Seq: 1, Lowest: 1}
+		participantLog, homeLog := newGroupLog(0), newGroupLog(1)
+		session := machine.Session{ID: machine.SessionID{Client: 7, Birth: startTimeMs}, Seq: 1, Lowest: 1}
 		home := machine.TxnNumber{Shard: 1, ID: session.ID, Seq: 1}
 		participant := machine.TxnNumber{Shard: 0, ID: session.ID, Seq: 1}
 		participantLog.add(&machine.Prepare{Shard: 0, Session: session, Home: home, Parts: []machine.TxnPart{{Shard: 0, Ops: []machine.Op{put("a", "1")}}}})
-		prepared := participantLog.now
+		preparedAt := participantLog.now
 		homeLog.now = participantLog.now
 		if verdict == machine.VerdictCompared {
 			homeLog.add(&machine.Decide{Shard: 1, Session: session, Moment: participantLog.now, Verdict: verdict, Participants: []machine.TxnNumber{participant}, Parts: []machine.TxnPart{{Shard: 1, Ops: []machine.Op{put("b", "1")}}}})
 		}
-		decided := homeLog.now
+		decidedAt := homeLog.now
 		participantLog.now = homeLog.now + 5 // The participant's clock is ahead.
 		participantLog.add(&machine.Resolve{Number: participant, Verdict: verdict, Moment: homeLog.now})
 		homeLog.add(&machine.Outcome{Shard: 1, ID: session.ID, Seq: 2, Lowest: 2}) // The client acknowledges the answer.
 		homeLog.add(&machine.Forget{Homes: []machine.TxnNumber{home}, Moment: participantLog.now})
-		for cut := int64(epoch + 1); cut < participantLog.now+3; cut++ {
-			held, err := heldAt(t, cut, participantLog, homeLog)
+		for cut := int64(startTimeMs + 1); cut < participantLog.now+3; cut++ {
+			values, err := keysAt(t, cut, participantLog, homeLog)
 			want := "map[]"
-			if verdict == machine.VerdictCompared && cut >= decided {
+			if verdict == machine.VerdictCompared && cut >= decidedAt {
 				want = "map[a:1 b:1]"
 			}
-			if got := fmt.Sprint(held); err != nil || got != want {
-				t.Errorf("verdict %d, prepared at %d, decided at %d, cut at %d: %s, %v, want %s", verdict, prepared-epoch, decided-epoch, cut-epoch, got, err, want)
+			if got := fmt.Sprint(values); err != nil || got != want {
+				t.Errorf("verdict %d, prepared at %d, decided at %d, cut at %d: got the keys %s and the error %v, want %s", verdict, preparedAt-startTimeMs, decidedAt-startTimeMs, cut-startTimeMs, got, err, want)
 			}
 		}
 	}
@@ -147,7 +147,7 @@ func TestATransactionIsWholeAtEachCut(t *testing.T) {
 // TestAShardOnItsWay rebuilds a cluster between HandOff and Activate, when no group serves the shard. The source's copy
 // must be used.
 func TestAShardOnItsWay(t *testing.T) {
-	source, target := newHistory(0), newHistory(1)
+	source, target := newGroupLog(0), newGroupLog(1)
 	source.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
 	move := func(kind machine.MoveKind) *machine.MoveEntry {
 		return &machine.MoveEntry{Kind: kind, Shard: 0, ID: 5, Generation: 1, Attempt: 1, Peer: 3}
@@ -157,10 +157,10 @@ func TestAShardOnItsWay(t *testing.T) {
 	beginImport := move(machine.MoveBeginImport)
 	beginImport.Peer = 2
 	target.add(beginImport)
-	if held, err := heldAt(t, epoch+100, source, target); err != nil || held["a"] != "1" {
-		t.Errorf("%v, %v", held, err)
+	if values, err := keysAt(t, startTimeMs+100, source, target); err != nil || values["a"] != "1" {
+		t.Errorf("got the keys %v and the error %v, want the source's key a", values, err)
 	}
-	if _, err := heldAt(t, epoch+100, target); err == nil {
+	if _, err := keysAt(t, startTimeMs+100, target); err == nil {
 		t.Error("got no error for a shard without a copy")
 	}
 }
@@ -168,40 +168,40 @@ func TestAShardOnItsWay(t *testing.T) {
 // TestAGroupFromItsBeginningToItsEnd replays a group's log from its founding to its removal. Rebuilding must fail
 // unless another group has taken over its shard.
 func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
-	a := &history{entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryNoop}}, now: epoch}
-	a.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}})
-	a.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "old")}})
-	for i := range a.entries {
-		a.entries[i].Index = raft.Index(i + 1)
+	oldGroupLog := &groupLog{entries: []raft.Entry{{Index: 1, Term: 1, Kind: raft.EntryNoop}}, now: startTimeMs}
+	oldGroupLog.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}})
+	oldGroupLog.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "old")}})
+	for i := range oldGroupLog.entries {
+		oldGroupLog.entries[i].Index = raft.Index(i + 1)
 	}
-	b := &history{now: epoch}
-	b.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 2, Shards: []shardmap.ShardID{0}})
-	b.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "new")}})
-	for _, moved := range []bool{false, true} {
-		c := New(statestore.OpenModel(statestore.NewModel(), nil), epoch+100, shardkv.Limits{})
+	newGroupsLog := &groupLog{now: startTimeMs}
+	newGroupsLog.add(&machine.RaiseLevel{Level: 2}, &machine.Birth{Generation: 2, Shards: []shardmap.ShardID{0}})
+	newGroupsLog.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "new")}})
+	for _, hasMoved := range []bool{false, true} {
+		c := New(statestore.OpenModel(statestore.NewModel(), nil), startTimeMs+100, shardkv.Limits{})
 		if err := c.End(2); err == nil {
 			t.Error("End succeeded for a group that was never founded")
 		}
 		if err := c.Found(2); err != nil {
 			t.Fatal(err)
 		}
-		if passed, err := c.Apply(2, a.entries); passed || err != nil {
-			t.Fatal(passed, err)
+		if passedCut, err := c.Apply(2, oldGroupLog.entries); passedCut || err != nil {
+			t.Fatalf("Apply returned %v, %v; want the whole log applied before the cut", passedCut, err)
 		}
 		if err := c.End(2); err != nil {
 			t.Fatal(err)
 		}
-		if moved {
+		if hasMoved {
 			mark, next := emptySnapshot(t)
 			if err := c.Install(3, mark, next); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := c.Apply(3, b.entries); err != nil {
+			if _, err := c.Apply(3, newGroupsLog.entries); err != nil {
 				t.Fatal(err)
 			}
 		}
 		err := c.Settle(1)
-		if !moved {
+		if !hasMoved {
 			if err == nil || !strings.Contains(err.Error(), "group 2 was removed") {
 				t.Errorf("got %v, want an error because the entries of the hand-off are missing", err)
 			}
@@ -212,7 +212,7 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 		}
 		if err := c.Records(0, 0, false, func(r Record) error {
 			if string(r.Value) != "new" {
-				t.Errorf("%s has the value %q", r.Name, r.Value)
+				t.Errorf("%s has the value %q, want the new group's value", r.Name, r.Value)
 			}
 			return nil
 		}); err != nil {
@@ -224,24 +224,24 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 // TestAHalfRestoredCluster checks that a cluster cannot be rebuilt at a moment when a backup was being restored into
 // it.
 func TestAHalfRestoredCluster(t *testing.T) {
-	a, b := newHistory(0), newHistory(1)
+	a, b := newGroupLog(0), newGroupLog(1)
 	b.add(&machine.Close{For: "monday"})
 	closedAt := b.now
 	b.add(&machine.Load{For: "monday", Write: machine.Write{Shard: 1, Ops: []machine.Op{put("b", "1")}}})
 	b.add(&machine.Open{For: "monday", How: machine.OpenRestored})
 	for cut := closedAt - 1; cut <= b.now; cut++ {
-		_, err := heldAt(t, cut, a, b)
-		if refused := err != nil && strings.Contains(err.Error(), "monday"); refused != (cut >= closedAt && cut < b.now) {
-			t.Errorf("%d ms after the restore began: %v", cut-closedAt, err)
+		_, err := keysAt(t, cut, a, b)
+		if isRefused := err != nil && strings.Contains(err.Error(), "monday"); isRefused != (cut >= closedAt && cut < b.now) {
+			t.Errorf("a rebuild at %d ms after the restore began returned %v, want an error only during the restore", cut-closedAt, err)
 		}
 	}
 }
 
 // TestWhatCannotBeRebuilt checks that a log without a state, a log with a gap, and a truncated state are refused.
 func TestWhatCannotBeRebuilt(t *testing.T) {
-	h := newHistory(0)
+	h := newGroupLog(0)
 	h.add(&machine.Write{Shard: 0, Ops: []machine.Op{put("a", "1")}})
-	c := New(statestore.OpenModel(statestore.NewModel(), nil), epoch+100, shardkv.Limits{})
+	c := New(statestore.OpenModel(statestore.NewModel(), nil), startTimeMs+100, shardkv.Limits{})
 	if _, err := c.Apply(2, h.entries); err == nil {
 		t.Error("a log without a state is applied")
 	}
@@ -261,7 +261,7 @@ func TestWhatCannotBeRebuilt(t *testing.T) {
 func TestKeySum(t *testing.T) {
 	set, page := put("a", "\x00\x00\x00\x00\x00\x00\x00\x07"), put(string(keyname.Page([]byte("a"), 7, 3)), "members")
 	set.Type, page.Type = 0x43, 0x20
-	h := newHistory(0)
+	h := newGroupLog(0)
 	h.add(&machine.Write{Shard: 0, Ops: []machine.Op{page, set}})
 	c := New(statestore.OpenModel(statestore.NewModel(), nil), h.now, shardkv.Limits{})
 	mark, next := emptySnapshot(t)
@@ -279,10 +279,10 @@ func TestKeySum(t *testing.T) {
 		Record{Name: o.Key, Type: o.Type, Value: o.Value}.AddTo(&want)
 	}
 	if s, exists, err := c.KeySum([]byte("a")); s != want || !exists || err != nil {
-		t.Errorf("%v, %v, %v, want %v", s, exists, err, want)
+		t.Errorf("KeySum returned %v, %v, %v; want the digest %v", s, exists, err, want)
 	}
 	if _, exists, err := c.KeySum([]byte("b")); exists || err != nil {
-		t.Errorf("a key that was never there: %v, %v", exists, err)
+		t.Errorf("KeySum of a missing key returned exists = %v and the error %v, want false and nil", exists, err)
 	}
 }
 
@@ -290,7 +290,7 @@ func TestKeySum(t *testing.T) {
 // written before the previous cut.
 func TestARestoredKeyBringsItsPages(t *testing.T) {
 	key := []byte("large")
-	page, h := keyname.Page(key, 7, 0), newHistory(0)
+	page, h := keyname.Page(key, 7, 0), newGroupLog(0)
 	load := func(op machine.Op) { h.add(&machine.Load{Write: machine.Write{Ops: []machine.Op{op}}}) }
 	h.add(&machine.RaiseLevel{Level: protocol.Level3})
 	load(machine.Op{Kind: machine.OpPut, Key: page, Value: []byte("page")})
@@ -309,6 +309,6 @@ func TestARestoredKeyBringsItsPages(t *testing.T) {
 		}
 	}
 	if _, ok := changes.Names[0][string(page)]; err != nil || !ok {
-		t.Errorf("the changes are %v: %v", changes.Names, err)
+		t.Errorf("the changes are %v (error %v), want the key's page among them", changes.Names, err)
 	}
 }

@@ -28,28 +28,28 @@ func (c *Cluster) RaiseRevisions(increment int64) { c.revisionIncrement = increm
 
 // RaiseRevisionsAt is like RaiseRevisions, but counts from a base that grows with the time of the restore (unix ms). So a
 // second restore does not reuse the revisions of the first.
-func (c *Cluster) RaiseRevisionsAt(time, increment int64) {
+func (c *Cluster) RaiseRevisionsAt(restoreTimeMs, increment int64) {
 	c.revisionIncrement = increment
-	c.revisionMin = etcd.RestoreBase(time) + increment
+	c.revisionMin = etcd.RestoreBase(restoreTimeMs) + increment
 }
 
 // Records visits the records of a shard in name order. It skips keys that have expired by the given time (unix ms).
-// If pages is true, it visits the pages of large collections, and otherwise the keys. A restore should store the pages
-// first, so that no collection is ever incomplete. Virtual etcds are returned with their raised revisions.
+// If visitPages is true, it visits the pages of large collections, and otherwise the keys. A restore should store the
+// pages first, so that no collection is ever incomplete. Virtual etcds are returned with their raised revisions.
 //
 // Records is safe for concurrent use. visit must not retain the record's bytes.
-func (c *Cluster) Records(shard shardmap.ShardID, time int64, pages bool, visit func(Record) error) error {
+func (c *Cluster) Records(shard shardmap.ShardID, timeMs int64, visitPages bool, visit func(Record) error) error {
 	o := c.owners[shard]
 	view, err := o.replica.View()
 	if err != nil {
 		return c.failure(err)
 	}
 	defer view.Close()
-	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(time, o.latest.Time), pages, func(name []byte, r machine.Record) error {
-		if r.Version > o.writes {
+	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(timeMs, o.lastUpdate.Time), visitPages, func(name []byte, r machine.Record) error {
+		if r.Version > o.writeCount {
 			r.Version = 0
 		}
-		if !pages {
+		if !visitPages {
 			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		}
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
@@ -65,7 +65,7 @@ func (r Record) AddTo(s *Sum) {
 }
 
 // Version returns the last version that a shard had assigned at the cut.
-func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard].writes }
+func (c *Cluster) Version(shard shardmap.ShardID) uint64 { return c.owners[shard].writeCount }
 
 // KeySum returns the digest of a key that the cluster held, expired or not, as flotillav1.BackupServer lists it.
 func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
