@@ -23,20 +23,20 @@ func DecodeNumber(w *flotillav1.TxnNumber) machine.TxnNumber {
 }
 
 // EncodeDecisions encodes the decisions of transactions, which move with a shard.
-func EncodeDecisions(decisions []*machine.Decision) (wire []*flotillav1.TxnDecision) {
+func EncodeDecisions(decisions []*machine.Decision) (encoded []*flotillav1.TxnDecision) {
 	for _, d := range decisions {
 		w := &flotillav1.TxnDecision{Home: EncodeNumber(d.Home), Verdict: flotillav1.Txn_Verdict(d.Verdict)}
 		for _, n := range d.Participants {
 			w.Participants = append(w.Participants, EncodeNumber(n))
 		}
-		wire = append(wire, w)
+		encoded = append(encoded, w)
 	}
-	return wire
+	return encoded
 }
 
 // DecodeDecisions is the reverse of EncodeDecisions.
-func DecodeDecisions(wire []*flotillav1.TxnDecision) (decisions []*machine.Decision) {
-	for _, w := range wire {
+func DecodeDecisions(encoded []*flotillav1.TxnDecision) (decisions []*machine.Decision) {
+	for _, w := range encoded {
 		d := &machine.Decision{Home: DecodeNumber(w.GetHome()), Verdict: machine.Verdict(w.GetVerdict())}
 		for _, n := range w.GetParticipants() {
 			d.Participants = append(d.Participants, DecodeNumber(n))
@@ -56,7 +56,8 @@ func DecodeSum(w *flotillav1.CopyDigest) machine.Sum {
 	return machine.Sum{High: w.GetHigh(), Low: w.GetLow(), Count: w.GetCount(), Bytes: w.GetBytes()}
 }
 
-// EncodeItems encodes the items of a moving shard. The result shares memory with items.
+// EncodeItems encodes the items of a moving shard, which are its keys and recorded answers. The result shares memory
+// with items.
 func EncodeItems(items []machine.MoveItem) []*flotillav1.MoveItem {
 	encoded := make([]*flotillav1.MoveItem, len(items))
 	for i, item := range items {
