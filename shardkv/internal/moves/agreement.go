@@ -16,7 +16,7 @@ import (
 type comparisonID struct {
 	move  machine.MigrationID
 	state machine.ShardState
-	// round rises whenever the target has found a difference.
+	// round numbers the comparisons of a move. It rises whenever the target has found a difference.
 	round uint64
 }
 
@@ -27,14 +27,14 @@ type Agreement struct {
 	// mu guards the fields below.
 	mu          sync.Mutex
 	unconfirmed []statestore.KeyRange
-	spent       time.Duration
+	timeSpent   time.Duration
 }
 
 // Spent returns the total time of all comparisons for this move so far.
 func (a *Agreement) Spent() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.spent
+	return a.timeSpent
 }
 
 // Next returns the next range to compare. It returns false if the whole copy is confirmed.
@@ -47,12 +47,12 @@ func (a *Agreement) Next() (statestore.KeyRange, bool) {
 	return a.unconfirmed[0], true
 }
 
-// Confirm records that a majority agrees on a range that Next has returned, up to endKey. A nil endKey stands for the
-// whole range. A call for a range that is no longer the next one confirms nothing.
+// Confirm records that a majority agrees on a range that NextRange has returned, up to endKey. A nil endKey stands for
+// the whole range. A call for a range that is no longer the next one confirms nothing.
 func (a *Agreement) Confirm(keyRange statestore.KeyRange, endKey []byte, elapsed time.Duration) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.spent += elapsed
+	a.timeSpent += elapsed
 	switch {
 	case len(a.unconfirmed) == 0 || !bytes.Equal(a.unconfirmed[0].Lo, keyRange.Lo):
 	case endKey == nil:
@@ -69,8 +69,8 @@ type Agreements struct {
 	byShard map[shardmap.ShardID]*Agreement
 }
 
-// For returns the agreement on the copy that record describes. created is true if this call has created it.
-func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, created bool) {
+// For returns the agreement on the copy that the given record describes. isNew is true if this call has created it.
+func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id := comparisonID{move: record.Migration, state: record.State, round: round}
@@ -83,21 +83,21 @@ func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, ro
 	}
 	a = &Agreement{id: id, unconfirmed: machine.MovedRanges(shard, record)}
 	if previous != nil && previous.id.move == id.move {
-		a.spent = previous.Spent()
+		a.timeSpent = previous.Spent()
 	}
 	s.byShard[shard] = a
 	return a, true
 }
 
 // End forgets the agreement on a shard, and returns how long the comparisons of its move have taken.
-func (s *Agreements) End(shard shardmap.ShardID) (spent time.Duration) {
+func (s *Agreements) End(shard shardmap.ShardID) (timeSpent time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.byShard[shard]; a != nil {
-		spent = a.Spent()
+		timeSpent = a.Spent()
 	}
 	delete(s.byShard, shard)
-	return spent
+	return timeSpent
 }
 
 // Reset forgets all agreements. It must be called when the replica's state was replaced.

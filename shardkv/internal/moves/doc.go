@@ -7,6 +7,8 @@
 // A copy is what one group stores of the shard, and a page is a part of it that is sent in one response. The hand-off
 // is the entry with which the source stops serving the shard; the source's copy is "frozen" from then on. Activate is
 // the entry with which the target begins to serve it. A touch is the source's record of one change during the move.
+// A digest is a checksum of a copy that does not depend on the order of its keys. A shard's generation grows whenever
+// another group begins to serve it. The shard table is the config group's record of which group serves which shard.
 //
 // All durable state of a move is in the logs of the two groups. Package machine describes their entries. An Importer
 // may be lost at any time, because the next leader's Importer continues from the applied state.
@@ -35,7 +37,7 @@
 //	the next step                           Importer.Next
 //	who serves the shard                    HandOff in the source's log, which pullRequest.handOff in package shardkv proposes
 //	whether the copy may be served          Activate, which compares digests; see package machine
-//	whether the source may delete its copy  Importer.nextServed, and pullRequest.deleteCopy in package shardkv
+//	whether the source may delete its copy  Importer.nextWhileServing, and pullRequest.deleteCopy in package shardkv
 //	when a group may begin another move     Importers.RestAfterMove
 //	who serves a shard after a recovery     Holdings.AdoptTable
 //
@@ -43,8 +45,8 @@
 //
 //	no response, or a damaged page              the target asks again after 10 ms to 1 s
 //	the target gets another leader              it continues from the log
-//	a disk of the target reaches its reserve    the first copy pauses until there is room
-//	clients write faster than it copies         the source slows them down; see pace.go in package leader
+//	a disk of the target is nearly full         the first copy pauses until there is room
+//	clients write faster than the copy is made  the source slows them down; see pace.go in package leader
 //	the digests differ at Activate              the copy is made again; after the third time the source takes the shard back
 //	the stored copy differs later               both groups compare their replicas; if that does not help, the move waits for an operator
 //	no majority confirms the source's leader    the move waits; if nobody serves the shard, the source takes it back

@@ -18,9 +18,9 @@ const HandOffWait = 10 * time.Millisecond
 // for that shard. The responses to these requests can then redirect their clients, which shortens the time in which
 // the clients wait for the new group.
 type HandOffs struct {
-	waiting atomic.Int64
-	// propose maps a requestShard to the func() that proposes its hand-off.
-	propose sync.Map
+	waitingCount atomic.Int64
+	// proposeFuncs maps a requestShard to the func() that proposes its hand-off.
+	proposeFuncs sync.Map
 }
 
 type requestShard struct{ group, shard uint64 }
@@ -33,25 +33,25 @@ func (h *HandOffs) ProposeAfterRequest(group raft.GroupID, shard shardmap.ShardI
 		propose()
 		close(proposed)
 	})
-	h.propose.Store(requestShard{uint64(group), uint64(shard)}, proposeOnce)
-	h.waiting.Add(1)
-	defer h.waiting.Add(-1)
+	h.proposeFuncs.Store(requestShard{uint64(group), uint64(shard)}, proposeOnce)
+	h.waitingCount.Add(1)
+	defer h.waitingCount.Add(-1)
 	select {
 	case <-proposed:
 	case <-time.After(HandOffWait):
-		h.propose.Delete(requestShard{uint64(group), uint64(shard)})
+		h.proposeFuncs.Delete(requestShard{uint64(group), uint64(shard)})
 		proposeOnce()
 	}
 }
 
 // Waiting reports whether any hand-off is waiting for a request.
-func (h *HandOffs) Waiting() bool { return h.waiting.Load() > 0 }
+func (h *HandOffs) Waiting() bool { return h.waitingCount.Load() > 0 }
 
 // RequestsProposed proposes the hand-offs that wait for one of these requests.
 func (h *HandOffs) RequestsProposed(requests []*flotillav1.Request) {
 	if h.Waiting() {
 		for _, q := range requests {
-			if propose, ok := h.propose.LoadAndDelete(requestShard{q.GetGroup(), q.GetShard()}); ok {
+			if propose, ok := h.proposeFuncs.LoadAndDelete(requestShard{q.GetGroup(), q.GetShard()}); ok {
 				propose.(func())()
 			}
 		}

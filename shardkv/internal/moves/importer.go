@@ -44,8 +44,8 @@ const (
 	comparingPages
 	// comparingDigest checks the digest of the stored copy, after all pages have matched.
 	comparingDigest
-	// compared means that nothing is left to compare.
-	compared
+	// comparisonDone means that nothing is left to compare.
+	comparisonDone
 	// rechecking compares this group's replicas after a mismatch, before the pages are compared again.
 	rechecking
 	// differing means that the stored copy differs from the source's.
@@ -54,7 +54,7 @@ const (
 	finishing
 )
 
-func (p phase) served() bool { return p >= comparingPages }
+func (p phase) isServed() bool { return p >= comparingPages }
 
 // Importer decides the next step of one import, at the leader of the target group. It does no
 // I/O.
@@ -65,10 +65,10 @@ type Importer struct {
 	phase phase
 	// page is a page from the source that has not been proposed or compared yet.
 	page *Page
-	// pending counts the requests, comparisons and proposals in flight.
-	pending int
-	// failed is true if one of the most recently proposed entries had no effect.
-	failed bool
+	// inFlight counts the requests, comparisons and proposals in flight.
+	inFlight int
+	// hasFailedEntry is true if one of the most recently proposed entries had no effect.
+	hasFailedEntry bool
 
 	// failures counts consecutive failures.
 	failures int
@@ -80,8 +80,8 @@ type Importer struct {
 	// sharedPace limits all imports of the node together. It replaces ownPace if it is not nil and has a rate.
 	sharedPace *pace
 
-	// began is when the first page arrived, or zero before that.
-	began time.Time
+	// firstPageAt is when the first page arrived, or zero before that.
+	firstPageAt time.Time
 	// sourceLevel is the source's feature level when it sent its last page. Nothing from the source
 	// is committed before the target has that level.
 	sourceLevel uint32
@@ -94,28 +94,30 @@ type Importer struct {
 	handOff struct {
 		// appliedAt is when the source applied HandOff, or zero if unknown.
 		appliedAt time.Time
-		// activating is true while Activate is in flight.
-		activating bool
+		// isActivating is true while Activate is in flight.
+		isActivating bool
 		// pause is the time from HandOff to Activate, or 0 if unknown.
 		pause time.Duration
 	}
 	// comparison is the progress of comparing the served copy with the source's.
 	comparison struct {
-		through []byte
-		bytes   uint64
-		// pages counts the pages since the progress was last committed. It is committed again at pagesMax.
+		position []byte
+		bytes    uint64
+		// pages counts the pages since the progress was last committed. It is committed again when pages reaches
+		// pagesMax.
 		pages    int
 		pagesMax int
 	}
 	// report is used only for status reports.
 	report struct {
-		// total is the size of the source's copy, or 0 if unknown.
-		total uint64
+		// totalBytes is the size of the source's copy, or 0 if unknown.
+		totalBytes uint64
 		// waitingFor describes what delays the move, or is "".
 		waitingFor   string
 		waitingSince time.Time
-		// comparing is true if the source last reported that it is still comparing its replicas or computing its digest.
-		comparing bool
+		// isSourceComparing is true if the source last reported that it is still comparing its replicas or computing
+		// its digest.
+		isSourceComparing bool
 	}
 }
 
@@ -125,8 +127,10 @@ type Action struct {
 	// Wait is the delay after which to call Next again.
 	Wait time.Duration
 	// Raise is the feature level to which the target group must be raised.
-	Raise   uint32
-	Ask     *flotillav1.PullRequest
+	Raise uint32
+	// Ask is a request to send to the source.
+	Ask *flotillav1.PullRequest
+	// Entries are to be proposed in the target's log, in order.
 	Entries []*machine.MoveEntry
 	// Compare is a page to compare with the stored copy.
 	Compare *Page
@@ -141,7 +145,7 @@ type Target struct {
 	*machine.ImportStatus
 	// Level is the group's feature level.
 	Level uint32
-	// Ahead is true if the group's time must step back before it can serve the shard.
+	// Ahead is true if the group's time is ahead of the clock, and must be set back before the group can serve the shard.
 	Ahead bool
 	// FullDisks names the nodes of the group that have no room for new data, or is "".
 	FullDisks string
@@ -150,65 +154,65 @@ type Target struct {
 // Next decides what to do next.
 func (v *Importer) Next(now time.Time, target Target) Action {
 	switch {
-	case v.pending > 0:
+	case v.inFlight > 0:
 		return Action{}
 	case now.Before(v.retryAt):
 		return Action{Wait: v.retryAt.Sub(now)}
 	case v.sourceLevel > target.Level:
-		v.pending = 1
+		v.inFlight = 1
 		return Action{Raise: v.sourceLevel}
 	}
 	if target.Record.State != machine.ShardImporting {
-		return v.nextServed(now, target)
+		return v.nextWhileServing(now, target)
 	}
-	imported := &target.Import
+	progress := &target.Import
 	switch {
 	case v.phase == dropping:
 		return v.propose(target.Step(machine.MoveDropImport))
-	case imported.Refused:
+	case progress.Refused:
 		return v.ask(target, flotillav1.PullRequest_WANT_TAKE_BACK, nil)
-	case imported.Cancelled && !v.cancelRefused:
+	case progress.Cancelled && !v.cancelRefused:
 		return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)
-	case imported.Unequal && imported.Attempt < attemptsMax:
+	case progress.Unequal && progress.Attempt < attemptsMax:
 		nextAttempt := target.Step(machine.MoveBeginImport)
 		nextAttempt.Attempt++
 		return v.propose(nextAttempt)
-	case imported.Unequal || v.phase == refusing:
+	case progress.Unequal || v.phase == refusing:
 		return v.propose(target.Step(machine.MoveRefuse))
 	}
 	if page := v.page; page != nil {
 		v.page = nil
 		if entries := page.entries(target.ImportStatus); entries != nil {
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
-				v.handOff.activating = true
-				c.Pause = v.pausedFor(now).Microseconds()
+				v.handOff.isActivating = true
+				c.Pause = v.timeSinceHandOff(now).Microseconds()
 			}
 			return v.propose(entries...)
 		}
 	}
 	switch {
-	case !imported.Scanned && imported.Attempt == 1 && target.FullDisks != "":
+	case !progress.Scanned && progress.Attempt == 1 && target.FullDisks != "":
 		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
 		v.tryLater(now, "free disk space on %s", target.FullDisks)
-		v.report.comparing = false
+		v.report.isSourceComparing = false
 		return Action{Wait: v.retryAt.Sub(now)}
-	case !imported.Scanned:
-		return v.askForCopy(now, target, imported.Scan)
+	case !progress.Scanned:
+		return v.askForCopy(now, target, progress.Scan)
 	case v.phase == handingOff && target.Ahead:
 		v.tryLater(now, "this group to remove keys that expired while its clocks were ahead")
 		return Action{Wait: v.retryAt.Sub(now)}
 	case v.phase == handingOff:
-		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, imported.Position)
+		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, progress.Position)
 	}
-	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, imported.Position)
+	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, progress.Position)
 }
 
-// nextServed compares the served copy with the source's. Then it asks the source to delete its copy.
-func (v *Importer) nextServed(now time.Time, target Target) Action {
-	if !v.phase.served() {
-		v.succeeded()
+// nextWhileServing compares the served copy with the source's. Then it asks the source to delete its copy.
+func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
+	if !v.phase.isServed() {
+		v.resetFailures()
 		v.phase = comparingPages
-		v.comparison.through = target.Import.Compared
+		v.comparison.position = target.Import.Compared
 		v.page = nil
 		v.ownPace = pace{}
 		v.cancelRefused = false
@@ -218,9 +222,9 @@ func (v *Importer) nextServed(now time.Time, target Target) Action {
 	switch {
 	case v.phase == finishing:
 		return v.propose(target.Step(machine.MoveDone))
-	case v.mismatch.forced && target.Import.Verified:
+	case v.mismatch.isForced && target.Import.Verified:
 		return v.askToDelete(target)
-	case v.mismatch.forced:
+	case v.mismatch.isForced:
 		return v.propose(target.Step(machine.MoveVerified))
 	case target.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
@@ -232,17 +236,17 @@ func (v *Importer) nextServed(now time.Time, target Target) Action {
 	case target.Import.Verified:
 		return v.askToDelete(target)
 	case page != nil:
-		v.pending = 1
+		v.inFlight = 1
 		return Action{Compare: page}
 	case v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPagesDefault):
 		v.comparison.pages = 0
 		c := target.Step(machine.MoveCompared)
-		c.To = v.comparison.through
+		c.To = v.comparison.position
 		return v.propose(c)
 	case v.phase == comparingPages:
-		return v.askForCopy(now, target, v.comparison.through)
+		return v.askForCopy(now, target, v.comparison.position)
 	case v.phase == comparingDigest:
-		v.pending = 1
+		v.inFlight = 1
 		return Action{CheckDigest: true}
 	}
 	c := target.Step(machine.MoveVerified)
@@ -251,34 +255,34 @@ func (v *Importer) nextServed(now time.Time, target Target) Action {
 }
 
 func (v *Importer) propose(entries ...*machine.MoveEntry) Action {
-	v.pending = len(entries)
+	v.inFlight = len(entries)
 	return Action{Entries: entries}
 }
 
-func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, from []byte) Action {
-	v.pending = 1
+func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position []byte) Action {
+	v.inFlight = 1
 	return Action{Ask: &flotillav1.PullRequest{
 		Group: uint64(target.Source()), Shard: uint64(target.Shard), Migration: uint64(target.Record.Migration),
-		Generation: target.Import.Generation, Want: want, From: from, Round: target.Import.Attempt - 1 + v.mismatch.rechecks,
+		Generation: target.Import.Generation, Want: want, From: position, Round: target.Import.Attempt - 1 + v.mismatch.rechecks,
 	}}
 }
 
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
-func (v *Importer) askForCopy(now time.Time, target Target, from []byte) Action {
-	if next := v.pace().next; now.Before(next) {
+func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
+	if next := v.pace().nextPageAt; now.Before(next) {
 		return Action{Wait: next.Sub(now)}
 	}
-	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, from)
+	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
 }
 
 // Answered handles the source's response r to the request q. r is nil if the request has failed.
 func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-	v.pending = 0
-	if !v.began.IsZero() {
+	v.inFlight = 0
+	if !v.firstPageAt.IsZero() {
 		// Exclude the time of comparisons from the move's duration, which determines the cooldown.
-		v.began = v.began.Add(time.Duration(r.GetComparedUs()) * time.Microsecond)
+		v.firstPageAt = v.firstPageAt.Add(time.Duration(r.GetComparedUs()) * time.Microsecond)
 	}
-	v.report.comparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
+	v.report.isSourceComparing = r.GetAgreement() == flotillav1.PullResponse_AGREEMENT_PARTIAL
 	ok := r.GetCode() == flotillav1.Code_OK
 	switch want := q.GetWant(); {
 	case r == nil:
@@ -286,9 +290,9 @@ func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotill
 	case r.GetLevel() > protocol.Highest:
 		v.tryLater(now, "this node to be upgraded: group %d has feature level %d", q.GetGroup(), r.GetLevel())
 	case r.GetAgreement() != flotillav1.PullResponse_AGREEMENT_UNSPECIFIED:
-		v.answeredAgreement(now, q, r)
+		v.onAgreementResponse(now, q, r)
 	case want == flotillav1.PullRequest_WANT_SCAN || want == flotillav1.PullRequest_WANT_TOUCHED || want == flotillav1.PullRequest_WANT_HAND_OFF:
-		v.answeredPage(now, q, r)
+		v.onPageResponse(now, q, r)
 	case want == flotillav1.PullRequest_WANT_CANCEL && r.GetEnded():
 		v.cancelRefused = true
 	case want == flotillav1.PullRequest_WANT_DELETE && (ok || r.GetEnded() && v.sourceLost):
@@ -301,22 +305,22 @@ func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 }
 
-// answeredPage handles the response to a request for a page.
-func (v *Importer) answeredPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+// onPageResponse handles the response to a request for a page.
+func (v *Importer) onPageResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	ok := r.GetCode() == flotillav1.Code_OK
-	served := v.phase.served()
+	isServed := v.phase.isServed()
 	switch {
-	case ok && !wellFormed(r):
+	case ok && !isWellFormed(r):
 		v.tryLater(now, "an undamaged page from group %d", q.GetGroup())
-	case served && v.sourceLost && (r.GetEnded() || ok && !r.GetFrozen()):
+	case isServed && v.sourceLost && (r.GetEnded() || ok && !r.GetFrozen()):
 		// The source has lost the copy that it handed off, so there is nothing to compare with.
-		v.phase = compared
-	case r.GetEnded() && !served:
+		v.phase = comparisonDone
+	case r.GetEnded() && !isServed:
 		// Only Ended is final. Other refusals may just mean that the wrong replica was asked.
 		v.phase = dropping
 	case !ok:
 		v.noteRefusal(now, q, r)
-	case served && !r.GetFrozen():
+	case isServed && !r.GetFrozen():
 		v.tryLater(now, "the leader of group %d to apply the hand-off", q.GetGroup())
 	default:
 		v.keepPage(now, q, r)
@@ -328,20 +332,20 @@ func (v *Importer) noteRefusal(now time.Time, q *flotillav1.PullRequest, r *flot
 }
 
 func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-	v.succeeded()
-	v.page = &Page{from: q.GetFrom(), want: q.GetWant(), PullResponse: r}
+	v.resetFailures()
+	v.page = &Page{startPosition: q.GetFrom(), requestKind: q.GetWant(), PullResponse: r}
 	v.sourceLevel = r.GetLevel()
-	v.report.total = r.GetTotal()
-	if v.began.IsZero() {
-		v.began = now
+	v.report.totalBytes = r.GetTotal()
+	if v.firstPageAt.IsZero() {
+		v.firstPageAt = now
 	}
 	if r.GetHanded() != nil {
 		v.handOff.appliedAt = now.Add(-time.Duration(r.GetHanded().GetAgoUs()) * time.Microsecond)
 	}
 	switch {
 	case q.GetWant() == flotillav1.PullRequest_WANT_SCAN:
-		v.pace().copied(now, PageBytes(r))
-		if !v.phase.served() {
+		v.pace().countPage(now, PageBytes(r))
+		if !v.phase.isServed() {
 			v.phase = copying
 		}
 	case !r.GetDone():
@@ -349,7 +353,7 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	case q.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && r.GetHanded() == nil && bytes.Equal(r.GetTo(), q.GetFrom()):
 		v.tryLater(now, "group %d to compute the digest of its copy", q.GetGroup())
 		// Computing the digest takes minutes for a large shard. That is not a stall while the source still serves it.
-		v.report.comparing = !r.GetFrozen()
+		v.report.isSourceComparing = !r.GetFrozen()
 	default:
 		v.phase = handingOff
 	}
@@ -358,19 +362,19 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 // Compared handles the result of Action.Compare, or of Action.CheckDigest if page is nil. mismatch names the first
 // difference, or is "". If err is not nil, the comparison is retried.
 func (v *Importer) Compared(now time.Time, page *Page, mismatch string, err error) {
-	v.pending = 0
+	v.inFlight = 0
 	if err != nil {
 		v.tryLater(now, "%v", err)
 		return
 	}
-	v.succeeded()
+	v.resetFailures()
 	switch {
 	case mismatch != "":
 		v.phase = differing
 	case page == nil:
-		v.phase = compared
+		v.phase = comparisonDone
 	default:
-		v.comparison.through = page.GetTo()
+		v.comparison.position = page.GetTo()
 		v.comparison.bytes += uint64(PageBytes(page.PullResponse))
 		v.comparison.pages++
 		if page.GetDone() {
@@ -379,44 +383,44 @@ func (v *Importer) Compared(now time.Time, page *Page, mismatch string, err erro
 	}
 }
 
-// Applied handles the result of a proposed entry. ok is true if the entry took effect. activated is true if the target
+// Applied handles the result of a proposed entry. ok is true if the entry took effect. hasActivated is true if the target
 // now serves the shard. pause is then the time for which no group served it, or 0 if unknown.
-func (v *Importer) Applied(now time.Time, ok bool) (pause time.Duration, activated bool) {
-	v.pending--
-	v.failed = v.failed || !ok
-	if v.pending > 0 {
+func (v *Importer) Applied(now time.Time, ok bool) (pause time.Duration, hasActivated bool) {
+	v.inFlight--
+	v.hasFailedEntry = v.hasFailedEntry || !ok
+	if v.inFlight > 0 {
 		return 0, false
 	}
-	failed := v.failed
-	activated = v.handOff.activating
-	v.failed = false
-	v.handOff.activating = false
+	failed := v.hasFailedEntry
+	hasActivated = v.handOff.isActivating
+	v.hasFailedEntry = false
+	v.handOff.isActivating = false
 	if failed {
 		v.tryLater(now, "the group's log")
 		return 0, false
 	}
-	v.succeeded()
-	if activated {
-		v.handOff.pause = v.pausedFor(now)
+	v.resetFailures()
+	if hasActivated {
+		v.handOff.pause = v.timeSinceHandOff(now)
 	}
-	return v.handOff.pause, activated
+	return v.handOff.pause, hasActivated
 }
 
-// pausedFor is how long ago the source handed the shard off, 0 if not known.
-func (v *Importer) pausedFor(now time.Time) time.Duration {
+// timeSinceHandOff returns how long ago the source handed the shard off, or 0 if that is not known.
+func (v *Importer) timeSinceHandOff(now time.Time) time.Duration {
 	if v.handOff.appliedAt.IsZero() {
 		return 0
 	}
 	return max(time.Microsecond, now.Sub(v.handOff.appliedAt))
 }
 
-func (v *Importer) succeeded() {
+func (v *Importer) resetFailures() {
 	v.failures = 0
-	v.mismatch.unconfirmed = 0
+	v.mismatch.failedComparisons = 0
 	v.report.waitingFor = ""
 }
 
-// tryLater notes what the importer waits for, and makes it try again later.
+// tryLater records what the importer waits for, as a phrase that follows "waits for", and makes it try again later.
 func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	v.waitFor(now, format, args...)
 	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Most: retryMax}.Wait(v.failures))
@@ -427,7 +431,7 @@ func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	}
 }
 
-// waitFor notes what holds the move up.
+// waitFor records what holds the move up, as a phrase that follows "waits for".
 func (v *Importer) waitFor(now time.Time, format string, args ...any) {
 	if description := fmt.Sprintf(format, args...); description != v.report.waitingFor {
 		v.report.waitingFor = description

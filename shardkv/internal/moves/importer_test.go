@@ -43,22 +43,22 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 	now := time.Now()
 	var cursor []byte
 	for page := range comparedPagesDefault {
-		act := importer.Next(now, target)
-		if !bytes.Equal(act.Ask.GetFrom(), cursor) {
-			t.Fatalf("page %d begins at %q", page, act.Ask.GetFrom())
+		action := importer.Next(now, target)
+		if !bytes.Equal(action.Ask.GetFrom(), cursor) {
+			t.Fatalf("page %d begins at %q, want the end of the previous page", page, action.Ask.GetFrom())
 		}
 		cursor = []byte{'k', byte(page)}
-		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
+		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
 		importer.Compared(now, importer.Next(now, target).Compare, "", nil)
 	}
-	act := importer.Next(now, target)
-	if len(act.Entries) != 1 || act.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(act.Entries[0].To, cursor) {
-		t.Fatalf("after %d pages the next action is %+v", comparedPagesDefault, act)
+	action := importer.Next(now, target)
+	if len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(action.Entries[0].To, cursor) {
+		t.Fatalf("after %d pages the next action is %+v, want an entry that commits the progress", comparedPagesDefault, action)
 	}
 	target.Import.Compared = cursor
 	var nextLeader Importer
-	if act := nextLeader.Next(now, target); !bytes.Equal(act.Ask.GetFrom(), cursor) {
-		t.Errorf("another leader begins at %q", act.Ask.GetFrom())
+	if action := nextLeader.Next(now, target); !bytes.Equal(action.Ask.GetFrom(), cursor) {
+		t.Errorf("another leader begins at %q, want the committed position", action.Ask.GetFrom())
 	}
 }
 
@@ -66,17 +66,17 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 // not applied HandOff yet.
 func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
 	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardOwned, Unverified: true}}}
-	for _, frozen := range []bool{true, false} {
+	for _, isFrozen := range []bool{true, false} {
 		var importer Importer
 		now := time.Now()
-		act := importer.Next(now, target)
-		if act.Ask.GetWant() != flotillav1.PullRequest_WANT_SCAN {
-			t.Fatalf("the next action is %+v", act)
+		action := importer.Next(now, target)
+		if action.Ask.GetWant() != flotillav1.PullRequest_WANT_SCAN {
+			t.Fatalf("the next action is %+v, want a request for a page", action)
 		}
-		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Frozen: frozen, Checksum: wireform.ItemsChecksum(nil)})
-		act = importer.Next(now.Add(time.Minute), target)
-		if (act.Compare != nil) != frozen || (act.Ask != nil) == frozen {
-			t.Fatalf("frozen %v: the next action is %+v", frozen, act)
+		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Frozen: isFrozen, Checksum: wireform.ItemsChecksum(nil)})
+		action = importer.Next(now.Add(time.Minute), target)
+		if (action.Compare != nil) != isFrozen || (action.Ask != nil) == isFrozen {
+			t.Fatalf("after a page with Frozen = %v the next action is %+v, want a comparison only if the copy is frozen", isFrozen, action)
 		}
 	}
 }
@@ -85,14 +85,14 @@ func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
 // After any other refusal, the shard may already be handed off.
 func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
 	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
-	for _, ended := range []bool{true, false} {
+	for _, hasEnded := range []bool{true, false} {
 		var importer Importer
 		now := time.Now()
-		act := importer.Next(now, target)
-		importer.Answered(now, act.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: ended})
-		act = importer.Next(now.Add(time.Minute), target)
-		if drops := len(act.Entries) == 1 && act.Entries[0].Kind == machine.MoveDropImport; drops != ended {
-			t.Fatalf("ended %v: the next action is %+v", ended, act)
+		action := importer.Next(now, target)
+		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: hasEnded})
+		action = importer.Next(now.Add(time.Minute), target)
+		if isDropped := len(action.Entries) == 1 && action.Entries[0].Kind == machine.MoveDropImport; isDropped != hasEnded {
+			t.Fatalf("after a refusal with Ended = %v the next action is %+v, want DropImport only if the move has ended", hasEnded, action)
 		}
 	}
 }
@@ -111,10 +111,10 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 		var importer Importer
 		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
 		now := time.Now()
-		act := importer.Next(now, target)
-		importer.Answered(now, act.Ask, page)
-		act = importer.Next(now.Add(time.Minute), target)
-		if act.Entries != nil {
+		action := importer.Next(now, target)
+		importer.Answered(now, action.Ask, page)
+		action = importer.Next(now.Add(time.Minute), target)
+		if action.Entries != nil {
 			t.Errorf("%s: the malformed page was proposed", name)
 		}
 	}
@@ -126,25 +126,25 @@ func TestCopiesAreThrottled(t *testing.T) {
 	importer, target, now := new(Importer), Target{ImportStatus: new(machine.ImportStatus)}, time.Unix(1000, 0)
 	target.Record.State = machine.ShardImporting
 	const duration = 2 * time.Second
-	copied := 0
+	copiedBytes := 0
 	for end := now.Add(duration); now.Before(end); {
-		switch act := importer.Next(now, target); {
-		case act.Ask != nil:
-			copied += len(items[0].Stored)
-			position := fmt.Appendf(nil, "%09d", copied)
-			importer.Answered(now, act.Ask, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
-		case act.Entries != nil:
-			target.Import.Scan = act.Entries[0].To
+		switch action := importer.Next(now, target); {
+		case action.Ask != nil:
+			copiedBytes += len(items[0].Stored)
+			position := fmt.Appendf(nil, "%09d", copiedBytes)
+			importer.Answered(now, action.Ask, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
+		case action.Entries != nil:
+			target.Import.Scan = action.Entries[0].To
 			importer.Applied(now, true)
 		default:
-			if act.Wait <= 0 {
+			if action.Wait <= 0 {
 				t.Fatal("the importer has no action and no time to wait")
 			}
-			now = now.Add(act.Wait)
+			now = now.Add(action.Wait)
 		}
 	}
-	if rate := float64(copied) / duration.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
-		t.Errorf("the rate is %.2f times the limit", rate)
+	if rate := float64(copiedBytes) / duration.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
+		t.Errorf("the rate is %.2f times the limit, want 0.9 to 1.02", rate)
 	}
 }
 
@@ -181,28 +181,28 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 	}
 	m.RestAfterMove(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
 	if got := cooldown(2); got != cooldownFactor*30*time.Millisecond {
-		t.Errorf("a group that gave a shard away rests for %v", got)
+		t.Errorf("a group that gave a shard away pauses for %v, want 600 ms", got)
 	}
 	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.Rests(3, now) {
-		t.Error("another group rests too")
+		t.Error("a group without a move has a cooldown")
 	}
 }
 
 func TestOnlyTheFirstCopyWaitsForDiskSpace(t *testing.T) {
 	for _, test := range []struct {
-		name   string
-		in     machine.Import
-		pauses bool
+		name      string
+		progress  machine.Import
+		wantPause bool
 	}{
 		{"the first copy", machine.Import{Attempt: 1}, true},
 		{"a cancelled copy", machine.Import{Attempt: 1, Cancelled: true}, false},
 		{"the changes, which may follow the hand-off", machine.Import{Attempt: 1, Scanned: true}, false},
 		{"a second copy", machine.Import{Attempt: 2}, false},
 	} {
-		x := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: test.in}, FullDisks: "n2"}
-		var v Importer
-		if act := v.Next(time.Now(), x); (act.Ask == nil) != test.pauses {
-			t.Errorf("%s: got %+v, want a pause: %t", test.name, act, test.pauses)
+		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: test.progress}, FullDisks: "n2"}
+		var importer Importer
+		if action := importer.Next(time.Now(), target); (action.Ask == nil) != test.wantPause {
+			t.Errorf("%s: got %+v, want a pause: %t", test.name, action, test.wantPause)
 		}
 	}
 }

@@ -53,7 +53,7 @@ func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 func (m *Importers) Keep(needed map[ImportID]bool, now time.Time) {
 	for id, v := range m.byID {
 		if !needed[id] {
-			m.RestAfterMove(id.Group, v.began, now)
+			m.RestAfterMove(id.Group, v.firstPageAt, now)
 			delete(m.byID, id)
 		}
 	}
@@ -67,10 +67,10 @@ func (m *Importers) SourceLost(id ImportID) {
 	}
 }
 
-// RestAfterMove starts a group's cooldown after a move. If began is zero, the move did not begin on this node, and
+// RestAfterMove starts a group's cooldown after a move. If startedAt is zero, the move did not begin on this node, and
 // there is no cooldown.
-func (m *Importers) RestAfterMove(id raft.GroupID, began, now time.Time) {
-	if excess := now.Sub(began) - cooldownThreshold; excess > 0 && !began.IsZero() {
+func (m *Importers) RestAfterMove(id raft.GroupID, startedAt, now time.Time) {
+	if excess := now.Sub(startedAt) - cooldownThreshold; excess > 0 && !startedAt.IsZero() {
 		if until := now.Add(min(cooldownFactor*excess, cooldownMax)); until.After(m.cooldownUntil[id]) {
 			m.cooldownUntil[id] = until
 		}

@@ -13,53 +13,53 @@ import (
 const (
 	// rechecksMax is how often both groups compare their replicas before a difference between their leaders is final.
 	rechecksMax = 2
-	// unconfirmedMax is how many comparisons in a row may fail to reach a majority before the move is reported as held
-	// up. They take several seconds, which is enough time to replace a leader that differs.
-	unconfirmedMax = 12
-	// heldRetry is the pause between comparisons while a move is held up.
-	heldRetry = 5 * time.Second
+	// failedComparisonsMax is how many comparisons in a row may fail to reach a majority before the move is reported as
+	// held up. They take several seconds, which is enough time to replace a leader that differs.
+	failedComparisonsMax = 12
+	// stuckRetryInterval is the pause between comparisons while a move is held up.
+	stuckRetryInterval = 5 * time.Second
 )
 
 // mismatchState tracks an importer's handling of copies that differ.
 type mismatchState struct {
 	// rechecks counts the differences that were found while the shard was served here.
 	rechecks uint64
-	// unconfirmed counts the comparisons in a row that have ended without a majority.
-	unconfirmed int
-	// forced is true if an operator wants the old copies deleted in any case.
-	forced bool
+	// failedComparisons counts the comparisons in a row that have ended without a majority.
+	failedComparisons int
+	// isForced is true if an operator wants the old copies deleted in any case.
+	isForced bool
 }
 
 // askToDelete asks the source to delete its copy, provided that it has the digest of the activated copy.
 func (v *Importer) askToDelete(target Target) Action {
 	action := v.ask(target, flotillav1.PullRequest_WANT_DELETE, nil)
-	action.Ask.Forced = v.mismatch.forced
+	action.Ask.Forced = v.mismatch.isForced
 	if d := target.Import.Handed; d != nil {
 		action.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
 	}
 	return action
 }
 
-// answeredAgreement handles a response in which the source reports on the comparison of its replicas.
-func (v *Importer) answeredAgreement(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+// onAgreementResponse handles a response in which the source reports on the comparison of its replicas.
+func (v *Importer) onAgreementResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	switch agreement := r.GetAgreement(); {
 	case agreement == flotillav1.PullResponse_AGREEMENT_PARTIAL:
-		v.succeeded()
+		v.resetFailures()
 		v.waitFor(now, "group %d to compare its replicas", q.GetGroup())
-	case agreement == flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY && v.phase.served():
+	case agreement == flotillav1.PullResponse_AGREEMENT_ON_OTHER_COPY && v.phase.isServed():
 		v.phase = differing
-	case r.GetFrozen() && !v.phase.served() && v.mismatch.unconfirmed+1 >= unconfirmedMax:
+	case r.GetFrozen() && !v.phase.isServed() && v.mismatch.failedComparisons+1 >= failedComparisonsMax:
 		v.phase = refusing
 	default:
-		v.notConfirmed(now, r.GetMessage())
+		v.onNoMajority(now, r.GetMessage())
 	}
 }
 
-func (v *Importer) notConfirmed(now time.Time, waitingFor string) {
+func (v *Importer) onNoMajority(now time.Time, waitingFor string) {
 	v.tryLater(now, "%s", waitingFor)
-	v.mismatch.unconfirmed++
-	if v.mismatch.unconfirmed >= unconfirmedMax {
-		v.retryAt = now.Add(heldRetry)
+	v.mismatch.failedComparisons++
+	if v.mismatch.failedComparisons >= failedComparisonsMax {
+		v.retryAt = now.Add(stuckRetryInterval)
 	}
 }
 
@@ -70,20 +70,20 @@ func (v *Importer) recheck() Action {
 		v.phase = rechecking
 		v.mismatch.rechecks++
 	}
-	v.pending = 1
+	v.inFlight = 1
 	return Action{CompareReplicas: v.mismatch.rechecks}
 }
 
 // ComparedReplicas handles the result of Action.CompareReplicas. If no majority has confirmed the step, waitingFor says
-// why. Otherwise complete says whether it was the last step.
-func (v *Importer) ComparedReplicas(now time.Time, complete bool, waitingFor string) {
-	v.pending = 0
+// why. Otherwise isComplete says whether it was the last step.
+func (v *Importer) ComparedReplicas(now time.Time, isComplete bool, waitingFor string) {
+	v.inFlight = 0
 	if waitingFor != "" {
-		v.notConfirmed(now, waitingFor)
+		v.onNoMajority(now, waitingFor)
 		return
 	}
-	v.succeeded()
-	if complete {
+	v.resetFailures()
+	if isComplete {
 		v.phase = comparingPages
 	}
 }
@@ -91,7 +91,7 @@ func (v *Importer) ComparedReplicas(now time.Time, complete bool, waitingFor str
 // Force notes that an operator wants the old copies of a served shard deleted without a comparison.
 func (m *Importers) Force(id ImportID) {
 	if v := m.byID[id]; v != nil {
-		v.mismatch.forced = true
+		v.mismatch.isForced = true
 	}
 }
 
@@ -100,15 +100,15 @@ func (m *Importers) Force(id ImportID) {
 func (m *Importers) Held(group raft.GroupID, status *machine.ImportStatus) string {
 	id := status.Record.Migration
 	v := m.byID[ImportID{group, status.Shard, id}]
-	switch served := status.Record.State != machine.ShardImporting; {
-	case v == nil || v.mismatch.forced:
+	switch isServed := status.Record.State != machine.ShardImporting; {
+	case v == nil || v.mismatch.isForced:
 		return ""
-	case served && status.Import.Unequal:
+	case isServed && status.Import.Unequal:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d in group %d, because group %d has received other data: "+
 			"see `flotilla move finish --help`", id, status.Shard, status.Source(), group)
-	case v.mismatch.unconfirmed < unconfirmedMax:
+	case v.mismatch.failedComparisons < failedComparisonsMax:
 		return ""
-	case served:
+	case isServed:
 		return fmt.Sprintf("move %d keeps the old copies of shard %d, and waits for %s: "+
 			"start nodes that are down, or see `flotilla move finish --help`", id, status.Shard, v.report.waitingFor)
 	}

@@ -5,24 +5,24 @@ import (
 	"time"
 )
 
-// copyBytesPerSecond is the default rate at which a move copies a shard and reads it back for comparison. It leaves
-// most of the disk and network bandwidth to clients. Changes made during the copy are not limited, because the move
-// must catch up with them.
+// copyBytesPerSecond is the default rate at which a move copies a shard, and later fetches it again to verify the copy.
+// It leaves most of the disk and network bandwidth to clients. Changes made during the copy are not limited, because
+// the move must catch up with them.
 const copyBytesPerSecond = 64 << 20
 
 // pace is a rate limiter for the pages of a copy.
 type pace struct {
 	// rate is in bytes per second. 0 means copyBytesPerSecond.
-	rate int64
-	next time.Time
+	rate       int64
+	nextPageAt time.Time
 }
 
-// copied counts a page that has arrived.
-func (p *pace) copied(now time.Time, bytes int) {
-	if p.next.Before(now) {
-		p.next = now
+// countPage counts a page that has arrived.
+func (p *pace) countPage(now time.Time, bytes int) {
+	if p.nextPageAt.Before(now) {
+		p.nextPageAt = now
 	}
-	p.next = p.next.Add(time.Duration(bytes) * time.Second / time.Duration(cmp.Or(p.rate, copyBytesPerSecond)))
+	p.nextPageAt = p.nextPageAt.Add(time.Duration(bytes) * time.Second / time.Duration(cmp.Or(p.rate, copyBytesPerSecond)))
 }
 
 func (v *Importer) pace() *pace {

@@ -14,46 +14,46 @@ import (
 
 // Page is a page of the source's copy, or of what clients have changed since it was read.
 type Page struct {
-	from []byte
-	want flotillav1.PullRequest_Want
+	startPosition []byte
+	requestKind   flotillav1.PullRequest_Want
 	*flotillav1.PullResponse
 }
 
 // entries turns a page into log entries. It returns nil if the page does not continue the
 // import, or has nothing new.
 func (p *Page) entries(status *machine.ImportStatus) (entries []*machine.MoveEntry) {
-	imported := &status.Import
+	progress := &status.Import
 	pageEntry := func(kind machine.MoveKind) *machine.MoveEntry {
 		c := status.Step(kind)
-		c.From = p.from
+		c.From = p.startPosition
 		c.To = p.GetTo()
 		c.Begun = p.GetBegun()
 		c.Items = wireform.DecodeItems(p.GetItems())
 		return c
 	}
-	if p.want == flotillav1.PullRequest_WANT_SCAN {
-		if imported.Scanned || !bytes.Equal(imported.Scan, p.from) {
+	if p.requestKind == flotillav1.PullRequest_WANT_SCAN {
+		if progress.Scanned || !bytes.Equal(progress.Scan, p.startPosition) {
 			return nil
 		}
 		c := pageEntry(machine.MoveChunk)
 		c.Done = p.GetDone()
 		return []*machine.MoveEntry{c}
 	}
-	if !imported.Scanned || !bytes.Equal(imported.Position, p.from) {
+	if !progress.Scanned || !bytes.Equal(progress.Position, p.startPosition) {
 		return nil
 	}
-	if !bytes.Equal(p.GetTo(), p.from) {
+	if !bytes.Equal(p.GetTo(), p.startPosition) {
 		entries = append(entries, pageEntry(machine.MoveChanges))
 	}
-	if handed := p.GetHanded(); handed != nil && p.GetDone() {
+	if handOff := p.GetHanded(); handOff != nil && p.GetDone() {
 		c := status.Step(machine.MoveActivate)
 		c.To = p.GetTo()
-		c.Time = handed.GetTime()
-		c.Writes = handed.GetWrites()
-		c.Ended = handed.GetEnded()
+		c.Time = handOff.GetTime()
+		c.Writes = handOff.GetWrites()
+		c.Ended = handOff.GetEnded()
 		c.Moment = p.GetMoment()
-		c.Decisions = wireform.DecodeDecisions(handed.GetDecisions())
-		c.Digest = DigestOf(handed)
+		c.Decisions = wireform.DecodeDecisions(handOff.GetDecisions())
+		c.Digest = DigestOf(handOff)
 		entries = append(entries, c)
 	}
 	return entries
@@ -72,9 +72,9 @@ func PageBytes(r *flotillav1.PullResponse) (sum int) {
 	return sum
 }
 
-// wellFormed reports whether a page may be proposed. Every replica must be able to apply what is
+// isWellFormed reports whether a page may be proposed. Every replica must be able to apply what is
 // committed.
-func wellFormed(r *flotillav1.PullResponse) bool {
+func isWellFormed(r *flotillav1.PullResponse) bool {
 	for _, wireItem := range r.GetItems() {
 		item := machine.MoveItem{Kind: byte(wireItem.GetKind()), Name: wireItem.GetName(), Stored: wireItem.GetStored()}
 		if wireItem.GetKind() > math.MaxUint8 || !item.WellFormed(wireItem.GetThere()) {
@@ -87,11 +87,11 @@ func wellFormed(r *flotillav1.PullResponse) bool {
 // ErrChanged means that the state changed while it was read.
 var ErrChanged = errors.New("the group's state changed while it was read: try again")
 
-// Compare compares a page of the source's copy with the stored copy. If page is nil, it checks the digest of the stored
-// copy instead. It returns the name of the first mismatch, or "". The argument moves must have been read after the
-// view was created.
-func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (differing string, err error) {
-	applied, err := view.Index()
+// Compare compares a page of the source's copy with the target's stored copy. If page is nil, it checks the digest of
+// the stored copy instead. It returns the name of the first mismatch, or "". The argument moves must have been read
+// after the view was created.
+func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (mismatch string, err error) {
+	viewIndex, err := view.Index()
 	if err != nil {
 		return "", err
 	}
@@ -99,19 +99,19 @@ func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, i
 	switch {
 	case !importing || status.Record.Migration != id.Move:
 		return "", ErrChanged
-	case applied > moves.Applied:
+	case viewIndex > moves.Applied:
 		// The view may include a clear that the snapshot of the moves does not show yet, so that the cleared keys would
 		// look lost.
 		return "", ErrChanged
 	case page != nil:
 		return machine.Difference(view, &status, wireform.DecodeItems(page.GetItems()))
-	case applied < moves.Applied:
+	case viewIndex < moves.Applied:
 		return "", ErrChanged
 	}
 	d, err := machine.DigestCopy(view, id.Shard, status.Record.Incarnation, func() bool { return ctx.Err() != nil })
 	err = errors.Join(err, ctx.Err())
 	if err == nil && d != status.Import.Digest {
-		differing = "the digest"
+		mismatch = "the digest"
 	}
-	return differing, err
+	return mismatch, err
 }

@@ -9,13 +9,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// ReportEnded returns the status of a move that is no longer running. c identifies the move, and record is the shard's
-// record at the target.
-func ReportEnded(c *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1.MoveReport, error) {
-	r := &flotillav1.MoveReport{Id: uint64(c.ID), Shard: uint64(c.Shard), BytesTotal: -1}
+// ReportEnded returns the status of a move that is no longer running. The entry move identifies it, and the parameter
+// record is the shard's record at the target.
+func ReportEnded(move *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1.MoveReport, error) {
+	r := &flotillav1.MoveReport{Id: uint64(move.ID), Shard: uint64(move.Shard), BytesTotal: -1}
 	switch {
-	case record.Migration > c.ID:
-		return nil, fmt.Errorf("shard %d has seen migration %d", c.Shard, record.Migration)
+	case record.Migration > move.ID:
+		return nil, fmt.Errorf("shard %d has seen migration %d", move.Shard, record.Migration)
 	case record.State.Serves():
 		r.Phase = "done"
 		r.PauseUs = record.Pause
@@ -24,7 +24,7 @@ func ReportEnded(c *machine.MoveEntry, record *machine.ShardRecord) (*flotillav1
 	case record.State == machine.ShardImporting:
 		// An import has begun or ended since the caller checked.
 		return nil, ErrChanged
-	case record.Generation > c.Generation:
+	case record.Generation > move.Generation:
 		r.Phase = "failed"
 	default:
 		r.Phase = "cancelled"
@@ -56,14 +56,14 @@ func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now
 	if v == nil {
 		return r
 	}
-	if v.report.total > 0 && r.BytesTotal < 0 {
-		r.BytesTotal = int64(v.report.total)
+	if v.report.totalBytes > 0 && r.BytesTotal < 0 {
+		r.BytesTotal = int64(v.report.totalBytes)
 	}
 	if v.handOff.pause > 0 {
 		r.PauseUs = v.handOff.pause.Microseconds()
 	}
 	r.CancelRefused = v.cancelRefused
-	r.Comparing = v.report.comparing
+	r.Comparing = v.report.isSourceComparing
 	if waitingFor := v.report.waitingFor; waitingFor != "" {
 		r.WaitingFor = fmt.Sprintf("%s, for %v", waitingFor, now.Sub(v.report.waitingSince).Round(100*time.Millisecond))
 	}

@@ -15,16 +15,16 @@ import (
 // after a group or the config group has permanently lost its majority and was recovered from an earlier state. The side
 // with the higher generation then wins.
 
-// settledMax limits the shards that one Settle order reconciles. The config group must repeat the order for the
-// remaining ones.
+// settledMax limits the shards that the group reconciles on one instruction (a Settle order) of the config group. It
+// must be repeated for the remaining ones.
 const settledMax = 256
 
-// Holdings are the shards that a group knows.
+// Holdings lists the shards that a group has a record of, with the state of each.
 type Holdings struct {
 	shards []holding
-	// recovered is true if the group was recovered since it last adopted the shard table.
-	recovered bool
-	// floor is the floor of the group's membership, which rises with each recovery.
+	// isRecovered is true if the group was recovered since it last adopted the shard table.
+	isRecovered bool
+	// floor is raft.Membership.Floor of the group, a number that rises with each recovery.
 	floor raft.ReplicaID
 }
 
@@ -45,7 +45,7 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 	if err != nil {
 		return nil, err
 	}
-	hs := &Holdings{recovered: group.Unsettled(members.Floor), floor: members.Floor}
+	hs := &Holdings{isRecovered: group.Unsettled(members.Floor), floor: members.Floor}
 	err = machine.EachShard(view, func(id shardmap.ShardID, record machine.ShardRecord) {
 		hs.shards = append(hs.shards, holding{shard: id, ShardRecord: record})
 	})
@@ -57,11 +57,11 @@ func ReadHoldings(view *statestore.View) (*Holdings, error) {
 		if h.State != machine.ShardImporting {
 			continue
 		}
-		imported, err := machine.ReadImport(view, h.shard)
-		if err != nil || imported == nil {
+		progress, err := machine.ReadImport(view, h.shard)
+		if err != nil || progress == nil {
 			return nil, errors.Join(err, ErrChanged)
 		}
-		h.sourceGeneration = imported.Generation
+		h.sourceGeneration = progress.Generation
 	}
 	return hs, nil
 }
@@ -85,9 +85,9 @@ func (hs *Holdings) Statuses(group raft.GroupID) []*flotillav1.ShardStatus {
 	return statuses
 }
 
-// AdoptTable returns up to settledMax entries that make the group agree with the shard table. order is the config
-// group's instruction to do so, and contains the table. If a recovered group already agrees, AdoptTable returns a
-// Settled command.
+// AdoptTable returns up to settledMax entries that make the group agree with the shard table. The parameter order is
+// the config group's instruction to do so, and contains the table. If a recovered group already agrees, AdoptTable
+// returns a Settled command.
 func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, order *flotillav1.Settle) (entries []machine.Command) {
 	tableRow := func(shard shardmap.ShardID) (owner raft.GroupID, generation uint64) {
 		if uint64(shard) >= uint64(min(len(order.GetGroups()), len(order.GetGenerations()), shardmap.ShardsMax)) {
@@ -95,14 +95,14 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, 
 		}
 		return raft.GroupID(order.GetGroups()[shard]), order.GetGenerations()[shard]
 	}
-	present := make(map[shardmap.ShardID]bool)
+	hasCopy := make(map[shardmap.ShardID]bool)
 	for _, h := range hs.shards {
-		present[h.shard] = h.State != machine.ShardAbsent
+		hasCopy[h.shard] = h.State != machine.ShardAbsent
 		owner, generation := tableRow(h.shard)
 		// If the table does not know the move, the target will finish it by itself.
-		moveUnknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
-		continues := moveUnknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
-		if owner != 0 && present[h.shard] && !continues && h.servedGeneration() < generation && len(entries) < settledMax {
+		isMoveUnknown := uint64(h.Migration) > order.GetLostAfter() && uint64(h.Migration) <= order.GetLostThrough()
+		canMoveFinish := isMoveUnknown && (h.State == machine.ShardImporting || h.State == machine.ShardHandedOff && !slices.Contains(order.GetAnew(), uint64(h.shard)))
+		if owner != 0 && hasCopy[h.shard] && !canMoveFinish && h.servedGeneration() < generation && len(entries) < settledMax {
 			c := &machine.MoveEntry{Kind: machine.MoveSettle, Shard: h.shard, ID: orderID, Generation: generation, Peer: owner}
 			if owner != group {
 				// Keep the old migration ID, so that an earlier order can still move the shard here.
@@ -113,11 +113,11 @@ func (hs *Holdings) AdoptTable(group raft.GroupID, orderID machine.MigrationID, 
 	}
 	for _, id := range order.GetAnew() {
 		shard := shardmap.ShardID(id)
-		if owner, generation := tableRow(shard); owner == group && !present[shard] && len(entries) < settledMax {
+		if owner, generation := tableRow(shard); owner == group && !hasCopy[shard] && len(entries) < settledMax {
 			entries = append(entries, &machine.MoveEntry{Kind: machine.MoveSettle, Shard: shard, ID: orderID, Generation: generation, Peer: owner, Done: true})
 		}
 	}
-	if len(entries) == 0 && hs.recovered {
+	if len(entries) == 0 && hs.isRecovered {
 		entries = append(entries, &machine.Settled{Floor: hs.floor})
 	}
 	return entries

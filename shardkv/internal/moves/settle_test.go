@@ -22,17 +22,17 @@ func TestWhichOldCopiesAreSettled(t *testing.T) {
 	}}
 	order := &flotillav1.Settle{LostAfter: 10, LostThrough: 90, Anew: []uint64{6, 0, 99, 1 << 63},
 		Groups: []uint64{2, 2, 2, 2, 2, 0, uint64(ownGroup)}, Generations: []uint64{3, 4, 4, 4, 5, 9, 2}}
-	var settled []uint64
+	var settledShards []uint64
 	for _, c := range holdings.AdoptTable(ownGroup, 100, order) {
-		settled = append(settled, uint64(c.(*machine.MoveEntry).Shard))
+		settledShards = append(settledShards, uint64(c.(*machine.MoveEntry).Shard))
 	}
-	if len(settled) != 3 || settled[0] != 1 || settled[1] != 3 || settled[2] != 6 {
-		t.Errorf("settled shards %v, want 1, 3 and 6", settled)
+	if len(settledShards) != 3 || settledShards[0] != 1 || settledShards[1] != 3 || settledShards[2] != 6 {
+		t.Errorf("settled shards %v, want 1, 3 and 6", settledShards)
 	}
 	// Shard 2 returns to this group, because no other group has imported it.
 	order.Anew = []uint64{2}
 	order.Groups[2] = uint64(ownGroup)
 	if entries := (&Holdings{shards: holdings.shards[2:3]}).AdoptTable(ownGroup, 100, order); len(entries) != 1 || entries[0].(*machine.MoveEntry).Peer != ownGroup {
-		t.Errorf("shard 2 is settled by %+v", entries)
+		t.Errorf("the entries for shard 2 are %+v, want one that gives it to this group", entries)
 	}
 }

@@ -27,8 +27,8 @@ type Source struct {
 	HandedAgo time.Duration
 }
 
-// ReadPage returns the page that follows the position from. touches is the number of changes that the page covers.
-func (s *Source) ReadPage(q *flotillav1.PullRequest, from []byte) (r *flotillav1.PullResponse, touches int, err error) {
+// ReadPage returns the page that follows the given position. touches is the number of changes that the page covers.
+func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotillav1.PullResponse, touches int, err error) {
 	shard := shardmap.ShardID(q.GetShard())
 	record, err := machine.ReadShard(s.View, shard)
 	if err != nil {
@@ -49,7 +49,7 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, from []byte) (r *flotillav1
 	if q.GetWant() == flotillav1.PullRequest_WANT_SCAN {
 		readPage = machine.ScanCopy
 	}
-	page, err := readPage(s.View, shard, record.Incarnation, from, size)
+	page, err := readPage(s.View, shard, record.Incarnation, position, size)
 	if err != nil {
 		return nil, 0, err
 	}
