@@ -29,10 +29,10 @@ const (
 
 // programs tracks the running and queued programs of a group.
 type programs struct {
-	keys table
+	lockTable table
 	// homes remembers which other groups have recently run programs on this group's keys.
 	homes shardmap.Homes
-	// lengthyBatches is the number of batches in flight that have Batch.lengthy set.
+	// lengthyBatches is the number of batches in flight that have Batch.isLengthy set.
 	lengthyBatches int
 	// lengthyMayWait is true from when a lengthy program enters a queue until all queues are empty.
 	lengthyMayWait bool
@@ -50,9 +50,9 @@ type Batch struct {
 	Again []*Program
 
 	holder holder
-	// lengthy is true if one of the programs has Program.Lengthy set, or uses keys of other groups.
-	lengthy bool
-	// entry is the result of running the batch. It is set by the input Ran.
+	// isLengthy is true if one of the programs has Program.Lengthy set, or uses keys of other groups.
+	isLengthy bool
+	// entry is the result of running the batch. It is set by the input BatchRan.
 	entry *machine.ProgramBatch
 	// urgentRetry is the command to propose again as urgent if it is refused for lack of disk space. It is nil if that
 	// is not allowed.
@@ -67,13 +67,13 @@ func newBatch() *Batch {
 	return b
 }
 
-// add adds a program to a batch that has not begun. Adding the first program schedules the batch to run.
-func (g *Group) add(b *Batch, r *Request) {
+// addToBatch adds a program to a batch that has not begun. Adding the first program schedules the batch to run.
+func (g *Group) addToBatch(b *Batch, r *Request) {
 	r.state = running
 	p := r.Program
-	p.hasRun = p.claim.Swap(unclaimed) == begun || p.hasRun
-	if p.isLengthy() && !b.lengthy {
-		b.lengthy = true
+	p.hasRun = p.runState.Swap(notBegun) == begun || p.hasRun
+	if p.isTooSlowForFrames() && !b.isLengthy {
+		b.isLengthy = true
 		g.programs.lengthyBatches++
 	}
 	b.Programs = append(b.Programs, p)
@@ -85,17 +85,17 @@ func (g *Group) add(b *Batch, r *Request) {
 // frameClass keeps frames and other programs in different batches, because they take effect in different ways.
 const frameClass locks.Class = 1
 
-// queue requests the locks on a program's declared keys. The program gets a new batch, or joins one that has room. If
-// isRetry is true, the program is a retry: it keeps its position in the queue, and is accepted even if the queue is
-// full.
-func (g *Group) queue(r *Request, isRetry bool) {
+// queueProgram requests the locks on a program's declared keys. The program gets a new batch, or joins one that has
+// room. If isRetry is true, the program is a retry: it keeps its position in the queue, and is accepted even if the
+// queue is full.
+func (g *Group) queueProgram(r *Request, isRetry bool) {
 	p := r.Program
 	b := newBatch()
 	if p.waiter == nil {
 		p.waiter = newWaiter(r, locks.Lock)
 	}
-	if waiting, _ := g.programs.keys.Size(); p.isLengthy() || waiting == 0 {
-		g.programs.lengthyMayWait = p.isLengthy()
+	if waiterCount, _ := g.programs.lockTable.Size(); p.isTooSlowForFrames() || waiterCount == 0 {
+		g.programs.lengthyMayWait = p.isTooSlowForFrames()
 	}
 	if p.IsFrame() {
 		g.skipParts(p)
@@ -113,9 +113,9 @@ func (g *Group) queue(r *Request, isRetry bool) {
 		b.holder.Vacancies = batchProgramsMax - 1
 		b.holder.VacantBytes = batchBytesMax - r.Bytes
 	}
-	switch outcome, _ := g.programs.keys.Enter(&w.queued, isRetry || hasRoom(&g.programs.keys, w)); outcome {
+	switch outcome, _ := g.programs.lockTable.Enter(&w.tableEntry, isRetry || hasRoom(&g.programs.lockTable, w)); outcome {
 	case locks.Admitted:
-		g.add(w.Locks.Owner.batch, r)
+		g.addToBatch(w.Locks.Owner.batch, r)
 		w.Locks.Vacancies = 0
 	case locks.Refused:
 		g.fail(r, refusal(Busy, "too many commands wait for the same keys"))
@@ -130,9 +130,9 @@ func appendKeys(keys []locks.Key, p *Program) []locks.Key {
 }
 
 // startBatches starts the batches of programs that the table has admitted together.
-func (g *Group) startBatches(admitted []*queued) {
+func (g *Group) startBatches(admitted []*tableEntry) {
 	for _, w := range admitted {
-		g.add(w.Locks.Owner.batch, w.Owner.request)
+		g.addToBatch(w.Locks.Owner.batch, w.Owner.request)
 	}
 	for _, w := range admitted {
 		w.Locks.Vacancies = 0
@@ -142,7 +142,7 @@ func (g *Group) startBatches(admitted []*queued) {
 // Extend locks another key for a running batch. It returns false if another batch holds the key. The pages of a large
 // collection need no lock, because the lock on their collection's key covers them.
 func (g *Group) Extend(b *Batch, key []byte) bool {
-	return keyname.IsPage(key) || g.programs.keys.Extend(&b.holder, locks.Key{Name: string(key)})
+	return keyname.IsPage(key) || g.programs.lockTable.Extend(&b.holder, locks.Key{Name: string(key)})
 }
 
 // Unfinished is a program that its batch cannot commit.
@@ -162,7 +162,8 @@ const (
 	UsesOtherGroups
 	// ShardAway means that the group does not seem to serve the program's shard.
 	ShardAway
-	// Suspended means that the caller is fetching something that the program needs. Resumed or Ended follows.
+	// Suspended means that the caller is fetching something that the program needs. RequestResumed or RequestEnded
+	// follows.
 	Suspended
 )
 
@@ -173,7 +174,7 @@ func (g *Group) onInterrupted(b *Batch, unfinished []Unfinished) {
 		case u.Why == Suspended:
 			r.state = waiting
 		case u.Why == ShardAway:
-			g.confirm(r, false)
+			g.requestReadIndex(r, false)
 		case u.Why == NextBatch || g.becomeHome(r):
 			b.Again = append(b.Again, u.Program)
 		}
@@ -185,7 +186,7 @@ func (g *Group) onRan(in Ran) {
 	b := in.Batch
 	b.entry = in.Entry
 	for _, p := range b.Done {
-		p.Request.advance(proposed)
+		p.Request.setState(proposed)
 	}
 	switch {
 	case in.Permanent && len(b.Done) > 1:
@@ -194,16 +195,16 @@ func (g *Group) onRan(in Ran) {
 		g.failBatch(b, in.Err)
 	case in.Conflict:
 		g.onRemoteConflict(b)
-	case in.Command != nil && g.closed != nil:
+	case in.Command != nil && g.closeErr != nil:
 		// Do not propose. The node may have a new replica by now, and the batch has read from the old one.
-		g.failBatch(b, g.closed)
+		g.failBatch(b, g.closeErr)
 	case in.Command != nil:
 		if in.Urgent {
 			b.urgentRetry = in.Command
 		}
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: in.Command, Subject: b})
 	default:
-		g.succeeded(b)
+		g.onBatchSucceeded(b)
 	}
 }
 
@@ -213,9 +214,9 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		g.failBatch(b, err)
 		return
 	}
-	refused := a.Refused != machine.CodeOK || a.Replayed
-	first := b.Done[0].Request
-	conflict := !refused && !a.Compared
+	isRefused := a.Refused != machine.CodeOK || a.Replayed
+	firstRequest := b.Done[0].Request
+	hasConflict := !isRefused && !a.Compared
 	switch hasSeveral := len(b.Done) > 1; {
 	case a.Locked:
 		keys := new(waiter).addKeys(b.entry.Parts).Keys
@@ -228,16 +229,16 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	case a.NoSpace && b.urgentRetry != nil:
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
 		b.urgentRetry = nil
-	case a.Split || refused && hasSeveral:
+	case a.Split || isRefused && hasSeveral:
 		// The refusal may concern only one of the programs.
 		g.retrySeparately(b)
-	case a.Refused == machine.CodeMoved && a.Shard != first.Shard:
+	case a.Refused == machine.CodeMoved && a.Shard != firstRequest.Shard:
 		// One of the keys has moved to another group.
 		g.retry(b)
-	case refused:
-		g.answer(Answer{Request: first, Result: a})
+	case isRefused:
+		g.answer(Answer{Request: firstRequest, Result: a})
 		g.endBatch(b)
-	case conflict:
+	case hasConflict:
 		b.noteConflict()
 		g.retry(b)
 	default:
@@ -245,7 +246,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		for i := 0; b.entry.OfFrames && i < len(b.Done); i++ {
 			b.Done[i].Answer.Results[0] = a.Results[i]
 		}
-		g.succeeded(b)
+		g.onBatchSucceeded(b)
 	}
 }
 
@@ -268,13 +269,13 @@ func (g *Group) onRemoteConflict(b *Batch) {
 	for _, p := range b.Done {
 		// Isolate a program that keeps failing. The batch may contain both the program and the client's retry of it,
 		// which can never commit together.
-		p.Alone = p.Alone || p.Tries > triesMax
+		p.Alone = p.Alone || p.Tries > conflictsBeforeFence
 		g.checkDuplicate(&duplicateCheck{request: p.Request, batch: b})
 	}
 }
 
-// succeeded answers the programs of a batch that has taken effect.
-func (g *Group) succeeded(b *Batch) {
+// onBatchSucceeded answers the programs of a batch that has taken effect.
+func (g *Group) onBatchSucceeded(b *Batch) {
 	hasMessages := false
 	for _, p := range b.Done {
 		switch r := p.Request; {
@@ -288,7 +289,7 @@ func (g *Group) succeeded(b *Batch) {
 		}
 	}
 	if hasMessages {
-		// The batch keeps its locks until the input Sent, so that messages about a key stay in order.
+		// The batch keeps its locks until the input PubSubSent, so that messages about a key stay in order.
 		g.out.Publish = append(g.out.Publish, b)
 		return
 	}
@@ -303,7 +304,7 @@ func (g *Group) failBatch(b *Batch, err error) {
 	g.endBatch(b)
 }
 
-// retrySeparately is like retry, but each program in b.Done runs in a batch of its own.
+// retrySeparately is like retry, but each program in b.DonePrograms runs in a batch of its own.
 func (g *Group) retrySeparately(b *Batch) {
 	for _, p := range b.Done {
 		p.Alone = true
@@ -321,20 +322,20 @@ func (g *Group) retry(b *Batch) {
 // turn.
 func (g *Group) endBatch(b *Batch) {
 	for _, p := range b.Again {
-		if g.closed != nil {
-			g.fail(p.Request, g.closed)
+		if g.closeErr != nil {
+			g.fail(p.Request, g.closeErr)
 		}
-		if !p.Request.advance(waiting) {
+		if !p.Request.setState(waiting) {
 			continue
 		}
-		if p.Tries >= triesMax {
-			g.fence(p)
+		if p.Tries >= conflictsBeforeFence {
+			g.addFence(p)
 		}
-		g.queue(p.Request, true)
+		g.queueProgram(p.Request, true)
 	}
-	if b.lengthy {
+	if b.isLengthy {
 		g.programs.lengthyBatches--
 	}
 	g.out.Ended = append(g.out.Ended, b)
-	g.startBatches(g.programs.keys.Release(&b.holder))
+	g.startBatches(g.programs.lockTable.Release(&b.holder))
 }

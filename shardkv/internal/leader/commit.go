@@ -6,8 +6,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// decoded returns command if it is not nil. Otherwise it decodes r.Command.
-func (r *Request) decoded(command machine.Command) machine.Command {
+// decodedCommand returns the given command if it is not nil. Otherwise it decodes r.Command.
+func (r *Request) decodedCommand(command machine.Command) machine.Command {
 	if command != nil {
 		return command
 	}
@@ -36,7 +36,7 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 		g.skipWrites(r)
 	}
 	var buf [1]machine.TxnPart
-	if parts := partsOf(r.decoded(command), &buf); g.now.Leads && g.isAnyHeld(parts) {
+	if parts := partsOf(r.decodedCommand(command), &buf); g.now.Leads && g.isAnyHeld(parts) {
 		r.waiter = newWaiter(r, r.mode).addKeys(parts)
 		g.enter(r)
 		return
@@ -46,7 +46,7 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 
 // A hand-off is the entry with which the source group of a move stops serving the shard. Clients wait from the source's
 // last answer to the target's first one. To keep this pause short, HandOff is proposed right after other requests for
-// the shard, and their answers already name the new group. Clients that write while HandOff is being decided are
+// the shard, and their answers already name the new group. Clients that write while HandOff is being committed are
 // redirected too. So their next requests are already waiting at the target when it proposes Activate, and are committed
 // together with it.
 
@@ -58,16 +58,16 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 // read index.
 func (g *Group) commit(r *Request) {
 	export, exporting := g.replica.Moves().Exporting(r.Shard)
-	handedOff := exporting && export.Record.State == machine.ShardHandedOff
-	leaving := exporting && !handedOff && g.replica.IsLeaving(r.Shard)
-	wouldBeRefused := r.Kind == Write && (handedOff || leaving)
+	isHandedOff := exporting && export.Record.State == machine.ShardHandedOff
+	isLeaving := exporting && !isHandedOff && g.replica.IsLeaving(r.Shard)
+	wouldBeRefused := r.Kind == Write && (isHandedOff || isLeaving)
 	switch {
 	case !wouldBeRefused || !g.now.Leads:
 		g.propose(r)
-	case leaving || export.Export.HandedIn == g.now.Term:
+	case isLeaving || export.Export.HandedIn == g.now.Term:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	default:
-		g.confirm(r, true)
+		g.requestReadIndex(r, true)
 	}
 }
 
@@ -76,20 +76,20 @@ func (g *Group) propose(r *Request) {
 	g.out.Proposals = append(g.out.Proposals, Proposal{Command: r.Command, Subject: r})
 }
 
-// proposeOwn encodes and proposes a command that does not come directly from a request.
-func (g *Group) proposeOwn(command machine.Command, urgent bool, subject Subject) {
+// proposeCommand encodes and proposes a command that does not come directly from a request.
+func (g *Group) proposeCommand(command machine.Command, urgent bool, subject Subject) {
 	p := Proposal{Command: machine.EncodeCommand(command), Urgent: urgent, Subject: subject}
 	g.out.Proposals = append(g.out.Proposals, p)
 }
 
-// confirm asks the caller for a read index, so that a request is not redirected because of a stale shard state.
-func (g *Group) confirm(r *Request, lease bool) {
+// requestReadIndex asks the caller for a read index, so that a request is not redirected because of a stale shard state.
+func (g *Group) requestReadIndex(r *Request, lease bool) {
 	r.state = waiting
 	g.out.Confirmations = append(g.out.Confirmations, Confirmation{Request: r, Lease: lease})
 }
 
-// confirmed redirects a request, unless its shard has come back.
-func (g *Group) confirmed(r *Request, err error) {
+// onReadIndex redirects a request, unless its shard has come back.
+func (g *Group) onReadIndex(r *Request, err error) {
 	state, peer := g.replica.State(r.Shard)
 	export, _ := g.replica.Moves().Exporting(r.Shard)
 	switch {
@@ -111,7 +111,7 @@ func (g *Group) confirmed(r *Request, err error) {
 func (r *Request) applied(g *Group, a *machine.Answer, err error) {
 	if err == nil && !r.IsSettledBy(a) {
 		if r.waiter == nil {
-			r.waiter = newWaiter(r, r.mode).addKeys(partsOf(r.decoded(nil), new([1]machine.TxnPart)))
+			r.waiter = newWaiter(r, r.mode).addKeys(partsOf(r.decodedCommand(nil), new([1]machine.TxnPart)))
 		}
 		g.onHeld(r, nil)
 		return
@@ -134,22 +134,22 @@ type numberClosing struct {
 // closeAndRefuse refuses a request permanently. If another attempt has taken effect, the request gets that attempt's
 // answer.
 func (g *Group) closeAndRefuse(r *Request, reason *Refusal) {
-	number := r.number()
+	number := r.sessionNumber()
 	if number.Seq == 0 {
 		g.fail(r, reason)
 		return
 	}
 	r.state = closing
-	g.proposeOwn(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, reason})
+	g.proposeCommand(&machine.Outcome{Shard: r.Shard, ID: number.ID, Seq: number.Seq}, false, &numberClosing{r, reason})
 }
 
-// number returns the sequence number of a program or of a write to several shards. It is zero for other requests.
-func (r *Request) number() machine.Session {
+// sessionNumber returns the sequence number of a program or of a write to several shards. It is zero for other requests.
+func (r *Request) sessionNumber() machine.Session {
 	switch r.Kind {
 	case Run:
 		return r.Program.Session
 	case Write:
-		if c, ok := r.decoded(nil).(*machine.Decide); ok {
+		if c, ok := r.decodedCommand(nil).(*machine.Decide); ok {
 			return c.Session
 		}
 	}
@@ -199,7 +199,7 @@ func (g *Group) checkDuplicate(check *duplicateCheck) {
 	}
 	failingPart := machine.TxnPart{Shard: r.Shard, Compares: []machine.Compare{machine.VersionIs([]byte{0}, ^uint64(0))}}
 	programs := []machine.ProgramAnswer{{Shard: r.Shard, Session: r.Program.Session}}
-	g.proposeOwn(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{failingPart}}, false, check)
+	g.proposeCommand(&machine.ProgramBatch{Programs: programs, Parts: []machine.TxnPart{failingPart}}, false, check)
 }
 
 func (check *duplicateCheck) applied(g *Group, a *machine.Answer, err error) {

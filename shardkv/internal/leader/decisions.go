@@ -19,12 +19,12 @@ import (
 const (
 	resendMin = 20 * time.Millisecond
 	ResendMax = 2 * time.Second
-	// forgetMax limits the decisions in one Forget command.
-	forgetMax   = 512
-	forgetEvery = 100 * time.Millisecond
+	// forgetDecisionsMax limits the decisions in one Forget command.
+	forgetDecisionsMax = 512
+	forgetInterval     = 100 * time.Millisecond
 )
 
-// Message is a message to the group that serves Number.Shard. The caller returns the response as the input Replied.
+// Message is a message to the group that serves Number.Shard. The caller returns the response as the input ReplyReceived.
 type Message struct {
 	Number machine.TxnNumber
 	// Verdict is the decision for a participant. VerdictNone asks a home group for its decision instead.
@@ -34,8 +34,8 @@ type Message struct {
 
 	// participant is the recipient if the message carries a decision.
 	participant *participant
-	// asker is the waiting transaction if the message asks for a decision.
-	asker *openTxn
+	// askingTxn is the waiting transaction if the message asks for a decision.
+	askingTxn *openTxn
 }
 
 // Reply is the response to a Message.
@@ -51,29 +51,29 @@ type Reply struct {
 // decisions tracks the group's decisions until all participants have confirmed them.
 type decisions struct {
 	byHome map[machine.TxnNumber]*decision
-	// order lists the decisions in byHome, oldest first.
-	order []*decision
+	// oldestFirst lists the decisions in byHome, oldest first.
+	oldestFirst []*decision
 	// unsent lists the decisions that this leader has not sent yet.
-	unsent []*decision
-	silent silentShards
+	unsent       []*decision
+	silentShards silentShards
 	// confirmed lists the decisions that all participants have confirmed, and that can be deleted.
 	confirmed []machine.TxnNumber
 	// moment is the highest hybrid logical clock value in any confirmation.
 	moment int64
-	// forgetAt is when the next Forget is due, unless forgetMax decisions accumulate earlier.
+	// forgetAt is when the next Forget is due, unless forgetDecisionsMax decisions accumulate earlier.
 	forgetAt time.Time
 }
 
 // decision is a transaction that the group has decided.
 type decision struct {
 	*machine.Decision
-	// since is when this leader first sent the decision, or zero if it has not.
-	since        time.Time
+	// firstSentAt is when this leader first sent the decision, or zero if it has not.
+	firstSentAt  time.Time
 	participants []participant
-	// unconfirmed is the number of participants that have not confirmed.
-	unconfirmed int
-	// forgotten is true if the state machine no longer has the decision. It is kept here only to collect results.
-	forgotten bool
+	// unconfirmedCount is the number of participants that have not confirmed.
+	unconfirmedCount int
+	// isForgotten is true if the state machine no longer has the decision. It is kept here only to collect results.
+	isForgotten bool
 	// collectors are the requests that wait for the participants' results.
 	collectors []*Request
 }
@@ -82,8 +82,8 @@ type decision struct {
 type participant struct {
 	decision *decision
 	// index is the position in decision.participants.
-	index     int
-	confirmed bool
+	index        int
+	hasConfirmed bool
 	// inFlight is true while a message to the participant awaits its reply.
 	inFlight bool
 	nextSend time.Time
@@ -91,8 +91,8 @@ type participant struct {
 	results  any
 }
 
-// note starts to track a decision, and schedules it to be sent.
-func (t *decisions) note(d *machine.Decision) *decision {
+// track starts to track a decision, and schedules it to be sent.
+func (t *decisions) track(d *machine.Decision) *decision {
 	tracked := t.byHome[d.Home]
 	if tracked == nil {
 		tracked = new(decision)
@@ -100,10 +100,10 @@ func (t *decisions) note(d *machine.Decision) *decision {
 			t.byHome = make(map[machine.TxnNumber]*decision)
 		}
 		t.byHome[d.Home] = tracked
-		t.order = append(t.order, tracked)
+		t.oldestFirst = append(t.oldestFirst, tracked)
 	}
 	tracked.Decision = d
-	tracked.forgotten = false
+	tracked.isForgotten = false
 	t.resend(tracked)
 	return tracked
 }
@@ -111,8 +111,8 @@ func (t *decisions) note(d *machine.Decision) *decision {
 // resend sends a decision to all its participants, whether they have confirmed it or not.
 func (t *decisions) resend(d *decision) {
 	d.participants = make([]participant, len(d.Participants))
-	d.unconfirmed = len(d.Participants)
-	d.since = time.Time{}
+	d.unconfirmedCount = len(d.Participants)
+	d.firstSentAt = time.Time{}
 	for i := range d.participants {
 		d.participants[i] = participant{decision: d, index: i}
 	}
@@ -123,19 +123,19 @@ func (t *decisions) resend(d *decision) {
 func (t *decisions) resendAll() {
 	t.unsent = nil
 	t.confirmed = nil
-	t.silent = nil
-	for _, d := range t.order {
+	t.silentShards = nil
+	for _, d := range t.oldestFirst {
 		t.resend(d)
 	}
 }
 
-// forgotten handles a decision that the state machine has deleted, or whose shard was handed off.
-func (t *decisions) forgotten(home machine.TxnNumber) {
+// onForgotten handles a decision that the state machine has deleted, or whose shard was handed off.
+func (t *decisions) onForgotten(home machine.TxnNumber) {
 	d := t.byHome[home]
 	switch {
 	case d == nil:
 	case len(d.collectors) > 0:
-		d.forgotten = true
+		d.isForgotten = true
 	default:
 		t.drop(d)
 	}
@@ -143,27 +143,27 @@ func (t *decisions) forgotten(home machine.TxnNumber) {
 
 func (t *decisions) drop(d *decision) {
 	delete(t.byHome, d.Home)
-	t.order = locks.Remove(t.order, d)
+	t.oldestFirst = locks.Remove(t.oldestFirst, d)
 	t.unsent = locks.Remove(t.unsent, d)
 }
 
 // sendDecisions sends the messages to participants that are due. Unless checkAll is true, it considers only
 // unsent decisions.
 func (g *Group) sendDecisions(checkAll bool) {
-	t := &g.decisions
+	tracker := &g.decisions
 	now := g.now.Time
-	due := t.unsent
+	due := tracker.unsent
 	if checkAll {
-		due = t.order
+		due = tracker.oldestFirst
 	}
-	t.unsent = nil
+	tracker.unsent = nil
 	for _, d := range due {
-		if d.since.IsZero() {
-			d.since = now
+		if d.firstSentAt.IsZero() {
+			d.firstSentAt = now
 		}
 		for i, recipient := range d.Participants {
 			p := &d.participants[i]
-			if !p.confirmed && !p.inFlight && !now.Before(p.nextSend) && t.silent.mayAsk(recipient.Shard) {
+			if !p.hasConfirmed && !p.inFlight && !now.Before(p.nextSend) && tracker.silentShards.mayAsk(recipient.Shard) {
 				p.inFlight = true
 				g.send(Message{Number: recipient, Verdict: d.Verdict, participant: p})
 			}
@@ -177,18 +177,18 @@ func (g *Group) send(m Message) {
 	g.out.Messages = append(g.out.Messages, m)
 }
 
-func (g *Group) replied(m Message, r *Reply) {
-	g.decisions.silent.note(m.Number.Shard, r != nil)
-	if m.asker != nil {
-		g.homeReplied(m.asker, r)
+func (g *Group) onReply(m Message, r *Reply) {
+	g.decisions.silentShards.recordReply(m.Number.Shard, r != nil)
+	if m.askingTxn != nil {
+		g.onHomeReply(m.askingTxn, r)
 	} else {
-		g.participantReplied(m.participant, r)
+		g.onParticipantReply(m.participant, r)
 	}
 }
 
-// participantReplied handles a participant's confirmation. r is nil if the message has failed.
-func (g *Group) participantReplied(p *participant, r *Reply) {
-	t := &g.decisions
+// onParticipantReply handles a participant's confirmation. r is nil if the message has failed.
+func (g *Group) onParticipantReply(p *participant, r *Reply) {
+	tracker := &g.decisions
 	d := p.decision
 	p.inFlight = false
 	if r == nil {
@@ -196,59 +196,59 @@ func (g *Group) participantReplied(p *participant, r *Reply) {
 		p.failures++
 		return
 	}
-	if t.byHome[d.Home] != d || p != &d.participants[p.index] {
+	if tracker.byHome[d.Home] != d || p != &d.participants[p.index] {
 		// The reply is stale: the decision was dropped or resent in the meantime.
 		return
 	}
-	p.confirmed = true
+	p.hasConfirmed = true
 	p.results = r.Results
-	t.moment = max(t.moment, r.Moment)
-	d.unconfirmed--
-	if d.unconfirmed > 0 {
+	tracker.moment = max(tracker.moment, r.Moment)
+	d.unconfirmedCount--
+	if d.unconfirmedCount > 0 {
 		return
 	}
-	// Each answer removes its request from x.collectors. Removing the last one also drops a forgotten decision.
+	// Each answer removes its request from d.collectors. Removing the last one also drops a forgotten decision.
 	for len(d.collectors) > 0 {
 		g.answerWithResults(d.collectors[0], d)
 	}
-	if !d.forgotten {
-		t.confirmed = append(t.confirmed, d.Home)
-	} else if t.byHome[d.Home] == d {
-		t.drop(d)
+	if !d.isForgotten {
+		tracker.confirmed = append(tracker.confirmed, d.Home)
+	} else if tracker.byHome[d.Home] == d {
+		tracker.drop(d)
 	}
 }
 
 // collect answers a Decide that has taken effect, when all participants have sent their results.
 func (g *Group) collect(r *Request) {
-	t := &g.decisions
+	tracker := &g.decisions
 	options := r.Txn
-	d := t.byHome[options.home]
+	d := tracker.byHome[options.home]
 	if d == nil {
-		d = t.note(&machine.Decision{Home: options.home, Verdict: options.result.Verdict, Participants: options.participants})
-		d.forgotten = true
+		d = tracker.track(&machine.Decision{Home: options.home, Verdict: options.result.Verdict, Participants: options.participants})
+		d.isForgotten = true
 	}
-	if d.unconfirmed == 0 {
+	if d.unconfirmedCount == 0 {
 		g.answerWithResults(r, d)
 		return
 	}
 	r.state = collecting
 	options.decision = d
 	d.collectors = append(d.collectors, r)
-	g.needsTicks(AtOnce)
+	g.requestTicks(AtOnce)
 }
 
-// stopCollecting ends what collect began.
+// stopCollecting stops a request's wait for the participants' results.
 func (t *decisions) stopCollecting(r *Request) {
 	d := r.Txn.decision
 	d.collectors = locks.Remove(d.collectors, r)
-	if len(d.collectors) == 0 && d.forgotten && t.byHome[d.Home] == d {
+	if len(d.collectors) == 0 && d.isForgotten && t.byHome[d.Home] == d {
 		t.drop(d)
 	}
 }
 
 // collectors returns all requests that wait for results.
 func (t *decisions) collectors() (requests []*Request) {
-	for _, d := range t.order {
+	for _, d := range t.oldestFirst {
 		requests = append(requests, d.collectors...)
 	}
 	return requests
@@ -269,10 +269,10 @@ func resultsMissing(sender string) *Refusal {
 	return refusal(Unknown, "the transaction is committed, but %s has not yet answered with its results", sender)
 }
 
-// unconfirmedShard is the shard of a participant that has not confirmed.
+// unconfirmedShard returns the shard of a participant that has not confirmed.
 func (d *decision) unconfirmedShard() shardmap.ShardID {
 	for i := range d.participants {
-		if !d.participants[i].confirmed {
+		if !d.participants[i].hasConfirmed {
 			return d.Participants[i].Shard
 		}
 	}
@@ -284,15 +284,15 @@ type forgetProposal []machine.TxnNumber
 
 // forgetConfirmed proposes a Forget for the decisions that all participants have confirmed, if one is due.
 func (g *Group) forgetConfirmed() {
-	t := &g.decisions
-	n := min(len(t.confirmed), forgetMax)
-	if n == 0 || n < forgetMax && g.now.Time.Before(t.forgetAt) {
+	tracker := &g.decisions
+	n := min(len(tracker.confirmed), forgetDecisionsMax)
+	if n == 0 || n < forgetDecisionsMax && g.now.Time.Before(tracker.forgetAt) {
 		return
 	}
-	homes := t.confirmed[:n:n]
-	t.confirmed = t.confirmed[n:]
-	t.forgetAt = g.now.Time.Add(forgetEvery)
-	g.proposeOwn(&machine.Forget{Homes: homes, Moment: t.moment}, true, forgetProposal(homes))
+	homes := tracker.confirmed[:n:n]
+	tracker.confirmed = tracker.confirmed[n:]
+	tracker.forgetAt = g.now.Time.Add(forgetInterval)
+	g.proposeCommand(&machine.Forget{Homes: homes, Moment: tracker.moment}, true, forgetProposal(homes))
 }
 
 func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {
@@ -300,7 +300,7 @@ func (homes forgetProposal) applied(g *Group, _ *machine.Answer, err error) {
 		return
 	}
 	for _, home := range homes {
-		if d := g.decisions.byHome[home]; d != nil && d.unconfirmed == 0 {
+		if d := g.decisions.byHome[home]; d != nil && d.unconfirmedCount == 0 {
 			g.decisions.confirmed = append(g.decisions.confirmed, home)
 		}
 	}
@@ -312,16 +312,16 @@ type silentShards map[shardmap.ShardID]bool
 
 // mayAsk reports whether a message may be sent to a shard. If it returns true, the caller must send one.
 func (s silentShards) mayAsk(shard shardmap.ShardID) bool {
-	inFlight, silent := s[shard]
-	if silent {
+	inFlight, isSilent := s[shard]
+	if isSilent {
 		s[shard] = true
 	}
 	return !inFlight
 }
 
-// note records whether a shard's group has replied.
-func (s *silentShards) note(shard shardmap.ShardID, answered bool) {
-	if answered {
+// recordReply records whether a shard's group has replied.
+func (s *silentShards) recordReply(shard shardmap.ShardID, hasReplied bool) {
+	if hasReplied {
 		delete(*s, shard)
 		return
 	}

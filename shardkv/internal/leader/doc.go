@@ -22,10 +22,13 @@
 //   - To close a sequence number is to record that no request with that number can take effect any more.
 //   - A moment is a reading of a group's hybrid logical clock.
 //   - A page is a part of a large collection that is stored like a key, or a part of a shard's copy during a move.
+//   - The hand-off is the entry with which the source group of a move stops serving the shard. Activate is the entry
+//     with which the target group begins to serve it. A drain is the wait, before a hand-off, until no key of the shard
+//     is locked.
 //
 // # The life of a request
 //
-//	Arrived ──> waits for a moving shard ──> waits for held keys ──> proposed ──> Applied ──> answered
+//	arrived ──> waits for a moving shard ──> waits for held keys ──> proposed ──> applied ──> answered
 //	            moves.go                     wait.go     ^           commit.go       │
 //	                                                     └──── a key was locked ─────┘
 //
@@ -33,15 +36,15 @@
 //
 //	which keys they need     those of [Request.Command], or [Program.Keys]
 //	whether they wait        [Request.IfHeld]; Group.onHeld carries it out
-//	how the entry is made    the request brings it, or it is built when a batch of programs runs; see batch.go
+//	how the entry is made    the request carries it, or it is built when a batch of programs runs; see batch.go
 //
 // A read has no log entry. The caller serves it from the store, and returns it to the group only if it finds a locked
 // key; see reads.go. A frame counts as one request. Its commands are skipped if they would have to wait; see frames.go.
 //
 // There is a fast path for writes. If no shard moves and [Group.Busy] is false, the caller can propose a write without
 // calling Step. When the state machine has answered, the caller asks [Request.IsSettledBy] whether that answer is
-// final. Only if it is not does the caller pass it to Step, as the input [Applied]. The fast path is safe because the
-// lock tables here only order requests. The state machine enforces the locks when it applies an entry.
+// final. Only if it is not does the caller pass it to Step, as the input [ProposalApplied]. The fast path is safe
+// because the lock tables here only order requests. The state machine enforces the locks when it applies an entry.
 //
 // # Answers
 //

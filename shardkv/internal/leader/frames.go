@@ -26,18 +26,18 @@ func (p *Program) IsFrame() bool { return p.Parts != nil }
 
 // skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is throttled.
 func (g *Group) skipWrites(r *Request) {
-	if !g.now.Leads || g.keys.Idle() && !g.Slows() {
+	if !g.now.Leads || g.lockTable.Idle() && !g.Slows() {
 		return
 	}
 	isHeld := func(h *holder) bool { return !h.IsReleasing() }
 	var ops []machine.Op
 	// The decoded commands alias r.Command, so c.Skip modifies the command that will be proposed.
-	for _, c := range frame.All(r.decoded(nil).(*machine.Frame).Commands) {
+	for _, c := range frame.All(r.decodedCommand(nil).(*machine.Frame).Commands) {
 		shard := shardmap.ShardID(c.Shard)
 		mustWait := g.isThrottled(shard)
 		ops, _ = machine.AppendOps(ops[:0], c)
 		for i := 0; i < len(ops) && !mustWait; i++ {
-			mustWait = slices.ContainsFunc(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
+			mustWait = slices.ContainsFunc(g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(ops[i].Key)}), isHeld)
 		}
 		if mustWait {
 			c.Skip()
@@ -45,19 +45,19 @@ func (g *Group) skipWrites(r *Request) {
 	}
 }
 
-// isLengthy reports whether frames should not wait for the program. A program that uses keys of other groups counts
-// as lengthy too, because it has to wait for those groups.
-func (p *Program) isLengthy() bool { return p.Lengthy || p.Crosses }
+// isTooSlowForFrames reports whether frames should not wait for the program. A program that uses keys of other groups
+// counts as lengthy too, because it has to wait for those groups.
+func (p *Program) isTooSlowForFrames() bool { return p.Lengthy || p.Crosses }
 
 // skipParts skips a command in a frame of programs if its shard is throttled, or if a lengthy program holds or waits
 // for one of its keys. The frame does wait for ordinary batches, because it would otherwise never get a hot key.
 func (g *Group) skipParts(p *Program) {
 	isNeededByLengthy := func(key []byte) bool {
 		k := locks.Key{Name: string(key)}
-		holders := g.programs.keys.HoldersOf(k)
-		waiters := g.programs.keys.WaitersOf(k)
-		return len(holders) > 0 && holders[0].Owner.batch.lengthy ||
-			slices.ContainsFunc(waiters, func(w *queued) bool { return w.Owner.request.Program.isLengthy() })
+		holders := g.programs.lockTable.HoldersOf(k)
+		waiters := g.programs.lockTable.WaitersOf(k)
+		return len(holders) > 0 && holders[0].Owner.batch.isLengthy ||
+			slices.ContainsFunc(waiters, func(w *tableEntry) bool { return w.Owner.request.Program.isTooSlowForFrames() })
 	}
 	if g.programs.lengthyBatches == 0 && !g.programs.lengthyMayWait && !g.Slows() {
 		return

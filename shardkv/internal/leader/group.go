@@ -29,15 +29,15 @@ type Group struct {
 	id      raft.GroupID
 	replica Replica
 
-	// keys is the lock table for transactions, for moving shards, and for fences, which hold back the writes that
+	// lockTable is the lock table for transactions, for moving shards, and for fences, which hold back the writes that
 	// keep a program from committing.
-	keys table
+	lockTable table
 	// ready lists the requests that the lock table has admitted. They continue in this step or the next.
 	ready []*Request
 	// postponed lists the reads to retry at the next tick.
 	postponed []*Request
-	// closed is set by the input Closed. Requests that would have to wait then fail with this error.
-	closed error
+	// closeErr is set by the input GroupClosed. Requests that would have to wait then fail with this error.
+	closeErr error
 
 	txns      transactions
 	decisions decisions
@@ -51,9 +51,9 @@ type Group struct {
 
 // New makes a group without requests.
 func New(id raft.GroupID, replica Replica) *Group {
-	g := &Group{id: id, replica: replica, keys: locks.NewTable[owner, *waiter]()}
-	g.programs.keys = locks.NewTable[owner, *waiter]()
-	g.txns.open = make(map[machine.TxnNumber]*openTxn)
+	g := &Group{id: id, replica: replica, lockTable: locks.NewTable[owner, *waiter]()}
+	g.programs.lockTable = locks.NewTable[owner, *waiter]()
+	g.txns.byNumber = make(map[machine.TxnNumber]*openTxn)
 	return g
 }
 
@@ -89,11 +89,11 @@ func (g *Group) dispatch(in Input) {
 	case FoundLocked:
 		g.onFoundLocked(in)
 	case Confirmed:
-		g.confirmed(in.Request, in.Err)
+		g.onReadIndex(in.Request, in.Err)
 	case Applied:
 		in.Subject.applied(g, in.Result, in.Err)
 	case Replied:
-		g.replied(in.Message, in.Reply)
+		g.onReply(in.Message, in.Reply)
 	case Tick:
 		g.tick()
 	case Interrupted:
@@ -109,7 +109,7 @@ func (g *Group) dispatch(in Input) {
 	case MovesChecked:
 		g.checkMoves()
 	case Activation:
-		g.activation(in.Shard, in.Stage)
+		g.onActivation(in.Shard, in.Stage)
 	case Copied:
 		g.onCopied(in)
 	case Closed:
@@ -167,7 +167,7 @@ func (g *Group) end(r *Request) {
 	previous := r.state
 	r.state = answered
 	if r.waiter != nil {
-		g.markReady(g.keys.Leave(&r.waiter.queued))
+		g.markReady(g.lockTable.Leave(&r.waiter.tableEntry))
 		g.forgetPrepare(r)
 	}
 	if r.Kind == Run {
@@ -181,14 +181,14 @@ func (g *Group) end(r *Request) {
 // onExpired answers a request that has timed out.
 func (g *Group) onExpired(in Expired) {
 	r := in.Request
-	text := "no answer in time"
+	message := "no answer in time"
 	if !in.HasQuorum {
-		text = fmt.Sprintf(NoQuorumText, g.id)
+		message = fmt.Sprintf(NoQuorumText, g.id)
 	}
 	switch {
 	case r.state == answered:
 	case g.isInTable(r):
-		g.fail(r, g.blockedBy(r.waiter.WaitsFor()))
+		g.fail(r, g.refusalFor(r.waiter.WaitsFor()))
 	case in.HasGrace && in.HasQuorum && r.Program != nil && r.Program.hasBegun():
 	case r.state == collecting:
 		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.unconfirmedShard())))
@@ -197,26 +197,26 @@ func (g *Group) onExpired(in Expired) {
 	case in.HasGrace && in.HasQuorum && r.state == running:
 		// The program has begun since hasBegun was checked.
 	case r.mayChange():
-		g.fail(r, &Refusal{Reason: Unknown, Text: text})
+		g.fail(r, &Refusal{Reason: Unknown, Text: message})
 	case !in.HasQuorum:
-		g.fail(r, &Refusal{Reason: NoQuorum, Text: text})
+		g.fail(r, &Refusal{Reason: NoQuorum, Text: message})
 	default:
-		g.fail(r, &Refusal{Reason: Unavailable, Text: text})
+		g.fail(r, &Refusal{Reason: Unavailable, Text: message})
 	}
 }
 
 // close answers all requests that wait.
 func (g *Group) close(err error) {
-	g.closed = err
+	g.closeErr = err
 	g.ready = append(g.ready, g.postponed...)
 	g.postponed = nil
-	g.refuseAll(append(g.keys.Waiters(), g.programs.keys.Waiters()...), err)
+	g.refuseAll(append(g.lockTable.Waiters(), g.programs.lockTable.Waiters()...), err)
 	for _, r := range g.decisions.collectors() {
 		g.fail(r, resultsMissing("this node"))
 	}
 }
 
-func (g *Group) needsTicks(u Urgency) { g.out.Ticks = max(g.out.Ticks, u) }
+func (g *Group) requestTicks(u Urgency) { g.out.Ticks = max(g.out.Ticks, u) }
 
 // nameOfOwner describes the group that serves a shard, for error messages.
 func (g *Group) nameOfOwner(shard shardmap.ShardID) string {

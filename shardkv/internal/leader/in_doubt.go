@@ -17,12 +17,12 @@ const (
 	askHomeBackoffMax = 5 * time.Second
 )
 
-// inDoubt is the timer state with which a participant's leader asks for the decision of a prepared transaction.
-type inDoubt struct {
-	// since is when this leader first saw the transaction's locks.
-	since time.Time
-	// next is when to ask the home group.
-	next time.Time
+// askTimer is the timer state with which a participant's leader asks for the decision of a prepared transaction.
+type askTimer struct {
+	// firstSeenAt is when this leader first saw the transaction's locks.
+	firstSeenAt time.Time
+	// nextAskAt is when to ask the home group.
+	nextAskAt time.Time
 	// inFlight is true while a message to the home group awaits its reply.
 	inFlight bool
 	failures int
@@ -31,11 +31,11 @@ type inDoubt struct {
 }
 
 // postpone restarts the timer, because the client is still working on the transaction.
-func (d *inDoubt) postpone(now time.Time) {
-	if d.since.IsZero() {
-		d.since = now
+func (d *askTimer) postpone(now time.Time) {
+	if d.firstSeenAt.IsZero() {
+		d.firstSeenAt = now
 	}
-	d.next = now.Add(askHomeAfter + d.grace)
+	d.nextAskAt = now.Add(askHomeAfter + d.grace)
 	d.failures = 0
 }
 
@@ -45,20 +45,20 @@ func (g *Group) askHomes() {
 		if txn.intent == nil || txn.IsReleasing() || txn.inDoubt.inFlight {
 			continue
 		}
-		if txn.inDoubt.since.IsZero() {
+		if txn.inDoubt.firstSeenAt.IsZero() {
 			txn.inDoubt.postpone(g.now.Time)
 		}
-		if !g.now.Time.Before(txn.inDoubt.next) && g.decisions.silent.mayAsk(txn.intent.Home.Shard) {
+		if !g.now.Time.Before(txn.inDoubt.nextAskAt) && g.decisions.silentShards.mayAsk(txn.intent.Home.Shard) {
 			txn.inDoubt.inFlight = true
-			g.send(Message{Number: txn.intent.Home, asker: txn})
+			g.send(Message{Number: txn.intent.Home, askingTxn: txn})
 		}
 	}
 }
 
-// homeReplied resolves a transaction according to its home group's reply. r is nil if the message has failed.
-func (g *Group) homeReplied(txn *openTxn, r *Reply) {
+// onHomeReply resolves a transaction according to its home group's reply. r is nil if the message has failed.
+func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 	txn.inDoubt.inFlight = false
-	txn.inDoubt.next = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Most: askHomeBackoffMax}.Wait(txn.inDoubt.failures))
+	txn.inDoubt.nextAskAt = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Most: askHomeBackoffMax}.Wait(txn.inDoubt.failures))
 	txn.inDoubt.failures++
 	if r != nil && r.Verdict != machine.VerdictNone {
 		g.resolve(&machine.Resolve{Number: txn.number, Verdict: r.Verdict, Moment: r.Moment}, nil)
@@ -68,7 +68,7 @@ func (g *Group) homeReplied(txn *openTxn, r *Reply) {
 // resetInDoubt gives clients time to reach a new leader.
 func (g *Group) resetInDoubt() {
 	for _, txn := range g.holdingTxns() {
-		txn.inDoubt = inDoubt{grace: txn.inDoubt.grace}
-		g.keys.Releasing(&txn.holder, false)
+		txn.inDoubt = askTimer{grace: txn.inDoubt.grace}
+		g.lockTable.Releasing(&txn.holder, false)
 	}
 }

@@ -83,9 +83,9 @@ type (
 		Err    error
 	}
 
-	// Committed reports the changes of a commit. It must be passed in before the Applied inputs of the same entries,
-	// and before readers can see the commit. It sets only Output.Ticks, so it is safe to pass in from the state
-	// machine's goroutine.
+	// Committed reports the changes of a commit. It must be passed in before the ProposalApplied inputs of the same
+	// entries, and before readers can see the commit. It sets only Output.Ticks, so it is safe to pass in from the
+	// state machine's goroutine.
 	Committed struct {
 		input
 		Changes *machine.TxnChanges
@@ -113,7 +113,7 @@ type (
 		Programs []Unfinished
 	}
 
-	// Ran reports that a batch has run. If none of Command, Conflict and Err is set, the programs in Batch.Done have
+	// Ran reports that a batch has run. If none of Command, HasConflict and Err is set, the programs in Batch.Done have
 	// already taken effect: they were committed by a transaction across groups, or needed no log entry.
 	Ran struct {
 		input
@@ -179,7 +179,7 @@ type Output struct {
 	// Proposals must be proposed in order.
 	Proposals []Proposal
 	// Publish lists committed batches with pub/sub messages. The caller sends the messages of Batch.Done, and passes in
-	// Sent. After delivery it passes in Published for each program that has Publishes set.
+	// PubSubSent. After delivery it passes in PubSubDelivered for each program that has HasMessages set.
 	Publish []*Batch
 	Answers []Answer
 	// Proceed lists the reads and drains that the caller can carry out now.
@@ -188,7 +188,7 @@ type Output struct {
 	Messages      []Message
 	// Ended lists finished batches, whose resources the caller can free.
 	Ended []*Batch
-	// Runs lists the batches to run. The caller must pass in Ran for each.
+	// Runs lists the batches to run. The caller must pass in BatchRan for each.
 	Runs []*Batch
 
 	Ticks Urgency
@@ -200,18 +200,18 @@ type Output struct {
 // Reset empties an output, and keeps its memory.
 func (o *Output) Reset() {
 	*o = Output{
-		Proposals: emptied(o.Proposals), Publish: emptied(o.Publish), Answers: emptied(o.Answers),
-		Proceed: emptied(o.Proceed), Confirmations: emptied(o.Confirmations), Messages: emptied(o.Messages),
-		Ended: emptied(o.Ended), Runs: emptied(o.Runs),
+		Proposals: cleared(o.Proposals), Publish: cleared(o.Publish), Answers: cleared(o.Answers),
+		Proceed: cleared(o.Proceed), Confirmations: cleared(o.Confirmations), Messages: cleared(o.Messages),
+		Ended: cleared(o.Ended), Runs: cleared(o.Runs),
 	}
 }
 
-func emptied[T any](items []T) []T {
+func cleared[T any](items []T) []T {
 	clear(items)
 	return items[:0]
 }
 
-// Proposal is a command for the group's log. Its result comes back as Applied.
+// Proposal is a command for the group's log. Its result comes back as ProposalApplied.
 type Proposal struct {
 	Command []byte
 	// Urgent is true if the command must not be refused because of load or lack of disk space.
@@ -237,7 +237,7 @@ type Urgency byte
 // The urgencies.
 const (
 	AsBefore Urgency = iota
-	// Regularly asks for a Tick at intervals of TickEvery, for as long as the group is Busy.
+	// Regularly asks for a Tick at intervals of TickInterval, for as long as the group is busy.
 	Regularly
 	// AtOnce asks for an immediate Tick, followed by regular ones.
 	AtOnce

@@ -18,7 +18,7 @@ import (
 func TestAnyOrderOfEvents(t *testing.T) { anyOrderOfEvents(t, 150) }
 
 func anyOrderOfEvents(t *testing.T, seeds uint64) {
-	seen := make(map[Reason]bool)
+	seenReasons := make(map[Reason]bool)
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newWorld(t, seed)
@@ -28,21 +28,21 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 			w.runUntilIdle()
 			for _, c := range w.clients {
 				w.checkAnswer(c)
-				if reason, refused := c.reason(); refused {
-					seen[reason] = true
+				if reason, isRefused := c.reason(); isRefused {
+					seenReasons[reason] = true
 				}
 			}
 		})
 	}
 	for _, reason := range []Reason{Busy, Locked, Apart, NotLeader, LeaderOnly, Unavailable, Unknown} {
-		if !seen[reason] {
+		if !seenReasons[reason] {
 			t.Errorf("no request was refused for reason %d", reason)
 		}
 	}
 }
 
-// act performs a random action. If faults is false, no request times out and the leader does not change.
-func (w *world) act(faults bool) {
+// act performs a random action. If withFaults is false, no request times out and the leader does not change.
+func (w *world) act(withFaults bool) {
 	switch n := w.random.IntN(100); {
 	case n < 20:
 		w.sendAny()
@@ -50,10 +50,10 @@ func (w *world) act(faults bool) {
 		w.advance(time.Duration(w.random.IntN(200)) * time.Millisecond)
 	case n < 24:
 		w.setArriving(w.random.IntN(3) == 0)
-	case n < 29 && faults && len(w.clients) > 0:
+	case n < 29 && withFaults && len(w.clients) > 0:
 		c := w.clients[max(0, len(w.clients)-1-w.random.IntN(8))]
 		w.step(Expired{Request: &c.Request, HasQuorum: true})
-	case n < 32 && faults:
+	case n < 32 && withFaults:
 		w.now.Leads = w.random.IntN(3) > 0
 	default:
 		w.runOneEvent()
@@ -62,7 +62,7 @@ func (w *world) act(faults bool) {
 
 func (w *world) sendAny() {
 	keys := [][]string{{"a"}, {"b"}, {"c"}, {"a", "b"}, {"b", "c"}}[w.random.IntN(5)]
-	either := func(a, b Policy) Policy { return []Policy{a, a, b}[w.random.IntN(3)] }
+	pickPolicy := func(a, b Policy) Policy { return []Policy{a, a, b}[w.random.IntN(3)] }
 	switch w.random.IntN(8) {
 	case 0:
 		w.write(keys...)
@@ -71,7 +71,7 @@ func (w *world) sendAny() {
 	case 2:
 		w.decide(Txn, Wait, keys...)
 	case 3, 4:
-		c := w.prepare(either(Wait, Refuse), keys...)
+		c := w.prepare(pickPolicy(Wait, Refuse), keys...)
 		// Usually the client resolves the transaction. Otherwise the group has to ask the home.
 		if w.random.IntN(4) > 0 {
 			c.onAnswer = func() {
@@ -81,9 +81,9 @@ func (w *world) sendAny() {
 			}
 		}
 	case 5:
-		w.send(w.newClient(Read, either(Wait, AskLeader), keys...), nil)
+		w.send(w.newClient(Read, pickPolicy(Wait, AskLeader), keys...), nil)
 	default:
-		w.program(either(Wait, Split), w.random.IntN(2) == 0, keys...)
+		w.program(pickPolicy(Wait, Split), w.random.IntN(2) == 0, keys...)
 	}
 }
 
@@ -92,29 +92,29 @@ func (w *world) runUntilIdle() {
 	w.now.Leads = true
 	w.setArriving(false)
 	for n := 0; n == 0 || w.group.Busy(); n++ {
-		w.settle()
+		w.runPending()
 		w.advance(time.Second)
-		w.settle()
+		w.runPending()
 		if n > 1000 {
 			w.t.Fatalf("the group stays busy: %+v, %+v", w.group.Status(), w.group.TxnWaits())
 		}
 	}
-	if g := w.group; len(g.txns.open) > 0 || !g.programs.keys.Idle() || g.HasMoves() {
-		w.t.Errorf("the group has %d transactions, or programs or moves are left", len(g.txns.open))
+	if g := w.group; len(g.txns.byNumber) > 0 || !g.programs.lockTable.Idle() || g.HasMoves() {
+		w.t.Errorf("the idle group has %d open transactions, or programs or moves are left; want none", len(g.txns.byNumber))
 	}
 }
 
 func (w *world) checkAnswer(c *client) {
 	version, _ := w.lookUp(c.name)
-	reason, refused := c.reason()
+	reason, isRefused := c.reason()
 	switch a := c.answer; {
 	case a == nil:
 		w.t.Errorf("%s of kind %d is never answered; its state is %d", c.name, c.Kind, c.state)
-	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), refused && reason == Unknown:
+	case c.Kind == Read || len(c.keys) == 0, errors.Is(a.Err, errLost), isRefused && reason == Unknown:
 	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
-		w.t.Errorf("%s of kind %d has written version %d, and got %+v, %v", c.name, c.Kind, version, a.Result,
+		w.t.Errorf("%s of kind %d has written version %d, and got %+v, %v; want an effect exactly if the answer is OK", c.name, c.Kind, version, a.Result,
 			a.Err)
 	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.Results && len(a.Parts) != 1:
-		w.t.Errorf("%s has the results %v", c.name, a.Parts)
+		w.t.Errorf("%s has the results %v, want those of one participant", c.name, a.Parts)
 	}
 }

@@ -12,14 +12,15 @@ import (
 
 // A request for a moving shard may have to wait. At the target it waits until the shard is served there. At the source
 // it is throttled if clients write faster than the target copies. Both cases use the lock table: the request waits for
-// a holder as if that were a lock. The holder is part of an arrival at the target, and of a pace at the source.
+// a holder as if that were a lock. At the target the holder is embedded in the type arrival, and at the source in the
+// type pace.
 
 const (
 	// ArrivalWaitMax is how long a request waits for a shard to arrive. Then the client asks the source again, which
 	// may still serve the shard.
 	ArrivalWaitMax = 500 * time.Millisecond
-	// movesCheck is the interval at which waiting requests are checked if no event triggers a check.
-	movesCheck = 100 * time.Millisecond
+	// movesCheckInterval is the interval at which waiting requests are checked if no event triggers a check.
+	movesCheckInterval = 100 * time.Millisecond
 )
 
 // moves tracks the moving shards that can delay requests.
@@ -32,8 +33,8 @@ type moves struct {
 type arrival struct {
 	holder
 	shard shardmap.ShardID
-	// activating is true while the Activate entry is being proposed.
-	activating bool
+	// isActivating is true while the Activate entry is being proposed.
+	isActivating bool
 }
 
 // arrivalOf returns the arrival of a shard, and creates it if necessary.
@@ -45,7 +46,7 @@ func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 	}
 	a := &arrival{shard: shard}
 	a.Owner.refusalText = fmt.Sprintf("shard %d is moving here, and is not served yet", shard)
-	g.keys.Hold(&a.holder)
+	g.lockTable.Hold(&a.holder)
 	g.moves.arrivals = append(g.moves.arrivals, a)
 	return a
 }
@@ -60,10 +61,10 @@ func (g *Group) isArriving(shard shardmap.ShardID) bool {
 //
 // A request with the policy Split waits only for the import of r.Shard, because the client would attribute a refusal to
 // that shard. It can be throttled for any of its shards that is being exported.
-func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.ShardID {
+func (g *Group) shardToWaitFor(r *Request, otherShards []shardmap.ShardID) shardmap.ShardID {
 	moves := g.replica.Moves()
 	waitShard := r.Shard
-	for _, shard := range others {
+	for _, shard := range otherShards {
 		if _, importing := moves.Importing(shard); importing && (r.IfHeld != Split || shard == r.Shard) {
 			return shard
 		}
@@ -79,11 +80,11 @@ func (g *Group) shardToWaitFor(r *Request, others []shardmap.ShardID) shardmap.S
 //
 // Steps without parts, such as Resolve, never wait, because the requests ahead of them may be waiting for the locks
 // that they release.
-func (g *Group) waitsForShard(r *Request, command machine.Command, others []shardmap.ShardID) bool {
-	if r.Kind == Drain || g.closed != nil || r.Kind == Txn && len(partsOf(r.decoded(command), nil)) == 0 {
+func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards []shardmap.ShardID) bool {
+	if r.Kind == Drain || g.closeErr != nil || r.Kind == Txn && len(partsOf(r.decodedCommand(command), nil)) == 0 {
 		return false
 	}
-	shard := g.shardToWaitFor(r, others)
+	shard := g.shardToWaitFor(r, otherShards)
 	now := g.now.Time
 	p := g.paceOf(shard)
 	releaseTime := now
@@ -92,7 +93,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	case p != nil && p.mustThrottle(now) && r.IfHeld != Skip:
 		blocker = &p.holder
 		releaseTime = p.nextStart(now)
-		g.keys.Hold(blocker)
+		g.lockTable.Hold(blocker)
 	case r.IfHeld == Skip && !r.mayChange():
 		// A frame of reads records no answer, so it does not depend on r.Shard.
 		return false
@@ -106,13 +107,13 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 	w := newWaiter(r, locks.Write)
 	if !r.mayChange() {
 		w.Mode = locks.Read
-		w.anyReplica = true
+		w.allowsFollower = true
 	}
 	w.Until = blocker
-	w.forShard = true
+	w.waitsForShard = true
 	w.waitingSince = now
 	w.releaseTime = releaseTime
-	switch outcome, _ := g.keys.Enter(&w.queued, hasRoom(&g.keys, w) && releaseTime.Sub(now) <= paceWaitMax); outcome {
+	switch outcome, _ := g.lockTable.Enter(&w.tableEntry, hasRoom(&g.lockTable, w) && releaseTime.Sub(now) <= paceWaitMax); outcome {
 	case locks.Admitted:
 		// Activate is already proposed, so the write can follow it in the log.
 		return false
@@ -132,10 +133,10 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, others []shar
 func (g *Group) checkMoves() {
 	g.moves.arrivals = slices.DeleteFunc(g.moves.arrivals, func(a *arrival) bool {
 		if !g.isArriving(a.shard) {
-			g.markReady(g.keys.Release(&a.holder))
+			g.markReady(g.lockTable.Release(&a.holder))
 			return true
 		}
-		for _, w := range g.keys.WaitersFor(&a.holder) {
+		for _, w := range g.lockTable.WaitersFor(&a.holder) {
 			if w := w.Owner; g.now.Time.Sub(w.waitingSince) >= ArrivalWaitMax {
 				g.answer(Answer{Request: w.request, Result: g.notYetServed(a.shard)})
 			}
@@ -143,13 +144,13 @@ func (g *Group) checkMoves() {
 		return false
 	})
 	for _, p := range g.moves.paces {
-		for _, w := range g.keys.WaitersFor(&p.holder) {
+		for _, w := range g.lockTable.WaitersFor(&p.holder) {
 			if p.interval == 0 || !g.now.Time.Before(w.Owner.releaseTime) {
-				g.markReady(g.keys.Pass(w))
+				g.markReady(g.lockTable.Pass(w))
 			}
 		}
 		if !p.IsWaitedFor() {
-			g.keys.Release(&p.holder)
+			g.lockTable.Release(&p.holder)
 		}
 	}
 	g.moves.paces = slices.DeleteFunc(g.moves.paces, func(p *pace) bool { return p.isOver(g.now.Time) })
@@ -171,9 +172,9 @@ func (g *Group) HasMoves() bool { return len(g.moves.arrivals)+len(g.moves.paces
 func (g *Group) NextMovesCheck() time.Duration {
 	switch hasWaiters, isThrottling := g.waitingForShards() > 0, g.Slows(); {
 	case hasWaiters && isThrottling:
-		return paceRelease
+		return releaseCheckInterval
 	case hasWaiters || isThrottling:
-		return movesCheck
+		return movesCheckInterval
 	}
 	return 0
 }
@@ -181,10 +182,10 @@ func (g *Group) NextMovesCheck() time.Duration {
 // waitingForShards counts the requests that wait for a shard.
 func (g *Group) waitingForShards() (n int) {
 	for _, a := range g.moves.arrivals {
-		n += len(g.keys.WaitersFor(&a.holder))
+		n += len(g.lockTable.WaitersFor(&a.holder))
 	}
 	for _, p := range g.moves.paces {
-		n += len(g.keys.WaitersFor(&p.holder))
+		n += len(g.lockTable.WaitersFor(&p.holder))
 	}
 	return n
 }
@@ -200,17 +201,17 @@ const (
 	ActivateDecided
 )
 
-// activation lets waiting writes be proposed right after Activate. If Activate fails, the state machine refuses them.
-func (g *Group) activation(shard shardmap.ShardID, stage Stage) {
+// onActivation lets waiting writes be proposed right after Activate. If Activate fails, the state machine refuses them.
+func (g *Group) onActivation(shard shardmap.ShardID, stage Stage) {
 	if stage == ActivateBegins {
-		g.arrivalOf(shard).activating = true
+		g.arrivalOf(shard).isActivating = true
 		return
 	}
 	// Do not use arrivalOf, which would recreate the arrival of a shard that is already served.
 	for _, a := range g.moves.arrivals {
 		if a.shard == shard {
-			a.activating = a.activating && stage == ActivateProposed
-			g.markReady(g.keys.Releasing(&a.holder, a.activating))
+			a.isActivating = a.isActivating && stage == ActivateProposed
+			g.markReady(g.lockTable.Releasing(&a.holder, a.isActivating))
 		}
 	}
 	if stage == ActivateProposed {
@@ -227,9 +228,9 @@ const drainLockAgeMax = time.Second
 
 func (g *Group) drain(r *Request) {
 	for _, txn := range g.holdingTxns() {
-		isStuck := !txn.inDoubt.since.IsZero() && g.now.Time.Sub(txn.inDoubt.since) > drainLockAgeMax
+		isStuck := !txn.inDoubt.firstSeenAt.IsZero() && g.now.Time.Sub(txn.inDoubt.firstSeenAt) > drainLockAgeMax
 		if isStuck && slices.ContainsFunc(txn.Keys, func(k locks.Key) bool { return k.Shard == r.Shard }) {
-			g.fail(r, g.blockedBy(&txn.holder))
+			g.fail(r, g.refusalFor(&txn.holder))
 			return
 		}
 	}

@@ -15,27 +15,28 @@ import (
 
 // Parameters of throttling.
 const (
-	// paceAfter is how long the target must be behind before throttling starts.
-	paceAfter = 300 * time.Millisecond
-	// paceEvery is how often the target's rate is measured.
-	paceEvery = 200 * time.Millisecond
-	// paceMax is the longest interval between two requests. A slow target may need that long for a 4 MiB value.
-	paceMax = 2 * time.Second
-	// paceMin is the interval below which throttling is switched off.
-	paceMin = 20 * time.Microsecond
+	// throttleAfter is how long the target must be behind before throttling starts.
+	throttleAfter = 300 * time.Millisecond
+	// rateWindow is how often the target's rate is measured.
+	rateWindow = 200 * time.Millisecond
+	// requestIntervalMax is the longest interval between two requests. A slow target may need that long for a 4 MiB
+	// value.
+	requestIntervalMax = 2 * time.Second
+	// requestIntervalMin is the interval below which throttling is switched off.
+	requestIntervalMin = 20 * time.Microsecond
 	// paceIdleMin is the minimum time without a pull after which throttling ends; see pace.isStale.
 	paceIdleMin = time.Second
 	// paceGapMax caps the measured time between two pulls.
 	paceGapMax = 30 * time.Second
 	// paceWaitMax is the longest delay of a request. A request that would wait longer is refused.
 	paceWaitMax = 500 * time.Millisecond
-	// paceRelease is how often throttled requests are checked for release.
-	paceRelease = 2 * time.Millisecond
+	// releaseCheckInterval is how often throttled requests are checked for release.
+	releaseCheckInterval = 2 * time.Millisecond
 	// pacePagesMin is how many pages the target must pull without catching up before throttling starts.
 	pacePagesMin = 8
-	// paceTouches is how many changes the target must copy for each admitted request. A request changes a key and a
+	// changesPerRequest is how many changes the target must copy for each admitted request. A request changes a key and a
 	// recorded answer, and a second factor of 2 lets the target catch up.
-	paceTouches = 2 * 2
+	changesPerRequest = 2 * 2
 )
 
 // pace throttles the requests for one shard. The requests wait for the embedded holder as they would for a lock.
@@ -49,12 +50,12 @@ type pace struct {
 	pages int
 	// windowStart is when the current measurement of the target's rate began.
 	windowStart time.Time
-	// touches counts the changes that the target has copied since windowStart.
-	touches int
+	// copiedChanges counts the changes that the target has copied since windowStart.
+	copiedChanges int
 	// lastPull is when the target last pulled a page.
 	lastPull time.Time
-	// gap is the time between the last two pulls.
-	gap time.Duration
+	// pullGap is the time between the last two pulls.
+	pullGap time.Duration
 	// interval is the enforced time between two requests, or 0 if they are not throttled.
 	interval time.Duration
 	// lastRelease is the release time of the most recently delayed request.
@@ -94,15 +95,15 @@ func (g *Group) onCopied(in Copied) {
 }
 
 // measure counts a page that the target has copied.
-func (p *pace) measure(now time.Time, touches int, caughtUp bool) {
+func (p *pace) measure(now time.Time, changes int, caughtUp bool) {
 	if !p.lastPull.IsZero() {
-		p.gap = min(now.Sub(p.lastPull), paceGapMax)
+		p.pullGap = min(now.Sub(p.lastPull), paceGapMax)
 	}
 	p.lastPull = now
 	if caughtUp {
 		p.behindSince = time.Time{}
 		p.interval /= 2
-		if p.interval < paceMin {
+		if p.interval < requestIntervalMin {
 			p.interval = 0
 		}
 		return
@@ -111,21 +112,23 @@ func (p *pace) measure(now time.Time, touches int, caughtUp bool) {
 		p.behindSince = now
 		p.pages = 0
 		p.windowStart = now
-		p.touches = 0
+		p.copiedChanges = 0
 	}
 	p.pages++
-	p.touches += touches
+	p.copiedChanges += changes
 	elapsed := now.Sub(p.windowStart)
-	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= paceAfter && elapsed >= paceEvery {
-		p.interval = min(elapsed*paceTouches/time.Duration(max(1, p.touches)), paceMax)
+	if p.pages >= pacePagesMin && now.Sub(p.behindSince) >= throttleAfter && elapsed >= rateWindow {
+		p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)
 		p.windowStart = now
-		p.touches = 0
+		p.copiedChanges = 0
 	}
 }
 
 // isStale reports whether the target has stopped pulling. The timeout adapts to slow links, on which a page can take
 // longer than paceIdleMin.
-func (p *pace) isStale(now time.Time) bool { return now.Sub(p.lastPull) > max(paceIdleMin, 2*p.gap) }
+func (p *pace) isStale(now time.Time) bool {
+	return now.Sub(p.lastPull) > max(paceIdleMin, 2*p.pullGap)
+}
 
 // mustThrottle reports whether a request for the shard has to wait now.
 func (p *pace) mustThrottle(now time.Time) bool {

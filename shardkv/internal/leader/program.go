@@ -40,9 +40,9 @@ type Program struct {
 
 	// keySet is Keys as a set. It is built only if there are many keys.
 	keySet map[string]struct{}
-	// claim decides the race between running and timing out. It is the only field that Step and a running batch access
+	// runState decides the race between running and timing out. It is the only field that Step and a running batch access
 	// concurrently.
-	claim atomic.Uint32
+	runState atomic.Uint32
 	// hasRun is true if the program has run in an earlier batch.
 	hasRun bool
 	// waiter is the program's entry in the lock table for programs.
@@ -50,26 +50,26 @@ type Program struct {
 	fence  *holder
 }
 
-// The values of Program.claim while the program is in a batch.
+// The values of Program.runState while the program is in a batch.
 const (
-	unclaimed = iota
+	notBegun = iota
 	begun
 	withdrawn
 )
 
 // Begin must be called before a program runs. It returns false if the program has timed out, and must not run.
-func (p *Program) Begin() bool { return p.claim.CompareAndSwap(unclaimed, begun) }
+func (p *Program) Begin() bool { return p.runState.CompareAndSwap(notBegun, begun) }
 
 // Rewind undoes Begin after a run whose results are discarded.
-func (p *Program) Rewind() { p.claim.CompareAndSwap(begun, unclaimed) }
+func (p *Program) Rewind() { p.runState.CompareAndSwap(begun, notBegun) }
 
 // hasBegun reports whether the program is running or has run, even if that run was discarded.
-func (p *Program) hasBegun() bool { return p.hasRun || p.claim.Load() == begun }
+func (p *Program) hasBegun() bool { return p.hasRun || p.runState.Load() == begun }
 
 // withdraw cancels a program. It returns false if that is too late, because the program may take effect.
 func (r *Request) withdraw() bool {
 	if r.state == running {
-		return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)
+		return r.Program.runState.CompareAndSwap(notBegun, withdrawn)
 	}
 	// A program that is still with the caller has not arrived yet. The group will ignore it when it arrives.
 	return r.state == withCaller || r.state == waiting || r.state == closing
@@ -78,12 +78,12 @@ func (r *Request) withdraw() bool {
 // Refused reports whether the last run was refused, so that its changes must be discarded.
 func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
 
-// fewKeys is the number of keys up to which Use searches Program.Keys linearly.
-const fewKeys = 16
+// linearSearchKeysMax is the number of keys up to which AddKey searches Program.Keys linearly.
+const linearSearchKeysMax = 16
 
-// Use notes that the program uses a key.
+// Use adds a key that the program uses to p.Keys, unless it is there.
 func (p *Program) Use(key []byte) {
-	if len(p.Keys) < fewKeys {
+	if len(p.Keys) < linearSearchKeysMax {
 		if !slices.ContainsFunc(p.Keys, func(known []byte) bool { return string(known) == string(key) }) {
 			p.Keys = append(p.Keys, key)
 		}
@@ -101,30 +101,31 @@ func (p *Program) Use(key []byte) {
 	}
 }
 
-// learnedMax limits the keys per shard that Learn adds.
-const learnedMax = 64
+// addedKeysMax limits the keys per shard that AddKeysReadBy adds.
+const addedKeysMax = 64
 
 // Learn adds the keys that the program's batch has read to p.Keys.
 func (p *Program) Learn(entry *machine.ProgramBatch) {
 	for i := range entry.Parts {
-		for j := range min(len(entry.Parts[i].Compares), learnedMax) {
+		for j := range min(len(entry.Parts[i].Compares), addedKeysMax) {
 			p.Use(entry.Parts[i].Compares[j].Key)
 		}
 	}
 }
 
-// triesMax is the number of conflicts after which a program gets a fence, which holds back other writes to its keys.
-const triesMax = 2
+// conflictsBeforeFence is the number of conflicts after which a program gets a fence, which holds back other writes to
+// its keys.
+const conflictsBeforeFence = 2
 
-// fence makes writes of a program's keys wait until the program is answered.
-func (g *Group) fence(p *Program) {
+// addFence makes writes of a program's keys wait until the program is answered.
+func (g *Group) addFence(p *Program) {
 	if p.fence == nil {
 		p.fence = &holder{Owner: owner{refusalText: "commands on the same keys come first"}, Fence: true}
-		g.keys.Hold(p.fence)
+		g.lockTable.Hold(p.fence)
 	}
 	for _, key := range p.Keys {
 		if !keyname.IsPage(key) {
-			g.keys.Widen(p.fence, locks.Key{Shard: g.replica.ShardOf(key), Name: string(key)})
+			g.lockTable.Widen(p.fence, locks.Key{Shard: g.replica.ShardOf(key), Name: string(key)})
 		}
 	}
 }
@@ -132,10 +133,10 @@ func (g *Group) fence(p *Program) {
 // endProgram removes an answered program from the lock table for programs, and releases its fence.
 func (g *Group) endProgram(p *Program) {
 	if p.waiter != nil {
-		g.startBatches(g.programs.keys.Leave(&p.waiter.queued))
+		g.startBatches(g.programs.lockTable.Leave(&p.waiter.tableEntry))
 	}
 	if p.fence != nil {
-		g.markReady(g.keys.Release(p.fence))
+		g.markReady(g.lockTable.Release(p.fence))
 		p.fence = nil
 	}
 }
@@ -147,12 +148,12 @@ func (g *Group) schedule(r *Request) {
 	switch {
 	case !g.now.Leads:
 		g.fail(r, notLeader())
-	case g.closed != nil:
-		g.fail(r, g.closed)
+	case g.closeErr != nil:
+		g.fail(r, g.closeErr)
 	case !state.Serves():
-		g.confirm(r, false)
-	case r.Program.IsFrame() || !g.findsOtherGroups(r.Program) || g.becomeHome(r):
-		g.queue(r, false)
+		g.requestReadIndex(r, false)
+	case r.Program.IsFrame() || !g.markIfCrossesGroups(r.Program) || g.becomeHome(r):
+		g.queueProgram(r, false)
 	}
 }
 
@@ -173,9 +174,9 @@ func (g *Group) answerRun(r *Request) {
 // home: it decides, and records the replies with the decision. The home must have the highest ID of all groups
 // involved. If another group has a higher ID, the client must send the program there.
 
-// findsOtherGroups sets p.Crosses if one of p.Keys belongs to another group. It reports whether it has changed
-// p.Crosses.
-func (g *Group) findsOtherGroups(p *Program) bool {
+// markIfCrossesGroups sets p.CrossesGroups if one of p.Keys belongs to another group. It reports whether it has changed
+// p.CrossesGroups.
+func (g *Group) markIfCrossesGroups(p *Program) bool {
 	if p.Crosses {
 		return false
 	}

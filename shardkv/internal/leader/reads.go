@@ -10,12 +10,12 @@ import (
 // A read that finds a locked key cannot tell what its value is: the transaction may have been decided already, and only
 // its home knows. So the read waits until the lock ends, and reads again.
 
-// LockOn returns the intent behind a lock that a read has found in a view of the store. The parameter applied is the
+// LockOn returns the intent behind a lock that a read has found in a view of the store. viewIndex is the
 // view's log index. LockOn returns nil if the lock has since been released, or if the view is newer than the last
-// Committed input.
-func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *machine.Intent {
-	for _, h := range g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
-		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since <= applied {
+// EntriesCommitted input.
+func (g *Group) LockOn(shard shardmap.ShardID, key []byte, viewIndex raft.Index) *machine.Intent {
+	for _, h := range g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
+		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since <= viewIndex {
 			return txn.intent
 		}
 	}
@@ -24,7 +24,7 @@ func (g *Group) LockOn(shard shardmap.ShardID, key []byte, applied raft.Index) *
 
 // Intents returns the unresolved intents that were prepared at or after firstIndex.
 func (g *Group) Intents(firstIndex raft.Index) (intents []*machine.Intent) {
-	for _, h := range g.keys.Holders() {
+	for _, h := range g.lockTable.Holders() {
 		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since >= firstIndex {
 			intents = append(intents, txn.intent)
 		}
@@ -48,7 +48,7 @@ type Reading struct {
 // If the key was locked after the read began, the transaction was still undecided at that point, so the old value was
 // current during the read. This is sufficient only for a single key, because several values must all have been current
 // at the same instant. The rule keeps a constantly locked key readable.
-func (r Reading) Passes(lock *machine.Intent, viewTime int64) (readTime int64, passes bool) {
+func (r Reading) Passes(lock *machine.Intent, viewTime int64) (readTime int64, mayIgnore bool) {
 	switch {
 	case lock == nil:
 		return viewTime, false
@@ -77,11 +77,11 @@ func (g *Group) onFoundLocked(in FoundLocked) {
 	}
 	switch w := r.waiter; {
 	case in.OneKey || in.Keys == nil || !g.now.Leads:
-		w.anyReplica = true
+		w.allowsFollower = true
 		w.Until = g.holderOf(in.Lock)
 	case w.Mode != locks.Barrier:
 		w.Mode = locks.Barrier
-		w.anyReplica = false
+		w.allowsFollower = false
 		w.Until = nil
 		w.addKeys(in.Keys)
 	}
@@ -91,5 +91,5 @@ func (g *Group) onFoundLocked(in FoundLocked) {
 // postpone retries a read at the next tick. An immediate retry would find the same lock again.
 func (g *Group) postpone(r *Request) {
 	g.postponed = append(g.postponed, r)
-	g.needsTicks(AtOnce)
+	g.requestTicks(AtOnce)
 }

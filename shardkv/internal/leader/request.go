@@ -10,7 +10,7 @@ import (
 )
 
 // Request is a client's request to a group. The caller sets the exported fields before the first step. Step modifies
-// them in only two ways: it changes Kind if a read is Resumed as a program, and it marks the skipped commands of a
+// them in only two ways: it changes Kind if a read is resumed as a program, and it marks the skipped commands of a
 // frame.
 type Request struct {
 	// Caller is opaque data for the caller.
@@ -22,7 +22,7 @@ type Request struct {
 	Bytes int
 	// Command is the encoded log command of a Write or a Txn.
 	Command []byte
-	// Program is set for a Run, and for a Read that runs Redis commands.
+	// Program is set for the kind RunProgram, and for a Read that runs Redis commands.
 	Program *Program
 	// Txn is set if Kind is Txn.
 	Txn *TxnOptions
@@ -31,7 +31,7 @@ type Request struct {
 	mode  locks.Mode
 	// locksFound counts how often a read of several keys has found a lock.
 	locksFound uint8
-	// waiter is the request's entry in Group.keys. It is nil until the request needs one.
+	// waiter is the request's entry in Group.lockTable. It is nil until the request needs one.
 	waiter *waiter
 }
 
@@ -48,7 +48,7 @@ const (
 	Txn
 	// Run is a program: Redis commands that the leader runs together. Its batch produces the log command.
 	Run
-	// Drain waits until no key of its shard is locked, and blocks new locks until the input Ended.
+	// Drain waits until no key of its shard is locked, and blocks new locks until the input RequestEnded.
 	Drain
 )
 
@@ -60,7 +60,7 @@ const (
 	Wait Policy = iota
 	// Refuse fails the request with the reason Locked.
 	Refuse
-	// Split fails the request with the reason Apart. It also does so if one of the request's shards has moved.
+	// Split fails the request with the reason SendSeparately. It also does so if one of the request's shards has moved.
 	Split
 	// AskLeader fails the request with the reason LeaderOnly.
 	AskLeader
@@ -87,8 +87,8 @@ const (
 	answered
 )
 
-// advance changes the state. It returns false if the request is answered.
-func (r *Request) advance(next state) bool {
+// setState changes the state. It returns false if the request is answered.
+func (r *Request) setState(next state) bool {
 	if r.state == answered {
 		return false
 	}
@@ -102,7 +102,7 @@ func (r *Request) mayChange() bool {
 }
 
 // IsSettledBy reports whether the given answer is the final one to a Write. If not, the caller must pass the answer
-// to Step as Applied. IsSettledBy needs no synchronization with Step.
+// to Step as ProposalApplied. IsSettledBy needs no synchronization with Step.
 func (r *Request) IsSettledBy(answer *machine.Answer) bool {
 	if answer.Locked || r.IfHeld != Split {
 		return !answer.Locked
@@ -152,7 +152,7 @@ type PartResults struct {
 type Refusal struct {
 	Reason Reason
 	Text   string
-	// Home is set with Elsewhere. The client must send the program to the group of this shard.
+	// Home is set with WrongHome. The client must send the program to the group of this shard.
 	Home shardmap.ShardID
 	// Closed is true if the request's sequence number is closed, so that no other attempt can take effect either.
 	Closed bool
@@ -191,5 +191,5 @@ func refusal(reason Reason, format string, args ...any) *Refusal {
 
 func notLeader() *Refusal { return refusal(NotLeader, "this replica does not lead its group") }
 
-// NoQuorumText says that a group has no majority.
+// NoQuorumText is the format of the message that a group has no majority. Its argument is the group's ID.
 const NoQuorumText = "group %d has no quorum: most of its replicas cannot be reached"

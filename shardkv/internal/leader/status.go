@@ -9,7 +9,7 @@ import (
 // Busy reports whether the group has locks, waiting requests or unfinished transactions. If it has none, writes may
 // bypass Step, and the group needs no ticks.
 func (g *Group) Busy() bool {
-	return !g.keys.Idle() || len(g.decisions.byHome)+len(g.decisions.confirmed)+len(g.ready)+len(g.postponed) > 0
+	return !g.lockTable.Idle() || len(g.decisions.byHome)+len(g.decisions.confirmed)+len(g.ready)+len(g.postponed) > 0
 }
 
 // Status is a snapshot of a group's gauges.
@@ -23,11 +23,11 @@ type Status struct {
 
 // Status returns the current gauges.
 func (g *Group) Status() Status {
-	waiters, _ := g.keys.Size()
+	waiters, _ := g.lockTable.Size()
 	s := Status{WaitingForShards: g.waitingForShards()}
 	s.WaitingForLocks = waiters - s.WaitingForShards
 	if g.txns.wasLeader {
-		s.OpenTxns = len(g.txns.open) + len(g.decisions.byHome)
+		s.OpenTxns = len(g.txns.byNumber) + len(g.decisions.byHome)
 	}
 	return s
 }
@@ -47,13 +47,13 @@ type TxnWait struct {
 func (g *Group) TxnWaits() (waits []TxnWait) {
 	for _, txn := range g.holdingTxns() {
 		if txn.intent != nil {
-			waits = append(waits, TxnWait{Since: txn.inDoubt.since, For: txn.intent.Home.Shard, Keys: len(txn.Keys)})
+			waits = append(waits, TxnWait{Since: txn.inDoubt.firstSeenAt, For: txn.intent.Home.Shard, Keys: len(txn.Keys)})
 		}
 	}
-	for _, d := range g.decisions.order {
+	for _, d := range g.decisions.oldestFirst {
 		for i := range d.participants {
-			if !d.participants[i].confirmed {
-				waits = append(waits, TxnWait{Since: d.since, For: d.Participants[i].Shard, Decided: true})
+			if !d.participants[i].hasConfirmed {
+				waits = append(waits, TxnWait{Since: d.firstSentAt, For: d.Participants[i].Shard, Decided: true})
 			}
 		}
 	}

@@ -11,11 +11,11 @@ import (
 
 // transactions tracks the transactions that hold or request locks in a group.
 type transactions struct {
-	open map[machine.TxnNumber]*openTxn
+	byNumber map[machine.TxnNumber]*openTxn
 	// wasLeader is true if this replica was the leader at the last tick.
 	wasLeader bool
-	// scanAt is when all transactions are checked next.
-	scanAt time.Time
+	// nextCheckAt is when all transactions are checked next.
+	nextCheckAt time.Time
 }
 
 // openTxn is a transaction that holds or requests locks in this group.
@@ -26,24 +26,24 @@ type openTxn struct {
 	intent *machine.Intent
 	// prepare is the Prepare request. It is nil if another leader has proposed it.
 	prepare *Request
-	inDoubt inDoubt
+	inDoubt askTimer
 }
 
 // openTxn returns the transaction with the given number, and creates it if necessary.
 func (g *Group) openTxn(number machine.TxnNumber, keys []locks.Key) *openTxn {
-	txn := g.txns.open[number]
+	txn := g.txns.byNumber[number]
 	if txn == nil {
 		txn = &openTxn{number: number}
 		txn.Owner.txn = txn
 		txn.Keys = keys
-		g.txns.open[number] = txn
+		g.txns.byNumber[number] = txn
 	}
 	return txn
 }
 
 // holdingTxns returns the transactions that hold keys, the oldest first.
 func (g *Group) holdingTxns() (txns []*openTxn) {
-	for _, h := range g.keys.Holders() {
+	for _, h := range g.lockTable.Holders() {
 		if txn := h.Owner.txn; txn != nil {
 			txns = append(txns, txn)
 		}
@@ -53,20 +53,20 @@ func (g *Group) holdingTxns() (txns []*openTxn) {
 
 // holderOf returns the holder of a lock, nil if the lock has ended.
 func (g *Group) holderOf(lock *machine.Intent) *holder {
-	if lock == nil || g.txns.open[lock.Number] == nil {
+	if lock == nil || g.txns.byNumber[lock.Number] == nil {
 		return nil
 	}
-	return &g.txns.open[lock.Number].holder
+	return &g.txns.byNumber[lock.Number].holder
 }
 
 // transact carries out a step of a transaction.
 func (g *Group) transact(r *Request, command machine.Command) {
-	switch c := r.decoded(command).(type) {
+	switch c := r.decodedCommand(command).(type) {
 	case *machine.Prepare:
 		g.prepare(r, c)
 	case *machine.Decide:
 		r.mode = locks.Decide
-		r.Txn.home = numberIn(c.Shard, c.Session)
+		r.Txn.home = txnNumberOf(c.Shard, c.Session)
 		r.Txn.participants = c.Participants
 		g.commitWhenFree(r, c)
 	case *machine.Resolve:
@@ -82,7 +82,7 @@ func (g *Group) transact(r *Request, command machine.Command) {
 	}
 }
 
-func numberIn(shard shardmap.ShardID, s machine.Session) machine.TxnNumber {
+func txnNumberOf(shard shardmap.ShardID, s machine.Session) machine.TxnNumber {
 	return machine.TxnNumber{Shard: shard, ID: s.ID, Seq: s.Seq}
 }
 
@@ -92,7 +92,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	for i := 0; r.Txn.RunsPrograms && i < len(c.Parts); i++ {
 		c.Parts[i].EachKey(func(key []byte) { g.programs.homes.Note(key, c.Home.Shard, g.now.Time) })
 	}
-	switch txn := g.txns.open[numberIn(c.Shard, c.Session)]; {
+	switch txn := g.txns.byNumber[txnNumberOf(c.Shard, c.Session)]; {
 	case txn != nil && txn.intent != nil:
 		txn.inDoubt.grace = r.Txn.Grace
 		txn.inDoubt.postpone(g.now.Time)
@@ -106,7 +106,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 	default:
 		r.mode = locks.Lock
 		r.waiter = newWaiter(r, locks.Lock).addKeys(c.Parts)
-		txn = g.openTxn(numberIn(c.Shard, c.Session), r.waiter.Keys)
+		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys)
 		txn.prepare = r
 		txn.inDoubt.grace = r.Txn.Grace
 		r.waiter.Locks = &txn.holder
@@ -117,7 +117,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 // abandon releases the keys of a Prepare that will not be proposed again, unless the Prepare was committed.
 func (g *Group) abandon(r *Request) {
 	if r.mode == locks.Lock {
-		g.markReady(g.keys.Abandon(&r.waiter.queued))
+		g.markReady(g.lockTable.Abandon(&r.waiter.tableEntry))
 		g.forgetPrepare(r)
 	}
 }
@@ -128,26 +128,26 @@ func (g *Group) forgetPrepare(r *Request) {
 		return
 	}
 	txn := r.waiter.Locks.Owner.txn
-	if g.txns.open[txn.number] == txn && txn.prepare == r && !txn.Held() && !g.isWaiting(txn) {
-		delete(g.txns.open, txn.number)
+	if g.txns.byNumber[txn.number] == txn && txn.prepare == r && !txn.Held() && !g.isWaiting(txn) {
+		delete(g.txns.byNumber, txn.number)
 	}
 }
 
 // isWaiting reports whether the Prepare of a transaction is queued for its keys.
 func (g *Group) isWaiting(txn *openTxn) bool {
-	return txn != nil && txn.prepare != nil && g.keys.Has(&txn.prepare.waiter.queued)
+	return txn != nil && txn.prepare != nil && g.lockTable.Has(&txn.prepare.waiter.tableEntry)
 }
 
 // answerDecide answers a Decide. If its client wants the participants' results, it waits until they have confirmed.
 func (g *Group) answerDecide(r *Request, a *machine.Answer) {
-	committed := a.Refused == machine.CodeOK && a.Verdict != machine.VerdictAborted
-	if committed && !a.Replayed {
+	isCommitted := a.Refused == machine.CodeOK && a.Verdict != machine.VerdictAborted
+	if isCommitted && !a.Replayed {
 		g.out.Counts.TxnsCommitted++
 	}
 	switch {
-	case !committed || !r.Txn.Results || len(r.Txn.participants) == 0:
+	case !isCommitted || !r.Txn.Results || len(r.Txn.participants) == 0:
 		g.answer(Answer{Request: r, Result: a})
-	case g.closed != nil || r.state == answered:
+	case g.closeErr != nil || r.state == answered:
 		g.fail(r, resultsMissing("this node"))
 	default:
 		r.Txn.result = a
@@ -168,24 +168,24 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 	if r != nil {
 		r.state = proposed
 	}
-	g.proposeOwn(c, true, &resolution{c.Number, r})
-	txn := g.txns.open[c.Number]
-	aborts := c.Verdict == machine.VerdictAborted
+	g.proposeCommand(c, true, &resolution{c.Number, r})
+	txn := g.txns.byNumber[c.Number]
+	isAbort := c.Verdict == machine.VerdictAborted
 	if txn != nil && txn.intent != nil && !txn.IsReleasing() {
-		g.markReady(g.keys.Releasing(&txn.holder, true))
-		if aborts {
+		g.markReady(g.lockTable.Releasing(&txn.holder, true))
+		if isAbort {
 			g.out.Counts.TxnsAborted++
 		}
 	}
-	if aborts && g.isWaiting(txn) {
+	if isAbort && g.isWaiting(txn) {
 		// Remove the aborted Prepare from the queue, so that it does not block other requests.
 		g.fail(txn.prepare, refusal(Locked, "the client has given the transaction up"))
 	}
 }
 
 func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
-	if txn := g.txns.open[s.number]; txn != nil && (err != nil || a.Refused != machine.CodeOK) {
-		g.keys.Releasing(&txn.holder, false)
+	if txn := g.txns.byNumber[s.number]; txn != nil && (err != nil || a.Refused != machine.CodeOK) {
+		g.lockTable.Releasing(&txn.holder, false)
 	}
 	if s.request != nil {
 		g.answer(Answer{Request: s.request, Result: a, Err: err})
@@ -198,44 +198,44 @@ func (g *Group) onCommitted(changes *machine.TxnChanges) {
 		g.dropAllBut(changes)
 	}
 	for _, number := range changes.Resolved {
-		if txn := g.txns.open[number]; txn != nil {
+		if txn := g.txns.byNumber[number]; txn != nil {
 			g.endTxn(txn)
 		}
 	}
 	for _, intent := range changes.Prepared {
 		// The leader that proposed the Prepare already tracks the transaction.
-		txn := g.txns.open[intent.Number]
+		txn := g.txns.byNumber[intent.Number]
 		if txn == nil {
 			txn = g.openTxn(intent.Number, new(waiter).addKeys(intent.Parts).Keys)
 		}
-		g.keys.Hold(&txn.holder)
+		g.lockTable.Hold(&txn.holder)
 		txn.intent = intent
 		txn.Committed = true
 	}
 	for _, home := range changes.Forgotten {
-		g.decisions.forgotten(home)
+		g.decisions.onForgotten(home)
 	}
 	for _, d := range changes.Decided {
-		g.decisions.note(d)
+		g.decisions.track(d)
 	}
 	switch {
 	case len(g.ready) > 0 || g.txns.wasLeader && len(g.decisions.unsent) > 0:
-		g.needsTicks(AtOnce)
+		g.requestTicks(AtOnce)
 	case g.Busy():
-		g.needsTicks(Regularly)
+		g.requestTicks(Regularly)
 	}
 }
 
 // endTxn releases the keys of a transaction that is over.
 func (g *Group) endTxn(txn *openTxn) {
-	delete(g.txns.open, txn.number)
+	delete(g.txns.byNumber, txn.number)
 	if g.isWaiting(txn) {
 		// A retry of the Prepare is queued at this leader, and needs a new holder.
 		retryTxn := g.openTxn(txn.number, txn.Keys)
 		retryTxn.prepare = txn.prepare
 		txn.prepare.waiter.Locks = &retryTxn.holder
 	}
-	g.markReady(g.keys.Release(&txn.holder))
+	g.markReady(g.lockTable.Release(&txn.holder))
 }
 
 // dropAllBut drops the transactions and decisions that are not listed in changes, after the replica's state was
@@ -246,9 +246,9 @@ func (g *Group) dropAllBut(changes *machine.TxnChanges) {
 			g.endTxn(txn)
 		}
 	}
-	for _, tracked := range slices.Clone(g.decisions.order) {
+	for _, tracked := range slices.Clone(g.decisions.oldestFirst) {
 		if !slices.ContainsFunc(changes.Decided, func(d *machine.Decision) bool { return d.Home == tracked.Home }) {
-			g.decisions.forgotten(tracked.Home)
+			g.decisions.onForgotten(tracked.Home)
 		}
 	}
 }
@@ -264,16 +264,16 @@ func (g *Group) tick() {
 	}
 	g.txns.wasLeader = g.now.Leads
 	if !g.now.Leads {
-		deposed := slices.DeleteFunc(g.keys.Waiters(), func(w *queued) bool { return w.Owner.anyReplica })
-		g.refuseAll(deposed, notLeader())
+		needLeader := slices.DeleteFunc(g.lockTable.Waiters(), func(w *tableEntry) bool { return w.Owner.allowsFollower })
+		g.refuseAll(needLeader, notLeader())
 		// The next leader resends all decisions.
 		g.decisions.confirmed = nil
 		return
 	}
-	checkAll := !g.now.Time.Before(g.txns.scanAt)
+	checkAll := !g.now.Time.Before(g.txns.nextCheckAt)
 	g.sendDecisions(checkAll)
 	if checkAll {
-		g.txns.scanAt = g.now.Time.Add(TickEvery)
+		g.txns.nextCheckAt = g.now.Time.Add(TickEvery)
 		g.askHomes()
 	}
 	g.forgetConfirmed()

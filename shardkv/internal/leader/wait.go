@@ -18,9 +18,9 @@ const (
 
 // The types of the group's lock tables.
 type (
-	table  = locks.Table[owner, *waiter]
-	holder = locks.Holder[owner, *waiter]
-	queued = locks.Waiter[owner, *waiter]
+	table      = locks.Table[owner, *waiter]
+	holder     = locks.Holder[owner, *waiter]
+	tableEntry = locks.Waiter[owner, *waiter]
 )
 
 // owner identifies who holds a lock. Exactly one field is set.
@@ -34,13 +34,13 @@ type owner struct {
 
 // waiter is a request's entry in a lock table.
 type waiter struct {
-	queued
+	tableEntry
 	request *Request
 
-	// anyReplica is true if a follower may serve the request.
-	anyReplica bool
-	// forShard is true if the request has not begun, and waits for a moving shard.
-	forShard bool
+	// allowsFollower is true if a follower may serve the request.
+	allowsFollower bool
+	// waitsForShard is true if the request has not begun, and waits for a moving shard.
+	waitsForShard bool
 	// waitingSince is when the request began to wait for the shard.
 	waitingSince time.Time
 	// releaseTime is when a throttled request is released.
@@ -96,9 +96,9 @@ func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 		shard := parts[i].Shard
 		if !eachName(&parts[i], func(key []byte, s *machine.Span) bool {
 			if s != nil {
-				return !g.keys.IsHeldIn(locks.Span{Shard: shard, Span: *s})
+				return !g.lockTable.IsHeldIn(locks.Span{Shard: shard, Span: *s})
 			}
-			return len(g.keys.HoldersOf(locks.Key{Shard: shard, Name: string(key)})) == 0
+			return len(g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(key)})) == 0
 		}) {
 			return true
 		}
@@ -108,11 +108,11 @@ func (g *Group) isAnyHeld(parts []machine.TxnPart) bool {
 
 // enter continues a request if the keys of its waiter are free, and calls onHeld otherwise.
 func (g *Group) enter(r *Request) {
-	if g.closed != nil {
-		g.fail(r, g.closed)
+	if g.closeErr != nil {
+		g.fail(r, g.closeErr)
 		return
 	}
-	if outcome, blocker := g.keys.Enter(&r.waiter.queued, false); outcome != locks.Admitted {
+	if outcome, blocker := g.lockTable.Enter(&r.waiter.tableEntry, false); outcome != locks.Admitted {
 		g.onHeld(r, blocker)
 		return
 	}
@@ -137,18 +137,18 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 		g.fail(r, refusal(LeaderOnly, "a key is locked, and the lock ends at the leader first"))
 	case r.locksFound > followerLocksMax && !g.now.Leads:
 		g.fail(r, notLeader())
-	case g.closed != nil:
-		g.fail(r, g.closed)
-	case r.IfHeld == Refuse || !hasRoom(&g.keys, r.waiter):
-		g.fail(r, g.blockedBy(blocker))
+	case g.closeErr != nil:
+		g.fail(r, g.closeErr)
+	case r.IfHeld == Refuse || !hasRoom(&g.lockTable, r.waiter):
+		g.fail(r, g.refusalFor(blocker))
 	default:
 		r.state = waiting
 		// A request that has waited before keeps its position.
-		admitted := g.keys.Retry(&r.waiter.queued)
+		admitted := g.lockTable.Retry(&r.waiter.tableEntry)
 		g.markReady(admitted)
-		if !slices.Contains(admitted, &r.waiter.queued) {
+		if !slices.Contains(admitted, &r.waiter.tableEntry) {
 			g.out.Counts.LockWaits++
-			g.needsTicks(Regularly)
+			g.requestTicks(Regularly)
 		}
 		return
 	}
@@ -159,16 +159,16 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 func hasRoom(t *table, w *waiter) bool {
 	requests, size := t.Size()
 	fits := requests < waitersMax && size+w.Bytes <= waiterBytesMax
-	return fits || requests == 0 || t.Has(&w.queued)
+	return fits || requests == 0 || t.Has(&w.tableEntry)
 }
 
-// isInTable reports whether a request waits in the lock table g.keys.
+// isInTable reports whether a request waits in the lock table g.lockTable.
 func (g *Group) isInTable(r *Request) bool {
-	return r.state == waiting && r.waiter != nil && g.keys.Has(&r.waiter.queued)
+	return r.state == waiting && r.waiter != nil && g.lockTable.Has(&r.waiter.tableEntry)
 }
 
 // markReady schedules the requests that the lock table has admitted.
-func (g *Group) markReady(admitted []*queued) {
+func (g *Group) markReady(admitted []*tableEntry) {
 	for _, w := range admitted {
 		g.ready = append(g.ready, w.Owner.request)
 	}
@@ -180,7 +180,7 @@ func (g *Group) continueReady() {
 	for i := 0; i < len(g.ready); i++ {
 		g.runAdmitted(g.ready[i])
 	}
-	g.ready = emptied(g.ready)
+	g.ready = cleared(g.ready)
 }
 
 // runAdmitted continues a request that the lock table has admitted.
@@ -188,7 +188,7 @@ func (g *Group) runAdmitted(r *Request) {
 	switch {
 	case r.state == answered:
 		g.abandon(r)
-	case r.waiter != nil && r.waiter.forShard:
+	case r.waiter != nil && r.waiter.waitsForShard:
 		r.waiter = nil
 		g.begin(r, nil)
 	case r.Kind == Run:
@@ -201,18 +201,19 @@ func (g *Group) runAdmitted(r *Request) {
 }
 
 // refuseAll fails waiting requests. It marks all of them first, so that removing one cannot admit another.
-func (g *Group) refuseAll(waiters []*queued, err error) {
+func (g *Group) refuseAll(waiters []*tableEntry, err error) {
 	for _, w := range waiters {
 		// Refuse only marks the waiter, so it works for waiters of either lock table.
-		g.keys.Refuse(w)
+		g.lockTable.Refuse(w)
 	}
 	for _, w := range waiters {
 		g.fail(w.Owner.request, err)
 	}
 }
 
-// blockedBy returns the refusal for a request that h blocks. h is nil if the blocker is another request, or unknown.
-func (g *Group) blockedBy(h *holder) *Refusal {
+// refusalFor returns the refusal for a request that the holder h blocks. h is nil if the blocker is another request, or
+// unknown.
+func (g *Group) refusalFor(h *holder) *Refusal {
 	switch {
 	case h != nil && h.Owner.refusalText != "":
 		return &Refusal{Reason: Busy, Text: h.Owner.refusalText}

@@ -24,13 +24,13 @@ func (w *world) proposedClients() (clients []*client) {
 func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
 	w := newWorld(t, 1)
 	lock := w.prepare(Wait, "a")
-	w.settle()
-	first, second := w.write("a"), w.write("a", "b")
+	w.runPending()
+	firstWrite, secondWrite := w.write("a"), w.write("a", "b")
 	if len(w.log) > 0 {
 		t.Fatal("a write of a locked key is proposed")
 	}
-	if release := w.resolve(lock); !slices.Equal(w.proposedClients(), []*client{release, first, second}) {
-		t.Errorf("the log has %v", w.proposedClients())
+	if release := w.resolve(lock); !slices.Equal(w.proposedClients(), []*client{release, firstWrite, secondWrite}) {
+		t.Errorf("the log has %v, want the release and then both writes", w.proposedClients())
 	}
 }
 
@@ -39,7 +39,7 @@ func TestWritesFollowTheReleaseOfTheirKeys(t *testing.T) {
 func TestWritesWaitForAFence(t *testing.T) {
 	w := newWorld(t, 1)
 	p := w.program(Wait, false, "a")
-	for range triesMax {
+	for range conflictsBeforeFence {
 		w.events[0]() // The program runs.
 		w.write("a")
 		w.events[1]() // The program is proposed after the write.
@@ -47,17 +47,17 @@ func TestWritesWaitForAFence(t *testing.T) {
 		w.applyNext()
 		w.applyNext()
 	}
-	fenced, other := w.write("a"), w.write("b")
-	if !slices.Equal(w.proposedClients(), []*client{other}) {
-		t.Errorf("the log has %v", w.proposedClients())
+	fencedWrite, otherWrite := w.write("a"), w.write("b")
+	if !slices.Equal(w.proposedClients(), []*client{otherWrite}) {
+		t.Errorf("the log has %v, want only the write of the key without a fence", w.proposedClients())
 	}
-	framed := w.frame("a", "b")
-	w.settle()
-	if first, rest, _ := frame.CutAnswer(framed.answer.Result.Results[0].Value); len(first) > 0 || len(rest) <= 4 {
-		t.Errorf("got the results %q and %q, want only the command on the fenced key refused", first, rest)
+	frameClient := w.frame("a", "b")
+	w.runPending()
+	if firstAnswer, rest, _ := frame.CutAnswer(frameClient.answer.Result.Results[0].Value); len(firstAnswer) > 0 || len(rest) <= 4 {
+		t.Errorf("got the results %q and %q, want only the command on the fenced key refused", firstAnswer, rest)
 	}
-	if p.answer == nil || !p.answer.Ran || fenced.answer == nil || w.group.Busy() {
-		t.Errorf("the program got %+v, and the write %+v", p.answer, fenced.answer)
+	if p.answer == nil || !p.answer.Ran || fencedWrite.answer == nil || w.group.Busy() {
+		t.Errorf("the program got %+v, and the write %+v; want both answered, and an idle group", p.answer, fencedWrite.answer)
 	}
 }
 
@@ -66,17 +66,17 @@ func TestWritesWaitForAFence(t *testing.T) {
 func TestAReadOfSeveralKeysHoldsUpLaterLocks(t *testing.T) {
 	w := newWorld(t, 1)
 	lock := w.prepare(Wait, "a")
-	w.settle()
+	w.runPending()
 	read := w.send(w.newClient(Read, Wait, "a", "b"), nil)
-	w.settle()
-	later := w.prepare(Wait, "b")
-	w.settle()
-	if later.answer != nil || read.answer != nil {
+	w.runPending()
+	laterLock := w.prepare(Wait, "b")
+	w.runPending()
+	if laterLock.answer != nil || read.answer != nil {
 		t.Fatal("the read does not wait, or the lock overtakes it")
 	}
 	w.resolve(lock)
-	w.settle()
-	if later.answer == nil || read.answer == nil {
+	w.runPending()
+	if laterLock.answer == nil || read.answer == nil {
 		t.Error("the read or the later lock still waits")
 	}
 }
@@ -84,13 +84,13 @@ func TestAReadOfSeveralKeysHoldsUpLaterLocks(t *testing.T) {
 func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 	w := newWorld(t, 1)
 	w.prepare(Wait, "a")
-	w.settle()
+	w.runPending()
 	w.program(Wait, false, "b")
-	waiting := []*client{w.write("a"), w.prepare(Wait, "a"), w.program(Wait, false, "b")}
+	waitingClients := []*client{w.write("a"), w.prepare(Wait, "a"), w.program(Wait, false, "b")}
 	w.step(Closed{Err: errLost})
-	for _, c := range append(waiting, w.write("a"), w.program(Wait, true, "c")) {
+	for _, c := range append(waitingClients, w.write("a"), w.program(Wait, true, "c")) {
 		if c.answer == nil || c.answer.Err != errLost {
-			t.Errorf("%s got %+v", c.name, c.answer)
+			t.Errorf("%s got %+v, want the error with which the group was closed", c.name, c.answer)
 		}
 	}
 }
@@ -109,7 +109,7 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	if w.group.Slows() {
 		t.Error("writes are throttled too early")
 	}
-	// The target copies 5,000 touches per second, which allows one request every 800 µs.
+	// The target copies 5,000 changes per second, which allows one request every 800 µs.
 	w.reportPages(40, 20*time.Millisecond)
 	var writes []*client
 	for range 3 {
@@ -118,14 +118,14 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	for i := range writes {
 		w.step(MovesChecked{})
 		if !slices.Equal(w.proposedClients(), writes[:i+1]) {
-			t.Errorf("after %d intervals the log has %v", i, w.proposedClients())
+			t.Errorf("after %d intervals the log has %v, want one more write for each interval", i, w.proposedClients())
 		}
 		w.now.Time = w.now.Time.Add(800 * time.Microsecond)
 	}
 	for range paceWaitMax/(800*time.Microsecond) + 2 {
 		writes = append(writes, w.write("a"))
 	}
-	if reason, refused := writes[len(writes)-1].reason(); !refused || reason != Busy {
+	if reason, isRefused := writes[len(writes)-1].reason(); !isRefused || reason != Busy {
 		t.Error("a request may wait for longer than paceWaitMax")
 	}
 	w.advance(paceIdleMin + time.Millisecond)
@@ -141,7 +141,7 @@ func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	w.reportPages(2*pacePagesMin, 5*time.Second)
 	w.advance(5 * time.Second)
 	if !w.group.Slows() {
-		t.Error("requests do not wait")
+		t.Error("requests are not throttled between two pages of a slow target")
 	}
 	w.advance(6 * time.Second)
 	if w.group.Slows() {
@@ -173,11 +173,11 @@ func TestARefusedPrepareLeavesNothing(t *testing.T) {
 	previousLeader.write("c")
 	previousLeader.write("c")
 	earlierCommand := previousLeader.prepare(Wait, "a").Command
-	refused := w.prepare(Refuse, "a", "b")
+	refusedPrepare := w.prepare(Refuse, "a", "b")
 	w.apply(earlierCommand)
 	w.applyNext()
-	if reason, _ := refused.reason(); reason != Locked || len(w.group.txns.open) != 1 {
-		t.Errorf("the Prepare got %+v, and the group has %d transactions", refused.answer, len(w.group.txns.open))
+	if reason, _ := refusedPrepare.reason(); reason != Locked || len(w.group.txns.byNumber) != 1 {
+		t.Errorf("the Prepare got %+v, and the group has %d transactions; want the refusal Locked and 1", refusedPrepare.answer, len(w.group.txns.byNumber))
 	}
 	if write := w.write("b"); !slices.Equal(w.proposedClients(), []*client{write}) {
 		t.Error("a write of the refused Prepare's other key still waits")

@@ -41,8 +41,8 @@ type world struct {
 	log     []Proposal
 	events  []func()
 	clients []*client
-	// running maps each key to the last batch that ran on it.
-	running map[string]*Batch
+	// lastBatchByKey maps each key to the last batch that ran on it.
+	lastBatchByKey map[string]*Batch
 }
 
 // client is the sender of one request. If the request takes effect, it creates a key with the client's name.
@@ -52,7 +52,7 @@ type client struct {
 	keys    []string
 	session machine.Session
 	answer  *Answer
-	// then, if set, runs after the response has arrived.
+	// onAnswer, if set, runs after the response has arrived.
 	onAnswer func()
 }
 
@@ -61,7 +61,7 @@ func clientOf(r *Request) *client { return r.Caller.(*client) }
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), machine: machine.New(ownGroup)}
 	w.now = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, Leads: true}
-	w.running = map[string]*Batch{}
+	w.lastBatchByKey = map[string]*Batch{}
 	w.replica = statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: ownGroup, Replica: 1})
 	w.group = New(ownGroup, w)
 	_, err := w.machine.Restored(w.replica)
@@ -117,7 +117,7 @@ func (w *world) step(in Input) {
 		w.enqueue(func() { w.run(b) })
 	}
 	for _, c := range w.clients {
-		if c.IfHeld != Wait && w.group.isInTable(&c.Request) && !c.waiter.forShard {
+		if c.IfHeld != Wait && w.group.isInTable(&c.Request) && !c.waiter.waitsForShard {
 			w.t.Fatalf("%s waits for a lock, although its policy is %d", c.name, c.IfHeld)
 		}
 	}
@@ -191,15 +191,15 @@ func (w *world) read(c *client) {
 
 // run runs a batch in which each program reads and writes its keys. A later event delivers the result.
 func (w *world) run(b *Batch) {
-	var done []*Program
+	var donePrograms []*Program
 	entry := &machine.ProgramBatch{Parts: make([]machine.TxnPart, 1)}
 	for _, p := range b.Programs {
 		c := clientOf(p.Request)
 		for _, key := range c.keys {
-			if other := w.running[key]; other != nil && other != b && other.holder.Held() {
+			if other := w.lastBatchByKey[key]; other != nil && other != b && other.holder.Held() {
 				w.t.Fatalf("two batches use %s", key)
 			}
-			w.running[key] = b
+			w.lastBatchByKey[key] = b
 		}
 		if !p.Begin() {
 			continue
@@ -211,10 +211,10 @@ func (w *world) run(b *Batch) {
 		entry.Parts[0].Ops = append(entry.Parts[0].Ops, c.part().Ops...)
 		entry.Programs = append(entry.Programs, machine.ProgramAnswer{Session: c.session, Compared: true})
 		p.Answer = &machine.Answer{Compared: true}
-		done = append(done, p)
+		donePrograms = append(donePrograms, p)
 	}
 	w.enqueue(func() {
-		b.Done = done
+		b.Done = donePrograms
 		w.step(Ran{Batch: b, Entry: entry, Command: machine.EncodeCommand(entry)})
 	})
 }
@@ -278,7 +278,7 @@ func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
 	command := &machine.Decide{Session: c.session, Verdict: machine.VerdictCompared, Parts: []machine.TxnPart{c.part()}}
 	if kind == Txn {
 		c.Txn = &TxnOptions{Results: w.random.IntN(2) == 0}
-		command.Participants = []machine.TxnNumber{numberIn(otherShard, c.session)}
+		command.Participants = []machine.TxnNumber{txnNumberOf(otherShard, c.session)}
 	}
 	return w.send(c, command)
 }
@@ -286,15 +286,15 @@ func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
 func (w *world) prepare(ifHeld Policy, keys ...string) *client {
 	c := w.newClient(Txn, ifHeld, keys...)
 	c.Txn = new(TxnOptions)
-	home := numberIn(otherShard, c.session)
+	home := txnNumberOf(otherShard, c.session)
 	return w.send(c, &machine.Prepare{Session: c.session, Home: home, Parts: []machine.TxnPart{c.part()}})
 }
 
 // resolve commits what a client has prepared.
-func (w *world) resolve(prepared *client) *client {
+func (w *world) resolve(preparingClient *client) *client {
 	c := w.newClient(Txn, Wait)
 	c.Txn = new(TxnOptions)
-	return w.send(c, &machine.Resolve{Number: numberIn(0, prepared.session), Verdict: machine.VerdictCompared})
+	return w.send(c, &machine.Resolve{Number: txnNumberOf(0, preparingClient.session), Verdict: machine.VerdictCompared})
 }
 
 // program sends a request that runs Redis commands on the given keys.
@@ -323,11 +323,11 @@ func (w *world) runOneEvent() bool {
 	return true
 }
 
-// settle runs events and applies proposals until none is left, without advancing time.
-func (w *world) settle() {
+// runPending runs events and applies proposals until none is left, without advancing time.
+func (w *world) runPending() {
 	for n := 0; w.runOneEvent(); n++ {
 		if n > 100_000 {
-			w.t.Fatal("the group does not come to rest")
+			w.t.Fatal("the group still produces events after 100,000 steps")
 		}
 	}
 }
@@ -347,7 +347,7 @@ func (w *world) setArriving(arriving bool) {
 }
 
 // reason returns why a client was refused.
-func (c *client) reason() (reason Reason, refused bool) {
+func (c *client) reason() (reason Reason, isRefused bool) {
 	var r *Refusal
 	if c.answer == nil || !errors.As(c.answer.Err, &r) {
 		return 0, false
