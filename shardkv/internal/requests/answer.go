@@ -23,10 +23,10 @@ func EncodeAnswer(a *machine.Answer, id uint64) *flotillav1.Response {
 		r.Results = single.results[:]
 	} else {
 		r = &flotillav1.Response{Results: make([]*flotillav1.Result, len(a.Results))}
-		wire := make([]flotillav1.Result, len(a.Results))
+		results := make([]flotillav1.Result, len(a.Results))
 		for i := range a.Results {
-			encodeResult(&a.Results[i], &wire[i])
-			r.Results[i] = &wire[i]
+			encodeResult(&a.Results[i], &results[i])
+			r.Results[i] = &results[i]
 		}
 	}
 	r.Id = id

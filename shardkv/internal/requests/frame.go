@@ -27,8 +27,8 @@ type Frame struct {
 }
 
 // decodeFrame validates a request with a frame. u is the caller's user, nil if the caller is a node.
-func decodeFrame(q *flotillav1.Request, r Request, shards int, u *access.User) (Request, error) {
-	kind, n := frame.Check(q.Frame, shards)
+func decodeFrame(q *flotillav1.Request, r Request, shardCount int, u *access.User) (Request, error) {
+	kind, n := frame.Check(q.Frame, shardCount)
 	hasOtherFields := len(q.Ops)+len(q.Otherwise)+len(q.Compares)+len(q.Programs) > 0 || q.Txn != nil || q.Outcome != nil
 	switch {
 	case n == 0:
@@ -53,12 +53,12 @@ func decodeFrame(q *flotillav1.Request, r Request, shards int, u *access.User) (
 		f.Commands = bytes.Clone(q.Frame)
 	}
 	if kind&frame.Programs != 0 {
-		r.Program = f.program(n, shards, u)
+		r.Program = f.decodePrograms(n, shardCount, u)
 		r.Program.Shard = r.Shard
 		r.Program.Session = session
 		return r, nil
 	}
-	f.skipInvalid(shards, u)
+	f.skipInvalid(shardCount, u)
 	if kind == frame.Writes {
 		f.Write = &machine.Frame{Shard: r.Shard, Session: session, Commands: f.Commands}
 	}
@@ -66,41 +66,41 @@ func decodeFrame(q *flotillav1.Request, r Request, shards int, u *access.User) (
 }
 
 // skipInvalid marks the invalid and forbidden commands in a frame of operations as skipped.
-func (f *Frame) skipInvalid(shards int, u *access.User) {
-	var invalid []int
+func (f *Frame) skipInvalid(shardCount int, u *access.User) {
+	var invalidPositions []int
 	ops := make([]machine.Op, 0, 1)
 	for i, c := range frame.All(f.Commands) {
 		var ok bool
 		ops, ok = machine.AppendOps(ops[:0], c)
-		if !ok || !matchesHead(c, ops, shards) || !permits(u, c) {
-			invalid = append(invalid, i)
+		if !ok || !matchesHead(c, ops, shardCount) || !permits(u, c) {
+			invalidPositions = append(invalidPositions, i)
 		}
 	}
-	if invalid == nil {
+	if invalidPositions == nil {
 		return
 	}
 	// Modify a copy, because the sender may reuse the frame for a retry.
 	f.Commands = bytes.Clone(f.Commands)
 	for i, c := range frame.All(f.Commands) {
-		if _, isInvalid := slices.BinarySearch(invalid, i); isInvalid {
+		if _, isInvalid := slices.BinarySearch(invalidPositions, i); isInvalid {
 			c.Skip()
 		}
 	}
 }
 
 // matchesHead reports whether a command's operations agree with the shard and the kind in its header.
-func matchesHead(c frame.Command, ops []machine.Op, shards int) bool {
+func matchesHead(c frame.Command, ops []machine.Op, shardCount int) bool {
 	for i := range ops {
-		if o := &ops[i]; !isKeyIn(o.Key, c.Shard, shards) || c.Kind&frame.Writes == 0 && !o.Reads() {
+		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, shardCount) || c.Kind&frame.Writes == 0 && !o.Reads() {
 			return false
 		}
 	}
 	return true
 }
 
-// isKeyIn reports whether key is a valid client key that belongs to the given shard.
-func isKeyIn(key []byte, shard uint32, shards int) bool {
-	return batches.IsKey(key) && !keyname.Hidden(key) && shardmap.Shard(key, shards) == shardmap.ShardID(shard)
+// isKeyInShard reports whether key is a valid client key that belongs to the given shard.
+func isKeyInShard(key []byte, shard uint32, shardCount int) bool {
+	return batches.IsKey(key) && !keyname.Hidden(key) && shardmap.Shard(key, shardCount) == shardmap.ShardID(shard)
 }
 
 func permits(u *access.User, c frame.Command) bool {
@@ -111,19 +111,19 @@ func permits(u *access.User, c frame.Command) bool {
 	return ok && permitAll(u, nil, ops) == nil
 }
 
-// program decodes a frame of n Redis commands. The result shares memory with f.Commands.
-func (f *Frame) program(n, shards int, u *access.User) *batches.Program {
-	p := &batches.Program{Commands: make([]batches.Command, n), Bytes: len(f.Commands)}
+// decodePrograms decodes a frame of Redis commands. The result shares memory with f.Commands.
+func (f *Frame) decodePrograms(commandCount, shardCount int, u *access.User) *batches.Program {
+	p := &batches.Program{Commands: make([]batches.Command, commandCount), Bytes: len(f.Commands)}
 	p.Reads = f.Kind&frame.Writes == 0
-	p.Parts = make([]leader.Part, n)
-	p.Keys = make([][]byte, 0, n)
+	p.Parts = make([]leader.Part, commandCount)
+	p.Keys = make([][]byte, 0, commandCount)
 	var run flotillav1.Run
 	// The argument lists of many commands share one allocation.
 	var args [][]byte
 	positions := make([]uint32, 1, 8)
 	for i, c := range frame.All(f.Commands) {
-		if cap(args)-len(args) < argsLikely {
-			args = make([][]byte, 0, argsLikely*min(n-i, 64))
+		if cap(args)-len(args) < typicalArgsMax {
+			args = make([][]byte, 0, typicalArgsMax*min(commandCount-i, 64))
 		}
 		// Let the decoder append to our buffers. It would reallocate an empty Keys, so Keys starts with a dummy
 		// element.
@@ -140,20 +140,20 @@ func (f *Frame) program(n, shards int, u *access.User) *batches.Program {
 		p.Parts[i] = leader.Part{Head: c.Head, Skipped: true}
 		p.Commands[i].Args = noArgs
 		if err == nil && !c.IsSkipped() && (u == nil || u.Unrestricted() || permitRun(u, &run) == nil) {
-			addPart(p, i, &run, shards)
+			addPart(p, i, &run, shardCount)
 		}
 	}
 	return p
 }
 
-// argsLikely is enough arguments for most commands.
-const argsLikely = 6
+// typicalArgsMax is enough arguments for most commands.
+const typicalArgsMax = 6
 
 // noArgs are the arguments of a command that is skipped.
 var noArgs = [][]byte{nil}
 
 // addPart stores a command as part i of a frame. An invalid or slow command stays marked as skipped.
-func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
+func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
 	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.Databases {
 		return
 	}
@@ -179,7 +179,7 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 		keys = append(keys, command.Once.Key)
 	}
 	commandKeys := slices.Clip(keys[len(p.Keys):])
-	if slices.ContainsFunc(commandKeys, func(key []byte) bool { return !isKeyIn(key, part.Shard, shards) }) {
+	if slices.ContainsFunc(commandKeys, func(key []byte) bool { return !isKeyInShard(key, part.Shard, shardCount) }) {
 		return
 	}
 	part.Keys = commandKeys
@@ -189,7 +189,7 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shards int) {
 	p.UserRevision = max(p.UserRevision, run.UserRevision)
 }
 
-// AsFrame turns the response to a frame into its wire form.
+// AsFrame turns the response to a frame into its wire form: it moves the single result's value to r.Frame.
 func AsFrame(r *flotillav1.Response) {
 	if len(r.Results) == 1 {
 		r.Frame = r.Results[0].Value
@@ -197,7 +197,7 @@ func AsFrame(r *flotillav1.Response) {
 	}
 }
 
-// OfCommand narrows the outcome of a frame to one of its commands. command is a 1-based position.
+// OfCommand narrows the outcome of a frame to one of its commands. The parameter command is its 1-based position.
 func OfCommand(r *flotillav1.Response, command int) {
 	if r.Outcome != flotillav1.OutcomeState_APPLIED || len(r.Results) != 1 {
 		return

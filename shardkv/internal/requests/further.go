@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// furtherMax limits the further shards that one request scans. The caller asks again for the others.
-const furtherMax = 1024
+// furtherShardsMax limits the further shards that one request scans. The caller asks again for the others.
+const furtherShardsMax = 1024
 
 // Further lists the additional shards in which a request's scan is repeated.
 type Further struct {
@@ -20,9 +20,9 @@ type Further struct {
 }
 
 // decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
-func decodeFurther(q *flotillav1.Request, shards int) (*Further, error) {
-	further := q.GetFurther().GetShards()
-	if len(further) == 0 {
+func decodeFurther(q *flotillav1.Request, shardCount int) (*Further, error) {
+	shards := q.GetFurther().GetShards()
+	if len(shards) == 0 {
 		return nil, nil
 	}
 	isSingleOp := q.Txn == nil && q.Outcome == nil && !q.Spread && len(q.Ops) == 1 && len(q.Compares)+len(q.Otherwise) == 0
@@ -30,13 +30,13 @@ func decodeFurther(q *flotillav1.Request, shards int) (*Further, error) {
 		return nil, errors.New("only a request that is a single scan may have further shards")
 	}
 	previous := q.Shard
-	for _, shard := range further {
-		if uint64(shard) <= previous || uint64(shard) >= uint64(shards) {
+	for _, shard := range shards {
+		if uint64(shard) <= previous || uint64(shard) >= uint64(shardCount) {
 			return nil, errors.New("further shards must exist, and ascend from the request's shard")
 		}
 		previous = uint64(shard)
 	}
-	return &Further{Shards: slices.Clone(further[:min(len(further), furtherMax)]), Keys: uint64(q.Further.Keys)}, nil
+	return &Further{Shards: slices.Clone(shards[:min(len(shards), furtherShardsMax)]), Keys: uint64(q.Further.Keys)}, nil
 }
 
 // EncodeFurther returns the result of a further shard as a part of a response.

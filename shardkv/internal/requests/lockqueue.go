@@ -32,15 +32,15 @@ func (f PlaceFilter) Apply(response *flotillav1.Response) {
 		return
 	}
 	search := lockqueue.Search{PrefixBytes: f.prefixBytes, Before: f.placeBefore}
-	var kept []*flotillav1.KeyValue
+	var predecessor []*flotillav1.KeyValue
 	for _, p := range response.Results[0].Pairs {
 		if search.Offer(len(p.Key), p.Value, p.Version) {
-			kept = append(kept[:0], p)
+			predecessor = append(predecessor[:0], p)
 		}
 	}
-	if len(kept) > 0 {
+	if len(predecessor) > 0 {
 		// Copy the pair, so that it does not keep the whole page in memory.
-		kept[0] = proto.CloneOf(kept[0])
+		predecessor[0] = proto.CloneOf(predecessor[0])
 	}
-	response.Results[0].Pairs = kept
+	response.Results[0].Pairs = predecessor
 }

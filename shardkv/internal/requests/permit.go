@@ -9,15 +9,15 @@ import (
 
 // For access control, each operation is treated as the equivalent Redis command.
 var (
-	asGet    = catalog.Named("get")
-	asExists = catalog.Named("exists")
-	asSet    = catalog.Named("set")
-	asDel    = catalog.Named("del")
-	asAppend = catalog.Named("append")
-	asIncr   = catalog.Named("incrby")
-	asExpire = catalog.Named("pexpire")
-	asScan   = catalog.Named("scan")
-	asFlush  = catalog.Named("flushdb")
+	getCommand    = catalog.Named("get")
+	existsCommand = catalog.Named("exists")
+	setCommand    = catalog.Named("set")
+	delCommand    = catalog.Named("del")
+	appendCommand = catalog.Named("append")
+	incrCommand   = catalog.Named("incrby")
+	expireCommand = catalog.Named("pexpire")
+	scanCommand   = catalog.Named("scan")
+	flushCommand  = catalog.Named("flushdb")
 )
 
 const readWrite = catalog.Read | catalog.Write
@@ -34,8 +34,8 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 		return access.ForNodes(u.Name, "this step of a transaction")
 	case NeedsFilter(u, q):
 		s := q.Ops[0].GetScan()
-		db, prefix, _ := spanOf(s.Start, s.Prefix)
-		return u.PermitListing(asScan, db, prefix)
+		db, prefix, _ := databaseOfRange(s.Start, s.Prefix)
+		return u.PermitListing(scanCommand, db, prefix)
 	}
 	for _, p := range t.GetParts() {
 		if len(p.GetPrograms()) > 0 {
@@ -55,17 +55,17 @@ func NeedsFilter(u *access.User, q *flotillav1.Request) bool {
 		return false
 	}
 	s := q.Ops[0].GetScan()
-	_, _, inOneDatabase := spanOf(s.Start, s.Prefix)
+	_, _, inOneDatabase := databaseOfRange(s.Start, s.Prefix)
 	return inOneDatabase && permitOp(u, q.Ops[0]) != nil
 }
 
 func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*flotillav1.Op) *access.Refusal {
 	for _, c := range compares {
-		use := catalog.Read
+		neededAccess := catalog.Read
 		if t := c.GetTarget(); t == flotillav1.Compare_EXISTS || t == flotillav1.Compare_ABSENT || t == flotillav1.Compare_VERSION {
-			use = 0
+			neededAccess = 0
 		}
-		if r := u.PermitKey(nil, use, c.GetKey()); r != nil {
+		if r := u.PermitKey(nil, neededAccess, c.GetKey()); r != nil {
 			return r
 		}
 	}
@@ -79,8 +79,8 @@ func permitAll(u *access.User, compares []*flotillav1.Compare, branches ...[]*fl
 	return nil
 }
 
-// writeUse returns the access that a write needs. A write that may return the stored value also needs read access.
-func writeUse(returnsValue bool) catalog.Use {
+// accessForWrite returns the access that a write needs. A write that may return the stored value also needs read access.
+func accessForWrite(returnsValue bool) catalog.Use {
 	if returnsValue {
 		return readWrite
 	}
@@ -90,25 +90,25 @@ func writeUse(returnsValue bool) catalog.Use {
 func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
-		if o.Get.GetNoValue() && u.PermitKey(asExists, 0, o.Get.GetKey()) == nil {
+		if o.Get.GetNoValue() && u.PermitKey(existsCommand, 0, o.Get.GetKey()) == nil {
 			return nil
 		}
-		return u.PermitKey(asGet, catalog.Read, o.Get.GetKey())
+		return u.PermitKey(getCommand, catalog.Read, o.Get.GetKey())
 	case *flotillav1.Op_Put:
 		if p := o.Put; p.GetType() == 0 {
-			return u.PermitKey(asSet, writeUse(p.GetPrevious() || p.GetCondition() >= flotillav1.Put_IF_VERSION), p.GetKey())
+			return u.PermitKey(setCommand, accessForWrite(p.GetPrevious() || p.GetCondition() >= flotillav1.Put_IF_VERSION), p.GetKey())
 		}
 	case *flotillav1.Op_Delete:
-		return u.PermitKey(asDel, writeUse(o.Delete.GetPrevious() || o.Delete.GetVersion() != 0), o.Delete.GetKey())
+		return u.PermitKey(delCommand, accessForWrite(o.Delete.GetPrevious() || o.Delete.GetVersion() != 0), o.Delete.GetKey())
 	case *flotillav1.Op_Append:
-		return u.PermitKey(asAppend, catalog.Write, o.Append.GetKey())
+		return u.PermitKey(appendCommand, catalog.Write, o.Append.GetKey())
 	case *flotillav1.Op_Incr:
-		return u.PermitKey(asIncr, readWrite, o.Incr.GetKey())
+		return u.PermitKey(incrCommand, readWrite, o.Incr.GetKey())
 	case *flotillav1.Op_Expire:
-		return u.PermitKey(asExpire, catalog.Write, o.Expire.GetKey())
+		return u.PermitKey(expireCommand, catalog.Write, o.Expire.GetKey())
 	case *flotillav1.Op_Scan:
-		if db, prefix, ok := spanOf(o.Scan.GetStart(), o.Scan.GetPrefix()); ok {
-			return u.PermitPrefix(asScan, catalog.Read, db, prefix)
+		if db, prefix, ok := databaseOfRange(o.Scan.GetStart(), o.Scan.GetPrefix()); ok {
+			return u.PermitPrefix(scanCommand, catalog.Read, db, prefix)
 		}
 	case *flotillav1.Op_Clear:
 		return permitClear(u, o.Clear)
@@ -118,9 +118,9 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 	return access.ForNodes(u.Name, "this operation")
 }
 
-// spanOf returns the database of a range, and the prefix of its keys there. It returns false if the range may have names of
-// several databases.
-func spanOf(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
+// databaseOfRange returns the database of a range, and the prefix of its keys there. It returns false if the range may
+// have names of several databases.
+func databaseOfRange(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
 	db, prefix = keyname.Split(storedPrefix)
 	if keyname.Hidden(storedPrefix) || db == 0 && keyname.Reserved(start) {
 		return 0, nil, false
@@ -129,13 +129,13 @@ func spanOf(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
 }
 
 func permitClear(u *access.User, c *flotillav1.Clear) *access.Refusal {
-	switch db, prefix, ok := spanOf(c.GetStart(), c.GetPrefix()); {
+	switch db, prefix, ok := databaseOfRange(c.GetStart(), c.GetPrefix()); {
 	case !ok || len(c.GetStart())+len(c.GetEnd())+len(c.GetPrefix()) == 0:
 		return u.Permit(access.CallOf("flushall"))
 	case len(prefix) == 0:
-		return u.PermitPrefix(asFlush, catalog.Write, db, nil)
+		return u.PermitPrefix(flushCommand, catalog.Write, db, nil)
 	default:
-		return u.PermitPrefix(asDel, catalog.Write, db, prefix)
+		return u.PermitPrefix(delCommand, catalog.Write, db, prefix)
 	}
 }
 
@@ -162,16 +162,16 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 
 // PermitWatch is Permit for a watch. The caller has to leave out the keys that the user may not read.
 func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
-	switch db, prefix, inOneDatabase := spanOf(nil, q.GetPrefix()); {
+	switch db, prefix, inOneDatabase := databaseOfRange(nil, q.GetPrefix()); {
 	case !u.On:
 		return u.RefuseOff("watch")
 	case q.GetNames():
-		return u.PermitCommand(asScan)
+		return u.PermitCommand(scanCommand)
 	case len(q.GetKey()) > 0:
-		return u.PermitKey(asGet, catalog.Read, q.GetKey())
+		return u.PermitKey(getCommand, catalog.Read, q.GetKey())
 	case !inOneDatabase && !u.Unrestricted():
 		return access.ForNodes(u.Name, "a watch of this prefix")
 	default:
-		return u.PermitListing(asGet, db, prefix)
+		return u.PermitListing(getCommand, db, prefix)
 	}
 }

@@ -34,17 +34,17 @@ func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*
 	}
 	if rules == "" {
 		if permit(userWith(t, "+@all", "~*")) == nil {
-			t.Errorf("%s is permitted", text)
+			t.Errorf("%s is permitted for a restricted user, want a refusal", text)
 		}
 		return
 	}
-	anyUse := strings.Contains(rules, "%ANY")
+	acceptsAnyAccess := strings.Contains(rules, "%ANY")
 	words := append([]string{"resetdbs"}, strings.Fields(strings.ReplaceAll(rules, "%ANY", "%W"))...)
 	if r := permit(userWith(t, words...)); r != nil {
 		t.Errorf("%s is refused with %s: %v", text, rules, r)
 	}
 	for i := 1; i < len(words); i++ {
-		for _, weakerRules := range weaker(words[i], anyUse) {
+		for _, weakerRules := range weakerVariants(words[i], acceptsAnyAccess) {
 			if permit(userWith(t, slices.Replace(slices.Clone(words), i, i+1, weakerRules...)...)) == nil {
 				t.Errorf("%s is permitted with %q instead of %s", text, weakerRules, words[i])
 			}
@@ -52,13 +52,13 @@ func checkRules(t *testing.T, text, rules string, m proto.Message, permit func(*
 	}
 }
 
-// weaker returns replacements for a rule that allow less. The first replacement is no rule at all.
-func weaker(rule string, anyUse bool) [][]string {
+// weakerVariants returns replacements for a rule that allow less. The first replacement is no rule at all.
+func weakerVariants(rule string, acceptsAnyAccess bool) [][]string {
 	replacements := [][]string{nil}
 	if name, isPrefix := strings.CutSuffix(rule, "*"); isPrefix {
 		replacements = append(replacements, []string{name})
 	}
-	if rule[0] == '%' && !anyUse {
+	if rule[0] == '%' && !acceptsAnyAccess {
 		replacements = append(replacements, []string{strings.NewReplacer("%R", "%W", "%W", "%R").Replace(rule)})
 	}
 	if rule == "alldbs" {

@@ -18,7 +18,7 @@ func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.O
 
 // decodeProgram validates a request with Redis commands. It copies the arguments, because a queued program outlives its
 // message.
-func decodeProgram(q *flotillav1.Request, r Request, shards int) (Request, error) {
+func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
 	p.Reads = true
 	p.Commands = make([]batches.Command, 0, len(q.Ops))
@@ -140,22 +140,22 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 	return &batches.Once{Key: clones[0], ID: clones[1], Digest: clones[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 
-// cloneArgs copies the arguments of a command, except for the one at index borrowed. Pass -1 to copy all.
-func cloneArgs(args [][]byte, borrowed int) (clone [][]byte, size int) {
+// cloneArgs copies the arguments of a command, except for the one at borrowedIndex. Pass -1 to copy all.
+func cloneArgs(args [][]byte, borrowedIndex int) (clone [][]byte, size int) {
 	if len(args) == 0 {
 		return nil, 0
 	}
 	copiedBytes := 0
 	for i, a := range args {
 		size += len(a)
-		if i != borrowed {
+		if i != borrowedIndex {
 			copiedBytes += len(a)
 		}
 	}
 	memory := make([]byte, 0, copiedBytes)
 	clone = make([][]byte, len(args))
 	for i, a := range args {
-		if i == borrowed {
+		if i == borrowedIndex {
 			clone[i] = a
 			continue
 		}

@@ -39,20 +39,20 @@ type Request struct {
 
 // Decode validates a request and decodes it. The result shares memory with q. Errors are meant for the client. u is the
 // caller's user, or nil for a node. It is used only to check the commands of a frame; see Permit for other requests.
-func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) {
-	if q.Shard >= uint64(shards) {
-		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shards)
+func Decode(q *flotillav1.Request, shardCount int, u *access.User) (Request, error) {
+	if q.Shard >= uint64(shardCount) {
+		return Request{}, fmt.Errorf("shard %d does not exist: there are %d shards, numbered from 0", q.Shard, shardCount)
 	}
-	further, err := decodeFurther(q, shards)
+	further, err := decodeFurther(q, shardCount)
 	if err != nil {
 		return Request{}, err
 	}
 	r := Request{Shard: shardmap.ShardID(q.Shard), Further: further, Nearby: q.Nearby}
 	if len(q.Frame) > 0 {
-		return decodeFrame(q, r, shards, u)
+		return decodeFrame(q, r, shardCount, u)
 	}
 	if q.Txn != nil {
-		return decodeTxn(q, r, shards)
+		return decodeTxn(q, r, shardCount)
 	}
 	if q.Outcome != nil {
 		return decodeOutcome(q, r)
@@ -67,22 +67,22 @@ func Decode(q *flotillav1.Request, shards int, u *access.User) (Request, error) 
 	case q.Spread && len(q.Compares)+len(q.Otherwise) > 0:
 		return Request{}, fmt.Errorf("a spread request must not have compares")
 	case hasRedisCommands(q):
-		return decodeProgram(q, r, shards)
+		return decodeProgram(q, r, shardCount)
 	case q.Spread:
-		return decodeSpread(q, r, shards)
+		return decodeSpread(q, r, shardCount)
 	}
-	c := checker{shard: r.Shard, shards: shards}
+	c := checker{shard: r.Shard, shardCount: shardCount}
 	compares := c.compares(q.Compares)
 	ops := c.ops(q.Ops)
 	otherwise := c.ops(q.Otherwise)
-	if c.bytes > limits.RequestBytesMax {
-		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.RequestBytesMax)
+	if c.totalBytes > limits.RequestBytesMax {
+		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.totalBytes, limits.RequestBytesMax)
 	}
 	if c.err != nil {
 		return Request{}, c.err
 	}
-	r.Bytes = c.bytes
-	if !c.writes {
+	r.Bytes = c.totalBytes
+	if !c.hasWrites {
 		r.Read = machine.Query{Compares: compares, Ops: ops, Otherwise: otherwise}
 		return r, nil
 	}
@@ -129,11 +129,11 @@ func decodeOutcome(q *flotillav1.Request, r Request) (Request, error) {
 
 // checker decodes operations and keeps the first error.
 type checker struct {
-	shard  shardmap.ShardID
-	shards int
-	bytes  int
-	writes bool
-	err    error
+	shard      shardmap.ShardID
+	shardCount int
+	totalBytes int
+	hasWrites  bool
+	err        error
 }
 
 func (c *checker) fail(format string, args ...any) {
@@ -144,15 +144,15 @@ func (c *checker) fail(format string, args ...any) {
 
 // key checks a key's size, and that it belongs to the shard.
 func (c *checker) key(key []byte) []byte {
-	c.bytes += len(key)
+	c.totalBytes += len(key)
 	_, name := keyname.Split(key)
 	switch {
 	case len(name) == 0:
 		c.fail("the key is empty")
 	case len(key) > limits.KeyBytesMax:
 		c.fail("the key has %d bytes: the limit is %d", len(key), limits.KeyBytesMax)
-	case shardmap.Shard(key, c.shards) != c.shard:
-		c.fail("key %q belongs to shard %d, not %d", Clip(key), shardmap.Shard(key, c.shards), c.shard)
+	case shardmap.Shard(key, c.shardCount) != c.shard:
+		c.fail("key %q belongs to shard %d, not %d", Clip(key), shardmap.Shard(key, c.shardCount), c.shard)
 	}
 	return key
 }
@@ -171,7 +171,7 @@ func (c *checker) stringValue(key, value []byte) []byte {
 	if len(value) <= limits.ValueBytesMax || !keyname.HasPages(key) {
 		return c.value(value)
 	}
-	c.bytes += len(value)
+	c.totalBytes += len(value)
 	if len(value) > limits.StringBytesMax {
 		c.fail("the value has %d bytes: the limit is %d", len(value), limits.StringBytesMax)
 	}
@@ -182,7 +182,7 @@ func (c *checker) stringValue(key, value []byte) []byte {
 // longest key.
 func (c *checker) bounds(bounds ...[]byte) {
 	for _, b := range bounds {
-		c.bytes += len(b)
+		c.totalBytes += len(b)
 		if len(b) > limits.KeyBytesMax+1 {
 			c.fail("a bound of the key range has %d bytes: the limit is %d", len(b), limits.KeyBytesMax+1)
 		}
@@ -190,7 +190,7 @@ func (c *checker) bounds(bounds ...[]byte) {
 }
 
 func (c *checker) value(value []byte) []byte {
-	c.bytes += len(value)
+	c.totalBytes += len(value)
 	if len(value) > limits.ValueBytesMax {
 		c.fail("the value has %d bytes: the limit is %d", len(value), limits.ValueBytesMax)
 	}
@@ -200,12 +200,12 @@ func (c *checker) value(value []byte) []byte {
 // Clip shortens a key for use in a message.
 func Clip(key []byte) []byte { return key[:min(len(key), 64)] }
 
-func (c *checker) compares(wire []*flotillav1.Compare) []machine.Compare {
-	if len(wire) == 0 {
+func (c *checker) compares(encoded []*flotillav1.Compare) []machine.Compare {
+	if len(encoded) == 0 {
 		return nil
 	}
-	compares := make([]machine.Compare, 0, len(wire))
-	for _, w := range wire {
+	compares := make([]machine.Compare, 0, len(encoded))
+	for _, w := range encoded {
 		if w.GetTarget() < 0 || w.GetTarget() > flotillav1.Compare_CONTENT {
 			c.fail("unknown compare %d", w.GetTarget())
 			return nil
@@ -215,20 +215,20 @@ func (c *checker) compares(wire []*flotillav1.Compare) []machine.Compare {
 	return compares
 }
 
-func (c *checker) ops(wire []*flotillav1.Op) []machine.Op {
-	if len(wire) == 0 {
+func (c *checker) ops(encoded []*flotillav1.Op) []machine.Op {
+	if len(encoded) == 0 {
 		return nil
 	}
-	ops := make([]machine.Op, len(wire))
-	for i, w := range wire {
+	ops := make([]machine.Op, len(encoded))
+	for i, w := range encoded {
 		ops[i] = c.op(w)
-		c.writes = c.writes || !ops[i].Reads()
+		c.hasWrites = c.hasWrites || !ops[i].Reads()
 	}
 	return ops
 }
 
-func (c *checker) op(wire *flotillav1.Op) machine.Op {
-	switch w := wire.GetOp().(type) {
+func (c *checker) op(encoded *flotillav1.Op) machine.Op {
+	switch w := encoded.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		return machine.Op{Kind: machine.OpGet, Key: c.key(w.Get.GetKey()), NoValue: w.Get.GetNoValue(), AnyType: w.Get.GetAnyType()}
 	case *flotillav1.Op_Scan:
@@ -245,10 +245,10 @@ func (c *checker) op(wire *flotillav1.Op) machine.Op {
 		return machine.Op{Kind: machine.OpIncr, Key: c.stringKey(w.Incr.GetKey()), By: w.Incr.GetBy()}
 	case *flotillav1.Op_Expire:
 		e := w.Expire
-		return machine.Op{Kind: machine.OpExpire, Key: c.key(e.GetKey()), TTL: e.GetTtlMs(), ExpireAt: c.time(e.GetExpireAtMs()), ExpireIf: conditionsOf(e)}
+		return machine.Op{Kind: machine.OpExpire, Key: c.key(e.GetKey()), TTL: e.GetTtlMs(), ExpireAt: c.expiryTime(e.GetExpireAtMs()), ExpireIf: conditionsOf(e)}
 	case *flotillav1.Op_Splice:
 		p := w.Splice
-		return machine.Op{Kind: machine.OpSplice, Key: c.key(p.GetKey()), Type: byte(p.GetType()), ExpireAt: c.time(p.GetExpireAtMs()), From: p.GetFrom(), Cut: p.GetCut(), Value: c.value(p.GetInsert())}
+		return machine.Op{Kind: machine.OpSplice, Key: c.key(p.GetKey()), Type: byte(p.GetType()), ExpireAt: c.expiryTime(p.GetExpireAtMs()), From: p.GetFrom(), Cut: p.GetCut(), Value: c.value(p.GetInsert())}
 	case *flotillav1.Op_Clear:
 		s := w.Clear
 		c.bounds(s.GetStart(), s.GetEnd(), s.GetPrefix())
@@ -298,22 +298,22 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 		Version:   w.GetVersion(),
 		Expected:  c.stringValue(w.GetKey(), w.GetExpected()),
 		TTL:       w.GetTtlMs(),
-		ExpireAt:  c.time(w.GetExpireAtMs()),
+		ExpireAt:  c.expiryTime(w.GetExpireAtMs()),
 		KeepTTL:   w.GetKeepTtl(),
 		Previous:  w.GetPrevious(),
 		Type:      byte(w.GetType()),
 	}
 }
 
-// time converts an expiry time. 0 means none, so a time before 1970 becomes 1.
-func (c *checker) time(ms int64) int64 {
+// expiryTime converts an expiry time. 0 means none, so a time before 1970 becomes 1.
+func (c *checker) expiryTime(ms int64) int64 {
 	if ms < 0 {
 		return 1
 	}
 	return ms
 }
 
-// Command returns the log command of a request; nil if it reads, or has Redis commands.
+// Command returns the log command of a request. It returns nil if the request only reads, or has Redis commands.
 func (r *Request) Command() machine.Command {
 	switch {
 	case r.Write != nil:

@@ -13,9 +13,9 @@ import (
 // change.
 func TestAReadThatWaitsKeepsNothingOfItsMessage(t *testing.T) {
 	memory := []byte("key start end prefix compared")
-	key, start, end, prefix, compared := memory[:3], memory[4:9], memory[10:13], memory[14:20], memory[21:]
+	key, start, end, prefix, comparedValue := memory[:3], memory[4:9], memory[10:13], memory[14:20], memory[21:]
 	q := &flotillav1.Request{
-		Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VALUE, Key: key, Value: compared}},
+		Compares:  []*flotillav1.Compare{{Target: flotillav1.Compare_VALUE, Key: key, Value: comparedValue}},
 		Ops:       []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}},
 		Otherwise: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{Start: start, End: end, Prefix: prefix}}}},
 	}
@@ -43,7 +43,7 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.CodeUnavailable:    flotillav1.Code_UNAVAILABLE,
 	} {
 		if flotillav1.Code(machineValue) != wire {
-			t.Errorf("%d is not %v", machineValue, wire)
+			t.Errorf("the machine's code %d differs from the wire's %v", machineValue, wire)
 		}
 	}
 	for machineValue, wire := range map[machine.OutcomeState]flotillav1.OutcomeState{
@@ -53,7 +53,7 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.OutcomeNotApplied: flotillav1.OutcomeState_NOT_APPLIED,
 	} {
 		if flotillav1.OutcomeState(machineValue) != wire {
-			t.Errorf("%d is not %v", machineValue, wire)
+			t.Errorf("the machine's outcome %d differs from the wire's %v", machineValue, wire)
 		}
 	}
 	for machineValue, wire := range map[machine.Status]flotillav1.Result_Status{
@@ -65,7 +65,7 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.StatusTooLarge:        flotillav1.Result_TOO_LARGE,
 	} {
 		if flotillav1.Result_Status(machineValue) != wire {
-			t.Errorf("%d is not %v", machineValue, wire)
+			t.Errorf("the machine's status %d differs from the wire's %v", machineValue, wire)
 		}
 	}
 	for machineValue, wire := range map[machine.EventKind]flotillav1.WatchEvent_Kind{
@@ -75,7 +75,7 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		machine.EventClear:   flotillav1.WatchEvent_CLEAR,
 	} {
 		if flotillav1.WatchEvent_Kind(machineValue) != wire {
-			t.Errorf("%d is not %v", machineValue, wire)
+			t.Errorf("the machine's event kind %d differs from the wire's %v", machineValue, wire)
 		}
 	}
 }
@@ -90,11 +90,11 @@ func TestACommandRepeatsAScript(t *testing.T) {
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{eval("eval", source), eval("evalsha", batches.ScriptName([]byte(source))), eval("eval", "return 1")}}
 	r, err := Decode(q, 1, nil)
 	if err != nil || r.Program.Commands[1].Repeats != 1 || r.Program.Commands[2].Repeats != 0 {
-		t.Fatalf("%+v, %v", r.Program, err)
+		t.Fatalf("Decode returned %+v, %v; want only the second command to refer to the first one's script", r.Program, err)
 	}
 	batches.NewInterpreter(nil, nil).KeepScripts(r.Program)
 	if got := string(r.Program.Commands[1].Args[1]); got != source {
-		t.Errorf("the second command runs %q", got)
+		t.Errorf("the second command runs %q, want the first command's script", got)
 	}
 	q.Ops = q.Ops[1:]
 	if _, err := Decode(q, 1, nil); err == nil {

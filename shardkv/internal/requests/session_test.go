@@ -13,25 +13,25 @@ func TestASessionMayCountFromZero(t *testing.T) {
 		{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}},
 		{Op: &flotillav1.Op_Run{Run: &flotillav1.Run{Args: bytes.Fields([]byte("INCR k")), Keys: []uint32{1}}}},
 	} {
-		recordedAs := func(client uint64, birth int64, seq uint64) machine.Session {
+		decodedSession := func(client uint64, birth int64, seq uint64) machine.Session {
 			r, err := Decode(&flotillav1.Request{Ops: []*flotillav1.Op{op}, Session: &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq}}, 1, nil)
 			if err != nil {
-				t.Fatalf("%v: %v", op, err)
+				t.Fatalf("decoding %v failed: %v", op, err)
 			}
 			if r.Program != nil {
 				return r.Program.Session
 			}
 			return r.Write.Session
 		}
-		if s := recordedAs(7, 0, 0); s.Seq != 0 {
-			t.Errorf("%v without a birth and a seq has the session %v", op, s)
+		if s := decodedSession(7, 0, 0); s.Seq != 0 {
+			t.Errorf("%v without a creation time and a sequence number has the session %v, want none", op, s)
 		}
-		first := recordedAs(7, 1, 0)
-		if first.Seq == 0 || first != recordedAs(7, 1, 0) {
-			t.Errorf("%v with seq 0: a retry of %v is not recognized", op, first)
+		seqZeroSession := decodedSession(7, 1, 0)
+		if seqZeroSession.Seq == 0 || seqZeroSession != decodedSession(7, 1, 0) {
+			t.Errorf("%v with seq 0: a retry of %v is not recognized", op, seqZeroSession)
 		}
-		if first.ID == recordedAs(7, 1, 1).ID || first.ID == recordedAs(8, 1, 0).ID {
-			t.Errorf("%v with seq 0 shares the record %v with another write", op, first)
+		if seqZeroSession.ID == decodedSession(7, 1, 1).ID || seqZeroSession.ID == decodedSession(8, 1, 0).ID {
+			t.Errorf("%v with seq 0 shares the record %v with another write", op, seqZeroSession)
 		}
 	}
 }

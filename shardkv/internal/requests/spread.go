@@ -35,35 +35,35 @@ func (s Spread) Restore(r *flotillav1.Response) {
 	}
 }
 
-// decodeSpread validates a request with Spread, and decodes it. A write becomes a Decide without participants.
-func decodeSpread(q *flotillav1.Request, r Request, shards int) (Request, error) {
+// decodeSpread validates a spread request, and decodes it. A write becomes a Decide without participants.
+func decodeSpread(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	r.Spread = make(Spread, len(q.Ops))
 	for i, op := range q.Ops {
 		key, hasKey := wire.Key(op)
 		if !hasKey {
 			return Request{}, errors.New("a spread request may only have operations on keys")
 		}
-		r.Spread[i] = SpreadOp{shardmap.Shard(key, shards), int32(i)}
+		r.Spread[i] = SpreadOp{shardmap.Shard(key, shardCount), int32(i)}
 	}
 	slices.SortFunc(r.Spread, func(a, b SpreadOp) int { return cmp.Or(cmp.Compare(a.Shard, b.Shard), cmp.Compare(a.Index, b.Index)) })
-	c := txnChecker{checker: checker{shards: shards}}
+	c := txnChecker{checker: checker{shardCount: shardCount}}
 	ops := make([]machine.Op, len(q.Ops))
 	for i, spreadOp := range r.Spread {
 		c.shard = spreadOp.Shard
 		ops[i] = c.op(q.Ops[spreadOp.Index])
-		c.writes = c.writes || !ops[i].Reads()
+		c.hasWrites = c.hasWrites || !ops[i].Reads()
 	}
 	switch {
 	case c.shard != r.Shard:
 		return Request{}, fmt.Errorf("the request names shard %d, but the highest shard of its keys is %d", r.Shard, c.shard)
-	case c.bytes > limits.RequestBytesMax:
-		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.RequestBytesMax)
-	case c.writes:
+	case c.totalBytes > limits.RequestBytesMax:
+		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.totalBytes, limits.RequestBytesMax)
+	case c.hasWrites:
 		r.Txn = &TxnStep{Command: &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment, Verdict: machine.VerdictCompared, Parts: r.Spread.parts(ops)}}
 	default:
 		r.Read.Ops = ops
 	}
-	r.Bytes = c.bytes
+	r.Bytes = c.totalBytes
 	return r, c.err
 }
 

@@ -30,8 +30,8 @@ type TxnStep struct {
 // graceMax limits TxnStep.Grace, and so the extra time for which a failed client can keep keys locked.
 const graceMax = 30 * time.Second
 
-// PartRead is a step's read in one shard. If Check is set, the read returns no values. It only reports whether the keys
-// may have changed since the time when the shard's write count had the value Since.
+// PartRead is a step's read in one shard. If IsCheck is set, the read returns no values. It only reports whether the keys
+// may have changed since the time when the shard's write count had the value SinceWriteCount.
 type PartRead struct {
 	Shard shardmap.ShardID
 	Query machine.Query
@@ -87,12 +87,12 @@ func (t *TxnStep) Parts() []machine.TxnPart {
 }
 
 // decodeTxn validates a step of a transaction and decodes it. The result shares memory with q.
-func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
+func decodeTxn(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	if len(q.Ops)+len(q.Otherwise)+len(q.Compares) != 0 || q.Outcome != nil {
 		return Request{}, fmt.Errorf("a step of a transaction must not have operations, compares or a question of its own: they belong to its parts")
 	}
 	t := q.Txn
-	c := txnChecker{checker: checker{shards: shards}, requestShard: r.Shard}
+	c := txnChecker{checker: checker{shardCount: shardCount}, requestShard: r.Shard}
 	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
@@ -106,19 +106,19 @@ func decodeTxn(q *flotillav1.Request, r Request, shards int) (Request, error) {
 		step.Command = &machine.Decide{Shard: r.Shard, Session: c.session(q.Session), Moment: q.Moment,
 			Verdict: c.verdict(t.Verdict, flotillav1.Txn_COMPARED), Participants: c.participants(t.Participants), Parts: c.parts(t.Parts), Programs: c.programs(t.Parts)}
 	case flotillav1.Txn_RESOLVE:
-		step.Command = &machine.Resolve{Number: c.ownNumber("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
+		step.Command = &machine.Resolve{Number: c.numberInRequestShard("participant", t.Participant), Moment: q.Moment, Verdict: c.verdict(t.Verdict, flotillav1.Txn_ABORTED)}
 	case flotillav1.Txn_ASK:
-		step.Command = &machine.AskVerdict{Home: c.ownNumber("home", t.Home), Moment: q.Moment}
+		step.Command = &machine.AskVerdict{Home: c.numberInRequestShard("home", t.Home), Moment: q.Moment}
 	case flotillav1.Txn_READ:
 		step.Reads = c.reads(t.Parts)
 	default:
 		c.fail("this release does not know step %d of a transaction", t.Step)
 	}
-	if c.bytes > limits.CommandBytesMax {
-		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.bytes, limits.CommandBytesMax)
+	if c.totalBytes > limits.CommandBytesMax {
+		return Request{}, fmt.Errorf("the request has %d bytes of keys and values: the limit is %d", c.totalBytes, limits.CommandBytesMax)
 	}
 	r.Txn = step
-	r.Bytes = c.bytes
+	r.Bytes = c.totalBytes
 	return r, c.err
 }
 
@@ -142,15 +142,15 @@ func (c *txnChecker) session(s *flotillav1.Session) machine.Session {
 }
 
 func (c *txnChecker) number(role string, n *flotillav1.TxnNumber) machine.TxnNumber {
-	if n.GetSeq() == 0 || n.GetBirthMs() <= 0 || n.GetShard() >= uint64(c.shards) {
+	if n.GetSeq() == 0 || n.GetBirthMs() <= 0 || n.GetShard() >= uint64(c.shardCount) {
 		c.fail("invalid number of the %s: shard %d, number %d, birth %d: the shard must exist, and the others must be positive", role, n.GetShard(), n.GetSeq(), n.GetBirthMs())
 		return machine.TxnNumber{}
 	}
 	return wireform.DecodeNumber(n)
 }
 
-// ownNumber decodes a step's number, and checks that it belongs to the request's shard.
-func (c *txnChecker) ownNumber(role string, w *flotillav1.TxnNumber) machine.TxnNumber {
+// numberInRequestShard decodes a step's number, and checks that it belongs to the request's shard.
+func (c *txnChecker) numberInRequestShard(role string, w *flotillav1.TxnNumber) machine.TxnNumber {
 	n := c.number(role, w)
 	if n.Shard != c.requestShard {
 		c.fail("the %s's number belongs to shard %d, not %d", role, n.Shard, c.requestShard)
@@ -158,13 +158,13 @@ func (c *txnChecker) ownNumber(role string, w *flotillav1.TxnNumber) machine.Txn
 	return n
 }
 
-func (c *txnChecker) participants(wire []*flotillav1.TxnNumber) []machine.TxnNumber {
-	if len(wire) > c.shards {
-		c.fail("the transaction has %d participants, but there are only %d shards", len(wire), c.shards)
+func (c *txnChecker) participants(encoded []*flotillav1.TxnNumber) []machine.TxnNumber {
+	if len(encoded) > c.shardCount {
+		c.fail("the transaction has %d participants, but there are only %d shards", len(encoded), c.shardCount)
 		return nil
 	}
 	var numbers []machine.TxnNumber
-	for _, w := range wire {
+	for _, w := range encoded {
 		numbers = append(numbers, c.number("participant", w))
 	}
 	return numbers
@@ -178,12 +178,12 @@ func (c *txnChecker) verdict(v, lowest flotillav1.Txn_Verdict) machine.Verdict {
 }
 
 // parts decodes what the transaction does in the shards of one group.
-func (c *txnChecker) parts(wire []*flotillav1.TxnPart) []machine.TxnPart {
-	if !c.ordered(wire) {
+func (c *txnChecker) parts(encoded []*flotillav1.TxnPart) []machine.TxnPart {
+	if !c.checkParts(encoded) {
 		return nil
 	}
-	parts := make([]machine.TxnPart, len(wire))
-	for i, w := range wire {
+	parts := make([]machine.TxnPart, len(encoded))
+	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
 		if len(w.GetOps())+len(w.GetOtherwise())+len(w.GetCompares())+len(w.GetPrograms()) == 0 {
 			c.fail("the transaction does nothing in shard %d, which it names", w.GetShard())
@@ -197,12 +197,12 @@ func (c *txnChecker) parts(wire []*flotillav1.TxnPart) []machine.TxnPart {
 }
 
 // programs decodes the answers of the programs (lists of Redis commands) that the transaction commits.
-func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (answers []machine.ProgramAnswer) {
-	for _, w := range wire {
+func (c *txnChecker) programs(encoded []*flotillav1.TxnPart) (answers []machine.ProgramAnswer) {
+	for _, w := range encoded {
 		for _, a := range w.GetPrograms() {
 			p := machine.ProgramAnswer{Shard: shardmap.ShardID(w.GetShard()), Session: c.session(a.GetSession()), Compared: a.GetCompared(), Replies: a.GetReplies()}
 			for _, r := range p.Replies {
-				c.bytes += len(r)
+				c.totalBytes += len(r)
 			}
 			answers = append(answers, p)
 		}
@@ -210,18 +210,18 @@ func (c *txnChecker) programs(wire []*flotillav1.TxnPart) (answers []machine.Pro
 	return answers
 }
 
-// ordered checks the number and the order of parts.
-func (c *txnChecker) ordered(wire []*flotillav1.TxnPart) bool {
+// checkParts checks the number and the order of parts.
+func (c *txnChecker) checkParts(encoded []*flotillav1.TxnPart) bool {
 	n := 0
-	for i, w := range wire {
+	for i, w := range encoded {
 		n += len(w.GetOps()) + len(w.GetOtherwise()) + len(w.GetCompares())
-		if w.GetShard() >= uint64(c.shards) {
-			c.fail("shard %d does not exist: there are %d shards, numbered from 0", w.GetShard(), c.shards)
-		} else if i > 0 && w.GetShard() <= wire[i-1].GetShard() {
-			c.fail("the part of shard %d follows that of shard %d: want ascending shards", w.GetShard(), wire[i-1].GetShard())
+		if w.GetShard() >= uint64(c.shardCount) {
+			c.fail("shard %d does not exist: there are %d shards, numbered from 0", w.GetShard(), c.shardCount)
+		} else if i > 0 && w.GetShard() <= encoded[i-1].GetShard() {
+			c.fail("the part of shard %d follows that of shard %d: want ascending shards", w.GetShard(), encoded[i-1].GetShard())
 		}
 	}
-	if len(wire) == 0 {
+	if len(encoded) == 0 {
 		c.fail("the step has no parts")
 	}
 	if n > limits.CommandOpsMax {
@@ -231,8 +231,8 @@ func (c *txnChecker) ordered(wire []*flotillav1.TxnPart) bool {
 }
 
 // keyOps decodes operations on single keys.
-func (c *txnChecker) keyOps(wire []*flotillav1.Op) []machine.Op {
-	ops := c.ops(wire)
+func (c *txnChecker) keyOps(encoded []*flotillav1.Op) []machine.Op {
+	ops := c.ops(encoded)
 	for i := range ops {
 		if ops[i].HasSpan() {
 			c.fail("a transaction on several shards must not scan or clear a range of keys")
@@ -241,15 +241,15 @@ func (c *txnChecker) keyOps(wire []*flotillav1.Op) []machine.Op {
 	return ops
 }
 
-func (c *txnChecker) reads(wire []*flotillav1.TxnPart) []PartRead {
-	if !c.ordered(wire) {
+func (c *txnChecker) reads(encoded []*flotillav1.TxnPart) []PartRead {
+	if !c.checkParts(encoded) {
 		return nil
 	}
-	reads := make([]PartRead, len(wire))
-	for i, w := range wire {
+	reads := make([]PartRead, len(encoded))
+	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
 		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, Since: w.GetSince(), Check: w.GetCheck()}
-		if c.writes || len(w.GetOtherwise())+len(w.GetCompares()) > 0 {
+		if c.hasWrites || len(w.GetOtherwise())+len(w.GetCompares()) > 0 {
 			c.fail("a read of several shards may only have gets")
 		}
 	}
