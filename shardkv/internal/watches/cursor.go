@@ -13,11 +13,11 @@ type cursor struct {
 	// version is the last version that was read. In the phase startsAfter, it is the version after which the client
 	// wants to resume.
 	version uint64
-	// unreported is the number of versions that were read, but that the client has not been told about.
-	unreported uint32
-	id         uint16
-	phase      phase
-	served     bool
+	// unreportedVersions is the number of versions that were read, but that the client has not been told about.
+	unreportedVersions uint32
+	shardID            uint16
+	phase              phase
+	isServed           bool
 }
 
 // cursorBytes is the size of a cursor.
@@ -26,10 +26,10 @@ const cursorBytes = 16
 // This does not compile if a shard can have an ID that does not fit into a cursor.
 const _ = uint16(shardmap.ShardsMax - 1)
 
-func (c *cursor) shard() shardmap.ShardID { return shardmap.ShardID(c.id) }
+func (c *cursor) shard() shardmap.ShardID { return shardmap.ShardID(c.shardID) }
 
 // reported returns the last version that the client was told about.
-func (c *cursor) reported() uint64 { return c.version - uint64(c.unreported) }
+func (c *cursor) reported() uint64 { return c.version - uint64(c.unreportedVersions) }
 
 // phase says how the watch of a shard will begin, or that it has begun or ended.
 type phase uint8
@@ -37,7 +37,7 @@ type phase uint8
 const (
 	startsAfter phase = iota
 	startsNow
-	startsWithKeys
+	startsWithSnapshot
 	begun
 	ended
 )
@@ -47,7 +47,7 @@ func firstPhase(start flotillav1.WatchFrom_Start) phase {
 	case flotillav1.WatchFrom_NOW:
 		return startsNow
 	case flotillav1.WatchFrom_STATE:
-		return startsWithKeys
+		return startsWithSnapshot
 	}
 	return startsAfter
 }

@@ -2,7 +2,8 @@
 //
 // The history is the list of the group's recent changes, which each replica keeps in memory. An intent is what a group
 // stores of a transaction on several groups until it learns the decision of the transaction's home group. A page is a
-// message with a part of a shard's initial snapshot.
+// message with a part of a shard's initial snapshot. A piece is the part of the history that is read at a time. A
+// shard's version counts its writes, and the hand-off is the entry with which a group stops serving a shard.
 //
 // Package shardkv receives the request. It calls [Watch.Report] when the group has committed something, and
 // [Watch.ReportProgress] once a second. Each Report reads one piece of the history, starting at the watch's position,

@@ -26,8 +26,8 @@ const (
 	ImportMax = 5 * time.Second
 )
 
-// pieces holds memory for pieces of the history while they are read.
-var pieces = sync.Pool{New: func() any { b := make([]byte, PieceBytes); return &b }}
+// pieceBuffers holds memory for pieces of the history while they are read.
+var pieceBuffers = sync.Pool{New: func() any { b := make([]byte, PieceBytes); return &b }}
 
 // historyGap means that the history lacks a change that it should have. This is a bug of the
 // node, so the client must not simply continue.
@@ -35,35 +35,35 @@ type historyGap string
 
 func (e historyGap) Error() string { return string(e) }
 
-// Report sends the events in the next piece of the history. The result more is true if it should be called again at
-// once, and ended is true if the stream must end.
-func (w *Watch) Report(ctx context.Context) (more, ended bool, err error) {
-	more, err = w.reportPiece(ctx)
+// Report sends the events in the next piece of the history. hasMore is true if it should be called again at
+// once, and hasEnded is true if the stream must end.
+func (w *Watch) Report(ctx context.Context) (hasMore, hasEnded bool, err error) {
+	hasMore, err = w.reportPiece(ctx)
 	var gap historyGap
 	if errors.As(err, &gap) {
 		return false, true, w.send(&flotillav1.WatchResponse{Code: flotillav1.Code_INTERNAL, Message: gap.Error()})
 	}
-	return more, w.openShards == 0, err
+	return hasMore, w.openShards == 0, err
 }
 
-func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
+func (w *Watch) reportPiece(ctx context.Context) (hasMore bool, err error) {
 	w.advanceHorizon()
 	resolvedTime := w.horizon.resolvedTime
 	if w.reader.BetweenCommits() {
 		w.horizon.targetTime = resolvedTime
 	}
-	neededBytes, end, err := w.readPiece()
+	neededBytes, isAtEnd, err := w.readPiece()
 	if err != nil {
 		return false, err
 	}
-	if end {
+	if isAtEnd {
 		w.horizon.readTime = resolvedTime
 	} else if w.reader.BetweenCommits() && len(w.unserved) == 0 {
 		// This requires that all shards are served here, because a shard that has moved may have writes elsewhere.
 		w.horizon.readTime = w.horizon.targetTime
 	}
 	w.reportChanged()
-	if len(w.unserved) > 0 && end {
+	if len(w.unserved) > 0 && isAtEnd {
 		w.endMoved()
 	}
 	switch err := w.flush(false); {
@@ -72,20 +72,20 @@ func (w *Watch) reportPiece(ctx context.Context) (more bool, err error) {
 	case neededBytes > 0:
 		// Wait here, where the watch holds no buffers or values.
 		return true, w.source.Room.Await(ctx, neededBytes)
-	case end:
+	case isAtEnd:
 		return w.beginWithKeys(ctx)
 	}
 	return true, nil
 }
 
 // readPiece adds the next piece of the history to the message. If it stops for lack of memory, neededBytes is the size
-// of the next event. end is true if the watch has read the whole history.
-func (w *Watch) readPiece() (neededBytes int, end bool, err error) {
-	buf := pieces.Get().(*[]byte)
-	defer pieces.Put(buf)
+// of the next event. isAtEnd is true if the watch has read the whole history.
+func (w *Watch) readPiece() (neededBytes int, isAtEnd bool, err error) {
+	buf := pieceBuffers.Get().(*[]byte)
+	defer pieceBuffers.Put(buf)
 	defer w.closeView()
 	var histories []machine.ShardHistory
-	piece, end := w.reader.Read(*buf, w.cursors.shards, func(_ shardmap.ShardID, history machine.ShardHistory) {
+	piece, isAtEnd := w.reader.Read(*buf, w.cursors.shards, func(_ shardmap.ShardID, history machine.ShardHistory) {
 		if histories == nil {
 			histories = make([]machine.ShardHistory, 0, len(w.cursors))
 		}
@@ -98,19 +98,19 @@ func (w *Watch) readPiece() (neededBytes int, end bool, err error) {
 	for i, history := range histories {
 		w.beginOrEnd(&w.cursors[i], history)
 	}
-	neededBytes, readAll, err := w.readEvents(piece)
-	return neededBytes, end && readAll, err
+	neededBytes, hasReadAll, err := w.readEvents(piece)
+	return neededBytes, isAtEnd && hasReadAll, err
 }
 
 // beginOrEnd begins or ends the watch of a shard, depending on who serves it. A watch that starts with the keys begins
 // in beginWithKeys instead.
 func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
-	c.served = history.Served
+	c.isServed = history.Served
 	switch {
 	case c.phase == ended:
 	case c.phase == begun && c.version < history.Begin:
 		w.endCompacted(c, history.Begin)
-	case !c.served:
+	case !c.isServed:
 		if w.unserved == nil {
 			w.unserved = make(map[shardmap.ShardID]machine.Standing)
 		}
@@ -129,21 +129,21 @@ func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
 
 // endIfAbsent ends the watch of a shard that has not begun, unless the shard is served here or is about to be.
 func (w *Watch) endIfAbsent(c *cursor) {
-	standing, isUnserved := w.unserved[c.shard()]
-	if isUnserved && c.phase < begun && (!standing.Importing || w.source.Clock().Sub(w.createdAt) >= ImportMax) {
-		w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(standing.Peer)})
+	ownership, isUnserved := w.unserved[c.shard()]
+	if isUnserved && c.phase < begun && (!ownership.Importing || w.source.Clock().Sub(w.createdAt) >= ImportMax) {
+		w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(ownership.Peer)})
 	}
 }
 
 func (w *Watch) beginShard(c *cursor, version uint64) {
 	c.phase = begun
 	c.version = version
-	w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_BEGIN, Shard: uint64(c.id), Version: version})
+	w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_BEGIN, Shard: uint64(c.shardID), Version: version})
 }
 
 // endShard ends the watch of a shard.
 func (w *Watch) endShard(c *cursor, part *flotillav1.WatchPart) {
-	part.Shard = uint64(c.id)
+	part.Shard = uint64(c.shardID)
 	w.add(part)
 	c.phase = ended
 	w.openShards--
@@ -161,7 +161,7 @@ func (w *Watch) endCompacted(c *cursor, version uint64) {
 func (w *Watch) endMoved() {
 	for _, id := range slices.Sorted(maps.Keys(w.unserved)) {
 		if c := w.cursors.find(id); c.phase == begun {
-			w.reportRead(c)
+			w.reportPosition(c)
 			w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Version: c.version, Group: uint64(w.unserved[id].Peer)})
 		}
 	}
@@ -169,13 +169,13 @@ func (w *Watch) endMoved() {
 
 func (w *Watch) add(part *flotillav1.WatchPart) { w.pending.parts = append(w.pending.parts, part) }
 
-// readEvents adds the events of a piece of the history to the message. readAll is false if it stops early, because
+// readEvents adds the events of a piece of the history to the message. hasReadAll is false if it stops early, because
 // the message is full or lacks memory for the next event.
-func (w *Watch) readEvents(piece []byte) (neededBytes int, readAll bool, err error) {
+func (w *Watch) readEvents(piece []byte) (neededBytes int, hasReadAll bool, err error) {
 	for {
-		e, rest, complete := machine.CutEvent(piece)
-		if !complete || w.pending.bytes >= PageBytes {
-			return 0, !complete, nil
+		e, rest, ok := machine.CutEvent(piece)
+		if !ok || w.pending.bytes >= PageBytes {
+			return 0, !ok, nil
 		}
 		if c := w.cursors.find(e.Shard); c != nil && c.phase == begun && e.Version > c.version {
 			if neededBytes, err := w.readEvent(&e, c); neededBytes > 0 || err != nil {
@@ -201,18 +201,18 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 	}
 	if e.Large && e.Kind == machine.EventClear {
 		// The history has dropped the cleared span.
-		w.endLost(e, c)
+		w.endBeforeLostValue(e, c)
 		return 0, nil
 	}
-	match, err := w.selection.Match(e)
-	if match {
+	isMatch, err := w.selection.Match(e)
+	if isMatch {
 		if eventSize := eventBytesMax(e); !w.source.Room.Has(w.pending.bytes + eventSize) {
 			return eventSize, nil
 		}
 		err = w.addEvent(e, c)
 	}
 	c.version++
-	c.unreported++
+	c.unreportedVersions++
 	w.hasUnreported = true
 	return 0, err
 }
@@ -232,7 +232,7 @@ func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 			return err
 		}
 		if !found {
-			w.endLost(e, c)
+			w.endBeforeLostValue(e, c)
 			return nil
 		}
 	}
@@ -242,7 +242,7 @@ func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 	}
 	if m.changes[c] == nil {
 		m.changes[c] = new(flotillav1.WatchPart)
-		m.changed = append(m.changed, c)
+		m.changedCursors = append(m.changedCursors, c)
 	}
 	event, err := eventToWire(e)
 	m.changes[c].Events = append(m.changes[c].Events, event)
@@ -250,9 +250,9 @@ func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
 	return err
 }
 
-// endLost ends the watch of a shard before an event whose value is not known any more.
-func (w *Watch) endLost(e *machine.Event, c *cursor) {
-	w.report(c)
+// endBeforeLostValue ends the watch of a shard before an event whose value is not known any more.
+func (w *Watch) endBeforeLostValue(e *machine.Event, c *cursor) {
+	w.addChangesPart(c)
 	w.endCompacted(c, e.Version)
 }
 
@@ -296,29 +296,29 @@ func eventToWire(e *machine.Event) (*flotillav1.WatchEvent, error) {
 
 // reportChanged reports the shards with events in the current piece.
 func (w *Watch) reportChanged() {
-	for _, c := range w.pending.changed {
-		w.reportRead(c)
+	for _, c := range w.pending.changedCursors {
+		w.reportPosition(c)
 	}
 }
 
-// reportRead reports how far a shard was read, if the client does not know that yet.
-func (w *Watch) reportRead(c *cursor) {
-	if c.phase == begun && c.unreported > 0 {
-		w.report(c)
+// reportPosition reports how far a shard was read, if the client does not know that yet.
+func (w *Watch) reportPosition(c *cursor) {
+	if c.phase == begun && c.unreportedVersions > 0 {
+		w.addChangesPart(c)
 	}
 }
 
-// report adds a shard's events to the next message, with the versions that they cover.
-func (w *Watch) report(c *cursor) {
+// addChangesPart adds a shard's events to the next message, with the versions that they cover.
+func (w *Watch) addChangesPart(c *cursor) {
 	part := w.pending.changes[c]
 	if part == nil {
 		part = new(flotillav1.WatchPart)
 	}
 	part.Kind = flotillav1.WatchPart_CHANGES
-	part.Shard = uint64(c.id)
+	part.Shard = uint64(c.shardID)
 	part.After = c.reported()
 	part.Version = c.version
 	w.add(part)
 	delete(w.pending.changes, c)
-	c.unreported = 0
+	c.unreportedVersions = 0
 }

@@ -16,12 +16,12 @@ import (
 )
 
 const (
-	// eventHead is the overhead of a key in a page, in addition to its name and value.
-	eventHead = 29
-	// beginsAtOnce is how many small shards can share one message.
-	beginsAtOnce = 256
-	// viewTries limits the attempts to get a view and the history at the same log index.
-	viewTries = 100
+	// keyOverheadBytes is the overhead of a key in a page, in addition to its name and value.
+	keyOverheadBytes = 29
+	// shardsPerMessageMax is how many small shards can share one message.
+	shardsPerMessageMax = 256
+	// viewAttemptsMax limits the attempts to get a view and the history at the same log index.
+	viewAttemptsMax = 100
 
 	// PageTimeout is how long a client may take to read one page of keys, because the view holds
 	// memory and disk space.
@@ -30,33 +30,33 @@ const (
 
 // beginWithKeys sends the initial snapshots of the next shards, and reports whether more remain. It returns after a
 // large shard, so that the shards that have already begun do not fall behind the history.
-func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
+func (w *Watch) beginWithKeys(ctx context.Context) (hasMore bool, err error) {
 	if w.waitsForIntents() || w.nextWithKeys() == nil {
 		return false, nil
 	}
-	if err := w.awaitPage(ctx, w.keysLackRoom); err != nil {
+	if err := w.awaitPage(ctx, w.snapshotLacksMemory); err != nil {
 		return false, err
 	}
-	if err := w.beginEmpty(ctx); err != nil {
+	if err := w.beginEmptyShards(ctx); err != nil {
 		return false, err
 	}
 	c := w.nextWithKeys()
 	// Each shard adds two parts to the message: BEGIN and STATE_END.
-	for size := 0; c != nil && size < PieceBytes && len(w.pending.parts) < 2*beginsAtOnce; {
+	for size := 0; c != nil && size < PieceBytes && len(w.pending.parts) < 2*shardsPerMessageMax; {
 		messageBefore := w.pending
-		sent, err := w.reportKeys(ctx, c)
-		w.keysLackRoom = errors.Is(err, errNoRoom)
-		if w.keysLackRoom {
+		sentBytes, err := w.reportKeys(ctx, c)
+		w.snapshotLacksMemory = errors.Is(err, errNoRoom)
+		if w.snapshotLacksMemory {
 			// Roll back. The next call waits for memory, and starts this shard again.
 			clear(w.pending.parts[len(messageBefore.parts):])
 			w.pending = messageBefore
-			c.phase = startsWithKeys
+			c.phase = startsWithSnapshot
 			break
 		}
 		if err != nil {
 			return false, err
 		}
-		size += sent
+		size += sentBytes
 		w.nextSnapshot++
 		c = w.nextWithKeys()
 	}
@@ -66,7 +66,7 @@ func (w *Watch) beginWithKeys(ctx context.Context) (more bool, err error) {
 // nextWithKeys returns the next served shard that still needs its initial snapshot, or nil.
 func (w *Watch) nextWithKeys() *cursor {
 	for ; w.nextSnapshot < len(w.cursors); w.nextSnapshot++ {
-		if c := &w.cursors[w.nextSnapshot]; c.phase == startsWithKeys && c.served {
+		if c := &w.cursors[w.nextSnapshot]; c.phase == startsWithSnapshot && c.isServed {
 			return c
 		}
 	}
@@ -88,7 +88,7 @@ var errNoRoom = errors.New("there is no memory for the first page of a shard")
 
 // reportKeys sends the shard's keys as of one version, and returns their size. The last page stays in the next message.
 // If the error is errNoRoom, nothing was sent.
-func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error) {
+func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err error) {
 	id := c.shard()
 	view, history, err := w.viewAt(ctx, id)
 	if err != nil {
@@ -108,17 +108,17 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 	size := 0
 	err = machine.EachKey(view, id, history.Copy, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
 		part.Events = append(part.Events, &flotillav1.WatchEvent{Key: key, Value: r.Text(), Version: r.Version, ExpireAtMs: r.Expires, Type: uint32(r.Type)})
-		keyBytes := eventHead + len(key) + len(r.Value)
+		keyBytes := keyOverheadBytes + len(key) + len(r.Value)
 		size += keyBytes
 		w.pending.bytes += keyBytes
-		if total == 0 && !w.source.Room.Has(w.pending.bytes) {
+		if sentBytes == 0 && !w.source.Room.Has(w.pending.bytes) {
 			return errNoRoom
 		}
 		if size < PageBytes {
 			return nil
 		}
 		w.add(part)
-		total += size
+		sentBytes += size
 		part = &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
 		size = 0
 		if err := w.flushInTime(); err != nil {
@@ -128,7 +128,7 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (total int, err error
 	})
 	part.Kind = flotillav1.WatchPart_STATE_END
 	w.add(part)
-	return total + size, err
+	return sentBytes + size, err
 }
 
 // flushInTime sends a page of keys. If the client does not read it in time, the watch has stalled.
@@ -145,18 +145,18 @@ func (w *Watch) flushInTime() error {
 
 // viewAt returns a view of the store and the shard's history, both at the same log index.
 func (w *Watch) viewAt(ctx context.Context, id shardmap.ShardID) (*statestore.View, machine.ShardHistory, error) {
-	for range viewTries {
+	for range viewAttemptsMax {
 		view, err := w.source.Replica.View()
 		if err != nil {
 			return nil, machine.ShardHistory{}, err
 		}
 		viewIndex, err := view.Index()
 		var history machine.ShardHistory
-		var applied raft.Index
+		var historyIndex raft.Index
 		if err == nil {
-			history, applied, err = w.publishedThrough(ctx, id, viewIndex)
+			history, historyIndex, err = w.awaitHistory(ctx, id, viewIndex)
 		}
-		if err == nil && applied == viewIndex {
+		if err == nil && historyIndex == viewIndex {
 			return view, history, nil
 		}
 		view.Close()
@@ -167,18 +167,18 @@ func (w *Watch) viewAt(ctx context.Context, id shardmap.ShardID) (*statestore.Vi
 	return nil, machine.ShardHistory{}, grpcstatus.Error(codes.Unavailable, "the group changes too fast to read its keys as of one version: try again")
 }
 
-// publishedThrough waits until the history has published everything that a view shows. That
+// awaitHistory waits until the history has published everything that a view shows. That
 // does not take long.
-func (w *Watch) publishedThrough(ctx context.Context, id shardmap.ShardID, viewIndex raft.Index) (history machine.ShardHistory, applied raft.Index, err error) {
+func (w *Watch) awaitHistory(ctx context.Context, id shardmap.ShardID, viewIndex raft.Index) (history machine.ShardHistory, historyIndex raft.Index, err error) {
 	for {
-		history, applied, _ = w.source.History.Shard(id)
-		if applied >= viewIndex {
-			return history, applied, nil
+		history, historyIndex, _ = w.source.History.Shard(id)
+		if historyIndex >= viewIndex {
+			return history, historyIndex, nil
 		}
 		select {
 		case <-time.After(time.Millisecond):
 		case <-ctx.Done():
-			return history, applied, ctx.Err()
+			return history, historyIndex, ctx.Err()
 		}
 	}
 }

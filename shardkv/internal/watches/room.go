@@ -23,9 +23,9 @@ const (
 	messageBytesMax = PieceBytes + PageBytes + limits.KeyBytesMax + limits.ValueBytesMax + eventBytes
 )
 
-// unlimited is the Room of a watch that never waits.
-type unlimited struct{}
+// unlimitedRoom is the Room of a watch that never waits.
+type unlimitedRoom struct{}
 
-func (unlimited) Has(int) bool                     { return true }
-func (unlimited) Await(context.Context, int) error { return nil }
-func (unlimited) Turn(context.Context) error       { return nil }
+func (unlimitedRoom) Has(int) bool                     { return true }
+func (unlimitedRoom) Await(context.Context, int) error { return nil }
+func (unlimitedRoom) Turn(context.Context) error       { return nil }

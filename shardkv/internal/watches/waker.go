@@ -18,15 +18,15 @@ type Waker struct {
 	reader machine.HistoryReader
 	// wokeAllAt is the offset in the history at which all watches were last woken.
 	wokeAllAt uint64
-	// byPrefix indexes the watches by their key or prefix. lengths counts the keys of byPrefix for each length.
-	byPrefix map[string]*sleepers
-	lengths  map[int]int
+	// byPrefix indexes the watches by their key or prefix. prefixLengths counts the keys of byPrefix for each length.
+	byPrefix      map[string]*watchSet
+	prefixLengths map[int]int
 	// round counts the calls of Wake.
 	round uint64
 }
 
-// sleepers are the watches of one prefix.
-type sleepers struct {
+// watchSet holds the watches of one prefix.
+type watchSet struct {
 	channels map[chan<- struct{}]struct{}
 	// round is the last round of the Waker in which they were woken.
 	round uint64
@@ -35,9 +35,9 @@ type sleepers struct {
 // NewWaker returns a waker without watches.
 func NewWaker(history *machine.History) *Waker {
 	k := &Waker{
-		reader:   machine.HistoryReader{History: history},
-		byPrefix: make(map[string]*sleepers),
-		lengths:  make(map[int]int),
+		reader:        machine.HistoryReader{History: history},
+		byPrefix:      make(map[string]*watchSet),
+		prefixLengths: make(map[int]int),
 	}
 	// A new watch reads earlier events without being woken.
 	k.reader.SkipToEnd()
@@ -58,8 +58,8 @@ func (k *Waker) Add(w *Watch, wake chan<- struct{}) {
 	defer k.mu.Unlock()
 	prefix := w.prefix()
 	if k.byPrefix[prefix] == nil {
-		k.byPrefix[prefix] = &sleepers{channels: make(map[chan<- struct{}]struct{})}
-		k.lengths[len(prefix)]++
+		k.byPrefix[prefix] = &watchSet{channels: make(map[chan<- struct{}]struct{})}
+		k.prefixLengths[len(prefix)]++
 	}
 	k.byPrefix[prefix].channels[wake] = struct{}{}
 }
@@ -74,27 +74,27 @@ func (k *Waker) Remove(w *Watch, wake chan<- struct{}) {
 		return
 	}
 	delete(k.byPrefix, prefix)
-	k.lengths[len(prefix)]--
-	if k.lengths[len(prefix)] == 0 {
-		delete(k.lengths, len(prefix))
+	k.prefixLengths[len(prefix)]--
+	if k.prefixLengths[len(prefix)] == 0 {
+		delete(k.prefixLengths, len(prefix))
 	}
 }
 
-// Wake reads the next piece of the history, and reports whether there is more.
-func (k *Waker) Wake() (more bool) {
-	buf := pieces.Get().(*[]byte)
-	defer pieces.Put(buf)
+// Wake reads the next piece of the history, and wakes the watches that it concerns. It reports whether there is more.
+func (k *Waker) Wake() (hasMore bool) {
+	buf := pieceBuffers.Get().(*[]byte)
+	defer pieceBuffers.Put(buf)
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.round++
 	wakeAll := false
 	anyShard := func(yield func(shardmap.ShardID) bool) { yield(0) }
-	piece, end := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { wakeAll = true })
-	for e, rest, complete := machine.CutEvent(piece); complete; e, rest, complete = machine.CutEvent(piece) {
+	piece, isAtEnd := k.reader.Read(*buf, anyShard, func(shardmap.ShardID, machine.ShardHistory) { wakeAll = true })
+	for e, rest, ok := machine.CutEvent(piece); ok; e, rest, ok = machine.CutEvent(piece) {
 		k.reader.Offset += uint64(len(piece) - len(rest))
 		piece = rest
 		wakeAll = wakeAll || e.Kind == machine.EventClear
-		for length := range k.lengths {
+		for length := range k.prefixLengths {
 			if length <= len(e.Key) {
 				k.byPrefix[string(e.Key[:length])].wake(k.round)
 			}
@@ -106,11 +106,11 @@ func (k *Waker) Wake() (more bool) {
 			s.wake(k.round)
 		}
 	}
-	return !end
+	return !isAtEnd
 }
 
 // wake wakes the watches once in a round. s may be nil.
-func (s *sleepers) wake(round uint64) {
+func (s *watchSet) wake(round uint64) {
 	if s == nil || s.round == round {
 		return
 	}

@@ -56,14 +56,14 @@ type Watch struct {
 	unserved map[shardmap.ShardID]machine.Standing
 	// nextSnapshot is the index of the first cursor that may still need its initial snapshot.
 	nextSnapshot int
-	// keysLackRoom is true if there was no memory for the first keys of the shard at nextSnapshot.
-	keysLackRoom bool
-	// probedTo is the index of the first cursor that beginEmpty has not looked at.
-	probedTo int
+	// snapshotLacksMemory is true if there was no memory for the first keys of the shard at nextSnapshot.
+	snapshotLacksMemory bool
+	// nextProbe is the index of the first cursor that beginEmptyShards has not looked at.
+	nextProbe int
 	// hasUnreported is true if a cursor may have unreported versions.
 	hasUnreported bool
-	// unfinished is true if the last message may have ended within a transaction.
-	unfinished bool
+	// isMidCommit is true if the last message may have ended within a transaction.
+	isMidCommit bool
 
 	// view is opened on demand, to look up values that the history does not keep.
 	view    *statestore.View
@@ -75,20 +75,20 @@ type message struct {
 	parts []*flotillav1.WatchPart
 	// changes holds each shard's events until they are added to parts.
 	changes map[*cursor]*flotillav1.WatchPart
-	// changed lists the cursors in changes, in history order.
-	changed []*cursor
+	// changedCursors lists the cursors in changes, in history order.
+	changedCursors []*cursor
 	// bytes is the memory of all events.
 	bytes int
 }
 
-// New checks a request and returns its watch, or the refusal. shards is the number of shards of the
-// cluster. send may block.
-func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*flotillav1.WatchResponse) error) (*Watch, *flotillav1.WatchResponse) {
-	if n := len(q.GetShards()); n > shards {
-		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, shards)
+// New checks a request and returns its watch, or the refusal. shardCount is the number of shards of the
+// cluster. The function send may block.
+func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*flotillav1.WatchResponse) error) (*Watch, *flotillav1.WatchResponse) {
+	if n := len(q.GetShards()); n > shardCount {
+		return nil, invalid("the watch has %d shards, but the cluster has only %d", n, shardCount)
 	}
 	if source.Room == nil {
-		source.Room = unlimited{}
+		source.Room = unlimitedRoom{}
 	}
 	w := &Watch{
 		source:     source,
@@ -101,18 +101,18 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		openShards: len(q.GetShards()),
 	}
 	for i, start := range q.GetShards() {
-		if start.GetShard() >= uint64(shards) {
-			return nil, invalidShard(start.GetShard(), shards)
+		if start.GetShard() >= uint64(shardCount) {
+			return nil, invalidShard(start.GetShard(), shardCount)
 		}
 		if q.GetNames() && start.GetStart() == flotillav1.WatchFrom_STATE {
 			return nil, invalid("a watch of names cannot begin with the keys")
 		}
-		w.cursors[i] = cursor{id: uint16(start.GetShard()), version: start.GetVersion(), phase: firstPhase(start.GetStart())}
+		w.cursors[i] = cursor{shardID: uint16(start.GetShard()), version: start.GetVersion(), phase: firstPhase(start.GetStart())}
 	}
-	slices.SortFunc(w.cursors, func(a, b cursor) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(w.cursors, func(a, b cursor) int { return cmp.Compare(a.shardID, b.shardID) })
 	for i := 1; i < len(w.cursors); i++ {
-		if w.cursors[i].id == w.cursors[i-1].id {
-			return nil, invalidShard(uint64(w.cursors[i].id), shards)
+		if w.cursors[i].shardID == w.cursors[i-1].shardID {
+			return nil, invalidShard(uint64(w.cursors[i].shardID), shardCount)
 		}
 	}
 	switch key := q.GetKey(); {
@@ -120,7 +120,7 @@ func New(q *flotillav1.WatchRequest, shards int, source Source, send func(*floti
 		return nil, invalid("the watch has no shards")
 	case len(key) > limits.KeyBytesMax || len(q.GetPrefix()) > limits.KeyBytesMax:
 		return nil, invalid("the key or prefix is too long: the limit is %d bytes", limits.KeyBytesMax)
-	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.openShards > 1 || shardmap.Shard(key, shards) != w.cursors[0].shard()):
+	case len(key) > 0 && (len(q.GetPrefix()) > 0 || w.openShards > 1 || shardmap.Shard(key, shardCount) != w.cursors[0].shard()):
 		return nil, invalid("a watch of one key must name only that key's shard, and no prefix")
 	}
 	if !slices.ContainsFunc(w.cursors, func(c cursor) bool { return c.phase == startsAfter }) {
@@ -133,8 +133,8 @@ func invalid(format string, args ...any) *flotillav1.WatchResponse {
 	return &flotillav1.WatchResponse{Code: flotillav1.Code_INVALID, Message: fmt.Sprintf(format, args...)}
 }
 
-func invalidShard(id uint64, shards int) *flotillav1.WatchResponse {
-	return invalid("shard %d is given twice, or does not exist: the cluster has %d shards", id, shards)
+func invalidShard(id uint64, shardCount int) *flotillav1.WatchResponse {
+	return invalid("shard %d is given twice, or does not exist: the cluster has %d shards", id, shardCount)
 }
 
 // Bytes returns the memory that the watch keeps for its shards and its key or prefix. It does not change, and any
@@ -153,26 +153,26 @@ func (w *Watch) ReportProgress() error {
 	for i := 0; i < len(w.cursors) && (w.hasUnreported || len(w.unserved) > 0); i++ {
 		// The wait for the shard's import may have timed out.
 		w.endIfAbsent(&w.cursors[i])
-		w.reportRead(&w.cursors[i])
+		w.reportPosition(&w.cursors[i])
 	}
 	w.hasUnreported = false
 	return w.flush(true)
 }
 
-// flush sends the pending message. An empty message is sent only if the argument always is true, or to say that the
+// flush sends the pending message. An empty message is sent only if evenIfEmpty is true, or to say that the
 // transactions of earlier messages are complete.
-func (w *Watch) flush(always bool) error {
+func (w *Watch) flush(evenIfEmpty bool) error {
 	betweenCommits := w.reader.BetweenCommits()
-	finishes := w.unfinished && betweenCommits
-	if len(w.pending.parts) == 0 && !always && !finishes {
+	endsCommit := w.isMidCommit && betweenCommits
+	if len(w.pending.parts) == 0 && !evenIfEmpty && !endsCommit {
 		return nil
 	}
-	w.unfinished = !betweenCommits
-	out := &flotillav1.WatchResponse{Parts: w.pending.parts, Unfinished: w.unfinished, LagMs: w.lagMs()}
-	for _, part := range out.Parts {
+	w.isMidCommit = !betweenCommits
+	response := &flotillav1.WatchResponse{Parts: w.pending.parts, Unfinished: w.isMidCommit, LagMs: w.lagMs()}
+	for _, part := range response.Parts {
 		w.source.Counts.Events.Add(uint64(len(part.Events)))
 	}
 	w.pending = message{}
-	out.Moment = w.source.Moment.Load()
-	return w.send(out)
+	response.Moment = w.source.Moment.Load()
+	return w.send(response)
 }

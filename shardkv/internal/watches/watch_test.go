@@ -47,20 +47,20 @@ func newSource(t *testing.T) (source Source, put func(bytes int)) {
 // TestAGapInTheHistoryIsReported checks that a missing change is reported as an error.
 func TestAGapInTheHistoryIsReported(t *testing.T) {
 	source, put := newSource(t)
-	var last *flotillav1.WatchResponse
+	var lastResponse *flotillav1.WatchResponse
 	q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}}}
-	w, refusal := New(q, 1, source, func(r *flotillav1.WatchResponse) error { last = r; return nil })
+	w, refusal := New(q, 1, source, func(r *flotillav1.WatchResponse) error { lastResponse = r; return nil })
 	if refusal != nil {
 		t.Fatal(refusal)
 	}
 	put(0)
-	if _, ended, err := w.Report(t.Context()); ended || err != nil || last.GetCode() != flotillav1.Code_OK {
-		t.Fatalf("the watch says %v, ended %v: %v", last, ended, err)
+	if _, hasEnded, err := w.Report(t.Context()); hasEnded || err != nil || lastResponse.GetCode() != flotillav1.Code_OK {
+		t.Fatalf("the watch sent %v (ended: %v, error: %v), want OK and an open watch", lastResponse, hasEnded, err)
 	}
 	put(0)
 	w.cursors[0].version-- // Pretend that the history has lost a change.
-	if _, ended, err := w.Report(t.Context()); !ended || err != nil || last.GetCode() != flotillav1.Code_INTERNAL {
-		t.Errorf("the watch says %v, ended %v: %v", last, ended, err)
+	if _, hasEnded, err := w.Report(t.Context()); !hasEnded || err != nil || lastResponse.GetCode() != flotillav1.Code_INTERNAL {
+		t.Errorf("after a gap the watch sent %v (ended: %v, error: %v), want it to end with INTERNAL", lastResponse, hasEnded, err)
 	}
 }
 
@@ -71,8 +71,8 @@ func TestANewWatchSkipsTheHistory(t *testing.T) {
 	for _, start := range []flotillav1.WatchFrom_Start{flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE, flotillav1.WatchFrom_AFTER} {
 		q := &flotillav1.WatchRequest{Shards: []*flotillav1.WatchFrom{{Start: start}}}
 		w, _ := New(q, 1, source, func(*flotillav1.WatchResponse) error { return nil })
-		if more, _, err := w.Report(t.Context()); err != nil || more != (start == flotillav1.WatchFrom_AFTER) {
-			t.Errorf("%v: more = %v, %v", start, more, err)
+		if hasMore, _, err := w.Report(t.Context()); err != nil || hasMore != (start == flotillav1.WatchFrom_AFTER) {
+			t.Errorf("for a watch from %v, Report returned hasMore = %v and the error %v; want more only if it resumes after a version", start, hasMore, err)
 		}
 	}
 	if NewWaker(source.History).Wake() {
@@ -83,7 +83,7 @@ func TestANewWatchSkipsTheHistory(t *testing.T) {
 // TestTheLagOfAWatchThatStaysBehind writes and reports one event per second, three events behind. The reported lag must
 // stay at three seconds.
 func TestTheLagOfAWatchThatStaysBehind(t *testing.T) {
-	const behind = 3
+	const eventsBehind = 3
 	source, put := newSource(t)
 	now := time.Now()
 	source.Clock = func() time.Time { return now }
@@ -98,14 +98,14 @@ func TestTheLagOfAWatchThatStaysBehind(t *testing.T) {
 	for i := range 20 {
 		now = now.Add(time.Second)
 		put(PieceBytes)
-		if i < behind {
+		if i < eventsBehind {
 			continue
 		}
-		if more, _, err := w.Report(t.Context()); !more || err != nil {
-			t.Fatalf("more = %v, %v", more, err)
+		if hasMore, _, err := w.Report(t.Context()); !hasMore || err != nil {
+			t.Fatalf("Report returned hasMore = %v and the error %v, want true and nil", hasMore, err)
 		}
 	}
-	if want := slices.Repeat([]uint32{behind * 1000}, 4); !slices.Equal(lags, want) {
+	if want := slices.Repeat([]uint32{eventsBehind * 1000}, 4); !slices.Equal(lags, want) {
 		t.Errorf("the lags are %v ms, want %v", lags, want)
 	}
 }
