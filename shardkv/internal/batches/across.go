@@ -19,7 +19,7 @@ type Across struct {
 	Fetches int
 	// Exact is true if all declared keys must be read from one consistent snapshot.
 	Exact bool
-	// Again is true if the batch was restarted by RestartExactly.
+	// Again is true if the batch was restarted by RestartOnSnapshot.
 	Again bool
 	// Mixed is true if the keys do not all come from the same snapshot.
 	Mixed bool
@@ -30,7 +30,7 @@ type Across struct {
 	changes []keyspace.Change
 }
 
-// AcrossTimeoutMs bounds the read and the transaction of a batch in other groups.
+// AcrossTimeoutMs is the timeout of each read and each transaction that a batch sends to other groups.
 const AcrossTimeoutMs = 2_000
 
 // fetchesMax limits the rounds of fetching for a batch in which some programs are already waiting to be committed.

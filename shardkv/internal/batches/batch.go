@@ -18,14 +18,14 @@ const (
 	batchMemoryMax  = 32 << 20
 )
 
-// changesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
+// changeBytesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
 // command.
-func changesMax(level uint32) int { return limits.OfCommand(level) - commandHead }
+func changeBytesMax(level uint32) int { return limits.OfCommand(level) - commandOverheadBytes }
 
 // Upper bounds on the encoding overhead of a log command, and of each change in it.
 const (
-	commandHead = 64 << 10
-	changeHead  = 64
+	commandOverheadBytes = 64 << 10
+	changeOverheadBytes  = 64
 )
 
 // Batch is a set of programs that take effect together.
@@ -61,12 +61,13 @@ type Keys interface {
 // Origin is the outcome of Keys.Read.
 type Origin byte
 
-// The origins of a key.
+// The outcomes of reading a key.
 const (
 	// Unread means that the node does not have the key, so the batch must fetch it.
 	Unread Origin = iota
 	// Busy means that another batch holds the key.
 	Busy
+	// Read means that the key was read. It may not exist.
 	Read
 )
 
@@ -74,7 +75,7 @@ const (
 type Result struct {
 	// Done lists the programs that were refused, or that take effect with Entry.
 	Done []*Program
-	// Entry has the reads, changes and replies of the programs in Done.
+	// Entry has the reads, changes and replies of the programs in DonePrograms.
 	Entry      *machine.ProgramBatch
 	Unfinished []Unfinished
 	// LacksKeys means that the run has ended early, because a program uses keys that the batch does not have.
@@ -126,9 +127,9 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 	env := interpreter.Env(source, now, &b.Memory)
 	b.prepare(env, keys)
 	defer func() { b.Mixed = b.Mixed || source.readLocally }()
-	size := 0
+	entryBytes := 0
 	for i, p := range b.Programs {
-		if size > batchChangesMax || env.Space.Memory() > batchMemoryMax {
+		if entryBytes > batchChangesMax || env.Space.Memory() > batchMemoryMax {
 			r.postpone(b.Programs[i:])
 			break
 		}
@@ -136,8 +137,8 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			continue
 		}
 		source.program = p
-		valid := interpreter.Run(p, env)
-		if !valid && env.Space.Short() {
+		isValid := interpreter.Run(p, env)
+		if !isValid && env.Space.Short() {
 			// Wait for more memory only if the program ran first. Otherwise it may fit at the start of the next batch.
 			if len(r.Done) == 0 {
 				p.LacksMemory = b.Memory.Lacks()
@@ -146,31 +147,31 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			r.postpone(b.Programs[i:])
 			break
 		}
-		if !valid {
-			r.Unfinished = append(r.Unfinished, source.unfinished(p, env.Space))
+		if !isValid {
+			r.Unfinished = append(r.Unfinished, source.diagnose(p, env.Space))
 			r.LacksKeys = true
 			env.Space.Undo()
-			r.Entry = b.entry(env.Space, r.Done, keys)
+			r.Entry = b.buildEntry(env.Space, r.Done, keys)
 			r.lookAhead(interpreter, env, source, b.Programs[i:])
 			return r
 		}
 		switch {
 		case b.writesOtherGroups(p, keys):
 			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: UsesOtherGroups})
-		case len(r.Done) > 0 && size+p.size() > changesMax(env.Level):
+		case len(r.Done) > 0 && entryBytes+p.size() > changeBytesMax(env.Level):
 			env.Space.Undo()
 			r.postpone(b.Programs[i:])
-			r.Entry = b.entry(env.Space, r.Done, keys)
+			r.Entry = b.buildEntry(env.Space, r.Done, keys)
 			return r
 		case p.Room != nil && !p.Room.FitsAnswer(p.answerBytes()):
 			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: NeedsRoom, AnswerBytes: p.answerBytes()})
 			// Count the discarded work too, so that the batch ends soon.
-			size += p.size()
+			entryBytes += p.size()
 			p.Answer = nil
 			p.changes = nil
 		default:
 			r.Done = append(r.Done, p)
-			size += p.size()
+			entryBytes += p.size()
 			if !p.Refused() {
 				p.Published = env.Space.Keep()
 				continue
@@ -178,7 +179,7 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 		}
 		env.Space.Undo()
 	}
-	r.Entry = b.entry(env.Space, r.Done, keys)
+	r.Entry = b.buildEntry(env.Space, r.Done, keys)
 	return r
 }
 
@@ -218,7 +219,7 @@ func (r *Result) lookAhead(interpreter *Interpreter, env *Env, source *source, p
 		}
 		u := Unfinished{Program: p}
 		if !interpreter.Run(p, env) {
-			u = source.unfinished(p, env.Space)
+			u = source.diagnose(p, env.Space)
 		}
 		r.Unfinished = append(r.Unfinished, u)
 		env.Space.Take()
@@ -248,8 +249,8 @@ type source struct {
 	batch   *Batch
 	keys    Keys
 	program *Program
-	// busy is the set of keys that could not be read because another batch holds them.
-	busy map[string]struct{}
+	// busyKeys is the set of keys that could not be read because another batch holds them.
+	busyKeys map[string]struct{}
 	// readLocally is true if any key was not taken from Batch.Fetched.
 	readLocally bool
 }
@@ -259,15 +260,15 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	if stored, exists := x.batch.Fetched[string(name)]; exists || !IsKey(name) {
 		return stored, true, nil
 	}
-	stored, origin, err := x.keys.Read(name)
+	stored, outcome, err := x.keys.Read(name)
 	x.readLocally = true
-	if origin == Busy {
-		if x.busy == nil {
-			x.busy = make(map[string]struct{})
+	if outcome == Busy {
+		if x.busyKeys == nil {
+			x.busyKeys = make(map[string]struct{})
 		}
-		x.busy[string(name)] = struct{}{}
+		x.busyKeys[string(name)] = struct{}{}
 	}
-	return stored, err != nil || origin == Read, err
+	return stored, err != nil || outcome == Read, err
 }
 
 // List implements keyspace.Lister.
@@ -299,8 +300,8 @@ func (p *Program) useOwnersOfLostPages(space *keyspace.Space) {
 	}
 }
 
-// unfinished determines why a program could not finish. It adds the undeclared keys that the program needs to p.Keys.
-func (x *source) unfinished(p *Program, space *keyspace.Space) Unfinished {
+// diagnose determines why a program could not finish. It adds the undeclared keys that the program needs to p.Keys.
+func (x *source) diagnose(p *Program, space *keyspace.Space) Unfinished {
 	if err := space.Err(); err != nil {
 		return Unfinished{Program: p, Why: ReadFailed, Err: err}
 	}
@@ -323,7 +324,7 @@ func (x *source) unfinished(p *Program, space *keyspace.Space) Unfinished {
 	}
 	for _, name := range space.Missing() {
 		p.Use(name)
-		if _, busy := x.busy[string(name)]; busy {
+		if _, isBusy := x.busyKeys[string(name)]; isBusy {
 			continue
 		}
 		if x.keys.Shard(name) == p.Shard {

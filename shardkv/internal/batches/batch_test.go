@@ -23,9 +23,9 @@ import (
 // store is an in-memory set of keys. Shard 0 belongs to the group under test, and shard 1 to another group.
 type store struct {
 	stored map[string]keyspace.Stored
-	// busy holds the keys that another batch is using.
-	busy    map[string]bool
-	version uint64
+	// busyKeys holds the keys that another batch is using.
+	busyKeys map[string]bool
+	version  uint64
 }
 
 func (x *store) Shard(name []byte) shardmap.ShardID   { return shardmap.ShardID(name[0] - 'a') }
@@ -37,7 +37,7 @@ func (x *store) Read(name []byte) (keyspace.Stored, Origin, error) {
 	switch {
 	case !x.Serves(x.Shard(name)):
 		return keyspace.Stored{}, Unread, nil
-	case x.busy[string(name)]:
+	case x.busyKeys[string(name)]:
 		return keyspace.Stored{}, Busy, nil
 	}
 	return x.stored[string(name)], Read, nil
@@ -61,7 +61,7 @@ func (x *store) apply(t *testing.T, entry *machine.ProgramBatch) bool {
 			case machine.OpDelete:
 				delete(x.stored, string(op.Key))
 			default:
-				t.Fatalf("operation %v", op.Kind)
+				t.Fatalf("the entry has an operation of kind %v, want only puts and deletes", op.Kind)
 			}
 		}
 	}
@@ -78,11 +78,11 @@ func (x *store) put(key, value string) {
 func TestBatchesCountRight(t *testing.T) {
 	for seed := range uint64(300) {
 		random := rand.New(rand.NewPCG(seed, 3))
-		keys := &store{stored: make(map[string]keyspace.Stored), busy: make(map[string]bool)}
+		keys := &store{stored: make(map[string]keyspace.Stored), busyKeys: make(map[string]bool)}
 		// counts holds the expected value of each key.
 		counts := make(map[string]int)
 		interpreter := NewInterpreter(random.Uint64, slog.New(slog.DiscardHandler))
-		var waiting []*Program
+		var queue []*Program
 		for range 30 {
 			p := &Program{}
 			for range 1 + random.IntN(3) {
@@ -93,17 +93,17 @@ func TestBatchesCountRight(t *testing.T) {
 					p.Use([]byte(key))
 				}
 			}
-			waiting = append(waiting, p)
+			queue = append(queue, p)
 		}
 		failures := 0
-		for steps := 0; len(waiting) > 0; steps++ {
+		for steps := 0; len(queue) > 0; steps++ {
 			if steps > 1_000 {
-				t.Fatalf("seed %d: %d programs never finish", seed, len(waiting))
+				t.Fatalf("seed %d: %d programs never finish", seed, len(queue))
 			}
-			n := min(len(waiting), 1+random.IntN(5))
-			b := &Batch{Programs: slices.Clone(waiting[:n])}
-			waiting = waiting[n:]
-			keys.busy = map[string]bool{fmt.Sprint("a", random.IntN(6)): true}
+			n := min(len(queue), 1+random.IntN(5))
+			b := &Batch{Programs: slices.Clone(queue[:n])}
+			queue = queue[n:]
+			keys.busyKeys = map[string]bool{fmt.Sprint("a", random.IntN(6)): true}
 			if b.Crosses() {
 				b.PrepareFetch()
 				for _, p := range b.Programs {
@@ -117,12 +117,12 @@ func TestBatchesCountRight(t *testing.T) {
 			}
 			r := b.Run(interpreter, keys, 1)
 			if len(r.Done)+len(r.Unfinished) != n {
-				t.Fatalf("seed %d: of %d programs, %d are done and %d are not", seed, n, len(r.Done), len(r.Unfinished))
+				t.Fatalf("seed %d: of %d programs, %d are done and %d are unfinished; want each to be one or the other", seed, n, len(r.Done), len(r.Unfinished))
 			}
 			var unfinished []*Program
 			for _, u := range r.Unfinished {
 				if u.Why != NextBatch && u.Why != UsesOtherGroups {
-					t.Fatalf("seed %d: a program does not run again: %v", seed, u.Why)
+					t.Fatalf("seed %d: a program is unfinished for reason %v, want one that lets it run again", seed, u.Why)
 				}
 				unfinished = append(unfinished, u.Program)
 			}
@@ -135,7 +135,7 @@ func TestBatchesCountRight(t *testing.T) {
 				for _, p := range r.Done {
 					p.Learn(r.Entry)
 				}
-				waiting = append(append(r.Done, unfinished...), waiting...)
+				queue = append(append(r.Done, unfinished...), queue...)
 				continue
 			}
 			for _, p := range r.Done {
@@ -147,22 +147,22 @@ func TestBatchesCountRight(t *testing.T) {
 					}
 				}
 			}
-			waiting = append(unfinished, waiting...)
+			queue = append(unfinished, queue...)
 		}
 		if seed == 0 && failures == 0 {
-			t.Error("no batch has failed")
+			t.Error("no batch has failed, so the test does not cover conflicts")
 		}
 	}
 }
 
 // slowSource blocks reads until the test releases them.
 type slowSource struct {
-	reading atomic.Int32
-	release chan struct{}
+	readCount atomic.Int32
+	release   chan struct{}
 }
 
 func (x *slowSource) Load([]byte) (keyspace.Stored, bool, error) {
-	x.reading.Add(1)
+	x.readCount.Add(1)
 	<-x.release
 	return keyspace.Stored{}, true, nil
 }
@@ -173,23 +173,23 @@ func TestScriptsAtOnce(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 		source := &slowSource{release: make(chan struct{})}
-		var done atomic.Int32
+		var finishedCount atomic.Int32
 		for range ScriptsAtOnce + 8 {
 			go func() {
 				args := [][]byte{[]byte("eval"), []byte("redis.call('GET', KEYS[1]) return 7"), []byte("1"), []byte("k")}
 				if r, _ := interpreter.Command(interpreter.Env(source, 1, new(admit.Claim)), &Command{Args: args}); r.N == 7 {
-					done.Add(1)
+					finishedCount.Add(1)
 				}
 			}()
 		}
 		synctest.Wait()
-		if n := source.reading.Load(); n != ScriptsAtOnce {
+		if n := source.readCount.Load(); n != ScriptsAtOnce {
 			t.Errorf("%d scripts run at once, want %d", n, ScriptsAtOnce)
 		}
 		close(source.release)
 		synctest.Wait()
-		if n := done.Load(); n != ScriptsAtOnce+8 {
-			t.Errorf("%d scripts have finished", n)
+		if n := finishedCount.Load(); n != ScriptsAtOnce+8 {
+			t.Errorf("%d scripts have finished, want all", n)
 		}
 	})
 }
@@ -207,11 +207,11 @@ func TestEndlessChannels(t *testing.T) {
 			return
 		}
 		if r.Unfinished[0].Why != NeedsReceivers {
-			t.Fatalf("the script runs again because of %d", r.Unfinished[0].Why)
+			t.Fatalf("the script runs again for reason %d, want NeedsReceivers", r.Unfinished[0].Why)
 		}
 		p.Count(r.Unfinished[0].Messages, make([]int, len(r.Unfinished[0].Messages)))
 	}
-	t.Error("the script runs again and again")
+	t.Error("the script has not finished after twice countRoundsMax runs")
 }
 
 // TestAnEndedScriptSaysWhy checks the message for a script that exceeds its memory. The message has no error code,
@@ -222,7 +222,7 @@ func TestAnEndedScriptSaysWhy(t *testing.T) {
 	keys := &store{stored: make(map[string]keyspace.Stored)}
 	(&Batch{Programs: []*Program{p}}).Run(NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler)), keys, 1)
 	if text := p.Answer.Message; !strings.HasPrefix(text, "not enough memory, so it was ended") {
-		t.Errorf("the text is %q", text)
+		t.Errorf("the message is %q, want it to begin with \"not enough memory\"", text)
 	}
 }
 
@@ -244,6 +244,6 @@ func TestFlushWhileOthersWrite(t *testing.T) {
 	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
 	keys.put("a3", "another value")
 	if len(r.Done) != 1 || !keys.apply(t, r.Entry) || len(keys.stored) != 0 {
-		t.Errorf("%d programs are done, and %d keys are left", len(r.Done), len(keys.stored))
+		t.Errorf("%d programs are done, and %d keys are left; want the program applied and no keys", len(r.Done), len(keys.stored))
 	}
 }

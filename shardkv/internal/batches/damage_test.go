@@ -27,9 +27,9 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	keys := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
 	program := func(line string) *Program { return &Program{Commands: []Command{{Args: bytes.Fields([]byte(line))}}} }
-	run := func(p *Program, across Across) Result {
+	run := func(p *Program, state Across) Result {
 		p.Rewind()
-		return (&Batch{Programs: []*Program{p}, Across: across}).Run(interpreter, keys, 1)
+		return (&Batch{Programs: []*Program{p}, Across: state}).Run(interpreter, keys, 1)
 	}
 	push := program("rpush list" + strings.Repeat(" element", 5_000))
 	run(push, Across{})
@@ -39,9 +39,9 @@ func TestALostPageEndsAProgram(t *testing.T) {
 		}
 	}
 	pop := program("lpop list")
-	for _, across := range []Across{{Fetched: make(map[string]keyspace.Stored)}, {}} {
+	for _, state := range []Across{{Fetched: make(map[string]keyspace.Stored)}, {}} {
 		for i := range missingPageRetriesMax {
-			if r := run(pop, across); len(r.Unfinished) != 1 || r.Unfinished[0].Why != NextBatch {
+			if r := run(pop, state); len(r.Unfinished) != 1 || r.Unfinished[0].Why != NextBatch {
 				t.Fatalf("run %d: %+v, want another run", i, r)
 			}
 		}
@@ -50,6 +50,6 @@ func TestALostPageEndsAProgram(t *testing.T) {
 		t.Errorf("the program has the keys %q, want only the list", pop.Keys)
 	}
 	if u := run(pop, Across{}).Unfinished[0]; u.Why != ReadFailed || !errors.Is(u.Err, errPageLost) {
-		t.Errorf("the last run ends with reason %d and error %v", u.Why, u.Err)
+		t.Errorf("the last run ends with reason %d and error %v, want ReadFailed and errPageLost", u.Why, u.Err)
 	}
 }

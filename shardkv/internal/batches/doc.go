@@ -10,9 +10,9 @@
 //     the keys that were read, what has changed, and the replies.
 //  3. The group commits the entry, or the node's client commits it as a transaction of several groups.
 //
-// If a program cannot finish, the others are committed without it. [Unfinished] gives the reason, and what must happen
-// before it runs again. A frame is a program whose commands are independent. If one of them cannot finish, only that
-// command is refused; see frames.go.
+// If a program cannot finish, the others are committed without it. [UnfinishedProgram] gives the reason, and what must
+// happen before it runs again. A frame is a program whose commands are independent. If one of them cannot finish, only
+// that command is refused; see frames.go.
 //
 // # Terms
 //

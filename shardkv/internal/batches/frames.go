@@ -46,10 +46,10 @@ type Frames struct {
 
 // NewFrames prepares to run frames on the keys of a source. now is their time, in unix ms.
 func (x *Interpreter) NewFrames(source keyspace.Source, shardOf func([]byte) shardmap.ShardID, now int64,
-	c *admit.Claim) *Frames {
+	memory *admit.Claim) *Frames {
 	f := &Frames{source: source, shardOf: shardOf, interpreter: x}
 	f.current.reuseBuffers = true
-	f.Env = x.Env(f, now, c)
+	f.Env = x.Env(f, now, memory)
 	f.Env.Space.Confine(f.allows)
 	return f
 }
@@ -71,8 +71,8 @@ func (f *Frames) hasReadTooMuch() bool {
 
 func (f *Frames) isLarge(key []byte) bool { return f.largeKeys[string(key)] }
 
-// noteLarge adds the keys of the command that has run to f.largeKeys.
-func (f *Frames) noteLarge() {
+// rememberLargeKeys adds the keys of the command that has run to f.largeKeys.
+func (f *Frames) rememberLargeKeys() {
 	if f.largeKeys == nil {
 		f.largeKeys = make(map[string]bool)
 	}
@@ -85,7 +85,7 @@ func (f *Frames) allows(name []byte) bool {
 	return f.Names(name) || f.shardOf(name) == shardmap.ShardID(f.part.Shard)
 }
 
-// Names reports whether the running command has declared key. f may be nil.
+// Names reports whether the running command has declared the given key. f may be nil.
 func (f *Frames) Names(key []byte) bool {
 	for i := 0; f != nil && i < len(f.part.Keys); i++ {
 		if string(f.part.Keys[i]) == string(key) {
@@ -102,14 +102,14 @@ func (f *Frames) Run(p *Program) {
 		answerBytesMax = frame.ReadAnswersMax
 	}
 	answers := make([]byte, 0, 16*len(p.Parts))
-	var order frame.Order
+	var refusals frame.Order
 	for i := range p.Parts {
 		f.part = &p.Parts[i]
 		f.pagesRead = 0
 		f.current.Commands = p.Commands[i : i+1]
 		f.current.Reads = p.Reads
-		if !order.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {
-			answers = order.Refuse(f.part.Head, answers)
+		if !refusals.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {
+			answers = refusals.Refuse(f.part.Head, answers)
 			continue
 		}
 		result := frame.Result{Value: f.current.Answer.Results[0].Value}
@@ -125,11 +125,11 @@ func (f *Frames) runOne() bool {
 	if f.changeBytes > batchChangesMax || space.Memory() > batchMemoryMax || f.largeKeys != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
-	valid := f.interpreter.Run(p, f.Env) && !p.Refused() && space.Published() == 0
+	isValid := f.interpreter.Run(p, f.Env) && !p.Refused() && space.Published() == 0
 	if f.hasReadTooMuch() {
-		f.noteLarge()
+		f.rememberLargeKeys()
 	}
-	if !valid || p.size() > batchChangesMax || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
+	if !isValid || p.size() > batchChangesMax || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
 		space.Undo()
 		return false
 	}
@@ -153,9 +153,9 @@ func (b *Batch) runFrames(interpreter *Interpreter, keys Keys, now int64) (r Res
 			r.Done = append(r.Done, p)
 		}
 	}
-	r.Entry = b.entry(b.Frames.Env.Space, r.Done, keys)
+	r.Entry = b.buildEntry(b.Frames.Env.Space, r.Done, keys)
 	r.Entry.OfFrames = true
-	// Every frame of writes has a sequence number, so r.Entry.Programs is parallel to r.Done.
+	// Every frame of writes has a sequence number, so r.Entry.Programs is parallel to r.DonePrograms.
 	for i, p := range r.Done {
 		shards := make([]shardmap.ShardID, len(p.Parts))
 		for j := range p.Parts {

@@ -18,49 +18,49 @@ const (
 	listedKeysMax = limits.RequestOpsMax / 2
 	// ListingsMax limits the listings of one program.
 	ListingsMax = 16
-	// listedAtOnce is the number of shards that are scanned concurrently.
-	listedAtOnce = 64
+	// concurrentScansMax is the number of shards that are scanned concurrently.
+	concurrentScansMax = 64
 )
 
-// Send sends a request through the node's client, which routes it to the right node.
+// Send is a function that sends a request through the node's client, which routes it to the right node.
 type Send = func(*flotillav1.Request, func(*flotillav1.Response, error))
 
 // listing collects the names of all keys with a prefix.
 type listing struct {
-	send   Send
-	shards int
-	prefix []byte
+	send       Send
+	shardCount int
+	prefix     []byte
 	// inFlight counts the scans that have not finished.
 	inFlight atomic.Int64
 	done     func(names [][]byte, failure *flotillav1.Response)
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// next is the next shard to scan.
-	next    int
-	names   [][]byte
-	failure *flotillav1.Response
+	// nextShard is the next shard to scan.
+	nextShard int
+	names     [][]byte
+	failure   *flotillav1.Response
 }
 
 // List scans all shards for the keys with a prefix. It calls the function done exactly once; failure is nil on success.
-func List(send Send, shards int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
-	initialScans := min(shards, listedAtOnce)
-	l := &listing{send: send, shards: shards, prefix: prefix, next: initialScans, done: done}
+func List(send Send, shardCount int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
+	initialScans := min(shardCount, concurrentScansMax)
+	l := &listing{send: send, shardCount: shardCount, prefix: prefix, nextShard: initialScans, done: done}
 	l.inFlight.Store(int64(initialScans))
 	for shard := range initialScans {
-		l.ask(shard, nil)
+		l.scanPage(shard, nil)
 	}
 }
 
-// ask scans one page of a shard, and then continues with the next page or shard.
-func (l *listing) ask(shard int, start []byte) {
+// scanPage scans one page of a shard, and then continues with the next page or shard.
+func (l *listing) scanPage(shard int, start []byte) {
 	scan := &flotillav1.Scan{Start: start, Prefix: l.prefix, KeysOnly: true}
 	q := &flotillav1.Request{Shard: uint64(shard), TimeoutMs: AcrossTimeoutMs, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
 	l.send(q, func(a *flotillav1.Response, err error) {
-		next, start, more := l.addPage(shard, a, err)
+		nextShard, start, hasMore := l.addPage(shard, a, err)
 		switch {
-		case more:
-			l.ask(next, start)
+		case hasMore:
+			l.scanPage(nextShard, start)
 		case l.inFlight.Add(-1) == 0:
 			l.done(l.names, l.failure)
 		}
@@ -68,7 +68,7 @@ func (l *listing) ask(shard int, start []byte) {
 }
 
 // addPage adds the names of a page, and returns what to ask for next.
-func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (next int, start []byte, more bool) {
+func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (nextShard int, start []byte, hasMore bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err == nil && len(a.GetResults()) != 1 {
@@ -91,9 +91,9 @@ func (l *listing) addPage(shard int, a *flotillav1.Response, err error) (next in
 	if len(start) > 0 {
 		return shard, start, true
 	}
-	if l.next == l.shards {
+	if l.nextShard == l.shardCount {
 		return 0, nil, false
 	}
-	l.next++
-	return l.next - 1, nil, true
+	l.nextShard++
+	return l.nextShard - 1, nil, true
 }

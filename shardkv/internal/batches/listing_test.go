@@ -11,11 +11,11 @@ import (
 
 // TestListing lists shards that have two pages each.
 func TestListing(t *testing.T) {
-	const shards = 2*listedAtOnce + 1
-	page := func(q *flotillav1.Request, names int) *flotillav1.Response {
+	const shards = 2*concurrentScansMax + 1
+	page := func(q *flotillav1.Request, nameCount int) *flotillav1.Response {
 		scan := q.Ops[0].GetScan()
 		r := new(flotillav1.Result)
-		for i := range names {
+		for i := range nameCount {
 			r.Pairs = append(r.Pairs, &flotillav1.KeyValue{Key: fmt.Appendf(nil, "%s%d:%s%d", scan.Prefix, q.Shard, scan.Start, i)})
 		}
 		if len(scan.Start) == 0 {
@@ -26,7 +26,7 @@ func TestListing(t *testing.T) {
 	for _, test := range []struct {
 		name      string
 		send      func(q *flotillav1.Request) (*flotillav1.Response, error)
-		want      int
+		wantNames int
 		wantError string
 	}{
 		{"all", func(q *flotillav1.Request) (*flotillav1.Response, error) { return page(q, 3), nil }, 6 * shards, ""},
@@ -47,11 +47,11 @@ func TestListing(t *testing.T) {
 					seen[string(name)] = true
 				}
 				if test.wantError == "" && failure != nil || !strings.Contains(failure.GetMessage(), test.wantError) {
-					t.Errorf("the answer is %v", failure)
+					t.Errorf("the listing failed with %v, want the error %q", failure, test.wantError)
 				}
 			})
-			if calls != 1 || test.wantError == "" && len(seen) != test.want {
-				t.Errorf("%d answers with %d names, want 1 with %d", calls, len(seen), test.want)
+			if calls != 1 || test.wantError == "" && len(seen) != test.wantNames {
+				t.Errorf("%d answers with %d names, want 1 with %d", calls, len(seen), test.wantNames)
 			}
 		})
 	}

@@ -34,7 +34,7 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 	env.Space.AllowLargeStrings()
 	env.Space.Work(work)
 	if !interpreter.Run(p, env) {
-		t.Fatalf("%.50q has no result", lines)
+		t.Fatalf("the program %.50q did not finish", lines)
 	}
 	for _, c := range p.changes {
 		x[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
@@ -58,7 +58,7 @@ func TestAProgramWithAnIncompleteResultIsRefused(t *testing.T) {
 		"rename x to", "sort l alpha store to",
 	} {
 		if p := keys.run(t, nearLimit, line, "set large "+strings.Repeat("v", 1<<20)); !p.Refused() {
-			t.Errorf("%s has replied %d bytes and changed %d keys",
+			t.Errorf("%s has replied %d bytes and changed %d keys, want a refusal",
 				line, len(p.Answer.Results[0].Value), len(p.changes))
 		}
 	}
@@ -77,7 +77,7 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 		p := keys.run(t, 0, line)
 		runtime.ReadMemStats(&after)
 		if allocated := after.TotalAlloc - before.TotalAlloc; !p.Refused() || allocated > 4<<20 {
-			t.Errorf("%.40s: refused: %v, after %d MiB", line, p.Refused(), allocated>>20)
+			t.Errorf("%.40s: refused = %v after allocating %d MiB, want a refusal after at most 4 MiB", line, p.Refused(), allocated>>20)
 		}
 	}
 }
@@ -97,7 +97,7 @@ func TestAProgramWithoutMemoryStops(t *testing.T) {
 		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: fullGate})
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
-			t.Errorf("%s continued until it used %d bytes", line, env.Space.Memory())
+			t.Errorf("%s continued until it used %d bytes, want it to stop early", line, env.Space.Memory())
 		}
 	}
 }

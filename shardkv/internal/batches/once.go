@@ -14,24 +14,29 @@ import (
 // stored in a receipt, which is written like a key as part of the program's changes. So the receipt is atomic with the
 // command, and is replicated, moved and backed up like any key.
 type Once struct {
+	// Key is the command's first key, with which the receipt is stored. ID is the client's name for the command, and
+	// Digest is a hash of its arguments.
 	Key, ID, Digest []byte
-	KeepMs          int64
-	Waits           bool
-	KeepsErrors     bool
+	// KeepMs is how long the receipt is kept.
+	KeepMs int64
+	// Waits is true for a blocking command. A null reply, which means that it found nothing, is then not stored.
+	Waits bool
+	// KeepsErrors is true if an error reply is stored too.
+	KeepsErrors bool
 }
 
 const (
-	errOnceOther = reply.Unsupported + "the ID of ONCE was used for another command on this key"
-	errOnceLevel = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
+	onceReusedText = reply.Unsupported + "the ID of ONCE was used for another command on this key"
+	onceLevelText  = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
 )
 
-// commandOrOnce is like Command, but returns the kept reply if the command has run before with ONCE.
-func (x *Interpreter) commandOrOnce(env *Env, c *Command) (r reply.Reply, undo bool) {
+// runWithReceipt is like RunCommand, but returns the stored reply if the command has run before with ONCE.
+func (x *Interpreter) runWithReceipt(env *Env, c *Command) (r reply.Reply, mustUndo bool) {
 	if c.Once == nil {
 		return x.Command(env, c)
 	}
 	if env.Level < protocol.Level3 {
-		return reply.Error(errOnceLevel), false
+		return reply.Error(onceLevelText), false
 	}
 	receipt := env.Space.Receipt(c.Once.Key, c.Once.ID)
 	digest := digestOf(c)
@@ -39,16 +44,16 @@ func (x *Interpreter) commandOrOnce(env *Env, c *Command) (r reply.Reply, undo b
 		encoded, sameCommand := bytes.CutPrefix(body, digest)
 		storedReply, err := reply.Decode(encoded)
 		if !sameCommand || err != nil {
-			return reply.Error(errOnceOther), false
+			return reply.Error(onceReusedText), false
 		}
 		if c.Once.Waits && storedReply.IsNull() {
 			return reply.OK(), false
 		}
 		return storedReply, false
 	}
-	r, undo = x.Command(env, c)
-	if undo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
-		return r, undo
+	r, mustUndo = x.Command(env, c)
+	if mustUndo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
+		return r, mustUndo
 	}
 	if r.EncodedBytes() > limits.OnceReplyBytesMax {
 		return reply.Error(fmt.Sprintf("ONCE keeps replies of up to %d KiB", limits.OnceReplyBytesMax>>10)), true

@@ -18,14 +18,14 @@ type Recent struct {
 	youngKeys map[string]recentKey
 	// oldKeys is the previous generation of entries. When youngKeys is full, it replaces oldKeys.
 	oldKeys map[string]recentKey
-	// bytes is the size of youngKeys.
-	bytes int
+	// youngBytes is the size of youngKeys.
+	youngBytes int
 }
 
 type recentKey struct {
 	keyspace.Stored
-	// stale is true if a batch that used the entry has failed.
-	stale bool
+	// isStale is true if a batch that used the entry has failed.
+	isStale bool
 	// contendedUntil is the time in Unix milliseconds until which the key is not cached, because other clients write
 	// it.
 	contendedUntil int64
@@ -43,7 +43,7 @@ func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool
 	defer x.mu.Unlock()
 	k, known := x.find(name)
 	switch {
-	case !known || k.stale || k.contendedUntil != 0:
+	case !known || k.isStale || k.contendedUntil != 0:
 		return keyspace.Stored{}, false
 	case k.Expires != 0 && k.Expires <= now:
 		return keyspace.Stored{}, true
@@ -52,7 +52,7 @@ func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool
 }
 
 // put caches a key that a batch has read or written. If a stale entry turns out to have been changed by another client,
-// the key is not cached for ForeignMs.
+// the key is not cached for ContentionPauseMs.
 func (x *Recent) put(name string, stored keyspace.Stored, now int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -60,7 +60,7 @@ func (x *Recent) put(name string, stored keyspace.Stored, now int64) {
 	switch {
 	case now < k.contendedUntil:
 		return
-	case k.stale && !sameContent(k.Stored, stored):
+	case k.isStale && !sameContent(k.Stored, stored):
 		x.add(name, recentKey{contendedUntil: now + ForeignMs})
 		return
 	}
@@ -78,7 +78,7 @@ func (x *Recent) invalidate(name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if k, known := x.find(name); known {
-		k.stale = true
+		k.isStale = true
 		x.add(name, k)
 	}
 }
@@ -127,13 +127,13 @@ func (x *Recent) find(name string) (k recentKey, known bool) {
 
 func (x *Recent) add(name string, k recentKey) {
 	if previous, known := x.youngKeys[name]; known {
-		x.bytes -= previous.size(name)
+		x.youngBytes -= previous.size(name)
 	}
-	x.bytes += k.size(name)
-	if x.youngKeys == nil || x.bytes > x.BytesMax/2 {
+	x.youngBytes += k.size(name)
+	if x.youngKeys == nil || x.youngBytes > x.BytesMax/2 {
 		x.oldKeys = x.youngKeys
 		x.youngKeys = make(map[string]recentKey)
-		x.bytes = k.size(name)
+		x.youngBytes = k.size(name)
 	}
 	x.youngKeys[name] = k
 }

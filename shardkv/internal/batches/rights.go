@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// commandAs runs a command with the current rights of its user. It appends any denied accesses to *denials.
-func (x *Interpreter) commandAs(env *Env, c *Command, denials *[]access.Refused) (r reply.Reply, undo bool) {
+// runAsUser runs a command with the current rights of its user. It appends any denied accesses to *denials.
+func (x *Interpreter) runAsUser(env *Env, c *Command, denials *[]access.Refused) (r reply.Reply, mustUndo bool) {
 	if c.User == "" {
-		return x.commandOrOnce(env, c)
+		return x.runWithReceipt(env, c)
 	}
 	rights := &access.Checker{User: x.Users.Table().UserOrNobody(c.User)}
 	env.Rights = rights
@@ -29,7 +29,7 @@ func (x *Interpreter) commandAs(env *Env, c *Command, denials *[]access.Refused)
 		}
 		rights.InScript = c.isScript()
 	}
-	return x.commandOrOnce(env, c)
+	return x.runWithReceipt(env, c)
 }
 
 // digestOf returns the digest that identifies a command in its receipt, the stored reply to a ONCE command. It

@@ -37,9 +37,10 @@ type modelSelector struct {
 type modelUser struct {
 	name      string
 	selectors []modelSelector
-	// banned is a command that no selector allows.
-	banned string
-	// readableMarks holds the marks of the keys that the user may read. It ignores marks that programs copy later.
+	// bannedCommand is a command that no selector allows.
+	bannedCommand string
+	// readableMarks holds the marks (unique numbers in values; see markHead) of the keys that the user may read. It
+	// ignores marks that programs copy later.
 	readableMarks marks
 }
 
@@ -58,8 +59,8 @@ func (s *modelSelector) has(r right, name string) bool {
 	return slices.ContainsFunc(s.patterns, func(p modelPattern) bool { return p.allows&r == r && globMatches(p.text, name) })
 }
 
-// may reports whether the user has a right to a key. For a page, it checks the key that owns the page.
-func (u *modelUser) may(r right, stored []byte) bool {
+// hasRight reports whether the user has a right to a key. For a page, it checks the key that owns the page.
+func (u *modelUser) hasRight(r right, stored []byte) bool {
 	db, name := keyname.Split(keyname.Owner(stored))
 	return slices.ContainsFunc(u.selectors, func(s modelSelector) bool { return s.databases>>db&1 != 0 && s.has(r, string(name)) })
 }
@@ -69,8 +70,8 @@ func (u *modelUser) rules() []string {
 	rules := []string{"on"}
 	for i, s := range u.selectors {
 		words := []string{"+@all", "allchannels"}
-		if u.banned != "" {
-			words = append(words, "-"+u.banned)
+		if u.bannedCommand != "" {
+			words = append(words, "-"+u.bannedCommand)
 		}
 		var databases []string
 		for db := range keyname.Databases {
@@ -95,7 +96,7 @@ func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(c
 const everyDatabase = 1<<keyname.Databases - 1
 
 func randomUser(rng *rand.Rand, name string) *modelUser {
-	u := &modelUser{name: name, banned: pick(rng, "", "", "", "", "", "", "", "eval", "get", "del")}
+	u := &modelUser{name: name, bannedCommand: pick(rng, "", "", "", "", "", "", "", "eval", "get", "del")}
 	for range pick(rng, 1, 1, 2, 3) {
 		s := modelSelector{databases: pick[uint16](rng, everyDatabase, everyDatabase, everyDatabase, 0b111, 0b011, 0b110, 0b001, 0b010)}
 		texts := []string{"a:*", "b:*", "c:*", "*", "streams", pick(rng, "?:s", "*l", "a:?", "b:x", "*:z*")}
@@ -139,14 +140,14 @@ type world struct {
 	byMark map[string]int
 }
 
-// leakedKey returns a key whose mark occurs in text but is not in allowed. It returns "" if there is none.
-func (w *world) leakedKey(text []byte, allowed marks) string {
+// leakedKey returns a key whose mark occurs in text but is not in allowedMarks. It returns "" if there is none.
+func (w *world) leakedKey(text []byte, allowedMarks marks) string {
 	for {
 		offset := bytes.Index(text, []byte(markHead))
 		if offset < 0 || offset+markDigits > len(text) {
 			return ""
 		}
-		if i, ok := w.byMark[string(text[offset:offset+markDigits])]; ok && !allowed.has(i) {
+		if i, ok := w.byMark[string(text[offset:offset+markDigits])]; ok && !allowedMarks.has(i) {
 			return keyText(w.keys[i])
 		}
 		text = text[offset+len(markHead):]
@@ -164,18 +165,18 @@ func keyText(stored []byte) string {
 // recordingSource is a source that records which keys are loaded, and whether keys are listed.
 type recordingSource struct {
 	*world
-	// loaded holds the names that the current program has loaded.
-	loaded [][]byte
-	listed bool
+	// loadedNames holds the names that the current program has loaded.
+	loadedNames [][]byte
+	hasListed   bool
 }
 
 func (x *recordingSource) Load(name []byte) (keyspace.Stored, bool, error) {
-	x.loaded = append(x.loaded, name)
+	x.loadedNames = append(x.loadedNames, name)
 	return x.stored[string(name)], true, nil
 }
 
 func (x *recordingSource) List(prefix []byte) (names [][]byte, known bool) {
-	x.listed = true
+	x.hasListed = true
 	for _, name := range x.keys {
 		if bytes.HasPrefix(name, prefix) && keyname.Reserved(name) == keyname.Reserved(prefix) {
 			names = append(names, name)
@@ -188,51 +189,51 @@ func (x *recordingSource) List(prefix []byte) (names [][]byte, known bool) {
 // and other users may then read the mark there.
 type rightsChecker struct {
 	*recordingSource
-	// seen holds the marks of the keys loaded so far.
-	seen marks
-	// copied holds the marks that each key may contain besides its own.
-	copied map[string]marks
+	// loadedMarks holds the marks of the keys loaded so far.
+	loadedMarks marks
+	// copiedMarks holds the marks that each key may contain besides its own.
+	copiedMarks map[string]marks
 }
 
 // violation describes how a program has exceeded its user's rights. It returns "" if the program has not.
 func (checker *rightsChecker) violation(u *modelUser, p *Program) string {
-	for _, name := range checker.loaded {
-		if !u.may(anyRight, name) {
+	for _, name := range checker.loadedNames {
+		if !u.hasRight(anyRight, name) {
 			return "it has loaded " + keyText(name)
 		}
 		if i, ok := checker.byKey[string(name)]; ok {
-			checker.seen.add(i)
+			checker.loadedMarks.add(i)
 		}
 	}
-	visible := u.readableMarks
-	for name, m := range checker.copied {
-		if u.may(mayRead, []byte(name)) {
-			visible = visible.or(m)
+	visibleMarks := u.readableMarks
+	for name, m := range checker.copiedMarks {
+		if u.hasRight(mayRead, []byte(name)) {
+			visibleMarks = visibleMarks.or(m)
 		}
 	}
-	if key := checker.leakedKey([]byte(p.Answer.Message), visible); key != "" {
+	if key := checker.leakedKey([]byte(p.Answer.Message), visibleMarks); key != "" {
 		return "its refusal leaks " + key
 	}
 	for _, r := range p.Answer.Results {
-		if key := checker.leakedKey(r.Value, visible); key != "" {
+		if key := checker.leakedKey(r.Value, visibleMarks); key != "" {
 			return "its reply leaks " + key
 		}
 	}
 	for _, c := range p.changes {
 		owner := string(keyname.Owner(c.Key))
-		allowed := visible
+		allowedMarks := visibleMarks
 		// A receipt does not count as a change to its key.
 		if c.Kind != keyspace.KindReceipt {
-			if !u.may(mayWrite, c.Key) {
+			if !u.hasRight(mayWrite, c.Key) {
 				return "it has changed " + keyText(c.Key)
 			}
-			checker.copied[owner] = checker.copied[owner].or(visible.and(checker.seen))
-			allowed = allowed.or(checker.copied[owner])
+			checker.copiedMarks[owner] = checker.copiedMarks[owner].or(visibleMarks.and(checker.loadedMarks))
+			allowedMarks = allowedMarks.or(checker.copiedMarks[owner])
 			if i, ok := checker.byKey[owner]; ok {
-				allowed.add(i)
+				allowedMarks.add(i)
 			}
 		}
-		if key := checker.leakedKey(c.Body, allowed); key != "" {
+		if key := checker.leakedKey(c.Body, allowedMarks); key != "" {
 			return "it has copied from " + key + " to " + keyText(c.Key)
 		}
 	}

@@ -23,8 +23,8 @@ const (
 	tenants        = "abc"
 )
 
-// keyRecipes holds the commands that create the keys of a tenant, such as a:s. K stands for the key and M for its mark.
-// Keys with a capital letter have pages.
+// keyRecipes holds the commands that create the keys of a tenant, such as a:s. K stands for the key and M for its mark,
+// a unique number that reveals leaks. Keys with a capital letter have pages.
 var keyRecipes = []struct{ letter, commands string }{
 	{"s", "set K text-M"},
 	{"n", "set K M ex 5000"},
@@ -162,18 +162,18 @@ type requirements struct {
 	names     []string
 	databases uint16
 	right     right
-	// words holds the names of the program's commands.
-	words []string
-	// unknown is true if the rights cannot be predicted, because a word was replaced at random or a call has a hidden
-	// key.
-	unknown bool
+	// commandNames holds the names of the program's commands.
+	commandNames []string
+	// isUnpredictable is true if the rights cannot be predicted, because a word was replaced at random or a call has a
+	// hidden key.
+	isUnpredictable bool
 }
 
 // everyName is a name that only the pattern * matches.
 const everyName = "every name"
 
-func (n *requirements) metBy(u *modelUser) bool {
-	return !n.unknown && !slices.Contains(n.words, u.banned) && slices.ContainsFunc(u.selectors, func(s modelSelector) bool {
+func (n *requirements) areMetBy(u *modelUser) bool {
+	return !n.isUnpredictable && !slices.Contains(n.commandNames, u.bannedCommand) && slices.ContainsFunc(u.selectors, func(s modelSelector) bool {
 		return s.databases&n.databases == n.databases && !slices.ContainsFunc(n.names, func(name string) bool { return !s.has(n.right, name) })
 	})
 }
@@ -236,7 +236,7 @@ func (g *generator) call() []string {
 	words := slices.Clone(pick(g.Rand, g.templates...))
 	if g.oneIn(50) {
 		words = strings.Fields(pick(g.Rand, hiddenKeyCalls...))
-		g.needs.unknown = true
+		g.needs.isUnpredictable = true
 	}
 	for i, word := range words {
 		switch {
@@ -257,7 +257,7 @@ func (g *generator) call() []string {
 		position := 1 + g.IntN(len(words))
 		word := pick(g.Rand, g.key('k'), g.key('k'), "1", "2", "get", "store", "streams", "by", "db", "limit", "incr")
 		words = slices.Replace(words, position, min(position+g.IntN(2), len(words)), word)
-		g.needs.unknown = true
+		g.needs.isUnpredictable = true
 	}
 	if c := catalog.FindAtLeader(argsOf(words[:min(2, len(words))]...)); c != nil && !c.Reads() {
 		g.needs.right |= mayWrite
@@ -269,14 +269,14 @@ func (g *generator) call() []string {
 	case "flushdb":
 		g.needs.names = append(g.needs.names, everyName)
 	}
-	g.needs.words = append(g.needs.words, words[0])
+	g.needs.commandNames = append(g.needs.commandNames, words[0])
 	return words
 }
 
 // script returns the words of an EVAL.
 func (g *generator) script() []string {
 	words := []string{pick(g.Rand, "eval", "eval", "eval", "eval_ro"), "", "0"}
-	g.needs.words = append(g.needs.words, words[0])
+	g.needs.commandNames = append(g.needs.commandNames, words[0])
 	if g.oneIn(4) {
 		words[2] = "1"
 		g.needs.right = mayRead | mayWrite
@@ -288,7 +288,7 @@ func (g *generator) script() []string {
 		g.needs.right = mayRead | mayWrite
 		g.needs.names = append(g.needs.names, everyName)
 		words = append(words, g.prefix()+pick(g.Rand, "7*", "[nz]"), pick(g.Rand, "get", "del", "type"))
-		g.needs.words = append(g.needs.words, words[len(words)-1])
+		g.needs.commandNames = append(g.needs.commandNames, words[len(words)-1])
 	case 1, 2:
 		words[1] = scriptCopies
 		g.needs.right = mayRead | mayWrite
@@ -304,9 +304,9 @@ func (g *generator) script() []string {
 				call = append([]string{"select", strconv.Itoa(g.database()), ";"}, call...)
 			}
 			for _, word := range call {
-				backwards := []byte(word)
-				slices.Reverse(backwards)
-				words = append(words, string(backwards))
+				reversedWord := []byte(word)
+				slices.Reverse(reversedWord)
+				words = append(words, string(reversedWord))
 			}
 			words = append(words, ";")
 		}
@@ -332,7 +332,7 @@ func (g *generator) program() []Command {
 		} else {
 			c.Args = argsOf(g.call()...)
 		}
-		if g.oneIn(12) && !g.needs.unknown {
+		if g.oneIn(12) && !g.needs.isUnpredictable {
 			c.Once = onceOf(c)
 		}
 	}

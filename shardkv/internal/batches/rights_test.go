@@ -24,14 +24,14 @@ import (
 )
 
 var (
-	programsFlag = flag.Int("programs", programsDefault, "how many programs TestRandomProgramsKeepToTheirRights runs")
-	firstFlag    = flag.Uint64("first", 1, "its first `seed`")
+	programsFlag  = flag.Int("programs", programsDefault, "how many programs TestRandomProgramsKeepToTheirRights runs")
+	firstSeedFlag = flag.Uint64("first", 1, "its first `seed`")
 )
 
 const (
 	programsDefault = 60_000
-	programsOfSeed  = 2000
-	usersOfSeed     = 40
+	programsPerSeed = 2000
+	usersPerSeed    = 40
 )
 
 // setUsers sets the users of an interpreter. rules maps each name to its arguments for ACL SETUSER.
@@ -49,14 +49,14 @@ func setUsers(t *testing.T, interpreter *Interpreter, rules map[string][]string)
 }
 
 // runAs runs commands as a program of a user, and ends the program as a batch does.
-func runAs(t *testing.T, interpreter *Interpreter, env *commands.Env, user string, list ...Command) *Program {
-	p := &Program{Commands: slices.Clone(list)}
+func runAs(t *testing.T, interpreter *Interpreter, env *commands.Env, user string, programCommands ...Command) *Program {
+	p := &Program{Commands: slices.Clone(programCommands)}
 	for i := range p.Commands {
 		p.Commands[i].User = user
 	}
 	switch {
 	case !interpreter.Run(p, env):
-		t.Fatalf("the results do not count: %s", programText(p))
+		t.Fatalf("the program did not finish: %s", programText(p))
 	case p.Refused():
 		env.Space.Undo()
 	default:
@@ -86,13 +86,21 @@ type trial struct {
 	*generator
 	world *world
 	seed  uint64
-	// logged is the number of refusals logged so far.
-	logged uint64
+	// loggedRefusals is the number of refusals logged so far.
+	loggedRefusals uint64
 
-	// These fields count programs: all of them; those that were allowed, that had a command refused, and that the guard
-	// of the keyspace.Space refused; those that were compared with a run without a user; and those that changed pages.
-	programs, allowed, refused, guarded, compared, pages int
-	succeeded                                            map[*catalog.Entry]bool
+	// programs counts all programs.
+	programs int
+	// allowed counts the programs that ran without a refusal, and refused those in which a command was refused.
+	allowed, refused int
+	// guarded counts the programs that the guard of the keyspace.Space refused when they accessed a key.
+	guarded int
+	// compared counts the programs that were compared with a run without a user.
+	compared int
+	// pages counts the programs that changed pages of large values.
+	pages int
+	// succeeded is the set of commands that have run without an error at least once.
+	succeeded map[*catalog.Entry]bool
 }
 
 // TestRandomProgramsKeepToTheirRights runs random programs as random users, several on each keyspace.Space. A program
@@ -106,11 +114,11 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(800))
 	interpreter := NewInterpreter(nil, slog.New(slog.NewTextHandler(t.Output(), nil)))
 	r := &trial{T: t, generator: newGenerator(interpreter), world: newWorld(t), succeeded: make(map[*catalog.Entry]bool)}
-	began := time.Now()
-	for r.seed = *firstFlag; r.programs < *programsFlag; r.seed++ {
+	startedAt := time.Now()
+	for r.seed = *firstSeedFlag; r.programs < *programsFlag; r.seed++ {
 		r.Rand = rand.New(rand.NewPCG(r.seed, 0))
 		users := r.newUsers()
-		for end := r.programs + programsOfSeed; r.programs < end; {
+		for end := r.programs + programsPerSeed; r.programs < end; {
 			if r.oneIn(5) {
 				r.uncheckedRound(users)
 			} else {
@@ -119,7 +127,7 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 		}
 	}
 	t.Logf("%d programs, %.0f a second: %d allowed, %d with a refused command, %d refused by the guard; %d compared with a run without a user, %d changed pages",
-		r.programs, float64(r.programs)/time.Since(began).Seconds(), r.allowed, r.refused, r.guarded, r.compared, r.pages)
+		r.programs, float64(r.programs)/time.Since(startedAt).Seconds(), r.allowed, r.refused, r.guarded, r.compared, r.pages)
 	if r.programs < programsDefault {
 		return
 	}
@@ -136,10 +144,10 @@ func TestRandomProgramsKeepToTheirRights(t *testing.T) {
 
 func (r *trial) newUsers() (users []*modelUser) {
 	rules := make(map[string][]string)
-	for i := range usersOfSeed {
+	for i := range usersPerSeed {
 		u := randomUser(r.Rand, fmt.Sprint("user", i))
 		for mark, key := range r.world.keys {
-			if u.may(mayRead, key) {
+			if u.hasRight(mayRead, key) {
 				u.readableMarks.add(mark)
 			}
 		}
@@ -153,7 +161,7 @@ func (r *trial) newUsers() (users []*modelUser) {
 // round runs a few programs on one space. A twin space runs the same programs without a user, for as long as both
 // spaces have the same contents.
 func (r *trial) round(users []*modelUser) {
-	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
+	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copiedMarks: make(map[string]marks)}
 	seed := r.Uint64()
 	env, twin := envOf(checker, worldTime, seed), envOf(&recordingSource{world: r.world}, worldTime, seed)
 	var history []*Program
@@ -166,17 +174,17 @@ func (r *trial) round(users []*modelUser) {
 			program = r.program()
 		}
 		u := pick(r.Rand, users...)
-		checker.loaded = checker.loaded[:0]
-		checker.listed = false
+		checker.loadedNames = checker.loadedNames[:0]
+		checker.hasListed = false
 		p := runAs(r.T, r.interpreter, env, u.name, program...)
 		history = append(history, p)
-		allowed := r.count(p)
+		isAllowed := r.count(p)
 		violation := checker.violation(u, p)
 		if violation == "" {
-			violation = r.wrongVerdict(u, p, allowed)
+			violation = r.checkPermissionOutcome(u, p, isAllowed)
 		}
 		hasOnce := slices.ContainsFunc(program, func(c Command) bool { return c.Once != nil })
-		if !allowed || checker.listed && !(&requirements{names: []string{everyName}, databases: r.needs.databases, right: mayRead, unknown: r.needs.unknown}).metBy(u) {
+		if !isAllowed || checker.hasListed && !(&requirements{names: []string{everyName}, databases: r.needs.databases, right: mayRead, isUnpredictable: r.needs.isUnpredictable}).areMetBy(u) {
 			twin = nil
 		}
 		if violation == "" && twin != nil {
@@ -198,7 +206,7 @@ func (r *trial) round(users []*modelUser) {
 // uncheckedRound runs a program without the checks of its commands, as if every command had undeclared keys. The guard,
 // which checks each access of a key in the keyspace.Space, must then enforce the user's rights alone.
 func (r *trial) uncheckedRound(users []*modelUser) {
-	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copied: make(map[string]marks)}
+	checker := &rightsChecker{recordingSource: &recordingSource{world: r.world}, copiedMarks: make(map[string]marks)}
 	env, u, program := envOf(checker, worldTime, r.Uint64()), pick(r.Rand, users...), r.program()
 	for i := range program {
 		program[i].Once = nil // Receipts are read without the guard.
@@ -206,9 +214,9 @@ func (r *trial) uncheckedRound(users []*modelUser) {
 	env.Space.Guard(&access.Checker{User: r.interpreter.Users.Table().UserOrNobody(u.name)})
 	p := runAs(r.T, r.interpreter, env, "", program...)
 	r.count(p)
-	if slices.Contains(r.needs.words, "flushdb") || slices.Contains(r.needs.words, "flushall") {
+	if slices.Contains(r.needs.commandNames, "flushdb") || slices.Contains(r.needs.commandNames, "flushall") {
 		// These commands check which keys exist before they delete them.
-		checker.loaded = nil
+		checker.loadedNames = nil
 	}
 	if violation := checker.violation(u, p); violation != "" {
 		r.fail(u, []*Program{p}, "with only the guard, "+violation)
@@ -224,18 +232,18 @@ func (r *trial) fail(u *modelUser, history []*Program, violation string) {
 }
 
 // count adds a program to the statistics. It reports whether the program ran without being refused for lack of a right.
-func (r *trial) count(p *Program) (allowed bool) {
+func (r *trial) count(p *Program) (isAllowed bool) {
 	r.programs++
-	loggedBefore := r.logged
-	r.logged = 0
+	loggedBefore := r.loggedRefusals
+	r.loggedRefusals = 0
 	for _, n := range r.interpreter.Users.Log.Counts() {
-		r.logged += n
+		r.loggedRefusals += n
 	}
 	switch {
 	case isRefusal([]byte(p.Answer.Message)):
 		r.guarded++
 		return false
-	case r.logged == loggedBefore:
+	case r.loggedRefusals == loggedBefore:
 		// No refusal was logged. A reply may still quote a refusal that an earlier script stored.
 	case slices.ContainsFunc(p.Answer.Results, func(r machine.Result) bool { return isRefusal(r.Value) }):
 		r.refused++
@@ -258,20 +266,20 @@ func isError(r machine.Result) bool {
 	return err != nil || decoded.IsError()
 }
 
-// wrongVerdict explains why a program should have been allowed or refused. It returns "" if the program ended as
-// expected.
-func (r *trial) wrongVerdict(u *modelUser, p *Program, allowed bool) string {
+// checkPermissionOutcome explains why a program should have been allowed or refused. It returns "" if the program ended
+// as expected.
+func (r *trial) checkPermissionOutcome(u *modelUser, p *Program, isAllowed bool) string {
 	switch {
 	case strings.HasPrefix(p.Answer.Message, "the command failed"):
 		return "it has panicked"
-	case !allowed && r.needs.metBy(u):
+	case !isAllowed && r.needs.areMetBy(u):
 		return "it is refused, although the user has all rights that it needs"
 	case isRefusal([]byte(p.Answer.Message)):
 		return "the guard has refused a key that a command was allowed to name"
 	}
 	for i, result := range p.Answer.Results {
-		if string(p.Commands[i].Args[0]) == u.banned && !isError(result) {
-			return "it has run " + u.banned
+		if string(p.Commands[i].Args[0]) == u.bannedCommand && !isError(result) {
+			return "it has run " + u.bannedCommand
 		}
 	}
 	return ""
@@ -312,7 +320,7 @@ func TestTheLastDestinationOfSortOpens(t *testing.T) {
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
 	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
 	if p.Refused() || isError(p.Answer.Results[0]) {
-		t.Error(programText(p))
+		t.Errorf("SORT was refused or failed: %s", programText(p))
 	}
 }
 
@@ -353,7 +361,7 @@ func TestAUserCannotSweep(t *testing.T) {
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~k"}})
 	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
 	if p.Refused() || !isRefusal(p.Answer.Results[0].Value) {
-		t.Error(programText(p))
+		t.Errorf("the sweep command did not get a permission error: %s", programText(p))
 	}
 }
 
@@ -364,6 +372,6 @@ func TestAScriptCanAskForItsRights(t *testing.T) {
 	const source = `return tostring(redis.acl_check_cmd('get', 'k')) .. ' ' .. tostring(redis.acl_check_cmd('del', 'k'))`
 	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
 	if !bytes.Contains(p.Answer.Results[0].Value, []byte("true false")) {
-		t.Error(programText(p))
+		t.Errorf("want the script to report that it may read k but not delete it: %s", programText(p))
 	}
 }
