@@ -14,24 +14,24 @@ func TestLocksShareAHolder(t *testing.T) {
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 2))
 		table := NewTable[int, int]()
-		running := make(map[*holder][]*waiter)
-		arrived, ran, retries := 0, 0, 0
+		programsByBatch := make(map[*holder][]*waiter)
+		arrivedCount, ranCount, retries := 0, 0, 0
 		// lastArrival holds, for each key, the arrival number of the latest program that has run.
 		lastArrival := make(map[Key]uint64)
 		start := func(granted []*waiter) {
 			for _, w := range granted {
-				running[w.Locks] = append(running[w.Locks], w)
-				if n := len(running[w.Locks]); n > vacancies+1 || w.Alone && n > 1 {
-					t.Fatalf("seed %d: a batch has %d programs", seed, len(running[w.Locks]))
+				programsByBatch[w.Locks] = append(programsByBatch[w.Locks], w)
+				if n := len(programsByBatch[w.Locks]); n > vacancies+1 || w.Alone && n > 1 {
+					t.Fatalf("seed %d: a batch has %d programs, more than it may share", seed, len(programsByBatch[w.Locks]))
 				}
 				for _, k := range w.Keys {
 					if holders := table.HoldersOf(k); !slices.Equal(holders, []*holder{w.Locks}) {
-						t.Fatalf("seed %d: key %v has %d holders", seed, k, len(holders))
+						t.Fatalf("seed %d: key %v has %d holders, want only the admitted program's batch", seed, k, len(holders))
 					}
-					if w.arrival < lastArrival[k] {
-						t.Fatalf("seed %d: a program is overtaken", seed)
+					if w.arrivalNumber < lastArrival[k] {
+						t.Fatalf("seed %d: a program ran after a later one on the same key", seed)
 					}
-					lastArrival[k] = w.arrival
+					lastArrival[k] = w.arrivalNumber
 				}
 			}
 			for _, w := range granted {
@@ -48,11 +48,11 @@ func TestLocksShareAHolder(t *testing.T) {
 			}
 		}
 		endOneBatch := func() {
-			for h, programs := range running {
-				delete(running, h)
+			for h, programs := range programsByBatch {
+				delete(programsByBatch, h)
 				for _, w := range programs {
 					if random.IntN(8) > 0 {
-						ran++
+						ranCount++
 						start(table.Leave(w))
 						continue
 					}
@@ -71,7 +71,7 @@ func TestLocksShareAHolder(t *testing.T) {
 				endOneBatch()
 				continue
 			}
-			arrived++
+			arrivedCount++
 			w := &waiter{Mode: Lock, Bytes: random.IntN(5), Alone: random.IntN(8) == 0}
 			for range 1 + random.IntN(3) {
 				w.Keys = append(w.Keys, Key{Name: fmt.Sprint(random.IntN(5))})
@@ -79,11 +79,11 @@ func TestLocksShareAHolder(t *testing.T) {
 			w.Keys = SortUnique(w.Keys)
 			enter(w)
 		}
-		for range 100 * arrived {
+		for range 100 * arrivedCount {
 			endOneBatch()
 		}
-		if !table.Idle() || ran != arrived || retries == 0 || len(table.keys) > 0 {
-			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left", seed, ran, arrived, len(table.keys))
+		if !table.Idle() || ranCount != arrivedCount || retries == 0 || len(table.keys) > 0 {
+			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left; want all to run, some retries, and an empty table", seed, ranCount, arrivedCount, len(table.keys))
 		}
 	}
 }
@@ -92,13 +92,13 @@ func TestLocksShareAHolder(t *testing.T) {
 // requests have the same class.
 func TestClassesShareNoHolder(t *testing.T) {
 	table, keys := NewTable[int, int](), []Key{{Name: "a"}}
-	first := &holder{Keys: keys}
-	table.Hold(first)
+	firstHolder := &holder{Keys: keys}
+	table.Hold(firstHolder)
 	for _, class := range []Class{1, 1, 0, 1} {
 		newHolder := &holder{Keys: keys, Class: class, Vacancies: 8}
 		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: newHolder}, true)
 	}
-	if granted := table.Release(first); len(granted) != 2 || granted[0].Locks != granted[1].Locks {
+	if granted := table.Release(firstHolder); len(granted) != 2 || granted[0].Locks != granted[1].Locks {
 		t.Errorf("%d requests were admitted, want the first two with one holder", len(granted))
 	}
 }

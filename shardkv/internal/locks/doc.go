@@ -9,16 +9,16 @@
 //
 //	request   waits for a holder of its keys       waits for earlier requests
 //	Write     until its release is proposed         no: it follows the release in the log
-//	Decide    like a Write, but not for a Fence     no
+//	Decide    like a Write, but not for a fence     no
 //	Read      until its release is committed        no
 //	Barrier   until its release is committed        no, but later Locks wait until it has left
 //	Lock      until its release is proposed         yes, if they name one of its keys
 //
-// A request can also wait for a holder regardless of keys; see Waiter.Until. A Fence blocks only the Writes that arrive
+// A request can also wait for a holder regardless of keys; see Waiter.Until. A fence blocks only the Writes that arrive
 // after it. It protects a command that keeps failing because of conflicting writes.
 //
 // There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending
 // order. There is no starvation, because a Lock queues behind all earlier requests for its keys. The exception is a
-// Write that waits for a Fence. A Lock overtakes it, because the fenced command may itself wait for that Lock's
+// Write that waits for a fence. A Lock overtakes it, because the fenced command may itself wait for that Lock's
 // transaction.
 package locks

@@ -27,7 +27,7 @@ func (s Span) contains(k Key) bool { return s.Shard == k.Shard && s.Contains([]b
 // blocker is something that requests wait for: a holder, or an earlier request. A request waits for one
 // blocker at a time.
 type blocker[H, W any] struct {
-	blocked []*Waiter[H, W]
+	blockedWaiters []*Waiter[H, W]
 	// holder is nil if the blocker is a request.
 	holder *Holder[H, W]
 }
@@ -48,10 +48,10 @@ type Holder[H, W any] struct {
 	// Class must equal the Class of a Lock request that shares the holder.
 	Class Class
 
-	// addedAt is the value of Table.arrivals when the holder was added.
+	// addedAt is the value of Table.arrivalCount when the holder was added.
 	addedAt uint64
-	// releasing is true if the release is proposed, so that Writes, Decides and Locks may follow it in the log.
-	releasing bool
+	// isReleasing is true if the release is proposed, so that Writes, Decides and Locks may follow it in the log.
+	isReleasing bool
 }
 
 // Class is a label that the caller defines. Only Lock requests of the same class may share a holder.
@@ -90,7 +90,7 @@ type Waiter[H, W any] struct {
 	// Owner is opaque data for the caller.
 	Owner W
 
-	arrival uint64
+	arrivalNumber uint64
 	// blockedBy is nil if the request is not waiting.
 	blockedBy *blocker[H, W]
 	state     state
@@ -117,11 +117,11 @@ type Table[H, W any] struct {
 	keys map[Key]*queue[H, W]
 	// holders lists all holders, oldest first.
 	holders []*Holder[H, W]
-	// spans lists the queued requests that have Spans, in the order of arrival.
-	spans    []*Waiter[H, W]
-	queued   map[*Waiter[H, W]]struct{}
-	bytes    int
-	arrivals uint64
+	// spanWaiters lists the queued requests that have Spans, in the order of arrival.
+	spanWaiters  []*Waiter[H, W]
+	queued       map[*Waiter[H, W]]struct{}
+	queuedBytes  int
+	arrivalCount uint64
 }
 
 // queue has the holders of a key, and the requests that name it, in the order of arrival. A key can have
@@ -141,8 +141,8 @@ func NewTable[H, W any]() Table[H, W] {
 // Idle reports whether there are neither holders nor requests.
 func (t *Table[H, W]) Idle() bool { return len(t.holders) == 0 && len(t.queued) == 0 }
 
-// Size is how many requests are in the table, and the memory that they take.
-func (t *Table[H, W]) Size() (requests, bytes int) { return len(t.queued), t.bytes }
+// Size returns how many requests are in the table, and the memory that they take.
+func (t *Table[H, W]) Size() (requests, bytes int) { return len(t.queued), t.queuedBytes }
 
 // Has reports whether a request is in the table.
 func (t *Table[H, W]) Has(w *Waiter[H, W]) bool {
@@ -150,15 +150,17 @@ func (t *Table[H, W]) Has(w *Waiter[H, W]) bool {
 	return ok
 }
 
-// Holders are all holders, the oldest first.
+// Holders returns all holders, the oldest first.
 func (t *Table[H, W]) Holders() []*Holder[H, W] { return t.holders }
 
-// Waiters are all requests in the table, in the order of arrival.
+// Waiters returns all requests in the table, in the order of arrival.
 func (t *Table[H, W]) Waiters() []*Waiter[H, W] {
 	return slices.SortedFunc(maps.Keys(t.queued), byArrival)
 }
 
-func byArrival[H, W any](a, b *Waiter[H, W]) int { return cmp.Compare(a.arrival, b.arrival) }
+func byArrival[H, W any](a, b *Waiter[H, W]) int {
+	return cmp.Compare(a.arrivalNumber, b.arrivalNumber)
+}
 
 // Outcome is what Enter does with a request.
 type Outcome byte
@@ -216,7 +218,7 @@ func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	return t.Release(w.Locks)
 }
 
-// WaitsFor is the holder that a request waits for, nil if it waits for another request.
+// WaitsFor returns the holder that a request waits for, or nil if it waits for another request.
 func (w *Waiter[H, W]) WaitsFor() *Holder[H, W] {
 	if w.blockedBy == nil {
 		return nil
@@ -224,21 +226,21 @@ func (w *Waiter[H, W]) WaitsFor() *Holder[H, W] {
 	return w.blockedBy.holder
 }
 
-// Pass stops w from waiting for w.Until, and admits it unless something else blocks it. It returns the newly admitted
-// requests.
+// Pass stops w from waiting for w.AwaitedHolder, and admits it unless something else blocks it. It returns the newly
+// admitted requests.
 func (t *Table[H, W]) Pass(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 	if w.state != waiting || w.Until == nil || w.blockedBy != &w.Until.blocker {
 		return nil
 	}
-	w.blockedBy.blocked = Remove(w.blockedBy.blocked, w)
-	passed := blocker[H, W]{blocked: []*Waiter[H, W]{w}}
+	w.blockedBy.blockedWaiters = Remove(w.blockedBy.blockedWaiters, w)
+	temporaryBlocker := blocker[H, W]{blockedWaiters: []*Waiter[H, W]{w}}
 	w.Until = nil
-	return t.unblock(&passed)
+	return t.unblock(&temporaryBlocker)
 }
 
-// WaitersFor are the requests that wait for a holder, in the order of arrival.
+// WaitersFor returns the requests that wait for a holder, in the order of arrival.
 func (t *Table[H, W]) WaitersFor(h *Holder[H, W]) []*Waiter[H, W] {
-	waiters := slices.DeleteFunc(slices.Clone(h.blocked), func(w *Waiter[H, W]) bool { return w.state != waiting })
+	waiters := slices.DeleteFunc(slices.Clone(h.blockedWaiters), func(w *Waiter[H, W]) bool { return w.state != waiting })
 	slices.SortFunc(waiters, byArrival)
 	return waiters
 }
@@ -268,7 +270,7 @@ func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 		return
 	}
 	h.holder = h
-	h.addedAt = t.arrivals
+	h.addedAt = t.arrivalCount
 	t.holders = append(t.holders, h)
 	for _, k := range h.Keys {
 		q := t.queueOf(k)
@@ -294,18 +296,18 @@ func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
 	}
 }
 
-// Releasing records that the release of a holder was proposed. If the argument proposed is false, it records instead
+// Releasing records that the release of a holder was proposed. If isProposed is false, it records instead
 // that the proposal has failed. It returns the newly admitted requests.
-func (t *Table[H, W]) Releasing(h *Holder[H, W], proposed bool) (ready []*Waiter[H, W]) {
-	h.releasing = proposed
-	if !proposed {
+func (t *Table[H, W]) Releasing(h *Holder[H, W], isProposed bool) (ready []*Waiter[H, W]) {
+	h.isReleasing = isProposed
+	if !isProposed {
 		return nil
 	}
 	return t.unblock(&h.blocker)
 }
 
 // IsReleasing reports whether the release of a holder is proposed.
-func (h *Holder[H, W]) IsReleasing() bool { return h.releasing }
+func (h *Holder[H, W]) IsReleasing() bool { return h.isReleasing }
 
 // Release removes a holder if it is in the table. It returns the newly admitted requests.
 func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
@@ -313,7 +315,7 @@ func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
 		return nil
 	}
 	h.holder = nil
-	h.releasing = false
+	h.isReleasing = false
 	h.Committed = false
 	t.holders = Remove(t.holders, h)
 	for _, k := range h.Keys {
@@ -325,12 +327,12 @@ func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
 }
 
 // IsWaitedFor reports whether requests wait for the holder.
-func (h *Holder[H, W]) IsWaitedFor() bool { return len(h.blocked) > 0 }
+func (h *Holder[H, W]) IsWaitedFor() bool { return len(h.blockedWaiters) > 0 }
 
 // Held reports whether a holder is in the table.
 func (h *Holder[H, W]) Held() bool { return h.holder != nil }
 
-// HoldersOf are the holders of a key.
+// HoldersOf returns the holders of a key.
 func (t *Table[H, W]) HoldersOf(k Key) []*Holder[H, W] {
 	q := t.keys[k]
 	if q == nil {
@@ -339,7 +341,7 @@ func (t *Table[H, W]) HoldersOf(k Key) []*Holder[H, W] {
 	return q.holders
 }
 
-// WaitersOf are the requests in the queue of a key.
+// WaitersOf returns the requests in the queue of a key.
 func (t *Table[H, W]) WaitersOf(k Key) []*Waiter[H, W] {
 	if q := t.keys[k]; q != nil {
 		return q.waiters
@@ -354,16 +356,16 @@ func (t *Table[H, W]) IsHeldIn(s Span) bool {
 
 // assignArrival gives a request its position in the order of arrival, unless it has one.
 func (t *Table[H, W]) assignArrival(w *Waiter[H, W]) {
-	if w.arrival == 0 {
-		t.arrivals++
-		w.arrival = t.arrivals
+	if w.arrivalNumber == 0 {
+		t.arrivalCount++
+		w.arrivalNumber = t.arrivalCount
 	}
 }
 
 func (w *Waiter[H, W]) waitFor(b *blocker[H, W]) {
 	w.blockedBy = b
 	w.state = waiting
-	b.blocked = append(b.blocked, w)
+	b.blockedWaiters = append(b.blockedWaiters, w)
 }
 
 // admit marks a request as admitted and dequeues it. Only a Barrier stays in the table until it is answered.
@@ -376,7 +378,7 @@ func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	if w.Mode != Lock {
 		return
 	}
-	if h := t.sharedBy(w); h != nil {
+	if h := t.shareableHolder(w); h != nil {
 		w.Locks = h
 		h.Vacancies--
 		h.VacantBytes -= w.Bytes
@@ -388,8 +390,8 @@ func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 	t.Hold(w.Locks)
 }
 
-// sharedBy returns a holder of one of w's keys that w can share, or nil.
-func (t *Table[H, W]) sharedBy(w *Waiter[H, W]) *Holder[H, W] {
+// shareableHolder returns a holder of one of w's keys that w can share, or nil.
+func (t *Table[H, W]) shareableHolder(w *Waiter[H, W]) *Holder[H, W] {
 	for _, k := range w.Keys {
 		for _, h := range t.HoldersOf(k) {
 			if h.canShare(w) {
@@ -408,11 +410,11 @@ func (h *Holder[H, W]) canShare(w *Waiter[H, W]) bool {
 // unblock rechecks the requests that wait for b, after b was removed or began its release. It returns those that it
 // admits.
 func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
-	unblocking := []*blocker[H, W]{b}
-	for len(unblocking) > 0 {
-		blocked := unblocking[0].blocked
-		unblocking[0].blocked = nil
-		unblocking = unblocking[1:]
+	pendingBlockers := []*blocker[H, W]{b}
+	for len(pendingBlockers) > 0 {
+		blocked := pendingBlockers[0].blockedWaiters
+		pendingBlockers[0].blockedWaiters = nil
+		pendingBlockers = pendingBlockers[1:]
 		slices.SortFunc(blocked, byArrival)
 		for _, w := range blocked {
 			w.blockedBy = nil
@@ -423,14 +425,14 @@ func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
 			if next := t.blockerOf(w); next != nil {
 				w.waitFor(next)
 				if w.isFenced() {
-					unblocking = append(unblocking, &w.blocker)
+					pendingBlockers = append(pendingBlockers, &w.blocker)
 				}
 				continue
 			}
 			t.admit(w)
 			ready = append(ready, w)
 			if w.Mode != Barrier {
-				unblocking = append(unblocking, &w.blocker)
+				pendingBlockers = append(pendingBlockers, &w.blocker)
 			}
 		}
 	}
@@ -442,15 +444,15 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	if h := w.Until; h != nil && h.Held() && h.blocks(w) {
 		return &h.blocker
 	}
-	var shared *Holder[H, W]
+	var sharedHolder *Holder[H, W]
 	for _, k := range w.Keys {
 		q := t.keys[k]
 		if q == nil {
 			continue
 		}
 		for _, h := range q.holders {
-			if w.Mode == Lock && h.canShare(w) && (shared == nil || shared == h) {
-				shared = h
+			if w.Mode == Lock && h.canShare(w) && (sharedHolder == nil || sharedHolder == h) {
+				sharedHolder = h
 			} else if h.blocks(w) {
 				return &h.blocker
 			}
@@ -471,9 +473,9 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 	if w.Mode != Lock {
 		return nil
 	}
-	for _, other := range t.spans {
+	for _, other := range t.spanWaiters {
 		overlaps := func(s Span) bool { return slices.ContainsFunc(w.Keys, s.contains) }
-		if other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(other.Spans, overlaps) {
+		if other.arrivalNumber < w.arrivalNumber && !other.isFenced() && slices.ContainsFunc(other.Spans, overlaps) {
 			return &other.blocker
 		}
 	}
@@ -491,11 +493,11 @@ func (w *Waiter[H, W]) isFenced() bool {
 func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
 	case h.Fence:
-		return w.Mode == Write && w.arrival > h.addedAt
+		return w.Mode == Write && w.arrivalNumber > h.addedAt
 	case w.Mode == Lock && w.Locks == h:
 		return false
 	}
-	return !h.releasing || w.Mode == Read || w.Mode == Barrier
+	return !h.isReleasing || w.Mode == Read || w.Mode == Barrier
 }
 
 // enqueue puts a request into the queues of its keys, unless it is there.
@@ -504,14 +506,14 @@ func (t *Table[H, W]) enqueue(w *Waiter[H, W]) {
 		return
 	}
 	t.queued[w] = struct{}{}
-	t.bytes += w.Bytes
+	t.queuedBytes += w.Bytes
 	for _, k := range w.Keys {
 		q := t.queueOf(k)
 		q.waiters = slices.Insert(q.waiters, q.countEarlier(w), w)
 	}
 	if len(w.Spans) > 0 {
-		i, _ := slices.BinarySearchFunc(t.spans, w, byArrival)
-		t.spans = slices.Insert(t.spans, i, w)
+		i, _ := slices.BinarySearchFunc(t.spanWaiters, w, byArrival)
+		t.spanWaiters = slices.Insert(t.spanWaiters, i, w)
 	}
 }
 
@@ -521,7 +523,7 @@ func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 		return false
 	}
 	delete(t.queued, w)
-	t.bytes -= w.Bytes
+	t.queuedBytes -= w.Bytes
 	for _, k := range w.Keys {
 		q := t.keys[k]
 		i := q.countEarlier(w)
@@ -529,10 +531,10 @@ func (t *Table[H, W]) dequeue(w *Waiter[H, W]) bool {
 		t.dropIfEmpty(k, q)
 	}
 	if len(w.Spans) > 0 {
-		t.spans = Remove(t.spans, w)
+		t.spanWaiters = Remove(t.spanWaiters, w)
 	}
 	if w.blockedBy != nil {
-		w.blockedBy.blocked = Remove(w.blockedBy.blocked, w)
+		w.blockedBy.blockedWaiters = Remove(w.blockedBy.blockedWaiters, w)
 		w.blockedBy = nil
 	}
 	return true

@@ -12,8 +12,8 @@ type (
 	waiter = Waiter[int, int]
 )
 
-// run adds and removes random requests, and checks after each step which of them the table admits.
-type run struct {
+// simulation adds and removes random requests, and checks after each step which of them the table admits.
+type simulation struct {
 	*testing.T
 	Table[int, int]
 	rand *rand.Rand
@@ -26,29 +26,29 @@ type run struct {
 // order of arrival, and that every request is eventually admitted.
 func TestNoRequestStarves(t *testing.T) {
 	for seed := range uint64(200) {
-		r := &run{T: t, Table: NewTable[int, int](), rand: rand.New(rand.NewPCG(seed, 1))}
-		arrived := 0
+		r := &simulation{T: t, Table: NewTable[int, int](), rand: rand.New(rand.NewPCG(seed, 1))}
+		arrivedCount := 0
 		for range 400 {
 			if r.rand.IntN(2) == 0 {
-				arrived++
+				arrivedCount++
 				r.arrive()
 			} else {
 				r.oneStep()
 			}
 			r.check(seed)
 		}
-		for steps := 0; len(r.granted) > 0 && steps <= 100*arrived; steps++ {
+		for steps := 0; len(r.granted) > 0 && steps <= 100*arrivedCount; steps++ {
 			r.oneStep()
 			r.check(seed)
 		}
-		if requests, bytes := r.Size(); !r.Idle() || r.admittedCount != arrived || len(r.keys)+len(r.spans)+bytes > 0 {
-			t.Fatalf("seed %d: %d of %d were admitted, %d still wait, %d keys and %d holders are left", seed, r.admittedCount, arrived, requests, len(r.keys), len(r.holders))
+		if requests, bytes := r.Size(); !r.Idle() || r.admittedCount != arrivedCount || len(r.keys)+len(r.spanWaiters)+bytes > 0 {
+			t.Fatalf("seed %d: %d of %d were admitted, %d still wait, %d keys and %d holders are left; want all admitted and an empty table", seed, r.admittedCount, arrivedCount, requests, len(r.keys), len(r.holders))
 		}
 	}
 }
 
 // arrive adds a new request.
-func (r *run) arrive() {
+func (r *simulation) arrive() {
 	w := &waiter{Bytes: 1, Mode: Mode(r.rand.IntN(5))}
 	for range 1 + r.rand.IntN(3) {
 		w.Keys = append(w.Keys, Key{Name: fmt.Sprint(r.rand.IntN(4))})
@@ -74,23 +74,23 @@ func (r *run) arrive() {
 func usesKey(w *waiter, k Key) bool { return len(w.Spans) > 0 || slices.Contains(w.Keys, k) }
 
 // checkAdmitted records that the table has admitted requests, and checks that it was allowed to.
-func (r *run) checkAdmitted(admittedNow ...*waiter) {
+func (r *simulation) checkAdmitted(admittedNow ...*waiter) {
 	for i, w := range admittedNow {
 		r.admittedCount++
 		r.granted = append(r.granted, w)
 		for _, h := range r.holders {
 			heldByThisOrLater := slices.ContainsFunc(admittedNow[i:], func(other *waiter) bool { return other.Locks == h })
 			waitsForCommit := w.Mode == Read || w.Mode == Barrier
-			mustWait := !h.releasing || waitsForCommit
+			mustWait := !h.isReleasing || waitsForCommit
 			if h.Fence {
-				mustWait = w.Mode == Write && w.arrival > h.addedAt
+				mustWait = w.Mode == Write && w.arrivalNumber > h.addedAt
 			}
 			if !heldByThisOrLater && mustWait && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
 				r.Fatalf("%v was admitted although a holder has %v", w.Keys, h.Keys)
 			}
 		}
 		for other := range r.queued {
-			if w.Mode == Lock && other.arrival < w.arrival && !other.isFenced() && slices.ContainsFunc(w.Keys, func(k Key) bool { return usesKey(other, k) }) {
+			if w.Mode == Lock && other.arrivalNumber < w.arrivalNumber && !other.isFenced() && slices.ContainsFunc(w.Keys, func(k Key) bool { return usesKey(other, k) }) {
 				r.Fatalf("the lock of %v overtakes an earlier request for %v", w.Keys, other.Keys)
 			}
 		}
@@ -98,7 +98,7 @@ func (r *run) checkAdmitted(admittedNow ...*waiter) {
 }
 
 // oneStep advances a random admitted request by one step.
-func (r *run) oneStep() {
+func (r *simulation) oneStep() {
 	if len(r.granted) == 0 {
 		return
 	}
@@ -109,16 +109,16 @@ func (r *run) oneStep() {
 		// The state machine found a key locked after all, so the request retries.
 		r.granted = slices.Delete(r.granted, i, i+1)
 		r.admittedCount--
-		arrival := w.arrival
+		arrival := w.arrivalNumber
 		r.checkAdmitted(r.Retry(w)...)
-		if w.arrival != arrival {
+		if w.arrivalNumber != arrival {
 			r.Fatal("a request loses its position because a key was locked")
 		}
 		return
 	case w.Mode == Lock && !w.Locks.Committed:
 		w.Locks.Committed = true
 		return
-	case w.Mode == Lock && !w.Locks.Fence && !w.Locks.releasing:
+	case w.Mode == Lock && !w.Locks.Fence && !w.Locks.isReleasing:
 		r.checkAdmitted(r.Releasing(w.Locks, true)...)
 		return
 	}
@@ -130,12 +130,12 @@ func (r *run) oneStep() {
 }
 
 // check verifies that each waiting request is blocked by something that still exists.
-func (r *run) check(seed uint64) {
+func (r *simulation) check(seed uint64) {
 	for w := range r.queued {
 		if w.Mode == Barrier && w.state == admitted {
 			continue
 		}
-		if w.blockedBy == nil || !slices.Contains(w.blockedBy.blocked, w) || r.blockerOf(w) == nil {
+		if w.blockedBy == nil || !slices.Contains(w.blockedBy.blockedWaiters, w) || r.blockerOf(w) == nil {
 			r.Fatalf("seed %d: a request waits for nothing", seed)
 		}
 	}
@@ -145,10 +145,10 @@ func (r *run) check(seed uint64) {
 // may itself wait for the Lock's transaction.
 func TestNoLockWaitsForAFence(t *testing.T) {
 	keys := []Key{{Name: "k"}}
-	for _, held := range []bool{false, true} {
+	for _, isHeld := range []bool{false, true} {
 		table := NewTable[int, int]()
 		h, fence := &holder{Keys: keys}, &holder{Keys: keys, Fence: true}
-		if held {
+		if isHeld {
 			table.Hold(h)
 		}
 		table.Hold(fence)
@@ -158,7 +158,7 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 		}
 		outcome, _ := table.Enter(lock, true)
 		if granted := table.Release(h); outcome != Admitted && !slices.Equal(granted, []*waiter{lock}) {
-			t.Errorf("the lock waits for the fence (the key had another holder: %v)", held)
+			t.Errorf("the lock waits for the fence (the key had another holder: %v)", isHeld)
 		}
 	}
 }
