@@ -17,7 +17,7 @@ import (
 func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 	for firstVersion, isValid := range map[uint64]bool{1: true, 1 << 40: true, 1 << 56: false, 1<<64 - 1: false} {
 		if _, err := writeForLoad(&flotillav1.LoadRequest{Backup: "monday", VersionsAfter: firstVersion}, 1); (err == nil) != isValid {
-			t.Errorf("versions after %d: %v", firstVersion, err)
+			t.Errorf("a load with versions after %d returned %v, want valid = %t", firstVersion, err, isValid)
 		}
 	}
 }
@@ -25,14 +25,14 @@ func TestVersionsHaveRoomAfterARestore(t *testing.T) {
 // TestAWriteNeverGetsAnEarlierMomentThanItsClientSent checks that a write never gets an earlier moment (hybrid logical
 // time) than the one that its client sends, even if the group's clock is behind that moment.
 func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
 		write := func(clientLead time.Duration) (sentMoment, groupMoment int64, commands int) {
-			before := b.host.committed()
-			q := ask(wirePut(keyIn(0), "v"))
+			entriesBefore := b.host.committedEntries()
+			q := newRequest(wirePut(keyIn(0), "v"))
 			q.Moment = time.Now().Add(clientLead).UnixMilli()
-			r := b.want(b.do(q), flotillav1.Code_OK)
-			return q.Moment, r.Moment, b.host.committed() - before
+			r := b.wantCode(b.do(q), flotillav1.Code_OK)
+			return q.Moment, r.Moment, b.host.committedEntries() - entriesBefore
 		}
 		if clientMoment, groupMoment, commands := write(-time.Second); groupMoment < clientMoment || commands != 1 {
 			t.Errorf("the group has reached %d with %d commands, want at least %d with one", groupMoment, commands, clientMoment)
@@ -44,13 +44,13 @@ func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 			t.Errorf("got %d commands for a moment that the group had already reached, want 1", commands)
 		}
 		var moment int64
-		w := b.server.WatchDirectly(&flotillav1.WatchRequest{Group: uint64(rigGroup), Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_STATE}}},
+		w := b.server.WatchDirectly(&flotillav1.WatchRequest{Group: uint64(testGroup), Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_STATE}}},
 			func(r *flotillav1.WatchResponse) error { moment = max(moment, r.GetMoment()); return nil })
 		defer w.End()
 		for range 5 {
 			w.Turn(time.Now())
 		}
-		if want := b.do(ask(wireGet(keyIn(0)))).Moment; moment != want {
+		if want := b.do(newRequest(wireGet(keyIn(0)))).Moment; moment != want {
 			t.Errorf("the watch reported moment %d, want %d as for a read", moment, want)
 		}
 	})
@@ -59,29 +59,29 @@ func TestAWriteNeverGetsAnEarlierMomentThanItsClientSent(t *testing.T) {
 // TestNoClientCanEndBackups sends the largest possible moment in a write and in a transaction. Backups must still be
 // able to choose a cut, the moment at which they end, afterwards.
 func TestNoClientCanEndBackups(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		write := ask(wirePut(keyIn(0), "v"))
-		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		write := newRequest(wirePut(keyIn(0), "v"))
+		prepare, decide := w.txnRequests(txnPart(0, wirePut(keyIn(0), "a")), txnPart(3, wirePut(keyIn(3), "b")))
 		for _, q := range []*flotillav1.Request{write, prepare, decide} {
 			q.Moment = math.MaxInt64
-			w.want(w.do(q), flotillav1.Code_OK)
+			w.wantCode(w.do(q), flotillav1.Code_OK)
 		}
 		cut := int64(1)
 		for range 3 {
 			nextCut := cut
-			for _, b := range []*bench{w.participant, w.home} {
+			for _, b := range []*testServer{w.participant, w.home} {
 				service := &backups{server: b.server, copies: func() Copies { return struct{ Copies }{} }}
 				r, err := service.Mark(t.Context(), &flotillav1.MarkRequest{ClusterId: "cluster", Group: uint64(b.id), Cut: cut})
 				if err != nil || r.Code != flotillav1.Code_OK || r.Moment <= cut {
-					t.Fatalf("cut %d of group %d: %v, %v", cut, b.id, r, err)
+					t.Fatalf("marking cut %d in group %d returned %v, %v; want OK with a moment after the cut", cut, b.id, r, err)
 				}
 				nextCut = max(nextCut, r.Moment)
 			}
 			cut = nextCut
 		}
-		laterWrite := ask(wirePut(keyIn(0), "v"))
+		laterWrite := newRequest(wirePut(keyIn(0), "v"))
 		laterWrite.Moment = cut + 1
-		if r := w.want(w.do(laterWrite), flotillav1.Code_OK); r.Moment <= cut {
+		if r := w.wantCode(w.do(laterWrite), flotillav1.Code_OK); r.Moment <= cut {
 			t.Errorf("a write sent with moment %d got the earlier moment %d", laterWrite.Moment, r.Moment)
 		}
 	})
@@ -90,8 +90,8 @@ func TestNoClientCanEndBackups(t *testing.T) {
 // TestAnAnswerCarriesTheMomentOfItsEntry checks that a response carries the moment of its whole log entry. Other
 // commands in the entry may have raised the moment, and a backup contains either all of them or none.
 func TestAnAnswerCarriesTheMomentOfItsEntry(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		g := b.server.group(rigGroup)
+	withServer(t, func(t *testing.T, b *testServer) {
+		g := b.server.group(testGroup)
 		g.machine.answerMoment.Store(20)
 		for moment, want := range map[int64]int64{0: 20, 10: 20, 30: 30} {
 			(&call{server: b.server, group: g, done: func(r *flotillav1.Response) {
@@ -103,24 +103,24 @@ func TestAnAnswerCarriesTheMomentOfItsEntry(t *testing.T) {
 	})
 }
 
-// noEntries is a host whose replicas have applied nothing new.
-type noEntries struct{ Copies }
+// emptyLogHost is a host whose replicas have applied nothing new.
+type emptyLogHost struct{ Copies }
 
-func (noEntries) Applied(raft.GroupID, raft.Index, raft.Term, int) ([]raft.Entry, raft.Index, error) {
+func (emptyLogHost) Applied(raft.GroupID, raft.Index, raft.Term, int) ([]raft.Entry, raft.Index, error) {
 	return nil, 0, nil
 }
 
 func TestTheLogShowsWhetherAGroupHasShards(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, shards := range [][]shardmap.ShardID{nil, {0}} {
-			b := newBench(t, rigGroup, nil)
+			b := newTestServer(t, testGroup, nil)
 			defer b.server.Close()
 			b.level.Store(2)
 			b.assignShards(shards...)
-			service := &backups{server: b.server, copies: func() Copies { return noEntries{} }}
+			service := &backups{server: b.server, copies: func() Copies { return emptyLogHost{} }}
 			r, err := service.ReadLog(t.Context(), &flotillav1.ReadLogRequest{ClusterId: "cluster", Group: uint64(b.id)})
 			if err != nil || r.HasShards != (shards != nil) {
-				t.Errorf("with the shards %v: %v, %v", shards, r, err)
+				t.Errorf("for a group with the shards %v, ReadLog returned %v, %v; want HasShards only if there are any", shards, r, err)
 			}
 		}
 	})

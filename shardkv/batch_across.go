@@ -25,16 +25,16 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 		for _, p := range finished {
 			p.Learn(entry)
 		}
-		b.RestartExactly(b.takeBack(finished))
+		b.RestartExactly(b.rewindPrograms(finished))
 		b.start()
 	case !hasWrites && !b.Mixed:
 		// All keys were read at the same time, so nothing has to be compared. Only the programs' sequence numbers
 		// are left to record.
 		entry.Parts = nil
-		b.commitHere(entry, finished)
+		b.commitLocally(entry, finished)
 	default:
 		b.CompareContents(entry)
-		b.group.server.options.Send(requestOf(entry), func(a *flotillav1.Response, err error) {
+		b.group.server.options.Send(toTxnRequest(entry), func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
 			ran := leader.Ran{Entry: entry, Conflict: err == nil && !a.GetCompared()}
 			if err != nil {
@@ -53,7 +53,7 @@ func (b *batchRun) cacheRemoteKeys(committed bool) {
 	s := b.group.server
 	now := s.now()
 	if !committed {
-		s.localReadsPausedUntil.Store(now.Add(copyPause).UnixNano())
+		s.localReadsPausedUntil.Store(now.Add(localReadPause).UnixNano())
 	}
 	isRemote := func(key []byte) bool {
 		shard := s.shardOf(key)
@@ -93,8 +93,8 @@ func clientErrorResponse(err error) *flotillav1.Response {
 // opBytes is the fixed cost of an operation or a compare, expressed in bytes.
 const opBytes = 64
 
-// requestOf converts a batch to a transaction for the node's client.
-func requestOf(entry *machine.ProgramBatch) *flotillav1.Request {
+// toTxnRequest converts a batch to a transaction for the node's client.
+func toTxnRequest(entry *machine.ProgramBatch) *flotillav1.Request {
 	q, bytes := new(flotillav1.Request), 0
 	for _, part := range entry.Parts {
 		for _, c := range part.Compares {

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// These constants say how long a batch waits for memory and for a processor.
+// These constants say how long a batch waits for memory, and for its turn on a processor.
 const (
 	batchMemoryWaitMax = time.Minute
 	batchTurnWaitMax   = 5 * time.Second

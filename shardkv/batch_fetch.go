@@ -12,9 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/batches"
 )
 
-// fetch reads the keys that the batch's programs name and that the batch does not have yet,
-// and then runs the batch. It returns false if there is nothing to read, so that the caller
-// can run the batch at once.
+// fetch starts to read, from other groups, the keys that the batch's programs name and that the batch does not
+// have yet. The batch runs when they have arrived. fetch returns false if there is nothing to read, so that the
+// caller can run the batch at once.
 func (b *batchRun) fetch() (isPending bool) {
 	s := b.group.server
 	if s.options.Send == nil {
@@ -71,7 +71,7 @@ const (
 // MiB of values.
 const fetchesAtOnce = 4
 
-// fetch is a read of the keys that a batch lacks.
+// fetch is a read, in progress, of the keys that a batch needs from other groups.
 type fetch struct {
 	batch *batchRun
 
@@ -80,7 +80,7 @@ type fetch struct {
 	unsent [][][]byte
 	// unanswered is the number of requests without a response, including the unsent ones.
 	unanswered int
-	bytes      int
+	valueBytes int
 	// lacksMemory is true if there is no memory for the fetched values.
 	lacksMemory bool
 	failure     *flotillav1.Response
@@ -154,11 +154,11 @@ func (f *fetch) storeResults(keys [][]byte, response *flotillav1.Response, err e
 				Version: result.Version, Expires: result.ExpireAtMs, Kind: keyspace.Kind(result.Type),
 				Body: result.Value,
 			}
-			f.bytes += len(result.Value)
+			f.valueBytes += len(result.Value)
 		}
 	}
-	f.lacksMemory = f.batch.Memory.Grant(f.bytes) < f.bytes
-	if f.bytes > limits.RequestWorkBytesMax {
+	f.lacksMemory = f.batch.Memory.Grant(f.valueBytes) < f.valueBytes
+	if f.valueBytes > limits.RequestWorkBytesMax {
 		f.failure = invalid("the commands read more than %d MiB of values: ask for less at once",
 			limits.RequestWorkBytesMax>>20)
 	}

@@ -19,9 +19,9 @@ type batchKeys struct {
 	now    int64
 	// reader reads the replica of the batch's group.
 	reader statestore.Reader
-	// basis describes the state on which the batch's reads depend.
+	// basis records the applied index and the expiry times on which the results of the batch's reads depend.
 	basis machine.Basis
-	// key is scratch memory.
+	// key is a reusable buffer for the key under which a name is stored.
 	key []byte
 }
 
@@ -52,8 +52,10 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Or
 			return stored, batches.Read, nil
 		}
 		_, isKeyFetched := x.batch.Fetched[string(keyname.Owner(name))]
-		g, shardState = x.localCopy(shard)
-		if g == nil || isKeyFetched && keyname.IsPage(name) { // This is a part of a large value whose head was fetched. The local copy of the part may be older than that head.
+		g, shardState = x.localReplicaFor(shard)
+		if g == nil || isKeyFetched && keyname.IsPage(name) {
+			// There is no usable local replica, or the name is a page of a large value whose main record was fetched
+			// from the other group. In the second case the local page may be older than that record.
 			return keyspace.Stored{}, batches.Unread, nil
 		}
 	}
@@ -83,7 +85,7 @@ func storedOf(r machine.Record) keyspace.Stored {
 
 // cached returns a key of another group from the cache of this node's recent batches.
 func (x *batchKeys) cached(key []byte) (stored keyspace.Stored, known bool) {
-	if shard := x.Shard(key); x.guessableGroup(shard) == 0 || x.batch.Current[shard] {
+	if shard := x.Shard(key); x.groupForStaleReads(shard) == 0 || x.batch.Current[shard] {
 		return keyspace.Stored{}, false
 	}
 	stored, known = x.server.remoteKeyCache.Get(string(key), x.now)
@@ -94,26 +96,26 @@ func (x *batchKeys) cached(key []byte) (stored keyspace.Stored, known bool) {
 	return stored, known
 }
 
-// guessableGroup returns the group of a shard if the batch may use this node's possibly
+// groupForStaleReads returns the group of a shard if the batch may use this node's possibly
 // stale knowledge of its keys, and 0 otherwise. A group with a higher ID does not qualify, because a
 // program must run in the group with the highest ID among those of its keys.
-func (x *batchKeys) guessableGroup(shard shardmap.ShardID) raft.GroupID {
+func (x *batchKeys) groupForStaleReads(shard shardmap.ShardID) raft.GroupID {
 	if owner := x.server.owner(shard); x.batch.Fetched != nil && !x.batch.Exact && owner < x.batch.group.id {
 		return owner
 	}
 	return 0
 }
 
-// copyPause is how long batches avoid local replicas of other groups after a batch has
+// localReadPause is how long batches avoid local replicas of other groups after a batch has
 // failed. That gives the replicas time to catch up.
-const copyPause = 50 * time.Millisecond
+const localReadPause = 50 * time.Millisecond
 
-// localCopy returns this node's replica of the other group that serves a shard, or nil if
+// localReplicaFor returns this node's replica of the other group that serves a shard, or nil if
 // the batch cannot use it. The replica may lag by some milliseconds, so it is used only for keys that a
 // program finds while it runs, and not for those in its arguments. It is unlikely that the client has just
 // written such a key. A replica that has caught up for an import is used for all keys.
-func (x *batchKeys) localCopy(shard shardmap.ShardID) (*group, ownedShard) {
-	g, isCaughtUp := x.server.group(x.guessableGroup(shard)), x.batch.Current[shard]
+func (x *batchKeys) localReplicaFor(shard shardmap.ShardID) (*group, ownedShard) {
+	g, isCaughtUp := x.server.group(x.groupForStaleReads(shard)), x.batch.Current[shard]
 	if g != nil && (isCaughtUp || x.server.now().UnixNano() > x.server.localReadsPausedUntil.Load()) {
 		shardState, locked, _, known := g.machine.owned.current(shard)
 		if known && (isCaughtUp || !locked) && shardState.state.Serves() {
@@ -127,7 +129,7 @@ func (x *batchKeys) localCopy(shard shardmap.ShardID) (*group, ownedShard) {
 // earlier time, unless the leader changes.
 func (g *group) programTime() int64 {
 	groupTime, clock := g.machine.owned.groupTime(), g.host().GroupClock(g.id)
-	if clock != 0 && machine.Ahead(g.machine.level.Load(), groupTime, clock) && !g.machine.isAhead(clock) {
+	if clock != 0 && machine.Ahead(g.machine.level.Load(), groupTime, clock) && !g.machine.isExpiringAheadOfClock(clock) {
 		return clock // The next entry will set the group's time back.
 	}
 	return max(groupTime, clock)

@@ -14,12 +14,12 @@ import (
 
 // An import, which replays the writes of another database, sends transactions with thousands of commands on
 // keys of all groups. If such a batch fetched its keys from the other groups, it would have to run again
-// for each level of pages in each large collection. But nobody else writes during an import, so this node's
+// for each level of the tree that stores a large collection. But nobody else writes during an import, so this node's
 // replicas of the other groups are current as soon as they have applied the previous transaction. The batch
 // therefore reads from them. That is only an optimization: the commit still compares the keys.
 
 const (
-	// After catchUpMax, the batch fetches the keys of replicas that are still behind.
+	// catchUpMax limits the wait. If a replica is still behind then, the batch fetches those keys from their group.
 	catchUpMax  = time.Second
 	catchUpPoll = time.Millisecond
 )
@@ -32,7 +32,7 @@ func (b *batchRun) catchUp() {
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, catchUpMax)
 	defer cancel()
-	shards := b.shardsWithCopies()
+	shards := b.shardsByLocalReplica()
 	b.Current = make(map[shardmap.ShardID]bool)
 	for g, index := range readIndexes(ctx, shards) {
 		for _, shard := range shards[g] {
@@ -45,9 +45,9 @@ func (b *batchRun) catchUp() {
 	}
 }
 
-// shardsWithCopies returns the batch's shards that other groups serve, grouped by this
+// shardsByLocalReplica returns the batch's shards that other groups serve, grouped by this
 // node's replica of each group.
-func (b *batchRun) shardsWithCopies() map[*group][]shardmap.ShardID {
+func (b *batchRun) shardsByLocalReplica() map[*group][]shardmap.ShardID {
 	s, shards, seen := b.group.server, make(map[*group][]shardmap.ShardID), make(map[shardmap.ShardID]bool)
 	for _, p := range b.Programs {
 		for _, key := range p.Keys {

@@ -73,7 +73,7 @@ func (b *batchRun) run() {
 	endTurn := b.awaitTurn()
 	keys := &batchKeys{server: g.server, batch: b, now: g.programTime(), reader: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
-	b.LeadsSince = g.leadsSince(keys.now)
+	b.LeadsSince = g.firstBatchTime(keys.now)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
 			g.prefetchProgram(p)
@@ -85,19 +85,19 @@ func (b *batchRun) run() {
 	b.interrupt(result.Unfinished)
 	switch {
 	case result.LacksKeys && b.CanGoOn(&result, b.withRetries(result.Done), keys, b.lock):
-		b.Programs = b.takeBack(result.Done)
+		b.Programs = b.rewindPrograms(result.Done)
 		if !b.fetch() {
 			b.start()
 		}
 	case b.isPermanentlyRefused(result.Done):
-		b.commitHere(new(machine.ProgramBatch), result.Done) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
+		b.commitLocally(new(machine.ProgramBatch), result.Done) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
 	case len(result.Done) > 0 && b.Fetched != nil:
 		b.commitAcross(result.Entry, result.Done)
 	default:
 		if keys.Level() >= protocol.Level4 {
 			result.Entry.Basis = keys.basis
 		}
-		b.commitHere(result.Entry, result.Done)
+		b.commitLocally(result.Entry, result.Done)
 	}
 }
 
@@ -110,8 +110,8 @@ func (b *batchRun) withRetries(finished []*batches.Program) []*batches.Program {
 	return all
 }
 
-// takeBack rewinds and returns all programs that are still in the batch, for another run.
-func (b *batchRun) takeBack(finished []*batches.Program) []*batches.Program {
+// rewindPrograms rewinds and returns all programs that are still in the batch, for another run.
+func (b *batchRun) rewindPrograms(finished []*batches.Program) []*batches.Program {
 	all := b.withRetries(finished)
 	b.leaderBatch.Again = nil
 	for _, p := range all {
@@ -120,7 +120,7 @@ func (b *batchRun) takeBack(finished []*batches.Program) []*batches.Program {
 	return all
 }
 
-// interruptions maps the reasons why a program is unfinished to the leader's terms.
+// interruptions maps the reasons why a program is unfinished to the corresponding values of package leader.
 var interruptions = map[batches.Reason]leader.Interruption{
 	batches.NextBatch:       leader.NextBatch,
 	batches.UsesOtherGroups: leader.UsesOtherGroups,
@@ -151,15 +151,15 @@ func (b *batchRun) interrupt(unfinished []batches.Unfinished) {
 		case batches.NeedsRoom:
 			// Do not wait after a conflict, because the program may be blocking other writes
 			// to its keys.
-			c.awaitRoom(writeNeeds{length: u.AnswerBytes, mustReserve: true, mustNotWait: u.Tries > 0}, c.resume)
+			c.awaitRoom(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.Tries > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		}
 	}
 }
 
-// commitHere commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
-func (b *batchRun) commitHere(entry *machine.ProgramBatch, finished []*batches.Program) {
+// commitLocally commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
+func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batches.Program) {
 	ran := leader.Ran{Entry: entry}
 	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)
@@ -175,7 +175,7 @@ func (b *batchRun) fail(refusal *flotillav1.Response) {
 }
 
 // waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs
-// wait for memory and run again.
+// return to the leader, and wait for memory when they run again.
 func (b *batchRun) waitForMemory() {
 	for _, p := range b.Programs {
 		p.LacksMemory = b.Memory.Lacks()
@@ -212,7 +212,7 @@ func (g *group) publish(b *leader.Batch) {
 
 // resume lets a program run again.
 func (c *call) resume() {
-	c.stepped = true
+	c.isKnownToLeader = true
 	c.group.step(leader.Resumed{Request: &c.Request})
 }
 

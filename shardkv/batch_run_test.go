@@ -48,7 +48,7 @@ func (o *otherGroups) answer(q *flotillav1.Request) *flotillav1.Response {
 		o.fetches++
 	} else {
 		o.commits++
-		if slices.ContainsFunc(q.Compares, o.differs) {
+		if slices.ContainsFunc(q.Compares, o.failsCompare) {
 			return &flotillav1.Response{}
 		}
 	}
@@ -71,7 +71,7 @@ func (o *otherGroups) put(key, value string) {
 	o.values[key] = &flotillav1.Result{Version: o.version, Value: []byte(value)}
 }
 
-func (o *otherGroups) differs(c *flotillav1.Compare) bool {
+func (o *otherGroups) failsCompare(c *flotillav1.Compare) bool {
 	stored := o.values[string(c.Key)]
 	switch c.Target {
 	case flotillav1.Compare_VERSION:
@@ -82,16 +82,17 @@ func (o *otherGroups) differs(c *flotillav1.Compare) bool {
 	return stored == nil
 }
 
-// acrossBench returns a server whose group has shards 0 and 1, and a fake for the groups that have the other shards.
-func acrossBench(t *testing.T) (*bench, *otherGroups) {
+// newCrossGroupServer returns a server whose group has shards 0 and 1, and a fake for the groups that have the other
+// shards.
+func newCrossGroupServer(t *testing.T) (*testServer, *otherGroups) {
 	others := &otherGroups{values: make(map[string]*flotillav1.Result)}
-	b := newBench(t, rigGroup, nil, func(o *Options) {
+	b := newTestServer(t, testGroup, nil, func(o *Options) {
 		o.Send = others.send
 		o.Owner = func(shard shardmap.ShardID) raft.GroupID {
 			if shard == 3 && others.hasHigherGroup.Load() {
-				return rigGroup + 1
+				return testGroup + 1
 			}
-			return rigGroup - raft.GroupID(shard/2)
+			return testGroup - raft.GroupID(shard/2)
 		}
 	})
 	b.assignShards(0, 1)
@@ -100,8 +101,8 @@ func acrossBench(t *testing.T) (*bench, *otherGroups) {
 	return b, others
 }
 
-// askToEval returns a request to run a script. The script's first key belongs to the group under test.
-func askToEval(code string, keys ...string) *flotillav1.Request {
+// evalRequest returns a request to run a script. The script's first key belongs to the group under test.
+func evalRequest(code string, keys ...string) *flotillav1.Request {
 	run := &flotillav1.Run{Keys: []uint32{3}}
 	args := append([]string{"eval", code, fmt.Sprint(1 + len(keys)), keyIn(0)}, keys...)
 	for i, arg := range args {
@@ -110,12 +111,12 @@ func askToEval(code string, keys ...string) *flotillav1.Request {
 			run.Keys = append(run.Keys, uint32(i))
 		}
 	}
-	return ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
+	return newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
 }
 
 // eval runs a script and returns its integer reply.
-func (b *bench) eval(code string, keys ...string) int64 {
-	r := b.want(b.do(askToEval(code, keys...)), flotillav1.Code_OK)
+func (b *testServer) eval(code string, keys ...string) int64 {
+	r := b.wantCode(b.do(evalRequest(code, keys...)), flotillav1.Code_OK)
 	got, err := reply.Decode(r.Results[0].Value)
 	if err != nil || got.IsError() {
 		b.Errorf("the script replied %q, %v", got.Text, err)
@@ -134,7 +135,7 @@ func TestWorkersThatShareAQueue(t *testing.T) {
 		redis.call('SET', job, 'done')
 		return n`
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		for n := 11; n <= 20; n++ {
@@ -149,11 +150,11 @@ func TestWorkersThatShareAQueue(t *testing.T) {
 		slices.Sort(numbers)
 		for i, n := range numbers {
 			if n != int64(i+1) {
-				t.Fatalf("the scripts counted %v", numbers)
+				t.Fatalf("the scripts returned %v, want each number from 1 to 20 once", numbers)
 			}
 		}
 		if others.fetches > 5 || others.commits > 2 {
-			t.Errorf("%d scripts needed %d reads of other groups and %d transactions, want 5 and 2", len(numbers), others.fetches, others.commits)
+			t.Errorf("%d scripts needed %d reads of other groups and %d transactions, want at most 5 and 2", len(numbers), others.fetches, others.commits)
 		}
 	})
 }
@@ -169,7 +170,7 @@ func TestKeysFoundInData(t *testing.T) {
 		end
 		return deleted`
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		var jobs strings.Builder
@@ -179,10 +180,10 @@ func TestKeysFoundInData(t *testing.T) {
 		}
 		others.put(keyIn(2), jobs.String())
 		if n := b.eval(drainJobs, keyIn(2)); n != 8_000 {
-			t.Errorf("the script has deleted %d keys", n)
+			t.Errorf("the script deleted %d keys, want 8000", n)
 		}
 		if others.fetches > 12 || others.commits != 1 {
-			t.Errorf("the script needed %d reads of other groups and %d transactions, want 12 and 1", others.fetches, others.commits)
+			t.Errorf("the script needed %d reads of other groups and %d transactions, want at most 12 reads and 1 transaction", others.fetches, others.commits)
 		}
 	})
 }
@@ -190,7 +191,7 @@ func TestKeysFoundInData(t *testing.T) {
 // TestScriptsThatRunLong checks that a script may exceed the request's timeout if the request has a grace period.
 func TestScriptsThatRunLong(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, _ := acrossBench(t)
+		b, _ := newCrossGroupServer(t)
 		defer b.server.Close()
 		for _, test := range []struct {
 			grace      time.Duration
@@ -211,14 +212,14 @@ func TestScriptsThatRunLong(t *testing.T) {
 					<-b.server.interpreter.Running
 				}
 			})
-			q := askToEval("return redis.call('EXISTS', KEYS[1])")
+			q := evalRequest("return redis.call('EXISTS', KEYS[1])")
 			q.TimeoutMs = 1_000
 			q.GraceMs = uint32(test.grace.Milliseconds())
 			if run := q.Ops[0].GetRun(); test.isReadOnly {
 				run.Args[0] = []byte("eval_ro")
 				run.Reads = true
 			}
-			b.want(b.do(q), test.want)
+			b.wantCode(b.do(q), test.want)
 			time.Sleep(10 * time.Second)
 		}
 	})
@@ -228,7 +229,7 @@ func TestScriptsThatRunLong(t *testing.T) {
 // fetched. The other scripts of its batch must succeed.
 func TestOneLargeScript(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		value := &flotillav1.Result{Version: 1, Value: make([]byte, 1<<20)}
@@ -246,7 +247,7 @@ func TestOneLargeScript(t *testing.T) {
 		scripts.Go(func() { b.eval("return redis.call('INCR', KEYS[1])") })
 		synctest.Wait()
 		scripts.Go(func() {
-			b.want(b.do(askToEval("return redis.call('INCR', KEYS[1])", keys...)), flotillav1.Code_INVALID)
+			b.wantCode(b.do(evalRequest("return redis.call('INCR', KEYS[1])", keys...)), flotillav1.Code_INVALID)
 		})
 		scripts.Go(func() { b.eval("return redis.call('INCR', KEYS[1])") })
 		synctest.Wait()
@@ -255,7 +256,7 @@ func TestOneLargeScript(t *testing.T) {
 		}
 		scripts.Wait()
 		if others.fetches > 10 {
-			t.Errorf("there were %d reads of other groups", others.fetches)
+			t.Errorf("there were %d reads of other groups, want at most 10", others.fetches)
 		}
 	})
 }
@@ -264,9 +265,9 @@ func TestOneLargeScript(t *testing.T) {
 // program is not wasted.
 func TestLargeBatches(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, _ := acrossBench(t)
+		b, _ := newCrossGroupServer(t)
 		defer b.server.Close()
-		entriesBefore := b.host.committed()
+		entriesBefore := b.host.committedEntries()
 		// Occupy all script slots, so that the first program waits until the others have arrived.
 		for range batches.ScriptsAtOnce {
 			b.server.interpreter.Running <- struct{}{}
@@ -280,8 +281,8 @@ func TestLargeBatches(t *testing.T) {
 			<-b.server.interpreter.Running
 		}
 		programs.Wait()
-		if batches := b.host.committed() - entriesBefore; batches != 3 {
-			t.Errorf("there were %d batches, want 3: one with the first program, and two with two programs each", batches)
+		if batchCount := b.host.committedEntries() - entriesBefore; batchCount != 3 {
+			t.Errorf("there were %d batches, want 3: one with the first program, and two with two programs each", batchCount)
 		}
 	})
 }
@@ -292,7 +293,7 @@ func TestLargeBatches(t *testing.T) {
 func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 	const countScript = "return redis.call('INCR', KEYS[2])"
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		for _, step := range []struct {
@@ -314,7 +315,7 @@ func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 			}
 			n := b.eval(countScript, keyIn(2))
 			if n != step.want || others.fetches != step.fetches || others.commits != step.commits {
-				t.Errorf("the script counted %d after %d reads and %d transactions, want %+v", n, others.fetches, others.commits, step)
+				t.Errorf("the script returned %d after %d reads and %d transactions, want %+v", n, others.fetches, others.commits, step)
 			}
 		}
 		time.Sleep(batches.ForeignMs * time.Millisecond)
@@ -324,7 +325,7 @@ func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 		}
 		others.put(keyIn(2), "30")
 		if n := b.eval("return tonumber(redis.call('GET', KEYS[2]))", keyIn(2)); n != 30 {
-			t.Errorf("after another client has written 30, a script read %d", n)
+			t.Errorf("after another client has written 30, a script read %d, want 30", n)
 		}
 	})
 }
@@ -333,15 +334,15 @@ func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 // it has that key cached.
 func TestAHigherGroupIsTheHome(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		b.eval("return redis.call('INCR', KEYS[2])", keyIn(3))
 		others.hasHigherGroup.Store(true)
 		code := fmt.Sprintf("redis.call('GET', '%s') return redis.call('INCR', KEYS[2])", keyIn(3))
-		r := b.want(b.do(askToEval(code, keyIn(2))), flotillav1.Code_ELSEWHERE)
+		r := b.wantCode(b.do(evalRequest(code, keyIn(2))), flotillav1.Code_ELSEWHERE)
 		if len(r.Parts) != 1 || r.Parts[0].Shard != 3 || others.commits != 1 {
-			t.Errorf("the group returned %v after %d transactions, want shard 3 and 1", r, others.commits)
+			t.Errorf("the group returned %v after %d transactions, want a redirect to shard 3 after 1 transaction", r, others.commits)
 		}
 	})
 }
@@ -352,23 +353,23 @@ func TestAHigherGroupIsTheHome(t *testing.T) {
 func TestProgramsOnTheSameKeysHaveOneHome(t *testing.T) {
 	const countScript = "return redis.call('INCR', KEYS[1])"
 	bubble.Test(t, func(t *testing.T) {
-		b, others := acrossBench(t)
+		b, others := newCrossGroupServer(t)
 		defer others.running.Wait()
 		defer b.server.Close()
 		others.hasHigherGroup.Store(true)
 		number := func(shard uint64) *flotillav1.TxnNumber {
 			return &flotillav1.TxnNumber{Shard: shard, ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1}
 		}
-		prepare := step(number(0), &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: number(3), Parts: []*flotillav1.TxnPart{partOf(0, wirePut(keyIn(0), "1"))}, Runs: true})
+		prepare := txnStepRequest(number(0), &flotillav1.Txn{Step: flotillav1.Txn_PREPARE, Home: number(3), Parts: []*flotillav1.TxnPart{txnPart(0, wirePut(keyIn(0), "1"))}, Runs: true})
 		prepare.Group = uint64(b.id)
-		b.want(b.do(prepare), flotillav1.Code_OK)
-		if r := b.want(b.do(askToEval(countScript, keyIn(2))), flotillav1.Code_ELSEWHERE); len(r.Parts) != 1 || r.Parts[0].Shard != 3 {
+		b.wantCode(b.do(prepare), flotillav1.Code_OK)
+		if r := b.wantCode(b.do(evalRequest(countScript, keyIn(2))), flotillav1.Code_ELSEWHERE); len(r.Parts) != 1 || r.Parts[0].Shard != 3 {
 			t.Errorf("the script was sent to %v, want shard 3", r.Parts)
 		}
-		resolve := step(number(0), &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number(0), Verdict: flotillav1.Txn_COMPARED})
+		resolve := txnStepRequest(number(0), &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: number(0), Verdict: flotillav1.Txn_COMPARED})
 		resolve.Session = nil
 		resolve.Group = uint64(b.id)
-		b.want(b.do(resolve), flotillav1.Code_OK)
+		b.wantCode(b.do(resolve), flotillav1.Code_OK)
 		if n := b.eval(countScript); n != 2 {
 			t.Errorf("a script on one group counted %d, want 2", n)
 		}

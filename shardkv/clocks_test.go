@@ -24,46 +24,46 @@ func newClient(t *testing.T, id uint64, birth int64) *sessionClient {
 }
 
 // request returns the client's next write to the shard.
-func (c *sessionClient) request(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Request {
+func (c *sessionClient) request(b *testServer, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Request {
 	c.seqs[shard]++
 	seq := c.seqs[shard]
 	return &flotillav1.Request{Id: seq, Group: uint64(b.id), Shard: uint64(shard), Ops: []*flotillav1.Op{op},
 		Session: &flotillav1.Session{ClientId: c.id, BirthMs: c.birth, Seq: seq, Lowest: seq}}
 }
 
-func (c *sessionClient) write(b *bench, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Response {
+func (c *sessionClient) write(b *testServer, shard shardmap.ShardID, op *flotillav1.Op) *flotillav1.Response {
 	c.Helper()
-	return b.want(b.do(c.request(b, shard, op)), flotillav1.Code_OK)
+	return b.wantCode(b.do(c.request(b, shard, op)), flotillav1.Code_OK)
 }
 
-func wirePutFor(key string, ttl time.Duration) *flotillav1.Op {
+func wirePutWithTTL(key string, ttl time.Duration) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), Value: []byte("v"), TtlMs: ttl.Milliseconds()}}}
 }
 
-func (b *bench) hasKey(shard shardmap.ShardID, key string) bool {
+func (b *testServer) hasKey(shard shardmap.ShardID, key string) bool {
 	b.Helper()
 	q := &flotillav1.Request{Id: 1, Group: uint64(b.id), Shard: uint64(shard), Ops: []*flotillav1.Op{wireGet(key)}}
-	return b.want(b.do(q), flotillav1.Code_OK).Results[0].GetExisted()
+	return b.wantCode(b.do(q), flotillav1.Code_OK).Results[0].GetExisted()
 }
 
 // TestAllClocksAreAheadForSeconds sets the clocks of all nodes two hours ahead, writes to each group, and corrects the
 // clocks. Every client must still be able to write, also after restarts and shard moves.
 func TestAllClocksAreAheadForSeconds(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.level.Store(2)
 		b.level.Store(2)
-		w.until("both groups have the level", func() bool { return a.server.GroupLevel(a.id) == 2 && b.server.GroupLevel(b.id) == 2 })
+		w.waitUntil("both groups have the level", func() bool { return a.server.GroupLevel(a.id) == 2 && b.server.GroupLevel(b.id) == 2 })
 		id := machine.MigrationID(0)
-		move := func(from, to *bench, shard shardmap.ShardID, generation uint64) {
+		move := func(source, target *testServer, shard shardmap.ShardID, generation uint64) {
 			id++
-			w.begin(to, from.id, shard, id, generation)
-			w.until("the shard is served there", func() bool {
-				return to.shard(shard).State == machine.ShardOwned && !to.importing(shard) && from.shard(shard).State == machine.ShardAbsent
+			w.beginMove(target, source.id, shard, id, generation)
+			w.waitUntil("the shard is served by the target", func() bool {
+				return target.shard(shard).State == machine.ShardOwned && !target.isImporting(shard) && source.shard(shard).State == machine.ShardAbsent
 			})
 		}
 		// Give each group one shard.
 		move(a, b, 1, 1)
-		owners := []*bench{a, b}
+		owners := []*testServer{a, b}
 		now := func() int64 { return time.Now().UnixMilli() }
 		oldClient := newClient(w.T, 1, now())
 		for shard, g := range owners {
@@ -76,9 +76,9 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 		var increments []*flotillav1.Request
 		for shard, g := range owners {
 			q := oldClient.request(g, shardmap.ShardID(shard), wireIncr(fmt.Sprintf("{%s}n", keyIn(shardmap.ShardID(shard)))))
-			g.want(g.do(q), flotillav1.Code_OK)
+			g.wantCode(g.do(q), flotillav1.Code_OK)
 			increments = append(increments, q)
-			oldClient.write(g, shardmap.ShardID(shard), wirePutFor(fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard))), time.Second))
+			oldClient.write(g, shardmap.ShardID(shard), wirePutWithTTL(fmt.Sprintf("{%s}meanwhile", keyIn(shardmap.ShardID(shard))), time.Second))
 		}
 		time.Sleep(5 * time.Second)
 		for _, g := range owners {
@@ -93,7 +93,7 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 				nextID++
 				shortLivedKey := fmt.Sprintf("{%s}%d", keyIn(shard), nextID)
 				for _, c := range []*sessionClient{oldClient, newClient(w.T, nextID, now()), newClient(w.T, nextID+1000, now()+90_000)} {
-					c.write(g, shard, wirePutFor(shortLivedKey, time.Second))
+					c.write(g, shard, wirePutWithTTL(shortLivedKey, time.Second))
 				}
 				if !g.hasKey(shard, shortLivedKey) || !g.hasKey(shard, keyIn(shard)) {
 					t.Fatalf("%s: a key of shard %d is lost", when, shard)
@@ -106,12 +106,12 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 		}
 		check("at once")
 		for _, g := range owners {
-			g.host.set(func() { g.host.replica.restart(t) })
+			g.host.withLock(func() { g.host.replica.restart(t) })
 		}
 		check("after a restart")
 		move(a, b, 0, 1)
 		move(b, a, 1, 2)
-		owners = []*bench{b, a}
+		owners = []*testServer{b, a}
 		check("after moves")
 		for shard, g := range owners {
 			q := increments[shard]
@@ -132,11 +132,11 @@ func TestAllClocksAreAheadForSeconds(t *testing.T) {
 // TestAShardMovesToAGroupThatWasAhead briefly sets a group's clock two hours ahead, just before a shard moves to that
 // group. The shard's keys must survive, and the source must serve them until the target can.
 func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		a.level.Store(2)
 		b.level.Store(2)
-		w.begin(b, a.id, 1, 1, 1)
-		w.until("the target has a shard", func() bool { return b.shard(1).State == machine.ShardOwned && !b.importing(1) })
+		w.beginMove(b, a.id, 1, 1, 1)
+		w.waitUntil("the target has a shard", func() bool { return b.shard(1).State == machine.ShardOwned && !b.isImporting(1) })
 		for n := range 50 {
 			c := &machine.Write{Shard: 1}
 			for i := range 100 {
@@ -144,18 +144,18 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 			}
 			b.host.commit(machine.EncodeCommand(c))
 		}
-		a.want(a.do(ask(wirePutFor(keyIn(0), time.Hour))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePutWithTTL(keyIn(0), time.Hour))), flotillav1.Code_OK)
 		time.Sleep(time.Minute + 3*time.Second)
 
 		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
 		b.host.commit(machine.EncodeCommand(machine.TimeOnly{}))
 		b.host.clockSkew.Store(0)
-		began := time.Now()
-		w.begin(b, a.id, 0, 2, 1)
-		w.until("the shard is served there", func() bool { return b.shard(0).State == machine.ShardOwned })
-		took, pause := time.Since(began), time.Duration(b.shard(0).Pause)*time.Microsecond
-		if took > time.Second || pause == 0 || pause > 20*time.Millisecond {
-			t.Errorf("the move took %v, and no group served the shard for %v", took, pause)
+		startedAt := time.Now()
+		w.beginMove(b, a.id, 0, 2, 1)
+		w.waitUntil("the shard is served by the target", func() bool { return b.shard(0).State == machine.ShardOwned })
+		elapsed, pause := time.Since(startedAt), time.Duration(b.shard(0).Pause)*time.Microsecond
+		if elapsed > time.Second || pause == 0 || pause > 20*time.Millisecond {
+			t.Errorf("the move took %v, and no group served the shard for %v; want at most 1 s, and a pause of up to 20 ms", elapsed, pause)
 		}
 		time.Sleep(time.Minute)
 		if !b.hasKey(0, keyIn(0)) {
@@ -164,16 +164,16 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 	})
 }
 
-// TestARefusedClientReceivesTheTime checks that a client whose clock is wrong can write at level 1,
+// TestARefusedClientReceivesTheTime checks that a client whose clock is wrong can write at feature level 1,
 // if it takes the time from the refusal.
 func TestARefusedClientReceivesTheTime(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.host.clockSkew.Store(2 * time.Hour.Milliseconds())
-		b.do(ask(wirePut(keyIn(0), "v")))
+		b.do(newRequest(wirePut(keyIn(0), "v")))
 		b.host.clockSkew.Store(0)
 		for i, clockError := range []time.Duration{0, 90 * time.Second, -5 * time.Hour, 1000 * time.Hour} {
 			c := newClient(t, uint64(i+1), time.Now().Add(clockError).UnixMilli())
-			r := b.want(b.do(c.request(b, 0, wirePut(keyIn(0), "v"))), flotillav1.Code_SESSION_EXPIRED)
+			r := b.wantCode(b.do(c.request(b, 0, wirePut(keyIn(0), "v"))), flotillav1.Code_SESSION_EXPIRED)
 			newClient(t, uint64(i+100), r.GetClockMs()).write(b, 0, wirePut(keyIn(0), "v"))
 		}
 	})
@@ -182,15 +182,15 @@ func TestARefusedClientReceivesTheTime(t *testing.T) {
 // TestSessionsEndWhenClocksAgree checks that a session ends only after the clock has shown it as expired for ten
 // minutes, and that an idle group then writes nothing.
 func TestSessionsEndWhenClocksAgree(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(2)
 		time.Sleep(time.Second)
 		c := newClient(t, 1, time.Now().UnixMilli())
 		q := c.request(b, 0, wireIncr(keyIn(0)))
-		b.want(b.do(q), flotillav1.Code_OK)
+		b.wantCode(b.do(q), flotillav1.Code_OK)
 		wantReplayed := func(when string) {
 			t.Helper()
-			if r := b.want(b.do(q), flotillav1.Code_OK); !r.GetReplayed() {
+			if r := b.wantCode(b.do(q), flotillav1.Code_OK); !r.GetReplayed() {
 				t.Fatalf("%s the write took effect again", when)
 			}
 		}
@@ -205,12 +205,12 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 		time.Sleep(39 * time.Minute)
 		wantReplayed("after 69 minutes")
 		time.Sleep(15 * time.Minute)
-		if r := b.want(b.do(q), flotillav1.Code_SESSION_EXPIRED); r.GetClockMs() != time.Now().UnixMilli() {
+		if r := b.wantCode(b.do(q), flotillav1.Code_SESSION_EXPIRED); r.GetClockMs() != time.Now().UnixMilli() {
 			t.Errorf("the refusal has clock %d, want the current time", r.GetClockMs())
 		}
-		entries := b.host.committed()
+		entries := b.host.committedEntries()
 		time.Sleep(3 * time.Hour)
-		if n := b.host.committed() - entries; n != 0 {
+		if n := b.host.committedEntries() - entries; n != 0 {
 			t.Errorf("an idle group committed %d entries, want 0", n)
 		}
 	})
@@ -219,10 +219,10 @@ func TestSessionsEndWhenClocksAgree(t *testing.T) {
 // TestAnIdleGroupGetsRidOfExpiredKeys sets the clock back while many expired keys are still stored. No client writes,
 // so the leader has to remove them on its own.
 func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(2)
 		time.Sleep(time.Second)
-		b.host.set(func() {
+		b.host.withLock(func() {
 			var puts []machine.Command
 			for i := range 5000 {
 				puts = append(puts, &machine.Write{Ops: []machine.Op{{Kind: machine.OpPut, Key: fmt.Append(nil, "k", i), TTL: time.Hour.Milliseconds()}}})
@@ -233,11 +233,11 @@ func TestAnIdleGroupGetsRidOfExpiredKeys(t *testing.T) {
 		})
 		time.Sleep(time.Minute)
 		if due, groupTime, clock := b.server.group(b.id).machine.NextDue(), b.server.group(b.id).machine.owned.groupTime(), b.host.GroupClock(0); due < 1<<62 || groupTime > clock {
-			t.Errorf("a key is due at %d, the group's time is %d, its clock %d", due, groupTime, clock)
+			t.Errorf("a key is due at %d, the group's time is %d, its clock %d; want no key due, and a time that is not ahead of the clock", due, groupTime, clock)
 		}
-		entries := b.host.committed()
+		entries := b.host.committedEntries()
 		time.Sleep(time.Hour)
-		if n := b.host.committed() - entries; n != 0 {
+		if n := b.host.committedEntries() - entries; n != 0 {
 			t.Errorf("an idle group committed %d entries, want 0", n)
 		}
 	})

@@ -32,7 +32,7 @@ func (g *group) refuseClosedWatch() *flotillav1.WatchResponse {
 	return nil
 }
 
-// clockLimitingHost is a Host that stops the clock of a closed group at the time that its closure
+// clockLimitingHost is a Host that stops the clock of a closed group at the time that its machine.Closure
 // specifies.
 type clockLimitingHost struct {
 	Host
@@ -48,7 +48,7 @@ func (h clockLimitingHost) GroupClock(id raft.GroupID) int64 {
 	return clock
 }
 
-// Closure says why a group is closed, as this node's replica has applied it. It is nil if the group is open, or not on
+// Closure returns why a group is closed, according to this node's replica. It returns nil if the group is open, or not on
 // this node.
 func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 	g := s.group(id)
@@ -67,7 +67,7 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 }
 
 // Origin returns the name of the restore, import or standby that last filled a group. For a
-// standby it also returns the location that it followed. Both are "" if there was none, or
+// standby it also returns the location of the source that the standby copied. Both are "" if there was none, or
 // if this node cannot tell.
 func (s *Server) Origin(id raft.GroupID) (name, location string) {
 	g := s.group(id)

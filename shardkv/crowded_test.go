@@ -37,20 +37,20 @@ type fakeHeap struct{ atomic.Int64 }
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// memoryBench is a server with all shards, one processor, and a heap size that the test controls.
-type memoryBench struct {
-	*bench
+// memoryTestServer is a server with all shards, one processor, and a heap size that the test controls.
+type memoryTestServer struct {
+	*testServer
 	heap    fakeHeap
 	gate    *admit.Gate
 	network *memnet.Network
 }
 
-// serveWithMemoryLimit runs a test, and checks that no memory is still promised or reserved afterwards.
-func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryBench)) {
+// serveWithMemoryLimit runs a test, and checks that no memory is still reserved afterwards.
+func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryTestServer)) {
 	bubble.Test(t, func(t *testing.T) {
-		b := &memoryBench{network: memnet.New()}
+		b := &memoryTestServer{network: memnet.New()}
 		b.gate = admit.New(admit.Options{Budget: admit.Budget{Bytes: memoryLimit}, Heap: &b.heap, Cores: 1})
-		b.bench = newBench(t, rigGroup, nil, func(o *Options) {
+		b.testServer = newTestServer(t, testGroup, nil, func(o *Options) {
 			o.Gate = b.gate
 			o.Send = new(otherGroups).send
 		})
@@ -58,7 +58,7 @@ func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryBench))
 			b.server.Close()
 			time.Sleep(time.Second)
 			if s := b.gate.Stats(); s.Promised != 0 || s.Standing != 0 {
-				t.Errorf("in the end: %+v", s)
+				t.Errorf("memory is still reserved after the test: %+v", s)
 			}
 			b.gate.Close()
 		})
@@ -69,26 +69,28 @@ func serveWithMemoryLimit(t *testing.T, test func(t *testing.T, b *memoryBench))
 	})
 }
 
-func (b *memoryBench) must(err error) {
+func (b *memoryTestServer) must(err error) {
 	b.Helper()
 	if err != nil {
 		b.Fatal(err)
 	}
 }
 
-func (b *memoryBench) connect() *admit.Owner { return b.gate.Connect(admit.GRPC, "other:1", func() {}) }
+func (b *memoryTestServer) connect() *admit.Owner {
+	return b.gate.Connect(admit.GRPC, "other:1", func() {})
+}
 
 // fillMemory reserves all free memory for another client. It returns the function that releases it.
-func (b *memoryBench) fillMemory() (free func()) {
+func (b *memoryTestServer) fillMemory() (free func()) {
 	// A read releases its memory just after it responds.
 	synctest.Wait()
-	promise, err := b.connect().Take(b.Context(), b.gate.Stats().Free)
+	reservation, err := b.connect().Take(b.Context(), b.gate.Stats().Free)
 	b.must(err)
-	return promise.End
+	return reservation.End
 }
 
 // submit starts a request of a client, or of another node if owner is nil.
-func (b *memoryBench) submit(owner *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
+func (b *memoryTestServer) submit(owner *admit.Owner, q *flotillav1.Request) <-chan *flotillav1.Response {
 	done := make(chan *flotillav1.Response, 1)
 	b.server.Submit(admit.WithOwner(b.Context(), owner), []*flotillav1.Request{q}, func(r *flotillav1.Response) { done <- r })
 	time.Sleep(100 * time.Millisecond)
@@ -102,7 +104,7 @@ func (fixedMap) Changed() <-chan struct{} { return nil }
 func (fixedMap) Refresh(uint64)           {}
 
 // goClient opens the gRPC port and returns a client that is connected to it.
-func (b *memoryBench) goClient(options client.Options) *client.Client {
+func (b *memoryTestServer) goClient(options client.Options) *client.Client {
 	server := admitrpc.NewServer(admitrpc.Options{
 		Gate: b.gate, Port: admit.GRPC, Credentials: insecure.NewCredentials(),
 		MessageBytesMax: memoryLimit, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
@@ -116,11 +118,11 @@ func (b *memoryBench) goClient(options client.Options) *client.Client {
 
 	m := &shardmap.Map{
 		ClusterID: "cluster", Revision: 1, Level: protocol.Highest,
-		Nodes:  []shardmap.Node{{ID: self, Addr: nodeIP + ":1"}},
-		Groups: []shardmap.Group{{ID: rigGroup, Members: []shardmap.Member{{Replica: 1, Node: self}}}},
+		Nodes:  []shardmap.Node{{ID: selfNode, Addr: nodeIP + ":1"}},
+		Groups: []shardmap.Group{{ID: testGroup, Members: []shardmap.Member{{Replica: 1, Node: selfNode}}}},
 	}
 	for range 4 {
-		m.Shards = append(m.Shards, shardmap.Assignment{Group: rigGroup, Generation: 1})
+		m.Shards = append(m.Shards, shardmap.Assignment{Group: testGroup, Generation: 1})
 	}
 	host := b.network.Host(clientIP)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
@@ -132,11 +134,11 @@ func (b *memoryBench) goClient(options client.Options) *client.Client {
 	return kv
 }
 
-// askToRead returns a request for a Redis command that reads the key of shard 0.
-func askToRead(name string, args ...string) *flotillav1.Request {
+// redisReadRequest returns a request for a Redis command that reads the key of shard 0.
+func redisReadRequest(name string, args ...string) *flotillav1.Request {
 	run := &flotillav1.Run{Args: [][]byte{[]byte(name), []byte(keyIn(0))}, Keys: []uint32{1}, Reads: true}
 	for _, arg := range args {
 		run.Args = append(run.Args, []byte(arg))
 	}
-	return ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
+	return newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}})
 }

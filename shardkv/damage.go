@@ -81,17 +81,17 @@ func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
 	if raft.Damage(g.machine.damage.Load()) == raft.Whole || !r.Changes() || !g.leads() {
 		return nil
 	}
-	u := unreadableKeys{group: g, ranges: g.replica.Unreadable()}
+	checker := unreadableKeys{group: g, ranges: g.replica.Unreadable()}
 	var usesUnreadable bool
 	switch {
 	case r.Frame != nil:
-		u.skipInFrame(r)
+		checker.skipInFrame(r)
 	case r.Program != nil:
-		usesUnreadable = slices.ContainsFunc(r.Program.Keys, u.isUnreadable)
+		usesUnreadable = slices.ContainsFunc(r.Program.Keys, checker.isUnreadable)
 	case r.Txn != nil:
-		usesUnreadable = slices.ContainsFunc(r.Txn.Parts(), u.anyUsedBy)
+		usesUnreadable = slices.ContainsFunc(r.Txn.Parts(), checker.anyUsedBy)
 	case r.Write != nil:
-		usesUnreadable = u.anyUsedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
+		usesUnreadable = checker.anyUsedBy(machine.TxnPart{Compares: r.Write.Compares, Ops: r.Write.Ops, Otherwise: r.Write.Otherwise})
 	}
 	if usesUnreadable {
 		return damaged("a key in group %d cannot be read on node %d", g.id, g.server.options.Self())
@@ -99,7 +99,7 @@ func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
 	return nil
 }
 
-// unreadableKeys tests whether a replica cannot read a key.
+// unreadableKeys finds out which keys a damaged replica cannot read.
 type unreadableKeys struct {
 	group  *group
 	ranges []statestore.KeyRange

@@ -54,17 +54,17 @@ func TestShardsIn(t *testing.T) {
 		{[]byte("a"), []byte("h"), "[] true"},
 	} {
 		if got := fmt.Sprint(s.ShardsIn(2, test.lo, test.hi)); got != test.want {
-			t.Errorf("%q to %q: %s, want %s", test.lo, test.hi, got, test.want)
+			t.Errorf("ShardsIn from %q to %q returned %s, want %s", test.lo, test.hi, got, test.want)
 		}
 	}
 }
 
 func TestAHaltedReplicaServesNothing(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		b.want(b.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	withServer(t, func(t *testing.T, b *testServer) {
+		b.wantCode(b.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		s, m := b.server, b.host.replica.machine
 		backups := &backups{server: s, copies: func() Copies { return new(multiraft.Host) }}
-		staleRead, followerRead := ask(wireGet(keyIn(0))), ask(wireGet(keyIn(0)))
+		staleRead, followerRead := newRequest(wireGet(keyIn(0))), newRequest(wireGet(keyIn(0)))
 		staleRead.Consistency = flotillav1.Consistency_STALE
 		staleRead.StalenessMs = 60_000
 		followerRead.Follower = true
@@ -75,14 +75,14 @@ func TestAHaltedReplicaServesNothing(t *testing.T) {
 		_, _, backupErr := backups.replica("cluster", uint64(b.id))
 		for i, answer := range []any{b.do(staleRead), b.do(followerRead), watchRefusal, page, backupErr} {
 			if !strings.Contains(fmt.Sprint(answer), "data is damaged") {
-				t.Errorf("answer %d is %v", i, answer)
+				t.Errorf("request %d to a halted replica got %v, want a message that its data is damaged", i, answer)
 			}
 		}
 		if s.CountKeys([]raft.GroupID{b.id}) != nil || s.ShardStatuses(b.id) != nil || s.Size(b.id) != nil {
-			t.Error("the replica counts its keys")
+			t.Error("a halted replica reports key counts or sizes, want nil")
 		}
 
 		m.SetDamage(raft.Unreadable)
-		b.want(b.do(staleRead), flotillav1.Code_OK)
+		b.wantCode(b.do(staleRead), flotillav1.Code_OK)
 	})
 }

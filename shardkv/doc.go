@@ -8,6 +8,7 @@
 // waits, and what happens after its log entry. shardkv/internal/machine defines what a
 // group stores and how each entry changes it. This package provides their goroutines,
 // timers, streams and views of the store.
+//
 // # Terms
 //
 //   - The host runs the Raft groups of the node (package multiraft).
@@ -17,17 +18,26 @@
 //   - A batch is a series of programs that run one after another and share a log entry.
 //   - A frame is one request with small commands of many callers. A spread request has the commands of one
 //     caller for several shards of a group. Neither waits for locks.
+//   - A read index is the commit index that a leader had when a majority confirmed that it still led. A view
+//     is a consistent snapshot of a replica's store.
+//   - The feature level says which formats nodes may write. It rises when an operator finishes an upgrade.
+//   - A session numbers the writes of one client, so that a write takes effect once even if it is sent again.
+//   - A program crosses groups if it uses keys of several groups.
+//   - The history is a replica's in-memory list of recent changes, from which watches read.
 //   - The group's time decides which keys have expired. It advances only through log entries, so it lags
 //     behind the leader's clock. To commit the time is to propose an entry that only advances it.
 //   - A moment is a value of a group's hybrid logical clock, which never goes back. Requests and responses
 //     carry it between groups. A cut is the moment at which a backup ends.
 //   - A group is born when it gets its first list of shards. A session's birth is the time of its creation.
 //   - A group is closed while a restore, an import, a standby or a freeze keeps clients out. Its closure
-//     records why.
+//     records why. A standby is a cluster that continuously copies another one, and a freeze is an
+//     operator's ban on writes.
 //   - The home of a transaction on several groups is the group that decides it. The other groups are participants.
 //   - A shard moves from a source group to a target group, which pulls its data in pages. The hand-off is
 //     the entry with which the source stops serving the shard. A page is also one stored part of a large
-//     value or collection.
+//     value or collection, whose main record is called its head. A copy is the data that one group stores for a
+//     shard, and the copy's incarnation is a number that tells it from earlier copies in that group.
+//   - An order is an instruction from the config group, which decides which group serves which shard.
 //   - The owner of a request (admit.Owner) is the client connection to which its memory and processor time
 //     are charged. The owner of a shard is the group that serves it.
 //   - Room is memory for a response, a promise is a reservation of memory, and a turn is the use of one of
@@ -99,21 +109,21 @@
 //
 // The server shares the node with the other ports through Options.Gate. A request from
 // another node was admitted at the port where its client connected, and names that
-// connection as its owner.
+// connection as its owner. The gate (admit.Gate) decides when a request gets memory or a processor.
 //
 //	origin.go         identifies the sender of a request, and tracks its memory reservation
 //	read_memory.go    handles a read whose response does not fit in memory
 //	write_memory.go   does the same for a write
 //	read_apart.go     runs reads that wait for memory or a processor, until their caller leaves
-//	batch_admit.go    does the same for a batch of programs
+//	batch_admit.go    makes a batch of programs wait for memory and a processor
 //	stream_signs.go   sends keepalives to waiting clients
 //	watch_room.go     reserves memory for large events and pages; watches of nodes never wait
 //
 // # Damage
 //
-// A replica that has halted, or differs from its group, answers nothing from its state. One that has unreadable ranges
-// serves its other keys. A request that needs damaged data is answered UNAVAILABLE, and the client tries again until
-// another replica leads or the range is repaired. See damage.go.
+// A replica that has halted because of damage, or whose data differs from its group's, answers nothing from its state.
+// One that has unreadable ranges serves its other keys. A request that needs damaged data is answered UNAVAILABLE, and
+// the client tries again until another replica leads or the range is repaired. See damage.go.
 //
 // # Moves of shards
 //

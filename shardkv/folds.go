@@ -22,42 +22,42 @@ type sessionCompactor struct {
 	inFlight atomic.Int32
 
 	mu      sync.Mutex // mu guards the fields below.
-	writers map[machine.SessionID]*writer
-	// writes counts the writes since the last round.
-	writes int
+	writers map[machine.SessionID]*writingSession
+	// writesSinceRound counts the writes since the last round, in which sessions were selected for compaction.
+	writesSinceRound int
 }
 
-// writer is a session that has written while the group had too many sessions.
-type writer struct {
+// writingSession is a session that has written while the group had too many sessions.
+type writingSession struct {
 	machine.Fold
 	writes int
 }
 
-// note counts a write, and returns the compactions that are due.
+// countWrite counts a write, and returns the compactions that are due.
 //
-// With the default limit, a round starts after 1,024 writes. It selects sessions with at
-// least 16 writes each, until they account for 2,048 writes. So it catches up after a
-// delay, and has at most 128 commands.
-func (s *sessionCompactor) note(fold machine.Fold, writersMax int) (due []machine.Fold) {
+// With the default limit, a round of compactions starts after 1,024 writes. It selects sessions with at
+// least 16 writes each, until they account for 2,048 writes. That is twice as many writes as lie between two
+// rounds, so compaction catches up after a delay. A round has at most 128 commands.
+func (s *sessionCompactor) countWrite(fold machine.Fold, writersMax int) (due []machine.Fold) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := s.writers[fold.ID]
 	if w == nil {
 		if s.writers == nil || len(s.writers) >= writersMax {
-			s.writers = make(map[machine.SessionID]*writer)
+			s.writers = make(map[machine.SessionID]*writingSession)
 		}
-		w = &writer{Fold: fold}
+		w = &writingSession{Fold: fold}
 		s.writers[fold.ID] = w
 	}
 	w.Watermark = max(w.Watermark, fold.Watermark)
 	w.writes++
-	s.writes++
+	s.writesSinceRound++
 	roundWrites := max(writersMax/16, 2)
-	if s.writes < roundWrites || s.inFlight.Load() > 0 {
+	if s.writesSinceRound < roundWrites || s.inFlight.Load() > 0 {
 		return nil
 	}
 	writesToCover, writesMin := 2*roundWrites, max(roundWrites/64, 2)
-	s.writes = 0
+	s.writesSinceRound = 0
 	for _, w := range slices.SortedFunc(maps.Values(s.writers), busierFirst) {
 		if writesToCover <= 0 || w.writes < writesMin {
 			break
@@ -70,17 +70,17 @@ func (s *sessionCompactor) note(fold machine.Fold, writersMax int) (due []machin
 	return due
 }
 
-func busierFirst(a, b *writer) int { return cmp.Or(b.writes-a.writes, a.ID.Compare(b.ID)) }
+func busierFirst(a, b *writingSession) int { return cmp.Or(b.writes-a.writes, a.ID.Compare(b.ID)) }
 
 // noteWatermark uses the watermark of a request to compact sessions, if the group has too
 // many. A failed compaction is not retried, because the session's next writes trigger
 // another.
 func (g *group) noteWatermark(host Host, s *flotillav1.Session) {
-	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.crowded.Load() {
+	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.hasTooManySessions.Load() {
 		return
 	}
 	fold := machine.Fold{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
-	for _, due := range g.compactor.note(fold, g.machine.state.Limits.WatermarksMax()) {
+	for _, due := range g.compactor.countWrite(fold, g.machine.state.Limits.WatermarksMax()) {
 		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.compactor.inFlight.Add(-1) })
 	}
 }

@@ -21,38 +21,38 @@ func TestSessionsDoNotGrowWithShardsTimesClients(t *testing.T) {
 		keys[uint64(shardmap.Shard(fmt.Append(nil, i), shards))] = fmt.Sprint(i)
 	}
 	for _, test := range []struct {
-		level      uint32
-		watermarks bool
-		want       int
+		level           uint32
+		sendsWatermarks bool
+		wantWrites      int
 	}{{protocol.Level4, true, clients * shards}, {protocol.Level4, false, sessionsMax}, {protocol.Level3, true, sessionsMax}} {
 		bubble.Test(t, func(t *testing.T) {
-			b := newBench(t, rigGroup, nil, func(o *Options) {
+			b := newTestServer(t, testGroup, nil, func(o *Options) {
 				o.Shards = func() int { return shards }
 				o.Limits.Sessions = sessionsMax
 			})
 			defer b.server.Close()
-			all := make([]shardmap.ShardID, shards)
-			for i := range all {
-				all[i] = shardmap.ShardID(i)
+			shardIDs := make([]shardmap.ShardID, shards)
+			for i := range shardIDs {
+				shardIDs[i] = shardmap.ShardID(i)
 			}
-			b.assignShards(all...)
+			b.assignShards(shardIDs...)
 			b.level.Store(test.level)
 			time.Sleep(time.Second)
 			writes, birth := 0, time.Now().UnixMilli()
 			for ; writes < clients*shards; writes++ {
 				shard, client := uint64(writes/clients), uint64(writes%clients)
-				q, seq := ask(wirePut(keys[shard], "")), 2*shard+2
+				q, seq := newRequest(wirePut(keys[shard], "")), 2*shard+2
 				q.Shard = shard
 				q.Session = &flotillav1.Session{ClientId: client, BirthMs: birth, Seq: seq, Lowest: seq}
-				if test.watermarks {
+				if test.sendsWatermarks {
 					q.Session.Watermark = seq - 1
 				}
 				if b.do(q).Code != flotillav1.Code_OK {
 					break
 				}
 			}
-			if writes != test.want {
-				t.Errorf("%+v: %d writes were accepted", test, writes)
+			if writes != test.wantWrites {
+				t.Errorf("%+v: %d writes were accepted, want %d", test, writes, test.wantWrites)
 			}
 		})
 	}

@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// commandsOf encodes the commands of one caller. Each command has one operation.
-func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
+// encodeCommands encodes the commands of one caller. Each command has one operation.
+func encodeCommands(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	for _, op := range ops {
 		key, _ := wire.Key(op)
 		if run := op.GetRun(); run != nil {
@@ -30,25 +30,25 @@ func commandsOf(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	return encoded
 }
 
-// frame returns a frame: one request with the commands of several callers. The given shard supplies its
+// frameRequest returns a frame: one request with the commands of several callers. The given shard supplies its
 // sequence number.
-func (w *pair) frame(shard shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
-	q := w.numbered(shard)
+func (w *txnGroups) frameRequest(shard shardmap.ShardID, callers ...[]byte) *flotillav1.Request {
+	q := w.numberedRequest(shard)
 	for _, commands := range callers {
 		q.Frame = frame.Join(q.Frame, commands)
 	}
 	return q
 }
 
-// answers sends a frame and formats its results: a value, a number or a reply for each command, or "-" if the command
+// doFrame sends a frame and formats its results: a value, a number or a reply for each command, or "-" if the command
 // was refused.
-func (w *pair) answers(q *flotillav1.Request) string {
+func (w *txnGroups) doFrame(q *flotillav1.Request) string {
 	w.Helper()
-	return describeAnswers(q, w.want(w.do(q), flotillav1.Code_OK))
+	return describeAnswers(q, w.wantCode(w.do(q), flotillav1.Code_OK))
 }
 
 func describeAnswers(q *flotillav1.Request, r *flotillav1.Response) string {
-	var all []string
+	var texts []string
 	kind, _ := frame.Check(q.Frame, 4)
 	for answer, rest, ok := frame.CutAnswer(r.Frame); ok; answer, rest, ok = frame.CutAnswer(rest) {
 		var result frame.Result
@@ -58,31 +58,33 @@ func describeAnswers(q *flotillav1.Request, r *flotillav1.Response) string {
 		}
 		switch {
 		case len(answer) == 0:
-			all = append(all, "-")
+			texts = append(texts, "-")
 		case len(result.Value) > 0:
-			all = append(all, string(result.Value))
+			texts = append(texts, string(result.Value))
 		default:
-			all = append(all, fmt.Sprint(result.Number))
+			texts = append(texts, fmt.Sprint(result.Number))
 		}
 	}
-	return strings.Join(all, " ")
+	return strings.Join(texts, " ")
 }
 
-func (w *pair) wantAnswers(q *flotillav1.Request, want string) {
+func (w *txnGroups) wantAnswers(q *flotillav1.Request, want string) {
 	w.Helper()
-	if got := w.answers(q); got != want {
+	if got := w.doFrame(q); got != want {
 		w.Errorf("the answers are %q, want %q", got, want)
 	}
 }
 
-// counter encodes commands that increment or read keys, either as plain operations or as programs (Redis
+// commandEncoder encodes commands that increment or read keys, either as plain operations or as programs (Redis
 // commands). programFlag is frame.Programs for the latter, and otherwise 0.
-type counter struct{ programFlag frame.Kind }
+type commandEncoder struct{ programFlag frame.Kind }
 
-func (c counter) incr(keys ...string) []byte { return c.encode(frame.Writes, "incr", wireIncr, keys) }
-func (c counter) get(keys ...string) []byte  { return c.encode(0, "get", wireGet, keys) }
+func (c commandEncoder) incr(keys ...string) []byte {
+	return c.encode(frame.Writes, "incr", wireIncr, keys)
+}
+func (c commandEncoder) get(keys ...string) []byte { return c.encode(0, "get", wireGet, keys) }
 
-func (c counter) encode(kind frame.Kind, name string, plainOp func(string) *flotillav1.Op, keys []string) []byte {
+func (c commandEncoder) encode(kind frame.Kind, name string, plainOp func(string) *flotillav1.Op, keys []string) []byte {
 	var ops []*flotillav1.Op
 	for _, key := range keys {
 		ops = append(ops, plainOp(key))
@@ -90,11 +92,11 @@ func (c counter) encode(kind frame.Kind, name string, plainOp func(string) *flot
 			ops[len(ops)-1] = wireRun(name, key)
 		}
 	}
-	return commandsOf(kind|c.programFlag, ops...)
+	return encodeCommands(kind|c.programFlag, ops...)
 }
 
-func atLevel4(t *testing.T, test func(*testing.T, *pair)) {
-	inPair(t, func(t *testing.T, w *pair) {
+func atLevel4(t *testing.T, test func(*testing.T, *txnGroups)) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		w.participant.level.Store(protocol.Level4)
 		w.home.level.Store(protocol.Level4)
 		time.Sleep(time.Second)
@@ -102,9 +104,9 @@ func atLevel4(t *testing.T, test func(*testing.T, *pair)) {
 	})
 }
 
-func inBothKinds(t *testing.T, test func(*testing.T, *pair, counter)) {
-	for name, c := range map[string]counter{"operations": {}, "programs": {frame.Programs}} {
-		t.Run(name, func(t *testing.T) { atLevel4(t, func(t *testing.T, w *pair) { test(t, w, c) }) })
+func inBothKinds(t *testing.T, test func(*testing.T, *txnGroups, commandEncoder)) {
+	for name, c := range map[string]commandEncoder{"operations": {}, "programs": {frame.Programs}} {
+		t.Run(name, func(t *testing.T) { atLevel4(t, func(t *testing.T, w *txnGroups) { test(t, w, c) }) })
 	}
 }
 
@@ -112,15 +114,15 @@ func inBothKinds(t *testing.T, test func(*testing.T, *pair, counter)) {
 func keyInSameShard(key string) string { return "{" + key + "}beside" }
 
 func TestAFrameIsOneCommand(t *testing.T) {
-	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
 		a, b, host := keyIn(0), keyIn(1), w.participant.host
-		entries, q := host.committed(), w.frame(1, c.incr(a, b, a), c.incr(a))
+		entriesBefore, q := host.committedEntries(), w.frameRequest(1, c.incr(a, b, a), c.incr(a))
 		w.wantAnswers(q, "1 1 2 3")
 		w.wantAnswers(q, "1 1 2 3") // A retry gets the same results.
 		indexesBefore := len(host.readIndexCalls)
-		w.wantAnswers(w.frame(1, c.get(b, a, keyInSameShard(a))), "1 3 0")
-		if n := host.committed() - entries; n != 2 || len(host.readIndexCalls) != indexesBefore+1 {
-			t.Errorf("two frames of writes took %d entries, and one of reads %d read indexes", n, len(host.readIndexCalls)-indexesBefore)
+		w.wantAnswers(w.frameRequest(1, c.get(b, a, keyInSameShard(a))), "1 3 0")
+		if n := host.committedEntries() - entriesBefore; n != 2 || len(host.readIndexCalls) != indexesBefore+1 {
+			t.Errorf("two frames of writes took %d entries, want 2; a frame of reads took %d read indexes, want 1", n, len(host.readIndexCalls)-indexesBefore)
 		}
 	})
 }
@@ -128,12 +130,12 @@ func TestAFrameIsOneCommand(t *testing.T) {
 // TestAFrameWaitsForNoLock checks that a command on a locked key is refused, and that commands on other shards are not.
 // The refusal is recorded, so an outcome request reports it.
 func TestAFrameWaitsForNoLock(t *testing.T) {
-	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
-		locked, unlocked := keyIn(0), keyIn(1)
-		w.lock()
-		q := w.frame(0, c.incr(unlocked, locked, keyInSameShard(locked), unlocked))
+	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
+		lockedKey, unlockedKey := keyIn(0), keyIn(1)
+		w.lockKeyOfShard0()
+		q := w.frameRequest(0, c.incr(unlockedKey, lockedKey, keyInSameShard(lockedKey), unlockedKey))
 		w.wantAnswers(q, "1 - - 2")
-		w.wantAnswers(w.frame(0, c.get(locked, keyInSameShard(locked), unlocked), c.get(keyInSameShard(locked))), "- - 2 0")
+		w.wantAnswers(w.frameRequest(0, c.get(lockedKey, keyInSameShard(lockedKey), unlockedKey), c.get(keyInSameShard(lockedKey))), "- - 2 0")
 		for command, want := range map[uint32]flotillav1.OutcomeState{
 			1: flotillav1.OutcomeState_APPLIED, 2: flotillav1.OutcomeState_NOT_APPLIED,
 			4: flotillav1.OutcomeState_APPLIED,
@@ -141,49 +143,49 @@ func TestAFrameWaitsForNoLock(t *testing.T) {
 			s := q.Session
 			outcome := &flotillav1.Outcome{ClientId: s.ClientId, BirthMs: s.BirthMs, Seq: s.Seq, Command: command}
 			if r := w.do(&flotillav1.Request{Group: q.Group, Outcome: outcome}); r.Outcome != want {
-				t.Errorf("the outcome of command %d is %v", command, r)
+				t.Errorf("the outcome of command %d is %v, want %v", command, r, want)
 			}
 		}
 	})
 }
 
 func TestAFrameWithAShardOfAnotherGroup(t *testing.T) {
-	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
-		w.wantAnswers(w.frame(0, c.incr(keyIn(2), keyIn(1))), "- 1")
-		w.wantAnswers(w.frame(0, c.get(keyIn(2), keyIn(1))), "- 1")
-		q := w.frame(2, c.incr(keyIn(1)))
+	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
+		w.wantAnswers(w.frameRequest(0, c.incr(keyIn(2), keyIn(1))), "- 1")
+		w.wantAnswers(w.frameRequest(0, c.get(keyIn(2), keyIn(1))), "- 1")
+		q := w.frameRequest(2, c.incr(keyIn(1)))
 		q.Group = uint64(w.participant.id)
-		w.want(w.participant.do(q), flotillav1.Code_MOVED)
+		w.wantCode(w.participant.do(q), flotillav1.Code_MOVED)
 	})
 }
 
 // TestAnInvalidPartOfAFrameIsRefusedAlone checks that an invalid command in a frame has no effect, and does not affect
 // the valid commands.
 func TestAnInvalidPartOfAFrameIsRefusedAlone(t *testing.T) {
-	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
 		wrongShard := c.incr(keyIn(0))
 		wrongShard[1] = 1 // Overwrite the command's shard.
 		garbage := frame.End(append(frame.Begin(nil, frame.Head{Kind: frame.Writes | c.programFlag}), 0xff, 0xff), 0)
 		writeAsRead := c.incr(keyIn(0))
 		writeAsRead[0] &^= byte(frame.Writes)
-		w.wantAnswers(w.frame(0, wrongShard, garbage, c.incr(""), c.incr(keyIn(0))), "- - - 1")
-		w.wantAnswers(w.frame(0, writeAsRead, c.get(keyIn(0))), "- 1")
-		w.want(w.do(w.frame(0, c.incr(keyIn(0)), c.get(keyIn(0)))), flotillav1.Code_INVALID)
-		unnumbered := w.frame(0, c.incr(keyIn(0)))
+		w.wantAnswers(w.frameRequest(0, wrongShard, garbage, c.incr(""), c.incr(keyIn(0))), "- - - 1")
+		w.wantAnswers(w.frameRequest(0, writeAsRead, c.get(keyIn(0))), "- 1")
+		w.wantCode(w.do(w.frameRequest(0, c.incr(keyIn(0)), c.get(keyIn(0)))), flotillav1.Code_INVALID)
+		unnumbered := w.frameRequest(0, c.incr(keyIn(0)))
 		unnumbered.Session = nil
-		w.want(w.do(unnumbered), flotillav1.Code_INVALID)
+		w.wantCode(w.do(unnumbered), flotillav1.Code_INVALID)
 	})
 }
 
 func TestLargeValuesStayOutOfFrames(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
-		paged, large := keyIn(0), keyIn(1)
-		w.want(w.do(w.numbered(0, wirePut(paged, strings.Repeat("v", 300<<10)))), flotillav1.Code_OK)
-		w.want(w.do(w.numbered(1, wirePut(large, strings.Repeat("v", 20<<10)))), flotillav1.Code_OK)
-		w.wantAnswers(w.frame(0, counter{}.get(paged, keyInSameShard(large))), "- 0")
-		swap := wirePut(large, "small")
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
+		pagedKey, largeKey := keyIn(0), keyIn(1)
+		w.wantCode(w.do(w.numberedRequest(0, wirePut(pagedKey, strings.Repeat("v", 300<<10)))), flotillav1.Code_OK)
+		w.wantCode(w.do(w.numberedRequest(1, wirePut(largeKey, strings.Repeat("v", 20<<10)))), flotillav1.Code_OK)
+		w.wantAnswers(w.frameRequest(0, commandEncoder{}.get(pagedKey, keyInSameShard(largeKey))), "- 0")
+		swap := wirePut(largeKey, "small")
 		swap.GetPut().Previous = true
-		w.wantAnswers(w.frame(0, commandsOf(frame.Writes, swap, wireIncr(keyInSameShard(paged)))), "- 1")
+		w.wantAnswers(w.frameRequest(0, encodeCommands(frame.Writes, swap, wireIncr(keyInSameShard(pagedKey)))), "- 1")
 	})
 }
 
@@ -196,7 +198,7 @@ func wireScript(code, key string) *flotillav1.Op {
 // TestScriptsInAFrameAreConfined checks that no script delays the other commands of its frame, and that a refused
 // script has no effect.
 func TestScriptsInAFrameAreConfined(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
 		const incr = "local n = redis.call('incr', KEYS[1]) "
 		var callers [][]byte
 		for _, code := range []string{
@@ -205,28 +207,28 @@ func TestScriptsInAFrameAreConfined(t *testing.T) {
 			"redis.call('publish', 'channel', 'message')",
 			"return n",
 		} {
-			callers = append(callers, commandsOf(frame.Writes|frame.Programs, wireScript(incr+code, keyIn(0))))
+			callers = append(callers, encodeCommands(frame.Writes|frame.Programs, wireScript(incr+code, keyIn(0))))
 		}
-		first := counter{frame.Programs}.incr(keyIn(1))
-		w.wantAnswers(w.frame(0, append([][]byte{first}, callers...)...), "1 - - - 1")
+		firstCommand := commandEncoder{frame.Programs}.incr(keyIn(1))
+		w.wantAnswers(w.frameRequest(0, append([][]byte{firstCommand}, callers...)...), "1 - - - 1")
 	})
 }
 
-// heldLog is a host that holds proposals back until the test releases them.
-type heldLog struct {
+// holdingHost is a host that holds proposals back until the test releases them.
+type holdingHost struct {
 	Host
 	pending chan func()
 }
 
-func (h heldLog) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
+func (h holdingHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
 	h.pending <- func() { h.Host.Propose(g, command, done) }
 }
 
 // whileTheLogIsHeld submits requests one after another, and only then commits their entries. It returns their
 // responses.
-func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.Response {
+func (w *txnGroups) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.Response {
 	b, answers := w.participant, make([]*flotillav1.Response, len(requests))
-	log := heldLog{b.host, make(chan func(), 16)}
+	log := holdingHost{b.host, make(chan func(), 16)}
 	b.server.Attach(log)
 	defer b.server.Attach(b.host)
 	for i := range requests {
@@ -243,11 +245,11 @@ func (w *pair) whileTheLogIsHeld(requests ...*flotillav1.Request) []*flotillav1.
 // TestAConflictConcernsOneShard commits a plain write after a frame of programs has run, but before the frame's entry.
 // Only the command on the written shard must be refused.
 func TestAConflictConcernsOneShard(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
-		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
-		answers := w.whileTheLogIsHeld(w.numbered(1, wirePut(keyIn(1), "10")), q)
-		if got := describeAnswers(q, answers[1]); got != "1 -" || w.value(1) != "10" {
-			t.Errorf("the answers are %q, and the key has %q", got, w.value(1))
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
+		q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
+		answers := w.whileTheLogIsHeld(w.numberedRequest(1, wirePut(keyIn(1), "10")), q)
+		if got := describeAnswers(q, answers[1]); got != "1 -" || w.readValue(1) != "10" {
+			t.Errorf("the answers are %q, and the key has %q; want \"1 -\" and 10", got, w.readValue(1))
 		}
 		w.wantAnswers(q, "1 -") // A retry gets the recorded results.
 	})
@@ -257,49 +259,49 @@ func TestAConflictConcernsOneShard(t *testing.T) {
 // only if that program is known to be quick.
 func TestAFrameWaitsOnlyForQuickPrograms(t *testing.T) {
 	script := wireScript("return redis.call('incr', KEYS[1])", keyIn(1)) // This script might take long.
-	for first, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", script: "1 -"} {
-		atLevel4(t, func(t *testing.T, w *pair) {
-			q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
-			if got := describeAnswers(q, w.whileTheLogIsHeld(w.numbered(1, first), q)[1]); got != want {
-				t.Errorf("after %v the answers are %q", first, got)
+	for firstOp, want := range map[*flotillav1.Op]string{wireRun("incr", keyIn(1)): "1 2", script: "1 -"} {
+		atLevel4(t, func(t *testing.T, w *txnGroups) {
+			q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
+			if got := describeAnswers(q, w.whileTheLogIsHeld(w.numberedRequest(1, firstOp), q)[1]); got != want {
+				t.Errorf("after %v the answers are %q, want %q", firstOp, got, want)
 			}
 		})
 	}
 }
 
 func TestAFrameQueuesBehindNoSlowProgram(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
-		quick, script := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
-		requests := []*flotillav1.Request{w.numbered(1, quick), w.numbered(1, script)}
-		q := w.frame(0, counter{frame.Programs}.incr(keyIn(0), keyIn(1)))
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
+		quickOp, script := wireRun("incr", keyIn(1)), wireScript("return redis.call('incr', KEYS[1])", keyIn(1))
+		requests := []*flotillav1.Request{w.numberedRequest(1, quickOp), w.numberedRequest(1, script)}
+		q := w.frameRequest(0, commandEncoder{frame.Programs}.incr(keyIn(0), keyIn(1)))
 		if got := describeAnswers(q, w.whileTheLogIsHeld(append(requests, q)...)[2]); got != "1 -" {
-			t.Errorf("the answers are %q", got)
+			t.Errorf("the answers are %q, want \"1 -\"", got)
 		}
 	})
 }
 
 func TestAnUnknownChangeToAUserHoldsUpNoOther(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
 		command := wireRun("incr", keyIn(0))
 		command.GetRun().User, command.GetRun().UserRevision = "app", 1<<40
-		userCommands := commandsOf(frame.Writes|frame.Programs, command)
-		w.wantAnswers(w.frame(0, userCommands, counter{frame.Programs}.incr(keyIn(0))), "- 1")
+		userCommands := encodeCommands(frame.Writes|frame.Programs, command)
+		w.wantAnswers(w.frameRequest(0, userCommands, commandEncoder{frame.Programs}.incr(keyIn(0))), "- 1")
 	})
 }
 
 // TestFramesThatWaitShareAnEntry checks that waiting frames are merged, so that a key that all nodes use costs two
-// entries per round instead of one per node.
+// entries, however many nodes send a frame at the same time.
 func TestFramesThatWaitShareAnEntry(t *testing.T) {
-	atLevel4(t, func(t *testing.T, w *pair) {
-		entries, incr := w.participant.host.committed(), counter{frame.Programs}.incr(keyIn(0))
-		requests := []*flotillav1.Request{w.frame(0, incr), w.frame(1, incr), w.frame(0, incr)}
+	atLevel4(t, func(t *testing.T, w *txnGroups) {
+		entriesBefore, incr := w.participant.host.committedEntries(), commandEncoder{frame.Programs}.incr(keyIn(0))
+		requests := []*flotillav1.Request{w.frameRequest(0, incr), w.frameRequest(1, incr), w.frameRequest(0, incr)}
 		for i, r := range w.whileTheLogIsHeld(requests...) {
 			if got := describeAnswers(requests[i], r); got != fmt.Sprint(i+1) {
-				t.Errorf("frame %d has counted %q", i, got)
+				t.Errorf("frame %d returned %q, want %d", i, got, i+1)
 			}
 		}
-		if n := w.participant.host.committed() - entries; n != 2 {
-			t.Errorf("three frames took %d entries", n)
+		if n := w.participant.host.committedEntries() - entriesBefore; n != 2 {
+			t.Errorf("three frames took %d entries, want 2", n)
 		}
 	})
 }
@@ -307,16 +309,16 @@ func TestFramesThatWaitShareAnEntry(t *testing.T) {
 // TestAFrameReadsNoKeyThatHasExpiredByTheClock checks that a frame refuses to read a key that has expired by the clock
 // but not yet by group time. Such a read needs the leader to commit the time first.
 func TestAFrameReadsNoKeyThatHasExpiredByTheClock(t *testing.T) {
-	inBothKinds(t, func(t *testing.T, w *pair, c counter) {
+	inBothKinds(t, func(t *testing.T, w *txnGroups, c commandEncoder) {
 		put := wirePut(keyIn(0), "v")
 		put.GetPut().TtlMs = 1
-		w.want(w.do(w.numbered(0, put)), flotillav1.Code_OK)
-		w.wantAnswers(w.frame(0, c.get(keyIn(0))), "v")
-		w.participant.server.Attach(aheadClock{w.participant.host})
-		w.wantAnswers(w.frame(0, c.get(keyIn(0)), c.get(keyIn(0), keyIn(1))), "- - 0")
+		w.wantCode(w.do(w.numberedRequest(0, put)), flotillav1.Code_OK)
+		w.wantAnswers(w.frameRequest(0, c.get(keyIn(0))), "v")
+		w.participant.server.Attach(fastClockHost{w.participant.host})
+		w.wantAnswers(w.frameRequest(0, c.get(keyIn(0)), c.get(keyIn(0), keyIn(1))), "- - 0")
 	})
 }
 
-type aheadClock struct{ Host }
+type fastClockHost struct{ Host }
 
-func (h aheadClock) GroupClock(g raft.GroupID) int64 { return h.Host.GroupClock(g) + 2 }
+func (h fastClockHost) GroupClock(g raft.GroupID) int64 { return h.Host.GroupClock(g) + 2 }

@@ -16,13 +16,13 @@ import (
 )
 
 // splitFuzzInput splits a fuzzer's input into messages. Each message begins with a flag byte and a two-byte length.
-func splitFuzzInput(b []byte, messagesMax int) (all []fuzzMessage) {
-	for len(b) >= 3 && len(all) < messagesMax {
+func splitFuzzInput(b []byte, messagesMax int) (messages []fuzzMessage) {
+	for len(b) >= 3 && len(messages) < messagesMax {
 		n := min(int(binary.BigEndian.Uint16(b[1:])), len(b)-3)
-		all = append(all, fuzzMessage{b[0], b[3 : 3+n]})
+		messages = append(messages, fuzzMessage{b[0], b[3 : 3+n]})
 		b = b[3+n:]
 	}
-	return all
+	return messages
 }
 
 type fuzzMessage struct {
@@ -42,10 +42,10 @@ func encodeFuzzMessage(f *testing.F, flag byte, m proto.Message) []byte {
 // FuzzPullAnswers feeds arbitrary responses from a source to an importer. Every replica must be able to apply the
 // importer's proposals, and the shard may be served only if its copy has the right digest.
 func FuzzPullAnswers(f *testing.F) {
-	item := &flotillav1.MoveItem{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: storedKey(1, "v")}
+	item := &flotillav1.MoveItem{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")}
 	scan := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Begun: machine.TouchPosition(1, 0), To: []byte{1}, Items: []*flotillav1.MoveItem{item}})
 	emptyPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, To: machine.TouchPosition(1, 0)})
-	handOffPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: epoch, Writes: 1}})
+	handOffPage := encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Done: true, Frozen: true, Summed: true, To: machine.TouchPosition(1, 0), Handed: &flotillav1.HandedOff{Index: 3, Time: startTimeMs, Writes: 1}})
 	f.Add(append(append(scan, emptyPage...), handOffPage...))
 	f.Add(append(scan, encodeFuzzMessage(f, 1, &flotillav1.PullResponse{Ended: true, Code: flotillav1.Code_INVALID})...))
 	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{{Kind: 99}}}))
@@ -53,20 +53,20 @@ func FuzzPullAnswers(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r := newReplica(t)
 		r.assignShards(0)
-		r.apply(epoch, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
+		r.apply(startTimeMs, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup})
 		var importer moves.Importer
 		now := time.Unix(0, 0)
-		for _, p := range splitFuzzInput(b, 20) {
+		for _, message := range splitFuzzInput(b, 20) {
 			answer := new(flotillav1.PullResponse)
-			if proto.Unmarshal(p.data, answer) != nil {
+			if proto.Unmarshal(message.data, answer) != nil {
 				return
 			}
 			// Correct the checksum, because a fuzzer cannot guess it.
-			if p.flag&1 != 0 {
+			if message.flag&1 != 0 {
 				answer.Checksum = wireform.ItemsChecksum(answer.Items)
 			}
 			now = now.Add(time.Minute)
-			status, importing := r.machine.movesNow().Importing(movedShard)
+			status, importing := r.machine.currentMoves().Importing(movedShard)
 			if !importing {
 				return
 			}
@@ -77,8 +77,8 @@ func FuzzPullAnswers(f *testing.F) {
 			}
 			for _, c := range action.Entries {
 				mustRoundTrip(t, c)
-				a := r.apply(epoch, c)[0]
-				if current, isImporting := r.machine.movesNow().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
+				a := r.apply(startTimeMs, c)[0]
+				if current, isImporting := r.machine.currentMoves().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
 					t.Fatalf("the shard is served with digest %v, want %v", current.Import.Digest, c.Digest)
 				}
 				importer.Applied(now, true)
@@ -95,7 +95,7 @@ func FuzzPullAnswers(f *testing.F) {
 func FuzzPullRequests(f *testing.F) {
 	encodeRequest := func(q *flotillav1.PullRequest) []byte {
 		q.ClusterId = "cluster"
-		q.Group = uint64(rigGroup)
+		q.Group = uint64(testGroup)
 		q.ToGroup = uint64(otherGroup)
 		return encodeFuzzMessage(f, 0, q)
 	}
@@ -107,27 +107,27 @@ func FuzzPullRequests(f *testing.F) {
 	f.Add(encodeRequest(&flotillav1.PullRequest{Shard: 1 << 63, Migration: 1 << 63, Generation: 1 << 63, Want: 77, BytesMax: 1 << 31}))
 	f.Add(encodeFuzzMessage(f, 0, &flotillav1.PullRequest{}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		serve(t, func(t *testing.T, server *bench) {
+		withServer(t, func(t *testing.T, server *testServer) {
 			key := keyIn(0)
-			server.want(server.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
+			server.wantCode(server.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
 			wasHandedOff := false
-			for _, p := range splitFuzzInput(b, 20) {
+			for _, message := range splitFuzzInput(b, 20) {
 				q := new(flotillav1.PullRequest)
-				if proto.Unmarshal(p.data, q) != nil {
+				if proto.Unmarshal(message.data, q) != nil {
 					return
 				}
 				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 				answer, err := server.server.Pull(ctx, q)
 				cancel()
 				if err != nil || answer == nil {
-					t.Fatalf("%v: %v, %v", q, answer, err)
+					t.Fatalf("Pull(%v) returned %v, %v; want a response", q, answer, err)
 				}
 				wasHandedOff = wasHandedOff || q.Want == flotillav1.PullRequest_WANT_HAND_OFF && answer.Code == flotillav1.Code_OK && answer.Frozen
 				synctest.Wait()
 			}
-			r := server.do(ask(wireGet(key)))
+			r := server.do(newRequest(wireGet(key)))
 			if served := r.GetCode() == flotillav1.Code_OK; !served && (!wasHandedOff || r.GetCode() != flotillav1.Code_MOVED) || served && string(r.GetResults()[0].GetValue()) != "v" {
-				t.Fatalf("handed off %t, the key reads as %v", wasHandedOff, r)
+				t.Fatalf("reading the key returned %v; want its value, or MOVED after a hand-off (handed off: %t)", r, wasHandedOff)
 			}
 		})
 	})
@@ -145,7 +145,7 @@ func FuzzWatchRequests(f *testing.F) {
 		{Key: []byte("k"), Prefix: []byte("p")},
 		{},
 	} {
-		q.Group = uint64(rigGroup)
+		q.Group = uint64(testGroup)
 		b, err := proto.Marshal(q)
 		if err != nil {
 			f.Fatal(err)
@@ -157,8 +157,8 @@ func FuzzWatchRequests(f *testing.F) {
 		if proto.Unmarshal(b, q) != nil {
 			return
 		}
-		serve(t, func(t *testing.T, server *bench) {
-			server.want(server.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+		withServer(t, func(t *testing.T, server *testServer) {
+			server.wantCode(server.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 			requestedShards := make(map[uint64]bool)
 			for _, sh := range q.GetShards() {
 				requestedShards[sh.GetShard()] = true
@@ -173,8 +173,8 @@ func FuzzWatchRequests(f *testing.F) {
 			})
 			for range 3 {
 				synctest.Wait()
-				server.do(ask(wirePut(keyIn(0), "w")))
-				time.Sleep(watchHeartbeat)
+				server.do(newRequest(wirePut(keyIn(0), "w")))
+				time.Sleep(watchHeartbeatInterval)
 				watch.Turn(time.Now())
 			}
 			watch.End()

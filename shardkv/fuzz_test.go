@@ -38,7 +38,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		if r.Shard > 1 {
-			t.Fatalf("shard %d of 2", r.Shard)
+			t.Fatalf("the request was accepted for shard %d, but there are only 2 shards", r.Shard)
 		}
 		switch {
 		case r.Ask != nil:
@@ -54,7 +54,7 @@ func FuzzRequest(f *testing.F) {
 
 func mustRoundTrip(t *testing.T, c machine.Command) {
 	if _, err := machine.DecodeCommand(machine.EncodeCommand(c), nil); err != nil {
-		t.Fatalf("%#v: %v", c, err)
+		t.Fatalf("the command %#v cannot be decoded after encoding: %v", c, err)
 	}
 }
 

@@ -39,15 +39,15 @@ type group struct {
 	size            measuredSize
 	// leaving holds the shardmap.ShardID of each shard whose HandOff is being committed.
 	leaving sync.Map
-	// leaderTerm records when this node ran its first batch in the current term; see leadsSince.
+	// leaderTerm records the current term, and when this node ran its first batch in it; see firstBatchTime.
 	leaderTerm atomic.Pointer[leaderTerm]
 
 	// mu guards leader. It is never held while proposing, sending or responding.
 	mu     sync.Mutex
 	leader *leader.Group
-	// busy and throttlesShard cache leader.Busy and leader.Slows as of the last step: whether the leader has
-	// waiting requests or transactions, and whether it throttles the requests for a moving shard.
-	busy, throttlesShard atomic.Bool
+	// isBusy is true if the leader had waiting requests or open transactions after its last step. throttlesShard
+	// is true if it was slowing down the requests for a moving shard. Both can be read without mu.
+	isBusy, throttlesShard atomic.Bool
 
 	// momentMu is held while a moment is proposed; see raiseMoment.
 	momentMu sync.Mutex
@@ -110,7 +110,7 @@ func (s *Server) Born(id raft.GroupID) bool {
 // node.
 func (s *Server) BackedUp(id raft.GroupID) int64 {
 	if g := s.group(id); g != nil {
-		return g.machine.backedUp.Load()
+		return g.machine.lastBackupAt.Load()
 	}
 	return 0
 }
@@ -127,7 +127,7 @@ func (s *Server) GroupLevel(id raft.GroupID) uint32 {
 // nextOwner returns the group that a shard was handed to, or is about to be handed to. It
 // returns 0 if the shard stays.
 func (g *group) nextOwner(shard shardmap.ShardID) raft.GroupID {
-	export, exporting := g.machine.movesNow().Exporting(shard)
+	export, exporting := g.machine.currentMoves().Exporting(shard)
 	if exporting && (export.Record.State == machine.ShardHandedOff || g.isLeaving(shard)) {
 		return export.Record.Peer
 	}
@@ -140,7 +140,7 @@ func (g *group) isLeaving(shard shardmap.ShardID) bool {
 	return leaving
 }
 
-// A client sends the latest moment (hybrid logical time) that it has seen. That may rightly be far in the
+// A client sends the latest moment (hybrid logical time) that it has seen. That may legitimately be far in the
 // future, if the cluster's clocks were once ahead, and backups are consistent only if groups accept it. So
 // clientMomentMax is huge, and only guards against faulty clients. The cut at which a backup ends can
 // exceed it, by one millisecond for each backup.
@@ -149,9 +149,9 @@ const (
 	cutMax          = math.MaxInt64 / 2
 )
 
-// clampMoment limits a client's moment to clientMomentMax. If the group's own moment has
-// passed that limit, the limit is the group's next moment, because a cut advances all
-// groups by one.
+// clampMoment limits a client's moment to clientMomentMax. If the group's own moment has passed that limit,
+// the limit is the group's moment plus one: a backup's cut raises the moment of every group by one, and the
+// client may have seen that in another group first.
 func (g *group) clampMoment(moment int64) int64 {
 	return min(moment, max(clientMomentMax, g.machine.moment.Load()+1))
 }

@@ -16,12 +16,13 @@ type testReplica struct {
 	replica *statestore.Replica
 	machine *Machine
 	index   raft.Index
-	// floor is raft.Membership.Floor. It is 0 unless the group was forced back into service after losing its majority.
+	// floor is the Floor of the replica's raft.Membership. It is 0 unless the group was forced back into service after
+	// losing its majority.
 	floor      raft.ReplicaID
 	stateStore *statestore.Store
 }
 
-func newHosted(t testing.TB, store *statestore.Store, group raft.GroupID, newMachine func(*statestore.Replica) multiraft.StateMachine) *testReplica {
+func newTestReplica(t testing.TB, store *statestore.Store, group raft.GroupID, newMachine func(*statestore.Replica) multiraft.StateMachine) *testReplica {
 	t.Helper()
 	h := &testReplica{stateStore: store, replica: store.Replica(raft.ReplicaKey{Group: group, Replica: 1})}
 	h.machine = newMachine(h.replica).(*Machine)
@@ -37,14 +38,14 @@ func newReplica(t testing.TB) *testReplica {
 
 func newReplicaOn(t testing.TB, store *statestore.Store) *testReplica {
 	t.Helper()
-	return newHosted(t, store, rigGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(rigGroup) })
+	return newTestReplica(t, store, testGroup, func(*statestore.Replica) multiraft.StateMachine { return NewMachine(testGroup) })
 }
 
 // restart makes the state machine rebuild its in-memory state from the store.
 func (h *testReplica) restart(t testing.TB) {
 	t.Helper()
 	if err := h.machine.Restored(h.replica); err != nil {
-		t.Fatalf("restored: %v", err)
+		t.Fatalf("restoring the state machine failed: %v", err)
 	}
 }
 
@@ -65,7 +66,7 @@ func (h *testReplica) applyUnpublished(stamp int64, commands ...machine.Command)
 	h.index++
 	var members raft.Membership
 	if h.floor != 0 {
-		members = raft.Membership{Epoch: 2, Voters: []raft.Member{{Replica: 1, Node: self}}, Floor: h.floor, Survivor: 1}
+		members = raft.Membership{Epoch: 2, Voters: []raft.Member{{Replica: 1, Node: selfNode}}, Floor: h.floor, Survivor: 1}
 	}
 	b.SetApplied(h.index, 1, members)
 	for _, r := range results {
@@ -90,7 +91,7 @@ func (h *testReplica) assignShards(n int) {
 	for shard := range n {
 		c.Shards = append(c.Shards, shardmap.ShardID(shard))
 	}
-	h.apply(epoch, c)
+	h.apply(startTimeMs, c)
 }
 
 // shard returns the stored record of a shard.
@@ -108,20 +109,20 @@ func (h *testReplica) shard(id shardmap.ShardID) machine.ShardRecord {
 }
 
 const (
-	rigGroup   raft.GroupID     = 7
-	otherGroup                  = rigGroup + 1
-	movedShard shardmap.ShardID = 0
-	epoch      int64            = 1_800_000_000_000 // Unix milliseconds
+	testGroup   raft.GroupID     = 7
+	otherGroup                   = testGroup + 1
+	movedShard  shardmap.ShardID = 0
+	startTimeMs int64            = 1_800_000_000_000 // Unix milliseconds
 )
 
-// entryOf returns a copy of c with the given kind.
-func entryOf(c machine.MoveEntry, kind machine.MoveKind) *machine.MoveEntry {
+// entryWithKind returns a copy of c with the given kind.
+func entryWithKind(c machine.MoveEntry, kind machine.MoveKind) *machine.MoveEntry {
 	c.Kind = kind
 	return &c
 }
 
-// storedKey returns the stored record of a key that does not expire.
-func storedKey(version uint64, value string) []byte {
+// encodeRecord returns the stored record of a key that does not expire.
+func encodeRecord(version uint64, value string) []byte {
 	return append(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, version), 0), value...)
 }
 
@@ -130,8 +131,8 @@ func storedKey(version uint64, value string) []byte {
 func plainWrite(shard shardmap.ShardID, ops ...machine.Op) *machine.Write {
 	return &machine.Write{Shard: shard, Ops: ops}
 }
-func put(key, value string) machine.Op {
+func putOp(key, value string) machine.Op {
 	return machine.Op{Kind: machine.OpPut, Key: []byte(key), Value: []byte(value)}
 }
-func del(key string) machine.Op { return machine.Op{Kind: machine.OpDelete, Key: []byte(key)} }
-func get(key string) machine.Op { return machine.Op{Kind: machine.OpGet, Key: []byte(key)} }
+func deleteOp(key string) machine.Op { return machine.Op{Kind: machine.OpDelete, Key: []byte(key)} }
+func getOp(key string) machine.Op    { return machine.Op{Kind: machine.OpGet, Key: []byte(key)} }

@@ -9,7 +9,7 @@ import (
 
 func TestHotKeysHaveSizes(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		b, _ := acrossBench(t)
+		b, _ := newCrossGroupServer(t)
 		defer b.server.Close()
 		for _, test := range []struct {
 			script, kind string

@@ -23,13 +23,13 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 	r := newReplica(t)
 	r.assignShards(1)
 	move := machine.MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Peer: otherGroup}
-	r.apply(epoch, entryOf(move, machine.MoveBeginExport), entryOf(move, machine.MoveHandOff))
+	r.apply(startTimeMs, entryWithKind(move, machine.MoveBeginExport), entryWithKind(move, machine.MoveHandOff))
 	target := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
 	var importer moves.Importer
 	now := time.Now()
 	for hour := range 100 {
 		now = now.Add(time.Hour)
-		r.apply(epoch+int64(hour+1)*3_600_000, machine.TimeOnly{})
+		r.apply(startTimeMs+int64(hour+1)*3_600_000, machine.TimeOnly{})
 		if sh := r.shard(movedShard); sh.State != machine.ShardHandedOff {
 			t.Fatalf("after %d hours the source's shard is %s", hour+1, sh.State)
 		}
@@ -55,42 +55,42 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 // TestNothingIsHandedOffWhileMuchIsLeft checks that the source refuses an early hand-off by
 // itself.
 func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		key := keyIn(0)
-		a.want(a.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want != flotillav1.PullRequest_WANT_SCAN
 		})
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target has scanned the shard", func() bool {
-			m, _ := b.host.replica.machine.movesNow().Importing(0)
-			return m.Import.Scanned
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target has scanned the shard", func() bool {
+			status, _ := b.host.replica.machine.currentMoves().Importing(0)
+			return status.Import.Scanned
 		})
 		for i := range 50 {
-			a.want(a.do(ask(wirePut(fmt.Sprintf("{%s}%d", key, i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
+			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", key, i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
 		}
-		m, _ := b.host.replica.machine.movesNow().Importing(0)
-		r, err := a.server.Pull(w.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(rigGroup), ToGroup: uint64(otherGroup),
-			Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: m.Import.Position, BytesMax: 4_000})
+		status, _ := b.host.replica.machine.currentMoves().Importing(0)
+		r, err := a.server.Pull(w.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(testGroup), ToGroup: uint64(otherGroup),
+			Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: status.Import.Position, BytesMax: 4_000})
 		if err != nil || r.GetCode() != flotillav1.Code_OK || r.GetDone() || r.GetFrozen() || a.shard(0).State != machine.ShardExporting {
-			t.Fatalf("%v, done %v, frozen %v, the shard is %v: %v", r.GetCode(), r.GetDone(), r.GetFrozen(), a.shard(0).State, err)
+			t.Fatalf("an early request for the hand-off returned %v, done %v, frozen %v, and the shard is %v (error %v); want OK, an unfinished page, and a shard that is still exporting", r.GetCode(), r.GetDone(), r.GetFrozen(), a.shard(0).State, err)
 		}
 	})
 }
 
-// TestAnInterruptedReadBackDoesNotCountAsPassed stops the server before it reads a copy back. The interrupted check
-// must return an error, so that it does not count as passed.
+// TestAnInterruptedReadBackDoesNotCountAsPassed stops the server before the target verifies its stored copy of a shard.
+// The interrupted check must return an error, so that it does not count as passed.
 func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		b.server.stop()
 		if difference, err := b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, nil); err == nil || difference != "" {
-			t.Errorf("%q, %v", difference, err)
+			t.Errorf("the interrupted comparison returned the difference %q and the error %v, want only an error", difference, err)
 		}
 		if wait := b.server.driveOnce(time.Now()); wait != 0 {
 			t.Error("a stopping server still drives moves")
@@ -101,32 +101,32 @@ func TestAnInterruptedReadBackDoesNotCountAsPassed(t *testing.T) {
 // TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage compares a page after a clear of all keys has reached the
 // store, but before the machine has published it. The difference must not count as damage.
 func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		page := &moves.Page{PullResponse: &flotillav1.PullResponse{Items: []*flotillav1.MoveItem{
-			{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: storedKey(1, "v")},
+			{Kind: 'k', Name: []byte(keyIn(0)), There: true, Stored: encodeRecord(1, "v")},
 		}}}
 		compare := func() (string, error) {
 			return b.server.compareCopy(b.server.group(b.id), moves.ImportID{Group: b.id, Move: 1}, page)
 		}
-		b.host.set(func() {
+		b.host.withLock(func() {
 			if difference, err := compare(); difference != "" || err != nil {
-				t.Fatalf("before the clear: %q, %v", difference, err)
+				t.Fatalf("before the clear, the comparison returned %q, %v; want no difference and no error", difference, err)
 			}
 			if _, err := b.host.replica.applyUnpublished(time.Now().UnixMilli(), plainWrite(0, machine.Op{Kind: machine.OpClear})); err != nil {
 				t.Fatal(err)
 			}
 			if difference, err := compare(); difference != "" || !errors.Is(err, moves.ErrChanged) {
-				t.Errorf("before the clear is published: %q, %v", difference, err)
+				t.Errorf("before the clear is published, the comparison returned %q, %v; want only ErrChanged", difference, err)
 			}
 			b.host.replica.machine.Committed(b.host.replica.index)
 			if difference, err := compare(); difference != "" || err != nil {
-				t.Errorf("after it is published: %q, %v", difference, err)
+				t.Errorf("after the clear is published, the comparison returned %q, %v; want no difference and no error", difference, err)
 			}
 		})
 	})
@@ -135,29 +135,29 @@ func TestAClearBetweenCommitAndPublishIsNotTreatedAsDamage(t *testing.T) {
 // TestAShardOfManyPagesMoves moves a shard with so many pages that the progress of the comparison is committed more
 // than once.
 func TestAShardOfManyPagesMoves(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		for i := range 10 {
-			a.want(a.do(ask(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i), "v"))), flotillav1.Code_OK)
+			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", keyIn(0), i), "v"))), flotillav1.Code_OK)
 		}
 		b.server.options.Limits = Limits{PageBytes: 1, ComparedPages: 2}
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target has verified its copy", func() bool { sh := b.shard(0); return sh.State == machine.ShardOwned && !sh.Unverified })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target has verified its copy", func() bool { sh := b.shard(0); return sh.State == machine.ShardOwned && !sh.Unverified })
 	})
 }
 
 // TestARequestWaitingAtAFollowerIsRedirected checks that a request that waits at a follower is redirected even if no
 // entry arrives.
 func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.begin(b, rigGroup, 0, 1, 1)
-		b.host.set(func() { b.host.leader, b.host.err = self+1, &multiraft.NotLeaderError{} })
-		began := time.Now()
-		q := ask(wirePut(keyIn(0), "v"))
+		w.beginMove(b, testGroup, 0, 1, 1)
+		b.host.withLock(func() { b.host.leader, b.host.err = selfNode+1, &multiraft.NotLeaderError{} })
+		startedAt := time.Now()
+		q := newRequest(wirePut(keyIn(0), "v"))
 		q.Group = uint64(otherGroup)
 		q.TimeoutMs = 60_000
-		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(began) > 2*leader.ArrivalWaitMax {
-			t.Errorf("got %v after %v", r.GetCode(), time.Since(began))
+		if r := b.do(q); r.GetCode() == flotillav1.Code_OK || time.Since(startedAt) > 2*leader.ArrivalWaitMax {
+			t.Errorf("the write got %v after %v, want a prompt refusal", r.GetCode(), time.Since(startedAt))
 		}
 	})
 }
@@ -165,21 +165,21 @@ func TestARequestWaitingAtAFollowerIsRedirected(t *testing.T) {
 // TestALongDigestHoldsUpOnlyDigests blocks the computation of digests, which takes minutes for a large shard. A move
 // that waits for a digest must not count as stalled, and its source must continue with other work.
 func TestALongDigestHoldsUpOnlyDigests(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		blocked := make(chan struct{})
 		unblock := sync.OnceFunc(func() { close(blocked) })
 		defer unblock()
 		a.server.digests.runAndWait(time.Millisecond, func() { <-blocked })
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the wait for the digest counts as progress", func() bool {
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the wait for the digest counts as progress", func() bool {
 			r := b.server.MoveReports(b.id)
 			return len(r) == 1 && r[0].Comparing && strings.Contains(r[0].WaitingFor, "digest")
 		})
-		settled := make(chan error, 1)
-		a.server.Settle(rigGroup, 2, new(flotillav1.Settle), func(_ []*flotillav1.ShardStatus, err error) { settled <- err })
-		w.until("the source answers an order", func() bool { return len(settled) > 0 })
+		settleResult := make(chan error, 1)
+		a.server.Settle(testGroup, 2, new(flotillav1.Settle), func(_ []*flotillav1.ShardStatus, err error) { settleResult <- err })
+		w.waitUntil("the source answers Settle", func() bool { return len(settleResult) > 0 })
 		unblock()
-		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 	})
 }

@@ -25,9 +25,9 @@ const keyCountTTL = 10 * time.Second
 type keyCount struct {
 	// mu guards the fields below. It is held while keys are counted, which delays only other
 	// counts.
-	mu      sync.Mutex
-	applied raft.Index
-	keys    machine.Census
+	mu           sync.Mutex
+	appliedIndex raft.Index
+	keys         machine.Census
 	// keepUntil is the time until which the count is used even if keys have changed.
 	keepUntil time.Time
 }
@@ -62,7 +62,7 @@ func usedDatabases(keys machine.KeyCount) []int64 {
 }
 
 // countKeys returns the cached count. If that has expired and entries were applied since, it counts again,
-// and reads about as many keys as the budget allows.
+// and reads about as many keys as the parameter budget says.
 func (g *group) countKeys(budget int) (machine.Census, error) {
 	c := &g.keyCount
 	c.mu.Lock()
@@ -76,12 +76,12 @@ func (g *group) countKeys(budget int) (machine.Census, error) {
 	}
 	defer view.Close()
 	applied, err := view.Index()
-	if err != nil || applied == c.applied {
+	if err != nil || applied == c.appliedIndex {
 		return c.keys, err
 	}
 	keys, err := machine.CountKeys(g.replica, view, budget)
 	if err == nil {
-		c.applied = applied
+		c.appliedIndex = applied
 		c.keys = keys
 		c.keepUntil = time.Now().Add(keyCountTTL * time.Duration(min(keys.Cost, budget)) / time.Duration(budget))
 	}

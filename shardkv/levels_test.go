@@ -26,31 +26,31 @@ func (h *fakeHost) raisePositions() (positions []int) {
 // TestAGroupFollowsTheClusterLevel checks that the leader raises its group's feature level once, retries if
 // that fails, and otherwise writes nothing.
 func TestAGroupFollowsTheClusterLevel(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		entriesBefore := b.host.committed()
+	withServer(t, func(t *testing.T, b *testServer) {
+		entriesBefore := b.host.committedEntries()
 		time.Sleep(time.Minute)
-		if got := b.server.GroupLevel(b.id); got != 1 || b.host.committed() != entriesBefore {
-			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-entriesBefore)
+		if got := b.server.GroupLevel(b.id); got != 1 || b.host.committedEntries() != entriesBefore {
+			t.Fatalf("the group has level %d after %d entries, want level 1 and no entry", got, b.host.committedEntries()-entriesBefore)
 		}
-		b.host.set(func() { b.host.leader = 0 })
+		b.host.withLock(func() { b.host.leader = 0 })
 		b.level.Store(2)
 		time.Sleep(10 * time.Second)
 		if n := len(b.host.raisePositions()); n != 0 {
-			t.Fatalf("a follower proposed the level %d times", n)
+			t.Fatalf("a follower proposed the level %d times, want 0", n)
 		}
-		b.host.set(func() { b.host.leader, b.host.err = self, errors.New("lost") })
+		b.host.withLock(func() { b.host.leader, b.host.err = selfNode, errors.New("lost") })
 		time.Sleep(10 * time.Second)
 		if n := len(b.host.raisePositions()); n < 2 || n > 200 {
-			t.Fatalf("the level was proposed %d times while all proposals failed", n)
+			t.Fatalf("the level was proposed %d times while all proposals failed, want 2 to 200", n)
 		}
-		b.host.set(func() { b.host.err = nil })
+		b.host.withLock(func() { b.host.err = nil })
 		time.Sleep(5 * time.Second)
-		if got := b.server.GroupLevel(b.id); got != 2 || b.host.committed() != entriesBefore+1 {
-			t.Fatalf("the group has level %d after %d entries", got, b.host.committed()-entriesBefore)
+		if got := b.server.GroupLevel(b.id); got != 2 || b.host.committedEntries() != entriesBefore+1 {
+			t.Fatalf("the group has level %d after %d entries, want level 2 after 1 entry", got, b.host.committedEntries()-entriesBefore)
 		}
 		time.Sleep(time.Minute)
-		if b.host.committed() != entriesBefore+1 {
-			t.Fatalf("an idle group committed %d entries", b.host.committed()-entriesBefore)
+		if b.host.committedEntries() != entriesBefore+1 {
+			t.Fatalf("the group committed %d entries in total, want only the one that raised its level", b.host.committedEntries()-entriesBefore)
 		}
 		if b.server.GroupLevel(99) != 0 {
 			t.Error("a group that is not here has a level")
@@ -61,36 +61,36 @@ func TestAGroupFollowsTheClusterLevel(t *testing.T) {
 // TestAReplicaThatArrivesLateIsRaised adds a replica of a group at level 1 after all groups of the
 // node have level 2. This node becomes the group's leader only later.
 func TestAReplicaThatArrivesLateIsRaised(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(2)
 		time.Sleep(10 * time.Second)
 		if got := b.server.GroupLevel(b.id); got != 2 {
-			t.Fatalf("the group has level %d", got)
+			t.Fatalf("the group has level %d, want 2", got)
 		}
-		b.host.set(func() { b.host.leader = 0 })
-		lateReplica := newHosted(t, statestore.OpenModel(statestore.NewModel(), nil), rigGroup, b.server.NewStateMachine(b.id))
-		b.host.set(func() { b.host.replica = lateReplica })
+		b.host.withLock(func() { b.host.leader = 0 })
+		lateReplica := newTestReplica(t, statestore.OpenModel(statestore.NewModel(), nil), testGroup, b.server.NewStateMachine(b.id))
+		b.host.withLock(func() { b.host.replica = lateReplica })
 		time.Sleep(5 * time.Second)
 		if got := b.server.GroupLevel(b.id); got != 1 {
-			t.Fatalf("the replica that arrived has level %d", got)
+			t.Fatalf("the replica that arrived has level %d, want 1", got)
 		}
-		b.host.set(func() { b.host.leader = self })
+		b.host.withLock(func() { b.host.leader = selfNode })
 		time.Sleep(5 * time.Second)
 		if got := b.server.GroupLevel(b.id); got != 2 {
-			t.Errorf("the group has level %d although this node leads it", got)
+			t.Errorf("the group has level %d although this node leads it, want 2", got)
 		}
 	})
 }
 
 // TestANewGroupBeginsAtTheClusterLevel checks that the first command of a new group raises its level.
 func TestANewGroupBeginsAtTheClusterLevel(t *testing.T) {
-	serveTwo(t, func(_ *twoGroups, _, _ *bench) {
-		b := newBench(t, rigGroup, nil)
+	serveTwo(t, func(_ *twoGroups, _, _ *testServer) {
+		b := newTestServer(t, testGroup, nil)
 		defer b.server.Close()
 		b.level.Store(2)
 		b.assignShards(0)
 		if got := b.host.raisePositions(); !slices.Equal(got, []int{0}) || b.server.GroupLevel(b.id) != 2 {
-			t.Errorf("the level was proposed at %v and is %d", got, b.server.GroupLevel(b.id))
+			t.Errorf("the level was proposed at the positions %v and is %d, want position 0 and level 2", got, b.server.GroupLevel(b.id))
 		}
 	})
 }
@@ -98,28 +98,28 @@ func TestANewGroupBeginsAtTheClusterLevel(t *testing.T) {
 // TestTypedWritesNeedLevel2 checks that a write which replicas of release 0.1.0 would apply differently stays out
 // of the log until the group has level 2.
 func TestTypedWritesNeedLevel2(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		hash := wirePut(key, "stored form")
-		hash.GetPut().Type = 1
+		hashPut := wirePut(key, "stored form")
+		hashPut.GetPut().Type = 1
 		splice := &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: []byte(key), Insert: []byte("x")}}}
-		otherwise := ask()
-		otherwise.Otherwise = []*flotillav1.Op{hash}
-		otherwise.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: []byte(key)}}
-		writes := []*flotillav1.Request{ask(hash), ask(wireGet(key), splice), otherwise}
+		writeInElseBranch := newRequest()
+		writeInElseBranch.Otherwise = []*flotillav1.Op{hashPut}
+		writeInElseBranch.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: []byte(key)}}
+		writes := []*flotillav1.Request{newRequest(hashPut), newRequest(wireGet(key), splice), writeInElseBranch}
 
-		b.want(b.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
-		before := b.host.proposedWrites()
+		b.wantCode(b.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
+		writesBefore := b.host.proposedWrites()
 		for _, q := range writes {
-			b.want(b.do(q), flotillav1.Code_BUSY)
+			b.wantCode(b.do(q), flotillav1.Code_BUSY)
 		}
-		if n := b.host.proposedWrites() - before; n != 0 {
-			t.Errorf("%d of the writes were proposed", n)
+		if n := b.host.proposedWrites() - writesBefore; n != 0 {
+			t.Errorf("%d of the writes were proposed at level 1, want 0", n)
 		}
 		b.level.Store(2)
 		time.Sleep(10 * time.Second)
 		for _, q := range writes {
-			b.want(b.do(q), flotillav1.Code_OK)
+			b.wantCode(b.do(q), flotillav1.Code_OK)
 		}
 	})
 }
@@ -127,7 +127,7 @@ func TestTypedWritesNeedLevel2(t *testing.T) {
 // TestATargetFirstGetsTheLevelOfItsSource moves a shard between groups of different levels. The
 // source gets its level before the move or in the middle of it.
 func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
-	raise := func(b *bench) {
+	raise := func(b *testServer) {
 		b.host.commit(machine.EncodeCommand(&machine.RaiseLevel{Level: 2}))
 	}
 	for _, test := range []struct {
@@ -143,39 +143,39 @@ func TestATargetFirstGetsTheLevelOfItsSource(t *testing.T) {
 		{name: "from a lower level", targetHigher: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *bench) {
-				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
-				raised := test.targetHigher
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
+				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+				isRaised := test.targetHigher
 				if test.targetHigher {
 					raise(b)
 				}
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-					if raised || q.GetWant() != test.raiseAt {
+					if isRaised || q.GetWant() != test.raiseAt {
 						return false
 					}
-					raised = true
+					isRaised = true
 					raise(a)
 					return true // Drop the response, so that the target asks again.
 				})
-				w.begin(b, rigGroup, 0, 1, 1)
-				w.until("it is served at the target", func() bool { return b.shard(0).State == machine.ShardOwned && !b.importing(0) })
+				w.beginMove(b, testGroup, 0, 1, 1)
+				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned && !b.isImporting(0) })
 				if got := b.server.GroupLevel(b.id); got != 2 {
-					t.Fatalf("the target has level %d", got)
+					t.Fatalf("the target has level %d, want 2", got)
 				}
 				raises := b.host.raisePositions()
 				if len(raises) != 1 {
-					t.Fatalf("the level was proposed at %v", raises)
+					t.Fatalf("the level was proposed at the positions %v, want once", raises)
 				}
 				if activateAt := slices.IndexFunc(b.host.commands, func(c machine.Command) bool {
 					m, ok := c.(*machine.MoveEntry)
 					return ok && m.Kind == machine.MoveActivate
 				}); activateAt < raises[0] {
-					t.Errorf("the shard was activated by command %d, the level raised by command %d", activateAt, raises[0])
+					t.Errorf("the shard was activated by command %d, before the level was raised by command %d", activateAt, raises[0])
 				}
-				q := ask(wireGet(keyIn(0)))
+				q := newRequest(wireGet(keyIn(0)))
 				q.Group = uint64(otherGroup)
-				if r := b.want(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "v" {
-					t.Errorf("served %q", r.Results[0].Value)
+				if r := b.wantCode(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "v" {
+					t.Errorf("the target returned %q, want v", r.Results[0].Value)
 				}
 			})
 		})

@@ -22,11 +22,12 @@ const (
 	// meterTimeConstant is the time constant of the averages.
 	meterTimeConstant = 10 * time.Second
 	meterStep         = 500 * time.Millisecond
-	// meterPage is the number of shards whose pointers are allocated together.
-	meterPage = 256
-	// hotLoadStart is the load at which a shard starts to count its keys.
+	// metersPerBlock is the number of shards whose pointers are allocated together.
+	metersPerBlock = 256
+	// hotLoadStart is the load (operations a second, plus a share for their bytes) at which a shard starts to count
+	// requests by key.
 	hotLoadStart = 100
-	// hotLoadStop is the load below which a shard stops counting its keys.
+	// hotLoadStop is the load below which a shard stops counting requests by key.
 	hotLoadStop = 10
 	// hotKeysKept is the number of keys that a shard tracks.
 	hotKeysKept  = 16
@@ -43,7 +44,7 @@ const (
 // Counting takes a few additions. Averages are computed when they are asked for. A shard
 // without requests has no meter.
 type meter struct {
-	pages atomic.Pointer[[]atomic.Pointer[meterPageSlots]]
+	blocks atomic.Pointer[[]atomic.Pointer[meterBlock]]
 
 	mu  sync.Mutex // mu guards the fields below and the averages.
 	all []*shardMeter
@@ -55,17 +56,17 @@ type meter struct {
 	computedAt time.Time
 }
 
-type meterPageSlots [meterPage]atomic.Pointer[shardMeter]
+type meterBlock [metersPerBlock]atomic.Pointer[shardMeter]
 
 // measure is something that is counted for each shard.
 type measure int
 
 const (
 	readOps      measure = iota
-	localReadOps         // These reads are not included in readOps; see flotillav1.ShardLoad.
+	localReadOps         // These are nearby reads, which any replica may answer. They are not included in readOps; see flotillav1.ShardLoad.
 	writeOps
 	sizeBytes
-	measures
+	measureCount
 )
 
 // measureOf returns the measure under which the operations of a request are counted.
@@ -82,12 +83,12 @@ func measureOf(r *requests.Request) measure {
 // shardMeter has the counts of one shard since the node started, and their averages.
 type shardMeter struct {
 	shard  shardmap.ShardID
-	counts [measures]atomic.Uint64
+	counts [measureCount]atomic.Uint64
 	// keys is nil while the shard's keys are not counted.
 	keys atomic.Pointer[hotKeys]
 
 	// meter.mu guards averages.
-	averages [measures]average
+	averages [measureCount]average
 }
 
 // average is an exponentially smoothed rate. It does not include the time before the leader
@@ -113,33 +114,33 @@ func decay(d time.Duration) float64 { return math.Exp(-float64(d) / float64(mete
 func (m *meter) totalWeight() float64 { return max(1-decay(m.computedAt.Sub(m.since)), 1e-9) }
 
 // count counts a request and its size. The size of the response is counted by countResponse.
-func (m *meter) count(r *requests.Request, shards int) {
+func (m *meter) count(r *requests.Request, shardCount int) {
 	switch kind := measureOf(r); {
 	case r.Frame != nil:
-		m.countFrame(r, shards, kind)
+		m.countFrame(r, shardCount, kind)
 	case r.Txn != nil:
-		m.countTxn(r.Txn, shards, kind)
+		m.countTxn(r.Txn, shardCount, kind)
 	case r.Program != nil:
 		// Each key that the program names counts as an operation.
 		bytes := r.Bytes
 		for _, key := range r.Program.Keys {
-			m.add(shardmap.Shard(key, shards), shards, kind, []machine.Op{{Key: key}}, bytes)
+			m.add(shardmap.Shard(key, shardCount), shardCount, kind, []machine.Op{{Key: key}}, bytes)
 			bytes = 0
 		}
 	case r.Spread != nil:
-		for i, place := range r.Spread {
-			m.add(place.Shard, shards, kind, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
+		for i, position := range r.Spread {
+			m.add(position.Shard, shardCount, kind, r.Read.Ops[i:i+1], len(r.Read.Ops[i].Key))
 		}
 	case r.Write != nil:
-		m.add(r.Shard, shards, kind, r.Write.Ops, r.Bytes)
+		m.add(r.Shard, shardCount, kind, r.Write.Ops, r.Bytes)
 	default:
-		m.add(r.Shard, shards, kind, r.Read.Ops, r.Bytes)
+		m.add(r.Shard, shardCount, kind, r.Read.Ops, r.Bytes)
 	}
 }
 
 // add counts operations in one shard.
-func (m *meter) add(shard shardmap.ShardID, shards int, kind measure, ops []machine.Op, bytes int) {
-	s := m.shard(shard, shards)
+func (m *meter) add(shard shardmap.ShardID, shardCount int, kind measure, ops []machine.Op, bytes int) {
+	s := m.shard(shard, shardCount)
 	if s == nil {
 		return
 	}
@@ -156,39 +157,39 @@ func (m *meter) add(shard shardmap.ShardID, shards int, kind measure, ops []mach
 }
 
 // countFrame counts the commands of a frame, each as an operation on its first key.
-func (m *meter) countFrame(r *requests.Request, shards int, kind measure) {
-	var first frame.Op
+func (m *meter) countFrame(r *requests.Request, shardCount int, kind measure) {
+	var firstOp frame.Op
 	var ops [1]machine.Op
 	for i, c := range frame.All(r.Frame.Commands) {
 		if r.Program == nil {
-			first.Cut(c.Body)
-			ops[0].Key = first.Key
+			firstOp.Cut(c.Body)
+			ops[0].Key = firstOp.Key
 		} else if keys := r.Program.Parts[i].Keys; len(keys) > 0 {
 			ops[0].Key = keys[0]
 		}
-		m.add(shardmap.ShardID(c.Shard), shards, kind, ops[:], len(c.Body))
+		m.add(shardmap.ShardID(c.Shard), shardCount, kind, ops[:], len(c.Body))
 	}
 }
 
 // countTxn counts the parts of a transaction, each in its shard.
-func (m *meter) countTxn(t *requests.TxnStep, shards int, kind measure) {
+func (m *meter) countTxn(t *requests.TxnStep, shardCount int, kind measure) {
 	for _, p := range t.Parts() {
 		size := 0
 		for i := range p.Ops {
 			size += len(p.Ops[i].Key) + len(p.Ops[i].Value)
 		}
-		m.add(p.Shard, shards, kind, p.Ops, size)
+		m.add(p.Shard, shardCount, kind, p.Ops, size)
 	}
 	for i := range t.Reads {
-		m.add(t.Reads[i].Shard, shards, kind, t.Reads[i].Query.Ops, 0)
+		m.add(t.Reads[i].Shard, shardCount, kind, t.Reads[i].Query.Ops, 0)
 	}
 }
 
 // countResponse counts the size of what was read.
 func (m *meter) countResponse(shard shardmap.ShardID, bytes int) {
-	if pages := m.pages.Load(); pages != nil && int(shard)/meterPage < len(*pages) {
-		if p := (*pages)[shard/meterPage].Load(); p != nil {
-			if s := p[shard%meterPage].Load(); s != nil {
+	if blocks := m.blocks.Load(); blocks != nil && int(shard)/metersPerBlock < len(*blocks) {
+		if block := (*blocks)[shard/metersPerBlock].Load(); block != nil {
+			if s := block[shard%metersPerBlock].Load(); s != nil {
 				s.counts[sizeBytes].Add(uint64(bytes))
 			}
 		}
@@ -204,25 +205,25 @@ func scramble(n uint64) uint64 {
 }
 
 // shard returns a shard's meter, and creates it for the first request.
-func (m *meter) shard(shard shardmap.ShardID, shards int) *shardMeter {
-	pages := m.pages.Load()
-	if pages == nil {
-		newPages := make([]atomic.Pointer[meterPageSlots], (shards+meterPage-1)/meterPage)
-		if !m.pages.CompareAndSwap(nil, &newPages) {
-			return m.shard(shard, shards)
+func (m *meter) shard(shard shardmap.ShardID, shardCount int) *shardMeter {
+	blocks := m.blocks.Load()
+	if blocks == nil {
+		newBlocks := make([]atomic.Pointer[meterBlock], (shardCount+metersPerBlock-1)/metersPerBlock)
+		if !m.blocks.CompareAndSwap(nil, &newBlocks) {
+			return m.shard(shard, shardCount)
 		}
-		pages = &newPages
+		blocks = &newBlocks
 	}
-	if int(shard)/meterPage >= len(*pages) {
+	if int(shard)/metersPerBlock >= len(*blocks) {
 		return nil
 	}
-	page := &(*pages)[shard/meterPage]
-	p := page.Load()
-	if p == nil {
-		page.CompareAndSwap(nil, new(meterPageSlots))
-		p = page.Load()
+	blockSlot := &(*blocks)[shard/metersPerBlock]
+	block := blockSlot.Load()
+	if block == nil {
+		blockSlot.CompareAndSwap(nil, new(meterBlock))
+		block = blockSlot.Load()
 	}
-	slot := &p[shard%meterPage]
+	slot := &block[shard%metersPerBlock]
 	if s := slot.Load(); s != nil {
 		return s
 	}
@@ -253,9 +254,9 @@ func (m *meter) load(group raft.GroupID, term raft.Term, now time.Time, withHotK
 	}
 	if elapsed := now.Sub(m.computedAt); elapsed >= meterStep {
 		m.computedAt = now
-		retained, weight := decay(elapsed), m.totalWeight()
+		decayFactor, weight := decay(elapsed), m.totalWeight()
 		for _, s := range m.all {
-			s.step(elapsed, retained, weight)
+			s.step(elapsed, decayFactor, weight)
 		}
 	}
 	groupLoad := &flotillav1.GroupLoad{Group: uint64(group), MeasuredMs: m.computedAt.Sub(m.since).Milliseconds()}
@@ -293,9 +294,9 @@ func (m *meter) restart(term raft.Term, now time.Time) {
 
 func (s *shardMeter) reads() float64 { return s.averages[readOps].sum + s.averages[localReadOps].sum }
 
-func (s *shardMeter) step(elapsed time.Duration, retained, weight float64) {
+func (s *shardMeter) step(elapsed time.Duration, decayFactor, weight float64) {
 	for i := range s.counts {
-		s.averages[i].step(s.counts[i].Load(), elapsed.Seconds(), 1-retained)
+		s.averages[i].step(s.counts[i].Load(), elapsed.Seconds(), 1-decayFactor)
 	}
 	load := (s.reads() + s.averages[writeOps].sum + s.averages[sizeBytes].sum/shardmap.LoadBytes) / weight
 	switch k := s.keys.Load(); {
@@ -304,18 +305,18 @@ func (s *shardMeter) step(elapsed time.Duration, retained, weight float64) {
 	case k != nil && load < hotLoadStop:
 		s.keys.Store(nil)
 	case k != nil:
-		k.fade(retained)
+		k.fade(decayFactor)
 	}
 }
 
 // Load returns the recent load of a group while this node led it in the given term, or nil
-// if that is not known yet. If the last argument is true, the result names the most requested keys.
-func (s *Server) Load(id raft.GroupID, term raft.Term, keys bool) *flotillav1.GroupLoad {
+// if that is not known yet. If withHotKeys is true, the result names the most requested keys.
+func (s *Server) Load(id raft.GroupID, term raft.Term, withHotKeys bool) *flotillav1.GroupLoad {
 	g := s.group(id)
 	if g == nil {
 		return nil
 	}
-	load := g.meter.load(id, term, s.now(), keys)
+	load := g.meter.load(id, term, s.now(), withHotKeys)
 	for _, shardLoad := range load.GetShards() {
 		for _, k := range shardLoad.HotKeys {
 			g.describe(shardmap.ShardID(shardLoad.Shard), k)
@@ -325,13 +326,13 @@ func (s *Server) Load(id raft.GroupID, term raft.Term, keys bool) *flotillav1.Gr
 }
 
 // FollowerLoads returns the recent reads of the groups that this node does not lead, in any order.
-func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
+func (s *Server) FollowerLoads(withHotKeys bool) (loads []*flotillav1.GroupLoad) {
 	s.groups.Range(func(_, value any) bool {
 		g := value.(*group)
-		if g.meter.pages.Load() == nil || g.leads() {
+		if g.meter.blocks.Load() == nil || g.leads() {
 			return true
 		}
-		if load := s.Load(g.id, 0, keys); len(load.GetShards()) > 0 {
+		if load := s.Load(g.id, 0, withHotKeys); len(load.GetShards()) > 0 {
 			for _, shardLoad := range load.Shards {
 				shardLoad.WritesPerS = 0 // The writes were redirected to the leader, which counts them.
 			}
@@ -346,9 +347,9 @@ func (s *Server) FollowerLoads(keys bool) (loads []*flotillav1.GroupLoad) {
 // 2005). A new key replaces the rarest one and inherits its count. So no count is too low, and
 // none is too high by more than the lowest count.
 type hotKeys struct {
-	mu    sync.Mutex // mu guards the fields below.
-	kept  []hotKey
-	total float64
+	mu      sync.Mutex // mu guards the fields below.
+	tracked []hotKey
+	total   float64
 }
 
 // hotKey is one key of hotKeys.
@@ -359,7 +360,7 @@ type hotKey struct {
 	overcount float64
 }
 
-func newHotKeys() *hotKeys { return &hotKeys{kept: make([]hotKey, 0, hotKeysKept)} }
+func newHotKeys() *hotKeys { return &hotKeys{tracked: make([]hotKey, 0, hotKeysKept)} }
 
 func (h *hotKeys) note(key []byte) {
 	key = key[:min(len(key), hotKeyBytes)]
@@ -367,22 +368,22 @@ func (h *hotKeys) note(key []byte) {
 	defer h.mu.Unlock()
 	h.total++
 	rarest := 0
-	for i := range h.kept {
-		k := &h.kept[i]
+	for i := range h.tracked {
+		k := &h.tracked[i]
 		if k.key == string(key) {
 			k.count++
 			return
 		}
-		if k.count < h.kept[rarest].count {
+		if k.count < h.tracked[rarest].count {
 			rarest = i
 		}
 	}
-	if len(h.kept) < hotKeysKept {
-		h.kept = append(h.kept, hotKey{key: string(key), count: 1})
+	if len(h.tracked) < hotKeysKept {
+		h.tracked = append(h.tracked, hotKey{key: string(key), count: 1})
 		return
 	}
-	count := h.kept[rarest].count
-	h.kept[rarest] = hotKey{key: string(key), count: count + 1, overcount: count}
+	count := h.tracked[rarest].count
+	h.tracked[rarest] = hotKey{key: string(key), count: count + 1, overcount: count}
 }
 
 // fade reduces the weight of old requests.
@@ -390,9 +391,9 @@ func (h *hotKeys) fade(factor float64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.total *= factor
-	for i := range h.kept {
-		h.kept[i].count *= factor
-		h.kept[i].overcount *= factor
+	for i := range h.tracked {
+		h.tracked[i].count *= factor
+		h.tracked[i].overcount *= factor
 	}
 }
 
@@ -401,12 +402,12 @@ func (h *hotKeys) fade(factor float64) {
 func (h *hotKeys) hottest() []*flotillav1.HotKey {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	kept := slices.Clone(h.kept)
-	slices.SortFunc(kept, func(a, b hotKey) int {
+	keys := slices.Clone(h.tracked)
+	slices.SortFunc(keys, func(a, b hotKey) int {
 		return cmp.Or(cmp.Compare(b.count-b.overcount, a.count-a.overcount), cmp.Compare(a.key, b.key))
 	})
 	var all []*flotillav1.HotKey
-	for _, k := range kept[:min(len(kept), hotKeysShown)] {
+	for _, k := range keys[:min(len(keys), hotKeysShown)] {
 		if share := (k.count - k.overcount) / max(h.total, 1); share >= hotShareMin {
 			all = append(all, &flotillav1.HotKey{Key: []byte(k.key), Share: min(share, 1)})
 		}

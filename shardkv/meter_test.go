@@ -23,19 +23,19 @@ func meterRequest(shard shardmap.ShardID, key string, isWrite bool, bytes int) *
 	return r
 }
 
-// run counts perSecond requests in each of the given seconds, and reads the load every two seconds. It returns the last
-// load.
-func (m *meter) run(now *time.Time, seconds int, perSecond int, request func(i int) *requests.Request) (last *flotillav1.GroupLoad) {
+// simulate counts perSecond requests in each of the given seconds, and reads the load every two seconds. It returns the
+// last load.
+func (m *meter) simulate(now *time.Time, seconds int, perSecond int, request func(i int) *requests.Request) (lastLoad *flotillav1.GroupLoad) {
 	for second := range seconds {
 		for i := range perSecond {
 			m.count(request(second*perSecond+i), 1024)
 		}
 		*now = now.Add(time.Second)
 		if second%2 == 1 {
-			last = m.load(2, 7, *now, true)
+			lastLoad = m.load(2, 7, *now, true)
 		}
 	}
-	return last
+	return lastLoad
 }
 
 // TestRatesFollowTheRequests checks that reported rates are right soon after a start or a
@@ -46,29 +46,29 @@ func TestRatesFollowTheRequests(t *testing.T) {
 		t.Error("a new meter reports a load, want nil")
 	}
 	isNear := func(got, want uint64) bool { return math.Abs(float64(got)-float64(want)) <= 0.1*float64(want) }
-	mixed := func(i int) *requests.Request { return meterRequest(700, "k", i%4 == 0, 100) }
-	got := m.run(&now, 4, 400, mixed)
+	mixedRequest := func(i int) *requests.Request { return meterRequest(700, "k", i%4 == 0, 100) }
+	got := m.simulate(&now, 4, 400, mixedRequest)
 	if got == nil || len(got.Shards) != 1 || got.MeasuredMs != 4000 {
-		t.Fatalf("%v", got)
+		t.Fatalf("after four seconds the load is %v, want one shard measured for 4000 ms", got)
 	}
 	if s := got.Shards[0]; s.Shard != 700 || !isNear(s.ReadsPerS, 300) || !isNear(s.WritesPerS, 100) || !isNear(s.BytesPerS, 40_000) {
-		t.Errorf("300 reads, 100 writes, 40,000 bytes a second for four seconds: %v", s)
+		t.Errorf("the load is %v, want about 300 reads, 100 writes and 40,000 bytes a second", s)
 	}
-	m.run(&now, 30, 400, mixed)
-	got = m.run(&now, 40, 40, mixed)
+	m.simulate(&now, 30, 400, mixedRequest)
+	got = m.simulate(&now, 40, 40, mixedRequest)
 	if s := got.Shards[0]; !isNear(s.ReadsPerS, 35) && !isNear(s.ReadsPerS, 30) {
-		t.Errorf("30 reads a second for forty seconds: %v", s)
+		t.Errorf("after forty seconds with 30 reads a second the load is %v, want about that rate", s)
 	}
-	got = m.run(&now, 120, 0, nil)
+	got = m.simulate(&now, 120, 0, nil)
 	if len(got.Shards) != 0 {
-		t.Errorf("nothing for two minutes: %v", got)
+		t.Errorf("after two minutes without requests the load is %v, want no shards", got)
 	}
 }
 
 // TestANewLeaderBeginsAnew checks that a new leader does not report load from an earlier term.
 func TestANewLeaderBeginsAnew(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	m.run(&now, 10, 400, func(int) *requests.Request { return meterRequest(1, "k", true, 1) })
+	m.simulate(&now, 10, 400, func(int) *requests.Request { return meterRequest(1, "k", true, 1) })
 	if got := m.load(2, 8, now, false); got != nil {
 		t.Errorf("in a new term the load is %v, want nil", got)
 	}
@@ -82,7 +82,7 @@ func TestANewLeaderBeginsAnew(t *testing.T) {
 // arrive in a fixed rotation.
 func TestTheHottestKeysAreNamed(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
-	got := m.run(&now, 20, 4000, func(i int) *requests.Request {
+	got := m.simulate(&now, 20, 4000, func(i int) *requests.Request {
 		switch i % 8 {
 		case 0, 1, 2:
 			return meterRequest(3, "hot", true, 1)
@@ -93,7 +93,7 @@ func TestTheHottestKeysAreNamed(t *testing.T) {
 	})
 	keys := got.GetShards()[0].HotKeys
 	if len(keys) < 2 || string(keys[0].Key) != "hot" || string(keys[1].Key) != "warm" {
-		t.Fatalf("the hottest are %v", keys)
+		t.Fatalf("the hottest keys are %v, want hot and warm", keys)
 	}
 	for i, want := range []float64{0.375, 0.125} {
 		if share := keys[i].Share; math.Abs(share-want) > 0.06 {
@@ -101,13 +101,13 @@ func TestTheHottestKeysAreNamed(t *testing.T) {
 		}
 	}
 	if len(keys) > 2 && keys[2].Share > 0.05 {
-		t.Errorf("a cold key is hot: %v", keys[2])
+		t.Errorf("a rarely requested key is reported as %v, want a share of at most 0.05", keys[2])
 	}
-	got = m.run(&now, 60, 4000, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
+	got = m.simulate(&now, 60, 4000, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
 	if keys := got.Shards[0].HotKeys; len(keys) == 0 || string(keys[0].Key) != "new" {
-		t.Errorf("a minute later the hottest are %v", keys)
+		t.Errorf("a minute later the hottest keys are %v, want the key \"new\" first", keys)
 	}
-	m.run(&now, 120, 1, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
+	m.simulate(&now, 120, 1, func(int) *requests.Request { return meterRequest(3, "new", true, 1) })
 	if m.shard(3, 1024).keys.Load() != nil {
 		t.Error("the meter still tracks the keys of a cold shard")
 	}
@@ -121,16 +121,16 @@ func TestOperationsAreCounted(t *testing.T) {
 	for range 9 {
 		tenReads.Read.Ops = append(tenReads.Read.Ops, machine.Op{Kind: machine.OpGet, Key: []byte("second")})
 	}
-	got := m.run(&now, 20, 100, func(int) *requests.Request { return tenReads }).Shards[0]
+	got := m.simulate(&now, 20, 100, func(int) *requests.Request { return tenReads }).Shards[0]
 	if got.ReadsPerS < 950 || got.ReadsPerS > 1050 {
-		t.Errorf("100 requests of 10 reads each are %d reads a second", got.ReadsPerS)
+		t.Errorf("100 requests of 10 reads each were counted as %d reads a second, want about 1000", got.ReadsPerS)
 	}
 	if len(got.HotKeys) != 2 || string(got.HotKeys[0].Key) != "second" || math.Abs(got.HotKeys[0].Share-0.9) > 0.05 {
-		t.Errorf("the hottest are %v", got.HotKeys)
+		t.Errorf("the hottest keys are %v, want two, led by \"second\" with a share of 0.9", got.HotKeys)
 	}
-	got = new(meter).run(&now, 60, 16, func(int) *requests.Request { return meterRequest(5, "large", false, 256<<10) }).Shards[0]
+	got = new(meter).simulate(&now, 60, 16, func(int) *requests.Request { return meterRequest(5, "large", false, 256<<10) }).Shards[0]
 	if got.ReadsPerS != 16 || len(got.HotKeys) != 1 || string(got.HotKeys[0].Key) != "large" {
-		t.Errorf("4 MiB a second in 16 reads: %v", got)
+		t.Errorf("16 large reads a second were reported as %v, want that rate and one hot key", got)
 	}
 }
 
@@ -138,8 +138,8 @@ func TestOperationsAreCounted(t *testing.T) {
 func TestCountingAllocatesNothing(t *testing.T) {
 	m, now := new(meter), time.Unix(1000, 0)
 	r := meterRequest(3, "hot", true, 1)
-	m.run(&now, 4, 4000, func(int) *requests.Request { return r })
+	m.simulate(&now, 4, 4000, func(int) *requests.Request { return r })
 	if n := testing.AllocsPerRun(1000, func() { m.count(r, 1024) }); n != 0 {
-		t.Errorf("%v allocations a request", n)
+		t.Errorf("counting a request took %v allocations, want 0", n)
 	}
 }

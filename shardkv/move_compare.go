@@ -19,31 +19,31 @@ func (g *group) comparesReplicas() bool {
 	return s.options.Compare != nil && max(s.clusterLevel(), g.machine.level.Load()) >= protocol.Level5
 }
 
-// compareReplicas continues the comparison of a moving shard. It calls done when the whole
-// copy is confirmed, or after a bounded part of a large copy. If no majority has confirmed
-// agreement part, waitingFor gives the reason. It does not call done if the server closes.
+// compareReplicas continues to compare this replica's copy of a moving shard with those of the other replicas.
+// It calls done when the whole copy is confirmed, or after a bounded part of a large copy. If no majority has
+// confirmed that part, waitingFor gives the reason. It does not call done if the server closes.
 func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete bool, waitingFor string)) {
 	s := g.server
-	keys, more := agreement.Next()
-	if !more || s.options.Compare == nil {
+	keys, hasMore := agreement.Next()
+	if !hasMore || s.options.Compare == nil {
 		done(true, "")
 		return
 	}
-	began := s.now()
+	startedAt := s.now()
 	s.startTask(func() {
-		c, err := s.options.Compare(s.ctx, g.id, keys)
+		comparison, err := s.options.Compare(s.ctx, g.id, keys)
 		if s.ctx.Err() != nil {
 			return
 		}
 		if err == nil {
-			err = checkConfirmed(c, g.replica.ID().Replica)
+			err = checkConfirmed(comparison, g.replica.ID().Replica)
 		}
 		if err != nil {
 			done(false, fmt.Sprintf("a majority of group %d to agree on the shard (%v)", g.id, err))
 			return
 		}
-		agreement.Confirm(keys, c.Next, s.now().Sub(began))
-		if c.Next != nil {
+		agreement.Confirm(keys, comparison.Next, s.now().Sub(startedAt))
+		if comparison.Next != nil {
 			done(false, "")
 			return
 		}
@@ -85,20 +85,20 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 	export, known := p.export()
 	handedOff := export.Record.State == machine.ShardHandedOff
 	wantsChanges := p.GetWant() == flotillav1.PullRequest_WANT_TOUCHED || p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF
-	endsPause := handedOff && wantsChanges
-	if !known || endsPause || !p.group.comparesReplicas() {
+	isClientWaiting := handedOff && wantsChanges
+	if !known || isClientWaiting || !p.group.comparesReplicas() {
 		p.runSlow(proceed)
 		return
 	}
-	a, isNewRound := p.group.machine.agreements.For(export.Shard, &export.Record, p.GetRound())
+	progress, isNewRound := p.group.machine.agreements.For(export.Shard, &export.Record, p.GetRound())
 	if isNewRound && p.GetRound() > 0 {
 		// The digest stays wrong if a client has overwritten a wrong value, so make the next entry compute the
 		// digest from scratch.
 		export.Export.Distrust()
 	}
-	spentBefore := a.Spent()
-	p.group.compareReplicas(a, func(complete bool, waitingFor string) {
-		p.compareTime += a.Spent() - spentBefore
+	spentBefore := progress.Spent()
+	p.group.compareReplicas(progress, func(complete bool, waitingFor string) {
+		p.compareTime += progress.Spent() - spentBefore
 		if complete {
 			p.runSlow(proceed)
 			return
@@ -115,8 +115,8 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 
 // recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.
 func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportStatus, round uint64) {
-	a, _ := g.machine.agreements.For(status.Shard, &status.Record, round)
-	g.compareReplicas(a, func(complete bool, waitingFor string) {
+	progress, _ := g.machine.agreements.For(status.Shard, &status.Record, round)
+	g.compareReplicas(progress, func(complete bool, waitingFor string) {
 		if complete {
 			g.machine.agreements.End(status.Shard)
 		}
@@ -125,13 +125,14 @@ func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportSt
 }
 
 // HeldMoves returns a line for each move that cannot finish because copies of its shard
-// disagree. It covers the moves into groups that this node leads.
+// disagree, and that is therefore held until they agree or an operator steps in. It covers the moves into groups that
+// this node leads.
 func (s *Server) HeldMoves() (lines []string) {
 	groups := s.movingGroups()
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
 	for _, g := range groups {
-		for _, x := range g.machine.movesNow().Imports {
+		for _, x := range g.machine.currentMoves().Imports {
 			if reason := s.drivers.importers.Held(g.id, &x); reason != "" {
 				lines = append(lines, reason)
 			}

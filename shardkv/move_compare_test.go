@@ -23,9 +23,9 @@ import (
 // comparedMove is a move of shard 0 in which the test controls the results of replica comparisons.
 type comparedMove struct {
 	*twoGroups
-	source, target *bench
-	// disputed makes comparisons end without a majority.
-	disputed atomic.Bool
+	source, target *testServer
+	// isDisputed makes comparisons end without a majority.
+	isDisputed atomic.Bool
 
 	// stepsMu guards steps.
 	stepsMu sync.Mutex
@@ -35,15 +35,15 @@ type comparedMove struct {
 
 func serveComparedMove(t *testing.T, level uint32, test func(m *comparedMove)) {
 	m := new(comparedMove)
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		m.twoGroups = w
 		m.source = a
 		m.target = b
-		for _, group := range []*bench{a, b} {
+		for _, group := range []*testServer{a, b} {
 			group.level.Store(level)
-			w.until("the group has its level", func() bool { return group.server.GroupLevel(group.id) == level })
+			w.waitUntil("the group has its level", func() bool { return group.server.GroupLevel(group.id) == level })
 		}
-		a.want(a.do(ask(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "right"))), flotillav1.Code_OK)
 		test(m)
 	}, func(o *Options) { o.Compare = m.compare })
 }
@@ -58,7 +58,7 @@ func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statesto
 	defer m.stepsMu.Unlock()
 	m.steps = append(m.steps, fmt.Sprintf("%d:%v/%v", id, m.source.shard(0).State, m.target.shard(0).State))
 	c := multiraft.Comparison{Replicas: []multiraft.Verdict{{Member: raft.Member{Replica: 1}, Finding: multiraft.Equal}}}
-	if m.disputed.Load() {
+	if m.isDisputed.Load() {
 		c.Replicas[0].Finding = multiraft.Disputed
 	}
 	if id == m.source.id && machine.CoversKeysOf(0, keys.Lo, keys.Hi) && !bytes.HasSuffix(keys.Lo, []byte("half")) {
@@ -68,34 +68,34 @@ func (m *comparedMove) compare(_ context.Context, id raft.GroupID, keys statesto
 }
 
 // wantSteps checks how many comparison steps a group ran while the shard was in the given states.
-func (m *comparedMove) wantSteps(want int, group *bench, states string) {
+func (m *comparedMove) wantSteps(want int, group *testServer, states string) {
 	m.Helper()
 	m.stepsMu.Lock()
 	defer m.stepsMu.Unlock()
 	if got := strings.Count(fmt.Sprint(m.steps), fmt.Sprintf("%d:%s", group.id, states)); got != want {
-		m.Errorf("group %d has compared %d steps in %q, want %d: %v", group.id, got, states, want, m.steps)
+		m.Errorf("group %d ran %d comparison steps in the states %q, want %d: %v", group.id, got, states, want, m.steps)
 	}
 }
 
-// start begins the move, and passes each of the source's responses to tamper.
+// start begins the move, and passes each of the source's responses to the function tamper.
 func (m *comparedMove) start(tamper func(*flotillav1.PullRequest, *flotillav1.PullResponse)) {
 	m.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
 		tamper(q, r)
 		return false
 	})
-	m.begin(m.target, m.source.id, 0, 1, 1)
+	m.beginMove(m.target, m.source.id, 0, 1, 1)
 }
 
 func (m *comparedMove) waitDone() {
 	m.Helper()
-	m.until("the move is done", func() bool { return !m.target.importing(0) && m.source.shard(0).State == machine.ShardAbsent })
+	m.waitUntil("the move is done", func() bool { return !m.target.isImporting(0) && m.source.shard(0).State == machine.ShardAbsent })
 }
 
 // waitHeld waits until the move is reported as stuck with the given advice, and checks the shard's state at
 // the source.
 func (m *comparedMove) waitHeld(wantState machine.ShardState, advice string) {
 	m.Helper()
-	m.until("the move is held", func() bool { return strings.Contains(fmt.Sprint(m.target.server.HeldMoves()), advice) })
+	m.waitUntil("the move is held", func() bool { return strings.Contains(fmt.Sprint(m.target.server.HeldMoves()), advice) })
 	time.Sleep(10 * time.Second)
 	if got := m.source.shard(0).State; got != wantState {
 		m.Fatalf("the shard is %v at the source, want %v", got, wantState)
@@ -135,27 +135,28 @@ func TestAMoveComparesBeforeAndAfterItsPause(t *testing.T) {
 
 func TestNothingIsCopiedFromAnUnconfirmedLeader(t *testing.T) {
 	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
-		m.disputed.Store(true)
+		m.isDisputed.Store(true)
 		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
-			if len(r.Items) > 0 && m.disputed.Load() {
-				m.Error("a page was sent")
+			if len(r.Items) > 0 && m.isDisputed.Load() {
+				m.Error("the source sent a page although no majority had confirmed its copy")
 			}
 		})
 		m.waitHeld(machine.ShardExporting, "move cancel 1")
-		m.disputed.Store(false)
+		m.isDisputed.Store(false)
 		m.waitDone()
 	})
 }
 
-// TestOldCopiesStayWithoutAMajority replaces the source's state after the target has read its copy back, as if another
-// replica had become the leader. The source must keep its copies until a majority agrees, or the move is forced.
+// TestOldCopiesStayWithoutAMajority replaces the source's state after the target has verified its stored copy, as if
+// another replica had become the leader. The source must keep its copies until a majority agrees, or the move is
+// forced.
 func TestOldCopiesStayWithoutAMajority(t *testing.T) {
-	for _, unblock := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.disputed.Store(false) }} {
+	for _, unblock := range []func(*comparedMove){(*comparedMove).force, func(m *comparedMove) { m.isDisputed.Store(false) }} {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 			m.start(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if q.Want == flotillav1.PullRequest_WANT_SCAN && r.Frozen && r.Done {
-					m.disputed.Store(true)
-					m.source.host.set(func() { m.source.host.replica.restart(m) })
+					m.isDisputed.Store(true)
+					m.source.host.withLock(func() { m.source.host.replica.restart(m) })
 				}
 			})
 			m.waitHeld(machine.ShardHandedOff, "move finish")
@@ -170,24 +171,24 @@ func TestOldCopiesStayWithoutAMajority(t *testing.T) {
 func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 	serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 		repair := sync.OnceFunc(func() {
-			rig := m.source.host.replica
-			b := rig.replica.NewBatch()
-			b.Delete(machine.AppendValueKey(nil, 0, rig.shard(0).Incarnation, []byte(keyIn(0))))
-			rig.index++
-			b.SetApplied(rig.index, 1, raft.Membership{})
+			sourceReplica := m.source.host.replica
+			b := sourceReplica.replica.NewBatch()
+			b.Delete(machine.AppendValueKey(nil, 0, sourceReplica.shard(0).Incarnation, []byte(keyIn(0))))
+			sourceReplica.index++
+			b.SetApplied(sourceReplica.index, 1, raft.Membership{})
 			if err := b.Commit(); err != nil {
 				m.Error(err)
 			}
-			rig.restart(m)
+			sourceReplica.restart(m)
 		})
 		m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 			if r.Handed != nil {
-				m.source.host.set(repair)
+				m.source.host.withLock(repair)
 			}
 		})
 		m.waitHeld(machine.ShardHandedOff, "has received other data")
-		m.target.host.set(func() { m.target.host.replica.restart(m) })
-		if x, _ := m.target.host.replica.machine.movesNow().Importing(0); x.Import.Handed == nil {
+		m.target.host.withLock(func() { m.target.host.replica.restart(m) })
+		if x, _ := m.target.host.replica.machine.currentMoves().Importing(0); x.Import.Handed == nil {
 			m.Error("a restart has lost the digest of the hand-off")
 		}
 		m.force()
@@ -200,13 +201,13 @@ func TestASecondCopyNeedsASecondComparison(t *testing.T) {
 		serveComparedMove(t, protocol.Level5, func(m *comparedMove) {
 			m.start(func(_ *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 				if r.Frozen {
-					m.disputed.Store(disputed)
+					m.isDisputed.Store(disputed)
 				} else {
 					corruptPage(r)
 				}
 			})
 			if disputed {
-				m.until("the source serves again", func() bool { return m.source.shard(0).Generation == 3 })
+				m.waitUntil("the source serves again", func() bool { return m.source.shard(0).Generation == 3 })
 				return
 			}
 			m.waitDone()

@@ -94,25 +94,26 @@ func (s *Server) pull(q *flotillav1.PullRequest, runSlow func(func()), done func
 func (p *pullRequest) servePage() {
 	export, known := p.export()
 	_, hasDigest := export.Export.Digest()
-	read := func() { p.whenConfirmed(func() { p.answer(p.readPage(p.GetFrom())) }) }
+	sendPage := func() { p.whenConfirmed(func() { p.answer(p.readPage(p.GetFrom())) }) }
 	switch {
 	case !known && p.GetWant() != flotillav1.PullRequest_WANT_SCAN:
-		p.whenCurrent(read)
+		p.whenCurrent(sendPage)
 	case !known && p.isCoolingDown():
 		p.busy("the group has just moved another shard, and pauses before the next move")
 	case !known, export.Export.Failed():
-		// After a failed DigestScan, the entry changes no state, but starts another scan.
-		p.propose(machine.MoveBeginExport, read)
+		// If the export has begun but its DigestScan has failed, this entry changes no state and only starts another
+		// scan.
+		p.propose(machine.MoveBeginExport, sendPage)
 	case hasDigest && p.GetWant() == flotillav1.PullRequest_WANT_HAND_OFF && export.Record.State == machine.ShardExporting:
 		p.whenConfirmed(p.handOff)
 	default:
-		read()
+		sendPage()
 	}
 }
 
 // export returns the state of the move, or false if this replica has not applied such an export.
 func (p *pullRequest) export() (machine.ExportStatus, bool) {
-	x, exporting := p.group.machine.movesNow().Exporting(shardmap.ShardID(p.GetShard()))
+	x, exporting := p.group.machine.currentMoves().Exporting(shardmap.ShardID(p.GetShard()))
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
 }
 
@@ -135,11 +136,11 @@ func (p *pullRequest) deleteCopy() {
 		p.commitDelete()
 		return
 	}
-	p.whenCurrent(func() { p.whenConfirmed(p.deleteIfServed) })
+	p.whenCurrent(func() { p.whenConfirmed(p.deleteIfDigestMatches) })
 }
 
-// deleteIfServed deletes the copy if this replica's digest is the one that the target has activated.
-func (p *pullRequest) deleteIfServed() {
+// deleteIfDigestMatches deletes the copy if this replica's digest is the one that the target has activated.
+func (p *pullRequest) deleteIfDigestMatches() {
 	export, known := p.export()
 	digest, hasDigest := export.Export.Digest()
 	respondBusy := func() { p.busy("it computes the digest of its copy") }
@@ -163,11 +164,11 @@ func (p *pullRequest) deleteIfServed() {
 // Time spent on comparisons does not lengthen the cool-down.
 func (p *pullRequest) commitDelete() {
 	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
-	begun := g.machine.movesNow().times[shard].begunAt
+	begunAt := g.machine.currentMoves().times[shard].begunAt
 	p.propose(machine.MoveDeleteCopy, func() {
-		if spent := g.machine.agreements.End(shard); !begun.IsZero() {
+		if spent := g.machine.agreements.End(shard); !begunAt.IsZero() {
 			s.drivers.mu.Lock()
-			s.drivers.importers.RestAfterMove(g.id, begun.Add(spent), s.now())
+			s.drivers.importers.RestAfterMove(g.id, begunAt.Add(spent), s.now())
 			s.drivers.mu.Unlock()
 		}
 		p.done(new(flotillav1.PullResponse))
@@ -281,7 +282,7 @@ func (p *pullRequest) answer(r *flotillav1.PullResponse, err error) {
 func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	shard := shardmap.ShardID(p.GetShard())
 	// Read the moves before taking the view, so that the view is at least as new.
-	groupMoves := p.group.machine.movesNow()
+	groupMoves := p.group.machine.currentMoves()
 	view, err := p.group.view()
 	if err != nil {
 		return nil, err
@@ -290,7 +291,7 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	source := moves.Source{View: view}
 	if x, exporting := groupMoves.Exporting(shard); exporting {
 		source.Export = &x
-		source.HandedAgo = p.handedAgo(&x, groupMoves.times[shard].handedOffAt)
+		source.HandedAgo = p.timeSinceHandOff(&x, groupMoves.times[shard].handedOffAt)
 	}
 	r, touches, err := source.ReadPage(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
@@ -300,9 +301,9 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	return r, err
 }
 
-// handedAgo returns how long ago the shard was handed off, or 0 if that is not known.
-// handedOffAt is when this replica committed HandOff, or zero if that is not known.
-func (p *pullRequest) handedAgo(x *machine.ExportStatus, handedOffAt time.Time) time.Duration {
+// timeSinceHandOff returns how long ago the shard was handed off, or 0 if that is not known.
+// handedOffAt is when this replica committed HandOff, or the zero time if the replica does not know.
+func (p *pullRequest) timeSinceHandOff(x *machine.ExportStatus, handedOffAt time.Time) time.Duration {
 	switch {
 	case !handedOffAt.IsZero():
 		return p.server.now().Sub(handedOffAt)
@@ -331,16 +332,16 @@ func (s *Server) runDigestScan(scan *machine.DigestScan) {
 // to finish.
 const drainTimeout = 500 * time.Millisecond
 
-// whenUnlocked calls the function handOff once no transaction has locked a key of the shard. Its argument
-// waited says whether that took a wait. It must call its argument ended when the hand-off has committed or
+// whenUnlocked calls the function handOff once no transaction has locked a key of the shard. The argument
+// named waited is true if there was a wait. handOff must call its argument endDrain when the hand-off has committed or
 // failed.
-func (p *pullRequest) whenUnlocked(handOff func(waited bool, ended func())) {
-	if !p.group.busy.Load() {
+func (p *pullRequest) whenUnlocked(handOff func(waited bool, endDrain func())) {
+	if !p.group.isBusy.Load() {
 		handOff(false, func() {})
 		return
 	}
 	var isDecided atomic.Bool // It is true once the request is answered or the hand-off has begun.
-	c := &call{server: p.server, group: p.group, stepped: true}
+	c := &call{server: p.server, group: p.group, isKnownToLeader: true}
 	c.Request = leader.Request{Caller: c, Kind: leader.Drain, Shard: shardmap.ShardID(p.GetShard())}
 	c.done = func(r *flotillav1.Response) {
 		if isDecided.CompareAndSwap(false, true) {

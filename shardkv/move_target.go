@@ -18,7 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/moves"
 )
 
-// moveDrivers holds the importers of the groups that this node leads.
+// moveDrivers holds the importers of the groups that this node leads. An importer decides the steps of one move into a
+// group.
 type moveDrivers struct {
 	mu        sync.Mutex // mu guards the fields below.
 	importers *moves.Importers
@@ -40,13 +41,13 @@ func (m *moveDrivers) add(g *group) {
 	signal(m.wake)
 }
 
-// noteProgress is called when a move of a group has made progress. It ignores groups that only
+// noteProgress makes driveMoves check a group in which a move has made progress. It ignores groups that only
 // export: they have nothing to drive, and each of their writes counts as progress.
 func (m *moveDrivers) noteProgress(g *group) {
 	m.mu.Lock()
 	isListed := m.groups[g.id] == g
 	m.mu.Unlock()
-	if isListed || len(g.machine.movesNow().Imports) > 0 {
+	if isListed || len(g.machine.currentMoves().Imports) > 0 {
 		m.add(g)
 	}
 }
@@ -57,7 +58,7 @@ func (s *Server) movingGroups() []*group {
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
 	maps.DeleteFunc(s.drivers.groups, func(id raft.GroupID, g *group) bool {
-		return len(g.machine.movesNow().Imports) == 0 && !g.hasMoves() || s.group(id) != g
+		return len(g.machine.currentMoves().Imports) == 0 && !g.hasMoves() || s.group(id) != g
 	})
 	return slices.SortedFunc(maps.Values(s.drivers.groups), func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 }
@@ -68,12 +69,12 @@ func (g *group) hasMoves() (hasMoves bool) {
 	return hasMoves
 }
 
-// moveCheck is how often imports are checked if nothing happens.
-const moveCheck = 100 * time.Millisecond
+// moveCheckInterval is how often imports are checked if nothing happens.
+const moveCheckInterval = 100 * time.Millisecond
 
 // driveMoves drives all imports until ctx ends.
 func (s *Server) driveMoves(ctx context.Context) {
-	timer := time.NewTimer(moveCheck)
+	timer := time.NewTimer(moveCheckInterval)
 	defer timer.Stop()
 	for {
 		wait := s.driveOnce(time.Now())
@@ -103,11 +104,11 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 			g.step(leader.MovesChecked{})
 			g.inspect(func(l *leader.Group) { wait = sooner(wait, l.NextMovesCheck()) })
 		}
-		imports := g.machine.movesNow().Imports
+		imports := g.machine.currentMoves().Imports
 		if len(imports) == 0 || !g.leads() {
 			continue
 		}
-		wait = sooner(wait, moveCheck)
+		wait = sooner(wait, moveCheckInterval)
 		for i := range imports {
 			id := moves.ImportID{Group: g.id, Shard: imports[i].Shard, Move: imports[i].Record.Migration}
 			ledImports[id] = true
@@ -131,7 +132,7 @@ func sooner(a, b time.Duration) time.Duration {
 // driveImport carries out the importer's next action. It returns the time until the next
 // call, or 0 if no call is needed before the next event.
 func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *machine.ImportStatus, now time.Time) (wait time.Duration) {
-	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), Ahead: g.machine.isAhead(host.GroupClock(g.id))}
+	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), Ahead: g.machine.isExpiringAheadOfClock(host.GroupClock(g.id))}
 	if s.options.FullDisks != nil {
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
@@ -202,7 +203,7 @@ func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, en
 			s.updateImporter(func(now time.Time) {
 				pause, activated := importer.Applied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
 				if activated {
-					s.movePaused(pause)
+					s.recordMovedShard(pause)
 				}
 			})
 		})
@@ -220,7 +221,7 @@ func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (dif
 		return "", err
 	}
 	defer view.Close()
-	return moves.Compare(s.ctx, view, g.machine.movesNow().Moves, id, page)
+	return moves.Compare(s.ctx, view, g.machine.currentMoves().Moves, id, page)
 }
 
 // Import makes a group take over a shard, or cancels the move if the order asks for that
@@ -228,7 +229,7 @@ func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (dif
 // continues the move. Repeating an order does no harm: a move that is under way continues,
 // and one that is over stays as it is.
 //
-// number identifies the move and grows with every order that the config group gives to any group. done is
+// The parameter number identifies the move and grows with every order that the config group gives to any group. done is
 // called once, from any goroutine, with the state of the move.
 func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.ImportShard, done func(*flotillav1.MoveReport, error)) {
 	host, g := s.host.Load(), s.group(id)
@@ -278,7 +279,7 @@ func (s *Server) moveReport(g *group, c *machine.MoveEntry) (report *flotillav1.
 	if err != nil || record.Migration < c.ID {
 		return nil, false, err
 	}
-	status, isImporting := g.machine.movesNow().Importing(c.Shard)
+	status, isImporting := g.machine.currentMoves().Importing(c.Shard)
 	if isImporting && status.Record.Migration == c.ID && record.Migration == c.ID {
 		return s.importReport(g, &status), status.Record.State == machine.ShardImporting && !status.Import.Cancelled, nil
 	}
@@ -299,19 +300,19 @@ func (s *Server) MoveReports(id raft.GroupID) []*flotillav1.MoveReport {
 		return nil
 	}
 	var reports []*flotillav1.MoveReport
-	for _, x := range g.machine.movesNow().Imports {
+	for _, x := range g.machine.currentMoves().Imports {
 		reports = append(reports, s.importReport(g, &x))
 	}
 	return reports
 }
 
-// Moving counts the shards of a group that take part in a move, as committed here.
+// Moving returns how many shards are moving into or out of a group, according to this node's replica.
 func (s *Server) Moving(id raft.GroupID) int {
 	g := s.group(id)
 	if g == nil {
 		return 0
 	}
-	moves := g.machine.movesNow()
+	moves := g.machine.currentMoves()
 	return len(moves.Exports) + len(moves.Imports)
 }
 
@@ -319,10 +320,10 @@ func (s *Server) Moving(id raft.GroupID) int {
 // result.
 var errSettling = errors.New("the group is adopting the shard table: ask again")
 
-// Settle makes a group adopt the shard table, and reports which shards the group has. This
-// node must lead the group. The group drops copies of shards that others have served since.
+// Settle makes a group adopt the config group's shard table, after a recovery or a restore, and reports which shards
+// the group has. This node must lead the group. The group drops copies of shards that others have served since.
 //
-// number is the order's number, which is higher than that of every move that is over. done is
+// The parameter number identifies the config group's order. It is higher than that of every finished move. done is
 // called once, from any goroutine.
 func (s *Server) Settle(id raft.GroupID, number uint64, order *flotillav1.Settle, done func([]*flotillav1.ShardStatus, error)) {
 	host, g := s.host.Load(), s.group(id)

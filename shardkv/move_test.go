@@ -24,21 +24,21 @@ import (
 // twoGroups holds the servers of two groups that can reach each other.
 type twoGroups struct {
 	*testing.T
-	byID  map[raft.GroupID]*bench
+	byID  map[raft.GroupID]*testServer
 	pulls sync.WaitGroup
 
 	// mu guards the field below.
 	mu sync.Mutex
 	// interceptor may change the response to a pull request, or drop it by returning true.
-	interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) (lost bool)
+	interceptor func(*flotillav1.PullRequest, *flotillav1.PullResponse) (isLost bool)
 }
 
-func serveTwo(t *testing.T, test func(w *twoGroups, a, b *bench), change ...func(*Options)) {
+func serveTwo(t *testing.T, test func(w *twoGroups, a, b *testServer), optionChanges ...func(*Options)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
 		w := &twoGroups{T: t}
-		a, b := newBench(t, rigGroup, w.pull, change...), newBench(t, otherGroup, w.pull, change...)
-		w.byID = map[raft.GroupID]*bench{rigGroup: a, otherGroup: b}
+		a, b := newTestServer(t, testGroup, w.pull, optionChanges...), newTestServer(t, otherGroup, w.pull, optionChanges...)
+		w.byID = map[raft.GroupID]*testServer{testGroup: a, otherGroup: b}
 		defer w.pulls.Wait()
 		defer a.server.Close()
 		defer b.server.Close()
@@ -70,8 +70,8 @@ func (w *twoGroups) intercept(interceptor func(*flotillav1.PullRequest, *flotill
 	w.interceptor = interceptor
 }
 
-// begin starts a move of a shard.
-func (w *twoGroups) begin(target *bench, source raft.GroupID, shard shardmap.ShardID, id machine.MigrationID, generation uint64) {
+// beginMove starts a move of a shard.
+func (w *twoGroups) beginMove(target *testServer, source raft.GroupID, shard shardmap.ShardID, id machine.MigrationID, generation uint64) {
 	w.Helper()
 	c := &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: shard, ID: id, Generation: generation, Attempt: 1, Peer: source}
 	if res, _ := target.host.commit(machine.EncodeCommand(c)); res.Err != nil || res.Value.(*machine.Answer).Refused != machine.CodeOK {
@@ -79,19 +79,19 @@ func (w *twoGroups) begin(target *bench, source raft.GroupID, shard shardmap.Sha
 	}
 }
 
-func (b *bench) shard(id shardmap.ShardID) machine.ShardRecord {
+func (b *testServer) shard(id shardmap.ShardID) machine.ShardRecord {
 	b.host.mu.Lock()
 	defer b.host.mu.Unlock()
 	return b.host.replica.shard(id)
 }
 
-// importing reports whether the group still has a record of an import.
-func (b *bench) importing(id shardmap.ShardID) bool {
-	_, ok := b.host.replica.machine.movesNow().Importing(id)
+// isImporting reports whether the group still has a record of an import.
+func (b *testServer) isImporting(id shardmap.ShardID) bool {
+	_, ok := b.host.replica.machine.currentMoves().Importing(id)
 	return ok
 }
 
-func (w *twoGroups) until(what string, done func() bool) {
+func (w *twoGroups) waitUntil(what string, done func() bool) {
 	w.Helper()
 	for range 3000 {
 		if done() {
@@ -104,33 +104,33 @@ func (w *twoGroups) until(what string, done func() bool) {
 
 // incrementUntil increments a key until stop is closed, and follows the key's shard between the groups. Retries keep
 // their sequence number.
-func (w *twoGroups) incrementUntil(client uint64, key string, stop <-chan struct{}) (acked int) {
-	group := rigGroup
+func (w *twoGroups) incrementUntil(client uint64, key string, stop <-chan struct{}) (ackCount int) {
+	group := testGroup
 	for seq := uint64(1); ; seq++ {
 		for {
 			select {
 			case <-stop:
-				return acked
+				return ackCount
 			default:
 			}
 			q := &flotillav1.Request{Id: seq, Group: uint64(group), TimeoutMs: 1000, Session: &flotillav1.Session{ClientId: client, BirthMs: bubbleStartMs, Seq: seq, Lowest: seq}, Ops: []*flotillav1.Op{wireIncr(key)}}
 			r, err := w.byID[group].server.Do(context.Background(), q)
 			time.Sleep(time.Duration(rand.IntN(3)) * time.Millisecond)
 			switch {
-			case err == nil && r.GetCode() == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup+otherGroup-group):
+			case err == nil && r.GetCode() == flotillav1.Code_MOVED && r.GetGroup() != uint64(testGroup+otherGroup-group):
 				w.Errorf("group %d says that the shard is at group %d", group, r.GetGroup())
-				return acked
+				return ackCount
 			case err != nil || r.GetCode() == flotillav1.Code_MOVED:
-				group = rigGroup + otherGroup - group
+				group = testGroup + otherGroup - group
 				continue
 			case r.GetCode() == flotillav1.Code_BUSY:
 				continue
 			}
 			if r.GetCode() != flotillav1.Code_OK {
 				w.Errorf("an increment got %v %s", r.GetCode(), r.GetMessage())
-				return acked
+				return ackCount
 			}
-			acked++
+			ackCount++
 			break
 		}
 	}
@@ -160,38 +160,38 @@ func TestAShardMovesUnderItsWriters(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *bench) {
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
 				key := keyIn(0)
 				for i := range 300 {
 					if k := fmt.Sprint("fill", i); shardmap.Shard([]byte(k), 4) == 0 {
-						a.want(a.do(ask(wirePut(k, "v"))), flotillav1.Code_OK)
+						a.wantCode(a.do(newRequest(wirePut(k, "v"))), flotillav1.Code_OK)
 					}
 				}
 				w.intercept(test.interceptor)
 				stop := make(chan struct{})
-				acked := make(chan int)
+				ackCounts := make(chan int)
 				const callers = 5
 				for i := range callers {
-					go func() { acked <- w.incrementUntil(uint64(i+1), key, stop) }()
+					go func() { ackCounts <- w.incrementUntil(uint64(i+1), key, stop) }()
 				}
 				for id := machine.MigrationID(1); id <= 4; id++ {
-					from, to := a, b
+					source, target := a, b
 					if id%2 == 0 {
-						from, to = b, a
+						source, target = b, a
 					}
-					w.begin(to, from.id, 0, id, uint64(id))
-					w.until("it is served at the target, and gone at the source", func() bool {
-						return to.shard(0).State == machine.ShardOwned && !to.importing(0) && from.shard(0).State == machine.ShardAbsent
+					w.beginMove(target, source.id, 0, id, uint64(id))
+					w.waitUntil("the target serves the shard, and the source has deleted it", func() bool {
+						return target.shard(0).State == machine.ShardOwned && !target.isImporting(0) && source.shard(0).State == machine.ShardAbsent
 					})
 				}
 				close(stop)
 				sum := 0
 				for range callers {
-					sum += <-acked
+					sum += <-ackCounts
 				}
-				n := a.want(a.do(ask(wireIncr(key))), flotillav1.Code_OK).Results[0].Number
+				n := a.wantCode(a.do(newRequest(wireIncr(key))), flotillav1.Code_OK).Results[0].Number
 				if int(n) != sum+1 || sum == 0 {
-					t.Fatalf("%d increments were acknowledged, the key counts %d before the last", sum, n-1)
+					t.Fatalf("%d increments were acknowledged, but the key's value was %d; want the same number, above 0", sum, n-1)
 				}
 			})
 		})
@@ -206,31 +206,31 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 		// damagedAttempts is the number of attempts that the test damages.
 		damagedAttempts int
 		wantOwner       raft.GroupID
-	}{{"once", 1, otherGroup}, {"always", 3, rigGroup}} {
+	}{{"once", 1, otherGroup}, {"always", 3, testGroup}} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *bench) {
-				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
+				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				attemptsToDamage := test.damagedAttempts
 				w.intercept(func(q *flotillav1.PullRequest, r *flotillav1.PullResponse) bool {
 					if q.Want == flotillav1.PullRequest_WANT_SCAN && len(r.GetItems()) > 0 && attemptsToDamage > 0 {
 						attemptsToDamage--
-						r.Items[0].Stored[len(storedKey(0, ""))] ^= 1
+						r.Items[0].Stored[len(encodeRecord(0, ""))] ^= 1
 						r.Checksum = wireform.ItemsChecksum(r.Items)
 					}
 					return false
 				})
-				w.begin(b, rigGroup, 0, 1, 1)
-				w.until("one of them serves", func() bool {
-					return w.byID[test.wantOwner].shard(0).State == machine.ShardOwned && w.byID[rigGroup+otherGroup-test.wantOwner].shard(0).State != machine.ShardImporting
+				w.beginMove(b, testGroup, 0, 1, 1)
+				w.waitUntil("the expected group serves the shard", func() bool {
+					return w.byID[test.wantOwner].shard(0).State == machine.ShardOwned && w.byID[testGroup+otherGroup-test.wantOwner].shard(0).State != machine.ShardImporting
 				})
-				q := ask(wireGet(keyIn(0)))
+				q := newRequest(wireGet(keyIn(0)))
 				q.Group = uint64(test.wantOwner)
-				bench := w.byID[test.wantOwner]
-				if r := bench.want(bench.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "v" {
-					t.Fatalf("served %q", r.Results[0].Value)
+				owner := w.byID[test.wantOwner]
+				if r := owner.wantCode(owner.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "v" {
+					t.Fatalf("the owner returned %q, want v", r.Results[0].Value)
 				}
-				if g := bench.shard(0).Generation; g != uint64(map[raft.GroupID]int{otherGroup: 2, rigGroup: 3}[test.wantOwner]) {
-					t.Fatalf("served at generation %d", g)
+				if g := owner.shard(0).Generation; g != uint64(map[raft.GroupID]int{otherGroup: 2, testGroup: 3}[test.wantOwner]) {
+					t.Fatalf("the shard is served at generation %d, want 2 at the target or 3 at the source", g)
 				}
 			})
 		})
@@ -239,20 +239,20 @@ func TestADamageThatPassesTheChecksumIsNotServed(t *testing.T) {
 
 // TestACancelledMoveStays checks that a move can be cancelled before the hand-off.
 func TestACancelledMoveStays(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			return q.Want == flotillav1.PullRequest_WANT_HAND_OFF || q.Want == flotillav1.PullRequest_WANT_TOUCHED
 		})
-		w.begin(b, rigGroup, 0, 1, 1)
+		w.beginMove(b, testGroup, 0, 1, 1)
 		time.Sleep(100 * time.Millisecond)
 		cancel := &machine.MoveEntry{Kind: machine.MoveCancelImport, Shard: 0, ID: 1, Generation: 1, Attempt: 1}
 		b.host.commit(machine.EncodeCommand(cancel))
-		w.until("the import is gone", func() bool { return b.shard(0).State == machine.ShardAbsent })
+		w.waitUntil("the import is gone", func() bool { return b.shard(0).State == machine.ShardAbsent })
 		if r := a.shard(0); r.State != machine.ShardOwned || r.Generation != 1 {
-			t.Fatalf("the source is %+v", r)
+			t.Fatalf("the source's record is %+v, want the shard owned at generation 1", r)
 		}
-		a.want(a.do(ask(wirePut(keyIn(0), "w"))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "w"))), flotillav1.Code_OK)
 	})
 }
 
@@ -267,19 +267,19 @@ func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 	}{{"soon", leader.ArrivalWaitMax / 2, flotillav1.Code_OK}, {"late", 3 * leader.ArrivalWaitMax,
 		flotillav1.Code_MOVED}} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *bench) {
-				a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
+				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 				delayEnd := time.Now().Add(test.delay)
 				w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 					return q.Want == flotillav1.PullRequest_WANT_TOUCHED && time.Now().Before(delayEnd)
 				})
-				w.begin(b, rigGroup, 0, 1, 1)
+				w.beginMove(b, testGroup, 0, 1, 1)
 				for _, op := range []*flotillav1.Op{wireGet(keyIn(0)), wirePut(keyIn(0), "w")} {
-					q := ask(op)
+					q := newRequest(op)
 					q.Group = uint64(otherGroup)
 					q.TimeoutMs = 5000
-					if r := b.want(b.do(q), test.code); test.code == flotillav1.Code_MOVED && r.GetGroup() != uint64(rigGroup) {
-						t.Errorf("sent to group %d", r.GetGroup())
+					if r := b.wantCode(b.do(q), test.code); test.code == flotillav1.Code_MOVED && r.GetGroup() != uint64(testGroup) {
+						t.Errorf("the request was redirected to group %d, want the source", r.GetGroup())
 					}
 				}
 			})
@@ -290,16 +290,16 @@ func TestAnEarlyRequestWaitsUntilTheTargetServesTheShard(t *testing.T) {
 // TestAFollowerKeepsNoWrites checks that a follower refuses writes at once instead of holding them, because it might
 // learn late that its group serves the shard.
 func TestAFollowerKeepsNoWrites(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.begin(b, rigGroup, 0, 1, 1)
-		b.host.set(func() { b.host.leader, b.host.err = self+1, multiraft.ErrNotLeader })
-		began := time.Now()
-		q := ask(wirePut(keyIn(0), "v"))
+		w.beginMove(b, testGroup, 0, 1, 1)
+		b.host.withLock(func() { b.host.leader, b.host.err = selfNode+1, multiraft.ErrNotLeader })
+		startedAt := time.Now()
+		q := newRequest(wirePut(keyIn(0), "v"))
 		q.Group = uint64(otherGroup)
-		b.want(b.do(q), flotillav1.Code_NOT_LEADER)
-		if took := time.Since(began); took > 0 {
-			t.Errorf("the refusal took %v, want no delay", took)
+		b.wantCode(b.do(q), flotillav1.Code_NOT_LEADER)
+		if elapsed := time.Since(startedAt); elapsed > 0 {
+			t.Errorf("the refusal took %v, want no delay", elapsed)
 		}
 	})
 }
@@ -310,8 +310,8 @@ type gateHost struct {
 	kind             machine.MoveKind
 	beforeGatedEntry func()
 	// mu guards the field below.
-	mu   sync.Mutex
-	held []func(lost error)
+	mu          sync.Mutex
+	heldEntries []func(failure error)
 }
 
 func (h *gateHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
@@ -329,7 +329,7 @@ func (h *gateHost) propose(command []byte, done func(multiraft.Result), forward 
 	}
 	h.mu.Lock()
 	m, isMoveEntry := c.(*machine.MoveEntry)
-	mustHold := isMoveEntry && m.Kind == h.kind || len(h.held) > 0
+	mustHold := isMoveEntry && m.Kind == h.kind || len(h.heldEntries) > 0
 	if isMoveEntry && m.Kind == h.kind && h.beforeGatedEntry != nil {
 		h.mu.Unlock()
 		// Submit a request while Activate is being proposed.
@@ -337,9 +337,9 @@ func (h *gateHost) propose(command []byte, done func(multiraft.Result), forward 
 		h.mu.Lock()
 	}
 	if mustHold {
-		h.held = append(h.held, func(lost error) {
-			if lost != nil {
-				done(multiraft.Result{Err: lost})
+		h.heldEntries = append(h.heldEntries, func(failure error) {
+			if failure != nil {
+				done(multiraft.Result{Err: failure})
 				return
 			}
 			forward()
@@ -351,19 +351,19 @@ func (h *gateHost) propose(command []byte, done func(multiraft.Result), forward 
 	}
 }
 
-func (h *gateHost) waiting() int {
+func (h *gateHost) heldCount() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return len(h.held)
+	return len(h.heldEntries)
 }
 
 // open releases the held entries. If failure is not nil, the first entry fails with that error.
 func (h *gateHost) open(failure error) {
 	h.mu.Lock()
-	kept := h.held
-	h.held = nil
+	entries := h.heldEntries
+	h.heldEntries = nil
 	h.mu.Unlock()
-	for i, f := range kept {
+	for i, f := range entries {
 		if i > 0 {
 			failure = nil
 		}
@@ -375,20 +375,20 @@ func (h *gateHost) open(failure error) {
 // arrive while it is proposed. Waiting reads get their responses when Activate is applied. If Activate is lost, the
 // writes have no effect.
 func TestWritesFollowActivate(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		gate := &gateHost{Host: b.host, kind: machine.MoveActivate}
 		b.server.Attach(gate)
-		var hold atomic.Bool
+		var isHandOffDelayed atomic.Bool
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
-			return q.Want == flotillav1.PullRequest_WANT_TOUCHED && hold.Load()
+			return q.Want == flotillav1.PullRequest_WANT_TOUCHED && isHandOffDelayed.Load()
 		})
-		hold.Store(true)
-		w.begin(b, rigGroup, 0, 1, 1)
+		isHandOffDelayed.Store(true)
+		w.beginMove(b, testGroup, 0, 1, 1)
 		answers := make(map[string]*flotillav1.Response)
 		var mu sync.Mutex
 		var calls sync.WaitGroup
-		call := func(name string, seq uint64, op *flotillav1.Op) {
-			q := ask(op)
+		startCall := func(name string, seq uint64, op *flotillav1.Op) {
+			q := newRequest(op)
 			q.Group = uint64(otherGroup)
 			q.TimeoutMs = 5000
 			if seq != 0 {
@@ -402,58 +402,58 @@ func TestWritesFollowActivate(t *testing.T) {
 			})
 			synctest.Wait()
 		}
-		want := func(when string, wantCodes map[string]flotillav1.Code) {
+		wantResponses := func(when string, wantCodes map[string]flotillav1.Code) {
 			t.Helper()
 			synctest.Wait()
 			mu.Lock()
 			defer mu.Unlock()
 			for name, r := range answers {
 				if code, ok := wantCodes[name]; !ok || r.GetCode() != code {
-					t.Fatalf("%s, %s got %v %s", when, name, r.GetCode(), r.GetMessage())
+					t.Fatalf("%s, the request %q got %v %s; want the responses %v", when, name, r.GetCode(), r.GetMessage(), wantCodes)
 				}
 			}
 			if len(answers) != len(wantCodes) {
-				t.Fatalf("%s, %d requests have a response", when, len(answers))
+				t.Fatalf("%s, %d requests have a response, want %d", when, len(answers), len(wantCodes))
 			}
 			clear(answers)
 		}
-		call("early", 1, wireIncr(keyIn(0)))
-		call("read", 0, wireGet(keyIn(0)))
-		want("before Activate", nil)
+		startCall("early", 1, wireIncr(keyIn(0)))
+		startCall("read", 0, wireGet(keyIn(0)))
+		wantResponses("before Activate", nil)
 		gate.beforeGatedEntry = func() {
 			gate.beforeGatedEntry = nil
-			q := ask(wireIncr(keyIn(0)))
+			q := newRequest(wireIncr(keyIn(0)))
 			q.Group = uint64(otherGroup)
 			q.TimeoutMs = 5000
 			q.Session = &flotillav1.Session{ClientId: 7, BirthMs: bubbleStartMs, Seq: 3, Lowest: 1}
 			b.server.Submit(t.Context(), []*flotillav1.Request{q}, func(*flotillav1.Response) {})
-			if n := gate.waiting(); n != 0 {
-				t.Errorf("%d entries are proposed before Activate", n)
+			if n := gate.heldCount(); n != 0 {
+				t.Errorf("%d entries are proposed before Activate, want 0", n)
 			}
 		}
-		hold.Store(false)
-		w.until("Activate is proposed", func() bool { return gate.waiting() > 0 })
+		isHandOffDelayed.Store(false)
+		w.waitUntil("Activate is proposed", func() bool { return gate.heldCount() > 0 })
 		synctest.Wait()
-		if n := gate.waiting(); n != 3 {
+		if n := gate.heldCount(); n != 3 {
 			t.Fatalf("%d entries wait, want Activate and two writes", n)
 		}
-		call("behind", 2, wireIncr(keyIn(0)))
-		if n := gate.waiting(); n != 4 {
+		startCall("behind", 2, wireIncr(keyIn(0)))
+		if n := gate.heldCount(); n != 4 {
 			t.Fatalf("%d entries wait, want Activate and three writes", n)
 		}
-		want("while Activate is not committed", nil)
+		wantResponses("while Activate is not committed", nil)
 		gate.open(multiraft.ErrNotLeader)
-		want("when Activate is lost", map[string]flotillav1.Code{"early": flotillav1.Code_MOVED, "behind": flotillav1.Code_MOVED})
+		wantResponses("when Activate is lost", map[string]flotillav1.Code{"early": flotillav1.Code_MOVED, "behind": flotillav1.Code_MOVED})
 
-		call("again", 1, wireIncr(keyIn(0)))
-		call("again too", 2, wireIncr(keyIn(0)))
-		w.until("Activate is proposed again", func() bool { return gate.waiting() > 0 })
-		want("while the second Activate is not committed", nil)
+		startCall("again", 1, wireIncr(keyIn(0)))
+		startCall("again too", 2, wireIncr(keyIn(0)))
+		w.waitUntil("Activate is proposed again", func() bool { return gate.heldCount() > 0 })
+		wantResponses("while the second Activate is not committed", nil)
 		gate.open(nil)
-		want("after Activate", map[string]flotillav1.Code{"read": flotillav1.Code_OK, "again": flotillav1.Code_OK, "again too": flotillav1.Code_OK})
-		q := ask(wireGet(keyIn(0)))
+		wantResponses("after Activate", map[string]flotillav1.Code{"read": flotillav1.Code_OK, "again": flotillav1.Code_OK, "again too": flotillav1.Code_OK})
+		q := newRequest(wireGet(keyIn(0)))
 		q.Group = uint64(otherGroup)
-		if r := b.want(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "2" {
+		if r := b.wantCode(b.do(q), flotillav1.Code_OK); string(r.Results[0].Value) != "2" {
 			t.Errorf("got %q after two increments, want 2", r.Results[0].Value)
 		}
 		calls.Wait()
@@ -463,23 +463,23 @@ func TestWritesFollowActivate(t *testing.T) {
 // TestWritesDuringAHandOffAreRedirectedAtOnce checks that writes during the hand-off are redirected to the new group at
 // once, without a log entry. If the hand-off is lost, the source accepts writes again.
 func TestWritesDuringAHandOffAreRedirectedAtOnce(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		gate := &gateHost{Host: a.host, kind: machine.MoveHandOff}
 		a.server.Attach(gate)
 		wantRedirect := func(when string) {
-			entries := a.host.committed()
-			r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
-			if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries {
-				t.Errorf("%s: the redirect took %d entries and names group %d, want no entry and the target", when, a.host.committed()-entries, r.GetGroup())
+			entriesBefore := a.host.committedEntries()
+			r := a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
+			if r.GetGroup() != uint64(otherGroup) || a.host.committedEntries() != entriesBefore {
+				t.Errorf("%s: the redirect took %d entries and names group %d, want no entry and the target", when, a.host.committedEntries()-entriesBefore, r.GetGroup())
 			}
 		}
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("HandOff is proposed", func() bool { return gate.waiting() > 0 })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("HandOff is proposed", func() bool { return gate.heldCount() > 0 })
 		wantRedirect("before HandOff is lost")
-		a.want(a.do(ask(wireGet(keyIn(0)))), flotillav1.Code_OK) // The source still serves reads.
+		a.wantCode(a.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_OK) // The source still serves reads.
 		gate.open(multiraft.ErrNotLeader)
-		a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
-		w.until("HandOff is proposed again", func() bool { return gate.waiting() > 0 })
+		a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_OK)
+		w.waitUntil("HandOff is proposed again", func() bool { return gate.heldCount() > 0 })
 		wantRedirect("before HandOff is committed")
 		gate.open(nil)
 		wantRedirect("afterwards")
@@ -489,12 +489,12 @@ func TestWritesDuringAHandOffAreRedirectedAtOnce(t *testing.T) {
 // slowHost delays the results of proposals that are not urgent.
 type slowHost struct {
 	*fakeHost
-	answers sync.WaitGroup
+	pendingResults sync.WaitGroup
 }
 
 func (h *slowHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	h.fakeHost.Propose(g, encoded, func(res multiraft.Result) {
-		h.answers.Go(func() {
+		h.pendingResults.Go(func() {
 			time.Sleep(moves.HandOffWait / 10)
 			done(res)
 		})
@@ -509,55 +509,55 @@ func (h *slowHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multi
 // response to that request names the new group. Without a request, HandOff is proposed after a short wait.
 func TestHandOffFollowsRequests(t *testing.T) {
 	for _, hasRequest := range []bool{true, false} {
-		serveTwo(t, func(w *twoGroups, a, b *bench) {
+		serveTwo(t, func(w *twoGroups, a, b *testServer) {
 			host := &slowHost{fakeHost: a.host}
-			defer host.answers.Wait()
+			defer host.pendingResults.Wait()
 			a.server.Attach(host)
 			w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 				if q.Want == flotillav1.PullRequest_WANT_TOUCHED {
-					a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
+					a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 				}
 				return false
 			})
-			w.begin(b, rigGroup, 0, 1, 1)
+			w.beginMove(b, testGroup, 0, 1, 1)
 			for !a.server.handOffs.Waiting() {
 				time.Sleep(moves.HandOffWait / 100)
 			}
-			began, entries := time.Now(), a.host.committed()
+			startedAt, entriesBefore := time.Now(), a.host.committedEntries()
 			if hasRequest {
-				r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
-				if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries+2 {
-					t.Errorf("the request and HandOff took %d entries; the shard is at group %d", a.host.committed()-entries, r.GetGroup())
+				r := a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_OK)
+				if r.GetGroup() != uint64(otherGroup) || a.host.committedEntries() != entriesBefore+2 {
+					t.Errorf("the request and HandOff took %d entries, and the response names group %d; want 2 entries and the target", a.host.committedEntries()-entriesBefore, r.GetGroup())
 				}
 			}
 			for a.shard(0).State != machine.ShardHandedOff {
 				time.Sleep(moves.HandOffWait / 100)
 			}
-			if took := time.Since(began); hasRequest != (took < moves.HandOffWait/2) || took > 2*moves.HandOffWait {
-				t.Errorf("handed off after %v; a request came: %t", took, hasRequest)
+			if elapsed := time.Since(startedAt); hasRequest != (elapsed < moves.HandOffWait/2) || elapsed > 2*moves.HandOffWait {
+				t.Errorf("the shard was handed off after %v (with a request: %t); want it right after a request, and otherwise after HandOffWait", elapsed, hasRequest)
 			}
-			w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-			q := ask(wireGet(keyIn(0)))
+			w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+			q := newRequest(wireGet(keyIn(0)))
 			q.Group = uint64(otherGroup)
-			if r, n := b.want(b.do(q), flotillav1.Code_OK), a.host.proposedWrites(); string(r.Results[0].Value) != fmt.Sprint(n) {
-				t.Errorf("after %d increments the key is %s", n, r.Results[0].Value)
+			if r, n := b.wantCode(b.do(q), flotillav1.Code_OK), a.host.proposedWrites(); string(r.Results[0].Value) != fmt.Sprint(n) {
+				t.Errorf("after %d increments the key's value is %s, want the same number", n, r.Results[0].Value)
 			}
 		})
 	}
 }
 
-// behindHost acts like a newly elected leader: it applies the last entry only when a read asks for a read index.
-type behindHost struct {
+// newLeaderHost acts like a newly elected leader: it applies the last entry only when a read asks for a read index.
+type newLeaderHost struct {
 	Host
 	applyLastEntry func()
 }
 
-func (h *behindHost) Leader(g raft.GroupID) (raft.Member, raft.Term, bool) {
+func (h *newLeaderHost) Leader(g raft.GroupID) (raft.Member, raft.Term, bool) {
 	leader, term, ok := h.Host.Leader(g)
 	return leader, term + 1, ok
 }
 
-func (h *behindHost) ReadIndex(g raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {
+func (h *newLeaderHost) ReadIndex(g raft.GroupID, options multiraft.ReadOptions, done func(raft.Index, error)) {
 	h.applyLastEntry()
 	h.Host.ReadIndex(g, options, done)
 }
@@ -565,38 +565,38 @@ func (h *behindHost) ReadIndex(g raft.GroupID, options multiraft.ReadOptions, do
 // TestAnOldStateSendsNoClientAway checks that a new leader does not redirect clients based on stale state, because the
 // shard may have come back.
 func TestAnOldStateSendsNoClientAway(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		// Hold Activate back, so that the shard stays handed off.
 		b.server.Attach(&gateHost{Host: b.host, kind: machine.MoveActivate})
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the shard is handed off", func() bool { return a.shard(0).State == machine.ShardHandedOff })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the shard is handed off", func() bool { return a.shard(0).State == machine.ShardHandedOff })
 		record := a.shard(0)
-		entries := a.host.committed()
-		r := a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
-		if r.GetGroup() != uint64(otherGroup) || a.host.committed() != entries {
-			t.Errorf("the redirect took %d entries and names group %d, want no entry and the target", a.host.committed()-entries, r.GetGroup())
+		entriesBefore := a.host.committedEntries()
+		r := a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_MOVED)
+		if r.GetGroup() != uint64(otherGroup) || a.host.committedEntries() != entriesBefore {
+			t.Errorf("the redirect took %d entries and names group %d, want no entry and the target", a.host.committedEntries()-entriesBefore, r.GetGroup())
 		}
-		a.server.Attach(&behindHost{a.host, func() {
+		a.server.Attach(&newLeaderHost{a.host, func() {
 			a.host.commit(machine.EncodeCommand(&machine.MoveEntry{Kind: machine.MoveTakeBack, ID: record.Migration, Generation: record.Generation, Peer: record.Peer}))
 		}})
-		a.want(a.do(ask(wireIncr(keyIn(0)))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wireIncr(keyIn(0)))), flotillav1.Code_OK)
 	})
 }
 
 // TestTheSourcePausesBeforeItsNextMove checks that a group that has just handed off a shard under load pauses before
 // its next move.
 func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		// This is the pause that follows a move of 40 ms.
 		const pause = 600 * time.Millisecond
 		a.server.drivers.mu.Lock()
-		a.server.drivers.importers.RestAfterMove(rigGroup, time.Now().Add(-40*time.Millisecond), time.Now())
+		a.server.drivers.importers.RestAfterMove(testGroup, time.Now().Add(-40*time.Millisecond), time.Now())
 		a.server.drivers.mu.Unlock()
-		began := time.Now()
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-		if took := time.Since(began); took < pause {
-			t.Errorf("the shard moved after only %v", took)
+		startedAt := time.Now()
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		if elapsed := time.Since(startedAt); elapsed < pause {
+			t.Errorf("the shard moved after only %v, want at least %v", elapsed, pause)
 		}
 		b.server.drivers.mu.Lock()
 		defer b.server.drivers.mu.Unlock()
@@ -616,25 +616,25 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 	}{
 		{"as it was", nil, false},
 		{"a value is replaced", func(sh machine.ShardRecord) (key, value []byte) {
-			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte(keyIn(0))), storedKey(1, "")
+			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte(keyIn(0))), encodeRecord(1, "")
 		}, true},
 		{"a key is there that nobody wrote", func(sh machine.ShardRecord) (key, value []byte) {
-			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte("nobody's")), storedKey(1, "")
+			return machine.AppendValueKey(nil, 0, sh.Incarnation, []byte("nobody's")), encodeRecord(1, "")
 		}, true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			serveTwo(t, func(w *twoGroups, a, b *bench) {
-				a.want(a.do(ask(wirePut(keyIn(0), "v"), wirePut(keyIn(0)+"{"+keyIn(0)+"}", "w"))), flotillav1.Code_OK)
+			serveTwo(t, func(w *twoGroups, a, b *testServer) {
+				a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"), wirePut(keyIn(0)+"{"+keyIn(0)+"}", "w"))), flotillav1.Code_OK)
 				w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 					return b.shard(0).State == machine.ShardOwned
 				})
-				w.begin(b, rigGroup, 0, 1, 1)
-				w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
-				q := ask(wirePut(keyIn(0)+"{"+keyIn(0)+"}", "written since"))
+				w.beginMove(b, testGroup, 0, 1, 1)
+				w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+				q := newRequest(wirePut(keyIn(0)+"{"+keyIn(0)+"}", "written since"))
 				q.Group = uint64(otherGroup)
-				b.want(b.do(q), flotillav1.Code_OK)
+				b.wantCode(b.do(q), flotillav1.Code_OK)
 				if test.damage != nil {
-					b.host.set(func() {
+					b.host.withLock(func() {
 						batch := b.host.replica.replica.NewBatch()
 						batch.Set(test.damage(b.host.replica.shard(0)))
 						batch.SetApplied(b.host.replica.index, 1, raft.Membership{})
@@ -645,11 +645,11 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 				}
 				w.intercept(nil)
 				time.Sleep(10 * time.Second)
-				if gone := a.shard(0).State == machine.ShardAbsent; gone == test.wantDetected {
-					t.Fatalf("the source's copy is deleted: %v", gone)
+				if isDeleted := a.shard(0).State == machine.ShardAbsent; isDeleted == test.wantDetected {
+					t.Fatalf("the source's copy is deleted: %v, want %v", isDeleted, !test.wantDetected)
 				}
-				if m, importing := b.host.replica.machine.movesNow().Importing(0); importing != test.wantDetected || m.Import.Unequal != test.wantDetected {
-					t.Fatalf("the move goes on: %v, %+v", importing, m.Import)
+				if status, importing := b.host.replica.machine.currentMoves().Importing(0); importing != test.wantDetected || status.Import.Unequal != test.wantDetected {
+					t.Fatalf("the target still imports: %v, with %+v; want an unfinished, unequal import only if the copy was damaged", importing, status.Import)
 				}
 			})
 		})
@@ -659,14 +659,14 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 // TestRequestsWaitingForAShardAreAnsweredOnClose checks that waiting requests get a response when the
 // server closes.
 func TestRequestsWaitingForAShardAreAnsweredOnClose(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return true })
-		w.begin(b, rigGroup, 0, 1, 1)
-		answered := make(chan *flotillav1.Response, 1)
-		q := ask(wireGet(keyIn(0)))
+		w.beginMove(b, testGroup, 0, 1, 1)
+		responses := make(chan *flotillav1.Response, 1)
+		q := newRequest(wireGet(keyIn(0)))
 		q.Group = uint64(otherGroup)
-		b.server.Submit(w.Context(), []*flotillav1.Request{q}, func(r *flotillav1.Response) { answered <- r })
+		b.server.Submit(w.Context(), []*flotillav1.Request{q}, func(r *flotillav1.Response) { responses <- r })
 		b.server.Close()
-		b.want(<-answered, flotillav1.Code_UNAVAILABLE)
+		b.wantCode(<-responses, flotillav1.Code_UNAVAILABLE)
 	})
 }

@@ -42,7 +42,7 @@ type Options struct {
 	// Compare compares a range of keys among the replicas of a group, like multiraft.Host.CompareRange. Unlike
 	// the other functions, it blocks. If it is nil, moves trust the leader's replica.
 	Compare func(context.Context, raft.GroupID, statestore.KeyRange) (multiraft.Comparison, error)
-	// Go starts a task that may block. Only a Manual server with Compare needs it.
+	// Go starts a task that may block, in place of a go statement. Only a Manual server with Compare needs it.
 	Go func(task func())
 	// Send lets the node's client carry out a request, on any node. It calls done once, from
 	// any goroutine. If Send is nil, transactions on several shards are refused.
@@ -77,13 +77,13 @@ type Options struct {
 	// WriteRate returns how many bytes a second the state store can take, or 0 for no limit. If it or Gate is
 	// nil, writes are not slowed down.
 	WriteRate func() int64
-	// FullDisks names the nodes of a group that have no room for new data, or returns "". Moves into such a group pause.
-	// It must not block, and may be nil.
+	// FullDisks names the nodes of a group that have no disk space for new data, or returns "". Moves into such a group
+	// pause. It must not block, and may be nil.
 	FullDisks func(raft.GroupID) string
 	Logger    *slog.Logger
 	// Random returns random numbers. It may be called concurrently. If it is nil, they are those of math/rand.
 	Random func() uint64
-	// Manual servers have no goroutines. The caller drives them with RunOnce.
+	// Manual is true for a server that has no goroutines. The caller drives it with RunOnce.
 	Manual bool
 	Limits Limits
 }
@@ -93,15 +93,15 @@ type Options struct {
 type Limits struct {
 	// PageBytes is the size of the parts (pages) of a shard's data that the target of a move asks for.
 	PageBytes int
-	// ComparedPages is how many pages are compared before the progress is committed.
+	// ComparedPages is how many pages the target of a move compares with the source before it commits its progress.
 	ComparedPages int
 	// Sessions limits the sessions that a group remembers. At that limit it ends sessions before they expire,
-	// but never one that is younger than SessionYoung. All replicas of a group must have the same values.
+	// but never one that is younger than the duration SessionYoung. All replicas of a group must have the same values.
 	Sessions     int
 	SessionYoung time.Duration
-	// AnswerBytes limits the total size of all recorded responses.
+	// AnswerBytes limits the total size of the responses that a group records in order to answer repeated writes.
 	AnswerBytes int
-	// SessionsOver is how long sessions must have been expired by the group's clock before
+	// SessionsOver is how long sessions must have been expired ("over") by the group's clock before
 	// its leader ends them.
 	SessionsOver time.Duration
 	// A command larger than PieceBytes enters the log in pieces of that size.

@@ -9,15 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit/admitrpc"
 )
 
-// origin is the gRPC call in which requests have arrived. It is nil for the requests of this node's own client.
+// origin describes the gRPC call in which requests have arrived. It is nil for the requests of this node's own client.
 type origin struct {
 	ctx context.Context
 	// client is the connection of a client. It is nil if the caller is a node.
 	client *admit.Owner
-	// queued is the size of the responses that a stream has not passed to gRPC yet.
-	queued atomic.Int64
-	// waiting is the number of requests that wait for memory or a processor, or run after such a wait.
-	waiting atomic.Int64
+	// queuedBytes is the size of the responses that a stream has not passed to gRPC yet.
+	queuedBytes atomic.Int64
+	// waitingRequests is the number of requests that wait for memory or a processor, or run after such a wait.
+	waitingRequests atomic.Int64
 }
 
 func newOrigin(ctx context.Context) *origin { return &origin{ctx: ctx, client: admit.OwnerOf(ctx)} }
@@ -26,7 +26,7 @@ func (o *origin) isClient() bool { return o != nil && o.client != nil }
 
 func (o *origin) addWaiting(requests int) {
 	if o != nil {
-		o.waiting.Add(int64(requests))
+		o.waitingRequests.Add(int64(requests))
 	}
 }
 
@@ -39,10 +39,10 @@ func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
 	return admit.Tag(q.GetOwner())
 }
 
-// fits reports whether a client may have another response of the given length without
+// hasMemoryFor reports whether a client may have another response of the given length without
 // waiting.
-func (o *origin) fits(length int) bool {
-	unsent := int(o.queued.Load()) + admitrpc.Unsent(o.ctx)
+func (o *origin) hasMemoryFor(length int) bool {
+	unsent := int(o.queuedBytes.Load()) + admitrpc.Unsent(o.ctx)
 	return unsent+length <= o.client.Allowance() || o.client.Fits(length)
 }
 

@@ -17,9 +17,9 @@ import (
 // TestAMoveConvergesAtAnyRate writes faster than the target can copy. The source must slow the writers down without
 // failing a write, and hand the shard off.
 func TestAMoveConvergesAtAnyRate(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
 		key := keyIn(0)
-		a.want(a.do(ask(wirePut(key, "v"))), flotillav1.Code_OK)
+		a.wantCode(a.do(newRequest(wirePut(key, "v"))), flotillav1.Code_OK)
 		var pages atomic.Int64
 		w.intercept(func(q *flotillav1.PullRequest, _ *flotillav1.PullResponse) bool {
 			pages.Add(1)
@@ -32,40 +32,40 @@ func TestAMoveConvergesAtAnyRate(t *testing.T) {
 		var redirects, slowestNanos atomic.Int64
 		for i := range 40 {
 			writers.Go(func() {
-				group := rigGroup
+				group := testGroup
 				for n := i; ; n += 40 {
 					select {
 					case <-stop:
 						return
 					default:
 					}
-					began := time.Now()
-					q := ask(wirePut(fmt.Sprintf("{%s}%d", key, n%2_000), value))
+					startedAt := time.Now()
+					q := newRequest(wirePut(fmt.Sprintf("{%s}%d", key, n%2_000), value))
 					q.Group = uint64(group)
 					q.TimeoutMs = 5_000
 					r, err := w.byID[group].server.Do(context.Background(), q)
-					slowestNanos.Store(max(slowestNanos.Load(), int64(time.Since(began))))
+					slowestNanos.Store(max(slowestNanos.Load(), int64(time.Since(startedAt))))
 					time.Sleep(time.Duration(rand.IntN(2000)) * time.Microsecond)
 					switch {
 					case err == nil && r.GetCode() == flotillav1.Code_MOVED:
-						group = rigGroup + otherGroup - group
+						group = testGroup + otherGroup - group
 						redirects.Add(1)
 					case err != nil || r.GetCode() != flotillav1.Code_OK && r.GetCode() != flotillav1.Code_BUSY:
-						t.Errorf("a write got %v: %v", r, err)
+						t.Errorf("a write got %v, %v; want OK, BUSY or MOVED", r, err)
 						return
 					}
 				}
 			})
 		}
 		time.Sleep(100 * time.Millisecond)
-		w.begin(b, rigGroup, 0, 1, 1)
-		began := time.Now()
-		w.until("it is served at the target", func() bool { return b.shard(0).State == machine.ShardOwned })
-		t.Logf("served after %v and %d pages; the slowest write took %v", time.Since(began), pages.Load(), time.Duration(slowestNanos.Load()))
+		w.beginMove(b, testGroup, 0, 1, 1)
+		startedAt := time.Now()
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		t.Logf("served after %v and %d pages; the slowest write took %v", time.Since(startedAt), pages.Load(), time.Duration(slowestNanos.Load()))
 		close(stop)
 		writers.Wait()
 		if slowest := time.Duration(slowestNanos.Load()); slowest > 2*time.Second {
-			t.Errorf("a write took %v", slowest)
+			t.Errorf("a write took %v, want at most 2 s", slowest)
 		}
 	})
 }

@@ -39,9 +39,9 @@ type largeCommand struct {
 	addsData bool
 	// offset is the offset of the next piece.
 	offset int
-	// took is the total time of the pieces so far.
-	took time.Duration
-	done func(multiraft.Result)
+	// elapsed is the total time of the pieces so far.
+	elapsed time.Duration
+	done    func(multiraft.Result)
 }
 
 func newPieceHost(host Host, level func(raft.GroupID) uint32, pieceBytes int, now func() time.Time) *pieceHost {
@@ -57,9 +57,10 @@ func (h *pieceHost) Propose(g raft.GroupID, encoded []byte, done func(multiraft.
 	h.enqueue(&largeCommand{group: g, encoded: encoded, addsData: addsAnyData(encoded), done: done})
 }
 
-// ProposeUrgent implements Host. It splits only commands that do not fit into any entry, so
-// that the entries of a move stay in order. Such a command is a page with a very large
-// recorded response. If the entry that activates the shard overtakes its pieces, the move tries again.
+// ProposeUrgent implements Host. It splits only commands that are too large for any entry, because later
+// entries can overtake a split command, and the entries of a move should stay in order. The only such command
+// is a page of a moving shard that has a very large recorded response. If the entry that activates the shard
+// overtakes its pieces, the move tries again.
 func (h *pieceHost) ProposeUrgent(g raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	if len(encoded) <= limits.EntryBytesMax || h.level(g) < protocol.Level3 {
 		h.Host.ProposeUrgent(g, encoded, done)
@@ -89,8 +90,8 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 	}
 }
 
-// sendPiece proposes the next piece of a command. The last one is proposed when all others are committed. So only its
-// own outcome can be unknown.
+// sendPiece proposes the next piece of a command. The last one is proposed when all others are committed. So only the
+// last piece can leave the command's outcome unknown.
 func (h *pieceHost) sendPiece(c *largeCommand) {
 	start, end := c.offset, min(c.offset+h.pieceBytes, len(c.encoded))
 	isLast := end == len(c.encoded)
@@ -100,7 +101,7 @@ func (h *pieceHost) sendPiece(c *largeCommand) {
 		propose = h.Host.ProposeUrgent
 	}
 	propose(c.group, piece, func(r multiraft.Result) {
-		r.Took += c.took
+		r.Took += c.elapsed
 		a, _ := r.Value.(*machine.Answer)
 		if isLast || r.Err != nil || a.Refused != machine.CodeOK {
 			if !isLast && errors.Is(r.Err, multiraft.ErrUnknown) {
@@ -110,7 +111,7 @@ func (h *pieceHost) sendPiece(c *largeCommand) {
 			return
 		}
 		c.offset = end
-		c.took = r.Took
+		c.elapsed = r.Took
 		h.sendPiece(c)
 	})
 }
@@ -136,8 +137,8 @@ func (h *pieceHost) finish(c *largeCommand, r multiraft.Result) {
 // handOffDelayMax limits how long a hand-off waits for a group's large commands.
 const handOffDelayMax = 10 * time.Second
 
-// delaysHandOff reports whether a hand-off should wait for a large command. Otherwise no group would serve the shard until
-// everything that the command has written is copied.
+// delaysHandOff reports whether a hand-off should wait for a large command. If it did not wait, no group would serve
+// the shard until everything that the command has written is copied.
 func (h *pieceHost) delaysHandOff(g raft.GroupID) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

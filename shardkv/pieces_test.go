@@ -15,7 +15,7 @@ import (
 // logHost holds proposals until the test completes them.
 type logHost struct {
 	Host
-	proposed []proposal
+	proposals []proposal
 }
 
 type proposal struct {
@@ -25,21 +25,21 @@ type proposal struct {
 }
 
 func (h *logHost) Propose(g raft.GroupID, command []byte, done func(multiraft.Result)) {
-	h.proposed = append(h.proposed, proposal{g, command, done})
+	h.proposals = append(h.proposals, proposal{g, command, done})
 }
 
 func (h *logHost) ProposeUrgent(g raft.GroupID, command []byte, done func(multiraft.Result)) {
 	h.Propose(g, command, done)
 }
 
-// next completes the oldest proposal with r, and returns the proposal if it is a piece.
-func (h *logHost) next(t *testing.T, r multiraft.Result) *machine.Piece {
+// completeNext completes the oldest proposal with r, and returns the proposal if it is a piece.
+func (h *logHost) completeNext(t *testing.T, r multiraft.Result) *machine.Piece {
 	t.Helper()
-	if len(h.proposed) == 0 {
+	if len(h.proposals) == 0 {
 		t.Fatal("nothing was proposed")
 	}
-	p := h.proposed[0]
-	h.proposed = h.proposed[1:]
+	p := h.proposals[0]
+	h.proposals = h.proposals[1:]
 	c, err := machine.DecodeCommand(p.command, nil)
 	if err != nil {
 		t.Fatal(err)
@@ -70,41 +70,41 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 	}
 	propose("first", 1, 2*testPieceBytes+1)
 	propose("second", 1, testPieceBytes+1)
-	if len(host.proposed) != 1 {
-		t.Fatalf("%d pieces were proposed at once", len(host.proposed))
+	if len(host.proposals) != 1 {
+		t.Fatalf("%d pieces were proposed at once, want 1", len(host.proposals))
 	}
 	propose("other group", 2, testPieceBytes+1)
-	if len(host.proposed) != 2 || host.proposed[1].group != 2 {
+	if len(host.proposals) != 2 || host.proposals[1].group != 2 {
 		t.Fatal("a group waits for another one")
 	}
-	host.proposed = host.proposed[:1]
+	host.proposals = host.proposals[:1]
 	for i, want := range []struct {
 		offset  uint64
 		last    bool
 		command uint64
 	}{{0, false, 1}, {testPieceBytes, false, 1}, {2 * testPieceBytes, true, 1}, {0, false, 2}, {testPieceBytes, true, 2}} {
 		if len(answers) != i/3 {
-			t.Fatalf("before piece %d there are %d answers", i, len(answers))
+			t.Fatalf("before piece %d there are %d answers, want %d", i, len(answers), i/3)
 		}
-		p := host.next(t, multiraft.Result{})
+		p := host.completeNext(t, multiraft.Result{})
 		if p.At != want.offset || p.Last != want.last || p.Command != want.command {
-			t.Fatalf("piece %d is at %d, last %t, of command %d", i, p.At, p.Last, p.Command)
+			t.Fatalf("piece %d is at %d, last %t, of command %d; want %+v", i, p.At, p.Last, p.Command, want)
 		}
 	}
 	// The other group's queue remains.
-	if len(answers) != 2 || len(host.proposed) != 0 || len(pieces.queues) != 1 {
-		t.Errorf("%d answers, %d more proposals, %d queues", len(answers), len(host.proposed), len(pieces.queues))
+	if len(answers) != 2 || len(host.proposals) != 0 || len(pieces.queues) != 1 {
+		t.Errorf("in the end there are %d answers, %d proposals and %d queues, want 2, 0 and 1", len(answers), len(host.proposals), len(pieces.queues))
 	}
 	pieces.Propose(1, make([]byte, testPieceBytes), func(multiraft.Result) {})
-	if len(host.proposed[0].command) != testPieceBytes {
-		t.Error("a small command went in pieces")
+	if len(host.proposals[0].command) != testPieceBytes {
+		t.Error("a small command was split into pieces")
 	}
 }
 
 // TestALargeCommandFails checks that a command that fails before its last piece is proposed has no effect, and that its
 // error says so.
 func TestALargeCommandFails(t *testing.T) {
-	refused := &machine.Answer{Refused: machine.CodeInvalid, NoSpace: true}
+	refusal := &machine.Answer{Refused: machine.CodeInvalid, NoSpace: true}
 	for name, c := range map[string]struct {
 		// failingPiece is the index of the piece that fails.
 		failingPiece int
@@ -114,19 +114,19 @@ func TestALargeCommandFails(t *testing.T) {
 		"no answer to the first piece": {0, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrBusy},
 		"no answer to the last piece":  {2, multiraft.Result{Err: multiraft.ErrUnknown}, multiraft.ErrUnknown},
 		"another leader":               {1, multiraft.Result{Err: multiraft.ErrNotLeader}, multiraft.ErrNotLeader},
-		"a full disk":                  {0, multiraft.Result{Value: refused}, nil},
+		"a full disk":                  {0, multiraft.Result{Value: refusal}, nil},
 	} {
 		host, pieces := newTestPieceHost(protocol.Highest)
 		var got multiraft.Result
 		pieces.Propose(1, make([]byte, 3*testPieceBytes), func(r multiraft.Result) { got = r })
 		for range c.failingPiece {
-			host.next(t, multiraft.Result{})
+			host.completeNext(t, multiraft.Result{})
 		}
-		host.next(t, c.result)
-		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refused {
+		host.completeNext(t, c.result)
+		if !errors.Is(got.Err, c.err) || c.err == nil && got.Value != refusal {
 			t.Errorf("%s: got %v %v, want %v", name, got.Value, got.Err, c.err)
 		}
-		if len(host.proposed) != 0 || len(pieces.queues) != 0 {
+		if len(host.proposals) != 0 || len(pieces.queues) != 0 {
 			t.Errorf("%s: a proposal or a queue is left", name)
 		}
 	}
@@ -134,17 +134,17 @@ func TestALargeCommandFails(t *testing.T) {
 
 func TestLargeCommandsAreBounded(t *testing.T) {
 	_, pieces := newTestPieceHost(protocol.Highest)
-	outcome := func(size int) (err error) {
+	propose := func(size int) (err error) {
 		pieces.Propose(1, make([]byte, size), func(r multiraft.Result) { err = r.Err })
 		return err
 	}
-	if err := outcome(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
-		t.Errorf("a command that is too large: %v", err)
+	if err := propose(limits.CommandBytesMax + 1); !errors.Is(err, multiraft.ErrTooLarge) {
+		t.Errorf("a command that is too large got %v, want ErrTooLarge", err)
 	}
 	host, level2Pieces := newTestPieceHost(protocol.Level2)
 	pieces = level2Pieces
-	outcome(3 * testPieceBytes)
-	if len(host.proposed) != 1 || len(host.proposed[0].command) != 3*testPieceBytes {
+	propose(3 * testPieceBytes)
+	if len(host.proposals) != 1 || len(host.proposals[0].command) != 3*testPieceBytes {
 		t.Error("at level 2 a command must stay whole")
 	}
 }
@@ -155,7 +155,7 @@ func TestOnlyHugePagesOfMovesGoInPieces(t *testing.T) {
 	host, pieces := newTestPieceHost(protocol.Highest)
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax), func(multiraft.Result) {})
 	pieces.ProposeUrgent(1, make([]byte, limits.EntryBytesMax+1), func(multiraft.Result) {})
-	if firstBytes, secondBytes := len(host.proposed[0].command), len(host.proposed[1].command); firstBytes != limits.EntryBytesMax || secondBytes > 2*testPieceBytes {
-		t.Errorf("the first entries have %d and %d bytes", firstBytes, secondBytes)
+	if firstBytes, secondBytes := len(host.proposals[0].command), len(host.proposals[1].command); firstBytes != limits.EntryBytesMax || secondBytes > 2*testPieceBytes {
+		t.Errorf("the first entries have %d and %d bytes, want the whole first command and one piece of the second", firstBytes, secondBytes)
 	}
 }

@@ -12,29 +12,29 @@ import (
 // buffer, which is reused while the program waits. A script's source is copied only if the script is not
 // compiled yet.
 func TestAProgramHasItsOwnMemory(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		for _, compiled := range []bool{false, true} {
+	withServer(t, func(t *testing.T, b *testServer) {
+		for _, wantCompiled := range []bool{false, true} {
 			run := &flotillav1.Run{Keys: []uint32{3}}
 			for _, arg := range []string{"eval", "return 'answer ' .. #KEYS[1]", "1", keyIn(0)} {
 				run.Args = append(run.Args, []byte(arg))
 			}
-			r, err := requests.Decode(ask(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), 4, nil)
+			r, err := requests.Decode(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Run{Run: run}}), 4, nil)
 			if err != nil {
 				t.Fatal(err)
 			}
 			b.server.interpreter.KeepScripts(r.Program)
-			if exists := r.Program.Commands[0].Script != nil; exists != compiled {
-				t.Errorf("the script is compiled: %v, want %v", exists, compiled)
+			if isCompiled := r.Program.Commands[0].Script != nil; isCompiled != wantCompiled {
+				t.Errorf("the script is compiled: %v, want %v", isCompiled, wantCompiled)
 			}
 			for _, arg := range run.Args {
 				clear(arg)
 			}
 			env := b.server.interpreter.Env(nil, 1, new(admit.Claim))
 			if got, _ := b.server.interpreter.Command(env, &r.Program.Commands[0]); got.Text != "answer 4" {
-				t.Errorf("the script replied %q", got.Text)
+				t.Errorf("the script replied %q, want \"answer 4\"", got.Text)
 			}
 			if string(r.Program.Keys[0]) != keyIn(0) {
-				t.Errorf("the key is %q", r.Program.Keys[0])
+				t.Errorf("the program's key is %q, want %q", r.Program.Keys[0], keyIn(0))
 			}
 		}
 	})

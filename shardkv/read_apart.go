@@ -20,9 +20,9 @@ type detachedState struct {
 	// isLong is true if the read takes long, so that it has to wait for a processor slot. It may then read any
 	// number of pages of large values.
 	isLong bool
-	// claim is the memory for the next run of the program, or nil.
+	// claim is the memory reserved for the next run of the program, or nil.
 	claim *admit.Claim
-	// patience is how long the caller waits from the arrival of the read, and grace is how much longer it
+	// patience is how long the caller is willing to wait, counted from the read's arrival. grace is how much longer it
 	// waits for a program that has begun.
 	patience, grace time.Duration
 	// goroutines is the number of goroutines that work on the read. It can exceed 1, because
@@ -58,11 +58,11 @@ func (r *read) mustDetach() bool {
 const shortScanKeys = 64
 
 // isLongScan reports whether a read may look at many shards or keys. The scan of a named
-// lock is urgent, and usually short.
+// lock's queue (see client.Lock) never counts as long: it is urgent, and usually short.
 func (r *read) isLongScan() bool {
 	for i := range r.request.Ops {
 		if o := &r.request.Ops[i]; o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > shortScanKeys) {
-			return !r.places.Filters()
+			return !r.placeFilter.Filters()
 		}
 	}
 	return r.furtherShards != nil
@@ -110,11 +110,11 @@ func (r *read) runDetached(needs memoryNeeds) error {
 	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(r.detached.patience+r.detached.grace-2*wheelTick))
 	defer cancel()
 	if needs.reply > 0 {
-		promise, err := admitrpc.Take(admit.WithOwner(ctx, owner), needs.reply*admit.ReplyCopies)
+		reservation, err := admitrpc.Take(admit.WithOwner(ctx, owner), needs.reply*admit.ReplyCopies)
 		if err != nil {
 			return err
 		}
-		defer promise.End()
+		defer reservation.End()
 		r.room.reservedBytes = needs.reply + needs.reply/4 // The value may have grown.
 	}
 	claim := &admit.Claim{Gate: s.options.Gate}
@@ -137,7 +137,8 @@ func (r *read) runDetached(needs memoryNeeds) error {
 	return nil
 }
 
-// patienceLeft returns how much longer than its timeout a read may go on, because it had to wait.
+// patienceLeft returns how much longer than its timeout a read may go on, because it had to wait for memory or a
+// processor.
 func (r *read) patienceLeft() time.Duration {
 	if r == nil || r.detached.goroutines.Load() == 0 {
 		return 0
@@ -158,9 +159,9 @@ func takeTurn(ctx context.Context, owner *admit.Owner) (end func(), err error) {
 	// The Go scheduler prefers a goroutine that another has just woken to those that the
 	// network has woken. Without this yield, consecutive turns could starve small requests.
 	runtime.Gosched()
-	limit := time.AfterFunc(turnMax, endTurn)
+	timer := time.AfterFunc(turnMax, endTurn)
 	return func() {
-		limit.Stop()
+		timer.Stop()
 		endTurn()
 	}, nil
 }

@@ -22,7 +22,7 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		answers, err = r.runFrame(r.newViewSource(view, state, applied), clock)
 	} else {
 		r.group.prefetchFrame(r.frame)
-		lookUpShard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.ownership(view, applied, id) }
+		lookUpShard := func(id shardmap.ShardID) (machine.ShardRecord, bool, error) { return r.shardRecord(view, applied, id) }
 		answers, err = (&machine.FrameRead{View: view, Time: state.Time, Clock: clock, Shard: lookUpShard}).Answers(r.frame)
 	}
 	if statestore.IsDamage(err) { // The client retries the commands one by one, so only those on damaged keys fail.
@@ -48,22 +48,22 @@ func (r *read) runFrame(source *viewSource, clock int64) ([]byte, error) {
 	s := r.group.server
 	memory := &admit.Claim{Gate: s.options.Gate}
 	defer memory.Release()
-	frames := s.interpreter.NewFrames(currentSource{source, clock}, s.shardOf, clock, memory)
+	frames := s.interpreter.NewFrames(unexpiredSource{source, clock}, s.shardOf, clock, memory)
 	frames.Env.Level = r.group.machine.level.Load()
-	source.space = frames.Env.Space
+	source.keySpace = frames.Env.Space
 	frames.Run(r.program)
-	return r.program.Answer.Results[0].Value, source.space.Err()
+	return r.program.Answer.Results[0].Value, source.keySpace.Err()
 }
 
-// currentSource reports a key as unknown if the key or one of its fields has expired by the
-// clock, but not yet by the group's time.
-type currentSource struct {
+// unexpiredSource reports a key as unknown if the key or one of its fields has expired by the
+// clock, but not yet by the group's time. The command that reads the key is then refused.
+type unexpiredSource struct {
 	*viewSource
 	clock int64
 }
 
 // Load implements keyspace.Source.
-func (x currentSource) Load(name []byte) (keyspace.Stored, bool, error) {
+func (x unexpiredSource) Load(name []byte) (keyspace.Stored, bool, error) {
 	x.earliestExpiry = 0
 	stored, known, err := x.viewSource.Load(name)
 	if x.earliestExpiry != 0 && x.earliestExpiry <= x.clock {

@@ -11,20 +11,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// finishFurther answers a scan that continues in further shards. The given answer has the result of the first shard.
+// finishFurther answers a scan that continues in further shards, which the request lists besides its own. The given
+// answer has the result of the first shard.
 func (r *read) finishFurther(
-	view *statestore.View, time int64, applied raft.Index, answer *machine.Answer, earliestExpiry int64,
+	view *statestore.View, groupTime int64, applied raft.Index, answer *machine.Answer, earliestExpiry int64,
 ) {
 	shards := r.furtherShards.Shards
 	first, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
-	scan := machine.NewFurtherScan(view, time, r.request.Ops[0].Span, &answer.Results[0], r.furtherShards.Keys, first, last)
+	scan := machine.NewFurtherScan(view, groupTime, r.request.Ops[0].Span, &answer.Results[0], r.furtherShards.Keys, first, last)
 	response := requests.EncodeAnswer(answer, r.call.id)
 	r.meterAnswer(response) // Meter before adding other shards, or the first shard would look hot.
 	if err := errors.Join(r.scanFurther(view, applied, scan, response), scan.Close()); err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
-	if !r.needsTime(earliestExpiry) && !r.needsTime(scan.Soonest) {
+	if !r.waitsForTimeCommit(earliestExpiry) && !r.waitsForTimeCommit(scan.Soonest) {
 		r.reply(response)
 	}
 }
@@ -37,23 +38,23 @@ func (r *read) scanFurther(
 ) error {
 	for _, id := range r.furtherShards.Shards {
 		shard, locked := shardmap.ShardID(id), false
-		record, isUnlocked, err := r.ownership(view, applied, shard)
+		record, isUnlocked, err := r.shardRecord(view, applied, shard)
 		if err == nil && !isUnlocked {
 			_, locked, err = r.request.LockedKey(view, shard, record.Incarnation)
 		}
 		if err != nil || locked || !record.State.Serves() || scan.Full() {
 			return err
 		}
-		found, err := scan.Scan(machine.Copy{Shard: shard, Incarnation: record.Incarnation})
+		result, err := scan.Scan(machine.Copy{Shard: shard, Incarnation: record.Incarnation})
 		if err != nil {
 			return err
 		}
 		response.FurtherDone++
-		if len(found.Pairs) == 0 && len(found.Next) == 0 {
-			response.Results[0].Count += found.Count
+		if len(result.Pairs) == 0 && len(result.Next) == 0 {
+			response.Results[0].Count += result.Count
 			continue
 		}
-		response.Parts = append(response.Parts, requests.EncodeFurther(id, &found))
+		response.Parts = append(response.Parts, requests.EncodeFurther(id, &result))
 	}
 	return nil
 }

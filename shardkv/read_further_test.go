@@ -11,15 +11,15 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// scanOf returns a request that scans several shards.
-func scanOf(scan *flotillav1.Scan, keysMax int, shards ...uint32) *flotillav1.Request {
+// multiShardScanRequest returns a request that scans several shards.
+func multiShardScanRequest(scan *flotillav1.Scan, keysMax int, shards ...uint32) *flotillav1.Request {
 	return shardscan.Ask(inShard(0, scanOp(scan)), shards, keysMax)
 }
 
 // wantScanned checks the values in the response to a scan, and how many shards the response covers.
-func (w *pair) wantScanned(r *flotillav1.Response, want string) {
+func (w *txnGroups) wantScanned(r *flotillav1.Response, want string) {
 	w.Helper()
-	pages, shardsDone, err := shardscan.Read([]uint32{0, 1, 2}, w.want(r, flotillav1.Code_OK))
+	pages, shardsDone, err := shardscan.Read([]uint32{0, 1, 2}, w.wantCode(r, flotillav1.Code_OK))
 	var values []string
 	for _, page := range pages {
 		for _, p := range page.Pairs {
@@ -34,45 +34,45 @@ func (w *pair) wantScanned(r *flotillav1.Response, want string) {
 // TestAScanStopsBeforeALock checks that a scan does not continue into a shard with a locked key. The transaction may
 // already be committed, so the old value must not be returned.
 func TestAScanStopsBeforeALock(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		w.want(w.do(inShard(0, wirePut(keyIn(0), "a"))), flotillav1.Code_OK)
-		w.want(w.do(inShard(1, wirePut(keyIn(1), "old"))), flotillav1.Code_OK)
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		w.wantCode(w.do(inShard(0, wirePut(keyIn(0), "a"))), flotillav1.Code_OK)
+		w.wantCode(w.do(inShard(1, wirePut(keyIn(1), "old"))), flotillav1.Code_OK)
 		fullScan := new(flotillav1.Scan)
-		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1, 2)), "[a old] 2") // Shard 2 belongs to another group.
-		w.wantScanned(w.do(scanOf(fullScan, 1, 0, 1)), "[a] 1")
-		prepare, decide := w.steps(partOf(1, wirePut(keyIn(1), "new")), partOf(3, wirePut(keyIn(3), "")))
-		w.want(w.do(prepare), flotillav1.Code_OK)
-		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1)), "[a] 1")
-		w.wantScanned(w.do(scanOf(&flotillav1.Scan{Prefix: []byte("other")}, 0, 0, 1)), "[] 2")
-		w.want(w.do(decide), flotillav1.Code_OK)
+		w.wantScanned(w.do(multiShardScanRequest(fullScan, 0, 0, 1, 2)), "[a old] 2") // Shard 2 belongs to another group.
+		w.wantScanned(w.do(multiShardScanRequest(fullScan, 1, 0, 1)), "[a] 1")
+		prepare, decide := w.txnRequests(txnPart(1, wirePut(keyIn(1), "new")), txnPart(3, wirePut(keyIn(3), "")))
+		w.wantCode(w.do(prepare), flotillav1.Code_OK)
+		w.wantScanned(w.do(multiShardScanRequest(fullScan, 0, 0, 1)), "[a] 1")
+		w.wantScanned(w.do(multiShardScanRequest(&flotillav1.Scan{Prefix: []byte("other")}, 0, 0, 1)), "[] 2")
+		w.wantCode(w.do(decide), flotillav1.Code_OK)
 		w.wantIdle()
-		w.wantScanned(w.do(scanOf(fullScan, 0, 0, 1)), "[a new] 2")
+		w.wantScanned(w.do(multiShardScanRequest(fullScan, 0, 0, 1)), "[a new] 2")
 	})
 }
 
 // TestAScanStopsBeforeAShardThatHasLeft checks that a scan does not continue into a shard that was handed off, although
 // the old copy may still be stored.
 func TestAScanStopsBeforeAShardThatHasLeft(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		w.want(w.do(inShard(1, wirePut(keyIn(1), "b"))), flotillav1.Code_OK)
-		scan := func() *flotillav1.Response { return w.do(scanOf(new(flotillav1.Scan), 0, 0, 1)) }
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		w.wantCode(w.do(inShard(1, wirePut(keyIn(1), "b"))), flotillav1.Code_OK)
+		scan := func() *flotillav1.Response { return w.do(multiShardScanRequest(new(flotillav1.Scan), 0, 0, 1)) }
 		host, move := w.participant.host, machine.MoveEntry{Shard: 1, ID: 1, Generation: 1, Attempt: 1, Peer: otherGroup}
-		host.set(func() { host.replica.apply(host.GroupClock(0), entryOf(move, machine.MoveBeginExport)) })
+		host.withLock(func() { host.replica.apply(host.GroupClock(0), entryWithKind(move, machine.MoveBeginExport)) })
 		w.wantScanned(scan(), "[b] 2")
-		host.set(func() { host.replica.apply(host.GroupClock(0), entryOf(move, machine.MoveHandOff)) })
+		host.withLock(func() { host.replica.apply(host.GroupClock(0), entryWithKind(move, machine.MoveHandOff)) })
 		w.wantScanned(scan(), "[] 1")
 	})
 }
 
 func TestAKeyExpiresInAFurtherShard(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		put := wirePut(keyIn(1), "b")
 		put.GetPut().TtlMs = 3
-		w.want(w.do(inShard(1, put)), flotillav1.Code_OK)
-		count := scanOf(&flotillav1.Scan{CountOnly: true}, 0, 0, 1)
+		w.wantCode(w.do(inShard(1, put)), flotillav1.Code_OK)
+		countRequest := multiShardScanRequest(&flotillav1.Scan{CountOnly: true}, 0, 0, 1)
 		for _, want := range []uint64{1, 0} {
-			if r := w.do(count); r.GetFurtherDone() != 1 || r.Results[0].Count != want {
-				t.Errorf("counted %v, want %d", r, want)
+			if r := w.do(countRequest); r.GetFurtherDone() != 1 || r.Results[0].Count != want {
+				t.Errorf("the scan returned %v, want a count of %d", r, want)
 			}
 			time.Sleep(3 * time.Millisecond)
 		}
@@ -82,27 +82,27 @@ func TestAKeyExpiresInAFurtherShard(t *testing.T) {
 // TestFurtherShardsKeepToRights checks that a scan reads only its first shard if its results have to be filtered by the
 // user's rights.
 func TestFurtherShardsKeepToRights(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		w.setUser(grants{{nil, "R", "a:*"}}.rules()...)
 		for prefix, wantFurther := range map[string]uint32{"": 0, "a": 0, "a:": 1} {
-			r := w.want(w.asUser(scanOf(&flotillav1.Scan{Prefix: []byte(prefix)}, 0, 0, 1)), flotillav1.Code_OK)
+			r := w.wantCode(w.asUser(multiShardScanRequest(&flotillav1.Scan{Prefix: []byte(prefix)}, 0, 0, 1)), flotillav1.Code_OK)
 			if text := r.String(); r.FurtherDone != wantFurther || strings.Contains(text, `"b:`) {
-				t.Errorf("the prefix %q got %v", prefix, r)
+				t.Errorf("a scan with the prefix %q got %v, want %d further shards and no unreadable key", prefix, r, wantFurther)
 			}
 		}
 	})
 }
 
 func TestWrongFurtherShards(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		all := new(flotillav1.Scan)
+	withServer(t, func(t *testing.T, b *testServer) {
+		fullScan := new(flotillav1.Scan)
 		for _, q := range []*flotillav1.Request{
-			scanOf(all, 0, 0, 0), scanOf(all, 0, 1, 0), scanOf(all, 0, 0, 2, 1), scanOf(all, 0, 0, 4),
-			shardscan.Ask(ask(wirePut(keyIn(0), "v")), []uint32{0, 1}, 0),
-			shardscan.Ask(ask(wireScan(), wireScan()), []uint32{0, 1}, 0),
+			multiShardScanRequest(fullScan, 0, 0, 0), multiShardScanRequest(fullScan, 0, 1, 0), multiShardScanRequest(fullScan, 0, 0, 2, 1), multiShardScanRequest(fullScan, 0, 0, 4),
+			shardscan.Ask(newRequest(wirePut(keyIn(0), "v")), []uint32{0, 1}, 0),
+			shardscan.Ask(newRequest(wireScan(), wireScan()), []uint32{0, 1}, 0),
 		} {
-			q.Group = uint64(rigGroup)
-			b.want(b.do(q), flotillav1.Code_INVALID)
+			q.Group = uint64(testGroup)
+			b.wantCode(b.do(q), flotillav1.Code_INVALID)
 		}
 	})
 }

@@ -11,11 +11,11 @@ import (
 )
 
 // The size of a response is known only after the read has run. A response that does not fit
-// is dropped:
+// in memory is dropped. What follows depends on the response:
 //
-//	it exceeds Request.reply_bytes   BUSY with need_bytes. The caller reserves memory, and retries.
-//	a client of this node            The read waits for a reservation, and runs again.
-//	a client of another node         BUSY, but only if this node is short of memory.
+//	over Request.reply_bytes       The answer is BUSY with need_bytes. The caller reserves memory, and retries.
+//	for a client of this node      The read waits for a reservation, and runs again.
+//	for a client of another node   The answer is BUSY, but only if this node is short of memory.
 //
 // A frame never waits. Commands that do not fit are refused, and the client sends them
 // again individually.
@@ -31,7 +31,7 @@ type replyRoom struct {
 	limit int
 	// reservedBytes is the response size for which the read has reserved memory.
 	reservedBytes int
-	// earlierBytes is the size of the results in earlier shards of the read.
+	// earlierBytes is the size of the results of the shards that the read has already visited.
 	earlierBytes int
 }
 
@@ -53,7 +53,7 @@ func (r *read) fits(length int) bool {
 	case length <= max(smallMessageBytes, r.room.reservedBytes):
 		return true
 	case c.origin.isClient():
-		return c.origin.fits(length)
+		return c.origin.hasMemoryFor(length)
 	default:
 		return !c.lacksMemoryFor(length)
 	}
@@ -64,7 +64,7 @@ func (r *read) reply(response *flotillav1.Response) {
 	switch length := responseSize(response); {
 	case response.Code != flotillav1.Code_OK || r.fits(length):
 	case r.frame == nil:
-		r.lacksRoom(length)
+		r.handleOversizedReply(length)
 		return
 	case r.room.exceedsLimit(length):
 		response.Frame = frame.Shorten(response.Frame, r.room.limit)
@@ -77,17 +77,17 @@ func (r *read) reply(response *flotillav1.Response) {
 // fail handles an error of a read's query.
 func (r *read) fail(shard shardmap.ShardID, err error) {
 	if length, isNoRoom := errors.AsType[machine.NoRoom](err); isNoRoom {
-		r.lacksRoom(int(length))
+		r.handleOversizedReply(int(length))
 		return
 	}
 	r.call.answer(r.group.readFailed(shard, err))
 }
 
-// lacksRoom retries or refuses a read whose response did not fit.
-func (r *read) lacksRoom(length int) {
+// handleOversizedReply retries or refuses a read whose response did not fit.
+func (r *read) handleOversizedReply(length int) {
 	switch c := r.call; {
 	case r.room.exceedsLimit(length):
-		c.answer(needsRoom(length))
+		c.answer(refuseOversizedReply(length))
 	case c.origin.isClient():
 		r.detached.isLong = true
 		r.detach(memoryNeeds{reply: length})
@@ -105,14 +105,14 @@ func (r *read) limitBatchResponse(response *flotillav1.Response) *flotillav1.Res
 	switch length := responseSize(response); {
 	case response.Code != flotillav1.Code_OK:
 	case r.room.exceedsLimit(length):
-		return needsRoom(length)
+		return refuseOversizedReply(length)
 	case r.call.lacksMemoryFor(length):
 		return r.call.refuseForMemory()
 	}
 	return response
 }
 
-func needsRoom(length int) *flotillav1.Response {
+func refuseOversizedReply(length int) *flotillav1.Response {
 	response := busy("the caller has no room for an answer of %d bytes", length)
 	response.NeedBytes = uint64(length)
 	return response

@@ -36,15 +36,15 @@ const partsBytesMax = limits.RequestResultBytesMax
 // answerParts answers a read of several shards from the view.
 func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	response := &flotillav1.Response{Moment: state.Moment}
-	earliestExpiry, bytes, fits := int64(0), 0, true
+	earliestExpiry, totalBytes, isWithinMemory := int64(0), 0, true
 	for i := range r.parts {
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
-		r.room.earlierBytes = bytes
+		r.room.earlierBytes = totalBytes
 		result, partExpiry, refusal, err := part.answer()
 		droppedBytes, isNoRoom := errors.AsType[machine.NoRoom](err)
 		switch {
 		case isNoRoom:
-			fits = false
+			isWithinMemory = false
 		case err != nil:
 			r.call.answer(r.group.readFailed(r.shard, err))
 			return
@@ -54,8 +54,8 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		case result == nil:
 			return // The read is waiting.
 		}
-		fits = fits && (bytes <= batchBytesMax || r.fits(bytes))
-		if fits { // Otherwise the read continues only to learn the size.
+		isWithinMemory = isWithinMemory && (totalBytes <= batchBytesMax || r.fits(totalBytes))
+		if isWithinMemory { // Otherwise the read continues only to learn the size.
 			response.Parts = append(response.Parts, result)
 		}
 		if partExpiry != 0 && (earliestExpiry == 0 || partExpiry < earliestExpiry) {
@@ -63,16 +63,16 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		}
 		size := resultsBytes(result.GetResults())
 		r.group.meter.countResponse(part.Shard, size)
-		bytes += size + int(droppedBytes)
-		if bytes > partsBytesMax {
+		totalBytes += size + int(droppedBytes)
+		if totalBytes > partsBytesMax {
 			r.call.answer(invalid("the values have more than %d MiB together: read them in smaller parts",
 				partsBytesMax>>20))
 			return
 		}
 	}
-	if !fits {
-		r.lacksRoom(bytes + (len(r.parts)+1)*responseOverhead)
-	} else if !r.needsTime(earliestExpiry) {
+	if !isWithinMemory {
+		r.handleOversizedReply(totalBytes + (len(r.parts)+1)*responseOverhead)
+	} else if !r.waitsForTimeCommit(earliestExpiry) {
 		r.reply(response)
 	}
 }
@@ -90,7 +90,7 @@ type partView struct {
 // expires. If there is no result, no refusal and no error, the read is waiting.
 func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64, refusal *flotillav1.Response, err error) {
 	r := p.read
-	record, isUnlocked, err := r.ownership(p.View, p.applied, p.Shard)
+	record, isUnlocked, err := r.shardRecord(p.View, p.applied, p.Shard)
 	if err != nil {
 		return nil, 0, nil, err
 	}
@@ -110,7 +110,7 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 				result.Changed = true
 				return result, 0, nil, nil
 			default:
-				r.foundLocked(lock)
+				r.reportLockedKey(lock)
 				return nil, 0, nil, nil
 			}
 		}
@@ -128,16 +128,16 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 			refusal.Parts = []*flotillav1.TxnAnswer{result}
 		}
 	case p.Check:
-		result.Changed, err = p.changed(a, record.Incarnation)
+		result.Changed, err = p.mayHaveChanged(a, record.Incarnation)
 	default:
 		result.Results = requests.EncodeAnswer(a, 0).Results
 	}
 	return result, earliestExpiry, refusal, err
 }
 
-// changed reports whether any of the keys may have changed since the shard's write count
+// mayHaveChanged reports whether any of the keys may have changed since the shard's write count
 // was p.Since. The given answer has their current state.
-func (p *partView) changed(answer *machine.Answer, inc machine.Incarnation) (bool, error) {
+func (p *partView) mayHaveChanged(answer *machine.Answer, incarnation machine.Incarnation) (bool, error) {
 	absent := make(map[string]bool)
 	for i := range p.Query.Ops {
 		key := p.Query.Ops[i].Key
@@ -147,7 +147,7 @@ func (p *partView) changed(answer *machine.Answer, inc machine.Incarnation) (boo
 			}
 			continue
 		}
-		if _, expired, err := machine.ReadKey(p.View, p.Shard, inc, key); expired || err != nil {
+		if _, isStillStored, err := machine.ReadKey(p.View, p.Shard, incarnation, key); isStillStored || err != nil {
 			return true, err
 		}
 		absent[string(key)] = true
@@ -159,8 +159,8 @@ func (p *partView) changed(answer *machine.Answer, inc machine.Incarnation) (boo
 // was p.Since. The keys are absent, so only the history can tell.
 func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 	history := &p.read.group.machine.state.History
-	shardHistory, published, known := history.Shard(p.Shard)
-	if !known || published < p.applied {
+	shardHistory, publishedIndex, known := history.Shard(p.Shard)
+	if !known || publishedIndex < p.applied {
 		return true
 	}
 	if shardHistory.Through <= p.Since {
@@ -169,8 +169,8 @@ func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 	r := machine.HistoryReader{History: history}
 	buf, isHistoryLost := make([]byte, 64<<10), false
 	for {
-		b, isEnd := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, now machine.ShardHistory) {
-			isHistoryLost = isHistoryLost || now.Begin > p.Since
+		b, isEnd := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, current machine.ShardHistory) {
+			isHistoryLost = isHistoryLost || current.Begin > p.Since
 		})
 		if isHistoryLost {
 			return true

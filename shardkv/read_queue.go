@@ -10,19 +10,19 @@ import (
 )
 
 // readQueue holds reads until a reader goroutine takes them, in batches by group. The
-// host's limit on reads bounds it.
+// queue needs no limit of its own, because the host limits the reads in progress.
 type readQueue struct {
-	// readers is the number of goroutines that take reads.
-	readers int
+	// readerCount is the number of goroutines that take reads.
+	readerCount int
 	// diskSlots is a semaphore for the extra goroutines that answer reads while the disk is
 	// slow.
 	diskSlots chan struct{}
 
 	mu      sync.Mutex // mu guards the fields below.
 	byGroup map[raft.GroupID][]*read
-	// order lists the groups that have reads, the longest waiting first.
-	order  []raft.GroupID
-	closed bool
+	// waitingGroups lists the groups that have reads, the longest waiting first.
+	waitingGroups []raft.GroupID
+	closed        bool
 	// arrived signals that there are reads.
 	arrived chan struct{}
 }
@@ -40,13 +40,13 @@ const (
 )
 
 func newReadQueue(o Options) *readQueue {
-	cores, readersInMemory := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)), o.Gate.Share(16)/readerBytes
-	readers := max(min(cores, readersInMemory/2), readersMin)
+	cores, readersWithinMemory := cmp.Or(o.Cores, runtime.GOMAXPROCS(0)), o.Gate.Share(16)/readerBytes
+	readers := max(min(cores, readersWithinMemory/2), readersMin)
 	return &readQueue{
-		readers:   readers,
-		diskSlots: make(chan struct{}, max(min(cores*diskReadersPerCore, readersInMemory-readers), 0)),
-		byGroup:   make(map[raft.GroupID][]*read),
-		arrived:   make(chan struct{}, readers),
+		readerCount: readers,
+		diskSlots:   make(chan struct{}, max(min(cores*diskReadersPerCore, readersWithinMemory-readers), 0)),
+		byGroup:     make(map[raft.GroupID][]*read),
+		arrived:     make(chan struct{}, readers),
 	}
 }
 
@@ -75,7 +75,7 @@ func (q *readQueue) push(r *read) bool {
 	q.byGroup[r.group.id] = append(waiting, r)
 	isFirst := len(waiting) == 0
 	if isFirst {
-		q.order = append(q.order, r.group.id)
+		q.waitingGroups = append(q.waitingGroups, r.group.id)
 	}
 	q.mu.Unlock()
 	if isFirst {
@@ -99,15 +99,15 @@ func (q *readQueue) close() (remaining []*read) {
 func (q *readQueue) pop() []*read {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if len(q.order) == 0 {
+	if len(q.waitingGroups) == 0 {
 		return nil
 	}
-	id := q.order[0]
-	q.order = q.order[1:]
+	id := q.waitingGroups[0]
+	q.waitingGroups = q.waitingGroups[1:]
 	batch := q.byGroup[id]
 	if len(batch) > readBatchMax {
 		q.byGroup[id] = batch[readBatchMax:]
-		q.order = append(q.order, id)
+		q.waitingGroups = append(q.waitingGroups, id)
 		signal(q.arrived)
 		return batch[:readBatchMax:readBatchMax]
 	}

@@ -14,22 +14,22 @@ import (
 func (r *read) answerSpread(view *statestore.View, state machine.GroupRecord, applied raft.Index) {
 	var buf [16]machine.Copy
 	copies := buf[:0]
-	for i, place := range r.spread {
-		record, isUnlocked, err := r.ownership(view, applied, place.Shard)
+	for i, position := range r.spread {
+		record, isUnlocked, err := r.shardRecord(view, applied, position.Shard)
 		locked := false
 		if err == nil && !isUnlocked {
 			query := machine.Query{Ops: r.request.Ops[i : i+1]}
-			_, locked, err = query.LockedKey(view, place.Shard, record.Incarnation)
+			_, locked, err = query.LockedKey(view, position.Shard, record.Incarnation)
 		}
 		switch {
 		case err != nil:
-			r.call.answer(r.group.readFailed(place.Shard, err))
+			r.call.answer(r.group.readFailed(position.Shard, err))
 			return
 		case locked || !record.State.Serves():
-			r.foundLocked(nil)
+			r.reportLockedKey(nil)
 			return
 		}
-		copies = append(copies, machine.Copy{Shard: place.Shard, Incarnation: record.Incarnation})
+		copies = append(copies, machine.Copy{Shard: position.Shard, Incarnation: record.Incarnation})
 	}
 	a, earliestExpiry, err := r.request.RunIn(view, copies, state.Time)
 	if err != nil {

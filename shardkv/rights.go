@@ -17,10 +17,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/requests"
 )
 
-// permitted checks the rights of the caller's user. u is nil if the caller is a node. If
-// permitted returns false, it has taken over the call and will answer it. The commands of a
+// authorize checks the rights of the caller's user. u is nil if the caller is a node. If
+// authorize returns false, it has taken over the call and will answer it. The commands of a
 // frame are checked when it is decoded.
-func (c *call) permitted(u *access.User, q *flotillav1.Request) bool {
+func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 	if u == nil {
 		return true
 	}
@@ -63,13 +63,13 @@ type filteredScan struct {
 	server *Server
 	call   *call
 	user   *access.User
-	// request is the request for the next step.
+	// request is the request for the next step, which is one unfiltered scan.
 	request  *flotillav1.Request
 	deadline time.Time
 
 	isCountOnly bool
-	places      requests.PlaceFilter
-	// page is nil until the first step is answered.
+	placeFilter requests.PlaceFilter
+	// page is the response for the caller. It is nil until the first step is answered.
 	page *flotillav1.Response
 }
 
@@ -79,8 +79,8 @@ func (f *filteredScan) begin() {
 	// not read.
 	f.request.Further = nil
 	f.call.releaseMessage() // A step may wait for memory.
-	f.places = requests.PlaceFilterOf(f.request)
-	scan.PlaceBefore = 0 // Keys that the user may not read must not affect the choice.
+	f.placeFilter = requests.PlaceFilterOf(f.request)
+	scan.PlaceBefore = 0 // Keys that the user may not read must not affect which key is reported as the previous one in a lock's queue.
 	f.isCountOnly = scan.CountOnly
 	scan.KeysOnly = scan.KeysOnly || f.isCountOnly
 	scan.CountOnly = false
@@ -114,14 +114,14 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 	}
 	if len(next) > 0 && !f.mayRead(next) {
 		db, name := keyname.Split(next)
-		if from, ok := f.user.NextReadable(db, name); ok {
-			f.continueFrom(keyname.In(db, from))
+		if start, ok := f.user.NextReadable(db, name); ok {
+			f.continueFrom(keyname.In(db, start))
 			return
 		}
 		next = nil
 	}
 	f.page.Results[0].Next = next
-	f.places.Apply(f.page)
+	f.placeFilter.Apply(f.page)
 	f.call.answer(f.page)
 }
 
@@ -138,16 +138,16 @@ func (f *filteredScan) continueFrom(start []byte) {
 	f.step()
 }
 
-// guardWatch returns a function that sends what the caller of a watch may see. If the caller loses the right to the watch, it sends the
-// refusal instead, and fails.
+// guardWatch wraps the function send so that it passes on only what the caller of a watch may see. If the caller
+// loses the right to the watch, the wrapper sends a refusal instead, and returns an error.
 func guardWatch(caller access.Caller, q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) func(*flotillav1.WatchResponse) error {
 	return func(r *flotillav1.WatchResponse) error {
 		u := caller.User()
 		if u == nil || u.On && u.Unrestricted() {
 			return send(r)
 		}
-		if refused := refuseWatch(caller, u, q); refused != nil {
-			return cmp.Or(send(refused), grpcstatus.Error(codes.PermissionDenied, refused.Message))
+		if refusal := refuseWatch(caller, u, q); refusal != nil {
+			return cmp.Or(send(refusal), grpcstatus.Error(codes.PermissionDenied, refusal.Message))
 		}
 		for _, part := range r.Parts {
 			part.Events = slices.DeleteFunc(part.Events, func(e *flotillav1.WatchEvent) bool {
@@ -182,8 +182,8 @@ func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.Watch
 	return true
 }
 
-// firstReadable returns the first stored name at or after start that the user may read in a database. start
-// need not lie in that database.
+// firstReadable returns the first stored name at or after the name start that the user may read in a database.
+// start need not lie in that database.
 func firstReadable(u *access.User, db int, start []byte) (stored []byte, ok bool) {
 	base := keyname.In(db, nil)
 	name, isInDatabase := bytes.CutPrefix(start, base)

@@ -21,54 +21,54 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// grant allows all commands on the keys that match one pattern in some databases. letters is R, W or RW.
+// grant allows all commands on the keys that match one pattern in some databases. rights is R, W or RW.
 type grant struct {
 	// databases is nil if the grant applies to all databases.
 	databases []int
-	letters   string
+	rights    string
 	pattern   string
 }
 
 // grants models a user's rights, independently of package access.
 type grants []grant
 
-// may reports whether a single grant gives all the rights in letters for a key. No user has rights to a
+// allows reports whether a single grant gives all the given rights (R, W or RW) for a key. No user has rights to a
 // page, which is a stored part of a large value.
-func (all grants) may(letters string, stored []byte) bool {
+func (userGrants grants) allows(rights string, stored []byte) bool {
 	db, name := keyname.Split(stored)
-	return !keyname.Hidden(stored) && slices.ContainsFunc(all, func(g grant) bool {
+	return !keyname.Hidden(stored) && slices.ContainsFunc(userGrants, func(g grant) bool {
 		matches, _ := path.Match(g.pattern, string(name))
-		return matches && strings.Contains(g.letters, letters) && (g.databases == nil || slices.Contains(g.databases, db))
+		return matches && strings.Contains(g.rights, rights) && (g.databases == nil || slices.Contains(g.databases, db))
 	})
 }
 
 // rules returns ACL rules with one selector for each grant. No selector allows channels, so the user is never
 // unrestricted.
-func (all grants) rules() []string {
+func (userGrants grants) rules() []string {
 	rules := []string{"on"}
-	for _, g := range all {
+	for _, g := range userGrants {
 		databases := "alldbs"
 		if g.databases != nil {
 			databases = "db=" + strings.ReplaceAll(strings.Trim(fmt.Sprint(g.databases), "[]"), " ", ",")
 		}
-		rules = append(rules, fmt.Sprintf("(+@all %s %%%s~%s)", databases, g.letters, g.pattern))
+		rules = append(rules, fmt.Sprintf("(+@all %s %%%s~%s)", databases, g.rights, g.pattern))
 	}
 	return rules
 }
 
 // testCaller is a gRPC client whose user can change.
 type testCaller struct {
-	user    atomic.Pointer[access.User]
-	refused atomic.Int64
+	user         atomic.Pointer[access.User]
+	refusalCount atomic.Int64
 }
 
 func (c *testCaller) User() *access.User      { return c.user.Load() }
 func (c *testCaller) Name() string            { return c.User().Name }
-func (c *testCaller) Refused(*access.Refusal) { c.refused.Add(1) }
+func (c *testCaller) Refused(*access.Refusal) { c.refusalCount.Add(1) }
 
-// tenancy holds two groups with the keys of three tenants in three databases, and a client that acts as a user.
-type tenancy struct {
-	*pair
+// tenantFixture holds two groups with the keys of three tenants in three databases, and a client that acts as a user.
+type tenantFixture struct {
+	*txnGroups
 	*rand.Rand
 	caller testCaller
 	grants grants
@@ -79,30 +79,30 @@ type tenancy struct {
 	nameableKeys [][]byte
 	// secrets maps each key to its secret: a unique number in its value, by which the test detects leaks.
 	secrets map[string]string
-	// version holds the version of each key, and of each page of pagedList.
-	version map[string]uint64
-	pages   [][]byte
+	// knownVersions holds the version of each key, and of each page of pagedList.
+	knownVersions map[string]uint64
+	pages         [][]byte
 }
 
 // pagedList is the only key that is not a string.
 const pagedList = "c:list"
 
-func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
+func withTenants(t *testing.T, test func(t *testing.T, w *tenantFixture)) {
 	t.Helper()
-	inPair(t, func(t *testing.T, p *pair) {
-		w := &tenancy{pair: p, Rand: rand.New(rand.NewPCG(1, 0)), secrets: make(map[string]string), version: make(map[string]uint64)}
+	withTxnGroups(t, func(t *testing.T, p *txnGroups) {
+		w := &tenantFixture{txnGroups: p, Rand: rand.New(rand.NewPCG(1, 0)), secrets: make(map[string]string), knownVersions: make(map[string]uint64)}
 		p.participant.level.Store(protocol.Highest)
 		p.home.level.Store(protocol.Highest)
 		time.Sleep(time.Second)
 		addKey := func(db int, name string) {
-			mark := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
-			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", mark)))
+			secret := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
+			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", secret)))
 			w.keys = append(w.keys, key)
-			w.secrets[string(key)] = mark
+			w.secrets[string(key)] = secret
 			if !strings.Contains(name, "MARK") {
 				w.nameableKeys = append(w.nameableKeys, key)
 			}
-			w.restore(key)
+			w.resetKey(key)
 		}
 		for db := range 3 {
 			for _, tenant := range []string{"a:", "b:", "c:"} {
@@ -117,12 +117,12 @@ func withTenants(t *testing.T, test func(t *testing.T, w *tenancy)) {
 	})
 }
 
-func oneOf[T any](w *tenancy, choices ...T) T { return choices[w.IntN(len(choices))] }
+func oneOf[T any](w *tenantFixture, choices ...T) T { return choices[w.IntN(len(choices))] }
 
 func shardOf(key []byte) shardmap.ShardID { return shardmap.Shard(key, 4) }
 
 // setUser makes the caller the user "app" with the given rules. It also creates a user "root" with all rights.
-func (w *tenancy) setUser(rules ...string) {
+func (w *tenantFixture) setUser(rules ...string) {
 	w.Helper()
 	users := w.home.server.interpreter.Users
 	m := &shardmap.Map{Access: shardmap.Access{Revision: users.Table().Revision + 1}}
@@ -138,7 +138,7 @@ func (w *tenancy) setUser(rules ...string) {
 	w.caller.user.Store(users.Table().User("app"))
 }
 
-func (w *tenancy) setRandomUser() {
+func (w *tenantFixture) setRandomUser() {
 	w.grants = nil
 	for range 1 + w.IntN(5) {
 		w.grants = append(w.grants, grant{oneOf(w, nil, nil, []int{0}, []int{1}, []int{0, 2}), oneOf(w, "R", "W", "RW"),
@@ -147,20 +147,22 @@ func (w *tenancy) setRandomUser() {
 	w.setUser(w.grants.rules()...)
 }
 
-func (w *tenancy) callerContext() context.Context { return access.WithCaller(w.Context(), &w.caller) }
+func (w *tenantFixture) callerContext() context.Context {
+	return access.WithCaller(w.Context(), &w.caller)
+}
 
 // asUser sends a request as the caller.
-func (w *tenancy) asUser(q *flotillav1.Request) *flotillav1.Response {
+func (w *tenantFixture) asUser(q *flotillav1.Request) *flotillav1.Response {
 	w.Helper()
 	b := w.ownerOf(shardmap.ShardID(q.Shard))
 	q.Group = uint64(b.id)
-	before := w.caller.refused.Load()
+	refusalsBefore := w.caller.refusalCount.Load()
 	r, err := b.server.Do(w.callerContext(), proto.CloneOf(q))
 	if err != nil || r.Id != q.Id {
 		w.Fatalf("%v got %v, %v", q, r, err)
 	}
-	if recorded := w.caller.refused.Load() > before; recorded != isNoPerm(r) {
-		w.Fatalf("the record of refusals does not fit the answer %v to %v", r, q)
+	if isRecorded := w.caller.refusalCount.Load() > refusalsBefore; isRecorded != isNoPerm(r) {
+		w.Fatalf("got the answer %v to %v; want a refusal to be recorded exactly if the answer is NOPERM", r, q)
 	}
 	return r
 }
@@ -175,26 +177,26 @@ func scanOp(s *flotillav1.Scan) *flotillav1.Op {
 	return &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: s}}
 }
 
-// restore resets a key to its original value, which contains its secret.
-func (w *tenancy) restore(key []byte) {
+// resetKey resets a key to its original value, which contains its secret.
+func (w *tenantFixture) resetKey(key []byte) {
 	w.Helper()
-	mark := w.secrets[string(key)]
+	secret := w.secrets[string(key)]
 	if string(key) != pagedList {
-		w.version[string(key)] = w.want(w.do(inShard(shardOf(key), wirePut(string(key), mark))), flotillav1.Code_OK).Results[0].Version
+		w.knownVersions[string(key)] = w.wantCode(w.do(inShard(shardOf(key), wirePut(string(key), secret))), flotillav1.Code_OK).Results[0].Version
 		return
 	}
-	before, element := w.versions(), mark+strings.Repeat("_", 3000)
-	w.want(w.do(w.numbered(shardOf(key), wireRun("del", pagedList), wireRun("rpush", pagedList, element, element, element, element))), flotillav1.Code_OK)
+	versionsBefore, element := w.versions(), secret+strings.Repeat("_", 3000)
+	w.wantCode(w.do(w.numberedRequest(shardOf(key), wireRun("del", pagedList), wireRun("rpush", pagedList, element, element, element, element))), flotillav1.Code_OK)
 	for _, page := range w.pages {
-		delete(w.version, string(page))
+		delete(w.knownVersions, string(page))
 	}
 	w.pages = nil
 	for name, version := range w.versions() {
-		if _, existed := before[name]; keyname.IsPage([]byte(name)) && !existed {
+		if _, existed := versionsBefore[name]; keyname.IsPage([]byte(name)) && !existed {
 			w.pages = append(w.pages, []byte(name))
-			w.version[name] = version
+			w.knownVersions[name] = version
 		} else if name == pagedList {
-			w.version[name] = version
+			w.knownVersions[name] = version
 		}
 	}
 	slices.SortFunc(w.pages, bytes.Compare)
@@ -204,53 +206,53 @@ func (w *tenancy) restore(key []byte) {
 }
 
 // versions returns the version of each stored name.
-func (w *tenancy) versions() map[string]uint64 {
-	all := make(map[string]uint64, len(w.version))
-	reserved, _ := keyname.Span()
+func (w *tenantFixture) versions() map[string]uint64 {
+	versions := make(map[string]uint64, len(w.knownVersions))
+	reservedPrefix, _ := keyname.Span()
 	for shard := range shardmap.ShardID(4) {
-		q := inShard(shard, scanOp(&flotillav1.Scan{KeysOnly: true}), scanOp(&flotillav1.Scan{KeysOnly: true, Prefix: reserved}))
-		for _, result := range w.want(w.do(q), flotillav1.Code_OK).Results {
+		q := inShard(shard, scanOp(&flotillav1.Scan{KeysOnly: true}), scanOp(&flotillav1.Scan{KeysOnly: true, Prefix: reservedPrefix}))
+		for _, result := range w.wantCode(w.do(q), flotillav1.Code_OK).Results {
 			for _, p := range result.Pairs {
-				all[string(p.Key)] = p.Version
+				versions[string(p.Key)] = p.Version
 			}
 		}
 	}
-	return all
+	return versions
 }
 
 // changedKeys returns the keys that have changed since the last call, and restores them.
-func (w *tenancy) changedKeys() (keys [][]byte) {
+func (w *tenantFixture) changedKeys() (keys [][]byte) {
 	current := w.versions()
 	for name := range current {
-		if _, known := w.version[name]; !known && !keyname.Hidden([]byte(name)) {
+		if _, known := w.knownVersions[name]; !known && !keyname.Hidden([]byte(name)) {
 			w.Fatalf("there is a new key %q", name)
 		}
 	}
-	differs := func(name []byte) bool { return current[string(name)] != w.version[string(name)] }
+	differs := func(name []byte) bool { return current[string(name)] != w.knownVersions[string(name)] }
 	for _, key := range w.keys {
 		if differs(key) || string(key) == pagedList && slices.ContainsFunc(w.pages, differs) {
 			keys = append(keys, key)
-			w.restore(key)
+			w.resetKey(key)
 		}
 	}
 	return keys
 }
 
-// secretIn returns a key whose secret appears in m although the user may not read the key. It returns nil
+// leakedKey returns a key whose secret appears in m although the user may not read the key. It returns nil
 // if there is none.
-func (w *tenancy) secretIn(m proto.Message) []byte {
+func (w *tenantFixture) leakedKey(m proto.Message) []byte {
 	text := fmt.Sprint(m)
 	for _, key := range w.keys {
-		if strings.Contains(text, w.secrets[string(key)]) && !w.grants.may("R", key) {
+		if strings.Contains(text, w.secrets[string(key)]) && !w.grants.allows("R", key) {
 			return key
 		}
 	}
 	return nil
 }
 
-// span returns the bounds of a random range. isUnusual is true if they may be reserved names, or lie in
+// randomRange returns the bounds of a random range. isUnusual is true if they may be reserved names, or lie in
 // different databases.
-func (w *tenancy) span() (start, end, prefix []byte, isUnusual bool) {
+func (w *tenantFixture) randomRange() (start, end, prefix []byte, isUnusual bool) {
 	db := oneOf(w, 0, 0, 1, 2)
 	bound := func() []byte {
 		return keyname.In(db, []byte(oneOf(w, "\x00", "a:2", "b", "b:3", "c:", "\xff", "\xff\xff")))
@@ -265,9 +267,9 @@ func (w *tenancy) span() (start, end, prefix []byte, isUnusual bool) {
 	if w.IntN(4) != 0 {
 		return start, end, prefix, false
 	}
-	from, to := keyname.Span()
-	pages, _ := keyname.Pages()
-	names := [][]byte{nil, nil, from, to, from[:len(from)-1], pages, w.pages[0], keyname.OtherDatabases(), keyname.In(1, nil), keyname.In(2, []byte("b")),
-		keyname.In(keyname.Databases, nil), keyname.In(0, from)}
+	reservedStart, reservedEnd := keyname.Span()
+	pagesStart, _ := keyname.Pages()
+	names := [][]byte{nil, nil, reservedStart, reservedEnd, reservedStart[:len(reservedStart)-1], pagesStart, w.pages[0], keyname.OtherDatabases(), keyname.In(1, nil), keyname.In(2, []byte("b")),
+		keyname.In(keyname.Databases, nil), keyname.In(0, reservedStart)}
 	return oneOf(w, names...), oneOf(w, append(names, nil, nil, nil, nil, end)...), oneOf(w, append(names, nil, nil, nil, nil, prefix)...), true
 }

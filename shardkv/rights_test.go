@@ -22,7 +22,7 @@ var requestsFlag = flag.Int("requests", 4000, "how many requests and scans the t
 
 // requestBuilder builds a random request, and records which keys the request uses.
 type requestBuilder struct {
-	*tenancy
+	*tenantFixture
 	// usedKeys holds the keys that the request names.
 	usedKeys [][]byte
 	// comparedKeys holds the keys whose values the request compares.
@@ -35,21 +35,21 @@ type requestBuilder struct {
 
 // key returns a random key of the shard, or occasionally the stored name of a page of the large list.
 func (d *requestBuilder) key(shard shardmap.ShardID) []byte {
-	key := oneOf(d.tenancy, d.nameableKeys...)
+	key := oneOf(d.tenantFixture, d.nameableKeys...)
 	for shardOf(key) != shard {
-		key = oneOf(d.tenancy, d.nameableKeys...)
+		key = oneOf(d.tenantFixture, d.nameableKeys...)
 	}
-	if page := oneOf(d.tenancy, d.pages...); shardOf(page) == shard && d.IntN(8) == 0 {
+	if page := oneOf(d.tenantFixture, d.pages...); shardOf(page) == shard && d.IntN(8) == 0 {
 		key = page
 	}
 	d.usedKeys = append(d.usedKeys, key)
 	return key
 }
 
-func (d *requestBuilder) maybe() bool { return d.IntN(3) == 0 }
+func (d *requestBuilder) oneInThree() bool { return d.IntN(3) == 0 }
 
 func (d *requestBuilder) get(shard shardmap.ShardID) *flotillav1.Op {
-	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: d.key(shard), NoValue: d.maybe(), AnyType: d.maybe()}}}
+	return &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: d.key(shard), NoValue: d.oneInThree(), AnyType: d.oneInThree()}}}
 }
 
 func (d *requestBuilder) op(shard shardmap.ShardID) *flotillav1.Op {
@@ -57,30 +57,30 @@ func (d *requestBuilder) op(shard shardmap.ShardID) *flotillav1.Op {
 		return d.get(shard)
 	}
 	key := d.key(shard)
-	version := oneOf(d.tenancy, 0, 0, 1<<40, d.version[string(key)])
+	version := oneOf(d.tenantFixture, 0, 0, 1<<40, d.knownVersions[string(key)])
 	switch d.IntN(12) {
 	case 0, 1, 2:
-		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: d.maybe(), Version: version}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key, Previous: d.oneInThree(), Version: version}}}
 	case 3:
 		return &flotillav1.Op{Op: &flotillav1.Op_Append{Append: &flotillav1.Append{Key: key, Value: []byte("v")}}}
 	case 4:
 		return &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: d.Int64N(2)}}}
 	case 5:
-		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1e9, IfAny: d.maybe()}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: key, TtlMs: 1e9, IfAny: d.oneInThree()}}}
 	case 6:
 		d.needsMoreRights = true
 		return &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: key, Insert: []byte("v")}}}
 	}
 	return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: []byte("v"), Condition: flotillav1.Put_Condition(d.IntN(5)),
-		Version: version, Expected: []byte("guess"), Previous: d.maybe(), KeepTtl: d.maybe()}}}
+		Version: version, Expected: []byte("guess"), Previous: d.oneInThree(), KeepTtl: d.oneInThree()}}}
 }
 
 func (d *requestBuilder) part(shard shardmap.ShardID) *flotillav1.TxnPart {
-	p := partOf(shard, d.op(shard))
-	if d.maybe() {
+	p := txnPart(shard, d.op(shard))
+	if d.oneInThree() {
 		p.Ops = append(p.Ops, d.op(shard))
 	}
-	if d.maybe() {
+	if d.oneInThree() {
 		c := &flotillav1.Compare{Target: flotillav1.Compare_Target(d.IntN(5)), Key: d.key(shard), Value: []byte("guess")}
 		if c.Target >= flotillav1.Compare_VALUE {
 			d.comparedKeys = append(d.comparedKeys, c.Key)
@@ -95,20 +95,20 @@ func (d *requestBuilder) part(shard shardmap.ShardID) *flotillav1.TxnPart {
 func (d *requestBuilder) run(shard shardmap.ShardID) *flotillav1.Op {
 	key := d.key(shard)
 	db, name := keyname.Split(key)
-	other := oneOf(d.tenancy, "a:1", "b:2", "c:3")
-	op := wireRun(oneOf(d.tenancy, []string{"get", string(name)}, []string{"getdel", string(name)}, []string{"set", string(name), "v"},
-		[]string{"mget", string(name), other}, []string{"eval", "return redis.call(ARGV[1], ARGV[2])", "1", string(name), oneOf(d.tenancy, "get", "del"), other})...)
+	otherKey := oneOf(d.tenantFixture, "a:1", "b:2", "c:3")
+	op := wireRun(oneOf(d.tenantFixture, []string{"get", string(name)}, []string{"getdel", string(name)}, []string{"set", string(name), "v"},
+		[]string{"mget", string(name), otherKey}, []string{"eval", "return redis.call(ARGV[1], ARGV[2])", "1", string(name), oneOf(d.tenantFixture, "get", "del"), otherKey})...)
 	run := op.GetRun()
 	run.Database = uint32(db)
-	run.User = oneOf(d.tenancy, "", "root")
+	run.User = oneOf(d.tenantFixture, "", "root")
 	d.needsMoreRights = len(run.Args) > 2
 	if string(run.Args[0]) == "eval" {
 		run.Keys = []uint32{3}
 	}
-	if d.maybe() {
+	if d.oneInThree() {
 		run.Others = [][]byte{d.key(shard)}
 	}
-	if d.maybe() {
+	if d.oneInThree() {
 		run.Once = &flotillav1.Once{Key: d.key(shard), Id: fmt.Append(nil, d.Uint64()), Digest: make([]byte, limits.OnceDigestBytes), KeepMs: 1}
 		d.onceKeys = append(d.onceKeys, run.Once.Key)
 	}
@@ -122,7 +122,7 @@ func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) 
 	case 12, 13:
 		return d.sendFrame(shard)
 	case 0:
-		prepare, decide := d.steps(d.part(shard%2), d.part(2+shard/2))
+		prepare, decide := d.txnRequests(d.part(shard%2), d.part(2+shard/2))
 		r = d.asUser(prepare)
 		if r.Code != flotillav1.Code_OK {
 			return prepare, r
@@ -133,27 +133,27 @@ func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) 
 		r = d.asUser(decide)
 		if r.Code != flotillav1.Code_OK {
 			n := decide.Txn.Participants[0]
-			abort := step(n, &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: n, Verdict: flotillav1.Txn_ABORTED})
-			d.want(d.asUser(abort), flotillav1.Code_OK)
+			abort := txnStepRequest(n, &flotillav1.Txn{Step: flotillav1.Txn_RESOLVE, Participant: n, Verdict: flotillav1.Txn_ABORTED})
+			d.wantCode(d.asUser(abort), flotillav1.Code_OK)
 		}
 		return decide, r
 	case 1:
-		q = step(d.number(shard), &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{partOf(shard, d.get(shard))}})
+		q = txnStepRequest(d.nextTxnNumber(shard), &flotillav1.Txn{Step: flotillav1.Txn_READ, Parts: []*flotillav1.TxnPart{txnPart(shard, d.get(shard))}})
 	case 2:
-		q = d.spread(shard|1, d.op(shard|1), d.op(shard&^1))
+		q = d.spreadRequest(shard|1, d.op(shard|1), d.op(shard&^1))
 	case 3, 4:
-		q = d.numbered(shard, d.run(shard))
+		q = d.numberedRequest(shard, d.run(shard))
 	case 5, 6:
-		start, end, prefix, _ := d.span()
+		start, end, prefix, _ := d.randomRange()
 		q = inShard(shard, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: start, End: end, Prefix: prefix}}})
 		d.needsMoreRights = true
 	case 7:
 		// A scan cannot be filtered if its request has other operations.
-		start, end, prefix, _ := d.span()
+		start, end, prefix, _ := d.randomRange()
 		scan := scanOp(&flotillav1.Scan{Start: start, End: end, Prefix: prefix})
 		q = inShard(shard, scan, d.op(shard))
 		d.needsMoreRights = true
-		if d.maybe() {
+		if d.oneInThree() {
 			q.Compares, q.Ops, q.Otherwise = []*flotillav1.Compare{{Target: flotillav1.Compare_ABSENT, Key: d.key(shard)}}, q.Ops[:1], q.Ops[1:]
 		}
 	default:
@@ -169,8 +169,8 @@ func (d *requestBuilder) send() (q *flotillav1.Request, r *flotillav1.Response) 
 // own.
 func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Request, r *flotillav1.Response) {
 	op, head := d.op(shard), frame.Head{Shard: uint32(shard)}
-	if d.maybe() {
-		*d = requestBuilder{tenancy: d.tenancy}
+	if d.oneInThree() {
+		*d = requestBuilder{tenantFixture: d.tenantFixture}
 		op = d.run(shard)
 		head.Kind = frame.Programs
 		op.GetRun().Quick = true
@@ -179,7 +179,7 @@ func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Reques
 		head.Kind |= frame.Writes
 	}
 	if wire.FitsFrame(op) {
-		q = d.numbered(shard)
+		q = d.numberedRequest(shard)
 		q.Frame = wire.AppendCommand(nil, head, op)
 		r = d.asUser(q)
 		answer, _, _ := frame.CutAnswer(r.Frame)
@@ -188,31 +188,31 @@ func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Reques
 			return q, r
 		}
 	}
-	q = d.numbered(shard, op)
+	q = d.numberedRequest(shard, op)
 	return q, d.asUser(q)
 }
 
-// fault describes what is wrong with a request's response or effect. It returns "" if nothing is wrong.
-func (d *requestBuilder) fault(r *flotillav1.Response) string {
-	firstForbidden := func(letters string, keys [][]byte) []byte {
-		if i := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.may(letters, key) }); i >= 0 {
+// findViolation describes what is wrong with a request's response or effect. It returns "" if nothing is wrong.
+func (d *requestBuilder) findViolation(r *flotillav1.Response) string {
+	firstForbidden := func(rights string, keys [][]byte) []byte {
+		if i := slices.IndexFunc(keys, func(key []byte) bool { return !d.grants.allows(rights, key) }); i >= 0 {
 			return keys[i]
 		}
 		return nil
 	}
-	changed := d.changedKeys()
-	if key := firstForbidden("W", changed); key != nil || len(changed) > 0 && isNoPerm(r) {
-		return fmt.Sprintf("the request has changed %q", changed)
+	changedKeys := d.changedKeys()
+	if key := firstForbidden("W", changedKeys); key != nil || len(changedKeys) > 0 && isNoPerm(r) {
+		return fmt.Sprintf("the request has changed %q", changedKeys)
 	}
-	if key := d.secretIn(r); key != nil {
-		return fmt.Sprintf("it leaks %q", key)
+	if key := d.leakedKey(r); key != nil {
+		return fmt.Sprintf("the response leaks %q", key)
 	}
 	if isNoPerm(r) && !d.needsMoreRights && firstForbidden("RW", d.usedKeys) == nil {
-		return "it is refused, although the user may read and write its keys"
+		return "the request is refused, although the user may read and write its keys"
 	}
-	for letters, keys := range map[string][][]byte{"": d.usedKeys, "R": d.comparedKeys, "W": d.onceKeys} {
-		if key := firstForbidden(letters, keys); key != nil && r.Code == flotillav1.Code_OK {
-			return fmt.Sprintf("it has used %q without the right %q", key, letters)
+	for rights, keys := range map[string][][]byte{"": d.usedKeys, "R": d.comparedKeys, "W": d.onceKeys} {
+		if key := firstForbidden(rights, keys); key != nil && r.Code == flotillav1.Code_OK {
+			return fmt.Sprintf("the request has used %q without the right %q", key, rights)
 		}
 	}
 	return ""
@@ -221,25 +221,25 @@ func (d *requestBuilder) fault(r *flotillav1.Response) string {
 // TestRandomRequestsKeepToTheirRights sends random requests as random users. No key may change without the right to
 // write it, and no response may contain the secret of a key that the user cannot read.
 func TestRandomRequestsKeepToTheirRights(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
-		allowed, refused := 0, 0
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
+		allowedCount, refusedCount := 0, 0
 		for i := range *requestsFlag {
 			if i%5 == 0 {
 				w.setRandomUser()
 			}
-			d := &requestBuilder{tenancy: w}
+			d := &requestBuilder{tenantFixture: w}
 			q, r := d.send()
-			if fault := d.fault(r); fault != "" {
-				t.Fatalf("request %d is wrong: %s\nrules   %q\nrequest %v\nanswer  %v", i, fault, w.grants.rules(), q, r)
+			if violation := d.findViolation(r); violation != "" {
+				t.Fatalf("request %d is wrong: %s\nrules   %q\nrequest %v\nanswer  %v", i, violation, w.grants.rules(), q, r)
 			}
 			if r.Code == flotillav1.Code_OK {
-				allowed++
+				allowedCount++
 			} else if isNoPerm(r) {
-				refused++
+				refusedCount++
 			}
 		}
-		t.Logf("%d requests were allowed, %d refused", allowed, refused)
-		if n := *requestsFlag; allowed < n/6 || refused < n/6 || allowed+refused < n*9/10 {
+		t.Logf("%d requests were allowed, %d refused", allowedCount, refusedCount)
+		if n := *requestsFlag; allowedCount < n/6 || refusedCount < n/6 || allowedCount+refusedCount < n*9/10 {
 			t.Error("too few requests of one kind: the generator has to be adapted")
 		}
 	})
@@ -247,19 +247,19 @@ func TestRandomRequestsKeepToTheirRights(t *testing.T) {
 
 // pageThrough reads a range as the user, and checks that each page begins with a key that the user may read. It returns
 // the refusal of the first page, if there is one.
-func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
+func (w *tenantFixture) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pairs []*flotillav1.KeyValue, count int, refusal *flotillav1.Response) {
 	w.Helper()
-	for scan, first := proto.CloneOf(scan), true; first || len(scan.Start) > 0; first = false {
+	for scan, isFirstPage := proto.CloneOf(scan), true; isFirstPage || len(scan.Start) > 0; isFirstPage = false {
 		r := w.asUser(inShard(shard, scanOp(scan)))
-		if first && isNoPerm(r) {
+		if isFirstPage && isNoPerm(r) {
 			return nil, 0, r
 		}
 		if r.Code != flotillav1.Code_OK {
-			w.Fatalf("with the rules %q, %v got %v", w.grants.rules(), scan, r)
+			w.Fatalf("with the rules %q, the scan %v got %v, want OK", w.grants.rules(), scan, r)
 		}
 		page := r.Results[0]
-		if len(page.Next) > 0 && (!w.grants.may("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0) || scan.Limit > 0 && page.Count > uint64(scan.Limit) {
-			w.Fatalf("with the rules %q, %v got %v", w.grants.rules(), scan, r)
+		if len(page.Next) > 0 && (!w.grants.allows("R", page.Next) || bytes.Compare(page.Next, scan.Start) <= 0) || scan.Limit > 0 && page.Count > uint64(scan.Limit) {
+			w.Fatalf("with the rules %q, the scan %v got %v; want a page within the limit whose next key is readable and after the start", w.grants.rules(), scan, r)
 		}
 		pairs = append(pairs, page.Pairs...)
 		count += int(page.Count)
@@ -270,11 +270,11 @@ func (w *tenancy) pageThrough(shard shardmap.ShardID, scan *flotillav1.Scan) (pa
 
 // checkScan compares a scan by the user with an unrestricted scan from which the unreadable keys are removed. It
 // reports whether the user's scan was allowed.
-func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, mayBeRefused bool) bool {
+func (w *tenantFixture) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, mayBeRefused bool) bool {
 	w.Helper()
 	unrestricted := &flotillav1.Scan{Start: scan.Start, End: scan.End, Prefix: scan.Prefix, KeysOnly: scan.KeysOnly, Limit: 10_000}
-	want := w.want(w.do(inShard(shard, scanOp(unrestricted))), flotillav1.Code_OK).Results[0].Pairs
-	want = slices.DeleteFunc(want, func(p *flotillav1.KeyValue) bool { return !w.grants.may("R", p.Key) })
+	want := w.wantCode(w.do(inShard(shard, scanOp(unrestricted))), flotillav1.Code_OK).Results[0].Pairs
+	want = slices.DeleteFunc(want, func(p *flotillav1.KeyValue) bool { return !w.grants.allows("R", p.Key) })
 	got, count, refusal := w.pageThrough(shard, scan)
 	if refusal != nil && mayBeRefused {
 		return false
@@ -292,27 +292,27 @@ func (w *tenancy) checkScan(shard shardmap.ShardID, scan *flotillav1.Scan, mayBe
 // TestAScanHasExactlyTheReadableKeys checks that a scan returns each readable key once, and that neither counts nor
 // page boundaries reveal other keys.
 func TestAScanHasExactlyTheReadableKeys(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
-		allowed := 0
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
+		allowedCount := 0
 		for i := range *requestsFlag {
 			if i%5 == 0 {
 				w.setRandomUser()
 			}
-			start, end, prefix, isUnusual := w.span()
+			start, end, prefix, isUnusual := w.randomRange()
 			scan := &flotillav1.Scan{Start: start, End: end, Prefix: prefix, Limit: w.Uint32N(4), KeysOnly: w.IntN(3) == 0, CountOnly: w.IntN(4) == 0}
 			if w.checkScan(shardmap.ShardID(w.IntN(4)), scan, isUnusual) {
-				allowed++
+				allowedCount++
 			}
 		}
-		if n := *requestsFlag; allowed < n/4 || allowed > n*9/10 {
-			t.Errorf("%d of %d scans were allowed: the generator has to be adapted", allowed, n)
+		if n := *requestsFlag; allowedCount < n/4 || allowedCount > n*9/10 {
+			t.Errorf("%d of %d scans were allowed: the generator has to be adapted", allowedCount, n)
 		}
 	})
 }
 
 // TestAScanPassesManyUnreadableKeys puts more than a page of unreadable keys between two readable keys.
 func TestAScanPassesManyUnreadableKeys(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		q := inShard(0)
 		for i := 0; len(q.Ops) < 3500; i++ {
 			key := fmt.Sprintf("b:%06d%s", i, strings.Repeat("!", max(0, 1-len(q.Ops)%1200)))
@@ -320,7 +320,7 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 				q.Ops = append(q.Ops, wirePut(key, "v"))
 			}
 		}
-		w.want(w.do(q), flotillav1.Code_OK)
+		w.wantCode(w.do(q), flotillav1.Code_OK)
 		for _, w.grants = range []grants{{{nil, "R", "*!"}}, {{nil, "R", "a:*"}, {nil, "R", "c:*"}}, {{nil, "R", "b:002*"}, {nil, "R", "b:004*"}}} {
 			w.setUser(w.grants.rules()...)
 			for _, scan := range []*flotillav1.Scan{{}, {Limit: 1}, {CountOnly: true}} {
@@ -333,7 +333,7 @@ func TestAScanPassesManyUnreadableKeys(t *testing.T) {
 // TestOnlyANodeNamesAUser checks that only nodes can choose the user of a command. A node that has not yet seen the
 // latest change to that user must not apply the older rules.
 func TestOnlyANodeNamesAUser(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		w.setUser("on", "+@all", "~*", "&*")
 		revision := w.caller.User().Revision
 		get := func(user string, revision uint64) *flotillav1.Request {
@@ -343,18 +343,18 @@ func TestOnlyANodeNamesAUser(t *testing.T) {
 		}
 		wantReply := func(r *flotillav1.Response, text string) {
 			t.Helper()
-			if got := w.want(r, flotillav1.Code_OK).Results[0].Value; !bytes.Contains(got, []byte(text)) {
+			if got := w.wantCode(r, flotillav1.Code_OK).Results[0].Value; !bytes.Contains(got, []byte(text)) {
 				t.Errorf("the reply is %q, want %q", got, text)
 			}
 		}
 		wantReply(w.do(get("app", revision)), w.secrets["a:1"])
 		wantReply(w.do(get("deleted", revision)), "NOPERM")
-		w.want(w.do(get("app", revision+1)), flotillav1.Code_BUSY)
+		w.wantCode(w.do(get("app", revision+1)), flotillav1.Code_BUSY)
 		wantReply(w.asUser(get("deleted", revision+1)), w.secrets["a:1"])
 
 		w.setUser("off", "+@all", "~*", "&*")
 		if r := w.asUser(get("root", 0)); !isNoPerm(r) {
-			t.Errorf("a user that is off got %v", r)
+			t.Errorf("a user that is disabled got %v, want NOPERM", r)
 		}
 	})
 }

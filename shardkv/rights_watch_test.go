@@ -19,47 +19,47 @@ import (
 )
 
 // watchAs starts a watch of one shard. Its messages are buffered until the test reads them.
-func (w *tenancy) watchAs(ctx context.Context, q *flotillav1.WatchRequest) *watchStream {
+func (w *tenantFixture) watchAs(ctx context.Context, q *flotillav1.WatchRequest) *watchStream {
 	ctx, stop := context.WithCancel(ctx)
-	s := &watchStream{ctx: ctx, stop: stop, sent: make(chan *flotillav1.WatchResponse, 256), ended: make(chan error, 1)}
+	s := &watchStream{ctx: ctx, stop: stop, responses: make(chan *flotillav1.WatchResponse, 256), result: make(chan error, 1)}
 	b := w.ownerOf(shardmap.ShardID(q.Shards[0].Shard))
 	q = proto.CloneOf(q)
 	q.Group = uint64(b.id)
-	go func() { s.ended <- b.server.Watch(q, s) }()
+	go func() { s.result <- b.server.Watch(q, s) }()
 	synctest.Wait()
 	return s
 }
 
 // drain returns the events that were sent since the last call, and whether the watch was refused.
-func (s *watchStream) drain() (events []*flotillav1.WatchEvent, refused bool) {
+func (s *watchStream) drain() (events []*flotillav1.WatchEvent, isRefused bool) {
 	synctest.Wait()
-	for len(s.sent) > 0 {
-		r := <-s.sent
-		refused = refused || strings.HasPrefix(r.Message, "NOPERM")
+	for len(s.responses) > 0 {
+		r := <-s.responses
+		isRefused = isRefused || strings.HasPrefix(r.Message, "NOPERM")
 		for _, part := range r.Parts {
 			events = append(events, part.Events...)
 		}
 	}
-	return events, refused
+	return events, isRefused
 }
 
-// eventsOf returns the kind and the version of each event that affects a key.
-func eventsOf(key []byte, events []*flotillav1.WatchEvent) (all [][2]uint64) {
+// eventsAffecting returns the kind and the version of each event that affects a key.
+func eventsAffecting(key []byte, events []*flotillav1.WatchEvent) (kindsAndVersions [][2]uint64) {
 	for _, e := range events {
 		affects := bytes.Equal(e.Key, key)
 		if e.Kind == flotillav1.WatchEvent_CLEAR {
 			affects = bytes.HasPrefix(key, e.Prefix) && bytes.Compare(e.Key, key) <= 0 && (len(e.End) == 0 || bytes.Compare(key, e.End) < 0)
 		}
 		if affects {
-			all = append(all, [2]uint64{uint64(e.Kind), e.Version})
+			kindsAndVersions = append(kindsAndVersions, [2]uint64{uint64(e.Kind), e.Version})
 		}
 	}
-	return all
+	return kindsAndVersions
 }
 
 // randomWatch returns a random watch request and the keys that it covers. mayBeReserved is true if its
 // prefix may be reserved.
-func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [][]byte, mayBeReserved bool) {
+func (w *tenantFixture) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [][]byte, mayBeReserved bool) {
 	key := oneOf(w, w.nameableKeys...)
 	q = watchRequest(oneOf(w, flotillav1.WatchFrom_NOW, flotillav1.WatchFrom_STATE), 0, shardOf(key))
 	switch w.IntN(5) {
@@ -69,7 +69,7 @@ func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [][]byt
 		q.Names = true
 		q.Shards[0].Start = flotillav1.WatchFrom_NOW
 	default:
-		_, _, q.Prefix, mayBeReserved = w.span()
+		_, _, q.Prefix, mayBeReserved = w.randomRange()
 	}
 	for _, k := range w.keys {
 		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.Reserved(k) == keyname.Reserved(q.Prefix)
@@ -81,7 +81,7 @@ func (w *tenancy) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [][]byt
 }
 
 // clearAndRewrite clears random ranges whose bounds are key names, and then writes all keys of the shard again.
-func (w *tenancy) clearAndRewrite(shard shardmap.ShardID) {
+func (w *tenantFixture) clearAndRewrite(shard shardmap.ShardID) {
 	q := inShard(shard)
 	for range 3 {
 		key := oneOf(w, w.keys...)
@@ -96,26 +96,26 @@ func (w *tenancy) clearAndRewrite(shard shardmap.ShardID) {
 			q.Ops = append(q.Ops, wirePut(string(key), w.secrets[string(key)]))
 		}
 	}
-	w.want(w.do(q), flotillav1.Code_OK)
+	w.wantCode(w.do(q), flotillav1.Code_OK)
 }
 
 // mayKnow reports whether the user may see a bound of a cleared range. That is the case if the bound starts with the
 // literal prefix of a pattern that allows reading.
-func (w *tenancy) mayKnow(bound []byte) bool {
-	wider := slices.Clone(w.grants)
-	for i, g := range wider {
+func (w *tenantFixture) mayKnow(bound []byte) bool {
+	prefixGrants := slices.Clone(w.grants)
+	for i, g := range prefixGrants {
 		if wildcard := strings.IndexAny(g.pattern, "*?"); wildcard >= 0 {
-			wider[i].pattern = g.pattern[:wildcard]
+			prefixGrants[i].pattern = g.pattern[:wildcard]
 		}
-		wider[i].pattern += "*"
+		prefixGrants[i].pattern += "*"
 	}
-	return wider.may("R", bound)
+	return prefixGrants.allows("R", bound)
 }
 
 // TestAWatchHasExactlyTheReadableKeys compares the watches of random users with unrestricted watches. The user's rights
 // change during each watch.
 func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		eventCount, refusals := 0, 0
 		for range *requestsFlag / 8 {
 			w.setRandomUser()
@@ -124,22 +124,22 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 			for range 2 {
 				w.clearAndRewrite(shardmap.ShardID(q.Shards[0].Shard))
 				allEvents, _ := nodeWatch.drain()
-				got, refused := userWatch.drain()
+				got, isRefused := userWatch.drain()
 				for _, e := range got {
-					if key := w.secretIn(e); key != nil && (e.Kind != flotillav1.WatchEvent_CLEAR || !w.mayKnow(key)) {
+					if key := w.leakedKey(e); key != nil && (e.Kind != flotillav1.WatchEvent_CLEAR || !w.mayKnow(key)) {
 						t.Fatalf("with the rules %q, the watch %v leaks %q: %v", w.grants.rules(), q, key, e)
 					}
-					if e.Kind != flotillav1.WatchEvent_CLEAR && !w.grants.may("R", e.Key) {
-						t.Fatalf("with the rules %q, the watch %v has %v", w.grants.rules(), q, e)
+					if e.Kind != flotillav1.WatchEvent_CLEAR && !w.grants.allows("R", e.Key) {
+						t.Fatalf("with the rules %q, the watch %v has an event for an unreadable key: %v", w.grants.rules(), q, e)
 					}
 				}
 				for _, key := range coveredKeys {
-					if w.grants.may("R", key) && !(refused && mayBeReserved) && !slices.Equal(eventsOf(key, got), eventsOf(key, allEvents)) {
+					if w.grants.allows("R", key) && !(isRefused && mayBeReserved) && !slices.Equal(eventsAffecting(key, got), eventsAffecting(key, allEvents)) {
 						t.Fatalf("with the rules %q, the watch %v has other events of %q than a node's\n got %v\nwant %v", w.grants.rules(), q, key, got, allEvents)
 					}
 				}
 				eventCount += len(got)
-				if refused {
+				if isRefused {
 					refusals++
 					break
 				}
@@ -156,7 +156,7 @@ func TestAWatchHasExactlyTheReadableKeys(t *testing.T) {
 
 // TestAWatchEndsWithItsRight checks that a watch ends when its user loses the right to it, even if no key changes.
 func TestAWatchEndsWithItsRight(t *testing.T) {
-	withTenants(t, func(t *testing.T, w *tenancy) {
+	withTenants(t, func(t *testing.T, w *tenantFixture) {
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("a:")
 		for _, rules := range [][]string{{"on", "+get", "%W~a:*", "~b:*"}, {"on", "+set", "~a:*"}, {"off", "+@all", "~*", "&*"}} {
@@ -166,16 +166,16 @@ func TestAWatchEndsWithItsRight(t *testing.T) {
 				t.Fatal("the watch is refused at once")
 			}
 			w.setUser(rules...)
-			time.Sleep(watchHeartbeat)
-			if _, refused := s.drain(); !refused || len(s.ended) == 0 || grpcstatus.Code(<-s.ended) != codes.PermissionDenied {
-				t.Errorf("with the rules %q, the watch goes on", rules)
+			time.Sleep(watchHeartbeatInterval)
+			if _, refused := s.drain(); !refused || len(s.result) == 0 || grpcstatus.Code(<-s.result) != codes.PermissionDenied {
+				t.Errorf("with the rules %q, the watch goes on, want it to end with PermissionDenied", rules)
 			}
 			s.stop()
 
 			indexesBefore := len(w.participant.host.readIndexCalls)
 			s = w.watchAs(w.callerContext(), q)
 			if _, refused := s.drain(); !refused || len(w.participant.host.readIndexCalls) > indexesBefore {
-				t.Errorf("with the rules %q, a new watch begins", rules)
+				t.Errorf("with the rules %q, a new watch begins, want a refusal before it asks for a read index", rules)
 			}
 			s.stop()
 		}

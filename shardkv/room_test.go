@@ -59,7 +59,7 @@ func TestWithoutRoom(t *testing.T) {
 			t.Errorf("%s: accepted %v, want %v", c.name, accepted, c.wantAccepted)
 		}
 		if !c.wantAccepted && (got.Code != flotillav1.Code_INVALID || !got.NoSpace || got.Message != fullReason || got.Id != 7) {
-			t.Errorf("%s: refused with %v", c.name, got)
+			t.Errorf("%s: refused with %v, want INVALID with NoSpace, the reason and the request's ID", c.name, got)
 		}
 		fullReason = ""
 		host.proposals = 0

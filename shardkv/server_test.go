@@ -34,8 +34,8 @@ type fakeHost struct {
 	// err, if set, is the result of all proposals and reads.
 	err error
 	// stalled is true if proposals and reads never complete.
-	stalled bool
-	entries int
+	stalled    bool
+	entryCount int
 	// commands holds all proposed commands, including those that failed.
 	commands       []machine.Command
 	readIndexCalls []multiraft.ReadOptions
@@ -43,7 +43,7 @@ type fakeHost struct {
 	clockSkew atomic.Int64
 }
 
-const self raft.NodeID = 4
+const selfNode raft.NodeID = 4
 
 func (h *fakeHost) Propose(_ raft.GroupID, encoded []byte, done func(multiraft.Result)) {
 	result, answered := h.commit(encoded)
@@ -67,7 +67,7 @@ func (h *fakeHost) commit(encoded []byte) (_ multiraft.Result, answered bool) {
 	if h.err != nil || h.stalled {
 		return multiraft.Result{Err: h.err}, !h.stalled
 	}
-	h.entries++
+	h.entryCount++
 	return multiraft.Result{Value: h.replica.apply(h.GroupClock(0), c)[0], Index: h.replica.index, Term: 1}, true
 }
 
@@ -89,7 +89,7 @@ func (h *fakeHost) Leader(raft.GroupID) (raft.Member, raft.Term, bool) {
 
 func (h *fakeHost) GroupClock(raft.GroupID) int64 { return time.Now().UnixMilli() + h.clockSkew.Load() }
 
-func (h *fakeHost) set(change func()) {
+func (h *fakeHost) withLock(change func()) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	change()
@@ -107,14 +107,14 @@ func (h *fakeHost) proposedWrites() (n int) {
 	return n
 }
 
-func (h *fakeHost) committed() int {
+func (h *fakeHost) committedEntries() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.entries
+	return h.entryCount
 }
 
-// bench is a server on top of a fakeHost. Its group usually has shards 0 and 1 of 4.
-type bench struct {
+// testServer is a server on top of a fakeHost. Its group usually has shards 0 and 1 of 4.
+type testServer struct {
 	*testing.T
 	id     raft.GroupID
 	host   *fakeHost
@@ -125,43 +125,43 @@ type bench struct {
 	level atomic.Uint32
 }
 
-// serve runs a test with a server, in a synctest bubble.
-func serve(t *testing.T, test func(t *testing.T, b *bench)) {
+// withServer runs a test with a server, in a synctest bubble.
+func withServer(t *testing.T, test func(t *testing.T, b *testServer)) {
 	t.Helper()
 	bubble.Test(t, func(t *testing.T) {
-		b := newBench(t, rigGroup, nil)
+		b := newTestServer(t, testGroup, nil)
 		defer b.server.Close()
 		b.assignShards(0, 1)
 		test(t, b)
 	})
 }
 
-// newBench returns a server whose group has no shards yet.
-func newBench(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, func(*flotillav1.PullResponse)), change ...func(*Options)) *bench {
+// newTestServer returns a server whose group has no shards yet.
+func newTestServer(t *testing.T, id raft.GroupID, pull func(*flotillav1.PullRequest, func(*flotillav1.PullResponse)), optionChanges ...func(*Options)) *testServer {
 	t.Helper()
-	b := &bench{T: t, id: id}
+	b := &testServer{T: t, id: id}
 	options := Options{
 		Pull:      pull,
 		Cores:     2,
 		ClusterID: func() string { return "cluster" },
-		Self:      func() raft.NodeID { return self },
+		Self:      func() raft.NodeID { return selfNode },
 		Shards:    func() int { return 4 },
 		Address:   func(id raft.NodeID) string { return fmt.Sprintf("node%d:7000", id) },
 		HasQuorum: func(raft.GroupID) bool { return !b.quorumLost.Load() },
 		Level:     b.level.Load,
 	}
-	for _, f := range change {
+	for _, f := range optionChanges {
 		f(&options)
 	}
 	b.server = NewServer(options)
-	r := newHosted(t, statestore.OpenModel(statestore.NewModel(), nil), rigGroup, b.server.NewStateMachine(id))
-	b.host = &fakeHost{replica: r, leader: self}
+	r := newTestReplica(t, statestore.OpenModel(statestore.NewModel(), nil), testGroup, b.server.NewStateMachine(id))
+	b.host = &fakeHost{replica: r, leader: selfNode}
 	b.server.Attach(b.host)
 	return b
 }
 
 // assignShards gives the group its shards.
-func (b *bench) assignShards(shards ...shardmap.ShardID) {
+func (b *testServer) assignShards(shards ...shardmap.ShardID) {
 	b.Helper()
 	b.server.Birth(b.id, shards, 1, func(err error) {
 		if err != nil {
@@ -179,21 +179,21 @@ func keyIn(shard shardmap.ShardID) string {
 	}
 }
 
-// ask returns a request for the group's shard 0.
-func ask(ops ...*flotillav1.Op) *flotillav1.Request {
-	return &flotillav1.Request{Id: 9, Group: uint64(rigGroup), Ops: ops}
+// newRequest returns a request for the group's shard 0.
+func newRequest(ops ...*flotillav1.Op) *flotillav1.Request {
+	return &flotillav1.Request{Id: 9, Group: uint64(testGroup), Ops: ops}
 }
 
-func (b *bench) do(q *flotillav1.Request) *flotillav1.Response {
+func (b *testServer) do(q *flotillav1.Request) *flotillav1.Response {
 	b.Helper()
 	r, err := b.server.Do(b.Context(), q)
 	if err != nil || r.Id != q.Id {
-		b.Fatalf("got %v, %v", r, err)
+		b.Fatalf("Do returned %v, %v; want a response with the request's ID", r, err)
 	}
 	return r
 }
 
-func (b *bench) want(r *flotillav1.Response, code flotillav1.Code) *flotillav1.Response {
+func (b *testServer) wantCode(r *flotillav1.Response, code flotillav1.Code) *flotillav1.Response {
 	b.Helper()
 	if r.Code != code {
 		b.Fatalf("got %v %q, want %v", r.Code, r.Message, code)
@@ -202,32 +202,32 @@ func (b *bench) want(r *flotillav1.Response, code flotillav1.Code) *flotillav1.R
 }
 
 func TestWhatIsWrittenIsRead(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		w := b.want(b.do(ask(wirePut(key, "v"), wireGet(key))), flotillav1.Code_OK)
-		if !w.Compared || len(w.Results) != 2 || string(w.Results[1].Value) != "v" || w.Results[0].Version != 1 {
-			t.Fatalf("got %v", w)
+		writeResponse := b.wantCode(b.do(newRequest(wirePut(key, "v"), wireGet(key))), flotillav1.Code_OK)
+		if !writeResponse.Compared || len(writeResponse.Results) != 2 || string(writeResponse.Results[1].Value) != "v" || writeResponse.Results[0].Version != 1 {
+			t.Fatalf("a put and a get returned %v, want the value v at version 1", writeResponse)
 		}
-		entries := b.host.committed()
-		r := b.want(b.do(ask(wireGet(key))), flotillav1.Code_OK)
+		entriesBefore := b.host.committedEntries()
+		r := b.wantCode(b.do(newRequest(wireGet(key))), flotillav1.Code_OK)
 		if string(r.Results[0].Value) != "v" || r.Results[0].Version != 1 || !r.Results[0].Existed {
-			t.Fatalf("got %v", r)
+			t.Fatalf("a get returned %v, want the value v at version 1", r)
 		}
 		for value, wantCompared := range map[string]bool{"v": true, "w": false} {
-			q := ask()
+			q := newRequest()
 			q.Compares = []*flotillav1.Compare{{Target: flotillav1.Compare_VALUE, Key: []byte(key), Value: []byte(value)}}
-			if r := b.want(b.do(q), flotillav1.Code_OK); r.Compared != wantCompared || len(r.Results) != 0 {
-				t.Errorf("the comparison with %s returned %v", value, r)
+			if r := b.wantCode(b.do(q), flotillav1.Code_OK); r.Compared != wantCompared || len(r.Results) != 0 {
+				t.Errorf("the comparison with %s returned %v, want Compared = %t and no results", value, r, wantCompared)
 			}
 		}
-		if b.host.committed() != entries {
+		if b.host.committedEntries() != entriesBefore {
 			t.Fatal("a read went through the log")
 		}
 	})
 }
 
 func TestReadsUseTheRequestedConsistency(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		for _, c := range []struct {
 			q    *flotillav1.Request
 			want multiraft.ReadOptions
@@ -237,11 +237,11 @@ func TestReadsUseTheRequestedConsistency(t *testing.T) {
 			{&flotillav1.Request{Follower: true}, multiraft.ReadOptions{Follower: true}},
 			{&flotillav1.Request{Consistency: flotillav1.Consistency_STALE, StalenessMs: 10}, multiraft.ReadOptions{Follower: true, Stale: 10 * time.Millisecond}},
 		} {
-			c.q.Group = uint64(rigGroup)
+			c.q.Group = uint64(testGroup)
 			c.q.Ops = []*flotillav1.Op{wireGet(keyIn(0))}
-			b.want(b.do(c.q), flotillav1.Code_OK)
+			b.wantCode(b.do(c.q), flotillav1.Code_OK)
 			if got := b.host.readIndexCalls[len(b.host.readIndexCalls)-1]; got != c.want {
-				t.Errorf("%v asked with %+v", c.q, got)
+				t.Errorf("the read %v asked for its index with %+v, want %+v", c.q, got, c.want)
 			}
 		}
 	})
@@ -251,58 +251,58 @@ func TestReadsUseTheRequestedConsistency(t *testing.T) {
 func TestWrongRequestsDoNotReachTheLog(t *testing.T) {
 	key := []byte(keyIn(0))
 	requestWith := func(change func(*flotillav1.Request)) *flotillav1.Request {
-		q := ask(wirePut(string(key), "v"))
+		q := newRequest(wirePut(string(key), "v"))
 		change(q)
 		return q
 	}
 	putWith := func(change func(*flotillav1.Put)) *flotillav1.Request {
 		p := &flotillav1.Put{Key: key}
 		change(p)
-		return ask(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}})
+		return newRequest(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: p}})
 	}
-	large := make([]byte, limits.ValueBytesMax)
+	largestValue := make([]byte, limits.ValueBytesMax)
 	invalidRequests := map[string]*flotillav1.Request{
-		"empty key":                  ask(wirePut("", "v")),
-		"long key":                   ask(wirePut(strings.Repeat("k", limits.KeyBytesMax+1), "v")),
-		"long value":                 putWith(func(p *flotillav1.Put) { p.Value = append(large, 0) }),
-		"long expected value":        putWith(func(p *flotillav1.Put) { p.Expected = append(large, 0) }),
-		"large request":              ask(slices.Repeat([]*flotillav1.Op{wirePut(string(key), string(large))}, limits.RequestBytesMax/limits.ValueBytesMax)...),
-		"key of another shard":       ask(wirePut(keyIn(1), "v")),
-		"read in another shard":      ask(wireGet(keyIn(1))),
+		"empty key":                  newRequest(wirePut("", "v")),
+		"long key":                   newRequest(wirePut(strings.Repeat("k", limits.KeyBytesMax+1), "v")),
+		"long value":                 putWith(func(p *flotillav1.Put) { p.Value = append(largestValue, 0) }),
+		"long expected value":        putWith(func(p *flotillav1.Put) { p.Expected = append(largestValue, 0) }),
+		"large request":              newRequest(slices.Repeat([]*flotillav1.Op{wirePut(string(key), string(largestValue))}, limits.RequestBytesMax/limits.ValueBytesMax)...),
+		"key of another shard":       newRequest(wirePut(keyIn(1), "v")),
+		"read in another shard":      newRequest(wireGet(keyIn(1))),
 		"compare in another shard":   requestWith(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Key: []byte(keyIn(1))}} }),
 		"otherwise in another shard": requestWith(func(q *flotillav1.Request) { q.Otherwise = []*flotillav1.Op{wirePut(keyIn(1), "v")} }),
 		"no such shard":              requestWith(func(q *flotillav1.Request) { q.Shard = 4 }),
 		"far shard":                  requestWith(func(q *flotillav1.Request) { q.Shard = 1 << 63 }),
-		"nothing":                    ask(),
-		"empty op":                   ask(&flotillav1.Op{}),
-		"nil op":                     ask(nil),
+		"nothing":                    newRequest(),
+		"empty op":                   newRequest(&flotillav1.Op{}),
+		"nil op":                     newRequest(nil),
 		"unknown condition":          putWith(func(p *flotillav1.Put) { p.Condition = 99 }),
 		"unknown compare":            requestWith(func(q *flotillav1.Request) { q.Compares = []*flotillav1.Compare{{Target: 9, Key: key}} }),
 		"negative ttl":               putWith(func(p *flotillav1.Put) { p.TtlMs = -1 }),
 		"two expiries":               putWith(func(p *flotillav1.Put) { p.TtlMs, p.ExpireAtMs = 1, 1 }),
 		"lowest above seq":           requestWith(func(q *flotillav1.Request) { q.Session = &flotillav1.Session{BirthMs: 1, Seq: 1, Lowest: 2} }),
 		"outcome with ops":           requestWith(func(q *flotillav1.Request) { q.Outcome = &flotillav1.Outcome{BirthMs: 1, Seq: 1} }),
-		"outcome of nothing":         {Group: uint64(rigGroup), Outcome: &flotillav1.Outcome{}},
-		"long clear":                 ask(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: large[:limits.KeyBytesMax+2]}}}),
-		"long scan":                  ask(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{End: large[:limits.KeyBytesMax+2]}}}),
+		"outcome of nothing":         {Group: uint64(testGroup), Outcome: &flotillav1.Outcome{}},
+		"long clear":                 newRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{Start: largestValue[:limits.KeyBytesMax+2]}}}),
+		"long scan":                  newRequest(&flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{End: largestValue[:limits.KeyBytesMax+2]}}}),
 		"too many ops":               requestWith(func(q *flotillav1.Request) { q.Ops = make([]*flotillav1.Op, limits.RequestOpsMax+1) }),
 	}
-	serve(t, func(t *testing.T, b *bench) {
-		proposed := len(b.host.commands)
+	withServer(t, func(t *testing.T, b *testServer) {
+		proposalsBefore := len(b.host.commands)
 		for name, q := range invalidRequests {
 			r := b.do(q)
 			if r.Code != flotillav1.Code_INVALID || r.Message == "" {
-				t.Errorf("%s: got %v %q", name, r.Code, r.Message)
+				t.Errorf("%s: got %v %q, want INVALID with a message", name, r.Code, r.Message)
 			}
 		}
-		if n := len(b.host.commands); n != proposed {
-			t.Fatalf("%d commands were proposed: %#v", n-proposed, b.host.commands[proposed:])
+		if n := len(b.host.commands); n != proposalsBefore {
+			t.Fatalf("%d commands were proposed, want none: %#v", n-proposalsBefore, b.host.commands[proposalsBefore:])
 		}
-		longest := keyIn(0) + strings.Repeat("\x00", limits.KeyBytesMax)
-		for i := byte(0); shardmap.Shard([]byte(longest[:limits.KeyBytesMax]), 4) != 0; i++ {
-			longest = string(i) + longest
+		longestKey := keyIn(0) + strings.Repeat("\x00", limits.KeyBytesMax)
+		for i := byte(0); shardmap.Shard([]byte(longestKey[:limits.KeyBytesMax]), 4) != 0; i++ {
+			longestKey = string(i) + longestKey
 		}
-		b.want(b.do(ask(wirePut(longest[:limits.KeyBytesMax], string(large)))), flotillav1.Code_OK)
+		b.wantCode(b.do(newRequest(wirePut(longestKey[:limits.KeyBytesMax], string(largestValue)))), flotillav1.Code_OK)
 	})
 }
 
@@ -319,7 +319,7 @@ func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 		{name: "another leads", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 2, Node: 5}},
 			want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER, LeaderNode: 5, LeaderAddr: "node5:7000"}},
 		{name: "nobody leads", err: &multiraft.NotLeaderError{}, want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}},
-		{name: "this node led", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 1, Node: self}}, want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}},
+		{name: "this node led", err: &multiraft.NotLeaderError{Leader: raft.Member{Replica: 1, Node: selfNode}}, want: &flotillav1.Response{Code: flotillav1.Code_NOT_LEADER}},
 		{name: "nobody can lead", err: &multiraft.NotLeaderError{}, quorumLost: true, want: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}},
 		{name: "overload", err: multiraft.ErrBusy, want: &flotillav1.Response{Code: flotillav1.Code_BUSY}},
 		{name: "gone", err: multiraft.ErrNoGroup, want: &flotillav1.Response{Code: flotillav1.Code_UNAVAILABLE}},
@@ -328,10 +328,10 @@ func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 		{name: "not confirmed", err: multiraft.ErrNoQuorum, want: &flotillav1.Response{Code: flotillav1.Code_NO_QUORUM}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			serve(t, func(t *testing.T, b *bench) {
-				b.host.set(func() { b.host.err = c.err })
+			withServer(t, func(t *testing.T, b *testServer) {
+				b.host.withLock(func() { b.host.err = c.err })
 				b.quorumLost.Store(c.quorumLost)
-				for _, q := range []*flotillav1.Request{ask(wirePut(key, "v")), ask(wireGet(key))} {
+				for _, q := range []*flotillav1.Request{newRequest(wirePut(key, "v")), newRequest(wireGet(key))} {
 					r := b.do(q)
 					r.Id = 0
 					r.Message = ""
@@ -345,28 +345,28 @@ func TestRefusalsSayWhichNodeToAsk(t *testing.T) {
 }
 
 func TestWhatThisNodeDoesNotServe(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		elsewhere := ask(wireGet(keyIn(0)))
-		elsewhere.Group = 99
-		b.want(b.do(elsewhere), flotillav1.Code_UNAVAILABLE)
+	withServer(t, func(t *testing.T, b *testServer) {
+		otherGroupRead := newRequest(wireGet(keyIn(0)))
+		otherGroupRead.Group = 99
+		b.wantCode(b.do(otherGroupRead), flotillav1.Code_UNAVAILABLE)
 		for _, op := range []*flotillav1.Op{wireGet(keyIn(3)), wirePut(keyIn(3), "v")} {
-			q := ask(op)
+			q := newRequest(op)
 			q.Shard = 3
-			b.want(b.do(q), flotillav1.Code_MOVED)
+			b.wantCode(b.do(q), flotillav1.Code_MOVED)
 		}
-		b.server.RemoveGroup(raft.ReplicaKey{Group: rigGroup, Replica: 2})
-		b.want(b.do(ask(wireGet(keyIn(0)))), flotillav1.Code_OK)
-		b.server.RemoveGroup(raft.ReplicaKey{Group: rigGroup, Replica: 1})
-		b.want(b.do(ask(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
+		b.server.RemoveGroup(raft.ReplicaKey{Group: testGroup, Replica: 2})
+		b.wantCode(b.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_OK)
+		b.server.RemoveGroup(raft.ReplicaKey{Group: testGroup, Replica: 1})
+		b.wantCode(b.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
 	})
 }
 
 // TestAReadChecksOwnershipInItsOwnState hands the shard off after a read has got its read index, but before it
 // responds. The store shows the hand-off before ownedShards does, and another reader still has an earlier view.
 func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		b.do(ask(wirePut(key, "v")))
+		b.do(newRequest(wirePut(key, "v")))
 		r := b.host.replica
 		earlierView, err := r.replica.View()
 		if err != nil {
@@ -375,14 +375,14 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 		defer earlierView.Close()
 		earlierIndex := r.index
 		move := machine.MoveEntry{Shard: 0, ID: 1, Generation: 1, Peer: otherGroup}
-		if _, err := r.applyUnpublished(time.Now().UnixMilli(), entryOf(move, machine.MoveBeginExport), entryOf(move, machine.MoveHandOff)); err != nil {
+		if _, err := r.applyUnpublished(time.Now().UnixMilli(), entryWithKind(move, machine.MoveBeginExport), entryWithKind(move, machine.MoveHandOff)); err != nil {
 			t.Fatal(err)
 		}
-		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
+		b.wantCode(b.do(newRequest(wireGet(key))), flotillav1.Code_MOVED)
 		r.machine.Committed(r.index)
-		b.want(b.do(ask(wireGet(key))), flotillav1.Code_MOVED)
+		b.wantCode(b.do(newRequest(wireGet(key))), flotillav1.Code_MOVED)
 		read := read{group: &group{machine: r.machine}, shard: 0}
-		if record, _, err := read.ownership(earlierView, earlierIndex, 0); err != nil || !record.State.Serves() {
+		if record, _, err := read.shardRecord(earlierView, earlierIndex, 0); err != nil || !record.State.Serves() {
 			t.Errorf("in the earlier view the shard is %v (%v), want it served", record, err)
 		}
 	})
@@ -390,10 +390,10 @@ func TestAReadChecksOwnershipInItsOwnState(t *testing.T) {
 
 func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 	for _, c := range []struct {
-		name   string
-		op     *flotillav1.Op
-		quorum bool
-		want   flotillav1.Code
+		name      string
+		op        *flotillav1.Op
+		hasQuorum bool
+		want      flotillav1.Code
 	}{
 		{"a write that was proposed", wirePut(keyIn(0), "v"), true, flotillav1.Code_UNKNOWN},
 		{"a write without a quorum", wirePut(keyIn(0), "v"), false, flotillav1.Code_UNKNOWN},
@@ -401,23 +401,23 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 		{"a read without a quorum", wireGet(keyIn(0)), false, flotillav1.Code_NO_QUORUM},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			serve(t, func(t *testing.T, b *bench) {
-				b.host.set(func() { b.host.stalled = true })
-				b.quorumLost.Store(!c.quorum)
+			withServer(t, func(t *testing.T, b *testServer) {
+				b.host.withLock(func() { b.host.stalled = true })
+				b.quorumLost.Store(!c.hasQuorum)
 				for _, timeout := range []uint32{1, 50, 2000, 20_000, 0} {
-					q := ask(c.op)
+					q := newRequest(c.op)
 					q.TimeoutMs = timeout
-					begin := time.Now()
-					r := b.want(b.do(q), c.want)
+					startedAt := time.Now()
+					r := b.wantCode(b.do(q), c.want)
 					limit := max(time.Duration(timeout)*time.Millisecond, 2*wheelTick)
 					if timeout == 0 {
 						limit = timeoutDefault
 					}
-					if took := time.Since(begin); took > limit || took < limit/2 {
-						t.Errorf("a timeout of %d ms took %v", timeout, took)
+					if elapsed := time.Since(startedAt); elapsed > limit || elapsed < limit/2 {
+						t.Errorf("a request with a timeout of %d ms ended after %v, want %v to %v", timeout, elapsed, limit/2, limit)
 					}
-					if strings.Contains(r.Message, "no quorum") == c.quorum {
-						t.Errorf("the message says %q", r.Message)
+					if strings.Contains(r.Message, "no quorum") == c.hasQuorum {
+						t.Errorf("the message says %q; want it to mention the quorum exactly if that is lost", r.Message)
 					}
 				}
 			})
@@ -427,25 +427,25 @@ func TestTimeoutsSayWhatIsKnown(t *testing.T) {
 
 // TestALateAnswerIsDropped checks that a request that has timed out gets no second response when its write commits.
 func TestALateAnswerIsDropped(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		late := &lateHost{Host: b.host}
-		b.server.Attach(late)
-		q := ask(wirePut(keyIn(0), "v"))
+	withServer(t, func(t *testing.T, b *testServer) {
+		host := &lateHost{Host: b.host}
+		b.server.Attach(host)
+		q := newRequest(wirePut(keyIn(0), "v"))
 		q.TimeoutMs = 100
-		answers := 0
+		answerCount := 0
 		b.server.Submit(t.Context(), []*flotillav1.Request{q}, func(r *flotillav1.Response) {
-			answers++
-			b.want(r, flotillav1.Code_UNKNOWN)
+			answerCount++
+			b.wantCode(r, flotillav1.Code_UNKNOWN)
 		})
-		time.Sleep(time.Second) // virtual time
+		time.Sleep(time.Second) // The time is virtual.
 		synctest.Wait()
-		late.release()
+		host.release()
 		synctest.Wait()
-		if answers != 1 {
-			t.Fatalf("%d answers", answers)
+		if answerCount != 1 {
+			t.Fatalf("the request got %d answers, want 1", answerCount)
 		}
-		if r := b.do(ask(wireGet(keyIn(0)))); string(r.Results[0].Value) != "v" {
-			t.Fatal("the write did not happen after all")
+		if r := b.do(newRequest(wireGet(keyIn(0)))); string(r.Results[0].Value) != "v" {
+			t.Fatal("the write that timed out was not applied when its entry committed")
 		}
 	})
 }
@@ -469,112 +469,112 @@ func (h *lateHost) release() {
 // TestALeaderCommitsItsTimeFirst checks that a leader does not return a key that has expired by
 // its clock, and that a follower does not commit the time.
 func TestALeaderCommitsItsTimeFirst(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		b.do(ask(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), Value: []byte("v"), TtlMs: 55}}}))
+		b.do(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), Value: []byte("v"), TtlMs: 55}}}))
 		time.Sleep(54 * time.Millisecond)
-		entries := b.host.committed()
-		if r := b.do(ask(wireGet(key))); r.Results[0].Status != flotillav1.Result_DONE {
+		entriesBefore := b.host.committedEntries()
+		if r := b.do(newRequest(wireGet(key))); r.Results[0].Status != flotillav1.Result_DONE {
 			t.Fatal("the key expired too early")
 		}
-		if b.host.committed() != entries {
+		if b.host.committedEntries() != entriesBefore {
 			t.Fatal("the time was committed although the key has not expired")
 		}
 		time.Sleep(2 * time.Millisecond)
-		if r := b.do(ask(wireGet(key))); r.Results[0].Status != flotillav1.Result_ABSENT {
-			t.Fatalf("got %v", r.Results[0])
+		if r := b.do(newRequest(wireGet(key))); r.Results[0].Status != flotillav1.Result_ABSENT {
+			t.Fatalf("a get of the expired key returned %v, want ABSENT", r.Results[0])
 		}
-		if b.host.committed() != entries+1 {
-			t.Fatalf("%d entries", b.host.committed()-entries)
+		if b.host.committedEntries() != entriesBefore+1 {
+			t.Fatalf("the read of the expired key committed %d entries, want 1", b.host.committedEntries()-entriesBefore)
 		}
 	})
 }
 
 // TestTimeGoesOnByItself checks that the leader commits the time when keys are due to expire, and only then.
 func TestTimeGoesOnByItself(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		for i := range 200 {
 			key := fmt.Sprintf("{%s}%d", keyIn(0), i)
-			b.do(ask(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), TtlMs: 1000}}}))
+			b.do(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte(key), TtlMs: 1000}}}))
 		}
-		entries := b.host.committed()
-		b.host.set(func() { b.host.leader = 5 })
+		entriesBefore := b.host.committedEntries()
+		b.host.withLock(func() { b.host.leader = 5 })
 		time.Sleep(2 * time.Second)
 		synctest.Wait()
-		if n := b.host.committed(); n != entries {
-			t.Fatalf("a follower committed %d entries", n-entries)
+		if n := b.host.committedEntries(); n != entriesBefore {
+			t.Fatalf("a follower committed %d entries, want 0", n-entriesBefore)
 		}
-		b.host.set(func() { b.host.leader = self })
+		b.host.withLock(func() { b.host.leader = selfNode })
 		time.Sleep(2 * dueCheckInterval)
 		synctest.Wait()
-		if n := b.host.committed(); n != entries+4 {
-			t.Fatalf("%d entries", n-entries)
+		if n := b.host.committedEntries(); n != entriesBefore+4 {
+			t.Fatalf("the leader committed %d entries to remove 200 expired keys, want 4", n-entriesBefore)
 		}
 		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Keys != 0 {
-			t.Fatalf("%+v are left, %v", d, err)
+			t.Fatalf("the shard's digest is %+v (error %v), want no keys", d, err)
 		}
 		time.Sleep(time.Hour)
 		synctest.Wait()
-		if n := b.host.committed(); n != entries+4 {
-			t.Fatalf("an idle group committed %d entries", n-entries-4)
+		if n := b.host.committedEntries(); n != entriesBefore+4 {
+			t.Fatalf("an idle group committed %d entries, want 0", n-entriesBefore-4)
 		}
 	})
 }
 
 // TestAnIdleGroupExpiresSessionsOnTime checks that an idle group expires its sessions on time.
 func TestAnIdleGroupExpiresSessionsOnTime(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
-		q := ask(wirePut(keyIn(0), "v"))
+	withServer(t, func(t *testing.T, b *testServer) {
+		q := newRequest(wirePut(keyIn(0), "v"))
 		q.Session = &flotillav1.Session{ClientId: 1, BirthMs: time.Now().UnixMilli(), Seq: 1, Lowest: 1}
-		b.want(b.do(q), flotillav1.Code_OK)
-		if r := b.want(b.do(q), flotillav1.Code_OK); !r.Replayed {
-			t.Fatal("not replayed")
+		b.wantCode(b.do(q), flotillav1.Code_OK)
+		if r := b.wantCode(b.do(q), flotillav1.Code_OK); !r.Replayed {
+			t.Fatal("the repeated write was not answered from the session's record")
 		}
 		time.Sleep(time.Hour + 2*dueCheckInterval)
 		synctest.Wait()
 		if d, err := machine.Digest(b.host.replica.replica, 0); err != nil || d.Answers != 0 || d.Keys != 1 {
-			t.Fatalf("%+v are left, %v", d, err)
+			t.Fatalf("the shard's digest is %+v (error %v), want one key and no recorded answers", d, err)
 		}
-		b.want(b.do(q), flotillav1.Code_SESSION_EXPIRED)
+		b.wantCode(b.do(q), flotillav1.Code_SESSION_EXPIRED)
 	})
 }
 
 func TestLargeAnswersAreRefused(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		b.do(ask(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
-		var gets, lengths []*flotillav1.Op
+		b.do(newRequest(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
+		var gets, lengthGets []*flotillav1.Op
 		getsThatFit := limits.RequestResultBytesMax / limits.ValueBytesMax
 		for range getsThatFit + 1 {
 			gets = append(gets, wireGet(key))
 		}
-		b.want(b.do(ask(gets...)), flotillav1.Code_INVALID)
-		b.want(b.do(ask(gets[:getsThatFit]...)), flotillav1.Code_OK)
+		b.wantCode(b.do(newRequest(gets...)), flotillav1.Code_INVALID)
+		b.wantCode(b.do(newRequest(gets[:getsThatFit]...)), flotillav1.Code_OK)
 		for range 80 {
-			lengths = append(lengths, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}})
+			lengthGets = append(lengthGets, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}})
 		}
-		b.want(b.do(ask(lengths...)), flotillav1.Code_INVALID)
-		counts := make([]*flotillav1.Op, 80)
-		for i := range counts {
-			counts[i] = &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{CountOnly: true}}}
+		b.wantCode(b.do(newRequest(lengthGets...)), flotillav1.Code_INVALID)
+		countScans := make([]*flotillav1.Op, 80)
+		for i := range countScans {
+			countScans[i] = &flotillav1.Op{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{CountOnly: true}}}
 		}
-		b.want(b.do(ask(counts...)), flotillav1.Code_INVALID)
-		b.want(b.do(ask(counts[:9]...)), flotillav1.Code_OK)
-		r := b.want(b.do(ask(lengths[:9]...)), flotillav1.Code_OK)
+		b.wantCode(b.do(newRequest(countScans...)), flotillav1.Code_INVALID)
+		b.wantCode(b.do(newRequest(countScans[:9]...)), flotillav1.Code_OK)
+		r := b.wantCode(b.do(newRequest(lengthGets[:9]...)), flotillav1.Code_OK)
 		if r.Results[0].Number != limits.ValueBytesMax || len(r.Results[0].Value) != 0 {
-			t.Fatalf("length %d", r.Results[0].Number)
+			t.Fatalf("a get of the length returned %d, want the largest value's length and no value", r.Results[0].Number)
 		}
 	})
 }
 
 func TestCloseAnswersWhatWaits(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.server.Close()
-		b.want(b.do(ask(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
+		b.wantCode(b.do(newRequest(wireGet(keyIn(0)))), flotillav1.Code_UNAVAILABLE)
 		c := &call{server: b.server, id: 1, done: func(r *flotillav1.Response) {
-			b.want(r, flotillav1.Code_UNAVAILABLE)
+			b.wantCode(r, flotillav1.Code_UNAVAILABLE)
 		}}
-		(&read{call: c, group: b.server.group(rigGroup)}).queue()
+		(&read{call: c, group: b.server.group(testGroup)}).queue()
 		if !c.answered.Load() {
 			t.Fatal("the read was not answered")
 		}
@@ -582,17 +582,17 @@ func TestCloseAnswersWhatWaits(t *testing.T) {
 }
 
 func TestShardStatuses(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		b.do(ask(wirePut(key, "12345")))
-		all := b.server.ShardStatuses(rigGroup)
-		if len(all) != 2 || all[0].Shard != 0 || all[0].Keys != 1 || all[0].Bytes != int64(len(key)+5) || all[0].State != "owned" ||
-			all[0].Generation != 1 || all[1].Keys != 0 || all[1].Group != uint64(rigGroup) {
-			t.Fatalf("%v", all)
+		b.do(newRequest(wirePut(key, "12345")))
+		statuses := b.server.ShardStatuses(testGroup)
+		if len(statuses) != 2 || statuses[0].Shard != 0 || statuses[0].Keys != 1 || statuses[0].Bytes != int64(len(key)+5) || statuses[0].State != "owned" ||
+			statuses[0].Generation != 1 || statuses[1].Keys != 0 || statuses[1].Group != uint64(testGroup) {
+			t.Fatalf("ShardStatuses returned %v, want shard 0 with one key and an empty shard 1", statuses)
 		}
-		b.do(ask(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
-		if all := b.server.ShardStatuses(rigGroup); all[0].Keys != 0 {
-			t.Fatalf("%v", all)
+		b.do(newRequest(&flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: &flotillav1.Clear{}}}))
+		if statuses := b.server.ShardStatuses(testGroup); statuses[0].Keys != 0 {
+			t.Fatalf("after a clear, ShardStatuses returned %v, want no keys in shard 0", statuses)
 		}
 		if b.server.ShardStatuses(99) != nil {
 			t.Fatal("an unknown group has shards")
@@ -629,16 +629,16 @@ func (s *fakeStream) Send(r *flotillav1.BatchResponse) error {
 }
 
 func TestAStreamBatchesResponsesIntoFewMessages(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		s := newFakeStream(t.Context(), 1)
-		ended := make(chan error, 1)
-		go func() { ended <- b.server.Batch(s) }()
+		streamResult := make(chan error, 1)
+		go func() { streamResult <- b.server.Batch(s) }()
 		key := keyIn(0)
 		q := &flotillav1.BatchRequest{ClusterId: "cluster"}
 		for i := range 1000 {
-			r := ask(wirePut(key, "v"))
+			r := newRequest(wirePut(key, "v"))
 			if i%2 == 1 {
-				r = ask(wireGet(key))
+				r = newRequest(wireGet(key))
 			}
 			r.Id = uint64(i)
 			q.Requests = append(q.Requests, r)
@@ -651,7 +651,7 @@ func TestAStreamBatchesResponsesIntoFewMessages(t *testing.T) {
 			m := <-s.sent
 			messages++
 			for _, r := range m.Responses {
-				b.want(r, flotillav1.Code_OK)
+				b.wantCode(r, flotillav1.Code_OK)
 				if seen[r.Id] {
 					t.Fatalf("answer %d came twice", r.Id)
 				}
@@ -659,18 +659,18 @@ func TestAStreamBatchesResponsesIntoFewMessages(t *testing.T) {
 			}
 		}
 		if messages > 10 {
-			t.Errorf("%d messages", messages)
+			t.Errorf("1000 responses took %d messages, want at most 10", messages)
 		}
 		close(s.requests)
-		if err := <-ended; err != nil {
-			t.Fatalf("ended with %v", err)
+		if err := <-streamResult; err != nil {
+			t.Fatalf("the stream ended with %v, want nil", err)
 		}
 	})
 }
 
 // TestAFullStreamGoesOn checks that a full stream stops receiving requests, and continues once its responses are sent.
 func TestAFullStreamGoesOn(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		s := newFakeStream(t.Context(), 0)
 		go b.server.Batch(s)
 		trySend := func(requests int) bool {
@@ -718,66 +718,66 @@ func TestAFullStreamGoesOn(t *testing.T) {
 // TestAStreamThatIsNotRead checks that a stream whose client reads no responses holds a bounded number of bytes. The
 // server first refuses reads with BUSY, and then stops receiving requests.
 func TestAStreamThatIsNotRead(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		key := keyIn(0)
-		b.do(ask(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
+		b.do(newRequest(wirePut(key, strings.Repeat("x", limits.ValueBytesMax))))
 		s := newFakeStream(t.Context(), 0)
-		ended := make(chan error, 1)
-		go func() { ended <- b.server.Batch(s) }()
+		streamResult := make(chan error, 1)
+		go func() { streamResult <- b.server.Batch(s) }()
 		q := new(flotillav1.BatchRequest)
 		for range 100 {
-			q.Requests = append(q.Requests, ask(wireGet(key)))
+			q.Requests = append(q.Requests, newRequest(wireGet(key)))
 		}
 		s.requests <- q
 		synctest.Wait()
-		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}
+		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{newRequest(wireGet(key))}}
 		synctest.Wait()
 		select {
 		case s.requests <- new(flotillav1.BatchRequest):
 			t.Fatal("the server still reads from the stream")
 		default:
 		}
-		busyCount, bytes, answers := 0, 0, 0
-		for answers < 101 {
+		busyCount, valueBytes, answerCount := 0, 0, 0
+		for answerCount < 101 {
 			for _, r := range (<-s.sent).Responses {
-				answers++
+				answerCount++
 				if r.Code == flotillav1.Code_BUSY {
 					busyCount++
 				} else {
-					bytes += len(r.Results[0].Value)
+					valueBytes += len(r.Results[0].Value)
 				}
 			}
 		}
-		if bytes > int(b.server.streamBytesMax)+(b.server.reads.readers+1)*limits.ValueBytesMax || busyCount < 70 {
-			t.Fatalf("%d bytes were held, %d answers were busy", bytes, busyCount)
+		if valueBytes > int(b.server.streamBytesMax)+(b.server.reads.readerCount+1)*limits.ValueBytesMax || busyCount < 70 {
+			t.Fatalf("the stream held %d bytes and answered BUSY %d times, want about streamBytesMax and at least 70", valueBytes, busyCount)
 		}
-		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{ask(wireGet(key))}}
+		s.requests <- &flotillav1.BatchRequest{Requests: []*flotillav1.Request{newRequest(wireGet(key))}}
 		// The stream has room again.
 		for _, r := range (<-s.sent).Responses {
-			b.want(r, flotillav1.Code_OK)
+			b.wantCode(r, flotillav1.Code_OK)
 		}
 		b.server.Close()
-		if err := <-ended; err == nil {
+		if err := <-streamResult; err == nil {
 			t.Fatal("the stream outlived the server")
 		}
 	})
 }
 
 func TestAStreamOfAnotherCluster(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		s := newFakeStream(t.Context(), 1)
-		s.requests <- &flotillav1.BatchRequest{ClusterId: "another", Requests: []*flotillav1.Request{ask(wirePut(keyIn(0), "v"))}}
-		entries := b.host.committed()
-		if err := b.server.Batch(s); err == nil || b.host.committed() != entries {
-			t.Fatalf("served another cluster's client: %v", err)
+		s.requests <- &flotillav1.BatchRequest{ClusterId: "another", Requests: []*flotillav1.Request{newRequest(wirePut(keyIn(0), "v"))}}
+		entries := b.host.committedEntries()
+		if err := b.server.Batch(s); err == nil || b.host.committedEntries() != entries {
+			t.Fatalf("a stream of another cluster's client ended with %v, want an error and no log entry", err)
 		}
 	})
 }
 
-func newFakeStream(ctx context.Context, buffered int) *fakeStream {
+func newFakeStream(ctx context.Context, capacity int) *fakeStream {
 	return &fakeStream{
 		grpcServerStream: grpcServerStream{ctx: ctx},
-		requests:         make(chan *flotillav1.BatchRequest, buffered),
+		requests:         make(chan *flotillav1.BatchRequest, capacity),
 		sent:             make(chan *flotillav1.BatchResponse),
 	}
 }

@@ -12,27 +12,27 @@ import (
 // TestAMoveEndsWhoseSourceWentBack checks that a move finishes if its source has lost the copy that the target wants to
 // compare with, but only after an order of the config group says that the source has lost it.
 func TestAMoveEndsWhoseSourceWentBack(t *testing.T) {
-	serveTwo(t, func(w *twoGroups, a, b *bench) {
-		a.want(a.do(ask(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
+	serveTwo(t, func(w *twoGroups, a, b *testServer) {
+		a.wantCode(a.do(newRequest(wirePut(keyIn(0), "v"))), flotillav1.Code_OK)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool {
 			return b.shard(0).State == machine.ShardOwned
 		})
-		w.begin(b, rigGroup, 0, 1, 1)
-		w.until("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
+		w.beginMove(b, testGroup, 0, 1, 1)
+		w.waitUntil("the target serves the shard", func() bool { return b.shard(0).State == machine.ShardOwned })
 		a.settle(t, 0, uint64(otherGroup), 2)
 		w.intercept(func(*flotillav1.PullRequest, *flotillav1.PullResponse) bool { return false })
 		time.Sleep(5 * time.Second)
 		if !b.shard(0).Unverified {
 			t.Fatal("the copy counts as verified, although no order said that the source lost its data")
 		}
-		b.server.Import(b.id, 1, &flotillav1.ImportShard{Shard: 0, Generation: 1, FromGroup: uint64(rigGroup), SourceLost: true}, func(*flotillav1.MoveReport, error) {})
-		w.until("the move is over", func() bool { return !b.shard(0).Unverified && len(b.server.MoveReports(b.id)) == 0 })
+		b.server.Import(b.id, 1, &flotillav1.ImportShard{Shard: 0, Generation: 1, FromGroup: uint64(testGroup), SourceLost: true}, func(*flotillav1.MoveReport, error) {})
+		w.waitUntil("the move is over", func() bool { return !b.shard(0).Unverified && len(b.server.MoveReports(b.id)) == 0 })
 	})
 }
 
 // settle orders the group to adopt a shard table in which one shard has the given owner and generation. It
 // calls Settle until that reports the group's shards.
-func (b *bench) settle(t *testing.T, shard, owner, generation uint64) []*flotillav1.ShardStatus {
+func (b *testServer) settle(t *testing.T, shard, owner, generation uint64) []*flotillav1.ShardStatus {
 	t.Helper()
 	order := &flotillav1.Settle{Groups: make([]uint64, 4), Generations: make([]uint64, 4)}
 	order.Groups[shard], order.Generations[shard] = owner, generation
@@ -65,8 +65,8 @@ func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.apply(epoch, holdings.AdoptTable(rigGroup, 100, order)...)
-	if a := r.apply(epoch, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 50, Generation: 2, Attempt: 1, Peer: otherGroup})[0]; a.Refused != machine.CodeOK {
+	r.apply(startTimeMs, holdings.AdoptTable(testGroup, 100, order)...)
+	if a := r.apply(startTimeMs, &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: movedShard, ID: 50, Generation: 2, Attempt: 1, Peer: otherGroup})[0]; a.Refused != machine.CodeOK {
 		t.Errorf("the move is refused: %s", a.Message)
 	}
 }
@@ -74,30 +74,30 @@ func TestAnOldCopyDoesNotBlockAMove(t *testing.T) {
 // TestARecoveredGroupTakesPartAgain checks that a recovered group takes part in transactions only after it has adopted
 // the shard table.
 func TestARecoveredGroupTakesPartAgain(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		b.level.Store(2)
 		time.Sleep(2 * time.Second)
-		question := machine.EncodeCommand(&machine.AskVerdict{Home: machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: epoch}, Seq: 1}})
+		verdictCommand := machine.EncodeCommand(&machine.AskVerdict{Home: machine.TxnNumber{ID: machine.SessionID{Client: 1, Birth: startTimeMs}, Seq: 1}})
 		askVerdict := func() machine.Code {
-			res, _ := b.host.commit(question)
+			res, _ := b.host.commit(verdictCommand)
 			return res.Value.(*machine.Answer).Refused
 		}
 		if got := askVerdict(); got != machine.CodeOK {
-			t.Fatalf("a group that was never recovered answers %v", got)
+			t.Fatalf("a group that was never recovered answers %v, want OK", got)
 		}
-		b.host.set(func() { b.host.replica.floor = 100 })
+		b.host.withLock(func() { b.host.replica.floor = 100 })
 		if got := askVerdict(); got != machine.CodeUnavailable {
-			t.Fatalf("a recovered group answers %v", got)
+			t.Fatalf("a recovered group answers %v, want UNAVAILABLE", got)
 		}
-		if statuses := b.settle(t, 0, uint64(rigGroup), 1); len(statuses) != 2 {
-			t.Fatalf("it reports %v", statuses)
+		if statuses := b.settle(t, 0, uint64(testGroup), 1); len(statuses) != 2 {
+			t.Fatalf("Settle reports %v, want two shards", statuses)
 		}
 		if got := askVerdict(); got != machine.CodeOK {
-			t.Fatalf("a settled group answers %v", got)
+			t.Fatalf("a settled group answers %v, want OK", got)
 		}
-		committed := b.host.committed()
-		b.settle(t, 0, uint64(rigGroup), 1)
-		if b.host.committed() != committed {
+		entriesBefore := b.host.committedEntries()
+		b.settle(t, 0, uint64(testGroup), 1)
+		if b.host.committedEntries() != entriesBefore {
 			t.Error("a second Settle committed an entry")
 		}
 	})

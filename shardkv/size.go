@@ -25,8 +25,8 @@ const (
 	// by more than sizeStepBytes.
 	sizeStep      = 32
 	sizeStepBytes = 16 << 10
-	// A shard is unusual if it differs from the median by at least half the median and by at
-	// least unusualBytes.
+	// A shard is unusual, and so is reported individually, if its size differs from the median by at least half the
+	// median and by at least unusualBytes.
 	unusualBytes     = 512 << 10
 	unusualShardsMax = 256
 )
@@ -40,39 +40,39 @@ type measuredSize struct {
 	shards atomic.Pointer[[]machine.ShardBytes]
 
 	mu sync.Mutex // mu guards the fields below.
-	// began is the start of the last estimate.
-	began     time.Time
-	took      time.Duration
-	measuring bool
+	// startedAt is the start of the last estimate.
+	startedAt   time.Time
+	duration    time.Duration
+	isMeasuring bool
 
-	// total and moves are the group's size and moves when the shards were last measured.
+	// totalBytes and moves are the group's size and moves when the shards were last measured.
 	// Only the running estimate uses them.
-	total int64
-	moves *movesView
+	totalBytes int64
+	moves      *movesView
 }
 
-// begin reports whether an estimate is due, and notes that it begins.
-func (m *measuredSize) begin(now time.Time) bool {
+// startIfDue reports whether an estimate is due, and if so records that it starts.
+func (m *measuredSize) startIfDue(now time.Time) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	elapsed := now.Sub(m.began)
-	if m.measuring || m.size.Load() != nil && elapsed >= 0 && elapsed < max(sizeInterval, sizePauseFactor*m.took) {
+	elapsed := now.Sub(m.startedAt)
+	if m.isMeasuring || m.size.Load() != nil && elapsed >= 0 && elapsed < max(sizeInterval, sizePauseFactor*m.duration) {
 		return false
 	}
-	m.began = now
-	m.measuring = true
+	m.startedAt = now
+	m.isMeasuring = true
 	return true
 }
 
 func (m *measuredSize) end(now time.Time) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.took = now.Sub(m.began)
-	m.measuring = false
+	m.duration = now.Sub(m.startedAt)
+	m.isMeasuring = false
 }
 
-// ofShard returns the last estimate of a shard's bytes, or -1 if there is none.
-func (m *measuredSize) ofShard(shard shardmap.ShardID) int64 {
+// shardBytes returns the last estimate of a shard's bytes, or -1 if there is none.
+func (m *measuredSize) shardBytes(shard shardmap.ShardID) int64 {
 	if all := m.shards.Load(); all != nil {
 		byShard := func(s machine.ShardBytes, id shardmap.ShardID) int { return cmp.Compare(s.Shard, id) }
 		if i, found := slices.BinarySearchFunc(*all, shard, byShard); found {
@@ -90,7 +90,7 @@ func (s *Server) Size(id raft.GroupID) *flotillav1.GroupSize {
 	if g == nil || !g.machine.Born() {
 		return nil
 	}
-	if g.size.begin(s.now()) {
+	if g.size.startIfDue(s.now()) {
 		s.estimates.runAndWait(sizeWait, func() {
 			if s.ctx.Err() != nil {
 				return
@@ -109,7 +109,7 @@ func (g *group) measureSize() error {
 	m, moves := &g.size, g.machine.moves.Load()
 	total, err := g.replica.EstimateBytes(nil, nil)
 	total += g.replica.BufferedBytes()
-	if err != nil || moves == m.moves && distance(total, m.total) <= max(m.total/sizeStep, sizeStepBytes) {
+	if err != nil || moves == m.moves && distance(total, m.totalBytes) <= max(m.totalBytes/sizeStep, sizeStepBytes) {
 		return err
 	}
 	view, err := g.replica.View()
@@ -121,7 +121,7 @@ func (g *group) measureSize() error {
 	if err != nil {
 		return err
 	}
-	m.total = total
+	m.totalBytes = total
 	m.moves = moves
 	m.shards.Store(&served)
 	bytes := uint64(max(0, total-otherBytes))

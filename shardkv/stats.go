@@ -30,11 +30,11 @@ type Stats struct {
 
 	// TxnsCommitted counts the multi-shard transactions that a group led by this node has decided to commit.
 	TxnsCommitted uint64
-	// TxnsAborted counts the aborted multi-shard transactions that had locked keys in such a
-	// group.
+	// TxnsAborted counts the aborted multi-shard transactions that had locked keys in a
+	// group led by this node.
 	TxnsAborted uint64
-	// TxnsOpen is the number of transactions that lock keys in such a group, or whose
-	// participants have not all confirmed.
+	// TxnsOpen is the number of transactions that lock keys in a group led by this node, or whose
+	// participants have not all confirmed the decision.
 	TxnsOpen int
 	// LockWaits counts the requests that had to wait for a locked key.
 	LockWaits uint64
@@ -56,9 +56,9 @@ type stats struct {
 	txnsCommitted, txnsAborted, lockWaits atomic.Uint64
 }
 
-// Stats returns the present values.
+// Stats returns the current values.
 func (s *Server) Stats() Stats {
-	all := Stats{
+	stats := Stats{
 		WatchEvents:      s.stats.watches.Events.Load(),
 		WatchesCompacted: s.stats.watches.Compacted.Load(),
 		ShardsMoved:      s.stats.shardsMoved.Load(),
@@ -67,26 +67,26 @@ func (s *Server) Stats() Stats {
 		TxnsAborted:      s.stats.txnsAborted.Load(),
 		LockWaits:        s.stats.lockWaits.Load(),
 	}
-	backedUp := int64(math.MaxInt64)
+	oldestBackupAt := int64(math.MaxInt64)
 	s.groups.Range(func(_, g any) bool {
-		if backupTime := g.(*group).machine.backedUp.Load(); backupTime > 0 { // Skip a new group, which the next backup will include.
-			backedUp = min(backedUp, backupTime)
+		if backupTime := g.(*group).machine.lastBackupAt.Load(); backupTime > 0 { // Skip a new group, which the next backup will include.
+			oldestBackupAt = min(oldestBackupAt, backupTime)
 		}
-		if reached := g.(*group).machine.closure().Reached; reached != 0 {
-			all.SourceLag = max(all.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(reached)))
+		if copiedUpTo := g.(*group).machine.closure().Reached; copiedUpTo != 0 {
+			stats.SourceLag = max(stats.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(copiedUpTo)))
 		}
-		g.(*group).addToStats(&all)
+		g.(*group).addToStats(&stats)
 		return true
 	})
-	if backedUp != math.MaxInt64 { // Otherwise no group has a backup.
-		all.BackedUp = backedUp
+	if oldestBackupAt != math.MaxInt64 { // Otherwise no group has a backup.
+		stats.BackedUp = oldestBackupAt
 	}
-	return all
+	return stats
 }
 
-// movePaused counts a shard that arrived here. pause is how long its requests waited, or 0
+// recordMovedShard counts a shard that arrived here. pause is how long its requests waited, or 0
 // if not known.
-func (s *Server) movePaused(pause time.Duration) {
+func (s *Server) recordMovedShard(pause time.Duration) {
 	s.stats.shardsMoved.Add(1)
 	if s.options.MovePaused != nil && pause > 0 {
 		s.options.MovePaused(pause)
@@ -101,24 +101,24 @@ const txnWaitReportMin = time.Second
 // must lead the group.
 func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	g := s.group(id)
-	if g == nil || !g.busy.Load() {
+	if g == nil || !g.isBusy.Load() {
 		return nil
 	}
 	now := s.now()
-	type direction struct {
+	type waitKey struct {
 		group   raft.GroupID
 		decided bool
 	}
-	waits := make(map[direction]*flotillav1.TxnWait)
+	waits := make(map[waitKey]*flotillav1.TxnWait)
 	addWait := func(since time.Time, shard shardmap.ShardID, decided bool, keys int) {
 		if since.IsZero() || now.Sub(since) < txnWaitReportMin {
 			return
 		}
-		d := direction{s.owner(shard), decided}
-		w := waits[d]
+		key := waitKey{s.owner(shard), decided}
+		w := waits[key]
 		if w == nil {
-			w = &flotillav1.TxnWait{Group: uint64(id), ForGroup: uint64(d.group), Decided: decided}
-			waits[d] = w
+			w = &flotillav1.TxnWait{Group: uint64(id), ForGroup: uint64(key.group), Decided: decided}
+			waits[key] = w
 		}
 		w.Count++
 		w.Keys += uint64(keys)
@@ -155,7 +155,7 @@ func (s *Server) LongestTxnWaits() map[raft.GroupID]time.Duration {
 	}
 	s.groups.Range(func(_, g any) bool {
 		id := g.(*group).id
-		if !g.(*group).busy.Load() || !g.(*group).leads() {
+		if !g.(*group).isBusy.Load() || !g.(*group).leads() {
 			return true
 		}
 		for _, w := range s.TxnWaits(id) {
@@ -168,15 +168,15 @@ func (s *Server) LongestTxnWaits() map[raft.GroupID]time.Duration {
 }
 
 // addToStats adds the requests and transactions of a group to the stats.
-func (g *group) addToStats(all *Stats) {
-	if !g.busy.Load() {
+func (g *group) addToStats(stats *Stats) {
+	if !g.isBusy.Load() {
 		return
 	}
 	g.inspect(func(l *leader.Group) {
 		s := l.Status()
-		all.Parked += s.WaitingForShards
-		all.LockWaiting += s.WaitingForLocks
-		all.TxnsOpen += s.OpenTxns
+		stats.Parked += s.WaitingForShards
+		stats.LockWaiting += s.WaitingForLocks
+		stats.TxnsOpen += s.OpenTxns
 	})
 }
 

@@ -19,7 +19,7 @@ const (
 	countedKeysMax = 200_000
 	// A shard larger than countedBytesMax gets only an estimate of its bytes.
 	countedBytesMax = countedKeysMax * machine.ReadCostBytes
-	// estimateCost is how many keys can be read in the time of one estimate.
+	// estimateCost is what one estimate costs, as the number of keys that could be read in the same time.
 	estimateCost = 1_000
 )
 
@@ -28,9 +28,9 @@ const (
 type shardCounts struct {
 	// mu guards the fields below. It is held while keys are counted, which delays only other
 	// listings.
-	mu       sync.Mutex
-	byShard  map[shardmap.ShardID]shardCount
-	listings uint64
+	mu           sync.Mutex
+	byShard      map[shardmap.ShardID]shardCount
+	listingCount uint64
 
 	// applied is the index at which the write counts below were read.
 	applied raft.Index
@@ -69,10 +69,10 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 		return nil
 	}
 	var all []*flotillav1.ShardStatus
-	var changed []machine.Copy
+	var changedCopies []machine.Copy
 	err = machine.EachShard(view, func(shard shardmap.ShardID, record machine.ShardRecord) {
 		if cached, isCached := g.shardCounts.byShard[shard]; !isCached || cached.writes != g.shardCounts.writes[shard] {
-			changed = append(changed, machine.Copy{Shard: shard, Incarnation: record.Incarnation})
+			changedCopies = append(changedCopies, machine.Copy{Shard: shard, Incarnation: record.Incarnation})
 		}
 		all = append(all, &flotillav1.ShardStatus{
 			Shard: uint64(shard), Group: uint64(id), Generation: record.Generation, State: record.State.String(),
@@ -81,7 +81,7 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 	if err != nil {
 		s.logger.Error("cannot list the shards of a group", "group", id, "error", err)
 	}
-	g.recount(view, changed)
+	g.recount(view, changedCopies)
 	for _, status := range all {
 		g.addSize(status)
 	}
@@ -89,19 +89,19 @@ func (s *Server) ShardStatuses(id raft.GroupID) []*flotillav1.ShardStatus {
 }
 
 // recount counts as many shards as one listing may, those with the oldest counts first.
-func (g *group) recount(view *statestore.View, changed []machine.Copy) {
+func (g *group) recount(view *statestore.View, changedCopies []machine.Copy) {
 	c := &g.shardCounts
-	c.listings++
-	slices.SortStableFunc(changed, func(a, b machine.Copy) int {
+	c.listingCount++
+	slices.SortStableFunc(changedCopies, func(a, b machine.Copy) int {
 		return cmp.Compare(c.byShard[a.Shard].listing, c.byShard[b.Shard].listing)
 	})
 	total, _ := g.replica.EstimateBytes(nil, nil) // If the store fails, counting will fail too.
 	budget, mayBeLarge := countedKeysMax, total > countedBytesMax
-	for ; len(changed) > 0 && budget > 0; changed = changed[1:] {
-		if count, err := g.countShard(view, changed[0], mayBeLarge, &budget); err == nil {
-			count.writes = c.writes[changed[0].Shard]
-			count.listing = c.listings
-			c.byShard[changed[0].Shard] = count
+	for ; len(changedCopies) > 0 && budget > 0; changedCopies = changedCopies[1:] {
+		if count, err := g.countShard(view, changedCopies[0], mayBeLarge, &budget); err == nil {
+			count.writes = c.writes[changedCopies[0].Shard]
+			count.listing = c.listingCount
+			c.byShard[changedCopies[0].Shard] = count
 		}
 	}
 }
@@ -112,7 +112,7 @@ func (g *group) addSize(status *flotillav1.ShardStatus) {
 	status.Keys = -1
 	status.Bytes = cached.size.Bytes
 	if !isCached {
-		status.Bytes = g.size.ofShard(shardmap.ShardID(status.Shard))
+		status.Bytes = g.size.shardBytes(shardmap.ShardID(status.Shard))
 	}
 	if !isCached || cached.estimated {
 		return

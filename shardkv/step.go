@@ -31,7 +31,7 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 	out := outputs.Get().(*leader.Output)
 	g.mu.Lock()
 	g.leader.Step(now, in, out)
-	g.busy.Store(g.leader.Busy())
+	g.isBusy.Store(g.leader.Busy())
 	g.throttlesShard.Store(g.leader.Slows())
 	g.mu.Unlock()
 	g.carryOut(out)
@@ -39,9 +39,9 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 	outputs.Put(out)
 }
 
-// committed tells the leader what a commit has changed. The state machine calls it, so it
+// onCommit tells the leader what a commit has changed. The state machine calls it, so it
 // must not call the host.
-func (g *group) committed(changes *machine.TxnChanges) {
+func (g *group) onCommit(changes *machine.TxnChanges) {
 	if changes.Anew || len(changes.Prepared)+len(changes.Resolved)+len(changes.Decided)+len(changes.Forgotten) > 0 {
 		g.stepAt(leader.Now{}, leader.Committed{Changes: changes})
 	}
@@ -68,8 +68,8 @@ func (g *group) lockOn(shard shardmap.ShardID, key []byte, applied raft.Index) (
 
 // intents returns the prepared transactions of the group that are unresolved, and that were prepared at or
 // after the given index.
-func (g *group) intents(from raft.Index) (intents []*machine.Intent) {
-	g.inspect(func(l *leader.Group) { intents = l.Intents(from) })
+func (g *group) intents(indexMin raft.Index) (intents []*machine.Intent) {
+	g.inspect(func(l *leader.Group) { intents = l.Intents(indexMin) })
 	return intents
 }
 
@@ -137,13 +137,13 @@ func (g *group) propose(p leader.Proposal) {
 // unchanged. It skips the step, and so the lock. It returns false if the leader has to
 // decide.
 func (g *group) bypass(c *call) bool {
-	if g.throttlesShard.Load() || g.machine.movesNow().hasAny() {
+	if g.throttlesShard.Load() || g.machine.currentMoves().hasAny() {
 		return false
 	}
 	switch {
 	case c.Kind == leader.Read:
 		c.proceed()
-	case c.Kind == leader.Write && !g.busy.Load():
+	case c.Kind == leader.Write && !g.isBusy.Load():
 		g.host().Propose(g.id, c.Command, c.onApplied)
 	default:
 		return false
@@ -188,17 +188,17 @@ func (g *group) send(m leader.Message) {
 	})
 }
 
-// replicaFacts implements leader.Replica.
-type replicaFacts struct{ group *group }
+// replicaState tells the leader the replica's current state. It implements leader.Replica.
+type replicaState struct{ group *group }
 
-func (f replicaFacts) Moves() *machine.Moves { return f.group.machine.movesNow().Moves }
-func (f replicaFacts) Moment() int64         { return f.group.machine.moment.Load() }
+func (f replicaState) Moves() *machine.Moves { return f.group.machine.currentMoves().Moves }
+func (f replicaState) Moment() int64         { return f.group.machine.moment.Load() }
 
-func (f replicaFacts) State(shard shardmap.ShardID) (machine.ShardState, raft.GroupID) {
+func (f replicaState) State(shard shardmap.ShardID) (machine.ShardState, raft.GroupID) {
 	s, _, _, _ := f.group.machine.owned.current(shard)
 	return s.state, s.peer
 }
 
-func (f replicaFacts) IsLeaving(shard shardmap.ShardID) bool     { return f.group.isLeaving(shard) }
-func (f replicaFacts) Owner(shard shardmap.ShardID) raft.GroupID { return f.group.server.owner(shard) }
-func (f replicaFacts) ShardOf(key []byte) shardmap.ShardID       { return f.group.server.shardOf(key) }
+func (f replicaState) IsLeaving(shard shardmap.ShardID) bool     { return f.group.isLeaving(shard) }
+func (f replicaState) Owner(shard shardmap.ShardID) raft.GroupID { return f.group.server.owner(shard) }
+func (f replicaState) ShardOf(key []byte) shardmap.ShardID       { return f.group.server.shardOf(key) }

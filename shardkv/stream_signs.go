@@ -23,7 +23,7 @@ type keepalives struct {
 func (s *keepalives) run(ctx context.Context) {
 	for tick.Sleep(ctx, keepalivePeriod) == nil {
 		for key := range s.streams.Range {
-			if b := key.(*batchStream); b.waiting.Load() > 0 || admitrpc.Waiting(b.ctx) {
+			if b := key.(*batchStream); b.waitingRequests.Load() > 0 || admitrpc.Waiting(b.ctx) {
 				b.keepaliveDue.Store(true)
 				signal(b.arrived)
 			}
@@ -34,8 +34,8 @@ func (s *keepalives) run(ctx context.Context) {
 // oldClientWaitLimit returns how long a message may wait for memory on a stream without a
 // deadline.
 //
-// Clients up to 0.4.0 repeat a request after 2 s plus limits.ExtraTime despite keepalives,
-// and ignore the response to the earlier attempt. In a longer queue, the node would only
+// Clients up to 0.4.0 repeat a request after 2 s plus limits.ExtraTime, even if they get keepalives,
+// and ignore the response to the earlier attempt. If messages waited longer than that, the node would only
 // ever run attempts that the client has abandoned. So the node ends the stream after half of that
 // time, and the client sends the request again. Newer clients set a deadline on streams with large messages.
 func oldClientWaitLimit(length int) (limit time.Duration, limited bool) {

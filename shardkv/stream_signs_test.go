@@ -18,7 +18,7 @@ import (
 )
 
 func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{Timeout: time.Minute})
 		usage := make(chan map[admit.Client]admit.Usage, 1)
 		go func() {
@@ -37,13 +37,13 @@ func TestAClientThatWaitsRepeatsNothing(t *testing.T) {
 			sum.Waited += u.Waited
 		}
 		if sum.Requests != 2 || sum.Waited < 39*time.Second {
-			t.Errorf("%d requests have waited for %v", sum.Requests, sum.Waited)
+			t.Errorf("%d requests have waited for %v, want 2 requests and about 40 s", sum.Requests, sum.Waited)
 		}
 	})
 }
 
 func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{Timeout: 10 * time.Second})
 		defer b.fillMemory()()
 		var puts sync.WaitGroup
@@ -57,7 +57,7 @@ func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 		}
 		puts.Wait()
 		if _, err := kv.Get(t.Context(), "k"); !errors.Is(err, client.ErrNotFound) {
-			t.Errorf("after the refusals: %v", err)
+			t.Errorf("after the refusals a get returned %v, want ErrNotFound", err)
 		}
 	})
 }
@@ -65,26 +65,26 @@ func TestLargeWritesThatWaitInVainAreRefused(t *testing.T) {
 // TestAReleasedClientIsRefusedBeforeItRepeats sends a large put as a client of release 0.4.0 does, on a stream without
 // a deadline. The server must refuse it before the client would send it again.
 func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		const valueBytes, repeatsAfter = 2 << 20, 3 * time.Second
 		b.goClient(client.Options{})
 		host := b.network.Host(clientIP)
 		dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }
 		dialer := client.GRPCDialer{Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
-		ended := make(chan error, 1)
+		streamResult := make(chan error, 1)
 		conn, err := dialer.Dial(t.Context(), client.Target{Addr: nodeIP + ":1"}, func(_ []*flotillav1.Response, err error) {
 			if err != nil {
-				ended <- err
+				streamResult <- err
 			}
 		})
 		b.must(err)
 		defer conn.Close()
 		defer b.fillMemory()()
-		b.must(conn.Send([]*flotillav1.Request{ask(wirePut(keyIn(0), strings.Repeat("x", valueBytes)))}))
+		b.must(conn.Send([]*flotillav1.Request{newRequest(wirePut(keyIn(0), strings.Repeat("x", valueBytes)))}))
 		select {
-		case err := <-ended:
+		case err := <-streamResult:
 			if !strings.Contains(err.Error(), "waited too long") {
-				t.Errorf("the stream has ended with %v", err)
+				t.Errorf("the stream has ended with %v, want an error that says \"waited too long\"", err)
 			}
 		case <-time.After(repeatsAfter):
 			t.Error("the request still waits")
@@ -93,16 +93,16 @@ func TestAReleasedClientIsRefusedBeforeItRepeats(t *testing.T) {
 }
 
 func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{})
 		var puts sync.WaitGroup
 		for _, size := range []int{1, len(largeValue), memoryLimit / 7, len(largeValue)} {
 			puts.Go(func() {
 				_, err := kv.Put(t.Context(), "k", make([]byte, size))
-				refused := errors.Is(err, client.ErrInvalid) && !errors.Is(err, client.ErrUnknownOutcome) &&
+				isRefused := errors.Is(err, client.ErrInvalid) && !errors.Is(err, client.ErrUnknownOutcome) &&
 					strings.Contains(err.Error(), "--memory")
-				if fits := size <= len(largeValue); fits && err != nil || !fits && !refused {
-					t.Errorf("%d bytes: %v", size, err)
+				if fits := size <= len(largeValue); fits && err != nil || !fits && !isRefused {
+					t.Errorf("a put of %d bytes returned %v; want success if it fits (%t), and otherwise a refusal", size, err, fits)
 				}
 			})
 		}
@@ -111,13 +111,13 @@ func TestARequestThatIsTooLargeFailsAlone(t *testing.T) {
 }
 
 func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{BytesMax: 2 << 20})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
 		lock, err := kv.Lock(ctx, "job")
 		b.must(err)
-		free := b.fillMemory()
+		freeMemory := b.fillMemory()
 		// Make the heap so large that even requests of just under admit.Small have to wait.
 		b.heap.Store(memoryLimit*65/100 - admit.Small)
 		var puts sync.WaitGroup
@@ -131,16 +131,16 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if err := lock.Err(); err != nil || b.gate.Stats().MemoryWaiters == 0 {
-			t.Errorf("the lock: %v; the node: %+v", err, b.gate.Stats())
+			t.Errorf("the lock's error is %v and the gate's stats are %+v; want no error while requests wait for memory", err, b.gate.Stats())
 		}
 		b.heap.Store(0)
-		free()
+		freeMemory()
 		puts.Wait()
 	})
 }
 
 func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{Timeout: time.Minute})
 		b.network.Limit(clientIP, nodeIP, 100_000)
 		b.network.Limit(nodeIP, clientIP, 100_000)
@@ -150,7 +150,7 @@ func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
 		b.must(err)
 		time.Sleep(time.Minute)
 		if sentBytes, receivedBytes := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(sentBytes, receivedBytes)) > len(largeValue)*11/10 {
-			t.Errorf("the client sent %d bytes and received %d, for a value of %d", sentBytes, receivedBytes, len(largeValue))
+			t.Errorf("the client sent %d bytes and received %d, for a value of %d; want the value to travel once in each direction", sentBytes, receivedBytes, len(largeValue))
 		}
 	})
 }

@@ -46,11 +46,11 @@ type leaderTerm struct {
 	closure *machine.Closure
 }
 
-// leadsSince returns the time of the first batch that this node has run in the current
+// firstBatchTime returns the time of the first batch that this node has run in the current
 // term. For a while after that time, a sweep does not expire the leases of virtual etcds,
-// because nobody could renew them during the election. The same holds after the group was
-// closed.
-func (g *group) leadsSince(now int64) int64 {
+// because nobody could renew them during the election. The time starts again when the group is
+// closed to clients or reopened, for the same reason.
+func (g *group) firstBatchTime(now int64) int64 {
 	term, _ := g.leadership()
 	r := g.leaderTerm.Load()
 	if closure := g.machine.closure(); r == nil || r.term != term || r.firstBatchAt > now || r.closure != closure {

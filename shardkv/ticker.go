@@ -60,7 +60,7 @@ func (d *ticker) next(now time.Time) (groups []*group, hasGroups bool) {
 	due := d.urgent
 	if !now.Before(d.nextTickAt) {
 		d.nextTickAt = now.Add(leader.TickEvery)
-		maps.DeleteFunc(d.groups, func(_ raft.GroupID, g *group) bool { return !g.busy.Load() })
+		maps.DeleteFunc(d.groups, func(_ raft.GroupID, g *group) bool { return !g.isBusy.Load() })
 		due = d.groups
 	}
 	groups = slices.SortedFunc(maps.Values(due), func(a, b *group) int { return cmp.Compare(a.id, b.id) })

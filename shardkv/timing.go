@@ -16,7 +16,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/internal/machine"
 )
 
-// These are the intervals of keepTime.
+// These are the intervals of runDueChecks.
 const (
 	// dueCheckInterval is how late expired keys may be removed.
 	dueCheckInterval = 100 * time.Millisecond
@@ -25,42 +25,42 @@ const (
 	dueCheckMax = 10 * time.Second
 )
 
-// timings lists the groups in which a key will expire or a session will end, with the time
+// dueSchedule lists the groups in which a key will expire or a session will end, with the time
 // of the next check. Other groups are not listed, and groups with a distant due time are
 // checked rarely. So thousands of idle groups cost nothing.
-type timings struct {
+type dueSchedule struct {
 	mu        sync.Mutex // mu guards the fields below.
 	nextCheck map[*group]time.Time
-	// next is the earliest time at which any group needs a check.
-	next time.Time
+	// earliestCheck is the earliest time at which any group needs a check.
+	earliestCheck time.Time
 }
 
-// add makes keepTime check the group at once, because something is due earlier than before.
-func (t *timings) add(g *group) {
+// add makes runDueChecks check the group at once, because something is due earlier than before.
+func (t *dueSchedule) add(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.nextCheck == nil {
 		t.nextCheck = make(map[*group]time.Time)
 	}
 	t.nextCheck[g] = time.Time{}
-	t.next = time.Time{}
+	t.earliestCheck = time.Time{}
 }
 
-func (t *timings) forget(g *group) {
+func (t *dueSchedule) forget(g *group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.nextCheck, g)
 }
 
-// due returns the groups to check now, in the order of their IDs. The function delay says when to check each
+// takeDue returns the groups to check now, in the order of their IDs. The function delay says when to check each
 // of them again.
-func (t *timings) due(now time.Time, delay func(*group) time.Duration) (groups []*group) {
+func (t *dueSchedule) takeDue(now time.Time, delay func(*group) time.Duration) (groups []*group) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if now.Before(t.next) {
+	if now.Before(t.earliestCheck) {
 		return nil
 	}
-	t.next = now.Add(dueCheckMax)
+	t.earliestCheck = now.Add(dueCheckMax)
 	for g, checkAt := range t.nextCheck {
 		if !now.Before(checkAt) {
 			if g.machine.NextDue() == math.MaxInt64 && g.machine.NextOver() == math.MaxInt64 {
@@ -71,16 +71,16 @@ func (t *timings) due(now time.Time, delay func(*group) time.Duration) (groups [
 			checkAt = now.Add(delay(g))
 			t.nextCheck[g] = checkAt
 		}
-		if checkAt.Before(t.next) {
-			t.next = checkAt
+		if checkAt.Before(t.earliestCheck) {
+			t.earliestCheck = checkAt
 		}
 	}
 	slices.SortFunc(groups, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 	return groups
 }
 
-// keepTime commits the time of groups in which something is due.
-func (s *Server) keepTime(ctx context.Context) {
+// runDueChecks commits the time of groups in which something is due.
+func (s *Server) runDueChecks(ctx context.Context) {
 	ticker := tick.New(dueCheckInterval)
 	defer ticker.Stop()
 	for {
@@ -89,21 +89,21 @@ func (s *Server) keepTime(ctx context.Context) {
 			return
 		case now := <-ticker.C:
 			ticker.Again()
-			s.keepTimeOnce(now)
+			s.checkDueOnce(now)
 		}
 	}
 }
 
-func (s *Server) keepTimeOnce(now time.Time) {
+func (s *Server) checkDueOnce(now time.Time) {
 	host := s.host.Load()
 	if host == nil {
 		return
 	}
 	delay := func(g *group) time.Duration {
-		return nextCheckDelay(g.machine.NextDue(), g.machine.dueThrough((*host).GroupClock(g.id)))
+		return nextCheckDelay(g.machine.NextDue(), g.machine.expiryTime((*host).GroupClock(g.id)))
 	}
-	for _, g := range s.timings.due(now, delay) {
-		s.keepGroupTime(*host, g)
+	for _, g := range s.dueSchedule.takeDue(now, delay) {
+		s.commitTimeIfDue(*host, g)
 		s.endSessions(*host, g, now)
 	}
 	s.raiseLevels(*host, now)
@@ -119,18 +119,18 @@ func nextCheckDelay(due, clock int64) time.Duration {
 	return min(time.Duration(min(due-clock, math.MaxInt32))*time.Millisecond/2, dueCheckMax)
 }
 
-// keepGroupTime commits the group's time if something is due. It repeats that until nothing is
+// commitTimeIfDue commits the group's time if something is due. It repeats that until nothing is
 // due, because one entry removes only a bounded number of keys and sessions.
-func (s *Server) keepGroupTime(host Host, g *group) {
+func (s *Server) commitTimeIfDue(host Host, g *group) {
 	due := g.machine.NextDue()
-	isDue := due != math.MaxInt64 && g.leads() && due <= g.machine.dueThrough(host.GroupClock(g.id))
+	isDue := due != math.MaxInt64 && g.leads() && due <= g.machine.expiryTime(host.GroupClock(g.id))
 	if !isDue || !g.committingTime.CompareAndSwap(false, true) {
 		return
 	}
 	host.ProposeUrgent(g.id, machine.EncodeCommand(machine.TimeOnly{}), func(r multiraft.Result) {
 		g.committingTime.Store(false)
 		if r.Err == nil && s.ctx.Err() == nil {
-			s.keepGroupTime(host, g)
+			s.commitTimeIfDue(host, g)
 		}
 	})
 }
@@ -139,7 +139,7 @@ func (s *Server) keepGroupTime(host Host, g *group) {
 // its leader ends them. So no session ends because clocks were wrong for a short time.
 const sessionEndDelay = 10 * time.Minute
 
-// expiredSessions tracks since when a group has had expired sessions. Only keepTimeOnce uses
+// expiredSessions tracks since when a group has had expired sessions. Only checkDueOnce uses
 // it.
 type expiredSessions struct {
 	// clock is what the group's clock showed when the wait began. It has not shown less since then.
@@ -185,23 +185,23 @@ const (
 	levelCheckPause = time.Second
 )
 
-// levels schedules the checks for groups below the cluster's level. Only keepTimeOnce uses
+// levelSchedule schedules the checks for groups below the cluster's level. Only checkDueOnce uses
 // it, except for the atomic field.
-type levels struct {
+type levelSchedule struct {
 	// hasNewReplica is true if a replica was added since the last check.
 	hasNewReplica atomic.Bool
 	// commonLevel is the level that all groups had at the last check, or 0 if some were behind.
 	commonLevel uint32
-	// next is the earliest time of the next check.
-	next time.Time
+	// nextCheck is the earliest time of the next check.
+	nextCheck time.Time
 }
 
 // raiseLevels raises groups that this node leads to the level of the cluster. If all groups of
 // the node have it, this costs next to nothing.
 func (s *Server) raiseLevels(host Host, now time.Time) {
 	level := s.clusterLevel()
-	added := s.levels.hasNewReplica.Swap(false)
-	if level <= protocol.Lowest || level <= s.levels.commonLevel && !added || now.Before(s.levels.next) && !added {
+	hasNewReplica := s.levelSchedule.hasNewReplica.Swap(false)
+	if level <= protocol.Lowest || level <= s.levelSchedule.commonLevel && !hasNewReplica || now.Before(s.levelSchedule.nextCheck) && !hasNewReplica {
 		return
 	}
 	anyBehind, raisesLeft := false, levelRaisesMax
@@ -215,13 +215,13 @@ func (s *Server) raiseLevels(host Host, now time.Time) {
 			raiseLevel(host, g.id, level, func(multiraft.Result) { g.raisingLevel.Store(false) })
 		}
 	}
-	s.levels.commonLevel = level
+	s.levelSchedule.commonLevel = level
 	if anyBehind {
-		s.levels.commonLevel = 0 // Check again, even if another node leads the group now.
+		s.levelSchedule.commonLevel = 0 // Check again, even if another node leads the group now.
 	}
-	s.levels.next = now
+	s.levelSchedule.nextCheck = now
 	if raisesLeft == levelRaisesMax {
-		s.levels.next = now.Add(levelCheckPause)
+		s.levelSchedule.nextCheck = now.Add(levelCheckPause)
 	}
 }
 

@@ -12,7 +12,7 @@ import (
 // TestAGroupIsRarelyCheckedBeforeWorkIsDue checks that a group is checked when something is due, rarely
 // before, and never if nothing will be due.
 func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
-	var schedule timings
+	var schedule dueSchedule
 	start := time.Unix(1000, 0)
 	groups := make([]*group, 3)
 	for i, due := range []time.Duration{time.Minute, 250 * time.Millisecond, 0} {
@@ -25,7 +25,7 @@ func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
 	}
 	checks, handledAfter := make(map[*group]int), make(map[*group]time.Duration)
 	for now := start; now.Before(start.Add(2 * time.Minute)); now = now.Add(dueCheckInterval) {
-		due := schedule.due(now, func(g *group) time.Duration { return nextCheckDelay(g.machine.NextDue(), now.UnixMilli()) })
+		due := schedule.takeDue(now, func(g *group) time.Duration { return nextCheckDelay(g.machine.NextDue(), now.UnixMilli()) })
 		if !slices.IsSortedFunc(due, func(a, b *group) int { return int(a.id) - int(b.id) }) {
 			t.Fatal("the groups are not in the order of their IDs")
 		}
@@ -38,10 +38,10 @@ func TestAGroupIsRarelyCheckedBeforeWorkIsDue(t *testing.T) {
 		}
 	}
 	if delay := handledAfter[groups[0]]; delay != time.Minute || checks[groups[0]] > 20 {
-		t.Errorf("due after a minute, handled after %v and %d checks", delay, checks[groups[0]])
+		t.Errorf("work that was due after a minute was handled after %v and %d checks, want a minute and at most 20", delay, checks[groups[0]])
 	}
 	if delay := handledAfter[groups[1]]; delay != 300*time.Millisecond {
-		t.Errorf("due after 250 ms, handled after %v", delay)
+		t.Errorf("work that was due after 250 ms was handled after %v, want 300 ms", delay)
 	}
 	if checks[groups[2]] != 0 || len(schedule.nextCheck) != 0 {
 		t.Errorf("the group with nothing due was checked %d times, and %d groups are left, want 0 and 0", checks[groups[2]], len(schedule.nextCheck))

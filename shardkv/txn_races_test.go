@@ -13,15 +13,15 @@ import (
 // TestACommittedTransactionIsNeverRefused removes the home's replica while the client waits for the
 // participant's results.
 func TestACommittedTransactionIsNeverRefused(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		prepare, decide := w.steps(partOf(0, wirePut(keyIn(0), "a")), partOf(3, wirePut(keyIn(3), "b")))
-		w.want(w.do(prepare), flotillav1.Code_OK)
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		prepare, decide := w.txnRequests(txnPart(0, wirePut(keyIn(0), "a")), txnPart(3, wirePut(keyIn(3), "b")))
+		w.wantCode(w.do(prepare), flotillav1.Code_OK)
 		w.partitioned.Store(true)
 		decide.Txn.Results = true
 		answer := w.doAsync(decide)
 		w.wantPending(answer)
 		w.home.server.forget(w.home.server.group(otherGroup)) // RemoveGroup does the same.
-		w.want(<-answer, flotillav1.Code_UNKNOWN)
+		w.wantCode(<-answer, flotillav1.Code_UNKNOWN)
 	})
 }
 
@@ -29,29 +29,29 @@ func TestACommittedTransactionIsNeverRefused(t *testing.T) {
 // second pass of a multi-group read, which checks whether its keys have changed. It must report a possible
 // change, whichever key comes first.
 func TestACheckLooksAtAllLocks(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		keys := []string{neighbour(), keyIn(0)}
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		keys := []string{neighbourKey(), keyIn(0)}
 		for _, laterKey := range keys {
 			earlierKey := keys[0]
 			if laterKey == earlierKey {
 				earlierKey = keys[1]
 			}
-			first, _ := w.steps(partOf(0, wireGet(earlierKey)), partOf(3, wireGet(keyIn(3))))
-			w.want(w.do(first), flotillav1.Code_OK)
+			firstPrepare, _ := w.txnRequests(txnPart(0, wireGet(earlierKey)), txnPart(3, wireGet(keyIn(3))))
+			w.wantCode(w.do(firstPrepare), flotillav1.Code_OK)
 			readIndex := w.participant.host.replica.index
-			second, _ := w.steps(partOf(0, wireGet(laterKey)), partOf(3, wireGet(keyIn(3))))
-			w.want(w.do(second), flotillav1.Code_OK)
+			secondPrepare, _ := w.txnRequests(txnPart(0, wireGet(laterKey)), txnPart(3, wireGet(keyIn(3))))
+			w.wantCode(w.do(secondPrepare), flotillav1.Code_OK)
 			answer := make(chan *flotillav1.Response, 1)
 			s := w.participant.server
-			(&read{call: &call{server: s, group: s.group(rigGroup), done: func(r *flotillav1.Response) { answer <- r }},
-				group: s.group(rigGroup), index: readIndex,
-				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{get(keys[0]), get(keys[1])}},
+			(&read{call: &call{server: s, group: s.group(testGroup), done: func(r *flotillav1.Response) { answer <- r }},
+				group: s.group(testGroup), index: readIndex,
+				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{getOp(keys[0]), getOp(keys[1])}},
 					Check: true}}}).queue()
-			if r := w.want(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
+			if r := w.wantCode(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
 				t.Errorf("%s was locked before the read began, but the check reports no change", earlierKey)
 			}
-			for _, q := range []*flotillav1.Request{first, second} {
-				w.want(w.do(w.resolve(q, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
+			for _, q := range []*flotillav1.Request{firstPrepare, secondPrepare} {
+				w.wantCode(w.do(w.resolveRequest(q, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
 			}
 		}
 	})
@@ -60,20 +60,20 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 // TestATargetThatGoesAwayLeavesNoBarrier cancels the target's request while the hand-off waits for a lock. Later
 // transactions must not be blocked.
 func TestATargetThatGoesAwayLeavesNoBarrier(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
-		prepare, _ := w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wireGet(keyIn(3))))
-		w.want(w.do(prepare), flotillav1.Code_OK)
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
+		prepare, _ := w.txnRequests(txnPart(0, wireGet(keyIn(0))), txnPart(3, wireGet(keyIn(3))))
+		w.wantCode(w.do(prepare), flotillav1.Code_OK)
 		s := w.participant.server
 		ctx, cancel := context.WithCancel(t.Context())
-		next := make(chan func(), 1)
-		p := &pullRequest{PullRequest: &flotillav1.PullRequest{Group: uint64(rigGroup)}, server: s, host: w.participant.host, group: s.group(rigGroup),
-			runSlow: func(f func()) { next <- f }, done: func(*flotillav1.PullResponse) { cancel() }}
+		pendingSteps := make(chan func(), 1)
+		p := &pullRequest{PullRequest: &flotillav1.PullRequest{Group: uint64(testGroup)}, server: s, host: w.participant.host, group: s.group(testGroup),
+			runSlow: func(f func()) { pendingSteps <- f }, done: func(*flotillav1.PullResponse) { cancel() }}
 		p.whenUnlocked(func(bool, func()) { t.Error("the shard is handed off") })
 		cancel() // From here on, nothing runs the functions in the channel.
 		<-ctx.Done()
-		w.want(w.do(w.resolve(prepare, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
+		w.wantCode(w.do(w.resolveRequest(prepare, flotillav1.Txn_ABORTED)), flotillav1.Code_OK)
 		time.Sleep(2 * drainTimeout)
-		nextPrepare, _ := w.steps(partOf(0, wireGet(keyIn(0))), partOf(3, wireGet(keyIn(3))))
-		w.want(w.do(nextPrepare), flotillav1.Code_OK)
+		nextPrepare, _ := w.txnRequests(txnPart(0, wireGet(keyIn(0))), txnPart(3, wireGet(keyIn(3))))
+		w.wantCode(w.do(nextPrepare), flotillav1.Code_OK)
 	})
 }

@@ -12,15 +12,15 @@ import (
 )
 
 const (
-	// watchLeaderCheck is how late a watch may notice that the node no longer leads its group.
-	watchLeaderCheck = 100 * time.Millisecond
-	// The rights of idle watches are checked with every watchRightsChecks-th leader check.
-	watchRightsChecks = 2
+	// watchLeaderCheckInterval is how late a watch may notice that the node no longer leads its group.
+	watchLeaderCheckInterval = 100 * time.Millisecond
+	// The rights of idle watches are checked once in this many leader checks.
+	leaderChecksPerRightsCheck = 2
 )
 
 // openWatches holds the watch streams of a node.
 type openWatches struct {
-	streams atomic.Int64
+	streamCount atomic.Int64
 
 	mu      sync.Mutex // mu guards the fields below.
 	byGroup map[*group]*groupWatches
@@ -49,7 +49,7 @@ func (s *openWatches) add(w *watch) *flotillav1.WatchResponse {
 	watches := s.forGroup(w.group)
 	watches.all[w] = struct{}{}
 	watches.waker.Add(w.Watch, w.wake)
-	s.streams.Add(1)
+	s.streamCount.Add(1)
 	s.running.Add(1)
 	return nil
 }
@@ -92,14 +92,14 @@ func (s *openWatches) remove(w *watch) {
 	entry := s.byGroup[w.group]
 	entry.waker.Remove(w.Watch, w.wake)
 	delete(entry.all, w)
-	s.streams.Add(-1)
+	s.streamCount.Add(-1)
 	if len(entry.all) == 0 {
 		close(entry.empty)
 		delete(s.byGroup, w.group)
 	}
 }
 
-func (s *openWatches) count() int { return int(s.streams.Load()) }
+func (s *openWatches) count() int { return int(s.streamCount.Load()) }
 
 // close refuses new watches, and waits until the others have ended.
 func (s *openWatches) close() {
@@ -111,23 +111,23 @@ func (s *openWatches) close() {
 
 // supervise wakes the watches that have to end, until ctx ends.
 func (s *openWatches) supervise(ctx context.Context) {
-	ticker := tick.New(watchLeaderCheck)
+	ticker := tick.New(watchLeaderCheckInterval)
 	defer ticker.Stop()
 	for n := 1; ctx.Err() == nil; n++ {
 		select {
 		case <-ctx.Done():
 		case <-ticker.C:
 			ticker.Again()
-			s.wakeEnded(n%watchRightsChecks == 0)
+			s.wakeWatchesThatMustEnd(n%leaderChecksPerRightsCheck == 0)
 		}
 	}
 }
 
-func (s *openWatches) wakeEnded(checkRights bool) {
+func (s *openWatches) wakeWatchesThatMustEnd(checkRights bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for g, entry := range s.byGroup {
-		mustEndAll := g.endsWatches()
+		mustEndAll := g.mustEndWatches()
 		if !mustEndAll && !checkRights {
 			continue
 		}

@@ -13,51 +13,51 @@ const (
 	watchBytes = 12 << 10
 	// watchSmallBytes is the size of the largest message that needs no memory reservation.
 	watchSmallBytes = 4 << 10
-	// watchCopies is the memory that a message takes until it is queued for sending, as a
+	// watchMemoryFactor is the memory that a message takes until it is queued for sending, as a
 	// multiple of its length.
-	watchCopies = 2
+	watchMemoryFactor = 2
 )
 
 // watchRoom holds the memory reservation and the processor slot of a watch. It implements watches.Room.
 // Only the goroutine that reports may call its methods.
 type watchRoom struct {
 	// owner is nil for the watch of a node, which never waits.
-	owner   *admit.Owner
-	promise *admit.Promise
-	// bytes is the length of a message that the promise covers.
-	bytes   int
-	endTurn func()
-	// waiting is true during a wait. Any goroutine may read it.
-	waiting atomic.Bool
+	owner       *admit.Owner
+	reservation *admit.Promise
+	// reservedLength is the length of a message that the reservation covers.
+	reservedLength int
+	endTurn        func()
+	// isWaiting is true during a wait. Any goroutine may read it.
+	isWaiting atomic.Bool
 }
 
-// Has implements watches.Room.
+// Has reports whether there is memory for a message of the given size, without waiting. It implements watches.Room.
 func (r *watchRoom) Has(bytes int) bool {
-	if r.owner == nil || bytes <= max(r.bytes, watchSmallBytes) {
+	if r.owner == nil || bytes <= max(r.reservedLength, watchSmallBytes) {
 		return true
 	}
-	if r.promise == nil {
-		r.promise, _ = r.owner.TryTake(0)
+	if r.reservation == nil {
+		r.reservation, _ = r.owner.TryTake(0)
 	}
 	bytes += min(bytes, watches.PieceBytes) // Reserve extra, so that the watch need not ask for each event.
-	if !r.promise.Grow((bytes - r.bytes) * watchCopies) {
+	if !r.reservation.Grow((bytes - r.reservedLength) * watchMemoryFactor) {
 		return false
 	}
-	r.bytes = bytes
+	r.reservedLength = bytes
 	return true
 }
 
-// Await implements watches.Room.
+// Await waits for the memory for a message of the given size. It implements watches.Room.
 func (r *watchRoom) Await(ctx context.Context, bytes int) error {
 	r.release()
 	return r.wait(ctx, func(ctx context.Context) (err error) {
-		r.promise, err = r.owner.Take(ctx, bytes*watchCopies)
-		r.bytes = bytes
+		r.reservation, err = r.owner.Take(ctx, bytes*watchMemoryFactor)
+		r.reservedLength = bytes
 		return err
 	})
 }
 
-// Turn implements watches.Room.
+// Turn waits for a processor slot. It implements watches.Room.
 func (r *watchRoom) Turn(ctx context.Context) error {
 	if r.endTurn != nil {
 		return nil
@@ -68,26 +68,27 @@ func (r *watchRoom) Turn(ctx context.Context) error {
 	})
 }
 
-// wait calls the function acquire with a timeout, because the watch may hold a view.
+// wait calls the function acquire with a timeout, because the watch may hold a view of the store, which keeps old data
+// on disk.
 func (r *watchRoom) wait(ctx context.Context, acquire func(context.Context) error) error {
 	if r.owner == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, watches.PageTimeout)
 	defer cancel()
-	r.waiting.Store(true)
-	defer r.waiting.Store(false)
+	r.isWaiting.Store(true)
+	defer r.isWaiting.Store(false)
 	return acquire(ctx)
 }
 
 // release gives back the memory and the processor. It is called before each send, because a send may wait
 // for the client.
 func (r *watchRoom) release() {
-	r.promise.End()
+	r.reservation.End()
 	if r.endTurn != nil {
 		r.endTurn()
 	}
-	r.promise = nil
-	r.bytes = 0
+	r.reservation = nil
+	r.reservedLength = 0
 	r.endTurn = nil
 }

@@ -12,7 +12,7 @@ import (
 )
 
 func TestWatchesReserveMemory(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		owner := b.connect()
 		b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)).expect("0 BEGIN @0")
 		for owner.Reserve(watchBytes) == nil {
@@ -25,16 +25,16 @@ func TestWatchesReserveMemory(t *testing.T) {
 }
 
 func TestLargeEventsWaitForMemory(t *testing.T) {
-	serveWithMemoryLimit(t, func(t *testing.T, b *memoryBench) {
+	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		changesWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		changesWatch.expect("0 BEGIN @0")
 		freeMemory := b.fillMemory()
-		b.commit(plainWrite(0, put("a", "v")), plainWrite(0, put("k", largeValue)))
+		b.commit(plainWrite(0, putOp("a", "v")), plainWrite(0, putOp("k", largeValue)))
 		changesWatch.expect("0 CHANGES @1 PUT a=v@1")
 		stateWatch := b.watchFor(b.connect(), watchRequest(flotillav1.WatchFrom_STATE, 0, 0))
 		for _, w := range []*watchStream{changesWatch, stateWatch, changesWatch, stateWatch} {
-			if p := <-w.sent; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
-				t.Fatalf("got %v, want a keepalive", w.read(p))
+			if p := <-w.responses; p.Code != flotillav1.Code_OK || len(p.Parts) > 0 {
+				t.Fatalf("got %v, want a keepalive", w.format(p))
 			}
 		}
 		freeMemory()
@@ -45,22 +45,22 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 }
 
 func TestACommitWakesTheWatchesThatItConcerns(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("config/")
 		w := b.watch(q)
 		w.expect("0 BEGIN @0")
-		began := time.Now()
+		startedAt := time.Now()
 		// These writes exceed the capacity of the history.
 		for range 40 {
-			b.commit(plainWrite(0, put("other", largeValue[:30_000])))
+			b.commit(plainWrite(0, putOp("other", largeValue[:30_000])))
 			time.Sleep(time.Millisecond)
 		}
 		for version := 41; version <= 42; version++ {
-			b.commit(plainWrite(0, put("config/a", "v")))
+			b.commit(plainWrite(0, putOp("config/a", "v")))
 			w.expect(fmt.Sprintf("0 CHANGES @%d PUT config/a=v@%[1]d", version))
 		}
-		if time.Since(began) >= watchHeartbeat {
+		if time.Since(startedAt) >= watchHeartbeatInterval {
 			t.Error("an event has waited for the next heartbeat")
 		}
 	})
@@ -72,18 +72,18 @@ func TestAWatchOfManyShardsBeginsWithAllKeys(t *testing.T) {
 		for i := range shards {
 			shards[i] = shardmap.ShardID(i)
 		}
-		b := newBench(t, rigGroup, nil, func(o *Options) { o.Shards = func() int { return len(shards) } })
+		b := newTestServer(t, testGroup, nil, func(o *Options) { o.Shards = func() int { return len(shards) } })
 		defer b.server.Close()
 		b.assignShards(shards...)
 		var want, got []string
 		for _, id := range shards {
 			version, keys := 0, ""
 			if id%7 == 0 {
-				b.commit(plainWrite(id, put("a", "v")), plainWrite(id, put("z", "v")))
+				b.commit(plainWrite(id, putOp("a", "v")), plainWrite(id, putOp("z", "v")))
 				version = 2
 			}
 			if id%5 == 1 {
-				b.commit(plainWrite(id, put("config/a", "v")))
+				b.commit(plainWrite(id, putOp("config/a", "v")))
 				version++
 				keys = fmt.Sprint(" PUT config/a=v@", version)
 			}

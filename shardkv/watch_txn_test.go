@@ -12,19 +12,19 @@ import (
 
 // lockForLong prepares a transaction with an operation in shard 0, which locks its key. It also cuts the
 // group off from the one that decides the transaction, so the lock stays until the test resolves it.
-func (w *pair) lockForLong(op *flotillav1.Op) (resolve func(flotillav1.Txn_Verdict)) {
+func (w *txnGroups) lockForLong(op *flotillav1.Op) (resolve func(flotillav1.Txn_Verdict)) {
 	w.partitioned.Store(true)
-	prepare, _ := w.steps(partOf(0, op), partOf(3, wireGet(keyIn(3))))
-	w.want(w.do(prepare), flotillav1.Code_OK)
-	return func(v flotillav1.Txn_Verdict) { w.want(w.do(w.resolve(prepare, v)), flotillav1.Code_OK) }
+	prepare, _ := w.txnRequests(txnPart(0, op), txnPart(3, wireGet(keyIn(3))))
+	w.wantCode(w.do(prepare), flotillav1.Code_OK)
+	return func(v flotillav1.Txn_Verdict) { w.wantCode(w.do(w.resolveRequest(prepare, v)), flotillav1.Code_OK) }
 }
 
 func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
-		resolveRead := w.lockForLong(wireGet(neighbour()))
+		resolveRead := w.lockForLong(wireGet(neighbourKey()))
 		readKeyWatch, namesWatch := watchRequest(flotillav1.WatchFrom_NOW, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
-		readKeyWatch.Key = []byte(neighbour())
+		readKeyWatch.Key = []byte(neighbourKey())
 		namesWatch.Names = true
 		for _, q := range []*flotillav1.WatchRequest{readKeyWatch, namesWatch, watchRequest(flotillav1.WatchFrom_AFTER, 0, 0), watchRequest(flotillav1.WatchFrom_NOW, 0, 1)} {
 			s := w.participant.watch(q)
@@ -38,7 +38,7 @@ func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
 		defer stateWatch.stop()
 		nowWatch.expect("nothing")
 		stateWatch.expect("nothing")
-		w.lockForLong(wirePut(neighbour(), "later"))
+		w.lockForLong(wirePut(neighbourKey(), "later"))
 		resolve(flotillav1.Txn_COMPARED)
 		nowWatch.expect("0 BEGIN @1")
 		stateWatch.expect("0 BEGIN @1", "0 STATE_END @1 PUT "+keyIn(0)+"=a@1")
@@ -46,62 +46,62 @@ func TestAWatchWaitsOnlyForEarlierWritesOfItsKeys(t *testing.T) {
 }
 
 func TestAWatchBeginsSoonAfterAnAbort(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		const lockTime = 20 * time.Millisecond
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
 		s := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		defer s.stop()
 		time.Sleep(lockTime)
 		resolve(flotillav1.Txn_ABORTED)
-		aborted := time.Now()
+		abortedAt := time.Now()
 		s.expect("0 BEGIN @0")
-		if took := time.Since(aborted); took > lockTime {
-			t.Errorf("the watch began %v after the abort", took)
+		if elapsed := time.Since(abortedAt); elapsed > lockTime {
+			t.Errorf("the watch began %v after the abort, want at most %v", elapsed, lockTime)
 		}
 	})
 }
 
 func TestAWatchLagsWhileATransactionIsInDoubt(t *testing.T) {
-	inPair(t, func(t *testing.T, w *pair) {
+	withTxnGroups(t, func(t *testing.T, w *txnGroups) {
 		s := w.participant.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0))
 		defer s.stop()
 		s.expect("0 BEGIN @0")
 		lagAfter := func(messages int) (lag time.Duration) {
 			for range messages {
-				lag = time.Duration((<-s.sent).LagMs) * time.Millisecond
+				lag = time.Duration((<-s.responses).LagMs) * time.Millisecond
 			}
 			return lag
 		}
 		resolve := w.lockForLong(wirePut(keyIn(0), "a"))
-		if lag := lagAfter(5); lag < 4*watchHeartbeat {
-			t.Errorf("the lag is %v while the key is locked", lag)
+		if lag := lagAfter(5); lag < 4*watchHeartbeatInterval {
+			t.Errorf("the lag is %v while the key is locked, want at least four heartbeat intervals", lag)
 		}
 		resolve(flotillav1.Txn_ABORTED)
 		if lag := lagAfter(2); lag != 0 {
-			t.Errorf("the lag is %v afterwards", lag)
+			t.Errorf("the lag is %v after the abort, want 0", lag)
 		}
 	})
 }
 
-// TestAWatchSaysWhereACommitEnds checks that a watch marks the end of a commit, even if the commit's last piece has no
-// watched key, or the watch is behind.
+// TestAWatchSaysWhereACommitEnds checks that a watch marks the end of a commit, even if the last of the commit's
+// messages would have no watched key, or the watch is behind.
 func TestAWatchSaysWhereACommitEnds(t *testing.T) {
-	serve(t, func(t *testing.T, b *bench) {
+	withServer(t, func(t *testing.T, b *testServer) {
 		q := watchRequest(flotillav1.WatchFrom_NOW, 0, 0)
 		q.Prefix = []byte("x")
 		s := b.watch(q)
 		defer s.stop()
 		s.expect("0 BEGIN @0")
-		expect := func(wantParts int, unfinished bool) {
+		expect := func(wantParts int, wantUnfinished bool) {
 			t.Helper()
-			if p := <-s.sent; len(p.Parts) != wantParts || p.Unfinished != unfinished {
-				t.Fatalf("got %q and unfinished = %v, want %d parts and %v", s.read(p), p.Unfinished, wantParts, unfinished)
+			if p := <-s.responses; len(p.Parts) != wantParts || p.Unfinished != wantUnfinished {
+				t.Fatalf("got %q and unfinished = %v, want %d parts and %v", s.format(p), p.Unfinished, wantParts, wantUnfinished)
 			}
 		}
 		piece := strings.Repeat("v", watches.PieceBytes)
-		b.commit(plainWrite(0, put("x1", piece), put("x2", piece), put("y", piece)))
+		b.commit(plainWrite(0, putOp("x1", piece), putOp("x2", piece), putOp("y", piece)))
 		expect(1, true)
-		b.commit(plainWrite(0, put("x3", "a")))
+		b.commit(plainWrite(0, putOp("x3", "a")))
 		expect(1, true)
 		expect(0, false)
 		expect(1, false)

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// wheelTick is the precision of deadlines. wheelSlots is how many ticks the wheel covers; later
+// wheelTick is the precision of deadlines. wheelSlots is how many ticks one revolution covers. Calls with more distant
 // deadlines wait for further revolutions.
 const (
 	wheelTick  = 10 * time.Millisecond
@@ -23,8 +23,8 @@ type wheel struct {
 	mu    sync.Mutex // mu guards the fields below, and the links of all calls in the wheel.
 	slots [wheelSlots]*call
 	// nextSlot is the next slot to expire.
-	nextSlot int
-	pending  int
+	nextSlot  int
+	callCount int
 	// ticks counts the ticks so far. The wheel ticks only while it holds a call.
 	ticks uint32
 	// wake signals that the wheel is no longer empty.
@@ -60,8 +60,8 @@ func (w *wheel) add(c *call, timeout time.Duration) {
 		c.next.prev = c
 	}
 	w.slots[c.slot] = c
-	w.pending++
-	isFirst := w.pending == 1
+	w.callCount++
+	isFirst := w.callCount == 1
 	w.mu.Unlock()
 	if isFirst {
 		signal(w.wake)
@@ -91,7 +91,7 @@ func (w *wheel) unlink(c *call) {
 		c.next.prev = c.prev
 	}
 	c.links = links{}
-	w.pending--
+	w.callCount--
 }
 
 // run turns the wheel until ctx ends. An empty wheel stands still.
@@ -139,7 +139,7 @@ func (w *wheel) expireSlot() (hasCalls bool) {
 	}
 	w.nextSlot = (w.nextSlot + 1) % wheelSlots
 	w.ticks++
-	hasCalls = w.pending > 0
+	hasCalls = w.callCount > 0
 	w.mu.Unlock()
 	for _, c := range expired {
 		w.expire(c)

@@ -22,17 +22,17 @@ import (
 // size is known, because they have already run by then. For plain operations the leader looks up the
 // values.
 //
-//	the size exceeds Request.reply_bytes   BUSY with need_bytes. The caller reserves memory, and retries.
-//	a client of this port                  The write waits for a reservation, unless other groups keep locks for it.
-//	operations                             They also wait for the group's window, because Raft sees only the small request.
+//	the size exceeds Request.reply_bytes   The answer is BUSY with need_bytes. The caller reserves memory, and retries.
+//	the client is connected to this node   The write waits for a reservation, unless other groups keep locks for it.
+//	the write has plain operations         It also waits for the group's window, because Raft sees only the small request.
 //
 // The window limits the total size of a group's large writes in progress. Large requests from the clients
-// of the gRPC port also wait for it. The other ports have their own windows.
+// of the gRPC port also wait for it. The node's other ports, such as the Redis port, have their own windows.
 
 // writeRoom describes the memory that is available for the response to a write.
 type writeRoom struct {
 	replyRoom
-	// timeout applies to a write that does not wait. patience is how long the caller waits,
+	// timeout applies to a write that does not wait. patience is how long the caller is willing to wait otherwise,
 	// counted from the write's arrival.
 	timeout, patience time.Duration
 	// throttled is true if the write has yet to pass the node's throttle, which delays writes while compactions are
@@ -42,11 +42,11 @@ type writeRoom struct {
 	releaseFunc atomic.Pointer[func()]
 }
 
-func (r *writeRoom) init(q *flotillav1.Request, from *origin) {
+func (r *writeRoom) init(q *flotillav1.Request, origin *origin) {
 	r.limit = int(min(q.GetReplyBytes(), math.MaxInt32))
 	r.timeout = serverTimeout(q.GetTimeoutMs())
 	r.patience = r.timeout
-	if from.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no keepalives.
+	if origin.isClient() && q.GetPatienceMs() > q.GetTimeoutMs() { // Nodes get no keepalives.
 		r.patience = serverTimeout(q.GetPatienceMs())
 	}
 }
@@ -55,8 +55,8 @@ func (r *writeRoom) release() {
 	if r.releaseFunc.Load() == nil {
 		return
 	}
-	if end := r.releaseFunc.Swap(nil); end != nil {
-		(*end)()
+	if release := r.releaseFunc.Swap(nil); release != nil {
+		(*release)()
 	}
 }
 
@@ -85,7 +85,7 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 // startWithLargeResults starts operations once there is room for a response of the given
 // length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
-	needs := writeNeeds{length: length, window: length, mustReserve: c.origin.isClient()}
+	needs := writeNeeds{responseBytes: length, windowBytes: length, mustReserve: c.origin.isClient()}
 	if r.Txn != nil && r.Txn.LocksElsewhere() {
 		if needs.mustReserve && c.lacksMemoryFor(length) {
 			c.answer(c.refuseForMemory())
@@ -114,26 +114,27 @@ func (c *call) startLargeRequest(r *requests.Request) {
 	if deadline, ok := c.origin.ctx.Deadline(); ok { // The request does not know how long it has waited for admission.
 		c.room.patience = min(c.room.patience, time.Until(deadline))
 	}
-	c.awaitRoom(writeNeeds{window: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
+	c.awaitRoom(writeNeeds{windowBytes: min(c.Bytes, admit.WindowPartMax)}, c.startLater(r))
 }
 
-// isThrottled reports whether a request has to wait because compactions are behind. Small writes pass, because they may
-// renew a lease, and so do steps for which other groups keep locks. Many small writes come as frames, which wait.
+// isThrottled reports whether a request has to wait because the store's compactions are behind. Small writes need not,
+// because they may renew a lease. Neither need steps of a transaction for which other groups keep locks. Many small
+// writes come as frames, which wait.
 func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
 	rate := c.server.throttle.Rate
 	if rate == nil || rate() == 0 {
 		return false
 	}
-	return r.Changes() && r.Bytes > smallMessageBytes && !decidesForOthers(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
+	return r.Changes() && r.Bytes > smallMessageBytes && !hasParticipants(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
 }
 
 // startLater returns a function that starts the call. It works even after the sender has
 // reused the memory of r.
 func (c *call) startLater(r *requests.Request) func() {
-	others := c.group.otherShards(r)
+	otherShards := c.group.otherShards(r)
 	return func() {
 		if c.Kind == leader.Run {
-			c.start(nil, others)
+			c.start(nil, otherShards)
 			return
 		}
 		command, err := machine.DecodeCommand(c.Command, new(machine.Write))
@@ -141,15 +142,15 @@ func (c *call) startLater(r *requests.Request) func() {
 			c.answer(invalid("%v", err))
 			return
 		}
-		c.start(command, others)
+		c.start(command, otherShards)
 	}
 }
 
 // writeNeeds describes what a write needs before it may proceed.
 type writeNeeds struct {
-	// length is the size of the response, and window is how much the write takes of the
+	// responseBytes is the size of the response, and windowBytes is how much the write takes of the
 	// group's window.
-	length, window int
+	responseBytes, windowBytes int
 	// mustReserve is true if this node has to reserve the memory for the response.
 	mustReserve bool
 	// mustNotWait is true if the write must be refused instead of waiting.
@@ -164,14 +165,14 @@ func (c *call) FitsAnswer(length int) bool {
 	case c.room.exceedsLimit(length):
 		return false
 	}
-	return !c.origin.isClient() || c.origin.fits(length)
+	return !c.origin.isClient() || c.origin.hasMemoryFor(length)
 }
 
 // awaitRoom calls the function proceed once there is room for the response, or refuses the write.
 func (c *call) awaitRoom(needs writeNeeds, proceed func()) {
-	s, length := c.server, needs.length
+	s, length := c.server, needs.responseBytes
 	if c.room.exceedsLimit(length) {
-		c.answer(needsRoom(length))
+		c.answer(refuseOversizedReply(length))
 		return
 	}
 	if s.options.Manual {
@@ -198,17 +199,17 @@ func (c *call) awaitRoom(needs writeNeeds, proceed func()) {
 // takeRoom waits for the throttle, the memory reservation and the window. The caller must
 // release the room, even after an error.
 func (c *call) takeRoom(needs writeNeeds) (err error) {
-	s, length := c.server, needs.length
+	s, length := c.server, needs.responseBytes
 	ctx, cancel := context.WithDeadline(s.ctx, c.arrivedAt.Add(c.room.patience/2)) // The other half is for the commit.
 	defer cancel()
 	if needs.mustNotWait {
 		cancel()
 	}
-	var promise *admit.Promise
+	var reservation *admit.Promise
 	var leaveWindow func()
 	c.origin.addWaiting(1) // Keepalives continue until the response, which may take long too.
 	defer c.room.releaseFunc.Store(new(func() {
-		promise.End()
+		reservation.End()
 		if leaveWindow != nil {
 			leaveWindow()
 		}
@@ -224,11 +225,11 @@ func (c *call) takeRoom(needs writeNeeds) (err error) {
 	if needs.mustReserve {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.
 		bytes := min(c.Bytes+length*admit.ReplyCopies/admit.RequestCopies, owner.LargestRequest()) * admit.RequestCopies
-		promise, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
+		reservation, err = admitrpc.Take(admit.WithOwner(ctx, owner), bytes)
 		c.room.reservedBytes = length + length/4 // The values may grow.
 	}
-	if err == nil && needs.window > 0 {
-		leaveWindow, err = owner.Enter(ctx, &c.group.largeWrites, needs.window)
+	if err == nil && needs.windowBytes > 0 {
+		leaveWindow, err = owner.Enter(ctx, &c.group.largeWrites, needs.windowBytes)
 	}
 	return err
 }
