@@ -56,7 +56,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "removed-group-has-the-last-word",
 			breaks:  "the data of a removed group is used only if the backup has the end of its log",
-			changes: in("shardkv/rebuild/settle.go", "case o.ended:", "case false:"),
+			changes: in("shardkv/rebuild/settle.go", "case o.isRemoved:", "case false:"),
 			killers: by(rebuild, "TestAGroupFromItsBeginningToItsEnd"),
 		},
 		{

@@ -45,7 +45,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "fence-lets-writes-pass",
 			breaks:  "plain writes wait for a program that they have made fail too often",
-			changes: in("shardkv/internal/locks/table.go", "return w.Mode == Write && w.arrival > h.addedAt", "return false"),
+			changes: in("shardkv/internal/locks/table.go", "return w.Mode == Write && w.arrivalNumber > h.addedAt", "return false"),
 			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
 		},
 		{
@@ -57,13 +57,13 @@ func batchMutants() []*mutant {
 		{
 			name:    "program-in-two-batches",
 			breaks:  "a program whose keys are in two batches waits for both",
-			changes: in("shardkv/internal/locks/table.go", "(shared == nil || shared == h)", "(shared == nil || shared != nil)"),
+			changes: in("shardkv/internal/locks/table.go", "(sharedHolder == nil || sharedHolder == h)", "(sharedHolder == nil || sharedHolder != nil)"),
 			killers: by("./shardkv/internal/locks", "TestLocksShareAHolder"),
 		},
 		{
 			name:    "program-counted-twice",
 			breaks:  "a program that has to run again leaves nothing in the batch",
-			changes: in("shardkv/internal/batches/batch.go", "env.Space.Undo()\n\t\t\tr.Entry = b.entry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead", "env.Space.Take()\n\t\t\tr.Entry = b.entry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead"),
+			changes: in("shardkv/internal/batches/batch.go", "env.Space.Undo()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead", "env.Space.Take()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead"),
 			killers: by("./shardkv/internal/batches", "TestBatchesCountRight"),
 		},
 		{

@@ -36,13 +36,13 @@ func crowdMutants() []*mutant {
 		{
 			name:    "crowd-kv-frame-reads-on",
 			breaks:  "a frame never reads a whole large collection",
-			changes: in("shardkv/internal/batches/frames.go", "\t\tf.noteLarge()", ""),
+			changes: in("shardkv/internal/batches/frames.go", "\t\tf.rememberLargeKeys()", ""),
 			killers: by("./shardkv", "TestReadsInAFrameDoNotBuildOnEachOther"),
 		},
 		{
 			name:    "crowd-kv-reply-unasked",
 			breaks:  "a large response waits for memory",
-			changes: in("shardkv/read_memory.go", "return c.origin.fits(length)", "return true"),
+			changes: in("shardkv/read_memory.go", "return c.origin.hasMemoryFor(length)", "return true"),
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
 		{

@@ -84,7 +84,7 @@ func damageMutants() []*mutant {
 		{
 			name:    "damage-unrestored-answers",
 			breaks:  "a replica whose state machine could not be restored serves nothing",
-			changes: in("shardkv/machine.go", "m.unrestored.Store(true)", ""),
+			changes: in("shardkv/machine.go", "m.restoreFailed.Store(true)", ""),
 			killers: by("./shardkv", "TestAReplicaThatCannotBeRestoredIsHidden"),
 		},
 	}

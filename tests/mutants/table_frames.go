@@ -168,7 +168,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-believes-the-shard-of-a-command",
 			breaks:  "a key is stored only in its shard",
-			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shards)"),
+			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shardCount)"),
 			killers: by(server, "TestAnInvalidPartOfAFrameIsRefusedAlone"),
 		},
 		{
@@ -186,7 +186,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-queues-behind-a-slow-script",
 			breaks:  "a slow command delays no other command of its frame",
-			changes: in("shardkv/internal/leader/batch.go", "lengthyMayWait = p.isLengthy()", "lengthyMayWait = false"),
+			changes: in("shardkv/internal/leader/batch.go", "lengthyMayWait = p.isTooSlowForFrames()", "lengthyMayWait = false"),
 			killers: by(server, "TestAFrameQueuesBehindNoSlowProgram"),
 		},
 		{

@@ -78,7 +78,7 @@ func healthMutants() []*mutant {
 		{
 			name:    "move-fills-the-disk",
 			breaks:  "a move pauses at a disk's reserve",
-			changes: in("shardkv/internal/moves/importer.go", `imported.Attempt == 1 && target.FullDisks != ""`, "false"),
+			changes: in("shardkv/internal/moves/importer.go", `progress.Attempt == 1 && target.FullDisks != ""`, "false"),
 			killers: by("./shardkv/internal/moves", "TestOnlyTheFirstCopyWaitsForDiskSpace"),
 		},
 	}

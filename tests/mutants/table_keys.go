@@ -223,7 +223,7 @@ func keyMutants() []*mutant {
 		{
 			name:    "watch-goes-on-at-a-deposed-leader",
 			breaks:  "a watch ends when its node is no longer the leader",
-			changes: in("shardkv/watch.go", "\tif !w.group.leadsWatches() {\n\t\tleader", "\tif false {\n\t\tleader"),
+			changes: in("shardkv/watch.go", "\tif !w.group.canServeWatches() {\n\t\tleader", "\tif false {\n\t\tleader"),
 			killers: by(shardkv, "TestAWatchEndsAtADeposedLeader"),
 		},
 		{

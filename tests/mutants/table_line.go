@@ -8,13 +8,13 @@ func lineMutants() []*mutant {
 		{
 			name:    "withdrawn-program-runs",
 			breaks:  "a program that is refused because its time is up never runs",
-			changes: in("shardkv/internal/leader/program.go", "return p.claim.CompareAndSwap(unclaimed, begun)", "return p.claim.Swap(begun) <= withdrawn"),
+			changes: in("shardkv/internal/leader/program.go", "return p.runState.CompareAndSwap(notBegun, begun)", "return p.runState.Swap(begun) <= withdrawn"),
 			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
 		},
 		{
 			name:    "running-program-is-refused",
 			breaks:  "a program that has started is never reported as having had no effect",
-			changes: in("shardkv/internal/leader/program.go", "return r.Program.claim.CompareAndSwap(unclaimed, withdrawn)", "return true"),
+			changes: in("shardkv/internal/leader/program.go", "return r.Program.runState.CompareAndSwap(notBegun, withdrawn)", "return true"),
 			killers: by("./shardkv/internal/leader", "TestAnyOrderOfEvents"),
 		},
 		{
@@ -38,7 +38,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "refused-lock-loses-its-position",
 			breaks:  "a request whose key turns out to be locked keeps its position in the wait queue",
-			changes: in("shardkv/internal/locks/table.go", "\tt.enqueue(w)\n\tready = t.Abandon(w)", "\tw.arrival = 0\n\tready = t.Abandon(w)"),
+			changes: in("shardkv/internal/locks/table.go", "\tt.enqueue(w)\n\tready = t.Abandon(w)", "\tw.arrivalNumber = 0\n\tready = t.Abandon(w)"),
 			killers: by(locks, "TestNoRequestStarves"),
 		},
 		{
@@ -62,7 +62,7 @@ func lineMutants() []*mutant {
 		{
 			name:    "participant-never-asks",
 			breaks:  "a participant that does not hear from the client asks the home group",
-			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(txn.inDoubt.next) &&", "if false &&"),
+			changes: in("shardkv/internal/leader/in_doubt.go", "if !g.now.Time.Before(txn.inDoubt.nextAskAt) &&", "if false &&"),
 			killers: by(shardkv, "TestAClientThatFallsSilent"),
 		},
 		{
@@ -80,13 +80,13 @@ func lineMutants() []*mutant {
 		{
 			name:    "hand-off-does-not-wait",
 			breaks:  "new locks queue behind a handoff, so that it waits only for existing ones",
-			changes: in("shardkv/move_source.go", "if !p.group.busy.Load() {", "if true {"),
+			changes: in("shardkv/move_source.go", "if !p.group.isBusy.Load() {", "if true {"),
 			killers: by(shardkv, "TestAHandOffWaitsForLocks"),
 		},
 		{
 			name:    "decision-stays-behind",
 			breaks:  "a shard takes its decisions along when it moves",
-			changes: in("shardkv/internal/moves/page.go", "wireform.DecodeDecisions(handed.GetDecisions())", "nil"),
+			changes: in("shardkv/internal/moves/page.go", "wireform.DecodeDecisions(handOff.GetDecisions())", "nil"),
 			killers: by(shardkv, "TestADecisionMovesWithItsShard"),
 		},
 		{

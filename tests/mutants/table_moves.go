@@ -121,7 +121,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "taken-back-by-a-timer",
 			breaks:  "ownership only changes by log entries: no time-out undoes a handoff",
-			changes: in("shardkv/internal/moves/importer.go", "\tcase imported.Refused:\n", "\tcase imported.Refused || v.failures > 1 && !v.handOff.appliedAt.IsZero():\n"),
+			changes: in("shardkv/internal/moves/importer.go", "\tcase progress.Refused:\n", "\tcase progress.Refused || v.failures > 1 && !v.handOff.appliedAt.IsZero():\n"),
 			killers: by(shardkv, "TestNoTimerTakesAShardBack"),
 		},
 		{
@@ -175,7 +175,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "writers-not-slowed",
 			breaks:  "a move makes progress at any write rate",
-			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(elapsed*paceTouches/time.Duration(max(1, p.touches)), paceMax)", "p.interval = 0"),
+			changes: in("shardkv/internal/leader/pace.go", "p.interval = min(elapsed*changesPerRequest/time.Duration(max(1, p.copiedChanges)), requestIntervalMax)", "p.interval = 0"),
 			killers: by("./shardkv/internal/leader", "TestWritesGoOnAtThePaceOfTheTarget"),
 		},
 		{
@@ -187,7 +187,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "moved-before-all-was-told",
 			breaks:  "a watch is told that its shard has moved only after all changes were reported",
-			changes: in("shardkv/internal/watches/events.go", "if len(w.unserved) > 0 && end {\n\t\tw.endMoved", "if len(w.unserved) > 0 {\n\t\tw.endMoved"),
+			changes: in("shardkv/internal/watches/events.go", "if len(w.unserved) > 0 && isAtEnd {\n\t\tw.endMoved", "if len(w.unserved) > 0 {\n\t\tw.endMoved"),
 			killers: by(shardkv, "TestALateWatchGetsAllEventsOfAShardThatLeft"),
 		},
 		{
@@ -205,19 +205,19 @@ func moveMutants() []*mutant {
 		{
 			name:    "writes-wait-for-activate",
 			breaks:  "waiting writes directly follow Activate in the log",
-			changes: in("shardkv/internal/leader/moves.go", "g.keys.Releasing(&a.holder, a.activating)", "nil"),
+			changes: in("shardkv/internal/leader/moves.go", "g.lockTable.Releasing(&a.holder, a.isActivating)", "nil"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
 			name:    "writes-in-front-of-activate",
 			breaks:  "no write to an incoming shard is in the log before its Activate",
-			changes: in("shardkv/internal/leader/moves.go", "activating = true\n\t\treturn\n", "activating = true\n\t\tstage = ActivateProposed\n"),
+			changes: in("shardkv/internal/leader/moves.go", "isActivating = true\n\t\treturn\n", "isActivating = true\n\t\tstage = ActivateProposed\n"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
 			name:    "activate-never-over",
 			breaks:  "writes are proposed after Activate only while Activate is in progress",
-			changes: in("shardkv/internal/leader/moves.go", "a.activating && stage == ActivateProposed", "true"),
+			changes: in("shardkv/internal/leader/moves.go", "a.isActivating && stage == ActivateProposed", "true"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{

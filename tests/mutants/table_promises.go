@@ -150,7 +150,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-waiters-read-the-queue",
 			breaks:  "the bytes that a waiter reads do not grow with the queue",
-			changes: in("shardkv/read.go", "\tr.places.Apply(response)\n", ""),
+			changes: in("shardkv/read.go", "\tr.placeFilter.Apply(response)\n", ""),
 			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
 		},
 		{

@@ -261,13 +261,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-compare-unchecked",
 			breaks:  "a compare needs a right to its key",
-			changes: in(permit, "u.PermitKey(nil, use, c.GetKey()); r != nil {", "u.PermitKey(nil, use, c.GetKey()); false {"),
+			changes: in(permit, "u.PermitKey(nil, neededAccess, c.GetKey()); r != nil {", "u.PermitKey(nil, neededAccess, c.GetKey()); false {"),
 			killers: rules,
 		},
 		{
 			name:    "rights-value-compared-without-read",
 			breaks:  "a compare of a value needs the right to read",
-			changes: in(permit, "use := catalog.Read", "use := catalog.Use(0)"),
+			changes: in(permit, "neededAccess := catalog.Read", "neededAccess := catalog.Use(0)"),
 			killers: rules,
 		},
 		{
@@ -333,19 +333,19 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-append-without-write",
 			breaks:  "an append needs the right to write",
-			changes: in(permit, "asAppend, catalog.Write", "asAppend, 0"),
+			changes: in(permit, "appendCommand, catalog.Write", "appendCommand, 0"),
 			killers: rules,
 		},
 		{
 			name:    "rights-incr-without-read",
 			breaks:  "an increment needs the right to read",
-			changes: in(permit, "asIncr, readWrite", "asIncr, catalog.Write"),
+			changes: in(permit, "incrCommand, readWrite", "incrCommand, catalog.Write"),
 			killers: rules,
 		},
 		{
 			name:    "rights-expire-without-write",
 			breaks:  "an expiry needs the right to write",
-			changes: in(permit, "asExpire, catalog.Write", "asExpire, 0"),
+			changes: in(permit, "expireCommand, catalog.Write", "expireCommand, 0"),
 			killers: rules,
 		},
 		{
@@ -375,13 +375,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-flush-without-write",
 			breaks:  "a clear of a database needs the right to write",
-			changes: in(permit, "asFlush, catalog.Write", "asFlush, 0"),
+			changes: in(permit, "flushCommand, catalog.Write", "flushCommand, 0"),
 			killers: rules,
 		},
 		{
 			name:    "rights-clear-without-write",
 			breaks:  "a clear of a prefix needs the right to write",
-			changes: in(permit, "asDel, catalog.Write, db", "asDel, 0, db"),
+			changes: in(permit, "delCommand, catalog.Write, db", "delCommand, 0, db"),
 			killers: rules,
 		},
 		{
@@ -405,7 +405,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-watch-of-any-key",
 			breaks:  "a watch of a key needs the right to read it",
-			changes: in(permit, "asGet, catalog.Read, q.GetKey()", "asGet, 0, q.GetKey()"),
+			changes: in(permit, "getCommand, catalog.Read, q.GetKey()", "getCommand, 0, q.GetKey()"),
 			killers: watchRules,
 		},
 		{
@@ -477,13 +477,13 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-watch-begins-unchecked",
 			breaks:  "a watch is checked before it begins",
-			changes: in("shardkv/watch.go", "caller.User(), q); refused != nil {", "nil, q); refused != nil {"),
+			changes: in("shardkv/watch.go", "caller.User(), q); refusal != nil {", "nil, q); refusal != nil {"),
 			killers: revoked,
 		},
 		{
 			name:    "rights-watch-outlives-right",
 			breaks:  "a watch ends when its user loses the right to it",
-			changes: in(server, "refuseWatch(caller, u, q); refused != nil {", "refuseWatch(caller, nil, q); refused != nil {"),
+			changes: in(server, "refuseWatch(caller, u, q); refusal != nil {", "refuseWatch(caller, nil, q); refusal != nil {"),
 			killers: revoked,
 		},
 		{

@@ -45,8 +45,8 @@ func standbyMutants() []*mutant {
 		{
 			name:   "cleared-keys-stay",
 			breaks: "keys that are cleared at the primary are also cleared at the standby",
-			changes: in("shardkv/rebuild/changes.go", "if isRange || t.bytes > changedBytesMax {",
-				"if t.bytes > changedBytesMax {"),
+			changes: in("shardkv/rebuild/changes.go", "if isRange || t.nameBytes > changedBytesMax {",
+				"if t.nameBytes > changedBytesMax {"),
 			killers: by(virtual, "TestAPlannedSwitchLosesNothing"),
 		},
 		{
@@ -88,7 +88,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "restored-key-without-pages",
 			breaks:  "a standby gets the pages of a restored key, whenever they were written",
-			changes: in("shardkv/rebuild/rebuild.go", "g.tracker.noteLoads(commands)", ""),
+			changes: in("shardkv/rebuild/rebuild.go", "g.tracker.recordRestoredKeys(commands)", ""),
 			killers: by("./shardkv/rebuild", "TestARestoredKeyBringsItsPages"),
 		},
 		{

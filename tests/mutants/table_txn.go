@@ -91,7 +91,7 @@ func txnMutants() []*mutant {
 		{
 			name:    "recovered-group-stays-out",
 			breaks:  "a recovered group takes part in transactions again when it has adopted the shard table",
-			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && hs.recovered", "len(entries) == 0 && hs.recovered && hs.floor == 0"),
+			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && hs.isRecovered", "len(entries) == 0 && hs.isRecovered && hs.floor == 0"),
 			killers: by("./shardkv", "TestARecoveredGroupTakesPartAgain"),
 		},
 	}

@@ -7,7 +7,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-from-unconfirmed-leader",
 			breaks:  "a move copies only from a replica that a majority has confirmed",
-			changes: in(compare, "if !known || endsPause ||", "if !known || endsPause || !handedOff ||"),
+			changes: in(compare, "if !known || isClientWaiting ||", "if !known || isClientWaiting || !handedOff ||"),
 			killers: by("./tests/virtual", "TestAMoveFromAWrongLeaderBringsTheRightValue"),
 		},
 		{
@@ -25,7 +25,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-compared-in-part",
 			breaks:  "a move compares all of a large shard",
-			changes: in(compare, "agreement.Confirm(keys, c.Next,", "agreement.Confirm(keys, nil,"),
+			changes: in(compare, "agreement.Confirm(keys, comparison.Next,", "agreement.Confirm(keys, nil,"),
 			killers: by("./shardkv", "TestAMoveComparesBeforeAndAfterItsPause"),
 		},
 		{
@@ -37,7 +37,7 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-deleted-without-majority",
 			breaks:  "old copies are deleted only if a majority of them agrees",
-			changes: in(source, "p.whenConfirmed(p.deleteIfServed)", "p.runSlow(p.deleteIfServed)"),
+			changes: in(source, "p.whenConfirmed(p.deleteIfDigestMatches)", "p.runSlow(p.deleteIfDigestMatches)"),
 			killers: by("./shardkv", "TestOldCopiesStayWithoutAMajority"),
 		},
 		{
@@ -55,13 +55,13 @@ func wrongCopyMutants() []*mutant {
 		{
 			name:    "copy-awaited-in-pause",
 			breaks:  "a source that cannot supply a second copy takes the shard back",
-			changes: in("shardkv/internal/moves/mismatch.go", "v.phase = refusing", `v.notConfirmed(now, "")`),
+			changes: in("shardkv/internal/moves/mismatch.go", "v.phase = refusing", `v.onNoMajority(now, "")`),
 			killers: by("./shardkv", "TestASecondCopyNeedsASecondComparison"),
 		},
 		{
 			name:    "copy-halted-serves",
 			breaks:  "a halted replica serves nothing",
-			changes: in("shardkv/groups.go", ".machine.halted()", ".machine.unrestored.Load()"),
+			changes: in("shardkv/groups.go", ".machine.halted()", ".machine.restoreFailed.Load()"),
 			killers: by("./shardkv", "TestAHaltedReplicaServesNothing"),
 		},
 		{
