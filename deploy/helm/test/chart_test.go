@@ -34,7 +34,7 @@ type release struct {
 	// currentReplicas is the current number of replicas of the StatefulSet, or 0 if it does not
 	// exist.
 	currentReplicas int32
-	// values is in YAML.
+	// values holds the values that override the chart's defaults, in YAML.
 	values string
 }
 
@@ -87,8 +87,9 @@ func (r release) render() (*objects, error) {
 	return o, nil
 }
 
-func (o *objects) add(file string) error {
-	documents := utilyaml.NewYAMLReader(newReader(file))
+// add decodes the YAML documents in the text of a rendered file, and stores each in its field of o.
+func (o *objects) add(fileText string) error {
+	documents := utilyaml.NewYAMLReader(newReader(fileText))
 	for {
 		document, err := documents.Read()
 		if errors.Is(err, io.EOF) {

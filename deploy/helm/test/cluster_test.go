@@ -20,17 +20,17 @@ import (
 // request may fail.
 func TestCluster(t *testing.T) {
 	k := newKubernetes(t, strings.Repeat("release-", 6)+"long", strings.Repeat("n", 63))
-	helm := func(what, values string) {
+	mustApply := func(step, values string) {
 		t.Helper()
 		began := time.Now()
 		if err := k.helm(quickValues + values); err != nil {
-			t.Fatalf("%s: %v", what, err)
+			t.Fatalf("%s: %v", step, err)
 		}
-		t.Logf("%s: %v", what, time.Since(began).Round(100*time.Millisecond))
-		k.expectHealthy(what)
+		t.Logf("%s: %v", step, time.Since(began).Round(100*time.Millisecond))
+		k.expectHealthy(step)
 	}
 	const firstArgs, changedArgs = "\nextraArgs: [--stop-delay=500ms]", "\nextraArgs: [--stop-delay=500ms, --pprof]"
-	helm("install", "replicas: 3"+firstArgs)
+	mustApply("install", "replicas: 3"+firstArgs)
 	k.flotilla("put", "key", "value")
 	for _, command := range []string{"create", "verify"} {
 		if out, err := k.pod(0).exec(t.Context(), "/usr/bin/flotilla", "backup", command, "/var/lib/flotilla/backups"); err != nil {
@@ -38,17 +38,17 @@ func TestCluster(t *testing.T) {
 		}
 	}
 	load := k.startLoad()
-	helm("restart all nodes", "replicas: 3"+changedArgs)
-	helm("scale up", "replicas: 5"+changedArgs)
+	mustApply("restart all nodes", "replicas: 3"+changedArgs)
+	mustApply("scale up", "replicas: 5"+changedArgs)
 	if err := k.helm(quickValues + "replicas: 1\ncopies: 1" + changedArgs); err == nil || !strings.Contains(err.Error(), "a group needs 3") {
-		t.Errorf("scaling to fewer nodes than copies: %v", err)
+		t.Errorf("scaling to fewer nodes than copies: got error %v, want a refusal", err)
 	}
 	k.expectHealthy("the refusal")
-	helm("scale down and change the nodes", "replicas: 3"+firstArgs)
-	helm("scale up to a volume of a removed node", "replicas: 4"+firstArgs)
+	mustApply("scale down and change the nodes", "replicas: 3"+firstArgs)
+	mustApply("scale up to a volume of a removed node", "replicas: 4"+firstArgs)
 	// Scale down with kubectl, which bypasses the chart's drain job.
 	k.deletePod(3)
-	helm("repair what kubectl has scaled down", "replicas: 3"+firstArgs)
+	mustApply("repair what kubectl has scaled down", "replicas: 3"+firstArgs)
 	load.stop()
 
 	for _, p := range k.allPods() {
@@ -66,7 +66,7 @@ func TestCluster(t *testing.T) {
 	t.Logf("power loss: %v", time.Since(began).Round(100*time.Millisecond))
 	k.expectHealthy("the power loss")
 	if got := k.flotilla("get", "key"); got != "value" {
-		t.Errorf("the key has the value %q", got)
+		t.Errorf("the key has the value %q, want \"value\"", got)
 	}
 }
 
@@ -86,7 +86,7 @@ func TestClusterWithTLS(t *testing.T) {
 	k.expectHealthy("the restart of all nodes")
 	load.stop()
 	if got := k.flotilla("get", "key"); got != "value" {
-		t.Errorf("the key has the value %q", got)
+		t.Errorf("the key has the value %q, want \"value\"", got)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestArgoCD(t *testing.T) {
 		t.Helper()
 		o := mustRender(t, release{name: "flotilla", namespace: "data", values: quickValues + values})
 		if hook := o.drain.Annotations["argocd.argoproj.io/hook"]; hook != "PreSync" {
-			t.Fatalf("the drain runs at %q", hook)
+			t.Fatalf("the drain job has the hook %q, want PreSync", hook)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
@@ -131,7 +131,7 @@ func TestArgoCD(t *testing.T) {
 		t.Errorf("a sync that is to repair the cluster: %v", err)
 	}
 	if err := drain("replicas: 3"); err == nil {
-		t.Error("a node is removed from a cluster that does not answer")
+		t.Error("the drain job succeeded though the cluster does not respond, want a failure")
 	}
 }
 
@@ -158,8 +158,8 @@ func (k *kubernetes) expectHealthy(step string) {
 	k.t.Helper()
 	wait.NoError(k.t, func() error {
 		k.flotilla("status", "--check", "--wait", "100s")
-		if why := k.nodeMismatch(); why != "" {
-			return fmt.Errorf("%s: %s", step, why)
+		if mismatch := k.nodeMismatch(); mismatch != "" {
+			return fmt.Errorf("%s: %s", step, mismatch)
 		}
 		return nil
 	})
@@ -195,8 +195,8 @@ func (k *kubernetes) nodeMismatch() string {
 type load struct {
 	t      *testing.T
 	cmd    *exec.Cmd
-	out    bytes.Buffer
-	errors bytes.Buffer
+	stdout bytes.Buffer
+	stderr bytes.Buffer
 }
 
 func (k *kubernetes) startLoad() *load {
@@ -204,8 +204,8 @@ func (k *kubernetes) startLoad() *load {
 	l.cmd = exec.Command(k.kubelet.program, "bench", "--duration", "10m", "--rate", "100", "--clients", "8", "--keys", "1000", "-o", "json",
 		"--server", k.objects.clients.Name+":7000")
 	l.cmd.Env = k.clientEnv()
-	l.cmd.Stdout = &l.out
-	l.cmd.Stderr = &l.errors
+	l.cmd.Stdout = &l.stdout
+	l.cmd.Stderr = &l.stderr
 	if err := l.cmd.Start(); err != nil {
 		k.t.Fatal(err)
 	}
@@ -218,17 +218,17 @@ func (l *load) stop() {
 	l.t.Helper()
 	l.cmd.Process.Signal(syscall.SIGINT)
 	if err := l.cmd.Wait(); err != nil {
-		l.t.Fatalf("bench: %v: %s", err, &l.errors)
+		l.t.Fatalf("bench: %v: %s", err, &l.stderr)
 	}
 	var result struct {
 		Ops, Failed int
 		MaxUs       int64 `json:"max_us"`
 	}
-	if err := json.Unmarshal(l.out.Bytes(), &result); err != nil {
+	if err := json.Unmarshal(l.stdout.Bytes(), &result); err != nil {
 		l.t.Fatal(err)
 	}
 	l.t.Logf("%d requests, the longest took %v", result.Ops, time.Duration(result.MaxUs)*time.Microsecond)
 	if result.Failed > 0 || result.Ops == 0 {
-		l.t.Errorf("%d of %d requests failed: %s", result.Failed, result.Ops, l.errors.String()[max(0, l.errors.Len()-2000):])
+		l.t.Errorf("%d of %d requests failed: %s", result.Failed, result.Ops, l.stderr.String()[max(0, l.stderr.Len()-2000):])
 	}
 }

@@ -220,7 +220,7 @@ func (k *kubernetes) runOnce(ctx context.Context, name string, spec corev1.PodSp
 		<-process.exited
 	}
 	if code := process.cmd.ProcessState.ExitCode(); code != 0 {
-		return process.tail(5), fmt.Errorf("container %s ends with %d", c.Name, code)
+		return process.tail(5), fmt.Errorf("container %s exited with status %d", c.Name, code)
 	}
 	return process.tail(5), nil
 }

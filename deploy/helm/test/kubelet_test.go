@@ -35,7 +35,7 @@ type kubelet struct {
 func newKubelet(t *testing.T, namespace string) *kubelet {
 	t.Helper()
 	if os.Getenv(insideEnv) == "" {
-		t.Skip("SKIPPED helm with real processes: " + missingTool())
+		t.Skip("SKIPPED helm with real processes: " + obstacleToPods())
 	}
 	program := os.Getenv("FLOTILLA_BIN")
 	if program == "" {
@@ -91,12 +91,12 @@ exec setpriv --reuid="$user" --regid="$user" --clear-groups --no-new-privs --bou
 
 // start starts a container of a pod with a new address.
 func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Container) (*container, error) {
-	box := &container{name: pod, ip: k.network.address(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
-	box.env = []string{"PATH=" + os.Getenv("PATH")}
+	running := &container{name: pod, ip: k.network.allocateAddress(), user: strconv.FormatInt(*spec.SecurityContext.RunAsUser, 10), exited: make(chan struct{})}
+	running.env = []string{"PATH=" + os.Getenv("PATH")}
 	variables := make(map[string]string)
 	expand := func(text string) string {
 		return reference.ReplaceAllStringFunc(text, func(ref string) string {
-			if value, known := variables[ref[2:len(ref)-1]]; known {
+			if value, ok := variables[ref[2:len(ref)-1]]; ok {
 				return value
 			}
 			return ref
@@ -109,7 +109,7 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			case "metadata.name":
 				value = pod
 			case "status.podIP":
-				value = box.ip.String()
+				value = running.ip.String()
 			case "metadata.labels['topology.kubernetes.io/zone']":
 				value = "zone-" + pod[len(pod)-1:]
 			default:
@@ -117,7 +117,7 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			}
 		}
 		variables[v.Name] = value
-		box.env = append(box.env, v.Name+"="+value)
+		running.env = append(running.env, v.Name+"="+value)
 	}
 	tmpPath := ""
 	for _, m := range c.VolumeMounts {
@@ -125,50 +125,50 @@ func (k *kubelet) start(pod, volume string, spec corev1.PodSpec, c corev1.Contai
 			tmpPath = m.MountPath
 		}
 	}
-	args := []string{"--net", "--mount", "sh", "-c", containerScript, volume, k.program, k.secrets, box.user, tmpPath}
+	args := []string{"--net", "--mount", "sh", "-c", containerScript, volume, k.program, k.secrets, running.user, tmpPath}
 	for _, arg := range c.Args {
 		args = append(args, expand(arg))
 	}
-	box.cmd = exec.Command("unshare", args...)
-	box.cmd.Env = box.env
-	stdin, err := box.cmd.StdinPipe()
+	running.cmd = exec.Command("unshare", args...)
+	running.cmd.Env = running.env
+	stdin, err := running.cmd.StdinPipe()
 	if err != nil {
 		return nil, err
 	}
-	output, err := box.cmd.StdoutPipe()
+	output, err := running.cmd.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	box.cmd.Stderr = box.cmd.Stdout
-	if err := box.cmd.Start(); err != nil {
+	running.cmd.Stderr = running.cmd.Stdout
+	if err := running.cmd.Start(); err != nil {
 		return nil, err
 	}
 	k.t.Cleanup(func() {
-		box.cmd.Process.Kill()
-		<-box.exited
+		running.cmd.Process.Kill()
+		<-running.exited
 	})
 	lines := bufio.NewScanner(output)
 	lines.Buffer(nil, 1<<20)
 	isUp := lines.Scan() && lines.Text() == "box"
 	if !isUp {
-		err = fmt.Errorf("the box of %s: %s", pod, lines.Text())
-	} else if err = k.network.attach(box.cmd.Process.Pid, box.ip); err == nil {
+		err = fmt.Errorf("preparing the file system of %s: %s", pod, lines.Text())
+	} else if err = k.network.attach(running.cmd.Process.Pid, running.ip); err == nil {
 		_, err = fmt.Fprintln(stdin)
 	}
 	if err != nil {
-		box.cmd.Process.Kill()
+		running.cmd.Process.Kill()
 	}
 	go func() {
 		for lines.Scan() {
-			box.mu.Lock()
-			box.lines = append(box.lines, lines.Text())
-			box.mu.Unlock()
+			running.mu.Lock()
+			running.lines = append(running.lines, lines.Text())
+			running.mu.Unlock()
 		}
 		// The exit status is available in ProcessState.
-		box.cmd.Wait()
-		close(box.exited)
+		running.cmd.Wait()
+		close(running.exited)
 	}()
-	return box, err
+	return running, err
 }
 
 // reference matches a $(VARIABLE) in the arguments or the environment of a container.
@@ -224,6 +224,7 @@ func (k *kubelet) runPod(name, volume string, spec corev1.PodSpec) (*pod, error)
 // test.
 func (p *pod) probe() {
 	c := p.spec.Containers[0]
+	// failTestAtThreshold returns a done function for probeUntil that fails the test after too many failed probes.
 	failTestAtThreshold := func(probe *corev1.Probe, stopOnSuccess bool) func(ok bool, failures int32) bool {
 		return func(ok bool, failures int32) bool {
 			if failures >= max(probe.FailureThreshold, 3) {
@@ -315,7 +316,7 @@ func (p *pod) delete() {
 	select {
 	case <-p.exited:
 		if code := p.cmd.ProcessState.ExitCode(); code != 0 {
-			p.kubelet.t.Errorf("%s ends with %d:\n%s", p.name, code, p.tail(5))
+			p.kubelet.t.Errorf("%s exited with status %d:\n%s", p.name, code, p.tail(5))
 		}
 	case <-graceCtx.Done():
 		p.cmd.Process.Kill()

@@ -23,12 +23,12 @@ const insideEnv = "FLOTILLA_HELM_TEST_INSIDE"
 // TestMain reruns the tests in new network, mount and process namespaces. This isolates the
 // pods' network, and ensures that all child processes end with the tests.
 func TestMain(m *testing.M) {
-	if os.Getenv(insideEnv) != "" || missingTool() != "" {
+	if os.Getenv(insideEnv) != "" || obstacleToPods() != "" {
 		os.Exit(m.Run())
 	}
 	// Pdeathsig kills the child when this thread exits, so keep the thread alive.
 	runtime.LockOSThread()
-	child := exec.Command("unshare", slices.Concat(namespaces, os.Args)...)
+	child := exec.Command("unshare", slices.Concat(unshareArgs, os.Args)...)
 	child.Env = append(os.Environ(), insideEnv+"=1")
 	child.Stdout, child.Stderr = os.Stdout, os.Stderr
 	child.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -39,11 +39,11 @@ func TestMain(m *testing.M) {
 	os.Exit(child.ProcessState.ExitCode())
 }
 
-// namespaces are the arguments of unshare for the tests.
-var namespaces = []string{"--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"}
+// unshareArgs are the arguments of unshare for the tests.
+var unshareArgs = []string{"--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"}
 
-// missingTool returns the reason why pods cannot run on this machine, or "".
-func missingTool() string {
+// obstacleToPods returns the reason why pods cannot run on this machine, or "".
+func obstacleToPods() string {
 	if os.Getuid() != 0 {
 		return "only root may make namespaces"
 	}
@@ -52,7 +52,7 @@ func missingTool() string {
 			return err.Error()
 		}
 	}
-	if err := run(slices.Concat([]string{"unshare"}, namespaces, []string{"true"})...); err != nil {
+	if err := run(slices.Concat([]string{"unshare"}, unshareArgs, []string{"true"})...); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -114,21 +114,21 @@ func newNetwork(t *testing.T, namespace string) *network {
 	return n
 }
 
-// address returns an address that no pod has had.
-func (n *network) address() net.IP {
+// allocateAddress returns an address that no pod has had.
+func (n *network) allocateAddress() net.IP {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.allocated++
 	return net.IPv4(10, 244, byte(1+n.allocated/250), byte(1+n.allocated%250)).To4()
 }
 
-// ports numbers the bridge ports across all tests, because the kernel may still be removing a
+// bridgePortCount numbers the bridge ports across all tests, because the kernel may still be removing a
 // port after its test has ended.
-var ports atomic.Int64
+var bridgePortCount atomic.Int64
 
 // attach connects the network namespace of a process to the bridge.
 func (n *network) attach(pid int, ip net.IP) error {
-	port, nsenter := fmt.Sprintf("pod%d", ports.Add(1)), fmt.Sprintf("nsenter --target %d --net ", pid)
+	port, nsenter := fmt.Sprintf("pod%d", bridgePortCount.Add(1)), fmt.Sprintf("nsenter --target %d --net ", pid)
 	for _, line := range []string{
 		fmt.Sprintf("ip link add %s type veth peer name eth0 netns %d", port, pid),
 		fmt.Sprintf("ip link set %s master pods up", port),

@@ -67,14 +67,14 @@ func TestNames(t *testing.T) {
 	for _, name := range []string{"flotilla", "prod", "my-flotilla-2", "a.b", strings.Repeat("r", 53), strings.Repeat("r", 51) + "-r", "x-" + strings.Repeat("flotilla", 6)} {
 		o := mustRender(t, release{name: name, namespace: strings.Repeat("n", 63), revision: 12345, values: "replicas: 40"})
 		for _, object := range []string{o.clients.Name, o.peers.Name} {
-			if why := validation.IsDNS1035Label(object); len(why) > 0 {
-				t.Errorf("release %s: service %s: %v", name, object, why)
+			if problems := validation.IsDNS1035Label(object); len(problems) > 0 {
+				t.Errorf("release %s: service %s: %v", name, object, problems)
 			}
 		}
 		// Kubernetes appends a hyphen and up to 10 characters to the StatefulSet's name, in a label of each pod.
 		for _, label := range []string{o.nodes.Name + "-0123456789", o.setup.Name, o.drain.Name} {
-			if why := validation.IsValidLabelValue(label); len(why) > 0 {
-				t.Errorf("release %s: label %s: %v", name, label, why)
+			if problems := validation.IsValidLabelValue(label); len(problems) > 0 {
+				t.Errorf("release %s: label %s: %v", name, label, problems)
 			}
 		}
 		if o.nodes.Spec.ServiceName != o.peers.Name {
@@ -94,7 +94,7 @@ func TestNames(t *testing.T) {
 		}
 	}
 	if _, err := (release{name: "1st-flotilla"}).render(); err == nil || !strings.Contains(err.Error(), "want a letter at the beginning") {
-		t.Errorf("a release name that makes no service name: %v", err)
+		t.Errorf("a release name that is not a valid service name: got error %v, want a refusal", err)
 	}
 }
 
@@ -124,7 +124,7 @@ func TestRefusedValues(t *testing.T) {
 	} {
 		_, err := release{name: "flotilla", values: values}.render()
 		if want == "" && err != nil || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
-			t.Errorf("%s: %v, want %q", values, err, want)
+			t.Errorf("values %s: got error %v, want %q", values, err, want)
 		}
 	}
 }
@@ -176,7 +176,7 @@ extraArgs: ["--pprof", "--resp-password-file=/etc/flotilla/it's \"x\": #1"]
 		}
 	}
 	if plain := mustRender(t, release{name: "flotilla"}); plain.nodes.Spec.VolumeClaimTemplates[0].Spec.StorageClassName != nil {
-		t.Error("without a storage class the volumes must have the default one")
+		t.Error("the values name no storage class, but the volume claim does")
 	}
 }
 
@@ -185,7 +185,7 @@ func TestNotes(t *testing.T) {
 	for revision, want := range map[int]bool{1: false, 2: true} {
 		o := mustRender(t, release{name: "prod", namespace: "data", revision: revision})
 		if strings.Contains(o.notes, "exec prod-flotilla-0 -- /usr/bin/flotilla upgrade finish") != want || !strings.Contains(o.notes, "job/"+o.setup.Name) {
-			t.Errorf("notes of revision %d:\n%s", revision, o.notes)
+			t.Errorf("the notes of revision %d must name the setup job, and mention upgrade finish: %t. They are:\n%s", revision, want, o.notes)
 		}
 	}
 }
@@ -230,7 +230,7 @@ func TestOnePodOnAMachine(t *testing.T) {
 				}
 			}
 			if slices.Max(pods) > 1 {
-				t.Errorf("%d pods with %d of %d machines drained: the others have %d", replicas, drained, replicas, pods)
+				t.Errorf("%d pods with %d of %d machines drained: the pod counts of the other machines are %d, want at most 1 each", replicas, drained, replicas, pods)
 			}
 		}
 	}
@@ -238,7 +238,7 @@ func TestOnePodOnAMachine(t *testing.T) {
 	o := mustRender(t, release{name: "flotilla", values: "spread: {kubernetes.io/hostname: ScheduleAnyway}"})
 	for _, c := range o.nodes.Spec.Template.Spec.TopologySpreadConstraints {
 		if c.WhenUnsatisfiable == corev1.ScheduleAnyway && c.MinDomains != nil {
-			t.Errorf("minDomains of %s is %d", c.TopologyKey, *c.MinDomains)
+			t.Errorf("minDomains of %s is %d, want it unset with ScheduleAnyway", c.TopologyKey, *c.MinDomains)
 		}
 	}
 }
@@ -249,11 +249,11 @@ func fits(constraints []corev1.TopologySpreadConstraint, pods []int, machine int
 		if c.TopologyKey != corev1.LabelHostname || c.WhenUnsatisfiable != corev1.DoNotSchedule {
 			continue
 		}
-		least := slices.Min(pods)
+		podsMin := slices.Min(pods)
 		if c.MinDomains != nil && len(pods) < int(*c.MinDomains) {
-			least = 0
+			podsMin = 0
 		}
-		return pods[machine]+1-least <= int(c.MaxSkew)
+		return pods[machine]+1-podsMin <= int(c.MaxSkew)
 	}
 	return true
 }
@@ -262,7 +262,7 @@ func fits(constraints []corev1.TopologySpreadConstraint, pods []int, machine int
 func TestBrokenPodsAreUnready(t *testing.T) {
 	probe := mustRender(t, release{name: "flotilla"}).nodes.Spec.Template.Spec.Containers[0].ReadinessProbe
 	if seconds := probe.PeriodSeconds * probe.FailureThreshold; seconds < 10 || seconds > 60 {
-		t.Errorf("a pod becomes unready after %d s; an election must not count, a broken node must", seconds)
+		t.Errorf("a pod becomes unready after %d s; want 10 to 60 s, so that an election does not make it unready but a broken node does", seconds)
 	}
 }
 
@@ -272,11 +272,11 @@ func TestArgoJobs(t *testing.T) {
 	o := mustRender(t, release{name: "flotilla"})
 	for name, annotations := range map[string]map[string]string{o.setup.Name: o.setup.Annotations, o.drain.Name: o.drain.Annotations} {
 		if !strings.Contains(annotations["argocd.argoproj.io/hook-delete-policy"], "BeforeHookCreation") {
-			t.Errorf("job %s: %v", name, annotations)
+			t.Errorf("job %s lacks the delete policy BeforeHookCreation; its annotations are %v", name, annotations)
 		}
 	}
 	// A PostSync hook would deadlock, because the pods become ready only after the setup job has run.
 	if hook := o.setup.Annotations["argocd.argoproj.io/hook"]; hook != "Sync" {
-		t.Errorf("the job that creates the cluster runs at %q", hook)
+		t.Errorf("the job that creates the cluster has the hook %q, want Sync", hook)
 	}
 }

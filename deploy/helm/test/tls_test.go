@@ -43,17 +43,17 @@ func (k *kubernetes) writeSecrets() {
 		ExtKeyUsage:           []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
 		DNSNames:              []string{"*." + service + "-peers." + k.release.namespace + ".svc", service},
 	}
-	signed, err := x509.CreateCertificate(rand.Reader, certificate, certificate, key.Public(), key)
+	certificateDER, err := x509.CreateCertificate(rand.Reader, certificate, certificate, key.Public(), key)
 	if err != nil {
 		k.t.Fatal(err)
 	}
-	private, err := x509.MarshalPKCS8PrivateKey(key)
+	keyDER, err := x509.MarshalPKCS8PrivateKey(key)
 	if err != nil {
 		k.t.Fatal(err)
 	}
-	write("ca.crt", "CERTIFICATE", signed)
-	write("tls.crt", "CERTIFICATE", signed)
-	write("tls.key", "PRIVATE KEY", private)
+	write("ca.crt", "CERTIFICATE", certificateDER)
+	write("tls.crt", "CERTIFICATE", certificateDER)
+	write("tls.key", "PRIVATE KEY", keyDER)
 	write("gossip.key", "", []byte(strings.Repeat("k", 32)))
 }
 
