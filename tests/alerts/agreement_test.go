@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// evalTime is when the rules are evaluated. It is longer than the time for which any alert waits before it fires.
+// evalTime is when the rules are evaluated, counted from the start of the series. By then every alert has had time to fire.
 const evalTime = 40 * time.Minute
 
 // scenario is a cluster of three nodes, both as a status and as the metrics of a node. Each metric has one value
@@ -61,8 +61,8 @@ func (s *scenario) histogram(metric string, limit time.Duration, slowPerSecond f
 	return all, all - fast
 }
 
-// thresholds lists the kinds of concerns that have a threshold. The function set makes a scenario x times as bad as
-// that threshold.
+// thresholds lists the kinds of concerns that have a threshold. A concern is a problem that flotilla status reports. Each row
+// has a function that changes a scenario, so that it is x times as bad as the threshold.
 var thresholds = []struct {
 	kind concern.Kind
 	set  func(s *scenario, x float64)
@@ -170,20 +170,20 @@ type agreement struct {
 	series, alerts strings.Builder
 }
 
-// add builds a scenario with the function set, and checks whether report.Judge finds a concern of the given kind in
+// add builds a scenario with the function change, and checks whether report.Judge finds a concern of the given kind in
 // it. It also records the scenario's metrics and expected alerts for promtool.
-func (a *agreement) add(kind concern.Kind, want bool, set func(*scenario)) {
+func (a *agreement) add(kind concern.Kind, want bool, change func(*scenario)) {
 	s := newScenario()
-	set(s)
+	change(s)
 	health := report.Judge(s.ClusterStatus, time.UnixMilli(a.evalTime.Milliseconds()))
-	if found := len(health.Of(kind)) > 0; found != want {
+	if hasConcern := len(health.Of(kind)) > 0; hasConcern != want {
 		a.t.Errorf("want %s: %t, but the concerns are %v", kind, want, health.Concerns)
 	}
 	a.jobs++
 	job := fmt.Sprintf(`job="%d-%s"`, a.jobs, kind)
 	for _, k := range concern.Kinds() {
-		if found := health.Of(k); len(found) > 0 {
-			s.gauge(fmt.Sprintf("concerns kind=%q", k), float64(len(found)))
+		if concerns := health.Of(k); len(concerns) > 0 {
+			s.gauge(fmt.Sprintf("concerns kind=%q", k), float64(len(concerns)))
 			fmt.Fprintf(&a.alerts, "    - {labels: '{alertname=\"Flotilla%s\",%s}', value: 1}\n", k, job)
 		}
 	}
@@ -194,7 +194,7 @@ func (a *agreement) add(kind concern.Kind, want bool, set func(*scenario)) {
 }
 
 // check lets promtool confirm that exactly these alerts fire.
-func (a *agreement) check(every time.Duration) {
+func (a *agreement) check(sampleInterval time.Duration) {
 	const test = `rule_files: [%q]
 evaluation_interval: %s
 tests:
@@ -206,41 +206,42 @@ tests:
     eval_time: %s
     exp_samples:
 %s`
-	if err := testRules(a.t, fmt.Sprintf(test, rulesPath(a.t), every, &a.series, a.evalTime, &a.alerts)); err != nil {
+	if err := testRules(a.t, fmt.Sprintf(test, rulesPath(a.t), sampleInterval, &a.series, a.evalTime, &a.alerts)); err != nil {
 		a.t.Error(err)
 	}
 }
 
-// TestAlertsAgreeWithTheJudgement: in a lasting state, an alert fires if and only if status --check has its concern.
+// TestAlertsAgreeWithTheJudgement checks that, in a lasting state, an alert fires if and only if status --check reports the
+// concern of the same name.
 func TestAlertsAgreeWithTheJudgement(t *testing.T) {
-	a, tried := &agreement{t: t, evalTime: evalTime}, map[concern.Kind]bool{concern.BackupOld: true}
-	for _, l := range thresholds {
-		tried[l.kind] = true
-		a.add(l.kind, false, func(s *scenario) { l.set(s, 0.95) })
-		a.add(l.kind, true, func(s *scenario) { l.set(s, 1.1) })
+	a, isCovered := &agreement{t: t, evalTime: evalTime}, map[concern.Kind]bool{concern.BackupOld: true}
+	for _, threshold := range thresholds {
+		isCovered[threshold.kind] = true
+		a.add(threshold.kind, false, func(s *scenario) { threshold.set(s, 0.95) })
+		a.add(threshold.kind, true, func(s *scenario) { threshold.set(s, 1.1) })
 	}
 	for kind, set := range faults {
-		tried[kind] = true
+		isCovered[kind] = true
 		a.add(kind, true, set)
 	}
-	a.add(concern.WritesRefused, true, func(s *scenario) { // Each majority needs the full disk, though no client writes.
+	a.add(concern.WritesRefused, true, func(s *scenario) { // With one node down, every majority includes the node whose disk is full.
 		faults[concern.NodeDown](s)
 		s.Nodes[0].DiskTotal, s.Nodes[0].DiskReserve = 1000, 100
 	})
 	for kind, metric := range reportedKinds {
-		tried[kind] = true
+		isCovered[kind] = true
 		a.add(kind, true, func(s *scenario) {
 			s.Health.Concerns = kind.Warnings("text")
 			s.gauge(cmp.Or(metric, "groups"), 1)
 		})
 	}
 	for _, r := range rules(t) {
-		if !tried[concern.Kind(strings.TrimPrefix(r.name, "Flotilla"))] && r.name != "FlotillaSilent" { // FlotillaSilent has no concern: no node responds.
-			t.Errorf("%s is not tried", r.name)
+		if !isCovered[concern.Kind(strings.TrimPrefix(r.name, "Flotilla"))] && r.name != "FlotillaSilent" { // FlotillaSilent has no concern: no node responds.
+			t.Errorf("no scenario covers the alert %s", r.name)
 		}
 	}
-	if len(tried) != len(concern.Kinds()) {
-		t.Errorf("%d of %d kinds are tried", len(tried), len(concern.Kinds()))
+	if len(isCovered) != len(concern.Kinds()) {
+		t.Errorf("%d of %d kinds of concerns have a scenario, want all", len(isCovered), len(concern.Kinds()))
 	}
 	a.check(time.Minute)
 
@@ -251,7 +252,7 @@ func TestAlertsAgreeWithTheJudgement(t *testing.T) {
 	a.check(time.Hour)
 }
 
-// troubleshooting returns that section of the manual.
+// troubleshooting returns the section "Troubleshooting" of docs/operations.md.
 func troubleshooting(t *testing.T) string {
 	_, text, _ := strings.Cut(read(t, "../../docs/operations.md"), "\n## Troubleshooting")
 	text, _, _ = strings.Cut(text, "\n## ")
@@ -276,7 +277,8 @@ func TestTroubleshootingIsTriedOnRunningClusters(t *testing.T) {
 	}
 }
 
-// TestTroubleshootingNamesAlerts: each row of the manual says which alert it raises, or its section does for all rows.
+// TestTroubleshootingNamesAlerts checks that each problem in the troubleshooting section names the alert that it raises. The
+// introduction of a table may name one alert for all its rows.
 func TestTroubleshootingNamesAlerts(t *testing.T) {
 	text := troubleshooting(t)
 	namesAlert := func(text string) bool {

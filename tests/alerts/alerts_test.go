@@ -16,7 +16,7 @@ import (
 const (
 	rulesFile     = "../../deploy/prometheus/flotilla.rules.yml"
 	dashboardFile = "../../deploy/grafana/flotilla.json"
-	manual        = "../../docs/monitoring.md"
+	manualFile    = "../../docs/monitoring.md"
 	interval      = 5 * time.Second // The time between two values of a recording.
 )
 
@@ -28,8 +28,8 @@ var ruleLines = regexp.MustCompile(`(?m)^ *- alert: (\w+)$(?s:.*?)severity: (\w+
 func rules(t *testing.T) (all []rule) {
 	t.Helper()
 	text := read(t, rulesFile)
-	for _, found := range ruleLines.FindAllStringSubmatch(text, -1) {
-		all = append(all, rule{found[1], found[2], found[3]})
+	for _, match := range ruleLines.FindAllStringSubmatch(text, -1) {
+		all = append(all, rule{match[1], match[2], match[3]})
 	}
 	if len(all) == 0 || len(all) != strings.Count(text, "- alert:") {
 		t.Fatalf("%s has %d alerts, and %d have a severity and a runbook", rulesFile, strings.Count(text, "- alert:"), len(all))
@@ -78,32 +78,32 @@ func TestAlerts(t *testing.T) {
 		if c.recording != "" {
 			series = strings.Split(strings.TrimSpace(read(t, filepath.Join("testdata", c.recording))), "\n")
 		}
-		every := cmp.Or(c.every, interval)
+		sampleInterval := cmp.Or(c.sampleInterval, interval)
 		var b strings.Builder
-		fmt.Fprintf(&b, "rule_files: [%q]\nevaluation_interval: %s\ntests:\n  - interval: %s\n    input_series:\n", file, 3*every, every)
+		fmt.Fprintf(&b, "rule_files: [%q]\nevaluation_interval: %s\ntests:\n  - interval: %s\n    input_series:\n", file, 3*sampleInterval, sampleInterval)
 		for _, line := range series {
 			name, values, _ := strings.Cut(line, "} ")
 			fmt.Fprintf(&b, "      - {series: '%s}', values: '%s'}\n", name, values)
 		}
 		b.WriteString("    alert_rule_test:\n")
 		for _, r := range all {
-			fmt.Fprintf(&b, "      - eval_time: %s\n        alertname: %s\n        exp_alerts:\n", c.at, r.name)
-			for _, w := range c.want {
-				if w.name == r.name {
-					fmt.Fprintf(&b, "          - exp_labels: {severity: %s, %s}\n            exp_annotations: {summary: %q, runbook_url: %q}\n", r.severity, w.labels, w.summary, r.runbook)
+			fmt.Fprintf(&b, "      - eval_time: %s\n        alertname: %s\n        exp_alerts:\n", c.evalTime, r.name)
+			for _, wantAlert := range c.want {
+				if wantAlert.name == r.name {
+					fmt.Fprintf(&b, "          - exp_labels: {severity: %s, %s}\n            exp_annotations: {summary: %q, runbook_url: %q}\n", r.severity, wantAlert.labels, wantAlert.summary, r.runbook)
 				}
 			}
 		}
 		if err := testRules(t, b.String()); err != nil {
-			t.Errorf("case %d, %s at %s: %v", i+1, c.recording, c.at, err)
+			t.Errorf("case %d, %s at %s: %v", i+1, c.recording, c.evalTime, err)
 		}
 	}
 }
 
-var metric = regexp.MustCompile(`\bflotilla_[a-z_]+[a-z]\b`)
+var metricName = regexp.MustCompile(`\bflotilla_[a-z_]+[a-z]\b`)
 
 // metricsIn returns the metrics that a file names.
 func metricsIn(t *testing.T, file string) []string {
 	t.Helper()
-	return slices.Compact(slices.Sorted(slices.Values(metric.FindAllString(read(t, file), -1))))
+	return slices.Compact(slices.Sorted(slices.Values(metricName.FindAllString(read(t, file), -1))))
 }

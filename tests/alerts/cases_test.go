@@ -8,17 +8,17 @@ type alert struct{ name, labels, summary string }
 // Each of the cases has metrics, a time, and all alerts that fire at that time. The metrics come from a recording in
 // testdata. For failures that are hard to cause, they are handwritten series instead.
 var cases = []struct {
-	recording string
-	series    []string
-	every     time.Duration // The time between two values of a series. Zero selects the constant interval.
-	at        string
-	want      []alert
+	recording      string
+	series         []string
+	sampleInterval time.Duration // The time between two values of a series. Zero selects the constant interval.
+	evalTime       string
+	want           []alert
 }{
-	{recording: "well.txt", at: "1m55s"},
-	{recording: "node-down.txt", at: "2m20s", want: []alert{
+	{recording: "well.txt", evalTime: "1m55s"},
+	{recording: "node-down.txt", evalTime: "2m20s", want: []alert{
 		{"FlotillaNodeDown", "job: flotilla", "1 node(s) of flotilla are down."},
 	}},
-	{recording: "majority-down.txt", at: "2m20s", want: []alert{
+	{recording: "majority-down.txt", evalTime: "2m20s", want: []alert{
 		{"FlotillaNodeDown", "job: flotilla", "1 node(s) of flotilla are down."},
 		{"FlotillaNoQuorum", "job: flotilla", "5 group(s) of flotilla have lost their majority, or a node is cut off from the others."},
 		{"FlotillaRequestsFail", "job: flotilla", "flotilla cannot carry out 8.442 requests a second, more than 1% of all."},
@@ -28,7 +28,7 @@ var cases = []struct {
 		`flotilla_node_failures_survived{job="a",instance="n1"} 1x20 0x180`,
 		`flotilla_groups_short_of_copies{job="a",instance="n1"} 0x20 5x180`,
 		`flotilla_groups_with_last_copy{job="a",instance="n1"} 0x20 5x180`,
-	}, at: "15m", want: []alert{
+	}, evalTime: "15m", want: []alert{
 		{"FlotillaFewCopies", "job: a", "5 group(s) of a have too few copies. They survive fewer node failures than planned."},
 		{"FlotillaLastCopy", "job: a", "5 group(s) of a have only one copy left. If its node fails, data is lost."},
 	}},
@@ -36,7 +36,7 @@ var cases = []struct {
 		`flotilla_groups{job="a",instance="n1"} 5x200`,
 		`flotilla_groups_short_of_copies{job="a",instance="n1"} 0x20 5x60 0x120`,
 		`flotilla_groups_with_last_copy{job="a",instance="n1"} 0x200`,
-	}, at: "6m"},
+	}, evalTime: "6m"},
 	{series: []string{ // n4 had only a short burst
 		`flotilla_groups{job="a"} 5x500`,
 		`flotilla_memory_waiters{job="a",instance="n1"} 3x500`,
@@ -44,7 +44,7 @@ var cases = []struct {
 		`flotilla_memory_limit_bytes{job="a",instance="n3"} 100x500`,
 		`flotilla_memory_reserved_bytes{job="a",instance="n3"} 22x500`,
 		`flotilla_admission_refusals_total{job="a",instance="n4"} 0x100 9000x400`,
-	}, at: "15m", want: []alert{
+	}, evalTime: "15m", want: []alert{
 		{"FlotillaMemoryShort", "job: a, instance: n1", "n1 has too little memory for its clients."},
 		{"FlotillaMemoryShort", "job: a, instance: n2", "n2 has too little memory for its clients."},
 		{"FlotillaMemoryShort", "job: a, instance: n3", "n3 has too little memory for its clients."},
@@ -58,7 +58,7 @@ var cases = []struct {
 		`flotilla_replicas_differed{job="a",instance="n3"} 1x500`,
 		`flotilla_groups_beyond_repair{job="a",instance="n1"} 1x500`,
 		`flotilla_verification_overdue{job="a",instance="n1"} 1x500`,
-	}, at: "35m", want: []alert{
+	}, evalTime: "35m", want: []alert{
 		{"FlotillaReplicasDiffered", "job: a, instance: n3", "n3 has found replicas that differed. The cause is bad memory or a bug."},
 		{"FlotillaBeyondRepair", "job: a", "1 group(s) of a have damage that the cluster cannot repair."},
 		{"FlotillaVerificationOverdue", "job: a", "Some data of a has not been checked for damage for three periods of verify-every."},
@@ -66,7 +66,7 @@ var cases = []struct {
 		{"FlotillaDamageFound", "job: a, instance: n1", "The disk of n1 has returned damaged data."},
 		{"FlotillaDamageNotRepaired", "job: a, instance: n2", "1 damaged replica(s) on n2 have not been repaired."},
 	}},
-	{recording: "disk-full.txt", at: "1m55s", want: []alert{
+	{recording: "disk-full.txt", evalTime: "1m55s", want: []alert{
 		{"FlotillaDiskSpaceLow", "job: flotilla, instance: n1", "n1 has only 60MiB of disk space left, and will soon refuse new data."},
 		{"FlotillaWritesRefused", "job: flotilla, instance: n1", "n1 refuses new data, because most nodes of a group have no disk space left."},
 		{"FlotillaRequestsFail", "job: flotilla", "flotilla cannot carry out 11.65 requests a second, more than 1% of all."},
@@ -74,13 +74,13 @@ var cases = []struct {
 	{series: []string{
 		`flotilla_nodes_on_probation{job="a",instance="n1"} 1x60`,
 		`flotilla_nodes_on_probation{job="a",instance="n2"} 1x60`,
-	}, at: "90s", want: []alert{
+	}, evalTime: "90s", want: []alert{
 		{"FlotillaNodeOnProbation", "job: a", "1 node(s) of a are on probation because of their failures."},
 	}},
-	{series: []string{`up{job="flotilla"} 0x60`}, at: "3m", want: []alert{
+	{series: []string{`up{job="flotilla"} 0x60`}, evalTime: "3m", want: []alert{
 		{"FlotillaSilent", "", "Prometheus gets no metrics from any node of Flotilla. The cluster may be down."},
 	}},
-	{series: []string{`flotilla_groups{job="a"} 5x60`, `flotilla_groups{job="b"} 5x12 stale`}, at: "5m", want: []alert{
+	{series: []string{`flotilla_groups{job="a"} 5x60`, `flotilla_groups{job="b"} 5x12 stale`}, evalTime: "5m", want: []alert{
 		{"FlotillaSilent", "job: b", "Prometheus gets no metrics from any node of b. The cluster may be down."},
 	}},
 	{series: []string{
@@ -103,7 +103,7 @@ var cases = []struct {
 		`flotilla_archive_overdue_seconds{job="a",instance="n1",archive="/b"} 0x240 0+5x60`,
 		`flotilla_archive_overdue_seconds{job="a",instance="n2",archive="/b"} 0+5x300`,
 		`flotilla_archive_overdue_seconds{job="a",instance="n1",archive="/c"} 0+5x300`,
-	}, at: "20m", want: []alert{
+	}, evalTime: "20m", want: []alert{
 		{"FlotillaNoLeader", "job: a", "1 group(s) of a have a majority but no leader. Requests for their shards fail."},
 		{"FlotillaRequestsSlow", "job: a", "1% of the reads and writes of a take 1.556s or longer."},
 		{"FlotillaOverloaded", "job: a, instance: n1", "n1 refuses 2 requests a second, because it is overloaded."},
@@ -121,14 +121,14 @@ var cases = []struct {
 		`flotilla_source_lag_seconds{job="a",instance="n2"} 0x30`,
 		`flotilla_source_lag_seconds{job="b",instance="n1"} 2x30`,
 		`flotilla_source_lag_seconds{job="b",instance="n2"} 0+60x30`, // Only the replicas on n2 lag, not the whole standby.
-	}, every: time.Minute, at: "10m", want: []alert{
+	}, sampleInterval: time.Minute, evalTime: "10m", want: []alert{
 		{"FlotillaSourceLag", "job: a", "The standby or import a is 10m 0s behind its source."},
 	}},
 	{series: []string{
 		`flotilla_groups{job="a"} 5x400`,
 		`flotilla_backup_timestamp_seconds{job="a",instance="n1"} 3600x400`,
 		`flotilla_backup_timestamp_seconds{job="a",instance="n2"} 0x400`,
-	}, every: 5 * time.Minute, at: "27h30m", want: []alert{
+	}, sampleInterval: 5 * time.Minute, evalTime: "27h30m", want: []alert{
 		{"FlotillaBackupOld", "job: a", "The last complete backup of a is 1d 2h 30m 0s old."},
 	}},
 }

@@ -2,6 +2,6 @@
 // to a section of the docs, and the rules find the failures that they are for.
 //
 // The folder testdata has metrics of a real cluster, recorded while it broke. "make alerts-recorded" records them anew.
-// A file has a line for each series, with its values as promtool wants them, one every 5 seconds. Times in the values count
-// from the beginning of the recording.
+// A file has one line for each series. Its values are in promtool's notation, one for every 5 seconds. Values that are
+// timestamps count from the beginning of the recording.
 package alerts

@@ -25,7 +25,7 @@ const rareMetrics = "flotilla_transactions_wait_seconds flotilla_tls_expiry_time
 // TestMetricsExist: a node exports every metric that the rules, the dashboard and the docs name.
 func TestMetricsExist(t *testing.T) {
 	exported := exportedMetrics(t) + read(t, releasedMetricsFile) + rareMetrics
-	for _, file := range []string{rulesFile, dashboardFile, manual, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
+	for _, file := range []string{rulesFile, dashboardFile, manualFile, "../../docs/damage.md", "../../docs/operations.md", "../../docs/sizing.md"} {
 		names := metricsIn(t, file)
 		if len(names) == 0 && file != "../../docs/sizing.md" {
 			t.Errorf("%s names no metrics", file)
@@ -39,13 +39,13 @@ func TestMetricsExist(t *testing.T) {
 }
 
 // exportedMetrics starts a node, and returns its response to GET /metrics.
-func exportedMetrics(t *testing.T) (page string) {
+func exportedMetrics(t *testing.T) (metricsText string) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
 		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
-		_, page = c.Get(0, "/metrics")
+		_, metricsText = c.Get(0, "/metrics")
 	})
-	return page
+	return metricsText
 }
 
 // TestRunbooks: every alert leads to a section of the manual that names it.
@@ -60,7 +60,7 @@ func TestRunbooks(t *testing.T) {
 	}
 	for _, r := range rules(t) {
 		if !strings.Contains(sections[r.runbook], "`"+r.name+"`") {
-			t.Errorf("the runbook of %s is %s, which is no section about it", r.name, r.runbook)
+			t.Errorf("the runbook of %s is %s, but no such section mentions the alert", r.name, r.runbook)
 		}
 	}
 }

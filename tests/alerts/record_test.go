@@ -58,7 +58,7 @@ func (c scrapedCluster) load() {
 
 // record scrapes all nodes every 5 seconds. Before scrape n, it calls steps[n] if that is set.
 func (c scrapedCluster) record(file string, scrapes int, steps map[int]func()) {
-	wanted := metricsIn(c.t, rulesFile)
+	metricNames := metricsIn(c.t, rulesFile)
 	values := make(map[string][]string)
 	began := time.Now()
 	for n := range scrapes {
@@ -67,7 +67,7 @@ func (c scrapedCluster) record(file string, scrapes int, steps map[int]func()) {
 			step()
 		}
 		for i := range c.Nodes {
-			for series, value := range c.scrape(i, wanted, began) {
+			for series, value := range c.scrape(i, metricNames, began) {
 				for len(values[series]) < n {
 					values[series] = append(values[series], "_")
 				}
@@ -90,22 +90,22 @@ func (c scrapedCluster) record(file string, scrapes int, steps map[int]func()) {
 }
 
 // scrape returns a node's metrics. There are none if it is down.
-func (c scrapedCluster) scrape(i int, wanted []string, began time.Time) map[string]string {
+func (c scrapedCluster) scrape(i int, metricNames []string, began time.Time) map[string]string {
 	client := http.Client{Timeout: interval / 2}
 	response, err := client.Get("http://" + c.HTTP(i) + "/metrics")
 	if err != nil {
 		return nil
 	}
 	defer response.Body.Close()
-	page, err := io.ReadAll(response.Body)
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		return nil
 	}
-	found := make(map[string]string)
-	for line := range strings.Lines(string(page)) {
+	values := make(map[string]string)
+	for line := range strings.Lines(string(body)) {
 		series, value, _ := strings.Cut(strings.TrimSpace(line), " ")
 		metric, labels, _ := strings.Cut(series, "{")
-		if !slices.Contains(wanted, metric) {
+		if !slices.Contains(metricNames, metric) {
 			continue
 		}
 		if timestamp, err := strconv.ParseFloat(value, 64); err == nil && strings.HasSuffix(metric, "_timestamp_seconds") && timestamp > 0 {
@@ -115,9 +115,9 @@ func (c scrapedCluster) scrape(i int, wanted []string, began time.Time) map[stri
 		if labels != "" {
 			labels = "," + labels
 		}
-		found[fmt.Sprintf(`%s{job="flotilla",instance=%q%s}`, metric, c.Nodes[i].Name, labels)] = value
+		values[fmt.Sprintf(`%s{job="flotilla",instance=%q%s}`, metric, c.Nodes[i].Name, labels)] = value
 	}
-	return found
+	return values
 }
 
 // isUnused reports whether a series is of a histogram without observations, or of a kind of requests that no client made.
@@ -152,7 +152,7 @@ func compressRuns(values []string) string {
 	return strings.Join(out, " ")
 }
 
-// TestRecordNodes records a cluster that is well, loses a node, and then its majority.
+// TestRecordNodes records a cluster that is healthy at first, then loses a node, and then loses its majority.
 func TestRecordNodes(t *testing.T) {
 	needRecording(t)
 	c := scrapedCluster{processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
@@ -184,8 +184,8 @@ func TestRecordDisk(t *testing.T) {
 		if err := syscall.Statfs(disk, &st); err != nil {
 			t.Error(err)
 		}
-		const left = 60 << 20 // less than the reserve, a quarter of the disk
-		if err := os.WriteFile(filepath.Join(disk, "filler"), make([]byte, int64(st.Bavail)*st.Bsize-left), 0o600); err != nil {
+		const freeBytes = 60 << 20 // less than the reserve, a quarter of the disk
+		if err := os.WriteFile(filepath.Join(disk, "filler"), make([]byte, int64(st.Bavail)*st.Bsize-freeBytes), 0o600); err != nil {
 			t.Error(err)
 		}
 	}})
