@@ -132,8 +132,8 @@ func TestPackagesHaveOnlyAllowedImports(t *testing.T) {
 		if strings.HasSuffix(file, "_test.go") || isWiring(pkg) {
 			return
 		}
-		allowed, listed := allowedImports[pkg]
-		if !listed {
+		allowed, isListed := allowedImports[pkg]
+		if !isListed {
 			t.Errorf("%s is not in allowedImports: add it, with the packages that it may import", pkg)
 			return
 		}
@@ -224,8 +224,8 @@ func TestTheClientPullsInNoServer(t *testing.T) {
 	}
 }
 
-// folders lists the directories of internal/, from the lowest layer to the highest.
-var folders = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
+// layers lists the directories of internal/, from the lowest layer to the highest.
+var layers = []string{"base", "keys", "redis", "etcd", "ops", "testkit"}
 
 // TestFoldersImportOnlyThoseBelow checks that each layer of internal/ imports only lower layers, even through packages
 // outside internal/.
@@ -233,7 +233,7 @@ func TestFoldersImportOnlyThoseBelow(t *testing.T) {
 	layerOf := func(path string) (int, bool) {
 		rest, isInternal := strings.CutPrefix(path, module+"internal/")
 		folder, _, _ := strings.Cut(rest, "/")
-		return slices.Index(folders, folder), isInternal
+		return slices.Index(layers, folder), isInternal
 	}
 	graph := importGraph(t)
 	for pkg := range graph {
@@ -242,12 +242,12 @@ func TestFoldersImportOnlyThoseBelow(t *testing.T) {
 			continue
 		}
 		if layer < 0 {
-			t.Errorf("%s is in none of the folders %v", pkg, folders)
+			t.Errorf("%s is in none of the folders %v", pkg, layers)
 			continue
 		}
 		for path, chain := range transitiveImports(graph, pkg) {
 			if importedLayer, isInternal := layerOf(path); isInternal && importedLayer > layer {
-				t.Errorf("%s pulls in %s through %s: internal/%s may import only the folders %v", pkg, path, chain, folders[layer], folders[:layer+1])
+				t.Errorf("%s pulls in %s through %s: internal/%s may import only the folders %v", pkg, path, chain, layers[layer], layers[:layer+1])
 			}
 		}
 	}

@@ -14,24 +14,24 @@ import (
 	"testing"
 )
 
-// replicated lists the packages that decide what a log entry does. Every replica runs them independently, and all must
+// replicatedPackages lists the packages that decide what a log entry does. Every replica runs them independently, and all must
 // get the same result, including when they replay the log.
-var replicated = []string{
+var replicatedPackages = []string{
 	"raft",
 	"shardctrler/internal/topology",
 	"shardkv/internal/machine",
 	"shardkv/internal/leader", // not replicated, but the simulator must be able to replay it from a seed
 }
 
-// trusted lists impure packages of this module that replicated code may still import, each with the reason. Their
+// trustedPackages lists impure packages of this module that replicated code may still import, each with the reason. Their
 // imports are not followed.
-var trusted = map[string]string{
+var trustedPackages = map[string]string{
 	"raft/statestore": "a state machine reads and writes its records there, and reads only what it has written while applying the log",
 }
 
-// notPure lists the packages that replicated code must not import, including their subpackages. Each maps to advice on
+// impurePackages lists the packages that replicated code must not import, including their subpackages. Each maps to advice on
 // what to do instead.
-var notPure = map[string]string{
+var impurePackages = map[string]string{
 	"context":                    "replicated code cannot be interrupted: take a func() error that says when to stop, or return in steps",
 	"net":                        "return what is to be sent, and let the package that runs the state machine send it",
 	"os":                         "take the data as an argument",
@@ -45,9 +45,9 @@ var notPure = map[string]string{
 	module + "raft/multiraft":    "let the package that runs the state machine implement multiraft.StateMachine",
 }
 
-// notReproducible lists the functions whose results differ between replicas. Each maps to advice on what to do
-// instead. For math/rand, see globalRandom.
-var notReproducible = map[string]string{
+// irreproducibleFunctions lists the functions whose results differ between replicas. Each maps to advice on what to do
+// instead. For math/rand, see usesGlobalSource.
+var irreproducibleFunctions = map[string]string{
 	"time.Now":       clockAdvice,
 	"time.Since":     clockAdvice,
 	"time.Until":     clockAdvice,
@@ -66,12 +66,12 @@ const (
 
 // TestReplicatedCodeIsPure checks that the code that every replica runs depends on nothing but the log.
 func TestReplicatedCodeIsPure(t *testing.T) {
-	for _, pkg := range replicated {
-		found, err := impurities(filepath.Join("..", ".."), pkg)
+	for _, pkg := range replicatedPackages {
+		violations, err := impurities(filepath.Join("..", ".."), pkg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, text := range found {
+		for _, text := range violations {
 			t.Error(text)
 		}
 	}
@@ -105,22 +105,22 @@ func TestImpuritiesAreFound(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		found, err := impurities(root, "pure")
+		violations, err := impurities(root, "pure")
 		if err != nil {
 			t.Fatal(err)
 		}
-		if text := strings.Join(found, "\n"); !strings.Contains(text, want) || (want == "") != (text == "") {
+		if text := strings.Join(violations, "\n"); !strings.Contains(text, want) || (want == "") != (text == "") {
 			t.Errorf("in\n%s\nthe test found %q, want %q", code, text, want)
 		}
 	}
 	if _, err := impurities(t.TempDir(), "gone"); err == nil {
-		t.Error("a package without files passes")
+		t.Error("impurities accepted a package without files, want an error")
 	}
 }
 
 // impurities returns the reasons why a package's results may differ between replicas. It follows the imports of this
-// module's packages, except those in allowed.
-func impurities(root, pkg string, allowed ...string) (found []string, err error) {
+// module's packages, except those in the list allowed.
+func impurities(root, pkg string, allowed ...string) (violations []string, err error) {
 	packages := []string{pkg}
 	for i := 0; i < len(packages); i++ {
 		files, err := filepath.Glob(filepath.Join(root, filepath.FromSlash(packages[i]), "*.go"))
@@ -142,16 +142,16 @@ func impurities(root, pkg string, allowed ...string) (found []string, err error)
 				if packages[i] != pkg {
 					text += fmt.Sprintf(" (%s is part of %s, which imports it)", packages[i], pkg)
 				}
-				found = append(found, fmt.Sprintf("%s. Replicas must not differ: %s", text, advice))
+				violations = append(violations, fmt.Sprintf("%s. Replicas must not differ: %s", text, advice))
 			}
 			for _, ownPkg := range checkFile(syntax, allowed, report) {
-				if _, ok := trusted[ownPkg]; !ok && !slices.Contains(packages, ownPkg) {
+				if _, ok := trustedPackages[ownPkg]; !ok && !slices.Contains(packages, ownPkg) {
 					packages = append(packages, ownPkg)
 				}
 			}
 		}
 	}
-	return found, nil
+	return violations, nil
 }
 
 // checkFile reports each impurity in a file, and returns the packages of this module that the file imports.
@@ -189,10 +189,10 @@ func checkFile(file *ast.File, allowed []string, report func(pos token.Pos, viol
 				break
 			}
 			function := path.Base(strings.TrimSuffix(names[qualifier.Name], "/v2")) + "." + n.Sel.Name
-			if advice := notReproducible[function]; advice != "" {
+			if advice := irreproducibleFunctions[function]; advice != "" {
 				report(n.Pos(), "calls "+function, advice)
 			}
-			if strings.HasPrefix(names[qualifier.Name], "math/rand") && globalRandom(n.Sel.Name) {
+			if strings.HasPrefix(names[qualifier.Name], "math/rand") && usesGlobalSource(n.Sel.Name) {
 				report(n.Pos(), "calls "+function, "use a source with a seed that all replicas know")
 			}
 		}
@@ -203,7 +203,7 @@ func checkFile(file *ast.File, allowed []string, report func(pos token.Pos, viol
 
 // forbiddenImport returns the advice for a forbidden import, or "" if the import is allowed.
 func forbiddenImport(imported string) string {
-	for forbidden, advice := range notPure {
+	for forbidden, advice := range impurePackages {
 		if imported == forbidden || strings.HasPrefix(imported, forbidden+"/") {
 			return advice
 		}
@@ -211,8 +211,8 @@ func forbiddenImport(imported string) string {
 	return ""
 }
 
-// globalRandom reports whether a name in math/rand uses the global source. All names do, except for types and
+// usesGlobalSource reports whether a name in math/rand uses the global source. All names do, except for types and
 // constructors.
-func globalRandom(name string) bool {
+func usesGlobalSource(name string) bool {
 	return !strings.HasPrefix(name, "New") && !slices.Contains([]string{"Rand", "Source", "Source64", "PCG", "ChaCha8", "Zipf"}, name)
 }

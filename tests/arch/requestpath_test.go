@@ -21,23 +21,23 @@ var messagePackages = []string{"api/flotilla/v1", "internal/base/wire", "google.
 // must not have locks either, because their callers serialize all steps.
 func TestDecidersArePure(t *testing.T) {
 	for _, pkg := range deciders {
-		found, err := impurities(filepath.Join("..", ".."), pkg, messagePackages...)
+		violations, err := impurities(filepath.Join("..", ".."), pkg, messagePackages...)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, text := range found {
+		for _, text := range violations {
 			t.Error(text)
 		}
 	}
 	eachFile(t, func(pkg, file string, imports []string) {
-		locks := slices.Contains(imports, "sync") || slices.Contains(imports, "sync/atomic")
-		if locks && slices.Contains(deciders, pkg) && !strings.HasSuffix(file, "_test.go") {
+		importsSync := slices.Contains(imports, "sync") || slices.Contains(imports, "sync/atomic")
+		if importsSync && slices.Contains(deciders, pkg) && !strings.HasSuffix(file, "_test.go") {
 			t.Errorf("%s imports sync: leave locking to the caller", file)
 		}
 	})
 }
 
-// TestDecidersHaveNarrowStructs limits the fields of a struct. A wider one usually has several roles.
+// TestDecidersHaveNarrowStructs limits the number of fields in a struct. A struct with more usually has several roles.
 func TestDecidersHaveNarrowStructs(t *testing.T) {
 	const fieldsMax = 20
 	eachFile(t, func(pkg, file string, _ []string) {
@@ -50,7 +50,7 @@ func TestDecidersHaveNarrowStructs(t *testing.T) {
 			t.Fatal(err)
 		}
 		for n := range ast.Preorder(syntax) {
-			if s, is := n.(*ast.StructType); is && s.Fields.NumFields() > fieldsMax {
+			if s, ok := n.(*ast.StructType); ok && s.Fields.NumFields() > fieldsMax {
 				t.Errorf("%s:%d: the struct has %d fields, want at most %d", file, positions.Position(s.Pos()).Line, s.Fields.NumFields(), fieldsMax)
 			}
 		}
