@@ -19,10 +19,10 @@ import (
 // TestChartsFitTheirSamples checks that the lines of a young cluster fill the charts, and that the labels show their
 // time span.
 func TestChartsFitTheirSamples(t *testing.T) {
-	s := newSite(t, healthy())
-	p := s.tab(1440, 1000)
+	server := newSite(t, healthy())
+	p := server.tab(1440, 1000)
 	for _, c := range []struct {
-		age    int64
+		ageMs  int64
 		labels string
 	}{
 		{10 * second, "10 s ago 5 s now"},
@@ -31,18 +31,18 @@ func TestChartsFitTheirSamples(t *testing.T) {
 		{25 * minute, "25 min ago 12.5 min now"},
 		{60 * minute, "1 hour ago 30 min now"},
 	} {
-		s.set(aged(c.age))
+		server.set(withHistoryOf(c.ageMs))
 		p.waitText("#latency", c.labels)
-		if err := p.chartsAreFilled(); err != nil {
-			t.Errorf("after %d s: %v", c.age/second, err)
+		if err := p.checkChartsFilled(); err != nil {
+			t.Errorf("after %d s: %v", c.ageMs/second, err)
 		}
 	}
 }
 
 // TestThePointerFollowsTheSpan checks that the middle of a one-minute chart shows the sample from 30 seconds ago.
 func TestThePointerFollowsTheSpan(t *testing.T) {
-	state := aged(minute)
-	state.History[start-30*second] = console.Sample{Reads: 777}
+	state := withHistoryOf(minute)
+	state.History[nowMs-30*second] = console.Sample{Reads: 777}
 	p := newSite(t, state).tab(1440, 1000)
 	p.waitText("#latency", "1 min ago")
 	const floor = "document.querySelector('#rates .floor').getBoundingClientRect()"
@@ -51,7 +51,7 @@ func TestThePointerFollowsTheSpan(t *testing.T) {
 	p.waitText("#rates", "reads 777")
 }
 
-// TestTheTour opens the page of flotilla dev as the README's tour does. The README uses its screenshot.
+// TestTheTour opens the page of flotilla dev, as the walkthrough in the README does. The README shows this test's screenshot.
 func TestTheTour(t *testing.T) {
 	needBrowser(t)
 	c := processes.FoundDev(t, 3, cluster.Shape{})
@@ -60,22 +60,22 @@ func TestTheTour(t *testing.T) {
 	c.Must("move", "wait")
 	p.waitText("#moves", "shard 7", "moved")
 	c.Begin("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // killed when the test ends
-	wait.NoError(t, p.chartsAreFilled)
+	wait.NoError(t, p.checkChartsFilled)
 	if *screenshots != "" {
 		time.Sleep(time.Minute) // collect more samples for the screenshot
 	}
 	p.screenshot("tour")
 }
 
-// aged returns the healthy cluster with only the samples of the last ms milliseconds.
-func aged(ms int64) *console.State {
+// withHistoryOf returns the healthy cluster with only the samples of the last ms milliseconds.
+func withHistoryOf(ms int64) *console.State {
 	s := healthy()
-	maps.DeleteFunc(s.History, func(sampleTime int64, _ console.Sample) bool { return sampleTime < start-ms })
+	maps.DeleteFunc(s.History, func(sampleTime int64, _ console.Sample) bool { return sampleTime < nowMs-ms })
 	return s
 }
 
-// chartsAreFilled checks that each line spans between 70 % and 100 % of its chart's width.
-func (p *tab) chartsAreFilled() error {
+// checkChartsFilled checks that each line spans between 70 % and 100 % of its chart's width.
+func (p *tab) checkChartsFilled() error {
 	p.t.Helper()
 	for _, chart := range []string{"#rates", "#latency"} {
 		const width = "document.querySelector('%s %s').getBBox().width"

@@ -23,10 +23,10 @@ func TestCluster(t *testing.T) {
 	client := c.Redis(0)
 	go func() {
 		for ctx.Err() == nil {
-			client.Incr(ctx, hostile) // the reply does not matter
+			client.Incr(ctx, hostileName) // the reply does not matter
 		}
 	}()
-	page.waitText("#hot", hostile)
+	page.waitText("#hot", hostileName)
 	page.screenshot("cluster")
 	stop()
 

@@ -65,9 +65,9 @@ func run(m *testing.M) int {
 	}
 	allocator, stop := chromedp.NewExecAllocator(context.Background(), options...)
 	defer stop()
-	var end context.CancelFunc
-	browser, end = chromedp.NewContext(allocator)
-	defer end()
+	var closeBrowser context.CancelFunc
+	browser, closeBrowser = chromedp.NewContext(allocator)
+	defer closeBrowser()
 	if err := chromedp.Do(browser); err != nil {
 		fmt.Println("chromium does not start:", err)
 		return 1
@@ -83,7 +83,7 @@ type tab struct {
 
 func (s *site) tab(width, height int64) *tab {
 	needBrowser(s.t)
-	ctx, end := chromedp.NewContext(browser)
+	ctx, closeTab := chromedp.NewContext(browser)
 	p := &tab{t: s.t, ctx: ctx}
 	messages := chromedp.Console(ctx)
 	consoleDone := make(chan struct{})
@@ -97,7 +97,7 @@ func (s *site) tab(width, height int64) *tab {
 		}
 	}()
 	s.t.Cleanup(func() {
-		end()
+		closeTab()
 		<-consoleDone
 	})
 	p.do(chromedp.EmulateViewport(width, height), chromedp.Navigate("http://"+s.addr+"/"))
@@ -153,7 +153,7 @@ func hasAll(text string, parts []string) bool {
 	return true
 }
 
-func (p *tab) dark() {
+func (p *tab) useDarkMode() {
 	p.t.Helper()
 	features := []*emulation.MediaFeature{{Name: "prefers-color-scheme", Value: "dark"}}
 	if _, err := chromedp.Call(p.ctx, emulation.SetEmulatedMedia, emulation.SetEmulatedMediaParams{Features: features}); err != nil {

@@ -36,7 +36,7 @@ type site struct {
 }
 
 func newSite(t *testing.T, state *console.State) *site {
-	s := &site{t: t, addr: "127.0.0.1:0", state: decoded(t, state), changed: make(chan struct{})}
+	s := &site{t: t, addr: "127.0.0.1:0", state: toJSONValue(t, state), changed: make(chan struct{})}
 	s.start()
 	t.Cleanup(s.stop)
 	return s
@@ -66,7 +66,7 @@ func (s *site) stop() { s.server.Close() }
 
 // set changes the cluster's state. Open pages receive a patch.
 func (s *site) set(state *console.State) {
-	next := decoded(s.t, state)
+	next := toJSONValue(s.t, state)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.state = next
@@ -116,11 +116,11 @@ func send(w http.ResponseWriter, event string, value any) {
 	w.(http.Flusher).Flush()
 }
 
-// diff returns the merge patch that turns old into next.
+// diff returns the merge patch that turns the value old into the value next.
 func diff(old, next any) (patch any, differs bool) {
-	before, isMap := old.(map[string]any)
-	after, staysMap := next.(map[string]any)
-	if !isMap || !staysMap {
+	before, oldIsMap := old.(map[string]any)
+	after, nextIsMap := next.(map[string]any)
+	if !oldIsMap || !nextIsMap {
 		return next, !reflect.DeepEqual(old, next)
 	}
 	changes := make(map[string]any)
@@ -130,14 +130,14 @@ func diff(old, next any) (patch any, differs bool) {
 		}
 	}
 	for key := range before {
-		if _, stays := after[key]; !stays {
+		if _, ok := after[key]; !ok {
 			changes[key] = nil
 		}
 	}
 	return changes, len(changes) > 0
 }
 
-func decoded(t *testing.T, state *console.State) any {
+func toJSONValue(t *testing.T, state *console.State) any {
 	data, err := json.Marshal(state)
 	if err != nil {
 		t.Fatal(err)

@@ -25,7 +25,7 @@ func TestAHealthyCluster(t *testing.T) {
 	p.waitText("#nodes", "all 5 are up", "310 GiB free")
 	p.waitText("#rates", "reads 34.", "writes 8.")
 	p.screenshot("light")
-	p.dark()
+	p.useDarkMode()
 	p.screenshot("dark")
 }
 
@@ -51,7 +51,7 @@ func TestAGroupWithoutQuorum(t *testing.T) {
 	p.waitText("#groups", "1 cannot serve")
 	p.waitText("#groups tbody tr:nth-child(2)", "3", "no quorum")
 	p.screenshot("no-quorum")
-	p.dark()
+	p.useDarkMode()
 	p.screenshot("no-quorum-dark")
 }
 
@@ -71,7 +71,7 @@ func TestMoves(t *testing.T) {
 	moved := withMoves()
 	assignShard(moved, 40, 5)
 	move := moved.Moves[14]
-	move.Phase, move.Percent, move.Pause, move.Verified, move.Ended = "done", 100, 1900, true, start
+	move.Phase, move.Percent, move.Pause, move.Verified, move.Ended = "done", 100, 1900, true, nowMs
 	moved.Moves[14] = move
 	s.set(moved)
 	p.waitText("#map-says", "1 moving")
@@ -98,21 +98,21 @@ func TestWhy(t *testing.T) {
 // TestNamesAreText checks that key names and other untrusted texts cannot inject markup into the page.
 func TestNamesAreText(t *testing.T) {
 	s := healthy()
-	names := []string{hostile, "\u202egnirts", strings.Repeat("k", 128)}
+	names := []string{hostileName, "\u202egnirts", strings.Repeat("k", 128)}
 	load := s.Loads[7]
 	load.Keys = nil
 	for _, name := range names {
 		load.Keys = append(load.Keys, console.HotKey{Name: name, Share: 30})
 	}
 	s.Loads[7] = load
-	s.Events[50] = console.Event{Time: start, Kind: hostile, Subject: hostile, Reason: hostile, Decision: 1}
-	s.Health.Problems = []console.Problem{{Level: hostile, Text: hostile, Command: hostile}}
-	s.Nodes[2] = console.Node{Name: hostile, Zone: hostile, State: hostile, HTTP: `"><script>alert(1)</script>`, Version: hostile}
+	s.Events[50] = console.Event{Time: nowMs, Kind: hostileName, Subject: hostileName, Reason: hostileName, Decision: 1}
+	s.Health.Problems = []console.Problem{{Level: hostileName, Text: hostileName, Command: hostileName}}
+	s.Nodes[2] = console.Node{Name: hostileName, Zone: hostileName, State: hostileName, HTTP: `"><script>alert(1)</script>`, Version: hostileName}
 	p := newSite(t, s).tab(1440, 1000)
-	p.waitText("#hot li", hostile, `\u202egnirts`, names[2])
-	p.waitText("#events li", hostile)
-	p.waitText("#nodes", hostile)
-	p.waitText("#problems", hostile)
+	p.waitText("#hot li", hostileName, `\u202egnirts`, names[2])
+	p.waitText("#events li", hostileName)
+	p.waitText("#nodes", hostileName)
+	p.waitText("#problems", hostileName)
 	if n := js[int](p, "document.querySelectorAll('img, script:not([src]), [onerror]').length"); n != 0 {
 		t.Errorf("the page has %d elements that came from names", n)
 	}
@@ -125,16 +125,16 @@ func TestNamesAreText(t *testing.T) {
 // TestPatches checks that a page that has applied patches shows the same as a freshly loaded page.
 func TestPatches(t *testing.T) {
 	s := newSite(t, healthy())
-	follower := s.tab(1440, 1000)
-	follower.waitText("#feed", "Live")
-	for i, next := range []*console.State{withMoves(), withoutQuorum(), sized(3, 7, 64), withDeadNode()} {
+	patchedPage := s.tab(1440, 1000)
+	patchedPage.waitText("#feed", "Live")
+	for i, next := range []*console.State{withMoves(), withoutQuorum(), healthyOfSize(3, 7, 64), withDeadNode()} {
 		s.set(next)
-		follower.waitText("#summary", next.Health.Summary)
-		newcomer := s.tab(1440, 1000)
-		newcomer.waitText("#summary", next.Health.Summary)
+		patchedPage.waitText("#summary", next.Health.Summary)
+		freshPage := s.tab(1440, 1000)
+		freshPage.waitText("#summary", next.Health.Summary)
 		const text = "document.querySelector('main').innerText"
-		if followed, fresh := js[string](follower, text), js[string](newcomer, text); followed != fresh {
-			t.Errorf("after change %d, a page that followed reads\n%s\nand a new one\n%s", i, followed, fresh)
+		if patchedText, freshText := js[string](patchedPage, text), js[string](freshPage, text); patchedText != freshText {
+			t.Errorf("after change %d, the page that applied the patches reads\n%s\nand a new one\n%s", i, patchedText, freshText)
 		}
 	}
 }
@@ -147,9 +147,9 @@ func TestTheNodeIsGone(t *testing.T) {
 	s.stop()
 	p.waitText("#feed", "Not connected")
 	p.waitText("#lost", "as it was then", "Ask another node: n2 n3 n4 n5")
-	lost, since := js[string](p, "document.querySelector('#lost').innerText"), "n1 has not answered since "
-	if !strings.Contains(lost, since+began.Format("15:")) && !strings.Contains(lost, since+time.Now().Format("15:")) {
-		t.Errorf("the page reads %q, want the time of day since which n1 has not answered", lost)
+	notice, prefix := js[string](p, "document.querySelector('#lost').innerText"), "n1 has not answered since "
+	if !strings.Contains(notice, prefix+began.Format("15:")) && !strings.Contains(notice, prefix+time.Now().Format("15:")) {
+		t.Errorf("the page reads %q, want the time of day since which n1 has not answered", notice)
 	}
 	p.screenshot("lost")
 	s.start()
@@ -177,7 +177,7 @@ func TestAHiddenPageCostsNothing(t *testing.T) {
 }
 
 func TestALargeCluster(t *testing.T) {
-	large := sized(60, 10_000, 65_536)
+	large := healthyOfSize(60, 10_000, 65_536)
 	large.Groups[9000] = console.Group{Replicas: large.Groups[9000].Replicas, Shards: 6}
 	s := newSite(t, large)
 	p := s.tab(1440, 1000)
@@ -188,7 +188,7 @@ func TestALargeCluster(t *testing.T) {
 		t.Errorf("the list of groups has %d rows, want only those in view", rows)
 	}
 	p.screenshot("large")
-	p.dark()
+	p.useDarkMode()
 	p.screenshot("large-dark")
 	js[float64](p, "document.querySelector('#groups .body').scrollTop = 1e9")
 	p.waitText("#groups", "10001")
@@ -233,7 +233,7 @@ func TestTheMap(t *testing.T) {
 
 // TestANewCluster checks the page before any data group exists, when most of the state is missing.
 func TestANewCluster(t *testing.T) {
-	s := newSite(t, &console.State{Via: "n1", Now: start, Health: console.Health{Level: "warning", Summary: "Waits for 2 more nodes."},
+	s := newSite(t, &console.State{Via: "n1", Now: nowMs, Health: console.Health{Level: "warning", Summary: "Waits for 2 more nodes."},
 		Nodes: map[uint64]console.Node{1: {Name: "n1", State: "up", Leaders: -1, Replicas: -1}}, Groups: map[uint64]console.Group{1: {Quorum: true, Leader: 1}}})
 	p := s.tab(1440, 1000)
 	p.waitText("#summary", "Waits for 2 more nodes")
