@@ -1,8 +1,8 @@
 // Package compat tests that everything that earlier releases offered still works, because users' programs, scripts and
 // dashboards rely on it. Features may be added, but not renamed or removed.
 //
-// The latest release has a directory of lists. It offers everything that earlier releases did, so its lists replace
-// theirs:
+// The directory of the latest release, such as v0_4, holds lists of what that release offers. Each release offers everything
+// that earlier ones did, so only the lists of the latest are kept:
 //
 //   - commands.txt: commands, numbers of arguments, and flags with type and default.
 //   - json.txt: the fields that commands print with -o json.

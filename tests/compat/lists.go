@@ -27,19 +27,19 @@ func (o Offers) Compare(t *testing.T, folder, list string) {
 		o.record(t, filepath.Join(folder, release, list))
 		return
 	}
-	release, released := read(t, folder, list)
-	for _, name := range slices.Sorted(maps.Keys(released)) {
-		switch current, offered := o[name]; {
-		case !offered:
-			t.Errorf("%s is missing; %s has it (%s)", name, release, released[name])
-		case current != released[name]:
-			t.Errorf("%s is %s; in %s it is %s", name, current, release, released[name])
+	release, releasedOffers := readList(t, folder, list)
+	for _, name := range slices.Sorted(maps.Keys(releasedOffers)) {
+		switch current, isOffered := o[name]; {
+		case !isOffered:
+			t.Errorf("%s is missing; %s has it (%s)", name, release, releasedOffers[name])
+		case current != releasedOffers[name]:
+			t.Errorf("%s is %s; in %s it is %s", name, current, release, releasedOffers[name])
 		}
 	}
 }
 
-// read returns the name of the recorded release, such as v0.3, and one of its lists.
-func read(t *testing.T, folder, list string) (release string, released Offers) {
+// readList returns the name of the recorded release, such as v0.3, and one of its lists.
+func readList(t *testing.T, folder, list string) (release string, released Offers) {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(folder, "v*", list))
 	if err != nil || len(files) != 1 {

@@ -12,7 +12,7 @@ import (
 func TestListsAreOfTheLatestRelease(t *testing.T) {
 	latest := releases.All[len(releases.All)-1].Version
 	for _, list := range []string{"commands.txt", "json.txt", "metrics.txt", "wire.txt"} {
-		if release, _ := read(t, ".", list); !strings.HasPrefix("v"+latest, release+".") {
+		if release, _ := readList(t, ".", list); !strings.HasPrefix("v"+latest, release+".") {
 			t.Errorf("%s is of %s: record that of release %s, as Offers.Compare says", list, release, latest)
 		}
 	}

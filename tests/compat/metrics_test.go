@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// label matches the name of a label of a series.
-var label = regexp.MustCompile(`[{,](\w+)="`)
+// labelName matches the name of a label of a series.
+var labelName = regexp.MustCompile(`[{,](\w+)="`)
 
 // TestMetricsCompat checks that the released metrics still exist with the same types and labels, and that the manual
 // lists all metrics. Some series exist only with TLS, and some only after a call at the etcd port.
@@ -36,19 +36,19 @@ func TestMetricsCompat(t *testing.T) {
 			t.Fatal(err)
 		}
 		response.Body.Close() // even a refused call creates the series
-		_, page := c.Get(0, "/metrics")
-		seriesIn(page).Compare(t, ".", "metrics.txt")
-		reference.Check(t, "../../docs/metrics.md", metricsReference(page))
+		_, metricsText := c.Get(0, "/metrics")
+		seriesIn(metricsText).Compare(t, ".", "metrics.txt")
+		reference.Check(t, "../../docs/metrics.md", metricsReference(metricsText))
 	})
 }
 
-// metricsReference generates docs/metrics.md from a page in the Prometheus text format.
-func metricsReference(page string) string {
+// metricsReference generates docs/metrics.md from metrics in the Prometheus text format.
+func metricsReference(metricsText string) string {
 	var text strings.Builder
 	text.WriteString("# Metrics\n\nA node serves these series at `/metrics`, beside those of the Go runtime and the process. " +
 		"[Monitoring](monitoring.md) says which ones to watch.\n\n| name | type | labels | meaning |\n|---|---|---|---|\n")
-	offers := seriesIn(page)
-	for line := range strings.Lines(page) {
+	offers := seriesIn(metricsText)
+	for line := range strings.Lines(metricsText) {
 		if !strings.HasPrefix(line, "# HELP flotilla_") {
 			continue
 		}
@@ -65,19 +65,19 @@ func metricsReference(page string) string {
 	return text.String()
 }
 
-// seriesIn parses a page in the Prometheus text format.
-func seriesIn(page string) Offers {
+// seriesIn parses metrics in the Prometheus text format.
+func seriesIn(metricsText string) Offers {
 	offers := make(Offers)
-	for line := range strings.Lines(page) {
+	for line := range strings.Lines(metricsText) {
 		if words := strings.Fields(line); strings.HasPrefix(line, "# TYPE flotilla_") {
 			offers["metric "+words[2]] = words[3]
 			continue
 		}
 		series, _, _ := strings.Cut(line, " ")
 		name, _, _ := strings.Cut(series, "{")
-		for _, found := range label.FindAllStringSubmatch(series, -1) {
-			if strings.HasPrefix(name, "flotilla_") && found[1] != "le" {
-				offers["metric "+name+" label "+found[1]] = "text"
+		for _, match := range labelName.FindAllStringSubmatch(series, -1) {
+			if strings.HasPrefix(name, "flotilla_") && match[1] != "le" {
+				offers["metric "+name+" label "+match[1]] = "text"
 			}
 		}
 	}

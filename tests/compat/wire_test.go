@@ -14,13 +14,13 @@ import (
 // TestWireCompat checks that the released RPCs, fields and enums are unchanged, so that nodes and clients of earlier
 // releases can still talk to this build.
 func TestWireCompat(t *testing.T) {
-	wire().Compare(t, ".", "wire.txt")
+	wireOffers().Compare(t, ".", "wire.txt")
 }
 
 // TestReleasedServicesGetNoRPC checks that no released service has gained an RPC. That would break programs that
 // implement the service's Go client interface.
 func TestReleasedServicesGetNoRPC(t *testing.T) {
-	release, released := read(t, ".", "wire.txt")
+	release, released := readList(t, ".", "wire.txt")
 	services := make(map[string]bool)
 	for name := range released {
 		if service, _, isRPC := strings.Cut(name, "/"); isRPC {
@@ -30,19 +30,19 @@ func TestReleasedServicesGetNoRPC(t *testing.T) {
 	if !services["rpc flotilla.v1.Backup"] {
 		t.Fatalf("the released services are %v: the list was not parsed correctly", services)
 	}
-	for name := range wire() {
+	for name := range wireOffers() {
 		if service, _, _ := strings.Cut(name, "/"); services[service] && released[name] == "" {
 			t.Errorf("%s is new in a service of %s: put it into a new service", name, release)
 		}
 	}
 }
 
-// wire returns the RPCs, fields and enums of the .proto files.
-func wire() Offers {
+// wireOffers returns the RPCs, fields and enums of the .proto files.
+func wireOffers() Offers {
 	offers := make(Offers)
 	protoregistry.GlobalFiles.RangeFilesByPackage("flotilla.v1", func(file protoreflect.FileDescriptor) bool {
-		for service := range all(file.Services()) {
-			for method := range all(service.Methods()) {
+		for service := range descriptors(file.Services()) {
+			for method := range descriptors(service.Methods()) {
 				offers[fmt.Sprintf("rpc %s/%s", service.FullName(), method.Name())] = fmt.Sprintf("%s to %s",
 					messageType(method.Input(), method.IsStreamingClient()), messageType(method.Output(), method.IsStreamingServer()))
 			}
@@ -54,8 +54,8 @@ func wire() Offers {
 	return offers
 }
 
-// all ranges over a list of descriptors.
-func all[D any](list interface {
+// descriptors ranges over a list of descriptors.
+func descriptors[D any](list interface {
 	Len() int
 	Get(int) D
 }) func(func(D) bool) {
@@ -76,16 +76,16 @@ func messageType(message protoreflect.MessageDescriptor, isStream bool) string {
 }
 
 func (o Offers) addEnums(enums protoreflect.EnumDescriptors) {
-	for enum := range all(enums) {
-		for value := range all(enum.Values()) {
+	for enum := range descriptors(enums) {
+		for value := range descriptors(enum.Values()) {
 			o[fmt.Sprintf("enum %s %s", enum.FullName(), value.Name())] = fmt.Sprint(value.Number())
 		}
 	}
 }
 
 func (o Offers) addMessages(messages protoreflect.MessageDescriptors) {
-	for message := range all(messages) {
-		for field := range all(message.Fields()) {
+	for message := range descriptors(messages) {
+		for field := range descriptors(message.Fields()) {
 			kind := []string{fmt.Sprint(field.Number()), field.Cardinality().String(), field.Kind().String()}
 			if field.Message() != nil {
 				kind = append(kind, string(field.Message().FullName()))

@@ -20,7 +20,7 @@ func TestReleasedAPI(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	accepted, err := parseExceptions(string(text))
+	knownExceptions, err := parseExceptions(string(text))
 	if err != nil {
 		t.Fatalf("exceptions.txt: %v", err)
 	}
@@ -41,24 +41,24 @@ func TestReleasedAPI(t *testing.T) {
 		if !slices.ContainsFunc(released, func(p *types.Package) bool { return p.Name() == "client" && p.Scope().Lookup("Client") != nil }) {
 			t.Fatalf("release %s has no client.Client: nothing would be checked", r.Version)
 		}
-		for _, message := range breaks(released, current, accepted) {
+		for _, message := range findBreaks(released, current, knownExceptions) {
 			releasesByBreak[message] = append(releasesByBreak[message], r.Version)
 		}
 	}
 	for _, message := range slices.Sorted(maps.Keys(releasesByBreak)) {
 		t.Errorf("%s (breaks programs for %s)", message, strings.Join(releasesByBreak[message], ", "))
 	}
-	for _, line := range accepted.unused() {
+	for _, line := range knownExceptions.unused() {
 		t.Errorf("exceptions.txt: %q matches nothing: delete it", line)
 	}
 }
 
-// breaks returns the incompatible changes that are not listed as exceptions.
-func breaks(released, current []*types.Package, accepted exceptions) (messages []string) {
-	unmoved := func(name string) string { return name }
-	for _, change := range apidiff.Changes(merge(released, accepted.moved), merge(current, unmoved)).Changes {
+// findBreaks returns the incompatible changes that are not listed as exceptions.
+func findBreaks(released, current []*types.Package, knownExceptions exceptions) (messages []string) {
+	sameName := func(name string) string { return name }
+	for _, change := range apidiff.Changes(merge(released, knownExceptions.currentName), merge(current, sameName)).Changes {
 		message := strings.ReplaceAll(change.Message, exportedPrefix, "")
-		if change.Compatible || accepted.allow(message) {
+		if change.Compatible || knownExceptions.accepts(message) {
 			continue
 		}
 		if name, removed := strings.CutSuffix(message, ": removed"); removed && isInternal(name) && strings.Count(name, ".") == 1 {
@@ -79,12 +79,12 @@ type exceptions map[string]bool
 
 func parseExceptions(text string) (exceptions, error) {
 	e := make(exceptions)
-	explained := false
+	hasReason := false
 	for line := range strings.Lines(text) {
 		switch line = strings.TrimSpace(line); {
 		case line == "" || line[0] == '#':
-			explained = line != ""
-		case !explained:
+			hasReason = line != ""
+		case !hasReason:
 			return nil, fmt.Errorf("%q has no comment above it that gives the reason", line)
 		case strings.Contains(line, arrow) && !isInternal(strings.Fields(line)[0]):
 			return nil, fmt.Errorf("%q moves a type that is not internal: leave an alias behind instead", line)
@@ -95,8 +95,8 @@ func parseExceptions(text string) (exceptions, error) {
 	return e, nil
 }
 
-// allow reports whether a break is accepted, and marks its exception as used.
-func (e exceptions) allow(message string) bool {
+// accepts reports whether a break is accepted, and marks its exception as used.
+func (e exceptions) accepts(message string) bool {
 	_, listed := e[message]
 	if listed {
 		e[message] = true
@@ -104,8 +104,8 @@ func (e exceptions) allow(message string) bool {
 	return listed
 }
 
-// moved returns the current name of a type. An entry for the type takes precedence over one for its package.
-func (e exceptions) moved(name string) string {
+// currentName returns the current name of a type. An entry for the type takes precedence over one for its package.
+func (e exceptions) currentName(name string) string {
 	dir, _, _ := strings.Cut(name, ".")
 	for _, from := range []string{name, dir} {
 		for line := range e {

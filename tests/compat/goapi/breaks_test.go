@@ -85,20 +85,20 @@ func TestBreaksAreFound(t *testing.T) {
 		{name: "a move of what no program reaches", exception: "internal/files.Cache -> internal/files.Store", want: "Cache"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			accepted, err := parseExceptions("# a reason\n" + c.exception)
+			knownExceptions, err := parseExceptions("# a reason\n" + c.exception)
 			if err != nil {
 				t.Fatal(err)
 			}
-			released, err := load(t, edited(t), externalImporter)
+			released, err := load(t, editedSample(t), externalImporter)
 			if err != nil {
 				t.Fatal(err)
 			}
-			current, err := load(t, edited(t, c.edits...), externalImporter)
+			current, err := load(t, editedSample(t, c.edits...), externalImporter)
 			if err != nil {
 				t.Fatal(err)
 			}
-			got := breaks(released, current, accepted)
-			got = append(got, accepted.unused()...)
+			got := findBreaks(released, current, knownExceptions)
+			got = append(got, knownExceptions.unused()...)
 			if c.want == "" && len(got) > 0 || !strings.Contains(strings.Join(got, "\n"), c.want) {
 				t.Errorf("the messages are %q, want %q", got, c.want)
 			}
@@ -106,7 +106,8 @@ func TestBreaksAreFound(t *testing.T) {
 	}
 }
 
-func edited(t *testing.T, edits ...edit) fstest.MapFS {
+// editedSample returns the source files of the sample, with the edits applied.
+func editedSample(t *testing.T, edits ...edit) fstest.MapFS {
 	packages := maps.Clone(sample)
 	for _, e := range edits {
 		switch {

@@ -25,17 +25,17 @@ const module = "github.com/flotilla-kv/flotilla/"
 type tree struct {
 	files fs.FS
 	// external imports the packages from outside the module.
-	external types.Importer
-	fileSet  *token.FileSet
-	checked  map[string]*types.Package
-	errs     []error
+	external      types.Importer
+	fileSet       *token.FileSet
+	packagesByDir map[string]*types.Package
+	errs          []error
 }
 
 // load type-checks the packages that other modules can import. If it returns an error, the packages are still complete
 // except for what the error names.
 func load(t *testing.T, files fs.FS, external types.Importer) ([]*types.Package, error) {
 	t.Helper()
-	tr := &tree{files: files, external: external, fileSet: token.NewFileSet(), checked: make(map[string]*types.Package)}
+	tr := &tree{files: files, external: external, fileSet: token.NewFileSet(), packagesByDir: make(map[string]*types.Package)}
 	var public []*types.Package
 	for _, dir := range publicDirs(t, files) {
 		pkg, err := tr.Import(module + dir)
@@ -53,10 +53,10 @@ func (tr *tree) Import(importPath string) (*types.Package, error) {
 	if !inModule {
 		return tr.external.Import(importPath)
 	}
-	if pkg := tr.checked[dir]; pkg != nil {
+	if pkg := tr.packagesByDir[dir]; pkg != nil {
 		return pkg, nil
 	}
-	buildPkg, err := list(tr.files, dir)
+	buildPkg, err := listPackage(tr.files, dir)
 	if err != nil {
 		return nil, err
 	}
@@ -74,12 +74,12 @@ func (tr *tree) Import(importPath string) (*types.Package, error) {
 		files = append(files, file)
 	}
 	config := types.Config{Importer: tr, IgnoreFuncBodies: true, Error: func(err error) { tr.errs = append(tr.errs, err) }}
-	tr.checked[dir], _ = config.Check(importPath, tr.fileSet, files, nil)
-	return tr.checked[dir], nil
+	tr.packagesByDir[dir], _ = config.Check(importPath, tr.fileSet, files, nil)
+	return tr.packagesByDir[dir], nil
 }
 
-// list returns the package in a directory, with the files that are built without tags.
-func list(files fs.FS, dir string) (*build.Package, error) {
+// listPackage returns the package in a directory, with the files that are built without tags.
+func listPackage(files fs.FS, dir string) (*build.Package, error) {
 	context := build.Default
 	context.GOROOT, context.GOPATH, context.JoinPath = "", "", path.Join
 	context.IsDir = func(string) bool { return true }
@@ -108,8 +108,8 @@ func publicDirs(t *testing.T, files fs.FS) (dirs []string) {
 		if dir == "tests" || name == "internal" || name == "testdata" || name[0] == '.' || name[0] == '_' || goModErr == nil {
 			return fs.SkipDir
 		}
-		pkg, err := list(files, dir)
-		if _, empty := errors.AsType[*build.NoGoError](err); empty {
+		pkg, err := listPackage(files, dir)
+		if _, hasNoGoFiles := errors.AsType[*build.NoGoError](err); hasNoGoFiles {
 			return nil
 		}
 		if err == nil && !pkg.IsCommand() {
@@ -139,7 +139,7 @@ func dependencies(t *testing.T, root string) types.Importer {
 	}
 	return importer.ForCompiler(token.NewFileSet(), "gc", func(importPath string) (io.ReadCloser, error) {
 		if exports[importPath] == "" {
-			return nil, fmt.Errorf("the present source does not need %s", importPath)
+			return nil, fmt.Errorf("the current source does not need %s", importPath)
 		}
 		return os.Open(exports[importPath])
 	})

@@ -45,17 +45,17 @@ func (m *merger) declare(o types.Object) {
 	case *types.Var:
 		m.pkg.Scope().Insert(types.NewVar(token.NoPos, m.pkg, m.name(o), m.copy(o.Type())))
 	case *types.Func:
-		m.pkg.Scope().Insert(types.NewFunc(token.NoPos, m.pkg, m.name(o), m.signature(nil, o.Signature())))
+		m.pkg.Scope().Insert(types.NewFunc(token.NoPos, m.pkg, m.name(o), m.copySignature(nil, o.Signature())))
 	case *types.TypeName:
 		alias, ok := o.Type().(*types.Alias)
 		if !ok {
 			m.copy(o.Type())
 			return
 		}
-		parameters := m.parameters(alias.TypeParams())
-		copied := types.NewAlias(types.NewTypeName(token.NoPos, m.pkg, m.name(o), nil), m.copy(alias))
-		copied.SetTypeParams(parameters)
-		m.pkg.Scope().Insert(copied.Obj())
+		parameters := m.copyTypeParams(alias.TypeParams())
+		aliasCopy := types.NewAlias(types.NewTypeName(token.NoPos, m.pkg, m.name(o), nil), m.copy(alias))
+		aliasCopy.SetTypeParams(parameters)
+		m.pkg.Scope().Insert(aliasCopy.Obj())
 	}
 }
 
@@ -74,7 +74,7 @@ func (m *merger) copy(t types.Type) types.Type {
 	}
 	switch t := t.(type) {
 	case *types.Named:
-		return m.named(t)
+		return m.copyNamed(t)
 	case *types.Pointer:
 		return types.NewPointer(m.copy(t.Elem()))
 	case *types.Slice:
@@ -86,18 +86,18 @@ func (m *merger) copy(t types.Type) types.Type {
 	case *types.Chan:
 		return types.NewChan(t.Dir(), m.copy(t.Elem()))
 	case *types.Signature:
-		return m.signature(nil, t)
+		return m.copySignature(nil, t)
 	case *types.Struct:
-		return m.structure(t)
+		return m.copyStruct(t)
 	case *types.Interface:
-		return m.methodSet(nil, t)
+		return m.copyInterface(nil, t)
 	}
 	return t
 }
 
-// named copies a named type of this module. It also copies generic types of other modules, because apidiff would
+// copyNamed copies a named type of this module. It also copies generic types of other modules, because apidiff would
 // otherwise ignore their type arguments, such as the message type of a gRPC stream.
-func (m *merger) named(t *types.Named) types.Type {
+func (m *merger) copyNamed(t *types.Named) types.Type {
 	if t.Origin() != t {
 		var args []types.Type
 		for arg := range t.TypeArgs().Types() {
@@ -112,9 +112,9 @@ func (m *merger) named(t *types.Named) types.Type {
 	copied := types.NewNamed(types.NewTypeName(token.NoPos, m.pkg, m.name(t.Obj()), nil), nil, nil)
 	m.copies[t] = copied
 	m.pkg.Scope().Insert(copied.Obj())
-	copied.SetTypeParams(m.parameters(t.TypeParams()))
+	copied.SetTypeParams(m.copyTypeParams(t.TypeParams()))
 	if methods, ok := t.Underlying().(*types.Interface); ok {
-		copied.SetUnderlying(m.methodSet(copied, methods))
+		copied.SetUnderlying(m.copyInterface(copied, methods))
 		return copied
 	}
 	copied.SetUnderlying(m.copy(t.Underlying()))
@@ -127,14 +127,14 @@ func (m *merger) named(t *types.Named) types.Type {
 		for i := range method.Signature().RecvTypeParams().Len() {
 			m.copies[method.Signature().RecvTypeParams().At(i)] = copied.TypeParams().At(i)
 		}
-		copied.AddMethod(m.method(receiver, method))
+		copied.AddMethod(m.copyMethod(receiver, method))
 	}
 	return copied
 }
 
-// structure copies a struct. It replaces the types of unexported fields, which no program can reach, but preserves
+// copyStruct copies a struct. It replaces the types of unexported fields, which no program can reach, but preserves
 // whether they are comparable.
-func (m *merger) structure(t *types.Struct) types.Type {
+func (m *merger) copyStruct(t *types.Struct) types.Type {
 	var fields []*types.Var
 	var tags []string
 	for field := range t.Fields() {
@@ -153,37 +153,37 @@ func (m *merger) structure(t *types.Struct) types.Type {
 	return types.NewStruct(fields, tags)
 }
 
-func (m *merger) methodSet(receiver types.Type, t *types.Interface) types.Type {
+func (m *merger) copyInterface(receiver types.Type, t *types.Interface) types.Type {
 	if !t.IsMethodSet() { // t is a type constraint
 		return t
 	}
 	var methods []*types.Func
 	for method := range t.Methods() {
-		methods = append(methods, m.method(receiver, method))
+		methods = append(methods, m.copyMethod(receiver, method))
 	}
 	return types.NewInterfaceType(methods, nil)
 }
 
-// method copies a method. Of an unexported method it keeps only the name, which decides whether its type implements an
+// copyMethod copies a method. Of an unexported method it keeps only the name, which decides whether its type implements an
 // interface.
-func (m *merger) method(receiver types.Type, f *types.Func) *types.Func {
+func (m *merger) copyMethod(receiver types.Type, f *types.Func) *types.Func {
 	signature := f.Signature()
 	if !f.Exported() {
 		signature = types.NewSignatureType(nil, nil, nil, nil, nil, false)
 	}
-	return types.NewFunc(token.NoPos, m.pkg, f.Name(), m.signature(receiver, signature))
+	return types.NewFunc(token.NoPos, m.pkg, f.Name(), m.copySignature(receiver, signature))
 }
 
-func (m *merger) signature(receiver types.Type, t *types.Signature) *types.Signature {
+func (m *merger) copySignature(receiver types.Type, t *types.Signature) *types.Signature {
 	var variable *types.Var
 	if receiver != nil {
 		variable = types.NewParam(token.NoPos, m.pkg, "", receiver)
 	}
-	parameters := m.parameters(t.TypeParams())
-	return types.NewSignatureType(variable, nil, parameters, m.tuple(t.Params()), m.tuple(t.Results()), t.Variadic())
+	parameters := m.copyTypeParams(t.TypeParams())
+	return types.NewSignatureType(variable, nil, parameters, m.copyTuple(t.Params()), m.copyTuple(t.Results()), t.Variadic())
 }
 
-func (m *merger) tuple(t *types.Tuple) *types.Tuple {
+func (m *merger) copyTuple(t *types.Tuple) *types.Tuple {
 	var variables []*types.Var
 	for v := range t.Variables() {
 		variables = append(variables, types.NewParam(token.NoPos, m.pkg, "", m.copy(v.Type())))
@@ -191,8 +191,8 @@ func (m *merger) tuple(t *types.Tuple) *types.Tuple {
 	return types.NewTuple(variables...)
 }
 
-// parameters copies type parameters, and then their constraints, which may refer to them.
-func (m *merger) parameters(list *types.TypeParamList) (copies []*types.TypeParam) {
+// copyTypeParams copies type parameters, and then their constraints, which may refer to them.
+func (m *merger) copyTypeParams(list *types.TypeParamList) (copies []*types.TypeParam) {
 	for p := range list.TypeParams() {
 		copied := types.NewTypeParam(types.NewTypeName(token.NoPos, m.pkg, p.Obj().Name(), nil), nil)
 		m.copies[p] = copied
