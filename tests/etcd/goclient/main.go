@@ -51,11 +51,11 @@ func connect(endpoints []string) (*clientv3.Client, error) {
 	return clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
 }
 
-// each runs the function call for each number below n, with at most atOnce calls in parallel. It returns the
-// first error.
-func each(n, atOnce int, call func(i int) error) error {
+// forEach runs the function call for each number below n, with at most concurrency calls in parallel. It returns the first
+// error.
+func forEach(n, concurrency int, call func(i int) error) error {
 	calls, groupCtx := errgroup.WithContext(context.Background())
-	calls.SetLimit(atOnce)
+	calls.SetLimit(concurrency)
 	for i := 0; i < n && groupCtx.Err() == nil; i++ {
 		calls.Go(func() error { return call(i) })
 	}
@@ -64,7 +64,7 @@ func each(n, atOnce int, call func(i int) error) error {
 
 func keepLeases(ctx context.Context, c *clientv3.Client) error {
 	var renewals, lost atomic.Int64
-	err := each(leases, callers, func(int) error {
+	err := forEach(leases, callers, func(int) error {
 		lease, err := c.Grant(ctx, leaseTTL)
 		if err != nil {
 			return err
@@ -99,14 +99,14 @@ func keepLeases(ctx context.Context, c *clientv3.Client) error {
 func keyOf(i int) string { return fmt.Sprint("key", i%watchers) }
 
 func fill(ctx context.Context, c *clientv3.Client) error {
-	return each(puts, callers, func(i int) error {
+	return forEach(puts, callers, func(i int) error {
 		_, err := c.Put(ctx, keyOf(i), fmt.Sprintf("%0100d", i))
 		return err
 	})
 }
 
 func resume(ctx context.Context, seedClient *clientv3.Client) error {
-	return each(watchers, watchers, func(i int) error {
+	return forEach(watchers, watchers, func(i int) error {
 		c, err := connect(seedClient.Endpoints())
 		if err != nil {
 			return err
@@ -117,7 +117,7 @@ func resume(ctx context.Context, seedClient *clientv3.Client) error {
 			for _, e := range r.Events {
 				version++
 				if e.Kv.Version != version || e.Kv.ModRevision <= headerRevision {
-					return fmt.Errorf("after a header with revision %d comes %v, want version %d", headerRevision, e.Kv, version)
+					return fmt.Errorf("after a header with revision %d, the watch delivered %v, want version %d", headerRevision, e.Kv, version)
 				}
 			}
 			headerRevision = r.Header.Revision
@@ -136,7 +136,7 @@ func write(ctx context.Context, c *clientv3.Client) error {
 		return err
 	}
 	var written atomic.Int64
-	err := each(16, 16, func(i int) error {
+	err := forEach(16, 16, func(i int) error {
 		for ; interrupted.Err() == nil; written.Add(1) {
 			if _, err := c.Put(ctx, keyOf(i), ""); err != nil {
 				stop()

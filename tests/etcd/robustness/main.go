@@ -34,8 +34,8 @@ const linearizationTimeMax = 3 * time.Minute
 func main() {
 	name := flag.String("traffic", "etcd", "etcd (puts, deletes, transactions and leases) or kubernetes")
 	flag.Parse()
-	kind, known := map[string]traffic.Traffic{"etcd": traffic.EtcdPutDeleteLease, "kubernetes": traffic.Kubernetes}[*name]
-	if !known || flag.NArg() == 0 {
+	kind, ok := map[string]traffic.Traffic{"etcd": traffic.EtcdPutDeleteLease, "kubernetes": traffic.Kubernetes}[*name]
+	if !ok || flag.NArg() == 0 {
 		fmt.Fprintln(os.Stderr, "usage: robustness [-traffic etcd|kubernetes] HOST:PORT...")
 		os.Exit(2)
 	}
@@ -47,16 +47,16 @@ func main() {
 	}
 }
 
-func run(kind traffic.Traffic, endpoints []string, finish <-chan struct{}) error {
+func run(kind traffic.Traffic, endpoints []string, stopTraffic <-chan struct{}) error {
 	log := zap.NewExample(zap.IncreaseLevel(zap.ErrorLevel))
-	h, err := record(log, kind, endpoints, finish)
+	h, err := record(log, kind, endpoints, stopTraffic)
 	if err != nil {
 		return err
 	}
 	counts := count(h.reports)
 	fmt.Printf("%d revisions, %+v\n", len(h.revisions), counts)
 	if err := validateHistory(log, kind, h); err != nil {
-		return errors.Join(err, keep(log, kind, h))
+		return errors.Join(err, saveHistory(log, kind, h))
 	}
 	if err := checkFailures(h.reports); err != nil {
 		return err
@@ -100,8 +100,8 @@ func checkFailures(reports []report.ClientReport) error {
 	return nil
 }
 
-// keep saves the clients' reports in etcd's format, which report.LoadClientReports reads.
-func keep(log *zap.Logger, kind traffic.Traffic, h history) error {
+// saveHistory saves the clients' reports in etcd's format, which report.LoadClientReports reads.
+func saveHistory(log *zap.Logger, kind traffic.Traffic, h history) error {
 	dir, err := os.MkdirTemp("", "flotilla-etcd-history-")
 	if err != nil {
 		return err

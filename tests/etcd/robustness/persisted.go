@@ -25,13 +25,13 @@ type operation struct {
 // failed reports whether the outcome is unknown to the client.
 func (op operation) failed() bool { return op.response.Error != "" }
 
-func operations(reports []report.ClientReport) (all []operation) {
+func operations(reports []report.ClientReport) (allOps []operation) {
 	for _, r := range reports {
 		for _, op := range r.KeyValue {
-			all = append(all, operation{op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse), op.Call, op.Return})
+			allOps = append(allOps, operation{op.Input.(model.EtcdRequest), op.Output.(model.MaybeEtcdResponse), op.Call, op.Return})
 		}
 	}
-	return all
+	return allOps
 }
 
 // persistedRequests returns the requests that took effect, in order. etcd's own tests read them from its write-ahead
@@ -40,9 +40,9 @@ func operations(reports []report.ClientReport) (all []operation) {
 // not the server, decides which events and values are expected.
 func persistedRequests(h history) ([]model.EtcdRequest, error) {
 	var persisted []model.EtcdRequest
-	all := operations(h.reports)
+	allOps := operations(h.reports)
 	puts := map[model.PutOptions]model.EtcdRequest{} // the traffic never writes a value twice
-	for _, op := range all {
+	for _, op := range allOps {
 		switch {
 		case op.request.Type == model.LeaseGrant && !op.failed():
 			persisted = append(persisted, op.request) // grants have no revision, so they all go first
@@ -62,8 +62,8 @@ func persistedRequests(h history) ([]model.EtcdRequest, error) {
 		if i := slices.IndexFunc(events, func(e *clientv3.Event) bool { return e.Type == mvccpb.Event_PUT }); i >= 0 {
 			kv := events[i].Kv
 			request, found = puts[model.PutOptions{Key: string(kv.Key), Value: model.ToValueOrHash(string(kv.Value))}]
-		} else if request, found = findDelete(events, all); !found {
-			request, found = findRevoke(leaseByKey[string(events[0].Kv.Key)], all)
+		} else if request, found = findDelete(events, allOps); !found {
+			request, found = findRevoke(leaseByKey[string(events[0].Kv.Key)], allOps)
 		}
 		if !found {
 			return nil, fmt.Errorf("no request explains revision %d: %v", events[0].Kv.ModRevision, events)
@@ -81,19 +81,19 @@ func persistedRequests(h history) ([]model.EtcdRequest, error) {
 // A failed delete qualifies if it was sent before any client saw the revision. The true cause may then be the
 // revocation of the key's lease. That is harmless, because the events are the same, and the delete fits into the
 // history as a no-op right after the revocation.
-func findDelete(events []*clientv3.Event, all []operation) (model.EtcdRequest, bool) {
+func findDelete(events []*clientv3.Event, allOps []operation) (model.EtcdRequest, bool) {
 	if len(events) != 1 {
 		return model.EtcdRequest{}, false
 	}
 	revision := events[0].Kv.ModRevision
 	steps := []model.EtcdOperation{{Type: model.DeleteOperation, Delete: model.DeleteOptions{Key: string(events[0].Kv.Key)}}}
 	firstSeenAt := int64(math.MaxInt64)
-	for _, op := range all {
+	for _, op := range allOps {
 		if op.response.Revision >= revision {
 			firstSeenAt = min(firstSeenAt, op.returnedAt)
 		}
 	}
-	for _, op := range all {
+	for _, op := range allOps {
 		if op.request.Type != model.Txn || !slices.Equal(op.request.Txn.OperationsOnSuccess, steps) {
 			continue
 		}
@@ -110,8 +110,8 @@ func deletedOne(response *model.TxnResponse) bool {
 }
 
 // findRevoke returns a client's request to revoke a lease. The traffic's leases last two hours, so none expires.
-func findRevoke(lease int64, all []operation) (model.EtcdRequest, bool) {
-	for _, op := range all {
+func findRevoke(lease int64, allOps []operation) (model.EtcdRequest, bool) {
+	for _, op := range allOps {
 		if op.request.Type == model.LeaseRevoke && op.request.LeaseRevoke.LeaseID == lease {
 			return op.request, true
 		}

@@ -50,13 +50,13 @@ type history struct {
 	revisions [][]*clientv3.Event
 }
 
-// record runs traffic, watches and compactions until finish is closed.
-func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-chan struct{}) (history, error) {
+// record runs traffic, watches and compactions until the channel stopTraffic is closed.
+func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, stopTraffic <-chan struct{}) (history, error) {
 	traffic.RequestTimeout = requestTimeout
 	ctx, cancel := context.WithCancelCause(context.Background())
 	defer cancel(nil)
 	go func() {
-		<-finish
+		<-stopTraffic
 		time.AfterFunc(settleTimeMax, func() { cancel(fmt.Errorf("clients still wait %s after the interrupt", settleTimeMax)) })
 	}()
 
@@ -79,7 +79,7 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 	})
 	g.Go(func() error {
 		defer close(lastRevision)
-		if err := send(groupCtx, log, kind, endpoints, callers, &w, finish); err != nil {
+		if err := send(groupCtx, log, kind, endpoints, callers, &w, stopTraffic); err != nil {
 			return err
 		}
 		revision, err := writeLast(groupCtx, endpoints, callers)
@@ -100,9 +100,9 @@ func record(log *zap.Logger, kind traffic.Traffic, endpoints []string, finish <-
 	return history{reports: slices.Concat(callers.Reports(), watchers.Reports()), revisions: w.revisions}, nil
 }
 
-// send runs etcd's traffic, together with our own clients for compactions and progress requests, until finish is
+// send runs etcd's traffic, together with our own clients for compactions and progress requests, until stopTraffic is
 // closed.
-func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints []string, set *client.ClientSet, w *witness, finish <-chan struct{}) error {
+func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints []string, set *client.ClientSet, w *witness, stopTraffic <-chan struct{}) error {
 	var clients sync.WaitGroup
 	profile := traffic.KeyValueMedium
 	limiter := rate.NewLimiter(requestsPerSecond, requestsPerSecond/10)
@@ -114,13 +114,13 @@ func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints 
 		NonUniqueRequestConcurrencyLimiter: traffic.NewConcurrencyLimiter(profile.MaxNonUniqueRequestConcurrency),
 		KeyStore:                           keys,
 		Storage:                            objects,
-		Finish:                             finish,
+		Finish:                             stopTraffic,
 	})
 	if err != nil {
 		return err
 	}
 	err = traffic.SimulateWatchTraffic(ctx, &clients, &traffic.WatchDefault, endpoints, set, kind, traffic.RunWatchLoopParam{
-		Config: traffic.WatchDefault, QPSLimiter: limiter, KeyStore: keys, Storage: objects, Finish: finish, Logger: log,
+		Config: traffic.WatchDefault, QPSLimiter: limiter, KeyStore: keys, Storage: objects, Finish: stopTraffic, Logger: log,
 	})
 	if err != nil {
 		return err
@@ -129,13 +129,13 @@ func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints 
 	if err != nil {
 		return err
 	}
-	clients.Go(func() { compact(ctx, compactor, w, finish) })
+	clients.Go(func() { compact(ctx, compactor, w, stopTraffic) })
 	for _, endpoint := range endpoints {
 		c, err := set.NewClient([]string{endpoint})
 		if err != nil {
 			return err
 		}
-		clients.Go(func() { askProgress(ctx, c, w, finish) })
+		clients.Go(func() { askProgress(ctx, c, w, stopTraffic) })
 	}
 	clients.Wait()
 	return nil
@@ -144,12 +144,12 @@ func send(ctx context.Context, log *zap.Logger, kind traffic.Traffic, endpoints 
 // askProgress starts watches in the past and requests progress while events are flowing, as Kubernetes does for
 // consistent lists. etcd's traffic requests progress only after 100 ms without events, when a notification cannot
 // overtake any event.
-func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, finish <-chan struct{}) {
+func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, stopTraffic <-chan struct{}) {
 	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
 	for ctx.Err() == nil {
 		select {
-		case <-finish:
+		case <-stopTraffic:
 			return
 		case <-tick.C:
 		}
@@ -167,21 +167,21 @@ func askProgress(ctx context.Context, c *client.RecordingClient, w *witness, fin
 }
 
 // compact replaces etcd's compaction traffic, which could remove revisions that the witness still needs.
-func compact(ctx context.Context, c *client.RecordingClient, w *witness, finish <-chan struct{}) {
+func compact(ctx context.Context, c *client.RecordingClient, w *witness, stopTraffic <-chan struct{}) {
 	tick := time.NewTicker(traffic.CompactionDefault.Period)
 	defer tick.Stop()
-	for compacted := int64(1); ; {
+	for compactedRevision := int64(1); ; {
 		select {
-		case <-finish:
+		case <-stopTraffic:
 			return
 		case <-tick.C:
 		}
 		revision := w.revision.Load() - rand.Int64N(compactionLagMax)
 		// The validators assume that a failed compaction had no effect, unless it was repeated or is among the
 		// persisted requests. So retry each compaction until it gets a response.
-		for ; revision > compacted && ctx.Err() == nil; <-tick.C {
+		for ; revision > compactedRevision && ctx.Err() == nil; <-tick.C {
 			if _, err := c.Compact(ctx, revision); err == nil || errors.Is(err, rpctypes.ErrCompacted) {
-				compacted = revision
+				compactedRevision = revision
 			}
 		}
 	}

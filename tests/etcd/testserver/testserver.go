@@ -26,8 +26,8 @@ import (
 	storagetesting "k8s.io/apiserver/pkg/storage/testing"
 )
 
-// created counts the virtual etcds of this process.
-var created atomic.Int64
+// etcdCount counts the virtual etcds of this process.
+var etcdCount atomic.Int64
 
 // NewTestConfig returns a configuration for RunEtcd, which reads only its WatchProgressNotifyInterval.
 func NewTestConfig(testing.TB) *embed.Config { return &embed.Config{} }
@@ -36,7 +36,7 @@ func NewTestConfig(testing.TB) *embed.Config { return &embed.Config{} }
 // Successive clients connect to different nodes, so that most do not talk to the leader.
 func RunEtcd(t testing.TB, config *embed.Config) *kubernetes.Client {
 	t.Helper()
-	number := int(created.Add(1))
+	number := int(etcdCount.Add(1))
 	name := fmt.Sprintf("storage-%d-%d", os.Getpid(), number)
 	args := []string{"etcd", "create", name, "--server", os.Getenv("JUDGE_SERVERS")}
 	if config != nil && config.WatchProgressNotifyInterval != 0 {
