@@ -64,7 +64,7 @@ func TestGoTest(t *testing.T) {
 	} {
 		var stdout, stderr bytes.Buffer
 		g := gate{stdout: &stdout, stderr: &stderr}
-		status := g.command(t.Context(), append([]string{"test", "-C", dir}, strings.Fields(c.args)...))
+		status := g.run(t.Context(), append([]string{"test", "-C", dir}, strings.Fields(c.args)...))
 		out := stdout.String() + stderr.String()
 		if status != c.status {
 			t.Errorf("%s: exit status %d, want %d:\n%s", c.args, status, c.status, out)
@@ -89,37 +89,37 @@ func TestEventsThatBreakOff(t *testing.T) {
 {"Action":"run","Package":"p","Test":"TestA"}
 {"Action":"output","Package":"p","Test":"TestA","Output":"last words\n"}
 {"Action":"pa`))
-	if err != nil || r.verdict("") == nil || !strings.Contains(out.String(), "no JSON\n") || !strings.Contains(out.String(), "last words\n") {
-		t.Errorf("error %v, verdict %v, output:\n%s", err, r.verdict(""), &out)
+	if err != nil || r.checkRun("") == nil || !strings.Contains(out.String(), "no JSON\n") || !strings.Contains(out.String(), "last words\n") {
+		t.Errorf("want no read error, a failed run and all output; got error %v, result %v, output:\n%s", err, r.checkRun(""), &out)
 	}
 }
 
 func TestRun(t *testing.T) {
 	const skips = `echo '{"Package":"p","Test":"TestA/b","Why":"no disk here"}' >>"$GATE_SKIPS"`
-	const listed, marked = "== skipped tests: 1\np: no disk here\n    TestA/b\n", "== skipped tests: 1\np: no disk here\n    TestA/b  UNEXPECTED\n"
+	const expectedSummary, unexpectedSummary = "== skipped tests: 1\np: no disk here\n    TestA/b\n", "== skipped tests: 1\np: no disk here\n    TestA/b  UNEXPECTED\n"
 	for _, c := range []struct {
-		flag, script, expected string
-		status                 int
-		want                   string
+		flag, script, expectedFileText string
+		status                         int
+		want                           string
 	}{
-		{"", skips + ";" + skips, "", 0, listed},
-		{"", skips + "; exit 3", "", 1, listed},
+		{"", skips + ";" + skips, "", 0, expectedSummary},
+		{"", skips + "; exit 3", "", 1, expectedSummary},
 		{"-strict", "true", "", 0, "== skipped tests: 0\n"},
-		{"-strict", skips, "", 1, marked},
-		{"-strict", skips, "# why\np TestA anybody no disk", 0, listed},
-		{"-strict", skips + "; exit 3", "p TestA anybody no disk", 1, listed},
-		{"-strict", skips, "p * non-root no disk", 0, listed},
-		{"-strict", skips, "p * root no disk", 1, marked},
-		{"-strict", skips, "p Test anybody no disk", 1, marked},
-		{"-strict", skips, "q TestA anybody no disk", 1, marked},
-		{"-strict", skips, "p TestA anybody no tool", 1, marked},
+		{"-strict", skips, "", 1, unexpectedSummary},
+		{"-strict", skips, "# why\np TestA anybody no disk", 0, expectedSummary},
+		{"-strict", skips + "; exit 3", "p TestA anybody no disk", 1, expectedSummary},
+		{"-strict", skips, "p * non-root no disk", 0, expectedSummary},
+		{"-strict", skips, "p * root no disk", 1, unexpectedSummary},
+		{"-strict", skips, "p Test anybody no disk", 1, unexpectedSummary},
+		{"-strict", skips, "q TestA anybody no disk", 1, unexpectedSummary},
+		{"-strict", skips, "p TestA anybody no tool", 1, unexpectedSummary},
 		{"-strict", skips, "p TestA anybody", 1, ""},
 	} {
 		var out bytes.Buffer
-		g := gate{expected: c.expected, stdout: &out, stderr: io.Discard}
-		status := g.command(t.Context(), append(strings.Fields("run "+c.flag), "sh", "-c", c.script))
+		g := gate{expectedText: c.expectedFileText, stdout: &out, stderr: io.Discard}
+		status := g.run(t.Context(), append(strings.Fields("run "+c.flag), "sh", "-c", c.script))
 		if status != c.status || out.String() != c.want {
-			t.Errorf("%+v: exit status %d, output:\n%s", c, status, &out)
+			t.Errorf("case %+v: got exit status %d, output:\n%s", c, status, &out)
 		}
 	}
 }
@@ -131,16 +131,16 @@ func TestOnlyTheOutermostGateLists(t *testing.T) {
 	}
 	var out bytes.Buffer
 	g := gate{skipFile: skipFile, stdout: &out, stderr: io.Discard}
-	lenient, strict := g.command(t.Context(), []string{"run", "true"}), g.command(t.Context(), []string{"run", "-strict", "true"})
-	if skips, err := readSkips(skipFile); lenient != 0 || strict != 1 || out.Len() > 0 || len(skips) != 1 {
-		t.Errorf("exit statuses %d and %d, skips %v, %v, output:\n%s", lenient, strict, skips, err, &out)
+	lenientStatus, strictStatus := g.run(t.Context(), []string{"run", "true"}), g.run(t.Context(), []string{"run", "-strict", "true"})
+	if skips, err := readSkips(skipFile); lenientStatus != 0 || strictStatus != 1 || out.Len() > 0 || len(skips) != 1 {
+		t.Errorf("want exit statuses 0 and 1, one skip and no output; got %d and %d, skips %v, %v, output:\n%s", lenientStatus, strictStatus, skips, err, &out)
 	}
 }
 
 func TestUsage(t *testing.T) {
 	for _, args := range []string{"", "run", "run -strict", "nonsense"} {
-		if status := (gate{stderr: io.Discard}).command(t.Context(), strings.Fields(args)); status != 2 {
-			t.Errorf("%q: exit status %d", args, status)
+		if status := (gate{stderr: io.Discard}).run(t.Context(), strings.Fields(args)); status != 2 {
+			t.Errorf("%q: exit status %d, want 2", args, status)
 		}
 	}
 }

@@ -34,7 +34,7 @@ func (g gate) test(ctx context.Context, args []string) error {
 	if err := errors.Join(cmd.Wait(), readErr, appendSkips(g.skipFile, r.skips)); err != nil {
 		return fmt.Errorf("go test: %w", err)
 	}
-	return r.verdict(runPattern(args))
+	return r.checkRun(runPattern(args))
 }
 
 // runPattern returns the value of the last -run, or "".
@@ -158,7 +158,7 @@ func (r *report) endTest(p *pkg, e event) {
 		r.print(lines...)
 		return
 	}
-	messages, directOutput := split(lines)
+	messages, directOutput := splitOutput(lines)
 	p.packageOutput = append(p.packageOutput, directOutput...) // this may concern another test, as a data race report can
 	if e.Action == "skip" && len(messages) == 0 {
 		messages = []string{""}
@@ -205,8 +205,8 @@ func (r *report) print(lines ...string) {
 // nameList matches a pattern that is a list of names, such as ^(TestA|TestB)$.
 var nameList = regexp.MustCompile(`^\^\(([\w|]+)\)\$$`)
 
-// verdict returns an error if the run must fail even though go test has succeeded.
-func (r *report) verdict(pattern string) error {
+// checkRun returns an error if the run must fail even though go test has succeeded.
+func (r *report) checkRun(pattern string) error {
 	switch {
 	case r.failed:
 		return errors.New("go test has reported a failure")
@@ -230,9 +230,9 @@ var messageStart = regexp.MustCompile(`^ {4}\S+\.go:\d+: `)
 
 const moreIndent = "        "
 
-// split separates the messages of t.Log and t.Skip, each joined into one line, from the lines that
+// splitOutput separates the messages of t.Log and t.Skip, each joined into one line, from the lines that
 // were written directly to the standard streams.
-func split(lines []string) (messages, directOutput []string) {
+func splitOutput(lines []string) (messages, directOutput []string) {
 	for _, line := range lines {
 		switch start := messageStart.FindString(line); {
 		case start != "":

@@ -22,8 +22,8 @@ const stopTimeout = 30 * time.Second
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	g := gate{skipFile: os.Getenv(skipFileVariable), expected: expectedFile, isRoot: os.Geteuid() == 0, stdout: os.Stdout, stderr: os.Stderr}
-	status := g.command(ctx, os.Args[1:])
+	g := gate{skipFile: os.Getenv(skipFileVariable), expectedText: expectedFile, isRoot: os.Geteuid() == 0, stdout: os.Stdout, stderr: os.Stderr}
+	status := g.run(ctx, os.Args[1:])
 	stop()
 	os.Exit(status)
 }
@@ -32,14 +32,14 @@ func main() {
 type gate struct {
 	// skipFile is the file that collects skips. It is "" until the outermost gate creates it.
 	skipFile string
-	// expected is the text of expected.txt.
-	expected       string
+	// expectedText is the text of expected.txt.
+	expectedText   string
 	isRoot         bool
 	stdout, stderr io.Writer
 }
 
-// command runs the program and returns its exit status.
-func (g gate) command(ctx context.Context, args []string) int {
+// run runs the program and returns its exit status.
+func (g gate) run(ctx context.Context, args []string) int {
 	var err error
 	switch {
 	case len(args) > 0 && args[0] == "test":
@@ -62,7 +62,7 @@ func (g gate) command(ctx context.Context, args []string) int {
 // withSkipList calls the function work. The outermost gate then lists the skips, even after a failure. A strict gate
 // fails on unexpected skips even if it runs inside another gate.
 func (g gate) withSkipList(strict bool, work func(gate) error) error {
-	expected, err := parseExpected(g.expected, g.isRoot)
+	expected, err := parseExpected(g.expectedText, g.isRoot)
 	if err != nil {
 		return err
 	}
@@ -78,19 +78,19 @@ func (g gate) withSkipList(strict bool, work func(gate) error) error {
 			return err
 		}
 	}
-	failure := work(g)
+	workErr := work(g)
 	skips, err := readSkips(g.skipFile)
 	if err != nil {
-		return errors.Join(failure, err)
+		return errors.Join(workErr, err)
 	}
-	text, unexpected := summarize(skips, expected, strict)
+	text, unexpectedCount := summarize(skips, expected, strict)
 	if isOutermost {
 		fmt.Fprint(g.stdout, text)
 	}
-	if strict && unexpected > 0 {
-		return errors.Join(failure, fmt.Errorf("unexpected skips: %d. Provide what these tests need, or list them in tests/gate/expected.txt", unexpected))
+	if strict && unexpectedCount > 0 {
+		return errors.Join(workErr, fmt.Errorf("unexpected skips: %d. Provide what these tests need, or list them in tests/gate/expected.txt", unexpectedCount))
 	}
-	return failure
+	return workErr
 }
 
 // child returns a command whose nested gates add their skips to this gate's skipFile.
