@@ -40,13 +40,13 @@ func Product(t testing.TB) string {
 // Cluster is a cluster whose nodes are processes on loopback.
 type Cluster struct {
 	*cluster.Cluster
-	// Binary is the program for nodes and commands. If it is empty, [Product] is used.
+	// Binary is the program for nodes and commands. If it is empty, [ProductBinary] is used.
 	Binary string
-	// Adjust may change the command line of a node before each start. The first word is the binary.
+	// Adjust may change the command line of node i before each start. The first word of the line is the binary.
 	Adjust func(i int, line []string) []string
 	// Flags are added to the commands that Run starts, and to flotilla init.
 	Flags []string
-	// Output redirects the output of some nodes to files. The harness cannot tell when those nodes are ready.
+	// Output redirects the output of some nodes to files. The cluster then cannot see when those nodes report that they are ready.
 	Output map[int]*os.File
 
 	t           testing.TB
@@ -133,7 +133,7 @@ func (c *Cluster) Must(args ...string) (stdout string) {
 	return stdout
 }
 
-// Redis returns a client of a node's Redis port; see goredis.At.
+// Redis returns a go-redis client of node i's Redis port.
 func (c *Cluster) Redis(i int) *redis.Client { return goredis.At(c.t, c.Cluster, i) }
 
 // RedisWith is like Redis, but takes the address, login and certificates from o.
@@ -192,7 +192,7 @@ func (backend) Dial(ctx context.Context, network, addr string) (net.Conn, error)
 	return new(net.Dialer).DialContext(ctx, network, addr)
 }
 
-// nodeProcess is one run of a node, from its start to its exit. It implements cluster.Life.
+// nodeProcess is one run of a node, from its start to its exit. It implements cluster.NodeRun.
 type nodeProcess struct{ *Process }
 
 func (l nodeProcess) Runs() bool {

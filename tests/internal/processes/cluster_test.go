@@ -17,14 +17,14 @@ func TestTheHarness(t *testing.T) {
 	c.Kill(leader)
 	c.Settle()
 	if _, _, code := c.Run("status", "--check"); code != 1 {
-		t.Errorf("status --check with a node down: exit %d", code)
+		t.Errorf("status --check with a node down: exit %d, want 1", code)
 	}
 	c.MoveShardOf("key")
 	c.Start(leader)
 	c.Settle()
 	c.Must("status", "--check")
 	if value, err := c.Redis(leader).Get(t.Context(), "key").Result(); value != "value" {
-		t.Errorf("the key has %q: %v", value, err)
+		t.Errorf("GET returned %q and error %v, want the value that was put", value, err)
 	}
 }
 
@@ -39,6 +39,6 @@ func TestTheHarnessWithDev(t *testing.T) {
 	c.Start(2)
 	c.Settle()
 	if value, err := c.Redis(0).Get(t.Context(), "key").Result(); value != "value" {
-		t.Errorf("the key has %q: %v", value, err)
+		t.Errorf("GET returned %q and error %v, want the value that was put", value, err)
 	}
 }

@@ -10,14 +10,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/porttest"
 )
 
-// devPortsOfNode is the distance between the base ports of two nodes of flotilla dev.
-const devPortsOfNode = 10
+// devPortStride is the distance between the base ports of two nodes of flotilla dev.
+const devPortStride = 10
 
 // NewDev returns a cluster that runs under flotilla dev. Call StartAll to start it. Its nodes share one process, so
 // starting, killing or stopping one of them affects all. The shape must not set Replicas.
 func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
-	if nodes*devPortsOfNode > porttest.DevPorts+1 {
+	if nodes*devPortStride > porttest.DevPorts+1 {
 		t.Fatalf("%d nodes do not fit into a block of ports", nodes)
 	}
 	c := &Cluster{t: t, lastProcess: make(map[int]*Process)}
@@ -39,7 +39,7 @@ func FoundDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	return c
 }
 
-// devBackend implements cluster.Backend. It also implements cluster.Life, the handle of a running node, for all nodes
+// devBackend implements cluster.Backend. It also implements cluster.NodeRun, the handle of a running node, for all nodes
 // at once.
 type devBackend struct {
 	backend
@@ -49,7 +49,7 @@ type devBackend struct {
 }
 
 func (b *devBackend) Place(i int) (host string, port int) {
-	return "127.0.0.1", b.port + i*devPortsOfNode
+	return "127.0.0.1", b.port + i*devPortStride
 }
 
 func (b *devBackend) Launch(int) cluster.Life {

@@ -12,17 +12,17 @@ import (
 // TestChildrenEndWithAKilledTest runs itself in a second process, which starts a child in each possible way. It kills
 // that process, so that no cleanup runs. The children must end too.
 func TestChildrenEndWithAKilledTest(t *testing.T) {
-	const asParent = "FLOTILLA_TEST_AS_PARENT"
-	if os.Getenv(asParent) != "" {
+	const parentEnv = "FLOTILLA_TEST_AS_PARENT"
+	if os.Getenv(parentEnv) != "" {
 		seconds := fmt.Sprint(2 * wait.Deadline.Seconds())
-		launched := Launch(t, "sleep", "child", seconds)
-		redirected := LaunchTo(t, os.Stdin, "sleep", "child", seconds) // The standard input is the null device.
-		begun := Begin(t, "sleep", seconds)
-		fmt.Println("children", launched.Cmd.Process.Pid, redirected.Cmd.Process.Pid, begun.cmd.Process.Pid)
-		<-launched.Exited
+		process := Launch(t, "sleep", "child", seconds)
+		redirectedProcess := LaunchTo(t, os.Stdin, "sleep", "child", seconds) // The standard input is the null device.
+		command := Begin(t, "sleep", seconds)
+		fmt.Println("children", process.Cmd.Process.Pid, redirectedProcess.Cmd.Process.Pid, command.cmd.Process.Pid)
+		<-process.Exited
 		return
 	}
-	t.Setenv(asParent, "1")
+	t.Setenv(parentEnv, "1")
 	parent := Launch(t, os.Args[0], "parent", "-test.run=^"+t.Name()+"$")
 	parent.WaitLine("children", wait.Deadline)
 	pids := strings.Fields(parent.Tail(1))[1:]

@@ -17,7 +17,7 @@ import (
 	"time"
 )
 
-// Process is a running program, together with its output.
+// Process is a long-running program, such as a node. Its output can be read while it runs.
 type Process struct {
 	Name string
 	Cmd  *exec.Cmd
@@ -198,7 +198,7 @@ func (p *Process) WaitExit(timeout time.Duration) (code int) {
 	return p.Cmd.ProcessState.ExitCode()
 }
 
-// Command is a command that runs in the background.
+// Command is a program that runs in the background and exits by itself. Its output is available after it has exited.
 type Command struct {
 	t      testing.TB
 	cmd    *exec.Cmd
@@ -207,7 +207,7 @@ type Command struct {
 	exited chan struct{}
 }
 
-// Begin starts a command; it is killed when the test ends.
+// Begin starts the binary at path with args, and does not wait for it. The command is killed when the test ends.
 func Begin(t testing.TB, path string, args ...string) *Command {
 	t.Helper()
 	c := &Command{t: t, cmd: childCommand(path, args), exited: make(chan struct{})}

@@ -26,10 +26,10 @@ var formatName = regexp.MustCompile(`^(highest|format|\w*(Version|Format|WithLev
 // that writes it is in All once it is published. Otherwise the upgrade tests would not open that release's
 // directories.
 func TestEveryFormatHasARelease(t *testing.T) {
-	found := make(map[string]bool)
+	inSource := make(map[string]bool)
 	for _, dir := range formatDirs {
 		for name, value := range constants(t, dir) {
-			found[name] = true
+			inSource[name] = true
 			if !slices.ContainsFunc(Formats, func(f Format) bool { return f.Const == name && f.Version == value }) {
 				t.Errorf("%s is %s, and Formats has no such row: a new format needs a new feature level. "+
 					"Add a row with the release that will write it first", name, value)
@@ -37,7 +37,7 @@ func TestEveryFormatHasARelease(t *testing.T) {
 		}
 	}
 	for _, f := range Formats {
-		if !found[f.Const] {
+		if !inSource[f.Const] {
 			t.Errorf("%s is in Formats and not in the source: if it has moved, change its rows. Releases still write it", f.Const)
 		}
 		if f.Release != version.Number && !slices.ContainsFunc(All, func(r Release) bool { return r.Version == f.Release }) {
@@ -51,7 +51,7 @@ func constants(t *testing.T, dir string) map[string]string {
 	t.Helper()
 	values := make(map[string]string)
 	for _, name := range goFiles(t, filepath.Join(Root(t), dir)) {
-		if built, err := build.Default.MatchFile(filepath.Split(name)); err != nil || !built {
+		if isBuilt, err := build.Default.MatchFile(filepath.Split(name)); err != nil || !isBuilt {
 			continue // the file is built only with a test tag
 		}
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)

@@ -10,7 +10,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Shard is a row of flotilla shard list -o json.
+// Shard names a shard and the group that serves it. It is a row of flotilla shard list -o json.
 type Shard struct {
 	Shard uint64 `json:"shard"`
 	Group uint64 `json:"group"`
@@ -22,7 +22,7 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 	hash := sha256.New()
 	for _, s := range shards {
 		var start []byte
-		for more := true; more; {
+		for hasMore := true; hasMore; {
 			page, err := scanPage(ctx, kv, s, start)
 			if err != nil {
 				return "", 0, err
@@ -31,7 +31,7 @@ func Digest(ctx context.Context, kv flotillav1.KVClient, shards []Shard) (digest
 				fmt.Fprintf(hash, "%q %q %d\n", pair.GetKey(), pair.GetValue(), pair.GetVersion())
 			}
 			keys += len(page.GetPairs())
-			start, more = page.GetNext(), len(page.GetNext()) > 0
+			start, hasMore = page.GetNext(), len(page.GetNext()) > 0
 		}
 	}
 	return fmt.Sprintf("%x", hash.Sum(nil)), keys, nil
