@@ -7,9 +7,9 @@ import (
 
 // axis maps values to positions between 0 and 1.
 type axis struct {
-	from, to float64
-	log      bool
-	ticks    []float64
+	from, to      float64
+	isLogarithmic bool
+	ticks         []float64
 }
 
 // ticksMax limits the number of steps on an axis, so that the labels do not
@@ -35,26 +35,26 @@ func linearAxis(highest float64) axis {
 // positive. Its ticks are the series 1, 2, 5, 10, 20 and so on, or only the powers of ten if there
 // would be too many.
 func logAxis(lowest, highest float64) axis {
-	a := axis{from: roundDown(lowest), to: roundUp(highest), log: true}
+	a := axis{from: roundDown(lowest), to: roundUp(highest), isLogarithmic: true}
 	if a.to <= a.from {
 		a.to = roundUp(a.from * 1.5)
 	}
-	var tens []float64
+	var powersOfTen []float64
 	for tick := a.from; tick <= a.to; tick = roundUp(tick * 1.5) {
 		a.ticks = append(a.ticks, tick)
 		if leading, _ := split10(tick); leading == 1 {
-			tens = append(tens, tick)
+			powersOfTen = append(powersOfTen, tick)
 		}
 	}
 	if len(a.ticks) > ticksMax+1 {
-		a.ticks = tens
+		a.ticks = powersOfTen
 	}
 	return a
 }
 
 // position returns the position of a value.
 func (a axis) position(value float64) float64 {
-	if a.log {
+	if a.isLogarithmic {
 		return math.Log(value/a.from) / math.Log(a.to/a.from)
 	}
 	return (value - a.from) / (a.to - a.from)
@@ -72,9 +72,9 @@ func split10(value float64) (leading, power float64) {
 // ignores tiny rounding errors.
 func roundUp(value float64) float64 {
 	leading, power := split10(value)
-	for _, round := range []float64{1, 2, 5} {
-		if leading <= round*(1+1e-9) {
-			return round * power
+	for _, step := range []float64{1, 2, 5} {
+		if leading <= step*(1+1e-9) {
+			return step * power
 		}
 	}
 	return 10 * power
@@ -83,9 +83,9 @@ func roundUp(value float64) float64 {
 // roundDown is like roundUp, but rounds down.
 func roundDown(value float64) float64 {
 	leading, power := split10(value)
-	for _, round := range []float64{5, 2} {
-		if leading >= round*(1-1e-9) {
-			return round * power
+	for _, step := range []float64{5, 2} {
+		if leading >= step*(1-1e-9) {
+			return step * power
 		}
 	}
 	return power

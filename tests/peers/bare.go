@@ -231,9 +231,9 @@ func (m *bareMember) lead(ctx context.Context) error {
 		}
 		var record []byte
 		for _, r := range batch {
-			for left := r.commands; len(left) > 0; {
-				command, _, value, rest := cutCommand(left)
-				left = rest
+			for remaining := r.commands; len(remaining) > 0; {
+				command, _, value, rest := cutCommand(remaining)
+				remaining = rest
 				if len(value) > 0 {
 					record = append(record, command...)
 				}

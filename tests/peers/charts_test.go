@@ -22,16 +22,16 @@ func TestAxes(t *testing.T) {
 		{logAxis(0.15, 900), []float64{0.1, 1, 10, 100, 1000}},
 		{logAxis(10, 10), []float64{10, 20}},
 	} {
-		same := slices.EqualFunc(test.axis.ticks, test.ticks, func(a, b float64) bool { return math.Abs(a-b) < 1e-9*max(a, 1) })
-		if !same {
+		ok := slices.EqualFunc(test.axis.ticks, test.ticks, func(a, b float64) bool { return math.Abs(a-b) < 1e-9*max(a, 1) })
+		if !ok {
 			t.Errorf("ticks %v, want %v", test.axis.ticks, test.ticks)
 		}
 		if a := test.axis; a.position(a.from) != 0 || a.position(a.to) != 1 {
-			t.Errorf("%+v goes from %v to %v", a, a.position(a.from), a.position(a.to))
+			t.Errorf("the positions of axis %+v go from %v to %v, want 0 to 1", a, a.position(a.from), a.position(a.to))
 		}
 	}
-	if at := logAxis(1, 100).position(10); math.Abs(at-0.5) > 1e-9 {
-		t.Errorf("10 stands at %v between 1 and 100", at)
+	if position := logAxis(1, 100).position(10); math.Abs(position-0.5) > 1e-9 {
+		t.Errorf("on an axis from 1 to 100, 10 is at position %v, want 0.5", position)
 	}
 }
 
@@ -48,13 +48,13 @@ func TestChartsAreWellFormed(t *testing.T) {
 	r := sample()
 	for _, c := range charts {
 		panels := c.panels(r)
-		if shown := c.file == "throughput.svg" || c.file == "latency.svg"; shown != (len(panels) == 1) {
-			t.Errorf("%s has %d panels", c.file, len(panels))
+		if wantPanel := c.file == "throughput.svg" || c.file == "latency.svg"; wantPanel != (len(panels) == 1) {
+			t.Errorf("%s has %d panels; want one: %t", c.file, len(panels), wantPanel)
 		}
 		if len(panels) == 0 {
 			continue
 		}
-		bars := 0
+		rectangles := 0
 		decoder := xml.NewDecoder(bytes.NewReader(draw(c.title, r.origin(), panels)))
 		for {
 			token, err := decoder.Token()
@@ -65,11 +65,11 @@ func TestChartsAreWellFormed(t *testing.T) {
 				t.Fatalf("%s: %v", c.file, err)
 			}
 			if e, ok := token.(xml.StartElement); ok && e.Name.Local == "rect" {
-				bars++
+				rectangles++
 			}
 		}
-		if bars != 1+2 {
-			t.Errorf("%s: %d rectangles, want the ground and two bars", c.file, bars)
+		if rectangles != 1+2 {
+			t.Errorf("%s: %d rectangles, want the background and two bars", c.file, rectangles)
 		}
 	}
 }

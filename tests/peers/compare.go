@@ -21,9 +21,9 @@ func compare(ctx context.Context, o options) error {
 		return fmt.Errorf("-workloads: %w", err)
 	}
 	r := newReport()
-	systems = slices.DeleteFunc(systems, func(p peer) bool { return p.usesEarlierBinary && o.before == "" })
-	systems = slices.DeleteFunc(systems, func(p peer) bool { return !r.installed(p.name, p.requiredProgram) })
-	selected = slices.DeleteFunc(selected, func(w workload) bool { return !r.installed(w.name, w.requiredProgram) })
+	systems = slices.DeleteFunc(systems, func(p peer) bool { return p.usesEarlierBinary && o.earlierBinary == "" })
+	systems = slices.DeleteFunc(systems, func(p peer) bool { return !r.checkInstalled(p.name, p.requiredProgram) })
+	selected = slices.DeleteFunc(selected, func(w workload) bool { return !r.checkInstalled(w.name, w.requiredProgram) })
 	dir, err := os.MkdirTemp("", "flotilla-peers-")
 	if err != nil {
 		return err
@@ -38,7 +38,7 @@ func compare(ctx context.Context, o options) error {
 			}
 		}
 	}
-	return r.finish(o.json)
+	return r.finish(o.jsonFile)
 }
 
 // trial is one round of one system.
@@ -48,8 +48,8 @@ type trial struct {
 	round   int
 	report  *report
 	system  system
-	// maxOpsPerSecond is the throughput that the workload named by basisWorkload reached in
-	// requests per second, or 0 if it is unknown.
+	// maxOpsPerSecond is the throughput that the system reached in basisWorkload, or 0 if it is unknown. Paced workloads run at
+	// half of it.
 	maxOpsPerSecond float64
 }
 
@@ -72,7 +72,7 @@ func (t *trial) run(ctx context.Context, all []workload, dir string) {
 	t.report.addSystem(t.peer, t.system.version)
 	var clientWorkloads, respWorkloads []workload
 	for _, w := range selected {
-		if w.overRESP() {
+		if w.usesRESP() {
 			respWorkloads = append(respWorkloads, w)
 		} else {
 			clientWorkloads = append(clientWorkloads, w)
@@ -82,7 +82,7 @@ func (t *trial) run(ctx context.Context, all []workload, dir string) {
 	t.measure(ctx, respWorkloads, fillRESP, measureRESP)
 }
 
-// measure fills the system and then measures one workload after the other.
+// measure loads the keys into the system with the function fill, and then runs the function measure for each workload.
 func (t *trial) measure(ctx context.Context, selected []workload, fill func(context.Context, options, *system) error,
 	measure func(ctx context.Context, o options, s *system, w workload, rate float64) (numbers, error)) {
 	if len(selected) == 0 {
@@ -101,7 +101,7 @@ func (t *trial) measure(ctx context.Context, selected []workload, fill func(cont
 				continue
 			}
 		}
-		if w.beginsAtRest() && t.system.servers.awaitRest(ctx) {
+		if w.needsIdleServers() && t.system.servers.awaitIdle(ctx) {
 			fmt.Fprintf(os.Stderr, "round %d  %-15s has not come to rest before %s\n", t.round+1, t.peer.name, w.name)
 		}
 		n, err := measure(ctx, t.options, &t.system, w, rate)

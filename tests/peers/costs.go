@@ -46,17 +46,17 @@ func (p servers) sampleUsage() (usage, error) {
 		s.serverCPU += cpu
 		s.peakBytes += memory
 		// See clear_refs in proc(5).
-		const forgetPeak = "5"
-		if err := os.WriteFile(dir+"clear_refs", []byte(forgetPeak), 0); err != nil {
+		const resetPeak = "5"
+		if err := os.WriteFile(dir+"clear_refs", []byte(resetPeak), 0); err != nil {
 			return s, err
 		}
 	}
 	return s, nil
 }
 
-// awaitRest waits until the servers use at most an eighth of a core, and reports whether they are still busy
+// awaitIdle waits until the servers use at most an eighth of a core, and reports whether they are still busy
 // after ten seconds. If a server has ended, the next measurement fails.
-func (p servers) awaitRest(ctx context.Context) (stillBusy bool) {
+func (p servers) awaitIdle(ctx context.Context) (stillBusy bool) {
 	const window, windowsMax, idleDivisor = 400 * time.Millisecond, 25, 8
 	for range windowsMax {
 		before, _ := p.sampleUsage()
@@ -109,9 +109,9 @@ func ownCPU() time.Duration {
 }
 
 // recordUsage records the resources that were used between two samples.
-func (n *numbers) recordUsage(before, after usage, took time.Duration) {
+func (n *numbers) recordUsage(before, after usage, elapsed time.Duration) {
 	perOpAndPercent := func(cpu time.Duration) (us, percent float64) {
-		return float64(cpu.Microseconds()) / float64(n.Ops), 100 * cpu.Seconds() / took.Seconds()
+		return float64(cpu.Microseconds()) / float64(n.Ops), 100 * cpu.Seconds() / elapsed.Seconds()
 	}
 	n.ServerCPUus, n.ServerCPUPercent = perOpAndPercent(after.serverCPU - before.serverCPU)
 	n.ClientCPUus, n.ClientCPUPercent = perOpAndPercent(after.clientCPU - before.clientCPU)

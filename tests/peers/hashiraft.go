@@ -20,9 +20,9 @@ func startHashicorp(ctx context.Context, o options, dir string, s *system) error
 		return err
 	}
 	build := exec.CommandContext(ctx, "go", "build", "-o", program, ".")
-	build.Dir = o.hashiraft
+	build.Dir = o.hashiraftDir
 	if out, err := build.CombinedOutput(); err != nil {
-		return fmt.Errorf("building the nodes in %s: %w\n%s", o.hashiraft, err, out)
+		return fmt.Errorf("building the nodes in %s: %w\n%s", o.hashiraftDir, err, out)
 	}
 	s.version = moduleVersion(program, "github.com/hashicorp/raft")
 	addrs := s.addresses(6)
@@ -75,18 +75,18 @@ func connectToLeader(ctx context.Context, addresses []string) (connPool, error) 
 	return nil, errors.Join(errs...)
 }
 
-func (w connPool) put(ctx context.Context, key string, value []byte) error {
-	return w[int(nextConn.Add(1))%len(w)].put(ctx, key, value)
+func (pool connPool) put(ctx context.Context, key string, value []byte) error {
+	return pool[int(nextConn.Add(1))%len(pool)].put(ctx, key, value)
 }
 
-func (w connPool) close() {
-	for _, conn := range w {
+func (pool connPool) close() {
+	for _, conn := range pool {
 		conn.connection.Close()
 	}
 }
 
-// leaderConn is one connection. Frames that arrive during a write are batched into the
-// next one. Responses arrive in the order of the frames.
+// leaderConn is one connection to the leader. A frame is one command with its length. Frames that are added during a write to
+// the connection go out together in the next write. Responses arrive in the order of the frames.
 type leaderConn struct {
 	connection net.Conn
 	// wakeWriter signals that there are frames to write.
@@ -105,23 +105,23 @@ func dialLeader(ctx context.Context, address string) (*leaderConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	leads := make([]byte, 1)
-	if _, err := connection.Read(leads); err != nil || leads[0] != 1 {
+	leaderFlag := make([]byte, 1)
+	if _, err := connection.Read(leaderFlag); err != nil || leaderFlag[0] != 1 {
 		connection.Close()
 		return nil, errors.Join(fmt.Errorf("%s does not lead", address), err)
 	}
-	w := &leaderConn{connection: connection, wakeWriter: make(chan struct{}, 1)}
-	go w.write()
-	go w.read()
-	return w, nil
+	c := &leaderConn{connection: connection, wakeWriter: make(chan struct{}, 1)}
+	go c.write()
+	go c.read()
+	return c, nil
 }
 
-func (w *leaderConn) put(ctx context.Context, key string, value []byte) error {
+func (c *leaderConn) put(ctx context.Context, key string, value []byte) error {
 	answer := make(chan error, 1)
-	if err := w.add(key, value, answer); err != nil {
+	if err := c.add(key, value, answer); err != nil {
 		return err
 	}
-	w.wake()
+	c.wake()
 	select {
 	case err := <-answer:
 		return err
@@ -130,59 +130,59 @@ func (w *leaderConn) put(ctx context.Context, key string, value []byte) error {
 	}
 }
 
-func (w *leaderConn) add(key string, value []byte, answer chan error) error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.connErr != nil {
-		return w.connErr
+func (c *leaderConn) add(key string, value []byte, answer chan error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.connErr != nil {
+		return c.connErr
 	}
-	w.frames = binary.BigEndian.AppendUint32(w.frames, uint32(2+len(key)+len(value)))
-	w.frames = binary.BigEndian.AppendUint16(w.frames, uint16(len(key)))
-	w.frames = append(append(w.frames, key...), value...)
-	w.waiting = append(w.waiting, answer)
+	c.frames = binary.BigEndian.AppendUint32(c.frames, uint32(2+len(key)+len(value)))
+	c.frames = binary.BigEndian.AppendUint16(c.frames, uint16(len(key)))
+	c.frames = append(append(c.frames, key...), value...)
+	c.waiting = append(c.waiting, answer)
 	return nil
 }
 
-func (w *leaderConn) wake() {
+func (c *leaderConn) wake() {
 	select {
-	case w.wakeWriter <- struct{}{}:
+	case c.wakeWriter <- struct{}{}:
 	default:
 		// A signal is already pending.
 	}
 }
 
-func (w *leaderConn) write() {
+func (c *leaderConn) write() {
 	var batch []byte
-	for range w.wakeWriter {
-		w.mu.Lock()
-		batch, w.frames = w.frames, batch[:0]
-		connErr := w.connErr
-		w.mu.Unlock()
+	for range c.wakeWriter {
+		c.mu.Lock()
+		batch, c.frames = c.frames, batch[:0]
+		connErr := c.connErr
+		c.mu.Unlock()
 		if connErr != nil {
 			return
 		}
 		// If this write fails, read fails too and notifies all waiting callers.
-		_, _ = w.connection.Write(batch)
+		_, _ = c.connection.Write(batch)
 	}
 }
 
 var errRefused = errors.New("the node refused the write")
 
-func (w *leaderConn) read() {
+func (c *leaderConn) read() {
 	answers := make([]byte, 4096)
 	for {
-		n, err := w.connection.Read(answers)
-		w.mu.Lock()
-		answered := w.waiting[:n]
-		w.waiting = w.waiting[n:]
+		n, err := c.connection.Read(answers)
+		c.mu.Lock()
+		answered := c.waiting[:n]
+		c.waiting = c.waiting[n:]
 		if err != nil {
-			w.connErr = fmt.Errorf("the connection ended: %w", err)
-			for _, answer := range w.waiting {
-				answer <- w.connErr
+			c.connErr = fmt.Errorf("the connection ended: %w", err)
+			for _, answer := range c.waiting {
+				answer <- c.connErr
 			}
-			w.waiting = nil
+			c.waiting = nil
 		}
-		w.mu.Unlock()
+		c.mu.Unlock()
 		for i, answer := range answered {
 			if answers[i] == 0 {
 				answer <- nil
@@ -192,7 +192,7 @@ func (w *leaderConn) read() {
 		}
 		if err != nil {
 			// Wake the writer, so that it exits too.
-			w.wake()
+			c.wake()
 			return
 		}
 	}

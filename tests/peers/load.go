@@ -14,9 +14,9 @@ import (
 	"github.com/HdrHistogram/hdrhistogram-go"
 )
 
-// filledMax limits the keys that are written before the measurements. Reads use
+// initialKeysMax limits the keys that are written before the measurements. Reads use
 // only these keys.
-const filledMax = 10_000
+const initialKeysMax = 10_000
 
 // listedKeys is the number of keys that a list request returns.
 const listedKeys = 500
@@ -29,7 +29,7 @@ func fill(ctx context.Context, o options, s *system) error {
 	for c := range callers {
 		group.Go(func() {
 			value := newValues(o.valueSize)
-			for i := c; i < min(o.keys, filledMax) && errs[c] == nil; i += callers {
+			for i := c; i < min(o.keys, initialKeysMax) && errs[c] == nil; i += callers {
 				errs[c] = s.put(ctx, keyName(i), value.next())
 			}
 		})
@@ -51,9 +51,9 @@ type valueSource struct {
 }
 
 func newValues(size int) *valueSource {
-	// spread is the number of possible start offsets.
-	const spread = 4096
-	v := &valueSource{buffer: make([]byte, size+spread), size: size, step: 61}
+	// offsetCount is the number of possible start offsets.
+	const offsetCount = 4096
+	v := &valueSource{buffer: make([]byte, size+offsetCount), size: size, step: 61}
 	rand.NewChaCha8([32]byte{}).Read(v.buffer)
 	return v
 }
@@ -74,7 +74,7 @@ type schedule struct {
 	requestsClaimed atomic.Int64
 }
 
-// wakeMax is how late Go may wake a sleeper, since epoll counts in milliseconds.
+// wakeMax is how late Go may wake a sleeping goroutine, because epoll counts in milliseconds.
 const wakeMax = time.Millisecond
 
 // next waits until the next request is due. It returns the time from which the request's latency
@@ -148,10 +148,9 @@ func measure(ctx context.Context, o options, s *system, w workload, rate float64
 type caller struct {
 	// latencies has an entry for each successful request.
 	latencies []time.Duration
-	// seconds holds the second of the measurement in which each of these requests
-	// was due.
-	seconds []int32
-	failed  int
+	// dueSeconds holds, for each latency, the second of the measurement in which the request was due.
+	dueSeconds []int32
+	failures   int
 	// err is the last error.
 	err error
 }
@@ -165,22 +164,22 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, plan
 			return
 		}
 		var err error
-		switch filled := min(o.keys, filledMax); w.kind {
+		switch initialKeys := min(o.keys, initialKeysMax); w.kind {
 		case get:
-			err = s.get(ctx, keyName(random.IntN(filled)))
+			err = s.get(ctx, keyName(random.IntN(initialKeys)))
 		case list:
-			firstKey := random.IntN(max(filled-listedKeys, 1))
+			firstKey := random.IntN(max(initialKeys-listedKeys, 1))
 			err = s.list(ctx, keyName(firstKey), keyName(firstKey+listedKeys))
 		default:
 			err = s.put(ctx, keyName(random.IntN(o.keys)), values.next())
 		}
 		if err != nil {
-			c.failed++
+			c.failures++
 			c.err = err
 			continue
 		}
 		c.latencies = append(c.latencies, time.Since(start))
-		c.seconds = append(c.seconds, int32(start.Sub(plan.begin)/time.Second))
+		c.dueSeconds = append(c.dueSeconds, int32(start.Sub(plan.begin)/time.Second))
 	}
 }
 
@@ -188,7 +187,7 @@ func (c *caller) run(ctx context.Context, o options, s *system, w workload, plan
 func worstSecond(callers []caller) (worst time.Duration) {
 	bySecond := make(map[int32][]time.Duration)
 	for _, c := range callers {
-		for i, second := range c.seconds {
+		for i, second := range c.dueSeconds {
 			bySecond[second] = append(bySecond[second], c.latencies[i])
 		}
 	}
@@ -201,17 +200,17 @@ func worstSecond(callers []caller) (worst time.Duration) {
 
 // summarise computes the throughput and the latency percentiles of all callers.
 func summarise(callers []caller, took time.Duration) (numbers, error) {
-	const longest = int64(time.Minute / time.Microsecond)
-	histogram := hdrhistogram.New(1, longest, 3)
+	const latencyMicrosMax = int64(time.Minute / time.Microsecond)
+	histogram := hdrhistogram.New(1, latencyMicrosMax, 3)
 	var n numbers
 	var lastErr error
 	for _, c := range callers {
-		n.Failed += c.failed
+		n.Failed += c.failures
 		if c.err != nil {
 			lastErr = c.err
 		}
 		for _, latency := range c.latencies {
-			if err := histogram.RecordValue(min(max(latency.Microseconds(), 1), longest)); err != nil {
+			if err := histogram.RecordValue(min(max(latency.Microseconds(), 1), latencyMicrosMax)); err != nil {
 				return n, err
 			}
 		}

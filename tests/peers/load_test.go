@@ -30,7 +30,7 @@ func measureFake(t *testing.T, callers int, rate float64, delay func(n int64) ti
 func TestWithoutARateCallersSendWhenTheyAreAnswered(t *testing.T) {
 	n := measureFake(t, 4, 0, func(int64) time.Duration { return 10 * time.Millisecond })
 	if n.Ops != 400 || n.OpsPerS != 400 || n.P50ms < 9.9 || n.MaxMs > 10.1 {
-		t.Errorf("4 callers, each answered after 10 ms, for a second: %+v", n)
+		t.Errorf("4 callers, each answered after 10 ms, for a second: got %+v, want 400 requests of 10 ms each", n)
 	}
 }
 
@@ -47,7 +47,7 @@ func TestAStallCountsForAllThatWasDueMeanwhile(t *testing.T) {
 		// Of the 1,000 requests, 300 were due during the stall. All must have been
 		// sent.
 		if n.Ops != 1000 || n.P50ms > 1 || n.P99ms < 270 || n.MaxMs < 299 {
-			t.Errorf("%d callers: 1,000 requests a second, of which 300 were held up: %+v", callers, n)
+			t.Errorf("%d callers: 1,000 requests a second, of which 300 were held up: got %+v, want all requests, and the stall in the p99 but not in the median", callers, n)
 		}
 	}
 }
@@ -59,33 +59,33 @@ func TestAShortStallShowsInTheWorstSecond(t *testing.T) {
 		if i >= 3000 && i < 3050 {
 			latency = 80 * time.Millisecond
 		}
-		c.latencies, c.seconds = append(c.latencies, latency), append(c.seconds, int32(i/1000))
+		c.latencies, c.dueSeconds = append(c.latencies, latency), append(c.dueSeconds, int32(i/1000))
 	}
 	if n, err := summarise([]caller{c}, 10*time.Second); err != nil || n.P99ms > 1.1 || n.WorstP99ms != 80 {
-		t.Errorf("50 of 10,000 requests took 80 ms, all in one second: %+v, %v", n, err)
+		t.Errorf("50 of 10,000 requests took 80 ms, all in one second: got %+v and error %v, want 80 ms only as the p99 of the worst second", n, err)
 	}
 }
 
 func TestFailuresAreCountedAndHaveNoLatency(t *testing.T) {
-	broken := errors.New("broken")
-	callers := []caller{{latencies: []time.Duration{time.Millisecond}}, {failed: 3, err: broken}}
+	errBroken := errors.New("broken")
+	callers := []caller{{latencies: []time.Duration{time.Millisecond}}, {failures: 3, err: errBroken}}
 	if n, err := summarise(callers, time.Second); err != nil || n.Ops != 1 || n.Failed != 3 || n.MaxMs > 1.1 {
-		t.Errorf("%+v, %v", n, err)
+		t.Errorf("summarise returned %+v and error %v, want 1 success of 1 ms and 3 failures", n, err)
 	}
-	if _, err := summarise(callers[1:], time.Second); !errors.Is(err, broken) {
-		t.Errorf("nothing succeeded, and the error is %v", err)
+	if _, err := summarise(callers[1:], time.Second); !errors.Is(err, errBroken) {
+		t.Errorf("nothing succeeded, and the error is %v, want the callers' error", err)
 	}
 }
 
 func TestPickingWorkloadsAddsTheirPrerequisites(t *testing.T) {
 	for patterns, want := range map[string]int{"put-half": 2, "put-half,put-256": 2, "get-*": 2, "*": len(workloads), "put-1,put-1": 1} {
 		if picked, err := pickWorkloads(patterns); err != nil || len(picked) != want {
-			t.Errorf("%q picks %v, %v", patterns, picked, err)
+			t.Errorf("%q picks %v with error %v, want %d workloads", patterns, picked, err, want)
 		}
 	}
 	for _, typo := range []string{"put-2", "put-1,", "["} {
 		if picked, err := pickWorkloads(typo); err == nil {
-			t.Errorf("%q picks %v", typo, picked)
+			t.Errorf("%q picks %v, want an error", typo, picked)
 		}
 	}
 }

@@ -13,7 +13,7 @@
 //	go run . slow-disk -before-source OLD_CHECKOUT # GET on a disk that takes 0.5 ms
 //
 // peer.go lists the systems, and workload.go the workloads. GOMAXPROCS in the environment applies
-// to all servers written in Go, and for the client.
+// to all servers written in Go, and to the client.
 package main
 
 import (
@@ -29,17 +29,17 @@ import (
 
 // options holds the flags of a run. parseOptions describes them.
 type options struct {
-	binary    string
-	before    string
-	hashiraft string
-	duration  time.Duration
-	rounds    int
-	valueSize int
-	keys      int
-	requests  int
-	systems   string
-	workloads string
-	json      string
+	binary        string
+	earlierBinary string
+	hashiraftDir  string
+	duration      time.Duration
+	rounds        int
+	valueSize     int
+	keys          int
+	requests      int
+	systems       string
+	workloads     string
+	jsonFile      string
 }
 
 func main() {
@@ -83,8 +83,8 @@ func exit(err error) {
 func parseOptions() (options, error) {
 	var o options
 	flag.StringVar(&o.binary, "flotilla", "../../bin/flotilla", "the binary to measure")
-	flag.StringVar(&o.before, "before", "", "an earlier binary to measure in turn with it, as the systems before and before-used")
-	flag.StringVar(&o.hashiraft, "hashiraft", "hashiraft", "the folder with the source of the hashicorp-raft nodes")
+	flag.StringVar(&o.earlierBinary, "before", "", "an earlier binary to measure in turn with it, as the systems before and before-used")
+	flag.StringVar(&o.hashiraftDir, "hashiraft", "hashiraft", "the folder with the source of the hashicorp-raft nodes")
 	flag.DurationVar(&o.duration, "duration", 8*time.Second, "the duration of each measurement")
 	flag.IntVar(&o.rounds, "rounds", 3, "how often each measurement is repeated; the results are the medians")
 	flag.IntVar(&o.valueSize, "value-size", 256, "bytes of a value")
@@ -92,7 +92,7 @@ func parseOptions() (options, error) {
 	flag.IntVar(&o.requests, "requests", 1_000_000, "the number of requests that redis-benchmark sends for each measurement")
 	flag.StringVar(&o.systems, "systems", "*", "the systems to measure: names or patterns, separated by commas")
 	flag.StringVar(&o.workloads, "workloads", "*", "the workloads to run: names or patterns, separated by commas")
-	flag.StringVar(&o.json, "json", "", "write all that was measured to this `FILE` too")
+	flag.StringVar(&o.jsonFile, "json", "", "write all that was measured to this `FILE` too")
 	quick := flag.Bool("quick", false, "a smoke test: one round of 2 s each")
 	flag.Parse()
 	if *quick {
@@ -106,16 +106,16 @@ func parseOptions() (options, error) {
 	}
 	// Some servers are started in folders of their own.
 	var err error
-	if o.binary, err = filepath.Abs(o.binary); err == nil && o.before != "" {
-		o.before, err = filepath.Abs(o.before)
+	if o.binary, err = filepath.Abs(o.binary); err == nil && o.earlierBinary != "" {
+		o.earlierBinary, err = filepath.Abs(o.earlierBinary)
 	}
 	return o, err
 }
 
 // flagsOf returns the flags of this run for the report. It leaves out those that name local paths.
-func flagsOf(all *flag.FlagSet) map[string]string {
+func flagsOf(flagSet *flag.FlagSet) map[string]string {
 	flags := make(map[string]string)
-	all.VisitAll(func(f *flag.Flag) {
+	flagSet.VisitAll(func(f *flag.Flag) {
 		switch f.Name {
 		case "flotilla", "before", "hashiraft", "json":
 		default:

@@ -24,8 +24,8 @@ func measureMixed(ctx context.Context, o options, s *system, before usage) (numb
 	for i := range callers {
 		group.Go(func() {
 			c := &callers[i]
-			if c.err = c.mix(ctx, o, s.resp, max(1, o.requests/connections/pipelineDepth), pipelineDepth); c.err != nil {
-				c.failed++
+			if c.err = c.sendMixed(ctx, o, s.resp, max(1, o.requests/connections/pipelineDepth), pipelineDepth); c.err != nil {
+				c.failures++
 			}
 		})
 	}
@@ -40,9 +40,9 @@ func measureMixed(ctx context.Context, o options, s *system, before usage) (numb
 	return n, err
 }
 
-// mix sends pipelines on one connection. It reads all replies of a pipeline before it sends the
+// sendMixed sends pipelines on one connection. It reads all replies of a pipeline before it sends the
 // next.
-func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pipelineDepth int) error {
+func (c *caller) sendMixed(ctx context.Context, o options, addr string, pipelines, pipelineDepth int) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", addr)
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pip
 				rand.IntN(o.keys), o.valueSize, values.next())
 			out = fmt.Appendf(out, "*2\r\n$3\r\nGET\r\n$16\r\nkey:%012d\r\n", rand.IntN(o.keys))
 		}
-		sent := time.Now()
+		sentAt := time.Now()
 		if _, err := conn.Write(out); err != nil {
 			return err
 		}
@@ -66,7 +66,7 @@ func (c *caller) mix(ctx context.Context, o options, addr string, pipelines, pip
 			if err := skipReply(replies); err != nil {
 				return err
 			}
-			c.latencies = append(c.latencies, time.Since(sent))
+			c.latencies = append(c.latencies, time.Since(sentAt))
 		}
 	}
 	return nil

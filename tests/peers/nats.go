@@ -54,33 +54,33 @@ func startNATS(syncAlways bool) func(context.Context, options, string, *system) 
 	return func(ctx context.Context, _ options, dir string, s *system) error {
 		s.version = ownVersion("github.com/nats-io/nats-server/v2")
 		addrs := s.addresses(6)
-		routes := make([]string, 3)
-		// clients maps each server's name to its client URL.
-		clients := make(map[string]string)
-		for i := range routes {
-			routes[i] = "nats://" + addrs[3+i]
-			clients[fmt.Sprintf("s%d", i)] = "nats://" + addrs[i]
+		routeURLs := make([]string, 3)
+		// clientURLs maps each server's name to its client URL.
+		clientURLs := make(map[string]string)
+		for i := range routeURLs {
+			routeURLs[i] = "nats://" + addrs[3+i]
+			clientURLs[fmt.Sprintf("s%d", i)] = "nats://" + addrs[i]
 		}
-		for i := range routes {
+		for i := range routeURLs {
 			name := fmt.Sprintf("s%d", i)
 			if err := s.startSelf("nats-member", "-name", name, "-dir", filepath.Join(dir, name), "-client", addrs[i],
-				"-route", addrs[3+i], "-routes", strings.Join(routes, ","), fmt.Sprintf("-sync=%t", syncAlways)); err != nil {
+				"-route", addrs[3+i], "-routes", strings.Join(routeURLs, ","), fmt.Sprintf("-sync=%t", syncAlways)); err != nil {
 				return err
 			}
 		}
-		return retry(ctx, "no bucket", func(ctx context.Context) error { return s.openBucket(ctx, clients) })
+		return retry(ctx, "no bucket", func(ctx context.Context) error { return s.openBucket(ctx, clientURLs) })
 	}
 }
 
 const bucket = "bench"
 
 // openBucket creates the bucket if necessary, and connects to its leader.
-func (s *system) openBucket(ctx context.Context, clients map[string]string) error {
-	leader, err := makeBucket(ctx, clients["s0"])
+func (s *system) openBucket(ctx context.Context, clientURLs map[string]string) error {
+	leader, err := makeBucket(ctx, clientURLs["s0"])
 	if err != nil {
 		return err
 	}
-	connection, err := nats.Connect(clients[leader])
+	connection, err := nats.Connect(clientURLs[leader])
 	if err != nil {
 		return fmt.Errorf("leader %q: %w", leader, err)
 	}

@@ -17,7 +17,7 @@ type peer struct {
 	name  string
 	kinds []kind
 	start starter
-	// usesEarlierBinary is true if the peer uses the binary of -before.
+	// usesEarlierBinary is true if the peer uses the earlier Flotilla binary that the flag -before names.
 	usesEarlierBinary bool
 	// requiredProgram names a program that must be installed.
 	requiredProgram string
@@ -58,8 +58,8 @@ var peers = []peer{
 		note: "3 nodes, balancing off, otherwise defaults (which raise GOMAXPROCS by 2 unless the environment sets it)"},
 	{name: "flotilla-used", kinds: allKinds, start: startUsed, requiredProgram: benchmarkProgram,
 		note: "the same with ten times the keys, receipts, large hashes, expiries and a watcher, after a restart"},
-	{name: "before", kinds: allKinds, start: withEarlier(startFlotilla), usesEarlierBinary: true, note: "as flotilla, with -before"},
-	{name: "before-used", kinds: allKinds, start: withEarlier(startUsed), usesEarlierBinary: true, requiredProgram: benchmarkProgram,
+	{name: "before", kinds: allKinds, start: withEarlierBinary(startFlotilla), usesEarlierBinary: true, note: "as flotilla, with -before"},
+	{name: "before-used", kinds: allKinds, start: withEarlierBinary(startUsed), usesEarlierBinary: true, requiredProgram: benchmarkProgram,
 		note: "as flotilla-used, with -before"},
 }
 

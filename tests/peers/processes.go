@@ -33,7 +33,7 @@ func (s *system) startSelf(args ...string) error {
 
 // retry calls the function attempt until it succeeds, the harness's deadline has passed, or ctx
 // ends.
-func retry(ctx context.Context, what string, attempt func(ctx context.Context) error) error {
+func retry(ctx context.Context, description string, attempt func(ctx context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
 	defer cancel()
 	return wait.Poll(wait.Deadline, func() error {
@@ -41,7 +41,7 @@ func retry(ctx context.Context, what string, attempt func(ctx context.Context) e
 		if err == nil {
 			return nil
 		}
-		if err = fmt.Errorf("%s: %w", what, err); ctx.Err() != nil {
+		if err = fmt.Errorf("%s: %w", description, err); ctx.Err() != nil {
 			return wait.Final(err)
 		}
 		return err
@@ -49,12 +49,12 @@ func retry(ctx context.Context, what string, attempt func(ctx context.Context) e
 }
 
 // addresses returns up to porttest.BlockPorts free addresses on loopback.
-func (s *system) addresses(n int) (all []string) {
-	first := porttest.Block(&s.harness)
+func (s *system) addresses(n int) (addrs []string) {
+	firstPort := porttest.Block(&s.harness)
 	for i := range n {
-		all = append(all, net.JoinHostPort("127.0.0.1", strconv.Itoa(first+i)))
+		addrs = append(addrs, net.JoinHostPort("127.0.0.1", strconv.Itoa(firstPort+i)))
 	}
-	return all
+	return addrs
 }
 
 // splitAddr returns the host and port of an address.

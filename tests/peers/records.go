@@ -31,7 +31,7 @@ func newRecordValues(size int) *valueSource {
 // server may refuse writes while it compacts.
 func (s *singleServer) load(ctx context.Context, records, valueBytes int) (took time.Duration, err error) {
 	const writers, batchBytes = 32, 32_000
-	batch := max(1, batchBytes/valueBytes)
+	batchRecords := max(1, batchBytes/valueBytes)
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	var nextRecord atomic.Int64
@@ -42,8 +42,8 @@ func (s *singleServer) load(ctx context.Context, records, valueBytes int) (took 
 			values := newRecordValues(valueBytes)
 			for ctx.Err() == nil {
 				var keys []string
-				end := int(nextRecord.Add(int64(batch)))
-				for record := end - batch; record < min(end, records); record++ {
+				end := int(nextRecord.Add(int64(batchRecords)))
+				for record := end - batchRecords; record < min(end, records); record++ {
 					keys = append(keys, recordKey(record))
 				}
 				if len(keys) == 0 {
@@ -60,20 +60,20 @@ func (s *singleServer) load(ctx context.Context, records, valueBytes int) (took 
 }
 
 // repeatCalls runs the given number of callers for the given duration. Each repeats the call as fast as it can.
-func repeatCalls(ctx context.Context, count int, duration time.Duration, call func() error) (numbers, error) {
-	callers := make([]caller, count)
+func repeatCalls(ctx context.Context, callerCount int, duration time.Duration, call func() error) (numbers, error) {
+	callers := make([]caller, callerCount)
 	var group sync.WaitGroup
 	begin := time.Now()
 	for i := range callers {
 		group.Go(func() {
 			c := &callers[i]
-			for sent := begin; ctx.Err() == nil && sent.Sub(begin) < duration; sent = time.Now() {
+			for sentAt := begin; ctx.Err() == nil && sentAt.Sub(begin) < duration; sentAt = time.Now() {
 				if err := call(); err != nil {
-					c.failed++
+					c.failures++
 					c.err = err
 					continue
 				}
-				c.latencies = append(c.latencies, time.Since(sent))
+				c.latencies = append(c.latencies, time.Since(sentAt))
 			}
 		})
 	}

@@ -31,13 +31,13 @@ func startRedis(replicas int) func(context.Context, options, string, *system) er
 			}
 			s.start("redis-server", args...)
 		}
-		return retry(ctx, "redis", func(ctx context.Context) error { return replicasOnline(ctx, s.resp, replicas) })
+		return retry(ctx, "redis", func(ctx context.Context) error { return checkReplicasOnline(ctx, s.resp, replicas) })
 	}
 }
 
-// replicasOnline returns an error unless the master responds and has the wanted
+// checkReplicasOnline returns an error unless the master responds and has the wanted
 // number of online replicas.
-func replicasOnline(ctx context.Context, master string, want int) error {
+func checkReplicasOnline(ctx context.Context, master string, want int) error {
 	host, port := splitAddr(master)
 	out, err := exec.CommandContext(ctx, "redis-cli", "-h", host, "-p", strconv.Itoa(port), "info", "replication").Output()
 	if n := bytes.Count(out, []byte("state=online")); err == nil && (n != want || !bytes.Contains(out, []byte("role:master"))) {

@@ -65,8 +65,8 @@ func benchmarkCommand(ctx context.Context, o options, s *system, w workload) *ex
 	case respGet:
 		args = append(args, "-t", "get")
 	default:
-		// KEYS maps to itself, so that the KEYS[1] of a script is not taken for the placeholder
-		// KEY.
+		// The replacer tries KEYS first and leaves it unchanged, so that the KEYS[1] of a script is not mistaken for the
+		// placeholder KEY.
 		placeholders := strings.NewReplacer("KEYS", "KEYS", "KEY", "__rand_int__", "VALUE", strings.Repeat("v", o.valueSize))
 		args = append(args, strings.Fields(placeholders.Replace(w.command))...)
 	}

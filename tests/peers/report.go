@@ -107,16 +107,16 @@ func newReport() *report {
 	return &report{Date: time.Now().UTC().Truncate(time.Second), Host: thisHost(), Flags: flagsOf(flag.CommandLine)}
 }
 
-// installed reports whether a required program is installed. If it is not,
-// it records the skip in the report.
-func (r *report) installed(what, program string) bool {
+// checkInstalled reports whether the program that a system or workload needs is installed. If it is not, the report lists that
+// system or workload as skipped.
+func (r *report) checkInstalled(name, program string) bool {
 	if program == "" {
 		return true
 	}
 	if _, err := exec.LookPath(program); err == nil {
 		return true
 	}
-	line := fmt.Sprintf("%s: %s is not installed", what, program)
+	line := fmt.Sprintf("%s: %s is not installed", name, program)
 	fmt.Fprintln(os.Stderr, "skipped", line)
 	r.Skipped = append(r.Skipped, line)
 	return false
@@ -139,8 +139,7 @@ func (r *report) fail(f failure) {
 	r.Failures = append(r.Failures, f)
 }
 
-// finish computes the medians, prints them, and writes the report to file unless
-// that is empty.
+// finish computes the medians and prints them. If a file is named, it also writes the report there.
 func (r *report) finish(file string) error {
 	r.computeMedians()
 	if err := r.print(os.Stdout); err != nil {
@@ -221,11 +220,11 @@ func ratio(ours, theirs float64) float64 {
 // hidden.
 func medianOf(rounds []numbers) numbers {
 	medianBy := func(number func(numbers) float64) float64 {
-		all := make([]float64, len(rounds))
+		values := make([]float64, len(rounds))
 		for i, n := range rounds {
-			all[i] = number(n)
+			values[i] = number(n)
 		}
-		return middle(all)
+		return medianOfValues(values)
 	}
 	m := numbers{
 		Ops:              int(medianBy(func(n numbers) float64 { return float64(n.Ops) })),
@@ -247,13 +246,13 @@ func medianOf(rounds []numbers) numbers {
 	return m
 }
 
-// middle returns the median. For an even count, that is the mean of the two
+// medianOfValues returns the median. For an even count, that is the mean of the two
 // middle values.
-func middle(all []float64) float64 {
-	if len(all) == 0 {
+func medianOfValues(values []float64) float64 {
+	if len(values) == 0 {
 		return 0
 	}
-	sorted := slices.Sorted(slices.Values(all))
+	sorted := slices.Sorted(slices.Values(values))
 	return (sorted[(len(sorted)-1)/2] + sorted[len(sorted)/2]) / 2
 }
 

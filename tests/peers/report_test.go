@@ -10,11 +10,11 @@ import (
 
 func TestMedianOfValues(t *testing.T) {
 	for _, test := range []struct {
-		all  []float64
-		want float64
+		values []float64
+		want   float64
 	}{{nil, 0}, {[]float64{7}, 7}, {[]float64{9, 1, 5}, 5}, {[]float64{4, 1, 100, 2}, 3}} {
-		if got := middle(test.all); got != test.want {
-			t.Errorf("the median of %v is %v, want %v", test.all, got, test.want)
+		if got := medianOfValues(test.values); got != test.want {
+			t.Errorf("the median of %v is %v, want %v", test.values, got, test.want)
 		}
 	}
 }
@@ -43,14 +43,14 @@ func sample() *report {
 func TestMediansAndRatios(t *testing.T) {
 	r := sample()
 	if len(r.Medians) != 2 || len(r.Workloads) != 1 || len(r.Systems) != 2 {
-		t.Fatalf("%+v", r)
+		t.Fatalf("the report is %+v, want 2 medians, 1 workload and 2 systems", r)
 	}
 	theirs, ours := r.Medians[0], r.Medians[1]
 	if ours.OpsPerS != 300 || ours.OursToTheirs != nil || theirs.Failed != 2 {
-		t.Errorf("medians %+v and %+v", theirs, ours)
+		t.Errorf("the medians are %+v for etcd and %+v for Flotilla, want 2 failures for etcd, and 300 ops/s and no ratios for Flotilla", theirs, ours)
 	}
 	if q := *theirs.OursToTheirs; q != (ratios{OpsPerS: 3, P50ms: 0.5, P99ms: 3.0 / 9, ServerCPUus: 0}) {
-		t.Errorf("ratios %+v", q)
+		t.Errorf("the ratios are %+v, want 3, 1/2, 1/3 and 0", q)
 	}
 	var out strings.Builder
 	if err := r.print(&out); err != nil {
@@ -76,15 +76,15 @@ func TestAReportComesBackFromItsFile(t *testing.T) {
 func TestWhatOthersPrintIsRead(t *testing.T) {
 	stat := []byte("42 (a (strange) name) S 1 42 42 0 -1 4194560 1 0 0 0 150 50 0 0 20 0 9 0 1 1 1")
 	if cpu, err := cpuOf(stat); err != nil || cpu != 2*time.Second {
-		t.Errorf("CPU time %v, %v", cpu, err)
+		t.Errorf("cpuOf returned %v and error %v, want 2s", cpu, err)
 	}
 	if peak, err := peakOf([]byte("VmSize:\t 9 kB\nVmHWM:\t    2048 kB\nVmRSS:\t 1 kB\n")); err != nil || peak != 2<<20 {
-		t.Errorf("memory %d, %v", peak, err)
+		t.Errorf("peakOf returned %d and error %v, want 2 MiB", peak, err)
 	}
 	n, err := parseBenchmark([]byte(`"test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max_latency_ms"
 "SET","232558.14","4.1","0.9","4.2","5.5","6.6","7.7"
 `))
 	if want := (numbers{OpsPerS: 232558.14, P50ms: 4.2, P99ms: 6.6, MaxMs: 7.7}); err != nil || n != want {
-		t.Errorf("redis-benchmark's %+v, %v", n, err)
+		t.Errorf("parseBenchmark returned %+v and error %v, want %+v", n, err, want)
 	}
 }

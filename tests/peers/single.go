@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// cacheMiB is the size of the caches of a single server. It is fixed in Flotilla 0.4.0.
+	// cacheMiB is the size of the caches of a single server. It is the size that Flotilla 0.4.0 always uses.
 	cacheMiB = 256
-	// memoryMiB is the value of --memory that gives later releases caches of that size.
+	// memoryMiB is the value of --memory that gives releases after 0.4.0 caches of that size.
 	memoryMiB = cacheMiB * 16 / 3
 	// singleCallers is the number of callers, and of Redis connections.
 	singleCallers = 64
@@ -45,9 +45,9 @@ type singlePeer struct {
 	start func(ctx context.Context, dir string, s *singleServer) error
 }
 
-// use starts the server with an empty directory and calls f. Then it stops the server and removes
+// withServer starts the server with an empty directory and calls f. Then it stops the server and removes
 // the directory.
-func (p singlePeer) use(ctx context.Context, f func(*singleServer) error) error {
+func (p singlePeer) withServer(ctx context.Context, f func(*singleServer) error) error {
 	dir, err := os.MkdirTemp("", "peers")
 	if err != nil {
 		return err
@@ -68,11 +68,11 @@ func (p singlePeer) use(ctx context.Context, f func(*singleServer) error) error 
 
 // singleNodes returns the current build, and also an earlier one if earlierBinary is not empty.
 func singleNodes(binary, earlierBinary string) []singlePeer {
-	all := []singlePeer{singleNode(ourSystem, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
+	builds := []singlePeer{singleNode(ourSystem, binary, fmt.Sprintf("--memory=%dMiB", memoryMiB))}
 	if earlierBinary != "" {
-		all = append(all, singleNode("before", earlierBinary))
+		builds = append(builds, singleNode("before", earlierBinary))
 	}
-	return all
+	return builds
 }
 
 // singleNode reads and writes with the Redis protocol, and scans with the Go client.
@@ -101,7 +101,7 @@ func singleNode(name, binary string, flags ...string) singlePeer {
 	}}
 }
 
-// singleKvrocks has no scan, because its SCAN cannot begin at a key.
+// singleKvrocks returns Kvrocks as a peer. It has no scan function, because its SCAN cannot begin at a key.
 func singleKvrocks(program string) singlePeer {
 	return singlePeer{"kvrocks", func(ctx context.Context, dir string, s *singleServer) error {
 		addr := s.addresses(1)[0]
@@ -127,7 +127,7 @@ func (s *singleServer) connectRedis(ctx context.Context, addr string) error {
 	return retry(ctx, "PING", func(ctx context.Context) error { return s.redis.Ping(ctx).Err() })
 }
 
-// startSingleEtcd has no cache to set: etcd maps its file into memory.
+// startSingleEtcd starts one etcd member. It sets no cache size, because etcd maps its file into memory.
 func startSingleEtcd(ctx context.Context, dir string, s *singleServer) error {
 	addrs := s.addresses(2)
 	if err := s.startSelf("etcd-member", "-name", "m", "-dir", dir, "-client", addrs[0], "-peer", addrs[1], "-cluster", "m=http://"+addrs[1]); err != nil {

@@ -20,7 +20,7 @@ import (
 //go:embed testdata/slowdisk.go
 var slowDiskSource string
 
-// slowDiskRecords fill the caches four times.
+// slowDiskRecords is the number of records whose total size is four times that of the caches.
 const slowDiskRecords = 4 * cacheMiB << 20 / ycsbRecordBytes
 
 // runSlowDisk measures reads of a single node on a simulated disk. It builds the nodes itself, because a delaying file
@@ -37,19 +37,19 @@ func runSlowDisk(ctx context.Context, args []string) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	binary, before := filepath.Join(dir, ourSystem), ""
+	binary, earlierBinary := filepath.Join(dir, ourSystem), ""
 	err = buildWithSlowDisk(ctx, *source, binary)
 	if err == nil && *beforeSource != "" {
-		before = filepath.Join(dir, "before")
-		err = buildWithSlowDisk(ctx, *beforeSource, before)
+		earlierBinary = filepath.Join(dir, "before")
+		err = buildWithSlowDisk(ctx, *beforeSource, earlierBinary)
 	}
 	if err != nil {
 		return err
 	}
 	var errs []error
-	for _, p := range singleNodes(binary, before) {
+	for _, p := range singleNodes(binary, earlierBinary) {
 		fmt.Println(p.name)
-		errs = append(errs, p.use(ctx, func(s *singleServer) error { return s.measureRandomReads(ctx) }))
+		errs = append(errs, p.withServer(ctx, func(s *singleServer) error { return s.measureRandomReads(ctx) }))
 	}
 	return errors.Join(errs...)
 }
@@ -78,7 +78,7 @@ func (s *singleServer) measureRandomReads(ctx context.Context) error {
 		return err
 	}
 	s.awaitCompactions(ctx)
-	readSome := func() error {
+	readPipeline := func() error {
 		pipeline := s.redis.Pipeline()
 		for range pipelineDepth {
 			pipeline.Get(ctx, recordKey(rand.N(slowDiskRecords)))
@@ -87,11 +87,11 @@ func (s *singleServer) measureRandomReads(ctx context.Context) error {
 		return err
 	}
 	// The first reads fill the caches, and make Pebble compact the files that these reads have to search.
-	if _, err := repeatCalls(ctx, callers, 10*time.Second, readSome); err != nil {
+	if _, err := repeatCalls(ctx, callers, 10*time.Second, readPipeline); err != nil {
 		return err
 	}
 	s.awaitCompactions(ctx)
-	reads, err := repeatCalls(ctx, callers, 10*time.Second, readSome)
+	reads, err := repeatCalls(ctx, callers, 10*time.Second, readPipeline)
 	if err == nil {
 		fmt.Printf("  %.0f GET/s, %d pipelines failed\n", reads.OpsPerS*pipelineDepth, reads.Failed)
 	}

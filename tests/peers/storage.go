@@ -24,18 +24,18 @@ const (
 func runStorage(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("storage", flag.ContinueOnError)
 	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
-	before := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	earlierBinary := flags.String("before", "", "a binary of 0.4.0 to measure too")
 	gigabytes := flags.Float64("gb", 11, "the size of all large values, or 0 to leave them out")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
 	var errs []error
-	for _, p := range singleNodes(*binary, *before) {
+	for _, p := range singleNodes(*binary, *earlierBinary) {
 		fmt.Println(p.name)
 		if records := int(*gigabytes * 1e9 / largeValueBytes); records > 0 {
-			errs = append(errs, p.use(ctx, func(s *singleServer) error { return s.measureLargeValues(ctx, records) }))
+			errs = append(errs, p.withServer(ctx, func(s *singleServer) error { return s.measureLargeValues(ctx, records) }))
 		}
-		errs = append(errs, p.use(ctx, func(s *singleServer) error {
+		errs = append(errs, p.withServer(ctx, func(s *singleServer) error {
 			if _, err := s.load(ctx, scannedRecords, ycsbRecordBytes); err != nil {
 				return err
 			}
@@ -52,8 +52,8 @@ func (s *singleServer) measureLargeValues(ctx context.Context, records int) erro
 		return err
 	})
 	if err == nil {
-		loaded := float64(records) * largeValueBytes
-		fmt.Printf("  large values: %.0f MB/s, %.1f bytes written for each byte\n", loaded/1e6/took.Seconds(), bytesWritten/loaded)
+		loadedBytes := float64(records) * largeValueBytes
+		fmt.Printf("  large values: %.0f MB/s, %.1f bytes written for each byte\n", loadedBytes/1e6/took.Seconds(), bytesWritten/loadedBytes)
 	}
 	return err
 }
@@ -76,20 +76,20 @@ func (s *singleServer) measureScanBytes(ctx context.Context) error {
 
 func (s *singleServer) measureReadsBesideScans(ctx context.Context) error {
 	const duration = 10 * time.Second
-	anyKey := func() string { return recordKey(rand.N(scannedRecords)) }
+	randomKey := func() string { return recordKey(rand.N(scannedRecords)) }
 	var scans numbers
 	var scanErr error
 	var scanning sync.WaitGroup
 	scanning.Go(func() {
-		scans, scanErr = repeatCalls(ctx, scanCallers, duration, func() error { return s.scan(ctx, anyKey(), shortScanKeys) })
+		scans, scanErr = repeatCalls(ctx, scanCallers, duration, func() error { return s.scan(ctx, randomKey(), shortScanKeys) })
 	})
-	reads, err := repeatCalls(ctx, 1, duration, func() error { return s.read(ctx, anyKey()) })
+	reads, err := repeatCalls(ctx, 1, duration, func() error { return s.read(ctx, randomKey()) })
 	scanning.Wait()
 	fmt.Printf("  GET beside %.0f scans/s: p99 %.0f ms, %d calls failed\n", scans.OpsPerS, reads.P99ms, scans.Failed+reads.Failed)
 	return errors.Join(err, scanErr)
 }
 
-// measureFlush restarts the node first, so that its caches hide no reads.
+// measureFlush measures how much of the data FLUSHALL reads. It restarts the node first, so that its caches hide no reads.
 func (s *singleServer) measureFlush(ctx context.Context) error {
 	s.nodes.Stop(0)
 	s.nodes.Start(0)
@@ -106,7 +106,7 @@ func (s *singleServer) measureFlush(ctx context.Context) error {
 // awaitCompactions waits up to a minute until the server is idle.
 func (s *singleServer) awaitCompactions(ctx context.Context) {
 	for range 6 {
-		if !s.servers.awaitRest(ctx) {
+		if !s.servers.awaitIdle(ctx) {
 			return
 		}
 	}

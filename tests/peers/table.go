@@ -40,8 +40,8 @@ func (m median) print(out io.Writer) {
 		formatOrDash("%.2f", m.P999ms), m.MaxMs, formatOrDash("%.2f", m.WorstP99ms))
 	fmt.Fprintf(out, "%.1f\t%.0f\t%.0f\t%.1f\t%.0f\t",
 		m.ServerCPUus, m.ServerCPUPercent, m.ServerMemoryMB, m.ClientCPUus, m.ClientCPUPercent)
-	if q := m.OursToTheirs; q != nil {
-		fmt.Fprintf(out, "%s\t%s\t%s\t\n", formatOrDash("%.2fx", q.OpsPerS), formatOrDash("%.2fx", q.P99ms), formatOrDash("%.2fx", q.ServerCPUus))
+	if ratios := m.OursToTheirs; ratios != nil {
+		fmt.Fprintf(out, "%s\t%s\t%s\t\n", formatOrDash("%.2fx", ratios.OpsPerS), formatOrDash("%.2fx", ratios.P99ms), formatOrDash("%.2fx", ratios.ServerCPUus))
 	} else {
 		fmt.Fprint(out, "\t\t\t\n")
 	}

@@ -45,10 +45,10 @@ func startUsed(ctx context.Context, o options, dir string, s *system) error {
 	return err
 }
 
-// withEarlier wraps a starter so that it uses the binary of -before.
-func withEarlier(start starter) starter {
+// withEarlierBinary wraps a starter so that it uses the binary of -before.
+func withEarlierBinary(start starter) starter {
 	return func(ctx context.Context, o options, dir string, s *system) error {
-		o.binary = o.before
+		o.binary = o.earlierBinary
 		return start(ctx, o, dir, s)
 	}
 }

@@ -26,7 +26,7 @@ type ycsbWorkload struct {
 	// firstPercent is the share of calls that run the first operation. The rest run the second.
 	firstPercent  int
 	first, second func(*ycsbRun, context.Context) error
-	scans         bool
+	usesScan      bool
 }
 
 // ycsbWorkloads lists the workloads in the order in which they run. Those that insert records come last.
@@ -36,14 +36,14 @@ var ycsbWorkloads = []ycsbWorkload{
 	{name: "C", firstPercent: 100, first: (*ycsbRun).readPopular},
 	{name: "F", firstPercent: 50, first: (*ycsbRun).readPopular, second: (*ycsbRun).readAndUpdate},
 	{name: "D", firstPercent: 95, first: (*ycsbRun).readLatest, second: (*ycsbRun).insert},
-	{name: "E", firstPercent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, scans: true},
+	{name: "E", firstPercent: 95, first: (*ycsbRun).shortScan, second: (*ycsbRun).insert, usesScan: true},
 }
 
 // runYCSB prints a table of all workloads on single servers.
 func runYCSB(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("ycsb", flag.ContinueOnError)
 	binary := flags.String("flotilla", "../../bin/flotilla", "the binary to measure")
-	before := flags.String("before", "", "a binary of 0.4.0 to measure too")
+	earlierBinary := flags.String("before", "", "a binary of 0.4.0 to measure too")
 	kvrocks := flags.String("kvrocks", "kvrocks", "the Kvrocks server, or empty to leave it out")
 	withEtcd := flags.Bool("etcd", true, "measure etcd too")
 	records := flags.Int("records", 8*cacheMiB<<20/ycsbRecordBytes, "the number of records; the default fills the caches eight times")
@@ -54,12 +54,12 @@ func runYCSB(ctx context.Context, args []string) error {
 	if *records < 1 || *duration <= 0 {
 		return errors.New("records and duration must be positive")
 	}
-	all := singleNodes(*binary, *before)
+	peersToMeasure := singleNodes(*binary, *earlierBinary)
 	if *kvrocks != "" {
-		all = append(all, singleKvrocks(*kvrocks))
+		peersToMeasure = append(peersToMeasure, singleKvrocks(*kvrocks))
 	}
 	if *withEtcd {
-		all = append(all, singlePeer{"etcd", startSingleEtcd})
+		peersToMeasure = append(peersToMeasure, singlePeer{"etcd", startSingleEtcd})
 	}
 	fmt.Print("| operations/s (p99) | load |")
 	for _, w := range ycsbWorkloads {
@@ -67,9 +67,9 @@ func runYCSB(ctx context.Context, args []string) error {
 	}
 	fmt.Printf("\n|%s\n", strings.Repeat("---|", 2+len(ycsbWorkloads)))
 	var errs []error
-	for _, p := range all {
+	for _, p := range peersToMeasure {
 		fmt.Printf("| %s |", p.name)
-		errs = append(errs, p.use(ctx, func(s *singleServer) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
+		errs = append(errs, p.withServer(ctx, func(s *singleServer) error { return newYCSBRun(s, *records).printRow(ctx, *duration) }))
 		fmt.Println()
 	}
 	return errors.Join(errs...)
@@ -80,8 +80,8 @@ type ycsbRun struct {
 	*singleServer
 	// ranks has one element for each loaded record.
 	ranks zipfian
-	// inserts counts the inserts that have begun.
-	inserts atomic.Int64
+	// insertsBegun counts the inserts that have begun.
+	insertsBegun atomic.Int64
 
 	// mu guards inserted, which lists the acknowledged inserts from the oldest to the newest.
 	mu       sync.Mutex
@@ -98,16 +98,16 @@ func (r *ycsbRun) printRow(ctx context.Context, duration time.Duration) error {
 		return err
 	}
 	fmt.Printf(" %.0f |", float64(len(r.ranks))/took.Seconds())
-	if r.servers.awaitRest(ctx) {
+	if r.servers.awaitIdle(ctx) {
 		fmt.Fprintln(os.Stderr, "the server is still busy after the load")
 	}
 	for _, w := range ycsbWorkloads {
-		if w.scans && r.scan == nil {
+		if w.usesScan && r.scan == nil {
 			fmt.Print(" |")
 			continue
 		}
 		callers := singleCallers
-		if w.scans {
+		if w.usesScan {
 			callers = scanCallers
 		}
 		n, err := repeatCalls(ctx, callers, duration, func() error { return r.operate(ctx, w) })
@@ -162,7 +162,7 @@ func (r *ycsbRun) readAndUpdate(ctx context.Context) error {
 }
 
 func (r *ycsbRun) insert(ctx context.Context) error {
-	record := len(r.ranks) + int(r.inserts.Add(1)) - 1
+	record := len(r.ranks) + int(r.insertsBegun.Add(1)) - 1
 	if err := r.write(ctx, newRecordValues(ycsbRecordBytes), recordKey(record)); err != nil {
 		return err
 	}

@@ -38,7 +38,7 @@ func TestYCSBReadsOnlyWhatItHasWritten(t *testing.T) {
 	}
 	s.scan = func(ctx context.Context, from string, _ int) error { return s.read(ctx, from) }
 	if _, err := s.load(t.Context(), records, ycsbRecordBytes); err != nil || writes.Load() != records {
-		t.Fatalf("loaded %d records: %v", writes.Load(), err)
+		t.Fatalf("load wrote %d records with error %v, want 100", writes.Load(), err)
 	}
 	run := newYCSBRun(s, records)
 	writePercent := map[string]int64{"A": 50, "B": 5, "C": 0, "D": 5, "E": 5, "F": 50}

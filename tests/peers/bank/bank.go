@@ -55,7 +55,8 @@ func randomCommand() (b []byte) {
 	return b
 }
 
-// Place describes one process's position in the cluster. Nodes and groups are numbered from 0.
+// Place tells a process its directory, its node number (Self), the number of groups, and all addresses. Nodes and groups are
+// numbered from 0.
 type Place struct {
 	Dir          string
 	Self, Groups int
@@ -67,6 +68,7 @@ func (p Place) Addr(node, group int) string { return p.addrs[node*p.Groups+group
 
 // Group is a replica in this process.
 type Group struct {
+	// Leads reports whether this replica is the leader of its group.
 	Leads   func() bool
 	Propose func(ctx context.Context, command []byte) error
 }
@@ -88,7 +90,7 @@ func Main(libraries map[string]Open) {
 	flag.DurationVar(&o.warmUp, "warm-up", 8*time.Second, "time for elections and load before the measurement")
 	flag.DurationVar(&o.duration, "duration", 10*time.Second, "of the measurement")
 	flag.StringVar(&o.profile, "cpuprofile", "", "write a profile of each process to `FILE`.N")
-	only := flag.String("only", "", "measure only this `library`")
+	onlyLibrary := flag.String("only", "", "measure only this `library`")
 	flag.Parse()
 	if o.groups < 1 || o.callers < o.groups || o.duration <= 0 {
 		log.Fatal("want at least one group, a caller for each, and a duration")
@@ -105,11 +107,11 @@ func Main(libraries map[string]Open) {
 			defer profile(o.profile + "." + args[2])()
 		}
 		c := load(groups, o, time.Unix(0, startNanos))
-		fmt.Println(c.done, c.failed, c.cpu)
+		fmt.Println(c.succeeded, c.failed, c.cpu)
 		return
 	}
 	for _, name := range slices.Sorted(maps.Keys(libraries)) {
-		if *only != "" && *only != name {
+		if *onlyLibrary != "" && *onlyLibrary != name {
 			continue
 		}
 		if err := measure(name, o); err != nil {
@@ -143,7 +145,7 @@ func measure(name string, o options) error {
 	start := time.Now().Add(o.warmUp)
 	ctx, cancel := context.WithDeadline(context.Background(), start.Add(o.duration+time.Minute))
 	defer cancel()
-	var done, failed, cpu atomic.Int64
+	var succeeded, failed, cpu atomic.Int64
 	var running sync.WaitGroup
 	errs := make([]error, Nodes)
 	for node := range Nodes {
@@ -156,12 +158,12 @@ func measure(name string, o options) error {
 			var c counts
 			out, err := cmd.Output()
 			if err == nil {
-				_, err = fmt.Sscan(string(out), &c.done, &c.failed, &c.cpu)
+				_, err = fmt.Sscan(string(out), &c.succeeded, &c.failed, &c.cpu)
 			}
 			if err != nil {
 				errs[node] = fmt.Errorf("process %d: %w\n%s", node, err, &stderr)
 			}
-			done.Add(c.done)
+			succeeded.Add(c.succeeded)
 			failed.Add(c.failed)
 			cpu.Add(c.cpu)
 		})
@@ -171,8 +173,8 @@ func measure(name string, o options) error {
 		return err
 	}
 	fmt.Printf("%-15s %3d groups %4d callers %8.0f transfers/s %6.1f µs of CPU each %d failed\n",
-		name, o.groups, o.callers, float64(done.Load())/o.duration.Seconds(),
-		float64(cpu.Load())/1e3/float64(done.Load()), failed.Load())
+		name, o.groups, o.callers, float64(succeeded.Load())/o.duration.Seconds(),
+		float64(cpu.Load())/1e3/float64(succeeded.Load()), failed.Load())
 	return nil
 }
 
@@ -190,7 +192,7 @@ func freeAddrs(n int) (addrs []string, err error) {
 
 // counts holds the results of one process.
 type counts struct {
-	done, failed int64
+	succeeded, failed int64
 	// cpu is in nanoseconds.
 	cpu int64
 }
@@ -208,13 +210,13 @@ func cpuTime() int64 {
 func load(groups []Group, o options, start time.Time) counts {
 	const leaderPollInterval = 200 * time.Millisecond
 	var successes, failures atomic.Int64
-	leads := make([]atomic.Bool, len(groups))
+	isLeader := make([]atomic.Bool, len(groups))
 	ctx, cancel := context.WithDeadline(context.Background(), start.Add(o.duration+time.Second))
 	defer cancel()
 	for caller := range o.callers {
 		go func() {
 			for g := caller % len(groups); ctx.Err() == nil; {
-				if !leads[g].Load() {
+				if !isLeader[g].Load() {
 					time.Sleep(leaderPollInterval)
 				} else if groups[g].Propose(ctx, randomCommand()) == nil {
 					successes.Add(1)
@@ -228,14 +230,14 @@ func load(groups []Group, o options, start time.Time) counts {
 	go func() {
 		for ; ctx.Err() == nil; time.Sleep(leaderPollInterval) {
 			for i, g := range groups {
-				leads[i].Store(g.Leads())
+				isLeader[i].Store(g.Leads())
 			}
 		}
 	}()
 	time.Sleep(time.Until(start))
 	before := counts{successes.Load(), failures.Load(), cpuTime()}
 	time.Sleep(time.Until(start.Add(o.duration)))
-	measured := counts{successes.Load() - before.done, failures.Load() - before.failed, cpuTime() - before.cpu}
+	measured := counts{successes.Load() - before.succeeded, failures.Load() - before.failed, cpuTime() - before.cpu}
 	// Keep running, because the other processes may still need this one for a quorum.
 	<-ctx.Done()
 	return measured

@@ -63,7 +63,7 @@ func startRaft(dir, raftAddr string, raftAddrs []string) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
-	cached, err := raft.NewLogCache(logCacheMax, log)
+	logCache, err := raft.NewLogCache(logCacheMax, log)
 	if err != nil {
 		return nil, err
 	}
@@ -79,17 +79,17 @@ func startRaft(dir, raftAddr string, raftAddrs []string) (*raft.Raft, error) {
 	config.LocalID = raft.ServerID(raftAddr)
 	config.BatchApplyCh = true
 	config.Logger = hclog.NewNullLogger()
-	r, err := raft.NewRaft(config, newStore(), cached, log, snapshots, transport)
+	r, err := raft.NewRaft(config, newStore(), logCache, log, snapshots, transport)
 	if err != nil {
 		return nil, err
 	}
-	var all raft.Configuration
+	var membership raft.Configuration
 	for _, other := range raftAddrs {
-		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(other), Address: raft.ServerAddress(other)})
+		membership.Servers = append(membership.Servers, raft.Server{ID: raft.ServerID(other), Address: raft.ServerAddress(other)})
 	}
 	// All nodes bootstrap with the same members, so this node may already have
 	// received them from another.
-	if err := r.BootstrapCluster(all).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
+	if err := r.BootstrapCluster(membership).Error(); err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 		return nil, err
 	}
 	return r, nil

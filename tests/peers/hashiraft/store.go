@@ -25,10 +25,10 @@ func (s *store) Apply(entry *raft.Log) any {
 func (s *store) Snapshot() (raft.FSMSnapshot, error) { return snapshot(maps.Clone(s.values)), nil }
 
 // Restore replaces all values.
-func (s *store) Restore(from io.ReadCloser) error {
-	defer from.Close()
+func (s *store) Restore(reader io.ReadCloser) error {
+	defer reader.Close()
 	s.values = make(map[string][]byte)
-	return gob.NewDecoder(from).Decode(&s.values)
+	return gob.NewDecoder(reader).Decode(&s.values)
 }
 
 type snapshot map[string][]byte

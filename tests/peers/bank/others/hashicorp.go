@@ -64,7 +64,7 @@ func startHashicorp(p bank.Place, group int) (*raft.Raft, error) {
 	if err != nil {
 		return nil, err
 	}
-	cached, cacheErr := raft.NewLogCache(1024, log)
+	logCache, cacheErr := raft.NewLogCache(1024, log)
 	snapshots, snapshotsErr := raft.NewFileSnapshotStore(dir, 1, io.Discard)
 	transport, err := raft.NewTCPTransport(p.Addr(p.Self, group), nil, 3, 10*time.Second, io.Discard)
 	if err := errors.Join(cacheErr, snapshotsErr, err); err != nil {
@@ -73,13 +73,13 @@ func startHashicorp(p bank.Place, group int) (*raft.Raft, error) {
 	config := raft.DefaultConfig()
 	config.LocalID, config.LogLevel = raft.ServerID(p.Addr(p.Self, group)), "off"
 	config.BatchApplyCh, config.MaxAppendEntries = true, 1024
-	var all raft.Configuration
+	var membership raft.Configuration
 	for node := range bank.Nodes {
 		addr := p.Addr(node, group)
-		all.Servers = append(all.Servers, raft.Server{ID: raft.ServerID(addr), Address: raft.ServerAddress(addr)})
+		membership.Servers = append(membership.Servers, raft.Server{ID: raft.ServerID(addr), Address: raft.ServerAddress(addr)})
 	}
-	if err := raft.BootstrapCluster(config, cached, log, snapshots, transport, all); err != nil {
+	if err := raft.BootstrapCluster(config, logCache, log, snapshots, transport, membership); err != nil {
 		return nil, err
 	}
-	return raft.NewRaft(config, new(hashiBank), cached, log, snapshots, transport)
+	return raft.NewRaft(config, new(hashiBank), logCache, log, snapshots, transport)
 }
