@@ -96,11 +96,11 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 	}
 
 	var mu sync.Mutex // guards the counters below
-	applied, unknown, failed := 0, 0, 0
+	appliedCount, unknownCount, failedCount := 0, 0, 0
 	bothSeen := func() bool {
 		mu.Lock()
 		defer mu.Unlock()
-		return applied > 0 && failed > 0
+		return appliedCount > 0 && failedCount > 0
 	}
 	var callers sync.WaitGroup
 	for range 4 {
@@ -115,7 +115,7 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 				if wasUnknown {
 					outcome, outcomeErr := store.Outcome(t.Context(), unknownErr.Write)
 					if outcomeErr != nil || outcome == client.Expired {
-						t.Errorf("the outcome of a transaction: %v, %v", outcome, outcomeErr)
+						t.Errorf("Outcome returned %v and error %v, want it to know whether the transaction was applied", outcome, outcomeErr)
 					} else if outcome == client.NotApplied {
 						err = context.DeadlineExceeded
 					} else {
@@ -124,12 +124,12 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 				}
 				mu.Lock()
 				if wasUnknown {
-					unknown++
+					unknownCount++
 				}
 				if err == nil {
-					applied++
+					appliedCount++
 				} else {
-					failed++
+					failedCount++
 				}
 				mu.Unlock()
 			}
@@ -137,10 +137,10 @@ func TestDeadlinesOfTransactions(t *testing.T) {
 	}
 	callers.Wait()
 	requireUnlocked(t, rdb, keys, "the last deadline")
-	if n := requireEqualNumbers(t, rdb, keys); n != applied {
-		t.Errorf("%d transactions took effect, want the %d that were reported as applied", n, applied)
+	if n := requireEqualNumbers(t, rdb, keys); n != appliedCount {
+		t.Errorf("%d transactions took effect, want the %d that were reported as applied", n, appliedCount)
 	}
-	t.Logf("%d transactions took effect, %d did not; %d callers had to ask for the outcome", applied, failed, unknown)
+	t.Logf("%d transactions took effect, %d did not; %d callers had to ask for the outcome", appliedCount, failedCount, unknownCount)
 	if !bothSeen() {
 		t.Error("want both applied and failed transactions, got only one kind")
 	}
@@ -174,7 +174,7 @@ func TestKilledClients(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	keys, rdb := keyPerGroup(c), c.Redis(0)
 	args := append([]string{transactingClient, strings.Join(c.Servers(), ",")}, keys...)
-	for kill := range sized(100, 5) {
+	for kill := range soakOrShort(100, 5) {
 		var clients []*processes.Process
 		for range 3 {
 			clients = append(clients, processes.Launch(t, os.Args[0], "client", args...))
@@ -196,8 +196,8 @@ func TestKilledClients(t *testing.T) {
 func TestTooLargeTransactions(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	rdb := c.Redis(0)
-	const opsMax, opsAllowed = limits.RequestOpsMax, 20_000
-	keys := numbered("many", opsMax+1)
+	const opsMax, opsWithinLimit = limits.RequestOpsMax, 20_000
+	keys := numberedKeys("many", opsMax+1)
 	checkRefused := func(description string, err error) {
 		t.Helper()
 		if err == nil || !strings.Contains(err.Error(), fmt.Sprint(opsMax)) && !strings.Contains(err.Error(), "80 MiB") {
@@ -213,7 +213,7 @@ func TestTooLargeTransactions(t *testing.T) {
 		conn := dialRaw(t, c.RESP(0))
 		conn.send("MULTI")
 		conn.reply()
-		err := conn.pipelined(len(keys), func(i int) []string { return []string{"SET", keys[i], value} }, func(i int, reply string) error {
+		err := conn.sendPipelined(len(keys), func(i int) []string { return []string{"SET", keys[i], value} }, func(i int, reply string) error {
 			if firstErr == nil && reply != "+QUEUED" {
 				firstErr = errors.New(reply)
 			}
@@ -221,15 +221,15 @@ func TestTooLargeTransactions(t *testing.T) {
 		})
 		conn.send("EXEC")
 		if reply := conn.reply(); err != nil || (firstErr == nil) != strings.HasPrefix(reply, "*") {
-			t.Errorf("EXEC: %s, %v after %v", reply, err, firstErr)
+			t.Errorf("EXEC replied %s (connection error %v) after the queueing error %v, want an array exactly if queueing succeeded", reply, err, firstErr)
 		}
 		return firstErr
 	}
-	large := strings.Repeat("v", 1<<20)
-	checkRefused("MSET with too many keys", rdb.MSet(t.Context(), pairs(keys, "v")...).Err())
+	largeValue := strings.Repeat("v", 1<<20)
+	checkRefused("MSET with too many keys", rdb.MSet(t.Context(), msetArgs(keys, "v")...).Err())
 	checkRefused("MULTI with too many commands", multi(keys, "v"))
-	checkRefused("MSET with too many bytes", rdb.MSet(t.Context(), pairs(keys[:84], large[:1_000_000])...).Err())
-	checkRefused("MULTI with too many bytes", multi(keys[:84], large[:1_000_000]))
+	checkRefused("MSET with too many bytes", rdb.MSet(t.Context(), msetArgs(keys[:84], largeValue[:1_000_000])...).Err())
+	checkRefused("MULTI with too many bytes", multi(keys[:84], largeValue[:1_000_000]))
 	txn := c.Client().Txn()
 	for _, key := range keys {
 		txn.Then(client.PutOp(key, []byte("v")))
@@ -238,13 +238,13 @@ func TestTooLargeTransactions(t *testing.T) {
 	checkRefused("a transaction of the Go client with too many operations", err)
 
 	// TestLargeTransactions covers larger transactions that succeed.
-	if err := rdb.MSet(t.Context(), pairs(keys[:opsAllowed], 1)...).Err(); err != nil {
-		t.Errorf("MSET with %d keys: %v", opsAllowed, err)
+	if err := rdb.MSet(t.Context(), msetArgs(keys[:opsWithinLimit], 1)...).Err(); err != nil {
+		t.Errorf("MSET with %d keys: %v", opsWithinLimit, err)
 	}
-	if n, err := rdb.Exists(t.Context(), keys...).Result(); err != nil || n != opsAllowed {
-		t.Errorf("%d keys exist, %v; want %d", n, err, opsAllowed)
+	if n, err := rdb.Exists(t.Context(), keys...).Result(); err != nil || n != opsWithinLimit {
+		t.Errorf("%d keys exist, %v; want %d", n, err, opsWithinLimit)
 	}
-	if err := multi(keys[:9], large[:1_000_000]); err != nil {
+	if err := multi(keys[:9], largeValue[:1_000_000]); err != nil {
 		t.Errorf("MULTI with 9 MB: %v", err)
 	}
 	requireUnlocked(t, rdb, keys[100:120], "large transactions")
@@ -256,7 +256,7 @@ func TestTooLargeTransactions(t *testing.T) {
 func TestTransactionsOnLostShards(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
-	s := balancedCluster(t, c)
+	s := waitReplicasBalanced(t, c)
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	// busyKeys are in the same shards as keys, and transactions write them continuously.
 	busyKeys := make([]string, len(keys))
@@ -289,7 +289,7 @@ func TestTransactionsOnLostShards(t *testing.T) {
 	for _, key := range lostKeys {
 		wait.NoError(t, func() error {
 			if err := rdb.Incr(t.Context(), key).Err(); err == nil || !strings.Contains(err.Error(), "quorum") {
-				return fmt.Errorf("a write of a lost group: %w", err)
+				return fmt.Errorf("a write to a group without quorum returned %w, want an error that mentions the quorum", err)
 			}
 			return nil
 		})

@@ -17,11 +17,11 @@ import (
 // TestAwayUnderLoad kills a node with -9 and restarts it after a period of full load (60 s with -soak). The node must
 // catch up from the log while the load continues. In the end, all replicas must be equal.
 func TestAwayUnderLoad(t *testing.T) {
-	absence, loadAfterReturn := sized(60*time.Second, 8*time.Second), sized(20*time.Second, 5*time.Second)
+	absence, loadAfterReturn := soakOrShort(60*time.Second, 8*time.Second), soakOrShort(20*time.Second, 5*time.Second)
 	c := processes.Found(t, 3, cluster.Shape{})
 	victim := c.Busiest()
 	other := (victim + 1) % 3
-	id := c.ID(victim)
+	victimID := c.ID(victim)
 	bench := c.Begin("bench", "--duration", (absence + loadAfterReturn).String(), "-o", "json",
 		"--clients", "64", "--reads", "0", "--keys", "50000", "--value-size", "256", "--keep")
 	waitApplied(t, c, 500)
@@ -35,7 +35,7 @@ func TestAwayUnderLoad(t *testing.T) {
 	readyTime := time.Since(restartedAt)
 	// Under load, some entries are always in flight, so the status rarely shows a lag of zero. Accept a small lag.
 	wait.NoError(t, func() error {
-		if lag := lagOf(statusAt(t, c, other), id); lag < 0 || lag > 64 {
+		if lag := lagOf(statusAt(t, c, other), victimID); lag < 0 || lag > 64 {
 			return fmt.Errorf("the node that was away lags %d entries", lag)
 		}
 		return nil
@@ -62,7 +62,7 @@ func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 		// Memtables, caches and uncollected garbage take about 430 MiB of memoryMax.
 		memoryMax = 650 << 20
 	)
-	totalBytes := sized(float64(1<<30), float64(400<<20))
+	totalBytes := soakOrShort(float64(1<<30), float64(400<<20))
 	c := processes.Found(t, 3, cluster.Shape{})
 	other := c.Busiest()
 	// Suspend a node that leads fewer groups, because the test is about the memory of leaders.

@@ -44,7 +44,7 @@ func startAccessCluster(t *testing.T) *accessCluster {
 	}
 	c := &accessCluster{tlsCluster: newTLSCluster(t, ca), ca: ca, securityManual: string(manual), passwords: map[string]string{"default": "shared"}}
 	c.certificates = map[string]tlstest.Files{"node": c.files[0]}
-	password := c.write("redis.password", c.passwords["default"]+"\n")
+	password := c.writeFile("redis.password", c.passwords["default"]+"\n")
 	addTLSFlags := c.Adjust
 	c.Adjust = func(i int, line []string) []string {
 		if i < 2 {
@@ -55,12 +55,12 @@ func startAccessCluster(t *testing.T) *accessCluster {
 	// Access rules do not apply to a node's certificate.
 	c.TLS = &tls.Config{RootCAs: c.trustedCAs, Certificates: []tls.Certificate{ca.Node(t, "127.0.0.1").TLS(t)}}
 	c.StartAll()
-	c.must("ops", "init", "--wait", "--shards", "16", "--server", strings.Join(c.Servers(), ","))
+	c.mustRunAs("ops", "init", "--wait", "--shards", "16", "--server", strings.Join(c.Servers(), ","))
 	c.Settle()
 	return c
 }
 
-func (c *accessCluster) write(name, content string) (path string) {
+func (c *accessCluster) writeFile(name, content string) (path string) {
 	path = filepath.Join(c.dir, name)
 	tlstest.Replace(c.t, path, []byte(content))
 	return path
@@ -79,7 +79,7 @@ func (c *accessCluster) argsAs(user string, args ...string) []string {
 	return slices.Concat([]string{"--server", c.GRPC(0)}, tlsFlags(c.certificates[user]), args)
 }
 
-func (c *accessCluster) must(user string, args ...string) string {
+func (c *accessCluster) mustRunAs(user string, args ...string) string {
 	c.t.Helper()
 	stdout, stderr, code := flotilla(c.t, c.argsAs(user, args...)...)
 	if code != 0 {
@@ -88,8 +88,8 @@ func (c *accessCluster) must(user string, args ...string) string {
 	return stdout
 }
 
-// want runs a command as user. It checks the exit code, and that the output contains all texts.
-func (c *accessCluster) want(user, line string, code int, texts ...string) {
+// wantOutput runs a command as user. It checks the exit code, and that the output contains all texts.
+func (c *accessCluster) wantOutput(user, line string, code int, texts ...string) {
 	c.t.Helper()
 	stdout, stderr, got := flotilla(c.t, c.argsAs(user, strings.Fields(line)...)...)
 	output := strings.Join(strings.Fields(stdout+stderr), " ")
@@ -106,7 +106,7 @@ func (c *accessCluster) createFromManual(user string) {
 	if match == nil {
 		c.t.Fatalf("the manual does not create the user %s", user)
 	}
-	out := c.must("ops", append([]string{"user", "set", user, match[1]}, strings.Fields(match[2])...)...)
+	out := c.mustRunAs("ops", append([]string{"user", "set", user, match[1]}, strings.Fields(match[2])...)...)
 	c.passwords[user] = strings.TrimSpace(out)
 	c.waitUsers()
 }
@@ -114,10 +114,10 @@ func (c *accessCluster) createFromManual(user string) {
 // waitUsers waits until all nodes have the same users.
 func (c *accessCluster) waitUsers() {
 	c.t.Helper()
-	latest := c.must("node", "user", "list")
+	latest := c.mustRunAs("node", "user", "list")
 	for i := 1; i < len(c.Nodes); i++ {
 		wait.NoError(c.t, func() error {
-			if got := c.must("node", "user", "list", "--server", c.GRPC(i)); got != latest {
+			if got := c.mustRunAs("node", "user", "list", "--server", c.GRPC(i)); got != latest {
 				return fmt.Errorf("n%d has the users\n%s", i+1, got)
 			}
 			return nil
@@ -171,42 +171,43 @@ func TestAccessManual(t *testing.T) {
 	c.tryBackups()
 	c.saveAndLoadUsers()
 
-	c.want("ops", "events", 0, "set-user user app - ops", "enforce-access cluster - ops")
-	c.want("ops", "access status", 0, "rights are enforced", "latest refusals")
-	c.want("ops", "user set ops -@admin", 0, "your own user", "a node's certificate")
-	c.want("ops", "user set ops +@all", 1, `it needs the rule "+acl|setuser"`)
-	c.must("node", "user", "set", "ops", "+@all")
-	c.must("ops", "access", "enforce", "--off")
-	c.want("ops", "user delete app", 0, "deleted 1 user", "may now do everything")
-	c.must("app", "status")
+	c.wantOutput("ops", "events", 0, "set-user user app - ops", "enforce-access cluster - ops")
+	c.wantOutput("ops", "access status", 0, "rights are enforced", "latest refusals")
+	c.wantOutput("ops", "user set ops -@admin", 0, "your own user", "a node's certificate")
+	c.wantOutput("ops", "user set ops +@all", 1, `it needs the rule "+acl|setuser"`)
+	c.mustRunAs("node", "user", "set", "ops", "+@all")
+	c.mustRunAs("ops", "access", "enforce", "--off")
+	c.wantOutput("ops", "user delete app", 0, "deleted 1 user", "may now do everything")
+	c.mustRunAs("app", "status")
 
 	c.Kill(2)
-	c.want("ops", "access enforce", 1, "node n3 did not answer", "--force")
-	c.want("ops", "access enforce --force", 0, "rights are enforced")
+	c.wantOutput("ops", "access enforce", 1, "node n3 did not answer", "--force")
+	c.wantOutput("ops", "access enforce --force", 0, "rights are enforced")
 }
 
+// enforce turns on the enforcement of rights, and checks what is refused before and after.
 func (c *accessCluster) enforce() {
-	c.must("report", "put", "other", "1")
-	c.want("ops", "access status", 0, "rights are not enforced", "2 would be refused", `there is no user "report"`, "everybody may look")
-	c.want("ops", "access enforce --force", 1, "lock you out")
+	c.mustRunAs("report", "put", "other", "1")
+	c.wantOutput("ops", "access status", 0, "rights are not enforced", "2 would be refused", `there is no user "report"`, "everybody may look")
+	c.wantOutput("ops", "access enforce --force", 1, "lock you out")
 	c.createFromManual("ops")
-	c.want("ops", "access enforce", 1, `there is no user "report"`, "nothing was changed, because 1 client would be refused")
-	c.must("report", "get", "other")
-	c.must("ops", "user", "set", "report", "on", "%R~*", "+get")
-	c.want("ops", "access enforce", 0, "0 would be refused", "rights are enforced")
-	c.want("stranger", "get other", 1, `user "stranger" does not exist`, "--tls-cert")
+	c.wantOutput("ops", "access enforce", 1, `there is no user "report"`, "nothing was changed, because 1 client would be refused")
+	c.mustRunAs("report", "get", "other")
+	c.mustRunAs("ops", "user", "set", "report", "on", "%R~*", "+get")
+	c.wantOutput("ops", "access enforce", 0, "0 would be refused", "rights are enforced")
+	c.wantOutput("stranger", "get other", 1, `user "stranger" does not exist`, "--tls-cert")
 	if got := c.pageStatus(""); got != http.StatusUnauthorized {
-		c.t.Errorf("the page without a password: %d", got)
+		c.t.Errorf("the page without a password: got status %d, want 401", got)
 	}
 	c.wantReply(c.login("default", 0), "GET other", "1<nil>")
 	c.useClientCert(c.issueCertificate("stranger"))
 	wait.NoError(c.t, func() error {
 		if err := c.loginWithCertificate().Get(c.t.Context(), "other").Err(); err == nil || !strings.HasPrefix(err.Error(), "NOAUTH") {
-			return fmt.Errorf("default without a password: %v", err)
+			return fmt.Errorf("a client with an unknown certificate and no password got %v, want NOAUTH", err)
 		}
 		return nil
 	})
-	c.must("ops", "user", "set", "default", "off")
+	c.mustRunAs("ops", "user", "set", "default", "off")
 	c.waitUsers()
 	c.wantReply(c.login("default", 0), "GET other", "WRONGPASS")
 }
@@ -219,28 +220,28 @@ func (c *accessCluster) tryApplication() {
 	c.wantReply(app, "FLUSHALL", "NOPERM")
 	c.useClientCert(c.issueCertificate("app"))
 	c.wantReply(c.loginWithCertificate(), "ACL WHOAMI", "app")
-	c.want("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
-	c.want("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
-	c.want("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
+	c.wantOutput("ops", "explain access app LRANGE app:1 0 -1", 0, "allowed")
+	c.wantOutput("ops", "explain access app GET other", 1, `it needs the rule "%R~other"`)
+	c.wantOutput("ops", "explain access nobody PING", 1, `there is no user "nobody"`)
 
 	// The data commands need only rights for data.
-	c.must("ops", "user", "set", "data", "on ~app:* +get +set +del +incrby +scan")
+	c.mustRunAs("ops", "user", "set", "data", "on ~app:* +get +set +del +incrby +scan")
 	c.waitUsers()
 	watch := launch(c.t, "watch", c.argsAs("data", "watch", "--prefix", "app:w")...)
 	for _, line := range []string{"put app:2 y", "get app:2", "incr app:n", "del app:2"} {
-		c.want("data", line, 0)
+		c.wantOutput("data", line, 0)
 	}
-	c.must("data", "txn", "--if", "app:1 = x", "incr app:a -1", "incr app:b 1", "put app:c 1", "get app:1")
-	if got := c.must("data", "scan"); !strings.Contains(got, "app:1") || strings.Contains(got, "other") {
-		c.t.Errorf("scan: %q", got)
+	c.mustRunAs("data", "txn", "--if", "app:1 = x", "incr app:a -1", "incr app:b 1", "put app:c 1", "get app:1")
+	if got := c.mustRunAs("data", "scan"); !strings.Contains(got, "app:1") || strings.Contains(got, "other") {
+		c.t.Errorf("scan printed %q, want app:1 but not the key that the user may not read", got)
 	}
 	wait.NoError(c.t, func() error {
-		if c.must("data", "put", "app:w", "seen"); !strings.Contains(watch.Tail(10), "seen") {
+		if c.mustRunAs("data", "put", "app:w", "seen"); !strings.Contains(watch.Tail(10), "seen") {
 			return fmt.Errorf("the watch printed %q", watch.Tail(10))
 		}
 		return nil
 	})
-	c.must("ops", "user", "set", "data", "-get")
+	c.mustRunAs("ops", "user", "set", "data", "-get")
 	if code := watch.WaitExit(wait.Deadline); code != 1 {
 		c.t.Errorf("the watch of a user that lost its right: exit %d: %s", code, watch.Tail(10))
 	}
@@ -248,11 +249,11 @@ func (c *accessCluster) tryApplication() {
 	// Unless they are refused at once, several of these commands run for longer than the test allows.
 	for _, line := range []string{"put other 2 --timeout 1h", "watch other", "status --check --wait 1h", "init --wait --timeout 1h", "events", "move wait", "group add",
 		"node list", "upgrade status", "user list", "access status", "bench --duration 1h", "bench --duration 1h --reads 0", "check --duration 1h"} {
-		c.want("data", line, 1, `NOPERM user "data"`, "it needs the rule")
+		c.wantOutput("data", line, 1, `NOPERM user "data"`, "it needs the rule")
 	}
 
 	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.securityManual)
-	c.must("ops", "user", "set", "app", sentinel[1])
+	c.mustRunAs("ops", "user", "set", "app", sentinel[1])
 	c.waitUsers()
 	finders, config := []string{c.Finder(0), c.Finder(1)}, c.clientTLSConfig()
 	for _, r := range []redis.UniversalClient{
@@ -261,7 +262,7 @@ func (c *accessCluster) tryApplication() {
 		redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders, TLSConfig: config, Username: "app", Password: c.passwords["app"]}),
 	} {
 		if got, err := r.Get(c.t.Context(), "app:1").Result(); got != "x" {
-			c.t.Errorf("%T: %q, %v", r, got, err)
+			c.t.Errorf("GET through a %T returned %q and error %v, want x", r, got, err)
 		}
 		r.Close()
 	}
@@ -273,9 +274,9 @@ func (c *accessCluster) tryDashboardAndTenant() {
 	c.wantReply(dashboard, "GET other", "1<nil>")
 	c.wantReply(dashboard, "INFO server", "redis_version")
 	c.wantReply(dashboard, "DEL other", "NOPERM")
-	c.must("dashboard", "status")
-	if allowed, refused := c.pageStatus("dashboard"), c.pageStatus("app"); allowed != http.StatusOK || refused != http.StatusForbidden {
-		c.t.Errorf("the page for dashboard: %d, for app: %d", allowed, refused)
+	c.mustRunAs("dashboard", "status")
+	if dashboardStatus, appStatus := c.pageStatus("dashboard"), c.pageStatus("app"); dashboardStatus != http.StatusOK || appStatus != http.StatusForbidden {
+		c.t.Errorf("the page has the status %d for dashboard and %d for app, want 200 and 403", dashboardStatus, appStatus)
 	}
 
 	c.createFromManual("acme")
@@ -285,52 +286,52 @@ func (c *accessCluster) tryDashboardAndTenant() {
 		c.wantReply(acme, step[0], step[1])
 	}
 	c.wantReply(dashboard, "GET other", "1<nil>")
-	c.want("ops", "explain access acme --database 3 FLUSHDB", 0)
-	c.want("ops", "explain access acme FLUSHDB", 1, "database 0")
+	c.wantOutput("ops", "explain access acme --database 3 FLUSHDB", 0)
+	c.wantOutput("ops", "explain access acme FLUSHDB", 1, "database 0")
 }
 
 func (c *accessCluster) tryBackups() {
 	c.createFromManual("backup")
 	c.createFromManual("restore")
 	location := filepath.Join(c.dir, "backups")
-	c.want("ops", "explain access backup flotilla backup", 0)
-	c.want("backup", "backup create "+location, 0)
+	c.wantOutput("ops", "explain access backup flotilla backup", 0)
+	c.wantOutput("backup", "backup create "+location, 0)
 	archive := launch(c.t, "archive", c.argsAs("backup", "backup", "archive", location, "--every", "1s")...)
 	archive.WaitLine("The archive begins", wait.Deadline)
 	archive.Terminate(wait.Deadline)
 	for _, line := range []string{"create " + location, "archive " + location, "archive --end " + location} {
-		c.want("dashboard", "backup "+line, 1, `it needs the rule "+flotilla|backup"`)
+		c.wantOutput("dashboard", "backup "+line, 1, `it needs the rule "+flotilla|backup"`)
 	}
-	c.want("backup", "backup archive --end "+location, 0)
-	c.want("backup", "put other 2", 1, "NOPERM")
+	c.wantOutput("backup", "backup archive --end "+location, 0)
+	c.wantOutput("backup", "put other 2", 1, "NOPERM")
 
-	c.must("ops", "del", "app:1")
-	c.want("backup", "backup restore --prefix app:1 "+location, 1, `it needs the rule "+flotilla|restore"`)
-	c.want("restore", "backup restore --prefix app:1 "+location, 0)
-	c.want("ops", "get app:1", 0, "x")
+	c.mustRunAs("ops", "del", "app:1")
+	c.wantOutput("backup", "backup restore --prefix app:1 "+location, 1, `it needs the rule "+flotilla|restore"`)
+	c.wantOutput("restore", "backup restore --prefix app:1 "+location, 0)
+	c.wantOutput("ops", "get app:1", 0, "x")
 	c.useClientCert(c.issueCertificate("ops"))
 	c.wantReply(c.loginWithCertificate(), "FLUSHALL", "OK")
-	c.want("restore", "backup restore "+location, 0)
-	c.want("ops", "get other", 0, "1")
+	c.wantOutput("restore", "backup restore "+location, 0)
+	c.wantOutput("ops", "get other", 0, "1")
 }
 
 func (c *accessCluster) saveAndLoadUsers() {
-	c.want("ops", "user set typed on +ping --password-file "+c.write("typed.password", "\ufeffpass word\r\n"), 0, "byte-order mark")
-	saved := c.must("ops", "user", "list")
-	c.must("ops", "user", "set", "app", "+flushall", "nopass")
-	c.want("ops", "user delete typed acme nobody", 1, "deleted 2 users", "1 of the 3")
-	c.want("ops", "user set --file "+c.write("wrong.acl", saved+"user last +nonsense\n"), 1, "+nonsense", "nothing was changed")
-	c.want("ops", "user get acme", 1, `there is no user "acme"`)
-	c.must("ops", "user", "set", "--file", c.write("users.acl", saved))
-	if got := c.must("ops", "user", "list"); got != saved {
-		c.t.Errorf("the users are\n%swant\n%s", got, saved)
+	c.wantOutput("ops", "user set typed on +ping --password-file "+c.writeFile("typed.password", "\ufeffpass word\r\n"), 0, "byte-order mark")
+	savedUsers := c.mustRunAs("ops", "user", "list")
+	c.mustRunAs("ops", "user", "set", "app", "+flushall", "nopass")
+	c.wantOutput("ops", "user delete typed acme nobody", 1, "deleted 2 users", "1 of the 3")
+	c.wantOutput("ops", "user set --file "+c.writeFile("wrong.acl", savedUsers+"user last +nonsense\n"), 1, "+nonsense", "nothing was changed")
+	c.wantOutput("ops", "user get acme", 1, `there is no user "acme"`)
+	c.mustRunAs("ops", "user", "set", "--file", c.writeFile("users.acl", savedUsers))
+	if got := c.mustRunAs("ops", "user", "list"); got != savedUsers {
+		c.t.Errorf("the users are\n%swant\n%s", got, savedUsers)
 	}
 	c.waitUsers()
 	c.passwords["typed"] = "pass word"
 	c.wantReply(c.login("typed", 0), "PING", "PONG")
 	var app struct{ Passwords int }
-	if err := json.Unmarshal([]byte(c.must("ops", "user", "get", "app", "-o", "json")), &app); err != nil || app.Passwords != 1 {
-		c.t.Errorf("app has %d passwords, %v", app.Passwords, err)
+	if err := json.Unmarshal([]byte(c.mustRunAs("ops", "user", "get", "app", "-o", "json")), &app); err != nil || app.Passwords != 1 {
+		c.t.Errorf("app has %d passwords (error %v), want 1", app.Passwords, err)
 	}
 }
 

@@ -24,7 +24,7 @@ import (
 // users, whose keys match the last of ten patterns. Single runs vary far more than the checks cost, so each iteration
 // is a pair of short runs, and the benchmark reports the quartiles of their ratios. Run it with -benchtime 24x.
 func BenchmarkRights(b *testing.B) {
-	needs(b, "redis-benchmark")
+	needProgram(b, "redis-benchmark")
 	c := processes.Found(b, 3, cluster.Shape{})
 	var users strings.Builder
 	for user := range 1000 {
@@ -58,15 +58,15 @@ func BenchmarkRights(b *testing.B) {
 			var ratios []float64
 			for b.Loop() {
 				// Alternate the order, so that neither user always runs on the warmer cluster.
-				var free, restricted float64
+				var unrestrictedRate, restrictedRate float64
 				if len(ratios)%2 == 0 {
-					free = rate("free")
-					restricted = rate("u500")
+					unrestrictedRate = rate("free")
+					restrictedRate = rate("u500")
 				} else {
-					restricted = rate("u500")
-					free = rate("free")
+					restrictedRate = rate("u500")
+					unrestrictedRate = rate("free")
 				}
-				ratios = append(ratios, restricted/free)
+				ratios = append(ratios, restrictedRate/unrestrictedRate)
 			}
 			slices.Sort(ratios)
 			n := len(ratios)

@@ -26,7 +26,7 @@ import (
 )
 
 var (
-	aclFor       = flag.Duration("acl-for", 0, "how long TestACLAsRedis goes on with further seeds")
+	aclDuration  = flag.Duration("acl-for", 0, "how long TestACLAsRedis goes on with further seeds")
 	aclSeed      = flag.Uint64("acl-seed", 1, "the first seed of TestACLAsRedis")
 	valkeyServer = flag.String("valkey-server", "", "run TestDatabaseRulesAsValkey with this binary of Valkey 9.1")
 )
@@ -74,8 +74,8 @@ func (c aclClient) ask(args ...string) string {
 	return fmt.Sprint(c.send([][]string{args})[0])
 }
 
-// sorted sends a command whose reply is a list of strings, and returns them in sorted order.
-func (c aclClient) sorted(args ...string) (words []string) {
+// askSorted sends a command whose reply is a list of strings, and returns them in sorted order.
+func (c aclClient) askSorted(args ...string) (words []string) {
 	c.t.Helper()
 	for _, word := range c.send([][]string{args})[0].([]any) {
 		words = append(words, word.(string))
@@ -98,7 +98,7 @@ func (c aclClient) arities() map[string]int {
 // listedRules returns the rules of a user in ACL LIST.
 func (c aclClient) listedRules(user string) []string {
 	c.t.Helper()
-	for _, line := range c.sorted("ACL", "LIST") {
+	for _, line := range c.askSorted("ACL", "LIST") {
 		if words := strings.Split(line, " "); words[1] == user {
 			return words[2:]
 		}
@@ -155,11 +155,11 @@ func (d aclGenerator) rules() (rules []string) {
 		case n < 70:
 			rules = append(rules, d.rule())
 		case n < 85:
-			inner := []string{d.pick("+@all", "+@read", "+@write", d.rule())}
+			selectorRules := []string{d.pick("+@all", "+@read", "+@write", d.rule())}
 			for range d.IntN(4) {
-				inner = append(inner, d.rule())
+				selectorRules = append(selectorRules, d.rule())
 			}
-			selector := "(" + d.pick("", " ") + strings.Join(inner, " ") + d.pick("", " ") + ")"
+			selector := "(" + d.pick("", " ") + strings.Join(selectorRules, " ") + d.pick("", " ") + ")"
 			if d.IntN(2) == 0 {
 				rules = append(rules, selector)
 			} else {
@@ -213,19 +213,19 @@ func (d aclGenerator) call(command string) []string {
 // TestACLAsRedis gives the same random rules to redis-server and to a cluster, and compares which Redis commands they
 // allow.
 func TestACLAsRedis(t *testing.T) {
-	redisServer, d := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
-	flotillaNode := dialACL(t, d.RESP(1))
-	gen := aclGenerator{arities: redisServer.arities(), categories: redisServer.sorted("ACL", "CAT")}
+	redisServer, dev := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
+	flotillaNode := dialACL(t, dev.RESP(1))
+	gen := aclGenerator{arities: redisServer.arities(), categories: redisServer.askSorted("ACL", "CAT")}
 	gen.commands = slices.Sorted(maps.Keys(gen.arities))
 
 	t.Run("categories", func(t *testing.T) {
-		want := slices.Sorted(slices.Values(append(redisServer.sorted("ACL", "CAT"), "operate")))
-		if got := flotillaNode.sorted("ACL", "CAT"); !slices.Equal(got, want) {
+		want := slices.Sorted(slices.Values(append(redisServer.askSorted("ACL", "CAT"), "operate")))
+		if got := flotillaNode.askSorted("ACL", "CAT"); !slices.Equal(got, want) {
 			t.Errorf("the categories are %q, want %q", got, want)
 		}
 		for _, category := range gen.categories {
-			got := slices.DeleteFunc(flotillaNode.sorted("ACL", "CAT", category), func(name string) bool { return gen.arities[name] == 0 })
-			if want := redisServer.sorted("ACL", "CAT", category); !slices.Equal(got, want) {
+			got := slices.DeleteFunc(flotillaNode.askSorted("ACL", "CAT", category), func(name string) bool { return gen.arities[name] == 0 })
+			if want := redisServer.askSorted("ACL", "CAT", category); !slices.Equal(got, want) {
 				t.Errorf("@%s also has %q, and lacks %q", category, namesNotIn(got, want), namesNotIn(want, got))
 			}
 		}
@@ -243,7 +243,7 @@ func TestACLAsRedis(t *testing.T) {
 	})
 
 	counts, seed := make(map[string]int), *aclSeed
-	for end := time.Now().Add(*aclFor); seed < *aclSeed+40 || time.Now().Before(end); seed++ {
+	for end := time.Now().Add(*aclDuration); seed < *aclSeed+40 || time.Now().Before(end); seed++ {
 		gen.Rand = rand.New(rand.NewPCG(seed, 0))
 		compareUser(t, gen, flotillaNode, redisServer, counts)
 		if t.Failed() {
@@ -338,7 +338,7 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 	for _, db := range []string{"0", "1", "2"} {
 		calls = append(calls, []string{"select", db}, []string{"move", "k", db}, []string{"swapdb", "1", db}, []string{"copy", "a", "b", "db", db})
 	}
-	compared := 0
+	comparedCalls := 0
 	for _, rules := range []string{"db=0", "db=1", "db=0,1", "db=1 db=2", "resetdbs", "db=1 alldbs", "DB=1,1", "db=0 (db=1 ~* +@all)", "db=", "db=x", "db=-1", "db=1,"} {
 		change := append([]string{"ACL", "SETUSER", "u", "reset", "+@all", "~*", "&*"}, strings.Fields(rules)...)
 		got, want := flotillaNode.ask(change...), valkey.ask(change...)
@@ -357,12 +357,12 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 				// commands read.
 				valkeyMissesCheck := (call[0] == "copy" || call[0] == "move") && want[i] == "OK" &&
 					(strings.Contains(rules, "(") || flotillaNode.ask("ACL", "DRYRUN", "u", "GET", "a") != "OK")
-				compared++
+				comparedCalls++
 				if (got[i] == "OK") != (want[i] == "OK") && !valkeyMissesCheck {
 					t.Errorf("%s, in database %d: %q: %s, want %s", rules, db, call, got[i], want[i])
 				}
 			}
 		}
 	}
-	t.Logf("%d calls", compared)
+	t.Logf("%d calls", comparedCalls)
 }

@@ -37,7 +37,7 @@ func TestCommandsSayWhatIsWrong(t *testing.T) {
 	}
 	stdout, _, code := c.Run("status", "--check", "--server", c.GRPC(0))
 	if code != 1 || len(lines(stdout)) < 3 {
-		t.Errorf("status --check: exit %d, %q; want 1 and what is wrong", code, stdout)
+		t.Errorf("status --check: exit %d, %q; want exit 1 and a list of the problems", code, stdout)
 	}
 
 	c.Process(1).Signal(syscall.SIGCONT)
@@ -55,7 +55,7 @@ func TestANodeThatIsAloneDoesNotAdviseInit(t *testing.T) {
 	for _, args := range [][]string{{"status"}, {"status", "--check"}, {"node", "list"}, {"events"}, {"get", "k"}, {"shard", "locate", "k"}, {"group", "add"}} {
 		_, stderr, code := c.Run(append(args, "--server", c.GRPC(0))...)
 		if code == 0 || strings.Contains(stderr, "run flotilla init") || !strings.Contains(stderr, "do not run init") || !strings.Contains(stderr, c.Gossip(1)) {
-			t.Errorf("%v: exit %d, %s", args, code, stderr)
+			t.Errorf("%v: exit %d, %s; want a failure that advises against init and names the join address", args, code, stderr)
 		}
 	}
 	c.Start(1)

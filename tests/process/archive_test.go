@@ -24,7 +24,7 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	writers := backupSeries(t, c)
+	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
@@ -69,9 +69,9 @@ func TestAnArchiveIsKilled(t *testing.T) {
 	}
 	c.KillAll()
 	for i := range 2 {
-		cut := spans[0].From + rand.Int64N(spans[0].To-spans[0].From)
-		cutText := backup.TimeText(cut)
-		t.Run("at "+cutText, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", cutText), writers, cut) })
+		cutMs := spans[0].From + rand.Int64N(spans[0].To-spans[0].From)
+		cutText := backup.TimeText(cutMs)
+		t.Run("at "+cutText, func(t *testing.T) { checkRestored(t, restore(t, dir, i+1, "--at", cutText), writers, cutMs) })
 	}
 }
 
@@ -80,7 +80,7 @@ func overwriteKeys(t *testing.T, c *processes.Cluster, seed int) {
 	t.Helper()
 	rdb := c.Redis(0)
 	for i := range 100 {
-		wait.NoError(t, func() error { return rdb.Set(t.Context(), fmt.Sprint("other:", i), bulk(seed+i), 0).Err() })
+		wait.NoError(t, func() error { return rdb.Set(t.Context(), fmt.Sprint("other:", i), bulkValue(seed+i), 0).Err() })
 	}
 }
 

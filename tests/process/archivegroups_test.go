@@ -25,7 +25,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	writers := backupSeries(t, c)
+	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	archive := startArchive(t, c, dir, "5s")
 	ctx, stop := context.WithCancel(t.Context())
@@ -35,24 +35,24 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	runAll(ctx, &running, writers)
 	began := time.Now()
 	pause(ctx, 2*time.Second)
-	var changes [][2]time.Time
+	var changePeriods [][2]time.Time
 	for _, args := range [][]string{{"add"}, {"remove", "2"}} {
 		changeBegan := time.Now()
 		c.Must(append([]string{"group"}, args...)...)
 		wait.NoError(t, func() error { return checkGroupExists(c, 2, args[0] == "add") })
-		changes = append(changes, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
+		changePeriods = append(changePeriods, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
 	}
-	waitArchived(t, dir, changes[1][1])
+	waitArchived(t, dir, changePeriods[1][1])
 	archive.Terminate(wait.Deadline)
 	stop()
 	running.Wait()
 	c.KillAll()
 	spans := backup.Spans(backupRecords(t, dir))
-	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changes[1][1].UnixMilli() {
-		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changes[1][1].UnixMilli())
+	if len(spans) != 1 || spans[0].From > began.UnixMilli() || spans[0].To < changePeriods[1][1].UnixMilli() {
+		t.Fatalf("the archive has the spans %v, want one from %d to %d", spans, began.UnixMilli(), changePeriods[1][1].UnixMilli())
 	}
-	for _, period := range changes {
+	for _, period := range changePeriods {
 		for range 2 {
 			restoreTime := period[0].Add(rand.N(period[1].Sub(period[0])))
 			t.Run(fmt.Sprint("at ", restoreTime.Sub(began).Round(time.Millisecond)), func(t *testing.T) {
@@ -63,8 +63,8 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	}
 }
 
-// checkGroupExists returns an error unless group id exists or not, as wantExists says. On success, it also waits for
-// all shard moves to finish.
+// checkGroupExists returns an error unless the existence of the group matches wantExists. On success, it also waits for all
+// shard moves to finish.
 func checkGroupExists(c *processes.Cluster, id uint64, wantExists bool) error {
 	if exists := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); exists != wantExists {
 		return fmt.Errorf("group %d exists: %t", id, exists)

@@ -61,7 +61,7 @@ var restoredShapes = []struct {
 func TestBackup(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
-	writers := backupSeries(t, c)
+	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
 	names := backUpUnderLoad(t, c, dir, writers)
 	c.MustVerify()
@@ -81,7 +81,7 @@ func TestBackup(t *testing.T) {
 }
 
 // backUpUnderLoad takes backups under load, shard moves and kills, and returns their names.
-func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*series) (names []string) {
+func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*sequenceWriter) (names []string) {
 	t.Helper()
 	archive := startArchive(t, c, dir, "1s")
 	ctx, stop := context.WithCancel(t.Context())
@@ -115,14 +115,14 @@ func backUpUnderLoad(t *testing.T, c *processes.Cluster, dir string, writers []*
 }
 
 // startArchive starts an archive process, and waits until it is recording changes.
-func startArchive(t testing.TB, c *processes.Cluster, dir, every string) *processes.Process {
+func startArchive(t testing.TB, c *processes.Cluster, dir, interval string) *processes.Process {
 	t.Helper()
-	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", every)...)
+	archive := launch(t, "archive", c.Args("backup", "archive", dir, "--every", interval)...)
 	archive.WaitLine("The archive begins", wait.Deadline)
 	return archive
 }
 
-// waitArchived waits until the archive in dir covers the time target.
+// waitArchived waits until the archive in dir covers the given time.
 func waitArchived(t *testing.T, dir string, target time.Time) {
 	t.Helper()
 	wait.NoError(t, func() error {
@@ -133,8 +133,8 @@ func waitArchived(t *testing.T, dir string, target time.Time) {
 	})
 }
 
-// runAll starts all series, which write until ctx ends.
-func runAll(ctx context.Context, running *sync.WaitGroup, writers []*series) {
+// runAll starts all writers, which write until ctx ends.
+func runAll(ctx context.Context, running *sync.WaitGroup, writers []*sequenceWriter) {
 	for _, s := range writers {
 		running.Go(func() { s.run(ctx) })
 	}
@@ -211,8 +211,8 @@ func restoreWithKills(t *testing.T, command []string) {
 	}
 }
 
-// checkRestored checks that a restored cluster holds the data as of cut.
-func checkRestored(t *testing.T, addr string, writers []*series, cut int64) {
+// checkRestored checks that a restored cluster holds the data as of the time cut, in Unix milliseconds.
+func checkRestored(t *testing.T, addr string, writers []*sequenceWriter, cut int64) {
 	t.Helper()
 	for _, s := range writers {
 		numbers, err := s.read(t.Context(), addr)
@@ -229,31 +229,31 @@ func checkRestored(t *testing.T, addr string, writers []*series, cut int64) {
 // bulkKeys returns the keys of filler data. It never changes, and makes a backup take a while.
 func bulkKeys() []string {
 	if *backupCount > 1 {
-		return numbered("bulk", 400)
+		return numberedKeys("bulk", 400)
 	}
-	return numbered("bulk", 100)
+	return numberedKeys("bulk", 100)
 }
 
-func bulk(i int) string { return strings.Repeat(rows{seed: 1}.value(i), 400) } // 100 KiB
+func bulkValue(i int) string { return strings.Repeat(rows{seed: 1}.value(i), 400) } // 100 KiB
 
 func storeBulk(t *testing.T, rdb *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
-		wait.NoError(t, func() error { return rdb.Set(t.Context(), key, bulk(i), 0).Err() })
+		wait.NoError(t, func() error { return rdb.Set(t.Context(), key, bulkValue(i), 0).Err() })
 	}
 }
 
 func checkBulk(t *testing.T, rdb *redis.Client) {
 	t.Helper()
 	for i, key := range bulkKeys() {
-		if value, err := rdb.Get(t.Context(), key).Result(); err != nil || value != bulk(i) {
+		if value, err := rdb.Get(t.Context(), key).Result(); err != nil || value != bulkValue(i) {
 			t.Fatalf("%s differs from what was written: got %d bytes, %v", key, len(value), err)
 		}
 	}
 }
 
-// series is a client that writes the numbers 1, 2, 3 and so on, one at a time.
-type series struct {
+// sequenceWriter is a client that writes the numbers 1, 2, 3 and so on, one at a time.
+type sequenceWriter struct {
 	name  string
 	write func(ctx context.Context, n int) error
 	// read returns the numbers that the restored cluster at addr holds.
@@ -266,9 +266,9 @@ type series struct {
 // neverDone is the end time of a write that was not acknowledged.
 const neverDone = math.MaxInt64
 
-func (s *series) String() string { return fmt.Sprint(s.name, " ", len(s.endTimes)) }
+func (s *sequenceWriter) String() string { return fmt.Sprint(s.name, " ", len(s.endTimes)) }
 
-func (s *series) run(ctx context.Context) {
+func (s *sequenceWriter) run(ctx context.Context) {
 	for ctx.Err() == nil {
 		s.startTimes = append(s.startTimes, time.Now().UnixMilli())
 		err := s.write(context.Background(), len(s.startTimes)) // the client's own timeout bounds the write
@@ -297,49 +297,49 @@ func lagMax() time.Duration {
 // check verifies that numbers includes every number acknowledged before cut, and none whose write began more than
 // lagMax after cut. A group's time derives from its nodes' estimates of each other's clocks, so in this test it is
 // never ahead of real time.
-func (s *series) check(numbers []int, cut int64) error {
+func (s *sequenceWriter) check(numbers []int, cut int64) error {
 	slices.Sort(numbers)
 	for i, n := range numbers {
 		switch {
 		case i > 0 && numbers[i-1] == n:
-			return fmt.Errorf("%d is there twice", n)
+			return fmt.Errorf("number %d was restored twice", n)
 		case n < 1 || n > len(s.startTimes):
-			return fmt.Errorf("%d is there, and was never written", n)
+			return fmt.Errorf("number %d was restored, but was never written", n)
 		case s.startTimes[n-1] > cut+lagMax().Milliseconds():
-			return fmt.Errorf("%d is there, and its write began %d ms after the cut", n, s.startTimes[n-1]-cut)
+			return fmt.Errorf("number %d was restored, though its write began %d ms after the cut", n, s.startTimes[n-1]-cut)
 		}
 	}
 	for i, endTime := range s.endTimes {
 		if _, found := slices.BinarySearch(numbers, i+1); endTime < cut && !found {
-			return fmt.Errorf("%d is missing, and was acknowledged %d ms before the cut", i+1, cut-endTime)
+			return fmt.Errorf("number %d is missing, though it was acknowledged %d ms before the cut", i+1, cut-endTime)
 		}
 	}
 	return nil
 }
 
-func backupSeries(t *testing.T, c *processes.Cluster) (writers []*series) {
+func newBackupWriters(t *testing.T, c *processes.Cluster) (writers []*sequenceWriter) {
 	t.Helper()
 	store := c.Client()
 	b := startBalancer(t, c)
 	for _, database := range []int{0, 3} {
-		writers = append(writers, counter(t, store, database))
+		writers = append(writers, newCounterWriter(t, store, database))
 	}
 	for _, kind := range collectionKinds {
-		writers = append(writers, collection(t, b.addr, kind))
+		writers = append(writers, newCollectionWriter(t, b.addr, kind))
 	}
-	if err := c.Redis(0).MSet(t.Context(), pairs(numbered("account", accountCount), accountMoney)...).Err(); err != nil {
+	if err := c.Redis(0).MSet(t.Context(), msetArgs(numberedKeys("account", accountCount), accountMoney)...).Err(); err != nil {
 		t.Fatal(err)
 	}
 	return writers
 }
 
-// counter returns a series that writes its numbers round-robin to a few keys. Each number has a different expiry time.
-func counter(t *testing.T, store *client.Client, database int) *series {
-	keys := numbered("counter", counterKeys)
+// newCounterWriter returns a writer that writes its numbers round-robin to a few keys. Each number has a different expiry time.
+func newCounterWriter(t *testing.T, store *client.Client, database int) *sequenceWriter {
+	keys := numberedKeys("counter", counterKeys)
 	tomorrow := time.Now().Add(24 * time.Hour).Truncate(time.Second)
-	expires := func(n int) time.Time { return tomorrow.Add(time.Duration(n) * time.Millisecond) }
+	expiryOf := func(n int) time.Time { return tomorrow.Add(time.Duration(n) * time.Millisecond) }
 	write := func(ctx context.Context, n int) error {
-		_, err := store.Database(database).Put(ctx, keys[n%counterKeys], []byte(strconv.Itoa(n)), client.ExpireAt(expires(n)))
+		_, err := store.Database(database).Put(ctx, keys[n%counterKeys], []byte(strconv.Itoa(n)), client.ExpireAt(expiryOf(n)))
 		if err != nil {
 			t.Errorf("number %d: %v", n, err)
 		}
@@ -350,18 +350,18 @@ func counter(t *testing.T, store *client.Client, database int) *series {
 		var numbers []int
 		var errs []error
 		for _, key := range keys {
-			last, _ := rdb.Get(ctx, key).Int() // 0 if it is missing
-			for n := last; n > 0; n -= counterKeys {
+			lastNumber, _ := rdb.Get(ctx, key).Int() // 0 if it is missing
+			for n := lastNumber; n > 0; n -= counterKeys {
 				numbers = append(numbers, n)
 			}
 			expiry, err := rdb.PExpireTime(ctx, key).Result()
-			if last > 0 && (err != nil || expiry.Milliseconds() != expires(last).UnixMilli()) {
-				errs = append(errs, fmt.Errorf("%s expires at %v (%v), want %v", key, expiry.Milliseconds(), err, expires(last).UnixMilli()))
+			if lastNumber > 0 && (err != nil || expiry.Milliseconds() != expiryOf(lastNumber).UnixMilli()) {
+				errs = append(errs, fmt.Errorf("%s expires at %v (%v), want %v", key, expiry.Milliseconds(), err, expiryOf(lastNumber).UnixMilli()))
 			}
 		}
 		return numbers, errors.Join(errs...)
 	}
-	return &series{name: fmt.Sprintf("counter in database %d", database), write: write, read: read}
+	return &sequenceWriter{name: fmt.Sprintf("counter in database %d", database), write: write, read: read}
 }
 
 type collectionKind struct {
@@ -393,9 +393,9 @@ var collectionKinds = []collectionKind{
 		}},
 }
 
-// collection returns a series that adds each number to a collection. The same transaction increments a count, and
+// newCollectionWriter returns a writer that adds each number to a collection. The same transaction increments a count, and
 // transfers money between two accounts.
-func collection(t *testing.T, addr string, kind collectionKind) *series {
+func newCollectionWriter(t *testing.T, addr string, kind collectionKind) *sequenceWriter {
 	rdb, countKey := databaseAt(t, addr, 0), kind.name+":count"
 	write := func(ctx context.Context, n int) error {
 		_, err := rdb.TxPipelined(ctx, func(p redis.Pipeliner) error {
@@ -412,7 +412,7 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 		count, _ := rdb.Get(ctx, countKey).Int() // 0 if it is missing
 		elements, err := kind.elements(rdb, kind.name).Result()
 		if err == nil && count != len(elements) {
-			err = fmt.Errorf("it has %d elements, %d were counted", len(elements), count)
+			err = fmt.Errorf("the collection has %d elements, but its counter is %d", len(elements), count)
 		}
 		for _, e := range elements {
 			n, _ := strconv.Atoi(e[:8])
@@ -420,12 +420,12 @@ func collection(t *testing.T, addr string, kind collectionKind) *series {
 		}
 		return numbers, err
 	}
-	return &series{name: kind.name, write: write, read: read}
+	return &sequenceWriter{name: kind.name, write: write, read: read}
 }
 
 // totalBalance returns the sum of all accounts.
 func totalBalance(ctx context.Context, rdb *redis.Client) (sum int, err error) {
-	values, err := rdb.MGet(ctx, numbered("account", accountCount)...).Result()
+	values, err := rdb.MGet(ctx, numberedKeys("account", accountCount)...).Result()
 	for _, v := range values {
 		n, _ := strconv.Atoi(fmt.Sprint(v))
 		sum += n

@@ -27,7 +27,7 @@ type selection struct {
 
 const selectedFields = 4000
 
-func (s *selection) keys() []string { return numbered(s.prefix+"text", 800) }
+func (s *selection) keys() []string { return numberedKeys(s.prefix+"text", 800) }
 func (s *selection) hash() string   { return s.prefix + "hash" }
 
 func selectedText(i int) string  { return strings.Repeat(rows{seed: 3}.value(i), 64) }
@@ -95,8 +95,8 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 			restoreSelection(t, c, s, append([]string{"restore", dir}, s.flags...))
 		})
 	}
-	if later, err := selections[0].rdb.Get(t.Context(), "later").Result(); later != "kept" {
-		t.Errorf("a key that was not to be restored is %q, %v", later, err)
+	if laterValue, err := selections[0].rdb.Get(t.Context(), "later").Result(); laterValue != "kept" {
+		t.Errorf("a key that was not to be restored is %q, %v", laterValue, err)
 	}
 
 	flush := func() {
@@ -105,9 +105,9 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 		}
 	}
 	node := flotillav1.NewBackupClient(c.Conn(0))
-	restoreAll, hasWritten := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
+	restoreAllArgs, hasWritten := []string{"restore", dir}, func() bool { return storedRecords(t, node, record) > 0 }
 	for abandoned := false; !abandoned; {
-		killWhileWriting(t, c, flush, hasWritten, restoreAll)
+		killWhileWriting(t, c, flush, hasWritten, restoreAllArgs)
 		_, stderr, code := c.Run("backup", "abandon", record.Name, "--server", c.GRPC(0))
 		abandoned = code == 0
 		if !abandoned && !strings.Contains(stderr, "nothing was deleted") && !strings.Contains(stderr, "still has keys") { // the restore was killed too late
@@ -119,8 +119,8 @@ func TestRestoresThatAreRepeated(t *testing.T) {
 			t.Errorf("after backup abandon there are %d keys, %v", n, err)
 		}
 	}
-	killWhileWriting(t, c, flush, hasWritten, restoreAll)
-	stdout, stderr, code := c.Run(append([]string{"backup"}, restoreAll...)...)
+	killWhileWriting(t, c, flush, hasWritten, restoreAllArgs)
+	stdout, stderr, code := c.Run(append([]string{"backup"}, restoreAllArgs...)...)
 	t.Log(stdout, stderr)
 	if code != 0 && !strings.Contains(stderr, "is already restored") {
 		t.Fatalf("the restore was not continued: exit %d", code)
@@ -135,7 +135,7 @@ func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restoreA
 	s.rdb.HSet(t.Context(), s.hash(), "7", changedValue)
 	s.rdb.Del(t.Context(), s.keys()[0])
 	if _, stderr, code := c.Run(append([]string{"backup"}, restoreArgs...)...); code == 0 || !strings.Contains(stderr, "is not from this backup") {
-		t.Errorf("a key has changed: exit %d: %s", code, stderr)
+		t.Errorf("a restore over a changed key must be refused; got exit %d: %s", code, stderr)
 	}
 	if field, err := s.rdb.HGet(t.Context(), s.hash(), "7").Result(); field != changedValue {
 		t.Errorf("a restore that was refused has written %q, %v", field, err)
@@ -151,8 +151,8 @@ func restoreSelection(t *testing.T, c *processes.Cluster, s *selection, restoreA
 	}
 }
 
-// killWhileWriting kills flotilla backup with -9 once it has written something. If the command finishes first, it calls
-// reset and starts over.
+// killWhileWriting kills flotilla backup with -9 once it has written something. If the command finishes before the kill, it is
+// run again. The function reset is called before each run.
 func killWhileWriting(t *testing.T, c *processes.Cluster, reset func(), hasWritten func() bool, args []string) {
 	t.Helper()
 	wait.For(t, "a restore is killed before its end", func() bool {

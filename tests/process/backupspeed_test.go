@@ -21,9 +21,9 @@ import (
 )
 
 var (
-	backupGB    = flag.Float64("backup-gb", 0, "run TestBackupSpeed with this much data")
-	backupRest  = flag.Duration("backup-rest", time.Minute, "how long it measures the load before and after the backup")
-	archiveLoad = flag.Duration("archive-load", 10*time.Second, "how long BenchmarkArchive measures the load before, during and after the archive")
+	backupGB       = flag.Float64("backup-gb", 0, "run TestBackupSpeed with this much data")
+	backupBaseline = flag.Duration("backup-rest", time.Minute, "how long it measures the load before and after the backup")
+	archiveLoad    = flag.Duration("archive-load", 10*time.Second, "how long BenchmarkArchive measures the load before, during and after the archive")
 )
 
 const documentBytes = 4 << 10
@@ -57,13 +57,13 @@ func TestBackupSpeed(t *testing.T) {
 	t.Logf("%d documents of %d bytes were written in %v", count, documentBytes, time.Since(began).Round(time.Second))
 
 	dir := filepath.Join(t.TempDir(), "backup")
-	waitRest := func() { pause(t.Context(), *backupRest) }
+	waitBaseline := func() { pause(t.Context(), *backupBaseline) }
 	load := startLoad(t, c)
-	rateBefore := load.rateDuring(t, waitRest)
+	rateBefore := load.rateDuring(t, waitBaseline)
 	began = time.Now()
 	rateDuring := load.rateDuring(t, func() { t.Log(runBackup(t, c, "create", dir)) })
 	took := time.Since(began)
-	rateAfter := load.rateDuring(t, waitRest)
+	rateAfter := load.rateDuring(t, waitBaseline)
 	load.stop()
 	keptShare := rateDuring / ((rateBefore + rateAfter) / 2)
 	t.Logf("the backup took %v. Requests a second: %.0f before, %.0f meanwhile, %.0f after: %.1f %%", took.Round(time.Second), rateBefore, rateDuring, rateAfter, 100*keptShare)
@@ -81,19 +81,19 @@ func TestBackupSpeed(t *testing.T) {
 func BenchmarkArchive(b *testing.B) {
 	c := processes.Found(b, 3, cluster.Shape{})
 	load := startLoad(b, c)
-	period := func() { pause(b.Context(), *archiveLoad) }
-	var without, with float64
+	waitPeriod := func() { pause(b.Context(), *archiveLoad) }
+	var rateWithoutArchive, rateWithArchive float64
 	for b.Loop() {
-		without += load.rateDuring(b, period) / 2
+		rateWithoutArchive += load.rateDuring(b, waitPeriod) / 2
 		archive := startArchive(b, c, filepath.Join(b.TempDir(), "archive"), "1s")
-		with += load.rateDuring(b, period)
+		rateWithArchive += load.rateDuring(b, waitPeriod)
 		archive.Kill()
-		without += load.rateDuring(b, period) / 2
+		rateWithoutArchive += load.rateDuring(b, waitPeriod) / 2
 	}
 	b.ReportMetric(0, "ns/op") // The duration is set by -archive-load.
-	b.ReportMetric(without/float64(b.N), "requests/s-without")
-	b.ReportMetric(with/float64(b.N), "requests/s-with")
-	b.ReportMetric(100*with/without, "%kept")
+	b.ReportMetric(rateWithoutArchive/float64(b.N), "requests/s-without")
+	b.ReportMetric(rateWithArchive/float64(b.N), "requests/s-with")
+	b.ReportMetric(100*rateWithArchive/rateWithoutArchive, "%kept")
 }
 
 func measureRestore(t *testing.T, dir string, count int) {

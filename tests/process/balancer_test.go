@@ -29,8 +29,8 @@ type balancer struct {
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// up is set when a node reports that it is ready, and cleared when it is unreachable.
-	up []bool
+	// isUp is set when a node reports that it is ready, and cleared when it is unreachable.
+	isUp []bool
 	// clients counts the connections to each node.
 	clients []int
 	// sendsByJob counts how often clients have sent each job.
@@ -47,10 +47,10 @@ func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
-	b := &balancer{addr: listener.Addr().String(), up: make([]bool, len(c.Nodes)), clients: make([]int, len(c.Nodes)), sendsByJob: make(map[string]int)}
+	b := &balancer{addr: listener.Addr().String(), isUp: make([]bool, len(c.Nodes)), clients: make([]int, len(c.Nodes)), sendsByJob: make(map[string]int)}
 	for i := range c.Nodes {
 		b.nodes = append(b.nodes, c.RESP(i))
-		go b.check(t.Context(), i, c.HTTP(i))
+		go b.pollReadiness(t.Context(), i, c.HTTP(i))
 	}
 	go func() {
 		for {
@@ -64,9 +64,9 @@ func startBalancer(t *testing.T, c *processes.Cluster) *balancer {
 	return b
 }
 
-// check polls a node's readiness until ctx ends. A node that was ready stays up as long as it is reachable, even if it
+// pollReadiness polls a node's readiness until ctx ends. A node that was ready stays up as long as it is reachable, even if it
 // loses a leader.
-func (b *balancer) check(ctx context.Context, node int, httpAddr string) {
+func (b *balancer) pollReadiness(ctx context.Context, node int, httpAddr string) {
 	for pause(ctx, 100*time.Millisecond) {
 		response, err := http.Get("http://" + httpAddr + "/readyz")
 		if err == nil {
@@ -78,10 +78,10 @@ func (b *balancer) check(ctx context.Context, node int, httpAddr string) {
 	}
 }
 
-func (b *balancer) setUp(node int, up bool) {
+func (b *balancer) setUp(node int, isUp bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.up[node] = up
+	b.isUp[node] = isUp
 }
 
 // serve relays between a client and a node until either closes the connection.
@@ -91,7 +91,7 @@ func (b *balancer) serve(client net.Conn) {
 	if server == nil {
 		return
 	}
-	defer b.leave(node)
+	defer b.releaseClient(node)
 	defer server.Close()
 	timer := &replyTimer{b: b}
 	go func() {
@@ -115,25 +115,25 @@ func (b *balancer) serve(client net.Conn) {
 
 // connect dials the node with the fewest clients. The connection is nil if no node is up.
 func (b *balancer) connect() (node int, server net.Conn) {
-	for node = b.join(); node >= 0; node = b.join() {
+	for node = b.assignClient(); node >= 0; node = b.assignClient() {
 		server, err := net.DialTimeout("tcp", b.nodes[node], time.Second)
 		if err == nil {
 			return node, server
 		}
-		b.leave(node)
+		b.releaseClient(node)
 		b.setUp(node, false)
 	}
 	return node, nil
 }
 
-// join assigns a client to the live node with the fewest clients, and returns that node. It returns -1 if no node is
+// assignClient assigns a client to the live node with the fewest clients, and returns that node. It returns -1 if no node is
 // up.
-func (b *balancer) join() int {
+func (b *balancer) assignClient() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	node := -1
 	for i, clients := range b.clients {
-		if b.up[i] && (node < 0 || clients < b.clients[node]) {
+		if b.isUp[i] && (node < 0 || clients < b.clients[node]) {
 			node = i
 		}
 	}
@@ -143,7 +143,7 @@ func (b *balancer) join() int {
 	return node
 }
 
-func (b *balancer) leave(node int) {
+func (b *balancer) releaseClient(node int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.clients[node]--
@@ -165,7 +165,7 @@ var pushCommands = []string{"lpush", "rpush", "evalsha", "eval"}
 func (t *replyTimer) recordCommand(name string, command []byte) {
 	t.b.mu.Lock()
 	defer t.b.mu.Unlock()
-	if blocking := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.pendingCommand == "" && !blocking {
+	if isBlocking := name[0] == 'b' || strings.HasPrefix(name, "xread"); t.pendingCommand == "" && !isBlocking {
 		t.pendingCommand, t.sentAt = name, time.Now()
 	}
 	if slices.Contains(pushCommands, name) {
@@ -190,8 +190,8 @@ func (t *replyTimer) Write(reply []byte) (int, error) {
 	return len(reply), nil
 }
 
-// sentAgain reports whether a client has sent a job more than once.
-func (b *balancer) sentAgain(job string) bool {
+// wasResent reports whether a client has sent a job more than once.
+func (b *balancer) wasResent(job string) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.sendsByJob[job] > 1

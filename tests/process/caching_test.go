@@ -38,9 +38,9 @@ type cachedValue struct {
 type cachingClient struct {
 	conn net.Conn
 	in   *bufio.Reader
-	// bcast is true in BCAST mode, where only a write causes an invalidation that names a key. In the default mode, a
+	// isBroadcast is true in BCAST mode, where only a write causes an invalidation that names a key. In the default mode, a
 	// node also sends one if it may have missed changes.
-	bcast bool
+	isBroadcast bool
 
 	// mu guards the fields below.
 	mu     sync.Mutex
@@ -49,8 +49,9 @@ type cachingClient struct {
 	pending       []*cachedValue
 	invalidations [cachedKeys]int
 	history       []*cachedValue
-	resets        int
-	err           error
+	// resets counts the messages that invalidated all keys at once.
+	resets int
+	err    error
 }
 
 func startCaching(t *testing.T, addr, mode string) *cachingClient {
@@ -58,11 +59,11 @@ func startCaching(t *testing.T, addr, mode string) *cachingClient {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &cachingClient{conn: conn, in: bufio.NewReader(conn), bcast: mode == "BCAST"}
+	c := &cachingClient{conn: conn, in: bufio.NewReader(conn), isBroadcast: mode == "BCAST"}
 	fmt.Fprintf(conn, "HELLO 3\r\nCLIENT TRACKING ON %s\r\n", mode)
 	for line := ""; line != "+OK"; {
 		if line = c.readLine(); line == "" || line[0] == '-' {
-			t.Fatalf("tracking: %q", line)
+			t.Fatalf("CLIENT TRACKING was answered with %q, want OK", line)
 		}
 	}
 	for key := range cachedKeys {
@@ -96,8 +97,8 @@ func (c *cachingClient) drop(key int) {
 	}
 }
 
-// receive handles one reply or message.
-func (c *cachingClient) receive() (more bool) {
+// receive handles one reply or invalidation message. It returns false after an error.
+func (c *cachingClient) receive() (ok bool) {
 	firstLine := c.readLine()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -137,14 +138,14 @@ func (c *cachingClient) receive() (more bool) {
 	return c.err == nil
 }
 
-// checkCurrent returns an error unless the cache holds the latest value of every counter. acked holds the time at
+// checkCurrent returns an error unless the cache holds the latest value of every counter. ackTimes holds the time at
 // which each increment was acknowledged.
-func (c *cachingClient) checkCurrent(acked *[cachedKeys][]time.Time) error {
+func (c *cachingClient) checkCurrent(ackTimes *[cachedKeys][]time.Time) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for key, v := range c.cached {
-		if v == nil || v.value != len(acked[key]) {
-			return fmt.Errorf("counter %d is %d, but a cache has %+v (%v)", key, len(acked[key]), v, c.err)
+		if v == nil || v.value != len(ackTimes[key]) {
+			return fmt.Errorf("counter %d is %d, but a cache has %+v (%v)", key, len(ackTimes[key]), v, c.err)
 		}
 	}
 	return nil
@@ -152,18 +153,18 @@ func (c *cachingClient) checkCurrent(acked *[cachedKeys][]time.Time) error {
 
 // checkHistory checks all values that were ever cached. It logs the longest time that a value stayed cached after the
 // next one was acknowledged.
-func (c *cachingClient) checkHistory(t *testing.T, acked *[cachedKeys][]time.Time) {
+func (c *cachingClient) checkHistory(t *testing.T, ackTimes *[cachedKeys][]time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var staleMax time.Duration
 	for _, v := range c.history {
-		if c.bcast && v.value < v.invalidations {
-			t.Errorf("counter %d was %d after %d invalidations", v.key, v.value, v.invalidations)
+		if c.isBroadcast && v.value < v.invalidations {
+			t.Errorf("counter %d was %d after %d invalidations, want at least one increment for each invalidation", v.key, v.value, v.invalidations)
 		}
-		if v.value >= len(acked[v.key]) {
+		if v.value >= len(ackTimes[v.key]) {
 			continue
 		}
-		nextAckedAt := acked[v.key][v.value]
+		nextAckedAt := ackTimes[v.key][v.value]
 		if nextAckedAt.Before(v.requestedAt) {
 			t.Errorf("counter %d was %d, although it had been incremented %v before", v.key, v.value, v.requestedAt.Sub(nextAckedAt))
 		}
@@ -190,7 +191,7 @@ func TestCachesFollowTheCluster(t *testing.T) {
 	done := make(chan struct{})
 	disturbing.Go(func() {
 		defer close(done)
-		for i := 0; i < sized(30, 2) && pause(ctx, 2*time.Second); i++ {
+		for i := 0; i < soakOrShort(30, 2) && pause(ctx, 2*time.Second); i++ {
 			if victim := 1 + rand.IntN(2); i%2 == 0 {
 				c.Kill(victim)
 				pause(ctx, time.Second)
@@ -198,12 +199,12 @@ func TestCachesFollowTheCluster(t *testing.T) {
 				c.WaitReady(victim)
 			} else {
 				c.Process(victim).Signal(syscall.SIGSTOP)
-				pause(ctx, sized(6*time.Second, 3*time.Second))
+				pause(ctx, soakOrShort(6*time.Second, 3*time.Second))
 				c.Process(victim).Signal(syscall.SIGCONT)
 			}
 		}
 	})
-	var acked [cachedKeys][]time.Time
+	var ackTimes [cachedKeys][]time.Time
 	for finished := false; !finished && !t.Failed(); {
 		var writing sync.WaitGroup
 		for key := range cachedKeys {
@@ -212,13 +213,13 @@ func TestCachesFollowTheCluster(t *testing.T) {
 					if _, err := writer.Incr(t.Context(), cachedKey(key), 1); err != nil {
 						t.Error(err)
 					}
-					acked[key] = append(acked[key], time.Now())
+					ackTimes[key] = append(ackTimes[key], time.Now())
 				}
 			})
 		}
 		writing.Wait()
 		for _, cache := range caches {
-			wait.NoError(t, func() error { return cache.checkCurrent(&acked) })
+			wait.NoError(t, func() error { return cache.checkCurrent(&ackTimes) })
 		}
 		select {
 		case <-done:
@@ -227,6 +228,6 @@ func TestCachesFollowTheCluster(t *testing.T) {
 		}
 	}
 	for _, cache := range caches {
-		cache.checkHistory(t, &acked)
+		cache.checkHistory(t, &ackTimes)
 	}
 }

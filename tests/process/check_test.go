@@ -60,8 +60,8 @@ func TestCheckWithKills(t *testing.T) {
 func TestPausedLeader(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	for try := range 2 {
-		if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", try)); got != "new" {
+	for attempt := range 2 {
+		if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", attempt)); got != "new" {
 			t.Errorf("the leader that was paused answered %q, want %q", got, "new")
 		}
 	}

@@ -25,8 +25,8 @@ import (
 func TestClusterClientsAddUp(t *testing.T) {
 	program := javaScript("Socket.IO and cluster clients in JavaScript", "clustered.js", "socket.io")
 	program.skipIfMissing(t)
-	t.Run("Redis", func(t *testing.T) { program.try(t, startRedisCluster(t)) })
-	t.Run("Flotilla", func(t *testing.T) { program.try(t, startFinders(t)) })
+	t.Run("Redis", func(t *testing.T) { program.runAgainst(t, startRedisCluster(t)) })
+	t.Run("Flotilla", func(t *testing.T) { program.runAgainst(t, startFinders(t)) })
 }
 
 // TestRueidisHearsTheSentinel checks that rueidis receives Sentinel messages as a user with the rule +sentinel.
@@ -36,7 +36,7 @@ func TestRueidisHearsTheSentinel(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	if out, err := run(t, []string{program}, startFinders(t)); err != nil {
+	if out, err := runProgram(t, []string{program}, startFinders(t)); err != nil {
 		t.Errorf("%v: %s", err, out)
 	}
 }
@@ -48,7 +48,7 @@ func startFinders(t *testing.T) []string {
 	for _, addr := range finders {
 		finder := redis.NewClient(&redis.Options{Addr: addr})
 		defer finder.Close()
-		wait.For(t, "all nodes take clients", func() bool { return len(finder.ClusterShards(t.Context()).Val()) == 3 })
+		wait.For(t, "the finder port advertises all three nodes", func() bool { return len(finder.ClusterShards(t.Context()).Val()) == 3 })
 	}
 	return finders
 }

@@ -20,9 +20,9 @@ import (
 )
 
 var (
-	growFor    = flag.Duration("grow", 0, "run TestCollections with a list that grows for so long")
-	setMembers = flag.Int("members", 10_000_000, "members of the set in TestCollections")
-	hashCount  = flag.Int("hashes", 1_000_000, "hashes in TestCollections")
+	growDuration = flag.Duration("grow", 0, "run TestCollections with a list that grows for so long")
+	setMembers   = flag.Int("members", 10_000_000, "members of the set in TestCollections")
+	hashCount    = flag.Int("hashes", 1_000_000, "hashes in TestCollections")
 )
 
 const (
@@ -56,11 +56,11 @@ func hashFields(i int) map[string]string {
 // It then moves their shards, and kills and restarts each node. No data may be lost, no writer of the list may wait
 // long, and memory and disk usage must stay proportional to the data.
 func TestCollections(t *testing.T) {
-	if *growFor == 0 {
+	if *growDuration == 0 {
 		t.Skip("SKIPPED: make collections runs it")
 	}
 	c := processes.Found(t, 3, cluster.Shape{})
-	ctx, stop := context.WithTimeout(t.Context(), *growFor)
+	ctx, stop := context.WithTimeout(t.Context(), *growDuration)
 	defer stop()
 	monitor, list := newUsageMonitor(t, c), &growingList{t: t, samples: make(map[int64]string)}
 	var running sync.WaitGroup
@@ -129,7 +129,7 @@ func fillCollections(t *testing.T, c *processes.Cluster, n int, command func(i i
 					return
 				}
 				var failed []int
-				if err := conn.pipelined(len(pending), func(i int) []string { return command(pending[i]) }, func(i int, reply string) error {
+				if err := conn.sendPipelined(len(pending), func(i int) []string { return command(pending[i]) }, func(i int, reply string) error {
 					if reply[0] != '-' {
 						return nil
 					}
@@ -285,7 +285,7 @@ func checkSizes(w *usageMonitor, list *growingList) {
 			w.t.Errorf("node %d had %d MB of memory, want at most %d", node+1, memory>>20, nodeMemoryMax>>20)
 		}
 		if finalSample.state[node] > diskToDataMax*dataBytes || finalSample.log[node] > soakLogBytesMax {
-			w.t.Errorf("node %d has too much on disk", node+1)
+			w.t.Errorf("node %d uses more disk space than the limit for its state or its log", node+1)
 		}
 	}
 }

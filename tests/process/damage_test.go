@@ -43,7 +43,7 @@ func rewriteFile(t *testing.T, path string, damage func(text []byte) []byte) (be
 
 // logEnd returns the last segment of a node's log and the offsets of its frames, the checksummed units in which the log
 // is written. The final offset is the end of the last frame. See raft/logstore/doc.go for the format.
-func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
+func logEnd(t *testing.T, dataDir string) (path string, frameOffsets []int64) {
 	t.Helper()
 	paths, err := filepath.Glob(filepath.Join(dataDir, "log", "segments", "*.log"))
 	if err != nil {
@@ -71,21 +71,21 @@ func logEnd(t *testing.T, dataDir string) (path string, frames []int64) {
 		if length == 0 || offset+16+length > int64(len(text)) || binary.BigEndian.Uint64(text[offset+8:]) != number {
 			break
 		}
-		frames = append(frames, offset)
+		frameOffsets = append(frameOffsets, offset)
 		offset += 16 + length
 	}
-	return path, append(frames, offset)
+	return path, append(frameOffsets, offset)
 }
 
-// endsWithinAFile reports whether the last segment of a node's log has several frames, and room for more.
-func endsWithinAFile(t *testing.T, dataDir string) bool {
+// lastSegmentIsPartlyFull reports whether the last segment of a node's log has several frames, and room for more.
+func lastSegmentIsPartlyFull(t *testing.T, dataDir string) bool {
 	t.Helper()
-	path, frames := logEnd(t, dataDir)
+	path, frameOffsets := logEnd(t, dataDir)
 	info, err := os.Stat(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return len(frames) > 16 && info.Size()-frames[len(frames)-1] > 64<<10
+	return len(frameOffsets) > 16 && info.Size()-frameOffsets[len(frameOffsets)-1] > 64<<10
 }
 
 // waitEvidence waits until a node's evidence file, which records how far the log has been synced, covers most of the
@@ -94,18 +94,18 @@ func endsWithinAFile(t *testing.T, dataDir string) bool {
 func waitEvidence(t *testing.T, dataDir string) {
 	t.Helper()
 	wait.NoError(t, func() error {
-		path, frames := logEnd(t, dataDir)
+		path, frameOffsets := logEnd(t, dataDir)
 		log, logErr := os.ReadFile(path)
 		evidence, err := os.ReadFile(filepath.Join(dataDir, "log", "evidence"))
 		if err := errors.Join(logErr, err); err != nil {
 			return err
 		}
-		want, synced := binary.BigEndian.Uint64(log[frames[(len(frames)-1)*3/4]+8:]), uint64(0)
+		wantFrame, syncedFrame := binary.BigEndian.Uint64(log[frameOffsets[(len(frameOffsets)-1)*3/4]+8:]), uint64(0)
 		for slot := range slices.Chunk(evidence, 4096) {
-			synced = max(synced, binary.BigEndian.Uint64(slot[12:]))
+			syncedFrame = max(syncedFrame, binary.BigEndian.Uint64(slot[12:]))
 		}
-		if synced < want {
-			return fmt.Errorf("the evidence file covers frame %d, want %d", synced, want)
+		if syncedFrame < wantFrame {
+			return fmt.Errorf("the evidence file covers frame %d, want %d", syncedFrame, wantFrame)
 		}
 		return nil
 	})
@@ -136,7 +136,7 @@ func TestCutLog(t *testing.T) {
 		c.Kill(laggingNode)
 		r.seed++
 		r.load(t, c.RESP(intactNode)) // only intactNode and cutNode store these rows
-		for !endsWithinAFile(t, c.Nodes[cutNode].DataDir) {
+		for !lastSegmentIsPartlyFull(t, c.Nodes[cutNode].DataDir) {
 			r.load(t, c.RESP(intactNode))
 		}
 		waitEvidence(t, c.Nodes[cutNode].DataDir)
@@ -151,7 +151,7 @@ func TestCutLog(t *testing.T) {
 		c.Process(laggingNode).WaitLine("flotilla: waiting for a leader of group", wait.Deadline)
 		for _, args := range [][]string{{"put", "k", "v", "--server", c.GRPC(laggingNode)}, {"get", rowKey(0), "--server", c.GRPC(cutNode)}} {
 			if stdout, stderr, code := c.Run(append(args, "--timeout", "2s")...); code != 1 {
-				t.Errorf("%v: exit %d: %.100q %s; a node with a cut log was counted", args, code, stdout, stderr)
+				t.Errorf("%v: exit %d: %.100q %s; want exit 1, because a node with a cut log must not count toward a quorum", args, code, stdout, stderr)
 			}
 		}
 
@@ -179,30 +179,30 @@ func TestCutLog(t *testing.T) {
 func TestAnOlderCopy(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	const restored = 2
+	const restoredNode = 2
 	r := rows{count: 1_000}
 	r.load(t, c.RESP(0))
-	c.Stop(restored)
+	c.Stop(restoredNode)
 	olderCopy := t.TempDir()
-	if err := os.CopyFS(olderCopy, os.DirFS(c.Nodes[restored].DataDir)); err != nil {
+	if err := os.CopyFS(olderCopy, os.DirFS(c.Nodes[restoredNode].DataDir)); err != nil {
 		t.Fatal(err)
 	}
-	c.Start(restored)
+	c.Start(restoredNode)
 	c.Settle()
 	r.seed++
 	r.load(t, c.RESP(0))
-	waitCaughtUp(t, c, restored)
-	c.Stop(restored)
-	if err := errors.Join(os.RemoveAll(c.Nodes[restored].DataDir), os.CopyFS(c.Nodes[restored].DataDir, os.DirFS(olderCopy))); err != nil {
+	waitCaughtUp(t, c, restoredNode)
+	c.Stop(restoredNode)
+	if err := errors.Join(os.RemoveAll(c.Nodes[restoredNode].DataDir), os.CopyFS(c.Nodes[restoredNode].DataDir, os.DirFS(olderCopy))); err != nil {
 		t.Fatal(err)
 	}
 
-	c.Start(restored)
-	stopsWith(t, c.Process(restored), "older copy", "tart the node again")
-	c.Start(restored)
+	c.Start(restoredNode)
+	wantExitWithMessage(t, c.Process(restoredNode), "older copy", "tart the node again")
+	c.Start(restoredNode)
 	c.Settle()
-	waitCaughtUp(t, c, restored)
-	r.check(t, c.RESP(restored))
+	waitCaughtUp(t, c, restoredNode)
+	r.check(t, c.RESP(restoredNode))
 	if keys := checkReplicasEqual(t, c); keys < r.count {
 		t.Errorf("the replicas have %d keys, want %d", keys, r.count)
 	}
@@ -216,25 +216,25 @@ func TestAnOlderCopy(t *testing.T) {
 func TestTwoCopiesRun(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	const copied = 1
+	const copiedNode = 1
 	r := rows{count: 200}
 	r.load(t, c.RESP(0))
-	waitCaughtUp(t, c, copied)
+	waitCaughtUp(t, c, copiedNode)
 	for _, copyIsBehind := range []bool{false, true} {
-		second := c.Add()
-		c.Nodes[second].Name = c.Nodes[copied].Name
-		if err := os.CopyFS(c.Nodes[second].DataDir, os.DirFS(c.Nodes[copied].DataDir)); err != nil {
+		secondNode := c.Add()
+		c.Nodes[secondNode].Name = c.Nodes[copiedNode].Name
+		if err := os.CopyFS(c.Nodes[secondNode].DataDir, os.DirFS(c.Nodes[copiedNode].DataDir)); err != nil {
 			t.Fatal(err)
 		}
 		if copyIsBehind {
 			r.seed++
 			r.load(t, c.RESP(0))
 		}
-		c.Start(second)
-		stopsWith(t, c.Process(second), "is already running")
-		waitKnownUp(t, c, copied)
-		waitCaughtUp(t, c, copied)
-		r.check(t, c.RESP(copied))
+		c.Start(secondNode)
+		wantExitWithMessage(t, c.Process(secondNode), "is already running")
+		waitKnownUp(t, c, copiedNode)
+		waitCaughtUp(t, c, copiedNode)
+		r.check(t, c.RESP(copiedNode))
 	}
 }
 
@@ -267,7 +267,7 @@ func TestDamagedFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Start(victim)
-	stopsWith(t, c.Process(victim), "the node's log is lost", c.Nodes[victim].DataDir)
+	wantExitWithMessage(t, c.Process(victim), "the node's log is lost", c.Nodes[victim].DataDir)
 	if err := errors.Join(os.RemoveAll(segments), os.Rename(segments+".away", segments)); err != nil {
 		t.Fatal(err)
 	}
@@ -278,7 +278,7 @@ func TestDamagedFiles(t *testing.T) {
 		return text
 	})
 	c.Start(victim)
-	stopsWith(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
+	wantExitWithMessage(t, c.Process(victim), "cannot be opened", "flotilla node remove", filepath.Join(c.Nodes[victim].DataDir, "state"))
 	r.seed++
 	r.load(t, c.RESP(0)) // the other nodes keep serving
 	rewriteFile(t, manifest, func([]byte) []byte { return intactManifest })
@@ -329,8 +329,8 @@ func TestDamagedFiles(t *testing.T) {
 	}
 }
 
-// stopsWith checks that a process exits with code 1, and that its last message outside the log contains all words.
-func stopsWith(t *testing.T, p *processes.Process, words ...string) {
+// wantExitWithMessage checks that a process exits with code 1, and that its last message outside the log contains all words.
+func wantExitWithMessage(t *testing.T, p *processes.Process, words ...string) {
 	t.Helper()
 	if code := p.WaitExit(wait.Deadline); code != 1 {
 		t.Errorf("%s exits with %d, want 1", p.Name, code)

@@ -23,60 +23,60 @@ func TestDatabases(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
-	open := func(node, db int) *redis.Client {
+	connect := func(node, db int) *redis.Client {
 		options, err := redis.ParseURL(fmt.Sprintf("redis://%s/%d", c.RESP(node), db))
 		if err != nil {
 			t.Fatal(err)
 		}
 		return c.RedisWith(*options)
 	}
-	keys := numbered("k", 50)
+	keys := numberedKeys("k", 50)
 	databases := []int{0, 1, 15}
 	for _, db := range databases {
-		r := open(db%3, db)
-		if err := r.MSet(ctx, pairs(keys, db)...).Err(); err != nil {
+		r := connect(db%3, db)
+		if err := r.MSet(ctx, msetArgs(keys, db)...).Err(); err != nil {
 			t.Fatal(err)
 		}
 		script := `redis.call("select", 9) redis.call("incr", "runs") return redis.call("get", "runs")`
 		if n, err := r.Eval(ctx, script, nil).Int(); err != nil || n != slices.Index(databases, db)+1 {
-			t.Errorf("a script in database %d has counted %d, %v", db, n, err)
+			t.Errorf("a script in database %d has counted %d runs (error %v), want one for each script so far", db, n, err)
 		}
 		if err := r.RPush(ctx, "list", db).Err(); err != nil {
 			t.Error(err)
 		}
 	}
 	for _, db := range databases {
-		r := open((db+1)%3, db)
+		r := connect((db+1)%3, db)
 		if sum, err := sumOf(ctx, r, keys); err != nil || sum != db*len(keys) {
-			t.Errorf("the sum in database %d is %d, %v", db, sum, err)
+			t.Errorf("the sum in database %d is %d (error %v), want %d", db, sum, err, db*len(keys))
 		}
 		if n, err := r.DBSize(ctx).Result(); err != nil || n != int64(len(keys))+1 {
-			t.Errorf("database %d has %d keys, %v", db, n, err)
+			t.Errorf("database %d has %d keys (error %v), want %d", db, n, err, len(keys)+1)
 		}
 		if found, _, err := r.Scan(ctx, 0, "l*", 1000).Result(); err != nil || !slices.Equal(found, []string{"list"}) {
-			t.Errorf("SCAN in database %d: %q, %v", db, found, err)
+			t.Errorf("SCAN in database %d: got %q and error %v, want only the list", db, found, err)
 		}
 	}
 
-	db1, db15 := open(0, 1), open(1, 15)
+	db1, db15 := connect(0, 1), connect(1, 15)
 	popResult := make(chan string)
 	go func() { popResult <- fmt.Sprint(db1.BLPop(ctx, time.Minute, "jobs").Result()) }()
-	for _, r := range []*redis.Client{db15, open(2, 0), open(2, 1)} {
+	for _, r := range []*redis.Client{db15, connect(2, 0), connect(2, 1)} {
 		if err := r.RPush(ctx, "jobs", r.Options().DB).Err(); err != nil {
 			t.Error(err)
 		}
 	}
 	if got := <-popResult; got != "[jobs 1] <nil>" {
-		t.Errorf("a client that waits in database 1 got %s", got)
+		t.Errorf("a client that waits in database 1 got %s, want the job that was pushed there", got)
 	}
 	if moved, err := db15.Move(ctx, "jobs", 1).Result(); err != nil || !moved {
-		t.Errorf("MOVE: %v, %v", moved, err)
+		t.Errorf("MOVE returned %v and error %v, want true", moved, err)
 	}
 	if job, err := db1.LPop(ctx, "jobs").Result(); err != nil || job != "15" {
-		t.Errorf("moved %q, %v", job, err)
+		t.Errorf("the moved list holds %q (error %v), want 15", job, err)
 	}
 
-	if err := open(0, 0).FlushDB(ctx).Err(); err != nil {
+	if err := connect(0, 0).FlushDB(ctx).Err(); err != nil {
 		t.Fatal(err)
 	}
 	kv := c.Client(0)
@@ -97,6 +97,6 @@ func TestDatabases(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := db15.DBSize(ctx).Result(); err != nil || n != 0 {
-		t.Errorf("after FLUSHALL, database 15 has %d keys, %v", n, err)
+		t.Errorf("after FLUSHALL, database 15 has %d keys (error %v), want 0", n, err)
 	}
 }

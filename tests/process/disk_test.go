@@ -19,8 +19,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// fill grows a ballast file in dir until at most freeBytesMax bytes are free on the disk, and returns the file's path.
-func fill(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
+// fillDisk grows a ballast file in dir until at most freeBytesMax bytes are free on the disk, and returns the file's path.
+func fillDisk(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
 	t.Helper()
 	ballast = filepath.Join(dir, "ballast")
 	file, err := os.OpenFile(ballast, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
@@ -29,7 +29,7 @@ func fill(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
 	}
 	defer file.Close()
 	chunk := make([]byte, 1<<20)
-	reserved := false
+	hasPreallocated := false
 	for len(chunk) > 0 {
 		var disk syscall.Statfs_t
 		if err := syscall.Statfs(dir, &disk); err != nil {
@@ -39,9 +39,9 @@ func fill(t *testing.T, dir string, freeBytesMax int64) (ballast string) {
 		if free <= freeBytesMax {
 			break
 		}
-		if bulkBytes := free - freeBytesMax - 32<<20; bulkBytes > 0 && !reserved {
+		if bulkBytes := free - freeBytesMax - 32<<20; bulkBytes > 0 && !hasPreallocated {
 			// Allocate most of the space at once, and leave room for the file system's own metadata.
-			reserved = true
+			hasPreallocated = true
 			syscall.Fallocate(int(file.Fd()), 0, 0, bulkBytes)
 			if _, err := file.Seek(0, io.SeekEnd); err != nil {
 				t.Fatal(err)
@@ -86,15 +86,15 @@ func fillOneDisk(t *testing.T, disk string) {
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	finish := startCounterLoad(ctx, client, counters(8))
+	waitWriters := startCounterLoad(ctx, client, counterKeyNames(8))
 	bench := c.Begin("bench", "--server", c.GRPC(0), "--duration", "1h", "-o", "json",
 		"--clients", "16", "--reads", "0", "--keys", "20000", "--value-size", "4096", "--keep")
 	waitApplied(t, c, 500)
 
-	fill(t, disk, 16<<20)
+	fillDisk(t, disk, 16<<20)
 	waitWarning(t, c, "the disk is full")
 	waitApplied(t, c, 500) // the other nodes keep serving
-	ballast := fill(t, disk, 0)
+	ballast := fillDisk(t, disk, 0)
 	waitApplied(t, c, 500)
 	c.Kill(2)
 	c.Start(2) // on a full disk
@@ -105,14 +105,14 @@ func fillOneDisk(t *testing.T, disk string) {
 	c.WaitReady(2)
 	waitApplied(t, c, 500)
 	stop()
-	longest, total := checkWriters(t, client, finish())
+	longestGap, increments := checkWriters(t, client, waitWriters())
 	bench.Interrupt()
 	if result := waitBench(t, bench, wait.Deadline); result.Failed > 0 {
-		t.Errorf("%d of %d requests of the others failed", result.Failed, result.Ops)
+		t.Errorf("%d of %d requests of flotilla bench failed", result.Failed, result.Ops)
 	}
 	waitCaughtUp(t, c, 2)
 	keys := checkReplicasEqual(t, c)
-	t.Logf("%d increments, longest gap %s; %d keys, equal on all nodes", total, longest, keys)
+	t.Logf("%d increments, longest gap %s; %d keys, equal on all nodes", increments, longestGap, keys)
 }
 
 // waitWarning waits until the output of flotilla status contains text.

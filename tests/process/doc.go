@@ -8,7 +8,7 @@
 //	go test -tags process,long -timeout 1h ./tests/process
 //
 // A test asserts safety and a generous deadline, and only logs how long an operation took. Performance goals are
-// checked only with a flag such as -soak, because such runs have the machine to themselves. The helper sized picks a
+// checked only with a flag such as -soak, because such runs have the machine to themselves. The helper soakOrShort picks a
 // test's full size with -soak, and a small one otherwise.
 //
 // # Terms

@@ -71,8 +71,8 @@ func (e etcdctl) content(t *testing.T) string {
 	}
 	text := fmt.Sprintf("revision %d", response.Header.Revision)
 	for _, id := range slices.Sorted(slices.Values(strings.Fields(e.run(t, "lease", "list"))[3:])) { // after "found N leases"
-		granted, _, _ := strings.Cut(e.run(t, "lease", "timetolive", id), ", remaining")
-		text += ", " + granted
+		grantText, _, _ := strings.Cut(e.run(t, "lease", "timetolive", id), ", remaining")
+		text += ", " + grantText
 	}
 	return text + ", " + string(response.Kvs)
 }
@@ -128,11 +128,11 @@ func withEtcdPort(c *processes.Cluster) func(int, []string) []string {
 // TestEtcdComesAndLeaves migrates an etcd to Flotilla and back. It uses the first etcd in PATH.
 func TestEtcdComesAndLeaves(t *testing.T) {
 	needsEtcd(t)
-	restorer := "etcdutl"
-	if _, err := exec.LookPath(restorer); err != nil {
-		restorer = "etcdctl" // releases before 3.5 have no etcdutl
+	restoreProgram := "etcdutl"
+	if _, err := exec.LookPath(restoreProgram); err != nil {
+		restoreProgram = "etcdctl" // releases before 3.5 have no etcdutl
 	}
-	d, virtual := startEtcdDev(t, cluster.Shape{})
+	d, virtualEtcd := startEtcdDev(t, cluster.Shape{})
 	for name, prepare := range map[string]func(*testing.T, etcdctl){
 		"empty": func(*testing.T, etcdctl) {},
 		"full":  func(t *testing.T, e etcdctl) { e.fill(t) },
@@ -144,26 +144,26 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			pathOf := func(name string) string { return filepath.Join(dir, name) }
-			process, original := startRealEtcd(t, pathOf("first"))
-			prepare(t, original)
-			want := original.content(t)
-			original.run(t, "snapshot", "save", pathOf("coming.db"))
+			process, originalEtcd := startRealEtcd(t, pathOf("first"))
+			prepare(t, originalEtcd)
+			want := originalEtcd.content(t)
+			originalEtcd.run(t, "snapshot", "save", pathOf("coming.db"))
 			if _, stderr, _ := d.Run("etcd", "import", "default", pathOf("first/member/snap/db")); !strings.Contains(stderr, "running etcd") {
-				t.Fatalf("the file of a running etcd: %s", stderr)
+				t.Fatalf("the import of a running etcd's file printed %s, want a refusal", stderr)
 			}
 			stopRealEtcd(process)
 			for _, file := range []string{"first/member/snap/db", "coming.db"} {
 				d.Must("etcd", "import", "default", pathOf(file))
-				virtual.expect(t, "the import of "+file, want)
-				virtual.run(t, "snapshot", "save", pathOf("leaving.db"))
+				virtualEtcd.expect(t, "the import of "+file, want)
+				virtualEtcd.run(t, "snapshot", "save", pathOf("leaving.db"))
 				d.Must("etcd", "delete", "default", "--accept-loss")
 			}
-			if _, stderr, code := processes.Begin(t, restorer, "snapshot", "restore", pathOf("leaving.db"), "--data-dir", pathOf("last")).Wait(wait.Deadline); code != 0 {
-				t.Fatalf("%s snapshot restore: exit %d: %s", restorer, code, stderr)
+			if _, stderr, code := processes.Begin(t, restoreProgram, "snapshot", "restore", pathOf("leaving.db"), "--data-dir", pathOf("last")).Wait(wait.Deadline); code != 0 {
+				t.Fatalf("%s snapshot restore: exit %d: %s", restoreProgram, code, stderr)
 			}
-			_, restored := startRealEtcd(t, pathOf("last"))
-			restored.expect(t, "the restored etcd", want)
-			restored.run(t, "put", "key0", "again")
+			_, restoredEtcd := startRealEtcd(t, pathOf("last"))
+			restoredEtcd.expect(t, "the restored etcd", want)
+			restoredEtcd.run(t, "put", "key0", "again")
 		})
 	}
 }
@@ -305,11 +305,11 @@ func TestEtcdManual(t *testing.T) {
 		{"", login.Token, "team-a", "kv/range", denied},
 	} {
 		if got := post(c.user, c.token, c.etcd, c.path, `{"key":"YQ=="}`); !strings.Contains(got, c.want) {
-			t.Errorf("%+v: got %s", c, got)
+			t.Errorf("case %+v: got %s", c, got)
 		}
 	}
 	c.Flags = tlsFlags(filesOf(ca.User(t, "team-a")))
 	if _, stderr, code := c.Run("etcd", "set", "team-a", "--max-bytes=9GiB"); code != 1 || !strings.Contains(stderr, "without restrictions") {
-		t.Errorf("a tenant raises its own limit: exit %d: %s", code, stderr)
+		t.Errorf("a tenant must not be able to raise its own limit; got exit %d: %s", code, stderr)
 	}
 }

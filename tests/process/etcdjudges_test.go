@@ -32,8 +32,8 @@ func needsEtcdJudges(t *testing.T) {
 	}
 }
 
-// foundWithEtcd starts a cluster of three nodes with etcd ports.
-func foundWithEtcd(t *testing.T, shape cluster.Shape) *processes.Cluster {
+// bootstrapWithEtcd starts a cluster of three nodes with etcd ports.
+func bootstrapWithEtcd(t *testing.T, shape cluster.Shape) *processes.Cluster {
 	t.Helper()
 	c := processes.New(t, 3)
 	c.Adjust = withEtcdPort(c)
@@ -68,20 +68,20 @@ func runGoInEtcdModule(t *testing.T, args ...string) []byte {
 	return stdout
 }
 
-// storageTests is how many tests k8s.io/apiserver/pkg/storage/etcd3 has in the pinned version.
-const storageTests = 70
+// storageTestCount is how many tests k8s.io/apiserver/pkg/storage/etcd3 has in the pinned version.
+const storageTestCount = 70
 
 // TestEtcdJudgeKubernetes runs the storage tests of Kubernetes, each in its own virtual etcd.
 func TestEtcdJudgeKubernetes(t *testing.T) {
 	needsEtcdJudges(t)
 	binary := buildStorageTests(t)
-	c := foundWithEtcd(t, cluster.Shape{})
+	c := bootstrapWithEtcd(t, cluster.Shape{})
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.timeout=8m")
 	cmd.Env = append(os.Environ(), "JUDGE_FLOTILLA="+processes.Product(t), "JUDGE_SERVERS="+strings.Join(c.Servers(), ","), "JUDGE_ENDPOINTS="+strings.Join(endpoints(c), ","))
 	out, err := cmd.CombinedOutput()
 	passed := len(regexp.MustCompile(`(?m)^--- PASS: `).FindAll(out, -1))
-	t.Logf("%d of %d storage tests passed", passed, storageTests)
-	if err != nil || passed != storageTests {
+	t.Logf("%d of %d storage tests passed", passed, storageTestCount)
+	if err != nil || passed != storageTestCount {
 		noise := regexp.MustCompile(`(?m)^(=== (RUN|PAUSE|CONT)| *--- PASS:| *feature_gate.go:).*\n`)
 		t.Fatalf("want all to pass; exit: %v\n%s", err, noise.ReplaceAll(out, nil))
 	}
@@ -136,7 +136,7 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	runGoInEtcdModule(t, "build", "-o", binary, "./robustness")
 	for _, traffic := range []string{"etcd", "kubernetes"} {
 		t.Run(traffic, func(t *testing.T) {
-			c := foundWithEtcd(t, cluster.Shape{})
+			c := bootstrapWithEtcd(t, cluster.Shape{})
 			judge := processes.Begin(t, binary, append([]string{"-traffic", traffic}, endpoints(c)...)...)
 			for round := range *etcdRounds {
 				awaitWrites(t, c, judge, 0)

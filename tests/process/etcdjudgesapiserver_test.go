@@ -36,29 +36,29 @@ import (
 // must list them all.
 func TestEtcdJudgeAPIServer(t *testing.T) {
 	needsEtcdJudges(t)
-	needs(t, "kube-apiserver")
-	c := foundWithEtcd(t, cluster.Shape{})
+	needProgram(t, "kube-apiserver")
+	c := bootstrapWithEtcd(t, cluster.Shape{})
 	k := newAPIServer(t, endpoints(c))
 	k.start()
 	_, startVersion := k.list()
 
-	var created, watched, failed atomic.Int64
+	var createdCount, watchedCount, failedCount atomic.Int64
 	var running sync.WaitGroup
 	defer running.Wait()
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	running.Go(func() { k.watch(ctx, startVersion, &watched) })
+	running.Go(func() { k.watch(ctx, startVersion, &watchedCount) })
 	createCtx, stopCreating := context.WithCancel(ctx)
 	defer stopCreating()
 	var creator sync.WaitGroup
 	creator.Go(func() {
 		for createCtx.Err() == nil {
-			failed.Add(k.create(ctx, configMapName(created.Load())))
-			created.Add(1)
+			failedCount.Add(k.create(ctx, configMapName(createdCount.Load())))
+			createdCount.Add(1)
 		}
 	})
 	running.Go(creator.Wait)
-	awaitProgress := func() { k.awaitCount(&watched, created.Load()+30) }
+	awaitProgress := func() { k.awaitCount(&watchedCount, createdCount.Load()+30) }
 	for victim := range c.Nodes {
 		awaitProgress()
 		c.MoveShardOf(defaultEtcdKey)
@@ -70,14 +70,14 @@ func TestEtcdJudgeAPIServer(t *testing.T) {
 	}
 	stopCreating()
 	creator.Wait()
-	k.awaitCount(&watched, created.Load())
+	k.awaitCount(&watchedCount, createdCount.Load())
 	stop()
-	t.Logf("%d objects; %d attempts have failed", created.Load(), failed.Load())
+	t.Logf("%d objects; %d attempts have failed", createdCount.Load(), failedCount.Load())
 
 	k.process.Kill()
 	k.start()
 	var want []string
-	for i := range created.Load() {
+	for i := range createdCount.Load() {
 		want = append(want, configMapName(i))
 	}
 	if got, _ := k.list(); !slices.Equal(got, want) {
@@ -143,8 +143,8 @@ func (k *apiServer) start() {
 
 var errKubeExists = errors.New("the object exists")
 
-// call sends a request. If the function read is not nil, it receives the body of a successful response.
-func (k *apiServer) call(ctx context.Context, method, path, body string, read func(*json.Decoder) error) error {
+// call sends a request. If the function decode is not nil, it receives the body of a successful response.
+func (k *apiServer) call(ctx context.Context, method, path, body string, decode func(*json.Decoder) error) error {
 	request, err := http.NewRequestWithContext(ctx, method, k.url+path, strings.NewReader(body))
 	if err != nil {
 		return err
@@ -154,8 +154,8 @@ func (k *apiServer) call(ctx context.Context, method, path, body string, read fu
 		return err
 	}
 	defer response.Body.Close()
-	if response.StatusCode/100 == 2 && read != nil {
-		return read(json.NewDecoder(response.Body))
+	if response.StatusCode/100 == 2 && decode != nil {
+		return decode(json.NewDecoder(response.Body))
 	}
 	text, err := io.ReadAll(response.Body)
 	switch {
@@ -168,15 +168,15 @@ func (k *apiServer) call(ctx context.Context, method, path, body string, read fu
 }
 
 // create retries until an object exists, and returns the number of failed attempts.
-func (k *apiServer) create(ctx context.Context, name string) (failed int64) {
-	for ; tick.Sleep(ctx, 10*time.Millisecond) == nil; failed++ {
+func (k *apiServer) create(ctx context.Context, name string) (failures int64) {
+	for ; tick.Sleep(ctx, 10*time.Millisecond) == nil; failures++ {
 		err := k.call(ctx, "POST", configMaps, fmt.Sprintf(`{"metadata": {"name": %q}}`, name), nil)
-		if err == nil || failed > 0 && errors.Is(err, errKubeExists) {
+		if err == nil || failures > 0 && errors.Is(err, errKubeExists) {
 			break
 		}
 		k.t.Logf("create %s: %v", name, err)
 	}
-	return failed
+	return failures
 }
 
 // list pages through all objects, and returns their names and the resource version.
@@ -197,7 +197,7 @@ func (k *apiServer) list() (names []string, version string) {
 }
 
 // watch counts the objects that are created after a version, until ctx ends.
-func (k *apiServer) watch(ctx context.Context, version string, watched *atomic.Int64) {
+func (k *apiServer) watch(ctx context.Context, version string, watchedCount *atomic.Int64) {
 	for tick.Sleep(ctx, 100*time.Millisecond) == nil {
 		err := k.call(ctx, "GET", configMaps+"?watch=true&resourceVersion="+version, "", func(d *json.Decoder) error {
 			for {
@@ -211,7 +211,7 @@ func (k *apiServer) watch(ctx context.Context, version string, watched *atomic.I
 				if e.Type == "ERROR" {
 					return errors.New(e.Object.Message)
 				}
-				if want := configMapName(watched.Add(1) - 1); e.Type != "ADDED" || e.Object.Metadata.Name != want {
+				if want := configMapName(watchedCount.Add(1) - 1); e.Type != "ADDED" || e.Object.Metadata.Name != want {
 					k.t.Errorf("the watch reported %s %s, want ADDED %s", e.Type, e.Object.Metadata.Name, want)
 				}
 				version = e.Object.Metadata.ResourceVersion
@@ -223,10 +223,10 @@ func (k *apiServer) watch(ctx context.Context, version string, watched *atomic.I
 	}
 }
 
-func (k *apiServer) awaitCount(watched *atomic.Int64, want int64) {
+func (k *apiServer) awaitCount(watchedCount *atomic.Int64, want int64) {
 	k.t.Helper()
 	wait.NoError(k.t, func() error {
-		if n := watched.Load(); n < want {
+		if n := watchedCount.Load(); n < want {
 			return fmt.Errorf("the watch has reported %d of %d objects", n, want)
 		}
 		return nil

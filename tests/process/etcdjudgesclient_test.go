@@ -33,16 +33,16 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 		return cpuOfAll(t, nodes) - before
 	}
 	t.Run("leases", func(t *testing.T) {
-		t.Logf("the nodes have used %v of CPU", run(t, foundWithEtcd(t, cluster.Shape{}), "leases"))
+		t.Logf("the nodes have used %v of CPU", run(t, bootstrapWithEtcd(t, cluster.Shape{}), "leases"))
 	})
 	t.Run("watchers", func(t *testing.T) {
-		c := foundWithEtcd(t, cluster.Shape{})
+		c := bootstrapWithEtcd(t, cluster.Shape{})
 		run(t, c, "fill")
 		t.Logf("the nodes have used %v of CPU for the watchers", run(t, c, "resume"))
 	})
 	// The client starts with a single address, and none of its writes may fail.
 	t.Run("SIGTERM", func(t *testing.T) {
-		c := foundWithEtcd(t, cluster.Shape{})
+		c := bootstrapWithEtcd(t, cluster.Shape{})
 		writer := processes.Begin(t, binary, "write", c.Etcd(0))
 		for i := range c.Nodes {
 			awaitWrites(t, c, writer, i)

@@ -47,7 +47,7 @@ func TestEtcdJudgeFields(t *testing.T) {
 		}
 		call := parseEtcdCall(t, line)
 		want, got := call.responseFrom(t, etcdConn), call.responseFrom(t, virtualConn)
-		if mustDiffer := slices.Contains(call.ignored, "*"); mustDiffer != (got != want) {
+		if mustDiffer := slices.Contains(call.ignoredFields, "*"); mustDiffer != (got != want) {
 			t.Errorf("%s\netcd:    %s\nvirtual: %s", line, want, got)
 		}
 	}
@@ -55,12 +55,12 @@ func TestEtcdJudgeFields(t *testing.T) {
 
 // etcdCall is a line of etcd-calls.txt.
 type etcdCall struct {
-	path      string
-	method    protoreflect.MethodDescriptor
-	request   *dynamicpb.Message
-	responses int
-	// ignored names the fields that are not compared. "*" means that the responses are known to differ.
-	ignored []string
+	path          string
+	method        protoreflect.MethodDescriptor
+	request       *dynamicpb.Message
+	responseCount int
+	// ignoredFields names the fields that are not compared. "*" means that the responses are known to differ.
+	ignoredFields []string
 }
 
 func parseEtcdCall(t *testing.T, line string) etcdCall {
@@ -77,8 +77,8 @@ func parseEtcdCall(t *testing.T, line string) etcdCall {
 		t.Fatalf("%s: %v", line, err)
 	}
 	c := etcdCall{path: "/" + wirePackage + strings.Replace(name, ".", "/", 1), method: d.(protoreflect.MethodDescriptor)}
-	c.ignored = append(strings.Fields(columns[2]), "cluster_id", "member_id", "raft_term")
-	c.responses, _ = strconv.Atoi(count) // 0 if the line has no count
+	c.ignoredFields = append(strings.Fields(columns[2]), "cluster_id", "member_id", "raft_term")
+	c.responseCount, _ = strconv.Atoi(count) // 0 if the line has no count
 	c.request = dynamicpb.NewMessage(c.method.Input())
 	if err := prototext.Unmarshal([]byte(columns[1]), c.request); err != nil {
 		t.Fatalf("%s: %v", line, err)
@@ -96,14 +96,14 @@ func (c etcdCall) responseFrom(t *testing.T, server *grpc.ClientConn) (text stri
 		t.Fatal(err)
 	}
 	stream.SendMsg(c.request) // RecvMsg reports any error
-	for range max(c.responses, 1) {
+	for range max(c.responseCount, 1) {
 		response := dynamicpb.NewMessage(c.method.Output())
 		if err := stream.RecvMsg(response); err != nil {
 			return text + fmt.Sprint(status.Code(err), ": ", status.Convert(err).Message())
 		}
 		protorange.Range(response, func(p protopath.Values) error {
 			if m, ok := p.Index(-1).Value.Interface().(protoreflect.Message); ok {
-				for _, name := range c.ignored {
+				for _, name := range c.ignoredFields {
 					if field := m.Descriptor().Fields().ByName(protoreflect.Name(name)); field != nil {
 						m.Clear(field)
 					}

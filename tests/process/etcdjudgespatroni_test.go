@@ -28,12 +28,12 @@ const patroniTTL = 12 * time.Second
 // stores its own leader under the same key.
 func TestEtcdJudgePatroni(t *testing.T) {
 	needsEtcdJudges(t)
-	needs(t, "patroni")
+	needProgram(t, "patroni")
 	initdbPaths, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb") // the pattern is valid
 	if len(initdbPaths) == 0 {
 		t.Skip("SKIPPED: postgresql is not installed")
 	}
-	c := foundWithEtcd(t, cluster.Shape{})
+	c := bootstrapWithEtcd(t, cluster.Shape{})
 	c.Must("etcd", "create", "ours", "theirs")
 	password := strings.TrimSpace(c.Must("user", "set", "patroni", "on ~etcd:{ours} +flotilla|etcd",
 		"--generate-password"))
@@ -43,40 +43,40 @@ func TestEtcdJudgePatroni(t *testing.T) {
 	etcdConfig := fmt.Sprintf("{hosts: %q, username: patroni, password: %q}", strings.Join(endpoints(c), ","), password)
 	first, second := newPatroni(t, "first", filepath.Dir(initdbPaths[0]), etcdConfig),
 		newPatroni(t, "second", filepath.Dir(initdbPaths[0]), etcdConfig)
-	const inRecovery, rows = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
+	const inRecoveryQuery, wordsQuery = "SELECT pg_is_in_recovery()", "SELECT string_agg(word, ' ' ORDER BY id) FROM words"
 
 	first.start()
-	first.await(inRecovery, "f")
+	first.await(inRecoveryQuery, "f")
 	electedAt := time.Now()
 	first.exec("CREATE TABLE words (id int, word text); INSERT INTO words VALUES (1, 'before')")
 	second.start()
-	second.await(rows, "before")
+	second.await(wordsQuery, "before")
 
 	// Keep-alives must carry the lease beyond its time to live.
 	wait.NoError(t, func() error {
-		if got, err := second.query(inRecovery); got == "f" {
-			t.Fatalf("the second took over while the first was healthy (%v)", err)
+		if got, err := second.query(inRecoveryQuery); got == "f" {
+			t.Fatalf("the second Patroni took over while the first was healthy (%v)", err)
 		}
 		if time.Since(electedAt) < patroniTTL*3/2 {
 			return fmt.Errorf("the first lease could still be valid")
 		}
 		return nil
 	})
-	first.await(inRecovery, "f")
+	first.await(inRecoveryQuery, "f")
 
 	first.kill()
 	killedAt := time.Now()
-	second.await(inRecovery, "f")
+	second.await(inRecoveryQuery, "f")
 	took := time.Since(killedAt)
 	t.Logf("the second took over %s after the kill; the time to live is %s", took.Round(100*time.Millisecond), patroniTTL)
 	if took < patroniTTL/3 {
-		t.Errorf("the lease of the first expired too early")
+		t.Errorf("the lease of the first Patroni expired before a third of its time to live")
 	}
 	second.exec("INSERT INTO words VALUES (2, 'after')")
 
 	first.start()
-	first.await(rows, "before after")
-	first.await(inRecovery, "t")
+	first.await(wordsQuery, "before after")
+	first.await(inRecoveryQuery, "t")
 }
 
 // patroni is one Patroni with its PostgreSQL.

@@ -36,8 +36,8 @@ disable_cache = true
 // Vault replaces its configured endpoints with etcd's member list.
 func TestEtcdJudgeVault(t *testing.T) {
 	needsEtcdJudges(t)
-	needs(t, "vault")
-	c, port := foundWithEtcd(t, cluster.Shape{}), porttest.Block(t)
+	needProgram(t, "vault")
+	c, port := bootstrapWithEtcd(t, cluster.Shape{}), porttest.Block(t)
 	config := filepath.Join(t.TempDir(), "vault.hcl")
 	if err := os.WriteFile(config, fmt.Appendf(nil, vaultConfig, strings.Join(endpoints(c), ",http://"), port),
 		0o600); err != nil {
@@ -68,7 +68,7 @@ func TestEtcdJudgeVault(t *testing.T) {
 		ask("PUT", fmt.Sprint("kv/", i), fmt.Sprintf(`{"down":"n%d"}`, i))
 		for j := range i + 1 {
 			if got := ask("GET", fmt.Sprint("kv/", j), ""); !strings.Contains(got, fmt.Sprintf(`"down":"n%d"`, j)) {
-				t.Errorf("secret %d is %s", j, got)
+				t.Errorf("secret %d is %s, want the value that was written", j, got)
 			}
 		}
 		c.Start(i)

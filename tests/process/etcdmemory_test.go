@@ -39,8 +39,8 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	// peak returns the node's peak memory usage while the function call runs.
-	peak := func(call func()) (rssMax int64) {
+	// peakMemory returns the node's peak memory usage while the function call runs.
+	peakMemory := func(call func()) (rssMax int64) {
 		done := make(chan struct{})
 		go func() { defer close(done); call() }()
 		for {
@@ -52,12 +52,12 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			}
 		}
 	}
-	list := func(change func(*pb.RangeRequest)) func() error {
+	rangeCall := func(change func(*pb.RangeRequest)) func() error {
 		q := virtual.All(0)
 		change(q)
 		return func() error { _, err := kv.Range(ctx, q); return err }
 	}
-	asJSON := func(limit int) func() error {
+	jsonRangeCall := func(limit int) func() error {
 		return func() error {
 			q := fmt.Sprintf(`{"key":"AA==","range_end":"AA==","limit":%d}`, limit)
 			r, err := http.Post("http://"+d.Etcd(0)+"/v3/kv/range", "application/json", strings.NewReader(q))
@@ -80,12 +80,12 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		// mustSucceed is true if at least one client must succeed.
 		mustSucceed bool
 	}{
-		{"all keys", list(func(*pb.RangeRequest) {}), false},
-		{"200 MB of them", list(func(q *pb.RangeRequest) { q.Limit = 2000 }), true},
-		{"80 MB as JSON", asJSON(800), true},
-		{"200 MB as JSON", asJSON(2000), false},
-		{"45 MB backwards", list(func(q *pb.RangeRequest) { q.Limit, q.SortOrder = 450, backwards }), true},
-		{"by value", list(func(q *pb.RangeRequest) { q.SortTarget = pb.RangeRequest_VALUE }), false},
+		{"all keys", rangeCall(func(*pb.RangeRequest) {}), false},
+		{"200 MB of them", rangeCall(func(q *pb.RangeRequest) { q.Limit = 2000 }), true},
+		{"80 MB as JSON", jsonRangeCall(800), true},
+		{"200 MB as JSON", jsonRangeCall(2000), false},
+		{"45 MB backwards", rangeCall(func(q *pb.RangeRequest) { q.Limit, q.SortOrder = 450, backwards }), true},
+		{"by value", rangeCall(func(q *pb.RangeRequest) { q.SortTarget = pb.RangeRequest_VALUE }), false},
 		{"in a transaction", func() error {
 			_, err := kv.Txn(ctx, &pb.TxnRequest{Success: []*pb.RequestOp{readAll, readAll}})
 			return err
@@ -93,7 +93,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		{"a deletion with values", func() error { _, err := kv.DeleteRange(ctx, deleteAll); return err }, false},
 	} {
 		var errs [clients]error
-		rssMax := peak(func() {
+		rssMax := peakMemory(func() {
 			var calls sync.WaitGroup
 			for i := range errs {
 				calls.Go(func() { errs[i] = c.call() })
@@ -139,7 +139,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	allocatedMiB := int(d.Metric(0, allocatedMetric)-allocatedBefore) >> 20
 	t.Logf("the deletion with a watcher on another key has allocated %d MiB", allocatedMiB)
 	if err != nil || allocatedMiB > 100 {
-		t.Fatalf("%d MiB, %v", allocatedMiB, err)
+		t.Fatalf("the deletion allocated %d MiB and returned error %v, want at most 100 MiB", allocatedMiB, err)
 	}
 	var watchers sync.WaitGroup
 	for range clients {
@@ -156,9 +156,9 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 			}
 		})
 	}
-	rssMax := peak(watchers.Wait)
+	rssMax := peakMemory(watchers.Wait)
 	t.Logf("watchers of all old values: %d MiB", rssMax>>20)
 	if rssMax > 2<<30 {
-		t.Fail()
+		t.Error("the node used more than 2 GiB for the watchers")
 	}
 }

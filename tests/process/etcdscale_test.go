@@ -32,25 +32,25 @@ import (
 )
 
 var (
-	etcdCount   = flag.Int("etcds", 12, "how many virtual etcds TestManyEtcds has; the goal is 2592")
-	etcdsFor    = flag.Duration("etcds-for", 8*time.Second, "how long their clients write")
-	etcdPeriods = flag.String("etcd-periods", "1s", "the time between the writes of a client; with commas, one measurement for each")
-	etcdMoves   = flag.Int("etcd-moves", 3, "how many of them move meanwhile")
-	etcdKills   = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
+	etcdCount         = flag.Int("etcds", 12, "how many virtual etcds TestManyEtcds has; the goal is 2592")
+	etcdWriteDuration = flag.Duration("etcds-for", 8*time.Second, "how long their clients write")
+	etcdPeriods       = flag.String("etcd-periods", "1s", "the time between the writes of a client; with commas, one measurement for each")
+	etcdMoves         = flag.Int("etcd-moves", 3, "how many of them move meanwhile")
+	etcdKills         = flag.Int("etcd-kills", 1, "how many nodes are killed meanwhile")
 )
 
 // Each virtual etcd has 1 MB of objects, and one watch for each kind of object.
 const (
-	objectKinds   = 20
-	objectsOfKind = 25
-	objectBytes   = 2000
+	objectKinds    = 20
+	objectsPerKind = 25
+	objectBytes    = 2000
 )
 
 // TestManyEtcds gives each virtual etcd a client that writes once a second and watches, while shards move and nodes
 // are killed. Each client must receive every revision of its etcd exactly once. Memory and latency are only logged,
 // because their goals apply to 2,592 etcds on an idle machine.
 func TestManyEtcds(t *testing.T) {
-	c := foundWithEtcd(t, cluster.Shape{Shards: shardsFor(*etcdCount)})
+	c := bootstrapWithEtcd(t, cluster.Shape{Shards: shardsFor(*etcdCount)})
 	tenants := makeTenants(t, c, *etcdCount)
 
 	ctx, stop := context.WithCancel(t.Context())
@@ -60,15 +60,15 @@ func TestManyEtcds(t *testing.T) {
 	for _, x := range tenants {
 		watching.Go(func() { x.watch(ctx, t) })
 	}
-	allReceived := func() error {
+	checkAllReceived := func() error {
 		for _, x := range tenants {
-			if received, want := x.received.Load(), x.revision.Load()-x.loadedRevision; received < want || x.watches.Load() < objectKinds {
-				return fmt.Errorf("%s has %d watches, and has received %d of %d revisions", x.name, x.watches.Load(), received, want)
+			if received, want := x.eventsReceived.Load(), x.revision.Load()-x.loadedRevision; received < want || x.openWatches.Load() < objectKinds {
+				return fmt.Errorf("%s has %d watches, and has received %d of %d revisions", x.name, x.openWatches.Load(), received, want)
 			}
 		}
 		return nil
 	}
-	wait.NoError(t, allReceived)
+	wait.NoError(t, checkAllReceived)
 
 	t.Log("all watches are open")
 	for text := range strings.SplitSeq(*etcdPeriods, ",") {
@@ -78,7 +78,7 @@ func TestManyEtcds(t *testing.T) {
 		}
 		t.Logf("a write each %v:", period)
 		measureEtcds(t, c, tenants, period)
-		wait.NoError(t, allReceived)
+		wait.NoError(t, checkAllReceived)
 	}
 }
 
@@ -114,9 +114,9 @@ type tenant struct {
 	loadedRevision int64
 
 	// revision is the revision of the last write.
-	revision          atomic.Int64
-	received, watches atomic.Int64
-	writes            []timedWrite
+	revision                    atomic.Int64
+	eventsReceived, openWatches atomic.Int64
+	writes                      []timedWrite
 }
 
 type timedWrite struct {
@@ -161,8 +161,8 @@ func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) 
 	return tenants
 }
 
-// object returns a put of random bytes, which do not compress.
-func object(kind, number int) *pb.PutRequest {
+// randomObjectPut returns a put of random bytes, which do not compress.
+func randomObjectPut(kind, number int) *pb.PutRequest {
 	value := make([]byte, objectBytes)
 	for i := 0; i < len(value); i += 8 {
 		for j, n := 0, rand.Uint64(); j < 8; j, n = j+1, n>>8 {
@@ -173,10 +173,10 @@ func object(kind, number int) *pb.PutRequest {
 }
 
 func (x *tenant) load(ctx context.Context) error {
-	for first := 0; first < objectKinds; first += 5 {
+	for firstKind := 0; firstKind < objectKinds; firstKind += 5 {
 		q := new(pb.TxnRequest)
-		for i := range 5 * objectsOfKind {
-			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: object(first+i/objectsOfKind, i%objectsOfKind)}})
+		for i := range 5 * objectsPerKind {
+			q.Success = append(q.Success, &pb.RequestOp{Request: &pb.RequestOp_RequestPut{RequestPut: randomObjectPut(firstKind+i/objectsPerKind, i%objectsPerKind)}})
 		}
 		var response *pb.TxnResponse
 		// Retry, because the disk may stall for seconds.
@@ -201,7 +201,7 @@ func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration)
 		case <-ctx.Done():
 			return
 		}
-		q := object(rand.IntN(objectKinds), rand.IntN(objectsOfKind))
+		q := randomObjectPut(rand.IntN(objectKinds), rand.IntN(objectsPerKind))
 		response, err := pb.NewKVClient(x.conn).Put(ctx, q)
 		for err != nil && tick.Sleep(ctx, 25*time.Millisecond) == nil {
 			response, err = pb.NewKVClient(x.conn).Put(ctx, q)
@@ -217,7 +217,7 @@ func (x *tenant) write(ctx context.Context, due time.Time, period time.Duration)
 func (x *tenant) watch(ctx context.Context, t *testing.T) {
 	lastRevisions := slices.Repeat([]int64{x.loadedRevision}, objectKinds)
 	for ; ctx.Err() == nil; _ = tick.Sleep(ctx, 25*time.Millisecond) { // the loop condition checks ctx
-		x.watches.Store(0)
+		x.openWatches.Store(0)
 		stream, err := pb.NewWatchClient(x.conn).Watch(ctx)
 		for kind := 0; kind < objectKinds && err == nil; kind++ {
 			err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
@@ -228,14 +228,14 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 		for err == nil {
 			var r *pb.WatchResponse
 			if r, err = stream.Recv(); r.GetCreated() {
-				x.watches.Add(1)
+				x.openWatches.Add(1)
 			}
 			for _, e := range r.GetEvents() {
 				if e.Kv.ModRevision <= lastRevisions[r.WatchId-1] || len(e.PrevKv.GetValue()) != objectBytes {
 					t.Errorf("%s: revision %d came after %d, and its previous value has %d bytes", x.name, e.Kv.ModRevision, lastRevisions[r.WatchId-1], len(e.PrevKv.GetValue()))
 				}
 				lastRevisions[r.WatchId-1] = e.Kv.ModRevision
-				x.received.Add(1)
+				x.eventsReceived.Add(1)
 			}
 		}
 	}
@@ -243,12 +243,12 @@ func (x *tenant) watch(ctx context.Context, t *testing.T) {
 
 // disturbEtcds moves etcds, and kills and restarts nodes, at even intervals. It returns the peak of the nodes' total
 // memory.
-func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, began time.Time) (memory int64) {
+func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, began time.Time) (memoryBytesMax int64) {
 	t.Helper()
 	kills := 0
-	for moves := 0; moves < len(movedTenants) || kills < *etcdKills || time.Since(began) < *etcdsFor; time.Sleep(200 * time.Millisecond) {
-		memory = max(memory, residentBytes(t, processesOf(c)))
-		switch progress := float64(time.Since(began)) / float64(*etcdsFor); {
+	for moves := 0; moves < len(movedTenants) || kills < *etcdKills || time.Since(began) < *etcdWriteDuration; time.Sleep(200 * time.Millisecond) {
+		memoryBytesMax = max(memoryBytesMax, residentBytes(t, processesOf(c)))
+		switch progress := float64(time.Since(began)) / float64(*etcdWriteDuration); {
 		case kills < *etcdKills && progress > (float64(kills)+0.5)/float64(*etcdKills):
 			victim := kills % len(c.Nodes)
 			t.Logf("%v: kill n%d", time.Since(began).Round(time.Second), victim+1)
@@ -262,7 +262,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, be
 			shard := shardmap.Shard([]byte("etcd:{"+movedTenants[moves].name+"}"), len(m.Shards))
 			targetGroup := 2 + (int(m.Shards[shard].Group)-1)%(len(m.Groups)-1) // group 1 is the config group and has no shards
 			if _, stderr, code := c.Run("shard", "move", fmt.Sprint(shard), fmt.Sprint(targetGroup)); code != 0 {
-				if time.Since(began) > *etcdsFor+wait.Deadline {
+				if time.Since(began) > *etcdWriteDuration+wait.Deadline {
 					t.Fatalf("move %d: %s", moves, stderr)
 				}
 				continue // an election may be in progress, or another etcd's move of this shard
@@ -271,7 +271,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, be
 		}
 	}
 	c.Must("move", "wait")
-	return memory
+	return memoryBytesMax
 }
 
 var residentLine = regexp.MustCompile(`VmRSS:\s*(\d+) kB`)
@@ -289,16 +289,16 @@ func residentBytes(t *testing.T, nodes []*processes.Process) (sum int64) {
 	return sum
 }
 
-func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64) {
+func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memoryBytesMax int64) {
 	t.Helper()
-	const span = 10 * time.Second
+	const window = 10 * time.Second
 	var latencies []time.Duration
-	spans := make([][]time.Duration, time.Since(began)/span+1)
+	latenciesByWindow := make([][]time.Duration, time.Since(began)/window+1)
 	for _, x := range tenants {
 		for _, w := range x.writes {
-			i := w.due.Sub(began) / span
+			i := w.due.Sub(began) / window
 			latencies = append(latencies, w.took)
-			spans[i] = append(spans[i], w.took)
+			latenciesByWindow[i] = append(latenciesByWindow[i], w.took)
 		}
 	}
 	percentile := func(times []time.Duration, percent int) time.Duration {
@@ -306,12 +306,12 @@ func reportWrites(t *testing.T, tenants []*tenant, began time.Time, memory int64
 		return times[(len(times)-1)*percent/100].Round(100 * time.Microsecond)
 	}
 	var p99s []string
-	for _, times := range spans {
+	for _, times := range latenciesByWindow {
 		if len(times) > 0 {
 			p99s = append(p99s, percentile(times, 99).String())
 		}
 	}
 	t.Logf("%.0f writes a second: median %v, p90 %v, p99 %v, longest %v; all nodes had at most %d MB",
-		float64(len(latencies))/time.Since(began).Seconds(), percentile(latencies, 50), percentile(latencies, 90), percentile(latencies, 99), percentile(latencies, 100), memory/1e6)
-	t.Logf("p99 of each %v: %s", span, strings.Join(p99s, " "))
+		float64(len(latencies))/time.Since(began).Seconds(), percentile(latencies, 50), percentile(latencies, 90), percentile(latencies, 99), percentile(latencies, 100), memoryBytesMax/1e6)
+	t.Logf("p99 of each %v: %s", window, strings.Join(p99s, " "))
 }

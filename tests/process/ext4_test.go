@@ -23,7 +23,7 @@ import (
 // frees space with a delay.
 func smallDisk(t *testing.T, bytes int64) (dir string) {
 	t.Helper()
-	needs(t, "mkfs.ext4")
+	needProgram(t, "mkfs.ext4")
 	image := filepath.Join(t.TempDir(), "image")
 	file, err := os.Create(image)
 	if err != nil {
@@ -72,34 +72,34 @@ func TestFullDisks(t *testing.T) {
 	}
 	pipeline(0, keys, func(p redis.Pipeliner, k string) { p.Set(ctx, k, value, 0) })
 
-	wantRead := func(when string) {
+	wantRead := func(phase string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			got, err := client.Get(ctx, key(keys-1)).Result()
 			if err == nil && got != value {
-				t.Fatalf("%s: %d bytes were read, %d written", when, len(got), len(value))
+				t.Fatalf("%s: %d bytes were read, %d written", phase, len(got), len(value))
 			}
 			return err
 		})
 	}
-	wantWriteRefused := func(when string) {
+	wantWriteRefused := func(phase string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			err := client.Set(ctx, "new", "v", 0).Err()
 			if err == nil {
-				return errors.New(when + ": new data was accepted")
+				return errors.New(phase + ": new data was accepted")
 			}
 			if !strings.HasPrefix(err.Error(), "OOM ") || !strings.Contains(err.Error(), "no space left on the nodes of group") {
-				return fmt.Errorf("%s: refused with %w", when, err)
+				return fmt.Errorf("%s: refused with %w", phase, err)
 			}
 			return nil
 		})
 	}
-	wantWriteAccepted := func(when string) {
+	wantWriteAccepted := func(phase string) {
 		t.Helper()
 		wait.NoError(t, func() error {
 			if err := client.Set(ctx, "new", "v", 0).Err(); err != nil {
-				return fmt.Errorf("%s: %w", when, err)
+				return fmt.Errorf("%s: %w", phase, err)
 			}
 			return nil
 		})
@@ -111,7 +111,7 @@ func TestFullDisks(t *testing.T) {
 
 	// Only the space that a node keeps in reserve is free, and deletes alone must free enough space.
 	for _, disk := range disks {
-		fill(t, disk, 110<<20)
+		fillDisk(t, disk, 110<<20)
 	}
 	wantWriteRefused("below the reserve")
 	waitWarning(t, c, "refuse new data")
@@ -122,7 +122,7 @@ func TestFullDisks(t *testing.T) {
 	// Now no space at all is free.
 	var ballasts []string
 	for _, disk := range disks {
-		ballasts = append(ballasts, fill(t, disk, 0))
+		ballasts = append(ballasts, fillDisk(t, disk, 0))
 	}
 	wantWriteRefused("on full disks")
 	wantRead("on full disks")

@@ -21,8 +21,8 @@ import (
 // acknowledged value and the longest gap between acknowledgements.
 type writer struct {
 	key        string
-	acked      int64
-	failed     int
+	lastAcked  int64
+	failures   int
 	lastErr    error
 	longestGap time.Duration
 }
@@ -51,15 +51,15 @@ func (w *writer) run(ctx context.Context, client *redis.Client) {
 		value, err := client.Incr(opCtx, w.key).Result()
 		cancel()
 		if err != nil {
-			w.failed++
+			w.failures++
 			w.lastErr = err
 			continue
 		}
-		if value != w.acked+1 {
-			w.lastErr = fmt.Errorf("INCR %s answered %d after %d was acknowledged", w.key, value, w.acked)
-			w.failed++
+		if value != w.lastAcked+1 {
+			w.lastErr = fmt.Errorf("INCR %s answered %d after %d was acknowledged", w.key, value, w.lastAcked)
+			w.failures++
 		}
-		w.acked = value
+		w.lastAcked = value
 		now := time.Now()
 		w.longestGap = max(w.longestGap, now.Sub(lastAckAt))
 		lastAckAt = now
@@ -68,25 +68,25 @@ func (w *writer) run(ctx context.Context, client *redis.Client) {
 
 // checkWriters checks that no operation failed and that every counter has its last acknowledged value. It returns the
 // longest gap of any writer, and the total number of increments.
-func checkWriters(t *testing.T, client *redis.Client, writers []*writer) (longest time.Duration, total int64) {
+func checkWriters(t *testing.T, client *redis.Client, writers []*writer) (longestGap time.Duration, total int64) {
 	t.Helper()
 	for _, w := range writers {
-		if w.failed > 0 {
-			t.Errorf("%s: %d operations failed or answered wrongly, the last with: %v", w.key, w.failed, w.lastErr)
+		if w.failures > 0 {
+			t.Errorf("%s: %d operations failed or answered wrongly, the last with: %v", w.key, w.failures, w.lastErr)
 		}
 		ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 		value, err := client.Get(ctx, w.key).Result()
 		cancel()
-		if err != nil || value != strconv.FormatInt(w.acked, 10) {
-			t.Errorf("%s is %q (%v), %d was acknowledged last", w.key, value, err, w.acked)
+		if err != nil || value != strconv.FormatInt(w.lastAcked, 10) {
+			t.Errorf("%s is %q (%v), %d was acknowledged last", w.key, value, err, w.lastAcked)
 		}
-		longest = max(longest, w.longestGap)
-		total += w.acked
+		longestGap = max(longestGap, w.longestGap)
+		total += w.lastAcked
 	}
-	return longest, total
+	return longestGap, total
 }
 
-func counters(n int) []string {
+func counterKeyNames(n int) []string {
 	var keys []string
 	for i := range n {
 		keys = append(keys, fmt.Sprintf("counter-%d", i))
@@ -108,18 +108,18 @@ func endLeaderUnderLoad(t *testing.T, stopNode func(c *processes.Cluster, node i
 	client := c.Redis((victim + 1) % 3)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
-	finish := startCounterLoad(ctx, client, counters(16))
+	waitWriters := startCounterLoad(ctx, client, counterKeyNames(16))
 	waitCounter(t, client, "counter-0", 200)
 
 	stopNode(c, victim)
-	reached, err := client.Get(t.Context(), "counter-0").Int()
+	valueAtStop, err := client.Get(t.Context(), "counter-0").Int()
 	if err != nil {
 		t.Fatal(err)
 	}
-	waitCounter(t, client, "counter-0", reached+500)
+	waitCounter(t, client, "counter-0", valueAtStop+500)
 	stop()
-	longest, total := checkWriters(t, client, finish())
-	t.Logf("%d increments, longest gap %s", total, longest)
+	longestGap, total := checkWriters(t, client, waitWriters())
+	t.Logf("%d increments, longest gap %s", total, longestGap)
 }
 
 func waitCounter(t *testing.T, client *redis.Client, key string, atLeast int) {

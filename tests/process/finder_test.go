@@ -28,8 +28,8 @@ import (
 // arguments are a mode and the keys. For each write it prints "ok KEY" or "failed ERROR".
 type finderClient struct {
 	library
-	// listens is true if the client subscribes to a Sentinel's messages, and so notices an unresponsive machine.
-	listens bool
+	// hearsSentinel is true if the client subscribes to a Sentinel's messages, and so notices an unresponsive machine.
+	hearsSentinel bool
 }
 
 // finderKeys is how many keys each client sets. They cover the slots of all nodes.
@@ -38,23 +38,23 @@ const finderKeys = 18
 // finderClients returns the installed clients, and a plain client as a control.
 func finderClients(t *testing.T) (clients []finderClient, control finderClient) {
 	add := func(l library, modes ...finderClient) {
-		if _, err := run(t, l.installed, nil); err != nil {
+		if _, err := runProgram(t, l.installCheck, nil); err != nil {
 			t.Run(l.name, l.skipIfMissing) // reports the skip
 			return
 		}
-		for _, m := range modes {
-			m.program = slices.Concat(l.program, m.program)
-			clients = append(clients, m)
+		for _, mode := range modes {
+			mode.program = slices.Concat(l.program, mode.program)
+			clients = append(clients, mode)
 		}
 	}
-	mode := func(name, argument string, listens bool) finderClient {
-		return finderClient{library{name: name, program: []string{argument}}, listens}
+	mode := func(name, argument string, hearsSentinel bool) finderClient {
+		return finderClient{library{name: name, program: []string{argument}}, hearsSentinel}
 	}
 	goProgram := filepath.Join(t.TempDir(), "finder")
 	if out, err := exec.Command("go", "-C", "libraries/golang", "build", "-o", goProgram, "./finder").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
-	add(library{program: []string{goProgram}, installed: []string{"true"}},
+	add(library{program: []string{goProgram}, installCheck: []string{"true"}},
 		mode("go-redis cluster", "go-redis-cluster", false), mode("go-redis Sentinel", "go-redis-sentinel", true),
 		mode("rueidis cluster", "rueidis-cluster", false), mode("rueidis Sentinel", "rueidis-sentinel", true))
 	add(javaScript("ioredis", "finder.js", "ioredis"),
@@ -93,7 +93,7 @@ type steadyWriter struct {
 
 // start runs the client until the test ends.
 func (f finderClient) start(t *testing.T, servers []string) *steadyWriter {
-	cmd := command(t.Context(), slices.Concat(f.program, finderKeyNames(finderKeys)), servers)
+	cmd := programCommand(t.Context(), slices.Concat(f.program, finderKeyNames(finderKeys)), servers)
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -147,20 +147,20 @@ func (w *steadyWriter) reset() {
 	w.streak, w.failures = 0, 0
 }
 
-// served returns the time by which the client had written every key once. It returns an error until the client has
-// written all keys without a failure in between.
-func (w *steadyWriter) served() (servedAt time.Time, failures int, err error) {
+// recovery returns the time by which the client had written every key once, and the number of its failures. It returns an error
+// until the client has written all keys without a failure in between.
+func (w *steadyWriter) recovery() (recoveredAt time.Time, failures int, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, writtenAt := range w.firstWrittenAt {
-		if writtenAt.After(servedAt) {
-			servedAt = writtenAt
+		if writtenAt.After(recoveredAt) {
+			recoveredAt = writtenAt
 		}
 	}
 	if w.streak < finderKeys {
 		err = fmt.Errorf("%s has written %d of %d keys, with %d failures; it last said %q", w.name, len(w.firstWrittenAt), finderKeys, w.failures, w.lastOutput)
 	}
-	return servedAt, w.failures, err
+	return recoveredAt, w.failures, err
 }
 
 // steadyWriters holds all clients of a scenario.
@@ -179,9 +179,9 @@ func (writers steadyWriters) reset() {
 	}
 }
 
-func (writers steadyWriters) served() (err error) {
+func (writers steadyWriters) checkRecovered() (err error) {
 	for _, w := range writers {
-		_, _, writerErr := w.served()
+		_, _, writerErr := w.recovery()
 		err = errors.Join(err, writerErr)
 	}
 	return err
@@ -193,12 +193,12 @@ func (writers steadyWriters) waitAllKeys(t *testing.T) (failures map[string]int)
 	t.Helper()
 	failures = make(map[string]int)
 	for _, w := range writers {
-		if _, n, _ := w.served(); n > 0 {
+		if _, n, _ := w.recovery(); n > 0 {
 			failures[w.name] = n
 		}
 	}
 	writers.reset()
-	wait.NoError(t, writers.served)
+	wait.NoError(t, writers.checkRecovered)
 	return failures
 }
 
@@ -250,7 +250,7 @@ func TestFinderClients(t *testing.T) {
 		outage{signal: syscall.SIGKILL, control: control}.measure(t, clients)
 	})
 	t.Run("lost", func(t *testing.T) {
-		listeners := slices.DeleteFunc(slices.Clone(clients), func(c finderClient) bool { return !c.listens })
+		listeners := slices.DeleteFunc(slices.Clone(clients), func(c finderClient) bool { return !c.hearsSentinel })
 		outage{signal: syscall.SIGSTOP, control: control}.measure(t, listeners)
 	})
 	t.Run("restarted", func(t *testing.T) { restartUnderClients(t, clients) })
@@ -295,10 +295,10 @@ func (o outage) measure(t *testing.T, clients []finderClient) {
 
 	began := o.inject(t, c.Process(victim))
 	writers.reset()
-	wait.NoError(t, writers.served)
+	wait.NoError(t, writers.checkRecovered)
 	for _, w := range writers {
-		servedAt, failures, _ := w.served()
-		t.Logf("%-20s %5.2f s, %d errors", w.name, servedAt.Sub(began).Seconds(), failures)
+		recoveredAt, failures, _ := w.recovery()
+		t.Logf("%-20s %5.2f s, %d errors", w.name, recoveredAt.Sub(began).Seconds(), failures)
 	}
 }
 
@@ -343,7 +343,7 @@ func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters 
 		return err
 	}
 	var mu sync.Mutex
-	var found []string
+	var scannedKeys []string
 	masters := 0
 	err := client.ForEachMaster(ctx, func(ctx context.Context, master *redis.Client) error {
 		mu.Lock()
@@ -351,14 +351,14 @@ func writeAndScan(ctx context.Context, client *redis.ClusterClient, wantMasters 
 		masters++
 		scan := master.Scan(ctx, 0, "*", 20).Iterator()
 		for scan.Next(ctx) {
-			found = append(found, scan.Val())
+			scannedKeys = append(scannedKeys, scan.Val())
 		}
 		return scan.Err()
 	})
 	slices.Sort(keys)
-	slices.Sort(found)
-	if err != nil || masters != wantMasters || !slices.Equal(found, keys) {
-		return fmt.Errorf("SCAN at %d masters found %d keys (%v), want each of %d once at %d masters", masters, len(found), err, len(keys), wantMasters)
+	slices.Sort(scannedKeys)
+	if err != nil || masters != wantMasters || !slices.Equal(scannedKeys, keys) {
+		return fmt.Errorf("SCAN at %d masters found %d keys (%v), want each of %d once at %d masters", masters, len(scannedKeys), err, len(keys), wantMasters)
 	}
 	return nil
 }

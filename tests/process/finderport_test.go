@@ -97,7 +97,7 @@ func useSecuredFinder(t *testing.T, host string) {
 		})
 	}
 
-	wait.NoError(t, func() error { return refusesPlainText(finders[0]) })
+	wait.NoError(t, func() error { return checkRefusesPlainText(finders[0]) })
 
 	victim := slices.Index([]string{c.RESP(0), c.RESP(1), c.RESP(2)}, master)
 	if victim < 0 {
@@ -121,7 +121,7 @@ func TestFinderPortTaken(t *testing.T) {
 	wait.NoError(t, func() error { return c.Redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
 
 	if master := waitAdvertised(t, c, 0, 2); master != 0 && master != 2 {
-		t.Errorf("the master is n%d", master+1)
+		t.Errorf("the master is n%d, want a node whose finder port is open", master+1)
 	}
 	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.Finder(0)})
 	defer sentinel.Close()

@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// goRedisAnywhere uses go-redis with keys that have no common {tag}.
-func goRedisAnywhere(t *testing.T, addrs []string) {
+// useGoRedisAcrossGroups uses go-redis with keys that have no common {tag}, and so belong to any group.
+func useGoRedisAcrossGroups(t *testing.T, addrs []string) {
 	clientOf := func(i int) *redis.Client {
 		c := redis.NewClient(&redis.Options{Addr: addrs[i%len(addrs)]}) // default options
 		t.Cleanup(func() { c.Close() })
@@ -32,7 +32,7 @@ func goRedisAnywhere(t *testing.T, addrs []string) {
 		name string
 		run  func(ctx context.Context, t *testing.T, a, b *redis.Client)
 	}{
-		{"TxPipelined", txPipelined}, {"MSET and MSETNX", msetAnywhere}, {"RENAME and COPY", renameAndCopy}, {"WATCH", watchAnywhere},
+		{"TxPipelined", txPipelined}, {"MSET and MSETNX", msetAcrossGroups}, {"RENAME and COPY", renameAndCopy}, {"WATCH", watchAcrossGroups},
 	} {
 		t.Run(part.name, func(t *testing.T) {
 			if err := clients[0].FlushDB(ctx).Err(); err != nil {
@@ -41,7 +41,7 @@ func goRedisAnywhere(t *testing.T, addrs []string) {
 			part.run(ctx, t, clients[0], clients[1])
 		})
 	}
-	t.Run("transfers", func(t *testing.T) { transfersAnywhere(ctx, t, clients) })
+	t.Run("transfers", func(t *testing.T) { transfersAcrossGroups(ctx, t, clients) })
 }
 
 // wantValues checks the values of keys. A missing key has the value nil.
@@ -53,7 +53,7 @@ func wantValues(ctx context.Context, t *testing.T, c *redis.Client, keys []strin
 }
 
 func txPipelined(ctx context.Context, t *testing.T, a, b *redis.Client) {
-	users := numbered("user", 200)
+	users := numberedKeys("user", 200)
 	replies, err := a.TxPipelined(ctx, func(p redis.Pipeliner) error {
 		for i, user := range users {
 			p.Set(ctx, user, i, 0)
@@ -69,84 +69,84 @@ func txPipelined(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	}
 	for i, text := range []string{"incr visits: 1", "del user:0 user:1 nobody: 2", "exists user:0 user:2 visits: 2", "get user:7: 7"} {
 		if got := replies[len(users)+i].String(); got != text {
-			t.Errorf("%q, want %q", got, text)
+			t.Errorf("a reply of the transaction is %q, want %q", got, text)
 		}
 	}
 	wantValues(ctx, t, b, []string{users[1], users[2], users[199], "visits"}, nil, "2", "199", "1")
 }
 
-func msetAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
-	seats := numbered("seat", 40)
-	if err := a.MSet(ctx, pairs(seats[:20], "Ada")...).Err(); err != nil {
+func msetAcrossGroups(ctx context.Context, t *testing.T, a, b *redis.Client) {
+	seats := numberedKeys("seat", 40)
+	if err := a.MSet(ctx, msetArgs(seats[:20], "Ada")...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	if ok, err := b.MSetNX(ctx, pairs(seats[19:], "Bob")...).Result(); err != nil || ok {
-		t.Errorf("MSETNX with one key that exists: %v, %v", ok, err)
+	if ok, err := b.MSetNX(ctx, msetArgs(seats[19:], "Bob")...).Result(); err != nil || ok {
+		t.Errorf("MSETNX with one key that exists returned %v and error %v, want false", ok, err)
 	}
 	wantValues(ctx, t, a, seats[19:21], "Ada", nil)
-	if ok, err := b.MSetNX(ctx, pairs(seats[20:], "Bob")...).Result(); err != nil || !ok {
-		t.Errorf("MSETNX with new keys: %v, %v", ok, err)
+	if ok, err := b.MSetNX(ctx, msetArgs(seats[20:], "Bob")...).Result(); err != nil || !ok {
+		t.Errorf("MSETNX with new keys returned %v and error %v, want true", ok, err)
 	}
 	wantValues(ctx, t, a, []string{seats[19], seats[20], seats[39]}, "Ada", "Bob", "Bob")
 }
 
 func renameAndCopy(ctx context.Context, t *testing.T, a, b *redis.Client) {
-	drafts, pages := numbered("draft", 20), numbered("page", 20)
+	drafts, pages := numberedKeys("draft", 20), numberedKeys("page", 20)
 	for i := range drafts {
 		if err := a.Set(ctx, drafts[i], i, time.Hour).Err(); err != nil {
 			t.Fatal(err)
 		}
 		if n, err := a.Copy(ctx, drafts[i], "copy", 0, true).Result(); err != nil || n != 1 {
-			t.Fatalf("COPY: %d, %v", n, err)
+			t.Fatalf("COPY returned %d and error %v, want 1", n, err)
 		}
 		if err := a.Rename(ctx, drafts[i], pages[i]).Err(); err != nil {
 			t.Fatal(err)
 		}
 		wantValues(ctx, t, b, []string{drafts[i], pages[i], "copy"}, nil, strconv.Itoa(i), strconv.Itoa(i))
 		if ttl, err := b.TTL(ctx, pages[i]).Result(); err != nil || ttl < 59*time.Minute {
-			t.Errorf("after RENAME the TTL is %v, %v", ttl, err)
+			t.Errorf("after RENAME the TTL is %v (error %v), want about an hour", ttl, err)
 		}
 	}
 	if n, err := a.Copy(ctx, pages[0], pages[1], 0, false).Result(); err != nil || n != 0 {
-		t.Errorf("COPY to a key that exists: %d, %v", n, err)
+		t.Errorf("COPY to a key that exists returned %d and error %v, want 0", n, err)
 	}
 }
 
-// watchAnywhere checks that a change of any watched key aborts the transaction, whichever group has the key.
-func watchAnywhere(ctx context.Context, t *testing.T, a, b *redis.Client) {
-	watched := numbered("stock", 10)
-	if err := a.MSet(ctx, pairs(watched, 1)...).Err(); err != nil {
+// watchAcrossGroups checks that a change of any watched key aborts the transaction, whichever group has the key.
+func watchAcrossGroups(ctx context.Context, t *testing.T, a, b *redis.Client) {
+	watchedKeys := numberedKeys("stock", 10)
+	if err := a.MSet(ctx, msetArgs(watchedKeys, 1)...).Err(); err != nil {
 		t.Fatal(err)
 	}
-	order := func(disturb func() error) error {
+	placeOrder := func(disturb func() error) error {
 		return a.Watch(ctx, func(tx *redis.Tx) error {
 			if err := disturb(); err != nil {
 				return err
 			}
 			_, err := tx.TxPipelined(ctx, func(p redis.Pipeliner) error {
 				p.Incr(ctx, "orders")
-				p.Decr(ctx, watched[0])
+				p.Decr(ctx, watchedKeys[0])
 				return nil
 			})
 			return err
-		}, watched...)
+		}, watchedKeys...)
 	}
-	for _, key := range watched {
-		if err := order(func() error { return b.Incr(ctx, key).Err() }); !errors.Is(err, redis.TxFailedErr) {
+	for _, key := range watchedKeys {
+		if err := placeOrder(func() error { return b.Incr(ctx, key).Err() }); !errors.Is(err, redis.TxFailedErr) {
 			t.Errorf("EXEC after a change of %s: %v, want it to fail", key, err)
 		}
 	}
-	if err := order(func() error { return nil }); err != nil {
+	if err := placeOrder(func() error { return nil }); err != nil {
 		t.Error(err)
 	}
-	wantValues(ctx, t, b, []string{"orders", watched[0], watched[9]}, "1", "1", "2")
+	wantValues(ctx, t, b, []string{"orders", watchedKeys[0], watchedKeys[9]}, "1", "1", "2")
 }
 
-// transfersAnywhere moves money between accounts while an auditor checks their total.
-func transfersAnywhere(ctx context.Context, t *testing.T, clients []*redis.Client) {
+// transfersAcrossGroups moves money between accounts while an auditor checks their total.
+func transfersAcrossGroups(ctx context.Context, t *testing.T, clients []*redis.Client) {
 	const workers, transfers, balance = 6, 20, 100
-	accounts := numbered("account", 12)
-	if err := clients[0].MSet(ctx, pairs(accounts, balance)...).Err(); err != nil {
+	accounts := numberedKeys("account", 12)
+	if err := clients[0].MSet(ctx, msetArgs(accounts, balance)...).Err(); err != nil {
 		t.Fatal(err)
 	}
 	transfer := func(c *redis.Client, worker int) error {
@@ -200,7 +200,7 @@ func transfersAnywhere(ctx context.Context, t *testing.T, clients []*redis.Clien
 	for i := range wantCounts {
 		wantCounts[i] = strconv.Itoa(transfers)
 	}
-	wantValues(ctx, t, clients[1], numbered("transfers", workers), wantCounts...)
+	wantValues(ctx, t, clients[1], numberedKeys("transfers", workers), wantCounts...)
 }
 
 // sumOf adds up accounts with MGET.

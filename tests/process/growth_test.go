@@ -24,9 +24,9 @@ import (
 // rebalanceDeadline is a generous deadline for a cluster to move all its data.
 const rebalanceDeadline = 20 * time.Minute
 
-// foundInZones creates a cluster of three nodes in three zones. It runs flotilla init without a number of groups, so
+// bootstrapInZones creates a cluster of three nodes in three zones. It runs flotilla init without a number of groups, so
 // the planner manages the groups.
-func foundInZones(t *testing.T, prepare func(*processes.Cluster), flags ...string) *processes.Cluster {
+func bootstrapInZones(t *testing.T, prepare func(*processes.Cluster), flags ...string) *processes.Cluster {
 	c := processes.New(t, 0)
 	addInZones(c, 3)
 	if prepare != nil {
@@ -48,7 +48,7 @@ func addInZones(c *processes.Cluster, nodes int) {
 
 // imbalance returns the largest relative deviation of any live node from the mean, for the bytes that it stores and
 // for the bytes that it leads. It counts the bytes of the keys, not the stores' estimates.
-func imbalance(s *flotillav1.ClusterStatus) (stored, led float64) {
+func imbalance(s *flotillav1.ClusterStatus) (storedDeviation, ledDeviation float64) {
 	groupBytes, totalBytes := make(map[uint64]float64), 0.0
 	for _, shard := range s.Shards {
 		groupBytes[shard.Group] += float64(shard.Bytes)
@@ -64,12 +64,12 @@ func imbalance(s *flotillav1.ClusterStatus) (stored, led float64) {
 	liveNodes := slices.DeleteFunc(slices.Clone(s.Nodes), func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
 	for _, n := range liveNodes {
 		mean := totalBytes / float64(len(liveNodes))
-		stored, led = max(stored, math.Abs(storedBytes[n.Node.Id]/mean-1)), max(led, math.Abs(ledBytes[n.Node.Id]/mean-1))
+		storedDeviation, ledDeviation = max(storedDeviation, math.Abs(storedBytes[n.Node.Id]/mean-1)), max(ledDeviation, math.Abs(ledBytes[n.Node.Id]/mean-1))
 	}
-	return stored, led
+	return storedDeviation, ledDeviation
 }
 
-// quiescence detects when the planner has finished.
+// quiescence detects when the planner has finished, by watching the revision of the shard map.
 type quiescence struct {
 	revision uint64
 	// since is when revision was first seen.
@@ -92,21 +92,21 @@ func (s *quiescence) check(t *testing.T, c *processes.Cluster) error {
 func waitBalanced(t *testing.T, c *processes.Cluster, change string) {
 	t.Helper()
 	began := time.Now()
-	var quiet quiescence
+	var planner quiescence
 	wait.Within(t, rebalanceDeadline, func() error {
-		if err := quiet.check(t, c); err != nil {
+		if err := planner.check(t, c); err != nil {
 			return err
 		}
 		s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
 		if err != nil {
 			return err
 		}
-		stored, led := imbalance(s)
-		text := fmt.Sprintf("%d groups; stored bytes within %.0f %% of the mean, led bytes within %.0f %%", len(s.Groups)-1, 100*stored, 100*led)
-		if !(stored <= 0.15 && led <= 0.15) {
+		storedDeviation, ledDeviation := imbalance(s)
+		text := fmt.Sprintf("%d groups; stored bytes within %.0f %% of the mean, led bytes within %.0f %%", len(s.Groups)-1, 100*storedDeviation, 100*ledDeviation)
+		if !(storedDeviation <= 0.15 && ledDeviation <= 0.15) {
 			return errors.New(text)
 		}
-		t.Logf("%s: at rest after %v with %s", change, quiet.since.Sub(began).Round(time.Second), text)
+		t.Logf("%s: at rest after %v with %s", change, planner.since.Sub(began).Round(time.Second), text)
 		return nil
 	})
 }
@@ -128,11 +128,11 @@ func startCheckedLoad(t *testing.T, c *processes.Cluster) *checkedLoad {
 			for i := 0; pause(ctx, 100*time.Millisecond); i++ {
 				key := fmt.Sprint("counter:", w, ":", i%50)
 				attempted[key]++
-				if _, err := kv.Incr(ctx, key, 1); l.count(ctx, err) {
+				if _, err := kv.Incr(ctx, key, 1); l.record(ctx, err) {
 					acked[key]++
 				}
 				item, err := kv.Get(ctx, key)
-				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); l.count(ctx, err) && (n < acked[key] || n > attempted[key]) {
+				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); l.record(ctx, err) && (n < acked[key] || n > attempted[key]) {
 					t.Errorf("%s is %d after %d to %d increments", key, n, acked[key], attempted[key])
 					return
 				}
@@ -142,8 +142,8 @@ func startCheckedLoad(t *testing.T, c *processes.Cluster) *checkedLoad {
 	return l
 }
 
-// count records the result of a request, and reports whether it succeeded.
-func (l *checkedLoad) count(ctx context.Context, err error) bool {
+// record records the result of a request, and reports whether it succeeded.
+func (l *checkedLoad) record(ctx context.Context, err error) bool {
 	l.requests.Add(1)
 	if err != nil && ctx.Err() == nil {
 		l.failures.Add(1)
@@ -164,8 +164,8 @@ func (l *checkedLoad) check(t *testing.T, phase string, mayFail bool) {
 
 // TestFromThreeToManyNodes grows a cluster to 40 nodes (6 without -soak) and shrinks it again.
 func TestFromThreeToManyNodes(t *testing.T) {
-	nodes, data := sized(40, 6), rows{count: sized(200_000, 20_000), seed: 1, starved: true}
-	c := foundInZones(t, nil)
+	nodes, data := soakOrShort(40, 6), rows{count: soakOrShort(200_000, 20_000), seed: 1, isStarved: true}
+	c := bootstrapInZones(t, nil)
 	data.load(t, c.RESP(0))
 	load := startCheckedLoad(t, c)
 	step := func(name string, mayFail bool, action func()) {
@@ -215,7 +215,7 @@ func TestSmallAndLargeDisks(t *testing.T) {
 			n.DataDir = filepath.Join(memoryDisk(t, bytes), "data")
 		}
 	}
-	c := foundInZones(t, func(c *processes.Cluster) { mountDisks(c, 0, 400e6) })
+	c := bootstrapInZones(t, func(c *processes.Cluster) { mountDisks(c, 0, 400e6) })
 	addInZones(c, 6)
 	mountDisks(c, 3, 4000e6)
 	c.StartAll()
@@ -241,6 +241,6 @@ func TestSmallAndLargeDisks(t *testing.T) {
 		return nil
 	})
 	if _, stderr, code := c.Run("node", "drain", "n4"); code != 1 {
-		t.Errorf("exit %d: %s", code, stderr)
+		t.Errorf("the drain of a large node: exit %d, want a refusal: %s", code, stderr)
 	}
 }

@@ -25,7 +25,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// source is a real Redis or Valkey.
+// source is a real Redis or Valkey server, from which a test imports data.
 type source struct {
 	*redis.Client
 	t         *testing.T
@@ -72,7 +72,7 @@ func plainRedis(t *testing.T, addr string, database int) *redis.Client {
 
 func (s *source) url() string { return "redis://" + s.addr }
 
-func (s *source) must(args ...any) any {
+func (s *source) mustDo(args ...any) any {
 	s.t.Helper()
 	result, err := s.Do(s.t.Context(), args...).Result()
 	if err != nil {
@@ -81,8 +81,8 @@ func (s *source) must(args ...any) any {
 	return result
 }
 
-// replica starts a replica of s, and waits for its initial sync.
-func (s *source) replica(program string) *source {
+// startReplica starts a replica of s, and waits for its initial sync.
+func (s *source) startReplica(program string) *source {
 	s.t.Helper()
 	host, port, _ := strings.Cut(s.addr, ":")
 	r := startSource(s.t, program, "--replicaof", host, port)
@@ -252,7 +252,7 @@ func (s *source) runWriteCommands(prefix string) (names []string) {
 // writeLargeValues writes one value of each type. Each is large enough to be stored in several parts (pages) in
 // Flotilla, and too large for a packed encoding in Redis.
 func (s *source) writeLargeValues(prefix string) {
-	s.must("EVAL", `for i = 1, 3000 do
+	s.mustDo("EVAL", `for i = 1, 3000 do
 		local k, v = ARGV[1], 'element ' .. i
 		redis.call('rpush', k .. 'list', v); redis.call('sadd', k .. 'set', v)
 		redis.call('zadd', k .. 'zset', i / 7, v)
@@ -269,21 +269,21 @@ func TestImportEqualsAReplica(t *testing.T) { importEqualsAReplica(t, "redis-ser
 
 func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	s := startSource(t, program, options...)
-	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica(program)
+	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.startReplica(program)
 	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("copied:")
 	s.writeLargeValues("copied:")
 	importer := startImport(t, c, s.url())
 	if err := c.Redis(0).Set(t.Context(), "early", 1, 0).Err(); !redis.HasErrorPrefix(err, "READONLY") {
-		t.Errorf("a write during the import: %v", err)
+		t.Errorf("a write during the import returned %v, want READONLY", err)
 	}
 	s.runWriteCommands("copied:again:")
 	s.writeLargeValues("copied:") // modifies values that came with the initial copy
-	s.must("WAIT", 2, 0)
+	s.mustDo("WAIT", 2, 0)
 	importedSoFar := describeContents(t, c.RESP(0), client.Databases, hasFieldExpiry)
 	delete(importedSoFar, "0 flotilla:import")
 	checkSameContents(t, importedSoFar, describeContents(t, replica.addr, client.Databases, hasFieldExpiry))
-	s.must("FLUSHALL")
+	s.mustDo("FLUSHALL")
 	names := append(s.runWriteCommands("streamed:"), "flushall")
 	s.writeLargeValues("streamed:")
 	for _, e := range catalog.All() {
@@ -291,7 +291,7 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 			t.Errorf("import-commands.txt lacks %s", e.Name)
 		}
 	}
-	s.must("WAIT", 2, 0)
+	s.mustDo("WAIT", 2, 0)
 	finishImport(t, c, importer, s.url())
 	want := describeContents(t, replica.addr, client.Databases, hasFieldExpiry)
 	checkSameContents(t, describeContents(t, c.RESP(1), client.Databases, hasFieldExpiry), want)
@@ -299,7 +299,7 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	sourceClient := plainRedis(t, s.addr, 0)
 	err := sourceClient.Eval(t.Context(), "return redis.call('incr', 'late')", nil).Err()
 	if !redis.HasErrorPrefix(err, "NOREPLICAS") {
-		t.Errorf("a write at the source after the import: %v", err)
+		t.Errorf("a write at the source after the import returned %v, want NOREPLICAS", err)
 	}
 	if err := sourceClient.Save(t.Context()).Err(); err != nil {
 		t.Fatal(err)

@@ -40,7 +40,7 @@ func importAOF(t *testing.T, program, preamble string) {
 	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("base:")
 	s.writeLargeValues("base:")
-	s.must("BGREWRITEAOF")
+	s.mustDo("BGREWRITEAOF")
 	s.waitInfo("aof_rewrite_in_progress:0")
 	s.runWriteCommands("later:")
 	s.writeLargeValues("base:")
@@ -48,7 +48,7 @@ func importAOF(t *testing.T, program, preamble string) {
 	parts, _ := filepath.Glob(filepath.Join(dir, "*.2.*"))
 	for _, part := range parts {
 		if _, stderr, code := c.Run("import", part); code != 1 || !strings.Contains(stderr, "only a part of an AOF") {
-			t.Errorf("the import of %s has ended with %d: %s", part, code, stderr)
+			t.Errorf("the import of %s exited with %d, want a refusal: %s", part, code, stderr)
 		}
 	}
 	c.Must("import", "--dry-run", dir)
@@ -66,7 +66,7 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		}
 		maps.Copy(want, describeContents(t, s.addr, 1, false))
 	}
-	pipe := func(node int, filter string) string {
+	startPipe := func(node int, filter string) string {
 		path := filepath.Join(t.TempDir(), "pipe")
 		if err := syscall.Mkfifo(path, 0o600); err != nil {
 			t.Fatal(err)
@@ -80,10 +80,10 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		return path
 	}
 	c.Must("import", "--dry-run", nodes[0].url())
-	if _, stderr, _ := c.Run("import", pipe(0, "cat"), pipe(2, "cat")); !strings.Contains(stderr, "was missing") {
+	if _, stderr, _ := c.Run("import", startPipe(0, "cat"), startPipe(2, "cat")); !strings.Contains(stderr, "was missing") {
 		t.Fatalf("an import without the second master says: %s", stderr)
 	}
-	c.Must("import", pipe(0, "cat"), pipe(1, "gzip"), pipe(2, "cat"))
+	c.Must("import", startPipe(0, "cat"), startPipe(1, "gzip"), startPipe(2, "cat"))
 	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
 }
 
@@ -93,10 +93,10 @@ func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 	withEachServer(t, func(t *testing.T, program string) {
 		s, c := startSource(t, program), processes.Found(t, 3, cluster.Shape{Shards: 16})
 		for _, size := range []int{125, 126, 16377, 16378, 16379, 2097145, 2097146, 2097147} {
-			s.must("XADD", size, "*", "field", strings.Repeat("v", size))
-			s.must("RPUSH", "list", strings.Repeat("v", size))
+			s.mustDo("XADD", size, "*", "field", strings.Repeat("v", size))
+			s.mustDo("RPUSH", "list", strings.Repeat("v", size))
 		}
-		s.must("SAVE")
+		s.mustDo("SAVE")
 		c.Must("import", filepath.Join(s.dir, "dump.rdb"))
 
 		target, dir := startSource(t, program), filepath.Join(t.TempDir(), "archive")

@@ -67,13 +67,13 @@ func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
 // TestImportThroughKills kills the importer or a node 20 times, cuts the replication link, and fails the source over.
 func TestImportThroughKills(t *testing.T) {
 	s := startSource(t, "redis-server")
-	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.replica("redis-server")
+	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.startReplica("redis-server")
 	stop := keepWriting(t, plainRedis(t, s.addr, 0))
 	importer := startImport(t, c, s.url())
 	for round := range 20 {
 		pause(t.Context(), rand.N(500*time.Millisecond))
 		if round%4 == 3 {
-			s.must("CLIENT", "KILL", "TYPE", "replica")
+			s.mustDo("CLIENT", "KILL", "TYPE", "replica")
 			killAndRestart(t.Context(), c)
 			continue
 		}
@@ -81,7 +81,7 @@ func TestImportThroughKills(t *testing.T) {
 		importer = launch(t, "import", c.Args("import", s.url())...)
 		importer.WaitLine("Continuing an earlier import", wait.Deadline)
 	}
-	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
+	s.mustDo("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
 	replica.waitInfo("role:master")
 	importer.WaitLine("is not a master", wait.Deadline)
 	stop()
@@ -90,7 +90,7 @@ func TestImportThroughKills(t *testing.T) {
 	importer = startImport(t, c, replica.url())
 	finishImport(t, c, importer, replica.url())
 	if importer.Printed("Copied") {
-		t.Error("the import has copied again")
+		t.Error("the importer made a new copy, want it to continue the earlier import")
 	}
 	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, replica.addr, 1, false))
 }
@@ -100,11 +100,11 @@ func TestImportThroughKills(t *testing.T) {
 func TestImportAfterAStop(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	renew := func(ms int) {
-		s.must("EVAL", "for i = 1, 800 do redis.call('incr', i); redis.call('pexpire', i, ARGV[1]) end return 1", 0, ms)
+		s.mustDo("EVAL", "for i = 1, 800 do redis.call('incr', i); redis.call('pexpire', i, ARGV[1]) end return 1", 0, ms)
 	}
 	importer := startImport(t, c, s.url())
 	renew(10_000)
-	s.must("WAIT", 1, 0)
+	s.mustDo("WAIT", 1, 0)
 	importer.Kill()
 	for range 30 {
 		pause(t.Context(), time.Second)
@@ -112,16 +112,16 @@ func TestImportAfterAStop(t *testing.T) {
 	}
 	renew(3_600_000)
 	importer = startImport(t, c, s.url())
-	s.must("WAIT", 1, 0)
+	s.mustDo("WAIT", 1, 0)
 	got := describeContents(t, c.RESP(0), 1, false)
 	delete(got, "0 flotilla:import")
 	checkSameContents(t, got, describeContents(t, s.addr, 1, false))
 
 	importer.Kill()
-	s.must("CONFIG", "SET", "repl-backlog-size", "16kb")
-	s.must("DEL", 1)
+	s.mustDo("CONFIG", "SET", "repl-backlog-size", "16kb")
+	s.mustDo("DEL", 1)
 	for range 100 {
-		s.must("SET", "filler", strings.Repeat("x", 100_000))
+		s.mustDo("SET", "filler", strings.Repeat("x", 100_000))
 	}
 	importer = startImport(t, c, s.url())
 	if !importer.Printed("next commands: run CONFIG SET repl-backlog-size") {
@@ -136,11 +136,11 @@ func TestImportAfterAStop(t *testing.T) {
 func TestImportAfterALargeFlush(t *testing.T) {
 	s := startSource(t, "redis-server", "--enable-debug-command", "yes")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
-	s.must("DEBUG", "POPULATE", 400_000)
+	s.mustDo("DEBUG", "POPULATE", 400_000)
 	plainRedis(t, s.addr, 1).Set(t.Context(), "stays", 1, 0)
 	importer := startImport(t, c, s.url())
-	s.must("FLUSHDB")
-	s.must("INCR", "after")
+	s.mustDo("FLUSHDB")
+	s.mustDo("INCR", "after")
 	importer.WaitLine("Copying again, because the source was flushed", wait.Deadline)
 	finishImport(t, c, importer, s.url())
 	checkSameContents(t, describeContents(t, c.RESP(0), 2, false), describeContents(t, s.addr, 2, false))
@@ -152,15 +152,15 @@ func TestImportFromARestartedSource(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
 	increment := func() {
-		s.must("INCR", "n")
-		s.must("WAIT", 1, 0)
+		s.mustDo("INCR", "n")
+		s.mustDo("WAIT", 1, 0)
 	}
 	increment()
 	s.Do(t.Context(), "SHUTDOWN", "SAVE")
 	s.process.WaitExit(wait.Deadline)
 	s.start()
 	increment()
-	s.must("SAVE")
+	s.mustDo("SAVE")
 	increment()
 	s.process.Kill()
 	s.start()
@@ -170,7 +170,7 @@ func TestImportFromARestartedSource(t *testing.T) {
 			t.Fatalf("the importer has ended with %d, and should say that the source was restarted", code)
 		}
 		if _, stderr, code := c.Run("import", "finish", s.url()); code != 1 || !strings.Contains(stderr, "history") {
-			t.Fatalf("finish has ended with %d: %s", code, stderr)
+			t.Fatalf("import finish exited with %d, want a refusal that mentions the history: %s", code, stderr)
 		}
 	}
 	checkRefuses(importer)
@@ -190,14 +190,14 @@ func TestImportFromARestartedSource(t *testing.T) {
 // startShardedSource starts a Redis Cluster of three masters with one replica each. The masters come first in the
 // result.
 func startShardedSource(t *testing.T) (nodes []*source) {
-	create := []string{"--cluster-yes", "--cluster", "create"}
+	createArgs := []string{"--cluster-yes", "--cluster", "create"}
 	for range 6 {
 		s := startSource(t, "redis-server", "--cluster-enabled", "yes", "--cluster-node-timeout", "3000")
 		nodes = append(nodes, s)
-		create = append(create, s.addr)
+		createArgs = append(createArgs, s.addr)
 	}
 	if out, err := exec.Command("redis-cli",
-		append(create, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
+		append(createArgs, "--cluster-replicas", "1")...).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	for i, s := range nodes {
@@ -224,11 +224,11 @@ func TestImportFromARedisCluster(t *testing.T) {
 		c.Must("backup", "abandon", "import")
 	}
 	checkStops("slots must not move", func() {
-		nodes[0].must("CLUSTER", "SETSLOT", 0, "MIGRATING",
-			nodes[1].must("CLUSTER", "MYID"))
+		nodes[0].mustDo("CLUSTER", "SETSLOT", 0, "MIGRATING",
+			nodes[1].mustDo("CLUSTER", "MYID"))
 	})
-	nodes[0].must("CLUSTER", "SETSLOT", 0, "STABLE")
-	checkStops("was flushed", func() { nodes[1].must("FLUSHALL") })
+	nodes[0].mustDo("CLUSTER", "SETSLOT", 0, "STABLE")
+	checkStops("was flushed", func() { nodes[1].mustDo("FLUSHALL") })
 
 	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{nodes[1].addr}})
 	defer clusterClient.Close()
@@ -246,7 +246,7 @@ func TestImportFromARedisCluster(t *testing.T) {
 		}
 		return len(masters) == 3 && strings.Contains(nodes[1].ClusterInfo(t.Context()).Val(), "cluster_slots_ok:16384")
 	})
-	wait.For(t, "the importer has found it",
+	wait.For(t, "the importer has found the new master",
 		func() bool { return importer.Printed("Continuing") || importer.Printed("again") })
 	finishImport(t, c, importer, nodes[1].url())
 	want := make(map[string]string)
@@ -263,53 +263,53 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key,
 		"--tls-ca-cert-file", files.CA, "--min-replicas-max-lag", "0")
-	s.must("SET", "k", "v")
-	s.must("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
-	s.must("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
+	s.mustDo("SET", "k", "v")
+	s.mustDo("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('f', function() end)")
+	s.mustDo("ACL", "SETUSER", "flotilla", "on", ">secret", "+info", "+time", "+replconf", "+cluster|nodes")
 	c := startAccessCluster(t)
 	c.createFromManual("restore")
-	c.must("ops", "user", "set", "restore", "+@read", "+@write")
+	c.mustRunAs("ops", "user", "set", "restore", "+@read", "+@write")
 	c.waitUsers()
-	login := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.write("secret",
+	loginArgs := "rediss://127.0.0.1:" + port + " --redis-user flotilla --redis-password-file " + c.writeFile("secret",
 		"secret\n")
 	clientFiles := tlstest.FilesIn(t.TempDir())
 	clientFiles.Write(t, ca.Client(t), ca)
-	source := login + " --redis-ca " + files.CA + " --redis-cert " + clientFiles.Cert + " --redis-key " + clientFiles.Key
-	c.want("restore", "import "+login+" --redis-ca "+files.CA, 1, "--redis-cert")
-	c.want("restore", "import "+login, 1, "certificate")
-	c.want("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
-	c.want("restore", "import "+source, 1, "NOPERM", "The cluster is open, and has no keys")
-	s.must("ACL", "SETUSER", "flotilla", "+psync")
-	c.want("restore", "import "+source, 1, `Cannot import the functions "#!lua name=shop"`, "has no keys")
-	s.must("FUNCTION", "FLUSH")
-	importer := launch(t, "import", c.argsAs("restore", strings.Fields("import "+source)...)...)
+	sourceArgs := loginArgs + " --redis-ca " + files.CA + " --redis-cert " + clientFiles.Cert + " --redis-key " + clientFiles.Key
+	c.wantOutput("restore", "import "+loginArgs+" --redis-ca "+files.CA, 1, "--redis-cert")
+	c.wantOutput("restore", "import "+loginArgs, 1, "certificate")
+	c.wantOutput("restore", "import "+s.url()+" --redis-user flotilla", 1, "WRONGPASS")
+	c.wantOutput("restore", "import "+sourceArgs, 1, "NOPERM", "The cluster is open, and has no keys")
+	s.mustDo("ACL", "SETUSER", "flotilla", "+psync")
+	c.wantOutput("restore", "import "+sourceArgs, 1, `Cannot import the functions "#!lua name=shop"`, "has no keys")
+	s.mustDo("FUNCTION", "FLUSH")
+	importer := launch(t, "import", c.argsAs("restore", strings.Fields("import "+sourceArgs)...)...)
 	importer.WaitLine("In step", wait.Deadline)
-	s.must("FLUSHDB")
+	s.mustDo("FLUSHDB")
 	s.runWriteCommands("")
-	s.must("WAIT", 1, 0)
-	finish := func(want string) {
+	s.mustDo("WAIT", 1, 0)
+	finishUntilOutput := func(want string) {
 		// Retry, because import finish refuses while the lag is high.
 		wait.NoError(t, func() error {
-			stdout, stderr, _ := flotilla(t, c.argsAs("restore", strings.Fields("import finish "+source)...)...)
+			stdout, stderr, _ := flotilla(t, c.argsAs("restore", strings.Fields("import finish "+sourceArgs)...)...)
 			if !strings.Contains(stdout+stderr, want) {
 				return errors.New(stdout + stderr)
 			}
 			return nil
 		})
 	}
-	finish("--source-stopped")
-	s.must("ACL", "SETUSER", "flotilla", "+config|get", "+config|set", "+client|kill")
-	finish("is open")
+	finishUntilOutput("--source-stopped")
+	s.mustDo("ACL", "SETUSER", "flotilla", "+config|get", "+config|set", "+client|kill")
+	finishUntilOutput("is open")
 	if err := plainRedis(t, s.addr, 0).Set(t.Context(), "late", 1, 0).Err(); !redis.HasErrorPrefix(err, "NOREPLICAS") {
-		t.Errorf("a write at the source after the import: %v", err)
+		t.Errorf("a write at the source after the import returned %v, want NOREPLICAS", err)
 	}
-	c.want("ops", "get n", 0, "14")
+	c.wantOutput("ops", "get n", 0, "14")
 }
 
 // TestImportOfManyKeys copies keys of 100 bytes, and logs the lag while they are overwritten.
 func TestImportOfManyKeys(t *testing.T) {
 	s, c := startSource(t, "redis-server", "--enable-debug-command", "yes"), processes.Found(t, 3, cluster.Shape{})
-	s.must("DEBUG", "POPULATE", *importKeys, "key", 100)
+	s.mustDo("DEBUG", "POPULATE", *importKeys, "key", 100)
 	began := time.Now()
 	importer := startImport(t, c, s.url())
 	checkDuration(t, "copy", time.Since(began), 40*time.Second)
@@ -336,7 +336,7 @@ func checkSameSize(t *testing.T, c *processes.Cluster, s *source) {
 // again. With -import-keys 1000000, the hash has 100 MB.
 func TestImportOfLargeCollections(t *testing.T) {
 	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{})
-	s.must("EVAL", `for i = 1, ARGV[1] / 10 do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end
+	s.mustDo("EVAL", `for i = 1, ARGV[1] / 10 do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end
 		for i = 1, ARGV[1] / 5 do redis.call('zadd', 'zset:' .. i % 4, i, i) end return 1`, 0, *importKeys)
 	importer := startImport(t, c, s.url())
 	t.Log(importer.Tail(2))
@@ -354,14 +354,14 @@ func TestImportOfLargeCollections(t *testing.T) {
 		}
 	})
 	checkSameSize(t, c, s)
-	source := plainRedis(t, s.addr, 0) // import finish has closed the earlier connections
+	sourceClient := plainRedis(t, s.addr, 0) // import finish has closed the earlier connections
 	for i := range 4 {
-		for _, read := range [][]any{
+		for _, readCommand := range [][]any{
 			{"ZRANGE", fmt.Sprint("zset:", i), 0, -1, "WITHSCORES"}, {"LLEN", fmt.Sprint("list:", i)},
 		} {
-			got, err := plainRedis(t, c.RESP(0), 0).Do(ctx, read...).Result()
-			if err != nil || fmt.Sprint(got) != fmt.Sprint(source.Do(ctx, read...).Val()) {
-				t.Errorf("%v differs: %v", read, err)
+			got, err := plainRedis(t, c.RESP(0), 0).Do(ctx, readCommand...).Result()
+			if err != nil || fmt.Sprint(got) != fmt.Sprint(sourceClient.Do(ctx, readCommand...).Val()) {
+				t.Errorf("the reply to %v differs between the cluster and the source (error %v)", readCommand, err)
 			}
 		}
 	}
@@ -371,7 +371,7 @@ func TestImportOfLargeCollections(t *testing.T) {
 		pairs.Next(ctx)
 		fields[name] = pairs.Val()
 	}
-	want := source.HGetAll(ctx, "hash").Val()
+	want := sourceClient.HGetAll(ctx, "hash").Val()
 	if len(want) != *importKeys/10 || !maps.Equal(fields, want) {
 		t.Errorf("the hash differs: it has %d fields, want %d", len(fields), len(want))
 	}
@@ -405,11 +405,11 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 	defer writing.Wait()
 	defer stop()
 	const period, loadTime = 10 * time.Millisecond, 10 * time.Second
-	began, load := time.Now(), plainRedis(t, s.addr, 0)
+	began, sourceClient := time.Now(), plainRedis(t, s.addr, 0)
 	var written atomic.Int64
 	writing.Go(func() {
 		for due := began; pause(ctx, time.Until(due)); due = due.Add(period) {
-			p := load.Pipeline()
+			p := sourceClient.Pipeline()
 			for range rate / int(time.Second/period) {
 				write(p)
 			}
@@ -421,8 +421,8 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 	var lags []time.Duration
 	for time.Since(began) < loadTime && pause(ctx, 100*time.Millisecond) {
 		sentAt := time.Now()
-		s.must("INCR", "probe")
-		for s.must("WAIT", 1, 1000) == int64(0) && time.Since(began) < 2*loadTime {
+		s.mustDo("INCR", "probe")
+		for s.mustDo("WAIT", 1, 1000) == int64(0) && time.Since(began) < 2*loadTime {
 		}
 		lags = append(lags, time.Since(sentAt).Round(time.Millisecond))
 	}
@@ -434,7 +434,7 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 	if _, stderr, code := c.Run("import", "finish", s.url()); code != 0 {
 		t.Log("under load: ", stderr)
 		if *switchTimes {
-			t.Error("want it to finish under load")
+			t.Error("import finish was refused under load, want it to succeed")
 		}
 		stop()
 		finishImport(t, c, importer, s.url())
@@ -465,13 +465,13 @@ func TestAShopComesAndLeaves(t *testing.T) {
 	stop()
 
 	shop.mu.Lock()
-	pushed := shop.pushed
+	pushedJobs := shop.pushedJobs
 	shop.mu.Unlock()
 	stop = shop.open(exportTarget.addr)
 	wait.NoError(t, func() error {
 		shop.mu.Lock()
 		defer shop.mu.Unlock()
-		for _, name := range pushed {
+		for _, name := range pushedJobs {
 			if shop.runsByJob[name] != 1 {
 				return fmt.Errorf("%s was done %d times", name, shop.runsByJob[name])
 			}
@@ -481,25 +481,25 @@ func TestAShopComesAndLeaves(t *testing.T) {
 	stop()
 	for _, order := range shop.orders {
 		if n, err := exportTarget.Get(t.Context(), order).Int(); n != 1 {
-			t.Fatalf("%s was acknowledged, and is %d: %v", order, n, err)
+			t.Fatalf("%s was acknowledged, but its counter is %d (error %v), want 1", order, n, err)
 		}
 	}
-	t.Logf("%d jobs, %d orders", len(pushed), len(shop.orders))
+	t.Logf("%d jobs, %d orders", len(pushedJobs), len(shop.orders))
 }
 
-// shop writes an order and pushes a job 50 times a second.
+// shop is an application that writes an order and pushes a job 50 times a second.
 type shop struct {
-	t       *testing.T
-	program []string
-	next    int
+	t         *testing.T
+	program   []string
+	nextOrder int
 	// orders lists the orders that were acknowledged.
 	orders []string
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// pushed lists the jobs whose push was acknowledged.
-	pushed    []string
-	runsByJob map[string]int
+	// pushedJobs lists the jobs whose push was acknowledged.
+	pushedJobs []string
+	runsByJob  map[string]int
 }
 
 // waitProgress waits until more than 50 further jobs are done.
@@ -515,7 +515,7 @@ func (s *shop) waitProgress() {
 
 // open runs the shop on a server until stop is called.
 func (s *shop) open(addr string) (stop func()) {
-	program, orders := command(s.t.Context(), s.program, []string{addr}), plainRedis(s.t, addr, 0)
+	program, orderClient := programCommand(s.t.Context(), s.program, []string{addr}), plainRedis(s.t, addr, 0)
 	in, inErr := program.StdinPipe()
 	out, outErr := program.StdoutPipe()
 	if err := errors.Join(inErr, outErr, program.Start()); err != nil {
@@ -525,10 +525,10 @@ func (s *shop) open(addr string) (stop func()) {
 	var running sync.WaitGroup
 	running.Go(func() {
 		defer in.Close()
-		for ; pause(ctx, 20*time.Millisecond); s.next++ {
-			if order := fmt.Sprint("order:", s.next); orders.Incr(s.t.Context(), order).Err() == nil {
+		for ; pause(ctx, 20*time.Millisecond); s.nextOrder++ {
+			if order := fmt.Sprint("order:", s.nextOrder); orderClient.Incr(s.t.Context(), order).Err() == nil {
 				s.orders = append(s.orders, order)
-				fmt.Fprintf(in, "job-%d\n", s.next)
+				fmt.Fprintf(in, "job-%d\n", s.nextOrder)
 			}
 		}
 	})
@@ -539,7 +539,7 @@ func (s *shop) open(addr string) (stop func()) {
 			s.mu.Lock()
 			switch event {
 			case "pushed":
-				s.pushed = append(s.pushed, name)
+				s.pushedJobs = append(s.pushedJobs, name)
 			case "done":
 				s.runsByJob[name]++
 			}

@@ -33,15 +33,15 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	s := startSource(t, "redis-server", "--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru",
 		"--repl-backlog-size", "16mb")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
-	s.must("EVAL", "for i = 1, 2000 do redis.call('set', i, i, 'ex', 3600) end return 1", 0)
+	s.mustDo("EVAL", "for i = 1, 2000 do redis.call('set', i, i, 'ex', 3600) end return 1", 0)
 	checkRefusesLoss(t, c, "will evict keys", "import", s.url())
 	s.waitInfo("repl_backlog_active:0")
 
-	s.must("CONFIG", "SET", "repl-backlog-size", "1mb")
+	s.mustDo("CONFIG", "SET", "repl-backlog-size", "1mb")
 	importer := startImport(t, c, s.url())
-	s.must("CONFIG", "SET", "repl-backlog-size", "16mb")
+	s.mustDo("CONFIG", "SET", "repl-backlog-size", "16mb")
 	importer.WaitLine("will evict keys", wait.Deadline)
-	for s.must("DBSIZE").(int64) > 0 {
+	for s.mustDo("DBSIZE").(int64) > 0 {
 		s.Publish(t.Context(), "filler", strings.Repeat("x", 100_000))
 	}
 	if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("has evicted") {
@@ -61,25 +61,25 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 	s := startSource(t, "redis-server")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
-	s.must("FAILOVER") // The import is the only replica so far.
+	s.mustDo("FAILOVER") // The import is the only replica so far.
 	importer.WaitLine("FAILOVER ABORT", wait.Deadline)
-	s.must("FAILOVER", "ABORT")
+	s.mustDo("FAILOVER", "ABORT")
 	importer.Kill()
 	importer = startImport(t, c, s.url())
-	replica := s.replica("redis-server")
+	replica := s.startReplica("redis-server")
 	s.waitInfo("port=" + strings.TrimPrefix(replica.addr, "127.0.0.1:") + ",state=online")
-	s.must("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
+	s.mustDo("FAILOVER", "TO", "127.0.0.1", strings.TrimPrefix(replica.addr, "127.0.0.1:"))
 	s.waitInfo("master_link_status:up")
 	for i := range 100 {
-		replica.must("SET", i, i)
+		replica.mustDo("SET", i, i)
 	}
 	checkRefusesLoss(t, c, replica.addr+" answers", "import", "finish", "--source-stopped", s.url())
 	importer.Kill()
 	finishImport(t, c, startImport(t, c, replica.url()), replica.url())
 	checkSameSize(t, c, replica)
-	s.must("REPLICAOF", "NO", "ONE")
+	s.mustDo("REPLICAOF", "NO", "ONE")
 	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {
-		t.Errorf("a write after the next failover: %v", err)
+		t.Errorf("a write after the next failover returned %v, want NOREPLICAS", err)
 	}
 }
 
@@ -88,12 +88,12 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, nodes[0].url())
-	nodes[0].must("SET", "b", 1)
-	nodes[0].must("WAIT", 2, 0)
+	nodes[0].mustDo("SET", "b", 1)
+	nodes[0].mustDo("WAIT", 2, 0)
 	importer.Kill()
-	nodes[0].must("SET", "{b}lost", 1)
-	nodes[0].must("WAIT", 1, 0)
-	nodes[2].must("SET", "a", 1)
+	nodes[0].mustDo("SET", "{b}lost", 1)
+	nodes[0].mustDo("WAIT", 1, 0)
+	nodes[2].mustDo("SET", "a", 1)
 	nodes[0].process.Kill()
 	checkRefusesLoss(t, c, "ahead of the import", "import", "finish", "--source-stopped", nodes[0].url())
 
@@ -125,7 +125,7 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 	s.process.Kill()
 	s.start()
 	if err := s.Set(t.Context(), "late", 1, 0).Err(); !strings.Contains(fmt.Sprint(err), "NOREPLICAS") {
-		t.Errorf("a write after the restart: %v", err)
+		t.Errorf("a write after the restart returned %v, want NOREPLICAS", err)
 	}
 }
 
@@ -138,21 +138,21 @@ func TestAbandonChecksASourceWithTLS(t *testing.T) {
 	clientFiles.Write(t, ca.Client(t), ca)
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", serverFiles.Cert, "--tls-key-file", serverFiles.Key,
 		"--tls-ca-cert-file", serverFiles.CA)
-	s.must("SET", "k", "v")
+	s.mustDo("SET", "k", "v")
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
-	url, abandon := []string{"rediss://127.0.0.1:" + port}, []string{"backup", "abandon", "import"}
+	urlArgs, abandonArgs := []string{"rediss://127.0.0.1:" + port}, []string{"backup", "abandon", "import"}
 	caFlags := []string{"--redis-ca", clientFiles.CA}
 	loginFlags := slices.Concat(caFlags, []string{"--redis-cert", clientFiles.Cert, "--redis-key", clientFiles.Key})
 
-	startImport(t, c, slices.Concat(url, loginFlags)...).Kill()
-	checkRefusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, url, caFlags)...)
-	c.Must(slices.Concat(abandon, loginFlags)...)
+	startImport(t, c, slices.Concat(urlArgs, loginFlags)...).Kill()
+	checkRefusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, urlArgs, caFlags)...)
+	c.Must(slices.Concat(abandonArgs, loginFlags)...)
 
-	startImport(t, c, slices.Concat(url, loginFlags)...).Kill()
+	startImport(t, c, slices.Concat(urlArgs, loginFlags)...).Kill()
 	s.process.Kill()
 	s.start()
-	checkRefusesLoss(t, c, "only copy", slices.Concat(abandon, loginFlags)...)
-	if _, stderr, code := c.Run(abandon...); code != 0 || !strings.Contains(stderr, "WARNING") {
+	checkRefusesLoss(t, c, "only copy", slices.Concat(abandonArgs, loginFlags)...)
+	if _, stderr, code := c.Run(abandonArgs...); code != 0 || !strings.Contains(stderr, "WARNING") {
 		t.Errorf("without credentials, abandon has ended with %d, and should only warn: %s", code, stderr)
 	}
 }

@@ -45,7 +45,7 @@ func (c *cutter) dialer() *client.GRPCDialer {
 func TestIncrementsThroughEverything(t *testing.T) {
 	const shards, clients, callers, counters = 16, 8, 64, 16
 	const cutsMin, movesMin = 10, 3
-	total := sized[int64](1_000_000, 40_000)
+	total := soakOrShort[int64](1_000_000, 40_000)
 	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
 	var connCutter cutter
 	var stores []*client.Client
@@ -57,37 +57,37 @@ func TestIncrementsThroughEverything(t *testing.T) {
 		defer store.Close()
 		stores = append(stores, store)
 	}
-	name := func(i int) string { return fmt.Sprint("counter-", i%counters) }
+	counterKey := func(i int) string { return fmt.Sprint("counter-", i%counters) }
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	var disturbing sync.WaitGroup
 	defer disturbing.Wait()
-	disturbing.Go(func() { moveRandomly(ctx, c, 100*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveRandomly(ctx, c, 100*time.Millisecond, shards, counterKey) })
 	kills := 0
-	var disturbed atomic.Bool // true once there were enough faults for the callers to stop
+	var hasEnoughFaults atomic.Bool // true once there were enough faults for the callers to stop
 	disturbing.Go(func() {
-		defer disturbed.Store(true)
+		defer hasEnoughFaults.Store(true)
 		for began := time.Now(); pause(ctx, 3*time.Second); {
 			killAndRestart(ctx, c)
 			kills++
 			if connCutter.cuts.Load() >= cutsMin && verifiedMoves(c) >= movesMin || time.Since(began) > wait.Deadline {
-				disturbed.Store(true)
+				hasEnoughFaults.Store(true)
 			}
 		}
 	})
 
-	var begun, acked, failed atomic.Int64
+	var begunCount, ackedCount, failedCount atomic.Int64
 	var counting sync.WaitGroup
 	began := time.Now()
 	for i := range callers {
 		counting.Go(func() {
-			for begun.Add(1) <= total || !disturbed.Load() {
+			for begunCount.Add(1) <= total || !hasEnoughFaults.Load() {
 				callCtx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
-				_, err := stores[i%clients].Incr(callCtx, name(rand.IntN(counters)), 1)
+				_, err := stores[i%clients].Incr(callCtx, counterKey(rand.IntN(counters)), 1)
 				cancel()
 				if err == nil {
-					acked.Add(1)
-				} else if failed.Add(1) <= 5 {
+					ackedCount.Add(1)
+				} else if failedCount.Add(1) <= 5 {
 					t.Errorf("an increment failed: %v", err)
 				}
 			}
@@ -100,7 +100,7 @@ func TestIncrementsThroughEverything(t *testing.T) {
 
 	sum := int64(0)
 	for i := range counters {
-		item, err := stores[0].Get(t.Context(), name(i))
+		item, err := stores[0].Get(t.Context(), counterKey(i))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -110,8 +110,8 @@ func TestIncrementsThroughEverything(t *testing.T) {
 		}
 		sum += n
 	}
-	if sum != acked.Load() || sum < total {
-		t.Errorf("%d increments were made, the counters hold %d", acked.Load(), sum)
+	if sum != ackedCount.Load() || sum < total {
+		t.Errorf("%d increments were made, the counters hold %d", ackedCount.Load(), sum)
 	}
 	moves := finishMoves(c)
 	t.Logf("%d increments in %v: %d connections cut, %d kills, %d moves", sum, took.Round(time.Second), connCutter.cuts.Load(), kills, moves)

@@ -32,8 +32,8 @@ const (
 	jobBacklog = 200
 	// batchWaitMax limits the duration of a command that pushes a batch. Celery sends one command per job.
 	batchWaitMax = 10 * time.Second
-	// jobKills is the minimum number of kills, however few jobs there are.
-	jobKills = 3
+	// jobKillsMin is the minimum number of kills, however few jobs there are.
+	jobKillsMin = 3
 )
 
 // jobQueue is a job queue library, with a program that pushes and runs jobs.
@@ -76,7 +76,7 @@ func TestJobs(t *testing.T) {
 			var disturbing sync.WaitGroup
 			ctx, stop := context.WithCancel(t.Context())
 			if *killEvery > 0 {
-				disturbing.Go(func() { r.kill(ctx, c) })
+				disturbing.Go(func() { r.killPeriodically(ctx, c) })
 			}
 			if *moveEvery > 0 {
 				key := func(i int) string { return q.keys[i%len(q.keys)] }
@@ -100,11 +100,11 @@ type jobRun struct {
 
 	began time.Time
 	jobs  map[string]*job
-	// pushed counts the acknowledged pushes, and failed counts the others.
-	pushed      int
-	failed      int
-	done        int
-	longestPush time.Duration
+	// pushCount counts the acknowledged pushes, failedPushes the others, and doneCount the jobs that have run at least once.
+	pushCount    int
+	failedPushes int
+	doneCount    int
+	longestPush  time.Duration
 }
 
 type job struct {
@@ -114,9 +114,9 @@ type job struct {
 	runs int
 }
 
-func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
-	for last := time.Now(); pause(ctx, time.Until(last.Add(*killEvery))); {
-		last = time.Now()
+func (r *jobRun) killPeriodically(ctx context.Context, c *processes.Cluster) {
+	for lastKillAt := time.Now(); pause(ctx, time.Until(lastKillAt.Add(*killEvery))); {
+		lastKillAt = time.Now()
 		killAndRestart(ctx, c)
 		r.kills.Add(1)
 	}
@@ -125,7 +125,7 @@ func (r *jobRun) kill(ctx context.Context, c *processes.Cluster) {
 // run runs the library's program until all jobs are done. It calls onAllPushed once all jobs have been pushed.
 func (r *jobRun) run(q jobQueue, onAllPushed func()) {
 	defer onAllPushed()
-	program := command(r.t.Context(), q.program, []string{r.balancer.addr})
+	program := programCommand(r.t.Context(), q.program, []string{r.balancer.addr})
 	program.Stderr = r.t.Output()
 	in, inErr := program.StdinPipe()
 	out, outErr := program.StdoutPipe()
@@ -141,19 +141,19 @@ func (r *jobRun) run(q jobQueue, onAllPushed func()) {
 	}()
 	r.began = time.Now()
 	progress, idleTimer := time.Tick(10*time.Second), time.NewTimer(q.idleTimeout)
-	for open := true; open; {
+	for isOpen := true; isOpen; {
 		r.feed(in, q.unackedConsumers)
 		if r.hasPushedEnough() {
 			onAllPushed()
 		}
 		select {
 		case line, ok := <-lines:
-			open = ok
+			isOpen = ok
 			if r.record(line) {
 				idleTimer.Reset(q.idleTimeout)
 			}
 		case <-progress:
-			r.t.Logf("%3.0f s: %d jobs pushed, %d done", time.Since(r.began).Seconds(), r.pushed, r.done)
+			r.t.Logf("%3.0f s: %d jobs pushed, %d done", time.Since(r.began).Seconds(), r.pushCount, r.doneCount)
 		case <-idleTimer.C:
 			in.Close() // ends the program
 		}
@@ -164,13 +164,13 @@ func (r *jobRun) run(q jobQueue, onAllPushed func()) {
 }
 
 func (r *jobRun) hasPushedEnough() bool {
-	return r.pushed >= *jobCount && (*killEvery == 0 || r.kills.Load() >= jobKills)
+	return r.pushCount >= *jobCount && (*killEvery == 0 || r.kills.Load() >= jobKillsMin)
 }
 
 // feed tells the program to push more jobs if the queue is running low.
 func (r *jobRun) feed(program io.Writer, unackedConsumers int) {
 	lostMax := unackedConsumers * int(r.kills.Load()) // an upper bound
-	for !r.hasPushedEnough() && len(r.jobs)-r.done-r.failed < max(jobBacklog, 2**jobBatch)+lostMax {
+	for !r.hasPushedEnough() && len(r.jobs)-r.doneCount-r.failedPushes < max(jobBacklog, 2**jobBatch)+lostMax {
 		var batch []string
 		for range *jobBatch {
 			name := fmt.Sprintf("job-%d.", len(r.jobs)+1)
@@ -194,15 +194,15 @@ func (r *jobRun) record(line string) bool {
 	}
 	switch event {
 	case "pushed":
-		r.pushed++
+		r.pushCount++
 		j.pushedAfter = time.Since(r.began)
 	case "failed":
-		r.failed++
+		r.failedPushes++
 		r.t.Log(line)
 	case "done":
 		j.runs++
 		if j.runs == 1 {
-			r.done++
+			r.doneCount++
 		}
 	}
 	r.longestPush = max(r.longestPush, time.Duration(milliseconds)*time.Millisecond)
@@ -210,34 +210,34 @@ func (r *jobRun) record(line string) bool {
 }
 
 func (r *jobRun) check(q jobQueue) {
-	lost, twice, resent := 0, 0, 0
+	lostJobs, repeatedJobs, resentJobs := 0, 0, 0
 	for name, j := range r.jobs {
 		switch {
 		case j.pushedAfter > 0 && j.runs == 0:
-			lost++
+			lostJobs++
 			r.t.Logf("%s was pushed after %v, and is lost", name, j.pushedAfter)
-		case j.runs > 1 && r.balancer.sentAgain(name):
-			resent++
+		case j.runs > 1 && r.balancer.wasResent(name):
+			resentJobs++
 		case j.runs > 1:
-			twice++
+			repeatedJobs++
 			r.t.Logf("%s was pushed after %v, and done %d times", name, j.pushedAfter, j.runs)
 		}
 	}
 	kills := int(r.kills.Load())
 	r.t.Logf("%d jobs pushed in %v, %d pushes failed; %d jobs lost, %d done twice, %d more because the client sent them again",
-		r.pushed, time.Since(r.began).Round(time.Second), r.failed, lost, twice, resent)
+		r.pushCount, time.Since(r.began).Round(time.Second), r.failedPushes, lostJobs, repeatedJobs, resentJobs)
 	r.t.Logf("%d kills; the longest push took %v, the longest command %v", kills, r.longestPush, r.balancer.longestWait)
-	for _, slow := range r.balancer.slowCommands {
-		r.t.Log(slow)
+	for _, slowCommand := range r.balancer.slowCommands {
+		r.t.Log(slowCommand)
 	}
 	if !r.hasPushedEnough() {
-		r.t.Errorf("only %d of %d jobs were pushed, with %d kills", r.pushed, *jobCount, kills)
+		r.t.Errorf("only %d of %d jobs were pushed, with %d kills", r.pushCount, *jobCount, kills)
 	}
-	if lost > q.unackedConsumers*kills {
-		r.t.Errorf("%d acknowledged jobs are lost, want at most %d for each kill", lost, q.unackedConsumers)
+	if lostJobs > q.unackedConsumers*kills {
+		r.t.Errorf("%d acknowledged jobs are lost, want at most %d for each kill", lostJobs, q.unackedConsumers)
 	}
-	if twice > 0 {
-		r.t.Errorf("%d jobs were done twice, although the client pushed them once", twice)
+	if repeatedJobs > 0 {
+		r.t.Errorf("%d jobs were done twice, although the client pushed them once", repeatedJobs)
 	}
 	longest, waitMax := max(r.longestPush, r.balancer.longestWait), jobWaitMax
 	if *jobBatch > 1 {

@@ -50,19 +50,19 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 	redisAddrs, finderAddrs := startRedisCluster(t), startFinders(t)
 	fillCluster(t, redisAddrs)
 	fillCluster(t, finderAddrs)
-	var entries, runLast []*catalog.Entry
+	var entries, lastEntries []*catalog.Entry
 	for _, e := range catalog.All() {
 		family, _, _ := strings.Cut(e.Name, "|")
 		switch {
 		case len(e.Specs) > 0 || len(e.Subs) > 0:
 		case slices.Contains(keylessNotInRedis, family) || slices.Contains(keylessNotInRedis, e.Name):
 		case strings.HasPrefix(e.Name, "flush") || e.Name == "bgsave": // these would affect other commands, so they run last
-			runLast = append(runLast, e)
+			lastEntries = append(lastEntries, e)
 		default:
 			entries = append(entries, e)
 		}
 	}
-	for _, e := range append(entries, runLast...) {
+	for _, e := range append(entries, lastEntries...) {
 		words := append(strings.Split(e.Name, "|"), strings.Fields(keylessArguments[e.Name])...)
 		for len(words) < max(e.Arity, -e.Arity) {
 			words = append(words, "1")
@@ -75,7 +75,7 @@ func TestKeylessCommandsAsInRedisCluster(t *testing.T) {
 			continue
 		}
 		if want := askMasters(t, redisAddrs, words); combineReplies(e.Name, got) != combineReplies(e.Name, want) {
-			t.Errorf("%s: the nodes say %.300s, those of Redis %.300s", words, fmt.Sprint(got), fmt.Sprint(want))
+			t.Errorf("%s: the nodes replied %.300s, but the Redis masters replied %.300s", words, fmt.Sprint(got), fmt.Sprint(want))
 		}
 	}
 }
@@ -133,7 +133,7 @@ func combineReplies(command string, replies []any) string {
 	var parts []string
 	for _, r := range replies {
 		list, _ := r.([]any)
-		if _, failed := r.(error); failed {
+		if _, isError := r.(error); isError {
 			parts = append(parts, "error")
 			continue
 		}

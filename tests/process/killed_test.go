@@ -38,7 +38,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		// Each round kills the node at a later point of its startup.
 		select {
 		case <-c.Process(victim).Exited:
-			t.Fatalf("it exited by itself:\n%s", c.Process(victim).Tail(20))
+			t.Fatalf("the node exited by itself:\n%s", c.Process(victim).Tail(20))
 		case <-time.After(delay):
 		}
 		c.Kill(victim)
@@ -52,7 +52,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	c.Process(victim).Signal(syscall.SIGTERM)
 	c.Process(victim).Cmd.Process.Signal(syscall.SIGTERM) // fails only if it has already ended
 	if code := c.Process(victim).WaitExit(wait.Deadline); code != 0 {
-		t.Errorf("after two SIGTERMs it exits with %d:\n%s", code, c.Process(victim).Tail(20))
+		t.Errorf("after two SIGTERMs the node exited with %d, want 0:\n%s", code, c.Process(victim).Tail(20))
 	}
 	c.Start(victim)
 	c.WaitReady(victim)

@@ -33,7 +33,7 @@ func TestLargeTransactions(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	otherClient := c.Redis(0)
-	longestWait := make(chan time.Duration, 1)
+	longestWaitResult := make(chan time.Duration, 1)
 	// Measure the longest command of another client.
 	go func() {
 		longest := time.Duration(0)
@@ -43,7 +43,7 @@ func TestLargeTransactions(t *testing.T) {
 			longest = max(longest, time.Since(began))
 			time.Sleep(2 * time.Millisecond)
 		}
-		longestWait <- longest
+		longestWaitResult <- longest
 	}()
 	padding := strings.Repeat("x", *largeBytes / *largeCommands)
 	lastValues := map[string]string{} // the last committed value, by key prefix
@@ -96,7 +96,7 @@ func TestLargeTransactions(t *testing.T) {
 		client.Close()
 	}
 	stop()
-	t.Logf("another client waited for up to %v", <-longestWait)
+	t.Logf("another client waited for up to %v", <-longestWaitResult)
 }
 
 // TestALargeReplyIsKept pops a job that is much larger than a log entry, and moves the shard before the client has
@@ -117,7 +117,7 @@ func TestALargeReplyIsKept(t *testing.T) {
 	for round := range 3 {
 		r := askAll(t, c, request)
 		if got := r.GetResults()[0].GetValue(); !strings.HasSuffix(string(got), job) || r.GetReplayed() != (round > 0) {
-			t.Fatalf("round %d: %d bytes, replayed: %t", round, len(got), r.GetReplayed())
+			t.Fatalf("round %d: got %d bytes, replayed: %t; want the job, replayed in every round but the first", round, len(got), r.GetReplayed())
 		}
 		if round == 2 {
 			break
@@ -125,7 +125,7 @@ func TestALargeReplyIsKept(t *testing.T) {
 		c.MoveShardOf("jobs")
 	}
 	if remaining, err := producer.LRange(t.Context(), "jobs", 0, -1).Result(); err != nil || len(remaining) != 1 || remaining[0] != "next" {
-		t.Errorf("the list has %.20q, %v", remaining, err)
+		t.Errorf("the list has %.20q (error %v), want only the next job", remaining, err)
 	}
 }
 

@@ -24,7 +24,7 @@ func TestLargeRequestsOfLibraries(t *testing.T) {
 			"php", "-d", "memory_limit=4G", "large.php"),
 		javaScript("BullMQ and Bull", "large.js", "bullmq"),
 	} {
-		t.Run(l.name+"/Redis", func(t *testing.T) { l.try(t, []string{redistest.Start(t).Addr}) })
-		t.Run(l.name+"/Flotilla", func(t *testing.T) { l.try(t, []string{c.RESP(0)}) })
+		t.Run(l.name+"/Redis", func(t *testing.T) { l.runAgainst(t, []string{redistest.Start(t).Addr}) })
+		t.Run(l.name+"/Flotilla", func(t *testing.T) { l.runAgainst(t, []string{c.RESP(0)}) })
 	}
 }

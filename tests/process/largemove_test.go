@@ -29,14 +29,14 @@ const (
 	movedValueBytes = 4 << 10
 	moveMemoryMiB   = 512
 	movePauseMax    = 50 * time.Millisecond
-	// Each of the movers, the clients that run during the move, reads and overwrites one key per moverEvery.
-	movers     = 8
-	moverEvery = 32 * time.Millisecond
+	// During the move, each of moveClients clients reads and overwrites one key per moveClientInterval.
+	moveClients        = 8
+	moveClientInterval = 32 * time.Millisecond
 )
 
 func movedKey(i int) string { return fmt.Sprintf("{large}%09d", i) }
 
-// largeShard counts the writes to each key of the shard.
+// largeShard holds, for each key of the shard that moves, how often the key has been overwritten.
 type largeShard []int
 
 func (s largeShard) value(i int) []byte {
@@ -58,9 +58,9 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 	loadCtx, cancel := context.WithCancel(t.Context())
 	ctx := context.WithoutCancel(loadCtx)
 	var workers sync.WaitGroup
-	latencies := make([][]time.Duration, movers)
-	for m := range movers {
-		timed := func(request func() error) {
+	latencies := make([][]time.Duration, moveClients)
+	for m := range moveClients {
+		timeRequest := func(request func() error) {
 			began := time.Now()
 			if err := request(); err != nil {
 				t.Errorf("a request has failed: %v", err)
@@ -69,11 +69,11 @@ func (s largeShard) load(t *testing.T, kv *client.Client) (stop func() []time.Du
 			latencies[m] = append(latencies[m], time.Since(began))
 		}
 		workers.Go(func() {
-			for due := time.Tick(moverEvery); loadCtx.Err() == nil; <-due {
-				i := rand.IntN(len(s)/movers)*movers + m
-				timed(func() error { return s.check(ctx, kv, i) })
+			for ticks := time.Tick(moveClientInterval); loadCtx.Err() == nil; <-ticks {
+				i := rand.IntN(len(s)/moveClients)*moveClients + m
+				timeRequest(func() error { return s.check(ctx, kv, i) })
 				s[i]++
-				timed(func() error {
+				timeRequest(func() error {
 					_, err := kv.Put(ctx, movedKey(i), s.value(i))
 					return err
 				})
@@ -113,7 +113,7 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	kv := c.Client()
 	stop := s.load(t, kv)
 	began = time.Now()
-	move, memory := followLargeMove(t, c)
+	move, memorySamples := followLargeMove(t, c)
 	moveTime, latencies := time.Since(began), stop()
 	pauseTime := time.Duration(move.PauseUs) * time.Microsecond
 	t.Logf("%d MiB moved in %v, with a pause of %v; %d requests: p50 %v, p99 %v, longest %v", move.BytesTotal>>20,
@@ -122,7 +122,7 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 		t.Errorf("want a verified move with a pause below %v: %v", movePauseMax, move)
 	}
 	var peaks []int64
-	for part := range slices.Chunk(memory, (len(memory)+9)/10) {
+	for part := range slices.Chunk(memorySamples, (len(memorySamples)+9)/10) {
 		peaks = append(peaks, slices.Max(part)>>20)
 	}
 	t.Logf("MiB of the largest node in each tenth of the move: %v", peaks)
@@ -142,13 +142,13 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 
 // followLargeMove moves the large shard. It returns the finished move, and samples of the highest resident memory of
 // any node.
-func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memory []int64) {
-	shard, from := c.Locate(movedKey(0))
-	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-from))
+func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memorySamples []int64) {
+	shard, sourceGroup := c.Locate(movedKey(0))
+	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup))
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
 		response, err := c.Operator(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
 		if err != nil || len(response.Moves) != 1 {
-			t.Fatalf("the moves are %v: %v", response, err)
+			t.Fatalf("the moves are %v (error %v), want exactly one", response, err)
 		}
 		if phase := response.Moves[0].Phase; phase != move.GetPhase() {
 			t.Logf("after %v: %s", time.Since(began).Round(time.Second), phase)
@@ -158,10 +158,10 @@ func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move,
 		for _, p := range processesOf(c) {
 			largest = max(largest, rssOf(t, p))
 		}
-		memory = append(memory, largest)
+		memorySamples = append(memorySamples, largest)
 	}
 	if strings.Contains(c.Must("events"), "move-stalled") {
-		t.Error("the move has counted as stalled")
+		t.Error("the cluster reported the move as stalled")
 	}
-	return move, memory
+	return move, memorySamples
 }

@@ -58,16 +58,16 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 			}
 		}
 	})
-	load := func(rate float64, duration time.Duration) *processes.Command {
+	startBench := func(rate float64, duration time.Duration) *processes.Command {
 		return c.Begin("bench", "--duration", duration.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
 	}
-	fullLoad := waitBench(t, load(0, 10*time.Second), wait.Deadline)
-	halfLoad := waitBench(t, load(fullLoad.OpsPerS/2, 20*time.Second), wait.Deadline)
+	fullLoad := waitBench(t, startBench(0, 10*time.Second), wait.Deadline)
+	halfLoad := waitBench(t, startBench(fullLoad.OpsPerS/2, 20*time.Second), wait.Deadline)
 	t.Logf("full load %.0f/s; at half of it, p99 %d us, longest %d us", fullLoad.OpsPerS, halfLoad.P99us, halfLoad.MaxUs)
 
-	do := func(args ...any) func() error { return func() error { return client.Do(ctx, args...).Err() } }
+	commandFunc := func(args ...any) func() error { return func() error { return client.Do(ctx, args...).Err() } }
 	padding := strings.Repeat("x", 640)
-	for _, large := range []struct {
+	for _, largeRequest := range []struct {
 		name string
 		run  func() error
 	}{
@@ -80,29 +80,29 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 			})
 			return err
 		}},
-		{"COPY", do("copy", "{k}hash", "{k}copy", "replace")},
-		{"RENAME", do("rename", "{k}copy", "{k}renamed")},
-		{"DEL", do("del", "{k}renamed")},
-		{"ZUNIONSTORE", do("zunionstore", "{k}union", 2, "{k}one", "{k}two")},
+		{"COPY", commandFunc("copy", "{k}hash", "{k}copy", "replace")},
+		{"RENAME", commandFunc("rename", "{k}copy", "{k}renamed")},
+		{"DEL", commandFunc("del", "{k}renamed")},
+		{"ZUNIONSTORE", commandFunc("zunionstore", "{k}union", 2, "{k}one", "{k}two")},
 	} {
 		for i := range peakRSS {
 			peakRSS[i].Store(0)
 		}
-		bench := load(fullLoad.OpsPerS/2, 20*time.Second)
+		bench := startBench(fullLoad.OpsPerS/2, 20*time.Second)
 		pause(ctx, 5*time.Second) // let the benchmark write its keys first
 		began := time.Now()
-		err := large.run()
+		err := largeRequest.run()
 		took := time.Since(began)
 		r := waitBench(t, bench, wait.Deadline)
-		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", large.name, took.Seconds(), err,
+		t.Logf("%-34s %6.2f s, %v; others: p99 %d us, longest %d us, %d failed; memory %d, %d, %d MB", largeRequest.name, took.Seconds(), err,
 			r.P99us, r.MaxUs, r.Failed, peakRSS[0].Load()/1e6, peakRSS[1].Load()/1e6, peakRSS[2].Load()/1e6)
 		if err != nil || r.Failed > 0 {
-			t.Errorf("%s: %v, %d other requests failed", large.name, err, r.Failed)
+			t.Errorf("%s: %v, %d other requests failed", largeRequest.name, err, r.Failed)
 		}
 	}
 	shard := fmt.Sprint(shardmap.Shard([]byte("{k}"), len(c.Map().Shards)))
 	done := make(chan error, 1)
-	go func() { done <- do("zunionstore", "{k}union", 2, "{k}one", "{k}two")() }()
+	go func() { done <- commandFunc("zunionstore", "{k}union", 2, "{k}one", "{k}two")() }()
 	for _, group := range []string{"2", "3"} {
 		began := time.Now()
 		_, stderr, code := c.Run("shard", "move", shard, group)

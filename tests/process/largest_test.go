@@ -152,8 +152,8 @@ rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 func TestLargestNumbers(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // the limit that a node would choose in a container with this cap
 	c := processes.Found(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
-	monitor := capMemory(t, c)
-	try := func(name string, call func(t *testing.T, client int) string) {
+	monitor := watchMemory(t, c)
+	runCase := func(name string, call func(t *testing.T, client int) string) {
 		t.Run(name[:min(len(name), 60)], func(t *testing.T) {
 			began, outcomes := time.Now(), make([]string, largestClients)
 			var clients sync.WaitGroup
@@ -165,28 +165,28 @@ func TestLargestNumbers(t *testing.T) {
 			peak := monitor.peak()
 			t.Logf("%d MiB, %v: %.70q", peak>>20, time.Since(began).Round(time.Second), slices.Compact(outcomes))
 			if peak > memoryCap {
-				t.Error("a node was above the cap")
+				t.Error("a node used more than the memory cap of 2 GiB")
 			}
 		})
 		if len(c.Running()) < *largestNodes {
-			t.Fatalf("a node has died of %.100s", name)
+			t.Fatalf("a node died during the case %.100s", name)
 		}
 	}
-	try("all commands", func(t *testing.T, _ int) string {
+	runCase("all commands", func(t *testing.T, _ int) string {
 		callAllCommands(t, c.RESP(0))
 		return ""
 	})
 	fillLargest(t, c)
 	for _, line := range largestCalls {
-		try(line, func(t *testing.T, client int) string { return callLargest(t, c.RESP(0), expandCall(line, client)) })
+		runCase(line, func(t *testing.T, client int) string { return callLargest(t, c.RESP(0), expandCall(line, client)) })
 	}
 	for name, q := range largestRequests() {
-		try(name, func(t *testing.T, _ int) string {
+		runCase(name, func(t *testing.T, _ int) string {
 			r, err := flotillav1.NewKVClient(c.Conn(0)).Do(t.Context(), q)
 			return fmt.Sprint(r.GetCode(), r.GetMessage(), err)
 		})
 	}
-	try("largest values of Go clients", func(t *testing.T, client int) string {
+	runCase("largest values of Go clients", func(t *testing.T, client int) string {
 		key, ctx := fmt.Sprint("go", client), t.Context()
 		_, err := c.Client().Put(ctx, key, make([]byte, limits.StringBytesMax))
 		if err == nil {
@@ -195,10 +195,10 @@ func TestLargestNumbers(t *testing.T) {
 		return fmt.Sprint(err)
 	})
 	wait.NoError(t, func() error { return c.Redis(0).Set(t.Context(), "{t}after", "all", 0).Err() })
-	try("all calls", func(t *testing.T, _ int) string { return callAllMethods(t, c) })
+	runCase("all calls", func(t *testing.T, _ int) string { return callAllMethods(t, c) })
 	for i := range c.Nodes {
 		if peakBytes := statusBytes(c.Process(i), "VmHWM"); peakBytes > memoryCap {
-			t.Errorf("node %d has had %d MiB", i, peakBytes>>20)
+			t.Errorf("node %d used up to %d MiB, want at most 2 GiB", i, peakBytes>>20)
 		}
 	}
 }
@@ -206,7 +206,7 @@ func TestLargestNumbers(t *testing.T) {
 // callAllCommands calls each command of the catalog with the largest numbers, both with a small key of the right type
 // and without a key.
 func callAllCommands(t *testing.T, addr string) {
-	values := map[string]string{
+	createCommands := map[string]string{
 		"hash": "hset K a 1", "list": "rpush K a", "set": "sadd K a", "sorted-set": "zadd K 1 a", "geo": "zadd K 1 a",
 		"stream": "xadd K * a b",
 	}
@@ -216,8 +216,8 @@ func callAllCommands(t *testing.T, addr string) {
 			continue // their numbers are timeouts, so they would block
 		}
 		var calls []string
-		if value := values[e.Group]; value != "" {
-			calls = append(calls, strings.ReplaceAll(value, "K", e.Name))
+		if createCommand := createCommands[e.Group]; createCommand != "" {
+			calls = append(calls, strings.ReplaceAll(createCommand, "K", e.Name))
 		}
 		name := strings.Split(e.Name, "|")
 		for _, number := range largest {
@@ -282,14 +282,14 @@ func setLargest(m protoreflect.Message, f protoreflect.FieldDescriptor, levels i
 
 // fillLargest creates the keys that largestCalls uses.
 func fillLargest(t *testing.T, c *processes.Cluster) {
-	must := func(line string) {
+	mustCall := func(line string) {
 		if outcome := callLargest(t, c.RESP(0), expandCall(line, 0)); outcome[0] == '-' {
 			t.Fatalf("%.100s: %s", line, outcome)
 		}
 	}
-	must("hset {t}small a 1 b 2;hset {t}fat f v^1000000")
+	mustCall("hset {t}small a 1 b 2;hset {t}fat f v^1000000")
 	for i := range 64 {
-		must(fmt.Sprintf("setbit {t}sparse%d %d 1", i, 8*limits.StringBytesMax-1))
+		mustCall(fmt.Sprintf("setbit {t}sparse%d %d 1", i, 8*limits.StringBytesMax-1))
 	}
 	for _, call := range []string{
 		"'hset','{t}hash',i,i", "'rpush','{t}list','x'", "'sadd','{t}set',i", "'zadd','{t}zset',i*1e9,i",
@@ -297,12 +297,12 @@ func fillLargest(t *testing.T, c *processes.Cluster) {
 	} {
 		for from := 0; from < *largestElements; from += 100_000 {
 			last := min(from+100_000, *largestElements) - 1
-			must(fmt.Sprintf("eval for~i=%d,%d~do~redis.call(%s)end 1 {t}", from, last, call))
+			mustCall(fmt.Sprintf("eval for~i=%d,%d~do~redis.call(%s)end 1 {t}", from, last, call))
 		}
 	}
-	must("xgroup create {t}stream g 0;xgroup create {t}stream fresh 0")
+	mustCall("xgroup create {t}stream g 0;xgroup create {t}stream fresh 0")
 	for from := 0; from < *largestElements; from += 100_000 {
-		must("xreadgroup group g c count 100000 streams {t}stream >")
+		mustCall("xreadgroup group g c count 100000 streams {t}stream >")
 	}
 }
 
@@ -332,7 +332,7 @@ var repeatedWord = regexp.MustCompile(`^(.+)([*^])(\d+)$`)
 
 // expandCall encodes the commands in a line of largestCalls as RESP.
 func expandCall(line string, client int) (commands [][]byte) {
-	if rest, undo := strings.CutPrefix(line, "undo "); undo {
+	if rest, isUndone := strings.CutPrefix(line, "undo "); isUndone {
 		line = "multi;" + rest + ";hrandfield {t}small -100000000;exec"
 	}
 	placeholders := strings.NewReplacer("#", strconv.Itoa(client), "~", " ")
@@ -414,7 +414,7 @@ type memoryWatch struct {
 	peakBytes int
 }
 
-func capMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
+func watchMemory(t *testing.T, c *processes.Cluster) *memoryWatch {
 	w := new(memoryWatch)
 	var watching sync.WaitGroup
 	t.Cleanup(watching.Wait)

@@ -21,8 +21,8 @@ import (
 type library struct {
 	name    string
 	program []string
-	// installed is a command that succeeds if the library is installed.
-	installed []string
+	// installCheck is a command that succeeds if the library is installed.
+	installCheck []string
 	// installHint is the command that installs the library, for the message of a skipped test.
 	installHint string
 }
@@ -60,40 +60,41 @@ func TestLibraries(t *testing.T) {
 		t.Run(server, func(t *testing.T) {
 			t.Parallel() // the programs mostly wait
 			addrs := start(t)
-			for _, l := range slices.Concat(libraries, packaged) {
-				t.Run(l.name, func(t *testing.T) { l.try(t, addrs) })
+			for _, l := range slices.Concat(libraries, packagedLibraries) {
+				t.Run(l.name, func(t *testing.T) { l.runAgainst(t, addrs) })
 			}
-			t.Run("go-redis", func(t *testing.T) { goRedisAnywhere(t, addrs) })
+			t.Run("go-redis", func(t *testing.T) { useGoRedisAcrossGroups(t, addrs) })
 		})
 	}
 }
 
 func (l *library) skipIfMissing(t *testing.T) {
 	t.Helper()
-	if _, err := run(t, l.installed, nil); err != nil {
+	if _, err := runProgram(t, l.installCheck, nil); err != nil {
 		t.Skipf("SKIPPED: %s is not installed (%s)", l.name, l.installHint)
 	}
 }
 
-func (l *library) try(t *testing.T, servers []string) {
+// runAgainst runs the library's program against the servers, and fails the test if the program fails.
+func (l *library) runAgainst(t *testing.T, servers []string) {
 	l.skipIfMissing(t)
 	began := time.Now()
-	out, err := run(t, l.program, servers)
+	out, err := runProgram(t, l.program, servers)
 	t.Logf("%s\n%s", time.Since(began).Round(time.Millisecond), out)
 	if err != nil {
 		t.Error(err)
 	}
 }
 
-// run runs a program in the directory "libraries", and returns its output.
-func run(t *testing.T, program, servers []string) (string, error) {
+// runProgram runs a program in the directory "libraries", and returns its output.
+func runProgram(t *testing.T, program, servers []string) (string, error) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(1+*largeScale)*wait.Deadline)
 	defer cancel()
-	out, err := command(ctx, program, servers).CombinedOutput()
+	out, err := programCommand(ctx, program, servers).CombinedOutput()
 	return string(out), err
 }
 
-func command(ctx context.Context, program, servers []string) *exec.Cmd {
+func programCommand(ctx context.Context, program, servers []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, program[0], program[1:]...)
 	cmd.Dir = "libraries"
 	cmd.Env = append(os.Environ(), "REDIS="+strings.Join(servers, ","), "PYTHONDONTWRITEBYTECODE=1")

@@ -21,18 +21,18 @@ func TestLimits(t *testing.T) {
 	t.Parallel()
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	client := d.Redis(0)
-	big := strings.Repeat("v", 64<<20+1)
-	if err := client.Set(t.Context(), "big", big, 0).Err(); err == nil {
-		t.Error("a string over 64 MiB went in through RESP")
+	oversizedValue := strings.Repeat("v", 64<<20+1)
+	if err := client.Set(t.Context(), "big", oversizedValue, 0).Err(); err == nil {
+		t.Error("a string over 64 MiB was accepted at the Redis port")
 	}
 	client = d.Redis(0)
 	if err := client.Set(t.Context(), strings.Repeat("k", 65_536), "v", 0).Err(); err == nil || !strings.HasPrefix(err.Error(), "UNSUPPORTED") {
-		t.Errorf("a key of 65,536 bytes: %v, want an error that clients show", err)
+		t.Errorf("a key of 65,536 bytes: %v, want UNSUPPORTED", err)
 	}
 	if err := client.Set(t.Context(), strings.Repeat("k", 65_535), "v", 0).Err(); err != nil {
 		t.Errorf("a key of 65,535 bytes is within the limit: %v", err)
 	}
-	if err := client.Set(t.Context(), "full", big[:64<<20], 0).Err(); err != nil {
+	if err := client.Set(t.Context(), "full", oversizedValue[:64<<20], 0).Err(); err != nil {
 		t.Errorf("a string of 64 MiB is within the limit: %v", err)
 	}
 	if n, err := client.DBSize(t.Context()).Result(); err != nil || n != 2 {
@@ -66,11 +66,11 @@ func TestForeignProtocols(t *testing.T) {
 	}
 	client := d.Redis(0)
 	if err := client.Set(t.Context(), "k", "v", 0).Err(); err != nil {
-		t.Errorf("after the noise: %v", err)
+		t.Errorf("SET failed after the invalid input: %v", err)
 	}
 	for _, path := range []string{"/healthz", "/readyz", "/metrics"} {
 		if status, body := d.Get(0, path); status != http.StatusOK {
-			t.Errorf("%s: %d %s", path, status, body)
+			t.Errorf("GET %s returned %d %s, want 200", path, status, body)
 		}
 	}
 }

@@ -60,8 +60,8 @@ func verifiedMoves(c *processes.Cluster) (verified int) {
 // the tests are small enough for CI.
 var soak = flag.Duration("soak", 0, "run TestSoak for so long, and the other long tests at full size")
 
-// sized returns full with -soak, and small otherwise.
-func sized[T any](full, small T) T {
+// soakOrShort returns its first argument with -soak, and its second otherwise.
+func soakOrShort[T any](full, small T) T {
 	if *soak > 0 {
 		return full
 	}
@@ -92,25 +92,25 @@ func waitBench(t testing.TB, bench *processes.Command, timeout time.Duration) (r
 func waitApplied(t *testing.T, c *processes.Cluster, n float64) {
 	t.Helper()
 	i := c.Running()[0]
-	begin := c.Metric(i, "flotilla_entries_applied_total")
+	appliedAtStart := c.Metric(i, "flotilla_entries_applied_total")
 	wait.NoError(t, func() error {
-		if applied := c.Metric(i, "flotilla_entries_applied_total"); applied < begin+n {
-			return fmt.Errorf("node %d has applied %.0f entries of %.0f", i+1, applied-begin, n)
+		if applied := c.Metric(i, "flotilla_entries_applied_total"); applied < appliedAtStart+n {
+			return fmt.Errorf("node %d has applied %.0f entries of %.0f", i+1, applied-appliedAtStart, n)
 		}
 		return nil
 	})
 }
 
-// numbered returns n keys that are spread over many shards.
-func numbered(prefix string, n int) (keys []string) {
+// numberedKeys returns n keys that are spread over many shards.
+func numberedKeys(prefix string, n int) (keys []string) {
 	for i := range n {
 		keys = append(keys, fmt.Sprint(prefix, ":", i))
 	}
 	return keys
 }
 
-// pairs returns arguments for MSET that set each key to value.
-func pairs(keys []string, value any) (args []any) {
+// msetArgs returns arguments for MSET that set each key to value.
+func msetArgs(keys []string, value any) (args []any) {
 	for _, key := range keys {
 		args = append(args, key, value)
 	}

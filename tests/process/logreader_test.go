@@ -66,9 +66,9 @@ func fillPipe(t *testing.T, pipe *os.File) {
 func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	t.Parallel()
 	c := processes.New(t, 3)
-	const hung, orphan = 0, 1
-	_, writer := startOnPipe(t, c, hung)
-	reader, orphanWriter := startOnPipe(t, c, orphan)
+	const hungNode, orphanNode = 0, 1
+	_, writer := startOnPipe(t, c, hungNode)
+	reader, orphanWriter := startOnPipe(t, c, orphanNode)
 	c.Start(2)
 	c.Process(2).WaitLine("flotilla: waiting for init", wait.Deadline)
 	fillPipe(t, writer)
@@ -86,8 +86,8 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 			wait.NoError(t, func() error { return client.Set(ctx, fmt.Sprint(key), i, 0).Err() })
 		}
 	}
-	c.Stop(orphan)
-	c.Stop(hung)
+	c.Stop(orphanNode)
+	c.Stop(hungNode)
 }
 
 // TestACommandEndsWithItsReader checks that a command exits silently when its output is closed, as in flotilla events
@@ -107,6 +107,6 @@ func TestACommandEndsWithItsReader(t *testing.T) {
 	events.Run() // ProcessState is checked below
 	status := events.ProcessState.Sys().(syscall.WaitStatus)
 	if !status.Signaled() || status.Signal() != syscall.SIGPIPE || stderr.Len() > 0 {
-		t.Errorf("%v, and it said %q", events.ProcessState, stderr.String())
+		t.Errorf("flotilla events ended with %v and printed %q, want a silent SIGPIPE", events.ProcessState, stderr.String())
 	}
 }

@@ -26,22 +26,22 @@ func newNetns(t testing.TB) *netns {
 	if os.Getuid() != 0 {
 		t.Skip("SKIPPED addresses beyond loopback: only root may make a network namespace")
 	}
-	l := &netns{t: t, ns: fmt.Sprintf("names-%d", os.Getpid())}
-	l.run("ip", "netns", "add", l.ns)
+	network := &netns{t: t, ns: fmt.Sprintf("names-%d", os.Getpid())}
+	network.run("ip", "netns", "add", network.ns)
 	t.Cleanup(func() {
-		l.run("ip", "netns", "del", l.ns)
-		os.RemoveAll(l.etc())
+		network.run("ip", "netns", "del", network.ns)
+		os.RemoveAll(network.etc())
 	})
-	if err := os.MkdirAll(l.etc(), 0o755); err != nil {
+	if err := os.MkdirAll(network.etc(), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	l.write("resolv.conf", "nameserver 127.0.0.1\n") // no DNS server listens there
-	l.write("hosts", "127.0.0.1 localhost\n")
-	l.run("ip", "-n", l.ns, "link", "set", "lo", "up")
-	l.run("ip", "-n", l.ns, "link", "add", "eth0", "type", "veth", "peer", "name", "eth1")
-	l.run("ip", "-n", l.ns, "link", "set", "eth1", "up")
-	l.run("ip", "-n", l.ns, "link", "set", "eth0", "up")
-	return l
+	network.write("resolv.conf", "nameserver 127.0.0.1\n") // no DNS server listens there
+	network.write("hosts", "127.0.0.1 localhost\n")
+	network.run("ip", "-n", network.ns, "link", "set", "lo", "up")
+	network.run("ip", "-n", network.ns, "link", "add", "eth0", "type", "veth", "peer", "name", "eth1")
+	network.run("ip", "-n", network.ns, "link", "set", "eth1", "up")
+	network.run("ip", "-n", network.ns, "link", "set", "eth0", "up")
+	return network
 }
 
 // etc returns the directory whose files replace those of /etc in the namespace.
@@ -89,7 +89,7 @@ func (l *netns) cluster(nodes int, flags func(i int) []string) *processes.Cluste
 	return c
 }
 
-func (l *netns) begin(args ...string) *processes.Command {
+func (l *netns) startCommand(args ...string) *processes.Command {
 	l.t.Helper()
 	line := l.wrap(append([]string{processes.Product(l.t)}, args...))
 	return processes.Begin(l.t, line[0], line[1:]...)
@@ -97,7 +97,7 @@ func (l *netns) begin(args ...string) *processes.Command {
 
 func (l *netns) flotilla(args ...string) (stdout, stderr string, code int) {
 	l.t.Helper()
-	return l.begin(args...).Wait(wait.Deadline)
+	return l.startCommand(args...).Wait(wait.Deadline)
 }
 
 // TestNamesOutliveAddresses runs nodes under long host names, as a Kubernetes StatefulSet does. After a restart, all
@@ -120,7 +120,7 @@ func TestNamesOutliveAddresses(t *testing.T) {
 	var inits []*processes.Command
 	// Run init at all nodes at once.
 	for i, name := range names {
-		inits = append(inits, l.begin("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2"))
+		inits = append(inits, l.startCommand("init", "--server", fmt.Sprintf("%s:7%d00", name, i), "--shards", "16", "--groups", "2"))
 	}
 	clusterID, refusals := "", []string(nil)
 	for _, command := range inits {
@@ -136,7 +136,7 @@ func TestNamesOutliveAddresses(t *testing.T) {
 		}
 	}
 	if len(refusals) != 2 {
-		t.Fatalf("clusters made: %s", clusterID)
+		t.Fatalf("want exactly one init to succeed; the created clusters are: %s", clusterID)
 	}
 	for i := range c.Nodes {
 		c.WaitReady(i)
@@ -177,12 +177,12 @@ func TestAllAddresses(t *testing.T) {
 		c.WaitReady(i)
 	}
 	if _, stderr, code := l.flotilla("start", "--name", "open", "--data-dir", t.TempDir(), "--listen", "a:7100"); code != 1 || !strings.Contains(stderr, "a:7100 (10.77.1.1:7100) is beyond loopback") {
-		t.Errorf("a name that is beyond loopback: %d %s", code, stderr)
+		t.Errorf("starting on a name beyond loopback: exit %d, want a refusal: %s", code, stderr)
 	}
 	c.Start(loopbackNode)
-	refused := c.Process(loopbackNode)
-	if code := refused.WaitExit(wait.Deadline); code != 1 || !strings.Contains(refused.Tail(5), "--advertise debian") {
-		t.Errorf("exit code %d:\n%s", code, refused.Tail(5))
+	refusedNode := c.Process(loopbackNode)
+	if code := refusedNode.WaitExit(wait.Deadline); code != 1 || !strings.Contains(refusedNode.Tail(5), "--advertise debian") {
+		t.Errorf("a node whose name resolves to loopback exited with %d, want 1 and advice about --advertise:\n%s", code, refusedNode.Tail(5))
 	}
 }
 

@@ -34,9 +34,9 @@ func TestNewReplicaSpeed(t *testing.T) {
 		t.Run(data.name, func(t *testing.T) {
 			c := processes.Found(t, 3, cluster.Shape{Groups: 1})
 			data.load(t, c)
-			bareTime := bareStream(t, data)
+			plainTime := timePlainTransfer(t, data)
 			took := moveReplica(t, c)
-			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), bareTime.Seconds(), bareTime.Seconds()/took.Seconds())
+			t.Logf("%d MiB: the new replica took %.2f s, a bare stream %.2f s: %.2fx", *replicaMiB, took.Seconds(), plainTime.Seconds(), plainTime.Seconds()/took.Seconds())
 			// The replica must have received a snapshot, and not only log entries.
 			c.Process(3).WaitLine(`msg="snapshot installed" node=n4 group=2`, wait.Deadline)
 			shards := shardsOf(c)
@@ -141,8 +141,8 @@ func p99During(t *testing.T, addr string, action func()) time.Duration {
 	return latencies[len(latencies)*99/100].Round(100 * time.Microsecond)
 }
 
-// bareStream returns how long it takes to read the content from a file, send it over TCP, write it and sync it.
-func bareStream(t *testing.T, data replicaContent) time.Duration {
+// timePlainTransfer returns how long it takes to read the content from a file, send it over TCP, write it and sync it.
+func timePlainTransfer(t *testing.T, data replicaContent) time.Duration {
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
@@ -173,10 +173,10 @@ func bareStream(t *testing.T, data replicaContent) time.Duration {
 	defer in.Close()
 
 	began, cpu := time.Now(), ownCPU(t)
-	sent := make(chan error, 1)
-	go func() { sent <- errors.Join(copyThroughMemory(out, sourceFile), out.Close()) }()
+	sendResult := make(chan error, 1)
+	go func() { sendResult <- errors.Join(copyThroughMemory(out, sourceFile), out.Close()) }()
 	must(copyThroughMemory(targetFile, in))
-	must(errors.Join(targetFile.Sync(), <-sent))
+	must(errors.Join(targetFile.Sync(), <-sendResult))
 	t.Logf("CPU: %v for both ends of the bare stream", (ownCPU(t) - cpu).Round(10*time.Millisecond))
 	return time.Since(began)
 }

@@ -23,17 +23,17 @@ import (
 // drop one reply in ten, and resend the command to a random node. Meanwhile nodes are killed and shards move. Each
 // increment must count exactly once, and get a unique reply.
 func TestOnceThroughEverything(t *testing.T) {
-	const shards, callers, counters, pipelined = 16, 16, 16, 32
-	total := sized[int64](1_000_000, 30_000)
+	const shards, callers, counters, pipelineLength = 16, 16, 16, 32
+	total := soakOrShort[int64](1_000_000, 30_000)
 	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
 	nodes := []*redis.Client{c.Redis(0), c.Redis(1), c.Redis(2)}
-	name := func(i int) string { return fmt.Sprint("counter-", i%counters) }
+	counterKey := func(i int) string { return fmt.Sprint("counter-", i%counters) }
 	ctx, stop := context.WithCancel(t.Context())
 	var disturbing, counting sync.WaitGroup
 	defer disturbing.Wait()
 	defer stop()
 	var kills, lastID, resent atomic.Int64
-	disturbing.Go(func() { moveRandomly(ctx, c, 200*time.Millisecond, shards, name) })
+	disturbing.Go(func() { moveRandomly(ctx, c, 200*time.Millisecond, shards, counterKey) })
 	disturbing.Go(func() {
 		defer kills.Add(1) // lets the callers stop if the test fails in this goroutine
 		for pause(ctx, 2*time.Second) {
@@ -46,23 +46,23 @@ func TestOnceThroughEverything(t *testing.T) {
 	for range callers {
 		counting.Go(func() {
 			// pending maps the ID of each unfinished increment to the reply that was dropped, or to 0.
-			pending, lastReply := make(map[int64]int64), time.Now()
+			pending, lastReplyAt := make(map[int64]int64), time.Now()
 			for {
-				for len(pending) < pipelined && (lastID.Load() < total || kills.Load() == 0) {
+				for len(pending) < pipelineLength && (lastID.Load() < total || kills.Load() == 0) {
 					pending[lastID.Add(1)] = 0
 				}
 				if len(pending) == 0 || t.Failed() {
 					return
 				}
-				pipe, sent := nodes[rand.IntN(3)].Pipeline(), make(map[int64]*redis.Cmd)
+				pipe, commandsByID := nodes[rand.IntN(3)].Pipeline(), make(map[int64]*redis.Cmd)
 				for id := range pending {
-					sent[id] = pipe.Do(t.Context(), "ONCE", id, 3600, "INCR", name(int(id)))
+					commandsByID[id] = pipe.Do(t.Context(), "ONCE", id, 3600, "INCR", counterKey(int(id)))
 				}
 				_, execErr := pipe.Exec(t.Context())
-				for id, cmd := range sent {
+				for id, cmd := range commandsByID {
 					n, err := cmd.Int64()
 					if err == nil && pending[id] != 0 && pending[id] != n {
-						t.Errorf("increment %d got %d and then %d", id, pending[id], n)
+						t.Errorf("increment %d got the reply %d at first, but %d when it was sent again", id, pending[id], n)
 					}
 					if err != nil || rand.IntN(10) == 0 {
 						pending[id] = max(pending[id], n)
@@ -73,9 +73,9 @@ func TestOnceThroughEverything(t *testing.T) {
 						t.Errorf("increments %d and %d both got %d", id, otherID, n)
 					}
 					delete(pending, id)
-					lastReply = time.Now()
+					lastReplyAt = time.Now()
 				}
-				if time.Since(lastReply) > wait.Deadline {
+				if time.Since(lastReplyAt) > wait.Deadline {
 					t.Errorf("no reply for %v: %v", wait.Deadline, execErr)
 				}
 			}
@@ -88,7 +88,7 @@ func TestOnceThroughEverything(t *testing.T) {
 	moves := finishMoves(c)
 	sum, rdb := int64(0), c.Redis(0)
 	for i := range counters {
-		n, err := rdb.Get(t.Context(), name(i)).Int64()
+		n, err := rdb.Get(t.Context(), counterKey(i)).Int64()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -106,25 +106,25 @@ func TestReceiptsAreInBackups(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	dir := filepath.Join(t.TempDir(), "backups")
-	send := func(rdb *redis.Client) {
+	sendAll := func(rdb *redis.Client) {
 		t.Helper()
 		for i := range 50 {
 			key := fmt.Sprint("queue", i)
-			pushed, popped := rdb.Do(t.Context(), "ONCE", "push", 3600, "RPUSH", key, i), rdb.Do(t.Context(), "ONCE", "pop", 3600, "LPOP", key)
-			if pushed.Val() != int64(1) || popped.Val() != fmt.Sprint(i) {
-				t.Fatalf("%v, %v", pushed, popped)
+			pushReply, popReply := rdb.Do(t.Context(), "ONCE", "push", 3600, "RPUSH", key, i), rdb.Do(t.Context(), "ONCE", "pop", 3600, "LPOP", key)
+			if pushReply.Val() != int64(1) || popReply.Val() != fmt.Sprint(i) {
+				t.Fatalf("got %v and %v, want a length of 1 and the pushed element", pushReply, popReply)
 			}
 			if got := rdb.Do(t.Context(), "ONCE", "count", 3600, "INCR", fmt.Sprint("n", i)); got.Val() != int64(1) {
-				t.Fatal(got)
+				t.Fatalf("got %v, want 1", got)
 			}
 		}
 		if n := rdb.DBSize(t.Context()); n.Val() != 50 {
-			t.Error(n)
+			t.Errorf("got %v, want 50 keys", n)
 		}
 	}
-	send(c.Redis(0))
+	sendAll(c.Redis(0))
 	runBackup(t, c, "create", dir)
 	restored := processes.FoundDev(t, 1, cluster.Shape{Shards: 16})
 	runBackup(t, restored, "restore", dir, "--temp", t.TempDir())
-	send(restored.Redis(0))
+	sendAll(restored.Redis(0))
 }

@@ -34,15 +34,15 @@ func TestOnceExamples(t *testing.T) {
 		t.Run(l.name, func(t *testing.T) {
 			l.skipIfMissing(t)
 			proxy := startReplyDropper(t, c.RESP(0), c.RESP(1), c.RESP(2))
-			out, err := run(t, slices.Concat(l.program, []string{l.name, fmt.Sprint(increments)}), []string{proxy.addr})
+			out, err := runProgram(t, slices.Concat(l.program, []string{l.name, fmt.Sprint(increments)}), []string{proxy.addr})
 			if err != nil || out != want.String() {
 				t.Errorf("want the replies 1 to %d, got (%v):\n%s", increments, err, out)
 			}
 			if got, err := c.Redis(0).Get(t.Context(), l.name).Int(); got != increments {
 				t.Errorf("the counter is %d (%v), want %d", got, err, increments)
 			}
-			if lost := proxy.integerReplies.Load() / dropEvery; lost < increments/dropEvery {
-				t.Errorf("only %d replies were lost", lost)
+			if droppedReplies := proxy.integerReplies.Load() / dropEvery; droppedReplies < increments/dropEvery {
+				t.Errorf("only %d replies were lost", droppedReplies)
 			}
 		})
 	}

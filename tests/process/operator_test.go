@@ -29,10 +29,10 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 	checkServes := func() {
 		t.Helper()
 		if value, stderr, code := d.Run("--server", server, "get", "key"); code != 0 || value != "value" {
-			t.Errorf("get: %q, exit %d, %s", value, code, stderr)
+			t.Errorf("get printed %q with exit %d, want the value: %s", value, code, stderr)
 		}
 		if s := statusAt(t, d, 1); len(s.Nodes) != 3 {
-			t.Errorf("%d nodes", len(s.Nodes))
+			t.Errorf("the status lists %d nodes, want 3", len(s.Nodes))
 		}
 	}
 	d.Process(0).WaitLine(removedMessage, wait.Deadline)
@@ -56,37 +56,37 @@ func TestGroupRecover(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := balancedCluster(t, c)
+	s := waitReplicasBalanced(t, c)
 	deadNodes, lostGroups := loseAMajority(t, c, s)
 	recoverGroup := func(id uint64, args ...string) (stdout, stderr string, code int) {
 		return c.Run(append([]string{"--server", c.GRPC(0), "group", "recover", fmt.Sprint(id)}, args...)...)
 	}
 	if _, stderr, code := recoverGroup(1, "--accept-loss"); code != 1 || !strings.Contains(stderr, "config group") {
-		t.Errorf("the config group: exit %d, %s", code, stderr)
+		t.Errorf("group recover of the config group: exit %d, want a refusal: %s", code, stderr)
 	}
 	for _, id := range lostGroups {
 		// Retry until the killed nodes are marked down.
 		wait.NoError(t, func() error {
 			stdout, stderr, code := recoverGroup(id)
 			if code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nobody can tell how many") || !strings.Contains(stdout, "may be torn") {
-				return fmt.Errorf("exit %d: %s%s", code, stdout, stderr)
+				return fmt.Errorf("group recover without --accept-loss: exit %d, want a refusal that explains the loss: %s%s", code, stdout, stderr)
 			}
 			return nil
 		})
 		stdout, stderr, code := recoverGroup(id, "--accept-loss")
 		if code != 0 {
-			t.Fatalf("exit %d: %s%s", code, stdout, stderr)
+			t.Fatalf("group recover --accept-loss: exit %d: %s%s", code, stdout, stderr)
 		}
 		t.Log(stdout)
 	}
 	wait.NoError(t, func() error {
 		for _, g := range c.Status().Groups {
 			if len(g.Replicas) < 3 || g.LeaderNode == 0 {
-				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
+				return fmt.Errorf("group %d has no leader, or fewer than three replicas: %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
 				if deadNodes[r.NodeId] && slices.Contains(lostGroups, g.Id) || r.Role == "learner" {
-					return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
+					return fmt.Errorf("group %d still has a learner, or a replica on a dead node: %+v", g.Id, g.Replicas)
 				}
 			}
 		}
@@ -94,51 +94,51 @@ func TestGroupRecover(t *testing.T) {
 	})
 	for i := range keys {
 		if got, err := c.Redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i {
-			t.Fatalf("key%d is %d, %v", i, got, err)
+			t.Fatalf("key%d is %d (error %v), want its number", i, got, err)
 		}
 		if err := c.Redis(0).Incr(t.Context(), fmt.Sprint("key", i)).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if stdout, stderr, code := recoverGroup(lostGroups[0], "--accept-loss"); code != 1 || !strings.Contains(stderr, "needs no recovery") {
-		t.Errorf("once more: exit %d, %s%s", code, stdout, stderr)
+		t.Errorf("a second group recover: exit %d, want a refusal: %s%s", code, stdout, stderr)
 	}
 	// The lost nodes return after all, and can take new replicas.
 	c.StartAll()
 	c.Settle()
 	for i := range keys {
 		if got, err := c.Redis(0).Get(t.Context(), fmt.Sprint("key", i)).Int(); err != nil || got != i+1 {
-			t.Fatalf("key%d is %d, %v", i, got, err)
+			t.Fatalf("key%d is %d (error %v), want its number plus 1", i, got, err)
 		}
 	}
 }
 
-// balancedCluster waits until the config group has five replicas, all other groups have three, and the replicas are
+// waitReplicasBalanced waits until the config group has five replicas, all other groups have three, and the replicas are
 // spread evenly.
-func balancedCluster(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterStatus) {
+func waitReplicasBalanced(t *testing.T, c *processes.Cluster) (s *flotillav1.ClusterStatus) {
 	t.Helper()
 	wait.NoError(t, func() error {
 		s = c.Status()
-		replicasOn := make(map[uint64]int)
+		replicasByNode := make(map[uint64]int)
 		for _, n := range s.Nodes {
-			replicasOn[n.Node.Id] = 0
+			replicasByNode[n.Node.Id] = 0
 		}
 		for _, g := range s.Groups {
 			if want := map[bool]int{true: 5, false: 3}[g.Id == 1]; len(g.Replicas) != want || g.LeaderNode == 0 {
-				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
+				return fmt.Errorf("group %d has no leader, or the wrong number of replicas: %+v", g.Id, g.Replicas)
 			}
 			for _, r := range g.Replicas {
 				if r.MatchLag != 0 || r.Role == "learner" {
-					return fmt.Errorf("group %d is not whole: %+v", g.Id, g.Replicas)
+					return fmt.Errorf("group %d has a learner or a lagging replica: %+v", g.Id, g.Replicas)
 				}
 				if g.Id != 1 {
-					replicasOn[r.NodeId]++
+					replicasByNode[r.NodeId]++
 				}
 			}
 		}
-		counts := slices.Sorted(maps.Values(replicasOn))
+		counts := slices.Sorted(maps.Values(replicasByNode))
 		if len(counts) < len(c.Nodes) || counts[len(counts)-1]-counts[0] > 1 {
-			return fmt.Errorf("the nodes have %v replicas", replicasOn)
+			return fmt.Errorf("the nodes have %v replicas, want an even spread", replicasByNode)
 		}
 		return nil
 	})
@@ -183,12 +183,12 @@ func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStat
 func TestWithoutTheController(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
-	s := balancedCluster(t, c)
+	s := waitReplicasBalanced(t, c)
 	firstNode, secondNode, group := findMajorityPair(t, c, s)
 	server, key := c.GRPC(firstNode), ""
 	// Adding a group starts shard moves.
 	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 0 {
-		t.Fatalf("exit %d, %s", code, stderr)
+		t.Fatalf("group add: exit %d, %s", code, stderr)
 	}
 	var config struct{ Shards []uint64 }
 	readJSON(t, c, &config, "--server", server, "config", "show", "-o", "json")
@@ -218,7 +218,7 @@ func TestWithoutTheController(t *testing.T) {
 		}
 	}
 	if _, stderr, code := c.Run("--server", server, "group", "add"); code != 1 || stderr == "" {
-		t.Errorf("an order without a majority of the config group: exit %d, %s", code, stderr)
+		t.Errorf("group add without a majority of the config group: exit %d, want 1 and an error: %s", code, stderr)
 	}
 	c.StartAll()
 	c.Settle()

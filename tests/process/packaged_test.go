@@ -12,8 +12,8 @@ func python(name, program, packages, module string) library {
 	return debian(name, packages, []string{python, "-c", "import " + module}, python, program)
 }
 
-// packaged lists programs that use libraries in Ruby, Python, PHP and Go.
-var packaged = []library{
+// packagedLibraries lists programs that use libraries in Ruby, Python, PHP and Go.
+var packagedLibraries = []library{
 	debian("redis-rb", "ruby-redis", []string{"ruby", "-e", "require 'redis'"}, "ruby", "redis_rb.rb"),
 	debian("Sidekiq", "ruby-sidekiq", []string{"ruby", "-e", "require 'sidekiq'"}, "ruby", "sidekiq_jobs.rb"),
 	python("Celery", "celery_tasks.py", "python3-celery python3-redis", "celery, redis"),

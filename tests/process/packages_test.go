@@ -42,8 +42,8 @@ func packageIndex(t testing.TB) map[string]string {
 	return records
 }
 
-// pipe loads records through redis-cli --pipe, and checks that no command failed.
-func pipe(t testing.TB, addr string, records map[string]string) {
+// loadThroughRedisCLI loads records through redis-cli --pipe, and checks that no command failed.
+func loadThroughRedisCLI(t testing.TB, addr string, records map[string]string) {
 	t.Helper()
 	host, port, _ := strings.Cut(addr, ":")
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
@@ -60,8 +60,8 @@ func pipe(t testing.TB, addr string, records map[string]string) {
 	}
 }
 
-// digest reads all keys in order, and returns a hash of the keys and values.
-func digest(t testing.TB, client *redis.Client, keys []string) string {
+// readDigest reads all keys in order, and returns a hash of the keys and values.
+func readDigest(t testing.TB, client *redis.Client, keys []string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer cancel()
@@ -114,15 +114,15 @@ func scanAll(t testing.TB, client *redis.Client) map[string]bool {
 // TestPackageIndexInDev loads the index through one node of flotilla dev, kills and restarts the process, and reads
 // everything through another node.
 func TestPackageIndexInDev(t *testing.T) {
-	needs(t, "redis-cli")
+	needProgram(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
 	d := processes.FoundDev(t, 3, cluster.Shape{})
-	pipe(t, d.RESP(0), records)
+	loadThroughRedisCLI(t, d.RESP(0), records)
 	d.Kill(0)
 	d.Start(0)
 	d.WaitReady(0)
-	if got := digest(t, d.Redis(2), keys); got != wantDigest(records) {
+	if got := readDigest(t, d.Redis(2), keys); got != wantDigest(records) {
 		t.Fatalf("after kill -9 and restart the digest is %s, want %s", got, wantDigest(records))
 	}
 	if found := scanAll(t, d.Redis(1)); len(found) != len(records) {
@@ -132,14 +132,14 @@ func TestPackageIndexInDev(t *testing.T) {
 
 // TestPackageIndexWithKills loads the index into three nodes, while two of them are killed and restarted in turn.
 func TestPackageIndexWithKills(t *testing.T) {
-	needs(t, "redis-cli")
+	needProgram(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
 	c := processes.Found(t, 3, cluster.Shape{})
-	loaded := make(chan struct{})
+	loadDone := make(chan struct{})
 	go func() {
-		defer close(loaded)
-		pipe(t, c.RESP(0), records)
+		defer close(loadDone)
+		loadThroughRedisCLI(t, c.RESP(0), records)
 	}()
 	for _, victim := range []int{1, 2} {
 		waitKeys(t, c, len(records)*victim/4)
@@ -147,12 +147,12 @@ func TestPackageIndexWithKills(t *testing.T) {
 		c.Start(victim)
 		c.WaitReady(victim)
 	}
-	<-loaded
+	<-loadDone
 	if t.Failed() {
 		return
 	}
 	for i := range c.Nodes {
-		if got := digest(t, c.Redis(i), keys); got != wantDigest(records) {
+		if got := readDigest(t, c.Redis(i), keys); got != wantDigest(records) {
 			t.Fatalf("at node %d the digest is %s, want %s", i, got, wantDigest(records))
 		}
 	}
@@ -176,8 +176,8 @@ func waitKeys(t testing.TB, c *processes.Cluster, n int) {
 	})
 }
 
-// needs skips the test if program is not installed.
-func needs(t testing.TB, program string) {
+// needProgram skips the test if program is not installed.
+func needProgram(t testing.TB, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skipf("SKIPPED: %s is not installed", program)

@@ -21,8 +21,8 @@ import (
 
 const (
 	// openPages is the number of web pages that are open at once.
-	openPages    = 50
-	costMeasured = 30 * time.Second
+	openPages  = 50
+	costWindow = 30 * time.Second
 )
 
 // TestPagesCost (make load) opens many web pages of a lightly loaded cluster. Each page must get the cluster's state,
@@ -34,16 +34,16 @@ func TestPagesCost(t *testing.T) {
 	}
 	t.Run("three processes", func(t *testing.T) {
 		c := processes.Found(t, 3, cluster.Shape{})
-		pagesCost(t, c.Redis(0), []string{c.HTTP(0), c.HTTP(1), c.HTTP(2)}, processesOf(c)...)
+		measurePagesCost(t, c.Redis(0), []string{c.HTTP(0), c.HTTP(1), c.HTTP(2)}, processesOf(c)...)
 	})
 	t.Run("10,000 groups and 65,536 shards", func(t *testing.T) {
 		d := processes.FoundDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
 		pause(t.Context(), time.Minute) // let the leaders balance and the idle groups go to sleep
-		pagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
+		measurePagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
 	})
 }
 
-func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*processes.Process) {
+func measurePagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*processes.Process) {
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -60,17 +60,17 @@ func pagesCost(t *testing.T, client *redis.Client, addrs []string, nodes ...*pro
 		running.Go(func() { readPage(ctx, t, addrs[i%len(addrs)], &events[i]) })
 	}
 	// waitForEvents waits until each page has got an event since the previous call.
-	var seen [openPages]int64
+	var eventsSeen [openPages]int64
 	waitForEvents := func(what string) {
 		for i := range openPages {
-			wait.For(t, fmt.Sprintf("page %d gets %s", i, what), func() bool { return events[i].Load() > seen[i] })
-			seen[i] = events[i].Load()
+			wait.For(t, fmt.Sprintf("page %d gets %s", i, what), func() bool { return events[i].Load() > eventsSeen[i] })
+			eventsSeen[i] = events[i].Load()
 		}
 	}
 	waitForEvents("the state")
 	cpuWithPages := cpuDuring(t, nodes)
 	waitForEvents("a change")
-	t.Logf("%d pages add %v of CPU a second to %v; the first page got %d events", openPages, cpuWithPages-cpuBefore, cpuBefore, seen[0])
+	t.Logf("%d pages add %v of CPU a second to %v; the first page got %d events", openPages, cpuWithPages-cpuBefore, cpuBefore, eventsSeen[0])
 }
 
 // readPage reads the event stream of an open page, and counts the events. The stream must last until ctx ends.
@@ -106,8 +106,8 @@ func readPage(ctx context.Context, t *testing.T, addr string, events *atomic.Int
 func cpuDuring(t *testing.T, nodes []*processes.Process) time.Duration {
 	t.Helper()
 	before := cpuOfAll(t, nodes)
-	pause(t.Context(), costMeasured)
-	return (cpuOfAll(t, nodes) - before) / time.Duration(costMeasured.Seconds())
+	pause(t.Context(), costWindow)
+	return (cpuOfAll(t, nodes) - before) / time.Duration(costWindow.Seconds())
 }
 
 func cpuOfAll(t *testing.T, nodes []*processes.Process) (sum time.Duration) {

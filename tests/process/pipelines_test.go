@@ -17,7 +17,7 @@ import (
 // TestPipelinesThroughRestarts repeatedly restarts the node that a Redis client is connected to. With its default
 // retries, the client resends a whole pipeline if the connection closes partway through. No INCR may count twice.
 func TestPipelinesThroughRestarts(t *testing.T) {
-	const restarts, length = 4, 5000
+	const restarts, pipelineLength = 4, 5000
 	c := processes.Found(t, 3, cluster.Shape{})
 	client := redis.NewClient(&redis.Options{Addr: c.RESP(0), ReadTimeout: wait.Deadline})
 	t.Cleanup(func() { client.Close() })
@@ -28,7 +28,7 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 		var n counts
 		for ctx.Err() == nil {
 			commands, _ := client.Pipelined(context.Background(), func(p redis.Pipeliner) error {
-				for range length {
+				for range pipelineLength {
 					p.Incr(context.Background(), "counter")
 				}
 				return nil
@@ -48,7 +48,7 @@ func TestPipelinesThroughRestarts(t *testing.T) {
 	otherNode := c.Redis(1)
 	for range restarts {
 		count, _ := otherNode.Get(t.Context(), "counter").Int() // 0 if the counter does not exist yet
-		waitCounter(t, otherNode, "counter", count+5*length)
+		waitCounter(t, otherNode, "counter", count+5*pipelineLength)
 		c.Stop(0)
 		c.Start(0)
 		c.WaitReady(0)

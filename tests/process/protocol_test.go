@@ -21,13 +21,13 @@ func TestTwoBuilds(t *testing.T) {
 	nextLevelBinary := buildTagged(t, "protocolnext")
 	c := processes.Found(t, 3, cluster.Shape{})
 	r := rows{count: 1_000, seed: 1}
-	mismatch := func(older, newer string) string {
+	mismatchMessage := func(older, newer string) string {
 		return fmt.Sprintf("%s supports feature levels up to %d, but %s requires level %d: upgrade %[1]s first",
 			older, protocol.Highest, newer, protocol.Highest+1)
 	}
 
 	t.Log("a new node")
-	refusal := mismatch("the cluster", "node n4")
+	refusal := mismatchMessage("the cluster", "node n4")
 	c.Binary = nextLevelBinary
 	c.Start(c.Add())
 	c.Binary = ""
@@ -45,37 +45,37 @@ func TestTwoBuilds(t *testing.T) {
 	c.Nodes = c.Nodes[:3]
 
 	t.Log("a member")
-	const member = 2
+	const memberNode = 2
 	ids := []uint64{c.ID(0), c.ID(1), c.ID(2)}
 	name := func(i int) string { return fmt.Sprintf("node %d", ids[i]) }
-	c.Stop(member)
+	c.Stop(memberNode)
 	c.Binary = nextLevelBinary
-	c.Start(member)
-	upgraded := c.Process(member)
-	upgraded.WaitLine("flotilla: waiting for registration, which is refused: "+mismatch("the cluster", "node n3"), wait.Deadline)
-	for i := range member {
-		c.Process(i).WaitLine(mismatch(name(i), name(member)), wait.Deadline)
-		upgraded.WaitLine(mismatch(name(i), name(member)), wait.Deadline)
+	c.Start(memberNode)
+	upgradedProcess := c.Process(memberNode)
+	upgradedProcess.WaitLine("flotilla: waiting for registration, which is refused: "+mismatchMessage("the cluster", "node n3"), wait.Deadline)
+	for i := range memberNode {
+		c.Process(i).WaitLine(mismatchMessage(name(i), name(memberNode)), wait.Deadline)
+		upgradedProcess.WaitLine(mismatchMessage(name(i), name(memberNode)), wait.Deadline)
 		r.seed++
 		r.load(t, c.RESP(i))
 	}
-	if lag := lagOf(c.Status(), ids[member]); lag == 0 {
+	if lag := lagOf(c.Status(), ids[memberNode]); lag == 0 {
 		t.Error("the incompatible node has no lag, want it to be cut off from replication")
 	}
-	upgraded.Terminate(wait.Deadline)
-	for i := range member {
-		for _, p := range []*processes.Process{c.Process(i), upgraded} {
-			if got := strings.Count(p.Tail(1<<20), mismatch(name(i), name(member))); got != 1 {
-				t.Errorf("%s says %d times that %s and %s do not understand each other", p.Name, got, name(i), name(member))
+	upgradedProcess.Terminate(wait.Deadline)
+	for i := range memberNode {
+		for _, p := range []*processes.Process{c.Process(i), upgradedProcess} {
+			if got := strings.Count(p.Tail(1<<20), mismatchMessage(name(i), name(memberNode))); got != 1 {
+				t.Errorf("%s says %d times that %s and %s are incompatible, want once", p.Name, got, name(i), name(memberNode))
 			}
 		}
 	}
 
 	t.Log("the member with its right build")
 	c.Binary = ""
-	c.Start(member)
-	c.WaitReady(member)
-	waitCaughtUp(t, c, member)
-	r.check(t, c.RESP(member))
+	c.Start(memberNode)
+	c.WaitReady(memberNode)
+	waitCaughtUp(t, c, memberNode)
+	r.check(t, c.RESP(memberNode))
 	checkReplicasEqual(t, c)
 }

@@ -32,12 +32,12 @@ func TestWorkersThroughFailures(t *testing.T) {
 		t.Fatal(err)
 	}
 	var mu sync.Mutex
-	deliveries, pushedAt, longest := make(map[string]int), make(map[string]time.Time), time.Duration(0)
+	deliveries, pushedAt, longestWait := make(map[string]int), make(map[string]time.Time), time.Duration(0)
 	recordJob := func(job string) {
 		mu.Lock()
 		defer mu.Unlock()
 		deliveries[job]++
-		longest = max(longest, time.Since(pushedAt[job]))
+		longestWait = max(longestWait, time.Since(pushedAt[job]))
 	}
 	var working sync.WaitGroup
 	for i := range workers {
@@ -105,11 +105,11 @@ func TestWorkersThroughFailures(t *testing.T) {
 	disturbing.Wait()
 	mu.Lock()
 	defer mu.Unlock()
-	for job, times := range deliveries {
-		if times != 1 {
-			t.Errorf("%s reached %d workers", job, times)
+	for job, count := range deliveries {
+		if count != 1 {
+			t.Errorf("%s reached %d workers, want 1", job, count)
 		}
 	}
-	t.Logf("%d jobs, the longest wait was %s", len(deliveries), longest)
+	t.Logf("%d jobs, the longest wait was %s", len(deliveries), longestWait)
 
 }

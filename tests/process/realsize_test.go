@@ -46,19 +46,19 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	kv, began := c.Client(), time.Now()
 	// Write the keys in the store's order. Otherwise, compactions on two cores would take longer than the rest of the
 	// test.
-	order, shards := make([]int, values), len(c.Map().Shards)
-	for i := range order {
-		order[i] = i
+	writeOrder, shards := make([]int, values), len(c.Map().Shards)
+	for i := range writeOrder {
+		writeOrder[i] = i
 	}
 	shardOf := func(i int) shardmap.ShardID { return shardmap.Shard(fmt.Append(nil, "large:", i), shards) }
-	slices.SortFunc(order, func(a, b int) int { return cmp.Compare(shardOf(a), shardOf(b)) })
+	slices.SortFunc(writeOrder, func(a, b int) int { return cmp.Compare(shardOf(a), shardOf(b)) })
 	forEachValue := func(step int, action func(i int, value []byte) error) {
 		var workers sync.WaitGroup
 		for w := range writers {
 			workers.Go(func() {
 				value := make([]byte, valueBytes)
 				for position := w * step; position < values && !t.Failed(); position += writers * step {
-					i := order[position]
+					i := writeOrder[position]
 					fillRandom(value, i)
 					if err := action(i, value); err != nil {
 						t.Errorf("value %d: %v", i, err)
@@ -93,7 +93,7 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	forEachValue(16, func(i int, value []byte) error {
 		item, err := kv.Get(t.Context(), fmt.Sprint("large:", i))
 		if err == nil && string(item.Value) != string(value) {
-			return fmt.Errorf("it differs")
+			return fmt.Errorf("the value differs from what was written")
 		}
 		return err
 	})
@@ -121,14 +121,14 @@ func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 // restart and INFO take.
 func TestRealSizeKeys(t *testing.T) {
 	needRealSize(t)
-	const third = 10_000_000
+	const keysPerPart = 10_000_000
 	c := processes.Found(t, 1, cluster.Shape{Replicas: 1})
 	var memory []int64
 	for part := range 3 {
 		began := time.Now()
-		fillCollections(t, c, third, func(i int) []string { return []string{"SET", rowKey(part*third + i), "0123456789"} })
+		fillCollections(t, c, keysPerPart, func(i int) []string { return []string{"SET", rowKey(part*keysPerPart + i), "0123456789"} })
 		memory = append(memory, rssOf(t, c.Process(0)))
-		t.Logf("%d keys after %v more: %d MiB of memory", (part+1)*third, time.Since(began).Round(time.Second), memory[part]>>20)
+		t.Logf("%d keys after %v more: %d MiB of memory", (part+1)*keysPerPart, time.Since(began).Round(time.Second), memory[part]>>20)
 	}
 	if memory[2] > memory[0]*3/2 {
 		t.Error("the memory grows with the keys")
@@ -138,15 +138,15 @@ func TestRealSizeKeys(t *testing.T) {
 	c.Start(0)
 	c.WaitReady(0)
 	t.Logf("ready %v after kill -9", time.Since(began).Round(10*time.Millisecond))
-	redis := c.Redis(0)
+	rdb := c.Redis(0)
 	began = time.Now()
-	info, err := redis.Info(t.Context(), "keyspace").Result()
+	info, err := rdb.Info(t.Context(), "keyspace").Result()
 	_, line, _ := strings.Cut(info, "db0:")
 	t.Logf("INFO took %v: %s", time.Since(began).Round(time.Millisecond), line)
 	keys := 0
 	fmt.Sscanf(line, "keys=%d", &keys)
-	if err != nil || keys < 3*third*9/10 || keys > 3*third*11/10 {
-		t.Errorf("INFO: %q, %v", info, err)
+	if err != nil || keys < 3*keysPerPart*9/10 || keys > 3*keysPerPart*11/10 {
+		t.Errorf("INFO returned %q and error %v, want about 30 million keys", info, err)
 	}
 	checkOperatorCommands(t, c)
 }
@@ -159,7 +159,7 @@ func TestRealSizeCosts(t *testing.T) {
 	// Two cores can sustain this rate with 24 nodes.
 	const ratePerNode, duration = 30, 30 * time.Second
 	// Use few shards. The time to grow depends on the moves, which all share one disk here.
-	c := foundInZones(t, nil, "--shards", "256")
+	c := bootstrapInZones(t, nil, "--shards", "256")
 	cpuTimeOf := func(action func()) time.Duration {
 		before := cpuOfNodes(t, processesOf(c))
 		action()
@@ -168,30 +168,30 @@ func TestRealSizeCosts(t *testing.T) {
 	// A cost that is proportional to the cluster's size would be 8 times as high with 24 nodes as with 3. Some growth
 	// is expected, because a larger cluster forwards more of its requests.
 	const growthMax = 3
-	withThree := make(map[string]time.Duration)
+	costWithThreeNodes := make(map[string]time.Duration)
 	checkGrowth := func(what string, nodes int, cost time.Duration) {
 		if nodes == 3 {
-			withThree[what] = cost
-		} else if cost > growthMax*withThree[what] {
-			t.Errorf("%s costs %v with %d nodes, want at most %d times the %v with 3 nodes", what, cost, nodes, growthMax, withThree[what])
+			costWithThreeNodes[what] = cost
+		} else if cost > growthMax*costWithThreeNodes[what] {
+			t.Errorf("%s costs %v with %d nodes, want at most %d times the %v with 3 nodes", what, cost, nodes, growthMax, costWithThreeNodes[what])
 		}
 	}
 	for _, nodes := range []int{3, 12, 24, 40} {
 		addInZones(c, nodes)
 		c.StartAll()
-		var quiet quiescence
-		wait.Within(t, rebalanceDeadline, func() error { return quiet.check(t, c) })
-		idle := cpuTimeOf(func() { pause(t.Context(), duration) })
-		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idle)/float64(duration))
-		checkGrowth("an idle node", nodes, idle/time.Duration(nodes))
+		var planner quiescence
+		wait.Within(t, rebalanceDeadline, func() error { return planner.check(t, c) })
+		idleCPU := cpuTimeOf(func() { pause(t.Context(), duration) })
+		t.Logf("%d nodes: %.2f cores while idle", nodes, float64(idleCPU)/float64(duration))
+		checkGrowth("an idle node", nodes, idleCPU/time.Duration(nodes))
 		if nodes > 24 {
 			break
 		}
 		for _, command := range [][]any{{"SET", "key", rows{}.value(0)}, {"GET", "key"}} {
-			used := cpuTimeOf(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
+			usedCPU := cpuTimeOf(func() { paceAtEachNode(t, c, command, ratePerNode, duration) })
 			requests := time.Duration(nodes * ratePerNode * int(duration.Seconds()))
-			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, used/requests, command[0], (used-idle)/requests)
-			checkGrowth(fmt.Sprint("a ", command[0]), nodes, (used-idle)/requests)
+			t.Logf("%d nodes: %v for a %s, %v without what idle nodes use", nodes, usedCPU/requests, command[0], (usedCPU-idleCPU)/requests)
+			checkGrowth(fmt.Sprint("a ", command[0]), nodes, (usedCPU-idleCPU)/requests)
 		}
 	}
 }
@@ -200,13 +200,13 @@ func TestRealSizeCosts(t *testing.T) {
 func paceAtEachNode(t *testing.T, c *processes.Cluster, command []any, perSecond int, duration time.Duration) {
 	var senders sync.WaitGroup
 	for i := range c.Nodes {
-		redis, began := c.Redis(i), time.Now().Add(rand.N(time.Second/time.Duration(perSecond)))
+		rdb, began := c.Redis(i), time.Now().Add(rand.N(time.Second/time.Duration(perSecond)))
 		senders.Go(func() {
 			for n := range perSecond * int(duration.Seconds()) {
 				pause(t.Context(), time.Until(began.Add(time.Duration(n)*time.Second/time.Duration(perSecond))))
 				senders.Go(func() {
 					args := append([]any{command[0], rowKey(rand.IntN(1000))}, command[2:]...)
-					if err := redis.Do(t.Context(), args...).Err(); err != nil && err.Error() != "redis: nil" {
+					if err := rdb.Do(t.Context(), args...).Err(); err != nil && err.Error() != "redis: nil" {
 						t.Errorf("%s: %v", command[0], err)
 					}
 				})

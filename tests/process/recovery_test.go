@@ -26,11 +26,11 @@ func TestOneDiskLeft(t *testing.T) {
 		c.Kill(i)
 	}
 	if _, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[0].DataDir, "--accept-loss"); code != 1 || !strings.Contains(stderr, "in use") {
-		t.Errorf("while the node runs: exit %d, %s", code, stderr)
+		t.Errorf("config recover while the node runs: exit %d, want a refusal: %s", code, stderr)
 	}
 	c.Kill(0)
 	if stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[0].DataDir); code != 1 || !strings.Contains(stderr, "nothing was changed") || !strings.Contains(stdout, "nodes 1, 2, 3") {
-		t.Errorf("without --accept-loss: exit %d, %s%s", code, stdout, stderr)
+		t.Errorf("config recover without --accept-loss: exit %d, want a refusal: %s%s", code, stdout, stderr)
 	}
 	recoverConfig(t, c, 0)
 	c.Start(0)
@@ -51,7 +51,7 @@ func TestOneDiskLeft(t *testing.T) {
 	waitFullyReplicated(t, c, 0, 3)
 	c.Must("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
 	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
-		t.Errorf("the cluster is whole, and the status says\n%s", stdout)
+		t.Errorf("all replicas are back, so the cluster should survive a node failure, but the status says\n%s", stdout)
 	}
 	c.MustVerify()
 	c.Kill(0) // the new nodes must have all data
@@ -92,13 +92,13 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 		return stderr, code
 	}
 	if stderr, code := follow(2, firstRecovery); code != 0 {
-		t.Fatalf("exit %d, %s", code, stderr)
+		t.Fatalf("config recover --follow: exit %d, %s", code, stderr)
 	}
 	if stderr, code := follow(2, firstRecovery); code != 0 {
-		t.Errorf("again: exit %d, %s", code, stderr)
+		t.Errorf("following the same recovery again: exit %d, %s", code, stderr)
 	}
 	if stderr, code := follow(2, secondRecovery); code != 1 || !strings.Contains(stderr, "another recovery") {
-		t.Errorf("to the other side: exit %d, %s", code, stderr)
+		t.Errorf("following the other recovery too: exit %d, want a refusal: %s", code, stderr)
 	}
 	for i := range 3 {
 		c.Start(i)
@@ -115,11 +115,11 @@ func TestRecoveredOnTwoSides(t *testing.T) {
 	waitFullyReplicated(t, c, 0, 2) // node 0 and the node that follows its recovery
 	for i := range 2 {
 		if got, err := c.Redis(i).Get(t.Context(), "side").Int(); err != nil || got != i {
-			t.Errorf("side %d reads %d, %v", i, got, err)
+			t.Errorf("side %d reads %d (error %v), want its own number", i, got, err)
 		}
 	}
 	if a, b := statusAt(t, c, 0), statusAt(t, c, 1); a.ClusterId == b.ClusterId || !strings.HasSuffix(firstRecovery, a.ClusterId) || !strings.HasSuffix(secondRecovery, b.ClusterId) {
-		t.Errorf("the clusters are %s and %s; recovered were %s and %s", a.ClusterId, b.ClusterId, firstRecovery, secondRecovery)
+		t.Errorf("the clusters are %s and %s, want the two different clusters of the recoveries %s and %s", a.ClusterId, b.ClusterId, firstRecovery, secondRecovery)
 	}
 }
 
@@ -141,7 +141,7 @@ func checkKeys(t *testing.T, c *processes.Cluster, node, keys int) {
 		wait.NoError(t, func() error {
 			got, err := client.Get(t.Context(), fmt.Sprint("key", i)).Int()
 			if err == nil && got != i {
-				t.Fatalf("key%d is %d", i, got)
+				t.Fatalf("key%d is %d, want its number", i, got)
 			}
 			return err
 		})
@@ -157,7 +157,7 @@ func recoverConfig(t *testing.T, c *processes.Cluster, node int) string {
 	stdout, stderr, code := flotilla(t, "config", "recover", "--data-dir", c.Nodes[node].DataDir, "--accept-loss")
 	match := followFlag.FindStringSubmatch(stdout)
 	if code != 0 || match == nil || !strings.Contains(stdout, "flotilla backup create DEST --take-over") {
-		t.Fatalf("exit %d, %s%s", code, stdout, stderr)
+		t.Fatalf("config recover: exit %d, want success and advice on the next steps: %s%s", code, stdout, stderr)
 	}
 	return match[1]
 }

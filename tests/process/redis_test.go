@@ -36,17 +36,17 @@ func TestGoRedisOnACluster(t *testing.T) {
 			if err := a.FlushAll(ctx).Err(); err != nil {
 				t.Fatal(err)
 			}
-			t.Run("HELLO", func(t *testing.T) { hello(ctx, t, a, protocol) })
-			t.Run("strings", func(t *testing.T) { stringsAcross(ctx, t, a, b) })
-			t.Run("TTL", func(t *testing.T) { ttlAcross(ctx, t, a, b) })
-			t.Run("MULTI and WATCH", func(t *testing.T) { watchAcross(ctx, t, a, b) })
+			t.Run("HELLO", func(t *testing.T) { checkHello(ctx, t, a, protocol) })
+			t.Run("strings", func(t *testing.T) { checkStringsAcrossNodes(ctx, t, a, b) })
+			t.Run("TTL", func(t *testing.T) { checkTTLAcrossNodes(ctx, t, a, b) })
+			t.Run("MULTI and WATCH", func(t *testing.T) { checkWatchAcrossNodes(ctx, t, a, b) })
 			t.Run("a pipeline of 10,000, and SCAN", func(t *testing.T) { pipelineAndScan(ctx, t, a, []*redis.Client{a, b, c}) })
 		})
 	}
 }
 
-// hello sends HELLO itself, because go-redis would silently fall back to RESP2.
-func hello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
+// checkHello sends HELLO itself, because go-redis would silently fall back to RESP2.
+func checkHello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
 	reply, err := c.Do(ctx, "HELLO", protocol).Result()
 	if err != nil {
 		t.Fatal(err)
@@ -73,23 +73,23 @@ func hello(ctx context.Context, t *testing.T, c *redis.Client, protocol int) {
 	}
 }
 
-func stringsAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
+func checkStringsAcrossNodes(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := a.Set(ctx, "bin\x00\r\nkey", "bin\x00\r\nvalue", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := b.Get(ctx, "bin\x00\r\nkey").Result(); err != nil || got != "bin\x00\r\nvalue" {
-		t.Errorf("GET at another node: %q, %v", got, err)
+		t.Errorf("GET at another node returned %q and error %v, want the binary value", got, err)
 	}
 	if err := b.Get(ctx, "absent").Err(); !errors.Is(err, redis.Nil) {
-		t.Errorf("GET of an absent key: %v", err)
+		t.Errorf("GET of an absent key returned %v, want nil", err)
 	}
 	for i, client := range []*redis.Client{a, b, a} {
 		if n, err := client.IncrBy(ctx, "n", 5).Result(); err != nil || n != int64(5*(i+1)) {
-			t.Errorf("INCRBY: %d, %v", n, err)
+			t.Errorf("INCRBY returned %d and error %v, want %d", n, err, 5*(i+1))
 		}
 	}
 	if n, err := b.Append(ctx, "bin\x00\r\nkey", "!").Result(); err != nil || n != 12 {
-		t.Errorf("APPEND: %d, %v", n, err)
+		t.Errorf("APPEND returned %d and error %v, want 12", n, err)
 	}
 	var keys []string
 	// These keys are spread over many shards.
@@ -102,15 +102,15 @@ func stringsAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	values, err := b.MGet(ctx, keys...).Result()
 	for i, value := range values {
 		if value != strconv.Itoa(i) {
-			t.Fatalf("MGET over shards: %d is %v", i, value)
+			t.Fatalf("MGET over shards: value %d is %v, want its index", i, value)
 		}
 	}
 	if n, delErr := b.Del(ctx, keys...).Result(); err != nil || delErr != nil || n != 100 {
-		t.Errorf("DEL over shards: %d, %v, %v", n, err, delErr)
+		t.Errorf("DEL over shards deleted %d keys, want 100 (MGET error %v, DEL error %v)", n, err, delErr)
 	}
 }
 
-func ttlAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
+func checkTTLAcrossNodes(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := a.Set(ctx, "short", "v", 300*time.Millisecond).Err(); err != nil {
 		t.Fatal(err)
 	}
@@ -118,22 +118,22 @@ func ttlAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
 		t.Fatal(err)
 	}
 	if ttl, err := b.TTL(ctx, "long").Result(); err != nil || ttl < 59*time.Minute || ttl > time.Hour {
-		t.Errorf("TTL at another node: %s, %v", ttl, err)
+		t.Errorf("TTL at another node is %s (error %v), want about an hour", ttl, err)
 	}
 	wait.NoError(t, func() error {
 		if err := b.Get(ctx, "short").Err(); !errors.Is(err, redis.Nil) {
-			return fmt.Errorf("a key of 300 ms: %v", err)
+			return fmt.Errorf("GET of a key with a TTL of 300 ms returned %v, want it to have expired", err)
 		}
 		return nil
 	})
 	if n, err := b.Exists(ctx, "long", "short").Result(); err != nil || n != 1 {
-		t.Errorf("EXISTS: %d, %v", n, err)
+		t.Errorf("EXISTS returned %d and error %v, want 1", n, err)
 	}
 }
 
-// watchAcross checks that a transaction fails if its watched key is changed through another node, and is otherwise
+// checkWatchAcrossNodes checks that a transaction fails if its watched key is changed through another node, and is otherwise
 // applied as a whole.
-func watchAcross(ctx context.Context, t *testing.T, a, b *redis.Client) {
+func checkWatchAcrossNodes(ctx context.Context, t *testing.T, a, b *redis.Client) {
 	if err := a.Set(ctx, "{w}balance", 10, 0).Err(); err != nil {
 		t.Fatal(err)
 	}
@@ -186,17 +186,17 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, clients
 		}
 	}
 	for i, client := range clients {
-		found := make(map[string]int)
+		timesByKey := make(map[string]int)
 		iterator := client.Scan(ctx, 0, "scan:*", 500).Iterator()
 		for iterator.Next(ctx) {
-			found[iterator.Val()]++
+			timesByKey[iterator.Val()]++
 		}
-		if err := iterator.Err(); err != nil || len(found) != n {
-			t.Errorf("SCAN at node %d finds %d keys, %v; want %d", i+1, len(found), err, n)
+		if err := iterator.Err(); err != nil || len(timesByKey) != n {
+			t.Errorf("SCAN at node %d finds %d keys, %v; want %d", i+1, len(timesByKey), err, n)
 		}
-		for key, times := range found {
+		for key, times := range timesByKey {
 			if times != 1 {
-				t.Errorf("SCAN at node %d gave %s %d times, and nothing was written", i+1, key, times)
+				t.Errorf("SCAN at node %d gave %s %d times, want once, because nothing was written meanwhile", i+1, key, times)
 				break
 			}
 		}
@@ -205,14 +205,14 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, clients
 
 // TestRedisBenchmarkOnACluster checks that redis-benchmark completes without errors.
 func TestRedisBenchmarkOnACluster(t *testing.T) {
-	needs(t, "redis-benchmark")
+	needProgram(t, "redis-benchmark")
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	for i, depth := range []string{"1", "16"} {
 		host, port, _ := net.SplitHostPort(d.RESP(i))
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 		defer cancel()
 		out, err := exec.CommandContext(ctx, "redis-benchmark", "-h", host, "-p", port,
-			"-t", "set,get,incr", "-n", sized("100000", "5000"), "-r", "100000", "-P", depth, "--csv").CombinedOutput()
+			"-t", "set,get,incr", "-n", soakOrShort("100000", "5000"), "-r", "100000", "-P", depth, "--csv").CombinedOutput()
 		if err != nil || strings.Contains(strings.ToLower(string(out)), "error") {
 			t.Fatalf("redis-benchmark -P %s: %v\n%s", depth, err, out)
 		}
@@ -227,7 +227,7 @@ func TestRedisBenchmarkOnACluster(t *testing.T) {
 
 // TestRedisCLIWithTLS connects redis-cli to the Redis port with TLS, as the manual describes.
 func TestRedisCLIWithTLS(t *testing.T) {
-	needs(t, "redis-cli")
+	needProgram(t, "redis-cli")
 	ca, clientFiles := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
 	clientFiles.Write(t, ca.Client(t), ca)
 	c := newTLSCluster(t, ca)
@@ -242,15 +242,15 @@ func TestRedisCLIWithTLS(t *testing.T) {
 	}
 	withCert := []string{"--tls", "--cacert", clientFiles.CA, "--cert", clientFiles.Cert, "--key", clientFiles.Key}
 	if got := run(append(withCert, "SET", "from-redis-cli", "1")...); got != "OK" {
-		t.Errorf("redis-cli --tls: %q", got)
+		t.Errorf("SET through redis-cli --tls printed %q, want OK", got)
 	}
 	if got := run(append(withCert, "GET", "k")...); got != "v" {
-		t.Errorf("redis-cli --tls: %q", got)
+		t.Errorf("GET through redis-cli --tls printed %q, want v", got)
 	}
 	if got := run("--tls", "--cacert", clientFiles.CA, "GET", "k"); got == "v" {
 		t.Error("redis-cli is let in without a certificate, and there is no password")
 	}
 	if got := run("GET", "k"); !strings.Contains(got, "this port speaks TLS") {
-		t.Errorf("redis-cli without TLS: %q", got)
+		t.Errorf("redis-cli without TLS printed %q, want a hint that the port needs TLS", got)
 	}
 }

@@ -27,10 +27,10 @@ import (
 
 var redisSource = flag.String("redis-source", "", "run TestRedisUnits with the source of Redis 7.0 in this directory")
 
-// redisDiffers lists the Redis tests that are skipped. Each line has a test name, a tab and the reason.
+// skippedRedisTests lists the Redis tests that are skipped. Each line has a test name, a tab and the reason.
 //
 //go:embed redis-differs.tsv
-var redisDiffers string
+var skippedRedisTests string
 
 // redisUnits lists the files of Redis's test suite that cover commands. The other files cover features that Flotilla
 // lacks, such as Redis's replication, eviction and persistence.
@@ -48,11 +48,11 @@ func TestRedisUnits(t *testing.T) {
 	if *redisSource == "" {
 		t.Skip("needs -redis-source: make redis-units")
 	}
-	needs(t, "tclsh")
-	halveScripting(t, *redisSource)
+	needProgram(t, "tclsh")
+	writeEvalUnit(t, *redisSource)
 	skipFile := filepath.Join(t.TempDir(), "skipped")
 	var names []string
-	for line := range strings.Lines(redisDiffers) {
+	for line := range strings.Lines(skippedRedisTests) {
 		name, reason, ok := strings.Cut(strings.TrimSpace(line), "\t")
 		if !ok || reason == "" {
 			t.Fatalf("a test without a reason: %q", line)
@@ -130,8 +130,8 @@ func configuredUsers(t *testing.T, options string) (users [][]string) {
 	return users
 }
 
-// halveScripting writes the file of evalUnit.
-func halveScripting(t *testing.T, source string) {
+// writeEvalUnit writes the file of evalUnit.
+func writeEvalUnit(t *testing.T, source string) {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(source, "tests/unit/scripting.tcl"))
 	if err != nil {
@@ -181,6 +181,6 @@ func runRedisUnit(t *testing.T, address, unit, skipFile string) int {
 			t.Errorf("%s\n%.500s", match[2], lines.Text())
 		}
 	}
-	t.Fatalf("not finished: %.5000s", out[max(0, len(out)-5000):])
+	t.Fatalf("the test run did not finish: %.5000s", out[max(0, len(out)-5000):])
 	return 0
 }

@@ -86,34 +86,34 @@ func wantFailure(t *testing.T, args []string, words ...string) {
 func TestStartRefusals(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 3, cluster.Shape{})
-	start := func(name, dir string, port int, extraFlags ...string) []string {
+	startArgs := func(name, dir string, port int, extraFlags ...string) []string {
 		return append([]string{"start", "--name", name, "--data-dir", dir, "--listen", fmt.Sprintf("127.0.0.1:%d", port)}, extraFlags...)
 	}
 	freePort := porttest.Block(t)
 
 	t.Run("port in use", func(t *testing.T) {
-		wantFailure(t, start("x", filepath.Join(t.TempDir(), "x"), c.Nodes[0].Port), "in use")
+		wantFailure(t, startArgs("x", filepath.Join(t.TempDir(), "x"), c.Nodes[0].Port), "in use")
 	})
 	t.Run("data dir of a running node", func(t *testing.T) {
-		wantFailure(t, start("n1", c.Nodes[0].DataDir, freePort), "in use")
+		wantFailure(t, startArgs("n1", c.Nodes[0].DataDir, freePort), "in use")
 	})
 	t.Run("data dir is a file", func(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "file")
 		if err := os.WriteFile(file, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
-		wantFailure(t, start("x", file, freePort), file)
+		wantFailure(t, startArgs("x", file, freePort), file)
 	})
 	t.Run("data dir that cannot be made", func(t *testing.T) {
-		wantFailure(t, start("x", "/proc/flotilla", freePort), "/proc/flotilla")
+		wantFailure(t, startArgs("x", "/proc/flotilla", freePort), "/proc/flotilla")
 	})
 	t.Run("data dir of a running node, renamed", func(t *testing.T) {
-		moved := c.Nodes[1].DataDir + ".moved"
-		if err := os.Rename(c.Nodes[1].DataDir, moved); err != nil {
+		movedDir := c.Nodes[1].DataDir + ".moved"
+		if err := os.Rename(c.Nodes[1].DataDir, movedDir); err != nil {
 			t.Fatal(err)
 		}
-		wantFailure(t, start("n2", moved, freePort), "in use")
-		if err := os.Rename(moved, c.Nodes[1].DataDir); err != nil {
+		wantFailure(t, startArgs("n2", movedDir, freePort), "in use")
+		if err := os.Rename(movedDir, c.Nodes[1].DataDir); err != nil {
 			t.Fatal(err)
 		}
 		if _, stderr, code := c.Run("put", "k", "v", "--server", c.GRPC(1)); code != 0 {
@@ -121,14 +121,14 @@ func TestStartRefusals(t *testing.T) {
 		}
 	})
 	t.Run("newer format", func(t *testing.T) {
-		wantFailure(t, start("n1", newerDataDir(t), freePort), "format")
+		wantFailure(t, startArgs("n1", newerDataDir(t), freePort), "format")
 	})
 	t.Run("beyond loopback without --insecure", func(t *testing.T) {
 		wantFailure(t, []string{"start", "--name", "x", "--data-dir", t.TempDir(), "--listen", fmt.Sprintf("0.0.0.0:%d", freePort)}, "--insecure")
 	})
 	t.Run("data dir of another node", func(t *testing.T) {
 		c.Stop(2)
-		wantFailure(t, start("other", c.Nodes[2].DataDir, freePort), "n3")
+		wantFailure(t, startArgs("other", c.Nodes[2].DataDir, freePort), "n3")
 		c.Start(2)
 		c.WaitReady(2)
 	})

@@ -22,9 +22,9 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// logsCutAfter is the time after a write by which the nodes have flushed it and truncated their logs. A new replica
+// logTruncationDelay is the time after a write by which the nodes have flushed it and truncated their logs. A new replica
 // then needs a snapshot.
-const logsCutAfter = 20 * time.Second
+const logTruncationDelay = 20 * time.Second
 
 // coldCluster has two groups with one shard each. Its rows are small, so about 50 of them share a table block.
 type coldCluster struct {
@@ -58,15 +58,15 @@ func newColdCluster(t *testing.T) *coldCluster {
 	return c
 }
 
-// flip flips a bit in a different row on each of the given nodes.
-func (c *coldCluster) flip(nodes ...int) {
+// flipBits flips a bit in a different row on each of the given nodes.
+func (c *coldCluster) flipBits(nodes ...int) {
 	for _, i := range nodes {
 		bitrot.Flip(c.t, c.Nodes[i].DataDir, []byte(c.rows.value(c.targets[i])))
 	}
 }
 
-// read reads the target rows through each Redis port, and from followers. No read may fail.
-func (c *coldCluster) read() {
+// readTargets reads the target rows through each Redis port, and from followers. No read may fail.
+func (c *coldCluster) readTargets() {
 	c.t.Helper()
 	kv := c.Client(c.Running()...)
 	defer kv.Close()
@@ -122,11 +122,11 @@ func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, action func(
 	ctx, stop := context.WithCancel(t.Context())
 	for _, i := range nodes {
 		rdb, keys := c.Redis(i), keyInEachGroup(c, fmt.Sprint("counter-", i))
-		finish := startCounterLoad(ctx, rdb, keys)
+		waitWriters := startCounterLoad(ctx, rdb, keys)
 		defer func() {
 			stop()
-			longest, total := checkWriters(t, rdb, finish())
-			t.Logf("%s: %d increments, longest gap %v", c.Nodes[i].Name, total, longest.Round(time.Millisecond))
+			longestGap, total := checkWriters(t, rdb, waitWriters())
+			t.Logf("%s: %d increments, longest gap %v", c.Nodes[i].Name, total, longestGap.Round(time.Millisecond))
 		}()
 		waitCounter(t, rdb, keys[0], 10)
 	}
@@ -136,7 +136,7 @@ func whileCounting(t *testing.T, c *processes.Cluster, nodes []int, action func(
 
 func keyInEachGroup(c *processes.Cluster, prefix string) (keys []string) {
 	shards, seen := c.Map().Shards, make(map[uint64]bool)
-	for _, key := range numbered(prefix, 100) {
+	for _, key := range numberedKeys(prefix, 100) {
 		if group := shards[shardmap.Shard([]byte(key), len(shards))].Group; !seen[group] {
 			seen[group] = true
 			keys = append(keys, key)
@@ -150,14 +150,14 @@ func keyInEachGroup(c *processes.Cluster, prefix string) (keys []string) {
 func TestRepairOfDataThatNobodyReads(t *testing.T) {
 	c := newColdCluster(t)
 	leader := c.Leader(c.group)
-	first, second := (leader+1)%3, (leader+2)%3
+	firstFollower, secondFollower := (leader+1)%3, (leader+2)%3
 	whileCounting(t, c.Cluster, c.Running(), func() {
-		c.flip(first)
+		c.flipBits(firstFollower)
 		c.verifyFindsDamage()
-		c.waitRepaired(func() {}, first)
-		c.flip(second)
+		c.waitRepaired(func() {}, firstFollower)
+		c.flipBits(secondFollower)
 		c.Set("verify-every", "5s")
-		c.waitRepaired(func() {}, second)
+		c.waitRepaired(func() {}, secondFollower)
 	})
 	c.checkIntact()
 }
@@ -174,30 +174,30 @@ func (c *coldCluster) verifyFindsDamage() {
 // TestRepairOfDataThatClientsUse flips a bit on one, two or all nodes, in a different row on each. No request may
 // fail.
 func TestRepairOfDataThatClientsUse(t *testing.T) {
-	for _, damaged := range []struct {
+	for _, damage := range []struct {
 		name              string
 		offsetsFromLeader []int
 	}{{"follower", []int{1}}, {"leader", []int{0}}, {"two", []int{0, 1}}, {"all", []int{0, 1, 2}}} {
 		for _, access := range []string{"read", "modify"} {
-			if damaged.name == "all" && access == "modify" {
+			if damage.name == "all" && access == "modify" {
 				continue // See TestRepairWhenWritesMeetDamageEverywhere.
 			}
-			t.Run(damaged.name+"-"+access, func(t *testing.T) {
+			t.Run(damage.name+"-"+access, func(t *testing.T) {
 				c := newColdCluster(t)
 				leader := c.Leader(c.group)
 				var victims []int
-				for _, offset := range damaged.offsetsFromLeader {
+				for _, offset := range damage.offsetsFromLeader {
 					victims = append(victims, (leader+offset)%3)
 				}
 				whileCounting(t, c.Cluster, c.Running(), func() {
-					c.flip(victims...)
+					c.flipBits(victims...)
 					if access == "modify" {
 						kv := c.Client()
 						for _, row := range c.targets {
 							c.modify(kv, row)
 						}
 					}
-					c.waitRepaired(c.read, victims...)
+					c.waitRepaired(c.readTargets, victims...)
 				})
 				c.checkIntact()
 			})
@@ -215,15 +215,15 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 			ctx, stop := context.WithCancel(t.Context())
 			defer stop()
 			rdb, keys := c.Redis(0), keyInEachGroup(c.Cluster, "counter")
-			finish := startCounterLoad(ctx, rdb, keys)
+			waitWriters := startCounterLoad(ctx, rdb, keys)
 			waitCounter(t, rdb, keys[0], 10)
-			c.flip(0, 1, 2)
+			c.flipBits(0, 1, 2)
 			for _, row := range c.targets[:writes] {
 				t.Log(rdb.Append(t.Context(), rowKey(row), ""))
 			}
 			stop()
-			for _, w := range finish() {
-				t.Logf("%s: %d increments, %d failures", w.key, w.acked, w.failed)
+			for _, w := range waitWriters() {
+				t.Logf("%s: %d increments, %d failures", w.key, w.lastAcked, w.failures)
 			}
 			var result verify.Result
 			stdout, stderr, _ := c.Run("verify", "--wait", "1m", "-o", "json")
@@ -236,7 +236,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 				return
 			}
 			if writes == 1 || len(result.Lost) != 1 || !strings.Contains(result.Lost[0].Reason, "have stopped") {
-				t.Errorf("flotilla verify prints %s", stdout)
+				t.Errorf("want no loss after one write, and otherwise one group whose replicas have stopped; flotilla verify prints %s", stdout)
 			}
 			for _, key := range keyInEachGroup(c.Cluster, "other") {
 				if _, group := c.Locate(key); group == c.group {
@@ -256,7 +256,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 // good copy each.
 func TestRepairWhileANodeIsReplaced(t *testing.T) {
 	c := newColdCluster(t)
-	c.flip(0, 1, 2)
+	c.flipBits(0, 1, 2)
 	c.Kill(2)
 	c.Settle()
 	whileCounting(t, c.Cluster, c.Running(), func() {
@@ -264,7 +264,7 @@ func TestRepairWhileANodeIsReplaced(t *testing.T) {
 		c.Start(c.Add())
 		c.WaitReady(3)
 		waitReplaced(t, c.Cluster, 2, func() {})
-		c.waitRepaired(c.read, 0, 1)
+		c.waitRepaired(c.readTargets, 0, 1)
 	})
 	c.checkIntact()
 }
@@ -322,7 +322,7 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 			r.load(t, c.RESP(0))
 			c.Set("replace-after", "5s")
 			c.Set("copy-rate", "64KiB")
-			pause(t.Context(), logsCutAfter)
+			pause(t.Context(), logTruncationDelay)
 			c.Settle()
 			const probes = 50
 			probesDuringCopy := 0

@@ -44,7 +44,7 @@ func TestVerifySpeed(t *testing.T) {
 		c.Settle()
 		waitIdle(t, c)
 	}
-	verify := func(want int) {
+	runVerify := func(want int) {
 		if stdout, stderr, code := c.Begin("verify").Wait(time.Hour); code != want {
 			t.Fatalf("flotilla verify exits with %d, want %d: %s%s", code, want, stdout, stderr)
 		}
@@ -53,11 +53,11 @@ func TestVerifySpeed(t *testing.T) {
 		restart(i, func() {})
 	}
 
-	cpu := measureNodes(t, c, "verify", func() { verify(0) })
+	cpu := measureNodes(t, c, "verify", func() { runVerify(0) })
 	share := cpu.Seconds() * (100 << 10) / float64(*verifyMiB) / (7 * 24 * time.Hour).Seconds()
 	t.Logf("100 GiB in 7 days cost the busiest node %.3f %% of a core", 100*share)
 	if share > coreShareMax {
-		t.Errorf("want at most %v %%", 100*coreShareMax)
+		t.Errorf("background checks cost too much CPU, want at most %v %%", 100*coreShareMax)
 	}
 
 	const foundMessage, repairedMessage, snapshotMessage = "replica is damaged", "damaged replica has been repaired", "snapshot installed"
@@ -86,30 +86,30 @@ func TestVerifySpeed(t *testing.T) {
 	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repairedMessage, time.Hour) })
 	c.Process(victim).WaitLine(snapshotMessage, wait.Deadline)
 	c.Settle()
-	verify(0)
+	runVerify(0)
 }
 
 // measureNodes logs how long action takes, and the CPU and memory that each node uses meanwhile. It returns the CPU
 // time of the busiest node.
 func measureNodes(t *testing.T, c *processes.Cluster, description string, action func()) (cpuMax time.Duration) {
 	t.Helper()
-	var cpu []time.Duration
-	var resident []int64
+	var cpuBefore []time.Duration
+	var residentBefore []int64
 	for _, p := range processesOf(c) {
 		// This resets the peak of the resident memory; see proc(5).
 		if err := os.WriteFile(fmt.Sprintf("/proc/%d/clear_refs", p.Cmd.Process.Pid), []byte("5"), 0); err != nil {
 			t.Fatal(err)
 		}
-		cpu = append(cpu, cpuOf(t, p))
-		resident = append(resident, rssOf(t, p))
+		cpuBefore = append(cpuBefore, cpuOf(t, p))
+		residentBefore = append(residentBefore, rssOf(t, p))
 	}
 	began := time.Now()
 	action()
 	t.Logf("%s: %.2f s with %d MiB", description, time.Since(began).Seconds(), *verifyMiB)
 	for i, p := range processesOf(c) {
-		used := cpuOf(t, p) - cpu[i]
+		used := cpuOf(t, p) - cpuBefore[i]
 		cpuMax = max(cpuMax, used)
-		t.Logf("  %s: %.2f s of CPU; %d MiB resident before, %d MiB at the peak", p.Name, used.Seconds(), resident[i]>>20, statusBytes(p, "VmHWM")>>20)
+		t.Logf("  %s: %.2f s of CPU; %d MiB resident before, %d MiB at the peak", p.Name, used.Seconds(), residentBefore[i]>>20, statusBytes(p, "VmHWM")>>20)
 	}
 	return cpuMax
 }

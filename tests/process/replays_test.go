@@ -14,5 +14,5 @@ import (
 func TestReplays(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")
-	insight.try(t, []string{c.RESP(2)})
+	insight.runAgainst(t, []string{c.RESP(2)})
 }

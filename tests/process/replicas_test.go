@@ -41,7 +41,7 @@ func checkReplicasEqual(t testing.TB, c *processes.Cluster) (keys int) {
 	firstDigest, keys := replicaDigest(t, c, 0, shards)
 	for i := 1; i < len(c.Nodes); i++ {
 		if got, n := replicaDigest(t, c, i, shards); got != firstDigest {
-			t.Errorf("node %d holds %d keys with digest %s, node 1 %d with %s", i+1, n, got, keys, firstDigest)
+			t.Errorf("node %d holds %d keys with digest %s, but node 1 holds %d with digest %s", i+1, n, got, keys, firstDigest)
 		}
 	}
 	return keys
@@ -89,7 +89,7 @@ func waitFullyReplicated(t *testing.T, c *processes.Cluster, node int, replicas 
 				}
 			}
 			if caughtUp < replicas && !(g.Id == 1 && replicas < 3) {
-				return fmt.Errorf("group %d has %+v", g.Id, g.Replicas)
+				return fmt.Errorf("group %d has too few caught-up voters: %+v", g.Id, g.Replicas)
 			}
 		}
 		return nil

@@ -39,38 +39,38 @@ func dialRaw(t testing.TB, addr string) *rawConn {
 }
 
 // send sends one command immediately.
-func (d *rawConn) send(args ...string) {
-	d.t.Helper()
-	d.buffer(args...)
-	d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
-	if err := d.out.Flush(); err != nil {
-		d.t.Fatal(err)
+func (c *rawConn) send(args ...string) {
+	c.t.Helper()
+	c.bufferCommand(args...)
+	c.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
+	if err := c.out.Flush(); err != nil {
+		c.t.Fatal(err)
 	}
 }
 
-// buffer buffers one command.
-func (d *rawConn) buffer(args ...string) {
-	fmt.Fprintf(d.out, "*%d\r\n", len(args))
+// bufferCommand buffers one command.
+func (c *rawConn) bufferCommand(args ...string) {
+	fmt.Fprintf(c.out, "*%d\r\n", len(args))
 	for _, arg := range args {
-		fmt.Fprintf(d.out, "$%d\r\n%s\r\n", len(arg), arg)
+		fmt.Fprintf(c.out, "$%d\r\n%s\r\n", len(arg), arg)
 	}
 }
 
 // reply reads a reply, and fails the test if none arrives.
-func (d *rawConn) reply() string {
-	d.t.Helper()
-	text, err := d.next()
+func (c *rawConn) reply() string {
+	c.t.Helper()
+	text, err := c.readReply()
 	if err != nil {
-		d.t.Fatalf("no reply of %s: %v", d.conn.RemoteAddr(), err)
+		c.t.Fatalf("no reply of %s: %v", c.conn.RemoteAddr(), err)
 	}
 	return text
 }
 
-// next reads a reply. It returns the contents of a bulk string, and the first line of any other reply, including the
+// readReply reads a reply. It returns the contents of a bulk string, and the first line of any other reply, including the
 // type byte.
-func (d *rawConn) next() (string, error) {
-	d.conn.SetReadDeadline(time.Now().Add(wait.Deadline))
-	line, err := d.in.ReadString('\n')
+func (c *rawConn) readReply() (string, error) {
+	c.conn.SetReadDeadline(time.Now().Add(wait.Deadline))
+	line, err := c.in.ReadString('\n')
 	if err != nil {
 		return "", err
 	}
@@ -84,21 +84,21 @@ func (d *rawConn) next() (string, error) {
 		return "", err
 	}
 	text := make([]byte, n+2)
-	_, err = io.ReadFull(d.in, text)
+	_, err = io.ReadFull(c.in, text)
 	return string(text[:n]), err
 }
 
-// pipelined sends n commands without waiting for replies, and passes each reply to onReply, in order. It stops at the
+// sendPipelined sends n commands without waiting for replies, and passes each reply to onReply, in order. It stops at the
 // first error.
-func (d *rawConn) pipelined(n int, command func(i int) []string, onReply func(i int, reply string) error) error {
+func (c *rawConn) sendPipelined(n int, command func(i int) []string, onReply func(i int, reply string) error) error {
 	var sending sync.WaitGroup
 	var sendErr error
 	sending.Go(func() {
 		for i := range n {
-			d.buffer(command(i)...)
-			if d.out.Buffered() > 1<<15 || i == n-1 {
-				d.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
-				if sendErr = d.out.Flush(); sendErr != nil {
+			c.bufferCommand(command(i)...)
+			if c.out.Buffered() > 1<<15 || i == n-1 {
+				c.conn.SetWriteDeadline(time.Now().Add(wait.Deadline))
+				if sendErr = c.out.Flush(); sendErr != nil {
 					return
 				}
 			}
@@ -106,12 +106,12 @@ func (d *rawConn) pipelined(n int, command func(i int) []string, onReply func(i 
 	})
 	defer sending.Wait()
 	for i := range n {
-		reply, err := d.next()
+		reply, err := c.readReply()
 		if err == nil {
 			err = onReply(i, reply)
 		}
 		if err != nil {
-			d.conn.Close() // unblocks the sender
+			c.conn.Close() // unblocks the sender
 			sending.Wait()
 			if sendErr != nil {
 				return fmt.Errorf("reply %d of %d: %w (sending: %w)", i, n, err, sendErr)
@@ -126,8 +126,8 @@ func (d *rawConn) pipelined(n int, command func(i int) []string, onReply func(i 
 type rows struct {
 	count int
 	seed  uint64
-	// starved is true if the nodes are short of CPU even with -soak.
-	starved bool
+	// isStarved is true if the nodes are short of CPU even with -soak, so that failed commands must be retried.
+	isStarved bool
 }
 
 const rowBytes = 256
@@ -148,7 +148,7 @@ const rowConns = 4
 
 // sendForEachRow sends a command for every row, in one pipeline per connection. It retries a command that is refused or
 // has an unknown outcome, as any client would. That happens if other work on the machine starves the nodes. With -soak,
-// the test has the machine to itself, so such an error is a failure unless r.starved is set.
+// the test has the machine to itself, so such an error is a failure unless r.isStarved is set.
 func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []string, isGood func(i int, reply string) bool) {
 	t.Helper()
 	errs := make([]error, rowConns)
@@ -160,11 +160,11 @@ func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []st
 		conn := dialRaw(t, addr)
 		running.Go(func() {
 			defer conn.conn.Close()
-			errs[part] = conn.pipelined(end-first, func(i int) []string { return command(first + i) }, func(i int, reply string) error {
+			errs[part] = conn.sendPipelined(end-first, func(i int) []string { return command(first + i) }, func(i int, reply string) error {
 				switch {
 				case isGood(first+i, reply):
 					return nil
-				case !strings.HasPrefix(reply, "-") || *soak > 0 && !r.starved:
+				case !strings.HasPrefix(reply, "-") || *soak > 0 && !r.isStarved:
 					return fmt.Errorf("%s %s: %.200q", command(first + i)[0], rowKey(first+i), reply)
 				}
 				mu.Lock()
@@ -191,14 +191,14 @@ func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []st
 	// Keep the pipelines short, so that a busy machine can finish them in time.
 	for pending := range slices.Chunk(retries, 200) {
 		wait.NoError(t, func() (refusal error) {
-			sent := pending
+			sentRows := pending
 			pending = nil
-			if err := conn.pipelined(len(sent), func(i int) []string { return command(sent[i]) }, func(i int, reply string) error {
-				if isGood(sent[i], reply) {
+			if err := conn.sendPipelined(len(sentRows), func(i int) []string { return command(sentRows[i]) }, func(i int, reply string) error {
+				if isGood(sentRows[i], reply) {
 					return nil
 				}
-				pending = append(pending, sent[i])
-				refusal = fmt.Errorf("%s %s: %.200q", command(sent[i])[0], rowKey(sent[i]), reply)
+				pending = append(pending, sentRows[i])
+				refusal = fmt.Errorf("%s %s: %.200q", command(sentRows[i])[0], rowKey(sentRows[i]), reply)
 				if !strings.HasPrefix(reply, "-") {
 					return refusal
 				}
@@ -228,6 +228,6 @@ func (r rows) check(t testing.TB, addr string) {
 func TestRowsDiffer(t *testing.T) {
 	r := rows{count: 2, seed: 1}
 	if a, b := r.value(0), r.value(1); len(a) != rowBytes || a == b || bytes.Equal([]byte(a), make([]byte, rowBytes)) || a == (rows{seed: 2}).value(0) {
-		t.Errorf("rows are %q and %q", a, b)
+		t.Errorf("rows 0 and 1 are %q and %q, want random values that depend on the row and the seed", a, b)
 	}
 }

@@ -21,10 +21,10 @@ func TestScale(t *testing.T) {
 	}
 	c.Adjust = func(_ int, line []string) []string { return append(line, "--rejoin", "--stop-delay", "100ms") }
 	firstThree := strings.Join([]string{c.GRPC(0), c.GRPC(1), c.GRPC(2)}, ",")
-	command := func(want string, args ...string) {
+	wantOutput := func(want string, args ...string) {
 		t.Helper()
 		stdout, stderr, code := c.Run(append(args, "--server", firstThree)...)
-		if refused := strings.HasPrefix(want, "flotilla: "); !strings.Contains(stdout+stderr, want) || refused != (code == 1) {
+		if wantRefusal := strings.HasPrefix(want, "flotilla: "); !strings.Contains(stdout+stderr, want) || wantRefusal != (code == 1) {
 			t.Fatalf("%v: exit %d: %s%s, want %q", args, code, stdout, stderr, want)
 		}
 	}
@@ -40,21 +40,21 @@ func TestScale(t *testing.T) {
 	if code != 0 {
 		t.Fatal(stderr)
 	}
-	command(strings.TrimSpace(stdout), "init", "--wait") // a second init reports the same cluster
+	wantOutput(strings.TrimSpace(stdout), "init", "--wait") // a second init reports the same cluster
 
 	c.Start(3)
 	c.WaitReady(3)
-	command("flotilla: cannot keep only 2 nodes", "node", "scale", "f", "2")
-	command("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
-	command("node f-3 is kept", "node", "scale", "f", "4")
-	command("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
+	wantOutput("flotilla: cannot keep only 2 nodes", "node", "scale", "f", "2")
+	wantOutput("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
+	wantOutput("node f-3 is kept", "node", "scale", "f", "4")
+	wantOutput("node f-3 has no replicas and may stop", "node", "scale", "f", "3")
 	c.Stop(3)
-	command("node f-3 is removed", "node", "scale", "f", "3", "--finish")
-	command("", "node", "scale", "f", "3", "--finish")
+	wantOutput("node f-3 is removed", "node", "scale", "f", "3", "--finish")
+	wantOutput("", "node", "scale", "f", "3", "--finish")
 
 	c.Start(3)
 	c.Process(3).WaitLine("joining as a new node", wait.Deadline)
-	command("", "status", "--check", "--wait", "1m")
+	wantOutput("", "status", "--check", "--wait", "1m")
 	wait.NoError(t, func() error {
 		for _, n := range c.Map().Nodes {
 			if n.Name == "f-3" && n.Id > 4 {

@@ -22,14 +22,14 @@ func checkGoal(t *testing.T, description string, took, limit time.Duration) {
 	t.Helper()
 	t.Logf("%s: %s", description, took.Round(time.Millisecond))
 	if *soak > 0 && took > limit {
-		t.Errorf("want at most %s", limit)
+		t.Errorf("%s took too long, want at most %s", description, limit)
 	}
 }
 
 // TestManyKeys loads keys of 256 bytes into flotilla dev (1,000,000 with -soak). It restarts the process after kill -9
 // and after SIGTERM, and all keys must survive. With -soak, the restart must take at most 5 s.
 func TestManyKeys(t *testing.T) {
-	r := rows{count: sized(1_000_000, 100_000), seed: 1}
+	r := rows{count: soakOrShort(1_000_000, 100_000), seed: 1}
 	d := processes.FoundDev(t, 3, cluster.Shape{})
 	begin := time.Now()
 	r.load(t, d.RESP(0))
@@ -63,7 +63,7 @@ func TestManyKeys(t *testing.T) {
 // go to sleep and wake up. The time to start and the CPU usage while idle depend on the machine, so the test only
 // reports them.
 func TestManyGroups(t *testing.T) {
-	groups := sized(10_000, 2_000)
+	groups := soakOrShort(10_000, 2_000)
 	d := processes.NewDev(t, 3, cluster.Shape{Shards: 16384, Groups: groups})
 	begin := time.Now()
 	d.StartAll()
@@ -83,18 +83,18 @@ func TestManyGroups(t *testing.T) {
 	})
 	wait.NoError(t, func() error {
 		for i := range 3 {
-			if awake := d.Metric(i, "flotilla_groups_awake"); awake > 0 {
-				return fmt.Errorf("%.0f groups of node %d are awake", awake, i+1)
+			if awakeGroups := d.Metric(i, "flotilla_groups_awake"); awakeGroups > 0 {
+				return fmt.Errorf("%.0f groups of node %d are awake", awakeGroups, i+1)
 			}
 		}
 		return nil
 	})
 	// With 10,000 groups, leaders still move during the first periods.
 	const period = 10 * time.Second
-	for range sized(6, 1) {
-		used := cpuOf(t, d.Process(0))
+	for range soakOrShort(6, 1) {
+		cpuBefore := cpuOf(t, d.Process(0))
 		<-time.After(period)
-		share := (cpuOf(t, d.Process(0)) - used).Seconds() / period.Seconds()
+		share := (cpuOf(t, d.Process(0)) - cpuBefore).Seconds() / period.Seconds()
 		t.Logf("idle: %.1f %% of a core, %d MB resident", 100*share, rssOf(t, d.Process(0))>>20)
 	}
 	// Sleeping groups must wake up for a request.

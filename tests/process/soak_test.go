@@ -41,12 +41,12 @@ func TestSoak(t *testing.T) {
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
 	ctx, stop := context.WithTimeout(t.Context(), duration)
 	defer stop()
-	finish := redisLoad(ctx, t, c)
+	waitRedisLoad := startRedisLoad(ctx, t, c)
 
 	monitor := newUsageMonitor(t, c)
 	monitor.run(ctx, max(duration/60, time.Second), duration/10)
 
-	ops := finish()
+	ops := waitRedisLoad()
 	result := waitBench(t, bench, wait.Deadline)
 	t.Logf("Go client: %d operations, %.0f/s, p99 %d us, max %d us, %d failed; Redis clients: %d operations",
 		result.Ops, result.OpsPerS, result.P99us, result.MaxUs, result.Failed, ops)
@@ -64,10 +64,10 @@ func TestSoak(t *testing.T) {
 	checkReplicasEqual(t, c)
 }
 
-// redisLoad runs Redis clients that write, read, increment, expire and delete keys at every node until ctx ends. The
+// startRedisLoad runs Redis clients that write, read, increment, expire and delete keys at every node until ctx ends. The
 // returned function waits for them and returns the number of completed commands. A failed command fails the test.
-func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish func() int64) {
-	const clients, batch, keys = 6, 64, 50_000
+func startRedisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish func() int64) {
+	const clients, pipelineLength, keys = 6, 64, 50_000
 	var running sync.WaitGroup
 	var ops atomic.Int64
 	for i := range clients {
@@ -75,7 +75,7 @@ func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish 
 		random := rand.New(rand.NewPCG(1, uint64(i)))
 		running.Go(func() {
 			for ctx.Err() == nil {
-				err := conn.pipelined(batch, func(int) []string { return anyCommand(random, keys) }, func(_ int, reply string) error {
+				err := conn.sendPipelined(pipelineLength, func(int) []string { return randomCommand(random, keys) }, func(_ int, reply string) error {
 					if strings.HasPrefix(reply, "-") {
 						return errors.New(reply)
 					}
@@ -95,8 +95,8 @@ func redisLoad(ctx context.Context, t *testing.T, c *processes.Cluster) (finish 
 	}
 }
 
-// anyCommand returns a random command of the kind that caches and counters use.
-func anyCommand(random *rand.Rand, keys int) []string {
+// randomCommand returns a random command of the kind that caches and counters use.
+func randomCommand(random *rand.Rand, keys int) []string {
 	n := random.IntN(keys)
 	key, value := fmt.Sprint("soak:", n), "v"+strings.Repeat(fmt.Sprintf("%08x", random.Uint32()), 32)
 	switch random.IntN(10) {
@@ -125,7 +125,7 @@ type usageMonitor struct {
 
 // sample holds the usage of each node at one time.
 type sample struct {
-	at time.Duration
+	elapsed time.Duration
 	// These sizes are in bytes, and indexed by node.
 	rss, log, state []int64
 }
@@ -148,9 +148,9 @@ func (w *usageMonitor) run(ctx context.Context, interval, printEvery time.Durati
 		}
 		s := w.takeSample()
 		w.samples = append(w.samples, s)
-		if s.at-printedAt >= printEvery-interval/2 {
-			printedAt = s.at
-			w.t.Logf("%8s  %s  %s  %s", s.at.Round(time.Second), megabytes(s.rss), megabytes(s.log), megabytes(s.state))
+		if s.elapsed-printedAt >= printEvery-interval/2 {
+			printedAt = s.elapsed
+			w.t.Logf("%8s  %s  %s  %s", s.elapsed.Round(time.Second), megabytes(s.rss), megabytes(s.log), megabytes(s.state))
 		}
 	}
 }
@@ -164,7 +164,7 @@ func megabytes(bytes []int64) string {
 }
 
 func (w *usageMonitor) takeSample() sample {
-	s := sample{at: time.Since(w.start)}
+	s := sample{elapsed: time.Since(w.start)}
 	for i, node := range processesOf(w.c) {
 		s.rss = append(s.rss, rssOf(w.t, node))
 		s.log = append(s.log, diskUse(w.t, filepath.Join(w.c.Nodes[i].DataDir, "log")))
@@ -177,7 +177,7 @@ func (w *usageMonitor) takeSample() sample {
 // of the log.
 func (w *usageMonitor) check(node int, warmUp, interval time.Duration) {
 	w.t.Helper()
-	end := w.samples[len(w.samples)-1].at
+	end := w.samples[len(w.samples)-1].elapsed
 	before := w.mean(node, warmUp, warmUp+interval)
 	after := w.mean(node, end-interval, end)
 	growth := float64(after)/float64(before) - 1
@@ -199,7 +199,7 @@ func (w *usageMonitor) mean(node int, from, to time.Duration) int64 {
 	w.t.Helper()
 	sum, n := int64(0), int64(0)
 	for _, s := range w.samples {
-		if s.at >= from && s.at <= to {
+		if s.elapsed >= from && s.elapsed <= to {
 			sum += s.rss[node]
 			n++
 		}

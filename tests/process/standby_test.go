@@ -33,9 +33,9 @@ var (
 
 // These limits apply with -switch-times.
 const (
-	lostMax     = 2 * time.Second
-	takeOverMax = 3 * time.Second
-	pauseMax    = 4 * time.Second
+	lostWritesMax = 2 * time.Second
+	takeOverMax   = 3 * time.Second
+	pauseMax      = 4 * time.Second
 )
 
 // checkDuration logs a duration. With -switch-times, it also checks the limit.
@@ -43,12 +43,12 @@ func checkDuration(t *testing.T, description string, took, limit time.Duration) 
 	t.Helper()
 	t.Logf("%s: %v", description, took.Round(time.Millisecond))
 	if *switchTimes && took > limit {
-		t.Errorf("want at most %v", limit)
+		t.Errorf("%s took too long, want at most %v", description, limit)
 	}
 }
 
-// underLoad runs the series and moves shards until stop is called.
-func underLoad(t *testing.T, c *processes.Cluster, writers []*series) (stop func()) {
+// startWritesAndMoves runs the writers and moves shards until stop is called.
+func startWritesAndMoves(t *testing.T, c *processes.Cluster, writers []*sequenceWriter) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	runAll(ctx, &running, writers)
@@ -61,9 +61,9 @@ func underLoad(t *testing.T, c *processes.Cluster, writers []*series) (stop func
 	return stop
 }
 
-// transferSeries returns the series that tolerate failed writes.
-func transferSeries(t *testing.T, c *processes.Cluster) []*series {
-	writers := backupSeries(t, c)
+// newTransferWriters returns the writers that transfer money in transactions. Unlike the others, they tolerate failed writes.
+func newTransferWriters(t *testing.T, c *processes.Cluster) []*sequenceWriter {
+	writers := newBackupWriters(t, c)
 	return writers[len(writers)-len(collectionKinds):]
 }
 
@@ -84,19 +84,19 @@ func TestLongStandby(t *testing.T) {
 	primary := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	standby := processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 2})
 	storeBulk(t, primary.Redis(0))
-	writers, dir, temp := transferSeries(t, primary), filepath.Join(t.TempDir(), "place"), t.TempDir()
-	follow := func(c *processes.Cluster) *processes.Process {
-		return launch(t, "follow", c.Args("follow", dir, "--temp", temp)...)
+	writers, dir, tempDir := newTransferWriters(t, primary), filepath.Join(t.TempDir(), "place"), t.TempDir()
+	startFollow := func(c *processes.Cluster) *processes.Process {
+		return launch(t, "follow", c.Args("follow", dir, "--temp", tempDir)...)
 	}
-	archive, followProcess := startArchive(t, primary, dir, "1s"), follow(standby)
-	stop := underLoad(t, primary, writers)
+	archive, followProcess := startArchive(t, primary, dir, "1s"), startFollow(standby)
+	stop := startWritesAndMoves(t, primary, writers)
 	followProcess.WaitLine("follows it", wait.Deadline)
-	for _, fail := range []func(){
+	for _, injectFault := range []func(){
 		func() {
 			archive.Kill()
 			archive = launch(t, "archive", primary.Args("backup", "archive", dir, "--every", "1s")...)
 		},
-		func() { followProcess.Kill(); followProcess = follow(standby) },
+		func() { followProcess.Kill(); followProcess = startFollow(standby) },
 		func() {
 			followProcess.Signal(syscall.SIGSTOP)
 			pause(t.Context(), 3*time.Second)
@@ -106,7 +106,7 @@ func TestLongStandby(t *testing.T) {
 		func() { killAndRestart(t.Context(), primary) },
 	} {
 		pause(t.Context(), rand.N(time.Second))
-		fail()
+		injectFault()
 		waitFollowed(t, standby)
 	}
 	primary.MustVerify()
@@ -117,20 +117,20 @@ func TestLongStandby(t *testing.T) {
 	checkRestored(t, standby.RESP(0), writers, cut.UnixMilli())
 
 	thirdCluster := processes.FoundDev(t, 1, cluster.Shape{Shards: 4, Groups: 2})
-	archive, followProcess = startArchive(t, standby, dir, "1s"), follow(thirdCluster)
+	archive, followProcess = startArchive(t, standby, dir, "1s"), startFollow(thirdCluster)
 	followProcess.WaitLine("follows it", wait.Deadline)
 	if err := standby.Redis(0).Set(t.Context(), "last", "write", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
 	frozenAt := time.Now()
 	standby.Must("freeze")
-	if output := thirdCluster.Must("take-over", dir, "--temp", temp); !strings.Contains(output, "No write is lost") {
+	if output := thirdCluster.Must("take-over", dir, "--temp", tempDir); !strings.Contains(output, "No write is lost") {
 		t.Errorf("take-over said %q", output)
 	}
 	checkDuration(t, "pause", time.Since(frozenAt), pauseMax)
 	checkRestored(t, thirdCluster.RESP(0), writers, cut.UnixMilli())
-	if last, err := thirdCluster.Redis(0).Get(t.Context(), "last").Result(); last != "write" {
-		t.Errorf("the last write is %q: %v", last, err)
+	if lastValue, err := thirdCluster.Redis(0).Get(t.Context(), "last").Result(); lastValue != "write" {
+		t.Errorf("the last write is %q: %v", lastValue, err)
 	}
 	if archive.WaitExit(wait.Deadline) == 0 || !archive.Printed("which is frozen now") {
 		t.Errorf("the old archive said:\n%s", archive.Tail(5))
@@ -153,7 +153,7 @@ func losePrimary(t *testing.T, primary *processes.Cluster, archive *processes.Pr
 	if err != nil || followProcess.WaitExit(wait.Deadline) != 0 || followProcess.Printed("WARNING") {
 		t.Fatalf("take-over said %q (%v), and the follower:\n%s", output, err, followProcess.Tail(10))
 	}
-	checkDuration(t, "lost", lostAt.Sub(cut), lostMax)
+	checkDuration(t, "lost", lostAt.Sub(cut), lostWritesMax)
 	return cut
 }
 
@@ -168,20 +168,20 @@ func TestTakeOverSpeed(t *testing.T) {
 	}
 }
 
-func switchUnderLoad(t *testing.T, planned bool) {
+func switchUnderLoad(t *testing.T, isPlanned bool) {
 	primary := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	standby := processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 2})
 	storeBulk(t, primary.Redis(0))
-	writers, dir := transferSeries(t, primary), filepath.Join(t.TempDir(), "place")
+	writers, dir := newTransferWriters(t, primary), filepath.Join(t.TempDir(), "place")
 	archive := startArchive(t, primary, dir, "1s")
 	followProcess := launch(t, "follow", standby.Args("follow", dir, "--temp", t.TempDir())...)
 	followProcess.WaitLine("follows it", wait.Deadline)
-	stop := underLoad(t, primary, writers)
+	stop := startWritesAndMoves(t, primary, writers)
 	load := startLoad(t, primary, "--rate", "5000", "--reads", "0")
 	pause(t.Context(), time.Second+rand.N(2*time.Second))
 	t.Logf("writes a second: %.0f", load.ratesSoFar())
 	var cut time.Time
-	if frozenAt := time.Now(); planned {
+	if frozenAt := time.Now(); isPlanned {
 		primary.Must("freeze")
 		standby.Must("take-over", dir, "--temp", t.TempDir())
 		checkDuration(t, "pause", time.Since(frozenAt), pauseMax)
@@ -201,7 +201,7 @@ func TestLongExport(t *testing.T) {
 	server := redistest.Start(t)
 	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
 	ctx, source, target := t.Context(), c.Redis(0), redisAt(t, server.Addr)
-	do := func(rdb *redis.Client, args ...any) {
+	mustDo := func(rdb *redis.Client, args ...any) {
 		t.Helper()
 		if err := rdb.Do(ctx, args...).Err(); err != nil {
 			t.Fatal(args[0], err)
@@ -210,47 +210,47 @@ func TestLongExport(t *testing.T) {
 	storeBulk(t, source)
 	fields := 10 * *exportMB
 	for i := range fields {
-		do(source, "HSET", "large", i, bulk(i))
+		mustDo(source, "HSET", "large", i, bulkValue(i))
 	}
-	do(source, "XADD", "stream", "1-1", "field", "value")
-	do(source, "XGROUP", "CREATE", "stream", "group", 0)
-	do(source, "XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "stream", ">")
-	do(source, "SETBIT", "bits", 8<<20, 1)
-	do(source, "SET", "flotilla:export", "an application's")
-	do(databaseAt(t, c.RESP(0), 5), "SET", "flushed", "v")
+	mustDo(source, "XADD", "stream", "1-1", "field", "value")
+	mustDo(source, "XGROUP", "CREATE", "stream", "group", 0)
+	mustDo(source, "XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "stream", ">")
+	mustDo(source, "SETBIT", "bits", 8<<20, 1)
+	mustDo(source, "SET", "flotilla:export", "an application's")
+	mustDo(databaseAt(t, c.RESP(0), 5), "SET", "flushed", "v")
 	c.Must("etcd", "create", "left")
-	writers, dir, temp := transferSeries(t, c), filepath.Join(t.TempDir(), "place"), t.TempDir()
+	writers, dir, tempDir := newTransferWriters(t, c), filepath.Join(t.TempDir(), "place"), t.TempDir()
 	startArchive(t, c, dir, "1s")
-	args := []string{"export", dir, "redis://" + server.Addr, "--temp", temp}
+	args := []string{"export", dir, "redis://" + server.Addr, "--temp", tempDir}
 
-	do(target, "SET", "other", "v")
-	if refused := launch(t, "export", args...); refused.WaitExit(wait.Deadline) == 0 || !refused.Printed("has keys") {
-		t.Errorf("an export to a server with keys said:\n%s", refused.Tail(5))
+	mustDo(target, "SET", "other", "v")
+	if refusedExport := launch(t, "export", args...); refusedExport.WaitExit(wait.Deadline) == 0 || !refusedExport.Printed("has keys") {
+		t.Errorf("an export to a server with keys said:\n%s", refusedExport.Tail(5))
 	}
-	do(target, "DEL", "other")
-	stop := underLoad(t, c, writers)
+	mustDo(target, "DEL", "other")
+	stop := startWritesAndMoves(t, c, writers)
 	export := launch(t, "export", args...)
 	export.WaitLine("is left out", wait.Deadline)
 	export.WaitLine("The export goes on until", wait.Deadline)
 	export.Kill()
 	export = launch(t, "export", args...)
 	export.WaitLine("The export goes on until", wait.Deadline)
-	do(target, "CLIENT", "KILL", "TYPE", "normal")
+	mustDo(target, "CLIENT", "KILL", "TYPE", "normal")
 	export.WaitLine("The export waits", wait.Deadline)
-	do(databaseAt(t, c.RESP(0), 5), "FLUSHDB")
-	expires := time.Now().Add(time.Hour).UnixMilli()
-	do(databaseAt(t, c.RESP(0), 3), "SET", "after the flush", "v", "PXAT", expires)
+	mustDo(databaseAt(t, c.RESP(0), 5), "FLUSHDB")
+	expiryMs := time.Now().Add(time.Hour).UnixMilli()
+	mustDo(databaseAt(t, c.RESP(0), 3), "SET", "after the flush", "v", "PXAT", expiryMs)
 	wait.For(t, "the server has a later key", func() bool {
 		return databaseAt(t, server.Addr, 3).DBSize(ctx).Val() == 1
 	})
-	do(source, "HSET", "large", "last", "field")
-	do(source, "SET", "deleted", "v")
+	mustDo(source, "HSET", "large", "last", "field")
+	mustDo(source, "SET", "deleted", "v")
 	wait.For(t, "the server has a later key", func() bool { return target.Exists(ctx, "deleted").Val() == 1 })
-	do(source, "DEL", "deleted")
+	mustDo(source, "DEL", "deleted")
 	hasFieldExpiry := target.Do(ctx, "HPEXPIRETIME", "none", "FIELDS", 1, "f").Err() == nil
 	if hasFieldExpiry {
-		do(source, "HSET", "timed", "f", "v", "g", "w")
-		do(source, "HPEXPIREAT", "timed", expires, "FIELDS", 1, "f")
+		mustDo(source, "HSET", "timed", "f", "v", "g", "w")
+		mustDo(source, "HPEXPIREAT", "timed", expiryMs, "FIELDS", 1, "f")
 	}
 
 	frozenAt := time.Now()
@@ -266,16 +266,16 @@ func TestLongExport(t *testing.T) {
 	db3, db5 := databaseAt(t, server.Addr, 3), databaseAt(t, server.Addr, 5)
 	checks := map[string][2]any{
 		"fields of the large hash": {target.HLen(ctx, "large").Val(), fields + 1},
-		"one of them is right":     {target.HGet(ctx, "large", "2").Val() == bulk(2), true},
+		"one of them is right":     {target.HGet(ctx, "large", "2").Val() == bulkValue(2), true},
 		"pending entries":          {target.XPending(ctx, "stream", "group").Val().Count, 1},
 		"the first bit":            {target.BitPos(ctx, "bits", 1).Val(), 8 << 20},
 		"deleted keys":             {target.Exists(ctx, "deleted").Val() + db5.DBSize(ctx).Val(), 0},
-		"an expiry":                {db3.PExpireTime(ctx, "after the flush").Val().Milliseconds(), expires},
+		"an expiry":                {db3.PExpireTime(ctx, "after the flush").Val().Milliseconds(), expiryMs},
 		"the key that has the name of the export's marker": {target.Get(ctx, "flotilla:export").Val(), "an application's"},
 	}
 	if hasFieldExpiry {
 		expiries := target.Do(ctx, "HPEXPIRETIME", "timed", "FIELDS", 2, "f", "g").Val()
-		checks["expiries of fields"] = [2]any{expiries, []int64{expires, -1}}
+		checks["expiries of fields"] = [2]any{expiries, []int64{expiryMs, -1}}
 	}
 	for name, c := range checks {
 		if fmt.Sprint(c[0]) != fmt.Sprint(c[1]) {

@@ -24,13 +24,13 @@ import (
 func TestOneNodeForMachines(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	secret := filepath.Join(dir, "password")
-	if err := os.WriteFile(secret, []byte("sesame\n"), 0o600); err != nil {
+	passwordFile := filepath.Join(dir, "password")
+	if err := os.WriteFile(passwordFile, []byte("sesame\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	c := processes.New(t, 1)
 	c.Adjust = func(_ int, line []string) []string {
-		return append(line, "--log-format", "json", "--resp-password-file", secret)
+		return append(line, "--log-format", "json", "--resp-password-file", passwordFile)
 	}
 	c.Found(1, cluster.Shape{Replicas: 1, Groups: 2})
 	n := c.Process(0)
@@ -38,7 +38,7 @@ func TestOneNodeForMachines(t *testing.T) {
 		r := c.RedisWith(redis.Options{Addr: c.RESP(0), Password: password})
 		err := r.Set(context.Background(), "key", "value", 0).Err()
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
-			t.Errorf("with the password %q: %v", password, err)
+			t.Errorf("with the password %q, SET returned %v, want the error %q", password, err, want)
 		}
 	}
 	hangup := syscall.SIGHUP
@@ -48,7 +48,7 @@ func TestOneNodeForMachines(t *testing.T) {
 	}
 	n.Signal(hangup)
 	if code := n.WaitExit(wait.Deadline); code != 0 {
-		t.Errorf("exit code %d after %s", code, hangup)
+		t.Errorf("exit code %d after %s, want 0", code, hangup)
 	}
 	checkJSONLog(t, n, "node started", "leader changed", "node stopping")
 
@@ -56,7 +56,7 @@ func TestOneNodeForMachines(t *testing.T) {
 	c.Start(0)
 	renamedNode := c.Process(0)
 	if code := renamedNode.WaitExit(wait.Deadline); code != 1 {
-		t.Errorf("exit code %d of a node under another name", code)
+		t.Errorf("exit code %d of a node under another name, want 1", code)
 	}
 	checkJSONLog(t, renamedNode, "belongs to node n1")
 }
@@ -84,7 +84,7 @@ func checkJSONLog(t *testing.T, p *processes.Process, words ...string) {
 				err = d.Decode(&value)
 			}
 			if name, ok := key.(string); err != nil || !ok || seen[name] {
-				t.Errorf("%v twice, or no JSON (%v): %s", key, err, line)
+				t.Errorf("the log line has the key %v twice, or is not valid JSON (%v): %s", key, err, line)
 				break
 			}
 			seen[key.(string)] = true

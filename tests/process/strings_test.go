@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// stringsFor is how long TestLargeStrings changes strings.
-const stringsFor = 20 * time.Second
+// stringChangeDuration is how long TestLargeStrings changes strings.
+const stringChangeDuration = 20 * time.Second
 
 // largeText is a large string in the cluster, together with its expected contents. Only one client changes it.
 type largeText struct {
@@ -64,7 +64,7 @@ func (s *largeText) appendPart(ctx context.Context, part string) {
 // In the end, every node must return the expected contents.
 func TestLargeStrings(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
-	ctx, stop := context.WithTimeout(t.Context(), stringsFor)
+	ctx, stop := context.WithTimeout(t.Context(), stringChangeDuration)
 	defer stop()
 	var running sync.WaitGroup
 	texts := make([]*largeText, 2)
@@ -109,5 +109,5 @@ func TestLargeStrings(t *testing.T) {
 			}
 		}
 	}
-	t.Logf("%d moves were ordered, and %d commands sent again", moves, texts[0].retries+texts[1].retries)
+	t.Logf("%d moves were started, and %d commands sent again", moves, texts[0].retries+texts[1].retries)
 }

@@ -119,17 +119,17 @@ func TestTLS(t *testing.T) {
 	oldCA, newCA := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
 	c := newTLSCluster(t, oldCA)
 	c.trustedCAs.AppendCertsFromPEM(newCA.PEM)
-	operator := tlstest.FilesIn(t.TempDir())
-	operator.Write(t, oldCA.Client(t), oldCA)
-	c.Flags = tlsFlags(operator)
+	operatorFiles := tlstest.FilesIn(t.TempDir())
+	operatorFiles.Write(t, oldCA.Client(t), oldCA)
+	c.Flags = tlsFlags(operatorFiles)
 	c.Found(3, cluster.Shape{Shards: 64})
 
 	c.Must("put", "k", "v")
 	if got := c.Must("get", "k"); got != "v" {
-		t.Errorf("get: %q", got)
+		t.Errorf("get printed %q, want v", got)
 	}
 	if got := c.Must("status"); strings.Count(got, "127.0.0.1") < 9 {
-		t.Errorf("status shows no three nodes with their addresses:\n%s", got)
+		t.Errorf("status does not show three nodes with their addresses:\n%s", got)
 	}
 	c.Must("bench", "--duration", "300ms", "--keys", "100", "--clients", "8")
 	c.Must("check", "--duration", "300ms", "--clients", "4")
@@ -138,7 +138,7 @@ func TestTLS(t *testing.T) {
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
-	finish := startCounterLoad(ctx, client, counters(8))
+	waitWriters := startCounterLoad(ctx, client, counterKeyNames(8))
 	waitCounter(t, client, "counter-0", 50)
 	c.rotate(oldCA, oldCA, newCA)
 	c.useClientCert(newCA.Client(t))
@@ -147,28 +147,28 @@ func TestTLS(t *testing.T) {
 	c.Stop(2)
 	c.Start(2)
 	c.WaitReady(2)
-	reached, err := client.Get(t.Context(), "counter-0").Int()
+	valueAfterRestart, err := client.Get(t.Context(), "counter-0").Int()
 	if err != nil {
 		t.Fatal(err)
 	}
-	waitCounter(t, client, "counter-0", reached+50)
+	waitCounter(t, client, "counter-0", valueAfterRestart+50)
 	stop()
-	gap, total := checkWriters(t, client, finish())
+	gap, total := checkWriters(t, client, waitWriters())
 	t.Logf("%d increments while all certificates were replaced and a node restarted, longest gap %s", total, gap)
 
 	wantFailure(t, c.Args("get", "k", "--timeout", "3s"), "no CA in --tls-ca signed the node's certificate")
-	operator.Write(t, oldCA.Client(t), oldCA, newCA)
+	operatorFiles.Write(t, oldCA.Client(t), oldCA, newCA)
 	wantFailure(t, c.Args("status"), "does not trust the CA that signed the certificate in --tls-cert")
-	operator.Write(t, newCA.Client(t), newCA)
+	operatorFiles.Write(t, newCA.Client(t), newCA)
 	if got := c.Must("get", "k"); got != "v" {
-		t.Errorf("get with the new CA: %q", got)
+		t.Errorf("get with the new CA printed %q, want v", got)
 	}
 
 	// An invalid file is logged and otherwise ignored.
 	tlstest.Replace(t, c.files[0].Cert, []byte("nonsense"))
 	c.Process(0).WaitLine("the new TLS files are invalid", wait.Deadline)
 	if got := c.Must("get", "k"); got != "v" {
-		t.Errorf("get past a broken file: %q", got)
+		t.Errorf("get after a certificate file became invalid printed %q, want v", got)
 	}
 	c.Stop(1)
 	c.Start(1)
@@ -181,14 +181,14 @@ func (c *tlsCluster) tryWithoutTLS() {
 	for _, args := range [][]string{{"status"}, {"get", "k", "--timeout", "3s"}} {
 		wantFailure(c.t, append(args, "--server", c.GRPC(0)), "requires TLS", "--tls-ca")
 	}
-	wait.NoError(c.t, func() error { return refusesPlainText(c.RESP(0)) })
+	wait.NoError(c.t, func() error { return checkRefusesPlainText(c.RESP(0)) })
 	response, err := http.Get("http://" + c.HTTP(0) + "/metrics")
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	response.Body.Close()
 	if response.StatusCode != http.StatusBadRequest {
-		c.t.Errorf("/metrics without TLS: %s", response.Status)
+		c.t.Errorf("/metrics without TLS returned %s, want 400", response.Status)
 	}
 	response, err = c.Browser(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + c.HTTP(0) + "/readyz")
 	if err != nil {
@@ -196,14 +196,14 @@ func (c *tlsCluster) tryWithoutTLS() {
 	}
 	response.Body.Close()
 	if response.StatusCode != http.StatusOK {
-		c.t.Errorf("/readyz over TLS: %s", response.Status)
+		c.t.Errorf("/readyz over TLS returned %s, want 200", response.Status)
 	}
 }
 
 // TestTLSRefusals checks the TLS configurations with which a node refuses to start.
 func TestTLSRefusals(t *testing.T) {
 	t.Parallel()
-	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
+	ca, otherCA := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 	freePort := porttest.Block(t)
 	for name, test := range map[string]struct {
 		pair       tlstest.Pair
@@ -211,7 +211,7 @@ func TestTLSRefusals(t *testing.T) {
 		extraFlags []string
 		want       []string
 	}{
-		"signed by another CA": {other.Node(t, "127.0.0.1"), "127.0.0.1", nil, []string{"is not signed by a CA of --tls-ca"}},
+		"signed by another CA": {otherCA.Node(t, "127.0.0.1"), "127.0.0.1", nil, []string{"is not signed by a CA of --tls-ca"}},
 		"a client certificate": {ca.Client(t), "127.0.0.1", nil, []string{"serverAuth, clientAuth"}},
 		"for another host":     {ca.Node(t, "n9.example"), "127.0.0.1", nil, []string{"is valid for n9.example, but others reach this node at 127.0.0.1", "--advertise"}},
 		"every address":        {ca.Node(t, "127.0.0.1"), "0.0.0.0", []string{"--insecure"}, []string{"set --advertise"}},
@@ -227,7 +227,7 @@ func TestTLSRefusals(t *testing.T) {
 	}
 }
 
-func refusesPlainText(addr string) error {
+func checkRefusesPlainText(addr string) error {
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
 		return err

@@ -18,7 +18,7 @@ import (
 func TestTransactionsAfterGroupRecover(t *testing.T) {
 	t.Parallel()
 	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
-	s := balancedCluster(t, c)
+	s := waitReplicasBalanced(t, c)
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	ctx, stop := context.WithCancel(t.Context())
 	var running sync.WaitGroup

@@ -41,27 +41,27 @@ func keyPerGroup(c *processes.Cluster) (keys []string) {
 	return keys
 }
 
-// gauge writes one key in a tight loop, and measures the longest write.
-type gauge struct {
+// keyWriter writes one key in a tight loop, and measures the longest write.
+type keyWriter struct {
 	key string
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// began is the start of the current write.
-	began   time.Time
-	longest time.Duration
-	writes  int64
-	err     error
+	// writeBegan is the start of the current write.
+	writeBegan time.Time
+	longest    time.Duration
+	writes     int64
+	err        error
 }
 
-func (g *gauge) run(ctx context.Context, c *client.Client) {
+func (g *keyWriter) run(ctx context.Context, c *client.Client) {
 	for ctx.Err() == nil {
 		g.mu.Lock()
-		g.began = time.Now()
+		g.writeBegan = time.Now()
 		g.mu.Unlock()
 		_, err := c.Incr(context.Background(), g.key, 1) // the client's own timeout bounds the write
 		g.mu.Lock()
-		g.longest = max(g.longest, time.Since(g.began))
+		g.longest = max(g.longest, time.Since(g.writeBegan))
 		g.writes++
 		if err != nil {
 			g.err = err
@@ -70,28 +70,28 @@ func (g *gauge) run(ctx context.Context, c *client.Client) {
 	}
 }
 
-func (g *gauge) count() int64 {
+func (g *keyWriter) count() int64 {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.writes
 }
 
 // takeLongest returns the longest write since the last call, including a write that is still in progress.
-func (g *gauge) takeLongest() time.Duration {
+func (g *keyWriter) takeLongest() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	longest := max(g.longest, time.Since(g.began))
+	longest := max(g.longest, time.Since(g.writeBegan))
 	g.longest = 0
 	return longest
 }
 
-// perTransaction is the amount that a transaction adds to each of its keys. A gauge adds 1, so the two counts can be
+// perTransaction is the amount that a transaction adds to each of its keys. A keyWriter adds 1, so the two counts can be
 // separated.
 const perTransaction = 1_000_000_000
 
 // transact repeatedly increments all keys in one transaction until ctx ends. It returns the number of acknowledged
 // transactions, and the number with an unknown outcome.
-func transact(ctx context.Context, c *redis.Client, keys []string) (acked, uncertain int64) {
+func transact(ctx context.Context, c *redis.Client, keys []string) (acked, unknown int64) {
 	for ctx.Err() == nil {
 		_, err := c.TxPipelined(context.Background(), func(p redis.Pipeliner) error {
 			for _, key := range keys {
@@ -102,11 +102,11 @@ func transact(ctx context.Context, c *redis.Client, keys []string) (acked, uncer
 		if err == nil {
 			acked++
 		} else {
-			uncertain++
+			unknown++
 			pause(ctx, 10*time.Millisecond) // the node may be down
 		}
 	}
-	return acked, uncertain
+	return acked, unknown
 }
 
 // TestKillsDuringTransactions kills nodes with -9 while all nodes run transactions on two keys in different groups.
@@ -121,17 +121,17 @@ func TestKillsDuringTransactions(t *testing.T) {
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	var running sync.WaitGroup
-	gauges := []*gauge{{key: keys[0]}, {key: keys[1]}}
-	for _, g := range gauges {
+	writers := []*keyWriter{{key: keys[0]}, {key: keys[1]}}
+	for _, g := range writers {
 		running.Go(func() { g.run(ctx, store) })
 	}
-	var acked, uncertain [6]int64
+	var acked, unknown [6]int64
 	for i := range acked {
-		running.Go(func() { acked[i], uncertain[i] = transact(ctx, c.Redis(i%3), keys) })
+		running.Go(func() { acked[i], unknown[i] = transact(ctx, c.Redis(i%3), keys) })
 	}
 
-	longest := make(map[string]time.Duration)
-	for kill := range sized(60, 6) {
+	longestByRole := make(map[string]time.Duration)
+	for kill := range soakOrShort(60, 6) {
 		leaders := [...]int{c.LeaderOf(keys[0]), c.LeaderOf(keys[1])}
 		role := [...]string{"the deciding leader", "the other leader", "a node with clients"}[kill%3]
 		victim := map[int]int{0: leaders[1], 1: leaders[0]}[kill%3]
@@ -139,14 +139,14 @@ func TestKillsDuringTransactions(t *testing.T) {
 			victim = slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return !slices.Contains(leaders[:], i) })
 		}
 		pause(ctx, time.Duration(rand.IntN(100))*time.Millisecond) // so that the kill can hit any step of a transaction
-		for _, g := range gauges {
+		for _, g := range writers {
 			g.takeLongest()
 		}
 		c.Kill(victim)
-		for _, g := range gauges {
+		for _, g := range writers {
 			wantWrites := g.count() + 10 // the first of these may have ended before the kill
 			wait.For(t, "writes of "+g.key, func() bool { return g.count() >= wantWrites })
-			longest[role] = max(longest[role], g.takeLongest())
+			longestByRole[role] = max(longestByRole[role], g.takeLongest())
 		}
 		c.Start(victim)
 		c.Settle()
@@ -158,22 +158,22 @@ func TestKillsDuringTransactions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var total, transacted [2]int64
-	var ackedTotal, uncertainTotal int64
+	var total, appliedTransactions [2]int64
+	var ackedTotal, unknownTotal int64
 	for i := range acked {
-		ackedTotal, uncertainTotal = ackedTotal+acked[i], uncertainTotal+uncertain[i]
+		ackedTotal, unknownTotal = ackedTotal+acked[i], unknownTotal+unknown[i]
 	}
-	for i, g := range gauges {
+	for i, g := range writers {
 		fmt.Sscan(fmt.Sprint(values[i]), &total[i])
-		transacted[i] = total[i] / perTransaction
+		appliedTransactions[i] = total[i] / perTransaction
 		if singleWrites := total[i] % perTransaction; g.err != nil || singleWrites != g.writes {
 			t.Errorf("%s: %d single writes took effect, %d were made; last error: %v", g.key, singleWrites, g.writes, g.err)
 		}
 	}
-	if n := transacted[0]; n != transacted[1] || n < ackedTotal || n > ackedTotal+uncertainTotal {
-		t.Errorf("%v transactions took effect on the two keys; %d were acknowledged, and the outcome of %d is unknown", transacted, ackedTotal, uncertainTotal)
+	if n := appliedTransactions[0]; n != appliedTransactions[1] || n < ackedTotal || n > ackedTotal+unknownTotal {
+		t.Errorf("%v transactions took effect on the two keys; %d were acknowledged, and the outcome of %d is unknown", appliedTransactions, ackedTotal, unknownTotal)
 	}
-	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest write after a kill, by the victim's role: %v", ackedTotal, uncertainTotal, gauges[0].writes, gauges[1].writes, longest)
+	t.Logf("%d transactions, %d with an unknown outcome, %d and %d single writes; the longest write after a kill, by the victim's role: %v", ackedTotal, unknownTotal, writers[0].writes, writers[1].writes, longestByRole)
 }
 
 // TestCommandsOfATransaction checks that a transaction's number of log commands depends on its groups, not on its
@@ -182,21 +182,21 @@ func TestKillsDuringTransactions(t *testing.T) {
 func TestCommandsOfATransaction(t *testing.T) {
 	c := processes.Found(t, 3, cluster.Shape{})
 	groups := len(keyPerGroup(c))
-	keys, rdb := numbered("key", 64), c.Redis(0)
+	keys, rdb := numberedKeys("key", 64), c.Redis(0)
 	const transactions = 200
-	proposed := func() (sum float64) {
+	proposedCommands := func() (sum float64) {
 		for i := range c.Nodes {
 			sum += c.Metric(i, "flotilla_commands_proposed_total")
 		}
 		return sum
 	}
-	before := proposed()
+	before := proposedCommands()
 	for i := range transactions {
-		if err := rdb.MSet(t.Context(), pairs(keys, i)...).Err(); err != nil {
+		if err := rdb.MSet(t.Context(), msetArgs(keys, i)...).Err(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	commandsPerTxn := (proposed() - before) / transactions
+	commandsPerTxn := (proposedCommands() - before) / transactions
 	t.Logf("%.1f commands for a transaction over %d groups", commandsPerTxn, groups)
 	if limit := float64(2 * groups); commandsPerTxn > limit+1 { // allow for occasional other commands, such as Forget
 		t.Errorf("a transaction on %d shards in %d groups took %.1f commands, want %.0f", len(keys), groups, commandsPerTxn, limit-1)

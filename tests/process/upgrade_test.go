@@ -29,8 +29,8 @@ type upgradingCluster struct {
 	t *testing.T
 }
 
-// levels returns the feature levels as node i reports them.
-func (c upgradingCluster) levels(i int) (s upgradeStatus) {
+// statusAt returns the feature levels as node i reports them.
+func (c upgradingCluster) statusAt(i int) (s upgradeStatus) {
 	c.t.Helper()
 	readJSON(c.t, c.Cluster, &s, "upgrade", "status", "-o", "json", "--server", c.GRPC(i))
 	return s
@@ -42,8 +42,8 @@ func (c upgradingCluster) finish(i int) (text string, code int) {
 	return stdout + stderr, code
 }
 
-// replace restarts node i with another build.
-func (c upgradingCluster) replace(i int, bin string) {
+// restartWith restarts node i with another build.
+func (c upgradingCluster) restartWith(i int, bin string) {
 	c.Stop(i)
 	c.Binary = bin
 	c.Start(i)
@@ -65,8 +65,8 @@ func TestFinishUpgrade(t *testing.T) {
 		t.Errorf("finish before the upgrade: exit %d: %s", code, text)
 	}
 
-	c.replace(0, currentBinary)
-	c.replace(1, currentBinary)
+	c.restartWith(0, currentBinary)
+	c.restartWith(1, currentBinary)
 	if text, code := c.finish(0); code != 1 || !strings.Contains(text, "(n3): it runs version") || !strings.Contains(text, "nothing has changed") {
 		t.Errorf("finish with old nodes: exit %d: %s", code, text)
 	}
@@ -82,7 +82,7 @@ func TestFinishUpgrade(t *testing.T) {
 		t.Errorf("finish with a node that is away: exit %d: %s", code, text)
 	}
 	for i := range 2 {
-		if format := c.format(i); strings.Contains(format, protocol.Release(protocol.Highest)) {
+		if format := c.readFormatFile(i); strings.Contains(format, protocol.Release(protocol.Highest)) {
 			t.Errorf("node %d is prepared although nothing should have changed: %s", i+1, format)
 		}
 	}
@@ -91,8 +91,8 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Start(awayNode)
 	c.WaitReady(awayNode)
 	wait.NoError(t, func() error {
-		if s := c.levels(awayNode); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
-			return fmt.Errorf("before finish: %+v", s)
+		if s := c.statusAt(awayNode); s.Level != 1 || s.Next != protocol.Highest || len(s.WaitingFor) != 0 {
+			return fmt.Errorf("before finish the status is %+v, want level 1 and no node to wait for", s)
 		}
 		return nil
 	})
@@ -106,10 +106,10 @@ func TestFinishUpgrade(t *testing.T) {
 		t.Fatalf("finish after the leader has died: exit %d: %s", code, text)
 	}
 	for i := range lostNode {
-		if s := c.levels(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
-			t.Errorf("afterwards node %d says %+v", i+1, s)
+		if s := c.statusAt(i); s.Level != protocol.Highest || len(s.WaitingFor) != 0 {
+			t.Errorf("afterwards node %d says %+v, want the highest level and no node to wait for", i+1, s)
 		}
-		if format := c.format(i); !strings.HasPrefix(format, fmt.Sprintln("flotilla logstore", protocol.Highest)) {
+		if format := c.readFormatFile(i); !strings.HasPrefix(format, fmt.Sprintln("flotilla logstore", protocol.Highest)) {
 			t.Errorf("the files of node %d are of format %q", i+1, format)
 		}
 		r.check(t, c.RESP(i))
@@ -119,7 +119,7 @@ func TestFinishUpgrade(t *testing.T) {
 	c.Binary = oldBinary
 	c.Start(awayNode)
 	if code := c.Process(awayNode).WaitExit(wait.Deadline); code != 1 || !strings.Contains(c.Process(awayNode).Tail(1<<10), protocol.Release(protocol.Highest)) {
-		t.Errorf("an old build opens the files: exit %d: %s", code, c.Process(awayNode).Tail(1<<10))
+		t.Errorf("an old build must refuse the upgraded files and name the release that they need; got exit %d: %s", code, c.Process(awayNode).Tail(1<<10))
 	}
 	c.Binary = currentBinary
 	c.Start(awayNode)
@@ -132,7 +132,7 @@ func TestFinishUpgrade(t *testing.T) {
 func (c upgradingCluster) waitDown(nodes ...int) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		waitingFor := strings.Join(c.levels(0).WaitingFor, "\n")
+		waitingFor := strings.Join(c.statusAt(0).WaitingFor, "\n")
 		for _, i := range nodes {
 			if want := fmt.Sprintf("(n%d): it has been down for", i+1); !strings.Contains(waitingFor, want) {
 				return fmt.Errorf("node %d does not count as down: %s", i+1, waitingFor)
@@ -142,8 +142,8 @@ func (c upgradingCluster) waitDown(nodes ...int) {
 	})
 }
 
-// format returns the contents of the FORMAT file of node i's log.
-func (c upgradingCluster) format(i int) string {
+// readFormatFile returns the contents of the FORMAT file of node i's log.
+func (c upgradingCluster) readFormatFile(i int) string {
 	c.t.Helper()
 	text, err := os.ReadFile(filepath.Join(c.Nodes[i].DataDir, "log", "FORMAT"))
 	if err != nil {

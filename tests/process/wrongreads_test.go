@@ -40,9 +40,9 @@ func TestWrongReadsAreFound(t *testing.T) {
 	})
 	t.Run("paused leader", func(t *testing.T) {
 		const triesMax = 20 // one try is almost always enough
-		for try := range triesMax {
-			if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", try)); got == "old" {
-				t.Logf("a stale read at try %d", try+1)
+		for attempt := range triesMax {
+			if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", attempt)); got == "old" {
+				t.Logf("a stale read at try %d", attempt+1)
 				return
 			}
 		}

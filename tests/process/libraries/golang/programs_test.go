@@ -75,7 +75,7 @@ func TestAsynq(t *testing.T) {
 	_, err := client.Enqueue(asynq.NewTask("letter", []byte("Ada")), asynq.ProcessIn(time.Second), asynq.Unique(time.Minute))
 	must(t, err)
 	if _, err = client.Enqueue(asynq.NewTask("letter", []byte("Ada")), asynq.Unique(time.Minute)); !errors.Is(err, asynq.ErrDuplicateTask) {
-		t.Errorf("a second unique task: %v", err)
+		t.Errorf("enqueueing a unique task twice returned %v, want ErrDuplicateTask", err)
 	}
 	_, err = client.Enqueue(asynq.NewTask("unlucky", nil))
 	must(t, err)
@@ -93,7 +93,7 @@ func TestAsynq(t *testing.T) {
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
-			t.Fatalf("the queue is %+v", info)
+			t.Fatalf("the queue is %+v, want 54 processed, 2 failed and 1 archived task", info)
 		}
 	}
 	if n := second.SCard(ctx, "letters").Val(); n != 51 {
@@ -110,10 +110,10 @@ func TestRedsync(t *testing.T) {
 		t.Error("a second client acquired the mutex while it was held")
 	}
 	if ok, err := mutex.ExtendContext(ctx); !ok || err != nil {
-		t.Errorf("extending: %v, %v", ok, err)
+		t.Errorf("extending the mutex returned %v and error %v, want true", ok, err)
 	}
 	if ok, err := mutex.UnlockContext(ctx); !ok || err != nil {
-		t.Errorf("unlocking: %v, %v", ok, err)
+		t.Errorf("unlocking the mutex returned %v and error %v, want true", ok, err)
 	}
 	must(t, other.LockContext(ctx))
 }
@@ -123,15 +123,15 @@ func TestRedislock(t *testing.T) {
 	lock, err := redislock.Obtain(ctx, first, "report", 10*time.Second, nil)
 	must(t, err)
 	if _, err := redislock.Obtain(ctx, second, "report", time.Second, nil); !errors.Is(err, redislock.ErrNotObtained) {
-		t.Errorf("a second lock: %v", err)
+		t.Errorf("obtaining a held lock returned %v, want ErrNotObtained", err)
 	}
 	must(t, lock.Refresh(ctx, time.Minute, nil))
 	if ttl, err := lock.TTL(ctx); ttl < 50*time.Second || err != nil {
-		t.Errorf("the lock is for %v, %v", ttl, err)
+		t.Errorf("the refreshed lock lasts %v (error %v), want about a minute", ttl, err)
 	}
 	must(t, lock.Release(ctx))
 	if err := lock.Release(ctx); !errors.Is(err, redislock.ErrLockNotHeld) {
-		t.Errorf("a second release: %v", err)
+		t.Errorf("a second release returned %v, want ErrLockNotHeld", err)
 	}
 }
 
@@ -142,14 +142,14 @@ func TestRate(t *testing.T) {
 		got, err := limiters[i%2].Allow(ctx, "ada", redis_rate.PerHour(10))
 		must(t, err)
 		if want := min(1, max(0, 10-i)); got.Allowed != want || got.Remaining != max(0, 9-i) {
-			t.Errorf("request %d: %+v", i, got)
+			t.Errorf("request %d got %+v, want only the first 10 requests to be allowed", i, got)
 		}
 	}
 	must(t, limiters[0].Reset(ctx, "ada"))
 	got, err := limiters[1].AllowAtMost(ctx, "ada", redis_rate.PerHour(10), 20)
 	must(t, err)
 	if got.Allowed != 10 {
-		t.Errorf("at most 20: %+v", got)
+		t.Errorf("AllowAtMost(20) got %+v, want 10 allowed", got)
 	}
 }
 
@@ -160,7 +160,7 @@ func TestStreams(t *testing.T) {
 	must(t, first.XGroupCreateMkStream(ctx, "orders", "shop", "0").Err())
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	seen := make(map[string]int)
+	readCounts := make(map[string]int)
 	for name, c := range map[string]*redis.Client{"ada": first, "bob": second} {
 		wg.Go(func() {
 			for {
@@ -174,13 +174,13 @@ func TestStreams(t *testing.T) {
 				}
 				for _, m := range got[0].Messages {
 					mu.Lock()
-					seen[m.Values["item"].(string)]++
+					readCounts[m.Values["item"].(string)]++
 					mu.Unlock()
 					if m.Values["item"] == "7" {
 						continue // leave this message pending
 					}
 					if n, err := c.XAck(ctx, "orders", "shop", m.ID).Result(); n != 1 || err != nil {
-						t.Errorf("acknowledging: %v, %v", n, err)
+						t.Errorf("XACK returned %v and error %v, want 1", n, err)
 					}
 				}
 			}
@@ -190,14 +190,14 @@ func TestStreams(t *testing.T) {
 		must(t, second.XAdd(ctx, &redis.XAddArgs{Stream: "orders", Values: map[string]any{"item": i}}).Err())
 	}
 	wg.Wait()
-	if len(seen) != 100 {
-		t.Errorf("%d messages were read, want 100: %v", len(seen), seen)
+	if len(readCounts) != 100 {
+		t.Errorf("%d messages were read, want 100: %v", len(readCounts), readCounts)
 	}
 	claimed, _, err := first.XAutoClaim(ctx, &redis.XAutoClaimArgs{Stream: "orders", Group: "shop", Consumer: "ada", Start: "0"}).Result()
 	if err != nil || len(claimed) != 1 || claimed[0].Values["item"] != "7" {
-		t.Errorf("claimed %v, %v", claimed, err)
+		t.Errorf("XAUTOCLAIM returned %v and error %v, want only item 7", claimed, err)
 	}
 	if pending := first.XPending(ctx, "orders", "shop").Val(); pending.Count != 1 || pending.Consumers["ada"] != 1 {
-		t.Errorf("pending: %+v", pending)
+		t.Errorf("XPENDING returned %+v, want one message for ada", pending)
 	}
 }

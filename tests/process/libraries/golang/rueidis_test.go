@@ -10,14 +10,14 @@ import (
 	"github.com/redis/rueidis"
 )
 
-// withDefaults connects rueidis with default options. With those, it enables client-side caching and probes for a
+// connectRueidis connects rueidis with default options. With those, it enables client-side caching and probes for a
 // Redis Cluster.
-func withDefaults(t *testing.T) rueidis.Client {
+func connectRueidis(t *testing.T) rueidis.Client {
 	c, err := rueidis.NewClient(rueidis.ClientOption{InitAddress: []string{address(0)}})
 	must(t, err)
 	t.Cleanup(c.Close)
 	if c.Mode() != rueidis.ClientModeStandalone {
-		t.Fatalf("rueidis is in mode %s on the Redis port", c.Mode())
+		t.Fatalf("rueidis is in mode %s on the Redis port, want standalone", c.Mode())
 	}
 	return c
 }
@@ -25,7 +25,7 @@ func withDefaults(t *testing.T) rueidis.Client {
 // TestRueidisCache checks that a value is served from the client's cache until it is changed through another node.
 func TestRueidisCache(t *testing.T) {
 	ctx, _, otherNode := connect(t)
-	c := withDefaults(t)
+	c := connectRueidis(t)
 	for _, price := range []string{"10", "11", "12"} {
 		must(t, otherNode.Set(ctx, "price", price, 0).Err())
 		// The cache's TTL is longer than ctx, so only an invalidation can end this loop.
@@ -46,14 +46,14 @@ func TestRueidisCache(t *testing.T) {
 
 func TestRueidis(t *testing.T) {
 	ctx, _, otherNode := connect(t)
-	c := withDefaults(t)
+	c := connectRueidis(t)
 	must(t, c.Do(ctx, c.B().Set().Key("name").Value("Ada").ExSeconds(300).Build()).Error())
 	if got := otherNode.Get(ctx, "name").Val(); got != "Ada" {
-		t.Errorf("the name is %q", got)
+		t.Errorf("the name is %q, want Ada", got)
 	}
 	must(t, c.Do(ctx, c.B().Hset().Key("user").FieldValue().FieldValue("city", "London").FieldValue("visits", "3").Build()).Error())
 	if got, err := c.Do(ctx, c.B().Hgetall().Key("user").Build()).AsStrMap(); err != nil || got["city"] != "London" || got["visits"] != "3" {
-		t.Errorf("the user is %v, %v", got, err)
+		t.Errorf("HGETALL returned %v and error %v, want the fields that were set", got, err)
 	}
 	var commands rueidis.Commands
 	for i := range 100 {
@@ -61,12 +61,12 @@ func TestRueidis(t *testing.T) {
 	}
 	for i, r := range c.DoMulti(ctx, commands...) {
 		if got, err := r.ToString(); err != nil || i%2 == 1 && got != fmt.Sprint(i/2) {
-			t.Errorf("reply %d is %q, %v", i, got, err)
+			t.Errorf("reply %d is %q (error %v), want OK for a SET, and the value just set for a GET", i, got, err)
 		}
 	}
 	script := rueidis.NewLuaScript("return redis.call('INCRBY', KEYS[1], ARGV[1])")
 	if n, err := script.Exec(ctx, c, []string{"visits"}, []string{"5"}).AsInt64(); n != 5 || err != nil {
-		t.Errorf("the script returned %d, %v", n, err)
+		t.Errorf("the script returned %d and error %v, want 5", n, err)
 	}
 	messages := make(chan string, 1)
 	listenCtx, stop := context.WithCancel(ctx)
@@ -78,10 +78,10 @@ func TestRueidis(t *testing.T) {
 		time.Sleep(10 * time.Millisecond)
 	}
 	if got := <-messages; got != "hello" {
-		t.Errorf("heard %q", got)
+		t.Errorf("the subscriber received %q, want hello", got)
 	}
 	stop()
 	if err := <-done; !errors.Is(err, context.Canceled) {
-		t.Errorf("receiving ended with %v", err)
+		t.Errorf("receiving ended with %v, want context.Canceled", err)
 	}
 }

@@ -26,10 +26,10 @@ func main() {
 		Sentinel: rueidis.SentinelOption{MasterSet: "mymaster", Username: "listener", Password: "secret"},
 	})
 	must(err)
-	for subscribed := regexp.MustCompile(` sub=[1-9].* user=listener `); ; time.Sleep(10 * time.Millisecond) {
+	for subscriberPattern := regexp.MustCompile(` sub=[1-9].* user=listener `); ; time.Sleep(10 * time.Millisecond) {
 		clients, err := admin.ClientList(ctx).Result()
 		must(err)
-		if subscribed.MatchString(clients) {
+		if subscriberPattern.MatchString(clients) {
 			return
 		}
 	}
