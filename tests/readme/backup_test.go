@@ -25,7 +25,7 @@ func TestBackupDrill(t *testing.T) {
 	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"))
 	paths := strings.NewReplacer("/tmp/flotilla-drill", filepath.Join(dir, "drill"))
 	for _, c := range commands {
-		c = ports.translate(c).edited(paths.Replace)
+		c = ports.translate(c).withEdit(paths.Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") {
 			defer startServer(t, term, c)()
 			continue

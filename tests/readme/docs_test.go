@@ -14,11 +14,11 @@ const root = "../.."
 
 // These patterns match the parts of a Markdown page that the tests check.
 var (
-	link     = regexp.MustCompile(`\]\(([^()\s]+)\)`)
-	heading  = regexp.MustCompile(`^#{1,6} +(.+)$`)
-	codeFile = regexp.MustCompile("`([\\w./-]+/[\\w.-]+\\.(?:go|proto|md))`")
-	testName = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w*`)
-	testFunc = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)[A-Z]\w*)\(`)
+	linkPattern     = regexp.MustCompile(`\]\(([^()\s]+)\)`)
+	headingPattern  = regexp.MustCompile(`^#{1,6} +(.+)$`)
+	codeFilePattern = regexp.MustCompile("`([\\w./-]+/[\\w.-]+\\.(?:go|proto|md))`")
+	testNamePattern = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w*`)
+	testFuncPattern = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz)[A-Z]\w*)\(`)
 )
 
 // TestLinks checks that every link between files of the repository leads to an existing file and heading. It also
@@ -30,7 +30,7 @@ func TestLinks(t *testing.T) {
 		anchors[path] = anchorsOf(text)
 	}
 	for path, text := range pages {
-		for _, match := range link.FindAllStringSubmatch(withoutCode(text), -1) {
+		for _, match := range linkPattern.FindAllStringSubmatch(withoutCode(text), -1) {
 			if strings.Contains(match[1], "://") {
 				continue
 			}
@@ -45,7 +45,7 @@ func TestLinks(t *testing.T) {
 				t.Errorf("%s links to %s, but %s has no such heading", path, match[1], target)
 			}
 		}
-		for _, match := range codeFile.FindAllStringSubmatch(text, -1) {
+		for _, match := range codeFilePattern.FindAllStringSubmatch(text, -1) {
 			if _, err := os.Stat(filepath.Join(root, match[1])); err != nil {
 				t.Errorf("%s names %s, which does not exist", path, match[1])
 			}
@@ -56,9 +56,9 @@ func TestLinks(t *testing.T) {
 // TestPagesInComments checks that the pages that Go files mention exist. A decision may be mentioned by its number
 // alone.
 func TestPagesInComments(t *testing.T) {
-	page := regexp.MustCompile(`\bdocs/[\w/-]+(?:\.md)?`)
+	pagePattern := regexp.MustCompile(`\bdocs/[\w/-]+(?:\.md)?`)
 	for path, text := range readFiles(t, ".go") {
-		for _, name := range page.FindAllString(text, -1) {
+		for _, name := range pagePattern.FindAllString(text, -1) {
 			if paths, err := filepath.Glob(filepath.Join(root, name+"*")); err != nil || len(paths) == 0 {
 				t.Errorf("%s names %s, which does not exist", path, name)
 			}
@@ -70,7 +70,7 @@ func TestPagesInComments(t *testing.T) {
 func TestNamedTestsExist(t *testing.T) {
 	tests := testsByName(t)
 	for path, text := range readFiles(t, ".md") {
-		for _, name := range testName.FindAllString(text, -1) {
+		for _, name := range testNamePattern.FindAllString(text, -1) {
 			if tests[name] == nil && !strings.HasSuffix(name, "NAME") {
 				t.Errorf("%s names %s, which does not exist", path, name)
 			}
@@ -108,7 +108,7 @@ func testsByName(t *testing.T) map[string][]string {
 	t.Helper()
 	tests := make(map[string][]string)
 	for path, text := range readFiles(t, "_test.go") {
-		for _, match := range testFunc.FindAllStringSubmatch(text, -1) {
+		for _, match := range testFuncPattern.FindAllStringSubmatch(text, -1) {
 			tests[match[1]] = append(tests[match[1]], filepath.ToSlash(filepath.Dir(path)))
 		}
 	}
@@ -152,7 +152,7 @@ func readFiles(t *testing.T, suffix string) map[string]string {
 func anchorsOf(text string) map[string]bool {
 	anchors := make(map[string]bool)
 	for line := range strings.Lines(withoutCode(text)) {
-		match := heading.FindStringSubmatch(strings.TrimSpace(line))
+		match := headingPattern.FindStringSubmatch(strings.TrimSpace(line))
 		if match == nil {
 			continue
 		}

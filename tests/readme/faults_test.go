@@ -9,18 +9,18 @@ import (
 // TestEachFaultHasTests compares docs/faults.md with tests/faults.txt. They must have the same faults,
 // and each fault must have tests that exist.
 func TestEachFaultHasTests(t *testing.T) {
-	described, covered := describedFaults(read(t, "docs/faults.md")), coveredFaults(t)
-	if len(described) < 50 {
-		t.Fatalf("found only %d faults in docs/faults.md", len(described))
+	documentedFaults, testsByFault := describedFaults(read(t, "docs/faults.md")), coveredFaults(t)
+	if len(documentedFaults) < 50 {
+		t.Fatalf("found only %d faults in docs/faults.md", len(documentedFaults))
 	}
-	for _, fault := range described {
-		if len(covered[fault]) == 0 {
+	for _, fault := range documentedFaults {
+		if len(testsByFault[fault]) == 0 {
 			t.Errorf("tests/faults.txt has no tests for %q", fault)
 		}
 	}
 	packagesOf := testsByName(t)
-	for fault, tests := range covered {
-		if !slices.Contains(described, fault) {
+	for fault, tests := range testsByFault {
+		if !slices.Contains(documentedFaults, fault) {
 			t.Errorf("docs/faults.md has no row for %q", fault)
 		}
 		for _, test := range tests {
@@ -51,22 +51,22 @@ type namedTest struct{ dir, name string }
 // coveredFaults reads tests/faults.txt, which describes its own format.
 func coveredFaults(t *testing.T) map[string][]namedTest {
 	t.Helper()
-	covered, fault := make(map[string][]namedTest), ""
+	testsByFault, fault := make(map[string][]namedTest), ""
 	for line := range strings.Lines(read(t, "tests/faults.txt")) {
 		switch words := strings.Fields(line); {
 		case len(words) == 0 || line[0] == '#':
 		case line[0] != '\t':
 			fault = strings.TrimSpace(line)
-			if _, isDuplicate := covered[fault]; isDuplicate {
+			if _, isDuplicate := testsByFault[fault]; isDuplicate {
 				t.Errorf("tests/faults.txt has %q twice", fault)
 			}
-			covered[fault] = nil
+			testsByFault[fault] = nil
 		default:
 			for _, word := range words[1:] {
 				name, _, _ := strings.Cut(word, "/") // without the subtest
-				covered[fault] = append(covered[fault], namedTest{dir: words[0], name: name})
+				testsByFault[fault] = append(testsByFault[fault], namedTest{dir: words[0], name: name})
 			}
 		}
 	}
-	return covered
+	return testsByFault
 }

@@ -59,11 +59,11 @@ func TestImage(t *testing.T) {
 	containers[0].run("init")
 	containers[1].run("put", "greeting", "hello, fleet")
 	if got := containers[2].run("get", "greeting"); strings.TrimSpace(got) != "hello, fleet" {
-		t.Errorf("the third container reads %q", got)
+		t.Errorf("the third container reads %q, want the greeting that the second has put", got)
 	}
 	containers[0].run("backup", "create", "/var/lib/flotilla/backups")
 	if got := containers[0].run("backup", "verify", "/var/lib/flotilla/backups"); !strings.Contains(got, " 1 keys") { // verify needs /tmp in the image
-		t.Errorf("the backup is verified with %q", got)
+		t.Errorf("backup verify printed %q, want 1 key", got)
 	}
 	for _, c := range containers {
 		c.stop()

@@ -25,7 +25,7 @@ func TestInstall(t *testing.T) {
 	packages := needPackages(t)
 	machines := newMachines(t, "n1", "n2", "n3")
 	page := filepath.Join(packages, "../docs/install.md")
-	var exports string
+	var exportCommands string
 	for _, c := range consoleCommands(t, page) {
 		c.text = strings.ReplaceAll(c.text, "sudo ", "")
 		switch {
@@ -41,9 +41,9 @@ func TestInstall(t *testing.T) {
 				m.waitStatus("STATUS=waiting for init")
 			}
 		case strings.HasPrefix(c.text, "export "):
-			exports += c.text + "; "
+			exportCommands += c.text + "; "
 		default:
-			c.text = exports + c.text
+			c.text = exportCommands + c.text
 			runCommand(t, terminal{dir: packages, wrapper: machines[0].commandPrefix()}, c)
 		}
 		if t.Failed() {
@@ -146,7 +146,7 @@ func upgrade(t *testing.T, packages string, machines []*machine) {
 		t.Errorf("after the upgrade the configuration is %q, %v", config, err)
 	}
 	for _, m := range machines {
-		if !m.runs() {
+		if !m.isRunning() {
 			t.Fatalf("the upgrade has ended %s", m.name)
 		}
 	}
@@ -163,19 +163,19 @@ func remove(t *testing.T, machines []*machine) {
 	for _, m := range machines {
 		m.stop()
 	}
-	data := "/var/lib/flotilla/data"
-	if err := os.WriteFile(data, nil, 0o600); err != nil {
+	dataFile := "/var/lib/flotilla/data"
+	if err := os.WriteFile(dataFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	exists := func(path string) bool { _, err := os.Stat(path); return err == nil }
 	shell(t, "dpkg --remove flotilla")
-	if exists("/usr/bin/flotilla") || !exists("/etc/flotilla/flotilla.conf") || !exists(data) {
+	if exists("/usr/bin/flotilla") || !exists("/etc/flotilla/flotilla.conf") || !exists(dataFile) {
 		t.Error("dpkg --remove must delete the program, and keep configuration and data")
 	}
 	if output := shell(t, "dpkg --purge flotilla"); !strings.Contains(output, "/var/lib/flotilla is kept") {
 		t.Errorf("dpkg --purge does not say that it keeps the data:\n%s", output)
 	}
-	if exists("/etc/flotilla") || !exists(data) {
+	if exists("/etc/flotilla") || !exists(dataFile) {
 		t.Error("dpkg --purge must delete the configuration, and keep the data")
 	}
 }

@@ -25,8 +25,8 @@ type machine struct {
 	t    *testing.T
 	name string
 	// number is the last byte of the machine's IP address.
-	number  int
-	network string
+	number    int
+	netnsName string
 	// folder holds the machine's etc and var directories.
 	folder string
 
@@ -44,7 +44,7 @@ func newMachines(t *testing.T, names ...string) []*machine {
 	t.Cleanup(func() { shell(t, "ip netns del "+network) })
 	var machines []*machine
 	for i, name := range names {
-		m := &machine{t: t, name: name, number: i + 1, network: network, folder: t.TempDir()}
+		m := &machine{t: t, name: name, number: i + 1, netnsName: network, folder: t.TempDir()}
 		shell(t, "ip -n "+network+" addr add "+m.host()+"/32 dev lo")
 		machines = append(machines, m)
 	}
@@ -68,7 +68,7 @@ func (m *machine) write(name, text string) {
 
 // commandPrefix returns a command prefix that runs a program on the machine.
 func (m *machine) commandPrefix() []string {
-	return []string{"ip", "netns", "exec", m.network, "sh", "-ec",
+	return []string{"ip", "netns", "exec", m.netnsName, "sh", "-ec",
 		"mount --bind " + m.folder + "/etc /etc/flotilla; mount --bind " + m.folder + `/var /var/lib/flotilla; exec "$@"`, "sh"}
 }
 
@@ -172,7 +172,7 @@ func (m *machine) waitStatus(want string) {
 	}
 }
 
-func (m *machine) runs() bool {
+func (m *machine) isRunning() bool {
 	select {
 	case <-m.exited:
 		return false

@@ -39,14 +39,14 @@ func migrationSteps(t *testing.T, heading string, server *redistest.Server) []co
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	textBefore, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
 	section, _, _ = strings.Cut(section, "\n## ")
-	sectionLine := strings.Count(before, "\n")
+	sectionLine := strings.Count(textBefore, "\n")
 	commands := slices.DeleteFunc(consoleCommands(t, path), func(c command) bool {
 		return c.line < sectionLine || c.line > sectionLine+2+strings.Count(section, "\n")
 	})
 	for i, c := range commands {
-		commands[i] = c.edited(strings.NewReplacer("6390", port).Replace)
+		commands[i] = c.withEdit(strings.NewReplacer("6390", port).Replace)
 	}
 	return commands
 }

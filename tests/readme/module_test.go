@@ -103,11 +103,11 @@ func TestOutsideTheCheckout(t *testing.T) {
 func goGetArgument(t *testing.T, path string) string {
 	t.Helper()
 	page, err := os.ReadFile(path)
-	found := regexp.MustCompile("go get ([^`\\s]+)").FindSubmatch(page)
-	if found == nil {
+	match := regexp.MustCompile("go get ([^`\\s]+)").FindSubmatch(page)
+	if match == nil {
 		t.Fatalf("%s has no go get: %v", path, err)
 	}
-	return string(found[1])
+	return string(match[1])
 }
 
 // replaceCommands returns the commands that docs/install.md gives for using a local checkout.
@@ -166,9 +166,9 @@ func runBank(t *testing.T, program string) {
 	defer cancel()
 	dir, port := t.TempDir(), porttest.Block(t)
 	addr := func(i int) string { return fmt.Sprint("127.0.0.1:", port+i) }
-	var ins [3]io.Writer
-	var outs [3]*bufio.Scanner
-	for i := range ins {
+	var stdins [3]io.Writer
+	var stdouts [3]*bufio.Scanner
+	for i := range stdins {
 		cmd := exec.CommandContext(ctx, program, fmt.Sprint(dir, "/", i), fmt.Sprint(i+1), addr(0), addr(1), addr(2))
 		in, inErr := cmd.StdinPipe()
 		out, outErr := cmd.StdoutPipe()
@@ -176,15 +176,15 @@ func runBank(t *testing.T, program string) {
 			t.Fatal(err)
 		}
 		defer func() { cancel(); cmd.Wait() }()
-		ins[i], outs[i] = in, bufio.NewScanner(out)
+		stdins[i], stdouts[i] = in, bufio.NewScanner(out)
 	}
-	for i := range ins {
+	for i := range stdins {
 		for group := 1; group <= 4; group++ {
-			fmt.Fprintln(ins[i], group, "mint shop 10")
+			fmt.Fprintln(stdins[i], group, "mint shop 10")
 			want := fmt.Sprintf("mint has -%[1]d, shop has %[1]d", 10*(i+1))
-			outs[i].Scan()
-			if outs[i].Text() != want {
-				t.Fatalf("group %d at process %d: got %q, want %q", group, i+1, outs[i].Text(), want)
+			stdouts[i].Scan()
+			if stdouts[i].Text() != want {
+				t.Fatalf("group %d at process %d: got %q, want %q", group, i+1, stdouts[i].Text(), want)
 			}
 		}
 	}

@@ -41,7 +41,7 @@ func (p ports) translate(c command) command {
 	if strings.Contains(c.text, "flotilla dev") && !strings.Contains(c.text, "--base-port") {
 		c.text += fmt.Sprint(" --base-port ", devPort)
 	}
-	return c.edited(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.translatePort) })
+	return c.withEdit(func(text string) string { return fourDigits.ReplaceAllStringFunc(text, p.translatePort) })
 }
 
 func (p ports) translatePort(number string) string {
@@ -54,8 +54,8 @@ func (p ports) translatePort(number string) string {
 	return number
 }
 
-// edited returns a copy of the command with the function edit applied to its text and to each line of its output.
-func (c command) edited(edit func(string) string) command {
+// withEdit returns a copy of the command with the function edit applied to its text and to each line of its output.
+func (c command) withEdit(edit func(string) string) command {
 	c.text = edit(c.text)
 	c.shownOutput = slices.Clone(c.shownOutput)
 	for i, line := range c.shownOutput {

@@ -29,9 +29,9 @@ type command struct {
 	shownOutput []string
 }
 
-// servers lists the README's commands that keep running. Both start the same cluster, so the test stops one before it
+// serverCommands lists the README's commands that keep running. Both start the same cluster, so the test stops one before it
 // starts the next. The other commands run against the server that was started last.
-var servers = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
+var serverCommands = []string{"bin/flotilla dev", "CGO_ENABLED=0 go run ./cmd/flotilla dev"}
 
 func TestCommandsOfTheReadme(t *testing.T) {
 	commands := consoleCommands(t, filepath.Join(root, "README.md"))
@@ -40,22 +40,22 @@ func TestCommandsOfTheReadme(t *testing.T) {
 	}
 	ports := newPorts(t, devPort)
 	term := ports.terminal(root)
-	started := 0
+	startedServers := 0
 	stop := func() {}
 	defer func() { stop() }()
 	for _, c := range commands {
 		switch {
-		case slices.Contains(servers, c.text):
+		case slices.Contains(serverCommands, c.text):
 			stop()
 			stop = startServer(t, term, ports.translate(c))
-			started++
+			startedServers++
 		case strings.HasPrefix(c.text, "make "), strings.HasPrefix(c.text, "git "): // make test is what runs this test
 		default:
 			runCommand(t, term, ports.translate(c))
 		}
 	}
-	if started != len(servers) {
-		t.Errorf("the README shows %d of %q", started, servers)
+	if startedServers != len(serverCommands) {
+		t.Errorf("the README shows only %d of the commands %q", startedServers, serverCommands)
 	}
 }
 
@@ -122,30 +122,30 @@ func startServer(t *testing.T, term terminal, c command) (stop func()) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	printed := make(chan string, 1000)
+	printedLines := make(chan string, 1000)
 	go func() {
-		defer close(printed)
+		defer close(printedLines)
 		scanner := bufio.NewScanner(stdout)
 		for scanner.Scan() {
-			printed <- scanner.Text()
+			printedLines <- scanner.Text()
 		}
 		io.Copy(io.Discard, stdout)
 	}()
 	stop = func() { endGroup(t, cmd) }
 	deadline := time.After(c.timeout())
-	ready := c.isJob()
-	for i := 0; i < len(c.shownOutput) || !ready; i++ {
+	isReady := c.isJob()
+	for i := 0; i < len(c.shownOutput) || !isReady; i++ {
 		want := "…"
 		if i < len(c.shownOutput) {
 			want = c.shownOutput[i]
 		}
 		select {
-		case got, ok := <-printed:
+		case got, ok := <-printedLines:
 			if !ok || !matches(want, got) {
 				stop()
 				t.Fatalf("%s:%d: %s printed %q, the page shows %q", c.page, c.line, c.text, got, want)
 			}
-			ready = ready || got == "flotilla: ready"
+			isReady = isReady || got == "flotilla: ready"
 		case <-deadline:
 			stop()
 			t.Fatalf("%s:%d: %s did not print %q in time", c.page, c.line, c.text, want)
@@ -179,21 +179,21 @@ func runCommand(t *testing.T, term terminal, c command) {
 				t.Skip("SKIPPED: redis-cli is not installed")
 			}
 			c.text = strings.ReplaceAll(c.text, "redis-cli ", "redis-cli --no-raw ") // as on a terminal
-			if err := c.try(t.Context(), term); err != nil {
+			if err := c.runAndCompare(t.Context(), term); err != nil {
 				t.Error(err)
 			}
 		})
 	case strings.HasSuffix(c.text, "flotilla status"), // the page shows a cluster that has settled
 		strings.HasPrefix(c.text, "flotilla import finish "): // this command is refused while the lag is high
-		wait.NoError(t, func() error { return c.try(t.Context(), term) })
+		wait.NoError(t, func() error { return c.runAndCompare(t.Context(), term) })
 	default:
-		if err := c.try(t.Context(), term); err != nil {
+		if err := c.runAndCompare(t.Context(), term); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
-func (c command) try(ctx context.Context, term terminal) error {
+func (c command) runAndCompare(ctx context.Context, term terminal) error {
 	ctx, cancel := context.WithTimeout(ctx, c.timeout())
 	defer cancel()
 	out, err := term.shell(ctx, c.text).CombinedOutput()
@@ -208,36 +208,36 @@ func (c command) try(ctx context.Context, term terminal) error {
 }
 
 // matchesAll compares the output line by line. A shown line that is only an ellipsis matches all remaining lines.
-func matchesAll(shown, printed []string) bool {
-	for i, line := range shown {
+func matchesAll(shownLines, printedLines []string) bool {
+	for i, line := range shownLines {
 		if line == "…" {
 			return true
 		}
-		if i >= len(printed) || !matches(line, printed[i]) {
+		if i >= len(printedLines) || !matches(line, printedLines[i]) {
 			return false
 		}
 	}
-	return len(shown) == len(printed)
+	return len(shownLines) == len(printedLines)
 }
 
 // matches compares a printed line with a shown one. Runs of spaces count as one space, and an ellipsis matches
 // anything.
-func matches(shown, printed string) bool {
-	shown = strings.Join(strings.Fields(shown), " ")
-	printed = strings.Join(strings.Fields(printed), " ")
-	parts := strings.Split(shown, "…")
+func matches(shownLine, printedLine string) bool {
+	shownLine = strings.Join(strings.Fields(shownLine), " ")
+	printedLine = strings.Join(strings.Fields(printedLine), " ")
+	parts := strings.Split(shownLine, "…")
 	if len(parts) == 1 {
-		return shown == printed
+		return shownLine == printedLine
 	}
-	if !strings.HasPrefix(printed, parts[0]) || !strings.HasSuffix(printed, parts[len(parts)-1]) {
+	if !strings.HasPrefix(printedLine, parts[0]) || !strings.HasSuffix(printedLine, parts[len(parts)-1]) {
 		return false
 	}
 	for _, part := range parts {
-		index := strings.Index(printed, part)
+		index := strings.Index(printedLine, part)
 		if index < 0 {
 			return false
 		}
-		printed = printed[index+len(part):]
+		printedLine = printedLine[index+len(part):]
 	}
 	return true
 }

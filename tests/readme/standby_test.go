@@ -30,7 +30,7 @@ func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 	term := ports.terminal(dir)
 	term.env = append(term.env, "PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir)
 	for _, c := range commands {
-		c = ports.translate(c).edited(strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place")).Replace)
+		c = ports.translate(c).withEdit(strings.NewReplacer("/tmp/flotilla-archive", filepath.Join(dir, "place")).Replace)
 		if strings.HasPrefix(c.text, "flotilla dev") || c.isJob() {
 			defer startServer(t, term, c)()
 			continue
