@@ -33,7 +33,7 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 		if strings.HasSuffix(t.Name(), "versitygw") {
 			t.Skip("one server is enough, because the proxy causes the outage")
 		}
-		repo := create(t, p, "")
+		repo := createRepository(t, p, "")
 		ctx, stop := context.WithTimeout(t.Context(), 4*time.Minute)
 		defer stop()
 		var outageStart time.Time
@@ -50,9 +50,9 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 					p.set(func() {
 						p.decide = func(*http.Request) fault {
 							if time.Since(outageStart) < outage {
-								return refuse
+								return faultDisconnect
 							}
-							return none
+							return noFault
 						}
 					})
 				case time.Since(outageStart) > outage:
@@ -64,15 +64,15 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 		}
 		err := a.Run(ctx)
 		if !errors.Is(err, context.Canceled) || time.Since(outageStart) > outage+time.Minute {
-			t.Errorf("it ended after %v with %v", time.Since(outageStart), err)
+			t.Errorf("the archive ended %v after the outage began, with error %v; want it to resume soon after the outage", time.Since(outageStart), err)
 		}
 		if len(messages) != 2 || !strings.Contains(messages[0], p.bucket) || !strings.Contains(messages[0], "closed") || !strings.HasPrefix(messages[1], "<nil>") {
-			t.Errorf("it said %q, want why it waits, and that it goes on", messages)
+			t.Errorf("the archive reported %q, want the reason why it waits, and then that it has resumed", messages)
 		}
-		p.set(func() { p.decide = func(*http.Request) fault { return forbid } })
+		p.set(func() { p.decide = func(*http.Request) fault { return faultForbid } })
 		a = backup.Archive{Cluster: noGroups{}, To: repo, Every: time.Second, Waits: a.Waits}
 		if err := a.Run(t.Context()); err == nil || errors.Is(err, repository.ErrAway) {
-			t.Errorf("the server refuses everything: %v", err)
+			t.Errorf("with a server that forbids everything, the archive returned %v, want a permanent error", err)
 		}
 	})
 }

@@ -16,23 +16,23 @@ import (
 type fault int
 
 const (
-	none fault = iota
-	// slow delays the response.
-	slow
-	// throttle responds with 503 SlowDown.
-	throttle
-	// fail responds with 500 InternalError.
-	fail
-	// refuse breaks the connection before the server gets the request.
-	refuse
-	// lose lets the server handle the request, but drops the response.
-	lose
-	// cut sends only half of the response.
-	cut
+	noFault fault = iota
+	// faultDelay delays the response.
+	faultDelay
+	// faultThrottle responds with 503 SlowDown.
+	faultThrottle
+	// faultServerError responds with 500 InternalError.
+	faultServerError
+	// faultDisconnect breaks the connection before the server gets the request.
+	faultDisconnect
+	// faultLoseResponse lets the server handle the request, but drops the response.
+	faultLoseResponse
+	// faultTruncate sends only half of the response.
+	faultTruncate
 	// faultKinds is the number of values above. Only those occur at random.
 	faultKinds
-	// forbid responds with 403 AccessDenied.
-	forbid
+	// faultForbid responds with 403 AccessDenied.
+	faultForbid
 )
 
 // proxy injects faults between a client and a server.
@@ -50,10 +50,10 @@ type proxy struct {
 	// faultPercent is the share of requests that get a random fault.
 	faultPercent int
 	// decide, if not nil, chooses the fault for each request. It overrides faultPercent.
-	decide func(*http.Request) fault
-	count  [faultKinds]int
-	// pages counts the requests that continue a listing.
-	pages int
+	decide          func(*http.Request) fault
+	requestsByFault [faultKinds]int
+	// continuedListings counts the requests that continue a listing.
+	continuedListings int
 }
 
 func newProxy(t *testing.T, dial dialer) *proxy {
@@ -78,17 +78,17 @@ func (p *proxy) chooseFault(r *http.Request) fault {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if r.URL.Query().Get("start-after") != "" || r.URL.Query().Get("continuation-token") != "" {
-		p.pages++
+		p.continuedListings++
 	}
 	if p.decide != nil {
 		return p.decide(r)
 	}
-	chosen := none
+	chosen := noFault
 	if p.random.IntN(100) < p.faultPercent {
 		p.randomFaults++
 		chosen = 1 + fault(p.randomFaults)%(faultKinds-1) // each kind in turn
 	}
-	p.count[chosen]++
+	p.requestsByFault[chosen]++
 	return chosen
 }
 
@@ -97,26 +97,26 @@ func (p *proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		panic(http.ErrAbortHandler)
 	}
-	chosen := p.chooseFault(r)
-	switch chosen {
-	case forbid:
+	injectedFault := p.chooseFault(r)
+	switch injectedFault {
+	case faultForbid:
 		writeError(w, http.StatusForbidden, "AccessDenied")
 		return
-	case slow:
+	case faultDelay:
 		time.Sleep(300 * time.Millisecond)
-	case throttle:
+	case faultThrottle:
 		writeError(w, http.StatusServiceUnavailable, "SlowDown")
 		return
-	case fail:
+	case faultServerError:
 		writeError(w, http.StatusInternalServerError, "InternalError")
 		return
-	case refuse:
+	case faultDisconnect:
 		panic(http.ErrAbortHandler) // breaks the connection
 	}
-	p.forward(w, r, body, chosen)
+	p.forward(w, r, body, injectedFault)
 }
 
-func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, chosen fault) {
+func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, injectedFault fault) {
 	out := r.Clone(r.Context())
 	out.URL = &url.URL{Scheme: "http", Host: "server", Path: r.URL.Path, RawPath: r.URL.RawPath, RawQuery: r.URL.RawQuery}
 	out.RequestURI, out.Body, out.ContentLength = "", io.NopCloser(bytes.NewReader(body)), int64(len(body))
@@ -126,14 +126,14 @@ func (p *proxy) forward(w http.ResponseWriter, r *http.Request, body []byte, cho
 	}
 	defer response.Body.Close()
 	data, err := io.ReadAll(response.Body)
-	if err != nil || chosen == lose {
+	if err != nil || injectedFault == faultLoseResponse {
 		panic(http.ErrAbortHandler)
 	}
 	for name, values := range response.Header {
 		w.Header()[name] = values
 	}
 	w.WriteHeader(response.StatusCode)
-	if chosen == cut {
+	if injectedFault == faultTruncate {
 		_, _ = w.Write(data[:len(data)/2])
 		panic(http.ErrAbortHandler)
 	}

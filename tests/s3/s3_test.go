@@ -18,18 +18,18 @@ import (
 // TestNothingIsLost makes backups while requests fail, removes one backup, and reads the others.
 func TestNothingIsLost(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		r := create(t, p, "some/prefix")
+		r := createRepository(t, p, "some/prefix")
 		p.set(func() { p.faultPercent = 40 })
 		data := make(map[string][]byte)
 		for i := range 3 {
 			name := fmt.Sprint("backup-", i)
-			data[name] = random(12 << 20)
+			data[name] = randomBytes(12 << 20)
 			copy(data[name][i<<20:], "something new")
 			unlock, err := r.Lock(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
-			save(t, r, name, write(t, r, data[name]))
+			save(t, r, name, writeStream(t, r, data[name]))
 			unlock()
 		}
 		delete(data, "backup-0")
@@ -37,24 +37,24 @@ func TestNothingIsLost(t *testing.T) {
 			t.Fatal(err)
 		}
 		if freed, err := r.Sweep(t.Context()); err != nil || freed == 0 {
-			t.Fatal(freed, err)
+			t.Fatalf("Sweep returned %v and error %v, want it to free some data", freed, err)
 		}
 		// Open without faults, because opening gives up quickly if the server does not respond.
 		p.set(func() { p.faultPercent = 0 })
-		r = create(t, p, "some/prefix")
+		r = createRepository(t, p, "some/prefix")
 		p.set(func() { p.faultPercent = 40 })
 		if names, err := r.Names(t.Context()); err != nil || len(names) != len(data) {
-			t.Fatal(names, err)
+			t.Fatalf("Names returned %v and error %v, want the two remaining backups", names, err)
 		}
 		for name, want := range data {
 			var s repository.Stream
 			if err := r.Load(t.Context(), name, &s); err != nil {
 				t.Fatal(err)
 			}
-			expect(t, r, s, want)
+			checkStream(t, r, s, want)
 		}
-		t.Logf("requests by what happened to them: %v", p.count)
-		for kind, n := range p.count {
+		t.Logf("requests by what happened to them: %v", p.requestsByFault)
+		for kind, n := range p.requestsByFault {
 			if n == 0 {
 				t.Errorf("fault %d was never injected", kind)
 			}
@@ -65,36 +65,36 @@ func TestNothingIsLost(t *testing.T) {
 // TestManyFiles lists more files than fit on one page of an S3 listing.
 func TestManyFiles(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		r := create(t, p, "")
+		r := createRepository(t, p, "")
 		const records = 1100
 		for i := range records {
 			save(t, r, fmt.Sprintf("record-%04d", i), i)
 		}
-		p.set(func() { p.faultPercent, p.pages = 40, 0 })
+		p.set(func() { p.faultPercent, p.continuedListings = 40, 0 })
 		names, err := r.Names(t.Context())
 		if err != nil || len(names) != records || names[records-1] != "record-1099" {
-			t.Fatalf("%d names, %v", len(names), err)
+			t.Fatalf("Names returned %d names and error %v, want all 1100 in order", len(names), err)
 		}
-		if p.pages == 0 {
-			t.Error("there was only one page")
+		if p.continuedListings == 0 {
+			t.Error("the listing had only one page, want several")
 		}
 	})
 }
 
 func TestWritingIsForbidden(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		r := create(t, p, "")
+		r := createRepository(t, p, "")
 		p.set(func() {
 			p.decide = func(r *http.Request) fault {
 				if r.Method == http.MethodPut {
-					return forbid
+					return faultForbid
 				}
-				return none
+				return noFault
 			}
 		})
 		w := r.NewStream(t.Context())
 		began := time.Now()
-		_, errWrite := w.Write(random(20 << 20))
+		_, errWrite := w.Write(randomBytes(20 << 20))
 		_, err := w.Close()
 		if err == nil || !strings.Contains(err.Error(), "pieces/") || !strings.Contains(err.Error(), "denied") && !strings.Contains(err.Error(), "as planned") {
 			t.Errorf("error %v, %v, want one that names the file and the reason", errWrite, err)
@@ -103,17 +103,17 @@ func TestWritingIsForbidden(t *testing.T) {
 			t.Errorf("it took %v to see that writing is not allowed", took)
 		}
 		if _, err := r.Lock(t.Context()); err == nil {
-			t.Error("a lock without permission to write")
+			t.Error("Lock succeeded without permission to write")
 		}
 	})
 }
 
 func TestTheServerIsGone(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		r := create(t, p, "")
+		r := createRepository(t, p, "")
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		p.set(func() { p.decide = func(*http.Request) fault { return refuse } })
+		p.set(func() { p.decide = func(*http.Request) fault { return faultDisconnect } })
 		err := r.Save(ctx, "one", "lost")
 		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "records/one") || !strings.Contains(err.Error(), "closed") {
 			t.Errorf("error %v, want one that names the file and the reason", err)
@@ -121,7 +121,7 @@ func TestTheServerIsGone(t *testing.T) {
 		began := time.Now()
 		_, err = repository.Open(t.Context(), location(p, p.bucket, ""), repository.Options{})
 		if took := time.Since(began); err == nil || took > time.Minute {
-			t.Errorf("open returned after %v: %v", took, err)
+			t.Errorf("open returned after %v with error %v, want an error within a minute", took, err)
 		}
 	})
 }
@@ -130,41 +130,41 @@ func TestTheServerIsGone(t *testing.T) {
 // after a lost response.
 func TestARecordIsNotReplaced(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		r := create(t, p, "")
+		r := createRepository(t, p, "")
 		save(t, r, "one", "first")
 		if err := r.Save(t.Context(), "one", "second"); !errors.Is(err, repository.ErrExists) {
-			t.Errorf("error %v", err)
+			t.Errorf("overwriting a record returned %v, want ErrExists", err)
 		}
 		var got string
 		if err := r.Load(t.Context(), "one", &got); err != nil || got != "first" {
-			t.Errorf("got %q, %v", got, err)
+			t.Errorf("Load returned %q and error %v, want the first record", got, err)
 		}
-		lost := false
+		wasLost := false
 		p.set(func() {
 			p.decide = func(r *http.Request) fault {
-				if lost || r.Method != http.MethodPut {
-					return none
+				if wasLost || r.Method != http.MethodPut {
+					return noFault
 				}
-				lost = true
-				return lose
+				wasLost = true
+				return faultLoseResponse
 			}
 		})
 		save(t, r, "three", "stored, but nobody was told")
-		if err := r.Load(t.Context(), "two", &got); !lost || !errors.Is(err, repository.ErrMissing) {
-			t.Errorf("error %v", err)
+		if err := r.Load(t.Context(), "two", &got); !wasLost || !errors.Is(err, repository.ErrMissing) {
+			t.Errorf("want one lost response, and ErrMissing for a record that was never saved; got error %v", err)
 		}
 	})
 }
 
 func TestOneBackupAtATime(t *testing.T) {
 	eachServer(t, func(t *testing.T, p *proxy) {
-		first, second := create(t, p, ""), create(t, p, "")
+		first, second := createRepository(t, p, ""), createRepository(t, p, "")
 		unlock, err := first.Lock(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := second.Lock(t.Context()); !errors.Is(err, repository.ErrInUse) {
-			t.Errorf("error %v", err)
+			t.Errorf("a second Lock returned %v, want ErrInUse", err)
 		}
 		unlock()
 		unlock, err = second.Lock(t.Context())
@@ -190,7 +190,7 @@ func TestRefusals(t *testing.T) {
 		}
 		t.Setenv("AWS_ACCESS_KEY_ID", "")
 		if _, err := repository.Open(t.Context(), location(p, p.bucket, ""), repository.Options{}); err == nil || !strings.Contains(err.Error(), "AWS_ACCESS_KEY_ID") {
-			t.Errorf("without credentials: %v", err)
+			t.Errorf("Open without credentials returned %v, want an error that names the variable", err)
 		}
 	})
 }
@@ -199,7 +199,7 @@ func location(p *proxy, bucket, prefix string) string {
 	return fmt.Sprintf("s3://%s/%s?endpoint=%s&region=us-east-1", bucket, prefix, p.URL)
 }
 
-func create(t *testing.T, p *proxy, prefix string) *repository.Repository {
+func createRepository(t *testing.T, p *proxy, prefix string) *repository.Repository {
 	t.Helper()
 	r, err := repository.Create(t.Context(), location(p, p.bucket, prefix), repository.Options{Key: bytes.Repeat([]byte("k"), 32)})
 	if err != nil {
@@ -209,7 +209,7 @@ func create(t *testing.T, p *proxy, prefix string) *repository.Repository {
 	return r
 }
 
-func write(t *testing.T, r *repository.Repository, data []byte) repository.Stream {
+func writeStream(t *testing.T, r *repository.Repository, data []byte) repository.Stream {
 	t.Helper()
 	w := r.NewStream(t.Context())
 	_, err := w.Write(data)
@@ -220,7 +220,7 @@ func write(t *testing.T, r *repository.Repository, data []byte) repository.Strea
 	return s
 }
 
-func expect(t *testing.T, r *repository.Repository, s repository.Stream, want []byte) {
+func checkStream(t *testing.T, r *repository.Repository, s repository.Stream, want []byte) {
 	t.Helper()
 	stream := r.Read(t.Context(), s)
 	defer stream.Close()
@@ -236,7 +236,7 @@ func save(t *testing.T, r *repository.Repository, name string, record any) {
 	}
 }
 
-func random(n int) []byte {
+func randomBytes(n int) []byte {
 	data := make([]byte, n)
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	return data

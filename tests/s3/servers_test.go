@@ -48,7 +48,7 @@ func dialMemory(t *testing.T) dialer {
 	}
 }
 
-var buckets atomic.Int64
+var bucketCount atomic.Int64
 
 func makeBucket(t *testing.T, p *proxy) {
 	t.Helper()
@@ -56,7 +56,7 @@ func makeBucket(t *testing.T, p *proxy) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.bucket = fmt.Sprint("bucket-", buckets.Add(1))
+	p.bucket = fmt.Sprint("bucket-", bucketCount.Add(1))
 	if err := client.MakeBucket(t.Context(), p.bucket, minio.MakeBucketOptions{}); err != nil {
 		t.Fatal(err)
 	}
@@ -102,16 +102,16 @@ func startGateway(dir string) (stop func(), err error) {
 		return nil, err
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	ready, ended := make(chan struct{}), make(chan error, 1)
+	ready, exitErr := make(chan struct{}), make(chan error, 1)
 	go func() {
-		ended <- embedgw.RunVersityGW(ctx, backend, &embedgw.Config{RootUserAccess: user, RootUserSecret: secret, Ports: []string{gatewaySocket},
+		exitErr <- embedgw.RunVersityGW(ctx, backend, &embedgw.Config{RootUserAccess: user, RootUserSecret: secret, Ports: []string{gatewaySocket},
 			MaxConnections: 1000, MaxRequests: 1000, MultipartMaxParts: 10000, Quiet: true, KeepAlive: true,
 			S3Options: []s3api.Option{s3api.WithOnListen(func() { close(ready) })}})
 	}()
 	select {
 	case <-ready:
-		return func() { cancel(); <-ended }, nil
-	case err := <-ended:
+		return func() { cancel(); <-exitErr }, nil
+	case err := <-exitErr:
 		cancel()
 		return nil, err
 	}

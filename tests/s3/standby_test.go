@@ -28,7 +28,7 @@ import (
 // oneNode adapts a cluster of one node to the interface that package backup needs.
 type oneNode struct{ c *nodetest.Cluster }
 
-func foundOneNode(t *testing.T, shape cluster.Shape) oneNode {
+func bootstrapOneNode(t *testing.T, shape cluster.Shape) oneNode {
 	c := nodetest.OnLoopback(t)
 	c.Found(1, shape)
 	return oneNode{c}
@@ -69,10 +69,10 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 	eachServer(t, func(t *testing.T, primaryLink *proxy) {
 		standbyLink := newProxy(t, primaryLink.upstream.DialContext) // the link from the standby's region
 		standbyLink.bucket = primaryLink.bucket
-		primary := foundOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
-		standby := foundOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
-		archive := func() (stop func()) {
-			repo := create(t, primaryLink, "")
+		primary := bootstrapOneNode(t, cluster.Shape{Shards: 8, Groups: 3})
+		standby := bootstrapOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
+		startArchive := func() (stop func()) {
+			repo := createRepository(t, primaryLink, "")
 			a := &backup.Archive{Cluster: primary, To: repo, Every: time.Second, Waits: func(error, time.Duration) {},
 				Save:  func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, repo, r) },
 				Saved: func(context.Context, *backup.Record) error { return nil },
@@ -81,12 +81,12 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			wait.For(t, "the archive has begun", func() bool { return backup.Owns(t.Context(), primary, repo) })
 			return stop
 		}
-		follower := func() *backup.Follower {
-			return &backup.Follower{From: create(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
+		newFollower := func() *backup.Follower {
+			return &backup.Follower{From: createRepository(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
 				Say: t.Logf}
 		}
-		stopArchive := archive()
-		stopFollower := inBackground(t, follower().Run)
+		stopArchive := startArchive()
+		stopFollower := inBackground(t, newFollower().Run)
 
 		const counters = 8
 		var acknowledged atomic.Int64
@@ -104,8 +104,8 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			}
 			return nil
 		})
-		cut := func(p *proxy) {
-			p.set(func() { p.decide = func(*http.Request) fault { return refuse } })
+		cutLink := func(p *proxy) {
+			p.set(func() { p.decide = func(*http.Request) fault { return faultDisconnect } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
 				closure, _ := backup.Closed(t.Context(), standby)
@@ -115,10 +115,10 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 		}
 		for _, injectFault := range []func(){
 			func() {},
-			func() { cut(standbyLink) },
-			func() { cut(primaryLink) },
-			func() { stopFollower(); stopFollower = inBackground(t, follower().Run) },
-			func() { stopArchive(); stopArchive = archive() },
+			func() { cutLink(standbyLink) },
+			func() { cutLink(primaryLink) },
+			func() { stopFollower(); stopFollower = inBackground(t, newFollower().Run) },
+			func() { stopArchive(); stopArchive = startArchive() },
 			func() { standbyLink.set(func() { standbyLink.faultPercent = 20 }) }, // this fault stays until the end
 		} {
 			injectFault()
@@ -133,8 +133,8 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			t.Fatal(err)
 		}
 		archiveLocation := backup.Location{Name: location(standbyLink, standbyLink.bucket, ""), Options: repository.Options{Key: bytes.Repeat([]byte("k"), 32)}}
-		if r, err := follower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: archiveLocation}); err != nil || !r.Last.Frozen {
-			t.Fatal(r, err)
+		if r, err := newFollower().TakeOver(t.Context(), backup.TakeOverOptions{Archive: archiveLocation}); err != nil || !r.Last.Frozen {
+			t.Fatalf("TakeOver returned %v and error %v, want it to end with the record of the frozen primary", r, err)
 		}
 		for i := range counters {
 			item, err := standby.c.Client().Get(t.Context(), fmt.Sprint("counter", i))
