@@ -33,21 +33,21 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	return s
 }
 
-// checkFinishRefused checks that upgrade finish fails with a message that contains blocker, and changes nothing. If
-// level is already the highest, there is nothing to finish, and the command must succeed.
-func (c *mixedCluster) checkFinishRefused(level uint32, blocker string) {
+// checkFinishRefused checks that upgrade finish fails with a message that names the blocking node, and changes nothing. If the
+// given level is already the highest, there is nothing to finish, and the command must succeed.
+func (c *mixedCluster) checkFinishRefused(level uint32, blockingNode string) {
 	c.t.Helper()
 	if level == protocol.Highest {
 		c.Must("upgrade", "finish")
 		return
 	}
 	_, stderr, code := c.Run("upgrade", "finish", "--timeout", "5s")
-	if code == 0 || !strings.Contains(stderr, blocker) {
-		c.t.Errorf("upgrade finish: exit %d, want a refusal that names %s: %s", code, blocker, stderr)
+	if code == 0 || !strings.Contains(stderr, blockingNode) {
+		c.t.Errorf("upgrade finish: exit %d, want a refusal that names %s: %s", code, blockingNode, stderr)
 	}
 	s := c.upgradeStatus()
-	if s.Level != level || !strings.Contains(strings.Join(s.WaitingFor, "; "), blocker) {
-		c.t.Errorf("upgrade status: %+v, want level %d and that it waits for %s", s, level, blocker)
+	if s.Level != level || !strings.Contains(strings.Join(s.WaitingFor, "; "), blockingNode) {
+		c.t.Errorf("upgrade status: %+v, want level %d and that it waits for %s", s, level, blockingNode)
 	}
 	c.t.Logf("%s", strings.TrimSpace(stderr))
 }
@@ -60,12 +60,12 @@ func (c *mixedCluster) checkFinishRefused(level uint32, blocker string) {
 // with the current feature level, which must run.
 func TestBrokenOff(t *testing.T) {
 	t.Parallel()
-	forEachRelease(t, func(t *testing.T, r releases.Release) { brokenOff(t, releasedBuild(t, r), currentBuild(t)) })
+	forEachRelease(t, func(t *testing.T, r releases.Release) { runInterruptedUpgrade(t, releasedBuild(t, r), currentBuild(t)) })
 }
 
-func brokenOff(t *testing.T, old, current build) {
+func runInterruptedUpgrade(t *testing.T, old, current build) {
 	c := newCluster(t, []build{old, old, old, old, old}, cluster.Shape{Shards: 16, Groups: 3})
-	data := newContent(c, 16)
+	data := newTestData(c, 16)
 	data.write()
 	c.restart(0, current)
 	c.waitHealthy()
@@ -101,17 +101,17 @@ func brokenOff(t *testing.T, old, current build) {
 	c.waitHealthy()
 	data.check()
 	c.checkReplicasEqual()
-	c.verify()
+	c.finishAndVerify()
 }
 
 // finishWithKills kills the command that finishes the upgrade, and the first node that prepares its files for the new
 // feature level.
-func (c *mixedCluster) finishWithKills(old build, data *content) {
+func (c *mixedCluster) finishWithKills(old build, data *testData) {
 	t, current := c.t, currentBuild(c.t)
-	finish := processes.Begin(t, current.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
-	preparedNode := c.firstPrepared(old.level)
+	finishCommand := processes.Begin(t, current.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
+	preparedNode := c.waitFirstPrepared(old.level)
 	c.Kill(preparedNode)
-	finish.Kill()
+	finishCommand.Kill()
 	t.Logf("%s was killed when its files were prepared; now %+v", c.Nodes[preparedNode].Name, c.upgradeStatus())
 	c.start(preparedNode, current)
 	c.WaitReady(preparedNode)
@@ -125,12 +125,12 @@ func (c *mixedCluster) finishWithKills(old build, data *content) {
 	data.check()
 	t.Logf("%s", strings.TrimSpace(c.Must("upgrade", "finish")))
 	if s := c.upgradeStatus(); s.Level <= old.level || s.Level != s.Next || len(s.WaitingFor) > 0 {
-		t.Errorf("after upgrade finish: %+v", s)
+		t.Errorf("after upgrade finish the status is %+v, want a higher level and no node to wait for", s)
 	}
 }
 
-// firstPrepared waits until a node has prepared its files for a feature level above level, and returns that node.
-func (c *mixedCluster) firstPrepared(level uint32) int {
+// waitFirstPrepared waits until a node has prepared its files for a feature level above the given one, and returns that node.
+func (c *mixedCluster) waitFirstPrepared(level uint32) int {
 	c.t.Helper()
 	first := -1
 	wait.For(c.t, "a node prepares its files", func() bool {

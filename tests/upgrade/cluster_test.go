@@ -94,8 +94,8 @@ func (c *mixedCluster) waitSuccess(args ...string) {
 	})
 }
 
-// verify completes the upgrade, and checks that flotilla verify finds no damage in the data of earlier releases.
-func (c *mixedCluster) verify() {
+// finishAndVerify completes the upgrade, and checks that flotilla verify finds no damage in the data of earlier releases.
+func (c *mixedCluster) finishAndVerify() {
 	c.t.Helper()
 	for i := range c.Nodes {
 		if current := currentBuild(c.t); c.builds[i] != current {
@@ -111,7 +111,7 @@ func (c *mixedCluster) checkReplicasEqual() {
 	c.t.Helper()
 	keys, err := replicas.Compare(c.Cluster.Cluster)
 	if err != nil || keys == 0 {
-		c.t.Fatalf("%d keys: %v", keys, err)
+		c.t.Fatalf("comparing the replicas found %d keys and error %v, want some keys that are equal in all replicas", keys, err)
 	}
 	c.t.Logf("%d keys, equal in all replicas", keys)
 }

@@ -33,17 +33,17 @@ func TestDirectories(t *testing.T) {
 		const shards = 16
 		old, current := releasedBuild(t, r), currentBuild(t)
 		c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 3})
-		data := newContent(c, shards)
+		data := newTestData(c, shards)
 		data.write()
 		c.join(old)
 		for _, step := range []struct {
-			signal syscall.Signal
-			next   build
+			signal    syscall.Signal
+			nextBuild build
 		}{{syscall.SIGKILL, current}, {syscall.SIGKILL, old}, {syscall.SIGTERM, current}, {syscall.SIGTERM, old}, {syscall.SIGKILL, current}} {
 			moveIDs := data.startMoves()
 			previousName := c.builds[0].name
-			c.restartAll(step.signal, step.next)
-			t.Logf("from %s to %s after %v: %s", previousName, step.next.name, step.signal, c.describeMoves())
+			c.restartAll(step.signal, step.nextBuild)
+			t.Logf("from %s to %s after %v: %s", previousName, step.nextBuild.name, step.signal, c.describeMoves())
 			data.check()
 			for _, id := range moveIDs {
 				if move := c.WaitMove(id); !move.Verified {
@@ -53,7 +53,7 @@ func TestDirectories(t *testing.T) {
 		}
 		c.waitHealthy()
 		c.checkReplicasEqual()
-		c.verify()
+		c.finishAndVerify()
 	})
 }
 
@@ -93,8 +93,8 @@ func (c *mixedCluster) describeMoves() string {
 	return fmt.Sprintf("moves by phase: %v", phases)
 }
 
-// content is the data that the test has written, which the cluster must keep.
-type content struct {
+// testData is the data that the test has written, which the cluster must keep.
+type testData struct {
 	c      *mixedCluster
 	shards int
 	client *client.Client
@@ -120,13 +120,13 @@ type numberedWrite struct {
 	result  *flotillav1.Result
 }
 
-func newContent(c *mixedCluster, shards int) *content {
+func newTestData(c *mixedCluster, shards int) *testData {
 	c.t.Helper()
-	return &content{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
+	return &testData{c: c, shards: shards, client: c.Client(), items: make(map[string]client.Item)}
 }
 
 // write creates keys of all kinds, and sends writes that can be retried (numberedWrite).
-func (d *content) write() {
+func (d *testData) write() {
 	t, ctx := d.c.t, context.Background()
 	t.Helper()
 	random := rand.New(rand.NewPCG(1, 2))
@@ -190,7 +190,7 @@ func (d *content) write() {
 
 // writeCollections creates small collections, and large ones that are stored in many parts (pages). Collections need
 // feature level 2.
-func (d *content) writeCollections() {
+func (d *testData) writeCollections() {
 	d.c.t.Helper()
 	for _, size := range []int{3, 5000} {
 		for i := 0; i < size; i += 100 {
@@ -218,7 +218,7 @@ func (d *content) writeCollections() {
 }
 
 // run runs a Redis command and returns its reply as text.
-func (d *content) run(name string, args ...any) string {
+func (d *testData) run(name string, args ...any) string {
 	d.c.t.Helper()
 	r, err := d.client.Do(context.Background(), name, args...)
 	if err != nil {
@@ -243,7 +243,7 @@ func textOf(r client.Reply) string {
 }
 
 // send tries a request at each node and group until the shard's leader has executed it.
-func (d *content) send(q *flotillav1.Request) (response *flotillav1.Response, err error) {
+func (d *testData) send(q *flotillav1.Request) (response *flotillav1.Response, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	err = wait.Poll(wait.Deadline, func() (err error) {
@@ -256,13 +256,13 @@ func (d *content) send(q *flotillav1.Request) (response *flotillav1.Response, er
 				}
 			}
 		}
-		return fmt.Errorf("%v, %w", response, err)
+		return fmt.Errorf("no node has executed the request; the last response is %v, with error %w", response, err)
 	})
 	return response, err
 }
 
 // check verifies that the cluster still has everything that was written.
-func (d *content) check() {
+func (d *testData) check() {
 	t, ctx := d.c.t, context.Background()
 	t.Helper()
 	for key, want := range d.items {
@@ -274,7 +274,7 @@ func (d *content) check() {
 	}
 	for _, key := range d.absentKeys {
 		if got, err := d.client.Get(ctx, key); !errors.Is(err, client.ErrNotFound) {
-			t.Errorf("%s was deleted or has expired, and is there: version %d, %v", key, got.Version, err)
+			t.Errorf("%s was deleted or has expired, but still exists: version %d, %v", key, got.Version, err)
 		}
 	}
 	for _, r := range d.replies {
@@ -291,15 +291,15 @@ func (d *content) check() {
 }
 
 // startMoves starts shard moves, waits for a random time, and returns their IDs.
-func (d *content) startMoves() (ids []uint64) {
+func (d *testData) startMoves() (ids []uint64) {
 	d.c.t.Helper()
 	server, owners := d.c.Operator(0), d.c.Map().Shards
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	for shard := range uint64(d.shards) {
 		// A move is refused if the planner is already moving the shard.
-		to := 2 + (owners[shard].Group-2+1+rand.Uint64N(2))%3 // one of the two other groups
-		response, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+		targetGroup := 2 + (owners[shard].Group-2+1+rand.Uint64N(2))%3 // one of the two other groups
+		response, err := server.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: targetGroup})
 		if err == nil && response.MoveId != 0 {
 			ids = append(ids, response.MoveId)
 		}

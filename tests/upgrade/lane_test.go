@@ -22,7 +22,7 @@ import (
 // asynchronous calls. The calls must be merged into few requests, take effect in order, and each get their own results.
 func (c *mixedCluster) checkLaneOrder() {
 	c.t.Helper()
-	requestTap := &tap{released: make(chan struct{})}
+	requestTap := &tap{release: make(chan struct{})}
 	kv, err := client.New(client.Options{Servers: c.Servers(), Timeout: wait.Deadline, Dialer: &client.GRPCDialer{
 		Credentials: insecure.NewCredentials(),
 		Options:     []grpc.DialOption{c.DialOption(), grpc.WithChainStreamInterceptor(requestTap.intercept)},
@@ -41,7 +41,7 @@ func (c *mixedCluster) checkLaneOrder() {
 			pending.Done()
 		})
 	}
-	close(requestTap.released)
+	close(requestTap.release)
 	pending.Wait()
 	for i, call := range calls {
 		var got []laneResult
@@ -76,7 +76,7 @@ type laneResult struct {
 func laneCalls() (calls []laneCall) {
 	key := []byte("{lane}")
 	get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key}}}
-	absent := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("{lane}absent")}}}
+	getAbsent := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("{lane}absent")}}}
 	incr := &flotillav1.Op{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: key, By: 1}}}
 	put := func(value any) *flotillav1.Op {
 		return &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: key, Value: fmt.Append(nil, value)}}}
@@ -92,17 +92,17 @@ func laneCalls() (calls []laneCall) {
 	}
 	for range 20 {
 		add(get, laneResult{Value: "392"})
-		add(absent, laneResult{Status: flotillav1.Result_ABSENT})
+		add(getAbsent, laneResult{Status: flotillav1.Result_ABSENT})
 	}
 	add(&flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}, laneResult{})
 	add(get, laneResult{Status: flotillav1.Result_ABSENT})
 	return calls
 }
 
-// tap holds back a client's requests until the channel released is closed, so that its calls queue up. It counts the
+// tap holds back a client's requests until the channel release is closed, so that its calls queue up. It counts the
 // requests that merge several calls.
 type tap struct {
-	released                  chan struct{}
+	release                   chan struct{}
 	mergedReads, mergedWrites atomic.Int64
 }
 
@@ -120,7 +120,7 @@ type tappedStream struct {
 func (s tappedStream) SendMsg(message any) error {
 	batch, _ := message.(*flotillav1.BatchRequest)
 	for _, q := range batch.GetRequests() {
-		<-s.released
+		<-s.release
 		framedCalls := 0 // From feature level 4 on, merged calls are in the request's Frame instead of its Ops.
 		for range frame.All(q.Frame) {
 			framedCalls++

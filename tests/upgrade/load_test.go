@@ -69,13 +69,13 @@ type redisLoad struct {
 }
 
 type redisCounter struct {
-	client *redis.Client
-	sent   atomic.Int64
+	client       *redis.Client
+	commandsSent atomic.Int64
 	// mu is held during a command, and while the node restarts.
-	mu      sync.Mutex
-	acked   int64
-	errs    []error
-	longest time.Duration
+	mu          sync.Mutex
+	lastAcked   int64
+	errs        []error
+	longestWait time.Duration
 }
 
 func (c *mixedCluster) startRedisLoad() *redisLoad {
@@ -96,24 +96,24 @@ func (c *mixedCluster) startRedisLoad() *redisLoad {
 func (d *redisCounter) incr(key string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.sent.Add(1)
+	d.commandsSent.Add(1)
 	began := time.Now()
 	n, err := d.client.Incr(context.Background(), key).Result()
-	d.longest = max(d.longest, time.Since(began))
-	if err == nil && n != d.acked+1 {
-		err = fmt.Errorf("INCR %s answered %d after %d", key, n, d.acked)
+	d.longestWait = max(d.longestWait, time.Since(began))
+	if err == nil && n != d.lastAcked+1 {
+		err = fmt.Errorf("INCR %s answered %d after %d", key, n, d.lastAcked)
 	}
 	if err != nil {
 		d.errs = append(d.errs, fmt.Errorf("%s: %w", began.Format("15:04:05.000"), err))
 	}
-	d.acked = n
+	d.lastAcked = n
 }
 
 // check stops the load, and checks that no command failed.
 func (l *redisLoad) check(t testing.TB) {
 	t.Helper()
 	wait.For(t, "100 increments of each Redis client", func() bool {
-		return !slices.ContainsFunc(l.counters, func(counter *redisCounter) bool { return counter.sent.Load() < 100 })
+		return !slices.ContainsFunc(l.counters, func(counter *redisCounter) bool { return counter.commandsSent.Load() < 100 })
 	})
 	l.stop()
 	l.running.Wait()
@@ -121,7 +121,7 @@ func (l *redisLoad) check(t testing.TB) {
 		if len(counter.errs) > 0 {
 			t.Errorf("Redis client of n%d: %d commands failed, the first: %v", i+1, len(counter.errs), counter.errs[0])
 		}
-		t.Logf("Redis client of n%d: %d increments; longest wait %v", i+1, counter.acked, counter.longest.Round(time.Millisecond))
+		t.Logf("Redis client of n%d: %d increments; longest wait %v", i+1, counter.lastAcked, counter.longestWait.Round(time.Millisecond))
 	}
 }
 
@@ -170,12 +170,12 @@ func (m *shardMover) end(c *mixedCluster) {
 }
 
 // moves returns the moves that the first node lists.
-func (c *mixedCluster) moves() (listed []*flotillav1.Move) {
+func (c *mixedCluster) moves() (moves []*flotillav1.Move) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		list, err := c.Operator(0).ListMoves(c.t.Context(), new(flotillav1.ListMovesRequest))
-		listed = list.GetMoves()
+		moves = list.GetMoves()
 		return err
 	})
-	return listed
+	return moves
 }

@@ -36,12 +36,12 @@ func TestMixed(t *testing.T) {
 			mixtures = mixtures[:1]
 		}
 		for _, builds := range mixtures {
-			t.Run(builds[0].name+","+builds[1].name+","+builds[2].name, func(t *testing.T) { mixed(t, programs, builds, old, current) })
+			t.Run(builds[0].name+","+builds[1].name+","+builds[2].name, func(t *testing.T) { runMixedCluster(t, programs, builds, old, current) })
 		}
 	})
 }
 
-func mixed(t *testing.T, programs []string, builds []build, old, current build) {
+func runMixedCluster(t *testing.T, programs []string, builds []build, old, current build) {
 	const shards = 16
 	c := newCluster(t, builds, cluster.Shape{Shards: shards, Groups: 3})
 	var loads []*processes.Process
@@ -69,7 +69,7 @@ func mixed(t *testing.T, programs []string, builds []build, old, current build) 
 		c.checkLoad(load)
 	}
 	c.checkReplicasEqual()
-	c.verify()
+	c.finishAndVerify()
 }
 
 // currentLoadProgram builds testdata/load with the current client.

@@ -26,8 +26,8 @@ func TestRoll(t *testing.T) {
 	r.check()
 }
 
-// roll is a cluster of three nodes under load.
-type roll struct {
+// rollingUpgrade is a cluster of three nodes under load, whose nodes are restarted one by one with another build.
+type rollingUpgrade struct {
 	*mixedCluster
 	clients   *processes.Process
 	redisLoad *redisLoad
@@ -38,10 +38,10 @@ type roll struct {
 // usersLevel is the feature level that introduced users.
 const usersLevel = protocol.Level3
 
-func beginRoll(t *testing.T, old build, program string) *roll {
+func beginRoll(t *testing.T, old build, program string) *rollingUpgrade {
 	const shards = 32
 	c := newCluster(t, []build{old, old, old}, cluster.Shape{Shards: shards, Groups: 4})
-	r := &roll{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), mover: c.startMoves(shards, []uint64{2, 3, 4, 5})}
+	r := &rollingUpgrade{mixedCluster: c, clients: c.startLoad(program), redisLoad: c.startRedisLoad(), mover: c.startMoves(shards, []uint64{2, 3, 4, 5})}
 	if old.level >= usersLevel {
 		r.createUser()
 	}
@@ -49,7 +49,7 @@ func beginRoll(t *testing.T, old build, program string) *roll {
 }
 
 // rollTo restarts the nodes one by one with build b, as docs/upgrading.md describes.
-func (r *roll) rollTo(b build) {
+func (r *rollingUpgrade) rollTo(b build) {
 	r.t.Helper()
 	for i := range r.Nodes {
 		r.replace(i, b)
@@ -64,7 +64,7 @@ func (r *roll) rollTo(b build) {
 }
 
 // replace restarts a node. Its Redis client waits meanwhile.
-func (r *roll) replace(i int, b build) {
+func (r *rollingUpgrade) replace(i int, b build) {
 	r.t.Helper()
 	r.redisLoad.counters[i].mu.Lock()
 	defer r.redisLoad.counters[i].mu.Unlock()
@@ -72,7 +72,7 @@ func (r *roll) replace(i int, b build) {
 }
 
 // finish finishes the upgrade, and creates a user if there is none yet.
-func (r *roll) finish() {
+func (r *rollingUpgrade) finish() {
 	r.t.Helper()
 	r.Must("upgrade", "finish")
 	if !r.hasUser {
@@ -80,7 +80,7 @@ func (r *roll) finish() {
 	}
 }
 
-func (r *roll) check() {
+func (r *rollingUpgrade) check() {
 	r.t.Helper()
 	r.mover.end(r.mixedCluster)
 	r.redisLoad.check(r.t)
@@ -89,7 +89,7 @@ func (r *roll) check() {
 	r.MustVerify()
 }
 
-func (r *roll) createUser() {
+func (r *rollingUpgrade) createUser() {
 	r.t.Helper()
 	if err := r.Redis(0).ACLSetUser(r.t.Context(), "app", "on", ">secret", "~app:*", "+@all").Err(); err != nil {
 		r.t.Fatalf("ACL SETUSER: %v", err)
@@ -98,20 +98,20 @@ func (r *roll) createUser() {
 }
 
 // checkUser checks that a node knows the user and enforces its rights.
-func (r *roll) checkUser(i int) {
+func (r *rollingUpgrade) checkUser(i int) {
 	r.t.Helper()
 	app := r.RedisWith(redis.Options{Addr: r.RESP(i), Username: "app", Password: "secret"})
 	if ownKeyErr, otherKeyErr := app.Set(r.t.Context(), "app:1", i, 0).Err(), app.Get(r.t.Context(), "other").Err(); ownKeyErr != nil || !redis.HasErrorPrefix(otherKeyErr, "NOPERM") {
-		r.t.Errorf("the user at %s: %v for its own key, %v for another", r.Nodes[i].Name, ownKeyErr, otherKeyErr)
+		r.t.Errorf("the user at %s: %v for its own key, %v for another; want no error and NOPERM", r.Nodes[i].Name, ownKeyErr, otherKeyErr)
 	}
 }
 
 // checkUsersRefused checks that an upgraded node refuses to create a user and names the command to run first, whichever
 // build leads the config group.
-func (r *roll) checkUsersRefused(i int) {
+func (r *rollingUpgrade) checkUsersRefused(i int) {
 	r.t.Helper()
 	err := r.Redis(i).ACLSetUser(r.t.Context(), "app", "on").Err()
 	if err == nil || !strings.Contains(err.Error(), "run flotilla upgrade finish") {
-		r.t.Errorf("ACL SETUSER at %s before the upgrade is finished: %v", r.Nodes[i].Name, err)
+		r.t.Errorf("ACL SETUSER at %s before the upgrade is finished returned %v, want advice to finish it", r.Nodes[i].Name, err)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-var rolls = flag.Int("rolls", 1, "how often TestRollThereAndBack upgrades a cluster of each release")
+var rollCount = flag.Int("rolls", 1, "how often TestRollThereAndBack upgrades a cluster of each release")
 
 // forEachRelease runs a subtest for each earlier release.
 func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
@@ -24,7 +24,7 @@ func forEachRelease(t *testing.T, test func(t *testing.T, r releases.Release)) {
 func TestRollThereAndBack(t *testing.T) {
 	forEachRelease(t, func(t *testing.T, release releases.Release) {
 		old, current, program := releasedBuild(t, release), currentBuild(t), loadProgram(t, release)
-		for i := range *rolls {
+		for i := range *rollCount {
 			t.Run(fmt.Sprint(i+1), func(t *testing.T) {
 				r := beginRoll(t, old, program)
 				r.rollTo(current)

@@ -33,13 +33,13 @@ func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
 	start := func(program string, i int) *bank {
 		return startBank(t, program, filepath.Join(dir, fmt.Sprint(i)), fmt.Sprint(i+1), addr(0), addr(1), addr(2))
 	}
-	sum := 0
+	payments := 0
 	pay := func(b *bank) {
 		t.Helper()
-		sum++
+		payments++
 		for branch := 1; branch <= 4; branch++ {
 			fmt.Fprintln(b.in, branch, "mint shop 1")
-			want := fmt.Sprintf("mint has %d, shop has %d", -sum, sum)
+			want := fmt.Sprintf("mint has %d, shop has %d", -payments, payments)
 			b.out.Scan()
 			if b.out.Text() != want {
 				t.Fatalf("branch %d: got %q, want %q", branch, b.out.Text(), want)
