@@ -42,7 +42,7 @@ type Archive struct {
 	// Full is called when the location is out of space. It should delete outdated backups.
 	Full func(context.Context)
 
-	waits  *stallReporter
+	stalls *stallReporter
 	keeper *logKeeper
 	// unlock releases archiveLock. It is nil until the lock is first acquired.
 	unlock func()
@@ -61,7 +61,7 @@ type Archive struct {
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
-	a.waits = &stallReporter{report: a.Waits}
+	a.stalls = &stallReporter{report: a.Waits}
 	err := a.runUntilReplaced(ctx)
 	replaced, ok := errors.AsType[replacedError](err)
 	if !ok {
@@ -72,7 +72,7 @@ func (a *Archive) Run(ctx context.Context) error {
 		if err == nil || IsLasting(err) {
 			return replaced.afterRetiring(err)
 		}
-		a.waits.markStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
+		a.stalls.markStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
 		if tick.Sleep(ctx, time.Second) != nil {
 			return replaced.afterRetiring(err)
 		}
@@ -135,7 +135,7 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 		if !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrAway)) || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
-		a.waits.markStalled(a, err)
+		a.stalls.markStalled(a, err)
 		if isFull {
 			a.Full(ctx)
 		}
@@ -168,7 +168,7 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	a.noteEarlierArchive(records)
-	s, err := startSeries(ctx, a.Cluster, a.To, records, a.waits)
+	s, err := startSeries(ctx, a.Cluster, a.To, records, a.stalls)
 	if err != nil {
 		return err
 	}
@@ -178,7 +178,7 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	a.keeper.setArchive(a.To.String() + "@" + id)
-	s.pace.perSecond = a.Options.BytesPerSecond
+	s.pace.bytesPerSecond = a.Options.BytesPerSecond
 	s.options = a.Options
 	s.isArchive = true
 	if len(s.resumeFrom) > 0 && s.resumeFrom[0].Archived {
@@ -209,7 +209,7 @@ func (a *Archive) run(ctx context.Context) error {
 		a.shardMap.Store(s.m)
 		unlock()
 		a.keeper.setRecord(r, s.m)
-		a.waits.markResumed(a)
+		a.stalls.markResumed(a)
 		if err := a.Saved(ctx, r); err != nil {
 			return s.cause(err)
 		}
@@ -243,9 +243,10 @@ func (a *Archive) noteEarlierArchive(records []*Record) {
 	a.hasSavedRecord = a.hasSavedRecord || slices.ContainsFunc(records, func(r *Record) bool { return r.Archived })
 }
 
-// followFreeze acts on behalf of a Thaw that cannot reach the location. It runs before the new record r is saved. If a
-// freeze has ended, it revokes the freeze at the location. It also sets r.Exported if the location shows a finished
-// export. The location keeps that mark until the cluster serves again.
+// followFreeze updates the location's ownership file on behalf of a Thaw that cannot reach the location. It runs
+// before the new record r is saved. If a freeze has ended, it revokes the freeze in that file. It also sets
+// r.Exported if the file says that the cluster was exported to Redis. The file keeps saying so until the cluster
+// serves again.
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
@@ -284,7 +285,7 @@ func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap
 	}
 }
 
-// lock gets the lock, unless the archive still has it.
+// lock acquires archiveLock, unless the archive still has it.
 func (a *Archive) lock(ctx context.Context) error {
 	if a.To.Holds(archiveLock) {
 		return nil
@@ -292,10 +293,10 @@ func (a *Archive) lock(ctx context.Context) error {
 	if a.unlock != nil {
 		a.unlock()
 	}
-	unlock, err := a.To.LockAs(ctx, archiveLock, func(reason error) { a.waits.markStalled(archiveLock, reason) })
+	unlock, err := a.To.LockAs(ctx, archiveLock, func(reason error) { a.stalls.markStalled(archiveLock, reason) })
 	if err == nil {
 		a.unlock = unlock
-		a.waits.markResumed(archiveLock)
+		a.stalls.markResumed(archiveLock)
 	}
 	return err
 }

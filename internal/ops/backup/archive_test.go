@@ -68,7 +68,7 @@ func TestAnArchiveGoesOn(t *testing.T) {
 				}
 				err := a.Run(ctx)
 				if atStart := test.reports == ""; atStart != errors.Is(err, errDiskFull) || atStart == errors.Is(err, context.Canceled) {
-					t.Errorf("the archive ended with %v", err)
+					t.Errorf("the archive ended with %v, want a full disk only if the first attempt fails, and otherwise a cancellation", err)
 				}
 				if strings.Join(reports, ", ") != test.reports {
 					t.Errorf("the archive reported %q, want %s", reports, test.reports)
@@ -91,11 +91,11 @@ func TestAnArchiveNeverGivesUp(t *testing.T) {
 			return nil
 		}
 		r := replicas{cluster: twoNodes(), id: 2}
-		if err := r.ask(t.Context(), callNode); err == nil || time.Now().After(availableAt) {
-			t.Errorf("a backup has waited until %v", time.Now())
+		if err := r.tryEach(t.Context(), callNode); err == nil || time.Now().After(availableAt) {
+			t.Errorf("a backup returned %v at %v, want it to give up before %v", err, time.Now(), availableAt)
 		}
-		r.waits = &stallReporter{report: func(error, time.Duration) { reports++ }}
-		if err := r.ask(t.Context(), callNode); err != nil || reports < 20 || reports > 40 {
+		r.stalls = &stallReporter{report: func(error, time.Duration) { reports++ }}
+		if err := r.tryEach(t.Context(), callNode); err != nil || reports < 20 || reports > 40 {
 			t.Errorf("the archive got the error %v and reported the stall %d times, want no error and 20 to 40 reports", err, reports)
 		}
 	})
@@ -135,7 +135,7 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 			Waits: func(error, time.Duration) {},
 		}
 		if err := a.Run(ctx); !errors.Is(err, context.Canceled) || !saved {
-			t.Errorf("the archive ended with %v, and has saved a record: %v", err, saved)
+			t.Errorf("the archive ended with %v (saved a record: %v), want a cancellation after a saved record", err, saved)
 		}
 	})
 }
@@ -176,7 +176,7 @@ func (n mixedNode) Invoke(_ context.Context, _ string, q, _ any, _ ...grpc.CallO
 func TestEndAnArchive(t *testing.T) {
 	cluster := &mixedCluster{mapOnly: &mapOnly{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Addr: "old"}, {ID: 2, Addr: "new"}}}}
 	if err := EndArchive(t.Context(), cluster, "/mnt/gone"); err != nil || len(cluster.requests) != 1 || !cluster.requests[0].Ended || cluster.requests[0].Archive != "/mnt/gone" {
-		t.Errorf("%v, the nodes were asked %v", err, cluster.requests)
+		t.Errorf("EndArchive returned %v and sent %v, want one request that ends the archive /mnt/gone", err, cluster.requests)
 	}
 }
 
@@ -189,8 +189,8 @@ func TestABackupWaitsForTheConfigGroup(t *testing.T) {
 			wantSuccess bool
 		}{{groupTimeout - 5*time.Second, true}, {groupTimeout + 5*time.Second, false}} {
 			s := series{cluster: &downCluster{twoNodes(), time.Now().Add(test.outage)}, ctx: t.Context()}
-			if err := s.newMap(); (err == nil) != test.wantSuccess {
-				t.Errorf("after %v: %v", test.outage, err)
+			if err := s.refreshMap(); (err == nil) != test.wantSuccess {
+				t.Errorf("after an outage of %v, refreshMap returned %v, want success: %t", test.outage, err, test.wantSuccess)
 			}
 		}
 	})
@@ -202,7 +202,7 @@ func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
 		calls, startsAt := 0, time.Now().Add(10*time.Second)
-		err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+		err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error {
 			switch calls++; {
 			case calls%2 == 1:
 				return errLogGone
@@ -212,11 +212,11 @@ func TestALogIsGoneOnlyIfNoReplicaHasIt(t *testing.T) {
 			return nil
 		})
 		if err != nil {
-			t.Errorf("the second replica has the log: %v", err)
+			t.Errorf("tryEach returned %v, although the second replica has the log", err)
 		}
 		began := time.Now()
-		if err := r.ask(t.Context(), func(flotillav1.BackupClient) error { return errLogGone }); !errors.Is(err, errLogGone) || time.Since(began) > time.Second {
-			t.Errorf("%v after %v", err, time.Since(began))
+		if err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error { return errLogGone }); !errors.Is(err, errLogGone) || time.Since(began) > time.Second {
+			t.Errorf("no replica has the log: tryEach returned %v after %v, want errLogGone within a second", err, time.Since(began))
 		}
 	})
 }

@@ -47,12 +47,12 @@ type Step struct {
 	Leap  int64 `json:"leap,omitempty"`
 }
 
-// step returns the record's clock information. The argument is the previous record, or nil.
+// clockSample returns the record's clock information. The argument is the previous record, or nil.
 //
-// If the record has no Clock, step infers it. The clocks were behind the cut if the cut is ahead of the backup host's
-// time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was slow
-// instead.
-func (r *Record) step(previous *Record) Step {
+// If the record has no Clock, clockSample infers it. The clocks were behind the cut if the cut is ahead of the backup
+// host's time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was
+// slow instead.
+func (r *Record) clockSample(previous *Record) Step {
 	s := Step{Cut: r.Cut, Clock: r.Clock, Leap: r.Leap}
 	if s.Clock == 0 && r.aheadOfHost() > hostSlack.Milliseconds() && r.cutHasStalled(previous) {
 		s.Clock = r.Ended.UnixMilli()
@@ -82,55 +82,55 @@ func (r *Record) aheadOfHost() int64 {
 
 func (s Step) isBehind() bool { return s.Clock < s.Cut }
 
-// matters reports whether the step must be kept when records are joined.
-func (s Step) matters() bool { return s.isBehind() || s.Leap != 0 }
+// mustBeKept reports whether the sample must be kept when records are joined.
+func (s Step) mustBeKept() bool { return s.isBehind() || s.Leap != 0 }
 
 // era is the period between two backward corrections of the clocks. Times and offsets are in milliseconds.
 type era struct {
-	steps []Step
+	samples []Step
 	// aheadOfHost is the smallest Record.aheadOfHost in the era.
 	aheadOfHost int64
 	// correctedAt is the moment at which the clocks were set back, or the constant never if they were not.
 	correctedAt int64
 	// aheadMs is how far the clocks were ahead before they were set back.
 	aheadMs int64
-	// isSinceKnown is true if aheadSince is valid.
-	isSinceKnown bool
+	// hasAheadSince is true if aheadSince is valid.
+	hasAheadSince bool
 	// aheadSince is the real time from which the clocks were ahead.
 	aheadSince int64
 }
 
 // eras returns the eras of a cluster, in ascending order.
 func eras(records []*Record) (result []era) {
-	type stepWithOffset struct {
+	type sampleWithOffset struct {
 		Step
 		aheadOfHost int64
 	}
-	var steps []stepWithOffset
+	var samples []sampleWithOffset
 	var previous *Record
 	for _, r := range records {
 		for _, s := range r.Steps {
-			steps = append(steps, stepWithOffset{s, never})
+			samples = append(samples, sampleWithOffset{s, never})
 		}
-		steps = append(steps, stepWithOffset{r.step(previous), r.aheadOfHost()})
+		samples = append(samples, sampleWithOffset{r.clockSample(previous), r.aheadOfHost()})
 		previous = r
 	}
-	slices.SortStableFunc(steps, func(a, b stepWithOffset) int { return cmp.Compare(a.Cut, b.Cut) })
-	for i, s := range steps {
-		if i == 0 || s.isBehind() && (!steps[i-1].isBehind() || s.Clock < steps[i-1].Clock) {
+	slices.SortStableFunc(samples, func(a, b sampleWithOffset) int { return cmp.Compare(a.Cut, b.Cut) })
+	for i, s := range samples {
+		if i == 0 || s.isBehind() && (!samples[i-1].isBehind() || s.Clock < samples[i-1].Clock) {
 			if i > 0 {
 				result[len(result)-1].endBefore(s.Step)
 			}
 			result = append(result, era{correctedAt: never, aheadOfHost: never})
 		}
 		e := &result[len(result)-1]
-		e.steps = append(e.steps, s.Step)
+		e.samples = append(e.samples, s.Step)
 		e.aheadOfHost = min(e.aheadOfHost, s.aheadOfHost)
 	}
 	return result
 }
 
-// endBefore ends an era. next is the first step after the clocks were corrected.
+// endBefore ends an era. next is the first sample after the clocks were corrected.
 func (e *era) endBefore(next Step) {
 	e.correctedAt = next.Cut
 	e.aheadMs = next.Cut - next.Clock
@@ -140,21 +140,21 @@ func (e *era) endBefore(next Step) {
 	explainsOffset := func(leap int64) bool {
 		return max(leap-e.aheadMs, e.aheadMs-leap) <= max(clockSlack.Milliseconds(), e.aheadMs/10)
 	}
-	for _, s := range slices.Backward(e.steps) {
+	for _, s := range slices.Backward(e.samples) {
 		if explainsOffset(s.Leap) {
-			e.isSinceKnown = true
+			e.hasAheadSince = true
 			e.aheadSince = s.Clock - s.Leap
 			return
 		}
 	}
 	if explainsOffset(e.aheadOfHost) {
-		e.isSinceKnown = true
-		e.aheadSince = e.steps[0].Clock - e.aheadMs
+		e.hasAheadSince = true
+		e.aheadSince = e.samples[0].Clock - e.aheadMs
 	}
 }
 
 // wasAhead reports whether the clocks are known to have been ahead when they showed the given time.
-func (e *era) wasAhead(clockTime int64) bool { return e.isSinceKnown && clockTime > e.aheadSince }
+func (e *era) wasAhead(clockTime int64) bool { return e.hasAheadSince && clockTime > e.aheadSince }
 
 // lastMomentAt returns the last moment at which the clocks showed at most the given time. It returns false if that time
 // is not in this era.
@@ -162,24 +162,24 @@ func (e *era) lastMomentAt(clockTime int64) (moment int64, ok bool) {
 	if clockTime >= e.correctedAt {
 		return 0, false
 	}
-	for i, s := range slices.Backward(e.steps) {
+	for i, s := range slices.Backward(e.samples) {
 		switch next := i + 1; {
 		case s.Clock > clockTime:
 			continue
-		case next < len(e.steps):
-			return min(max(s.Cut, clockTime), e.steps[next].Cut), true
+		case next < len(e.samples):
+			return min(max(s.Cut, clockTime), e.samples[next].Cut), true
 		default:
 			return max(s.Cut, clockTime), !s.isBehind() || s.Clock == clockTime
 		}
 	}
-	// The time is before the era's first step, but the log may still cover it.
-	return clockTime, !e.steps[0].isBehind()
+	// The time is before the era's first sample, but the log may still cover it.
+	return clockTime, !e.samples[0].isBehind()
 }
 
 // clockTimeAt returns what the clocks showed at a moment of the era.
 func (e *era) clockTimeAt(moment int64) int64 {
-	if i := slices.IndexFunc(e.steps, func(s Step) bool { return s.Cut == moment }); i >= 0 {
-		return e.steps[i].Clock
+	if i := slices.IndexFunc(e.samples, func(s Step) bool { return s.Cut == moment }); i >= 0 {
+		return e.samples[i].Clock
 	}
 	return moment
 }
@@ -199,7 +199,7 @@ func Periods(records []*Record) (periods []Period) {
 			e := &allEras[i]
 			from, to := s.From, min(s.To, e.correctedAt-1)
 			if i > 0 {
-				from = max(from, e.steps[0].Cut)
+				from = max(from, e.samples[0].Cut)
 			}
 			if from > to {
 				continue
@@ -244,7 +244,7 @@ func milliseconds(n int64) time.Duration {
 // ahead, the time can mean either what they showed or the real time.
 func Choices(records []*Record, wallTime int64) (choices []Choice) {
 	allEras := eras(records)
-	intervalStarts := starts(records)
+	intervalStarts := restorableStarts(records)
 	isRestorable := func(moment int64) bool {
 		for i, from := range intervalStarts {
 			if from <= moment && moment <= records[i].Cut {
@@ -269,7 +269,7 @@ func Choices(records []*Record, wallTime int64) (choices []Choice) {
 	for i := range allEras {
 		e := &allEras[i]
 		// The clocks never showed a time that they jumped over.
-		if skipped := e.isSinceKnown && wallTime > e.aheadSince && wallTime <= e.aheadSince+e.aheadMs; !skipped {
+		if skipped := e.hasAheadSince && wallTime > e.aheadSince && wallTime <= e.aheadSince+e.aheadMs; !skipped {
 			add(e, wallTime)
 		}
 		if e.wasAhead(wallTime) {
@@ -289,7 +289,7 @@ var ErrAmbiguous = errors.New("this time can stand for several moments, because 
 func Back(records []*Record, wallTime int64, occurrence int) (*Plan, Choice, error) {
 	choices := Choices(records, wallTime)
 	if len(choices) == 0 {
-		return nil, Choice{}, noTime(records, wallTime)
+		return nil, Choice{}, notRestorableError(records, wallTime)
 	}
 	if occurrence > len(choices) {
 		return nil, Choice{}, fmt.Errorf("%s stands for %d moments, not for %d", TimeText(wallTime), len(choices), occurrence)

@@ -24,15 +24,15 @@ const (
 	noon   = 1_800_000_000_000
 )
 
-// newTimeline returns the timeline of an archive that starts at noon. The function ahead returns how far the node
+// newTimeline returns the timeline of an archive that starts at noon. The function aheadMsAt returns how far the node
 // clocks are ahead at a given real time. If sameHost is true, the archive's own clock has the same error.
-func newTimeline(endTime int64, sameHost bool, ahead func(real int64) int64) *timeline {
+func newTimeline(endTime int64, sameHost bool, aheadMsAt func(real int64) int64) *timeline {
 	p := new(timeline)
 	moment, savedIndex := int64(0), uint64(0)
 	var previousReading clockReading
 	began := time.Now()
 	for realTime := int64(noon); realTime < endTime; realTime += second {
-		clockTime := realTime + ahead(realTime)
+		clockTime := realTime + aheadMsAt(realTime)
 		moment = max(moment, clockTime)
 		p.writes = append(p.writes, timelineWrite{realTime, clockTime, moment})
 		if (realTime-noon)%(10*second) != 0 {
@@ -82,7 +82,7 @@ func (p *timeline) joined() *timeline {
 // another moment, Choices must offer both.
 func TestTimesWhenClocksWereAhead(t *testing.T) {
 	const wrongFrom, correctedAt, end = noon + hour, noon + 4*hour, noon + 9*hour
-	for name, x := range map[string]struct {
+	for name, test := range map[string]struct {
 		aheadSince int64
 		sameHost   bool
 	}{
@@ -90,8 +90,8 @@ func TestTimesWhenClocksWereAhead(t *testing.T) {
 		"the archive's clock is right":                 {wrongFrom, false},
 		"the clocks are ahead when the archive begins": {0, false},
 	} {
-		p := newTimeline(end, x.sameHost, func(real int64) int64 {
-			if real >= x.aheadSince && real < correctedAt {
+		p := newTimeline(end, test.sameHost, func(real int64) int64 {
+			if real >= test.aheadSince && real < correctedAt {
 				return 2 * hour
 			}
 			return 0
@@ -107,9 +107,9 @@ func TestTimesWhenClocksWereAhead(t *testing.T) {
 					t.Errorf("%s, %d records: %s is not among %v", name, len(p.records), TimeText(wallTime), choices)
 				}
 				// The wrong clocks showed this time two hours before it really came.
-				wasShownEarlier := wallTime >= max(x.aheadSince, noon)+2*hour && wallTime < correctedAt+2*hour
+				wasShownEarlier := wallTime >= max(test.aheadSince, noon)+2*hour && wallTime < correctedAt+2*hour
 				if want := 1 + boolToInt(wasShownEarlier); len(choices) != want {
-					t.Errorf("%s, %d records: %s: %v, want %d", name, len(p.records), TimeText(wallTime), choices, want)
+					t.Errorf("%s, %d records: the choices for %s are %v, want %d of them", name, len(p.records), TimeText(wallTime), choices, want)
 				}
 			}
 		}
@@ -145,7 +145,7 @@ func TestASlowComputerChangesNoTimes(t *testing.T) {
 	for _, p := range []*timeline{p, p.joined()} {
 		for wallTime := int64(noon) + minute; wallTime < noon+3*hour-minute; wallTime += 61234 {
 			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime {
-				t.Fatalf("%s: %v", TimeText(wallTime), c)
+				t.Fatalf("the choices for %s are %v, want only that time", TimeText(wallTime), c)
 			}
 		}
 	}
@@ -179,11 +179,11 @@ func TestTimesOfRightClocks(t *testing.T) {
 	for _, p := range []*timeline{p, p.joined()} {
 		for wallTime := int64(noon) + minute; wallTime < noon+2*hour-minute; wallTime += 61234 {
 			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime || c[0].Ahead != 0 {
-				t.Fatalf("%s: %v", TimeText(wallTime), c)
+				t.Fatalf("the choices for %s are %v, want only that time, with correct clocks", TimeText(wallTime), c)
 			}
 		}
 		if periods := Periods(p.records); len(periods) != 1 {
-			t.Errorf("%v", periods)
+			t.Errorf("the periods are %v, want one", periods)
 		}
 	}
 }

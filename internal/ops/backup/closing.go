@@ -12,8 +12,8 @@ import (
 )
 
 // Check returns an error if the named backup cannot be restored because the cluster has other keys. If an earlier
-// attempt had written everything and was interrupted while opening the cluster, Check finishes opening it and returns
-// true.
+// attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes opening it and
+// returns true.
 func Check(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
@@ -26,22 +26,22 @@ func (l *loader) check(ctx context.Context, m *shardmap.Map) (restored bool, err
 	restored, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	switch {
 	case restored:
-		return true, staysClosed(l.openAll(ctx, m), l.backup)
+		return true, wrapClosedError(l.openAll(ctx, m), l.closureName)
 	case errors.Is(err, errRefused):
 		// An earlier attempt may have closed some groups, while clients wrote to the others.
-		return false, l.notEmpty(ctx, m, err)
+		return false, l.reopenAndRefuse(ctx, m, err)
 	}
 	return false, err
 }
 
-// notEmpty reopens the groups that have no keys, and returns the error for a cluster that is not empty.
-func (l *loader) notEmpty(ctx context.Context, m *shardmap.Map, cause error) error {
+// reopenAndRefuse reopens the groups that have no keys, and returns the error for a cluster that is not empty.
+func (l *loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause error) error {
 	_, _ = l.stepAll(context.WithoutCancel(ctx), m, flotillav1.CloseRequest_OPEN_EMPTY)
 	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
 }
 
-// Close closes a cluster to all clients until a backup is restored. It refuses in the same cases as Check, and then
-// closes nothing.
+// Close closes a cluster to all clients until a backup is restored. It refuses in the same cases as CheckRestorable,
+// and then closes nothing.
 func Close(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
@@ -53,9 +53,9 @@ func Close(ctx context.Context, name string, cluster Cluster) (restored bool, er
 	}
 	_, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CLOSE)
 	if errors.Is(err, errRefused) {
-		return false, l.notEmpty(ctx, m, err)
+		return false, l.reopenAndRefuse(ctx, m, err)
 	}
-	return false, staysClosed(err, name)
+	return false, wrapClosedError(err, name)
 }
 
 // newCloser returns a loader that only closes and opens groups under the given name, and the current shard map.
@@ -70,7 +70,7 @@ func newCloser(ctx context.Context, name string, cluster Cluster) (*loader, *sha
 
 // closerOf is newCloser for a caller that has a map.
 func closerOf(name string, cluster Cluster, m *shardmap.Map) *loader {
-	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, backup: name, groups: make(map[raft.GroupID]*replicas)}
+	return &loader{cluster: cluster, m: m, clusterID: m.ClusterID, closureName: name, groups: make(map[raft.GroupID]*replicas)}
 }
 
 // closedError is the error of a restore that leaves the cluster closed.
@@ -86,8 +86,8 @@ func (e closedError) Error() string {
 // Unwrap returns the cause.
 func (e closedError) Unwrap() error { return e.error }
 
-// staysClosed wraps err in a closedError, unless it is nil or already wrapped.
-func staysClosed(err error, name string) error {
+// wrapClosedError wraps err in a closedError, unless it is nil or already wrapped.
+func wrapClosedError(err error, name string) error {
 	if err == nil || errors.As(err, new(closedError)) {
 		return err
 	}
@@ -115,8 +115,8 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 		if step == flotillav1.CloseRequest_OPEN_SOON && l.reason == flotillav1.Closure_FOLLOW {
 			q.Round = l.round.last.Load()
 		}
-		a, err := l.step(ctx, g.ID, q)
-		restored = restored || a.GetRestored()
+		response, err := l.step(ctx, g.ID, q)
+		restored = restored || response.GetRestored()
 		if err != nil && (step == flotillav1.CloseRequest_CLOSE || !errors.Is(err, errRefused)) {
 			return restored, err
 		}
@@ -129,25 +129,25 @@ func (l *loader) stepAll(ctx context.Context, m *shardmap.Map, step flotillav1.C
 
 // step sends a step to one group. A group that has been removed had no shards, and needs no step.
 func (l *loader) step(ctx context.Context, id raft.GroupID,
-	q *flotillav1.CloseRequest) (a *flotillav1.LoadResponse, err error) {
+	q *flotillav1.CloseRequest) (response *flotillav1.LoadResponse, err error) {
 	q.ClusterId = l.clusterID
 	q.Group = uint64(id)
-	q.Backup = l.backup
-	err = l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
+	q.Backup = l.closureName
+	err = l.replicasOf(id).tryEach(ctx, func(leader flotillav1.BackupClient) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
-		a, err = leader.Close(ctx, q)
-		return responseError(a, err)
+		response, err = leader.Close(ctx, q)
+		return responseError(response, err)
 	})
 	if errors.Is(err, errGroupGone) {
 		return nil, nil
 	}
 	isFreezeStep := q.GetReason() == flotillav1.Closure_FREEZE && q.GetStep() != flotillav1.CloseRequest_THAW
-	if isFreezeStep && errors.Is(err, errRefused) && a.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
+	if isFreezeStep && errors.Is(err, errRefused) && response.GetClosure().GetReason() == flotillav1.Closure_FREEZE {
 		// The group is already frozen, and keeps the name of that freeze.
-		return a, nil
+		return response, nil
 	}
-	switch round := a.GetClosure().GetRound(); {
+	switch round := response.GetClosure().GetRound(); {
 	case q.GetStep() != flotillav1.CloseRequest_CLOSE:
 		// Adopt the group's round only when closing. Doing so later would let a fenced-off process continue.
 	case l.reason == flotillav1.Closure_FOLLOW:
@@ -155,7 +155,7 @@ func (l *loader) step(ctx context.Context, id raft.GroupID,
 	default:
 		l.round.raiseTo(round + roundsApart)
 	}
-	return a, err
+	return response, err
 }
 
 // Abandon cancels an interrupted restore: it deletes the restored keys and reopens the cluster. If the restore had

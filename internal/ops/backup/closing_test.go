@@ -68,10 +68,10 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 		cluster := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.lastGroupResponse}}
 		_, err := Close(t.Context(), "monday", cluster)
 		if (err == nil) != (c.wantErr == "") || err != nil && !strings.Contains(err.Error(), c.wantErr) || strings.Contains(fmt.Sprint(err), "stays closed") {
-			t.Errorf("%v, want %q", err, c.wantErr)
+			t.Errorf("closing returned %v, want an error with %q (none if empty) that does not say that the cluster stays closed", err, c.wantErr)
 		}
 		if got := strings.Join(cluster.steps, ", "); got != c.steps {
-			t.Errorf("%v: steps %s, want %s", err, got, c.steps)
+			t.Errorf("closing returned %v and sent the steps %s, want %s", err, got, c.steps)
 		}
 	}
 }
@@ -89,11 +89,11 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 	const openingSteps = "OPEN_SOON 2, OPEN_SOON 3, OPEN_SOON 4, OPEN_RESTORED 2, OPEN_RESTORED 3, OPEN_RESTORED 4"
 	cluster := interruptedCluster()
 	if restored, err := Close(t.Context(), "monday", cluster); !restored || err != nil || strings.Join(cluster.steps, ", ") != openingSteps {
-		t.Errorf("restored %v, %v, steps %v", restored, err, cluster.steps)
+		t.Errorf("closing returned %v and the error %v, and sent the steps %v; want true, no error and the opening steps", restored, err, cluster.steps)
 	}
 	cluster = interruptedCluster()
 	if err := Abandon(t.Context(), "monday", cluster); err == nil || !strings.Contains(err.Error(), "nothing was deleted") || strings.Join(cluster.steps, ", ") != openingSteps {
-		t.Errorf("abandon: %v, steps %v", err, cluster.steps)
+		t.Errorf("Abandon returned %v and sent the steps %v, want a refusal and the opening steps", err, cluster.steps)
 	}
 }
 
@@ -106,6 +106,6 @@ func TestFollowersThatOvertakeEachOtherGetOtherRounds(t *testing.T) {
 	b.adoptGrant(roundsPerGrant)
 	a.adoptGrant(2 * roundsPerGrant)
 	if a, b := a.next(), b.next(); a < 2*roundsPerGrant || b < a+roundsApart {
-		t.Errorf("the rounds are %d and %d", a, b)
+		t.Errorf("the rounds are %d and %d, want both above the second grant, and at least roundsApart apart", a, b)
 	}
 }

@@ -37,11 +37,11 @@ func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 // closureOf returns the closure of a group, or nil if it is open. The loader must have no name. The group then refuses
 // the CHECK step, but the refusal passes through its log and includes its closure.
 func (l *loader) closureOf(ctx context.Context, id raft.GroupID) (*flotillav1.Closure, error) {
-	a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
-	if err != nil && a.GetCode() != flotillav1.Code_INVALID {
+	response, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK})
+	if err != nil && response.GetCode() != flotillav1.Code_INVALID {
 		return nil, err
 	}
-	return a.GetClosure(), nil
+	return response.GetClosure(), nil
 }
 
 // closuresOf returns the closures of all closed groups, and the map that it has used.
@@ -65,10 +65,11 @@ func closuresOf(ctx context.Context, cluster Cluster) (map[raft.GroupID]*flotill
 	return closures, m, err
 }
 
-// eachDataGroup calls do for many groups at once, and returns the first error. A failure does not stop the other calls.
+// eachDataGroup calls the function do for many groups at once, and returns the first error. A failure does not stop the
+// other calls.
 func eachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
 	var calls errgroup.Group
-	calls.SetLimit(marksAtOnce)
+	calls.SetLimit(groupCallsAtOnce)
 	for _, g := range m.Groups {
 		if g.ID != raft.ConfigGroup {
 			calls.Go(func() error { return do(g.ID) })
@@ -77,19 +78,19 @@ func eachDataGroup(m *shardmap.Map, do func(raft.GroupID) error) error {
 	return calls.Wait()
 }
 
-// standbyState combines the closures of a standby's groups. Below feature level 5, source, cut, rewriting and finishing
-// are not available.
+// standbyState combines the closures of a standby's groups. The fields source, cut, rewriting and finishing are
+// set only from feature level 5 on.
 type standbyState struct {
 	// primary is the cluster that the standby follows, or "" if it is not a standby.
 	primary string
-	// filled is true if the standby has received a complete copy, and no group has been opened since.
-	filled bool
+	// hasFullCopy is true if the standby has received a complete copy, and no group has been opened since.
+	hasFullCopy bool
 
 	// source is the location that the follower reads.
 	source string
-	// cut is the cut of the latest record that the standby has completely. reached is the primary's time that the
-	// follower has reached, and reported is when the follower last reported. All are in Unix milliseconds.
-	cut, reached, reported int64
+	// cut is the cut of the latest record that the standby has completely. reachedTime is the primary's time that
+	// the follower has reached, and reportedAt is when the follower last reported. All are in Unix milliseconds.
+	cut, reachedTime, reportedAt int64
 	// rewriting is true while the follower rewrites shards. finishing is true once a take-over has asked the follower
 	// to finish without the archive.
 	rewriting, finishing bool
@@ -106,21 +107,21 @@ func readStandby(ctx context.Context, cluster Cluster) (s standbyState, id strin
 			s.primary = strings.TrimPrefix(c.GetName(), standbyPrefix)
 			s.source = cmp.Or(s.source, c.GetSource())
 			s.cut = max(s.cut, c.GetCut())
-			s.reached = max(s.reached, c.GetReached())
-			s.reported = max(s.reported, c.GetReported())
+			s.reachedTime = max(s.reachedTime, c.GetReached())
+			s.reportedAt = max(s.reportedAt, c.GetReported())
 			s.rewriting = s.rewriting || c.GetRewriting()
 			s.finishing = s.finishing || c.GetFinishing()
 		}
 	}
-	s.filled = s.primary != ""
+	s.hasFullCopy = s.primary != ""
 	for _, a := range m.Shards {
-		s.filled = s.filled && closures[a.Group].GetUntil() > clockAtStart
+		s.hasFullCopy = s.hasFullCopy && closures[a.Group].GetUntil() > clockAtStart
 	}
 	return s, m.ClusterID, nil
 }
 
 // time returns the time (unix ms) up to which the standby has the primary's writes.
-func (s standbyState) time() int64 { return min(cmp.Or(s.cut, s.reached), s.reached) }
+func (s standbyState) time() int64 { return min(cmp.Or(s.cut, s.reachedTime), s.reachedTime) }
 
 // describeTimeout is how long describe waits for a node. All nodes have nearly the same information, so a slow one can
 // be skipped.

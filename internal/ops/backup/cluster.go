@@ -43,8 +43,8 @@ type Cluster interface {
 type replicas struct {
 	cluster Cluster
 	id      raft.GroupID
-	// waits is set for an archive, which retries forever. If it is nil, groupTimeout applies.
-	waits *stallReporter
+	// stalls reports stalls. Only an archive sets it, and then retries forever. If it is nil, groupTimeout applies.
+	stalls *stallReporter
 
 	// mu guards the fields below.
 	mu       sync.Mutex
@@ -103,17 +103,17 @@ func (r *replicas) setLastResponder(node raft.NodeID) {
 	r.lastResponder = node
 }
 
-// ask calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
-// replica would return too. It also gives up after groupTimeout, unless r.waits is set.
-func (r *replicas) ask(ctx context.Context, do func(flotillav1.BackupClient) error) error {
+// tryEach calls the function do for each replica in turn, until one call succeeds. It stops at an error that another
+// replica would return too. It also gives up after groupTimeout, unless r.stalls is set.
+func (r *replicas) tryEach(ctx context.Context, do func(flotillav1.BackupClient) error) error {
 	lastErr := errors.New("it has no replicas")
 	longCallCount := 0
 	// unreadySince is when all nodes became unready. compactedSince is when a node first reported the log as compacted.
 	var unreadySince, compactedSince time.Time
-	defer r.waits.markResumed(r)
-	for began, refresh := time.Now(), false; r.waits != nil || time.Since(began) < groupTimeout; refresh = true {
+	defer r.stalls.markResumed(r)
+	for began, refresh := time.Now(), false; r.stalls != nil || time.Since(began) < groupTimeout; refresh = true {
 		if time.Since(began) > stallReportAfter {
-			r.waits.markStalled(r, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
+			r.stalls.markStalled(r, fmt.Errorf("group %d does not answer: %w", r.id, lastErr))
 		}
 		if err := ctx.Err(); err != nil {
 			return err
@@ -192,7 +192,7 @@ type finalError struct{ error }
 // Unwrap returns the cause.
 func (e finalError) Unwrap() error { return e.error }
 
-// repositoryError marks an error of the repository, so that ask does not try another node.
+// repositoryError marks an error of the repository, so that tryEach does not try another node.
 type repositoryError struct{ error }
 
 // Unwrap returns the cause.

@@ -35,18 +35,18 @@ func TestAStartingReplicaIsAskedAgain(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
 		readyAt := time.Now().Add(time.Second)
 		notReady := status.Error(codes.FailedPrecondition, "not ready")
-		if err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+		if err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error {
 			if time.Now().Before(readyAt) {
 				return notReady
 			}
 			return nil
 		}); err != nil {
-			t.Errorf("a replica was ready after a second: %v", err)
+			t.Errorf("tryEach returned %v, although a replica was ready after a second", err)
 		}
 		began := time.Now()
-		err := r.ask(t.Context(), func(flotillav1.BackupClient) error { return notReady })
+		err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error { return notReady })
 		if took := time.Since(began); err == nil || !strings.Contains(err.Error(), "not ready") || took > 2*callTimeout {
-			t.Errorf("no replica is ever ready: %v after %v", err, took)
+			t.Errorf("no replica is ever ready: tryEach returned %v after %v, want that error within two call timeouts", err, took)
 		}
 	})
 }
@@ -56,7 +56,7 @@ func TestSlowCallsAreNotRepeatedForever(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		r := replicas{cluster: twoNodes(), id: 2}
 		began := time.Now()
-		err := r.ask(t.Context(), func(flotillav1.BackupClient) error {
+		err := r.tryEach(t.Context(), func(flotillav1.BackupClient) error {
 			if time.Since(began) > time.Hour {
 				return nil
 			}
@@ -64,7 +64,7 @@ func TestSlowCallsAreNotRepeatedForever(t *testing.T) {
 			return status.Error(codes.Unavailable, "the stream was cut")
 		})
 		if err == nil || !strings.Contains(err.Error(), "the stream was cut") {
-			t.Errorf("%v after %v", err, time.Since(began))
+			t.Errorf("tryEach returned %v after %v, want the error of the stream", err, time.Since(began))
 		}
 	})
 }

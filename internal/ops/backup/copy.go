@@ -31,26 +31,26 @@ type copier struct {
 	clusterID string
 	repo      *repository.Repository
 
-	// resume lists log positions from which the copy can continue without a new state. They are tried in order.
-	resume []logEnd
+	// resumePoints lists log positions from which the copy can continue without a new state. They are tried in order.
+	resumePoints []logEnd
 	// isArchive is true if the copied data must be kept when the group is removed.
 	isArchive bool
 	// pollPause is the interval between polls of the log. See logPause.
 	pollPause time.Duration
 	// wake interrupts the pause between polls. Its capacity is 1.
 	wake chan struct{}
-	pace *pace
+	pace *rateLimiter
 	// timeout applies to reads of the log.
 	timeout adaptiveTimeout
-	// marks sends the marks of cuts. It has its own shard map, because the copier must keep reading from replicas that
-	// the latest map no longer lists.
-	marks replicas
+	// markReplicas sends the marks of cuts. It has its own shard map, because the copier must keep reading from
+	// replicas that the latest map no longer lists.
+	markReplicas replicas
 
 	// statusMu guards the fields below.
 	statusMu sync.Mutex
 	// copied is the data copied since the last call of takeSealed.
-	copied Group
-	state  copyStatus
+	copied   Group
+	progress copyStatus
 	// sealAt is the index at which the current log stream must be sealed, or 0.
 	sealAt uint64
 }
@@ -78,13 +78,13 @@ type copyStatus struct {
 
 func newCopier(cluster Cluster, clusterID string, id raft.GroupID, repo *repository.Repository) *copier {
 	return &copier{replicas: replicas{cluster: cluster, id: id}, clusterID: clusterID, repo: repo, copied: Group{ID: uint64(id)}, pollPause: logPause, wake: make(chan struct{}, 1),
-		marks: replicas{cluster: cluster, id: id}}
+		markReplicas: replicas{cluster: cluster, id: id}}
 }
 
 func (c *copier) status() copyStatus {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	return c.state
+	return c.progress
 }
 
 // seal asks the copier to close its current log stream once it has reached the given index. A sealed stream is
@@ -93,7 +93,7 @@ func (c *copier) seal(index uint64) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
 	c.sealAt = index
-	c.state.sealed = false
+	c.progress.sealed = false
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -104,7 +104,7 @@ func (c *copier) seal(index uint64) {
 func (c *copier) markLeaving() {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	c.state.leaving = true
+	c.progress.leaving = true
 }
 
 // errRestarted means that a copy had to start over after it was found complete.
@@ -115,7 +115,7 @@ var errRestarted = errors.New("the log was lost at the last moment: run the comm
 func (c *copier) takeSealed(attempt int) (Group, error) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	if c.state.attempt != attempt || !c.state.sealed && !c.state.ended {
+	if c.progress.attempt != attempt || !c.progress.sealed && !c.progress.ended {
 		return Group{}, fmt.Errorf("group %d: %w", c.id, errRestarted)
 	}
 	g := c.copied
@@ -135,7 +135,7 @@ func (c *copier) run(ctx context.Context) error {
 		c.statusMu.Lock()
 		c.copied = Group{ID: uint64(c.id)}
 		c.sealAt = 0
-		c.state = copyStatus{attempt: c.state.attempt + 1, removed: removed}
+		c.progress = copyStatus{attempt: c.progress.attempt + 1, removed: removed}
 		c.statusMu.Unlock()
 		if removed {
 			return nil
@@ -143,17 +143,17 @@ func (c *copier) run(ctx context.Context) error {
 	}
 }
 
-// copy continues the log from the next position in c.resume. If there is none, it follows the log from the current
-// index, and concurrently copies a state that is at least as recent.
+// copy continues the log from the next position in c.resumePoints. If there is none, it follows the log from the
+// current index, and concurrently copies a state that is at least as recent.
 func (c *copier) copy(ctx context.Context) error {
-	if len(c.resume) > 0 {
-		end := c.resume[0]
-		c.resume = c.resume[1:]
+	if len(c.resumePoints) > 0 {
+		end := c.resumePoints[0]
+		c.resumePoints = c.resumePoints[1:]
 		c.setLogStart(end.index, true)
 		return c.follow(ctx, end.index, end.term)
 	}
 	var startIndex uint64
-	err := c.ask(ctx, func(replica flotillav1.BackupClient) error {
+	err := c.tryEach(ctx, func(replica flotillav1.BackupClient) error {
 		r, err := c.readLog(ctx, replica, math.MaxInt64, 0)
 		startIndex = r.GetApplied()
 		return err
@@ -165,7 +165,7 @@ func (c *copier) copy(ctx context.Context) error {
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.Go(func() error { return c.follow(ctx, startIndex, 0) })
 	tasks.Go(func() error {
-		return c.ask(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
+		return c.tryEach(ctx, func(replica flotillav1.BackupClient) error { return c.copyState(ctx, replica, startIndex) })
 	})
 	return tasks.Wait()
 }
@@ -176,13 +176,14 @@ func (c *copier) setLogStart(afterIndex uint64, hasState bool) {
 	defer c.statusMu.Unlock()
 	c.copied.After = afterIndex
 	c.copied.Last = afterIndex
-	c.state.hasState = hasState
+	c.progress.hasState = hasState
 }
 
 func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, afterIndex, term uint64) (*flotillav1.ReadLogResponse, error) {
 	q := &flotillav1.ReadLogRequest{ClusterId: c.clusterID, Group: uint64(c.id), After: afterIndex, Term: term}
 	if c.timeout > 0 {
-		// Request smaller pages after timeouts. This also shortens the time for which nodes must hold the log.
+		// Request fewer entries at a time after timeouts. This also shortens the time for which nodes must hold the
+		// log.
 		q.BytesMax = max(logPageBytes>>c.timeout, logPageBytesMin)
 	}
 	var r *flotillav1.ReadLogResponse
@@ -193,8 +194,8 @@ func (c *copier) readLog(ctx context.Context, replica flotillav1.BackupClient, a
 	return r, err
 }
 
-// After timeouts, the requested page size starts from logPageBytes and halves with each doubling of the timeout, down
-// to logPageBytesMin.
+// After timeouts, the requested response size starts from logPageBytes and halves with each doubling of the timeout,
+// down to logPageBytesMin.
 const (
 	logPageBytes    uint32 = 1 << 20
 	logPageBytesMin uint32 = 16 << 10
@@ -246,7 +247,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 	c.copied.Term = mark.GetTerm()
 	c.copied.Membership = mark.GetMembership()
 	c.copied.State = state
-	c.state.hasState = true
+	c.progress.hasState = true
 	return nil
 }
 
@@ -254,7 +255,7 @@ func (c *copier) copyState(ctx context.Context, replica flotillav1.BackupClient,
 func (c *copier) setCopiedBytes(bytes int64) {
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
-	c.state.bytes = bytes
+	c.progress.bytes = bytes
 }
 
 // follow copies the log after an index until ctx ends.
@@ -280,9 +281,9 @@ func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 		c.statusMu.Lock()
 		sealAt := c.sealAt
 		// Read at least once after the request to seal, because a recovered group may have a different log now.
-		shouldSeal := sealAt != 0 && afterIndex >= sealAt && sealAt == sealAtLastRead && !c.state.sealed
+		shouldSeal := sealAt != 0 && afterIndex >= sealAt && sealAt == sealAtLastRead && !c.progress.sealed
 		// The log goes back if the group was recovered from a lagging replica.
-		wentBack := sealAt != 0 && sealAt < c.copied.After && !c.state.sealed
+		wentBack := sealAt != 0 && sealAt < c.copied.After && !c.progress.sealed
 		c.statusMu.Unlock()
 		if wentBack {
 			return errLogGone
@@ -296,14 +297,14 @@ func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 		began := time.Now()
 		answer, err := c.entriesAfter(ctx, afterIndex, term, sealAt)
 		if errors.Is(err, errGroupGone) && c.isArchive && isCaughtUp && hasNoShards && afterIndex >= sealAt && began.Sub(lastReadAt) < removedGroupRetention {
-			return c.conclude(out, afterIndex, term)
+			return c.endRemovedLog(out, afterIndex, term)
 		}
 		if err != nil {
 			return err
 		}
 		lastReadAt = began
 		sealAtLastRead = sealAt
-		c.resume = nil
+		c.resumePoints = nil
 		for _, e := range answer.GetEntries() {
 			if _, err := protodelim.MarshalTo(out, e); err != nil {
 				return err
@@ -327,8 +328,8 @@ func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 // entries. It is multiraft.FollowedFor.
 const removedGroupRetention = 10 * time.Second
 
-// conclude ends the log of a group that was removed.
-func (c *copier) conclude(part *repository.StreamWriter, last, term uint64) error {
+// endRemovedLog ends the log of a group that was removed.
+func (c *copier) endRemovedLog(part *repository.StreamWriter, last, term uint64) error {
 	if !c.status().hasState {
 		// The group was removed while its state was being copied.
 		return errGroupGone
@@ -339,7 +340,7 @@ func (c *copier) conclude(part *repository.StreamWriter, last, term uint64) erro
 	c.statusMu.Lock()
 	defer c.statusMu.Unlock()
 	c.copied.Ended = true
-	c.state.ended = true
+	c.progress.ended = true
 	return nil
 }
 
@@ -356,7 +357,7 @@ func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error
 	}
 	c.copied.Last = last
 	c.copied.LastTerm = term
-	c.state.sealed = last >= c.sealAt
+	c.progress.sealed = last >= c.sealAt
 	return nil
 }
 
@@ -364,7 +365,7 @@ func (c *copier) endPart(part *repository.StreamWriter, last, term uint64) error
 func (c *copier) entriesAfter(
 	ctx context.Context, afterIndex, term, appliedMin uint64,
 ) (answer *flotillav1.ReadLogResponse, err error) {
-	err = c.ask(ctx, func(replica flotillav1.BackupClient) (err error) {
+	err = c.tryEach(ctx, func(replica flotillav1.BackupClient) (err error) {
 		answer, err = c.readLog(ctx, replica, afterIndex, term)
 		switch {
 		case err != nil:

@@ -37,9 +37,9 @@ func TestFollowAfterARecovery(t *testing.T) {
 		c := newCopier(twoNodes(), "", 2, repo)
 		c.setLogStart(2000, true)
 		c.seal(1520)
-		c.state.sealed = sealed
+		c.progress.sealed = sealed
 		if err := c.follow(canceled, 2000, 5); err == nil || errors.Is(err, errLogGone) == sealed {
-			t.Errorf("the log is sealed at the last mark: %v; the copy ended with %v", sealed, err)
+			t.Errorf("with sealed=%v the copy ended with %v, want errLogGone only if the log is not sealed", sealed, err)
 		}
 	}
 }
@@ -80,10 +80,10 @@ func TestALogEndsOnlyWithoutShards(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		for _, hasShards := range []bool{false, true} {
 			c := newCopier(&vanishingGroup{response: &flotillav1.ReadLogResponse{Applied: 7, HasShards: hasShards}}, "", 2, repo)
-			c.isArchive, c.resume = true, []logEnd{{7, 1}}
+			c.isArchive, c.resumePoints = true, []logEnd{{7, 1}}
 			if err := c.run(t.Context()); err != nil || c.status().ended == hasShards ||
 				c.status().removed != hasShards {
-				t.Errorf("with shards: %v; the copy is %+v, %v", hasShards, c.status(), err)
+				t.Errorf("with hasShards=%v the copy has the status %+v and the error %v, want removed with shards and ended without", hasShards, c.status(), err)
 			}
 		}
 	})
@@ -99,6 +99,6 @@ func TestARecordWithTooManyShards(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := Records(t.Context(), repo); !errors.Is(err, repository.ErrDamaged) {
-		t.Errorf("the error is %v", err)
+		t.Errorf("Records returned %v, want ErrDamaged", err)
 	}
 }

@@ -22,7 +22,8 @@ import (
 const (
 	// statusPollEvery is how often a series checks the progress of its copiers.
 	statusPollEvery = 20 * time.Millisecond
-	marksAtOnce     = 64
+	// groupCallsAtOnce limits how many groups are called or processed concurrently.
+	groupCallsAtOnce = 64
 )
 
 // Options of a backup.
@@ -33,7 +34,7 @@ type Options struct {
 	Sizes map[raft.GroupID]int64
 	// Progress, if not nil, reports on the copying of states.
 	Progress Progress
-	// TakeOver takes the location from the cluster that owns it. See Own.
+	// TakeOver takes the location from the cluster that owns it. See EnsureOwner.
 	TakeOver bool
 	// AcceptLoss allows TakeOver even if the owner has replaced this cluster and has served clients.
 	AcceptLoss bool
@@ -56,7 +57,7 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 		}
 		return nil, err
 	}
-	s.pace.perSecond = o.BytesPerSecond
+	s.pace.bytesPerSecond = o.BytesPerSecond
 	s.options = o
 	r, err := s.next()
 	if err == nil && !r.IsWhole() {
@@ -67,11 +68,11 @@ func Create(ctx context.Context, cluster Cluster, repo *repository.Repository, o
 
 // series copies all groups of a cluster, and produces consecutive records.
 type series struct {
-	cluster   Cluster
-	clusterID string
-	repo      *repository.Repository
-	running   *errgroup.Group
-	// ctx is the context of the copiers in running.
+	cluster     Cluster
+	clusterID   string
+	repo        *repository.Repository
+	copierTasks *errgroup.Group
+	// ctx is the context of the copiers in copierTasks.
 	ctx context.Context
 	// stop cancels the copiers and waits for them.
 	stop    func()
@@ -80,33 +81,33 @@ type series struct {
 	// resumeFrom lists the records that the series may continue from, in order of preference.
 	resumeFrom []*Record
 	isArchive  bool
-	// waits is set only for an archive, which retries forever.
-	waits   *stallReporter
-	pace    pace
+	// stalls reports stalls. It is set only for an archive, which retries forever.
+	stalls  *stallReporter
+	pace    rateLimiter
 	options Options
 	// clocks is the reading of the nodes' clocks at the last cut.
 	clocks clockReading
 	// frozen is true if all groups were frozen before the last cut.
 	frozen bool
-	// freeze is the name of the freeze at the last cut, or "" if no group was frozen.
-	freeze string
+	// freezeName is the name of the freeze at the last cut, or "" if no group was frozen.
+	freezeName string
 }
 
 // startSeries starts a series. It continues from this cluster's last archive record or last backup, if the nodes still
 // have the log since then.
-func startSeries(ctx context.Context, cluster Cluster, repo *repository.Repository, records []*Record, waits *stallReporter) (*series, error) {
+func startSeries(ctx context.Context, cluster Cluster, repo *repository.Repository, records []*Record, stalls *stallReporter) (*series, error) {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return nil, err
 	}
-	s := &series{cluster: cluster, clusterID: m.ClusterID, repo: repo, copiers: make(map[raft.GroupID]*copier), m: m, waits: waits}
+	s := &series{cluster: cluster, clusterID: m.ClusterID, repo: repo, copiers: make(map[raft.GroupID]*copier), m: m, stalls: stalls}
 	s.resumeFrom = resumeCandidates(Of(m.ClusterID, records))
 	ctx, cancel := context.WithCancel(ctx)
-	s.running, s.ctx = errgroup.WithContext(ctx)
+	s.copierTasks, s.ctx = errgroup.WithContext(ctx)
 	s.stop = func() {
 		cancel()
-		_ = s.running.Wait()
+		_ = s.copierTasks.Wait()
 	}
 	return s, nil
 }
@@ -129,7 +130,7 @@ func resumeCandidates(clusterRecords []*Record) (records []*Record) {
 func (s *series) next() (*Record, error) {
 	r := &Record{Version: recordVersion, ClusterID: s.clusterID, Began: time.Now(), Shards: len(s.m.Shards)}
 	previousClocks := s.clocks
-	s.freeze = ""
+	s.freezeName = ""
 	cut, statuses, err := s.cut()
 	if err != nil {
 		return nil, err
@@ -137,7 +138,7 @@ func (s *series) next() (*Record, error) {
 	r.Cut = cut
 	r.Ended = time.Now()
 	r.Frozen = s.frozen
-	r.Freeze = s.freeze
+	r.Freeze = s.freezeName
 	r.Clock = s.clocks.nodesTime
 	r.Leap = s.clocks.leapSince(previousClocks)
 	for _, id := range slices.Sorted(maps.Keys(s.copiers)) {
@@ -145,7 +146,7 @@ func (s *series) next() (*Record, error) {
 		if err != nil {
 			return nil, err
 		}
-		// If the group ended after the cut was chosen, the next record sets Over instead.
+		// If the group ended after the cut was chosen, the next record sets Group.Over instead.
 		if statuses[id].ended {
 			g.Over = true
 			s.forget(id)
@@ -185,27 +186,27 @@ func (s *series) cut() (cut int64, statuses map[raft.GroupID]copyStatus, err err
 		if err != nil {
 			return 0, nil, err
 		}
-		lost := false
+		isCopyLost := false
 		if err := s.await(func(c *copier) bool {
 			status := c.status()
-			lost = lost || status.attempt != statuses[c.id].attempt || status.removed
-			return lost || status.ended || status.sealed && !status.leaving
+			isCopyLost = isCopyLost || status.attempt != statuses[c.id].attempt || status.removed
+			return isCopyLost || status.ended || status.sealed && !status.leaving
 		}); err != nil {
 			return 0, nil, err
 		}
 		// A group that was created meanwhile may have received a shard before the cut.
-		if err := s.newMap(); err != nil {
+		if err := s.refreshMap(); err != nil {
 			return 0, nil, err
 		}
-		if !lost && !slices.ContainsFunc(s.m.Groups, s.lacksCopier) {
+		if !isCopyLost && !slices.ContainsFunc(s.m.Groups, s.lacksCopier) {
 			return cut, statuses, nil
 		}
 	}
 }
 
-// newMap refreshes the shard map. It retries the config group for as long as the copiers retry any other group.
-func (s *series) newMap() error {
-	defer s.waits.markResumed(s)
+// refreshMap refreshes the shard map. It retries the config group for as long as the copiers retry any other group.
+func (s *series) refreshMap() error {
+	defer s.stalls.markResumed(s)
 	for began := time.Now(); ; {
 		m, err := s.cluster.Map(s.ctx)
 		switch {
@@ -214,10 +215,10 @@ func (s *series) newMap() error {
 			return nil
 		case s.ctx.Err() != nil:
 			return context.Cause(s.ctx)
-		case s.waits == nil && time.Since(began) > groupTimeout:
+		case s.stalls == nil && time.Since(began) > groupTimeout:
 			return err
 		case time.Since(began) > stallReportAfter:
-			s.waits.markStalled(s, err)
+			s.stalls.markStalled(s, err)
 		}
 		if err := tick.Sleep(s.ctx, retryPause); err != nil {
 			return context.Cause(s.ctx)
@@ -241,21 +242,21 @@ func (s *series) startCopies() {
 			c.pace = &s.pace
 			c.isArchive = s.isArchive
 			c.shardMap = s.m
-			c.marks.shardMap = s.m
-			c.waits = s.waits
-			c.marks.waits = s.waits
+			c.markReplicas.shardMap = s.m
+			c.stalls = s.stalls
+			c.markReplicas.stalls = s.stalls
 			c.pollPause = min(logPause*time.Duration(1+len(s.m.Groups)/groupsPerLogPause), logPauseMax)
 			for _, r := range s.resumeFrom {
 				if groupCopy, ok := r.group(uint64(g.ID)); ok {
-					c.resume = append(c.resume, logEnd{groupCopy.Last, groupCopy.LastTerm})
+					c.resumePoints = append(c.resumePoints, logEnd{groupCopy.Last, groupCopy.LastTerm})
 				}
 			}
-			if s.isArchive && len(c.resume) == 0 && (!isFirstCall || len(s.resumeFrom) > 0) {
+			if s.isArchive && len(c.resumePoints) == 0 && (!isFirstCall || len(s.resumeFrom) > 0) {
 				// A newly created group still has its whole log, so try to do without a state.
-				c.resume = append(c.resume, logEnd{})
+				c.resumePoints = append(c.resumePoints, logEnd{})
 			}
 			s.copiers[g.ID] = c
-			s.running.Go(func() error { return c.run(s.ctx) })
+			s.copierTasks.Go(func() error { return c.run(s.ctx) })
 		}
 	}
 }
@@ -309,8 +310,8 @@ func (s *series) mark() (cut int64, err error) {
 	s.frozen = len(currentMoments) > 0
 	for id, r := range currentMoments {
 		s.frozen = s.frozen && (r.GetFrozen() || !s.hasShards(id))
-		if name := r.GetFreeze(); name != "" && (s.freeze == "" || protocol.MayRenameFreeze(s.freeze, name)) {
-			s.freeze = name
+		if name := r.GetFreeze(); name != "" && (s.freezeName == "" || protocol.MayRenameFreeze(s.freezeName, name)) {
+			s.freezeName = name
 		}
 		if r.GetClock() != 0 {
 			s.clocks.nodesTime = max(s.clocks.nodesTime, r.GetClock()+cutAhead.Milliseconds())
@@ -339,7 +340,7 @@ func (s *series) hasShards(id raft.GroupID) bool {
 // markAll sends a mark to the leaders of all groups concurrently. Removed groups are missing from the result.
 func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkResponse, err error) {
 	calls, ctx := errgroup.WithContext(s.ctx)
-	calls.SetLimit(marksAtOnce)
+	calls.SetLimit(groupCallsAtOnce)
 	answers = make(map[raft.GroupID]*flotillav1.MarkResponse)
 	// mu guards the result.
 	var mu sync.Mutex
@@ -360,7 +361,7 @@ func (s *series) markAll(cut int64) (answers map[raft.GroupID]*flotillav1.MarkRe
 
 // mark asks the group's leader to mark a cut. If cut is 0, it only reads the group's current moment.
 func (c *copier) mark(ctx context.Context, cut int64) (answer *flotillav1.MarkResponse, err error) {
-	return c.marks.mark(ctx, &flotillav1.MarkRequest{ClusterId: c.clusterID, Group: uint64(c.id), Cut: cut})
+	return c.markReplicas.mark(ctx, &flotillav1.MarkRequest{ClusterId: c.clusterID, Group: uint64(c.id), Cut: cut})
 }
 
 // Complete tells all groups that a record is saved, for the metric that shows the age of the last backup.
@@ -371,7 +372,7 @@ func Complete(ctx context.Context, cluster Cluster, r *Record) error {
 		return err
 	}
 	calls, ctx := errgroup.WithContext(ctx)
-	calls.SetLimit(marksAtOnce)
+	calls.SetLimit(groupCallsAtOnce)
 	for _, g := range r.Groups {
 		calls.Go(func() error {
 			group := replicas{cluster: cluster, id: raft.GroupID(g.ID), shardMap: m}
@@ -386,7 +387,7 @@ func Complete(ctx context.Context, cluster Cluster, r *Record) error {
 }
 
 func (r *replicas) mark(ctx context.Context, q *flotillav1.MarkRequest) (answer *flotillav1.MarkResponse, err error) {
-	err = r.ask(ctx, func(leader flotillav1.BackupClient) error {
+	err = r.tryEach(ctx, func(leader flotillav1.BackupClient) error {
 		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		defer cancel()
 		answer, err = leader.Mark(ctx, q)

@@ -30,7 +30,7 @@ func TestWhatAnArchiveContinues(t *testing.T) {
 func TestProgressOfStates(t *testing.T) {
 	for size, want := range map[int64]int64{0: 0, 5: 0, 100: 110} {
 		got := int64(-1)
-		s := series{copiers: map[raft.GroupID]*copier{2: {state: copyStatus{bytes: 10}}, 3: {state: copyStatus{bytes: 10, hasState: true}}}}
+		s := series{copiers: map[raft.GroupID]*copier{2: {progress: copyStatus{bytes: 10}}, 3: {progress: copyStatus{bytes: 10, hasState: true}}}}
 		s.options.Sizes = map[raft.GroupID]int64{2: size, 3: 7}
 		s.options.Progress = func(_, expected int64) { got = expected }
 		s.report()

@@ -4,7 +4,7 @@
 //
 //   - A moment is a value of the groups' hybrid logical clocks. The cut is the moment that a backup represents.
 //     A mark is the log entry that records a cut in one group.
-//   - A state is a snapshot of one group.
+//   - A state is a snapshot of one group. A whole backup has a state of every group, so it needs no other record.
 //   - A location is the directory or bucket of a repository. Its ownership says which cluster stores backups there.
 //   - A [Record] describes a backup, or one increment of an archive. A rebuild.Record is a stored key or page. A page
 //     is a part of a large value, and is stored like a key.

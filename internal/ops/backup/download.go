@@ -28,7 +28,7 @@ func downloadLogs(ctx context.Context, repo *repository.Repository, r *Record, d
 	d := &download{file: file, logs: make(map[uint64]*io.SectionReader)}
 	downloads, ctx := errgroup.WithContext(ctx)
 	// Use high concurrency, because most of the time is spent waiting for small files.
-	downloads.SetLimit(marksAtOnce)
+	downloads.SetLimit(groupCallsAtOnce)
 	offset := int64(0)
 	for _, g := range r.Groups {
 		start := offset

@@ -66,9 +66,9 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 	if s == nil {
 		return errCannotFinish
 	}
-	for moved := !s.settled; moved; {
+	for advanced := !s.settled; advanced; {
 		// Errors are ignored, because the take-over has accepted the loss of unreadable records.
-		moved, _ = s.mirror.CatchUp(attemptCtx, true)
+		advanced, _ = s.mirror.CatchUp(attemptCtx, true)
 	}
 	if s.mirror.isTorn {
 		return errCannotFinish
@@ -80,7 +80,7 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
 	if err == nil && !(f.isClaimed(current) && current.Unread) {
-		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primary, Unread: true})
+		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primaryID, Unread: true})
 	}
 	return err
 }
@@ -106,9 +106,9 @@ func (f *Follower) finish(ctx context.Context, lossless bool) error {
 	return s.MarkComplete(ctx)
 }
 
-// raiseRevisions raises the revisions of all virtual etcds and compacts their histories, as a restore does. Clients may
-// have seen revisions that are now lost, and would silently miss new events that reused those numbers. It is safe to
-// repeat.
+// raiseRevisions raises the revisions of all virtual etcds (the key spaces of the etcd port) and compacts their
+// histories, as a restore does. Clients may have seen revisions that are now lost, and would silently miss new
+// events that reused those numbers. It is safe to repeat.
 func (f *Follower) raiseRevisions(ctx context.Context) error {
 	w := f.target.Writer(ctx)
 	tasks, ctx := errgroup.WithContext(ctx)

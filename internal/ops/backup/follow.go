@@ -19,8 +19,8 @@ const standbyPrefix = "standby-of-"
 // clockAtStart is the time (unix ms) at which a standby holds its clock until it has a complete copy.
 const clockAtStart = 1
 
-// raiseVersionsEvery is how often a follower raises the standby's versions. So they stay above the primary's, even if
-// the standby has to take over without a follower.
+// raiseVersionsEvery is how often a follower raises the standby's shard versions, so that they stay above the
+// primary's, even if the standby has to take over without a follower.
 const raiseVersionsEvery = time.Hour
 
 // followPause is the time until a follower tries again after it has failed.
@@ -38,13 +38,13 @@ type Follower struct {
 	// "written" for writing the standby. The returned function end is called after the step.
 	Stage func(what string) (progress Progress, end func())
 
-	// primary and own are the cluster IDs of the primary and of the standby.
-	primary, standbyID string
-	target             *Target
+	// primaryID and standbyID are the cluster IDs of the primary and of the standby.
+	primaryID, standbyID string
+	target               *Target
 	// standby is nil while there is no mirror.
-	standby *standby
-	waits   *stallReporter
-	report  *reporter
+	standby  *standby
+	stalls   *stallReporter
+	reporter *reporter
 	// unusableCount counts how often the archive was unusable after a take-over. See isStuck.
 	unusableCount int
 	// takeOver holds the options of TakeOver, if TakeOver itself is running this follower.
@@ -75,7 +75,7 @@ func (f *Follower) Run(ctx context.Context) error {
 // identify sets the IDs of both clusters, and returns the standby's state.
 func (f *Follower) identify(ctx context.Context) (s standbyState, err error) {
 	s, f.standbyID, err = readStandby(ctx, f.Standby)
-	f.primary = s.primary
+	f.primaryID = s.primary
 	return s, err
 }
 
@@ -85,8 +85,8 @@ func (f *Follower) begin(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if f.primary == "" {
-		f.primary, err = f.choosePrimary(ctx)
+	if f.primaryID == "" {
+		f.primaryID, err = f.choosePrimary(ctx)
 	} else {
 		_, err = f.ownership(ctx)
 	}
@@ -96,13 +96,13 @@ func (f *Follower) begin(ctx context.Context) error {
 	if err != nil {
 		return WithTakeOverAdvice(err)
 	}
-	f.report = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), progress: sendProgress{cut: state.cut}}
+	f.reporter = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), progress: sendProgress{cut: state.cut}}
 	return f.closeStandby(ctx)
 }
 
 // closeStandby closes the standby, and fences off earlier followers.
 func (f *Follower) closeStandby(ctx context.Context) (err error) {
-	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primary, flotillav1.Closure_FOLLOW, clockAtStart)
+	f.target, err = closeTarget(ctx, f.Standby, standbyPrefix+f.primaryID, flotillav1.Closure_FOLLOW, clockAtStart)
 	return err
 }
 
@@ -123,23 +123,23 @@ func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
 // ownership returns the ownership of the location, if that belongs to the primary or to the standby.
 func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) {
 	o, err := f.From.Ownership(ctx)
-	if err != nil || o.ID == f.primary || o.ID == f.standbyID {
+	if err != nil || o.ID == f.primaryID || o.ID == f.standbyID {
 		return o, err
 	}
-	mention, err := lastMention(ctx, f.From, f.primary)
+	mention, err := lastMention(ctx, f.From, f.primaryID)
 	switch {
 	case err != nil:
 		return o, err
 	case mention.ID == "":
-		return o, fmt.Errorf("%s has %w of cluster %s", f.From, errNoArchive, f.primary)
+		return o, fmt.Errorf("%s has %w of cluster %s", f.From, errNoArchive, f.primaryID)
 	}
 	return o, fmt.Errorf("%w: this standby follows cluster %s, but cluster %s has taken %s over. "+
-		"Only an empty cluster can follow that one", ErrOtherCluster, f.primary, o.ID, f.From)
+		"Only an empty cluster can follow that one", ErrOtherCluster, f.primaryID, o.ID, f.From)
 }
 
 // isClaimed reports whether a take-over has given the location to the standby.
 func (f *Follower) isClaimed(o repository.Ownership) bool {
-	return o.ID == f.standbyID && o.Replaces == f.primary
+	return o.ID == f.standbyID && o.Replaces == f.primaryID
 }
 
 // follow runs the follower and its reporter. It returns nil when a take-over has completed the standby.
@@ -149,17 +149,17 @@ func (f *Follower) follow(ctx context.Context) error {
 	defer reporting.Wait()
 	defer stop(nil)
 	defer f.dropMirror()
-	f.waits = &stallReporter{report: f.sayWaits}
+	f.stalls = &stallReporter{report: f.logStall}
 	readCtx, stopReading := context.WithCancel(ctx)
 	defer stopReading()
-	finish := func() {
+	onFinishRequest := func() {
 		// If this follower runs inside a take-over, it ignores the request to finish. That request comes from an
 		// earlier take-over, and the current one has found the archive again.
 		if !f.takeOver.AcceptLoss {
 			stopReading()
 		}
 	}
-	reporting.Go(func() { stop(f.report.run(ctx, f.target, finish)) })
+	reporting.Go(func() { stop(f.reporter.run(ctx, f.target, onFinishRequest)) })
 	err := f.followArchive(readCtx)
 	if err != nil && readCtx.Err() != nil && ctx.Err() == nil {
 		return f.finishFromMirror(ctx)
@@ -191,10 +191,10 @@ func (f *Follower) followArchive(ctx context.Context) error {
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
 				"With --accept-loss, flotilla take-over goes back to the last time before damaged files", err)
 		case err != nil:
-			f.waits.markStalled(f, f.withAdvice(err))
+			f.stalls.markStalled(f, f.withAdvice(err))
 			pause = followPause
 		default:
-			f.waits.markResumed(f)
+			f.stalls.markResumed(f)
 			if f.standby.mirror.IsBehind() {
 				pause = 0
 			}
@@ -216,26 +216,26 @@ const goBackMax = time.Minute
 // the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
 	f.dropMirror()
-	intact, lost, err := intactRecords(ctx, f.From, f.primary, func(name string, cause error) {
+	intact, hasLostRecords, err := intactRecords(ctx, f.From, f.primaryID, func(name string, cause error) {
 		f.Say("WARNING: record %s cannot be used: %v", name, cause)
 	})
 	if err != nil {
 		return err
 	}
 	last := intact[len(intact)-1]
-	standbyCut := f.report.current().cut
+	standbyCut := f.reporter.current().cut
 	intactUntil := last.Time().UnixMilli()
-	ahead := time.Duration(standbyCut-last.Cut) * time.Millisecond
-	if (ahead > goBackMax || ahead > 0 && !lost) && !f.takeOver.GoBack {
+	standbyLead := time.Duration(standbyCut-last.Cut) * time.Millisecond
+	if (standbyLead > goBackMax || standbyLead > 0 && !hasLostRecords) && !f.takeOver.GoBack {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",
 			TimeText(intactUntil), TimeText(standbyCut))}
 	}
-	if ahead > 0 {
-		f.Say("WARNING: to have only complete transactions, the standby discards the writes of its last %v", ahead)
+	if standbyLead > 0 {
+		f.Say("WARNING: to have only complete transactions, the standby discards the writes of its last %v", standbyLead)
 	}
-	if lost || ahead > 0 {
+	if hasLostRecords || standbyLead > 0 {
 		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(intactUntil))
 		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = intactUntil }); err != nil {
 			return err
@@ -271,7 +271,7 @@ func (f *Follower) withAdvice(err error) error {
 	return WithTakeOverAdvice(err)
 }
 
-func (f *Follower) sayWaits(reason error, waited time.Duration) {
+func (f *Follower) logStall(reason error, waited time.Duration) {
 	if reason == nil {
 		f.Say("The follower goes on after %v", waited.Round(time.Second))
 		return
@@ -282,7 +282,7 @@ func (f *Follower) sayWaits(reason error, waited time.Duration) {
 // giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
 // tries to complete the standby's transactions.
 func (f *Follower) giveUpMirror(ctx context.Context) {
-	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collect() == nil {
+	if s := f.standby; s != nil && !s.mirror.isTorn && s.settle() == nil && s.collectChanges() == nil {
 		// A failure is harmless, because the next mirror compares all shards.
 		_ = s.send(ctx, nil)
 	}
@@ -325,7 +325,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if f.claimed && !isClaimed {
 		return false, finalError{errTakenBack}
 	}
-	moved, err := s.mirror.CatchUp(ctx, isClaimed)
+	advanced, err := s.mirror.CatchUp(ctx, isClaimed)
 	if err != nil {
 		return false, err
 	}
@@ -333,7 +333,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		err := f.finishClaimed(ctx)
 		return err == nil, err
 	}
-	if f.report.current().last != s.mirror.Last || moved || len(s.unsentNames)+len(s.dirty) > 0 {
+	if f.reporter.current().last != s.mirror.Last || advanced || len(s.unsentNames)+len(s.dirtySlices) > 0 {
 		if err := f.send(ctx, nil); err != nil {
 			return false, err
 		}
@@ -346,7 +346,7 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		f.Say("WARNING: after a take-over, the primary's archive could not freeze the primary. " +
 			"Give its user the rights of flotilla backup restore")
 	}
-	if time.Since(s.versionsRaised) > raiseVersionsEvery {
+	if time.Since(s.versionsRaisedAt) > raiseVersionsEvery {
 		return false, s.raiseVersions(ctx)
 	}
 	return false, nil
@@ -357,18 +357,18 @@ func (f *Follower) rebuild(ctx context.Context) (*Mirror, error) {
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return openMirror(ctx, f.From, f.primary, f.intactRecords, f.Dir, progress)
+		return openMirror(ctx, f.From, f.primaryID, f.intactRecords, f.Dir, progress)
 	}
 	records, err := Records(ctx, f.From)
 	if err != nil {
 		return nil, err
 	}
 	// The location may have lost its last records, or may have been restored from an old copy.
-	if primaryRecords, standbyCut := Of(f.primary, records), f.report.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
+	if primaryRecords, standbyCut := Of(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
 		return nil, asGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
 			TimeText(primaryRecords[len(primaryRecords)-1].Cut), TimeText(standbyCut)))
 	}
-	return openMirror(ctx, f.From, f.primary, records, f.Dir, progress)
+	return openMirror(ctx, f.From, f.primaryID, records, f.Dir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower
@@ -379,7 +379,7 @@ func (f *Follower) load(ctx context.Context) error {
 		return err
 	}
 	f.standby = newStandby(f.target, m)
-	if err = f.standby.collect(); err == nil {
+	if err = f.standby.collectChanges(); err == nil {
 		err = f.standby.raiseVersions(ctx)
 	}
 	if err == nil {
@@ -390,7 +390,7 @@ func (f *Follower) load(ctx context.Context) error {
 		return nil
 	}
 	if err == nil && f.intactRecords != nil {
-		err = f.standby.updateClockReached(ctx, f.report.current().clockLimit)
+		err = f.standby.updateClockReached(ctx, f.reporter.current().clockLimit)
 	}
 	if err != nil {
 		f.dropMirror()
@@ -402,7 +402,7 @@ func (f *Follower) load(ctx context.Context) error {
 	err = f.send(ctx, progress)
 	end()
 	if err == nil {
-		f.Say("The standby has cluster %s as of %s, and follows it", f.primary, TimeText(m.Last.Time().UnixMilli()))
+		f.Say("The standby has cluster %s as of %s, and follows it", f.primaryID, TimeText(m.Last.Time().UnixMilli()))
 	}
 	return err
 }
@@ -411,19 +411,19 @@ func (f *Follower) load(ctx context.Context) error {
 // is while a comparison holds changes back.
 func (f *Follower) send(ctx context.Context, progress Progress) error {
 	s := f.standby
-	if err := s.collect(); err != nil {
+	if err := s.collectChanges(); err != nil {
 		return err
 	}
 	if err := s.send(ctx, progress); err != nil {
 		return err
 	}
 	sentSoFar := sendProgress{last: s.mirror.Last, round: s.round.last.Load()}
-	if s.comparing == nil {
-		sentSoFar.clockLimit = s.time - ClockMargin.Milliseconds()
+	if s.comparison == nil {
+		sentSoFar.clockLimit = s.mirrorTime - ClockMargin.Milliseconds()
 	}
 	if len(s.unsentNames) == 0 {
 		sentSoFar.cut = s.mirror.Last.Cut
 	}
-	f.report.update(sentSoFar)
+	f.reporter.update(sentSoFar)
 	return nil
 }

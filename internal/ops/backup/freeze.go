@@ -17,7 +17,7 @@ import (
 func Freeze(ctx context.Context, cluster Cluster) error {
 	l, m, err := newCloser(ctx, protocol.Frozen, cluster)
 	if err == nil {
-		err = needsLevel4(m)
+		err = checkLevel4(m)
 	}
 	if err != nil {
 		return err
@@ -35,7 +35,7 @@ func Freeze(ctx context.Context, cluster Cluster) error {
 // freezeAs freezes all groups under a name, or renames their freeze; the name says why the cluster is frozen (see
 // protocol.Frozen). A group without a leader does not delay the others, and the config group need not answer.
 func freezeAs(ctx context.Context, cluster Cluster, m *shardmap.Map, name string) error {
-	if err := needsLevel4(m); err != nil {
+	if err := checkLevel4(m); err != nil {
 		return finalError{err}
 	}
 	l := closerOf(name, shareMaps(ctx, cluster), m)

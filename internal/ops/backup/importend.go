@@ -22,8 +22,8 @@ const ImportKey = "flotilla:import"
 // ErrAbandoned means that keys of an import were deleted before it was complete.
 var ErrAbandoned = errors.New("the import was abandoned")
 
-// decideTries limits the attempts of a command if other commands keep changing the round.
-const decideTries = 5
+// decideAttemptsMax limits the attempts of a command if other commands keep changing the round.
+const decideAttemptsMax = 5
 
 // ImportState says whether an import has ended, and how.
 type ImportState int
@@ -65,56 +65,56 @@ func HasImported(ctx context.Context, cluster Cluster, name string) (bool, error
 // decision returns the state of the import. While that is undecided, it also returns the deciding group's round.
 func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err error) {
 	_, group := l.decider()
-	a, err := l.step(ctx, group, checkImport())
-	isClosed := l.isImport(a)
+	response, err := l.step(ctx, group, importCheckRequest())
+	isClosed := l.isImport(response)
 	if !isClosed && (err == nil || errors.Is(err, errRefused)) {
 		// An open group reports how its last import ended only when it refuses a HOLD.
-		a, err = l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
+		response, err = l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
 	}
 	switch {
 	case err != nil && !errors.Is(err, errRefused):
 		return ImportUndecided, 0, err
-	case a.GetRestored():
+	case response.GetRestored():
 		return ImportComplete, 0, nil
 	case !isClosed:
 		return ImportAbandoned, 0, nil
 	}
-	return ImportUndecided, a.GetClosure().GetRound(), nil
+	return ImportUndecided, response.GetClosure().GetRound(), nil
 }
 
-// CompleteImport records in all groups that an import has all keys. The cluster stays closed until OpenImport. isWhole
-// must read ImportKey, and report whether it shows a complete copy. If it does not, or if keys have been deleted since,
-// the error is ErrAbandoned. CompleteImport may be called repeatedly, and by several processes.
-func (t *Target) CompleteImport(ctx context.Context, isWhole func() (bool, error)) error {
+// CompleteImport records in all groups that an import has all keys. The cluster stays closed until OpenImport.
+// readIsComplete must read ImportKey, and report whether it shows a complete copy. If it does not, or if keys have been
+// deleted since, the error is ErrAbandoned. CompleteImport may be called repeatedly, and by several processes.
+func (t *Target) CompleteImport(ctx context.Context, readIsComplete func() (bool, error)) error {
 	if !t.Complete {
-		if err := t.decideComplete(ctx, isWhole); err != nil {
+		if err := t.decideComplete(ctx, readIsComplete); err != nil {
 			return err
 		}
 	}
 	return t.stepEach(ctx, t.closedMap.Groups, flotillav1.CloseRequest_OPEN_SOON, 0)
 }
 
-func (l *loader) decideComplete(ctx context.Context, isWhole func() (bool, error)) error {
+func (l *loader) decideComplete(ctx context.Context, readIsComplete func() (bool, error)) error {
 	_, group := l.decider()
 	hasAllKeys := true
-	for range decideTries {
+	for range decideAttemptsMax {
 		state, round, err := l.decision(ctx)
 		switch {
 		case err != nil || state == ImportComplete:
 			return err
 		case state == ImportAbandoned || !hasAllKeys:
-			// If isWhole has returned false, trust that only after reading the state again, because a completed import
-			// also deletes ImportKey.
+			// If readIsComplete has returned false, trust that only after reading the state again, because a completed
+			// import also deletes ImportKey.
 			return ErrAbandoned
 		}
-		if hasAllKeys, err = isWhole(); err != nil {
+		if hasAllKeys, err = readIsComplete(); err != nil {
 			return err
 		}
 		if !hasAllKeys {
 			continue
 		}
-		a, err := l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
-		if a.GetRestored() || err != nil && !errors.Is(err, errRefused) {
+		response, err := l.step(ctx, group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: round})
+		if response.GetRestored() || err != nil && !errors.Is(err, errRefused) {
 			return err
 		}
 	}
@@ -151,7 +151,7 @@ func (t *Target) ClearImport(ctx context.Context) error {
 // abandonImport deletes the keys of the groups that are closed for an import, and opens them. It returns false if there
 // are no such groups.
 func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool, err error) {
-	for range decideTries {
+	for range decideAttemptsMax {
 		closedGroups, round, checkErr := l.closedForImport(ctx, m)
 		found = found || len(closedGroups) > 0
 		if checkErr != nil || !found {

@@ -18,7 +18,7 @@ import (
 func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {
-		err = needsLevel4(m)
+		err = checkLevel4(m)
 	}
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil int64, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {
-		err = needsLevel4(m)
+		err = checkLevel4(m)
 	}
 	if err != nil {
 		return 0, err
@@ -75,33 +75,33 @@ func CheckImport(ctx context.Context, cluster Cluster, name string) (heldUntil i
 	return heldUntil, nil
 }
 
-// LastReport returns when an importer last called Hold, and the time up to which the cluster then had all writes of the
-// source. Both are in Unix milliseconds, by the cluster's clocks.
+// LastReport returns when an importer last called HoldClock, and the time up to which the cluster then had all writes
+// of the source. Both are in Unix milliseconds, by the cluster's clocks.
 func (t *Target) LastReport(ctx context.Context) (reported, reached int64, err error) {
 	_, group := t.decider()
-	a, err := t.step(ctx, group, checkImport())
+	response, err := t.step(ctx, group, importCheckRequest())
 	if errors.Is(err, errRefused) {
 		// The group is open.
 		err = nil
 	}
-	return a.GetClosure().GetReported(), a.GetClosure().GetReached(), err
+	return response.GetClosure().GetReported(), response.GetClosure().GetReached(), err
 }
 
-func checkImport() *flotillav1.CloseRequest {
+func importCheckRequest() *flotillav1.CloseRequest {
 	return &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_CHECK, Reason: flotillav1.Closure_IMPORT, Until: 1}
 }
 
 // isImport reports whether a response comes from a group that is closed for this import.
-func (l *loader) isImport(a *flotillav1.LoadResponse) bool {
-	return a.GetClosure().GetName() == l.backup && a.GetClosure().GetReason() == flotillav1.Closure_IMPORT
+func (l *loader) isImport(response *flotillav1.LoadResponse) bool {
+	return response.GetClosure().GetName() == l.closureName && response.GetClosure().GetReason() == flotillav1.Closure_IMPORT
 }
 
-// checkEach sends checkImport to each group, and returns the responses, including refusals. The response of the config
-// group is nil.
+// checkEach sends importCheckRequest to each group, and returns the responses, including refusals. The response of the
+// config group is nil.
 func (l *loader) checkEach(ctx context.Context, groups []shardmap.Group) ([]*flotillav1.LoadResponse, error) {
 	answers := make([]*flotillav1.LoadResponse, len(groups))
 	return answers, eachGroup(groups, func(i int) (err error) {
-		if answers[i], err = l.step(ctx, groups[i].ID, checkImport()); errors.Is(err, errRefused) {
+		if answers[i], err = l.step(ctx, groups[i].ID, importCheckRequest()); errors.Is(err, errRefused) {
 			return nil
 		}
 		return err
@@ -117,10 +117,10 @@ func (l *loader) stepEach(ctx context.Context, groups []shardmap.Group, step flo
 	})
 }
 
-// eachGroup calls do concurrently for each group except the config group. It returns the first error.
+// eachGroup calls the function do concurrently for each group except the config group. It returns the first error.
 func eachGroup(groups []shardmap.Group, do func(i int) error) error {
 	var calls errgroup.Group
-	calls.SetLimit(marksAtOnce)
+	calls.SetLimit(groupCallsAtOnce)
 	for i, g := range groups {
 		if g.ID != raft.ConfigGroup {
 			calls.Go(func() error { return do(i) })
@@ -129,12 +129,12 @@ func eachGroup(groups []shardmap.Group, do func(i int) error) error {
 	return calls.Wait()
 }
 
-// shardOf returns a shard of a group, -1 if it has none.
+// shardOf returns a shard of a group, or -1 if it has none.
 func shardOf(m *shardmap.Map, id raft.GroupID) int {
 	return slices.IndexFunc(m.Shards, func(s shardmap.Assignment) bool { return s.Group == id })
 }
 
-// roundsPerRank is how many rounds a process may use after calling Outrank. Each Fence and each Writer takes one, and
+// roundsPerRank is how many rounds a process may use after calling SetRank. Each Fence and each Writer takes one, and
 // ClearImport takes two.
 const roundsPerRank = 8
 

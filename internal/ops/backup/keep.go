@@ -48,7 +48,7 @@ func Join(records []*Record) *Record {
 	var previous *Record
 	for n, r := range records {
 		joined.Steps = append(joined.Steps, r.Steps...)
-		if step := r.step(previous); n < len(records)-1 && step.matters() {
+		if step := r.clockSample(previous); n < len(records)-1 && step.mustBeKept() {
 			joined.Steps = append(joined.Steps, step)
 		}
 		previous = r

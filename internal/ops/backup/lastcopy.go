@@ -41,7 +41,7 @@ func AbandonStandby(ctx context.Context, name string, cluster Cluster, o Abandon
 	if state.primary != "" && name != standbyPrefix+state.primary {
 		return fmt.Errorf("nothing was deleted: this standby is named %s%s, not %.200q", standbyPrefix, state.primary, name)
 	}
-	if state.filled {
+	if state.hasFullCopy {
 		if !o.AcceptLoss {
 			if err := findOtherCopy(ctx, cluster, state, o); err != nil {
 				return fmt.Errorf("nothing was deleted, because this standby may have the only copy of cluster %s: %w. "+
@@ -71,8 +71,8 @@ func findOtherCopy(ctx context.Context, cluster Cluster, state standbyState, o A
 	// If a healthy follower has just stopped, warn instead of refusing. Scripts stop the follower and then abandon the
 	// standby, without passing a bucket or key.
 	uncheckable := o.Archive.Name == "" && (errors.Is(err, errNoLocation) || !meansArchiveLost(err))
-	wasHealthy := state.reported-state.reached < newRecordTimeout.Milliseconds()
-	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reported)) < recentReportAge {
+	wasHealthy := state.reportedAt-state.reachedTime < newRecordTimeout.Milliseconds()
+	if uncheckable && !followerRuns && wasHealthy && time.Since(time.UnixMilli(state.reportedAt)) < recentReportAge {
 		if o.Warn == nil {
 			return nil
 		}
@@ -94,7 +94,7 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 			return false, false, err
 		case firstReportAt != 0 && closure.GetReached() > firstReportAt:
 			return true, true, nil
-		case firstReportAt == 0 && closure.GetReported() > oldState.reported:
+		case firstReportAt == 0 && closure.GetReported() > oldState.reportedAt:
 			firstReportAt = closure.GetReported()
 		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
 			return false, false, nil

@@ -42,7 +42,7 @@ func (b *Rebuilt) Load(ctx context.Context, cluster Cluster, progress Progress) 
 		return Contents{}, err
 	}
 	contents, err := b.loadAll(ctx, cluster, progress)
-	return contents, staysClosed(err, b.Name)
+	return contents, wrapClosedError(err, b.Name)
 }
 
 // checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run release
@@ -75,8 +75,8 @@ func (b *Rebuilt) loadAll(ctx context.Context, cluster Cluster, progress Progres
 	if err != nil {
 		return Contents{}, err
 	}
-	l.backup = b.Name
-	l.written.estimatedBytes = b.bytes
+	l.closureName = b.Name
+	l.writeMeter.estimatedBytes = b.bytes
 	if err := l.eachSlice(ctx, l.restoreSlice); err != nil {
 		return l.restored, err
 	}
@@ -116,14 +116,14 @@ type loader struct {
 	// shardCount is the number of shards in the target cluster.
 	shardCount int
 	source     *Rebuilt
-	// backup is the name under which the cluster is closed, or "" if it stays open.
-	backup string
+	// closureName is the name under which the cluster is closed, or "" if it stays open.
+	closureName string
 	// selection selects the keys to restore. nil means all keys.
 	selection *Keys
-	// written tracks progress, with one part for each slice.
-	written   meter
-	scheduler *sliceScheduler
-	reason    flotillav1.Closure_Reason
+	// writeMeter tracks progress, with one part for each slice.
+	writeMeter meter
+	scheduler  *sliceScheduler
+	reason     flotillav1.Closure_Reason
 	// clockLimit is the time at which the cluster's clock is held while it is closed.
 	clockLimit int64
 	round      rounds
@@ -144,8 +144,8 @@ func (b *Rebuilt) loader(ctx context.Context, cluster Cluster, progress Progress
 	}
 	shardCount := len(m.Shards)
 	l := &loader{cluster: cluster, clusterID: m.ClusterID, shardCount: shardCount, source: b, m: m, groups: make(map[raft.GroupID]*replicas),
-		written: meter{progress: progress, parts: min(b.Shards, shardCount)}}
-	owners := make([]raft.GroupID, l.written.parts)
+		writeMeter: meter{progress: progress, parts: min(b.Shards, shardCount)}}
+	owners := make([]raft.GroupID, l.writeMeter.parts)
 	for i := range owners {
 		owners[i] = m.Shards[l.targetShards(i)[0]].Group
 	}
@@ -167,18 +167,18 @@ func (l *loader) eachSlice(ctx context.Context, do func(context.Context, int) er
 func (l *loader) addRestored(slice Contents) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.restored.join(slice)
+	l.restored.addContents(slice)
 }
 
 // responseError returns err, or the error that the response reports, or nil.
-func responseError(a interface {
+func responseError(response interface {
 	GetCode() flotillav1.Code
 	GetMessage() string
 }, err error) error {
-	if err != nil || a.GetCode() == flotillav1.Code_OK {
+	if err != nil || response.GetCode() == flotillav1.Code_OK {
 		return err
 	}
-	return refusal(a.GetCode(), a.GetMessage())
+	return refusal(response.GetCode(), response.GetMessage())
 }
 
 // restoreSlice restores and verifies one slice: a set of shards of the backup and of the cluster that cover the same
@@ -198,7 +198,7 @@ func (l *loader) restoreSlice(ctx context.Context, i int) error {
 		if equal {
 			hasExpiringKeys, err := l.hasKeysExpiringSoon(ctx, i, contents)
 			if err == nil && !hasExpiringKeys {
-				l.written.leaveOut()
+				l.writeMeter.skipPart()
 				l.addRestored(contents)
 			}
 			if err != nil || !hasExpiringKeys {
@@ -213,7 +213,7 @@ func (l *loader) restoreSlice(ctx context.Context, i int) error {
 	if err != nil {
 		return err
 	}
-	l.written.measure(contents.Bytes)
+	l.writeMeter.addPartSize(contents.Bytes)
 	expiryCutoff = time.Now().Add(compareTimeout).UnixMilli()
 	storedSums, err = l.sums(ctx, i, expiryCutoff)
 	if err != nil {
@@ -232,13 +232,13 @@ func (l *loader) restoreSlice(ctx context.Context, i int) error {
 // hasKeysExpiringSoon reports whether the comparison of a slice skipped keys because they expire soon. The argument
 // compared counts the keys that were compared.
 func (l *loader) hasKeysExpiringSoon(ctx context.Context, i int, compared Contents) (bool, error) {
-	unexpired, err := l.records(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
+	unexpired, err := l.visitRecords(ctx, i, time.Now().UnixMilli(), func(shardmap.ShardID, rebuild.Record) error { return nil })
 	return unexpired.Keys > compared.Keys, err
 }
 
-// versionMargin is how many versions a shard may have issued since the backup. A shard that is recreated empty starts
-// its versions 1<<32 higher for each generation, and several consecutive restores must together raise the versions by
-// less than that.
+// versionMargin is how many versions a shard may have issued since the backup. It must stay well below 1<<32: a
+// shard that is recreated empty starts its versions 1<<32 higher for each generation, and several consecutive
+// restores together must not reach that start.
 const versionMargin = 1 << 31
 
 // raiseVersions raises the versions of a slice above any that clients may know from the backed-up cluster.
@@ -291,7 +291,7 @@ func (l *loader) sums(ctx context.Context, i int, expiryCutoff int64) (map[shard
 // backup.
 func (l *loader) compare(ctx context.Context, i int, storedSums map[shardmap.ShardID]rebuild.Sum, expiryCutoff int64) (contents Contents, equal bool, err error) {
 	want := make(map[shardmap.ShardID]rebuild.Sum)
-	contents, err = l.records(ctx, i, expiryCutoff, func(shard shardmap.ShardID, r rebuild.Record) error {
+	contents, err = l.visitRecords(ctx, i, expiryCutoff, func(shard shardmap.ShardID, r rebuild.Record) error {
 		s := want[shard]
 		r.AddTo(&s)
 		want[shard] = s
@@ -300,26 +300,27 @@ func (l *loader) compare(ctx context.Context, i int, storedSums map[shardmap.Sha
 	return contents, maps.Equal(storedSums, want), err
 }
 
-// records visits the backup's records of a slice that are to be restored, and counts them.
-func (l *loader) records(ctx context.Context, i int, expiryCutoff int64, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+// visitRecords visits the backup's records of a slice that are to be restored, and counts them.
+func (l *loader) visitRecords(ctx context.Context, i int, expiryCutoff int64, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
 	for _, pages := range []bool{true, false} {
-		kindContents, err := l.recordsOfKind(ctx, i, expiryCutoff, pages, visit)
+		kindContents, err := l.visitRecordsOfKind(ctx, i, expiryCutoff, pages, visit)
 		if err != nil {
 			return contents, err
 		}
-		contents.join(kindContents)
+		contents.addContents(kindContents)
 	}
 	return contents, nil
 }
 
-// recordsOfKind is like records, but visits either only the pages of large collections, or only the other records.
-func (l *loader) recordsOfKind(ctx context.Context, i int, expiryCutoff int64, pages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
+// visitRecordsOfKind is like visitRecords, but visits either only the pages of large collections, or only the other
+// records.
+func (l *loader) visitRecordsOfKind(ctx context.Context, i int, expiryCutoff int64, wantPages bool, visit func(shardmap.ShardID, rebuild.Record) error) (contents Contents, err error) {
 	for _, shard := range l.sourceShards(i) {
-		err := l.source.cluster.Records(shard, expiryCutoff, pages, func(r rebuild.Record) error {
+		err := l.source.cluster.Records(shard, expiryCutoff, wantPages, func(r rebuild.Record) error {
 			if err := ctx.Err(); err != nil || !l.selection.contains(r.Name) {
 				return err
 			}
-			contents.add(r, pages)
+			contents.addRecord(r, wantPages)
 			return visit(shardmap.Shard(r.Name, l.shardCount), r)
 		})
 		if err != nil {
@@ -329,38 +330,38 @@ func (l *loader) recordsOfKind(ctx context.Context, i int, expiryCutoff int64, p
 	return contents, nil
 }
 
-func (c *Contents) join(other Contents) {
+func (c *Contents) addContents(other Contents) {
 	c.Keys += other.Keys
 	c.Bytes += other.Bytes
 }
 
-func (c *Contents) add(r rebuild.Record, page bool) {
+func (c *Contents) addRecord(r rebuild.Record, isPage bool) {
 	c.Bytes += int64(len(r.Name) + len(r.Value))
-	if !page {
+	if !isPage {
 		c.Keys++
 	}
 }
 
 // write writes the records of a slice.
 func (l *loader) write(ctx context.Context, i int) (contents Contents, err error) {
-	end, err := l.scheduler.acquire(ctx, i)
+	release, err := l.scheduler.acquire(ctx, i)
 	if err != nil {
 		return contents, err
 	}
-	defer end()
+	defer release()
 	// Write the pages first, so that no client sees a collection without its pages.
 	for _, pages := range []bool{true, false} {
 		kindContents, err := l.writeKind(ctx, i, pages)
 		if err != nil {
 			return contents, err
 		}
-		contents.join(kindContents)
+		contents.addContents(kindContents)
 	}
 	return contents, nil
 }
 
 // writeKind writes the pages of a slice, or all other records.
-func (l *loader) writeKind(ctx context.Context, i int, pages bool) (contents Contents, err error) {
+func (l *loader) writeKind(ctx context.Context, i int, wantPages bool) (contents Contents, err error) {
 	sends, ctx := errgroup.WithContext(ctx)
 	sends.SetLimit(sendsAtOnce)
 	out := outbox{batches: make(map[shardmap.ShardID]*batch)}
@@ -368,8 +369,8 @@ func (l *loader) writeKind(ctx context.Context, i int, pages bool) (contents Con
 		sends.Go(func() error { return l.load(ctx, shard, &flotillav1.LoadRequest{Records: records}) })
 		return ctx.Err()
 	}
-	contents, err = l.recordsOfKind(ctx, i, time.Now().UnixMilli(), pages, func(shard shardmap.ShardID, r rebuild.Record) error {
-		l.written.add(len(r.Name) + len(r.Value))
+	contents, err = l.visitRecordsOfKind(ctx, i, time.Now().UnixMilli(), wantPages, func(shard shardmap.ShardID, r rebuild.Record) error {
+		l.writeMeter.add(len(r.Name) + len(r.Value))
 		return out.add(shard, r)
 	})
 	if err == nil {
@@ -397,18 +398,18 @@ func (l *loader) load(ctx context.Context, shard shardmap.ShardID, q *flotillav1
 		q.ClusterId = l.clusterID
 		q.Group = group
 		q.Shard = uint32(shard)
-		q.Backup = l.backup
-		a, err := leader.Load(ctx, q)
-		return a.GetCode(), responseError(a, err)
+		q.Backup = l.closureName
+		response, err := leader.Load(ctx, q)
+		return response.GetCode(), responseError(response, err)
 	})
 }
 
 // sum asks for the digest of a shard.
 func (l *loader) sum(ctx context.Context, shard shardmap.ShardID, expiryCutoff int64) (s rebuild.Sum, err error) {
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
-		a, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: expiryCutoff})
-		s = sumOf(a.GetSum())
-		return a.GetCode(), responseError(a, err)
+		response, err := leader.Sum(ctx, &flotillav1.SumRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Time: expiryCutoff})
+		s = sumOf(response.GetSum())
+		return response.GetCode(), responseError(response, err)
 	})
 	return s, err
 }
@@ -426,7 +427,7 @@ func (l *loader) askOwner(ctx context.Context, shard shardmap.ShardID, do func(c
 		id := l.m.Shards[shard].Group
 		l.mu.Unlock()
 		moved := false
-		err := l.replicasOf(id).ask(ctx, func(leader flotillav1.BackupClient) error {
+		err := l.replicasOf(id).tryEach(ctx, func(leader flotillav1.BackupClient) error {
 			err := timeout.call(ctx, compareTimeout, func(ctx context.Context) error {
 				code, err := do(ctx, uint64(id), leader)
 				moved = code == flotillav1.Code_MOVED

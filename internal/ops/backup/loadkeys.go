@@ -26,7 +26,7 @@ func (k *Keys) String() string {
 	return s
 }
 
-// contains reports whether a stored name is a selected key, or a page of one. A nil *Keys contains everything.
+// contains reports whether a stored name is a selected key, or a page of one. A nil *KeySelection contains everything.
 func (k *Keys) contains(name []byte) bool {
 	if k == nil {
 		return true
@@ -49,9 +49,9 @@ func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, cluster Cluster, prog
 	l.selection = &keys
 	expiryCutoff := time.Now().Add(compareTimeout).UnixMilli()
 	// Count the selected keys that the cluster already has in each slice.
-	presentKeys := make([]int64, l.written.parts)
+	presentKeys := make([]int64, l.writeMeter.parts)
 	err = l.eachSlice(ctx, func(ctx context.Context, i int) (err error) {
-		presentKeys[i], err = l.countRestored(ctx, i, expiryCutoff)
+		presentKeys[i], err = l.countPresentKeys(ctx, i, expiryCutoff)
 		return err
 	})
 	if err == nil {
@@ -63,7 +63,7 @@ func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, cluster Cluster, prog
 // fill writes the keys of a slice, unless the cluster already has all of them. presentKeys is how many of them it had
 // at the first check.
 func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int64) error {
-	contents, err := l.records(ctx, i, expiryCutoff, func(shardmap.ShardID, rebuild.Record) error { return nil })
+	contents, err := l.visitRecords(ctx, i, expiryCutoff, func(shardmap.ShardID, rebuild.Record) error { return nil })
 	if err != nil {
 		return err
 	}
@@ -71,16 +71,16 @@ func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int6
 		if hasExpiringKeys, err := l.hasKeysExpiringSoon(ctx, i, contents); err != nil {
 			return err
 		} else if !hasExpiringKeys {
-			l.written.leaveOut()
+			l.writeMeter.skipPart()
 			l.addRestored(contents)
 			return nil
 		}
 	}
 	// The first check may be minutes old, and the write would replace what clients have written since.
-	if _, err := l.countRestored(ctx, i, expiryCutoff); err != nil {
+	if _, err := l.countPresentKeys(ctx, i, expiryCutoff); err != nil {
 		return fmt.Errorf("the restore has stopped, and may have written some keys: %w", err)
 	}
-	l.written.measure(contents.Bytes)
+	l.writeMeter.addPartSize(contents.Bytes)
 	contents, err = l.write(ctx, i)
 	if err == nil {
 		l.addRestored(contents)
@@ -88,35 +88,35 @@ func (l *loader) fill(ctx context.Context, i int, presentKeys, expiryCutoff int6
 	return err
 }
 
-// countRestored counts the cluster's selected keys in a slice, except those that expire by the given time. It returns
-// an error if any key differs from the backup.
-func (l *loader) countRestored(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
+// countPresentKeys counts the cluster's selected keys in a slice, except those that expire by the given time. It
+// returns an error if any key differs from the backup.
+func (l *loader) countPresentKeys(ctx context.Context, i int, expiryCutoff int64) (n int64, err error) {
 	for _, shard := range l.targetShards(i) {
-		for after, more := []byte(nil), true; more; {
-			page, err := l.list(ctx, shard, after)
+		for lastName, hasMore := []byte(nil), true; hasMore; {
+			page, err := l.list(ctx, shard, lastName)
 			if err != nil {
 				return 0, err
 			}
 			for _, k := range page.GetKeys() {
-				after = k.GetName()
-				if !l.selection.contains(after) {
+				lastName = k.GetName()
+				if !l.selection.contains(lastName) {
 					continue
 				}
-				if err := l.checkRestored(k); err != nil {
+				if err := l.checkEqualsBackup(k); err != nil {
 					return 0, err
 				}
 				if k.GetExpireAt() == 0 || k.GetExpireAt() > expiryCutoff {
 					n++
 				}
 			}
-			more = page.GetMore() && len(page.GetKeys()) > 0
+			hasMore = page.GetMore() && len(page.GetKeys()) > 0
 		}
 	}
 	return n, nil
 }
 
-// checkRestored returns an error if a key in the cluster differs from the backup.
-func (l *loader) checkRestored(k *flotillav1.KeyDigest) error {
+// checkEqualsBackup returns an error if a key in the cluster differs from the backup.
+func (l *loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
 	s, inBackup, err := l.source.cluster.KeySum(k.GetName())
 	if err != nil || inBackup && s == sumOf(k.GetSum()) {
 		return err

@@ -38,7 +38,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 	if errors.Is(failure, errNoLocation) && state.source != "" {
 		return fmt.Errorf("this standby follows %s: name that location, with its endpoint. %s", state.source, advice)
 	}
-	if state.reported-state.reached < followerDeadAfter.Milliseconds() {
+	if state.reportedAt-state.reachedTime < followerDeadAfter.Milliseconds() {
 		if advances, _, _ := awaitNewRecord(ctx, f.Standby, state, followerDeadAfter); advances {
 			return fmt.Errorf("%w. But the follower still receives new records: name the location that it reads", failure)
 		}
@@ -69,16 +69,16 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	if err != nil {
 		return r, err
 	}
-	complete, err := wasCompleted(ctx, f.Standby, f.primary)
+	complete, err := wasCompleted(ctx, f.Standby, f.primaryID)
 	if err != nil {
 		return r, err
 	}
-	if !complete && !state.filled {
+	if !complete && !state.hasFullCopy {
 		return r, errors.New("the standby has no complete copy of the primary, so it cannot take over without the " +
 			"archive. If the follower is still writing, leave it running and try again")
 	}
 	if state.primary != "" {
-		r.Last = &Record{ClusterID: f.primary, Cut: state.time()}
+		r.Last = &Record{ClusterID: f.primaryID, Cut: state.time()}
 	}
 	isOpen := state.primary == ""
 	// If source is empty, the groups or the follower are too old to understand the request.
@@ -92,7 +92,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 			return r, err
 		}
 	}
-	if complete, err = wasCompleted(ctx, f.Standby, f.primary); err != nil {
+	if complete, err = wasCompleted(ctx, f.Standby, f.primaryID); err != nil {
 		return r, err
 	}
 	if !complete {
@@ -115,7 +115,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 
 // askFollowerToFinish signals the follower through the standby's groups, and then calls awaitFollower.
 func (f *Follower) askFollowerToFinish(ctx context.Context) (isOpen bool, err error) {
-	l, m, err := newCloser(ctx, standbyPrefix+f.primary, f.Standby)
+	l, m, err := newCloser(ctx, standbyPrefix+f.primaryID, f.Standby)
 	if err != nil {
 		return false, err
 	}
@@ -147,7 +147,7 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if err != nil {
 		return nil, err
 	}
-	if !state.filled {
+	if !state.hasFullCopy {
 		return nil, errAbandoned
 	}
 	warnings = append(warnings, "no follower could finish the copy, so transactions of its last seconds may be incomplete")

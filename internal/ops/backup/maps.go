@@ -17,8 +17,8 @@ type sharedMaps struct {
 	Cluster
 	// ctx is the context of the shared requests.
 	ctx context.Context
-	// turn is a semaphore that allows one request at a time.
-	turn chan struct{}
+	// semaphore allows one request at a time.
+	semaphore chan struct{}
 
 	// mu guards next.
 	mu sync.Mutex
@@ -36,7 +36,7 @@ type mapResponse struct {
 
 // shareMaps wraps c in a sharedMaps, which can be used until ctx ends.
 func shareMaps(ctx context.Context, c Cluster) Cluster {
-	return &sharedMaps{Cluster: c, ctx: ctx, turn: make(chan struct{}, 1)}
+	return &sharedMaps{Cluster: c, ctx: ctx, semaphore: make(chan struct{}, 1)}
 }
 
 // Map implements Cluster.
@@ -50,7 +50,7 @@ func (s *sharedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	}
 	s.mu.Unlock()
 	if isFirst {
-		s.ask(answer)
+		s.fetch(answer)
 	}
 	select {
 	case <-answer.done:
@@ -60,13 +60,13 @@ func (s *sharedMaps) Map(ctx context.Context) (*shardmap.Map, error) {
 	}
 }
 
-// ask waits for its turn, and then fetches the map for all callers that have arrived. It uses s.ctx, so that one
-// caller's cancellation does not affect the others.
-func (s *sharedMaps) ask(answer *mapResponse) {
+// fetch waits for the running request to end, and then fetches the map for all callers that have arrived. It uses
+// s.ctx, so that one caller's cancellation does not affect the others.
+func (s *sharedMaps) fetch(answer *mapResponse) {
 	ctx, cancel := context.WithTimeout(s.ctx, mapTimeout)
 	defer cancel()
-	s.turn <- struct{}{}
-	defer func() { <-s.turn }()
+	s.semaphore <- struct{}{}
+	defer func() { <-s.semaphore }()
 	s.mu.Lock()
 	s.next = nil
 	s.mu.Unlock()

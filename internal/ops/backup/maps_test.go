@@ -43,7 +43,7 @@ func TestCallersShareRequestsForTheMap(t *testing.T) {
 		}
 		callers.Wait()
 		if n := cluster.requests.Load(); n > 4 {
-			t.Errorf("the cluster was asked %d times", n)
+			t.Errorf("the cluster was asked for its map %d times, want at most 4", n)
 		}
 	})
 }

@@ -101,7 +101,7 @@ func (m *Mirror) Close() error { return errors.Join(m.Cluster.Close(), os.Remove
 
 func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error {
 	b := &builder{repo: m.repo, cluster: m.Cluster, bytesRead: meter{progress: progress, parts: 1}}
-	b.bytesRead.measure(p.Bytes)
+	b.bytesRead.addPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
@@ -109,7 +109,7 @@ func (m *Mirror) install(ctx context.Context, p *Plan, progress Progress) error 
 		log := new(mirroredLog)
 		m.logs[raft.GroupID(g.ID)] = log
 		tasks.Go(func() error {
-			if err := b.begin(ctx, g); err != nil {
+			if err := b.installStart(ctx, g); err != nil {
 				return err
 			}
 			return m.applyLog(g, log, m.storedEntries(ctx, g, &b.bytesRead))
@@ -126,7 +126,7 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 	if err := m.poll(ctx, listAll); err != nil {
 		return false, err
 	}
-	if len(m.pending) > 0 && !slices.ContainsFunc(m.pending, m.continues) && !listAll {
+	if len(m.pending) > 0 && !slices.ContainsFunc(m.pending, m.isContinuedBy) && !listAll {
 		// List all records, because the missing ones may just have been joined under another name.
 		if err := m.poll(ctx, true); err != nil {
 			return false, err
@@ -134,7 +134,7 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 	}
 	lastAtStart := m.Last
 	for bytes := int64(0); len(m.pending) > 0 && bytes < catchUpBytes; {
-		i := slices.IndexFunc(m.pending, m.continues)
+		i := slices.IndexFunc(m.pending, m.isContinuedBy)
 		if i < 0 && m.Last != lastAtStart {
 			break
 		}
@@ -155,7 +155,7 @@ func (m *Mirror) CatchUp(ctx context.Context, listAll bool) (bool, error) {
 // IsBehind reports whether CatchUp has left records for its next call.
 func (m *Mirror) IsBehind() bool { return len(m.pending) > 0 }
 
-// isConcurrentBackup reports whether r is a separate backup that is less than backupAheadMin ahead of last.
+// isConcurrentBackup reports whether r is a separate backup that is less than backupAheadMin ahead of the record last.
 func (r *Record) isConcurrentBackup(last *Record) bool {
 	return !r.Archived && r.Cut < last.Cut+backupAheadMin
 }
@@ -172,8 +172,8 @@ func (m *Mirror) poll(ctx context.Context, listAll bool) error {
 	return err
 }
 
-// continues reports whether a record continues the log of every group from the mirror's position.
-func (m *Mirror) continues(r *Record) bool {
+// isContinuedBy reports whether a record continues the log of every group from the mirror's position.
+func (m *Mirror) isContinuedBy(r *Record) bool {
 	// unmatchedGroups becomes 0 if the record has every group whose log has not ended.
 	unmatchedGroups := 0
 	for i := range r.Groups {
@@ -196,8 +196,8 @@ func (m *Mirror) continues(r *Record) bool {
 	return unmatchedGroups == 0 && r.Shards == m.Last.Shards
 }
 
-// apply advances all groups to the cut of r, which must continue the mirror's logs (see Mirror.continues). It is safe
-// to repeat.
+// apply advances all groups to the cut of r, which must continue the mirror's logs (see Mirror.isContinuedBy). It is
+// safe to repeat.
 func (m *Mirror) apply(ctx context.Context, r *Record) error {
 	logs, err := downloadLogs(ctx, m.repo, r, m.dir)
 	if isDamage(err) {
@@ -228,7 +228,7 @@ func (m *Mirror) applyDownload(r *Record, logs *download) error {
 		}
 	}
 	var tasks errgroup.Group
-	tasks.SetLimit(marksAtOnce)
+	tasks.SetLimit(groupCallsAtOnce)
 	for id, log := range m.logs {
 		g := cmp.Or(groups[id], &Group{ID: uint64(id), Ended: true})
 		tasks.Go(func() error { return m.applyLog(g, log, logs.entries(g.ID)) })

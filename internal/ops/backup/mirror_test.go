@@ -28,8 +28,8 @@ func TestWhichRecordsContinueAMirror(t *testing.T) {
 		{"the group was copied anew", []Group{{ID: 2, After: 10, Last: 12, State: repository.Stream{Bytes: 1}}}, false},
 		{"a group is gone without the end of its log", []Group{{ID: 4, Last: 3}}, false},
 	} {
-		if got := m.continues(&Record{Cut: 200, Shards: 4, Groups: c.groups}); got != c.want {
-			t.Errorf("%s: %v", c.name, got)
+		if got := m.isContinuedBy(&Record{Cut: 200, Shards: 4, Groups: c.groups}); got != c.want {
+			t.Errorf("%s: isContinuedBy returned %v, want the opposite", c.name, got)
 		}
 	}
 }

@@ -15,8 +15,8 @@ const (
 	// outboxBytesMax limits the memory of one outbox. A restore has an outbox for each slice in progress. At the limit,
 	// batches are sent before they are full.
 	outboxBytesMax = 64 << 20 / slicesAtOnce
-	// recordBytes is the approximate memory overhead of a record.
-	recordBytes = 256
+	// recordOverheadBytes is the approximate memory overhead of a record.
+	recordOverheadBytes = 256
 )
 
 // outbox collects records for several shards, and sends them in large requests.
@@ -57,7 +57,7 @@ func (o *outbox) queue(shard shardmap.ShardID, r *flotillav1.LoadRecord) error {
 	size := len(r.Name) + len(r.Value)
 	b.records = append(b.records, r)
 	b.bytes += size
-	o.bytes += size + recordBytes
+	o.bytes += size + recordOverheadBytes
 	switch {
 	case b.bytes >= loadBytes || len(b.records) >= loadRecordsMax:
 		return o.sendBatch(shard)
@@ -70,7 +70,7 @@ func (o *outbox) queue(shard shardmap.ShardID, r *flotillav1.LoadRecord) error {
 func (o *outbox) sendBatch(shard shardmap.ShardID) error {
 	b := o.batches[shard]
 	delete(o.batches, shard)
-	o.bytes -= b.bytes + len(b.records)*recordBytes
+	o.bytes -= b.bytes + len(b.records)*recordOverheadBytes
 	return o.send(shard, b.records)
 }
 

@@ -29,7 +29,7 @@ func TestMemoryDoesNotGrowWithTheShards(t *testing.T) {
 		peak = max(peak, queuedBytes)
 	}
 	if err := o.sendAll(); err != nil || o.bytes != 0 || queuedBytes != 0 {
-		t.Errorf("%d bytes are counted, and %d wait, after all was sent (%v)", o.bytes, queuedBytes, err)
+		t.Errorf("after sendAll, the outbox counts %d bytes and %d are unsent (error: %v), want none", o.bytes, queuedBytes, err)
 	}
 	if peak > outboxBytesMax {
 		t.Errorf("%d bytes waited at once, more than %d", peak, outboxBytesMax)

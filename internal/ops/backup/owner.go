@@ -37,20 +37,21 @@ func Own(ctx context.Context, repo *repository.Repository, cluster string, takeO
 	return repo.Claim(ctx, cluster, owner)
 }
 
-// takeOwnership is Own for a cluster that may have replaced the location's owner, or may have been replaced itself.
+// takeOwnership is EnsureOwner for a cluster that may have replaced the location's owner, or may have been replaced
+// itself.
 func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repository.Repository, o Options) error {
-	mention, err := lastMention(ctx, repo, m.ClusterID)
+	ownership, err := lastMention(ctx, repo, m.ClusterID)
 	switch {
 	case err != nil:
 		return err
-	case mention.ID == "":
+	case ownership.ID == "":
 		if err := claimLate(ctx, cluster, m, repo, false); err != nil {
 			return err
 		}
-	case mention.Replaces == m.ClusterID && o.TakeOver:
-		return takeBack(ctx, repo, mention, o.AcceptLoss)
-	case mention.Replaces == m.ClusterID:
-		return replacedError{mention.ID}
+	case ownership.Replaces == m.ClusterID && o.TakeOver:
+		return takeBack(ctx, repo, ownership, o.AcceptLoss)
+	case ownership.Replaces == m.ClusterID:
+		return replacedError{ownership.ID}
 	}
 	return Own(ctx, repo, m.ClusterID, o.TakeOver)
 }
@@ -125,7 +126,7 @@ func clusterSpans(records []*Record) (spans []clusterSpan) {
 		span := clusterSpan{records: clusterRecords, from: never}
 		var previous *Record
 		for _, r := range clusterRecords {
-			clockTime := r.step(previous).Clock
+			clockTime := r.clockSample(previous).Clock
 			previous = r
 			span.from = min(span.from, clockTime)
 			span.to = max(span.to, clockTime)

@@ -30,7 +30,7 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	for i, x := range []struct {
+	for i, step := range []struct {
 		repo        *repository.Repository
 		cluster     string
 		takeOver    bool
@@ -39,8 +39,8 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 		{current, "a", false, false}, {current, "a", false, false}, {current, "b", false, true}, {current, "b", true, false}, {current, "b", false, false}, {current, "a", false, true},
 		{legacy, "c", false, true}, {legacy, "a", false, false}, {legacy, "b", false, true}, {legacy, "b", true, false},
 	} {
-		if err := Own(t.Context(), x.repo, x.cluster, x.takeOver); errors.Is(err, ErrOtherCluster) != x.wantRefusal || !x.wantRefusal && err != nil {
-			t.Errorf("step %d: %v, want it to be refused: %v", i, err, x.wantRefusal)
+		if err := Own(t.Context(), step.repo, step.cluster, step.takeOver); errors.Is(err, ErrOtherCluster) != step.wantRefusal || !step.wantRefusal && err != nil {
+			t.Errorf("step %d: got the error %v, want a refusal: %v", i, err, step.wantRefusal)
 		}
 	}
 	// An archive of the previous owner may still be running.
@@ -64,7 +64,7 @@ func TestBelonging(t *testing.T) {
 	// Cluster b was restored from the backups of a.
 	replaced := append(recordsOf("a", 1000, 2000, 3000), recordsOf("b", 4000, 5000)...)
 	overlapping := append(recordsOf("a", 1000, 3000, 5000), recordsOf("b", 2000, 4000, 6000)...)
-	for _, x := range []struct {
+	for _, test := range []struct {
 		records  []*Record
 		owner    string
 		wallTime int64
@@ -74,9 +74,9 @@ func TestBelonging(t *testing.T) {
 		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
 		{overlapping, "a", never, "a"}, {overlapping, "b", never, "b"}, {overlapping, "a", 4000, "a"}, {overlapping, "", never, ""}, {overlapping, "c", 3000, ""},
 	} {
-		got, err := Belonging(x.records, x.owner, x.wallTime)
-		if x.want == "" && err == nil || x.want != "" && (err != nil || got[0].ClusterID != x.want) {
-			t.Errorf("owner %q, at %d: %v, %v, want %q", x.owner, x.wallTime, got, err, x.want)
+		got, err := Belonging(test.records, test.owner, test.wallTime)
+		if test.want == "" && err == nil || test.want != "" && (err != nil || got[0].ClusterID != test.want) {
+			t.Errorf("owner %q, time %d: got the records %v and the error %v, want those of cluster %q", test.owner, test.wallTime, got, err, test.want)
 		}
 	}
 }

@@ -8,13 +8,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// paceAhead is how much unused time can be saved up for a burst.
-const paceAhead = 100 * time.Millisecond
+// burstTimeMax is how much unused time can be saved up for a burst.
+const burstTimeMax = 100 * time.Millisecond
 
-// pace is a rate limiter for copied bytes.
-type pace struct {
-	// perSecond is the limit in bytes. 0 means unlimited.
-	perSecond int64
+// rateLimiter limits the rate at which bytes are copied.
+type rateLimiter struct {
+	// bytesPerSecond is the limit. 0 means unlimited.
+	bytesPerSecond int64
 
 	// mu guards next.
 	mu sync.Mutex
@@ -23,16 +23,16 @@ type pace struct {
 }
 
 // wait accounts for n bytes, and blocks until more may be copied.
-func (p *pace) wait(ctx context.Context, n int) error {
-	if p.perSecond == 0 {
+func (p *rateLimiter) wait(ctx context.Context, n int) error {
+	if p.bytesPerSecond == 0 {
 		return nil
 	}
 	p.mu.Lock()
 	now := time.Now()
-	if earliest := now.Add(-paceAhead); p.next.Before(earliest) {
+	if earliest := now.Add(-burstTimeMax); p.next.Before(earliest) {
 		p.next = earliest
 	}
-	p.next = p.next.Add(time.Duration(int64(n) * int64(time.Second) / p.perSecond))
+	p.next = p.next.Add(time.Duration(int64(n) * int64(time.Second) / p.bytesPerSecond))
 	delay := p.next.Sub(now)
 	p.mu.Unlock()
 	if delay <= 0 {

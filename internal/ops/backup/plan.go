@@ -29,7 +29,7 @@ func At(records []*Record, cut int64) (*Plan, error) {
 	var last *Record
 	var recordsUpToLast []*Record
 	for clusterRecords := range ByCluster(records) {
-		for i, start := range starts(clusterRecords) {
+		for i, start := range restorableStarts(clusterRecords) {
 			if r := clusterRecords[i]; start <= cut && cut <= r.Cut && (last == nil || r.Cut < last.Cut) {
 				last = r
 				recordsUpToLast = clusterRecords[:i+1]
@@ -37,13 +37,13 @@ func At(records []*Record, cut int64) (*Plan, error) {
 		}
 	}
 	if last == nil {
-		return nil, noTime(records, cut)
+		return nil, notRestorableError(records, cut)
 	}
 	return planFor(recordsUpToLast, cut)
 }
 
-// noTime returns ErrNoTime with the nearest times that can be restored.
-func noTime(records []*Record, cut int64) error {
+// notRestorableError returns ErrNotRestorable with the nearest times that can be restored.
+func notRestorableError(records []*Record, cut int64) error {
 	textBefore, textAfter := "there is none before it", "there is none after it"
 	nearestBefore, nearestAfter := int64(math.MinInt64), int64(math.MaxInt64)
 	for clusterRecords := range ByCluster(records) {
@@ -81,7 +81,7 @@ func planFor(records []*Record, cut int64) (*Plan, error) {
 			return nil, err
 		}
 		p.groups = append(p.groups, g)
-		p.Bytes += g.bytes()
+		p.Bytes += g.totalBytes()
 	}
 	return p, nil
 }
@@ -112,7 +112,7 @@ func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
 		g.Ended = ended
 		return g, nil
 	}
-	// This can happen only if the function starts has a bug.
+	// This can happen only if the function restorableStarts has a bug.
 	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNoTime, id)
 }
 
@@ -146,7 +146,7 @@ func (r *Record) group(id uint64) (Group, bool) {
 	return r.Groups[i], true
 }
 
-func (g *Group) bytes() int64 {
+func (g *Group) totalBytes() int64 {
 	sum := g.State.Bytes
 	for _, part := range g.Log {
 		sum += part.Bytes

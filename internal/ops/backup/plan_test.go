@@ -12,18 +12,18 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-func piece(name string) []repository.Stream {
+func onePieceStream(name string) []repository.Stream {
 	return []repository.Stream{{Bytes: 1, Pieces: []string{name}}}
 }
 
 // backupRecord returns the record of a backup. archiveRecord returns a record of an archive, which has only log
 // entries.
 func backupRecord(name string, cut int64, after, last uint64) *Record {
-	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, Index: after + 1, State: piece(name)[0], After: after, Last: last, Log: piece(name)}}}
+	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, Index: after + 1, State: onePieceStream(name)[0], After: after, Last: last, Log: onePieceStream(name)}}}
 }
 
 func archiveRecord(name string, cut int64, after, last uint64) *Record {
-	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, After: after, Last: last, Log: piece(name)}}}
+	return &Record{Name: name, Cut: cut, Shards: 4, Groups: []Group{{ID: 2, After: after, Last: last, Log: onePieceStream(name)}}}
 }
 
 // sampleRecords returns the records of three backups and an archive. Each stream has one piece, which is named after
@@ -43,7 +43,7 @@ func sampleRecords() []*Record {
 }
 
 func TestPlans(t *testing.T) {
-	for _, x := range []struct {
+	for _, test := range []struct {
 		cut int64
 		// state names the record that supplies the state. It is empty if the time cannot be restored.
 		state string
@@ -62,23 +62,23 @@ func TestPlans(t *testing.T) {
 		{205, "wednesday", []string{"wednesday", "log-4"}},
 		{211, "", nil},
 	} {
-		p, err := At(sampleRecords(), x.cut)
-		if x.state == "" {
+		p, err := At(sampleRecords(), test.cut)
+		if test.state == "" {
 			if !errors.Is(err, ErrNoTime) {
-				t.Errorf("%d: %+v, %v", x.cut, p, err)
+				t.Errorf("time %d: got the plan %+v and the error %v, want that it cannot be restored", test.cut, p, err)
 			}
 			continue
 		}
 		if err != nil {
-			t.Errorf("%d: %v", x.cut, err)
+			t.Errorf("time %d: got the error %v, want a plan", test.cut, err)
 			continue
 		}
 		var got []string
 		for _, part := range p.groups[0].Log {
 			got = append(got, part.Pieces[0])
 		}
-		if !slices.Equal(got, x.log) || p.groups[0].State.Pieces[0] != x.state || p.Cut != x.cut {
-			t.Errorf("%d: %v from %v, want %v", x.cut, got, p.groups[0].State.Pieces, x)
+		if !slices.Equal(got, test.log) || p.groups[0].State.Pieces[0] != test.state || p.Cut != test.cut {
+			t.Errorf("time %d: the plan has the logs %v and the state %v, want %v", test.cut, got, p.groups[0].State.Pieces, test)
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestPlanAfterARecovery(t *testing.T) {
 		t.Fatal(err)
 	}
 	if g := p.groups[0]; g.State.Pieces[0] != "tuesday" || len(g.Log) != 2 || g.Log[1].Pieces[0] != "new" {
-		t.Errorf("the plan is %+v", g)
+		t.Errorf("the plan is %+v, want the state of tuesday and the log after it", g)
 	}
 }
 
@@ -100,7 +100,7 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 	// In this variant log-2 has an earlier cut than tuesday, but its log ends later.
 	overlapping := sampleRecords()
 	overlapping[2].Cut, overlapping[2].Groups[0].Last, overlapping[4].Groups[0].After = 124, 45, 45
-	for _, x := range []struct {
+	for _, test := range []struct {
 		records  []*Record
 		moment   int64
 		outdated int
@@ -108,21 +108,21 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 		{sampleRecords(), 90, 0}, {sampleRecords(), 100, 0}, {sampleRecords(), 124, 0}, {sampleRecords(), 125, 3}, {sampleRecords(), 199, 3}, {sampleRecords(), 200, 5}, {sampleRecords(), 1000, 5},
 		{overlapping, 124, 0}, {overlapping, 125, 2}, {overlapping, 199, 2}, {overlapping, 200, 5},
 	} {
-		outdated, rest := prune(x.records, x.moment)
-		if outdated != x.outdated {
-			t.Errorf("%d: %d records are outdated, want %d", x.moment, outdated, x.outdated)
+		outdated, rest := prune(test.records, test.moment)
+		if outdated != test.outdated {
+			t.Errorf("%d: %d records are outdated, want %d", test.moment, outdated, test.outdated)
 		}
-		for cut := x.moment; cut < 220; cut++ {
-			_, errBefore := At(x.records, cut)
+		for cut := test.moment; cut < 220; cut++ {
+			_, errBefore := At(test.records, cut)
 			if _, errAfter := At(rest, cut); (errBefore == nil) != (errAfter == nil) {
-				t.Errorf("%d: restoring to %d: got %v after pruning, and %v before", x.moment, cut, errAfter, errBefore)
+				t.Errorf("%d: restoring to %d: got %v after pruning, and %v before", test.moment, cut, errAfter, errBefore)
 			}
 		}
 	}
 }
 
 // prune returns the records that are not outdated.
-func prune(records []*Record, moment int64) (outdated int, rest []*Record) {
+func prune(records []*Record, moment int64) (outdatedCount int, kept []*Record) {
 	outdatedRecords := Outdated(records, moment)
 	return len(outdatedRecords), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(outdatedRecords, r) })
 }
@@ -132,7 +132,7 @@ func prune(records []*Record, moment int64) (outdated int, rest []*Record) {
 func TestInterleavedRecords(t *testing.T) {
 	for seed := range uint64(500) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		records, moment := interleaved(random), random.Int64N(100)
+		records, moment := interleavedRecords(random), random.Int64N(100)
 		_, rest := prune(records, moment)
 		for cut := moment; cut < 110; cut++ {
 			_, errBefore := At(records, cut)
@@ -157,9 +157,9 @@ func TestInterleavedRecords(t *testing.T) {
 	}
 }
 
-// interleaved returns random records of an archive and of backups. The moment of each log entry equals its index. Each
-// log ends shortly after its cut.
-func interleaved(random *rand.Rand) (records []*Record) {
+// interleavedRecords returns random records of an archive and of backups. The moment of each log entry equals its
+// index. Each log ends shortly after its cut.
+func interleavedRecords(random *rand.Rand) (records []*Record) {
 	add := func(afterIndex, stateIndex, cut int) (last int) {
 		last = cut + 1 + random.IntN(4)
 		g := Group{ID: 2, After: uint64(afterIndex), Last: uint64(last), Log: []repository.Stream{{Bytes: 1, Pieces: []string{fmt.Sprint(afterIndex, last)}}}}
@@ -199,7 +199,7 @@ func TestSpans(t *testing.T) {
 		return Group{ID: id, Index: index, After: index, Last: index + 5, State: repository.Stream{Bytes: 1}}
 	}
 	logOnly := func(id, after, last uint64) Group { return Group{ID: id, After: after, Last: last} }
-	for name, x := range map[string]struct {
+	for name, test := range map[string]struct {
 		records []*Record
 		spans   []Restorable
 	}{
@@ -243,14 +243,14 @@ func TestSpans(t *testing.T) {
 		"no archive": {[]*Record{withOutage[0], withOutage[3], withOutage[5]}, []Restorable{{100, 100}, {125, 125}, {200, 200}}},
 		"nothing":    {nil, nil},
 	} {
-		spans := Spans(x.records)
-		if !slices.Equal(spans, x.spans) {
-			t.Errorf("%s: %v, want %v", name, spans, x.spans)
+		spans := Spans(test.records)
+		if !slices.Equal(spans, test.spans) {
+			t.Errorf("%s: %v, want %v", name, spans, test.spans)
 		}
 		for cut := int64(90); cut < 220; cut++ {
-			_, err := At(x.records, cut)
-			if within := slices.ContainsFunc(spans, func(s Restorable) bool { return s.From <= cut && cut <= s.To }); within != (err == nil) {
-				t.Errorf("%s: restoring to %d: %v", name, cut, err)
+			_, err := At(test.records, cut)
+			if isInSpan := slices.ContainsFunc(spans, func(s Restorable) bool { return s.From <= cut && cut <= s.To }); isInSpan != (err == nil) {
+				t.Errorf("%s: restoring to %d returned %v, which contradicts the spans", name, cut, err)
 			}
 		}
 	}
@@ -275,10 +275,10 @@ func TestJoin(t *testing.T) {
 	records[4].Groups[0].LastTerm = 3
 	joined := Join([]*Record{records[1], records[2], records[4]})
 	if joined == nil || Join(records[1:4]) != nil || Join([]*Record{records[1], records[4]}) != nil || Join(records[1:2]) != nil {
-		t.Fatalf("%+v", joined)
+		t.Fatalf("Join returned %+v; want a record for contiguous logs, and nil for a state, a gap or a single record", joined)
 	}
 	if g := joined.Groups[0]; g.After != 20 || g.Last != 50 || g.LastTerm != 3 {
-		t.Errorf("an archive that continues it would begin at %+v", g)
+		t.Errorf("the joined group is %+v, want the entries after 20 through 50, and the last term 3", g)
 	}
 	for cut := int64(90); cut < 220; cut++ {
 		_, errBefore := At(records, cut)

@@ -27,16 +27,16 @@ type meter struct {
 	doneBytes     int64
 }
 
-// measure notes the size of a part.
-func (m *meter) measure(bytes int64) {
+// addPartSize notes the size of a part.
+func (m *meter) addPartSize(bytes int64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.measuredParts++
 	m.measuredBytes += bytes
 }
 
-// leaveOut removes an unmeasured part from the total.
-func (m *meter) leaveOut() {
+// skipPart removes an unmeasured part from the total.
+func (m *meter) skipPart() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.estimatedBytes -= m.estimatedBytes / int64(m.parts)

@@ -82,6 +82,6 @@ type Group struct {
 	Log      []repository.Stream `json:"log,omitempty"`
 	// Ended is true if the group was removed, after giving up all its shards.
 	Ended bool `json:"ended,omitempty"`
-	// Over is true if the group had ended before the cut was chosen.
+	// Over is true if the group was removed before the cut was chosen. Ended also covers a removal just after that.
 	Over bool `json:"over,omitempty"`
 }

@@ -47,19 +47,19 @@ func Records(ctx context.Context, repo *repository.Repository) ([]*Record, error
 	return loadAllRecords(ctx, repo, nil)
 }
 
-// loadAllRecords implements Records. If onDamage is not nil, damaged records are reported to it and skipped.
+// loadAllRecords implements LoadRecords. If onDamage is not nil, damaged records are reported to it and skipped.
 func loadAllRecords(ctx context.Context, repo *repository.Repository,
 	onDamage func(name string, cause error)) (records []*Record, err error) {
-	tried := make(map[string]bool)
+	triedNames := make(map[string]bool)
 	// If a record has disappeared, list again to find the joined record that replaces it.
 	for someDeleted := true; someDeleted; {
 		names, err := repo.Names(ctx)
 		if err != nil {
 			return nil, err
 		}
-		names = slices.DeleteFunc(names, func(name string) bool { return tried[name] })
+		names = slices.DeleteFunc(names, func(name string) bool { return triedNames[name] })
 		for _, name := range names {
-			tried[name] = true
+			triedNames[name] = true
 		}
 		var batch []*Record
 		if batch, someDeleted, err = loadRecords(ctx, repo, names, onDamage); err != nil {
@@ -76,7 +76,7 @@ func loadAllRecords(ctx context.Context, repo *repository.Repository,
 func loadRecords(ctx context.Context, repo *repository.Repository, names []string,
 	onDamage func(name string, cause error)) (records []*Record, someDeleted bool, err error) {
 	records = make([]*Record, len(names))
-	damages := make([]error, len(names))
+	damageErrors := make([]error, len(names))
 	loads, ctx := errgroup.WithContext(ctx)
 	loads.SetLimit(loadsAtOnce)
 	for i, name := range names {
@@ -86,7 +86,7 @@ func loadRecords(ctx context.Context, repo *repository.Repository, names []strin
 			case errors.Is(err, repository.ErrMissing):
 				return nil
 			case errors.Is(err, repository.ErrDamaged) && onDamage != nil:
-				damages[i] = err
+				damageErrors[i] = err
 				return nil
 			case err != nil:
 				return err
@@ -103,7 +103,7 @@ func loadRecords(ctx context.Context, repo *repository.Repository, names []strin
 	if err := loads.Wait(); err != nil {
 		return nil, false, err
 	}
-	for i, cause := range damages {
+	for i, cause := range damageErrors {
 		if cause != nil {
 			onDamage(names[i], cause)
 		}
@@ -114,4 +114,4 @@ func loadRecords(ctx context.Context, repo *repository.Repository, names []strin
 
 // Time returns the nodes' wall-clock time at the cut. It is earlier than Cut for a while after the clocks were set
 // back.
-func (r *Record) Time() time.Time { return time.UnixMilli(r.step(nil).Clock).UTC() }
+func (r *Record) Time() time.Time { return time.UnixMilli(r.clockSample(nil).Clock).UTC() }

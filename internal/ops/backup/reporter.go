@@ -65,7 +65,7 @@ func (r *reporter) run(ctx context.Context, target *Target, onFinishRequest func
 		if s.last != nil {
 			lag = max(0, time.Since(s.last.Time()))
 		}
-		finishing, err := target.hold(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
+		finishing, err := target.holdClock(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
 		if IsLasting(err) {
 			return err
 		}

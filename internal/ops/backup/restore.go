@@ -44,7 +44,7 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 		return nil, err
 	}
 	b := &builder{repo: repo, cluster: c, bytesRead: meter{progress: progress, parts: 1}}
-	b.bytesRead.measure(p.Bytes)
+	b.bytesRead.addPartSize(p.Bytes)
 	tasks, ctx := errgroup.WithContext(ctx)
 	tasks.SetLimit(groupsAtOnce)
 	for i := range p.groups {
@@ -78,9 +78,9 @@ func (b *Rebuilt) Count(ctx context.Context, progress Progress) (contents Conten
 	bytesRead := meter{progress: progress, parts: b.Shards}
 	for shard := range b.Shards {
 		bytesBefore := contents.Bytes
-		for _, page := range []bool{true, false} {
-			err := b.cluster.Records(shardmap.ShardID(shard), 0, page, func(r rebuild.Record) error {
-				contents.add(r, page)
+		for _, isPage := range []bool{true, false} {
+			err := b.cluster.Records(shardmap.ShardID(shard), 0, isPage, func(r rebuild.Record) error {
+				contents.addRecord(r, isPage)
 				bytesRead.add(len(r.Name) + len(r.Value))
 				return ctx.Err()
 			})
@@ -88,7 +88,7 @@ func (b *Rebuilt) Count(ctx context.Context, progress Progress) (contents Conten
 				return contents, err
 			}
 		}
-		bytesRead.measure(contents.Bytes - bytesBefore)
+		bytesRead.addPartSize(contents.Bytes - bytesBefore)
 	}
 	return contents, nil
 }
@@ -100,8 +100,8 @@ type builder struct {
 	bytesRead meter
 }
 
-// begin gives a group the state from which its log continues.
-func (b *builder) begin(ctx context.Context, g *Group) error {
+// installStart gives a group the state from which its log continues.
+func (b *builder) installStart(ctx context.Context, g *Group) error {
 	if g.State.Bytes == 0 {
 		return b.cluster.Found(raft.GroupID(g.ID))
 	}
@@ -113,7 +113,7 @@ func (b *builder) begin(ctx context.Context, g *Group) error {
 
 func (b *builder) installGroup(ctx context.Context, g *Group) error {
 	id := raft.GroupID(g.ID)
-	if err := b.begin(ctx, g); err != nil {
+	if err := b.installStart(ctx, g); err != nil {
 		return err
 	}
 	for _, part := range g.Log {
@@ -152,14 +152,14 @@ func (b *builder) applyLog(ctx context.Context, part repository.Stream, id raft.
 	defer stream.Close()
 	entries := bufio.NewReader(io.TeeReader(stream, &b.bytesRead))
 	for {
-		next, err := readEntries(entries)
+		batch, err := readEntries(entries)
 		if err != nil {
 			return false, fmt.Errorf("log of group %d: %w", id, err)
 		}
-		if len(next) == 0 {
+		if len(batch) == 0 {
 			return false, nil
 		}
-		if passedCut, err := b.cluster.Apply(id, next); passedCut || err != nil {
+		if passedCut, err := b.cluster.Apply(id, batch); passedCut || err != nil {
 			return passedCut, err
 		}
 	}

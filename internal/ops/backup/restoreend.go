@@ -28,11 +28,11 @@ func (l *loader) markRestored(ctx context.Context, m *shardmap.Map) error {
 			continue
 		}
 		marked[assignment.Group] = true
-		a, err := l.step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
+		response, err := l.step(ctx, assignment.Group, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_SOON, Round: restoreRound})
 		if err != nil {
 			return err
 		}
-		if !a.GetRestored() {
+		if !response.GetRestored() {
 			return errors.New("the restore was abandoned, and its keys are deleted")
 		}
 	}
@@ -51,14 +51,14 @@ func (l *loader) decideAbandon(ctx context.Context, m *shardmap.Map) (restored b
 		return false, err
 	}
 	closure := checkResponse.GetClosure()
-	isDeciderClosed := closure != nil && closure.GetName() == l.backup && closure.GetReason() == flotillav1.Closure_RESTORE
+	isDeciderClosed := closure != nil && closure.GetName() == l.closureName && closure.GetReason() == flotillav1.Closure_RESTORE
 	restored, checkErr := l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	if restored || !isDeciderClosed || checkErr != nil && !errors.Is(checkErr, errRefused) {
 		return restored, checkErr
 	}
-	a, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
+	response, err := l.step(ctx, decider, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_OPEN_CLEARED, Round: restoreRound})
 	if err != nil {
-		return a.GetRestored(), err
+		return response.GetRestored(), err
 	}
-	return a.GetRestored(), checkErr
+	return response.GetRestored(), checkErr
 }

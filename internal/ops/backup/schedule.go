@@ -13,14 +13,15 @@ import (
 type sliceScheduler struct {
 	// groups has the target group of each slice.
 	groups []raft.GroupID
-	busy   map[raft.GroupID]chan struct{}
+	// semaphores has a channel for each group, which is full while a slice is being written to it.
+	semaphores map[raft.GroupID]chan struct{}
 }
 
 // newSliceScheduler returns a scheduler, given the target group of each slice.
 func newSliceScheduler(groups []raft.GroupID) *sliceScheduler {
-	t := &sliceScheduler{groups: groups, busy: make(map[raft.GroupID]chan struct{})}
+	t := &sliceScheduler{groups: groups, semaphores: make(map[raft.GroupID]chan struct{})}
 	for _, id := range groups {
-		t.busy[id] = make(chan struct{}, 1)
+		t.semaphores[id] = make(chan struct{}, 1)
 	}
 	return t
 }
@@ -39,9 +40,9 @@ func (t *sliceScheduler) order() []int {
 	return order
 }
 
-// acquire waits until the slice's group is free. The caller must call end when it has written the slice.
-func (t *sliceScheduler) acquire(ctx context.Context, slice int) (end func(), err error) {
-	busy := t.busy[t.groups[slice]]
+// acquire waits until the slice's group is free. The caller must call release when it has written the slice.
+func (t *sliceScheduler) acquire(ctx context.Context, slice int) (release func(), err error) {
+	busy := t.semaphores[t.groups[slice]]
 	select {
 	case busy <- struct{}{}:
 		return func() { <-busy }, nil

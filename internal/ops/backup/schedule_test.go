@@ -14,7 +14,7 @@ import (
 func TestGroupsTakeTurns(t *testing.T) {
 	scheduler := newSliceScheduler([]raft.GroupID{2, 2, 2, 3, 3, 4})
 	if got, want := scheduler.order(), []int{0, 3, 5, 1, 4, 2}; !slices.Equal(got, want) {
-		t.Errorf("%v, want %v", got, want)
+		t.Errorf("the order of the slices is %v, want %v", got, want)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	end, err := scheduler.acquire(ctx, 0)

@@ -13,7 +13,7 @@ type Restorable struct{ From, To int64 }
 
 // Spans returns the restorable intervals of a cluster in ascending order. The records must be sorted by cut.
 func Spans(records []*Record) (spans []Restorable) {
-	for i, start := range starts(records) {
+	for i, start := range restorableStarts(records) {
 		if start <= records[i].Cut {
 			spans = append(spans, Restorable{start, records[i].Cut})
 		}
@@ -33,9 +33,9 @@ func Spans(records []*Record) (spans []Restorable) {
 // never stands for a moment that does not come.
 const never = math.MaxInt64
 
-// starts returns, for each record, the start of the restorable interval that ends at its cut. From that moment on,
-// every group has a state and a log without gaps.
-func starts(records []*Record) []int64 {
+// restorableStarts returns, for each record, the start of the restorable interval that ends at its cut. From that
+// moment on, every group has a state and a log without gaps.
+func restorableStarts(records []*Record) []int64 {
 	result := make([]int64, len(records))
 	logs := make(map[uint64]*groupLog)
 	for i, r := range records {
@@ -44,8 +44,8 @@ func starts(records []*Record) []int64 {
 			if _, ok := r.group(id); ok {
 				continue
 			}
-			recordIndex := log.record
-			if !log.over {
+			recordIndex := log.lastRecordIndex
+			if !log.wasRemoved {
 				// The group has disappeared without the end of its log, so the time until the next record cannot be
 				// restored.
 				recordIndex++
@@ -56,8 +56,8 @@ func starts(records []*Record) []int64 {
 			if logs[g.ID] == nil {
 				logs[g.ID] = new(groupLog)
 			}
-			logs[g.ID].record = i
-			logs[g.ID].over = g.Over
+			logs[g.ID].lastRecordIndex = i
+			logs[g.ID].wasRemoved = g.Over
 			result[i] = max(result[i], logs[g.ID].add(&g, r.Cut))
 		}
 	}
@@ -66,10 +66,10 @@ func starts(records []*Record) []int64 {
 
 // groupLog tracks which parts of a group's log the records contain.
 type groupLog struct {
-	// record is the index of the last record that contains the group.
-	record int
-	// over is true if, according to that record, the group had been removed before the cut was chosen.
-	over bool
+	// lastRecordIndex is the index of the last record that contains the group.
+	lastRecordIndex int
+	// wasRemoved is true if, according to that record, the group had been removed before the cut was chosen.
+	wasRemoved bool
 	// parts are disjoint, with gaps between them.
 	parts []logPart
 }
@@ -84,22 +84,22 @@ type logPart struct {
 
 // add merges a record's log into l.parts, and returns the start of the resulting part.
 func (l *groupLog) add(g *Group, cut int64) int64 {
-	p := logPart{g.After, g.Last, never}
+	part := logPart{g.After, g.Last, never}
 	if g.State.Bytes > 0 && g.Index >= g.After {
-		p.start = cut
+		part.start = cut
 	}
 	if g.After == 0 {
-		p.start = math.MinInt64
+		part.start = math.MinInt64
 	}
-	l.parts = slices.DeleteFunc(l.parts, func(o logPart) bool {
-		overlaps := o.after <= p.last && p.after <= o.last
+	l.parts = slices.DeleteFunc(l.parts, func(other logPart) bool {
+		overlaps := other.after <= part.last && part.after <= other.last
 		if overlaps {
-			p = logPart{min(p.after, o.after), max(p.last, o.last), min(p.start, o.start)}
+			part = logPart{min(part.after, other.after), max(part.last, other.last), min(part.start, other.start)}
 		}
 		return overlaps
 	})
-	l.parts = append(l.parts, p)
-	return p.start
+	l.parts = append(l.parts, part)
+	return part.start
 }
 
 // ByCluster yields the records of each cluster in the order of their cuts.

@@ -34,24 +34,24 @@ type standby struct {
 
 	// unsentNames holds the names of changed records that have not been sent, by shard of the mirror.
 	unsentNames map[shardmap.ShardID]map[string]struct{}
-	// dirty is the set of slices that may differ in unknown records, and must be compared in full.
-	dirty map[int]bool
-	// time is the mirror's time at the last call of Changes.
-	time int64
+	// dirtySlices is the set of slices that may differ in unknown records, and must be compared in full.
+	dirtySlices map[int]bool
+	// mirrorTime is the mirror's time at the last call of Changes.
+	mirrorTime int64
 	// clockReached is a time that the cluster's clock may have reached, even though the mirror was rolled back to
 	// before it.
 	clockReached int64
 
-	// comparing is the comparison in progress, or nil.
-	comparing *comparison
+	// comparison is the comparison in progress, or nil.
+	comparison *comparison
 	// nextSlice is the next slice to compare, and nextAt is when that comparison is due.
 	nextSlice int
 	nextAt    time.Time
 
 	// settled is true once the mirror has resolved its transactions. It then accepts no more records.
 	settled bool
-	// versionsRaised is when raiseVersions last succeeded.
-	versionsRaised time.Time
+	// versionsRaisedAt is when raiseVersions last succeeded.
+	versionsRaisedAt time.Time
 }
 
 // comparison compares a slice in the background. Changes to that slice are held back meanwhile.
@@ -66,10 +66,10 @@ type comparison struct {
 }
 
 func newStandby(t *Target, m *Mirror) *standby {
-	s := &standby{Target: t, mirror: m, sliceCount: min(t.shardCount, m.Last.Shards), dirty: make(map[int]bool)}
+	s := &standby{Target: t, mirror: m, sliceCount: min(t.shardCount, m.Last.Shards), dirtySlices: make(map[int]bool)}
 	s.unsentNames = make(map[shardmap.ShardID]map[string]struct{})
 	for i := range s.sliceCount {
-		s.dirty[i] = true
+		s.dirtySlices[i] = true
 	}
 	return s
 }
@@ -88,7 +88,7 @@ func (s *standby) targetShards(i int) []shardmap.ShardID {
 // expiryCutoff returns the time up to which keys count as expired. A key that expires later must be copied, because a
 // write may still renew it. The cluster's clock is held well before this time.
 func (s *standby) expiryCutoff() int64 {
-	return max(s.time-ClockMargin.Milliseconds()/2, s.clockReached)
+	return max(s.mirrorTime-ClockMargin.Milliseconds()/2, s.clockReached)
 }
 
 // updateClockReached sets s.clockReached to the latest time that any group's clock may reach, and at least to
@@ -99,24 +99,24 @@ func (s *standby) updateClockReached(ctx context.Context, clockLimit int64) erro
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
-		a, err := s.step(ctx, g.ID, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
+		response, err := s.step(ctx, g.ID, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: -1})
 		if err != nil {
 			return err
 		}
-		s.clockReached = max(s.clockReached, a.GetClosure().GetUntil())
+		s.clockReached = max(s.clockReached, response.GetClosure().GetUntil())
 	}
 	return nil
 }
 
-// collect moves the mirror's changes into s.unsentNames and s.dirty.
-func (s *standby) collect() error {
+// collectChanges moves the mirror's changes into s.unsentNames and s.dirtySlices.
+func (s *standby) collectChanges() error {
 	changes, err := s.mirror.Changes(s.mirror.Last.Shards)
 	if err != nil {
 		return asGap(err)
 	}
-	s.time = changes.Time
+	s.mirrorTime = changes.Time
 	for shard := range changes.Whole {
-		s.dirty[s.sliceOf(shard)] = true
+		s.dirtySlices[s.sliceOf(shard)] = true
 	}
 	s.addNames(changes.Names, unsentNamesMax)
 	return nil
@@ -131,7 +131,7 @@ func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, lim
 	}
 	if unsent > limit {
 		for shard := range s.unsentNames {
-			s.dirty[s.sliceOf(shard)] = true
+			s.dirtySlices[s.sliceOf(shard)] = true
 		}
 		clear(s.unsentNames)
 	}
@@ -146,18 +146,18 @@ func (s *standby) addNames(changed map[shardmap.ShardID]map[string]struct{}, lim
 
 // send makes the cluster equal to the mirror, except for a slice that is being compared. It can be repeated.
 func (s *standby) send(ctx context.Context, progress Progress) error {
-	if len(s.dirty) > 0 {
+	if len(s.dirtySlices) > 0 {
 		s.endComparison()
-		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.dirty)), progress); err != nil {
+		if err := s.reload(ctx, slices.Sorted(maps.Keys(s.dirtySlices)), progress); err != nil {
 			return err
 		}
 		maps.DeleteFunc(s.unsentNames, func(shard shardmap.ShardID, _ map[string]struct{}) bool {
-			return s.dirty[s.sliceOf(shard)]
+			return s.dirtySlices[s.sliceOf(shard)]
 		})
-		clear(s.dirty)
+		clear(s.dirtySlices)
 	}
 	shouldSend := func(shard shardmap.ShardID, _ map[string]struct{}) bool {
-		return s.comparing == nil || s.comparing.slice != s.sliceOf(shard)
+		return s.comparison == nil || s.comparison.slice != s.sliceOf(shard)
 	}
 	w := s.Writer(ctx)
 	var err error
@@ -207,7 +207,7 @@ func (s *standby) sendNames(w *Writer, shard shardmap.ShardID, names map[string]
 
 // reload compares the given slices with the mirror. It rewrites and verifies those that differ.
 func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress) error {
-	sliceIDs, err := s.differing(ctx, sliceIDs)
+	sliceIDs, err := s.differingSlices(ctx, sliceIDs)
 	if err != nil || len(sliceIDs) == 0 {
 		return err
 	}
@@ -222,7 +222,7 @@ func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress)
 	written := meter{progress: progress, parts: len(sliceIDs)}
 	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, _ int, views []*rebuild.View) error {
 		bytes := 0
-		defer func() { written.measure(int64(bytes)) }()
+		defer func() { written.addPartSize(int64(bytes)) }()
 		return eachRecord(ctx, views, s.expiryCutoff(), func(r rebuild.Record) error {
 			bytes += len(r.Name) + len(r.Value)
 			written.add(len(r.Name) + len(r.Value))
@@ -232,14 +232,14 @@ func (s *standby) reload(ctx context.Context, sliceIDs []int, progress Progress)
 	if err := closeWriter(w, err); err != nil {
 		return err
 	}
-	if sliceIDs, err = s.differing(ctx, sliceIDs); err == nil && len(sliceIDs) > 0 {
+	if sliceIDs, err = s.differingSlices(ctx, sliceIDs); err == nil && len(sliceIDs) > 0 {
 		err = fmt.Errorf("what was stored in shard %d differs from the archive", s.targetShards(sliceIDs[0])[0])
 	}
 	return err
 }
 
-// differing returns the subset of the given slices whose digests differ between the cluster and the mirror.
-func (s *standby) differing(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
+// differingSlices returns the subset of the given slices whose digests differ between the cluster and the mirror.
+func (s *standby) differingSlices(ctx context.Context, sliceIDs []int) (unequal []int, err error) {
 	// mu guards unequal.
 	var mu sync.Mutex
 	err = s.eachSlice(ctx, sliceIDs, func(ctx context.Context, i int, views []*rebuild.View) error {
@@ -255,7 +255,7 @@ func (s *standby) differing(ctx context.Context, sliceIDs []int) (unequal []int,
 	return unequal, err
 }
 
-// eachSlice calls do concurrently for the given slices, with the mirror's views of each.
+// eachSlice calls the function do concurrently for the given slices, with the mirror's views of each.
 func (s *standby) eachSlice(ctx context.Context, sliceIDs []int,
 	do func(context.Context, int, []*rebuild.View) error) error {
 	tasks, ctx := errgroup.WithContext(ctx)
@@ -336,14 +336,14 @@ func (t *Target) isEqual(ctx context.Context, shards []shardmap.ShardID, views [
 // compare collects the result of the running comparison, or starts the next one if it is due. It must be called after a
 // successful send. If a slice differs, compare returns its first shard, and the next send repairs it.
 func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs bool) {
-	if c := s.comparing; c != nil {
+	if c := s.comparison; c != nil {
 		select {
 		case <-c.done:
 		default:
 			return 0, false
 		}
 		s.endComparison()
-		return s.targetShards(c.slice)[0], s.dirty[c.slice]
+		return s.targetShards(c.slice)[0], s.dirtySlices[c.slice]
 	}
 	if time.Now().Before(s.nextAt) {
 		return 0, false
@@ -355,7 +355,7 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 	}
 	ctx, stop := context.WithCancel(ctx)
 	c := &comparison{slice: s.nextSlice, began: time.Now(), stop: stop, done: make(chan struct{})}
-	s.comparing = c
+	s.comparison = c
 	s.nextSlice = (s.nextSlice + 1) % s.sliceCount
 	shards := s.targetShards(c.slice)
 	expiryCutoff := s.expiryCutoff()
@@ -369,14 +369,14 @@ func (s *standby) compare(ctx context.Context) (shard shardmap.ShardID, differs 
 
 // endComparison stops any running comparison. If it has found a difference, its slice is marked as dirty.
 func (s *standby) endComparison() {
-	if c := s.comparing; c != nil {
+	if c := s.comparison; c != nil {
 		c.stop()
 		<-c.done
 		// After an error, the slice is simply compared again in the next cycle.
 		if c.err == nil && !c.equal {
-			s.dirty[c.slice] = true
+			s.dirtySlices[c.slice] = true
 		}
-		s.comparing = nil
+		s.comparison = nil
 		s.nextAt = time.Now().Add(max(comparePause, comparePauseFactor*time.Since(c.began)))
 	}
 }
@@ -400,7 +400,7 @@ func (s *standby) raiseVersions(ctx context.Context) error {
 	if err := loads.Wait(); err != nil {
 		return err
 	}
-	s.versionsRaised = time.Now()
+	s.versionsRaisedAt = time.Now()
 	return nil
 }
 

@@ -11,11 +11,11 @@ import (
 // slice as dirty instead of piling up. Other slices must stay clean.
 func TestUnsentNamesAreBounded(t *testing.T) {
 	s := newStandby(&Target{loader: &loader{shardCount: 2}}, &Mirror{Last: &Record{Shards: 4}})
-	clear(s.dirty)
+	clear(s.dirtySlices)
 	for i := range 20 {
 		s.addNames(map[shardmap.ShardID]map[string]struct{}{3: {strconv.Itoa(i): {}}}, 5)
 	}
-	if len(s.unsentNames[3]) > 6 || !s.dirty[1] || s.dirty[0] {
-		t.Errorf("unsent names %v, dirty slices %v", s.unsentNames, s.dirty)
+	if len(s.unsentNames[3]) > 6 || !s.dirtySlices[1] || s.dirtySlices[0] {
+		t.Errorf("got the unsent names %v and the dirty slices %v, want at most 6 names, and only slice 1 dirty", s.unsentNames, s.dirtySlices)
 	}
 }

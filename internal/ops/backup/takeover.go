@@ -53,7 +53,7 @@ type TakeOverResult struct {
 
 // TakeOver makes the standby replace its primary, and returns when the standby is serving. Without AcceptLoss, it
 // changes nothing until the archive shows that the primary is frozen. If no follower is running, TakeOver does the
-// follower's work itself. It sets f.From, and is safe to repeat.
+// follower's work itself. It sets f.Repository, and is safe to repeat.
 func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverResult, err error) {
 	f.takeOver = o
 	state, err := f.identify(ctx)
@@ -65,14 +65,14 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 		defer f.From.Close()
 	}
 	switch {
-	case f.primary == "" && err != nil:
+	case f.primaryID == "" && err != nil:
 		return r, fmt.Errorf("this cluster is no standby, or has taken over already (%w)", err)
-	case f.primary == "":
+	case f.primaryID == "":
 		return f.repeatTakeOver(ctx)
 	case o.AcceptLoss && o.IgnoreArchive:
 		return f.takeOverWithoutArchive(ctx)
 	case err == nil:
-		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, errNoArchive) && !errors.As(err, new(unreadError)) {
+		if r, err = f.takeOverFromArchive(ctx); !errors.Is(err, errNoArchive) && !errors.As(err, new(unreadableError)) {
 			return r, err
 		}
 	}
@@ -86,11 +86,11 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	return f.takeOverWithoutArchive(ctx)
 }
 
-// unreadError means that a take-over could not read the location, and has changed nothing.
-type unreadError struct{ error }
+// unreadableError means that a take-over could not read the location, and has changed nothing.
+type unreadableError struct{ error }
 
 // Unwrap returns the cause.
-func (e unreadError) Unwrap() error { return e.error }
+func (e unreadableError) Unwrap() error { return e.error }
 
 // takeOverFromArchive claims the location, and lets the standby apply the last records.
 func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, error) {
@@ -101,9 +101,9 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 	f.claimed = true
 	defer func() { f.claimed = false }()
 	if err := f.awaitOpening(ctx); err != nil {
-		return TakeOverResult{}, f.afterClaim(err)
+		return TakeOverResult{}, f.withClaimAdvice(err)
 	}
-	return f.conclude(ctx, lastBeforeClaim)
+	return f.checkAndBuildResult(ctx, lastBeforeClaim)
 }
 
 // repeatTakeOver handles a cluster that is open. It may have taken over before, with or without the location.
@@ -122,14 +122,14 @@ func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	if current.ID != f.standbyID || current.Replaces == "" || current.TakenBack {
 		return TakeOverResult{}, errors.New("this cluster is no standby: name one with --server, or run flotilla follow first")
 	}
-	f.primary = current.Replaces
-	return f.conclude(ctx, nil)
+	f.primaryID = current.Replaces
+	return f.checkAndBuildResult(ctx, nil)
 }
 
-// conclude checks a standby that has opened after a claim, and builds the result. lastBeforeClaim is the last record
-// before the claim, or nil if that is unknown.
-func (f *Follower) conclude(ctx context.Context, lastBeforeClaim *Record) (r TakeOverResult, err error) {
-	complete, err := wasCompleted(ctx, f.Standby, f.primary)
+// checkAndBuildResult checks a standby that has opened after a claim, and builds the result. lastBeforeClaim is the
+// last record before the claim, or nil if that is unknown.
+func (f *Follower) checkAndBuildResult(ctx context.Context, lastBeforeClaim *Record) (r TakeOverResult, err error) {
+	complete, err := wasCompleted(ctx, f.Standby, f.primaryID)
 	if err == nil && !complete {
 		// A cluster that has stored records of its own is in use, and must not be marked as abandoned.
 		if _, err := lastRecord(ctx, f.From, f.standbyID); errors.Is(err, errNoArchive) {
@@ -143,7 +143,7 @@ func (f *Follower) conclude(ctx context.Context, lastBeforeClaim *Record) (r Tak
 		r.Last, err = f.lastRecordReached(ctx, lastBeforeClaim)
 	}
 	if err != nil {
-		return r, f.afterClaim(err)
+		return r, f.withClaimAdvice(err)
 	}
 	r.SawFreeze = lastBeforeClaim != nil && !f.takeOver.AcceptLoss
 	if r.Last != nil && r.Last.CannotFreeze && !r.Last.Frozen {
@@ -165,9 +165,9 @@ func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Recor
 	case err != nil || claim.Unread:
 		return nil, err
 	case claim.LostAfter != 0:
-		return &Record{ClusterID: f.primary, Cut: claim.LostAfter}, nil
+		return &Record{ClusterID: f.primaryID, Cut: claim.LostAfter}, nil
 	}
-	last, err := lastRecord(ctx, f.From, f.primary)
+	last, err := lastRecord(ctx, f.From, f.primaryID)
 	if err != nil || lastBeforeClaim == nil {
 		return last, err
 	}
@@ -175,8 +175,8 @@ func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Recor
 	return lastBeforeClaim, nil
 }
 
-// afterClaim adds advice to an error that occurred after the location was claimed.
-func (f *Follower) afterClaim(err error) error {
+// withClaimAdvice adds advice to an error that occurred after the location was claimed.
+func (f *Follower) withClaimAdvice(err error) error {
 	if errors.Is(err, errTakenBack) || errors.Is(err, errNoArchive) {
 		return err
 	}
@@ -194,8 +194,8 @@ func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, e
 	// have been added since.
 	var complete atomic.Bool
 	err = eachDataGroup(m, func(id raft.GroupID) error {
-		a, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: unknownLag.Milliseconds()})
-		if a.GetRestored() {
+		response, err := l.step(ctx, id, &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, LagMs: unknownLag.Milliseconds()})
+		if response.GetRestored() {
 			complete.Store(true)
 		}
 		if errors.Is(err, errRefused) {
@@ -209,20 +209,20 @@ func wasCompleted(ctx context.Context, cluster Cluster, primary string) (bool, e
 // claim takes the location from the primary. That ends its archive, and tells the follower to finish. It returns the
 // last record before that, or nil if an earlier run has claimed the location.
 func (f *Follower) claim(ctx context.Context) (*Record, error) {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		// Read the ownership before verifying the freeze; see thaw.go.
 		current, err := f.ownership(ctx)
 		if err != nil {
-			return nil, unreadError{err}
+			return nil, unreadableError{err}
 		}
-		last, err := lastRecord(ctx, f.From, f.primary)
+		last, err := lastRecord(ctx, f.From, f.primaryID)
 		if err != nil {
-			return nil, unreadError{err}
+			return nil, unreadableError{err}
 		}
 		if f.isClaimed(current) {
 			return nil, nil
 		}
-		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primary}
+		claim := repository.Ownership{ID: f.standbyID, Replaces: f.primaryID}
 		if !f.takeOver.AcceptLoss {
 			if current.ExportedTo != "" {
 				return nil, fmt.Errorf("the primary was exported to %s, which may have newer writes. "+
@@ -241,7 +241,7 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 		switch err := f.From.SwapOwnership(ctx, current, claim); {
 		case err == nil:
 			return last, nil
-		case !errors.Is(err, repository.ErrInUse) || try == swapTries:
+		case !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax:
 			return nil, fmt.Errorf("%w. The claim of %s may have succeeded: run flotilla take-over again. "+
 				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.From)
 		}
@@ -258,11 +258,11 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record)
 	if err != nil {
 		return nil, err
 	}
-	t := newTail(repo, last.ClusterID, names)
+	recordTail := newTail(repo, last.ClusterID, names)
 	reason := "it has stored nothing. Start flotilla backup archive at the primary"
 	newRecords := 0
 	for began := time.Now(); time.Since(began) < freezeTimeout; {
-		records, err := t.next(ctx, false)
+		records, err := recordTail.next(ctx, false)
 		if err != nil {
 			return nil, err
 		}
@@ -323,7 +323,7 @@ func (f *Follower) isTakenBack(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, reportEvery)
 	defer cancel()
 	owner, err := f.From.Owner(ctx)
-	return err == nil && owner == f.primary
+	return err == nil && owner == f.primaryID
 }
 
 // awaitOpening waits for the follower to open the standby. If no follower reports, it runs one itself.
@@ -332,10 +332,10 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 		return err
 	}
 	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
-	primary := f.primary
+	primary := f.primaryID
 	err := f.Run(ctx)
-	// Run clears f.primary if the standby has just opened.
-	f.primary = primary
+	// Run clears f.primaryID if the standby has just opened.
+	f.primaryID = primary
 	if closure, checkErr := Closed(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
 		// The follower was only slow, and has opened the standby.
 		return nil

@@ -28,9 +28,9 @@ const changesAtOnce = 32
 // memory each request would carry only a few dozen.
 const importBytes = 88 << 20
 
-// Target is a cluster that is closed for an import or a follower. Its clock is held: it advances only as far as Hold
-// allows, so that keys do not expire early. Hold may be called at any time. Calls of Clear and the lifetimes of Writers
-// must not overlap.
+// Target is a cluster that is closed for an import or a follower. Its clock is held: it advances only as far as
+// HoldClock allows, so that keys do not expire early. HoldClock may be called at any time. Calls of Clear and the
+// lifetimes of Writers must not overlap.
 type Target struct {
 	*loader
 	// closedMap is a shard map with all groups that were closed.
@@ -41,10 +41,10 @@ type Target struct {
 }
 
 // CloseForImport closes an empty cluster, or continues with one that is already closed under this name. All clients may
-// read, but only those created with ImportRand may write. The clock is held at the time until (Unix ms), unless it is
+// read, but only those created with ImportRand may write. The clock is held at clockLimit (Unix ms), unless it is
 // already held at a later time.
-func CloseForImport(ctx context.Context, cluster Cluster, name string, until int64) (*Target, error) {
-	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, until)
+func CloseForImport(ctx context.Context, cluster Cluster, name string, clockLimit int64) (*Target, error) {
+	return closeTarget(ctx, cluster, name, flotillav1.Closure_IMPORT, clockLimit)
 }
 
 // ImportRand returns the client.Options.Rand for a client that may write during an import.
@@ -53,17 +53,17 @@ func ImportRand(name string) func() uint64 {
 }
 
 func closeTarget(ctx context.Context, cluster Cluster, name string, reason flotillav1.Closure_Reason,
-	until int64) (*Target, error) {
+	clockLimit int64) (*Target, error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err == nil {
-		err = needsLevel4(m)
+		err = checkLevel4(m)
 	}
 	if err != nil {
 		return nil, err
 	}
 	l.shardCount = len(m.Shards)
 	l.reason = reason
-	l.clockLimit = max(until, 1)
+	l.clockLimit = max(clockLimit, 1)
 	t := &Target{loader: l, closedMap: m}
 	t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
 	if t.Complete {
@@ -78,12 +78,12 @@ func closeTarget(ctx context.Context, cluster Cluster, name string, reason floti
 		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
 	}
 	if err == nil {
-		err = t.Hold(ctx, until, unknownLag)
+		err = t.Hold(ctx, clockLimit, unknownLag)
 	}
 	return t, err
 }
 
-func needsLevel4(m *shardmap.Map) error {
+func checkLevel4(m *shardmap.Map) error {
 	if m.Level < protocol.Level4 {
 		return fmt.Errorf("this needs feature level %d, and the cluster has %d: run flotilla upgrade finish first",
 			protocol.Level4, m.Level)
@@ -120,36 +120,36 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 // Shards is the number of shards of the cluster.
 func (t *Target) Shards() int { return t.shardCount }
 
-// unknownLag is the lag argument of Hold that makes the cluster keep the last reported lag. If none has been reported,
-// the lag is measured from now.
+// unknownLag is the lag argument of HoldClock that makes the cluster keep the last reported lag. If none has been
+// reported, the lag is measured from now.
 const unknownLag = -time.Millisecond
 
 // Hold lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
-// its source. The clock never goes back. Hold fails if the cluster is no longer closed under this name.
-func (t *Target) Hold(ctx context.Context, until int64, lag time.Duration) error {
-	_, err := t.hold(ctx, until, lag, nil)
+// its source. The clock never goes back. HoldClock fails if the cluster is no longer closed under this name.
+func (t *Target) Hold(ctx context.Context, clockLimit int64, lag time.Duration) error {
+	_, err := t.holdClock(ctx, clockLimit, lag, nil)
 	return err
 }
 
-// hold is like Hold, and also sends a follower's report. finishing is true if a take-over has asked the follower to
-// finish without the archive.
-func (t *Target) hold(ctx context.Context, until int64, lag time.Duration,
+// holdClock is like HoldClock, and also sends a follower's report. finishing is true if a take-over has asked the
+// follower to finish without the archive.
+func (t *Target) holdClock(ctx context.Context, clockLimit int64, lag time.Duration,
 	report *flotillav1.StandbyReport) (finishing bool, err error) {
 	var isFinishRequested atomic.Bool
 	calls, ctx := errgroup.WithContext(ctx)
-	calls.SetLimit(marksAtOnce)
+	calls.SetLimit(groupCallsAtOnce)
 	for _, g := range t.closedMap.Groups {
 		if g.ID == raft.ConfigGroup {
 			continue
 		}
 		calls.Go(func() error {
-			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: until, LagMs: lag.Milliseconds(),
+			q := &flotillav1.CloseRequest{Step: flotillav1.CloseRequest_HOLD, Until: clockLimit, LagMs: lag.Milliseconds(),
 				Standby: report}
 			if t.reason == flotillav1.Closure_FOLLOW {
 				q.Round = t.round.last.Load()
 			}
-			a, err := t.step(ctx, g.ID, q)
-			if a.GetClosure().GetFinishing() {
+			response, err := t.step(ctx, g.ID, q)
+			if response.GetClosure().GetFinishing() {
 				isFinishRequested.Store(true)
 			}
 			return err
@@ -181,7 +181,7 @@ func (t *Target) clear(ctx context.Context, shards []shardmap.ShardID) error {
 }
 
 // MarkComplete notes in all groups that the cluster has everything. From then on it cannot be abandoned, and a later
-// attempt finds Complete set. The cluster stays closed.
+// attempt finds IsComplete set. The cluster stays closed.
 func (t *Target) MarkComplete(ctx context.Context) error {
 	_, err := t.stepAll(ctx, t.closedMap, flotillav1.CloseRequest_OPEN_SOON)
 	return err

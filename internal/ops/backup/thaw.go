@@ -44,20 +44,20 @@ type ThawOptions struct {
 func Thaw(ctx context.Context, cluster Cluster, o ThawOptions) error {
 	closures, m, err := closuresOf(ctx, cluster)
 	if err == nil {
-		err = needsLevel4(m)
+		err = checkLevel4(m)
 	}
 	if err != nil || len(closures) == 0 {
 		return err
 	}
-	t := &thaw{ThawOptions: o, cluster: shareMaps(ctx, cluster), m: m, names: make(map[raft.GroupID]string)}
+	t := &thaw{ThawOptions: o, cluster: shareMaps(ctx, cluster), m: m, freezeNames: make(map[raft.GroupID]string)}
 	for id, c := range closures {
 		if c.GetReason() != flotillav1.Closure_FREEZE {
 			return fmt.Errorf("the cluster is not frozen, but closed for %s: see flotilla status", c.GetName())
 		}
-		t.names[id] = c.GetName()
+		t.freezeNames[id] = c.GetName()
 	}
 	if o.AcceptLoss {
-		// Clear any mark of a finished export, at the locations that can be reached.
+		// Clear any note of a finished export, at the locations that can be reached.
 		_, _ = t.revokeEverywhere(ctx)
 	} else if err := t.excludeSuccessors(ctx); err != nil {
 		return fmt.Errorf("%w. The cluster stays frozen, so that only one side takes writes. If you are sure that "+
@@ -71,21 +71,21 @@ type thaw struct {
 	ThawOptions
 	cluster Cluster
 	m       *shardmap.Map
-	// names has the name of each frozen group's freeze.
-	names map[raft.GroupID]string
+	// freezeNames has the name of each frozen group's freeze.
+	freezeNames map[raft.GroupID]string
 	// successor is the cluster that has replaced this one, according to the groups. It is cleared if a location turns
 	// out to have been given back.
 	successor string
 	// revokedLocations has the names of the locations at which the freeze has been revoked.
 	revokedLocations []string
-	// oldNodes is true if no node could name the cluster's archives.
-	oldNodes bool
+	// hasOnlyOldNodes is true if no node could name the cluster's archives.
+	hasOnlyOldNodes bool
 }
 
 // stepFrozen sends a step to each frozen group, under the name of that group's freeze.
 func (t *thaw) stepFrozen(ctx context.Context, step flotillav1.CloseRequest_Step) error {
 	return eachDataGroup(t.m, func(id raft.GroupID) (err error) {
-		if name, frozen := t.names[id]; frozen {
+		if name, frozen := t.freezeNames[id]; frozen {
 			q := &flotillav1.CloseRequest{Step: step, Reason: flotillav1.Closure_FREEZE}
 			_, err = closerOf(name, t.cluster, t.m).step(ctx, id, q)
 		}
@@ -98,9 +98,9 @@ func (t *thaw) rename(ctx context.Context, newName string) error {
 	if t.m.Level < protocol.Level5 {
 		return nil
 	}
-	for id, oldName := range t.names {
+	for id, oldName := range t.freezeNames {
 		if protocol.MayRenameFreeze(oldName, newName) {
-			t.names[id] = newName
+			t.freezeNames[id] = newName
 		}
 	}
 	return t.stepFrozen(ctx, flotillav1.CloseRequest_CLOSE)
@@ -108,7 +108,7 @@ func (t *thaw) rename(ctx context.Context, newName string) error {
 
 // excludeSuccessors makes sure that nothing has replaced the cluster, and that no planned take-over will.
 func (t *thaw) excludeSuccessors(ctx context.Context) error {
-	for _, name := range t.names {
+	for _, name := range t.freezeNames {
 		if name == protocol.Exported {
 			return errExported
 		}
@@ -141,7 +141,7 @@ func (t *thaw) checkArchives(ctx context.Context) error {
 	if t.successor != "" {
 		return replacedError{t.successor}
 	}
-	if t.oldNodes && t.Archive.Name == "" && t.Warn != nil {
+	if t.hasOnlyOldNodes && t.Archive.Name == "" && t.Warn != nil {
 		return t.Warn("cannot check whether a standby has taken over: with nodes of release 0.4.0, that needs --archive")
 	}
 	if err := t.awaitArchives(ctx, unreached); err != nil {
@@ -174,7 +174,7 @@ func locationOf(archive string) string { return archive[:max(0, strings.LastInde
 // knownArchives returns the latest state of each archive that the nodes know, by name.
 func (t *thaw) knownArchives(ctx context.Context) (map[string]*flotillav1.KnownArchive, error) {
 	responses, err := describe(ctx, t.cluster, t.m)
-	t.oldNodes = len(responses) == 0
+	t.hasOnlyOldNodes = len(responses) == 0
 	known := make(map[string]*flotillav1.KnownArchive)
 	for _, r := range responses {
 		for _, a := range r.GetArchives() {
@@ -234,14 +234,14 @@ func (t *thaw) revokeAt(ctx context.Context, l Location) (id string, err error) 
 	return id, err
 }
 
-// swapTries limits how often a change of ownership is tried again after another process has changed it first.
-const swapTries = 5
+// swapAttemptsMax limits how often a change of ownership is tried again after another process has changed it first.
+const swapAttemptsMax = 5
 
 // revokeFreeze makes the claims of all running take-overs fail, and returns the location's ID. It returns a
 // replacedError if a take-over has already claimed the location. If an export has finished, it returns errExported
 // unless forgetExport is set.
 func revokeFreeze(ctx context.Context, repo *repository.Repository, cluster string, forgetExport bool) (id string, err error) {
-	for try := 1; ; try++ {
+	for attempt := 1; ; attempt++ {
 		current, err := lastMention(ctx, repo, cluster)
 		switch {
 		case err != nil:
@@ -256,7 +256,7 @@ func revokeFreeze(ctx context.Context, repo *repository.Repository, cluster stri
 		next := current
 		next.ExportedTo = ""
 		err = repo.SwapOwnership(ctx, current, next)
-		if !errors.Is(err, repository.ErrInUse) || try == swapTries {
+		if !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax {
 			return current.Place, err
 		}
 	}

@@ -13,23 +13,23 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// slowLog is a node with a long log, behind a link that carries rate bytes per second.
+// slowLog is a node with a long log, behind a link that carries bytesPerSecond.
 type slowLog struct {
 	flotillav1.BackupClient
-	rate time.Duration
+	bytesPerSecond time.Duration
 }
 
 func (l slowLog) ReadLog(ctx context.Context, q *flotillav1.ReadLogRequest, _ ...grpc.CallOption) (*flotillav1.ReadLogResponse, error) {
 	bytes := time.Duration(cmp.Or(q.BytesMax, logPageBytes))
-	return new(flotillav1.ReadLogResponse), tick.Sleep(ctx, bytes*time.Second/l.rate)
+	return new(flotillav1.ReadLogResponse), tick.Sleep(ctx, bytes*time.Second/l.bytesPerSecond)
 }
 
 func TestTheLogIsReadOverASlowLink(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newCopier(twoNodes(), "", 2, nil)
 		read := func(rate time.Duration) error {
-			return c.ask(t.Context(), func(flotillav1.BackupClient) error {
-				_, err := c.readLog(t.Context(), slowLog{rate: rate}, 1, 1)
+			return c.tryEach(t.Context(), func(flotillav1.BackupClient) error {
+				_, err := c.readLog(t.Context(), slowLog{bytesPerSecond: rate}, 1, 1)
 				return err
 			})
 		}
@@ -39,7 +39,7 @@ func TestTheLogIsReadOverASlowLink(t *testing.T) {
 			}
 		}
 		if c.timeout != 0 {
-			t.Errorf("on a fast link the timeout is still %d, want 0", c.timeout)
+			t.Errorf("on a fast link the timeout is still doubled %d times, want 0", c.timeout)
 		}
 	})
 }

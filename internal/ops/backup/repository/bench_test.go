@@ -21,7 +21,7 @@ func BenchmarkStore(b *testing.B) {
 
 func BenchmarkStoreAgain(b *testing.B) {
 	benchmark(b, func(r *Repository, data []byte) func() {
-		lockFor(b, r)
+		mustLock(b, r)
 		write(b, r, data)
 		return func() { write(b, r, data) }
 	})
@@ -34,14 +34,14 @@ func BenchmarkRead(b *testing.B) {
 			stream := r.Read(b.Context(), s)
 			defer stream.Close()
 			if n, err := io.Copy(io.Discard, stream); err != nil || n != int64(len(data)) {
-				b.Fatal(n, err)
+				b.Fatalf("read %d bytes with the error %v, want %d", n, err, len(data))
 			}
 		}
 	})
 }
 
 func BenchmarkSplit(b *testing.B) {
-	data := content(1, 64<<20)
+	data := sampleData(1, 64<<20)
 	b.SetBytes(int64(len(data)))
 	for b.Loop() {
 		splitAll(data, len(data))
@@ -56,7 +56,7 @@ func benchmark(b *testing.B, prepare func(*Repository, []byte) func()) {
 				b.Fatal(err)
 			}
 			defer r.Close()
-			data := pairs(256 << 20)
+			data := keyValueData(256 << 20)
 			b.SetBytes(int64(len(data)))
 			run := prepare(r, data)
 			cpuBefore := cpuTime()
@@ -68,8 +68,8 @@ func benchmark(b *testing.B, prepare func(*Repository, []byte) func()) {
 	}
 }
 
-// pairs returns keys with values of 256 bytes, each of which has a few words and a random part.
-func pairs(n int) []byte {
+// keyValueData returns keys with values of 256 bytes, each of which has a few words and a random part.
+func keyValueData(n int) []byte {
 	random := rand.NewChaCha8([32]byte{})
 	data, value := make([]byte, 0, n+512), make([]byte, 128)
 	for i := 0; len(data) < n; i++ {

@@ -139,7 +139,7 @@ func backUp(t *testing.T, r *Repository, name string) {
 		t.Fatal(err)
 	}
 	defer unlock()
-	save(t, r, name, write(t, r, content(1, 1000)))
+	save(t, r, name, write(t, r, sampleData(1, 1000)))
 }
 
 // TestObjectLock checks that uploads carry Content-MD5 and no newer checksum. Buckets with Object Lock require a
@@ -196,12 +196,12 @@ func TestFoldersOfAConsole(t *testing.T) {
 	}
 	backUp(t, r, "monday")
 	if names, err := r.Names(t.Context()); err != nil || !slices.Equal(names, []string{"monday"}) {
-		t.Errorf("%q, %v", names, err)
+		t.Errorf("got the records %q and the error %v, want only monday", names, err)
 	}
 	s = startS3(t)
 	s.objects["flotilla/mine/notes.txt"] = s3Object{Key: "flotilla/mine/notes.txt", Size: 1, LastModified: time.Now()}
 	if _, err := s.open(t, ""); err == nil || !strings.Contains(err.Error(), "notes.txt") {
-		t.Errorf("a folder with other files: %v", err)
+		t.Errorf("opening a folder with other files returned %v, want an error that names one", err)
 	}
 }
 
@@ -223,7 +223,7 @@ func TestAWrongRegion(t *testing.T) {
 			t.Errorf("%s: %v, want an error that names the region", code, err)
 		}
 		if s.requests != 1 {
-			t.Errorf("%s: asked %d times", code, s.requests)
+			t.Errorf("%s: the server got %d requests, want 1", code, s.requests)
 		}
 	}
 }
@@ -241,7 +241,7 @@ func TestBucketInTheHostName(t *testing.T) {
 		}
 		r, err := s.open(t, options)
 		if err != nil {
-			t.Fatal(code, err)
+			t.Fatalf("with a server that responds with %s, open returned %v", code, err)
 		}
 		backUp(t, r, "monday")
 	}

@@ -10,18 +10,18 @@ import (
 )
 
 // storeBackup stores two streams and a record that refers to them.
-func storeBackup(t testing.TB, m *memory, key []byte) (*Repository, backup, [2][]byte) {
+func storeBackup(t testing.TB, m *memoryStore, key []byte) (*Repository, backup, [2][]byte) {
 	r := openMemory(t, m, key)
-	data := [2][]byte{content(1, 3000), content(2, 5000)}
+	data := [2][]byte{sampleData(1, 3000), sampleData(2, 5000)}
 	b := backup{Streams: map[string]Stream{"a": write(t, r, data[0]), "b": write(t, r, data[1])}}
 	save(t, r, "one", b)
 	save(t, r, "two", backup{Note: "another one"})
 	return r, b, data
 }
 
-// check reads everything that storeBackup has stored, and returns the errors. It fails the test if wrong data
+// readBackup reads everything that storeBackup has stored, and returns the errors. It fails the test if wrong data
 // is returned without an error.
-func check(t testing.TB, r *Repository, want backup, data [2][]byte) error {
+func readBackup(t testing.TB, r *Repository, want backup, data [2][]byte) error {
 	t.Helper()
 	var one, two backup
 	errs := []error{r.Load(t.Context(), "one", &one), r.Load(t.Context(), "two", &two)}
@@ -42,7 +42,7 @@ func TestEachDamageIsFound(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		r, b, data := storeBackup(t, m, key)
-		if err := check(t, r, b, data); err != nil {
+		if err := readBackup(t, r, b, data); err != nil {
 			t.Fatal(err)
 		}
 		damages := map[string]func(path string, original []byte) []byte{
@@ -67,12 +67,12 @@ func TestEachDamageIsFound(t *testing.T) {
 			damagedFiles++
 			for name, damage := range damages {
 				m.files[path] = memoryFile{data: damage(path, bytes.Clone(f.data))}
-				if err := check(t, r, b, data); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) {
+				if err := readBackup(t, r, b, data); !errors.Is(err, ErrDamaged) || !strings.Contains(err.Error(), path) {
 					t.Errorf("%s is %s: error %v, want one that names it", path, name, err)
 				}
 			}
 			delete(m.files, path)
-			if err := check(t, r, b, data); !errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), path) {
+			if err := readBackup(t, r, b, data); !errors.Is(err, ErrMissing) || !strings.Contains(err.Error(), path) {
 				t.Errorf("%s is missing: error %v, want one that names it", path, err)
 			}
 			m.files[path] = f
@@ -87,8 +87,8 @@ func TestVerifyReportsWhichBackupsAreIntact(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		r := openMemory(t, m, key)
-		unlock := lockFor(t, r)
-		shared, unshared := write(t, r, content(1, 1000)), write(t, r, content(2, 1000))
+		unlock := mustLock(t, r)
+		shared, unshared := write(t, r, sampleData(1, 1000)), write(t, r, sampleData(2, 1000))
 		save(t, r, "both", []Stream{shared, unshared})
 		save(t, r, "shared", []Stream{shared})
 		save(t, r, "damaged", []Stream{shared})
@@ -142,14 +142,14 @@ func TestADamagedFormatIsRefused(t *testing.T) {
 
 func TestAStreamIsAsLongAsItsRecordSays(t *testing.T) {
 	r := openMemory(t, newMemory(), nil)
-	s := write(t, r, content(1, 1000))
+	s := write(t, r, sampleData(1, 1000))
 	s.Bytes++
 	if _, err := read(t, r, s); !errors.Is(err, ErrDamaged) {
-		t.Errorf("error %v", err)
+		t.Errorf("reading a stream that is shorter than its record says returned %v, want ErrDamaged", err)
 	}
 	s = Stream{Pieces: []string{"../../etc/passwd"}}
 	if _, err := read(t, r, s); !errors.Is(err, ErrDamaged) {
-		t.Errorf("error %v", err)
+		t.Errorf("reading a piece outside the repository returned %v, want ErrDamaged", err)
 	}
 }
 
@@ -164,13 +164,13 @@ func FuzzDamage(f *testing.F) {
 	encryptedRepo, encryptedBackup, _ := storeBackup(f, encryptedStore, testKey)
 	paths, encryptedPaths := m.paths(), encryptedStore.paths()
 	f.Fuzz(func(t *testing.T, fileIndex uint8, offset uint16, tail []byte) {
-		replace := func(m *memory, paths []string, r *Repository, b backup) {
+		replace := func(m *memoryStore, paths []string, r *Repository, b backup) {
 			path := paths[int(fileIndex)%len(paths)]
 			original := m.files[path]
 			defer func() { m.files[path] = original }()
 			start := int(offset) % (len(original.data) + 1)
 			m.files[path] = memoryFile{data: append(bytes.Clone(original.data[:start]), tail...)}
-			_ = check(t, r, b, data)
+			_ = readBackup(t, r, b, data)
 			_, _ = openIn(t.Context(), m, "memory", Options{Key: testKey}, false)
 			_, _ = openIn(t.Context(), m, "memory", Options{}, false)
 		}
@@ -183,13 +183,13 @@ func FuzzDamage(f *testing.F) {
 // the earlier backup.
 func TestADamagedPieceIsNotReused(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
-		m, data := newMemory(), content(1, 1000)
+		m, data := newMemory(), sampleData(1, 1000)
 		r := openMemory(t, m, key)
-		unlock := lockFor(t, r)
+		unlock := mustLock(t, r)
 		earlier := write(t, r, data)
 		unlock()
 		m.files[earlier.Pieces[0]].data[100] ^= 1
-		lockFor(t, r)
+		mustLock(t, r)
 		wantContent(t, r, write(t, r, data), data)
 		wantContent(t, r, earlier, data)
 	})

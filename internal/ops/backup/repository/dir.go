@@ -33,13 +33,13 @@ const incompleteFolder = "incomplete"
 // mount point if a share is unmounted meanwhile.
 type dir struct {
 	root *os.Root
-	// synced is the set of folders whose directory entries this process has synced.
-	synced *sync.Map
+	// syncedFolders is the set of folders whose directory entries this process has synced.
+	syncedFolders *sync.Map
 	// fsync is (*os.File).Sync, except in tests.
 	fsync func(f *os.File) error
 }
 
-func openDir(name string, create bool) (files, string, error) {
+func openDir(name string, create bool) (fileStore, string, error) {
 	if create {
 		if err := makeDir(name); err != nil {
 			return nil, "", err
@@ -121,7 +121,7 @@ func (d dir) rename(temp, name string, replace bool) error {
 // process that created it may not have done so.
 func (d dir) makeFolder(folder string) error {
 	_, statErr := d.root.Stat(folder)
-	if _, synced := d.synced.Load(folder); statErr == nil && synced || folder == "." {
+	if _, synced := d.syncedFolders.Load(folder); statErr == nil && synced || folder == "." {
 		return nil
 	}
 	parent := path.Dir(folder)
@@ -136,7 +136,7 @@ func (d dir) makeFolder(folder string) error {
 	if err := d.sync(parent); err != nil {
 		return withoutPath(err)
 	}
-	d.synced.Store(folder, true)
+	d.syncedFolders.Store(folder, true)
 	return nil
 }
 

@@ -24,9 +24,9 @@ var (
 	ErrExists = errors.New("exists already")
 )
 
-// files is a directory or a bucket. Paths are relative to the destination and have slashes. All
+// fileStore is a directory or a bucket. Paths are relative to the destination and have slashes. All
 // methods are safe for concurrent use. The caller adds the path to errors.
-type files interface {
+type fileStore interface {
 	// put stores a file atomically and durably. If replace is false and the file exists, it returns ErrExists. It does
 	// not retain the slice data.
 	put(ctx context.Context, path string, data []byte, replace bool) error
@@ -51,7 +51,7 @@ type file struct {
 
 // openFiles opens a destination. It returns its name for messages too. If create is true, it creates
 // a missing directory.
-func openFiles(dest string, create bool) (files, string, error) {
+func openFiles(dest string, create bool) (fileStore, string, error) {
 	if strings.HasPrefix(dest, "s3://") {
 		return openBucket(dest)
 	}

@@ -26,13 +26,13 @@ func TestAFullDisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	unlock := lockFor(t, r)
-	small := content(1, 2<<20)
+	unlock := mustLock(t, r)
+	small := sampleData(1, 2<<20)
 	s := write(t, r, small)
 	save(t, r, "one", s)
 
 	w := r.NewStream(t.Context())
-	_, _ = w.Write(content(2, 20<<20))
+	_, _ = w.Write(sampleData(2, 20<<20))
 	_, err = w.Close()
 	if !errors.Is(err, syscall.ENOSPC) || !strings.Contains(err.Error(), dir+"/pieces/") {
 		t.Errorf("error %v, want one that names the file and the reason", err)
@@ -42,12 +42,12 @@ func TestAFullDisk(t *testing.T) {
 	}
 	unlock()
 	if freed, err := r.Sweep(t.Context()); err != nil || freed < 1<<20 {
-		t.Errorf("freed %d bytes of the backup that failed, %v", freed, err)
+		t.Errorf("Sweep freed %d bytes with the error %v, want the pieces of the failed backup freed", freed, err)
 	}
 	wantContent(t, r, s, small)
-	save(t, r, "two", write(t, r, content(3, 2<<20)))
+	save(t, r, "two", write(t, r, sampleData(3, 2<<20)))
 	if names, err := r.Names(t.Context()); err != nil || !slices.Equal(names, []string{"one", "two"}) {
-		t.Errorf("names %q, %v", names, err)
+		t.Errorf("got the records %q and the error %v, want one and two", names, err)
 	}
 }
 
@@ -61,7 +61,7 @@ func TestWithoutPermission(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	before := tree(t, dir)
+	before := listTree(t, dir)
 	if err := os.Chmod(dir, 0o500); err != nil {
 		t.Fatal(err)
 	}
@@ -72,7 +72,7 @@ func TestWithoutPermission(t *testing.T) {
 	if err := os.Chmod(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if after := tree(t, dir); !slices.Equal(before, after) {
-		t.Errorf("was %q, is %q", before, after)
+	if after := listTree(t, dir); !slices.Equal(before, after) {
+		t.Errorf("the files changed from %q to %q", before, after)
 	}
 }

@@ -42,18 +42,18 @@ func nameOf(path string) string {
 
 // loadIndex lists the existing pieces. It ignores empty files, which some file systems leave after a power failure.
 func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, error) {
-	known := make(map[string]pieceState)
+	pieces := make(map[string]pieceState)
 	for _, folder := range []string{piecesFolder, listsFolder} {
 		for f, err := range r.files.list(ctx, folder, "") {
 			if err != nil {
 				return nil, r.fileError(folder, err)
 			}
 			if f.bytes > 0 && isPiece(f.path) {
-				known[f.path] = preexisting
+				pieces[f.path] = preexisting
 			}
 		}
 	}
-	return known, nil
+	return pieces, nil
 }
 
 // claim returns the path for a piece of a stream, and whether that file already exists. If reuse is disabled or
@@ -62,25 +62,25 @@ func (r *Repository) claim(folder, name, suffix string, unshared bool) (path str
 	path = folder + "/" + name[:2] + "/" + name[2:]
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.reuse || unshared {
+	if !r.mayReuse || unshared {
 		return path + "-" + suffix, false
 	}
-	state, found := r.known[path]
+	state, found := r.pieceStates[path]
 	exists = found && state != beingStored
 	if exists {
-		r.known[path] = inUse
+		r.pieceStates[path] = inUse
 	} else {
 		// If two streams claim the same piece, both store it, because either may fail.
-		r.known[path] = beingStored
+		r.pieceStates[path] = beingStored
 	}
 	return path, exists
 }
 
-// confirm makes a preexisting piece durable.
-func (r *Repository) confirm(file string) error {
+// makeDurable makes a preexisting piece durable.
+func (r *Repository) makeDurable(file string) error {
 	folder := path.Dir(file)
 	r.mu.Lock()
-	done := r.confirmed[folder]
+	done := r.syncedFolders[folder]
 	r.mu.Unlock()
 	if done {
 		return nil
@@ -90,7 +90,7 @@ func (r *Repository) confirm(file string) error {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.confirmed[folder] = true
+	r.syncedFolders[folder] = true
 	return nil
 }
 
@@ -98,8 +98,8 @@ func (r *Repository) confirm(file string) error {
 func (r *Repository) markStored(path string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if _, claimed := r.known[path]; claimed {
-		r.known[path] = inUse
+	if _, claimed := r.pieceStates[path]; claimed {
+		r.pieceStates[path] = inUse
 	}
 }
 
@@ -108,21 +108,21 @@ func (r *Repository) markStored(path string) {
 func (r *Repository) isKept(path string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.known[path] > preexisting
+	return r.pieceStates[path] > preexisting
 }
 
 // stopReuse stops streams from reusing existing pieces, so that pieces can be removed safely.
 func (r *Repository) stopReuse() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.reuse = false
+	r.mayReuse = false
 }
 
-// setIndex enables the reuse of the known pieces, or disables it if known is nil.
-func (r *Repository) setIndex(known map[string]pieceState) {
+// setIndex enables the reuse of the given pieces, or disables it if the map is nil.
+func (r *Repository) setIndex(pieces map[string]pieceState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.known = known
-	r.reuse = known != nil
-	r.confirmed = make(map[string]bool)
+	r.pieceStates = pieces
+	r.mayReuse = pieces != nil
+	r.syncedFolders = make(map[string]bool)
 }

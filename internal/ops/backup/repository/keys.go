@@ -28,7 +28,7 @@ type keys struct {
 	dataCipher cipher.AEAD
 	nameKey    []byte
 	splitKey   []byte
-	check      string
+	checkValue string
 }
 
 // newKeys derives the keys of a new repository from a key file. It uses only the visible text, so that the key still
@@ -50,7 +50,7 @@ func newKeys(file []byte, salt string) (keys, error) {
 // several forms of the key file, because release 0.2.0 used the file's raw bytes.
 func findKeys(file []byte, salt, check string) (keys, error) {
 	for _, form := range textfile.NewSecret(file).Forms() {
-		if k, err := deriveKeys(form, salt); err != nil || k.check == check {
+		if k, err := deriveKeys(form, salt); err != nil || k.checkValue == check {
 			return k, err
 		}
 	}
@@ -74,7 +74,7 @@ func deriveKeys(key, salt string) (keys, error) {
 		errs = append(errs, err)
 		return derived
 	}
-	k := keys{nameKey: derive("names"), splitKey: derive("split"), check: hex.EncodeToString(derive("check"))}
+	k := keys{nameKey: derive("names"), splitKey: derive("split"), checkValue: hex.EncodeToString(derive("check"))}
 	block, err := aes.NewCipher(derive("data"))
 	err = errors.Join(append(errs, err)...)
 	if err != nil {
@@ -115,8 +115,8 @@ func (k keys) open(path string, data []byte) ([]byte, error) {
 	return data, nil
 }
 
-// gear returns the table of the rolling hash that splits streams.
-func (k keys) gear() *[256]uint64 {
+// gearTable returns the table of the rolling hash that splits streams.
+func (k keys) gearTable() *[256]uint64 {
 	var table [256]uint64
 	for i := range table {
 		mac := hmac.New(sha256.New, k.splitKey)

@@ -77,18 +77,18 @@ type holder struct {
 	Host  string    `json:"host"`
 	PID   int       `json:"pid"`
 	Since time.Time `json:"since"`
-	// Life is the lock's lifetime in seconds. 0 means backupLockLifetime.
-	Life int `json:"life,omitempty"`
+	// LifetimeSeconds is the lock's lifetime in seconds. 0 means backupLockLifetime.
+	LifetimeSeconds int `json:"life,omitempty"`
 	// Process identifies the holder's process, so that others on its machine can tell whether it has exited. See
 	// processName.
 	Process string `json:"process,omitempty"`
 }
 
 func (h holder) lifetime() time.Duration {
-	if h.Life <= 0 {
+	if h.LifetimeSeconds <= 0 {
 		return backupLockLifetime
 	}
-	return min(time.Duration(h.Life)*time.Second, backupLockLifetime)
+	return min(time.Duration(h.LifetimeSeconds)*time.Second, backupLockLifetime)
 }
 
 // Lock acquires the backup lock. If another process holds it, Lock returns ErrInUse with that process's host and ID.
@@ -118,22 +118,22 @@ func (r *Repository) LockAs(ctx context.Context, purpose string, onWait func(err
 	l, err := r.tryLock(ctx, purpose)
 	// holderFile is the holder's lock file as first seen.
 	var holderFile file
-	for try := 1; ; {
-		var other *inUseError
-		if !errors.As(err, &other) {
+	for attempt := 1; ; {
+		var inUse *inUseError
+		if !errors.As(err, &inUse) {
 			break
 		}
-		isSameHolder := other.lock.path == holderFile.path
-		if isSameHolder && other.lock.modified.After(holderFile.modified) {
+		isSameHolder := inUse.lock.path == holderFile.path
+		if isSameHolder && inUse.lock.modified.After(holderFile.modified) {
 			// The holder has refreshed the lock, so it is alive.
 			return nil, err
 		}
 		if !isSameHolder || purpose == backupPurpose {
-			try++
-			if try > lockTries {
+			attempt++
+			if attempt > lockTries {
 				return nil, err
 			}
-			holderFile = other.lock
+			holderFile = inUse.lock
 			if onWait != nil {
 				onWait(err)
 				onWait = nil
@@ -160,7 +160,7 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 		l.lifetime = backupLockLifetime
 	}
 	text, err := encodeText(l.path, holder{Host: host, PID: os.Getpid(), Since: time.Now().UTC().Truncate(time.Second),
-		Life: int(l.lifetime / time.Second), Process: processName()})
+		LifetimeSeconds: int(l.lifetime / time.Second), Process: processName()})
 	if err != nil {
 		return nil, err
 	}
@@ -169,12 +169,12 @@ func (r *Repository) tryLock(ctx context.Context, purpose string) (*lock, error)
 	if err := r.touch(ctx, l, l.safePeriod()); err != nil {
 		l.markLost()
 		// The file may have been written despite the error.
-		r.drop(ctx, l)
+		r.removeLockFile(ctx, l)
 		return nil, r.fileError(l.path, err)
 	}
-	if err := r.findOther(ctx, l); err != nil {
+	if err := r.checkNoOtherHolder(ctx, l); err != nil {
 		l.markLost()
-		r.drop(ctx, l)
+		r.removeLockFile(ctx, l)
 		return nil, err
 	}
 	var refreshCtx context.Context
@@ -251,15 +251,15 @@ type inUseError struct {
 func (e *inUseError) Error() string { return e.text }
 func (e *inUseError) Unwrap() error { return ErrInUse }
 
-// findOther returns an inUseError if another process holds the lock. It removes locks that have no holder.
-func (r *Repository) findOther(ctx context.Context, l *lock) error {
+// checkNoOtherHolder returns an inUseError if another process holds the lock. It removes locks that have no holder.
+func (r *Repository) checkNoOtherHolder(ctx context.Context, l *lock) error {
 	now, others, err := r.lockFiles(ctx, l)
 	if err != nil {
 		return err
 	}
 	mayRemove := true
 	for _, other := range others {
-		// An empty file is a lock that Repository.drop has released.
+		// An empty file is a lock that Repository.removeLockFile has released.
 		if age := now.Sub(other.modified); age < backupLockLifetime && other.bytes > 0 {
 			h, description := r.holderOf(ctx, other.path)
 			if timeLeft := h.lifetime() - max(age, 0); timeLeft > 0 && !isGone(h.Process) {
@@ -306,15 +306,15 @@ func (r *Repository) unlock(ctx context.Context, l *lock) {
 	}
 	l.stopRefreshing()
 	<-l.refreshDone
-	r.drop(ctx, l)
+	r.removeLockFile(ctx, l)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.locks, l.purpose)
 }
 
-// drop removes a lock file, even if ctx has ended. If the file cannot be deleted, drop empties it. If that fails too,
-// the lock eventually expires.
-func (r *Repository) drop(ctx context.Context, l *lock) {
+// removeLockFile removes a lock file, even if ctx has ended. If the file cannot be deleted, it empties it. If that
+// fails too, the lock eventually expires.
+func (r *Repository) removeLockFile(ctx context.Context, l *lock) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
 	if err := r.files.remove(ctx, l.path); err != nil {
@@ -329,8 +329,8 @@ func (r *Repository) heldLock(purpose string) *lock {
 	return r.locks[purpose]
 }
 
-// stillLocked returns an error if a lock was lost, because it could not be refreshed for too long.
-func (r *Repository) stillLocked() error {
+// checkLocksHeld returns an error if a lock was lost, because it could not be refreshed for too long.
+func (r *Repository) checkLocksHeld() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, l := range r.locks {
@@ -346,5 +346,5 @@ func (r *Repository) lostError(l *lock) error {
 	if err := l.refreshErr.Load(); err != nil {
 		detail = fmt.Sprintf(" (%v)", *err)
 	}
-	return awayError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.safePeriod().Round(time.Second), detail, ErrInUse)}
+	return unavailableError{fmt.Errorf("%s: the lock of this %s could not be refreshed for %s%s, others may have it now: %w", r.dest, l.purpose, l.safePeriod().Round(time.Second), detail, ErrInUse)}
 }

@@ -19,7 +19,7 @@ func TestOneBackupAtATime(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
 		first, second := openMemory(t, m, testKey), openMemory(t, m, testKey)
-		unlock := lockFor(t, first)
+		unlock := mustLock(t, first)
 		for range 2 {
 			_, err := second.Lock(t.Context())
 			if !errors.Is(err, ErrInUse) || !strings.Contains(err.Error(), "process ") || !strings.Contains(err.Error(), "ends in 3m0s") {
@@ -27,7 +27,7 @@ func TestOneBackupAtATime(t *testing.T) {
 			}
 		}
 		if _, err := second.Sweep(t.Context()); !errors.Is(err, ErrInUse) {
-			t.Errorf("sweep during a backup: %v", err)
+			t.Errorf("a sweep during a backup returned %v, want ErrInUse", err)
 		}
 		unlockArchive, err := second.LockAs(t.Context(), "archive", nil)
 		if err != nil {
@@ -35,7 +35,7 @@ func TestOneBackupAtATime(t *testing.T) {
 		}
 		unlockArchive()
 		unlock()
-		unlock = lockFor(t, second)
+		unlock = mustLock(t, second)
 		unlock()
 		if leftovers := m.paths(); len(leftovers) != 1 {
 			t.Errorf("locks were left: %q", leftovers)
@@ -47,15 +47,15 @@ func TestTheLockOfAKilledProcessEnds(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
 		killed, next := openMemory(t, m, nil), openMemory(t, m, nil)
-		lockFor(t, killed)
+		mustLock(t, killed)
 		// Stop refreshing the lock, as if the process had been killed.
 		killed.locks[backupPurpose].stopRefreshing()
 		m.advance(backupLockLifetime - time.Second)
 		if _, err := next.Lock(t.Context()); !errors.Is(err, ErrInUse) {
-			t.Errorf("error %v", err)
+			t.Errorf("Lock returned %v before the old lock had expired, want ErrInUse", err)
 		}
 		m.advance(2 * time.Second)
-		lockFor(t, next)
+		mustLock(t, next)
 	})
 }
 
@@ -63,16 +63,16 @@ func TestALockIsRefreshed(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
 		r := openMemory(t, m, nil)
-		lockFor(t, r)
+		mustLock(t, r)
 		for range 100 {
 			m.advance(backupLockLifetime / refreshesPerLifetime)
 			time.Sleep(backupLockLifetime / refreshesPerLifetime)
 			synctest.Wait()
 		}
 		if _, err := openMemory(t, m, nil).Lock(t.Context()); !errors.Is(err, ErrInUse) {
-			t.Errorf("error %v", err)
+			t.Errorf("Lock returned %v although the holder refreshes its lock, want ErrInUse", err)
 		}
-		save(t, r, "one", write(t, r, content(1, 10)))
+		save(t, r, "one", write(t, r, sampleData(1, 10)))
 	})
 }
 
@@ -82,8 +82,8 @@ func TestALostLock(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		m := newMemory()
 		r := openMemory(t, m, nil)
-		lockFor(t, r)
-		s := write(t, r, content(1, 10))
+		mustLock(t, r)
+		s := write(t, r, sampleData(1, 10))
 		m.mu.Lock()
 		m.fail = func(path string) error {
 			if strings.HasPrefix(path, locksFolder) {
@@ -134,13 +134,13 @@ func TestTwoThatBeginAtOnce(t *testing.T) {
 
 // hookedStore calls a function before each listing.
 type hookedStore struct {
-	*memory
+	*memoryStore
 	beforeList func()
 }
 
 func (o hookedStore) list(ctx context.Context, folder, after string) iter.Seq2[file, error] {
 	o.beforeList()
-	return o.memory.list(ctx, folder, after)
+	return o.memoryStore.list(ctx, folder, after)
 }
 
 // TestTwoProcessesCreateTheRepositoryAtOnce starts an archive and the first backup together, so that both try to create
@@ -159,7 +159,7 @@ func TestTwoProcessesCreateTheRepositoryAtOnce(t *testing.T) {
 		}
 		var got string
 		if err := second.Load(t.Context(), "one", &got); err != nil || got != "first" {
-			t.Errorf("the second reads %q, %v", got, err)
+			t.Errorf("the second process read %q with the error %v, want the record of the first", got, err)
 		}
 	})
 }
@@ -179,14 +179,14 @@ func TestANewArchiveTakesOver(t *testing.T) {
 		onWait := func(err error) { waitReasons = append(waitReasons, err) }
 		began := time.Now()
 		if _, err := next.LockAs(t.Context(), "archive", onWait); !errors.Is(err, ErrInUse) || time.Since(began) > 10*time.Second || len(waitReasons) != 1 {
-			t.Errorf("%v, after %v, and %v: want to be refused soon, because the old archive is alive", err, time.Since(began), waitReasons)
+			t.Errorf("LockAs returned %v after %v, with the wait reasons %v; want a prompt refusal, because the old archive is alive", err, time.Since(began), waitReasons)
 		}
 		began = time.Now()
 		// Simulate a kill of the old archive.
 		old.locks["archive"].stopRefreshing()
 		unlock, err := next.LockAs(t.Context(), "archive", onWait)
 		if took := time.Since(began); err != nil || took > otherLockLifetime+2*lockPause || took < old.locks["archive"].safePeriod() {
-			t.Fatalf("%v, after %v, want the lock when the old archive's lock has expired", err, took)
+			t.Fatalf("LockAs returned %v after %v, want the lock when the old archive's lock has expired", err, took)
 		}
 		if old.Holds("archive") || !next.Holds("archive") {
 			t.Error("want only the new archive to hold the lock")
@@ -211,7 +211,7 @@ func TestNothingIsStoredWithoutTheLock(t *testing.T) {
 		began := time.Now()
 		err := r.Save(t.Context(), "one", "late")
 		if took := time.Since(began); !errors.Is(err, ErrInUse) || took >= otherLockLifetime {
-			t.Errorf("%v, after %v, want the request to be given up before somebody else can have the lock", err, took)
+			t.Errorf("Save returned %v after %v, want it to give up before another process can get the lock", err, took)
 		}
 	})
 }

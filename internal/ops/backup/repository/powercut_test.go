@@ -72,7 +72,7 @@ func TestAFailedSyncIsNotABackup(t *testing.T) {
 	failures := 0
 	for n := range 16 {
 		root := filepath.Join(t.TempDir(), "backups")
-		data := content(1, 3<<20)
+		data := sampleData(1, 3<<20)
 		disk := &namesOnDisk{synced: make(map[string]bool)}
 		backup := func(name string) error {
 			r, err := Create(t.Context(), root, Options{})
@@ -97,7 +97,7 @@ func TestAFailedSyncIsNotABackup(t *testing.T) {
 		syncsLeft := n
 		disk.shouldFail = func(name string) bool { syncsLeft--; return syncsLeft < 0 && !strings.Contains(name, "incomplete/") }
 		if err := backup("first"); (err != nil) != disk.hasFailed {
-			t.Fatalf("a sync has failed: %v, the backup: %v", disk.hasFailed, err)
+			t.Fatalf("a sync has failed: %v, but the backup returned %v", disk.hasFailed, err)
 		}
 		if disk.hasFailed {
 			failures++
@@ -109,17 +109,17 @@ func TestAFailedSyncIsNotABackup(t *testing.T) {
 		disk.cutPower(t, root)
 		r, err := Open(t.Context(), root, Options{})
 		if err != nil {
-			t.Fatalf("sync %d fails: %v", n, err)
+			t.Fatalf("after sync %d failed and the power was cut, Open returned %v", n, err)
 		}
 		var second map[string]Stream
 		if err := r.Load(t.Context(), "second", &second); err != nil {
-			t.Errorf("sync %d fails: %v", n, err)
+			t.Errorf("after sync %d failed and the power was cut, loading the second backup returned %v", n, err)
 		} else if got, err := read(t, r, second["data"]); err != nil || string(got) != string(data) {
 			t.Errorf("sync %d fails: the second backup is damaged: %v", n, err)
 		}
 		_ = r.Close()
 	}
 	if failures < 10 {
-		t.Errorf("only %d syncs have failed", failures)
+		t.Errorf("only %d syncs have failed, want at least 10", failures)
 	}
 }

@@ -50,26 +50,26 @@ func (r *Repository) Read(ctx context.Context, s Stream) io.ReadCloser {
 func (sr *streamReader) load(s Stream) {
 	defer close(sr.prefetched)
 	for path, err := range sr.r.piecesOf(sr.ctx, s) {
-		next := make(chan fetchResult, 1)
+		result := make(chan fetchResult, 1)
 		select {
-		case sr.prefetched <- next:
+		case sr.prefetched <- result:
 		case <-sr.ctx.Done():
 			return
 		}
 		if err != nil {
-			next <- fetchResult{err: err}
+			result <- fetchResult{err: err}
 			return
 		}
 		sr.loading.Go(func() {
 			piece, err := sr.r.loadPiece(sr.ctx, path)
-			next <- fetchResult{piece, err}
+			result <- fetchResult{piece, err}
 		})
 	}
 }
 
 func (sr *streamReader) Read(p []byte) (int, error) {
 	for len(sr.rest) == 0 && sr.err == nil {
-		sr.next()
+		sr.nextPiece()
 	}
 	if len(sr.rest) == 0 {
 		return 0, sr.err
@@ -79,17 +79,17 @@ func (sr *streamReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-func (sr *streamReader) next() {
+func (sr *streamReader) nextPiece() {
 	if sr.piece != nil {
 		sr.r.recycle(sr.piece)
 		sr.piece = nil
 	}
-	next, more := <-sr.prefetched
-	if !more {
+	result, ok := <-sr.prefetched
+	if !ok {
 		sr.err = sr.checkEnd()
 		return
 	}
-	f := <-next
+	f := <-result
 	sr.piece = f.piece
 	sr.rest = f.piece
 	sr.err = f.err

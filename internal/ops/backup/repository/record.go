@@ -27,7 +27,7 @@ func (r *Repository) Save(ctx context.Context, name string, record any) error {
 	if !namePattern.MatchString(name) {
 		return fmt.Errorf("name of a backup %.140q: want 1 to 128 letters, digits, '.', '_' and '-'", name)
 	}
-	if err := r.stillLocked(); err != nil {
+	if err := r.checkLocksHeld(); err != nil {
 		return err
 	}
 	file := path.Join(recordsFolder, name)

@@ -31,7 +31,7 @@ const storeConcurrency = 8
 type Repository struct {
 	// dest names the location in messages.
 	dest         string
-	files        files
+	files        fileStore
 	keys         keys
 	gear         *[256]uint64
 	compressor   *zstd.Encoder
@@ -46,12 +46,12 @@ type Repository struct {
 	mu sync.Mutex
 	// locks holds this Repository's locks, by purpose.
 	locks map[string]*lock
-	// known has the state of each piece. It is nil unless Lock is held.
-	known map[string]pieceState
-	// reuse is true if streams may reuse existing pieces.
-	reuse bool
-	// confirmed is the set of piece folders that have been synced under the current lock.
-	confirmed map[string]bool
+	// pieceStates has the state of each piece. It is nil unless Lock is held.
+	pieceStates map[string]pieceState
+	// mayReuse is true if streams may reuse existing pieces.
+	mayReuse bool
+	// syncedFolders is the set of piece folders that have been synced under the current lock.
+	syncedFolders map[string]bool
 
 	readBytes, addedBytes, storedBytes atomic.Int64
 }
@@ -80,7 +80,7 @@ func open(ctx context.Context, dest string, o Options, create bool) (*Repository
 	return r, nil
 }
 
-func openIn(ctx context.Context, files files, dest string, o Options, create bool) (r *Repository, err error) {
+func openIn(ctx context.Context, files fileStore, dest string, o Options, create bool) (r *Repository, err error) {
 	r = &Repository{dest: dest, files: files, locks: make(map[string]*lock),
 		slots: make(chan struct{}, storeConcurrency), buffers: make(chan []byte, 2*storeConcurrency)}
 	r.keys, err = r.readFormat(ctx, o.Key)
@@ -94,7 +94,7 @@ func openIn(ctx context.Context, files files, dest string, o Options, create boo
 }
 
 func (r *Repository) prepare() (err error) {
-	r.gear = r.keys.gear()
+	r.gear = r.keys.gearTable()
 	r.compressor, err = zstd.NewWriter(nil, zstd.WithEncoderLevel(zstd.SpeedFastest), zstd.WithEncoderCRC(false))
 	if err != nil {
 		return err
@@ -251,7 +251,7 @@ func (r *Repository) create(ctx context.Context, key []byte) error {
 		if err != nil {
 			return err
 		}
-		f.Check = k.check
+		f.Check = k.checkValue
 	}
 	text, err := encodeText(formatFile, f)
 	if err != nil {

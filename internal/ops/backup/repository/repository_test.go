@@ -26,11 +26,11 @@ func TestWhatIsStoredCanBeRead(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		lockFor(t, r)
+		mustLock(t, r)
 		want := backup{Note: "first", Streams: make(map[string]Stream)}
 		sizes := map[string]int{"empty": 0, "byte": 1, "small": 1000, "large": 10<<20 + 7}
 		for name, size := range sizes {
-			want.Streams[name] = write(t, r, content(1, size))
+			want.Streams[name] = write(t, r, sampleData(1, size))
 		}
 		save(t, r, "one", want)
 
@@ -44,10 +44,10 @@ func TestWhatIsStoredCanBeRead(t *testing.T) {
 			t.Fatal(err)
 		}
 		for name, size := range sizes {
-			wantContent(t, r, got.Streams[name], content(1, size))
+			wantContent(t, r, got.Streams[name], sampleData(1, size))
 		}
 		if names, err := r.Names(t.Context()); err != nil || !slices.Equal(names, []string{"one"}) {
-			t.Errorf("names %q, %v", names, err)
+			t.Errorf("got the records %q and the error %v, want only the record one", names, err)
 		}
 		info, err := os.Stat(filepath.Join(dir, "records", "one"))
 		if err != nil || info.Mode().Perm() != privateFile {
@@ -59,18 +59,18 @@ func TestWhatIsStoredCanBeRead(t *testing.T) {
 func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		r := openMemory(t, newMemory(), key)
-		unlock := lockFor(t, r)
-		data := content(1, 24<<20)
+		unlock := mustLock(t, r)
+		data := sampleData(1, 24<<20)
 		save(t, r, "one", write(t, r, data))
 		unlock()
 		_, firstBytes, _ := r.Stats()
 
-		lockFor(t, r)
+		mustLock(t, r)
 		changed := slices.Insert(slices.Clone(data), len(data)/2, []byte("something new")...)
 		s := write(t, r, changed)
 		_, totalBytes, _ := r.Stats()
 		if firstBytes != int64(len(data)) || totalBytes == firstBytes || totalBytes-firstBytes > 2*pieceBytesMax {
-			t.Errorf("stored %d bytes, and %d for 13 new ones", firstBytes, totalBytes-firstBytes)
+			t.Errorf("the first backup stored %d bytes, and the second %d; want all data, and then only the pieces around 13 new bytes", firstBytes, totalBytes-firstBytes)
 		}
 		wantContent(t, r, s, changed)
 	})
@@ -79,13 +79,13 @@ func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
 func TestAPieceThatCouldNotBeStored(t *testing.T) {
 	m := newMemory()
 	r := openMemory(t, m, nil)
-	lockFor(t, r)
-	data := content(1, 1000)
+	mustLock(t, r)
+	data := sampleData(1, 1000)
 	m.fail = func(string) error { return errors.New("no room") }
 	w := r.NewStream(t.Context())
 	_, _ = w.Write(data)
 	if _, err := w.Close(); err == nil || !strings.Contains(err.Error(), "no room") {
-		t.Errorf("error %v", err)
+		t.Errorf("Close returned %v, want the error of the store", err)
 	}
 	m.fail = nil
 	wantContent(t, r, write(t, r, data), data)
@@ -94,7 +94,7 @@ func TestAPieceThatCouldNotBeStored(t *testing.T) {
 func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 	m := newMemory()
 	r := openMemory(t, m, nil)
-	lockFor(t, r)
+	mustLock(t, r)
 	piece := bytes.Repeat([]byte("x"), 100)
 	w := r.NewStream(t.Context())
 	for range recordPiecesMax + 1 {
@@ -105,7 +105,7 @@ func TestPiecesAreNamedInListsIfTheyAreMany(t *testing.T) {
 	}
 	s, err := w.Close()
 	if err != nil || len(s.Pieces) != 0 || len(s.Lists) != 1 {
-		t.Fatalf("%+v, %v", s, err)
+		t.Fatalf("Close returned %+v and the error %v, want one list and no pieces", s, err)
 	}
 	want := bytes.Repeat(piece, recordPiecesMax+1)
 	wantContent(t, r, s, want)
@@ -165,7 +165,7 @@ func TestKeysOfRelease0_2(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		f := format{Format: formatName, Version: formatVersion, Release: firstRelease, Salt: "salt", Check: old.check}
+		f := format{Format: formatName, Version: formatVersion, Release: firstRelease, Salt: "salt", Check: old.checkValue}
 		if _, err := (&Repository{}).checkKey(f, keyFiles[openForm]); err != nil {
 			t.Errorf("made with the file %q, opened with %q: %v", createForm, openForm, err)
 		}
@@ -182,17 +182,17 @@ func TestKeysOfRelease0_2(t *testing.T) {
 func TestShortKeyOfWindows(t *testing.T) {
 	password := saved.Ways("a password on Windows")["PowerShell"]
 	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
-		t.Errorf("%d bytes: %v", len(password), err)
+		t.Errorf("a short password in a file of %d bytes: got %v, want an error that counts only the visible text", len(password), err)
 	}
 }
 
 func TestNothingIsLegibleWithoutTheKey(t *testing.T) {
 	m := newMemory()
 	r := openMemory(t, m, testKey)
-	lockFor(t, r)
+	mustLock(t, r)
 	save(t, r, "one", backup{Note: "a secret", Streams: map[string]Stream{"s": write(t, r, []byte("a secret"))}})
 	plain := openMemory(t, newMemory(), nil)
-	lockFor(t, plain)
+	mustLock(t, plain)
 	name := write(t, plain, []byte("a secret")).Pieces[0]
 	for path, f := range m.files {
 		if bytes.Contains(f.data, []byte("secret")) || path == name {
@@ -229,18 +229,18 @@ func TestOtherFilesAreLeftAlone(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	before := tree(t, dir)
+	before := listTree(t, dir)
 	for _, name := range []string{"incomplete/mine", "photos/cat.jpg"} {
 		if _, err := Create(t.Context(), dir, Options{}); !errors.Is(err, ErrNoRepository) || !strings.Contains(err.Error(), name) {
 			t.Errorf("error %v, want one that names %s", err, name)
 		}
-		if after := tree(t, dir); !slices.Equal(before, after) {
-			t.Errorf("was %q, is %q", before, after)
+		if after := listTree(t, dir); !slices.Equal(before, after) {
+			t.Errorf("the files changed from %q to %q", before, after)
 		}
 		if err := os.Remove(filepath.Join(dir, name)); err != nil {
 			t.Fatal(err)
 		}
-		before = tree(t, dir)
+		before = listTree(t, dir)
 	}
 	// The only remaining file is a leftover of a killed process.
 	r, err := Create(t.Context(), dir, Options{})
@@ -273,7 +273,7 @@ func TestDestinations(t *testing.T) {
 	}
 }
 
-func tree(t *testing.T, dir string) (names []string) {
+func listTree(t *testing.T, dir string) (names []string) {
 	t.Helper()
 	err := filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 		names = append(names, path)
@@ -296,7 +296,7 @@ func TestID(t *testing.T) {
 		}
 		defer r.Close()
 		if location, err := Place("file://" + dir); err != nil || location != r.String() {
-			t.Errorf("its place is %q, %v, want %v", location, err, r)
+			t.Errorf("the location's name is %q (error: %v), want %v", location, err, r)
 		}
 		for i, owner := range []string{"", "a", "b"} {
 			if err := r.Claim(t.Context(), owner, []string{"", "", "a"}[i]); err != nil {
@@ -304,13 +304,13 @@ func TestID(t *testing.T) {
 			}
 			id, err := r.ID(t.Context())
 			if err != nil || (id == "") != (owner == "") {
-				t.Errorf("with the owner %q: ID %q, %v", owner, id, err)
+				t.Errorf("with the owner %q, the ID is %q (error: %v); want an ID exactly if there is an owner", owner, id, err)
 			}
 			ids[id] = true
 		}
 	}
 	// The third ID is the empty one of an unclaimed repository.
 	if len(ids) != 3 {
-		t.Errorf("the IDs are %v", ids)
+		t.Errorf("the IDs are %v, want the empty one and one for each repository", ids)
 	}
 }

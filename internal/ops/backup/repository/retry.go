@@ -31,13 +31,13 @@ const (
 // ErrAway means that the server was unreachable or failing for a while. A later attempt may succeed.
 var ErrAway = errors.New("the server is away")
 
-// awayError is ErrAway with the reason.
-type awayError struct{ error }
+// unavailableError is ErrUnavailable with the reason.
+type unavailableError struct{ error }
 
-func (e awayError) Unwrap() []error { return []error{ErrAway, e.error} }
+func (e unavailableError) Unwrap() []error { return []error{ErrAway, e.error} }
 
-// try calls the function do until it succeeds, fails permanently, or runs out of attempts.
-func (b *bucket) try(ctx context.Context, do func(context.Context) error) error {
+// withRetries calls the function do until it succeeds, fails permanently, or runs out of attempts.
+func (b *bucket) withRetries(ctx context.Context, do func(context.Context) error) error {
 	var previousErr error
 	for n := 1; ; n++ {
 		err := attemptOnce(ctx, do)
@@ -53,7 +53,7 @@ func (b *bucket) try(ctx context.Context, do func(context.Context) error) error 
 		case ctx.Err() != nil:
 			return err
 		case n == triesMax || n == triesBeforeContact && !b.hasResponded.Load():
-			return awayError{fmt.Errorf("%w (tried %d times)", err, n)}
+			return unavailableError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
 		previousErr = err
 		pause := backoff.Backoff{First: pauseFirst, Most: pauseMax}.Wait(n - 1)

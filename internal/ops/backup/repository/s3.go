@@ -37,7 +37,7 @@ type bucket struct {
 }
 
 // openBucket opens s3://BUCKET/PREFIX?endpoint=URL&region=REGION&style=STYLE. It sends no request to the server.
-func openBucket(dest string) (files, string, error) {
+func openBucket(dest string) (fileStore, string, error) {
 	location, err := parseBucket(dest)
 	if err != nil {
 		return nil, "", err
@@ -173,7 +173,7 @@ func (p bucketLocation) credentials() []credentials.Provider {
 // request runs a request with retries. It switches to virtual-hosted style if the server requires that, and explains a
 // wrong region.
 func (b *bucket) request(ctx context.Context, do func(context.Context) error) error {
-	err := b.try(ctx, do)
+	err := b.withRetries(ctx, do)
 	answer := responseOf(err)
 	if slices.Contains(bucketInHostCodes, answer.Code) && !b.needsBucketInHost.Swap(true) {
 		return b.request(ctx, do)
@@ -265,7 +265,7 @@ func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file,
 			after = b.prefix + after
 		}
 		for {
-			page, err := b.page(ctx, prefix, after)
+			page, err := b.listPage(ctx, prefix, after)
 			if err != nil {
 				yield(file{}, err)
 				return
@@ -287,8 +287,8 @@ func (b *bucket) list(ctx context.Context, folder, after string) iter.Seq2[file,
 	}
 }
 
-// page returns the next files after a name. There are no more if it returns fewer than pageFiles.
-func (b *bucket) page(ctx context.Context, prefix, after string) (page []minio.ObjectInfo, err error) {
+// listPage returns the next files after a name. There are no more if it returns fewer than pageFiles.
+func (b *bucket) listPage(ctx context.Context, prefix, after string) (page []minio.ObjectInfo, err error) {
 	options := minio.ListObjectsOptions{Prefix: prefix, Recursive: true, StartAfter: after, MaxKeys: pageFiles}
 	err = b.request(ctx, func(ctx context.Context) error {
 		page = page[:0]
@@ -325,7 +325,7 @@ func (b *bucket) risks(ctx context.Context) (risks []string) {
 		return nil
 	}
 	for _, r := range rules.Rules {
-		if effect := harm(&r); effect != "" && b.isAffectedBy(&r) {
+		if effect := describeHarm(&r); effect != "" && b.isAffectedBy(&r) {
 			risks = append(risks, fmt.Sprintf("rule %q of the bucket's lifecycle %s. New backups use old files too, so this will damage them: %s", r.ID, effect, b.exclusionAdvice()))
 		}
 	}
@@ -341,8 +341,8 @@ func (b *bucket) exclusionAdvice() string {
 	return fmt.Sprintf("limit the rule to prefixes other than %q", b.prefix)
 }
 
-// harm describes how a rule damages old files that are still needed, or returns "" if it is harmless.
-func harm(r *lifecycle.Rule) string {
+// describeHarm describes how a rule damages old files that are still needed, or returns "" if it is harmless.
+func describeHarm(r *lifecycle.Rule) string {
 	days := max(int(r.Expiration.Days), r.AllVersionsExpiration.Days)
 	// Files in other storage classes can still be read directly.
 	archived := slices.Contains([]string{"GLACIER", "DEEP_ARCHIVE"}, r.Transition.StorageClass)

@@ -27,7 +27,7 @@ func TestPlacesOfBuckets(t *testing.T) {
 	}
 	for _, dest := range []string{"s3://", "s3:///x", "s3://b?endpoint=ftp://h", "s3://b?endpoint=http://h/path", "s3://b?regoin=r", "s3://b?credentials=x", "s3://b#x", "s3://k:sesame@b"} {
 		if _, err := parseBucket(dest); err == nil || strings.Contains(err.Error(), "sesame") {
-			t.Errorf("%s: error %v", dest, err)
+			t.Errorf("%s: got the error %v, want a refusal that does not reveal the secret", dest, err)
 		}
 	}
 }
@@ -46,7 +46,7 @@ func TestTheCloudIsAskedOnRequest(t *testing.T) {
 			}
 		}
 		if usesMetadataService != instance {
-			t.Errorf("the cloud is asked: %v, want %v", usesMetadataService, instance)
+			t.Errorf("the metadata service is used: %v, want %v", usesMetadataService, instance)
 		}
 	}
 }

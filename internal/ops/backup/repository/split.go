@@ -15,13 +15,13 @@ type splitter struct {
 	hash uint64
 }
 
-// cut returns how many bytes of the slice next belong to the current piece, and whether the piece ends there.
+// cut returns how many bytes of the slice data belong to the current piece, and whether the piece ends there.
 // pieceBytes is the piece's size so far.
-func (s *splitter) cut(pieceBytes int, next []byte) (n int, ends bool) {
-	next = next[:min(len(next), pieceBytesMax-pieceBytes)]
-	skip := min(max(pieceBytesMin-pieceBytes, 0), len(next))
+func (s *splitter) cut(pieceBytes int, data []byte) (n int, isEnd bool) {
+	data = data[:min(len(data), pieceBytesMax-pieceBytes)]
+	skip := min(max(pieceBytesMin-pieceBytes, 0), len(data))
 	hash, gear := s.hash, s.gear
-	for i, b := range next[skip:] {
+	for i, b := range data[skip:] {
 		hash = hash<<1 + gear[b]
 		if hash>>(64-splitBits) == 0 {
 			s.hash = 0
@@ -30,5 +30,5 @@ func (s *splitter) cut(pieceBytes int, next []byte) (n int, ends bool) {
 	}
 	s.hash = hash
 	// The hash needs no reset at a forced cut, because old bytes soon shift out of it.
-	return len(next), pieceBytes+len(next) == pieceBytesMax
+	return len(data), pieceBytes+len(data) == pieceBytesMax
 }

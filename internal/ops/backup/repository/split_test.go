@@ -8,7 +8,7 @@ import (
 
 // splitAll feeds data to a splitter in random parts of up to partBytesMax bytes, and returns the pieces.
 func splitAll(data []byte, partBytesMax int) (pieces [][]byte) {
-	s := splitter{gear: keys{}.gear()}
+	s := splitter{gear: keys{}.gearTable()}
 	start, pieceBytes := 0, 0
 	for start+pieceBytes < len(data) {
 		next := data[start+pieceBytes:]
@@ -28,7 +28,7 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	piecesAtOnce, piecesInParts := splitAll(data, len(data)), splitAll(data, 100_000)
 	if len(piecesAtOnce) != len(piecesInParts) || len(piecesAtOnce) < 64/4 || len(piecesAtOnce) > 64 {
-		t.Fatalf("%d pieces, and %d if the data comes in parts", len(piecesAtOnce), len(piecesInParts))
+		t.Fatalf("got %d pieces, and %d if the data comes in parts; want the same number, from 16 to 64", len(piecesAtOnce), len(piecesInParts))
 	}
 	knownPieces := make(map[string]bool)
 	for i, piece := range piecesAtOnce {
@@ -36,7 +36,7 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 			t.Fatalf("piece %d has %d bytes, and %d if the data comes in parts", i, len(piece), len(piecesInParts[i]))
 		}
 		if len(piece) > pieceBytesMax || i < len(piecesAtOnce)-1 && len(piece) < pieceBytesMin {
-			t.Errorf("piece %d has %d bytes", i, len(piece))
+			t.Errorf("piece %d has %d bytes, want from pieceBytesMin to pieceBytesMax", i, len(piece))
 		}
 		knownPieces[string(piece)] = true
 	}
@@ -54,7 +54,7 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 func TestSameBytesMakeLargePieces(t *testing.T) {
 	for i, piece := range splitAll(make([]byte, 20<<20), 1<<20) {
 		if len(piece) > pieceBytesMax || i < 2 && len(piece) < pieceBytesMin {
-			t.Errorf("piece %d has %d bytes", i, len(piece))
+			t.Errorf("piece %d has %d bytes, want from pieceBytesMin to pieceBytesMax", i, len(piece))
 		}
 	}
 }

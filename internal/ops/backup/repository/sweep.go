@@ -122,7 +122,7 @@ func (r *Repository) removeAll(ctx context.Context, folder string, isGarbage fun
 	group.SetLimit(sweepConcurrency)
 	for f, err := range r.files.list(ctx, folder, "") {
 		if err == nil {
-			err = r.stillLocked()
+			err = r.checkLocksHeld()
 		}
 		if err != nil {
 			return freed.Load(), errors.Join(r.fileError(folder, err), group.Wait())

@@ -16,8 +16,8 @@ func TestSweepRemovesUnreferencedData(t *testing.T) {
 	eachKey(t, func(t *testing.T, key []byte) {
 		m := newMemory()
 		r := openMemory(t, m, key)
-		unlock := lockFor(t, r)
-		shared, old, killed := content(1, 1000), content(2, 1000), content(3, 1000)
+		unlock := mustLock(t, r)
+		shared, old, killed := sampleData(1, 1000), sampleData(2, 1000), sampleData(3, 1000)
 		save(t, r, "old", []Stream{write(t, r, shared), write(t, r, old)})
 		save(t, r, "new", []Stream{write(t, r, shared)})
 		write(t, r, killed)
@@ -33,12 +33,12 @@ func TestSweepRemovesUnreferencedData(t *testing.T) {
 		}
 		freed, err := r.Sweep(t.Context())
 		if err != nil || freed < 1000 {
-			t.Errorf("freed %d bytes, %v", freed, err)
+			t.Errorf("Sweep freed %d bytes with the error %v, want at least 1000", freed, err)
 		}
 		removed := slices.DeleteFunc(before, func(path string) bool { return slices.Contains(m.paths(), path) })
 		// Expect one record, two pieces and the incomplete file.
 		if len(removed) != 4 {
-			t.Errorf("removed %q", removed)
+			t.Errorf("Sweep removed %q, want 4 files", removed)
 		}
 		var streams []Stream
 		if err := r.Load(t.Context(), "new", &streams); err != nil {
@@ -51,8 +51,8 @@ func TestSweepRemovesUnreferencedData(t *testing.T) {
 func TestSweepStopsIfItDoesNotKnowWhatIsUsed(t *testing.T) {
 	m := newMemory()
 	r := openMemory(t, m, nil)
-	unlock := lockFor(t, r)
-	save(t, r, "one", write(t, r, content(1, 1000)))
+	unlock := mustLock(t, r)
+	save(t, r, "one", write(t, r, sampleData(1, 1000)))
 	unlock()
 	m.files["records/one"] = memoryFile{data: []byte("{}")}
 	before := m.paths()
@@ -60,7 +60,7 @@ func TestSweepStopsIfItDoesNotKnowWhatIsUsed(t *testing.T) {
 		t.Errorf("error %v, want one that names the record", err)
 	}
 	if after := m.paths(); !slices.Equal(before, after) {
-		t.Errorf("was %q, is %q", before, after)
+		t.Errorf("the files changed from %q to %q", before, after)
 	}
 }
 
@@ -97,7 +97,7 @@ func TestAnyOrder(t *testing.T) {
 			defer unlock()
 			do(r)
 		}
-		contents := rapid.Custom(func(rt *rapid.T) []byte { return content(rapid.Uint64Range(1, 4).Draw(rt, "content"), 40) })
+		contents := rapid.Custom(func(rt *rapid.T) []byte { return sampleData(rapid.Uint64Range(1, 4).Draw(rt, "content"), 40) })
 		archive := openMemory(t, m, nil)
 		rt.Repeat(map[string]func(*rapid.T){
 			"backup": func(rt *rapid.T) {

@@ -26,7 +26,7 @@ func (r *Repository) Verify(ctx context.Context, progress func(bytesRead int64),
 		for _, name := range names {
 			used, err := r.usedPieces(ctx, []string{name}, r.readRecord)
 			if err == nil {
-				err = r.check(ctx, used, checked, func(piece []byte) {
+				err = r.verifyPieces(ctx, used, checked, func(piece []byte) {
 					if total := bytesRead.Add(int64(len(piece))); progress != nil {
 						progress(total)
 					}
@@ -39,9 +39,9 @@ func (r *Repository) Verify(ctx context.Context, progress func(bytesRead int64),
 	}
 }
 
-// check reads the pieces at the given paths, unless they have a result already, and adds their results. It calls
+// verifyPieces reads the pieces at the given paths, unless they have a result already, and adds their results. It calls
 // onIntact with each piece that it has verified. It returns the errors of all the given paths.
-func (r *Repository) check(ctx context.Context, paths map[string]bool, results map[string]error, onIntact func(piece []byte)) error {
+func (r *Repository) verifyPieces(ctx context.Context, paths map[string]bool, results map[string]error, onIntact func(piece []byte)) error {
 	// mu guards newResults.
 	var mu sync.Mutex
 	newResults := make(map[string]error)
@@ -65,11 +65,11 @@ func (r *Repository) check(ctx context.Context, paths map[string]bool, results m
 	}
 	_ = group.Wait()
 	maps.Copy(results, newResults)
-	return errors.Join(ctx.Err(), problems(paths, results))
+	return errors.Join(ctx.Err(), joinErrors(paths, results))
 }
 
-// problems joins the errors of the given pieces, up to reportedMax.
-func problems(paths map[string]bool, results map[string]error) error {
+// joinErrors joins the errors of the given pieces, up to reportedMax.
+func joinErrors(paths map[string]bool, results map[string]error) error {
 	var errs []error
 	for _, path := range slices.Sorted(maps.Keys(paths)) {
 		if err := results[path]; err != nil {

@@ -15,9 +15,9 @@ import (
 	"time"
 )
 
-// memory is an in-memory file store. Tests modify its files and its clock
+// memoryStore is an in-memory file store. Tests modify its files and its clock
 // directly.
-type memory struct {
+type memoryStore struct {
 	mu    sync.Mutex
 	files map[string]memoryFile
 	now   time.Time
@@ -34,11 +34,11 @@ type memoryFile struct {
 	modified time.Time
 }
 
-func newMemory() *memory {
-	return &memory{files: make(map[string]memoryFile), now: time.Unix(1e9, 0)}
+func newMemory() *memoryStore {
+	return &memoryStore{files: make(map[string]memoryFile), now: time.Unix(1e9, 0)}
 }
 
-func (m *memory) put(ctx context.Context, path string, data []byte, replace bool) error {
+func (m *memoryStore) put(ctx context.Context, path string, data []byte, replace bool) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.stuck {
@@ -61,7 +61,7 @@ func (m *memory) put(ctx context.Context, path string, data []byte, replace bool
 	return ctx.Err()
 }
 
-func (m *memory) get(_ context.Context, path string, limit int64) ([]byte, error) {
+func (m *memoryStore) get(_ context.Context, path string, limit int64) ([]byte, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	f, found := m.files[path]
@@ -74,7 +74,7 @@ func (m *memory) get(_ context.Context, path string, limit int64) ([]byte, error
 	return bytes.Clone(f.data), nil
 }
 
-func (m *memory) list(_ context.Context, folder, after string) iter.Seq2[file, error] {
+func (m *memoryStore) list(_ context.Context, folder, after string) iter.Seq2[file, error] {
 	return func(yield func(file, error) bool) {
 		for _, path := range m.paths() {
 			m.mu.Lock()
@@ -88,31 +88,31 @@ func (m *memory) list(_ context.Context, folder, after string) iter.Seq2[file, e
 	}
 }
 
-func (m *memory) remove(_ context.Context, path string) error {
+func (m *memoryStore) remove(_ context.Context, path string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.files, path)
 	return nil
 }
 
-func (m *memory) confirm(string) error { return nil }
+func (m *memoryStore) confirm(string) error { return nil }
 
-func (m *memory) close() error { return nil }
+func (m *memoryStore) close() error { return nil }
 
-func (m *memory) paths() []string {
+func (m *memoryStore) paths() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Sorted(maps.Keys(m.files))
 }
 
 // advance moves the store's clock forward.
-func (m *memory) advance(d time.Duration) {
+func (m *memoryStore) advance(d time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.now = m.now.Add(d)
 }
 
-func openMemory(t testing.TB, m *memory, key []byte) *Repository {
+func openMemory(t testing.TB, m *memoryStore, key []byte) *Repository {
 	t.Helper()
 	r, err := openIn(t.Context(), m, "memory", Options{Key: key}, true)
 	if err != nil {
@@ -129,8 +129,8 @@ func eachKey(t *testing.T, test func(t *testing.T, key []byte)) {
 	t.Run("encrypted", func(t *testing.T) { test(t, testKey) })
 }
 
-// content returns bytes that can be compressed to about half.
-func content(seed uint64, n int) []byte {
+// sampleData returns bytes that can be compressed to about half.
+func sampleData(seed uint64, n int) []byte {
 	random := rand.New(rand.NewPCG(seed, 0))
 	data := make([]byte, 0, n+8)
 	for len(data) < n {
@@ -166,7 +166,7 @@ func wantContent(t testing.TB, r *Repository, s Stream, want []byte) {
 	}
 }
 
-func lockFor(t testing.TB, r *Repository) (unlock func()) {
+func mustLock(t testing.TB, r *Repository) (unlock func()) {
 	t.Helper()
 	unlock, err := r.Lock(t.Context())
 	if err != nil {

@@ -150,12 +150,12 @@ func (w *StreamWriter) stream() (Stream, error) {
 
 // storePiece stores a piece unless it is there already.
 func (r *Repository) storePiece(ctx context.Context, folder string, content []byte, suffix string, unshared bool) (path string, err error) {
-	if err := r.stillLocked(); err != nil {
+	if err := r.checkLocksHeld(); err != nil {
 		return "", err
 	}
 	path, exists := r.claim(folder, r.keys.name(content), suffix, unshared)
 	if exists && r.isReusable(ctx, path) {
-		return path, r.confirm(path)
+		return path, r.makeDurable(path)
 	}
 	data := r.keys.seal(path, r.compressor.EncodeAll(content, r.buffer()))
 	defer r.recycle(data)
