@@ -20,24 +20,24 @@ const (
 // portAdvice explains why a command cannot use the port at addr, and what to do about it. It returns "" if the port
 // is not the problem.
 func portAdvice(addr string, p probeResult, withTLS bool) string {
-	response := p.plain
+	portProtocol := p.plain
 	if p.tls {
-		response = p.inTLS
+		portProtocol = p.inTLS
 	}
 	switch {
 	case p.err != nil:
 		return dialAdvice(addr, p.err)
-	case response == protocolNone:
+	case portProtocol == protocolNone:
 		return "accepts connections but does not answer: the node is still starting, or its process is suspended or hangs"
-	case response == protocolRedis:
+	case portProtocol == protocolRedis:
 		return "this is the port for Redis clients; " + grpcPortAdvice(addr, redisOffset)
-	case response == protocolHTTP:
+	case portProtocol == protocolHTTP:
 		return "this is an HTTP port; " + grpcPortAdvice(addr, httpOffset)
-	case p.tls && response == protocolClosed: // The port requires a client certificate, so it is not the HTTP port.
+	case p.tls && portProtocol == protocolClosed: // The port requires a client certificate, so it is not the HTTP port.
 		return "this port speaks TLS but not gRPC, so it is probably the port for Redis clients; " + grpcPortAdvice(addr, redisOffset)
-	case response == protocolClosed:
+	case portProtocol == protocolClosed:
 		return "this is probably the gossip port, because it closes connections at once; " + grpcPortAdvice(addr, gossipOffset)
-	case response == protocolOther && !p.tls:
+	case portProtocol == protocolOther && !p.tls:
 		return "another program listens on this port; this command needs the gRPC port of a node"
 	case p.tls && !withTLS:
 		return "the node requires TLS: add --tls-ca, --tls-cert and --tls-key"

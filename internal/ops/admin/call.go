@@ -58,13 +58,13 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 	succeeded := false
 	// If the call is an order, the stamp makes it take effect once, however many servers receive it.
 	stamp := orders.New()
-	unreached, err := c.eachServer(callCtx, func(server string, conn *grpc.ClientConn) bool {
-		a, err := callOne(callCtx, conn, timeout, service, func(ctx context.Context, stub C) (T, error) {
+	dialErrors, err := c.eachServer(callCtx, func(server string, conn *grpc.ClientConn) bool {
+		serverResponse, err := callOne(callCtx, conn, timeout, service, func(ctx context.Context, stub C) (T, error) {
 			return orders.Send(ctx, stamp, func(ctx context.Context) (T, error) { return invoke(ctx, stub) })
 		})
 		switch {
 		case err == nil:
-			response = a
+			response = serverResponse
 			succeeded = true
 		case isUnavailable(err):
 			lastUnavailable = explainUnavailable(ctx, conn, server, err)
@@ -86,7 +86,7 @@ func CallService[T, C any](ctx context.Context, c *Client, timeout time.Duration
 	case err != nil:
 		return none, err
 	}
-	return none, allUnreachable(unreached)
+	return none, allUnreachable(dialErrors)
 }
 
 // A server that cannot reach the config group retries until the deadline. To fail sooner, a call starts to check

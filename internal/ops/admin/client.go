@@ -24,8 +24,8 @@ type Client struct {
 	// Server is the value of --server: a comma-separated list of the nodes' gRPC addresses.
 	Server string
 	TLS    tlsfiles.Paths
-	// Rescue makes connections identify themselves as coming from a node. Without TLS, that exempts them from the rules
-	// of the user default.
+	// Rescue makes connections identify themselves as coming from a node. Without TLS, that exempts them from the
+	// access rules of the user named "default", which otherwise apply to every client.
 	Rescue bool
 	// Dial replaces TCP if it is not nil. Tests in virtual time use it for their in-memory network.
 	Dial DialFunc

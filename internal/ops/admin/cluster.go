@@ -23,8 +23,9 @@ func (c *Client) StatusWith(ctx context.Context, r *flotillav1.GetStatusRequest)
 	return Call(ctx, c, flotillav1.ClusterClient.GetStatus, r)
 }
 
-// StatusPreferringHealth is like Status without shards. Nodes of release 0.4.0 or earlier leave out the health facts.
-// If such a node responds, it returns the status of another given server of that cluster that has them, if there is one.
+// StatusPreferringHealth is like Status without shards. Nodes of release 0.4.0 or earlier leave out the field
+// Health. If such a node responds, the other servers of the same cluster are asked, and the first status with that
+// field is returned. If there is none, the status without it is returned.
 func (c *Client) StatusPreferringHealth(ctx context.Context) (*flotillav1.ClusterStatus, error) {
 	s, err := c.Status(ctx, false)
 	if err != nil || s.Health != nil || !strings.Contains(c.Server, ",") {

@@ -16,11 +16,11 @@ import (
 // TestReplicasOn checks that a replica can only move to a node that is up and has no replica of the same group.
 func TestReplicasOn(t *testing.T) {
 	group := func(id uint64, nodes ...uint64) *flotillav1.Group {
-		c := &flotillav1.Group{Id: id}
+		g := &flotillav1.Group{Id: id}
 		for _, n := range nodes {
-			c.Members = append(c.Members, &flotillav1.GroupMember{NodeId: n})
+			g.Members = append(g.Members, &flotillav1.GroupMember{NodeId: n})
 		}
-		return c
+		return g
 	}
 	m := &flotillav1.ShardMap{
 		Nodes:  []*flotillav1.Node{{Id: 1, State: "up"}, {Id: 2, State: "up"}, {Id: 3, State: "removed"}, {Id: 4, State: "down"}},

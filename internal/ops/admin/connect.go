@@ -47,15 +47,15 @@ func (c *Client) connect(ctx context.Context, server string, creds credentials.T
 	if err != nil {
 		return nil, err
 	}
-	attempt, cancel := context.WithTimeout(ctx, ConnectTimeout)
+	attemptCtx, cancel := context.WithTimeout(ctx, ConnectTimeout)
 	defer cancel()
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready; state = conn.GetState() {
-		if state != connectivity.TransientFailure && conn.WaitForStateChange(attempt, state) {
+		if state != connectivity.TransientFailure && conn.WaitForStateChange(attemptCtx, state) {
 			continue
 		}
 		// gRPC reveals why a connection failed only in the error of a call. This call has no side effects.
-		_, err := flotillav1.NewClusterClient(conn).GetMap(attempt, new(flotillav1.GetMapRequest))
+		_, err := flotillav1.NewClusterClient(conn).GetMap(attemptCtx, new(flotillav1.GetMapRequest))
 		if conn.GetState() == connectivity.Ready {
 			break
 		}
@@ -68,8 +68,8 @@ func (c *Client) connect(ctx context.Context, server string, creds credentials.T
 	return conn, nil
 }
 
-// unreachable is the error for a server that cannot be connected to.
-type unreachable struct {
+// unreachableError is the error for a server that cannot be connected to.
+type unreachableError struct {
 	server string
 	reason string
 	// refused is true if nothing listens on the port. A node may be about to start there.
@@ -78,12 +78,12 @@ type unreachable struct {
 	transient bool
 }
 
-func (u *unreachable) Error() string { return u.server + ": " + u.reason }
+func (u *unreachableError) Error() string { return u.server + ": " + u.reason }
 
 // whyUnreachable probes a server to explain why a connection failed. message is the error text from gRPC.
-func (c *Client) whyUnreachable(ctx context.Context, server, message string) *unreachable {
+func (c *Client) whyUnreachable(ctx context.Context, server, message string) *unreachableError {
 	p := probe(ctx, c.Dial, server)
-	u := &unreachable{server: server, refused: p.isRefused(), transient: isTimeout(p.err) || p.err == nil && p.plain == protocolNone}
+	u := &unreachableError{server: server, refused: p.isRefused(), transient: isTimeout(p.err) || p.err == nil && p.plain == protocolNone}
 	u.reason = portAdvice(server, p, c.TLS.Given())
 	if u.reason == "" {
 		u.reason = certificateAdvice(message)
@@ -96,7 +96,7 @@ func (c *Client) whyUnreachable(ctx context.Context, server, message string) *un
 }
 
 // allUnreachable combines the errors of all servers into one.
-func allUnreachable(all []*unreachable) error {
+func allUnreachable(all []*unreachableError) error {
 	var refused, others []string
 	for _, u := range all {
 		if u.refused {
@@ -117,7 +117,7 @@ const headStart = 250 * time.Millisecond
 // eachServer connects to the servers in turn and passes each connection to the function use, until that returns true.
 // It closes each connection after the call. A slow or dead server does not delay the next ones. It returns the
 // unreachable servers, or nil if the function returned true.
-func (c *Client) eachServer(ctx context.Context, use func(server string, conn *grpc.ClientConn) bool) ([]*unreachable, error) {
+func (c *Client) eachServer(ctx context.Context, use func(server string, conn *grpc.ClientConn) bool) ([]*unreachableError, error) {
 	servers, err := c.Servers()
 	if err != nil {
 		return nil, err
@@ -142,12 +142,12 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 			}
 		}
 	}()
-	next := time.NewTimer(0)
-	defer next.Stop()
-	var unreached []*unreachable
+	dialTimer := time.NewTimer(0)
+	defer dialTimer.Stop()
+	var dialErrors []*unreachableError
 	for len(servers) > 0 || connecting > 0 {
 		select {
-		case <-next.C:
+		case <-dialTimer.C:
 			if len(servers) == 0 {
 				continue
 			}
@@ -158,13 +158,13 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 				conn, err := c.connect(ctx, server, creds)
 				attempts <- attempt{server, conn, err}
 			}()
-			next.Reset(headStart)
+			dialTimer.Reset(headStart)
 		case a := <-attempts:
 			connecting--
-			next.Reset(0)
-			var u *unreachable
+			dialTimer.Reset(0)
+			var u *unreachableError
 			if errors.As(a.err, &u) {
-				unreached = append(unreached, u)
+				dialErrors = append(dialErrors, u)
 				continue
 			} else if a.err != nil {
 				return nil, a.err
@@ -176,5 +176,5 @@ func (c *Client) eachServer(ctx context.Context, use func(server string, conn *g
 			}
 		}
 	}
-	return unreached, nil
+	return dialErrors, nil
 }

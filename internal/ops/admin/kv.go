@@ -59,8 +59,8 @@ func (c *Client) WhileReachable(ctx context.Context, kv *client.Client, awaitClo
 	if !errors.Is(err, client.ErrUnavailable) {
 		stopChecking()
 	}
-	if why := <-checkResult; why != nil && err != nil {
-		return why
+	if checkErr := <-checkResult; checkErr != nil && err != nil {
+		return checkErr
 	}
 	return c.Explain(ctx, err)
 }
@@ -80,12 +80,12 @@ func (c *Client) awaitServer(ctx context.Context, kv *client.Client, awaitClosed
 		if kv.Map() != nil {
 			return nil
 		}
-		unreached := c.tryServers(ctx)
-		if len(unreached) == 0 || ctx.Err() != nil || kv.Map() != nil {
+		dialErrors := c.tryServers(ctx)
+		if len(dialErrors) == 0 || ctx.Err() != nil || kv.Map() != nil {
 			return nil
 		}
-		lastErr = allUnreachable(unreached)
-		if !slices.ContainsFunc(unreached, func(u *unreachable) bool {
+		lastErr = allUnreachable(dialErrors)
+		if !slices.ContainsFunc(dialErrors, func(u *unreachableError) bool {
 			return u.transient || u.refused && (awaitClosedPorts || time.Since(began) < StartGrace)
 		}) {
 			return lastErr
@@ -102,7 +102,7 @@ func (c *Client) WaitMap(ctx context.Context, kv *client.Client) error {
 }
 
 // tryServers returns nil if any server is reachable, and otherwise the error of each.
-func (c *Client) tryServers(ctx context.Context) []*unreachable {
+func (c *Client) tryServers(ctx context.Context) []*unreachableError {
 	all, err := c.eachServer(ctx, func(string, *grpc.ClientConn) bool { return true })
 	if err != nil {
 		return nil

@@ -51,7 +51,7 @@ func (c *Client) ConnectNodes() (*Nodes, error) {
 	}, nil
 }
 
-// Map implements backup.Cluster.
+// Map returns the current shard map, and records its nodes with AddMembers. It implements backup.Cluster.
 func (n *Nodes) Map(ctx context.Context) (*shardmap.Map, error) {
 	m, err := n.client.Map(ctx)
 	if err != nil {
@@ -72,7 +72,7 @@ func (n *Nodes) AddMembers(cluster string, nodes ...*flotillav1.Node) {
 	}
 }
 
-// Conn implements backup.Cluster.
+// Conn returns the shared connection to the node at addr. It implements backup.Cluster.
 func (n *Nodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -88,8 +88,8 @@ func dialPort(ctx context.Context, dial DialFunc, addr string) (conn net.Conn, h
 	if err != nil {
 		return nil, nil, err
 	}
-	forget := context.AfterFunc(ctx, func() { conn.Close() })
-	return conn, func() { forget(); conn.Close() }, nil
+	cancelAutoClose := context.AfterFunc(ctx, func() { conn.Close() })
+	return conn, func() { cancelAutoClose(); conn.Close() }, nil
 }
 
 // probePlain sends http2Opening and classifies the response.
@@ -135,15 +135,15 @@ func protocolOf(response []byte) protocol {
 func probeTLS(ctx context.Context, conn net.Conn, protocols ...string) (isTLS bool, inTLS protocol, rejectsOffer bool) {
 	ctx, cancel := context.WithTimeout(ctx, portResponseTimeout)
 	defer cancel()
-	secure := tls.Client(conn, &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}) //nolint:gosec // see above
-	if err := secure.HandshakeContext(ctx); err != nil {
+	tlsConn := tls.Client(conn, &tls.Config{InsecureSkipVerify: true, NextProtos: protocols}) //nolint:gosec // see above
+	if err := tlsConn.HandshakeContext(ctx); err != nil {
 		message := err.Error()
 		return strings.Contains(message, "remote error: tls"), protocolOther, strings.Contains(message, "no application protocol")
 	}
-	if secure.ConnectionState().NegotiatedProtocol == "h2" {
+	if tlsConn.ConnectionState().NegotiatedProtocol == "h2" {
 		return true, protocolGRPC, false
 	}
-	return true, probePlain(secure), false
+	return true, probePlain(tlsConn), false
 }
 
 // isRefused reports whether the host refused the connection, which means that nothing listens on the port.

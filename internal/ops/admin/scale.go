@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/report"
 )
 
-// Scaler scales a cluster down to the nodes Name-0 to Name-(Count-1), as in a Kubernetes StatefulSet.
+// Scaler scales a cluster down to the nodes Name-0 to Name-(KeepCount-1), as in a Kubernetes StatefulSet.
 type Scaler struct {
 	Cluster *Client
 	Name    string

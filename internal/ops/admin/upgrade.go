@@ -26,25 +26,25 @@ func (c *Client) callUpgrade(ctx context.Context, finish bool) (*flotillav1.Upgr
 	if !errors.Is(err, ErrUnknownCall) {
 		return s, err
 	}
-	var found *flotillav1.UpgradeStatus
+	var upgradeStatus *flotillav1.UpgradeStatus
 	m, lacksRPC, mapErr := c.CallEachNode(ctx, func(ctx context.Context, conn grpc.ClientConnInterface) (err error) {
-		found, err = call(ctx, flotillav1.NewUpgradesClient(conn))
+		upgradeStatus, err = call(ctx, flotillav1.NewUpgradesClient(conn))
 		return err
 	})
 	if mapErr != nil {
 		return nil, err // The server is not a Flotilla node.
 	}
-	if found == nil {
-		found = &flotillav1.UpgradeStatus{Level: levels.Lowest, Next: levels.Lowest}
+	if upgradeStatus == nil {
+		upgradeStatus = &flotillav1.UpgradeStatus{Level: levels.Lowest, Next: levels.Lowest}
 		for _, n := range m.Nodes {
 			level := &flotillav1.NodeLevel{NodeId: n.Id, Name: n.Name}
 			if lacksRPC[n.Addr] {
 				level.Version, level.Highest, level.Prepared = levels.Release(levels.Lowest), levels.Lowest, levels.Lowest
 			}
-			found.Nodes = append(found.Nodes, level)
+			upgradeStatus.Nodes = append(upgradeStatus.Nodes, level)
 		}
 	}
-	return found, nil
+	return upgradeStatus, nil
 }
 
 // CallEachNode calls the nodes of the shard map in turn until one call succeeds. lacksRPC is true for the addresses
@@ -138,8 +138,8 @@ func (c *Client) UpgradeStatus(ctx context.Context) (*flotillav1.UpgradeStatus, 
 	return c.callUpgrade(ctx, false)
 }
 
-// FinishUpgrade raises the feature level, and waits until all groups have it. It passes what it is waiting for to
-// onWait.
+// FinishUpgrade raises the feature level, and waits until all groups have it. While it waits, it calls onWait with
+// a list of what is still missing.
 func (c *Client) FinishUpgrade(ctx context.Context, timeout time.Duration, onWait func(waitingFor []string)) (*flotillav1.UpgradeStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
