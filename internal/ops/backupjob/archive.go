@@ -17,7 +17,7 @@ type Archiver struct {
 	Cluster *admin.Client
 	Nodes   backup.Cluster
 	To      *repository.Repository
-	// Reopen opens a second handle on the location of To, for compaction in the background.
+	// Reopen opens a second handle on the same location, for compaction in the background.
 	Reopen func(context.Context) (*repository.Repository, error)
 	// Keep is the retention period. Zero means that nothing is deleted.
 	Keep time.Duration
@@ -27,20 +27,20 @@ type Archiver struct {
 
 	// endCopyStage removes the progress of the initial copy from the terminal.
 	endCopyStage func()
-	// groups is the number of groups in the last record.
-	groups    int
-	compactor *compactor
-	shards    lostShardsWatch
-	// stored is the number of bytes that had been written to the location when the last record was saved.
-	stored int64
+	// groupCount is the number of groups in the last record.
+	groupCount int
+	compactor  *compactor
+	lostShards lostShardsWatch
+	// storedBytes is the number of bytes that had been written to the location when the last record was saved.
+	storedBytes int64
 }
 
 // Run saves a record at each interval until ctx ends. It returns nil if it was canceled.
-func (a *Archiver) Run(ctx context.Context, every time.Duration, o backup.Options) error {
+func (a *Archiver) Run(ctx context.Context, interval time.Duration, o backup.Options) error {
 	o.Progress, a.endCopyStage = a.Stage("copied")
 	defer a.endCopyStage()
-	a.shards = lostShardsWatch{cluster: a.Cluster, out: a.Out}
-	a.compactor = &compactor{out: a.Out, keep: a.Keep, open: a.Reopen}
+	a.lostShards = lostShardsWatch{cluster: a.Cluster, out: a.Out}
+	a.compactor = &compactor{out: a.Out, retention: a.Keep, open: a.Reopen}
 	o.Sizes = groupSizes(ctx, a.Cluster)
 	ctx, stop := context.WithCancelCause(ctx)
 	defer a.compactor.wait()
@@ -52,10 +52,10 @@ func (a *Archiver) Run(ctx context.Context, every time.Duration, o backup.Option
 			a.printWait(reason, waited)
 		}
 	}
-	archive := backup.Archive{Cluster: a.Nodes, To: a.To, Every: every, Options: o, Save: a.save, Saved: a.saved, Waits: onWait, Full: a.freeSpace}
+	archive := backup.Archive{Cluster: a.Nodes, To: a.To, Every: interval, Options: o, Save: a.save, Saved: a.afterSave, Waits: onWait, Full: a.freeSpace}
 	err := archive.Run(ctx)
-	if why := context.Cause(ctx); admin.IsDenied(why) {
-		return why
+	if cause := context.Cause(ctx); admin.IsDenied(cause) {
+		return cause
 	}
 	if errors.Is(err, context.Canceled) && ctx.Err() != nil && !errors.Is(err, backup.ErrOtherCluster) {
 		return nil // The operator stopped the command.
@@ -98,37 +98,37 @@ func archiveReport(records []*backup.Record, r *backup.Record) string {
 	return "The archive continues. It has any time since " + from
 }
 
-// save implements backup.Archive.Save.
+// save stores a record of the archive. It marks a whole backup that lacks lost shards.
 func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
 	a.endCopyStage()
 	if r.IsWhole() { // The record is a full backup. With --keep, it replaces the earlier backups.
-		a.shards.check(ctx)
-		r.LacksShards = a.shards.lost
+		a.lostShards.check(ctx)
+		r.LacksShards = a.lostShards.areLost
 	}
-	a.stored, err = saveBackup(ctx, a.To, r, a.stored)
+	a.storedBytes, err = saveBackup(ctx, a.To, r, a.storedBytes)
 	return err
 }
 
-// saved is called after each record. It prints the archive's coverage if that has changed, and triggers compaction.
-func (a *Archiver) saved(ctx context.Context, r *backup.Record) error {
-	if time.Since(a.shards.checked) >= lostShardsEvery {
-		a.shards.check(ctx)
+// afterSave is called after each record. It prints the archive's coverage if that has changed, and triggers compaction.
+func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
+	if time.Since(a.lostShards.checkedAt) >= lostShardsEvery {
+		a.lostShards.check(ctx)
 	}
-	if !a.shards.lost {
+	if !a.lostShards.areLost {
 		completeCtx, cancel := context.WithTimeout(ctx, completeTimeout)
 		_ = backup.Complete(completeCtx, a.Nodes, r) // Only flotilla status needs this, and the next record repeats it.
 		cancel()
 	}
 	// Report after the first record, and whenever a group was added, was removed or had to be copied again.
-	if r.HasState() || len(r.Groups) != a.groups {
+	if r.HasState() || len(r.Groups) != a.groupCount {
 		records, err := backup.Records(ctx, a.To)
 		if err != nil {
 			return err
 		}
 		fmt.Fprintln(a.Out, archiveReport(backup.Of(r.ClusterID, records), r))
 	}
-	a.groups = len(r.Groups)
-	a.compactor.saved(ctx, r)
+	a.groupCount = len(r.Groups)
+	a.compactor.addRecord(ctx, r)
 	return nil
 }
 

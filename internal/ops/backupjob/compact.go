@@ -19,16 +19,16 @@ const compactEvery = time.Hour
 // compactor joins the small records of an archive and deletes outdated ones. It runs in the background, because
 // deleting thousands of files is slow.
 type compactor struct {
-	out  io.Writer
-	keep time.Duration
+	out       io.Writer
+	retention time.Duration
 	// open returns a second handle on the location, so that the compactor's lock does not affect the archive's
 	// writes.
 	open func(context.Context) (*repository.Repository, error)
 
-	// small holds the records that were saved since the last compaction began.
-	small   []*backup.Record
-	began   time.Time
-	running sync.WaitGroup
+	// newRecords holds the records that were saved since the last compaction began.
+	newRecords    []*backup.Record
+	lastStartedAt time.Time
+	running       sync.WaitGroup
 
 	// busy is held during a compaction. It guards pending.
 	busy sync.Mutex
@@ -36,20 +36,20 @@ type compactor struct {
 	pending []*backup.Record
 }
 
-// saved registers a new record, and starts a compaction if one is due. Canceling ctx stops the compaction, and wait
-// blocks until it has stopped.
-func (c *compactor) saved(ctx context.Context, r *backup.Record) {
+// addRecord registers a new record, and starts a compaction if one is due. Canceling ctx stops the compaction, and the
+// method wait blocks until it has stopped.
+func (c *compactor) addRecord(ctx context.Context, r *backup.Record) {
 	if r.HasState() {
-		c.small = nil
+		c.newRecords = nil
 	} else {
-		c.small = append(c.small, r)
+		c.newRecords = append(c.newRecords, r)
 	}
-	if time.Since(c.began) < compactEvery || !c.busy.TryLock() {
+	if time.Since(c.lastStartedAt) < compactEvery || !c.busy.TryLock() {
 		return
 	}
-	c.pending = append(c.pending, c.small...)
-	c.small = nil
-	c.began = time.Now()
+	c.pending = append(c.pending, c.newRecords...)
+	c.newRecords = nil
+	c.lastStartedAt = time.Now()
 	c.running.Go(func() {
 		defer c.busy.Unlock()
 		if err := c.compact(ctx); err != nil && ctx.Err() == nil {
@@ -71,10 +71,10 @@ func (c *compactor) compact(ctx context.Context) error {
 	return withLockIfFree(ctx, repo, func() error {
 		small := c.pending
 		c.pending = nil
-		if err := joinRecords(ctx, repo, small); err != nil || c.keep == 0 {
+		if err := joinRecords(ctx, repo, small); err != nil || c.retention == 0 {
 			return err
 		}
-		return pruneAndPrint(ctx, c.out, repo, c.keep)
+		return pruneAndPrint(ctx, c.out, repo, c.retention)
 	})
 }
 
@@ -92,17 +92,17 @@ func withLockIfFree(ctx context.Context, repo *repository.Repository, work func(
 }
 
 // joinRecords replaces each run of consecutive records with one record, because reading thousands would be slow.
-func joinRecords(ctx context.Context, repo *repository.Repository, small []*backup.Record) error {
+func joinRecords(ctx context.Context, repo *repository.Repository, records []*backup.Record) error {
 	existing, err := repo.Names(ctx)
 	if err != nil {
 		return err
 	}
-	small = slices.DeleteFunc(small, func(r *backup.Record) bool {
+	records = slices.DeleteFunc(records, func(r *backup.Record) bool {
 		_, found := slices.BinarySearch(existing, r.Name)
 		return !found // The record was deleted as outdated.
 	})
-	for _, records := range backup.Runs(small) {
-		joined := backup.Join(records)
+	for _, run := range backup.Runs(records) {
+		joined := backup.Join(run)
 		if joined == nil {
 			continue
 		}
@@ -110,7 +110,7 @@ func joinRecords(ctx context.Context, repo *repository.Repository, small []*back
 			return err
 		}
 		var names []string
-		for _, r := range records {
+		for _, r := range run {
 			names = append(names, r.Name)
 		}
 		if err := repo.Delete(ctx, names...); err != nil {

@@ -21,7 +21,7 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 	defer repo.Close()
 	var out strings.Builder
 	release := make(chan struct{})
-	compactor := &compactor{out: &out, began: time.Now(), open: func(ctx context.Context) (*repository.Repository, error) {
+	compactor := &compactor{out: &out, lastStartedAt: time.Now(), open: func(ctx context.Context) (*repository.Repository, error) {
 		<-release
 		return repository.Open(ctx, dir, repository.Options{})
 	}}
@@ -32,9 +32,9 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 			t.Fatal(err)
 		}
 		if i >= 2 {
-			compactor.began = time.Time{} // Make a compaction due.
+			compactor.lastStartedAt = time.Time{} // Make a compaction due.
 		}
-		compactor.saved(ctx, r)
+		compactor.addRecord(ctx, r)
 	}
 	close(release)
 	compactor.wait()

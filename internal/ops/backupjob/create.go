@@ -142,8 +142,8 @@ func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, 
 	return nil
 }
 
-func pruneAndPrint(ctx context.Context, out io.Writer, repo *repository.Repository, keep time.Duration) error {
-	deleted, freed, err := prune(ctx, repo, keep)
+func pruneAndPrint(ctx context.Context, out io.Writer, repo *repository.Repository, retention time.Duration) error {
+	deleted, freed, err := prune(ctx, repo, retention)
 	if err == nil && deleted > 0 {
 		fmt.Fprintf(out, "deleted %d old records, which frees %s\n", deleted, bytesize.Text(freed))
 	}

@@ -43,7 +43,7 @@ func TestKeepOnAFullDisk(t *testing.T) {
 	}
 	b.unlock()
 	if names, err := repo.Names(t.Context()); err != nil || len(names) != 1 {
-		t.Errorf("%q, %v, want only the last backup", names, err)
+		t.Errorf("got the records %q and the error %v, want only the last backup", names, err)
 	}
 }
 

@@ -61,15 +61,15 @@ const (
 
 // lostShardsWatch tells the operator of an archive when shards are lost, and when they are back.
 type lostShardsWatch struct {
-	cluster *admin.Client
-	out     io.Writer
-	lost    bool
-	checked time.Time
+	cluster   *admin.Client
+	out       io.Writer
+	areLost   bool
+	checkedAt time.Time
 }
 
 // check requests the status. If that fails, it keeps the previous result.
 func (w *lostShardsWatch) check(ctx context.Context) {
-	w.checked = time.Now()
+	w.checkedAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, lostShardsTimeout)
 	defer cancel()
 	s, err := w.cluster.Status(ctx, false)
@@ -78,13 +78,13 @@ func (w *lostShardsWatch) check(ctx context.Context) {
 	}
 	line := lostShardsLine(s)
 	switch {
-	case line != "" && !w.lost:
+	case line != "" && !w.areLost:
 		fmt.Fprintf(w.out, "The archive continues, but times at which shards are lost cannot be restored. "+
 			"The cluster is waiting for %s\n", line)
-	case line == "" && w.lost:
+	case line == "" && w.areLost:
 		fmt.Fprintln(w.out, "The cluster no longer reports lost shards. Make a new backup with flotilla backup create")
 	}
-	w.lost = line != ""
+	w.areLost = line != ""
 }
 
 // warnOfNewLocation warns if the cluster's earlier backups are not at the location. Some scripts use a new location

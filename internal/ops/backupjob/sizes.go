@@ -29,26 +29,26 @@ const countRoundsMax = 100
 // CountKeys returns the number of keys in the cluster, or -1 if it is unknown. If only some shards could be counted,
 // the result is extrapolated.
 func CountKeys(ctx context.Context, cluster *admin.Client) int64 {
-	keys, counted, shardsTotal := int64(0), int64(0), int64(0)
+	keys, countedShards, shardsTotal := int64(0), int64(0), int64(0)
 	for range countRoundsMax {
 		s, err := cluster.Status(ctx, true)
 		if err != nil {
 			break
 		}
-		before := counted
-		keys, counted, shardsTotal = 0, 0, int64(len(s.GetShards()))
+		countedBefore := countedShards
+		keys, countedShards, shardsTotal = 0, 0, int64(len(s.GetShards()))
 		for _, shard := range s.GetShards() {
 			if shard.GetKeys() >= 0 {
 				keys += shard.GetKeys()
-				counted++
+				countedShards++
 			}
 		}
-		if counted == shardsTotal || counted <= before {
+		if countedShards == shardsTotal || countedShards <= countedBefore {
 			break
 		}
 	}
-	if counted == 0 {
+	if countedShards == 0 {
 		return -1
 	}
-	return keys * shardsTotal / counted
+	return keys * shardsTotal / countedShards
 }
