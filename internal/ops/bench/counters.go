@@ -38,9 +38,9 @@ func (c *Counters) Run(ctx context.Context, inFlight int) {
 	c.mu.Lock()
 	c.gaps.recent = make([]time.Duration, inFlight)
 	c.mu.Unlock()
-	var wait sync.WaitGroup
+	var workers sync.WaitGroup
 	for i := range inFlight {
-		wait.Go(func() {
+		workers.Go(func() {
 			acknowledged := make(chan struct{}, 1)
 			for n := i; ctx.Err() == nil; n += inFlight {
 				c.increment(n%len(c.keys), func() { acknowledged <- struct{}{} })
@@ -48,14 +48,14 @@ func (c *Counters) Run(ctx context.Context, inFlight int) {
 			}
 		})
 	}
-	wait.Wait()
+	workers.Wait()
 }
 
 func (c *Counters) increment(key int, done func()) {
 	request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Incr{Incr: &flotillav1.Incr{Key: []byte(c.keys[key]), By: 1}}}}}
-	c.store.Submit(request, func(p *flotillav1.Response, err error) {
+	c.store.Submit(request, func(response *flotillav1.Response, err error) {
 		defer done()
-		err = outcome(p, err)
+		err = responseError(response, err)
 		if err != nil {
 			c.failed.Add(1)
 			c.mu.Lock()
@@ -68,7 +68,7 @@ func (c *Counters) increment(key int, done func()) {
 		now := time.Now()
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.gaps.acknowledged(now, p.GetGroup())
+		c.gaps.addResponse(now, response.GetGroup())
 	})
 }
 

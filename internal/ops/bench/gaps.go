@@ -7,10 +7,11 @@ import (
 
 // gaps measures the intervals between consecutive responses.
 type gaps struct {
-	last time.Time
+	lastResponseAt time.Time
 	// group is the group that sent the last response.
-	group    uint64
-	longest  time.Duration
+	group   uint64
+	longest time.Duration
+	// handOver is the longest gap around a response that came from another group than the previous one.
 	handOver time.Duration
 	// recent is a ring of the latest gaps, with one slot for each request in flight. That many responses of the old
 	// group can still arrive after the handover, and they split the pause into several gaps.
@@ -19,9 +20,9 @@ type gaps struct {
 	next int
 }
 
-func (g *gaps) acknowledged(now time.Time, group uint64) {
-	if !g.last.IsZero() {
-		gap := now.Sub(g.last)
+func (g *gaps) addResponse(now time.Time, group uint64) {
+	if !g.lastResponseAt.IsZero() {
+		gap := now.Sub(g.lastResponseAt)
 		g.longest = max(g.longest, gap)
 		g.recent[g.next] = gap
 		g.next = (g.next + 1) % len(g.recent)
@@ -29,14 +30,14 @@ func (g *gaps) acknowledged(now time.Time, group uint64) {
 			g.handOver = max(g.handOver, slices.Max(g.recent))
 		}
 	}
-	g.last = now
+	g.lastResponseAt = now
 	g.group = group
 }
 
 func (g *gaps) reset(now time.Time) (longest, handOver time.Duration) {
 	longest, handOver = g.longest, g.handOver
-	if !g.last.IsZero() {
-		longest = max(longest, now.Sub(g.last))
+	if !g.lastResponseAt.IsZero() {
+		longest = max(longest, now.Sub(g.lastResponseAt))
 	}
 	g.longest, g.handOver = 0, 0
 	return longest, handOver

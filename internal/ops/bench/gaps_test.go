@@ -14,7 +14,7 @@ func TestGaps(t *testing.T) {
 		ms    int
 		group uint64
 	}{{0, 1}, {30, 1}, {31, 1}, {32, 1}, {33, 1}, {40, 1}, {41, 1}, {43, 2}, {60, 2}, {61, 2}} {
-		g.acknowledged(start.Add(time.Duration(a.ms)*time.Millisecond), a.group)
+		g.addResponse(start.Add(time.Duration(a.ms)*time.Millisecond), a.group)
 	}
 	now := start.Add(62 * time.Millisecond)
 	if longest, handOver := g.reset(now); longest != 30*time.Millisecond || handOver != 7*time.Millisecond {

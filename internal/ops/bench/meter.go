@@ -24,9 +24,9 @@ type Result struct {
 // The histograms record microseconds up to latencyMax, with three significant digits. Each takes about 140 KiB, so
 // the clients share at most partsMax of them.
 const (
-	latencyMax = time.Minute
-	digits     = 3
-	partsMax   = 16
+	latencyMax        = time.Minute
+	significantDigits = 3
+	partsMax          = 16
 )
 
 // Meter collects the latencies of a run while it is in progress.
@@ -42,7 +42,7 @@ func NewMeter(clients int) *Meter {
 }
 
 func newHistogram() *hdrhistogram.Histogram {
-	return hdrhistogram.New(1, latencyMax.Microseconds(), digits)
+	return hdrhistogram.New(1, latencyMax.Microseconds(), significantDigits)
 }
 
 func (m *Meter) part(client int) *meterPart { return m.parts[client%len(m.parts)] }

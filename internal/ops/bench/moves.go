@@ -87,9 +87,9 @@ type MoveBench struct {
 	// Progress receives a line for each move.
 	Progress io.Writer
 
-	shard    shardmap.ShardID
-	counters *Counters
-	others   *Meter
+	shard            shardmap.ShardID
+	counters         *Counters
+	otherShardsMeter *Meter
 	// lastOps and lastSampled are the number of increments and the time at the last call of rates.
 	lastOps     int64
 	lastSampled time.Time
@@ -108,16 +108,16 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 		}
 		initial[i], _ = strconv.ParseInt(string(item.Value), 10, 64)
 	}
-	half := b.Workload
-	half.Clients = max(1, half.Clients/2)
-	half.Duration = time.Hour
-	half.Skip = func(key []byte) bool { return shardmap.Shard(key, shards) == b.shard }
+	halfLoad := b.Workload
+	halfLoad.Clients = max(1, halfLoad.Clients/2)
+	halfLoad.Duration = time.Hour
+	halfLoad.Skip = func(key []byte) bool { return shardmap.Shard(key, shards) == b.shard }
 	b.counters = NewCounters(b.Client, keys)
-	b.others = NewMeter(half.Clients)
+	b.otherShardsMeter = NewMeter(halfLoad.Clients)
 	loadCtx, stop := context.WithCancel(ctx)
 	var loads sync.WaitGroup
-	loads.Go(func() { b.counters.Run(loadCtx, half.Clients*half.Pipeline) })
-	loads.Go(func() { _, _ = Run(loadCtx, b.Store, half, b.others) })
+	loads.Go(func() { b.counters.Run(loadCtx, halfLoad.Clients*halfLoad.Pipeline) })
+	loads.Go(func() { _, _ = Run(loadCtx, b.Store, halfLoad, b.otherShardsMeter) })
 	defer loads.Wait()
 	defer stop()
 
@@ -193,7 +193,7 @@ func (b *MoveBench) rates() (shard, others float64) {
 	seconds := now.Sub(b.lastSampled).Seconds()
 	ops := b.counters.Ops()
 	shard = float64(ops-b.lastOps) / seconds
-	others = b.others.Recent(seconds).OpsPerS
+	others = b.otherShardsMeter.Recent(seconds).OpsPerS
 	b.lastOps = ops
 	b.lastSampled = now
 	return shard, others
@@ -244,7 +244,7 @@ func (b *MoveBench) runMoves(ctx context.Context, groups []uint64, r *MovesResul
 
 // move moves the shard and waits until the move has ended.
 func (b *MoveBench) move(ctx context.Context, to uint64) (*flotillav1.Move, error) {
-	order, err := b.Cluster.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: uint64(b.shard), ToGroup: to})
+	response, err := b.Cluster.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: uint64(b.shard), ToGroup: to})
 	if err != nil {
 		return nil, err
 	}
@@ -253,7 +253,7 @@ func (b *MoveBench) move(ctx context.Context, to uint64) (*flotillav1.Move, erro
 		if err != nil {
 			return nil, err
 		}
-		i := slices.IndexFunc(moves, func(m *flotillav1.Move) bool { return m.Id == order.MoveId })
+		i := slices.IndexFunc(moves, func(m *flotillav1.Move) bool { return m.Id == response.MoveId })
 		if i >= 0 && moves[i].Ended != "" {
 			return moves[i], nil
 		}

@@ -47,15 +47,15 @@ func (s *keysByShard) draw(random *rand.Rand, n int, hot bool) []int {
 		candidates = candidates[1:]
 	}
 	// Floyd's algorithm samples distinct numbers without building a list of all candidates.
-	taken := make([]int, 0, n)
+	chosenShards := make([]int, 0, n)
 	for last := len(candidates) - (n - len(keys)); last < len(candidates); last++ {
 		shard := random.IntN(last + 1)
-		if slices.Contains(taken, shard) {
+		if slices.Contains(chosenShards, shard) {
 			shard = last
 		}
-		taken = append(taken, shard)
+		chosenShards = append(chosenShards, shard)
 	}
-	for _, shard := range taken {
+	for _, shard := range chosenShards {
 		keys = append(keys, candidates[shard][random.IntN(len(candidates[shard]))])
 	}
 	return keys

@@ -88,7 +88,7 @@ type Store interface {
 // skipTries limits how often a key is redrawn because Skip excludes it.
 const skipTries = 100
 
-// windowMax is the number of requests that Prepare and Written.Delete keep in flight.
+// windowMax is the number of requests that Prepare and WrittenKeys.Delete keep in flight.
 const windowMax = 256
 
 // Prepare does the setup that must not be measured. If the workload reads, it writes every key so that the reads
@@ -99,12 +99,12 @@ func Prepare(ctx context.Context, s Store, w Workload) error {
 	if w.Reads == 0 {
 		keys = min(keys, windowMax)
 	}
-	slots := make(chan error, windowMax) // The buffer keeps callbacks from blocking, even after an early return.
+	responses := make(chan error, windowMax) // The buffer keeps callbacks from blocking, even after an early return.
 	values := newValues(w)
 	sent, inFlight := 0, 0
 	for sent < keys || inFlight > 0 {
 		if sent < keys && inFlight < windowMax && ctx.Err() == nil {
-			s.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{putOp(sent, values.next())}}, func(p *flotillav1.Response, err error) { slots <- outcome(p, err) })
+			s.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{putOp(sent, values.next())}}, func(p *flotillav1.Response, err error) { responses <- responseError(p, err) })
 			sent++
 			inFlight++
 			continue
@@ -112,7 +112,7 @@ func Prepare(ctx context.Context, s Store, w Workload) error {
 		if inFlight == 0 {
 			return ctx.Err()
 		}
-		if err := <-slots; err != nil && (w.Reads > 0 || errors.Is(err, client.ErrDenied)) {
+		if err := <-responses; err != nil && (w.Reads > 0 || errors.Is(err, client.ErrDenied)) {
 			return fmt.Errorf("writing the keys: %w", err)
 		}
 		inFlight--
@@ -126,12 +126,12 @@ func Run(ctx context.Context, s Store, w Workload, m *Meter) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, w.Duration)
 	defer cancel()
 	start := time.Now()
-	due := &schedule{start: start, rate: w.Rate}
-	var wait sync.WaitGroup
+	sharedSchedule := &schedule{start: start, rate: w.Rate}
+	var senders sync.WaitGroup
 	for i := range w.Clients {
-		wait.Go(func() { newSender(s, w, m, due, i).run(ctx) })
+		senders.Go(func() { newSender(s, w, m, sharedSchedule, i).run(ctx) })
 	}
-	wait.Wait()
+	senders.Wait()
 	return m.result(time.Since(start)), m.lastError()
 }
 
@@ -159,11 +159,11 @@ type sender struct {
 	values   *values
 	// responses receives one value for each completed request.
 	responses chan time.Duration
-	// due is only used if the workload has a rate.
-	due *schedule
+	// schedule is only used if the workload has a rate.
+	schedule *schedule
 }
 
-func newSender(s Store, w Workload, m *Meter, due *schedule, i int) *sender {
+func newSender(s Store, w Workload, m *Meter, sharedSchedule *schedule, i int) *sender {
 	return &sender{
 		store:     s,
 		workload:  w,
@@ -171,7 +171,7 @@ func newSender(s Store, w Workload, m *Meter, due *schedule, i int) *sender {
 		random:    rand.New(rand.NewPCG(w.Seed, uint64(i))),
 		values:    newValues(w),
 		responses: make(chan time.Duration, w.Pipeline),
-		due:       due,
+		schedule:  sharedSchedule,
 	}
 }
 
@@ -200,7 +200,7 @@ func (c *sender) next(ctx context.Context) (start time.Time, ok bool) {
 	if c.workload.Rate == 0 {
 		return time.Now(), ctx.Err() == nil
 	}
-	start = c.due.next()
+	start = c.schedule.next()
 	return start, tick.Sleep(ctx, time.Until(start)) == nil
 }
 
@@ -208,7 +208,7 @@ func (c *sender) send(start time.Time) {
 	request := c.request()
 	c.store.Submit(request, func(p *flotillav1.Response, err error) {
 		took := time.Since(start)
-		c.meter.record(took, outcome(p, err))
+		c.meter.record(took, responseError(p, err))
 		c.responses <- took
 	})
 }
@@ -240,8 +240,8 @@ func (c *sender) keys() []int {
 	return []int{key}
 }
 
-// outcome returns the error of a request or of one of its results. An absent key is not an error.
-func outcome(p *flotillav1.Response, err error) error {
+// responseError returns the error of a request or of one of its results. An absent key is not an error.
+func responseError(p *flotillav1.Response, err error) error {
 	if err != nil {
 		return err
 	}

@@ -20,32 +20,32 @@ type stub struct {
 	delay func(n int64) time.Duration
 	fail  func(n int64) error
 	// mu guards the fields below.
-	mu          sync.Mutex
-	n           int64
-	inFlight    int
-	maxInFlight int
-	reads       int
-	keys        map[string]bool
-	// values is the set of value sizes that were written.
-	values map[int]bool
-	wait   sync.WaitGroup
+	mu           sync.Mutex
+	requestCount int64
+	inFlight     int
+	maxInFlight  int
+	reads        int
+	keys         map[string]bool
+	// valueSizes is the set of value sizes that were written.
+	valueSizes map[int]bool
+	wait       sync.WaitGroup
 }
 
 func (s *stub) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	s.mu.Lock()
-	s.n++
-	n := s.n
+	s.requestCount++
+	n := s.requestCount
 	s.inFlight++
 	s.maxInFlight = max(s.maxInFlight, s.inFlight)
 	if s.keys == nil {
-		s.keys, s.values = make(map[string]bool), make(map[int]bool)
+		s.keys, s.valueSizes = make(map[string]bool), make(map[int]bool)
 	}
 	if get := q.GetOps()[0].GetGet(); get != nil {
 		s.reads++
 		s.keys[string(get.GetKey())] = true
 	} else {
 		s.keys[string(q.GetOps()[0].GetPut().GetKey())] = true
-		s.values[len(q.GetOps()[0].GetPut().GetValue())] = true
+		s.valueSizes[len(q.GetOps()[0].GetPut().GetValue())] = true
 	}
 	s.mu.Unlock()
 	s.wait.Go(func() {
@@ -68,17 +68,17 @@ func TestTheWorkloadIsWhatWasAskedFor(t *testing.T) {
 	w := Workload{Clients: 3, Pipeline: 4, ValueSize: 100, Keys: 7, Reads: 30, Duration: 300 * time.Millisecond}
 	r, err := Run(t.Context(), s, w, NewMeter(w.Clients))
 	s.wait.Wait()
-	if err != nil || r.Ops != s.n || r.Failed != 0 {
-		t.Fatalf("got %+v for %d requests, %v; want all to succeed", r, s.n, err)
+	if err != nil || r.Ops != s.requestCount || r.Failed != 0 {
+		t.Fatalf("got %+v for %d requests, %v; want all to succeed", r, s.requestCount, err)
 	}
 	if s.maxInFlight != 12 {
 		t.Errorf("%d requests under way at most, want 12", s.maxInFlight)
 	}
-	if share := 100 * s.reads / int(s.n); share < 15 || share > 45 {
-		t.Errorf("got %d %% reads among %d requests, want about 30 %%", share, s.n)
+	if share := 100 * s.reads / int(s.requestCount); share < 15 || share > 45 {
+		t.Errorf("got %d %% reads among %d requests, want about 30 %%", share, s.requestCount)
 	}
-	if len(s.keys) != 7 || len(s.values) != 1 || !s.values[100] {
-		t.Errorf("got %d keys and the value sizes %v, want 7 keys with 100 bytes", len(s.keys), s.values)
+	if len(s.keys) != 7 || len(s.valueSizes) != 1 || !s.valueSizes[100] {
+		t.Errorf("got %d keys and the value sizes %v, want 7 keys with 100 bytes", len(s.keys), s.valueSizes)
 	}
 	if r.P50us < 1000 || r.P99us < r.P50us || r.MaxUs < r.P99us || r.Seconds < 0.29 || r.OpsPerS < 1 {
 		t.Errorf("got %+v, want latencies of at least 1 ms over 0.3 s", r)
@@ -99,13 +99,13 @@ func runInBubble(t *testing.T, w Workload, delay func(n int64) time.Duration) (r
 func TestARateIsKeptAndAStallCountsForEveryDelayedRequest(t *testing.T) {
 	const stall = 200 * time.Millisecond
 	for _, clients := range []int{1, 20} {
-		var until atomic.Int64 // The end of the stall, in Unix nanoseconds.
+		var stallEnd atomic.Int64 // The end of the stall, in Unix nanoseconds.
 		w := Workload{Clients: clients, Pipeline: 1, Keys: 1, Duration: 500 * time.Millisecond, Rate: 1000}
 		r := runInBubble(t, w, func(n int64) time.Duration {
 			if n == 50 {
-				until.Store(time.Now().Add(stall).UnixNano())
+				stallEnd.Store(time.Now().Add(stall).UnixNano())
 			}
-			return time.Until(time.Unix(0, until.Load()))
+			return time.Until(time.Unix(0, stallEnd.Load()))
 		})
 		if r.Ops < 500 || r.Ops > 501 {
 			t.Errorf("%d clients: got %d requests, want 500", clients, r.Ops)
@@ -146,8 +146,8 @@ func TestFailuresAreCountedApart(t *testing.T) {
 	w := Workload{Clients: 1, Pipeline: 1, Keys: 1, Duration: 100 * time.Millisecond}
 	m := NewMeter(1)
 	r, err := Run(t.Context(), s, w, m)
-	if !errors.Is(err, broken) || r.Failed != s.n/2 || r.Ops != s.n-s.n/2 {
-		t.Fatalf("got %+v for %d requests, %v; want half of them to fail", r, s.n, err)
+	if !errors.Is(err, broken) || r.Failed != s.requestCount/2 || r.Ops != s.requestCount-s.requestCount/2 {
+		t.Fatalf("got %+v for %d requests, %v; want half of them to fail", r, s.requestCount, err)
 	}
 	if recent := m.Recent(1); recent.Ops != r.Ops || recent.Failed != r.Failed {
 		t.Errorf("got %+v from Recent, want the counts of %+v", recent, r)

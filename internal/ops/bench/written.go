@@ -12,7 +12,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// trackedMax limits the memory of Written to 32 MiB. Keys with higher numbers stay in the store.
+// trackedMax limits the memory of WrittenKeys to 32 MiB. Keys with higher numbers stay in the store.
 const trackedMax = 1 << 28
 
 const keyPrefix = "bench-"
@@ -24,7 +24,7 @@ type Written struct {
 	bits []atomic.Uint64
 }
 
-// NewWritten returns an empty Written for a workload with this number of keys.
+// NewWritten returns an empty WrittenKeys for a workload with this number of keys.
 func NewWritten(keys int) *Written {
 	return &Written{bits: make([]atomic.Uint64, (min(keys, trackedMax)+63)/64)}
 }
@@ -80,7 +80,7 @@ var errIdle = fmt.Errorf("no key was deleted for %v", idleMax)
 
 // Delete deletes the written keys and the extra ones. It returns the number of keys that remain because ctx ended or
 // their deletion failed, and the last error.
-func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (left int, err error) {
+func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (remainingKeys int, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idle := time.AfterFunc(idleMax, func() { cancel(errIdle) })
@@ -92,7 +92,7 @@ func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (left in
 		case failure := <-responses:
 			inFlight--
 			if failure != nil {
-				left++
+				remainingKeys++
 				err = failure
 			} else {
 				idle.Reset(idleMax)
@@ -105,12 +105,12 @@ func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (left in
 			receive()
 		}
 		if ctx.Err() != nil {
-			left++ // Keep iterating, to count the remaining keys.
+			remainingKeys++ // Keep iterating, to count the remaining keys.
 			return true
 		}
 		inFlight++
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: key}}}}}
-		s.Submit(request, func(p *flotillav1.Response, err error) { responses <- outcome(p, err) })
+		s.Submit(request, func(p *flotillav1.Response, err error) { responses <- responseError(p, err) })
 		return true
 	}
 	w.keys(remove)
@@ -121,7 +121,7 @@ func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (left in
 		receive()
 	}
 	if ctx.Err() != nil {
-		return left + inFlight, context.Cause(ctx)
+		return remainingKeys + inFlight, context.Cause(ctx)
 	}
-	return left, err
+	return remainingKeys, err
 }
