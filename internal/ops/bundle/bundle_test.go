@@ -46,7 +46,7 @@ func FuzzQuotedKeysStayOut(f *testing.F) {
 	f.Add("a\"", "\\\xff ://")
 	f.Fuzz(func(t *testing.T, before, after string) {
 		if got := newRedactor(nil).text(clip(fmt.Sprintf("the key %q differs", before+"hushed"+after))); strings.Contains(got, "hushed") {
-			t.Error(got)
+			t.Errorf("the redacted text %q still has the quoted key", got)
 		}
 	})
 }
@@ -61,7 +61,7 @@ func TestTheLogKeepsProblemsAndNoData(t *testing.T) {
 	text := strings.ReplaceAll(string(l.text(newRedactor(nil))), redacted, "#")
 	first, _, _ := strings.Cut(text, "\n")
 	if !strings.HasSuffix(first, `ERROR failed group=7 from=# err="at #" panic=# stack=(*T).f(...) in=1s`) {
-		t.Errorf("the first line is %s", first)
+		t.Errorf("the first line is %s, want the error with its data redacted", first)
 	}
 	if !strings.HasSuffix(text, "term=9999\n") || strings.Contains(text, "term=1\n") {
 		t.Error("want the log to have the latest Info line, and not the oldest")
@@ -73,10 +73,10 @@ func TestACPUProfileEndsWithItsCall(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 	defer cancel()
 	if _, err := s.GetDiagnostic(ctx, &flotillav1.GetDiagnosticRequest{Name: fileCPU, CpuMs: 60_000}); status.Code(err) != codes.DeadlineExceeded {
-		t.Errorf("after the deadline: %v", err)
+		t.Errorf("a profile that outlasts its call returned %v, want DeadlineExceeded", err)
 	}
 	if file, err := s.GetDiagnostic(t.Context(), &flotillav1.GetDiagnosticRequest{Name: fileCPU, CpuMs: 1}); err != nil || len(file.Content) == 0 {
-		t.Errorf("the next profile: %v", err)
+		t.Errorf("the next profile is empty or failed: %v", err)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestOldAndStuckNodesGiveWhatTheyCan(t *testing.T) {
 		})
 		want := []string{"node n1: its version gives no log, metrics or profiles", "nodes/2-rack%2Fn2/metrics.txt: no answer"}
 		if err != nil || result.Nodes != 2 || !slices.Equal(result.Missing, want) {
-			t.Errorf("%+v, %v", result, err)
+			t.Errorf("Write returned %+v and the error %v, want 2 nodes, and 2 lines about what is missing", result, err)
 		}
 	})
 }

@@ -82,7 +82,7 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 		return Result{}, err
 	}
 	if len(c.respondingNodes) == 0 {
-		if i := slices.IndexFunc(errs, func(err error) bool { return !isSilence(err) }); i >= 0 {
+		if i := slices.IndexFunc(errs, func(err error) bool { return !isNoResponse(err) }); i >= 0 {
 			return Result{}, errors.New(status.Convert(errs[i]).Message())
 		}
 		return Result{}, errors.New("no node answers at its advertised address")
@@ -94,13 +94,13 @@ func Write(ctx context.Context, w io.Writer, o Options) (Result, error) {
 	return Result{Nodes: len(c.respondingNodes), Missing: c.missing}, cmp.Or(ctx.Err(), c.archive.close())
 }
 
-func isSilence(err error) bool {
+func isNoResponse(err error) bool {
 	return status.Code(err) == codes.Unavailable || status.Code(err) == codes.DeadlineExceeded
 }
 
 func (c *collector) recordMissing(subject string, err error) {
 	reason := c.redactor.text(status.Convert(err).Message())
-	if isSilence(err) {
+	if isNoResponse(err) {
 		reason = "no answer"
 	}
 	c.mu.Lock()
@@ -116,13 +116,13 @@ func (c *collector) addNode(ctx context.Context, n *flotillav1.Node) error {
 	}
 	dir := fmt.Sprintf("nodes/%d-%s/", n.Id, url.QueryEscape(n.Name))
 	addReport := func() error {
-		return c.addAnswer(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
+		return c.addResponse(ctx, dir+"report.json", conn, func(ctx context.Context, conn grpc.ClientConnInterface) (proto.Message, error) {
 			return flotillav1.NewClusterClient(conn).GetNodeReport(ctx, new(flotillav1.GetNodeReportRequest))
 		})
 	}
-	switch err := c.addFile(ctx, conn, dir, files[0]); status.Code(err) {
+	switch err := c.addFile(ctx, conn, dir, fileNames[0]); status.Code(err) {
 	case codes.OK:
-		for _, name := range files[1:] {
+		for _, name := range fileNames[1:] {
 			if err := c.addFile(ctx, conn, dir, name); err != nil && status.Code(err) != codes.NotFound {
 				c.recordMissing(dir+name, err)
 			}
@@ -173,7 +173,7 @@ func (c *collector) addFile(ctx context.Context, conn grpc.ClientConnInterface, 
 // query is a call that nodes of earlier releases know too.
 type query func(context.Context, grpc.ClientConnInterface) (proto.Message, error)
 
-func (c *collector) addAnswer(ctx context.Context, name string, conn grpc.ClientConnInterface, ask query) error {
+func (c *collector) addResponse(ctx context.Context, name string, conn grpc.ClientConnInterface, ask query) error {
 	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	answer, err := ask(ctx, conn)
@@ -214,7 +214,7 @@ func (c *collector) addCluster(ctx context.Context) {
 func (c *collector) addFromAny(ctx context.Context, name string, ask query) {
 	var err error
 	for _, conn := range c.respondingNodes[:min(len(c.respondingNodes), attemptsMax)] {
-		if err = c.addAnswer(ctx, name, conn, ask); err == nil {
+		if err = c.addResponse(ctx, name, conn, ask); err == nil {
 			return
 		}
 	}

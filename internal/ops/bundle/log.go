@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// logBytes limits the memory of each of the two queues of a Log. At the limit, the queue's oldest lines are
+	// queueBytesMax limits the memory of each of the two queues of a Log. At the limit, the queue's oldest lines are
 	// dropped.
-	logBytes = 512 << 10
+	queueBytesMax = 512 << 10
 	// textBytesMax limits a message or the value of an attribute. The rest is cut off.
 	textBytesMax = 4 << 10
 	// textOverhead is roughly the memory that a text takes beside its bytes.
@@ -74,7 +74,7 @@ func (l *Log) add(entry line) {
 	}
 	q.lines = append(q.lines, entry)
 	q.bytes += entry.bytes()
-	for q.bytes > logBytes {
+	for q.bytes > queueBytesMax {
 		q.bytes -= q.lines[0].bytes()
 		q.lines[0] = line{}
 		q.lines = q.lines[1:]
@@ -143,8 +143,8 @@ func clip(text string) string {
 	return text
 }
 
-// arguments matches the arguments of a call in a stack trace. They may be parts of keys or values.
-var arguments = regexp.MustCompile(`\(\{*0x.*\)`)
+// stackArguments matches the arguments of a call in a stack trace. They may be parts of keys or values.
+var stackArguments = regexp.MustCompile(`\(\{*0x.*\)`)
 
 // textOf formats the value of an attribute, unless it may hold data that a redactor would not recognise.
 func textOf(a slog.Attr) string {
@@ -158,7 +158,7 @@ func textOf(a slog.Attr) string {
 	}
 	switch v := reflect.ValueOf(value); {
 	case a.Key == "stack" && v.Kind() == reflect.String:
-		return arguments.ReplaceAllString(v.String(), "(...)")
+		return stackArguments.ReplaceAllString(v.String(), "(...)")
 	case v.CanInt() || v.CanUint() || v.CanFloat() || v.Kind() == reflect.String:
 		return fmt.Sprint(value)
 	}

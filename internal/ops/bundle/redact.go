@@ -15,10 +15,10 @@ import (
 const redacted = "[redacted]"
 
 var (
-	// suspect matches where data may begin in a text: at a quote, at a word with escapes or with characters other than
-	// printable ASCII, or at a dump of bytes. Pebble prints our keys without quotes, but they begin with a binary
+	// dataStart matches where data may begin in a text: at a quote, at a word with escapes or with characters other
+	// than printable ASCII, or at a dump of bytes. Pebble prints our keys without quotes, but they begin with a binary
 	// prefix.
-	suspect = regexp.MustCompile(`"|\B'|[^\s"]*(\\|[^\s -~µ])|\b[[:xdigit:]]{20,}|\bkey ([[:xdigit:]]{2})+\b|\[\d+( \d+){9}`)
+	dataStart = regexp.MustCompile(`"|\B'|[^\s"]*(\\|[^\s -~µ])|\b[[:xdigit:]]{20,}|\bkey ([[:xdigit:]]{2})+\b|\[\d+( \d+){9}`)
 	// urlUser and urlQuery match the parts of a URL that may have credentials.
 	urlUser  = regexp.MustCompile(`://\S*@`)
 	urlQuery = regexp.MustCompile(`(://[^\s?]*\?)[^\s"]*`)
@@ -41,7 +41,7 @@ func newRedactor(m *flotillav1.ShardMap) redactor {
 func (r redactor) text(s string) string {
 	var out strings.Builder
 	for !r[s] {
-		span := suspect.FindStringIndex(s)
+		span := dataStart.FindStringIndex(s)
 		if span == nil {
 			break
 		}

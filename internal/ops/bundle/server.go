@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/tick"
 )
 
-// These are the files that a Server has.
+// These are the files that a Server provides.
 const (
 	fileLog        = "log.txt"
 	fileOptions    = "options.json"
@@ -29,7 +29,7 @@ const (
 	fileSettings   = "settings.json"
 )
 
-var files = [...]string{fileLog, fileGoroutines, fileHeap, fileOptions, fileEvents, fileSettings, fileCPU, fileMetrics}
+var fileNames = [...]string{fileLog, fileGoroutines, fileHeap, fileOptions, fileEvents, fileSettings, fileCPU, fileMetrics}
 
 // CPUMax is the longest time that a CPU profile may sample.
 const CPUMax = time.Minute
@@ -58,7 +58,7 @@ type Server struct {
 // NewServer returns the service of a node.
 func NewServer(sources Sources) *Server {
 	s := &Server{sources: sources, semaphores: make(map[string]chan struct{})}
-	for _, name := range files {
+	for _, name := range fileNames {
 		s.semaphores[name] = make(chan struct{}, 1)
 	}
 	return s
