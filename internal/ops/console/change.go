@@ -33,14 +33,14 @@ func changeOf(before, after *State, timeDue bool) map[string]any {
 	addValue(patch, "version", before.Version, after.Version)
 	addValue(patch, "config", before.Config, after.Config)
 	if !reflect.DeepEqual(before.Health, after.Health) {
-		patch["health"] = patchOf(generic(before.Health), generic(after.Health))
+		patch["health"] = patchOf(toJSONValue(before.Health), toJSONValue(after.Health))
 	}
-	addMap(patch, "nodes", before.Nodes, after.Nodes, same[Node])
+	addMap(patch, "nodes", before.Nodes, after.Nodes, isEqual[Node])
 	addMap(patch, "groups", before.Groups, after.Groups, Group.equal)
 	addMap(patch, "loads", before.Loads, after.Loads, Load.equal)
-	addMap(patch, "moves", before.Moves, after.Moves, same[Move])
-	addMap(patch, "events", before.Events, after.Events, same[Event])
-	addMap(patch, "history", before.History, after.History, same[Sample])
+	addMap(patch, "moves", before.Moves, after.Moves, isEqual[Move])
+	addMap(patch, "events", before.Events, after.Events, isEqual[Event])
+	addMap(patch, "history", before.History, after.History, isEqual[Sample])
 	addShards(patch, before.Shards, after.Shards)
 	if len(patch) > 0 || timeDue {
 		patch["now"] = after.Now
@@ -48,7 +48,7 @@ func changeOf(before, after *State, timeDue bool) map[string]any {
 	return patch
 }
 
-func same[V comparable](a, b V) bool { return a == b }
+func isEqual[V comparable](a, b V) bool { return a == b }
 
 func addValue[V comparable](patch map[string]any, name string, before, after V) {
 	if before != after {
@@ -91,17 +91,17 @@ func patchFrom(oldValue, newValue any) any {
 			return newValue
 		}
 	}
-	return patchOf(generic(oldValue), generic(newValue))
+	return patchOf(toJSONValue(oldValue), toJSONValue(newValue))
 }
 
 // shownTo removes from a change the key names that an audience must not see. Only loads contain key names.
-func shownTo(who audience, change map[string]any, before, after *State) map[string]any {
-	if _, hasLoads := change["loads"]; who == withNames || !hasLoads {
+func shownTo(viewers audience, change map[string]any, before, after *State) map[string]any {
+	if _, hasLoads := change["loads"]; viewers == withNames || !hasLoads {
 		return change
 	}
 	public := maps.Clone(change)
 	delete(public, "loads")
-	addMap(public, "loads", before.shownTo(who).Loads, after.shownTo(who).Loads, Load.equal)
+	addMap(public, "loads", before.shownTo(viewers).Loads, after.shownTo(viewers).Loads, Load.equal)
 	return public
 }
 
@@ -126,7 +126,7 @@ func addShards(patch map[string]any, before, after ShardTable) {
 }
 
 // patchOf returns the merge patch (RFC 7396) that turns before into after. Both arguments are results of the
-// function generic.
+// function toJSONValue.
 func patchOf(before, after any) any {
 	oldFields, wasObject := before.(map[string]any)
 	newFields, isObject := after.(map[string]any)
@@ -147,8 +147,8 @@ func patchOf(before, after any) any {
 	return patch
 }
 
-// generic converts a part of a State to its JSON representation as maps and slices.
-func generic(value any) (converted any) {
+// toJSONValue converts a part of a State to its JSON representation as maps and slices.
+func toJSONValue(value any) (converted any) {
 	text, err := json.Marshal(value)
 	if err == nil {
 		err = json.Unmarshal(text, &converted)

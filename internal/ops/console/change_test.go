@@ -70,14 +70,14 @@ func TestChangesLeadToTheState(t *testing.T) {
 			after.Shards = before.Shards
 		}
 		change := changeOf(before, after, true)
-		for who := range audiences {
-			page := merge(decoded(t, encode(before.shownTo(who))), decoded(t, encode(shownTo(who, change, before, after))))
-			if want := merge(nil, decoded(t, encode(after.shownTo(who)))); !reflect.DeepEqual(merge(nil, page), want) {
+		for viewers := range audienceCount {
+			page := merge(decoded(t, encode(before.shownTo(viewers))), decoded(t, encode(shownTo(viewers, change, before, after))))
+			if want := merge(nil, decoded(t, encode(after.shownTo(viewers)))); !reflect.DeepEqual(merge(nil, page), want) {
 				t.Fatalf("the page has\n%v, want\n%v", page, want)
 			}
 		}
-		if again := changeOf(after, after, false); len(again) > 0 {
-			t.Fatalf("nothing has changed, but the change is %v", again)
+		if emptyChange := changeOf(after, after, false); len(emptyChange) > 0 {
+			t.Fatalf("nothing has changed, but the change is %v", emptyChange)
 		}
 	})
 }

@@ -59,11 +59,11 @@ func New(o Options) *Console {
 // Close ends all event streams, and waits until polling has stopped.
 func (c *Console) Close() { c.feed.close() }
 
-// AddTo registers all handlers except Page.
+// AddTo registers all handlers except ServePage.
 func (c *Console) AddTo(mux *http.ServeMux) {
-	mux.HandleFunc("GET /console/live", c.live)
-	mux.HandleFunc("GET /console/why", c.why)
-	mux.HandleFunc("GET /console/", c.file)
+	mux.HandleFunc("GET /console/live", c.serveLive)
+	mux.HandleFunc("GET /console/why", c.serveExplanation)
+	mux.HandleFunc("GET /console/", c.serveAsset)
 }
 
 // contentPolicy forbids inline scripts, and resources from other origins.
@@ -78,7 +78,7 @@ func setSecurityHeaders(w http.ResponseWriter) {
 	h.Set("X-Content-Type-Options", "nosniff")
 }
 
-func (c *Console) file(w http.ResponseWriter, r *http.Request) {
+func (c *Console) serveAsset(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
 	c.files.ServeHTTP(w, r)
 }
@@ -92,8 +92,8 @@ func (c *Console) Page(w http.ResponseWriter, r *http.Request) {
 
 const whyTimeout = 5 * time.Second
 
-// why explains a shard, group, node or decision.
-func (c *Console) why(w http.ResponseWriter, r *http.Request) {
+// serveExplanation explains a shard, group, node or decision.
+func (c *Console) serveExplanation(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
 	request, err := parseWhy(r)
 	if err != nil {
@@ -102,7 +102,7 @@ func (c *Console) why(w http.ResponseWriter, r *http.Request) {
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), whyTimeout)
 	defer cancel()
-	x, err := c.options.Cluster.Explain(ctx, request)
+	explanation, err := c.options.Cluster.Explain(ctx, request)
 	if err != nil {
 		http.Error(w, status.Convert(err).Message(), http.StatusServiceUnavailable)
 		return
@@ -110,7 +110,7 @@ func (c *Console) why(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("Cache-Control", "no-store")
 	// Encode fails only if the client has disconnected.
-	json.NewEncoder(w).Encode(report.ToExplanation(x))
+	json.NewEncoder(w).Encode(report.ToExplanation(explanation))
 }
 
 var errWhy = errors.New("want one of shard=N, group=N, node=N and decision=N")
@@ -121,12 +121,12 @@ func parseWhy(r *http.Request) (*flotillav1.ExplainRequest, error) {
 		return nil, errWhy
 	}
 	request := new(flotillav1.ExplainRequest)
-	for what, values := range query {
+	for subjectKind, values := range query {
 		id, err := strconv.ParseUint(values[0], 10, 64)
 		if err != nil {
 			return nil, errWhy
 		}
-		switch what {
+		switch subjectKind {
 		case "shard":
 			request.What = &flotillav1.ExplainRequest_Shard{Shard: id}
 		case "group":

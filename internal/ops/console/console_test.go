@@ -151,7 +151,7 @@ func TestLive(t *testing.T) {
 	first, second := openPage(t, url), openPage(t, url)
 	for _, p := range []*page{first, second} {
 		if event := p.next(); event != "state" || p.summary() != "All 2 groups serve, and all 3 nodes are up." {
-			t.Fatalf("the first event is %s: %s", event, p.summary())
+			t.Fatalf("got the first event %s with the summary %q, want the state of a healthy cluster", event, p.summary())
 		}
 	}
 	if text := string(encode(first.state)); strings.Contains(text, "img") || !strings.Contains(text, `"share":50`) {
@@ -160,7 +160,7 @@ func TestLive(t *testing.T) {
 	cluster.set(func() { cluster.down = true })
 	for _, p := range []*page{first, second} {
 		if event := p.next(); event != "change" || p.summary() != "All 2 groups serve. n3 has been down for a few seconds." {
-			t.Errorf("after a node went down the event is %s: %s", event, p.summary())
+			t.Errorf("after a node went down, got the event %s with the summary %q, want a change that reports it", event, p.summary())
 		}
 	}
 	cluster.set(func() { cluster.err = errors.New("no idea") })
@@ -171,14 +171,14 @@ func TestLive(t *testing.T) {
 	first.close()
 	second.close()
 	// Wait until the node has stopped polling.
-	for idle, polls := time.Now(), cluster.pollCount(); time.Since(idle) < 2*pollEvery; time.Sleep(pollEvery / 10) {
-		if now := cluster.pollCount(); now != polls {
-			idle = time.Now()
-			polls = now
+	for idleSince, polls := time.Now(), cluster.pollCount(); time.Since(idleSince) < 2*pollEvery; time.Sleep(pollEvery / 10) {
+		if pollsNow := cluster.pollCount(); pollsNow != polls {
+			idleSince = time.Now()
+			polls = pollsNow
 		}
 	}
 	if event := openPage(t, url).next(); event != "state" {
-		t.Errorf("a page that was opened later got %q first", event)
+		t.Errorf("a page that was opened later got the event %q first, want the state", event)
 	}
 }
 
@@ -227,7 +227,7 @@ func TestNoLinkBeginsAtTheRoot(t *testing.T) {
 	for _, name := range names {
 		text, err := os.ReadFile(name)
 		if link := absolute.Find(text); err != nil || link != nil {
-			t.Errorf("%s has %s, %v", name, link, err)
+			t.Errorf("%s has the absolute link %q, or cannot be read: %v", name, link, err)
 		}
 	}
 }
@@ -264,7 +264,7 @@ func TestResources(t *testing.T) {
 			t.Errorf("%s: %s, want %d and %q", path, body.String(), want.code, want.text)
 		}
 		if policy := response.Header.Get("Content-Security-Policy"); want.code != 404 && policy != contentPolicy {
-			t.Errorf("%s has the policy %q", path, policy)
+			t.Errorf("%s has the Content-Security-Policy %q, want contentPolicy", path, policy)
 		}
 	}
 }

@@ -24,37 +24,38 @@ type feed struct {
 
 	// mu guards the fields below.
 	mu        sync.Mutex
-	listeners [audiences]int
+	listeners [audienceCount]int
 	// revisions holds the latest revisions, oldest first. It is empty while there are no listeners.
 	revisions []*revision
-	// next is closed when a new revision is published.
-	next    chan struct{}
-	stop    context.CancelFunc
-	closed  bool
-	running sync.WaitGroup
+	// published is closed when a new revision is published.
+	published chan struct{}
+	stop      context.CancelFunc
+	closed    bool
+	running   sync.WaitGroup
 }
 
 // audience is a class of listeners that get the same data.
 type audience int
 
 const (
-	anybody audience = iota
+	// withoutNames is the audience that must not see key names.
+	withoutNames audience = iota
 	// withNames is the audience that may see key names.
 	withNames
-	// audiences is the number of audiences.
-	audiences
+	// audienceCount is the number of audiences.
+	audienceCount
 )
 
 // revision is the state at one time, encoded for each audience.
 type revision struct {
 	number uint64
 	// changes holds the patch from the previous revision. It is nil for an audience without listeners.
-	changes [audiences][]byte
+	changes [audienceCount][]byte
 	// fullState encodes the complete state. It is set only in the latest revision.
-	fullState [audiences]func() []byte
+	fullState [audienceCount]func() []byte
 }
 
-func newFeed(o Options) *feed { return &feed{options: o, next: make(chan struct{})} }
+func newFeed(o Options) *feed { return &feed{options: o, published: make(chan struct{})} }
 
 var (
 	errTooManyPages = errors.New("too many pages of this node are open")
@@ -62,14 +63,14 @@ var (
 )
 
 // follow sends the current state to a listener, and then each change. It returns when ctx ends or send fails.
-func (f *feed) follow(ctx context.Context, who audience, send func(event string, data []byte) error) error {
-	if err := f.join(who); err != nil {
+func (f *feed) follow(ctx context.Context, viewers audience, send func(event string, data []byte) error) error {
+	if err := f.join(viewers); err != nil {
 		return err
 	}
-	defer f.leave(who)
+	defer f.leave(viewers)
 	last := uint64(0)
 	for {
-		pending, next := f.since(last, who)
+		pending, next := f.updateSince(last, viewers)
 		if pending.fullState != nil {
 			if err := send("state", pending.fullState()); err != nil {
 				return err
@@ -92,28 +93,28 @@ func (f *feed) follow(ctx context.Context, who audience, send func(event string,
 	}
 }
 
-func (f *feed) join(who audience) error {
+func (f *feed) join(viewers audience) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	switch all := f.listeners[anybody] + f.listeners[withNames]; {
+	switch listenerCount := f.listeners[withoutNames] + f.listeners[withNames]; {
 	case f.closed:
 		return errStopping
-	case all >= f.options.PagesMax:
+	case listenerCount >= f.options.PagesMax:
 		return errTooManyPages
-	case all == 0:
+	case listenerCount == 0:
 		ctx, stop := context.WithCancel(context.Background())
 		f.stop = stop
 		f.running.Go(func() { f.run(ctx) })
 	}
-	f.listeners[who]++
+	f.listeners[viewers]++
 	return nil
 }
 
-func (f *feed) leave(who audience) {
+func (f *feed) leave(viewers audience) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.listeners[who]--
-	if f.listeners[anybody]+f.listeners[withNames] == 0 {
+	f.listeners[viewers]--
+	if f.listeners[withoutNames]+f.listeners[withNames] == 0 {
 		f.stop()
 		f.revisions = nil
 	}
@@ -127,26 +128,26 @@ type update struct {
 	last uint64
 }
 
-// since returns the update for a listener that has received all revisions up to the number last. The channel is closed
-// when there is a newer revision.
-func (f *feed) since(last uint64, who audience) (update, <-chan struct{}) {
+// updateSince returns the update for a listener that has received all revisions up to the number last. The channel is
+// closed when there is a newer revision.
+func (f *feed) updateSince(last uint64, viewers audience) (update, <-chan struct{}) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if len(f.revisions) == 0 {
-		return update{last: last}, f.next
+		return update{last: last}, f.published
 	}
 	latest := f.revisions[len(f.revisions)-1]
 	pending := update{last: latest.number}
-	for _, e := range f.revisions {
-		if e.number > last {
-			pending.changes = append(pending.changes, e.changes[who])
+	for _, rev := range f.revisions {
+		if rev.number > last {
+			pending.changes = append(pending.changes, rev.changes[viewers])
 		}
 	}
 	if missed := latest.number - last; uint64(len(pending.changes)) < missed || slices.ContainsFunc(pending.changes, isNil) {
 		pending.changes = nil
-		pending.fullState = latest.fullState[who]
+		pending.fullState = latest.fullState[viewers]
 	}
-	return pending, f.next
+	return pending, f.published
 }
 
 func isNil(b []byte) bool { return b == nil }
@@ -161,7 +162,7 @@ func (f *feed) close() {
 	f.mu.Lock()
 	if !f.closed {
 		f.closed = true
-		close(f.next)
+		close(f.published)
 		if f.stop != nil {
 			f.stop()
 		}
@@ -190,7 +191,7 @@ func (f *feed) run(ctx context.Context) {
 	}
 }
 
-func (f *feed) activeAudiences() (isActive [audiences]bool) {
+func (f *feed) activeAudiences() (isActive [audienceCount]bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for a, n := range f.listeners {
@@ -201,30 +202,30 @@ func (f *feed) activeAudiences() (isActive [audiences]bool) {
 
 // publish adds a revision and wakes the listeners. It does nothing if ctx has ended, because another call of run may
 // have started since.
-func (f *feed) publish(ctx context.Context, e *revision) bool {
+func (f *feed) publish(ctx context.Context, rev *revision) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if ctx.Err() != nil || f.closed {
 		return false
 	}
 	if n := len(f.revisions); n > 0 {
-		f.revisions[n-1].fullState = [audiences]func() []byte{}
+		f.revisions[n-1].fullState = [audienceCount]func() []byte{}
 	}
-	f.revisions = append(f.revisions[max(0, len(f.revisions)+1-revisionsKept):], e)
-	close(f.next)
-	f.next = make(chan struct{})
+	f.revisions = append(f.revisions[max(0, len(f.revisions)+1-revisionsKept):], rev)
+	close(f.published)
+	f.published = make(chan struct{})
 	return true
 }
 
-func newRevision(number uint64, before, state *State, change map[string]any, present [audiences]bool) *revision {
-	e := &revision{number: number}
-	for who := range audiences {
-		e.fullState[who] = sync.OnceValue(func() []byte { return encode(state.shownTo(who)) })
-		if number > 1 && present[who] {
-			e.changes[who] = encode(shownTo(who, change, before, state))
+func newRevision(number uint64, before, state *State, change map[string]any, isActive [audienceCount]bool) *revision {
+	rev := &revision{number: number}
+	for viewers := range audienceCount {
+		rev.fullState[viewers] = sync.OnceValue(func() []byte { return encode(state.shownTo(viewers)) })
+		if number > 1 && isActive[viewers] {
+			rev.changes[viewers] = encode(shownTo(viewers, change, before, state))
 		}
 	}
-	return e
+	return rev
 }
 
 func encode(value any) []byte {

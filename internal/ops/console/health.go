@@ -17,11 +17,11 @@ const (
 )
 
 // healthOf formats the judgement of a status for the page.
-func healthOf(s *flotillav1.ClusterStatus, judged report.Health, now time.Time) Health {
-	h := Health{Level: string(judged.Level)}
-	for i, c := range judged.Concerns {
+func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) Health {
+	h := Health{Level: string(health.Level)}
+	for i, c := range health.Concerns {
 		if i == problemsMax {
-			h.Problems = append(h.Problems, Problem{Level: string(c.Level), Text: fmt.Sprintf("And %d more", len(judged.Concerns)-i), Command: "flotilla status --check"})
+			h.Problems = append(h.Problems, Problem{Level: string(c.Level), Text: fmt.Sprintf("And %d more", len(health.Concerns)-i), Command: "flotilla status --check"})
 			break
 		}
 		h.Problems = append(h.Problems, Problem{Kind: c.Kind, Level: string(c.Level), Text: sentence(c.Text), Command: c.Command, Node: c.Node, Group: c.Group, Move: c.Move})
@@ -38,8 +38,8 @@ func healthOf(s *flotillav1.ClusterStatus, judged report.Health, now time.Time) 
 		if closed, ok := report.ClosedOf(s, now); ok {
 			h.Summary = closed.Text() + nodeSummary(s, now)
 		}
-		if judged.Survival.Failures >= 0 {
-			h.Summary += " The data " + judged.Survival.Phrase() + "."
+		if health.Survival.Failures >= 0 {
+			h.Summary += " The data " + health.Survival.Phrase() + "."
 		}
 	}
 	return h
@@ -55,7 +55,7 @@ func sentence(text string) string {
 
 // nodeSummary returns the end of the summary, which says which nodes are up or down.
 func nodeSummary(s *flotillav1.ClusterStatus, now time.Time) string {
-	down := absences(s, now)
+	down := downNodeTexts(s, now)
 	switch up := nodesUp(s); {
 	case len(down) > 2:
 		return fmt.Sprintf(". %d nodes are down.", len(down))
@@ -123,8 +123,8 @@ func othersText(n int) string {
 	return fmt.Sprintf("the other %d do", n)
 }
 
-// absences returns a sentence for each node that is down.
-func absences(s *flotillav1.ClusterStatus, now time.Time) (texts []string) {
+// downNodeTexts returns a sentence for each node that is down.
+func downNodeTexts(s *flotillav1.ClusterStatus, now time.Time) (texts []string) {
 	for _, n := range s.Nodes {
 		if n.Node.GetState() != "down" {
 			continue

@@ -94,22 +94,22 @@ func TestHealth(t *testing.T) {
 
 func TestHistory(t *testing.T) {
 	now := time.UnixMilli(100 * sampleMs)
-	at := func(n int64) int64 { return n * sampleMs }
+	sampleTime := func(n int64) int64 { return n * sampleMs }
 	fromTwoNodes := []*flotillav1.Requests{
-		{EndMs: at(98) + 100, Reads: 50, Latencies: []uint64{0, 10}},
-		{EndMs: at(98) - 100, Reads: 30, Writes: 20, Latencies: []uint64{0, 10, 0, 1}},
-		{EndMs: at(99), Writes: 10},
+		{EndMs: sampleTime(98) + 100, Reads: 50, Latencies: []uint64{0, 10}},
+		{EndMs: sampleTime(98) - 100, Reads: 30, Writes: 20, Latencies: []uint64{0, 10, 0, 1}},
+		{EndMs: sampleTime(99), Writes: 10},
 	}
 	history := historyOf(fromTwoNodes, nil, now)
-	if s := history[at(98)]; len(history) != 2 || s.Reads != 8 || s.Writes != 2 || s.Median < 50 || s.Median > 100 || s.P99 < 200 || s.P99 > 400 {
-		t.Errorf("the history is %v", history)
+	if s := history[sampleTime(98)]; len(history) != 2 || s.Reads != 8 || s.Writes != 2 || s.Median < 50 || s.Median > 100 || s.P99 < 200 || s.P99 > 400 {
+		t.Errorf("the history is %v, want two samples, the first with the sum of both nodes", history)
 	}
-	if from := historyFrom(history); from != at(96) {
-		t.Errorf("got the start %d for the next request, want %d", from, at(96))
+	if from := historyFrom(history); from != sampleTime(96) {
+		t.Errorf("got the start %d for the next request, want %d", from, sampleTime(96))
 	}
 	// The second node has stopped, and no longer reports its sample.
 	later := historyOf(fromTwoNodes[:1], history, now)
-	if later[at(98)] != history[at(98)] {
+	if later[sampleTime(98)] != history[sampleTime(98)] {
 		t.Errorf("a sample has become smaller: %v", later)
 	}
 	if left := historyOf(nil, history, now.Add(time.Hour-15*time.Second)); len(left) != 1 {
@@ -124,6 +124,6 @@ func TestHealthShowsChecksAndLosses(t *testing.T) {
 	h := healthOf(s, report.Judge(s, now), now)
 	if h.Verified != "Last verified: 3 h ago; so far 2 findings of damage and 1 repair." || h.Level != "problem" ||
 		!strings.Contains(h.Problems[0].Text, "Shards 4, 9 are") || !strings.Contains(h.Problems[0].Command, "backup restore") {
-		t.Errorf("%+v", h)
+		t.Errorf("the health is %+v, want the last check, and the loss as a problem", h)
 	}
 }

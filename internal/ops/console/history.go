@@ -21,8 +21,8 @@ const (
 // may be incomplete.
 func historyFrom(history map[int64]Sample) int64 {
 	last := int64(0)
-	for at := range history {
-		last = max(last, at)
+	for endMs := range history {
+		last = max(last, endMs)
 	}
 	return max(1, last-lateMs)
 }
@@ -80,16 +80,16 @@ func quantile(counts []uint64, q float64) int64 {
 	for _, n := range counts {
 		total += n
 	}
-	rank, below := q*float64(total), 0.0
+	rank, countBelow := q*float64(total), 0.0
 	for i, n := range counts {
-		if n > 0 && below+float64(n) >= rank {
+		if n > 0 && countBelow+float64(n) >= rank {
 			from, to := firstBucketUs*math.Pow(2, float64(i-1)), firstBucketUs*math.Pow(2, float64(i))
 			if i == 0 {
 				from = 0
 			}
-			return int64(from + (to-from)*(rank-below)/float64(n))
+			return int64(from + (to-from)*(rank-countBelow)/float64(n))
 		}
-		below += float64(n)
+		countBelow += float64(n)
 	}
 	return 0
 }

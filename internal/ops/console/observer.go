@@ -72,7 +72,7 @@ func (o *observer) poll(ctx context.Context, previous *State) *State {
 		s.Health = unknownHealth(fetched.err)
 		return s
 	}
-	noteAbsences(fetched.status, previous, now)
+	setDownSince(fetched.status, previous, now)
 	s.Cluster = fetched.status.ClusterId
 	s.Config = fetched.status.ConfigNum
 	s.Nodes = nodesOf(fetched.status, previous.Nodes, now)
@@ -159,8 +159,8 @@ func anyRunning(moves map[uint64]Move) bool {
 
 func isAboutMove(e *flotillav1.Event) bool { return strings.Contains(e.Kind, "move") }
 
-// noteAbsences sets DownSinceMs for nodes that do not respond, but that the config group has not marked as down yet.
-func noteAbsences(s *flotillav1.ClusterStatus, before *State, now time.Time) {
+// setDownSince sets DownSinceMs for nodes that do not respond, but that the config group has not marked as down yet.
+func setDownSince(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 	for _, n := range s.Nodes {
 		if n.Node.GetState() == "down" && n.DownSinceMs == 0 {
 			n.DownSinceMs = cmp.Or(before.Nodes[n.Node.GetId()].Silent, now.UnixMilli())
@@ -174,7 +174,7 @@ func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time)
 		node := n.GetNode()
 		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
 			Addr: node.GetAddr(), Resp: node.GetRespAddr(), HTTP: node.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
-			Disk: Disk{Free: int64(steady(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(steady(0, n.StoredBytes)),
+			Disk: Disk{Free: int64(smooth(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(smooth(0, n.StoredBytes)),
 			Usage: usageOf(n, before[node.GetId()].Usage, now)}
 	}
 	return nodes
@@ -185,7 +185,7 @@ func usageOf(n *flotillav1.NodeStatus, before Usage, now time.Time) Usage {
 	if v == nil {
 		return Usage{}
 	}
-	u := Usage{CPU: steady(before.CPU, uint64(100*v.BusyCores)), Cores: n.Cores, Memory: steady(before.Memory, v.MemoryBytes),
+	u := Usage{CPU: smooth(before.CPU, uint64(100*v.BusyCores)), Cores: n.Cores, Memory: smooth(before.Memory, v.MemoryBytes),
 		MemoryLimit: v.MemoryLimitBytes, Started: now.UnixMilli() - v.UptimeMs}
 	if max(u.Started-before.Started, before.Started-u.Started) <= pollTimeout.Milliseconds() {
 		// The node has not restarted. Only the delay of its report differs.
@@ -211,19 +211,19 @@ func (o *observer) groupsOf(s *flotillav1.ClusterStatus, before map[uint64]Group
 	groups := make(map[uint64]Group, len(s.Groups))
 	lost := withoutQuorum(s)
 	for i, g := range s.Groups {
-		kept, ok := before[g.Id]
+		groupState, ok := before[g.Id]
 		if !ok || i >= len(previousStatuses) || previousStatuses[i] != g {
 			// Keep the previous value if it is equal, so that both states share its memory.
-			if group := groupOf(g, states, !lost[g.Id]); !ok || !kept.equal(group) {
-				kept = group
+			if group := groupOf(g, states, !lost[g.Id]); !ok || !groupState.equal(group) {
+				groupState = group
 			}
 		}
-		groups[g.Id] = kept
+		groups[g.Id] = groupState
 	}
 	return groups
 }
 
-func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, quorum bool) Group {
+func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, hasQuorum bool) Group {
 	replicas := make([]Replica, 0, len(g.Replicas))
 	for _, r := range g.Replicas {
 		lag := roundLag(r.MatchLag)
@@ -234,7 +234,7 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, quorum bool) G
 		replicas = append(replicas, Replica{Node: r.NodeId, Role: r.Role, Lag: lag})
 	}
 	slices.SortFunc(replicas, func(a, b Replica) int { return cmp.Compare(a.Node, b.Node) })
-	return Group{Leader: g.LeaderNode, Quorum: quorum, Shards: g.Shards, Bytes: int64(steady(0, g.Size.GetBytes())), Replicas: replicas,
+	return Group{Leader: g.LeaderNode, Quorum: hasQuorum, Shards: g.Shards, Bytes: int64(smooth(0, g.Size.GetBytes())), Replicas: replicas,
 		Empty: g.Shards == 0 && g.Id != configGroup}
 }
 
@@ -262,7 +262,7 @@ func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Loa
 	for _, g := range s.Loads {
 		for _, l := range g.Shards {
 			previous := before[l.Shard]
-			loads[l.Shard] = Load{Reads: steady(previous.Reads, l.ReadsPerS), Writes: steady(previous.Writes, l.WritesPerS), Bytes: steady(previous.Bytes, l.BytesPerS),
+			loads[l.Shard] = Load{Reads: smooth(previous.Reads, l.ReadsPerS), Writes: smooth(previous.Writes, l.WritesPerS), Bytes: smooth(previous.Bytes, l.BytesPerS),
 				Keys: hotKeys(l.HotKeys)}
 		}
 	}
@@ -272,15 +272,15 @@ func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Loa
 func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
 	for _, k := range hot {
 		db, name := keyname.Split(k.Key)
-		key := HotKey{Name: report.ShownKey(string(name)), Database: db, Share: int(100*k.Share/5) * 5, Type: k.Type, Size: steady(0, k.Size)}
+		key := HotKey{Name: report.ShownKey(string(name)), Database: db, Share: int(100*k.Share/5) * 5, Type: k.Type, Size: smooth(0, k.Size)}
 		keys = append(keys, key)
 	}
 	return keys
 }
 
-// steady rounds the current value down to two significant digits. If that value is within 10 % of the previous one, it
+// smooth rounds the current value down to two significant digits. If that value is within 10 % of the previous one, it
 // returns the previous one, so that the page does not flicker.
-func steady(previous, current uint64) uint64 {
+func smooth(previous, current uint64) uint64 {
 	if diff := max(previous, current) - min(previous, current); previous > 0 && diff < previous/10 {
 		return previous
 	}
@@ -308,7 +308,7 @@ func movesOf(fetched responses, before map[uint64]Move) map[uint64]Move {
 			moves[m.Id] = moveOf(m)
 		}
 	}
-	return newest(moves, movesMax)
+	return keepNewest(moves, movesMax)
 }
 
 func moveOf(m *flotillav1.Move) Move {
@@ -343,11 +343,11 @@ func eventsOf(recent []*flotillav1.Event, before map[uint64]Event) map[uint64]Ev
 	for _, e := range recent {
 		events[e.Id] = Event{Time: unixMilli(e.Time), Kind: e.Kind, Subject: truncate(e.Subject), Name: e.Name, Reason: truncate(reasonOf(e)), User: truncate(e.User), Decision: e.Decision}
 	}
-	return newest(events, eventsMax)
+	return keepNewest(events, eventsMax)
 }
 
-// newest deletes the entries with the lowest IDs, until the map has no more entries than the limit.
-func newest[V any](all map[uint64]V, limit int) map[uint64]V {
+// keepNewest deletes the entries with the lowest IDs, until the map has no more entries than the limit.
+func keepNewest[V any](all map[uint64]V, limit int) map[uint64]V {
 	if len(all) <= limit {
 		return all
 	}

@@ -11,11 +11,11 @@ import (
 type State struct {
 	// Cluster is the cluster's ID.
 	Cluster string `json:"cluster"`
-	// Via and Version are the name and the version of the node that serves the page.
+	// NodeName and Version are the name and the version of the node that serves the page.
 	Via     string `json:"via"`
 	Version string `json:"version"`
 	Config  uint64 `json:"config"`
-	// Now is sent with every other change, and at least every 10 seconds.
+	// Now is sent along with any change, and at least every 10 seconds.
 	Now int64 `json:"now"`
 
 	Health Health `json:"health"`
@@ -28,7 +28,7 @@ type State struct {
 	Loads map[uint64]Load `json:"loads"`
 	// Moves has the latest running and finished moves, at most 200.
 	Moves map[uint64]Move `json:"moves"`
-	// Events has the latest decisions and orders, at most 200.
+	// Events has the latest decisions of the planner and commands of operators, at most 200.
 	Events map[uint64]Event `json:"events"`
 	// History has one sample for every ten seconds of the last hour, keyed by time.
 	History map[int64]Sample `json:"history"`
@@ -217,8 +217,8 @@ type Sample struct {
 }
 
 // shownTo returns the state without key names, unless the audience may see them.
-func (s *State) shownTo(who audience) *State {
-	if who == withNames {
+func (s *State) shownTo(viewers audience) *State {
+	if viewers == withNames {
 		return s
 	}
 	public := *s

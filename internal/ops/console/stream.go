@@ -9,18 +9,18 @@ import (
 // sendTimeout is how long a page may take to read an event before its connection is closed.
 const sendTimeout = 20 * time.Second
 
-// live sends the state of the cluster and its changes as server-sent events.
-func (c *Console) live(w http.ResponseWriter, r *http.Request) {
+// serveLive sends the state of the cluster and its changes as server-sent events.
+func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
-	who := anybody
+	viewers := withoutNames
 	if c.options.KeyNames(r) {
-		who = withNames
+		viewers = withNames
 	}
 	out := http.NewResponseController(w)
-	begun := false
-	err := c.feed.follow(r.Context(), who, func(event string, data []byte) error {
-		if !begun {
-			begun = true
+	hasStarted := false
+	err := c.feed.follow(r.Context(), viewers, func(event string, data []byte) error {
+		if !hasStarted {
+			hasStarted = true
 			w.Header().Set("Content-Type", "text/event-stream")
 			w.Header().Set("Cache-Control", "no-store")
 			// Without this header, nginx would buffer the events.
@@ -37,7 +37,7 @@ func (c *Console) live(w http.ResponseWriter, r *http.Request) {
 		}
 		return out.Flush()
 	})
-	if !begun && (errors.Is(err, errTooManyPages) || errors.Is(err, errStopping)) {
+	if !hasStarted && (errors.Is(err, errTooManyPages) || errors.Is(err, errStopping)) {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 	}
 }
