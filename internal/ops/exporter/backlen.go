@@ -13,7 +13,7 @@ func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Back
 	if err := s.queue(ctx, db, []byte("UNLINK"), key); err != nil {
 		return 0, err
 	}
-	if err := s.queue(ctx, db, []byte("XADD"), key, number(1), []byte("probe"), rdb.BacklenProbe()); err != nil {
+	if err := s.queue(ctx, db, []byte("XADD"), key, decimal(1), []byte("probe"), rdb.BacklenProbe()); err != nil {
 		return 0, err
 	}
 	if err := s.flush(ctx); err != nil {
@@ -25,7 +25,7 @@ func (s *server) probeBacklen(ctx context.Context, db int, key []byte) (rdb.Back
 	}
 	form, err := rdb.BacklenOf(replies[1].Data)
 	if err != nil {
-		return 0, permanent("cannot send the stream %.200q to %s: %w", key, s.addr, err)
+		return 0, permanentErrorf("cannot send the stream %.200q to %s: %w", key, s.addr, err)
 	}
 	return form, nil
 }

@@ -30,14 +30,14 @@ type copier struct {
 	mirror *backup.Mirror
 	server *server
 	// now is the mirror's time. Keys that expire by then are skipped.
-	now      int64
-	leaveOut func(etcd []byte)
+	now           int64
+	onSkippedEtcd func(etcd []byte)
 
-	large map[string]*largeKey
+	largeKeys map[string]*largeKey
 	// bytes counts the payload bytes sent.
 	bytes int64
-	// keys is the server's key count. It is set by finish.
-	keys int64
+	// keyCount is the server's key count. It is set by finish.
+	keyCount int64
 
 	// backlen is the encoding of lengths in listpacks that the server expects. It is a guess until isBacklenProbed is
 	// true.
@@ -52,8 +52,8 @@ type largeKey struct {
 	changed bool
 }
 
-func newCopier(m *backup.Mirror, server *server, now int64, leaveOut func([]byte)) *copier {
-	return &copier{mirror: m, server: server, now: now, leaveOut: leaveOut, large: make(map[string]*largeKey)}
+func newCopier(m *backup.Mirror, server *server, now int64, onSkippedEtcd func([]byte)) *copier {
+	return &copier{mirror: m, server: server, now: now, onSkippedEtcd: onSkippedEtcd, largeKeys: make(map[string]*largeKey)}
 }
 
 // inShard calls the function do with a view of a shard.
@@ -91,8 +91,8 @@ func hasTimedFields(r rebuild.Record) bool {
 	return kind.Plain() == keyspace.KindHash && kind&keyspace.Timed != 0
 }
 
-// encoded is a key in the form in which it is sent to the server.
-type encoded struct {
+// encodedKey is a key in the form in which it is sent to the server.
+type encodedKey struct {
 	// payload is the argument of RESTORE, or nil if the key has expired or is skipped.
 	payload []byte
 	// fields has a hash's fields and values, alternating.
@@ -109,18 +109,18 @@ type encoded struct {
 const readLimitFactor = 4
 
 // encode reads a key. It returns a permanentError if the server cannot store it.
-func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err error) {
+func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err error) {
 	db, key := keyname.Split(r.Name)
 	switch {
 	case r.Expires != 0 && r.Expires <= c.now:
 		return e, nil
 	case isEtcd(r):
-		c.leaveOut(key)
+		c.onSkippedEtcd(key)
 		return e, nil
 	case db >= c.server.databases:
-		return e, permanent("the key %.200q is in database %d, which %s does not have", key, db, c.server.addr)
+		return e, permanentErrorf("the key %.200q is in database %d, which %s does not have", key, db, c.server.addr)
 	case hasTimedFields(r) && !c.server.hasFieldExpiry:
-		return e, permanent("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
+		return e, permanentErrorf("fields of the hash %.200q expire, which %s cannot do: want Redis 7.4 or Valkey 9",
 			key, c.server.addr)
 	}
 	keySource := &source{view: view, key: r, bytesLeft: readLimitFactor * c.server.payloadBytesMax}
@@ -134,22 +134,22 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encoded, err er
 		e.needsBacklen = v.DependsOnBacklen()
 	}
 	if keySource.bytesLeft < 0 || int64(len(e.payload)) > c.server.payloadBytesMax {
-		return e, permanent("the key %.200q has more than the %s that %s takes: "+
+		return e, permanentErrorf("the key %.200q has more than the %s that %s takes: "+
 			"raise proto-max-bulk-len and client-query-buffer-limit there",
 			key, bytesize.Text(c.server.payloadBytesMax), c.server.addr)
 	}
 	if err != nil {
-		return e, permanent("cannot read the key %.200q: %w", key, err)
+		return e, permanentErrorf("cannot read the key %.200q: %w", key, err)
 	}
 	return e, nil
 }
 
-// listedKeysMax limits the keys that survey lists in its error.
+// listedKeysMax limits the keys that checkAllKeys lists in its error.
 const listedKeysMax = 100
 
-// survey checks all keys, and reports the virtual etcds that will be skipped. It returns an error that lists the keys
-// which the server cannot store.
-func (c *copier) survey(ctx context.Context) error {
+// checkAllKeys checks all keys, and reports the virtual etcds that will be skipped. It returns an error that lists the
+// keys which the server cannot store.
+func (c *copier) checkAllKeys(ctx context.Context) error {
 	var reasons []string
 	refusedCount := 0
 	err := c.eachKey(ctx, c.now, func(view *rebuild.View, r rebuild.Record) error {
@@ -165,7 +165,7 @@ func (c *copier) survey(ctx context.Context) error {
 		reasons = append(reasons, fmt.Sprintf("and %d more", refusedCount-listedKeysMax))
 	}
 	if err == nil && refusedCount > 0 {
-		return permanent("some keys cannot be exported:\n  %s", strings.Join(reasons, "\n  "))
+		return permanentErrorf("some keys cannot be exported:\n  %s", strings.Join(reasons, "\n  "))
 	}
 	return err
 }
@@ -199,7 +199,7 @@ func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, inclu
 		delete(keys, markKey)
 		err := c.inShard(shard, func(view *rebuild.View) error {
 			for key := range keys {
-				if large := c.large[key]; large != nil {
+				if large := c.largeKeys[key]; large != nil {
 					large.changed = true
 				} else if err := c.send(ctx, view, []byte(key)); err != nil {
 					return err
@@ -211,7 +211,7 @@ func (c *copier) sendChanges(ctx context.Context, changes rebuild.Changes, inclu
 			return err
 		}
 	}
-	for key, large := range c.large {
+	for key, large := range c.largeKeys {
 		if large.changed && (includeDeferred || time.Since(large.sentAt) >= largeEvery) {
 			if err := c.sendOne(ctx, []byte(key)); err != nil {
 				return err
@@ -230,7 +230,7 @@ func (c *copier) sendOne(ctx context.Context, name []byte) error {
 func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) error {
 	db, key := keyname.Split(name)
 	r, exists, err := view.Get(name)
-	var e encoded
+	var e encodedKey
 	if exists {
 		e, err = c.encode(view, r)
 	}
@@ -241,7 +241,7 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 		c.isBacklenProbed = true
 		e, err = c.encode(view, r)
 	}
-	delete(c.large, string(name))
+	delete(c.largeKeys, string(name))
 	switch {
 	case err != nil, db >= c.server.databases:
 		return err
@@ -250,18 +250,18 @@ func (c *copier) send(ctx context.Context, view *rebuild.View, name []byte) erro
 	}
 	c.bytes += int64(len(e.payload))
 	if len(e.payload) > largeBytes {
-		c.large[string(name)] = &largeKey{sentAt: time.Now()}
+		c.largeKeys[string(name)] = &largeKey{sentAt: time.Now()}
 	}
-	err = c.server.queue(ctx, db, []byte("RESTORE"), key, number(r.Expires), e.payload, []byte("REPLACE"), []byte("ABSTTL"))
+	err = c.server.queue(ctx, db, []byte("RESTORE"), key, decimal(r.Expires), e.payload, []byte("REPLACE"), []byte("ABSTTL"))
 	for i := 0; i < len(e.fieldExpiries) && err == nil; i++ {
 		if expiry := e.fieldExpiries[i]; expiry != 0 {
-			err = c.server.queue(ctx, db, []byte("HPEXPIREAT"), key, number(expiry), []byte("FIELDS"), number(1), e.fields[2*i])
+			err = c.server.queue(ctx, db, []byte("HPEXPIREAT"), key, decimal(expiry), []byte("FIELDS"), decimal(1), e.fields[2*i])
 		}
 	}
 	return err
 }
 
-func number(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
+func decimal(n int64) []byte { return strconv.AppendInt(nil, n, 10) }
 
 // source serves one key, whose record has already been read, and that key's pages, which are the parts of a large
 // value.
@@ -300,7 +300,7 @@ func (c *copier) compare(ctx context.Context) error {
 		return err
 	}
 	// Either side may or may not count expired keys, so the expected count is a range. Database 0 also holds the mark.
-	actual := keysOf(info)
+	actual := keyCounts(info)
 	expectedMin := map[int]int64{0: 1}
 	expectedMax := map[int]int64{0: 1}
 	err = c.eachKey(ctx, 0, func(_ *rebuild.View, r rebuild.Record) error {
@@ -318,7 +318,7 @@ func (c *copier) compare(ctx context.Context) error {
 			if expectedMax[db] > expectedMin[db] {
 				want += fmt.Sprint(" to ", expectedMax[db])
 			}
-			return permanent("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
+			return permanentErrorf("database %d of %s has %d keys, want %s: it may evict keys. Turn that off, and export again",
 				db, c.server.addr, actual[db], want)
 		}
 	}
@@ -338,8 +338,8 @@ func (c *copier) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, keys := range keysOf(info) {
-		c.keys += keys
+	for _, keys := range keyCounts(info) {
+		c.keyCount += keys
 	}
 	return c.server.checkEvicted(info)
 }

@@ -16,5 +16,6 @@
 // count of write commands with the count in the mark, and stops if they differ. WATCH covers the time between this
 // check and the batch.
 //
-// Virtual etcds and the receipts of the command ONCE (the replies that it stores for retries) are left out.
+// Virtual etcds (the key spaces of the etcd port) and the receipts of the command ONCE (the replies that it stores
+// for retries) are left out.
 package exporter

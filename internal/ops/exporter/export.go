@@ -31,7 +31,7 @@ type Export struct {
 	// writing to the server. The returned function end is called after the step.
 	Stage func(what string) (progress backup.Progress, end func())
 
-	cluster string
+	clusterID string
 	// mirror is nil if it must be rebuilt.
 	mirror *backup.Mirror
 	// firstCut is the cut at which the first mirror started.
@@ -49,18 +49,20 @@ type permanentError struct{ error }
 // Unwrap returns the cause.
 func (e permanentError) Unwrap() error { return e.error }
 
-func permanent(format string, args ...any) error { return permanentError{fmt.Errorf(format, args...)} }
+func permanentErrorf(format string, args ...any) error {
+	return permanentError{fmt.Errorf(format, args...)}
+}
 
 // Run exports until the cluster is frozen and the server has all keys, and returns their number. Once it has reached
 // the location and the server, it waits out their failures.
 func (e *Export) Run(ctx context.Context) (keys int64, err error) {
-	if e.cluster, err = e.From.Owner(ctx); err != nil {
+	if e.clusterID, err = e.From.Owner(ctx); err != nil {
 		return 0, err
 	}
-	if e.cluster == "" {
+	if e.clusterID == "" {
 		return 0, fmt.Errorf("no cluster archives to %s: run flotilla backup archive first", e.From)
 	}
-	if e.server, err = connect(ctx, e.To, e.cluster); err != nil {
+	if e.server, err = connect(ctx, e.To, e.clusterID); err != nil {
 		return 0, err
 	}
 	e.warnedEtcds = make(map[string]bool)
@@ -75,7 +77,7 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 		pause := backup.LookEvery
 		switch {
 		case done:
-			return e.copier.keys, nil
+			return e.copier.keyCount, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
 		case errors.As(err, new(permanentError)), backup.IsLasting(err):
@@ -148,7 +150,7 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 	if e.mirror == nil {
 		progress, end := e.Stage("read")
-		e.mirror, err = backup.OpenMirror(ctx, e.From, e.cluster, e.Dir, progress)
+		e.mirror, err = backup.OpenMirror(ctx, e.From, e.clusterID, e.Dir, progress)
 		end()
 		if err != nil {
 			return false, err
@@ -165,8 +167,8 @@ func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 
 func (e *Export) checkOwner(ctx context.Context) error {
 	owner, err := e.From.Owner(ctx)
-	if err == nil && owner != e.cluster {
-		return permanent("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
+	if err == nil && owner != e.clusterID {
+		return permanentErrorf("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
 	}
 	return err
 }
@@ -232,7 +234,7 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 	if err := e.confirmFreeze(ctx, freezeWatch); err != nil {
 		return err
 	}
-	if oldOwnership.ID != e.cluster {
+	if oldOwnership.ID != e.clusterID {
 		return cmp.Or(e.checkOwner(ctx), backup.ErrThawed)
 	}
 	newOwnership := oldOwnership
@@ -259,11 +261,11 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	// Reconnect, because the server may have closed the connection while the archive was being read.
 	e.disconnect()
-	if e.server, err = connect(ctx, e.To, e.cluster); err != nil {
+	if e.server, err = connect(ctx, e.To, e.clusterID); err != nil {
 		return err
 	}
-	e.copier = newCopier(e.mirror, e.server, now, e.leaveOut)
-	if err := e.copier.survey(ctx); err != nil {
+	e.copier = newCopier(e.mirror, e.server, now, e.warnOfSkippedEtcd)
+	if err := e.copier.checkAllKeys(ctx); err != nil {
 		return err
 	}
 	if err := e.server.reset(ctx); err != nil {
@@ -274,13 +276,13 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	end()
 	if err == nil {
 		e.Say("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
-			e.To.Addr, e.cluster, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
+			e.To.Addr, e.clusterID, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
 	}
 	return err
 }
 
-// leaveOut warns that a virtual etcd is skipped, once for each etcd.
-func (e *Export) leaveOut(key []byte) {
+// warnOfSkippedEtcd warns that a virtual etcd is skipped, once for each etcd.
+func (e *Export) warnOfSkippedEtcd(key []byte) {
 	if !e.warnedEtcds[string(key)] {
 		e.warnedEtcds[string(key)] = true
 		e.Say("WARNING: the virtual etcd %.200q is left out: save it with etcdctl snapshot save", key)

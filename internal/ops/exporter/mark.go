@@ -43,8 +43,8 @@ func (s *server) checkKeys(ctx context.Context) (err error) {
 		return nil
 	}
 	info, err := s.Info(ctx)
-	if err == nil && len(keysOf(info)) > 0 {
-		err = permanent("%s has keys: an export needs an empty server", s.addr)
+	if err == nil && len(keyCounts(info)) > 0 {
+		err = permanentErrorf("%s has keys: an export needs an empty server", s.addr)
 	}
 	return err
 }
@@ -59,7 +59,7 @@ func (s *server) checkWrites(ctx context.Context, commands ...[][]byte) error {
 }
 
 func (s *server) writtenByOthers() error {
-	return permanent("another client has written to %s since the export began, or the server has restarted or failed "+
+	return permanentErrorf("another client has written to %s since the export began, or the server has restarted or failed "+
 		"over, or its statistics were reset. The export deletes no keys that may belong to others: stop all "+
 		"other writers, save what you need, empty the server with FLUSHALL, and export again", s.addr)
 }

@@ -79,9 +79,9 @@ func (s *server) check(ctx context.Context) error {
 	major, _, _ := strings.Cut(info["redis_version"], ".")
 	switch n, _ := strconv.Atoi(major); {
 	case n < 7:
-		return permanent("%s has version %q: want Redis 7.0 or later, or Valkey", s.addr, info["redis_version"])
+		return permanentErrorf("%s has version %q: want Redis 7.0 or later, or Valkey", s.addr, info["redis_version"])
 	case info["role"] != "master" || info.Int("cluster_enabled") != 0:
-		return permanent("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
+		return permanentErrorf("%s is a replica, a Sentinel or a node of a Redis Cluster: want a single master", s.addr)
 	}
 	s.mark.runID = info["run_id"]
 	s.mayEvict = info.Int("maxmemory") > 0 && info["maxmemory_policy"] != "noeviction"
@@ -98,7 +98,7 @@ func (s *server) check(ctx context.Context) error {
 		return err
 	}
 	for _, r := range replies {
-		if err := s.notReady(r.Text); err != nil {
+		if err := s.notReadyError(r.Text); err != nil {
 			return err
 		}
 	}
@@ -117,7 +117,7 @@ func (s *server) check(ctx context.Context) error {
 // and fields that expire make it inexact.
 func (s *server) checkEvicted(stats remote.Info) error {
 	if n := stats.Int("evicted_keys") - s.evictedAtStart; n > 0 {
-		return permanent("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
+		return permanentErrorf("%s has evicted %d of the exported keys: raise its maxmemory, set its maxmemory-policy to "+
 			"noeviction, and export again", s.addr, n)
 	}
 	return nil
@@ -135,8 +135,8 @@ func payloadLimit(settings reply.Reply) int64 {
 	return min(cmp.Or(bulk, payloadBytesDefault), cmp.Or(buffer, payloadBytesDefault), math.MaxInt64/readLimitFactor)
 }
 
-// keysOf returns the key count of each non-empty database.
-func keysOf(info remote.Info) map[int]int64 {
+// keyCounts returns the key count of each non-empty database.
+func keyCounts(info remote.Info) map[int]int64 {
 	counts := make(map[int]int64)
 	for name, value := range info {
 		var db int
@@ -166,7 +166,7 @@ func (s *server) reset(ctx context.Context) error {
 			}
 			page := replies[1].Elems
 			if len(page) != 2 {
-				return permanent("%s has an unknown reply to SCAN", s.addr)
+				return permanentErrorf("%s has an unknown reply to SCAN", s.addr)
 			}
 			cursor = string(page[0].Data)
 			for _, key := range page[1].Elems {
@@ -216,9 +216,9 @@ func (s *server) flush(ctx context.Context) error {
 		batch = append(batch, command{0, words("SET", markKey, nextMark.String())})
 	}
 	transaction := slices.Concat([][][]byte{words("MULTI")}, withSelects(batch), [][][]byte{words("EXEC")})
-	for try := 0; try <= watchedTries; try++ {
+	for attempt := 0; attempt <= watchedTries; attempt++ {
 		watched := batch
-		if try == watchedTries {
+		if attempt == watchedTries {
 			watched = batch[len(batch)-1:]
 		}
 		if err := s.checkWrites(ctx, withSelects(watchCommands(watched))...); err != nil {
@@ -230,7 +230,7 @@ func (s *server) flush(ctx context.Context) error {
 		}
 		if results := replies[len(replies)-1].Elems; len(results) > 0 {
 			s.mark = nextMark
-			return s.refusal(transaction[1:], results)
+			return s.firstError(transaction[1:], results)
 		}
 	}
 	return s.writtenByOthers()
@@ -265,24 +265,24 @@ func (s *server) exchange(ctx context.Context, commands ...[][]byte) ([]reply.Re
 	if err != nil {
 		return nil, err
 	}
-	return replies, s.refusal(commands, replies)
+	return replies, s.firstError(commands, replies)
 }
 
-// refusal returns the first error among the replies to commands.
-func (s *server) refusal(commands [][][]byte, replies []reply.Reply) error {
+// firstError returns the first error among the replies to commands.
+func (s *server) firstError(commands [][][]byte, replies []reply.Reply) error {
 	for i, r := range replies[:min(len(replies), len(commands))] {
-		if err := s.notReady(r.Text); err != nil {
+		if err := s.notReadyError(r.Text); err != nil {
 			return err
 		}
 		if r.IsError() {
-			return permanent("%s refuses %.200q: %s", s.addr, commands[i][:min(2, len(commands[i]))], r.Text)
+			return permanentErrorf("%s refuses %.200q: %s", s.addr, commands[i][:min(2, len(commands[i]))], r.Text)
 		}
 	}
 	return nil
 }
 
-// notReady returns an error if the text of a reply says that the server loads its data, or runs a long script.
-func (s *server) notReady(text string) error {
+// notReadyError returns an error if the text of a reply says that the server loads its data, or runs a long script.
+func (s *server) notReadyError(text string) error {
 	if code, _, _ := strings.Cut(text, " "); code == "LOADING" || code == "BUSY" {
 		return fmt.Errorf("%s is not ready: %s", s.addr, text)
 	}

@@ -72,11 +72,11 @@ func TestAnExportDeletesNoKeysOfOthers(t *testing.T) {
 		_, connectErr := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 		for _, err := range []error{connectErr, set(t, s, 0, "own"), s.reset(t.Context())} {
 			if !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "another client has written") {
-				t.Errorf("after %q: %v", write, err)
+				t.Errorf("after %q by another client, got %v, want a permanent error about that client", write, err)
 			}
 		}
 		if values := redis.Do(t, "MGET", "own", "other"); !strings.Contains(values, "theirs") {
-			t.Errorf("after %q the server has %q", write, values)
+			t.Errorf("after %q by another client, the server has %q, want that client's value", write, values)
 		}
 	}
 }
@@ -108,7 +108,7 @@ func TestAKeyThatIsWrittenJustBeforeABatchStays(t *testing.T) {
 	must(t, err)
 	defer s.Close()
 	if err := set(t, s, 0, "key"); err == nil || !strings.Contains(redis.Do(t, "GET", "key"), "theirs") {
-		t.Errorf("the key is %q: %v", redis.Do(t, "GET", "key"), err)
+		t.Errorf("the key is %q and the batch returned %v, want the other client's value and an error", redis.Do(t, "GET", "key"), err)
 	}
 }
 
@@ -119,7 +119,7 @@ func TestAServerThatIsNotReadyIsWaitedFor(t *testing.T) {
 	for code, permanent := range map[string]bool{"LOADING": false, "BUSY": false, "BUSYKEY": true} {
 		_, err := s.exchange(t.Context(), words("EVAL", "return {err='"+code+" text'}", "0"))
 		if err == nil || errors.As(err, new(permanentError)) != permanent {
-			t.Errorf("%s: %#v", code, err)
+			t.Errorf("the reply %s gave the error %#v, want a permanent one only for BUSYKEY", code, err)
 		}
 	}
 }
@@ -133,7 +133,7 @@ func TestAnExportNoticesEviction(t *testing.T) {
 	redis.Do(t, "CONFIG", "SET", "maxmemory-policy", "volatile-lru", "maxmemory", "1")
 	redis.Do(t, "CONFIG", "SET", "maxmemory", "0")
 	if err := s.flush(t.Context()); !errors.As(err, new(permanentError)) || !strings.Contains(err.Error(), "evicted 1 of") {
-		t.Errorf("after an eviction: %v", err)
+		t.Errorf("after an eviction, flush returned %v, want a permanent error that reports it", err)
 	}
 	secondExport, err := connect(t.Context(), remote.Server{Addr: redis.Addr}, "c")
 	must(t, err)
