@@ -179,7 +179,7 @@ func TestLinearizableHistoriesPass(t *testing.T) {
 				t.Fatal("nothing was refused")
 			}
 			if got := Check(h, time.Minute); got.Verdict != Linearizable {
-				t.Fatalf("%s: key %s\n%v", got.Verdict, got.Key, got.Ops)
+				t.Fatalf("the verdict is %s, want linearizable; key %s:\n%v", got.Verdict, got.Key, got.Ops)
 			}
 		})
 	}
@@ -194,7 +194,7 @@ func TestViolationsAreFoundAndShown(t *testing.T) {
 			h := recordWithFault(t, f)
 			got := Check(h, time.Minute)
 			if got.Verdict != NotLinearizable {
-				t.Fatalf("%s after %d operations", got.Verdict, len(h.Ops))
+				t.Fatalf("the verdict is %s after %d operations, want not linearizable", got.Verdict, len(h.Ops))
 			}
 			if check(got.Ops, time.Minute) == "Ok" {
 				t.Fatal("the reported operations are linearizable")
@@ -216,7 +216,7 @@ func TestViolationsAreFoundAndShown(t *testing.T) {
 			}
 			var page bytes.Buffer
 			if err := got.Draw(&page, time.Minute); err != nil || !strings.Contains(page.String(), "<html") {
-				t.Fatalf("drawn: %d bytes, %v", page.Len(), err)
+				t.Fatalf("Draw wrote %d bytes and returned %v, want an HTML page", page.Len(), err)
 			}
 		})
 	}
@@ -224,7 +224,7 @@ func TestViolationsAreFoundAndShown(t *testing.T) {
 
 func TestACheckThatTimesOutIsUndecided(t *testing.T) {
 	if got := Check(recordWithFault(t, faultNone), time.Nanosecond); got.Verdict != Undecided {
-		t.Fatal(got.Verdict)
+		t.Fatalf("the verdict is %s, want undecided", got.Verdict)
 	}
 }
 
@@ -257,10 +257,10 @@ func TestHistoriesMixOperationsWithAndWithoutVersions(t *testing.T) {
 	versioned := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 5, End: 6, Version: 9}
 	other := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 7, End: 8, Version: 8}
 	if got := Check(&History{Ops: []Op{write, read, versioned}}, time.Minute); got.Verdict != Linearizable {
-		t.Errorf("%s", got.Verdict)
+		t.Errorf("with and without versions, the verdict is %s, want linearizable", got.Verdict)
 	}
 	if got := Check(&History{Ops: []Op{write, read, versioned, other}}, time.Minute); got.Verdict != NotLinearizable {
-		t.Errorf("one write has two versions: %s", got.Verdict)
+		t.Errorf("one write has two versions, but the verdict is %s", got.Verdict)
 	}
 }
 

@@ -12,8 +12,8 @@ type keyState struct {
 	value   int64
 	// version is the version of the last write, or 0 if no response has revealed it.
 	version uint64
-	// floor is the highest version in any response so far. Later writes must have higher versions.
-	floor uint64
+	// highestVersion is the highest version in any response so far. Later writes must have higher versions.
+	highestVersion uint64
 }
 
 // model is the model of a single key.
@@ -33,10 +33,10 @@ func model() porcupine.Model {
 // states.
 func (s keyState) hash() uint64 {
 	// The multiplier is 2^64 divided by the golden ratio.
-	const prime = 0x9E3779B97F4A7C15
-	h := uint64(s.value) * prime
-	h = (h ^ s.version) * prime
-	h = (h ^ s.floor) * prime
+	const multiplier = 0x9E3779B97F4A7C15
+	h := uint64(s.value) * multiplier
+	h = (h ^ s.version) * multiplier
+	h = (h ^ s.highestVersion) * multiplier
 	if s.present {
 		h = ^h
 	}
@@ -59,7 +59,7 @@ func step(s keyState, op Op) (bool, any) {
 		return s.write(op.Value, op.Version, isOpen || op.Version == Untold)
 	case Delete:
 		ok := isOpen || op.Present == s.present
-		return ok, keyState{floor: s.floor}
+		return ok, keyState{highestVersion: s.highestVersion}
 	case Incr:
 		next := op.Value
 		if s.present {
@@ -82,14 +82,14 @@ func step(s keyState, op Op) (bool, any) {
 
 // write sets the value. It also checks and sets the version, unless the response had none.
 func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool, any) {
-	next := keyState{present: true, value: value, floor: s.floor}
+	next := keyState{present: true, value: value, highestVersion: s.highestVersion}
 	if versionUnknown {
 		return true, next
 	}
-	if version <= s.floor {
+	if version <= s.highestVersion {
 		return false, s
 	}
-	next.version, next.floor = version, version
+	next.version, next.highestVersion = version, version
 	return true, next
 }
 
@@ -98,10 +98,10 @@ func (s keyState) withVersion(version uint64) (bool, any) {
 	switch {
 	case version == Untold || s.version == version && version != 0:
 		return true, s
-	case s.version != 0 || version <= s.floor:
+	case s.version != 0 || version <= s.highestVersion:
 		return false, s
 	}
-	s.version, s.floor = version, version
+	s.version, s.highestVersion = version, version
 	return true, s
 }
 

@@ -101,7 +101,7 @@ type Op struct {
 	Old    int64
 	HasOld bool
 
-	// Begin and End are relative to the start of the recording. End is Open if the outcome is unknown.
+	// Begin and End are relative to the start of the recording. End is NeverEnded if the outcome is unknown.
 	Begin, End time.Duration
 
 	// The remaining fields hold the response. They are not valid if the outcome is unknown.
@@ -110,7 +110,7 @@ type Op struct {
 	Present bool
 	// Result is the value that a Get or Incr returned.
 	Result int64
-	// Version is the key's version after a Get, a Put or a successful CAS, or Untold.
+	// Version is the key's version after a Get, a Put or a successful CAS, or NoVersion.
 	Version uint64
 }
 
