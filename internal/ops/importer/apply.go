@@ -56,7 +56,7 @@ type applier struct {
 func (s *stream) apply(ctx context.Context, start position) (err error) {
 	a := applier{stream: s, position: start, targetSteps: stepsMin, stepLimit: stepsMax}
 	a.queue = queue{take: s.spool.take, slots: s.slots, end: start.cursor}
-	a.guard = evictionGuard{stream: s, count: start.Evictions}
+	a.guard = evictionGuard{stream: s, evictionCounts: start.Evictions}
 	defer a.guard.close()
 	for err == nil {
 		arrivedBytes := s.spool.size()
@@ -71,18 +71,18 @@ func (s *stream) apply(ctx context.Context, start position) (err error) {
 		case a.queue.stopErr != nil:
 			return a.queue.stopErr
 		default:
-			err = a.idle(ctx, arrivedBytes)
+			err = a.waitForCommands(ctx, arrivedBytes)
 		}
 	}
 	return err
 }
 
-// idle waits for more commands. If the stored position has an outdated replication ID, More flag or list of servers,
-// idle updates it instead, because Finish depends on these. handledBytes is the number of bytes of the spool in which
-// nothing is left to apply.
-func (a *applier) idle(ctx context.Context, handledBytes int64) error {
-	if _, start := a.link(); start.ID != a.position.ID || a.position.More || a.knownServers() != a.position.Servers {
-		return a.try(ctx, nil)
+// waitForCommands waits for more commands. If the stored position has an outdated replication ID, HasPending flag or
+// list of servers, it updates the position instead, because Finish depends on these. handledBytes is the number of
+// bytes of the spool in which nothing is left to apply.
+func (a *applier) waitForCommands(ctx context.Context, handledBytes int64) error {
+	if _, start := a.masterAndStart(); start.ID != a.position.ID || a.position.More || a.knownServers() != a.position.Servers {
+		return a.tryCommit(ctx, nil)
 	}
 	a.handledBytes.Store(handledBytes)
 	checkTimer := time.NewTimer(positionCheckEvery)
@@ -97,13 +97,13 @@ func (a *applier) idle(ctx context.Context, handledBytes int64) error {
 	}
 }
 
-// mustAnnounce reports whether the next commit may take so long that Finish would wrongly consider the stream fully
-// applied.
+// mustAnnounce reports whether the position must first say that commands are waiting (see announce). That is so if
+// the next commit may take so long that Finish would wrongly consider the stream fully applied.
 func (a *applier) mustAnnounce(steps []step) bool {
 	return !a.position.More && !a.hasAnnounced && (a.failures > 0 || bytesOf(steps) > announceBytesMin)
 }
 
-// announce makes one attempt to set More in the stored position. That flag tells Finish that commands are still
+// announce makes one attempt to set HasPending in the stored position. That flag tells Finish that commands are still
 // waiting, even if the position does not advance for a long time.
 func (a *applier) announce(ctx context.Context) error {
 	next := a.position
@@ -119,19 +119,19 @@ func (a *applier) announce(ctx context.Context) error {
 	return err
 }
 
-// tryGuarded is like try, but applies no steps if they may contain unexpected evictions. It still stores the eviction
-// count, because the master may reset its counter.
+// tryGuarded is like tryCommit, but applies no steps if they may contain unexpected evictions. It still stores the
+// eviction count, because the master may reset its counter.
 func (a *applier) tryGuarded(ctx context.Context, steps []step) error {
 	evictionErr := a.guard.admit(ctx, steps)
 	if evictionErr != nil {
 		steps = nil
 	}
-	return cmp.Or(evictionErr, a.try(ctx, steps))
+	return cmp.Or(evictionErr, a.tryCommit(ctx, steps))
 }
 
-// try makes one attempt to commit steps. It returns nil on success, and also if the caller should retry.
-func (a *applier) try(ctx context.Context, steps []step) error {
-	server, start := a.link()
+// tryCommit makes one attempt to commit steps. It returns nil on success, and also if the caller should retry.
+func (a *applier) tryCommit(ctx context.Context, steps []step) error {
+	server, start := a.masterAndStart()
 	next := a.position
 	oldVersion := a.position.version
 	next.ID = start.ID
@@ -140,9 +140,9 @@ func (a *applier) try(ctx context.Context, steps []step) error {
 	a.hasAnnounced = false
 	next.Servers = a.knownServers()
 	next.TLS = server.TLS != nil
-	next.Evictions = a.guard.count
+	next.Evictions = a.guard.evictionCounts
 	for _, s := range steps {
-		next.cursor = s.after
+		next.cursor = s.end
 		next.OnlyCopy = false
 		next.Idle += int64(s.bytes)
 		if s.run != nil {
@@ -184,11 +184,11 @@ func (a *applier) reload(ctx context.Context) (err error) {
 		return err
 	}
 	if a.position.Run != a.im.runID || a.position.sealed {
-		return errRival
+		return errOtherImporter
 	}
 	a.im.commands.Add(a.queue.drop(a.position.Offset))
 	a.gauge.apply(a.position.Offset)
-	signal(a.applied)
+	signal(a.appliedSignal)
 	return nil
 }
 
@@ -211,7 +211,7 @@ func (a *applier) handleFailure(ctx context.Context, steps []step, failure error
 	case len(steps) == 1 && steps[0].flushes && (isRefused || !isFinal(failure)):
 		return copyAgainError{errors.New("the source was flushed, and that deletes too many keys for one step"), false}
 	case isRefused && len(steps) == 1:
-		return stuck("cannot apply %v: %w", steps[0], failure)
+		return stuckErrorf("cannot apply %v: %w", steps[0], failure)
 	case isFinal(failure) || time.Since(a.firstFailureAt) > outageMax:
 		return fmt.Errorf("the cluster does not take the commands: %w", failure)
 	}

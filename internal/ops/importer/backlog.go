@@ -20,7 +20,7 @@ const (
 	backlogShare = 10
 )
 
-func (m *master) backlog() int64 { return m.info.Int("repl_backlog_size") }
+func (m *master) backlogBytes() int64 { return m.info.Int("repl_backlog_size") }
 
 func (m *master) maxMemory() int64 { return m.info.Int("maxmemory") }
 
@@ -36,11 +36,11 @@ func (m *master) mayEvict() bool {
 }
 
 func (m *master) hasSmallBacklog() bool {
-	return m.maxMemory() == 0 || m.backlog() <= max(backlogDefault, m.maxMemory()/backlogShare)
+	return m.maxMemory() == 0 || m.backlogBytes() <= max(backlogDefault, m.maxMemory()/backlogShare)
 }
 
 // isCache reports whether the master seems to evict keys on purpose: it has done so, and not because of its backlog.
-func (m *master) isCache() bool { return m.mayEvict() && m.evicted() > 0 && m.hasSmallBacklog() }
+func (m *master) isCache() bool { return m.mayEvict() && m.evictedKeys() > 0 && m.hasSmallBacklog() }
 
 // safeBacklog returns the largest backlog to suggest. It leaves half of the free memory for new keys.
 func (m *master) safeBacklog() int64 {
@@ -58,7 +58,7 @@ func setBacklogCommand(bytes int64) string {
 }
 
 // hasRoomForBacklog reports whether a backlog of at least twice the size is safe.
-func (m *master) hasRoomForBacklog() bool { return m.safeBacklog()/2 >= m.backlog() }
+func (m *master) hasRoomForBacklog() bool { return m.safeBacklog()/2 >= m.backlogBytes() }
 
 // backlogAdvice says how to get a larger backlog without losing keys.
 func (m *master) backlogAdvice() string {
@@ -73,7 +73,7 @@ func (m *master) backlogAdvice() string {
 
 // checkBacklog fails if the master will reach maxmemory while its backlog fills, unless it is a cache.
 func (m *master) checkBacklog() error {
-	if m.maxMemory() == 0 || m.backlog() <= m.backlogRoom() || m.isCache() {
+	if m.maxMemory() == 0 || m.backlogBytes() <= m.backlogRoom() || m.isCache() {
 		return nil
 	}
 	effect, advice := "refuse writes", "Raise maxmemory there"
@@ -84,6 +84,6 @@ func (m *master) checkBacklog() error {
 		advice += ", or run " + setBacklogCommand(m.safeBacklog())
 	}
 	return fmt.Errorf("%s will %s as its backlog fills: repl-backlog-size is %s, and its maxmemory of %s leaves "+
-		"only %s for that. %s", m.server.Addr, effect, bytesize.Text(m.backlog()), bytesize.Text(m.maxMemory()),
+		"only %s for that. %s", m.server.Addr, effect, bytesize.Text(m.backlogBytes()), bytesize.Text(m.maxMemory()),
 		bytesize.Text(m.backlogRoom()), advice)
 }

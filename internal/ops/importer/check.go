@@ -19,21 +19,21 @@ const listedProblemsMax = 1000
 // smallBytes is the encoded size up to which a value is certain to fit, however well it is compressed.
 const smallBytes = 32 << 10
 
-// findings collects all problems that prevent an import, so that the operator sees them in one run.
-type findings struct {
+// problemList collects all problems that prevent an import, so that the operator sees them in one run.
+type problemList struct {
 	im *Import
-	// listsAll lifts the limit of listedProblemsMax.
-	listsAll bool
+	// shouldListAll lifts the limit of listedProblemsMax.
+	shouldListAll bool
 
 	listedCount, refusedCount int
 	errs                      []error
 }
 
 // list tells the operator about one key or command. The caller must also record a failure.
-func (f *findings) list(format string, args ...any) {
+func (f *problemList) list(format string, args ...any) {
 	f.listedCount++
 	switch {
-	case f.listedCount <= listedProblemsMax || f.listsAll:
+	case f.listedCount <= listedProblemsMax || f.shouldListAll:
 		f.im.note("Cannot import "+format, args...)
 	case f.listedCount == listedProblemsMax+1:
 		f.im.note("There is more: flotilla import --dry-run names all of it")
@@ -41,13 +41,13 @@ func (f *findings) list(format string, args ...any) {
 }
 
 // refuse records something that the cluster cannot store.
-func (f *findings) refuse(format string, args ...any) {
+func (f *problemList) refuse(format string, args ...any) {
 	f.refusedCount++
 	f.list(format, args...)
 }
 
-// ok reports whether err is nil, and records it if not.
-func (f *findings) ok(err error) bool {
+// record adds err to the problems, unless it is nil. It returns true if err is nil.
+func (f *problemList) record(err error) bool {
 	if err != nil {
 		f.errs = append(f.errs, err)
 	}
@@ -55,14 +55,14 @@ func (f *findings) ok(err error) bool {
 }
 
 // err returns nil if nothing was found.
-func (f *findings) err(ctx context.Context) error {
+func (f *problemList) err(ctx context.Context) error {
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("interrupted before the cluster's keys were changed: %w", err)
 	}
 	err := errors.Join(f.errs...)
 	if f.refusedCount > 0 {
 		const text = "the source has what Flotilla cannot store (%d in all): move that to another server first"
-		return errors.Join(err, stuck(text, f.refusedCount))
+		return errors.Join(err, stuckErrorf(text, f.refusedCount))
 	}
 	return err
 }
@@ -70,7 +70,7 @@ func (f *findings) err(ctx context.Context) error {
 // check reads the dumps, and reports everything that the cluster cannot store.
 func (im *Import) check(ctx context.Context, dumps []*dump) error {
 	im.begin(Checking, sizeOf(dumps))
-	problems := &findings{im: im}
+	problems := &problemList{im: im}
 	for _, d := range dumps {
 		problems.checkDump(ctx, d, func(*rdb.Key) {})
 	}
@@ -78,13 +78,13 @@ func (im *Import) check(ctx context.Context, dumps []*dump) error {
 }
 
 // checkDump records what is wrong with a dump. It calls visit with each key that can be stored.
-func (f *findings) checkDump(ctx context.Context, d *dump, visit func(*rdb.Key)) rdb.Extras {
+func (f *problemList) checkDump(ctx context.Context, d *dump, visit func(*rdb.Key)) rdb.Extras {
 	// keysInMissingDatabases counts the keys of each database whose number is too high for Flotilla.
 	keysInMissingDatabases := make(map[uint64]int)
 	extras, err := f.im.walk(ctx, d, func(k *rdb.Key, size int64) error {
 		if k.Database >= keyname.Databases {
 			keysInMissingDatabases[k.Database]++
-		} else if reason := d.refusal(k, size); reason != "" {
+		} else if reason := d.whyUnsupported(k, size); reason != "" {
 			f.refuse("the key %.200q of database %d: %s", k.Name, k.Database, reason)
 		} else {
 			visit(k)
@@ -97,7 +97,7 @@ func (f *findings) checkDump(ctx context.Context, d *dump, visit func(*rdb.Key))
 	for _, library := range extras.Libraries {
 		f.refuse("the functions %q: use scripts instead", library)
 	}
-	if !f.ok(err) {
+	if !f.record(err) {
 		return extras
 	}
 	for _, module := range extras.Modules {
@@ -107,9 +107,9 @@ func (f *findings) checkDump(ctx context.Context, d *dump, visit func(*rdb.Key))
 	return extras
 }
 
-// refusal returns the reason why a key cannot be stored, or "". size is the key's encoded size in the file.
-func (d *dump) refusal(k *rdb.Key, size int64) string {
-	if reason := refuseName(int(k.Database), k.Name, d.slots); reason != "" {
+// whyUnsupported returns the reason why a key cannot be stored, or "". size is the key's encoded size in the file.
+func (d *dump) whyUnsupported(k *rdb.Key, size int64) string {
+	if reason := whyNameIsRefused(int(k.Database), k.Name, d.slots); reason != "" {
 		return reason
 	}
 	name := keyname.In(int(k.Database), k.Name)
@@ -122,8 +122,8 @@ func (d *dump) refusal(k *rdb.Key, size int64) string {
 	return ""
 }
 
-// refuseName returns the reason why a key name is not allowed, or "".
-func refuseName(database int, name []byte, allowedSlots *slots) string {
+// whyNameIsRefused returns the reason why a key name is not allowed, or "".
+func whyNameIsRefused(database int, name []byte, allowedSlots *slots) string {
 	switch {
 	case len(name) == 0:
 		return "its name is empty"

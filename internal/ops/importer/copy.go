@@ -123,15 +123,15 @@ func sizeOf(dumps []*dump) (bytes int64) {
 // Another importer may claim the positions at any time, and then also fences the cluster (makes it refuse the writes of
 // earlier importers) and clears it. So this process's copy is intact only if its last fence succeeds, and the positions
 // are unchanged since it cleared the cluster.
-func (im *Import) replace(ctx context.Context, positions []position, dumps []*dump) (_ []position, n Counts, err error) {
+func (im *Import) replace(ctx context.Context, positions []position, dumps []*dump) (_ []position, counts Counts, err error) {
 	im.begin(Writing, sizeOf(dumps))
 	positions, err = im.swap(ctx, positions, make([]position, len(positions)))
 	if err != nil {
-		return nil, n, err
+		return nil, counts, err
 	}
-	if current, err := backup.FindImport(ctx, im.o.Nodes, Name); err != nil || current == nil || current.Complete {
+	if current, err := backup.FindImport(ctx, im.options.Nodes, Name); err != nil || current == nil || current.Complete {
 		// The import has already ended, which is why the position key was absent. Remove it again.
-		return nil, n, cmp.Or(err, im.deletePositions(ctx), errRival)
+		return nil, counts, cmp.Or(err, im.deletePositions(ctx), errOtherImporter)
 	}
 	rank := positions[0].version
 	im.target.Outrank(rank)
@@ -142,16 +142,16 @@ func (im *Import) replace(ctx context.Context, positions []position, dumps []*du
 		positions, err = im.reclaim(ctx, rank)
 	}
 	if err == nil {
-		n, err = im.write(ctx, dumps)
+		counts, err = im.write(ctx, dumps)
 	}
 	if err == nil {
 		// The last fence also blocks any late duplicates of our own requests.
 		err = im.target.Fence(ctx)
 	}
 	if err != nil && ctx.Err() == nil && errors.Is(im.target.Fence(ctx), backup.ErrOutranked) {
-		err = errRival
+		err = errOtherImporter
 	}
-	return positions, n, err
+	return positions, counts, err
 }
 
 // reclaim recreates the first position after the cluster was cleared. If two processes race, the one with the higher
@@ -165,23 +165,23 @@ func (im *Import) reclaim(ctx context.Context, rank uint64) (positions []positio
 		if !old.isCopying() || old.Rank > rank {
 			break
 		}
-		if positions, err = im.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errRival) {
+		if positions, err = im.swap(ctx, []position{old}, []position{{Rank: rank}}); !errors.Is(err, errOtherImporter) {
 			return positions, err
 		}
 	}
-	return nil, errRival
+	return nil, errOtherImporter
 }
 
 // write sends the records of all keys.
-func (im *Import) write(ctx context.Context, dumps []*dump) (n Counts, err error) {
+func (im *Import) write(ctx context.Context, dumps []*dump) (counts Counts, err error) {
 	w := im.target.Writer(ctx)
 	for i := 0; i < len(dumps) && err == nil; i++ {
-		_, err = im.walk(ctx, dumps[i], func(k *rdb.Key, _ int64) error { return n.put(w, k, dumps[i].time) })
+		_, err = im.walk(ctx, dumps[i], func(k *rdb.Key, _ int64) error { return counts.put(w, k, dumps[i].time) })
 	}
 	if closeErr := w.Close(); closeErr != nil {
-		return n, closeErr
+		return counts, closeErr
 	}
-	return n, err
+	return counts, err
 }
 
 func (n *Counts) put(w *backup.Writer, k *rdb.Key, now int64) error {

@@ -13,52 +13,52 @@ import (
 // CheckFiles runs the checks of [Import.Files] without changing anything. It continues after a problem, and returns all
 // problems in one error. Counts.Bytes is not set.
 func (im *Import) CheckFiles(ctx context.Context, files Files) (Counts, error) {
-	problems := &findings{im: im, listsAll: true}
-	problems.ok(im.findTarget(ctx))
-	v := problems.inspectFiles(ctx, files)
-	defer v.close()
+	problems := &problemList{im: im, shouldListAll: true}
+	problems.record(im.findTarget(ctx))
+	inventory := problems.inspectFiles(ctx, files)
+	defer inventory.close()
 	if im.target != nil {
-		if id, err := v.id(); problems.ok(err) {
-			_, _, err = v.checkEarlierImport(ctx, id)
-			problems.ok(err)
+		if id, err := inventory.id(); problems.record(err) {
+			_, _, err = inventory.checkEarlierImport(ctx, id)
+			problems.record(err)
 		}
 	}
-	problems.ok(v.checkUnchanged())
-	return v.counts, problems.err(ctx)
+	problems.record(inventory.checkUnchanged())
+	return inventory.counts, problems.err(ctx)
 }
 
 // CheckLive is like CheckFiles for [Import.Live]. It has each master send a copy, unless that could harm the master.
-func (im *Import) CheckLive(ctx context.Context, source remote.Server) (n Counts, err error) {
-	problems := &findings{im: im, listsAll: true}
-	problems.ok(im.findTarget(ctx))
+func (im *Import) CheckLive(ctx context.Context, source remote.Server) (counts Counts, err error) {
+	problems := &problemList{im: im, shouldListAll: true}
+	problems.record(im.findTarget(ctx))
 	l, err := layoutAt(ctx, source)
-	if !problems.ok(err) {
-		return n, problems.err(ctx)
+	if !problems.record(err) {
+		return counts, problems.err(ctx)
 	}
 	var masters []*master
 	// Check one master at a time, so that only one copy is on the disk.
 	for i, shard := range l.shards {
-		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); problems.ok(err) {
+		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); problems.record(err) {
 			m.index = i
 			masters = append(masters, m)
-			n.Keys += problems.checkMaster(ctx, m)
+			counts.Keys += problems.checkMaster(ctx, m)
 		}
 	}
 	if im.target != nil && len(masters) == len(l.shards) {
-		problems.ok(im.checkContinues(ctx, masters))
+		problems.record(im.checkContinues(ctx, masters))
 	}
-	return n, problems.err(ctx)
+	return counts, problems.err(ctx)
 }
 
 // findTarget fails if the cluster would refuse an import. It sets im.target if one is under way.
 func (im *Import) findTarget(ctx context.Context) error {
-	heldUntil, err := backup.CheckImport(ctx, im.o.Nodes, Name)
+	heldUntil, err := backup.CheckImport(ctx, im.options.Nodes, Name)
 	if err != nil {
 		return err
 	}
 	if heldUntil != 0 {
 		im.note("An import into this cluster has already begun")
-		if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil {
+		if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil {
 			return err
 		}
 	}
@@ -80,23 +80,23 @@ func (im *Import) checkContinues(ctx context.Context, masters []*master) error {
 }
 
 // checkMaster checks a master and its copy, and closes the connection. It returns the number of keys that can be stored.
-func (f *findings) checkMaster(ctx context.Context, m *master) (keys int64) {
+func (f *problemList) checkMaster(ctx context.Context, m *master) (keys int64) {
 	defer m.conn.Close()
 	f.im.note("Checking %v", m)
 	if _, err := getSetting(ctx, m.conn, replicasSetting); errors.As(err, new(*remote.Error)) {
 		f.im.note("WARNING: flotilla import finish will need --source-stopped, because %v", err)
 	}
-	f.ok(f.im.checkSource([]*master{m}))
+	f.record(f.im.checkSource([]*master{m}))
 	if m.checkBacklog() != nil {
 		// A dry run must not cause evictions, even if the import may.
-		f.ok(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
+		f.record(fmt.Errorf("the keys of %s were not checked, because a copy would fill its backlog", m.server.Addr))
 		return 0
 	}
 	d := &dump{name: "the copy from " + m.server.Addr, time: m.sample.sourceTime, slots: m.slots}
 	defer d.close()
 	f.im.begin(Receiving, 0)
 	link, err := f.im.fetch(ctx, m, d)
-	if !f.ok(err) {
+	if !f.record(err) {
 		return 0
 	}
 	// Close the link now, or the master would buffer its writes during the check.

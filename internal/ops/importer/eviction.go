@@ -14,7 +14,7 @@ type evictions struct {
 	Server string `json:"server,omitempty"`
 	// Counter is the evicted_keys of that server.
 	Counter int64 `json:"counter,omitempty"`
-	// Before and During count the keys that were evicted before the import began, and since then.
+	// BeforeImport and DuringImport count the keys that were evicted before the import began, and since then.
 	Before int64 `json:"before,omitempty"`
 	During int64 `json:"during,omitempty"`
 	// Cache is true if the master was a cache when the import began; see master.isCache.
@@ -23,22 +23,22 @@ type evictions struct {
 	Accepted bool `json:"accepted,omitempty"`
 }
 
-func (m *master) evicted() int64 { return m.info.Int("evicted_keys") }
+func (m *master) evictedKeys() int64 { return m.info.Int("evicted_keys") }
 
 // countEvictions adds the keys that a master has evicted since it was last asked.
 func (im *Import) countEvictions(e evictions, m *master) evictions {
 	switch {
 	case e.Server == "":
-		e.Before = m.evicted()
+		e.Before = m.evictedKeys()
 		e.Cache = m.isCache()
-	case e.Server == m.runID() && m.evicted() >= e.Counter:
-		e.During += m.evicted() - e.Counter
+	case e.Server == m.runID() && m.evictedKeys() >= e.Counter:
+		e.During += m.evictedKeys() - e.Counter
 	default:
-		e.During += m.evicted()
+		e.During += m.evictedKeys()
 	}
 	e.Server = m.runID()
-	e.Counter = m.evicted()
-	e.Accepted = e.Accepted || im.o.AcceptLoss
+	e.Counter = m.evictedKeys()
+	e.Accepted = e.Accepted || im.options.AcceptLoss
 	return e
 }
 
@@ -66,7 +66,7 @@ const evictionTimeout = 3 * time.Second
 // looks like any other DEL or UNLINK, so the guard reads the master's counter before one of these is applied.
 type evictionGuard struct {
 	*stream
-	count evictions
+	evictionCounts evictions
 	// master is nil while the guard has no connection.
 	master *master
 	// checkedOffset is the offset up to which the stream had arrived when the master was last asked.
@@ -76,10 +76,10 @@ type evictionGuard struct {
 // admit returns an evictedError if the steps may contain unexpected evictions. If the master does not answer, it admits
 // all commands that have arrived, because they may be the only copy of the last writes.
 func (g *evictionGuard) admit(ctx context.Context, steps []step) error {
-	if !slices.ContainsFunc(steps, func(s step) bool { return s.deletes && s.after.Offset > g.checkedOffset }) {
+	if !slices.ContainsFunc(steps, func(s step) bool { return s.deletes && s.end.Offset > g.checkedOffset }) {
 		return nil
 	}
-	_, start := g.link()
+	_, start := g.masterAndStart()
 	g.checkedOffset = start.Offset + g.spool.size()
 	return g.check(ctx)
 }
@@ -89,15 +89,15 @@ func (g *evictionGuard) check(ctx context.Context) error {
 	if !g.refresh(ctx) {
 		return nil
 	}
-	g.count = g.im.countEvictions(g.count, g.master)
-	return g.count.check(g.master)
+	g.evictionCounts = g.im.countEvictions(g.evictionCounts, g.master)
+	return g.evictionCounts.check(g.master)
 }
 
 // refresh reads the state of the current master, and reports whether it succeeded.
 func (g *evictionGuard) refresh(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, evictionTimeout)
 	defer cancel()
-	server, start := g.link()
+	server, start := g.masterAndStart()
 	if g.master != nil && g.master.refresh(ctx) == nil && g.master.isMasterOf(start.ID) {
 		return true
 	}
@@ -106,7 +106,7 @@ func (g *evictionGuard) refresh(ctx context.Context) bool {
 	g.master, _ = dialServer(ctx, server)
 	// Ignore a server that has restarted without its data. If the position recorded its run ID, it would later be
 	// mistaken for a server that still has the keys.
-	return g.master != nil && (g.master.knows(start.ID) || g.master.runID() == g.count.Server)
+	return g.master != nil && (g.master.hasHistory(start.ID) || g.master.runID() == g.evictionCounts.Server)
 }
 
 func (g *evictionGuard) close() {

@@ -31,42 +31,42 @@ var (
 
 // Files imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
 // contains unsupported data.
-func (im *Import) Files(ctx context.Context, files Files) (n Counts, err error) {
+func (im *Import) Files(ctx context.Context, files Files) (counts Counts, err error) {
 	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
 	// closeCluster has to open them again.
-	if heldUntil, err := backup.CheckImport(ctx, im.o.Nodes, Name); err != nil && heldUntil == 0 {
-		return n, err
+	if heldUntil, err := backup.CheckImport(ctx, im.options.Nodes, Name); err != nil && heldUntil == 0 {
+		return counts, err
 	}
-	problems := &findings{im: im}
-	v := problems.inspectFiles(ctx, files)
-	defer v.close()
+	problems := &problemList{im: im}
+	inventory := problems.inspectFiles(ctx, files)
+	defer inventory.close()
 	if err := problems.err(ctx); err != nil {
-		return n, err
+		return counts, err
 	}
-	id, err := v.id()
+	id, err := inventory.id()
 	if err != nil {
-		return n, err
+		return counts, err
 	}
-	if err := im.closeCluster(ctx, time.UnixMilli(min(v.now.UnixMilli(), v.firstExpiry))); err != nil {
-		return n, err
+	if err := im.closeCluster(ctx, time.UnixMilli(min(inventory.now.UnixMilli(), inventory.firstExpiry))); err != nil {
+		return counts, err
 	}
-	positions, isStored, err := v.checkEarlierImport(ctx, id)
+	positions, isStored, err := inventory.checkEarlierImport(ctx, id)
 	switch {
 	case errors.Is(err, errOtherRun):
 		// The other run was complete, and any process that notices this must open the cluster.
-		return n, cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and these files were not imported", err))
+		return counts, cmp.Or(im.open(ctx), fmt.Errorf("%w. It is open now, and these files were not imported", err))
 	case err != nil:
-		return n, err
+		return counts, err
 	case isStored:
 		return Counts{Earlier: true}, im.open(ctx)
 	}
-	if n, err = im.loadFiles(ctx, v, positions, id); err == nil {
-		return n, im.open(ctx)
+	if counts, err = im.loadFiles(ctx, inventory, positions, id); err == nil {
+		return counts, im.open(ctx)
 	}
 	if err = im.giveUp(ctx, err); errors.Is(err, errEnded) {
-		return n, errors.New("the cluster is open, with the keys of another run of flotilla import")
+		return counts, errors.New("the cluster is open, with the keys of another run of flotilla import")
 	}
-	return n, err
+	return counts, err
 }
 
 // id returns a fingerprint of the files that does not depend on their order. The position stores it in place of a
@@ -105,7 +105,7 @@ func (v *inventory) checkEarlierImport(ctx context.Context, id string) (position
 // checkClock fails if an earlier import has left the clock so far ahead that keys would expire before the logs are
 // applied. A held clock cannot go back.
 func (v *inventory) checkClock(ctx context.Context) error {
-	heldUntil, err := backup.CheckImport(ctx, v.im.o.Nodes, Name)
+	heldUntil, err := backup.CheckImport(ctx, v.im.options.Nodes, Name)
 	if err == nil && heldUntil > max(1, v.firstExpiry-backup.ClockMargin.Milliseconds()) {
 		return errors.New("an unfinished import from another source has left the cluster's clock so late that keys " +
 			"of the AOF would expire too early: first run " + abandonCommand)
@@ -114,7 +114,7 @@ func (v *inventory) checkClock(ctx context.Context) error {
 }
 
 // loadFiles replaces the keys of the cluster with those of the files, and seals the position.
-func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []position, id string) (n Counts, err error) {
+func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []position, id string) (counts Counts, err error) {
 	if positions[0].version != 0 {
 		im.note("Starting over: these files replace all keys of an unfinished import")
 	}
@@ -128,8 +128,8 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []posit
 			logBytes += int64(len(l.data) - l.start)
 		}
 	}
-	if positions, n, err = im.replace(ctx, positions, bases); err != nil {
-		return n, err
+	if positions, counts, err = im.replace(ctx, positions, bases); err != nil {
+		return counts, err
 	}
 	if logBytes > 0 {
 		im.begin(Replaying, logBytes)
@@ -137,7 +137,7 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []posit
 		if errors.As(err, new(stuckError)) || errors.As(err, new(copyAgainError)) {
 			err = fmt.Errorf("%w: %s", err, rdbAdvice)
 		}
-		n.Commands = im.commands.Load()
+		counts.Commands = im.commands.Load()
 	}
 	if err == nil {
 		err = v.checkUnchanged()
@@ -145,7 +145,7 @@ func (im *Import) loadFiles(ctx context.Context, v *inventory, positions []posit
 	if err == nil {
 		_, err = im.swap(ctx, positions, []position{{ID: id, sealed: true}})
 	}
-	return n, err
+	return counts, err
 }
 
 // checkUnchanged fails if a server has appended to one of the AOFs since it was opened.

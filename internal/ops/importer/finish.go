@@ -23,14 +23,14 @@ const (
 	pollEvery = 5 * time.Millisecond
 )
 
-// Finish switches over from a source to the cluster, while Live runs in another process. With sourceStopped it changes
-// nothing at the source, which need not answer.
+// Finish switches over from a source to the cluster, while FromServer runs in another process. With sourceStopped it
+// changes nothing at the source, which need not answer.
 func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStopped bool) (err error) {
-	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil {
+	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil {
 		return err
 	}
 	if im.target == nil {
-		return im.noImport(ctx)
+		return im.noImportError(ctx)
 	}
 	positions, err := im.readPositions(ctx)
 	switch {
@@ -54,10 +54,11 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	return err
 }
 
-// noImport returns the error of a Finish that finds no import. It says whether applications may switch to the cluster.
-func (im *Import) noImport(ctx context.Context) error {
+// noImportError returns the error of a Finish that finds no import. It says whether applications may switch to the
+// cluster.
+func (im *Import) noImportError(ctx context.Context) error {
 	const text = "no import is under way in this cluster"
-	switch finished, err := backup.HasImported(ctx, im.o.Nodes, Name); {
+	switch finished, err := backup.HasImported(ctx, im.options.Nodes, Name); {
 	case err != nil:
 		return fmt.Errorf("%s: %w", text, err)
 	case finished:
@@ -81,12 +82,12 @@ func (im *Import) finishAgain(ctx context.Context, source remote.Server, positio
 		err = checkRefusals(ctx, masters)
 	}
 	if err != nil {
-		return mayLackWrites(err)
+		return mayLackWritesError(err)
 	}
 	for _, m := range masters {
-		if !positions[0].sealed && m.evicted() > 0 {
+		if !positions[0].sealed && m.evictedKeys() > 0 {
 			// The eviction counts were deleted with the positions, so use the master's own counter.
-			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evicted()))
+			im.warnOfLoss(fmt.Errorf("%s has evicted %d of its keys", m.server.Addr, m.evictedKeys()))
 		}
 	}
 	return im.retire(ctx, masters)
@@ -108,7 +109,7 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 		err = fmt.Errorf("%w. %s", err, keepAdvice(positions, false))
 	}
 	if err == nil {
-		err = im.await(ctx, masters, lagMax, lagMax)
+		err = im.awaitCaughtUp(ctx, masters, lagMax, lagMax)
 	}
 	if err != nil {
 		return fmt.Errorf("%w. Nothing was changed", err)
@@ -120,8 +121,8 @@ func (im *Import) finishRunning(ctx context.Context, source remote.Server, posit
 func checkMasters(masters []*master, positions []position) error {
 	err := checkLayout(masters, positions)
 	for i := 0; i < len(masters) && err == nil; i++ {
-		if m, p := masters[i], positions[i]; !m.knows(p.ID) || p.Offset > m.forkOffset() {
-			err = m.mayReplace(p)
+		if m, p := masters[i], positions[i]; !m.hasHistory(p.ID) || p.Offset > m.forkOffset() {
+			err = m.checkMayReplace(p)
 		}
 	}
 	return err
@@ -156,13 +157,13 @@ func (im *Import) switchOver(ctx context.Context, masters []*master, positions [
 		err = masters[i].refuseWrites(ctx, &oldSettings)
 	}
 	if err == nil {
-		err = im.await(ctx, masters, 0, pauseMax)
+		err = im.awaitCaughtUp(ctx, masters, 0, pauseMax)
 	}
 	if err == nil {
 		err = im.unlessAccepted(im.checkEvictions(masters, positions))
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
-		err = oldSettings[i].checkOwn(ctx, masters[i].conn)
+		err = oldSettings[i].checkUnchanged(ctx, masters[i].conn)
 	}
 	if err != nil {
 		return im.restoreSettings(ctx, oldSettings, err)
@@ -191,14 +192,14 @@ func (im *Import) retire(ctx context.Context, masters []*master) error {
 		}
 	}
 	if err := checkRefusals(ctx, masters); err != nil {
-		return mayLackWrites(err)
+		return mayLackWritesError(err)
 	}
 	im.saveRefusal(ctx, masters)
 	im.extendRefusal(ctx, masters)
 	return nil
 }
 
-func mayLackWrites(cause error) error {
+func mayLackWritesError(cause error) error {
 	return fmt.Errorf("the cluster is open, but may lack the latest writes of the source: %w", cause)
 }
 
@@ -222,12 +223,12 @@ func (im *Import) restoreSettings(ctx context.Context, oldSettings []settings, c
 	return fmt.Errorf("%w%s", cause, cmp.Or(failures, ". The source has its earlier settings"))
 }
 
-// behindError means that await has run out of time.
+// behindError means that awaitCaughtUp has run out of time.
 type behindError struct{ error }
 
-// await waits until the cluster has caught up with the masters' current offsets, or the timeout has passed. If
+// awaitCaughtUp waits until the cluster has caught up with the masters' current offsets, or the timeout has passed. If
 // lagAllowed is positive, being less than that behind is enough.
-func (im *Import) await(ctx context.Context, masters []*master, lagAllowed, timeout time.Duration) error {
+func (im *Import) awaitCaughtUp(ctx context.Context, masters []*master, lagAllowed, timeout time.Duration) error {
 	for _, m := range masters {
 		if err := m.refresh(ctx); err != nil {
 			return err
@@ -244,9 +245,9 @@ func (im *Import) await(ctx context.Context, masters []*master, lagAllowed, time
 		switch m := masters[i]; {
 		case err != nil:
 			return err
-		case p.ID == m.id() && p.Offset >= m.sample.offset:
+		case p.ID == m.replicationID() && p.Offset >= m.sample.offset:
 			i++
-		case p.ID == m.id() && lagAllowed > 0 && m.sample.sourceTime-p.Time < lagAllowed.Milliseconds():
+		case p.ID == m.replicationID() && lagAllowed > 0 && m.sample.sourceTime-p.Time < lagAllowed.Milliseconds():
 			i++
 		case p.hasEnded() && lagAllowed == 0:
 			return behindError{fmt.Errorf("flotilla import has stopped, and the cluster lacks the later writes of %s", m.server.Addr)}

@@ -16,7 +16,7 @@ type forkError struct{ error }
 
 // missingBytes returns how many bytes of the stream lie between the server's fork and the last write of a position.
 func (m *master) missingBytes(p position) int64 {
-	if m.id() == p.ID || !m.knows(p.ID) {
+	if m.replicationID() == p.ID || !m.hasHistory(p.ID) {
 		return 0
 	}
 	return max(0, p.lastWrite()-m.forkOffset())
@@ -43,9 +43,9 @@ func checkForks(masters []*master, positions []position) error {
 
 // findFork returns the forkError of the first promoted replica in a survey that lacks writes of a position.
 func findFork(results []surveyResult, p position) error {
-	for _, f := range results {
-		if f.err == nil && f.info["role"] == "master" && f.mayReplace(p) == nil && f.missingBytes(p) > 0 {
-			return f.checkFork(p)
+	for _, server := range results {
+		if server.err == nil && server.info["role"] == "master" && server.checkMayReplace(p) == nil && server.missingBytes(p) > 0 {
+			return server.checkFork(p)
 		}
 	}
 	return nil
@@ -54,7 +54,7 @@ func findFork(results []surveyResult, p position) error {
 // refuseForks is like checkForks, but only warns with Options.AcceptLoss.
 func (im *Import) refuseForks(masters []*master, positions []position) error {
 	err := checkForks(masters, positions)
-	if err != nil && im.o.AcceptLoss {
+	if err != nil && im.options.AcceptLoss {
 		im.warnOfLoss(err)
 		return nil
 	}
@@ -73,26 +73,26 @@ func withForkAdvice(fork error, positions []position) error {
 // have passed checkResume.
 func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	positions, err := im.readPositions(ctx)
-	if err != nil || im.o.AcceptLoss || positions[0].isCopying() || positions[0].sealed {
+	if err != nil || im.options.AcceptLoss || positions[0].isCopying() || positions[0].sealed {
 		return err
 	}
 	// safeMasters has the address of each master that was not replaced, or whose old import has ended.
 	safeMasters := make(map[int]string)
-	mayApply := false
+	mayStillApply := false
 	for i, p := range positions {
-		if i < len(masters) && (masters[i].id() == p.ID || p.hasEnded()) {
+		if i < len(masters) && (masters[i].replicationID() == p.ID || p.hasEnded()) {
 			safeMasters[i] = masters[i].server.Addr
 		} else if p.More {
-			mayApply = true
+			mayStillApply = true
 		}
 	}
 	if len(safeMasters) == len(positions) {
 		return nil
 	}
-	if !mayApply {
-		mayApply, err = im.stillReports(ctx)
+	if !mayStillApply {
+		mayStillApply, err = im.stillReports(ctx)
 	}
-	if err == nil && mayApply {
+	if err == nil && mayStillApply {
 		err = im.awaitQuiet(ctx, safeMasters)
 	}
 	if errors.Is(err, errStillApplies) {

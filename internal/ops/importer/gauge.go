@@ -29,9 +29,9 @@ type gauge struct {
 	mu sync.Mutex
 	// applied is the offset up to which the stream has been applied.
 	applied int64
-	// reached is the latest sample whose offset has been applied.
-	reached sample
-	// isEstimate is true while reached is only the initial estimate.
+	// lastAppliedSample is the latest sample whose offset has been applied.
+	lastAppliedSample sample
+	// isEstimate is true while lastAppliedSample is only the initial estimate.
 	isEstimate bool
 	// pending holds the samples beyond the applied offset, in ascending order.
 	pending []sample
@@ -52,7 +52,7 @@ type reading struct {
 func (g *gauge) read(now time.Time) reading {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return reading{g.applied, g.reached.sourceTime, g.isEstimate, max(0, now.Sub(g.reached.localTime)), g.backlog}
+	return reading{g.applied, g.lastAppliedSample.sourceTime, g.isEstimate, max(0, now.Sub(g.lastAppliedSample.localTime)), g.backlog}
 }
 
 // add records a sample, and updates the estimate of how long the master's backlog lasts.
@@ -91,8 +91,8 @@ func (g *gauge) apply(offset int64) {
 	g.catchUp()
 }
 
-// forget drops the pending samples. After a failover, their offsets may never be reached.
-func (g *gauge) forget() {
+// dropPending drops the pending samples. After a failover, their offsets may never be reached.
+func (g *gauge) dropPending() {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.pending = nil
@@ -100,7 +100,7 @@ func (g *gauge) forget() {
 
 func (g *gauge) catchUp() {
 	for len(g.pending) > 0 && g.pending[0].offset <= g.applied {
-		g.reached = g.pending[0]
+		g.lastAppliedSample = g.pending[0]
 		g.pending = g.pending[1:]
 		g.isEstimate = false
 	}

@@ -48,14 +48,14 @@ type Options struct {
 	RewriteConfig bool
 }
 
-// Import is one run of an import. Call one of Files, Live, Finish, CheckFiles and CheckLive, once.
+// Import is one run of an import. Call one of FromFiles, FromServer, Finish, CheckFiles and CheckLive, once.
 type Import struct {
-	o Options
+	options Options
 	// runID identifies this process in positions.
 	runID string
 	// target is nil until the cluster is closed.
 	target *backup.Target
-	// source is the server that was given to Live.
+	// source is the server that was given to FromServer.
 	source remote.Server
 	// losses has the texts that warnOfLoss has printed.
 	losses []string
@@ -73,7 +73,7 @@ type Import struct {
 }
 
 // New returns an import that has not begun.
-func New(o Options) *Import { return &Import{o: o, runID: rand.Text()} }
+func New(o Options) *Import { return &Import{options: o, runID: rand.Text()} }
 
 // Stage is a phase of an import.
 type Stage int
@@ -127,14 +127,14 @@ func (im *Import) begin(stage Stage, total int64) {
 	im.total.Store(total)
 }
 
-func (im *Import) note(format string, args ...any) { im.o.Note(fmt.Sprintf(format, args...)) }
+func (im *Import) note(format string, args ...any) { im.options.Note(fmt.Sprintf(format, args...)) }
 
 // unlessAccepted turns a possible loss of data into an error that says how to override the refusal. With
 // Options.AcceptLoss it only warns, and returns nil. It returns nil if loss is nil.
 func (im *Import) unlessAccepted(loss error) error {
 	switch {
 	case loss == nil:
-	case im.o.AcceptLoss:
+	case im.options.AcceptLoss:
 		im.warnOfLoss(loss)
 	default:
 		return fmt.Errorf("%w. To go ahead anyway, add --accept-loss", loss)
@@ -155,17 +155,17 @@ func (im *Import) MayLackWrites() bool { return len(im.losses) > 0 }
 // closeCluster closes the cluster, unless it is already closed. The argument now is the source's time. The clock of an
 // already closed cluster is not advanced, because its keys may be outdated and must not expire.
 func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
-	im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
+	im.target, err = backup.FindImport(ctx, im.options.Nodes, Name)
 	if im.target == nil && err == nil && im.hasPosition(ctx) {
 		// Look again, because another importer may just have started.
-		im.target, err = backup.FindImport(ctx, im.o.Nodes, Name)
+		im.target, err = backup.FindImport(ctx, im.options.Nodes, Name)
 		if err == nil && im.target == nil {
 			return fmt.Errorf("the cluster has keys that an earlier import has left, such as %s: first run %s",
 				firstKey, abandonCommand)
 		}
 	}
 	if im.target == nil && err == nil {
-		im.target, err = backup.CloseForImport(ctx, im.o.Nodes, Name, now.Add(-backup.ClockMargin).UnixMilli())
+		im.target, err = backup.CloseForImport(ctx, im.options.Nodes, Name, now.Add(-backup.ClockMargin).UnixMilli())
 	}
 	return err
 }
@@ -175,7 +175,7 @@ func (im *Import) closeCluster(ctx context.Context, now time.Time) (err error) {
 func (im *Import) hasPosition(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
 	defer cancel()
-	_, err := im.o.Client.Get(ctx, firstKey)
+	_, err := im.options.Client.Get(ctx, firstKey)
 	return err == nil
 }
 
@@ -228,15 +228,15 @@ func (im *Import) openComplete(ctx context.Context) error {
 
 // Errors that decide what becomes of the cluster.
 var (
-	errRival   = errors.New("another flotilla import has taken over, or the import is being abandoned")
-	errEnded   = errors.New("another command has finished the import")
-	errDamaged = errors.New("what the source has sent is damaged")
+	errOtherImporter = errors.New("another flotilla import has taken over, or the import is being abandoned")
+	errEnded         = errors.New("another command has finished the import")
+	errDamaged       = errors.New("what the source has sent is damaged")
 )
 
 // stuckError is a failure that would happen again if the import was continued.
 type stuckError struct{ error }
 
-func stuck(format string, args ...any) error { return stuckError{fmt.Errorf(format, args...)} }
+func stuckErrorf(format string, args ...any) error { return stuckError{fmt.Errorf(format, args...)} }
 
 // giveUp handles a failure after the cluster was closed, and returns the error for the operator. If the copy is
 // incomplete, giveUp clears and reopens the cluster. It returns errEnded if another command has finished the import.
@@ -247,10 +247,10 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 	ctx, cancel := context.WithTimeout(ctx, cleanUpTimeout)
 	defer cancel()
 	// Read the positions first, because they are deleted only after the groups are marked as complete.
-	positions, errRead := im.readPositions(ctx)
-	target, err := backup.FindImport(ctx, im.o.Nodes, Name)
+	positions, readErr := im.readPositions(ctx)
+	target, err := backup.FindImport(ctx, im.options.Nodes, Name)
 	switch {
-	case err != nil || errRead != nil:
+	case err != nil || readErr != nil:
 		return fmt.Errorf("%w. %s", cause, retryAdvice)
 	case target == nil:
 		return im.howEnded(ctx, positions[0])
@@ -259,15 +259,15 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 			return err
 		}
 		return errEnded
-	case errors.Is(cause, errRival), positions[0].Run != im.runID && positions[0].Run != "":
-		return errRival
+	case errors.Is(cause, errOtherImporter), positions[0].Run != im.runID && positions[0].Run != "":
+		return errOtherImporter
 	}
 	if keepErr := im.adviseToKeep(ctx, cause, positions); keepErr != nil {
 		return keepErr
 	}
 	switch {
 	case positions[0].Run == im.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
-		if backup.Abandon(ctx, Name, im.o.Nodes) == nil {
+		if backup.Abandon(ctx, Name, im.options.Nodes) == nil {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):

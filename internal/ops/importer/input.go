@@ -45,13 +45,13 @@ func (in *input) close() {
 
 // openInputs returns the inputs that can be opened, and records the errors of the others. It reads all pipes at the
 // same time, because a redis-cli that writes into a full pipe has to wait, and its server then disconnects it.
-func (f *findings) openInputs(ctx context.Context, files Files) (inputs []*input) {
+func (f *problemList) openInputs(ctx context.Context, files Files) (inputs []*input) {
 	type result struct {
 		in  *input
 		err error
 	}
 	var results []chan result
-	for _, path := range f.distinct(files.Paths) {
+	for _, path := range f.distinctPaths(files.Paths) {
 		done := make(chan result)
 		results = append(results, done)
 		// Opening or reading a pipe cannot be interrupted, so this goroutine may outlive the call.
@@ -68,7 +68,7 @@ func (f *findings) openInputs(ctx context.Context, files Files) (inputs []*input
 	for _, done := range results {
 		select {
 		case r := <-done:
-			if f.ok(r.err) {
+			if f.record(r.err) {
 				inputs = append(inputs, r.in)
 			} else {
 				r.in.close()
@@ -79,9 +79,9 @@ func (f *findings) openInputs(ctx context.Context, files Files) (inputs []*input
 	return inputs
 }
 
-// distinct removes paths that refer to the same file as an earlier one. It records them as errors, because the operator
-// probably meant another file.
-func (f *findings) distinct(paths []string) (distinct []string) {
+// distinctPaths removes paths that refer to the same file as an earlier one. It records them as errors, because the
+// operator probably meant another file.
+func (f *problemList) distinctPaths(paths []string) (distinct []string) {
 	var infos []os.FileInfo
 	for _, path := range paths {
 		// Any error is reported later, when the file is opened.
@@ -89,7 +89,7 @@ func (f *findings) distinct(paths []string) (distinct []string) {
 		sameIndex := slices.IndexFunc(infos, func(other os.FileInfo) bool { return os.SameFile(info, other) })
 		sameIndex = max(sameIndex, slices.Index(distinct, path))
 		if sameIndex >= 0 {
-			f.ok(fmt.Errorf("%s and %s are the same file", distinct[sameIndex], path))
+			f.record(fmt.Errorf("%s and %s are the same file", distinct[sameIndex], path))
 			continue
 		}
 		distinct = append(distinct, path)

@@ -32,7 +32,7 @@ const (
 
 // inventory checks all inputs of an import from files, and keeps what the import has to know about them.
 type inventory struct {
-	*findings
+	*problemList
 	inputs []*input
 	now    time.Time
 
@@ -50,10 +50,10 @@ type inventory struct {
 }
 
 // inspectFiles opens and checks the inputs. The caller must close the result.
-func (f *findings) inspectFiles(ctx context.Context, files Files) *inventory {
+func (f *problemList) inspectFiles(ctx context.Context, files Files) *inventory {
 	f.im.begin(Receiving, 0)
 	errorsBefore := len(f.errs)
-	v := &inventory{findings: f, inputs: f.openInputs(ctx, files), now: time.Now(), firstExpiry: math.MaxInt64}
+	v := &inventory{problemList: f, inputs: f.openInputs(ctx, files), now: time.Now(), firstExpiry: math.MaxInt64}
 	size := int64(0)
 	for _, in := range v.inputs {
 		for _, file := range in.files {
@@ -63,13 +63,13 @@ func (f *findings) inspectFiles(ctx context.Context, files Files) *inventory {
 	f.im.begin(Checking, size)
 	if len(v.inputs) > 1 {
 		var err error
-		v.names, err = newNameIndex(f.im.o.Temp, size)
-		if f.ok(err) {
+		v.names, err = newNameIndex(f.im.options.Temp, size)
+		if f.record(err) {
 			defer v.names.close()
 		}
 	}
 	for i, in := range v.inputs {
-		if f.ok(catchFaults(func() error { return v.prepare(ctx, in) })) {
+		if f.record(catchFaults(func() error { return v.prepare(ctx, in) })) {
 			v.checkBase(ctx, i)
 			v.checkLogs(ctx, i)
 		}
@@ -95,7 +95,7 @@ func (v *inventory) close() {
 }
 
 // recordLoss records that the import would lack data, unless loss is nil or the operator accepts it.
-func (v *inventory) recordLoss(loss error) { v.ok(v.im.unlessAccepted(loss)) }
+func (v *inventory) recordLoss(loss error) { v.record(v.im.unlessAccepted(loss)) }
 
 // prepare finds out what an input consists of. It returns an error if the input cannot be read.
 func (v *inventory) prepare(ctx context.Context, in *input) error {
@@ -157,7 +157,7 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 func (v *inventory) checkLogs(ctx context.Context, input int) {
 	in := v.inputs[input]
 	refusedCount := 0
-	v.ok(v.im.eachCommand(ctx, in, func(l *log, c *aof.Command) error {
+	v.record(v.im.eachCommand(ctx, in, func(l *log, c *aof.Command) error {
 		run, err := v.checkCommand(c)
 		if err != nil {
 			refusedCount++
@@ -173,7 +173,7 @@ func (v *inventory) checkLogs(ctx context.Context, input int) {
 		return nil
 	}))
 	if refusedCount > 0 {
-		v.ok(fmt.Errorf("%s has commands that Flotilla cannot apply (%d in all): %s", in.name, refusedCount, rdbAdvice))
+		v.record(fmt.Errorf("%s has commands that Flotilla cannot apply (%d in all): %s", in.name, refusedCount, rdbAdvice))
 	}
 }
 
@@ -234,13 +234,13 @@ func (v *inventory) checkDuplicates(ctx context.Context) {
 	byPair := make(map[[2]int]int)
 	total := 0
 	advice := "name one file for each master, saved while no slots move"
-	v.ok(v.names.duplicates(ctx, func(storedName []byte, first, second int) {
+	v.record(v.names.duplicates(ctx, func(storedName []byte, first, second int) {
 		a := v.inputs[first]
 		b := v.inputs[second]
 		pair := [2]int{first, second}
 		total++
 		byPair[pair]++
-		if byPair[pair] <= listedDuplicatesMax || v.listsAll {
+		if byPair[pair] <= listedDuplicatesMax || v.shouldListAll {
 			db, name := keyname.Split(storedName)
 			v.list("the key %.200q of database %d: it is in both %s and %s", name, db, a.name, b.name)
 		}
@@ -249,6 +249,6 @@ func (v *inventory) checkDuplicates(ctx context.Context) {
 		}
 	}))
 	if total > 0 {
-		v.ok(fmt.Errorf("the files have keys in common (%d in all): %s", total, advice))
+		v.record(fmt.Errorf("the files have keys in common (%d in all): %s", total, advice))
 	}
 }

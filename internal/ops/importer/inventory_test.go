@@ -67,7 +67,7 @@ func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (output 
 			t.Fatal(err)
 		}
 	}
-	problems := &findings{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
+	problems := &problemList{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
 	v := problems.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
 	defer v.close()
 	err = problems.err(t.Context())
@@ -84,7 +84,7 @@ func aofOf(base, increment string) directory {
 	return directory{"a.manifest": manifest, "a.1.base.rdb": base, "a.1.incr.aof": increment}
 }
 
-func (d directory) with(name, content string) directory {
+func (d directory) withFile(name, content string) directory {
 	d[name] = content
 	return d
 }
@@ -121,7 +121,7 @@ func TestPartsOfDataSetsNeedAcceptLoss(t *testing.T) {
 		{directory{"dump.rdb": base}, "dump.rdb", "only a part of an AOF"},
 		{directory{"-": gzipped(base)}, "-", "only a part of an AOF"},
 		{directory{"a.3.base.aof": setB}, "a.3.base.aof", "only a part of an AOF"},
-		{aofOf(base, setB).with("a.2.incr.aof", setB), ".", "does not list the newer file"},
+		{aofOf(base, setB).withFile("a.2.incr.aof", setB), ".", "does not list the newer file"},
 		{aofOf(base, setB+setB[:9]), ".", "ends with 9 bytes"},
 		{aofOf(base, setB+logOf("multi", "flushall")), ".", "1 keys, 1 commands"},
 		{directory{"f": rdbOf("df-ver=1", "shard-count=2")}, "f", "Dragonfly"},
@@ -180,7 +180,7 @@ func TestNumberedKeysAreNotMistakenForAMissingMaster(t *testing.T) {
 				}
 				nextCheck += 1 + i/2
 				if isCertain, loss := c.missingMasters(1); isCertain {
-					t.Errorf("%d keys like %s with a suffix of %d bytes: %v", i, format, suffix, loss)
+					t.Errorf("%d keys like %s with a suffix of %d bytes are mistaken for a missing master: %v", i, format, suffix, loss)
 				}
 			}
 		}
@@ -195,7 +195,7 @@ func TestHashTagsAreNotMistakenForAMissingMaster(t *testing.T) {
 			keys = append(keys, fmt.Sprintf("{queue:%d}:%d", i%tags, i))
 		}
 		if _, err := (directory{"f": rdbOf(keys...)}).inspect(t, "f", false); err != nil {
-			t.Errorf("with %d tags: %v", tags, err)
+			t.Errorf("a file with %d hash tags is refused: %v", tags, err)
 		}
 	}
 }
@@ -208,10 +208,10 @@ func TestASilentPipeCanBeInterrupted(t *testing.T) {
 		io.WriteString(w, "R")
 		cancel()
 	}()
-	problems := &findings{im: New(Options{})}
+	problems := &problemList{im: New(Options{})}
 	problems.inspectFiles(ctx, Files{Paths: []string{StdinPath}, Stdin: r}).close()
 	if err := problems.err(ctx); !errors.Is(err, context.Canceled) {
-		t.Error(err)
+		t.Errorf("the interrupted check returned %v, want context.Canceled", err)
 	}
 }
 
@@ -221,7 +221,7 @@ func FuzzInput(f *testing.F) {
 	f.Add([]byte(logOf("copy", "select 99", "hsetex k fields 1 a b pxat 5", "xadd s maxlen = 1 limit 1 1 a b")))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		in := &input{name: "f", files: []*file{{data: data}}}
-		v := &inventory{findings: &findings{im: New(Options{Note: func(string) {}})}, inputs: []*input{in}}
+		v := &inventory{problemList: &problemList{im: New(Options{Note: func(string) {}})}, inputs: []*input{in}}
 		if v.prepare(t.Context(), in) == nil {
 			v.checkBase(t.Context(), 0)
 			v.checkLogs(t.Context(), 0)

@@ -47,7 +47,7 @@ func Abandon(ctx context.Context, nodes backup.Cluster) error {
 // TLS settings apply only if the import has used TLS. If a server demands credentials that are missing, CheckAbandon
 // calls the function warn and returns its result.
 func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, warn func(warning string) error) (err error) {
-	if im.target, err = backup.FindImport(ctx, im.o.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
+	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
 		return err
 	}
 	positions, err := im.readPositions(ctx)
@@ -111,44 +111,44 @@ func (im *Import) checkOtherCopy(ctx context.Context, source remote.Server, posi
 	results := survey(ctx, source, positions)
 	for _, p := range positions {
 		// Only masters count evictions, although their replicas delete the same keys.
-		hasEvicted := func(f surveyResult) bool {
-			return f.err == nil && f.info["role"] == "master" && (f.knows(p.ID) || f.runID() == p.Evictions.Server) &&
-				im.countEvictions(p.Evictions, f.master).check(f.master) != nil
+		hasEvicted := func(server surveyResult) bool {
+			return server.err == nil && server.info["role"] == "master" && (server.hasHistory(p.ID) || server.runID() == p.Evictions.Server) &&
+				im.countEvictions(p.Evictions, server.master).check(server.master) != nil
 		}
-		keeperIndex := slices.IndexFunc(results, p.isKeptBy)
+		holderIndex := slices.IndexFunc(results, p.isHeldBy)
 		const onlyCopy = "the cluster may have the only copy of some keys"
 		switch fork := findFork(results, p); {
 		case slices.ContainsFunc(results, hasEvicted):
 			return "", evictedError{errors.New(onlyCopy + ": the source has evicted them")}
-		case keeperIndex < 0 && fork != nil:
+		case holderIndex < 0 && fork != nil:
 			return "", fmt.Errorf("%s: %w", onlyCopy, fork)
-		case keeperIndex < 0:
+		case holderIndex < 0:
 			return "", fmt.Errorf("%s: the source (%s) does not answer, or may have lost them",
 				onlyCopy, strings.ReplaceAll(p.Servers, " ", ", "))
 		}
-		if !slices.ContainsFunc(results, func(f surveyResult) bool { return f.err == nil && p.isKeptBy(f) }) {
-			refusal = results[keeperIndex].err.Error()
+		if !slices.ContainsFunc(results, func(server surveyResult) bool { return server.err == nil && p.isHeldBy(server) }) {
+			refusal = results[holderIndex].err.Error()
 		}
 	}
 	return refusal, nil
 }
 
-// isKeptBy reports whether a server seems to have the data of a position, or a later state of it.
-func (p *position) isKeptBy(f surveyResult) bool {
-	isRemembered := p.remembers(f.addr)
-	if f.err != nil {
+// isHeldBy reports whether a server seems to have the data of a position, or a later state of it.
+func (p *position) isHeldBy(server surveyResult) bool {
+	isRemembered := p.remembers(server.addr)
+	if server.err != nil {
 		// Without credentials, we only know that the server runs, and what the import has recorded.
-		return isRemembered && !p.OnlyCopy && f.refuses()
+		return isRemembered && !p.OnlyCopy && server.refusesAccess()
 	}
 	switch {
-	case f.id() == p.ID:
-		return f.sample.offset >= p.lastWrite()
-	case f.knows(p.ID):
-		return f.missingBytes(*p) == 0
+	case server.replicationID() == p.ID:
+		return server.sample.offset >= p.lastWrite()
+	case server.hasHistory(p.ID):
+		return server.missingBytes(*p) == 0
 	}
 	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
-	// nothing, even with an AOF: programs may have written them since.
-	return isRemembered && !p.OnlyCopy && f.hasKeys() && f.runID() == p.Evictions.Server
+	// nothing, even with an AOF: applications may have written them since.
+	return isRemembered && !p.OnlyCopy && server.hasKeys() && server.runID() == p.Evictions.Server
 }
 
 // adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
@@ -187,7 +187,7 @@ func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy 
 func (im *Import) markLost(ctx context.Context, masters []*master, positions []position) (lost bool) {
 	for _, m := range masters[:min(len(masters), len(positions))] {
 		p := positions[m.index]
-		if p.remembers(m.server.Addr) && !p.isKeptBy(surveyResult{master: m, addr: m.server.Addr}) {
+		if p.remembers(m.server.Addr) && !p.isHeldBy(surveyResult{master: m, addr: m.server.Addr}) {
 			lost = true
 			if !p.OnlyCopy {
 				p.OnlyCopy = true

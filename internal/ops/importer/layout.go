@@ -43,7 +43,7 @@ func parseSlots(ranges []string) (*slots, error) {
 	s := &slots{text: strings.Join(ranges, " ")}
 	for _, r := range ranges {
 		if strings.HasPrefix(r, "[") {
-			return nil, stuck("the Redis Cluster is moving a slot, %.80s: %s", r, slotsMustStay)
+			return nil, stuckErrorf("the Redis Cluster is moving a slot, %.80s: %s", r, slotsMustStay)
 		}
 		from, to, _ := strings.Cut(r, "-")
 		first, errFirst := strconv.ParseUint(from, 10, 14)

@@ -24,7 +24,7 @@ const holdEvery = time.Second
 // Live imports from a running server or Redis Cluster, or resumes an interrupted import. It returns nil when another
 // command has finished the import.
 func (im *Import) Live(ctx context.Context, source remote.Server) error {
-	probe, err := tempFile(im.o.Temp)
+	probe, err := tempFile(im.options.Temp)
 	if err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (im *Import) checkResume(ctx context.Context, masters []*master) error {
 		return fmt.Errorf("%w. Another import is running: check the addresses of the source and of the cluster", err)
 	}
 	advice := startOverAdvice
-	knownAddrs := remembered(positions)
+	knownAddrs := rememberedAddrs(positions)
 	if len(knownAddrs) > 0 && !slices.ContainsFunc(masters, func(m *master) bool { return slices.Contains(knownAddrs, m.server.Addr) }) {
 		advice = "This cluster imports from " + positions[0].sourceURL() + ": check the addresses of the source and of the cluster"
 	}
@@ -110,17 +110,17 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 		return err
 	}
 	if positions[0].isCopying() {
-		err = im.attempt(ctx, masters, nil)
+		err = im.runStreams(ctx, masters, nil)
 	} else if err = checkLayout(masters, positions); err == nil {
 		im.note("Continuing an earlier import")
-		err = im.attempt(ctx, masters, positions)
+		err = im.runStreams(ctx, masters, positions)
 	}
-	for recurred := false; ; {
+	for hasRecurred := false; ; {
 		var copyErr copyAgainError
-		if !errors.As(err, &copyErr) || copyErr.recurs && recurred {
+		if !errors.As(err, &copyErr) || copyErr.isLikelyToRecur && hasRecurred {
 			return err
 		}
-		recurred = recurred || copyErr.recurs
+		hasRecurred = hasRecurred || copyErr.isLikelyToRecur
 		if masters, err = im.redial(ctx, source); err != nil {
 			return fmt.Errorf("%v, and %w", copyErr, err)
 		}
@@ -129,7 +129,7 @@ func (im *Import) follow(ctx context.Context, source remote.Server, masters []*m
 			return err
 		}
 		im.note("Copying again, because %v", copyErr)
-		err = im.attempt(ctx, masters, nil)
+		err = im.runStreams(ctx, masters, nil)
 	}
 }
 
@@ -147,7 +147,7 @@ func (im *Import) checkReplace(ctx context.Context, masters []*master) error {
 				positions[i].Time = max(positions[i].Time, reading.sourceTime)
 			}
 		}
-		err = masters[i].mayReplace(positions[i])
+		err = masters[i].checkMayReplace(positions[i])
 	}
 	if err != nil {
 		return err
@@ -160,16 +160,16 @@ func (im *Import) redial(ctx context.Context, source remote.Server) (masters []*
 	masters, err = dialMasters(ctx, source)
 	// No lock is needed, because only this goroutine changes im.streams.
 	for _, s := range im.streams {
-		if server, _ := s.link(); err != nil && server.Addr != source.Addr {
+		if server, _ := s.masterAndStart(); err != nil && server.Addr != source.Addr {
 			masters, err = dialMasters(ctx, server)
 		}
 	}
 	return masters, err
 }
 
-// attempt runs all streams until one fails. They resume at the positions in resumeAt, or start with a new copy if that
-// is nil.
-func (im *Import) attempt(ctx context.Context, masters []*master, resumeAt []position) error {
+// runStreams runs all streams until one fails. They resume at the positions in resumeAt, or start with a new copy if
+// that is nil.
+func (im *Import) runStreams(ctx context.Context, masters []*master, resumeAt []position) error {
 	streams := make([]*stream, len(masters))
 	for i, m := range masters {
 		s := im.newStream(i, m)
@@ -178,9 +178,9 @@ func (im *Import) attempt(ctx context.Context, masters []*master, resumeAt []pos
 		if resumeAt != nil {
 			age := time.Duration(m.sample.sourceTime-resumeAt[i].Time) * time.Millisecond
 			s.start = resumeAt[i].point()
-			s.gauge.reached = sample{sourceTime: resumeAt[i].Time, localTime: m.sample.localTime.Add(-age)}
-			s.servers = m.remember(resumeAt[i].Servers)
-			if resumeAt[i].Evictions.Server == "" || im.o.AcceptLoss {
+			s.gauge.lastAppliedSample = sample{sourceTime: resumeAt[i].Time, localTime: m.sample.localTime.Add(-age)}
+			s.servers = m.addToServers(resumeAt[i].Servers)
+			if resumeAt[i].Evictions.Server == "" || im.options.AcceptLoss {
 				resumeAt[i].Evictions = im.countEvictions(resumeAt[i].Evictions, m)
 			}
 		}
@@ -191,7 +191,7 @@ func (im *Import) attempt(ctx context.Context, masters []*master, resumeAt []pos
 	im.mu.Unlock()
 	defer closeMasters(masters)
 	loops, ctx := errgroup.WithContext(ctx)
-	loops.Go(func() error { return im.hold(ctx, streams) })
+	loops.Go(func() error { return im.advanceClock(ctx, streams) })
 	loops.Go(func() (err error) {
 		if resumeAt == nil {
 			if resumeAt, err = im.copy(ctx, loops, masters, streams); err != nil {
@@ -214,9 +214,9 @@ func (im *Import) attempt(ctx context.Context, masters []*master, resumeAt []pos
 	return loops.Wait()
 }
 
-// hold periodically advances the held clock, and reports the lag to the cluster.
-func (im *Import) hold(ctx context.Context, streams []*stream) error {
-	for hasAnnounced := false; ; {
+// advanceClock periodically advances the held clock, and reports the lag to the cluster.
+func (im *Import) advanceClock(ctx context.Context, streams []*stream) error {
+	for hasReportedInStep := false; ; {
 		status := im.Status()
 		clockLimit := int64(math.MaxInt64)
 		isEstimate := false
@@ -232,8 +232,8 @@ func (im *Import) hold(ctx context.Context, streams []*stream) error {
 		if err := im.target.Hold(ctx, clockLimit, status.Lag); err != nil {
 			return err
 		}
-		if !hasAnnounced && !isEstimate && status.Lag < lagMax {
-			hasAnnounced = true
+		if !hasReportedInStep && !isEstimate && status.Lag < lagMax {
+			hasReportedInStep = true
 			im.note("In step with the source: flotilla import finish switches over")
 		}
 		if err := tick.Sleep(ctx, holdEvery); err != nil {
@@ -275,7 +275,7 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 		im.note("Replacing the cluster's keys. If this is interrupted and the source is lost, run flotilla import %s",
 			strings.Join(sparesIn(dumps), " "))
 	}
-	positions, n, err := im.replace(ctx, positions, dumps)
+	positions, counts, err := im.replace(ctx, positions, dumps)
 	if err != nil {
 		return nil, err
 	}
@@ -283,7 +283,7 @@ func (im *Import) copy(ctx context.Context, loops *errgroup.Group, masters []*ma
 		next[i].Database = dumps[i].database
 	}
 	if positions, err = im.swap(ctx, positions, next); err == nil {
-		im.note("Copied %v in %v", n, time.Since(began).Round(100*time.Millisecond))
+		im.note("Copied %v in %v", counts, time.Since(began).Round(100*time.Millisecond))
 		removeSpares(im.sparesOf(masters))
 		im.warnOfSpares()
 	}
@@ -320,7 +320,7 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 		return nil, err
 	}
 	if slices.ContainsFunc(current, func(p position) bool { return p.Run != im.runID }) {
-		return nil, errRival
+		return nil, errOtherImporter
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(current) {
@@ -329,7 +329,7 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 		}
 		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
 		if !current[0].isCopying() {
-			guard := evictionGuard{stream: streams[i], count: next[i].Evictions}
+			guard := evictionGuard{stream: streams[i], evictionCounts: next[i].Evictions}
 			err = guard.check(ctx)
 			guard.close()
 		}

@@ -41,7 +41,7 @@ func transactions(q *queue, limit int) (text string) {
 			}
 		}
 		text += "| "
-		q.drop(steps[len(steps)-1].after.Offset)
+		q.drop(steps[len(steps)-1].end.Offset)
 		q.fill()
 	}
 	return text
@@ -95,7 +95,7 @@ func TestTheStreamStopsBeforeWhatCannotBeApplied(t *testing.T) {
 		q := queueOf("incr a,"+commands+",incr a", masterSlots)
 		got := strings.ReplaceAll(transactions(q, 9), "| ", "")
 		if got != "0a " || q.stopErr == nil || !strings.Contains(q.stopErr.Error(), want) {
-			t.Errorf("%s: %q, %v", commands, got, q.stopErr)
+			t.Errorf("%s: applied %q and stopped with %v, want only the first command and another reason", commands, got, q.stopErr)
 		}
 	}
 }
@@ -127,7 +127,7 @@ func TestASpoolKeepsTheOrderAndFreesItsFiles(t *testing.T) {
 	}
 	names, _ := os.ReadDir(dir)
 	if !bytes.Equal(got, sent) || len(s.files)+len(names) > 0 {
-		t.Errorf("equal: %v; %d files are open, and %d have names", bytes.Equal(got, sent), len(s.files), len(names))
+		t.Errorf("the bytes read equal those written: %v; %d files are open, and %d have names, want none", bytes.Equal(got, sent), len(s.files), len(names))
 	}
 }
 
@@ -141,7 +141,7 @@ func TestAGaugeShowsOnlyWhatIsApplied(t *testing.T) {
 	r := g.read(began.Add(3 * samplesMax * time.Second))
 	if r.sourceTime != 3*samplesMax-2 || r.lag != 2*time.Second || r.backlog != 10*time.Second ||
 		cap(g.pending) > 2*samplesMax {
-		t.Errorf("%+v", r)
+		t.Errorf("the reading is %+v, want the last applied sample, a lag of 2s and a backlog of 10s", r)
 	}
 }
 
@@ -155,7 +155,7 @@ e :0@0 master,noaddr - 0 0 4 disconnected
 	if want := []string{"10.0.0.1:7000", "asked:7001", "[::1]:7002", "name:7003"}; err != nil ||
 		!slices.Equal(l.nodes, want) ||
 		len(l.shards) != 2 || l.shards[0].addr != "asked:7001" || l.ownSlots != "0-7998 7999" {
-		t.Errorf("%v, %q, %v", l.nodes, l.ownSlots, err)
+		t.Errorf("got the nodes %v, the own slots %q and the error %v, want four nodes and two shards", l.nodes, l.ownSlots, err)
 	}
 	for _, ranges := range []string{"0-100 [7->-a]", "0-16384", "x"} {
 		if _, err := parseLayout("b :1@2 myself,master - 0 0 2 connected "+ranges, "asked:1"); err == nil {
@@ -178,7 +178,7 @@ func TestAFileThatShrinksIsAnError(t *testing.T) {
 	defer d.close()
 	f.Truncate(0)
 	if err := New(Options{}).check(t.Context(), []*dump{d}); err == nil {
-		t.Error("no error")
+		t.Error("the check of a truncated file returned no error")
 	}
 }
 

@@ -75,7 +75,7 @@ type position struct {
 	Idle int64 `json:"idle,omitempty"`
 	// Discarded is true if a copy from a new master has replaced writes that this master lacked.
 	Discarded bool `json:"discarded,omitempty"`
-	// Ended is the Run of the last process that has stopped by itself.
+	// Ended is the RunID of the last process that has stopped by itself.
 	Ended string `json:"ended,omitempty"`
 
 	// version is the version of the key, or 0 if it does not exist.
@@ -141,14 +141,14 @@ var retryPauses = backoff.Backoff{First: 50 * time.Millisecond, Most: time.Secon
 // isFinal reports whether a request to the cluster would fail again.
 func isFinal(err error) bool {
 	return errors.Is(err, client.ErrInvalid) || errors.Is(err, client.ErrDenied) || errors.Is(err, client.ErrNoSpace) ||
-		errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrClosed) || errors.Is(err, errRival)
+		errors.Is(err, client.ErrOtherCluster) || errors.Is(err, client.ErrClosed) || errors.Is(err, errOtherImporter)
 }
 
 // withRetries retries a request while the cluster is unavailable, for up to outageMax.
-func withRetries(ctx context.Context, try func(context.Context) error) error {
+func withRetries(ctx context.Context, request func(context.Context) error) error {
 	for tries, began := 0, time.Now(); ; tries++ {
 		attemptCtx, cancel := context.WithTimeout(ctx, requestTimeout)
-		err := try(attemptCtx)
+		err := request(attemptCtx)
 		cancel()
 		if err == nil || isFinal(err) || time.Since(began) > outageMax {
 			return err
@@ -163,7 +163,7 @@ func withRetries(ctx context.Context, try func(context.Context) error) error {
 func (im *Import) readPosition(ctx context.Context, master int) (p position, err error) {
 	var item client.Item
 	err = withRetries(ctx, func(ctx context.Context) (err error) {
-		if item, err = im.o.Client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
+		if item, err = im.options.Client.Get(ctx, positionKey(master)); errors.Is(err, client.ErrNotFound) {
 			return nil
 		}
 		return err
@@ -176,7 +176,7 @@ func (im *Import) readPosition(ctx context.Context, master int) (p position, err
 		value = value[:len(value)-len(sealMark)]
 	}
 	if json.Unmarshal(value, &p) != nil || p.Masters < 1 || p.Masters > hashslot.Count {
-		return position{}, stuck("the key %s was not written by flotilla import", positionKey(master))
+		return position{}, stuckErrorf("the key %s was not written by flotilla import", positionKey(master))
 	}
 	p.version = item.Version
 	p.sealed = len(value) < len(item.Value) && !p.isCopying()
@@ -195,14 +195,14 @@ func (im *Import) readPositions(ctx context.Context) (positions []position, err 
 	return positions, nil
 }
 
-// swap replaces the positions atomically, and returns the new ones with their versions. It returns errRival if an old
-// position has changed or is sealed. The slice next must be at least as long as the slice old.
+// swap replaces the positions atomically, and returns the new ones with their versions. It returns errOtherImporter if
+// an old position has changed or is sealed. The slice next must be at least as long as the slice old.
 func (im *Import) swap(ctx context.Context, old, next []position) (stored []position, err error) {
 	if old[0].sealed {
-		return nil, errRival
+		return nil, errOtherImporter
 	}
 	err = withRetries(ctx, func(ctx context.Context) error {
-		txn := im.o.Client.Txn()
+		txn := im.options.Client.Txn()
 		for i := range next {
 			next[i].Run = im.runID
 			next[i].Masters = len(next)
@@ -220,7 +220,7 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	}
 	isSame := func(a, b position) bool { return bytes.Equal(a.encode(), b.encode()) }
 	if err == nil && !slices.EqualFunc(stored, next, isSame) {
-		return nil, errRival
+		return nil, errOtherImporter
 	}
 	return stored, err
 }
@@ -235,7 +235,7 @@ func (im *Import) claim(ctx context.Context) (claimed []position, err error) {
 		if old, err = im.readPositions(ctx); err != nil {
 			return nil, err
 		}
-		if claimed, err = im.swap(ctx, old, slices.Clone(old)); !errors.Is(err, errRival) {
+		if claimed, err = im.swap(ctx, old, slices.Clone(old)); !errors.Is(err, errOtherImporter) {
 			break
 		}
 	}
@@ -251,7 +251,7 @@ var errNoCopy = errors.New("the cluster has no whole copy: flotilla import is st
 func (im *Import) seal(ctx context.Context) error {
 	err := withRetries(ctx, func(ctx context.Context) error {
 		mark := client.AppendOp(firstKey, []byte(sealMark))
-		_, err := im.o.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
+		_, err := im.options.Client.Txn().If(client.Exists(firstKey)).Then(mark).Commit(ctx)
 		return err
 	})
 	if err != nil {
@@ -285,7 +285,7 @@ func (im *Import) deletePositions(ctx context.Context) error {
 		return err
 	}
 	return withRetries(ctx, func(ctx context.Context) error {
-		txn := im.o.Client.Txn()
+		txn := im.options.Client.Txn()
 		for i := range positions {
 			txn.Then(client.DeleteOp(positionKey(i)))
 		}
@@ -331,7 +331,7 @@ func (im *Import) runOnPosition(ctx context.Context, p position, command string,
 
 func (im *Import) submit(ctx context.Context, q *flotillav1.Request) error {
 	answer := make(chan error, 1)
-	im.o.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
+	im.options.Client.Submit(q, func(_ *flotillav1.Response, err error) { answer <- err })
 	select {
 	case err := <-answer:
 		return err

@@ -20,8 +20,8 @@ const (
 	stepBytesMax = 4 << 20
 )
 
-// readBytes is the minimum amount by which the queue's buffer grows.
-const readBytes = 256 << 10
+// bufferGrowBytes is the minimum amount by which the queue's buffer grows.
+const bufferGrowBytes = 256 << 10
 
 // step is a command of a master's stream.
 type step struct {
@@ -32,7 +32,7 @@ type step struct {
 	// deletes is true for DEL and UNLINK, which a master also sends for evicted keys.
 	deletes bool
 	bytes   int
-	after   cursor
+	end     cursor
 }
 
 // String names the command and its first key.
@@ -40,7 +40,7 @@ func (s step) String() string {
 	if len(s.run.GetKeys()) == 0 {
 		return "a command without keys"
 	}
-	return describe(s.run.Args[0], s.run.Args[s.run.Keys[0]], s.after.Database)
+	return describe(s.run.Args[0], s.run.Args[s.run.Keys[0]], s.end.Database)
 }
 
 func bytesOf(steps []step) (n int) {
@@ -75,11 +75,11 @@ type queue struct {
 	missingFeatures []string
 }
 
-func (q *queue) full() bool { return len(q.steps) >= stepsMax || q.bytes >= stepBytesMax }
+func (q *queue) isFull() bool { return len(q.steps) >= stepsMax || q.bytes >= stepBytesMax }
 
 // fill parses what has arrived, until there is enough for a transaction.
 func (q *queue) fill() {
-	for !q.full() && q.stopErr == nil {
+	for !q.isFull() && q.stopErr == nil {
 		args, size, err := remote.ParseCommand(q.unparsed)
 		switch {
 		case err != nil:
@@ -90,7 +90,7 @@ func (q *queue) fill() {
 		case len(q.unparsed) > limits.RequestBytesMax:
 			// The command's name is on the third line, after two lengths.
 			lines := append(bytes.Split(q.unparsed[:100], []byte("\r\n")), nil, nil)
-			q.stopErr = stuck("the source has run a command of more than %d MiB: %q in database %d",
+			q.stopErr = stuckErrorf("the source has run a command of more than %d MiB: %q in database %d",
 				limits.RequestBytesMax>>20, lines[2], q.end.Database)
 		case !q.read():
 			return
@@ -102,7 +102,7 @@ func (q *queue) fill() {
 func (q *queue) read() bool {
 	length := len(q.unparsed)
 	if length == cap(q.unparsed) {
-		q.unparsed = slices.Grow(q.unparsed, max(length, readBytes))
+		q.unparsed = slices.Grow(q.unparsed, max(length, bufferGrowBytes))
 	}
 	n, err := q.take(q.unparsed[length:cap(q.unparsed)])
 	q.unparsed = q.unparsed[:length+n]
@@ -112,28 +112,28 @@ func (q *queue) read() bool {
 
 // add appends a step for a command, or returns an error if the command cannot be applied.
 func (q *queue) add(args [][]byte, size int) (err error) {
-	s := step{bytes: size, after: q.end}
-	s.after.Offset += int64(size)
+	s := step{bytes: size, end: q.end}
+	s.end.Offset += int64(size)
 	switch name := strings.ToLower(string(args[0][:min(len(args[0]), 40)])); name {
 	case "ping", "replconf", "publish", "spublish", "script":
 	case "multi", "exec":
-		s.after.Torn = name == "multi"
+		s.end.Torn = name == "multi"
 	case "select":
-		if s.after.Database, err = strconv.Atoi(string(args[len(args)-1])); err != nil || s.after.Database < 0 {
+		if s.end.Database, err = strconv.Atoi(string(args[len(args)-1])); err != nil || s.end.Database < 0 {
 			return fmt.Errorf("%w at offset %d: SELECT has no database", errDamaged, q.end.Offset)
 		}
 	case "restore-asking":
-		return stuck("%s has received a key from another master: %s", q.slots, slotsMustStay)
+		return stuckErrorf("%s has received a key from another master: %s", q.slots, slotsMustStay)
 	case "cluster", "trimslots":
-		return stuck("%s is moving or flushing slots: %s", q.slots, slotsMustStay)
+		return stuckErrorf("%s is moving or flushing slots: %s", q.slots, slotsMustStay)
 	case "flushdb", "flushall":
 		if q.slots != nil {
-			return stuck("%s was flushed, and the keys of one master cannot be deleted alone", q.slots)
+			return stuckErrorf("%s was flushed, and the keys of one master cannot be deleted alone", q.slots)
 		}
 		s.flushes = true
 		// A database that Flotilla does not have holds no keys, and needs no flush.
-		if name == "flushall" || s.after.Database < keyname.Databases {
-			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.after.Database % keyname.Databases)}
+		if name == "flushall" || s.end.Database < keyname.Databases {
+			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.end.Database % keyname.Databases)}
 		}
 	default:
 		args, missingFeature := rewrite(name, args)
@@ -150,7 +150,7 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 	}
 	q.steps = append(q.steps, s)
 	q.bytes += size
-	q.end = s.after
+	q.end = s.end
 	return nil
 }
 
@@ -158,7 +158,7 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	database := q.end.Database
 	refuse := func(key []byte, reason string) error {
-		return stuck("cannot apply %s: %s", describe(args[0], key, database), reason)
+		return stuckErrorf("cannot apply %s: %s", describe(args[0], key, database), reason)
 	}
 	switch c := catalog.FindAtLeader(args); {
 	case c == nil || !c.Runs || !c.Takes(len(args)):
@@ -170,7 +170,7 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 		// Invalid arguments are reported when the command runs.
 		keys, _ := c.KeysOf(args)
 		for _, keyIndex := range keys {
-			if reason := refuseName(database, args[keyIndex], q.slots); reason != "" {
+			if reason := whyNameIsRefused(database, args[keyIndex], q.slots); reason != "" {
 				return nil, refuse(args[keyIndex], reason)
 			}
 			run.Keys = append(run.Keys, uint32(keyIndex))
@@ -190,11 +190,11 @@ func (q *queue) next(softLimit, hardLimit int) []step {
 	}
 	completeSteps := 0
 	for i := 0; i < n && completeSteps < softLimit; i++ {
-		if !q.steps[i].after.Torn {
+		if !q.steps[i].end.Torn {
 			completeSteps = i + 1
 		}
 	}
-	if completeSteps > 0 || n == len(q.steps) && !q.full() {
+	if completeSteps > 0 || n == len(q.steps) && !q.isFull() {
 		return q.steps[:completeSteps]
 	}
 	return q.steps[:n]
@@ -202,13 +202,13 @@ func (q *queue) next(softLimit, hardLimit int) []step {
 
 // hasMore reports whether another complete transaction follows the first n steps. It assumes so if the queue is full.
 func (q *queue) hasMore(n int) bool {
-	return q.full() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.after.Torn })
+	return q.isFull() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.end.Torn })
 }
 
 // drop removes the steps up to an offset, and returns how many of them were commands on keys.
 func (q *queue) drop(offset int64) (commands int64) {
 	n := 0
-	for ; n < len(q.steps) && q.steps[n].after.Offset <= offset; n++ {
+	for ; n < len(q.steps) && q.steps[n].end.Offset <= offset; n++ {
 		q.bytes -= q.steps[n].bytes
 		if q.steps[n].run != nil {
 			commands++

@@ -112,7 +112,7 @@ func (im *Import) replay(ctx context.Context, inputs []*input, start position) (
 	feeding.Go(func() { w.CloseWithError(im.feed(ctx, inputs, w)) })
 	a := applier{stream: &stream{im: im}, queue: queue{take: r.Read}, position: start, targetSteps: stepsMin, stepLimit: stepsMax}
 	for a.queue.fill(); len(a.queue.steps) > 0; a.queue.fill() {
-		if err := a.try(ctx, a.queue.next(a.targetSteps, a.stepLimit)); err != nil {
+		if err := a.tryCommit(ctx, a.queue.next(a.targetSteps, a.stepLimit)); err != nil {
 			return a.position, err
 		}
 	}
@@ -124,7 +124,7 @@ func (im *Import) replay(ctx context.Context, inputs []*input, start position) (
 
 // feed writes the commands of the inputs as one stream.
 func (im *Import) feed(ctx context.Context, inputs []*input, w io.Writer) error {
-	out := bufio.NewWriterSize(w, readBytes)
+	out := bufio.NewWriterSize(w, bufferGrowBytes)
 	selectedDatabase := 0
 	for _, in := range inputs {
 		err := im.eachCommand(ctx, in, func(_ *log, c *aof.Command) error {

@@ -97,20 +97,20 @@ func (im *Import) extendRefusal(ctx context.Context, masters []*master) {
 		replicas = appendNew(replicas, m.replicas(), surveyedMax)
 	}
 	refuse := func(ctx context.Context, replica *master) error {
-		if !slices.ContainsFunc(masters, func(m *master) bool { return replica.knows(m.id()) }) {
+		if !slices.ContainsFunc(masters, func(m *master) bool { return replica.hasHistory(m.replicationID()) }) {
 			return errors.New("the server at this address has other data")
 		}
 		_, err := replica.conn.Do(ctx, "CONFIG", "SET", replicasSetting, replicasNeeded, lagSetting, strconv.Itoa(tokenMin))
-		if err == nil && im.o.RewriteConfig {
+		if err == nil && im.options.RewriteConfig {
 			im.rewriteConfig(ctx, replica)
 		}
 		return err
 	}
-	for _, f := range visit(ctx, masters[0].server, replicas, replicaTimeout, refuse) {
-		if f.err != nil {
-			im.note("WARNING: the replica %s will take writes if it is promoted, so shut it down: %v", f.addr, f.err)
+	for _, replica := range visitServers(ctx, masters[0].server, replicas, replicaTimeout, refuse) {
+		if replica.err != nil {
+			im.note("WARNING: the replica %s will take writes if it is promoted, so shut it down: %v", replica.addr, replica.err)
 		} else {
-			im.note("The replica %s will refuse writes if it is promoted", f.addr)
+			im.note("The replica %s will refuse writes if it is promoted", replica.addr)
 		}
 	}
 }
@@ -122,7 +122,7 @@ func (im *Import) saveRefusal(ctx context.Context, masters []*master) {
 	savedCount := 0
 	for _, m := range masters {
 		switch {
-		case im.o.RewriteConfig:
+		case im.options.RewriteConfig:
 			if im.rewriteConfig(ctx, m) {
 				savedCount++
 			}
@@ -145,8 +145,8 @@ func (im *Import) rewriteConfig(ctx context.Context, m *master) bool {
 	return err == nil
 }
 
-// checkOwn fails unless the master still has the settings of this process. Otherwise it may have taken writes.
-func (s *settings) checkOwn(ctx context.Context, conn *remote.Conn) error {
+// checkUnchanged fails unless the master still has the settings of this process. Otherwise it may have taken writes.
+func (s *settings) checkUnchanged(ctx context.Context, conn *remote.Conn) error {
 	for name, want := range map[string]string{replicasSetting: replicasNeeded, lagSetting: s.token} {
 		value, err := getSetting(ctx, conn, name)
 		if err != nil {

@@ -67,9 +67,9 @@ func dialMaster(ctx context.Context, server remote.Server, masterSlots *slots) (
 func (im *Import) checkSource(masters []*master) error {
 	var dangers []error
 	for _, m := range masters {
-		if m.evicted() > 0 {
+		if m.evictedKeys() > 0 {
 			im.note("WARNING: %s has already evicted %d of its keys. The cluster will lack them too",
-				m.server.Addr, m.evicted())
+				m.server.Addr, m.evictedKeys())
 		}
 		if m.hasRoomForBacklog() {
 			im.note("To let the import resume after a longer outage of its link to %s, %s",
@@ -94,16 +94,20 @@ func (m *master) refresh(ctx context.Context) error {
 	return nil
 }
 
-func (m *master) id() string { return m.info["master_replid"] }
+func (m *master) replicationID() string { return m.info["master_replid"] }
 
 // runID changes when the server restarts.
 func (m *master) runID() string { return m.info["run_id"] }
 
 // isMasterOf reports whether the server writes the stream with this replication ID.
-func (m *master) isMasterOf(id string) bool { return m.info["role"] == "master" && m.id() == id }
+func (m *master) isMasterOf(id string) bool {
+	return m.info["role"] == "master" && m.replicationID() == id
+}
 
-// knows reports whether the master's stream has, or once had, the given replication ID.
-func (m *master) knows(id string) bool { return id == m.id() || id == m.info["master_replid2"] }
+// hasHistory reports whether the master's stream has, or once had, the given replication ID.
+func (m *master) hasHistory(id string) bool {
+	return id == m.replicationID() || id == m.info["master_replid2"]
+}
 
 func (m *master) isValkey() bool { return m.info["valkey_version"] != "" }
 
@@ -135,7 +139,7 @@ func (m *master) checkRole(ctx context.Context) error {
 	l, err := askLayout(ctx, m.conn, m.server.Addr)
 	// Having no slots at all is not a permanent error: the master is being replaced by its replica.
 	if err == nil && l.ownSlots != "" && l.ownSlots != m.slots.text {
-		return stuck("%s now has %.200s: %s", m.slots, l.ownSlots, slotsMustStay)
+		return stuckErrorf("%s now has %.200s: %s", m.slots, l.ownSlots, slotsMustStay)
 	}
 	if err == nil && l.ownSlots == "" {
 		return fmt.Errorf("%s has no slots", m.server.Addr)
@@ -150,7 +154,7 @@ func (m *master) String() string {
 	if m.isValkey() {
 		product = "Valkey " + m.info["valkey_version"]
 	}
-	size := m.backlog()
+	size := m.backlogBytes()
 	text := fmt.Sprintf("%s at %s, with a backlog of %s", product, m.server.Addr, bytesize.Text(size))
 	// This overestimates the write rate, because it includes read commands.
 	inputKBps, _ := strconv.ParseFloat(m.info["instantaneous_input_kbps"], 64)
@@ -213,7 +217,7 @@ func askLayout(ctx context.Context, conn *remote.Conn, addr string) (layout, err
 // checkLayout returns an error if the masters and their slots do not match the positions.
 func checkLayout(masters []*master, positions []position) error {
 	if !slices.EqualFunc(masters, positions, func(m *master, p position) bool { return m.slots.ranges() == p.Slots }) {
-		return stuck("the source has other masters or slots than when it was copied: %s", slotsMustStay)
+		return stuckErrorf("the source has other masters or slots than when it was copied: %s", slotsMustStay)
 	}
 	return nil
 }

@@ -35,7 +35,7 @@ func TestCommandsOfAMasterAreRewritten(t *testing.T) {
 	} {
 		q := queueOf(sent, nil)
 		if q.stopErr != nil {
-			t.Errorf("%s: %v", sent, q.stopErr)
+			t.Errorf("%s stopped the queue with %v, want no error", sent, q.stopErr)
 		} else if got := bytes.Join(q.steps[0].run.GetArgs(), []byte(" ")); string(got) != want {
 			t.Errorf("%s becomes %q, want %q", sent, got, want)
 		}
@@ -55,8 +55,8 @@ func TestTheSuggestedBacklogFits(t *testing.T) {
 				t.Errorf("%v is accepted, or gets the advice %q", m.info, m.backlogAdvice())
 			}
 			m.info["repl_backlog_size"] = fmt.Sprint(m.safeBacklog())
-			if err := m.checkBacklog(); err != nil || used+m.backlog() > limit {
-				t.Errorf("%v: %v", m.info, err)
+			if err := m.checkBacklog(); err != nil || used+m.backlogBytes() > limit {
+				t.Errorf("with the suggested backlog, the server %v exceeds its memory or fails the check: %v", m.info, err)
 			}
 		}
 	}
@@ -83,7 +83,7 @@ func TestWhichServersMayHaveMoreWrites(t *testing.T) {
 	} {
 		err := serverWith(fields).checkCovered([]position{{ID: "x"}, {ID: "a", cursor: cursor{Offset: 100}}})
 		if (err != nil) != mayHaveMore {
-			t.Errorf("%s: %v", fields, err)
+			t.Errorf("for the server %s, checkCovered returned %v, want the opposite outcome", fields, err)
 		}
 	}
 }
@@ -93,9 +93,9 @@ func TestAPositionRemembersTheLatestServers(t *testing.T) {
 	for port := range 2 * rememberedMax {
 		m := serverWith(fmt.Sprint("slave0:ip=import,port=0 slave1:ip=::1,port=", port+1))
 		m.server.Addr = "master:1"
-		servers = m.remember(servers)
+		servers = m.addToServers(servers)
 	}
 	if !strings.HasPrefix(servers, "master:1 [::1]:16 [::1]:15 ") || len(strings.Fields(servers)) != rememberedMax {
-		t.Error(servers)
+		t.Errorf("the position remembers %q, want the master and its latest replicas", servers)
 	}
 }

@@ -24,9 +24,9 @@ func (m *master) spareName() string {
 // createCopyFile returns an empty file for the copy of a master. Only a spare outlives the process.
 func (im *Import) createCopyFile(m *master, d *dump) (*os.File, error) {
 	if !d.isSpare {
-		return tempFile(im.o.Temp)
+		return tempFile(im.options.Temp)
 	}
-	f, err := os.CreateTemp(im.o.Temp, m.spareName()+"*.rdb")
+	f, err := os.CreateTemp(im.options.Temp, m.spareName()+"*.rdb")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errTemp, err)
 	}
@@ -46,8 +46,8 @@ func sparesIn(dumps []*dump) (paths []string) {
 
 // findSpares returns the paths of the spares whose names begin with a prefix.
 func (im *Import) findSpares(prefix string) (paths []string) {
-	dir := cmp.Or(im.o.Temp, os.TempDir())
-	entries, _ := os.ReadDir(dir) // Live has checked the directory.
+	dir := cmp.Or(im.options.Temp, os.TempDir())
+	entries, _ := os.ReadDir(dir) // FromServer has checked the directory.
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), prefix) {
 			paths = append(paths, filepath.Join(dir, e.Name()))

@@ -48,7 +48,7 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	if err := tick.Sleep(ctx, writeFreeTime); err != nil {
 		return err
 	}
-	err := im.await(ctx, masters, 0, pauseMax)
+	err := im.awaitCaughtUp(ctx, masters, 0, pauseMax)
 	if errors.As(err, new(behindError)) {
 		if err := im.unlessAccepted(err); err != nil {
 			return err
@@ -57,7 +57,7 @@ func (im *Import) awaitStopped(ctx context.Context, masters []*master, positions
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		m := masters[i]
-		if err = m.refresh(ctx); err == nil && m.sample.offset != oldStates[i].sample.offset && m.changes() != oldStates[i].changes() {
+		if err = m.refresh(ctx); err == nil && m.sample.offset != oldStates[i].sample.offset && m.changeCounter() != oldStates[i].changeCounter() {
 			err = im.unlessAccepted(fmt.Errorf("%s still takes writes, and the cluster would lack the next ones: "+
 				"stop all programs that write to it", m.server.Addr))
 		}
@@ -116,20 +116,20 @@ func (im *Import) checkRemainingServers(ctx context.Context, source remote.Serve
 	results := survey(ctx, source, positions)
 	survivors = make(map[int]string)
 	for i, p := range positions {
-		if index := slices.IndexFunc(results, func(f surveyResult) bool { return f.err == nil && f.isMasterOf(p.ID) }); index >= 0 {
+		if index := slices.IndexFunc(results, func(server surveyResult) bool { return server.err == nil && server.isMasterOf(p.ID) }); index >= 0 {
 			survivors[i] = results[index].addr
-			results = slices.DeleteFunc(results, func(f surveyResult) bool { return f.err == nil && f.id() == p.ID })
+			results = slices.DeleteFunc(results, func(server surveyResult) bool { return server.err == nil && server.replicationID() == p.ID })
 		}
 	}
 	var risks []error
-	for _, f := range results {
-		if f.err == nil {
-			risks = append(risks, f.checkCovered(positions))
-		} else if f.refuses() {
-			risks = append(risks, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", f.addr, f.err))
-		} else if f.hangs() {
+	for _, server := range results {
+		if server.err == nil {
+			risks = append(risks, server.checkCovered(positions))
+		} else if server.refusesAccess() {
+			risks = append(risks, fmt.Errorf("%s answers, and may have writes that the cluster lacks: %w", server.addr, server.err))
+		} else if server.hangs() {
 			risks = append(risks, fmt.Errorf("%s accepts connections but does not answer, so it may still run, "+
-				"and have writes that the cluster lacks", f.addr))
+				"and have writes that the cluster lacks", server.addr))
 		}
 	}
 	risk := summarize(risks)
@@ -139,7 +139,7 @@ func (im *Import) checkRemainingServers(ctx context.Context, source remote.Serve
 	case len(survivors) == len(positions):
 		risk = fmt.Errorf("this cluster imports from %s, which still answers: check the addresses of the source "+
 			"and of the cluster", survivors[0])
-	case risk != nil && !im.o.AcceptLoss:
+	case risk != nil && !im.options.AcceptLoss:
 		for _, p := range positions {
 			if fork := findFork(results, p); fork != nil {
 				return nil, withForkAdvice(fmt.Errorf("%w. Note that %w", risk, fork), positions)
@@ -165,16 +165,16 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 		}
 		return lost, err
 	}
-	initial, err := readLostPositions()
-	if err != nil || len(initial) == 0 {
+	initialPositions, err := readLostPositions()
+	if err != nil || len(initialPositions) == 0 {
 		return err
 	}
-	if !slices.ContainsFunc(initial, func(p position) bool { return !p.hasEnded() }) {
-		im.reportReached(initial)
+	if !slices.ContainsFunc(initialPositions, func(p position) bool { return !p.hasEnded() }) {
+		im.reportReached(initialPositions)
 		return nil
 	}
 	quietPeriod := quietTime
-	if slices.ContainsFunc(initial, func(p position) bool { return p.More }) {
+	if slices.ContainsFunc(initialPositions, func(p position) bool { return p.More }) {
 		quietPeriod += outageMax
 	}
 	im.note("Waiting %v to see whether flotilla import still applies commands", quietPeriod)
@@ -192,7 +192,7 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 		if err != nil {
 			return err
 		}
-		if !slices.EqualFunc(initial, current, sameProgress) {
+		if !slices.EqualFunc(initialPositions, current, sameProgress) {
 			return errStillApplies
 		}
 	}
@@ -203,7 +203,7 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 	if quietPeriod > quietTime && lastReport-firstReport > outageMax.Milliseconds() {
 		return errStillApplies
 	}
-	im.reportReached(initial)
+	im.reportReached(initialPositions)
 	return nil
 }
 
@@ -221,8 +221,8 @@ func (im *Import) reportReached(positions []position) {
 	}
 }
 
-// sameProgress reports whether an importer has neither applied commands nor announced any (by setting More) between two
-// readings of a position.
+// sameProgress reports whether an importer has neither applied commands nor announced any (by setting HasPending)
+// between two readings of a position.
 func sameProgress(a, b position) bool {
 	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy {
 		// markEnded or markLost has changed the position, which is not progress.

@@ -30,8 +30,8 @@ type stream struct {
 	slots *slots
 	spool *spool
 	gauge gauge
-	// applied is signaled when the applied offset should be acknowledged to the master.
-	applied chan struct{}
+	// appliedSignal is signaled when the applied offset should be acknowledged to the master.
+	appliedSignal chan struct{}
 	// handledBytes is the size that the spool had when the applier was last idle, or -1 if it has not been idle yet.
 	handledBytes atomic.Int64
 
@@ -49,17 +49,17 @@ type stream struct {
 
 func (im *Import) newStream(index int, m *master) *stream {
 	s := &stream{
-		im: im, index: index, slots: m.slots, spool: newSpool(im.o.Temp), applied: make(chan struct{}, 1),
-		server: m.server, peers: m.peers, servers: m.remember(""),
+		im: im, index: index, slots: m.slots, spool: newSpool(im.options.Temp), appliedSignal: make(chan struct{}, 1),
+		server: m.server, peers: m.peers, servers: m.addToServers(""),
 	}
 	s.handledBytes.Store(-1)
-	s.gauge.reached = m.sample
+	s.gauge.lastAppliedSample = m.sample
 	s.gauge.isEstimate = true
 	return s
 }
 
-// link returns the master, and the point at which the spool begins.
-func (s *stream) link() (remote.Server, remote.Point) {
+// masterAndStart returns the master, and the point at which the spool begins.
+func (s *stream) masterAndStart() (remote.Server, remote.Point) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.server, s.start
@@ -80,14 +80,14 @@ func (s *stream) knownServers() string {
 func (s *stream) rememberServers(m *master) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.servers = m.remember(s.servers)
+	s.servers = m.addToServers(s.servers)
 }
 
 // drain waits until all received commands are applied, and then returns its argument cause, which is the error that
 // ended a link. If the source has lost its data, the spools hold the only copy of those commands.
 func drain(ctx context.Context, streams []*stream, cause error) error {
 	var copyErr copyAgainError
-	if errors.As(cause, &copyErr) && copyErr.recurs {
+	if errors.As(cause, &copyErr) && copyErr.isLikelyToRecur {
 		// There is no need to wait, because the master still has the data.
 		return cause
 	}
@@ -103,15 +103,15 @@ func drain(ctx context.Context, streams []*stream, cause error) error {
 
 // hasApplied reports whether the cluster has the copy, and all complete transactions up to the given size of the spool.
 func (s *stream) hasApplied(bytes int64) bool {
-	_, start := s.link()
+	_, start := s.masterAndStart()
 	return s.handledBytes.Load() >= bytes || s.gauge.read(time.Now()).applied > start.Offset+bytes
 }
 
 // copyAgainError says why the stream cannot be continued, although a new copy may succeed.
 type copyAgainError struct {
 	error
-	// recurs is true if a new copy is likely to fail in the same way.
-	recurs bool
+	// isLikelyToRecur is true if a new copy is likely to fail in the same way.
+	isLikelyToRecur bool
 }
 
 // receive fills the spool, and connects again whenever the link fails. link may be nil at first.
@@ -165,7 +165,7 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 		// If Ack fails, ReadStream fails too and reports the error.
 		for link.Ack(s.gauge.read(time.Now()).applied) == nil {
 			select {
-			case <-s.applied:
+			case <-s.appliedSignal:
 			case <-ticker.C:
 			case <-ctx.Done():
 				return
@@ -177,7 +177,7 @@ func (s *stream) pump(ctx context.Context, link *remote.Link) error {
 
 // reconnect resumes replication from the current master, at the end of the spool.
 func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, err error) {
-	server, start := s.link()
+	server, start := s.masterAndStart()
 	m, err := dialMaster(ctx, s.findMaster(ctx, server, tries), s.slots)
 	if err != nil {
 		return nil, err
@@ -187,13 +187,13 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 		link, err = m.conn.Sync(ctx, end, m.isValkey())
 	}
 	if err == nil && link.Full {
-		err = m.overrun()
+		err = m.backlogOverrunError()
 	}
 	if err != nil {
 		m.conn.Close()
 		return nil, err
 	}
-	s.gauge.forget()
+	s.gauge.dropPending()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.server = m.server
@@ -205,39 +205,39 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 // canContinue returns an error if the master cannot resume its stream at p.
 func (m *master) canContinue(p remote.Point) error {
 	switch {
-	case !m.knows(p.ID):
-		return m.lostHistory()
-	case p.ID != m.id() && p.Offset > m.forkOffset():
+	case !m.hasHistory(p.ID):
+		return m.lostHistoryError()
+	case p.ID != m.replicationID() && p.Offset > m.forkOffset():
 		cause := fmt.Errorf("the new master %s lacks the end of the old one's stream", m.server.Addr)
 		return copyAgainError{cause, false}
 	case p.Offset+1 < m.info.Int("repl_backlog_first_byte_offset"):
 		// Do not send PSYNC, which would make the master write a full copy for nothing.
-		return m.overrun()
+		return m.backlogOverrunError()
 	}
 	return nil
 }
 
-func (m *master) overrun() error {
+func (m *master) backlogOverrunError() error {
 	return copyAgainError{fmt.Errorf("the backlog of %s (%s) no longer has the next commands: %s",
-		m.server.Addr, bytesize.Text(m.backlog()), m.backlogAdvice()), true}
+		m.server.Addr, bytesize.Text(m.backlogBytes()), m.backlogAdvice()), true}
 }
 
-// mayReplace returns an error if the master may have lost its data, so that a new copy must not replace the keys of a
-// position. The cluster may then have the only copy, and only the operator may discard it.
+// checkMayReplace returns an error if the master may have lost its data, so that a new copy must not replace the keys
+// of a position. The cluster may then have the only copy, and only the operator may discard it.
 //
 // A server restarted from an old file reports that file's replication ID as its previous ID, just like a promoted
 // replica. The difference is that a replica has been running since before the position's time.
-func (m *master) mayReplace(p position) error {
+func (m *master) checkMayReplace(p position) error {
 	// Uptime is in whole seconds, so use the latest possible start time.
-	started := m.sample.sourceTime - 1000*(m.info.Int("uptime_in_seconds")-1)
-	if p.ID == m.id() || m.knows(p.ID) && started < p.Time {
+	startedAt := m.sample.sourceTime - 1000*(m.info.Int("uptime_in_seconds")-1)
+	if p.ID == m.replicationID() || m.hasHistory(p.ID) && startedAt < p.Time {
 		return nil
 	}
-	return m.lostHistory()
+	return m.lostHistoryError()
 }
 
-func (m *master) lostHistory() error {
-	return stuck("%s has not got the history that was imported: it was restarted, or is another server, "+
+func (m *master) lostHistoryError() error {
+	return stuckErrorf("%s has not got the history that was imported: it was restarted, or is another server, "+
 		"or has been without replicas for too long", m.server.Addr)
 }
 
@@ -262,7 +262,7 @@ func (s *stream) findMaster(ctx context.Context, lastMaster remote.Server, tries
 // measure feeds the gauge. While the master is unreachable, the lag grows, and receive reports the reason.
 func (s *stream) measure(ctx context.Context) error {
 	for warned := false; ; {
-		server, _ := s.link()
+		server, _ := s.masterAndStart()
 		m, err := dialMaster(ctx, server, s.slots)
 		if err == nil {
 			err = s.sampleFrom(ctx, m)
@@ -287,12 +287,12 @@ func (s *stream) measure(ctx context.Context) error {
 func (s *stream) sampleFrom(ctx context.Context, m *master) (err error) {
 	warned := false
 	for i := 1; err == nil; i++ {
-		if _, start := s.link(); !m.isMasterOf(start.ID) {
+		if _, start := s.masterAndStart(); !m.isMasterOf(start.ID) {
 			return nil
 		}
-		s.gauge.add(m.sample, m.backlog())
+		s.gauge.add(m.sample, m.backlogBytes())
 		s.rememberServers(m)
-		if danger := m.checkBacklog(); danger != nil && !warned && !s.im.o.AcceptLoss {
+		if danger := m.checkBacklog(); danger != nil && !warned && !s.im.options.AcceptLoss {
 			warned = true
 			s.im.note("WARNING: %v", danger)
 		}

@@ -28,7 +28,7 @@ const (
 	replicaTimeout = 2 * time.Second
 )
 
-// replicas returns the addresses of the server's replicas. An import announces no port, and is left out.
+// replicas returns the addresses of the server's replicas. An importer reports no port, and is left out.
 func (m *master) replicas() (addrs []string) {
 	for i := 0; m.info["slave"+strconv.Itoa(i)] != ""; i++ {
 		fields := make(remote.Info)
@@ -43,14 +43,14 @@ func (m *master) replicas() (addrs []string) {
 	return addrs
 }
 
-// remember adds the master and its replicas to position.Servers. The order changes only if there is a new address.
-func (m *master) remember(servers string) string {
+// addToServers adds the master and its replicas to position.Servers. The order changes only if there is a new address.
+func (m *master) addToServers(servers string) string {
 	known := strings.Fields(servers)
-	present := appendNew([]string{m.server.Addr}, m.replicas(), rememberedMax)
-	if !slices.ContainsFunc(present, func(addr string) bool { return !slices.Contains(known, addr) }) {
+	currentAddrs := appendNew([]string{m.server.Addr}, m.replicas(), rememberedMax)
+	if !slices.ContainsFunc(currentAddrs, func(addr string) bool { return !slices.Contains(known, addr) }) {
 		return servers
 	}
-	return strings.Join(appendNew(present, known, rememberedMax), " ")
+	return strings.Join(appendNew(currentAddrs, known, rememberedMax), " ")
 }
 
 // appendNew appends the addresses that a list does not have yet, until its length reaches limit.
@@ -63,7 +63,7 @@ func appendNew(list, addrs []string, limit int) []string {
 	return list
 }
 
-func remembered(positions []position) (addrs []string) {
+func rememberedAddrs(positions []position) (addrs []string) {
 	for _, p := range positions {
 		addrs = appendNew(addrs, strings.Fields(p.Servers), surveyedMax)
 	}
@@ -78,22 +78,23 @@ type surveyResult struct {
 	err  error
 }
 
-// refuses reports whether a server runs at the address, but cannot be queried. The "remote error" below is a TLS alert.
-func (f surveyResult) refuses() bool {
+// refusesAccess reports whether a server runs at the address, but cannot be queried. The "remote error" below is a TLS
+// alert.
+func (r surveyResult) refusesAccess() bool {
 	var op *net.OpError
-	return errors.As(f.err, new(*remote.Error)) || errors.Is(f.err, remote.ErrProtocol) ||
-		errors.Is(f.err, remote.ErrNoCertificate) ||
-		errors.As(f.err, new(stuckError)) || errors.As(f.err, new(*tls.CertificateVerificationError)) ||
-		errors.As(f.err, new(tls.RecordHeaderError)) || errors.As(f.err, &op) && op.Op == "remote error"
+	return errors.As(r.err, new(*remote.Error)) || errors.Is(r.err, remote.ErrProtocol) ||
+		errors.Is(r.err, remote.ErrNoCertificate) ||
+		errors.As(r.err, new(stuckError)) || errors.As(r.err, new(*tls.CertificateVerificationError)) ||
+		errors.As(r.err, new(tls.RecordHeaderError)) || errors.As(r.err, &op) && op.Op == "remote error"
 }
 
 // hangs reports whether a server has accepted the connection, but has not answered in time.
-func (f surveyResult) hangs() bool {
+func (r surveyResult) hangs() bool {
 	var op *net.OpError
-	if errors.As(f.err, &op) && op.Op == "dial" {
+	if errors.As(r.err, &op) && op.Op == "dial" {
 		return false
 	}
-	return errors.Is(f.err, os.ErrDeadlineExceeded) || errors.Is(f.err, context.DeadlineExceeded)
+	return errors.Is(r.err, os.ErrDeadlineExceeded) || errors.Is(r.err, context.DeadlineExceeded)
 }
 
 // summarize joins what is wrong with several servers in one line. It returns nil if all errors are nil.
@@ -113,9 +114,9 @@ func summarize(errs []error) (joined error) {
 	return joined
 }
 
-// visit connects to servers concurrently, with the credentials of source, and calls the function do for those that
-// answer.
-func visit(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
+// visitServers connects to servers concurrently, with the credentials of source, and calls the function do for those
+// that answer.
+func visitServers(ctx context.Context, source remote.Server, addrs []string, timeout time.Duration,
 	do func(context.Context, *master) error) []surveyResult {
 	results := make([]surveyResult, len(addrs))
 	var visits errgroup.Group
@@ -144,12 +145,12 @@ func visit(ctx context.Context, source remote.Server, addrs []string, timeout ti
 // survey queries every server of the source that it can find. It starts with the one that the operator has named and
 // those in the positions, and continues with their masters, replicas and cluster peers.
 func survey(ctx context.Context, source remote.Server, positions []position) (results []surveyResult) {
-	addrs := appendNew(nil, append([]string{source.Addr}, remembered(positions)...), surveyedMax)
+	addrs := appendNew(nil, append([]string{source.Addr}, rememberedAddrs(positions)...), surveyedMax)
 	for len(results) < len(addrs) {
-		for _, f := range visit(ctx, source, addrs[len(results):], requestTimeout, findPeers) {
-			results = append(results, f)
-			if f.err == nil {
-				addrs = appendNew(addrs, f.peers, surveyedMax)
+		for _, server := range visitServers(ctx, source, addrs[len(results):], requestTimeout, findPeers) {
+			results = append(results, server)
+			if server.err == nil {
+				addrs = appendNew(addrs, server.peers, surveyedMax)
 			}
 		}
 	}
@@ -182,20 +183,20 @@ func (m *master) hasKeys() bool {
 // forkOffset returns the offset at which the server has left the stream of its earlier replication ID.
 func (m *master) forkOffset() int64 { return m.info.Int("second_repl_offset") - 1 }
 
-// changes returns a counter that rises with each write of a client, and falls with each save of an RDB file. Unlike the
-// offset, it ignores pings, published messages and keys that expire.
-func (m *master) changes() string { return m.info["rdb_changes_since_last_save"] }
+// changeCounter returns a counter that rises with each write of a client, and falls with each save of an RDB file.
+// Unlike the offset, it ignores pings, published messages and keys that expire.
+func (m *master) changeCounter() string { return m.info["rdb_changes_since_last_save"] }
 
 // wroteSinceFork reports whether the server may have taken writes under its present replication ID.
 func (m *master) wroteSinceFork() bool {
 	started := m.sample.sourceTime/1000 - m.info.Int("uptime_in_seconds")
 	neverSaved := m.info["rdb_saves"] == "0" && m.info.Int("rdb_last_save_time") <= started+1
-	return m.sample.offset > m.forkOffset() && (m.changes() != "0" || !neverSaved)
+	return m.sample.offset > m.forkOffset() && (m.changeCounter() != "0" || !neverSaved)
 }
 
 // checkCovered fails if the server may have writes that the cluster lacks at these positions.
 func (m *master) checkCovered(positions []position) error {
-	i := slices.IndexFunc(positions, func(p position) bool { return m.knows(p.ID) })
+	i := slices.IndexFunc(positions, func(p position) bool { return m.hasHistory(p.ID) })
 	reason := ""
 	switch {
 	case m.info.Int("loading") != 0:
@@ -204,10 +205,10 @@ func (m *master) checkCovered(positions []position) error {
 		return nil
 	case i < 0:
 		reason = "it has keys, but not the history that was imported"
-	case m.id() == positions[i].ID && m.sample.offset > positions[i].Offset,
-		m.id() != positions[i].ID && m.forkOffset() > positions[i].Offset:
+	case m.replicationID() == positions[i].ID && m.sample.offset > positions[i].Offset,
+		m.replicationID() != positions[i].ID && m.forkOffset() > positions[i].Offset:
 		reason = "it is ahead of the import"
-	case m.id() != positions[i].ID && m.wroteSinceFork():
+	case m.replicationID() != positions[i].ID && m.wroteSinceFork():
 		reason = "it has moved on since a failover or restart"
 	default:
 		return nil
@@ -218,16 +219,16 @@ func (m *master) checkCovered(positions []position) error {
 // checkNotReplaced fails if a former replica of the masters was promoted, and may have taken writes. A master does not
 // learn of that by itself.
 func checkNotReplaced(ctx context.Context, masters []*master, positions []position) error {
-	former := remembered(positions)
+	formerAddrs := rememberedAddrs(positions)
 	for _, m := range masters {
-		present := append(m.replicas(), m.server.Addr)
-		former = slices.DeleteFunc(former, func(addr string) bool { return slices.Contains(present, addr) })
+		currentAddrs := append(m.replicas(), m.server.Addr)
+		formerAddrs = slices.DeleteFunc(formerAddrs, func(addr string) bool { return slices.Contains(currentAddrs, addr) })
 	}
-	for _, f := range visit(ctx, masters[0].server, former, replicaTimeout, findPeers) {
+	for _, server := range visitServers(ctx, masters[0].server, formerAddrs, replicaTimeout, findPeers) {
 		for _, m := range masters {
-			if f.err == nil && f.info["role"] == "master" && f.id() != m.id() && f.knows(m.id()) && f.wroteSinceFork() {
+			if server.err == nil && server.info["role"] == "master" && server.replicationID() != m.replicationID() && server.hasHistory(m.replicationID()) && server.wroteSinceFork() {
 				return fmt.Errorf("%s, a former replica of %s, is a master now, and may have writes that the "+
-					"cluster lacks. %s", f.addr, m.server.Addr, importFromMaster)
+					"cluster lacks. %s", server.addr, m.server.Addr, importFromMaster)
 			}
 		}
 	}
