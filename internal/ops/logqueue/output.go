@@ -39,11 +39,11 @@ func sameFile(a, b *os.File) bool {
 
 // Finish writes the remaining lines of all queues. It gives up after two seconds.
 func (o *Output) Finish() {
-	var wait sync.WaitGroup
+	var writers sync.WaitGroup
 	for _, q := range o.queues {
-		wait.Go(func() { q.finish(finishTimeout) })
+		writers.Go(func() { q.finish(finishTimeout) })
 	}
-	wait.Wait()
+	writers.Wait()
 }
 
 // NewLogger returns a logger that writes to w through a handler. If w belongs to an [Output], the notices about dropped

@@ -15,9 +15,9 @@ const (
 	bytesMax = 4 << 20
 	// lineOverhead is the memory that a queued line needs in addition to its text.
 	lineOverhead = 64
-	// lastLines is the number of lines that are still written at exit if the reader is too slow for all. They
+	// finalLineCount is the number of lines that are still written at exit if the reader is too slow for all. They
 	// explain why the process ends.
-	lastLines = 20
+	finalLineCount = 20
 	// finishTimeout limits the writing at exit. The first half is for all lines, and the second half for the last
 	// ones.
 	finishTimeout = 2 * time.Second
@@ -40,9 +40,9 @@ type queue struct {
 	lines []outputLine
 	bytes int
 	// unreported is the number of lines that were dropped since the last notice.
-	unreported uint64
-	notice     func(dropped uint64) []byte
-	finishing  bool
+	unreported   uint64
+	formatNotice func(dropped uint64) []byte
+	finishing    bool
 }
 
 // outputLine holds the bytes of one call of Write.
@@ -59,7 +59,7 @@ type stream struct {
 
 // newQueue returns a queue, and starts its goroutine.
 func newQueue(dropped *atomic.Uint64) *queue {
-	q := &queue{wake: make(chan struct{}, 1), done: make(chan struct{}), dropped: dropped, notice: plainNotice}
+	q := &queue{wake: make(chan struct{}, 1), done: make(chan struct{}), dropped: dropped, formatNotice: plainNotice}
 	go q.run()
 	return q
 }
@@ -126,7 +126,7 @@ func (q *queue) next() (notice []byte, l outputLine, reported uint64, ok bool) {
 	}
 	reported = q.unreported
 	if reported > 0 {
-		notice = q.notice(reported)
+		notice = q.formatNotice(reported)
 		q.unreported = 0
 	}
 	return notice, q.pop(), reported, true
@@ -198,7 +198,7 @@ func (q *queue) finish(timeout time.Duration) {
 		return
 	}
 	q.mu.Lock()
-	for len(q.lines) > lastLines {
+	for len(q.lines) > finalLineCount {
 		q.drop()
 	}
 	q.mu.Unlock()
@@ -220,5 +220,5 @@ func (q *queue) doneWithin(d time.Duration) bool {
 func (q *queue) setNotice(notice func(dropped uint64) []byte) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.notice = notice
+	q.formatNotice = notice
 }

@@ -46,7 +46,7 @@ func TestAnOutletKeepsAllLinesInOrder(t *testing.T) {
 	}
 	for i := range count {
 		if got := <-received; got != fmt.Sprint(i) {
-			t.Fatalf("line %d is %q", i, got)
+			t.Fatalf("line %d is %q, want its number", i, got)
 		}
 	}
 	if n := q.dropped.Load(); n != 0 {
@@ -76,7 +76,7 @@ func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
 	lines := bufio.NewScanner(reader)
 	for lines.Scan() {
 		var logged struct{ Msg string }
-		var more uint64
+		var noticeCount uint64
 		if lines.Text() == line {
 			kept++
 		} else if err := json.Unmarshal(lines.Bytes(), &logged); err != nil {
@@ -84,11 +84,11 @@ func TestTheProcessDoesNotWaitForAReader(t *testing.T) {
 		} else if logged.Msg == "the last line" {
 			break
 		} else if logged.Msg == "1 log line was dropped" && kept <= 100 {
-			more = 1
-		} else if _, err := fmt.Sscanf(logged.Msg, "%d log lines were dropped", &more); err != nil || kept > 100 {
+			noticeCount = 1
+		} else if _, err := fmt.Sscanf(logged.Msg, "%d log lines were dropped", &noticeCount); err != nil || kept > 100 {
 			t.Errorf("after %d lines: got %q, want a notice near the start", kept, logged.Msg)
 		}
-		reported += more
+		reported += noticeCount
 	}
 	if reported != dropped || kept+dropped != count {
 		t.Errorf("of %d lines, %d were read and %d dropped, but the notices report %d", count, kept, dropped, reported)
