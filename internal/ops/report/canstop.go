@@ -38,7 +38,7 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
 		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
 		case !check.isStopping[c.Node]:
-		case c.Kind == concern.DiskFull: // The ballast lets the node start, and changing its disk needs a stop.
+		case c.Kind == concern.DiskFull: // The ballast (a file that reserves space) lets the node start, and changing its disk needs a stop.
 			result.Warnings = append(result.Warnings, c.Text)
 		case drained:
 			result.Warnings = append(result.Warnings, c.Text)
@@ -52,7 +52,7 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 	}
 	var obstacles groupsByText
 	for _, g := range s.GetGroups() {
-		if why := check.obstacle(g); why != "" {
+		if why := check.obstacleFor(g); why != "" {
 			obstacles.add(g.Id, why)
 		}
 	}
@@ -74,38 +74,38 @@ type stopCheck struct {
 	unreliable map[uint64]string
 }
 
-// obstacle returns the reason why a group might not serve after the stop, or "".
-func (p stopCheck) obstacle(g *flotillav1.GroupStatus) string {
+// obstacleFor returns the reason why a group might not serve after the stop, or "".
+func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 	switch {
 	case g.LeaderNode == 0:
 		return "there is no leader"
 	case g.Joint:
 		return "the membership is changing"
 	}
-	var lost, joining []string
+	var lostVoters, joiningNodes []string
 	voters := 0
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
 			if p.isStopping[r.NodeId] && Serves(p.nodes[r.NodeId]) {
-				joining = append(joining, p.name(r.NodeId))
+				joiningNodes = append(joiningNodes, p.name(r.NodeId))
 			}
 			continue
 		}
 		voters++
 		if why := p.whyLost(g, r); why != "" {
-			lost = append(lost, p.name(r.NodeId)+" "+why)
+			lostVoters = append(lostVoters, p.name(r.NodeId)+" "+why)
 		}
 	}
-	slices.Sort(lost)
-	wanted := int(p.status.GetReplicas())
-	switch left := voters - len(lost); {
-	case left <= voters/2:
-		return fmt.Sprintf("%d of %d replicas would be left, which is no majority: %s", left, voters, strings.Join(lost, ", "))
-	case left-len(joining) <= voters/2:
+	slices.Sort(lostVoters)
+	wantedReplicas := int(p.status.GetReplicas())
+	switch remainingVoters := voters - len(lostVoters); {
+	case remainingVoters <= voters/2:
+		return fmt.Sprintf("%d of %d replicas would be left, which is no majority: %s", remainingVoters, voters, strings.Join(lostVoters, ", "))
+	case remainingVoters-len(joiningNodes) <= voters/2:
 		// The learner could be promoted between this check and the stop.
-		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joining))
-	case g.Id != uint64(raft.ConfigGroup) && wanted > 0 && voters > wanted && len(lost) > (wanted-1)/2:
-		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wanted, "replica"), strings.Join(lost, ", "))
+		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joiningNodes))
+	case g.Id != uint64(raft.ConfigGroup) && wantedReplicas > 0 && voters > wantedReplicas && len(lostVoters) > (wantedReplicas-1)/2:
+		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
 	}
 	return ""
 }

@@ -18,7 +18,7 @@ const silentAfter = 10 * time.Second
 type Closed struct {
 	Reason flotillav1.Closure_Reason
 	Name   string
-	// Lag is how far the slowest group is behind its source. Silent is the longest time since a group has heard from
+	// Lag is how far the slowest group is behind its source. SilentFor is the longest time since a group has heard from
 	// flotilla follow or flotilla import. Both are 0 unless the cluster is a standby or runs an import.
 	Lag, Silent time.Duration
 }

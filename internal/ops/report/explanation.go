@@ -40,12 +40,12 @@ type Event struct {
 
 // ToExplanation converts an explanation of the config group.
 func ToExplanation(x *flotillav1.Explanation) Explanation {
-	same := func(text string) string { return text }
+	identity := func(text string) string { return text }
 	return Explanation{
 		Subject: x.Subject,
-		Facts:   Each(x.Facts, same),
+		Facts:   Each(x.Facts, identity),
 		Candidates: Each(x.Candidates, func(c *flotillav1.Candidate) Candidate {
-			return Candidate{ID: c.Id, Name: c.Name, Chosen: c.Chosen, For: Each(c.For, same), Against: Each(c.Against, same)}
+			return Candidate{ID: c.Id, Name: c.Name, Chosen: c.Chosen, For: Each(c.For, identity), Against: Each(c.Against, identity)}
 		}),
 		Events: Each(x.Events, ToEvent),
 		Parts:  Each(x.Parts, ToExplanation),

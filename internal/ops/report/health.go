@@ -44,8 +44,8 @@ type Health struct {
 
 // Judge evaluates the health of a cluster. It uses now only if the status has no timestamp.
 func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
-	if at := s.GetHealth().GetNowMs(); at != 0 {
-		now = time.UnixMilli(at)
+	if statusTimeMs := s.GetHealth().GetNowMs(); statusTimeMs != 0 {
+		now = time.UnixMilli(statusTimeMs)
 	}
 	j := &judge{statusIndex: newStatusIndex(s), now: now, concerns: []Concern{}}
 	survival := j.survival()

@@ -62,17 +62,17 @@ func (j *judge) unavailableVoters(g *flotillav1.GroupStatus) (names []string) {
 }
 
 // checkCopies reports the groups with less redundancy than they should have.
-func (j *judge) checkCopies(v Survival) {
-	for _, short := range v.Problems() {
+func (j *judge) checkCopies(survival Survival) {
+	for _, shortage := range survival.Problems() {
 		kind := concern.FewCopies
-		if short.Copies <= 1 {
+		if shortage.Copies <= 1 {
 			kind = concern.LastCopy
 		}
-		j.add(Problem, kind, "%s", short.Text)
+		j.add(Problem, kind, "%s", shortage.Text)
 	}
 	reported := make(map[uint64]bool)
-	for _, short := range v.Short {
-		reported[short.ID] = short.Failures >= 0
+	for _, group := range survival.Short {
+		reported[group.ID] = group.Failures >= 0
 	}
 	var others groupsByText
 	for _, g := range j.status.GetGroups() {
@@ -81,7 +81,7 @@ func (j *judge) checkCopies(v Survival) {
 		}
 		if downNodes := j.unavailableVoters(g); len(downNodes) > 0 {
 			others.add(g.Id, fmt.Sprintf("%d of %d replicas down, on %s", len(downNodes), len(g.Replicas), joinNames(downNodes)))
-		} else if n := j.count(g); n.failures < 0 && n.voters > 0 {
+		} else if n := j.countReplicas(g); n.failures < 0 && n.voters > 0 {
 			others.add(g.Id, "no majority of replicas that are known to have caught up")
 		}
 	}
@@ -90,14 +90,14 @@ func (j *judge) checkCopies(v Survival) {
 	}
 }
 
-func (j *judge) checkZones(v Survival) {
-	if text := v.ZoneWarning(j.status); v.weakZoneIsProblem(j.status) {
+func (j *judge) checkZones(survival Survival) {
+	if text := survival.ZoneWarning(j.status); survival.weakZoneIsProblem(j.status) {
 		j.add(Problem, concern.WeakZone, "%s", text)
 	} else if text != "" {
 		j.add(Warning, concern.WeakZone, "%s", text)
 	}
-	if len(v.unzoned) > 0 {
-		j.add(Warning, concern.NoZone, "%s, unlike the other nodes, so replicas may share a zone unnoticed: restart with --zone", v.unzonedText())
+	if len(survival.nodesWithoutZone) > 0 {
+		j.add(Warning, concern.NoZone, "%s, unlike the other nodes, so replicas may share a zone unnoticed: restart with --zone", survival.unzonedText())
 	}
 }
 
@@ -107,7 +107,7 @@ func (j *judge) checkGroupSpace() {
 	for _, n := range j.status.GetNodes() {
 		isLowOnSpace[n.Node.GetId()] = isBelowReserve(n)
 	}
-	var full []uint64
+	var fullGroups []uint64
 	for _, g := range j.status.GetGroups() {
 		voters, up, withSpace := 0, 0, 0
 		for _, r := range g.Replicas {
@@ -124,11 +124,11 @@ func (j *judge) checkGroupSpace() {
 			}
 		}
 		if g.Id != uint64(raft.ConfigGroup) && up > voters/2 && withSpace <= voters/2 {
-			full = append(full, g.Id)
+			fullGroups = append(fullGroups, g.Id)
 		}
 	}
-	if len(full) > 0 {
-		j.add(Problem, concern.WritesRefused, "%s no room for new data: delete data or enlarge the disks", groupsHave(full))
+	if len(fullGroups) > 0 {
+		j.add(Problem, concern.WritesRefused, "%s no room for new data: delete data or enlarge the disks", groupsHave(fullGroups))
 	}
 }
 

@@ -75,9 +75,9 @@ func nameOrID(n *flotillav1.Node) string {
 
 // checkReadiness reports the nodes that respond, but are starting, stopping or stuck.
 func (j *judge) checkReadiness() {
-	for _, what := range j.status.GetWaitingFor() {
-		if strings.HasPrefix(what, "more nodes: ") {
-			j.add(Problem, concern.NotReady, "waiting for: %s", what)
+	for _, reason := range j.status.GetWaitingFor() {
+		if strings.HasPrefix(reason, "more nodes: ") {
+			j.add(Problem, concern.NotReady, "waiting for: %s", reason)
 			// All nodes wait for the same thing, so one line is enough.
 			return
 		}
@@ -85,8 +85,8 @@ func (j *judge) checkReadiness() {
 	for _, n := range j.status.GetNodes() {
 		id := n.Node.GetId()
 		joiningOrLeaving := !j.hasVoter[id] && (n.Node.GetState() == "draining" || milliseconds(n.Vitals.GetUptimeMs()) < gracePeriod)
-		if what := j.notReady[id]; what != "" && !joiningOrLeaving {
-			j.add(Problem, concern.NotReady, "%s is not ready, and waits for: %s", j.name(id), what).Node = id
+		if reason := j.notReady[id]; reason != "" && !joiningOrLeaving {
+			j.add(Problem, concern.NotReady, "%s is not ready, and waits for: %s", j.name(id), reason).Node = id
 		}
 	}
 }
@@ -176,16 +176,16 @@ func (j *judge) checkBackups() {
 		j.add(Warning, concern.BackupOld, "the last complete backup is %s old", Spoken(j.now.Sub(time.UnixMilli(last))))
 	}
 	// Use the smallest delay of each archive, because a node that was down may have missed recent progress.
-	late := make(map[string]int64)
+	overdueMs := make(map[string]int64)
 	for _, n := range j.status.GetNodes() {
 		for location, ms := range n.Vitals.GetArchivesOverdueMs() {
-			if least, known := late[location]; !known || ms < least {
-				late[location] = ms
+			if smallestMs, known := overdueMs[location]; !known || ms < smallestMs {
+				overdueMs[location] = ms
 			}
 		}
 	}
-	for _, location := range slices.Sorted(maps.Keys(late)) {
-		if delay := milliseconds(late[location]); delay > archiveLateMax {
+	for _, location := range slices.Sorted(maps.Keys(overdueMs)) {
+		if delay := milliseconds(overdueMs[location]); delay > archiveLateMax {
 			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(location), Spoken(delay))
 		}
 	}

@@ -50,10 +50,10 @@ func TestStatusProblems(t *testing.T) {
 func TestANodeMayWaitForAReplicaThatHasMoved(t *testing.T) {
 	s := clusterOf(3, "up", "up", "up", "up")
 	s.Groups[1].Replicas = s.Groups[1].Replicas[:3]
-	for what, want := range map[string]Level{"a leader of group 2": OK, "the replica of group 2 to start": OK, "a leader of group 3": Problem} {
-		s.Nodes[3].NotReady = []string{what}
+	for reason, want := range map[string]Level{"a leader of group 2": OK, "the replica of group 2 to start": OK, "a leader of group 3": Problem} {
+		s.Nodes[3].NotReady = []string{reason}
 		if h := Judge(s, time.Now()); h.Level != want {
-			t.Errorf("%s: got %v, want %s", what, h.Concerns, want)
+			t.Errorf("%s: got %v, want %s", reason, h.Concerns, want)
 		}
 	}
 }

@@ -22,8 +22,8 @@ type Order struct {
 // Lowers describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
 // best possible placements before and after. It therefore counts nodes that are down.
 func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
-	failures, survivesZone := Order{}.survives(s)
-	failuresAfter, survivesZoneAfter := o.survives(s)
+	failures, survivesZone := Order{}.tolerance(s)
+	failuresAfter, survivesZoneAfter := o.tolerance(s)
 	var losses []string
 	if failuresAfter < failures {
 		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", Counted(failuresAfter, "node failure"), failures))
@@ -37,9 +37,9 @@ func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
 	return "after this change, " + strings.Join(losses, ", and ")
 }
 
-// survives returns how many node failures each group tolerates after the order, and whether it tolerates the loss of
+// tolerance returns how many node failures each group tolerates after the order, and whether it tolerates the loss of
 // any one zone.
-func (o Order) survives(s *flotillav1.ClusterStatus) (failures int, survivesZone bool) {
+func (o Order) tolerance(s *flotillav1.ClusterStatus) (failures int, survivesZone bool) {
 	nodes, byZone, capacity := 0, make(map[string]int), make(map[string]float64)
 	leaving := slices.Concat(o.Without, s.GetHealth().GetDrainedNodes())
 	for _, n := range s.GetNodes() {
@@ -72,12 +72,12 @@ func capacityOf(n *flotillav1.NodeStatus) float64 {
 // disksFit reports whether all replicas fit on the disks, provided that no zone holds more replicas of a group than
 // the group can lose.
 func disksFit(s *flotillav1.ClusterStatus, voters int, nodes map[string]int, capacity map[string]float64) bool {
-	var data, placed float64
+	var dataBytes, placedBytes float64
 	for _, g := range s.GetGroups() {
-		data += float64(g.Size.GetBytes())
+		dataBytes += float64(g.Size.GetBytes())
 	}
 	for zone, n := range nodes {
-		placed += min(capacity[zone], data*float64(min(n, (voters-1)/2)))
+		placedBytes += min(capacity[zone], dataBytes*float64(min(n, (voters-1)/2)))
 	}
-	return placed >= data*float64(voters)
+	return placedBytes >= dataBytes*float64(voters)
 }

@@ -11,8 +11,8 @@ import (
 
 // After this time without progress, Progress.Text reports a pause or an idle copy instead of the remaining time.
 const (
-	pauseShown = 5 * time.Second
-	idleShown  = 30 * time.Second
+	pauseShownAfter = 5 * time.Second
+	idleShownAfter  = 30 * time.Second
 )
 
 // Progress summarizes all copies of shards and replicas, whether for growth, drains, repairs or a new number of
@@ -59,35 +59,35 @@ func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
 }
 
 // copyProgress returns nil if nothing is being copied.
-func copyProgress(w *flotillav1.CopyProgress) *Progress {
+func copyProgress(reported *flotillav1.CopyProgress) *Progress {
 	var parts []string
-	if w.GetReplicasLeft() > 0 {
-		parts = append(parts, Counted(int(w.ReplicasLeft), "replica"))
+	if reported.GetReplicasLeft() > 0 {
+		parts = append(parts, Counted(int(reported.ReplicasLeft), "replica"))
 	}
-	if w.GetShardsLeft() > 0 {
-		parts = append(parts, Counted(int(w.ShardsLeft), "shard"))
+	if reported.GetShardsLeft() > 0 {
+		parts = append(parts, Counted(int(reported.ShardsLeft), "shard"))
 	}
 	if len(parts) == 0 {
 		return nil
 	}
-	p := &Progress{DoneBytes: w.DoneBytes, LeftBytes: w.LeftBytes, BytesPerS: w.BytesPerS, LeftMs: -1, ShardsLeft: w.ShardsLeft, ReplicasLeft: w.ReplicasLeft}
+	p := &Progress{DoneBytes: reported.DoneBytes, LeftBytes: reported.LeftBytes, BytesPerS: reported.BytesPerS, LeftMs: -1, ShardsLeft: reported.ShardsLeft, ReplicasLeft: reported.ReplicasLeft}
 	left := bytesize.Text(p.LeftBytes)
-	if w.Underestimated {
+	if reported.Underestimated {
 		left = "at least " + left
 	}
 	p.Text = fmt.Sprintf("copying %s: %s done, %s left", joinNames(parts), bytesize.Text(p.DoneBytes), left)
-	switch idle := milliseconds(w.IdleMs); {
-	case w.Activity == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP:
+	switch idle := milliseconds(reported.IdleMs); {
+	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_CATCHING_UP:
 		p.Text += ", catching up with recent writes"
-	case w.Activity == flotillav1.CopyProgress_ACTIVITY_COMPARING:
+	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_COMPARING:
 		p.Text += ", comparing the copies of a shard"
-	case w.Activity == flotillav1.CopyProgress_ACTIVITY_REPEATING:
+	case reported.Activity == flotillav1.CopyProgress_ACTIVITY_REPEATING:
 		p.Text += ", repeating a copy that has failed"
-	case w.Paused && idle >= pauseShown:
+	case reported.Paused && idle >= pauseShownAfter:
 		p.Text += ", which the planner begins after a pause"
-	case idle >= idleShown:
+	case idle >= idleShownAfter:
 		p.Text += ", nothing copied for " + Spoken(idle)
-	case p.BytesPerS > 0 && w.Underestimated:
+	case p.BytesPerS > 0 && reported.Underestimated:
 		p.Text += fmt.Sprintf(", %s/s", bytesize.Text(p.BytesPerS))
 	case p.BytesPerS > 0:
 		// A longer time would overflow a time.Duration.

@@ -9,8 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/concern"
 )
 
-// stallsShown is the total duration of recent write stalls from which the status mentions them.
-const stallsShown = time.Second
+// stallShownMin is the total duration of recent write stalls from which the status mentions them.
+const stallShownMin = time.Second
 
 // Store describes the state store of a node. The counters begin when the node starts.
 type Store struct {
@@ -49,7 +49,7 @@ func StoreNotes(s *flotillav1.ClusterStatus) (lines []string) {
 	hitPercent := func(hits, misses uint64) uint64 { return 100 * hits / max(hits+misses, 1) }
 	for _, n := range s.GetNodes() {
 		v, stalled := n.Vitals.GetStore(), milliseconds(int64(n.Vitals.GetRecent().GetStoreStalledMs()))
-		if v == nil || stalled < stallsShown || v.WriteLimitBytes > 0 {
+		if v == nil || stalled < stallShownMin || v.WriteLimitBytes > 0 {
 			continue
 		}
 		lines = append(lines, fmt.Sprintf("%s: writes have stalled for %v in the last %s (compaction debt %s, cache hits %d%% of keys and %d%% of blocks)",

@@ -22,12 +22,12 @@ type Survival struct {
 	Planned int
 	// Short lists the groups that lack copies, in ascending order.
 	Short []ShortGroup
-	// Zones is the number of zones. Weak lists the zones whose failure might stop a group.
+	// Zones is the number of zones. WeakZones lists the zones whose failure might stop a group.
 	Zones int
 	Weak  []string
 
-	// unzoned names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
-	unzoned []string
+	// nodesWithoutZone names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
+	nodesWithoutZone []string
 	// certainlyWeak has the zones that are weak even if no node without a zone is in them.
 	certainlyWeak []string
 	// repairable is true if the loss of a zone in certainlyWeak would stop a group, and the planner can prevent that
@@ -63,17 +63,17 @@ func (c *statusIndex) survival() (v Survival) {
 	s := c.status
 	weak, certainlyWeak := make(map[string]bool), make(map[string]bool)
 	for i, g := range s.GetGroups() {
-		n := c.count(g)
-		spare, weakZones := c.tolerance(g, n)
-		if i == 0 || spare < v.Failures {
-			v.Failures = spare
+		counts := c.countReplicas(g)
+		toleratedFailures, weakZones := c.tolerance(g, counts)
+		if i == 0 || toleratedFailures < v.Failures {
+			v.Failures = toleratedFailures
 		}
-		if planned := (n.wanted - 1) / 2; i == 0 || planned < v.Planned {
+		if planned := (counts.wanted - 1) / 2; i == 0 || planned < v.Planned {
 			v.Planned = planned
 		}
-		if n.failures >= 0 && len(c.zones) > 1 {
+		if counts.failures >= 0 && len(c.zones) > 1 {
 			mayShrink := g.Id == uint64(raft.ConfigGroup) && s.GetReplicas() <= configReplicas
-			fits := zones.Fit(n.voters, c.upByZone) || mayShrink && zones.Fit(configReplicas, c.upByZone)
+			fits := zones.Fit(counts.voters, c.upByZone) || mayShrink && zones.Fit(configReplicas, c.upByZone)
 			for _, z := range weakZones {
 				weak[z.name] = true
 				if z.certain {
@@ -82,18 +82,18 @@ func (c *statusIndex) survival() (v Survival) {
 				}
 			}
 		}
-		if n.copies >= n.wanted {
+		if counts.copies >= counts.wanted {
 			continue
 		}
-		missingNodes := max(0, n.wanted-c.up)
-		if n.failures < (n.wanted-1)/2 || missingNodes > 0 || n.damaged > 0 {
-			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: n.copies, Replicas: n.wanted, Failures: n.failures, Remedy: c.remedy(g, missingNodes)})
+		missingNodes := max(0, counts.wanted-c.upCount)
+		if counts.failures < (counts.wanted-1)/2 || missingNodes > 0 || counts.damaged > 0 {
+			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: counts.copies, Replicas: counts.wanted, Failures: counts.failures, Remedy: c.remedy(g, missingNodes)})
 		}
 	}
 	v.Zones = len(c.zones)
 	for _, id := range NodesIn(s, "") {
 		if v.Zones > 0 && (c.hasVoter[id] || c.nodes[id].GetState() == "up") {
-			v.unzoned = append(v.unzoned, c.name(id))
+			v.nodesWithoutZone = append(v.nodesWithoutZone, c.name(id))
 		}
 	}
 	v.Weak = slices.Sorted(maps.Keys(weak))
@@ -112,7 +112,7 @@ func (c *statusIndex) plannerWaitsForZones() bool {
 	for _, n := range c.upByZone {
 		zoned += n
 	}
-	return c.status.Health.GetZonesArriving() || 2*zoned <= c.up || !zones.Fit(int(c.status.Replicas), c.upByZone)
+	return c.status.Health.GetZonesArriving() || 2*zoned <= c.upCount || !zones.Fit(int(c.status.Replicas), c.upByZone)
 }
 
 // statusIndex is a cluster status with lookup tables for its nodes and groups.
@@ -120,8 +120,8 @@ type statusIndex struct {
 	status *flotillav1.ClusterStatus
 	nodes  map[uint64]*flotillav1.Node
 	zones  map[string]bool
-	// up counts the nodes that are up and not draining. upByZone counts them for each named zone.
-	up       int
+	// upCount counts the nodes that are up and not draining. upByZone counts them for each named zone.
+	upCount  int
 	upByZone map[string]int
 	// hasVoter contains the nodes that host a voter, and hasLeader contains the groups that have a leader.
 	hasVoter, hasLeader map[uint64]bool
@@ -150,7 +150,7 @@ func newStatusIndex(s *flotillav1.ClusterStatus) *statusIndex {
 			c.zones[n.Node.GetZone()] = true
 		}
 		if n.Node.GetState() == "up" {
-			c.up++
+			c.upCount++
 			c.upByZone[n.Node.GetZone()]++
 		}
 	}
@@ -175,7 +175,7 @@ type replicaCounts struct {
 	failures int
 }
 
-func (c *statusIndex) count(g *flotillav1.GroupStatus) (n replicaCounts) {
+func (c *statusIndex) countReplicas(g *flotillav1.GroupStatus) (n replicaCounts) {
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
 			continue
@@ -197,7 +197,7 @@ func (c *statusIndex) count(g *flotillav1.GroupStatus) (n replicaCounts) {
 	switch {
 	case g.Id != uint64(raft.ConfigGroup):
 		n.wanted = cmp.Or(int(c.status.Replicas), n.staying)
-	case max(c.up, int(c.status.Replicas)) >= configReplicas:
+	case max(c.upCount, int(c.status.Replicas)) >= configReplicas:
 		n.wanted = max(n.staying, configReplicas)
 	default:
 		n.wanted = n.staying
@@ -270,7 +270,7 @@ type weakZone struct {
 
 // tolerance returns how many more node failures a group tolerates, and the zones whose failure might stop it. Nodes
 // that are not ready count as failed.
-func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (spare int, weak []weakZone) {
+func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (toleratedFailures int, weak []weakZone) {
 	reliable, byZone := 0, make(map[string]int)
 	for _, r := range g.Replicas {
 		if r.Role != "learner" && c.isHealthy(g, r) && c.notReady[r.NodeId] == "" {
@@ -278,18 +278,18 @@ func (c *statusIndex) tolerance(g *flotillav1.GroupStatus, n replicaCounts) (spa
 			byZone[c.nodes[r.NodeId].GetZone()]++
 		}
 	}
-	spare = min(n.failures, max(0, reliable-n.voters/2-1))
+	toleratedFailures = min(n.failures, max(0, reliable-n.voters/2-1))
 	for zone := range c.zones {
-		if byZone[zone]+byZone[""] > spare {
-			weak = append(weak, weakZone{name: zone, certain: byZone[zone] > spare})
+		if byZone[zone]+byZone[""] > toleratedFailures {
+			weak = append(weak, weakZone{name: zone, certain: byZone[zone] > toleratedFailures})
 		}
 	}
 	if len(g.Outgoing) > 0 {
 		outgoing := &flotillav1.GroupStatus{Id: g.Id, LeaderNode: g.LeaderNode, Shards: g.Shards, Replicas: g.Outgoing}
-		outgoingSpare, outgoingWeak := c.tolerance(outgoing, c.count(outgoing))
-		return min(spare, outgoingSpare), append(weak, outgoingWeak...)
+		outgoingSpare, outgoingWeak := c.tolerance(outgoing, c.countReplicas(outgoing))
+		return min(toleratedFailures, outgoingSpare), append(weak, outgoingWeak...)
 	}
-	return spare, weak
+	return toleratedFailures, weak
 }
 
 // Text describes in one line which failures the cluster survives, and which groups lack copies. It returns "" if
@@ -302,9 +302,9 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 	switch {
 	case v.SurvivesZone():
 		text += ", or the failure of a whole zone"
-	case v.Failures > 0 && len(v.unzoned) > 0 && len(v.certainlyWeak) > 0:
+	case v.Failures > 0 && len(v.nodesWithoutZone) > 0 && len(v.certainlyWeak) > 0:
 		text += ", but not the loss of zone " + strings.Join(v.certainlyWeak, " or ")
-	case v.Failures > 0 && len(v.unzoned) > 0:
+	case v.Failures > 0 && len(v.nodesWithoutZone) > 0:
 		text += ", but perhaps not the loss of a zone, because " + v.unzonedText()
 	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) == v.Zones:
 		text += ", but not the loss of a zone"
@@ -325,10 +325,10 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 func (v Survival) SurvivesZone() bool { return v.Failures > 0 && v.Zones > 1 && len(v.Weak) == 0 }
 
 func (v Survival) unzonedText() string {
-	if len(v.unzoned) == 1 {
-		return v.unzoned[0] + " has no zone"
+	if len(v.nodesWithoutZone) == 1 {
+		return v.nodesWithoutZone[0] + " has no zone"
 	}
-	return joinNames(v.unzoned) + " have no zone"
+	return joinNames(v.nodesWithoutZone) + " have no zone"
 }
 
 // Phrase is the part of Text that says how many node failures the cluster survives.
@@ -370,7 +370,7 @@ func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
 		return ""
 	}
 	remedy := "wait until its replicas have moved, or add nodes or disk space to the other zones"
-	if len(v.unzoned) > 0 && !v.repairable {
+	if len(v.nodesWithoutZone) > 0 && !v.repairable {
 		remedy = "give every node a zone, so that its replicas can move"
 	}
 	return fmt.Sprintf("the loss of zone %s would stop a group: %s", strings.Join(v.certainlyWeak, " or "), remedy)

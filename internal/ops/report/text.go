@@ -22,7 +22,7 @@ func Shown(text string) string {
 	return strconv.Quote(text)
 }
 
-// ShownKey is like Shown, but also quotes a key that begins with a quotation mark. That way, different keys never
+// ShownKey is like Printable, but also quotes a key that begins with a quotation mark. That way, different keys never
 // look the same.
 func ShownKey(key string) string {
 	if strings.HasPrefix(key, `"`) {
@@ -83,8 +83,8 @@ const listedMax = 5
 
 // joinNames joins names for a sentence.
 func joinNames(names []string) string {
-	if more := len(names) - listedMax; more > 0 {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:listedMax], ", "), more)
+	if omittedCount := len(names) - listedMax; omittedCount > 0 {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:listedMax], ", "), omittedCount)
 	}
 	return strings.Join(names, " and ")
 }

@@ -7,9 +7,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// txnWaitProblem is how long a transaction must have waited to be a problem. It exceeds the second or two that a
+// txnWaitProblemAfter is how long a transaction must have waited to be a problem. It exceeds the second or two that a
 // group needs to replace a dead leader.
-const txnWaitProblem = 5 * time.Second
+const txnWaitProblemAfter = 5 * time.Second
 
 // TxnWaited is how long the oldest of the transactions has waited.
 func TxnWaited(w *flotillav1.TxnWait) time.Duration {
@@ -17,7 +17,7 @@ func TxnWaited(w *flotillav1.TxnWait) time.Duration {
 }
 
 // IsTxnProblem reports whether transactions have waited for too long.
-func IsTxnProblem(w *flotillav1.TxnWait) bool { return TxnWaited(w) >= txnWaitProblem }
+func IsTxnProblem(w *flotillav1.TxnWait) bool { return TxnWaited(w) >= txnWaitProblemAfter }
 
 // TxnWaitText describes transactions that wait for another group. If that group has a leader and the wait is a
 // problem, it names the log to read.

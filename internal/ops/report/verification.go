@@ -27,32 +27,32 @@ type Loss struct {
 // changes the data of this cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
-	return Each(s.GetVerification().GetLosses(), func(w *flotillav1.Loss) Loss {
-		loss := Loss{Group: w.Group, Shards: append([]uint64{}, w.Shards...), Reason: w.Reason,
+	return Each(s.GetVerification().GetLosses(), func(reported *flotillav1.Loss) Loss {
+		loss := Loss{Group: reported.Group, Shards: append([]uint64{}, reported.Shards...), Reason: reported.Reason,
 			Advice:   "Keep all data directories, start a new cluster, and restore a backup there",
 			Commands: []string{"flotilla backup list LOCATION", "flotilla backup restore LOCATION --server NEW_CLUSTER"}}
 		var group *flotillav1.GroupStatus
-		if i := slices.IndexFunc(groups, func(g *flotillav1.GroupStatus) bool { return g.Id == w.Group }); i >= 0 {
+		if i := slices.IndexFunc(groups, func(g *flotillav1.GroupStatus) bool { return g.Id == reported.Group }); i >= 0 {
 			group = groups[i]
 		}
-		survivor := w.LastNode
+		survivor := reported.LastNode
 		if len(group.GetReplicas()) == 1 {
 			survivor = group.Replicas[0].NodeId
 		}
-		stillApplies := func(d *flotillav1.DamagedReplica) bool { return d.Group == w.Group && !d.Halted }
-		stopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, stillApplies)
+		stillApplies := func(d *flotillav1.DamagedReplica) bool { return d.Group == reported.Group && !d.Halted }
+		isStopped := group.GetLeaderNode() == 0 && !slices.ContainsFunc(s.Verification.Damaged, stillApplies)
 		switch {
-		case w.Disputed:
+		case reported.Disputed:
 			loss.Advice = "Read the file `differences` in the data directory of its leader, and choose the node whose records are right"
-			loss.Commands = []string{fmt.Sprintf("flotilla verify --group %d --trust NODE", w.Group)}
-		case w.Group == uint64(raft.ConfigGroup) && stopped:
+			loss.Commands = []string{fmt.Sprintf("flotilla verify --group %d --trust NODE", reported.Group)}
+		case reported.Group == uint64(raft.ConfigGroup) && isStopped:
 			loss.Advice = "Stop all nodes, copy their data directories, and recover the config group with --use-damaged"
 			loss.Commands = []string{"flotilla config recover --help"}
-		case w.Group == uint64(raft.ConfigGroup):
+		case reported.Group == uint64(raft.ConfigGroup):
 			loss.Commands[0] = "flotilla backup create LOCATION"
 		case survivor != 0:
 			loss.Advice = fmt.Sprintf("To continue without the unreadable keys, see `flotilla group recover %d --from %d`. "+
-				"Otherwise keep all data directories, start a new cluster, and restore a backup there", w.Group, survivor)
+				"Otherwise keep all data directories, start a new cluster, and restore a backup there", reported.Group, survivor)
 		}
 		return loss
 	})

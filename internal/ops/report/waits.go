@@ -28,22 +28,22 @@ func IsForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
 	return nodes < replicas
 }
 
-// isForLeader reports whether a line is about a missing leader.
-func isForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
+// isWaitForLeader reports whether a line is about a missing leader.
+func isWaitForLeader(line string) bool { return strings.HasPrefix(line, "a leader of group ") }
 
 // notReadyReason returns the first reason why a node is not ready, or "". It skips reasons outside the node.
 func (c *statusIndex) notReadyReason(n *flotillav1.NodeStatus) string {
-	for _, what := range n.NotReady {
-		if what != "more of the same kind" && !c.isExternal(n.Node.GetId(), what) {
-			return what
+	for _, reason := range n.NotReady {
+		if reason != "more of the same kind" && !c.isExternal(n.Node.GetId(), reason) {
+			return reason
 		}
 	}
 	if c.status.Health != nil {
 		return ""
 	}
 	for _, line := range c.status.WaitingFor {
-		if what, ok := strings.CutPrefix(line, nameOf(n.Node)+": "); ok {
-			return what
+		if reason, ok := strings.CutPrefix(line, nameOf(n.Node)+": "); ok {
+			return reason
 		}
 	}
 	return ""
@@ -61,7 +61,7 @@ func (c *statusIndex) isExternal(node uint64, line string) bool {
 	needsNode := func(g *flotillav1.GroupStatus) bool {
 		return g.Id == group && slices.ContainsFunc(g.Replicas, isOwnVoter)
 	}
-	return isForLeader(line) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
+	return isWaitForLeader(line) && !c.hasLeader[group] || !slices.ContainsFunc(c.status.Groups, needsNode)
 }
 
 const readinessHidden = "an earlier release does not say whether nodes are ready while a move or an operation runs"
@@ -69,8 +69,8 @@ const readinessHidden = "an earlier release does not say whether nodes are ready
 // hidesReadiness reports whether a status of release 0.4.0 or earlier may leave out nodes that are not ready. Those
 // releases list them only if the cluster waits for nothing else.
 func hidesReadiness(s *flotillav1.ClusterStatus) bool {
-	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), func(what string) bool {
-		return strings.HasPrefix(what, "move ") || strings.HasPrefix(what, "operation ")
+	return s.GetHealth() == nil && slices.ContainsFunc(s.GetWaitingFor(), func(line string) bool {
+		return strings.HasPrefix(line, "move ") || strings.HasPrefix(line, "operation ")
 	})
 }
 
@@ -81,14 +81,14 @@ func (j *judge) addReportedByOldRelease() {
 		j.add(Problem, concern.NotReady, readinessHidden)
 	}
 	for _, line := range j.status.GetWaitingFor() {
-		switch first, _, _ := strings.Cut(line, " "); {
-		case first == "move" || first == "operation" || IsForMoreNodes(j.status, line):
-		case first == "node" || first == "more" || isForLeader(line): // Other rules report these.
+		switch firstWord, _, _ := strings.Cut(line, " "); {
+		case firstWord == "move" || firstWord == "operation" || IsForMoreNodes(j.status, line):
+		case firstWord == "node" || firstWord == "more" || isWaitForLeader(line): // Other rules report these.
 		default:
 			j.add(Problem, concern.NotReady, "waiting for: %s", line)
 		}
 	}
-	for _, what := range j.status.GetWarnings() {
-		j.add(Warning, concern.Other, "%s", what)
+	for _, warning := range j.status.GetWarnings() {
+		j.add(Warning, concern.Other, "%s", warning)
 	}
 }
