@@ -45,11 +45,11 @@ func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.Clie
 
 // topOfEachOrder keeps up to n usages per order. The result includes the top n by every order.
 func topOfEachOrder(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
-	kept := 0
+	keptCount := 0
 	for _, order := range Orders() {
-		kept += len(order.First(usages[kept:], n))
+		keptCount += len(order.First(usages[keptCount:], n))
 	}
-	return usages[:kept]
+	return usages[:keptCount]
 }
 
 type identity struct{ user, port, host, name string }

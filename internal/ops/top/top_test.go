@@ -23,10 +23,10 @@ func TestATruncatedSampleKeepsTheTopRowsOfEachRanking(t *testing.T) {
 		time.AfterFunc(time.Millisecond, func() {
 			chatty.CountRequests(7)
 			for i := range clients {
-				o := gate.Connect(admit.GRPC, fmt.Sprintf("host%d:1", i), nil)
-				o.SetUser("batch")
-				o.CountSent(10)
-				o.Close()
+				owner := gate.Connect(admit.GRPC, fmt.Sprintf("host%d:1", i), nil)
+				owner.SetUser("batch")
+				owner.CountSent(10)
+				owner.Close()
 			}
 		})
 		s, err := NewServer(gate).SampleClients(t.Context(), &flotillav1.SampleClientsRequest{IntervalMs: 1000})
