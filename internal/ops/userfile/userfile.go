@@ -25,7 +25,7 @@ const Blanks = " \t\n\v\f\r"
 // list of users would differ after it is loaded.
 const clearRules = "off resetpass resetkeys resetchannels alldbs -@all clearselectors"
 
-// Write writes one line for each user. An unchanged user default is written as a comment.
+// Write writes one line for each user. If the user named "default" is unchanged, it is written as a comment.
 func Write(out io.Writer, users ...*access.User) error {
 	for _, u := range users {
 		if err := writeUser(out, u); err != nil {
@@ -37,7 +37,7 @@ func Write(out io.Writer, users ...*access.User) error {
 
 func writeUser(out io.Writer, u *access.User) error {
 	line := "user " + strings.Join(report.Each(append([]string{u.Name}, u.Rules()...), report.ShownKey), " ")
-	if IsUnchanged(u) { // Loading this line would keep default open when rights are enforced.
+	if IsUnchanged(u) { // Loading this line would keep the user "default" open when rights are enforced.
 		line = "# unchanged: " + line
 	}
 	_, err := fmt.Fprintln(out, line)
@@ -120,6 +120,6 @@ func splitWords(line string) (words []string, err error) {
 	return words, nil
 }
 
-// IsUnchanged reports whether u is the user default as a new cluster creates it. Enforcing rights locks that user
-// only while it is unchanged.
+// IsUnchanged reports whether u is the user named "default" as a new cluster creates it. Enforcing rights locks that
+// user only while it is unchanged.
 func IsUnchanged(u *access.User) bool { return u.Revision == 0 }

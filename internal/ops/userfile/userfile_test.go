@@ -9,7 +9,7 @@ import (
 )
 
 // TestListOfUsersLoads checks that loading a list restores the same users, whatever rules they have in the meantime.
-// An unchanged user default must be left alone.
+// An unchanged user "default" must be left alone.
 func TestListOfUsersLoads(t *testing.T) {
 	unchanged := userWith(t, access.Default)
 	unchanged.Revision = 0
@@ -31,7 +31,7 @@ func TestListOfUsersLoads(t *testing.T) {
 	for i, c := range changes {
 		got, err := access.Edit(c.Name, currentRules, c.Rules)
 		if want := strings.Join(saved[i].Rules(), "\n"); err != nil || got != want || c.Name != saved[i].Name {
-			t.Errorf("%q: %q, %v; want %q", c.Name, got, err, want)
+			t.Errorf("user %q has the rules %q (error: %v), want %q", c.Name, got, err, want)
 		}
 	}
 }
@@ -50,7 +50,7 @@ func TestWrongFilesOfUsers(t *testing.T) {
 		"user a ~\xff":               "not UTF-8",
 	} {
 		if _, err := Read(strings.NewReader(content)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v; want %q", content, err, want)
+			t.Errorf("reading %q returned %v, want an error with %q", content, err, want)
 		}
 	}
 }
