@@ -21,10 +21,10 @@ type check struct {
 	target
 	// trustedNode is the node whose replica wins if no majority agrees, or 0. It comes from Options.Trust.
 	trustedNode uint64
-	// estimate is the expected number of bytes, used for progress until the node reports a total.
-	estimate     int64
-	lastProgress *flotillav1.CheckProgress
-	err          error
+	// estimatedBytes is the expected number of bytes, used for progress until the node reports a total.
+	estimatedBytes int64
+	lastProgress   *flotillav1.CheckProgress
+	err            error
 	// isDue is true if the check has to run, or to run again.
 	isDue bool
 	// missedNodes lists the nodes that the latest attempt could not check. It is nil if damage also requires a retry.
@@ -65,7 +65,7 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, parallel
 	sum := Progress{Phase: phase, Total: len(checks)}
 	queue := make(chan *check, len(checks))
 	for _, c := range checks {
-		sum.BytesTotal += c.estimate
+		sum.BytesTotal += c.estimatedBytes
 		queue <- c
 	}
 	close(queue)
@@ -101,7 +101,7 @@ func (r *run) runAll(ctx context.Context, phase Phase, checks []*check, parallel
 // runCounted runs a check, and sends its progress to the channel as increments.
 func (c *check) runCounted(ctx context.Context, v flotillav1.VerifierClient, increments chan<- Progress) {
 	done := int64(0)
-	total := c.estimate
+	total := c.estimatedBytes
 	c.run(ctx, v, func(p *flotillav1.CheckProgress) {
 		expected := p.BytesTotal
 		if expected == 0 {

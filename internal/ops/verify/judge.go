@@ -24,7 +24,7 @@ type damageKey struct {
 func (r *run) judge(c *check) {
 	c.isDue = false
 	c.missedNodes = nil
-	for _, u := range r.missed(c) {
+	for _, u := range r.uncheckedBy(c) {
 		c.missedNodes = append(c.missedNodes, u.Node)
 	}
 	if len(c.missedNodes) > 0 {
@@ -46,13 +46,13 @@ func (r *run) judge(c *check) {
 	}
 	if foundDamage {
 		c.findCount++
-		c.isDue = c.isDue && c.findCount < findsMax
+		c.isDue = c.isDue && c.findCount < damageFindsMax
 	}
 }
 
-// skipFutile reports whether a retry is pointless because all missed nodes are still down. The skipped attempt counts
+// skipIfFutile reports whether a retry is pointless because all missed nodes are still down. The skipped attempt counts
 // as a miss.
-func (r *run) skipFutile(c *check) bool {
+func (r *run) skipIfFutile(c *check) bool {
 	mayAnswer := func(id uint64) bool {
 		return r.node(id).GetReplicas() >= 0 || c.node == 0 && !r.hasReplica(id, c.group)
 	}
@@ -74,7 +74,7 @@ func (r *run) noteReplica(replica target, kind string) {
 	for _, t := range []target{replica, {group: replica.group}} {
 		c := r.checkOf(t)
 		c.missedNodes = nil
-		c.isDue = c.findCount < findsMax && c.missCount < attemptsMax
+		c.isDue = c.findCount < damageFindsMax && c.missCount < attemptsMax
 	}
 }
 
@@ -92,8 +92,8 @@ func (r *run) noteKnownDamage() {
 	}
 }
 
-// missed returns what the latest attempt of a check could not check.
-func (r *run) missed(c *check) (unchecked []Unchecked) {
+// uncheckedBy returns what the latest attempt of a check could not check.
+func (r *run) uncheckedBy(c *check) (unchecked []Unchecked) {
 	if c.err != nil {
 		return []Unchecked{{r.subject(c.target), status.Convert(c.err).Message()}}
 	}
@@ -129,8 +129,8 @@ func (r *run) isRepaired(key damageKey) bool {
 func (r *run) result() *Result {
 	result := &Result{Damage: []Damage{}, NotChecked: []Unchecked{}}
 	result.Lost = slices.DeleteFunc(report.Losses(r.status), func(l report.Loss) bool { return !r.covers(l.Group) })
-	for _, c := range r.sorted() {
-		result.NotChecked = append(result.NotChecked, r.missed(c)...)
+	for _, c := range r.sortedChecks() {
+		result.NotChecked = append(result.NotChecked, r.uncheckedBy(c)...)
 		switch {
 		case c.err != nil:
 		case c.node == 0:

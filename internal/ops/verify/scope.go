@@ -65,7 +65,7 @@ func (r *run) plan() {
 		return !isStillWanted && !r.coversReplica(t.node, t.group)
 	})
 	for t, bytes := range bytesByTarget {
-		r.checkOf(t).estimate = bytes
+		r.checkOf(t).estimatedBytes = bytes
 	}
 }
 

@@ -31,8 +31,8 @@ const (
 	// A failed attempt counts as one extra miss for each longAttempt that it took, so that a large data set is read at
 	// most three times.
 	longAttempt = 10 * time.Second
-	// findsMax bounds the attempts of a check that keeps finding damage.
-	findsMax = 3
+	// damageFindsMax bounds the attempts of a check that keeps finding damage.
+	damageFindsMax = 3
 	// roundsMax ends a run in a cluster that gets new groups all the time.
 	roundsMax = 20
 	// pollEvery is how often the progress of repairs is polled.
@@ -107,7 +107,7 @@ func Run(ctx context.Context, o Options, conns ...grpc.ClientConnInterface) (*Re
 	if err := r.checkScope(); err != nil {
 		return nil, err
 	}
-	for round := 0; round < roundsMax && len(r.due()) > 0; round++ {
+	for round := 0; round < roundsMax && len(r.dueChecks()) > 0; round++ {
 		if err := r.round(ctx, round); err != nil {
 			return nil, err
 		}
@@ -159,8 +159,8 @@ func (r *run) round(ctx context.Context, number int) error {
 		}
 	}
 	for _, phase := range []Phase{Reading, Comparing} {
-		checks := slices.DeleteFunc(r.due(), func(c *check) bool { return (c.node == 0) != (phase == Comparing) })
-		checks = slices.DeleteFunc(checks, r.skipFutile)
+		checks := slices.DeleteFunc(r.dueChecks(), func(c *check) bool { return (c.node == 0) != (phase == Comparing) })
+		checks = slices.DeleteFunc(checks, r.skipIfFutile)
 		if err := r.runAll(ctx, phase, checks, r.Parallel); err != nil {
 			return err
 		}
@@ -171,17 +171,18 @@ func (r *run) round(ctx context.Context, number int) error {
 	return r.awaitRepairs(ctx)
 }
 
-// sorted returns all checks, ascending by group and node.
-func (r *run) sorted() []*check {
+// sortedChecks returns all checks, ascending by group and node.
+func (r *run) sortedChecks() []*check {
 	return slices.SortedFunc(maps.Values(r.checks), func(a, b *check) int {
 		return cmp.Or(cmp.Compare(a.group, b.group), cmp.Compare(a.node, b.node))
 	})
 }
 
-// due returns the checks to run. A check that has found damage is postponed while its group still awaits a repair.
-func (r *run) due() []*check {
+// dueChecks returns the checks to run. A check that has found damage is postponed while its group still awaits a
+// repair.
+func (r *run) dueChecks() []*check {
 	marked := r.markedGroups()
-	return slices.DeleteFunc(r.sorted(), func(c *check) bool { return !c.isDue || marked[c.group] && c.findCount > 0 })
+	return slices.DeleteFunc(r.sortedChecks(), func(c *check) bool { return !c.isDue || marked[c.group] && c.findCount > 0 })
 }
 
 // markedGroups returns the groups with a replica that waits for its repair.
@@ -228,8 +229,8 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 // server responds.
 func (r *run) refresh(ctx context.Context) error {
 	s, err := r.servers.status(ctx)
-	for try := 0; err != nil && r.status != nil && !isRefusal(err) && try < attemptsMax; try++ {
-		if err = tick.Sleep(ctx, pauses().Wait(try)); err == nil {
+	for attempt := 0; err != nil && r.status != nil && !isRefusal(err) && attempt < attemptsMax; attempt++ {
+		if err = tick.Sleep(ctx, pauses().Wait(attempt)); err == nil {
 			s, err = r.servers.status(ctx)
 		}
 	}

@@ -111,7 +111,7 @@ func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 			}
 			r, err := Run(t.Context(), Options{Wait: time.Hour}, c)
 			if err != nil || r.OK != test.ok || r.Whole != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
-				t.Errorf("%v, then %v: %+v, %v", test.first, test.later, r, err)
+				t.Errorf("with the verdicts %v and then %v, Run returned %+v and the error %v, which differs from the case", test.first, test.later, r, err)
 			}
 		})
 	}
@@ -122,11 +122,11 @@ func TestTheWaitForARepairIsBounded(t *testing.T) {
 		c := newFakeCluster(1)
 		c.status.Verification.Damaged = []*v1.DamagedReplica{{Group: 1, NodeId: 1}}
 		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || r.Whole || r.TookMs < 60_000 || r.TookMs > 65_000 {
-			t.Errorf("a replica that stays marked: %+v, %v", r, err)
+			t.Errorf("a replica that stays marked: got %+v and the error %v, want unrepaired damage after a minute", r, err)
 		}
 		c.status.Verification.Losses = []*v1.Loss{{Group: 1}}
 		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || len(r.Lost) != 1 || r.TookMs > 10_000 {
-			t.Errorf("a replica beyond repair: %+v, %v", r, err)
+			t.Errorf("a replica beyond repair: got %+v and the error %v, want one loss within seconds", r, err)
 		}
 	})
 }
@@ -137,7 +137,7 @@ func TestAComparisonIsNotRepeatedForADeadNode(t *testing.T) {
 		c.status.Nodes[0].Replicas = -1
 		c.compare = func(uint64, int) (v1.ReplicaVerdict_Kind, error) { return v1.ReplicaVerdict_NOT_CHECKED, nil }
 		if r, err := Run(t.Context(), Options{}, c); err != nil || len(r.NotChecked) != 1 || c.attempts[1] != 1 {
-			t.Errorf("%+v, %v, after %v", r, err, c.attempts)
+			t.Errorf("got %+v and the error %v after the attempts %v, want one unchecked replica and one attempt", r, err, c.attempts)
 		}
 	})
 }
@@ -148,7 +148,7 @@ func TestAServerThatIsCutOffIsAvoided(t *testing.T) {
 		partitioned.status.Verification.Partial = true
 		foreign.status.ClusterId = "another"
 		if _, err := Run(t.Context(), Options{}, partitioned, foreign, good); err != nil || partitioned.maxRunning+foreign.maxRunning > 0 || good.maxRunning == 0 {
-			t.Errorf("%v; the servers ran %d, %d and %d checks", err, partitioned.maxRunning, foreign.maxRunning, good.maxRunning)
+			t.Errorf("Run returned %v, and the servers ran %d, %d and %d checks at a time; want only the last server used", err, partitioned.maxRunning, foreign.maxRunning, good.maxRunning)
 		}
 	})
 }
@@ -164,7 +164,7 @@ func TestGroupsComeAndGo(t *testing.T) {
 			return v1.ReplicaVerdict_EQUAL, nil
 		}
 		if r, err := Run(t.Context(), Options{Parallel: 3}, c); err != nil || !r.OK || r.Groups != 20 || c.attempts[21] != 1 || c.maxRunning != 3 {
-			t.Errorf("%+v, %v, after %v with %d at a time", r, err, c.attempts, c.maxRunning)
+			t.Errorf("got %+v and the error %v after the attempts %v with %d at a time, want 20 intact groups, 3 at a time", r, err, c.attempts, c.maxRunning)
 		}
 	})
 }
@@ -181,11 +181,11 @@ func TestWhatEndsARunEarly(t *testing.T) {
 			return 0, status.Error(codes.PermissionDenied, "NOPERM")
 		}
 		if _, err := Run(t.Context(), Options{}, c); !isRefusal(err) {
-			t.Errorf("without rights: %v", err)
+			t.Errorf("without rights, Run returned %v, want a refusal", err)
 		}
 		c.status.Level = 4
 		if _, err := Run(t.Context(), Options{}, c); !errors.Is(err, ErrTooOld) || time.Since(began) > 5*time.Second {
-			t.Errorf("at level 4: %v, after %v in all", err, time.Since(began))
+			t.Errorf("at level 4, Run returned %v after %v in all, want ErrTooOld within 5s", err, time.Since(began))
 		}
 	})
 }
