@@ -14,7 +14,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "found-pieces-trusted",
 			breaks:  "a piece from an earlier backup is reused only if it would survive a power failure",
-			changes: in(files+"writer.go", "return path, r.confirm(path)", "return path, nil"),
+			changes: in(files+"writer.go", "return path, r.makeDurable(path)", "return path, nil"),
 			killers: by("./internal/ops/backup/repository", "TestAFailedSyncIsNotABackup"),
 		},
 		{
@@ -62,7 +62,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "removed-group-forgotten",
 			breaks:  "a moment before a group's removal can be restored only if the backup has the end of its log",
-			changes: in("internal/ops/backup/spans.go", "if !log.over {", "if false {"),
+			changes: in("internal/ops/backup/spans.go", "if !log.wasRemoved {", "if false {"),
 			killers: by("./internal/ops/backup", "TestSpans"),
 		},
 		{
@@ -92,7 +92,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "join-forgets-clocks",
 			breaks:  "merged backup records still show when the clocks were changed",
-			changes: in("internal/ops/backup/keep.go", "step.matters()", "false"),
+			changes: in("internal/ops/backup/keep.go", "step.mustBeKept()", "false"),
 			killers: by(backup, "TestTimesWhenClocksWereAhead"),
 		},
 		{

@@ -6,13 +6,13 @@ func healthMutants() []*mutant {
 		{
 			name:    "can-stop-accepts-half",
 			breaks:  "all groups keep serving without the nodes that can-stop accepts",
-			changes: in("internal/ops/report/canstop.go", "left := voters - len(lost);", "left := voters - len(lost) + 1;"),
+			changes: in("internal/ops/report/canstop.go", "remainingVoters := voters - len(lostVoters);", "remainingVoters := voters - len(lostVoters) + 1;"),
 			killers: by("./tests/sim", "TestNodesDeclaredSafeToStopCanBeStopped"),
 		},
 		{
 			name:    "no-zone-is-a-zone",
 			breaks:  "a node without a zone may be in any zone",
-			changes: in("internal/ops/report/survival.go", `byZone[zone]+byZone[""] > spare`, "byZone[zone] > spare"),
+			changes: in("internal/ops/report/survival.go", `byZone[zone]+byZone[""] > toleratedFailures`, "byZone[zone] > toleratedFailures"),
 			killers: by("./internal/ops/report", "TestSurvival"),
 		},
 		{

@@ -37,8 +37,8 @@ func importMutants() []*mutant {
 			name:   "import-copies-a-stranger",
 			breaks: "a source that has lost its data does not replace the cluster's data",
 			changes: []change{ // Either check is enough, so the mutant removes both.
-				{files + "stream.go", "case !m.knows(p.ID):", "case false:"},
-				{files + "stream.go", "|| m.knows(p.ID) && ", "|| "},
+				{files + "stream.go", "case !m.hasHistory(p.ID):", "case false:"},
+				{files + "stream.go", "|| m.hasHistory(p.ID) && ", "|| "},
 			},
 			killers: by(virtual, "TestAnImportCopiesAgain"),
 		},
@@ -46,13 +46,13 @@ func importMutants() []*mutant {
 			name:   "finish-does-not-wait",
 			breaks: "the cluster opens only when it has the last write of the source",
 			changes: in(files+"finish.go",
-				"	if err == nil {\n		err = im.await(ctx, masters, 0, pauseMax)\n	}\n", ""),
+				"	if err == nil {\n		err = im.awaitCaughtUp(ctx, masters, 0, pauseMax)\n	}\n", ""),
 			killers: by(virtual, "TestAFailedFinishLetsTheSourceWrite"),
 		},
 		{
 			name:    "import-cuts-transactions",
 			breaks:  "a transaction of the source arrives as a whole",
-			changes: in(files+"queue.go", `s.after.Torn = name == "multi"`, ""),
+			changes: in(files+"queue.go", `s.end.Torn = name == "multi"`, ""),
 			killers: by("./internal/ops/importer", "TestWhereTheStreamIsCut"),
 		},
 		{
@@ -64,7 +64,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-copies-an-old-file",
 			breaks:  "a source that has started from an old file does not replace the cluster's data",
-			changes: in(files+"stream.go", " && started < p.Time", " && started != 0"),
+			changes: in(files+"stream.go", " && startedAt < p.Time", " && startedAt != 0"),
 			killers: by(virtual, "TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile"),
 		},
 		{
@@ -118,7 +118,7 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-ignores-new-master",
 			breaks:  "the finish command refuses if another server of the source has more writes",
-			changes: in(files+"stopped.go", "f.checkCovered(positions)", "nil"),
+			changes: in(files+"stopped.go", "server.checkCovered(positions)", "nil"),
 			killers: by(virtual, "TestFinishAfterAFailover"),
 		},
 		{
@@ -130,7 +130,7 @@ func importMutants() []*mutant {
 		{
 			name:    "finish-trusts-stopped",
 			breaks:  "the finish command refuses if a stopped source still takes writes",
-			changes: in(files+"stopped.go", "m.changes() != oldStates[i].changes()", "false"),
+			changes: in(files+"stopped.go", "m.changeCounter() != oldStates[i].changeCounter()", "false"),
 			killers: by(virtual, "TestFinishChecksThatTheSourceHasStopped"),
 		},
 		{
@@ -148,13 +148,13 @@ func importMutants() []*mutant {
 		{
 			name:    "import-copies-lagging-replica",
 			breaks:  "a new master that lacks writes does not replace the cluster's data",
-			changes: in(files+"fork.go", "err != nil && im.o.AcceptLoss", "err != nil"),
+			changes: in(files+"fork.go", "err != nil && im.options.AcceptLoss", "err != nil"),
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},
 		{
 			name:    "abandon-trusts-lagging-replica",
 			breaks:  "a new master that lacks writes does not count as a copy",
-			changes: in(files+"lastcopy.go", "f.missingBytes(*p) == 0", "true"),
+			changes: in(files+"lastcopy.go", "server.missingBytes(*p) == 0", "true"),
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},
 		{
@@ -172,7 +172,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-trusts-restarted-source",
 			breaks:  "a source that has restarted without its data does not count as a copy",
-			changes: in(files+"eviction.go", "g.master.runID() == g.count.Server", "true"),
+			changes: in(files+"eviction.go", "g.master.runID() == g.evictionCounts.Server", "true"),
 			killers: by(virtual, "TestARestartedSourceDoesNotCountAsACopy"),
 		},
 		{

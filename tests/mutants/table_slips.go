@@ -31,7 +31,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-abandoned-restore-succeeds",
 			breaks:  "a restore whose keys were deleted fails",
-			changes: in("internal/ops/backup/restoreend.go", "if !a.GetRestored() {", "if a == nil {"),
+			changes: in("internal/ops/backup/restoreend.go", "if !response.GetRestored() {", "if response == nil {"),
 			killers: by(tool, "TestARestoreIsEitherCompletedOrAbandoned"),
 		},
 		{
@@ -49,7 +49,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-archive-replaces-good-backup",
 			breaks:  "a backup record that lacks some shards replaces no backup",
-			changes: in("internal/ops/backupjob/archive.go", "r.LacksShards = a.shards.lost", ""),
+			changes: in("internal/ops/backupjob/archive.go", "r.LacksShards = a.lostShards.areLost", ""),
 			killers: by(tool, "TestABackupWithLostShardsIsRefused"),
 		},
 		{

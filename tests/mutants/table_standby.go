@@ -58,7 +58,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "standby-never-repaired",
 			breaks:  "a slice that differs from the archive is written again",
-			changes: in(backup+"standby.go", "s.dirty[c.slice] = true", ""),
+			changes: in(backup+"standby.go", "s.dirtySlices[c.slice] = true", ""),
 			killers: by(virtual, "TestAFollowerRepairsItsStandby"),
 		},
 		{
@@ -76,7 +76,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "export-watches-nothing",
 			breaks:  "an export does not replace a key that another client has written just now",
-			changes: in(exporter+"server.go", "if try == watchedTries {", "if try <= watchedTries {"),
+			changes: in(exporter+"server.go", "if attempt == watchedTries {", "if attempt <= watchedTries {"),
 			killers: by("./"+exporter, "TestAKeyThatIsWrittenJustBeforeABatchStays"),
 		},
 		{
@@ -144,7 +144,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "archive-locks-first",
 			breaks:  "a replaced primary is frozen although its successor has the lock",
-			changes: in(backup+"owner.go", "return replacedError{mention.ID}", "return ErrOtherCluster"),
+			changes: in(backup+"owner.go", "return replacedError{ownership.ID}", "return ErrOtherCluster"),
 			killers: by(virtual, "TestAReplacedPrimaryFreezesWhenItReturns"),
 		},
 		{
