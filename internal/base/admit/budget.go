@@ -3,8 +3,8 @@ package admit
 import "cmp"
 
 const (
-	// BytesMin is the smallest budget that is accepted. A smaller number probably lacks its
-	// unit.
+	// BytesMin is the smallest budget that is accepted. A user who gives a smaller number has probably
+	// forgotten the unit.
 	BytesMin = 128 << 20
 	// BytesTested is the smallest budget with which a node is known to survive crowds of clients.
 	BytesTested = 512 << 20
@@ -52,8 +52,8 @@ func (b Budget) outsideHeap() int {
 	return b.BlockCache() * b.nodes()
 }
 
-// RuntimeLimit returns the value for GOMEMLIMIT. The rest is for the program's code, the kernel's buffers and
-// the delay of the garbage collector.
+// RuntimeLimit returns the value for GOMEMLIMIT. The rest of the budget is for the program's code, the kernel's
+// buffers, and garbage that is not collected yet.
 func (b Budget) RuntimeLimit() int { return b.softLimit() - b.outsideHeap() }
 
 func (b Budget) softLimit() int { return percent(b.Bytes, 75) }

@@ -66,7 +66,7 @@ func (c *Claim) grow(bytes int) bool {
 	return true
 }
 
-// Lacks returns the last need that Grant has refused.
+// Lacks returns the number of bytes that the last refused call of Grant asked for.
 func (c *Claim) Lacks() int { return c.refusedNeed }
 
 // Wait waits until the claim has at least the needed number of bytes. The tag decides its place in the queue, and may
@@ -162,11 +162,11 @@ func (g *Gate) grantClaimAlone() {
 	for g.claims.queue.length > 0 && g.claims.promised == 0 {
 		w := g.claims.queue.head()
 		remainingBytes := percent(g.options.Budget.peak(), 85) - g.options.Heap.Bytes()
-		switch idleTime := time.Since(g.claims.progressAt); {
-		case idleTime >= settleTime && w.minCost <= remainingBytes:
+		switch timeWithoutProgress := time.Since(g.claims.progressAt); {
+		case timeWithoutProgress >= settleTime && w.minCost <= remainingBytes:
 			w.cost = min(w.cost, remainingBytes)
 			g.grantClaim(w)
-		case idleTime < 2*StallTime: // Stalled clients are disconnected first.
+		case timeWithoutProgress < 2*StallTime: // Stalled clients are disconnected first.
 			return
 		default:
 			g.claims.queue.cancel(w)
@@ -184,9 +184,9 @@ func (g *Gate) Short() bool {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	short := g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 70)
-	if short {
+	isShort := g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 70)
+	if isShort {
 		g.startRelief()
 	}
-	return short
+	return isShort
 }

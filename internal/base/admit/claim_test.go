@@ -25,11 +25,11 @@ func TestClaimsDoNotWaitForPromises(t *testing.T) {
 		}
 		a.Release()
 		if err := <-waitResult; err != nil || isGranted(a, 2*mib) || !isGranted(a, claimFreeBytes) {
-			t.Errorf("after the wait: %v, %+v", err, n.Stats())
+			t.Errorf("after a's release, b must get the memory and a only claimFreeBytes: got error %v and %+v", err, n.Stats())
 		}
 		b.Release()
 		if synctest.Wait(); n.Stats().Promised != 600*mib {
-			t.Errorf("in the end: %+v", n.Stats())
+			t.Errorf("after all claims were released: got %+v, want 600 MiB promised", n.Stats())
 		}
 	})
 }

@@ -7,7 +7,7 @@ import (
 
 // NewCounted returns a gate for a server that is embedded in another program, where the heap says nothing about its
 // clients. Large work waits while the function usedBytes returns more than the limit. No request is too large to run
-// alone. Gate.Share(4) returns the limit.
+// alone. The gate's budget is four times the limit, so Gate.Share(4) returns the limit.
 func NewCounted(limit int, usedBytes func() int, logger *slog.Logger) *Gate {
 	const peak = min(math.MaxInt, 1<<50)
 	limit = min(limit, peak/4)

@@ -1,8 +1,8 @@
 // Package admit keeps a node within its memory, and shares memory and processors fairly between clients.
 //
 // It measures the heap instead of counting buffers. The free memory is a ceiling minus the
-// heap minus the open promises. A [Promise] is a reservation of memory. Large work takes
-// one at the port where it arrives, and ends it when the request is answered. Memory that
+// heap minus the open promises. A [Promise] is a reservation of memory. A large request takes
+// a promise at the port where it arrives, and ends it when it is answered. Memory that
 // remains in use after that, such as a reply that a slow client has not read, is visible in
 // the heap.
 //

@@ -128,7 +128,7 @@ func (waitEnded) Error() string {
 
 func (e waitEnded) Unwrap() []error { return []error{ErrBusy, e.cause} }
 
-// Stats describe a gate at one moment. Sizes are in bytes.
+// Stats is a snapshot of a gate's state. Sizes are in bytes.
 type Stats struct {
 	Limit, Heap, Promised int
 	// Free is the memory that can be promised to large work now.

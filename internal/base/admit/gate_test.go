@@ -57,9 +57,9 @@ func (n *testNode) startTake(o *Owner, bytes int) *pendingTake {
 	return take
 }
 
-func (a *pendingTake) granted() bool {
+func (take *pendingTake) granted() bool {
 	synctest.Wait()
-	return a.done.Load() && a.err == nil
+	return take.done.Load() && take.err == nil
 }
 
 func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
@@ -80,7 +80,7 @@ func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
 		first.promise.End()
 		first.promise.End()
 		if !second.granted() || n.Stats().Promised != 300*mib {
-			t.Errorf("after the first has ended: %+v", n.Stats())
+			t.Errorf("after the first promise has ended: got %+v, want the second one granted", n.Stats())
 		}
 	})
 }
@@ -92,15 +92,15 @@ func TestAWaitEndsWithItsDeadlineOrConnection(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := o.Take(ctx, mib); !errors.Is(err, ErrBusy) || !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("at the deadline: %v", err)
+			t.Errorf("Take at its deadline: got %v, want ErrBusy and DeadlineExceeded", err)
 		}
 		take := n.startTake(o, mib)
 		o.Close()
 		if take.granted() || !errors.Is(take.err, ErrBusy) || !n.ByTag(o.Tag()).Gone() {
-			t.Errorf("after the connection has closed: %v", take.err)
+			t.Errorf("after the connection has closed: Take returned %v, want ErrBusy and a closed owner", take.err)
 		}
 		if s := n.Stats(); s.MemoryWaiters != 0 || s.Promised != 600*mib || s.Refusals != 2 {
-			t.Errorf("%+v", s)
+			t.Errorf("got %+v, want no waiters, 600 MiB promised and 2 refusals", s)
 		}
 	})
 }
@@ -110,7 +110,7 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 		n.live.Store(100)
 		o := n.connect("")
 		if _, err := o.Take(t.Context(), 900*mib); !errors.Is(err, ErrTooLarge) {
-			t.Errorf("more than the node has: %v", err)
+			t.Errorf("taking more than the node has: got %v, want ErrTooLarge", err)
 		}
 		other, huge := n.startTake(n.connect(""), 10*mib), n.startTake(o, 700*mib)
 		time.Sleep(time.Minute)
@@ -125,7 +125,7 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 		huge.promise.End()
 		n.live.Store(500)
 		if _, err := o.Take(t.Context(), 700*mib); !errors.Is(err, ErrBusy) {
-			t.Errorf("with a heap that does not shrink: %v", err)
+			t.Errorf("with a heap that does not shrink: got %v, want ErrBusy", err)
 		}
 	})
 }
@@ -133,8 +133,8 @@ func TestAHugeRequestRunsAloneOrIsRefused(t *testing.T) {
 func TestTheSmallestNodeLimitsRequests(t *testing.T) {
 	g := New(Options{Budget: Budget{Bytes: 1000 * mib}, SmallestPeer: func() int { return 200 * mib }})
 	o := g.Connect(GRPC, "host:1", nil)
-	if small, large := o.CheckRequest(10*mib), o.CheckRequest(60*mib); small != nil || !errors.Is(large, ErrTooLarge) {
-		t.Errorf("10 MiB: %v; 60 MiB: %v", small, large)
+	if smallErr, largeErr := o.CheckRequest(10*mib), o.CheckRequest(60*mib); smallErr != nil || !errors.Is(largeErr, ErrTooLarge) {
+		t.Errorf("a request of 10 MiB: got %v, want nil; of 60 MiB: got %v, want ErrTooLarge", smallErr, largeErr)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestOnlyAStalledClientIsDisconnected(t *testing.T) {
 			slow.CountSent(mib)
 		}
 		if !stalled.Gone() || slow.Gone() || idle.Gone() || take.granted() {
-			t.Fatalf("gone: stalled %v, slow %v, idle %v; granted: %v", stalled.Gone(), slow.Gone(), idle.Gone(), take.granted())
+			t.Fatalf("gone: stalled %v, slow %v, idle %v; granted: %v; want only the stalled client gone, and nothing granted", stalled.Gone(), slow.Gone(), idle.Gone(), take.granted())
 		}
 		n.live.Store(310)
 		time.Sleep(time.Second)
@@ -233,7 +233,7 @@ func TestProcessorsGoToTheClientsWithTheLeastUsage(t *testing.T) {
 		}
 		time.Sleep(time.Minute)
 		if got := []string{<-order, <-order, <-order, <-order, <-order}; !slices.Equal(got, []string{"batch", "web", "web", "web", "batch"}) {
-			t.Errorf("they ran in the order %v", got)
+			t.Errorf("the reads ran in the order %v, want those of web before the second one of batch", got)
 		}
 	})
 }
@@ -259,7 +259,7 @@ func TestWatchesLeaveRoomForOthers(t *testing.T) {
 			o.Release(mib)
 		}
 		if s := n.Stats(); s.Standing != 10*mib {
-			t.Errorf("after the crowd: %+v", s)
+			t.Errorf("after the greedy connections have closed: got %+v, want 10 MiB of standing memory", s)
 		}
 	})
 }
@@ -279,8 +279,8 @@ func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(900)
 		o := n.connect("")
-		if tiny, large := o.Reserve(500), o.Reserve(Small); tiny != nil || !errors.Is(large, ErrBusy) {
-			t.Errorf("tiny: %v; large: %v", tiny, large)
+		if tinyErr, largeErr := o.Reserve(500), o.Reserve(Small); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
+			t.Errorf("a tiny reservation: got %v, want nil; a large one: got %v, want ErrBusy", tinyErr, largeErr)
 		}
 	})
 }
@@ -300,7 +300,7 @@ func TestOneRequestAtATimeMayExceedItsShare(t *testing.T) {
 		}
 		second.Release(251 * mib)
 		if s := n.standing; s.total+s.excess != 0 {
-			t.Errorf("in the end: %+v", s)
+			t.Errorf("after everything was released: got %+v, want no reservations", s)
 		}
 	})
 }

@@ -16,7 +16,7 @@ func TestTheBudgetFollowsTheContainerOrTheMachine(t *testing.T) {
 		{16, 0, 0, 16, 16},
 	} {
 		if got := chooseBudget(c.configured, c.container, c.machine); got.Bytes != c.bytes || got.Peak != c.peak {
-			t.Errorf("%+v: got %+v", c, got)
+			t.Errorf("%+v: got the budget %+v", c, got)
 		}
 	}
 }

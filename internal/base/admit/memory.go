@@ -20,7 +20,7 @@ type memory struct {
 	promised int
 	// modestPromised is the part of the promised bytes that was granted from the reserve for small requests.
 	modestPromised int
-	// relieving is true while the goroutine of relieve runs.
+	// relieving is true while Gate.relieve runs in its goroutine.
 	relieving bool
 	// progressAt is when the queue became non-empty, a promise was last granted from it, or
 	// a large promise last ended.
@@ -38,7 +38,7 @@ type Promise struct {
 }
 
 // Allowance returns how many bytes of requests the connection may have in progress without asking, and likewise of
-// replies. It is Small, unless the node has very many connections.
+// replies. It is AllowanceMax, unless the node has very many connections.
 func (o *Owner) Allowance() int {
 	if o == nil {
 		return math.MaxInt
@@ -92,7 +92,7 @@ func (o *Owner) TakeEvenIfGone(ctx context.Context, bytes int) (*Promise, error)
 }
 
 // CheckRequest returns ErrTooLarge if a request of the given length is too large for some node of the cluster.
-// A follower cannot refuse what is in the log, so the smallest node counts.
+// A follower cannot refuse what is in the log, so the node with the least memory sets the limit.
 func (o *Owner) CheckRequest(length int) error {
 	if length <= 1<<20 || length <= o.LargestRequest() {
 		return nil

@@ -144,8 +144,8 @@ func (s *owners) remember(o *Owner) {
 	s.remote[o.Tag()] = o
 }
 
-// Close ends the owner's waits and reservations, but not its promises. For a while, ByTag
-// then returns an owner that is Gone. A placeholder may be closed too. Further calls do
+// Close ends the owner's waits and reservations, but not its promises. For a while, Gate.ByTag
+// then returns a closed placeholder for it. A placeholder may be closed too. Further calls do
 // nothing.
 func (o *Owner) Close() {
 	if o == nil {

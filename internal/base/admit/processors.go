@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// turnCost is the time that a turn is charged in advance. The rest is charged when the turn
+// advanceCharge is the processor time that a read is charged before it runs. The rest is charged when the read
 // ends.
-const turnCost = time.Millisecond
+const advanceCharge = time.Millisecond
 
 // processors limits how many long reads run at the same time. Costs in its queue are in microseconds.
 type processors struct {
@@ -24,7 +24,7 @@ func (o *Owner) Turn(ctx context.Context) (end func(), err error) {
 		return func() {}, nil
 	}
 	g := o.gate
-	w := newWaiter(o, int(turnCost.Microseconds()))
+	w := newWaiter(o, int(advanceCharge.Microseconds()))
 	g.mu.Lock()
 	g.processors.queue.push(w, o.Tag().user(), &o.processorFlow)
 	g.grantProcessors()
@@ -36,7 +36,7 @@ func (o *Owner) Turn(ctx context.Context) (end func(), err error) {
 	return sync.OnceFunc(func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
-		o.processorFlow.charge(int(max(time.Since(began)-turnCost, 0).Microseconds()))
+		o.processorFlow.charge(int(max(time.Since(began)-advanceCharge, 0).Microseconds()))
 		g.processors.running--
 		g.grantProcessors()
 	}), nil

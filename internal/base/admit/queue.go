@@ -11,12 +11,12 @@ import (
 //
 // The zero value is an empty queue. It is not safe for concurrent use.
 type queue struct {
-	// users has the users with waiters, and idle users who have received more service than the queue's virtual time.
+	// users has the users with waiters, and those idle users whose servedCost is still ahead of clock.
 	users map[userID]*userQueue
 	// waitingUsers has the users with waiters.
 	waitingUsers indexedHeap[*userQueue]
-	// clock is the queue's virtual time: the service that the most recently served user had
-	// received before its turn. A user who was idle starts from it.
+	// clock is the queue's virtual time: the servedCost that the most recently served user had
+	// before it was served. A user who was idle starts with this servedCost.
 	clock    int64
 	arrivals uint64
 	length   int
@@ -31,14 +31,14 @@ type userQueue struct {
 	queue      *queue
 	waiters    indexedHeap[*waiter]
 	servedCost int64
-	// clock is the user's virtual time: the service that each waiting connection would have
-	// received if all were served at once.
+	// clock is the user's virtual time: the cost that each waiting connection would have been
+	// served so far if all were served evenly and at the same time.
 	clock int64
 	// flows is the number of connections with waiters.
 	flows int
 }
 
-// flow is the position of one connection in a userQueue.
+// flow is the state that fair queueing keeps for one connection in a userQueue.
 type flow struct {
 	user *userQueue
 	// virtualFinish is the value of the user's clock at which all requests of the connection are served.

@@ -13,7 +13,7 @@ const (
 	// settleTime is how long the stores get to release the memory of earlier work, before a
 	// request runs that may need all memory.
 	settleTime = 500 * time.Millisecond
-	// StallTime is how long a client may keep others waiting while it transfers less than Small bytes.
+	// StallTime is how long a client may keep others waiting while it transfers less than AllowanceMax bytes.
 	StallTime = 5 * time.Second
 )
 
@@ -28,6 +28,7 @@ func (g *Gate) startRelief() {
 // relieve frees memory until nobody waits. It spends about a fifth of its time collecting
 // garbage.
 func (g *Gate) relieve() {
+	// holders are the connections that hold much memory which only their client can free.
 	var holders map[*Owner]progress
 	for {
 		began := time.Now()
@@ -75,15 +76,15 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	for g.memory.queue.length > 0 && g.memory.promised == g.memory.modestPromised+g.claims.promised {
 		w := g.memory.queue.head()
 		usedBytes := g.options.Heap.Bytes() + g.claims.promised
-		idleTime := time.Since(g.memory.progressAt)
+		timeWithoutProgress := time.Since(g.memory.progressAt)
 		switch {
 		case usedBytes < budget.ceiling() && w.cost <= budget.softLimit()-usedBytes:
 			g.promiseTo(w)
-		case pending > budget.reserve() || idleTime < settleTime:
+		case pending > budget.reserve() || timeWithoutProgress < settleTime:
 			return
 		case usedBytes < percent(budget.peak(), 65) && w.cost <= percent(budget.peak(), 95)-usedBytes:
 			g.promiseTo(w)
-		case idleTime < StallTime || pending > 0 || g.claims.promised > 0:
+		case timeWithoutProgress < StallTime || pending > 0 || g.claims.promised > 0:
 			return
 		default:
 			g.memory.queue.cancel(w)
@@ -93,7 +94,7 @@ func (g *Gate) grantAlone(holders map[*Owner]progress) {
 	}
 }
 
-// progress is the last moment at which a client was seen to transfer data, and its byte count at that moment.
+// progress is the last time at which a client was seen to transfer data, and its byte count at that time.
 type progress struct {
 	at    time.Time
 	bytes int64

@@ -31,8 +31,8 @@ func (o *Owner) ReserveConnection(bytes int) error {
 
 // Reserve reserves memory for a watch or a subscription until Release or Close, or returns ErrBusy.
 //
-// A connection may hold at most as much as remains free, and a user 15 times as much. So those who already hold the
-// most are refused first, while there is still room for new connections.
+// A connection may hold at most as much as would remain free after the reservation, and a user 15 times as much.
+// So those who already hold the most are refused first, while there is still room for new connections.
 func (o *Owner) Reserve(bytes int) error {
 	return o.reserve(bytes, func(freeBytes int) bool { return o.isWithinShare(bytes, freeBytes) })
 }

@@ -12,7 +12,7 @@ const (
 	throttleDebtMax = time.Second
 )
 
-// Throttle paces writes while the node's store is behind. Users take turns, and so do the
+// Throttle paces writes while the compactions of the node's store are behind. Users take turns, and so do the
 // connections of a user. It must be used with one gate only, whose lock guards it.
 type Throttle struct {
 	// Rate returns the present limit in bytes a second, or zero if there is none. It must not block.
@@ -20,8 +20,8 @@ type Throttle struct {
 
 	// window is used only for its queue and flows. Its size limit does not apply.
 	window Window
-	// next is when the next write may pass.
-	next time.Time
+	// nextWriteAt is when the next write may pass.
+	nextWriteAt time.Time
 	// armed is true while a timer is about to call grant.
 	armed bool
 }
@@ -52,25 +52,25 @@ func (o *Owner) Pass(ctx context.Context, t *Throttle, bytes int) error {
 	return err
 }
 
-// grant lets the writes pass that are due.
+// grant admits the waiting writes that are due, and sets a timer for the others.
 func (t *Throttle) grant(g *Gate) {
 	q, rate, now := &t.window.queue, t.Rate(), time.Now()
-	if earliest := now.Add(-throttleBurst); rate == 0 || t.next.Before(earliest) {
-		t.next = earliest
+	if earliest := now.Add(-throttleBurst); rate == 0 || t.nextWriteAt.Before(earliest) {
+		t.nextWriteAt = earliest
 	}
-	for q.length > 0 && !t.next.After(now) {
+	for q.length > 0 && !t.nextWriteAt.After(now) {
 		w := q.head()
 		q.serve(w)
 		w.finishWait(nil)
 		if rate > 0 {
-			t.next = t.next.Add(min(time.Duration(w.cost)*time.Second/time.Duration(rate), throttleDebtMax))
+			t.nextWriteAt = t.nextWriteAt.Add(min(time.Duration(w.cost)*time.Second/time.Duration(rate), throttleDebtMax))
 		}
 	}
 	if q.length == 0 || t.armed {
 		return
 	}
 	t.armed = true
-	time.AfterFunc(t.next.Sub(now), func() {
+	time.AfterFunc(t.nextWriteAt.Sub(now), func() {
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		t.armed = false

@@ -31,7 +31,7 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 						passedBytes[user].Add(1000)
 					}
 					if !errors.Is(err, ErrBusy) {
-						t.Errorf("the wait has ended with %v", err)
+						t.Errorf("the wait has ended with %v, want ErrBusy", err)
 					}
 				})
 			}
@@ -41,14 +41,14 @@ func TestAThrottleSharesItsRateEvenly(t *testing.T) {
 			time.Sleep(time.Second / 2)
 			for user, bytes := range passedBytes {
 				if got := bytes.Swap(0); got < limit/4*9/10 || got > limit/4*11/10 {
-					t.Errorf("at %d bytes a second, the %s has passed %d in half a second", limit, user, got)
+					t.Errorf("at %d bytes a second, the user %q has written %d bytes in half a second, want half of the total", limit, user, got)
 				}
 			}
 		}
 		cancel()
 		writers.Wait()
 		if n := len(throttle.window.flows); n > 0 {
-			t.Errorf("%d flows are left", n)
+			t.Errorf("the throttle still remembers %d connections, want none", n)
 		}
 	})
 }

@@ -62,7 +62,7 @@ func (o *Owner) CountSent(bytes int) {
 	}
 }
 
-// Client identifies connections that probably belong to one program.
+// Client identifies connections that probably belong to one application.
 type Client struct {
 	Port             Port
 	User, Host, Name string

@@ -85,10 +85,10 @@ func (w *Window) grant() {
 	}
 }
 
-// usualMargin is how long before a call's deadline the wait of a small request ends. The actual margin is between an
-// eighth and a quarter of the remaining time. A margin is needed because the request of a busy client arrives late, so
-// its real deadline is earlier than it seems.
-const usualMargin = 2 * time.Second
+// smallRequestMargin is how long before a call's deadline the wait of a small request ends, except that the margin is
+// kept between an eighth and a quarter of the remaining time. A margin is needed because the request of a busy client
+// arrives late, so its real deadline is earlier than it seems.
+const smallRequestMargin = 2 * time.Second
 
 // BeforeDeadline returns a context for a wait that ends earlier than ctx. A client that times out cannot know that its
 // request had no effect, but one that is refused does. The margin leaves time to commit a request of the given length.
@@ -98,6 +98,6 @@ func BeforeDeadline(ctx context.Context, length int) (context.Context, context.C
 		return ctx, func() {}
 	}
 	quarter := time.Until(deadline) / 4
-	margin := max(min(quarter, usualMargin), quarter/2) + min(quarter, limits.ExtraTime(length))
+	margin := max(min(quarter, smallRequestMargin), quarter/2) + min(quarter, limits.ExtraTime(length))
 	return context.WithDeadline(ctx, deadline.Add(-margin))
 }

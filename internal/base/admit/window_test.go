@@ -20,12 +20,12 @@ func TestAWindowAdmitsWritesThatFitOrOneOversizedWrite(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := enter(1); !errors.Is(err, ErrBusy) {
-			t.Errorf("beside a huge write: %v", err)
+			t.Errorf("a write beside a huge one: got %v, want ErrBusy", err)
 		}
 		time.AfterFunc(time.Second/2, leave)
 		for i, want := range []error{nil, nil, ErrBusy} {
 			if _, err := enter(WindowBytes / 2); !errors.Is(err, want) {
-				t.Errorf("half %d: %v, want %v", i, err, want)
+				t.Errorf("write %d of half a window: got %v, want %v", i, err, want)
 			}
 		}
 		if len(window.flows) > 0 {

@@ -20,7 +20,7 @@ func NewBranch(ctx context.Context, addr net.Addr) *Branch {
 	return b
 }
 
-// Give waits until Accept returns c. If the branch closes first, Give closes c.
+// Give waits until Accept returns c. If the branch closes first, it closes c.
 func (b *Branch) Give(c net.Conn) {
 	select {
 	case b.conns <- c:

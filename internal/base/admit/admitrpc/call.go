@@ -10,9 +10,9 @@ import (
 )
 
 const (
-	// unaryLength is added to the length of a call's only request. It accounts for the
+	// unaryOverheadBytes is added to the length of a call's only request. It accounts for the
 	// stream and its goroutine.
-	unaryLength = 1 << 10
+	unaryOverheadBytes = 1 << 10
 	// urgentBytesMax is the largest request that Options.Urgent applies to.
 	urgentBytesMax = 1 << 10
 )
@@ -33,10 +33,10 @@ type Call struct {
 	uncountedBytes int
 
 	// mu guards the following fields. A goroutine that receives may outlive the handler.
-	mu    sync.Mutex
-	held  grant
-	reply *admit.Promise
-	ended bool
+	mu           sync.Mutex
+	requestGrant grant
+	replyPromise *admit.Promise
+	ended        bool
 }
 
 // grant is the memory of a request. It is either a part of the connection's allowance, or a
@@ -83,8 +83,8 @@ func callOf(ctx context.Context) *Call {
 }
 
 // Keep takes over the memory of the request that was received last. The caller must call the returned function when
-// the request is answered, even if the call has ended by then. Calling that function again does nothing. Keep must
-// precede the next RecvMsg.
+// the request is answered, even if the call has ended by then. Calling that function again does nothing. The memory
+// must be taken over before the next RecvMsg.
 func Keep(ctx context.Context) (end func()) {
 	c := callOf(ctx)
 	if c == nil {
@@ -99,8 +99,8 @@ func Keep(ctx context.Context) (end func()) {
 	}
 }
 
-// LimitWaits makes a stream refuse a request that has waited for longer than waitMax allows for its length. waitMax
-// returns false if there is no limit. LimitWaits must precede the first RecvMsg.
+// LimitWaits makes a stream refuse a request that has waited too long for memory. The function waitMax returns the
+// limit for a request's length, or false if there is none. LimitWaits must precede the first RecvMsg.
 func LimitWaits(ctx context.Context, waitMax func(length int) (time.Duration, bool)) {
 	if c := callOf(ctx); c != nil {
 		c.waitMax = waitMax
@@ -120,12 +120,12 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 	if c.urgent && length <= urgentBytesMax {
 		return false, nil
 	}
-	bufferedBytes := c.conn.window
+	bufferedBytes := c.conn.windowBytes
 	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on such a stream.
 		bufferedBytes = min(bufferedBytes, length)
 	}
 	if c.isSingleRequest {
-		length += unaryLength
+		length += unaryOverheadBytes
 	}
 	if allowance := c.conn.owner.Allowance(); length <= allowance {
 		if c.conn.allowanceUsed.Add(int64(length)) <= int64(allowance) {
@@ -163,7 +163,7 @@ func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
 // waiting.
 func (c *Call) grow(bytes int) bool {
 	c.mu.Lock()
-	promise := c.held.promise
+	promise := c.requestGrant.promise
 	c.mu.Unlock()
 	return promise != nil && promise.Grow(bytes)
 }
@@ -175,11 +175,11 @@ func (c *Call) Release() { c.hold(grant{}) }
 // once.
 func (c *Call) End() {
 	c.mu.Lock()
-	held := c.held
-	c.held = grant{}
+	requestGrant := c.requestGrant
+	c.requestGrant = grant{}
 	c.ended = true
 	c.mu.Unlock()
-	c.conn.endGrant(held)
+	c.conn.endGrant(requestGrant)
 	c.ReleaseReply()
 }
 
@@ -200,7 +200,7 @@ func (c *Call) swapReply(promise *admit.Promise) *admit.Promise {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.ended || promise == nil {
-		c.reply, promise = promise, c.reply
+		c.replyPromise, promise = promise, c.replyPromise
 	}
 	return promise
 }
@@ -212,7 +212,7 @@ func (c *Call) swap(g grant) grant {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !c.ended {
-		c.held, g = g, c.held
+		c.requestGrant, g = g, c.requestGrant
 	}
 	return g
 }

@@ -56,11 +56,11 @@ func (s *Server) accept(raw net.Conn) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{Conn: securedConn, server: s, auth: auth, unread: preface, window: s.options.WindowBytes}
+	c := &Conn{Conn: securedConn, server: s, auth: auth, unread: preface, windowBytes: s.options.WindowBytes}
 	if !s.options.MayBeNode(dialer) {
 		return c, c.register()
 	}
-	c.window = wire.StreamWindowBytes
+	c.windowBytes = wire.StreamWindowBytes
 	s.nodeConns.Give(c)
 	return nil, credentials.ErrConnDispatched
 }
@@ -85,16 +85,16 @@ func (s *Server) greet(c net.Conn) error {
 // Connect admits a client's connection after its handshake. The server does this itself for the connections that it
 // serves. The caller must close the result. After an error it must close securedConn instead.
 func (s *Server) Connect(securedConn net.Conn, auth credentials.AuthInfo) (*Conn, error) {
-	c := &Conn{Conn: securedConn, server: s, auth: auth, window: s.options.WindowBytes}
+	c := &Conn{Conn: securedConn, server: s, auth: auth, windowBytes: s.options.WindowBytes}
 	return c, c.register()
 }
 
 // Conn is a connection whose bytes are counted.
 type Conn struct {
 	net.Conn
-	server *Server
-	auth   credentials.AuthInfo
-	window int
+	server      *Server
+	auth        credentials.AuthInfo
+	windowBytes int
 	// unread has the bytes that were read to select the server.
 	unread []byte
 
@@ -102,7 +102,7 @@ type Conn struct {
 	registeredOwner atomic.Pointer[admit.Owner]
 	closed          atomic.Bool
 
-	// The first call sets the following fields.
+	// The first gRPC call on the connection sets the following fields.
 	identified sync.Once
 	fromNode   bool
 	owner      *admit.Owner
@@ -110,9 +110,9 @@ type Conn struct {
 
 	// allowanceUsed is the part of the allowance that requests in progress use.
 	allowanceUsed atomic.Int64
-	// unsent is the size of the replies that the client has not read.
-	unsent  atomic.Int64
-	uploads uploads
+	// unsentBytes is the size of the replies that the client has not read.
+	unsentBytes atomic.Int64
+	uploads     uploads
 }
 
 // register gives the connection an owner, if the node has memory for it.
@@ -138,7 +138,7 @@ func (c *Conn) register() error {
 // evict frees the memory that a stalled client holds. If possible, it refuses incomplete
 // requests instead of disconnecting, so that the client learns that they had no effect.
 func (c *Conn) evict() {
-	if c.unsent.Load() > admit.Small || !c.uploads.abort() {
+	if c.unsentBytes.Load() > admit.Small || !c.uploads.abort() {
 		c.disconnect()
 	}
 }

@@ -14,13 +14,14 @@
 //   - in a stream of requests, until the next RecvMsg;
 //   - in a stream with a single request, until that is decoded.
 //
-// A handler can change the first two with [Keep]. A refusal has the code Unavailable or ResourceExhausted, and wraps
-// [admit.ErrBusy] or [admit.ErrTooLarge]. A stream can receive nothing after a refusal, but it can still send.
+// A handler can change the first two with [KeepRequestMemory]. A refusal has the code Unavailable or
+// ResourceExhausted, and wraps [admit.ErrBusy] or [admit.ErrTooLarge]. A stream can receive nothing after a refusal,
+// but it can still send.
 //
 // A client can fill the flow-control window of a stream that waits for admission. So
 // clients get small windows, and a waiting call reserves the memory of its window. Nodes
 // need large windows. gRPC has only one window size for each server, so there are two
-// servers, and the first frame of a connection selects one; see [wire.ReadPreface].
+// servers, and the first HTTP/2 frame of a connection selects one; see [wire.ReadPreface].
 //
 // # Replies
 //

@@ -32,7 +32,7 @@ func (c *Call) receive(m any, grpcReceive func(any) error) error {
 	defer c.waiting.Store(false)
 	source, ok := grpc.ServerTransportStreamFromContext(c.Context).(transportStream)
 	if !ok || !isKnownEncoding(source.RecvCompress()) {
-		return c.receiveBeforeAsking(m, grpcReceive)
+		return c.receiveThenAdmit(m, grpcReceive)
 	}
 	length, compressed, err := c.readHeader(source)
 	if err != nil {
@@ -53,9 +53,9 @@ func isKnownEncoding(name string) bool {
 	return name == "" || name == encoding.Identity || name == gzipEncoding
 }
 
-// receiveBeforeAsking is the fallback of receive. It reads a request before admitting it,
+// receiveThenAdmit is the fallback of receive. It reads a request before admitting it,
 // so it bounds only the memory for processing the request.
-func (c *Call) receiveBeforeAsking(m any, grpcReceive func(any) error) error {
+func (c *Call) receiveThenAdmit(m any, grpcReceive func(any) error) error {
 	if err := grpcReceive(m); err != nil {
 		return err
 	}
@@ -80,9 +80,9 @@ func (c *Call) readHeader(source transportStream) (length int, compressed bool, 
 
 // checkLength refuses a message that is too large. It uses gRPC's wording, because clients
 // match on it.
-func (c *Call) checkLength(what string, length int64) error {
+func (c *Call) checkLength(subject string, length int64) error {
 	if limit := c.conn.server.options.MessageBytesMax; length > int64(limit) {
-		return status.Errorf(codes.ResourceExhausted, "grpc: received %s larger than max (%d vs. %d)", what, length, limit)
+		return status.Errorf(codes.ResourceExhausted, "grpc: received %s larger than max (%d vs. %d)", subject, length, limit)
 	}
 	return nil
 }
@@ -94,8 +94,8 @@ func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, er
 		return nil, err
 	}
 	if tookPromise {
-		c.conn.owner.AddPending(length + unaryLength)
-		defer c.conn.owner.AddPending(-length - unaryLength)
+		c.conn.owner.AddPending(length + unaryOverheadBytes)
+		defer c.conn.owner.AddPending(-length - unaryOverheadBytes)
 	}
 	if !tookPromise || length < uploadBytesMin {
 		return readMessage(source, length, c.isSingleRequest, c.header[:])
@@ -105,9 +105,9 @@ func (c *Call) readBody(source transportStream, length int) (mem.BufferSlice, er
 	})
 }
 
-// readMessage reads the body of a message. If isLast is true, it also checks that the stream ends there, and uses the
-// buffer header for that read.
-func readMessage(source transportStream, length int, isLast bool, header []byte) (mem.BufferSlice, error) {
+// readMessage reads the body of a message. If isLast is true, it also checks that the stream ends there, by trying to
+// read another message's prefix into headerBuf.
+func readMessage(source transportStream, length int, isLast bool, headerBuf []byte) (mem.BufferSlice, error) {
 	body, err := source.Read(length)
 	if err != nil {
 		return nil, readError(err)
@@ -115,7 +115,7 @@ func readMessage(source transportStream, length int, isLast bool, header []byte)
 	if !isLast {
 		return body, nil
 	}
-	err = source.ReadMessageHeader(header)
+	err = source.ReadMessageHeader(headerBuf)
 	if errors.Is(err, io.EOF) {
 		return body, nil
 	}

@@ -38,7 +38,8 @@ type endMarker struct {
 	cleanup runtime.Cleanup
 }
 
-// markerCapacity is never read or written. gRPC returns a buffer to its pool only if it has some capacity.
+// markerCapacity backs the empty buffers, and is never read or written. gRPC returns a buffer to its pool only if the
+// buffer has some capacity.
 var markerCapacity [4 << 10]byte
 
 func (c *Conn) newEndMarker(bytes int) mem.Buffer {
@@ -60,14 +61,14 @@ func (m *endMarker) Put(*[]byte) {
 }
 
 func (c *Conn) addUnsent(bytes int) {
-	c.unsent.Add(int64(bytes))
+	c.unsentBytes.Add(int64(bytes))
 	c.owner.AddPending(bytes)
 }
 
 // Unsent returns the size of the replies on a call's connection that the client has not read.
 func Unsent(ctx context.Context) int {
 	if c := callOf(ctx); c != nil {
-		return int(c.conn.unsent.Load())
+		return int(c.conn.unsentBytes.Load())
 	}
 	return 0
 }

@@ -22,7 +22,8 @@ type Options struct {
 	Gate        *admit.Gate
 	Port        admit.Port
 	Credentials credentials.TransportCredentials
-	// MessageBytesMax limits a request, and PartsBytesMax the memory of its decoded parts.
+	// MessageBytesMax limits a request. PartsBytesMax limits the memory of its nested messages and list elements once
+	// they are decoded.
 	MessageBytesMax, PartsBytesMax int
 	// WindowBytes is how much a client can send on a stream that is not read. It is at least 64 KiB.
 	WindowBytes int
@@ -46,7 +47,7 @@ type Server struct {
 	codec   wire.Codec
 
 	clients *grpc.Server
-	// nodes serves the connections that are given to nodeConns.
+	// nodes serves the connections of other nodes, which it accepts from nodeConns.
 	nodes     *grpc.Server
 	nodeConns *Branch
 
@@ -135,7 +136,7 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 }
 
 // growStack grows the goroutine's stack to the size that a typical call needs. That is
-// cheap while the stack has few frames. Otherwise the runtime would copy the stack deep in
+// cheap while the stack is shallow. Otherwise the runtime would copy the stack deep in
 // the decoder, and again in the handler.
 //
 //go:noinline

@@ -41,7 +41,7 @@ func TestTheFallbackAsksAfterReading(t *testing.T) {
 		defer call.End()
 		w.must(call.receive(request(largeBytes), func(any) error { return nil }))
 		if promised := w.gate.Stats().Promised; promised < admit.RequestCopies*largeBytes {
-			w.Errorf("%d bytes are promised", promised)
+			w.Errorf("%d bytes are promised after a large request, want at least RequestCopies times its size", promised)
 		}
 	})
 }
@@ -62,7 +62,7 @@ func TestRefusalsAreClearAndHaveNoEffect(t *testing.T) {
 			defer cancel()
 			err := <-startCall(ctx, w.dial(), request(test.bytes))
 			if status.Code(err) != test.code || !strings.Contains(err.Error(), test.text) || w.handled.Load() > 0 {
-				w.Errorf("%d bytes: %v, after %d calls of the handler", test.bytes, err, w.handled.Load())
+				w.Errorf("%d bytes: got %v after %d calls of the handler, want %v with %q and no calls", test.bytes, err, w.handled.Load(), test.code, test.text)
 			}
 		})
 	}
@@ -78,7 +78,7 @@ func TestAUnaryCallHasExactlyOneRequest(t *testing.T) {
 			}
 			w.must(stream.CloseSend())
 			if err := stream.RecvMsg(new(flotillav1.Response)); status.Code(err) != codes.Internal {
-				w.Errorf("%d requests: %v", requests, err)
+				w.Errorf("a unary call with %d requests: got %v, want Internal", requests, err)
 			}
 		}
 	})
@@ -88,32 +88,32 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 	withServer(t, func(w *world) {
 		w.heap.Store(fullHeap)
 		conn := w.dial()
-		for _, waits := range []bool{false, true} {
+		for _, wantWaiting := range []bool{false, true} {
 			clientEnd, serverEnd := w.open(conn)
 			w.must(clientEnd.Send(batch(admit.Small * 2 / 3)))
 			received := startReceiving(serverEnd)
-			if Waiting(serverEnd.Context()) != waits || (len(received) == 0) != waits {
-				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(serverEnd.Context()), len(received), waits)
+			if Waiting(serverEnd.Context()) != wantWaiting || (len(received) == 0) != wantWaiting {
+				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(serverEnd.Context()), len(received), wantWaiting)
 			}
 		}
 	})
 }
 
 func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
-	for _, keeps := range []bool{false, true} {
+	for _, keepsMemory := range []bool{false, true} {
 		withServer(t, func(w *world) {
 			clientEnd, serverEnd := w.open(w.dial())
 			w.must(clientEnd.Send(batch(largeBytes)))
 			w.must(<-startReceiving(serverEnd))
 			if w.gate.Stats().Promised < admit.RequestCopies*largeBytes || Waiting(serverEnd.Context()) {
-				w.Errorf("after a large message: %+v", w.gate.Stats())
+				w.Errorf("after a large message: got %+v, want a promise for it and no waiting", w.gate.Stats())
 			}
-			if keeps {
+			if keepsMemory {
 				defer Keep(serverEnd.Context())()
 			}
 			startReceiving(serverEnd)
-			if promised := w.gate.Stats().Promised; (promised > 0) != keeps {
-				w.Errorf("kept: %v, and %d bytes are promised", keeps, promised)
+			if promised := w.gate.Stats().Promised; (promised > 0) != keepsMemory {
+				w.Errorf("memory kept: %v, but %d bytes are promised during the next receive", keepsMemory, promised)
 			}
 		})
 	}
@@ -128,7 +128,7 @@ func TestWaitersAreBounded(t *testing.T) {
 		w.must(clientEnd.Send(batch(largeBytes)))
 		for range 2 {
 			if err := <-startReceiving(serverEnd); !errors.Is(err, errTooManyWaiters) {
-				w.Errorf("without room for its window: %v", err)
+				w.Errorf("without room for its window: got %v, want errTooManyWaiters", err)
 			}
 		}
 	})
@@ -170,7 +170,7 @@ func TestAReplyIsUnsentUntilItIsRead(t *testing.T) {
 		_, err := clientEnd.Recv()
 		settle()
 		if after := Unsent(serverEnd.Context()); err != nil || before < largeBytes || after != 0 {
-			w.Errorf("%d bytes are unsent before, and %d after: %v", before, after, err)
+			w.Errorf("%d bytes are unsent before the client reads and %d afterwards (error %v), want the whole reply and 0", before, after, err)
 		}
 	})
 }
@@ -180,22 +180,22 @@ func TestAReplyThatGRPCDropsIsNotUnsent(t *testing.T) {
 	c.newEndMarker(largeBytes)
 	wait.For(t, "the reply is forgotten", func() bool {
 		runtime.GC()
-		return c.unsent.Load() == 0
+		return c.unsentBytes.Load() == 0
 	})
 }
 
 func TestAStalledClientIsDisconnectedIfOthersWait(t *testing.T) {
 	withServer(t, func(w *world) {
 		_, serverEnd := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
-		_, other := w.open(w.dial())
+		_, otherServerEnd := w.open(w.dial())
 		w.must(serverEnd.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, largeBytes)}}}))
 		time.Sleep(2 * admit.StallTime)
 		w.must(serverEnd.Context().Err())
 		w.heap.Store(fullHeap)
-		go Take(other.Context(), largeBytes)
+		go Take(otherServerEnd.Context(), largeBytes)
 		time.Sleep(2 * admit.StallTime)
-		if serverEnd.Context().Err() == nil || other.Context().Err() != nil {
-			w.Errorf("the client that has stopped reading: %v; the other: %v", serverEnd.Context().Err(), other.Context().Err())
+		if serverEnd.Context().Err() == nil || otherServerEnd.Context().Err() != nil {
+			w.Errorf("the client that has stopped reading: %v; the other: %v; want only the first disconnected", serverEnd.Context().Err(), otherServerEnd.Context().Err())
 		}
 	})
 }
@@ -203,7 +203,7 @@ func TestAStalledClientIsDisconnectedIfOthersWait(t *testing.T) {
 func TestAStalledRequestIsRefusedIfOthersWait(t *testing.T) {
 	withServer(t, func(w *world) {
 		clientEnd, serverEnd := w.open(w.dial())
-		_, other := w.open(w.dial())
+		_, otherServerEnd := w.open(w.dial())
 		w.must(clientEnd.Send(batch(largeBytes)))
 		settle()
 		w.network.Cut(clientIP, serverIP)
@@ -213,9 +213,9 @@ func TestAStalledRequestIsRefusedIfOthersWait(t *testing.T) {
 			w.Fatalf("the request has ended although nobody waits: %v", <-received)
 		}
 		w.heap.Store(fullHeap)
-		go Take(other.Context(), largeBytes)
+		go Take(otherServerEnd.Context(), largeBytes)
 		if err := <-received; !errors.Is(err, errStalled) || serverEnd.Context().Err() != nil {
-			w.Errorf("the request has ended with %v, and its stream with %v", err, serverEnd.Context().Err())
+			w.Errorf("the request has ended with %v, and its stream with %v; want errStalled and an open stream", err, serverEnd.Context().Err())
 		}
 	})
 }
@@ -227,7 +227,7 @@ func TestOnlyNodesGetIntoAnExhaustedNode(t *testing.T) {
 		likeANode := append(wire.NodeDialOptions(), grpc.WithUserAgent("a client"))
 		for _, conn := range []*grpc.ClientConn{w.dial(), w.dial(likeANode...)} {
 			if err := <-startCall(w.Context(), conn, request(1)); status.Code(err) != codes.Unavailable {
-				w.Errorf("a client: %v", err)
+				w.Errorf("a client's call to an exhausted node: got %v, want Unavailable", err)
 			}
 		}
 	})
@@ -244,14 +244,14 @@ func TestOnlyClientsAreListed(t *testing.T) {
 		w.must(err)
 		usage := clients[admit.Client{Port: admit.GRPC, User: "ada", Host: clientIP, Name: "billing grpc-go/" + grpc.Version}]
 		if len(clients) != 1 || usage.Requests != 1 || usage.ReceivedBytes < largeBytes || usage.SentBytes < largeBytes {
-			w.Errorf("the clients are %+v", clients)
+			w.Errorf("the clients are %+v, want only billing, with one large request", clients)
 		}
 	})
 }
 
 func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 	const messages, bytes = 200, 64 << 10
-	measure := func(newServer func(*admit.Gate) anyServer) (took time.Duration) {
+	measure := func(newServer func(*admit.Gate) anyServer) (elapsed time.Duration) {
 		withServerOf(t, newServer, func(w *world) {
 			w.network.Delay(clientIP, serverIP, 50*time.Millisecond)
 			w.network.Delay(serverIP, clientIP, 50*time.Millisecond)
@@ -264,9 +264,9 @@ func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 			for range messages {
 				w.must(serverEnd.RecvMsg(new(flotillav1.BatchRequest)))
 			}
-			took = time.Since(began)
+			elapsed = time.Since(began)
 		})
-		return took
+		return elapsed
 	}
 	plainTime, admittedTime := measure(newPlainServer), measure(newAdmittingServer)
 	t.Logf("%v without admission, %v with it", plainTime, admittedTime)
@@ -276,14 +276,14 @@ func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 }
 
 func TestTheServerSpeaksFirstUnlessItIsFull(t *testing.T) {
-	for heap, speaks := range map[int64]bool{0: true, fullHeap: false} {
+	for heap, wantGreeting := range map[int64]bool{0: true, fullHeap: false} {
 		withServer(t, func(w *world) {
 			w.heap.Store(heap)
 			conn, err := w.client.DialContext(w.Context(), "tcp", serverAddr)
 			w.must(err)
 			defer conn.Close()
 			settle()
-			if sent := w.network.Sent(serverIP, clientIP); (sent > 0) != speaks {
+			if sent := w.network.Sent(serverIP, clientIP); (sent > 0) != wantGreeting {
 				w.Errorf("with a heap of %d bytes, the server has sent %d bytes", heap, sent)
 			}
 		})

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/admit"
 )
 
-// uploadBytesMin is the length from which the arrival of a request can be aborted. That takes a goroutine.
+// uploadBytesMin is the length from which a request that is still arriving can be aborted. Shorter ones cannot,
+// because it costs a goroutine.
 const uploadBytesMin = 8 << 10
 
 var errStalled = fmt.Errorf("%w: the request arrived too slowly while others waited for memory", admit.ErrBusy)

@@ -34,7 +34,7 @@ type fakeHeap struct{ atomic.Int64 }
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// service echoes the frames of unary calls, and passes streams to the test.
+// service echoes the payload (the field Frame) of unary calls, and passes streams to the test.
 type service struct {
 	flotillav1.UnimplementedKVServer
 	streams chan flotillav1.KV_BatchServer
@@ -100,7 +100,7 @@ func withServerOf(t *testing.T, newServer func(*admit.Gate) anyServer, test func
 			server.Stop()
 			settle()
 			if s := w.gate.Stats(); s.Promised != 0 || s.Standing != 0 || s.Connections != 0 {
-				t.Errorf("after the server has stopped: %+v", s)
+				t.Errorf("after the server has stopped: got %+v, want no promises, reservations or connections", s)
 			}
 			w.gate.Close()
 		})
@@ -121,12 +121,12 @@ func (w *world) must(err error) {
 	}
 }
 
-func (w *world) dial(more ...grpc.DialOption) *grpc.ClientConn {
+func (w *world) dial(extraOptions ...grpc.DialOption) *grpc.ClientConn {
 	options := append(wire.DialOptions(), grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			return w.client.DialContext(ctx, "tcp", addr)
 		}))
-	conn, err := grpc.NewClient("passthrough:///"+serverAddr, append(options, more...)...)
+	conn, err := grpc.NewClient("passthrough:///"+serverAddr, append(options, extraOptions...)...)
 	w.must(err)
 	w.Cleanup(func() { conn.Close() })
 	return conn
