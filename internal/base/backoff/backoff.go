@@ -7,9 +7,9 @@ import (
 	"time"
 )
 
-// Backoff is a wait that grows with each failure.
+// Backoff is a delay that grows with each failure.
 type Backoff struct {
-	// First is the first delay, and Most is the longest one.
+	// First is the first delay, and Max is the longest one.
 	First, Most time.Duration
 	// Factor multiplies the delay after each failure. 0 means 2.
 	Factor float64
@@ -21,7 +21,7 @@ func (b Backoff) Wait(retries int) time.Duration {
 	return time.Duration(min(wait, float64(b.Most)))
 }
 
-// Jittered is like Wait, but subtracts up to half at random, so that callers that failed together do not retry
+// Jittered is like Delay, but subtracts up to half at random, so that callers that failed together do not retry
 // together.
 func (b Backoff) Jittered(retries int, random uint64) time.Duration {
 	half := b.Wait(retries) / 2

@@ -15,14 +15,14 @@ func TestWaitsGrowToTheirLimit(t *testing.T) {
 		}
 	}
 	if got := (Backoff{First: 100, Most: 1000, Factor: 1.5}).Wait(2); got != 225 {
-		t.Errorf("with a factor: %d", got)
+		t.Errorf("the third delay with a factor of 1.5: got %d, want 225", got)
 	}
 }
 
 func TestJitterTakesOffUpToHalf(t *testing.T) {
 	for random, want := range map[uint64]time.Duration{0: 10, 10: 20, 11: 10} {
 		if got := (Backoff{First: 10, Most: 1000}).Jittered(1, random); got != want {
-			t.Errorf("with %d: %d, want %d", random, got, want)
+			t.Errorf("with the random number %d: got %d, want %d", random, got, want)
 		}
 	}
 }
