@@ -7,7 +7,7 @@ func TestParse(t *testing.T) {
 		"": -1, "MiB": -1, "-1": -1, "1e30": -1, "ten": -1, "64 MiB/s": -1, "NaN": -1} {
 		got, err := Parse(text)
 		if want < 0 && err == nil || want >= 0 && (err != nil || got != want) {
-			t.Errorf("%q: %d, %v", text, got, err)
+			t.Errorf("Parse(%q) = %d, %v; want %d (-1 means an error)", text, got, err, want)
 		}
 	}
 }
