@@ -12,7 +12,7 @@ import (
 // MemoryBytes returns the limit of memory.
 func MemoryBytes(root fs.FS) int64 {
 	return lowestLimit(root, "memory", func(dir string) int64 {
-		n := numbers(root, dir, "memory.max", "memory.limit_in_bytes")
+		n := readNumbers(root, dir, "memory.max", "memory.limit_in_bytes")
 		if len(n) != 1 || n[0] >= 1<<60 { // Version 1 has a huge number for "none".
 			return 0
 		}
@@ -24,7 +24,7 @@ func MemoryBytes(root fs.FS) int64 {
 // up to whole cores, and to at least 2.
 func Millicores(root fs.FS) int {
 	return int(lowestLimit(root, "cpu", func(dir string) int64 {
-		n := numbers(root, dir, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
+		n := readNumbers(root, dir, "cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us")
 		if len(n) != 2 {
 			return 0
 		}
@@ -34,7 +34,7 @@ func Millicores(root fs.FS) int {
 
 // lowestLimit returns the lowest positive limit of the process's cgroup and of its ancestors. A container may see only
 // its own cgroup, which then appears as the root.
-func lowestLimit(root fs.FS, controller string, limitIn func(dir string) int64) (limit int64) {
+func lowestLimit(root fs.FS, controller string, readLimit func(dir string) int64) (limit int64) {
 	groups, _ := fs.ReadFile(root, "proc/self/cgroup") // Only Linux has it.
 	for line := range strings.Lines(string(groups)) {
 		_, rest, _ := strings.Cut(strings.TrimSpace(line), ":")
@@ -46,7 +46,7 @@ func lowestLimit(root fs.FS, controller string, limitIn func(dir string) int64) 
 			continue
 		}
 		for group = path.Clean("/" + group); ; group = path.Dir(group) {
-			if n := limitIn(path.Join(mount, group)); n > 0 && (limit == 0 || n < limit) {
+			if n := readLimit(path.Join(mount, group)); n > 0 && (limit == 0 || n < limit) {
 				limit = n
 			}
 			if group == "/" {
@@ -57,15 +57,15 @@ func lowestLimit(root fs.FS, controller string, limitIn func(dir string) int64) 
 	return limit
 }
 
-// numbers returns the positive numbers in those of the files that exist.
-func numbers(root fs.FS, dir string, files ...string) (all []int64) {
+// readNumbers returns the positive numbers in those of the files that exist.
+func readNumbers(root fs.FS, dir string, files ...string) (numbers []int64) {
 	for _, file := range files {
 		text, _ := fs.ReadFile(root, path.Join(dir, file))
 		for field := range strings.FieldsSeq(string(text)) {
 			if n, err := strconv.ParseInt(field, 10, 64); err == nil && n > 0 {
-				all = append(all, n)
+				numbers = append(numbers, n)
 			}
 		}
 	}
-	return all
+	return numbers
 }
