@@ -80,14 +80,14 @@ func (k Kind) Problems(texts ...string) []*flotillav1.Concern { return k.toConce
 // Warnings returns a warning of this kind for each text.
 func (k Kind) Warnings(texts ...string) []*flotillav1.Concern { return k.toConcerns(false, texts) }
 
-func (k Kind) toConcerns(isProblem bool, texts []string) (all []*flotillav1.Concern) {
+func (k Kind) toConcerns(isProblem bool, texts []string) (concerns []*flotillav1.Concern) {
 	for _, text := range texts {
-		all = append(all, &flotillav1.Concern{Kind: string(k), Problem: isProblem, Text: strings.ToValidUTF8(text, "?")})
+		concerns = append(concerns, &flotillav1.Concern{Kind: string(k), Problem: isProblem, Text: strings.ToValidUTF8(text, "?")})
 	}
-	return all
+	return concerns
 }
 
-// These are the periods of flotillav1.RecentCounts.
+// These are the periods over which a node counts recent events; see flotillav1.RecentCounts.
 const (
 	ShortPeriod      = 2 * time.Minute
 	LongPeriod       = 5 * time.Minute
@@ -95,7 +95,7 @@ const (
 	DamagePeriod     = time.Hour
 )
 
-// A request or a sync of the log is slow if it takes longer than this.
+// A request, or a sync of the log, is slow if it takes longer than its threshold here.
 const (
 	SlowRequest = 500 * time.Millisecond
 	SlowSync    = 100 * time.Millisecond
