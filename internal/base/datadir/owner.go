@@ -17,13 +17,13 @@ const ownerPrefix = "OWNER-"
 
 // CheckOwner reports whether a state directory is marked as belonging to randomID. It returns an error if it belongs to
 // another node. randomID is empty if the log is new.
-func CheckOwner(fs vfs.FS, dir, randomID string) (marked bool, err error) {
+func CheckOwner(fs vfs.FS, dir, randomID string) (isMarked bool, err error) {
 	names, err := fs.List(dir)
 	for _, name := range names {
 		switch owner, isMark := strings.CutPrefix(name, ownerPrefix); {
 		case !isMark || filepath.Ext(name) != "": // A crash may have left a temporary file.
 		case owner == randomID:
-			marked = true
+			isMarked = true
 		case randomID == "":
 			return false, fmt.Errorf("%s has the data of a node, but the directory log beside it is empty: mount it or "+
 				"put it back. If it is permanently lost, remove the node from the cluster, and then use a new data dir", dir)
@@ -32,7 +32,7 @@ func CheckOwner(fs vfs.FS, dir, randomID string) (marked bool, err error) {
 				"check the mounts, or put the right one back", dir)
 		}
 	}
-	return marked, err
+	return isMarked, err
 }
 
 // MarkOwner marks a state directory as belonging to randomID.

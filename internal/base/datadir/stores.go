@@ -53,7 +53,7 @@ func Applied(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.Replic
 		for _, key := range replicas {
 			state := states.Replica(key)
 			index, term, _, _ := state.Applied() // The index is 0 if the record is unreadable.
-			if _, installed, err := state.SnapshotMark(); installed || err != nil {
+			if _, isFromSnapshot, err := state.SnapshotMark(); isFromSnapshot || err != nil {
 				term = 0
 			}
 			applied[key] = logstore.Applied{Index: index, Term: term}
