@@ -6,7 +6,7 @@ func diskMutants() []*mutant {
 		{
 			name:    "full-disk-fails-the-log",
 			breaks:  "a log write on a full disk waits for space, and the node keeps running",
-			changes: in("internal/base/disk/patient.go", "if !s.wait(fullRetry) {", "if true {"),
+			changes: in("internal/base/disk/patient.go", "if !s.wait(fullRetryPause) {", "if true {"),
 			killers: by("./raft/logstore", "TestAFullDiskIsWaitedFor"),
 		},
 		{

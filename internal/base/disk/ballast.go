@@ -19,7 +19,7 @@ const (
 // space that it needs to reclaim deleted data.
 type Ballast struct {
 	fs   vfs.FS
-	name string
+	path string
 
 	mu sync.Mutex // mu guards size and the file.
 	// size is 0 if there is no file, or only one from an earlier start.
@@ -28,7 +28,7 @@ type Ballast struct {
 
 // NewBallast returns the ballast with this name in dir. The file may exist from an earlier start.
 func NewBallast(fs vfs.FS, dir, name string) *Ballast {
-	return &Ballast{fs: fs, name: fs.PathJoin(dir, name)}
+	return &Ballast{fs: fs, path: fs.PathJoin(dir, name)}
 }
 
 // Release deletes the file.
@@ -36,8 +36,8 @@ func (b *Ballast) Release() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.size = 0
-	if b.fs.Remove(b.name) == nil {
-		_ = SyncDir(b.fs, b.fs.PathDir(b.name)) // Some file systems free the space only after this sync.
+	if b.fs.Remove(b.path) == nil {
+		_ = SyncDir(b.fs, b.fs.PathDir(b.path)) // Some file systems free the space only after this sync.
 	}
 }
 
@@ -49,7 +49,7 @@ func (b *Ballast) Fill() {
 	if b.size == ballastBytes || vfs.Root(b.fs) != vfs.Default {
 		return
 	}
-	f, err := b.fs.Create(b.name, vfs.WriteCategoryUnspecified)
+	f, err := b.fs.Create(b.path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return
 	}
@@ -59,7 +59,7 @@ func (b *Ballast) Fill() {
 	}
 	err = errors.Join(err, f.Close())
 	if err != nil {
-		_ = b.fs.Remove(b.name)
+		_ = b.fs.Remove(b.path)
 		if !IsFull(err) {
 			b.size = ballastBytes // This keeps the next Fill from trying again.
 		}

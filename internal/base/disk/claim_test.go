@@ -15,7 +15,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-func takeTest(t *testing.T, fs vfs.FS) *Claim {
+func claimTestDir(t *testing.T, fs vfs.FS) *Claim {
 	t.Helper()
 	c, err := Take(fs, "store", "teststore")
 	if err != nil {
@@ -37,7 +37,7 @@ func formatOf(t *testing.T, fs vfs.FS) string {
 // once it is prepared for level 2.
 func TestFormatOfEachLevel(t *testing.T) {
 	fs := vfs.NewMem()
-	c := takeTest(t, fs)
+	c := claimTestDir(t, fs)
 	if got := formatOf(t, fs); got != "flotilla teststore 1\n" || c.Level() != 1 {
 		t.Errorf("a new directory has level %d and %q", c.Level(), got)
 	}
@@ -50,7 +50,7 @@ func TestFormatOfEachLevel(t *testing.T) {
 		t.Errorf("release 0.1.0 would call the directory foreign: %q %d, %v", kind, level, err)
 	}
 	if err := c.Prepare(1); err != nil {
-		t.Errorf("a lower level: %v", err)
+		t.Errorf("preparing for a lower level: got %v, want nil", err)
 	}
 	if got := formatOf(t, fs); got != "flotilla teststore 2\n(0.2.0)\n" || c.Level() != 2 {
 		t.Errorf("a directory for level 2 has level %d and %q", c.Level(), got)
@@ -59,15 +59,15 @@ func TestFormatOfEachLevel(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Prepare(2); err != nil {
-		t.Errorf("a closed claim of this level: %v", err)
+		t.Errorf("preparing a closed claim for the level that it has: got %v, want nil", err)
 	}
-	c = takeTest(t, fs)
+	c = claimTestDir(t, fs)
 	if c.Level() != 2 {
-		t.Errorf("reopened with level %d", c.Level())
+		t.Errorf("reopened with level %d, want 2", c.Level())
 	}
 	var tooOld *protocol.TooOldError
 	if err := c.Prepare(protocol.Highest + 1); !errors.As(err, &tooOld) {
-		t.Errorf("a level that this build does not know: %v", err)
+		t.Errorf("a level that this build does not know: got %v, want a TooOldError", err)
 	}
 	c.Close()
 }
@@ -75,10 +75,10 @@ func TestFormatOfEachLevel(t *testing.T) {
 // After Close, another process may own the directory.
 func TestAClosedClaimWritesNothing(t *testing.T) {
 	fs := vfs.NewMem()
-	c := takeTest(t, fs)
+	c := claimTestDir(t, fs)
 	c.Close()
 	if err := c.Prepare(2); !errors.Is(err, os.ErrClosed) {
-		t.Errorf("prepared after Close: %v", err)
+		t.Errorf("Prepare after Close: got %v, want os.ErrClosed", err)
 	}
 	if got := formatOf(t, fs); got != "flotilla teststore 1\n" {
 		t.Errorf("the closed claim has written %q", got)
@@ -89,10 +89,10 @@ func TestAClosedClaimWritesNothing(t *testing.T) {
 // level or the other, and never loses a level that Prepare has confirmed.
 func TestPreparedIsDurable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
-	c := takeTest(t, fs)
+	c := claimTestDir(t, fs)
 	crash := func(seed uint64) uint32 {
 		clone := fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: int(seed % 101), RNG: rand.New(rand.NewPCG(seed, 0))})
-		return takeTest(t, clone).Level()
+		return claimTestDir(t, clone).Level()
 	}
 	if level := crash(0); level != 1 {
 		t.Errorf("after a crash the new directory has level %d", level)
@@ -152,20 +152,20 @@ func TestWhyALockFails(t *testing.T) {
 		{syscall.EACCES, true, "in use by a running node"}, // fcntl returns this on some systems.
 		{syscall.ENOLCK, false, "lock store: no locks available"},
 	} {
-		_, err := Take(unlockable{vfs.NewMem(), test.err}, "store", "teststore")
+		_, err := Take(lockFailingFS{vfs.NewMem(), test.err}, "store", "teststore")
 		if errors.Is(err, ErrInUse) != test.inUse || !strings.Contains(fmt.Sprint(err), test.want) {
 			t.Errorf("%#v: %v, want %q", test.err, err, test.want)
 		}
 	}
 }
 
-// unlockable is a file system whose Lock always fails.
-type unlockable struct {
+// lockFailingFS is a file system whose Lock always fails.
+type lockFailingFS struct {
 	vfs.FS
 	err error
 }
 
-func (u unlockable) Lock(string) (io.Closer, error) { return nil, u.err }
+func (u lockFailingFS) Lock(string) (io.Closer, error) { return nil, u.err }
 
 func TestForeignDirectories(t *testing.T) {
 	for _, text := range []string{"", "other teststore 1\n", "flotilla otherstore 1\n", "flotilla teststore 0\n", "flotilla teststore -1\n"} {
@@ -174,7 +174,7 @@ func TestForeignDirectories(t *testing.T) {
 			t.Fatal(err)
 		}
 		if _, err := Take(fs, "store", "teststore"); !errors.Is(err, ErrForeign) {
-			t.Errorf("%q: %v", text, err)
+			t.Errorf("a FORMAT file with %q: got %v, want ErrForeign", text, err)
 		}
 	}
 }

@@ -8,10 +8,11 @@
 //	FORMAT    "flotilla <kind> <level>\n", and from level 2 on "(<release>)\n"
 //
 // The level is the feature level for which the store is prepared; see package protocol. The release
+// The level is the feature level for which the store is prepared; see package protocol. The release
 // is the first one that supports it. The format of the files in the directory may only change
 // with the level.
 //
-// Take refuses a directory that is already open (ErrInUse), that a newer version of the program
+// ClaimDir refuses a directory that is already open (ErrInUse), that a newer version of the program
 // has written (*FormatError), or that holds something else (ErrForeign). It changes nothing in such
 // a directory. Only the owner can read the files; see Private and Protect.
 //
@@ -24,5 +25,5 @@
 // success of the next says nothing about the data. The store stops permanently and tells
 // the node through a callback; see Stop. The next process may still read the unsynced data
 // from the page cache. So a starting store treats data as durable only if it knows that the
-// data was synced. It writes all other data again (Renew), and syncs the directories.
+// data was synced. It writes all other data again (RewriteAndSync), and syncs the directories.
 package disk

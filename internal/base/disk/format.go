@@ -19,8 +19,8 @@ type FormatError struct {
 	Dir string
 	// What names the part that is newer. Empty means the format of the directory.
 	What string
-	// Found is the version of the data, and Known is the latest version that this program
-	// reads. If Found is 0, What is the whole explanation.
+	// Found is the version of the data, and HighestVersion is the latest version that this program
+	// reads. If FoundVersion is 0, Part is the whole explanation.
 	Found, Known int
 	// Release is the first release that reads the data, or empty if that is unknown.
 	Release string

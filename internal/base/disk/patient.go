@@ -8,12 +8,12 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// fullRetry is the pause before a write is retried on a full disk.
-const fullRetry = 100 * time.Millisecond
+// fullRetryPause is the pause before a write is retried on a full disk.
+const fullRetryPause = 100 * time.Millisecond
 
-// tableRetry is the pause before a new table is created after the disk was full. Pebble
+// tableRetryPause is the pause before a new table is created after the disk was full. Pebble
 // itself would retry at once, and write the whole table again.
-const tableRetry = time.Second
+const tableRetryPause = time.Second
 
 // FullError means that a write to a table failed because the disk is full. Pebble deletes
 // the table, which frees its space. Pebble still has the data, and writes the table again
@@ -57,7 +57,7 @@ func (s *Space) retryWhileFull(name string, operation func() error) error {
 		if isTable(name) {
 			return &FullError{err}
 		}
-		if !s.wait(fullRetry) {
+		if !s.wait(fullRetryPause) {
 			return err
 		}
 	}
@@ -66,7 +66,7 @@ func (s *Space) retryWhileFull(name string, operation func() error) error {
 // delayNewTable delays a new table if a write has just failed on a full disk.
 func (s *Space) delayNewTable(name string) {
 	if fullAt := s.fullAt.Load(); fullAt != nil && isTable(name) {
-		if remaining := tableRetry - time.Since(*fullAt); remaining > 0 {
+		if remaining := tableRetryPause - time.Since(*fullAt); remaining > 0 {
 			s.wait(remaining)
 		}
 	}

@@ -33,29 +33,29 @@ func (p privateFS) Unwrap() vfs.FS { return p.FS }
 
 func (p privateFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := p.FS.Create(name, category)
-	return closeToOthers(name, f, err)
+	return restrictToOwner(name, f, err)
 }
 
 func (p privateFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, options ...vfs.OpenOption) (vfs.File, error) {
 	f, err := p.FS.OpenReadWrite(name, category, options...)
-	return closeToOthers(name, f, err)
+	return restrictToOwner(name, f, err)
 }
 
 func (p privateFS) ReuseForWrite(from, to string, category vfs.DiskWriteCategory) (vfs.File, error) {
 	f, err := p.FS.ReuseForWrite(from, to, category)
-	return closeToOthers(to, f, err)
+	return restrictToOwner(to, f, err)
 }
 
 func (p privateFS) Lock(name string) (io.Closer, error) {
 	lock, err := p.FS.Lock(name)
-	return closeToOthers(name, lock, err)
+	return restrictToOwner(name, lock, err)
 }
 
 func (p privateFS) MkdirAll(dir string, _ os.FileMode) error { return p.FS.MkdirAll(dir, privateDir) }
 
-// closeToOthers removes the permissions of other users from a new file. It ignores errors, because
+// restrictToOwner removes the permissions of other users from a new file. It ignores errors, because
 // Protect reports file systems without permissions.
-func closeToOthers[F any](name string, f F, err error) (F, error) {
+func restrictToOwner[F any](name string, f F, err error) (F, error) {
 	if err == nil {
 		_ = os.Chmod(name, privateFile)
 	}
@@ -88,7 +88,7 @@ func Protect(fs vfs.FS, dir string, stores ...string) error {
 	return errors.Join(errs...)
 }
 
-// isShared reports whether a directory seems to have other users than the node.
+// isShared reports whether anything but the node seems to use a directory.
 func isShared(dir string, stores []string) bool {
 	info, err := os.Stat(dir)
 	if err != nil || info.Mode()&os.ModeSticky != 0 {

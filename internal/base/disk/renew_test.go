@@ -25,7 +25,7 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	fs := disktest.New(1)
 	fs.FailSync(matchName("a"))
 	if err := MakeDir(fs, "a/b"); !errors.Is(err, syscall.EIO) {
-		t.Fatalf("make: %v", err)
+		t.Fatalf("MakeDir with a failing sync: got %v, want EIO", err)
 	}
 	fs = fs.AfterKill(0)
 	if err := MakeDir(fs, "a/b"); err != nil {
@@ -42,7 +42,7 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	}
 	fs.FailSync(matchName("a/b"))
 	if err := claim.Prepare(protocol.Highest); !errors.Is(err, syscall.EIO) {
-		t.Fatalf("prepare: %v", err)
+		t.Fatalf("Prepare with a failing sync: got %v, want EIO", err)
 	}
 	for _, restart := range []func(int) *disktest.FS{fs.AfterKill, func(int) *disktest.FS { return fs.AfterPowerCut(0) }} {
 		fs = restart(0)
@@ -56,7 +56,7 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	}
 }
 
-// TestRenew checks that Renew makes data durable after a failed sync, whereas a second sync
+// TestRenew checks that RewriteAndSync makes data durable after a failed sync, whereas a second sync
 // does not.
 func TestRenew(t *testing.T) {
 	want := bytes.Repeat([]byte("content"), renewStepBytes/4)
@@ -74,7 +74,7 @@ func TestRenew(t *testing.T) {
 		}
 		fs.FailSync(matchName("file"))
 		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
-			t.Fatalf("sync: %v", err)
+			t.Fatalf("the failing sync: got %v, want EIO", err)
 		}
 		fs = fs.AfterKill(0)
 		if f, err = fs.OpenReadWrite("file", vfs.WriteCategoryUnspecified); err != nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// Level is how full a disk is. Nodes send this number to each other.
+// Level is how full a disk is. It is unrelated to feature levels. Nodes send this number to each other.
 type Level uint32
 
 const (
@@ -24,43 +24,43 @@ const (
 	Out
 )
 
-// These constants size the reserve. Data still arrives after the level becomes Low:
+// These constants size the reserve. Data still arrives after the level becomes SpaceLow:
 // proposals in progress, the flush of the write buffer, and compactions, which write before
 // they delete.
 const (
 	reserveBytes = 512 << 20
-	// The reserve is at most 1/reservePart of the disk.
-	reservePart = 4
-	// The level is Out if less than 1/outPart of the reserve is free.
-	outPart = 4
+	// The reserve is at most 1/reserveDivisor of the disk.
+	reserveDivisor = 4
+	// The level is SpaceExhausted if less than 1/exhaustedDivisor of the reserve is free.
+	exhaustedDivisor = 4
 )
 
 // SpaceEvery is how often a node checks the disk. In that time the fastest disks write less than
 // the reserve.
 const SpaceEvery = 250 * time.Millisecond
 
-// fullHold is how long the level stays Out after a write failed for lack of space, even if
+// fullHold is how long the level stays SpaceExhausted after a write failed for lack of space, even if
 // the file system reports free space. There may be a quota, or the file system may have run
 // out of inodes.
 const fullHold = 5 * time.Second
 
 // Reserve returns how many bytes of a disk of this size are reserved, that is, not available for
 // new data.
-func Reserve(total uint64) uint64 { return min(reserveBytes, total/reservePart) }
+func Reserve(total uint64) uint64 { return min(reserveBytes, total/reserveDivisor) }
 
 // levelOf returns the new level of a disk. It applies hysteresis, so that the level does
 // not change with each file.
 func levelOf(previous Level, free, total uint64) Level {
 	lowThreshold := Reserve(total)
-	outThreshold := lowThreshold / outPart
+	exhaustedThreshold := lowThreshold / exhaustedDivisor
 	if previous >= Low {
 		lowThreshold += lowThreshold / 8
 	}
 	if previous == Out {
-		outThreshold += outThreshold / 2
+		exhaustedThreshold += exhaustedThreshold / 2
 	}
 	switch {
-	case free < outThreshold:
+	case free < exhaustedThreshold:
 		return Out
 	case free < lowThreshold:
 		return Low
@@ -89,7 +89,7 @@ type Space struct {
 	closed bool
 	// closing is closed by Close.
 	closing chan struct{}
-	// writesMayWait is true once writes may wait for space; see Opened.
+	// writesMayWait is true once writes may wait for space; see AllowWaiting.
 	writesMayWait atomic.Bool
 }
 
@@ -101,7 +101,7 @@ func NewSpace(fs vfs.FS, dir string, log *slog.Logger) *Space {
 }
 
 // Refresh reads the free space from the file system, and returns the level. If the file system
-// does not report it, the level is Roomy until a write fails for lack of space.
+// does not report it, the level is SpaceAmple until a write fails for lack of space.
 func (s *Space) Refresh(now time.Time) Level {
 	before, level := s.Level(), Roomy
 	if usage, err := s.fs.GetDiskUsage(s.dir); err == nil {

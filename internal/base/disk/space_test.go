@@ -30,12 +30,12 @@ func TestLevels(t *testing.T) {
 		{"a small disk", Roomy, 250 << 20, 300 << 20, Roomy},
 		{"a small disk that fills up", Roomy, 70 << 20, 300 << 20, Low},
 		{"below the reserve", Roomy, 511 << 20, 100 * gib, Low},
-		{"a little above the reserve stays Low", Low, 513 << 20, 100 * gib, Low},
-		{"well above the reserve becomes Roomy", Low, 577 << 20, 100 * gib, Roomy},
+		{"a little above the reserve stays low", Low, 513 << 20, 100 * gib, Low},
+		{"well above the reserve becomes ample", Low, 577 << 20, 100 * gib, Roomy},
 		{"below a quarter of the reserve", Low, 100 << 20, 100 * gib, Out},
-		{"a little above a quarter of the reserve stays Out", Out, 150 << 20, 100 * gib, Out},
-		{"from Roomy straight to Out", Roomy, 0, 100 * gib, Out},
-		{"from Out straight to Roomy", Out, 50 * gib, 100 * gib, Roomy},
+		{"a little above a quarter of the reserve stays exhausted", Out, 150 << 20, 100 * gib, Out},
+		{"from ample straight to exhausted", Roomy, 0, 100 * gib, Out},
+		{"from exhausted straight to ample", Out, 50 * gib, 100 * gib, Roomy},
 	} {
 		if got := levelOf(c.before, c.free, c.total); got != c.want {
 			t.Errorf("%s: level %d, want %d", c.name, got, c.want)
@@ -125,10 +125,10 @@ func TestWritesWaitForRoom(t *testing.T) {
 			t.Errorf("the file holds %q, %v", text, err)
 		}
 		if s.Refresh(time.Now()) != Out {
-			t.Error("the level is not Out right after a write has failed")
+			t.Error("the level is not SpaceExhausted right after a write has failed")
 		}
 		if s.Refresh(time.Now().Add(fullHold)) != Roomy {
-			t.Error("the level is not Roomy after fullHold")
+			t.Error("the level is not SpaceAmple after fullHold")
 		}
 	})
 }
@@ -146,12 +146,12 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 		t.Fatalf("the clock was not set back: %v", shift)
 	}
 	if level := s.Refresh(later); level != Roomy {
-		t.Errorf("level %d", level)
+		t.Errorf("got level %d after fullHold, want ample space", level)
 	}
 }
 
 // TestOperationsThatFailAtOnceOnAFullDisk covers the operations that fail on a full disk instead of waiting:
-// writes to tables, which Pebble repeats, writes before Opened or after Close, and syncs.
+// writes to tables, which Pebble repeats, writes before AllowWaiting or after Close, and syncs.
 func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 	d := newSmallDisk(0)
 	s := NewSpace(d, "data", discardLogger())
@@ -161,7 +161,7 @@ func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 		_, err := fs.Create(name, vfs.WriteCategoryUnspecified)
 		var full *FullError
 		if !IsFull(err) || errors.As(err, &full) != isTable {
-			t.Errorf("%s: %v", when, err)
+			t.Errorf("%s: got %v, want a full disk (as a FullError: %v)", when, err, isTable)
 		}
 	}
 	wantCreateFails("before the stores are open", "log", false)

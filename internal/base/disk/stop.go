@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Stop ends a store when its disk fails. After the first failure it logs the error, closes
-// Failed, and calls the node's callback once. The callback has a goroutine of its own,
+// Stop stops a store when its disk fails. After the first failure it logs the error, closes the channel that
+// Failed returns, and calls the node's callback once. The callback has a goroutine of its own,
 // because Pebble reports failures under its locks. Results of the store after the failure
 // are invalid.
 //
@@ -57,7 +57,7 @@ func (s *Stop) Fail(err error) {
 	go s.onFatal(err)
 }
 
-// Failed is closed when the store has failed.
+// Failed returns a channel that is closed when the store has failed.
 func (s *Stop) Failed() <-chan struct{} { return s.failed }
 
 // Full returns a channel that is signaled if a flush or compaction has found the disk full

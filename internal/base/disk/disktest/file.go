@@ -41,9 +41,9 @@ func (i *inode) writeAt(p []byte, offset int) {
 	}
 }
 
-// writeSome writes each dirty block with the given probability in percent. All blocks are
+// writeDirtyBlocks writes each dirty block with the given probability in percent. All blocks are
 // clean after that.
-func (i *inode) writeSome(rng *rand.Rand, percent int) {
+func (i *inode) writeDirtyBlocks(rng *rand.Rand, percent int) {
 	for block := range len(i.cache)/blockBytes + 1 {
 		if i.dirty[block] && (percent == 100 || rng.IntN(100) < percent) {
 			i.disk = copyBlock(i.disk, i.cache, block)
@@ -122,10 +122,10 @@ func (f *file) Sync() error {
 	f.fs.mu.Lock()
 	defer f.fs.mu.Unlock()
 	if f.fs.mustFail(f.name) {
-		f.inode.writeSome(f.fs.rng, f.fs.rng.IntN(100))
+		f.inode.writeDirtyBlocks(f.fs.rng, f.fs.rng.IntN(100))
 		return syscall.EIO
 	}
-	f.inode.writeSome(f.fs.rng, 100)
+	f.inode.writeDirtyBlocks(f.fs.rng, 100)
 	return nil
 }
 

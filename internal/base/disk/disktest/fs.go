@@ -70,7 +70,7 @@ func (fs *FS) AfterKill(evictPercent int) *FS {
 	next, copies := New(fs.rng.Uint64()), copier{}
 	fs.copyDirs(next, ".")
 	for name, i := range fs.files {
-		next.adopt(name, copies.copyOf(i))
+		next.addFile(name, copies.copyOf(i))
 	}
 	for dir, entries := range fs.synced {
 		next.synced[dir] = copies.copyEntries(entries)
@@ -89,7 +89,7 @@ func (fs *FS) AfterPowerCut(writtenPercent int) *FS {
 	next, copies := New(fs.rng.Uint64()), copier{}
 	fs.restore(next, copies, ".")
 	for _, i := range copies {
-		i.writeSome(fs.rng, writtenPercent)
+		i.writeDirtyBlocks(fs.rng, writtenPercent)
 		i.evict(fs.rng, 100)
 	}
 	return next
@@ -101,7 +101,7 @@ func (fs *FS) restore(next *FS, copies copier, dir string) {
 	for name, i := range next.synced[dir] {
 		name = path.Join(dir, name)
 		if i != nil {
-			next.adopt(name, i)
+			next.addFile(name, i)
 			continue
 		}
 		_ = next.FS.MkdirAll(name, 0o700) // This cannot fail in memory.
@@ -123,8 +123,8 @@ func (fs *FS) copyDirs(next *FS, dir string) {
 // list returns the names in a directory. The parent of "log" is ".", which vfs.MemFS does not know.
 func (fs *FS) list(dir string) ([]string, error) { return fs.FS.List(strings.TrimPrefix(dir, ".")) }
 
-// adopt adds a file of an earlier FS under the given name.
-func (fs *FS) adopt(name string, i *inode) {
+// addFile adds a file of an earlier FS under the given name.
+func (fs *FS) addFile(name string, i *inode) {
 	if f, err := fs.FS.Create(name, vfs.WriteCategoryUnspecified); err == nil {
 		_ = f.Close()
 	}
