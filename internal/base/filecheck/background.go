@@ -22,7 +22,7 @@ const (
 	// A file with a problem is checked again after retryMin. The pause doubles up to retryMax.
 	retryMin = 10 * time.Second
 	retryMax = 10 * time.Minute
-	// alarmPause is the shortest time between two alarms, because each failed read raises one.
+	// alarmPause is the shortest time between two reactions to Options.Alarm, which each failed read signals.
 	alarmPause = time.Second
 )
 
@@ -35,8 +35,8 @@ func (c *Checker) SetPeriod(period time.Duration) {
 	}
 }
 
-// Run does the background work until ctx ends. It then waits for the call of Check that is reading, and lets no
-// other one begin, so that the stores can be closed.
+// Run does the background work until ctx ends. If a call of Check is reading then, Run waits for it, and it lets no
+// further call begin, so that the stores can be closed.
 func (c *Checker) Run(ctx context.Context) {
 	defer func() { c.readSlot <- struct{}{} }()
 	var retries sync.WaitGroup
@@ -71,7 +71,7 @@ func (c *Checker) wait(ctx context.Context, start time.Time, pauseFor func(perio
 	return ctx.Err()
 }
 
-// waitForPass waits until a period has passed since the last pass began, which may have been one on demand.
+// waitForPass waits until a period has elapsed since the last pass began. A pass on demand counts too.
 func (c *Checker) waitForPass(ctx context.Context) error {
 	for {
 		began := c.Last().Began

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// callersMax limits the calls of Check, of which one reads and the others wait.
+	// callersMax limits the concurrent calls of Check. One of them reads, and the others wait.
 	callersMax = 16
 	// problemsMax limits each list of problems. Further ones are only logged.
 	problemsMax = 100

@@ -23,21 +23,21 @@ const week = 7 * 24 * time.Hour
 // rig is a running Checker over files with the numbers 0 to 3.
 type rig struct {
 	*Checker
-	t     *testing.T
-	fs    vfs.FS
-	bytes int64
-	stop  func()
+	t         *testing.T
+	fs        vfs.FS
+	fileBytes int64
+	stop      func()
 
-	mu       sync.Mutex // mu guards the fields below.
-	reads    [4]int
-	findings [4]Finding
-	gone     [4]bool
-	reports  []string
+	mu        sync.Mutex // mu guards the fields below.
+	reads     [4]int
+	findings  [4]Finding
+	isDeleted [4]bool
+	reports   []string
 }
 
 func withRig(t *testing.T, fileBytes int64, period time.Duration, test func(*testing.T, *rig)) {
 	bubble.Test(t, func(t *testing.T) {
-		r := &rig{t: t, fs: vfs.NewMem(), bytes: fileBytes, stop: func() {}}
+		r := &rig{t: t, fs: vfs.NewMem(), fileBytes: fileBytes, stop: func() {}}
 		r.restart(period)
 		defer func() { r.stop() }()
 		test(t, r)
@@ -71,10 +71,10 @@ func (r *rig) restart(period time.Duration) {
 func (r *rig) files(context.Context, raft.GroupID) (files []File, _ error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for i, gone := range r.gone {
+	for i, gone := range r.isDeleted {
 		check := func(_ context.Context, meter Meter) (finding Finding, err error) {
 			for range 16 {
-				if err := meter(int(r.bytes / 16)); err != nil {
+				if err := meter(int(r.fileBytes / 16)); err != nil {
 					return finding, err
 				}
 			}
@@ -85,7 +85,7 @@ func (r *rig) files(context.Context, raft.GroupID) (files []File, _ error) {
 			return finding, nil
 		}
 		if !gone {
-			files = append(files, File{Path: fmt.Sprint(i), Bytes: r.bytes, Number: uint64(i), Check: check})
+			files = append(files, File{Path: fmt.Sprint(i), Bytes: r.fileBytes, Number: uint64(i), Check: check})
 		}
 	}
 	return files, nil
@@ -134,7 +134,7 @@ func TestAPassContinuesAfterARestart(t *testing.T) {
 			r.restart(week)
 		}
 		if last := r.Last(); !last.Began.Equal(began) || !last.Ended.After(began) || last.Bytes != 4<<10 {
-			t.Errorf("the last pass is %+v", last)
+			t.Errorf("the last pass is %+v, want one that began before the restarts and read all 4 KiB", last)
 		}
 	})
 }
@@ -150,14 +150,14 @@ func TestCheckOnDemand(t *testing.T) {
 		})
 		r.expectReads(0, 0, 1, 0, 0)
 		if _, groupErr := r.Check(t.Context(), 2, nil); !errors.Is(err, context.Canceled) || groupErr != nil || !r.Last().Began.IsZero() {
-			t.Fatalf("after two partial checks: %v, %v, %+v", err, groupErr, r.Last())
+			t.Fatalf("a canceled check returned %v, the check of a group %v, and the last pass is %+v; want Canceled, nil and none", err, groupErr, r.Last())
 		}
 		damaged := Finding{Replicas: []raft.ReplicaKey{{Group: 2, Replica: 1}}}
 		r.locked(func() { r.findings = [4]Finding{damaged, damaged} })
 		var steps []int64
 		pass, err := r.Check(t.Context(), 0, func(done, _ int64) { steps = append(steps, done) })
 		if err != nil || !pass.Ended.Equal(pass.Began) || len(r.Last().Damaged) != 1 || !slices.IsSorted(steps) || slices.Max(steps) != 64<<20 {
-			t.Errorf("%+v, %v, with progress %v", pass, err, steps)
+			t.Errorf("a full check returned %+v, %v, with progress %v; want one damaged replica, and progress that rises to 64 MiB", pass, err, steps)
 		}
 	})
 }
@@ -170,7 +170,7 @@ func TestCallersAreBounded(t *testing.T) {
 		}
 		synctest.Wait()
 		if _, err := r.Check(t.Context(), 0, nil); !errors.Is(err, ErrBusy) {
-			t.Errorf("one caller too many: %v", err)
+			t.Errorf("one caller too many: got %v, want ErrBusy", err)
 		}
 		close(release)
 		r.expectReads(0, callersMax, callersMax, callersMax, callersMax)
@@ -183,16 +183,16 @@ func TestProblemsStayUntilTheyAreSolved(t *testing.T) {
 			r.findings = [4]Finding{{}, {Cause: syscall.EIO}, {Cause: syscall.ENOENT}, {Cause: syscall.EMFILE}}
 		})
 		if pass, err := r.Check(t.Context(), 0, nil); len(pass.Problems) != 3 {
-			t.Fatalf("%+v, %v", pass, err)
+			t.Fatalf("Check returned %+v, %v; want 3 problems", pass, err)
 		}
 		r.restart(0)
 		time.Sleep(time.Hour)
 		if len(r.Problems()) != 3 {
-			t.Fatalf("after a restart: %v", r.Problems())
+			t.Fatalf("after a restart: got %v, want the 3 problems", r.Problems())
 		}
 		r.locked(func() {
 			r.findings[1].Repaired = true
-			r.gone[2] = true
+			r.isDeleted[2] = true
 			r.findings[3] = Finding{}
 		})
 		time.Sleep(time.Hour)

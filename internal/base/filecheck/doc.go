@@ -2,6 +2,6 @@
 //
 // Each store lists its files, and knows how to check and repair them. A Checker decides when: once per period in the
 // background, and at full speed on demand. One reading of all files is a pass. The Checker keeps its position, the
-// last complete pass and the open problems in a JSON file. No data depends on that file. If it is lost, a new pass
-// begins.
+// last complete pass and the unsolved problems in a JSON file, called its record. No data depends on that file. If it
+// is lost, a new pass begins.
 package filecheck

@@ -25,7 +25,7 @@ type File struct {
 	// repair it.
 	Suspect bool
 	// Check reads the file, and repairs it if it can. It finds nothing if the store no longer needs the file.
-	// It returns an error only if ctx, the meter or the store has ended.
+	// It returns an error only if ctx has ended, the meter has returned an error, or the store was closed.
 	Check func(ctx context.Context, meter Meter) (Finding, error)
 }
 
