@@ -12,7 +12,7 @@ const (
 	WriteAnswersMax = 256 << 10
 )
 
-const answerHead = 4
+const answerHeaderBytes = 4
 
 // Result is what an operation or a program returns. The fields mean the same as in kv.proto.
 type Result struct {
@@ -34,7 +34,7 @@ func (r *Result) Append(buf []byte) []byte {
 	if r.Type == 0 && r.Number|r.Expires == 0 {
 		return appendBytes(binary.AppendUvarint(append(buf, r.Status, flags), r.Version), r.Value)
 	}
-	buf = appendBytes(binary.AppendUvarint(append(buf, r.Status, flags|hasMore), r.Version), r.Value)
+	buf = appendBytes(binary.AppendUvarint(append(buf, r.Status, flags|optionalFieldsFlag), r.Version), r.Value)
 	return binary.AppendVarint(binary.AppendVarint(append(buf, r.Type), r.Number), r.Expires)
 }
 
@@ -45,7 +45,7 @@ func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 	status := d.byte()
 	flags := d.byte()
 	*r = Result{Status: status, Existed: flags&existedFlag != 0, Version: d.uint(), Value: d.bytes()}
-	if flags&hasMore != 0 {
+	if flags&optionalFieldsFlag != 0 {
 		r.Type = d.byte()
 		r.Number = d.int()
 		r.Expires = d.int()
@@ -59,20 +59,20 @@ func BeginAnswer(buf []byte) []byte { return append(buf, 0, 0, 0, 0) }
 
 // EndAnswer completes the answer that begins at the offset start.
 func EndAnswer(answers []byte, start int) []byte {
-	binary.LittleEndian.PutUint32(answers[start:], uint32(len(answers)-start-answerHead))
+	binary.LittleEndian.PutUint32(answers[start:], uint32(len(answers)-start-answerHeaderBytes))
 	return answers
 }
 
 // Refusals returns the answers to n commands that are all refused.
-func Refusals(n int) []byte { return make([]byte, n*answerHead) }
+func Refusals(n int) []byte { return make([]byte, n*answerHeaderBytes) }
 
 // CutAnswer returns the results of the first command, which are empty if it was refused. ok is false if the input is
 // truncated.
 func CutAnswer(answers []byte) (results, rest []byte, ok bool) {
-	if len(answers) < answerHead {
+	if len(answers) < answerHeaderBytes {
 		return nil, nil, false
 	}
-	d := decoder{b: answers[answerHead:]}
+	d := decoder{b: answers[answerHeaderBytes:]}
 	results = d.take(uint64(binary.LittleEndian.Uint32(answers)))
 	return results, d.b, !d.failed
 }

@@ -34,7 +34,7 @@ const (
 	skippedFlag = 8
 )
 
-const commandHead = 1 + 4 + 2
+const commandHeaderBytes = 1 + 4 + 2
 
 // Head is the header of a command.
 type Head struct {
@@ -69,11 +69,11 @@ func Begin(buf []byte, h Head) []byte {
 
 // End completes the command that begins at the offset start.
 func End(frame []byte, start int) []byte {
-	binary.LittleEndian.PutUint16(frame[start+5:], uint16(len(frame)-start-commandHead))
+	binary.LittleEndian.PutUint16(frame[start+5:], uint16(len(frame)-start-commandHeaderBytes))
 	return frame
 }
 
-// Join appends the commands of another caller.
+// Join appends the commands of another caller to the frame in buf, and marks where they begin.
 func Join(buf, commands []byte) []byte {
 	start := len(buf)
 	buf = append(buf, commands...)
@@ -86,13 +86,13 @@ func Join(buf, commands []byte) []byte {
 // All returns the commands of a frame, up to the first one that is truncated.
 func All(frame []byte) iter.Seq2[int, Command] {
 	return func(yield func(int, Command) bool) {
-		for i, b := 0, frame; len(b) >= commandHead; i++ {
-			end := commandHead + int(binary.LittleEndian.Uint16(b[5:]))
+		for i, b := 0, frame; len(b) >= commandHeaderBytes; i++ {
+			end := commandHeaderBytes + int(binary.LittleEndian.Uint16(b[5:]))
 			if end > len(b) {
 				return
 			}
 			head := Head{Kind: Kind(b[0] % Kinds), Shard: binary.LittleEndian.Uint32(b[1:]), Follows: b[0]&followsFlag != 0}
-			if !yield(i, Command{Head: head, Body: b[commandHead:end:end], flags: &b[0]}) {
+			if !yield(i, Command{Head: head, Body: b[commandHeaderBytes:end:end], flags: &b[0]}) {
 				return
 			}
 			b = b[end:]
@@ -110,7 +110,7 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 		}
 		kind = c.Kind
 		commands = i + 1
-		size += commandHead + len(c.Body)
+		size += commandHeaderBytes + len(c.Body)
 	}
 	if size != len(frame) || size > BytesMax || commands > CommandsMax {
 		return 0, 0
@@ -118,10 +118,11 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 	return kind, commands
 }
 
-// Order finds the commands that follow a refused one. The zero value is for the beginning of a frame.
+// Order finds the commands that must be refused because an earlier command of their caller for the same shard was
+// refused. The zero value is for the beginning of a frame.
 type Order struct{ refusedShards []uint32 }
 
-// Allows reports whether the next command may run. It must be called for each one.
+// Allows reports whether the next command may run. It must be called for each command of the frame, in order.
 func (o *Order) Allows(h Head) bool {
 	if !h.Follows {
 		o.refusedShards = o.refusedShards[:0]

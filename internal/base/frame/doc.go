@@ -9,8 +9,9 @@
 //
 // # Format
 //
-// Frames are in logs and their answers are recorded, from feature level 4 on. uv is an unsigned varint and v a signed
-// one. Other numbers are little-endian, and bytes begin with their length as uv.
+// Frames are stored in logs, and their answers are stored for deduplication, from feature level 4 on. An answer is the
+// response to one command. Below, uv is an unsigned varint and v a signed one. A number is the size of a little-endian
+// field, and "bytes" is a byte string that begins with its length as uv.
 //
 //	frame    command ...
 //	command  flags 1 | shard 4 | size 2 | body

@@ -26,25 +26,25 @@ func TestTheFormatStays(t *testing.T) {
 		"\x02\x80\x01k\x00\x04\xac\x02\x01e\x02\x04\x05"
 	head := Head{Kind: Writes, Shard: 258, Follows: true}
 	if got := commandOf(nil, head, ops...); string(got) != wantFrame {
-		t.Errorf("the frame is %q", got)
+		t.Errorf("the frame is %q, want %q", got, wantFrame)
 	}
 	for _, c := range All([]byte(wantFrame)) {
 		var first, second Op
 		rest, _ := first.Cut(c.Body)
 		if rest, ok := second.Cut(rest); !ok || len(rest) > 0 || c.Head != head ||
 			!reflect.DeepEqual([]Op{first, second}, ops) {
-			t.Errorf("it is decoded as %+v: %+v, %+v", c.Head, first, second)
+			t.Errorf("the frame is wrongly decoded as %+v: %+v, %+v", c.Head, first, second)
 		}
 	}
 	result := Result{Status: 2, Type: 1, Existed: true, Version: 7, Value: []byte("v"), Number: -1, Expires: 5}
 	const wantAnswers = "\x00\x00\x00\x00" + "\x08\x00\x00\x00" + "\x02\x81\x07\x01v\x01\x01\x0a"
 	if got := EndAnswer(result.Append(BeginAnswer(Refusals(1))), 4); string(got) != wantAnswers {
-		t.Errorf("the answers are %q", got)
+		t.Errorf("the answers are %q, want %q", got, wantAnswers)
 	}
 	var got Result
 	answer, _, _ := CutAnswer([]byte(wantAnswers[4:]))
 	if _, ok := got.Cut(answer); !ok || !reflect.DeepEqual(got, result) {
-		t.Errorf("the result is decoded as %+v", got)
+		t.Errorf("the result is decoded as %+v, want %+v", got, result)
 	}
 }
 
@@ -65,7 +65,7 @@ func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 		}
 	}
 	if !slices.Equal(allowed, []int{1, 3, 4, 5}) {
-		t.Errorf("the commands %v may run", allowed)
+		t.Errorf("the commands %v may run, want 1, 3, 4 and 5", allowed)
 	}
 }
 

@@ -26,10 +26,11 @@ const (
 	Previous
 )
 
-// hasMore marks an operation or a result whose optional fields are present.
-const hasMore = 128
+// optionalFieldsFlag marks an operation or a result whose optional fields are present.
+const optionalFieldsFlag = 128
 
-// The bits in the condition of an Expire.
+// The bits in the condition of an Expire. They require that the key has no expiry time, that it has one, that the new
+// time is later than the old one, and that it is sooner.
 const (
 	IfNone = 1 << iota
 	IfAny
@@ -57,7 +58,7 @@ func (o *Op) Append(buf []byte) []byte {
 	if o.Condition == 0 && o.Version == 0 && len(o.Expected) == 0 && o.TTL|o.ExpireAt|o.By == 0 {
 		return appendBytes(appendBytes(append(buf, byte(o.Kind), byte(o.Flags)), o.Key), o.Value)
 	}
-	buf = appendBytes(appendBytes(append(buf, byte(o.Kind), byte(o.Flags)|hasMore), o.Key), o.Value)
+	buf = appendBytes(appendBytes(append(buf, byte(o.Kind), byte(o.Flags)|optionalFieldsFlag), o.Key), o.Value)
 	buf = appendBytes(binary.AppendUvarint(append(buf, o.Condition), o.Version), o.Expected)
 	return binary.AppendVarint(binary.AppendVarint(binary.AppendVarint(buf, o.TTL), o.ExpireAt), o.By)
 }
@@ -67,8 +68,8 @@ func (o *Op) Cut(body []byte) (rest []byte, ok bool) {
 	d := decoder{b: body}
 	kind := OpKind(d.byte())
 	flags := d.byte()
-	*o = Op{Kind: kind, Flags: Flags(flags &^ hasMore), Key: d.bytes(), Value: d.bytes()}
-	if flags&hasMore != 0 {
+	*o = Op{Kind: kind, Flags: Flags(flags &^ optionalFieldsFlag), Key: d.bytes(), Value: d.bytes()}
+	if flags&optionalFieldsFlag != 0 {
 		o.Condition = d.byte()
 		o.Version = d.uint()
 		o.Expected = d.bytes()
