@@ -80,7 +80,7 @@ var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"
 // Own returns the address at which other machines can reach a port that listens on all interfaces. That is the source
 // address of packets to the peers, which are HOST:PORTs. If no peer can be resolved, it is the source address of
 // packets on the default route. It is a loopback address if all peers are on this machine. If there is no route,
-// hasRoute is false, and Own returns the address of an interface that is up, or a loopback address.
+// hasRoute is false, and it returns the address of an interface that is up, or a loopback address.
 func (f Finder) Own(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
 	if f.Source == nil {
 		f.Source = routeSource
@@ -122,7 +122,7 @@ func (f Finder) sourceFor(targets []netip.AddrPort, onlyIPv4 bool) (loopbackSour
 }
 
 // lookupPeers resolves HOST:PORTs in parallel. allResolved is true if each has an address. It ignores the address
-// OwnName, which says nothing about where a peer is.
+// DebianHostnameAddr, which says nothing about where a peer is.
 func lookupPeers(ctx context.Context, hostports []string) (addrs []netip.AddrPort, allResolved bool) {
 	found := make([][]netip.AddrPort, len(hostports))
 	var lookups sync.WaitGroup

@@ -26,18 +26,18 @@ func TestResolve(t *testing.T) {
 	}
 	for host, want := range map[string]bool{"": false, "::1": false, "fe80::1%eth0": false, "10.0.0.1": false, "n1": true, "127.1": true} {
 		if got := IsName(host); got != want {
-			t.Errorf("%q is a name: %v", host, got)
+			t.Errorf("IsName(%q) = %v, want %v", host, got, want)
 		}
 	}
 }
 
 func TestNotHostPort(t *testing.T) {
-	for addr, brackets := range map[string]bool{
+	for addr, wantBrackets := range map[string]bool{
 		"::1": true, "::1:7000": true, "fe80::1%eth0:7000": true, "1:2:3:4:5:6:7:8:7000": true,
 		"": false, "7000": false, "10.0.0.1": false, "[::1]": false, "http://n1:7000": false, "n1:7000 n2:7000": false,
 	} {
-		if err := NotHostPort(addr).Error(); strings.Contains(err, "in brackets") != brackets || !strings.Contains(err, "want HOST:PORT") {
-			t.Errorf("%s", err)
+		if err := NotHostPort(addr).Error(); strings.Contains(err, "in brackets") != wantBrackets || !strings.Contains(err, "want HOST:PORT") {
+			t.Errorf("%q: got the error %q, want one that asks for HOST:PORT (mentioning brackets: %v)", addr, err, wantBrackets)
 		}
 	}
 }
@@ -59,25 +59,25 @@ func TestOwn(t *testing.T) {
 		return []netip.Addr{netip.MustParseAddr("127.0.0.1"), netip.MustParseAddr("169.254.0.1"), netip.MustParseAddr("10.0.0.5"), netip.MustParseAddr("192.168.0.5")}
 	}
 	for name, test := range map[string]struct {
-		others      []string
+		peers       []string
 		onlyIPv4    bool
 		noRoute     bool
 		want        string
 		wantNoRoute bool
 	}{
-		"nobody else":               {want: "10.0.0.5"},
-		"towards the others":        {others: []string{"192.168.0.7:7001"}, want: "192.168.0.5"},
-		"the default route":         {others: []string{"10.9.9.9:7001"}, want: "10.0.0.5"},
-		"all on this machine":       {others: []string{"127.0.0.1:7011", "localhost:7021"}, want: "127.0.0.1"},
-		"one on this machine":       {others: []string{"127.0.0.1:7011", "192.168.0.7:7001"}, want: "192.168.0.5"},
-		"Debian's own-name address": {others: []string{"127.0.1.1:7001"}, want: "10.0.0.5"},
-		"one that is not known yet": {others: []string{"127.0.0.1:7011", "a..b:7001"}, want: "10.0.0.5"},
-		"over IPv6":                 {others: []string{"[fd00::7]:7001"}, want: "fd00::5"},
-		"IPv6 peer, IPv4 port":      {others: []string{"[fd00::7]:7001"}, onlyIPv4: true, want: "10.0.0.5"},
+		"no peers":                  {want: "10.0.0.5"},
+		"a peer in a local network": {peers: []string{"192.168.0.7:7001"}, want: "192.168.0.5"},
+		"the default route":         {peers: []string{"10.9.9.9:7001"}, want: "10.0.0.5"},
+		"all on this machine":       {peers: []string{"127.0.0.1:7011", "localhost:7021"}, want: "127.0.0.1"},
+		"one on this machine":       {peers: []string{"127.0.0.1:7011", "192.168.0.7:7001"}, want: "192.168.0.5"},
+		"Debian's own-name address": {peers: []string{"127.0.1.1:7001"}, want: "10.0.0.5"},
+		"one that is not known yet": {peers: []string{"127.0.0.1:7011", "a..b:7001"}, want: "10.0.0.5"},
+		"over IPv6":                 {peers: []string{"[fd00::7]:7001"}, want: "fd00::5"},
+		"IPv6 peer, IPv4 port":      {peers: []string{"[fd00::7]:7001"}, onlyIPv4: true, want: "10.0.0.5"},
 		"no route":                  {noRoute: true, want: "10.0.0.5", wantNoRoute: true},
 	} {
 		f := Finder{Source: routes(!test.noRoute), Interfaces: interfaces}
-		addr, hasRoute := f.Own(t.Context(), test.others, test.onlyIPv4)
+		addr, hasRoute := f.Own(t.Context(), test.peers, test.onlyIPv4)
 		if addr.String() != test.want || hasRoute == test.wantNoRoute {
 			t.Errorf("%s: %v (has a route: %v), want %s", name, addr, hasRoute, test.want)
 		}
@@ -88,7 +88,7 @@ func TestOwn(t *testing.T) {
 	}
 }
 
-// TestOwnAvoidsInterfacesThatAreDown uses a machine without routes, so Own must choose among its interfaces.
+// TestOwnAvoidsInterfacesThatAreDown uses a machine without routes, so OwnAddress must choose among its interfaces.
 func TestOwnAvoidsInterfacesThatAreDown(t *testing.T) {
 	// The name of each interface is its address.
 	addrsOf := func(ifi *net.Interface) ([]net.Addr, error) {
