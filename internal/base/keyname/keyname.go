@@ -4,10 +4,10 @@
 //
 //	prefix 'd' database name                 a key in one of the databases 1 to 15
 //	prefix 'p' owner end collection number   a page of a large collection, or a receipt; see package keyspace
-//	prefix 'r' owner end collection          says that the pages of a deleted collection are to be removed
+//	prefix 'r' owner end collection          a remnant: the pages of a deleted collection are to be removed
 //
 // A large collection is stored in parts, called pages. A receipt is the stored reply of a command that must run only
-// once. A "rest" is what remains of a deleted collection until its pages are removed.
+// once. A remnant is what remains of a deleted collection until its pages are removed.
 //
 // The owner is the key that holds the collection. It is escaped so that it never contains the terminator 00 01 ("end"
 // above), which makes pages sort in the order of their owners. A page is in the shard of its owner.
@@ -27,9 +27,9 @@ const (
 
 	kindDatabase = 'd'
 	kindPage     = 'p'
-	kindRest     = 'r'
+	kindRemnant  = 'r'
 
-	headBytes       = len(prefix) + 1
+	kindPrefixBytes = len(prefix) + 1
 	collectionBytes = 8
 	numberBytes     = 4
 )
@@ -41,7 +41,7 @@ const (
 )
 
 // More is the number of bytes that a page name adds to its owner's name, not counting escapes.
-const More = headBytes + len(terminator) + collectionBytes + numberBytes
+const More = kindPrefixBytes + len(terminator) + collectionBytes + numberBytes
 
 // Reserved reports whether clients cannot choose the name.
 func Reserved(name []byte) bool {
@@ -52,31 +52,33 @@ func Reserved(name []byte) bool {
 func Span() (from, to []byte) { return []byte(prefix), []byte(afterPrefix) }
 
 // Pages is the range of all pages.
-func Pages() (from, to []byte) { return head(kindPage, 0), append([]byte(prefix), kindPage+1) }
+func Pages() (from, to []byte) { return kindPrefix(kindPage, 0), append([]byte(prefix), kindPage+1) }
 
-// Rests is the range of all names that Rest returns.
-func Rests() (from, to []byte) { return head(kindRest, 0), append([]byte(prefix), kindRest+1) }
+// Rests is the range of all names that Remnant returns.
+func Rests() (from, to []byte) {
+	return kindPrefix(kindRemnant, 0), append([]byte(prefix), kindRemnant+1)
+}
 
-func head(kind byte, extraCapacity int) []byte {
-	return append(append(make([]byte, 0, headBytes+extraCapacity), prefix...), kind)
+func kindPrefix(kind byte, extraCapacity int) []byte {
+	return append(append(make([]byte, 0, kindPrefixBytes+extraCapacity), prefix...), kind)
 }
 
 func hasKind(name []byte, kind byte) bool {
-	return len(name) > headBytes && Reserved(name) && name[len(prefix)] == kind
+	return len(name) > kindPrefixBytes && Reserved(name) && name[len(prefix)] == kind
 }
 
 // Hidden reports whether a stored name is internal, so that no client may see it.
 func Hidden(name []byte) bool {
 	if hasKind(name, kindDatabase) {
-		db, plain := Split(name)
-		return db == 0 || db >= Databases || Reserved(plain)
+		db, clientName := Split(name)
+		return db == 0 || db >= Databases || Reserved(clientName)
 	}
 	return Reserved(name)
 }
 
 // Page is the name of a page.
 func Page(owner []byte, collection uint64, number uint32) []byte {
-	b := appendOwner(head(kindPage, len(owner)+More), owner)
+	b := appendOwner(kindPrefix(kindPage, len(owner)+More), owner)
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, collection), number)
 }
 
@@ -87,11 +89,11 @@ func Receipt(owner, id []byte) []byte {
 	return Page(owner, binary.BigEndian.Uint64(sum[:]), binary.BigEndian.Uint32(sum[collectionBytes:]))
 }
 
-// ownerMax limits the length of keys that can own pages. Escaping can make a page name twice as long.
-const ownerMax = 32_000
+// ownerBytesMax limits the length of keys that can own pages. Escaping can make a page name twice as long.
+const ownerBytesMax = 32_000
 
 // HasPages reports whether a key can have pages.
-func HasPages(name []byte) bool { return len(name) < ownerMax }
+func HasPages(name []byte) bool { return len(name) < ownerBytesMax }
 
 // Number is the number of a page.
 func Number(name []byte) uint32 { return binary.BigEndian.Uint32(name[len(name)-numberBytes:]) }
@@ -106,16 +108,16 @@ func IsPage(name []byte) bool { return hasKind(name, kindPage) }
 
 // Rest is the name under which a deleted collection is kept until its pages are removed.
 func Rest(owner []byte, collection uint64) []byte {
-	return binary.BigEndian.AppendUint64(appendOwner(head(kindRest, len(owner)+More), owner), collection)
+	return binary.BigEndian.AppendUint64(appendOwner(kindPrefix(kindRemnant, len(owner)+More), owner), collection)
 }
 
-// SplitRest is the inverse of Rest.
+// SplitRest is the inverse of Remnant.
 func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
-	if !hasKind(name, kindRest) || len(name) < headBytes+len(terminator)+collectionBytes {
+	if !hasKind(name, kindRemnant) || len(name) < kindPrefixBytes+len(terminator)+collectionBytes {
 		return nil, 0, false
 	}
 	ownerEnd := len(name) - collectionBytes
-	owner, ok = ownerIn(name[headBytes:ownerEnd])
+	owner, ok = decodeOwner(name[kindPrefixBytes:ownerEnd])
 	return owner, binary.BigEndian.Uint64(name[ownerEnd:]), ok
 }
 
@@ -123,14 +125,14 @@ func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
 func Owner(name []byte) []byte {
 	suffixBytes := collectionBytes
 	switch {
-	case !Reserved(name) || len(name) <= headBytes+len(terminator)+collectionBytes:
+	case !Reserved(name) || len(name) <= kindPrefixBytes+len(terminator)+collectionBytes:
 		return name
 	case hasKind(name, kindPage):
 		suffixBytes += numberBytes
-	case !hasKind(name, kindRest):
+	case !hasKind(name, kindRemnant):
 		return name
 	}
-	if owner, ok := ownerIn(name[headBytes:max(headBytes, len(name)-suffixBytes)]); ok {
+	if owner, ok := decodeOwner(name[kindPrefixBytes:max(kindPrefixBytes, len(name)-suffixBytes)]); ok {
 		return owner
 	}
 	return name
@@ -138,12 +140,12 @@ func Owner(name []byte) []byte {
 
 // PagesBetween returns the range of the pages whose owners are in [from, to).
 func PagesBetween(from, to []byte) (lo, hi []byte) {
-	return appendOwner(head(kindPage, len(from)+len(terminator)), from), appendOwner(head(kindPage, len(to)+len(terminator)), to)
+	return appendOwner(kindPrefix(kindPage, len(from)+len(terminator)), from), appendOwner(kindPrefix(kindPage, len(to)+len(terminator)), to)
 }
 
 // PagesWithPrefix returns the common prefix of the pages whose owners begin with prefix.
 func PagesWithPrefix(prefix []byte) []byte {
-	return bytes.TrimSuffix(appendOwner(head(kindPage, len(prefix)+len(terminator)), prefix), []byte(terminator))
+	return bytes.TrimSuffix(appendOwner(kindPrefix(kindPage, len(prefix)+len(terminator)), prefix), []byte(terminator))
 }
 
 // appendOwner appends an escaped and terminated owner. The encoding preserves the sort order, whatever follows it.
@@ -158,8 +160,8 @@ func appendOwner(buf, owner []byte) []byte {
 	}
 }
 
-// ownerIn is the inverse of appendOwner.
-func ownerIn(b []byte) (owner []byte, ok bool) {
+// decodeOwner is the inverse of appendOwner.
+func decodeOwner(b []byte) (owner []byte, ok bool) {
 	b, ok = bytes.CutSuffix(b, []byte(terminator))
 	if !ok || bytes.IndexByte(b, 0) < 0 {
 		return b, ok
@@ -167,31 +169,31 @@ func ownerIn(b []byte) (owner []byte, ok bool) {
 	return bytes.ReplaceAll(b, []byte{0, escapeByte}, []byte{0}), true
 }
 
-// Etcds is the prefix of the keys of all virtual etcd clusters. They are in database 0.
+// Etcds is the prefix of the keys of all etcd clusters that Flotilla emulates. They are in database 0.
 const Etcds = "etcd:{"
 
 // Databases is the number of databases.
 const Databases = 16
 
 // In returns the stored name of a key in a database. Keys of database 0 are stored unchanged. For a reserved name or an
-// invalid database, the result is Hidden and cannot be stored.
+// invalid database, the result is hidden (see IsHidden) and cannot be stored.
 func In(db int, name []byte) []byte {
 	if db == 0 && !Reserved(name) {
 		return name
 	}
-	return append(append(head(kindDatabase, 1+len(name)), byte(db)), name...)
+	return append(append(kindPrefix(kindDatabase, 1+len(name)), byte(db)), name...)
 }
 
-// Split is the inverse of In: it returns the database and the client-visible name of a stored key.
-func Split(name []byte) (db int, plain []byte) {
+// Split is the inverse of InDatabase: it returns the database and the client-visible name of a stored key.
+func Split(name []byte) (db int, clientName []byte) {
 	if !hasKind(name, kindDatabase) {
 		return 0, name
 	}
-	return int(name[headBytes]), name[headBytes+1:]
+	return int(name[kindPrefixBytes]), name[kindPrefixBytes+1:]
 }
 
 // OtherDatabases returns the common prefix of all keys outside database 0.
-func OtherDatabases() []byte { return head(kindDatabase, 0) }
+func OtherDatabases() []byte { return kindPrefix(kindDatabase, 0) }
 
 // Command is a Redis command of a request.
 type Command interface {

@@ -15,23 +15,23 @@ func TestPages(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		owner, other := names().Draw(t, "owner"), names().Draw(t, "other")
 		id, number := rapid.Uint64().Draw(t, "collection"), rapid.Uint32().Draw(t, "number")
-		p, q := Page(owner, id, number), Page(other, rapid.Uint64().Draw(t, "other collection"), 7)
-		if got := Owner(p); !bytes.Equal(got, owner) || !IsPage(p) || !Reserved(p) {
-			t.Fatalf("the owner of %q is %q, want %q", p, got, owner)
+		page, otherPage := Page(owner, id, number), Page(other, rapid.Uint64().Draw(t, "other collection"), 7)
+		if got := Owner(page); !bytes.Equal(got, owner) || !IsPage(page) || !Reserved(page) {
+			t.Fatalf("the owner of %q is %q, want %q", page, got, owner)
 		}
-		if c := bytes.Compare(owner, other); c != 0 && c != bytes.Compare(p, q) {
+		if c := bytes.Compare(owner, other); c != 0 && c != bytes.Compare(page, otherPage) {
 			t.Fatalf("pages of %q and %q are in another order than their owners", owner, other)
 		}
 		lo, hi := PagesBetween(owner, append(bytes.Clone(owner), 0))
-		if within := string(lo) <= string(q) && string(q) < string(hi); within != bytes.Equal(owner, other) {
+		if within := string(lo) <= string(otherPage) && string(otherPage) < string(hi); within != bytes.Equal(owner, other) {
 			t.Fatalf("a page of %q is among those of %q: %v", other, owner, within)
 		}
 		r := Rest(owner, id)
 		if gotOwner, collection, ok := SplitRest(r); !ok || collection != id || !bytes.Equal(gotOwner, owner) || !bytes.Equal(Owner(r), owner) {
 			t.Fatalf("%q is read as %q %d %v", r, gotOwner, collection, ok)
 		}
-		if _, _, ok := SplitRest(p); ok || IsPage(r) {
-			t.Fatal("a page is taken for the rest of a collection, or the other way round")
+		if _, _, ok := SplitRest(page); ok || IsPage(r) {
+			t.Fatal("a page is taken for the remnant of a collection, or the other way round")
 		}
 	})
 }
