@@ -6,9 +6,9 @@
 //	ElementBytesMax         memory: an element is read and answered as a whole       refused
 //	StringBytesMax          memory: a string is sent and answered as a whole         refused
 //	RequestOpsMax           memory of the nodes that it passes through               refused
-//	RequestBytesMax         the same                                                 refused
+//	RequestBytesMax         memory of the nodes that it passes through               refused
 //	RequestResultBytesMax   memory of node and client: a read has one answer         refused
-//	ProgramResultBytesMax   CommandBytesMax: replies are recorded, and move          refused
+//	ProgramResultBytesMax   CommandBytesMax: stored replies move with their shard    refused
 //	RequestWorkBytesMax     the group, which does nothing else meanwhile             refused
 //	Merged...Max            callers, who wait for all that was merged                another request is sent
 //	CommandOpsMax           the group, which does nothing else meanwhile             refused
@@ -19,14 +19,15 @@
 //	EntryWorkBytesMax       memory: an entry's changes are written together          BUSY for the rest of the entry
 //	EntryBytesMax           MessageBytesMax: followers receive whole entries         multiraft.ErrTooLarge
 //	MessageBytesMax         memory of the node that receives the message             the message is not sent
-//	ReceiveBytesMax         the same                                                 gRPC refuses the message
+//	ReceiveBytesMax         memory of the node that receives the message             gRPC refuses the message
 //	AddressBytesMax         gossip, which has one byte for the length                the node does not start
 //	User...Max              shard maps and segments of the log, which have all users refused
 //
 // EntryOpsMax and EntryDataBytesMax limit requests below feature level 3. They also limit the messages that carry the
 // records of a backup.
 //
-// "Program" in a name means Redis commands that run together, such as a MULTI or a script.
+// "Program" in a name means Redis commands that run together, such as a MULTI or a script. "Command" in a name means
+// what a leader proposes to the log of its group, not a Redis command.
 //
 // "Refused" means that the request fails with INVALID and has no effect. docs/sizing.md lists the user-visible limits.
 //
@@ -53,8 +54,8 @@
 //   - If several packages enforce it, or a limit here follows from it: here. Check it where a request
 //     enters: shardkv/internal/requests for the cluster's own requests, package resp for Redis commands,
 //     and internal/redis/commands for those that scripts can call too, such as PUBLISH.
-//   - If it is a fact about an operation, such as whether it adds data: a column of a table. That for
-//     the operations of requests is in internal/base/wire/operations.go, that for the operations of log
-//     entries in shardkv/internal/machine/operations.go.
+//   - If it is a fact about an operation, such as whether it adds data: a column in a table of operations. The
+//     table for requests is in internal/base/wire/operations.go, and the one for log
+//     entries is in shardkv/internal/machine/operations.go.
 //   - If it says from which release on something works: a feature level, in package protocol.
 package limits
