@@ -5,9 +5,9 @@
 // The config group numbers the orders that it has decided. Each order carries a [Stamp] in a gRPC header:
 //
 //  1. The sender draws an ID, and sends the order without a number.
-//  2. The leader does nothing, and answers [Overtaken] with the number of the latest order.
+//  2. The leader does nothing, and answers [OvertakenError] with the number of the latest order.
 //  3. The sender sends the order again with that number. The config group carries it out, unless it has meanwhile
-//     decided another order on the subject. Then it answers Overtaken again.
+//     decided another order on the subject. Then it answers OvertakenError again.
 //
 // Only a sender that is still waiting adopts a newer number, so a delayed duplicate is refused. The config group
 // stores its response under the order's ID. So if the response is lost, the next attempt gets the stored one.

@@ -20,7 +20,7 @@ type Stamp struct {
 	// ID identifies the order. It is never 0.
 	ID       uint64
 	Numbered bool
-	// After is the number of the latest order known to the sender. It is valid only if Numbered is true.
+	// After is the number of the latest order known to the sender. It is valid only if IsNumbered is true.
 	After uint64
 }
 
@@ -29,12 +29,12 @@ func New() *Stamp { return &Stamp{ID: rand.Uint64() | 1} }
 
 type stampKey struct{}
 
-// Send calls the function attempt until the result is anything but Overtaken. After a failure, Send may be called
-// again with the same stamp, also with another node as the receiver.
+// Send calls the function attempt until the result is anything but an OvertakenError. After a failure, Send may be
+// called again with the same stamp, also with another node as the receiver.
 func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A, error)) (A, error) {
 	for {
 		answer, err := attempt(PassOn(context.WithValue(ctx, stampKey{}, *s)))
-		latest, overtaken := numberIn(err)
+		latest, overtaken := latestNumberIn(err)
 		if !overtaken {
 			return answer, err
 		}
@@ -88,7 +88,7 @@ func Overtaken(latest uint64) error {
 	return s.Err()
 }
 
-func numberIn(err error) (latest uint64, overtaken bool) {
+func latestNumberIn(err error) (latest uint64, overtaken bool) {
 	if s := status.Convert(err); s.Code() == codes.Aborted {
 		for _, detail := range s.Details() {
 			if number, ok := detail.(*wrapperspb.UInt64Value); ok {
