@@ -4,5 +4,5 @@ package process
 
 import "time"
 
-// Usage is not known on this system.
-func Usage() (user, system time.Duration, peak uint64) { return 0, 0, 0 }
+// Usage returns zeros, because this system does not report the processor time and peak memory of a process.
+func Usage() (user, system time.Duration, peakBytes uint64) { return 0, 0, 0 }
