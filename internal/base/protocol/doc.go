@@ -22,9 +22,9 @@
 // differently what this build writes: a new kind of log entry or command, another effect of an
 // existing one, another layout of a file or a snapshot. To make such a change:
 //
-//  1. If [Highest] is the level of a release, add a level to the constants, with what it brings. Raise
-//     Highest, and name the next release in releases. Otherwise add to what the highest level brings.
-//  2. Read all levels. Old entries stay in logs, so what applying them does at a lower level must
+//  1. If a published release already has the level [Highest], add a level to the constants, with a list of its
+//     changes. Raise Highest, and enter the next release in the map releases. Otherwise add to the list of Highest.
+//  2. Keep reading the data of all levels. Old entries stay in logs, so what applying them does at a lower level must
 //     never change.
 //  3. Write the new thing only if the state that it changes has the level. A replica group and the
 //     config group store their level in their state. Never ask the node for its level: replicas on

@@ -2,5 +2,6 @@
 
 package protocol
 
-// highest makes a build that supports only the first feature level. The tests upgrade its clusters.
+// highest is Level1 in a build with the tag protocolfirst. Tests start clusters with such a build, and then upgrade
+// them.
 const highest = Level1

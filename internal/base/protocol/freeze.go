@@ -2,8 +2,9 @@ package protocol
 
 import "strings"
 
-// A frozen group refuses clients, for example while another cluster takes over. The name under which it is frozen says
-// what may happen next. From level 5 on, a frozen group can change that name without serving in between:
+// A frozen group refuses clients, for example while another cluster takes over. A freeze has a name, one of the
+// constants below, which says what may happen next. From level 5 on, a frozen group can change that name without
+// serving in between:
 //
 //	Frozen <-> Thawing
 //	Frozen or Thawing -> Exported or ReplacedBy
@@ -20,12 +21,12 @@ const (
 	ReplacedBy = "replaced-by-"
 )
 
-// Successor returns the cluster that has replaced one that is frozen under this name.
+// Successor takes the name of a cluster's freeze, and returns the ID of the cluster that has replaced it, if any.
 func Successor(name string) (cluster string, replaced bool) {
 	return strings.CutPrefix(name, ReplacedBy)
 }
 
-// MayRenameFreeze reports whether a frozen group may change its name in this way.
+// MayRenameFreeze reports whether a frozen group may change the name of its freeze as given.
 func MayRenameFreeze(from, to string) bool {
 	_, replaced := Successor(to)
 	return replaced || from == Frozen || from == Thawing

@@ -2,6 +2,6 @@
 
 package protocol
 
-// next makes a build that requires a level that does not exist yet. The tests run it together with
+// requiresNextLevel makes a build that requires a level that does not exist yet. The tests run it together with
 // an ordinary build, and check that they refuse each other.
-const next = true
+const requiresNextLevel = true

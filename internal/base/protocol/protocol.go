@@ -59,13 +59,13 @@ var releases = map[uint32]string{Level1: "0.1.0", Level2: "0.2.0", Level3: "0.3.
 // know the level.
 func Release(level uint32) string { return releases[level] }
 
-// Range has the highest feature level that a node supports, and the level that it is prepared for.
-// Release 0.1.0 calls them its protocol and the oldest protocol that it understands.
+// Range has the highest feature level that a node supports (Current), and the level that it is prepared for (Oldest).
+// The names are from release 0.1.0, which calls them its protocol and the oldest protocol that it understands.
 type Range struct{ Current, Oldest uint32 }
 
 // Ours returns the range of this build on a node that is not prepared for a higher level.
 func Ours() Range {
-	if next {
+	if requiresNextLevel {
 		return Range{Current: Highest + 1, Oldest: Highest + 1}
 	}
 	return Range{Current: Highest, Oldest: Lowest}

@@ -40,7 +40,7 @@ func TestARepeatedRefusalIsNotReportedAsNew(t *testing.T) {
 		isNew        bool
 	}{{"a", "x", true}, {"a", "x", false}, {"a", "y", true}, {"b", "x", true}, {"a", "x", false}} {
 		if r.Record(c.node, c.reason) != c.isNew {
-			t.Errorf("%d: %+v", i, c)
+			t.Errorf("step %d: Record did not return isNew of %+v", i, c)
 		}
 	}
 	r.Forget("a")

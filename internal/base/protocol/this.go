@@ -2,5 +2,5 @@
 
 package protocol
 
-// next is set only by the build tag protocolnext.
-const next = false
+// requiresNextLevel is set only by the build tag protocolnext.
+const requiresNextLevel = false
