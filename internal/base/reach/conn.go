@@ -109,7 +109,7 @@ func (c *Conn) waitForLink(ctx context.Context) (*link, error) {
 	}
 	select {
 	case <-d.done:
-		if d.err == nil && !d.link.serves(target) { // The link has broken, or was dialed before a call of Expect.
+		if d.err == nil && !d.link.serves(target) { // The link has broken, or was dialed before a call of SetTarget.
 			return nil, status.Error(codes.Unavailable, errLost.Error())
 		}
 		return d.link, d.err
@@ -139,27 +139,27 @@ func (c *Conn) linkOrDialing() (*link, *dialAttempt, Target) {
 
 func (c *Conn) dial(d *dialAttempt, target Target) {
 	ctx := c.ctx
-	if patience := c.connector.patience(); patience > 0 {
+	if connectWait := c.connector.connectWait(); connectWait > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, patience)
+		ctx, cancel = context.WithTimeout(ctx, connectWait)
 		defer cancel()
 	}
 	d.link, d.err = c.connector.connect(ctx, spareKey{target, c.purpose})
 	var unused *link
 	c.mu.Lock()
-	if d.err == nil || !c.link.works() { // A link to another node at this address may still be needed.
+	if d.err == nil || !c.link.isReady() { // A link to another node at this address may still be needed.
 		unused = c.use(d.link)
 	}
 	c.dialing = nil
 	c.mu.Unlock()
 	close(d.done)
-	if d.err == nil && d.link.detour {
+	if d.err == nil && d.link.isDetour {
 		c.connector.background(func() { c.leaveDetour(d.link) })
 	}
 	c.drain(unused)
 }
 
-// use makes later calls use a link, which may be nil. It returns the link that the caller
+// use makes the link l, which may be nil, the one for later calls. It returns the link that the caller
 // must close. The caller holds mu.
 func (c *Conn) use(l *link) (unused *link) {
 	if c.ctx.Err() != nil {
@@ -186,7 +186,7 @@ func (c *Conn) replace(old, l *link) (unused *link) {
 // drain closes a link, which may be nil, when its calls have ended or the Conn is closed.
 func (c *Conn) drain(l *link) {
 	defer l.Close()
-	for l.works() && l.calls.Load() > 0 {
+	for l.isReady() && l.calls.Load() > 0 {
 		if tick.Sleep(c.ctx, drainTime) != nil {
 			return
 		}
@@ -196,7 +196,7 @@ func (c *Conn) drain(l *link) {
 // leaveDetour switches from a detour to a direct link once the node's own address works.
 // Otherwise a short fault would burden a server permanently.
 func (c *Conn) leaveDetour(detour *link) {
-	for tick.Sleep(c.ctx, directPeriod) == nil && detour.works() {
+	for tick.Sleep(c.ctx, directPeriod) == nil && detour.isReady() {
 		if direct, err := c.connector.find(c.ctx, detour.target, plan{}); err == nil {
 			unused := c.replace(detour, direct)
 			_ = tick.Sleep(c.ctx, drainTime) // A call may have chosen the detour without being counted yet.

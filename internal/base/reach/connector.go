@@ -39,11 +39,11 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// DialOptions apply to all connections. They may replace the dialer.
 	DialOptions []grpc.DialOption
-	// Patience is how long a call waits for a connection, or up to three times that after a slow one. If it is 0, the
-	// call waits for a whole attempt.
+	// Patience is how long a call waits for a connection. After a slow connection, calls wait up to three times as
+	// long. If it is 0, a call waits for a whole attempt.
 	Patience time.Duration
 	// Resumable lists the methods whose streams never end by themselves, and which the caller resumes without loss.
-	// Only these are cut to leave a detour.
+	// Only these streams are interrupted when a Conn switches from a detour to the node's own address.
 	Resumable []string
 }
 
@@ -162,10 +162,10 @@ func (c *Connector) spare(key spareKey) <-chan *link {
 	return nil
 }
 
-// patience returns how long a call waits for a connection. It grows if connections are
+// connectWait returns how long a call waits for a connection. It grows if connections are
 // known to be slow. Otherwise a caller that tries nodes in turn, and closes the connections
 // to the wrong ones, would time out at each of them again and again.
-func (c *Connector) patience() time.Duration {
+func (c *Connector) connectWait() time.Duration {
 	configured := c.options.Patience
 	return min(max(configured, 2*time.Duration(c.lastConnectTime.Load())), 3*configured)
 }

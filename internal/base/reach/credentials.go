@@ -41,9 +41,9 @@ func (c countingConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// sealable wraps credentials. Once it is sealed, it keeps gRPC from reconnecting by itself,
+// sealableCredentials wraps credentials. Once it is sealed, it keeps gRPC from reconnecting by itself,
 // which might lead to another node.
-type sealable struct {
+type sealableCredentials struct {
 	credentials.TransportCredentials
 	sealed atomic.Bool
 	// onConnected is called when the socket is connected, before the handshake.
@@ -53,7 +53,7 @@ type sealable struct {
 var errLost = errors.New("the connection was lost")
 
 // ClientHandshake implements credentials.TransportCredentials.
-func (s *sealable) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (s *sealableCredentials) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
 	if s.sealed.Load() {
 		return nil, nil, errLost
 	}

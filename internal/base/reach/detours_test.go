@@ -67,7 +67,7 @@ func TestPausesAreRandomAndGrow(t *testing.T) {
 			h.recordSuccess(target, false)
 			h.recordFailure(target)
 			first := time.Until(h.lookup(target).detourAt)
-			h.detourFailed(target, h.lookup(target).round, errLost)
+			h.detourFailed(target, h.lookup(target).generation, errLost)
 			second := time.Until(h.lookup(target).detourAt)
 			if first < 2*time.Second || first > 4*time.Second || second < 4*time.Second || second > 8*time.Second {
 				t.Errorf("the pauses are %v and %v, want 2 to 4 and 4 to 8 seconds", first, second)
@@ -105,10 +105,10 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 			detour, _, _ := conn.linkOrDialing()
 			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 			if cut := wasCut(); cut != (resumable != nil) {
-				t.Errorf("resumable=%v: cut=%v", resumable, cut)
+				t.Errorf("with the resumable methods %v: the stream was cut: %v; want only a resumable one cut", resumable, cut)
 			}
 			time.Sleep(2 * drainTime)
-			if detour.works() {
+			if detour.isReady() {
 				t.Error("the detour is still open after its last stream")
 			}
 		})

@@ -1,6 +1,6 @@
 // Package reach connects the Go client and the commands to the nodes of a cluster.
 //
-// A caller knows some servers, which are the addresses that the user has named. It learns the addresses of the other
+// A caller knows some servers: the addresses that the user has named. It learns the addresses of the other
 // nodes from the shard map. Behind a forwarded port, those addresses lead nowhere, or to something else. So a
 // [Connector] asks each node that it has dialed to identify itself. If the right node does not respond soon, the
 // Connector also asks the servers for a tunnel to it. A connection that is made through a server is called a detour.

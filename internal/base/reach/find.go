@@ -34,8 +34,8 @@ func (c *Connector) find(ctx context.Context, target Target, p plan) (*link, err
 	case err == nil && target.isServer():
 		c.history.prefer(target.Addr)
 	case err == nil:
-		c.history.recordSuccess(target, l.detour)
-	case detourErr != nil && c.history.isRemote(target):
+		c.history.recordSuccess(target, l.isDetour)
+	case detourErr != nil && c.history.needsDetour(target):
 		// The error of the direct attempt is irrelevant, because this client needs a detour
 		// anyway.
 		return nil, status.Error(codes.Unavailable, detourErr.Error())
@@ -49,7 +49,7 @@ func (c *Connector) find(ctx context.Context, target Target, p plan) (*link, err
 // askServers connects to a node through one of the servers. directCtx ends when the attempt at the node's own address
 // has failed.
 func (c *Connector) askServers(ctx, directCtx context.Context, target Target, servers []string) (*link, error) {
-	past, err := c.awaitPause(ctx, directCtx, target)
+	targetState, err := c.awaitPause(ctx, directCtx, target)
 	if err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (c *Connector) askServers(ctx, directCtx context.Context, target Target, se
 			// One member's report is enough if the node's address fails too, or has failed before. That member may be
 			// cut off itself, so the next attempt begins at a random one.
 			c.history.prefer("")
-			if directCtx.Err() != nil || past.pauses > 0 {
+			if directCtx.Err() != nil || targetState.pauses > 0 {
 				giveUp(detourErr)
 			} else {
 				context.AfterFunc(directCtx, func() { giveUp(detourErr) })
@@ -78,7 +78,7 @@ func (c *Connector) askServers(ctx, directCtx context.Context, target Target, se
 	})
 	if err != nil {
 		err = cmp.Or(context.Cause(ctx), err)
-		c.history.detourFailed(target, past.round, err)
+		c.history.detourFailed(target, targetState.generation, err)
 	}
 	return l, err
 }
@@ -110,7 +110,7 @@ func (c *Connector) openChecked(ctx context.Context, target Target, viaTunnel *t
 		return l, nil
 	}
 	err = l.check(ctx, target)
-	if errors.Is(err, errNoMaps) && len(c.options.Servers) == 0 { // A program with its own maps needs only the KV service.
+	if errors.Is(err, errNoMaps) && len(c.options.Servers) == 0 { // An application with its own shard maps needs only the KV service.
 		return l, nil
 	}
 	if err != nil {
@@ -130,7 +130,7 @@ func (c *Connector) detour(ctx context.Context, target Target, server string) (*
 		return nil, err
 	}
 	c.history.prefer(server)
-	l.detour = l.tunnel != nil || server != target.Addr
+	l.isDetour = l.tunnel != nil || server != target.Addr
 	return l, nil
 }
 

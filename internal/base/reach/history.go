@@ -33,18 +33,19 @@ type history struct {
 }
 
 type targetHistory struct {
-	// direct is true if the address has led to its node, and has not failed since.
-	direct bool
-	// detour is true if the last connection was made through a server.
-	detour bool
+	// isDirect is true if the address has led to its node, and has not failed since.
+	isDirect bool
+	// isDetour is true if the last connection was made through a server.
+	isDetour bool
 	// detourAt is the earliest time for the next request for a tunnel.
 	detourAt time.Time
 	// detourErr is why the last request for a tunnel has failed, or nil.
 	detourErr error
 	// pauses counts the pauses since the last connection.
 	pauses int
-	// round grows with each connection and each pause, so that attempts that fail together count once.
-	round int
+	// generation grows with each connection and each pause. Attempts that began in the same generation and fail
+	// start only one pause.
+	generation int
 	// failures counts the callers that got no connection. It is kept in the entry of the
 	// Target that has only Addr set.
 	failures int
@@ -53,7 +54,7 @@ type targetHistory struct {
 func (t *targetHistory) pause() {
 	t.detourAt = time.Now().Add(backoff.Backoff{First: pauseMin, Most: pauseMax}.Jittered(t.pauses, rand.Uint64()))
 	t.pauses++
-	t.round++
+	t.generation++
 }
 
 // plan says how an attempt tries to reach a node.
@@ -69,10 +70,10 @@ func (h *history) plan(target Target, servers []string, headStart time.Duration)
 	defer h.mu.Unlock()
 	t := h.targets[target]
 	p := plan{headStart: headStart}
-	if target.isServer() || target.Node == 0 || t.direct {
+	if target.isServer() || target.Node == 0 || t.isDirect {
 		return p
 	}
-	if t.detour {
+	if t.isDetour {
 		p.headStart = 0
 	}
 	for _, i := range rand.Perm(len(servers)) {
@@ -86,21 +87,21 @@ func (h *history) plan(target Target, servers []string, headStart time.Duration)
 	return p
 }
 
-// isRemote reports whether the caller is known to need a detour to a target, or has reached nodes only that way.
-func (h *history) isRemote(target Target) bool {
+// needsDetour reports whether the caller is known to need a detour to a target, or has reached nodes only that way.
+func (h *history) needsDetour(target Target) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	anyDetour, anyDirect := false, false
 	for _, t := range h.targets {
-		anyDetour = anyDetour || t.detour
-		anyDirect = anyDirect || t.direct
+		anyDetour = anyDetour || t.isDetour
+		anyDirect = anyDirect || t.isDirect
 	}
-	return h.targets[target].detour || anyDetour && !anyDirect
+	return h.targets[target].isDetour || anyDetour && !anyDirect
 }
 
 func (h *history) recordSuccess(target Target, isDetour bool) {
 	h.update(target, func(t *targetHistory) {
-		*t = targetHistory{direct: !isDetour, detour: isDetour, round: t.round + 1}
+		*t = targetHistory{isDirect: !isDetour, isDetour: isDetour, generation: t.generation + 1}
 	})
 }
 
@@ -108,18 +109,18 @@ func (h *history) recordSuccess(target Target, isDetour bool) {
 func (h *history) recordFailure(target Target) {
 	h.update(Target{Addr: target.Addr}, func(t *targetHistory) { t.failures++ })
 	h.update(target, func(t *targetHistory) {
-		if t.direct {
-			t.direct = false
+		if t.isDirect {
+			t.isDirect = false
 			t.pauses = pausesSkipped
 			t.pause()
 		}
 	})
 }
 
-// detourFailed begins a pause, unless the round in which the servers were asked is over.
-func (h *history) detourFailed(target Target, round int, err error) {
+// detourFailed begins a pause, unless the target's generation has changed since the servers were asked.
+func (h *history) detourFailed(target Target, generation int, err error) {
 	h.update(target, func(t *targetHistory) {
-		if t.round == round {
+		if t.generation == generation {
 			t.detourErr = err
 			t.pause()
 		}

@@ -25,8 +25,8 @@ type link struct {
 	identity *flotillav1.NodeIdentity
 	// target is the node for which the link was chosen.
 	target Target
-	// detour is true if the link was made through a server, and not through the target's address.
-	detour bool
+	// isDetour is true if the link was made through a server, and not through the target's address.
+	isDetour bool
 	// calls counts the calls in progress, except for resumable streams.
 	calls atomic.Int64
 	// owner is the Conn that is notified of received bytes.
@@ -46,12 +46,12 @@ func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*
 	var dialTime atomic.Int64
 	l, err := c.identify(ctx, addr, nil, func() {
 		dialTime.Store(int64(time.Since(began)))
-		c.pacer.accepted(addr)
+		c.pacer.recordAccepted(addr)
 	})
 	if err == nil {
-		c.pacer.answered(addr, time.Since(began)-time.Duration(dialTime.Load()))
+		c.pacer.recordResponse(addr, time.Since(began)-time.Duration(dialTime.Load()))
 	} else if ctx.Err() == nil {
-		c.pacer.failed(addr, err)
+		c.pacer.recordFailure(addr, err)
 	}
 	return l, err
 }
@@ -59,7 +59,7 @@ func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*
 // identify is like open, without the pacer. It calls the function onConnected when the socket is connected.
 func (c *Connector) identify(ctx context.Context, addr string, viaTunnel *tunnel, onConnected func()) (*link, error) {
 	l := &link{tunnel: viaTunnel}
-	creds := &sealable{onConnected: onConnected, TransportCredentials: Counting(c.options.Credentials, l.received)}
+	creds := &sealableCredentials{onConnected: onConnected, TransportCredentials: Counting(c.options.Credentials, l.countReceived)}
 	addrsToSkip := c.history.failures(addr) // An address may accept connections and then never respond.
 	options := slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
@@ -94,7 +94,8 @@ var (
 	errOtherNode    = status.Error(codes.Unavailable, "the address leads to another node")
 )
 
-// check returns an error unless the link leads to a target. An old node can only name its cluster.
+// check returns an error unless the link leads to the target. A node before release 0.5.0 can only name its cluster,
+// so only the cluster is checked for it.
 func (l *link) check(ctx context.Context, target Target) error {
 	if l.leadsTo(target) {
 		return nil
@@ -124,15 +125,15 @@ func (l *link) leadsTo(target Target) bool {
 	return target.isServer() || l.identity.GetClusterId() == target.ClusterID && (target.Node == 0 || l.identity.GetNode() == target.Node)
 }
 
-func (l *link) works() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
+func (l *link) isReady() bool { return l != nil && l.cc.GetState() == connectivity.Ready }
 
 // serves reports whether the link still works, and can be used for a target.
 func (l *link) serves(target Target) bool {
 	isOldServer := l.identity == nil && l.target.isServer()
-	return l.works() && (l.target == target || l.leadsTo(target) || isOldServer)
+	return l.isReady() && (l.target == target || l.leadsTo(target) || isOldServer)
 }
 
-func (l *link) received(bytes int) {
+func (l *link) countReceived(bytes int) {
 	if c := l.owner.Load(); c != nil && c.received != nil {
 		c.received(bytes)
 	}

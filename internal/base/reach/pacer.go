@@ -29,13 +29,13 @@ type pacer struct {
 	// mu guards the following fields.
 	mu sync.Mutex
 	// addrs has the addresses whose last connection was not answered. It is cleared when it reaches targetsMax.
-	addrs map[string]*unanswered
+	addrs map[string]*unansweredConns
 	// latency is the time from the last successful connection to its first response.
 	latency time.Duration
 }
 
-// unanswered describes the connections to one address since its last response.
-type unanswered struct {
+// unansweredConns describes the connections to one address since its last response.
+type unansweredConns struct {
 	// first and last are the times of the oldest and the newest connection.
 	first, last time.Time
 	// retryAt is the earliest time for the next connection.
@@ -54,17 +54,17 @@ func (p *pacer) check(addr string) error {
 	return nil
 }
 
-// accepted records that the address has accepted a connection.
-func (p *pacer) accepted(addr string) {
+// recordAccepted records that the address has accepted a connection.
+func (p *pacer) recordAccepted(addr string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.addrs == nil || len(p.addrs) >= targetsMax {
-		p.addrs = make(map[string]*unanswered)
+		p.addrs = make(map[string]*unansweredConns)
 	}
 	now := time.Now()
 	u := p.addrs[addr]
 	if u == nil || now.Sub(u.last) > 2*pauseMax {
-		u = &unanswered{first: now, err: errUnanswered}
+		u = &unansweredConns{first: now, err: errUnanswered}
 		p.addrs[addr] = u
 	}
 	u.last = now
@@ -73,8 +73,8 @@ func (p *pacer) accepted(addr string) {
 	}
 }
 
-// failed records why a connection has failed, for example because of a wrong certificate.
-func (p *pacer) failed(addr string, err error) {
+// recordFailure records why a connection has failed, for example because of a wrong certificate.
+func (p *pacer) recordFailure(addr string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if u := p.addrs[addr]; u != nil {
@@ -82,8 +82,8 @@ func (p *pacer) failed(addr string, err error) {
 	}
 }
 
-// answered ends the pauses of an address.
-func (p *pacer) answered(addr string, latency time.Duration) {
+// recordResponse ends the pauses of an address.
+func (p *pacer) recordResponse(addr string, latency time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	delete(p.addrs, addr)

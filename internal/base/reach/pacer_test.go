@@ -17,11 +17,11 @@ func callForAMinute(t *testing.T, conn *Conn) {
 }
 
 func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
-	for _, closes := range []bool{false, true} {
+	for _, closesConns := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
 			network := memnet.New()
 			overloaded := listen(t, network, firstIP)
-			if closes {
+			if closesConns {
 				go func() {
 					for c, err := overloaded.Accept(); err == nil; c, err = overloaded.Accept() {
 						c.Close()
@@ -31,13 +31,13 @@ func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 			conn := connTo(t, network, firstIP, 0)
 			callForAMinute(t, conn)
 			if n := network.Connections(firstIP + ":7000"); n > 35 {
-				t.Errorf("closes=%v: %d connections in a minute", closes, n)
+				t.Errorf("closes=%v: %d connections in a minute, want at most 35", closesConns, n)
 			}
 			overloaded.Close()
 			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 			time.Sleep(pauseMax)
 			if _, err := call(t, conn, 1); err != nil {
-				t.Errorf("closes=%v: after the overload: %v", closes, err)
+				t.Errorf("closes=%v: after the overload: %v", closesConns, err)
 			}
 		})
 	}

@@ -108,19 +108,19 @@ func call(t *testing.T, conn *Conn, calls int) (ip string, err error) {
 
 func TestANameWithABadFirstAddress(t *testing.T) {
 	for name, test := range map[string]struct {
-		accepts    bool
-		lookUpTime time.Duration
-		calls      int
+		acceptsConns bool
+		lookUpTime   time.Duration
+		calls        int
 	}{
 		"silent":                   {calls: 1},
-		"accepts and says nothing": {accepts: true, calls: 2},
+		"accepts and says nothing": {acceptsConns: true, calls: 2},
 		"slow look-up":             {lookUpTime: 1200 * time.Millisecond, calls: 2},
 		"very slow look-up":        {lookUpTime: 5 * time.Second, calls: 6},
 	} {
 		bubble.Test(t, func(t *testing.T) {
 			network := memnet.New()
 			listen(t, network, firstIP)
-			if !test.accepts {
+			if !test.acceptsConns {
 				network.Cut(clientIP, firstIP)
 			}
 			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
@@ -132,18 +132,18 @@ func TestANameWithABadFirstAddress(t *testing.T) {
 }
 
 func TestNoCallReachesAnotherCluster(t *testing.T) {
-	for _, old := range []bool{false, true} {
+	for _, isOldRelease := range []bool{false, true} {
 		bubble.Test(t, func(t *testing.T) {
 			network := memnet.New()
-			stop := fakeNode{ip: firstIP, cluster: "ours", isOldRelease: old}.serve(t, network)
+			stop := fakeNode{ip: firstIP, cluster: "ours", isOldRelease: isOldRelease}.serve(t, network)
 			conn := connTo(t, network, firstIP, 0)
 			if _, err := call(t, conn, 1); err != nil {
 				t.Fatal(err)
 			}
 			stop()
-			fakeNode{ip: firstIP, cluster: "theirs", isOldRelease: old}.serve(t, network)
+			fakeNode{ip: firstIP, cluster: "theirs", isOldRelease: isOldRelease}.serve(t, network)
 			if _, err := call(t, conn, 3); status.Code(err) != codes.FailedPrecondition {
-				t.Errorf("old=%v: got %v, want FailedPrecondition", old, err)
+				t.Errorf("old=%v: got %v, want FailedPrecondition", isOldRelease, err)
 			}
 		})
 	}
