@@ -80,11 +80,11 @@ type Count struct {
 }
 
 // All is the number of requests.
-func (c *Count) All() (all uint64) {
+func (c *Count) All() (total uint64) {
 	for _, n := range c.Latencies {
-		all += n
+		total += n
 	}
-	return all
+	return total
 }
 
 // Above estimates how many requests took longer than limit. It interpolates within a bucket, as Prometheus does.

@@ -48,7 +48,7 @@ func TestHistory(t *testing.T) {
 	h.addSample(4_000_000) // The clock was set back.
 	all = h.After(0)
 	if !slices.IsSortedFunc(all, func(a, b *flotillav1.Requests) int { return int(a.EndMs - b.EndMs) }) || all[len(all)-1].EndMs != 4_000_000 || len(all) > samplesMax {
-		t.Errorf("%d samples end with %v", len(all), all[len(all)-1])
+		t.Errorf("%d samples end with %v, want at most samplesMax, sorted, ending at 4000000", len(all), all[len(all)-1])
 	}
 }
 
@@ -59,13 +59,13 @@ func TestLatest(t *testing.T) {
 	}
 	items, added := l.Items()
 	if len(items) != LatestMax || items[0] != 3*LatestMax/2-1 || items[LatestMax-1] != LatestMax/2 || added != 3*LatestMax/2 {
-		t.Errorf("%d of %d items, from %d to %d", len(items), added, items[0], items[len(items)-1])
+		t.Errorf("%d of %d items, from %d to %d; want the last LatestMax, newest first", len(items), added, items[0], items[len(items)-1])
 	}
 	l.Forget()
 	for i := range LatestMax + 1 {
 		l.Add(i)
 	}
 	if items, _ := l.Items(); len(items) != LatestMax || items[0] != LatestMax || items[LatestMax-1] != 1 {
-		t.Errorf("after Forget: %v", items)
+		t.Errorf("after Clear and LatestMax+1 new items: got %v, want all but the first, newest first", items)
 	}
 }
