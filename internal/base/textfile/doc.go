@@ -1,9 +1,9 @@
 // Package textfile reads what people have typed into a file: settings, certificates, keys and passwords.
 //
 // Windows, macOS and spreadsheets save the same text in different ways: with a byte-order mark, in
-// UTF-16, with other line ends, with a blank at the end. [Decode] returns the same text for all of them,
-// and an error that names the remedy for what is not text.
+// UTF-16, with other line endings, with a space at the end. [Decode] returns the same text for all of them.
+// For a file that is not text, it returns an error that says how to save the file.
 //
 // A password or a key needs more care, because each byte of the file may already be in use somewhere.
-// [NewSecret] returns both what the file has and what was typed.
+// [NewSecret] returns both the exact content of the file and the text that its author typed.
 package textfile

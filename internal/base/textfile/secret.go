@@ -36,7 +36,7 @@ func NewSecret(content []byte) Secret {
 		return s
 	}
 	s.Typed = strings.TrimSpace(text)
-	if orderOf(content) != nil {
+	if utf16ByteOrder(content) != nil {
 		s.Oddities = append(s.Oddities, "is in UTF-16")
 	} else if strings.HasPrefix(exact, bom) {
 		s.Oddities = append(s.Oddities, "begins with a byte-order mark")

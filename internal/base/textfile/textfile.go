@@ -21,7 +21,7 @@ const bom = "\ufeff"
 // Decode returns the text of a file, without a byte-order mark and with "\n" at the end of lines.
 func Decode(content []byte) (string, error) {
 	text := string(content)
-	if order := orderOf(content); order != nil && len(content)%2 == 0 {
+	if order := utf16ByteOrder(content); order != nil && len(content)%2 == 0 {
 		text = fromUTF16(content, order)
 		if strings.Contains(text, "\ufffd") {
 			// The decoder has replaced invalid UTF-16.
@@ -38,9 +38,9 @@ func Decode(content []byte) (string, error) {
 	return strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(text), nil
 }
 
-// orderOf returns the byte order of a file in UTF-16, nil for others. Without a byte-order mark, only
+// utf16ByteOrder returns the byte order of a file in UTF-16, nil for others. Without a byte-order mark, only
 // text in Latin letters is recognized: half of its bytes are 0.
-func orderOf(content []byte) binary.ByteOrder {
+func utf16ByteOrder(content []byte) binary.ByteOrder {
 	switch {
 	case bytes.HasPrefix(content, []byte("\xff\xfe")):
 		return binary.LittleEndian

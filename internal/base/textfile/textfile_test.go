@@ -18,7 +18,7 @@ func TestDecode(t *testing.T) {
 			continue // Without a byte-order mark, only Latin text can be recognized.
 		}
 		if got, err := Decode(content); err != nil || strings.TrimSpace(got) != strings.TrimSpace(text) {
-			t.Errorf("%s: %q, %v", way, got, err)
+			t.Errorf("saved as %s: got %q, %v; want the original text", way, got, err)
 		}
 	}
 	for content, want := range map[string]error{
@@ -40,7 +40,7 @@ func TestSecret(t *testing.T) {
 	for way, content := range saved.Ways("secret\n") {
 		s := NewSecret(content)
 		if s.Exact != strings.TrimRight(string(content), "\r\n") || s.Typed != "secret" || (len(s.Oddities) > 0) != (s.Exact != s.Typed) {
-			t.Errorf("%s: %+q", way, s)
+			t.Errorf("saved as %s: got %+q, want the typed text \"secret\", and oddities if the exact one differs", way, s)
 		}
 	}
 	random := make([]byte, 32)
@@ -75,12 +75,12 @@ func TestForms(t *testing.T) {
 		}
 	}
 	if got := toUTF16("a👩"); got != string(saved.UTF16(binary.LittleEndian, "a👩")) {
-		t.Errorf("%q", got)
+		t.Errorf("toUTF16 returned %q, which differs from saved.UTF16", got)
 	}
 }
 
 func TestReadEnds(t *testing.T) {
 	if content, err := Read("/dev/zero"); err == nil {
-		t.Errorf("it has read %d bytes", len(content))
+		t.Errorf("Read of an endless file returned %d bytes, want an error", len(content))
 	}
 }

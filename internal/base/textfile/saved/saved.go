@@ -1,4 +1,4 @@
-// Package saved saves text as other programs do. Only tests import it.
+// Package saved encodes text in the ways in which editors and other applications save it. Only tests import it.
 package saved
 
 import (
