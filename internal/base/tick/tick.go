@@ -16,7 +16,7 @@ var origin = func() time.Time {
 }()
 
 // Ticker ticks at multiples of its interval, so the first tick comes
-// early. The receiver must call Again after each tick.
+// early. The receiver must call ScheduleNext after each tick.
 type Ticker struct {
 	C        <-chan time.Time
 	timer    *time.Timer

@@ -7,7 +7,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// TestTickersAreAligned checks that tickers tick at the same moments, regardless of when
+// TestTickersAreAligned checks that tickers tick at the same times, regardless of when
 // they were started.
 func TestTickersAreAligned(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
