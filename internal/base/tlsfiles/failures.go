@@ -13,8 +13,8 @@ import (
 // any client that can connect could fill the log.
 const failuresInterval = 10 * time.Second
 
-// failures logs handshakes that failed.
-type failures struct {
+// failureLog logs handshakes that failed.
+type failureLog struct {
 	logger *slog.Logger
 	now    func() time.Time
 
@@ -27,7 +27,7 @@ type failures struct {
 
 // record records the result of a handshake. It ignores callers that hang up at once, because they
 // only check whether the port is open, and calls that were cancelled.
-func (f *failures) record(message, addr string, err error) {
+func (f *failureLog) record(message, addr string, err error) {
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, context.Canceled) {
 		return
 	}

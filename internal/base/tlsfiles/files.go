@@ -63,21 +63,21 @@ type Files struct {
 	logger  *slog.Logger
 	now     func() time.Time
 	// outgoingFailures logs failed outgoing handshakes.
-	outgoingFailures failures
+	outgoingFailures failureLog
 	// incomingFailures logs failed incoming handshakes.
-	incomingFailures failures
+	incomingFailures failureLog
 
-	current atomic.Pointer[set]
+	current atomic.Pointer[fileSet]
 	changes atomic.Uint64
 	// checkedAt is when the files were last checked, in Unix nanoseconds.
 	checkedAt atomic.Int64
 
 	// mu is held while the files are checked. It guards the following fields.
-	mu     sync.Mutex
-	stamps [3]os.FileInfo
+	mu        sync.Mutex
+	fileInfos [3]os.FileInfo
 	// loadError says why the files on disk are invalid. It is empty if they are in use.
-	loadError string
-	warned    warning
+	loadError   string
+	lastWarning warning
 }
 
 // Load reads and checks the files.
@@ -98,7 +98,7 @@ func load(options Options, now func() time.Time) (*Files, error) {
 	f.outgoingFailures.now = now
 	f.incomingFailures.logger = f.logger
 	f.incomingFailures.now = now
-	f.stamps = stampsOf(options.Paths)
+	f.fileInfos = statFiles(options.Paths)
 	s, err := readSet(options, now())
 	if err != nil {
 		return nil, err
@@ -110,7 +110,7 @@ func load(options Options, now func() time.Time) (*Files, error) {
 
 // latest returns the set to use. If checkInterval has passed since the last check, it first checks
 // the files, unless another goroutine is already doing so.
-func (f *Files) latest() *set {
+func (f *Files) latest() *fileSet {
 	now := f.now()
 	sinceCheck := time.Duration(now.UnixNano() - f.checkedAt.Load())
 	// sinceCheck is negative if the clock was set back.
@@ -123,14 +123,14 @@ func (f *Files) latest() *set {
 
 // reload switches to the files on disk if they have changed and are valid. The caller must hold f.mu.
 func (f *Files) reload(now time.Time) {
-	// The stamps must be taken before the files are read: a file that changes in between is then
+	// The file information must be taken before the files are read: a file that changes in between is then
 	// read again next time.
-	stamps := stampsOf(f.options.Paths)
-	if f.loadError == "" && sameStamps(stamps, f.stamps) {
+	fileInfos := statFiles(f.options.Paths)
+	if f.loadError == "" && sameFileInfos(fileInfos, f.fileInfos) {
 		f.checkedAt.Store(now.UnixNano())
 		return
 	}
-	f.stamps = stamps
+	f.fileInfos = fileInfos
 	s, err := readSet(f.options, now)
 	f.checkedAt.Store(now.UnixNano())
 	if err != nil {
@@ -148,17 +148,17 @@ func (f *Files) reload(now time.Time) {
 	f.loadError = ""
 }
 
-// stampsOf returns the file information of the files; nil for a file that does not exist.
-func stampsOf(paths Paths) (stamps [3]os.FileInfo) {
+// statFiles returns the file information of the files; nil for a file that does not exist.
+func statFiles(paths Paths) (fileInfos [3]os.FileInfo) {
 	for i, file := range paths.withFlags() {
 		if info, err := os.Stat(file.path); err == nil {
-			stamps[i] = info
+			fileInfos[i] = info
 		}
 	}
-	return stamps
+	return fileInfos
 }
 
-func sameStamps(a, b [3]os.FileInfo) bool {
+func sameFileInfos(a, b [3]os.FileInfo) bool {
 	for i := range a {
 		switch {
 		case a[i] == nil && b[i] == nil:
@@ -201,7 +201,7 @@ func (f *Files) Watch(ctx context.Context) {
 
 // warning identifies the last warning about the expiry.
 type warning struct {
-	files *set
+	files *fileSet
 	stage lifeStage
 }
 
@@ -216,11 +216,11 @@ const (
 )
 
 // warn logs, once for each stage, that the certificate expires.
-func (f *Files) warn(s *set) {
+func (f *Files) warn(s *fileSet) {
 	stage := s.stage(f.now())
 	f.mu.Lock()
-	alreadyWarned := f.warned == warning{s, stage}
-	f.warned = warning{s, stage}
+	alreadyWarned := f.lastWarning == warning{s, stage}
+	f.lastWarning = warning{s, stage}
 	f.mu.Unlock()
 	expires := s.expires.UTC().Format(time.RFC3339)
 	switch {

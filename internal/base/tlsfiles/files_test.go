@@ -42,14 +42,14 @@ func newWorld(t *testing.T) *world {
 	w.paths.Write(t, w.ca.Node(t, host), w.ca)
 	w.clock.Store(time.Now().UnixNano())
 	var err error
-	w.Files, err = load(Options{Paths: Paths(w.paths), Host: host, Logger: slog.New(slog.NewTextHandler(w.log, nil))}, w.time)
+	w.Files, err = load(Options{Paths: Paths(w.paths), Host: host, Logger: slog.New(slog.NewTextHandler(w.log, nil))}, w.currentTime)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return w
 }
 
-func (w *world) time() time.Time         { return time.Unix(0, w.clock.Load()) }
+func (w *world) currentTime() time.Time  { return time.Unix(0, w.clock.Load()) }
 func (w *world) advance(d time.Duration) { w.clock.Add(int64(d)) }
 func (w *world) serial() *big.Int        { return w.latest().leaf.SerialNumber }
 
@@ -135,8 +135,8 @@ func TestLoadRefuses(t *testing.T) {
 		"of no server":    {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Client(t), ca) }, []string{"--tls-cert", "serverAuth, clientAuth"}},
 		"for no host":     {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Node(t), ca) }, []string{"valid for no host, but others reach this node at 127.0.0.1", "subjectAltName", "--advertise"}},
 		"for other hosts": {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Node(t, "n1.example", "10.1.2.3"), ca) }, []string{"valid for n1.example 10.1.2.3, but"}},
-		"expired":         {func(t *testing.T, f tlstest.Files) { f.Write(t, node(t, ca, tlstest.Expired), ca) }, []string{"--tls-cert", "expired at"}},
-		"not yet valid":   {func(t *testing.T, f tlstest.Files) { f.Write(t, node(t, ca, tlstest.NotYetValid), ca) }, []string{"--tls-cert", "not valid before", "clock"}},
+		"expired":         {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.Expired), ca) }, []string{"--tls-cert", "expired at"}},
+		"not yet valid":   {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.NotYetValid), ca) }, []string{"--tls-cert", "not valid before", "clock"}},
 		"expired CA": {func(t *testing.T, f tlstest.Files) {
 			old := tlstest.NewExpiredCA(t, "old")
 			f.Write(t, old.Node(t, host), old)
@@ -217,7 +217,7 @@ func TestLoadForAClient(t *testing.T) {
 	}
 }
 
-func node(t *testing.T, ca *tlstest.CA, change func(*x509.Certificate)) tlstest.Pair {
+func issueNodeCert(t *testing.T, ca *tlstest.CA, change func(*x509.Certificate)) tlstest.Pair {
 	return ca.Issue(t, func(c *x509.Certificate) {
 		c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth}
 		c.IPAddresses = []net.IP{net.ParseIP(host)}
@@ -268,7 +268,7 @@ func TestChangedFilesAreTaken(t *testing.T) {
 		t.Error("the new files are not in use after checkInterval")
 	}
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
-		t.Errorf("logged %q", lines)
+		t.Errorf("logged %q, want one line about the new files", lines)
 	}
 	// Replace the files with symbolic links, as a secret in a container does. Their targets
 	// have the same size and modification time as the old files.
@@ -325,7 +325,7 @@ func TestUnchangedFilesAreNotRead(t *testing.T) {
 	w.advance(checkInterval)
 	w.latest()
 	if lines := w.log.lines("TLS files"); len(lines) != 0 {
-		t.Errorf("logged %q", lines)
+		t.Errorf("logged %q, want nothing", lines)
 	}
 }
 
@@ -356,7 +356,7 @@ func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 		{"does not belong", func() { tlstest.Replace(t, w.paths.Cert, next.Cert) }},
 		{"no such file", func() { remove(t, w.paths.Cert) }},
 		{"valid for n9.example", func() { w.paths.Write(t, w.ca.Node(t, "n9.example"), w.ca) }},
-		{"expired", func() { w.paths.Write(t, node(t, w.ca, tlstest.Expired), w.ca) }},
+		{"expired", func() { w.paths.Write(t, issueNodeCert(t, w.ca, tlstest.Expired), w.ca) }},
 		{"not signed", func() { w.paths.Write(t, next, tlstest.NewCA(t, "other")) }},
 	}
 	for i, b := range broken {
@@ -377,7 +377,7 @@ func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 		t.Error("the repaired files are not in use")
 	}
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
-		t.Errorf("logged %q", lines)
+		t.Errorf("logged %q, want one line about the new files", lines)
 	}
 }
 
@@ -385,7 +385,7 @@ func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 // does not change again.
 func TestCertificateOfTheFuture(t *testing.T) {
 	w := newWorld(t)
-	next := node(t, w.ca, tlstest.NotYetValid)
+	next := issueNodeCert(t, w.ca, tlstest.NotYetValid)
 	w.paths.Write(t, next, w.ca)
 	w.advance(checkInterval)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
@@ -400,7 +400,7 @@ func TestCertificateOfTheFuture(t *testing.T) {
 // The expiry of a certificate must be logged once for each stage.
 func TestExpiryIsAnnounced(t *testing.T) {
 	w := newWorld(t)
-	if remaining := w.Expires().Sub(w.time()); remaining <= 0 || remaining > tlstest.Life {
+	if remaining := w.Expires().Sub(w.currentTime()); remaining <= 0 || remaining > tlstest.Life {
 		t.Errorf("%s of life left, of %s", remaining, tlstest.Life)
 	}
 	warnRepeatedly := func() {
@@ -410,17 +410,17 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	}
 	warnRepeatedly()
 	if lines := w.log.lines("expire"); len(lines) != 0 {
-		t.Errorf("with half its life to go: %q", lines)
+		t.Errorf("with half of the certificate's lifetime left: logged %q, want nothing", lines)
 	}
 	w.advance(tlstest.Life - 5*time.Minute)
 	warnRepeatedly()
 	if lines := w.log.lines("expires soon"); len(lines) != 1 {
-		t.Errorf("five minutes before the end: %q", lines)
+		t.Errorf("five minutes before the expiry: logged %q, want one warning", lines)
 	}
 	w.advance(10 * time.Minute)
 	warnRepeatedly()
 	if lines := w.log.lines("has expired"); len(lines) != 1 {
-		t.Errorf("after the end: %q", lines)
+		t.Errorf("after the expiry: logged %q, want one error", lines)
 	}
 }
 
@@ -453,7 +453,7 @@ func TestFailuresAreLoggedSparingly(t *testing.T) {
 	w.incomingFailures.record("refused", "addr", fmt.Errorf("flood"))
 	lines := w.log.lines("flood")
 	if len(lines) != 2 || !strings.Contains(lines[1], "not_logged_before=99") {
-		t.Errorf("logged %q", lines)
+		t.Errorf("logged %q, want two lines, of which the second counts 99 suppressed ones", lines)
 	}
 }
 

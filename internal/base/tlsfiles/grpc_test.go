@@ -80,12 +80,12 @@ func TestCallerRefuses(t *testing.T) {
 		want   string
 	}{
 		"good":          {server(w.ca.Node(t, host), noChange), ""},
-		"expired":       {server(node(t, w.ca, tlstest.Expired), noChange), "expired"},
-		"not yet valid": {server(node(t, w.ca, tlstest.NotYetValid), noChange), "not yet valid"},
+		"expired":       {server(issueNodeCert(t, w.ca, tlstest.Expired), noChange), "expired"},
+		"not yet valid": {server(issueNodeCert(t, w.ca, tlstest.NotYetValid), noChange), "not yet valid"},
 		"wrong CA":      {server(other.Node(t, host), noChange), "unknown authority"},
 		"wrong SAN":     {server(w.ca.Node(t, "10.0.0.1", "n2.example"), noChange), "valid for 10.0.0.1"},
 		"no SAN":        {server(w.ca.Node(t), noChange), host},
-		"no server":     {server(node(t, w.ca, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), noChange), "usage"},
+		"no server":     {server(issueNodeCert(t, w.ca, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth} }), noChange), "usage"},
 		"TLS 1.0":       {server(w.ca.Node(t, host), func(c *tls.Config) { c.MinVersion, c.MaxVersion = tls.VersionTLS10, tls.VersionTLS10 }), "version"},
 		"TLS 1.2":       {server(w.ca.Node(t, host), func(c *tls.Config) { c.MaxVersion = tls.VersionTLS12 }), "version"},
 		"plain text":    {nil, "does not look like a TLS handshake"},
@@ -96,11 +96,11 @@ func TestCallerRefuses(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer listener.Close()
-			got := make(chan error, 1)
+			serverResult := make(chan error, 1)
 			go func() {
 				raw, err := listener.Accept()
 				if err != nil {
-					got <- err
+					serverResult <- err
 					return
 				}
 				defer raw.Close()
@@ -110,7 +110,7 @@ func TestCallerRefuses(t *testing.T) {
 				} else {
 					err = tls.Server(raw, test.server).Handshake()
 				}
-				got <- err
+				serverResult <- err
 				raw.Read(make([]byte, 1)) // Wait until the caller hangs up.
 			}()
 			raw, err := net.Dial("tcp", listener.Addr().String())
@@ -126,7 +126,7 @@ func TestCallerRefuses(t *testing.T) {
 				t.Errorf("%v, want a refusal about %q", err, test.want)
 			}
 			raw.Close()
-			<-got
+			<-serverResult
 		})
 	}
 }
@@ -146,7 +146,7 @@ func TestCallerLeavesAServerThatStalls(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if _, _, err := w.Credentials().ClientHandshake(ctx, listener.Addr().String(), raw); err == nil || ctx.Err() == nil {
-		t.Errorf("%v before the deadline", err)
+		t.Errorf("the handshake returned %v, want an error, and not before the deadline", err)
 	}
 }
 
@@ -154,11 +154,11 @@ func TestCallerLeavesAServerThatStalls(t *testing.T) {
 // certificates, and reject the old CA. Established connections must keep working.
 func TestRotation(t *testing.T) {
 	server, caller := newWorld(t), newWorld(t)
-	both := []*tlstest.CA{server.ca, caller.ca}
+	bothCAs := []*tlstest.CA{server.ca, caller.ca}
 	// They trust each other's CA first, as in the middle of a rotation.
 	serverPair, callerPair := server.ca.Node(t, host), caller.ca.Client(t)
-	server.paths.Write(t, serverPair, both...)
-	caller.paths.Write(t, caller.ca.Node(t, host), both...)
+	server.paths.Write(t, serverPair, bothCAs...)
+	caller.paths.Write(t, caller.ca.Node(t, host), bothCAs...)
 	server.advance(checkInterval)
 	caller.advance(checkInterval)
 	addr := serve(t, server.Credentials())
@@ -183,8 +183,8 @@ func TestRotation(t *testing.T) {
 	if err := call(t, addr, caller.Credentials()); err == nil {
 		t.Error("the server still takes a certificate of the CA that is gone, or the caller takes a server of a CA it does not know")
 	}
-	trusting := credentials.NewTLS(&tls.Config{RootCAs: next.Pool(), Certificates: []tls.Certificate{callerPair.TLS(t)}})
-	if err := call(t, addr, trusting); err == nil {
+	oldCertCredentials := credentials.NewTLS(&tls.Config{RootCAs: next.Pool(), Certificates: []tls.Certificate{callerPair.TLS(t)}})
+	if err := call(t, addr, oldCertCredentials); err == nil {
 		t.Error("the server still takes a certificate of the CA that is gone")
 	}
 	if err := check(); err != nil {

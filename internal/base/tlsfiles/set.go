@@ -21,8 +21,8 @@ import (
 // fileBytesMax is much larger than any bundle of certificates.
 const fileBytesMax = 1 << 20
 
-// set is the valid content of the three files at one time. It never changes.
-type set struct {
+// fileSet is the valid content of the three files at one time. It never changes.
+type fileSet struct {
 	certificate tls.Certificate
 	leaf        *x509.Certificate
 	// expires is when the certificate or a CA that it depends on expires, whichever is first.
@@ -37,11 +37,11 @@ type set struct {
 }
 
 // equal reports whether two sets have the same certificate and CAs.
-func (s *set) equal(other *set) bool {
+func (s *fileSet) equal(other *fileSet) bool {
 	return s.leaf.Equal(other.leaf) && bytes.Equal(s.caPEM, other.caPEM)
 }
 
-func (s *set) stage(now time.Time) lifeStage {
+func (s *fileSet) stage(now time.Time) lifeStage {
 	switch remaining := s.expires.Sub(now); {
 	case remaining <= 0:
 		return stageExpired
@@ -53,7 +53,7 @@ func (s *set) stage(now time.Time) lifeStage {
 
 // readSet reads the files. It checks that they fit together, and that the certificate is valid now
 // and for the host.
-func readSet(options Options, now time.Time) (*set, error) {
+func readSet(options Options, now time.Time) (*fileSet, error) {
 	paths := options.Paths
 	var content [3][]byte
 	for i, file := range paths.withFlags() {
@@ -78,7 +78,7 @@ func readSet(options Options, now time.Time) (*set, error) {
 	if err != nil {
 		return nil, pairError(paths, err)
 	}
-	s := &set{certificate: certificate, leaf: chain[0], caPEM: content[0]}
+	s := &fileSet{certificate: certificate, leaf: chain[0], caPEM: content[0]}
 	if err := s.check(options, authorities, chain[1:], now); err != nil {
 		return nil, err
 	}
@@ -145,31 +145,31 @@ func withoutPath(err error) error {
 // parseCertificates parses all certificates of a PEM file. It fails if there is none, or if any is
 // damaged: a bundle must not silently lose certificates.
 func parseCertificates(content []byte) ([]*x509.Certificate, error) {
-	var all []*x509.Certificate
-	isKey := false
+	var certificates []*x509.Certificate
+	hasKey := false
 	for rest := content; ; {
 		var block *pem.Block
 		block, rest = pem.Decode(rest)
 		if block == nil {
 			break
 		}
-		isKey = isKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
+		hasKey = hasKey || strings.HasSuffix(block.Type, "PRIVATE KEY")
 		if block.Type != "CERTIFICATE" {
 			continue
 		}
 		certificate, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			return nil, fmt.Errorf("certificate %d in the file is damaged: %w", len(all)+1, err)
+			return nil, fmt.Errorf("certificate %d in the file is damaged: %w", len(certificates)+1, err)
 		}
-		all = append(all, certificate)
+		certificates = append(certificates, certificate)
 	}
-	if beginLines := bytes.Count(content, []byte("-----BEGIN CERTIFICATE-----")); beginLines > len(all) {
-		return nil, fmt.Errorf("certificate %d in the file is damaged or cut off", len(all)+1)
+	if beginLines := bytes.Count(content, []byte("-----BEGIN CERTIFICATE-----")); beginLines > len(certificates) {
+		return nil, fmt.Errorf("certificate %d in the file is damaged or cut off", len(certificates)+1)
 	}
 	switch {
-	case len(all) > 0:
-		return all, nil
-	case isKey:
+	case len(certificates) > 0:
+		return certificates, nil
+	case hasKey:
 		return nil, errors.New("the file has a private key and no certificate: were the files swapped?")
 	}
 	if _, err := x509.ParseCertificate(content); err == nil {
@@ -181,7 +181,7 @@ func parseCertificates(content []byte) ([]*x509.Certificate, error) {
 // checkKey detects common mistakes in a key file, because the library's errors do not explain them
 // well.
 func checkKey(content []byte) error {
-	isCertificate := false
+	hasCertificate := false
 	for rest := content; ; {
 		var block *pem.Block
 		block, rest = pem.Decode(rest)
@@ -194,9 +194,9 @@ func checkKey(content []byte) error {
 			}
 			return nil
 		}
-		isCertificate = isCertificate || block.Type == "CERTIFICATE"
+		hasCertificate = hasCertificate || block.Type == "CERTIFICATE"
 	}
-	if isCertificate {
+	if hasCertificate {
 		return errors.New("the file has a certificate and no private key: were the files swapped?")
 	}
 	return errors.New(`the file has no private key in PEM format ("-----BEGIN PRIVATE KEY-----")`)
@@ -219,7 +219,7 @@ func poolOf(certificates []*x509.Certificate) *x509.CertPool {
 
 // check verifies the process's own certificate in the same way as others will, and records when
 // they will begin to refuse it.
-func (s *set) check(options Options, authorities, intermediates []*x509.Certificate, now time.Time) error {
+func (s *fileSet) check(options Options, authorities, intermediates []*x509.Certificate, now time.Time) error {
 	usages := []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
 	if options.Host != "" {
 		usages = append(usages, x509.ExtKeyUsageServerAuth)
@@ -267,7 +267,7 @@ func expiry(chains [][]*x509.Certificate) (last time.Time) {
 }
 
 // verifyError returns an error that says what is wrong with the certificate, and what to do.
-func (s *set) verifyError(options Options, now time.Time, err error) error {
+func (s *fileSet) verifyError(options Options, now time.Time, err error) error {
 	cert, ca := options.Paths.Cert, options.Paths.CA
 	var invalid x509.CertificateInvalidError
 	switch {
@@ -300,7 +300,7 @@ func namesOf(c *x509.Certificate) string {
 }
 
 // configure makes the TLS configurations that all handshakes with this set share.
-func (s *set) configure(authorities *x509.CertPool) {
+func (s *fileSet) configure(authorities *x509.CertPool) {
 	s.serverOnly = &tls.Config{
 		MinVersion:             tls.VersionTLS13,
 		Certificates:           []tls.Certificate{s.certificate},
