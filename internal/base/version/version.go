@@ -14,11 +14,11 @@ const Number = "0.5.0"
 
 const module = "github.com/flotilla-kv/flotilla"
 
-// shortCommit is the length of an abbreviated commit hash.
-const shortCommit = 8
+// shortCommitLength is the length of an abbreviated commit hash.
+const shortCommitLength = 8
 
-// dirty is appended to the commit if the source had uncommitted changes.
-const dirty = "-dirty"
+// dirtySuffix is appended to the commit if the source had uncommitted changes.
+const dirtySuffix = "-dirty"
 
 // commit is the source's commit if the linker sets it, with "-dirty" if the source differs:
 //
@@ -46,7 +46,7 @@ func Current() Build {
 // describe determines the build's commit. If this module is a dependency of another program, it ignores the VCS
 // settings, which describe that program.
 func describe(info *debug.BuildInfo, linkerCommit string) Build {
-	linkerCommit, modified := strings.CutSuffix(linkerCommit, dirty)
+	linkerCommit, modified := strings.CutSuffix(linkerCommit, dirtySuffix)
 	b := Build{Commit: linkerCommit, Modified: modified, Go: runtime.Version(), Platform: runtime.GOOS + "/" + runtime.GOARCH}
 	if info == nil || linkerCommit != "" {
 		return b
@@ -93,9 +93,9 @@ func (b Build) String() string {
 
 // Short returns the abbreviated commit. It ends in "-dirty" if the source had uncommitted changes.
 func (b Build) Short() string {
-	short := b.Commit[:min(len(b.Commit), shortCommit)]
+	short := b.Commit[:min(len(b.Commit), shortCommitLength)]
 	if b.Modified {
-		short += dirty
+		short += dirtySuffix
 	}
 	return short
 }
