@@ -63,13 +63,13 @@ func (c Codec) Marshal(v any) (mem.BufferSlice, error) {
 	size := m.SizeVT()
 	if mem.IsBelowBufferPoolingThreshold(size) {
 		b := make([]byte, size)
-		if err := fill(m, b); err != nil {
+		if err := marshalInto(m, b); err != nil {
 			return nil, err
 		}
 		return mem.BufferSlice{mem.SliceBuffer(b)}, nil
 	}
 	b := pool.Get(size)
-	if err := fill(m, (*b)[:size]); err != nil {
+	if err := marshalInto(m, (*b)[:size]); err != nil {
 		pool.Put(b)
 		return nil, err
 	}
@@ -98,7 +98,7 @@ func Marshal(v any) (mem.BufferSlice, error) {
 	return mem.BufferSlice{mem.NewBuffer(b, &pool)}, nil
 }
 
-func fill(m fastMarshaler, buf []byte) error {
+func marshalInto(m fastMarshaler, buf []byte) error {
 	n, err := m.MarshalToSizedBufferVT(buf)
 	if err == nil && n != len(buf) {
 		err = fmt.Errorf("%T took %d bytes instead of %d", m, n, len(buf))
@@ -138,9 +138,10 @@ func (b *Borrowed[M]) Free() {
 func (c Codec) Unmarshal(data mem.BufferSlice, v any) error { return c.UnmarshalIf(data, v, nil) }
 
 // UnmarshalIf is Unmarshal for the request of a client. Before it decodes a large message, it tells the function allow
-// how much memory the message's parts will take. If that function returns an error, so does UnmarshalIf.
+// how much memory the message's parts will take. If that function returns an error, it returns that error without
+// decoding.
 func (c Codec) UnmarshalIf(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
-	g := guard{limit: c.partsBytesMax, allow: allow}
+	g := guard{partsBytesMax: c.partsBytesMax, allow: allow}
 	switch m := v.(type) {
 	case interface {
 		receive(data mem.BufferSlice) error

@@ -12,7 +12,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// fillDefault sets every field of a message. member selects the member of each oneof.
+// fillDefault sets every field of a message, down to the given depth. The argument member is the index of the field
+// that it sets in each oneof.
 func fillDefault(m protoreflect.Message, member, depth int) { fillSized(m, member, depth, 3, 100) }
 
 // fillSized is like fillDefault. Lists get listLength elements, and byte fields repeat a pattern of two bytes
@@ -69,7 +70,7 @@ func sampleValue(empty protoreflect.Value, f protoreflect.FieldDescriptor, membe
 // TestCodecIsThatOfProtobuf encodes each message with our codec and decodes it with the
 // standard one, and vice versa.
 func TestCodecIsThatOfProtobuf(t *testing.T) {
-	ours := newCodec()
+	ourCodec := newCodec()
 	for _, m := range []proto.Message{
 		new(flotillav1.BatchRequest), new(flotillav1.BatchResponse), new(flotillav1.Request), new(flotillav1.Response),
 		new(flotillav1.RaftBatch), new(flotillav1.RaftClosed), new(flotillav1.LivenessPing),
@@ -78,26 +79,26 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 	} {
 		for member := range 9 {
 			fillDefault(m.ProtoReflect(), member, 4)
-			for _, way := range []struct {
+			for _, direction := range []struct {
 				name     string
 				from, to interface {
 					Marshal(any) (mem.BufferSlice, error)
 					Unmarshal(mem.BufferSlice, any) error
 				}
-			}{{"ours to standard", ours, ours.standard}, {"standard to ours", ours.standard, ours}} {
-				encoded, err := way.from.Marshal(m)
+			}{{"ours to standard", ourCodec, ourCodec.standard}, {"standard to ours", ourCodec.standard, ourCodec}} {
+				encoded, err := direction.from.Marshal(m)
 				if err != nil {
-					t.Fatalf("%s: %T: %v", way.name, m, err)
+					t.Fatalf("%s: %T: %v", direction.name, m, err)
 				}
 				got := m.ProtoReflect().New().Interface()
-				if err := way.to.Unmarshal(encoded, got); err != nil {
-					t.Fatalf("%s: %T: %v", way.name, m, err)
+				if err := direction.to.Unmarshal(encoded, got); err != nil {
+					t.Fatalf("%s: %T: %v", direction.name, m, err)
 				}
 				if !proto.Equal(got, m) {
-					t.Errorf("%s: %T is\n%v\nwant\n%v", way.name, m, got, m)
+					t.Errorf("%s: %T is\n%v\nwant\n%v", direction.name, m, got, m)
 				}
-				if err := way.to.Unmarshal(encoded, got); err != nil || !proto.Equal(got, m) {
-					t.Errorf("%s: %T decoded into a used message is\n%v, %v\nwant\n%v", way.name, m, got, err, m)
+				if err := direction.to.Unmarshal(encoded, got); err != nil || !proto.Equal(got, m) {
+					t.Errorf("%s: %T decoded into a used message is\n%v, %v\nwant\n%v", direction.name, m, got, err, m)
 				}
 				encoded.Free()
 			}
@@ -157,14 +158,14 @@ func TestBorrowed(t *testing.T) {
 	defer b.Free()
 	for term := range uint64(4) {
 		sent := &flotillav1.RaftBatch{Messages: []*flotillav1.RaftMessage{{Group: 2, Term: term}, {Group: 3, Term: term}}}
-		out, err := newCodec().Marshal(sent)
+		encodedPieces, err := newCodec().Marshal(sent)
 		if err != nil {
 			t.Fatal(err)
 		}
-		bytes := out.Materialize()
-		pieces := mem.BufferSlice{mem.SliceBuffer(bytes)}
+		encoded := encodedPieces.Materialize()
+		pieces := mem.BufferSlice{mem.SliceBuffer(encoded)}
 		if term%2 == 1 {
-			pieces = mem.BufferSlice{mem.SliceBuffer(bytes[:3]), mem.SliceBuffer(bytes[3:])}
+			pieces = mem.BufferSlice{mem.SliceBuffer(encoded[:3]), mem.SliceBuffer(encoded[3:])}
 		}
 		if err := newCodec().Unmarshal(pieces, &b); err != nil {
 			t.Fatal(err)

@@ -22,7 +22,7 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 	size := 0
 	var o frame.Op
 	for _, op := range ops {
-		if !flatten(op, &o) || !o.IsUsual() {
+		if !toFrameOp(op, &o) || !o.IsUsual() {
 			return false
 		}
 		size += len(o.Key) + len(o.Value) + len(o.Expected)
@@ -30,7 +30,7 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 	return size <= frame.CommandBytesMax
 }
 
-// AppendCommand appends a command whose operations fit a frame.
+// AppendCommand appends a command with these operations to a frame. FitsFrame must have accepted them.
 func AppendCommand(buf []byte, head frame.Head, ops ...*flotillav1.Op) []byte {
 	start := len(buf)
 	buf = frame.Begin(buf, head)
@@ -43,7 +43,7 @@ func AppendCommand(buf []byte, head frame.Head, ops ...*flotillav1.Op) []byte {
 	}
 	var o frame.Op
 	for _, op := range ops {
-		flatten(op, &o)
+		toFrameOp(op, &o)
 		buf = o.Append(buf)
 	}
 	return frame.End(buf, start)
@@ -56,9 +56,9 @@ func flagIf[T ~byte](isSet bool, flag T) T {
 	return 0
 }
 
-// flatten converts op to a frame operation, and stores that in *out. It returns false if frames do not support the
+// toFrameOp converts op to a frame operation, and stores that in *out. It returns false if frames do not support the
 // operation.
-func flatten(op *flotillav1.Op, out *frame.Op) bool {
+func toFrameOp(op *flotillav1.Op, out *frame.Op) bool {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		flags := flagIf(o.Get.GetNoValue(), frame.NoValue) | flagIf(o.Get.GetAnyType(), frame.AnyType)
@@ -90,7 +90,7 @@ func flatten(op *flotillav1.Op, out *frame.Op) bool {
 	return true
 }
 
-// AppendOps appends the operations of a command, which share its memory. ok is false if it is malformed.
+// AppendOps appends the operations of a command, which share its memory. ok is false if the command is malformed.
 func AppendOps(ops []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok bool) {
 	if c.Kind&frame.Programs != 0 {
 		run := new(flotillav1.Run)
@@ -102,13 +102,13 @@ func AppendOps(ops []*flotillav1.Op, c frame.Command) (_ []*flotillav1.Op, ok bo
 		if !ok {
 			return ops, false
 		}
-		ops = append(ops, expand(&o))
+		ops = append(ops, fromFrameOp(&o))
 	}
 	return ops, ok
 }
 
-// expand undoes flatten.
-func expand(o *frame.Op) *flotillav1.Op {
+// fromFrameOp is the inverse of toFrameOp.
+func fromFrameOp(o *frame.Op) *flotillav1.Op {
 	hasFlag := func(f frame.Flags) bool { return o.Flags&f != 0 }
 	op := new(flotillav1.Op)
 	switch o.Kind {

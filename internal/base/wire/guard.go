@@ -10,7 +10,7 @@ import (
 )
 
 // An empty nested message takes two bytes on the wire, but up to several hundred in memory. So a limit on the encoded
-// size does not protect a server. Before decoding a large message, it estimates the memory of the message's parts: its
+// size does not protect a server. Before decoding a large message, the server estimates the memory of its parts: its
 // nested messages and list elements.
 const (
 	// Messages smaller than guardedBytesMin are not checked. For client requests the threshold is clientBytesMin.
@@ -23,8 +23,8 @@ const (
 
 // guard protects the memory of a server from messages with very many parts. The zero value checks nothing.
 type guard struct {
-	limit int
-	// allow is nil unless the message is from a client.
+	partsBytesMax int
+	// allow decides whether the parts may take that much memory. It is nil unless the message is from a client.
 	allow func(partsBytes int) error
 }
 
@@ -33,7 +33,7 @@ func (g guard) shouldCheck(data mem.BufferSlice) bool {
 	if g.allow != nil {
 		return data.Len() >= clientBytesMin
 	}
-	return g.limit > 0 && data.Len() >= guardedBytesMin
+	return g.partsBytesMax > 0 && data.Len() >= guardedBytesMin
 }
 
 // decode calls the function unmarshal with a copy of the data, unless the parts of the message would take too much
@@ -44,7 +44,7 @@ func (g guard) decode(data mem.BufferSlice, target any, unmarshal func([]byte) e
 	if !ok || !g.shouldCheck(data) {
 		return unmarshal(b)
 	}
-	bytes, err := PartsBytes(b, m, g.limit)
+	bytes, err := PartsBytes(b, m, g.partsBytesMax)
 	if err == nil && g.allow != nil {
 		err = g.allow(bytes)
 	}

@@ -12,20 +12,20 @@ import (
 )
 
 func TestAServerRefusesTooManyParts(t *testing.T) {
-	repeated := func(n int, m proto.Message) mem.BufferSlice {
+	encodeRepeated := func(n int, m proto.Message) mem.BufferSlice {
 		b, err := proto.Marshal(m)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return mem.BufferSlice{mem.SliceBuffer(bytes.Repeat(b, n))}
 	}
-	empty := &flotillav1.BatchRequest{Requests: []*flotillav1.Request{{}}}
+	emptyRequest := &flotillav1.BatchRequest{Requests: []*flotillav1.Request{{}}}
 	got := new(flotillav1.BatchRequest)
-	if err := NewServerCodec(PartsBytesMax).Unmarshal(repeated(3_000_000, empty), got); err == nil || len(got.Requests) > 0 {
-		t.Errorf("%d empty requests are decoded: %v", len(got.Requests), err)
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(encodeRepeated(3_000_000, emptyRequest), got); err == nil || len(got.Requests) > 0 {
+		t.Errorf("%d of 3,000,000 empty requests are decoded (error %v), want none and an error", len(got.Requests), err)
 	}
-	if err := NewServerCodec(PartsBytesMax).Unmarshal(repeated(150_000, empty), got); err != nil || len(got.Requests) != 150_000 {
-		t.Errorf("%d requests are decoded: %v", len(got.Requests), err)
+	if err := NewServerCodec(PartsBytesMax).Unmarshal(encodeRepeated(150_000, emptyRequest), got); err != nil || len(got.Requests) != 150_000 {
+		t.Errorf("%d of 150,000 empty requests are decoded (error %v), want all", len(got.Requests), err)
 	}
 }
 
@@ -38,6 +38,6 @@ func TestTheLargestTransactionPassesTheGuard(t *testing.T) {
 	remainingBytes := PartsBytesMax
 	subtractPartsBytes(b, part.ProtoReflect().Descriptor(), nestingMax, &remainingBytes)
 	if bytesPerKey := PartsBytesMax - remainingBytes; bytesPerKey*(2*limits.RequestOpsMax+1<<17) > PartsBytesMax {
-		t.Errorf("a key takes %d bytes", bytesPerKey)
+		t.Errorf("a key takes %d bytes when decoded, so the largest transaction exceeds PartsBytesMax", bytesPerKey)
 	}
 }

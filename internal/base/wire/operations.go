@@ -61,7 +61,7 @@ func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int) {
 	return &opUnknown, nil, nil, 0
 }
 
-// Key returns the key of an operation that names one, otherwise nil.
+// Key returns the key of an operation. ok is false if the operation does not name exactly one key.
 func Key(op *flotillav1.Op) (key []byte, ok bool) {
 	kind, key, _, _ := Fields(op)
 	if !kind.Keyed {

@@ -21,18 +21,18 @@ const (
 
 // The beginning of an HTTP/2 connection; see RFC 9113, sections 3.4, 4.1 and 6.5.
 const (
-	prefaceText       = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-	frameHeaderBytes  = 9
-	settingBytes      = 6
-	initialWindowSize = 4
+	prefaceText         = "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+	frameHeaderBytes    = 9
+	settingBytes        = 6
+	initialWindowSizeID = 4
 	// settingsMax is how many settings ReadPreface looks at.
 	settingsMax = 16
 )
 
 // ReadPreface reads the first settings that a client sends. It returns the bytes that it has consumed.
 func ReadPreface(r io.Reader) (Dialer, []byte, error) {
-	head := make([]byte, len(prefaceText)+frameHeaderBytes)
-	text, header := head[:len(prefaceText)], head[len(prefaceText):]
+	preface := make([]byte, len(prefaceText)+frameHeaderBytes)
+	text, frameHeader := preface[:len(prefaceText)], preface[len(prefaceText):]
 	if _, err := io.ReadFull(r, text); err != nil {
 		return OtherDialer, nil, err
 	}
@@ -40,20 +40,20 @@ func ReadPreface(r io.Reader) (Dialer, []byte, error) {
 		// Let gRPC handle it. It responds before it closes the connection, which shows a TLS client what is wrong.
 		return OtherDialer, text, nil
 	}
-	if _, err := io.ReadFull(r, header); err != nil {
+	if _, err := io.ReadFull(r, frameHeader); err != nil {
 		return OtherDialer, nil, err
 	}
-	length := binary.BigEndian.Uint32(header) >> 8
+	length := binary.BigEndian.Uint32(frameHeader) >> 8
 	settings := make([]byte, min(length/settingBytes, settingsMax)*settingBytes)
 	if _, err := io.ReadFull(r, settings); err != nil {
 		return OtherDialer, nil, err
 	}
-	return dialerOf(settings), append(head, settings...), nil
+	return dialerOf(settings), append(preface, settings...), nil
 }
 
 func dialerOf(settings []byte) Dialer {
 	for setting := range slices.Chunk(settings, settingBytes) {
-		if binary.BigEndian.Uint16(setting) != initialWindowSize {
+		if binary.BigEndian.Uint16(setting) != initialWindowSizeID {
 			continue
 		}
 		switch binary.BigEndian.Uint32(setting[2:]) {

@@ -46,7 +46,7 @@ func TestConnectionsAreDirect(t *testing.T) {
 	conn.Connect()
 	for state := conn.GetState(); state != connectivity.Ready && proxyConnections.Load() == 0; state = conn.GetState() {
 		if !conn.WaitForStateChange(ctx, state) {
-			t.Fatalf("the connection is %v", state)
+			t.Fatalf("the connection is still %v at the deadline, want Ready", state)
 		}
 	}
 	if proxyConnections.Load() != 0 {
