@@ -2,11 +2,11 @@
 package zones
 
 // Fit reports whether the given number of voters can be placed so that a majority survives the loss of any one zone.
-// nodes holds the number of nodes in each zone.
-func Fit(voters int, nodes map[string]int) bool {
-	places := 0
-	for _, n := range nodes {
-		places += min(n, (voters-1)/2)
+// The map has the number of nodes in each zone.
+func Fit(voters int, nodesByZone map[string]int) bool {
+	placeableVoters := 0
+	for _, n := range nodesByZone {
+		placeableVoters += min(n, (voters-1)/2)
 	}
-	return places >= voters
+	return placeableVoters >= voters
 }

@@ -17,7 +17,7 @@ func TestFit(t *testing.T) {
 			nodes[string(zone)]++
 		}
 		if got := Fit(c.voters, nodes); got != c.want {
-			t.Errorf("%d voters on %s: %t", c.voters, c.nodes, got)
+			t.Errorf("%d voters on nodes in the zones %s: got %t, want %t", c.voters, c.nodes, got, c.want)
 		}
 	}
 }
