@@ -38,10 +38,10 @@ func replyNames(keys []*keyspace.Key) reply.Reply {
 
 func runKeys(c *Call) { c.answer(replyNames(c.matchingKeys(c.arg(1)))) }
 
-// runScan returns all keys in one page. It ignores the cursor, which may come from a SCAN outside the transaction. That
-// is safe, because SCAN may return a key twice as long as it omits none.
+// runScan returns all keys in one reply. It ignores the cursor, which may come from a SCAN outside the transaction.
+// That is safe, because SCAN may return a key twice as long as it omits none.
 func runScan(c *Call) {
-	c.cursor(1)
+	c.cursorArg(1)
 	kind := ""
 	for i := 2; i+1 < len(c.args); i += 2 {
 		if c.argIs(i, "type") {
@@ -72,6 +72,6 @@ func runFlush(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.Space.Flush(c.command.Name == "flushall", c.Level >= protocol.Level4)
+	c.Space.Flush(c.entry.Name == "flushall", c.Level >= protocol.Level4)
 	c.answer(reply.OK())
 }

@@ -13,7 +13,7 @@ import (
 type bitFieldOp struct {
 	kind     bitFieldKind
 	overflow overflow
-	signed   bool
+	isSigned bool
 	// bits is the width of the integer: at most 64 if it is signed, and otherwise 63.
 	bits int
 	// bitOffset is the offset of the integer's most significant bit.
@@ -41,7 +41,7 @@ const (
 
 func runBitField(c *Call) {
 	ops, sizeNeeded := c.bitFieldOps()
-	if sizeNeeded > 0 && c.command.Reads() {
+	if sizeNeeded > 0 && c.entry.Reads() {
 		c.fail("ERR BITFIELD_RO only supports the GET subcommand")
 	}
 	k := c.stringKey(1)
@@ -53,7 +53,7 @@ func runBitField(c *Call) {
 		k.Overwrite(sizeNeeded-1, []byte{0})
 	}
 	w := bitWindow{key: k}
-	results := c.replies()
+	results := c.newReplyList()
 	for _, op := range ops {
 		result := reply.Null()
 		if n, ok := op.run(w.load(&op)); ok {
@@ -157,9 +157,9 @@ func (c *Call) bitFieldPosition(i int, op *bitFieldOp) {
 	bits := int64(0)
 	if len(kind) > 1 && (kind[0] == 'i' || kind[0] == 'u') {
 		bits, _ = syntax.ParseInt(kind[1:])
-		op.signed = kind[0] == 'i'
+		op.isSigned = kind[0] == 'i'
 	}
-	if bits < 1 || bits > 64 || bits == 64 && !op.signed {
+	if bits < 1 || bits > 64 || bits == 64 && !op.isSigned {
 		c.fail("ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is.")
 	}
 	op.bits = int(bits)
@@ -179,13 +179,13 @@ func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	old := op.read(value)
 	switch op.kind {
 	case bitFieldSet:
-		n, ok := op.fit(0, op.operand)
+		n, ok := op.addWithOverflow(0, op.operand)
 		if ok {
 			op.write(value, n)
 		}
 		return old, ok
 	case bitFieldAdd:
-		n, ok := op.fit(old, op.operand)
+		n, ok := op.addWithOverflow(old, op.operand)
 		if ok {
 			op.write(value, n)
 		}
@@ -194,13 +194,13 @@ func (op bitFieldOp) run(value []byte) (result int64, ok bool) {
 	return old, true
 }
 
-// fit returns n+delta, applying the overflow mode if the sum does not fit the integer type.
-func (op bitFieldOp) fit(n, delta int64) (sum int64, ok bool) {
+// addWithOverflow returns n+delta, applying the overflow mode if the sum does not fit the integer type.
+func (op bitFieldOp) addWithOverflow(n, delta int64) (sum int64, ok bool) {
 	upper, lower := int64(math.MaxInt64), int64(0)
 	if op.bits < 64 {
 		upper = 1<<op.bits - 1
 	}
-	if op.signed {
+	if op.isSigned {
 		upper = int64(math.MaxInt64) >> (64 - op.bits)
 		lower = -upper - 1
 	}
@@ -213,17 +213,17 @@ func (op bitFieldOp) fit(n, delta int64) (sum int64, ok bool) {
 	case op.overflow == overflowFail:
 		return 0, false
 	case op.overflow == overflowWrap:
-		return op.extend(uint64(sum) << (64 - op.bits)), true
-	case underflows && (op.signed || op.kind == bitFieldAdd):
+		return op.fromTopBits(uint64(sum) << (64 - op.bits)), true
+	case underflows && (op.isSigned || op.kind == bitFieldAdd):
 		return lower, true
 	}
 	// Saturate at the maximum. This includes SET of a negative number, which an unsigned type treats as very large.
 	return upper, true
 }
 
-// extend returns the top op.bits bits of word as an integer, sign-extended if the type is signed.
-func (op bitFieldOp) extend(word uint64) int64 {
-	if op.signed {
+// fromTopBits returns the top op.bits bits of word as an integer, sign-extended if the type is signed.
+func (op bitFieldOp) fromTopBits(word uint64) int64 {
+	if op.isSigned {
 		return int64(word) >> (64 - op.bits)
 	}
 	return int64(word >> (64 - op.bits))
@@ -235,7 +235,7 @@ func (op bitFieldOp) read(value []byte) int64 {
 	if shift := op.bitOffset % 8; shift > 0 {
 		word |= wordAt(value, op.bitOffset+64-shift) >> (64 - shift)
 	}
-	return op.extend(word)
+	return op.fromTopBits(word)
 }
 
 func (op bitFieldOp) write(value []byte, n int64) {

@@ -31,7 +31,7 @@ const redisStringBytesMax = 512 << 20
 
 // bitOffset parses the offset of a bit.
 func (c *Call) bitOffset(b []byte) int {
-	n := c.toInt(b, errBitOffset)
+	n := c.parseInt(b, errBitOffset)
 	if n < 0 || n >= 8*redisStringBytesMax {
 		c.fail(errBitOffset)
 		return 0
@@ -39,8 +39,8 @@ func (c *Call) bitOffset(b []byte) int {
 	return int(n)
 }
 
-// bit returns one bit of value, or 0 past its end. Bit 0 is the most significant bit of the first byte.
-func bit(value []byte, offset int) int {
+// bitAt returns one bit of value, or 0 past its end. Bit 0 is the most significant bit of the first byte.
+func bitAt(value []byte, offset int) int {
 	if offset/8 >= len(value) {
 		return 0
 	}
@@ -49,12 +49,12 @@ func bit(value []byte, offset int) int {
 
 func runGetBit(c *Call) {
 	offset := c.bitOffset(c.arg(2))
-	c.answerInt(bit(c.stringKey(1).Part(offset/8, offset/8+1), offset%8))
+	c.answerInt(bitAt(c.stringKey(1).Part(offset/8, offset/8+1), offset%8))
 }
 
 func runSetBit(c *Call) {
 	offset := c.bitOffset(c.arg(2))
-	newBit := c.toInt(c.arg(3), errNotBit)
+	newBit := c.parseInt(c.arg(3), errNotBit)
 	if newBit&^1 != 0 {
 		c.fail(errNotBit)
 	}
@@ -63,14 +63,14 @@ func runSetBit(c *Call) {
 		return
 	}
 	part := k.Part(offset/8, offset/8+1)
-	oldBit := bit(part, offset%8)
+	oldBit := bitAt(part, offset%8)
 	c.answerInt(oldBit)
 	if oldBit == int(newBit) && len(part) > 0 {
 		return
 	}
-	changed := append(slices.Clone(part), 0)[:1]
-	changed[0] ^= byte(oldBit^int(newBit)) << (7 - offset%8)
-	c.overwrite(k, offset/8, changed)
+	newByte := append(slices.Clone(part), 0)[:1]
+	newByte[0] ^= byte(oldBit^int(newBit)) << (7 - offset%8)
+	c.overwrite(k, offset/8, newByte)
 }
 
 // bitUnit parses the optional BYTE or BIT in argument i, and returns the size of the unit in bits.
@@ -98,14 +98,14 @@ func runBitCount(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	s := c.indexRangeArg(2)
-	if s.first < 0 && s.last < 0 && s.first > s.last {
+	indexes := c.indexRangeArg(2)
+	if indexes.first < 0 && indexes.last < 0 && indexes.first > indexes.last {
 		// Redis does not validate the unit for such a range.
 		c.answerInt(0)
 		return
 	}
 	unit := c.bitUnit(4)
-	from, to := s.resolveClamped(8 * k.Size() / unit)
+	from, to := indexes.resolveClamped(8 * k.Size() / unit)
 	c.answerInt(c.countBits(k, from*unit, to*unit))
 }
 
@@ -113,10 +113,10 @@ func runBitCount(c *Call) {
 // gets each piece, the piece's bit offset in the string, and the bit range within the piece.
 func (c *Call) eachBitPiece(k *keyspace.Key, from, to int, visit func(piece []byte, pieceOffset, from, to int) bool) {
 	const pieceBitsMax = 8 * 64 << 10
-	for more := true; more && from < to && !c.Space.Stopped(); {
+	for shouldContinue := true; shouldContinue && from < to && !c.Space.Stopped(); {
 		pieceOffset := from &^ 7
 		end := min(to, pieceOffset+pieceBitsMax)
-		more = visit(k.Part(pieceOffset/8, (end+7)/8), pieceOffset, from-pieceOffset, end-pieceOffset)
+		shouldContinue = visit(k.Part(pieceOffset/8, (end+7)/8), pieceOffset, from-pieceOffset, end-pieceOffset)
 		from = end
 	}
 }
@@ -171,35 +171,35 @@ func runBitPos(c *Call) {
 		return
 	}
 	from, to := c.bitPosRange(k.Size())
-	found := -1
+	foundOffset := -1
 	c.eachBitPiece(k, from, to, func(piece []byte, pieceOffset, from, to int) bool {
 		if i := findBit(piece, from, to, wantBit == 1); i >= 0 {
-			found = pieceOffset + i
+			foundOffset = pieceOffset + i
 		}
-		return found < 0
+		return foundOffset < 0
 	})
-	if found < 0 && wantBit == 0 && from < to && len(c.args) < 5 {
+	if foundOffset < 0 && wantBit == 0 && from < to && len(c.args) < 5 {
 		// If no end is given, the string is treated as padded with zeros.
-		found = 8 * k.Size()
+		foundOffset = 8 * k.Size()
 	}
-	c.answerInt(found)
+	c.answerInt(foundOffset)
 }
 
 // bitPosRange returns the bit range that BITPOS searches in a value of n bytes.
 func (c *Call) bitPosRange(n int) (from, to int) {
-	s := indexRange{0, -1}
+	indexes := indexRange{0, -1}
 	if len(c.args) > 3 {
-		s.first = c.intArg(3)
+		indexes.first = c.intArg(3)
 	}
 	unit := c.bitUnit(5)
 	if len(c.args) > 4 {
-		s.last = c.intArg(4)
+		indexes.last = c.intArg(4)
 		// An end before the start of the string is clamped to 0.
-		if s.last < 0 {
-			s.last = max(s.last+int64(8*n/unit), 0)
+		if indexes.last < 0 {
+			indexes.last = max(indexes.last+int64(8*n/unit), 0)
 		}
 	}
-	from, to = s.resolve(8 * n / unit)
+	from, to = indexes.resolve(8 * n / unit)
 	return from * unit, to * unit
 }
 
@@ -211,8 +211,8 @@ func findBit(value []byte, from, to int, wantSet bool) int {
 		if !wantSet {
 			word = ^word
 		}
-		if found := offset + bits.LeadingZeros64(word); found < min(to, offset+64-offset%8) {
-			return found
+		if foundOffset := offset + bits.LeadingZeros64(word); foundOffset < min(to, offset+64-offset%8) {
+			return foundOffset
 		}
 	}
 	return -1
@@ -220,7 +220,7 @@ func findBit(value []byte, from, to int, wantSet bool) int {
 
 func runBitOp(c *Call) {
 	var op func(a, b uint64) uint64
-	flip := uint64(0)
+	flipMask := uint64(0)
 	switch {
 	case c.argIs(1, "and"):
 		op = func(a, b uint64) uint64 { return a & b }
@@ -232,7 +232,7 @@ func runBitOp(c *Call) {
 		c.fail("ERR BITOP NOT must be called with a single source key.")
 		return
 	case c.argIs(1, "not"):
-		flip = ^flip
+		flipMask = ^flipMask
 	default:
 		c.fail(errSyntax)
 		return
@@ -254,17 +254,17 @@ func runBitOp(c *Call) {
 	// Charge for each argument, because the same key may be named many times.
 	c.Space.Work(size * len(values))
 	if !c.Space.Stopped() {
-		c.write(c.key(2), combineBits(values, size, flip, op), 0)
+		c.write(c.key(2), combineBits(values, size, flipMask, op), 0)
 	}
 }
 
-// combineBits XORs the first value with flip, and then combines it with each other value using op. All values are
+// combineBits XORs the first value with flipMask, and then combines it with each other value using op. All values are
 // padded with zeros to size bytes.
-func combineBits(values [][]byte, size int, flip uint64, op func(a, b uint64) uint64) []byte {
+func combineBits(values [][]byte, size int, flipMask uint64, op func(a, b uint64) uint64) []byte {
 	// Leave room to write the last word in full.
 	result := make([]byte, size+7)
 	for offset := 0; offset < size; offset += 8 {
-		word := wordAt(values[0], 8*offset) ^ flip
+		word := wordAt(values[0], 8*offset) ^ flipMask
 		for _, value := range values[1:] {
 			word = op(word, wordAt(value, 8*offset))
 		}

@@ -22,14 +22,14 @@ type Env struct {
 	ReplyUnused bool
 	// Rights is nil if all commands are allowed.
 	Rights Rights
-	// LeadsSince is when the current leader first ran a command, transaction or script that writes, in unix ms.
+	// LeadsSince is when the group's current leader first ran a command, transaction or script that writes, in unix ms.
 	LeadsSince int64
 	// Replays is true if an import is replaying commands that have already succeeded on a Redis master. The time of
 	// Space is then behind the master's clock.
 	Replays bool
 }
 
-// Rights decides which commands the user of a program may run.
+// Rights decides which commands the user of a connection may run.
 type Rights interface {
 	// Begin is called before a command runs. It returns the error reply, or "" if the command is allowed.
 	Begin(db int, args [][]byte) (fault string)
@@ -52,9 +52,9 @@ const (
 // Call is one call of a command.
 type Call struct {
 	*Env
-	command *catalog.Entry
-	args    [][]byte
-	reply   reply.Reply
+	entry *catalog.Entry
+	args  [][]byte
+	reply reply.Reply
 }
 
 func (c *Call) arg(i int) []byte  { return c.args[i] }
@@ -92,10 +92,10 @@ func (c *Call) argIs(i int, word string) bool {
 }
 
 // intArg parses argument i. If it is not an integer, the call fails.
-func (c *Call) intArg(i int) int64 { return c.toInt(c.args[i], errNotInteger) }
+func (c *Call) intArg(i int) int64 { return c.parseInt(c.args[i], errNotInteger) }
 
-// toInt parses an integer. If b is invalid, it fails the call with errorReply and returns 0.
-func (c *Call) toInt(b []byte, errorReply string) int64 {
+// parseInt parses an integer. If b is invalid, it fails the call with errorReply and returns 0.
+func (c *Call) parseInt(b []byte, errorReply string) int64 {
 	n, ok := syntax.ParseInt(b)
 	if !ok {
 		c.fail(errorReply)
@@ -104,8 +104,8 @@ func (c *Call) toInt(b []byte, errorReply string) int64 {
 	return n
 }
 
-// intIn parses argument i as an integer from low to high.
-func (c *Call) intIn(i int, low, high int64) int64 {
+// intArgInRange parses argument i as an integer from low to high.
+func (c *Call) intArgInRange(i int, low, high int64) int64 {
 	n := c.intArg(i)
 	if n < low || n > high {
 		c.fail(fmt.Sprintf("ERR value is out of range, value must between %d and %d", low, high))
@@ -138,7 +138,7 @@ func (c *Call) stream(i int) *keyspace.Stream { return c.keyOfKind(i, keyspace.K
 const quickElementsMax = 2048
 
 // mustRunAlone reports whether a command that is about to list n elements must return at once, because it would delay
-// other commands. It is then retried by itself; see Space.Confine.
+// the commands that run in the same batch. It is then retried on its own; see Space.Confine.
 func (c *Call) mustRunAlone(n int) bool {
 	if n <= quickElementsMax {
 		return false

@@ -24,10 +24,10 @@ func families() []family {
 }
 
 // functions holds the function of each command, indexed by catalog.Entry.ID.
-var functions = bind(families())
+var functions = functionsByID(families())
 
-func bind(families []family) []func(*Call) {
-	// The extra slot is for catalog.Sweep.
+func functionsByID(families []family) []func(*Call) {
+	// The extra slot is for the internal command that removes the expired fields of a hash; see catalog.Sweep.
 	byID := make([]func(*Call), len(catalog.All())+1)
 	for _, f := range families {
 		for name, run := range f {
@@ -44,7 +44,7 @@ func bind(families []family) []func(*Call) {
 // blocking wraps a blocking command, so that its timeout and other arguments are validated before it runs.
 func blocking(run func(*Call)) func(*Call) {
 	return func(c *Call) {
-		if _, _, fault := c.command.Blocks(c.args); fault != "" {
+		if _, _, fault := c.entry.Blocks(c.args); fault != "" {
 			c.fail(fault)
 			return
 		}
@@ -76,7 +76,7 @@ func Run(env *Env, args [][]byte) reply.Reply {
 		env.Space.Work(argBytes + len(arg))
 		env.Space.Handles(len(arg))
 	}
-	call := Call{Env: env, command: entry, args: args}
+	call := Call{Env: env, entry: entry, args: args}
 	functions[entry.ID](&call)
 	// Charge for the reply, because transactions and scripts retain all replies.
 	env.Space.Work(call.reply.Bytes())

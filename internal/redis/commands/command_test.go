@@ -68,10 +68,10 @@ func TestOddArguments(t *testing.T) {
 func checkCall(t *testing.T, local *localDB, args []string) {
 	defer func() {
 		if p := recover(); p != nil {
-			t.Errorf("%q: %v", args, p)
+			t.Errorf("%q has panicked: %v", args, p)
 		}
 	}()
-	if took := cputime.Of(func() { local.do(args...) }); took > 3*time.Second {
-		t.Errorf("%q took %v", args, took)
+	if cpuTime := cputime.Of(func() { local.do(args...) }); cpuTime > 3*time.Second {
+		t.Errorf("%q took %v of CPU time, want at most 3s", args, cpuTime)
 	}
 }

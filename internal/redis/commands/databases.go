@@ -8,9 +8,9 @@ import (
 
 const errSameObject = "ERR source and destination objects are the same"
 
-// database parses argument i as the number of a database.
-func (c *Call) database(i int) int {
-	n := c.intIn(i, math.MinInt32, math.MaxInt32)
+// databaseArg parses argument i as the number of a database.
+func (c *Call) databaseArg(i int) int {
+	n := c.intArgInRange(i, math.MinInt32, math.MaxInt32)
 	if n < 0 || n >= keyname.Databases {
 		c.fail("ERR DB index is out of range")
 		return 0
@@ -19,7 +19,7 @@ func (c *Call) database(i int) int {
 }
 
 func runMove(c *Call) {
-	db := c.database(2)
+	db := c.databaseArg(2)
 	src := c.key(1)
 	dst := c.Space.KeyIn(db, c.arg(1))
 	if src == dst {

@@ -89,8 +89,8 @@ func sequence(n int) []byte {
 	return b
 }
 
-// content reads the whole value of key k, whatever its type is.
-func content(do func(args ...string) string) string {
+// readContent reads the whole value of key k, whatever its type is.
+func readContent(do func(args ...string) string) string {
 	return strings.Join([]string{
 		do("type", "k"), do("get", "k"), do("lrange", "k", "0", "-1"), sortLines(do("smembers", "k")),
 		sortLines(do("hgetall", "k")), do("zrange", "k", "0", "-1", "withscores"),
@@ -106,15 +106,15 @@ func TestDumpsAreExchangedWithRedis(t *testing.T) {
 		redis("flushall")
 		redis(args...)
 		local.do(args...)
-		want := content(redis)
-		if strings.Contains(want, "none") || content(local.do) != want {
+		want := readContent(redis)
+		if strings.Contains(want, "none") || readContent(local.do) != want {
 			t.Fatalf("%s: the values differ before the test begins", name)
 		}
-		redisDump, localDump := bulk(redis("dump", "k")), bulk(local.do("dump", "k"))
-		if r := local.do("restore", "k", "0", redisDump, "replace"); r != "+OK\r\n" || content(local.do) != want {
+		redisDump, localDump := bulkString(redis("dump", "k")), bulkString(local.do("dump", "k"))
+		if r := local.do("restore", "k", "0", redisDump, "replace"); r != "+OK\r\n" || readContent(local.do) != want {
 			t.Errorf("%s: we cannot restore the dump of Redis: %.100q", name, r)
 		}
-		if r := redis("restore", "k", "0", localDump, "replace"); r != "+OK\r\n" || content(redis) != want {
+		if r := redis("restore", "k", "0", localDump, "replace"); r != "+OK\r\n" || readContent(redis) != want {
 			t.Errorf("%s: Redis cannot restore our dump: %.100q", name, r)
 		}
 		checkDamagedDumps(t, name, local, redisDump)
@@ -125,9 +125,9 @@ func TestDumpsAreExchangedWithRedis(t *testing.T) {
 func TestALongStringIsRestored(t *testing.T) {
 	server, local, long := redistest.Start(t), newLocal(), strings.Repeat("abc", 3<<20)
 	server.Do(t, "set", "k", long)
-	dump := bulk(server.Do(t, "dump", "k"))
-	if r := local.do("restore", "k", "0", dump); r != "+OK\r\n" || bulk(local.do("get", "k")) != long {
-		t.Errorf("%d bytes instead of %d: %.100q", len(dump), len(long), r)
+	dump := bulkString(server.Do(t, "dump", "k"))
+	if r := local.do("restore", "k", "0", dump); r != "+OK\r\n" || bulkString(local.do("get", "k")) != long {
+		t.Errorf("RESTORE of a dump of %d bytes did not bring back the string of %d bytes: it replied %.100q", len(dump), len(long), r)
 	}
 }
 
@@ -157,9 +157,9 @@ func TestRestoreLikeRedis(t *testing.T) {
 	redis := func(args ...string) string { return server.Do(t, args...) }
 	local := newLocal()
 	ziplist := func(count byte, entries ...string) string {
-		all := strings.Join(entries, "")
-		size, last := byte(11+len(all)), byte(10+len(all)-len(entries[len(entries)-1]))
-		return string([]byte{size, size, 0, 0, 0, last, 0, 0, 0, count, 0}) + all + "\xff"
+		body := strings.Join(entries, "")
+		size, last := byte(11+len(body)), byte(10+len(body)-len(entries[len(entries)-1]))
+		return string([]byte{size, size, 0, 0, 0, last, 0, 0, 0, count, 0}) + body + "\xff"
 	}
 	integers := []string{"\x00\xf1", "\x02\xfd", "\x02\xfe\xff", "\x03\xc0\x00\x80", "\x04\xf0\x00\x00\x80", "\x05\xd0\x00\x00\x00\x80",
 		"\x06\xe0\x00\x00\x00\x00\x00\x00\x00\x80"}
@@ -190,14 +190,14 @@ func TestRestoreLikeRedis(t *testing.T) {
 		if got != want {
 			t.Errorf("%s: %q, want %q", name, got, want)
 		}
-		if want, got := content(redis), content(local.do); got != want {
+		if want, got := readContent(redis), readContent(local.do); got != want {
 			t.Errorf("%s:\n got %q\nwant %q", name, got, want)
 		}
 	}
 	// Redis accepts these values and ends up with a corrupt key. Flotilla must refuse them.
 	for _, value := range []string{"\x04\x02\x01a\x01b\x01a\x01b", "\x00\x05abc"} {
 		if got := local.do("restore", "k", "0", withChecksum([]byte(value)), "replace"); got != "-ERR Bad data format\r\n" {
-			t.Errorf("%q: %s", value, got)
+			t.Errorf("RESTORE of %q replied %s, want an error about a bad format", value, got)
 		}
 	}
 }
@@ -210,7 +210,7 @@ func TestRestoreIsLimited(t *testing.T) {
 	size := binary.BigEndian.AppendUint32([]byte{0x80}, uint32(1+300_000*264))
 	value := slices.Concat([]byte{0, 0xc3, 0x80}, binary.BigEndian.AppendUint32(nil, uint32(len(packed))), size, []byte(packed))
 	if got := local.do("restore", "k", "0", withChecksum(value)); !strings.Contains(got, "too large") {
-		t.Errorf("RESTORE replies %q", got)
+		t.Errorf("RESTORE replies %q, want an error about the size", got)
 	}
 }
 

@@ -2,18 +2,18 @@ package commands
 
 import "github.com/flotilla-kv/flotilla/internal/keys/syntax"
 
-// expiry parses argument i as the expiry of a value that the command writes, and returns the unix time in
+// positiveExpiryArg parses argument i as the expiry of a value that the command writes, and returns the unix time in
 // ms. The argument must be positive.
-func (c *Call) expiry(i int, t syntax.Timing) int64 {
-	ms, fault := t.PositiveMillis(c.command.Name, c.arg(i), c.Space.Now())
+func (c *Call) positiveExpiryArg(i int, t syntax.Timing) int64 {
+	ms, fault := t.PositiveMillis(c.entry.Name, c.arg(i), c.Space.Now())
 	c.failIf(fault)
 	return c.unixMillis(ms, t)
 }
 
-// expireTime parses argument i as EXPIRE does, and returns the unix time in ms. It may be in the past, or even
+// anyExpiryArg parses argument i as EXPIRE does, and returns the unix time in ms. It may be in the past, or even
 // negative.
-func (c *Call) expireTime(i int, t syntax.Timing) int64 {
-	ms, fault := t.Millis(c.command.Name, c.arg(i), c.Space.Now())
+func (c *Call) anyExpiryArg(i int, t syntax.Timing) int64 {
+	ms, fault := t.Millis(c.entry.Name, c.arg(i), c.Space.Now())
 	c.failIf(fault)
 	return c.unixMillis(ms, t)
 }
@@ -29,4 +29,4 @@ func (c *Call) unixMillis(ms int64, t syntax.Timing) int64 {
 	return ms
 }
 
-func (c *Call) failExpiry() { c.fail(syntax.InvalidExpiry(c.command.Name)) }
+func (c *Call) failExpiry() { c.fail(syntax.InvalidExpiry(c.entry.Name)) }

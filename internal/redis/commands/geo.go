@@ -23,10 +23,10 @@ func geoFamily() family {
 	}
 }
 
-// position parses arguments i and i+1 as longitude and latitude.
-func (c *Call) position(i int) position {
+// positionArg parses arguments i and i+1 as longitude and latitude.
+func (c *Call) positionArg(i int) position {
 	p := position{c.floatArg(i, errNotFloat), c.floatArg(i+1, errNotFloat)}
-	if !p.valid() {
+	if !p.isValid() {
 		c.fail("ERR invalid longitude,latitude pair " + formatSixDecimals(p.lon) + "," + formatSixDecimals(p.lat))
 		return position{}
 	}
@@ -40,8 +40,8 @@ func formatSixDecimals(f float64) string {
 	return strconv.FormatFloat(f, 'f', 6, 64)
 }
 
-// unit parses argument i as a unit of length, and returns its size in meters.
-func (c *Call) unit(i int) float64 {
+// unitArg parses argument i as a unit of length, and returns its size in meters.
+func (c *Call) unitArg(i int) float64 {
 	switch {
 	case c.argIs(i, "km"):
 		return 1000
@@ -57,17 +57,17 @@ func (c *Call) unit(i int) float64 {
 
 func runGeoAdd(c *Call) {
 	var o zaddOptions
-	first := 2
-	for ; c.argIs(first, "nx") || c.argIs(first, "xx") || c.argIs(first, "ch"); first++ {
-		o.parse(c.arg(first))
+	firstMemberArg := 2
+	for ; c.argIs(firstMemberArg, "nx") || c.argIs(firstMemberArg, "xx") || c.argIs(firstMemberArg, "ch"); firstMemberArg++ {
+		o.parse(c.arg(firstMemberArg))
 	}
-	if first == len(c.args) || (len(c.args)-first)%3 != 0 || o.nx && o.xx {
+	if firstMemberArg == len(c.args) || (len(c.args)-firstMemberArg)%3 != 0 || o.nx && o.xx {
 		c.fail(errSyntax)
 		return
 	}
 	members := new(zmembers)
-	for i := first; i < len(c.args); i += 3 {
-		members.add(c.arg(i+2), float64(cellOf(c.position(i), latMax, gridStep).bits()))
+	for i := firstMemberArg; i < len(c.args); i += 3 {
+		members.add(c.arg(i+2), float64(cellOf(c.positionArg(i), latMax, gridStep).bits()))
 	}
 	c.answerInt(o.put(c.Space, c.zset(1), members))
 }
@@ -78,16 +78,16 @@ func runGeoDist(c *Call) {
 	case len(c.args) > 5:
 		c.fail(errSyntax)
 	case len(c.args) == 5:
-		unit = c.unit(4)
+		unit = c.unitArg(4)
 	}
 	z := c.zset(1)
-	a, exists1 := z.Score(c.arg(2))
-	b, exists2 := z.Score(c.arg(3))
+	score1, exists1 := z.Score(c.arg(2))
+	score2, exists2 := z.Score(c.arg(3))
 	if !exists1 || !exists2 {
 		c.answer(reply.Null())
 		return
 	}
-	c.answer(reply.Text(formatDistance(distance(positionOf(a), positionOf(b)) / unit)))
+	c.answer(reply.Text(formatDistance(distance(positionOf(score1), positionOf(score2)) / unit)))
 }
 
 // formatDistance formats a distance with four decimal places.

@@ -17,8 +17,8 @@ func (a *geoArea) distance(p position) (float64, bool) {
 		// The distance to the opposite side of the earth can be NaN. As in Redis, that counts as inside.
 		return d, !(d > a.radius)
 	}
-	sideways := distance(p, position{a.center.lon, p.lat})
-	return d, latDistance(p, a.center) <= a.height/2 && !(sideways > a.width/2)
+	eastWestDistance := distance(p, position{a.center.lon, p.lat})
+	return d, latDistance(p, a.center) <= a.height/2 && !(eastWestDistance > a.width/2)
 }
 
 // corners returns the approximate bounding box of the area.
@@ -37,8 +37,8 @@ func (a *geoArea) corners() (low, high position) {
 	return position{a.center.lon - lonDelta, a.center.lat - latDelta}, position{a.center.lon + lonDelta, a.center.lat + latDelta}
 }
 
-// step estimates the step of the grid (see gridStep) in which a cell and its neighbors cover the area.
-func (a *geoArea) step() uint {
+// estimateStep estimates the step of the grid (see gridStep) in which a cell and its neighbors cover the area.
+func (a *geoArea) estimateStep() uint {
 	radius := a.radius
 	if a.isBox {
 		radius = math.Sqrt(a.width/2*(a.width/2) + a.height/2*(a.height/2))
@@ -63,7 +63,7 @@ func (a *geoArea) step() uint {
 // members in that order.
 func (a *geoArea) cells() []cell {
 	low, high := a.corners()
-	center := cellOf(a.center, latMax, a.step())
+	center := cellOf(a.center, latMax, a.estimateStep())
 	if center.step > 1 && !center.neighborsCover(low, high) {
 		center = cellOf(a.center, latMax, center.step-1)
 	}

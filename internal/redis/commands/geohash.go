@@ -18,7 +18,7 @@ const (
 // position is a place on earth, in degrees.
 type position struct{ lon, lat float64 }
 
-func (p position) valid() bool { return math.Abs(p.lon) <= lonMax && math.Abs(p.lat) <= latMax }
+func (p position) isValid() bool { return math.Abs(p.lon) <= lonMax && math.Abs(p.lat) <= latMax }
 
 // cell is column x and row y of a grid.
 type cell struct {
@@ -39,7 +39,7 @@ func cellOf(p position, latEnd float64, step uint) cell {
 // positionOf returns the position that a score stands for.
 func positionOf(score float64) position {
 	bits := uint64(int64(score))
-	low, high := cell{x: unspread(bits >> 1), y: unspread(bits), step: gridStep}.corners()
+	low, high := cell{x: compactBits(bits >> 1), y: compactBits(bits), step: gridStep}.corners()
 	return position{
 		lon: min(max((low.lon+high.lon)/2, -lonMax), lonMax),
 		lat: min(max((low.lat+high.lat)/2, -latMax), latMax),
@@ -57,10 +57,10 @@ func (c cell) degrees(index uint32, degreesMax float64) float64 {
 }
 
 // bits returns the interleaved bits of the cell's column and row.
-func (c cell) bits() uint64 { return spread(c.x)<<1 | spread(c.y) }
+func (c cell) bits() uint64 { return spreadBits(c.x)<<1 | spreadBits(c.y) }
 
-// scores returns the range [from, to) of the scores in the cell.
-func (c cell) scores() (from, to float64) {
+// scoreRange returns the range [from, to) of the scores in the cell.
+func (c cell) scoreRange() (from, to float64) {
 	shift := 2 * (gridStep - c.step)
 	return float64(c.bits() << shift), float64((c.bits() + 1) << shift)
 }
@@ -77,8 +77,8 @@ func (c cell) move(x, y int) cell {
 	return c
 }
 
-// spread interleaves the bits of v with zeros, so that bit i moves to bit 2*i.
-func spread(v uint32) uint64 {
+// spreadBits interleaves the bits of v with zeros, so that bit i moves to bit 2*i.
+func spreadBits(v uint32) uint64 {
 	b := uint64(v)
 	b = (b | b<<16) & 0x0000ffff0000ffff
 	b = (b | b<<8) & 0x00ff00ff00ff00ff
@@ -87,8 +87,8 @@ func spread(v uint32) uint64 {
 	return (b | b<<1) & 0x5555555555555555
 }
 
-// unspread is the inverse of spread.
-func unspread(b uint64) uint32 {
+// compactBits is the inverse of spreadBits.
+func compactBits(b uint64) uint32 {
 	b &= 0x5555555555555555
 	b = (b | b>>1) & 0x3333333333333333
 	b = (b | b>>2) & 0x0f0f0f0f0f0f0f0f

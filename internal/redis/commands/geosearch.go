@@ -23,8 +23,9 @@ type geoSearch struct {
 
 	withDist, withHash, withCoord bool
 	ascending, descending         bool
-	// any is set by the option ANY. The search may then stop at the first matches, instead of finding the nearest ones.
-	any bool
+	// acceptsAny is set by the option ANY. The search may then stop at the first matches, instead of finding the
+	// nearest ones.
+	acceptsAny bool
 	// count limits the number of results. 0 means unlimited.
 	count int64
 	// storeArg is the index of the argument with the destination key, or 0 if there is none.
@@ -43,7 +44,7 @@ const geoStoredBytes = 128
 
 func runGeoSearch(c *Call) {
 	s := geoSearch{sourceArg: 1, unit: 1}
-	if c.command.Name == "geosearchstore" {
+	if c.entry.Name == "geosearchstore" {
 		s.sourceArg = 2
 		s.storeArg = 1
 	}
@@ -53,30 +54,30 @@ func runGeoSearch(c *Call) {
 	if c.failed() {
 		return
 	}
-	var found []geoMatch
+	var matches []geoMatch
 	if z.Len() > 0 {
-		found = s.find(z)
+		matches = s.find(z)
 	}
 	if s.storeArg == 0 {
-		c.answer(s.reply(c.replies(), found))
+		c.answer(s.reply(c.newReplyList(), matches))
 		return
 	}
-	if !c.Space.MayBuild(len(found) * geoStoredBytes) {
+	if !c.Space.MayBuild(len(matches) * geoStoredBytes) {
 		c.answerInt(0)
 		return
 	}
 	members := new(zmembers)
 	seen := make(map[string]bool)
-	for _, f := range found {
+	for _, match := range matches {
 		// Skip duplicates. In a very coarse grid, the same cell can be searched twice.
-		if seen[string(f.member)] {
+		if seen[string(match.member)] {
 			continue
 		}
-		seen[string(f.member)] = true
+		seen[string(match.member)] = true
 		if s.storeDist {
-			f.score = f.distance / s.unit
+			match.score = match.distance / s.unit
 		}
-		members.add(f.member, f.score)
+		members.add(match.member, match.score)
 	}
 	c.store(s.storeArg, members)
 }
@@ -84,9 +85,9 @@ func runGeoSearch(c *Call) {
 // parse parses the arguments after the key.
 func (s *geoSearch) parse(c *Call, z *keyspace.ZSet) {
 	i := s.sourceArg + 1
-	switch strings.TrimSuffix(c.command.Name, "_ro") {
+	switch strings.TrimSuffix(c.entry.Name, "_ro") {
 	case "georadius":
-		s.area.center = c.position(2)
+		s.area.center = c.positionArg(2)
 		s.parseRadius(c, 4)
 		i = 6
 	case "georadiusbymember":
@@ -102,10 +103,10 @@ func (s *geoSearch) parse(c *Call, z *keyspace.ZSet) {
 }
 
 // parseOption parses the option at argument i, and returns the number of arguments that it consumed.
-func (s *geoSearch) parseOption(c *Call, z *keyspace.ZSet, i int) (used int) {
+func (s *geoSearch) parseOption(c *Call, z *keyspace.ZSet, i int) (argCount int) {
 	argsLeft := len(c.args) - i - 1
-	isGeoSearch := strings.HasPrefix(c.command.Name, "geosearch")
-	mayStore := c.command.Name == "georadius" || c.command.Name == "georadiusbymember"
+	isGeoSearch := strings.HasPrefix(c.entry.Name, "geosearch")
+	mayStore := c.entry.Name == "georadius" || c.entry.Name == "georadiusbymember"
 	switch {
 	case c.argIs(i, "withdist"):
 		s.withDist = true
@@ -114,7 +115,7 @@ func (s *geoSearch) parseOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 	case c.argIs(i, "withcoord"):
 		s.withCoord = true
 	case c.argIs(i, "any"):
-		s.any = true
+		s.acceptsAny = true
 	case c.argIs(i, "asc"):
 		s.ascending = true
 		s.descending = false
@@ -131,7 +132,7 @@ func (s *geoSearch) parseOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 		s.storeArg = i + 1
 		s.storeDist = c.argIs(i, "storedist")
 		return 2
-	case c.command.Name == "geosearchstore" && c.argIs(i, "storedist"):
+	case c.entry.Name == "geosearchstore" && c.argIs(i, "storedist"):
 		s.storeDist = true
 	case isGeoSearch:
 		return s.parseAreaOption(c, z, i)
@@ -142,7 +143,7 @@ func (s *geoSearch) parseOption(c *Call, z *keyspace.ZSet, i int) (used int) {
 }
 
 // parseAreaOption is like parseOption, for the options of GEOSEARCH that define the area.
-func (s *geoSearch) parseAreaOption(c *Call, z *keyspace.ZSet, i int) (used int) {
+func (s *geoSearch) parseAreaOption(c *Call, z *keyspace.ZSet, i int) (argCount int) {
 	argsLeft := len(c.args) - i - 1
 	switch {
 	case c.argIs(i, "frommember") && argsLeft >= 1 && s.centerOption != "fromlonlat":
@@ -153,7 +154,7 @@ func (s *geoSearch) parseAreaOption(c *Call, z *keyspace.ZSet, i int) (used int)
 		return 2
 	case c.argIs(i, "fromlonlat") && argsLeft >= 2 && s.centerOption != "frommember":
 		s.centerOption = "fromlonlat"
-		s.area.center = c.position(i + 1)
+		s.area.center = c.positionArg(i + 1)
 		return 3
 	case c.argIs(i, "byradius") && argsLeft >= 2 && s.shapeOption != "bybox":
 		s.shapeOption = "byradius"
@@ -184,7 +185,7 @@ func (s *geoSearch) parseRadius(c *Call, i int) {
 	if radius < 0 {
 		c.fail("ERR radius cannot be negative")
 	}
-	s.unit = c.unit(i + 1)
+	s.unit = c.unitArg(i + 1)
 	s.area.radius = radius * s.unit
 }
 
@@ -195,14 +196,14 @@ func (s *geoSearch) parseBox(c *Call, i int) {
 	if width < 0 || height < 0 {
 		c.fail("ERR height or width cannot be negative")
 	}
-	s.unit = c.unit(i + 2)
+	s.unit = c.unitArg(i + 2)
 	s.area.width = width * s.unit
 	s.area.height = height * s.unit
 }
 
 // check fails the call if options conflict or are missing.
 func (s *geoSearch) check(c *Call) {
-	isGeoSearch := strings.HasPrefix(c.command.Name, "geosearch")
+	isGeoSearch := strings.HasPrefix(c.entry.Name, "geosearch")
 	switch {
 	case s.storeArg > 0 && (s.withDist || s.withHash || s.withCoord):
 		subject := "STORE option in GEORADIUS"
@@ -214,23 +215,23 @@ func (s *geoSearch) check(c *Call) {
 		c.fail("ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for " + string(c.arg(0)))
 	case isGeoSearch && s.shapeOption == "":
 		c.fail("ERR exactly one of BYRADIUS and BYBOX can be specified for " + string(c.arg(0)))
-	case s.any && s.count == 0:
+	case s.acceptsAny && s.count == 0:
 		c.fail("ERR the ANY argument requires COUNT argument")
 	}
 }
 
 // find returns the members in the area, sorted and limited as the options request.
-func (s *geoSearch) find(z *keyspace.ZSet) (found []geoMatch) {
-	hasEnough := func() bool { return s.any && int64(len(found)) >= s.count }
+func (s *geoSearch) find(z *keyspace.ZSet) (matches []geoMatch) {
+	hasEnough := func() bool { return s.acceptsAny && int64(len(matches)) >= s.count }
 	for _, cell := range s.area.cells() {
-		from, to := cell.scores()
+		from, to := cell.scoreRange()
 		first := z.Seek(func(_ []byte, score float64) bool { return score < from })
 		z.Each(first, false, func(member []byte, score float64) bool {
 			if score >= to || hasEnough() {
 				return false
 			}
 			if d, isInside := s.area.distance(positionOf(score)); isInside {
-				found = append(found, geoMatch{member, score, d})
+				matches = append(matches, geoMatch{member, score, d})
 			}
 			return true
 		})
@@ -238,27 +239,27 @@ func (s *geoSearch) find(z *keyspace.ZSet) (found []geoMatch) {
 	byDistance := func(a, b geoMatch) int { return cmp.Compare(a.distance, b.distance) }
 	switch {
 	case s.descending:
-		slices.SortStableFunc(found, func(a, b geoMatch) int { return byDistance(b, a) })
-	case s.ascending, s.count > 0 && !s.any:
-		slices.SortStableFunc(found, byDistance)
+		slices.SortStableFunc(matches, func(a, b geoMatch) int { return byDistance(b, a) })
+	case s.ascending, s.count > 0 && !s.acceptsAny:
+		slices.SortStableFunc(matches, byDistance)
 	}
-	if s.count > 0 && int64(len(found)) > s.count {
-		found = found[:s.count]
+	if s.count > 0 && int64(len(matches)) > s.count {
+		matches = matches[:s.count]
 	}
-	return found
+	return matches
 }
 
-func (s *geoSearch) reply(results *replies, found []geoMatch) reply.Reply {
-	for _, f := range found {
-		fields := []reply.Reply{reply.Bulk(f.member)}
+func (s *geoSearch) reply(results *replyList, matches []geoMatch) reply.Reply {
+	for _, match := range matches {
+		fields := []reply.Reply{reply.Bulk(match.member)}
 		if s.withDist {
-			fields = append(fields, reply.Text(formatDistance(f.distance/s.unit)))
+			fields = append(fields, reply.Text(formatDistance(match.distance/s.unit)))
 		}
 		if s.withHash {
-			fields = append(fields, reply.Int(int64(f.score)))
+			fields = append(fields, reply.Int(int64(match.score)))
 		}
 		if s.withCoord {
-			fields = append(fields, replyCoordinates(positionOf(f.score)))
+			fields = append(fields, replyCoordinates(positionOf(match.score)))
 		}
 		r := fields[0]
 		if len(fields) > 1 {

@@ -42,7 +42,7 @@ func runHSet(c *Call) {
 		}
 	}
 	c.answerInt(added)
-	if c.command.Name == "hmset" {
+	if c.entry.Name == "hmset" {
 		c.answer(reply.OK())
 	}
 }
@@ -123,7 +123,7 @@ func runHIncrBy(c *Call) {
 	h := c.hash(1)
 	n := int64(0)
 	if value, exists := h.Get(c.arg(2)); exists {
-		n = c.toInt(value, "ERR hash value is not an integer")
+		n = c.parseInt(value, "ERR hash value is not an integer")
 	}
 	n = c.sum(n, delta)
 	if !c.failed() {
@@ -157,26 +157,26 @@ func runHRandField(c *Call) {
 	}
 	n, withValues := c.randomCount("withvalues")
 	h := c.hash(1)
-	found := c.replies()
+	elements := c.newReplyList()
 	add := func(name, value []byte) {
-		found.add(reply.Bulk(name))
+		elements.add(reply.Bulk(name))
 		if withValues {
-			found.add(reply.Bulk(value))
+			elements.add(reply.Bulk(value))
 		}
 	}
 	if n >= 0 {
 		h.Sample(c.Random, n, add)
 	}
-	c.repeat(n, h.Len(), func() (bytes int) {
+	c.drawWithRepeats(n, h.Len(), func() (bytes int) {
 		h.Sample(c.Random, 1, func(name, value []byte) {
 			add(name, value)
 			bytes = len(name) + len(value)
 		})
 		return bytes
 	})
-	c.answer(found.array())
+	c.answer(elements.array())
 	if withValues {
-		c.answer(found.Reply(reply.KindPairs))
+		c.answer(elements.Reply(reply.KindPairs))
 	}
 }
 

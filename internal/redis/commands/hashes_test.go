@@ -192,7 +192,7 @@ func TestRandomHashesLikeRedis(t *testing.T) {
 	}
 }
 
-// TestScanOfChangingHash scans a hash page by page while fields are added and
+// TestScanOfChangingHash scans a hash with several calls of HSCAN while fields are added and
 // deleted.
 func TestScanOfChangingHash(t *testing.T) {
 	const fields = 4000
@@ -222,6 +222,6 @@ func TestScanOfChangingHash(t *testing.T) {
 		}
 	}
 	if pages != 7 {
-		t.Errorf("the hash came in %d pages", pages)
+		t.Errorf("the scan took %d replies, want 7", pages)
 	}
 }

@@ -44,7 +44,8 @@ const (
 // later one.
 const fieldExpiryMax = 1<<48 - 1
 
-// sweepFieldsMax limits how many fields one sweep removes. If more have expired, the next sweep follows at once.
+// sweepFieldsMax limits how many fields one sweep removes. A sweep is the internal command that removes the expired
+// fields of a hash. If more have expired, the next sweep follows at once.
 const sweepFieldsMax = 256
 
 func runSweep(c *Call) {
@@ -90,7 +91,7 @@ func (c *Call) fieldExpiry(i int, t syntax.Timing) int64 {
 	if c.intArg(i) < 0 {
 		c.fail("ERR invalid expire time, must be >= 0")
 	}
-	expiry := c.expireTime(i, t)
+	expiry := c.anyExpiryArg(i, t)
 	if expiry > fieldExpiryMax {
 		c.failExpiry()
 	}
@@ -197,12 +198,12 @@ func expireFields(t syntax.Timing) func(*Call) {
 	}
 }
 
-// parseFlag sets *set if argument i equals word. It returns the number of arguments that it consumed, 1 or 0.
-func (c *Call) parseFlag(i int, word string, set *bool) int {
+// parseFlag sets *isSet if argument i equals word. It returns the number of arguments that it consumed, 1 or 0.
+func (c *Call) parseFlag(i int, word string, isSet *bool) int {
 	if !c.argIs(i, word) {
 		return 0
 	}
-	*set = true
+	*isSet = true
 	return 1
 }
 
@@ -294,16 +295,16 @@ func runHSetEx(c *Call) {
 		c.fail(errSyntax)
 	}
 	h := c.expiringHash(expiry.unixMillis)
-	allowed := !(nx && h.Len() > 0) && !(xx && h.Len() == 0)
-	for i := 0; i < len(pairs) && allowed && (fnx || fxx); i += 2 {
+	isAllowed := !(nx && h.Len() > 0) && !(xx && h.Len() == 0)
+	for i := 0; i < len(pairs) && isAllowed && (fnx || fxx); i += 2 {
 		_, exists := h.Get(pairs[i])
-		allowed = exists == fxx
+		isAllowed = exists == fxx
 	}
-	for i := 0; i < len(pairs) && allowed && !c.Space.Stopped(); i += 2 {
+	for i := 0; i < len(pairs) && isAllowed && !c.Space.Stopped(); i += 2 {
 		h.Update(pairs[i], pairs[i+1])
 		if keepTTL := expiry.isSet && expiry.unixMillis == 0; !keepTTL {
 			h.Expire(pairs[i], expiry.unixMillis)
 		}
 	}
-	c.answerBool(allowed)
+	c.answerBool(isAllowed)
 }

@@ -15,12 +15,12 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-const someTime = 1_800_000_000_000
+const stoppedClockMillis = 1_800_000_000_000
 
 // newLocalWithStoppedClock returns a database whose clock moves only when the test sets it.
 func newLocalWithStoppedClock() *localDB {
 	l := newLocal()
-	l.now = someTime
+	l.now = stoppedClockMillis
 	return l
 }
 
@@ -146,7 +146,7 @@ func TestSweepsAreBounded(t *testing.T) {
 			local.do(catalog.Sweep, "h")
 		}
 		if size := keyspace.New(local, local.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {
-			t.Errorf("%+v: %d bytes are left after %d sweeps", test, size, sweeps)
+			t.Errorf("%+v: %d bytes are left after %d sweeps, want at most 100 bytes and the given number of sweeps", test, size, sweeps)
 		}
 	}
 }
@@ -162,6 +162,6 @@ func TestRandomFieldsAreFairAmongExpiredOnes(t *testing.T) {
 		timesDrawn[local.do("hrandfield", "h")]++
 	}
 	if counts := slices.Sorted(maps.Values(timesDrawn)); len(counts) != 4 || counts[0] < 200 {
-		t.Errorf("drawn: %v", timesDrawn)
+		t.Errorf("the fields were drawn %v times, want each of the 4 unexpired ones at least 200 times", timesDrawn)
 	}
 }

@@ -16,22 +16,22 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// plainHashes is a model of hashes that removes expired data immediately. Its keys are the names as they are stored.
-type plainHashes map[string]plainHash
+// modelHashes is a model of hashes that removes expired data immediately. Its keys are the names as they are stored.
+type modelHashes map[string]modelHash
 
-type plainHash struct {
+type modelHash struct {
 	expires int64
-	fields  map[string]plainField
+	fields  map[string]modelField
 }
 
-type plainField struct{ value, expires int64 }
+type modelField struct{ value, expires int64 }
 
 // withoutExpired returns a copy without the data that has expired by now.
-func (m plainHashes) withoutExpired(now int64) plainHashes {
-	live := make(plainHashes)
+func (m modelHashes) withoutExpired(now int64) modelHashes {
+	live := make(modelHashes)
 	for name, h := range m {
 		h.fields = maps.Clone(h.fields)
-		maps.DeleteFunc(h.fields, func(_ string, f plainField) bool { return f.expires != 0 && f.expires <= now })
+		maps.DeleteFunc(h.fields, func(_ string, f modelField) bool { return f.expires != 0 && f.expires <= now })
 		if len(h.fields) > 0 && (h.expires == 0 || h.expires > now) {
 			live[name] = h
 		}
@@ -39,18 +39,18 @@ func (m plainHashes) withoutExpired(now int64) plainHashes {
 	return live
 }
 
-// change applies a command of hashGrammar to the model. It returns the expected reply in the format of flatten.
-func (m plainHashes) change(args []string, now int64) (want string) {
+// apply applies a command of hashGrammar to the model. It returns the expected reply in the format of flatten.
+func (m modelHashes) apply(args []string, now int64) (want string) {
 	key, number := args[1], func(i int) int64 { n, _ := strconv.ParseInt(args[i], 10, 64); return n }
 	h, exists := m[key]
 	if !exists {
-		h.fields = make(map[string]plainField)
+		h.fields = make(map[string]modelField)
 	}
 	boolReply := func(b bool) string { return map[bool]string{false: "0", true: "1"}[b] }
 	switch args[0] {
 	case "hset":
 		_, existed := h.fields[args[2]]
-		h.fields[args[2]], want = plainField{value: number(3)}, boolReply(!existed)
+		h.fields[args[2]], want = modelField{value: number(3)}, boolReply(!existed)
 	case "hincrby":
 		f := h.fields[args[2]]
 		f.value += number(3)
@@ -61,7 +61,7 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		want = boolReply(existed)
 	case "hsetex":
 		for i := 6; i < len(args); i += 2 {
-			f := plainField{number(i + 1), h.fields[args[i]].expires}
+			f := modelField{number(i + 1), h.fields[args[i]].expires}
 			if args[2] == "px" {
 				f.expires = now + number(3)
 			} else if args[2] == "xx" && !exists {
@@ -88,7 +88,7 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		h.expires = now + number(2)
 		want = boolReply(exists)
 	case "del":
-		h, want = plainHash{}, boolReply(exists)
+		h, want = modelHash{}, boolReply(exists)
 	case "copy", "renamenx", "move":
 		dst := args[2]
 		if args[0] == "move" {
@@ -103,7 +103,7 @@ func (m plainHashes) change(args []string, now int64) (want string) {
 		}
 		m[dst], want = h, "1"
 		if args[0] != "copy" {
-			h = plainHash{}
+			h = modelHash{}
 		}
 	case catalog.Sweep:
 		want = "OK"
@@ -140,7 +140,8 @@ func flatten(r reply.Reply) (items []string) {
 	return items
 }
 
-// hashProgram runs commands in a Space, and records the replies that differ from the model's.
+// hashProgram runs commands together in one Space, as a transaction does, and records the replies that differ from
+// the model's.
 type hashProgram struct {
 	env        *Env
 	mismatches []string
@@ -173,8 +174,8 @@ func sortedPairs(list []string) (pairs []string) {
 }
 
 // checkReads reads a hash with every read command, and compares the replies with h.
-func (p *hashProgram) checkReads(key string, h plainHash, names []string) {
-	var list, expiries, scanned []string
+func (p *hashProgram) checkReads(key string, h modelHash, names []string) {
+	var list, expiries, scannedItems []string
 	for _, name := range names {
 		f, exists := h.fields[name]
 		switch {
@@ -194,14 +195,14 @@ func (p *hashProgram) checkReads(key string, h plainHash, names []string) {
 	p.checkReply(fmt.Sprint("hpexpiretime ", key, " fields ", len(names), " ", strings.Join(names, " ")), expiries...)
 	p.checkEqual("hgetall "+key, sortedPairs(p.do("hgetall", key)), pairs...)
 	for page := p.do("hscan", key, "0"); ; page = p.do("hscan", key, page[0]) {
-		scanned = append(scanned, page[1:]...)
+		scannedItems = append(scannedItems, page[1:]...)
 		if page[0] == "0" || p.env.Space.IsSpeculative() {
 			break
 		}
 	}
-	p.checkEqual("hscan "+key, sortedPairs(scanned), pairs...)
-	drawn := slices.DeleteFunc(slices.Compact(sortedPairs(p.do("hrandfield", key, "3", "withvalues"))), func(s string) bool { return !slices.Contains(pairs, s) })
-	p.checkEqual("fields of hrandfield "+key, []string{fmt.Sprint(len(drawn))}, fmt.Sprint(min(3, len(pairs))))
+	p.checkEqual("hscan "+key, sortedPairs(scannedItems), pairs...)
+	drawnPairs := slices.DeleteFunc(slices.Compact(sortedPairs(p.do("hrandfield", key, "3", "withvalues"))), func(s string) bool { return !slices.Contains(pairs, s) })
+	p.checkEqual("fields of hrandfield "+key, []string{fmt.Sprint(len(drawnPairs))}, fmt.Sprint(min(3, len(pairs))))
 	if len(pairs) > 0 {
 		p.checkReply("pexpiretime "+key, map[bool]string{false: fmt.Sprint(h.expires), true: "-1"}[h.expires == 0])
 	}
@@ -211,10 +212,10 @@ func (p *hashProgram) checkReads(key string, h plainHash, names []string) {
 }
 
 // run runs the commands and then checks the resulting hashes. It returns the updated model.
-func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
+func (p *hashProgram) run(m modelHashes, lines, names []string) modelHashes {
 	now := p.env.Space.Now()
 	for _, line := range lines {
-		p.checkReply(line, m.change(words(line), now))
+		p.checkReply(line, m.apply(words(line), now))
 		m = m.withoutExpired(now)
 	}
 	key := []string{"g", "h"}[len(lines)%2]
@@ -227,7 +228,7 @@ func (p *hashProgram) run(m plainHashes, lines, names []string) plainHashes {
 	if dump := p.do("dump", key); len(lines) == 1 && len(dump) == 1 {
 		p.do("restore", "r", "0", dump[0], "replace")
 		p.do("rpush", "listr", "r")
-		p.checkReads("r", plainHash{fields: m[key].fields}, names)
+		p.checkReads("r", modelHash{fields: m[key].fields}, names)
 		p.do("del", "listr")
 	}
 	return m
@@ -252,7 +253,7 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 	useSmallPages(t)
 	for seed, fields := range []int{2, 2, 4, 4, 12, 12, 60, 60} {
 		rng := rand.New(rand.NewPCG(uint64(seed), 0))
-		g, local, m := maps.Clone(hashGrammar), newLocalWithStoppedClock(), make(plainHashes)
+		g, local, m := maps.Clone(hashGrammar), newLocalWithStoppedClock(), make(modelHashes)
 		for i := range fields {
 			// Some names are long enough to need their own pages.
 			g["FIELD"] = append(g["FIELD"], fmt.Sprint("f", i, strings.Repeat("x", 25*(i%5/3))))
@@ -302,12 +303,12 @@ func TestFieldsExpireAsInAModel(t *testing.T) {
 
 // checkSwept checks the record that a sweep would leave. The key must exist only if it has fields, and its trailer must
 // hold the earliest expiry.
-func checkSwept(t *testing.T, local *localDB, key string, m plainHashes) {
+func checkSwept(t *testing.T, local *localDB, key string, m modelHashes) {
 	t.Helper()
-	swept := newLocalWithStoppedClock()
-	swept.now, swept.stored = local.now, maps.Clone(local.stored)
-	swept.do(catalog.Sweep, key)
-	stored, _, _ := swept.Load([]byte(key))
+	sweptDB := newLocalWithStoppedClock()
+	sweptDB.now, sweptDB.stored = local.now, maps.Clone(local.stored)
+	sweptDB.do(catalog.Sweep, key)
+	stored, _, _ := sweptDB.Load([]byte(key))
 	var got, want string
 	if stored.Kind&keyspace.Timed != 0 {
 		got = fmt.Sprintf("%x", stored.Body[len(stored.Body)-8:])

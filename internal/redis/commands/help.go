@@ -18,13 +18,13 @@ func (c *Call) answerHelp(text string) {
 
 // parentName returns the name of this subcommand's parent command, in upper case.
 func (c *Call) parentName() string {
-	name, _, _ := strings.Cut(c.command.Name, "|")
+	name, _, _ := strings.Cut(c.entry.Name, "|")
 	return strings.ToUpper(name)
 }
 
 // failArity fails the call because it has the wrong number of arguments.
 func (c *Call) failArity() {
-	c.fail("ERR wrong number of arguments for '" + c.command.Name + "' command")
+	c.fail("ERR wrong number of arguments for '" + c.entry.Name + "' command")
 }
 
 // failArguments fails the call because the subcommand's arguments are invalid.

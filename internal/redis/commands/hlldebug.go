@@ -21,12 +21,12 @@ func runPFDebug(c *Call) {
 		c.fail("ERR The specified key does not exist")
 		return
 	}
-	isSparse := h[hllEncoding] == hllSparse
+	isSparse := h[hllEncodingOffset] == hllSparse
 	switch {
 	case c.argIs(1, "getreg"):
 		if c.makeDense(h) {
 			registers, _ := h.registers()
-			c.answer(registers.list())
+			c.answer(registers.toReply())
 		}
 	case c.argIs(1, "todense"):
 		if c.makeDense(h) {
@@ -37,7 +37,7 @@ func runPFDebug(c *Call) {
 	case c.argIs(1, "encoding"):
 		c.answer(reply.Status("dense"))
 	case c.argIs(1, "decode") && isSparse:
-		c.answer(reply.Text(h.runs()))
+		c.answer(reply.Text(h.describeRuns()))
 	case c.argIs(1, "decode"):
 		c.fail("ERR HLL encoding is not sparse")
 	default:
@@ -48,19 +48,19 @@ func runPFDebug(c *Call) {
 // makeDense converts h to the dense encoding, and stores it in the key that argument 2 names. It returns false if h is
 // damaged.
 func (c *Call) makeDense(h hyperLogLog) bool {
-	dense, ok := h.dense()
+	dense, ok := h.toDense()
 	if !ok {
 		c.fail(errDamagedHLL)
 		return false
 	}
-	if h[hllEncoding] == hllSparse {
+	if h[hllEncodingOffset] == hllSparse {
 		k := c.key(2)
 		k.SetBytes(dense, k.Expires())
 	}
 	return true
 }
 
-func (r *hllRegisters) list() reply.Reply {
+func (r *hllRegisters) toReply() reply.Reply {
 	ranks := make([]reply.Reply, len(r))
 	for i, rank := range r {
 		ranks[i] = reply.Int(int64(rank))
@@ -68,8 +68,8 @@ func (r *hllRegisters) list() reply.Reply {
 	return reply.Array(ranks...)
 }
 
-// runs describes the runs of the sparse form.
-func (h hyperLogLog) runs() string {
+// describeRuns describes the runs of the sparse form.
+func (h hyperLogLog) describeRuns() string {
 	var runs []string
 	for offset := hllCountEnd; ; {
 		run, ok := h.decodeRun(offset)
@@ -92,7 +92,7 @@ func (h hyperLogLog) runs() string {
 func runPFSelfTest(c *Call) {
 	const elements = 10000
 	sparse := newHyperLogLog()
-	dense, _ := sparse.dense()
+	dense, _ := sparse.toDense()
 	for i := range elements {
 		register, rank := hashElement(fmt.Append(nil, i))
 		sparse.raise(register, rank)

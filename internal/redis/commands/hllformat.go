@@ -14,19 +14,19 @@ import "slices"
 //
 //	00xxxxxx           rank 0
 //	01xxxxxx xxxxxxxx  rank 0
-//	1vvvvvxx
+//	1vvvvvxx           rank 1 to 32
 //
 // Redis makes a sparse HyperLogLog dense when it grows beyond 3000 bytes, or needs a rank above 32.
 type hyperLogLog []byte
 
 const (
 	hllMagic = "HYLL"
-	// hllEncoding is the offset of the encoding byte.
-	hllEncoding = 4
+	// hllEncodingOffset is the offset of the encoding byte.
+	hllEncodingOffset = 4
 	// hllCountEnd is the offset of the byte after the cached count, where the registers begin.
 	hllCountEnd = 16
-	// hllCountUnknown is the bit in the last byte of the count that marks it as stale.
-	hllCountUnknown = 0x80
+	// hllCountStaleBit is the bit in the last byte of the count that marks it as stale.
+	hllCountStaleBit = 0x80
 
 	hllDense      = 0
 	hllSparse     = 1
@@ -42,16 +42,16 @@ func newHyperLogLog() hyperLogLog {
 	return appendRun(h, hllRun{length: len(hllRegisters{})})
 }
 
-// valid reports whether the value looks like a HyperLogLog. Sparse registers may still be damaged.
-func (h hyperLogLog) valid() bool {
+// isValid reports whether the value looks like a HyperLogLog. Sparse registers may still be damaged.
+func (h hyperLogLog) isValid() bool {
 	return len(h) >= hllCountEnd && string(h[:len(hllMagic)]) == hllMagic &&
-		(h[hllEncoding] == hllSparse || h[hllEncoding] == hllDense && len(h) == hllDenseBytes)
+		(h[hllEncodingOffset] == hllSparse || h[hllEncodingOffset] == hllDense && len(h) == hllDenseBytes)
 }
 
 // registers returns all ranks. ok is false if they are damaged.
 func (h hyperLogLog) registers() (r *hllRegisters, ok bool) {
 	r = new(hllRegisters)
-	if h[hllEncoding] == hllDense {
+	if h[hllEncodingOffset] == hllDense {
 		for i := range r {
 			r[i] = h.denseRank(i)
 		}
@@ -74,10 +74,10 @@ func (h hyperLogLog) registers() (r *hllRegisters, ok bool) {
 
 // raise sets a register to rank if its current rank is lower. ok is false if the registers are damaged.
 func (h *hyperLogLog) raise(register int, rank uint8) (raised, ok bool) {
-	if (*h)[hllEncoding] == hllSparse && rank <= hllSparseRankMax {
+	if (*h)[hllEncodingOffset] == hllSparse && rank <= hllSparseRankMax {
 		return h.raiseSparse(register, rank)
 	}
-	d, ok := h.dense()
+	d, ok := h.toDense()
 	if !ok || d.denseRank(register) >= rank {
 		return false, ok
 	}
@@ -101,9 +101,9 @@ func (h hyperLogLog) setDenseRank(register int, rank uint8) {
 	b[2] ^= byte(change >> 16)
 }
 
-// dense returns the dense form.
-func (h hyperLogLog) dense() (hyperLogLog, bool) {
-	if h[hllEncoding] == hllDense {
+// toDense returns the dense form.
+func (h hyperLogLog) toDense() (hyperLogLog, bool) {
+	if h[hllEncodingOffset] == hllDense {
 		return h, true
 	}
 	registers, ok := h.registers()
@@ -112,7 +112,7 @@ func (h hyperLogLog) dense() (hyperLogLog, bool) {
 	}
 	d := make(hyperLogLog, hllDenseBytes)
 	copy(d, h[:hllCountEnd])
-	d[hllEncoding] = hllDense
+	d[hllEncodingOffset] = hllDense
 	for register, rank := range registers {
 		d.setDenseRank(register, rank)
 	}
@@ -175,7 +175,7 @@ func (h *hyperLogLog) raiseSparse(register int, rank uint8) (raised, ok bool) {
 	parts = appendRun(parts, hllRun{rank: rank, length: 1})
 	parts = appendRun(parts, hllRun{rank: run.rank, length: runStart + run.length - register - 1})
 	if addedBytes := len(parts) - run.bytes; addedBytes > 0 && len(*h)+addedBytes > hllSparseBytesMax {
-		d, ok := h.dense()
+		d, ok := h.toDense()
 		if ok {
 			d.setDenseRank(register, rank)
 			*h = d

@@ -22,7 +22,7 @@ const errDamagedHLL = "INVALIDOBJ Corrupted HLL object detected"
 // hyperLogLog returns the HyperLogLog that argument i names, nil if the key is absent. It must not be changed.
 func (c *Call) hyperLogLog(i int) hyperLogLog {
 	h := hyperLogLog(c.stringKey(i).Bytes())
-	if h != nil && !h.valid() {
+	if h != nil && !h.isValid() {
 		c.fail("WRONGTYPE Key is not a valid HyperLogLog string value.")
 		return nil
 	}
@@ -54,7 +54,7 @@ func runPFAdd(c *Call) {
 
 // setHyperLogLog writes the key that argument 1 names.
 func (c *Call) setHyperLogLog(h hyperLogLog) {
-	h[hllCountEnd-1] |= hllCountUnknown
+	h[hllCountEnd-1] |= hllCountStaleBit
 	k := c.key(1)
 	k.SetBytes(h, k.Expires())
 }
@@ -63,7 +63,7 @@ func (c *Call) setHyperLogLog(h hyperLogLog) {
 // updates the cache, so that the command is read-only.
 func runPFCount(c *Call) {
 	if len(c.args) == 2 {
-		if h := c.hyperLogLog(1); h != nil && h[hllCountEnd-1]&hllCountUnknown == 0 {
+		if h := c.hyperLogLog(1); h != nil && h[hllCountEnd-1]&hllCountStaleBit == 0 {
 			c.answer(reply.Int(int64(binary.LittleEndian.Uint64(h[hllCountEnd-8:]))))
 			return
 		}
@@ -80,7 +80,7 @@ func runPFMerge(c *Call) {
 		h = newHyperLogLog()
 	}
 	if anyDense {
-		h, _ = h.dense()
+		h, _ = h.toDense()
 	}
 	for register, rank := range registers {
 		if rank > 0 {
@@ -113,7 +113,7 @@ func (c *Call) mergeRegisters() (merged *hllRegisters, anyDense bool) {
 		for register, rank := range registers {
 			merged[register] = max(merged[register], rank)
 		}
-		anyDense = anyDense || h[hllEncoding] == hllDense
+		anyDense = anyDense || h[hllEncodingOffset] == hllDense
 	}
 	return merged, anyDense
 }

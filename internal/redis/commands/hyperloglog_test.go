@@ -105,15 +105,15 @@ func TestHyperLogLogGrowsLikeRedis(t *testing.T) {
 	}
 	// This makes Redis cache the count in the value.
 	checkSame("pfcount", "large")
-	local.do("set", "large", bulk(redis.Do(t, "get", "large")))
+	local.do("set", "large", bulkString(redis.Do(t, "get", "large")))
 	checkSame("get", "large")
 	checkSame("pfcount", "large")
 	checkSame("pfadd", "large", "one", "more")
 	checkSame("pfcount", "large")
 }
 
-// bulk extracts the string from a bulk reply.
-func bulk(reply string) string {
+// bulkString extracts the string from a bulk reply.
+func bulkString(reply string) string {
 	var n int
 	fmt.Sscanf(reply, "$%d", &n)
 	return reply[len(reply)-2-n : len(reply)-2]

@@ -25,7 +25,7 @@ func (c *Call) increment(delta int64) {
 	k := c.stringKey(1)
 	n := int64(0)
 	if k.Exists() {
-		n = c.toInt(k.Bytes(), errNotInteger)
+		n = c.parseInt(k.Bytes(), errNotInteger)
 	}
 	n = c.sum(n, delta)
 	c.answer(reply.Int(n))

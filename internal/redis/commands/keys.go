@@ -53,7 +53,7 @@ func runType(c *Call) {
 func runRename(c *Call) {
 	src := c.key(1)
 	dst := c.key(2)
-	nx := c.command.Name == "renamenx"
+	nx := c.entry.Name == "renamenx"
 	switch {
 	case !src.Exists():
 		c.fail(errNoSuchKey)
@@ -89,7 +89,7 @@ func (c *Call) copyOptions() (db int, replace bool) {
 			replace = true
 		case c.argIs(i, "db") && i+1 < len(c.args):
 			i++
-			db = c.database(i)
+			db = c.databaseArg(i)
 		default:
 			c.fail(errSyntax)
 		}
@@ -102,26 +102,26 @@ func runExpire(t syntax.Timing) func(*Call) {
 	return func(c *Call) {
 		o, fault := syntax.ParseExpireOptions(c.args[3:])
 		c.failIf(fault)
-		expiry := c.expireTime(2, t)
+		expiry := c.anyExpiryArg(2, t)
 		k := c.key(1)
-		allowed := k.Exists() && allowsExpiry(o, k.Expires(), expiry)
-		if allowed {
+		isAllowed := k.Exists() && allowsExpiry(o, k.Expires(), expiry)
+		if isAllowed {
 			k.Expire(expiry)
 		}
-		c.answerBool(allowed)
+		c.answerBool(isAllowed)
 	}
 }
 
 // allowsExpiry reports whether the expiry of a key may change from the old one to the given one. The old expiry is 0 if
 // the key never expires.
-func allowsExpiry(o syntax.ExpireOptions, old, expiry int64) bool {
+func allowsExpiry(o syntax.ExpireOptions, oldExpiry, expiry int64) bool {
 	switch {
-	case o.NX && old != 0, o.XX && old == 0:
+	case o.NX && oldExpiry != 0, o.XX && oldExpiry == 0:
 		return false
 	case o.GT:
-		return old != 0 && expiry > old
+		return oldExpiry != 0 && expiry > oldExpiry
 	case o.LT:
-		return old == 0 || expiry < old
+		return oldExpiry == 0 || expiry < oldExpiry
 	}
 	return true
 }

@@ -150,7 +150,7 @@ func TestTTLRounds(t *testing.T) {
 	for ms, want := range map[string]string{"499": ":0\r\n", "500": ":1\r\n", "100499": ":100\r\n", "100500": ":101\r\n"} {
 		local.do("set", "k", "v", "px", ms)
 		if ttl, pttl := local.do("ttl", "k"), local.do("pttl", "k"); ttl != want || pttl != ":"+ms+"\r\n" {
-			t.Errorf("with %s ms left, TTL is %q and PTTL %q", ms, ttl, pttl)
+			t.Errorf("with %s ms left, TTL is %q and PTTL %q, want the TTL %q", ms, ttl, pttl, want)
 		}
 	}
 }

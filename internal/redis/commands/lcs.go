@@ -38,7 +38,7 @@ func runLCS(c *Call) {
 	case o.wantLength:
 		c.answerInt(table.length)
 	default:
-		c.answer(reply.Bulk(table.common()))
+		c.answer(reply.Bulk(table.subsequence()))
 	}
 }
 
@@ -73,12 +73,13 @@ func (c *Call) lcsOptions() (o lcsOptions) {
 type lcsTable struct {
 	a, b   []byte
 	length int
-	// up has one bit for each pair (i, j). It is set if dropping a[i] leaves a longer subsequence than dropping b[j].
-	up []uint64
+	// dropsFromA has one bit for each pair (i, j). It is set if dropping a[i] leaves a longer subsequence than dropping
+	// b[j].
+	dropsFromA []uint64
 }
 
 func newLCSTable(a, b []byte) *lcsTable {
-	t := &lcsTable{a: a, b: b, up: make([]uint64, len(a)*len(b)/64+1)}
+	t := &lcsTable{a: a, b: b, dropsFromA: make([]uint64, len(a)*len(b)/64+1)}
 	// lengths[j] is the length of the longest common subsequence of a[:i] and b[:j].
 	lengths := make([]int32, len(b)+1)
 	cell := 0
@@ -91,7 +92,7 @@ func newLCSTable(a, b []byte) *lcsTable {
 				left = diagonal + 1
 			case above > left:
 				left = above
-				t.up[cell/64] |= 1 << (cell % 64)
+				t.dropsFromA[cell/64] |= 1 << (cell % 64)
 			}
 			lengths[j+1] = left
 			diagonal = above
@@ -115,7 +116,7 @@ func (t *lcsTable) each(visit func(i, j, n int)) {
 			visit(i, j, n)
 			continue
 		}
-		if cell := (i-1)*len(t.b) + j - 1; t.up[cell/64]>>(cell%64)&1 == 1 {
+		if cell := (i-1)*len(t.b) + j - 1; t.dropsFromA[cell/64]>>(cell%64)&1 == 1 {
 			i--
 		} else {
 			j--
@@ -123,8 +124,8 @@ func (t *lcsTable) each(visit func(i, j, n int)) {
 	}
 }
 
-// common returns the longest common subsequence.
-func (t *lcsTable) common() []byte {
+// subsequence returns the longest common subsequence.
+func (t *lcsTable) subsequence() []byte {
 	text := make([]byte, t.length)
 	end := t.length
 	t.each(func(i, _, n int) {

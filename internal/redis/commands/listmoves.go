@@ -19,8 +19,8 @@ func listMoveFamily() family {
 	}
 }
 
-// move moves an element between the lists of arguments 1 and 2, which may be the same.
-func (c *Call) move(from, to listEnd) {
+// moveElement moves an element between the lists of arguments 1 and 2, which may be the same.
+func (c *Call) moveElement(from, to listEnd) {
 	source := c.list(1)
 	// Redis does not check the destination's type if the source is empty.
 	if source.Len() == 0 {
@@ -34,7 +34,7 @@ func (c *Call) move(from, to listEnd) {
 	}
 }
 
-func runRPopLPush(c *Call) { c.move(tail, head) }
+func runRPopLPush(c *Call) { c.moveElement(tail, head) }
 
 func runLMove(c *Call) {
 	from, ok := parseEnd(c.arg(3))
@@ -43,7 +43,7 @@ func runLMove(c *Call) {
 		c.fail(errSyntax)
 		return
 	}
-	c.move(from, to)
+	c.moveElement(from, to)
 }
 
 func parseEnd(arg []byte) (e listEnd, ok bool) {
@@ -54,7 +54,7 @@ func parseEnd(arg []byte) (e listEnd, ok bool) {
 // runBPop implements BLPOP and BRPOP.
 func runBPop(from listEnd) func(*Call) {
 	return func(c *Call) {
-		keys, _, _ := c.command.Blocks(c.args)
+		keys, _, _ := c.entry.Blocks(c.args)
 		c.answer(reply.NullArray())
 		if l, key, ok := firstNonEmpty(c, keys, (*Call).list); ok {
 			c.answer(reply.Bulks([][]byte{key, popOne(l, from)}))

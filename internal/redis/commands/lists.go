@@ -118,9 +118,9 @@ func (c *Call) popCount() (n int, hasCount bool) {
 func runLLen(c *Call) { c.answerInt(c.list(1).Len()) }
 
 func runLRange(c *Call) {
-	s := c.indexRangeArg(2)
+	indexes := c.indexRangeArg(2)
 	l := c.list(1)
-	from, to := s.resolve(l.Len())
+	from, to := indexes.resolve(l.Len())
 	if c.mustRunAlone(to - from) {
 		return
 	}
@@ -215,9 +215,9 @@ func runLRem(c *Call) {
 }
 
 func runLTrim(c *Call) {
-	s := c.indexRangeArg(2)
+	indexes := c.indexRangeArg(2)
 	l := c.list(1)
-	from, to := s.resolve(l.Len())
+	from, to := indexes.resolve(l.Len())
 	l.Remove(to, l.Len()-to)
 	l.Remove(0, from)
 	c.answer(reply.OK())

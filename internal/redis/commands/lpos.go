@@ -27,25 +27,25 @@ func runLPos(c *Call) {
 		start = l.Len() - 1
 		rank = -rank
 	}
-	found := c.replies()
-	compared, matches := int64(0), int64(0)
+	positions := c.newReplyList()
+	comparedCount, matchCount := int64(0), int64(0)
 	l.Each(start, options.rank < 0, func(i int, item []byte) bool {
 		if bytes.Equal(item, c.arg(2)) {
-			matches++
-			if matches >= rank {
-				found.add(reply.Int(int64(i)))
+			matchCount++
+			if matchCount >= rank {
+				positions.add(reply.Int(int64(i)))
 			}
 		}
-		compared++
-		return compared != options.maxLen && found.wantsMore(options.count)
+		comparedCount++
+		return comparedCount != options.maxLen && positions.wantsMore(options.count)
 	})
 	switch {
 	case options.hasCount:
-		c.answer(found.array())
-	case found.Len() == 0:
+		c.answer(positions.array())
+	case positions.Len() == 0:
 		c.answer(reply.Null())
 	default:
-		c.answer(found.array().Elems[0])
+		c.answer(positions.array().Elems[0])
 	}
 }
 
@@ -77,7 +77,7 @@ func (c *Call) lposOptions() lposOptions {
 
 // nonNegativeArg parses argument i as a non-negative integer. If it is invalid, the call fails with errorReply.
 func (c *Call) nonNegativeArg(i int, errorReply string) int64 {
-	n := c.toInt(c.arg(i), errorReply)
+	n := c.parseInt(c.arg(i), errorReply)
 	if n < 0 {
 		c.fail(errorReply)
 		return 0

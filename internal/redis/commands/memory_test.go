@@ -12,13 +12,13 @@ import (
 // the limit. It must be released when the command ends, because a script may repeat the
 // command.
 func TestMemoryBesideElementsCounts(t *testing.T) {
-	const builtMax = 512 << 20
+	const memoryBytesMax = 512 << 20
 	local := newLocal()
 	local.fill(3_000, "", "sadd", "s")
 	local.fill(3_000, "1", "zadd", "z")
 	isRefused := func(line string, freeBytes, times int) bool {
 		space := keyspace.New(local, local.time())
-		space.MayBuild(builtMax - freeBytes)
+		space.MayBuild(memoryBytesMax - freeBytes)
 		for range times {
 			Run(&Env{Space: space, Level: protocol.Level3}, bytes.Fields([]byte(line)))
 		}

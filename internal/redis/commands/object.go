@@ -97,37 +97,37 @@ func encoding(k *keyspace.Key) string {
 	return encodingIf(len(k.Bytes()) <= embeddedBytesMax, "embstr", "raw")
 }
 
-func encodingIf(compact bool, compactName, otherName string) string {
-	if compact {
+func encodingIf(isCompact bool, compactName, otherName string) string {
+	if isCompact {
 		return compactName
 	}
 	return otherName
 }
 
 func hashIsCompact(h *keyspace.Hash) bool {
-	compact := h.Len() <= hashCompactMax
+	isCompact := h.Len() <= hashCompactMax
 	h.Each(func(name, value []byte) bool {
-		compact = compact && len(name) <= compactBytesMax && len(value) <= compactBytesMax
-		return compact
+		isCompact = isCompact && len(name) <= compactBytesMax && len(value) <= compactBytesMax
+		return isCompact
 	})
-	return compact
+	return isCompact
 }
 
 func setIsCompact(s *keyspace.Set) bool {
-	compact := s.Len() <= setCompactMax
+	isCompact := s.Len() <= setCompactMax
 	s.Each(func(member []byte) bool {
 		_, isInt := syntax.ParseInt(member)
-		compact = compact && isInt
-		return compact
+		isCompact = isCompact && isInt
+		return isCompact
 	})
-	return compact
+	return isCompact
 }
 
 func zsetIsCompact(z *keyspace.ZSet) bool {
-	compact := z.Len() <= zsetCompactMax
+	isCompact := z.Len() <= zsetCompactMax
 	z.Each(0, false, func(member []byte, _ float64) bool {
-		compact = compact && len(member) <= compactBytesMax
-		return compact
+		isCompact = isCompact && len(member) <= compactBytesMax
+		return isCompact
 	})
-	return compact
+	return isCompact
 }

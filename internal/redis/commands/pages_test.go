@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/size"
 )
 
-// Paged collections must behave like inline ones. These tests lower the page size, so that
-// even small collections are paged.
+// A large collection is stored in parts, called pages. It must behave like a small one, which is stored in one record.
+// These tests lower the page size, so that even small collections have pages.
 
 func useSmallPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
 

@@ -8,7 +8,7 @@ const repeatBytes = 256
 // randomCount parses the count of HRANDFIELD or ZRANDMEMBER, and reports whether the given option follows it. A
 // negative count allows repeated elements.
 func (c *Call) randomCount(option string) (n int, hasOption bool) {
-	count := c.intIn(2, -math.MaxInt64, math.MaxInt64)
+	count := c.intArgInRange(2, -math.MaxInt64, math.MaxInt64)
 	switch {
 	case len(c.args) > 4, len(c.args) == 4 && !c.argIs(3, option):
 		c.fail(errSyntax)
@@ -18,10 +18,11 @@ func (c *Call) randomCount(option string) (n int, hasOption bool) {
 	return int(count), len(c.args) == 4
 }
 
-// repeat implements a negative count, which asks for -count random elements that may repeat. It calls the function draw
-// once for each of them. That function picks an element, and returns its size. repeat does nothing if count is not
-// negative, or if the collection's length is 0. An excessive count stops the program before anything is drawn.
-func (c *Call) repeat(count, length int, draw func() (bytes int)) {
+// drawWithRepeats implements a negative count, which asks for -count random elements that may repeat. It calls the
+// function draw once for each of them. That function picks an element, and returns its size. drawWithRepeats does
+// nothing if count is not negative, or if the collection's length is 0. An excessive count stops the program before
+// anything is drawn.
+func (c *Call) drawWithRepeats(count, length int, draw func() (bytes int)) {
 	if count >= 0 || length == 0 {
 		return
 	}

@@ -26,8 +26,8 @@ type localDB struct {
 	resp3  bool
 	// usedKeys lists the keys that the last command read.
 	usedKeys []string
-	// listed is true if the last command listed the names of keys.
-	listed bool
+	// hasListedKeys is true if the last command listed the names of keys.
+	hasListedKeys bool
 
 	// shortStrings disables large strings, as feature levels below 3 do.
 	shortStrings bool
@@ -55,7 +55,7 @@ func (l *localDB) Load(name []byte) (keyspace.Stored, bool, error) {
 
 // List implements keyspace.Lister.
 func (l *localDB) List(prefix []byte) (names [][]byte, known bool) {
-	l.listed = true
+	l.hasListedKeys = true
 	for name := range l.stored {
 		if strings.HasPrefix(name, string(prefix)) && keyname.Reserved([]byte(name)) == keyname.Reserved(prefix) {
 			names = append(names, []byte(name))
@@ -65,13 +65,13 @@ func (l *localDB) List(prefix []byte) (names [][]byte, known bool) {
 	return names, true
 }
 
-// do runs a command as a separate program, and stores its changes.
+// do runs a single command in its own Space, stores its changes, and returns the encoded reply.
 func (l *localDB) do(args ...string) string {
 	bytes := make([][]byte, len(args))
 	for i, a := range args {
 		bytes[i] = []byte(a)
 	}
-	l.usedKeys, l.listed = nil, false
+	l.usedKeys, l.hasListedKeys = nil, false
 	space := keyspace.New(l, l.time())
 	space.Select(l.db)
 	env := &Env{Space: space, Random: l.random, Level: protocol.Level2}
@@ -122,7 +122,7 @@ func (l *localDB) violation(args [][]byte, r reply.Reply, changes []keyspace.Cha
 		return "it succeeds with arguments that are wrong for KeysOf"
 	}
 	// SORT patterns and listings use keys that the arguments do not name.
-	if strings.HasPrefix(c.Name, "sort") || l.listed {
+	if strings.HasPrefix(c.Name, "sort") || l.hasListedKeys {
 		return ""
 	}
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c keyspace.Change) bool { return c.Page })

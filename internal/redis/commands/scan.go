@@ -17,21 +17,21 @@ type scanPage func(k *keyspace.Key, cursor uint64, count int, add func(name []by
 
 // scan implements HSCAN, SSCAN and ZSCAN.
 func (c *Call) scan(kind keyspace.Kind, scanOnePage scanPage) {
-	cursor := c.cursor(2)
+	cursor := c.cursorArg(2)
 	k := c.keyOfKind(1, kind)
-	var found [][]byte
+	var elements [][]byte
 	// Redis does not validate the options if the key is absent.
 	if k.Exists() {
 		count, pattern := c.scanOptions(3)
 		cursor = scanOnePage(k, cursor, count, func(name []byte, values ...[]byte) {
 			if pattern == nil || glob.Match(pattern, name) {
-				found = append(append(found, name), values...)
+				elements = append(append(elements, name), values...)
 			}
 		})
 	} else {
 		cursor = 0
 	}
-	c.answer(reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(found)))
+	c.answer(reply.Array(reply.Text(strconv.FormatUint(cursor, 10)), reply.Bulks(elements)))
 }
 
 // scanOptions parses COUNT and MATCH from argument i on.
@@ -53,8 +53,8 @@ func (c *Call) scanOptions(i int) (count int, pattern []byte) {
 	return max(count, 1), pattern
 }
 
-// cursor parses argument i as the cursor of a scan.
-func (c *Call) cursor(i int) uint64 {
+// cursorArg parses argument i as the cursor of a scan.
+func (c *Call) cursorArg(i int) uint64 {
 	cursor, ok := parseCursor(c.arg(i))
 	if !ok {
 		c.fail("ERR invalid cursor")

@@ -42,7 +42,7 @@ func runPing(c *Call) {
 }
 
 func runSelect(c *Call) {
-	db := c.database(1)
+	db := c.databaseArg(1)
 	c.Space.Select(db)
 	c.answer(reply.OK())
 }

@@ -14,10 +14,10 @@ func setAlgebraFamily() family {
 	return family{
 		"sintercard":  runSInterCard,
 		"sinter":      runCombine(intersect),
-		"sunion":      runCombine(unite),
+		"sunion":      runCombine(union),
 		"sdiff":       runCombine(subtract),
 		"sinterstore": runCombineStore(intersect),
-		"sunionstore": runCombineStore(unite),
+		"sunionstore": runCombineStore(union),
 		"sdiffstore":  runCombineStore(subtract),
 	}
 }
@@ -82,7 +82,7 @@ func eachCommon(sets []*keyspace.Set, visit func(member []byte) bool) {
 // mapEntryBytes estimates the memory of a member in a Go map, excluding its name.
 const mapEntryBytes = 40
 
-func unite(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
+func union(space *keyspace.Space, sets []*keyspace.Set) (members [][]byte) {
 	seen := make(map[string]struct{})
 	defer func() { space.Frees(mapEntryBytes * len(seen)) }()
 	for _, s := range sets {
@@ -130,17 +130,17 @@ func runSInterCard(c *Call) {
 		return
 	}
 	end := 2 + int(n)
-	limit := c.limit(end)
-	found := int64(0)
+	limit := c.limitOption(end)
+	memberCount := int64(0)
 	eachCommon(c.sets(2, end), func([]byte) bool {
-		found++
-		return found != limit
+		memberCount++
+		return memberCount != limit
 	})
-	c.answerInt(int(found))
+	c.answerInt(int(memberCount))
 }
 
-// limit parses the LIMIT option, starting at argument i. It returns 0 if there is none.
-func (c *Call) limit(i int) (limit int64) {
+// limitOption parses the LIMIT option, starting at argument i. It returns 0 if there is none.
+func (c *Call) limitOption(i int) (limit int64) {
 	for ; i < len(c.args); i += 2 {
 		if !c.argIs(i, "limit") || i+1 == len(c.args) {
 			c.fail(errSyntax)

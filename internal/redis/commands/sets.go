@@ -105,10 +105,10 @@ func runSRandMember(c *Call) {
 		c.answer(reply.Bulks(c.sample(s, n)))
 		return
 	}
-	all := membersOf(s)
+	members := membersOf(s)
 	var picked [][]byte
-	c.repeat(n, len(all), func() (bytes int) {
-		member := all[c.Random.IntN(len(all))]
+	c.drawWithRepeats(n, len(members), func() (bytes int) {
+		member := members[c.Random.IntN(len(members))]
 		picked = append(picked, member)
 		return len(member)
 	})

@@ -187,8 +187,8 @@ func setGrammar(n int) grammar {
 func TestRandomSetsLikeRedis(t *testing.T) {
 	for seed, n := range []int{6, 40, 2000} {
 		g := setGrammar(n)
-		first := "sadd a " + strings.Join(g["MEMBER"], " ")
-		randomLikeRedis(t, uint64(seed), g, first, 3000, "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
+		firstCommand := "sadd a " + strings.Join(g["MEMBER"], " ")
+		randomLikeRedis(t, uint64(seed), g, firstCommand, 3000, "smembers", "sscan", "spop", "sinter", "sunion", "sdiff")
 	}
 }
 

@@ -48,7 +48,7 @@ func (o *sortOptions) parse(c *Call) {
 			o.offset = c.intArg(i + 1)
 			o.count = c.intArg(i + 2)
 			i += 2
-		case c.argIs(i, "store") && argsLeft >= 1 && !c.command.Reads():
+		case c.argIs(i, "store") && argsLeft >= 1 && !c.entry.Reads():
 			i++
 			o.storeArg = i
 		case c.argIs(i, "by") && argsLeft >= 1:
@@ -134,20 +134,20 @@ func (c *Call) sort(elements [][]byte, o *sortOptions) {
 		return
 	}
 	items := make([]sortItem, len(elements))
-	valid := true
+	allAreNumbers := true
 	for i, e := range elements {
-		w := sortItem{element: e, text: e}
+		item := sortItem{element: e, text: e}
 		if o.byPattern != nil {
-			w.text = c.lookup(o.byPattern, e)
+			item.text = c.lookup(o.byPattern, e)
 		}
 		if !o.alpha {
-			var exact, ok bool
-			w.score, exact, ok = syntax.ParseLoosely(w.text)
-			valid = valid && exact && ok
+			var isExact, ok bool
+			item.score, isExact, ok = syntax.ParseLoosely(item.text)
+			allAreNumbers = allAreNumbers && isExact && ok
 		}
-		items[i] = w
+		items[i] = item
 	}
-	if !valid {
+	if !allAreNumbers {
 		c.fail("ERR One or more scores can't be converted into double")
 		return
 	}
@@ -157,8 +157,8 @@ func (c *Call) sort(elements [][]byte, o *sortOptions) {
 		}
 		return o.compare(a, b)
 	})
-	for i, w := range items {
-		elements[i] = w.element
+	for i, item := range items {
+		elements[i] = item.element
 	}
 }
 

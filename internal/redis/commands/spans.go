@@ -7,17 +7,17 @@ type indexRange struct{ first, last int64 }
 func (c *Call) indexRangeArg(i int) indexRange { return indexRange{c.intArg(i), c.intArg(i + 1)} }
 
 // resolve resolves the range for a sequence of n elements, and returns it as [from, to).
-func (s indexRange) resolve(n int) (from, to int) {
+func (r indexRange) resolve(n int) (from, to int) {
 	length := int64(n)
-	if s.first < 0 {
-		s.first = max(s.first+length, 0)
+	if r.first < 0 {
+		r.first = max(r.first+length, 0)
 	}
-	if s.last < 0 {
-		s.last += length
+	if r.last < 0 {
+		r.last += length
 	}
-	s.last = min(s.last, length-1)
-	if s.first > s.last {
+	r.last = min(r.last, length-1)
+	if r.first > r.last {
 		return 0, 0
 	}
-	return int(s.first), int(s.last) + 1
+	return int(r.first), int(r.last) + 1
 }

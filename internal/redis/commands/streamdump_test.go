@@ -44,14 +44,14 @@ func TestStreamDumpsAreExchangedWithRedis(t *testing.T) {
 		for _, line := range strings.Split(script, "\n") {
 			redis(words(line)...)
 		}
-		want, redisDump := content(redis), bulk(redis("dump", "k"))
+		want, redisDump := content(redis), bulkString(redis("dump", "k"))
 		if strings.HasPrefix(want, "-") {
 			t.Fatalf("%s: there is no stream: %s", name, want)
 		}
 		if r := local.do("restore", "k", "0", redisDump); r != "+OK\r\n" || content(local.do) != want {
 			t.Errorf("%s: Flotilla did not restore the dump of Redis correctly: %.100q\n got %.2000q\nwant %.2000q", name, r, content(local.do), want)
 		}
-		localDump := bulk(local.do("dump", "k"))
+		localDump := bulkString(local.do("dump", "k"))
 		if r := redis("restore", "k", "0", localDump, "replace"); r != "+OK\r\n" || content(redis) != want {
 			t.Errorf("%s: Redis did not restore the dump of Flotilla correctly: %.100q\n got %.2000q\nwant %.2000q", name, r, content(redis), want)
 		}
@@ -70,14 +70,14 @@ func TestOldStreamDumps(t *testing.T) {
 	local := newLocal()
 	server.Do(t, "xadd", "k", "5-1", "a", "1")
 	server.Do(t, "xadd", "k", "6-1", "a", "2")
-	dump := bulk(server.Do(t, "dump", "k"))
+	dump := bulkString(server.Do(t, "dump", "k"))
 	value := dump[1 : len(dump)-10]
 	// Cut off the first ID, the highest deleted ID, the count of added entries, and the count of groups.
 	end := len(value) - 6
 	// The group is named "g", has the last ID 5-1, and has no pending entries or consumers.
 	group := "\x01g\x05\x01\x00\x00"
-	old := withChecksum([]byte("\x0f" + value[:end] + "\x01" + group))
-	for _, args := range [][]string{{"restore", "k", "0", old, "replace"}, {"xinfo", "stream", "k"}, {"xinfo", "groups", "k"}} {
+	oldDump := withChecksum([]byte("\x0f" + value[:end] + "\x01" + group))
+	for _, args := range [][]string{{"restore", "k", "0", oldDump, "replace"}, {"xinfo", "stream", "k"}, {"xinfo", "groups", "k"}} {
 		if want, got := server.Do(t, args...), local.do(args...); got != want {
 			t.Errorf("%.20q\n got %q\nwant %q", args, got, want)
 		}
@@ -97,8 +97,8 @@ func TestRestoredStreamsAreLimited(t *testing.T) {
 	server.Do(t, "config", "set", "stream-node-max-bytes", "0")
 	server.Do(t, "config", "set", "stream-node-max-entries", "0")
 	server.Do(t, "eval", "for i = 1, 24000 do redis.call('xadd', 'k', '*', ARGV[1], 1) end", "0", string(name))
-	dump := bulk(server.Do(t, "dump", "k"))
+	dump := bulkString(server.Do(t, "dump", "k"))
 	if got := newLocal().do("restore", "k", "0", dump); len(dump) > 300_000 || !strings.Contains(got, "too large") {
-		t.Errorf("a dump of %d bytes: %s", len(dump), got)
+		t.Errorf("RESTORE of a dump of %d bytes replied %s, want a dump of at most 300,000 bytes and an error about the size", len(dump), got)
 	}
 }

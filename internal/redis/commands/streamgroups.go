@@ -15,8 +15,8 @@ type groupRead struct {
 	group  *keyspace.Group
 	// onlyNew is true if the ID is ">", which asks for entries that were never delivered.
 	onlyNew bool
-	// If onlyNew is false, the call reads the pending entries with IDs greater than the field after.
-	after keyspace.EntryID
+	// afterID applies if onlyNew is false. The call then reads the pending entries with IDs greater than it.
+	afterID keyspace.EntryID
 }
 
 func runXReadGroup(c *Call) {
@@ -64,16 +64,16 @@ func (c *Call) parseGroupRead(r *groupRead, keyArg int, o *syntax.StreamRead) {
 	case ">":
 		r.onlyNew = true
 	default:
-		r.after = c.entryID(idArg)
+		r.afterID = c.entryID(idArg)
 		// Redis treats the maximum ID like ">".
-		r.onlyNew = r.after == keyspace.MaxEntryID
+		r.onlyNew = r.afterID == keyspace.MaxEntryID
 	}
 }
 
 // deliver gives the next entries of the stream to a consumer.
 func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	s, g := r.stream, r.group
-	entries := c.replies()
+	entries := c.newReplyList()
 	var ids []keyspace.EntryID
 	lastID, entriesRead := g.LastID, g.Read
 	from, _ := lastID.Next()
@@ -96,12 +96,12 @@ func (c *Call) deliver(r *groupRead, consumer *keyspace.Consumer, o *syntax.Stre
 func (c *Call) readPending(r *groupRead, consumer *keyspace.Consumer, o *syntax.StreamRead) reply.Reply {
 	r.group.See(consumer)
 	var pending []keyspace.Pending
-	from, _ := r.after.Next()
+	from, _ := r.afterID.Next()
 	r.group.Each(consumer, from, func(p keyspace.Pending) bool {
 		pending = append(pending, p)
 		return int64(len(pending)) != o.Count
 	})
-	entries := c.replies()
+	entries := c.newReplyList()
 	for _, p := range pending {
 		e, exists := r.stream.Get(p.ID)
 		if !exists {
@@ -178,8 +178,8 @@ SETID <key> <group> <id|$> [ENTRIESREAD <count>]
 
 // groupOptions are the options of XGROUP CREATE and SETID.
 type groupOptions struct {
-	mayCreate   bool
-	entriesRead int64
+	mayCreateStream bool
+	entriesRead     int64
 }
 
 func (c *Call) groupOptions(isCreate bool) (o groupOptions) {
@@ -187,7 +187,7 @@ func (c *Call) groupOptions(isCreate bool) (o groupOptions) {
 	for i := 5; i < len(c.args); i++ {
 		switch {
 		case isCreate && c.argIs(i, "mkstream"):
-			o.mayCreate = true
+			o.mayCreateStream = true
 		case c.argIs(i, "entriesread") && i+1 < len(c.args):
 			i++
 			o.entriesRead = c.intArg(i)
@@ -202,9 +202,9 @@ func (c *Call) groupOptions(isCreate bool) (o groupOptions) {
 }
 
 // groupStream returns the stream that argument 2 names and, if it exists, the group that argument 3 names.
-func (c *Call) groupStream(mayCreate bool) (*keyspace.Stream, *keyspace.Group) {
+func (c *Call) groupStream(mayCreateStream bool) (*keyspace.Stream, *keyspace.Group) {
 	s := c.stream(2)
-	if !mayCreate && !c.key(2).Exists() {
+	if !mayCreateStream && !c.key(2).Exists() {
 		c.fail("ERR The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to " +
 			"use the MKSTREAM option to create an empty stream automatically.")
 	}
@@ -227,7 +227,7 @@ func (c *Call) failNoGroup() {
 
 func runXGroupCreate(c *Call) {
 	o := c.groupOptions(true)
-	s, _ := c.groupStream(o.mayCreate)
+	s, _ := c.groupStream(o.mayCreateStream)
 	start := s.LastID
 	if string(c.arg(4)) != "$" {
 		start = c.entryID(4)
@@ -246,7 +246,7 @@ func runXGroupSetID(c *Call) {
 	s, g := c.existingGroup()
 	start := s.LastID
 	if string(c.arg(4)) != "$" {
-		start = c.anyID(4, 0)
+		start = c.idOrExtremeArg(4, 0)
 	}
 	if !c.failed() {
 		g.Move(start, o.entriesRead)

@@ -11,15 +11,15 @@ const errStreamID = "ERR Invalid stream ID specified as stream command argument"
 
 // parseID parses an entry ID such as 1700000000000-1. defaultSeq is the default for a missing sequence number.
 func parseID(arg []byte, defaultSeq uint64) (id keyspace.EntryID, ok bool) {
-	time, rest, hasSeq := bytes.Cut(arg, []byte("-"))
+	timePart, seqPart, hasSeq := bytes.Cut(arg, []byte("-"))
 	id.Number = defaultSeq
 	if hasSeq {
-		id.Number, ok = parseUint(rest)
+		id.Number, ok = parseUint(seqPart)
 		if !ok {
 			return id, false
 		}
 	}
-	id.Time, ok = parseUint(time)
+	id.Time, ok = parseUint(timePart)
 	return id, ok
 }
 
@@ -67,7 +67,7 @@ func (c *Call) rangeEndID(i int) keyspace.EntryID {
 func (c *Call) rangeBoundID(i int, defaultSeq uint64, stepInward func(keyspace.EntryID) (keyspace.EntryID, bool), errorReply string) keyspace.EntryID {
 	arg := c.arg(i)
 	if len(arg) < 2 || arg[0] != '(' {
-		return c.anyID(i, defaultSeq)
+		return c.idOrExtremeArg(i, defaultSeq)
 	}
 	id, ok := stepInward(c.toID(arg[1:], defaultSeq))
 	if !ok {
@@ -76,8 +76,8 @@ func (c *Call) rangeBoundID(i int, defaultSeq uint64, stepInward func(keyspace.E
 	return id
 }
 
-// anyID parses argument i as an ID, which may also be - for the lowest one and + for the highest one.
-func (c *Call) anyID(i int, defaultSeq uint64) keyspace.EntryID {
+// idOrExtremeArg parses argument i as an ID, which may also be - for the lowest one and + for the highest one.
+func (c *Call) idOrExtremeArg(i int, defaultSeq uint64) keyspace.EntryID {
 	switch string(c.arg(i)) {
 	case "-":
 		return keyspace.EntryID{}

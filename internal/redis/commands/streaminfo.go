@@ -97,17 +97,17 @@ func runXInfoFull(c *Call) {
 // describeGroup describes a group for XINFO STREAM FULL. It lists at most count pending entries for the group and for
 // each consumer, or all of them if count is 0.
 func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64) reply.Reply {
-	pending := c.replies()
-	pendingOf := make(map[*keyspace.Consumer]*replies)
+	pending := c.newReplyList()
+	pendingOf := make(map[*keyspace.Consumer]*replyList)
 	if count == 0 {
 		count = math.MaxInt64
 	}
 	// remaining is how many entries the consumers' lists still need. Once those lists are complete, the group's list is
 	// complete too.
 	remaining := int64(0)
-	for _, m := range g.Consumers {
-		remaining += min(int64(m.Pending), count)
-		pendingOf[m] = c.replies()
+	for _, consumer := range g.Consumers {
+		remaining += min(int64(consumer.Pending), count)
+		pendingOf[consumer] = c.newReplyList()
 	}
 	g.Each(nil, keyspace.EntryID{}, func(p keyspace.Pending) bool {
 		consumerPending := pendingOf[p.Consumer]
@@ -125,12 +125,12 @@ func (c *Call) describeGroup(s *keyspace.Stream, g *keyspace.Group, count int64)
 		return remaining > 0
 	})
 	var consumers []reply.Reply
-	for _, m := range g.Consumers {
+	for _, consumer := range g.Consumers {
 		consumers = append(consumers, reply.Map(
-			reply.Text("name"), reply.Bulk(m.Name),
-			reply.Text("seen-time"), reply.Int(m.Seen),
-			reply.Text("pel-count"), reply.Int(int64(m.Pending)),
-			reply.Text("pending"), pendingOf[m].array(),
+			reply.Text("name"), reply.Bulk(consumer.Name),
+			reply.Text("seen-time"), reply.Int(consumer.Seen),
+			reply.Text("pel-count"), reply.Int(int64(consumer.Pending)),
+			reply.Text("pending"), pendingOf[consumer].array(),
 		))
 	}
 	return reply.Map(
@@ -189,11 +189,11 @@ func runXInfoConsumers(c *Call) {
 		return
 	}
 	var consumers []reply.Reply
-	for _, m := range g.Consumers {
+	for _, consumer := range g.Consumers {
 		consumers = append(consumers, reply.Map(
-			reply.Text("name"), reply.Bulk(m.Name),
-			reply.Text("pending"), reply.Int(int64(m.Pending)),
-			reply.Text("idle"), reply.Int(max(c.Space.Now()-m.Seen, 0)),
+			reply.Text("name"), reply.Bulk(consumer.Name),
+			reply.Text("pending"), reply.Int(int64(consumer.Pending)),
+			reply.Text("idle"), reply.Int(max(c.Space.Now()-consumer.Seen, 0)),
 		))
 	}
 	c.answer(reply.Array(consumers...))

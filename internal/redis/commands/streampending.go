@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/reply"
 )
 
-// groupOf returns the stream and the group that arguments 1 and 2 name. If the group does not exist, it is nil and the
-// call fails.
-func (c *Call) groupOf() (*keyspace.Stream, *keyspace.Group) {
+// streamAndGroup returns the stream and the group that arguments 1 and 2 name. If the group does not exist, it is nil
+// and the call fails.
+func (c *Call) streamAndGroup() (*keyspace.Stream, *keyspace.Group) {
 	s := c.stream(1)
 	g := s.Group(c.arg(2))
 	if g == nil {
@@ -38,7 +38,7 @@ func runXPending(c *Call) {
 	if len(c.args) > 3 {
 		c.parsePending(&r)
 	}
-	_, g := c.groupOf()
+	_, g := c.streamAndGroup()
 	switch {
 	case c.failed():
 	case len(c.args) == 3:
@@ -71,9 +71,9 @@ func pendingSummary(g *keyspace.Group) reply.Reply {
 		return reply.Array(reply.Int(0), reply.Null(), reply.Null(), reply.NullArray())
 	}
 	var consumers []reply.Reply
-	for _, m := range g.Consumers {
-		if m.Pending > 0 {
-			consumers = append(consumers, reply.Array(reply.Bulk(m.Name), reply.Text(strconv.Itoa(m.Pending))))
+	for _, consumer := range g.Consumers {
+		if consumer.Pending > 0 {
+			consumers = append(consumers, reply.Array(reply.Bulk(consumer.Name), reply.Text(strconv.Itoa(consumer.Pending))))
 		}
 	}
 	first, last := g.Bounds()
@@ -81,7 +81,7 @@ func pendingSummary(g *keyspace.Group) reply.Reply {
 }
 
 func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
-	entries := c.replies()
+	entries := c.newReplyList()
 	var consumer *keyspace.Consumer
 	if r.consumer != nil {
 		consumer = g.Consumer(r.consumer)
@@ -107,17 +107,17 @@ func (c *Call) pendingEntries(g *keyspace.Group, r *pendingRange) reply.Reply {
 type claimOptions struct {
 	minIdle int64
 	ids     []keyspace.EntryID
-	// delivered is the delivery time to record, in unix ms.
-	delivered int64
-	// retries is the delivery count to record, or -1 if RETRYCOUNT was not given.
-	retries int64
-	force   bool
-	justID  bool
-	lastID  keyspace.EntryID
+	// deliveredAt is the delivery time to record, in unix ms.
+	deliveredAt int64
+	// retryCount is the delivery count to record, or -1 if RETRYCOUNT was not given.
+	retryCount int64
+	force      bool
+	justID     bool
+	lastID     keyspace.EntryID
 }
 
 func runXClaim(c *Call) {
-	s, g := c.groupOf()
+	s, g := c.streamAndGroup()
 	o := c.claimOptions()
 	if c.failed() {
 		return
@@ -125,17 +125,17 @@ func runXClaim(c *Call) {
 	if o.lastID.Compare(g.LastID) > 0 {
 		g.Move(o.lastID, g.Read)
 	}
-	var present, deleted []keyspace.EntryID
+	var existingIDs, deletedIDs []keyspace.EntryID
 	for _, id := range o.ids {
 		if s.Has(id) {
-			present = append(present, id)
+			existingIDs = append(existingIDs, id)
 		} else {
-			deleted = append(deleted, id)
+			deletedIDs = append(deletedIDs, id)
 		}
 	}
-	g.Remove(deleted)
-	claimed := c.replies()
-	for _, id := range present {
+	g.Remove(deletedIDs)
+	claimed := c.newReplyList()
+	for _, id := range existingIDs {
 		p, isPending := g.Find(id)
 		switch {
 		case isPending && o.minIdle > 0 && c.Space.Now()-p.Delivered < o.minIdle, !isPending && !o.force:
@@ -143,7 +143,7 @@ func runXClaim(c *Call) {
 		case !isPending:
 			p.Deliveries = 1
 		}
-		g.Claim(id, g.AddConsumer(c.arg(3)), o.delivered, o.deliveries(&p))
+		g.Claim(id, g.AddConsumer(c.arg(3)), o.deliveredAt, o.deliveries(&p))
 		claimed.add(claimedEntry(s, id, o.justID))
 	}
 	c.answer(claimed.array())
@@ -152,8 +152,8 @@ func runXClaim(c *Call) {
 // deliveries returns the delivery count that p has after it is claimed.
 func (o *claimOptions) deliveries(p *keyspace.Pending) uint64 {
 	switch {
-	case o.retries >= 0:
-		return uint64(o.retries)
+	case o.retryCount >= 0:
+		return uint64(o.retryCount)
 	case o.justID:
 		return p.Deliveries
 	}
@@ -169,7 +169,7 @@ func claimedEntry(s *keyspace.Stream, id keyspace.EntryID, justID bool) reply.Re
 }
 
 func (c *Call) claimOptions() (o claimOptions) {
-	o.minIdle = c.toInt(c.arg(4), "ERR Invalid min-idle-time argument for XCLAIM")
+	o.minIdle = c.parseInt(c.arg(4), "ERR Invalid min-idle-time argument for XCLAIM")
 	i := 5
 	for ; i < len(c.args); i++ {
 		id, ok := parseID(c.arg(i), 0)
@@ -179,8 +179,8 @@ func (c *Call) claimOptions() (o claimOptions) {
 		o.ids = append(o.ids, id)
 	}
 	now := c.Space.Now()
-	o.delivered = now
-	o.retries = -1
+	o.deliveredAt = now
+	o.retryCount = -1
 	for ; i < len(c.args); i++ {
 		hasValue := i+1 < len(c.args)
 		switch {
@@ -189,11 +189,11 @@ func (c *Call) claimOptions() (o claimOptions) {
 		case c.argIs(i, "justid"):
 			o.justID = true
 		case hasValue && c.argIs(i, "idle"):
-			o.delivered = now - c.claimNumber(&i, "IDLE")
+			o.deliveredAt = now - c.claimNumber(&i, "IDLE")
 		case hasValue && c.argIs(i, "time"):
-			o.delivered = c.claimNumber(&i, "TIME")
+			o.deliveredAt = c.claimNumber(&i, "TIME")
 		case hasValue && c.argIs(i, "retrycount"):
-			o.retries = c.claimNumber(&i, "RETRYCOUNT")
+			o.retryCount = c.claimNumber(&i, "RETRYCOUNT")
 		case hasValue && c.argIs(i, "lastid"):
 			i++
 			o.lastID = c.entryID(i)
@@ -201,8 +201,8 @@ func (c *Call) claimOptions() (o claimOptions) {
 			c.fail("ERR Unrecognized XCLAIM option '" + string(c.arg(i)) + "'")
 		}
 	}
-	if o.delivered < 0 || o.delivered > now && !c.Replays {
-		o.delivered = now
+	if o.deliveredAt < 0 || o.deliveredAt > now && !c.Replays {
+		o.deliveredAt = now
 	}
 	return o
 }
@@ -210,7 +210,7 @@ func (c *Call) claimOptions() (o claimOptions) {
 // claimNumber advances *i from an option to its argument, and parses that as an integer.
 func (c *Call) claimNumber(i *int, option string) int64 {
 	*i++
-	return c.toInt(c.arg(*i), "ERR Invalid "+option+" option argument for XCLAIM")
+	return c.parseInt(c.arg(*i), "ERR Invalid "+option+" option argument for XCLAIM")
 }
 
 // autoClaimOptions are the options of XAUTOCLAIM.
@@ -223,22 +223,22 @@ type autoClaimOptions struct {
 
 const errClaimCount = "ERR COUNT must be > 0"
 
-// The default and the maximum COUNT of XAUTOCLAIM. It examines up to autoClaimAttempts times COUNT entries.
+// The default and the maximum COUNT of XAUTOCLAIM. It examines up to autoClaimAttemptsPerEntry times COUNT entries.
 const (
-	autoClaimCount    = 100
-	autoClaimCountMax = math.MaxInt64 / 16
-	autoClaimAttempts = 10
+	autoClaimCountDefault     = 100
+	autoClaimCountMax         = math.MaxInt64 / 16
+	autoClaimAttemptsPerEntry = 10
 )
 
 func (c *Call) autoClaimOptions() (o autoClaimOptions) {
-	o.minIdle = c.toInt(c.arg(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")
+	o.minIdle = c.parseInt(c.arg(4), "ERR Invalid min-idle-time argument for XAUTOCLAIM")
 	o.from = c.rangeStartID(5)
-	o.count = autoClaimCount
+	o.count = autoClaimCountDefault
 	for i := 6; i < len(c.args); i++ {
 		switch {
 		case c.argIs(i, "count") && i+1 < len(c.args):
 			i++
-			o.count = c.toInt(c.arg(i), errClaimCount)
+			o.count = c.parseInt(c.arg(i), errClaimCount)
 			if o.count < 1 || o.count > autoClaimCountMax {
 				c.fail(errClaimCount)
 			}
@@ -253,12 +253,12 @@ func (c *Call) autoClaimOptions() (o autoClaimOptions) {
 
 func runXAutoClaim(c *Call) {
 	o := c.autoClaimOptions()
-	s, g := c.groupOf()
+	s, g := c.streamAndGroup()
 	if c.failed() {
 		return
 	}
 	claimable, deleted, next := o.find(s, g, c.Space.Now())
-	claimed := c.replies()
+	claimed := c.newReplyList()
 	for _, p := range claimable {
 		if !o.justID {
 			p.Deliveries++
@@ -272,7 +272,7 @@ func runXAutoClaim(c *Call) {
 
 // find returns the pending entries to claim, the pending IDs that were deleted from the stream, and the next cursor.
 func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64) (claimable []keyspace.Pending, deleted []keyspace.EntryID, next keyspace.EntryID) {
-	attempts := o.count * autoClaimAttempts
+	attempts := o.count * autoClaimAttemptsPerEntry
 	g.Each(nil, o.from, func(p keyspace.Pending) bool {
 		if attempts == 0 || int64(len(claimable)+len(deleted)) == o.count {
 			next = p.ID
@@ -291,7 +291,7 @@ func (o *autoClaimOptions) find(s *keyspace.Stream, g *keyspace.Group, now int64
 }
 
 func (c *Call) replyIDs(ids []keyspace.EntryID) reply.Reply {
-	list := c.replies()
+	list := c.newReplyList()
 	for _, id := range ids {
 		list.add(reply.Text(id.String()))
 	}

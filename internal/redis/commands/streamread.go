@@ -30,7 +30,7 @@ func (c *Call) streamRange(startArg, endArg int, backwards bool) {
 
 // entriesBetween returns up to count entries in the ID range [from, to]. A count of 0 or less means unlimited.
 func (c *Call) entriesBetween(s *keyspace.Stream, from, to keyspace.EntryID, backwards bool, count int64) reply.Reply {
-	entries := c.replies()
+	entries := c.newReplyList()
 	s.Each(from, to, backwards, func(e keyspace.Entry) bool {
 		return entries.add(replyEntry(e)) && entries.wantsMore(count)
 	})

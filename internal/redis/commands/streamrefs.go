@@ -11,17 +11,17 @@ import (
 type referencePolicy uint8
 
 const (
-	// unspecified means that no option was given. It behaves like keepReferences.
-	unspecified referencePolicy = iota
+	// noPolicy means that no option was given. It behaves like keepReferences.
+	noPolicy referencePolicy = iota
 	// keepReferences (KEEPREF) deletes the entry, but leaves it in the pending lists.
 	keepReferences
 	// deleteReferences (DELREF) deletes the entry, and removes it from the pending lists.
 	deleteReferences
-	// onlyAcknowledged (ACKED) keeps the entry.
+	// onlyAcknowledged (ACKED) keeps the entry, because only entries that all groups have acknowledged may be deleted.
 	onlyAcknowledged
 )
 
-// referencePolicyArg parses argument i as KEEPREF, DELREF or ACKED. It returns unspecified for any other argument.
+// referencePolicyArg parses argument i as KEEPREF, DELREF or ACKED. It returns noPolicy for any other argument.
 func (c *Call) referencePolicyArg(i int) referencePolicy {
 	switch {
 	case c.argIs(i, "keepref"):
@@ -31,7 +31,7 @@ func (c *Call) referencePolicyArg(i int) referencePolicy {
 	case c.argIs(i, "acked"):
 		return onlyAcknowledged
 	}
-	return unspecified
+	return noPolicy
 }
 
 // isNeeded reports whether any group has yet to receive or acknowledge an entry.
@@ -68,20 +68,20 @@ const (
 )
 
 func runXDelEx(c *Call) {
-	refs, args := c.deleteOptions(2)
+	policy, args := c.deleteOptions(2)
 	s := c.stream(1)
-	c.answerDeleted(args, c.key(1).Exists(), func(id keyspace.EntryID) int64 { return refs.delete(s, id) })
+	c.answerDeleted(args, c.key(1).Exists(), func(id keyspace.EntryID) int64 { return policy.delete(s, id) })
 }
 
 func runXAckDel(c *Call) {
-	refs, args := c.deleteOptions(3)
+	policy, args := c.deleteOptions(3)
 	s := c.stream(1)
 	g := s.Group(c.arg(2))
 	c.answerDeleted(args, g != nil, func(id keyspace.EntryID) int64 {
 		switch {
 		case g.Remove([]keyspace.EntryID{id}) == 0:
 			return entryUnknown
-		case refs.delete(s, id) == entryNeeded:
+		case policy.delete(s, id) == entryNeeded:
 			return entryNeeded
 		}
 		// An entry that was pending counts as deleted, even if it had been deleted before.
@@ -109,7 +109,7 @@ func (c *Call) answerDeleted(args [][]byte, exists bool, deleteEntry func(keyspa
 	for i := 0; i < len(args) && exists; i++ {
 		ids[i] = c.toID(args[i], 0)
 	}
-	outcomes := c.replies()
+	outcomes := c.newReplyList()
 	for i := 0; i < len(ids) && !c.failed(); i++ {
 		outcome := int64(entryUnknown)
 		if exists {
@@ -121,16 +121,16 @@ func (c *Call) answerDeleted(args [][]byte, exists bool, deleteEntry func(keyspa
 }
 
 // deleteOptions parses the arguments of XDELEX and XACKDEL, starting at argument i.
-func (c *Call) deleteOptions(i int) (refs referencePolicy, ids [][]byte) {
+func (c *Call) deleteOptions(i int) (policy referencePolicy, ids [][]byte) {
 	const errNumber = "ERR Number of IDs must be a positive integer"
 	for ; i < len(c.args) && !c.failed(); i++ {
 		switch r := c.referencePolicyArg(i); {
-		case r != unspecified && refs == unspecified:
-			refs = r
+		case r != noPolicy && policy == noPolicy:
+			policy = r
 		case !c.argIs(i, "ids") || i+1 == len(c.args):
 			c.fail(errSyntax)
 		default:
-			switch n := c.toInt(c.arg(i+1), errNumber); {
+			switch n := c.parseInt(c.arg(i+1), errNumber); {
 			case n < 1:
 				c.fail(errNumber)
 			case n > int64(len(c.args)-i-2):
@@ -141,5 +141,5 @@ func (c *Call) deleteOptions(i int) (refs referencePolicy, ids [][]byte) {
 			}
 		}
 	}
-	return refs, ids
+	return policy, ids
 }

@@ -530,12 +530,12 @@ func TestLastIDsStayWhileClientsWait(t *testing.T) {
 		"blpop s $": "blpop s $",
 	} {
 		args := bytes.Fields([]byte(line))
-		fixed, failed := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
+		pinnedArgs, errorReply := catalog.FixLastIDs(args, func(args [][]byte) reply.Reply {
 			return Run(&Env{Space: keyspace.New(local, 1)}, args)
 		})
-		got := string(bytes.Join(fixed, []byte(" ")))
-		if failed != nil {
-			got = failed.Text
+		got := string(bytes.Join(pinnedArgs, []byte(" ")))
+		if errorReply != nil {
+			got = errorReply.Text
 		}
 		if got != want || string(bytes.Join(args, []byte(" "))) != line {
 			t.Errorf("%s\n got %s\nwant %s", line, got, want)
@@ -562,7 +562,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 			t.Errorf("%s: %s, want %s", line, got, want)
 		}
 		if positions, ok := catalog.FindAtLeader(args).KeysOf(args); ok != (fault == "") || len(keys) > 0 && !slices.Equal(positions, keys) {
-			t.Errorf("%s has keys at %v", line, positions)
+			t.Errorf("%s: KeysOf returns %v, %v, which disagrees with the keys %v and the error %q of Blocks", line, positions, ok, keys, fault)
 		}
 	}
 }

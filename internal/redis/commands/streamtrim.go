@@ -7,8 +7,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// trimming holds the trim options of XADD and XTRIM.
-type trimming struct {
+// trimOptions holds the trim options of XADD and XTRIM.
+type trimOptions struct {
 	kind trimKind
 	// maxLen is the number of entries to keep (MAXLEN).
 	maxLen int64
@@ -17,8 +17,8 @@ type trimming struct {
 	// isApproximate is true for approximate trimming (~), which removes only whole blocks.
 	isApproximate bool
 	// limit is the maximum number of entries to remove. 0 means unlimited.
-	limit int64
-	refs  referencePolicy
+	limit  int64
+	policy referencePolicy
 }
 
 type trimKind uint8
@@ -33,7 +33,7 @@ const (
 const trimLimitDefault = 10_000
 
 // trim trims a stream and returns how many entries it has removed.
-func (t *trimming) trim(s *keyspace.Stream) int {
+func (t *trimOptions) trim(s *keyspace.Stream) int {
 	excess := 0
 	switch t.kind {
 	case trimLength:
@@ -42,14 +42,14 @@ func (t *trimming) trim(s *keyspace.Stream) int {
 		excess = s.Before(t.minID)
 	}
 	limit := int(min(t.limit, math.MaxInt32))
-	if t.refs == keepReferences || t.refs == unspecified || len(s.Groups()) == 0 {
+	if t.policy == keepReferences || t.policy == noPolicy || len(s.Groups()) == 0 {
 		return s.Trim(excess, t.isApproximate, limit)
 	}
 	if limit > 0 {
 		excess = min(excess, limit)
 	}
 	ids := t.oldest(s, excess)
-	if t.refs == deleteReferences {
+	if t.policy == deleteReferences {
 		removePending(s, ids)
 		return s.Trim(len(ids), false, 0)
 	}
@@ -65,19 +65,19 @@ func (t *trimming) trim(s *keyspace.Stream) int {
 }
 
 // oldest returns the IDs of up to n of the oldest entries that may be trimmed.
-func (t *trimming) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID) {
+func (t *trimOptions) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID) {
 	if n <= 0 {
 		return nil
 	}
 	last := keyspace.MaxEntryID
-	if t.refs == onlyAcknowledged {
+	if t.policy == onlyAcknowledged {
 		last = deliveredToAll(s)
 	}
 	s.Each(keyspace.EntryID{}, last, false, func(e keyspace.Entry) bool {
 		if t.kind == trimID && e.ID.Compare(t.minID) >= 0 {
 			return false
 		}
-		if t.refs != onlyAcknowledged || !isNeeded(s, e.ID) {
+		if t.policy != onlyAcknowledged || !isNeeded(s, e.ID) {
 			ids = append(ids, e.ID)
 		}
 		return len(ids) < n
@@ -87,7 +87,7 @@ func (t *trimming) oldest(s *keyspace.Stream, n int) (ids []keyspace.EntryID) {
 
 // addOptions are the options of XADD.
 type addOptions struct {
-	trimming
+	trimOptions
 	mustExist bool
 	id        keyspace.EntryID
 	// generateID is true if the ID is *, so that all of it is generated.
@@ -110,43 +110,43 @@ func (c *Call) addOptions() (o addOptions) {
 			o.mustExist = true
 			continue
 		}
-		used := c.trimOption(i, &o.trimming, &hasLimit)
-		if used == 0 {
+		argCount := c.trimOption(i, &o.trimOptions, &hasLimit)
+		if argCount == 0 {
 			c.newEntryID(i, &o)
 			break
 		}
-		i += used - 1
+		i += argCount - 1
 	}
 	o.firstFieldArg = i + 1
-	c.checkLimit(&o.trimming, hasLimit)
+	c.checkLimit(&o.trimOptions, hasLimit)
 	return o
 }
 
 // newEntryID parses the ID of a new entry, which may end with "-*".
 func (c *Call) newEntryID(i int, o *addOptions) {
-	time, generateSeq := bytes.CutSuffix(c.arg(i), []byte("-*"))
+	timePart, generateSeq := bytes.CutSuffix(c.arg(i), []byte("-*"))
 	if !generateSeq {
 		o.id = c.entryID(i)
 		return
 	}
 	var ok bool
 	o.generateSeq = true
-	o.id.Time, ok = parseUint(time)
+	o.id.Time, ok = parseUint(timePart)
 	if !ok {
 		c.fail(errStreamID)
 	}
 }
 
 // trimOptions parses the arguments of XTRIM.
-func (c *Call) trimOptions() (t trimming) {
+func (c *Call) trimOptions() (t trimOptions) {
 	var hasLimit bool
 	for i := 2; i < len(c.args); {
-		used := c.trimOption(i, &t, &hasLimit)
-		if used == 0 {
+		argCount := c.trimOption(i, &t, &hasLimit)
+		if argCount == 0 {
 			c.fail(errSyntax)
 			break
 		}
-		i += used
+		i += argCount
 	}
 	c.checkLimit(&t, hasLimit)
 	return t
@@ -154,11 +154,11 @@ func (c *Call) trimOptions() (t trimming) {
 
 // trimOption parses the option at argument i. It returns the number of arguments that it consumed, or 0 if this is not
 // a trim option.
-func (c *Call) trimOption(i int, t *trimming, hasLimit *bool) (used int) {
+func (c *Call) trimOption(i int, t *trimOptions, hasLimit *bool) (argCount int) {
 	lastArg := len(c.args) - 1
-	switch refs := c.referencePolicyArg(i); {
-	case refs != unspecified && t.refs == unspecified:
-		t.refs = refs
+	switch policy := c.referencePolicyArg(i); {
+	case policy != noPolicy && t.policy == noPolicy:
+		t.policy = policy
 		return 1
 	case i == lastArg:
 		return 0
@@ -193,11 +193,11 @@ func (c *Call) trimOption(i int, t *trimming, hasLimit *bool) (used int) {
 }
 
 // checkLimit validates LIMIT against the other options, and applies its default. hasLimit is true if LIMIT was given.
-func (c *Call) checkLimit(t *trimming, hasLimit bool) {
+func (c *Call) checkLimit(t *trimOptions, hasLimit bool) {
 	switch {
 	case t.limit > 0 && t.kind == noTrim:
 		c.fail("ERR syntax error, LIMIT cannot be used without specifying a trimming strategy")
-	case t.kind == noTrim && c.command.Name == "xtrim":
+	case t.kind == noTrim && c.entry.Name == "xtrim":
 		c.fail("ERR syntax error, XTRIM must be called with a trimming strategy")
 	case hasLimit && !t.isApproximate:
 		c.fail("ERR syntax error, LIMIT cannot be used without the special ~ option")

@@ -94,7 +94,7 @@ func runSet(c *Call) {
 	o := c.valueOptions(3, syntax.OfSet)
 	expires := int64(0)
 	if o.Time != 0 {
-		expires = c.expiry(o.Time, o.Timing)
+		expires = c.positiveExpiryArg(o.Time, o.Timing)
 	}
 	k := c.key(1)
 	c.answer(reply.OK())
@@ -142,7 +142,7 @@ func runSetNX(c *Call) {
 }
 
 func runSetEx(c *Call) {
-	expires := c.expiry(2, syntax.TimingIn(c.command.Name))
+	expires := c.positiveExpiryArg(2, syntax.TimingIn(c.entry.Name))
 	c.answer(reply.OK())
 	c.write(c.key(1), c.arg(3), expires)
 }
@@ -168,7 +168,7 @@ func runGetEx(c *Call) {
 		expires = 0
 	case o.Time != 0 && k.Exists():
 		// Redis validates the time only if the key exists.
-		expires = c.expiry(o.Time, o.Timing)
+		expires = c.positiveExpiryArg(o.Time, o.Timing)
 	}
 	if !c.failed() {
 		c.answerValue(k.Bytes())
@@ -196,7 +196,7 @@ func runMSetNX(c *Call) {
 
 func runMSetEx(c *Call) {
 	const errNumber = "ERR invalid numkeys value"
-	n := c.toInt(c.arg(1), errNumber)
+	n := c.parseInt(c.arg(1), errNumber)
 	switch {
 	case n < 1 || n > math.MaxInt32:
 		c.fail(errNumber)
@@ -208,16 +208,16 @@ func runMSetEx(c *Call) {
 	end := 2 + 2*int(n)
 	o := c.valueOptions(end, syntax.OfMSetEx)
 	expires := int64(0)
-	allowed := true
+	isAllowed := true
 	if o.Time != 0 {
-		expires = c.expiry(o.Time, o.Timing)
+		expires = c.positiveExpiryArg(o.Time, o.Timing)
 	}
 	for i := 2; i < end; i += 2 {
 		c.checkSize(c.key(i), len(c.arg(i+1)))
-		allowed = allowed && conditionAllows(&o, c.key(i))
+		isAllowed = isAllowed && conditionAllows(&o, c.key(i))
 	}
-	c.answerBool(allowed)
-	for i := 2; i < end && allowed; i += 2 {
+	c.answerBool(isAllowed)
+	for i := 2; i < end && isAllowed; i += 2 {
 		k := c.key(i)
 		if o.KeepExpiry {
 			expires = k.Expires()
@@ -267,19 +267,19 @@ func runSetRange(c *Call) {
 }
 
 func runGetRange(c *Call) {
-	s := c.indexRangeArg(2)
+	indexes := c.indexRangeArg(2)
 	k := c.stringKey(1)
-	from, to := s.resolveClamped(k.Size())
+	from, to := indexes.resolveClamped(k.Size())
 	c.answer(reply.Bulk(k.Part(from, to)))
 }
 
 // resolveClamped is like resolve, but clamps an end before the start of the string to 0, as GETRANGE and BITCOUNT do.
-func (s indexRange) resolveClamped(n int) (from, to int) {
-	if s.first < 0 && s.last < 0 && s.first > s.last {
+func (r indexRange) resolveClamped(n int) (from, to int) {
+	if r.first < 0 && r.last < 0 && r.first > r.last {
 		return 0, 0
 	}
-	if s.last < 0 {
-		s.last = max(s.last+int64(n), 0)
+	if r.last < 0 {
+		r.last = max(r.last+int64(n), 0)
 	}
-	return s.resolve(n)
+	return r.resolve(n)
 }

@@ -361,19 +361,19 @@ func testLongStrings(t *testing.T, maxBytes int) {
 	redis := redistest.Start(t, "--proto-max-bulk-len", strconv.Itoa(maxBytes))
 	local := newLocal()
 	local.shortStrings = maxBytes == limits.ValueBytesMax
-	full := strings.Repeat("x", maxBytes)
+	longestValue := strings.Repeat("x", maxBytes)
 	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
-	end, last, bits, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)
+	endOffset, lastOffset, endBit, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)
 	for _, args := range [][]string{
-		{"set", "k", full},
+		{"set", "k", longestValue},
 		{"append", "k", "y"},
 		{"append", "k", ""},
-		{"setrange", "k", end, "y"},
-		{"setrange", "k", last, "y"},
-		{"setrange", "k", last, "yz"},
+		{"setrange", "k", endOffset, "y"},
+		{"setrange", "k", lastOffset, "y"},
+		{"setrange", "k", lastOffset, "yz"},
 		{"setbit", "k", lastBit, "1"},
-		{"setbit", "k", bits, "1"},
-		{"bitfield", "k", "set", "u8", bits, "1"},
+		{"setbit", "k", endBit, "1"},
+		{"bitfield", "k", "set", "u8", endBit, "1"},
 		{"bitcount", "k"},
 		{"getrange", "k", "-2", "-1"},
 	} {
@@ -386,12 +386,12 @@ func testLongStrings(t *testing.T, maxBytes int) {
 		}
 	}
 	for _, args := range [][]string{
-		{"set", "k", full + "x"},
-		{"setnx", "new", full + "x"},
-		{"setex", "k", "10", full + "x"},
-		{"getset", "k", full + "x"},
-		{"mset", "a", "1", "k", full + "x"},
-		{"append", "new", full + "x"},
+		{"set", "k", longestValue + "x"},
+		{"setnx", "new", longestValue + "x"},
+		{"setex", "k", "10", longestValue + "x"},
+		{"getset", "k", longestValue + "x"},
+		{"mset", "a", "1", "k", longestValue + "x"},
+		{"append", "new", longestValue + "x"},
 	} {
 		if got, want := local.do(args...), tooLong; got != want {
 			t.Errorf("%.60q\n got %.60q\nwant %q", args, got, want)

@@ -24,7 +24,7 @@ func zalgebraFamily() family {
 
 // runZAlgebra implements ZUNION, ZINTER, ZDIFF, their STORE variants, and ZINTERCARD.
 func runZAlgebra(c *Call) {
-	name, isStore := strings.CutSuffix(c.command.Name, "store")
+	name, isStore := strings.CutSuffix(c.entry.Name, "store")
 	countArg := 1
 	if isStore {
 		countArg = 2
@@ -100,7 +100,7 @@ func (c *Call) zinputs(i int) []zinput {
 	n := c.intArg(i)
 	switch {
 	case n < 1:
-		c.fail("ERR at least 1 input key is needed for '" + c.command.Name + "' command")
+		c.fail("ERR at least 1 input key is needed for '" + c.entry.Name + "' command")
 		return nil
 	case n > int64(len(c.args)-i-1):
 		c.fail(errSyntax)
@@ -130,7 +130,7 @@ type zalgebraOptions struct {
 }
 
 func (c *Call) zalgebraOptions(i int, inputs []zinput) (o zalgebraOptions) {
-	name, isStore := strings.CutSuffix(c.command.Name, "store")
+	name, isStore := strings.CutSuffix(c.entry.Name, "store")
 	isInterCard := name == "zintercard"
 	takesWeights := name != "zdiff" && !isInterCard
 	o.aggregate = sumScores
@@ -182,10 +182,10 @@ func aggregateOf(name []byte) func(a, b float64) float64 {
 	return nil
 }
 
-func sumScores(a, b float64) float64 { return orZero(a + b) }
+func sumScores(a, b float64) float64 { return nanToZero(a + b) }
 
-// orZero replaces NaN with 0. Redis does this for the results of inf - inf and 0 * inf.
-func orZero(score float64) float64 {
+// nanToZero replaces NaN with 0. Redis does this for the results of inf - inf and 0 * inf.
+func nanToZero(score float64) float64 {
 	if math.IsNaN(score) {
 		return 0
 	}
@@ -197,7 +197,7 @@ func zunion(space *keyspace.Space, inputs []zinput, aggregate func(a, b float64)
 	indexOf := make(map[string]int)
 	for _, in := range inputs {
 		in.each(space, func(member []byte, score float64) bool {
-			score = orZero(in.weight * score)
+			score = nanToZero(in.weight * score)
 			if i, exists := indexOf[string(member)]; exists {
 				union.scores[i] = aggregate(union.scores[i], score)
 				return true
@@ -213,7 +213,7 @@ func zunion(space *keyspace.Space, inputs []zinput, aggregate func(a, b float64)
 func zinter(space *keyspace.Space, inputs []zinput, o zalgebraOptions) *zmembers {
 	intersection := new(zmembers)
 	inputs[0].each(space, func(member []byte, score float64) bool {
-		score = orZero(inputs[0].weight * score)
+		score = nanToZero(inputs[0].weight * score)
 		for _, in := range inputs[1:] {
 			other, exists := in.score(member)
 			if !exists {

@@ -27,8 +27,8 @@ func (c *Call) answerMembers(m *zmembers, withScores bool) {
 }
 
 // flatReplies returns a list of the given leading elements, followed by alternating names and scores.
-func (c *Call) flatReplies(m *zmembers, leading ...reply.Reply) *replies {
-	list := c.replies()
+func (c *Call) flatReplies(m *zmembers, leading ...reply.Reply) *replyList {
+	list := c.newReplyList()
 	list.add(leading...)
 	for i := 0; i < len(m.names) && list.add(reply.Bulk(m.names[i]), reply.Double(m.scores[i])); i++ {
 	}
@@ -37,7 +37,7 @@ func (c *Call) flatReplies(m *zmembers, leading ...reply.Reply) *replies {
 
 // nestedReply returns an array of [name, score] pairs, which stays nested even in RESP 2.
 func (c *Call) nestedReply(m *zmembers) reply.Reply {
-	pairs := c.replies()
+	pairs := c.newReplyList()
 	for i := 0; i < len(m.names) && pairs.add(reply.Array(reply.Bulk(m.names[i]), reply.Double(m.scores[i]))); i++ {
 	}
 	return pairs.array()

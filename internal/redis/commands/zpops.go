@@ -18,22 +18,22 @@ func zpopFamily() family {
 }
 
 // popEnd removes up to n members with the lowest or the highest scores, and returns them.
-func (c *Call) popEnd(z *keyspace.ZSet, n int, highest bool) *zmembers {
+func (c *Call) popEnd(z *keyspace.ZSet, n int, fromHighest bool) *zmembers {
 	members := new(zmembers)
 	n = min(n, z.Len())
 	if n <= 0 {
 		return members
 	}
-	defer c.Space.Frees(n * poppedBytes)
-	if !c.Space.MayBuild(n * poppedBytes) {
+	defer c.Space.Frees(n * popOverheadBytes)
+	if !c.Space.MayBuild(n * popOverheadBytes) {
 		return members
 	}
 	visitFrom, removeFrom := 0, 0
-	if highest {
+	if fromHighest {
 		visitFrom = z.Len() - 1
 		removeFrom = z.Len() - n
 	}
-	z.Each(visitFrom, highest, func(name []byte, score float64) bool {
+	z.Each(visitFrom, fromHighest, func(name []byte, score float64) bool {
 		members.add(name, score)
 		return len(members.names) < n
 	})
@@ -51,7 +51,7 @@ func runZPop(c *Call) {
 	if hasCount {
 		n = int(c.nonNegativeArg(2, errNotPositive))
 	}
-	members := c.popEnd(c.zset(1), n, c.command.Name == "zpopmax")
+	members := c.popEnd(c.zset(1), n, c.entry.Name == "zpopmax")
 	if hasCount {
 		c.answerMembers(members, true)
 		return
@@ -61,17 +61,17 @@ func runZPop(c *Call) {
 
 // runBZPop implements BZPOPMIN and BZPOPMAX.
 func runBZPop(c *Call) {
-	keys, _, _ := c.command.Blocks(c.args)
+	keys, _, _ := c.entry.Blocks(c.args)
 	c.answer(reply.NullArray())
 	if z, key, ok := firstNonEmpty(c, keys, (*Call).zset); ok {
-		c.answer(c.flatReplies(c.popEnd(z, 1, c.command.Name == "bzpopmax"), reply.Bulk(key)).array())
+		c.answer(c.flatReplies(c.popEnd(z, 1, c.entry.Name == "bzpopmax"), reply.Bulk(key)).array())
 	}
 }
 
 // runZMPop implements ZMPOP and BZMPOP.
 func runZMPop(c *Call) {
 	countArg := 1
-	if c.command.Name == "bzmpop" {
+	if c.entry.Name == "bzmpop" {
 		countArg = 2
 	}
 	p, fault := syntax.ParseMultiPop(c.args, countArg, "min", "max")
@@ -85,6 +85,6 @@ func runZMPop(c *Call) {
 	}
 }
 
-// poppedBytes estimates the extra memory for removing a member, which a large sorted set must also remove from its
+// popOverheadBytes estimates the extra memory for removing a member, which a large sorted set must also remove from its
 // index by name.
-const poppedBytes = 96
+const popOverheadBytes = 96

@@ -8,17 +8,17 @@ import (
 
 // The errors for invalid ranges.
 const (
-	errNotScore      = "ERR min or max is not a float"
-	errNotLex        = "ERR min or max not valid string range item"
-	errLimitOfRanks  = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
-	errScoresOfNames = "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
+	errNotScore       = "ERR min or max is not a float"
+	errNotLex         = "ERR min or max not valid string range item"
+	errLimitWithRanks = "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+	errScoresWithLex  = "ERR syntax error, WITHSCORES not supported in combination with BYLEX"
 )
 
-// order says whether the bounds of a range are ranks, scores or names.
-type order int
+// rangeKind says whether the bounds of a range are ranks, scores or names.
+type rangeKind int
 
 const (
-	byRank order = iota
+	byRank rangeKind = iota
 	byScore
 	byLex
 )
@@ -27,8 +27,8 @@ const (
 type zrange func(z *keyspace.ZSet) (from, to int)
 
 // zrange parses a range. minArg and maxArg are the indexes of the arguments with its bounds.
-func (c *Call) zrange(by order, minArg, maxArg int) zrange {
-	switch by {
+func (c *Call) zrange(kind rangeKind, minArg, maxArg int) zrange {
+	switch kind {
 	case byScore:
 		return c.scoreRange(c.arg(minArg), c.arg(maxArg))
 	case byLex:
@@ -83,10 +83,10 @@ type lexBound struct {
 	exclusive bool
 }
 
-func parseLexBound(b []byte) (end lexBound, ok bool) {
+func parseLexBound(b []byte) (bound lexBound, ok bool) {
 	switch {
 	case len(b) == 0:
-		return end, false
+		return bound, false
 	case b[0] == '[', b[0] == '(':
 		return lexBound{name: b[1:], exclusive: b[0] == '('}, true
 	case b[0] == '-':
@@ -95,7 +95,7 @@ func parseLexBound(b []byte) (end lexBound, ok bool) {
 	case b[0] == '+':
 		return lexBound{side: 1}, len(b) == 1 || b[1] == 0
 	}
-	return end, false
+	return bound, false
 }
 
 func (e *lexBound) isAfter(name []byte) bool {

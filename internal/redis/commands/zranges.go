@@ -19,15 +19,15 @@ func zrangeFamily() family {
 	}
 }
 
-// zorders maps commands to the order that their name implies. The default is byRank.
-var zorders = map[string]order{
+// rangeKindByCommand maps commands to the kind of bounds that their name implies. The default is byRank.
+var rangeKindByCommand = map[string]rangeKind{
 	"zrangebyscore": byScore, "zrevrangebyscore": byScore, "zcount": byScore, "zremrangebyscore": byScore,
 	"zrangebylex": byLex, "zrevrangebylex": byLex, "zlexcount": byLex, "zremrangebylex": byLex,
 }
 
 // zrangeOptions holds the options of ZRANGE and its variants.
 type zrangeOptions struct {
-	by            order
+	kind          rangeKind
 	reverse       bool
 	withScores    bool
 	offset, limit int64
@@ -43,8 +43,8 @@ func runZRangeStore(c *Call) { c.store(1, c.zrangeMembers(2, c.zrangeOptions(5))
 // zrangeOptions parses the options that start at argument i. Older commands such as ZREVRANGEBYSCORE imply some options
 // by their name.
 func (c *Call) zrangeOptions(i int) zrangeOptions {
-	name := c.command.Name
-	o := zrangeOptions{by: zorders[name], reverse: strings.HasPrefix(name, "zrev"), limit: -1}
+	name := c.entry.Name
+	o := zrangeOptions{kind: rangeKindByCommand[name], reverse: strings.HasPrefix(name, "zrev"), limit: -1}
 	isStore := name == "zrangestore"
 	isGeneralForm := isStore || name == "zrange"
 	for ; i < len(c.args); i++ {
@@ -57,20 +57,20 @@ func (c *Call) zrangeOptions(i int) zrangeOptions {
 			i += 2
 		case isGeneralForm && !o.reverse && c.argIs(i, "rev"):
 			o.reverse = true
-		case isGeneralForm && o.by == byRank && c.argIs(i, "byscore"):
-			o.by = byScore
-		case isGeneralForm && o.by == byRank && c.argIs(i, "bylex"):
-			o.by = byLex
+		case isGeneralForm && o.kind == byRank && c.argIs(i, "byscore"):
+			o.kind = byScore
+		case isGeneralForm && o.kind == byRank && c.argIs(i, "bylex"):
+			o.kind = byLex
 		default:
 			c.fail(errSyntax)
 		}
 	}
 	switch {
-	case o.by == byRank && o.limit != -1:
-		c.fail(errLimitOfRanks)
-	case o.by == byLex && o.withScores:
-		c.fail(errScoresOfNames)
-	case o.by == byRank:
+	case o.kind == byRank && o.limit != -1:
+		c.fail(errLimitWithRanks)
+	case o.kind == byLex && o.withScores:
+		c.fail(errScoresWithLex)
+	case o.kind == byRank:
 		// For ranks, a LIMIT with the count -1 is accepted but ignored.
 		o.offset = 0
 	}
@@ -81,13 +81,13 @@ func (c *Call) zrangeOptions(i int) zrangeOptions {
 // bounds.
 func (c *Call) zrangeMembers(keyArg int, o zrangeOptions) *zmembers {
 	low, high := keyArg+1, keyArg+2
-	if o.reverse && o.by != byRank {
+	if o.reverse && o.kind != byRank {
 		low, high = high, low
 	}
-	resolve := c.zrange(o.by, low, high)
+	resolve := c.zrange(o.kind, low, high)
 	z := c.zset(keyArg)
 	from, to := resolve(z)
-	if o.reverse && o.by == byRank {
+	if o.reverse && o.kind == byRank {
 		from, to = z.Len()-to, z.Len()-from
 	}
 	members := new(zmembers)
@@ -113,13 +113,13 @@ func (c *Call) zrangeMembers(keyArg int, o zrangeOptions) *zmembers {
 
 // runZCount implements ZCOUNT and ZLEXCOUNT.
 func runZCount(c *Call) {
-	resolve := c.zrange(zorders[c.command.Name], 2, 3)
+	resolve := c.zrange(rangeKindByCommand[c.entry.Name], 2, 3)
 	from, to := resolve(c.zset(1))
 	c.answerInt(max(to-from, 0))
 }
 
 func runZRemRange(c *Call) {
-	resolve := c.zrange(zorders[c.command.Name], 2, 3)
+	resolve := c.zrange(rangeKindByCommand[c.entry.Name], 2, 3)
 	z := c.zset(1)
 	from, to := resolve(z)
 	n := max(to-from, 0)

@@ -63,12 +63,12 @@ func (o *zaddOptions) conflict(pairCount int) string {
 	return ""
 }
 
-// skips reports whether the options prevent setting a member's score.
-func (o *zaddOptions) skips(exists bool, old, score float64) bool {
+// preventsUpdate reports whether the options prevent setting a member's score.
+func (o *zaddOptions) preventsUpdate(exists bool, oldScore, score float64) bool {
 	if !exists {
 		return o.xx
 	}
-	return o.nx || o.gt && score <= old || o.lt && score >= old
+	return o.nx || o.gt && score <= oldScore || o.lt && score >= oldScore
 }
 
 func runZAdd(c *Call) { c.zadd(zaddOptions{}) }
@@ -77,11 +77,11 @@ func runZAdd(c *Call) { c.zadd(zaddOptions{}) }
 func runZIncrBy(c *Call) { c.zadd(zaddOptions{incr: true}) }
 
 func (c *Call) zadd(o zaddOptions) {
-	first := 2
-	for first < len(c.args) && o.parse(c.arg(first)) {
-		first++
+	firstPairArg := 2
+	for firstPairArg < len(c.args) && o.parse(c.arg(firstPairArg)) {
+		firstPairArg++
 	}
-	pairs := c.args[first:]
+	pairs := c.args[firstPairArg:]
 	if len(pairs) == 0 || len(pairs)%2 != 0 {
 		c.fail(errSyntax)
 		return
@@ -91,7 +91,7 @@ func (c *Call) zadd(o zaddOptions) {
 		return
 	}
 	members := new(zmembers)
-	for i := first; i < len(c.args); i += 2 {
+	for i := firstPairArg; i < len(c.args); i += 2 {
 		members.add(c.arg(i+1), c.floatArg(i, errNotFloat))
 	}
 	if z := c.zset(1); o.incr {
@@ -110,7 +110,7 @@ func (c *Call) zincr(z *keyspace.ZSet, o zaddOptions, member []byte, delta float
 	switch {
 	case math.IsNaN(score) && !o.nx:
 		c.fail(errNaN)
-	case o.skips(exists, old, score):
+	case o.preventsUpdate(exists, old, score):
 		c.answer(reply.Null())
 	default:
 		z.Put(member, score)
@@ -123,7 +123,7 @@ func (o *zaddOptions) put(space *keyspace.Space, z *keyspace.ZSet, members *zmem
 	for i := 0; i < len(members.names) && !space.Stopped(); i++ {
 		member, score := members.names[i], members.scores[i]
 		old, exists := z.Score(member)
-		if o.skips(exists, old, score) {
+		if o.preventsUpdate(exists, old, score) {
 			continue
 		}
 		if z.Put(member, score) || o.ch && old != score {
@@ -155,7 +155,7 @@ func runZRank(c *Call) {
 	switch {
 	case !exists:
 		c.answer(reply.Null())
-	case c.command.Name == "zrevrank":
+	case c.entry.Name == "zrevrank":
 		c.answerInt(z.Len() - 1 - rank)
 	default:
 		c.answerInt(rank)
@@ -170,16 +170,16 @@ func runZRandMember(c *Call) {
 	}
 	n, withScores := c.randomCount("withscores")
 	z := c.zset(1)
-	var found zmembers
+	var members zmembers
 	if n >= 0 {
-		z.Sample(c.Random, n, found.add)
+		z.Sample(c.Random, n, members.add)
 	}
-	c.repeat(n, z.Len(), func() (bytes int) {
+	c.drawWithRepeats(n, z.Len(), func() (bytes int) {
 		member, score := z.At(c.Random.IntN(z.Len()))
-		found.add(member, score)
+		members.add(member, score)
 		return len(member)
 	})
-	c.answerMembers(&found, withScores)
+	c.answerMembers(&members, withScores)
 }
 
 func runZScan(c *Call) {

@@ -453,13 +453,13 @@ var zsetGrammar = grammar{
 func TestRandomZSetsLikeRedis(t *testing.T) {
 	for seed, members := range []int{8, 8, 40, 2000} {
 		g := maps.Clone(zsetGrammar)
-		first := "zadd a"
+		firstCommand := "zadd a"
 		for i := range members {
 			member := "m" + strconv.Itoa(i)
 			g["MEMBER"] = append(g["MEMBER"], member)
-			first += " 0 " + member
+			firstCommand += " 0 " + member
 		}
-		randomLikeRedis(t, uint64(seed), g, first, 2500)
+		randomLikeRedis(t, uint64(seed), g, firstCommand, 2500)
 	}
 }
 
