@@ -63,7 +63,7 @@ func (h *Hub) list(peers []*peer, space Space, pattern []byte) [][]byte {
 
 // Receivers counts the subscriptions that would get each message if it was published now.
 func (h *Hub) Receivers(messages []keyspace.Message) []int {
-	peers := h.interested(messages)
+	peers := h.interestedPeers(messages)
 	var names [Spaces][][]byte
 	for _, m := range messages {
 		names[spaceOf(&m)] = append(names[spaceOf(&m)], m.Channel)
@@ -89,8 +89,8 @@ func (h *Hub) Receivers(messages []keyspace.Message) []int {
 	return receivers
 }
 
-// interested returns the other nodes that may have subscribers for one of the messages.
-func (h *Hub) interested(messages []keyspace.Message) []*peer {
+// interestedPeers returns the other nodes that may have subscribers for one of the messages.
+func (h *Hub) interestedPeers(messages []keyspace.Message) []*peer {
 	now := time.Now()
 	outgoingMessages := make([]outgoing, len(messages))
 	for i, m := range messages {
@@ -110,7 +110,7 @@ func spaceOf(m *keyspace.Message) Space {
 	return Channels
 }
 
-// ask queries this node and the given peers, skipping silent ones.
+// ask queries this node and the given peers. It skips silent peers, which have stopped responding.
 func (h *Hub) ask(peers []*peer, q *flotillav1.GetSubscriptionsRequest) []*flotillav1.GetSubscriptionsResponse {
 	q.ClusterId, _ = h.options.Identity()
 	responses := []*flotillav1.GetSubscriptionsResponse{h.local.answer(q)}
@@ -127,7 +127,7 @@ func (h *Hub) Script(sha1 string) (source []byte) {
 	q := &flotillav1.GetScriptRequest{Sha1: sha1}
 	q.ClusterId, _ = h.options.Identity()
 	askOthers(h, h.peers(), flotillav1.NewPubSubClient, flotillav1.PubSubClient.GetScript, q,
-		func(r *flotillav1.GetScriptResponse) (enough bool) {
+		func(r *flotillav1.GetScriptResponse) (isDone bool) {
 			source = r.GetSource()
 			return len(source) > 0
 		})
@@ -138,7 +138,7 @@ func (h *Hub) Script(sha1 string) (source []byte) {
 // returns true. If a peer fails or times out, its response is nil.
 func askOthers[C, Q, R any](
 	h *Hub, peers []*peer, newClient func(grpc.ClientConnInterface) C,
-	rpc func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, onResponse func(*R) (enough bool),
+	rpc func(C, context.Context, *Q, ...grpc.CallOption) (*R, error), q *Q, onResponse func(*R) (isDone bool),
 ) {
 	ctx, cancel := context.WithTimeout(h.ctx, queryTimeout)
 	defer cancel()

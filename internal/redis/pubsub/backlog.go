@@ -93,8 +93,8 @@ type backlog struct {
 	wake chan struct{}
 
 	queue []queuedMessage
-	// sending is the number of messages at the front of queue that are in flight.
-	sending int
+	// inFlightCount is the number of messages at the front of queue that are in flight.
+	inFlightCount int
 	// waitingBytes is the size of the messages that are not in flight yet.
 	waitingBytes int
 	// ended is true if the backlog accepts no more messages.
@@ -176,13 +176,13 @@ func (b *backlog) signal() {
 func (b *backlog) take() []queuedMessage {
 	b.owner.mu.Lock()
 	defer b.owner.mu.Unlock()
-	b.releaseLocked(b.sending)
+	b.releaseLocked(b.inFlightCount)
 	size := 0
-	for ; b.sending < len(b.queue) && size < responseBytes; b.sending++ {
-		size += b.queue[b.sending].size()
+	for ; b.inFlightCount < len(b.queue) && size < responseBytes; b.inFlightCount++ {
+		size += b.queue[b.inFlightCount].size()
 	}
 	b.waitingBytes -= size
-	return slices.Clone(b.queue[:b.sending])
+	return slices.Clone(b.queue[:b.inFlightCount])
 }
 
 // releaseLocked removes the n oldest messages, which must include all that are in flight.
@@ -196,7 +196,7 @@ func (b *backlog) releaseLocked(n int) {
 	}
 	clear(b.queue[:n])
 	b.queue = b.queue[n:]
-	b.sending = 0
+	b.inFlightCount = 0
 	if len(b.queue) == 0 {
 		b.queue = nil
 	}

@@ -20,16 +20,16 @@ func (h *Hub) Self() raft.NodeID {
 
 // Cursor fetches a SCAN cursor from the nodes for which mayHave returns true. It returns nil if none of them provides
 // it.
-func (h *Hub) Cursor(id uint64, mayHave func(raft.NodeID) bool) (found *flotillav1.Cursor) {
+func (h *Hub) Cursor(id uint64, mayHave func(raft.NodeID) bool) (cursor *flotillav1.Cursor) {
 	q := &flotillav1.GetCursorRequest{Id: id}
 	q.ClusterId, _ = h.options.Identity()
 	peers := slices.DeleteFunc(slices.Clone(h.peers()), func(p *peer) bool { return !mayHave(p.node) })
 	askOthers(h, peers, flotillav1.NewCursorsClient, flotillav1.CursorsClient.GetCursor, q,
-		func(r *flotillav1.GetCursorResponse) (enough bool) {
-			found = r.GetCursor()
-			return found != nil
+		func(r *flotillav1.GetCursorResponse) (isDone bool) {
+			cursor = r.GetCursor()
+			return cursor != nil
 		})
-	return found
+	return cursor
 }
 
 // cursorService implements flotillav1.CursorsServer.

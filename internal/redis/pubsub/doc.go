@@ -32,7 +32,7 @@
 //
 //   - For one second after its request, the publisher skips messages that do not match the interest. After that, such
 //     messages wait until the lease is renewed. A node that publishes nothing renews no leases.
-//   - A subscription is in effect once [Hub.Announce] has returned. Announce sends new bits to the leaseholders, and
+//   - A subscription is in effect once [Hub.Announce] has returned. It sends new bits to the leaseholders, and
 //     waits until each has confirmed them or its lease has expired. In the first second after a restart, it also waits
 //     for any leases that the previous process granted.
 //

@@ -16,7 +16,7 @@ const (
 	grantTime = leaseTime + leaseTime/8
 )
 
-// grants tracks this node's interest, and the leases that other nodes hold on it.
+// grants tracks this node's interest (the bitmap of its subscriptions), and the leases that other nodes hold on it.
 type grants struct {
 	// mu guards the fields below and every grant.
 	mu            sync.Mutex
@@ -28,8 +28,8 @@ type grants struct {
 	// lastAddVersion is the latest version in which a bit was set, that is, in which the interest grew.
 	lastAddVersion uint64
 	byStream       map[*grant]struct{}
-	// started is when this process started. Leases that were granted before then may still be valid.
-	started time.Time
+	// startedAt is when this process started. Leases that were granted before then may still be valid.
+	startedAt time.Time
 	// progress is closed when a node confirms a version. It is created on demand.
 	progress chan struct{}
 }
@@ -37,8 +37,9 @@ type grants struct {
 // grant is the lease that this node has given to the node at the other end of one inbound stream. It outlives the
 // stream, because the other node may not have noticed that the stream has ended.
 type grant struct {
-	// sent is the interest as last sent to the node. It is nil before the first request and after the stream ends.
-	sent *interest
+	// sentInterest is the interest as last sent to the node. It is nil before the first request and after the stream
+	// ends.
+	sentInterest *interest
 	// sentVersion is the version that was last sent, and confirmedVersion is the highest version that the node has
 	// confirmed.
 	sentVersion      uint64
@@ -54,7 +55,7 @@ func newGrant() *grant { return &grant{wake: make(chan struct{}, 1)} }
 func (s *grants) start(now time.Time) {
 	s.topicCounts = make(map[uint32]int)
 	s.byStream = make(map[*grant]struct{})
-	s.started = now
+	s.startedAt = now
 }
 
 // add records that a channel or pattern has gained its first subscriber.
@@ -97,8 +98,8 @@ func (s *grants) answer(g *grant, batch *flotillav1.PublishBatch, now time.Time)
 	if !batch.Ask {
 		return nil
 	}
-	if g.sent == nil {
-		g.sent = new(interest)
+	if g.sentInterest == nil {
+		g.sentInterest = new(interest)
 		s.byStream[g] = struct{}{}
 	}
 	g.expiry = now.Add(grantTime)
@@ -121,7 +122,7 @@ func (s *grants) update(g *grant) *flotillav1.Interest {
 	update := &flotillav1.Interest{Number: s.version}
 	if g.sentVersion != s.version {
 		g.sentVersion = s.version
-		update.Flipped = g.sent.copyFrom(&s.localInterest)
+		update.Flipped = g.sentInterest.copyFrom(&s.localInterest)
 	}
 	return update
 }
@@ -130,8 +131,8 @@ func (s *grants) update(g *grant) *flotillav1.Interest {
 func (s *grants) end(g *grant, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.sent = nil
-	maps.DeleteFunc(s.byStream, func(g *grant, _ struct{}) bool { return g.sent == nil && !now.Before(g.expiry) })
+	g.sentInterest = nil
+	maps.DeleteFunc(s.byStream, func(g *grant, _ struct{}) bool { return g.sentInterest == nil && !now.Before(g.expiry) })
 }
 
 // wakeOutdated wakes the streams of all leaseholders that have not confirmed the given version. It returns the time at
@@ -167,7 +168,7 @@ func (h *Hub) Announce(canceled <-chan struct{}) {
 	s.mu.Unlock()
 	var restartLeasesEnd time.Time
 	if m := h.options.Map(); m != nil && len(m.Nodes) > 1 {
-		restartLeasesEnd = s.started.Add(grantTime)
+		restartLeasesEnd = s.startedAt.Add(grantTime)
 	}
 	// Leases that are granted from now on include the subscriptions, so there is no need to wait longer than this.
 	timeout := time.NewTimer(grantTime)

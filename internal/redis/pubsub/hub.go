@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// answerTime is how long publishers wait for a node that makes no progress.
-	answerTime = 500 * time.Millisecond
-	// keepTime is how long a message waits for a node that cannot be reached. It is longer than the pauses
+	// responseTimeout is how long publishers wait for a node that makes no progress.
+	responseTimeout = 500 * time.Millisecond
+	// queuedTimeMax is how long a message waits for a node that cannot be reached. It is longer than the pauses
 	// between attempts to connect.
-	keepTime = 2 * time.Second
+	queuedTimeMax = 2 * time.Second
 )
 
 // Options connects a Hub to the rest of its node. With zero Options, the hub reaches only the clients of its own node.
@@ -48,8 +48,8 @@ type Hub struct {
 	nodes      nodes
 	senders    senders
 	grants     grants
-	// programs queues the messages that committed commands, transactions and scripts have published.
-	programs publications
+	// committedMessages queues the messages that committed commands, transactions and scripts have published.
+	committedMessages programQueue
 
 	onListener func(names [][]byte, canceled <-chan struct{}) (end func())
 	backlogs   backlogs
@@ -119,15 +119,15 @@ func (h *Hub) HandleScripts(find func(sha1 string) (source []byte)) { h.findScri
 // or become silent. missed counts the nodes that did not confirm the message, because they are down, slow, or too old
 // to know the topic. Broadcast does not retry them.
 func (h *Hub) Broadcast(topic string, payload []byte) (missed int) {
-	reached := make(chan int, 1)
-	nodes := h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace_CONTROL, Channel: []byte(topic), Payload: payload},
-		func(receivers int) { reached <- receivers })
-	return nodes - <-reached
+	confirmedCount := make(chan int, 1)
+	nodeCount := h.send(&flotillav1.Publication{Space: flotillav1.SubscriptionSpace_CONTROL, Channel: []byte(topic), Payload: payload},
+		func(receivers int) { confirmedCount <- receivers })
+	return nodeCount - <-confirmedCount
 }
 
 // send queues a message for the other nodes, and then delivers it locally. This order ensures that a local subscriber's
 // reaction cannot overtake the message. It returns the number of nodes.
-func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodes int) {
+func (h *Hub) send(m *flotillav1.Publication, done func(receivers int)) (nodeCount int) {
 	peers := h.peers()
 	t := &tally{done: done}
 	t.pendingNodes.Store(int32(len(peers) + 1))

@@ -50,17 +50,17 @@ func TestMessagesReachAllNodes(t *testing.T) {
 		}
 		for i, n := range w.nodes {
 			if got := n.Count(Channels, [][]byte{[]byte("news"), []byte("other")}); !slices.Equal(got, []uint64{3, 0}) {
-				t.Errorf("node %d counts %v", i+1, got)
+				t.Errorf("node %d counts %v subscribers, want [3 0]", i+1, got)
 			}
 			if got := n.List(Patterns, []byte("*")); len(got) != 1 || string(got[0]) != "n*" {
-				t.Errorf("node %d lists the patterns %q", i+1, got)
+				t.Errorf("node %d lists the patterns %q, want only n*", i+1, got)
 			}
 			messages := []keyspace.Message{{Channel: []byte("other")}, {Channel: []byte("news")}, {Channel: []byte("news"), Shard: true}, {Channel: []byte("nothing")}}
 			if got := n.Receivers(messages); !slices.Equal(got, []int{0, 4, 1, 1}) {
-				t.Errorf("node %d counts the receivers %v", i+1, got)
+				t.Errorf("node %d counts the receivers %v, want [0 4 1 1]", i+1, got)
 			}
 			if got := n.List(Channels, []byte("x*")); len(got) != 0 {
-				t.Errorf("node %d lists the channels %q", i+1, got)
+				t.Errorf("node %d lists the channels %q for x*, want none", i+1, got)
 			}
 		}
 		w.nodes[0].Unsubscribe(Channels, "news", &boxes[0])
@@ -71,7 +71,7 @@ func TestMessagesReachAllNodes(t *testing.T) {
 			t.Errorf("after the end of its subscription a client got %q", got)
 		}
 		if s := w.nodes[0].Stats(); s.Channels != 0 || s.Dropped != 0 || s.Published != 4 {
-			t.Errorf("%+v", s)
+			t.Errorf("got the statistics %+v, want no channels, nothing dropped and 4 messages published", s)
 		}
 	})
 }
@@ -90,7 +90,7 @@ func TestScriptsOfOtherNodes(t *testing.T) {
 			return nil
 		})
 		if got := w.nodes[0].Script("a"); string(got) != "return 1" {
-			t.Errorf("found %q", got)
+			t.Errorf("found %q, want the script of the third node", got)
 		}
 		if got := w.nodes[0].Script("b"); got != nil {
 			t.Errorf("found %q, which no node has", got)
@@ -153,10 +153,10 @@ func TestANodeThatReturns(t *testing.T) {
 			// Vary the outage, to hit different phases of the reconnect backoff.
 			time.Sleep(time.Duration(round) * 300 * time.Millisecond)
 			w.start(remote, nil)
-			first := new(mailbox)
-			remote.Subscribe(Channels, "first", first)
+			firstBox := new(mailbox)
+			remote.Subscribe(Channels, "first", firstBox)
 			local.publish(Channels, "first", "x")
-			wait.For(t, "the first message after the restart arrives", func() bool { return len(first.take()) == 1 })
+			wait.For(t, "the first message after the restart arrives", func() bool { return len(firstBox.take()) == 1 })
 		}
 	})
 }
@@ -188,14 +188,14 @@ func TestANodeThatDoesNotAnswer(t *testing.T) {
 			local.Publish(Channels, []byte("c"), payload, func(receivers int) { done <- receivers })
 			<-done
 		}
-		if took := time.Since(start); took < answerTime || took > answerTime+100*time.Millisecond {
-			t.Errorf("the publisher has waited for %v", took)
+		if elapsed := time.Since(start); elapsed < responseTimeout || elapsed > responseTimeout+100*time.Millisecond {
+			t.Errorf("the publisher has waited for %v, want about responseTimeout", elapsed)
 		}
 		p := local.peers()[0]
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if p.bytes > queueBytesMax || local.Stats().Dropped == 0 {
-			t.Errorf("%d bytes wait, and %d messages were dropped", p.bytes, local.Stats().Dropped)
+			t.Errorf("%d bytes wait, and %d messages were dropped; want at most queueBytesMax, and some dropped", p.bytes, local.Stats().Dropped)
 		}
 	})
 }
@@ -261,14 +261,14 @@ func TestAnOldRelease(t *testing.T) {
 func TestPrograms(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
-		var box, shard mailbox
+		var box, shardBox mailbox
 		w.nodes[1].Subscribe(Channels, "c", &box)
-		w.nodes[1].Subscribe(ShardChannels, "c", &shard)
+		w.nodes[1].Subscribe(ShardChannels, "c", &shardBox)
 		var pending sync.WaitGroup
 		var wrongCounts atomic.Int64
-		const programs = 1000
+		const programCount = 1000
 		var want []string
-		for i := range programs {
+		for i := range programCount {
 			first, second := fmt.Append(nil, i), fmt.Append(nil, i, "b")
 			want = append(want, fmt.Sprintf("c=%s", first), fmt.Sprintf("c=%s", second))
 			messages := []keyspace.Message{{Channel: []byte("c"), Payload: first}, {Channel: []byte("c"), Shard: true}, {Channel: []byte("none")}, {Channel: []byte("c"), Payload: second}}
@@ -287,8 +287,8 @@ func TestPrograms(t *testing.T) {
 		if got := box.take(); !slices.Equal(got, want) {
 			t.Errorf("%d messages, want %d in order: %.300q", len(got), len(want), got)
 		}
-		if got := shard.take(); len(got) != programs {
-			t.Errorf("%d shard messages, want %d", len(got), programs)
+		if got := shardBox.take(); len(got) != programCount {
+			t.Errorf("%d shard messages, want %d", len(got), programCount)
 		}
 	})
 }
@@ -343,7 +343,7 @@ func TestTheMapChanges(t *testing.T) {
 			t.Errorf("%d receivers, want 3", got)
 		}
 		if got := boxes[2].take(); !slices.Equal(got, []string{"c=1", "c=3"}) {
-			t.Errorf("the node got %q", got)
+			t.Errorf("the node got %q, want only the messages from when it was in the map", got)
 		}
 	})
 }
@@ -364,7 +364,7 @@ func TestAnOlderStreamEnds(t *testing.T) {
 		}
 		h.senders.remove(7, older)
 		if _, err := h.receiveAll(newer, nil); err != nil || h.senders.streams[7] != newer {
-			t.Error(err)
+			t.Errorf("removing the replaced stream has affected the new one (error %v)", err)
 		}
 	})
 }
@@ -372,11 +372,11 @@ func TestAnOlderStreamEnds(t *testing.T) {
 // A publisher that waits for a slow node would wait forever if its message were dropped.
 func TestAMessageThatIsWaitedForDoesNotExpire(t *testing.T) {
 	p := newPeer(new(Hub), 2, func() {})
-	message, longAgo := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*keepTime)
+	message, longAgo := outgoing{Publication: new(flotillav1.Publication)}, time.Now().Add(-2*queuedTimeMax)
 	p.queue = []entry{{message: message, queuedAt: longAgo}, {message: message, queuedAt: longAgo, tally: new(tally)}}
 	p.expire(time.Now())
 	if len(p.queue) != 1 || p.queue[0].tally == nil {
-		t.Errorf("the queue is %+v", p.queue)
+		t.Errorf("the queue is %+v, want only the message for which a publisher waits", p.queue)
 	}
 }
 

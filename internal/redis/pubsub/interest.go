@@ -32,10 +32,10 @@ func newHash(space Space) hash { return hash(14695981039346656037).add(byte(spac
 
 func (h hash) add(b byte) hash { return (h ^ hash(b)) * 1099511628211 }
 
-// top mixes the hash, and returns its highest n bits.
-func (h hash) top(n int) uint32 { return uint32((h ^ h>>32) * 0x9e3779b97f4a7c15 >> (64 - n)) }
+// topBits mixes the hash, and returns its highest n bits.
+func (h hash) topBits(n int) uint32 { return uint32((h ^ h>>32) * 0x9e3779b97f4a7c15 >> (64 - n)) }
 
-func (h hash) patternBit() uint32 { return 1<<channelBitsLog + h.top(patternBitsLog) }
+func (h hash) patternBit() uint32 { return 1<<channelBitsLog + h.topBits(patternBitsLog) }
 
 // bitOf returns the bit of a channel or pattern.
 func bitOf(space Space, name []byte) uint32 {
@@ -50,7 +50,7 @@ func bitOf(space Space, name []byte) uint32 {
 	if space == Patterns {
 		return h.patternBit()
 	}
-	return h.top(channelBitsLog)
+	return h.topBits(channelBitsLog)
 }
 
 func (i *interest) has(bit uint32) bool { return i.words[bit/64]>>(bit%64)&1 != 0 }

@@ -83,8 +83,8 @@ func (s tappedStream) Send(r *flotillav1.PublishReply) error {
 	return s.PubSub_PublishServer.Send(r)
 }
 
-// tap restarts a node with a tap, and waits until the leases of its previous process have expired.
-func (w *world) tap(n *testNode, t *tap) *tap {
+// restartWithTap restarts a node with a tap, and waits until the leases of its previous process have expired.
+func (w *world) restartWithTap(n *testNode, t *tap) *tap {
 	n.stop()
 	w.start(n, func(s *grpc.Server) {
 		t.hub = n.Hub
@@ -98,7 +98,7 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
 		local, remote := w.nodes[0], w.nodes[1]
-		remoteTap, oldReleaseTap := w.tap(remote, new(tap)), w.tap(w.nodes[2], &tap{isOldRelease: true})
+		remoteTap, oldReleaseTap := w.restartWithTap(remote, new(tap)), w.restartWithTap(w.nodes[2], &tap{isOldRelease: true})
 		box := new(mailbox)
 		remote.Subscribe(Channels, "news", box)
 		remote.Subscribe(ShardChannels, "orders", box)
@@ -132,7 +132,7 @@ func TestMessagesGoOnlyToNodesWithSubscribers(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if n := remoteTap.batches.Load() - before; n > 5 {
-			t.Errorf("%d batches in three seconds", n)
+			t.Errorf("%d batches in three seconds, want at most 5 lease renewals", n)
 		}
 		before = remoteTap.batches.Load()
 		time.Sleep(time.Minute)
@@ -152,7 +152,7 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 		const delay = 20 * time.Millisecond
 		w := newWorld(t, 3)
 		remote := w.nodes[2]
-		w.tap(remote, &tap{delay: delay})
+		w.restartWithTap(remote, &tap{delay: delay})
 		var clients sync.WaitGroup
 		for client := range 4 {
 			clients.Go(func() {
@@ -161,8 +161,8 @@ func TestNoMessageAfterASubscriptionIsLost(t *testing.T) {
 					time.Sleep(time.Duration(r.IntN(3)*r.IntN(1500)) * time.Millisecond)
 					channel, start := fmt.Sprint("c", r.IntN(3)), time.Now()
 					remote.Subscribe(Channels, channel, box)
-					if took := time.Since(start); took > 10*delay {
-						t.Errorf("a subscription took %v", took)
+					if elapsed := time.Since(start); elapsed > 10*delay {
+						t.Errorf("a subscription took %v, want at most 10 times the delay", elapsed)
 					}
 					payload := fmt.Sprint(r.Int())
 					w.nodes[r.IntN(2)].publish(Channels, channel, payload)
@@ -184,26 +184,26 @@ func TestASubscriptionOutwaitsLeases(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		local, remote := w.nodes[0], w.nodes[1]
-		remoteTap := w.tap(remote, new(tap))
+		remoteTap := w.restartWithTap(remote, new(tap))
 		subscribe := func(channel string, want time.Duration) {
 			t.Helper()
 			start := time.Now()
 			remote.Subscribe(Channels, channel, new(mailbox))
-			if took := time.Since(start); (took - want).Abs() > 10*time.Millisecond {
-				t.Errorf("%s: a subscription took %v, want %v", channel, took, want)
+			if elapsed := time.Since(start); (elapsed - want).Abs() > 10*time.Millisecond {
+				t.Errorf("%s: a subscription took %v, want %v", channel, elapsed, want)
 			}
 		}
 		subscribe("no publisher", 0)
 		local.publish(Channels, "other", "x")
 		remoteTap.dropReplies.Store(true)
 		subscribe("deaf", grantTime)
-		if len(local.interested([]keyspace.Message{{Channel: []byte("deaf")}})) == 0 {
+		if len(local.interestedPeers([]keyspace.Message{{Channel: []byte("deaf")}})) == 0 {
 			t.Error("the publisher still skips the node after its lease has expired")
 		}
 		// Publishing requests a new lease.
 		local.publish(Channels, "deaf", "x")
 		local.stop()
-		subscribe("ended", grantTime-answerTime)
+		subscribe("ended", grantTime-responseTimeout)
 		subscribe("long ended", 0)
 		remote.stop()
 		w.start(remote, nil)
@@ -220,11 +220,11 @@ func TestProgramsAskOnlyNodesWithSubscribers(t *testing.T) {
 		w.nodes[1].Subscribe(Patterns, "n*", new(mailbox))
 		local.publish(Channels, "news", "x")
 		messages := []keyspace.Message{{Channel: []byte("other")}, {Channel: []byte("news")}}
-		if peers := local.interested(messages); len(peers) != 1 || peers[0].node != 2 {
-			t.Errorf("%d nodes are asked", len(peers))
+		if peers := local.interestedPeers(messages); len(peers) != 1 || peers[0].node != 2 {
+			t.Errorf("%d nodes are asked, want only node 2", len(peers))
 		}
 		if got := local.Receivers(messages); !slices.Equal(got, []int{0, 1}) {
-			t.Errorf("the receivers are %v", got)
+			t.Errorf("the receivers are %v, want [0 1]", got)
 		}
 	})
 }

@@ -42,8 +42,8 @@ var (
 // HandleListeners sets a function that is called with the channels and patterns of each new Listener. The function may
 // block, but must return when the channel canceled is closed. It returns another function, which is called when the
 // listener ends. HandleListeners must be called before the node starts serving.
-func (h *Hub) HandleListeners(begin func(names [][]byte, canceled <-chan struct{}) (end func())) {
-	h.onListener = begin
+func (h *Hub) HandleListeners(onListener func(names [][]byte, canceled <-chan struct{}) (end func())) {
+	h.onListener = onListener
 }
 
 // channelService implements flotillav1.ChannelsServer for clients of the gRPC port.
@@ -63,16 +63,16 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 	case q.ClusterId != "" && q.ClusterId != cluster:
 		return status.Error(codes.FailedPrecondition, "the node belongs to another cluster")
 	}
-	memory, err := l.setNames(q)
-	err = cmp.Or(err, l.permit(), h.refusal())
+	memoryBytes, err := l.setNames(q)
+	err = cmp.Or(err, l.checkPermissions(), h.refusal())
 	if err != nil {
 		return err
 	}
 	owner := admit.OwnerOf(stream.Context())
-	if owner.Reserve(memory) != nil {
+	if owner.Reserve(memoryBytes) != nil {
 		return errNoRoom
 	}
-	defer owner.Release(memory)
+	defer owner.Release(memoryBytes)
 	l.backlog = h.backlogs.open()
 	defer l.backlog.close()
 	defer l.eachName(h.Unsubscribe)
@@ -101,13 +101,13 @@ type Listener struct {
 	hub    *Hub
 	caller access.Caller
 	names  [Spaces][][]byte
-	// checkedUser is the user, with the rules that it had then, that last passed the check in permit.
+	// checkedUser is the user, with the rules that it had then, that last passed the check in checkPermissions.
 	checkedUser *access.User
 	backlog     *backlog
 }
 
 // setNames validates and deduplicates the names in a request. It returns the memory that the listener needs.
-func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memory int, err error) {
+func (l *Listener) setNames(q *flotillav1.SubscribeRequest) (memoryBytes int, err error) {
 	count := len(q.Channels) + len(q.Patterns)
 	size := 0
 	for _, name := range slices.Concat(q.Channels, q.Patterns) {
@@ -131,8 +131,8 @@ func (l *Listener) eachName(apply func(Space, string, Subscriber)) {
 	}
 }
 
-// permit returns an error unless the caller's current rules allow all subscriptions.
-func (l *Listener) permit() error {
+// checkPermissions returns an error unless the caller's current rules allow all subscriptions.
+func (l *Listener) checkPermissions() error {
 	u := l.caller.User()
 	if u == nil || u == l.checkedUser {
 		return nil
@@ -194,7 +194,7 @@ func (l *Listener) serve(stream flotillav1.Channels_SubscribeServer) error {
 		} else if time.Since(sendingSince) >= sendTimeMax {
 			l.backlog.evict()
 		}
-		if err := cmp.Or(l.permit(), l.backlog.err()); err != nil {
+		if err := cmp.Or(l.checkPermissions(), l.backlog.err()); err != nil {
 			return err
 		}
 		if sendingSince.IsZero() && (heartbeatDue || len(messages) > 0) {

@@ -89,11 +89,11 @@ func TestListenersShareAMessage(t *testing.T) {
 		publishAndWait(h, "news", payload)
 		runtime.ReadMemStats(&after)
 		if n := after.TotalAlloc - before.TotalAlloc; n > uint64(10*len(payload)) {
-			t.Errorf("%d bytes were allocated", n)
+			t.Errorf("%d bytes were allocated for one message, want at most 10 times its size", n)
 		}
 		for _, c := range calls {
 			if c.err != nil || c.receivedBytes < len(payload) {
-				t.Fatalf("a listener got %d bytes, %v", c.receivedBytes, c.err)
+				t.Fatalf("a listener got %d bytes and the error %v, want the whole message and no error", c.receivedBytes, c.err)
 			}
 		}
 	})
@@ -111,12 +111,12 @@ func TestStalledListenersMakeRoom(t *testing.T) {
 			publishAndWait(h, fmt.Sprint(i), payload)
 		}
 		for i, c := range stalled {
-			if ended := i < 2; (c.err != nil) != ended || c.receivedBytes == 0 {
-				t.Errorf("stalled listener %d got %d bytes, %v", i, c.receivedBytes, c.err)
+			if wantEnded := i < 2; (c.err != nil) != wantEnded || c.receivedBytes == 0 {
+				t.Errorf("stalled listener %d got %d bytes and the error %v, want some bytes, and an error only for the two oldest", i, c.receivedBytes, c.err)
 			}
 		}
 		if healthy.err != nil || healthy.receivedBytes < len(stalled)*len(payload) {
-			t.Errorf("the healthy listener got %d bytes, %v", healthy.receivedBytes, healthy.err)
+			t.Errorf("the healthy listener got %d bytes and the error %v, want all messages and no error", healthy.receivedBytes, healthy.err)
 		}
 		h.stop()
 		synctest.Wait()
@@ -136,7 +136,7 @@ func TestListenersReserveMemory(t *testing.T) {
 			last = (&fakeStream{owner: greedy}).subscribe(t, h, "*")
 		}
 		if last.err != errNoRoom {
-			t.Errorf("the last of many listeners got %v", last.err)
+			t.Errorf("the last of many listeners got %v, want errNoRoom", last.err)
 		}
 		if other := (&fakeStream{owner: gate.Connect(admit.GRPC, "other", nil)}).subscribe(t, h, "*"); other.err != nil {
 			t.Errorf("the listener of another connection got %v", other.err)
@@ -172,7 +172,7 @@ func TestAStalledListenerEnds(t *testing.T) {
 			l := (&fakeStream{stalled: true, users: users}).subscribe(t, h, "*")
 			publishAndWait(h, "news", make([]byte, sendAheadBytes))
 			if h.Stats().Patterns != 1 {
-				t.Fatal(l.err)
+				t.Fatalf("%s: the listener is not subscribed: %v", name, l.err)
 			}
 			c.cause(h, users)
 			time.Sleep(listenerHeartbeat)

@@ -34,11 +34,11 @@ func (h *Hub) peers() []*peer {
 	if set := h.nodes.current.Load(); set != nil && set.shardMap == m {
 		return set.peers
 	}
-	return h.follow(m)
+	return h.updatePeers(m)
 }
 
-// follow switches to a new shard map. It starts peers for new nodes, and stops the peers of removed nodes.
-func (h *Hub) follow(m *shardmap.Map) []*peer {
+// updatePeers switches to a new shard map. It starts peers for new nodes, and stops the peers of removed nodes.
+func (h *Hub) updatePeers(m *shardmap.Map) []*peer {
 	n := &h.nodes
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -80,8 +80,8 @@ func (s *peerSet) list() []*peer {
 
 // startPeer starts the goroutine for a node.
 func (h *Hub) startPeer(id raft.NodeID) *peer {
-	ctx, end := context.WithCancel(h.ctx)
-	p := newPeer(h, id, end)
+	ctx, cancel := context.WithCancel(h.ctx)
+	p := newPeer(h, id, cancel)
 	h.goroutines.Go(func() { p.run(ctx) })
 	return p
 }

@@ -22,13 +22,13 @@ type peer struct {
 	node raft.NodeID
 	// stop stops the peer's goroutine.
 	stop context.CancelFunc
-	// work is signaled when there may be something to send.
-	work chan struct{}
+	// workSignal is signaled when there may be something to send.
+	workSignal chan struct{}
 
 	// mu guards the fields below.
 	mu sync.Mutex
-	// room wakes the publishers that wait for room in the queue.
-	room sync.Cond
+	// roomAvailable wakes the publishers that wait for room in the queue.
+	roomAvailable sync.Cond
 	// queue holds the unacknowledged messages, oldest first.
 	queue []entry
 	// inFlight is the number of messages at the front of queue that are in flight.
@@ -60,8 +60,8 @@ type entry struct {
 func (e *entry) bytes() int { return entryBytes + len(e.message.Channel) + len(e.message.Payload) }
 
 func newPeer(h *Hub, id raft.NodeID, stop context.CancelFunc) *peer {
-	p := &peer{hub: h, node: id, stop: stop, work: make(chan struct{}, 1)}
-	p.room.L = &p.mu
+	p := &peer{hub: h, node: id, stop: stop, workSignal: make(chan struct{}, 1)}
+	p.roomAvailable.L = &p.mu
 	p.progressTimer = time.AfterFunc(time.Hour, p.checkProgress)
 	p.progressTimer.Stop()
 	return p
@@ -75,7 +75,7 @@ func (p *peer) push(e entry) {
 	size := e.bytes()
 	p.mu.Lock()
 	for !p.lease.rulesOut(e.message, e.queuedAt) && p.isFull(size) && !p.silent && !p.closed {
-		p.room.Wait()
+		p.roomAvailable.Wait()
 		e.queuedAt = time.Now()
 	}
 	if p.lease.rulesOut(e.message, e.queuedAt) {
@@ -98,7 +98,7 @@ func (p *peer) push(e entry) {
 			e.tally = nil
 		} else if len(p.queue) == 0 {
 			p.lastProgress = time.Now()
-			p.progressTimer.Reset(answerTime)
+			p.progressTimer.Reset(responseTimeout)
 		}
 		p.queue = append(p.queue, e)
 		p.addBytes(size)
@@ -133,22 +133,22 @@ func (p *peer) addBytes(delta int) {
 
 func (p *peer) wake() {
 	select {
-	case p.work <- struct{}{}:
+	case p.workSignal <- struct{}{}:
 	default:
 	}
 }
 
-// expire drops unsent messages that are older than keepTime, unless their publishers are still waiting.
+// expire drops unsent messages that are older than queuedTimeMax, unless their publishers are still waiting.
 func (p *peer) expire(now time.Time) {
 	n := p.inFlight
-	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].queuedAt) > keepTime {
+	for n < len(p.queue) && p.queue[n].tally == nil && now.Sub(p.queue[n].queuedAt) > queuedTimeMax {
 		n++
 	}
 	p.drop(p.inFlight, n)
 }
 
 // removeUnwanted removes the unsent messages that the lease rules out. The caller must pass the returned tallies to
-// addZero after releasing p.mu.
+// reportNoReceivers after releasing p.mu.
 func (p *peer) removeUnwanted() (waiting []*tally) {
 	kept := p.queue[:p.inFlight]
 	for _, e := range p.queue[p.inFlight:] {
@@ -163,7 +163,7 @@ func (p *peer) removeUnwanted() (waiting []*tally) {
 	}
 	clear(p.queue[len(kept):])
 	p.queue = kept
-	p.room.Broadcast()
+	p.roomAvailable.Broadcast()
 	return waiting
 }
 
@@ -182,14 +182,14 @@ func (p *peer) remove(from, to int) {
 	rest := append(p.queue[:from], p.queue[to:]...)
 	clear(p.queue[len(rest):])
 	p.queue = rest
-	p.room.Broadcast()
+	p.roomAvailable.Broadcast()
 }
 
-// checkProgress marks the node as silent if it has made no progress for answerTime.
+// checkProgress marks the node as silent if it has made no progress for responseTimeout.
 func (p *peer) checkProgress() {
 	p.mu.Lock()
 	var waiting []*tally
-	if remaining := answerTime - time.Since(p.lastProgress); len(p.queue) > 0 && !p.silent {
+	if remaining := responseTimeout - time.Since(p.lastProgress); len(p.queue) > 0 && !p.silent {
 		if remaining > 0 {
 			p.progressTimer.Reset(remaining)
 		} else {
@@ -197,11 +197,11 @@ func (p *peer) checkProgress() {
 		}
 	}
 	p.mu.Unlock()
-	addZero(waiting)
+	reportNoReceivers(waiting)
 }
 
-// markSilent stops all publishers from waiting for the node. The caller must pass the returned tallies to addZero after
-// releasing p.mu.
+// markSilent stops all publishers from waiting for the node. The caller must pass the returned tallies to
+// reportNoReceivers after releasing p.mu.
 func (p *peer) markSilent() (waiting []*tally) {
 	p.silent = true
 	for i := range p.queue {
@@ -210,12 +210,12 @@ func (p *peer) markSilent() (waiting []*tally) {
 			e.tally = nil
 		}
 	}
-	p.room.Broadcast()
+	p.roomAvailable.Broadcast()
 	return waiting
 }
 
-// addZero tells each tally that the node has no receivers, so that its publisher stops waiting for the node.
-func addZero(waiting []*tally) {
+// reportNoReceivers tells each tally that the node has no receivers, so that its publisher stops waiting for the node.
+func reportNoReceivers(waiting []*tally) {
 	for _, t := range waiting {
 		t.add(0)
 	}

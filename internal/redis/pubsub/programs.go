@@ -7,17 +7,17 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// publications queues the messages of committed programs (commands, transactions and scripts) until a goroutine
+// programQueue queues the messages of committed programs (commands, transactions and scripts) until a goroutine
 // publishes them. Each program's client waits until they are published, so the node's limit on requests in flight also
 // bounds this queue.
-type publications struct {
+type programQueue struct {
 	mu      sync.Mutex
-	waiting []publication
+	waiting []programMessages
 	// running is true while the publishing goroutine exists.
 	running bool
 }
 
-type publication struct {
+type programMessages struct {
 	messages []keyspace.Message
 	done     func(receivers []int)
 }
@@ -26,10 +26,10 @@ type publication struct {
 // responsive nodes have the messages, it calls the function done with the number of receivers of each message. The
 // program's client must not get its reply before then, or its next message could overtake these.
 func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)) {
-	p := &h.programs
+	p := &h.committedMessages
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.waiting = append(p.waiting, publication{messages, done})
+	p.waiting = append(p.waiting, programMessages{messages, done})
 	if !p.running {
 		p.running = true
 		go h.publishPrograms()
@@ -39,7 +39,7 @@ func (h *Hub) PublishAll(messages []keyspace.Message, done func(receivers []int)
 // publishPrograms publishes queued messages until the queue is empty.
 func (h *Hub) publishPrograms() {
 	for {
-		p := &h.programs
+		p := &h.committedMessages
 		p.mu.Lock()
 		batch := p.waiting
 		p.waiting = nil
@@ -54,7 +54,7 @@ func (h *Hub) publishPrograms() {
 	}
 }
 
-func (h *Hub) publishProgram(p publication) {
+func (h *Hub) publishProgram(p programMessages) {
 	var remaining atomic.Int32
 	remaining.Store(int32(len(p.messages)))
 	receivers := make([]int, len(p.messages))

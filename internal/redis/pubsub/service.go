@@ -73,28 +73,28 @@ func (s *senders) remove(fromNode uint64, in *inbound) {
 
 // Publish receives messages from a node; see flotillav1.PubSub.
 func (s service) Publish(stream flotillav1.PubSub_PublishServer) error {
-	first, err := stream.Recv()
+	firstBatch, err := stream.Recv()
 	if err != nil {
 		return err
 	}
-	e := first.GetEnvelope()
-	if cluster, self := s.hub.options.Identity(); self == 0 || e.GetClusterId() != cluster || e.GetToNode() != uint64(self) {
+	envelope := firstBatch.GetEnvelope()
+	if cluster, self := s.hub.options.Identity(); self == 0 || envelope.GetClusterId() != cluster || envelope.GetToNode() != uint64(self) {
 		return errNotForUs
 	}
 	in := new(inbound)
-	s.hub.senders.adopt(e.GetFromNode(), in)
-	defer s.hub.senders.remove(e.GetFromNode(), in)
+	s.hub.senders.adopt(envelope.GetFromNode(), in)
+	defer s.hub.senders.remove(envelope.GetFromNode(), in)
 	g := newGrant()
 	defer func() { s.hub.grants.end(g, time.Now()) }()
 	batches, errs := receiveBatches(stream)
-	answer := &flotillav1.PublishReply{Interest: s.hub.grants.answer(g, first, time.Now())}
+	answer := &flotillav1.PublishReply{Interest: s.hub.grants.answer(g, firstBatch, time.Now())}
 	for {
-		if answer.Interest != nil || len(answer.Receivers) > 0 || first != nil {
+		if answer.Interest != nil || len(answer.Receivers) > 0 || firstBatch != nil {
 			if err := stream.Send(answer); err != nil {
 				return err
 			}
 		}
-		first = nil
+		firstBatch = nil
 		select {
 		case batch := <-batches:
 			answer, err = s.hub.receiveAll(in, batch.GetMessages())

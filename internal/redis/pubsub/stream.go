@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// openTime is the timeout for opening a stream.
-	openTime = 2 * time.Second
+	// openTimeout is the timeout for opening a stream.
+	openTimeout = 2 * time.Second
 	// openPause is the delay between attempts to open a stream.
 	openPause = 50 * time.Millisecond
 	// openPauseUnsupported replaces openPause if the node's release does not have the service.
@@ -26,8 +26,8 @@ const (
 )
 
 var (
-	errNoAddress = errors.New("pubsub: the shard map does not name the node")
-	errReply     = errors.New("pubsub: the node's reply does not fit what was sent")
+	errNoAddress       = errors.New("pubsub: the shard map does not name the node")
+	errUnexpectedReply = errors.New("pubsub: the node's reply does not fit what was sent")
 )
 
 // run keeps a stream to the node open while there is something to send. It also keeps reconnecting to a silent node, to
@@ -50,13 +50,13 @@ func (p *peer) run(ctx context.Context) {
 func (p *peer) wait(ctx context.Context) bool {
 	for ctx.Err() == nil {
 		p.mu.Lock()
-		needed := len(p.queue) > 0 || p.silent
+		isNeeded := len(p.queue) > 0 || p.silent
 		p.mu.Unlock()
-		if needed {
+		if isNeeded {
 			return true
 		}
 		select {
-		case <-p.work:
+		case <-p.workSignal:
 		case <-ctx.Done():
 		}
 	}
@@ -67,22 +67,22 @@ func (p *peer) wait(ctx context.Context) bool {
 func (p *peer) exchange(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	openTimer := time.AfterFunc(openTime, cancel)
+	openTimer := time.AfterFunc(openTimeout, cancel)
 	defer openTimer.Stop()
-	stream, first, err := p.open(ctx)
+	stream, firstReply, err := p.open(ctx)
 	if err != nil {
 		return err
 	}
 	openTimer.Stop()
-	if !p.handleResponse(first) {
-		return errReply
+	if !p.handleResponse(firstReply) {
+		return errUnexpectedReply
 	}
 	ended := make(chan error, 1)
 	go func() {
 		defer cancel()
-		ended <- p.listen(stream)
+		ended <- p.receiveReplies(stream)
 	}()
-	p.feed(ctx, stream)
+	p.sendBatches(ctx, stream)
 	cancel()
 	return <-ended
 }
@@ -104,8 +104,8 @@ func (p *peer) open(ctx context.Context) (flotillav1.PubSub_PublishClient, *flot
 	p.mu.Unlock()
 	stream.Send(&flotillav1.PublishBatch{Envelope: envelope, Ask: true})
 	// If Send has failed, Recv returns the error.
-	first, err := stream.Recv()
-	return stream, first, err
+	firstReply, err := stream.Recv()
+	return stream, firstReply, err
 }
 
 func (p *peer) dial() (grpc.ClientConnInterface, error) {
@@ -117,13 +117,13 @@ func (p *peer) dial() (grpc.ClientConnInterface, error) {
 	return nil, errNoAddress
 }
 
-// feed sends messages until the stream breaks.
-func (p *peer) feed(ctx context.Context, stream flotillav1.PubSub_PublishClient) {
+// sendBatches sends messages until the stream breaks.
+func (p *peer) sendBatches(ctx context.Context, stream flotillav1.PubSub_PublishClient) {
 	for {
 		batch := p.nextBatch()
 		if batch == nil {
 			select {
-			case <-p.work:
+			case <-p.workSignal:
 				continue
 			case <-ctx.Done():
 				return
@@ -160,15 +160,15 @@ func (p *peer) nextBatch() *flotillav1.PublishBatch {
 	return batch
 }
 
-// listen processes the node's responses until the stream breaks.
-func (p *peer) listen(stream flotillav1.PubSub_PublishClient) error {
+// receiveReplies processes the node's responses until the stream breaks.
+func (p *peer) receiveReplies(stream flotillav1.PubSub_PublishClient) error {
 	for {
 		r, err := stream.Recv()
 		if err != nil {
 			return err
 		}
 		if !p.handleResponse(r) {
-			return errReply
+			return errUnexpectedReply
 		}
 	}
 }
@@ -196,7 +196,7 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 	if p.silent {
 		p.silent = false
 		p.unsupported = false
-		p.progressTimer.Reset(answerTime)
+		p.progressTimer.Reset(responseTimeout)
 	}
 	p.mu.Unlock()
 	for i, t := range tallies {
@@ -204,7 +204,7 @@ func (p *peer) handleResponse(r *flotillav1.PublishReply) bool {
 			t.add(int(receivers[i]))
 		}
 	}
-	addZero(unwanted)
+	reportNoReceivers(unwanted)
 	return true
 }
 
@@ -227,7 +227,7 @@ func (p *peer) handleFailure(err error) (isOldRelease bool) {
 	p.drop(0, dropCount)
 	p.expire(time.Now())
 	p.mu.Unlock()
-	addZero(waiting)
+	reportNoReceivers(waiting)
 	return isOldRelease
 }
 
@@ -240,5 +240,5 @@ func (p *peer) close() {
 	p.inFlight = 0
 	p.drop(0, len(p.queue))
 	p.mu.Unlock()
-	addZero(waiting)
+	reportNoReceivers(waiting)
 }

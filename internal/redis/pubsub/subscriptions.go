@@ -23,7 +23,7 @@ const (
 // Subscriber gets messages. It must be comparable.
 type Subscriber interface {
 	// Deliver reports whether the subscriber has accepted the message. It must not block or use the hub.
-	Deliver(m *Message) (taken bool)
+	Deliver(m *Message) (accepted bool)
 }
 
 // Message is a message that is being delivered. The same Message is passed to each subscriber of a channel in turn.

@@ -116,21 +116,21 @@ func (n *testNode) publish(space Space, channel, payload string) int {
 
 // mailbox is a subscriber that stores the messages it receives.
 type mailbox struct {
-	mu  sync.Mutex
-	got []string
+	mu       sync.Mutex
+	messages []string
 }
 
 func (b *mailbox) Deliver(m *Message) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.got = append(b.got, fmt.Sprintf("%s%s=%s", m.Pattern, m.Channel, m.Payload))
+	b.messages = append(b.messages, fmt.Sprintf("%s%s=%s", m.Pattern, m.Channel, m.Payload))
 	return true
 }
 
 func (b *mailbox) take() []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	got := b.got
-	b.got = nil
+	got := b.messages
+	b.messages = nil
 	return got
 }
