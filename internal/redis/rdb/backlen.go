@@ -75,7 +75,7 @@ func BacklenProbe() []byte { return bytes.Repeat([]byte("x"), 1<<14-1-longString
 // [BacklenProbe].
 func BacklenOf(payload []byte) (Backlen, error) {
 	probe := BacklenProbe()
-	d := decoder{rest: payload, budget: Limits{Bytes: 2 * len(probe)}}
+	d := decoder{rest: payload, limits: Limits{Bytes: 2 * len(probe)}}
 	// The type, the number of nodes and the ID of the first node precede the listpack.
 	d.byte()
 	d.number()

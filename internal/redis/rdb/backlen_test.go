@@ -65,7 +65,7 @@ func TestWhichStreamsDependOnTheBacklen(t *testing.T) {
 			v.Stream.Entries[0].Fields[field] = make([]byte, size)
 			padded, short := Encode(v), EncodeWith(v, ShortBacklen)
 			if v.DependsOnBacklen() == bytes.Equal(padded, short) {
-				t.Errorf("size %d: DependsOnBacklen is %v", size, v.DependsOnBacklen())
+				t.Errorf("size %d: DependsOnBacklen is %v, but it must be true exactly if the two payloads differ", size, v.DependsOnBacklen())
 			}
 			for _, payload := range [][]byte{padded, short} {
 				if got, fault := Decode(payload, Limits{}); !reflect.DeepEqual(got, v) {

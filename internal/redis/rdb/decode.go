@@ -34,13 +34,13 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	if end < 0 || binary.LittleEndian.Uint64(payload[end+2:]) != checksum(payload[:end+2]) {
 		return v, errChecksum
 	}
-	if end > 0 && !sameType(payload[0], binary.LittleEndian.Uint16(payload[end:])) {
+	if end > 0 && !isKnownTypeIn(payload[0], binary.LittleEndian.Uint16(payload[end:])) {
 		return v, unknownType(payload[0])
 	}
-	d := decoder{rest: payload[:end], budget: limits}
+	d := decoder{rest: payload[:end], limits: limits}
 	v = d.checkedValue(d.byte())
-	if d.refusal != "" {
-		return v, reply.Unsupported + d.refusal
+	if d.refusalReason != "" {
+		return v, reply.Unsupported + d.refusalReason
 	}
 	if v.isEmpty() {
 		d.fail(errFormat)
@@ -72,10 +72,10 @@ func IsString(payload []byte) bool { return len(payload) > 0 && payload[0] == ty
 // decoder reads a payload. After an error nothing is left to read, and all results are empty.
 type decoder struct {
 	rest   []byte
-	budget Limits
+	limits Limits
 	fault  string
-	// refusal says why a well-formed value cannot be stored. Unlike a fault, it does not stop decoding.
-	refusal string
+	// refusalReason says why a well-formed value cannot be stored. Unlike a fault, it does not stop decoding.
+	refusalReason string
 }
 
 // itemBytes estimates the memory of an element, excluding its content.
@@ -83,7 +83,7 @@ const itemBytes = 32
 
 // mayBuild reports whether the given number of bytes may be allocated. If not, decoding fails.
 func (d *decoder) mayBuild(bytes int) bool {
-	if d.budget.MayBuild != nil && !d.budget.MayBuild(bytes) {
+	if d.limits.MayBuild != nil && !d.limits.MayBuild(bytes) {
 		d.fail(errTooLarge)
 	}
 	return d.fault == ""
@@ -91,11 +91,11 @@ func (d *decoder) mayBuild(bytes int) bool {
 
 // mayExpand is like mayBuild for decompressed data, which also counts against Limits.Bytes.
 func (d *decoder) mayExpand(bytes uint64) bool {
-	if bytes > uint64(d.budget.Bytes) {
+	if bytes > uint64(d.limits.Bytes) {
 		d.fail(errTooLarge)
 		return false
 	}
-	d.budget.Bytes -= int(bytes)
+	d.limits.Bytes -= int(bytes)
 	return d.mayBuild(int(bytes))
 }
 
@@ -123,25 +123,25 @@ func (d *decoder) value(valueType byte) Value {
 	case typeHashTimedValkey:
 		return d.valkeyHash()
 	case typeZSet:
-		return d.zset(func() float64 { return math.Float64frombits(uint64(signed(d.take(8)))) })
+		return d.zset(func() float64 { return math.Float64frombits(uint64(signedInt(d.take(8)))) })
 	case typeZSetText:
 		return d.zset(d.textScore)
 	case typeListZiplist:
-		return Value{Kind: keyspace.KindList, Items: d.packed(ziplist)}
+		return Value{Kind: keyspace.KindList, Items: d.readPacked(readZiplist)}
 	case typeSetIntset:
-		return Value{Kind: keyspace.KindSet, Items: d.packed(intset)}
+		return Value{Kind: keyspace.KindSet, Items: d.readPacked(readIntset)}
 	case typeSetListpack:
-		return Value{Kind: keyspace.KindSet, Items: d.packed(listpack)}
+		return Value{Kind: keyspace.KindSet, Items: d.readPacked(readListpack)}
 	case typeHashZiplist:
-		return d.pairs(Value{Kind: keyspace.KindHash, Items: d.packed(ziplist)})
+		return d.checkPairs(Value{Kind: keyspace.KindHash, Items: d.readPacked(readZiplist)})
 	case typeHashListpack:
-		return d.pairs(Value{Kind: keyspace.KindHash, Items: d.packed(listpack)})
+		return d.checkPairs(Value{Kind: keyspace.KindHash, Items: d.readPacked(readListpack)})
 	case typeZSetZiplist:
-		return d.scored(d.packed(ziplist))
+		return d.zsetFromPairs(d.readPacked(readZiplist))
 	case typeZSetListpack:
-		return d.scored(d.packed(listpack))
+		return d.zsetFromPairs(d.readPacked(readListpack))
 	case typeListOfZiplists:
-		return d.quicklist(func() [][]byte { return d.packed(ziplist) })
+		return d.quicklist(func() [][]byte { return d.readPacked(readZiplist) })
 	case typeListOfListpacks:
 		return d.quicklist(d.node)
 	case typeStream, typeStream2, typeStream3, typeStream4, typeStream5:
@@ -193,7 +193,7 @@ func (d *decoder) length() (n uint64, isSpecial bool) {
 		return low, false
 	case first < length32:
 		return low<<8 | uint64(d.byte()), false
-	case first >= special:
+	case first >= specialMarker:
 		return low, true
 	}
 	size := map[byte]uint64{length32: 4, length64: 8}[first]
@@ -213,7 +213,7 @@ func (d *decoder) string() []byte {
 	case !isSpecial:
 		return d.take(n)
 	case n <= specialInt32:
-		return decimal(d.take(1 << n))
+		return decimalText(d.take(1 << n))
 	case n != specialLZF:
 		d.fail(errFormat)
 		return nil
@@ -234,12 +234,12 @@ func (d *decoder) string() []byte {
 	return s
 }
 
-// decimal formats a little-endian integer as decimal text.
-func decimal(b []byte) []byte { return strconv.AppendInt(nil, signed(b), 10) }
+// decimalText formats a little-endian integer as decimal text.
+func decimalText(b []byte) []byte { return strconv.AppendInt(nil, signedInt(b), 10) }
 
-// each reads a count, and calls the function read that many times. A wrong count is harmless, because reading past the
-// end fails.
-func (d *decoder) each(read func()) {
+// readRepeatedly reads a count, and calls the function read that many times. A wrong count is harmless, because reading
+// past the end fails.
+func (d *decoder) readRepeatedly(read func()) {
 	n, _ := d.length()
 	for ; n > 0 && d.fault == ""; n-- {
 		read()
@@ -248,7 +248,7 @@ func (d *decoder) each(read func()) {
 
 // strings reads a count, and then that many elements. Each consists of stringsPerElement strings.
 func (d *decoder) strings(stringsPerElement int) (items [][]byte) {
-	d.each(func() {
+	d.readRepeatedly(func() {
 		for range stringsPerElement {
 			items = append(items, d.string())
 		}
@@ -258,7 +258,7 @@ func (d *decoder) strings(stringsPerElement int) (items [][]byte) {
 
 func (d *decoder) zset(readScore func() float64) Value {
 	v := Value{Kind: keyspace.KindZSet}
-	d.each(func() {
+	d.readRepeatedly(func() {
 		v.Items = append(v.Items, d.string())
 		v.Scores = append(v.Scores, readScore())
 		if math.IsNaN(v.Scores[len(v.Scores)-1]) {
@@ -290,15 +290,15 @@ func (d *decoder) parseScore(text []byte) float64 {
 	return f
 }
 
-func (d *decoder) pairs(v Value) Value {
+func (d *decoder) checkPairs(v Value) Value {
 	if len(v.Items)%2 != 0 {
 		d.fail(errFormat)
 	}
 	return v
 }
 
-// scored builds a sorted set from alternating members and scores.
-func (d *decoder) scored(items [][]byte) Value {
+// zsetFromPairs builds a sorted set from alternating members and scores.
+func (d *decoder) zsetFromPairs(items [][]byte) Value {
 	v := Value{Kind: keyspace.KindZSet}
 	if len(items)%2 != 0 {
 		d.fail(errFormat)
@@ -314,7 +314,7 @@ func (d *decoder) scored(items [][]byte) Value {
 // quicklist reads a list that is stored in nodes.
 func (d *decoder) quicklist(readNode func() [][]byte) Value {
 	v := Value{Kind: keyspace.KindList}
-	d.each(func() { v.Items = append(v.Items, readNode()...) })
+	d.readRepeatedly(func() { v.Items = append(v.Items, readNode()...) })
 	return v
 }
 
@@ -324,14 +324,14 @@ func (d *decoder) node() [][]byte {
 	case 1:
 		return [][]byte{d.string()}
 	case 2:
-		return d.packed(listpack)
+		return d.readPacked(readListpack)
 	}
 	d.fail(errFormat)
 	return nil
 }
 
-// packed reads a string, and decodes it with the function unpack as a listpack, ziplist or intset.
-func (d *decoder) packed(unpack func(b []byte, add func(item []byte) bool) bool) (items [][]byte) {
+// readPacked reads a string, and decodes it with the function unpack as a listpack, ziplist or intset.
+func (d *decoder) readPacked(unpack func(b []byte, add func(item []byte) bool) bool) (items [][]byte) {
 	if !unpack(d.string(), func(item []byte) bool {
 		items = append(items, item)
 		return d.mayBuild(itemBytes)

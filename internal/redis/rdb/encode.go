@@ -55,7 +55,7 @@ const (
 	typeStream5         = 27
 )
 
-var types = map[keyspace.Kind]byte{
+var typeNumbers = map[keyspace.Kind]byte{
 	keyspace.String:     typeString,
 	keyspace.KindList:   typeList,
 	keyspace.KindSet:    typeSet,
@@ -69,8 +69,8 @@ const (
 	length14 = 0x40
 	length32 = 0x80
 	length64 = 0x81
-	// special means that the low 6 bits identify a string encoding instead of a length.
-	special = 0xc0
+	// specialMarker means that the low 6 bits identify a string encoding instead of a length.
+	specialMarker = 0xc0
 )
 
 // The special string encodings.
@@ -94,7 +94,7 @@ func EncodeWith(v Value, form Backlen) []byte {
 	for _, item := range v.Items {
 		size += 5 + len(item)
 	}
-	b := append(make([]byte, 0, size), types[v.Kind])
+	b := append(make([]byte, 0, size), typeNumbers[v.Kind])
 	switch v.Kind {
 	case keyspace.String:
 	case keyspace.KindStream:
@@ -134,25 +134,25 @@ func appendString(b, s []byte) []byte {
 		return append(appendLength(b, len(s)), s...)
 	}
 	code, size := specialInt8, 1
-	for n != signed(binary.LittleEndian.AppendUint64(nil, uint64(n))[:size]) {
+	for n != signedInt(binary.LittleEndian.AppendUint64(nil, uint64(n))[:size]) {
 		code++
 		size *= 2
 	}
-	b = append(b, special|byte(code))
+	b = append(b, specialMarker|byte(code))
 	return append(b, binary.LittleEndian.AppendUint64(nil, uint64(n))[:size]...)
 }
 
-// signed decodes a signed little-endian integer of up to 8 bytes.
-func signed(b []byte) int64 {
+// signedInt decodes a signed little-endian integer of up to 8 bytes.
+func signedInt(b []byte) int64 {
 	n := uint64(0)
 	for i, c := range b {
 		n |= uint64(c) << (8 * i)
 	}
-	unused := 64 - 8*len(b)
-	return int64(n<<unused) >> unused
+	unusedBits := 64 - 8*len(b)
+	return int64(n<<unusedBits) >> unusedBits
 }
 
-var polynomial = crc64.MakeTable(bits.Reverse64(0xad93d23594c935a9))
+var crcTable = crc64.MakeTable(bits.Reverse64(0xad93d23594c935a9))
 
 // checksum is the CRC-64 of Redis. Unlike Go's, it begins with 0 and does not invert the result.
-func checksum(b []byte) uint64 { return ^crc64.Update(math.MaxUint64, polynomial, b) }
+func checksum(b []byte) uint64 { return ^crc64.Update(math.MaxUint64, crcTable, b) }

@@ -130,7 +130,7 @@ func (f *File) Walk(visit func(*Key) error) (Extras, error) {
 
 // walk reads up to the first end mark, and returns how many bytes of the body are left.
 func (f *File) walk(visit func(*Key) error) (extras Extras, trailingBytes int, err error) {
-	d := decoder{rest: f.body, budget: Limits{Bytes: math.MaxInt}}
+	d := decoder{rest: f.body, limits: Limits{Bytes: math.MaxInt}}
 	var k Key
 	for {
 		entryOffset := f.offset(&d)
@@ -142,11 +142,11 @@ func (f *File) walk(visit func(*Key) error) (extras Extras, trailingBytes int, e
 		case opExpiry:
 			k.Expires = max(d.time(), 1)
 		case opExpirySecs:
-			k.Expires = max(1000*signed(d.take(4)), 1)
+			k.Expires = max(1000*signedInt(d.take(4)), 1)
 		case opSlotInfo, opFunction, opModuleData, opIdle, opFrequency, opField, opSizes:
-			err = d.extra(op, &extras)
+			err = d.readMetadata(op, &extras)
 		default:
-			err = f.key(&d, op, &k)
+			err = f.readKey(&d, op, &k)
 			if err == nil && d.fault == "" && (k.Refusal != "" || !k.Value.isEmpty()) {
 				err = visit(&k)
 			}
@@ -163,21 +163,21 @@ func (f *File) walk(visit func(*Key) error) (extras Extras, trailingBytes int, e
 
 func (f *File) offset(d *decoder) int64 { return int64(headerBytes + len(f.body) - len(d.rest)) }
 
-// key reads the name and the value of a key.
-func (f *File) key(d *decoder, valueType byte, k *Key) error {
+// readKey reads the name and the value of a key.
+func (f *File) readKey(d *decoder, valueType byte, k *Key) error {
 	k.Name = d.string()
-	d.refusal = ""
+	d.refusalReason = ""
 	switch {
 	case d.fault != "":
 	case valueType == typeModuleKey:
 		k.Refusal = "it has the type " + d.skipModule() + " of a module"
-	case !sameType(valueType, f.version):
+	case !isKnownTypeIn(valueType, f.version):
 		d.fail(unknownType(valueType))
 	default:
-		if v := d.checkedValue(valueType); d.refusal == "" {
+		if v := d.checkedValue(valueType); d.refusalReason == "" {
 			k.Value = v
 		} else {
-			k.Refusal = d.refusal
+			k.Refusal = d.refusalReason
 		}
 	}
 	if d.fault != "" && d.fault == unknownType(valueType) {
@@ -188,8 +188,8 @@ func (f *File) key(d *decoder, valueType byte, k *Key) error {
 	return nil
 }
 
-// extra reads the operands of a metadata opcode.
-func (d *decoder) extra(op byte, extras *Extras) (err error) {
+// readMetadata reads the operands of a metadata opcode.
+func (d *decoder) readMetadata(op byte, extras *Extras) (err error) {
 	switch op {
 	case opFunction:
 		firstLine, _, _ := bytes.Cut(d.string(), []byte("\n"))

@@ -33,12 +33,12 @@ func serverFiles(t testing.TB) map[string][]byte {
 func withoutChecksum(body string) []byte { return append([]byte(body), make([]byte, 8)...) }
 
 // describeKeys returns a description of each key in a file, sorted by name.
-func describeKeys(data []byte) (keys []string, x rdb.Extras, err error) {
+func describeKeys(data []byte) (keys []string, extras rdb.Extras, err error) {
 	f, err := rdb.OpenFile(data)
 	if err != nil {
-		return nil, x, err
+		return nil, extras, err
 	}
-	x, err = f.Walk(func(k *rdb.Key) error {
+	extras, err = f.Walk(func(k *rdb.Key) error {
 		v := k.Value
 		if v.Kind == keyspace.KindSet {
 			slices.SortFunc(v.Items, bytes.Compare)
@@ -55,14 +55,14 @@ func describeKeys(data []byte) (keys []string, x rdb.Extras, err error) {
 		return nil
 	})
 	slices.Sort(keys)
-	return keys, x, err
+	return keys, extras, err
 }
 
 func TestFilesOfRealServers(t *testing.T) {
 	for name, data := range serverFiles(t) {
-		keys, x, err := describeKeys(data)
-		if err != nil || !slices.Equal(x.Libraries, []string{"#!lua name=library"}) {
-			t.Fatalf("%s: %+v, %v", name, x, err)
+		keys, extras, err := describeKeys(data)
+		if err != nil || !slices.Equal(extras.Libraries, []string{"#!lua name=library"}) {
+			t.Fatalf("%s: got the extras %+v and the error %v, want one library", name, extras, err)
 		}
 		// The hash is checked separately, because the order of its fields differs between servers.
 		const hashIndex = 1
@@ -77,7 +77,7 @@ func TestFilesOfRealServers(t *testing.T) {
 			"zset 0 0 zset [a b] [1.5 2] []",
 		}
 		if !slices.Equal(keys, want) {
-			t.Errorf("%s:\n%s", name, strings.Join(keys, "\n"))
+			t.Errorf("%s: got the keys\n%s\nwant\n%s", name, strings.Join(keys, "\n"), strings.Join(want, "\n"))
 		}
 	}
 }
@@ -91,7 +91,7 @@ func TestNoDamageGoesUnnoticed(t *testing.T) {
 			for damage, damaged := range map[string][]byte{"cut": data[:offset], "flipped": flipped,
 				"cut without a sum": truncated} {
 				if _, _, err := describeKeys(damaged); err == nil || offset > 6 && !errors.Is(err, rdb.ErrDamaged) {
-					t.Fatalf("%s, %s at byte %d: %v", name, damage, offset, err)
+					t.Fatalf("%s, %s at byte %d: got %v, want an error about damage", name, damage, offset, err)
 				}
 			}
 		}
@@ -112,15 +112,15 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 	const nacked = "\x1b\x01x\x00\x00\x01\x01\x00\x00\x00\x00\x01" +
 		"\x01\x01g\x01\x01\x01\x01" + id + "\x00\x00\x00\x00\x00\x00\x00\x00\x01\x00\x01" + id +
 		"\x00\x00\x00\x00\x00"
-	keys, x, err := describeKeys(withoutChecksum("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
+	keys, extras, err := describeKeys(withoutChecksum("REDIS0014\xfa\x0erepl-stream-db\xc0\x07\xf7" + moduleID + moduleData +
 		"\x07\x01m" + moduleID + moduleData + nacked + "\x01\x05empty\x00\xfd\x01\x00\x00\x00\x00\x01z\x01v\xff"))
 	want := []string{
 		"m: it has the type ReJSON-RL of a module",
 		"x: the stream has pending entries without a consumer: claim or acknowledge them",
 		"z 0 1000 string [v] [] []",
 	}
-	if err != nil || !slices.Equal(keys, want) || !slices.Equal(x.Modules, []string{"ReJSON-RL"}) || x.Database != 7 {
-		t.Errorf("%q, %+v, %v", keys, x, err)
+	if err != nil || !slices.Equal(keys, want) || !slices.Equal(extras.Modules, []string{"ReJSON-RL"}) || extras.Database != 7 {
+		t.Errorf("got the keys %q, the extras %+v and the error %v; want %q, one module and database 7", keys, extras, err, want)
 	}
 	for body, want := range map[string]string{
 		"REDIS0014\x63\x01k\xff": `the key "k" of database 0 has a value of type 99`,
@@ -131,7 +131,7 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 		"*3\r\n$3\r\nSET\r\n":    "not an RDB file",
 	} {
 		if _, _, err := describeKeys(withoutChecksum(body)); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%q: %v", body, err)
+			t.Errorf("%q: got %v, want an error with %q", body, err, want)
 		}
 	}
 }
@@ -140,17 +140,17 @@ func TestWhatCannotBeStoredIsNamed(t *testing.T) {
 // to the wrong database.
 func TestTheDatabaseOfTheStream(t *testing.T) {
 	database := func(text string) (uint64, error) {
-		_, x, err := describeKeys(withoutChecksum(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
-		return x.Database, err
+		_, extras, err := describeKeys(withoutChecksum(fmt.Sprintf("REDIS0010\xfa\x0erepl-stream-db%c%s\xff", len(text), text)))
+		return extras.Database, err
 	}
 	for text, want := range map[string]uint64{"-1": 0, "0": 0, "15": 15, "2147483647": 1<<31 - 1} {
 		if got, err := database(text); got != want || err != nil {
-			t.Errorf("%q: %d, %v", text, got, err)
+			t.Errorf("%q: got the database %d and the error %v, want %d", text, got, err, want)
 		}
 	}
 	for _, text := range []string{"", "x", "3x", " 3", "+3", "03", "-0", "-2", "2147483648"} {
 		if got, err := database(text); err == nil || !strings.Contains(err.Error(), "repl-stream-db is") {
-			t.Errorf("%q: %d, %v", text, got, err)
+			t.Errorf("%q: got the database %d and the error %v, want an error about repl-stream-db", text, got, err)
 		}
 	}
 }
@@ -177,7 +177,7 @@ func FuzzFile(f *testing.F) {
 				return nil
 			}
 			if _, fault := rdb.Decode(rdb.Encode(k.Value), rdb.Limits{Bytes: 1 << 30}); fault != "" {
-				t.Errorf("%+v: %s", k.Value, fault)
+				t.Errorf("%+v cannot be decoded after it was encoded: %s", k.Value, fault)
 			}
 			if records, err := commands.Records([]byte("k"), k.Value, 0, -1); len(records) == 0 {
 				t.Errorf("%+v has no records: %v", k.Value, err)

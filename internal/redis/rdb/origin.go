@@ -27,7 +27,7 @@ const (
 // OriginOf reads the fields at the beginning of a file. It works even if the rest of the file cannot be read.
 func OriginOf(data []byte) Origin {
 	const fieldBytesMax = 64 << 20
-	d := decoder{rest: data[min(len(data), headerBytes):], budget: Limits{Bytes: fieldBytesMax}}
+	d := decoder{rest: data[min(len(data), headerBytes):], limits: Limits{Bytes: fieldBytesMax}}
 	isDragonfly := false
 	for IsFile(data) && d.byte() == opField {
 		switch name, value := string(d.string()), d.string(); {

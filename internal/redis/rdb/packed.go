@@ -6,12 +6,12 @@ import "encoding/binary"
 // such strings, and pass each element to the function add. They return false if add returns false, or if the string is
 // damaged. Integers are little-endian.
 
-// intset reads a set of integers:
+// readIntset reads a set of integers:
 //
 //	element width   4 bytes: 2, 4 or 8
 //	element count   4 bytes
 //	element ...
-func intset(b []byte, add func(item []byte) bool) bool {
+func readIntset(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 8 {
 		return false
 	}
@@ -21,20 +21,20 @@ func intset(b []byte, add func(item []byte) bool) bool {
 		return false
 	}
 	for b = b[8:]; len(b) > 0; b = b[width:] {
-		if !add(decimal(b[:width])) {
+		if !add(decimalText(b[:width])) {
 			return false
 		}
 	}
 	return true
 }
 
-// listpack reads a listpack:
+// readListpack reads a listpack:
 //
 //	total size      4 bytes
 //	element count   2 bytes; 65535 means that many or more
 //	element ...     encoding, content, and the size of both; see backlen.go
 //	end             1 byte: 255
-func listpack(b []byte, add func(item []byte) bool) bool {
+func readListpack(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 7 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
 		return false
 	}
@@ -55,34 +55,34 @@ func (d *decoder) listpackItem() []byte {
 	first := d.byte()
 	switch {
 	case first < 0x80:
-		return decimal([]byte{first, 0})
+		return decimalText([]byte{first, 0})
 	case first < 0xc0:
 		return d.take(uint64(first & 0x3f))
 	case first < 0xe0:
 		// This is a signed 13-bit integer.
 		n := uint16(first)<<8 | uint16(d.byte())
-		return decimal(binary.LittleEndian.AppendUint16(nil, uint16(int16(n<<3)>>3)))
+		return decimalText(binary.LittleEndian.AppendUint16(nil, uint16(int16(n<<3)>>3)))
 	case first < 0xf0:
 		return d.take(uint64(first&0x0f)<<8 | uint64(d.byte()))
 	case first == 0xf0:
-		return d.take(uint64(uint32(signed(d.take(4)))))
+		return d.take(uint64(uint32(signedInt(d.take(4)))))
 	case first <= 0xf3:
-		return decimal(d.take(uint64(first - 0xf1 + 2)))
+		return decimalText(d.take(uint64(first - 0xf1 + 2)))
 	case first == 0xf4:
-		return decimal(d.take(8))
+		return decimalText(d.take(8))
 	}
 	d.fail(errFormat)
 	return nil
 }
 
-// ziplist reads a ziplist:
+// readZiplist reads a ziplist:
 //
 //	total size      4 bytes
 //	tail offset     4 bytes
 //	element count   2 bytes; 65535 means that many or more
 //	element ...     the size of the previous element (1 byte, or 254 and 4 bytes), encoding, content
 //	end             1 byte: 255
-func ziplist(b []byte, add func(item []byte) bool) bool {
+func readZiplist(b []byte, add func(item []byte) bool) bool {
 	if len(b) < 11 || binary.LittleEndian.Uint32(b) != uint32(len(b)) || b[len(b)-1] != 255 {
 		return false
 	}
@@ -115,13 +115,13 @@ func (d *decoder) ziplistItem() []byte {
 		return d.take(uint64(binary.BigEndian.Uint32(size)))
 	case first > 0xf0 && first < 0xfe:
 		// The encoding byte itself holds an integer from 0 to 12.
-		return decimal([]byte{first - 0xf1})
+		return decimalText([]byte{first - 0xf1})
 	}
 	size := map[byte]uint64{0xfe: 1, 0xc0: 2, 0xf0: 3, 0xd0: 4, 0xe0: 8}[first]
 	if size == 0 {
 		d.fail(errFormat)
 	}
-	return decimal(d.take(size))
+	return decimalText(d.take(size))
 }
 
 // packer writes the elements of a listpack.

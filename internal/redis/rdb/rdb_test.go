@@ -53,6 +53,6 @@ func smallStream() *Stream {
 
 func TestChecksum(t *testing.T) {
 	if got := checksum([]byte("123456789")); got != 0xe9c6d914c4b8d9ca {
-		t.Errorf("%x", got)
+		t.Errorf("the checksum of 123456789 is %x, want e9c6d914c4b8d9ca", got)
 	}
 }

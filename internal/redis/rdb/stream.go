@@ -55,13 +55,13 @@ const (
 	sameFields   = 2
 )
 
-// nodeEntries is how many entries the encoder puts in one node.
-const nodeEntries = 100
+// entriesPerNode is how many entries the encoder puts in one node.
+const entriesPerNode = 100
 
 func appendStream(b []byte, s *Stream, form Backlen) []byte {
-	b = appendLength(b, (len(s.Entries)+nodeEntries-1)/nodeEntries)
+	b = appendLength(b, (len(s.Entries)+entriesPerNode-1)/entriesPerNode)
 	var first keyspace.EntryID
-	for entries := range slices.Chunk(s.Entries, nodeEntries) {
+	for entries := range slices.Chunk(s.Entries, entriesPerNode) {
 		b = appendString(b, appendRawID(nil, entries[0].ID))
 		b = appendString(b, packEntries(entries, form))
 	}
@@ -132,26 +132,26 @@ const errNoConsumer = "the stream has pending entries without a consumer: claim 
 // stream reads a stream with the given type number.
 func (d *decoder) stream(valueType byte) *Stream {
 	s := &Stream{Uncounted: valueType == typeStream}
-	d.each(func() {
-		id := decoder{rest: d.string()}
-		d.entries(id.rawID(), d.packed(listpack), s)
+	d.readRepeatedly(func() {
+		idDecoder := decoder{rest: d.string()}
+		d.entries(idDecoder.rawID(), d.readPacked(readListpack), s)
 	})
-	n := d.number()
+	entryCount := d.number()
 	s.LastID = d.id()
-	s.Added = n
+	s.Added = entryCount
 	if valueType >= typeStream2 {
 		// Skip the first ID, which the entries already provide.
 		d.id()
 		s.DeletedID = d.id()
 		s.Added = d.number()
 	}
-	d.each(func() { s.Groups = append(s.Groups, d.group(valueType)) })
+	d.readRepeatedly(func() { s.Groups = append(s.Groups, d.group(valueType)) })
 	if valueType >= typeStream4 {
 		d.skipProducers()
 	}
-	if n != uint64(len(s.Entries)) || !ascending(s.Groups, func(a, b *keyspace.GroupValue) int { return bytes.Compare(a.Name, b.Name) }) ||
-		!ascending(s.Entries, func(a, b Entry) int { return a.ID.Compare(b.ID) }) ||
-		n > 0 && (s.Entries[0].ID == keyspace.EntryID{} || s.Entries[n-1].ID.Compare(s.LastID) > 0) {
+	if entryCount != uint64(len(s.Entries)) || !isAscending(s.Groups, func(a, b *keyspace.GroupValue) int { return bytes.Compare(a.Name, b.Name) }) ||
+		!isAscending(s.Entries, func(a, b Entry) int { return a.ID.Compare(b.ID) }) ||
+		entryCount > 0 && (s.Entries[0].ID == keyspace.EntryID{} || s.Entries[entryCount-1].ID.Compare(s.LastID) > 0) {
 		d.fail(errFormat)
 	}
 	return s
@@ -160,9 +160,9 @@ func (d *decoder) stream(valueType byte) *Stream {
 func (d *decoder) skipProducers() {
 	d.number()
 	d.number()
-	d.each(func() {
+	d.readRepeatedly(func() {
 		d.string()
-		d.each(func() {
+		d.readRepeatedly(func() {
 			d.string()
 			d.id()
 		})
@@ -171,8 +171,8 @@ func (d *decoder) skipProducers() {
 	d.number()
 }
 
-// ascending reports whether a list is strictly increasing.
-func ascending[T any](list []T, compare func(a, b T) int) bool {
+// isAscending reports whether a list is strictly increasing.
+func isAscending[T any](list []T, compare func(a, b T) int) bool {
 	for i := 1; i < len(list); i++ {
 		if compare(list[i-1], list[i]) >= 0 {
 			return false
@@ -207,32 +207,32 @@ func (d *decoder) group(valueType byte) *keyspace.GroupValue {
 	if valueType >= typeStream2 {
 		g.Read = int64(d.number())
 	}
-	d.each(func() {
-		g.Pending = append(g.Pending, keyspace.Pending{ID: d.rawID(), Delivered: signed(d.take(8)), Deliveries: d.number()})
+	d.readRepeatedly(func() {
+		g.Pending = append(g.Pending, keyspace.Pending{ID: d.rawID(), Delivered: signedInt(d.take(8)), Deliveries: d.number()})
 	})
-	if g.Read < -1 || !ascending(g.Pending, func(a, b keyspace.Pending) int { return a.ID.Compare(b.ID) }) {
+	if g.Read < -1 || !isAscending(g.Pending, func(a, b keyspace.Pending) int { return a.ID.Compare(b.ID) }) {
 		d.fail(errFormat)
 	}
-	d.each(func() { g.Consumers = append(g.Consumers, d.consumer(g, valueType)) })
+	d.readRepeatedly(func() { g.Consumers = append(g.Consumers, d.consumer(g, valueType)) })
 	if valueType >= typeStream5 {
-		d.each(func() {
+		d.readRepeatedly(func() {
 			d.rawID()
-			d.refusal = errNoConsumer
+			d.refusalReason = errNoConsumer
 		})
 	}
-	if !ascending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
-		d.refusal == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
+	if !isAscending(g.Consumers, func(a, b *keyspace.Consumer) int { return bytes.Compare(a.Name, b.Name) }) ||
+		d.refusalReason == "" && slices.ContainsFunc(g.Pending, func(p keyspace.Pending) bool { return p.Consumer == nil }) {
 		d.fail(errFormat)
 	}
 	return g
 }
 
 func (d *decoder) consumer(g *keyspace.GroupValue, valueType byte) *keyspace.Consumer {
-	c := &keyspace.Consumer{Name: d.string(), Seen: signed(d.take(8))}
+	c := &keyspace.Consumer{Name: d.string(), Seen: signedInt(d.take(8))}
 	if valueType >= typeStream3 {
 		d.take(8)
 	}
-	d.each(func() {
+	d.readRepeatedly(func() {
 		i, found := slices.BinarySearchFunc(g.Pending, d.rawID(), func(p keyspace.Pending, id keyspace.EntryID) int { return p.ID.Compare(id) })
 		if !found || g.Pending[i].Consumer != nil {
 			d.fail(errFormat)
@@ -250,7 +250,7 @@ func (d *decoder) entries(nodeID keyspace.EntryID, elements [][]byte, s *Stream)
 	// Skip the counts of entries and deleted entries.
 	e.int()
 	e.int()
-	common := e.take(e.int())
+	commonFields := e.take(e.int())
 	e.int()
 	for len(e.rest) > 0 {
 		flags := e.int()
@@ -259,7 +259,7 @@ func (d *decoder) entries(nodeID keyspace.EntryID, elements [][]byte, s *Stream)
 		if flags&sameFields == 0 {
 			fields = e.take(2 * e.int())
 		} else {
-			for _, name := range common {
+			for _, name := range commonFields {
 				fields = append(append(fields, name), e.next())
 				d.mayExpand(uint64(len(name)))
 			}

@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// The types of hashes with expiring fields. Times are in unix ms, and 8-byte times are little-endian.
+// The types of hashes with expiring fields, called timed hashes here. Times are in unix ms, and 8-byte times are
+// little-endian.
 const (
 	// typeHashTimedValkey has a count, and then each field's name, value and expiry (8 bytes, -1 for never).
 	typeHashTimedValkey = 22
@@ -29,9 +30,9 @@ const (
 	versionValkey = 80
 )
 
-// sameType reports whether a type number has the same meaning in the given format version as in this package. Redis and
-// Valkey assign the numbers from 22 up independently.
-func sameType(valueType byte, formatVersion uint16) bool {
+// isKnownTypeIn reports whether a type number has the same meaning in the given format version as in this package.
+// Redis and Valkey assign the numbers from 22 up independently.
+func isKnownTypeIn(valueType byte, formatVersion uint16) bool {
 	if formatVersion >= versionValkey {
 		return valueType <= typeHashTimedValkey
 	}
@@ -75,7 +76,7 @@ func (d *decoder) addField(v *Value, name, value []byte, expires int64) {
 	v.Expiries = append(v.Expiries, expires)
 }
 
-func (d *decoder) time() int64 { return signed(d.take(8)) }
+func (d *decoder) time() int64 { return signedInt(d.take(8)) }
 
 func (d *decoder) timedHash() (v Value) {
 	earliest := d.time()
@@ -91,7 +92,7 @@ func (d *decoder) timedHash() (v Value) {
 
 func (d *decoder) timedListpack() (v Value) {
 	d.time()
-	items := d.packed(listpack)
+	items := d.readPacked(readListpack)
 	for ; len(items) >= 3; items = items[3:] {
 		expires, err := strconv.ParseInt(string(items[2]), 10, 64)
 		if err != nil {
