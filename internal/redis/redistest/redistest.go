@@ -21,10 +21,10 @@ import (
 // Server is a redis-server that the test has started, with one connection to it.
 type Server struct {
 	Addr string
-	// log is the path of the server's log file.
-	log string
-	nc  net.Conn
-	in  *bufio.Reader
+	// logPath is the path of the server's log file.
+	logPath string
+	nc      net.Conn
+	in      *bufio.Reader
 }
 
 // Start starts a redis-server with additional command-line options. It skips the test if none is installed.
@@ -35,8 +35,8 @@ func Start(t testing.TB, options ...string) *Server {
 		t.Skip("redis-server is not installed: replies are not compared with it")
 	}
 	s := new(Server)
-	for try := 1; !s.launch(t, path, options); try++ {
-		if try == launchTries {
+	for attempt := 1; !s.launch(t, path, options); attempt++ {
+		if attempt == launchTries {
 			t.Fatalf("redis-server does not start:\n%s", s.logText())
 		}
 	}
@@ -66,9 +66,9 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 	listener.Close()
 	_, port, _ := net.SplitHostPort(s.Addr)
 	dir := t.TempDir()
-	s.log = filepath.Join(dir, "log")
+	s.logPath = filepath.Join(dir, "log")
 	cmd := exec.Command(path, append([]string{"--port", port, "--bind", "127.0.0.1", "--save", "", "--appendonly", "no",
-		"--daemonize", "no", "--dir", dir, "--logfile", s.log}, options...)...)
+		"--daemonize", "no", "--dir", dir, "--logfile", s.logPath}, options...)...)
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -96,7 +96,7 @@ func (s *Server) launch(t testing.TB, path string, options []string) bool {
 // logText returns the log of the server.
 func (s *Server) logText() string {
 	// Ignore errors, because the file may not exist yet.
-	log, _ := os.ReadFile(s.log)
+	log, _ := os.ReadFile(s.logPath)
 	return string(log)
 }
 

@@ -10,7 +10,8 @@ import (
 // of the servers started.
 //
 // Replies must be equal byte for byte, except for TTLs and idle times. The servers run each command at slightly
-// different times, so those may differ by the time since then, plus one unit for rounding.
+// different times, so those may differ by the time that has passed since the comparison started, plus one unit for
+// rounding.
 func Same(args []string, a, b string, start time.Time) bool {
 	if a == b {
 		return true
