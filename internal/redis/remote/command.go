@@ -14,8 +14,8 @@ func AppendCommand[T string | []byte](dst []byte, args ...T) []byte {
 	return dst
 }
 
-func appendHeader(dst []byte, mark byte, n int) []byte {
-	return append(strconv.AppendInt(append(dst, mark), int64(n), 10), "\r\n"...)
+func appendHeader(dst []byte, typeByte byte, n int) []byte {
+	return append(strconv.AppendInt(append(dst, typeByte), int64(n), 10), "\r\n"...)
 }
 
 // ParseCommand parses the first command of a replication stream, and returns its arguments and its encoded size. The
@@ -26,7 +26,7 @@ func ParseCommand(b []byte) (args [][]byte, size int, err error) {
 	case offset == 0:
 		return nil, 0, err
 	case count == 0:
-		return nil, 0, malformed(b)
+		return nil, 0, malformedError(b)
 	}
 	args = make([][]byte, 0, min(count, 16))
 	for range count {
@@ -36,7 +36,7 @@ func ParseCommand(b []byte) (args [][]byte, size int, err error) {
 			return nil, 0, err
 		}
 		if string(b[offset+n:offset+n+2]) != "\r\n" {
-			return nil, 0, malformed(b[offset+n:])
+			return nil, 0, malformedError(b[offset+n:])
 		}
 		args = append(args, b[offset:offset+n:offset+n])
 		offset += n + 2
@@ -49,17 +49,17 @@ const headerBytesMax = 13
 
 // parseHeader parses a line that has the given type byte, followed by a number. headerBytes is 0 if the line is
 // incomplete or malformed.
-func parseHeader(b []byte, mark byte) (n, headerBytes int, err error) {
-	line, _, complete := bytes.Cut(b[:min(len(b), headerBytesMax)], []byte("\r\n"))
-	if len(b) > 0 && b[0] != mark || !complete && len(b) >= headerBytesMax {
-		return 0, 0, malformed(b)
+func parseHeader(b []byte, typeByte byte) (n, headerBytes int, err error) {
+	line, _, isComplete := bytes.Cut(b[:min(len(b), headerBytesMax)], []byte("\r\n"))
+	if len(b) > 0 && b[0] != typeByte || !isComplete && len(b) >= headerBytesMax {
+		return 0, 0, malformedError(b)
 	}
-	if !complete {
+	if !isComplete {
 		return 0, 0, nil
 	}
 	number, err := strconv.ParseUint(string(line[1:]), 10, 31)
 	if err != nil {
-		return 0, 0, malformed(b)
+		return 0, 0, malformedError(b)
 	}
 	return int(number), len(line) + 2, nil
 }

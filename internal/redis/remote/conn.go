@@ -136,12 +136,12 @@ func (c *Conn) write(b []byte) error {
 	return nil
 }
 
-// line reads the next non-empty line. A master sends empty lines as keepalives while it prepares a copy.
-func (c *Conn) line() (string, error) {
+// readLine reads the next non-empty line. A master sends empty lines as keepalives while it prepares a copy.
+func (c *Conn) readLine() (string, error) {
 	for {
 		line, err := c.in.ReadSlice('\n')
 		if errors.Is(err, bufio.ErrBufferFull) {
-			return "", malformed(line)
+			return "", malformedError(line)
 		}
 		line = bytes.TrimRight(line, "\r\n")
 		if err != nil || len(line) > 0 {
@@ -150,36 +150,36 @@ func (c *Conn) line() (string, error) {
 	}
 }
 
-func malformed[T string | []byte](input T) error {
+func malformedError[T string | []byte](input T) error {
 	return fmt.Errorf("%w: %q", ErrProtocol, input[:min(len(input), 40)])
 }
 
 // read reads a reply, and subtracts its memory from *bytesLeft.
 func (c *Conn) read(bytesLeft *int, depth int) (reply.Reply, error) {
-	line, err := c.line()
+	line, err := c.readLine()
 	if err != nil {
 		return reply.Reply{}, err
 	}
 	*bytesLeft -= len(line) + elementBytes
 	n, err := strconv.ParseInt(line[1:], 10, 64)
-	switch mark := line[0]; {
+	switch typeByte := line[0]; {
 	case *bytesLeft < 0:
-	case mark == '+':
+	case typeByte == '+':
 		return reply.Status(line[1:]), nil
-	case mark == '-':
+	case typeByte == '-':
 		return reply.Error(line[1:]), nil
 	case err != nil:
-	case mark == ':':
+	case typeByte == ':':
 		return reply.Int(n), nil
-	case n == -1 && (mark == '$' || mark == '*'):
+	case n == -1 && (typeByte == '$' || typeByte == '*'):
 		return reply.Null(), nil
 	case n < 0 || n > int64(*bytesLeft):
-	case mark == '$':
+	case typeByte == '$':
 		*bytesLeft -= int(n)
 		data := make([]byte, n+2)
 		_, err := io.ReadFull(c.in, data)
 		return reply.Bulk(data[:n]), err
-	case mark == '*' && depth < depthMax:
+	case typeByte == '*' && depth < depthMax:
 		var elements []reply.Reply
 		for ; n > 0 && err == nil; n-- {
 			var e reply.Reply
@@ -188,7 +188,7 @@ func (c *Conn) read(bytesLeft *int, depth int) (reply.Reply, error) {
 		}
 		return reply.Array(elements...), err
 	}
-	return reply.Reply{}, malformed(line)
+	return reply.Reply{}, malformedError(line)
 }
 
 // Info holds the fields of a reply to INFO.

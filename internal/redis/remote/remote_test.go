@@ -11,9 +11,9 @@ import (
 	"testing"
 )
 
-// scripted returns a connection to a fake server that ignores its input, sends the given pieces, and then
+// dialScripted returns a connection to a fake server that ignores its input, sends the given pieces, and then
 // hangs up.
-func scripted(t *testing.T, pieces ...string) *Conn {
+func dialScripted(t *testing.T, pieces ...string) *Conn {
 	t.Helper()
 	c, err := Server{Addr: "redis:1", Connect: func(context.Context, string, string) (net.Conn, error) {
 		conn, _ := net.Pipe()
@@ -33,7 +33,7 @@ func TestParseURL(t *testing.T) {
 	} {
 		s, err := ParseURL(text)
 		if s.Addr != want || (err == nil) != (want != "") || err != nil && strings.Contains(err.Error(), "secret") {
-			t.Errorf("%s: %q, %v", text, s.Addr, err)
+			t.Errorf("%s: got the address %q and the error %v, want %q, or else an error without the password", text, s.Addr, err, want)
 		}
 	}
 }
@@ -43,8 +43,8 @@ func TestMalformedReplies(t *testing.T) {
 		"HTTP/1.1 400 Bad Request\r\n", "$-2\r\n", "$99999999999\r\n", "*99999999999\r\n", ":x\r\n",
 		strings.Repeat("*1\r\n", 100), strings.Repeat("+", 2*lineBytesMax),
 	} {
-		if _, err := scripted(t, sent).Do(t.Context(), "PING"); !errors.Is(err, ErrProtocol) {
-			t.Errorf("%.40q: %v", sent, err)
+		if _, err := dialScripted(t, sent).Do(t.Context(), "PING"); !errors.Is(err, ErrProtocol) {
+			t.Errorf("the reply %.40q: got %v, want ErrProtocol", sent, err)
 		}
 	}
 }
@@ -57,12 +57,12 @@ func TestBothKindsOfCopy(t *testing.T) {
 	head := "+OK\r\n\n\n+FULLRESYNC " + id + " 7\r\n\n"
 	for _, transfer := range []string{head + "$45\r\n" + data, head + "$EOF:" + mark + "\r\n" + data + mark} {
 		receive := func(pieces ...string) (string, error) {
-			link, err := scripted(t, pieces...).Sync(t.Context(), Point{}, false)
+			link, err := dialScripted(t, pieces...).Sync(t.Context(), Point{}, false)
 			if err != nil {
 				return "", err
 			}
 			if !link.Full || link.Point != (Point{id, 7}) {
-				t.Fatalf("%+v", link)
+				t.Fatalf("got the link %+v, want a full copy at offset 7", link)
 			}
 			var got bytes.Buffer
 			if err := link.ReadCopy(t.Context(), &got, func(int64) {}); err != nil {
@@ -74,10 +74,10 @@ func TestBothKindsOfCopy(t *testing.T) {
 		}
 		for offset := 1; offset < len(transfer); offset++ {
 			if got, err := receive(transfer[:offset], transfer[offset:]+stream); got != data+"|"+stream {
-				t.Fatalf("cut at %d: %q, %v", offset, got, err)
+				t.Fatalf("split at byte %d: got %q and the error %v, want the copy and then the stream", offset, got, err)
 			}
 			if _, err := receive(transfer[:offset]); err == nil || !strings.Contains(err.Error(), "closed the connection") {
-				t.Fatalf("ended at %d: %v", offset, err)
+				t.Fatalf("truncated at byte %d: got %v, want an error about the closed connection", offset, err)
 			}
 		}
 	}
@@ -96,11 +96,11 @@ func FuzzParseCommand(f *testing.F) {
 		}
 		sent := AppendCommand(nil, args...)
 		if parsed, n, err := ParseCommand(sent); n != len(sent) || !slices.EqualFunc(args, parsed, bytes.Equal) {
-			t.Fatalf("%q: %q, %v", sent, parsed, err)
+			t.Fatalf("%q is parsed as %q with the error %v, want the original arguments", sent, parsed, err)
 		}
 		for end := range min(size, 200) {
 			if _, n, err := ParseCommand(b[:end]); n != 0 || err != nil {
-				t.Fatalf("%q: %d bytes, %v", b[:end], n, err)
+				t.Fatalf("the incomplete command %q: got the size %d and the error %v, want 0 and nil", b[:end], n, err)
 			}
 		}
 	})

@@ -65,7 +65,7 @@ func (c *Conn) Sync(ctx context.Context, point Point, isValkey bool) (*Link, err
 			return &Link{Point: Point{words[1], int64(offset)}, Full: true, conn: c}, nil
 		}
 	}
-	return nil, c.wrapError(ctx, malformed(r.Text))
+	return nil, c.wrapError(ctx, malformedError(r.Text))
 }
 
 // Close ends the link.
@@ -87,11 +87,11 @@ func (l *Link) ReadStream(ctx context.Context, dst io.Writer) error {
 	return l.conn.wrapError(ctx, err)
 }
 
-// ReadCopy writes the master's RDB file to a writer. The link must be Full. It calls onSize if the master announces the
-// size in advance.
+// ReadCopy writes the master's RDB file to a writer. Link.HasFullCopy must be true. It calls onSize if the master
+// announces the size in advance.
 func (l *Link) ReadCopy(ctx context.Context, dst io.Writer, onSize func(bytes int64)) error {
 	defer context.AfterFunc(ctx, l.Close)()
-	line, err := l.conn.line()
+	line, err := l.conn.readLine()
 	if err != nil {
 		return l.conn.wrapError(ctx, err)
 	}
@@ -105,7 +105,7 @@ func (l *Link) ReadCopy(ctx context.Context, dst io.Writer, onSize func(bytes in
 	case line[0] == '-':
 		return &Error{Addr: l.conn.addr, Command: "PSYNC", Text: line[1:]}
 	default:
-		err = malformed(line)
+		err = malformedError(line)
 	}
 	if err != nil {
 		return l.conn.wrapError(ctx, err)
