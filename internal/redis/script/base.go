@@ -27,7 +27,7 @@ var baseLibrary = library{
 }
 
 func baseAssert(c call) int {
-	if lua.LVAsBool(c.any(1)) {
+	if lua.LVAsBool(c.anyArg(1)) {
 		return c.GetTop()
 	}
 	if c.Get(2) == lua.LNil {
@@ -56,7 +56,7 @@ func baseError(c call) int {
 }
 
 func baseGetMetatable(c call) int {
-	mt := c.GetMetatable(c.any(1))
+	mt := c.GetMetatable(c.anyArg(1))
 	if mt == c.in.lockedMeta {
 		mt = lua.LNil
 	}
@@ -86,7 +86,7 @@ func basePairs(c call) int {
 }
 
 func baseNext(c call) int {
-	key, value := next(c.table(1), c.Get(2))
+	key, value := nextEntry(c.table(1), c.Get(2))
 	c.Push(key)
 	if key == lua.LNil {
 		return 1
@@ -95,8 +95,8 @@ func baseNext(c call) int {
 	return 2
 }
 
-// next returns the table entry after key. It tolerates an array part that has shrunk since key was returned.
-func next(t *lua.LTable, key lua.LValue) (lua.LValue, lua.LValue) {
+// nextEntry returns the table entry after key. It tolerates an array part that has shrunk since key was returned.
+func nextEntry(t *lua.LTable, key lua.LValue) (lua.LValue, lua.LValue) {
 	if n, ok := key.(lua.LNumber); ok && n >= 1 && n < arrayMax && n == lua.LNumber(int(n)) {
 		if length := len(arrayOf(t)); int(n) > length {
 			key = lua.LNumber(length)
@@ -110,7 +110,7 @@ func next(t *lua.LTable, key lua.LValue) (lua.LValue, lua.LValue) {
 
 func baseIpairs(c call) int {
 	t := c.table(1)
-	return c.results(c.in.ipairs, t, lua.LNumber(0))
+	return c.results(c.in.ipairsIterator, t, lua.LNumber(0))
 }
 
 func ipairsNext(c call) int {
@@ -123,20 +123,20 @@ func ipairsNext(c call) int {
 }
 
 func baseRawEqual(c call) int {
-	return c.results(lua.LBool(c.any(1) == c.any(2)))
+	return c.results(lua.LBool(c.anyArg(1) == c.anyArg(2)))
 }
 
 func baseRawGet(c call) int {
-	return c.results(c.table(1).RawGet(c.any(2)))
+	return c.results(c.table(1).RawGet(c.anyArg(2)))
 }
 
 func baseRawSet(c call) int {
 	t := c.writableTable(1)
-	key := c.any(2)
+	key := c.anyArg(2)
 	if n, ok := key.(lua.LNumber); key == lua.LNil || ok && math.IsNaN(float64(n)) {
 		c.fail("table index is nil or NaN")
 	}
-	c.put(t, key, c.any(3))
+	c.put(t, key, c.anyArg(3))
 	return c.results(t)
 }
 
@@ -156,11 +156,11 @@ func baseSelect(c call) int {
 }
 
 func baseType(c call) int {
-	return c.results(lua.LString(c.any(1).Type().String()))
+	return c.results(lua.LString(c.anyArg(1).Type().String()))
 }
 
 func baseToString(c call) int {
-	v := c.any(1)
+	v := c.anyArg(1)
 	if f := c.GetMetaField(v, "__tostring"); f != lua.LNil {
 		c.Push(f)
 		c.Push(v)
@@ -173,7 +173,7 @@ func baseToString(c call) int {
 func baseToNumber(c call) int {
 	base := c.optionalInteger(2, 10)
 	if base == 10 {
-		if n, ok := toNumber(c.any(1)); ok {
+		if n, ok := toNumber(c.anyArg(1)); ok {
 			return c.results(n)
 		}
 		return c.results(lua.LNil)
@@ -181,7 +181,7 @@ func baseToNumber(c call) int {
 	if base < 2 || base > 36 {
 		c.failArg(2, "base out of range")
 	}
-	digits, negative := strings.CutPrefix(strings.Trim(c.text(1), spaces), "-")
+	digits, isNegative := strings.CutPrefix(strings.Trim(c.text(1), whitespace), "-")
 	if base == 16 && len(digits) > 2 && strings.EqualFold(digits[:2], "0x") {
 		digits = digits[2:]
 	}
@@ -189,7 +189,7 @@ func baseToNumber(c call) int {
 	if err != nil {
 		return c.results(lua.LNil)
 	}
-	if negative {
+	if isNegative {
 		n = -n
 	}
 	return c.results(lua.LNumber(n))
@@ -198,7 +198,7 @@ func baseToNumber(c call) int {
 func baseUnpack(c call) int {
 	t := c.table(1)
 	from := c.optionalInteger(2, 1)
-	to := c.optionalInteger(3, length(t))
+	to := c.optionalInteger(3, trimmedLength(t))
 	if from > to {
 		return 0
 	}
@@ -214,7 +214,7 @@ func baseUnpack(c call) int {
 
 // basePCall implements Redis's version of pcall, which unwraps an error table to its message.
 func basePCall(c call) int {
-	c.any(1)
+	c.anyArg(1)
 	if fault := c.callFault(c.Get(1)); fault != "" {
 		return c.failedResults(lua.LString(fault))
 	}
@@ -230,7 +230,7 @@ func basePCall(c call) int {
 }
 
 func baseXPCall(c call) int {
-	c.any(2)
+	c.anyArg(2)
 	handler := c.Get(2)
 	c.SetTop(1)
 	if fault := c.callFault(c.Get(1)); fault != "" {
@@ -254,13 +254,14 @@ func baseXPCall(c call) int {
 	return c.GetTop()
 }
 
-// protect wraps the package-level function protect, and limits how deeply protected calls are nested.
+// protect calls a function in protected mode, with the package-level function protect, and limits how deeply such
+// calls are nested.
 func (c call) protect(nargs int, onError func(lua.LValue) lua.LValue) error {
-	if c.in.protected == protectedMax {
+	if c.in.pcallDepth == protectedMax {
 		c.Error(lua.LString("C stack overflow"), 0)
 	}
-	c.in.protected++
-	defer func() { c.in.protected-- }()
+	c.in.pcallDepth++
+	defer func() { c.in.pcallDepth-- }()
 	return protect(c.LState, nargs, lua.MultRet, onError)
 }
 
@@ -275,7 +276,7 @@ func (c call) callFault(v lua.LValue) (fault string) {
 // failedResults returns the results of a failed pcall: false and the error. If a limit has stopped the script, it
 // raises that error again instead, so that pcall cannot catch it.
 func (c call) failedResults(err lua.LValue) int {
-	c.work(1)
+	c.chargeSteps(1)
 	return c.results(lua.LFalse, err)
 }
 
@@ -315,7 +316,7 @@ func baseLoad(c call) int {
 		}
 		source.WriteString(textOf(piece))
 		c.checkLength(source.Len())
-		c.allocate(len(textOf(piece)))
+		c.chargeBytes(len(textOf(piece)))
 	}
 }
 
@@ -327,8 +328,8 @@ func (c call) load(source, name string) int {
 	if len(source) > chunkBytesMax {
 		c.in.stop(c.LState, "a chunk is longer than 64 KiB")
 	}
-	c.allocate(64 * len(source))
-	c.work(100 * len(source))
+	c.chargeBytes(64 * len(source))
+	c.chargeSteps(100 * len(source))
 	proto, fault := compile(source, chunkName(name))
 	if fault != "" {
 		return c.results(lua.LNil, lua.LString(fault))

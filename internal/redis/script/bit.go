@@ -12,9 +12,9 @@ var bitLibrary = library{
 	"tobit": func(c call) int { return c.resultBits(c.bitArg(1)) },
 	"bnot":  func(c call) int { return c.resultBits(^c.bitArg(1)) },
 	"bswap": func(c call) int { return c.resultBits(bits.ReverseBytes32(c.bitArg(1))) },
-	"band":  bitAll(func(a, b uint32) uint32 { return a & b }),
-	"bor":   bitAll(func(a, b uint32) uint32 { return a | b }),
-	"bxor":  bitAll(func(a, b uint32) uint32 { return a ^ b }),
+	"band":  bitFold(func(a, b uint32) uint32 { return a & b }),
+	"bor":   bitFold(func(a, b uint32) uint32 { return a | b }),
+	"bxor":  bitFold(func(a, b uint32) uint32 { return a ^ b }),
 
 	"lshift":  bitShift(func(a uint32, n int) uint32 { return a << n }),
 	"rshift":  bitShift(func(a uint32, n int) uint32 { return a >> n }),
@@ -32,7 +32,7 @@ func (c call) resultBits(b uint32) int {
 	return c.results(lua.LNumber(int32(b)))
 }
 
-func bitAll(op func(a, b uint32) uint32) function {
+func bitFold(op func(a, b uint32) uint32) function {
 	return func(c call) int {
 		b := c.bitArg(1)
 		for i := c.GetTop(); i > 1; i-- {

@@ -6,7 +6,7 @@ import (
 	"sync"
 )
 
-// A node's Cache gets 1/CacheShare of the node's memory.
+// CacheShare is the number by which a node's memory is divided to get the size of its Cache.
 const CacheShare = 64
 
 // CacheBytes is the size of a Cache that is not part of a node.
@@ -15,8 +15,8 @@ const CacheBytes = 64 << 20
 // Cache is an LRU cache of compiled scripts, keyed by the SHA1 of their source. Scripts from SCRIPT LOAD are evicted
 // last, because applications may rely on them. It is safe for concurrent use.
 type Cache struct {
-	// compiling serializes the compilation of long sources, which takes a hundred times their size in memory.
-	compiling sync.Mutex
+	// compileMu serializes the compilation of long sources, which takes a hundred times their size in memory.
+	compileMu sync.Mutex
 
 	// mu guards the fields below.
 	mu      sync.Mutex
@@ -68,8 +68,8 @@ const longSourceBytes = 64 << 10
 
 func (c *Cache) compile(source []byte) (s *Script, fault string) {
 	if len(source) >= longSourceBytes {
-		c.compiling.Lock()
-		defer c.compiling.Unlock()
+		c.compileMu.Lock()
+		defer c.compileMu.Unlock()
 	}
 	return Compile(string(source[:min(len(source), sourceBytesMax+1)]))
 }

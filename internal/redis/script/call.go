@@ -98,8 +98,8 @@ func (c call) function(i int) *lua.LFunction {
 	return f
 }
 
-// any returns a required argument of any type, including nil.
-func (c call) any(i int) lua.LValue {
+// anyArg returns a required argument of any type, including nil.
+func (c call) anyArg(i int) lua.LValue {
 	if i > c.GetTop() {
 		c.failArg(i, "value expected")
 	}
@@ -118,7 +118,7 @@ func (c call) writableTable(i int) *lua.LTable {
 // put sets an entry of a table, and charges for it. The key must not be nil or NaN.
 func (c call) put(t *lua.LTable, key, value lua.LValue) {
 	c.in.chargeEntry(t, key)
-	c.work(1)
+	c.chargeSteps(1)
 	t.RawSet(key, value)
 }
 
@@ -132,14 +132,14 @@ func (c call) results(values ...lua.LValue) int {
 
 // resultString pushes a string as a return value. The caller must have checked its length.
 func (c call) resultString(s string) int {
-	c.allocate(len(s))
+	c.chargeBytes(len(s))
 	return c.results(lua.LString(s))
 }
 
 func (c call) resultInt(n int) int { return c.results(lua.LNumber(n)) }
 
-func (c call) allocate(bytes int) { c.in.allocate(c.LState, bytes) }
-func (c call) work(steps int)     { c.in.work(c.LState, steps) }
+func (c call) chargeBytes(bytes int) { c.in.chargeBytes(c.LState, bytes) }
+func (c call) chargeSteps(steps int) { c.in.chargeSteps(c.LState, steps) }
 
 // checkLength ends the script if a string would be too long.
 func (c call) checkLength(bytes int) {
@@ -168,11 +168,11 @@ func toNumber(v lua.LValue) (lua.LNumber, bool) {
 	return 0, false
 }
 
-const spaces = " \t\n\v\f\r"
+const whitespace = " \t\n\v\f\r"
 
 // parseNumber parses like C's strtod: decimal or hexadecimal, with spaces around it.
 func parseNumber(s string) (float64, bool) {
-	s = strings.Trim(s, spaces)
+	s = strings.Trim(s, whitespace)
 	if s == "" || len(s) > 400 || strings.Contains(s, "_") {
 		return 0, false
 	}

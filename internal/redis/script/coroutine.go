@@ -41,7 +41,7 @@ func (in *interpreter) openCoroutine() {
 
 func (c call) newCoroutine(create lua.LValue) lua.LValue {
 	f := c.function(1)
-	c.allocate(coroutineBytes)
+	c.chargeBytes(coroutineBytes)
 	c.Push(create)
 	c.Push(f)
 	c.Call(1, 1)

@@ -38,7 +38,7 @@ func stringFormat(c call) int {
 		}
 		b = d.append(b, c, arg)
 		c.checkLength(len(b))
-		c.work(1)
+		c.chargeSteps(1)
 	}
 	return c.resultString(string(b))
 }

@@ -16,8 +16,8 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	db := newDatabase()
 	f.Fuzz(func(t *testing.T, a, b string) {
 		var text string
-		if took := cputime.Of(func() { text = db.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); took > 5*time.Second {
-			t.Errorf("%q and %q: the script has run for %v", a, b, took)
+		if cpuTime := cputime.Of(func() { text = db.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); cpuTime > 5*time.Second {
+			t.Errorf("%q and %q: the script has run for %v", a, b, cpuTime)
 		}
 		if text == "wrong" {
 			t.Errorf("%q and %q: a value has changed when it was encoded and decoded", a, b)

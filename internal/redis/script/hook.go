@@ -19,7 +19,7 @@ type hook struct {
 	fault string
 }
 
-var cancelled = func() chan struct{} {
+var closedChannel = func() chan struct{} {
 	c := make(chan struct{})
 	close(c)
 	return c
@@ -42,7 +42,7 @@ func (w *hook) Done() <-chan struct{} {
 	if in.stopReason == "" && w.fault == "" {
 		return nil
 	}
-	return cancelled
+	return closedChannel
 }
 
 // Err returns the error that Done has found.
@@ -61,13 +61,13 @@ func operandA(code uint32) int { return int(code>>18) & 0xff }
 func operandB(code uint32) int { return int(code & 0x1ff) }
 func operandC(code uint32) int { return int(code>>9) & 0x1ff }
 
-// isConstant is set in operand B or C if it refers to a constant instead of a register.
-const isConstant = 1 << 8
+// constantBit is set in operand B or C if it refers to a constant instead of a register.
+const constantBit = 1 << 8
 
 // value returns the value of an operand.
 func (w *hook) value(f *frame, operand int) lua.LValue {
-	if operand&isConstant != 0 {
-		return f.Fn.Proto.Constants[operand&^isConstant]
+	if operand&constantBit != 0 {
+		return f.Fn.Proto.Constants[operand&^constantBit]
 	}
 	return registersOf(w.state).array[f.LocalBase+operand]
 }
@@ -76,48 +76,48 @@ func (w *hook) value(f *frame, operand int) lua.LValue {
 func (w *hook) inspect(f *frame) {
 	code := f.Fn.Proto.Code[f.Pc-1]
 	if f.Pc == 1 {
-		w.enter(f)
+		w.inspectFunctionEntry(f)
 	}
 	switch opcode(code) {
 	case lua.OP_GETTABLE, lua.OP_GETTABLEKS, lua.OP_SELF:
 		w.chargeRead(w.value(f, operandC(code)))
 		if v := w.value(f, operandB(code)); !w.hasIndex(v) {
-			w.wrongType(f, "index", operandB(code), v)
+			w.failWrongType(f, "index", operandB(code), v)
 		}
 	case lua.OP_EQ:
 		w.chargeRead(w.value(f, operandB(code)))
 	case lua.OP_SETTABLE, lua.OP_SETTABLEKS:
-		w.assign(f, code)
+		w.inspectAssignment(f, code)
 	case lua.OP_SETGLOBAL:
 		if w.in.isLocked(f.Fn.Env) {
 			w.fault = errReadonly
 		}
 	case lua.OP_NEWTABLE:
-		w.in.grow(128 + 16*operandB(code) + entryBytes*operandC(code))
+		w.in.countGrowth(128 + 16*operandB(code) + entryBytes*operandC(code))
 	case lua.OP_CLOSURE:
-		w.in.grow(1024)
+		w.in.countGrowth(1024)
 	case lua.OP_SETLIST:
-		w.in.grow(16 * (registersOf(w.state).top - f.LocalBase))
+		w.in.countGrowth(16 * (registersOf(w.state).top - f.LocalBase))
 	case lua.OP_ADD, lua.OP_SUB, lua.OP_MUL, lua.OP_DIV, lua.OP_MOD, lua.OP_POW:
-		w.arithmetic(f, code)
+		w.inspectArithmetic(f, code)
 	case lua.OP_UNM:
 		if v := w.value(f, operandB(code)); !w.isNumber(v) && !w.hasMetamethod(v, "__unm") {
-			w.wrongType(f, "perform arithmetic on", operandB(code), v)
+			w.failWrongType(f, "perform arithmetic on", operandB(code), v)
 		}
 	case lua.OP_LEN:
 		v := w.value(f, operandB(code))
 		if t, ok := v.(*lua.LTable); ok {
-			length(t)
+			trimmedLength(t)
 		} else if v.Type() != lua.LTString && !w.hasMetamethod(v, "__len") {
-			w.wrongType(f, "get length of", operandB(code), v)
+			w.failWrongType(f, "get length of", operandB(code), v)
 		}
 	case lua.OP_CONCAT:
-		w.concat(f, code)
+		w.inspectConcat(f, code)
 	case lua.OP_LT, lua.OP_LE:
-		w.compare(f, code)
+		w.inspectComparison(f, code)
 	case lua.OP_CALL, lua.OP_TAILCALL:
 		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.hasMetamethod(v, "__call") {
-			w.wrongType(f, "call", operandA(code), v)
+			w.failWrongType(f, "call", operandA(code), v)
 		}
 	case lua.OP_TFORLOOP:
 		if v := w.value(f, operandA(code)); v.Type() != lua.LTFunction && !w.hasMetamethod(v, "__call") {
@@ -135,8 +135,8 @@ func (w *hook) chargeRead(v lua.LValue) {
 	}
 }
 
-// enter is called before the first instruction of a function.
-func (w *hook) enter(f *frame) {
+// inspectFunctionEntry is called before the first instruction of a function.
+func (w *hook) inspectFunctionEntry(f *frame) {
 	r := registersOf(w.state)
 	switch {
 	case f.Idx > callsMax || r.top > registersMax/2:
@@ -144,7 +144,7 @@ func (w *hook) enter(f *frame) {
 	case f.Idx == 0 && w.nestingDepth() > coroutinesMax:
 		w.fault = "C stack overflow"
 	case f.Fn.Proto.IsVarArg != 0:
-		w.in.grow(1024 + 16*(f.LocalBase-f.Base))
+		w.in.countGrowth(1024 + 16*(f.LocalBase-f.Base))
 	}
 }
 
@@ -177,13 +177,13 @@ func (w *hook) isNumber(v lua.LValue) bool {
 	return ok
 }
 
-// assign inspects an assignment to a table.
-func (w *hook) assign(f *frame, code uint32) {
+// inspectAssignment inspects an assignment to a table.
+func (w *hook) inspectAssignment(f *frame, code uint32) {
 	v := w.value(f, operandA(code))
 	t, ok := v.(*lua.LTable)
 	switch {
 	case !ok && !w.hasMetamethod(v, "__newindex"):
-		w.wrongType(f, "index", operandA(code), v)
+		w.failWrongType(f, "index", operandA(code), v)
 	case !ok:
 	case w.in.isLocked(t):
 		w.fault = errReadonly
@@ -198,7 +198,7 @@ func (w *hook) assign(f *frame, code uint32) {
 func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	n, ok := key.(lua.LNumber)
 	if !ok || n < 1 || n > arrayMax || n != lua.LNumber(int(n)) {
-		in.grow(entryBytes)
+		in.countGrowth(entryBytes)
 		return
 	}
 	array := field[[]lua.LValue](t, tableArrayOffset)
@@ -211,7 +211,7 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 		// This index is stored in the hash part.
 		return
 	}
-	in.grow(40 * max(gap+1, 0))
+	in.countGrowth(40 * max(gap+1, 0))
 	// Fill the gap here, because gopher-lua would do it slowly.
 	if gap > 0 {
 		in.stepsToCheck -= gap / 16
@@ -222,7 +222,7 @@ func (in *interpreter) chargeEntry(t *lua.LTable, key lua.LValue) {
 	}
 }
 
-func (w *hook) arithmetic(f *frame, code uint32) {
+func (w *hook) inspectArithmetic(f *frame, code uint32) {
 	a, b := w.value(f, operandB(code)), w.value(f, operandC(code))
 	_, okA := a.(lua.LNumber)
 	_, okB := b.(lua.LNumber)
@@ -231,14 +231,14 @@ func (w *hook) arithmetic(f *frame, code uint32) {
 	case w.isNumber(a) && w.isNumber(b):
 	case w.hasMetamethod(a, arithmeticMetamethods[opcode(code)]) && a.Type() != lua.LTString, w.hasMetamethod(b, arithmeticMetamethods[opcode(code)]) && b.Type() != lua.LTString:
 	case w.isNumber(a):
-		w.wrongType(f, "perform arithmetic on", operandC(code), b)
+		w.failWrongType(f, "perform arithmetic on", operandC(code), b)
 	default:
-		w.wrongType(f, "perform arithmetic on", operandB(code), a)
+		w.failWrongType(f, "perform arithmetic on", operandB(code), a)
 	}
 }
 
-// concat converts the numeric operands of a concatenation to strings as Lua does, and charges for the result.
-func (w *hook) concat(f *frame, code uint32) {
+// inspectConcat converts the numeric operands of a concatenation to strings as Lua does, and charges for the result.
+func (w *hook) inspectConcat(f *frame, code uint32) {
 	r := registersOf(w.state).array[f.LocalBase:]
 	bytes := 0
 	for i := operandC(code); i >= operandB(code); i-- {
@@ -255,7 +255,7 @@ func (w *hook) concat(f *frame, code uint32) {
 				if i > operandB(code) && i == operandC(code) && !isText(r[i-1]) {
 					i--
 				}
-				w.wrongType(f, "concatenate", i, r[i])
+				w.failWrongType(f, "concatenate", i, r[i])
 				return
 			}
 		}
@@ -264,7 +264,7 @@ func (w *hook) concat(f *frame, code uint32) {
 		w.in.stopReason = cmp.Or(w.in.stopReason, errLongString)
 		return
 	}
-	w.in.grow(bytes)
+	w.in.countGrowth(bytes)
 }
 
 // hasConcatNear reports whether register i or an adjacent operand has a __concat metamethod.
@@ -272,7 +272,7 @@ func (w *hook) hasConcatNear(r []lua.LValue, i, firstOperand, lastOperand int) b
 	return w.hasMetamethod(r[i], "__concat") || i < lastOperand && w.hasMetamethod(r[i+1], "__concat") || i > firstOperand && w.hasMetamethod(r[i-1], "__concat")
 }
 
-func (w *hook) compare(f *frame, code uint32) {
+func (w *hook) inspectComparison(f *frame, code uint32) {
 	a, b := w.value(f, operandB(code)), w.value(f, operandC(code))
 	w.chargeRead(a)
 	event := "__lt"

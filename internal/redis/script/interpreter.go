@@ -19,8 +19,8 @@ type interpreter struct {
 	globalMeta *lua.LTable
 	// lockedMeta is the metatable that marks other tables as locked.
 	lockedMeta *lua.LTable
-	// ipairs is the iterator function that Lua's ipairs returns.
-	ipairs *lua.LFunction
+	// ipairsIterator is the iterator function that Lua's ipairs returns.
+	ipairsIterator *lua.LFunction
 
 	// The remaining fields are reset for each script.
 	limits
@@ -57,7 +57,7 @@ func newInterpreter() *interpreter {
 	in.globals = l.G.Global
 	in.lockedMeta = l.NewTable()
 	in.globalMeta = l.NewTable()
-	in.ipairs = in.function("?", ipairsNext)
+	in.ipairsIterator = in.function("?", ipairsNext)
 	in.installHook(l)
 
 	in.openBase()
@@ -125,7 +125,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	l.Push(l.NewFunctionFromProto(s.code))
 	location := ""
 	err := protect(l, 0, 1, func(e lua.LValue) lua.LValue {
-		location = in.whereFailed()
+		location = in.failureLocation()
 		return e
 	})
 	var r reply.Reply
@@ -158,8 +158,8 @@ func (in *interpreter) strings(list [][]byte) *lua.LTable {
 	return t
 }
 
-// whereFailed returns the source name and line of the innermost Lua function on the call stack.
-func (in *interpreter) whereFailed() string {
+// failureLocation returns the source name and line of the innermost Lua function on the call stack.
+func (in *interpreter) failureLocation() string {
 	for f := frameOf(in.state); f != nil; f = f.Parent {
 		if !f.Fn.IsG && f.Pc > 0 {
 			return locationOf(f)

@@ -34,13 +34,13 @@ var defaultJSON = jsonOptions{sparseRatio: 2, sparseSafe: 10, encodeDepth: 1000,
 const jsonDepthMax = 10_000
 
 var jsonLibrary = library{
-	"encode": jsonEncode, "decode": jsonDecode, "encode_sparse_array": jsonSparse,
+	"encode": jsonEncode, "decode": jsonDecode, "encode_sparse_array": jsonEncodeSparseArray,
 	"encode_max_depth":        jsonInteger(func(o *jsonOptions) *int { return &o.encodeDepth }, math.MaxInt32),
 	"decode_max_depth":        jsonInteger(func(o *jsonOptions) *int { return &o.decodeDepth }, math.MaxInt32),
 	"encode_number_precision": jsonInteger(func(o *jsonOptions) *int { return &o.precision }, 14),
 	"encode_keep_buffer":      jsonSwitch(func(o *jsonOptions) *bool { return &o.keepBuffer }),
 	"decode_invalid_numbers":  jsonSwitch(func(o *jsonOptions) *bool { return &o.decodeInvalid }),
-	"encode_invalid_numbers":  jsonInvalid,
+	"encode_invalid_numbers":  jsonEncodeInvalidNumbers,
 	"new":                     jsonNew,
 }
 
@@ -56,8 +56,8 @@ func jsonNew(c call) int {
 	return c.results(c.in.globals.RawGetString("cjson"))
 }
 
-// jsonArgs checks that there are at most n arguments.
-func (c call) jsonArgs(n int) {
+// checkArgCountMax checks that there are at most n arguments.
+func (c call) checkArgCountMax(n int) {
 	if c.GetTop() > n {
 		c.failArg(n+1, "found too many arguments")
 	}
@@ -65,12 +65,12 @@ func (c call) jsonArgs(n int) {
 
 func jsonInteger(setting func(*jsonOptions) *int, upper int) function {
 	return func(c call) int {
-		c.jsonArgs(1)
-		return c.jsonSet(1, setting(&c.in.json), 1, upper)
+		c.checkArgCountMax(1)
+		return c.updateIntSetting(1, setting(&c.in.json), 1, upper)
 	}
 }
 
-func (c call) jsonSet(i int, setting *int, lower, upper int) int {
+func (c call) updateIntSetting(i int, setting *int, lower, upper int) int {
 	if c.Get(i) != lua.LNil {
 		n := c.integer(i)
 		if n < lower || n > upper {
@@ -83,7 +83,7 @@ func (c call) jsonSet(i int, setting *int, lower, upper int) int {
 
 func jsonSwitch(setting func(*jsonOptions) *bool) function {
 	return func(c call) int {
-		c.jsonArgs(1)
+		c.checkArgCountMax(1)
 		s := setting(&c.in.json)
 		if c.Get(1) != lua.LNil {
 			*s = c.jsonOption(1, "off", "on") == 1
@@ -114,8 +114,8 @@ func toBit(b bool) int {
 	return 0
 }
 
-func jsonSparse(c call) int {
-	c.jsonArgs(3)
+func jsonEncodeSparseArray(c call) int {
+	c.checkArgCountMax(3)
 	o := &c.in.json
 	top := c.GetTop()
 	if c.Get(1) != lua.LNil {
@@ -123,10 +123,10 @@ func jsonSparse(c call) int {
 	}
 	ratio, safe := c.Get(2), c.Get(3)
 	if ratio != lua.LNil {
-		o.sparseRatio = c.jsonNatural(2)
+		o.sparseRatio = c.nonNegativeArg(2)
 	}
 	if safe != lua.LNil {
-		o.sparseSafe = c.jsonNatural(3)
+		o.sparseSafe = c.nonNegativeArg(3)
 	}
 	c.SetTop(top)
 	c.Push(lua.LBool(o.sparseConvert))
@@ -135,7 +135,7 @@ func jsonSparse(c call) int {
 	return 3
 }
 
-func (c call) jsonNatural(i int) int {
+func (c call) nonNegativeArg(i int) int {
 	n := c.integer(i)
 	if n < 0 || n > math.MaxInt32 {
 		c.failArg(1, "expected integer between 0 and 2147483647")
@@ -143,8 +143,8 @@ func (c call) jsonNatural(i int) int {
 	return n
 }
 
-func jsonInvalid(c call) int {
-	c.jsonArgs(1)
+func jsonEncodeInvalidNumbers(c call) int {
+	c.checkArgCountMax(1)
 	o := &c.in.json
 	if c.Get(1) != lua.LNil {
 		o.encodeInvalid = c.jsonOption(1, "off", "on", "null")
@@ -178,7 +178,7 @@ func (w *jsonWriter) refuse(v lua.LValue, reason string) {
 }
 
 func (w *jsonWriter) value(v lua.LValue, depth int) {
-	w.work(1)
+	w.chargeSteps(1)
 	w.checkLength(len(w.out))
 	switch v := v.(type) {
 	case lua.LString:
@@ -228,7 +228,7 @@ func (w *jsonWriter) number(v lua.LNumber) {
 
 func (w *jsonWriter) text(s string) {
 	w.checkLength(len(w.out) + len(s))
-	w.call.work(len(s) / 64)
+	w.call.chargeSteps(len(s) / 64)
 	w.out = append(w.out, '"')
 	for i := range len(s) {
 		b := s[i]
@@ -251,8 +251,8 @@ var jsonEscapes = [256]byte{'\b': 'b', '\t': 't', '\n': 'n', '\f': 'f', '\r': 'r
 // an object.
 func (w *jsonWriter) arrayLength(t *lua.LTable) int {
 	maxIndex, items := lua.LNumber(0), 0
-	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
-		w.call.work(1)
+	for key, _ := nextEntry(t, lua.LNil); key != lua.LNil; key, _ = nextEntry(t, key) {
+		w.call.chargeSteps(1)
 		n, ok := key.(lua.LNumber)
 		if !ok || n < 1 || n != lua.LNumber(math.Floor(float64(n))) {
 			return 0
@@ -287,7 +287,7 @@ func (w *jsonWriter) writeSeparator(i int, opener byte) {
 
 func (w *jsonWriter) object(t *lua.LTable, depth int) {
 	i := 0
-	for key, value := next(t, lua.LNil); key != lua.LNil; key, value = next(t, key) {
+	for key, value := nextEntry(t, lua.LNil); key != lua.LNil; key, value = nextEntry(t, key) {
 		w.writeSeparator(i, '{')
 		i++
 		switch k := key.(type) {

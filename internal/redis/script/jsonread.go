@@ -33,7 +33,7 @@ const (
 	jsonEnd    = "T_END"
 )
 
-var jsonMarks = map[byte]string{
+var jsonPunctuation = map[byte]string{
 	'{': "T_OBJ_BEGIN", '}': "T_OBJ_END", '[': "T_ARR_BEGIN", ']': "T_ARR_END", ':': "T_COLON", ',': "T_COMMA",
 }
 
@@ -49,13 +49,13 @@ func jsonDecode(c call) int {
 	v := r.value()
 	r.next()
 	if r.token.kind != jsonEnd {
-		r.expected("the end")
+		r.failExpected("the end")
 	}
 	return c.results(v)
 }
 
-// expected raises an error about an unexpected token.
-func (r *jsonReader) expected(expectation string) {
+// failExpected raises an error about an unexpected token.
+func (r *jsonReader) failExpected(expectation string) {
 	r.fail("Expected " + expectation + " but found " + r.token.kind + " at character " + strconv.Itoa(r.token.offset+1))
 }
 
@@ -72,9 +72,9 @@ func (r *jsonReader) next() {
 	for strings.IndexByte(" \t\n\r", r.peek(0)) >= 0 {
 		r.offset++
 	}
-	r.work(1)
+	r.chargeSteps(1)
 	b := r.peek(0)
-	r.token = jsonToken{kind: jsonMarks[b], offset: r.offset}
+	r.token = jsonToken{kind: jsonPunctuation[b], offset: r.offset}
 	rest := r.input[min(r.offset, len(r.input)):]
 	switch {
 	case r.token.kind != "":
@@ -86,11 +86,11 @@ func (r *jsonReader) next() {
 	case b == '-', b >= '0' && b <= '9':
 		r.number(rest)
 	case strings.HasPrefix(rest, "true"):
-		r.word("T_BOOLEAN", 4, lua.LTrue)
+		r.setToken("T_BOOLEAN", 4, lua.LTrue)
 	case strings.HasPrefix(rest, "false"):
-		r.word("T_BOOLEAN", 5, lua.LFalse)
+		r.setToken("T_BOOLEAN", 5, lua.LFalse)
 	case strings.HasPrefix(rest, "null"):
-		r.word("T_NULL", 4, null)
+		r.setToken("T_NULL", 4, null)
 	case r.decodeInvalid && strings.IndexByte("iInN+", b) >= 0 && isInvalidNumber(rest):
 		r.number(rest)
 	default:
@@ -98,14 +98,14 @@ func (r *jsonReader) next() {
 	}
 }
 
-func (r *jsonReader) word(kind string, length int, v lua.LValue) {
+func (r *jsonReader) setToken(kind string, length int, v lua.LValue) {
 	r.token.kind = kind
 	r.token.value = v
 	r.offset += length
 }
 
-// invalid marks the token as invalid at the current position.
-func (r *jsonReader) invalid(problem string) {
+// markInvalid marks the token as invalid at the current position.
+func (r *jsonReader) markInvalid(problem string) {
 	r.token.kind = problem
 	r.token.offset = r.offset
 }
@@ -124,17 +124,17 @@ func isInvalidNumber(s string) bool {
 
 func (r *jsonReader) number(rest string) {
 	if !r.decodeInvalid && isInvalidNumber(rest) {
-		r.invalid("invalid number")
+		r.markInvalid("invalid number")
 		return
 	}
 	// Find the longest prefix that is a number.
 	for end := numberEnd(rest); end > 0; end-- {
 		if n, ok := parseNumber(rest[:end]); ok {
-			r.word(jsonNumber, end, lua.LNumber(n))
+			r.setToken(jsonNumber, end, lua.LNumber(n))
 			return
 		}
 	}
-	r.invalid("invalid number")
+	r.markInvalid("invalid number")
 }
 
 // numberEnd returns the length of the prefix of s that could belong to a number, at most 400 bytes.
@@ -154,17 +154,17 @@ func (r *jsonReader) string() {
 		plainEnd++
 	}
 	out := []byte(r.input[r.offset:plainEnd])
-	r.call.work(len(out) / 64)
+	r.call.chargeSteps(len(out) / 64)
 	for r.offset = plainEnd; r.peek(0) != '"'; {
 		switch b := r.peek(0); b {
 		case 0:
-			r.invalid("unexpected end of string")
+			r.markInvalid("unexpected end of string")
 			return
 		case '\\':
 			problem := ""
 			out, problem = r.escape(out)
 			if problem != "" {
-				r.invalid(problem)
+				r.markInvalid(problem)
 				return
 			}
 		default:
@@ -172,11 +172,11 @@ func (r *jsonReader) string() {
 			r.offset++
 		}
 		if len(out)%4096 == 0 {
-			r.call.work(64)
+			r.call.chargeSteps(64)
 		}
 	}
 	r.offset++
-	r.call.in.grow(len(out))
+	r.call.in.countGrowth(len(out))
 	r.token.kind = jsonString
 	r.token.value = lua.LString(out)
 }
@@ -236,7 +236,7 @@ func (r *jsonReader) value() lua.LValue {
 		return r.array()
 	}
 	if r.token.value == nil {
-		r.expected("value")
+		r.failExpected("value")
 	}
 	return r.token.value
 }
@@ -246,24 +246,24 @@ func (r *jsonReader) descend() *lua.LTable {
 	if r.depth > min(r.decodeDepth, jsonDepthMax) {
 		r.fail("Found too many nested data structures (" + strconv.Itoa(r.depth) + ") at character " + strconv.Itoa(r.offset))
 	}
-	r.allocate(128)
+	r.chargeBytes(128)
 	r.next()
 	return r.CreateTable(0, 0)
 }
 
 func (r *jsonReader) object() lua.LValue {
 	t := r.descend()
-	for first := true; ; first = false {
-		if r.token.kind == "T_OBJ_END" && first {
+	for isFirst := true; ; isFirst = false {
+		if r.token.kind == "T_OBJ_END" && isFirst {
 			break
 		}
 		if r.token.kind != jsonString {
-			r.expected("object key string")
+			r.failExpected("object key string")
 		}
 		key := r.token.value
 		r.next()
 		if r.token.kind != "T_COLON" {
-			r.expected("colon")
+			r.failExpected("colon")
 		}
 		r.next()
 		r.put(t, key, r.value())
@@ -272,7 +272,7 @@ func (r *jsonReader) object() lua.LValue {
 			break
 		}
 		if r.token.kind != "T_COMMA" {
-			r.expected("comma or object end")
+			r.failExpected("comma or object end")
 		}
 		r.next()
 	}
@@ -292,7 +292,7 @@ func (r *jsonReader) array() lua.LValue {
 			break
 		}
 		if r.token.kind != "T_COMMA" {
-			r.expected("comma or array end")
+			r.failExpected("comma or array end")
 		}
 		r.next()
 	}

@@ -63,8 +63,8 @@ type limits struct {
 	calls int
 	// speculativeCalls counts the commands that ran speculatively, after a key was missing; see speculativeCallsMin.
 	speculativeCalls int
-	// protected is the number of active pcalls.
-	protected int
+	// pcallDepth is the number of active pcalls.
+	pcallDepth int
 	// stopReason is the reason why the script must stop, or "" if it may continue.
 	stopReason string
 }
@@ -81,8 +81,8 @@ func (in *interpreter) stop(l *lua.LState, reason string) {
 	l.RaiseError("%s", in.stopReason)
 }
 
-// work charges steps for what a library function is about to do.
-func (in *interpreter) work(l *lua.LState, steps int) {
+// chargeSteps charges steps for what a library function is about to do.
+func (in *interpreter) chargeSteps(l *lua.LState, steps int) {
 	in.stepsToCheck -= steps
 	if in.stepsToCheck < 0 {
 		in.checkLimits()
@@ -92,16 +92,16 @@ func (in *interpreter) work(l *lua.LState, steps int) {
 	}
 }
 
-// allocate charges memory that a library function is about to use.
-func (in *interpreter) allocate(l *lua.LState, bytes int) {
+// chargeBytes charges memory that a library function is about to use.
+func (in *interpreter) chargeBytes(l *lua.LState, bytes int) {
 	if bytes > in.memoryMax() {
 		in.stop(l, "not enough memory")
 	}
-	in.grow(bytes)
-	in.work(l, bytes/64)
+	in.countGrowth(bytes)
+	in.chargeSteps(l, bytes/64)
 }
 
-func (in *interpreter) grow(bytes int) {
+func (in *interpreter) countGrowth(bytes int) {
 	in.grownBytes += bytes
 	if in.grownBytes > growthMax {
 		in.measure()

@@ -112,21 +112,21 @@ func TestHungryScriptsEnd(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		var r reply.Reply
-		took := cputime.Of(func() {
+		cpuTime := cputime.Of(func() {
 			r = db.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil)
 		})
 		runtime.ReadMemStats(&after)
 		grownBytes := int64(after.Sys) - int64(before.Sys)
-		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", took.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grownBytes>>20, s,
+		t.Logf("%6d ms %5d MiB %5d MiB %s\n\t%.150s", cpuTime.Milliseconds(), (after.TotalAlloc-before.TotalAlloc)>>20, grownBytes>>20, s,
 			strings.TrimSpace(r.Text))
 		if !r.IsError() {
 			t.Errorf("got a reply of kind %d, want an error: %s", r.Kind, s)
 		}
-		if took > 10*time.Second {
-			t.Errorf("took %v: %s", took, s)
+		if cpuTime > 10*time.Second {
+			t.Errorf("the script took %v of CPU time, want at most 10s: %s", cpuTime, s)
 		}
 		if grownBytes > 600<<20 {
-			t.Errorf("took %d MiB: %s", grownBytes>>20, s)
+			t.Errorf("the script took %d MiB, want at most 600: %s", grownBytes>>20, s)
 		}
 	}
 }
@@ -140,7 +140,7 @@ func TestMemoryIsLimited(t *testing.T) {
 		local function keep(n, ...) return keep(n + 1, ('x'):rep(1e6) .. n, ...) end keep(1)
 		local f = function() return 1 end for i = 1, 1e9 do local g, s = f, ('x'):rep(1e6) .. i f = function() return g, s end end`) {
 		if r := db.eval(Options{Time: wait.Deadline}, s, nil, nil); !strings.Contains(r.Text, "not enough memory") {
-			t.Errorf("%s: the reply is %q", s, r.Text)
+			t.Errorf("%s: the reply is %q, want an error about memory", s, r.Text)
 		}
 	}
 	r := db.eval(Options{}, `local n = 0 for i = 1, 1000 do local s = ('x'):rep(1e5) .. i n = n + #s end return n`, nil, nil)
@@ -153,7 +153,7 @@ func TestLimitsUndoChanges(t *testing.T) {
 	db := newDatabase()
 	r := db.eval(Options{Time: time.Millisecond}, `redis.call('hset', 'h', 'a', '1') pcall(function() while true do end end) return 'survived'`, nil, nil)
 	if !r.IsError() || !strings.Contains(r.Text, "too long") {
-		t.Errorf("the reply is %q", r.Text)
+		t.Errorf("the reply is %q, want an error about running for too long", r.Text)
 	}
 	if len(db.stored) > 0 {
 		t.Error("changes of a script that was ended are stored")
@@ -177,7 +177,7 @@ func TestMissingKeysEndAScript(t *testing.T) {
 	start := time.Now()
 	_, undo := s.Run(&commands.Env{Space: space, Random: newDatabase().random}, nil, nil, Options{})
 	if undo || len(space.Missing()) != 2 || time.Since(start) > runTimeMax/2 {
-		t.Errorf("undo is %v, %d keys are missing, after %v", undo, len(space.Missing()), time.Since(start))
+		t.Errorf("undo is %v, %d keys are missing, after %v; want no undo, 2 missing keys, and an early end", undo, len(space.Missing()), time.Since(start))
 	}
 }
 
@@ -216,7 +216,7 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 		db := newDatabase()
 		r := db.eval(Options{}, "redis.call('set', 'k', 'v') "+s, nil, nil)
 		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(db.stored) > 0 {
-			t.Errorf("%s: the reply is %.100q, and %d keys are stored", s, r.Text, len(db.stored))
+			t.Errorf("%s: the reply is %.100q, and %d keys are stored; want an error about an unsupported script, and no keys", s, r.Text, len(db.stored))
 		}
 	}
 }
@@ -224,6 +224,6 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 func TestTheErrorOfALongChunkNamesItsLimit(t *testing.T) {
 	r := newDatabase().eval(Options{}, "loadstring((' '):rep(2^16))() loadstring((' '):rep(2^16 + 1))", nil, nil)
 	if !strings.Contains(r.Text, "longer than 64 KiB") {
-		t.Errorf("the reply is %.100q", r.Text)
+		t.Errorf("the reply is %.100q, want an error that names the limit of 64 KiB", r.Text)
 	}
 }

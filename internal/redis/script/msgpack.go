@@ -46,7 +46,7 @@ func msgpackPack(c call) int {
 }
 
 func (p *packer) value(v lua.LValue, depth int) {
-	p.work(1)
+	p.chargeSteps(1)
 	p.checkLength(len(p.out))
 	switch v := v.(type) {
 	case lua.LString:
@@ -124,8 +124,8 @@ func (p *packer) table(t *lua.LTable, depth int) {
 	entries := 0
 	isArray := true
 	maxIndex := lua.LNumber(0)
-	for key, _ := next(t, lua.LNil); key != lua.LNil; key, _ = next(t, key) {
-		p.work(1)
+	for key, _ := nextEntry(t, lua.LNil); key != lua.LNil; key, _ = nextEntry(t, key) {
+		p.chargeSteps(1)
 		n, ok := key.(lua.LNumber)
 		isArray = isArray && ok && n > 0 && n == lua.LNumber(int32(n))
 		maxIndex = max(maxIndex, n)
@@ -139,7 +139,7 @@ func (p *packer) table(t *lua.LTable, depth int) {
 		return
 	}
 	p.length(entries, 0x80, 16, 0, 0xde)
-	for key, value := next(t, lua.LNil); key != lua.LNil; key, value = next(t, key) {
+	for key, value := nextEntry(t, lua.LNil); key != lua.LNil; key, value = nextEntry(t, key) {
 		p.value(key, depth)
 		p.value(value, depth)
 	}
@@ -212,41 +212,41 @@ func (u *unpacker) number(n int) uint64 {
 }
 
 func (u *unpacker) value(depth int) lua.LValue {
-	u.work(1)
-	mark := byte(u.number(1))
+	u.chargeSteps(1)
+	typeByte := byte(u.number(1))
 	switch {
-	case mark < 0x80:
-		return lua.LNumber(mark)
-	case mark < 0x90:
-		return u.table(int(mark&0xf), true, depth)
-	case mark < 0xa0:
-		return u.table(int(mark&0xf), false, depth)
-	case mark < 0xc0:
-		return u.string(int(mark & 0x1f))
-	case mark >= 0xe0:
-		return lua.LNumber(int8(mark))
+	case typeByte < 0x80:
+		return lua.LNumber(typeByte)
+	case typeByte < 0x90:
+		return u.table(int(typeByte&0xf), true, depth)
+	case typeByte < 0xa0:
+		return u.table(int(typeByte&0xf), false, depth)
+	case typeByte < 0xc0:
+		return u.string(int(typeByte & 0x1f))
+	case typeByte >= 0xe0:
+		return lua.LNumber(int8(typeByte))
 	}
-	switch mark {
+	switch typeByte {
 	case 0xc0:
 		return lua.LNil
 	case 0xc2, 0xc3:
-		return lua.LBool(mark == 0xc3)
+		return lua.LBool(typeByte == 0xc3)
 	case 0xca:
 		return lua.LNumber(math.Float32frombits(uint32(u.number(4))))
 	case 0xcb:
 		return lua.LNumber(math.Float64frombits(u.number(8)))
 	case 0xcc, 0xcd, 0xce, 0xcf:
-		return lua.LNumber(u.number(1 << (mark - 0xcc)))
+		return lua.LNumber(u.number(1 << (typeByte - 0xcc)))
 	case 0xd0, 0xd1, 0xd2, 0xd3:
-		size := 1 << (mark - 0xd0)
-		unused := 64 - 8*size
-		return lua.LNumber(int64(u.number(size)<<unused) >> unused)
+		size := 1 << (typeByte - 0xd0)
+		unusedBits := 64 - 8*size
+		return lua.LNumber(int64(u.number(size)<<unusedBits) >> unusedBits)
 	case 0xd9, 0xda, 0xdb:
-		return u.string(int(u.number(1 << (mark - 0xd9))))
+		return u.string(int(u.number(1 << (typeByte - 0xd9))))
 	case 0xdc, 0xdd:
-		return u.table(int(u.number(2<<(mark-0xdc))), false, depth)
+		return u.table(int(u.number(2<<(typeByte-0xdc))), false, depth)
 	case 0xde, 0xdf:
-		return u.table(int(u.number(2<<(mark-0xde))), true, depth)
+		return u.table(int(u.number(2<<(typeByte-0xde))), true, depth)
 	}
 	u.fail("Bad data format in input.")
 	return nil
@@ -254,7 +254,7 @@ func (u *unpacker) value(depth int) lua.LValue {
 
 func (u *unpacker) string(n int) lua.LValue {
 	s := u.take(n)
-	u.allocate(len(s))
+	u.chargeBytes(len(s))
 	return lua.LString(s)
 }
 
@@ -263,7 +263,7 @@ func (u *unpacker) table(n int, isMap bool, depth int) lua.LValue {
 	if depth == unpackDepthMax {
 		u.fail("Found too many nested data structures")
 	}
-	u.allocate(128)
+	u.chargeBytes(128)
 	t := u.CreateTable(0, 0)
 	for i := range n {
 		key := lua.LValue(lua.LNumber(i + 1))

@@ -2,10 +2,10 @@ package script
 
 import lua "github.com/yuin/gopher-lua"
 
-// wrongType records Lua's error for an operand of the wrong type.
-func (w *hook) wrongType(f *frame, operation string, operand int, v lua.LValue) {
+// failWrongType records Lua's error for an operand of the wrong type.
+func (w *hook) failWrongType(f *frame, operation string, operand int, v lua.LValue) {
 	name := ""
-	if operand&isConstant == 0 {
+	if operand&constantBit == 0 {
 		if kind, variable := nameOf(f, operand, f.Pc-1); kind != "" {
 			name = kind + " '" + variable + "' "
 		}
@@ -71,10 +71,10 @@ func localName(p *lua.FunctionProto, register, pc int) string {
 }
 
 func keyName(p *lua.FunctionProto, operand int) string {
-	if operand&isConstant == 0 {
+	if operand&constantBit == 0 {
 		return "?"
 	}
-	return constantName(p, operand&^isConstant)
+	return constantName(p, operand&^constantBit)
 }
 
 func constantName(p *lua.FunctionProto, i int) string {

@@ -55,7 +55,7 @@ func (m *matcher) matchAt(s, p int) int {
 func (m *matcher) countStep() {
 	m.steps++
 	if m.steps == 64 {
-		m.work(m.steps)
+		m.chargeSteps(m.steps)
 		m.steps = 0
 	}
 }
@@ -71,11 +71,11 @@ func (m *matcher) match(s, p int) int {
 		switch m.pattern[p] {
 		case '(':
 			if p+1 < len(m.pattern) && m.pattern[p+1] == ')' {
-				return m.open(s, p+2, capturePosition)
+				return m.openCapture(s, p+2, capturePosition)
 			}
-			return m.open(s, p+1, captureOpen)
+			return m.openCapture(s, p+1, captureOpen)
 		case ')':
-			return m.close(s, p+1)
+			return m.closeCapture(s, p+1)
 		case '$':
 			if p+1 == len(m.pattern) {
 				if s == len(m.subject) {
@@ -84,7 +84,7 @@ func (m *matcher) match(s, p int) int {
 				return -1
 			}
 		case '%':
-			if nextS, nextP, isSpecial := m.isSpecial(s, p); isSpecial {
+			if nextS, nextP, isSpecial := m.matchSpecial(s, p); isSpecial {
 				if nextS < 0 {
 					return -1
 				}
@@ -106,14 +106,14 @@ func (m *matcher) match(s, p int) int {
 			}
 			p = end + 1
 		case '*':
-			return m.longest(s, p, end)
+			return m.matchLongest(s, p, end)
 		case '+':
 			if !m.matchesByte(s, p, end) {
 				return -1
 			}
-			return m.longest(s+1, p, end)
+			return m.matchLongest(s+1, p, end)
 		case '-':
-			return m.shortest(s, p, end)
+			return m.matchShortest(s, p, end)
 		default:
 			if !m.matchesByte(s, p, end) {
 				return -1
@@ -124,15 +124,15 @@ func (m *matcher) match(s, p int) int {
 	return s
 }
 
-// special matches %b, %f or a back reference such as %1 at pattern[p]. It returns the next offset in the subject (-1
-// for a mismatch) and in the pattern, or false if the item is none of these.
-func (m *matcher) isSpecial(s, p int) (nextS, nextP int, special bool) {
+// matchSpecial matches %b, %f or a back reference such as %1 at pattern[p]. It returns the next offset in the subject
+// (-1 for a mismatch) and in the pattern, or false if the item is none of these.
+func (m *matcher) matchSpecial(s, p int) (nextS, nextP int, isSpecial bool) {
 	if p+1 >= len(m.pattern) {
 		return 0, 0, false
 	}
 	switch kind := m.pattern[p+1]; {
 	case kind == 'b':
-		return m.balanced(s, p+2), p + 4, true
+		return m.matchBalanced(s, p+2), p + 4, true
 	case kind == 'f':
 		p += 2
 		if p >= len(m.pattern) || m.pattern[p] != '[' {
@@ -170,7 +170,7 @@ func (m *matcher) finishedCapture(i int) string {
 	return m.subject[c.start : c.start+c.length]
 }
 
-func (m *matcher) balanced(s, p int) int {
+func (m *matcher) matchBalanced(s, p int) int {
 	if p+1 >= len(m.pattern) {
 		m.fail("unbalanced pattern")
 	}
@@ -195,7 +195,7 @@ func (m *matcher) balanced(s, p int) int {
 	return -1
 }
 
-func (m *matcher) longest(s, p, end int) int {
+func (m *matcher) matchLongest(s, p, end int) int {
 	n := 0
 	for m.matchesByte(s+n, p, end) {
 		n++
@@ -208,7 +208,7 @@ func (m *matcher) longest(s, p, end int) int {
 	return -1
 }
 
-func (m *matcher) shortest(s, p, end int) int {
+func (m *matcher) matchShortest(s, p, end int) int {
 	for {
 		if e := m.match(s, end+1); e >= 0 {
 			return e
@@ -220,7 +220,7 @@ func (m *matcher) shortest(s, p, end int) int {
 	}
 }
 
-func (m *matcher) open(s, p, length int) int {
+func (m *matcher) openCapture(s, p, length int) int {
 	if len(m.captures) == capturesMax {
 		m.fail("too many captures")
 	}
@@ -233,7 +233,7 @@ func (m *matcher) open(s, p, length int) int {
 	return e
 }
 
-func (m *matcher) close(s, p int) int {
+func (m *matcher) closeCapture(s, p int) int {
 	i := len(m.captures) - 1
 	for i >= 0 && m.captures[i].length != captureOpen {
 		i--
@@ -262,12 +262,12 @@ func (m *matcher) itemEnd(p int) int {
 		if p < len(m.pattern) && m.pattern[p] == '^' {
 			p++
 		}
-		for first := true; ; first = false {
+		for isFirst := true; ; isFirst = false {
 			if p >= len(m.pattern) {
 				m.fail("malformed pattern (missing ']')")
 			}
 			switch b := m.pattern[p]; {
-			case b == ']' && !first:
+			case b == ']' && !isFirst:
 				return p + 1
 			case b == '%':
 				// Skip the escaped byte.
@@ -299,10 +299,10 @@ func (m *matcher) matchesByte(s, p, end int) bool {
 
 // inSet reports whether b is in the set whose brackets are at pattern[p] and pattern[last].
 func (m *matcher) inSet(b byte, p, last int) bool {
-	ifFound := true
+	resultIfFound := true
 	p++
 	if m.pattern[p] == '^' {
-		ifFound = false
+		resultIfFound = false
 		p++
 	}
 	for ; p < last; p++ {
@@ -311,44 +311,44 @@ func (m *matcher) inSet(b byte, p, last int) bool {
 		case m.pattern[p] == '%':
 			p++
 			if inClass(b, m.pattern[p]) {
-				return ifFound
+				return resultIfFound
 			}
 		case p+2 < last && m.pattern[p+1] == '-':
 			if m.pattern[p] <= b && b <= m.pattern[p+2] {
-				return ifFound
+				return resultIfFound
 			}
 			p += 2
 		case m.pattern[p] == b:
-			return ifFound
+			return resultIfFound
 		}
 	}
-	return !ifFound
+	return !resultIfFound
 }
 
 // inClass reports whether b is in a class such as %a. An upper-case letter negates the class.
 func inClass(b, class byte) bool {
-	letter := b|0x20 >= 'a' && b|0x20 <= 'z'
-	digit := b >= '0' && b <= '9'
+	isLetter := b|0x20 >= 'a' && b|0x20 <= 'z'
+	isDigit := b >= '0' && b <= '9'
 	var isMember bool
 	switch class | 0x20 {
 	case 'a':
-		isMember = letter
+		isMember = isLetter
 	case 'c':
 		isMember = b < ' ' || b == 0x7f
 	case 'd':
-		isMember = digit
+		isMember = isDigit
 	case 'l':
-		isMember = letter && b&0x20 != 0
+		isMember = isLetter && b&0x20 != 0
 	case 'p':
-		isMember = b > ' ' && b < 0x7f && !letter && !digit
+		isMember = b > ' ' && b < 0x7f && !isLetter && !isDigit
 	case 's':
-		isMember = strings.IndexByte(spaces, b) >= 0
+		isMember = strings.IndexByte(whitespace, b) >= 0
 	case 'u':
-		isMember = letter && b&0x20 == 0
+		isMember = isLetter && b&0x20 == 0
 	case 'w':
-		isMember = letter || digit
+		isMember = isLetter || isDigit
 	case 'x':
-		isMember = digit || b|0x20 >= 'a' && b|0x20 <= 'f'
+		isMember = isDigit || b|0x20 >= 'a' && b|0x20 <= 'f'
 	case 'z':
 		isMember = b == 0
 	default:
@@ -357,8 +357,8 @@ func inClass(b, class byte) bool {
 	return isMember == (class&0x20 != 0)
 }
 
-// captured returns capture i. If the pattern has no captures, capture 0 is the whole match.
-func (m *matcher) captured(i, start, end int) lua.LValue {
+// captureValue returns capture i. If the pattern has no captures, capture 0 is the whole match.
+func (m *matcher) captureValue(i, start, end int) lua.LValue {
 	if i >= len(m.captures) {
 		if i > 0 {
 			m.fail("invalid capture index")
@@ -383,7 +383,7 @@ func (m *matcher) pushCaptures(start, end int, orWholeMatch bool) int {
 		n = 1
 	}
 	for i := range n {
-		m.Push(m.captured(i, start, end))
+		m.Push(m.captureValue(i, start, end))
 	}
 	return n
 }

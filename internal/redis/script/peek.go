@@ -35,7 +35,7 @@ var (
 	frameOffset        = offsetOf[lua.LState]("currentFrame", reflect.TypeFor[*frame]())
 	registersOffset    = offsetOf[lua.LState]("reg", reflect.TypeFor[*registers]())
 	upvaluesOffset     = offsetOf[lua.LState]("uvcache", nil)
-	keepsOpenOffset    = offsetOf[lua.LState]("hasErrorFunc", reflect.TypeFor[bool]())
+	hasErrorFuncOffset = offsetOf[lua.LState]("hasErrorFunc", reflect.TypeFor[bool]())
 	tableArrayOffset   = offsetOf[lua.LTable]("array", reflect.TypeFor[[]lua.LValue]())
 	tableKeysOffset    = offsetOf[lua.LTable]("keys", reflect.TypeFor[[]lua.LValue]())
 	upvalueNextOffset  = offsetOf[lua.Upvalue]("next", nil)
@@ -81,12 +81,12 @@ func closeUpvalues(l *lua.LState, index int) {
 	for *link != nil && *field[int](*link, upvalueIndexOffset) < index {
 		link = field[*lua.Upvalue](*link, upvalueNextOffset)
 	}
-	closing := *link
+	upvalue := *link
 	*link = nil
-	for closing != nil {
-		next := *field[*lua.Upvalue](closing, upvalueNextOffset)
-		closing.Close()
-		closing = next
+	for upvalue != nil {
+		next := *field[*lua.Upvalue](upvalue, upvalueNextOffset)
+		upvalue.Close()
+		upvalue = next
 	}
 }
 
@@ -97,9 +97,10 @@ func closeUpvalues(l *lua.LState, index int) {
 // running, so that their closures no longer share variables with them.
 func protect(l *lua.LState, nargs, nret int, onError func(err lua.LValue) lua.LValue) error {
 	base := registersOf(l).top - nargs - 1
-	keepsOpen := field[bool](l, keepsOpenOffset)
-	keptOpen := *keepsOpen
-	defer func() { *keepsOpen = keptOpen }()
+	// While hasErrorFunc is set, gopher-lua leaves upvalues open after an error. PCall changes it, so restore it.
+	hasErrorFunc := field[bool](l, hasErrorFuncOffset)
+	hadErrorFunc := *hasErrorFunc
+	defer func() { *hasErrorFunc = hadErrorFunc }()
 	return l.PCall(nargs, nret, l.NewFunction(func(l *lua.LState) int {
 		err := l.Get(1)
 		if onError != nil {

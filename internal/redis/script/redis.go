@@ -60,7 +60,7 @@ func (c call) run() (v lua.LValue, failed bool) {
 		return c.errorTable("ERR " + fault), true
 	}
 	command := catalog.FindAtLeader(args)
-	if fault := c.forbidden(command, args); fault != "" {
+	if fault := c.checkAllowed(command, args); fault != "" {
 		return c.errorTable("ERR " + fault), true
 	}
 	c.in.env.ReplyUnused = frameOf(c.LState).NRet == 0
@@ -72,7 +72,7 @@ func (c call) run() (v lua.LValue, failed bool) {
 	if r.IsError() {
 		return c.errorTable(r.Text), true
 	}
-	c.allocate(2 * r.Bytes())
+	c.chargeBytes(2 * r.Bytes())
 	return c.toLua(&r), false
 }
 
@@ -85,7 +85,7 @@ func (c call) commandArgs() (args [][]byte, fault string) {
 	for i := range args {
 		switch v := c.Get(i + 1).(type) {
 		case lua.LString:
-			c.allocate(len(v))
+			c.chargeBytes(len(v))
 			args[i] = []byte(v)
 		case lua.LNumber:
 			args[i] = appendG(nil, float64(v), 17)
@@ -96,8 +96,8 @@ func (c call) commandArgs() (args [][]byte, fault string) {
 	return args, ""
 }
 
-// forbidden says why a script must not call a command with these arguments. It returns "" if the call is allowed.
-func (c call) forbidden(command *catalog.Entry, args [][]byte) (fault string) {
+// checkAllowed returns the reason why a script must not call a command with these arguments, or "" if it may.
+func (c call) checkAllowed(command *catalog.Entry, args [][]byte) (fault string) {
 	switch {
 	case command == nil && isClientOnly(c.Get(1)):
 		return "This Redis command is not allowed from script"
@@ -171,7 +171,7 @@ func redisSHA1Hex(c call) int {
 	if isText(c.Get(1)) {
 		s = c.text(1)
 	}
-	c.work(len(s) / 8)
+	c.chargeSteps(len(s) / 8)
 	return c.resultString(SHA1([]byte(s)))
 }
 
@@ -199,7 +199,7 @@ func redisLog(c call) int {
 			bytes += len(s) + 1
 		}
 	}
-	c.work(1000)
+	c.chargeSteps(1000)
 	c.in.options.Log(int(level), strings.Join(words, " "))
 	return 0
 }
@@ -246,7 +246,7 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 	resp3 := c.in.resp3
 	switch r.Kind {
 	case reply.KindStatus:
-		return c.tagged("ok", lua.LString(r.Text))
+		return c.taggedTable("ok", lua.LString(r.Text))
 	case reply.KindError:
 		return c.errorTable(r.Text)
 	case reply.KindInt:
@@ -259,9 +259,9 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 		if !resp3 {
 			return lua.LString(r.Text)
 		}
-		t := c.tagged("string", lua.LString(r.Text))
+		t := c.taggedTable("string", lua.LString(r.Text))
 		t.RawSetString("format", lua.LString("txt"))
-		return c.tagged("verbatim_string", t)
+		return c.taggedTable("verbatim_string", t)
 	case reply.KindNull, reply.KindNullArray:
 		return c.null()
 	case reply.KindBulks, reply.KindBulkMap, reply.KindBulkSet:
@@ -270,14 +270,14 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 		if !resp3 {
 			return lua.LString(reply.AppendDouble(nil, r.Float))
 		}
-		return c.tagged("double", lua.LNumber(r.Float))
+		return c.taggedTable("double", lua.LNumber(r.Float))
 	case reply.KindDecimal:
 		if !resp3 {
 			return lua.LString(r.Text)
 		}
 		// Parsing cannot fail, because a command has formatted the number.
 		f, _ := strconv.ParseFloat(r.Text, 64)
-		return c.tagged("double", lua.LNumber(f))
+		return c.taggedTable("double", lua.LNumber(f))
 	case reply.KindBool:
 		if !resp3 {
 			return lua.LNumber(r.N)
@@ -287,7 +287,7 @@ func (c call) toLua(r *reply.Reply) lua.LValue {
 		if !resp3 {
 			return lua.LString(r.Text)
 		}
-		return c.tagged("big_number", lua.LString(r.Text))
+		return c.taggedTable("big_number", lua.LString(r.Text))
 	}
 	return c.aggregateToLua(r)
 }
@@ -298,14 +298,14 @@ func (c call) bulksToLua(r *reply.Reply) lua.LValue {
 		for i := 0; i+1 < len(r.List); i += 2 {
 			t.RawSetString(string(r.List[i]), lua.LString(r.List[i+1]))
 		}
-		return c.tagged("map", t)
+		return c.taggedTable("map", t)
 	}
 	if c.in.resp3 && r.Kind == reply.KindBulkSet {
 		t := c.NewTable()
 		for _, b := range r.List {
 			t.RawSetString(string(b), lua.LTrue)
 		}
-		return c.tagged("set", t)
+		return c.taggedTable("set", t)
 	}
 	t := c.CreateTable(len(r.List), 0)
 	for i, b := range r.List {
@@ -334,7 +334,7 @@ func (c call) listTable(t *lua.LTable, length int) lua.LValue {
 	return t
 }
 
-func (c call) tagged(name string, v lua.LValue) *lua.LTable {
+func (c call) taggedTable(name string, v lua.LValue) *lua.LTable {
 	t := c.CreateTable(0, 1)
 	t.RawSetString(name, v)
 	return t
@@ -348,14 +348,14 @@ func (c call) aggregateToLua(r *reply.Reply) lua.LValue {
 		for i := 0; i+1 < len(elems); i += 2 {
 			t.RawSet(c.toLua(&elems[i]), c.toLua(&elems[i+1]))
 		}
-		return c.tagged("map", t)
+		return c.taggedTable("map", t)
 	}
 	if resp3 && r.Kind == reply.KindSet {
 		t := c.NewTable()
 		for i := range elems {
 			t.RawSet(c.toLua(&elems[i]), lua.LTrue)
 		}
-		return c.tagged("set", t)
+		return c.taggedTable("set", t)
 	}
 	t := c.CreateTable(len(elems), 0)
 	if r.Kind == reply.KindPairMap || resp3 && r.Kind == reply.KindPairs {

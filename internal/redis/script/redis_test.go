@@ -39,9 +39,9 @@ func (d *database) List(prefix []byte) (names [][]byte, known bool) {
 }
 
 // run calls a function that runs a script, and stores what the script changes.
-func (d *database) run(program func(env *commands.Env) (reply.Reply, bool)) reply.Reply {
+func (d *database) run(runScript func(env *commands.Env) (reply.Reply, bool)) reply.Reply {
 	space := keyspace.New(d, time.Now().UnixMilli())
-	r, undo := program(&commands.Env{Space: space, Random: d.random})
+	r, undo := runScript(&commands.Env{Space: space, Random: d.random})
 	if undo {
 		space.Undo()
 	}

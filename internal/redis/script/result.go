@@ -51,7 +51,7 @@ func (c *replyConverter) convert(v lua.LValue, depth int) reply.Reply {
 			return reply.Null()
 		}
 		c.charge(64)
-		if r, ok := c.tagged(v, depth+1); ok {
+		if r, ok := c.convertTagged(v, depth+1); ok {
 			return r
 		}
 		return reply.Array(c.list(v, depth+1)...)
@@ -80,8 +80,8 @@ func (c *replyConverter) list(t *lua.LTable, depth int) []reply.Reply {
 	return list
 }
 
-// tagged converts tables that stand for other kinds of replies, such as {err="..."} and {map={...}}.
-func (c *replyConverter) tagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
+// convertTagged converts tables that stand for other kinds of replies, such as {err="..."} and {map={...}}.
+func (c *replyConverter) convertTagged(t *lua.LTable, depth int) (r reply.Reply, ok bool) {
 	if len(keysOf(t)) == 0 {
 		return r, false
 	}
@@ -120,7 +120,7 @@ func (c *replyConverter) tagged(t *lua.LTable, depth int) (r reply.Reply, ok boo
 // entries converts the keys of a table. If withValues is true, each key is followed by its value.
 func (c *replyConverter) entries(t *lua.LTable, depth int, withValues bool) []reply.Reply {
 	var list []reply.Reply
-	for key, value := next(t, lua.LNil); key != lua.LNil && c.fault == ""; key, value = next(t, key) {
+	for key, value := nextEntry(t, lua.LNil); key != lua.LNil && c.fault == ""; key, value = nextEntry(t, key) {
 		c.charge(64)
 		list = append(list, c.convert(key, depth))
 		if withValues {

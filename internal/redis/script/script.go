@@ -87,10 +87,10 @@ func Compile(source string) (s *Script, fault string) {
 // ReadOnly reports whether the script has declared that it writes nothing.
 func (s *Script) ReadOnly() bool { return s.header.noWrites }
 
-// After a slow run, a script needs quickAfter consecutive quick runs to count as quick again. A quick run calls at most
-// quickCallsMax commands.
+// After a slow run, a script needs recoveryRuns consecutive quick runs to count as quick again. A quick run calls at
+// most quickCallsMax commands.
 const (
-	quickAfter    = 1000
+	recoveryRuns  = 1000
 	quickCallsMax = 32
 )
 
@@ -98,8 +98,8 @@ const (
 func (s *Script) IsQuick() bool { return s.quickRunsNeeded.Load() <= 0 }
 
 // WasRefused records that a group has refused to run the script in a request that it shares with other callers. The
-// next quickAfter calls are then sent by themselves.
-func (s *Script) WasRefused() { s.soloCallsLeft.Store(quickAfter) }
+// next recoveryRuns calls are then sent by themselves.
+func (s *Script) WasRefused() { s.soloCallsLeft.Store(recoveryRuns) }
 
 // MayShare reports whether the next call may share a request with the small commands of many other callers. (The client
 // calls such a request a frame.)
@@ -108,7 +108,7 @@ func (s *Script) MayShare() bool { return s.soloCallsLeft.Load() <= 0 || s.soloC
 // noteRun records whether a run was quick.
 func (s *Script) noteRun(wasQuick bool) {
 	if !wasQuick {
-		s.quickRunsNeeded.Store(quickAfter)
+		s.quickRunsNeeded.Store(recoveryRuns)
 	} else if !s.IsQuick() {
 		s.quickRunsNeeded.Add(-1)
 	}

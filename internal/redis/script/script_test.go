@@ -11,12 +11,12 @@ import (
 )
 
 func TestCache(t *testing.T) {
-	one, err := Compile("return 1")
-	if err != "" {
-		t.Fatal(err)
+	sample, fault := Compile("return 1")
+	if fault != "" {
+		t.Fatal(fault)
 	}
 	source := func(i int) []byte { return fmt.Appendf(nil, "return %d", i) }
-	c := NewCache(4 * one.cacheBytes())
+	c := NewCache(4 * sample.cacheBytes())
 	c.Load(source(9))
 	if c.Find(SHA1(source(9))) == nil {
 		t.Fatal("a loaded script is not in the cache")
@@ -41,7 +41,7 @@ func TestCache(t *testing.T) {
 		t.Error("the most recently loaded scripts were not kept")
 	}
 	if _, fault := c.Get([]byte("return }")); !strings.HasPrefix(fault, "ERR Error compiling script") || c.Find(SHA1([]byte("return }"))) != nil {
-		t.Errorf("a script that does not compile: %q", fault)
+		t.Errorf("a script that does not compile: got %q, want a compile error and no entry in the cache", fault)
 	}
 	c.Flush()
 	if c.Find(SHA1(source(0))) != nil || c.bytes != 0 {
@@ -74,7 +74,7 @@ func TestScriptsLeaveNoTrace(t *testing.T) {
 		pcall(function() KEYS = 5 end) return 1
 		local f = string.gmatch('abc', '.') f() return 1`) {
 		if r := db.eval(Options{}, s, nil, nil); r.N != 1 {
-			t.Errorf("%s: the reply is %q", s, r.Text)
+			t.Errorf("%s: the reply is %q, want 1", s, r.Text)
 		}
 		if got := db.eval(Options{}, describeGlobals, nil, nil); got.Text != want.Text {
 			t.Errorf("after %s\n got %s\nwant %s", s, got.Text, want.Text)

@@ -47,9 +47,9 @@ func stringArithmetic(c call, op int, event string) int {
 	return c.results(lua.LNumber(calculate(op, c.number(1), c.number(2))))
 }
 
-// interval converts an inclusive Lua string range to slice bounds. Lua positions count from 1, or from the end if they
-// are negative.
-func interval(from, to, length int) (int, int) {
+// sliceBounds converts an inclusive Lua string range to slice bounds. Lua positions count from 1, or from the end if
+// they are negative.
+func sliceBounds(from, to, length int) (int, int) {
 	if from < 0 {
 		from += length + 1
 	}
@@ -66,14 +66,14 @@ func interval(from, to, length int) (int, int) {
 
 func stringSub(c call) int {
 	s := c.text(1)
-	from, to := interval(c.integer(2), c.optionalInteger(3, -1), len(s))
+	from, to := sliceBounds(c.integer(2), c.optionalInteger(3, -1), len(s))
 	return c.results(lua.LString(s[from:to]))
 }
 
 func stringByte(c call) int {
 	s := c.text(1)
 	first := c.optionalInteger(2, 1)
-	from, to := interval(first, c.optionalInteger(3, first), len(s))
+	from, to := sliceBounds(first, c.optionalInteger(3, first), len(s))
 	if to-from > unpackMax {
 		c.fail("string slice too long")
 	}
@@ -109,13 +109,13 @@ func stringRep(c call) int {
 	if n > 0 && len(s) > c.in.stringMax()/n {
 		c.checkLength(c.in.stringMax() + 1)
 	}
-	c.allocate(len(s) * n)
+	c.chargeBytes(len(s) * n)
 	return c.results(lua.LString(strings.Repeat(s, n)))
 }
 
 func stringReverse(c call) int {
 	s := c.text(1)
-	c.allocate(len(s))
+	c.chargeBytes(len(s))
 	b := make([]byte, len(s))
 	for i := range b {
 		b[i] = s[len(s)-1-i]
@@ -123,13 +123,13 @@ func stringReverse(c call) int {
 	return c.results(lua.LString(b))
 }
 
-func stringLower(c call) int { return c.mapBytes('A', 'Z') }
-func stringUpper(c call) int { return c.mapBytes('a', 'z') }
+func stringLower(c call) int { return c.flipCase('A', 'Z') }
+func stringUpper(c call) int { return c.flipCase('a', 'z') }
 
-// mapBytes flips the case of the ASCII letters in [from, to]. All other bytes are unchanged.
-func (c call) mapBytes(from, to byte) int {
+// flipCase flips the case of the ASCII letters in [from, to]. All other bytes are unchanged.
+func (c call) flipCase(from, to byte) int {
 	s := c.text(1)
-	c.allocate(len(s))
+	c.chargeBytes(len(s))
 	b := []byte(s)
 	for i := range b {
 		if b[i] >= from && b[i] <= to {
@@ -152,7 +152,7 @@ func find(c call, withPositions bool) int {
 	}
 	from = min(max(from, 1)-1, len(s))
 	if withPositions && (lua.LVAsBool(c.Get(4)) || !strings.ContainsAny(pattern, "^$*+?.([%-")) {
-		c.work(len(s) / 64)
+		c.chargeSteps(len(s) / 64)
 		if i := strings.Index(s[from:], pattern); i >= 0 {
 			c.resultInt(from + i + 1)
 			c.resultInt(from + i + len(pattern))
@@ -205,9 +205,9 @@ func stringGSub(c call) int {
 		c.failArg(3, "string/function/table expected")
 	}
 	limit := c.optionalInteger(4, len(s)+1)
-	anchored := strings.HasPrefix(pattern, "^")
+	isAnchored := strings.HasPrefix(pattern, "^")
 	patternStart, offset, n := 0, 0, 0
-	if anchored {
+	if isAnchored {
 		patternStart = 1
 	}
 	for n < limit {
@@ -225,7 +225,7 @@ func stringGSub(c call) int {
 		default:
 			offset++
 		}
-		if offset > len(s) || anchored {
+		if offset > len(s) || isAnchored {
 			break
 		}
 		c.checkLength(r.out.Len())
@@ -252,7 +252,7 @@ func (r *replacement) add(start, end int) {
 		r.addText(string(value), start, end)
 		return
 	case *lua.LTable:
-		v = r.GetTable(value, r.captured(0, start, end))
+		v = r.GetTable(value, r.captureValue(0, start, end))
 	default:
 		r.Push(value)
 		n := r.pushCaptures(start, end, true)
@@ -283,7 +283,7 @@ func (r *replacement) addText(template string, start, end int) {
 		case d == '0':
 			r.out.WriteString(r.subject[start:end])
 		case d >= '1' && d <= '9':
-			r.out.WriteString(textOf(r.captured(int(d-'1'), start, end)))
+			r.out.WriteString(textOf(r.captureValue(int(d-'1'), start, end)))
 		default:
 			r.out.WriteByte(d)
 		}

@@ -47,7 +47,7 @@ func (f *layout) number(defaultValue int) int {
 
 // next returns the next option, its size, and the padding that aligns it at the given offset.
 func (f *layout) next(offset int) (option byte, size, padding int) {
-	f.work(1)
+	f.chargeSteps(1)
 	option = f.rest[0]
 	f.rest = f.rest[1:]
 	switch option {
@@ -74,8 +74,8 @@ func (f *layout) next(offset int) (option byte, size, padding int) {
 	return option, size, padding
 }
 
-// control applies an option that sets the byte order or the alignment.
-func (f *layout) control(option byte) {
+// applyControlOption applies an option that sets the byte order or the alignment.
+func (f *layout) applyControlOption(option byte) {
 	switch option {
 	case ' ':
 	case '>':
@@ -93,8 +93,8 @@ func (f *layout) control(option byte) {
 	}
 }
 
-// order converts b in place between little-endian and the selected byte order.
-func (f *layout) order(b []byte) []byte {
+// convertByteOrder converts b in place between little-endian and the selected byte order.
+func (f *layout) convertByteOrder(b []byte) []byte {
 	if f.bigEndian {
 		slices.Reverse(b)
 	}
@@ -120,14 +120,14 @@ func structPack(c call) int {
 		case 'b', 'B', 'h', 'H', 'l', 'L', 'T', 'i', 'I':
 			b := make([]byte, max(size, 8))
 			binary.LittleEndian.PutUint64(b, toUint(c.number(arg)))
-			out = append(out, f.order(b[:size])...)
+			out = append(out, f.convertByteOrder(b[:size])...)
 		case 'x':
 			out = append(out, 0)
 			arg--
 		case 'f':
-			out = append(out, f.order(binary.LittleEndian.AppendUint32(nil, math.Float32bits(float32(c.number(arg)))))...)
+			out = append(out, f.convertByteOrder(binary.LittleEndian.AppendUint32(nil, math.Float32bits(float32(c.number(arg)))))...)
 		case 'd':
-			out = append(out, f.order(binary.LittleEndian.AppendUint64(nil, math.Float64bits(c.number(arg))))...)
+			out = append(out, f.convertByteOrder(binary.LittleEndian.AppendUint64(nil, math.Float64bits(c.number(arg))))...)
 		case 'c', 's':
 			s := c.text(arg)
 			if size == 0 {
@@ -142,7 +142,7 @@ func structPack(c call) int {
 				out = append(out, 0)
 			}
 		default:
-			f.control(option)
+			f.applyControlOption(option)
 			arg--
 		}
 		arg++
@@ -159,12 +159,12 @@ func structUnpack(c call) int {
 		c.failArg(3, "offset must be 1 or greater")
 	}
 	offset--
-	results := 0
+	resultCount := 0
 	checkAvailable := func(size int) {
 		if size < 0 || size > len(data) || offset < 0 || offset > len(data)-size {
 			c.failArg(2, "data string too short")
 		}
-		if results > unpackMax {
+		if resultCount > unpackMax {
 			c.fail("stack overflow (too many results)")
 		}
 	}
@@ -177,17 +177,17 @@ func structUnpack(c call) int {
 		case 'b', 'B', 'h', 'H', 'l', 'L', 'T', 'i', 'I':
 			v = lua.LNumber(f.integer(data[offset:offset+size], option >= 'a'))
 		case 'f':
-			v = lua.LNumber(math.Float32frombits(binary.LittleEndian.Uint32(f.order([]byte(data[offset : offset+size])))))
+			v = lua.LNumber(math.Float32frombits(binary.LittleEndian.Uint32(f.convertByteOrder([]byte(data[offset : offset+size])))))
 		case 'd':
-			v = lua.LNumber(math.Float64frombits(binary.LittleEndian.Uint64(f.order([]byte(data[offset : offset+size])))))
+			v = lua.LNumber(math.Float64frombits(binary.LittleEndian.Uint64(f.convertByteOrder([]byte(data[offset : offset+size])))))
 		case 'c':
 			if size == 0 {
 				length, ok := toNumber(c.Get(-1))
-				if results == 0 || !ok {
+				if resultCount == 0 || !ok {
 					c.fail("format 'c0' needs a previous size")
 				}
 				c.Pop(1)
-				results--
+				resultCount--
 				size = toInt(float64(length))
 				checkAvailable(size)
 			}
@@ -201,30 +201,30 @@ func structUnpack(c call) int {
 			size = length + 1
 		case 'x':
 		default:
-			f.control(option)
+			f.applyControlOption(option)
 		}
 		if v != nil {
 			c.Push(v)
-			results++
+			resultCount++
 		}
 		offset += size
 	}
 	c.resultInt(offset + 1)
-	return results + 1
+	return resultCount + 1
 }
 
 // integer decodes an integer of any size, using only its low 64 bits.
-func (f *layout) integer(data string, signed bool) float64 {
-	b := f.order([]byte(data))
+func (f *layout) integer(data string, isSigned bool) float64 {
+	b := f.convertByteOrder([]byte(data))
 	var n uint64
 	for i := min(len(b), 8) - 1; i >= 0; i-- {
 		n = n<<8 | uint64(b[i])
 	}
-	if !signed {
+	if !isSigned {
 		return float64(n)
 	}
-	if unused := 64 - 8*len(b); unused > 0 && len(b) > 0 {
-		return float64(int64(n<<unused) >> unused)
+	if unusedBits := 64 - 8*len(b); unusedBits > 0 && len(b) > 0 {
+		return float64(int64(n<<unusedBits) >> unusedBits)
 	}
 	return float64(int64(n))
 }
@@ -242,7 +242,7 @@ func structSize(c call) int {
 		case option == 'c' && size == 0:
 			c.failArg(1, "option 'c0' has no fixed size")
 		case !isAlphanumeric(option):
-			f.control(option)
+			f.applyControlOption(option)
 		}
 		offset += padding + size
 	}

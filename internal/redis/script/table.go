@@ -13,8 +13,9 @@ var tableLibrary = library{
 	"maxn": tableMaxN, "remove": tableRemove, "setn": tableSetN, "sort": tableSort,
 }
 
-// length returns the length of a table's array part. It trims trailing nils, so that later calls need not skip them.
-func length(t *lua.LTable) int {
+// trimmedLength returns the length of a table's array part. It trims trailing nils, so that later calls need not skip
+// them.
+func trimmedLength(t *lua.LTable) int {
 	array := field[[]lua.LValue](t, tableArrayOffset)
 	n := len(*array)
 	for n > 0 && (*array)[n-1] == lua.LNil {
@@ -24,7 +25,7 @@ func length(t *lua.LTable) int {
 	return n
 }
 
-func tableGetN(c call) int { return c.resultInt(length(c.table(1))) }
+func tableGetN(c call) int { return c.resultInt(trimmedLength(c.table(1))) }
 
 func tableSetN(c call) int {
 	c.fail("'setn' is obsolete")
@@ -33,8 +34,8 @@ func tableSetN(c call) int {
 
 func tableMaxN(c call) int {
 	t := c.table(1)
-	maxIndex := lua.LNumber(length(t))
-	c.work(len(keysOf(t)))
+	maxIndex := lua.LNumber(trimmedLength(t))
+	c.chargeSteps(len(keysOf(t)))
 	for _, key := range keysOf(t) {
 		if n, ok := key.(lua.LNumber); ok && n > maxIndex && t.RawGet(n) != lua.LNil {
 			maxIndex = n
@@ -50,7 +51,7 @@ func tableConcat(c call) int {
 		separator = c.text(2)
 	}
 	from := c.optionalInteger(3, 1)
-	to := c.optionalInteger(4, length(t))
+	to := c.optionalInteger(4, trimmedLength(t))
 	var b strings.Builder
 	for i := from; i <= to; i++ {
 		v := t.RawGet(lua.LNumber(i))
@@ -62,7 +63,7 @@ func tableConcat(c call) int {
 			b.WriteString(separator)
 		}
 		c.checkLength(b.Len())
-		c.work(1)
+		c.chargeSteps(1)
 	}
 	return c.resultString(b.String())
 }
@@ -70,7 +71,7 @@ func tableConcat(c call) int {
 func tableInsert(c call) int {
 	t := c.table(1)
 	c.writableTable(1)
-	end := length(t) + 1
+	end := trimmedLength(t) + 1
 	switch c.GetTop() {
 	case 2:
 		c.put(t, lua.LNumber(end), c.Get(2))
@@ -81,7 +82,7 @@ func tableInsert(c call) int {
 			return 0
 		}
 		c.put(t, lua.LNumber(end), t.RawGetInt(end-1))
-		c.work((end - position) / 16)
+		c.chargeSteps((end - position) / 16)
 		array := arrayOf(t)
 		copy(array[position:end-1], array[position-1:])
 		array[position-1] = c.Get(3)
@@ -93,20 +94,20 @@ func tableInsert(c call) int {
 
 func tableRemove(c call) int {
 	t := c.table(1)
-	end := length(t)
+	end := trimmedLength(t)
 	position := c.optionalInteger(2, end)
 	if position < 1 || position > end {
 		return 0
 	}
 	c.writableTable(1)
-	c.work((end - position) / 16)
+	c.chargeSteps((end - position) / 16)
 	return c.results(t.Remove(position))
 }
 
 func tableForeach(c call) int {
 	t := c.table(1)
 	visit := c.function(2)
-	for key, value := next(t, lua.LNil); key != lua.LNil; key, value = next(t, key) {
+	for key, value := nextEntry(t, lua.LNil); key != lua.LNil; key, value = nextEntry(t, key) {
 		if c.visit(visit, key, value) {
 			return 1
 		}
@@ -117,7 +118,7 @@ func tableForeach(c call) int {
 func tableForeachI(c call) int {
 	t := c.table(1)
 	visit := c.function(2)
-	for i := 1; i <= length(t); i++ {
+	for i := 1; i <= trimmedLength(t); i++ {
 		if c.visit(visit, lua.LNumber(i), t.RawGetInt(i)) {
 			return 1
 		}
@@ -140,16 +141,16 @@ func (c call) visit(f *lua.LFunction, key, value lua.LValue) bool {
 
 func tableSort(c call) int {
 	t := c.table(1)
-	n := length(t)
+	n := trimmedLength(t)
 	s := sorter{call: c, items: make([]lua.LValue, n)}
 	if c.Get(2) != lua.LNil {
-		s.order = c.function(2)
+		s.lessFunction = c.function(2)
 	}
 	if n < 2 {
 		return 0
 	}
 	c.writableTable(1)
-	c.allocate(16 * n)
+	c.chargeBytes(16 * n)
 	copy(s.items, arrayOf(t))
 	s.sort(0, n-1)
 	for i, v := range s.items {
@@ -161,19 +162,19 @@ func tableSort(c call) int {
 // sorter uses the sort algorithm of Lua 5.1, so that equal elements end up in the same order as in Redis.
 type sorter struct {
 	call
-	items []lua.LValue
-	order *lua.LFunction
+	items        []lua.LValue
+	lessFunction *lua.LFunction
 }
 
 func (s *sorter) less(a, b lua.LValue) bool {
-	s.work(1)
-	if s.order == nil {
+	s.chargeSteps(1)
+	if s.lessFunction == nil {
 		if fault := compareFault(s.LState, "__lt", a, b); fault != "" {
 			s.Error(lua.LString(fault), 0)
 		}
 		return s.LessThan(a, b)
 	}
-	s.Push(s.order)
+	s.Push(s.lessFunction)
 	s.Push(a)
 	s.Push(b)
 	s.Call(2, 1)
