@@ -22,7 +22,7 @@ func newAccessCommand(g *globals) *cobra.Command {
 		Use:   "status",
 		Short: "Show whether rights are enforced, and who is or would be refused",
 		Long: `Show whether rights are enforced, which clients of the last seven days would be
-refused and why, what stays open, and the latest refusals of all nodes.
+refused and why, what stays unprotected, and the latest refusals of all nodes.
 
 Clients are recorded only with TLS: those of the gRPC port, and Redis clients that
 work as default without a password. Their keys are not recorded, so check the
@@ -30,7 +30,7 @@ rules for keys with "flotilla explain access". -o json lists all recorded client
 and all refusals that the nodes remember.`,
 	}, getAccess, func(a accessJSON) accessJSON { return a }, printAccess)
 	return newParentCommand("access", "Check and enforce the rights of clients",
-		`The rules of a user count as soon as it exists. Until rights are enforced, a
+		`The rules of a user apply as soon as it exists. Until rights are enforced, a
 certificate without a user may still do everything.`,
 		status, newEnforceCommand(g))
 }
@@ -85,18 +85,18 @@ func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) 
 		}),
 		Refusals: report.Each(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
 			return refusalJSON{Last: timeText(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
-				Object: string(r.Object), ObjectBase64: exactBytes(string(r.Object)), Context: r.Context, Client: string(r.Client)}
+				Object: string(r.Object), ObjectBase64: base64IfBinary(string(r.Object)), Context: r.Context, Client: string(r.Client)}
 		}),
 	}, nil
 }
 
-// refused returns the clients that have a problem.
-func (a accessJSON) refused() []clientJSON {
+// refusedClients returns the clients that are refused if rights are enforced.
+func (a accessJSON) refusedClients() []clientJSON {
 	return slices.DeleteFunc(slices.Clone(a.Clients), func(c clientJSON) bool { return c.Problem == "" })
 }
 
-// refusalsShown limits the refusals in the text output.
-const refusalsShown = 10
+// refusalsShownMax limits the refusals in the text output.
+const refusalsShownMax = 10
 
 func printAccess(out io.Writer, a accessJSON) error {
 	switch {
@@ -112,7 +112,7 @@ func printAccess(out io.Writer, a accessJSON) error {
 	}
 	fmt.Fprintln(out, "\nlatest refusals:")
 	t := newTable(out, "time", "count", "node", "user", "reason", "object", "context", "from")
-	for _, r := range a.Refusals[:min(len(a.Refusals), refusalsShown)] {
+	for _, r := range a.Refusals[:min(len(a.Refusals), refusalsShownMax)] {
 		_, from, _ := strings.Cut(r.Client, "addr=")
 		from, _, _ = strings.Cut(from, " ")
 		t.row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.ShownKey(r.Object), r.Context, cmp.Or(from, "-"))
@@ -122,7 +122,7 @@ func printAccess(out io.Writer, a accessJSON) error {
 
 // printClients prints the clients that are or would be refused, and warns if the list may be incomplete.
 func printClients(out io.Writer, a accessJSON) error {
-	refused, verb := a.refused(), "would be refused"
+	refused, verb := a.refusedClients(), "would be refused"
 	if a.Enforced {
 		verb = "would be refused now"
 	}
@@ -167,7 +167,7 @@ func newEnforceCommand(g *globals) *cobra.Command {
   - the web page asks for a password.
 
 The command first shows which clients of the last seven days would be refused. It
-changes nothing if there is one, or if a node does not answer.`,
+changes nothing if there is one, or if a node does not respond.`,
 		Example: `  flotilla access enforce
   flotilla access enforce --off`,
 		Args: checkArgs,
@@ -191,7 +191,7 @@ changes nothing if there is one, or if a node does not answer.`,
 		},
 	}
 	command.Flags().BoolVar(&force, "force", false, "enforce rights even if clients would be refused, or nodes do not respond")
-	command.Flags().BoolVar(&off, "off", false, "go back: a certificate without a user may do everything again. The rules of users still count")
+	command.Flags().BoolVar(&off, "off", false, "stop enforcing rights: a certificate without a user may do everything again. The rules of users still apply")
 	command.MarkFlagsMutuallyExclusive("force", "off")
 	return command
 }
@@ -206,7 +206,7 @@ func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) er
 	if err := printClients(out, a); err != nil || force {
 		return err
 	}
-	if n := len(a.refused()); n > 0 {
+	if n := len(a.refusedClients()); n > 0 {
 		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.Counted(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {

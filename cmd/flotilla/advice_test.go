@@ -28,21 +28,21 @@ func TestTLSMistakes(t *testing.T) {
 			f.Write(t, pair, trusted...)
 			return tlsArgs(f)
 		}
-		good := files(ca.Client(t), ca)
+		validFlags := files(ca.Client(t), ca)
 		server := stub(ca.Node(t, "127.0.0.1"), ca)
 		for name, test := range map[string]struct {
 			server string
 			flags  []string
 			want   string
 		}{
-			"the node has TLS, we do not":   {server, nil, "requires TLS: add --tls-ca, --tls-cert and --tls-key"},
-			"we have TLS, the node has not": {newKVStub(t).addr, good, "does not use TLS: omit --tls-ca"},
-			"we do not trust its CA":        {stub(other.Node(t, "127.0.0.1"), ca), good, "no CA in --tls-ca signed the node's certificate"},
-			"it does not trust our CA":      {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
-			"its cert has another name":     {stub(ca.Node(t, "n1.example"), ca), good, "does not name the host in --server"},
-			"its cert has no name":          {stub(ca.Node(t), ca), good, "does not name the host in --server"},
-			"its cert has expired":          {stub(ca.Issue(t, tlstest.Expired), ca), good, "not valid yet"},
-			"our cert has expired":          {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
+			"only the node has TLS":                    {server, nil, "requires TLS: add --tls-ca, --tls-cert and --tls-key"},
+			"only the command has TLS":                 {newKVStub(t).addr, validFlags, "does not use TLS: omit --tls-ca"},
+			"the command does not trust the node's CA": {stub(other.Node(t, "127.0.0.1"), ca), validFlags, "no CA in --tls-ca signed the node's certificate"},
+			"the node does not trust the command's CA": {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
+			"the node's cert has another name":         {stub(ca.Node(t, "n1.example"), ca), validFlags, "does not name the host in --server"},
+			"the node's cert has no name":              {stub(ca.Node(t), ca), validFlags, "does not name the host in --server"},
+			"the node's cert has expired":              {stub(ca.Issue(t, tlstest.Expired), ca), validFlags, "not valid yet"},
+			"the command's cert has expired":           {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
 				args := append(append(command, "--server", test.server), test.flags...)
@@ -53,14 +53,14 @@ func TestTLSMistakes(t *testing.T) {
 			}
 		}
 		for _, command := range [][]string{{"put", "k", "v"}, {"get", "k"}} {
-			args := append(append(command, "--server", server), good...)
+			args := append(append(command, "--server", server), validFlags...)
 			if code, _, stderr := runCommand(t, args...); code != exitOK {
 				t.Errorf("%v with correct TLS files: exit %d, %s", command, code, stderr)
 			}
 		}
 		// The files can also come from the environment.
 		for i, name := range []string{"FLOTILLA_TLS_CA", "FLOTILLA_TLS_CERT", "FLOTILLA_TLS_KEY"} {
-			t.Setenv(name, good[2*i+1])
+			t.Setenv(name, validFlags[2*i+1])
 		}
 		if code, out, stderr := runCommand(t, "get", "k", "--server", server); code != exitOK || out != "v" {
 			t.Errorf("from the environment: exit %d, %q, %s", code, out, stderr)

@@ -20,8 +20,8 @@ import (
 
 func newBackupCommand(g *globals) *cobra.Command {
 	return newParentCommand("backup", "Back up the cluster, and restore it",
-		`A backup has the whole cluster as it was at one moment: all keys of all groups,
-with transactions either complete or not there. The cluster keeps serving
+		`A backup has the whole cluster as it was at one point in time: all keys of all groups,
+with transactions either complete or absent. The cluster keeps serving
 meanwhile.
 
 DEST is a directory, or s3://BUCKET/PREFIX. It can have any number of backups.
@@ -33,7 +33,7 @@ Each stores only what the others do not have.`,
 type locationFlags struct{ keyFile string }
 
 func (p *locationFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&p.keyFile, "key-file", "", "encrypt the backups with the content of this `FILE`, which has at least 32 bytes. Without it nobody can read them")
+	c.Flags().StringVar(&p.keyFile, "key-file", "", "encrypt the backups with the content of this `FILE`, which has at least 32 bytes. Without that file nobody can read them")
 }
 
 func (p *locationFlags) options() (o repository.Options, err error) {
@@ -76,7 +76,7 @@ type copyFlags struct {
 }
 
 func (p *copyFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&p.rate, "rate", "18MiB", "copy at most this many bytes a second; 0: no limit. A faster copy slows clients down")
+	c.Flags().StringVar(&p.rate, "rate", "18MiB", "copy at most this many bytes a second; 0 means unlimited. A faster copy slows clients down")
 	c.Flags().StringVar(&p.keep, "keep", "", "afterwards, delete what is not needed to go back to any `TIME` in the past, such as 12h or 30d")
 }
 
@@ -147,8 +147,9 @@ type backupsJSON struct {
 }
 
 type backupJSON struct {
-	Name      string `json:"name"`
-	Time      string `json:"time"`
+	Name string `json:"name"`
+	Time string `json:"time"`
+	// Bytes is the size of the backup's data. Stored is how many bytes the backup has added to the location.
 	Bytes     int64  `json:"bytes"`
 	Stored    int64  `json:"stored"`
 	Groups    int    `json:"groups"`

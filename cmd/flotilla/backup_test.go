@@ -28,7 +28,7 @@ func TestPace(t *testing.T) {
 	now := time.Now()
 	p := rateWindow{{at: now}}
 	for _, x := range []struct {
-		after          time.Duration
+		elapsed        time.Duration
 		done, expected int64
 		want           string
 	}{
@@ -39,8 +39,8 @@ func TestPace(t *testing.T) {
 		{45 * time.Second, 120 << 20, 110 << 20, "120.0 MiB at 3.1 MiB/s"},
 		{100 * time.Second, 120 << 20, 200 << 20, "120.0 MiB of about 200.0 MiB"}, // There is no rate without progress in the window.
 	} {
-		if got := p.text(now.Add(x.after), x.done, x.expected); got != x.want {
-			t.Errorf("after %v: %q, want %q", x.after, got, x.want)
+		if got := p.text(now.Add(x.elapsed), x.done, x.expected); got != x.want {
+			t.Errorf("after %v: %q, want %q", x.elapsed, got, x.want)
 		}
 	}
 }
@@ -92,7 +92,7 @@ func TestStatusShowsLastBackup(t *testing.T) {
 	} {
 		var out strings.Builder
 		if err := printStatus(&out, &flotillav1.ClusterStatus{Groups: groups}); err != nil || strings.Contains(out.String(), line) != want {
-			t.Errorf("%v\n%s\nwant the last backup: %v", err, out.String(), want)
+			t.Errorf("printStatus returns %v and prints\n%s\nwant the last backup to be shown: %v", err, out.String(), want)
 		}
 	}
 }

@@ -22,15 +22,15 @@ func newBackupArchiveCommand(g *globals) *cobra.Command {
 	)
 	command := &cobra.Command{
 		Use:   "archive DEST",
-		Short: "Add to the backups what happens, until the command is stopped",
-		Long: `Add to the backups what happens in the cluster, until the command is stopped.
+		Short: "Add the cluster's writes to the backups, until the command is stopped",
+		Long: `Add the cluster's writes to the backups continuously, until the command is stopped.
 "flotilla backup restore --at" can then go back to any time.
 
 It begins with a backup. After that it keeps running. If the storage or the cluster
 is unavailable, it says so, waits, and resumes. If it has been stopped, run it again:
 it continues where it was, as long as the nodes still have the log since then. They
 keep it for half an hour, if their disks have room. Otherwise it makes a new backup,
-and says from when to when there is nothing.
+and prints the period that cannot be restored.
 
 If an archive stops, the alert FlotillaArchiveLate fires. To end an archive for good,
 run the command with --end.
@@ -75,7 +75,7 @@ every day too.`,
 	}
 	location.addFlags(command)
 	copying.addFlags(command)
-	command.Flags().DurationVar(&interval, "every", 10*time.Second, "how often to store what has happened")
+	command.Flags().DurationVar(&interval, "every", 10*time.Second, "how often to store the new writes")
 	command.Flags().BoolVar(&end, "end", false, "end the archive at DEST for good: nodes keep no more log for it, and its alert stops")
 	return command
 }

@@ -16,7 +16,7 @@ func newBackupCreateCommand(g *globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "create DEST",
 		Short: "Back up the whole cluster",
-		Long: `Back up the whole cluster as it is at one moment, near the end of the command.
+		Long: `Back up the whole cluster as it is at one point in time, near the end of the command.
 Everything that was acknowledged before the command began is in the backup.
 
 Nodes may fail meanwhile, and shards may move. If a group has no majority, the

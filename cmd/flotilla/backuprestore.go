@@ -28,39 +28,39 @@ import (
 // restorePoint holds the flags that select a backup, or a time in an archive.
 type restorePoint struct {
 	name       string
-	at         string
+	timeText   string
 	occurrence int
-	cluster    string
-	temp       string
+	clusterID  string
+	tempDir    string
 
-	// omitsArchive is set by plan if it chose the last backup by default, although an archive continues after it.
+	// omitsArchive is set by the method plan if it chose the last backup by default, although an archive continues after it.
 	omitsArchive bool
 }
 
 func (m *restorePoint) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&m.name, "backup", "", "`NAME` of the backup, see flotilla backup list (default: the last one)")
-	c.Flags().StringVar(&m.at, "at", "", "go back to this `TIME`, such as 2026-12-20T14:03:07Z. It must be covered by an archive")
+	c.Flags().StringVar(&m.timeText, "at", "", "go back to this `TIME`, such as 2026-12-20T14:03:07Z. It must be covered by an archive")
 	c.Flags().IntVar(&m.occurrence, "occurrence", 0, "if --at is ambiguous because clocks were wrong, restore the `N`th match. Without it, the command lists them")
-	c.Flags().StringVar(&m.cluster, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one that owns the location)")
-	c.Flags().StringVar(&m.temp, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
+	c.Flags().StringVar(&m.clusterID, "cluster", "", "`ID` of the cluster, if several have stored backups there (default: the one that owns the location)")
+	c.Flags().StringVar(&m.tempDir, "temp", "", "`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
 // plan selects the records that are needed for the restore. owner is the ID of the cluster that owns the location.
 // Warnings go to stderr.
 func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	if m.name != "" && m.at != "" {
+	if m.name != "" && m.timeText != "" {
 		return "", nil, usagef("--backup and --at cannot be used together")
 	}
-	if m.occurrence < 0 || m.occurrence > 0 && m.at == "" {
+	if m.occurrence < 0 || m.occurrence > 0 && m.timeText == "" {
 		return "", nil, usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
 	}
-	if m.cluster != "" {
-		records = backup.Of(m.cluster, records)
+	if m.clusterID != "" {
+		records = backup.Of(m.clusterID, records)
 		if len(records) == 0 {
-			return "", nil, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", m.cluster)
+			return "", nil, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", m.clusterID)
 		}
 	}
-	if m.at != "" {
+	if m.timeText != "" {
 		return m.planAt(records, owner, stderr)
 	}
 	if m.name == "" {
@@ -95,38 +95,38 @@ func warnOfArchive(stderr io.Writer, records []*backup.Record, last *backup.Reco
 	return true
 }
 
-// planAt implements plan for --at. If the clocks showed that time more than once, the returned name identifies the
+// planAt implements the method plan for --at. If the clocks showed that time more than once, the returned name identifies the
 // occurrence.
 func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	at, err := time.Parse(time.RFC3339, m.at)
+	restoreTime, err := time.Parse(time.RFC3339, m.timeText)
 	if err != nil {
-		return "", nil, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.at)
+		return "", nil, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
 	}
-	records, err = backup.Belonging(records, owner, at.UnixMilli())
-	if err != nil {
-		return "", nil, err
-	}
-	p, choice, err := backup.Back(records, at.UnixMilli(), m.occurrence)
+	records, err = backup.Belonging(records, owner, restoreTime.UnixMilli())
 	if err != nil {
 		return "", nil, err
 	}
-	name = at.UTC().Format(time.RFC3339Nano)
-	if !choice.IsPlain(at.UnixMilli()) {
+	p, choice, err := backup.Back(records, restoreTime.UnixMilli(), m.occurrence)
+	if err != nil {
+		return "", nil, err
+	}
+	name = restoreTime.UTC().Format(time.RFC3339Nano)
+	if !choice.IsPlain(restoreTime.UnixMilli()) {
 		fmt.Fprintf(stderr, "going back to %v\n", choice)
 	}
-	if choice.Moment != at.UnixMilli() {
+	if choice.Moment != restoreTime.UnixMilli() {
 		name += "-" + strconv.FormatInt(choice.Moment, 36)
 	}
 	return name, p, nil
 }
 
-// find reads the records at a location, and calls plan.
-func (m *restorePoint) find(ctx context.Context, from *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	records, err := backup.Records(ctx, from)
+// find reads the records at a location, and calls the method plan.
+func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
+	records, err := backup.Records(ctx, repo)
 	if err != nil {
 		return "", nil, err
 	}
-	owner, err := from.Owner(ctx)
+	owner, err := repo.Owner(ctx)
 	if err != nil {
 		return "", nil, err
 	}
@@ -135,21 +135,21 @@ func (m *restorePoint) find(ctx context.Context, from *repository.Repository, st
 
 // rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
 // progress on out.
-func (m *restorePoint) rebuild(ctx context.Context, from *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
-	dir, remove, err := backupjob.TempDir(m.temp)
+func (m *restorePoint) rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
+	dir, remove, err := backupjob.TempDir(m.tempDir)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	return rebuildIn(ctx, dir, from, name, p, out, use)
+	return rebuildIn(ctx, dir, repo, name, p, out, use)
 }
 
 // rebuildIn is like rebuild, but uses dir for the temporary files.
-func rebuildIn(ctx context.Context, dir string, from *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
-	reading := beginStage(out, "read")
-	defer reading.end()
-	rebuilt, err := backup.Rebuild(ctx, from, name, p, dir, reading.progress)
-	reading.end()
+func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
+	readStage := beginStage(out, "read")
+	defer readStage.end()
+	rebuilt, err := backup.Rebuild(ctx, repo, name, p, dir, readStage.progress)
+	readStage.end()
 	if err != nil {
 		return err
 	}
@@ -173,7 +173,7 @@ By default the command restores the last backup. If an archive continues after i
 the command prints the value of --at that includes these writes.
 
 Until all keys are there and have been compared with the backup, the cluster does
-not serve clients. If the command breaks off, run it again with the same flags:
+not serve clients. If the command is interrupted, run it again with the same flags:
 it continues.
 
 With --prefix or --database only some keys are written, and the cluster keeps
@@ -221,7 +221,7 @@ writes nothing.`,
 					return restoreSome(c, b, selection, nodes)
 				})
 			}
-			if err := restoreAll(c, point.temp, repo, name, p, nodes, bump); err != nil {
+			if err := restoreAll(c, point.tempDir, repo, name, p, nodes, bump); err != nil {
 				return err
 			}
 			printTakeOverHint(c, repo, nodes, args[0])
@@ -239,8 +239,8 @@ writes nothing.`,
 
 // printTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
 // That is usually not wanted, because the original cluster is often still running.
-func printTakeOverHint(c *cobra.Command, from *repository.Repository, cluster backup.Cluster, dest string) {
-	owner, err := from.Owner(c.Context())
+func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
+	owner, err := repo.Owner(c.Context())
 	if err == nil {
 		var m *shardmap.Map
 		m, err = cluster.Map(c.Context())
@@ -278,23 +278,23 @@ func shellQuote(text string) string {
 
 // restoreAll restores the whole backup. It reads the backup before it closes the cluster to clients, because the
 // backup may turn out to be damaged.
-func restoreAll(c *cobra.Command, temp string, from *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
+func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, name string, p *backup.Plan, nodes *admin.Nodes,
 	bump revisionBump) error {
 	ctx := c.Context()
-	dir, remove, err := backupjob.TempDir(temp)
+	dir, remove, err := backupjob.TempDir(tempDir)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	restored, err := backup.Check(ctx, name, nodes)
+	isRestored, err := backup.Check(ctx, name, nodes)
 	if err != nil {
 		return err
 	}
-	if restored {
+	if isRestored {
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: an earlier attempt had written all keys, and the cluster now serves them\n", name)
 		return nil
 	}
-	return rebuildIn(ctx, dir, from, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
 		b.RaiseRevisions(int64(bump))
 		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
 	})
@@ -318,10 +318,10 @@ func restoreSome(c *cobra.Command, b *backup.Rebuilt, selection backup.Keys, nod
 // runLoad calls the function load, shows its progress, and prints what was restored.
 func runLoad(c *cobra.Command, name string, load func(backup.Progress) (backup.Contents, error)) error {
 	began := time.Now()
-	writing := beginStage(c.ErrOrStderr(), "written")
-	defer writing.end()
-	contents, err := load(writing.progress)
-	writing.end()
+	writeStage := beginStage(c.ErrOrStderr(), "written")
+	defer writeStage.end()
+	contents, err := load(writeStage.progress)
+	writeStage.end()
 	if err == nil {
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: %d keys, %s in %v\n", name, contents.Keys, bytesize.Text(contents.Bytes), time.Since(began).Round(100*time.Millisecond))
 	}
@@ -337,14 +337,14 @@ func newBackupAbandonCommand(g *globals) *cobra.Command {
 	)
 	command := &cobra.Command{
 		Use:   "abandon NAME",
-		Short: "End a restore that broke off, and delete what it has written",
-		Long: `End a restore that broke off, if you do not want to repeat it. What it has written is
+		Short: "End a restore that was interrupted, and delete what it has written",
+		Long: `End a restore that was interrupted, if you do not want to repeat it. What it has written is
 deleted, and the cluster serves again, without keys. The cluster's error messages
 name the backup. A standby or an import is given up in the same way, but the command
 refuses if the cluster may hold the only copy of the keys. To let it check the source
 of an import, give it the same --redis-* flags as the import.
 
-If the restore broke off when all keys were there and some could already be used,
+If the restore was interrupted when all keys were there and some could already be used,
 nothing is deleted, and the cluster serves them all.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {

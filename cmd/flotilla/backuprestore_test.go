@@ -19,14 +19,14 @@ import (
 func TestAWrongTempClosesNothing(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	if err := restoreAll(new(cobra.Command), missing, nil, "monday", nil, nil, 1); !errors.Is(err, os.ErrNotExist) {
-		t.Error(err)
+		t.Errorf("got %v, want an error that the directory does not exist", err)
 	}
 }
 
-// newCluster is a fake cluster that has the ID "new" and no nodes.
-type newCluster struct{ silentCluster }
+// restoredCluster is a fake cluster that has the ID "new" and no nodes.
+type restoredCluster struct{ silentCluster }
 
-func (newCluster) Map(context.Context) (*shardmap.Map, error) {
+func (restoredCluster) Map(context.Context) (*shardmap.Map, error) {
 	return &shardmap.Map{ClusterID: "new"}, nil
 }
 
@@ -57,7 +57,7 @@ func TestHintAfterARestore(t *testing.T) {
 		return stderr.String()
 	}
 	const want = "Only if this cluster permanently replaces the old one: run `flotilla backup create 's3://b/p?endpoint=https://h&region=r' --take-over --server h:1 --tls-ca ca.crt --key-file 'my key'`. The old cluster can then no longer store backups there.\n"
-	if got := hintFor(newCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
+	if got := hintFor(restoredCluster{}, "s3://b/p?endpoint=https://h&region=r", "--key-file", "my key", "--server", "h:1", "--tls-ca", "ca.crt", "--temp", "/tmp"); got != want {
 		t.Errorf("%s\nwant:\n%s", got, want)
 	}
 	if got := hintFor(silentCluster{}, "/mnt/backups"); !strings.Contains(got, "All keys are restored") || !strings.Contains(got, "no node answers") {

@@ -24,16 +24,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/cluster"
 )
 
-// foundWithBackup starts the cluster with one node and one key, and returns a location with a backup of it.
-func (c testCluster) foundWithBackup() (dir string) {
+// createWithBackup starts the cluster with one node and one key, and returns a location with a backup of it.
+func (c testCluster) createWithBackup() (dir string) {
 	c.Found(1, smallShape)
 	dir = c.t.TempDir()
-	c.must("put old 1", "backup create "+dir)
+	c.mustRun("put old 1", "backup create "+dir)
 	return dir
 }
 
-// archive runs an archive for long enough to save a few records, and returns its output.
-func (c testCluster) archive(dir string) string {
+// runArchive runs an archive for long enough to save a few records, and returns its output.
+func (c testCluster) runArchive(dir string) string {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 15*time.Second)
 	defer cancel()
 	var out strings.Builder
@@ -55,20 +55,20 @@ func eachFile(t *testing.T, pattern string, visit func(path string) error) {
 
 func TestARestoreNamesTheLaterWritesOfAnArchive(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		c.must("put new 2")
-		c.archive(dir)
+		dir := c.createWithBackup()
+		c.mustRun("put new 2")
+		c.runArchive(dir)
 		c.expect("backup verify "+dir, exitOK, "the archive continues")
-		printed := c.another().expect("backup restore "+dir, exitOK, "the archive continues")
-		c.another().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(printed), exitOK, "2 keys")
+		printed := c.startAnother().expect("backup restore "+dir, exitOK, "the archive continues")
+		c.startAnother().expect("backup restore "+dir+regexp.MustCompile(` --at \S+Z`).FindString(printed), exitOK, "2 keys")
 	})
 }
 
 func TestVerifyAllNoticesMissingRecords(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		c.archive(dir)
-		c.must("backup verify --all " + dir)
+		dir := c.createWithBackup()
+		c.runArchive(dir)
+		c.mustRun("backup verify --all " + dir)
 		eachFile(t, dir+"/records/2*", os.Remove)
 		c.expect("backup verify --all "+dir, exitFailed, "cannot be restored")
 		eachFile(t, dir+"/records/*", os.Remove)
@@ -78,29 +78,29 @@ func TestVerifyAllNoticesMissingRecords(t *testing.T) {
 
 func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
+		dir := c.createWithBackup()
 		takeOver := "backup create --take-over " + dir
-		other := c.another()
+		other := c.startAnother()
 		other.expect(takeOver, exitFailed, "has no keys")
 		if _, err := backup.Close(t.Context(), "interrupted", other.nodes()); err != nil {
 			t.Fatal(err)
 		}
 		other.expect(takeOver+" --accept-loss", exitFailed, "cannot be backed up")
-		c.must("backup create " + dir)
+		c.mustRun("backup create " + dir)
 
 		other.expect("backup abandon mistyped", exitFailed, "interrupted")
-		other.must("backup abandon interrupted", "backup restore "+dir, takeOver, takeOver)
+		other.mustRun("backup abandon interrupted", "backup restore "+dir, takeOver, takeOver)
 		c.expect("backup create --keep 1s "+dir, exitFailed, "another cluster")
-		c.must("freeze")
+		c.mustRun("freeze")
 		c.expect(takeOver, exitFailed, "is frozen")
-		c.must(takeOver + " --accept-loss")
+		c.mustRun(takeOver + " --accept-loss")
 	})
 }
 
 func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		c.must("freeze")
+		dir := c.createWithBackup()
+		c.mustRun("freeze")
 		repo, err := repository.Open(t.Context(), dir, repository.Options{})
 		if err != nil {
 			t.Fatal(err)
@@ -109,7 +109,7 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 		if err := backup.Own(t.Context(), repo, "abandoned standby", true); err != nil {
 			t.Fatal(err)
 		}
-		c.must("backup create --take-over " + dir)
+		c.mustRun("backup create --take-over " + dir)
 	})
 }
 
@@ -123,25 +123,25 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 			shard, owner = c.Locate(fmt.Sprint(i))
 		}
 		c.Stop(nodes[2])
-		c.must(fmt.Sprint("shard move ", shard, group), "move wait")
+		c.mustRun(fmt.Sprint("shard move ", shard, group), "move wait")
 		c.Kill(nodes[0])
 		c.Kill(nodes[1])
 		c.Start(nodes[2])
 		time.Sleep(20 * time.Second)
-		c.must("group recover --all --accept-loss")
+		c.mustRun("group recover --all --accept-loss")
 		time.Sleep(20 * time.Second)
 		for _, i := range c.Running() {
 			c.expect("status --check --server "+c.GRPC(i), exitFailed, "are lost")
 		}
 		dir := t.TempDir()
 		c.expect("backup create "+dir, exitFailed, "could not be restored")
-		if printed := c.archive(dir); !strings.Contains(printed, "cannot be restored") {
+		if printed := c.runArchive(dir); !strings.Contains(printed, "cannot be restored") {
 			t.Errorf("got %q from the archive, want a warning about lost shards", printed)
 		}
 		expectNothingOutdated(t, dir)
-		c.must(fmt.Sprint("shard remake ", shard))
+		c.mustRun(fmt.Sprint("shard remake ", shard))
 		time.Sleep(10 * time.Second)
-		c.must("backup create "+dir, "backup verify "+dir)
+		c.mustRun("backup create "+dir, "backup verify "+dir)
 	})
 }
 
@@ -165,16 +165,16 @@ func expectNothingOutdated(t *testing.T, dir string) {
 
 func TestABackupNamesANewLocation(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithBackup()
+		c.createWithBackup()
 		c.expect("backup create "+t.TempDir(), exitOK, "has no backups yet")
 	})
 }
 
 func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		restore := "backup restore " + c.foundWithBackup()
+		restore := "backup restore " + c.createWithBackup()
 		c.expect(restore+" --prefix typo", exitOK, "has no keys")
-		c.must("put new 2", "put old 2", restore+" --database 3")
+		c.mustRun("put new 2", "put old 2", restore+" --database 3")
 		c.expect(restore+" --prefix new", exitFailed, "is not in this backup")
 		c.expect(restore+" --prefix old", exitFailed, "make a new backup")
 	})
@@ -184,44 +184,44 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		first, second := t.TempDir(), t.TempDir()
-		c.must("etcd create a", "backup create "+first)
+		c.mustRun("etcd create a", "backup create "+first)
 		lastRevision := int64(store.RestoreRaises)
 		restore := func(target testCluster, args string) {
 			t.Helper()
 			time.Sleep(time.Second)
-			target.must("backup restore " + args)
+			target.mustRun("backup restore " + args)
 			info, err := virtual.Etcd{Cluster: target.Client(), Name: "a"}.Describe(t.Context())
 			if err != nil || info.Revision <= lastRevision || info.Compacted != info.Revision {
 				t.Fatalf("restore %s: %+v, %v; want a revision above %d", args, info, err, lastRevision)
 			}
 			lastRevision = info.Revision + 50_000 // Clients may write this many times before the next restore.
 		}
-		other := c.another()
+		other := c.startAnother()
 		restore(other, first)
-		other.must("backup create " + second)
+		other.mustRun("backup create " + second)
 		prefixFlag := " --prefix " + store.Key("a")
 		for _, args := range []string{first, second, first + prefixFlag, first + prefixFlag + " --bump-revision 20000000000"} {
-			other.must("etcd delete a")
+			other.mustRun("etcd delete a")
 			restore(other, args)
 		}
 		c.expect("backup restore "+first+prefixFlag, exitFailed, "differs")
-		other.must("backup create --take-over " + first) // A cluster that has only virtual etcds is not empty.
+		other.mustRun("backup create --take-over " + first) // A cluster that has only virtual etcds is not empty.
 	})
 }
 
 // withBackup calls the function use with the last backup at a location, and with connections to the cluster.
 func (c testCluster) withBackup(dir string, use func(*backup.Rebuilt, backup.Cluster) error) error {
-	ctx, last := c.t.Context(), restorePoint{temp: c.t.TempDir()}
-	from, err := repository.Open(ctx, dir, repository.Options{})
+	ctx, point := c.t.Context(), restorePoint{tempDir: c.t.TempDir()}
+	repo, err := repository.Open(ctx, dir, repository.Options{})
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	defer from.Close()
-	name, p, err := last.find(ctx, from, io.Discard)
+	defer repo.Close()
+	name, p, err := point.find(ctx, repo, io.Discard)
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return last.rebuild(ctx, from, name, p, io.Discard, func(b *backup.Rebuilt) error { return use(b, c.nodes()) })
+	return point.rebuild(ctx, repo, name, p, io.Discard, func(b *backup.Rebuilt) error { return use(b, c.nodes()) })
 }
 
 // nodes returns connections to the cluster, which are closed when the test ends.
@@ -235,36 +235,36 @@ func (c testCluster) nodes() *admin.Nodes {
 	return nodes
 }
 
-// watchedCluster passes each request to afterCall once its call has returned.
-type watchedCluster struct {
+// hookedCluster passes each request to afterCall once its call has returned.
+type hookedCluster struct {
 	backup.Cluster
 	grpc.ClientConnInterface
 	afterCall func(request any)
 }
 
-func (w watchedCluster) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
+func (w hookedCluster) Conn(addr string) (_ grpc.ClientConnInterface, err error) {
 	w.ClientConnInterface, err = w.Cluster.Conn(addr)
 	return w, err
 }
 
-func (w watchedCluster) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
+func (w hookedCluster) Invoke(ctx context.Context, method string, request, reply any, o ...grpc.CallOption) error {
 	defer w.afterCall(request)
 	return w.ClientConnInterface.Invoke(ctx, method, request, reply, o...)
 }
 
 func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		c.must("del old")
+		dir := c.createWithBackup()
+		c.mustRun("del old")
 		shard, _ := c.Locate("old")
-		var written atomic.Bool
+		var hasWritten atomic.Bool
 		write := func(request any) {
-			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && !written.Swap(true) {
+			if q, ok := request.(*flotillav1.ListKeysRequest); ok && uint64(q.Shard) == shard && !hasWritten.Swap(true) {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
-		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, afterCall: write}, nil)
+		if c.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")
@@ -278,8 +278,8 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		dir, other := t.TempDir(), c.another()
-		c.must("etcd create a", "backup create "+dir)
+		dir, other := t.TempDir(), c.startAnother()
+		c.mustRun("etcd create a", "backup create "+dir)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		interrupt := func(request any) {
@@ -287,31 +287,31 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 				cancel()
 			}
 		}
-		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.Load(ctx, watchedCluster{Cluster: to, afterCall: interrupt}, nil)
+		if other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+			_, err := b.Load(ctx, hookedCluster{Cluster: target, afterCall: interrupt}, nil)
 			return err
 		}) == nil {
 			t.Fatal("the restore was not interrupted")
 		}
-		other.must("backup restore "+dir, "etcd list a")
+		other.mustRun("backup restore "+dir, "etcd list a")
 	})
 }
 
 func TestARestoreThatIsAbandonedAtItsEndFails(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir, other := c.foundWithBackup(), c.another()
-		if other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			var sums atomic.Int64
+		dir, other := c.createWithBackup(), c.startAnother()
+		if other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+			var checksumRequests atomic.Int64
 			abandon := func(request any) { // A restore requests two checksums of each shard, the second after writing it.
-				if _, ok := request.(*flotillav1.SumRequest); ok && int(sums.Add(1)) == 2*smallShape.Shards {
+				if _, ok := request.(*flotillav1.SumRequest); ok && int(checksumRequests.Add(1)) == 2*smallShape.Shards {
 					other.run(t.Context(), "backup abandon "+b.Name, nil, io.Discard)
 				}
 			}
-			_, err := b.Load(t.Context(), watchedCluster{Cluster: to, afterCall: abandon}, nil)
+			_, err := b.Load(t.Context(), hookedCluster{Cluster: target, afterCall: abandon}, nil)
 			return err
 		}) == nil {
 			t.Fatal("the restore reports success, but its keys are deleted")
 		}
-		other.must("backup restore "+dir, "get old")
+		other.mustRun("backup restore "+dir, "get old")
 	})
 }

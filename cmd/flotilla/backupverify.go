@@ -22,7 +22,7 @@ func newBackupVerifyCommand() *cobra.Command {
 	command := &cobra.Command{
 		Use:   "verify DEST",
 		Short: "Check that a backup can be restored",
-		Long: `Read a whole backup, find out what the cluster held, and count it. Everything that
+		Long: `Read a whole backup, rebuild the cluster's data, and count its keys. Everything that
 "flotilla backup restore" does is done, except that no cluster gets the keys.
 
 With --all, read all files of all backups and archives at the location instead, and
@@ -33,7 +33,7 @@ read once.`,
   flotilla backup verify /mnt/backups --all`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if all && (point.name != "" || point.at != "") {
+			if all && (point.name != "" || point.timeText != "") {
 				return usagef("--all cannot be used with --backup or --at")
 			}
 			repo, err := location.open(c.Context(), args[0])
@@ -49,10 +49,10 @@ read once.`,
 				return err
 			}
 			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
-				counting := beginStage(c.ErrOrStderr(), "counted")
-				defer counting.end()
-				contents, err := b.Count(c.Context(), counting.progress)
-				counting.end()
+				countStage := beginStage(c.ErrOrStderr(), "counted")
+				defer countStage.end()
+				contents, err := b.Count(c.Context(), countStage.progress)
+				countStage.end()
 				switch {
 				case err != nil:
 					return err
@@ -91,20 +91,20 @@ type damagedJSON struct {
 }
 
 // verifyFiles reads all files at a location, and prints the records whose files are missing or damaged.
-func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) error {
-	names, err := from.Names(c.Context())
+func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) error {
+	names, err := repo.Names(c.Context())
 	if err != nil {
 		return err
 	}
-	reading := beginStage(c.ErrOrStderr(), "read")
-	defer reading.end()
+	readStage := beginStage(c.ErrOrStderr(), "read")
+	defer readStage.end()
 	result := verifiedJSON{Records: len(names), Damaged: []damagedJSON{}}
-	for name, err := range from.Verify(c.Context(), func(read int64) { reading.progress(read, 0) }, names...) {
+	for name, err := range repo.Verify(c.Context(), func(read int64) { readStage.progress(read, 0) }, names...) {
 		if err != nil {
 			result.Damaged = append(result.Damaged, damagedJSON{name, err.Error()})
 		}
 	}
-	reading.end()
+	readStage.end()
 	if err := c.Context().Err(); err != nil {
 		return err
 	}
@@ -121,7 +121,7 @@ func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) err
 	case len(result.Damaged) > 0:
 		return fmt.Errorf("%d of %d records are damaged", len(result.Damaged), len(names))
 	}
-	if err := verifyChains(c.Context(), from); err != nil {
+	if err := verifyChains(c.Context(), repo); err != nil {
 		return err
 	}
 	if !asJSON {
@@ -131,13 +131,13 @@ func verifyFiles(c *cobra.Command, from *repository.Repository, asJSON bool) err
 }
 
 // verifyChains returns an error if the latest record cannot be restored because earlier records are missing.
-func verifyChains(ctx context.Context, from *repository.Repository) error {
-	records, err := backup.Records(ctx, from)
+func verifyChains(ctx context.Context, repo *repository.Repository) error {
+	records, err := backup.Records(ctx, repo)
 	if err != nil {
 		return err
 	}
 	if len(records) == 0 {
-		return fmt.Errorf("%s has no backup", from)
+		return fmt.Errorf("%s has no backup", repo)
 	}
 	last := records[len(records)-1]
 	if _, err := backup.At(backup.Of(last.ClusterID, records), last.Cut); err != nil {

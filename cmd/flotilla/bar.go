@@ -11,8 +11,8 @@ import (
 
 // bar shows progress on a terminal. If the output is not a terminal, out is nil and bar shows nothing.
 type bar struct {
-	out   io.Writer
-	lines int
+	out        io.Writer
+	shownLines int
 }
 
 func newBar(out io.Writer) *bar {
@@ -22,8 +22,8 @@ func newBar(out io.Writer) *bar {
 	return &bar{out: out}
 }
 
-// barLines limits the number of lines that are shown at once.
-const barLines = 8
+// barLinesMax limits the number of lines that are shown at once.
+const barLinesMax = 8
 
 // show replaces the lines on the terminal. Long lines are truncated, because clear could not erase a wrapped line.
 func (b *bar) show(lines []string) {
@@ -31,23 +31,23 @@ func (b *bar) show(lines []string) {
 		return
 	}
 	b.clear()
-	if more := len(lines) - barLines; more > 0 {
-		lines = append(lines[:barLines:barLines], fmt.Sprintf("and %d more", more))
+	if hidden := len(lines) - barLinesMax; hidden > 0 {
+		lines = append(lines[:barLinesMax:barLinesMax], fmt.Sprintf("and %d more", hidden))
 	}
-	fmt.Fprintf(b.out, "%s%s\n%s", noWrap, strings.Join(lines, "\n"), wrap)
-	b.lines = len(lines)
+	fmt.Fprintf(b.out, "%s%s\n%s", disableWrap, strings.Join(lines, "\n"), enableWrap)
+	b.shownLines = len(lines)
 }
 
 // These are ANSI escape sequences.
 const (
-	noWrap    = "\x1b[?7l"
-	wrap      = "\x1b[?7h"
-	eraseLine = "\x1b[1A\x1b[2K"
+	disableWrap = "\x1b[?7l"
+	enableWrap  = "\x1b[?7h"
+	eraseLine   = "\x1b[1A\x1b[2K"
 )
 
 // clear removes the lines from the terminal.
 func (b *bar) clear() {
-	for ; b.lines > 0; b.lines-- {
+	for ; b.shownLines > 0; b.shownLines-- {
 		fmt.Fprint(b.out, eraseLine)
 	}
 }

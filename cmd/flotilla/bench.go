@@ -25,7 +25,7 @@ type benchOptions struct {
 	*globals
 	bench.Workload
 	moveCount  int
-	keep       bool
+	keepKeys   bool
 	acceptLoss bool
 }
 
@@ -38,7 +38,7 @@ func newBenchCommand(g *globals) *cobra.Command {
 the rate, and the latency. Progress is printed to stderr.
 
 Each client keeps --pipeline requests in flight and sends the next one when it
-gets an answer. With --rate, requests are sent on a schedule instead, and
+gets a response. With --rate, requests are sent on a schedule instead, and
 latency counts from the scheduled time. So a stall counts for all requests that
 it delays.
 
@@ -76,7 +76,7 @@ paused, and counts increments that failed, were lost, or were applied twice.`,
 	flags.IntVar(&o.Rate, "rate", 0, "total requests per second (0 means as fast as possible)")
 	flags.IntVar(&o.Txn, "txn", 0, "read or write this many `KEYS` in each request, all in different shards (0 means single keys)")
 	flags.BoolVar(&o.Hot, "hot", false, "with --txn, make one key part of every transaction")
-	flags.BoolVar(&o.keep, "keep", false, "leave the keys in the store")
+	flags.BoolVar(&o.keepKeys, "keep", false, "leave the keys in the store")
 	flags.BoolVar(&o.acceptLoss, "accept-loss", false, "overwrite keys named bench-NUMBER even if another program has written them")
 	g.addOutputFlag(command)
 	return command
@@ -113,12 +113,12 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
 		return err
 	}
-	written := bench.NewWritten(o.Keys)
-	defer o.deleteKeys(c, written, progress)
-	if err := bench.Prepare(ctx, written.Through(c), o.Workload); err != nil {
+	writtenKeys := bench.NewWritten(o.Keys)
+	defer o.deleteKeys(c, writtenKeys, progress)
+	if err := bench.Prepare(ctx, writtenKeys.Through(c), o.Workload); err != nil {
 		return o.cluster.Explain(ctx, err)
 	}
-	result, err := o.measure(ctx, c, written, progress)
+	result, err := o.measure(ctx, c, writtenKeys, progress)
 	switch {
 	case result.Ops == 0 && err != nil:
 		return o.cluster.Explain(ctx, fmt.Errorf("no request succeeded: %w", err))
@@ -152,7 +152,7 @@ func (o *benchOptions) refuseForeignKeys(ctx context.Context, c *client.Client) 
 const extraCalls = 1024
 
 // measure runs the workload and shows its progress.
-func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *bench.Written, progress io.Writer) (bench.Result, error) {
+func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKeys *bench.Written, progress io.Writer) (bench.Result, error) {
 	meter := bench.NewMeter(o.Clients)
 	ended := make(chan struct{})
 	var display sync.WaitGroup
@@ -161,7 +161,7 @@ func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *b
 	if o.Txn > 0 {
 		store = withoutVersions{c}
 	}
-	result, err := bench.Run(ctx, written.Through(store), o.Workload, meter)
+	result, err := bench.Run(ctx, writtenKeys.Through(store), o.Workload, meter)
 	close(ended)
 	display.Wait()
 	return result, err
@@ -169,17 +169,17 @@ func (o *benchOptions) measure(ctx context.Context, c *client.Client, written *b
 
 // deleteKeys deletes the written keys and the extra ones, unless --keep is set. It also runs after an interrupt, and
 // a second interrupt stops it.
-func (o *benchOptions) deleteKeys(c *client.Client, written *bench.Written, progress io.Writer, extra ...string) {
-	if o.keep {
+func (o *benchOptions) deleteKeys(c *client.Client, writtenKeys *bench.Written, progress io.Writer, extra ...string) {
+	if o.keepKeys {
 		return
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	if n := written.Count(); n >= deleteNoticeMin {
+	if n := writtenKeys.Count(); n >= deleteNoticeMin {
 		fmt.Fprintf(progress, "flotilla: deleting %d keys\n", n)
 	}
-	if left, err := written.Delete(ctx, c, extra...); left > 0 {
-		fmt.Fprintf(progress, "flotilla: up to %d keys named bench-NUMBER are still in the store: %s\n", left, admin.OneLine(err))
+	if remaining, err := writtenKeys.Delete(ctx, c, extra...); remaining > 0 {
+		fmt.Fprintf(progress, "flotilla: up to %d keys named bench-NUMBER are still in the store: %s\n", remaining, admin.OneLine(err))
 	}
 }
 

@@ -44,7 +44,7 @@ func TestBenchPrintsTheFieldsOfItsContract(t *testing.T) {
 		s := newKVStub(t)
 		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "300ms", "--clients", "4", "--pipeline", "3", "--keys", "10", "--keep", "-o", "json")
 		if code != exitOK {
-			t.Fatalf("exit %d: %s", code, stderr)
+			t.Fatalf("bench exits with %d, want success: %s", code, stderr)
 		}
 		var got map[string]float64
 		if err := json.Unmarshal([]byte(out), &got); err != nil {
@@ -83,7 +83,7 @@ func TestBenchDeletesItsKeys(t *testing.T) {
 			code := runWithIO(ctx, t, append([]string{"bench", "--server", s.addr, "--keys", "1000"}, args...), strings.NewReader(""), &out, &stderr)
 			s.mu.Lock()
 			if code != exitOK || s.writeCount < 100 || len(s.items) != 2 || strings.Contains(stderr.String(), "still in the store") {
-				t.Errorf("%v: exit %d, %d writes, %d keys are left: %s%s", args, code, s.writeCount, len(s.items), &out, &stderr)
+				t.Errorf("%v: exit %d, %d writes, %d keys are left; want success, at least 100 writes, and 2 keys: %s%s", args, code, s.writeCount, len(s.items), &out, &stderr)
 			}
 			s.mu.Unlock()
 		}
@@ -101,7 +101,7 @@ func TestBenchPrintsATableAndProgressInPlainLines(t *testing.T) {
 		s := newKVStub(t)
 		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "1200ms", "--rate", "200", "--reads", "0")
 		if code != exitOK || !strings.Contains(out, "OPS/S") {
-			t.Fatalf("exit %d: %s%s", code, out, stderr)
+			t.Fatalf("bench exits with %d, want success and a table: %s%s", code, out, stderr)
 		}
 		if !strings.Contains(stderr, "ops/s") || strings.Contains(stderr, "\r") {
 			t.Errorf("got %q, want progress in plain lines", stderr)
@@ -126,7 +126,7 @@ func TestBenchFailsWithOneLine(t *testing.T) {
 		} {
 			code, out, stderr := runCommand(t, append([]string{"bench", "--server", s.addr}, test.args...)...)
 			if code != test.code || out != "" || strings.Count(stderr, "\n") != 1 {
-				t.Errorf("%s: exit %d, %q, %q", name, code, out, stderr)
+				t.Errorf("%s: exit %d, stdout %q, stderr %q; want exit %d and one line on stderr", name, code, out, stderr, test.code)
 			}
 		}
 		s.mu.Lock()
@@ -134,7 +134,7 @@ func TestBenchFailsWithOneLine(t *testing.T) {
 		s.mu.Unlock()
 		code, out, stderr := runCommand(t, "bench", "--server", s.addr, "--duration", "100ms", "--reads", "0")
 		if code != exitFailed || out != "" || !strings.Contains(stderr, "no request succeeded") {
-			t.Errorf("with a cluster that refuses: exit %d, %q, %q", code, out, stderr)
+			t.Errorf("with a cluster that refuses: exit %d, stdout %q, stderr %q; want a failure because no request succeeded", code, out, stderr)
 		}
 	})
 }

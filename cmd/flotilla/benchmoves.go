@@ -29,13 +29,13 @@ func (o *benchOptions) duringMoves(ctx context.Context, out, progress io.Writer)
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
 		return err
 	}
-	written := bench.NewWritten(o.Keys)
-	defer o.deleteKeys(c, written, progress, bench.MovingKeys()...)
-	if err := bench.Prepare(ctx, written.Through(c), o.Workload); err != nil {
+	writtenKeys := bench.NewWritten(o.Keys)
+	defer o.deleteKeys(c, writtenKeys, progress, bench.MovingKeys()...)
+	if err := bench.Prepare(ctx, writtenKeys.Through(c), o.Workload); err != nil {
 		return o.cluster.Explain(ctx, err)
 	}
 	b := &bench.MoveBench{
-		Cluster: &o.cluster, Client: c, Store: written.Through(c), Workload: o.Workload, Moves: o.moveCount, Progress: progress,
+		Cluster: &o.cluster, Client: c, Store: writtenKeys.Through(c), Workload: o.Workload, Moves: o.moveCount, Progress: progress,
 	}
 	result, err := b.Run(ctx, m)
 	if err != nil {
@@ -59,11 +59,11 @@ func printMovesResult(out io.Writer, r bench.MovesResult) error {
 	}
 	fmt.Fprintln(out)
 	t = newTable(out, "requests per second", "before", "during", "after", "part")
-	rates := func(what string, before, during, after float64) {
-		t.row(what, fmt.Sprintf("%.0f", before), fmt.Sprintf("%.0f", during), fmt.Sprintf("%.0f", after), fmt.Sprintf("%.2f", 2*during/(before+after)))
+	addRates := func(label string, before, during, after float64) {
+		t.row(label, fmt.Sprintf("%.0f", before), fmt.Sprintf("%.0f", during), fmt.Sprintf("%.0f", after), fmt.Sprintf("%.2f", 2*during/(before+after)))
 	}
-	rates("on the moving shard", r.ShardBefore, r.ShardDuring, r.ShardAfter)
-	rates("on the other shards", r.OthersBefore, r.OthersDuring, r.OthersAfter)
+	addRates("on the moving shard", r.ShardBefore, r.ShardDuring, r.ShardAfter)
+	addRates("on the other shards", r.OthersBefore, r.OthersDuring, r.OthersAfter)
 	if err := t.flush(); err != nil {
 		return err
 	}

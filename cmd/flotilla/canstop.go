@@ -28,11 +28,11 @@ func newCanStopCommand(g *globals) *cobra.Command {
 nodes (ids or names), and otherwise with 1. The command changes nothing.
 
 A replica does not count if it is damaged or behind, or if its node is down, is
-not ready, has no disk space or could not restart. The answer is also no if one
+not ready, has no disk space or could not restart. The check also fails if one
 of these nodes could not start again, unless it is drained. With --zone, nodes
 without a zone count as stopped too, because they may be in that zone.
 
-The answer reserves nothing: stop the nodes at once, and do not let two scripts
+The check reserves nothing: stop the nodes at once, and do not let two scripts
 stop nodes at the same time.`,
 		Example: `  flotilla status --check && flotilla node can-stop n3 && systemctl restart flotilla
   flotilla node can-stop --zone eu-1a --wait 10m`,
@@ -45,7 +45,7 @@ stop nodes at the same time.`,
 		if len(args)+len(*zones) == 0 || slices.Contains(*zones, "") {
 			return usagef("want a NODE, or --zone with the name of a zone")
 		}
-		if err := notNegative("--wait", *wait); err != nil {
+		if err := checkNotNegative("--wait", *wait); err != nil {
 			return err
 		}
 		var result canStopJSON

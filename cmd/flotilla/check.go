@@ -50,7 +50,7 @@ func newCheckCommand(g *globals) *cobra.Command {
 		Short: "Test that the cluster is linearizable",
 		Long: `Let --clients clients read, write, increment, compare-and-swap and delete a few
 shared keys for --duration. Then check the recorded history: for each key there
-must be an order of the operations that explains every answer. For a meaningful
+must be an order of the operations that explains every response. For a meaningful
 test, disturb the cluster during that time, for example by stopping a node.
 
 If there is no such order, the command prints the operations on that key and
@@ -79,7 +79,7 @@ The command uses keys of its own, named check-..., and deletes them at the end.`
 }
 
 func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
-	if err := o.complete(); err != nil {
+	if err := o.completeOptions(); err != nil {
 		return err
 	}
 	c, err := o.cluster.NewKV(client.Options{})
@@ -101,7 +101,8 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 	return o.report(out, stderr, h, history.Check(h, o.searchMax))
 }
 
-func (o *checkOptions) complete() error {
+// completeOptions validates the flags, and derives the remaining fields of the plan from them.
+func (o *checkOptions) completeOptions() error {
 	if err := o.Check(); err != nil {
 		return usageError{err}
 	}
@@ -123,6 +124,7 @@ func (o *checkOptions) complete() error {
 
 var errStopped = errors.New("stopped")
 
+// orStopped returns err, or errStopped if err is nil.
 func orStopped(err error) error {
 	if err == nil {
 		return errStopped
@@ -199,8 +201,8 @@ func printOps(out io.Writer, f history.Finding) error {
 	ops := slices.Clone(f.Ops)
 	slices.SortStableFunc(ops, func(a, b history.Op) int { return cmp.Compare(a.End, b.End) })
 	fmt.Fprintf(out, "\nkey %s: no order of its operations explains the last answer\n", f.Key)
-	if more := len(ops) - opsShownMax; more > 0 {
-		fmt.Fprintf(out, "(%d earlier operations are not shown; --html draws all)\n", more)
+	if hidden := len(ops) - opsShownMax; hidden > 0 {
+		fmt.Fprintf(out, "(%d earlier operations are not shown; --html draws all)\n", hidden)
 		ops = lastOps(ops)
 	}
 	t := newTable(out, "client", "began ms", "ended ms", "operation", "answer")
@@ -213,12 +215,12 @@ func printOps(out io.Writer, f history.Finding) error {
 // lastOps returns the last completed operations, and the incomplete ones that began after the first of those. ops
 // must be sorted by end time, with the incomplete operations last.
 func lastOps(ops []history.Op) []history.Op {
-	completed := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.Open })
-	if completed < 0 {
-		completed = len(ops)
+	completedCount := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.Open })
+	if completedCount < 0 {
+		completedCount = len(ops)
 	}
-	shown := slices.Clone(ops[max(0, completed-opsShownMax):completed])
-	for _, op := range ops[completed:] {
+	shown := slices.Clone(ops[max(0, completedCount-opsShownMax):completedCount])
+	for _, op := range ops[completedCount:] {
 		if len(shown) > 0 && op.Begin >= shown[0].Begin {
 			shown = append(shown, op)
 		}

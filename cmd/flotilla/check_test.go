@@ -13,7 +13,7 @@ func TestCheckOfASoundCluster(t *testing.T) {
 		s := newKVStub(t)
 		code, out, stderr := runCommand(t, "check", "--server", s.addr, "--duration", "300ms", "--follower", "--lease", "-o", "json")
 		if code != exitOK {
-			t.Fatalf("exit %d: %s%s", code, out, stderr)
+			t.Fatalf("check exits with %d, want success: %s%s", code, out, stderr)
 		}
 		var got checkJSON
 		if err := json.Unmarshal([]byte(out), &got); err != nil {
@@ -36,7 +36,7 @@ func TestCheckFindsStaleReadsAndShowsThem(t *testing.T) {
 		page := filepath.Join(t.TempDir(), "page.html")
 		code, out, stderr := runCommand(t, "check", "--server", s.addr, "--duration", "300ms", "--html", page)
 		if code != exitFailed || !strings.Contains(out, "not linearizable") || !strings.Contains(out, "key check-") || !strings.Contains(out, "OPERATION") {
-			t.Fatalf("exit %d: %s%s", code, out, stderr)
+			t.Fatalf("check exits with %d, want a failure that lists the operations: %s%s", code, out, stderr)
 		}
 		if lines := strings.Count(out, "\n"); lines > 120 {
 			t.Errorf("got %d lines, want at most 120", lines)
@@ -50,7 +50,7 @@ func TestCheckFindsStaleReadsAndShowsThem(t *testing.T) {
 func TestCheckRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{{"--clients", "0"}, {"--keys", "0"}, {"--duration", "0s"}, {"--search", "0s"}, {"--timeout", "-1s"}} {
 		if code, _, stderr := runCommand(t, append([]string{"check"}, args...)...); code != exitUsage || strings.Count(stderr, "\n") != 1 {
-			t.Errorf("%v: exit %d, %q", args, code, stderr)
+			t.Errorf("%v: exit %d, %q; want a usage error of one line", args, code, stderr)
 		}
 	}
 }

@@ -15,9 +15,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// newListCommand makes a command that prints one part of the status.
-func newListCommand[J any](g *globals, short string, get func(context.Context, *globals, []string) (*flotillav1.ClusterStatus, error), part func(*flotillav1.ClusterStatus) J, print func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
-	return withOutput(g, &cobra.Command{Use: "list", Short: short}, get, part, print)
+// newListCommand makes a command that prints one part of the status. The function get fetches the status, and selectPart returns the part for -o json.
+func newListCommand[J any](g *globals, shortHelp string, get func(context.Context, *globals, []string) (*flotillav1.ClusterStatus, error), selectPart func(*flotillav1.ClusterStatus) J, printText func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
+	return withOutput(g, &cobra.Command{Use: "list", Short: shortHelp}, get, selectPart, printText)
 }
 
 func getGroups(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
@@ -77,7 +77,7 @@ func newShardCommand(g *globals) *cobra.Command {
 			if args[0] == "" {
 				return usagef("the key is empty")
 			}
-			key, err := keys.read(args[0])
+			key, err := keys.decode(args[0])
 			if err != nil {
 				return err
 			}
@@ -112,7 +112,7 @@ func locate(s *flotillav1.ClusterStatus, key string) (locateJSON, error) {
 	if s.ShardsTotal == 0 {
 		return locateJSON{}, fmt.Errorf("the cluster has no shards yet: flotilla status says what it waits for")
 	}
-	placement := locateJSON{Key: key, KeyBase64: exactBytes(key), Shard: uint64(shardmap.Shard([]byte(key), int(s.ShardsTotal)))}
+	placement := locateJSON{Key: key, KeyBase64: base64IfBinary(key), Shard: uint64(shardmap.Shard([]byte(key), int(s.ShardsTotal)))}
 	for _, shard := range s.Shards {
 		if shard.Shard == placement.Shard {
 			placement.Group = shard.Group

@@ -14,7 +14,7 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/compat"
 )
 
-// releasesDir is the path to the lists of what earlier releases offered.
+// releasesDir is the path to the lists of the commands, flags and JSON fields of earlier releases. compat.Offers is such a list.
 const releasesDir = "../../tests/compat"
 
 // TestCommandsCompat checks that the commands and flags of earlier releases still exist.

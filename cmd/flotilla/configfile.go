@@ -15,8 +15,8 @@ import (
 // configBytesMax limits the size of a configuration file. A larger file was probably named by mistake.
 const configBytesMax = 1 << 20
 
-// notSettings are flags that make no sense in a configuration file.
-var notSettings = []string{"config", "help", "server"}
+// commandLineOnlyFlags are flags that make no sense in a configuration file.
+var commandLineOnlyFlags = []string{"config", "help", "server"}
 
 // setting is a line NAME = VALUE of a configuration file.
 type setting struct {
@@ -36,19 +36,19 @@ func applyConfigSkipping(flags *pflag.FlagSet, file string, skipUnknown bool) er
 	if err != nil {
 		return err
 	}
-	lines := make(map[string]int, len(settings))
+	lineOfSetting := make(map[string]int, len(settings))
 	for _, s := range settings {
 		f := flags.Lookup(s.name)
 		if f == nil && skipUnknown {
 			continue
 		}
-		if f == nil || slices.Contains(notSettings, s.name) {
+		if f == nil || slices.Contains(commandLineOnlyFlags, s.name) {
 			return usagef("%s:%d: %s", file, s.line, unknownSetting(flags, s.name))
 		}
-		if lines[s.name] != 0 {
-			return usagef("%s:%d: %s is already set in line %d", file, s.line, s.name, lines[s.name])
+		if lineOfSetting[s.name] != 0 {
+			return usagef("%s:%d: %s is already set in line %d", file, s.line, s.name, lineOfSetting[s.name])
 		}
-		lines[s.name] = s.line
+		lineOfSetting[s.name] = s.line
 		if s.value == "" && strings.Contains(s.name, "password") { // An empty value would silently disable the password.
 			return usagef("%s:%d: %s has no value: give one, or remove the line", file, s.line, s.name)
 		}
@@ -64,7 +64,7 @@ func applyConfigSkipping(flags *pflag.FlagSet, file string, skipUnknown bool) er
 
 func unknownSetting(flags *pflag.FlagSet, name string) string {
 	normalized := strings.ReplaceAll(strings.ToLower(strings.TrimLeft(name, "-")), "_", "-")
-	if flags.Lookup(normalized) != nil && !slices.Contains(notSettings, normalized) {
+	if flags.Lookup(normalized) != nil && !slices.Contains(commandLineOnlyFlags, normalized) {
 		return fmt.Sprintf("there is no setting %q: write %s", name, normalized)
 	}
 	return fmt.Sprintf("there is no setting %q: the settings are the flags of flotilla start, without the dashes", name)
@@ -127,8 +127,8 @@ func parseValue(text string) (string, error) {
 		return "", nil
 	}
 	if strings.ContainsAny(text[:1], `"'`) {
-		value, rest, closed := strings.Cut(text[1:], text[:1])
-		if !closed {
+		value, rest, hasClosingQuote := strings.Cut(text[1:], text[:1])
+		if !hasClosingQuote {
 			return "", fmt.Errorf("the closing %s is missing", text[:1])
 		}
 		rest = strings.TrimSpace(rest)

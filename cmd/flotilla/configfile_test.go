@@ -43,10 +43,10 @@ tls-ca = 'ca.crt'
 `
 	t.Setenv("FLOTILLA_TLS_CA", "from the environment")
 	t.Setenv("FLOTILLA_TLS_CERT", "environment.crt")
-	for way, content := range saved.Ways(file) {
+	for format, content := range saved.Ways(file) {
 		flags, _, err := startFlags(t, string(content), "--log-level", "debug", "--zone", "z1")
 		if err != nil {
-			t.Errorf("%s: %v", way, err)
+			t.Errorf("%s: %v", format, err)
 			continue
 		}
 		for name, want := range map[string]string{
@@ -61,7 +61,7 @@ tls-ca = 'ca.crt'
 			"zone":      "z1",
 		} {
 			if got := flags.Lookup(name).Value.String(); strings.ReplaceAll(got, `"`, "") != want {
-				t.Errorf("%s: %s is %s, want %s", way, name, got, want)
+				t.Errorf("%s: %s is %s, want %s", format, name, got, want)
 			}
 		}
 	}
@@ -108,10 +108,10 @@ func TestStartWithoutSettings(t *testing.T) {
 		{file, "flotilla: missing --data-dir (see flotilla start --help)\n"},
 		{file + ".old", "flotilla: --config: stat " + file + ".old: no such file or directory\n"},
 	} {
-		var errs bytes.Buffer
-		run(t.Context(), []string{"start", "--config", test.file}, strings.NewReader(""), &errs, &errs)
-		if errs.String() != test.want {
-			t.Errorf("printed %q, want %q", &errs, test.want)
+		var output bytes.Buffer
+		run(t.Context(), []string{"start", "--config", test.file}, strings.NewReader(""), &output, &output)
+		if output.String() != test.want {
+			t.Errorf("printed %q, want %q", &output, test.want)
 		}
 	}
 }

@@ -67,18 +67,18 @@ func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) e
 	}
 }
 
-// confirmOrder warns and asks for confirmation if an operator's order, such as a drain, reduces the cluster's fault
+// confirmIfRisky warns and asks for confirmation if a change that an operator has requested, such as a drain, reduces the cluster's fault
 // tolerance.
-func confirmOrder(c *cobra.Command, g *globals, order report.Order) error {
-	if dry, _ := c.Flags().GetBool("dry-run"); !warnOfOrder(c, g, order) || dry {
+func confirmIfRisky(c *cobra.Command, g *globals, order report.Order) error {
+	if isDryRun, _ := c.Flags().GetBool("dry-run"); !warnIfRisky(c, g, order) || isDryRun {
 		return nil
 	}
 	return confirm(c, "The cluster will survive fewer failures.")
 }
 
-// warnOfOrder prints a warning if an order reduces the cluster's fault tolerance, and reports whether it did. It
-// ignores a failed status request, because the order will then fail with the same error.
-func warnOfOrder(c *cobra.Command, g *globals, order report.Order) bool {
+// warnIfRisky prints a warning if a requested change reduces the cluster's fault tolerance, and reports whether it
+// did. It ignores a failed status request, because the change will then fail with the same error.
+func warnIfRisky(c *cobra.Command, g *globals, order report.Order) bool {
 	s, _ := g.cluster.Status(c.Context(), false)
 	loss := order.Lowers(s)
 	if loss != "" {

@@ -34,10 +34,10 @@ func terminalWith(t *testing.T, line string) *os.File {
 
 func TestQuestionsOnATerminal(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		old := c.another()
+		oldCluster := c.startAnother()
 		dir := t.TempDir()
-		old.must("put key 1", "backup create "+dir)
-		old.archive(dir)
+		oldCluster.mustRun("put key 1", "backup create "+dir)
+		oldCluster.runArchive(dir)
 		c.Found(3, smallShape)
 		for _, x := range []struct {
 			line, typed string

@@ -74,7 +74,7 @@ type itemJSON struct {
 }
 
 func toItemJSON(item client.Item) itemJSON {
-	j := itemJSON{Key: item.Key, KeyBase64: exactBytes(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
+	j := itemJSON{Key: item.Key, KeyBase64: base64IfBinary(item.Key), Value: string(item.Value), Encoding: "utf-8", Version: item.Version}
 	if !utf8.Valid(item.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(item.Value), "base64"
 	}
@@ -130,13 +130,13 @@ Only --stale gives a weaker guarantee.`,
 		if follower {
 			options = append(options, client.Follower())
 		}
-		if err := notNegative("--stale", stale); err != nil {
+		if err := checkNotNegative("--stale", stale); err != nil {
 			return err
 		}
 		if stale > 0 {
 			options = append(options, client.Stale(stale))
 		}
-		key, err := d.keys.read(args[0])
+		key, err := d.keys.decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -189,13 +189,13 @@ condition holds; otherwise the exit code is 1.`,
 		case ifVersion >= 0:
 			options = append(options, client.IfVersion(uint64(ifVersion)))
 		}
-		if err := notNegative("--ttl", ttl); err != nil {
+		if err := checkNotNegative("--ttl", ttl); err != nil {
 			return err
 		}
 		if ttl > 0 {
 			options = append(options, client.TTL(ttl))
 		}
-		key, err := d.keys.read(args[0])
+		key, err := d.keys.decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -203,7 +203,7 @@ condition holds; otherwise the exit code is 1.`,
 		return err
 	})
 	command.PreRunE = func(c *cobra.Command, args []string) (err error) {
-		value, err = valueOf(c.Context(), args[1], c.InOrStdin()) // This runs before --timeout starts.
+		value, err = readValueArg(c.Context(), args[1], c.InOrStdin()) // This runs before --timeout starts.
 		return err
 	}
 	command.Flags().DurationVar(&ttl, "ttl", 0, "delete the key after this time, such as 90s or 24h (0 means never)")
@@ -214,17 +214,17 @@ condition holds; otherwise the exit code is 1.`,
 	return command
 }
 
-// notNegative returns a usage error if a flag's duration is negative.
-func notNegative(flag string, d time.Duration) error {
+// checkNotNegative returns a usage error if a flag's duration is negative.
+func checkNotNegative(flag string, d time.Duration) error {
 	if d < 0 {
 		return usagef("%s %s: want 0 or more", flag, d)
 	}
 	return nil
 }
 
-// valueOf returns arg, or the content of standard input if arg is "-". It stops reading when the input exceeds the
+// readValueArg returns arg, or the content of standard input if arg is "-". It stops reading when the input exceeds the
 // largest value, or when ctx ends.
-func valueOf(ctx context.Context, arg string, stdin io.Reader) ([]byte, error) {
+func readValueArg(ctx context.Context, arg string, stdin io.Reader) ([]byte, error) {
 	if arg != "-" {
 		return []byte(arg), nil
 	}
@@ -256,9 +256,9 @@ func newDelCommand(g *globals) *cobra.Command {
 		Long:  "Delete one or more keys, and print how many of them existed.",
 		Args:  checkArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
-		existed := 0
+		existedCount := 0
 		for i := range args { // Check all keys before deleting any.
-			if err := d.keys.readAll(&args[i]); err != nil {
+			if err := d.keys.decodeAll(&args[i]); err != nil {
 				return err
 			}
 		}
@@ -268,10 +268,10 @@ func newDelCommand(g *globals) *cobra.Command {
 				return err
 			}
 			if result.Existed {
-				existed++
+				existedCount++
 			}
 		}
-		_, err := fmt.Fprintln(out, existed)
+		_, err := fmt.Fprintln(out, existedCount)
 		return err
 	})
 }
@@ -286,7 +286,7 @@ changes and the exit code is 1.`,
 		Example: "  flotilla cas leader node1 node2",
 		Args:    checkArgs,
 	}, func(ctx context.Context, c *client.Client, _ io.Writer, args []string) error {
-		key, err := d.keys.read(args[0])
+		key, err := d.keys.decode(args[0])
 		if err != nil {
 			return err
 		}
@@ -309,19 +309,19 @@ does not exist counts as 0. Write -- before a negative number.`,
   flotilla incr stock -- -3`,
 		Args: checkArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
-		by := int64(1)
+		delta := int64(1)
 		if len(args) == 2 {
 			var err error
-			by, err = strconv.ParseInt(args[1], 10, 64)
+			delta, err = strconv.ParseInt(args[1], 10, 64)
 			if err != nil {
 				return usagef("BY %q: want a 64-bit integer", args[1])
 			}
 		}
-		key, err := d.keys.read(args[0])
+		key, err := d.keys.decode(args[0])
 		if err != nil {
 			return err
 		}
-		value, err := c.Incr(ctx, key, by)
+		value, err := c.Incr(ctx, key, delta)
 		if err != nil {
 			return err
 		}
@@ -344,13 +344,13 @@ func newScanCommand(g *globals) *cobra.Command {
 the value. Keys and values that are not plain text are quoted. With -o json,
 each line is an object.
 
-Without flags it lists the whole store. The list is no snapshot: keys that are
+Without flags it lists the whole store. The list is not a snapshot: keys that are
 added or deleted while it runs may be missing or included.`,
 		Example: `  flotilla scan --prefix user: --limit 20
   flotilla scan --start a --end c --keys-only`,
 		Args: checkArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, _ []string) error {
-		if err := d.keys.readAll(&prefix, &start, &end); err != nil {
+		if err := d.keys.decodeAll(&prefix, &start, &end); err != nil {
 			return err
 		}
 		options := []client.ScanOption{client.Prefix(prefix), client.Limit(limit)}
@@ -360,18 +360,18 @@ added or deleted while it runs may be missing or included.`,
 		if keysOnly {
 			options = append(options, client.KeysOnly())
 		}
-		print := printItem
+		printLine := printItem
 		switch {
 		case g.output == "json":
-			print = printItemJSON
+			printLine = printItemJSON
 		case keysOnly:
-			print = printKey
+			printLine = printKey
 		}
 		for item, err := range c.Scan(ctx, options...) {
 			if err != nil {
 				return err
 			}
-			if err := print(out, item); err != nil {
+			if err := printLine(out, item); err != nil {
 				return err
 			}
 		}

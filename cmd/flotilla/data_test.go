@@ -13,10 +13,10 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// endless is an input that never ends.
-type endless struct{}
+// endlessInput is an input that never ends.
+type endlessInput struct{}
 
-func (endless) Read(p []byte) (int, error) { return len(p), nil }
+func (endlessInput) Read(p []byte) (int, error) { return len(p), nil }
 
 // lateInput is an input that arrives after a delay.
 type lateInput struct {
@@ -48,10 +48,10 @@ func TestPutFromStandardInput(t *testing.T) {
 			t.Errorf("got the value %q, want the input", value)
 		}
 		s.mu.Unlock()
-		if code, stderrText := put(t.Context(), "10s", endless{}); code != exitUsage || !strings.Contains(stderrText, fmt.Sprint(client.StringBytesMax)) {
+		if code, stderrText := put(t.Context(), "10s", endlessInput{}); code != exitUsage || !strings.Contains(stderrText, fmt.Sprint(client.StringBytesMax)) {
 			t.Errorf("endless input: got exit %d, %s; want a usage error that names the limit", code, stderrText)
 		}
-		if code, stderrText := put(t.Context(), "10s", io.LimitReader(endless{}, client.ValueBytesMax)); code != exitOK {
+		if code, stderrText := put(t.Context(), "10s", io.LimitReader(endlessInput{}, client.ValueBytesMax)); code != exitOK {
 			t.Errorf("the largest value: got exit %d, %s; want success", code, stderrText)
 		}
 		ctx, interrupt := context.WithCancel(t.Context())
@@ -78,11 +78,11 @@ func TestTxnWithAnOperationThatFails(t *testing.T) {
 	runCommand(t, "txn", "--server", s.addr, "put a 100", "put b 20.50")
 	code, out, stderr := runCommand(t, "txn", "--server", s.addr, "--all-or-nothing", "incr a -30", "incr b 30")
 	if code != 1 || out != "" || !strings.Contains(stderr, "nothing was changed") {
-		t.Errorf("all or nothing: exit %d, %s%s", code, out, stderr)
+		t.Errorf("all or nothing: exit %d, %s%s; want a failure that changes nothing", code, out, stderr)
 	}
 	code, out, stderr = runCommand(t, "txn", "--server", s.addr, "incr a -30", "incr b 30")
 	if code != exitOK || !strings.HasPrefix(out, "a 70\n") || !strings.Contains(stderr, "--all-or-nothing") {
-		t.Errorf("exit %d, %s%s", code, out, stderr)
+		t.Errorf("without the flag: exit %d, %s%s; want success and a warning", code, out, stderr)
 	}
 }
 
@@ -101,7 +101,7 @@ func TestHelpPromisesNoLeases(t *testing.T) {
 func TestPutRefusesNegativeVersion(t *testing.T) {
 	s := newKVStub(t)
 	if code, _, stderr := runCommand(t, "put", "--server", s.addr, "--if-version", "-7", "k", "v"); code != exitUsage || !strings.Contains(stderr, "--if-version -7") {
-		t.Errorf("exit %d, %s", code, stderr)
+		t.Errorf("exit %d, %s; want a usage error that names the flag", code, stderr)
 	}
 	if s.items["k"] != nil {
 		t.Error("the key was written")

@@ -23,7 +23,7 @@ func newDebugCommand(g *globals) *cobra.Command {
 		Use:   "bundle FILE",
 		Short: "Write one archive with all that a bug report needs",
 		Long: `Write the status, the events and the settings of the cluster to FILE, with the
-metrics, recent log lines and profiles of all nodes that answer. FILE is a
+metrics, recent log lines and profiles of all nodes that respond. FILE is a
 gzipped tar archive, and must not exist. With -, the archive goes to stdout.
 
 The bundle has no values, key names, passwords or private keys. It does have

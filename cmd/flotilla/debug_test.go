@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// bundle writes a debug bundle, checks that the output contains wantOutput, and returns the bundle's files.
-func (c testCluster) bundle(wantOutput string) map[string]string {
+// writeBundle writes a debug bundle, checks that the output contains wantOutput, and returns the bundle's files.
+func (c testCluster) writeBundle(wantOutput string) map[string]string {
 	c.t.Helper()
 	name := filepath.Join(c.t.TempDir(), "bundle.tar.gz")
 	c.expect("debug bundle --cpu-profile 0 "+name, exitOK, wantOutput) // The profiler would stop virtual time.
@@ -46,7 +46,7 @@ func TestADebugBundle(t *testing.T) {
 			o.Millicores = 500
 		}
 		c.Found(3, smallShape)
-		c.must("put "+secret+" "+secret, "user set app on >"+secret+" ~"+secret+"* +get", "settings set replace-after 77m")
+		c.mustRun("put "+secret+" "+secret, "user set app on >"+secret+" ~"+secret+"* +get", "settings set replace-after 77m")
 		kv := c.Client()
 		for range 1000 {
 			_, err := kv.Get(t.Context(), secret)
@@ -73,12 +73,12 @@ func TestADebugBundle(t *testing.T) {
 				}
 			}
 		}
-		check(c.bundle("answered: 3"))
+		check(c.writeBundle("answered: 3"))
 		for i := range 3 {
 			c.Stop(i)
 		}
 		c.Start(0)
-		check(c.bundle("Missing: node " + c.Nodes[2].Name + ": no answer"))
+		check(c.writeBundle("Missing: node " + c.Nodes[2].Name + ": no answer"))
 	})
 }
 
@@ -86,7 +86,7 @@ func TestADebugBundleNeedsAnOperator(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		name := filepath.Join(t.TempDir(), "bundle.tar.gz")
-		c.must("user set default -flotilla|change")
+		c.mustRun("user set default -flotilla|change")
 		c.expect("debug bundle --cpu-profile 2m "+name, exitUsage, "want 0 to")
 		c.expect("debug bundle --cpu-profile 0 "+name, exitFailed, "flotilla|change")
 		if _, err := os.Stat(name); err == nil {

@@ -73,8 +73,8 @@ func etcdNames(args []string) ([]string, error) {
 	return slices.Compact(slices.Sorted(slices.Values(args))), nil
 }
 
-// etcdsAtOnce limits the number of virtual etcds that a command calls concurrently.
-const etcdsAtOnce = 32
+// concurrentEtcdsMax limits the number of virtual etcds that a command calls concurrently.
+const concurrentEtcdsMax = 32
 
 // eachEtcd calls visit for each name, and returns the non-nil results in the same order. After an error it starts no
 // further calls, and returns the results so far.
@@ -83,7 +83,7 @@ func eachEtcd(c *client.Client, names []string, visit func(virtual.Etcd) (*store
 	var next atomic.Int64
 	var failed atomic.Bool
 	var workers sync.WaitGroup
-	for range min(etcdsAtOnce, len(names)) {
+	for range min(concurrentEtcdsMax, len(names)) {
 		workers.Go(func() {
 			for i := int(next.Add(1) - 1); i < len(names) && !failed.Load(); i = int(next.Add(1) - 1) {
 				infos[i], errs[i] = visit(virtual.Etcd{Cluster: c, Name: names[i]})
@@ -137,10 +137,10 @@ type etcdLimits struct {
 	bytes, requestBytes string
 }
 
-// add registers the flags. Their help shows the defaults only if the command creates etcds.
-func (l *etcdLimits) add(c *cobra.Command, creates bool) {
+// add registers the flags. showDefaults adds the defaults to their help, for commands that create etcds.
+func (l *etcdLimits) add(c *cobra.Command, showDefaults bool) {
 	help := func(text string, defaultValue any) string {
-		if creates {
+		if showDefaults {
 			return fmt.Sprintf("%s (default %v)", text, defaultValue)
 		}
 		return text
@@ -237,9 +237,9 @@ func missingNames(names []string, etcds []etcdJSON) []string {
 
 // abbreviateNames lists the first few names, and counts the rest.
 func abbreviateNames(names []string) string {
-	const shown = 5
-	if len(names) > shown {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
+	const shownMax = 5
+	if len(names) > shownMax {
+		return fmt.Sprintf("%s and %d more", strings.Join(names[:shownMax], ", "), len(names)-shownMax)
 	}
 	return joinWords(names, "and")
 }
@@ -397,7 +397,7 @@ default is created again, empty, when a client uses it.`,
 		Example: "  flotilla etcd delete team-a --accept-loss",
 		Args:    checkArgs,
 	}
-	accept := command.Flags().Bool("accept-loss", false, "delete them even if they have keys")
+	acceptLoss := command.Flags().Bool("accept-loss", false, "delete them even if they have keys")
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		names, err := etcdNames(args)
@@ -405,7 +405,7 @@ default is created again, empty, when a client uses it.`,
 			return err
 		}
 		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
-			deleted, err := deleteEtcds(ctx, c, names, *accept)
+			deleted, err := deleteEtcds(ctx, c, names, *acceptLoss)
 			if len(deleted) == 0 {
 				return err
 			}

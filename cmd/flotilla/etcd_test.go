@@ -61,10 +61,10 @@ func startEtcdNode(t *testing.T) *etcdNode {
 	c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
 	c.Found(1, cluster.Shape{Shards: 4, Groups: 2})
 	n, e := c.Node(0), &etcdNode{t: t, server: c.GRPC(0), client: c.Client()}
-	var greeting strings.Builder
-	serve.PrintAddresses(&greeting, n)
-	if !strings.HasSuffix(greeting.String(), "  etcd "+n.Addresses().Etcd+"\n") {
-		t.Errorf("the greeting lacks the etcd port: %s", &greeting)
+	var addressLine strings.Builder
+	serve.PrintAddresses(&addressLine, n)
+	if !strings.HasSuffix(addressLine.String(), "  etcd "+n.Addresses().Etcd+"\n") {
+		t.Errorf("the line of addresses lacks the etcd port: %s", &addressLine)
 	}
 	return e
 }
@@ -100,9 +100,9 @@ func (e *etcdNode) etcd(name string) virtual.Etcd { return virtual.Etcd{Cluster:
 
 func callEtcd[Q, A any](e *etcdNode, name string, op store.Op[Q, A], q *Q) *A {
 	e.t.Helper()
-	a, err := virtual.Call(e.t.Context(), e.etcd(name), op, q)
+	result, err := virtual.Call(e.t.Context(), e.etcd(name), op, q)
 	e.must(err)
-	return a
+	return result
 }
 
 func TestEtcdCommands(t *testing.T) {
@@ -137,11 +137,11 @@ func TestEtcdCommands(t *testing.T) {
 	e.expect("etcd delete a a-1 --accept-loss", exitOK, "deleted 2")
 
 	createMany := "etcd create"
-	for i := range 3 * etcdsAtOnce {
+	for i := range 3 * concurrentEtcdsMax {
 		createMany += fmt.Sprint(" e", i)
 	}
 	e.expect(createMany, exitOK, "and 91 more")
-	if len(e.list()) != 3*etcdsAtOnce {
+	if len(e.list()) != 3*concurrentEtcdsMax {
 		t.Errorf("got %v, want all created etcds", namesOf(e.list()))
 	}
 
@@ -176,10 +176,10 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.must(os.MkdirAll("member/wal", 0o700))
 	e.must(os.Rename("bare", "member/snap/db"))
 	// This record of etcd's write-ahead log holds entry 127, a put of the key k.
-	const frame = "\x0d\x00\x00\x00\x00\x00\x00\x83" + "\x08\x02\x1a\x09" + "\x18\x7f\x22\x05" + "\x22\x03\x0a\x01k" + "\x00\x00\x00"
-	applied, torn := strings.Replace(frame, "\x7f", "\x00", 1), frame[:12]
-	v2 := strings.Replace(frame, "\x22\x03\x0a\x01k", "\x12\x01P\x22\x00", 1)
-	e.must(os.WriteFile("member/wal/0-0.wal", []byte(applied+v2+frame+torn), 0o400))
+	const walRecord = "\x0d\x00\x00\x00\x00\x00\x00\x83" + "\x08\x02\x1a\x09" + "\x18\x7f\x22\x05" + "\x22\x03\x0a\x01k" + "\x00\x00\x00"
+	appliedRecord, tornRecord := strings.Replace(walRecord, "\x7f", "\x00", 1), walRecord[:12]
+	v2Record := strings.Replace(walRecord, "\x22\x03\x0a\x01k", "\x12\x01P\x22\x00", 1)
+	e.must(os.WriteFile("member/wal/0-0.wal", []byte(appliedRecord+v2Record+walRecord+tornRecord), 0o400))
 	e.expect("etcd import crashed member/snap/db", exitFailed, "may lack 1 write ")
 	e.expect("etcd import crashed member/snap/db --accept-loss", exitOK)
 	e.expect("etcd import later whole --bump-revision -1", exitUsage, "want a number from 1")

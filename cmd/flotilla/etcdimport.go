@@ -38,7 +38,7 @@ the etcd is removed again.`,
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write the etcd")
 	var bump revisionBump
 	command.Flags().Var(&bump, "bump-revision", "raise the revision by `N`, if clients have seen later ones than the file has")
-	accept := command.Flags().Bool("accept-loss", false, "import member/snap/db even if member/wal has later writes")
+	acceptLoss := command.Flags().Bool("accept-loss", false, "import member/snap/db even if member/wal has later writes")
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		name, path, out, stderr := args[0], args[1], cmd.OutOrStdout(), cmd.ErrOrStderr()
@@ -54,7 +54,7 @@ the etcd is removed again.`,
 			return err
 		}
 		defer file.Close()
-		if file.LaterWrites > 0 && !*accept {
+		if file.LaterWrites > 0 && !*acceptLoss {
 			return fmt.Errorf("%s may lack %s that its etcd has logged: start that etcd and use etcdctl snapshot save, or add --accept-loss",
 				path, report.Counted(file.LaterWrites, "write"))
 		}

@@ -23,15 +23,15 @@ func newEventsCommand(g *globals) *cobra.Command {
 		Long: `List the changes that operators requested and the decisions of the planner,
 with their reasons, newest last. A line may stand for many similar events, for
 example all moves of one decision; OUTCOME counts how they ended. With --all or
--o json, every event is listed. USER is who gave an order.
+-o json, every event is listed. USER is who requested the change.
 
 For more about one decision, run "flotilla explain decision" with the number in
 the DECISION column.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			limit := int(request.Limit)
-			brief := !all && g.output != "json"
-			if brief {
+			isGrouped := !all && g.output != "json"
+			if isGrouped {
 				request.Limit = 0 // The limit counts lines, and one line may stand for many events.
 			}
 			response, err := admin.Call(c.Context(), &g.cluster, flotillav1.ClusterClient.ListEvents, request)
@@ -41,8 +41,8 @@ the DECISION column.`,
 			if g.output == "json" {
 				return writeJSON(c.OutOrStdout(), report.Each(response.Events, report.ToEvent))
 			}
-			if brief {
-				return printSteps(c.OutOrStdout(), c.ErrOrStderr(), stepsOf(response.Events), limit)
+			if isGrouped {
+				return printEventGroups(c.OutOrStdout(), c.ErrOrStderr(), groupEvents(response.Events), limit)
 			}
 			return printEvents(c.OutOrStdout(), c.ErrOrStderr(), response.Events, request)
 		},
@@ -72,9 +72,9 @@ func printEvents(out, stderr io.Writer, events []*flotillav1.Event, r *flotillav
 // author returns the user of an event, or a dash if no user caused the event.
 func author(user string) string { return cmp.Or(user, "-") }
 
-// step groups the events of one kind that belong to the same decision. An event without a decision is a step by
-// itself.
-type step struct {
+// eventGroup holds the events of one kind that belong to the same decision. It is printed as one line. An event
+// without a decision is a group by itself.
+type eventGroup struct {
 	kind     string
 	decision uint64
 	// user is the user who requested the change.
@@ -84,8 +84,8 @@ type step struct {
 	// reasons holds each event's reason, split at ": ".
 	reasons    [][]string
 	begunCount int
-	// ended counts the finished operations by outcome.
-	ended map[string]int
+	// endedByOutcome counts the finished operations by outcome.
+	endedByOutcome map[string]int
 }
 
 // outcomes lists the suffixes of the event kinds that end an operation or a move.
@@ -105,27 +105,27 @@ func kindOf(e *flotillav1.Event) (kind, outcome string) {
 	return e.Kind, ""
 }
 
-// stepsOf groups events into steps. The events must be sorted oldest first. The steps are sorted by their latest
-// event.
-func stepsOf(events []*flotillav1.Event) []*step {
+// groupEvents combines events into eventGroups. The events must be sorted oldest first. The groups are sorted by their
+// latest event.
+func groupEvents(events []*flotillav1.Event) []*eventGroup {
 	type key struct {
 		decision uint64
 		kind     string
 	}
-	stepByKey := make(map[key]*step)
-	var steps []*step
+	groupByKey := make(map[key]*eventGroup)
+	var groups []*eventGroup
 	for _, e := range events {
 		kind, outcome := kindOf(e)
-		s := stepByKey[key{e.Decision, kind}]
+		s := groupByKey[key{e.Decision, kind}]
 		if s == nil || e.Decision == 0 {
-			s = &step{kind: kind, decision: e.Decision, ended: make(map[string]int)}
-			stepByKey[key{e.Decision, kind}] = s
-			steps = append(steps, s)
+			s = &eventGroup{kind: kind, decision: e.Decision, endedByOutcome: make(map[string]int)}
+			groupByKey[key{e.Decision, kind}] = s
+			groups = append(groups, s)
 		}
 		s.latest = e
 		s.user = cmp.Or(s.user, e.User)
 		if outcome != "" {
-			s.ended[outcome]++
+			s.endedByOutcome[outcome]++
 		}
 		if outcome == "" || s.begunCount == 0 { // The start event may be too old to have been kept.
 			s.subjects = append(s.subjects, report.SubjectText(e))
@@ -135,12 +135,12 @@ func stepsOf(events []*flotillav1.Event) []*step {
 			s.begunCount++
 		}
 	}
-	slices.SortFunc(steps, func(a, b *step) int { return cmp.Compare(a.latest.Id, b.latest.Id) })
-	return steps
+	slices.SortFunc(groups, func(a, b *eventGroup) int { return cmp.Compare(a.latest.Id, b.latest.Id) })
+	return groups
 }
 
-// subject returns the subject of the step, or the number of subjects if there are several.
-func (s *step) subject() string {
+// subject returns the subject of the group, or the number of subjects if there are several.
+func (s *eventGroup) subject() string {
 	subjects := slices.Compact(slices.Sorted(slices.Values(s.subjects)))
 	if len(subjects) == 1 {
 		return subjects[0]
@@ -149,47 +149,47 @@ func (s *step) subject() string {
 	return fmt.Sprintf("%d %ss", len(subjects), noun)
 }
 
-// outcome counts how the operations of a step ended.
-func (s *step) outcome() string {
+// outcome counts how the operations of the group ended.
+func (s *eventGroup) outcome() string {
 	var parts []string
-	left := s.begunCount
+	unfinished := s.begunCount
 	for _, o := range outcomes {
-		if n := s.ended[o]; n > 0 {
+		if n := s.endedByOutcome[o]; n > 0 {
 			parts = append(parts, fmt.Sprintf("%d %s", n, o))
-			left -= n
+			unfinished -= n
 		}
 	}
-	if left > 0 && (len(parts) > 0 || s.kind == "move") { // Some kinds of operations have no end event.
-		parts = append(parts, fmt.Sprintf("%d under way", left))
+	if unfinished > 0 && (len(parts) > 0 || s.kind == "move") { // Some kinds of operations have no end event.
+		parts = append(parts, fmt.Sprintf("%d under way", unfinished))
 	}
 	return cmp.Or(strings.Join(parts, ", "), "-")
 }
 
 // reason returns the common suffix of the events' reasons, or the first reason if there is none.
-func (s *step) reason() string {
+func (s *eventGroup) reason() string {
 	first := s.reasons[0]
-	common := len(first)
+	commonParts := len(first)
 	for _, other := range s.reasons[1:] {
-		same := 0
-		for same < min(common, len(other)) && first[len(first)-1-same] == other[len(other)-1-same] {
-			same++
+		equalParts := 0
+		for equalParts < min(commonParts, len(other)) && first[len(first)-1-equalParts] == other[len(other)-1-equalParts] {
+			equalParts++
 		}
-		common = same
+		commonParts = equalParts
 	}
-	if common == 0 {
+	if commonParts == 0 {
 		return strings.Join(first, ": ") + "; ..."
 	}
-	return strings.Join(first[len(first)-common:], ": ")
+	return strings.Join(first[len(first)-commonParts:], ": ")
 }
 
-// printSteps prints the newest steps. If the limit cuts off older ones, it says so on stderr.
-func printSteps(out, stderr io.Writer, steps []*step, limit int) error {
+// printEventGroups prints the newest groups. If the limit cuts off older ones, it says so on stderr.
+func printEventGroups(out, stderr io.Writer, groups []*eventGroup, limit int) error {
 	omitted := 0
 	if limit > 0 {
-		omitted = max(0, len(steps)-limit)
+		omitted = max(0, len(groups)-limit)
 	}
 	t := newTable(out, "id", "time", "decision", "kind", "subject", "outcome", "user", "reason")
-	for _, s := range steps[omitted:] {
+	for _, s := range groups[omitted:] {
 		t.row(s.latest.Id, s.latest.Time, idText(s.decision), s.kind, s.subject(), s.outcome(), author(s.user), s.reason())
 	}
 	if err := t.flush(); err != nil {

@@ -30,7 +30,7 @@ func TestEventsAreJoined(t *testing.T) {
 	events[1].User = "ops"
 
 	var out, stderr bytes.Buffer
-	if err := printSteps(&out, &stderr, stepsOf(events), 3); err != nil {
+	if err := printEventGroups(&out, &stderr, groupEvents(events), 3); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{
@@ -50,7 +50,7 @@ func TestEventsAreJoined(t *testing.T) {
 		t.Errorf("got %q on stderr, want a note about older lines", &stderr)
 	}
 	// The start events may no longer be kept.
-	if steps := stepsOf(events[8:11]); len(steps) != 1 || steps[0].outcome() != "3 done" {
-		t.Errorf("got %+v for end events alone, want one step with 3 done", steps)
+	if steps := groupEvents(events[8:11]); len(steps) != 1 || steps[0].outcome() != "3 done" {
+		t.Errorf("got %+v for end events alone, want one group with 3 done", steps)
 	}
 }

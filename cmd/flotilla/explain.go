@@ -78,7 +78,7 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 			if c.Chosen {
 				chosen = "yes"
 			}
-			t.row(name, chosen, reasons(c.For), reasons(c.Against))
+			t.row(name, chosen, joinReasons(c.For), joinReasons(c.Against))
 		}
 		if err := t.flush(); err != nil {
 			return err
@@ -103,7 +103,7 @@ func printExplanation(out io.Writer, x *flotillav1.Explanation) error {
 	return nil
 }
 
-func reasons(all []string) string {
+func joinReasons(all []string) string {
 	if len(all) == 0 {
 		return "-"
 	}

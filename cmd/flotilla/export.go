@@ -21,10 +21,10 @@ func newExportCommand() *cobra.Command {
 		Long: `Copy the cluster that archives to PLACE into an empty single Redis 7.0 or later, or
 a Valkey, and keep that up to date. URL is redis://HOST:PORT, or rediss://HOST:PORT
 for TLS. The cluster keeps serving. Run "flotilla backup archive PLACE --every 1s"
-at it first.
+against the cluster first.
 
 After "flotilla freeze" the command sends the rest, compares the number of keys, and
-ends. Only then does the Redis have whole transactions, and may programs use it.
+ends. Only then does the Redis have whole transactions, and programs may use it.
 
 Nothing else may write to the Redis until then. If anything does, the command ends,
 and deletes nothing. If the connection breaks, or the command is run again, it deletes

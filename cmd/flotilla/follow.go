@@ -25,9 +25,9 @@ func (f *followFlags) addFlags(c *cobra.Command) {
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// run calls the function use with a backup.Follower that writes to the cluster in --server. The follower's field From,
+// withFollower calls the function use with a backup.Follower that writes to the cluster in --server. The follower's field From,
 // the location to read from, is left unset.
-func (f *followFlags) run(c *cobra.Command, g *globals, use func(*backup.Follower) error) error {
+func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*backup.Follower) error) error {
 	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {
 		return err
@@ -83,7 +83,7 @@ never talk to each other.
 
 If the location or the standby is unavailable, the command says so, waits, and resumes.
 If it has been stopped, run it again, on any machine. It reads the archive anew, and
-writes only what differs. To give a standby up, run "flotilla backup abandon" with
+writes only what differs. To abandon a standby, run "flotilla backup abandon" with
 the name that "flotilla status" shows.`,
 		Example: `  flotilla follow "s3://backups/flotilla?region=eu-1" --server standby-1:7000`,
 		Args:    checkArgs,
@@ -93,7 +93,7 @@ the name that "flotilla status" shows.`,
 				return backup.WithTakeOverAdvice(err)
 			}
 			defer repo.Close()
-			return f.run(c, g, func(follower *backup.Follower) error {
+			return f.withFollower(c, g, func(follower *backup.Follower) error {
 				follower.From = repo
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {

@@ -21,19 +21,19 @@ import (
 func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
-		other, dir := c.another(), t.TempDir()
+		other, dir := c.startAnother(), t.TempDir()
 		c.forward = c.Forward((c.LeaderOf("key")+1)%3, func(ctx context.Context, _ string) (net.Conn, error) {
 			return other.dial(ctx, other.GRPC(0))
 		})
-		c.must("put key mine", "status --check", "verify", "backup create "+dir, "del key", "backup restore "+dir)
+		c.mustRun("put key mine", "status --check", "verify", "backup create "+dir, "del key", "backup restore "+dir)
 		c.expect("get key", exitOK, "mine")
 		c.expect("scan", exitOK, "key")
-		c.must("bench --keys 10 --clients 1 --duration 10ms", "freeze")
-		other.must("put key theirs")
-		c.must("freeze --undo")
+		c.mustRun("bench --keys 10 --clients 1 --duration 10ms", "freeze")
+		other.mustRun("put key theirs")
+		c.mustRun("freeze --undo")
 
 		c.forward = c.Forward(0, nodetest.Silent)
-		c.must("top --node n2", "user set default -set")
+		c.mustRun("top --node n2", "user set default -set")
 		c.expect("put key again", exitFailed, "NOPERM")
 	})
 }
@@ -41,9 +41,9 @@ func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.must("put key " + strings.Repeat("v", 900_000))
+		c.mustRun("put key " + strings.Repeat("v", 900_000))
 		c.Net.Limit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
-		c.must("get key")
+		c.mustRun("get key")
 		c.expect("get key --timeout 2s", exitFailed, "")
 	})
 }
@@ -53,19 +53,19 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
-		stranger, port := grpc.NewServer(), bufconn.Listen(1<<16)
-		go stranger.Serve(port)
-		defer stranger.Stop()
+		foreignServer, port := grpc.NewServer(), bufconn.Listen(1<<16)
+		go foreignServer.Serve(port)
+		defer foreignServer.Stop()
 		dial := c.Forward(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
-		asked := make(map[uint64]bool)
+		askedNodes := make(map[uint64]bool)
 		operator := &admin.Client{Server: nodetest.Forwarded, Dial: admin.DialFunc(dial)}
 		_, _, err := operator.CallEachNode(t.Context(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			identity, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
-			asked[identity.GetNode()] = true
+			askedNodes[identity.GetNode()] = true
 			return admin.ErrUnknownCall
 		})
-		if err != nil || len(asked) != 3 || asked[0] {
-			t.Errorf("asked the nodes %v, want the three members: %v", asked, err)
+		if err != nil || len(askedNodes) != 3 || askedNodes[0] {
+			t.Errorf("asked the nodes %v, want the three members: %v", askedNodes, err)
 		}
 	})
 }

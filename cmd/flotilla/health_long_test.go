@@ -13,13 +13,13 @@ import (
 
 func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundInZones(cluster.Shape{Shards: 32, Groups: 3}, "a", "b", "c")
-		c.must("settings set copy-rate 128KiB")
+		c.createInZones(cluster.Shape{Shards: 32, Groups: 3}, "a", "b", "c")
+		c.mustRun("settings set copy-rate 128KiB")
 		c.fill(300)
 		sawProgress := false
 		isQuiet := func() bool {
 			time.Sleep(700 * time.Millisecond)
-			concerns, page := c.check().Concerns, c.page().Health
+			concerns, page := c.statusCheck().Concerns, c.pageState().Health
 			if len(concerns) > 0 || page.Level != "ok" {
 				t.Fatalf("got %v from --check and %v from the page, want no concerns", concerns, page)
 			}
@@ -27,32 +27,32 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 			return page.Progress == nil && c.Unsettled() == nil
 		}
 		c.LeadersRest = false
-		c.must("settings set groups auto")
+		c.mustRun("settings set groups auto")
 		for _, zone := range []string{"a", "b", "c", "a"} {
 			i := c.Add()
 			c.Nodes[i].Zone = zone
 			c.Start(i)
 		}
 		wait.For(t, "the cluster has grown", func() bool { return isQuiet() && len(c.Map().Groups) > 7 })
-		if usage := c.page().Nodes[7].Usage; !sawProgress || usage.Memory == 0 || usage.Started >= time.Now().UnixMilli() {
+		if usage := c.pageState().Nodes[7].Usage; !sawProgress || usage.Memory == 0 || usage.Started >= time.Now().UnixMilli() {
 			t.Errorf("got progress = %t and usage %+v from the page, want both to be shown", sawProgress, usage)
 		}
-		c.must("node drain n5", "node drain n6", "node drain n7")
-		drained := make(chan string, 1)
+		c.mustRun("node drain n5", "node drain n6", "node drain n7")
+		drainOutput := make(chan string, 1)
 		go func() {
 			var out strings.Builder
 			c.run(t.Context(), "node drain n4 --wait", nil, &out)
-			drained <- out.String()
+			drainOutput <- out.String()
 		}()
-		wait.For(t, "the cluster has shrunk", func() bool { return isQuiet() && len(drained) > 0 })
-		if out := <-drained; strings.Contains(out, "add a node") || !strings.Contains(out, "flotilla: copying ") {
+		wait.For(t, "the cluster has shrunk", func() bool { return isQuiet() && len(drainOutput) > 0 })
+		if out := <-drainOutput; strings.Contains(out, "add a node") || !strings.Contains(out, "flotilla: copying ") {
 			t.Errorf("got %s from the drain, want progress and no advice to add a node", out)
 		}
 		for i := 3; i < 7; i++ {
-			c.must("node drain --wait " + c.Nodes[i].Name)
+			c.mustRun("node drain --wait " + c.Nodes[i].Name)
 			c.Stop(i)
 			isQuiet()
-			c.must("node remove " + c.Nodes[i].Name)
+			c.mustRun("node remove " + c.Nodes[i].Name)
 		}
 		isQuiet()
 	})

@@ -22,19 +22,19 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// check runs status --check, and verifies that its exit code matches its output.
-func (c testCluster) check() (result statusCheckJSON) {
+// statusCheck runs status --check, and verifies that its exit code matches its output.
+func (c testCluster) statusCheck() (result statusCheckJSON) {
 	c.t.Helper()
 	var out strings.Builder
 	code := c.run(c.t.Context(), "status --check -o json", nil, &out)
 	if err := json.Unmarshal([]byte(out.String()), &result); err != nil || result.OK != (code == exitOK) || result.OK != (len(result.Problems) == 0) {
-		c.t.Fatalf("status --check: exit %d, %s", code, &out)
+		c.t.Fatalf("status --check: exit %d, %s; want JSON that agrees with the exit code", code, &out)
 	}
 	return result
 }
 
-// page returns the initial state of the web page of the first running node.
-func (c testCluster) page() (state struct {
+// pageState returns the initial state of the web page of the first running node.
+func (c testCluster) pageState() (state struct {
 	Health console.Health
 	Nodes  map[uint64]console.Node
 }) {
@@ -61,10 +61,10 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		time.Sleep(time.Second)
-		concerns, page := c.check().Concerns, c.page().Health
-		i := slices.IndexFunc(concerns, func(one report.Concern) bool { return one.Kind == kind && one.Level == level })
-		same := func(a report.Concern, b console.Problem) bool { return a.Kind == b.Kind && string(a.Level) == b.Level }
-		if i < 0 || !slices.EqualFunc(concerns, page.Problems, same) || page.Level != string(concerns[0].Level) {
+		concerns, page := c.statusCheck().Concerns, c.pageState().Health
+		i := slices.IndexFunc(concerns, func(got report.Concern) bool { return got.Kind == kind && got.Level == level })
+		isSame := func(a report.Concern, b console.Problem) bool { return a.Kind == b.Kind && string(a.Level) == b.Level }
+		if i < 0 || !slices.EqualFunc(concerns, page.Problems, isSame) || page.Level != string(concerns[0].Level) {
 			return fmt.Errorf("want the %s %s; --check has %v, and the page %v", level, kind, concerns, page)
 		}
 		if out := c.expect("status", exitOK, ""); !strings.Contains(out, fmt.Sprintf("%s: %.20s", level, concerns[i].Text)) {
@@ -81,7 +81,8 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 	})
 }
 
-func (c testCluster) foundInZones(shape cluster.Shape, zones ...string) {
+// createInZones creates the cluster with one node for each of the given zones.
+func (c testCluster) createInZones(shape cluster.Shape, zones ...string) {
 	for _, zone := range zones {
 		i := c.Add()
 		c.Nodes[i].Zone = zone
@@ -96,10 +97,10 @@ func TestHealthOfCertificates(t *testing.T) {
 		c.flags = fmt.Sprintf("--tls-ca=%s --tls-cert=%s --tls-key=%s", clientFiles.CA, clientFiles.Cert, clientFiles.Key)
 		var files []tlstest.Files
 		renew := func(i int, lifetime time.Duration) {
-			model, err := x509.ParseCertificate(ca.Node(t, c.Nodes[i].Host).TLS(t).Certificate[0])
+			template, err := x509.ParseCertificate(ca.Node(t, c.Nodes[i].Host).TLS(t).Certificate[0])
 			c.noError(err)
 			files[i].Write(t, ca.Issue(t, func(cert *x509.Certificate) {
-				*cert = *model
+				*cert = *template
 				cert.NotAfter = time.Now().Add(lifetime)
 			}), ca)
 		}
@@ -111,20 +112,20 @@ func TestHealthOfCertificates(t *testing.T) {
 		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
 		c.Found(3, smallShape)
 		c.awaitConcern(concern.CertificateExpires, report.Warning)
-		c.must("status --check")
+		c.mustRun("status --check")
 
 		tlstest.Replace(t, files[2].Key, []byte("no key"))
 		c.awaitConcern(concern.CannotRestart, report.Problem)
 		c.expect("node can-stop n3", exitFailed, "could not restart")
 		renew(1, 15*time.Second)
 		renew(2, 15*time.Second)
-		c.must("status --check --wait 5s")
+		c.mustRun("status --check --wait 5s")
 		time.Sleep(15 * time.Second)
 		c.expect("status --check", exitFailed, "(n2): its TLS certificate or CA expired")
 		c.expect("node can-stop n1", exitFailed, "0 of 3 replicas would be left")
 		renew(1, time.Hour)
 		renew(2, time.Hour)
-		c.must("status --check --wait 1m")
+		c.mustRun("status --check --wait 1m")
 	})
 }
 
@@ -135,7 +136,7 @@ func TestHealthOfFailingNodes(t *testing.T) {
 				o.Clock = func() time.Time { return time.Now().Add(2 * time.Second) }
 			}
 		}
-		c.foundInZones(smallShape, "a", "b", "")
+		c.createInZones(smallShape, "a", "b", "")
 		c.awaitConcern(concern.ClockWrong, report.Warning)
 		c.awaitConcern(concern.NoZone, report.Warning)
 		c.expect("status", exitOK, "but perhaps not the loss of a zone")
@@ -155,7 +156,7 @@ func TestHealthWhileZonesArrive(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(5, cluster.Shape{Shards: 8, Groups: 5})
 		for i, zone := range []string{"a", "a", "b", "c"} {
-			c.restartAfter(i, func() { c.Nodes[i].Zone = zone })
+			c.restartAround(i, func() { c.Nodes[i].Zone = zone })
 		}
 		time.Sleep(10 * time.Second)
 		c.awaitConcern(concern.WeakZone, report.Warning)
@@ -166,12 +167,12 @@ func TestHealthWhileZonesArrive(t *testing.T) {
 func TestRefusedCommandsAreNoConcern(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.must("user set default -set")
+		c.mustRun("user set default -set")
 		for range 10 {
 			c.expect("put key value", exitFailed, "NOPERM")
 		}
 		time.Sleep(15 * time.Second)
-		if concerns, page := c.check().Concerns, c.page().Health; len(concerns) > 0 || page.Level != "ok" {
+		if concerns, page := c.statusCheck().Concerns, c.pageState().Health; len(concerns) > 0 || page.Level != "ok" {
 			t.Errorf("--check has %v and the page has %v, want no concern", concerns, page)
 		}
 	})
@@ -180,7 +181,7 @@ func TestRefusedCommandsAreNoConcern(t *testing.T) {
 func TestStatusShowsTheStore(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.must("put key value", "get key")
+		c.mustRun("put key value", "get key")
 		var shown statusJSON
 		c.noError(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
 		if store := shown.Nodes[0].Store; store.KeyCacheHits+store.KeyCacheMisses == 0 {
@@ -208,7 +209,7 @@ func TestStatusShowsTheStore(t *testing.T) {
 func TestZonesRestartOneByOne(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		zones := []string{"a", "b", "c"}
-		c.foundInZones(cluster.Shape{Shards: 4, Groups: 2}, "a", "b", "c", "a", "b")
+		c.createInZones(cluster.Shape{Shards: 4, Groups: 2}, "a", "b", "c", "a", "b")
 		for _, args := range []string{"", "--zone=", "n1 --wait -1s"} {
 			c.expect("node can-stop "+args, exitUsage, "--help")
 		}
@@ -220,7 +221,7 @@ func TestZonesRestartOneByOne(t *testing.T) {
 			for n := i; n < len(c.Nodes); n += len(zones) {
 				c.Stop(n)
 			}
-			c.must("put a 1", "put b 1", "put c 1", "events")
+			c.mustRun("put a 1", "put b 1", "put c 1", "events")
 			c.expect("node can-stop --wait 1s --zone "+zones[(i+1)%3], exitFailed, "is down")
 			for n := i; n < len(c.Nodes); n += len(zones) {
 				c.Start(n)
@@ -252,19 +253,20 @@ func (c testCluster) fill(keys int) {
 func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})
-		c.must("settings set copy-rate 64KiB", "settings set balancing off")
+		c.mustRun("settings set copy-rate 64KiB", "settings set balancing off")
 		c.fill(260)
-		from := c.Map().Shards[0].Group
-		to := 2 + (from-1)%2
-		c.must(fmt.Sprint("shard move 0 ", to))
+		sourceGroup := c.Map().Shards[0].Group
+		// The groups are 2 and 3, so this names the other one.
+		targetGroup := 2 + (sourceGroup-1)%2
+		c.mustRun(fmt.Sprint("shard move 0 ", targetGroup))
 		c.expect("move wait --timeout 15s", exitFailed, "flotilla: copying 1 shard: ")
-		if all := c.check().Concerns; len(all) > 0 {
+		if all := c.statusCheck().Concerns; len(all) > 0 {
 			t.Errorf("got %v while the move makes progress, want no concerns", all)
 		}
 		if p := report.ProgressOf(c.Status()); p == nil || p.BytesPerS < 40<<10 || p.BytesPerS > 100<<10 || p.LeftMs < 10_000 || p.LeftMs > 60_000 {
 			t.Errorf("got the progress %+v, want about 64 KiB/s and 25 s left", p)
 		}
-		c.Kill(c.Leader(from))
+		c.Kill(c.Leader(sourceGroup))
 		time.Sleep(time.Minute)
 		c.awaitConcern(concern.Stalled, report.Warning)
 		c.expect("status", exitOK, "nothing copied for")

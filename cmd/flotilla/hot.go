@@ -33,7 +33,7 @@ func addHotFlag(g *globals, list *cobra.Command) {
 		if groups := groupsWithoutLeader(s); len(groups) > 0 {
 			fmt.Fprintf(c.ErrOrStderr(), "flotilla: warning: the list may lack the shards of groups %s, which have no leader\n", idsText(groups))
 		}
-		shards := hottest(s.Loads)
+		shards := shardsByLoad(s.Loads)
 		if g.output == "json" {
 			return writeJSON(c.OutOrStdout(), shards)
 		}
@@ -76,12 +76,12 @@ type hotKeyJSON struct {
 	Type string `json:"type"`
 	// Size is the number of elements of a collection, or of bytes of a string.
 	Size uint64 `json:"size"`
-	// text is the unencoded key.
-	text string
+	// rawKey is the unencoded key.
+	rawKey string
 }
 
-// hottest returns the shards of all groups, the busiest first.
-func hottest(groups []*flotillav1.GroupLoad) []hotShardJSON {
+// shardsByLoad returns the shards of all groups, the busiest first.
+func shardsByLoad(groups []*flotillav1.GroupLoad) []hotShardJSON {
 	shards := make([]hotShardJSON, 0)
 	for _, g := range groups {
 		sum := uint64(0)
@@ -105,7 +105,7 @@ func loadOf(s *flotillav1.ShardLoad) uint64 {
 
 func toHotKeyJSON(k *flotillav1.HotKey) hotKeyJSON {
 	db, key := keyname.Split(k.Key)
-	hot := hotKeyJSON{Key: string(key), Database: db, Encoding: "utf-8", Share: k.Share, Type: k.Type, Size: k.Size, text: string(key)}
+	hot := hotKeyJSON{Key: string(key), Database: db, Encoding: "utf-8", Share: k.Share, Type: k.Type, Size: k.Size, rawKey: string(key)}
 	if !utf8.Valid(key) {
 		hot.Key, hot.Encoding = base64.StdEncoding.EncodeToString(key), "base64"
 	}
@@ -117,7 +117,7 @@ func printHot(out io.Writer, shards []hotShardJSON) error {
 	for _, s := range shards {
 		var keys []string
 		for _, k := range s.HotKeys {
-			name := strconv.Quote(k.text)
+			name := strconv.Quote(k.rawKey)
 			if k.Database != 0 {
 				name += fmt.Sprintf(" in database %d", k.Database)
 			}

@@ -84,8 +84,8 @@ func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) err
 	}
 	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
 		if f.dryRun {
-			n, err := im.CheckLive(c.Context(), source)
-			return dryRunText(n), err
+			counts, err := im.CheckLive(c.Context(), source)
+			return dryRunText(counts), err
 		}
 		return "The import has ended, and the cluster is open", im.Live(c.Context(), source)
 	})
@@ -104,12 +104,12 @@ func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) 
 	}
 	return runImport(c, g, f.temp, func(im *importer.Import) (string, error) {
 		if f.dryRun {
-			n, err := im.CheckFiles(c.Context(), files)
-			return dryRunText(n), err
+			counts, err := im.CheckFiles(c.Context(), files)
+			return dryRunText(counts), err
 		}
 		began := time.Now()
-		n, err := im.Files(c.Context(), files)
-		return importedText(n, time.Since(began).Round(100*time.Millisecond)), err
+		counts, err := im.Files(c.Context(), files)
+		return importedText(counts, time.Since(began).Round(100*time.Millisecond)), err
 	})
 }
 
@@ -123,28 +123,28 @@ func isBareAddress(arg string) bool {
 	return err != nil
 }
 
-func dryRunText(n importer.Counts) string {
-	text := fmt.Sprintf("The dry run found nothing that would stop the import. Keys to copy: %d", n.Keys)
-	if n.Commands > 0 {
-		text += fmt.Sprintf(". AOF commands to apply after that: %d", n.Commands)
+func dryRunText(counts importer.Counts) string {
+	text := fmt.Sprintf("The dry run found nothing that would stop the import. Keys to copy: %d", counts.Keys)
+	if counts.Commands > 0 {
+		text += fmt.Sprintf(". AOF commands to apply after that: %d", counts.Commands)
 	}
-	if n.Expired > 0 {
-		text += fmt.Sprintf(". Expired keys: %d", n.Expired)
+	if counts.Expired > 0 {
+		text += fmt.Sprintf(". Expired keys: %d", counts.Expired)
 	}
 	return text
 }
 
-func importedText(n importer.Counts, took time.Duration) string {
-	if n.Earlier {
+func importedText(counts importer.Counts, took time.Duration) string {
+	if counts.Earlier {
 		return "This run has stored nothing, because an earlier one had stored all keys of these files. The cluster is open now"
 	}
-	text := fmt.Sprintf("Imported %v in %v", n, took)
-	if n.Commands > 0 {
+	text := fmt.Sprintf("Imported %v in %v", counts, took)
+	if counts.Commands > 0 {
 		text = fmt.Sprintf("Imported all files in %v. Keys copied: %d. AOF commands applied after that: %d",
-			took, n.Keys, n.Commands)
+			took, counts.Keys, counts.Commands)
 	}
-	if n.Expired > 0 {
-		text += fmt.Sprintf(". %d more had expired", n.Expired)
+	if counts.Expired > 0 {
+		text += fmt.Sprintf(". %d more had expired", counts.Expired)
 	}
 	return text
 }
@@ -176,7 +176,7 @@ func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer
 	}
 	defer kv.Close()
 	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), bar: newBar(c.ErrOrStderr())}
-	options := importer.Options{Nodes: nodes, Client: kv, Temp: temp, Note: view.note}
+	options := importer.Options{Nodes: nodes, Client: kv, Temp: temp, Note: view.printLine}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
 	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")
@@ -189,7 +189,7 @@ func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer
 	display.Wait()
 	view.bar.clear()
 	if err == nil {
-		view.note(summary)
+		view.printLine(summary)
 	}
 	return listProblems(c.ErrOrStderr(), err)
 }
@@ -207,7 +207,7 @@ type importView struct {
 	samples rateWindow
 }
 
-func (v *importView) note(text string) {
+func (v *importView) printLine(text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.bar.clear()
@@ -215,7 +215,7 @@ func (v *importView) note(text string) {
 }
 
 func (v *importView) run(ctx context.Context, im *importer.Import) {
-	for logged := time.Now(); tick.Sleep(ctx, stageRedrawEvery) == nil; {
+	for loggedAt := time.Now(); tick.Sleep(ctx, stageRedrawEvery) == nil; {
 		s, now := im.Status(), time.Now()
 		text := v.text(s, now)
 		v.mu.Lock()
@@ -225,9 +225,9 @@ func (v *importView) run(ctx context.Context, im *importer.Import) {
 			v.bar.show([]string{text})
 		case v.bar.out != nil:
 			v.bar.show([]string{barText(s.Done, s.Total) + " " + text})
-		case now.Sub(logged) >= stageLogEvery:
+		case now.Sub(loggedAt) >= stageLogEvery:
 			fmt.Fprintln(v.progress, text)
-			logged = now
+			loggedAt = now
 		}
 		v.mu.Unlock()
 	}

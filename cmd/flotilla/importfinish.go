@@ -8,9 +8,9 @@ import (
 
 func newImportFinishCommand(g *globals) *cobra.Command {
 	var (
-		redis   redisFlags
-		stopped bool
-		rewrite bool
+		redis         redisFlags
+		sourceStopped bool
+		rewriteConfig bool
 	)
 	command := &cobra.Command{
 		Use:   "finish SOURCE",
@@ -27,7 +27,7 @@ unexpectedly, or if a server of the source has writes that were not imported, as
 after a failover. That also holds with --source-stopped.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) error {
-			if stopped && rewrite {
+			if sourceStopped && rewriteConfig {
 				return usagef("--rewrite-config cannot be used with --source-stopped, which changes nothing at the source")
 			}
 			source, err := redis.server(args[0])
@@ -35,31 +35,31 @@ after a failover. That also holds with --source-stopped.`,
 				return err
 			}
 			return runImport(c, g, "", func(im *importer.Import) (string, error) {
-				err := im.Finish(c.Context(), source, stopped)
-				return finishedText(im, stopped), err
+				err := im.Finish(c.Context(), source, sourceStopped)
+				return finishedText(im, sourceStopped), err
 			})
 		},
 	}
 	redis.addFlags(command)
-	command.Flags().BoolVar(&stopped, "source-stopped", false,
+	command.Flags().BoolVar(&sourceStopped, "source-stopped", false,
 		"change nothing at the source, because nothing writes to it any more, or it is down")
 	command.Flags().Bool("accept-loss", false, "open the cluster even if it may lack writes of the source")
-	command.Flags().BoolVar(&rewrite, "rewrite-config", false,
+	command.Flags().BoolVar(&rewriteConfig, "rewrite-config", false,
 		"run CONFIG REWRITE at the source, so that it also refuses writes after a restart")
 	return command
 }
 
 // finishedText is the last line of a successful import finish.
 func finishedText(im *importer.Import, sourceStopped bool) string {
-	next := "The source refuses writes until it restarts: switch your programs now"
+	advice := "The source refuses writes until it restarts: switch your programs now"
 	if im.HasSavedRefusal() {
-		next = "The source refuses writes, also after a restart: switch your programs now"
+		advice = "The source refuses writes, also after a restart: switch your programs now"
 	}
 	switch {
 	case sourceStopped:
 		return "The cluster is open. What is written to the source from now on does not reach it"
 	case im.MayLackWrites():
-		return "The cluster is open, but note the warnings above. " + next
+		return "The cluster is open, but note the warnings above. " + advice
 	}
-	return "The cluster has all writes, and is open. " + next
+	return "The cluster has all writes, and is open. " + advice
 }

@@ -30,7 +30,7 @@ func newInitCommand(g *globals) *cobra.Command {
 The node in --server becomes node 1. The other nodes find it by gossip and
 join. The data groups are created as soon as --replicas nodes have joined; then
 every node prints "flotilla: ready". To add nodes later, start them with
---join. Only --shards is for ever: "flotilla settings" changes the rest.
+--join. Only --shards is permanent: "flotilla settings" changes the rest.
 
 The command fails and changes nothing if the cluster exists already.
 

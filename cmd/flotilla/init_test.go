@@ -38,7 +38,7 @@ func TestInitHasTimeWithManyServers(t *testing.T) {
 		code, out, stderr := runCommand(t, "init", "--server", addr+","+addr+","+addr+","+addr)
 		server.Stop()
 		if code != exitOK || out != "cluster c\n" {
-			t.Errorf("exit %d: %s%s", code, out, stderr)
+			t.Errorf("init exits with %d, want success and the cluster ID: %s%s", code, out, stderr)
 		}
 		if f.timeout < admin.CallTimeout/2 {
 			t.Errorf("got a timeout of %v, want at least %v", f.timeout, admin.CallTimeout/2)
@@ -52,14 +52,14 @@ func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 		began := time.Now()
 		code, out, stderr := runCommand(t, "init", "--wait", "--timeout", "1s", "--server", closedPort)
 		if code != exitFailed || out != "" || !strings.Contains(stderr, "timed out waiting for") || !strings.Contains(stderr, closedPort) {
-			t.Errorf("exit %d: %s%s", code, out, stderr)
+			t.Errorf("init exits with %d, want a timeout that names the server: %s%s", code, out, stderr)
 		}
 		if took := time.Since(began); took < time.Second || took > time.Second+admin.InitPollInterval {
 			t.Errorf("waited for %v, want about 1s", took)
 		}
 		for _, args := range [][]string{{"--timeout", "1s"}, {"--wait", "--timeout", "-1s"}} {
 			if code, _, stderr := runCommand(t, append([]string{"init", "--server", closedPort}, args...)...); code != exitUsage {
-				t.Errorf("%v: exit %d: %s", args, code, stderr)
+				t.Errorf("%v: exit %d, want a usage error: %s", args, code, stderr)
 			}
 		}
 	})
@@ -72,10 +72,10 @@ func TestInitWarnsOfNineReplicas(t *testing.T) {
 		flotillav1.RegisterClusterServer(server, new(initServer))
 		go server.Serve(listener)
 		defer server.Stop()
-		for replicas, warns := range map[string]bool{"7": false, "9": true} {
+		for replicas, wantWarning := range map[string]bool{"7": false, "9": true} {
 			code, out, stderr := runCommand(t, "init", "--server", listener.Addr().String(), "--replicas", replicas)
-			if code != exitOK || out != "cluster c\n" || strings.Contains(stderr, "settings set replicas 7") != warns {
-				t.Errorf("%s replicas: exit %d: %s%s", replicas, code, out, stderr)
+			if code != exitOK || out != "cluster c\n" || strings.Contains(stderr, "settings set replicas 7") != wantWarning {
+				t.Errorf("%s replicas: exit %d: %s%s; want success, with a warning: %v", replicas, code, out, stderr, wantWarning)
 			}
 		}
 	})

@@ -52,8 +52,8 @@ type closedJSON struct {
 }
 
 func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
-	c, closed := report.ClosedOf(s, time.Now())
-	if !closed {
+	c, isClosed := report.ClosedOf(s, time.Now())
+	if !isClosed {
 		return nil
 	}
 	return &closedJSON{Reason: strings.ToLower(c.Reason.String()), Name: c.Name, LagMs: c.Lag.Milliseconds()}
@@ -199,7 +199,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 			since := time.Now().Add(-report.TxnWaited(w)).UTC().Format(time.RFC3339)
 			return txnWaitJSON{Group: w.Group, ForGroup: w.ForGroup, Decided: w.Decided, Count: w.Count, Keys: w.Keys, Since: since}
 		}),
-		BackedUp:         backedUp(s),
+		BackedUp:         lastBackupText(s),
 		Verification:     report.VerificationOf(s),
 		Closed:           toClosedJSON(s),
 		FailuresSurvived: health.Survival.Failures,
@@ -211,7 +211,7 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 
 func toMoveJSON(m *flotillav1.Move) moveJSON {
 	return moveJSON{ID: m.Id, Shard: m.Shard, From: m.From, To: m.To, Phase: m.Phase, WaitingFor: m.WaitingFor,
-		BytesDone: m.BytesDone, BytesTotal: m.BytesTotal, BytesPerS: rate(m, time.Now()), PauseUs: m.PauseUs, Verified: m.Verified, Started: m.Started, Ended: m.Ended, Reason: m.Reason}
+		BytesDone: m.BytesDone, BytesTotal: m.BytesTotal, BytesPerS: bytesPerSecond(m, time.Now()), PauseUs: m.PauseUs, Verified: m.Verified, Started: m.Started, Ended: m.Ended, Reason: m.Reason}
 }
 
 func toNodeJSON(n *flotillav1.NodeStatus) nodeJSON {

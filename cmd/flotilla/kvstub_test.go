@@ -22,20 +22,22 @@ type kvStub struct {
 	// mu guards the fields below.
 	mu    sync.Mutex
 	items map[string]*flotillav1.Result
-	// old holds each key's value before its last write.
-	old        map[string]*flotillav1.Result
+	// previous holds each key's value before its last write.
+	previous   map[string]*flotillav1.Result
 	writeCount uint64
 	reads      int
 	// If stale is true, every twentieth read returns the key's previous value.
 	stale bool
-	code  flotillav1.Code
+	// code is the code of all responses. Operations run only if it is OK.
+	code flotillav1.Code
 
-	watched []*flotillav1.WatchFrom
+	// watchStarts records where each watch has asked to start.
+	watchStarts []*flotillav1.WatchFrom
 }
 
 func newKVStub(t *testing.T, options ...grpc.ServerOption) *kvStub {
 	listener := loopback.Listen(t, loopback.Any)
-	s := &kvStub{addr: listener.Addr().String(), items: make(map[string]*flotillav1.Result), old: make(map[string]*flotillav1.Result)}
+	s := &kvStub{addr: listener.Addr().String(), items: make(map[string]*flotillav1.Result), previous: make(map[string]*flotillav1.Result)}
 	server := grpc.NewServer(options...)
 	flotillav1.RegisterKVServer(server, s)
 	flotillav1.RegisterClusterServer(server, s)
@@ -98,7 +100,7 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 	case *flotillav1.Op_Get:
 		s.reads++
 		if s.stale && s.reads%20 == 0 {
-			return lookUp(s.old, o.Get.GetKey())
+			return lookUp(s.previous, o.Get.GetKey())
 		}
 		return lookUp(s.items, o.Get.GetKey())
 	case *flotillav1.Op_Put:
@@ -110,7 +112,7 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 		return s.write(o.Put.GetKey(), o.Put.GetValue())
 	case *flotillav1.Op_Delete:
 		previous := lookUp(s.items, o.Delete.GetKey())
-		s.old[string(o.Delete.GetKey())] = previous
+		s.previous[string(o.Delete.GetKey())] = previous
 		delete(s.items, string(o.Delete.GetKey()))
 		return previous
 	case *flotillav1.Op_Incr:
@@ -134,7 +136,7 @@ func (s *kvStub) do(op *flotillav1.Op) *flotillav1.Result {
 
 func (s *kvStub) write(key, value []byte) *flotillav1.Result {
 	s.writeCount++
-	s.old[string(key)] = lookUp(s.items, key)
+	s.previous[string(key)] = lookUp(s.items, key)
 	s.items[string(key)] = &flotillav1.Result{Value: value, Version: s.writeCount}
 	return &flotillav1.Result{Version: s.writeCount}
 }

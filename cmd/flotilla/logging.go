@@ -54,14 +54,14 @@ func plainErrors(_ []string, a slog.Attr) slog.Attr {
 // stderr, and a server must never block on that.
 func captureLibraries(w io.Writer) {
 	log.SetOutput(w)
-	info, warning, failure := io.Discard, io.Discard, io.Discard // Each writer also receives the more severe messages.
+	infoLog, warningLog, errorLog := io.Discard, io.Discard, io.Discard // Each writer also receives the more severe messages.
 	switch strings.ToLower(os.Getenv("GRPC_GO_LOG_SEVERITY_LEVEL")) {
 	case "info":
-		info = w
+		infoLog = w
 	case "warning":
-		warning = w
+		warningLog = w
 	default:
-		failure = w
+		errorLog = w
 	}
-	grpclog.SetLoggerV2(grpclog.NewLoggerV2(info, warning, failure))
+	grpclog.SetLoggerV2(grpclog.NewLoggerV2(infoLog, warningLog, errorLog))
 }

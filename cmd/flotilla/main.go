@@ -3,16 +3,16 @@
 //
 // These terms occur in many files:
 //
-//   - An order is an operator's request that changes the cluster, such as draining a node.
+//   - An order (report.Order) is an operator's request that changes the cluster, such as draining a node.
 //   - A location is the directory or S3 prefix that holds backups. A record describes one backup there, or one
 //     interval of an archive.
 //   - An archive stores the cluster's writes at a location continuously, so that any point in time can be restored.
 //   - A standby is a second cluster that applies an archive. A take-over makes it serve in place of its primary.
 //   - A virtual etcd, or just "an etcd", is a key space inside Flotilla that etcd clients use like an etcd cluster.
 //   - A concern is a problem or a warning about the cluster's health.
-//   - A foresight is the result of a dry run: the shards, replicas and leaders that a change would move.
+//   - A foresight (flotillav1.Foresight) is the result of a dry run: the shards, replicas and leaders that a change would move.
 //
-// In tests, to found a cluster is to start its nodes and initialize it.
+// In tests, the method Found founds a cluster: it starts the nodes and initializes the cluster.
 package main
 
 import (

@@ -32,7 +32,7 @@ run "flotilla shard unpin", move the shard again, or remove the group.`,
   flotilla move wait`,
 		Args: checkArgs,
 	}
-	dry := dryRunFlag(move)
+	dryRun := dryRunFlag(move)
 	move.RunE = func(c *cobra.Command, args []string) error {
 		shard, err := parseNumber("SHARD", args[0])
 		if err != nil {
@@ -45,11 +45,11 @@ run "flotilla shard unpin", move the shard again, or remove the group.`,
 		if group == 0 {
 			return usagef("GROUP 0 does not exist; to let the planner place the shard, use flotilla shard unpin")
 		}
-		order := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: group}
-		if *dry {
-			return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: order}, DryRun: true}, nil)
+		request := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: group}
+		if *dryRun {
+			return changeCluster(c, g, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_MoveShard{MoveShard: request}, DryRun: true}, nil)
 		}
-		response, err := g.cluster.MoveShard(c.Context(), order)
+		response, err := g.cluster.MoveShard(c.Context(), request)
 		if err != nil {
 			return err
 		}
@@ -129,15 +129,15 @@ func printMoves(out io.Writer, moves []*flotillav1.Move) error {
 
 // rateText returns a move's rate, or "" if it is not known.
 func rateText(m *flotillav1.Move, now time.Time) string {
-	if r := rate(m, now); r > 0 {
+	if r := bytesPerSecond(m, now); r > 0 {
 		return fmt.Sprintf(" at %s/s", bytesize.Text(r))
 	}
 	return ""
 }
 
-// rate returns the average bytes per second that a move has copied. It returns -1 if the move has ended, is
+// bytesPerSecond returns the average bytes per second that a move has copied. It returns -1 if the move has ended, is
 // verifying its copy, or began less than a second ago.
-func rate(m *flotillav1.Move, now time.Time) int64 {
+func bytesPerSecond(m *flotillav1.Move, now time.Time) int64 {
 	began, err := time.Parse(time.RFC3339, cmp.Or(m.Begun, m.Started))
 	took := now.Sub(began)
 	if err != nil || m.Ended != "" || m.Phase == "verifying" || m.BytesDone <= 0 || took < time.Second {
@@ -182,7 +182,7 @@ move is ignored if it had not started or if its shard has moved since.`,
 				ids = append(ids, id)
 			}
 			ctx := c.Context()
-			if err := notNegative("--timeout", timeout); err != nil {
+			if err := checkNotNegative("--timeout", timeout); err != nil {
 				return err
 			}
 			if timeout > 0 {
@@ -200,70 +200,70 @@ move is ignored if it had not started or if its shard has moved since.`,
 // waitMoves waits for the moves with the given IDs. Without IDs, it waits until no move is in progress or planned.
 func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) error {
 	defer view.clear()
-	seen := make(map[uint64]bool)
+	awaited := make(map[uint64]bool)
 	for {
 		moves, planned, err := g.cluster.Moves(ctx, false)
 		if err != nil {
 			return err
 		}
-		left, err := movesLeft(moves, ids)
-		if err != nil || len(left) == 0 && len(ids) > 0 {
+		unfinished, err := unfinishedMoves(moves, ids)
+		if err != nil || len(unfinished) == 0 && len(ids) > 0 {
 			return err
 		}
-		for _, m := range left {
-			seen[m.Id] = true
+		for _, m := range unfinished {
+			awaited[m.Id] = true
 		}
-		if len(left) == 0 && planned == 0 {
-			return checkCompleted(moves, seen)
+		if len(unfinished) == 0 && planned == 0 {
+			return checkCompleted(moves, awaited)
 		}
 		view.refresh(ctx, g)
-		view.draw(report.Each(left, moveLine)...)
+		view.draw(report.Each(unfinished, moveLine)...)
 		select {
 		case <-ctx.Done():
-			if len(left) == 0 {
+			if len(unfinished) == 0 {
 				return fmt.Errorf("stopped waiting: %d shards are still waiting for a move to start; flotilla status says why", planned)
 			}
-			return fmt.Errorf("stopped waiting: %d moves are not complete; the first is %s", len(left), describeMove(left[0]))
+			return fmt.Errorf("stopped waiting: %d moves are not complete; the first is %s", len(unfinished), describeMove(unfinished[0]))
 		case <-time.After(pollInterval):
 		}
 	}
 }
 
-// movesLeft returns the moves to wait for: those with ids, or all that have not ended.
-func movesLeft(moves []*flotillav1.Move, ids []uint64) (left []*flotillav1.Move, err error) {
-	known := make(map[uint64]*flotillav1.Move, len(moves))
+// unfinishedMoves returns the moves to wait for: those with ids, or all that have not ended.
+func unfinishedMoves(moves []*flotillav1.Move, ids []uint64) (unfinished []*flotillav1.Move, err error) {
+	moveByID := make(map[uint64]*flotillav1.Move, len(moves))
 	for _, m := range moves {
-		known[m.Id] = m
+		moveByID[m.Id] = m
 		if len(ids) == 0 && m.Ended == "" {
-			left = append(left, m)
+			unfinished = append(unfinished, m)
 		}
 	}
 	for _, id := range ids {
-		m := known[id]
+		m := moveByID[id]
 		switch {
 		case m == nil:
 			return nil, fmt.Errorf("no move %d: only recent moves are kept, see flotilla move list", id)
 		case m.Ended == "":
-			left = append(left, m)
+			unfinished = append(unfinished, m)
 		case !isDone(m):
 			return nil, fmt.Errorf("move %d did not complete: it is %s", id, m.Phase)
 		}
 	}
-	return left, nil
+	return unfinished, nil
 }
 
 // isDone reports whether a move has completed. After flotilla move finish, it is done without being verified.
 func isDone(m *flotillav1.Move) bool { return m.Verified || m.Phase == "done" }
 
 // checkCompleted returns an error if a move had started but did not complete, unless a later move of the same shard
-// replaced it. It checks only the moves whose IDs are in the set seen.
-func checkCompleted(moves []*flotillav1.Move, seen map[uint64]bool) error {
+// replaced it. It checks only the moves whose IDs are in the set awaited.
+func checkCompleted(moves []*flotillav1.Move, awaited map[uint64]bool) error {
 	lastMoveOfShard := make(map[uint64]uint64)
 	for _, m := range moves {
 		lastMoveOfShard[m.Shard] = max(lastMoveOfShard[m.Shard], m.Id)
 	}
 	for _, m := range moves {
-		if seen[m.Id] && m.Begun != "" && !isDone(m) && lastMoveOfShard[m.Shard] == m.Id {
+		if awaited[m.Id] && m.Begun != "" && !isDone(m) && lastMoveOfShard[m.Shard] == m.Id {
 			return fmt.Errorf("move %d did not complete: it is %s", m.Id, m.Phase)
 		}
 	}
@@ -317,13 +317,13 @@ backup. Then run this command, which deletes the old copies for good.`,
 		Example: "  flotilla move finish 12 --accept-loss",
 		Args:    checkArgs,
 	}
-	accept := command.Flags().Bool("accept-loss", false, "delete the old copies, although they may be the only right ones")
+	acceptLoss := command.Flags().Bool("accept-loss", false, "delete the old copies, although they may be the only right ones")
 	command.RunE = func(c *cobra.Command, args []string) error {
 		id, err := parseNumber("ID", args[0])
 		if err != nil {
 			return err
 		}
-		if !*accept {
+		if !*acceptLoss {
 			return fmt.Errorf("nothing was changed; add --accept-loss to delete the old copies of move %d, "+
 				"which may be the only right ones", id)
 		}

@@ -34,7 +34,7 @@ func TestMovesSayHowFastTheyGo(t *testing.T) {
 	} {
 		other := &flotillav1.Move{Phase: m.Phase, BytesDone: m.BytesDone, BytesTotal: m.BytesTotal, Started: m.Started}
 		change(other)
-		if rate(other, now) != -1 || rateText(other, now) != "" {
+		if bytesPerSecond(other, now) != -1 || rateText(other, now) != "" {
 			t.Errorf("%+v: got the rate %q, want none", other, rateText(other, now))
 		}
 	}
@@ -69,13 +69,13 @@ func TestTheProgressBarErasesItsLines(t *testing.T) {
 	b := &bar{out: &out}
 	b.show([]string{"a", "b"})
 	out.Reset()
-	b.show(make([]string, barLines+3))
-	if got := out.String(); strings.Count(got, eraseLine) != 2 || !strings.Contains(got, "and 3 more") || !strings.HasPrefix(strings.TrimPrefix(got, eraseLine+eraseLine), noWrap) || !strings.HasSuffix(got, wrap) {
+	b.show(make([]string, barLinesMax+3))
+	if got := out.String(); strings.Count(got, eraseLine) != 2 || !strings.Contains(got, "and 3 more") || !strings.HasPrefix(strings.TrimPrefix(got, eraseLine+eraseLine), disableWrap) || !strings.HasSuffix(got, enableWrap) {
 		t.Errorf("got %q, want two erased lines and then a truncated list without wrapping", got)
 	}
 	out.Reset()
 	b.clear()
-	if strings.Count(out.String(), eraseLine) != barLines+1 {
+	if strings.Count(out.String(), eraseLine) != barLinesMax+1 {
 		t.Errorf("got %q from clear, want all lines erased", out.String())
 	}
 	(&bar{}).show([]string{"nobody sees it"})
@@ -84,37 +84,38 @@ func TestTheProgressBarErasesItsLines(t *testing.T) {
 func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, cluster.Shape{Shards: 2, Groups: 2})
-		c.must("settings set balancing off", "settings set copy-rate 1MiB", "put {row} original")
+		c.mustRun("settings set balancing off", "settings set copy-rate 1MiB", "put {row} original")
 		kv := c.Client()
 		for i := range 20 {
 			key := fmt.Sprint("{row}", i)
 			_, err := kv.Put(t.Context(), key, bitrot.Value(key, 200<<10))
 			c.noError(err)
 		}
-		shard, from := c.Locate("{row}")
-		to := 2 + 3 - from
-		order, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: to})
+		shard, sourceGroup := c.Locate("{row}")
+		// The groups are 2 and 3, so this names the other one.
+		targetGroup := 2 + 3 - sourceGroup
+		response, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: targetGroup})
 		c.noError(err)
-		finish := fmt.Sprint("move finish ", order.MoveId)
+		finish := fmt.Sprint("move finish ", response.MoveId)
 		c.expect(finish+" --accept-loss", exitFailed, "does not serve")
 		c.expect("move finish 9999 --accept-loss", exitFailed, "there is no move 9999")
 
 		// Once the move shows a rate, the first key has been copied. The others take a few more seconds.
 		c.await("move list", "B/s", true)
 		c.Stop(0)
-		bitrot.Edit(t, c.Nodes[0].DataDir, to, bitrot.Replacing("original", "tampered"))
+		bitrot.Edit(t, c.Nodes[0].DataDir, targetGroup, bitrot.Replacing("original", "tampered"))
 		c.Start(0)
 		c.WaitReady(0)
 		c.await("status", "flotilla move finish", true)
 		c.awaitConcern(concern.MoveHeld, report.Warning)
 		c.expect(finish, exitFailed, "nothing was changed")
-		c.must("put {row} original", finish+" --accept-loss")
-		c.expect(fmt.Sprint("move wait ", order.MoveId), exitOK, "")
+		c.mustRun("put {row} original", finish+" --accept-loss")
+		c.expect(fmt.Sprint("move wait ", response.MoveId), exitOK, "")
 		c.await("status", "flotilla move finish", false)
-		if m := c.WaitMove(order.MoveId); m.Verified {
+		if m := c.WaitMove(response.MoveId); m.Verified {
 			t.Errorf("a forced move counts as verified: %v", m)
 		}
 		c.expect("get {row}", exitOK, "original")
-		c.must(finish+" --accept-loss", "verify")
+		c.mustRun(finish+" --accept-loss", "verify")
 	})
 }

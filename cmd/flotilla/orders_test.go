@@ -16,16 +16,16 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/orders"
 )
 
-// losingCluster is a fake cluster that records the stamp of each attempt to send an order. A stamp identifies the
-// order, so that it takes effect only once. The cluster rejects the first attempt because its stamp has no sequence
-// number yet, and loses the response to the second.
-type losingCluster struct {
+// lossyCluster is a fake cluster that records the stamp of each attempt to send an order (an operator's request for a
+// change). A stamp identifies the order, so that it takes effect only once. The cluster rejects the first attempt
+// because its stamp has no sequence number yet, and loses the response to the second.
+type lossyCluster struct {
 	flotillav1.UnimplementedAccessServer
 	mu     sync.Mutex // mu guards stamps.
 	stamps []orders.Stamp
 }
 
-func (c *losingCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (
+func (c *lossyCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequest) (
 	*flotillav1.ChangeAccessResponse, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -44,7 +44,7 @@ func (c *losingCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAc
 // order.
 func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
 	for _, line := range []string{"user set app off", "user delete app", "access enforce --off"} {
-		c, server := new(losingCluster), grpc.NewServer()
+		c, server := new(lossyCluster), grpc.NewServer()
 		flotillav1.RegisterAccessServer(server, c)
 		var addrs []string
 		for range 2 {
@@ -58,10 +58,10 @@ func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
 		code, _, stderr := runCommand(t, append(strings.Fields(line), "--server", strings.Join(addrs, ","))...)
 		server.Stop()
 		if code != exitOK || !strings.Contains(stderr, "no confirmation from n4 and n5") {
-			t.Fatalf("%s: exit %d: %s", line, code, stderr)
+			t.Fatalf("%s: exit %d, want success and a warning about n4 and n5: %s", line, code, stderr)
 		}
-		numbered := orders.Stamp{ID: c.stamps[0].ID, Numbered: true, After: 7}
-		if !slices.Equal(c.stamps, []orders.Stamp{{ID: numbered.ID}, numbered, numbered}) || numbered.ID == 0 {
+		numberedStamp := orders.Stamp{ID: c.stamps[0].ID, Numbered: true, After: 7}
+		if !slices.Equal(c.stamps, []orders.Stamp{{ID: numberedStamp.ID}, numberedStamp, numberedStamp}) || numberedStamp.ID == 0 {
 			t.Errorf("%s: got the stamps %+v, want one ID, with the number 7 from the second attempt on", line, c.stamps)
 		}
 	}

@@ -32,7 +32,7 @@ func newPlanCommand(g *globals) *cobra.Command {
 		Short: "Show what a change would move, without changing anything",
 		Long: `Show which shards, replicas and leaders would move if nodes joined or failed, a
 node were drained, or groups were added or removed, and how many bytes would be
-copied. Nothing is changed. New nodes are assumed to be like the usual node.
+copied. Nothing is changed. New nodes are assumed to be like a typical node of the cluster.
 
 --what-if is required. --add-nodes and --lose can be combined with each other
 and with one of --drain, --add-groups and --remove-group.`,
@@ -44,7 +44,7 @@ and with one of --drain, --add-groups and --remove-group.`,
 	flags := plan.Flags()
 	whatIf := flags.Bool("what-if", false, "required: the other flags describe a change that is only assumed")
 	flags.Uint8Var(&f.addNodes, "add-nodes", 0, "assume that this many nodes join")
-	flags.StringSliceVar(&f.zones, "zone", nil, "zones of the nodes in --add-nodes, in order; the last one counts for the rest")
+	flags.StringSliceVar(&f.zones, "zone", nil, "zones of the nodes in --add-nodes, in order; the last one applies to the rest")
 	flags.StringSliceVar(&f.lose, "lose", nil, "assume that these nodes (ids or names) fail for good")
 	flags.StringSliceVar(&f.drain, "drain", nil, "assume that this `NODE` (id or name) is drained")
 	flags.Uint16Var(&f.addGroups, "add-groups", 0, "assume that this many groups are added")
@@ -165,13 +165,13 @@ type leaderChangeJSON struct {
 }
 
 func toForesightJSON(f *flotillav1.Foresight) foresightJSON {
-	id := func(n uint64) uint64 { return n }
+	identity := func(n uint64) uint64 { return n }
 	return foresightJSON{
 		Shards: report.Each(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON {
 			return shardChangeJSON{s.Shard, s.From, s.To, s.Bytes}
 		}),
 		Replicas: report.Each(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
-			return replicaChangeJSON{r.Group, report.Each(r.Before, id), report.Each(r.After, id), r.Bytes}
+			return replicaChangeJSON{r.Group, report.Each(r.Before, identity), report.Each(r.After, identity), r.Bytes}
 		}),
 		Leaders:     report.Each(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
 		WaitingFor:  report.Each(f.WaitingFor, plainText),
@@ -256,15 +256,15 @@ func printShardChanges(out io.Writer, shards []*flotillav1.ShardChange) error {
 	shardsByRoute := make(map[route][]uint64)
 	var routes []route
 	for _, s := range shards {
-		w := route{s.From, s.To}
-		if shardsByRoute[w] == nil {
-			routes = append(routes, w)
+		r := route{s.From, s.To}
+		if shardsByRoute[r] == nil {
+			routes = append(routes, r)
 		}
-		shardsByRoute[w] = append(shardsByRoute[w], s.Shard)
+		shardsByRoute[r] = append(shardsByRoute[r], s.Shard)
 	}
 	t := newTable(out, "from group", "to group", "shards")
-	for _, w := range routes {
-		t.row(w.from, w.to, idsText(shardsByRoute[w]))
+	for _, r := range routes {
+		t.row(r.from, r.to, idsText(shardsByRoute[r]))
 	}
 	return t.flush()
 }

@@ -53,19 +53,19 @@ func cannedServer(t *testing.T, response string, keepOpen bool) string {
 // TestWrongPorts checks that a command that is given the wrong port says which port it seems to be.
 func TestWrongPorts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		web := func() *httptest.Server {
+		newWebServer := func() *httptest.Server {
 			return &httptest.Server{Listener: loopback.Listen(t, loopback.Any), Config: &http.Server{
 				Handler: http.NotFoundHandler(), ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)}}
 		}
-		page, secure := web(), web()
-		page.Start()
-		defer page.Close()
-		secure.StartTLS()
-		defer secure.Close()
+		httpServer, httpsServer := newWebServer(), newWebServer()
+		httpServer.Start()
+		defer httpServer.Close()
+		httpsServer.StartTLS()
+		defer httpsServer.Close()
 		for name, test := range map[string]struct{ server, want string }{
 			"Redis":           {cannedServer(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
-			"HTTP":            {page.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
-			"HTTP over TLS":   {secure.Listener.Addr().String(), "an HTTP port"},
+			"HTTP":            {httpServer.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
+			"HTTP over TLS":   {httpsServer.Listener.Addr().String(), "an HTTP port"},
 			"gossip":          {cannedServer(t, "", false), "the gossip port"},
 			"another program": {cannedServer(t, "220 mail.example ESMTP\r\n", true), "another program"},
 			"nobody":          {closedPort, "no node is running at"},
@@ -88,7 +88,7 @@ func TestAServerWithAnInvalidHostName(t *testing.T) {
 	for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
 		code, out, stderr := runCommand(t, append(command, "--server", "no such host:7000")...)
 		if code == exitOK || out != "" || strings.Count(stderr, "\n") != 1 || !strings.Contains(stderr, "is not a host name") {
-			t.Errorf("%s: exit %d, %q, %q", command[0], code, out, stderr)
+			t.Errorf("%s: exit %d, stdout %q, stderr %q; want one line about the host name", command[0], code, out, stderr)
 		}
 	}
 }
@@ -100,7 +100,7 @@ func TestSilentServer(t *testing.T) {
 		for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "200ms"}} {
 			code, _, stderr := runCommand(t, append(command, "--server", silent)...)
 			if code != exitFailed || !strings.Contains(stderr, "accepts connections but does not answer") || strings.Contains(stderr, "TLS") {
-				t.Errorf("%s: exit %d, %q", command[0], code, stderr)
+				t.Errorf("%s: exit %d, %q; want a failure that says that the server does not respond", command[0], code, stderr)
 			}
 		}
 		// The command falls back to the other servers.
@@ -108,10 +108,10 @@ func TestSilentServer(t *testing.T) {
 		for _, command := range [][]string{{"config", "show"}, {"put", "k", "v"}} {
 			began := time.Now()
 			if _, _, stderr := runCommand(t, append(command, "--server", silent+","+closedPort+","+s.addr)...); strings.Contains(stderr, "does not answer") {
-				t.Errorf("%s with one server of three: %q", command[0], stderr)
+				t.Errorf("%s with one working server of three: got %q, want it to use that server", command[0], stderr)
 			}
 			if took := time.Since(began); took > 2*admin.ConnectTimeout {
-				t.Errorf("%s with one server of three took %v", command[0], took)
+				t.Errorf("%s with one working server of three took %v, want at most two connect timeouts", command[0], took)
 			}
 		}
 	})

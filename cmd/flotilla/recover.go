@@ -55,10 +55,10 @@ first with "flotilla config recover".`,
 	}
 	from := command.Flags().String("from", "", "continue from the replica on this `NODE` (id or name) instead of the one with the latest log")
 	all := command.Flags().Bool("all", false, "recover all groups that have lost their majority")
-	accept := command.Flags().Bool("accept-loss", false, "recover the groups, and accept that writes may be lost")
+	acceptLoss := command.Flags().Bool("accept-loss", false, "recover the groups, and accept that writes may be lost")
 	command.RunE = func(c *cobra.Command, args []string) error {
 		r := groupRecovery{globals: g, out: c.OutOrStdout(), stderr: c.ErrOrStderr()}
-		if err := r.choose(c.Context(), args, *all); err != nil {
+		if err := r.selectGroups(c.Context(), args, *all); err != nil {
 			return err
 		}
 		if *from != "" {
@@ -72,7 +72,7 @@ first with "flotilla config recover".`,
 		if err != nil {
 			return err
 		}
-		if !*accept {
+		if !*acceptLoss {
 			return nothingChanged(recoveries)
 		}
 		return r.recover(c.Context(), recoveries)
@@ -90,8 +90,8 @@ type groupRecovery struct {
 	stderr   io.Writer
 }
 
-// choose selects the named groups. With --all, it selects every group without a leader.
-func (r *groupRecovery) choose(ctx context.Context, names []string, all bool) error {
+// selectGroups selects the named groups. With --all, it selects every group without a leader.
+func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bool) error {
 	switch {
 	case all && len(names) > 0:
 		return usagef("want either GROUP or --all")
@@ -163,7 +163,7 @@ func nothingChanged(recoveries []*flotillav1.Recovery) error {
 	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
 }
 
-// recover recovers each group from the replica that inspect found. It tries all groups, and fails if any requested
+// recover recovers each group from the replica that the method inspect has found. It tries all groups, and fails if any requested
 // group could not start its recovery.
 func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Recovery) error {
 	fmt.Fprintln(r.out)
@@ -187,8 +187,8 @@ func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Re
 	return nil
 }
 
-func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup, dry bool) (*flotillav1.Recovery, error) {
-	change := &flotillav1.ChangeClusterRequest{DryRun: dry, Change: &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: r}}
+func requestRecovery(ctx context.Context, g *globals, r *flotillav1.RecoverGroup, dryRun bool) (*flotillav1.Recovery, error) {
+	change := &flotillav1.ChangeClusterRequest{DryRun: dryRun, Change: &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: r}}
 	response, err := admin.Call(ctx, &g.cluster, flotillav1.ClusterClient.ChangeCluster, change)
 	return response.GetRecovery(), err
 }
@@ -198,15 +198,15 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	fmt.Fprintf(out, "remaining replicas of group %d:\n", r.GetGroup())
 	t := newTable(out, "node", "replica", "last entry", "of term", "known committed", "log")
 	var chosen *flotillav1.LocalReplica
-	for _, l := range r.GetReplicas() {
-		log := "complete"
-		if l.GetSuspect() {
-			log = "damaged"
+	for _, replica := range r.GetReplicas() {
+		logState := "complete"
+		if replica.GetSuspect() {
+			logState = "damaged"
 		}
-		if l.GetNodeId() == r.GetNode() {
-			chosen = l
+		if replica.GetNodeId() == r.GetNode() {
+			chosen = replica
 		}
-		t.row(l.GetNodeId(), l.GetReplicaId(), l.GetLastIndex(), l.GetLastTerm(), l.GetCommit(), log)
+		t.row(replica.GetNodeId(), replica.GetReplicaId(), replica.GetLastIndex(), replica.GetLastTerm(), replica.GetCommit(), logState)
 	}
 	if err := t.flush(); err != nil {
 		return err
@@ -221,14 +221,14 @@ func printRecovery(out io.Writer, r *flotillav1.Recovery) error {
 	if chosen.GetSuspect() {
 		fmt.Fprintf(&b, "- the log on node %d is damaged: entries in the middle or at the end are missing\n", r.GetNode())
 	}
-	for _, l := range r.GetReplicas() {
+	for _, replica := range r.GetReplicas() {
 		switch {
-		case l.GetDifferent():
+		case replica.GetDifferent():
 			fmt.Fprintf(&b, "- the data on node %d differs from what a majority had: "+
-				"a group that continues from there keeps the wrong values\n", l.GetNodeId())
-		case l.GetDamaged():
+				"a group that continues from there keeps the wrong values\n", replica.GetNodeId())
+		case replica.GetDamaged():
 			fmt.Fprintf(&b, "- a part of the data on node %d is unreadable: a group that continues from there deletes the keys "+
-				"in that part. If other records are affected, it stays damaged; see flotilla group recover --help\n", l.GetNodeId())
+				"in that part. If other records are affected, it stays damaged; see flotilla group recover --help\n", replica.GetNodeId())
 		}
 	}
 	if chosen.GetDamaged() && len(r.GetReplicas()) > 1 {

@@ -55,7 +55,7 @@ func (b *brokenCluster) ChangeCluster(_ context.Context, r *flotillav1.ChangeClu
 func TestRecoverSeveralGroups(t *testing.T) {
 	for _, test := range []struct {
 		leaderless []uint64
-		empty      uint64
+		emptyGroup uint64
 		args       string
 		code       int
 		recovered  []uint64
@@ -78,14 +78,14 @@ func TestRecoverSeveralGroups(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		b := &brokenCluster{leaderless: test.leaderless, emptyGroup: test.empty}
+		b := &brokenCluster{leaderless: test.leaderless, emptyGroup: test.emptyGroup}
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, b)
 		go server.Serve(listener)
 		code, out, stderr := runCommand(t, append([]string{"group", "recover", "--server", listener.Addr().String()}, strings.Fields(test.args)...)...)
 		server.Stop()
 		if code != test.code || !slices.Equal(b.recovered, test.recovered) || !strings.Contains(out+stderr, test.wantOutput) {
-			t.Errorf("%s of %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.wantOutput, out, stderr)
+			t.Errorf("%s with the leaderless groups %d: exit %d, recovered %d, want %d, %d and %q:\n%s%s", test.args, test.leaderless, code, b.recovered, test.code, test.recovered, test.wantOutput, out, stderr)
 		}
 	}
 }

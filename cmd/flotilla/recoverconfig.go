@@ -23,7 +23,7 @@ can bring a lost node back, do that instead: the group then continues by itself
 and loses nothing.
 
 The command works offline, on the data directories of stopped nodes. So the
-whole cluster is down from step 1 to step 5, also the groups that still have
+whole cluster is down from step 1 to step 5, including the groups that still have
 their majority.
 
  1. Stop all remaining nodes.
@@ -49,9 +49,9 @@ the mistake before step 5, repeat step 4 with --instead.`,
 		Args: checkArgs,
 	}
 	dir := command.Flags().String("data-dir", "", "`DIR` with the data of a stopped node (required)")
-	accept := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
+	acceptLoss := command.Flags().Bool("accept-loss", false, "continue the config group from this node, and accept that decisions may be lost")
 	useDamaged := command.Flags().Bool("use-damaged", false, "with --accept-loss, continue from this node although its state is damaged")
-	follow := command.Flags().String("follow", "", "make this node follow the recovery on another node; --accept-loss printed the `VALUE` there")
+	follow := command.Flags().String("follow", "", "make this node follow the recovery on another node; use the `VALUE` that --accept-loss printed there")
 	instead := command.Flags().Bool("instead", false, "with --follow, give up another recovery for which this node was prepared by mistake")
 	lastEntry := command.Flags().String("last-entry", "", "with --follow, refuse if this node has a later entry than `TERM:INDEX`, the last one of the recovered node")
 	if err := command.MarkFlagRequired("data-dir"); err != nil {
@@ -84,24 +84,24 @@ the mistake before step 5, repeat step 4 with --instead.`,
 			return err
 		}
 		printRemains(out, remains)
-		if !*accept && remains.Replica == 0 {
+		if !*acceptLoss && remains.Replica == 0 {
 			return errors.New("nothing was changed; this node has no replica of the config group: use the data directory of a node that has one")
 		}
-		if !*accept && remains.Follow != "" {
+		if !*acceptLoss && remains.Follow != "" {
 			return errors.New("nothing was changed; the config group was already recovered from this node: use --accept-loss again only if it has lost its majority since")
 		}
-		if !*accept && remains.Damaged {
+		if !*acceptLoss && remains.Damaged {
 			return fmt.Errorf("nothing was changed; if no node has a whole replica, copy the data directory, "+
 				"and use --accept-loss --use-damaged to continue the config group from node %s", remains.Name)
 		}
-		if !*accept {
+		if !*acceptLoss {
 			return fmt.Errorf("nothing was changed; add --accept-loss to continue the config group from node %s", remains.Name)
 		}
 		recoverConfig := node.RecoverConfig
 		if *useDamaged && remains.Damaged {
 			recoverConfig = node.RecoverDamagedConfig
-			// With 0:0 as the last entry, a node with an intact replica refuses to follow unless the operator
-			// insists.
+			// The printed command then names 0:0 as the last entry. So a node with an intact replica refuses to follow this
+			// recovery, unless the operator leaves out --last-entry.
 			remains.LastTerm, remains.Last = 0, 0
 		}
 		followValue, err := recoverConfig(*dir)

@@ -12,7 +12,7 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(3, smallShape)
 		c.Stop(2)
-		c.must("user set late on")
+		c.mustRun("user set late on")
 		c.Stop(1)
 		c.Stop(0)
 		commandFor := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
@@ -24,14 +24,14 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 		c.expect(commandFor(0)+staleFlags+" --last-entry 1:2x", exitUsage, "TERM:INDEX")
 		latestFlags := recoverFrom(0)
 		c.expect(commandFor(0)+staleFlags+" --instead", exitFailed, "has a later log")
-		c.must(commandFor(2)+latestFlags+" --instead", commandFor(2)+latestFlags, commandFor(0)+latestFlags)
+		c.mustRun(commandFor(2)+latestFlags+" --instead", commandFor(2)+latestFlags, commandFor(0)+latestFlags)
 	})
 }
 
 func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.must("put key value", "user set kept on")
+		c.mustRun("put key value", "user set kept on")
 		c.Stop(0)
 		bitrot.Edit(t, c.Nodes[0].DataDir, 1, (*statestore.Replica).MarkDifferent)
 		c.Start(0)
@@ -41,12 +41,12 @@ func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 		c.expect(line, exitFailed, "use --accept-loss --use-damaged")
 		c.expect(line+" --use-damaged", exitFailed, "nothing was changed")
 		c.expect(line+" --accept-loss", exitFailed, "add --use-damaged")
-		c.must(line + " --accept-loss --use-damaged")
+		c.mustRun(line + " --accept-loss --use-damaged")
 		c.Start(0)
 		c.WaitReady(0)
 		c.expect("get key", exitOK, "value")
 		c.expect("user list", exitOK, "kept")
-		c.must("verify")
+		c.mustRun("verify")
 	})
 }
 
@@ -60,8 +60,8 @@ func TestAnIntactReplicaDoesNotFollowADamagedOne(t *testing.T) {
 			bitrot.Edit(t, c.Nodes[node].DataDir, 1, (*statestore.Replica).MarkDifferent)
 		}
 		commandFor := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
-		follow := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(0)+" --accept-loss --use-damaged", exitOK, ""))
-		c.must(commandFor(1) + follow)
-		c.expect(commandFor(2)+follow, exitFailed, "has a whole replica")
+		followFlags := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(0)+" --accept-loss --use-damaged", exitOK, ""))
+		c.mustRun(commandFor(1) + followFlags)
+		c.expect(commandFor(2)+followFlags, exitFailed, "has a whole replica")
 	})
 }

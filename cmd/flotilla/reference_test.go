@@ -64,9 +64,9 @@ func flagReference(f *pflag.Flag, inherited bool) string {
 	if inherited {
 		name += " †"
 	}
-	preset := f.DefValue
-	if slices.Contains([]string{"false", "0", "0s", "[]"}, preset) {
-		preset = ""
+	defaultText := f.DefValue
+	if slices.Contains([]string{"false", "0", "0s", "[]"}, defaultText) {
+		defaultText = ""
 	}
-	return fmt.Sprintf("| %s | %s | %s |\n", name, reference.Cell(preset), reference.Cell(usage))
+	return fmt.Sprintf("| %s | %s | %s |\n", name, reference.Cell(defaultText), reference.Cell(usage))
 }

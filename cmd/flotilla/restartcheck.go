@@ -28,20 +28,21 @@ const lookupTimeout = time.Second
 type restartCheck struct {
 	// commandLine has the flags that were given on the command line.
 	commandLine []*pflag.Flag
-	running     node.Options
+	// running has the options with which the node has started.
+	running node.Options
 	// files has the paths of the configuration, key and password files that the node started with.
 	files []string
-	// program is the path of the binary, and programFile is what was there at the start.
-	program     string
-	programFile os.FileInfo
+	// binaryPath is the path of the executable, and binaryInfo describes the file that was there at the start.
+	binaryPath string
+	binaryInfo os.FileInfo
 }
 
 // newRestartCheck must be called before the configuration file is applied to the flags.
 func newRestartCheck(flags *pflag.FlagSet) *restartCheck {
 	r := new(restartCheck)
 	flags.Visit(func(f *pflag.Flag) { r.commandLine = append(r.commandLine, f) })
-	r.program, _ = os.Executable()
-	r.programFile, _ = os.Stat(r.program)
+	r.binaryPath, _ = os.Executable()
+	r.binaryInfo, _ = os.Stat(r.binaryPath)
 	return r
 }
 
@@ -78,7 +79,7 @@ func (r *restartCheck) check() error {
 	}
 	if config := flags.Lookup("config").Value.String(); config != "" {
 		// A new release may know names and values that this one does not.
-		if err := applyConfigSkipping(flags, config, r.programWasReplaced()); err != nil {
+		if err := applyConfigSkipping(flags, config, r.binaryWasReplaced()); err != nil {
 			return withoutSetting(err, config)
 		}
 	}
@@ -89,44 +90,44 @@ func (r *restartCheck) check() error {
 	if _, err := log.logger(io.Discard); err != nil {
 		return err
 	}
-	next, err := load(slog.New(slog.DiscardHandler))
+	nextOptions, err := load(slog.New(slog.DiscardHandler))
 	if err != nil {
 		return r.withoutNewPath(err, flags)
 	}
-	if err := next.Validate(); err != nil {
+	if err := nextOptions.Validate(); err != nil {
 		return err
 	}
 	insecure, _ := flags.GetBool("insecure")
-	return r.checkChanges(next, insecure)
+	return r.checkChanges(nextOptions, insecure)
 }
 
 // checkChanges checks the options of the next start against those of the running node.
-func (r *restartCheck) checkChanges(next node.Options, insecure bool) error {
-	if next.DataDir != r.running.DataDir && !isSameFile(next.DataDir, r.running.DataDir) {
-		if err := checkHasLog(next.DataDir); err != nil {
+func (r *restartCheck) checkChanges(nextOptions node.Options, insecure bool) error {
+	if nextOptions.DataDir != r.running.DataDir && !isSameFile(nextOptions.DataDir, r.running.DataDir) {
+		if err := checkHasLog(nextOptions.DataDir); err != nil {
 			return err
 		}
-	} else if next.Name != r.running.Name {
-		return fmt.Errorf("its name cannot change to %q", next.Name)
+	} else if nextOptions.Name != r.running.Name {
+		return fmt.Errorf("its name cannot change to %q", nextOptions.Name)
 	}
-	if r.running.TLS.Given() && !next.TLS.Given() {
+	if r.running.TLS.Given() && !nextOptions.TLS.Given() {
 		return errors.New("its configuration no longer has the TLS files, which the other nodes require")
 	}
-	if next.TLS.Given() && next.TLS != r.running.TLS {
-		if _, err := tlsfiles.Load(tlsfiles.Options{Paths: next.TLS}); err != nil {
+	if nextOptions.TLS.Given() && nextOptions.TLS != r.running.TLS {
+		if _, err := tlsfiles.Load(tlsfiles.Options{Paths: nextOptions.TLS}); err != nil {
 			return withoutTLSPaths(err)
 		}
 	}
 	// A copy of the running options has their resolved addresses, so only changed ones are looked up.
 	o := r.running
-	o.Listen = next.Listen
-	o.GossipListen = next.GossipListen
-	o.RespListen = next.RespListen
-	o.HTTPListen = next.HTTPListen
-	o.EtcdListen = next.EtcdListen
-	o.TLS = next.TLS
-	o.GossipKey = next.GossipKey
-	o.Logger = next.Logger
+	o.Listen = nextOptions.Listen
+	o.GossipListen = nextOptions.GossipListen
+	o.RespListen = nextOptions.RespListen
+	o.HTTPListen = nextOptions.HTTPListen
+	o.EtcdListen = nextOptions.EtcdListen
+	o.TLS = nextOptions.TLS
+	o.GossipKey = nextOptions.GossipKey
+	o.Logger = nextOptions.Logger
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	return checkExposure(ctx, &o, insecure)
@@ -155,7 +156,7 @@ func checkHasLog(dataDir string) error {
 }
 
 // withoutNewPath removes the path from an error about a key or password file, unless the node started with that path.
-// Such an error begins with its flag.
+// It recognizes such an error by the flag name at its beginning.
 func (r *restartCheck) withoutNewPath(err error, flags *pflag.FlagSet) error {
 	for _, name := range []string{"gossip-key-file", "resp-password-file", "http-password-file"} {
 		if strings.HasPrefix(err.Error(), "--"+name) && !slices.Contains(r.files, flags.Lookup(name).Value.String()) {
@@ -175,8 +176,8 @@ func withoutTLSPaths(err error) error {
 	return withoutPath("--tls-ca, --tls-cert or --tls-key", err)
 }
 
-// withoutPath reduces an error about a file to its flag and its errno. A path that has never worked may be a secret
-// that was written in place of its file's name.
+// withoutPath reduces an error about a file to its flag and its errno. The path must not be shown, because an operator
+// may have written the secret itself where the name of its file belongs.
 func withoutPath(flag string, err error) error {
 	var errno syscall.Errno
 	if errors.As(err, &errno) {
@@ -185,9 +186,9 @@ func withoutPath(flag string, err error) error {
 	return fmt.Errorf("%s: the file is invalid", flag)
 }
 
-func (r *restartCheck) programWasReplaced() bool {
-	current, err := os.Stat(r.program)
-	return err == nil && r.programFile != nil && !os.SameFile(current, r.programFile)
+func (r *restartCheck) binaryWasReplaced() bool {
+	current, err := os.Stat(r.binaryPath)
+	return err == nil && r.binaryInfo != nil && !os.SameFile(current, r.binaryInfo)
 }
 
 // withoutSetting keeps only the line number of an error in a configuration file, because the line may hold a password.

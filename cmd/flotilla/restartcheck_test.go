@@ -30,7 +30,7 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	}
 	write("copy/log/000001.log", "")
 	write("hunter2.empty", "")
-	with := func(old, changed string) string { return strings.Replace(config, old, changed, 1) }
+	configWith := func(old, replacement string) string { return strings.Replace(config, old, replacement, 1) }
 	command, load := newStart(new(globals))
 	if err := command.ParseFlags(strings.Fields("--config conf --memory 1GiB --join 127.0.0.1:1,127.0.0.1:2")); err != nil {
 		t.Fatal(err)
@@ -61,13 +61,13 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 		{"conf", config + "advertise = 10.0.0.1:7000\n", "must not have a port"},
 		{"conf", config + "resp-advertise = host:port\n", "host:port"},
 		{"conf", config + "etcd-advertise = host:2379\n", "set --etcd-listen too"},
-		{"conf", with("= data", "= ./data/"), ""},
-		{"conf", with("= data", "= copy"), ""},
-		{"conf", with("= data", "= hunter2"), "--data-dir: no such file"},
-		{"conf", with("= data", "= empty"), "holds no node's identity"},
-		{"conf", with("= resp", "= hunter2"), "--resp-password-file: no such file"},
-		{"conf", with("= http", "= hunter2.empty"), "--http-password-file: the file is invalid"},
-		{"conf", with("= key", "= hunter2"), "--gossip-key-file: no such file"},
+		{"conf", configWith("= data", "= ./data/"), ""},
+		{"conf", configWith("= data", "= copy"), ""},
+		{"conf", configWith("= data", "= hunter2"), "--data-dir: no such file"},
+		{"conf", configWith("= data", "= empty"), "holds no node's identity"},
+		{"conf", configWith("= resp", "= hunter2"), "--resp-password-file: no such file"},
+		{"conf", configWith("= http", "= hunter2.empty"), "--http-password-file: the file is invalid"},
+		{"conf", configWith("= key", "= hunter2"), "--gossip-key-file: no such file"},
 		{"conf", config + "tls-ca = hunter2.empty\ntls-cert = hunter2.empty\ntls-key = hunter2\n", "--tls-key: no such file"},
 		{"key", strings.Repeat("n", 16), ""},
 		{"key", "short", "has 5 bytes"},
@@ -86,14 +86,14 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 		write(test.file, files[test.file])
 	}
 
-	r.program = "key"
+	r.binaryPath = "key"
 	const newSettings = "setting-of-the-next-release = 1\nstop-delay = auto\n"
 	for content, want := range map[string]string{
-		config:                      "",
-		with("= key", "= missing"):  "--gossip-key-file: ",
-		with("= resp", "= missing"): "--resp-password-file: ",
-		config + "name = n1\n":      "line 9 of conf is invalid",
-		config + "no setting\n":     "line 9 of conf is invalid",
+		config:                            "",
+		configWith("= key", "= missing"):  "--gossip-key-file: ",
+		configWith("= resp", "= missing"): "--resp-password-file: ",
+		config + "name = n1\n":            "line 9 of conf is invalid",
+		config + "no setting\n":           "line 9 of conf is invalid",
 	} {
 		write("conf", newSettings+content)
 		if err := options.CheckRestart(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
@@ -116,11 +116,11 @@ func TestRestartCheckSkipsFilesThatAreNotRegular(t *testing.T) {
 
 func TestRestartCheckNoticesRemovedTLSFiles(t *testing.T) {
 	r := restartCheck{running: node.Options{Name: "n1", DataDir: "data", Listen: "127.0.0.1:0"}}
-	next := r.running
+	nextOptions := r.running
 	r.running.TLS.CA = "ca.pem"
 	r.running.TLS.Cert = "node.pem"
 	r.running.TLS.Key = "node.key"
-	if err := r.checkChanges(next, false); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
-		t.Errorf("got %v", err)
+	if err := r.checkChanges(nextOptions, false); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
+		t.Errorf("got %v, want an error about the missing TLS files", err)
 	}
 }

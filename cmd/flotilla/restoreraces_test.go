@@ -20,40 +20,40 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 		c.Found(1, smallShape)
 		dir, keys := t.TempDir(), []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range keys {
-			c.must("put " + key + " 1")
+			c.mustRun("put " + key + " 1")
 		}
-		c.must("backup create " + dir)
+		c.mustRun("backup create " + dir)
 		other := testCluster{Cluster: nodetest.Another(t), t: t}
 		other.Found(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
 		outcomes := make(map[bool]bool)
 		for offset := range time.Duration(9) {
 			var abandonErr error
-			restoreErr := other.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
+			restoreErr := other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
 				var abandoning sync.WaitGroup
 				defer abandoning.Wait()
-				var sums atomic.Int64
-				allSums := int64(2 * smallShape.Shards) // A restore requests each shard's checksum before and after writing it.
-				slowCluster := watchedCluster{Cluster: to, afterCall: func(any) { time.Sleep(time.Second) }}
-				_, err := b.Load(t.Context(), watchedCluster{Cluster: to, afterCall: func(request any) {
-					if _, ok := request.(*flotillav1.SumRequest); ok && sums.Add(1) == allSums {
+				var checksumRequests atomic.Int64
+				checksumRequestsTotal := int64(2 * smallShape.Shards) // A restore requests each shard's checksum before and after writing it.
+				slowCluster := hookedCluster{Cluster: target, afterCall: func(any) { time.Sleep(time.Second) }}
+				_, err := b.Load(t.Context(), hookedCluster{Cluster: target, afterCall: func(request any) {
+					if _, ok := request.(*flotillav1.SumRequest); ok && checksumRequests.Add(1) == checksumRequestsTotal {
 						abandoning.Go(func() { abandonErr = backup.Abandon(t.Context(), b.Name, slowCluster) })
 						time.Sleep(offset*time.Second/2 + time.Second/4)
-					} else if sums.Load() == allSums {
+					} else if checksumRequests.Load() == checksumRequestsTotal {
 						time.Sleep(time.Second)
 					}
 				}}, nil)
 				return err
 			})
-			restored := restoreErr == nil
-			outcomes[restored] = true
-			if restored == (abandonErr == nil) {
-				t.Fatalf("offset %d: the restore ends with %v, and the abandon with %v", offset, restoreErr, abandonErr)
+			isRestored := restoreErr == nil
+			outcomes[isRestored] = true
+			if isRestored == (abandonErr == nil) {
+				t.Fatalf("offset %d: the restore ends with %v, and the abandon with %v; want exactly one to succeed", offset, restoreErr, abandonErr)
 			}
 			for _, key := range keys {
-				if found := other.run(t.Context(), "get "+key, nil, io.Discard) == exitOK; found != restored {
+				if found := other.run(t.Context(), "get "+key, nil, io.Discard) == exitOK; found != isRestored {
 					t.Fatalf("offset %d: key %s found: %t, but the restore ends with %v", offset, key, found, restoreErr)
 				}
-				other.must("put "+key+" 2", "del "+key)
+				other.mustRun("put "+key+" 2", "del "+key)
 			}
 		}
 		if len(outcomes) != 2 {
@@ -64,8 +64,8 @@ func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 
 func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		c.must("del old")
+		dir := c.createWithBackup()
+		c.mustRun("del old")
 		shard, _ := c.Locate("old")
 		var checks atomic.Int64
 		write := func(request any) {
@@ -73,8 +73,8 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
-		if c.withBackup(dir, func(b *backup.Rebuilt, to backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, watchedCluster{Cluster: to, afterCall: write}, nil)
+		if c.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.Keys{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")
@@ -85,17 +85,17 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 
 func TestEachRestoreGivesHigherVersions(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
-		var last uint64
+		dir := c.createWithBackup()
+		var lastVersion uint64
 		for range 2 {
 			time.Sleep(time.Second)
-			other := c.another()
-			other.must("backup restore " + dir)
+			other := c.startAnother()
+			other.mustRun("backup restore " + dir)
 			item, err := other.Client().Get(t.Context(), "old")
-			if err != nil || item.Version <= last {
-				t.Fatalf("version %d, %v; want one above %d", item.Version, err, last)
+			if err != nil || item.Version <= lastVersion {
+				t.Fatalf("version %d, %v; want one above %d", item.Version, err, lastVersion)
 			}
-			last = item.Version + 500_000 // Clients may write this many times before the next restore.
+			lastVersion = item.Version + 500_000 // Clients may write this many times before the next restore.
 		}
 	})
 }

@@ -16,8 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/cgroup"
 )
 
-// diskProcs is added to a server's GOMAXPROCS. A thread in fdatasync keeps its P until the runtime takes it back.
-// The log and the store each sync from at most one thread at a time.
+// diskProcs is added to a server's GOMAXPROCS, because a thread that blocks in fdatasync keeps its P (a slot for
+// running goroutines) until the runtime takes it back. The log and the store each sync from at most one thread at a
+// time.
 const diskProcs = 2
 
 // gcPercent is a server's GOGC. Most of the heap holds tables and blocks without pointers, which the collector does
@@ -51,9 +52,9 @@ func parseCores(text string) (int, error) {
 	if text == "" {
 		return cgroup.Millicores(os.DirFS("/")), nil
 	}
-	number, milli := strings.CutSuffix(text, "m")
+	number, isMillicores := strings.CutSuffix(text, "m")
 	n, err := strconv.ParseFloat(number, 64)
-	if !milli {
+	if !isMillicores {
 		n *= 1000
 	}
 	if valid := err == nil && n >= 1 && n <= math.MaxInt32; !valid {

@@ -13,7 +13,7 @@ import (
 func newScaleCommand(g *globals) *cobra.Command {
 	scale := &cobra.Command{
 		Use:   "scale NAME COUNT",
-		Short: "Move all data to the first COUNT of numbered nodes",
+		Short: "Move all data to the first COUNT of the numbered nodes",
 		Long: `For nodes that are numbered from 0, as NAME-0, NAME-1 and so on in a Kubernetes
 StatefulSet: keep the first COUNT of them. There are two steps, and you stop the
 other nodes in between:
@@ -49,7 +49,7 @@ Nodes that you add need no such step: start them with --join.`,
 			Count:     count,
 			Out:       c.OutOrStdout(),
 			Stderr:    c.ErrOrStderr(),
-			Confirm:   func(o report.Order) error { return confirmOrder(c, g, o) },
+			Confirm:   func(o report.Order) error { return confirmIfRisky(c, g, o) },
 			WaitEmpty: func(ctx context.Context, node uint64) error { return waitEmpty(ctx, g, node, c.ErrOrStderr()) },
 		}
 		if *finish {

@@ -46,7 +46,7 @@ func TestExposure(t *testing.T) {
 		case test.wantErr == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
 		case test.wantErr != "" && (err == nil || !strings.Contains(err.Error(), test.wantErr) || !strings.Contains(err.Error(), "--insecure")):
-			t.Errorf("%s: %v, want a refusal that speaks of %s and --insecure", name, err, test.wantErr)
+			t.Errorf("%s: %v, want a refusal that mentions %s and --insecure", name, err, test.wantErr)
 		}
 		log.Reset()
 		if err := checkExposure(t.Context(), &test.o, true); err != nil {
@@ -100,13 +100,13 @@ func TestPasswordFiles(t *testing.T) {
 		secret, err := readPassword(slog.New(slog.NewTextHandler(&lines, nil)), "--resp-password-file", file)
 		return secret.Exact, secret.Typed, lines.String(), err
 	}
-	for way, content := range saved.Ways("secret\n") {
+	for format, content := range saved.Ways("secret\n") {
 		exact, typed, log, err := read(content)
 		if exact != strings.TrimRight(string(content), "\r\n") || typed != "secret" || err != nil {
-			t.Errorf("%s: got exact %q, typed %q, %v; want the file's bytes and the plain password", way, exact, typed, err)
+			t.Errorf("%s: got exact %q, typed %q, %v; want the file's bytes and the plain password", format, exact, typed, err)
 		}
 		if warned := strings.Contains(log, "as it was typed") && strings.Contains(log, file); warned != (exact != typed) || strings.Contains(log, "secret") {
-			t.Errorf("%s: got the log %q, want a warning only if the two forms differ, and never the password", way, log)
+			t.Errorf("%s: got the log %q, want a warning only if the two forms differ, and never the password", format, log)
 		}
 	}
 	for content, warning := range map[string]string{
@@ -141,9 +141,9 @@ func TestGossipKeyFiles(t *testing.T) {
 		return string(key), err
 	}
 	const key = "0123456789abcdef01234567"
-	for way, content := range saved.Ways(key + "\n") {
+	for format, content := range saved.Ways(key + "\n") {
 		if got, err := read(content); got != key || err != nil {
-			t.Errorf("%s: got %q, %v; want %q", way, got, err, key)
+			t.Errorf("%s: got %q, %v; want %q", format, got, err, key)
 		}
 	}
 	for _, content := range []string{

@@ -23,9 +23,9 @@ func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
 		c.Settle()
 		c.Kill(removed)
 		time.Sleep(10 * time.Second)
-		c.must("node remove " + c.Nodes[removed].Name)
+		c.mustRun("node remove " + c.Nodes[removed].Name)
 		c.Settle()
-		comeBack := func() error {
+		restartRemoved := func() error {
 			time.Sleep(30 * time.Second)
 			c.Start(removed)
 			n := c.Node(removed)
@@ -36,11 +36,11 @@ func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
 		_, nodes = c.groupToLose()
 		c.Kill(nodes[0])
 		c.Kill(nodes[1])
-		if err := comeBack(); errors.Is(err, shardctrler.ErrNodeRemoved) || !strings.Contains(err.Error(), "only 1 of the 3") {
+		if err := restartRemoved(); errors.Is(err, shardctrler.ErrNodeRemoved) || !strings.Contains(err.Error(), "only 1 of the 3") {
 			t.Errorf("while a group has no majority: got %v, want advice to keep the data", err)
 		}
 		c.Start(nodes[0])
-		if err := comeBack(); !errors.Is(err, shardctrler.ErrNodeRemoved) {
+		if err := restartRemoved(); !errors.Is(err, shardctrler.ErrNodeRemoved) {
 			t.Errorf("after the majority has returned: got %v, want ErrNodeRemoved", err)
 		}
 	})

@@ -48,9 +48,9 @@ and does not wait for the copies that follow from it.
   replace-after  How long a node must be down before its replicas are rebuilt on
                  other nodes, such as 30m.
   balancing      off: shards, replicas and leaders move only for repairs and for
-                 your orders. Copies that are planned already go on.
-  leader-zone    The zone in which groups are led if they can be, or any.
-  rights-timeout A node that has not reached the config group for so long, such
+                 your commands. Copies that are already planned continue.
+  leader-zone    The preferred zone for the leaders of groups, or any.
+  rights-timeout A node that has not reached the config group for this long, such
                  as 1m, refuses all users who may not do everything. off: it
                  serves them by the rules that it knows.
   master-name    The name for which Sentinel clients ask. Clients that use the
@@ -89,9 +89,9 @@ func confirmSetting(c *cobra.Command, g *globals, r *flotillav1.SetSettingReques
 	}
 	order := report.Order{Replicas: replicas}
 	if replicas > 1 {
-		return confirmOrder(c, g, order)
+		return confirmIfRisky(c, g, order)
 	}
-	warnOfOrder(c, g, order)
+	warnIfRisky(c, g, order)
 	return confirm(c, "The cluster will keep only one copy of each key. If any disk fails, its keys are lost.")
 }
 

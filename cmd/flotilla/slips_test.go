@@ -40,8 +40,8 @@ func withCluster(t *testing.T, test func(*testing.T, testCluster)) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) { test(t, testCluster{Cluster: c, t: t}) })
 }
 
-// another starts a separate cluster with one node.
-func (c testCluster) another() testCluster {
+// startAnother starts a separate cluster with one node.
+func (c testCluster) startAnother() testCluster {
 	other := testCluster{Cluster: nodetest.Another(c.t), t: c.t}
 	other.Found(1, smallShape)
 	return other
@@ -77,8 +77,8 @@ func (c testCluster) expect(line string, code int, want string) string {
 	return string(printed)
 }
 
-// must runs command lines that must succeed.
-func (c testCluster) must(lines ...string) {
+// mustRun runs command lines that must succeed.
+func (c testCluster) mustRun(lines ...string) {
 	c.t.Helper()
 	for _, line := range lines {
 		c.expect(line, exitOK, "")
@@ -89,21 +89,21 @@ func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
 		const bench = "bench --keys 10 --clients 1 --duration 10ms"
-		c.must("put bench-00000003:a mine", "put bench-00000010 mine", bench+" --keep", bench+" --value-size 9")
+		c.mustRun("put bench-00000003:a mine", "put bench-00000010 mine", bench+" --keep", bench+" --value-size 9")
 		for _, value := range []string{"1", "a-longer-value"} {
-			c.must("put bench-00000009 " + value)
+			c.mustRun("put bench-00000009 " + value)
 			c.expect(bench, exitFailed, "bench-00000009")
 			c.expect("get bench-00000009", exitOK, value)
 		}
-		c.must(bench + " --accept-loss")
+		c.mustRun(bench + " --accept-loss")
 	})
 }
 
 func TestInitWaitNoticesTwoClusters(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.must("init --wait")
-		other := c.another()
+		c.mustRun("init --wait")
+		other := c.startAnother()
 		other.Stop(0)
 		stray := c.Add()
 		c.Nodes[stray].Name, c.Nodes[stray].DataDir = other.Nodes[0].Name, other.Nodes[0].DataDir
@@ -129,33 +129,33 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
 		c.Set("balancing", "off")
 		_, nodes := c.groupToLose()
-		rolledBack, needed := nodes[0], nodes[1]
-		c.Stop(rolledBack)
+		rolledBackNode, neededNode := nodes[0], nodes[1]
+		c.Stop(rolledBackNode)
 		dir := t.TempDir()
-		if err := os.CopyFS(dir, os.DirFS(c.Nodes[rolledBack].DataDir)); err != nil {
+		if err := os.CopyFS(dir, os.DirFS(c.Nodes[rolledBackNode].DataDir)); err != nil {
 			t.Fatal(err)
 		}
-		c.Start(rolledBack)
+		c.Start(rolledBackNode)
 		c.Settle()
-		c.must("bench --keys 40 --clients 1 --duration 10ms")
+		c.mustRun("bench --keys 40 --clients 1 --duration 10ms")
 		c.Settle()
-		c.Stop(rolledBack)
-		c.Nodes[rolledBack].DataDir = dir
-		c.Start(rolledBack)
-		t.Log(c.Failure(rolledBack))
-		c.Kill(needed)
+		c.Stop(rolledBackNode)
+		c.Nodes[rolledBackNode].DataDir = dir
+		c.Start(rolledBackNode)
+		t.Log(c.Failure(rolledBackNode))
+		c.Kill(neededNode)
 		time.Sleep(10 * time.Second)
-		c.Start(rolledBack)
+		c.Start(rolledBackNode)
 		time.Sleep(10 * time.Second)
-		remove := "node remove " + c.Nodes[needed].Name
+		remove := "node remove " + c.Nodes[neededNode].Name
 		c.expect(remove+" --dry-run", exitFailed, "lost log entries")
 		c.expect(remove, exitFailed, "lost log entries")
-		c.Start(needed)
+		c.Start(neededNode)
 		c.Settle()
-		c.Kill(needed)
+		c.Kill(neededNode)
 		time.Sleep(10 * time.Second)
-		c.must(remove)
-		c.Stop(rolledBack)
+		c.mustRun(remove)
+		c.Stop(rolledBackNode)
 	})
 }
 

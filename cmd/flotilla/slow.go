@@ -28,7 +28,7 @@ The last columns tell where the time went:
 
   QUEUED    at the node that the client asked, mostly behind earlier commands of
             the same connection
-  ROUTING   on the way to the leader of the key's group, with attempts at others
+  ROUTING   on the way to the leader of the key's group, including attempts at other nodes
   IN GROUP  at the leader: waiting for keys that a transaction has locked, for a
             shard that moves, or for other commands on the same keys, and running
   IN LOG    until a majority had the write on disk and it was applied
@@ -88,14 +88,14 @@ type slowJSON struct {
 	RoutingUs int64  `json:"routing_us"`
 	GroupUs   int64  `json:"group_us"`
 	LogUs     int64  `json:"log_us"`
-	// key is the unencoded key.
-	key string
+	// rawKey is the unencoded key.
+	rawKey string
 }
 
 func toSlowJSON(r *flotillav1.SlowRequest) slowJSON {
 	s := slowJSON{Time: time.UnixMilli(r.EndMs).UTC().Format("2006-01-02T15:04:05.000Z"), Node: r.NodeId, Protocol: r.Door, Client: r.Client, ClientName: r.ClientName,
 		Command: r.Command, Key: string(r.Key), Encoding: "utf-8", Database: r.Database, Shard: -1, Group: r.Group, Failed: r.Failed,
-		TookUs: r.TookUs, QueuedUs: -1, RoutingUs: -1, GroupUs: -1, LogUs: -1, key: string(r.Key)}
+		TookUs: r.TookUs, QueuedUs: -1, RoutingUs: -1, GroupUs: -1, LogUs: -1, rawKey: string(r.Key)}
 	if !utf8.Valid(r.Key) {
 		s.Key, s.Encoding = base64.StdEncoding.EncodeToString(r.Key), "base64"
 	}
@@ -120,7 +120,7 @@ func printSlow(out io.Writer, requests []slowJSON) error {
 		if s.Failed {
 			command += " (failed)"
 		}
-		key := cmp.Or(report.ShownKey(s.key), "-")
+		key := cmp.Or(report.ShownKey(s.rawKey), "-")
 		if s.Database != 0 {
 			key += fmt.Sprintf(" in database %d", s.Database)
 		}

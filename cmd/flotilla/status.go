@@ -21,7 +21,7 @@ func newStatusCommand(g *globals) *cobra.Command {
 		Short: "Show the state of nodes, groups and moves",
 		Long: `Show how many more nodes may fail, the nodes, the groups with their leaders and
 replicas, the progress of copies, problems and warnings. The exit code is 0 if a
-node answers, even if the cluster has problems.
+node responds, even if the cluster has problems.
 
 For scripts and rolling restarts, use --check. It prints only problems and
 warnings, and exits with 1 if there is a problem:
@@ -48,8 +48,8 @@ const (
 func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 	fmt.Fprintf(out, "cluster %s  config %d  shards %d\n", s.ClusterId, s.ConfigNum, s.ShardsTotal)
 	health := report.Judge(s, time.Now())
-	if survives := health.Survival.Text(s); survives != "" {
-		fmt.Fprintln(out, survives)
+	if survivalText := health.Survival.Text(s); survivalText != "" {
+		fmt.Fprintln(out, survivalText)
 	}
 	if p := report.ProgressOf(s); p != nil {
 		fmt.Fprintln(out, p.Text)
@@ -67,11 +67,11 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		if err := printMoves(out, s.Moves[:min(len(s.Moves), statusMovesMax)]); err != nil {
 			return err
 		}
-		if more := len(s.Moves) - statusMovesMax; more > 0 {
-			fmt.Fprintf(out, "... and %d more: see flotilla move list\n", more)
+		if hidden := len(s.Moves) - statusMovesMax; hidden > 0 {
+			fmt.Fprintf(out, "... and %d more: see flotilla move list\n", hidden)
 		}
 	}
-	if backupTime := backedUp(s); backupTime != "" {
+	if backupTime := lastBackupText(s); backupTime != "" {
 		fmt.Fprintf(out, "\nlast backup: %s\n", backupTime)
 	}
 	printVerification(out, s)
@@ -93,27 +93,27 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 
 // printConcerns prints the problems and warnings, and what else the cluster waits for.
 func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) {
-	block := func(prefix string, lines []string) {
+	printBlock := func(prefix string, lines []string) {
 		if len(lines) > 0 {
 			fmt.Fprintln(out)
 		}
 		for _, line := range lines[:min(len(lines), statusLinesMax)] {
 			fmt.Fprintln(out, prefix+report.Shown(line))
 		}
-		if more := len(lines) - statusLinesMax; more > 0 {
-			fmt.Fprintf(out, "... and %d more: see -o json\n", more)
+		if hidden := len(lines) - statusLinesMax; hidden > 0 {
+			fmt.Fprintf(out, "... and %d more: see -o json\n", hidden)
 		}
 	}
 	problems := h.Texts(report.Problem)
 	if report.ProgressOf(s) == nil { // While copies are running, WaitingFor only lists their steps.
 		isProblem := func(what string) bool { return slices.Contains(problems, "waiting for: "+what) }
-		block("waiting for: ", slices.DeleteFunc(slices.Clone(s.WaitingFor), isProblem))
+		printBlock("waiting for: ", slices.DeleteFunc(slices.Clone(s.WaitingFor), isProblem))
 	}
-	brief := slices.DeleteFunc(slices.Clone(s.TxnWaits), report.IsTxnProblem)
-	block("", report.Each(brief, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
-	block("", report.StoreNotes(s))
-	block("problem: ", problems)
-	block("warning: ", h.Texts(report.Warning))
+	shortWaits := slices.DeleteFunc(slices.Clone(s.TxnWaits), report.IsTxnProblem)
+	printBlock("", report.Each(shortWaits, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
+	printBlock("", report.StoreNotes(s))
+	printBlock("problem: ", problems)
+	printBlock("warning: ", h.Texts(report.Warning))
 }
 
 // printVerification prints when all data was last verified, and what was found.
@@ -128,8 +128,8 @@ func printVerification(out io.Writer, s *flotillav1.ClusterStatus) {
 	printLosses(out, report.Losses(s))
 }
 
-// backedUp returns when the last complete backup was made, or "".
-func backedUp(s *flotillav1.ClusterStatus) string {
+// lastBackupText returns when the last complete backup was made, or "".
+func lastBackupText(s *flotillav1.ClusterStatus) string {
 	last := report.LastBackup(s)
 	if last == 0 {
 		return ""
@@ -138,16 +138,16 @@ func backedUp(s *flotillav1.ClusterStatus) string {
 }
 
 // printNodes prints a table of the nodes. The version columns are optional, because the table is wide.
-func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, versions bool) error {
+func printNodes(out io.Writer, nodes []*flotillav1.NodeStatus, withVersions bool) error {
 	columns := []string{"node", "name", "state", "zone", "addr", "resp", "http", "leaders", "replicas"}
-	if versions {
+	if withVersions {
 		columns = append(columns, "version", "protocol", "level")
 	}
 	t := newTable(out, append(columns, "stored", "led")...)
 	for _, n := range nodes {
 		zone := cmp.Or(n.Node.GetZone(), "-")
 		cells := []any{n.Node.GetId(), n.Node.GetName(), n.Node.GetState(), zone, n.Node.GetAddr(), n.Node.GetRespAddr(), n.Node.GetHttpAddr(), countText(n.Leaders), countText(n.Replicas)}
-		if versions {
+		if withVersions {
 			cells = append(cells, cmp.Or(n.Version, "-"), idText(uint64(n.Protocol)), idText(uint64(n.Level)))
 		}
 		t.row(append(cells, sizeCell(n.StoredBytes), sizeCell(n.LedBytes))...)

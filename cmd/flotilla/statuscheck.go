@@ -15,13 +15,13 @@ import (
 func addCheckFlag(g *globals, status *cobra.Command) {
 	check := status.Flags().Bool("check", false, "for scripts: print only problems, and exit with 1 if there are any")
 	wait := status.Flags().Duration("wait", 0, "with --check, wait up to this long until there are no problems")
-	show := status.RunE
+	showStatus := status.RunE
 	status.RunE = func(c *cobra.Command, args []string) error {
 		if *wait < 0 || *wait > 0 && !*check {
 			return usagef("--wait %v: want a positive duration, together with --check", *wait)
 		}
 		if !*check {
-			return show(c, args)
+			return showStatus(c, args)
 		}
 		var result statusCheckJSON
 		err := awaitStatus(c, g, *wait, func(s *flotillav1.ClusterStatus) ([]string, error) {

@@ -42,7 +42,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
 				return err
 			}
-			return f.run(c, g, func(follower *backup.Follower) error {
+			return f.withFollower(c, g, func(follower *backup.Follower) error {
 				result, err := follower.TakeOver(c.Context(), o)
 				if err != nil {
 					return err
@@ -75,11 +75,11 @@ func lossText(last *backup.Record, sawFreeze bool) string {
 	if last == nil {
 		return "It did so without the archive, and the writes that it had not received are lost"
 	}
-	switch at := backup.TimeText(last.Time().UnixMilli()); {
+	switch lastTime := backup.TimeText(last.Time().UnixMilli()); {
 	case !last.Frozen:
-		return fmt.Sprintf("Writes after %s are lost", at)
+		return fmt.Sprintf("Writes after %s are lost", lastTime)
 	case !sawFreeze:
-		return fmt.Sprintf("The primary was frozen at %s. Writes are lost only if that was undone later", at)
+		return fmt.Sprintf("The primary was frozen at %s. Writes are lost only if that was undone later", lastTime)
 	}
 	return "No write is lost"
 }

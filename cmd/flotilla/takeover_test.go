@@ -13,23 +13,23 @@ import (
 
 func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {
 	for _, c := range []struct {
-		frozen, seen bool
-		want         string
+		frozen, sawFreeze bool
+		want              string
 	}{
 		{true, true, "No write is lost"},
 		{true, false, "Writes are lost only if that was undone later"},
 		{false, true, "are lost"},
 		{false, false, "are lost"},
 	} {
-		if got := lossText(&backup.Record{Frozen: c.frozen}, c.seen); !strings.HasSuffix(got, c.want) {
-			t.Errorf("frozen %v, seen %v: %q, want %q", c.frozen, c.seen, got, c.want)
+		if got := lossText(&backup.Record{Frozen: c.frozen}, c.sawFreeze); !strings.HasSuffix(got, c.want) {
+			t.Errorf("frozen %v, seen %v: %q, want %q", c.frozen, c.sawFreeze, got, c.want)
 		}
 	}
 }
 
 // standbyOf returns a standby that has followed the archive in dir. Its flotilla follow command has stopped.
 func (c testCluster) standbyOf(dir string) testCluster {
-	standby := c.another()
+	standby := c.startAnother()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 3*time.Second)
 	defer cancel()
 	standby.run(ctx, "follow --temp "+c.t.TempDir()+" "+dir, nil, io.Discard)
@@ -38,18 +38,18 @@ func (c testCluster) standbyOf(dir string) testCluster {
 
 func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		dir := c.foundWithBackup()
+		dir := c.createWithBackup()
 		standby := c.standbyOf(dir)
 		eachFile(t, dir, os.RemoveAll)
 		standby.expect("follow "+dir, exitFailed, "take-over --accept-loss")
 		standby.expect("backup abandon standby-of-"+c.Map().GetClusterId(), exitFailed, "only copy")
 		standby.expect("take-over --accept-loss "+dir, exitOK, "cannot stop the old primary")
-		standby.must("get old", "backup create "+dir)
+		standby.mustRun("get old", "backup create "+dir)
 
 		c.expect("backup archive "+dir, exitFailed, "frozen now")
 		c.expect("freeze --undo", exitFailed, "has taken over")
 		c.expect("backup create --take-over "+dir, exitFailed, "may have newer writes")
-		c.must("backup create --take-over --accept-loss "+dir, "freeze --undo --archive "+dir, "put old 2")
+		c.mustRun("backup create --take-over --accept-loss "+dir, "freeze --undo --archive "+dir, "put old 2")
 		standby.expect("backup create "+dir, exitFailed, "frozen now")
 	})
 }

@@ -19,9 +19,9 @@ func shownValue(value []byte) string {
 	return strconv.Quote(string(value))
 }
 
-// exactBytes returns a key in base64 for a JSON field. It returns "" if the key is valid UTF-8, because the
+// base64IfBinary returns a key in base64 for a JSON field. It returns "" if the key is valid UTF-8, because the
 // accompanying text field is then exact.
-func exactBytes(key string) string {
+func base64IfBinary(key string) string {
 	if utf8.ValidString(key) {
 		return ""
 	}
@@ -45,8 +45,8 @@ func (k *keySyntax) add(flags *pflag.FlagSet) {
 		"format of keys on this command line: `plain|quoted|base64`; quoted as lists print them, base64 as key_base64 in JSON")
 }
 
-// read decodes a key from an argument.
-func (k keySyntax) read(arg string) (string, error) {
+// decode decodes a key from an argument.
+func (k keySyntax) decode(arg string) (string, error) {
 	switch k {
 	case keysPlain:
 		return arg, nil
@@ -69,10 +69,10 @@ func (k keySyntax) read(arg string) (string, error) {
 	return "", usagef("--keys %q: want plain, quoted or base64", string(k))
 }
 
-// readAll decodes each argument in place.
-func (k keySyntax) readAll(args ...*string) error {
+// decodeAll decodes each argument in place.
+func (k keySyntax) decodeAll(args ...*string) error {
 	for _, arg := range args {
-		key, err := k.read(*arg)
+		key, err := k.decode(*arg)
 		if err != nil {
 			return err
 		}
@@ -93,9 +93,9 @@ func (k keySyntax) cut(text string) (key, rest string, hasRest bool, err error) 
 		}
 	}
 	if end < 0 {
-		key, err = k.read(text)
+		key, err = k.decode(text)
 		return key, "", false, err
 	}
-	key, err = k.read(text[:end])
+	key, err = k.decode(text[:end])
 	return key, text[end+1:], true, err
 }

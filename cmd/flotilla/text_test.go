@@ -23,14 +23,14 @@ func TestKeysInLists(t *testing.T) {
 		if strings.ContainsAny(text, "\n\t\x1b\x00\u202e") {
 			t.Errorf("%q is shown as %q, want no control characters", key, text)
 		}
-		if decoded, err := keysQuoted.read(text); err != nil || decoded != key {
+		if decoded, err := keysQuoted.decode(text); err != nil || decoded != key {
 			t.Errorf("%s is read back as %q (%v), not %q", text, decoded, err, key)
 		}
-		if decoded, err := keysBase64.read(base64.StdEncoding.EncodeToString([]byte(key))); err != nil || decoded != key {
+		if decoded, err := keysBase64.decode(base64.StdEncoding.EncodeToString([]byte(key))); err != nil || decoded != key {
 			t.Errorf("%q is read back from base64 as %q, %v", key, decoded, err)
 		}
-		if got, rest, more, err := keysQuoted.cut(report.ShownKey(key) + " = 5"); key != "with blank" && (err != nil || got != key || rest != "= 5" || !more) {
-			t.Errorf("%s: got %q, %q, %v, %v from cut; want the key and the rest", text, got, rest, more, err)
+		if got, rest, hasRest, err := keysQuoted.cut(report.ShownKey(key) + " = 5"); key != "with blank" && (err != nil || got != key || rest != "= 5" || !hasRest) {
+			t.Errorf("%s: got %q, %q, %v, %v from cut; want the key and the rest", text, got, rest, hasRest, err)
 		}
 	}
 	for _, plain := range []string{"plain", "with blank", "größe", "a\ufffd", "'a'", "`a`", "東京\u3000都", "10\u00a0€", "👨\u200d👩\u200d👧"} {
@@ -69,7 +69,7 @@ func TestBinaryKeys(t *testing.T) {
 	}
 	for _, args := range [][]string{{"get", `"a`, "--keys", "quoted"}, {"get", "!", "--keys", "base64"}, {"del", "a", "--keys", "hex"}, {"txn", `get "a"b`, "--keys", "quoted"}} {
 		if code, _, stderr := runCommand(t, append(args, "--server", s.addr)...); code != exitUsage || strings.Count(stderr, "\n") != 1 {
-			t.Errorf("%q: exit %d, %s", args, code, stderr)
+			t.Errorf("%q: exit %d, %s; want a usage error of one line", args, code, stderr)
 		}
 	}
 }

@@ -21,17 +21,17 @@ import (
 )
 
 const (
-	// topGrace is how long a node may take to respond after the interval.
-	topGrace    = 5 * time.Second
-	clearScreen = "\x1b[H\x1b[2J"
+	// topResponseTimeout is how long a node may take to respond after the interval.
+	topResponseTimeout = 5 * time.Second
+	clearScreen        = "\x1b[H\x1b[2J"
 )
 
 // topOptions holds the flags of flotilla top.
 type topOptions struct {
-	order    top.Order
-	interval time.Duration
-	limit    int
-	node     string
+	sortOrder top.Order
+	interval  time.Duration
+	limit     int
+	node      string
 }
 
 func newTopCommand(g *globals) *cobra.Command {
@@ -39,7 +39,7 @@ func newTopCommand(g *globals) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "top",
 		Short: "List the users and clients that load the cluster most",
-		Long: `Observe all nodes for a moment, and list their memory, and the users and clients
+		Long: `Observe all nodes briefly, and list their memory, and the users and clients
 with the most bytes, requests or waiting. A client stands for all connections
 with the same user, port, host and name. Redis clients can set their name with
 CLIENT SETNAME.
@@ -55,8 +55,8 @@ they are printed once.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
-			case !slices.Contains(top.Orders(), o.order):
-				return usagef("--sort %q: want bytes, requests, waiting or memory", o.order)
+			case !slices.Contains(top.Orders(), o.sortOrder):
+				return usagef("--sort %q: want bytes, requests, waiting or memory", o.sortOrder)
 			case o.interval < top.IntervalMin || o.interval > top.IntervalMax:
 				return usagef("--interval %v: want %v to %v", o.interval, top.IntervalMin, top.IntervalMax)
 			case o.limit < 1 || o.limit > top.RowsMax:
@@ -66,7 +66,7 @@ they are printed once.`,
 		},
 	}
 	flags := command.Flags()
-	flags.StringVar((*string)(&o.order), "sort", string(top.ByBytes), "sort by this `FIGURE`: bytes, requests, waiting or memory")
+	flags.StringVar((*string)(&o.sortOrder), "sort", string(top.ByBytes), "sort by this `FIGURE`: bytes, requests, waiting or memory")
 	flags.DurationVar(&o.interval, "interval", 2*time.Second, "observe the clients for this long")
 	flags.IntVar(&o.limit, "limit", 10, "show up to `N` rows in each list")
 	flags.StringVar(&o.node, "node", "", "observe only this `NODE`")
@@ -101,7 +101,7 @@ func (o topOptions) run(ctx context.Context, g *globals, out io.Writer) error {
 		if err := printTop(&screen, result, o.limit); err != nil {
 			return err
 		}
-		if _, err := fmt.Fprint(out, clearScreen, noWrap, &screen, wrap); err != nil {
+		if _, err := fmt.Fprint(out, clearScreen, disableWrap, &screen, enableWrap); err != nil {
 			return err
 		}
 	}
@@ -140,17 +140,17 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 		result.Nodes = append(result.Nodes, topNodeJSON{nodes[i].Name, s.MemoryLimitBytes, s.MemoryUsedBytes, s.MemoryFreeBytes, o.figures(s.Total)})
 	}
 	slices.SortStableFunc(result.Nodes, func(a, b topNodeJSON) int { return cmp.Compare(a.MemoryFreeBytes, b.MemoryFreeBytes) })
-	result.Users = report.Each(o.order.First(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
+	result.Users = report.Each(o.sortOrder.First(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
 		return topUserJSON{u.User, o.figures(u)}
 	})
-	result.Clients = report.Each(o.order.First(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
+	result.Clients = report.Each(o.sortOrder.First(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
 		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
 	})
 	return result, nil
 }
 
 func (o topOptions) sampleNode(ctx context.Context, conns *admin.Nodes, n *flotillav1.Node) (*flotillav1.ClientSample, error) {
-	ctx, cancel := context.WithTimeout(ctx, o.interval+topGrace)
+	ctx, cancel := context.WithTimeout(ctx, o.interval+topResponseTimeout)
 	defer cancel()
 	conn, err := conns.Conn(n.Addr)
 	if err != nil {

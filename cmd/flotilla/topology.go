@@ -19,7 +19,7 @@ import (
 // nothing changes, and it prints what would move.
 func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
 	if node := cmp.Or(r.GetDrainNode(), r.GetRemoveNode()); node != 0 {
-		if err := confirmOrder(c, g, report.Order{Without: []uint64{node}}); err != nil {
+		if err := confirmIfRisky(c, g, report.Order{Without: []uint64{node}}); err != nil {
 			return err
 		}
 	}
@@ -58,7 +58,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
   flotilla group add 2 && flotilla move wait`,
 		Args: checkArgs,
 	}
-	dry := dryRunFlag(add)
+	dryRun := dryRunFlag(add)
 	add.RunE = func(c *cobra.Command, args []string) error {
 		n := uint64(1)
 		if len(args) == 1 {
@@ -75,9 +75,9 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		if err != nil {
 			return err
 		}
-		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: uint32(n)}, DryRun: *dry, Config: m.ConfigNum}
-		return changeCluster(c, g, r, func(a *flotillav1.ChangeClusterResponse) string {
-			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.Counted(len(a.Groups), "group"), idsText(a.Groups), a.ConfigNum)
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: uint32(n)}, DryRun: *dryRun, Config: m.ConfigNum}
+		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
+			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.Counted(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
 	return add
@@ -98,15 +98,15 @@ If all replicas of the group are lost, its shards cannot move. Then recreate
 them without their keys: see "flotilla shard remake --help".`,
 		Args: checkArgs,
 	}
-	dry := dryRunFlag(remove)
+	dryRun := dryRunFlag(remove)
 	remove.RunE = func(c *cobra.Command, args []string) error {
 		id, err := parseNumber("GROUP", args[0])
 		if err != nil {
 			return err
 		}
-		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: id}, DryRun: *dry}
-		return changeCluster(c, g, r, func(a *flotillav1.ChangeClusterResponse) string {
-			return fmt.Sprintf("group %d is being removed (config %d); flotilla move list shows the moves", id, a.ConfigNum)
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: id}, DryRun: *dryRun}
+		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
+			return fmt.Sprintf("group %d is being removed (config %d); flotilla move list shows the moves", id, response.ConfigNum)
 		})
 	}
 	return remove
@@ -160,25 +160,25 @@ node.`,
   flotilla node drain n3 --back`,
 		Args: checkArgs,
 	}
-	dry, wait := dryRunFlag(drain), waitFlag(drain)
+	dryRun, wait := dryRunFlag(drain), waitFlag(drain)
 	addYesFlag(drain)
-	back := drain.Flags().Bool("back", false, "end the drain, so that the node gets replicas again")
+	undrain := drain.Flags().Bool("back", false, "end the drain, so that the node gets replicas again")
 	drain.RunE = func(c *cobra.Command, args []string) error {
 		node, err := g.cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}
-		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}, DryRun: *dry}
-		if *back {
+		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: node.GetId()}, DryRun: *dryRun}
+		if *undrain {
 			r.Change = &flotillav1.ChangeClusterRequest_UndrainNode{UndrainNode: node.GetId()}
 		}
 		err = changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
-			if *back {
+			if *undrain {
 				return fmt.Sprintf("node %d (%s) is no longer being drained", node.GetId(), node.GetName())
 			}
 			return fmt.Sprintf("node %d (%s) is being drained", node.GetId(), node.GetName())
 		})
-		if err != nil || !*wait || *dry || *back {
+		if err != nil || !*wait || *dryRun || *undrain {
 			return err
 		}
 		return waitEmpty(c.Context(), g, node.GetId(), c.ErrOrStderr())
@@ -207,21 +207,21 @@ and start it as a new node; it may have the same name.`,
 		Example: "  flotilla node remove n3 --wait",
 		Args:    checkArgs,
 	}
-	dry, wait := dryRunFlag(remove), waitFlag(remove)
+	dryRun, wait := dryRunFlag(remove), waitFlag(remove)
 	addYesFlag(remove)
-	accept := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
+	acceptLoss := remove.Flags().Bool("accept-loss", false, "remove the node even if it may have the last readable copy of some data")
 	remove.RunE = func(c *cobra.Command, args []string) error {
 		node, err := g.cluster.Node(c.Context(), args[0])
 		if err != nil {
 			return err
 		}
 		r := &flotillav1.ChangeClusterRequest{
-			Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dry, AcceptLoss: *accept,
+			Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: node.GetId()}, DryRun: *dryRun, AcceptLoss: *acceptLoss,
 		}
 		err = changeCluster(c, g, r, func(*flotillav1.ChangeClusterResponse) string {
 			return fmt.Sprintf("node %d (%s) is removed", node.GetId(), node.GetName())
 		})
-		if err != nil || !*wait || *dry {
+		if err != nil || !*wait || *dryRun {
 			return err
 		}
 		return waitEmpty(c.Context(), g, node.GetId(), c.ErrOrStderr())
@@ -241,31 +241,31 @@ const stuckAfter = 3 * time.Second
 func waitEmpty(ctx context.Context, g *globals, node uint64, stderr io.Writer) error {
 	view := newWaitView(stderr)
 	defer view.clear()
-	// lastUnstuck is the last time at which all replicas on the node were able to move.
-	var lastUnstuck time.Time
+	// movableAt is the last time at which all replicas on the node were able to move.
+	var movableAt time.Time
 	for total, warned := 0, false; ; {
 		m, err := g.cluster.Map(ctx)
 		if err != nil {
 			return err
 		}
-		left, stuck := admin.ReplicasOn(m, node)
-		if len(left) == 0 {
-			view.note(fmt.Sprintf("node %d has no replicas left", node))
+		remaining, stuck := admin.ReplicasOn(m, node)
+		if len(remaining) == 0 {
+			view.printLine(fmt.Sprintf("node %d has no replicas left", node))
 			return nil
 		}
-		if len(stuck) == 0 || lastUnstuck.IsZero() {
-			lastUnstuck = time.Now()
+		if len(stuck) == 0 || movableAt.IsZero() {
+			movableAt = time.Now()
 		}
-		if time.Since(lastUnstuck) > stuckAfter && !warned {
-			view.note(fmt.Sprintf("no other node can take the replicas of groups %s: add a node", idsText(stuck)))
+		if time.Since(movableAt) > stuckAfter && !warned {
+			view.printLine(fmt.Sprintf("no other node can take the replicas of groups %s: add a node", idsText(stuck)))
 			warned = true
 		}
-		total = max(total, len(left))
+		total = max(total, len(remaining))
 		view.refresh(ctx, g)
-		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, barText(int64(total-len(left)), int64(total)), len(left), total, idsText(left)))
+		view.draw(fmt.Sprintf("node %d %s %d of %d replicas left to move, of groups %s", node, barText(int64(total-len(remaining)), int64(total)), len(remaining), total, idsText(remaining)))
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("node %d still has replicas of groups %s", node, idsText(left))
+			return fmt.Errorf("node %d still has replicas of groups %s", node, idsText(remaining))
 		case <-time.After(pollInterval):
 		}
 	}

@@ -70,8 +70,8 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 	if err := t.flush(); err != nil {
 		return err
 	}
-	if more := len(result.Nodes) - limit; more > 0 {
-		fmt.Fprintf(out, "and %d with more free memory\n", more)
+	if hidden := len(result.Nodes) - limit; hidden > 0 {
+		fmt.Fprintf(out, "and %d with more free memory\n", hidden)
 	}
 	for _, problem := range result.Errors {
 		fmt.Fprintln(out, "Not observed:", report.Shown(problem))

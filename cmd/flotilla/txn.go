@@ -17,7 +17,7 @@ import (
 
 func newTxnCommand(g *globals) *cobra.Command {
 	d := &dataFlags{globals: g}
-	var conditions, otherwise []string
+	var conditions, elseOps []string
 	var allOrNothing bool
 	var command *cobra.Command
 	command = d.add(&cobra.Command{
@@ -44,7 +44,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
   flotilla txn --if '{cart}apples = 3' 'put {cart}apples 2' 'incr {cart}sold'`,
 		Args: cobra.ArbitraryArgs,
 	}, func(ctx context.Context, c *client.Client, out io.Writer, args []string) error {
-		t, err := parseTxn(c, d.keys, conditions, args, otherwise)
+		t, err := parseTxn(c, d.keys, conditions, args, elseOps)
 		if err != nil {
 			return usageError{err}
 		}
@@ -61,7 +61,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		}
 		ops := args
 		if !result.Succeeded {
-			ops = otherwise
+			ops = elseOps
 		}
 		for i, r := range result.Results {
 			if _, err := fmt.Fprintln(out, resultLine(ops[i], r)); err != nil {
@@ -78,13 +78,13 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		return nil
 	})
 	command.Flags().StringArrayVar(&conditions, "if", nil, "run the operations only if this `CONDITION` holds; can be repeated")
-	command.Flags().StringArrayVar(&otherwise, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
+	command.Flags().StringArrayVar(&elseOps, "else", nil, "run this `OP` instead if a condition does not hold; can be repeated")
 	command.Flags().BoolVar(&allOrNothing, "all-or-nothing", false, "change nothing if an operation would fail")
 	return command
 }
 
-func parseTxn(c *client.Client, keys keySyntax, conditions, then, otherwise []string) (*client.Txn, error) {
-	if len(then)+len(otherwise) == 0 {
+func parseTxn(c *client.Client, keys keySyntax, conditions, thenOps, elseOps []string) (*client.Txn, error) {
+	if len(thenOps)+len(elseOps) == 0 {
 		return nil, errors.New("missing OP: want at least one operation")
 	}
 	t := c.Txn()
@@ -95,14 +95,14 @@ func parseTxn(c *client.Client, keys keySyntax, conditions, then, otherwise []st
 		}
 		t.If(condition)
 	}
-	for _, text := range then {
+	for _, text := range thenOps {
 		op, err := parseOp(keys, text)
 		if err != nil {
 			return nil, err
 		}
 		t.Then(op)
 	}
-	for _, text := range otherwise {
+	for _, text := range elseOps {
 		op, err := parseOp(keys, text)
 		if err != nil {
 			return nil, err
@@ -117,16 +117,16 @@ func parseCondition(keys keySyntax, text string) (client.Compare, error) {
 	if err != nil {
 		return client.Compare{}, err
 	}
-	what, value, hasValue := strings.Cut(rest, " ")
+	operator, value, hasValue := strings.Cut(rest, " ")
 	switch {
 	case key == "":
-	case what == "exists" && !hasValue:
+	case operator == "exists" && !hasValue:
 		return client.Exists(key), nil
-	case what == "absent" && !hasValue:
+	case operator == "absent" && !hasValue:
 		return client.Absent(key), nil
-	case what == "=" && hasValue:
+	case operator == "=" && hasValue:
 		return client.ValueIs(key, []byte(value)), nil
-	case what == "version" && hasValue:
+	case operator == "version" && hasValue:
 		if n, err := strconv.ParseUint(value, 10, 64); err == nil {
 			return client.VersionIs(key, n), nil
 		}
@@ -153,8 +153,8 @@ func parseOp(keys keySyntax, text string) (client.Op, error) {
 	case name == "incr" && !hasValue:
 		return client.IncrOp(key, 1), nil
 	case name == "incr":
-		if by, err := strconv.ParseInt(value, 10, 64); err == nil {
-			return client.IncrOp(key, by), nil
+		if delta, err := strconv.ParseInt(value, 10, 64); err == nil {
+			return client.IncrOp(key, delta), nil
 		}
 	}
 	return client.Op{}, fmt.Errorf("operation %q: want 'get KEY', 'put KEY VALUE', 'del KEY', 'incr KEY [BY]' or 'append KEY VALUE', each as one argument in quotes", text)

@@ -43,7 +43,7 @@ func newUpgradeFinishCommand(g *globals) *cobra.Command {
 	var timeout time.Duration
 	command := &cobra.Command{
 		Use:   "finish",
-		Short: "Let the cluster use what is new. This cannot be undone",
+		Short: "Let the cluster use the new formats and features. This cannot be undone",
 		Long: `Raise the feature level of the cluster to the highest that its nodes support.
 This cannot be undone: afterwards, earlier releases can neither join the cluster
 nor open the data directories.
@@ -68,9 +68,9 @@ says so and succeeds.`,
 				fmt.Fprintf(c.OutOrStdout(), "nothing to finish: the cluster has feature level %d, the highest that its nodes support\n", before.Level)
 				return nil
 			}
-			waiting := newBar(c.ErrOrStderr())
-			after, err := g.cluster.FinishUpgrade(c.Context(), timeout, waiting.show)
-			waiting.clear()
+			progressBar := newBar(c.ErrOrStderr())
+			after, err := g.cluster.FinishUpgrade(c.Context(), timeout, progressBar.show)
+			progressBar.clear()
 			if err != nil {
 				return err
 			}

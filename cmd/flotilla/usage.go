@@ -72,8 +72,8 @@ func joinWords(words []string, conjunction string) string {
 	return strings.Join(words[:n], ", ") + " " + conjunction + " " + words[n]
 }
 
-// negative matches the error for a negative number that was parsed as a flag.
-var negative = regexp.MustCompile(`^unknown shorthand flag: '\d' in (-.*)`)
+// negativeNumberError matches the error for a negative number that was parsed as a flag.
+var negativeNumberError = regexp.MustCompile(`^unknown shorthand flag: '\d' in (-.*)`)
 
 // flagError rewords an error of the flag parser.
 func flagError(c *cobra.Command, err error) error {
@@ -85,7 +85,7 @@ func flagError(c *cobra.Command, err error) error {
 	case errors.As(err, &missing):
 		return usagef("--%s needs a value", missing.GetFlag().Name)
 	}
-	if match := negative.FindStringSubmatch(err.Error()); match != nil {
+	if match := negativeNumberError.FindStringSubmatch(err.Error()); match != nil {
 		return usagef("%s was read as a flag: write -- before a negative number, such as -- %[1]s", match[1])
 	}
 	return usageError{err}

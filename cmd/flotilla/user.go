@@ -19,7 +19,7 @@ import (
 
 func newUserCommand(g *globals) *cobra.Command {
 	command := newParentCommand("user", "Create, change, list and delete users",
-		`Users have the rules of Redis' ACL SETUSER. The same users count for Redis
+		`Users have the rules of Redis' ACL SETUSER. The same users apply to Redis
 clients, Go clients, these commands and the web page.
 
 Your own user is the common name of the certificate in --tls-cert. Without TLS
@@ -36,22 +36,22 @@ without TLS, use --rescue.`,
 	return command
 }
 
-// users holds the users of a cluster, sorted by name.
-type users struct {
+// userList holds the users of a cluster, sorted by name.
+type userList struct {
 	all      []*access.User
 	enforced bool
 }
 
-func getUsers(ctx context.Context, g *globals) (users, error) {
+func getUsers(ctx context.Context, g *globals) (userList, error) {
 	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
-	return users{enforced: response.GetEnforced(), all: report.Each(response.GetUsers(), func(w *flotillav1.User) *access.User {
+	return userList{enforced: response.GetEnforced(), all: report.Each(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
 		return u
 	})}, err
 }
 
-func (us users) find(name string) (*access.User, error) {
+func (us userList) find(name string) (*access.User, error) {
 	if i := slices.IndexFunc(us.all, func(u *access.User) bool { return u.Name == name }); i >= 0 {
 		return us.all[i], nil
 	}
@@ -95,9 +95,9 @@ passwords; keep it as secret as those.
 The user default is a comment as long as nobody has changed it, so that loading
 the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
-	}, func(ctx context.Context, g *globals, _ []string) (users, error) { return getUsers(ctx, g) },
-		func(us users) []userJSON { return report.Each(us.all, toUserJSON) },
-		func(out io.Writer, us users) error { return userfile.Write(out, us.all...) })
+	}, func(ctx context.Context, g *globals, _ []string) (userList, error) { return getUsers(ctx, g) },
+		func(us userList) []userJSON { return report.Each(us.all, toUserJSON) },
+		func(out io.Writer, us userList) error { return userfile.Write(out, us.all...) })
 }
 
 type deletedJSON struct {

@@ -25,7 +25,7 @@ func newUserSetCommand(g *globals) *cobra.Command {
 		Use:   "set [NAME] [RULE...]",
 		Short: "Create or change a user, or load users from a file",
 		Long: `Create a user, or add rules to those that it has. A new user is off and may do
-nothing. The change counts at all nodes within a second, also for open connections.
+nothing. The change applies at all nodes within a second, also for open connections.
 
   on, off                      the user may log in, or not
   +get, -flushall              allow or forbid a command
@@ -34,11 +34,11 @@ nothing. The change counts at all nodes within a second, also for open connectio
   &news:*                      channels
   db=0,3                       only these databases; alldbs allows all
   resetpass, resetkeys, reset  remove the passwords, the keys, everything
-  +flotilla|status             the flotilla commands that only look; the others
+  +flotilla|status             the flotilla commands that only read; the others
                                need |change, |backup or |restore
 
 Quote the rules, because shells interpret ~ * & | > and #. One argument may have
-several rules, unless it begins with a password (> or <). Flags may stand anywhere.
+several rules, unless it begins with a password (> or <). Flags may appear anywhere.
 
 --password-file and --generate-password add a password; with the rule resetpass
 they replace the others. A user that logs in with a certificate needs none.
@@ -68,7 +68,7 @@ line is wrong, nothing is changed.`,
 		},
 	}
 	command.Flags().StringVar(&s.passwordFile, "password-file", "", "add the password in this `FILE`")
-	command.Flags().BoolVar(&s.generate, "generate-password", false, "add a random password, and print only that; it cannot be shown again")
+	command.Flags().BoolVar(&s.generatePassword, "generate-password", false, "add a random password, and print only that; it cannot be shown again")
 	command.Flags().StringVar(&s.file, "file", "", "replace the users that are in this `FILE`; - is the standard input")
 	command.MarkFlagsMutuallyExclusive("file", "password-file", "generate-password")
 	g.addOutputFlag(command)
@@ -91,7 +91,7 @@ func splitRules(args []string) (rules []string) {
 type userSetter struct {
 	g                  *globals
 	file, passwordFile string
-	generate           bool
+	generatePassword   bool
 	out, stderr        io.Writer
 	// unconfirmed lists the nodes that may not have received the changes.
 	unconfirmed []string
@@ -121,7 +121,7 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 	defer s.warn(ctx, []userfile.Change{c})
 	result := usersSetJSON{Users: []string{c.Name}}
 	text := fmt.Sprintf("user %q is set", c.Name)
-	if s.generate {
+	if s.generatePassword {
 		result.Password = passwords[0]
 		text = passwords[0]
 	}
@@ -132,7 +132,7 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 // the file or its exact bytes.
 func (s *userSetter) passwords() ([]string, error) {
 	switch {
-	case s.generate:
+	case s.generatePassword:
 		return []string{rand.Text()}, nil
 	case s.passwordFile == "":
 		return nil, nil
@@ -182,10 +182,10 @@ func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
 }
 
 // send applies one change. Only the last one asks the nodes for confirmations, which cover the earlier changes too.
-func (s *userSetter) send(ctx context.Context, c userfile.Change, last bool) error {
+func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) error {
 	set := &flotillav1.SetUser{Name: []byte(c.Name), Rules: report.Each(c.Rules, bytesOf)}
 	response, err := changeAccess(ctx, s.g,
-		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: last})
+		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()
 	return err
 }

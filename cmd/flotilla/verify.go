@@ -23,9 +23,9 @@ const (
 	verifyParallelMax = 64
 	// verifyLinesMax bounds each list of the text output. A dead node may have thousands of replicas.
 	verifyLinesMax = 20
-	// The progress is redrawn every verifyBarEvery on a terminal. Otherwise a line is printed every verifyNoteEvery.
+	// The progress is redrawn every verifyBarEvery on a terminal. Otherwise a line is printed every verifyLineEvery.
 	verifyBarEvery  = 100 * time.Millisecond
-	verifyNoteEvery = 10 * time.Second
+	verifyLineEvery = 10 * time.Second
 )
 
 func newVerifyCommand(g *globals) *cobra.Command {
@@ -93,7 +93,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 }
 
 // runVerify runs the checks through the servers in --server. If those fail, it continues through other nodes.
-func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust string, stderr io.Writer) (*verify.Result, error) {
+func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedNode string, stderr io.Writer) (*verify.Result, error) {
 	s, err := g.cluster.Status(ctx, false)
 	if err != nil {
 		return nil, err
@@ -105,15 +105,15 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust st
 		}
 		o.Node = n.Id
 	}
-	if trust != "" {
-		n, err := g.cluster.Node(ctx, trust)
+	if trustedNode != "" {
+		n, err := g.cluster.Node(ctx, trustedNode)
 		if err != nil {
 			return nil, err
 		}
 		o.Trust = n.Id
 	}
 	addrs, _ := g.cluster.Servers() // Status has validated the servers.
-	for _, n := range s.Nodes[:min(len(s.Nodes), verifySpares)] {
+	for _, n := range s.Nodes[:min(len(s.Nodes), verifyFallbackNodes)] {
 		if !slices.Contains(addrs, n.Node.GetAddr()) {
 			addrs = append(addrs, n.Node.GetAddr())
 		}
@@ -142,15 +142,15 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trust st
 	return result, nil
 }
 
-// verifySpares is how many nodes are tried besides those in --server.
-const verifySpares = 5
+// verifyFallbackNodes is how many nodes are tried besides those in --server.
+const verifyFallbackNodes = 5
 
 // verifyProgress returns a function that draws a bar on a terminal. Otherwise the function prints a line when a
 // phase first begins, and then periodically.
 func verifyProgress(b *bar, stderr io.Writer) func(verify.Progress) {
 	var lastShown time.Time
 	hasBegun := make(map[verify.Phase]bool)
-	interval := verifyNoteEvery
+	interval := verifyLineEvery
 	if b.out != nil {
 		interval = verifyBarEvery
 	}
@@ -182,19 +182,19 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 	}
 	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.Counted(r.Nodes, "node"),
 		bytesize.Text(r.ComparedBytes), report.Counted(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
-	printSome(out, r.Damage)
-	printSome(out, r.NotChecked)
+	printTruncated(out, r.Damage)
+	printTruncated(out, r.NotChecked)
 	printLosses(out, r.Lost)
 	_, err := fmt.Fprintln(out, r.Summary())
 	return err
 }
 
-func printSome[T fmt.Stringer](out io.Writer, all []T) {
-	for _, one := range all[:min(len(all), verifyLinesMax)] {
-		fmt.Fprintln(out, report.Shown(one.String()))
+func printTruncated[T fmt.Stringer](out io.Writer, items []T) {
+	for _, item := range items[:min(len(items), verifyLinesMax)] {
+		fmt.Fprintln(out, report.Shown(item.String()))
 	}
-	if more := len(all) - verifyLinesMax; more > 0 {
-		fmt.Fprintf(out, "... and %d more: see -o json\n", more)
+	if hidden := len(items) - verifyLinesMax; hidden > 0 {
+		fmt.Fprintf(out, "... and %d more: see -o json\n", hidden)
 	}
 }
 

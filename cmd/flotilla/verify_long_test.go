@@ -39,10 +39,11 @@ func (c testCluster) haltAt(node int, key string) {
 	c.noError(err)
 }
 
-func (c testCluster) wantRow(key, suffix string) {
+// expectRow checks that a key has its rowValue, followed by the suffix.
+func (c testCluster) expectRow(key, suffix string) {
 	c.t.Helper()
 	if item, err := c.Client().Get(c.t.Context(), key); string(item.Value) != string(rowValue(key))+suffix {
-		c.t.Errorf("%s is wrong: %v", key, err)
+		c.t.Errorf("%s does not have its expected value (error: %v)", key, err)
 	}
 }
 
@@ -59,13 +60,13 @@ func (c testCluster) decideDispute(shards string) {
 	if r := c.verifyJSON(flags, exitFailed); !r.Whole {
 		c.t.Fatalf("got %+v, want everything repaired", r)
 	}
-	c.must("verify")
-	c.wantRow(victimKey, "")
+	c.mustRun("verify")
+	c.expectRow(victimKey, "")
 }
 
 func TestLongAdviceForADisputedRecord(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
+		c.createWithRows(3)
 		c.corruptValue(0)
 		c.corruptValue(1)
 		c.decideDispute("Shard 0 is affected")
@@ -74,21 +75,21 @@ func TestLongAdviceForADisputedRecord(t *testing.T) {
 
 func TestLongAdviceForADisputeBesideAHaltedReplica(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
+		c.createWithRows(3)
 		c.corruptValue(0)
-		c.restartAfter(1, func() {})
+		c.restartAround(1, func() {})
 		c.haltAt(1, "{row}2")
 		c.await("events", "run flotilla verify --group 2", true)
 		c.expect("verify --group 2 --trust "+c.Nodes[1].Name, exitFailed, "trust another node")
 		c.decideDispute("Shard 0 is affected")
-		c.wantRow("{row}2", "+")
+		c.expectRow("{row}2", "+")
 	})
 }
 
 func TestLongAdviceForTheConfigGroup(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
-		c.must("settings set balancing off")
+		c.createWithRows(3)
+		c.mustRun("settings set balancing off")
 		c.Settle()
 		c.corruptRecords(0, raft.ConfigGroup, []byte("an operator changes"))
 		c.corruptRecords(1, raft.ConfigGroup, []byte("an operator changes"))
@@ -98,10 +99,10 @@ func TestLongAdviceForTheConfigGroup(t *testing.T) {
 
 func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
-		c.must("settings set verify-every off")
-		c.restartAfter(0, func() {})
-		c.restartAfter(1, func() {})
+		c.createWithRows(3)
+		c.mustRun("settings set verify-every off")
+		c.restartAround(0, func() {})
+		c.restartAround(1, func() {})
 		// Node 1 is down and node 0 has halted when node 2 finds its damage. Node 1 halts before it reaches a checkpoint.
 		c.flipBit(2)
 		c.Stop(1)
@@ -117,14 +118,14 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 			t.Fatalf("got %+v, want one loss that advises a recovery", r)
 		}
 		c.expect("group recover 2", exitFailed, "leads group 2")
-		c.must(command + " --accept-loss")
+		c.mustRun(command + " --accept-loss")
 		c.await("status", "cannot be repaired", false)
 		c.Settle()
-		c.must("verify")
-		c.wantRow("{row}2", "+")
-		c.wantRow("{row}7", "+")
-		c.wantRow("{row}4", "")
-		c.wantRow("{row}6", "")
+		c.mustRun("verify")
+		c.expectRow("{row}2", "+")
+		c.expectRow("{row}7", "+")
+		c.expectRow("{row}4", "")
+		c.expectRow("{row}6", "")
 	})
 }
 
@@ -139,16 +140,16 @@ func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
 		c.Delay(20 * time.Millisecond)
 		for offset := range 2 {
 			c.Settle()
-			leader, restarted := c.Leader(2), false
+			leader, hasRestarted := c.Leader(2), false
 			restartLeader := func(p verify.Progress) {
-				if p.Phase == verify.Comparing && p.Bytes > 0 && !restarted {
-					restarted = true
+				if p.Phase == verify.Comparing && p.Bytes > 0 && !hasRestarted {
+					hasRestarted = true
 					c.Kill(leader)
 					c.Start(leader)
 				}
 			}
 			r, err := verify.Run(t.Context(), verify.Options{Group: 2, Progress: restartLeader}, c.Conn((leader+offset)%3), c.Conn((leader+2)%3))
-			if err != nil || !r.OK || !restarted || r.ComparedBytes < 40<<20 {
+			if err != nil || !r.OK || !hasRestarted || r.ComparedBytes < 40<<20 {
 				t.Errorf("got %+v, %v; want a complete comparison despite the restart", r, err)
 			}
 		}
@@ -157,17 +158,17 @@ func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
 
 func TestLongChecksAreOverdueWhileANodeIsDown(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
-		c.must("settings set verify-every 1m")
+		c.createWithRows(3)
+		c.mustRun("settings set verify-every 1m")
 		time.Sleep(5 * time.Minute)
 		if v := c.Status().Verification; v.Overdue || v.Found > 0 || time.Since(time.UnixMilli(v.VerifiedMs)) > 2*time.Minute {
 			t.Errorf("while all nodes are up: got %v, want a recent verification without findings", v)
 		}
-		victim, killed := c.Leader(1), time.Now()
+		victim, killedAt := c.Leader(1), time.Now()
 		c.Kill(victim)
 		time.Sleep(5 * time.Minute)
 		c.expect("status", exitOK, fmt.Sprintf("overdue, most of all for the files of node %d", c.ID(victim)))
-		if v := c.Status().Verification; v.VerifiedMs == 0 || v.VerifiedMs > killed.UnixMilli() || c.Metric(c.Leader(1), "flotilla_verification_overdue") != 1 {
+		if v := c.Status().Verification; v.VerifiedMs == 0 || v.VerifiedMs > killedAt.UnixMilli() || c.Metric(c.Leader(1), "flotilla_verification_overdue") != 1 {
 			t.Errorf("while a node is down: got %v, want an overdue verification from before the failure", v)
 		}
 		c.awaitConcern(concern.VerificationOverdue, report.Warning)

@@ -19,14 +19,14 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// victimKey is in shard 0.
+// victimKey is the key that the tests damage. It is in shard 0.
 const victimKey = "{row}5"
 
 // rowValue returns an incompressible value that fills a block of an SSTable, so that a test can find it in the file.
 func rowValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
-// foundWithRows starts a cluster in which victimKey lies between other keys of its shard.
-func (c testCluster) foundWithRows(nodes int) {
+// createWithRows starts a cluster in which victimKey lies between other keys of its shard.
+func (c testCluster) createWithRows(nodes int) {
 	c.Found(nodes, smallShape)
 	kv := c.Client()
 	for i := range 10 {
@@ -38,10 +38,10 @@ func (c testCluster) foundWithRows(nodes int) {
 	c.Settle()
 }
 
-// restartAfter stops a node, calls the function meanwhile, and starts the node again.
-func (c testCluster) restartAfter(node int, meanwhile func()) {
+// restartAround stops a node, calls whileStopped, and starts the node again.
+func (c testCluster) restartAround(node int, whileStopped func()) {
 	c.Stop(node)
-	meanwhile()
+	whileStopped()
 	c.Start(node)
 	c.WaitReady(node)
 	c.Settle()
@@ -50,7 +50,7 @@ func (c testCluster) restartAfter(node int, meanwhile func()) {
 // flipBit makes victimKey unreadable on some nodes.
 func (c testCluster) flipBit(nodes ...int) {
 	for _, node := range nodes {
-		c.restartAfter(node, func() {})
+		c.restartAround(node, func() {})
 	}
 	for _, node := range nodes {
 		bitrot.Flip(c.t, c.Nodes[node].DataDir, rowValue(victimKey))
@@ -64,7 +64,7 @@ func (c testCluster) corruptValue(node int) {
 
 // corruptRecords changes the records of a group that contain text, on one node.
 func (c testCluster) corruptRecords(node int, group raft.GroupID, text []byte) {
-	c.restartAfter(node, func() {
+	c.restartAround(node, func() {
 		wrong := bytes.Clone(text)
 		wrong[node]++
 		bitrot.Edit(c.t, c.Nodes[node].DataDir, uint64(group), bitrot.Replacing(string(text), string(wrong)))
@@ -85,7 +85,7 @@ func (c testCluster) await(line, text string, wantPresent bool) (out string) {
 	wait.NoError(c.t, func() error {
 		if out = c.expect(line, exitOK, ""); strings.Contains(out, text) != wantPresent {
 			time.Sleep(time.Second)
-			return fmt.Errorf("%s should print %q: %v, but prints %s", line, text, wantPresent, out)
+			return fmt.Errorf("%s prints %s; want %q to be present: %v", line, out, text, wantPresent)
 		}
 		return nil
 	})
@@ -101,7 +101,7 @@ func (c testCluster) verifyJSON(flags string, code int) (result verify.Result) {
 
 func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
+		c.createWithRows(3)
 		for _, flags := range []string{"--group 0", "--node=", "--wait -1s", "--parallel 0", "2", "--node 1 --node 2", "--group 1 --group 2",
 			"--trust 1", "--group 2 --trust="} {
 			c.expect("verify "+flags, exitUsage, "--help")
@@ -131,24 +131,24 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 
 func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(3)
-		c.must("settings set verify-every 2s")
+		c.createWithRows(3)
+		c.mustRun("settings set verify-every 2s")
 		c.await("status", "last verified: 20", true)
 		c.expect("settings set verify-every off", exitOK, "verify-every is off")
 		c.corruptValue(2)
 		time.Sleep(6 * time.Second)
 		c.expect("status", exitOK, "(verify-every is off)\n")
-		c.must("settings set verify-every 2s")
+		c.mustRun("settings set verify-every 2s")
 		if events := c.await("events", "damage-repaired", true); !strings.Contains(events, "replicas-differ") || strings.Contains(events, "{row}") {
 			t.Errorf("got the events %s, want replicas-differ and no key names", events)
 		}
-		c.must("settings set verify-every 7d", "verify")
+		c.mustRun("settings set verify-every 7d", "verify")
 
 		var files []string
 		for node := range 3 {
 			if c.Metric(node, "flotilla_replicas_differed") == 1 {
 				files = append(files, filepath.Join(c.Nodes[node].DataDir, "differences"))
-				c.restartAfter(node, func() {})
+				c.restartAround(node, func() {})
 			}
 		}
 		c.expect("status", exitOK, "replicas that differed")
@@ -165,30 +165,30 @@ func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 
 // followAdvice damages a cluster, checks that verify and status name the affected shards, and runs the commands that
 // they advise.
-func followAdvice(t *testing.T, nodes int, reason, shards string, harm func(testCluster)) {
+func followAdvice(t *testing.T, nodes int, reason, shards string, damage func(testCluster)) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(nodes)
+		c.createWithRows(nodes)
 		location := t.TempDir()
-		c.must("backup create " + location)
-		harm(c)
+		c.mustRun("backup create " + location)
+		damage(c)
 		r := c.verifyJSON("", exitFailed)
 		if r.Whole || len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, reason) || r.TookMs > time.Minute.Milliseconds() {
 			t.Fatalf("got %+v, want one loss with the expected reason, within a minute", r)
 		}
 		c.expect("status --check", exitFailed, shards)
 		c.awaitConcern(concern.BeyondRepair, report.Problem)
-		c.must("settings set verify-every 1m")
+		c.mustRun("settings set verify-every 1m")
 		c.await("events", "repair-impossible", true)
-		fresh := c.another()
+		newCluster := c.startAnother()
 		for _, command := range r.Lost[0].Commands {
 			c.expect("status", exitOK, command)
 			target := c
 			if strings.Contains(command, "NEW_CLUSTER") {
-				target = fresh // The new cluster has its own network.
+				target = newCluster // The new cluster has its own network.
 			}
-			target.must(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", fresh.GRPC(0)).Replace(command))
+			target.mustRun(strings.NewReplacer("flotilla ", "", "LOCATION", location, "NEW_CLUSTER", newCluster.GRPC(0)).Replace(command))
 		}
-		if item, err := fresh.Client().Get(t.Context(), victimKey); !bytes.Equal(item.Value, rowValue(victimKey)) {
+		if item, err := newCluster.Client().Get(t.Context(), victimKey); !bytes.Equal(item.Value, rowValue(victimKey)) {
 			t.Errorf("the restored value is wrong: %v", err)
 		}
 	})
@@ -200,24 +200,24 @@ func TestTheAdviceRestoresASingleReplica(t *testing.T) {
 
 func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.foundWithRows(1)
+		c.createWithRows(1)
 		c.flipBit(0)
 		c.expect("verify", exitFailed, "`flotilla group recover 2 --from 1`")
 		c.expect("get "+victimKey, exitFailed, "; see flotilla status\n")
 		c.expect("group list", exitOK, "1:leader,0,damaged")
 		c.awaitConcern(concern.DamageNotRepaired, report.Problem)
 		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
-		c.must("group recover 2 --from 1 --accept-loss")
+		c.mustRun("group recover 2 --from 1 --accept-loss")
 		c.await("group list", "damaged", false)
 		c.expect("get "+victimKey, exitFailed, "no such key")
-		c.must("get {row}9", "verify")
+		c.mustRun("get {row}9", "verify")
 	})
 }
 
 func TestARepairCountsIfACrashKeptItOutOfTheJournal(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Found(1, smallShape)
-		c.restartAfter(0, func() {
+		c.restartAround(0, func() {
 			journal := `[{"number":1,"at":"2000-01-01T00:00:00Z","kind":"damage-found","here":true,"group":2,"text":"unreadable"}]`
 			c.noError(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))
 		})

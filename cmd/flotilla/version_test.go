@@ -9,22 +9,22 @@ import (
 )
 
 func TestVersion(t *testing.T) {
-	printed := func(args ...string) string {
-		var out, errs bytes.Buffer
-		if code := run(t.Context(), args, strings.NewReader(""), &out, &errs); code != exitOK || errs.Len() > 0 {
-			t.Fatalf("flotilla %v exits with %d: %s", args, code, &errs)
+	outputOf := func(args ...string) string {
+		var out, stderr bytes.Buffer
+		if code := run(t.Context(), args, strings.NewReader(""), &out, &stderr); code != exitOK || stderr.Len() > 0 {
+			t.Fatalf("flotilla %v exits with %d: %s", args, code, &stderr)
 		}
 		return out.String()
 	}
-	line := printed("version")
+	line := outputOf("version")
 	if !regexp.MustCompile(`^flotilla \d+\.\d+\.\d+ \([^,]+, protocol \d+, go\S+, \w+/\w+\)\n$`).MatchString(line) {
 		t.Errorf("got %q, want the version, commit, protocol and platform", line)
 	}
-	if flag := printed("--version"); flag != line {
+	if flag := outputOf("--version"); flag != line {
 		t.Errorf("got %q from --version, want %q", flag, line)
 	}
 	var fields versionJSON
-	if err := json.Unmarshal([]byte(printed("version", "-o", "json")), &fields); err != nil {
+	if err := json.Unmarshal([]byte(outputOf("version", "-o", "json")), &fields); err != nil {
 		t.Fatal(err)
 	}
 	if !strings.HasPrefix(line, "flotilla "+fields.Version+" (") || fields.Protocol < fields.OldestProtocol || fields.OldestProtocol == 0 || fields.Level == 0 {

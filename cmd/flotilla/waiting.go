@@ -18,8 +18,8 @@ import (
 const (
 	// statusEvery is the interval at which a waiting command polls the status.
 	statusEvery = 500 * time.Millisecond
-	// progressNoteEvery is the interval between progress lines if the output is not a terminal.
-	progressNoteEvery = 10 * time.Second
+	// progressLineEvery is the interval between progress lines if the output is not a terminal.
+	progressLineEvery = 10 * time.Second
 )
 
 // waitView shows the cluster's progress while a command waits. It also prints each concern that holds up copies,
@@ -28,10 +28,10 @@ type waitView struct {
 	*bar
 	stderr   io.Writer
 	progress *report.Progress
-	// askedAt is when refresh last requested the status. notedAt is when the progress was last printed as a line.
-	askedAt, notedAt time.Time
-	// denied is set if the user may not see the status.
-	denied bool
+	// askedAt is when refresh last requested the status. printedAt is when the progress was last printed as a line.
+	askedAt, printedAt time.Time
+	// isDenied is set if the user may not see the status.
+	isDenied bool
 	// printed holds the concerns that were printed. Their texts are left out, because they may change.
 	printed map[report.Concern]bool
 }
@@ -43,12 +43,12 @@ func newWaitView(stderr io.Writer) *waitView {
 // refresh polls the status for commands that do not need it otherwise. It ignores errors, so that the command
 // continues.
 func (v *waitView) refresh(ctx context.Context, g *globals) {
-	if v.denied || time.Since(v.askedAt) < statusEvery {
+	if v.isDenied || time.Since(v.askedAt) < statusEvery {
 		return
 	}
 	s, err := g.cluster.Status(ctx, false)
 	v.askedAt = time.Now()
-	v.denied = admin.IsDenied(err)
+	v.isDenied = admin.IsDenied(err)
 	if err == nil {
 		v.update(s)
 	}
@@ -57,20 +57,20 @@ func (v *waitView) refresh(ctx context.Context, g *globals) {
 // update records the progress in a new status, and prints new concerns.
 func (v *waitView) update(s *flotillav1.ClusterStatus) {
 	v.progress = report.ProgressOf(s)
-	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.notedAt) >= progressNoteEvery {
-		v.notedAt = time.Now()
-		v.note(v.progress.Text)
+	if v.progress != nil && v.progress.DoneBytes+v.progress.RepairsLeft > 0 && v.out == nil && time.Since(v.printedAt) >= progressLineEvery {
+		v.printedAt = time.Now()
+		v.printLine(v.progress.Text)
 	}
 	for _, c := range report.Judge(s, time.Now()).Of(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
 		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.printed[key] {
 			v.printed[key] = true
-			v.note(c.Text)
+			v.printLine(c.Text)
 		}
 	}
 }
 
-// note prints a line that is not erased with the bar.
-func (v *waitView) note(text string) {
+// printLine prints a line that is not erased with the bar.
+func (v *waitView) printLine(text string) {
 	v.clear()
 	fmt.Fprintln(v.stderr, "flotilla:", report.Shown(text))
 }
@@ -99,10 +99,10 @@ func getSteadyStatus(ctx context.Context, g *globals, _ []string) (*flotillav1.C
 	return g.cluster.StatusPreferringHealth(ctx)
 }
 
-// awaitStatus polls the status until the function obstacles returns an empty list, or until the duration wait has
+// awaitStatus polls the status until the function findObstacles returns an empty list, or until the timeout has
 // passed. It returns nil in both cases, unless the last poll failed. An error from that function ends the wait.
-func awaitStatus(c *cobra.Command, g *globals, wait time.Duration, obstacles func(*flotillav1.ClusterStatus) ([]string, error)) error {
-	ctx, end, view := c.Context(), time.Now().Add(wait), newWaitView(c.ErrOrStderr())
+func awaitStatus(c *cobra.Command, g *globals, timeout time.Duration, findObstacles func(*flotillav1.ClusterStatus) ([]string, error)) error {
+	ctx, end, view := c.Context(), time.Now().Add(timeout), newWaitView(c.ErrOrStderr())
 	defer view.clear()
 	for {
 		s, err := getSteadyStatus(ctx, g, nil)
@@ -110,12 +110,12 @@ func awaitStatus(c *cobra.Command, g *globals, wait time.Duration, obstacles fun
 			return err
 		}
 		if err == nil {
-			left, err := obstacles(s)
-			if err != nil || len(left) == 0 || wait == 0 {
+			obstacles, err := findObstacles(s)
+			if err != nil || len(obstacles) == 0 || timeout == 0 {
 				return err
 			}
 			view.update(s)
-			view.draw(left...)
+			view.draw(obstacles...)
 		}
 		if !time.Now().Before(end) || tick.Sleep(ctx, min(statusEvery, time.Until(end))) != nil {
 			return err

@@ -41,7 +41,7 @@ type changeJSON struct {
 
 func toChangeJSON(e client.Event) changeJSON {
 	j := changeJSON{Kind: e.Kind.String(), Shard: e.Shard, Version: e.Version, Key: e.Key, Value: string(e.Value), Encoding: "utf-8", End: e.End, Prefix: e.Prefix,
-		KeyBase64: exactBytes(e.Key), EndBase64: exactBytes(e.End), PrefixBase64: exactBytes(e.Prefix)}
+		KeyBase64: base64IfBinary(e.Key), EndBase64: base64IfBinary(e.End), PrefixBase64: base64IfBinary(e.Prefix)}
 	if !utf8.Valid(e.Value) {
 		j.Value, j.Encoding = base64.StdEncoding.EncodeToString(e.Value), "base64"
 	}
@@ -87,7 +87,7 @@ func newWatchCommand(g *globals) *cobra.Command {
 stop the command with Ctrl-C. Each line has the kind of change, the version,
 the key and the value. With -o json, each line is an object.
 
-The changes of a shard arrive in order, each exactly once, also while the shard
+The changes of a shard arrive in order, each exactly once, even while the shard
 moves or its leader changes. Changes of different shards have no common order.
 
 The cluster keeps recent changes only. If a watch falls too far behind in a
@@ -118,7 +118,7 @@ continues where this one stopped.`,
 }
 
 // options returns the options that select where the watch starts.
-func (f *watchFlags) options(oneKey bool) ([]client.WatchOption, error) {
+func (f *watchFlags) options(isSingleKey bool) ([]client.WatchOption, error) {
 	if f.state {
 		return []client.WatchOption{client.WithState()}, nil
 	}
@@ -126,7 +126,7 @@ func (f *watchFlags) options(oneKey bool) ([]client.WatchOption, error) {
 		return nil, nil
 	}
 	if version, err := strconv.ParseUint(f.from, 10, 64); err == nil {
-		if !oneKey {
+		if !isSingleKey {
 			return nil, usagef("--from %s: a version works only with KEY; with --prefix, want a token", f.from)
 		}
 		return []client.WatchOption{client.FromVersion(version)}, nil
@@ -146,7 +146,7 @@ func (f *watchFlags) run(cmd *cobra.Command, args []string) error {
 	if len(args) == 1 {
 		keyOrPrefix = &args[0]
 	}
-	if err := f.keys.readAll(keyOrPrefix); err != nil {
+	if err := f.keys.decodeAll(keyOrPrefix); err != nil {
 		return err
 	}
 	options, err := f.options(len(args) == 1)

@@ -17,7 +17,7 @@ import (
 // Watch sends a put, a delete and a clear that follow version 5.
 func (s *kvStub) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingServer[flotillav1.WatchResponse]) error {
 	s.mu.Lock()
-	s.watched = append(s.watched, q.GetShards()[0])
+	s.watchStarts = append(s.watchStarts, q.GetShards()[0])
 	s.mu.Unlock()
 	events := []*flotillav1.WatchEvent{
 		{Kind: flotillav1.WatchEvent_PUT, Key: []byte("k"), Value: []byte{0xff}, Version: 6, ExpireAtMs: 1},
@@ -36,7 +36,7 @@ func (s *kvStub) Watch(q *flotillav1.WatchRequest, stream grpc.ServerStreamingSe
 type stoppingWriter struct {
 	// mu guards the fields below.
 	mu        sync.Mutex
-	b         bytes.Buffer
+	buffer    bytes.Buffer
 	linesLeft int
 	stop      context.CancelFunc
 }
@@ -48,14 +48,14 @@ func (l *stoppingWriter) Write(p []byte) (int, error) {
 	if l.linesLeft <= 0 {
 		l.stop()
 	}
-	return l.b.Write(p)
+	return l.buffer.Write(p)
 }
 
 func TestWatchPrintsOneLinePerEvent(t *testing.T) {
 	s := newKVStub(t)
 	const (
-		table = "put\t6\tk\t\"\\xff\"\ndelete\t7\tk\nclear\t8\tfrom \"a\" to \"\", prefix \"k\"\n"
-		first = `{"kind":"put","shard":0,"version":6,"key":"k","value":"/w==","encoding":"base64","expires_at":"1970-01-01T00:00:00.001Z","end":"","prefix":"","token":""}` + "\n"
+		wantTable     = "put\t6\tk\t\"\\xff\"\ndelete\t7\tk\nclear\t8\tfrom \"a\" to \"\", prefix \"k\"\n"
+		firstJSONLine = `{"kind":"put","shard":0,"version":6,"key":"k","value":"/w==","encoding":"base64","expires_at":"1970-01-01T00:00:00.001Z","end":"","prefix":"","token":""}` + "\n"
 	)
 	watch := func(args ...string) (stdout, stderr string) {
 		t.Helper()
@@ -65,13 +65,13 @@ func TestWatchPrintsOneLinePerEvent(t *testing.T) {
 		if code := run(ctx, append([]string{"watch", "--server", s.addr}, args...), nil, out, stderrBuffer); code != exitOK {
 			t.Fatalf("watch %v exits with %d: %s", args, code, stderrBuffer)
 		}
-		return out.b.String(), stderrBuffer.String()
+		return out.buffer.String(), stderrBuffer.String()
 	}
-	if got, _ := watch("k"); got != table {
-		t.Errorf("got\n%s\nwant\n%s", got, table)
+	if got, _ := watch("k"); got != wantTable {
+		t.Errorf("got\n%s\nwant\n%s", got, wantTable)
 	}
-	if got, _ := watch("--prefix", "", "-o", "json"); !strings.HasPrefix(got, first) {
-		t.Errorf("got\n%s\nwant it to begin with\n%s", got, first)
+	if got, _ := watch("--prefix", "", "-o", "json"); !strings.HasPrefix(got, firstJSONLine) {
+		t.Errorf("got\n%s\nwant it to begin with\n%s", got, firstJSONLine)
 	}
 	got, stderrText := watch("k", "--from", "5", "--tokens", "-o", "json")
 	token, found := strings.CutPrefix(strings.TrimSpace(stderrText), "to continue: --from ")
@@ -79,7 +79,7 @@ func TestWatchPrintsOneLinePerEvent(t *testing.T) {
 		t.Errorf("got %q on stderr, want the token of the last line of\n%s", stderrText, got)
 	}
 	s.mu.Lock()
-	last := s.watched[2]
+	last := s.watchStarts[2]
 	s.mu.Unlock()
 	if last.Start != flotillav1.WatchFrom_AFTER || last.Version != 5 {
 		t.Errorf("got a watch from %v, want one after version 5", last)
@@ -112,7 +112,7 @@ func TestWatchResumesAfterTheLastPrintedEvent(t *testing.T) {
 	run(ctx, []string{"watch", "--server", s.addr, "k", "--from", token}, nil, &fullDisk{}, stderrBuffer)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if last := s.watched[len(s.watched)-1]; len(s.watched) != 2 || last.Version != 6 {
+	if last := s.watchStarts[len(s.watchStarts)-1]; len(s.watchStarts) != 2 || last.Version != 6 {
 		t.Errorf("got a watch from %v after %s, want one after version 6", last, stderrBuffer)
 	}
 }
@@ -123,7 +123,7 @@ func TestWrongWatches(t *testing.T) {
 	} {
 		var out, stderrText bytes.Buffer
 		if code := run(context.Background(), append([]string{"watch"}, args...), nil, &out, &stderrText); code != exitUsage {
-			t.Errorf("watch %v exits with %d: %s", args, code, &stderrText)
+			t.Errorf("watch %v exits with %d, want a usage error: %s", args, code, &stderrText)
 		}
 	}
 }

@@ -25,10 +25,10 @@ const (
 	// NodesMax is the largest number of nodes.
 	NodesMax = 99
 	// PortsPerNode is the distance between the first ports of two consecutive nodes.
-	PortsPerNode = 10
-	readyBase    = 60 * time.Second
-	// readyPerGroup is added to readyBase for each group. Starting 10,000 groups takes a minute on two slow cores.
-	readyPerGroup = 20 * time.Millisecond
+	PortsPerNode     = 10
+	readyTimeoutBase = 60 * time.Second
+	// readyTimeoutPerGroup is added to readyTimeoutBase for each group. Starting 10,000 groups takes a minute on two slow cores.
+	readyTimeoutPerGroup = 20 * time.Millisecond
 )
 
 // Shape is the size of a development cluster. It is fixed when the cluster is created.
@@ -61,11 +61,11 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 		return err
 	}
 	defer remove()
-	fresh, err := loadShape(dir, &o.Shape, o.FlagGiven)
+	isNew, err := loadShape(dir, &o.Shape, o.FlagGiven)
 	if err != nil {
 		return err
 	}
-	nodes, err := startNodes(ctx, logger, dir, o, fresh)
+	nodes, err := startNodes(ctx, logger, dir, o, isNew)
 	if err != nil {
 		return errors.Join(err, stopNodes(nodes))
 	}
@@ -87,19 +87,19 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 }
 
 // startNodes starts all nodes. The nodes of an existing cluster start in parallel, because
-// each has a log to read. Those of a fresh cluster start one after the other, so that node1
+// each has a log to read. Those of a new cluster start one after the other, so that node1
 // gets id 1. On an error it still returns the nodes that were started.
-func startNodes(ctx context.Context, logger *slog.Logger, dir string, o Options, fresh bool) ([]*node.Node, error) {
+func startNodes(ctx context.Context, logger *slog.Logger, dir string, o Options, isNew bool) ([]*node.Node, error) {
 	ctx, cancel := o.withReadyTimeout(ctx)
 	defer cancel()
 	nodes := make([]*node.Node, o.Nodes)
 	errs := make([]error, o.Nodes)
 	start := func(i int) { nodes[i], errs[i] = node.Start(o.nodeOptions(i, dir, logger)) }
-	if fresh {
+	if isNew {
 		for i := range o.Nodes {
 			start(i)
 			if errs[i] == nil {
-				errs[i] = joinFresh(ctx, nodes[i], i, o, dir)
+				errs[i] = joinNewCluster(ctx, nodes[i], i, o, dir)
 			}
 			if errs[i] != nil {
 				break
@@ -112,10 +112,10 @@ func startNodes(ctx context.Context, logger *slog.Logger, dir string, o Options,
 		}
 		starts.Wait()
 	}
-	failed := slices.IndexFunc(errs, func(err error) bool { return err != nil })
+	firstFailed := slices.IndexFunc(errs, func(err error) bool { return err != nil })
 	nodes = slices.DeleteFunc(nodes, func(n *node.Node) bool { return n == nil })
-	if failed >= 0 {
-		return nodes, fmt.Errorf("%s: %w", nodeName(failed), withPortAdvice(errs[failed])) // The other errors are usually the same.
+	if firstFailed >= 0 {
+		return nodes, fmt.Errorf("%s: %w", nodeName(firstFailed), withPortAdvice(errs[firstFailed])) // The other errors are usually the same.
 	}
 	return nodes, nil
 }
@@ -169,12 +169,12 @@ func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Option
 
 // withReadyTimeout limits the time that the cluster may take to start.
 func (s Shape) withReadyTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
-	limit := (readyBase + time.Duration(s.Groups)*readyPerGroup).Round(time.Second)
+	limit := (readyTimeoutBase + time.Duration(s.Groups)*readyTimeoutPerGroup).Round(time.Second)
 	return context.WithTimeoutCause(ctx, limit, fmt.Errorf("the cluster was not ready within %s", limit))
 }
 
-// joinFresh initializes the cluster if i is the first node. Otherwise it waits until the node is registered.
-func joinFresh(ctx context.Context, n *node.Node, i int, o Options, dir string) error {
+// joinNewCluster initializes the cluster if i is the first node. Otherwise it waits until the node is registered.
+func joinNewCluster(ctx context.Context, n *node.Node, i int, o Options, dir string) error {
 	if i == 0 {
 		return makeCluster(ctx, n, o, dir)
 	}
@@ -186,14 +186,14 @@ func joinFresh(ctx context.Context, n *node.Node, i int, o Options, dir string) 
 func bringUp(ctx context.Context, out io.Writer, shape Shape, nodes []*node.Node) (running []*node.Node, err error) {
 	ctx, cancel := shape.withReadyTimeout(ctx)
 	defer cancel()
-	var waiting sync.Map
+	var waitReasons sync.Map
 	for i, n := range nodes {
-		removed, err := waitReady(ctx, n, func(what string) { waiting.Store(i, what) })
+		removed, err := waitReady(ctx, n, func(what string) { waitReasons.Store(i, what) })
 		switch {
 		case removed:
 			stopRemoved(out, n)
 		case err != nil:
-			return append(running, nodes[i:]...), readyError(ctx, n, &waiting, i, err)
+			return append(running, nodes[i:]...), readyError(ctx, n, &waitReasons, i, err)
 		default:
 			running = append(running, n)
 		}
@@ -275,10 +275,11 @@ func makeCluster(ctx context.Context, first *node.Node, o Options, dir string) e
 	return writeShape(dir, o.Shape)
 }
 
-func readyError(ctx context.Context, n *node.Node, waiting *sync.Map, i int, err error) error {
+// readyError adds to a timeout what node i was waiting for. waitReasons holds that by the index of the node.
+func readyError(ctx context.Context, n *node.Node, waitReasons *sync.Map, i int, err error) error {
 	if cause := context.Cause(ctx); cause != nil && !errors.Is(cause, context.Canceled) {
-		what, _ := waiting.Load(i)
-		return fmt.Errorf("%w: %s is waiting for %v", cause, n.Addresses().Name, what)
+		reason, _ := waitReasons.Load(i)
+		return fmt.Errorf("%w: %s is waiting for %v", cause, n.Addresses().Name, reason)
 	}
 	return err
 }

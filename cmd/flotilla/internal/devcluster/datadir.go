@@ -30,7 +30,7 @@ const shapeFile = "dev.json"
 
 // loadShape replaces shape with that of the existing cluster, and refuses flags that contradict it. It returns true
 // if there is no cluster yet.
-func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (fresh bool, err error) {
+func loadShape(dir string, shape *Shape, isFlagSet func(flag string) bool) (isNew bool, err error) {
 	content, err := os.ReadFile(filepath.Join(dir, shapeFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return true, nil

@@ -57,10 +57,10 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, lifecycle
 		options.Logger.Warn("could not tell the service manager that the node has started", "error", err)
 	}
 	readyCtx, cancelReady := context.WithCancel(ctx)
-	announced := make(chan struct{})
+	reportDone := make(chan struct{})
 	go func() {
-		defer close(announced)
-		announce(readyCtx, out, n)
+		defer close(reportDone)
+		reportReadiness(readyCtx, out, n)
 	}()
 	var failure error
 	select {
@@ -73,7 +73,7 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, lifecycle
 	case failure = <-n.Failed():
 	}
 	cancelReady()
-	<-announced
+	<-reportDone
 	failure = ProtectLastCopy(ctx, n, failure)
 	if lifecycle.Rejoin && errors.Is(failure, shardctrler.ErrNodeRemoved) && n.IsRemoved(ctx) {
 		// The node must have stopped completely before its data is deleted.
@@ -91,7 +91,7 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, lifecycle
 }
 
 // ProtectLastCopy replaces the error of a removed node whose data may still be needed. The new error does not match
-// ErrNodeRemoved, so Rejoin deletes nothing. Nor does it advise emptying the data directory.
+// ErrNodeRemoved, so Rejoin deletes nothing. Unlike the original error, it does not advise emptying the data directory.
 func ProtectLastCopy(ctx context.Context, n *node.Node, failure error) error {
 	if !errors.Is(failure, shardctrler.ErrNodeRemoved) {
 		return failure
@@ -103,8 +103,8 @@ func ProtectLastCopy(ctx context.Context, n *node.Node, failure error) error {
 	return failure
 }
 
-// announce prints what the node is waiting for, and finally that it is ready.
-func announce(ctx context.Context, out io.Writer, n *node.Node) {
+// reportReadiness prints what the node is waiting for, and finally that it is ready.
+func reportReadiness(ctx context.Context, out io.Writer, n *node.Node) {
 	err := n.WaitReady(ctx, func(waiting string) {
 		fmt.Fprintf(out, "flotilla: waiting for %s\n", waiting)
 		_ = notify("STATUS=waiting for " + waiting)
