@@ -70,8 +70,8 @@ func (l delayedListener) Accept() (net.Conn, error) {
 	return l.Listener.Accept()
 }
 
-// holdsClients reports whether the node's ports still wait for the latest users.
-func (n *Node) holdsClients() bool { return !isClosed(n.users.Held()) }
+// delaysClients reports whether the node's ports still wait for the latest users.
+func (n *Node) delaysClients() bool { return !isClosed(n.users.Held()) }
 
 func isClosed(c <-chan struct{}) bool {
 	select {

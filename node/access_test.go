@@ -28,15 +28,15 @@ import (
 )
 
 // expectEnforced checks that the user app can work with a key at a node, and that others cannot.
-func (s *secured) expectEnforced(n testNode, key string) {
+func (s *securedCluster) expectEnforced(n testNode, key string) {
 	s.Helper()
 	s.expect(s.redis(n.Addresses().RESP, s.certOf("no-user")), "GET "+key, "NOAUTH", "AUTH app wrong", "WRONGPASS", "AUTH app app-pw", "OK",
 		"SET "+key+" 1", "OK", "GET other", "NOPERM")
 	if _, err := s.client(n, "app").Put(s.Context(), key, nil); err != nil {
-		s.Errorf("app at %s: %v", n.options.Name, err)
+		s.Errorf("a Put of the user app at %s: %v", n.options.Name, err)
 	}
 	if _, err := s.client(n, "no-user").Get(s.Context(), key); !errors.Is(err, client.ErrDenied) {
-		s.Errorf("a certificate without a user at %s: %v", n.options.Name, err)
+		s.Errorf("a certificate without a user at %s: got %v, want ErrDenied", n.options.Name, err)
 	}
 	for login, want := range map[string]int{"": 401, "viewer:viewer-pw": 200} {
 		if got := s.browse(n, s.withCerts(), "GET /", login).StatusCode; got != want {
@@ -75,7 +75,7 @@ func TestNodesJoinAnEnforcedCluster(t *testing.T) {
 			newcomer := v1.NewClusterClient(s.dial(n, s.withCerts(s.ca.Node(t, unregisteredHost))))
 			_, err := newcomer.Register(t.Context(), &v1.RegisterRequest{RandomId: "x", Name: "x", Addr: first.Addresses().GRPC})
 			if status.Code(err) != codes.PermissionDenied || !strings.Contains(err.Error(), "does not name that host") {
-				t.Errorf("registering another host at %s: %v", n.options.Name, err)
+				t.Errorf("registering another host at %s: got %v, want a refusal that names the reason", n.options.Name, err)
 			}
 		}
 
@@ -122,7 +122,7 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 				}
 				wait.For(t, "the node learns that it was removed", func() bool { return len(leaver.Failed()) > 0 })
 				if removed, err := leaver.IsRemoved(t.Context()), cl.Failure(1); !removed || !errors.Is(err, shardctrler.ErrNodeRemoved) {
-					t.Errorf("the node ends with %v", err)
+					t.Errorf("the node ends with %v, want a confirmed removal", err)
 				}
 				if !leaver.users.Table().Enforced {
 					t.Error("the node has forgotten that rights are enforced")
@@ -172,14 +172,14 @@ func TestGossipWithoutAKeyGrantsNoNodeRights(t *testing.T) {
 		n := s.nodes[0]
 		wait.For(t, "gossip has the other node", func() bool { members := n.gossip.Members(); return len(members) == 1 && members[0].Node != 0 })
 		if addrs := n.gossipedAddresses(n.ctrl.Maps().Current()); len(addrs) > 0 {
-			t.Errorf("the addresses %v count", addrs)
+			t.Errorf("the gossiped addresses %v count as those of nodes, want none", addrs)
 		}
 	})
 }
 
-// changeMax is how long a change may take to apply on all nodes, as docs/security.md
+// changeTimeMax is how long a change of users may take to apply on all nodes, as docs/security.md
 // promises.
-const changeMax = time.Second
+const changeTimeMax = time.Second
 
 // TestRevokedRightsApplyAtEveryPortOfEveryNode revokes the rights of a user that has connections and blocked calls open
 // at each port of each node. One node has no replica of the config group.
@@ -200,7 +200,7 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 			plain, blocked, subscriber, c := connect(), connect(), connect(), s.client(n, "app")
 			s.expect(plain, "SET app:1 1", "OK")
 			waitsForRefusal["Redis connection"+where] = func() bool {
-				return until(t.Context(), func() bool { return plain.do("GET app:1") != "1" }) == nil && strings.HasPrefix(plain.do("GET app:1"), "NOPERM")
+				return pollUntil(t.Context(), func() bool { return plain.do("GET app:1") != "1" }) == nil && strings.HasPrefix(plain.do("GET app:1"), "NOPERM")
 			}
 			blocked.send("BLPOP app:list 0")
 			localAdmin := s.redis(n.Addresses().RESP, s.certOf("admin"))
@@ -208,10 +208,10 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 			waitsForRefusal["BLPOP"+where] = func() bool { return strings.HasPrefix(blocked.next(), "NOPERM") }
 			s.expect(subscriber, "SUBSCRIBE app:news", "subscribe")
 			waitsForRefusal["subscription"+where] = func() bool { return subscriber.next() == replyClosed }
-			ctx, cancel := context.WithTimeout(t.Context(), 2*answerTimeout)
+			ctx, cancel := context.WithTimeout(t.Context(), 2*responseTimeout)
 			defer cancel()
 			waitsForRefusal["Go client"+where] = func() bool {
-				return until(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
+				return pollUntil(ctx, func() bool { _, err := c.Get(ctx, "app:1"); return errors.Is(err, client.ErrDenied) }) == nil
 			}
 			watch, err := c.Watch(ctx, "app:"+n.options.Name)
 			if err != nil {
@@ -232,8 +232,8 @@ func TestRevokedRightsApplyAtEveryPortOfEveryNode(t *testing.T) {
 		var waiting sync.WaitGroup
 		for what, waitForRefusal := range waitsForRefusal {
 			waiting.Go(func() {
-				if isRefused, took := waitForRefusal(), time.Since(began); !isRefused || took > changeMax {
-					t.Errorf("%s: refused %v, after %v", what, isRefused, took)
+				if isRefused, took := waitForRefusal(), time.Since(began); !isRefused || took > changeTimeMax {
+					t.Errorf("%s: refused is %v after %v, want a refusal within a second", what, isRefused, took)
 				} else {
 					t.Logf("%s: refused after %v", what, took.Round(time.Millisecond))
 				}
@@ -268,18 +268,18 @@ func TestRightsWithoutTheConfigGroup(t *testing.T) {
 		})
 		cl.Kill(0)
 		cl.Kill(1)
-		for _, restarts := range []bool{false, true} {
-			if restarts {
+		for _, isRestarted := range []bool{false, true} {
+			if isRestarted {
 				lastNode.stop()
 				lastNode = s.restart(2)
 			}
 			s.expectEnforced(lastNode, key)
 			admin := v1.NewAccessClient(s.dial(lastNode, s.certOf("admin")))
 			if users, err := admin.GetUsers(t.Context(), new(v1.GetUsersRequest)); len(users.GetUsers()) != len(usualUsers)+1 {
-				t.Errorf("the users are %v (%v)", users, err)
+				t.Errorf("the users are %v (%v), want the usual ones and default", users, err)
 			}
 			if record, err := admin.GetAccessRecord(t.Context(), new(v1.GetAccessRecordRequest)); len(record.GetSilentNodes()) != 2 || len(record.GetRefusals()) == 0 {
-				t.Errorf("the record is %v (%v)", record, err)
+				t.Errorf("the access record is %v (%v), want two silent nodes and some refusals", record, err)
 			}
 		}
 	})
@@ -351,7 +351,7 @@ func TestTheRecordOfClients(t *testing.T) {
 		n.stop()
 		s.restart(1)
 		admin, record := v1.NewAccessClient(s.dial(s.nodes[0], s.certOf("admin"))), new(v1.AccessRecord)
-		wait.For(t, "both nodes answer", func() bool {
+		wait.For(t, "both nodes respond", func() bool {
 			var err error
 			record, err = admin.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Clients: true})
 			return err == nil && len(record.SilentNodes) == 0
@@ -379,7 +379,7 @@ func TestAHeldCommandIsCheckedAgain(t *testing.T) {
 		s.change(setUser("app", "resetkeys"))
 		s.expect(admin, "CLIENT UNPAUSE", "OK")
 		if got := app.next(); !strings.HasPrefix(got, "NOPERM") {
-			t.Errorf("the command that was held: %s", got)
+			t.Errorf("the command that was held got %s, want NOPERM", got)
 		}
 		s.expect(admin, "GET app:1", "(nil)")
 	})

@@ -17,10 +17,10 @@ import (
 )
 
 const (
-	// archiveWait is how long the log is kept for an archive that has stopped reporting.
-	archiveWait = 30 * time.Minute
-	// archiveForget is the time after which the node forgets a silent archive.
-	archiveForget = 7 * 24 * time.Hour
+	// archiveKeepLogFor is how long the log is kept for an archive that has stopped reporting.
+	archiveKeepLogFor = 30 * time.Minute
+	// archiveForgetAfter is the time after which the node forgets a silent archive.
+	archiveForgetAfter = 7 * 24 * time.Hour
 	// archivesMax limits the archives that the node remembers.
 	archivesMax = 16
 	// archiveSaveEvery is how often the node persists when it last heard from each archive.
@@ -45,8 +45,8 @@ type archives struct {
 	node *Node
 
 	// mu guards the fields below. It is not held during I/O.
-	mu    sync.Mutex
-	known map[string]*archive
+	mu         sync.Mutex
+	byLocation map[string]*archive
 	// savedAt is when known was last made durable.
 	savedAt time.Time
 }
@@ -54,19 +54,21 @@ type archives struct {
 // archive is what the node knows about one archive.
 type archive struct {
 	logstore.Archive
-	// cut is the moment of the archive's latest record, up to which it can restore the cluster.
+	// cut is the time of the archive's latest record, on the groups' hybrid logical clock. The archive can restore the
+	// cluster up to that time.
 	cut int64
-	// stored is the last archived index of each group. It is nil after a restart.
-	stored map[raft.GroupID]raft.Index
-	// frozen and exported are the flags that the archive has reported for its latest record.
+	// lastIndexes is the last archived index of each group. It is nil after a restart.
+	lastIndexes map[raft.GroupID]raft.Index
+	// frozen is true if the cluster was frozen (closed to clients) at the archive's latest record. exported is true if
+	// an export has finished during that freeze.
 	frozen, exported bool
 }
 
 // openArchives restores the archives that the node knew before its restart.
 func (n *Node) openArchives(identity logstore.Identity) {
-	n.archives = archives{node: n, known: make(map[string]*archive)}
+	n.archives = archives{node: n, byLocation: make(map[string]*archive)}
 	for _, a := range identity.Archives {
-		n.archives.known[a.Place] = &archive{Archive: a}
+		n.archives.byLocation[a.Place] = &archive{Archive: a}
 	}
 }
 
@@ -92,39 +94,39 @@ func (k logKeeper) KeepLog(q *flotillav1.KeepLogRequest) error {
 func (a *archives) update(q *flotillav1.KeepLogRequest, now time.Time) (mustSave bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return now.Sub(old.Heard) > archiveForget })
+	maps.DeleteFunc(a.byLocation, func(_ string, old *archive) bool { return now.Sub(old.Heard) > archiveForgetAfter })
 	location := strings.Clone(q.GetArchive())
 	if q.GetEnded() {
-		countBefore := len(a.known)
-		maps.DeleteFunc(a.known, func(_ string, old *archive) bool { return locationOf(old.Place) == location })
+		countBefore := len(a.byLocation)
+		maps.DeleteFunc(a.byLocation, func(_ string, old *archive) bool { return locationOf(old.Place) == location })
 		a.savedAt = now
-		return len(a.known) < countBefore
+		return len(a.byLocation) < countBefore
 	}
-	known := a.known[location]
-	mustSave = known == nil || now.Sub(a.savedAt) >= archiveSaveEvery || now.Before(a.savedAt)
-	if known == nil {
-		if len(a.known) >= archivesMax {
-			oldest := slices.MinFunc(slices.Collect(maps.Values(a.known)), func(x, y *archive) int { return x.Heard.Compare(y.Heard) })
-			delete(a.known, oldest.Place)
+	tracked := a.byLocation[location]
+	mustSave = tracked == nil || now.Sub(a.savedAt) >= archiveSaveEvery || now.Before(a.savedAt)
+	if tracked == nil {
+		if len(a.byLocation) >= archivesMax {
+			oldest := slices.MinFunc(slices.Collect(maps.Values(a.byLocation)), func(x, y *archive) int { return x.Heard.Compare(y.Heard) })
+			delete(a.byLocation, oldest.Place)
 		}
-		known = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
-		a.known[location] = known
+		tracked = &archive{Archive: logstore.Archive{Place: location, Stored: now}, cut: q.GetCut()}
+		a.byLocation[location] = tracked
 	}
-	if q.GetCut() > known.cut {
-		if known.cut != 0 || known.stored != nil {
-			known.Stored = now
+	if q.GetCut() > tracked.cut {
+		if tracked.cut != 0 || tracked.lastIndexes != nil {
+			tracked.Stored = now
 		}
-		known.cut = q.GetCut()
+		tracked.cut = q.GetCut()
 	}
-	if q.GetCut() == known.cut {
-		known.frozen = q.GetFrozen()
-		known.exported = q.GetExported()
+	if q.GetCut() == tracked.cut {
+		tracked.frozen = q.GetFrozen()
+		tracked.exported = q.GetExported()
 	}
-	known.Heard = now
-	known.Every = time.Duration(q.GetEvery()) * time.Millisecond
-	known.stored = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
+	tracked.Heard = now
+	tracked.Every = time.Duration(q.GetEvery()) * time.Millisecond
+	tracked.lastIndexes = make(map[raft.GroupID]raft.Index, len(q.GetLogs()))
 	for _, log := range q.GetLogs() {
-		known.stored[raft.GroupID(log.GetGroup())] = raft.Index(log.GetLast())
+		tracked.lastIndexes[raft.GroupID(log.GetGroup())] = raft.Index(log.GetLast())
 	}
 	if mustSave {
 		a.savedAt = now
@@ -145,9 +147,9 @@ func locationOf(archive string) string {
 func (a *archives) logs(now time.Time) (logs []multiraft.KeptLog) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, known := range a.known {
-		if remaining := archiveWait - now.Sub(known.Heard); remaining > 0 {
-			logs = append(logs, multiraft.KeptLog{After: known.stored, For: min(remaining, archiveWait)})
+	for _, tracked := range a.byLocation {
+		if remaining := archiveKeepLogFor - now.Sub(tracked.Heard); remaining > 0 {
+			logs = append(logs, multiraft.KeptLog{After: tracked.lastIndexes, For: min(remaining, archiveKeepLogFor)})
 		}
 	}
 	return logs
@@ -157,8 +159,8 @@ func (a *archives) logs(now time.Time) (logs []multiraft.KeptLog) {
 func (a *archives) list() (all []logstore.Archive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, location := range slices.Sorted(maps.Keys(a.known)) {
-		all = append(all, a.known[location].Archive)
+	for _, location := range slices.Sorted(maps.Keys(a.byLocation)) {
+		all = append(all, a.byLocation[location].Archive)
 	}
 	return all
 }
@@ -167,10 +169,10 @@ func (a *archives) list() (all []logstore.Archive) {
 func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for name, known := range a.known {
-		if now.Sub(known.Heard) <= archiveForget {
-			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: known.cut, Every: known.Every.Milliseconds(),
-				Frozen: known.frozen, Exported: known.exported})
+	for name, tracked := range a.byLocation {
+		if now.Sub(tracked.Heard) <= archiveForgetAfter {
+			all = append(all, &flotillav1.KnownArchive{Archive: name, Cut: tracked.cut, Every: tracked.Every.Milliseconds(),
+				Frozen: tracked.frozen, Exported: tracked.exported})
 		}
 	}
 	return all
@@ -180,10 +182,10 @@ func (a *archives) describe(now time.Time) (all []*flotillav1.KnownArchive) {
 // location, the most overdue one counts.
 func (a *archives) overdue(now time.Time) map[string]time.Duration {
 	delays := make(map[string]time.Duration)
-	for _, known := range a.list() {
-		if now.Sub(known.Heard) <= archiveForget {
-			location := locationOf(known.Place)
-			delays[location] = max(delays[location], now.Sub(known.Stored)-known.Every)
+	for _, tracked := range a.list() {
+		if now.Sub(tracked.Heard) <= archiveForgetAfter {
+			location := locationOf(tracked.Place)
+			delays[location] = max(delays[location], now.Sub(tracked.Stored)-tracked.Every)
 		}
 	}
 	return delays

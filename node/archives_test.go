@@ -10,7 +10,7 @@ import (
 )
 
 // TestArchivesAreRemembered checks that a restarted node keeps its whole log for a known
-// archive, until the archive reports again or archiveWait has passed. The node must also
+// archive, until the archive reports again or archiveKeepLogFor has passed. The node must also
 // still know how late the archive is.
 func TestArchivesAreRemembered(t *testing.T) {
 	began := time.Now()
@@ -23,25 +23,25 @@ func TestArchivesAreRemembered(t *testing.T) {
 		t.Error("want the first report of an archive to be saved, and not the second")
 	}
 	if logs := n.archives.logs(began); len(logs) != 1 || logs[0].After[2] != 2 {
-		t.Errorf("kept: %v", logs)
+		t.Errorf("the kept logs are %v, want one after index 2", logs)
 	}
 
 	var restarted Node
 	restarted.openArchives(logstore.Identity{Archives: n.archives.list()})
-	for elapsed, want := range map[time.Duration]int{0: 1, archiveWait - time.Minute: 1, archiveWait + time.Minute: 0} {
+	for elapsed, want := range map[time.Duration]int{0: 1, archiveKeepLogFor - time.Minute: 1, archiveKeepLogFor + time.Minute: 0} {
 		logs := restarted.archives.logs(began.Add(elapsed))
-		if len(logs) != want || want > 0 && (logs[0].After != nil || logs[0].For > archiveWait-elapsed+time.Second) {
-			t.Errorf("after %v: kept: %v", elapsed, logs)
+		if len(logs) != want || want > 0 && (logs[0].After != nil || logs[0].For > archiveKeepLogFor-elapsed+time.Second) {
+			t.Errorf("%v after the restart, the kept logs are %v, want %d whole ones", elapsed, logs, want)
 		}
 	}
 	later := began.Add(5 * time.Minute)
 	restarted.archives.update(report(2), later) // The archive is alive, but has stored nothing new.
 	if stored := restarted.archives.list()[0].Stored; !stored.Equal(began.Add(time.Second)) {
-		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
+		t.Errorf("Stored is %v, which is %v after the start, want 1s", stored, stored.Sub(began))
 	}
 	restarted.archives.update(report(3), later)
 	if stored := restarted.archives.list()[0].Stored; !stored.Equal(later) {
-		t.Errorf("Stored is %v, which is %v after the start", stored, stored.Sub(began))
+		t.Errorf("Stored is %v, which is %v after the start, want 5m", stored, stored.Sub(began))
 	}
 	if !restarted.archives.update(&flotillav1.KeepLogRequest{Archive: "a", Ended: true}, later) || len(restarted.archives.list()) != 0 {
 		t.Error("an archive that has ended is still known")
@@ -63,13 +63,13 @@ func TestArchivesOfTheSameName(t *testing.T) {
 	n.archives.update(report("/mnt/b@ckups@2", 60), later)
 	n.archives.update(report("/mnt/other@3", 60), later)
 	if logs := n.archives.logs(began); len(logs) != 3 {
-		t.Errorf("kept: %v", logs)
+		t.Errorf("the kept logs are %v, want three", logs)
 	}
 	if delays := n.archives.overdue(later); len(delays) != 2 || delays["/mnt/b@ckups"] != time.Hour-10*time.Second || delays["/mnt/other"] != 0 {
-		t.Errorf("late: %v", delays)
+		t.Errorf("the delays are %v, want 59m50s for /mnt/b@ckups and 0 for /mnt/other", delays)
 	}
 	if !n.archives.update(&flotillav1.KeepLogRequest{Archive: "/mnt/b@ckups", Ended: true}, later) || len(n.archives.list()) != 1 {
-		t.Errorf("known: %v", n.archives.list())
+		t.Errorf("after the archives at one location have ended, the node knows %v, want only the other one", n.archives.list())
 	}
 }
 
@@ -95,11 +95,11 @@ func TestRoomForArchives(t *testing.T) {
 		}
 	}
 	if got := archiveLogLimit(50*gb, 100*gb, 12); got != 12*logSegmentBytes {
-		t.Errorf("%d bytes in 12 segments", got)
+		t.Errorf("with 12 segments the limit is %d bytes, want their size", got)
 	}
 	for free := uint64(0); free < 20*gb; free += gb / 4 {
 		if room := uint64(archiveLogLimit(free, 100*gb, 1000)); room > 0 && free-room <= disk.Reserve(100*gb) {
-			t.Errorf("%d bytes of %d", room, free)
+			t.Errorf("a limit of %d bytes with %d bytes free would use up the disk's reserve", room, free)
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestLongMemTablesLeaveTheCacheItsSize(t *testing.T) {
 		before := cache.Metrics().Misses
 		for i := range 16 {
 			if _, ok, err := replica.Get(key(i)); err != nil || !ok {
-				t.Fatalf("key %d: %v %v", i, ok, err)
+				t.Fatalf("reading key %d: found is %v, error %v", i, ok, err)
 			}
 		}
 		return cache.Metrics().Misses - before

@@ -65,16 +65,16 @@ func (n checker) CompareRange(ctx context.Context, r *flotillav1.CompareRangeReq
 	if err != nil {
 		return nil, err
 	}
-	answer := &flotillav1.CompareRangeResponse{Next: c.Next, Bytes: c.Bytes}
+	response := &flotillav1.CompareRangeResponse{Next: c.Next, Bytes: c.Bytes}
 	for _, v := range c.Replicas {
-		answer.Verdicts = append(answer.Verdicts, &flotillav1.ReplicaVerdict{Group: uint64(group), NodeId: uint64(v.Member.Node),
+		response.Verdicts = append(response.Verdicts, &flotillav1.ReplicaVerdict{Group: uint64(group), NodeId: uint64(v.Member.Node),
 			Kind: verdictKind(v.Finding), Reason: strings.ToValidUTF8(v.Reason, "?")})
-		answer.NeedsCopy = answer.NeedsCopy || v.NeedsCopy
+		response.NeedsCopy = response.NeedsCopy || v.NeedsCopy
 	}
 	if slices.ContainsFunc(c.Replicas, isDisputed) {
-		answer.DisputedShards = n.shardsIn(group, disputedRanges(c))
+		response.DisputedShards = n.shardsIn(group, disputedRanges(c))
 	}
-	return answer, nil
+	return response, nil
 }
 
 func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disputed }
@@ -82,12 +82,13 @@ func isDisputed(v multiraft.Verdict) bool { return v.Finding == multiraft.Disput
 // disputedRanges returns the key ranges in which replicas may differ. A long list of
 // differences may have been truncated, so the rest of the compared range counts too.
 func disputedRanges(c multiraft.Comparison) (ranges []statestore.KeyRange) {
-	const untruncatedMax = 8
+	// A list of at most this many differences is known to be complete.
+	const completeListMax = 8
 	for _, v := range c.Replicas {
 		for _, d := range v.Differences {
 			ranges = append(ranges, statestore.KeyRange{Lo: d.Key, Hi: append(slices.Clip(d.Key), 0)})
 		}
-		if len(v.Differences) > untruncatedMax {
+		if len(v.Differences) > completeListMax {
 			ranges[len(ranges)-1].Hi = c.Next
 		}
 	}

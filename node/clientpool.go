@@ -19,17 +19,19 @@ const (
 	coresPerClient = 6
 )
 
-// clientPool holds the node's own clients. Each Redis connection always uses the same client, which
-// preserves the order of its commands.
+// clientPool holds the node's own clients: instances of the Go client library, through which the node runs commands.
+// Each Redis connection always uses the same client, which preserves the order of its commands.
 type clientPool struct {
-	clients   []*client.Client
+	clients []*client.Client
+	// handedOut counts the calls of next, which picks the clients in turn.
 	handedOut atomic.Uint64
-	// moment is the latest moment (timestamp for backups) that any of the clients has seen.
+	// moment is the latest timestamp of the groups' hybrid logical clocks that any of the clients has seen.
 	moment atomic.Int64
 }
 
-// ShareMoment implements routing.Options.ShareMoment. If a backup has a write of an application, it must
-// also have that application's earlier writes, even if they came over different connections to this node.
+// ShareMoment implements routing.Options.ShareMoment. It raises the pool's timestamp to the given one, and returns the
+// result. The clients share it for the sake of backups: a backup that has a write of an application must also have
+// that application's earlier writes, even if they came over different connections to this node.
 func (d *dialer) ShareMoment(moment int64) int64 {
 	shared := &d.node.servers.pool.moment
 	for {

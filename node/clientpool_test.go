@@ -27,29 +27,30 @@ func TestRedisConnectionsShareSeveralClients(t *testing.T) {
 		}
 		running.Wait()
 		if got := succeed(n.redis().Get(t.Context(), "n").Int())(t); got != connections*increments {
-			t.Errorf("the counter is %d", got)
+			t.Errorf("the counter is %d, want %d", got, connections*increments)
 		}
 		used := make(map[*client.Client]bool)
 		for range clients {
 			used[n.servers.pool.next()] = true
 		}
-		if turns := n.servers.pool.handedOut.Load(); len(used) != clients || turns < clients+connections {
-			t.Errorf("%d clients took %d turns", len(used), turns)
+		if handedOut := n.servers.pool.handedOut.Load(); len(used) != clients || handedOut < clients+connections {
+			t.Errorf("the pool has handed out %d different clients in %d calls, want %d clients in at least %d calls", len(used), handedOut, clients, clients+connections)
 		}
 	})
 }
 
+// A moment is a timestamp of the groups' hybrid logical clocks.
 func TestTheClientsOfANodeShareTheirMoment(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		const ahead = 1 << 62 // No group accepts this moment, so only the clients can pass it on.
+		const futureMoment = 1 << 62 // No group accepts this moment, so only the clients can pass it on.
 		cl.adjust = func(_ int, o *Options) { o.Cores = 2 * coresPerClient }
 		clients := cl.createCluster(1)[0].servers.pool.clients
 		get := []*flotillav1.Op{{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("k")}}}}
 		moments := make(chan int64, 1)
-		for i, moment := range []int64{ahead, 0} {
+		for i, moment := range []int64{futureMoment, 0} {
 			clients[i].Submit(&flotillav1.Request{Ops: get, Moment: moment}, func(r *flotillav1.Response, _ error) { moments <- r.GetMoment() })
-			if got := <-moments; got != ahead {
-				t.Errorf("client %d knows the moment %d", i, got)
+			if got := <-moments; got != futureMoment {
+				t.Errorf("client %d knows the moment %d, want the one that client 0 has sent", i, got)
 			}
 		}
 	})

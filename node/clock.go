@@ -23,7 +23,7 @@ func newWallClock(clock func() time.Time) *wallClock {
 		return &wallClock{clock: time.Now, uptime: new(quickUptime).read}
 	}
 	began := clock()
-	return &wallClock{clock: clock, uptime: func() time.Duration { return clockSettles + clock().Sub(began) }}
+	return &wallClock{clock: clock, uptime: func() time.Duration { return clockSettleTime + clock().Sub(began) }}
 }
 
 // now returns the time in Unix milliseconds.
@@ -39,7 +39,7 @@ func (c *wallClock) jump() time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.read()
-	return c.filter.ahead
+	return c.filter.aheadBy
 }
 
 func (c *wallClock) read() time.Duration {
@@ -84,9 +84,9 @@ var processBegan = time.Now()
 // monotonic returns the time since the process started.
 func monotonic() time.Duration { return time.Since(processBegan) }
 
-// clusterTimeKept is how long a reading of the cluster's clocks is reused. Each write asks for the
+// clusterTimeCacheFor is how long a reading of the cluster's clocks is reused. Each write asks for the
 // time, and a reading locks every peer.
-const clusterTimeKept = 200 * time.Millisecond
+const clusterTimeCacheFor = 200 * time.Millisecond
 
 // clusterTime is the median clock of the nodes that are up. The node's own client uses it, because
 // groups refuse sessions whose start time is far from the clocks of the other nodes.
@@ -106,7 +106,7 @@ type clusterTime struct {
 func (c *clusterTime) At(now time.Time) int64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.readAt.IsZero() || now.Sub(c.readAt) >= clusterTimeKept {
+	if c.readAt.IsZero() || now.Sub(c.readAt) >= clusterTimeCacheFor {
 		c.readAt = now
 		c.medianMillis = c.clock(now)
 	}

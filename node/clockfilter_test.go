@@ -8,8 +8,8 @@ import (
 // TestClockFilter changes a clock, and reads it every second for ten minutes.
 func TestClockFilter(t *testing.T) {
 	const (
-		s, m, h   = time.Second, time.Minute, time.Hour
-		probation = clockProbation
+		s, m, h    = time.Second, time.Minute, time.Hour
+		trustAfter = clockTrustAfter
 	)
 	type change struct {
 		at time.Duration
@@ -24,14 +24,14 @@ func TestClockFilter(t *testing.T) {
 	}{
 		{"right", nil, nil},
 		{"ahead for seconds", []change{{m, 2 * h}, {m + 10*s, 0}}, nil},
-		{"ahead for good", []change{{m, 2 * h}}, []change{{m + probation, 2 * h}}},
-		{"wrong at the start, put right", []change{{0, 2 * h}, {m, 0}}, []change{{0, 2 * h}, {m, 0}}},
-		{"wrong at the start, put right, and wrong again later", []change{{0, 2 * h}, {m, 0}, {m + probation, 2 * h}, {m + probation + 5*s, 0}}, []change{{0, 2 * h}, {m, 0}}},
+		{"ahead for good", []change{{m, 2 * h}}, []change{{m + trustAfter, 2 * h}}},
+		{"wrong at the start, then corrected", []change{{0, 2 * h}, {m, 0}}, []change{{0, 2 * h}, {m, 0}}},
+		{"wrong at the start, corrected, and wrong again later", []change{{0, 2 * h}, {m, 0}, {m + trustAfter, 2 * h}, {m + trustAfter + 5*s, 0}}, []change{{0, 2 * h}, {m, 0}}},
 		{"set back for seconds", []change{{m, -2 * h}, {m + 10*s, 0}}, []change{{m, -2 * h}, {m + 10*s, 0}}},
-		{"set back in steps, and put right", []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}, []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}},
-		{"set back for longer", []change{{m, -h}, {m + probation, 0}}, []change{{m, -h}, {m + 2*probation, 0}}},
-		{"ahead, then further", []change{{m, h}, {m + 40*s, 9999 * h}}, []change{{m + probation, h}, {m + 2*probation + s, 9999 * h}}},
-		{"ahead, then less far", []change{{m, 9999 * h}, {m + 20*s, h}}, []change{{m + probation, h}}},
+		{"set back in steps, and corrected", []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}, []change{{m, -h}, {m + 20*s, -2 * h}, {m + 40*s, 0}}},
+		{"set back for longer", []change{{m, -h}, {m + trustAfter, 0}}, []change{{m, -h}, {m + 2*trustAfter, 0}}},
+		{"ahead, then further", []change{{m, h}, {m + 40*s, 9999 * h}}, []change{{m + trustAfter, h}, {m + 2*trustAfter + s, 9999 * h}}},
+		{"ahead, then less far", []change{{m, 9999 * h}, {m + 20*s, h}}, []change{{m + trustAfter, h}}},
 		{"small steps", []change{{m, s}, {2 * m, 2 * s}}, []change{{m, s}, {2 * m, 2 * s}}},
 		{"ahead, then set back beyond the right time", []change{{m, h}, {m + s, -h}, {m + 2*s, 0}}, []change{{m + s, -h}, {m + 2*s, 0}}},
 	} {
@@ -47,7 +47,7 @@ func TestClockFilter(t *testing.T) {
 			const boot = 400_000 * h // This is the time since 1970.
 			var f clockFilter
 			for now := time.Duration(0); now <= 10*m; now += s {
-				if got, want := f.read(boot+now+aheadAt(c.clock, now), clockSettles+now)-boot-now, aheadAt(c.want, now); got != want {
+				if got, want := f.read(boot+now+aheadAt(c.clock, now), clockSettleTime+now)-boot-now, aheadAt(c.want, now); got != want {
 					t.Fatalf("after %v the filtered time is %v ahead, want %v", now, got, want)
 				}
 			}
@@ -57,16 +57,16 @@ func TestClockFilter(t *testing.T) {
 
 // In TestClockOfAMachineThatHasJustStarted, the time service corrects a clock that was
 // behind. The filter must suppress a jump only after the machine has been up for
-// clockSettles.
+// clockSettleTime.
 func TestClockOfAMachineThatHasJustStarted(t *testing.T) {
 	const boot = 400_000 * time.Hour // This is the time since 1970.
 	var f clockFilter
 	for _, c := range []struct{ uptime, ahead, want time.Duration }{
 		{20 * time.Second, -2 * time.Hour, -2 * time.Hour},
 		{25 * time.Second, 0, 0},
-		{clockSettles - time.Second, time.Hour, time.Hour},
-		{clockSettles, 3 * time.Hour, time.Hour},
-		{clockSettles + clockProbation, 3 * time.Hour, 3 * time.Hour},
+		{clockSettleTime - time.Second, time.Hour, time.Hour},
+		{clockSettleTime, 3 * time.Hour, time.Hour},
+		{clockSettleTime + clockTrustAfter, 3 * time.Hour, 3 * time.Hour},
 	} {
 		if got := f.read(boot+c.uptime+c.ahead, c.uptime) - boot - c.uptime; got != c.want {
 			t.Errorf("the machine is up for %v, its clock is %v ahead: the filtered time is %v ahead, want %v", c.uptime, c.ahead, got, c.want)
@@ -79,7 +79,7 @@ func TestClockOfAMachineThatHasJustStarted(t *testing.T) {
 func TestAClockThatIsSlewed(t *testing.T) {
 	var f clockFilter
 	wall := 400_000 * time.Hour
-	for uptime := clockSettles; uptime < time.Hour; uptime += clockEvery {
+	for uptime := clockSettleTime; uptime < time.Hour; uptime += clockEvery {
 		if got := f.read(wall, uptime); got != wall {
 			t.Fatalf("after %v: %v, the clock shows %v", uptime, got, wall)
 		}
@@ -97,12 +97,12 @@ func TestWallClock(t *testing.T) {
 	ahead, began := time.Duration(0), time.Now()
 	c := wallClock{
 		clock:  func() time.Time { return time.Now().Round(0).Add(ahead) },
-		uptime: func() time.Duration { return clockSettles + time.Since(began) },
+		uptime: func() time.Duration { return clockSettleTime + time.Since(began) },
 	}
 	expectAhead := func(want time.Duration) {
 		t.Helper()
 		if off := time.Duration(c.now()-time.Now().UnixMilli())*time.Millisecond - want; off.Abs() > 500*time.Millisecond {
-			t.Errorf("the clock is %v off", off)
+			t.Errorf("the clock is %v off from the expected offset of %v", off, want)
 		}
 	}
 	expectAhead(0)
@@ -116,7 +116,7 @@ func TestWallClock(t *testing.T) {
 	ahead = 0
 	expectAhead(0)
 	if jump := c.jump(); jump != 0 {
-		t.Errorf("a jump of %v after the clock was put right", jump)
+		t.Errorf("a jump of %v after the clock was corrected, want none", jump)
 	}
 }
 
@@ -148,7 +148,7 @@ func TestOtherNodesConfirmAJump(t *testing.T) {
 		{"no jump", 0, clocksAhead(0, 0, 0), false},
 	} {
 		if got := confirmsJump(c.jump, c.readings); got != c.want {
-			t.Errorf("%s: %v", c.name, got)
+			t.Errorf("%s: confirmsJump returns %v, want %v", c.name, got, c.want)
 		}
 	}
 }

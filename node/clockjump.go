@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-// followJump handles a jump of this node's clock. It logs when the node stops trusting its
-// clock, and when it trusts it again. lastJump is the result of the last call, and readings
-// is the result of clockReadings.
+// followJump handles a jump of this node's clock. It logs when the node stops trusting its clock, and when it trusts
+// it again. It returns how far the machine's clock is ahead of the time that the node uses, or 0. lastJump is the
+// result of the previous call, and readings is the result of clockReadings.
 func (n *Node) followJump(lastJump time.Duration, readings []clockReading) (jump time.Duration) {
 	jump = n.clock.jump()
 	if confirmsJump(jump, readings) {
@@ -16,7 +16,7 @@ func (n *Node) followJump(lastJump time.Duration, readings []clockReading) (jump
 	}
 	switch {
 	case jump != 0 && lastJump == 0:
-		n.logger.Warn("this node's clock has jumped ahead: check its time service. The node continues with the earlier time, unless the new one lasts", "by", roughly(jump), "for", clockProbation)
+		n.logger.Warn("this node's clock has jumped ahead: check its time service. The node continues with the earlier time, unless the new one lasts", "by", roundedText(jump), "for", clockTrustAfter)
 	case jump == 0 && lastJump != 0:
 		n.logger.Info("this node goes by its clock again")
 	}
@@ -34,5 +34,5 @@ func confirmsJump(jump time.Duration, readings []clockReading) bool {
 }
 
 func jumpWarning(jump time.Duration) string {
-	return fmt.Sprintf("its clock has jumped %s ahead: check its time service. The node continues with the earlier time, unless the new one lasts for %d seconds", roughly(jump), clockProbation/time.Second)
+	return fmt.Sprintf("its clock has jumped %s ahead: check its time service. The node continues with the earlier time, unless the new one lasts for %d seconds", roundedText(jump), clockTrustAfter/time.Second)
 }

@@ -27,22 +27,22 @@ const (
 
 // clockReading is how far a node's clock is ahead of this node's clock.
 type clockReading struct {
-	node  raft.NodeID
-	ahead time.Duration
-	// uncertainty is the largest possible error of ahead.
+	node   raft.NodeID
+	offset time.Duration
+	// uncertainty is the largest possible error of offset.
 	uncertainty time.Duration
 }
 
-// clockVerdict maps each node whose clock is wrong to how far it is ahead of the others. If
+// wrongClocks maps each node whose clock is wrong to how far it is ahead of the others. If
 // two clocks or two equal halves of the clocks differ, there is no way to tell which are
 // wrong. The only key is then 0, which is no node, and its value is the gap between the two sides.
-type clockVerdict map[raft.NodeID]time.Duration
+type wrongClocks map[raft.NodeID]time.Duration
 
 // compareClocks compares the clocks of the nodes that are up, including this one.
-func compareClocks(readings []clockReading) clockVerdict {
-	verdict := make(clockVerdict)
+func compareClocks(readings []clockReading) wrongClocks {
+	wrong := make(wrongClocks)
 	if len(readings) < 2 {
-		return verdict
+		return wrong
 	}
 	bound := clockBound
 	for _, r := range readings {
@@ -50,28 +50,28 @@ func compareClocks(readings []clockReading) clockVerdict {
 	}
 	low, high := medians(readings)
 	if high-low > bound {
-		verdict[0] = high - low
-		return verdict
+		wrong[0] = high - low
+		return wrong
 	}
 	for _, r := range readings {
-		if distance := r.ahead - min(max(r.ahead, low), high); distance.Abs() > bound {
-			verdict[r.node] = distance
+		if distance := r.offset - min(max(r.offset, low), high); distance.Abs() > bound {
+			wrong[r.node] = distance
 		}
 	}
-	return verdict
+	return wrong
 }
 
 // medians returns the lower and the upper median of at least one reading.
 func medians(readings []clockReading) (low, high time.Duration) {
-	sorted := slices.SortedFunc(slices.Values(readings), func(a, b clockReading) int { return cmp.Compare(a.ahead, b.ahead) })
-	return sorted[(len(sorted)-1)/2].ahead, sorted[len(sorted)/2].ahead
+	sorted := slices.SortedFunc(slices.Values(readings), func(a, b clockReading) int { return cmp.Compare(a.offset, b.offset) })
+	return sorted[(len(sorted)-1)/2].offset, sorted[len(sorted)/2].offset
 }
 
 // clockWatch remembers what was logged about each clock, so that it is logged once.
 type clockWatch struct {
 	// loggedWrong is true for each node whose clock was last logged as wrong.
 	loggedWrong map[raft.NodeID]bool
-	// contradictions counts the consecutive verdicts that contradict loggedWrong.
+	// contradictions counts the consecutive comparisons that contradict loggedWrong.
 	contradictions map[raft.NodeID]int
 }
 
@@ -79,17 +79,17 @@ func newClockWatch() *clockWatch {
 	return &clockWatch{loggedWrong: make(map[raft.NodeID]bool), contradictions: make(map[raft.NodeID]int)}
 }
 
-// update handles a verdict. It returns the nodes whose clocks have become wrong or right,
+// update handles the result of a comparison. It returns the nodes whose clocks have become wrong or right,
 // which must be logged. It ignores nodes that are down.
-func (w *clockWatch) update(readings []clockReading, verdict clockVerdict) (changed []raft.NodeID) {
+func (w *clockWatch) update(readings []clockReading, wrong wrongClocks) (changed []raft.NodeID) {
 	nodes := []raft.NodeID{0}
-	if _, isSplit := verdict[0]; !isSplit && len(readings) > 1 { // Otherwise the verdict says nothing about single nodes.
+	if _, isSplit := wrong[0]; !isSplit && len(readings) > 1 { // Otherwise the comparison says nothing about single nodes.
 		for _, r := range readings {
 			nodes = append(nodes, r.node)
 		}
 	}
 	for _, node := range nodes {
-		if _, differs := verdict[node]; differs == w.loggedWrong[node] {
+		if _, differs := wrong[node]; differs == w.loggedWrong[node] {
 			delete(w.contradictions, node)
 			continue
 		}
@@ -117,31 +117,31 @@ func (n *Node) clockWarnings() []string {
 }
 
 func clockWarning(self raft.NodeID, readings []clockReading) string {
-	verdict := compareClocks(readings)
-	gap, isSplit := verdict[0]
-	ownOffset, differs := verdict[self]
+	wrong := compareClocks(readings)
+	gap, isSplit := wrong[0]
+	ownOffset, differs := wrong[self]
 	lowest := slices.MinFunc(append(readings, clockReading{node: self}), func(a, b clockReading) int { return cmp.Compare(a.node, b.node) })
 	switch {
 	case differs:
-		return fmt.Sprintf("its clock is %s the clocks of the other nodes: check its time service", aheadOf(ownOffset))
+		return fmt.Sprintf("its clock is %s the clocks of the other nodes: check its time service", describeOffset(ownOffset))
 	case !isSplit || lowest.node != self:
 		return ""
 	case len(readings) == 2:
 		other := readings[0].node + readings[1].node - self
-		return fmt.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roughly(gap))
+		return fmt.Sprintf("its clock and the clock of node %d differ by %s, and no third node is up to show which is wrong: check the time services of both", other, roundedText(gap))
 	}
-	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", aheadOf(gap))
+	return fmt.Sprintf("half of the nodes' clocks are %s the others: check the time services of all nodes", describeOffset(gap))
 }
 
-func aheadOf(offset time.Duration) string {
+func describeOffset(offset time.Duration) string {
 	if offset < 0 {
-		return roughly(-offset) + " behind"
+		return roundedText(-offset) + " behind"
 	}
-	return roughly(offset) + " ahead of"
+	return roundedText(offset) + " ahead of"
 }
 
-// roughly rounds d, so that the text does not change with each comparison.
-func roughly(d time.Duration) string { return d.Round(100 * time.Millisecond).String() }
+// roundedText rounds d, so that the text does not change with each comparison.
+func roundedText(d time.Duration) string { return d.Round(100 * time.Millisecond).String() }
 
 // clockReadings returns the readings of the nodes that are up, beginning with this one. Before the
 // node has an identity, there are none.
@@ -176,9 +176,9 @@ func (n *Node) followClocks(ctx context.Context) {
 		}
 		self, readings := n.clockReadings()
 		jump = n.followJump(jump, readings)
-		verdict := compareClocks(readings)
-		for _, node := range watch.update(readings, verdict) {
-			offset, differs := verdict[node]
+		wrong := compareClocks(readings)
+		for _, node := range watch.update(readings, wrong) {
+			offset, differs := wrong[node]
 			n.logClock(node, node == self, differs, offset)
 		}
 	}
@@ -187,15 +187,15 @@ func (n *Node) followClocks(ctx context.Context) {
 func (n *Node) logClock(node raft.NodeID, isSelf, differs bool, offset time.Duration) {
 	switch {
 	case node == 0 && differs:
-		n.logger.Warn("the nodes' clocks differ, and no majority shows which are wrong: check the time services of all nodes", "by", roughly(offset))
+		n.logger.Warn("the nodes' clocks differ, and no majority shows which are wrong: check the time services of all nodes", "by", roundedText(offset))
 	case node == 0:
 		n.logger.Info("most of the nodes' clocks agree again")
 	case !differs:
 		n.logger.Info("a node's clock agrees with the other nodes again", "of", node)
 	case isSelf:
-		n.logger.Warn("this node's clock differs from the other nodes: check its time service", "ahead", roughly(offset))
+		n.logger.Warn("this node's clock differs from the other nodes: check its time service", "ahead", roundedText(offset))
 	default:
-		n.logger.Warn("a node's clock differs from the other nodes: check its time service", "of", node, "ahead", roughly(offset))
+		n.logger.Warn("a node's clock differs from the other nodes: check its time service", "of", node, "ahead", roundedText(offset))
 	}
 }
 
@@ -220,8 +220,8 @@ func (c *clockCollector) Collect(metrics chan<- prometheus.Metric) {
 		return
 	}
 	low, _ := medians(readings)
-	readings[0].ahead += c.node.clock.jump() // Other nodes see a jump only if it lasts.
+	readings[0].offset += c.node.clock.jump() // Other nodes see a jump only if it lasts.
 	for _, r := range readings {
-		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, (r.ahead - low).Seconds(), strconv.FormatUint(uint64(r.node), 10))
+		metrics <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, (r.offset - low).Seconds(), strconv.FormatUint(uint64(r.node), 10))
 	}
 }

@@ -12,7 +12,7 @@ import (
 // clocksAhead returns the readings that node 1 has of nodes 1, 2 and so on.
 func clocksAhead(ahead ...time.Duration) (readings []clockReading) {
 	for i, offset := range ahead {
-		readings = append(readings, clockReading{node: raft.NodeID(i + 1), ahead: offset})
+		readings = append(readings, clockReading{node: raft.NodeID(i + 1), offset: offset})
 	}
 	return readings
 }
@@ -22,25 +22,25 @@ func TestClocksThatDiffer(t *testing.T) {
 	for _, c := range []struct {
 		name     string
 		readings []clockReading
-		want     clockVerdict
+		want     wrongClocks
 		// warnings lists the warning of each node.
 		warnings string
 	}{
-		{"alone", clocksAhead(0), clockVerdict{}, `[""]`},
-		{"all agree", clocksAhead(0, s/5, -s/5), clockVerdict{}, `["" "" ""]`},
-		{"the own one is wrong", clocksAhead(0, 10*s, 10*s+s/10), clockVerdict{1: -10 * s},
+		{"alone", clocksAhead(0), wrongClocks{}, `[""]`},
+		{"all agree", clocksAhead(0, s/5, -s/5), wrongClocks{}, `["" "" ""]`},
+		{"this node's clock is wrong", clocksAhead(0, 10*s, 10*s+s/10), wrongClocks{1: -10 * s},
 			`["its clock is 10s behind the clocks of the other nodes: check its time service" "" ""]`},
-		{"another is ahead", clocksAhead(0, 0, 10*s), clockVerdict{3: 10 * s},
+		{"another is ahead", clocksAhead(0, 0, 10*s), wrongClocks{3: 10 * s},
 			`["" "" "its clock is 10s ahead of the clocks of the other nodes: check its time service"]`},
-		{"another is behind", clocksAhead(0, 0, -10*s), clockVerdict{3: -10 * s},
+		{"another is behind", clocksAhead(0, 0, -10*s), wrongClocks{3: -10 * s},
 			`["" "" "its clock is 10s behind the clocks of the other nodes: check its time service"]`},
-		{"two, or one of three is down", clocksAhead(0, -10*s), clockVerdict{0: 10 * s},
+		{"two, or one of three is down", clocksAhead(0, -10*s), wrongClocks{0: 10 * s},
 			`["its clock and the clock of node 2 differ by 10s, and no third node is up to show which is wrong: check the time services of both" ""]`},
-		{"two halves", clocksAhead(0, 10*s, 0, 10*s), clockVerdict{0: 10 * s},
+		{"two halves", clocksAhead(0, 10*s, 0, 10*s), wrongClocks{0: 10 * s},
 			`["half of the nodes' clocks are 10s ahead of the others: check the time services of all nodes" "" "" ""]`},
-		{"one of four", clocksAhead(0, 10*s, 0, 0), clockVerdict{2: 10 * s},
+		{"one of four", clocksAhead(0, 10*s, 0, 0), wrongClocks{2: 10 * s},
 			`["" "its clock is 10s ahead of the clocks of the other nodes: check its time service" "" ""]`},
-		{"within what the round trip leaves open", []clockReading{{1, 0, 0}, {2, 0, 0}, {3, -s, s}}, clockVerdict{}, `["" "" ""]`},
+		{"within the uncertainty of the round trip", []clockReading{{1, 0, 0}, {2, 0, 0}, {3, -s, s}}, wrongClocks{}, `["" "" ""]`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if got := compareClocks(c.readings); fmt.Sprint(got) != fmt.Sprint(c.want) {

@@ -24,8 +24,8 @@ import (
 const (
 	closureAskTimeout = 500 * time.Millisecond
 	closureAskPause   = 500 * time.Millisecond
-	// closureResponseLife is how long the node relies on a response.
-	closureResponseLife = 3 * time.Second
+	// closureResponseTTL is how long the node relies on a response.
+	closureResponseTTL = 3 * time.Second
 )
 
 // closures reports whether the cluster is closed to clients, because it is frozen, a
@@ -63,7 +63,7 @@ func (c *closures) usableGroups() []raft.GroupID {
 	return slices.DeleteFunc(slices.Clone(c.localGroups()), c.node.kv.Halted)
 }
 
-// localGroups returns the localGroups of the current map.
+// localGroups returns the groups of the current map that have shards and a voter on this node.
 func (c *closures) localGroups() []raft.GroupID {
 	m := c.node.ctrl.Maps().Current()
 	if m == nil {
@@ -88,7 +88,7 @@ func (c *closures) localGroups() []raft.GroupID {
 	return local.ids
 }
 
-// firstClosure returns the closure of the first closed group, or nil if all are open.
+// firstClosure returns why the first closed group is closed, or nil if all are open.
 func (c *closures) firstClosure(groups []raft.GroupID) *flotillav1.Closure {
 	for _, id := range groups {
 		if closure := c.node.kv.Closure(id); closure != nil {
@@ -156,7 +156,7 @@ func (c *closures) lastKnown() *flotillav1.Closure {
 	case c.refreshWanted <- struct{}{}:
 	default:
 	}
-	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureResponseLife {
+	if last := c.remote.Load(); last != nil && time.Since(last.received) < closureResponseTTL {
 		return last.closure
 	}
 	return nil

@@ -8,14 +8,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// concerns lists what this node knows to be wrong with itself. Each source returns lines without a final full stop.
+// concerns lists what this node knows to be wrong with itself. Each source returns lines without a final period.
 func (n *Node) concerns() []*flotillav1.Concern {
-	diskConcern := concern.DiskSpaceLow.Warnings
+	toDiskConcerns := concern.DiskSpaceLow.Warnings
 	if n.stores.diskSpace.space.Level() == disk.Out {
-		diskConcern = concern.DiskFull.Problems
+		toDiskConcerns = concern.DiskFull.Problems
 	}
 	return slices.Concat(
-		diskConcern(n.diskSpaceWarnings()...),
+		toDiskConcerns(n.diskSpaceWarnings()...),
 		concern.ClockWrong.Warnings(n.clockWarnings()...),
 		concern.CannotRestart.Problems(n.tlsProblems()...),
 		concern.CannotRestart.Problems(n.restart.problems(n.options.CheckRestart)...),

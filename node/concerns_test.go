@@ -66,12 +66,13 @@ func (cl *world) startSlowMove(t *testing.T) (id, from uint64) {
 	}
 	succeed(kv.Put(t.Context(), "{a}last", []byte("original")))(t)
 	shard, from := cl.Locate("{a}")
-	order := succeed(cl.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from}))(t)
-	wait.For(t, "the first page", func() bool {
+	// The groups are 2 and 3, so this names the other one.
+	move := succeed(cl.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from}))(t)
+	wait.For(t, "the move has copied some bytes", func() bool {
 		moves := cl.Status().Moves
 		return len(moves) == 1 && moves[0].BytesDone > 0
 	})
-	return order.MoveId, from
+	return move.MoveId, from
 }
 
 func TestConcernsOfFullDisks(t *testing.T) {

@@ -42,8 +42,8 @@ func TestConnectionsToAllNodesAreKept(t *testing.T) {
 	}
 }
 
-// A dead connection must be noticed even by calls that only wait on it. If the node learns
-// otherwise that the peer is gone, the calls must end at once.
+// A dead connection must be noticed even by calls that only wait on it. If the node learns in another way that the
+// peer is gone, and calls forget, the calls must end at once.
 func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 	for isForgotten, timeLimit := range map[bool]time.Duration{true: 0, false: connAliveEvery + connAliveTimeout} {
 		bubble.Test(t, func(t *testing.T) {
@@ -69,10 +69,10 @@ func TestHalfOpenConnectionsOfControllers(t *testing.T) {
 				c.forget(addr)
 			}
 			if _, err := watch.Recv(); err == nil || err == io.EOF || time.Since(began) > timeLimit {
-				t.Fatalf("told %t: the waiting call has ended after %v with %v", isForgotten, time.Since(began), err)
+				t.Fatalf("forget called %t: the waiting call has ended after %v with %v", isForgotten, time.Since(began), err)
 			}
 			if _, err := healthv1.NewHealthClient(succeed(c.get(addr))(t)).Check(longContext(t), &healthv1.HealthCheckRequest{}, grpc.WaitForReady(true)); err != nil {
-				t.Errorf("told %t: a new call fails: %v", isForgotten, err)
+				t.Errorf("forget called %t: a new call fails: %v", isForgotten, err)
 			}
 		})
 	}

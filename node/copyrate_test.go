@@ -11,7 +11,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// fillShard writes incompressible values of 100 kB into the first of 16 shards.
+// fillShard writes incompressible values of 100 kB into the first of 16 shards. It returns the last key.
 func (cl *world) fillShard(values int) (key string) {
 	kv, value, random := cl.Client(), make([]byte, 100_000), rand.NewChaCha8([32]byte{})
 	for i := range values {
@@ -42,14 +42,14 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 		n.setCopyRate(1000)
 		// The groups are 2 and 3, so this names the other one.
 		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
-		order := succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
+		response := succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
 		time.Sleep(5 * time.Second)
 		if cl.Map().Shards[shard].Group != sourceGroup {
 			t.Fatal("the shard has moved faster than the rate allows")
 		}
 		n.setCopyRate(0)
 		began := time.Now()
-		if m := cl.WaitMove(order.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
+		if m := cl.WaitMove(response.MoveId); m.Phase != "done" || time.Since(began) > 2*time.Second {
 			t.Errorf("%v after the rate was lifted, the move is %v", time.Since(began), m)
 		}
 	})
@@ -65,13 +65,13 @@ func TestTheCopyRateChangesForASnapshotUnderWay(t *testing.T) {
 		first.setCopyRate(1000)
 		cl.drain(0)
 		time.Sleep(10 * time.Second)
-		arrived := func() bool { return second.transport.Stats().SnapshotBytesReceived >= 1_000_000 }
-		if arrived() {
+		hasArrived := func() bool { return second.transport.Stats().SnapshotBytesReceived >= 1_000_000 }
+		if hasArrived() {
 			t.Fatal("the snapshot has arrived faster than the rate allows")
 		}
 		first.setCopyRate(0)
 		time.Sleep(time.Second)
-		if !arrived() {
+		if !hasArrived() {
 			t.Error("the snapshot has not arrived a second after the rate was lifted")
 		}
 	})

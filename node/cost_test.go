@@ -25,15 +25,15 @@ type cost struct {
 	objects float64
 	// bytes counts the allocated bytes. Each copy of a value adds its size.
 	bytes float64
-	// handOvers counts how often a goroutine resumed after waiting for a channel, a lock or
+	// wakeUps counts how often a goroutine resumed after waiting for a channel, a lock or
 	// the network.
-	handOvers float64
+	wakeUps float64
 	// commands counts the commands proposed to groups.
 	commands float64
 }
 
 func (c cost) String() string {
-	return fmt.Sprintf("%.1f objects, %.0f bytes, %.1f hand-overs and %.3f commands", c.objects, c.bytes, c.handOvers,
+	return fmt.Sprintf("%.1f objects, %.0f bytes, %.1f wake-ups and %.3f commands", c.objects, c.bytes, c.wakeUps,
 		c.commands)
 }
 
@@ -74,7 +74,7 @@ func TestLongWhatACallCosts(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%s/%d", w.name, w.callers), func(t *testing.T) {
 			ops := max(1000, 40*w.callers)
-			wantCost(t, nodes, ops, w.limit, func() {
+			checkCost(t, nodes, ops, w.limit, func() {
 				var callers sync.WaitGroup
 				for caller := range w.callers {
 					callers.Go(func() {
@@ -95,7 +95,7 @@ func TestLongWhatACallCosts(t *testing.T) {
 // TestLongWhatAPipelineCosts sends 16 commands on different keys at a time. They must travel as one request for each of the
 // four groups.
 func TestLongWhatAPipelineCosts(t *testing.T) {
-	const pipelines, pipelined = 200, 16
+	const pipelines, commandsEach = 200, 16
 	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
 		command string
@@ -109,7 +109,7 @@ func TestLongWhatAPipelineCosts(t *testing.T) {
 		{"EVAL return(redis.call('incr',KEYS[1])) 1 counter-#", cost{145, 26_000, 28, 0.35}},
 	} {
 		t.Run(strings.Fields(w.command)[0], func(t *testing.T) {
-			wantCost(t, nodes, pipelines*pipelined, w.limit, pipelining(t, nodes[0], w.command, 0, pipelined, pipelines))
+			checkCost(t, nodes, pipelines*commandsEach, w.limit, newPipelineSender(t, nodes[0], w.command, 0, commandsEach, pipelines))
 		})
 	}
 }
@@ -122,9 +122,9 @@ func TestLongWhatFramesCost(t *testing.T) {
 	const connections, commands = 64, 320
 	nodes := onLoopback(t).createCluster(3)
 	for _, w := range []struct {
-		command   string
-		pipelined int
-		limit     cost
+		command      string
+		commandsEach int
+		limit        cost
 	}{
 		{"SET string-# VALUE", 64, cost{1.75, 6_000, 2, 0.05}},
 		{"GET string-#", 64, cost{1, 2_000, 1, 0.01}},
@@ -133,12 +133,12 @@ func TestLongWhatFramesCost(t *testing.T) {
 		{"GET string-#", 16, cost{1, 2_000, 2, 0.01}},
 		{"HSET hash-# field VALUE", 16, cost{15, 9_000, 3, 0.05}},
 	} {
-		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.pipelined), func(t *testing.T) {
+		t.Run(fmt.Sprint(strings.Fields(w.command)[0], "/", w.commandsEach), func(t *testing.T) {
 			var all []func()
 			for i := range connections {
-				all = append(all, pipelining(t, nodes[0], w.command, i*w.pipelined, w.pipelined, commands/w.pipelined))
+				all = append(all, newPipelineSender(t, nodes[0], w.command, i*w.commandsEach, w.commandsEach, commands/w.commandsEach))
 			}
-			wantCost(t, nodes, connections*commands, w.limit, func() {
+			checkCost(t, nodes, connections*commands, w.limit, func() {
 				var running sync.WaitGroup
 				for _, send := range all {
 					running.Go(send)
@@ -149,9 +149,9 @@ func TestLongWhatFramesCost(t *testing.T) {
 	}
 }
 
-// pipelining connects to a node. The function that it returns sends some pipelines, each after the replies to the last.
+// newPipelineSender connects to a node. The function that it returns sends some pipelines, each after the replies to the previous one.
 // In the command, # stands for consecutive numbers that start at firstNumber, and VALUE for a value.
-func pipelining(t *testing.T, n testNode, command string, firstNumber, commandsEach, pipelines int) (send func()) {
+func newPipelineSender(t *testing.T, n testNode, command string, firstNumber, commandsEach, pipelines int) (send func()) {
 	var pipeline []byte
 	for i := range commandsEach {
 		words := strings.NewReplacer("#", fmt.Sprint(firstNumber+i), "VALUE", strings.Repeat("v", valueBytes))
@@ -193,13 +193,13 @@ func skipReply(replies *bufio.Reader) error {
 	return err
 }
 
-// wantCost measures the cost of the function work, which performs ops operations. A flush or an election
+// checkCost measures the cost of the function work, which performs ops operations. A flush or an election
 // can inflate any run, so it uses the median of several runs.
-func wantCost(t *testing.T, nodes []testNode, ops int, limit cost, work func()) {
+func checkCost(t *testing.T, nodes []testNode, ops int, limit cost, work func()) {
 	t.Helper()
 	const runs = 5
 	work() // Warm up pools and caches.
-	var objects, bytes, handOvers, commands []float64
+	var objects, bytes, wakeUps, commands []float64
 	for range runs {
 		idle, idleTime := measureCost(nodes, func() { time.Sleep(200 * time.Millisecond) }) // Measure the cost of idle nodes.
 		busy, busyTime := measureCost(nodes, work)
@@ -208,13 +208,13 @@ func wantCost(t *testing.T, nodes []testNode, ops int, limit cost, work func()) 
 		}
 		objects = append(objects, perOp(busy.objects, idle.objects))
 		bytes = append(bytes, perOp(busy.bytes, idle.bytes))
-		handOvers = append(handOvers, perOp(busy.handOvers, idle.handOvers))
+		wakeUps = append(wakeUps, perOp(busy.wakeUps, idle.wakeUps))
 		commands = append(commands, perOp(busy.commands, idle.commands))
 	}
 	median := func(all []float64) float64 { return slices.Sorted(slices.Values(all))[runs/2] }
-	got := cost{median(objects), median(bytes), median(handOvers), median(commands)}
+	got := cost{median(objects), median(bytes), median(wakeUps), median(commands)}
 	t.Log("an operation costs", got)
-	if got.objects > limit.objects || got.bytes > limit.bytes || got.handOvers > limit.handOvers || got.commands > limit.commands {
+	if got.objects > limit.objects || got.bytes > limit.bytes || got.wakeUps > limit.wakeUps || got.commands > limit.commands {
 		t.Errorf("want at most %v", limit)
 	}
 }
@@ -224,7 +224,7 @@ func measureCost(nodes []testNode, work func()) (cost, time.Duration) {
 	before, begin := totalCost(nodes), time.Now()
 	work()
 	took, after := time.Since(begin), totalCost(nodes)
-	return cost{after.objects - before.objects, after.bytes - before.bytes, after.handOvers - before.handOvers, after.commands - before.commands}, took
+	return cost{after.objects - before.objects, after.bytes - before.bytes, after.wakeUps - before.wakeUps, after.commands - before.commands}, took
 }
 
 // totalCost returns the cost of the process since its start.
@@ -232,11 +232,11 @@ func totalCost(nodes []testNode) cost {
 	var memory runtime.MemStats
 	runtime.ReadMemStats(&memory)
 	c := cost{objects: float64(memory.Mallocs), bytes: float64(memory.TotalAlloc)}
-	const sampled = 8 // The runtime samples one in eight waits.
+	const waitsPerSample = 8 // The runtime samples one in eight waits.
 	waits := []runtimemetrics.Sample{{Name: "/sched/latencies:seconds"}}
 	runtimemetrics.Read(waits)
 	for _, n := range waits[0].Value.Float64Histogram().Counts {
-		c.handOvers += sampled * float64(n)
+		c.wakeUps += waitsPerSample * float64(n)
 	}
 	for _, n := range nodes {
 		c.commands += float64(n.host.Load().Stats().CommandsProposed)

@@ -17,9 +17,9 @@ import (
 
 // damageReports holds the records and counters that tell operators about damage.
 type damageReports struct {
-	findings        *findings
-	differences     *differences
-	found, repaired prometheus.Counter
+	findings                  *findings
+	differences               *differences
+	foundCount, repairedCount prometheus.Counter
 }
 
 // openDamage must be called before the stores open, because they may find damage at once. It writes nothing.
@@ -28,12 +28,12 @@ func (n *Node) openDamage() {
 		return prometheus.NewCounter(prometheus.CounterOpts{Namespace: "flotilla", Name: name, Help: help})
 	}
 	n.damage = damageReports{
-		findings:    openFindings(n.options.DataDir, n.logger),
-		differences: openDifferences(n.options.DataDir),
-		found:       counter("damage_found_total", "How often a replica or a file on this node turned out to be damaged."),
-		repaired:    counter("damage_repaired_total", "How often a replica or a file on this node was repaired."),
+		findings:      openFindings(n.options.DataDir, n.logger),
+		differences:   openDifferences(n.options.DataDir),
+		foundCount:    counter("damage_found_total", "How often a replica or a file on this node turned out to be damaged."),
+		repairedCount: counter("damage_repaired_total", "How often a replica or a file on this node was repaired."),
 	}
-	n.metrics.registry.MustRegister(n.damage.found, n.damage.repaired, newDamageCollector(n))
+	n.metrics.registry.MustRegister(n.damage.foundCount, n.damage.repairedCount, newDamageCollector(n))
 }
 
 // replicaDamaged is the state store's callback when it has marked a replica as damaged. A replica that
@@ -41,14 +41,14 @@ func (n *Node) openDamage() {
 func (n *Node) replicaDamaged(key raft.ReplicaKey) {
 	host := n.host.Load() // Until there is a host, the store may still be opening.
 	n.countDamage()
-	n.noteMark(key, host != nil && n.stores.states.Replica(key).Different())
+	n.recordDamagedReplica(key, host != nil && n.stores.states.Replica(key).Different())
 	if host != nil {
 		host.Damaged(key)
 	}
 }
 
-// noteMark adds to the journal of findings that a replica on this node was marked as damaged.
-func (n *Node) noteMark(key raft.ReplicaKey, isDifferent bool) {
+// recordDamagedReplica adds to the journal of findings that a replica on this node was marked as damaged.
+func (n *Node) recordDamagedReplica(key raft.ReplicaKey, isDifferent bool) {
 	kind, problem := shardctrler.FindingDamaged, "has unreadable records"
 	if isDifferent {
 		kind = shardctrler.FindingDifferent
@@ -57,9 +57,9 @@ func (n *Node) noteMark(key raft.ReplicaKey, isDifferent bool) {
 	n.damage.findings.add(finding{Kind: kind, Here: true, Group: key.Group, Text: fmt.Sprintf("its replica of group %d %s", key.Group, problem)})
 }
 
-// noteOldMarks adds to the journal of findings the damage marks and the repairs that it lacks, because the
-// node crashed right after they happened.
-func (n *Node) noteOldMarks() {
+// recordMissedFindings adds the events that the journal of findings lacks because the node crashed right after them:
+// that a replica was marked as damaged, or that it was repaired.
+func (n *Node) recordMissedFindings() {
 	isUnrepaired := make(map[raft.GroupID]bool)
 	for _, f := range n.damage.findings.after(0) {
 		if f.Here {
@@ -68,7 +68,7 @@ func (n *Node) noteOldMarks() {
 	}
 	for _, key := range n.stores.states.Damaged() {
 		if !isUnrepaired[key.Group] {
-			n.noteMark(key, n.stores.states.Replica(key).Different())
+			n.recordDamagedReplica(key, n.stores.states.Replica(key).Different())
 		}
 		delete(isUnrepaired, key.Group)
 	}
@@ -80,8 +80,8 @@ func (n *Node) noteOldMarks() {
 	}
 }
 
-// noteMendedLog records the damage that the log store skipped when it opened.
-func (n *Node) noteMendedLog() {
+// recordLogRepair records the damage that the log store skipped when it opened.
+func (n *Node) recordLogRepair() {
 	if path := n.stores.log.Mended(); path != "" {
 		n.noteFileProblem(filecheck.Problem{Path: path, Cause: "a part of the log was unreadable at the start", Repaired: true}, true)
 	}
@@ -93,12 +93,12 @@ func (n *Node) replicaRepaired(r multiraft.Repair) {
 	if r.Snapshot {
 		text += ", with a full copy from another replica"
 	}
-	n.damage.repaired.Inc()
+	n.damage.repairedCount.Inc()
 	n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Group: r.Key.Group, Text: text})
 }
 
-// replicasDiffer is the host's callback when a comparison of a group that this node leads has found a difference. A
-// replica that was outvoted reports that itself.
+// replicasDiffer is the host's callback when a comparison of the replicas of a group that this node leads has found a
+// difference. If a majority of the replicas agree, the differing replica adds the finding itself, on its own node.
 func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 	dispute := finding{Kind: shardctrler.FindingDifferent, Group: group,
 		Text: fmt.Sprintf("its replicas differ, and no majority says which is right: run flotilla verify --group %d", group)}
@@ -106,7 +106,7 @@ func (n *Node) replicasDiffer(group raft.GroupID, c multiraft.Comparison) {
 		return // Nothing is repaired, so the replicas themselves keep the evidence.
 	}
 	n.logger.Error("replicas differ", "group", group, "index", c.Index, "records_in", n.damage.differences.path)
-	if err := n.damage.differences.keep(group, c); err != nil {
+	if err := n.damage.differences.save(group, c); err != nil {
 		n.logger.Warn("could not keep the records that differ", "error", err)
 	}
 }
@@ -120,7 +120,7 @@ func (n *Node) noteFileProblem(p filecheck.Problem, isNewDamage bool) {
 		n.damage.findings.add(finding{Kind: shardctrler.FindingDamaged, Here: true, Text: p.Path + ": " + p.Cause})
 	}
 	if p.Repaired {
-		n.damage.repaired.Inc()
+		n.damage.repairedCount.Inc()
 		n.damage.findings.add(finding{Kind: shardctrler.FindingRepaired, Here: true, Text: p.Path + " is repaired"})
 	}
 }

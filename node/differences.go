@@ -27,8 +27,8 @@ const (
 	// differencesBytesMax limits the size of differencesFile. Beyond it, the oldest lines
 	// are dropped.
 	differencesBytesMax = 4 << 20
-	// differencesAlarm is how long the alarm lasts if nobody removes the file.
-	differencesAlarm = 30 * 24 * time.Hour
+	// differencesAlarmTime is how long the alarm lasts if nobody removes the file.
+	differencesAlarmTime = 30 * 24 * time.Hour
 	// differencesCheckEvery is how often the node checks during the alarm whether the file
 	// still exists.
 	differencesCheckEvery = 10 * time.Second
@@ -70,8 +70,8 @@ func openDifferences(dir string) *differences {
 	return d
 }
 
-// keep adds the differing records of a comparison to the file. It raises the alarm even if that fails.
-func (d *differences) keep(group raft.GroupID, c multiraft.Comparison) error {
+// save adds the differing records of a comparison to the file. It raises the alarm even if that fails.
+func (d *differences) save(group raft.GroupID, c multiraft.Comparison) error {
 	d.fileMu.Lock()
 	defer d.fileMu.Unlock()
 	now := time.Now()
@@ -126,7 +126,7 @@ func (d *differences) watch(ctx context.Context) {
 // warnings returns one line during the alarm.
 func (d *differences) warnings() []string {
 	foundAt := d.latest.Load()
-	if foundAt == nil || time.Since(*foundAt) > differencesAlarm {
+	if foundAt == nil || time.Since(*foundAt) > differencesAlarmTime {
 		return nil
 	}
 	return []string{fmt.Sprintf("it found replicas that differed at %s, which means bad memory or a bug: the records are in %s; "+

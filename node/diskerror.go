@@ -19,8 +19,8 @@ import (
 const (
 	// diskErrorMark is an empty file in the data dir. It exists from a disk error until the next start has recorded it.
 	diskErrorMark = "disk-error"
-	// markWait is how long a failing disk may delay the stop.
-	markWait = time.Second
+	// markTimeout is how long the stop waits for a failing disk to write diskErrorMark.
+	markTimeout = time.Second
 
 	causeDiskError  = "a disk error"
 	causeDamagedLog = "a damaged log"
@@ -46,7 +46,7 @@ func (n *Node) markDiskError() {
 	}()
 	select {
 	case <-done:
-	case <-time.After(markWait):
+	case <-time.After(markTimeout):
 	}
 }
 

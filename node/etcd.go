@@ -24,14 +24,14 @@ const etcdTempDir = "etcd-snapshots"
 // etcdRosterFile has the addresses of the etcd ports that the node has seen.
 const etcdRosterFile = "etcd-addresses"
 
-// serveEtcd serves the etcd port, if the node has one. It accepts maxClients connections, and more as long
-// as the shared pool spare is not used up.
-func (n *Node) serveEtcd(maxClients int, spare *semaphore.Weighted) error {
+// serveEtcd serves the etcd port, if the node has one. It always accepts maxClients connections. Beyond that, it takes
+// connections from the pool that it shares with the gRPC port.
+func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error {
 	if n.listeners.etcd == nil {
 		return nil
 	}
 	o := door.Options{
-		Listener: &gate{Listener: n.delayUntilUsersFetched(n.listeners.etcd), portName: "etcd", max: maxClients, spare: spare, logger: n.logger,
+		Listener: &gate{Listener: n.delayUntilUsersFetched(n.listeners.etcd), portName: "etcd", connsMax: maxClients, spare: sharedConns, logger: n.logger,
 			refusals: &n.vitals.connectionRefusals},
 		Client:     n.servers.client,
 		Gate:       n.admission,

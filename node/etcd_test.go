@@ -152,11 +152,11 @@ func TestEtcdPortWaitsForTheUsers(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.openEtcd(nil)
 		c := dialEtcd(t, cl.add(), "a"+etcdDomain)
-		_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
-		_, login := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: "alice", Password: "secret"})
-		for _, err := range []error{put, login} {
+		_, putErr := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
+		_, loginErr := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: "alice", Password: "secret"})
+		for _, err := range []error{putErr, loginErr} {
 			if s := status.Convert(err); s.Code() != codes.Unavailable || s.Message() != "this node has no shard map yet" {
-				t.Errorf("got %v", err)
+				t.Errorf("got %v, want Unavailable because there is no shard map", err)
 			}
 		}
 	})
@@ -176,7 +176,7 @@ func testEtcdNames(t *testing.T, n testNode) {
 	for host, want := range map[string]string{"http://127.0.0.1:2379": "default",
 		"#initially=[one.n1:1;one.n2:1]": "one"} {
 		if got := dialEtcd(t, n, host).value("k"); got != want {
-			t.Errorf("%s: the value %q", host, got)
+			t.Errorf("%s: got the value %q, want %q", host, got, want)
 		}
 	}
 	for host, want := range map[string]string{
@@ -187,7 +187,7 @@ func testEtcdNames(t *testing.T, n testNode) {
 		members := succeed(pb.NewClusterClient(c.conn).MemberList(c.ctx, new(pb.MemberListRequest)))(t).Members
 		state := succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t)
 		if got := c.value("k"); got != want || len(members) != 1 || !slices.Equal(members[0].ClientURLs, []string{"http://" + host}) || state.Leader != members[0].ID {
-			t.Errorf("%s: the value %q, the members %v and the status %v", host, got, members, state)
+			t.Errorf("%s: got the value %q, the members %v and the status %v; want %q, and one member at that host that leads", host, got, members, state, want)
 		}
 	}
 	for host, want := range map[string]codes.Code{"three.etcd.test": codes.NotFound, "a_b.etcd.test": codes.InvalidArgument, ".one": codes.InvalidArgument} {
@@ -291,8 +291,8 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 	for limit, want := range map[int64]int{0: keys, 3: 3, 5: 5, keys: keys} {
 		q := virtual.All(0)
 		q.Limit = limit
-		if a := succeed(c.Range(c.ctx, q))(t); len(a.Kvs) != want || a.Count != keys || a.More != (want < keys) {
-			t.Errorf("limit %d: %d keys, count %d, more %v", limit, len(a.Kvs), a.Count, a.More)
+		if response := succeed(c.Range(c.ctx, q))(t); len(response.Kvs) != want || response.Count != keys || response.More != (want < keys) {
+			t.Errorf("limit %d: %d keys, count %d, more %v; want %d keys", limit, len(response.Kvs), response.Count, response.More, want)
 		}
 		stream, got := succeed(c.RangeStream(c.ctx, q))(t), new(pb.RangeResponse)
 		for got.Header == nil {
@@ -312,9 +312,9 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 				}
 			}
 		}}
-		a := succeed(e.Range(c.ctx, virtual.All(0), func(int) error { return nil }))(t)
-		if requests < 2 || len(a.Kvs) != keys || a.Kvs[keys-1].ModRevision != a.Header.Revision {
-			t.Errorf("compaction %v: %d requests, %d keys, header %v", compact, requests, len(a.Kvs), a.Header)
+		response := succeed(e.Range(c.ctx, virtual.All(0), func(int) error { return nil }))(t)
+		if requests < 2 || len(response.Kvs) != keys || response.Kvs[keys-1].ModRevision != response.Header.Revision {
+			t.Errorf("compaction %v: %d requests, %d keys, header %v; want several requests, and all keys at the header's revision", compact, requests, len(response.Kvs), response.Header)
 		}
 	}
 }
@@ -323,26 +323,26 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 // sooner than the TTL after the last keep-alive.
 func testEtcdLeases(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "leases", store.Settings{})
-	long := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
-	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("long"), Lease: long}))(t)
+	longLease := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 600}))(t).ID
+	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("long"), Lease: longLease}))(t)
 	w, keepAlives := c.watch(&pb.WatchCreateRequest{RangeEnd: []byte{0}}), succeed(c.LeaseKeepAlive(c.ctx))(t)
 	renew := func(id int64) int64 {
 		keepAlives.Send(&pb.LeaseKeepAliveRequest{ID: id})
 		return succeed(keepAlives.Recv())(t).TTL
 	}
-	short := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
-	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("short"), Lease: short}))(t)
+	shortLease := succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t).ID
+	succeed(c.Put(c.ctx, &pb.PutRequest{Key: []byte("short"), Lease: shortLease}))(t)
 	time.Sleep(500 * time.Millisecond)
-	renewed := time.Now()
-	ttl := renew(short)
+	renewedAt := time.Now()
+	ttl := renew(shortLease)
 	w.expect("PUT short 3", "DELETE short 4")
-	if lived := time.Since(renewed); ttl != 3 || lived < 3*time.Second {
-		t.Errorf("the lease has ended %v after it was renewed", lived)
+	if lifetime := time.Since(renewedAt); ttl != 3 || lifetime < 3*time.Second {
+		t.Errorf("the lease has ended %v after it was renewed, want at least 3s", lifetime)
 	}
-	if endedTTL, keptTTL := renew(short), renew(long); endedTTL != 0 || keptTTL != 600 {
-		t.Errorf("keep-alives return %d and %d", endedTTL, keptTTL)
+	if endedTTL, keptTTL := renew(shortLease), renew(longLease); endedTTL != 0 || keptTTL != 600 {
+		t.Errorf("keep-alives return the TTLs %d for the ended lease and %d for the other, want 0 and 600", endedTTL, keptTTL)
 	}
-	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: long}))(t)
+	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: longLease}))(t)
 	w.expect("DELETE long 5")
 }
 
@@ -362,7 +362,7 @@ func testEtcdLimits(t *testing.T, n testNode) {
 	}
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: 5}))(t)
 	if err := put(c, 2*store.RequestBytesMax); status.Code(err) != codes.ResourceExhausted {
-		t.Errorf("a message that is too large: %v", err)
+		t.Errorf("a message that is too large: got %v, want ResourceExhausted", err)
 	}
 	large := newEtcd(t, n, "roomy", store.Settings{MaxRequestBytes: store.RequestBytesMax})
 	if err := put(large, store.RequestBytesMax-100); err != nil || len(large.value("k")) != store.RequestBytesMax-100 {
@@ -370,26 +370,26 @@ func testEtcdLimits(t *testing.T, n testNode) {
 	}
 
 	first := c.watch(new(pb.WatchCreateRequest))
-	if a := first.create(&pb.WatchCreateRequest{Key: make([]byte, 5000)}); !a.Canceled {
-		t.Errorf("a watcher with a long key, which counts twice: %v", a)
+	if response := first.create(&pb.WatchCreateRequest{Key: make([]byte, 5000)}); !response.Canceled {
+		t.Errorf("a watcher with a long key, which counts twice: got %v, want it canceled", response)
 	}
 	second := c.watch(new(pb.WatchCreateRequest))
-	if a := second.create(new(pb.WatchCreateRequest)); !a.Canceled {
-		t.Errorf("a third watcher: %v", a)
+	if response := second.create(new(pb.WatchCreateRequest)); !response.Canceled {
+		t.Errorf("a third watcher: got %v, want it canceled", response)
 	}
 	first.stop()
 	wait.For(t, "a stream that has ended makes room", func() bool { return !second.create(new(pb.WatchCreateRequest)).Canceled })
 
-	slow := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
-	wait.For(t, "calls are refused", func() bool { return errors.Is(put(slow, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
+	rateLimited := newEtcd(t, n, "slow", store.Settings{MaxRate: 1})
+	wait.For(t, "calls are refused", func() bool { return errors.Is(put(rateLimited, 1), rpctypes.ErrGRPCRequestTooManyRequests) })
 	wait.For(t, "watches are refused with a code after which clients try again", func() bool {
-		ctx, cancel := context.WithCancel(slow.ctx)
+		ctx, cancel := context.WithCancel(rateLimited.ctx)
 		defer cancel()
-		a, err := (&etcdWatch{succeed(pb.NewWatchClient(slow.conn).Watch(ctx))(t), t, cancel}).try(new(pb.WatchCreateRequest))
-		return a == nil && status.Code(err) == codes.Unavailable
+		response, err := (&etcdWatch{succeed(pb.NewWatchClient(rateLimited.conn).Watch(ctx))(t), t, cancel}).try(new(pb.WatchCreateRequest))
+		return response == nil && status.Code(err) == codes.Unavailable
 	})
 	large.put("k", "others go on")
-	wait.For(t, "calls are admitted again", func() bool { return put(slow, 1) == nil })
+	wait.For(t, "calls are admitted again", func() bool { return put(rateLimited, 1) == nil })
 	wait.For(t, "the compaction makes room", func() bool { return put(c, 4000) == nil })
 }
 
@@ -444,7 +444,7 @@ func testEtcdAndRedis(t *testing.T, n testNode) {
 	}
 	w := c.watch(new(pb.WatchCreateRequest))
 	succeed(r.Del(c.ctx, key).Result())(t)
-	w.ends(virtual.ErrReplaced)
+	w.expectEnd(virtual.ErrReplaced)
 }
 
 // TestEtcdPortStopsAtOnce checks that neither streams nor silent connections delay a node
@@ -461,7 +461,7 @@ func TestEtcdPortStopsAtOnce(t *testing.T) {
 		}
 		began := time.Now()
 		n.stop()
-		if took := time.Since(began); took > handOverMax+time.Second {
+		if took := time.Since(began); took > handOverTimeout+time.Second {
 			t.Errorf("the node took %v to stop", took)
 		}
 		var err error

@@ -22,7 +22,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv"
 )
 
-// urls returns the addresses in the list of members, in order.
+// urls returns the sorted addresses in the list of members.
 func (c *etcdClient) urls() (all []string) {
 	c.t.Helper()
 	for _, m := range succeed(pb.NewClusterClient(c.conn).MemberList(c.ctx, new(pb.MemberListRequest)))(c.t).Members {
@@ -37,7 +37,7 @@ func (c *etcdClient) urls() (all []string) {
 func (c *etcdClient) keepLeases(leases int, ttl int64, ttlsToRun int) {
 	c.t.Helper()
 	stream := succeed(c.LeaseKeepAlive(c.ctx))(c.t)
-	due, renewEvery := make(chan int64, leases), time.Duration(ttl)*time.Second/3
+	dueLeases, renewEvery := make(chan int64, leases), time.Duration(ttl)*time.Second/3
 	ctx, cancel := context.WithCancel(c.ctx)
 	var clients sync.WaitGroup
 	defer clients.Wait()
@@ -51,23 +51,23 @@ func (c *etcdClient) keepLeases(leases int, ttl int64, ttlsToRun int) {
 					c.t.Error(err)
 					return
 				}
-				due <- leaseID
+				dueLeases <- leaseID
 			}
 		})
 	}
 	clients.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
-			for len(due) > 0 {
-				stream.Send(&pb.LeaseKeepAliveRequest{ID: <-due}) // Recv reports any error.
+			for len(dueLeases) > 0 {
+				stream.Send(&pb.LeaseKeepAliveRequest{ID: <-dueLeases}) // Recv reports any error.
 			}
 		}
 	})
 	for range 3 * ttlsToRun * leases {
-		a := succeed(stream.Recv())(c.t)
-		if a.TTL != ttl {
-			c.t.Fatalf("a lease has ended: %v", a)
+		response := succeed(stream.Recv())(c.t)
+		if response.TTL != ttl {
+			c.t.Fatalf("a lease has ended: %v", response)
 		}
-		time.AfterFunc(renewEvery, func() { due <- a.ID })
+		time.AfterFunc(renewEvery, func() { dueLeases <- response.ID })
 	}
 	if remaining := len(succeed(c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest)))(c.t).Leases); remaining != leases {
 		c.t.Errorf("%d of %d leases are left", remaining, leases)
@@ -103,14 +103,14 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 				strings.NewReader(`{"key":"aw=="}`)))(t)
 			r.Host = c.host
 			r.Close = true
-			if a, err := cl.Browser(nil).Do(r); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusOK {
-				t.Errorf("the same with JSON: %v, %v", a, err)
+			if response, err := cl.Browser(nil).Do(r); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
+				t.Errorf("a JSON write that is in progress when the node stops: got %v (%v), want status 200", response, err)
 			}
 		})
 		time.Sleep(5 * time.Millisecond)
 		for path, want := range map[string]int{"/livez": 200, "/readyz": 503} {
 			if r := c.request("GET", path, nil); r.StatusCode != want {
-				t.Errorf("%s of a node that stops: %s", path, r.Status)
+				t.Errorf("%s of a node that stops: got %s, want %d", path, r.Status, want)
 			}
 		}
 		nodes[0].stop()
@@ -127,21 +127,21 @@ func TestEtcdForItsClients(t *testing.T) {
 
 // In testEtcdWithoutAName, the clients connect to an IP address.
 func testEtcdWithoutAName(t *testing.T, n testNode) {
-	anybody := dialEtcd(t, n, n.Addresses().Etcd)
+	anonymous := dialEtcd(t, n, n.Addresses().Etcd)
 	probe := func() {
 		t.Helper()
 		for _, path := range []string{"/health", "/livez", "/readyz", "/readyz/linearizable_read"} {
-			if r := anybody.request("GET", path, nil); r.StatusCode != http.StatusOK {
+			if r := anonymous.request("GET", path, nil); r.StatusCode != http.StatusOK {
 				t.Errorf("%s: %s %s", path, r.Status, succeed(io.ReadAll(r.Body))(t))
 			}
 		}
 	}
 	probe()
-	state := succeed(anybody.Status(anybody.ctx, new(pb.StatusRequest)))(t)
-	if anybody.value("health") != "" || state.Header.Revision != 1 || len(anybody.urls()) != 1 {
+	state := succeed(anonymous.Status(anonymous.ctx, new(pb.StatusRequest)))(t)
+	if anonymous.value("health") != "" || state.Header.Revision != 1 || len(anonymous.urls()) != 1 {
 		t.Errorf("the etcd that is not there yet has the status %v", state)
 	}
-	if keys := succeed(n.client().Count(anybody.ctx))(t); keys != 0 {
+	if keys := succeed(n.client().Count(anonymous.ctx))(t); keys != 0 {
 		t.Errorf("probes have left %d keys", keys)
 	}
 
@@ -162,19 +162,19 @@ func testEtcdWithoutAName(t *testing.T, n testNode) {
 	for name, c := range map[string]*etcdClient{"two": loginAs("two", "~etcd:{a} ~etcd:{b}"),
 		"pattern": loginAs("pattern", "~etcd:{a} ~etcd:{a*}")} {
 		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCPermissionDenied) {
-			t.Errorf("the user %s: %v", name, err)
+			t.Errorf("a write of the user %s, who may use several etcds: got %v, want permission denied", name, err)
 		}
 	}
-	if _, err := anybody.Put(anybody.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, store.ErrUnnamed) {
-		t.Errorf("a write without a name beside named etcds: %v", err)
+	if _, err := anonymous.Put(anonymous.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, store.ErrUnnamed) {
+		t.Errorf("a write without a name beside named etcds: got %v, want ErrUnnamed", err)
 	}
-	if probe(); len(anybody.urls()) != 1 {
+	if probe(); len(anonymous.urls()) != 1 {
 		t.Error("a client that has not logged in yet gets no members")
 	}
 	newEtcd(t, n, store.Default, store.Settings{}).put("leader", "default")
 	userOfBoth := loginAs("both", "~etcd:{a} ~etcd:{default}")
-	if got := anybody.value("leader") + userOfBoth.value("leader") + userA.value("leader"); got != "defaultdefaulta" {
-		t.Errorf("beside an etcd default the clients read %s", got)
+	if got := anonymous.value("leader") + userOfBoth.value("leader") + userA.value("leader"); got != "defaultdefaulta" {
+		t.Errorf("beside an etcd default the clients read %s, want default, default and a", got)
 	}
 }
 
@@ -194,13 +194,13 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 	for range 8 {
 		keepAlives.Send(&pb.LeaseKeepAliveRequest{ID: 1})
 		if _, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !errors.Is(err, rpctypes.ErrGRPCNoSpace) {
-			t.Fatalf("a put: %v", err)
+			t.Fatalf("a put on full disks: got %v, want no space", err)
 		}
 		succeed(keepAlives.Recv())(t)
 		time.Sleep(700 * time.Millisecond)
 	}
 	if info := succeed(c.direct.Describe(c.ctx))(t); c.value("kept") == "" || info.Keys != 1 || info.Bytes > 1000 {
-		t.Errorf("the etcd is %+v", info)
+		t.Errorf("the etcd is %+v, want only the key of the renewed lease", info)
 	}
 }
 
@@ -209,19 +209,19 @@ func testEtcdOnFullDisks(t *testing.T, n testNode) {
 func testEtcdMaintenance(t *testing.T, n testNode) {
 	c := newEtcd(t, n, "a", store.Settings{})
 	c.put("k", strings.Repeat("x", 100<<10))
-	if a := succeed(c.HashKV(c.ctx, new(pb.HashKVRequest)))(t); a.CompactRevision != -1 || a.HashRevision != 2 {
-		t.Errorf("the hash before a compaction: %v", a)
+	if response := succeed(c.HashKV(c.ctx, new(pb.HashKVRequest)))(t); response.CompactRevision != -1 || response.HashRevision != 2 {
+		t.Errorf("the hash before a compaction: got %v, want the compact revision -1 and the hash revision 2", response)
 	}
 	stream := succeed(c.Snapshot(c.ctx, new(pb.SnapshotRequest)))(t)
 	for remainingBytes := succeed(stream.Recv())(t).RemainingBytes; remainingBytes > 0; {
-		a := succeed(stream.Recv())(t)
-		remainingBytes -= uint64(len(a.Blob))
-		if a.RemainingBytes != remainingBytes {
-			t.Fatalf("%d bytes remain, want %d", a.RemainingBytes, remainingBytes)
+		response := succeed(stream.Recv())(t)
+		remainingBytes -= uint64(len(response.Blob))
+		if response.RemainingBytes != remainingBytes {
+			t.Fatalf("%d bytes remain, want %d", response.RemainingBytes, remainingBytes)
 		}
 	}
 	if _, err := stream.Recv(); err != io.EOF {
-		t.Errorf("after the last byte: %v", err)
+		t.Errorf("after the last byte: got %v, want EOF", err)
 	}
 }
 
@@ -234,9 +234,9 @@ func testEtcdOutlastsAFlush(t *testing.T, n testNode) {
 		succeed(r.MSet(c.ctx, "{a}", 1, "etcd:{a", 1, "etcd:{a}x", 1, "etcd:{b}", 1, "a{a}", 1).Result())(t)
 		succeed(r.Do(c.ctx, flush...).Result())(t)
 		keys := succeed(r.Keys(c.ctx, "*").Result())(t)
-		a, err := c.Range(c.ctx, virtual.All(0))
-		if !slices.Equal(keys, []string{store.Key("a")}) || len(a.GetKvs()) != 20 {
-			t.Errorf("%v leaves the keys %q, and %d in the etcd (%v)", flush, keys, len(a.GetKvs()), err)
+		response, err := c.Range(c.ctx, virtual.All(0))
+		if !slices.Equal(keys, []string{store.Key("a")}) || len(response.GetKvs()) != 20 {
+			t.Errorf("%v leaves the keys %q, and %d in the etcd (%v)", flush, keys, len(response.GetKvs()), err)
 		}
 	}
 }

@@ -22,11 +22,11 @@ func (c *etcdClient) grantAll(n int64) {
 	}
 }
 
-// claim starts a call that may block, and gives it time to reach the server and block. The channel receives
+// startCall starts a call that may block, and gives it time to reach the server and block. The channel receives
 // the error message, or "" after success.
-func (c *etcdClient) claim(ctx context.Context, method string, q *lockpb.Claim, a any) <-chan string {
+func (c *etcdClient) startCall(ctx context.Context, method string, q *lockpb.Claim, response any) <-chan string {
 	ended := make(chan string, 1)
-	go func() { ended <- status.Convert(c.conn.Invoke(ctx, method, q, a)).Message() }()
+	go func() { ended <- status.Convert(c.conn.Invoke(ctx, method, q, response)).Message() }()
 	time.Sleep(100 * time.Millisecond)
 	return ended
 }
@@ -36,28 +36,28 @@ func testEtcdLocks(t *testing.T, n testNode) {
 	c.grantAll(5)
 	var responses [6]lockpb.Locked
 	lock := func(ctx context.Context, lease int64) <-chan string {
-		return c.claim(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &responses[lease])
+		return c.startCall(ctx, "/v3lockpb.Lock/Lock", &lockpb.Claim{Name: []byte("l"), Lease: lease}, &responses[lease])
 	}
 	leaverCtx, leave := context.WithCancel(c.ctx)
-	holder, leaver, expired, next, last := lock(c.ctx, 5), lock(leaverCtx, 4), lock(c.ctx, 3), lock(c.ctx, 2),
+	holderDone, leaverDone, expiredDone, nextDone, lastDone := lock(c.ctx, 5), lock(leaverCtx, 4), lock(c.ctx, 3), lock(c.ctx, 2),
 		lock(c.ctx, 1)
 	leave()
-	<-leaver
+	<-leaverDone
 	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 3}))(t)
 	time.Sleep(time.Second)
-	if <-holder != "" || <-lock(c.ctx, 5) != "" || string(responses[5].Key) != "l/5" || len(next)+len(last) > 0 {
-		t.Fatalf("the holder has %v, and %d others have the lock", &responses[5], len(next)+len(last))
+	if <-holderDone != "" || <-lock(c.ctx, 5) != "" || string(responses[5].Key) != "l/5" || len(nextDone)+len(lastDone) > 0 {
+		t.Fatalf("the holder has %v, and %d others have the lock", &responses[5], len(nextDone)+len(lastDone))
 	}
 	if err := c.conn.Invoke(c.ctx, "/v3lockpb.Lock/Unlock", &lockpb.Release{Key: responses[5].Key},
 		new(lockpb.Done)); err != nil {
 		t.Fatal(err)
 	}
-	expiredError, nextError := <-expired, <-next
-	if time.Sleep(time.Second); expiredError != "mutex: session is expired" || nextError != "" || len(last) > 0 {
-		t.Fatalf("after the unlock: %q, %q, and %d further calls have ended", expiredError, nextError, len(last))
+	expiredError, nextError := <-expiredDone, <-nextDone
+	if time.Sleep(time.Second); expiredError != "mutex: session is expired" || nextError != "" || len(lastDone) > 0 {
+		t.Fatalf("after the unlock, the waiter without a lease got %q, the next one got %q, and %d further calls have ended; want an expired session, no error, and none", expiredError, nextError, len(lastDone))
 	}
 	succeed(c.LeaseRevoke(c.ctx, &pb.LeaseRevokeRequest{ID: 2}))(t)
-	if err := <-last; err != "" {
+	if err := <-lastDone; err != "" {
 		t.Errorf("after the holder's lease has ended: %s", err)
 	}
 	r := c.request("POST", "/v3/lock/lock", strings.NewReader(`{"name":"bQ=="}`))
@@ -70,9 +70,9 @@ func testEtcdElections(t *testing.T, n testNode) {
 	const service = "/v3electionpb.Election/"
 	c, name := newEtcd(t, n, "elections", store.Settings{}), &lockpb.Name{Name: []byte("e")}
 	c.grantAll(2)
-	expect := func(want, method string, q, a any) {
+	expect := func(want, method string, q, response any) {
 		t.Helper()
-		if got := status.Convert(c.conn.Invoke(c.ctx, service+method, q, a)).Message(); got != want {
+		if got := status.Convert(c.conn.Invoke(c.ctx, service+method, q, response)).Message(); got != want {
 			t.Fatalf("%s %v: got %q, want %q", method, q, got, want)
 		}
 	}
@@ -89,8 +89,8 @@ func testEtcdElections(t *testing.T, n testNode) {
 	}
 	expect("election: no leader", "Leader", name, new(lockpb.Holder))
 	var first, second lockpb.Elected
-	<-c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 2, Value: []byte("first")}, &first)
-	secondCampaign := c.claim(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 1, Value: []byte("second")},
+	<-c.startCall(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 2, Value: []byte("first")}, &first)
+	secondCampaign := c.startCall(c.ctx, service+"Campaign", &lockpb.Claim{Name: name.Name, Lease: 1, Value: []byte("second")},
 		&second)
 	observe("first")
 	expect("", "Proclaim", &lockpb.Proclamation{Leader: first.Leader, Value: []byte("again")}, new(lockpb.Done))

@@ -39,9 +39,9 @@ func TestLongEtcdReadsBeforeALongHistory(t *testing.T) {
 			for i := range test.keys * test.rounds {
 				c.put(fmt.Sprint(i%test.keys), value)
 			}
-			a := succeed(c.Range(c.ctx, virtual.All(revision)))(t)
-			if len(a.Kvs) != test.keys || int(a.Count) != test.keys || string(a.Kvs[test.keys-1].Value) != "first" {
-				t.Errorf("%+v: got %.200v", test, a)
+			response := succeed(c.Range(c.ctx, virtual.All(revision)))(t)
+			if len(response.Kvs) != test.keys || int(response.Count) != test.keys || string(response.Kvs[test.keys-1].Value) != "first" {
+				t.Errorf("%+v: got %.200v, want the first value of each key", test, response)
 			}
 		}
 	})

@@ -35,25 +35,25 @@ func testEtcdGzip(t *testing.T, n testNode) {
 	w.expect("PUT k 2")
 	_, err := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k"), Value: make([]byte, 2*store.RequestBytesMax)})
 	if status.Code(err) != codes.ResourceExhausted || !strings.Contains(err.Error(), "decompression") {
-		t.Errorf("a request that is small only while it is compressed: %v", err)
+		t.Errorf("a request that is small only while it is compressed: got %v, want ResourceExhausted", err)
 	}
 }
 
 func testEtcdNeedlessLogin(t *testing.T, n testNode) {
-	named, unnamed := newEtcd(t, n, "a", store.Settings{}), dialEtcd(t, n, n.Addresses().Etcd)
+	namedClient, unnamedClient := newEtcd(t, n, "a", store.Settings{}), dialEtcd(t, n, n.Addresses().Etcd)
 	expect := func(c *etcdClient, user string, want error) {
 		t.Helper()
 		if _, err := c.login(user, "wrong"); !errors.Is(err, want) {
 			t.Errorf("%s at %s: got %v, want %v", user, c.host, err, want)
 		}
 	}
-	expect(unnamed, "root", rpctypes.ErrGRPCAuthNotEnabled)
+	expect(unnamedClient, "root", rpctypes.ErrGRPCAuthNotEnabled)
 	setEtcdUser(t, n, "tenant", "on >secret ~etcd:{a} +flotilla|etcd")
-	expect(named, "root", rpctypes.ErrGRPCAuthNotEnabled)
-	expect(named, "tenant", rpctypes.ErrGRPCAuthFailed)
-	expect(unnamed, "mistyped", rpctypes.ErrGRPCAuthFailed)
+	expect(namedClient, "root", rpctypes.ErrGRPCAuthNotEnabled)
+	expect(namedClient, "tenant", rpctypes.ErrGRPCAuthFailed)
+	expect(unnamedClient, "mistyped", rpctypes.ErrGRPCAuthFailed)
 	setEtcdUser(t, n, "default", "resetpass >secret")
-	expect(named, "root", rpctypes.ErrGRPCAuthFailed)
+	expect(namedClient, "root", rpctypes.ErrGRPCAuthFailed)
 }
 
 func testEtcdHealthWithoutLogin(t *testing.T, n testNode) {
@@ -61,7 +61,7 @@ func testEtcdHealthWithoutLogin(t *testing.T, n testNode) {
 	setEtcdUser(t, n, "default", "resetpass >secret")
 	for _, host := range []string{"a", "a", "a", "absent", n.Addresses().Etcd} {
 		if r := dialEtcd(t, n, host).request("GET", "/health", nil); r.StatusCode != http.StatusOK {
-			t.Errorf("%s: %s", host, r.Status)
+			t.Errorf("/health of %s: got %s, want 200", host, r.Status)
 		}
 	}
 	if refusals := n.users.Log.Entries(); len(refusals) > 0 {
@@ -89,7 +89,7 @@ func testEtcdOlderImport(t *testing.T, n testNode) {
 	succeed(virtual.Call(c.ctx, c.direct, store.Load, &store.Part{ID: info.ID, Revision: 10}))(t)
 	upToDate, ahead := c.watch(allKeysFrom(11)), c.watch(allKeysFrom(12))
 	if r := ahead.next(); !r.Canceled || r.CompactRevision != 10 {
-		t.Errorf("the watcher that is ahead got %v", r)
+		t.Errorf("the watcher that is ahead got %v, want it canceled with the compact revision 10", r)
 	}
 	c.put("k", "")
 	upToDate.expect("PUT k 11")
@@ -107,20 +107,20 @@ func TestEtcdCallsThatRequireALeaderFailAtOnce(t *testing.T) {
 		cl.Isolate(0)
 		time.Sleep(time.Second)
 		began := time.Now()
-		_, put := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
-		_, get := c.Range(c.ctx, virtual.All(0))
-		_, watch := succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t).Recv()
-		_, keepAlive := succeed(c.LeaseKeepAlive(c.ctx))(t).Recv()
-		for i, err := range []error{put, get, watch, keepAlive} {
+		_, putErr := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
+		_, getErr := c.Range(c.ctx, virtual.All(0))
+		_, watchErr := succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t).Recv()
+		_, keepAliveErr := succeed(c.LeaseKeepAlive(c.ctx))(t).Recv()
+		for i, err := range []error{putErr, getErr, watchErr, keepAliveErr} {
 			if !errors.Is(err, rpctypes.ErrGRPCNoLeader) {
-				t.Errorf("call %d: %v", i, err)
+				t.Errorf("call %d: got %v, want no leader", i, err)
 			}
 		}
 		if took := time.Since(began); took > 300*time.Millisecond {
-			t.Errorf("the calls took %v", took)
+			t.Errorf("the calls took %v, want at most 300ms", took)
 		}
 		if r := c.request("GET", "/health", nil, "Authorization", "invalid"); r.StatusCode != http.StatusServiceUnavailable {
-			t.Errorf("/health without rights: %s", r.Status)
+			t.Errorf("/health without rights: got %s, want 503", r.Status)
 		}
 		cl.Heal()
 		cl.Settle()

@@ -79,8 +79,8 @@ func (x etcdCaller) dial(t *testing.T, n testNode) *etcdClient {
 	return c
 }
 
-// overGRPC makes a call, and returns its error message, or "" after success.
-func (c *etcdClient) overGRPC(m protoreflect.MethodDescriptor, q proto.Message) string {
+// callGRPC makes a call, and returns its error message, or "" after success.
+func (c *etcdClient) callGRPC(m protoreflect.MethodDescriptor, q proto.Message) string {
 	ctx, cancel := context.WithCancel(c.ctx)
 	defer cancel()
 	stream := succeed(c.conn.NewStream(ctx, &grpc.StreamDesc{ServerStreams: true, ClientStreams: true}, "/"+string(m.Parent().FullName())+"/"+string(m.Name())))(c.t)
@@ -89,13 +89,13 @@ func (c *etcdClient) overGRPC(m protoreflect.MethodDescriptor, q proto.Message) 
 	return status.Convert(stream.RecvMsg(new(emptypb.Empty))).Message()
 }
 
-// overJSON is like overGRPC, but uses the JSON gateway.
-func (x etcdCaller) overJSON(c *etcdClient, transport *http.Transport, path string, q proto.Message) string {
-	url := "http://"
+// callJSON is like callGRPC, but uses the JSON gateway.
+func (x etcdCaller) callJSON(c *etcdClient, transport *http.Transport, path string, q proto.Message) string {
+	scheme := "http://"
 	if x.tls != nil {
-		url = "https://"
+		scheme = "https://"
 	}
-	r := succeed(http.NewRequestWithContext(c.ctx, "POST", url+c.node.Addresses().Etcd+path, strings.NewReader(protojson.Format(q))))(c.t)
+	r := succeed(http.NewRequestWithContext(c.ctx, "POST", scheme+c.node.Addresses().Etcd+path, strings.NewReader(protojson.Format(q))))(c.t)
 	r.Host = c.host
 	r.Header.Set("Authorization", x.token)
 	response := succeed(transport.RoundTrip(r))(c.t)
@@ -136,9 +136,9 @@ func (x etcdCaller) callAll(t *testing.T, n testNode) {
 				if name == "MemberList" && x.token == "" && (x.tls == nil || len(x.tls.Certificates) == 0) {
 					neededRight = etcdNothing // Before a login, MemberList only echoes the address that was called.
 				}
-				check(name, neededRight, c.overGRPC(m, q))
+				check(name, neededRight, c.callGRPC(m, q))
 				if path := proto.GetExtension(m.Options(), annotations.E_Http).(*annotations.HttpRule).GetPost(); path != "" {
-					check(path, neededRight, x.overJSON(c, transport, path, q))
+					check(path, neededRight, x.callJSON(c, transport, path, q))
 				}
 			}
 			if !isListed {
@@ -155,13 +155,13 @@ func setEtcdUser(t *testing.T, n testNode, name, rules string) {
 	for rule := range strings.FieldsSeq(rules) {
 		q.Rules = append(q.Rules, []byte(rule))
 	}
-	a := succeed(n.ctrl.ChangeAccess(longContext(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
-	wait.For(t, "the node knows the user", func() bool { return n.users.Table().Revision >= a.Revision })
+	response := succeed(n.ctrl.ChangeAccess(longContext(t), &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: q}}))(t)
+	wait.For(t, "the node knows the user", func() bool { return n.users.Table().Revision >= response.Revision })
 }
 
 func (c *etcdClient) login(user, password string) (token string, err error) {
-	a, err := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: user, Password: password})
-	return a.GetToken(), err
+	response, err := pb.NewAuthClient(c.conn).Authenticate(c.ctx, &pb.AuthenticateRequest{Name: user, Password: password})
+	return response.GetToken(), err
 }
 
 func TestEtcdRightsWithTLS(t *testing.T) {
@@ -185,13 +185,13 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 			return config
 		}
 		tlsAs := func(user string) *tls.Config { return tlsWith(ca.User(t, user)) }
-		nobody := etcdCaller{tls: tlsWith()}.dial(t, n)
+		anonymous := etcdCaller{tls: tlsWith()}.dial(t, n)
 		for _, login := range [][2]string{{"alice", "wrong"}, {"alice", ""}, {"absent", "secret"}, {"owner", ""}, {"open", "any"}, {"default", ""}} {
-			if _, err := nobody.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
-				t.Errorf("login as %q: %v", login, err)
+			if _, err := anonymous.login(login[0], login[1]); !errors.Is(err, rpctypes.ErrGRPCAuthFailed) {
+				t.Errorf("login as %q: got %v, want it to fail", login, err)
 			}
 		}
-		alice, bob := succeed(nobody.login("alice", "secret"))(t), succeed(nobody.login("bob", "secret"))(t)
+		alice, bob := succeed(anonymous.login("alice", "secret"))(t), succeed(anonymous.login("bob", "secret"))(t)
 		for _, x := range []etcdCaller{
 			{"its own certificate", tlsAs("owner"), "", etcdWrite},
 			{"an unrestricted user", tlsAs("root"), "", etcdWrite},
@@ -215,13 +215,13 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: tlsWith(expired)}, "of another CA": {tls: tlsWith(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
 			c := x.dial(t, n)
 			if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
-				t.Errorf("%s: %v", name, err)
+				t.Errorf("a caller with the certificate %q: got %v, want it refused", name, err)
 			}
 		}
 
 		for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
 			direct := cl.ClientAs(tlsAs(user))
-			if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(nobody.ctx); status.Code(err) != want {
+			if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(anonymous.ctx); status.Code(err) != want {
 				t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
 			}
 		}
@@ -238,7 +238,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 			w := x.dial(t, n).watch(allKeysFrom(0))
 			setEtcdUser(t, n, x.name, x.change)
 			began := time.Now()
-			if w.ends(x.want); time.Since(began) > time.Second {
+			if w.expectEnd(x.want); time.Since(began) > time.Second {
 				t.Errorf("after %s the watch of %s has gone on for %v", x.change, x.name, time.Since(began))
 			}
 		}

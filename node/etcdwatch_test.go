@@ -35,8 +35,8 @@ func (c *etcdClient) watch(q *pb.WatchCreateRequest) *etcdWatch {
 	c.t.Helper()
 	ctx, stop := context.WithCancel(c.ctx)
 	w := &etcdWatch{succeed(pb.NewWatchClient(c.conn).Watch(ctx))(c.t), c.t, stop}
-	if a := w.create(q); !a.Created || a.Canceled {
-		c.t.Fatalf("%v is answered with %v", q, a)
+	if response := w.create(q); !response.Created || response.Canceled {
+		c.t.Fatalf("the request %v got %v, want a new watcher", q, response)
 	}
 	return w
 }
@@ -66,13 +66,13 @@ func (w *etcdWatch) expect(want ...string) {
 	w.t.Helper()
 	var got []string
 	for len(got) < len(want) {
-		switch a := w.next(); {
-		case a.Canceled:
-			got = append(got, fmt.Sprintf("%d canceled, compacted %d", a.WatchId, a.CompactRevision))
-		case len(a.Events) == 0:
-			got = append(got, fmt.Sprintf("%d progress %d", a.WatchId, a.Header.Revision))
+		switch response := w.next(); {
+		case response.Canceled:
+			got = append(got, fmt.Sprintf("%d canceled, compacted %d", response.WatchId, response.CompactRevision))
+		case len(response.Events) == 0:
+			got = append(got, fmt.Sprintf("%d progress %d", response.WatchId, response.Header.Revision))
 		default:
-			for _, e := range a.Events {
+			for _, e := range response.Events {
 				got = append(got, strings.TrimSpace(fmt.Sprintf("%v %s %d %s", e.Type, e.Kv.Key, e.Kv.ModRevision, e.PrevKv.GetValue())))
 			}
 		}
@@ -90,36 +90,36 @@ func (w *etcdWatch) expectOnly(revision int64, want ...string) {
 	w.expect(append(want, fmt.Sprint("-1 progress ", revision))...)
 }
 
-func (w *etcdWatch) ends(want error) {
+func (w *etcdWatch) expectEnd(want error) {
 	w.t.Helper()
-	if a, err := w.Recv(); !errors.Is(err, want) {
-		w.t.Fatalf("got %v, %v; want %v", a, err, want)
+	if response, err := w.Recv(); !errors.Is(err, want) {
+		w.t.Fatalf("got the response %v and the error %v, want the error %v", response, err, want)
 	}
 }
 
-// follow reads a watcher of all keys and keeps requesting progress. Its argument is the last revision that
+// readUntilLast reads a watcher of all keys and keeps requesting progress. Its argument is the last revision that
 // the watcher has received so far. Each revision must have one event. It stops at the key "last" or at a
 // compaction, and returns the last revision that it has received.
-func (w *etcdWatch) follow(received int64) (last int64, compacted bool) {
+func (w *etcdWatch) readUntilLast(lastRevision int64) (finalRevision int64, compacted bool) {
 	w.t.Helper()
 	for w.askProgress(); ; {
-		a := w.next()
-		if a.Canceled {
-			return received, a.CompactRevision > received
+		response := w.next()
+		if response.Canceled {
+			return lastRevision, response.CompactRevision > lastRevision
 		}
-		if len(a.Events) == 0 {
-			if a.Header.Revision != received {
-				w.t.Fatalf("progress %d after the event %d", a.Header.Revision, received)
+		if len(response.Events) == 0 {
+			if response.Header.Revision != lastRevision {
+				w.t.Fatalf("progress %d after the event %d", response.Header.Revision, lastRevision)
 			}
 			w.askProgress()
 		}
-		for _, e := range a.Events {
-			received++
-			if e.Kv.ModRevision != received || e.PrevKv.GetVersion() != e.Kv.Version-1 {
-				w.t.Fatalf("revision %d with the versions %d and %d before, want revision %d", e.Kv.ModRevision, e.Kv.Version, e.PrevKv.GetVersion(), received)
+		for _, e := range response.Events {
+			lastRevision++
+			if e.Kv.ModRevision != lastRevision || e.PrevKv.GetVersion() != e.Kv.Version-1 {
+				w.t.Fatalf("got revision %d with version %d and previous version %d, want revision %d", e.Kv.ModRevision, e.Kv.Version, e.PrevKv.GetVersion(), lastRevision)
 			}
 			if string(e.Kv.Key) == "last" {
-				return received, false
+				return lastRevision, false
 			}
 		}
 	}
@@ -143,9 +143,9 @@ func TestEtcdWatchersGetTheirEvents(t *testing.T) {
 			{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NOPUT}}, []string{"DELETE b 6"}},
 			{&pb.WatchCreateRequest{Key: b, StartRevision: 2, Filters: []pb.WatchCreateRequest_FilterType{pb.WatchCreateRequest_NODELETE}}, []string{"PUT b 3"}},
 		}
-		var early []*etcdWatch
+		var earlyWatches []*etcdWatch
 		for _, x := range cases {
-			early = append(early, c.watch(x.q))
+			earlyWatches = append(earlyWatches, c.watch(x.q))
 		}
 		for i, key := range []string{"a", "b", "a", "aa"} {
 			c.put(key, fmt.Sprint(i+1))
@@ -155,7 +155,7 @@ func TestEtcdWatchersGetTheirEvents(t *testing.T) {
 		c.put("a", "5")
 		fromNow.expectOnly(7, "PUT a 7")
 		for i, x := range cases {
-			early[i].expectOnly(7, x.want...)
+			earlyWatches[i].expectOnly(7, x.want...)
 			c.watch(x.q).expectOnly(7, x.want...)
 		}
 
@@ -166,11 +166,11 @@ func TestEtcdWatchersGetTheirEvents(t *testing.T) {
 		w := c.watch(&pb.WatchCreateRequest{Key: a, WatchId: 1})
 		for _, q := range []*pb.WatchCreateRequest{{Key: a, WatchId: 1}, {Key: b, RangeEnd: a}, {Key: a, StartRevision: -1}} {
 			if got := w.create(q); !got.Created || !got.Canceled || got.WatchId != -1 || got.CancelReason == "" {
-				t.Errorf("%v is answered with %v", q, got)
+				t.Errorf("the invalid request %v got %v, want it canceled with a reason", q, got)
 			}
 		}
 		if first, second := w.create(&pb.WatchCreateRequest{Key: b}), w.create(&pb.WatchCreateRequest{Key: []byte("c")}); first.WatchId != 0 || second.WatchId != 2 {
-			t.Errorf("new watchers get %v and %v", first, second)
+			t.Errorf("new watchers get %v and %v, want the IDs 0 and 2", first, second)
 		}
 		w.Send(new(pb.WatchRequest))
 		for _, id := range []int64{9, 1} {
@@ -200,8 +200,8 @@ func testEtcdIdleWatchers(t *testing.T, n testNode) {
 	c.put("k", "")
 	silent.expect("PUT k 3")
 	// An earlier progress notification would make the client resume too early.
-	if a := future.next(); a.Header.Revision != 3 || len(a.Events) > 0 {
-		t.Errorf("a watcher from revision 4 on gets %v", a)
+	if response := future.next(); response.Header.Revision != 3 || len(response.Events) > 0 {
+		t.Errorf("a watcher from revision 4 on gets %v, want progress at revision 3", response)
 	}
 }
 
@@ -235,11 +235,11 @@ func testEtcdFragments(t *testing.T, n testNode) {
 		for fragment, w := range watchers {
 			got, responses := "", 0
 			for hasMore := true; hasMore; responses++ {
-				a := w.next()
-				for _, e := range a.Events {
+				response := w.next()
+				for _, e := range response.Events {
 					got += string(e.PrevKv.GetKey())
 				}
-				hasMore = a.Fragment
+				hasMore = response.Fragment
 			}
 			if got != "01234567" || fragment != (responses > 1) {
 				t.Errorf("late %v, fragments %v: the keys %s come in %d responses", startsLate, fragment, got, responses)
@@ -261,13 +261,13 @@ func testEtcdSlowReaders(t *testing.T, n testNode) {
 	last := c.put("last", "")
 	quick.expect(fmt.Sprint("PUT last ", last))
 	for _, w := range []*etcdWatch{slow, c.watch(allKeysFrom(2))} {
-		if received, _ := w.follow(1); received != last {
+		if received, _ := w.readUntilLast(1); received != last {
 			t.Errorf("a slow reader gets %d of %d revisions", received, last)
 		}
 	}
 	succeed(c.Compact(c.ctx, &pb.CompactionRequest{Revision: last}))(t)
 	wait.For(t, "the history is swept", func() bool { return succeed(c.Status(c.ctx, new(pb.StatusRequest)))(t).DbSize < 150<<10 })
-	if received, compacted := slower.follow(1); !compacted {
+	if received, compacted := slower.readUntilLast(1); !compacted {
 		t.Errorf("a reader behind a compaction is told revision %d of %d, and not that the rest is gone", received, last)
 	}
 }
@@ -280,9 +280,9 @@ func testEtcdDeletion(t *testing.T, n testNode) {
 	other := newEtcd(t, n, "other", store.Settings{})
 	other.put("k", "")
 	succeed(n.redis().Rename(c.ctx, store.Key("other"), store.Key("deleted")).Result())(t)
-	w.ends(virtual.ErrReplaced)
+	w.expectEnd(virtual.ErrReplaced)
 	if _, err := other.Put(c.ctx, &pb.PutRequest{Key: []byte("k")}); !store.IsMissing(err) {
-		t.Errorf("a put to a virtual etcd that is gone: %v", err)
+		t.Errorf("a put to a virtual etcd that is gone: got %v, want it reported as missing", err)
 	}
 	wait.For(t, "the new one can be watched", func() bool {
 		w.Watch_WatchClient = succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t)
@@ -292,7 +292,7 @@ func testEtcdDeletion(t *testing.T, n testNode) {
 	})
 	w.expectOnly(2, "PUT k 2")
 	succeed(virtual.Call(c.ctx, c.direct, store.Drop, new(store.Nothing)))(t)
-	w.ends(virtual.ErrReplaced)
+	w.expectEnd(virtual.ErrReplaced)
 }
 
 // In TestEtcdOutlivesMovesAndLeaders, clients write while the shard moves and while its
@@ -346,23 +346,23 @@ func TestEtcdOutlivesMovesAndLeaders(t *testing.T) {
 		c := clients[0]
 		succeed(c.LeaseGrant(c.ctx, &pb.LeaseGrantRequest{TTL: 3}))(t)
 		time.Sleep(time.Second) // The next leader must not count this time against the lease.
-		stopped := time.Now()
+		stoppedAt := time.Now()
 		writeDuring(clients, func() { cl.Kill(leader) })
 		last := c.put("last", "")
 		if writes := last - 2; writes < acked || writes > acked+unknown {
 			t.Errorf("%d revisions for %d writes and %d that have failed", writes, acked, unknown)
 		}
 		for _, w := range watchers {
-			if received, _ := w.follow(1); received != last {
+			if received, _ := w.readUntilLast(1); received != last {
 				t.Errorf("a watcher gets %d of %d revisions", received, last)
 			}
 		}
 		wait.For(t, "only the short lease ends", func() bool {
-			a, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
-			return len(a.GetLeases()) == 1 && a.Leases[0].ID == longLease
+			response, _ := c.LeaseLeases(c.ctx, new(pb.LeaseLeasesRequest))
+			return len(response.GetLeases()) == 1 && response.Leases[0].ID == longLease
 		})
-		if time.Since(stopped) < 3*time.Second {
-			t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stopped))
+		if time.Since(stoppedAt) < 3*time.Second {
+			t.Errorf("a lease of 3 s has ended %v after the leader stopped", time.Since(stoppedAt))
 		}
 	})
 }
@@ -396,10 +396,10 @@ func TestEtcdWatchWithoutAMajority(t *testing.T) {
 		if calls.Wait(); refused.Load() == 0 {
 			t.Error("the port has forwarded all calls, want some refused")
 		}
-		leaderWatch.ends(rpctypes.ErrGRPCNoLeader)
+		leaderWatch.expectEnd(rpctypes.ErrGRPCNoLeader)
 		plainWatch.stop()
-		if a, err := plainWatch.Recv(); status.Code(err) != codes.Canceled {
-			t.Errorf("the other watcher got %v, %v", a, err)
+		if response, err := plainWatch.Recv(); status.Code(err) != codes.Canceled {
+			t.Errorf("the other watcher got %v (%v), want it to wait until it is canceled", response, err)
 		}
 	})
 }

@@ -92,19 +92,19 @@ func (f *failures) load() error {
 
 // add counts a failure toward the node's probation. It waits for the disk. The cause is a short noun phrase that
 // appears in the status and in events, so it must not contain keys or values.
-func (f *failures) add(next failure) {
+func (f *failures) add(newFailure failure) {
 	f.addMu.Lock()
 	defer f.addMu.Unlock()
 	previous, now := *f.latest.Load(), time.Now()
 	// The numbers follow the clock, so that they still rise if the file was lost.
-	next.Number = uint64(max(1, now.UnixMilli()))
-	next.At = now
+	newFailure.Number = uint64(max(1, now.UnixMilli()))
+	newFailure.At = now
 	var kept []failure
 	for _, earlier := range previous[max(0, len(previous)+1-failuresKept):] {
-		next.Number = max(next.Number, earlier.Number+1)
+		newFailure.Number = max(newFailure.Number, earlier.Number+1)
 		kept = append(kept, earlier)
 	}
-	kept = append(kept, next)
+	kept = append(kept, newFailure)
 	f.latest.Store(&kept)
 	encoded, err := json.Marshal(kept)
 	if err != nil {
@@ -116,9 +116,9 @@ func (f *failures) add(next failure) {
 
 // report returns the failures for a node report.
 func (f *failures) report() (all []*flotillav1.NodeFailure) {
-	for _, latest := range *f.latest.Load() {
-		all = append(all, &flotillav1.NodeFailure{Number: latest.Number, AgeMs: time.Since(latest.At).Abs().Milliseconds(),
-			Cause: latest.Cause, Severe: latest.Severe})
+	for _, entry := range *f.latest.Load() {
+		all = append(all, &flotillav1.NodeFailure{Number: entry.Number, AgeMs: time.Since(entry.At).Abs().Milliseconds(),
+			Cause: entry.Cause, Severe: entry.Severe})
 	}
 	return all
 }

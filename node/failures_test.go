@@ -112,7 +112,7 @@ func TestFailuresAreBoundedAndSurviveADamagedFile(t *testing.T) {
 	for crashes := range failuresKept + 2 {
 		got := openFailures(dir, false, logger).report()
 		if len(got) != min(crashes, failuresKept) || len(got) > 1 && got[len(got)-1].Number <= got[len(got)-2].Number {
-			t.Fatalf("after %d crashes: %v", crashes, got)
+			t.Fatalf("after %d crashes, the failures are %v; want one for each crash up to the limit, with rising numbers", crashes, got)
 		}
 	}
 }

@@ -16,8 +16,8 @@ import (
 // checkedFile is the file in the data dir that records how far the files have been checked.
 const checkedFile = "checked"
 
-// fileCheck is the result of reading the node's files.
-type fileCheck = filecheck.Pass
+// fileCheckResult is the result of reading the node's files.
+type fileCheckResult = filecheck.Pass
 
 // openFileCheck starts the background check, which reads nothing until it has a period. The stores and the record of
 // failures must be open.
@@ -33,7 +33,7 @@ func (n *Node) openFileCheck() {
 	n.life.running.Go(func() { n.stores.checker.Run(n.life.ctx) })
 }
 
-// alarmChecker implements logstore.Options.OnDamage.
+// alarmChecker tells the file checker that the log store has found damage. It implements logstore.Options.OnDamage.
 func (s *stores) alarmChecker() {
 	select {
 	case s.logDamaged <- struct{}{}:
@@ -46,7 +46,7 @@ func (n *Node) setFileCheckPeriod(d time.Duration) { n.stores.checker.SetPeriod(
 
 // checkFiles reads the files of a group now, or all files for group 0. Calls run one at a
 // time, and fail with filecheck.ErrBusy if too many wait. progress may be nil.
-func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (fileCheck, error) {
+func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (fileCheckResult, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(n.life.ctx, cancel)()
@@ -54,7 +54,7 @@ func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func
 }
 
 // lastFileCheck returns the last complete pass over all files, or zero if there was none. It survives restarts.
-func (n *Node) lastFileCheck() fileCheck { return n.stores.checker.Last() }
+func (n *Node) lastFileCheck() fileCheckResult { return n.stores.checker.Last() }
 
 // fileProblems lists the files that are damaged, missing or unreadable now, and that the node could not repair.
 // It survives restarts.

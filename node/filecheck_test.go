@@ -19,7 +19,7 @@ func (cl *world) createSingleNode() testNode {
 	return cl.createClusterAs(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})[0]
 }
 
-func (n testNode) restarted() testNode {
+func (n testNode) restart() testNode {
 	n.stop()
 	n = n.cl.start(n.index)
 	n.cl.WaitReady(n.index)
@@ -43,7 +43,7 @@ func (cl *world) keepValueInLogs(t *testing.T, value []byte) []testNode {
 	nodes[2].stop()
 	succeed(nodes[0].client().Put(t.Context(), "k", value))(t)
 	time.Sleep(time.Second) // Let the follower apply the write.
-	return []testNode{nodes[0].restarted(), nodes[1].restarted()}
+	return []testNode{nodes[0].restart(), nodes[1].restart()}
 }
 
 func (n testNode) hasRepairedItsLog() bool {
@@ -77,10 +77,10 @@ func TestAMajorityStartsWithDamagedLogs(t *testing.T) {
 			n.damageLog(t, value)
 			n = cl.start(n.index)
 			if !n.hasRepairedItsLog() {
-				t.Fatalf("cut: %v, findings: %v", n.stores.log.Cut(), n.damage.findings.after(0))
+				t.Fatalf("the node has not repaired its log: the log was cut is %v, and the findings are %v", n.stores.log.Cut(), n.damage.findings.after(0))
 			}
 			if item := succeed(n.client().Get(t.Context(), "k"))(t); !bytes.Equal(item.Value, value) {
-				t.Errorf("read %q", item.Value)
+				t.Errorf("read %q, want %q", item.Value, value)
 			}
 		}
 	})
@@ -96,13 +96,13 @@ func TestARunningNodeRepairsItsLog(t *testing.T) {
 		n.damageLog(t, value)
 		pass := succeed(n.checkFiles(t.Context(), 0, nil))(t)
 		if len(pass.Problems) != 1 || !pass.Problems[0].Repaired {
-			t.Fatalf("the check has found %+v", pass)
+			t.Fatalf("the check has found %+v, want one repaired problem", pass)
 		}
 		n.kill()
 		n = cl.start(0)
 		item := succeed(n.client().Get(t.Context(), "k"))(t)
 		if !bytes.Equal(item.Value, value) || n.stores.log.Cut() || !n.lastFileCheck().Ended.Equal(pass.Ended) {
-			t.Errorf("after a crash: %q, cut %v, last check %+v", item.Value, n.stores.log.Cut(), n.lastFileCheck())
+			t.Errorf("after a crash, the value is %q, log cut is %v, and the last check is %+v; want the old value, no cut, and the earlier check", item.Value, n.stores.log.Cut(), n.lastFileCheck())
 		}
 	})
 }
@@ -113,13 +113,13 @@ func TestADiskErrorIsRemembered(t *testing.T) {
 		n := cl.createSingleNode()
 		n.storeFailed(errors.New("a sync has failed"))
 		<-n.Failed()
-		n = n.restarted().restarted()
+		n = n.restart().restart()
 		wait.For(t, "the probation and a check of all files", func() bool {
 			warnings := strings.Join(cl.Status().Warnings, "\n")
 			return strings.Contains(warnings, "it reported a disk error") && n.onProbation(n.id()) && n.diskErrorWarnings() == nil
 		})
-		if checked, failed := n.lastFileCheck(), (*n.failures.latest.Load())[0]; checked.Began.Sub(failed.At).Abs() > 30*time.Second {
-			t.Errorf("the files were checked at %v, after %+v", checked.Began, failed)
+		if lastCheck, diskFailure := n.lastFileCheck(), (*n.failures.latest.Load())[0]; lastCheck.Began.Sub(diskFailure.At).Abs() > 30*time.Second {
+			t.Errorf("the files were checked at %v, after %+v", lastCheck.Began, diskFailure)
 		}
 		succeed(n.client().Put(t.Context(), "k", nil))(t)
 	})
@@ -149,7 +149,7 @@ func TestAFileBeyondRepairKeepsCounting(t *testing.T) {
 		succeed(n.checkFiles(t.Context(), 0, nil))(t)
 		time.Sleep(3 * faultEvery)
 		if got := n.failures.report(); len(got) < 2 || !got[len(got)-1].Severe || len(n.fileProblems()) != 1 {
-			t.Errorf("the failures are %v, and the problems %v", got, n.fileProblems())
+			t.Errorf("the failures are %v, and the problems %v; want repeated severe failures and one problem", got, n.fileProblems())
 		}
 	})
 }

@@ -26,7 +26,7 @@ func (n *Node) serveFinder(ctx context.Context) {
 	}
 	// If the system has chosen the Redis port, the number of the finder port may belong to
 	// another program.
-	if n.listeners.ports[respIndex].Opens.Port() == 0 || until(ctx, isRegistered) != nil {
+	if n.listeners.ports[respIndex].Opens.Port() == 0 || pollUntil(ctx, isRegistered) != nil {
 		n.servers.finderKnown.Store(true)
 		return
 	}
@@ -69,7 +69,7 @@ func (p finderPeers) Self() raft.NodeID {
 	return id.Node
 }
 
-// Serves implements resp.Peers.
+// Serves reports whether a node has an open finder port and takes clients. It implements resp.Peers.
 func (p finderPeers) Serves(id raft.NodeID) bool {
 	if id == p.Self() {
 		return !p.node.life.stopping.Load()
@@ -78,5 +78,5 @@ func (p finderPeers) Serves(id raft.NodeID) bool {
 	return serves && (isCurrent || p.node.gossip.knows(id)) // Gossip is slower, but needs no config group.
 }
 
-// Alone implements resp.Peers.
+// Alone reports whether this node reaches no other node. It implements resp.Peers.
 func (p finderPeers) Alone() bool { return p.node.isAlone() }

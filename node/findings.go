@@ -26,8 +26,8 @@ const (
 	findingsFile = "findings"
 	// findingsKept bounds the journal. If the config group is down for long, older findings are only in the log.
 	findingsKept = 256
-	// findingRepeat is how long addUnlessRecent suppresses a finding.
-	findingRepeat = 24 * time.Hour
+	// findingRepeatAfter is how long addUnlessRecent suppresses a finding.
+	findingRepeatAfter = 24 * time.Hour
 )
 
 // findings is the journal of the damage that this node has found and repaired. A repair may
@@ -87,7 +87,7 @@ func (j *findings) add(f finding) {
 // reports whether it added the finding.
 func (j *findings) addUnlessRecent(f finding) bool {
 	isRecent := slices.ContainsFunc(j.after(0), func(old finding) bool {
-		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeat
+		return old.Group == f.Group && old.Text == f.Text && time.Since(old.At).Abs() < findingRepeatAfter
 	})
 	if !isRecent {
 		j.add(f)
@@ -126,10 +126,10 @@ func (j *findings) run(ctx context.Context, deliver func(context.Context, []find
 	pauses := backoff.Backoff{First: time.Second, Most: 15 * time.Second}
 	for delivered, failures := uint64(0), 0; ; {
 		var retry <-chan time.Time
-		switch fresh := j.after(delivered); {
-		case len(fresh) == 0:
-		case deliver(ctx, fresh) == nil:
-			delivered = lastNumber(fresh)
+		switch undelivered := j.after(delivered); {
+		case len(undelivered) == 0:
+		case deliver(ctx, undelivered) == nil:
+			delivered = lastNumber(undelivered)
 			failures = 0
 		default:
 			retry = time.After(pauses.Wait(failures))
@@ -154,11 +154,11 @@ func (n *Node) deliverFindings(ctx context.Context, all []finding) error {
 	now := n.clusterClock(time.Now())
 	var encoded []*flotillav1.Finding
 	for _, f := range all {
-		w := &flotillav1.Finding{Number: f.Number, TimeMs: now - time.Since(f.At).Milliseconds(), Kind: f.Kind, Group: uint64(f.Group), Text: f.Text}
+		message := &flotillav1.Finding{Number: f.Number, TimeMs: now - time.Since(f.At).Milliseconds(), Kind: f.Kind, Group: uint64(f.Group), Text: f.Text}
 		if f.Here {
-			w.NodeId = uint64(id.Node)
+			message.NodeId = uint64(id.Node)
 		}
-		encoded = append(encoded, w)
+		encoded = append(encoded, message)
 	}
 	return n.ctrl.RecordFindings(ctx, encoded)
 }

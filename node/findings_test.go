@@ -37,7 +37,7 @@ func TestFindingsOutlastAnOutageAndARestart(t *testing.T) {
 		runNode(findingsKept + 10)
 		runNode(0)
 		if len(delivered) != findingsKept || delivered[0].Number >= delivered[1].Number || delivered[0].Text != "?" {
-			t.Errorf("delivered: %v", delivered)
+			t.Errorf("delivered %v, want the newest findings in order, with valid UTF-8", delivered)
 		}
 	})
 }
@@ -46,13 +46,13 @@ func TestTheFileOfDifferencesIsBounded(t *testing.T) {
 	d := openDifferences(t.TempDir())
 	large := multiraft.Difference{Got: make([]byte, differencesBytesMax/2)}
 	for group := range raft.GroupID(2) {
-		if err := d.keep(group, multiraft.Comparison{Replicas: []multiraft.Verdict{{Differences: []multiraft.Difference{large}}}}); err != nil {
+		if err := d.save(group, multiraft.Comparison{Replicas: []multiraft.Verdict{{Differences: []multiraft.Difference{large}}}}); err != nil {
 			t.Fatal(err)
 		}
 	}
 	var line differenceLine
 	content, _ := os.ReadFile(d.path)
 	if err := json.Unmarshal(content, &line); err != nil || line.Group != 1 || !bytes.Equal(line.Got, large.Got) {
-		t.Errorf("the file has %d bytes, of group %d: %v", len(content), line.Group, err)
+		t.Errorf("the file has %d bytes, of group %d (%v); want only the line of group 1", len(content), line.Group, err)
 	}
 }

@@ -39,7 +39,7 @@ type assignments struct {
 	removed []raft.ReplicaKey
 
 	// correcting is true while correctAddress runs.
-	correcting atomic.Bool
+	isCorrecting atomic.Bool
 	// startErrors holds the last logged error of each replica that failed to start. Only the method follow uses it.
 	startErrors map[raft.ReplicaKey]string
 	// copyRate is the copy rate of the last map. Only the method follow uses it.
@@ -188,17 +188,17 @@ func (a *assignments) followAddresses(m *shardmap.Map, id shardctrler.Identity) 
 	return mustRetry
 }
 
-// correctAddress registers this node again, because the map has a wrong address for it.
-// That is an earlier address, or that of a copy of its data dir that an operator has
-// started. It runs in the background, at most once in each followRetry. A node that reaches
-// no other node may itself be such a copy, so it corrects nothing.
+// correctAddress registers this node again, because the map has a wrong address for it. The wrong address is one that
+// the node had earlier, or it belongs to a copy of the node that an operator has started from a copy of its data dir.
+// The registration runs in the background, at most once in each followRetry. A node that reaches no other node may
+// itself be such a copy, so it corrects nothing.
 func (a *assignments) correctAddress(wrongAddr string) {
 	n := a.node
-	if len(n.transport.Clocks()) == 1 || !a.correcting.CompareAndSwap(false, true) {
+	if len(n.transport.Clocks()) == 1 || !a.isCorrecting.CompareAndSwap(false, true) {
 		return
 	}
 	n.life.running.Go(func() {
-		defer a.correcting.Store(false)
+		defer a.isCorrecting.Store(false)
 		ctx, cancel := context.WithTimeout(n.life.ctx, 2*time.Second)
 		defer cancel()
 		if known, err := n.ctrl.RegisterAgain(ctx); known && err == nil {
@@ -272,8 +272,8 @@ func (a *assignments) logStartError(key raft.ReplicaKey, err error) {
 func (a *assignments) removeUnassigned(ctx context.Context, host *multiraft.Host, key raft.ReplicaKey) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
-	answer, err := a.node.ctrl.ReplicaState(ctx, &flotillav1.ReplicaStateRequest{Group: uint64(key.Group), ReplicaId: uint64(key.Replica)})
-	if err != nil || !answer.Removed {
+	response, err := a.node.ctrl.ReplicaState(ctx, &flotillav1.ReplicaStateRequest{Group: uint64(key.Group), ReplicaId: uint64(key.Replica)})
+	if err != nil || !response.Removed {
 		return err
 	}
 	return a.remove(host, key)

@@ -23,12 +23,12 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		// stored reads the record of a key without reading its fields.
-		stored := func(key string) *flotillav1.Result {
-			answer := make(chan *flotillav1.Response, 1)
+		// storedRecord reads the record of a key without reading its fields.
+		storedRecord := func(key string) *flotillav1.Result {
+			responses := make(chan *flotillav1.Response, 1)
 			get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte(key), NoValue: true}}}
-			c.Submit(&flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{get}, TimeoutMs: 5000}, func(r *flotillav1.Response, _ error) { answer <- r })
-			if results := (<-answer).GetResults(); len(results) == 1 {
+			c.Submit(&flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{get}, TimeoutMs: 5000}, func(r *flotillav1.Response, _ error) { responses <- r })
+			if results := (<-responses).GetResults(); len(results) == 1 {
 				return results[0]
 			}
 			return nil
@@ -43,11 +43,11 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 			wait.For(t, "fields are swept "+when, func() bool {
 				// This type lacks the flag for expiring fields.
 				const largeHash = 0x41
-				return stored(someExpire).GetType() == largeHash && stored(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
-					stored(string(keyname.In(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
+				return storedRecord(someExpire).GetType() == largeHash && storedRecord(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
+					storedRecord(string(keyname.In(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
 			})
 			if got, err := c.Hash(someExpire).Len(ctx); got != 1 || err != nil {
-				t.Fatalf("%s the hash has %d fields: %v", when, got, err)
+				t.Fatalf("%s the hash has %d fields (%v), want 1", when, got, err)
 			}
 		}
 		expireDuring("in an idle group", 100, func() {})

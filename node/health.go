@@ -30,14 +30,14 @@ type healthService struct {
 	mu sync.Mutex
 }
 
-// newHealthService makes a service that answers NOT_SERVING until the first update.
+// newHealthService makes a service that reports NOT_SERVING until the first update.
 func newHealthService(serves func() bool) *healthService {
 	h := &healthService{Server: health.NewServer(), serves: serves}
 	h.SetServingStatus("", healthv1.HealthCheckResponse_NOT_SERVING)
 	return h
 }
 
-// Check answers whether the node serves.
+// Check reports whether the node serves.
 func (h *healthService) Check(ctx context.Context, r *healthv1.HealthCheckRequest) (*healthv1.HealthCheckResponse, error) {
 	h.update()
 	return h.Server.Check(ctx, r)
@@ -73,7 +73,7 @@ func (h *healthService) update() {
 
 // serves reports whether the node is ready; see WaitingFor.
 func (n *Node) serves() bool {
-	for range n.waits(0) {
+	for range n.waitReasons(0) {
 		return false
 	}
 	return true

@@ -27,8 +27,8 @@ func TestHealthAgreesWithReadiness(t *testing.T) {
 			t.Helper()
 			wait.For(t, when+": /readyz", func() bool { status, _ := n.get("/readyz"); return status == code })
 			expectChecks(t, when, n, code)
-			if answer, err := n.servers.health.Check(t.Context(), &healthv1.HealthCheckRequest{}); err != nil || answer.Status != want {
-				t.Fatalf("%s: /readyz answers %d and health %v, %v", when, code, answer, err)
+			if response, err := n.servers.health.Check(t.Context(), &healthv1.HealthCheckRequest{}); err != nil || response.Status != want {
+				t.Fatalf("%s: /readyz returns %d, but the health service returns %v (%v)", when, code, response, err)
 			}
 			for {
 				update, err := watch.Recv()
@@ -76,7 +76,7 @@ func expectChecks(t *testing.T, when string, n testNode, readyStatus int) {
 		}
 		response.Body.Close()
 		if response.StatusCode != check.want {
-			t.Errorf("%s: %s %s answers %s, want %d", when, check.method, check.path, response.Status, check.want)
+			t.Errorf("%s: %s %s returns %s, want %d", when, check.method, check.path, response.Status, check.want)
 		}
 	}
 }
@@ -89,9 +89,9 @@ func TestReadyBesidesQuorums(t *testing.T) {
 		expect := func(when string, wantPlain, wantExcluded int) {
 			t.Helper()
 			wait.For(t, when, func() bool {
-				plain, _ := nodes[0].get("/readyz")
-				excluded, _ := nodes[0].get("/readyz?exclude=quorum")
-				return plain == wantPlain && excluded == wantExcluded
+				plainStatus, _ := nodes[0].get("/readyz")
+				statusWithExclude, _ := nodes[0].get("/readyz?exclude=quorum")
+				return plainStatus == wantPlain && statusWithExclude == wantExcluded
 			})
 		}
 		expect("all run", http.StatusOK, http.StatusOK)
@@ -102,7 +102,7 @@ func TestReadyBesidesQuorums(t *testing.T) {
 		nodes[1].stop()
 		expect("alone", http.StatusServiceUnavailable, http.StatusServiceUnavailable)
 		if status, body := nodes[0].get("/readyz?exclude=all"); status != http.StatusBadRequest {
-			t.Errorf("an unknown exclude: %d %s", status, body)
+			t.Errorf("an unknown exclude: got %d %s, want 400", status, body)
 		}
 	})
 }
@@ -133,9 +133,9 @@ func TestReadyBesidesLeaderlessGroup(t *testing.T) {
 		wait.For(t, "the node waits for a leader, and clients can use it", func() bool {
 			// The proposal wakes the group.
 			survivor.host.Load().Propose(group, nil, func(multiraft.Result) {})
-			plain, body := survivor.get("/readyz")
-			excluded, _ := survivor.get("/readyz?exclude=quorum")
-			return plain == http.StatusServiceUnavailable && body == "waiting for a leader of group 3\n" && excluded == http.StatusOK
+			plainStatus, body := survivor.get("/readyz")
+			statusWithExclude, _ := survivor.get("/readyz?exclude=quorum")
+			return plainStatus == http.StatusServiceUnavailable && body == "waiting for a leader of group 3\n" && statusWithExclude == http.StatusOK
 		})
 	})
 }
@@ -154,8 +154,8 @@ func TestLeaderless(t *testing.T) {
 		"another node leads":           {leader: leader},
 		"nobody leads":                 {want: true},
 		"a node is down":               {silent: 3, down: 3, want: true},
-		"a live node does not answer":  {silent: 3},
-		"one without a replica either": {silent: 4, want: true},
+		"a live node does not respond": {silent: 3},
+		"a silent node has no replica": {silent: 4, want: true},
 	} {
 		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 2, LeaderNode: leader}, {Id: 3, LeaderNode: test.leader}}}
 		for id := range uint64(4) {
@@ -168,11 +168,11 @@ func TestLeaderless(t *testing.T) {
 				s.Groups[1].Replicas = append(s.Groups[1].Replicas, &flotillav1.ReplicaStatus{NodeId: id + 1})
 			}
 		}
-		if got := leaderless(s, 3, func(id raft.NodeID) bool { return id != test.down }); got != test.want {
+		if got := isLeaderless(s, 3, func(id raft.NodeID) bool { return id != test.down }); got != test.want {
 			t.Errorf("%s: %v, want %v", name, got, test.want)
 		}
 	}
-	if leaderless(nil, 3, func(raft.NodeID) bool { return true }) {
+	if isLeaderless(nil, 3, func(raft.NodeID) bool { return true }) {
 		t.Error("without a status no group may be left out")
 	}
 }

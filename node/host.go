@@ -19,7 +19,7 @@ import (
 // identity.
 type replicaHost struct {
 	atomic.Pointer[multiraft.Host]
-	// openMu is held while the host opens, because Found and Adopt may run concurrently.
+	// openMu is held while the host opens, because the methods Node.Found and Node.Adopt may run concurrently.
 	openMu sync.Mutex
 }
 
@@ -63,7 +63,7 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 		if record.Lost {
 			continue // The log store has logged the reason; see also groupWaitsFor.
 		}
-		n.replays.resume(record.ID)
+		n.replays.addExisting(record.ID)
 		if err := host.Start(n.replicaSpec(record.ID, record.First, 0)); err != nil {
 			return nil, err
 		}
@@ -77,9 +77,9 @@ func (n *Node) openHost(id shardctrler.Identity) (shardctrler.Host, error) {
 	return shardctrler.OverMultiraft(host), nil
 }
 
-// copies gives backups access to the node's replicas. It returns nil before the node has an
+// backupSource gives backups access to the node's replicas. It returns nil before the node has an
 // identity.
-func (n *Node) copies() shardkv.Copies {
+func (n *Node) backupSource() shardkv.Copies {
 	if host := n.host.Load(); host != nil {
 		return logKeeper{host, &n.archives}
 	}
@@ -136,7 +136,7 @@ func (h hostAndConns) PeerDown(id raft.NodeID) {
 func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 	if h.node.stores.diskSpace.space.Level() == disk.Out {
 		ms = withoutLargeAppends(ms, func(id raft.GroupID) bool {
-			level, _ := h.node.levelOfGroup(id)
+			level, _ := h.node.diskLevelOfGroup(id)
 			return level == disk.Roomy
 		})
 	}
@@ -147,7 +147,7 @@ func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 // its snapshot may not use the last free space on the disk.
 func (h hostAndConns) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	install := func(nextChunk func() ([]byte, error)) error { return h.Host.HandleSnapshot(ctx, from, s, nextChunk) }
-	if level, _ := h.node.levelOfGroup(s.Group); level != disk.Roomy {
+	if level, _ := h.node.diskLevelOfGroup(s.Group); level != disk.Roomy {
 		return install(nextChunk)
 	}
 	return h.node.stores.diskSpace.installIfRoom(install, nextChunk)

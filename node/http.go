@@ -56,8 +56,8 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	public := http.NewServeMux()
 	public.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{}))
 	healthz := func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "ok") }
-	readyz := func(w http.ResponseWriter, r *http.Request) { answerReady(w, r, ready) }
-	servingz := func(w http.ResponseWriter, r *http.Request) { answerServing(w, r, ready, o.checkOpen) }
+	readyz := func(w http.ResponseWriter, r *http.Request) { respondReady(w, r, ready) }
+	servingz := func(w http.ResponseWriter, r *http.Request) { respondServing(w, r, ready, o.checkOpen) }
 	public.HandleFunc("GET /healthz", healthz) // GET also matches HEAD.
 	public.HandleFunc("GET /readyz", readyz)
 	public.HandleFunc("GET /servingz", servingz)
@@ -97,9 +97,9 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	return s
 }
 
-// answerReady answers whether the node is ready. With ?exclude=quorum, groups that no node
+// respondReady reports whether the node is ready. With ?exclude=quorum, groups that no node
 // can lead do not count.
-func answerReady(w http.ResponseWriter, r *http.Request, ready readiness) {
+func respondReady(w http.ResponseWriter, r *http.Request, ready readiness) {
 	var waiting []string
 	switch exclude := r.URL.Query().Get("exclude"); exclude {
 	case "":
@@ -118,15 +118,15 @@ func answerReady(w http.ResponseWriter, r *http.Request, ready readiness) {
 	fmt.Fprintf(w, "waiting for %s\n", strings.Join(waiting, "\nwaiting for "))
 }
 
-// answerServing is like answerReady, but also fails while the cluster is closed to clients. A load balancer in front
+// respondServing is like respondReady, but also fails while the cluster is closed to clients. A load balancer in front
 // of a primary and its standby needs that. A pod's probe must not use it, because operators and archives have to reach
 // a closed cluster.
-func answerServing(w http.ResponseWriter, r *http.Request, ready readiness, checkOpen func(context.Context) error) {
+func respondServing(w http.ResponseWriter, r *http.Request, ready readiness, checkOpen func(context.Context) error) {
 	if err := checkOpen(r.Context()); err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return
 	}
-	answerReady(w, r, ready)
+	respondReady(w, r, ready)
 }
 
 // stop closes the port. Requests in progress may take httpStopTimeout, and are then cut off.

@@ -49,8 +49,8 @@ func (i *identity) saveMap(encoded []byte) error {
 	return err
 }
 
-// Found makes the node the first of a new cluster; see shardctrler.Home. After a crash at
-// any point, Found and Adopt may be called again.
+// Found founds a new cluster with this node as its first member; see shardctrler.Home. After a crash at any point, the
+// methods Found and Adopt may be called again.
 func (n *Node) Found(_ context.Context, id shardctrler.Identity) (shardctrler.Host, error) {
 	first := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: id.Node}}}
 	if err := n.stores.log.Create(raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1}, first); err != nil {

@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-// keyCountLife is how long the number of keys in the cluster is cached.
-const keyCountLife = 10 * time.Second
+// keyCountTTL is how long the number of keys in the cluster is cached.
+const keyCountTTL = 10 * time.Second
 
 // keyCount caches the approximate number of keys in the cluster.
 type keyCount struct {
@@ -28,7 +28,7 @@ type keyCount struct {
 func (k *keyCount) estimate(ctrl *shardctrler.Controller) (keys int64, otherDatabases, expiring map[int]int64) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if !k.countedAt.IsZero() && time.Since(k.countedAt) < keyCountLife {
+	if !k.countedAt.IsZero() && time.Since(k.countedAt) < keyCountTTL {
 		return k.keys, k.otherDatabases, k.expiring
 	}
 	databases, expiringCounts := ctrl.CountKeyspace(context.Background())

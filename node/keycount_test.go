@@ -36,7 +36,7 @@ func TestInfoCountsFewKeysExactly(t *testing.T) {
 		succeed(r.Move(t.Context(), "key7", 5).Result())(t)
 		succeed(r.Persist(t.Context(), "key8").Result())(t)
 		cl.Unplug(2)
-		time.Sleep(3 * keyCountLife)
+		time.Sleep(3 * keyCountTTL)
 		check("db0:keys=99,expires=28,avg_ttl=0\r\ndb5:keys=1,expires=1,avg_ttl=0\r\n")
 	})
 }

@@ -55,7 +55,7 @@ func (n *Node) kvOptions() shardkv.Options {
 			}
 			return 0
 		},
-		MovePaused: func(d time.Duration) { n.metrics.pause.Observe(d.Seconds()) },
+		MovePaused: func(d time.Duration) { n.metrics.movePauseSeconds.Observe(d.Seconds()) },
 		Logger:     n.logger,
 	}
 }
@@ -69,7 +69,7 @@ func (n *Node) send(q *flotillav1.Request, done func(*flotillav1.Response, error
 	done(nil, errStarting)
 }
 
-// compareForMove implements shardkv.Options.Compare.
+// compareForMove compares a range of keys among the replicas of a group. It implements shardkv.Options.Compare.
 func (n *Node) compareForMove(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
 	return n.host.Load().CompareRange(ctx, id, keys)
 }

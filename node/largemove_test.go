@@ -26,11 +26,11 @@ func TestLongALargeShardMoves(t *testing.T) {
 		// The groups are numbered from 2 to 5, so the first target is another group.
 		for _, group := range []uint64{firstGroup%4 + 2, firstGroup} {
 			if m := cl.MoveShard(shard, group); m.BytesTotal < values*256<<10 {
-				t.Fatalf("the move ended as %+v", m)
+				t.Fatalf("the move ended as %+v, want it to have copied all values", m)
 			}
 			for i := range values {
 				if got, err := c.Get(ctx, key(i)); err != nil || !bytes.Equal(got.Value, value(i)) {
-					t.Fatalf("value %d has %d bytes: %v", i, len(got.Value), err)
+					t.Fatalf("value %d has %d bytes (%v), want the written value", i, len(got.Value), err)
 				}
 			}
 		}

@@ -15,8 +15,8 @@ func (n *Node) openLevels() error {
 	if err := s.prepare(prepared); err != nil {
 		return err
 	}
-	ours := protocol.Ours()
-	n.levels = protocol.NewLevels(ours.Current, max(ours.Oldest, prepared), s.prepare)
+	supported := protocol.Ours()
+	n.levels = protocol.NewLevels(supported.Current, max(supported.Oldest, prepared), s.prepare)
 	return nil
 }
 

@@ -45,29 +45,29 @@ func TestPreparedLevels(t *testing.T) {
 			t.Errorf("a new node has levels %+v, want %+v", got, want)
 		}
 		if log, state := formats(t, dir); log != "flotilla logstore 1" || state != "flotilla statestore 1" {
-			t.Errorf("a new node has the formats %q and %q", log, state)
+			t.Errorf("a new node has the formats %q and %q, want level 1", log, state)
 		}
 		if err := n.levels.Prepare(2); err != nil {
 			t.Fatal(err)
 		}
 		const log2, state2 = "flotilla logstore 2\n(0.2.0)", "flotilla statestore 2\n(0.2.0)"
-		wantPrepared := func(when string) {
+		expectPrepared := func(when string) {
 			t.Helper()
 			if log, state := formats(t, dir); log != log2 || state != state2 || n.levels.Prepared() != 2 {
 				t.Errorf("%s: prepared for level %d, with the formats %q and %q", when, n.levels.Prepared(), log, state)
 			}
 		}
-		wantPrepared("prepared")
+		expectPrepared("prepared")
 		n.stop()
 		n = cl.start(0)
-		wantPrepared("restarted")
+		expectPrepared("restarted")
 		for _, store := range []string{"log", "state"} {
 			n.stop()
 			if err := os.WriteFile(filepath.Join(dir, store, "FORMAT"), []byte("flotilla "+store+"store 1\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
 			n = cl.start(0)
-			wantPrepared("after a crash before " + store + " was prepared")
+			expectPrepared("after a crash before " + store + " was prepared")
 		}
 	})
 }
@@ -85,7 +85,7 @@ func TestANewerDataDirIsRefused(t *testing.T) {
 			}
 			_, err := cl.launch(n.index, cl.Options(n.index))
 			if err == nil || !strings.HasSuffix(err.Error(), "was written by a newer version of flotilla (format 6, this version supports up to 5). The data is intact: start release 0.6.0 or a later one") {
-				t.Errorf("%s: %v", store, err)
+				t.Errorf("with a newer format of %s: got %v, want an error that names the release", store, err)
 			}
 		}
 	})
@@ -105,7 +105,7 @@ func TestABuildThatIsTooOldStops(t *testing.T) {
 			t.Errorf("the node ends with %v", err)
 		}
 		if log, _ := formats(t, dir); log != "flotilla logstore 1" {
-			t.Errorf("the log has the format %q", log)
+			t.Errorf("the log has the format %q, want it unchanged", log)
 		}
 	})
 }
@@ -135,16 +135,16 @@ func openTestLevels(t *testing.T, fs vfs.FS) *Node {
 // crashImages takes an image of the disk before each operation on a FORMAT file or its directory, as a
 // power failure would leave it.
 type crashImages struct {
-	disk    *vfs.MemFS
-	mu      sync.Mutex // guards images
-	images  []*vfs.MemFS
-	started atomic.Bool
+	disk        *vfs.MemFS
+	mu          sync.Mutex // guards images
+	images      []*vfs.MemFS
+	isRecording atomic.Bool
 }
 
 func (*crashImages) String() string { return "crashes" }
 
 func (c *crashImages) MaybeError(op errorfs.Op) error {
-	if c.started.Load() && (op.Path == "log" || op.Path == "state" || strings.Contains(op.Path, "FORMAT")) {
+	if c.isRecording.Load() && (op.Path == "log" || op.Path == "state" || strings.Contains(op.Path, "FORMAT")) {
 		c.take()
 	}
 	return nil
@@ -167,13 +167,13 @@ func (c *crashImages) take() {
 func TestCrashWhilePreparing(t *testing.T) {
 	c := &crashImages{disk: vfs.NewCrashableMem()}
 	n := openTestLevels(t, errorfs.Wrap(c.disk, c))
-	c.started.Store(true)
+	c.isRecording.Store(true)
 	if err := n.levels.Prepare(2); err != nil {
 		t.Fatal(err)
 	}
 	imagesDuringPrepare := len(c.images)
 	c.take()
-	c.started.Store(false)
+	c.isRecording.Store(false)
 	if err := n.stores.close(); err != nil {
 		t.Error(err)
 	}

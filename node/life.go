@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 )
 
-// life holds the lifecycle state that all goroutines of a node share: the signal to stop,
+// lifecycle holds the state that all goroutines of a node share: the signal to stop,
 // and the fatal error.
-type life struct {
+type lifecycle struct {
 	// ctx is canceled when the node begins to close its parts.
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -35,7 +35,7 @@ type life struct {
 }
 
 // makeContext creates the node's context and channels.
-func (l *life) makeContext() {
+func (l *lifecycle) makeContext() {
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.failed = make(chan error, 1)
 	l.closeDone = make(chan struct{})

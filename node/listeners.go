@@ -24,7 +24,7 @@ type Port struct {
 	Name string
 	// Listen is the address as given in Options.
 	Listen string
-	// Opens is Listen with its host resolved.
+	// Opens is the address that the node opens: Listen with its host resolved.
 	Opens netip.AddrPort
 }
 
@@ -125,6 +125,7 @@ func listen(o Options) (*listeners, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The nil stands for the gossip port.
 	for i, field := range []*net.Listener{&l.grpc, nil, &l.resp, &l.http, &l.etcd}[:len(l.ports)] {
 		if field == nil {
 			continue
@@ -213,21 +214,21 @@ const hostBytesMax = limits.AddressBytesMax - len(":65535")
 // Listen, which may be known only on this machine. For a port that listens at all
 // addresses, it is the machine's own address.
 func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, error) {
-	names := make([]string, len(ports))
+	advertised := make([]string, len(ports))
 	var machineAddr string
 	for i, port := range ports {
 		switch host := port.host(); {
 		case o.advertised() != "":
-			names[i] = o.advertised()
+			advertised[i] = o.advertised()
 		case hosts.IsName(host):
 			// The first two ports are gRPC and gossip. The others may be meant for this
 			// machine only.
-			forNodes := i < respIndex
-			if forNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.Beyond(ctx, o.Join) {
+			isForNodes := i < respIndex
+			if isForNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.Beyond(ctx, o.Join) {
 				return nil, fmt.Errorf("%s port %s: on this machine %s resolves to %s, which other machines cannot reach: "+
 					"listen at 0.0.0.0 or at an address of the machine, and set --advertise %s", port.Name, port.Listen, host, port.Opens.Addr(), host)
 			}
-			names[i] = port.Opens.Addr().String()
+			advertised[i] = port.Opens.Addr().String()
 		case port.Opens.Addr().IsUnspecified():
 			if machineAddr == "" {
 				addr, isCertain := hosts.Finder{}.Own(ctx, o.Join, port.Opens.Addr().Is4())
@@ -236,15 +237,15 @@ func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, er
 					o.Logger.Warn("this machine has no route to other machines, so the node advertises one of its addresses: if that is wrong, set --advertise", "addr", machineAddr)
 				}
 			}
-			names[i] = machineAddr
+			advertised[i] = machineAddr
 		default:
-			names[i] = port.Opens.Addr().String()
+			advertised[i] = port.Opens.Addr().String()
 		}
-		if len(names[i]) > hostBytesMax {
-			return nil, fmt.Errorf("the host %.32s... has %d bytes, at most %d are allowed: set --advertise to a shorter one", names[i], len(names[i]), hostBytesMax)
+		if len(advertised[i]) > hostBytesMax {
+			return nil, fmt.Errorf("the host %.32s... has %d bytes, at most %d are allowed: set --advertise to a shorter one", advertised[i], len(advertised[i]), hostBytesMax)
 		}
 	}
-	return names, nil
+	return advertised, nil
 }
 
 // advertised returns the host in Advertise, or "" if the node has to determine it.

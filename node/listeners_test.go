@@ -62,7 +62,7 @@ func TestRespAdvertise(t *testing.T) {
 		"0.0.0.0:1": false, "a b": false, "[::1]": false,
 	} {
 		if err := (&Options{Name: "n", DataDir: "d", RespAdvertise: addr}).Validate(); (err == nil) != valid {
-			t.Errorf("%q: %v", addr, err)
+			t.Errorf("Validate with %q returns %v, want valid to be %v", addr, err, valid)
 		}
 	}
 }

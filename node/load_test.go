@@ -22,8 +22,8 @@ type load struct {
 	acked map[string]int
 }
 
-// increment starts a load. Each caller pauses after each call.
-func increment(t *testing.T, clients []*client.Client, keys []string, callers int, pause time.Duration) *load {
+// startIncrements starts a load. Each caller pauses after each call.
+func startIncrements(t *testing.T, clients []*client.Client, keys []string, callers int, pause time.Duration) *load {
 	ctx, cancel := context.WithCancel(t.Context())
 	l := &load{t: t, client: clients[0], cancel: cancel, acked: make(map[string]int)}
 	t.Cleanup(l.callers.Wait)
@@ -59,8 +59,8 @@ func (l *load) stop() {
 	}
 }
 
-// numbered returns count keys that consist of prefix and a number.
-func numbered(prefix string, count int) (keys []string) {
+// numberedKeys returns count keys that consist of prefix and a number.
+func numberedKeys(prefix string, count int) (keys []string) {
 	for i := range count {
 		keys = append(keys, fmt.Sprint(prefix, i))
 	}

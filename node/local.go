@@ -27,7 +27,7 @@ type dialer struct {
 	self atomic.Uint64
 }
 
-// Self returns the id of this node, whose replicas may answer reads; see client.LocalDialer. It
+// Self returns the id of this node, whose replicas may serve reads; see client.LocalDialer. It
 // returns 0 while a part of the host is stuck, because the replicas then get nothing from their
 // leaders.
 func (d *dialer) Self() raft.NodeID {
@@ -70,8 +70,8 @@ type localConn struct {
 	// done is closed when the goroutine has ended.
 	done chan struct{}
 
-	mu      sync.Mutex // mu guards answers.
-	answers []*flotillav1.Response
+	mu        sync.Mutex // mu guards responses.
+	responses []*flotillav1.Response
 	// arrived signals that there are responses to deliver.
 	arrived chan struct{}
 }
@@ -89,15 +89,15 @@ func (c *localConn) Send(requests []*flotillav1.Request) error {
 	if c.ctx.Err() != nil {
 		return errLocalClosed
 	}
-	c.node.kv.SubmitLocal(requests, c.answer)
+	c.node.kv.SubmitLocal(requests, c.enqueue)
 	return nil
 }
 
 var errLocalClosed = errors.New("the connection within the node is closed")
 
-func (c *localConn) answer(r *flotillav1.Response) {
+func (c *localConn) enqueue(r *flotillav1.Response) {
 	c.mu.Lock()
-	c.answers = append(c.answers, r)
+	c.responses = append(c.responses, r)
 	c.mu.Unlock()
 	select {
 	case c.arrived <- struct{}{}:
@@ -116,8 +116,8 @@ func (c *localConn) run() {
 			return
 		}
 		c.mu.Lock()
-		batch := c.answers
-		c.answers = reusable[:0]
+		batch := c.responses
+		c.responses = reusable[:0]
 		c.mu.Unlock()
 		if len(batch) > 0 {
 			c.deliver(batch, nil)
@@ -137,21 +137,23 @@ func (c *localConn) Close() error {
 // backend connects the RESP port with the node's own client.
 type backend struct{ node *Node }
 
-// NewLane returns the lane for a connection, through which it sends its requests; see resp.Backend.
+// NewLane returns the lane for a Redis connection: the handle through which the connection sends its requests. It
+// implements resp.Backend.
 func (b *backend) NewLane() resp.Lane { return b.node.servers.pool.next().NewLane().SkipVersions() }
 
 // Map returns the shard map with which the node routes requests.
 func (b *backend) Map() *shardmap.Map { return b.node.ctrl.Maps().Current() }
 
-// Follow implements resp.Changes.
-func (b *backend) Follow(ctx context.Context, key []byte, changed func()) error {
+// Follow watches a key until ctx ends. It calls onChange once when the watch has begun, and then for each change. It
+// implements resp.Changes.
+func (b *backend) Follow(ctx context.Context, key []byte, onChange func()) error {
 	db, name := keyname.Split(key)
 	w, err := b.node.servers.client.Database(db).Watch(ctx, string(name))
 	if err != nil {
 		return err
 	}
-	changed()
-	return follow.Each(ctx, w, func(client.Event) { changed() })
+	onChange()
+	return follow.Each(ctx, w, func(client.Event) { onChange() })
 }
 
 // changeKinds maps the client's kinds of events to those of the Redis port.
@@ -160,7 +162,7 @@ var changeKinds = map[client.EventKind]resp.ChangeKind{
 	client.EventClear: resp.KeysCleared, client.EventReset: resp.NamesInterrupted, client.EventComplete: resp.NamesResumed,
 }
 
-// FollowNames implements resp.Names.
+// FollowNames calls notify with the name of each key that changes, until ctx ends. It implements resp.Names.
 func (b *backend) FollowNames(ctx context.Context, notify func(resp.Change)) error {
 	w, err := b.node.servers.client.WatchNames(ctx)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 )
 
 // logIn returns a Go client with a user and a password, without TLS if config is nil.
-func (s *secured) logIn(config *tls.Config, user, password string) *client.Client {
+func (s *securedCluster) logIn(config *tls.Config, user, password string) *client.Client {
 	s.Helper()
 	dialer := &client.GRPCDialer{Options: []grpc.DialOption{s.cl.DialOption()}}
 	if config != nil {
@@ -36,17 +36,17 @@ func (s *secured) logIn(config *tls.Config, user, password string) *client.Clien
 }
 
 // expectRights checks which of the names app:1 and other a client may use, as keys and as channels.
-func (s *secured) expectRights(caller string, c *client.Client, allowed string) {
+func (s *securedCluster) expectRights(caller string, c *client.Client, allowed string) {
 	s.Helper()
 	for _, name := range []string{"app:1", "other"} {
-		_, put := c.Put(s.Context(), name, nil)
-		_, script := c.Eval(s.Context(), "return redis.call('GET', ARGV[1])", nil, name)
-		_, mirror := c.Mirror(s.Context(), name)
-		_, publish := c.Publish(s.Context(), name, nil)
-		_, subscribe := c.Subscribe(s.Context(), name)
-		for i, err := range []error{put, script, mirror, publish, subscribe} {
+		_, putErr := c.Put(s.Context(), name, nil)
+		_, scriptErr := c.Eval(s.Context(), "return redis.call('GET', ARGV[1])", nil, name)
+		_, mirrorErr := c.Mirror(s.Context(), name)
+		_, publishErr := c.Publish(s.Context(), name, nil)
+		_, subscribeErr := c.Subscribe(s.Context(), name)
+		for i, err := range []error{putErr, scriptErr, mirrorErr, publishErr, subscribeErr} {
 			if isAllowed := hasWord(allowed, name); isAllowed && err != nil || !isAllowed && !errors.Is(err, client.ErrDenied) {
-				s.Errorf("%s, call %d with %s: %v", caller, i, name, err)
+				s.Errorf("%s, call %d with %s: got %v, want allowed to be %v", caller, i, name, err, isAllowed)
 			}
 		}
 	}
@@ -74,7 +74,7 @@ func TestALoginDeterminesTheRights(t *testing.T) {
 		}
 		_, err := s.logIn(asNode, "app", "guess").Get(t.Context(), "app:1")
 		if text := fmt.Sprint(err); !strings.Contains(text, "password") || strings.Contains(text, "guess") {
-			t.Errorf("a wrong password: %v", err)
+			t.Errorf("a wrong password: got %v, want an error that says so without quoting the password", err)
 		}
 	})
 }
@@ -134,11 +134,11 @@ func TestALoginEndsWithItsPassword(t *testing.T) {
 			s.change(revocation)
 			s.logIn(nil, "admin", "admin-pw").Publish(t.Context(), "app:news", nil)
 			if m, err := subscription.Next(t.Context()); !errors.Is(err, client.ErrDenied) {
-				t.Errorf("a subscription after %v: %v, %v", revocation, m, err)
+				t.Errorf("a subscription after %v: got %v (%v), want ErrDenied", revocation, m, err)
 			}
 			s.expectRights("app after "+revocation.String(), c, "")
 			if time.Sleep(2 * time.Second); !errors.Is(mirror.Err(), client.ErrDenied) {
-				t.Errorf("a mirror after %v: %v", revocation, mirror.Err())
+				t.Errorf("a mirror after %v: got %v, want ErrDenied", revocation, mirror.Err())
 			}
 		}
 	})
@@ -160,7 +160,7 @@ func TestNotificationsHideKeys(t *testing.T) {
 			s.expect(admin, "SET "+key+" 1", "OK", "DEL "+key, "1")
 		}
 		if m, err := events.Next(t.Context()); string(m.Payload) != "app:{a}" {
-			t.Errorf("got %q, %v", m.Payload, err)
+			t.Errorf("got a notification about %q (%v), want app:{a}", m.Payload, err)
 		}
 	})
 }

@@ -18,13 +18,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// meetMax limits the duration of meet.
-const meetMax = 3 * time.Second
+// meetTimeout limits the duration of meet.
+const meetTimeout = 3 * time.Second
 
-// meet looks for other nodes before a cluster is created; see shardctrler.Options. If an address to
-// join is a node's gRPC port by mistake, that node counts too.
+// meet looks for other nodes before a cluster is created; see shardctrler.Options. It also returns the addresses at
+// which no node responds. If an address to join is a node's gRPC port by mistake, that node counts too.
 func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []string) {
-	ctx, cancel := context.WithTimeout(ctx, meetMax)
+	ctx, cancel := context.WithTimeout(ctx, meetTimeout)
 	defer cancel()
 	addrs := n.gossip.Meet(ctx)
 	maps := make([]*flotillav1.ShardMap, len(addrs))
@@ -44,7 +44,7 @@ func (n *Node) meet(ctx context.Context) (others []shardctrler.Peer, silent []st
 }
 
 // mapAt returns the shard map of the node with this gRPC address. The map is empty if the node has
-// none yet, and nil if no node answers.
+// none yet, and nil if no node responds.
 func (n *Node) mapAt(ctx context.Context, addr string) *flotillav1.ShardMap {
 	if n.gossip.ctrl.Load() == nil {
 		return nil // Gossip opens before n.conns.
@@ -116,7 +116,7 @@ func gossipAddr(node shardmap.Node) string {
 }
 
 // joinTrouble explains, for a node that does not belong to a cluster yet, that no node
-// answers at the addresses to join. It returns "" if one answers, or if there are no such
+// responds at the addresses to join. It returns "" if one responds, or if there are no such
 // addresses.
 func (n *Node) joinTrouble() string {
 	unreachable := n.gossip.Lonely()
@@ -126,9 +126,9 @@ func (n *Node) joinTrouble() string {
 	return fmt.Sprintf("; cannot reach any --join address: %s (gossip listens on the gRPC port + 1); if the cluster exists, do not run init", strings.Join(unreachable, ", "))
 }
 
-// isolation explains that this node finds no other node of its cluster, although its groups need
+// isolationReason explains that this node finds no other node of its cluster, although its groups need
 // them. Otherwise it returns "".
-func (n *Node) isolation(m *shardmap.Map, self raft.NodeID) string {
+func (n *Node) isolationReason(m *shardmap.Map, self raft.NodeID) string {
 	unreachable := n.gossip.Lonely()
 	if len(unreachable) == 0 || len(n.transport.Clocks()) > 1 {
 		return ""

@@ -11,7 +11,8 @@ import (
 const (
 	// keyCacheBytesMax limits the cache of single keys, whose tables have 32-bit offsets and grow under a lock.
 	keyCacheBytesMax = 4 << 30
-	// memTableBytesMax limits the write buffers, because a start replays the log for what they held.
+	// memTableBytesMax limits the write buffers. Their contents are lost in a crash, and the next start must replay them
+	// from the log.
 	memTableBytesMax = 64 << 20
 	// raftQueueBytesMin lets a Raft queue hold twice the appends that a leader may have in
 	// flight.

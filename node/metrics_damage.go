@@ -47,14 +47,14 @@ func (c *damageCollector) Collect(metrics chan<- prometheus.Metric) {
 	if v == nil || v.Partial {
 		return
 	}
-	overdue, lost := 0.0, make(map[uint64]bool)
+	overdueValue, lostGroups := 0.0, make(map[uint64]bool)
 	if v.Overdue {
-		overdue = 1
+		overdueValue = 1
 	}
 	for _, loss := range v.Losses {
-		lost[loss.Group] = true
+		lostGroups[loss.Group] = true
 	}
 	gauge(c.verified, float64(v.VerifiedMs/1000))
-	gauge(c.overdue, overdue)
-	gauge(c.lost, float64(len(lost)))
+	gauge(c.overdue, overdueValue)
+	gauge(c.lost, float64(len(lostGroups)))
 }

@@ -69,12 +69,12 @@ func (w *groupWatch) follow(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		w.count(time.Now())
+		w.updateCounts(time.Now())
 	}
 }
 
-// count counts the groups without a leader or a majority.
-func (w *groupWatch) count(now time.Time) {
+// updateCounts counts the groups without a leader or a majority.
+func (w *groupWatch) updateCounts(now time.Time) {
 	host, m := w.node.host.Load(), w.node.ctrl.Maps().Current()
 	if host == nil || m == nil {
 		return

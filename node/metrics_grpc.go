@@ -44,10 +44,10 @@ func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 				return handle(ctx, q)
 			}
 			c := newClientCalls(g, ctx)
-			c.arrived(time.Now(), []*flotillav1.Request{request})
+			c.recordRequests(time.Now(), []*flotillav1.Request{request})
 			r, err := handle(ctx, q)
 			if response, ok := r.(*flotillav1.Response); ok && err == nil {
-				c.answered(time.Now(), []*flotillav1.Response{response})
+				c.recordResponses(time.Now(), []*flotillav1.Response{response})
 			}
 			return r, err
 		}),
@@ -70,7 +70,7 @@ type measuredStream struct {
 func (s *measuredStream) RecvMsg(m any) error {
 	err := s.ServerStream.RecvMsg(m)
 	if batch, ok := m.(*flotillav1.BatchRequest); ok && err == nil {
-		s.calls.arrived(time.Now(), batch.Requests)
+		s.calls.recordRequests(time.Now(), batch.Requests)
 	}
 	return err
 }
@@ -79,7 +79,7 @@ func (s *measuredStream) RecvMsg(m any) error {
 func (s *measuredStream) SendMsg(m any) error {
 	err := s.ServerStream.SendMsg(m)
 	if batch, ok := m.(*flotillav1.BatchResponse); ok && err == nil {
-		s.calls.answered(time.Now(), batch.Responses)
+		s.calls.recordResponses(time.Now(), batch.Responses)
 	}
 	return err
 }
@@ -118,32 +118,32 @@ func newClientCalls(totals *grpcCalls, ctx context.Context) *clientCalls {
 	return c
 }
 
-func (c *clientCalls) arrived(now time.Time, batch []*flotillav1.Request) {
+func (c *clientCalls) recordRequests(now time.Time, batch []*flotillav1.Request) {
 	// Copy all keys into one buffer, so that they do not keep large messages in memory.
 	var keys []byte
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, q := range batch {
-		o := openCall{arrivedAt: now, shard: q.GetShard(), group: q.GetGroup()}
+		call := openCall{arrivedAt: now, shard: q.GetShard(), group: q.GetGroup()}
 		var key []byte
-		first, n := firstOf(q)
-		o.commands = n
-		o.kind, o.command, key = describe(first)
+		first, n := firstCommand(q)
+		call.commands = n
+		call.kind, call.command, key = describe(first)
 		if len(q.GetOps()) > 0 {
-			o.database = q.GetOps()[0].GetRun().GetDatabase()
+			call.database = q.GetOps()[0].GetRun().GetDatabase()
 		}
 		keyStart := len(keys)
 		keys = append(keys, key[:min(len(key), requests.KeyBytesMax)]...)
-		o.key = keys[keyStart:len(keys):len(keys)]
-		c.unanswered[q.GetId()] = o
+		call.key = keys[keyStart:len(keys):len(keys)]
+		c.unanswered[q.GetId()] = call
 	}
 }
 
-func (c *clientCalls) answered(now time.Time, batch []*flotillav1.Response) {
+func (c *clientCalls) recordResponses(now time.Time, batch []*flotillav1.Response) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, r := range batch {
-		o, known := c.unanswered[r.GetId()]
+		call, known := c.unanswered[r.GetId()]
 		if !known {
 			continue
 		}
@@ -152,15 +152,15 @@ func (c *clientCalls) answered(now time.Time, batch []*flotillav1.Response) {
 		if isRedirect {
 			continue
 		}
-		took := now.Sub(o.arrivedAt)
-		n := o.commands - refusedIn(r) // The client sends refused commands again.
+		took := now.Sub(call.arrivedAt)
+		n := call.commands - countRefused(r) // The client sends refused commands again.
 		if n <= 0 {
 			continue
 		}
-		c.totals.byKind[o.kind].Add(took, n, n*invalid, n*failed)
+		c.totals.byKind[call.kind].Add(took, n, n*invalid, n*failed)
 		if took >= requests.SlowTime {
 			c.totals.slowCount.Add(uint64(n))
-			c.totals.slow.Add(o.slowRequest(c.client, now, r, invalid+failed > 0))
+			c.totals.slow.Add(call.slowRequest(c.client, now, r, invalid+failed > 0))
 		}
 	}
 }
@@ -189,9 +189,9 @@ func outcomeOf(r *flotillav1.Response) (invalid, failed int, isRedirect bool) {
 	return 0, 1, false
 }
 
-// firstOf returns the first command of a frame as a request, and the number of commands. It
+// firstCommand returns the first command of a frame (a bundle of small commands) as a request, and the number of commands. It
 // returns any other request unchanged, with a count of 1.
-func firstOf(q *flotillav1.Request) (first *flotillav1.Request, n int) {
+func firstCommand(q *flotillav1.Request) (first *flotillav1.Request, n int) {
 	first = q
 	for i, c := range frame.All(q.GetFrame()) {
 		n++
@@ -203,10 +203,10 @@ func firstOf(q *flotillav1.Request) (first *flotillav1.Request, n int) {
 	return first, max(n, 1)
 }
 
-// refusedIn counts the commands of a frame that were refused.
-func refusedIn(r *flotillav1.Response) (n int) {
-	for answer, rest, ok := frame.CutAnswer(r.GetFrame()); ok; answer, rest, ok = frame.CutAnswer(rest) {
-		if len(answer) == 0 {
+// countRefused counts the commands of a frame that were refused.
+func countRefused(r *flotillav1.Response) (n int) {
+	for reply, rest, ok := frame.CutAnswer(r.GetFrame()); ok; reply, rest, ok = frame.CutAnswer(rest) {
+		if len(reply) == 0 {
 			n++
 		}
 	}

@@ -12,9 +12,9 @@ import (
 // healthCollector exports the cluster's health. Only the leader of the config group does
 // so, because only it has the reports of all nodes.
 type healthCollector struct {
-	node                              *Node
-	concerns, problems, warnings      *prometheus.Desc
-	survived, shortOfCopies, lastCopy *prometheus.Desc
+	node                                      *Node
+	concerns, problems, warnings              *prometheus.Desc
+	failuresSurvived, shortOfCopies, lastCopy *prometheus.Desc
 }
 
 func newHealthCollector(n *Node) *healthCollector {
@@ -22,19 +22,19 @@ func newHealthCollector(n *Node) *healthCollector {
 		return prometheus.NewDesc("flotilla_"+name, help+" Only the leader of the config group exports it.", labels, nil)
 	}
 	return &healthCollector{
-		node:          n,
-		concerns:      desc("concerns", "Problems and warnings of this kind that flotilla status --check prints.", "kind"),
-		problems:      desc("problems", "Problems that make flotilla status --check fail."),
-		warnings:      desc("warnings", "Warnings that flotilla status --check prints."),
-		survived:      desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
-		shortOfCopies: desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
-		lastCopy:      desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
+		node:             n,
+		concerns:         desc("concerns", "Problems and warnings of this kind that flotilla status --check prints.", "kind"),
+		problems:         desc("problems", "Problems that make flotilla status --check fail."),
+		warnings:         desc("warnings", "Warnings that flotilla status --check prints."),
+		failuresSurvived: desc("node_failures_survived", "How many more nodes may fail while each group keeps a majority of its replicas; negative if a group has lost it."),
+		shortOfCopies:    desc("groups_short_of_copies", "Groups that survive fewer node failures than their number of replicas promises, or have no node for a missing replica."),
+		lastCopy:         desc("groups_with_last_copy", "Those of flotilla_groups_short_of_copies that have only one copy left, or none."),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (c *healthCollector) Describe(descs chan<- *prometheus.Desc) {
-	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.survived, c.shortOfCopies, c.lastCopy} {
+	for _, desc := range []*prometheus.Desc{c.concerns, c.problems, c.warnings, c.failuresSurvived, c.shortOfCopies, c.lastCopy} {
 		descs <- desc
 	}
 }
@@ -64,7 +64,7 @@ func (c *healthCollector) Collect(metrics chan<- prometheus.Metric) {
 			lastCopy++
 		}
 	}
-	gauge(c.survived, health.Survival.Failures)
+	gauge(c.failuresSurvived, health.Survival.Failures)
 	gauge(c.shortOfCopies, len(shortOfCopies))
 	gauge(c.lastCopy, lastCopy)
 }

@@ -90,23 +90,24 @@ func BenchmarkClientCalls(b *testing.B) {
 	}
 	b.ReportAllocs()
 	for i := 0; i < b.N; i += batch {
-		c.arrived(time.Now(), requests)
-		c.answered(time.Now(), responses)
+		c.recordRequests(time.Now(), requests)
+		c.recordResponses(time.Now(), responses)
 	}
 }
 
+// A frame is one request that carries many small commands.
 func TestTheCommandsOfAFrameAreCounted(t *testing.T) {
 	c := &clientCalls{totals: new(grpcCalls), unanswered: make(map[uint64]openCall)}
-	q, r, done := &flotillav1.Request{Id: 1}, &flotillav1.Response{Id: 1, Frame: frame.Refusals(1)}, frame.Result{}
+	q, r, okResult := &flotillav1.Request{Id: 1}, &flotillav1.Response{Id: 1, Frame: frame.Refusals(1)}, frame.Result{}
 	put := &flotillav1.Op{Op: &flotillav1.Op_Put{Put: &flotillav1.Put{Key: []byte("k")}}}
 	for range 3 {
 		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes}, put)
 	}
 	for range 2 {
-		r.Frame = frame.EndAnswer(done.Append(frame.BeginAnswer(r.Frame)), len(r.Frame))
+		r.Frame = frame.EndAnswer(okResult.Append(frame.BeginAnswer(r.Frame)), len(r.Frame))
 	}
-	c.arrived(time.Now(), []*flotillav1.Request{q})
-	c.answered(time.Now(), []*flotillav1.Response{r})
+	c.recordRequests(time.Now(), []*flotillav1.Request{q})
+	c.recordResponses(time.Now(), []*flotillav1.Response{r})
 	if n := c.totals.byKind[requests.Write].Count(); n.All() != 2 {
 		t.Errorf("two of three writes were carried out, and the count is %+v", n)
 	}

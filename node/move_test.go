@@ -21,13 +21,13 @@ func TestAShardMovesUnderLoad(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.createCluster(3)
 		const key, moves = "key", 12
-		writers := increment(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8, 10*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{cl.Client(0), cl.Client(1), cl.Client(2)}, []string{key}, 8, 10*time.Millisecond)
 		for range moves {
 			time.Sleep(50 * time.Millisecond)
 			_, from := cl.Locate(key)
 			m := cl.MoveShardOf(key)
 			if _, to := cl.Locate(key); !m.Verified || m.PauseUs <= 0 || m.BytesTotal <= 0 || m.From != from || m.To != to || to == from {
-				t.Errorf("the move ended as %+v", m)
+				t.Errorf("the move ended as %+v, want a verified move with a pause, from the old group to the new one", m)
 			}
 		}
 		writers.stop()
@@ -46,7 +46,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		ctx := longContext(t)
 		succeed(nodes[0].ctrl.Init(ctx, &flotillav1.InitRequest{Shards: 16, Replicas: 3, Groups: 4, ReplaceAfterMs: 6_000}))(t)
 		cl.Settle()
-		writers := increment(t, []*client.Client{nodes[1].client()}, numbered("key", 4), 4, 100*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{nodes[1].client()}, numberedKeys("key", 4), 4, 100*time.Millisecond)
 		change := func(r *flotillav1.ChangeClusterRequest) {
 			t.Helper()
 			succeed(nodes[1].ctrl.ChangeCluster(ctx, r))(t)
@@ -58,7 +58,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], nodes[3], n5) })
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: cl.ID(0)}})
 		if err := cl.Failure(0); !errors.Is(err, shardctrler.ErrNodeRemoved) {
-			t.Errorf("the removed node says %v", err)
+			t.Errorf("the removed node ends with %v, want ErrNodeRemoved", err)
 		}
 		nodes[3].kill()
 		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], n5) })
@@ -93,9 +93,9 @@ func checkPlacement(n testNode, targets ...testNode) error {
 			return fmt.Errorf("group %d has members %v", g.ID, g.Members)
 		}
 	}
-	answer, err := n.ctrl.ListMoves(context.Background(), &flotillav1.ListMovesRequest{Active: true})
-	if err != nil || len(answer.Moves) > 0 {
-		return fmt.Errorf("%d moves are under way: %v", len(answer.GetMoves()), err)
+	response, err := n.ctrl.ListMoves(context.Background(), &flotillav1.ListMovesRequest{Active: true})
+	if err != nil || len(response.Moves) > 0 {
+		return fmt.Errorf("%d moves are under way: %v", len(response.GetMoves()), err)
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func TestTheSourceOfAMoveIsFoundAgain(t *testing.T) {
 				p.remember(group.ID, n.ID)
 				q := &flotillav1.PullRequest{ClusterId: m.ClusterID, Group: uint64(group.ID), Migration: 77, Want: flotillav1.PullRequest_WANT_TOUCHED}
 				if r := p.ask(t.Context(), q); !r.GetEnded() {
-					t.Errorf("group %d, which node %d led, is answered for by %v %s", group.ID, n.ID, r.GetCode(), r.GetMessage())
+					t.Errorf("group %d, which node %d led, was pulled from with the result %v %s, want its new leader to report that the move has ended", group.ID, n.ID, r.GetCode(), r.GetMessage())
 				}
 			}
 		}

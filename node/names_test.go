@@ -46,7 +46,7 @@ func testInitAtAllNodesAtOnce(t *testing.T, cl *world) {
 		}
 	}
 	if succeeded != 1 {
-		t.Errorf("%d inits succeeded", succeeded)
+		t.Errorf("%d inits succeeded, want 1", succeeded)
 	}
 }
 
@@ -143,7 +143,7 @@ func TestTLSNamesTheHostOfListen(t *testing.T) {
 		if err == nil {
 			n.Stop(t.Context())
 		}
-		t.Errorf("a certificate of another host: %v", err)
+		t.Errorf("a certificate of another host: got %v, want an error that names the advertised host", err)
 	}
 }
 
@@ -154,7 +154,7 @@ func TestJoinWithTheWrongPort(t *testing.T) {
 		first := cl.createClusterAs(1, cluster.Shape{Groups: 1})[0]
 		cl.adjust = func(_ int, o *Options) { o.Join = []string{first.Addresses().GRPC} }
 		n := cl.add()
-		wait.For(t, "it says what is wrong", func() bool {
+		wait.For(t, "the joining node reports the wrong port", func() bool {
 			return strings.Contains(n.joinTrouble(), "gRPC port, but --join needs its gossip port, "+first.Addresses().Gossip) && strings.Contains(n.joinTrouble(), "do not run init")
 		})
 		id, _ := first.ctrl.Identity()
@@ -175,9 +175,9 @@ func TestRestartedNodesFindEachOtherThroughSavedMaps(t *testing.T) {
 		}
 		cl.adjust = func(i int, o *Options) { o.GossipListen, o.Join = cl.Nodes[i].Host+":7001", []string{"10.9.9.9:1"} }
 		first := cl.start(0)
-		wait.For(t, "the first says that it finds nobody", func() bool {
+		wait.For(t, "the first node reports that it finds no other", func() bool {
 			m := first.ctrl.Maps().Current()
-			return m != nil && strings.Contains(first.isolation(m, 1), "--join")
+			return m != nil && strings.Contains(first.isolationReason(m, 1), "--join")
 		})
 		cl.Start(1)
 		cl.Start(2)

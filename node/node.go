@@ -34,7 +34,7 @@ type Node struct {
 	restart   restartCheck
 	env       environment
 	clock     *wallClock
-	life      life
+	life      lifecycle
 
 	budget    admit.Budget
 	admission *admit.Gate
@@ -89,7 +89,7 @@ func Start(options Options) (*Node, error) {
 	if err := n.open(); err != nil {
 		closeErr := n.closeAll(context.Background())
 		if n.stores.states != nil && statestore.IsDamage(err) {
-			return nil, n.explain(err) // Closing would only report the same corruption again.
+			return nil, n.explainStoreError(err) // Closing would only report the same corruption again.
 		}
 		return nil, errors.Join(err, closeErr)
 	}
@@ -190,15 +190,14 @@ func (n *Node) fail(err error) {
 		if errors.Is(err, syscall.EIO) || statestore.IsDamage(err) { // A replica may notice it before its store does.
 			n.markDiskError()
 		}
-		err = n.explain(err)
+		err = n.explainStoreError(err)
 		n.logger.Error("node must stop because of a fatal error", "error", err)
 		n.life.failed <- err
 	})
 }
 
-// Failed delivers the error that ends the node, if there is one: a disk has failed, or a
-// replica has encountered an entry that it must not skip. The owner then has to stop the
-// process.
+// Failed delivers the error that ends the node, if there is one: a disk has failed, or a replica has encountered a log
+// entry that it can neither apply nor skip. The caller then has to stop the process.
 func (n *Node) Failed() <-chan error { return n.life.failed }
 
 // Addresses returns the addresses at which others reach the node.
@@ -209,7 +208,7 @@ func (n *Node) Addresses() Addresses { return n.listeners.addresses }
 func (n *Node) AnnounceStop() { n.beginStop() }
 
 // HandOver transfers the leaderships of this node's replicas to other nodes that are up,
-// until ctx ends or handOverMax has passed. Stopping the node afterwards makes no request
+// until ctx ends or handOverTimeout has passed. Stopping the node afterwards makes no request
 // fail.
 func (n *Node) HandOver(ctx context.Context) {
 	host := n.host.Load()
@@ -220,16 +219,16 @@ func (n *Node) HandOver(ctx context.Context) {
 	n.logger.Info("node stopping, transferring its leaderships to other nodes")
 	n.ctrl.BeginStop()
 	n.transport.Leave()
-	ctx, cancel := context.WithTimeout(ctx, handOverMax)
+	ctx, cancel := context.WithTimeout(ctx, handOverTimeout)
 	defer cancel()
 	if err := host.Drain(ctx); err != nil {
 		n.logger.Warn("could not transfer all leaderships before stopping", "error", err)
 	}
 }
 
-// handOverMax bounds HandOver: if no other node is up, none can take over, and waiting
+// handOverTimeout bounds HandOver: if no other node is up, none can take over, and waiting
 // longer is useless.
-const handOverMax = 5 * time.Second
+const handOverTimeout = 5 * time.Second
 
 // Stop ends the node: it answers the requests in progress, flushes and closes. Further
 // calls wait for the first one, and return the same result.

@@ -67,29 +67,29 @@ func TestANodeThatLostItsVotesStillForwardsRequests(t *testing.T) {
 			}
 		}
 		nodes[2].stop()
-		damage(t, filepath.Join(nodes[2].dir(), "log", "votes"), func(text []byte) []byte { text[len(text)-1] ^= 1; return text })
+		rewriteFile(t, filepath.Join(nodes[2].dir(), "log", "votes"), func(text []byte) []byte { text[len(text)-1] ^= 1; return text })
 		file, err := logstore.ActiveFile(filepath.Join(nodes[2].dir(), "log"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		damage(t, file, func(text []byte) []byte { return text[:len(bytes.TrimRight(text, "\x00"))/2] })
+		rewriteFile(t, file, func(text []byte) []byte { return text[:len(bytes.TrimRight(text, "\x00"))/2] })
 
 		gateway := cl.start(2)
-		wait.For(t, "it says what it waits for", func() bool {
+		wait.For(t, "the node says what it waits for", func() bool {
 			return slices.ContainsFunc(gateway.WaitingFor(), func(what string) bool { return strings.Contains(what, "to be replaced") })
 		})
 		if status, body := gateway.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "has lost log entries and votes") {
-			t.Errorf("/readyz: %d %q", status, body)
+			t.Errorf("/readyz returns %d %q, want 503 because of the lost votes", status, body)
 		}
 		if running := gateway.host.Load().Statuses(); len(running) != 0 {
-			t.Errorf("replicas run: %+v", running)
+			t.Errorf("the node runs the replicas %+v, want none", running)
 		}
 		c = gateway.client()
 		if _, err := c.Put(t.Context(), "key-0", []byte("after")); err != nil {
 			t.Error(err)
 		}
 		if item, err := c.Get(t.Context(), "key-1"); err != nil || string(item.Value) != "before" {
-			t.Errorf("%q, %v", item.Value, err)
+			t.Errorf("a read through the node got %q (%v), want before", item.Value, err)
 		}
 		wait.For(t, "the cluster's status says so too", func() bool {
 			s, err := nodes[0].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{})
@@ -121,8 +121,8 @@ func TestAnOldMapRemovesNothing(t *testing.T) {
 	})
 }
 
-// damage rewrites a file.
-func damage(t *testing.T, name string, change func([]byte) []byte) {
+// rewriteFile replaces the content of a file with the result of the function change.
+func rewriteFile(t *testing.T, name string, change func([]byte) []byte) {
 	t.Helper()
 	text, err := os.ReadFile(name)
 	if err != nil {
@@ -137,7 +137,7 @@ func TestHTTPEndpointsReportWhetherTheNodeServes(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		alone := cl.add()
 		if status, body := alone.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "init") {
-			t.Errorf("/readyz before init: %d %q", status, body)
+			t.Errorf("/readyz before init: got %d %q, want 503 because of init", status, body)
 		}
 		if waiting := alone.WaitingFor(); !slices.Equal(waiting, []string{"init"}) {
 			t.Errorf("before init the node waits for %v", waiting)
@@ -145,18 +145,18 @@ func TestHTTPEndpointsReportWhetherTheNodeServes(t *testing.T) {
 		nodes := cl.createCluster(3)
 		for _, path := range []string{"/healthz", "/readyz", "/metrics", "/"} {
 			if status, body := nodes[1].get(path); status != http.StatusOK || body == "" {
-				t.Errorf("%s of a node that serves: %d %q", path, status, body)
+				t.Errorf("%s of a node that serves: got %d %q, want 200 with a body", path, status, body)
 			}
 		}
 		if _, body := nodes[1].get("/metrics"); !strings.Contains(body, "flotilla_log_sync_seconds_count") || !strings.Contains(body, "flotilla_groups 5") {
 			t.Errorf("/metrics lacks series:\n%.2000s", body)
 		}
 		if status, _ := nodes[1].get("/debug/pprof/"); status != http.StatusNotFound {
-			t.Errorf("/debug/pprof/ without the flag: %d", status)
+			t.Errorf("/debug/pprof/ without the flag: got %d, want 404", status)
 		}
 		wait.For(t, "gRPC's health check says that the node serves", func() bool {
-			answer, err := healthv1.NewHealthClient(cl.Conn(1)).Check(t.Context(), &healthv1.HealthCheckRequest{})
-			return err == nil && answer.Status == healthv1.HealthCheckResponse_SERVING
+			response, err := healthv1.NewHealthClient(cl.Conn(1)).Check(t.Context(), &healthv1.HealthCheckRequest{})
+			return err == nil && response.Status == healthv1.HealthCheckResponse_SERVING
 		})
 	})
 }
@@ -165,7 +165,7 @@ func TestHTTPEndpointsReportWhetherTheNodeServes(t *testing.T) {
 func TestHandOver(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
-		writers := increment(t, []*client.Client{nodes[0].client()}, numbered("key-", 50), 4, 0)
+		writers := startIncrements(t, []*client.Client{nodes[0].client()}, numberedKeys("key-", 50), 4, 0)
 		time.Sleep(100 * time.Millisecond)
 		nodes[2].HandOver(t.Context())
 		for _, s := range nodes[2].host.Load().Statuses() {
@@ -188,7 +188,7 @@ func TestPortsWithoutAnAddress(t *testing.T) {
 	defer n.Stop(t.Context())
 	for _, addr := range []string{n.Addresses().RESP, n.Addresses().HTTP} {
 		if !strings.HasPrefix(addr, "127.0.0.1:") {
-			t.Errorf("a port is at %s", addr)
+			t.Errorf("a port is at %s, want loopback", addr)
 		}
 	}
 }

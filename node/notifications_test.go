@@ -99,7 +99,7 @@ func TestAWatchOfNamesReportsInterruptions(t *testing.T) {
 			wait.For(t, "another node leads", func() bool {
 				_, currentTerm, _ := nodes[0].host.Load().Leader(group)
 				if currentTerm == term {
-					transfer(nodes, group)
+					transferLeadership(nodes, group)
 				}
 				return currentTerm > term
 			})

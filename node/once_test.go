@@ -31,9 +31,9 @@ func TestOnce(t *testing.T) {
 		for _, n := range nodes {
 			conns = append(conns, n.redis().Conn())
 		}
-		// everywhere sends the same commands to each node. The last reply must begin with
+		// expectAtEachNode sends the same commands to each node. The last reply must begin with
 		// want.
-		everywhere := func(commands, want string) {
+		expectAtEachNode := func(commands, want string) {
 			t.Helper()
 			for i, c := range conns {
 				got := ""
@@ -97,15 +97,15 @@ func TestOnce(t *testing.T) {
 			{"select 7; once a 60 incr alone; del alone; select 0; flushdb; select 7; once a 60 incr alone; exists alone", "0"},
 			{"select 0", "OK"},
 		} {
-			everywhere(test[0], test[1])
+			expectAtEachNode(test[0], test[1])
 		}
 
 		// The receipt is what ONCE stores of a command: its reply and a digest of its arguments.
-		everywhere("once short 1 incr fresh; del fresh; exists fresh", "0")
+		expectAtEachNode("once short 1 incr fresh; del fresh; exists fresh", "0")
 		wait.For(t, "the receipt expires", func() bool { return replyTo(t, conns[0], "once short 1 decr fresh") == "-1" })
 
-		// block sends a blocking command to some nodes, and returns their replies.
-		block := func(command string, nodeIndexes ...int) chan string {
+		// startBlocking sends a blocking command to some nodes, and returns their replies.
+		startBlocking := func(command string, nodeIndexes ...int) chan string {
 			replies := make(chan string, len(nodeIndexes))
 			for _, i := range nodeIndexes {
 				go func() { replies <- replyTo(t, conns[i], command) }()
@@ -115,19 +115,19 @@ func TestOnce(t *testing.T) {
 			return replies
 		}
 		for i, jobs := range []string{"1", "1 2 3"} {
-			replies := block(fmt.Sprintf("once w%d 60 blpop first jobs 0", i), 0, 1)
+			replies := startBlocking(fmt.Sprintf("once w%d 60 blpop first jobs 0", i), 0, 1)
 			replyTo(t, conns[2], "rpush jobs "+jobs)
 			if a, b, remaining := <-replies, <-replies, replyTo(t, conns[2], "llen jobs"); a != "[jobs 1]" || b != a || remaining != fmt.Sprint(2*i) {
 				t.Errorf("the same command at two nodes got %s and %s, and %s of the jobs %s are left", a, b, remaining, jobs)
 			}
 		}
 		id := replyTo(t, conns[0], "client id")
-		replies := block("once x 60 blpop empty 0", 0)
+		replies := startBlocking("once x 60 blpop empty 0", 0)
 		other := nodes[0].redis()
 		wait.For(t, "the wait ends", func() bool { return other.Do(t.Context(), "client", "unblock", id).Val() == int64(1) })
 		if got := <-replies; got != "redis: nil" {
-			t.Errorf("after CLIENT UNBLOCK: %s", got)
+			t.Errorf("after CLIENT UNBLOCK: got %s, want nil", got)
 		}
-		everywhere("rpush empty x; once x 60 blpop empty 0", "redis: nil")
+		expectAtEachNode("rpush empty x; once x 60 blpop empty 0", "redis: nil")
 	})
 }

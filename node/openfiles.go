@@ -33,12 +33,13 @@ type openFiles struct {
 // clientLimits holds the number of connections that is guaranteed to each port.
 type clientLimits struct {
 	grpc, resp, http, etcd int
-	// spare is how many more the gRPC port and the etcd port can have together.
+	// spare is how many further connections the gRPC port and the etcd port can have together.
 	spare int
 }
 
-// shareWithEtcd takes half of the connections of RESP for the etcd port. That port shares most of its connections with the
-// gRPC port, because often only one of the two is in heavy use.
+// shareWithEtcd returns the limits for a node with an etcd port. The RESP port gives up half of its connections. These
+// and the connections of the gRPC port form one pool for gRPC and etcd, because often only one of the two is in heavy
+// use. Each of the two ports is guaranteed a twelfth of that pool.
 func (c clientLimits) shareWithEtcd() clientLimits {
 	shared := c.grpc + c.resp/2
 	guaranteed := shared / 12
@@ -66,7 +67,7 @@ func shareOpenFiles(limit int) openFiles {
 
 // Limits of a gate.
 const (
-	// unprovenMax limits the connections beyond max that may still turn out to come from
+	// unprovenMax limits the connections beyond the limit that may still turn out to come from
 	// nodes.
 	unprovenMax = 64
 	// unprovenTime is how long such a connection has to prove that it comes from a node.
@@ -82,8 +83,8 @@ const (
 type gate struct {
 	net.Listener
 	portName string
-	max      int
-	// spare is a pool of connections beyond max that the gate shares with another gate. It
+	connsMax int
+	// spare is a pool of connections beyond connsMax that the gate shares with another gate. It
 	// may be nil.
 	spare *semaphore.Weighted
 	// servesNodes is true if other nodes connect to this port too.
@@ -96,9 +97,9 @@ type gate struct {
 	hasUnproven atomic.Bool
 
 	mu sync.Mutex // mu guards the fields below.
-	// openCount is the number of connections that count against max or spare.
+	// openCount is the number of connections that count against connsMax or spare.
 	openCount int
-	// unproven holds the connections beyond max, by remote address.
+	// unproven holds the connections beyond connsMax, by remote address.
 	unproven map[string]*gatedConn
 	// loggedAt is when closed connections were last logged.
 	loggedAt time.Time
@@ -108,8 +109,8 @@ type gate struct {
 type gatedConn struct {
 	net.Conn
 	gate *gate
-	// counted is true if the connection counts against the limit. The gate's lock guards it.
-	counted bool
+	// isCounted is true if the connection counts against the limit. The gate's lock guards it.
+	isCounted bool
 }
 
 // Accept returns the next connection that is not beyond the limit.
@@ -132,7 +133,7 @@ func (g *gate) admit(c net.Conn) net.Conn {
 	defer g.mu.Unlock()
 	conn := &gatedConn{Conn: c, gate: g}
 	if g.takeLocked() {
-		conn.counted = true
+		conn.isCounted = true
 		return conn
 	}
 	if g.refusals != nil {
@@ -159,7 +160,7 @@ func (g *gate) admit(c net.Conn) net.Conn {
 }
 
 func (g *gate) takeLocked() bool {
-	if g.openCount < g.max || g.spare != nil && g.spare.TryAcquire(1) {
+	if g.openCount < g.connsMax || g.spare != nil && g.spare.TryAcquire(1) {
 		g.openCount++
 		return true
 	}
@@ -168,7 +169,7 @@ func (g *gate) takeLocked() bool {
 
 func (g *gate) releaseLocked() {
 	g.openCount--
-	if g.openCount >= g.max {
+	if g.openCount >= g.connsMax {
 		g.spare.Release(1)
 	}
 }
@@ -203,8 +204,8 @@ func (g *gate) removeUnproven(addr string, c *gatedConn) bool {
 // Close closes the connection, which then no longer counts against the limit.
 func (c *gatedConn) Close() error {
 	c.gate.mu.Lock()
-	if c.counted {
-		c.counted = false
+	if c.isCounted {
+		c.isCounted = false
 		c.gate.releaseLocked()
 	}
 	c.gate.mu.Unlock()

@@ -32,8 +32,8 @@ func TestAPortClosesConnectionsOverItsLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	var logged bytes.Buffer
-	port := &gate{Listener: inner, portName: "gRPC", max: 1, spare: semaphore.NewWeighted(1), logger: slog.New(slog.NewTextHandler(&logged, nil))}
-	accepted := make(chan net.Conn, 10)
+	port := &gate{Listener: inner, portName: "gRPC", connsMax: 1, spare: semaphore.NewWeighted(1), logger: slog.New(slog.NewTextHandler(&logged, nil))}
+	acceptedConns := make(chan net.Conn, 10)
 	ended := make(chan error, 1)
 	go func() {
 		for {
@@ -42,7 +42,7 @@ func TestAPortClosesConnectionsOverItsLimit(t *testing.T) {
 				ended <- err
 				return
 			}
-			accepted <- c
+			acceptedConns <- c
 		}
 	}()
 	dial := func() net.Conn {
@@ -55,8 +55,8 @@ func TestAPortClosesConnectionsOverItsLimit(t *testing.T) {
 	}
 	dial()
 	dial()
-	first := <-accepted
-	defer (<-accepted).Close()
+	first := <-acceptedConns
+	defer (<-acceptedConns).Close()
 	for range 2 {
 		refused := dial()
 		refused.SetReadDeadline(time.Now().Add(wait.Deadline))
@@ -68,24 +68,24 @@ func TestAPortClosesConnectionsOverItsLimit(t *testing.T) {
 	// Closing twice must not free a second slot.
 	first.Close()
 	dial()
-	defer (<-accepted).Close()
+	defer (<-acceptedConns).Close()
 	dial()
 	inner.Close()
 	<-ended
-	if len(accepted) != 0 || strings.Count(logged.String(), "too many connections") != 1 {
-		t.Errorf("%d connections beyond the limit were accepted, and the log is %q", len(accepted), logged.String())
+	if len(acceptedConns) != 0 || strings.Count(logged.String(), "too many connections") != 1 {
+		t.Errorf("%d connections beyond the limit were accepted, and the log is %q", len(acceptedConns), logged.String())
 	}
 }
 
 // Nodes can still connect when clients use all slots, and no client gets a slot that is
 // meant for nodes.
-func TestNodesCanConnectWhenClientsUseAllSlots(t *testing.T) { bubble.Test(t, testNodesFindAPlace) }
+func TestNodesCanConnectWhenClientsUseAllSlots(t *testing.T) { bubble.Test(t, testNodesCanConnect) }
 
-func testNodesFindAPlace(t *testing.T) {
+func testNodesCanConnect(t *testing.T) {
 	host := memnet.New().Host("10.0.0.1")
 	listener := succeed(host.Listen(t.Context(), "tcp", ":7000"))(t)
 	dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) })
-	port := &gate{Listener: listener, portName: "gRPC", max: 3, servesNodes: true, logger: slog.New(slog.DiscardHandler)}
+	port := &gate{Listener: listener, portName: "gRPC", connsMax: 3, servesNodes: true, logger: slog.New(slog.DiscardHandler)}
 	server := grpc.NewServer(port.serverOptions()...)
 	healthv1.RegisterHealthServer(server, health.NewServer())
 	served := make(chan error, 1)
@@ -106,22 +106,22 @@ func testNodesFindAPlace(t *testing.T) {
 	}
 	for i := range 3 {
 		if err := newCaller()(); err != nil {
-			t.Fatalf("client %d: %v", i, err)
+			t.Fatalf("a call of client %d, within the limit: %v", i, err)
 		}
 	}
 	if err := newCaller()(); status.Code(err) != codes.Unavailable {
-		t.Errorf("a client beyond the limit: %v", err)
+		t.Errorf("a client beyond the limit: got %v, want Unavailable", err)
 	}
 	callAsNode := newCaller(grpc.WithUserAgent(wire.NodeAgent))
 	if err := callAsNode(); err != nil {
-		t.Fatalf("a node: %v", err)
+		t.Fatalf("a call of a node beyond the limit: %v", err)
 	}
 	if !port.hasUnproven.Load() {
 		t.Error("the connection of the client beyond the limit was dropped too early")
 	}
-	wait.For(t, "its connection is closed", func() bool { return !port.hasUnproven.Load() })
+	wait.For(t, "that client's connection is closed", func() bool { return !port.hasUnproven.Load() })
 	if err := callAsNode(); err != nil {
-		t.Errorf("a node later on: %v", err)
+		t.Errorf("a later call of the node: %v", err)
 	}
 }
 
@@ -129,7 +129,7 @@ func TestOpenFilesAreShared(t *testing.T) {
 	for _, limit := range []int{openFilesMin, 1024, 20_000, 1 << 20} {
 		f := shareOpenFiles(limit)
 		if smallest := min(f.stores, f.archives, f.grpc, f.resp, f.http); smallest < 10 || f.stores+f.archives+f.grpc+f.resp+f.http > limit*7/8 {
-			t.Errorf("of %d: %+v", limit, f)
+			t.Errorf("a limit of %d files is shared as %+v, want at least 10 for each part, and 7/8 of the limit at most", limit, f)
 		}
 	}
 }

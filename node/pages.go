@@ -11,9 +11,9 @@ import (
 	"github.com/flotilla-kv/flotilla/node/internal/guard"
 )
 
-// newPages returns the page that shows the cluster. It may use half of the HTTP port's connections, so that metrics and
+// newConsole returns the web page that shows the cluster. It may use half of the HTTP port's connections, so that metrics and
 // health checks have the rest.
-func (n *Node) newPages(connections int) *console.Console {
+func (n *Node) newConsole(connections int) *console.Console {
 	return console.New(console.Options{
 		Cluster:  n.ctrl,
 		Observe:  func() console.Observer { return n.ctrl.Observe() },
@@ -27,7 +27,7 @@ func (n *Node) newPages(connections int) *console.Console {
 	})
 }
 
-// Console writes the page that a browser shows at the HTTP port.
+// Console writes the web page that a browser shows at the HTTP port.
 func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.pages.Page(w, r) }
 
 // protectPage requires the node's password or that of a user, if one is set.

@@ -30,7 +30,7 @@ func TestOnlyCallersOnThisMachineSeeKeys(t *testing.T) {
 			r.Header.Set("X-Forwarded-For", test.forwarded)
 		}
 		if got := isLocal(r); got != test.want {
-			t.Errorf("%v: %v", test, got)
+			t.Errorf("%+v: isLocal returns %v, want %v", test, got, test.want)
 		}
 	}
 }

@@ -29,15 +29,15 @@ import (
 )
 
 // These constants list who may make a call if rights are enforced, besides nodes. Each word
-// is a kind of certificate; see secured.kinds.
+// is a kind of certificate; see secured.configsByKind.
 const (
-	everybody = "server client-with-host no-user default off app viewer operator backup admin"
-	watchers  = "viewer operator backup admin"
-	operators = "operator admin"
-	backups   = "backup admin"
-	admins    = "admin"
-	joiners   = "server"
-	onlyNodes = ""
+	everybody   = "server client-with-host no-user default off app viewer operator backup admin"
+	viewers     = "viewer operator backup admin"
+	operators   = "operator admin"
+	backupUsers = "backup admin"
+	admins      = "admin"
+	joiners     = "server"
+	onlyNodes   = ""
 )
 
 // strangers are the kinds of certificates that may do everything until rights are enforced.
@@ -90,18 +90,18 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/WatchMap", nil, everybody},
 		{"Cluster/WatchMap", &v1.WatchMapRequest{Origin: true}, everybody},
 		{"Cluster/WatchMap", &v1.WatchMapRequest{Users: true}, onlyNodes},
-		{"Cluster/GetStatus", nil, watchers},
-		{"Cluster/GetNodeReport", nil, watchers},
-		{"Clients/SampleClients", nil, watchers},
-		{"Cluster/GetConfig", nil, watchers},
-		{"Cluster/ListEvents", nil, watchers},
-		{"Cluster/ListMoves", nil, watchers},
-		{"Cluster/Explain", &v1.ExplainRequest{What: &v1.ExplainRequest_Group{Group: 1}}, watchers},
+		{"Cluster/GetStatus", nil, viewers},
+		{"Cluster/GetNodeReport", nil, viewers},
+		{"Clients/SampleClients", nil, viewers},
+		{"Cluster/GetConfig", nil, viewers},
+		{"Cluster/ListEvents", nil, viewers},
+		{"Cluster/ListMoves", nil, viewers},
+		{"Cluster/Explain", &v1.ExplainRequest{What: &v1.ExplainRequest_Group{Group: 1}}, viewers},
 		{"Cluster/Init", nil, operators},
 		{"Cluster/MoveShard", nil, operators},
 		{"Cluster/CancelMove", nil, operators},
 		{"Cluster/ChangeCluster", nil, operators},
-		{"Cluster/ChangeCluster", &v1.ChangeClusterRequest{DryRun: true, Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}}, watchers},
+		{"Cluster/ChangeCluster", &v1.ChangeClusterRequest{DryRun: true, Change: &v1.ChangeClusterRequest_AddGroups{AddGroups: 1}}, viewers},
 		{"Cluster/Execute", nil, operators},
 		{"Cluster/Execute", &v1.ExecuteRequest{OperationId: 1}, onlyNodes},
 		{"Cluster/ReplicaState", nil, onlyNodes},
@@ -109,14 +109,14 @@ func rpcs(n testNode) []rpc {
 		{"Cluster/Register", &v1.RegisterRequest{Addr: unregisteredHost + ":1"}, joiners},
 		{"Cluster/Register", &v1.RegisterRequest{Addr: n.Addresses().GRPC}, onlyNodes},
 		{"Founding/MayFound", nil, joiners},
-		{"Settings/GetSettings", nil, watchers},
+		{"Settings/GetSettings", nil, viewers},
 		{"Settings/SetSetting", &v1.SetSettingRequest{Name: "balancing", Value: "on"}, operators},
 		{"Diagnostics/GetDiagnostic", &v1.GetDiagnosticRequest{Name: "log.txt"}, operators},
 		{"Verifier/CheckFiles", nil, operators},
 		{"Verifier/CompareGroup", nil, operators},
 		{"Verifier/CompareRange", nil, onlyNodes},
 		{"Verifier/RecordChecks", nil, onlyNodes},
-		{"Upgrades/Upgrade", nil, watchers},
+		{"Upgrades/Upgrade", nil, viewers},
 		{"Upgrades/Upgrade", &v1.UpgradeRequest{Finish: true}, operators},
 		{"Upgrades/PrepareLevel", nil, onlyNodes},
 
@@ -126,13 +126,13 @@ func rpcs(n testNode) []rpc {
 		{"Access/ChangeAccess", &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: new(v1.DeleteUsers)}}, admins},
 		{"Access/ChangeAccess", enforce(m.Access.Enforced), admins},
 
-		{"Backup/ReadState", nil, backups},
-		{"Backup/ReadLog", nil, backups},
-		{"Backup/Mark", nil, backups},
-		{"Backup/KeepLog", nil, backups},
-		{"Closures/Describe", nil, backups},
-		{"Backup/Sum", nil, backups},
-		{"Backup/ListKeys", nil, backups},
+		{"Backup/ReadState", nil, backupUsers},
+		{"Backup/ReadLog", nil, backupUsers},
+		{"Backup/Mark", nil, backupUsers},
+		{"Backup/KeepLog", nil, backupUsers},
+		{"Closures/Describe", nil, backupUsers},
+		{"Backup/Sum", nil, backupUsers},
+		{"Backup/ListKeys", nil, backupUsers},
 		{"Backup/Close", nil, admins},
 		{"Backup/Load", nil, admins},
 
@@ -160,13 +160,13 @@ func (r rpc) fullMethod() string {
 
 // call sends the request, and returns the first response in encoded form.
 func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTimeout)
+	ctx, cancel := context.WithTimeout(ctx, responseTimeout)
 	defer cancel()
 	stream, err := conn.NewStream(ctx, &grpc.StreamDesc{ClientStreams: true, ServerStreams: true}, r.fullMethod())
 	if err != nil {
 		return nil, err
 	}
-	request, answer := r.request, new(emptypb.Empty)
+	request, response := r.request, new(emptypb.Empty)
 	if request == nil {
 		request = new(emptypb.Empty)
 	}
@@ -175,32 +175,32 @@ func (r rpc) call(ctx context.Context, conn *grpc.ClientConn) ([]byte, error) {
 	if r.method != "KV/Batch" {
 		stream.CloseSend()
 	}
-	err = stream.RecvMsg(answer)
-	return answer.ProtoReflect().GetUnknown(), err
+	err = stream.RecvMsg(response)
+	return response.ProtoReflect().GetUnknown(), err
 }
 
 // callAll makes every call. allowed says which calls must be accepted. isNode says whether
 // the caller has the rights of a node.
-func (s *secured) callAll(n testNode, caller string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
+func (s *securedCluster) callAll(n testNode, caller string, conn *grpc.ClientConn, isNode bool, allowed func(rpc) bool) {
 	s.Helper()
 	hash := []byte(access.Hash([]byte("admin-pw")).String())
 	for _, r := range rpcs(n) {
-		answer, err := r.call(s.Context(), conn)
-		refused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ") ||
-			strings.HasPrefix(r.method, "KV/") && bytes.Contains(answer, []byte("NOPERM "))
-		if code := status.Code(err); refused == allowed(r) || code == codes.DeadlineExceeded || code == codes.Unimplemented {
-			s.Errorf("%s calls %s {%v}: refused %v (%v)", caller, r.method, r.request, refused, err)
+		response, err := r.call(s.Context(), conn)
+		isRefused := status.Code(err) == codes.PermissionDenied && strings.HasPrefix(status.Convert(err).Message(), "NOPERM ") ||
+			strings.HasPrefix(r.method, "KV/") && bytes.Contains(response, []byte("NOPERM "))
+		if code := status.Code(err); isRefused == allowed(r) || code == codes.DeadlineExceeded || code == codes.Unimplemented {
+			s.Errorf("%s calls %s {%v}: refused is %v (%v), want %v", caller, r.method, r.request, isRefused, err, !allowed(r))
 		}
 		watch, _ := r.request.(*v1.WatchMapRequest)
-		if want := !refused && (r.method == "Access/GetUsers" || isNode && watch.GetUsers()); bytes.Contains(answer, hash) != want || bytes.Contains(answer, []byte("-pw")) {
-			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", caller, r.method, r.request, want, answer)
+		if want := !isRefused && (r.method == "Access/GetUsers" || isNode && watch.GetUsers()); bytes.Contains(response, hash) != want || bytes.Contains(response, []byte("-pw")) {
+			s.Errorf("%s calls %s {%v}: want the hash of a password: %v, and no password; got %q", caller, r.method, r.request, want, response)
 		}
 	}
 }
 
-// kinds returns a client configuration for each kind of certificate that the cluster's CA
+// configsByKind returns a client configuration for each kind of certificate that the cluster's CA
 // has signed. A user's certificate is listed under the user's name.
-func (s *secured) kinds(n testNode) map[string]*tls.Config {
+func (s *securedCluster) configsByKind(n testNode) map[string]*tls.Config {
 	all := map[string]*tls.Config{
 		"node":             s.withCerts(s.ca.Node(s, hostOf(n))),
 		"server":           s.withCerts(s.ca.Node(s, unregisteredHost)),
@@ -215,7 +215,7 @@ func (s *secured) kinds(n testNode) map[string]*tls.Config {
 }
 
 // outsiders returns clients without a certificate of the cluster's CA.
-func (s *secured) outsiders(n testNode) map[string]*tls.Config {
+func (s *securedCluster) outsiders(n testNode) map[string]*tls.Config {
 	other := tlstest.NewCA(s, "other")
 	return map[string]*tls.Config{"none": s.withCerts(), "foreign admin": s.withCerts(other.User(s, "admin")), "foreign node": s.withCerts(other.Node(s, hostOf(n)))}
 }
@@ -237,7 +237,7 @@ func TestEveryRPC(t *testing.T) {
 		outsiders["plain text"] = nil
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
-			for kind, config := range s.kinds(n) {
+			for kind, config := range s.configsByKind(n) {
 				isNode := kind == "node" || !enforced && hasWord(strangers, kind)
 				// With TLS, claiming to be a node gives no rights.
 				conn := s.dial(n, config, grpc.WithUserAgent(wire.NodeAgent))
@@ -251,7 +251,7 @@ func TestEveryRPC(t *testing.T) {
 			for kind, config := range outsiders {
 				conn := s.dial(n, config)
 				for _, r := range rpcs(n) {
-					if answer, err := r.call(t.Context(), conn); status.Code(err) != codes.Unavailable || len(answer) > 0 {
+					if response, err := r.call(t.Context(), conn); status.Code(err) != codes.Unavailable || len(response) > 0 {
 						t.Errorf("%s calls %s: %v, want no connection", kind, r.method, err)
 					}
 				}
@@ -272,7 +272,7 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 		caller, node := s.dial(n, nil), s.dial(n, nil, grpc.WithUserAgent(wire.NodeAgent))
 		s.callAll(n, "default", caller, true, allowAll)
 		if _, err := v1.NewAccessClient(caller).ChangeAccess(t.Context(), enforce(true)); status.Code(err) != codes.FailedPrecondition {
-			t.Errorf("enforcing rights: %v", err)
+			t.Errorf("enforcing rights without TLS: got %v, want FailedPrecondition", err)
 		}
 		for name, rules := range usualUsers {
 			s.change(setUser("default", "reset "+rules))
@@ -282,8 +282,8 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 	})
 }
 
-// withFinder makes a cluster of one node, and returns the addresses of its Redis port and its finder port.
-func (s *secured) withFinder(password string) (n testNode, addrs []string) {
+// createWithFinder makes a cluster of one node, and returns the addresses of its Redis port and its finder port.
+func (s *securedCluster) createWithFinder(password string) (n testNode, addrs []string) {
 	s.adjust = func(o *Options) { o.RespPassword = password }
 	s.createCluster(1, 1, 1)
 	return s.nodes[0], []string{s.cl.RESP(0), s.cl.Finder(0)}
@@ -296,7 +296,7 @@ var redisRights = map[string][2]string{
 }
 
 // expectLogins logs in as each user, with a wrong password and with the right one.
-func (s *secured) expectLogins(addr string, config *tls.Config) {
+func (s *securedCluster) expectLogins(addr string, config *tls.Config) {
 	s.Helper()
 	for name, want := range redisRights {
 		conn := s.redis(addr, config)
@@ -314,11 +314,11 @@ func (s *secured) expectLogins(addr string, config *tls.Config) {
 func TestRedisPortsWithCertificates(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		n, addrs := s.withFinder("")
+		n, addrs := s.createWithFinder("")
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
 			for _, addr := range addrs {
-				for kind, config := range s.kinds(n) {
+				for kind, config := range s.configsByKind(n) {
 					want, isUser := redisRights[kind]
 					if !isUser && enforced {
 						want = redisRights["off"]
@@ -345,11 +345,11 @@ func TestRedisPortsWithCertificates(t *testing.T) {
 func TestRedisPortsWithAPassword(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		s := newSecured(t, cl)
-		n, addrs := s.withFinder("secret")
+		n, addrs := s.createWithFinder("secret")
 		for _, enforced := range []bool{false, true} {
 			s.change(enforce(enforced))
 			for _, addr := range addrs {
-				for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+				for _, configs := range []map[string]*tls.Config{s.configsByKind(n), s.outsiders(n)} {
 					for _, config := range configs {
 						s.expect(s.redis(addr, config), "GET app:1", "NOAUTH", "AUTH wrong", "WRONGPASS", "AUTH secret", "OK", "ACL WHOAMI", "default")
 					}
@@ -404,7 +404,7 @@ func TestEveryHTTPPath(t *testing.T) {
 						expect(s.withCerts(), login, profiles, want[1])
 					}
 					expect(s.withCerts(), "", public, notRefused)
-					for _, configs := range []map[string]*tls.Config{s.kinds(n), s.outsiders(n)} {
+					for _, configs := range []map[string]*tls.Config{s.configsByKind(n), s.outsiders(n)} {
 						for _, config := range configs {
 							expect(config, "", page[:1], logins[""][0])
 						}
@@ -437,12 +437,12 @@ func TestNamesOfKeysInTheStatus(t *testing.T) {
 			{method: "Cluster/GetNodeReport", request: &v1.GetNodeReportRequest{HotKeys: true, Slow: true}},
 		} {
 			wait.For(t, "the admin sees the names", func() bool {
-				hidden, _ := r.call(t.Context(), conns["viewer"])
-				if bytes.Contains(hidden, []byte("app:")) {
-					t.Fatalf("%s for the viewer: %q", r.method, hidden)
+				viewerResponse, _ := r.call(t.Context(), conns["viewer"])
+				if bytes.Contains(viewerResponse, []byte("app:")) {
+					t.Fatalf("%s for the viewer has key names: %q", r.method, viewerResponse)
 				}
-				shown, _ := r.call(t.Context(), conns["admin"])
-				return bytes.Contains(hidden, []byte("slow-command")) && bytes.Contains(shown, []byte("app:hot")) && bytes.Contains(shown, []byte("app:slow"))
+				adminResponse, _ := r.call(t.Context(), conns["admin"])
+				return bytes.Contains(viewerResponse, []byte("slow-command")) && bytes.Contains(adminResponse, []byte("app:hot")) && bytes.Contains(adminResponse, []byte("app:slow"))
 			})
 		}
 		for _, name := range []string{"admin", "viewer"} {

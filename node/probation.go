@@ -53,7 +53,7 @@ func (n *Node) onProbation(self raft.NodeID) bool {
 
 // countDamage counts damage for the metrics, the vitals and the probation of the node. It does not block.
 func (n *Node) countDamage() {
-	n.damage.found.Inc()
+	n.damage.foundCount.Inc()
 	n.vitals.damageFindings.Add(1)
 	select {
 	case n.life.damaged <- struct{}{}:

@@ -84,7 +84,7 @@ func TestAMessageAfterSubscribeArrives(t *testing.T) {
 		defer s.Close()
 		succeed(s.Receive(t.Context()))(t)
 		if n := succeed(publisher.SPublish(t.Context(), "news", "x").Result())(t); n != 1 {
-			t.Errorf("the message has %d receivers", n)
+			t.Errorf("the message has %d receivers, want 1", n)
 		}
 	})
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// pullTimeout limits one request from the target of a shard move to its source. A page (one part of the
-// shard's copy) can hold a recorded response of 132 MiB, and the link may be slow. So a request gets four
-// times as long as the previous one took, if that is more. A dead source is noticed sooner than that, by
-// the connection's relay.Route.
+// pullTimeout limits one request from the target of a shard move to its source. One part of the shard's copy can hold
+// the stored response to a client's write, which has up to 132 MiB, and the link may be slow. So a request gets four
+// times as long as the previous one took, if that is more. The connection's relay.Route notices a dead source long
+// before such a timeout.
 const (
 	pullTimeout    = 3 * time.Second
 	pullTimeoutMax = time.Hour

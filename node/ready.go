@@ -16,9 +16,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// readyCheck is how often WaitReady checks. The things that it waits for change in many places, and
+// readyCheckEvery is how often WaitReady checks. The things that it waits for change in many places, and
 // a check is cheap.
-const readyCheck = 20 * time.Millisecond
+const readyCheckEvery = 20 * time.Millisecond
 
 // Initialized reports whether the node belongs to a cluster.
 func (n *Node) Initialized() bool {
@@ -32,15 +32,17 @@ func (n *Node) Init(ctx context.Context, shards, replicas, groups int) error {
 	return err
 }
 
-// waitsShown limits the result of WaitingFor, because thousands of groups may wait for the same
+// waitReasonsMax limits the result of WaitingFor, because thousands of groups may wait for the same
 // thing.
-const waitsShown = 20
+const waitReasonsMax = 20
 
 // WaitingFor lists what the node still waits for before it is ready. The list is empty if the node
 // is registered and has the shard map, the first groups exist, and every group with a replica here
 // has a leader, has caught up with what happened before and during the start, and knows its shards.
 // A node that is stopping is not ready. New replicas that no client depends on yet do not count.
-func (n *Node) WaitingFor() []string { return n.waiting(func(raft.GroupID) bool { return true }) }
+func (n *Node) WaitingFor() []string {
+	return n.listWaitReasons(func(raft.GroupID) bool { return true })
+}
 
 // WaitingBesidesQuorums is like WaitingFor, but ignores the groups that no node can lead,
 // because other nodes are down or have lost log entries. A node that reaches no other one
@@ -52,7 +54,7 @@ func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 		s, _ := n.ctrl.GetStatus(ctx, &flotillav1.GetStatusRequest{}) // After an error, every group counts.
 		return s
 	})
-	return n.waiting(func(group raft.GroupID) bool {
+	return n.listWaitReasons(func(group raft.GroupID) bool {
 		switch {
 		case group == 0 || n.isAlone():
 			return true
@@ -60,20 +62,20 @@ func (n *Node) WaitingBesidesQuorums(ctx context.Context) []string {
 			return false
 		}
 		local, running := n.host.Load().Status(group)
-		return !running || local.Leader.Node != 0 || !leaderless(status(), group, n.transport.Alive)
+		return !running || local.Leader.Node != 0 || !isLeaderless(status(), group, n.transport.Alive)
 	})
 }
 
-// leaderless reports whether no node leads a group. It returns false if a live node with a replica has
+// isLeaderless reports whether no node leads a group. It returns false if a live node with a replica has
 // not said what it leads.
-func leaderless(s *flotillav1.ClusterStatus, id raft.GroupID, alive func(raft.NodeID) bool) bool {
-	silent := make(map[uint64]bool)
+func isLeaderless(s *flotillav1.ClusterStatus, id raft.GroupID, alive func(raft.NodeID) bool) bool {
+	hasNotReported := make(map[uint64]bool)
 	for _, node := range s.GetNodes() {
-		silent[node.Node.Id] = node.Leaders < 0 && alive(raft.NodeID(node.Node.Id))
+		hasNotReported[node.Node.Id] = node.Leaders < 0 && alive(raft.NodeID(node.Node.Id))
 	}
 	for _, g := range s.GetGroups() {
 		if g.Id == uint64(id) {
-			return g.LeaderNode == 0 && !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return silent[r.NodeId] })
+			return g.LeaderNode == 0 && !slices.ContainsFunc(g.Replicas, func(r *flotillav1.ReplicaStatus) bool { return hasNotReported[r.NodeId] })
 		}
 	}
 	return false
@@ -86,14 +88,14 @@ func (n *Node) isAlone() bool {
 	return m == nil || !slices.ContainsFunc(m.Nodes, func(other shardmap.Node) bool { return other.ID != self.Node && n.transport.Alive(other.ID) })
 }
 
-// waiting lists what the node waits for, but only for the groups for which the function includes returns
+// listWaitReasons lists what the node waits for, but only for the groups for which the function includes returns
 // true. Group 0 stands for the whole node.
-func (n *Node) waiting(includes func(raft.GroupID) bool) (waiting []string) {
-	for group, reason := range n.waits(0) {
+func (n *Node) listWaitReasons(includes func(raft.GroupID) bool) (waiting []string) {
+	for group, reason := range n.waitReasons(0) {
 		if !includes(group) {
 			continue
 		}
-		if len(waiting) == waitsShown {
+		if len(waiting) == waitReasonsMax {
 			return append(waiting, "more of the same kind")
 		}
 		waiting = append(waiting, reason)
@@ -101,11 +103,11 @@ func (n *Node) waiting(includes func(raft.GroupID) bool) (waiting []string) {
 	return waiting
 }
 
-// waits yields what the node still waits for, each with its group, or 0 if it concerns the whole
+// waitReasons yields what the node still waits for, each with its group, or 0 if it concerns the whole
 // node. It skips the groups with IDs below firstGroup.
-func (n *Node) waits(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
+func (n *Node) waitReasons(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
 	return func(yield func(raft.GroupID, string) bool) {
-		if reason := n.standstill(); reason != "" {
+		if reason := n.standstillReason(); reason != "" {
 			yield(0, reason)
 			return
 		}
@@ -126,7 +128,7 @@ func (n *Node) waits(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			yield(0, "the first groups: more nodes must join")
 			return
 		}
-		if n.holdsClients() {
+		if n.delaysClients() {
 			yield(0, "the latest users")
 			return
 		}
@@ -135,7 +137,7 @@ func (n *Node) waits(firstGroup raft.GroupID) iter.Seq2[raft.GroupID, string] {
 			return
 		}
 		id, _ := n.ctrl.Identity()
-		if reason := n.isolation(m, id.Node); reason != "" && !yield(0, reason) {
+		if reason := n.isolationReason(m, id.Node); reason != "" && !yield(0, reason) {
 			return
 		}
 		for key := range m.Replicas(id.Node) {
@@ -173,7 +175,7 @@ func (n *Node) newReplicasWaitFor() (waiting []string) {
 		if reason := n.groupWaitsFor(host, key); reason != "" && n.isNew(m, key) {
 			waiting = append(waiting, reason)
 		}
-		if len(waiting) == waitsShown {
+		if len(waiting) == waitReasonsMax {
 			break
 		}
 	}
@@ -198,7 +200,7 @@ func (n *Node) groupWaitsFor(host *multiraft.Host, key raft.ReplicaKey) string {
 		return fmt.Sprintf("the log of group %d to be replayed", key.Group)
 	case !knowsShards:
 		return fmt.Sprintf("the shards of group %d", key.Group)
-	case !n.replays.caughtUp(host, key):
+	case !n.replays.hasCaughtUp(host, key):
 		return fmt.Sprintf("the replica of group %d to catch up with its leader", key.Group)
 	}
 	return ""
@@ -214,7 +216,7 @@ type replays struct {
 	// replayEnd is the index up to which each replica has to replay its log, or 0 once it has.
 	replayEnd map[raft.ReplicaKey]raft.Index
 	// catchingUp holds the replicas that have not caught up yet. The value is true while
-	// caughtUp waits for a read index.
+	// hasCaughtUp waits for a read index.
 	catchingUp map[raft.ReplicaKey]bool
 }
 
@@ -222,8 +224,8 @@ func newReplays() replays {
 	return replays{replayEnd: make(map[raft.ReplicaKey]raft.Index), catchingUp: make(map[raft.ReplicaKey]bool)}
 }
 
-// resume records a replica that existed before the start.
-func (r *replays) resume(key raft.ReplicaKey) {
+// addExisting records a replica that existed before the start.
+func (r *replays) addExisting(key raft.ReplicaKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.catchingUp[key] = false
@@ -237,14 +239,14 @@ func (r *replays) isReady(key raft.ReplicaKey) bool {
 	return !isBehind
 }
 
-// indexReader is the part of multiraft.Host that caughtUp uses.
+// indexReader is the part of multiraft.Host that hasCaughtUp uses.
 type indexReader interface {
 	ReadIndex(raft.GroupID, multiraft.ReadOptions, func(raft.Index, error))
 }
 
-// caughtUp reports whether a replica from before the start has applied all that its group had
+// hasCaughtUp reports whether a replica from before the start has applied all that its group had
 // committed at the first check. It asks the leader in the background, and again if that fails.
-func (r *replays) caughtUp(host indexReader, key raft.ReplicaKey) bool {
+func (r *replays) hasCaughtUp(host indexReader, key raft.ReplicaKey) bool {
 	r.mu.Lock()
 	isAsking, isBehind := r.catchingUp[key]
 	if isBehind {
@@ -287,9 +289,9 @@ func (r *replays) hasReplayed(s multiraft.GroupStatus) bool {
 // node waits for, each time that changes. report may be nil.
 func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error {
 	lastReason, firstGroup := "", raft.GroupID(0)
-	return until(ctx, func() bool {
+	return pollUntil(ctx, func() bool {
 		for {
-			for group, reason := range n.waits(firstGroup) {
+			for group, reason := range n.waitReasons(firstGroup) {
 				firstGroup = group // Do not check the earlier groups again each time.
 				if reason != lastReason && report != nil {
 					lastReason = reason
@@ -308,7 +310,7 @@ func (n *Node) WaitReady(ctx context.Context, report func(waiting string)) error
 // WaitConfigReplicas returns nil when the config group has at least count voters, or an error when
 // ctx is done.
 func (n *Node) WaitConfigReplicas(ctx context.Context, count int) error {
-	err := until(ctx, func() bool {
+	err := pollUntil(ctx, func() bool {
 		m := n.ctrl.Maps().Current()
 		if m == nil {
 			return false
@@ -331,16 +333,16 @@ func (n *Node) WaitConfigReplicas(ctx context.Context, count int) error {
 
 // WaitRegistered returns nil when the node belongs to a cluster, or an error when ctx is done.
 func (n *Node) WaitRegistered(ctx context.Context) error {
-	if err := until(ctx, n.Initialized); err != nil {
+	if err := pollUntil(ctx, n.Initialized); err != nil {
 		return fmt.Errorf("the node is not registered yet: %w", err)
 	}
 	return nil
 }
 
-// until calls isDone every readyCheck, until that returns true or ctx is done.
-func until(ctx context.Context, isDone func() bool) error {
+// pollUntil calls isDone every readyCheckEvery, until that returns true or ctx is done.
+func pollUntil(ctx context.Context, isDone func() bool) error {
 	for !isDone() {
-		if err := tick.Sleep(ctx, readyCheck); err != nil {
+		if err := tick.Sleep(ctx, readyCheckEvery); err != nil {
 			return err
 		}
 	}

@@ -61,7 +61,7 @@ func TestALearnerLeavesItsNodeReady(t *testing.T) {
 			for range 30 {
 				time.Sleep(100 * time.Millisecond)
 				if status, body := n.get("/readyz"); status != http.StatusOK {
-					t.Fatalf("/readyz answers %d: %s", status, body)
+					t.Fatalf("/readyz returns %d during the copy, want 200: %s", status, body)
 				}
 			}
 			succeed(n.redis().Incr(t.Context(), key+"counter").Result())(t)

@@ -20,13 +20,13 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// nearlyFull is a file system that reports the given amount of free space.
-type nearlyFull struct {
+// fixedSpaceFS is a file system that reports the given amount of free space.
+type fixedSpaceFS struct {
 	vfs.FS
 	free uint64
 }
 
-func (d *nearlyFull) GetDiskUsage(string) (vfs.DiskUsage, error) {
+func (d *fixedSpaceFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: d.free, TotalBytes: 100 << 30}, nil
 }
 
@@ -34,7 +34,7 @@ func (d *nearlyFull) GetDiskUsage(string) (vfs.DiskUsage, error) {
 // log is blocked. The log may be waiting for that very space.
 func TestReclaimWhileTheLogWaits(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		fs, quiet := &nearlyFull{vfs.NewMem(), 400 << 20}, slog.New(slog.DiscardHandler)
+		fs, quiet := &fixedSpaceFS{vfs.NewMem(), 400 << 20}, slog.New(slog.DiscardHandler)
 		fatal := func(err error) { t.Errorf("a store has stopped: %v", err) }
 		log, err := logstore.Open(logstore.Options{Dir: "log", FS: fs, Logger: quiet, OnFatal: fatal})
 		if err != nil {
@@ -74,7 +74,7 @@ func TestReclaimWhileTheLogWaits(t *testing.T) {
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if after := tableBytes(t, fs); before < 1<<20 || after > before/4 {
-			t.Errorf("tables take %d bytes, and took %d before", after, before)
+			t.Errorf("tables take %d bytes, and took %d before, want less than a quarter of at least 1 MiB", after, before)
 		}
 		close(unblock)
 		cancel()
@@ -109,7 +109,7 @@ func tableBytes(t *testing.T, fs vfs.FS) (bytes int64) {
 // the disk is full. It then refuses snapshots for a while, unless space becomes free.
 func TestSnapshotsLeaveRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		fs := &nearlyFull{vfs.NewMem(), 400 << 20}
+		fs := &fixedSpaceFS{vfs.NewMem(), 400 << 20}
 		tracker := &diskSpace{space: disk.NewSpace(fs, "", slog.New(slog.DiscardHandler))}
 		attempt := func() (chunks int, err error) {
 			err = tracker.installIfRoom(func(next func() ([]byte, error)) error {
@@ -133,10 +133,10 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 			return chunks, err
 		}
 		if chunks, err := attempt(); chunks != 6 || !errors.Is(err, statestore.ErrNoRoom) {
-			t.Errorf("the first ended after %d chunks: %v", chunks, err)
+			t.Errorf("the first snapshot ended after %d chunks with %v, want ErrNoRoom after 6", chunks, err)
 		}
 		if chunks, err := attempt(); chunks != 0 || !errors.Is(err, statestore.ErrNoRoom) {
-			t.Errorf("the next ended after %d chunks: %v", chunks, err)
+			t.Errorf("the next snapshot ended after %d chunks with %v, want ErrNoRoom at once", chunks, err)
 		}
 		time.Sleep(snapshotPause)
 		if chunks, _ := attempt(); chunks == 0 {
@@ -145,7 +145,7 @@ func TestSnapshotsLeaveRoom(t *testing.T) {
 		fs.free = 10 << 30
 		tracker.space.Refresh(time.Now())
 		if chunks, err := attempt(); chunks != 11 || err != io.EOF {
-			t.Errorf("with room it ended after %d chunks: %v", chunks, err)
+			t.Errorf("with room, the snapshot ended after %d chunks with %v, want EOF after 11", chunks, err)
 		}
 	})
 }

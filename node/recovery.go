@@ -40,8 +40,8 @@ type Remains struct {
 	// State is the replica's state at its last flush. The next start applies the later entries of
 	// the log.
 	State *shardctrler.State
-	// Follow is the argument for FollowConfig at the other nodes, if the config group was recovered
-	// from this data dir.
+	// Follow is the text to pass to FollowConfig at the other nodes, so that they join the recovered cluster. It is set
+	// only if the config group was recovered from this data dir.
 	Follow string
 	// Damaged is true if the replica's state is unreadable, or was found to differ from the other replicas.
 	Damaged bool
@@ -100,7 +100,7 @@ func inspect(log *logstore.Store, dataDir string) (*Remains, error) {
 	}
 	r := &Remains{Name: identity.Name, Node: identity.Node, ClusterID: identity.ClusterID, State: new(shardctrler.State)}
 	if n := len(identity.Before); identity.Recovery != nil && n > 0 {
-		r.Follow = identity.Before[n-1] + followArrow + identity.ClusterID
+		r.Follow = identity.Before[n-1] + followSeparator + identity.ClusterID
 	}
 	key, exists := configReplica(log)
 	if !exists {
@@ -207,26 +207,28 @@ func prepareRecovery(dataDir string, useDamaged bool) (followArg string, err err
 	}
 	identity.Recovery = &logstore.Recovery{Epoch: r.membership.Epoch + shardctrler.RecoverEpochs, Floor: max(highest, r.membership.Floor) + shardctrler.LostReplicas}
 	newCluster := shardctrler.NewClusterID()
-	return r.ClusterID + followArrow + newCluster, moveToCluster(log, identity, newCluster)
+	return r.ClusterID + followSeparator + newCluster, moveToCluster(log, identity, newCluster)
 }
 
-// followArrow separates the old cluster id from the new one in the argument of FollowConfig.
-const followArrow = "/"
+// followSeparator separates the old cluster id from the new one in the argument of FollowConfig.
+const followSeparator = "/"
 
 // FollowConfig moves a stopped node to the cluster in which the config group was recovered.
-// The argument follow is the result of RecoverConfig. The node must belong to the cluster from which the new
+// The argument followArg is the result of RecoverConfig. The node must belong to the cluster from which the new
 // one was recovered.
-func FollowConfig(dataDir, follow string) error { return followConfig(dataDir, follow, false) }
+func FollowConfig(dataDir, followArg string) error { return followConfig(dataDir, followArg, false) }
 
 // FollowConfigInstead is like FollowConfig, for a node at which RecoverConfig or
 // FollowConfig was called by mistake. It gives up that other recovery, unless the node has
 // taken part in the resulting cluster.
-func FollowConfigInstead(dataDir, follow string) error { return followConfig(dataDir, follow, true) }
+func FollowConfigInstead(dataDir, followArg string) error {
+	return followConfig(dataDir, followArg, true)
+}
 
-func followConfig(dataDir, follow string, abandonOther bool) (err error) {
-	oldCluster, newCluster, ok := strings.Cut(follow, followArrow)
+func followConfig(dataDir, followArg string, abandonOther bool) (err error) {
+	oldCluster, newCluster, ok := strings.Cut(followArg, followSeparator)
 	if !ok || oldCluster == "" || len(newCluster) != len(shardctrler.NewClusterID()) {
-		return fmt.Errorf("%q is invalid: use the text that the recovery has printed", follow)
+		return fmt.Errorf("%q is invalid: use the text that the recovery has printed", followArg)
 	}
 	log, err := openStoppedLog(dataDir)
 	if err != nil {

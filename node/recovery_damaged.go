@@ -21,7 +21,7 @@ func (r *Remains) replaceState(dataDir string, log *logstore.Store) (err error) 
 	defer func() { err = errors.Join(err, states.Close()) }()
 	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: r.Replica}
 	damaged, repaired := states.Replica(key), statestore.OpenModel(statestore.NewModel(), nil).Replica(key)
-	if r.Replayable { // New replicas will replay the log too, so no other state would equal theirs.
+	if r.Replayable { // The next start computes the state from the log, exactly as new replicas will.
 		return damaged.Destroy()
 	}
 	b := repaired.NewBatch()

@@ -31,7 +31,7 @@ func TestARecoveryIsOrderedAgain(t *testing.T) {
 		}
 		n := cl.start(0)
 		cl.Start(1)
-		wait.For(t, "a leader of the config group", func() bool { _, leads := n.ctrl.Maps().Current().Group(raft.ConfigGroup); return leads })
+		wait.For(t, "a leader of the config group", func() bool { _, exists := n.ctrl.Maps().Current().Group(raft.ConfigGroup); return exists })
 		n.stop()
 		if r, err := InspectConfig(firstDir); err != nil {
 			t.Error(err)
@@ -80,15 +80,15 @@ func TestAMistakenRecoveryIsCorrected(t *testing.T) {
 		for _, n := range nodes {
 			n.kill()
 		}
-		right, wrong := succeed(RecoverConfig(nodes[0].dir()))(t), succeed(RecoverConfig(nodes[1].dir()))(t)
-		if FollowConfig(nodes[2].dir(), right[:len(right)-1]) == nil {
+		rightFollow, wrongFollow := succeed(RecoverConfig(nodes[0].dir()))(t), succeed(RecoverConfig(nodes[1].dir()))(t)
+		if FollowConfig(nodes[2].dir(), rightFollow[:len(rightFollow)-1]) == nil {
 			t.Fatal("a truncated value was accepted")
 		}
-		if err := FollowConfig(nodes[2].dir(), wrong); err != nil {
+		if err := FollowConfig(nodes[2].dir(), wrongFollow); err != nil {
 			t.Fatal(err)
 		}
 		for _, n := range nodes {
-			if err := FollowConfigInstead(n.dir(), right); err != nil {
+			if err := FollowConfigInstead(n.dir(), rightFollow); err != nil {
 				t.Fatal(err)
 			}
 			cl.Start(n.index)
@@ -97,7 +97,7 @@ func TestAMistakenRecoveryIsCorrected(t *testing.T) {
 		succeed(cl.Client().Get(longContext(t), "key"))(t)
 		for _, n := range nodes {
 			n.kill()
-			if FollowConfigInstead(n.dir(), wrong) == nil {
+			if FollowConfigInstead(n.dir(), wrongFollow) == nil {
 				t.Errorf("node %d has left a cluster in which it has run", n.index)
 			}
 		}

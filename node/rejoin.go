@@ -28,23 +28,23 @@ func DeleteData(dataDir string) error {
 		if err := os.WriteFile(filepath.Join(dataDir, deletingMark), nil, 0o600); err != nil {
 			return err
 		}
-		return deleteMarked(dataDir)
+		return deleteIfMarked(dataDir)
 	})
 }
 
 // finishDeletion completes an interrupted DeleteData. It ignores a failure to check for the
 // mark, because opening the stores will then fail with a better error.
 func finishDeletion(dataDir string) error {
-	if !isMarked(dataDir) {
+	if !hasDeletingMark(dataDir) {
 		return nil
 	}
-	if err := whileUnused(dataDir, func() error { return deleteMarked(dataDir) }); err != nil {
+	if err := whileUnused(dataDir, func() error { return deleteIfMarked(dataDir) }); err != nil {
 		return fmt.Errorf("deleting the data of a node that was removed: %w", err)
 	}
 	return nil
 }
 
-func isMarked(dataDir string) bool {
+func hasDeletingMark(dataDir string) bool {
 	_, err := os.Stat(filepath.Join(dataDir, deletingMark))
 	return err == nil
 }
@@ -59,11 +59,11 @@ func whileUnused(dataDir string, work func() error) error {
 	return errors.Join(work(), claim.Close())
 }
 
-// deleteMarked deletes the stores and then the mark. If there is no mark, another process
+// deleteIfMarked deletes the stores and then the mark. If there is no mark, another process
 // has finished the deletion, and the stores belong to a new node. The log's lock file
 // stays, because the caller has locked it.
-func deleteMarked(dataDir string) error {
-	if !isMarked(dataDir) {
+func deleteIfMarked(dataDir string) error {
+	if !hasDeletingMark(dataDir) {
 		return nil
 	}
 	// The mark must survive a power failure before anything is deleted, even if this process
@@ -71,8 +71,8 @@ func deleteMarked(dataDir string) error {
 	if err := disk.SyncDir(vfs.Default, dataDir); err != nil {
 		return err
 	}
-	log := filepath.Join(dataDir, "log")
-	files, err := os.ReadDir(log)
+	logDir := filepath.Join(dataDir, "log")
+	files, err := os.ReadDir(logDir)
 	if err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func deleteMarked(dataDir string) error {
 		filepath.Join(dataDir, checkedFile), filepath.Join(dataDir, findingsFile), filepath.Join(dataDir, diskErrorMark)}
 	for _, f := range files {
 		if f.Name() != "LOCK" {
-			paths = append(paths, filepath.Join(log, f.Name()))
+			paths = append(paths, filepath.Join(logDir, f.Name()))
 		}
 	}
 	for _, path := range paths {
@@ -88,7 +88,7 @@ func deleteMarked(dataDir string) error {
 			return err
 		}
 	}
-	for _, dir := range []string{log, dataDir} {
+	for _, dir := range []string{logDir, dataDir} {
 		if err := disk.SyncDir(vfs.Default, dir); err != nil {
 			return err
 		}
@@ -118,8 +118,9 @@ func (n *Node) IsRemoved(ctx context.Context) bool {
 // gossipTimeout is how long CheckDataIsSpare waits for gossip, which knows no other node right after a start.
 const gossipTimeout = 15 * time.Second
 
-// CheckDataIsSpare returns an error if a removed node still has replicas, and the cluster may have lost its own copies
-// since the removal. It checks all groups, because shards may have moved.
+// CheckDataIsSpare checks that the cluster no longer needs the data of this node, which was removed. It returns an
+// error if the node still has replicas, and the cluster may have lost its own copies since the removal. It checks all
+// groups, because shards may have moved.
 func (n *Node) CheckDataIsSpare(ctx context.Context) error {
 	if len(n.stores.log.Replicas()) == 0 {
 		return nil

@@ -16,7 +16,7 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		n := cl.add()
 		dir := n.dir()
-		old, _ := n.identity.log.Identity()
+		oldIdentity, _ := n.identity.log.Identity()
 		n.stop()
 		if err := os.RemoveAll(filepath.Join(dir, "state")); err != nil {
 			t.Fatal(err)
@@ -29,7 +29,7 @@ func TestDeleteDataIsCompleted(t *testing.T) {
 		}
 		cl.Nodes[0].Name = "renamed"
 		n = cl.start(0)
-		if current, _ := n.identity.log.Identity(); current.RandomID == old.RandomID {
+		if current, _ := n.identity.log.Identity(); current.RandomID == oldIdentity.RandomID {
 			t.Error("the node has kept its identity")
 		}
 		if _, err := os.Stat(filepath.Join(dir, deletingMark)); !errors.Is(err, os.ErrNotExist) {
@@ -47,7 +47,7 @@ func TestADataDirThatIsAFile(t *testing.T) {
 	}
 	_, err := Start(Options{Name: "n", DataDir: file, Listen: "127.0.0.1:0", GossipListen: "127.0.0.1:0"})
 	if err == nil || !strings.Contains(err.Error(), file) || strings.Contains(err.Error(), "deleting") {
-		t.Errorf("Start: %v", err)
+		t.Errorf("Start returns %v, want an error that names the file and does not mention deleting", err)
 	}
 }
 
@@ -59,7 +59,7 @@ func TestDeleteDataOfARunningNode(t *testing.T) {
 		dir := n.dir()
 		mark := filepath.Join(dir, deletingMark)
 		if err := DeleteData(dir); !errors.Is(err, disk.ErrInUse) {
-			t.Errorf("DeleteData: %v", err)
+			t.Errorf("DeleteData returns %v, want ErrInUse", err)
 		}
 		if _, err := os.Stat(mark); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the next start would delete the data: %v", err)
@@ -68,18 +68,18 @@ func TestDeleteDataOfARunningNode(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := finishDeletion(dir); !errors.Is(err, disk.ErrInUse) {
-			t.Errorf("finishDeletion: %v", err)
+			t.Errorf("finishDeletion returns %v, want ErrInUse", err)
 		}
 		if err := os.Remove(mark); err != nil {
 			t.Fatal(err)
 		}
-		old, _ := n.identity.log.Identity()
+		oldIdentity, _ := n.identity.log.Identity()
 		n.stop()
-		if err := whileUnused(dir, func() error { return deleteMarked(dir) }); err != nil {
-			t.Errorf("deleteMarked without a mark: %v", err)
+		if err := whileUnused(dir, func() error { return deleteIfMarked(dir) }); err != nil {
+			t.Errorf("deleteIfMarked without a mark: %v", err)
 		}
 		n = cl.start(0)
-		if current, _ := n.identity.log.Identity(); current.RandomID != old.RandomID {
+		if current, _ := n.identity.log.Identity(); current.RandomID != oldIdentity.RandomID {
 			t.Error("the node has lost its identity")
 		}
 	})

@@ -88,9 +88,9 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 	route := d.node.connector.NewRoute(true)
 	route.Sent(1)
 	defer route.Answered(1)
-	conn, err := d.dialerOver(route).Dial(ctx, to, func(answers []*flotillav1.Response, err error) {
-		route.Answered(len(answers))
-		deliver(answers, err)
+	conn, err := d.dialerOver(route).Dial(ctx, to, func(responses []*flotillav1.Response, err error) {
+		route.Answered(len(responses))
+		deliver(responses, err)
 	})
 	if err != nil {
 		return nil, err

@@ -13,8 +13,8 @@ const (
 	// restartCheckWait is how long after the start of a check a caller still waits for it. The planner needs the node's
 	// reports, so a slow file system must not delay them for long.
 	restartCheckWait = 100 * time.Millisecond
-	// restartCheckHung is how long a check may run before that is a problem. A start would read the same files.
-	restartCheckHung = 10 * time.Second
+	// restartCheckHungAfter is how long a check may run before that is a problem. A start would read the same files.
+	restartCheckHungAfter = 10 * time.Second
 )
 
 // restartCheck runs Options.CheckRestart in at most one goroutine, and caches the result. A file read cannot be
@@ -39,8 +39,8 @@ func (r *restartCheck) problems(check func() error) []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case r.done != nil && time.Since(r.startedAt) >= restartCheckHung:
-		return []string{fmt.Sprintf("it could not restart: reading its configuration, key and password files takes more than %v", restartCheckHung)}
+	case r.done != nil && time.Since(r.startedAt) >= restartCheckHungAfter:
+		return []string{fmt.Sprintf("it could not restart: reading its configuration, key and password files takes more than %v", restartCheckHungAfter)}
 	case r.err != nil:
 		return []string{strings.ToValidUTF8("it could not restart: "+r.err.Error(), "?")}
 	}
@@ -70,14 +70,14 @@ func (r *restartCheck) finish(err error) {
 // waitBriefly waits until the running check has ended, or has run for restartCheckWait.
 func (r *restartCheck) waitBriefly() {
 	r.mu.Lock()
-	done, left := r.done, restartCheckWait-time.Since(r.startedAt)
+	done, remaining := r.done, restartCheckWait-time.Since(r.startedAt)
 	r.mu.Unlock()
 	if done == nil {
 		return
 	}
 	select {
 	case <-done:
-	case <-time.After(left):
+	case <-time.After(remaining):
 	}
 }
 

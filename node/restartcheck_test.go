@@ -31,7 +31,7 @@ func TestAHungRestartCheckBlocksNothing(t *testing.T) {
 		if waited := time.Since(began); waited != restartCheckWait {
 			t.Errorf("three reports waited for %v, want %v", waited, restartCheckWait)
 		}
-		time.Sleep(restartCheckHung)
+		time.Sleep(restartCheckHungAfter)
 		if got := r.problems(check); len(got) != 1 || !strings.Contains(got[0], "could not restart") || calls.Load() != 1 {
 			t.Errorf("got %q after %d calls, want a problem after one call", got, calls.Load())
 		}

@@ -31,14 +31,14 @@ func TestRestoresNameTheirUser(t *testing.T) {
 			q := &v1.CloseRequest{ClusterId: m.ClusterId, Group: m.Shards[0].Group, Backup: "b1", Step: step}
 			wait.For(t, "the leader takes the step", func() bool {
 				return slices.ContainsFunc(backups, func(b v1.BackupClient) bool {
-					a, err := b.Close(t.Context(), q)
-					return err == nil && a.Code == v1.Code_OK
+					response, err := b.Close(t.Context(), q)
+					return err == nil && response.Code == v1.Code_OK
 				})
 			})
 		}
 		note := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_Restore{Restore: &v1.RestoreNote{Backup: "b2"}}}
 		if _, err := v1.NewAccessClient(s.dial(s.nodes[0], s.certOf("admin"))).ChangeAccess(t.Context(), note); status.Code(err) != codes.PermissionDenied {
-			t.Errorf("a user asks for an event: %v", err)
+			t.Errorf("a user asks for an event: got %v, want PermissionDenied", err)
 		}
 		for _, n := range s.nodes {
 			if _, err := n.ctrl.ChangeAccess(t.Context(), note); err != nil {
@@ -74,7 +74,7 @@ func TestAnArchiveLearnsWhetherItMayFreeze(t *testing.T) {
 		for user, want := range map[string]bool{"backup": false, "admin": true} {
 			r, err := v1.NewClosuresClient(s.dial(s.nodes[0], s.certOf(user))).Describe(t.Context(), q)
 			if err != nil || r.GetMayFreeze() != want {
-				t.Errorf("%s: %v, %v", user, r, err)
+				t.Errorf("%s: got %v (%v), want MayFreeze to be %v", user, r, err, want)
 			}
 		}
 	})

@@ -31,8 +31,8 @@ type diskSpace struct {
 	reclaimBallast *disk.Ballast
 	// isScarce is true if at least one node has no space for new data.
 	isScarce atomic.Bool
-	// refused counts the writes that were refused for lack of space.
-	refused atomic.Uint64
+	// refusedWrites counts the writes that were refused for lack of space.
+	refusedWrites atomic.Uint64
 	// handedOverAt is when watchDiskSpace last transferred leaderships.
 	handedOverAt time.Time
 	// snapshotRefusedAt is when a snapshot was last refused because the disk was full, or nil.
@@ -59,16 +59,16 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "flotilla_disk_reserve_bytes", Help: "Reserved disk space. With less free space, writes of new data are refused."},
 			func() float64 { _, reserve := d.space.Free(); return float64(reserve) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_writes_refused_no_space_total", Help: "Writes refused because most nodes of their group have no disk space."},
-			func() float64 { return float64(d.refused.Load()) }),
+			func() float64 { return float64(d.refusedWrites.Load()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_disk_full_errors_total", Help: "Writes to the disk that failed because it was full."},
 			func() float64 { return float64(d.space.Refused()) }),
 	)
 	return d
 }
 
-// opened is called when the stores are open. It refills the ballast for the next start, as
+// storesOpened is called when the stores are open. It refills the ballast for the next start, as
 // far as there is space.
-func (d *diskSpace) opened() {
+func (d *diskSpace) storesOpened() {
 	d.space.Opened()
 	d.ballast.Fill()
 	d.reclaimBallast.Fill()
@@ -128,17 +128,17 @@ func (n *Node) othersLackSpace() bool {
 	return false
 }
 
-// levelSilent is the disk level of a node that has been silent for silentAfter, so that the
-// majority has to do without it. A node that is silent for a shorter time keeps the level
-// that it sent last. Otherwise a write would get a permanent refusal although the group
-// could accept it soon after.
+// diskLevelSilent is the disk level of a node that has not been heard from for silentAfter. It is worse than a full
+// disk, because a group must find its majority without that node. A node that is silent for a shorter time keeps the
+// level that it sent last. Otherwise a write would get a permanent refusal although the group could accept it soon
+// after.
 const (
-	levelSilent = disk.Out + 1
-	silentAfter = 10 * time.Second
+	diskLevelSilent = disk.Out + 1
+	silentAfter     = 10 * time.Second
 )
 
-// levelOf returns how full a node's disk is.
-func (n *Node) levelOf(id raft.NodeID) disk.Level {
+// diskLevelOf returns how full a node's disk is.
+func (n *Node) diskLevelOf(id raft.NodeID) disk.Level {
 	if self, _ := n.ctrl.Identity(); id == self.Node {
 		return n.stores.diskSpace.space.Level()
 	}
@@ -147,14 +147,14 @@ func (n *Node) levelOf(id raft.NodeID) disk.Level {
 		now = n.env.clock
 	}
 	if l, known := n.transport.Liveness(id); !known || now().Sub(l.HeardAt) > silentAfter {
-		return levelSilent
+		return diskLevelSilent
 	}
 	return disk.Level(min(n.transport.DiskFull(id), uint32(disk.Out)))
 }
 
-// levelOfMajority returns the level of the fullest disk within the majority that has the
+// diskLevelOfMajority returns the level of the fullest disk within the majority that has the
 // most free space.
-func levelOfMajority(levels []disk.Level) disk.Level {
+func diskLevelOfMajority(levels []disk.Level) disk.Level {
 	if len(levels) == 0 {
 		return disk.Roomy
 	}
@@ -169,26 +169,27 @@ func (n *Node) noSpaceReason(id raft.GroupID) string {
 	if !d.isScarce.Load() {
 		return ""
 	}
-	level, fullNodes := n.levelOfGroup(id)
-	if level == disk.Roomy || level == levelSilent {
+	level, fullNodes := n.diskLevelOfGroup(id)
+	if level == disk.Roomy || level == diskLevelSilent {
 		return ""
 	}
-	d.refused.Add(1)
+	d.refusedWrites.Add(1)
 	return fmt.Sprintf("no space left on the nodes of group %d (%s): delete data or free space on their disks", id, strings.Join(fullNodes, ", "))
 }
 
-// fullDisks implements shardkv.Options.FullDisks.
+// fullDisks returns the names of a group's nodes whose disks have no space, or "". It implements
+// shardkv.Options.FullDisks.
 func (n *Node) fullDisks(id raft.GroupID) string {
 	if !n.stores.diskSpace.isScarce.Load() {
 		return ""
 	}
-	_, full := n.levelOfGroup(id)
+	_, full := n.diskLevelOfGroup(id)
 	return strings.Join(full, ", ")
 }
 
-// levelOfGroup returns the levelOfMajority of a group's voters, and the names of those
+// diskLevelOfGroup returns the diskLevelOfMajority of a group's voters, and the names of those
 // whose disks have no space.
-func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []string) {
+func (n *Node) diskLevelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []string) {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
 		return disk.Roomy, nil
@@ -199,19 +200,19 @@ func (n *Node) levelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []stri
 		if member.Learner {
 			continue
 		}
-		level := n.levelOf(member.Node)
+		level := n.diskLevelOf(member.Node)
 		levels = append(levels, level)
 		if node, ok := m.Node(member.Node); ok && (level == disk.Low || level == disk.Out) {
 			fullNodes = append(fullNodes, cmp.Or(node.Name, fmt.Sprint(node.ID)))
 		}
 	}
-	return levelOfMajority(levels), fullNodes
+	return diskLevelOfMajority(levels), fullNodes
 }
 
 // transferToNodesWithSpace transfers leaderships to nodes that have disk space, if there
 // are any. The controller then gives this node no leaderships for a while.
 func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
-	if m := n.ctrl.Maps().Current(); m == nil || !slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return n.levelOf(node.ID) == disk.Roomy }) {
+	if m := n.ctrl.Maps().Current(); m == nil || !slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return n.diskLevelOf(node.ID) == disk.Roomy }) {
 		return
 	}
 	host.LetOthersLead()
@@ -220,7 +221,7 @@ func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
 			continue
 		}
 		i := slices.IndexFunc(st.Members, func(m multiraft.MemberStatus) bool {
-			return !m.Learner && m.Alive && m.Replica != st.Key.Replica && n.levelOf(m.Node) == disk.Roomy
+			return !m.Learner && m.Alive && m.Replica != st.Key.Replica && n.diskLevelOf(m.Node) == disk.Roomy
 		})
 		if i < 0 {
 			continue
@@ -234,10 +235,10 @@ func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
 // smallAppendBytes is the size up to which a node accepts an append even if its disk is full.
 const smallAppendBytes = 16 << 10
 
-// withoutLargeAppends drops the large appends of groups for which hasSpace is true: they can commit
-// without this node. If no majority has room, the leader refuses new data, so its appends
-// carry deletes, perhaps many at once, and writes accepted earlier. Dropping those would
-// block everything behind them.
+// withoutLargeAppends drops the large appends of groups for which the function hasSpace returns true, because those
+// groups can commit without this node. It keeps the appends of the other groups. Their leaders already refuse new
+// data, so the appends carry only deletes, perhaps many at once, and writes that were accepted before the disks
+// filled. Dropping those would block everything behind them.
 func withoutLargeAppends(ms []raft.Message, hasSpace func(raft.GroupID) bool) []raft.Message {
 	return slices.DeleteFunc(slices.Clone(ms), func(m raft.Message) bool { return isLargeAppend(m) && hasSpace(m.Group) })
 }
@@ -248,11 +249,11 @@ func isLargeAppend(m raft.Message) bool {
 	if !ok {
 		return false
 	}
-	bytes := 0
+	dataBytes := 0
 	for i := range a.Entries {
-		bytes += len(a.Entries[i].Data)
+		dataBytes += len(a.Entries[i].Data)
 	}
-	return bytes > smallAppendBytes
+	return dataBytes > smallAppendBytes
 }
 
 // snapshotPause is how long the node refuses snapshots after one did not fit on the disk.
@@ -261,7 +262,7 @@ func isLargeAppend(m raft.Message) bool {
 const snapshotPause = time.Minute
 
 // installIfRoom installs a snapshot, and gives up when the disk is full.
-func (d *diskSpace) installIfRoom(install func(next func() ([]byte, error)) error, next func() ([]byte, error)) error {
+func (d *diskSpace) installIfRoom(install func(nextChunk func() ([]byte, error)) error, nextChunk func() ([]byte, error)) error {
 	if refusedAt := d.snapshotRefusedAt.Load(); refusedAt != nil && time.Since(*refusedAt) < snapshotPause && d.space.Level() != disk.Roomy {
 		return statestore.ErrNoRoom
 	}
@@ -269,7 +270,7 @@ func (d *diskSpace) installIfRoom(install func(next func() ([]byte, error)) erro
 		if d.space.Level() == disk.Out {
 			return nil, statestore.ErrNoRoom
 		}
-		return next()
+		return nextChunk()
 	})
 	if errors.Is(err, statestore.ErrNoRoom) {
 		now := time.Now()

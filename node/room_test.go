@@ -11,24 +11,24 @@ import (
 // TestLevelOfMajority checks that a group accepts writes as long as a majority of its
 // voters has disk space.
 func TestLevelOfMajority(t *testing.T) {
-	const r, l, o = disk.Roomy, disk.Low, disk.Out
+	const roomy, low, full = disk.Roomy, disk.Low, disk.Out
 	for _, c := range []struct {
 		name   string
 		levels []disk.Level
 		want   disk.Level
 	}{
-		{"a group that is not in the map", nil, r},
-		{"one replica", []disk.Level{l}, l},
-		{"one full disk of three", []disk.Level{o, r, r}, r},
-		{"two full disks of three", []disk.Level{r, l, o}, l},
-		{"two full disks of five", []disk.Level{o, r, l, r, r}, r},
-		{"three full disks of five", []disk.Level{o, r, l, r, l}, l},
-		{"a full disk and a dead node: both others are needed", []disk.Level{r, l, levelSilent}, l},
-		{"a dead node of three", []disk.Level{levelSilent, r, r}, r},
-		{"most nodes are silent, so space is not the problem", []disk.Level{levelSilent, l, levelSilent}, levelSilent},
-		{"two replicas", []disk.Level{r, l}, l},
+		{"a group that is not in the map", nil, roomy},
+		{"one replica", []disk.Level{low}, low},
+		{"one full disk of three", []disk.Level{full, roomy, roomy}, roomy},
+		{"two full disks of three", []disk.Level{roomy, low, full}, low},
+		{"two full disks of five", []disk.Level{full, roomy, low, roomy, roomy}, roomy},
+		{"three full disks of five", []disk.Level{full, roomy, low, roomy, low}, low},
+		{"a full disk and a dead node: the majority needs the full disk", []disk.Level{roomy, low, diskLevelSilent}, low},
+		{"a dead node of three", []disk.Level{diskLevelSilent, roomy, roomy}, roomy},
+		{"most nodes are silent, so space is not the problem", []disk.Level{diskLevelSilent, low, diskLevelSilent}, diskLevelSilent},
+		{"two replicas", []disk.Level{roomy, low}, low},
 	} {
-		if got := levelOfMajority(c.levels); got != c.want {
+		if got := diskLevelOfMajority(c.levels); got != c.want {
 			t.Errorf("%s: %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -65,12 +65,12 @@ func TestFullGroupsTakeDeletes(t *testing.T) {
 	for _, group := range []raft.GroupID{roomy, full} {
 		ms = append(ms, raft.Message{Group: group, Body: &raft.AppendEntries{Entries: largeEntries}}, raft.Message{Group: group, Body: &raft.AppendEntries{}})
 	}
-	var taken []raft.GroupID
+	var keptGroups []raft.GroupID
 	for _, m := range withoutLargeAppends(ms, func(id raft.GroupID) bool { return id == roomy }) {
-		taken = append(taken, m.Group)
+		keptGroups = append(keptGroups, m.Group)
 	}
-	if want := []raft.GroupID{roomy, full, full}; !slices.Equal(taken, want) {
-		t.Errorf("messages of groups %d are taken, want %d", taken, want)
+	if want := []raft.GroupID{roomy, full, full}; !slices.Equal(keptGroups, want) {
+		t.Errorf("messages of groups %d are taken, want %d", keptGroups, want)
 	}
 	if len(ms) != 4 || ms[0].Group != roomy {
 		t.Error("the transport's messages were changed")

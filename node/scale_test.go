@@ -17,7 +17,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-var scaleBytes = flag.Int64("scale-bytes", 0, "run TestLongTenNodes with values of so many bytes in all")
+var scaleBytes = flag.Int64("scale-bytes", 0, "run TestLongTenNodes with values of this total size in bytes")
 
 // scaleCluster is ten nodes of one process, under load.
 type scaleCluster struct {
@@ -50,28 +50,28 @@ func (s *scaleCluster) fill(size int64) {
 	writing.Wait()
 }
 
-// replicas returns the lowest and highest number of replicas on the given nodes, and the
+// countReplicas returns the lowest and highest number of replicas on the given nodes, and the
 // number of replicas ever created.
-func (s *scaleCluster) replicas(nodes []testNode) (lowest, highestCount, replicasMade int) {
+func (s *scaleCluster) countReplicas(nodes []testNode) (lowestCount, highestCount, replicasMade int) {
 	m := s.nodes[1].ctrl.Maps().Current()
 	counts := make(map[uint64]int)
 	for _, g := range m.Groups {
 		if g.ID == 1 {
 			continue
 		}
-		highest := 0
+		highestID := 0
 		for _, member := range g.Members {
 			counts[uint64(member.Node)]++
-			highest = max(highest, int(member.Replica))
+			highestID = max(highestID, int(member.Replica))
 		}
-		replicasMade += highest
+		replicasMade += highestID
 	}
-	lowest = 1 << 30
+	lowestCount = 1 << 30
 	for _, n := range nodes {
-		lowest = min(lowest, counts[uint64(n.id())])
+		lowestCount = min(lowestCount, counts[uint64(n.id())])
 		highestCount = max(highestCount, counts[uint64(n.id())])
 	}
-	return lowest, highestCount, replicasMade
+	return lowestCount, highestCount, replicasMade
 }
 
 // waitBalanced waits until all replicas are spread evenly over the given nodes. Meanwhile it
@@ -93,17 +93,17 @@ func (s *scaleCluster) waitBalanced(step string, nodes []testNode) {
 				reports++
 			}
 		}
-		if least, most, _ := s.replicas(nodes); most-least > 1 {
-			return fmt.Errorf("%s: %d to %d replicas a node", step, least, most)
+		if minCount, maxCount, _ := s.countReplicas(nodes); maxCount-minCount > 1 {
+			return fmt.Errorf("%s: %d to %d replicas a node", step, minCount, maxCount)
 		}
 		return checkPlacement(s.nodes[1], nodes...)
 	})
-	least, most, made := s.replicas(nodes)
-	s.Logf("%s: balanced after %v, %d replicas were made; each node has %d to %d", step, time.Since(began).Round(100*time.Millisecond), made-s.replicasMade, least, most)
-	if moved := made - s.replicasMade; s.replicasMade > 0 && moved > most+2 {
-		s.Errorf("%s: %d replicas were made, %d would do", step, moved, most)
+	minCount, maxCount, replicasMade := s.countReplicas(nodes)
+	s.Logf("%s: balanced after %v, %d replicas were made; each node has %d to %d", step, time.Since(began).Round(100*time.Millisecond), replicasMade-s.replicasMade, minCount, maxCount)
+	if moved := replicasMade - s.replicasMade; s.replicasMade > 0 && moved > maxCount+2 {
+		s.Errorf("%s: %d replicas were made, %d would do", step, moved, maxCount)
 	}
-	s.replicasMade = made
+	s.replicasMade = replicasMade
 	if checks > 2 && reports == 0 {
 		s.Errorf("%s: none of %d status calls showed progress", step, checks)
 	}
@@ -135,7 +135,7 @@ func TestLongTenNodes(t *testing.T) {
 	t.Logf("%d bytes of values written in %v", *scaleBytes, time.Since(began).Round(100*time.Millisecond))
 	s.waitBalanced("at first", s.nodes)
 
-	writers := increment(t, []*client.Client{s.nodes[1].client()}, numbered("counter", 8), 8, 0)
+	writers := startIncrements(t, []*client.Client{s.nodes[1].client()}, numberedKeys("counter", 8), 8, 0)
 	s.add()
 	s.cl.WaitReady(len(s.nodes) - 1)
 	s.waitBalanced("a node is added", s.nodes)
@@ -143,14 +143,14 @@ func TestLongTenNodes(t *testing.T) {
 	if _, err := s.nodes[1].ctrl.ChangeCluster(ctx, &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: uint64(drained.id())}}); err != nil {
 		t.Fatal(err)
 	}
-	rest := without(s.nodes, drained)
+	rest := withoutNode(s.nodes, drained)
 	s.waitBalanced("a node is drained", rest)
 	dead.stop()
-	s.waitBalanced("a node is dead", without(rest, dead))
+	s.waitBalanced("a node is dead", withoutNode(rest, dead))
 	writers.stop()
 }
 
-func without(nodes []testNode, n testNode) (rest []testNode) {
+func withoutNode(nodes []testNode, n testNode) (rest []testNode) {
 	for _, o := range nodes {
 		if o != n {
 			rest = append(rest, o)

@@ -18,16 +18,16 @@ func TestScriptsAtAnyNode(t *testing.T) {
 		for i, n := range nodes {
 			clients[i] = n.redis()
 		}
-		loaded := clients[0].ScriptLoad(t.Context(), "return redis.call('incr', KEYS[1])").Val()
-		evaluated := redis.NewScript("return redis.call('decr', KEYS[1])")
-		if err := evaluated.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
+		loadedSHA := clients[0].ScriptLoad(t.Context(), "return redis.call('incr', KEYS[1])").Val()
+		evaluatedScript := redis.NewScript("return redis.call('decr', KEYS[1])")
+		if err := evaluatedScript.Eval(t.Context(), clients[0], []string{"k"}).Err(); err != nil {
 			t.Fatal(err)
 		}
 		runBoth := func(c *redis.Client) {
 			t.Helper()
 			_, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
-				p.EvalSha(t.Context(), loaded, []string{"k"})
-				p.EvalSha(t.Context(), evaluated.Hash(), []string{"k"})
+				p.EvalSha(t.Context(), loadedSHA, []string{"k"})
+				p.EvalSha(t.Context(), evaluatedScript.Hash(), []string{"k"})
 				return nil
 			})
 			if err != nil {
@@ -43,7 +43,7 @@ func TestScriptsAtAnyNode(t *testing.T) {
 			t.Errorf("the scripts counted %s, want -1", got)
 		}
 		clients[1].ScriptFlush(t.Context())
-		if exists := clients[0].ScriptExists(t.Context(), loaded, evaluated.Hash()).Val(); exists[0] || exists[1] {
+		if exists := clients[0].ScriptExists(t.Context(), loadedSHA, evaluatedScript.Hash()).Val(); exists[0] || exists[1] {
 			t.Errorf("after SCRIPT FLUSH, scripts are there: %v", exists)
 		}
 	})
@@ -64,7 +64,7 @@ func TestReceiversInScripts(t *testing.T) {
 		wait.For(t, "all subscribers are counted", func() bool { return c.Publish(t.Context(), "news", "1").Val() == 3 })
 		const script = "redis.call('publish', 'news', 'x') if redis.call('publish', KEYS[1], 'y') < 3 then return 'nobody' end return redis.call('publish', 'other', 'z')"
 		if got, err := c.Eval(t.Context(), script, []string{"news"}).Result(); got != int64(0) {
-			t.Errorf("the script replied %v, %v", got, err)
+			t.Errorf("the script replied %v (%v), want 0", got, err)
 		}
 		replies, err := c.TxPipelined(t.Context(), func(p redis.Pipeliner) error {
 			// This command makes the transaction run at the leader.

@@ -22,8 +22,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// answerTimeout is how long the tests of rights wait for one response.
-const answerTimeout = 20 * time.Second
+// responseTimeout is how long the tests of rights wait for one response.
+const responseTimeout = 20 * time.Second
 
 // usualUsers are the rules of the users in these tests. Each has the password NAME-pw.
 var usualUsers = map[string]string{
@@ -35,9 +35,9 @@ var usualUsers = map[string]string{
 	"admin":    "on ~* &* +@all",
 }
 
-// secured is a cluster with TLS. A certificate counts as a node's if it names that node's
+// securedCluster is a cluster with TLS. A certificate counts as a node's if it names that node's
 // host.
-type secured struct {
+type securedCluster struct {
 	*testing.T
 	cl    *world
 	ca    *tlstest.CA
@@ -46,8 +46,8 @@ type secured struct {
 	adjust func(*Options)
 }
 
-func newSecured(t *testing.T, cl *world) *secured {
-	s := &secured{T: t, cl: cl, ca: tlstest.NewCA(t, "ca"), adjust: func(*Options) {}}
+func newSecured(t *testing.T, cl *world) *securedCluster {
+	s := &securedCluster{T: t, cl: cl, ca: tlstest.NewCA(t, "ca"), adjust: func(*Options) {}}
 	cl.TLS = s.certOf("admin")
 	cl.adjust = func(i int, o *Options) {
 		o.TLS = tlsFiles(t, s.ca, cl.Nodes[i].Host)
@@ -62,18 +62,18 @@ func hostOf(n testNode) string {
 }
 
 // restart starts a node that is down.
-func (s *secured) restart(i int) testNode {
+func (s *securedCluster) restart(i int) testNode {
 	s.nodes[i] = s.cl.start(i)
 	return s.nodes[i]
 }
 
-func (s *secured) add() testNode {
+func (s *securedCluster) add() testNode {
 	s.nodes = append(s.nodes, s.cl.add())
 	return s.nodes[len(s.nodes)-1]
 }
 
 // createCluster creates a cluster with the usual users.
-func (s *secured) createCluster(nodes, replicas, groups int) {
+func (s *securedCluster) createCluster(nodes, replicas, groups int) {
 	s.Helper()
 	s.nodes = s.cl.createClusterAs(nodes, cluster.Shape{Replicas: replicas, Groups: groups})
 	for name, rules := range usualUsers {
@@ -95,16 +95,16 @@ func enforce(on bool) *flotillav1.ChangeAccessRequest {
 
 // change makes a change at the first node, and waits until all running nodes have applied
 // it.
-func (s *secured) change(r *flotillav1.ChangeAccessRequest) {
+func (s *securedCluster) change(r *flotillav1.ChangeAccessRequest) {
 	s.Helper()
-	ctx, cancel := context.WithTimeout(s.Context(), answerTimeout)
+	ctx, cancel := context.WithTimeout(s.Context(), responseTimeout)
 	defer cancel()
-	answer, err := s.nodes[0].ctrl.ChangeAccess(ctx, r)
+	response, err := s.nodes[0].ctrl.ChangeAccess(ctx, r)
 	if err != nil {
 		s.Fatal(err)
 	}
 	for _, n := range s.nodes {
-		wait.For(s.T, n.options.Name+" has the change", func() bool { return !s.cl.Runs(n.index) || n.users.Table().Revision >= answer.Revision })
+		wait.For(s.T, n.options.Name+" has the change", func() bool { return !s.cl.Runs(n.index) || n.users.Table().Revision >= response.Revision })
 	}
 }
 
@@ -124,24 +124,24 @@ func isVoter(n testNode, group raft.GroupID) bool {
 }
 
 // withCerts returns the configuration of a client with these certificates.
-func (s *secured) withCerts(pairs ...tlstest.Pair) *tls.Config {
+func (s *securedCluster) withCerts(pairs ...tlstest.Pair) *tls.Config {
 	certificate := new(tls.Certificate)
 	for _, pair := range pairs {
 		*certificate = pair.TLS(s)
 	}
-	// With the field Certificates, a client would withhold a certificate whose CA the server
+	// This uses a callback, because with tls.Config.Certificates a client would withhold a certificate whose CA the server
 	// does not list.
 	return &tls.Config{RootCAs: s.ca.Pool(), GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate, nil }}
 }
 
-func (s *secured) certOf(user string) *tls.Config { return s.withCerts(s.ca.User(s, user)) }
+func (s *securedCluster) certOf(user string) *tls.Config { return s.withCerts(s.ca.User(s, user)) }
 
 // dial connects to the gRPC port, without TLS if config is nil.
-func (s *secured) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
+func (s *securedCluster) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
 	return s.cl.ConnAs(n.Addresses().GRPC, config, options...)
 }
 
-func (s *secured) client(n testNode, user string) *client.Client {
+func (s *securedCluster) client(n testNode, user string) *client.Client {
 	s.Helper()
 	return s.cl.ClientAs(s.certOf(user), n.index)
 }
@@ -156,7 +156,7 @@ type redisConn struct {
 // replyClosed stands for the reply if the node has closed the connection.
 const replyClosed = "(closed)"
 
-func (s *secured) redis(addr string, config *tls.Config) redisConn {
+func (s *securedCluster) redis(addr string, config *tls.Config) redisConn {
 	s.Helper()
 	conn, err := s.cl.Dial(s.Context(), "tcp", addr)
 	if err != nil {
@@ -173,7 +173,7 @@ func (s *secured) redis(addr string, config *tls.Config) redisConn {
 }
 
 func (c redisConn) send(command string) {
-	c.conn.SetDeadline(time.Now().Add(answerTimeout))
+	c.conn.SetDeadline(time.Now().Add(responseTimeout))
 	// If the write fails, the next read fails too.
 	io.WriteString(c.conn, command+"\r\n")
 }
@@ -212,7 +212,7 @@ func (c redisConn) next() string {
 
 // expect sends commands and checks their replies. In commandsAndReplies, each command is followed by the
 // expected beginning of its reply.
-func (s *secured) expect(conn redisConn, commandsAndReplies ...string) {
+func (s *securedCluster) expect(conn redisConn, commandsAndReplies ...string) {
 	s.Helper()
 	for i := 0; i < len(commandsAndReplies); i += 2 {
 		if got := conn.do(commandsAndReplies[i]); !strings.HasPrefix(got, commandsAndReplies[i+1]) {
@@ -222,7 +222,7 @@ func (s *secured) expect(conn redisConn, commandsAndReplies ...string) {
 }
 
 // browse sends a request such as "GET /" to the HTTP port. login is name:password, or empty.
-func (s *secured) browse(n testNode, config *tls.Config, request, login string) *http.Response {
+func (s *securedCluster) browse(n testNode, config *tls.Config, request, login string) *http.Response {
 	s.Helper()
 	method, path, _ := strings.Cut(request, " ")
 	r, err := http.NewRequestWithContext(s.Context(), method, "https://"+n.Addresses().HTTP+path, nil)

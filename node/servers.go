@@ -50,7 +50,7 @@ type servers struct {
 func (n *Node) startServers(limits clientLimits) error {
 	s := &n.servers
 	spare := semaphore.NewWeighted(int64(limits.spare))
-	grpcGate := &gate{Listener: n.listeners.grpc, portName: "gRPC", max: limits.grpc, spare: spare, servesNodes: true, logger: n.logger,
+	grpcGate := &gate{Listener: n.listeners.grpc, portName: "gRPC", connsMax: limits.grpc, spare: spare, servesNodes: true, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
 	s.guard = n.newGuard()
 	s.grpc = n.newGRPCServer(grpcGate)
@@ -67,7 +67,7 @@ func (n *Node) startServers(limits clientLimits) error {
 	flotillav1.RegisterAccessServer(s.grpc, s.guard)
 	flotillav1.RegisterMigrationServer(s.grpc, n.kv)
 	flotillav1.RegisterClosuresServer(s.grpc, n.closures)
-	n.kv.RegisterBackup(s.grpc, n.copies)
+	n.kv.RegisterBackup(s.grpc, n.backupSource)
 	n.pubsub.RegisterWith(s.grpc)
 	n.connector.Register(s.grpc)
 	flotillav1.RegisterTunnelsServer(s.grpc, &relay.Tunnels{Relay: n.connector.Relay, WindowBytes: n.clientWindowBytes(), TakeSocket: grpcGate.takeSocket})
@@ -102,10 +102,10 @@ func (n *Node) startServers(limits clientLimits) error {
 		return err
 	}
 	s.history = requests.NewHistory(func() requests.Counts { return s.resp.Requests().Plus(s.calls.counts()) })
-	httpGate := &gate{Listener: n.listeners.http, portName: "HTTP", max: limits.http, logger: n.logger,
+	httpGate := &gate{Listener: n.listeners.http, portName: "HTTP", connsMax: limits.http, logger: n.logger,
 		refusals: &n.vitals.connectionRefusals}
 	s.http = serveHTTP(n.security.httpListener(httpGate), n.metrics.registry, n,
-		httpOptions{pages: n.newPages(limits.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
+		httpOptions{pages: n.newConsole(limits.http), protect: n.protectPage, checkOpen: n.closures.checkOpen, pprof: n.options.Pprof}, n.logger)
 	if err := n.serveEtcd(limits.etcd, spare); err != nil {
 		return err
 	}

@@ -21,8 +21,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// shardWork is a workload for a cluster of three nodes with shardKeys keys.
-type shardWork struct {
+// shardWorkload is a workload for a cluster of three nodes with shardKeys keys.
+type shardWorkload struct {
 	name   string
 	rounds int
 	// ratioMax limits the ratio of allocations with 16,384 shards to those with 1,024.
@@ -33,7 +33,7 @@ type shardWork struct {
 
 const shardKeys = 100_000
 
-var shardWorks = []shardWork{
+var shardWorkloads = []shardWorkload{
 	{"2,000 SET of new keys", 50, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},
 	{"2,000 SET", 24, 1.1, func(b *shardBench) { b.pipelines(2000, b.set(0)) }},
 	{"2,000 GET", 50, 1.1, func(b *shardBench) { b.pipelines(2000, b.get) }},
@@ -43,7 +43,7 @@ var shardWorks = []shardWork{
 	{"idle for 10 s", 6, 2, func(*shardBench) { time.Sleep(10 * time.Second) }},
 	{"SCAN of all keys", 2, 1.5, func(b *shardBench) { b.scan("*", shardKeys) }},
 	{"SCAN of 11 keys", 10, 2, func(b *shardBench) { b.scan("key-9999*", 11) }},
-	{"DBSIZE", 10, 2, func(b *shardBench) { b.want(b.redis.DBSize(b.ctx).Val(), shardKeys) }},
+	{"DBSIZE", 10, 2, func(b *shardBench) { b.expectKeyCount(b.redis.DBSize(b.ctx).Val(), shardKeys) }},
 	{"Scan of all keys", 2, 1.25, func(b *shardBench) { b.list("", shardKeys) }},
 	{"start of a watch", 10, 12, func(b *shardBench) { b.watch().Close() }},
 	{"start of a watch with all keys", 2, 3, (*shardBench).watchWithState},
@@ -62,7 +62,7 @@ func TestLongManyShardsAreCheap(t *testing.T) {
 	defer clusters[0].stop()
 	defer clusters[1].stop()
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
-	for _, w := range shardWorks {
+	for _, w := range shardWorkloads {
 		var sums [2]shardCost
 		garbage := uint64(0)
 		for turn := 0; turn < 2*w.rounds && !t.Failed(); turn++ {
@@ -77,12 +77,12 @@ func TestLongManyShardsAreCheap(t *testing.T) {
 			sums[i].objects += cost.objects
 			garbage += cost.bytes
 		}
-		few, many, perRound := sums[0], sums[1], 1000/float64(w.rounds)
-		objects := float64(many.objects) / float64(few.objects)
-		t.Logf("%-30s CPU %5.1f and %5.1f ms, %5.2f times; objects %5.2f times", w.name, few.cpu.Seconds()*perRound,
-			many.cpu.Seconds()*perRound, float64(many.cpu)/float64(few.cpu), objects)
-		if objects > w.ratioMax {
-			t.Errorf("%s: %.2f times the objects, want at most %.2f", w.name, objects, w.ratioMax)
+		fewShards, manyShards, perRound := sums[0], sums[1], 1000/float64(w.rounds)
+		objectsRatio := float64(manyShards.objects) / float64(fewShards.objects)
+		t.Logf("%-30s CPU %5.1f and %5.1f ms, %5.2f times; objects %5.2f times", w.name, fewShards.cpu.Seconds()*perRound,
+			manyShards.cpu.Seconds()*perRound, float64(manyShards.cpu)/float64(fewShards.cpu), objectsRatio)
+		if objectsRatio > w.ratioMax {
+			t.Errorf("%s: %.2f times the objects, want at most %.2f", w.name, objectsRatio, w.ratioMax)
 		}
 	}
 }
@@ -95,13 +95,13 @@ type shardCost struct {
 
 // shardCluster runs one round at a time. Its virtual time stands still between rounds.
 type shardCluster struct {
-	works chan shardWork
+	workloads chan shardWorkload
 	// costs is closed when the cluster has stopped.
 	costs chan shardCost
 }
 
 func startShards(t *testing.T, shards int) *shardCluster {
-	works, costs := make(chan shardWork), make(chan shardCost)
+	workloads, costs := make(chan shardWorkload), make(chan shardCost)
 	// The label separates the clusters in -cpuprofile.
 	go pprof.Do(t.Context(), pprof.Labels("shards", fmt.Sprint(shards)), func(context.Context) {
 		defer close(costs)
@@ -109,27 +109,27 @@ func startShards(t *testing.T, shards int) *shardCluster {
 			aloneInWorld(t, func(t *testing.T, cl *world) {
 				n := cl.createClusterAs(3, cluster.Shape{Shards: shards, Groups: 4})[0]
 				b := &shardBench{T: t, ctx: t.Context(), cl: cl, client: n.client(), redis: n.redis()}
-				costs <- b.measure(shardWork{run: func(*shardBench) { time.Sleep(time.Minute) }})
-				for w := range works {
+				costs <- b.measure(shardWorkload{run: func(*shardBench) { time.Sleep(time.Minute) }})
+				for w := range workloads {
 					costs <- b.measure(w)
 				}
 			})
 		})
 	})
 	<-costs
-	return &shardCluster{works, costs}
+	return &shardCluster{workloads, costs}
 }
 
-func (c *shardCluster) do(w shardWork) shardCost {
+func (c *shardCluster) do(w shardWorkload) shardCost {
 	select {
-	case c.works <- w:
+	case c.workloads <- w:
 	case <-c.costs:
 	}
 	return <-c.costs
 }
 
 func (c *shardCluster) stop() {
-	close(c.works)
+	close(c.workloads)
 	<-c.costs
 }
 
@@ -139,11 +139,11 @@ type shardBench struct {
 	cl     *world
 	client *client.Client
 	redis  *redis.Client
-	// used counts the keys that nextKeys has returned.
-	used int
+	// usedKeys counts the keys that nextKeys has returned.
+	usedKeys int
 }
 
-func (b *shardBench) measure(w shardWork) shardCost {
+func (b *shardBench) measure(w shardWorkload) shardCost {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
 	cpu := cputime.Of(func() {
@@ -158,8 +158,8 @@ func (b *shardBench) measure(w shardWork) shardCost {
 func (b *shardBench) nextKeys(n int) []string {
 	keys := make([]string, n)
 	for i := range keys {
-		keys[i] = fmt.Sprint("key-", b.used%shardKeys)
-		b.used++
+		keys[i] = fmt.Sprint("key-", b.usedKeys%shardKeys)
+		b.usedKeys++
 	}
 	return keys
 }
@@ -170,7 +170,7 @@ func (b *shardBench) check(err error) {
 	}
 }
 
-func (b *shardBench) want(keys, want int64) {
+func (b *shardBench) expectKeyCount(keys, want int64) {
 	if b.Helper(); keys != want {
 		b.Errorf("%d keys, want %d", keys, want)
 	}
@@ -222,7 +222,7 @@ func (b *shardBench) scan(pattern string, want int64) {
 		found++
 	}
 	b.check(it.Err())
-	b.want(found, want)
+	b.expectKeyCount(found, want)
 }
 
 func (b *shardBench) list(prefix string, want int64) {
@@ -231,7 +231,7 @@ func (b *shardBench) list(prefix string, want int64) {
 		b.check(err)
 		found++
 	}
-	b.want(found, want)
+	b.expectKeyCount(found, want)
 }
 
 func (b *shardBench) watch(options ...client.WatchOption) *client.Watcher {
@@ -241,22 +241,22 @@ func (b *shardBench) watch(options ...client.WatchOption) *client.Watcher {
 func (b *shardBench) watchWithState() {
 	w, found := b.watch(client.WithState()), int64(0)
 	defer w.Close()
-	for left := len(b.client.Map().Shards); left > 0; {
+	for incompleteShards := len(b.client.Map().Shards); incompleteShards > 0; {
 		switch succeed(w.Next(b.ctx))(b.T).Kind {
 		case client.EventComplete:
-			left--
+			incompleteShards--
 		case client.EventPut:
 			found++
 		}
 	}
-	b.want(found, shardKeys)
+	b.expectKeyCount(found, shardKeys)
 }
 
 func (b *shardBench) putDuringMove() {
 	var puts sync.WaitGroup
-	moved := b.nextKeys(1)[0]
+	movedKey := b.nextKeys(1)[0]
 	puts.Go(func() { b.calls(1000, b.put) })
-	b.cl.MoveShardOf(moved)
+	b.cl.MoveShardOf(movedKey)
 	puts.Wait()
 }
 
@@ -265,11 +265,11 @@ func (b *shardBench) putDuringMove() {
 // keep sessions for. Run it with -v to see the figures.
 func TestLongSessionsOfManyShards(t *testing.T) {
 	clients := []int{8, 32, 128}
-	few, many := measureSessions(t, 1024, clients), measureSessions(t, 16_384, clients)
-	for i := range min(len(few), len(many)) {
-		ratio := float64(many[i].bytes) / float64(few[i].bytes)
-		t.Logf("%3d clients: %5d and %5d kB, %5.2f times; CPU %5.2f times", clients[i], few[i].bytes/1000,
-			many[i].bytes/1000, ratio, float64(many[i].cpu)/float64(few[i].cpu))
+	fewShards, manyShards := measureSessions(t, 1024, clients), measureSessions(t, 16_384, clients)
+	for i := range min(len(fewShards), len(manyShards)) {
+		ratio := float64(manyShards[i].bytes) / float64(fewShards[i].bytes)
+		t.Logf("%3d clients: %5d and %5d kB, %5.2f times; CPU %5.2f times", clients[i], fewShards[i].bytes/1000,
+			manyShards[i].bytes/1000, ratio, float64(manyShards[i].cpu)/float64(fewShards[i].cpu))
 		// A full session table would have a ratio of 1.9.
 		if clients[i] >= 128 && ratio > 1.6 {
 			t.Errorf("%d clients: %.2f times the bytes", clients[i], ratio)
@@ -287,10 +287,10 @@ type sessionCost struct {
 // 3,072 keys.
 func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCost) {
 	aloneInWorld(t, func(t *testing.T, cl *world) {
-		n, had := cl.createClusterAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
+		n, clientCount := cl.createClusterAs(1, cluster.Shape{Shards: shards, Groups: 1, Replicas: 1})[0], 0
 		for _, total := range clients {
 			var added []*shardBench
-			for ; had < total; had++ {
+			for ; clientCount < total; clientCount++ {
 				added = append(added, &shardBench{T: t, ctx: t.Context(), client: n.client()})
 			}
 			cpu := cputime.Of(func() {

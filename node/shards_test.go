@@ -31,7 +31,7 @@ func TestScansOfManyShardsWhileTheyMove(t *testing.T) {
 				distinct[key] = true
 			}
 			if len(found) != keys || len(distinct) != keys {
-				t.Errorf("%s finds %d keys, %d of them distinct", what, len(found), len(distinct))
+				t.Errorf("%s finds %d keys, %d of them distinct; want %d", what, len(found), len(distinct), keys)
 			}
 		}
 		scanFrom := func(cursor uint64, found []string) []string {

@@ -51,10 +51,10 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 			return nil
 		})
 		if downs := first.transport.Stats().PeerDowns + second.transport.Stats().PeerDowns; downs > 0 {
-			t.Errorf("the nodes took each other for down %d times", downs)
+			t.Errorf("the nodes considered each other down %d times", downs)
 		}
 		if got := second.host.Load().Stats().SnapshotsInstalled > 0; got != bySnapshot {
-			t.Errorf("a snapshot was installed: %t", got)
+			t.Errorf("a snapshot was installed: %t, want %t", got, bySnapshot)
 		}
 		if took := time.Since(began); took < seconds*time.Second {
 			t.Errorf("the copy took only %v, which is too fast for this test", took)
@@ -62,7 +62,7 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 	})
 }
 
-// Each page of the shard takes longer than the initial timeout of a pull, and clients write
+// Each part of the shard's copy takes longer than the initial timeout of a pull, and clients write
 // all the time.
 func TestAShardMovesOverASlowLink(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {

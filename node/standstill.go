@@ -1,9 +1,9 @@
 package node
 
-// standstill returns what the node waits for if a part of its host makes no progress, or "" if all
-// parts do. Node.waits must check it first, because other checks may depend on the stuck part and
+// standstillReason returns what the node waits for if a part of its host makes no progress, or "" if all
+// parts do. Node.waitReasons must check it first, because other checks may depend on the stuck part and
 // block.
-func (n *Node) standstill() string {
+func (n *Node) standstillReason() string {
 	host := n.host.Load()
 	if host == nil {
 		return ""

@@ -33,11 +33,11 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		// Callbacks must not block, so this one makes the worker hang.
 		stuck.host.Load().ReadIndex(group, multiraft.ReadOptions{}, func(raft.Index, error) { <-release })
 
-		wait.For(t, "it is noticed", func() bool { return stuck.standstill() != "" })
-		wait.For(t, "another leads", func() bool { id := leader(other); return id != 0 && id != stuck.id() })
+		wait.For(t, "the node notices the standstill", func() bool { return stuck.standstillReason() != "" })
+		wait.For(t, "another node leads the group", func() bool { id := leader(other); return id != 0 && id != stuck.id() })
 		status, body := stuck.get("/readyz")
 		if status != http.StatusServiceUnavailable || !strings.Contains(body, "to make progress") {
-			t.Errorf("/readyz answers %d: %s", status, body)
+			t.Errorf("/readyz returns %d, want 503 because of the standstill: %s", status, body)
 		}
 		if _, body := stuck.get("/metrics"); !strings.Contains(body, "flotilla_standstills_total 1") {
 			t.Errorf("no standstill in the metrics:\n%s", body)
@@ -49,7 +49,7 @@ func TestANodeSaysThatItStandsStill(t *testing.T) {
 		resume()
 		cl.Settle()
 		if id := ownDialer.Self(); id != stuck.id() {
-			t.Errorf("its own client takes the node for %d", id)
+			t.Errorf("after the standstill, the node's own client has the node ID %d, want %d", id, stuck.id())
 		}
 	})
 }

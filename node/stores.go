@@ -35,16 +35,16 @@ type stores struct {
 func (n *Node) openStores(filesMax int) error {
 	s := &n.stores
 	s.cache = n.options.Cache
-	keyCacheSize := 0 // Nodes that share a cache have the store's small default.
+	keyCacheSize := 0 // With a shared block cache, the key cache keeps the store's small default.
 	if s.cache == nil {
 		keyCacheSize = keyCacheBytes(n.budget)
 		s.cache = pebble.NewCache(int64(n.budget.BlockCache()))
 	} else {
 		s.cache.Ref()
 	}
-	disk := n.env.disk()
-	s.diskSpace = openDiskSpace(disk, n.options.DataDir, n.logger, n.metrics.registry)
-	fs := s.diskSpace.space.FS(disk)
+	baseFS := n.env.disk()
+	s.diskSpace = openDiskSpace(baseFS, n.options.DataDir, n.logger, n.metrics.registry)
+	fs := s.diskSpace.space.FS(baseFS)
 	s.logDamaged = make(chan struct{}, 1)
 	var err error
 	s.log, err = logstore.Open(logstore.Options{
@@ -92,9 +92,9 @@ func (n *Node) openStores(filesMax int) error {
 		return n.explainOpenError(err)
 	}
 	n.metrics.registry.MustRegister(storeCollector{s.states})
-	n.noteOldMarks()
-	n.noteMendedLog()
-	s.diskSpace.opened()
+	n.recordMissedFindings()
+	n.recordLogRepair()
+	s.diskSpace.storesOpened()
 	n.life.running.Go(n.watchDiskSpace)
 	go s.reclaim(n.life.ctx, n.logger)
 	return nil
@@ -119,7 +119,7 @@ func (s *stores) close() error {
 // the store is damaged, it says what to do.
 func (n *Node) explainOpenError(err error) error {
 	if errors.Is(err, raft.ErrNewerVersion) {
-		return n.explain(err)
+		return n.explainStoreError(err)
 	}
 	if errors.As(err, new(*logstore.DamagedError)) || errors.As(err, new(*statestore.DamagedError)) {
 		err = fmt.Errorf("%w. If other nodes have the data, run `flotilla node remove %s`, move the data directory away, "+
@@ -128,9 +128,9 @@ func (n *Node) explainOpenError(err error) error {
 	return datadir.WrapError(n.options.DataDir, err)
 }
 
-// explain adds the data dir to an error about damaged data, because Pebble names only a
+// explainStoreError adds the data dir to an error about damaged data, because Pebble names only a
 // file number. If the data needs a newer version, it says what to do.
-func (n *Node) explain(err error) error {
+func (n *Node) explainStoreError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNewerVersion):
 		return fmt.Errorf("data dir %s needs a newer version of flotilla: start that version again, the data is intact: %w", n.options.DataDir, err)

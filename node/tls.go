@@ -21,7 +21,8 @@ import (
 type security struct {
 	// files is nil without TLS.
 	files *tlsfiles.Files
-	// mismatch holds the warning of watchTrust, if there is one. The field is nil without TLS.
+	// mismatch points to the warning of watchTrust that other nodes reject the new TLS files, if there is one. The field
+	// is nil without TLS.
 	mismatch *atomic.Pointer[string]
 }
 
@@ -86,6 +87,7 @@ func (s security) respListener(inner net.Listener, password string) net.Listener
 	return s.files.Listener(inner, respClients(password))
 }
 
+// respClients returns whether clients of the RESP port need a certificate. They do unless there is a password.
 func respClients(password string) tlsfiles.ClientCertificates {
 	if password == "" {
 		return tlsfiles.Certified
@@ -94,7 +96,7 @@ func respClients(password string) tlsfiles.ClientCertificates {
 }
 
 // httpListener adds TLS to the HTTP port, if TLS is enabled. net/http recognises a
-// tls.Conn: it limits the handshake, and answers clients that do not use TLS.
+// tls.Conn: it limits the handshake, and sends an error to clients that do not use TLS.
 func (s security) httpListener(inner net.Listener) net.Listener {
 	if s.files == nil {
 		return inner

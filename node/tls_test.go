@@ -68,9 +68,9 @@ func (p testPort) probe(config *tls.Config) (string, error) {
 	if _, err := io.WriteString(conn, p.request); err != nil {
 		return "", err
 	}
-	answer := make([]byte, 64)
-	n, err := io.ReadAtLeast(conn, answer, len(p.wantText))
-	return string(answer[:n]), err
+	response := make([]byte, 64)
+	n, err := io.ReadAtLeast(conn, response, len(p.wantText))
+	return string(response[:n]), err
 }
 
 // Each port accepts the clients that it should, and no others.
@@ -88,7 +88,7 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 		client := func(pair tlstest.Pair) *tls.Config {
 			return &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{pair.TLS(t)}}
 		}
-		upTo := func(version uint16) *tls.Config {
+		withMaxVersion := func(version uint16) *tls.Config {
 			config := client(ca.Client(t))
 			config.MinVersion = tls.VersionTLS10
 			config.MaxVersion = version
@@ -109,15 +109,15 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 			{"of another CA", client(other.Client(t)), false, true},
 			{"for servers only", client(ca.Issue(t, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} })), false, true},
 			{"without certificate", &tls.Config{RootCAs: ca.Pool()}, false, true},
-			{"TLS 1.0", upTo(tls.VersionTLS10), false, false},
-			{"TLS 1.2", upTo(tls.VersionTLS12), false, false},
+			{"TLS 1.0", withMaxVersion(tls.VersionTLS10), false, false},
+			{"TLS 1.2", withMaxVersion(tls.VersionTLS12), false, false},
 			{"plain text", nil, false, false},
 		} {
 			for _, port := range portsOf(n, withPassword) {
-				answer, err := port.probe(caller.config)
-				isAccepted := err == nil && strings.Contains(answer, port.wantText)
+				response, err := port.probe(caller.config)
+				isAccepted := err == nil && strings.Contains(response, port.wantText)
 				if want := caller.validCert || caller.validTLS && !port.needsCert; isAccepted != want {
-					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, port.name, isAccepted, want, answer, err)
+					t.Errorf("%s at %s: let in %v, want %v (%q, %v)", caller.name, port.name, isAccepted, want, response, err)
 				}
 				if e, ok := err.(net.Error); ok && e.Timeout() {
 					t.Errorf("%s at %s: neither let in nor refused", caller.name, port.name)
@@ -139,11 +139,11 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 		good := &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		ports := portsOf(n, n)
 		ports = append(ports[:2], ports[3])
-		type stalled struct {
+		type stalledConn struct {
 			what string
 			conn net.Conn
 		}
-		var all []stalled
+		var all []stalledConn
 		for _, port := range ports {
 			for what, request := range map[string]string{"nothing": "", "half a hello": "\x16\x03\x01\x07\xd0\x01\x00\x07\xcc"} {
 				conn, err := cl.Dial(t.Context(), "tcp", port.addr)
@@ -152,12 +152,12 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 				}
 				defer conn.Close()
 				io.WriteString(conn, request)
-				all = append(all, stalled{port.name + ", " + what, conn})
+				all = append(all, stalledConn{port.name + ", " + what, conn})
 			}
 		}
 		for _, port := range ports {
-			if answer, err := port.probe(good); err != nil || !strings.Contains(answer, port.wantText) {
-				t.Errorf("%s, while others stall: %q, %v", port.name, answer, err)
+			if response, err := port.probe(good); err != nil || !strings.Contains(response, port.wantText) {
+				t.Errorf("%s, while others stall: got %q (%v), want the usual response", port.name, response, err)
 			}
 		}
 		for _, s := range all {
@@ -177,20 +177,20 @@ func TestTLSHandshakeThatStalls(t *testing.T) {
 // node, and refuses a node with the old files.
 func TestTLSCluster(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
+		oldCA, nextCA := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
 		files := make(map[int]tlsfiles.Paths)
 		cl.adjust = func(i int, o *Options) {
 			if _, written := files[i]; !written {
-				files[i] = tlsFiles(t, old, cl.Nodes[i].Host)
+				files[i] = tlsFiles(t, oldCA, cl.Nodes[i].Host)
 			}
 			o.TLS = files[i]
 		}
 		clientOf := func(ca *tlstest.CA) *tls.Config {
 			return &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		}
-		cl.TLS = clientOf(old)
+		cl.TLS = clientOf(oldCA)
 		nodes := cl.createCluster(3)
-		oldClient := cl.ClientAs(clientOf(old), 1)
+		oldClient := cl.ClientAs(clientOf(oldCA), 1)
 		if _, err := oldClient.Put(t.Context(), "k", []byte("1")); err != nil {
 			t.Fatal(err)
 		}
@@ -203,13 +203,13 @@ func TestTLSCluster(t *testing.T) {
 			}
 		}
 
-		anyCA := old.Pool()
-		anyCA.AppendCertsFromPEM(next.PEM)
+		anyCA := oldCA.Pool()
+		anyCA.AppendCertsFromPEM(nextCA.PEM)
 		watcher := &tls.Config{RootCAs: anyCA}
 		for i, step := range []struct {
 			signer  *tlstest.CA
 			trusted []*tlstest.CA
-		}{{old, []*tlstest.CA{old, next}}, {next, []*tlstest.CA{old, next}}, {next, []*tlstest.CA{next}}} {
+		}{{oldCA, []*tlstest.CA{oldCA, nextCA}}, {nextCA, []*tlstest.CA{oldCA, nextCA}}, {nextCA, []*tlstest.CA{nextCA}}} {
 			for j, n := range nodes {
 				pair := step.signer.Node(t, hostOf(n))
 				tlstest.Files(files[j]).Write(t, pair, step.trusted...)
@@ -219,21 +219,21 @@ func TestTLSCluster(t *testing.T) {
 				t.Fatalf("a client from before, at step %d: %v", i, err)
 			}
 		}
-		newClient := cl.ClientAs(clientOf(next), 0)
+		newClient := cl.ClientAs(clientOf(nextCA), 0)
 		if item, err := newClient.Get(t.Context(), "k"); err != nil || string(item.Value) != "2" {
-			t.Fatalf("with the new CA: %q, %v", item.Value, err)
+			t.Fatalf("with the new CA: got %q (%v), want 2", item.Value, err)
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		if _, err := cl.ClientAs(clientOf(old), 0).Get(shortCtx, "k"); err == nil {
+		if _, err := cl.ClientAs(clientOf(oldCA), 0).Get(shortCtx, "k"); err == nil {
 			t.Error("a client of the old CA is let in")
 		}
 
 		nodes[2].stop()
-		cl.TLS = clientOf(next)
+		cl.TLS = clientOf(nextCA)
 		cl.Start(2)
 		cl.Settle()
-		if _, err := cl.ClientAs(clientOf(next), 2).Put(t.Context(), "k", []byte("3")); err != nil {
+		if _, err := cl.ClientAs(clientOf(nextCA), 2).Put(t.Context(), "k", []byte("3")); err != nil {
 			t.Errorf("through the node that was started again: %v", err)
 		}
 

@@ -45,7 +45,7 @@ func (n *Node) findMismatch(ctx context.Context, m *shardmap.Map) string {
 			continue
 		}
 		// gRPC keeps only the text of a handshake's error.
-		if _, reason, failed := strings.Cut(status.Convert(n.connectAnew(ctx, peer.Addr)).Message(), "tls: "); failed {
+		if _, reason, isTLSError := strings.Cut(status.Convert(n.connectAnew(ctx, peer.Addr)).Message(), "tls: "); isTLSError {
 			return fmt.Sprintf("new TLS connections to %s fail (%s): put both the old and the new CA into --tls-ca "+
 				"on all nodes before you restart any", peer.Name, strings.TrimSuffix(reason, `"`))
 		}

@@ -12,9 +12,9 @@ import (
 
 func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
-		old, next := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
-		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, old, cl.Nodes[i].Host) }
-		cl.TLS = &tls.Config{RootCAs: old.Pool(), Certificates: []tls.Certificate{old.Client(t).TLS(t)}}
+		oldCA, nextCA := tlstest.NewCA(t, "old"), tlstest.NewCA(t, "next")
+		cl.adjust = func(i int, o *Options) { o.TLS = tlsFiles(t, oldCA, cl.Nodes[i].Host) }
+		cl.TLS = &tls.Config{RootCAs: oldCA.Pool(), Certificates: []tls.Certificate{oldCA.Client(t).TLS(t)}}
 		nodes := cl.createCluster(3)
 		step := func(what string, wantWarning bool, changed []testNode, signer *tlstest.CA, trusted ...*tlstest.CA) {
 			t.Helper()
@@ -24,13 +24,13 @@ func TestReplacingTheCAInTheWrongOrder(t *testing.T) {
 			time.Sleep(3 * trustCheckEvery)
 			warnings := succeed(nodes[0].ctrl.GetStatus(t.Context(), new(v1.GetStatusRequest)))(t).Warnings
 			if strings.Contains(strings.Join(warnings, " "), "new TLS connections") != wantWarning {
-				t.Errorf("%s: the warnings are %q", what, warnings)
+				t.Errorf("%s: the warnings are %q, want one about TLS to be present: %v", what, warnings, wantWarning)
 			}
 		}
-		step("a certificate that the node itself does not trust is ignored", false, nodes[:1], next, old)
-		step("a new certificate before the others trust it", true, nodes[:1], next, old, next)
-		step("all trust both", false, nodes[1:], old, old, next)
-		step("the old CA is removed too early", true, nodes[:1], next, next)
-		step("all have new certificates", false, nodes[1:], next, old, next)
+		step("a certificate that the node itself does not trust is ignored", false, nodes[:1], nextCA, oldCA)
+		step("a new certificate before the others trust it", true, nodes[:1], nextCA, oldCA, nextCA)
+		step("all trust both", false, nodes[1:], oldCA, oldCA, nextCA)
+		step("the old CA is removed too early", true, nodes[:1], nextCA, nextCA)
+		step("all have new certificates", false, nodes[1:], nextCA, oldCA, nextCA)
 	})
 }

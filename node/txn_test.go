@@ -100,16 +100,16 @@ func TestAllTouchOneKey(t *testing.T) {
 			}
 		}
 		// The home is the group that decides a transaction. Its other groups are participants.
-		for name, hot := range map[string]shardmap.ShardID{"at a participant": low, "at the home": high} {
-			other := low + high - hot
-			key, begun := "{"+keyIn(hot, 16)+"}hot", time.Now()
+		for name, hotShard := range map[string]shardmap.ShardID{"at a participant": low, "at the home": high} {
+			otherShard := low + high - hotShard
+			key, began := "{"+keyIn(hotShard, 16)+"}hot", time.Now()
 			var committed atomic.Int64
 			var callers sync.WaitGroup
 			for i := range 16 {
 				c := nodes[i%len(nodes)].client()
 				callers.Go(func() {
-					for time.Since(begun) < time.Second {
-						if _, err := c.Txn().Then(client.IncrOp(key, 1), client.IncrOp(fmt.Sprintf("{%s}%d", keyIn(other, 16), i), 1)).Commit(ctx); err != nil {
+					for time.Since(began) < time.Second {
+						if _, err := c.Txn().Then(client.IncrOp(key, 1), client.IncrOp(fmt.Sprintf("{%s}%d", keyIn(otherShard, 16), i), 1)).Commit(ctx); err != nil {
 							t.Errorf("%s: %v", name, err)
 							return
 						}
@@ -120,7 +120,7 @@ func TestAllTouchOneKey(t *testing.T) {
 			callers.Wait()
 			got, err := nodes[0].client().Get(ctx, key)
 			if err != nil && !errors.Is(err, client.ErrNotFound) || string(got.Value) != fmt.Sprint(committed.Load()) {
-				t.Errorf("%s: %d transactions were answered, the key has %q: %v", name, committed.Load(), got.Value, err)
+				t.Errorf("%s: %d transactions have committed, the key has %q: %v", name, committed.Load(), got.Value, err)
 			}
 		}
 	})

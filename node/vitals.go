@@ -36,10 +36,10 @@ type vitals struct {
 
 // vitalSample has the totals since the node's start.
 type vitalSample struct {
-	at       time.Time
-	cpu      time.Duration
-	resident uint64
-	totals   *flotillav1.RecentCounts
+	takenAt       time.Time
+	cpu           time.Duration
+	residentBytes uint64
+	totals        *flotillav1.RecentCounts
 }
 
 // measureVitals is called for each report of the node.
@@ -84,7 +84,7 @@ func (n *Node) totals() *flotillav1.RecentCounts {
 		SlowReadsAndWrites: readsAndWrites.Above(concern.SlowRequest),
 		MemoryRefusals:     uint64(n.admission.Stats().Refusals),
 		ConnectionRefusals: n.vitals.connectionRefusals.Load() + uint64(n.servers.resp.Stats().Rejected),
-		SpaceRefusals:      uint64(n.stores.diskSpace.refused.Load()),
+		SpaceRefusals:      uint64(n.stores.diskSpace.refusedWrites.Load()),
 		Syncs:              n.vitals.syncs.Load(),
 		SlowSyncs:          n.vitals.slowSyncs.Load(),
 		DamageFindings:     n.vitals.damageFindings.Load(),
@@ -108,18 +108,18 @@ func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, hasMemor
 	if !hasMemoryWaiters || v.noMemoryWaitAt.IsZero() {
 		v.noMemoryWaitAt = now
 	}
-	if len(v.samples) == 0 || now.Sub(v.samples[len(v.samples)-1].at) >= vitalsEvery {
+	if len(v.samples) == 0 || now.Sub(v.samples[len(v.samples)-1].takenAt) >= vitalsEvery {
 		user, system, _ := process.Usage()
-		v.samples = append(v.samples, vitalSample{at: now, cpu: user + system, resident: process.ResidentBytes(), totals: totals})
+		v.samples = append(v.samples, vitalSample{takenAt: now, cpu: user + system, residentBytes: process.ResidentBytes(), totals: totals})
 	}
-	for len(v.samples) > 1 && now.Sub(v.samples[1].at) >= concern.DamagePeriod {
+	for len(v.samples) > 1 && now.Sub(v.samples[1].takenAt) >= concern.DamagePeriod {
 		v.samples = v.samples[1:]
 	}
 	last := v.samples[len(v.samples)-1]
-	measured := &flotillav1.Vitals{MemoryBytes: last.resident, MemoryWaitMs: now.Sub(v.noMemoryWaitAt).Milliseconds(), Recent: v.recentLocked(now, totals)}
+	measured := &flotillav1.Vitals{MemoryBytes: last.residentBytes, MemoryWaitMs: now.Sub(v.noMemoryWaitAt).Milliseconds(), Recent: v.recentLocked(now, totals)}
 	if len(v.samples) > 1 {
 		before := v.samples[len(v.samples)-2]
-		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.at.Sub(before.at))
+		measured.BusyCores = float32(last.cpu-before.cpu) / float32(last.takenAt.Sub(before.takenAt))
 	}
 	return measured
 }
@@ -128,41 +128,41 @@ func (v *vitals) record(now time.Time, totals *flotillav1.RecentCounts, hasMemor
 func (v *vitals) recentLocked(now time.Time, t *flotillav1.RecentCounts) *flotillav1.RecentCounts {
 	totalsAgo := func(period time.Duration) *flotillav1.RecentCounts {
 		for _, s := range slices.Backward(v.samples) {
-			if now.Sub(s.at) >= period {
+			if now.Sub(s.takenAt) >= period {
 				return s.totals
 			}
 		}
 		return new(flotillav1.RecentCounts)
 	}
-	short, long := totalsAgo(concern.ShortPeriod), totalsAgo(concern.LongPeriod)
+	shortAgo, longAgo := totalsAgo(concern.ShortPeriod), totalsAgo(concern.LongPeriod)
 	increase := func(total, before uint64) uint64 { return total - min(total, before) } // CONFIG RESETSTAT lowers some totals.
 	slow := uint64(0)
 	if v.slowSpanLocked(now) >= slowSpanMin {
-		slow = increase(t.SlowReadsAndWrites, long.SlowReadsAndWrites)
+		slow = increase(t.SlowReadsAndWrites, longAgo.SlowReadsAndWrites)
 	}
 	return &flotillav1.RecentCounts{
-		Requests:           increase(t.Requests, short.Requests),
-		FailedRequests:     increase(t.FailedRequests, short.FailedRequests),
-		MemoryRefusals:     increase(t.MemoryRefusals, short.MemoryRefusals),
-		ConnectionRefusals: increase(t.ConnectionRefusals, short.ConnectionRefusals),
-		ReadsAndWrites:     increase(t.ReadsAndWrites, long.ReadsAndWrites),
+		Requests:           increase(t.Requests, shortAgo.Requests),
+		FailedRequests:     increase(t.FailedRequests, shortAgo.FailedRequests),
+		MemoryRefusals:     increase(t.MemoryRefusals, shortAgo.MemoryRefusals),
+		ConnectionRefusals: increase(t.ConnectionRefusals, shortAgo.ConnectionRefusals),
+		ReadsAndWrites:     increase(t.ReadsAndWrites, longAgo.ReadsAndWrites),
 		SlowReadsAndWrites: slow,
-		Syncs:              increase(t.Syncs, long.Syncs),
-		SlowSyncs:          increase(t.SlowSyncs, long.SlowSyncs),
-		BusyRefusals:       increase(t.BusyRefusals, long.BusyRefusals),
-		SpaceRefusals:      increase(t.SpaceRefusals, long.SpaceRefusals),
-		StoreStalledMs:     increase(t.StoreStalledMs, long.StoreStalledMs),
+		Syncs:              increase(t.Syncs, longAgo.Syncs),
+		SlowSyncs:          increase(t.SlowSyncs, longAgo.SlowSyncs),
+		BusyRefusals:       increase(t.BusyRefusals, longAgo.BusyRefusals),
+		SpaceRefusals:      increase(t.SpaceRefusals, longAgo.SpaceRefusals),
+		StoreStalledMs:     increase(t.StoreStalledMs, longAgo.StoreStalledMs),
 		Standstills:        increase(t.Standstills, totalsAgo(concern.StandstillPeriod).Standstills),
 		DamageFindings:     increase(t.DamageFindings, totalsAgo(concern.DamagePeriod).DamageFindings),
 	}
 }
 
-// slowSpanLocked returns the time between the first and the last slow request of their period.
+// slowSpanLocked returns the time between the first and the last slow request within concern.LongPeriod.
 func (v *vitals) slowSpanLocked(now time.Time) time.Duration {
 	var first, last time.Time
-	for i := len(v.samples) - 1; i > 0 && now.Sub(v.samples[i].at) < concern.LongPeriod; i-- {
+	for i := len(v.samples) - 1; i > 0 && now.Sub(v.samples[i].takenAt) < concern.LongPeriod; i-- {
 		if v.samples[i].totals.SlowReadsAndWrites > v.samples[i-1].totals.SlowReadsAndWrites {
-			first = v.samples[i].at
+			first = v.samples[i].takenAt
 			last = cmp.Or(last, first)
 		}
 	}

@@ -15,10 +15,10 @@ func TestVitalsCountForTheirPeriods(t *testing.T) {
 		last = v.record(time.Unix(int64(s), 0), totals, s > 7190)
 	}
 	if r := last.Recent; r.Requests != 120 || r.Syncs != 300 || r.Standstills != 900 || r.DamageFindings != 3600 || last.MemoryWaitMs != 10_000 {
-		t.Errorf("with one event a second, the vitals are %v", last)
+		t.Errorf("with one event a second, the vitals are %v, want the length of each period as its count, and a wait of 10 s", last)
 	}
 	if len(v.samples) > 361 {
-		t.Errorf("%d samples are kept", len(v.samples))
+		t.Errorf("%d samples are kept, want at most 361", len(v.samples))
 	}
 }
 

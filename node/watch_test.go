@@ -25,10 +25,10 @@ type watchState struct {
 
 	mu   sync.Mutex // guards the fields below
 	keys map[string]client.Event
-	// partial marks the shards whose keys are being listed after a reset.
-	partial map[int]bool
-	resets  int
-	events  int
+	// isListing marks the shards whose keys are being listed after a reset.
+	isListing map[int]bool
+	resets    int
+	events    int
 }
 
 // apply checks and applies an event. Each event must raise its counter by exactly one.
@@ -37,13 +37,13 @@ func (s *watchState) apply(e client.Event) error {
 	defer s.mu.Unlock()
 	s.events++
 	if e.Kind == client.EventComplete {
-		s.partial[e.Shard] = false
+		s.isListing[e.Shard] = false
 		return nil
 	}
 	if e.Kind == client.EventReset {
 		s.resets++
 		maps.DeleteFunc(s.keys, func(_ string, old client.Event) bool { return old.Shard == e.Shard })
-		s.partial[e.Shard] = true
+		s.isListing[e.Shard] = true
 		return nil
 	}
 	previous, known := s.keys[e.Key]
@@ -55,7 +55,7 @@ func (s *watchState) apply(e client.Event) error {
 		if newCount, _ := strconv.Atoi(string(e.Value)); newCount != oldCount+1 {
 			return fmt.Errorf("%s: %s went from %d to %d", s.name, e.Key, oldCount, newCount)
 		}
-	} else if !s.partial[e.Shard] && string(e.Value) != "1" {
+	} else if !s.isListing[e.Shard] && string(e.Value) != "1" {
 		return fmt.Errorf("%s: %s begins with %s", s.name, e.Key, e.Value)
 	}
 	s.keys[e.Key] = e
@@ -85,7 +85,7 @@ func followEvents(t *testing.T, w *client.Watcher, state *watchState, readers *s
 }
 
 func newWatchState(name string) *watchState {
-	return &watchState{name: name, keys: make(map[string]client.Event), partial: make(map[int]bool)}
+	return &watchState{name: name, keys: make(map[string]client.Event), isListing: make(map[int]bool)}
 }
 
 // TestWatchesGoOnWhereShardsMove moves shards and transfers leaderships under load. Watches
@@ -99,47 +99,47 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
 		ctx := t.Context()
-		keys := numbered("n:", 40)
+		keys := numberedKeys("n:", 40)
 		clients := []*client.Client{nodes[0].client(), nodes[1].client(), nodes[2].client()}
 		var readers sync.WaitGroup
 		done := make(chan struct{})
-		ofKey, ofPrefix, resumed := newWatchState("key"), newWatchState("prefix"), newWatchState("resumed")
+		keyState, prefixState, resumedState := newWatchState("key"), newWatchState("prefix"), newWatchState("resumed")
 		w, err := clients[0].Watch(ctx, keys[0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, ofKey, &readers, done)
+		followEvents(t, w, keyState, &readers, done)
 		w, err = clients[1].WatchPrefix(ctx, "n:")
 		if err != nil {
 			t.Fatal(err)
 		}
-		followEvents(t, w, ofPrefix, &readers, done)
+		followEvents(t, w, prefixState, &readers, done)
 		w, err = clients[2].WatchPrefix(ctx, "n:")
 		if err != nil {
 			t.Fatal(err)
 		}
-		readers.Go(func() { followAgain(t, clients, w, resumed, done) })
+		readers.Go(func() { followWithResumes(t, clients, w, resumedState, done) })
 
-		writers := increment(t, clients, keys, 8, 10*time.Millisecond)
+		writers := startIncrements(t, clients, keys, 8, 10*time.Millisecond)
 		ctrl := nodes[1].ctrl
 		const moves = 12
-		resets := map[*watchState]int{resumed: moves}
+		resetsAllowed := map[*watchState]int{resumedState: moves}
 		for i := range moves {
 			shard := uint64(i % 4)
 			sourceGroup := uint64(ctrl.Maps().Current().Shards[shard].Group)
 			// The groups are numbered from 2 to 5, so the target is another group.
-			order, err := ctrl.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: sourceGroup%4 + 2})
+			move, err := ctrl.MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: sourceGroup%4 + 2})
 			if err != nil {
 				t.Fatal(err)
 			}
 			// Change the target's leader during the move.
-			transfer(nodes, raft.GroupID(sourceGroup%4+2))
-			cl.WaitMove(order.MoveId)
+			transferLeadership(nodes, raft.GroupID(sourceGroup%4+2))
+			cl.WaitMove(move.MoveId)
 		}
 		writers.stop()
-		for _, f := range []*watchState{ofKey, ofPrefix, resumed} {
+		for _, f := range []*watchState{keyState, prefixState, resumedState} {
 			want := map[string]int{keys[0]: writers.acked[keys[0]]}
-			if f != ofKey {
+			if f != keyState {
 				want = writers.acked
 			}
 			awaitState(t, f, want)
@@ -149,7 +149,7 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 			defer f.mu.Unlock()
 			return uint64(f.events)
 		}
-		received := eventCount(ofKey) + eventCount(ofPrefix)
+		received := eventCount(keyState) + eventCount(prefixState)
 		var sum shardkv.Stats
 		for _, n := range nodes {
 			s := n.kv.Stats()
@@ -158,24 +158,24 @@ func TestWatchesGoOnWhereShardsMove(t *testing.T) {
 			sum.ShardsMoved += s.ShardsMoved
 		}
 		if sum.Watches == 0 || sum.WatchEvents < received || sum.ShardsMoved == 0 || sum.ShardsMoved > moves {
-			t.Errorf("the nodes have counted %+v", sum)
+			t.Errorf("the nodes have counted %+v, want watches, all received events, and up to one shard for each move", sum)
 		}
 		if _, page := nodes[0].get("/metrics"); !strings.Contains(page, "flotilla_watch_events_total") || !strings.Contains(page, "flotilla_shard_move_pause_seconds_count") {
 			t.Errorf("/metrics lacks series:\n%.2000s", page)
 		}
 		close(done)
 		readers.Wait()
-		for _, f := range []*watchState{ofKey, ofPrefix, resumed} {
+		for _, f := range []*watchState{keyState, prefixState, resumedState} {
 			t.Logf("%s: %d events", f.name, f.events)
-			if resetsMax := resets[f]; f.resets > resetsMax {
+			if resetsMax := resetsAllowed[f]; f.resets > resetsMax {
 				t.Errorf("%s: %d resets, at most %d", f.name, f.resets, resetsMax)
 			}
 		}
 	})
 }
 
-// transfer moves the leadership of a group to another member.
-func transfer(nodes []testNode, group raft.GroupID) {
+// transferLeadership moves the leadership of a group to another member.
+func transferLeadership(nodes []testNode, group raft.GroupID) {
 	members, _ := nodes[0].ctrl.Maps().Current().Group(group)
 	for _, n := range nodes {
 		host := n.host.Load()
@@ -194,11 +194,11 @@ func transfer(nodes []testNode, group raft.GroupID) {
 // awaitState waits until the state has the wanted values.
 func awaitState(t *testing.T, state *watchState, want map[string]int) {
 	t.Helper()
-	wait.NoError(t, func() error { return state.differs(want) })
+	wait.NoError(t, func() error { return state.checkValues(want) })
 }
 
-// differs returns an error unless the state has the wanted values.
-func (s *watchState) differs(want map[string]int) error {
+// checkValues returns an error unless the state has the wanted values.
+func (s *watchState) checkValues(want map[string]int) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for key, n := range want {
@@ -209,9 +209,9 @@ func (s *watchState) differs(want map[string]int) error {
 	return nil
 }
 
-// followAgain repeatedly closes a watch and resumes it from its token, each time with the
+// followWithResumes repeatedly closes a watch and resumes it from its token, each time with the
 // next client.
-func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, state *watchState, done <-chan struct{}) {
+func followWithResumes(t *testing.T, clients []*client.Client, w *client.Watcher, state *watchState, done <-chan struct{}) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	go func() { <-done; cancel() }()
@@ -234,7 +234,7 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, stat
 		token := w.Token()
 		w.Close()
 		if _, err := w.Next(ctx); !errors.Is(err, client.ErrClosed) {
-			t.Errorf("after Close: %v", err)
+			t.Errorf("after Close: got %v, want ErrClosed", err)
 		}
 		var err error
 		w, err = clients[i%len(clients)].WatchPrefix(ctx, "n:", client.FromToken(token))
@@ -253,11 +253,11 @@ func followAgain(t *testing.T, clients []*client.Client, w *client.Watcher, stat
 func TestWatchEventsAddUpToTheStateAcrossRestarts(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createCluster(3)
-		c, keys := cl.Client(), numbered("n:", 40)
+		c, keys := cl.Client(), numberedKeys("n:", 40)
 		var readers sync.WaitGroup
 		done := make(chan struct{})
 		state := newWatchState("prefix")
-		writers := increment(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
+		writers := startIncrements(t, []*client.Client{c}, keys, 8, 10*time.Millisecond)
 		w, err := c.WatchPrefix(t.Context(), "n:", client.WithState())
 		if err != nil {
 			t.Fatal(err)

@@ -111,13 +111,13 @@ func longContext(t *testing.T) context.Context {
 }
 
 // succeed is used as succeed(call())(t). That returns the call's result, or ends the test if the call has failed.
-func succeed[A any](a A, err error) func(*testing.T) A {
+func succeed[A any](result A, err error) func(*testing.T) A {
 	return func(t *testing.T) A {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
-		return a
+		return result
 	}
 }
 

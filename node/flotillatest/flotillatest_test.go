@@ -22,7 +22,7 @@ func TestThreeNodes(t *testing.T) {
 	defer cancel()
 	cluster.LoseNextAnswer()
 	if _, err := c.Incr(ctx, "n", 1); !errors.Is(err, client.ErrUnknownOutcome) {
-		t.Fatalf("with a lost answer: %v", err)
+		t.Fatalf("with a lost response: got %v, want ErrUnknownOutcome", err)
 	}
 	leader := cluster.LeaderOf("n")
 	cluster.Kill(leader)
@@ -56,7 +56,7 @@ func TestALockExpiresWhenTheClockJumps(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := c.TryLock(t.Context(), "job"); !errors.Is(err, client.ErrLocked) {
-		t.Errorf("TryLock: %v", err)
+		t.Errorf("TryLock of a held lock: got %v, want ErrLocked", err)
 	}
 	for holder, err := range c.WatchHolder(t.Context(), "job") {
 		if err != nil || holder.Token != lock.Token() {
@@ -84,7 +84,7 @@ func TestALockExpiresWhenTheClockJumps(t *testing.T) {
 	}
 	err = c.Update(t.Context(), func(tx *client.Tx) error { tx.Require(lock.Held()); tx.Delete("list"); return nil })
 	if !errors.Is(err, client.ErrConditionFailed) {
-		t.Errorf("Update of the former holder: %v", err)
+		t.Errorf("Update of the former holder: got %v, want ErrConditionFailed", err)
 	}
 	for item, err := range c.Scan(t.Context()) {
 		if err != nil || item.Type != client.TypeList {

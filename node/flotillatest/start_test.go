@@ -15,7 +15,7 @@ import (
 func TestStartWaitsLittle(t *testing.T) {
 	for nodes, limit := range map[int]time.Duration{1: 400 * time.Millisecond, 3: 750 * time.Millisecond} {
 		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-			// Real clusters do not use this option either.
+			// Real clusters do not set LeadersRest either, so the times here are like theirs.
 			c.LeadersRest = false
 			began := time.Now()
 			c.Found(nodes, shape)
@@ -38,7 +38,7 @@ func TestTheFirstGroupsAreSpread(t *testing.T) {
 			}
 		}
 		if len(used) < 2 {
-			t.Errorf("the groups are on the nodes %v", used)
+			t.Errorf("the groups are on the nodes %v, want at least two nodes", used)
 		}
 	})
 }

@@ -14,11 +14,11 @@ func TestAsAUser(t *testing.T) {
 	c := cluster.Client()
 	cluster.LoseNextAnswer()
 	if _, err := c.Put(t.Context(), "order:7", []byte("paid")); !errors.Is(err, client.ErrUnknownOutcome) {
-		t.Fatalf("with a lost answer: %v", err)
+		t.Fatalf("with a lost response: got %v, want ErrUnknownOutcome", err)
 	}
 	cluster.MoveShardOf("order:7")
 	cluster.Restart(0)
 	if item, err := c.Get(t.Context(), "order:7"); string(item.Value) != "paid" {
-		t.Fatalf("got %q, %v", item.Value, err)
+		t.Fatalf("after a move and a restart, got %q (%v), want paid", item.Value, err)
 	}
 }

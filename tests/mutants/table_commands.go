@@ -14,7 +14,7 @@ func commandMutants() []*mutant {
 		{
 			name:    "ready-before-caught-up",
 			breaks:  "a restarted node is ready only when it has caught up",
-			changes: in("node/host.go", "\t\tn.replays.resume(record.ID)\n", ""),
+			changes: in("node/host.go", "\t\tn.replays.addExisting(record.ID)\n", ""),
 			killers: by("./node", "TestReadyMeansCaughtUp"),
 		},
 		{

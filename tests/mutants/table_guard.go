@@ -73,7 +73,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-anybody-names-an-author",
 			breaks:  "only nodes name the author of an order",
-			changes: in("node/internal/guard/caller.go", "len(c.author) == 1 && c.identity().isNode", "len(c.author) == 1"),
+			changes: in("node/internal/guard/caller.go", "len(c.onBehalfOf) == 1 && c.identity().isNode", "len(c.onBehalfOf) == 1"),
 			killers: by(guard, "TestOnlyNodesNameAnAuthor"),
 		},
 		{
@@ -85,7 +85,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-calls-are-not-checked",
 			breaks:  "each call is checked",
-			changes: in("node/internal/guard/guard.go", "if err := c.admit(request); err != nil {", "if err := c.admit(request); false {"),
+			changes: in("node/internal/guard/guard.go", "if err := c.authorize(request); err != nil {", "if err := c.authorize(request); false {"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -121,7 +121,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-stream-ignores-its-request",
 			breaks:  "a stream is checked again when its request is known",
-			changes: in("node/internal/guard/guard.go", "\t\ts.admitted.Store(nil)\n", ""),
+			changes: in("node/internal/guard/guard.go", "\t\ts.authorizedAs.Store(nil)\n", ""),
 			killers: by(guard, "TestStreamsAreCheckedAgain"),
 		},
 		{
@@ -139,13 +139,13 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-node-registers-any-host",
 			breaks:  "a node may register another host only when it forwards that host's call",
-			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.author) == 0 || ", ""),
+			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.onBehalfOf) == 0 || ", ""),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
 			name:    "guard-registration-is-not-passed-on",
 			breaks:  "a node may forward the registration of another",
-			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.author) == 0 ||", "id.isNode ||"),
+			changes: in("node/internal/guard/guard.go", "id.isNode && len(c.onBehalfOf) == 0 ||", "id.isNode ||"),
 			killers: by(guard, "TestRightsToRegisterAHost"),
 		},
 		{
@@ -205,7 +205,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-call-waits-for-the-map",
 			breaks:  "a node without a map forwards no call",
-			changes: in("node/internal/guard/guard.go", "if needsUsers(info.FullMethod, request) {", "if false {"),
+			changes: in("node/internal/guard/guard.go", "if requiresKnownUsers(info.FullMethod, request) {", "if false {"),
 			killers: by(guard, "TestANodeWithoutAMapPassesNothingOn"),
 		},
 		{

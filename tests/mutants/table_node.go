@@ -154,7 +154,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "clock-that-jumped-trusted-at-once",
 			breaks:  "no key expires because a clock is ahead for a short time",
-			changes: in("node/clockfilter.go", "if ahead <= clockJump || hasReturned || uptime < clockSettles {", "if hasReturned || true {"),
+			changes: in("node/clockfilter.go", "if ahead <= clockJumpMin || hasReturned || uptime < clockSettleTime {", "if hasReturned || true {"),
 			killers: by("./node", "TestClockFilter"),
 		},
 		{
@@ -232,7 +232,7 @@ func nodeMutants() []*mutant {
 		{
 			name:    "gone-believed-from-an-old-map",
 			breaks:  "a replica is deleted only if its own log or a linearizable read of the config group says so",
-			changes: in("node/follow.go", "if err != nil || !answer.Removed {", "if err != nil || !answer.Removed && false {"),
+			changes: in("node/follow.go", "if err != nil || !response.Removed {", "if err != nil || !response.Removed && false {"),
 			killers: by("./node", "TestAnOldMapRemovesNothing"),
 		},
 		{

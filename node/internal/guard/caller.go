@@ -27,7 +27,7 @@ type caller struct {
 	login      *login
 	claimsNode bool
 	// author has the values of access.NameHeader, with which a node names the user on whose behalf it calls.
-	author []string
+	onBehalfOf []string
 
 	lastIdentity atomic.Pointer[identity]
 }
@@ -44,7 +44,7 @@ type identity struct {
 }
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
-	c := &caller{guard: g, method: method, claimsNode: wire.FromNode(ctx), author: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
+	c := &caller{guard: g, method: method, claimsNode: wire.FromNode(ctx), onBehalfOf: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
 	c.login = loginOf(ctx)
 	if sender, ok := peer.FromContext(ctx); ok {
 		c.addr = sender.Addr.String()
@@ -134,13 +134,13 @@ func (c *caller) User() *access.User { return c.identity().user }
 
 // Name implements access.Caller.
 func (c *caller) Name() string {
-	if len(c.author) == 1 && c.identity().isNode {
-		return c.author[0]
+	if len(c.onBehalfOf) == 1 && c.identity().isNode {
+		return c.onBehalfOf[0]
 	}
 	return c.userName()
 }
 
-// Refused implements access.Caller.
+// Refused logs a refusal of this caller. It implements access.Caller.
 func (c *caller) Refused(r *access.Refusal) {
 	c.guard.options.Users.Log.Add(r, access.AtGRPC, "addr="+c.addr+" user="+c.userName()+" cmd="+c.method)
 }

@@ -33,12 +33,12 @@ type clientKey struct{ Door, Name, Host string }
 // client is a caller that is not a node.
 type client struct {
 	clientKey
-	Needs []need
+	Needs []permission
 	Last  time.Time
 }
 
-// clients is the list of recent clients.
-type clients struct {
+// clientList is the list of recent clients.
+type clientList struct {
 	mu    sync.Mutex
 	since time.Time
 	byKey map[clientKey]client
@@ -46,11 +46,13 @@ type clients struct {
 	changed bool
 }
 
-func newClients() *clients { return &clients{since: time.Now(), byKey: make(map[clientKey]client)} }
+func newClients() *clientList {
+	return &clientList{since: time.Now(), byKey: make(map[clientKey]client)}
+}
 
 // noteCall records that a client has made a call that needs the given permission. It does nothing if that
 // permission is empty.
-func (l *clients) noteCall(port, name, addr string, needed need) {
+func (l *clientList) noteCall(port, name, addr string, needed permission) {
 	if needed == "" {
 		return
 	}
@@ -78,13 +80,13 @@ func (g *Guard) SawUnnamed(certificateName string, from net.Addr) {
 	}
 }
 
-// record is the stored form of clients.
-type record struct {
+// clientsRecord is the stored form of a clientList.
+type clientsRecord struct {
 	Since   time.Time
 	Clients []client
 }
 
-func (l *clients) record() record {
+func (l *clientList) snapshot() clientsRecord {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	oldest := time.Now().Add(-clientsKept)
@@ -92,7 +94,7 @@ func (l *clients) record() record {
 	if l.since.Before(oldest) {
 		l.since = oldest
 	}
-	return record{l.since, slices.Collect(maps.Values(l.byKey))}
+	return clientsRecord{l.since, slices.Collect(maps.Values(l.byKey))}
 }
 
 // EncodeClients encodes the list of recent clients, to be persisted. It returns nil if nothing has changed since the
@@ -106,13 +108,13 @@ func (g *Guard) EncodeClients() []byte {
 		return nil
 	}
 	// Marshal cannot fail for these field types.
-	encoded, _ := json.Marshal(g.clients.record())
+	encoded, _ := json.Marshal(g.clients.snapshot())
 	return encoded
 }
 
 // DecodeClients loads a list that EncodeClients has returned. It must be called before the first call arrives.
 func (g *Guard) DecodeClients(encoded []byte) error {
-	var r record
+	var r clientsRecord
 	if err := json.Unmarshal(encoded, &r); err != nil {
 		return err
 	}
@@ -147,10 +149,10 @@ func problemOf(t *access.Table, c *flotillav1.SeenClient) string {
 		return fmt.Sprintf("there is no user %q", c.Name)
 	}
 	for _, n := range c.Needs {
-		if !slices.Contains(knownNeeds, need(n)) {
+		if !slices.Contains(knownNeeds, permission(n)) {
 			continue
 		}
-		if r := permit(u, need(n), "one of its calls"); r != nil {
+		if r := checkPermission(u, permission(n), "one of its calls"); r != nil {
 			return r.Explain()
 		}
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// verdicts returns the problem of each recorded client, by its protocol and name.
-func (w *world) verdicts() map[string]string {
+// clientProblems returns the problem of each recorded client, by its protocol and name.
+func (w *world) clientProblems() map[string]string {
 	record, _ := w.GetAccessRecord(w.t.Context(), &v1.GetAccessRecordRequest{Clients: true})
 	all := make(map[string]string)
 	for _, c := range record.Clients {
@@ -23,7 +23,7 @@ func (w *world) verdicts() map[string]string {
 }
 
 func TestVerdictsOnClients(t *testing.T) {
-	w := withUsers(t, false)
+	w := newWorldWithUsers(t, false)
 	for _, name := range []string{"x", "default", "viewer", "later", "later-off"} {
 		w.call(callFrom(userCert(name)), v1.Cluster_GetStatus_FullMethodName, nil)
 	}
@@ -40,10 +40,10 @@ func TestVerdictsOnClients(t *testing.T) {
 	w.call(callFrom(serverCert("n1.test")), v1.Migration_Pull_FullMethodName, nil)
 	w.call(callFrom(serverCert("n2.test"), nodeHeaders...), v1.Cluster_Register_FullMethodName, new(v1.RegisterRequest))
 
-	w.set("reader", "on ~* +get")
-	w.set("later", "on ~* +get")
-	w.set("later-off", "off ~* &* +@all")
-	w.set("impostor", "on ~* &* +@all")
+	w.setUser("reader", "on ~* +get")
+	w.setUser("later", "on ~* +get")
+	w.setUser("later-off", "off ~* &* +@all")
+	w.setUser("impostor", "on ~* &* +@all")
 	want := map[string]string{
 		"grpc x":         `there is no user "x"`,
 		"grpc default":   `there is no user "default"`,
@@ -55,8 +55,8 @@ func TestVerdictsOnClients(t *testing.T) {
 		"redis x":        `it gives no password, and there is no user "x" for its certificate`,
 		"redis app":      "",
 	}
-	if got := w.verdicts(); !maps.Equal(got, want) {
-		t.Errorf("the verdicts are\n%q, want\n%q", got, want)
+	if got := w.clientProblems(); !maps.Equal(got, want) {
+		t.Errorf("the problems are\n%q, want\n%q", got, want)
 	}
 
 	encoded := w.EncodeClients()
@@ -67,46 +67,46 @@ func TestVerdictsOnClients(t *testing.T) {
 	if err := w.DecodeClients(encoded); err != nil {
 		t.Fatal(err)
 	}
-	if got := w.verdicts(); !maps.Equal(got, want) {
-		t.Errorf("after a restart the verdicts are\n%q, want\n%q", got, want)
+	if got := w.clientProblems(); !maps.Equal(got, want) {
+		t.Errorf("after a restart the problems are\n%q, want\n%q", got, want)
 	}
 
-	w.set("default", "on nopass")
-	if got := w.verdicts()["redis x"]; got != "" {
-		t.Errorf("an operator has opened default, but %s", got)
+	w.setUser("default", "on nopass")
+	if got := w.clientProblems()["redis x"]; got != "" {
+		t.Errorf("an operator has opened default, but a client without a password has the problem: %s", got)
 	}
-	w.set("default", "on >password")
-	if w.verdicts()["redis x"] == "" {
+	w.setUser("default", "on >password")
+	if w.clientProblems()["redis x"] == "" {
 		t.Error("default has a password, but a client without one has no problem")
 	}
 }
 
 func TestTheRecordOfClientsIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
-		w := withUsers(t, false)
+		w := newWorldWithUsers(t, false)
 		for i := range clientsMax + 1 {
 			w.SawUnnamed(fmt.Sprint(i), clientAddr)
 			time.Sleep(time.Second)
 		}
-		all := w.verdicts()
+		all := w.clientProblems()
 		if _, hasOldest := all["redis 0"]; hasOldest || len(all) != clientsMax {
 			t.Errorf("%d clients are recorded, the oldest among them: %v", len(all), hasOldest)
 		}
 		time.Sleep(clientsKept)
-		if all := w.verdicts(); len(all) > 0 {
+		if all := w.clientProblems(); len(all) > 0 {
 			t.Errorf("%d clients are left after a week", len(all))
 		}
 	})
 }
 
 func TestWarnings(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	if all := w.warnings(); len(all) > 0 {
 		t.Errorf("nothing is open, but: %q", all)
 	}
-	w.set("open", "on nopass")
+	w.setUser("open", "on nopass")
 	w.options.RedisPasswords = access.HashGiven("secret", "")
-	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, withUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
+	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, newWorldWithUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
 		for _, word := range words {
 			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {
 				t.Errorf("none of the warnings %q has %q", all, word)

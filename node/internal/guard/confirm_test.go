@@ -15,7 +15,7 @@ import (
 // TestOnlyClientsWaitForTheUsers checks that calls of nodes do not wait for the list of
 // users. A starting node needs those calls to get the list.
 func TestOnlyClientsWaitForTheUsers(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	w.options.Users.Hold()
 	canceled := func(ctx context.Context) context.Context {
 		ctx, cancel := context.WithCancel(ctx)
@@ -23,21 +23,21 @@ func TestOnlyClientsWaitForTheUsers(t *testing.T) {
 		return ctx
 	}
 	if err := w.call(canceled(callFrom(userCert("app"))), v1.KV_Do_FullMethodName, nil); status.Code(err) != codes.Canceled {
-		t.Errorf("a client gets %v", err)
+		t.Errorf("a client gets %v, want it to wait until it is canceled", err)
 	}
-	if got := w.rights(canceled(callFrom(serverCert("n1.test")))); got != everything {
-		t.Errorf("a node may %q", got)
+	if got := w.allowedCalls(canceled(callFrom(serverCert("n1.test")))); got != allCalls {
+		t.Errorf("a node may make the calls %q, want all", got)
 	}
 	w.options.Users.EndHold()
-	if got := w.rights(callFrom(userCert("viewer"))); got != "status" {
-		t.Errorf("afterwards a client may %q", got)
+	if got := w.allowedCalls(callFrom(userCert("viewer"))); got != "status" {
+		t.Errorf("afterwards a client may make the calls %q, want status", got)
 	}
 }
 
 // TestSuspendedUsers checks that suspended users have no rights, even in calls that are
 // under way, and even if the users change meanwhile.
 func TestSuspendedUsers(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	ongoingCall := w.newCaller(callFrom(userCert("viewer")), v1.Cluster_GetStatus_FullMethodName)
 	for _, step := range []struct {
 		change  func()
@@ -49,8 +49,8 @@ func TestSuspendedUsers(t *testing.T) {
 		{func() { w.options.Users.Suspend(false) }, true},
 	} {
 		step.change()
-		if err := ongoingCall.admit(nil); (err == nil) != step.allowed || w.rights(callFrom(userCert("admin"))) != "status" {
-			t.Errorf("a restricted user gets %v, and an unrestricted one may %q", err, w.rights(callFrom(userCert("admin"))))
+		if err := ongoingCall.authorize(nil); (err == nil) != step.allowed || w.allowedCalls(callFrom(userCert("admin"))) != "status" {
+			t.Errorf("a restricted user gets %v, and an unrestricted one may make the calls %q; want allowed to be %v, and status", err, w.allowedCalls(callFrom(userCert("admin"))), step.allowed)
 		}
 	}
 }
@@ -59,6 +59,6 @@ func TestOutdatedNodes(t *testing.T) {
 	nodes := []shardmap.Node{{Name: "old"}, {Name: "silent"}, {Name: "earlier release"}, {Name: "new"}}
 	got := outdatedNodes(nodes, []*v1.AccessRecord{{UsersRevision: 5}, nil, {}, {UsersRevision: 9}})
 	if !slices.Equal(got, []string{"old"}) {
-		t.Errorf("outdated are %q", got)
+		t.Errorf("the outdated nodes are %q, want only old", got)
 	}
 }

@@ -50,7 +50,7 @@ type Guard struct {
 	flotillav1.UnimplementedAccessServer
 
 	options Options
-	clients *clients
+	clients *clientList
 	// lastRestore is the last restore that noteRestore has reported.
 	lastRestore atomic.Pointer[notedRestore]
 }
@@ -86,7 +86,7 @@ func (g *Guard) Allows(ctx context.Context, method string) bool {
 }
 
 func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
-	if needsUsers(info.FullMethod, request) {
+	if requiresKnownUsers(info.FullMethod, request) {
 		if err := g.checkUsersKnown(ctx); err != nil {
 			return nil, err
 		}
@@ -95,7 +95,7 @@ func (g *Guard) unary(ctx context.Context, request any, info *grpc.UnaryServerIn
 	if err := c.awaitUsers(ctx); err != nil {
 		return nil, err
 	}
-	if err := c.admit(request); err != nil {
+	if err := c.authorize(request); err != nil {
 		return nil, err
 	}
 	response, err := handle(access.WithCaller(ctx, c), request)
@@ -148,8 +148,8 @@ func (c *caller) awaitUsers(ctx context.Context) error {
 	}
 }
 
-// admit checks a call, and records it.
-func (c *caller) admit(request any) error {
+// authorize returns an error if the caller may not make a call. It also updates the list of recent clients.
+func (c *caller) authorize(request any) error {
 	id := c.identity()
 	needed := needOf(c.method, request)
 	r, reason := c.refusal(id, needed, request)
@@ -167,15 +167,15 @@ func (c *caller) admit(request any) error {
 
 // needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
 // user.
-func (c *caller) needToRecord(id *identity, needed need) need {
+func (c *caller) needToRecord(id *identity, needed permission) permission {
 	if id.unknownCert && c.isServer() && c.claimsNode {
 		return ""
 	}
 	return needed
 }
 
-// refusal returns why the caller may not make a call; nil if it may.
-func (c *caller) refusal(id *identity, needed need, request any) (r *access.Refusal, reason string) {
+// refusal returns why the caller may not make a call. It returns nil if the call is allowed.
+func (c *caller) refusal(id *identity, needed permission, request any) (r *access.Refusal, reason string) {
 	name := c.userName()
 	switch register, isRegister := request.(*flotillav1.RegisterRequest); {
 	case needed == "":
@@ -183,7 +183,7 @@ func (c *caller) refusal(id *identity, needed need, request any) (r *access.Refu
 		return r, "nobody may call " + c.method
 	case needed == needNothing, needed == needKeys, id.user == nil && !isRegister:
 		return nil, ""
-	case isRegister && c.certificate != nil && c.guard.options.Users.Table().Enforced && (id.isNode && len(c.author) == 0 || id.unknownCert && c.isServer()):
+	case isRegister && c.certificate != nil && c.guard.options.Users.Table().Enforced && (id.isNode && len(c.onBehalfOf) == 0 || id.unknownCert && c.isServer()):
 		if c.certMatchesHost(register.Addr) {
 			return nil, ""
 		}
@@ -194,16 +194,16 @@ func (c *caller) refusal(id *identity, needed need, request any) (r *access.Refu
 		// Without TLS a refusal would be pointless, because the caller could claim to be a node.
 		return nil, ""
 	}
-	r = permit(id.user, needed, c.method)
+	r = checkPermission(id.user, needed, c.method)
 	if r != nil {
 		reason = r.Explain()
 	}
 	return r, reason
 }
 
-// permit returns a refusal if the user lacks the needed permission, and nil otherwise. callName describes
+// checkPermission returns a refusal if the user lacks the needed permission, and nil otherwise. callName describes
 // the call in the refusal.
-func permit(u *access.User, needed need, callName string) *access.Refusal {
+func checkPermission(u *access.User, needed permission, callName string) *access.Refusal {
 	switch {
 	case !u.On:
 		return u.RefuseOff(callName)
@@ -225,8 +225,8 @@ type guardedStream struct {
 
 	// request is the client's only request if hasOneRequest is true. It is set before any message is sent.
 	request any
-	// admitted is the caller's identity at the last successful check, or nil if a check is due.
-	admitted atomic.Pointer[identity]
+	// authorizedAs is the caller's identity at the last successful check, or nil if a check is due.
+	authorizedAs atomic.Pointer[identity]
 	// recordedMinute is the Unix time, in minutes, at which the stream was last recorded in the list of clients.
 	recordedMinute atomic.Int64
 }
@@ -236,18 +236,18 @@ func (s *guardedStream) Context() context.Context { return s.ctx }
 
 func (s *guardedStream) check() error {
 	current := s.caller.identity()
-	if current == s.admitted.Load() && (current.isNode || !s.isDue()) {
+	if current == s.authorizedAs.Load() && (current.isNode || !s.isRecordDue()) {
 		return nil
 	}
-	if err := s.caller.admit(s.request); err != nil {
+	if err := s.caller.authorize(s.request); err != nil {
 		return err
 	}
-	s.admitted.Store(current)
+	s.authorizedAs.Store(current)
 	return nil
 }
 
-// isDue reports whether the stream should be recorded as active again. It returns true once a minute.
-func (s *guardedStream) isDue() bool {
+// isRecordDue reports whether the stream should be recorded as active again. It returns true once a minute.
+func (s *guardedStream) isRecordDue() bool {
 	minute := time.Now().Unix() / 60
 	return s.recordedMinute.Swap(minute) != minute
 }
@@ -259,7 +259,7 @@ func (s *guardedStream) RecvMsg(m any) error {
 	}
 	if s.hasOneRequest {
 		s.request = m
-		s.admitted.Store(nil)
+		s.authorizedAs.Store(nil)
 	}
 	return s.check()
 }

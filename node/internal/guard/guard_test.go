@@ -31,9 +31,9 @@ import (
 // world is a guard with a fake cluster. It implements Cluster.
 type world struct {
 	*Guard
-	t     *testing.T
-	m     shardmap.Map
-	moved []string
+	t          *testing.T
+	shardMap   shardmap.Map
+	movedAddrs []string
 	// changes counts the changes that have reached the controller.
 	changes int
 }
@@ -42,19 +42,19 @@ var errNoMap = status.Error(codes.Unavailable, "no map")
 
 // newWorld returns a guard without a map.
 func newWorld(t *testing.T, hasTLS bool) *world {
-	w := &world{t: t, m: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
-	w.Guard = New(Options{Users: access.NewUsers(), TLS: hasTLS, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.moved }})
+	w := &world{t: t, shardMap: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
+	w.Guard = New(Options{Users: access.NewUsers(), TLS: hasTLS, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.movedAddrs }})
 	return w
 }
 
-// withUsers returns a guard with TLS and the usual users.
-func withUsers(t *testing.T, enforced bool) *world {
+// newWorldWithUsers returns a guard with TLS and the usual users.
+func newWorldWithUsers(t *testing.T, enforced bool) *world {
 	w := newWorld(t, true)
-	w.m.Access.Enforced = enforced
-	w.set("admin", "on >admin-pw ~* &* +@all")
-	w.set("off", "off >off-pw ~* &* +@all")
-	w.set("app", "on >app-pw ~app:* +get")
-	w.set("viewer", "on >viewer-pw +flotilla|status")
+	w.shardMap.Access.Enforced = enforced
+	w.setUser("admin", "on >admin-pw ~* &* +@all")
+	w.setUser("off", "off >off-pw ~* &* +@all")
+	w.setUser("app", "on >app-pw ~app:* +get")
+	w.setUser("viewer", "on >viewer-pw +flotilla|status")
 	return w
 }
 
@@ -76,23 +76,23 @@ func (w *world) ChangeAccess(context.Context, *v1.ChangeAccessRequest) (*v1.Chan
 
 func (w *world) Conns(raft.NodeID) []grpc.ClientConnInterface { return nil }
 
-// publish makes w.m the latest map.
+// publish makes w.shardMap the latest map.
 func (w *world) publish() {
-	w.m.Revision++
-	w.m.Access.Revision++
-	m := w.m
+	w.shardMap.Revision++
+	w.shardMap.Access.Revision++
+	m := w.shardMap
 	w.options.Users.Follow(&m)
 }
 
-// set replaces the rules of a user.
-func (w *world) set(name, rules string) {
+// setUser replaces the rules of a user.
+func (w *world) setUser(name, rules string) {
 	w.t.Helper()
 	stored, err := access.Edit(name, "", strings.Fields(rules))
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	// If two users have the same name, the later one wins.
-	w.m.Access.Users = append(w.m.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: w.m.Revision + 1})
+	w.shardMap.Access.Users = append(w.shardMap.Access.Users, shardmap.User{Name: name, Rules: stored, Revision: w.shardMap.Revision + 1})
 	w.publish()
 }
 
@@ -138,8 +138,8 @@ func (w *world) allows(ctx context.Context, method string, request any) bool {
 	return err == nil
 }
 
-// rights lists which of three sample calls a caller may make.
-func (w *world) rights(ctx context.Context) string {
+// allowedCalls lists which of three sample calls a caller may make.
+func (w *world) allowedCalls(ctx context.Context) string {
 	var allowed []string
 	for _, call := range [][2]string{{"join", v1.Founding_MayFound_FullMethodName}, {"node", v1.Migration_Pull_FullMethodName}, {"status", v1.Cluster_GetStatus_FullMethodName}} {
 		if w.allows(ctx, call[1], nil) {
@@ -149,45 +149,45 @@ func (w *world) rights(ctx context.Context) string {
 	return strings.Join(allowed, " ")
 }
 
-const everything = "join node status"
+const allCalls = "join node status"
 
 func TestCallsAllowedForEachKindOfCaller(t *testing.T) {
 	for _, test := range []struct {
-		who string
-		ctx context.Context
+		caller string
+		ctx    context.Context
 		// beforeEnforcing and afterEnforcing are the allowed calls before and after rights are enforced.
 		beforeEnforcing, afterEnforcing string
 	}{
-		{"a node", callFrom(serverCert("n1.test")), everything, everything},
-		{"a node whose certificate is for any use", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageAny)), everything, everything},
-		{"a node whose certificate names no use", callFrom(certificateFor("x", "n1.test")), everything, everything},
-		{"a node with the name of a user", callFrom(certificateFor("off", "n1.test")), everything, everything},
-		{"a node that has moved", callFrom(serverCert("moved.test")), everything, everything},
-		{"another server", callFrom(serverCert("n9.test"), nodeHeaders...), everything, "join"},
+		{"a node", callFrom(serverCert("n1.test")), allCalls, allCalls},
+		{"a node whose certificate is for any use", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageAny)), allCalls, allCalls},
+		{"a node whose certificate names no use", callFrom(certificateFor("x", "n1.test")), allCalls, allCalls},
+		{"a node with the name of a user", callFrom(certificateFor("off", "n1.test")), allCalls, allCalls},
+		{"a node that has moved", callFrom(serverCert("moved.test")), allCalls, allCalls},
+		{"another server", callFrom(serverCert("n9.test"), nodeHeaders...), allCalls, "join"},
 		{"a server with the name of a user", callFrom(certificateFor("viewer", "n9.test")), "status", "status"},
-		{"a client that names the host of a node", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageClientAuth), nodeHeaders...), everything, ""},
-		{"a certificate without hosts and uses", callFrom(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), everything, ""},
-		{"a certificate without a user", callFrom(userCert("x")), everything, ""},
-		{"a certificate called default", callFrom(userCert("default")), everything, ""},
+		{"a client that names the host of a node", callFrom(certificateFor("x", "n1.test", x509.ExtKeyUsageClientAuth), nodeHeaders...), allCalls, ""},
+		{"a certificate without hosts and uses", callFrom(&x509.Certificate{Subject: pkix.Name{CommonName: "n1.test"}}), allCalls, ""},
+		{"a certificate without a user", callFrom(userCert("x")), allCalls, ""},
+		{"a certificate called default", callFrom(userCert("default")), allCalls, ""},
 		{"a user that is off", callFrom(userCert("off")), "", ""},
 		{"an application", callFrom(userCert("app"), nodeHeaders...), "", ""},
 		{"a viewer", callFrom(userCert("viewer")), "status", "status"},
 		{"an administrator", callFrom(userCert("admin")), "status", "status"},
 	} {
 		for enforced, want := range map[bool]string{false: test.beforeEnforcing, true: test.afterEnforcing} {
-			w := withUsers(t, enforced)
-			w.moved = []string{"moved.test:7000"}
-			if got := w.rights(test.ctx); got != want {
-				t.Errorf("%s, enforced %v: may make the calls %q, want %q", test.who, enforced, got, want)
+			w := newWorldWithUsers(t, enforced)
+			w.movedAddrs = []string{"moved.test:7000"}
+			if got := w.allowedCalls(test.ctx); got != want {
+				t.Errorf("%s, enforced %v: may make the calls %q, want %q", test.caller, enforced, got, want)
 			}
 		}
 	}
-	w := withUsers(t, true)
-	w.set("default", "-@all +flotilla|status")
-	if got := w.rights(callFrom(userCert("default"))); got != "status" {
+	w := newWorldWithUsers(t, true)
+	w.setUser("default", "-@all +flotilla|status")
+	if got := w.allowedCalls(callFrom(userCert("default"))); got != "status" {
 		t.Errorf("a certificate called default, after default got rules: may make the calls %q", got)
 	}
-	if got := w.rights(callFrom(nil, nodeHeaders...)); got != "status" {
+	if got := w.allowedCalls(callFrom(nil, nodeHeaders...)); got != "status" {
 		t.Errorf("a caller without a certificate that says that it is a node: may make the calls %q", got)
 	}
 	if u := w.newCaller(callFrom(userCert("off")), "").User(); u.Unrestricted() || u.ReadsAll() {
@@ -197,19 +197,19 @@ func TestCallsAllowedForEachKindOfCaller(t *testing.T) {
 
 func TestWithoutTLS(t *testing.T) {
 	w := newWorld(t, false)
-	for _, step := range [][2]string{{"", everything}, {"-@all +flotilla|status", "status"}, {"off", ""}} {
-		w.set("default", step[0])
-		if got := w.rights(callFrom(nil)); got != step[1] {
+	for _, step := range [][2]string{{"", allCalls}, {"-@all +flotilla|status", "status"}, {"off", ""}} {
+		w.setUser("default", step[0])
+		if got := w.allowedCalls(callFrom(nil)); got != step[1] {
 			t.Errorf("default with %q may make the calls %q, want %q", step[0], got, step[1])
 		}
-		if got := w.rights(callFrom(nil, nodeHeaders...)); got != everything {
+		if got := w.allowedCalls(callFrom(nil, nodeHeaders...)); got != allCalls {
 			t.Errorf("default has %q: a node may make the calls %q", step[0], got)
 		}
 	}
 }
 
 func TestUnknownMethodsAreRefused(t *testing.T) {
-	w := withUsers(t, false)
+	w := newWorldWithUsers(t, false)
 	for _, certificate := range []*x509.Certificate{serverCert("n1.test"), userCert("x"), userCert("admin")} {
 		if w.allows(callFrom(certificate), "/flotilla.v1.Cluster/Unknown", nil) {
 			t.Errorf("%s may call a method that the table does not have", certificate.Subject)
@@ -218,9 +218,9 @@ func TestUnknownMethodsAreRefused(t *testing.T) {
 }
 
 func TestRequiredRightsDependOnTheRequest(t *testing.T) {
-	w := withUsers(t, true)
-	w.set("operator", "on +flotilla|change")
-	w.set("creator", "on +acl|setuser")
+	w := newWorldWithUsers(t, true)
+	w.setUser("operator", "on +flotilla|change")
+	w.setUser("creator", "on +acl|setuser")
 	deletion := &v1.ChangeAccessRequest{Change: &v1.ChangeAccessRequest_DeleteUsers{DeleteUsers: new(v1.DeleteUsers)}}
 	for _, test := range []struct {
 		user, method     string
@@ -242,9 +242,9 @@ func TestRequiredRightsDependOnTheRequest(t *testing.T) {
 }
 
 func TestRightsToRegisterAHost(t *testing.T) {
-	passedOn := []string{access.NameHeader, ""}
+	forwardedHeaders := []string{access.NameHeader, ""}
 	for _, test := range []struct {
-		who                             string
+		caller                          string
 		ctx                             context.Context
 		addr                            string
 		beforeEnforcing, afterEnforcing bool
@@ -252,23 +252,23 @@ func TestRightsToRegisterAHost(t *testing.T) {
 		{"a new node", callFrom(serverCert("n2.test")), "n2.test:7000", true, true},
 		{"a new node", callFrom(serverCert("n2.test")), "n3.test:7000", true, false},
 		{"a new node", callFrom(serverCert("n2.test")), "n2.test", true, false},
-		{"a new node that names an author", callFrom(serverCert("n2.test"), passedOn...), "n3.test:7000", true, false},
+		{"a new node that names an author", callFrom(serverCert("n2.test"), forwardedHeaders...), "n3.test:7000", true, false},
 		{"a node", callFrom(serverCert("n1.test")), "n1.test:7100", true, true},
 		{"a node", callFrom(serverCert("n1.test")), "n3.test:7000", true, false},
-		{"a node that passes the call on", callFrom(serverCert("n1.test"), passedOn...), "n3.test:7000", true, true},
+		{"a node that passes the call on", callFrom(serverCert("n1.test"), forwardedHeaders...), "n3.test:7000", true, true},
 		{"a client", callFrom(certificateFor("x", "n2.test", x509.ExtKeyUsageClientAuth)), "n2.test:7000", true, false},
 		{"a user", callFrom(certificateFor("admin", "n2.test")), "n2.test:7000", false, false},
 	} {
 		for enforced, want := range map[bool]bool{false: test.beforeEnforcing, true: test.afterEnforcing} {
-			if got := withUsers(t, enforced).allows(test.ctx, v1.Cluster_Register_FullMethodName, &v1.RegisterRequest{Addr: test.addr}); got != want {
-				t.Errorf("%s registers %s, enforced %v: allowed %v, want %v", test.who, test.addr, enforced, got, want)
+			if got := newWorldWithUsers(t, enforced).allows(test.ctx, v1.Cluster_Register_FullMethodName, &v1.RegisterRequest{Addr: test.addr}); got != want {
+				t.Errorf("%s registers %s, enforced %v: allowed %v, want %v", test.caller, test.addr, enforced, got, want)
 			}
 		}
 	}
 }
 
 func TestOnlyNodesNameAnAuthor(t *testing.T) {
-	w := withUsers(t, false)
+	w := newWorldWithUsers(t, false)
 	for certificate, want := range map[*x509.Certificate]string{serverCert("n1.test"): "other", serverCert("n2.test"): "n2.test", userCert("admin"): "admin", userCert("x"): "x"} {
 		if got := w.newCaller(callFrom(certificate, access.NameHeader, "other", "user-agent", wire.NodeAgent), "").Name(); got != want {
 			t.Errorf("a request of %s has the author %q, want %q", certificate.Subject, got, want)
@@ -293,7 +293,7 @@ func TestANodeWithoutAMapPassesNothingOn(t *testing.T) {
 		t.Errorf("a change from the Redis port is passed on (%v)", err)
 	}
 	if _, err := w.GetUsers(t.Context(), nil); status.Code(err) != codes.Unavailable {
-		t.Errorf("GetUsers: %v", err)
+		t.Errorf("GetUsers without a map: got %v, want Unavailable", err)
 	}
 }
 
@@ -302,60 +302,60 @@ func TestEnforceLocksNobodyOut(t *testing.T) {
 	plain := newWorld(t, false)
 	plain.publish()
 	for _, test := range []struct {
-		who  string
-		w    *world
-		ctx  context.Context
-		want codes.Code
+		caller string
+		w      *world
+		ctx    context.Context
+		want   codes.Code
 	}{
 		{"a caller without TLS", plain, callFrom(nil), codes.FailedPrecondition},
-		{"a certificate without a user", withUsers(t, false), callFrom(userCert("x")), codes.FailedPrecondition},
-		{"a user", withUsers(t, false), callFrom(userCert("admin")), codes.OK},
+		{"a certificate without a user", newWorldWithUsers(t, false), callFrom(userCert("x")), codes.FailedPrecondition},
+		{"a user", newWorldWithUsers(t, false), callFrom(userCert("admin")), codes.OK},
 	} {
 		_, err := test.w.Guard.ChangeAccess(access.WithCaller(test.ctx, test.w.newCaller(test.ctx, "")), enforce)
 		if status.Code(err) != test.want || (test.w.changes == 1) != (err == nil) {
-			t.Errorf("%s enforces rights: %v, want %v", test.who, err, test.want)
+			t.Errorf("%s enforces rights: %v, want %v", test.caller, err, test.want)
 		}
 	}
 }
 
-// repeater is a stream whose caller always sends the same request.
-type repeater struct {
+// repeatingStream is a stream whose caller always sends the same request.
+type repeatingStream struct {
 	grpc.ServerStream
 	ctx     context.Context
 	request proto.Message
 }
 
-func (r repeater) Context() context.Context { return r.ctx }
-func (r repeater) SendMsg(any) error        { return nil }
-func (r repeater) RecvMsg(m any) error {
+func (r repeatingStream) Context() context.Context { return r.ctx }
+func (r repeatingStream) SendMsg(any) error        { return nil }
+func (r repeatingStream) RecvMsg(m any) error {
 	proto.Merge(m.(proto.Message), r.request)
 	return nil
 }
 
-// open returns a stream as its handler gets it, or nil if the stream is refused.
-func (w *world) open(ctx context.Context, info grpc.StreamServerInfo, request proto.Message) (opened grpc.ServerStream) {
-	w.stream(nil, repeater{ctx: ctx, request: request}, &info, func(_ any, s grpc.ServerStream) error { opened = s; return nil })
+// openStream returns a stream as its handler gets it, or nil if the stream is refused.
+func (w *world) openStream(ctx context.Context, info grpc.StreamServerInfo, request proto.Message) (opened grpc.ServerStream) {
+	w.stream(nil, repeatingStream{ctx: ctx, request: request}, &info, func(_ any, s grpc.ServerStream) error { opened = s; return nil })
 	return opened
 }
 
 func TestStreamsAreCheckedAgain(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	messages := grpc.StreamServerInfo{FullMethod: v1.RaftTransport_Messages_FullMethodName, IsClientStream: true}
 	maps := grpc.StreamServerInfo{FullMethod: v1.Cluster_WatchMap_FullMethodName}
-	if w.open(callFrom(userCert("admin")), messages, new(v1.RaftBatch)) != nil {
+	if w.openStream(callFrom(userCert("admin")), messages, new(v1.RaftBatch)) != nil {
 		t.Error("a user opens a stream for nodes")
 	}
-	if s := w.open(callFrom(userCert("admin")), maps, &v1.WatchMapRequest{Users: true}); s.SendMsg(nil) != nil || s.RecvMsg(new(v1.WatchMapRequest)) == nil {
+	if s := w.openStream(callFrom(userCert("admin")), maps, &v1.WatchMapRequest{Users: true}); s.SendMsg(nil) != nil || s.RecvMsg(new(v1.WatchMapRequest)) == nil {
 		t.Error("want a stream of maps refused when a user asks for the users, and not before")
 	}
-	incoming, outgoing := w.open(callFrom(serverCert("n1.test")), messages, new(v1.RaftBatch)), w.open(callFrom(serverCert("n1.test")), maps, &v1.WatchMapRequest{Users: true})
+	incoming, outgoing := w.openStream(callFrom(serverCert("n1.test")), messages, new(v1.RaftBatch)), w.openStream(callFrom(serverCert("n1.test")), maps, &v1.WatchMapRequest{Users: true})
 	if err := errors.Join(incoming.RecvMsg(new(v1.RaftBatch)), outgoing.RecvMsg(new(v1.WatchMapRequest)), outgoing.SendMsg(nil)); err != nil {
 		t.Fatal(err)
 	}
-	if u := access.CallerOf(w.open(callFrom(userCert("app")), grpc.StreamServerInfo{FullMethod: v1.KV_Batch_FullMethodName}, nil).Context()).User(); u == nil || u.Name != "app" {
+	if u := access.CallerOf(w.openStream(callFrom(userCert("app")), grpc.StreamServerInfo{FullMethod: v1.KV_Batch_FullMethodName}, nil).Context()).User(); u == nil || u.Name != "app" {
 		t.Errorf("the handler of a stream gets the user %v", u)
 	}
-	w.m.Nodes = nil
+	w.shardMap.Nodes = nil
 	w.publish()
 	if incoming.RecvMsg(new(v1.RaftBatch)) == nil {
 		t.Error("a removed node can still send")
@@ -366,7 +366,7 @@ func TestStreamsAreCheckedAgain(t *testing.T) {
 }
 
 func TestTheHandlerGetsTheCaller(t *testing.T) {
-	withUsers(t, true).unary(callFrom(userCert("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
+	newWorldWithUsers(t, true).unary(callFrom(userCert("app")), nil, &grpc.UnaryServerInfo{FullMethod: v1.KV_Do_FullMethodName}, func(ctx context.Context, _ any) (any, error) {
 		if u := access.CallerOf(ctx).User(); u == nil || u.Name != "app" {
 			t.Errorf("the handler gets the user %v", u)
 		}
@@ -375,22 +375,22 @@ func TestTheHandlerGetsTheCaller(t *testing.T) {
 }
 
 func TestNamesOfKeysAreWithheld(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	slow := []*v1.SlowRequest{{Key: []byte("slow-key"), Command: "get"}}
 	loads := []*v1.GroupLoad{{Shards: []*v1.ShardLoad{{HotKeys: []*v1.HotKey{{Key: []byte("hot-key")}}}}}}
-	for _, answer := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
+	for _, response := range []proto.Message{&v1.ClusterStatus{Slow: slow, Loads: loads}, &v1.NodeReport{Slow: slow, Loads: loads}} {
 		// The viewer goes first. Responses share their data, so hiding keys from the viewer
 		// must not hide them from the admin.
 		for _, name := range []string{"viewer", "admin"} {
 			got, err := w.unary(callFrom(userCert(name)), nil, &grpc.UnaryServerInfo{FullMethod: v1.Cluster_GetStatus_FullMethodName},
-				func(context.Context, any) (any, error) { return answer, nil })
+				func(context.Context, any) (any, error) { return response, nil })
 			if err != nil {
 				t.Fatal(err)
 			}
 			encoded, _ := proto.Marshal(got.(proto.Message))
 			for word, want := range map[string]bool{"slow-key": name == "admin", "hot-key": name == "admin", "get": true} {
 				if strings.Contains(string(encoded), word) != want {
-					t.Errorf("%T for %s: has %q, want %v", answer, name, word, want)
+					t.Errorf("%T for %s: that it contains %q should be %v", response, name, word, want)
 				}
 			}
 		}
@@ -398,14 +398,14 @@ func TestNamesOfKeysAreWithheld(t *testing.T) {
 }
 
 func TestRefusalsAreRecorded(t *testing.T) {
-	w := withUsers(t, true)
+	w := newWorldWithUsers(t, true)
 	err := w.call(callFrom(userCert("app")), v1.Cluster_GetStatus_FullMethodName, nil)
 	if want := `NOPERM user "app" may not run flotilla|status: it needs the rule "+flotilla|status"`; status.Convert(err).Message() != want {
 		t.Errorf("the refusal is %v, want %s", err, want)
 	}
 	record, _ := w.GetAccessRecord(t.Context(), new(v1.GetAccessRecordRequest))
 	if r := record.Refusals; len(r) != 1 || string(r[0].User) != "app" || r[0].Context != "grpc" || r[0].Node != "n1" {
-		t.Errorf("the record has %v", r)
+		t.Errorf("the record has %v, want one refusal of app at the gRPC port of n1", r)
 	}
 	record, _ = w.GetAccessRecord(t.Context(), &v1.GetAccessRecordRequest{Forget: true})
 	if len(record.Refusals) > 0 {

@@ -8,29 +8,29 @@ import (
 	v1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// need is the permission that a call requires. The values that contain "|" are command names in the users' ACL rules.
-type need string
+// permission is the permission that a call requires. The values that contain "|" are command names in the users' ACL rules.
+type permission string
 
 const (
-	needNothing need = "nothing"
+	needNothing permission = "nothing"
 	// needKeys means that the service checks each request itself.
-	needKeys need = "keys"
+	needKeys permission = "keys"
 	// needJoining admits nodes, including those that are about to register.
-	needJoining need = "register"
-	needNode    need = "node"
+	needJoining permission = "register"
+	needNode    permission = "node"
 
-	needStatus  need = "flotilla|status"
-	needChange  need = "flotilla|change"
-	needBackup  need = "flotilla|backup"
-	needRestore need = "flotilla|restore"
-	needUsers   need = "acl|list"
-	needSetUser need = "acl|setuser"
-	needDelUser need = "acl|deluser"
-	needLog     need = "acl|log"
+	needStatus  permission = "flotilla|status"
+	needChange  permission = "flotilla|change"
+	needBackup  permission = "flotilla|backup"
+	needRestore permission = "flotilla|restore"
+	needUsers   permission = "acl|list"
+	needSetUser permission = "acl|setuser"
+	needDelUser permission = "acl|deluser"
+	needLog     permission = "acl|log"
 )
 
 // methods maps each gRPC method to the permission that it requires. needOf overrides this for some requests.
-var methods = map[string]need{
+var methods = map[string]permission{
 	healthv1.Health_Check_FullMethodName:                                   needNothing,
 	healthv1.Health_List_FullMethodName:                                    needNothing,
 	healthv1.Health_Watch_FullMethodName:                                   needNothing,
@@ -109,8 +109,9 @@ var methods = map[string]need{
 	v1.Cursors_GetCursor_FullMethodName:       needNode,
 }
 
-// needOf returns what a call needs, "" if nobody may make it. request is nil for a stream that has not received one.
-func needOf(method string, request any) need {
+// needOf returns the permission that a call requires, or "" if nobody may make the call. request is nil for a stream
+// that has not received a request yet.
+func needOf(method string, request any) permission {
 	switch r := request.(type) {
 	case *v1.WatchMapRequest:
 		if r.Users {
@@ -140,9 +141,9 @@ func needOf(method string, request any) need {
 	return methods[method]
 }
 
-// needsUsers reports whether a node must know the users before it accepts a call. That is the case for calls that it
+// requiresKnownUsers reports whether a node must know the users before it accepts a call. That is the case for calls that it
 // may forward to the config group.
-func needsUsers(method string, request any) bool {
+func requiresKnownUsers(method string, request any) bool {
 	switch needOf(method, request) {
 	case needStatus, needChange, needSetUser, needDelUser:
 		return method != v1.Cluster_Init_FullMethodName && method != v1.Cluster_GetNodeReport_FullMethodName

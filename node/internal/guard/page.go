@@ -15,15 +15,15 @@ type Visitor uint8
 const (
 	// Anybody means that the page requires no password.
 	Anybody Visitor = iota
-	// Restricted is a user who may not read all keys.
+	// Restricted is the level of a user who may not read all keys.
 	Restricted
-	// Reader may see the names of all keys.
+	// Reader is the level of a visitor who may see the names of all keys.
 	Reader
 )
 
 type visitorKey struct{}
 
-// VisitorOf returns the access level of a request that Page has admitted.
+// VisitorOf returns the access level of a request that ProtectPage has admitted.
 func VisitorOf(r *http.Request) Visitor {
 	v, _ := r.Context().Value(visitorKey{}).(Visitor)
 	return v
@@ -40,7 +40,7 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 			return
 		}
 		t := g.options.Users.Table()
-		visitor, refusal := visitorOf(t, passwords, r)
+		visitor, refusal := authenticateVisitor(t, passwords, r)
 		if refusal != nil {
 			g.refuseVisitor(w, r, refusal, len(passwords) > 0)
 			return
@@ -50,7 +50,7 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 		// This goroutine ends with the request.
 		go func() {
 			defer cancel()
-			for current := visitor; current == visitor && refusal == nil; current, refusal = visitorOf(t, passwords, r) {
+			for current := visitor; current == visitor && refusal == nil; current, refusal = authenticateVisitor(t, passwords, r) {
 				select {
 				case <-t.Replaced():
 					t = g.options.Users.Table()
@@ -63,7 +63,7 @@ func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handle
 	})
 }
 
-func visitorOf(t *access.Table, passwords []access.Password, r *http.Request) (Visitor, *access.Refusal) {
+func authenticateVisitor(t *access.Table, passwords []access.Password, r *http.Request) (Visitor, *access.Refusal) {
 	name, text, _ := r.BasicAuth()
 	password := access.Hash([]byte(text))
 	u := t.User(name)

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/bubble"
 )
 
-// visit returns a request with a login of the form name:password, or with none.
-func visit(path, login string) *http.Request {
+// newPageRequest returns a request with a login of the form name:password, or with none.
+func newPageRequest(path, login string) *http.Request {
 	r := httptest.NewRequest(http.MethodGet, path, nil)
 	if name, password, hasLogin := strings.Cut(login, ":"); hasLogin {
 		r.SetBasicAuth(name, password)
@@ -47,13 +47,13 @@ func TestRightsToViewThePage(t *testing.T) {
 		{true, nil, "/debug/pprof/", "viewer:viewer-pw", 403, 0},
 		{true, nil, "/debug/pprof/", "admin:admin-pw", 200, Reader},
 	} {
-		w, answer, visitor := withUsers(t, test.enforced), httptest.NewRecorder(), Visitor(0)
-		w.set("open", "on nopass ~* +@all")
-		w.Page(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(answer, visit(test.path, test.login))
-		asksForLogin, logged := answer.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
-		if answer.Code != test.code || visitor != test.visitor || asksForLogin != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
+		w, recorder, visitor := newWorldWithUsers(t, test.enforced), httptest.NewRecorder(), Visitor(0)
+		w.setUser("open", "on nopass ~* +@all")
+		w.Page(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(recorder, newPageRequest(test.path, test.login))
+		asksForLogin, logged := recorder.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
+		if recorder.Code != test.code || visitor != test.visitor || asksForLogin != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
 			t.Errorf("%q at %s, enforced %v, %d passwords: status %d, visitor %d, asks for a password %v, logged %v; want %d and %d",
-				test.login, test.path, test.enforced, len(test.passwords), answer.Code, visitor, asksForLogin, logged, test.code, test.visitor)
+				test.login, test.path, test.enforced, len(test.passwords), recorder.Code, visitor, asksForLogin, logged, test.code, test.visitor)
 		}
 	}
 }
@@ -61,7 +61,7 @@ func TestRightsToViewThePage(t *testing.T) {
 func TestARequestEndsWithItsRights(t *testing.T) {
 	for _, rules := range []string{"on >admin-pw ~* +get", "on >admin-pw +flotilla|status", "on >other ~* +@all"} {
 		bubble.Test(t, func(t *testing.T) {
-			w, testEnds := withUsers(t, true), make(chan struct{})
+			w, testEnds := newWorldWithUsers(t, true), make(chan struct{})
 			defer close(testEnds)
 			ended := false
 			go w.Page(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
@@ -70,13 +70,13 @@ func TestARequestEndsWithItsRights(t *testing.T) {
 					ended = true
 				case <-testEnds:
 				}
-			})).ServeHTTP(httptest.NewRecorder(), visit("/console/live", "admin:admin-pw"))
+			})).ServeHTTP(httptest.NewRecorder(), newPageRequest("/console/live", "admin:admin-pw"))
 			synctest.Wait()
-			w.set("app", "off")
+			w.setUser("app", "off")
 			if synctest.Wait(); ended {
 				t.Fatal("the request has ended because another user has changed")
 			}
-			w.set("admin", rules)
+			w.setUser("admin", rules)
 			if synctest.Wait(); !ended {
 				t.Errorf("the request goes on with the rules %q", rules)
 			}

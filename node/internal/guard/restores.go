@@ -11,28 +11,28 @@ import (
 
 // Limits of noteRestore.
 const (
-	// noteTimeout is how long a restore waits for its event to be recorded.
-	noteTimeout = 2 * time.Second
-	// noteEvery is the minimum interval between events for the same restore, which consists of many calls.
-	noteEvery = time.Minute
+	// eventTimeout is how long a restore waits for its event to be recorded.
+	eventTimeout = 2 * time.Second
+	// eventEvery is the minimum interval between events for the same restore, which consists of many calls.
+	eventEvery = time.Minute
 )
 
-// restore identifies a restore, so that duplicate events can be suppressed.
-type restore struct {
+// restoreEvent describes the event of a restore, so that duplicate events can be suppressed.
+type restoreEvent struct {
 	user, backup      string
 	reason            flotillav1.Closure_Reason
 	abandoned, thawed bool
 }
 
 type notedRestore struct {
-	restore
+	restoreEvent
 	notedAt time.Time
 }
 
 // noteRestore records an event in the config group after a successful call that begins or abandons a restore. Unlike
 // other operator commands, these calls go directly to the data groups, so the config group would not see them.
 func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
-	r := restore{user: user}
+	r := restoreEvent{user: user}
 	switch q := request.(type) {
 	case *flotillav1.CloseRequest:
 		r.backup = q.Backup
@@ -53,11 +53,11 @@ func (g *Guard) noteRestore(ctx context.Context, user string, request any) {
 		}
 	}
 	last := g.lastRestore.Load()
-	if last != nil && last.restore == r && time.Since(last.notedAt) < noteEvery {
+	if last != nil && last.restoreEvent == r && time.Since(last.notedAt) < eventEvery {
 		return
 	}
 	g.lastRestore.Store(&notedRestore{r, time.Now()})
-	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), access.OnBehalfOf(user)), noteTimeout)
+	ctx, cancel := context.WithTimeout(access.WithCaller(context.WithoutCancel(ctx), access.OnBehalfOf(user)), eventTimeout)
 	defer cancel()
 	note := &flotillav1.ChangeAccessRequest_Restore{Restore: &flotillav1.RestoreNote{
 		Backup: r.backup, Abandoned: r.abandoned, Reason: r.reason, Thawed: r.thawed,

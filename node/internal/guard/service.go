@@ -29,11 +29,11 @@ func (g *Guard) GetUsers(ctx context.Context, r *flotillav1.GetUsersRequest) (*f
 	if t.Provisional {
 		return nil, status.Error(codes.Unavailable, "this node has no shard map yet")
 	}
-	w := &flotillav1.Users{Revision: t.Revision, Enforced: t.Enforced}
+	response := &flotillav1.Users{Revision: t.Revision, Enforced: t.Enforced}
 	for _, u := range t.Users() {
-		w.Users = append(w.Users, &flotillav1.User{Name: u.Name, Rules: []byte(strings.Join(u.Rules(), "\n")), Revision: u.Revision})
+		response.Users = append(response.Users, &flotillav1.User{Name: u.Name, Rules: []byte(strings.Join(u.Rules(), "\n")), Revision: u.Revision})
 	}
-	return w, nil
+	return response, nil
 }
 
 // ChangeAccess implements the Access service.
@@ -58,44 +58,44 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 
 // GetAccessRecord implements the Access service.
 func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessRecordRequest) (*flotillav1.AccessRecord, error) {
-	all := g.ownRecord(r)
+	merged := g.localRecord(r)
 	m := g.options.Users.Map()
 	if r.Local {
-		return all, nil
+		return merged, nil
 	}
 	if m != nil {
-		g.addOthers(ctx, all, m, &flotillav1.GetAccessRecordRequest{Clients: r.Clients, Forget: r.Forget, Local: true})
+		g.addOthers(ctx, merged, m, &flotillav1.GetAccessRecordRequest{Clients: r.Clients, Forget: r.Forget, Local: true})
 	}
-	slices.SortStableFunc(all.Refusals, func(a, b *flotillav1.Refusal) int { return cmp.Compare(b.LastNs, a.LastNs) })
+	slices.SortStableFunc(merged.Refusals, func(a, b *flotillav1.Refusal) int { return cmp.Compare(b.LastNs, a.LastNs) })
 	t := g.options.Users.Table()
-	all.Enforced = t.Enforced
-	all.Tls = g.options.TLS
-	all.Clients = mergeClients(all.Clients)
-	for _, c := range all.Clients {
+	merged.Enforced = t.Enforced
+	merged.Tls = g.options.TLS
+	merged.Clients = mergeClients(merged.Clients)
+	for _, c := range merged.Clients {
 		c.Problem = problemOf(t, c)
 	}
-	return all, nil
+	return merged, nil
 }
 
-func (g *Guard) ownRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.AccessRecord {
-	w := &flotillav1.AccessRecord{UsersRevision: g.options.Users.Table().Revision}
+func (g *Guard) localRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.AccessRecord {
+	record := &flotillav1.AccessRecord{UsersRevision: g.options.Users.Table().Revision}
 	log := &g.options.Users.Log
 	if r.Forget {
 		log.Forget()
 	}
 	for _, e := range log.Entries() {
-		w.Refusals = append(w.Refusals, &flotillav1.Refusal{Count: e.Count, Reason: e.Reason.String(), Context: e.Context, Object: []byte(e.Object),
+		record.Refusals = append(record.Refusals, &flotillav1.Refusal{Count: e.Count, Reason: e.Reason.String(), Context: e.Context, Object: []byte(e.Object),
 			User: []byte(e.User), LastNs: e.Last.UnixNano(), Client: []byte(e.Client), Node: g.options.Name})
 	}
 	if r.Clients {
-		seen := g.clients.record()
-		w.ClientsSinceMs = seen.Since.UnixMilli()
-		w.Warnings = g.warnings()
+		seen := g.clients.snapshot()
+		record.ClientsSinceMs = seen.Since.UnixMilli()
+		record.Warnings = g.warnings()
 		for i := range seen.Clients {
-			w.Clients = append(w.Clients, seen.Clients[i].toWire())
+			record.Clients = append(record.Clients, seen.Clients[i].toWire())
 		}
 	}
-	return w
+	return record
 }
 
 // warnings lists the insecure settings of this node. Nodes with the same flags return identical texts, so they can be
@@ -120,7 +120,7 @@ func (g *Guard) warnings() (all []string) {
 }
 
 // addOthers adds the records of the other nodes.
-func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *shardmap.Map, r *flotillav1.GetAccessRecordRequest) {
+func (g *Guard) addOthers(ctx context.Context, merged *flotillav1.AccessRecord, m *shardmap.Map, r *flotillav1.GetAccessRecordRequest) {
 	ctx, cancel := context.WithTimeout(ctx, recordTimeout)
 	defer cancel()
 	others := slices.DeleteFunc(slices.Clone(m.Nodes), func(n shardmap.Node) bool { return n.Name == g.options.Name })
@@ -139,15 +139,15 @@ func (g *Guard) addOthers(ctx context.Context, all *flotillav1.AccessRecord, m *
 	calls.Wait()
 	for i, record := range records {
 		if record == nil {
-			all.SilentNodes = append(all.SilentNodes, others[i].Name)
+			merged.SilentNodes = append(merged.SilentNodes, others[i].Name)
 			continue
 		}
-		all.Refusals = append(all.Refusals, record.Refusals...)
-		all.Clients = append(all.Clients, record.Clients...)
-		all.ClientsSinceMs = max(all.ClientsSinceMs, record.ClientsSinceMs)
-		all.Warnings = union(all.Warnings, record.Warnings)
+		merged.Refusals = append(merged.Refusals, record.Refusals...)
+		merged.Clients = append(merged.Clients, record.Clients...)
+		merged.ClientsSinceMs = max(merged.ClientsSinceMs, record.ClientsSinceMs)
+		merged.Warnings = union(merged.Warnings, record.Warnings)
 	}
-	all.OutdatedNodes = outdatedNodes(append(others, shardmap.Node{Name: g.options.Name}), append(records, all))
+	merged.OutdatedNodes = outdatedNodes(append(others, shardmap.Node{Name: g.options.Name}), append(records, merged))
 }
 
 func union(a, b []string) []string {

@@ -7,7 +7,7 @@ import (
 )
 
 // DialOptions returns options that make a gRPC connection dial through the route and report its outstanding calls. They
-// are for an owner that does not call Sent and Answered itself.
+// are for an owner that does not call RequestsSent and RequestsEnded itself.
 func (rt *Route) DialOptions() []grpc.DialOption {
 	return []grpc.DialOption{
 		grpc.WithContextDialer(rt.Dial),
@@ -40,6 +40,7 @@ type routedStream struct {
 }
 
 func (s routedStream) SendMsg(m any) error {
+	// This reports a message that may get no response.
 	s.route.Sent(0)
 	return s.ClientStream.SendMsg(m)
 }

@@ -29,9 +29,9 @@ type directConn struct {
 	route *Route
 	addr  string
 	// target is the ID of the node at addr, or 0 while that is unknown.
-	target atomic.Uint64
-	opened time.Time
-	// readAt is when bytes last arrived, as an offset from opened.
+	target   atomic.Uint64
+	openedAt time.Time
+	// readAt is when bytes last arrived, as an offset from openedAt.
 	readAt atomic.Int64
 
 	// route.mu guards the fields below.
@@ -49,7 +49,7 @@ type directConn struct {
 
 // trackDirect makes conn the route's direct connection. target is 0 if the node at addr is unknown.
 func (rt *Route) trackDirect(target raft.NodeID, addr string, conn net.Conn) net.Conn {
-	c := &directConn{Conn: conn, route: rt, addr: addr, opened: time.Now()}
+	c := &directConn{Conn: conn, route: rt, addr: addr, openedAt: time.Now()}
 	c.target.Store(uint64(target))
 	rt.mu.Lock()
 	rt.direct = c
@@ -74,7 +74,7 @@ func (c *directConn) node() raft.NodeID {
 	return raft.NodeID(c.target.Load())
 }
 
-// Sent adds to the number of outstanding requests. The caller must later report each of them to Answered. Sent(0)
+// Sent adds to the number of outstanding requests. The caller must later report each of them to RequestsEnded. A count of 0
 // reports a message that may get no response; any sign of life from the node then ends the wait for that response.
 func (rt *Route) Sent(requests int) {
 	rt.mu.Lock()
@@ -95,12 +95,12 @@ func (rt *Route) Answered(requests int) {
 	defer rt.mu.Unlock()
 	rt.pending = max(0, rt.pending-requests)
 	if c := rt.direct; c != nil && rt.pending == 0 && !c.isSuspect {
-		c.stopLocked()
+		c.stopWaitingLocked()
 	}
 }
 
 // scheduleCheckLocked arms the timer that calls check.
-func (c *directConn) scheduleCheckLocked(after time.Duration) {
+func (c *directConn) scheduleCheckLocked(delay time.Duration) {
 	if c.closed {
 		return
 	}
@@ -108,13 +108,15 @@ func (c *directConn) scheduleCheckLocked(after time.Duration) {
 		c.waitingSince = time.Now()
 	}
 	if c.timer == nil {
-		c.timer = time.AfterFunc(after, c.check)
+		c.timer = time.AfterFunc(delay, c.check)
 		return
 	}
-	c.timer.Reset(after)
+	c.timer.Reset(delay)
 }
 
-func (c *directConn) stopLocked() {
+// stopWaitingLocked records that the connection expects no data any more. If the owner retries requests, the timer
+// then checks whether the connection stays unused.
+func (c *directConn) stopWaitingLocked() {
 	c.waitingSince = time.Time{}
 	c.isSuspect = false
 	c.usedAt = time.Now()
@@ -144,19 +146,19 @@ func (c *directConn) shouldClose() bool {
 	if c.waitingSince.IsZero() {
 		isUnused := rt.ownerResends && time.Since(c.usedAt) >= unusedTime
 		if isUnused && pings.Alive(target) {
-			c.stopLocked()
+			c.stopWaitingLocked()
 			return false
 		}
 		return isUnused
 	}
-	if lastRead := c.opened.Add(time.Duration(c.readAt.Load())); lastRead.After(c.waitingSince) {
+	if lastRead := c.openedAt.Add(time.Duration(c.readAt.Load())); lastRead.After(c.waitingSince) {
 		c.waitingSince = lastRead
 		c.isSuspect = false
 	}
 	remaining := rt.relay.probeAfter() - time.Since(c.waitingSince)
 	switch {
 	case rt.pending == 0 && (!c.isSuspect || target == 0 || pings.Alive(target)):
-		c.stopLocked()
+		c.stopWaitingLocked()
 	case remaining > 0:
 		c.scheduleCheckLocked(remaining)
 	case target == 0:
@@ -180,7 +182,7 @@ const pingInterval = time.Second
 func (c *directConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if n > 0 {
-		c.readAt.Store(int64(time.Since(c.opened)))
+		c.readAt.Store(int64(time.Since(c.openedAt)))
 	}
 	return n, err
 }
@@ -190,7 +192,7 @@ func (c *directConn) Close() error {
 	rt := c.route
 	rt.mu.Lock()
 	c.closed = true
-	c.stopLocked()
+	c.stopWaitingLocked()
 	rt.mu.Unlock()
 	rt.relay.mu.Lock()
 	delete(rt.relay.direct, c)

@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CarriedMax is the default of Options.CarriedMax.
+// CarriedMax is the default of Options.RelayedMax.
 const CarriedMax = 128
 
 // Pings reports which nodes respond directly. *transport.Transport implements it. No method may block.
@@ -32,7 +32,7 @@ type Pings interface {
 	Lateness() time.Duration
 }
 
-// Options configures a Relay. All fields except CarriedMax and Logger are required.
+// Options configures a Relay. All fields except RelayedMax and Logger are required.
 type Options struct {
 	// Identity returns the cluster and this node; the node is 0 before it has joined a cluster.
 	Identity func() (cluster string, self raft.NodeID)
@@ -44,7 +44,7 @@ type Options struct {
 	// Conn returns a direct gRPC connection, made with Dial, for calls to a relaying node.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
 
-	// CarriedMax limits the connections that this node relays for others. 0 means the constant CarriedMax.
+	// CarriedMax limits the connections that this node relays for others. 0 means the constant DefaultRelayedMax.
 	CarriedMax int
 	Logger     *slog.Logger
 }
@@ -53,8 +53,8 @@ type Options struct {
 type Relay struct {
 	flotillav1.UnimplementedRelayServer
 	options Options
-	// carrySlots is a semaphore for the connections that this node relays for others.
-	carrySlots chan struct{}
+	// relaySlots is a semaphore for the connections that this node relays for others.
+	relaySlots chan struct{}
 
 	// ctx is cancelled by Close.
 	ctx    context.Context
@@ -79,7 +79,7 @@ func New(options Options) *Relay {
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	r := &Relay{
 		options:    options,
-		carrySlots: make(chan struct{}, options.CarriedMax),
+		relaySlots: make(chan struct{}, options.CarriedMax),
 		lastRelay:  make(map[raft.NodeID]raft.NodeID),
 		direct:     make(map[*directConn]struct{}),
 		relayed:    make(map[raft.NodeID]int),
@@ -100,8 +100,8 @@ func (r *Relay) Close() {
 	r.running.Wait()
 }
 
-// enter adds a connection to r.running. It returns false after Close.
-func (r *Relay) enter() bool {
+// trackConn adds a connection to r.running. It returns false after Close.
+func (r *Relay) trackConn() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if !r.closed {
@@ -145,23 +145,23 @@ var (
 	errSilent    = errors.New("it does not respond")
 )
 
-// Connect carries (relays) a connection for another node; see flotillav1.Relay.
+// Connect relays a connection for another node; see flotillav1.Relay.
 func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	first, err := s.Recv()
 	if err != nil {
 		return err
 	}
-	target, err := r.mayCarry(first)
+	target, err := r.checkRelayRequest(first)
 	if err != nil {
 		return err
 	}
 	select {
-	case r.carrySlots <- struct{}{}:
-		defer func() { <-r.carrySlots }()
+	case r.relaySlots <- struct{}{}:
+		defer func() { <-r.relaySlots }()
 	default:
-		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.carrySlots))
+		return status.Errorf(codes.ResourceExhausted, "the node already carries %d connections for others", cap(r.relaySlots))
 	}
-	return r.carry(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
+	return r.dialAndServe(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
 		if err := s.Send(new(flotillav1.RelayPiece)); err != nil {
 			return err
 		}
@@ -170,10 +170,10 @@ func (r *Relay) Connect(s flotillav1.Relay_ConnectServer) error {
 	})
 }
 
-// carry dials a member directly, and calls the function serve with the socket. That function must return
+// dialAndServe dials a member directly, and calls the function serve with the socket. That function must return
 // when its context ends.
-func (r *Relay) carry(ctx context.Context, target shardmap.Node, serve func(context.Context, net.Conn) error) error {
-	if !r.enter() {
+func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, serve func(context.Context, net.Conn) error) error {
+	if !r.trackConn() {
 		return status.Error(codes.Unavailable, errClosed.Error())
 	}
 	defer r.running.Done()
@@ -184,7 +184,7 @@ func (r *Relay) carry(ctx context.Context, target shardmap.Node, serve func(cont
 	direct := r.dialUnlessSilent(dialCtx, target.ID, target.Addr)
 	var socket net.Conn
 	err := errSilent
-	if direct.ended() {
+	if direct.hasEnded() {
 		socket = direct.conn
 		err = direct.err
 	} else {
@@ -203,8 +203,8 @@ func (r *Relay) carry(ctx context.Context, target shardmap.Node, serve func(cont
 	return serve(ctx, socket)
 }
 
-// mayCarry returns the node to connect to, or an error if this node must not or cannot connect it.
-func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (peer shardmap.Node, err error) {
+// checkRelayRequest returns the node to connect to, or an error if this node must not or cannot connect it.
+func (r *Relay) checkRelayRequest(first *flotillav1.RelayPiece) (peer shardmap.Node, err error) {
 	cluster, self := r.options.Identity()
 	e := first.GetEnvelope()
 	m := r.options.Map()
@@ -215,10 +215,10 @@ func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (peer shardmap.Node, err 
 	if e.GetClusterId() != cluster || e.GetToNode() != uint64(self) {
 		return peer, status.Errorf(codes.FailedPrecondition, "this is node %d of cluster %q, not node %d of %.64q", self, cluster, e.GetToNode(), e.GetClusterId())
 	}
-	if _, known := member(m, raft.NodeID(e.GetFromNode())); !known {
+	if _, known := findMember(m, raft.NodeID(e.GetFromNode())); !known {
 		return peer, status.Errorf(codes.FailedPrecondition, "node %d is not a member of the cluster", e.GetFromNode())
 	}
-	peer, known := member(m, target)
+	peer, known := findMember(m, target)
 	if !known || target == self || uint64(target) == e.GetFromNode() {
 		return peer, status.Errorf(codes.FailedPrecondition, "there is no node %d to connect to", target)
 	}
@@ -228,8 +228,8 @@ func (r *Relay) mayCarry(first *flotillav1.RelayPiece) (peer shardmap.Node, err 
 	return peer, nil
 }
 
-// member finds a node that belongs to the cluster and has an address.
-func member(m *shardmap.Map, id raft.NodeID) (shardmap.Node, bool) {
+// findMember finds a node that belongs to the cluster and has an address.
+func findMember(m *shardmap.Map, id raft.NodeID) (shardmap.Node, bool) {
 	n, ok := m.Node(id)
 	return n, ok && id != 0 && n.State != shardmap.NodeRemoved && n.Addr != ""
 }

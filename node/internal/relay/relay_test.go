@@ -29,8 +29,8 @@ import (
 // world is a cluster whose nodes have a relay and a health service.
 type world struct {
 	*testing.T
-	shards *shardmap.Map
-	nodes  []*testNode
+	shardMap *shardmap.Map
+	nodes    []*testNode
 
 	mu  sync.Mutex // guards cut
 	cut map[[2]raft.NodeID]bool
@@ -56,18 +56,18 @@ func (p pings) Lateness() time.Duration    { return 0 }
 
 // newWorld starts a cluster. Those in oldNodes run a release that has no relay service.
 func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
-	w := &world{T: t, shards: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
+	w := &world{T: t, shardMap: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
 	for i := range nodes {
 		l := loopback.Listen(t, loopback.Any)
 		listeners = append(listeners, l)
-		w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: raft.NodeID(i + 1), Addr: l.Addr().String()})
+		w.shardMap.Nodes = append(w.shardMap.Nodes, shardmap.Node{ID: raft.NodeID(i + 1), Addr: l.Addr().String()})
 	}
 	for i, l := range listeners {
 		n := &testNode{id: raft.NodeID(i + 1)}
 		n.Relay = New(Options{
 			Identity: func() (string, raft.NodeID) { return "c", n.id },
-			Map:      func() *shardmap.Map { return w.shards },
+			Map:      func() *shardmap.Map { return w.shardMap },
 			Pings:    pings{w, n.id},
 			Dial:     func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, n.id, addr) },
 			Conn: func(addr string) (grpc.ClientConnInterface, error) {
@@ -106,7 +106,7 @@ func (w *world) setCut(a, b raft.NodeID, cut bool) {
 
 // dial gets no response over a link that is cut.
 func (w *world) dial(ctx context.Context, from raft.NodeID, addr string) (net.Conn, error) {
-	for _, n := range w.shards.Nodes {
+	for _, n := range w.shardMap.Nodes {
 		if n.Addr == addr && w.isCut(from, n.ID) {
 			<-ctx.Done()
 			return nil, ctx.Err()
@@ -127,10 +127,10 @@ func (w *world) conn(addr string, dial func(context.Context, string) (net.Conn, 
 // connectTo returns a connection from the first node to another node, and its route.
 func (w *world) connectTo(to raft.NodeID, resends bool) (*grpc.ClientConn, *Route) {
 	route := w.nodes[0].NewRoute(resends)
-	return w.conn(w.shards.Nodes[to-1].Addr, route.Dial), route
+	return w.conn(w.shardMap.Nodes[to-1].Addr, route.Dial), route
 }
 
-func (w *world) check(conn *grpc.ClientConn) error {
+func (w *world) callHealth(conn *grpc.ClientConn) error {
 	ctx, cancel := context.WithTimeout(w.Context(), 10*time.Second)
 	defer cancel()
 	_, err := healthv1.NewHealthClient(conn).Check(ctx, new(healthv1.HealthCheckRequest))
@@ -143,28 +143,28 @@ func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 5, 2)
 		conn, route := w.connectTo(5, true)
-		if err := w.check(conn); err != nil || route.Relayed() {
-			t.Fatalf("directly: %v, relayed: %t", err, route.Relayed())
+		if err := w.callHealth(conn); err != nil || route.Relayed() {
+			t.Fatalf("without a cut link, a call returns %v and relayed is %t; want a direct call that succeeds", err, route.Relayed())
 		}
 		w.setCut(1, 5, true)
 		// Node 2 runs an old release, so only node 4 can relay.
 		w.setCut(3, 5, true)
 		w.nodes[0].PeerDown(5)
 		time.Sleep(idleProbeDelay / 2)
-		if err := w.check(conn); err != nil || route.Relayed() {
+		if err := w.callHealth(conn); err != nil || route.Relayed() {
 			t.Fatalf("an idle connection was closed at the first suspicion: %v", err)
 		}
 		for range 5 {
 			w.nodes[0].PeerDown(5)
 			time.Sleep(2 * idleProbeDelay)
-			wait.For(t, "the broken connection is noticed", func() bool { return w.check(conn) == nil && route.Relayed() })
+			wait.For(t, "the broken connection is noticed", func() bool { return w.callHealth(conn) == nil && route.Relayed() })
 		}
 		if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {
-			t.Errorf("reaches 5: %t, 4: %t", w.nodes[0].Reaches(5), w.nodes[0].Reaches(4))
+			t.Errorf("a relayed connection to node 5 exists: %t, and to node 4: %t; want only the first", w.nodes[0].Reaches(5), w.nodes[0].Reaches(4))
 		}
 		w.setCut(4, 5, true)
 		w.nodes[3].PeerDown(5)
-		wait.For(t, "nobody reaches it any more", func() bool { return !w.nodes[0].Reaches(5) })
+		wait.For(t, "no node relays to node 5 any more", func() bool { return !w.nodes[0].Reaches(5) })
 	})
 }
 
@@ -184,26 +184,26 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 				_, err = watch.Recv()
 			}
 			if err != nil || !route.Relayed() {
-				t.Fatalf("resends %t: %v, relayed: %t", resends, err, route.Relayed())
+				t.Fatalf("resends %t: a watch returns %v and relayed is %t; want a relayed watch", resends, err, route.Relayed())
 			}
 			watches = append(watches, watch)
 			conns = append(conns, conn)
 			routes = append(routes, route)
 		}
-		healed := time.Now()
+		healedAt := time.Now()
 		w.setCut(1, 3, false)
-		if _, err := watches[0].Recv(); err == nil || time.Since(healed) < directTime-quietTime {
-			t.Errorf("the connection of an owner that resends: %v after %v", err, time.Since(healed))
+		if _, err := watches[0].Recv(); err == nil || time.Since(healedAt) < directTime-quietTime {
+			t.Errorf("the connection of an owner that resends ended with %v after %v, want an error after directTime", err, time.Since(healedAt))
 		}
-		if err := w.check(conns[1]); err != nil || !routes[1].Relayed() {
-			t.Errorf("a call over the other: %v, relayed: %t", err, routes[1].Relayed())
+		if err := w.callHealth(conns[1]); err != nil || !routes[1].Relayed() {
+			t.Errorf("a call of the owner that does not resend returns %v and relayed is %t; want it still relayed", err, routes[1].Relayed())
 		}
-		if _, err := watches[1].Recv(); err == nil || time.Since(healed) < finishTime-quietTime {
-			t.Errorf("the other connection: %v after %v", err, time.Since(healed))
+		if _, err := watches[1].Recv(); err == nil || time.Since(healedAt) < finishTime-quietTime {
+			t.Errorf("the connection of the owner that does not resend ended with %v after %v, want an error after finishTime", err, time.Since(healedAt))
 		}
 		for i, conn := range conns {
-			if err := w.check(conn); err != nil || routes[i].Relayed() {
-				t.Errorf("connection %d: %v, relayed: %t", i, err, routes[i].Relayed())
+			if err := w.callHealth(conn); err != nil || routes[i].Relayed() {
+				t.Errorf("connection %d: a call returns %v and relayed is %t; want a direct call that succeeds", i, err, routes[i].Relayed())
 			}
 		}
 	})
@@ -213,9 +213,9 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 func TestRelayRefusesUnreachableMembersAndExcessConnections(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 4)
-		w.shards.Nodes = append(w.shards.Nodes, shardmap.Node{ID: 9, Addr: w.shards.Nodes[3].Addr, State: shardmap.NodeRemoved})
+		w.shardMap.Nodes = append(w.shardMap.Nodes, shardmap.Node{ID: 9, Addr: w.shardMap.Nodes[3].Addr, State: shardmap.NodeRemoved})
 		w.setCut(2, 4, true)
-		client := flotillav1.NewRelayClient(w.conn(w.shards.Nodes[1].Addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, 1, addr) }))
+		client := flotillav1.NewRelayClient(w.conn(w.shardMap.Nodes[1].Addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, 1, addr) }))
 		ask := func(cluster string, from, to, node uint64) error {
 			s, err := client.Connect(t.Context())
 			if err != nil {
@@ -262,12 +262,12 @@ func TestADeadNode(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if conn, err := w.nodes[0].NewRoute(true).Dial(ctx, w.shards.Nodes[3].Addr); err == nil {
-			t.Errorf("connected over %v", conn.RemoteAddr())
+		if conn, err := w.nodes[0].NewRoute(true).Dial(ctx, w.shardMap.Nodes[3].Addr); err == nil {
+			t.Errorf("connected to a dead node over %v, want an error", conn.RemoteAddr())
 		}
 		for _, n := range w.nodes[1:3] {
 			if calls := n.connectCalls.Load(); calls != 1 {
-				t.Errorf("node %d was asked %d times", n.id, calls)
+				t.Errorf("node %d was asked %d times, want once", n.id, calls)
 			}
 		}
 	})
@@ -278,9 +278,9 @@ func TestADeadNode(t *testing.T) {
 func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		addr := w.shards.Nodes[2].Addr
+		addr := w.shardMap.Nodes[2].Addr
 		w.setCut(1, 3, true)
-		if err := w.check(w.conn(addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
+		if err := w.callHealth(w.conn(addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
 			t.Errorf("over a third node: %v", err)
 		}
 		w.setCut(2, 3, true)
@@ -296,11 +296,11 @@ func TestAWatchSoonGivesUpADeadNode(t *testing.T) {
 // does so for nodes that it pings only on request.
 type forgetfulPings struct {
 	pings
-	until time.Time
+	forgetAt time.Time
 }
 
 func (p forgetfulPings) Silent(to raft.NodeID) bool {
-	return time.Now().Before(p.until) && p.pings.Silent(to)
+	return time.Now().Before(p.forgetAt) && p.pings.Silent(to)
 }
 
 // In a large cluster most nodes do not ping each other. So relays need a while to notice
@@ -310,14 +310,14 @@ func TestAWatchAsksFewThirdNodes(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		const lostNode, noticeDelay = 12, 650 * time.Millisecond
 		w := newWorld(t, lostNode)
-		addr := w.shards.Nodes[lostNode-1].Addr
+		addr := w.shardMap.Nodes[lostNode-1].Addr
 		w.setCut(1, lostNode, true)
 		w.nodes[0].options.Pings = forgetfulPings{pings{w, 1}, time.Now().Add(noticeDelay / 2)}
-		// helper is the only node that reaches the lost one.
-		var helper atomic.Uint64
+		// workingRelay is the only node that reaches the lost one.
+		var workingRelay atomic.Uint64
 		for _, n := range w.nodes[1 : lostNode-1] {
 			n.options.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
-				if helper.Load() == uint64(n.id) {
+				if workingRelay.Load() == uint64(n.id) {
 					return w.dial(ctx, n.id, addr)
 				}
 				time.Sleep(noticeDelay)
@@ -331,7 +331,7 @@ func TestAWatchAsksFewThirdNodes(t *testing.T) {
 		}
 
 		w.nodes[0].options.Pings = pings{w, 1}
-		helper.Store(7)
+		workingRelay.Store(7)
 		for range 200 {
 			if conn, err := route.Dial(t.Context(), addr); err == nil {
 				conn.Close()
@@ -353,7 +353,7 @@ func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 			time.Sleep(100 * time.Millisecond)
 			return loopback.Dialer(t)(ctx, addr)
 		}
-		if err := w.check(w.conn(w.shards.Nodes[1].Addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
+		if err := w.callHealth(w.conn(w.shardMap.Nodes[1].Addr, w.nodes[0].NewWatchRoute().Dial)); err != nil {
 			t.Error(err)
 		}
 	})
@@ -363,16 +363,16 @@ func TestAWatchReachesANodeThatIsBack(t *testing.T) {
 type memStream struct {
 	ctx     context.Context
 	in, out chan *flotillav1.RelayPiece
-	// unread counts the bytes in the channel out that the other end has not read. unreadIn counts the bytes in
-	// the channel in that this end has not read.
-	unread   *atomic.Int64
-	unreadIn *atomic.Int64
-	// unreadMax is the highest value of unread. It is atomic because a Send can outlast pipe.run.
+	// unreadOut counts the bytes that this end has sent and the other end has not read. unreadIn counts the bytes that the
+	// other end has sent and this end has not read.
+	unreadOut *atomic.Int64
+	unreadIn  *atomic.Int64
+	// unreadMax is the highest value of unreadOut. It is atomic because a Send can outlast pipe.run.
 	unreadMax atomic.Int64
 }
 
 func (s *memStream) Send(m *flotillav1.RelayPiece) error {
-	s.unreadMax.Store(max(s.unreadMax.Load(), s.unread.Add(int64(len(m.Data)))))
+	s.unreadMax.Store(max(s.unreadMax.Load(), s.unreadOut.Add(int64(len(m.Data)))))
 	select {
 	case s.out <- &flotillav1.RelayPiece{Data: bytes.Clone(m.Data), Taken: m.Taken}:
 		return nil
@@ -397,8 +397,8 @@ func TestBytesInFlightAreLimited(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	leftToRight, rightToLeft := make(chan *flotillav1.RelayPiece, 4096), make(chan *flotillav1.RelayPiece, 4096)
-	var a, b atomic.Int64
-	left, right := &memStream{ctx: ctx, in: rightToLeft, out: leftToRight, unread: &a, unreadIn: &b}, &memStream{ctx: ctx, in: leftToRight, out: rightToLeft, unread: &b, unreadIn: &a}
+	var unreadByRight, unreadByLeft atomic.Int64
+	left, right := &memStream{ctx: ctx, in: rightToLeft, out: leftToRight, unreadOut: &unreadByRight, unreadIn: &unreadByLeft}, &memStream{ctx: ctx, in: leftToRight, out: rightToLeft, unreadOut: &unreadByLeft, unreadIn: &unreadByRight}
 	near, nearEnd := net.Pipe()
 	far, farEnd := net.Pipe()
 	var running sync.WaitGroup

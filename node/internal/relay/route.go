@@ -30,9 +30,9 @@ const (
 	// relaysMin is the number of candidates below which nodes with an unknown ping status are tried too.
 	relaysMin = 2
 
-	// A relayed connection is closed once the target has responded directly for directTime, if its owner retries
-	// requests. Otherwise calls in flight get finishTime to finish, and the connection must also have been idle for
-	// quietTime.
+	// A relayed connection is closed once the target has responded directly for directTime, if the connection's owner
+	// retries requests. If the owner does not, the target must have responded directly for finishTime, so that calls in
+	// flight can finish, and the connection must also have been idle for quietTime.
 	directTime = time.Second
 	finishTime = 5 * time.Second
 	quietTime  = 250 * time.Millisecond
@@ -54,9 +54,11 @@ type Route struct {
 	direct *directConn
 }
 
-// NewRoute returns a Route that has not dialed yet. The argument resends says that the owner sends requests
+// NewRoute returns a Route that has not dialed yet. The argument ownerResends says that the owner sends requests
 // again if their connection breaks. A relayed connection may then end while it is busy.
-func (r *Relay) NewRoute(resends bool) *Route { return &Route{relay: r, ownerResends: resends} }
+func (r *Relay) NewRoute(ownerResends bool) *Route {
+	return &Route{relay: r, ownerResends: ownerResends}
+}
 
 // NewWatchRoute returns a Route for watches, which always expect data, and resume if their connection breaks. A watch
 // cannot try another replica while it dials, so the route tries few relays and gives up quickly.
@@ -82,7 +84,7 @@ func (rt *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 		return rt.trackDirect(0, addr, conn), nil
 	}
 	direct := r.dialUnlessSilent(ctx, target, addr)
-	if !r.options.Pings.Silent(target) && direct.ended() && direct.err == nil {
+	if !r.options.Pings.Silent(target) && direct.hasEnded() && direct.err == nil {
 		return rt.trackDirect(target, addr, direct.conn), nil
 	}
 	candidates := r.relayCandidates(target)
@@ -92,7 +94,7 @@ func (rt *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {
 	conn, err := r.dialRelayed(ctx, candidates, target, rt.ownerResends)
 	if err != nil {
 		// If the direct dial is still pending, the node was found unresponsive, even if Pings no longer reports that.
-		if rt.failFast && direct.pendingAfter(ctx, r.probeAfter()) {
+		if rt.failFast && direct.isPendingAfter(ctx, r.probeAfter()) {
 			direct.abandon()
 			return nil, errSilent
 		}
@@ -150,7 +152,7 @@ func (r *Relay) dialTimeout() time.Duration { return dialTime + r.options.Pings.
 func (r *Relay) dialUnlessSilent(ctx context.Context, target raft.NodeID, addr string) *dialAttempt {
 	pings := r.options.Pings
 	d := r.dial(ctx, addr)
-	for probeAt := time.Now().Add(r.probeAfter()); !pings.Silent(target) && d.pendingAfter(ctx, pollInterval); {
+	for probeAt := time.Now().Add(r.probeAfter()); !pings.Silent(target) && d.isPendingAfter(ctx, pollInterval); {
 		if !time.Now().Before(probeAt) {
 			pings.Ask(target)
 		}
@@ -158,8 +160,8 @@ func (r *Relay) dialUnlessSilent(ctx context.Context, target raft.NodeID, addr s
 	return d
 }
 
-// pendingAfter waits for up to timeout. It returns false as soon as the attempt or ctx ends.
-func (d *dialAttempt) pendingAfter(ctx context.Context, timeout time.Duration) bool {
+// isPendingAfter waits for up to timeout. It returns false as soon as the attempt or ctx ends.
+func (d *dialAttempt) isPendingAfter(ctx context.Context, timeout time.Duration) bool {
 	timer := time.NewTimer(timeout)
 	defer timer.Stop()
 	select {
@@ -171,7 +173,7 @@ func (d *dialAttempt) pendingAfter(ctx context.Context, timeout time.Duration) b
 	return false
 }
 
-func (d *dialAttempt) ended() bool {
+func (d *dialAttempt) hasEnded() bool {
 	select {
 	case <-d.done:
 		return true
@@ -233,14 +235,14 @@ func (r *Relay) dialRelayed(ctx context.Context, candidates []shardmap.Node, tar
 		}
 		hedge := time.NewTimer(hedgeDelay)
 		select {
-		case a := <-results:
+		case result := <-results:
 			hedge.Stop()
 			pendingAttempts--
-			if a.err == nil {
-				r.rememberRelay(target, a.relayNode)
-				return a.conn, nil
+			if result.err == nil {
+				r.rememberRelay(target, result.relayNode)
+				return result.conn, nil
 			}
-			lastErr = a.err
+			lastErr = result.err
 		case <-hedge.C:
 		case <-ctx.Done():
 			return nil, ctx.Err()
@@ -250,10 +252,10 @@ func (r *Relay) dialRelayed(ctx context.Context, candidates []shardmap.Node, tar
 }
 
 // closeAll closes the connections that arrive too late.
-func closeAll(late <-chan relayResult, n int) {
+func closeAll(lateResults <-chan relayResult, n int) {
 	for range n {
-		if a := <-late; a.conn != nil {
-			a.conn.Close()
+		if result := <-lateResults; result.conn != nil {
+			result.conn.Close()
 		}
 	}
 }
@@ -293,9 +295,9 @@ func (r *Relay) rememberRelay(target, relayNode raft.NodeID) {
 	}
 }
 
-// connect asks the node via to relay a connection to the target.
-func (r *Relay) connect(ctx context.Context, via shardmap.Node, target raft.NodeID, resends bool) (net.Conn, error) {
-	cc, err := r.options.Conn(via.Addr)
+// connect asks relayNode to relay a connection to the target.
+func (r *Relay) connect(ctx context.Context, relayNode shardmap.Node, target raft.NodeID, resends bool) (net.Conn, error) {
+	cc, err := r.options.Conn(relayNode.Addr)
 	if err != nil {
 		return nil, err
 	}
@@ -305,33 +307,33 @@ func (r *Relay) connect(ctx context.Context, via shardmap.Node, target raft.Node
 	s, err := flotillav1.NewRelayClient(cc).Connect(streamCtx)
 	if err == nil {
 		cluster, self := r.options.Identity()
-		s.Send(&flotillav1.RelayPiece{Node: uint64(target), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(via.ID)}})
+		s.Send(&flotillav1.RelayPiece{Node: uint64(target), Envelope: &flotillav1.Envelope{ClusterId: cluster, FromNode: uint64(self), ToNode: uint64(relayNode.ID)}})
 		// Recv also reports a failure of Send.
 		_, err = s.Recv()
 	}
 	if err == nil && !stop() {
 		err = ctx.Err()
 	}
-	if err == nil && !r.enter() {
+	if err == nil && !r.trackConn() {
 		err = errClosed
 	}
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	near, far := net.Pipe()
-	p := newPipe(s, far)
+	callerEnd, streamEnd := net.Pipe()
+	p := newPipe(s, streamEnd)
 	r.addRelayed(target, 1)
 	go func() {
 		defer r.running.Done()
 		defer r.addRelayed(target, -1)
 		var watching sync.WaitGroup
-		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, via.ID, target, resends) })
+		watching.Go(func() { r.endWhenDirect(streamCtx, cancel, p, relayNode.ID, target, resends) })
 		p.run(streamCtx)
 		cancel()
 		watching.Wait()
 	}()
-	return near, nil
+	return callerEnd, nil
 }
 
 // endWhenDirect closes a relayed connection once the target is directly reachable again. Until then it keeps pinging

@@ -62,7 +62,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 	}
 	defer release()
 	connected := false
-	err = t.Relay.carry(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
+	err = t.Relay.dialAndServe(s.Context(), target, func(ctx context.Context, socket net.Conn) error {
 		connected = true
 		if err := s.Send(new(flotillav1.TunnelPiece)); err != nil {
 			return err
@@ -94,7 +94,7 @@ func (t *Tunnels) destination(requested *flotillav1.NodeIdentity) (shardmap.Node
 	if self == 0 || m == nil {
 		return shardmap.Node{}, errNoCluster
 	}
-	target, known := member(m, raft.NodeID(requested.GetNode()))
+	target, known := findMember(m, raft.NodeID(requested.GetNode()))
 	if requested.GetClusterId() != cluster || !known || target.ID == self {
 		return target, status.Errorf(codes.FailedPrecondition, "node %d of cluster %.64q is not a peer of this node", requested.GetNode(), requested.GetClusterId())
 	}
@@ -121,6 +121,6 @@ func (w reservingWriter) Write(b []byte) (int, error) {
 	}
 	defer w.owner.Release(w.windowBytes)
 	w.socket.SetWriteDeadline(time.Time{})
-	rest, err := w.socket.Write(b[n:])
-	return n + rest, err
+	restBytes, err := w.socket.Write(b[n:])
+	return n + restBytes, err
 }

@@ -22,33 +22,33 @@ import (
 // briefCaller asks for a tunnel, and then hangs up.
 type briefCaller struct {
 	grpc.ServerStream
-	ctx   context.Context
-	to    *flotillav1.NodeIdentity
-	asked bool
+	ctx      context.Context
+	target   *flotillav1.NodeIdentity
+	hasAsked bool
 }
 
 func (c *briefCaller) Context() context.Context           { return c.ctx }
 func (c *briefCaller) Send(*flotillav1.TunnelPiece) error { return nil }
 
 func (c *briefCaller) Recv() (*flotillav1.TunnelPiece, error) {
-	if c.asked {
+	if c.hasAsked {
 		return nil, io.EOF
 	}
-	c.asked = true
-	return &flotillav1.TunnelPiece{To: c.to}, nil
+	c.hasAsked = true
+	return &flotillav1.TunnelPiece{To: c.target}, nil
 }
 
 func TestTunnelsLeadOnlyToMembersAndWithinLimits(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 3)
-		w.shards.Nodes[2].State = shardmap.NodeRemoved
+		w.shardMap.Nodes[2].State = shardmap.NodeRemoved
 		owner := admit.NewCounted(admit.BytesMin, func() int { return 0 }, slog.New(slog.DiscardHandler)).Connect(admit.GRPC, "client", func() {})
 		defer owner.Close()
 		hasSocket := true
 		tunnels := &Tunnels{Relay: w.nodes[0].Relay, TakeSocket: func() (func(), bool) { return func() {}, hasSocket }}
 		expect := func(what string, to *flotillav1.NodeIdentity, want codes.Code) {
 			t.Helper()
-			if err := tunnels.Open(&briefCaller{ctx: admit.WithOwner(t.Context(), owner), to: to}); status.Code(err) != want {
+			if err := tunnels.Open(&briefCaller{ctx: admit.WithOwner(t.Context(), owner), target: to}); status.Code(err) != want {
 				t.Errorf("%s: got %v, want %v", what, err, want)
 			}
 		}
@@ -63,7 +63,7 @@ func TestTunnelsLeadOnlyToMembersAndWithinLimits(t *testing.T) {
 		} {
 			expect(what, to, codes.FailedPrecondition)
 		}
-		w.shards.Nodes[1].Addr = "no port"
+		w.shardMap.Nodes[1].Addr = "no port"
 		expect("a member that cannot be dialed", peer, reach.Unreachable)
 		hasSocket = false
 		expect("without a socket", peer, codes.Unavailable)
