@@ -41,10 +41,10 @@ func (w *world) onEntryApplied(n *node, key raft.ReplicaKey, e multiraft.Applied
 		if w.onStep != nil {
 			w.onStep(n, key.Group, step)
 		}
-		if w.rng.IntN(1000) < w.txns.aimed {
+		if w.rng.IntN(1000) < w.txns.leaderFaultRate {
 			w.injectAfterStep(n, step)
 		}
-		if w.rng.IntN(1000) < w.txns.vanish {
+		if w.rng.IntN(1000) < w.txns.clientFaultRate {
 			w.killOrPauseClient()
 		}
 	}
@@ -79,7 +79,7 @@ func (w *world) injectAfterStep(n *node, step txnStep) {
 	case 3:
 		schedule(w.upTo(w.profile.delay), func() { w.isolate(n, w.between(50*time.Millisecond, 1500*time.Millisecond)) })
 	case 4:
-		schedule(0, func() { w.transfer(n) })
+		schedule(0, func() { w.transferLeadership(n) })
 	}
 }
 

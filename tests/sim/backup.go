@@ -27,10 +27,10 @@ import (
 const (
 	// backupEvery is the interval between two steps of a backup.
 	backupEvery = 20 * time.Millisecond
-	// markTimeout is how long a backup waits for a group's response before it asks again.
+	// markTimeout is how long a backup waits for a group's response to requestMark before it asks again.
 	markTimeout = 200 * time.Millisecond
-	// cutAhead is how far in the future the cut lies, as in internal/ops/backup.
-	cutAhead = 200 * time.Millisecond
+	// cutLeadTime is how far in the future a backup places its cut. The value is that of internal/ops/backup.
+	cutLeadTime = 200 * time.Millisecond
 )
 
 // backup is a backup in progress.
@@ -50,10 +50,10 @@ type backup struct {
 
 // groupCopy holds a snapshot of a group and the log entries that follow it.
 type groupCopy struct {
-	state        [][]byte
-	snapshotMark raft.SnapshotMark
-	entries      []raft.Entry
-	last         raft.Index
+	snapshotPieces [][]byte
+	snapshotMark   raft.SnapshotMark
+	entries        []raft.Entry
+	lastIndex      raft.Index
 	// moment is the earliest cut that the group accepts, on its hybrid logical clock. It is 0 if it is not known yet.
 	moment int64
 	// cutIndex is the log index that marks the cut, or 0 if the cut is not marked yet.
@@ -103,13 +103,13 @@ func (b *backup) turn() {
 		for _, c := range b.copies {
 			b.cut = max(b.cut, c.moment)
 		}
-		b.cutPassedAt = b.w.now + cutAhead
+		b.cutPassedAt = b.w.now + cutLeadTime
 	}
 	if b.w.now < b.cutPassedAt {
 		return
 	}
-	marked := b.allGroups(func(id raft.GroupID, c *groupCopy) bool { return c.cutIndex != 0 || b.requestMark(id, c) })
-	if marked && b.allGroups(func(_ raft.GroupID, c *groupCopy) bool { return c.last >= c.cutIndex }) {
+	allMarked := b.allGroups(func(id raft.GroupID, c *groupCopy) bool { return c.cutIndex != 0 || b.requestMark(id, c) })
+	if allMarked && b.allGroups(func(_ raft.GroupID, c *groupCopy) bool { return c.lastIndex >= c.cutIndex }) {
 		b.askGroups()
 	}
 }
@@ -150,7 +150,7 @@ func (b *backup) copyAll() bool {
 		case c == nil:
 			b.copies[id] = n.copyGroup(id)
 		default:
-			entries, _, err := n.host.Applied(id, c.last, 0, 1<<10)
+			entries, _, err := n.host.Applied(id, c.lastIndex, 0, 1<<10)
 			if errors.Is(err, multiraft.ErrCompacted) {
 				b.copies[id] = nil
 				b.newCut()
@@ -158,7 +158,7 @@ func (b *backup) copyAll() bool {
 			}
 			if len(entries) > 0 {
 				c.entries = append(c.entries, entries...)
-				c.last = entries[len(entries)-1].Index
+				c.lastIndex = entries[len(entries)-1].Index
 			}
 		}
 		return b.copies[id] != nil
@@ -182,7 +182,7 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 		return nil
 	}
 	defer snapshot.Close()
-	c := &groupCopy{snapshotMark: snapshot.Mark, last: snapshot.Mark.Index}
+	c := &groupCopy{snapshotMark: snapshot.Mark, lastIndex: snapshot.Mark.Index}
 	for {
 		piece, err := snapshot.Next()
 		if errors.Is(err, io.EOF) {
@@ -195,7 +195,7 @@ func (n *node) copyGroup(id raft.GroupID) *groupCopy {
 			n.w.fail("Assertion", "node %d cannot copy group %d: %v", n.num, id, err)
 			return nil
 		}
-		c.state = append(c.state, bytes.Clone(piece))
+		c.snapshotPieces = append(c.snapshotPieces, bytes.Clone(piece))
 	}
 }
 
@@ -211,13 +211,13 @@ func (b *backup) requestMark(id raft.GroupID, c *groupCopy) bool {
 		switch {
 		case r.GetCode() != flotillav1.Code_OK || b.cut != cut || b.copies[id] != c:
 		case cut == 0 && b.beganAt != 0:
-			c.moment = max(r.GetMoment(), r.GetClock()+cutAhead.Milliseconds())
+			c.moment = max(r.GetMoment(), r.GetClock()+cutLeadTime.Milliseconds())
 			c.askedAt = 0
 		case cut != 0:
 			c.cutIndex = raft.Index(r.GetIndex())
 		}
 	})
-	n.settle()
+	n.runUntilIdle()
 	return false
 }
 
@@ -243,7 +243,7 @@ func (b *backup) askGroups() {
 		}
 		b.finish(len(current.Shards))
 	})
-	n.settle()
+	n.runUntilIdle()
 }
 
 // finish adds the contents of the backup to the history, and starts the next backup.
@@ -263,7 +263,7 @@ func (b *backup) finish(shards int) {
 		return found && record.Version == 0 && usedOutsideTxns(read.key)
 	})
 	w.history.began(0, b.beganAt, o)
-	o.close(w.now, outcomeOK)
+	o.finish(w.now, outcomeOK)
 	for _, read := range o.then {
 		r := &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 		if record, found := keys[read.key]; found {
@@ -278,7 +278,7 @@ func (b *backup) finish(shards int) {
 
 // install loads the snapshot into a group of the rebuilt cluster.
 func (g *groupCopy) install(c *rebuild.Cluster, id raft.GroupID) error {
-	pieces := g.state
+	pieces := g.snapshotPieces
 	return c.Install(id, g.snapshotMark, func() ([]byte, error) {
 		if len(pieces) == 0 {
 			return nil, io.EOF

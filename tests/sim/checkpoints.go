@@ -9,14 +9,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/transport"
 )
 
-// caller makes the blocking calls that a node's process needs to compare and patch replicas. Only tasks may use it.
-type caller struct {
+// blockingCaller makes the blocking calls that a node's process needs to compare and patch replicas. Only tasks may use
+// it.
+type blockingCaller struct {
 	n    *node
 	proc *process
 }
 
 // sleep implements multiraft.Options.Sleep. It also waits for the end of a pause, and fails if the process has ended.
-func (c caller) sleep(ctx context.Context, d time.Duration) error {
+func (c blockingCaller) sleep(ctx context.Context, d time.Duration) error {
 	w := c.n.w
 	for w.wait(d) && c.n.process == c.proc {
 		d = c.proc.pausedUntil - w.now
@@ -28,11 +29,11 @@ func (c caller) sleep(ctx context.Context, d time.Duration) error {
 }
 
 // peer implements multiraft.Options.Peers.
-func (c caller) peer(id raft.NodeID) transport.Checkpoints { return peerCheckpoints{c, id} }
+func (c blockingCaller) peer(id raft.NodeID) transport.Checkpoints { return peerCheckpoints{c, id} }
 
 // peerCheckpoints accesses the checkpoints of another node over the simulated network.
 type peerCheckpoints struct {
-	caller
+	blockingCaller
 	to raft.NodeID
 }
 
@@ -42,20 +43,20 @@ func (p peerCheckpoints) call(ctx context.Context, rpc func(transport.Checkpoint
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}
-	blocked := func(from, to *node) bool { return w.network.blocked[direction{endpoint(from.num), endpoint(to.num)}] }
+	isBlocked := func(from, to *node) bool { return w.network.blocked[direction{endpoint(from.num), endpoint(to.num)}] }
 	peer := w.find(p.to)
-	if peer == nil || !peer.up() || peer.host == nil || peer.pausedUntil > w.now || blocked(n, peer) || !peer.admits(n.greeting()) {
+	if peer == nil || !peer.up() || peer.host == nil || peer.pausedUntil > w.now || isBlocked(n, peer) || !peer.admits(n.greeting()) {
 		return errCutOff
 	}
-	result := rpc(peer.host)
-	peer.schedule(0, peer.settle)
+	rpcErr := rpc(peer.host)
+	peer.schedule(0, peer.runUntilIdle)
 	if err := p.sleep(ctx, w.upTo(w.profile.delay)); err != nil {
 		return err
 	}
-	if blocked(peer, n) {
+	if isBlocked(peer, n) {
 		return errCutOff
 	}
-	return result
+	return rpcErr
 }
 
 func (p peerCheckpoints) TakeCheckpoint(
@@ -74,12 +75,12 @@ func (p peerCheckpoints) ReadCheckpoint(
 	err = p.call(ctx, func(host transport.Checkpoints) (err error) {
 		piece, err = host.ReadCheckpoint(ctx, c, req)
 		if w := p.n.w; slices.ContainsFunc(piece.Records, func(r transport.Record) bool { return w.wrong.isKey(c.Replica.Group, r.Key) }) {
-			w.wrong.offered(w.find(p.to), c.Replica, p.n, true)
+			w.wrong.onCopyOffered(w.find(p.to), c.Replica, p.n, true)
 		}
 		return err
 	})
 	if err == nil && len(piece.Records) > 0 {
-		p.n.fetched(p.to, c)
+		p.n.onFetched(p.to, c)
 	}
 	return piece, err
 }

@@ -9,10 +9,9 @@ import (
 // clockProfile describes the clock errors of a run, apart from jumps of a single node's
 // clock.
 type clockProfile struct {
-	// ahead is how far the clocks of all nodes jump ahead together for a few seconds, or 0 if
-	// they never do. It models only the jumps that a node accepts, since package node ignores
-	// short ones.
-	ahead time.Duration
+	// jumpAhead is how far the clocks of all nodes jump ahead together for a few seconds, or 0 if they never do.
+	// Package node ignores short jumps, so the simulation models only jumps that a node would accept.
+	jumpAhead time.Duration
 	// clients holds the offset of each client's clock.
 	clients []time.Duration
 }
@@ -31,12 +30,12 @@ func drawClocks(seed uint64, releases rollout, sessionsMax int) (p clockProfile)
 		}
 	}
 	if releases.release == newRelease || releases.installEvery > 0 {
-		p.ahead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
+		p.jumpAhead = pick(0, 0, 30*time.Minute, 5*time.Hour, 30*day)
 	}
 	// A group at its session limit evicts only sessions above a minimum age. A session that starts in the future would
 	// take too long to reach that age.
 	if sessionsMax > 0 {
-		p.ahead = 0
+		p.jumpAhead = 0
 		for i := range p.clients {
 			p.clients[i] = min(p.clients[i], 0)
 		}
@@ -50,7 +49,7 @@ func (w *world) jumpClocksAhead() {
 		// A quiet run has only one jump, which leaves time to observe the recovery.
 		return
 	}
-	w.clocksAhead = w.clocks.ahead
+	w.clocksAhead = w.clocks.jumpAhead
 	w.counts.Jumps++
 	w.note("ahead", 0, uint64(w.clocksAhead), 0, w.clocksAhead.String)
 	w.clockFaults = append(w.clockFaults, clockFault{w.now, never})
@@ -69,13 +68,13 @@ func (w *world) resetClocks() {
 // clockFault is an interval during which a node's clock was wrong or all clocks jumped.
 type clockFault struct{ from, to time.Duration }
 
-// endClockFaults is called when all clocks are correct again. The other nodes learn this
-// after a delay. At feature level 1 a group's time may stay ahead, so a jump of all clocks
-// never counts as ended.
+// endClockFaults is called when all clocks are correct again. The faults end after clockSpreadDelay, when all nodes
+// have learned of the correction. At feature level 1 a group's time may stay ahead, so a jump of all clocks never
+// counts as ended.
 func (w *world) endClockFaults() {
 	for i := range w.clockFaults {
-		if w.clocks.ahead == 0 || w.rollout.level > 1 {
-			w.clockFaults[i].to = min(w.clockFaults[i].to, w.now+clockNewsDelay)
+		if w.clocks.jumpAhead == 0 || w.rollout.level > 1 {
+			w.clockFaults[i].to = min(w.clockFaults[i].to, w.now+clockSpreadDelay)
 		}
 	}
 }
@@ -93,7 +92,7 @@ const leapBy = 61 * time.Minute
 func (w *world) leapForward() {
 	w.leap += leapBy
 	w.leaps = append(w.leaps, w.now)
-	w.clockFaults = append(w.clockFaults, clockFault{w.now, w.now + clockNewsDelay})
+	w.clockFaults = append(w.clockFaults, clockFault{w.now, w.now + clockSpreadDelay})
 	w.counts.Jumps++
 }
 

@@ -12,7 +12,7 @@ func TestWritesAfterClocksWereAhead(t *testing.T) {
 	for seed := uint64(1); seed <= 3; seed++ {
 		w := newWorld(Options{Seed: seed})
 		w.rollout = rollout{release: newRelease, level: 2 - uint32(seed%2)}
-		w.clocks = clockProfile{ahead: 5 * time.Hour, clients: []time.Duration{0, 3 * time.Hour, -40 * 24 * time.Hour, 0}}
+		w.clocks = clockProfile{jumpAhead: 5 * time.Hour, clients: []time.Duration{0, 3 * time.Hour, -40 * 24 * time.Hour, 0}}
 		w.profile.beQuiet()
 		w.profile.duration = 16 * time.Second
 		w.profile.opEvery = 50 * time.Millisecond

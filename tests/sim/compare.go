@@ -56,31 +56,31 @@ func (n *node) compare(g raft.GroupID) {
 		return
 	}
 	pass.running = true
-	// Ignore wiped nodes, which may still be members.
+	// A wiped node may still be a member, but its replica cannot be compared, so its verdict does not count.
 	isUnequal := func(v multiraft.Verdict) bool { return v.Finding != multiraft.Equal && w.find(v.Member.Node) != nil }
 	w.startTask(func() {
 		defer func() { pass.running = false }()
-		for (caller{n, proc}).sleep(context.Background(), 0) == nil {
-			c, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.nextKey}, pass.trusted)
-			w.note("compare", n.num, uint64(g), uint64(c.Index), func() string { return fmt.Sprint(c.Replicas, err) })
-			equal := err == nil && !slices.ContainsFunc(c.Replicas, isUnequal)
+		for (blockingCaller{n, proc}).sleep(context.Background(), 0) == nil {
+			result, err := proc.host.CompareTrusting(context.Background(), g, statestore.KeyRange{Lo: pass.nextKey}, pass.trusted)
+			w.note("compare", n.num, uint64(g), uint64(result.Index), func() string { return fmt.Sprint(result.Replicas, err) })
+			equal := err == nil && !slices.ContainsFunc(result.Replicas, isUnequal)
 			if err != nil || pass.isFinal && !equal {
 				return
 			}
 			if equal {
 				w.counts.Compared++
 			}
-			pass.nextKey = c.Next
-			if c.Next == nil {
+			pass.nextKey = result.Next
+			if result.Next == nil {
 				pass.done = pass.isFinal
 				return
 			}
 		}
-	}, n.settleFunc(proc))
+	}, n.runUntilIdleFunc(proc))
 }
 
-// comparedAll runs the last pass over all groups, and reports whether it is complete. It does so at every feature level,
-// because an upgraded cluster compares what the earlier levels have stored.
+// comparedAll runs the final pass over all groups, and reports whether it is complete. The pass runs at every feature
+// level, because after an upgrade a cluster will compare the data that it stored at lower levels.
 func (w *world) comparedAll() bool {
 	complete := true
 	for _, r := range w.replicas() {
@@ -102,7 +102,8 @@ func (w *world) comparedAll() bool {
 	return complete
 }
 
-// foundDifference checks the property No False Alarm. It sees all comparisons, including those of moves and snapshots.
+// foundDifference is called for each comparison that finds a difference, including the comparisons that moves and
+// snapshots make. It checks the property No False Alarm.
 func (w *world) foundDifference(g raft.GroupID, c multiraft.Comparison) {
 	for _, v := range c.Replicas {
 		if (v.Finding == multiraft.Different || v.Finding == multiraft.Disputed) && !w.wrong.explains(g, v) {

@@ -43,10 +43,11 @@ type leaderTerm struct {
 	term       raft.Term
 	machine    *shardctrler.Machine
 	reconciler *shardctrler.Reconciler
-	// barrierPending is true until the term's first read index has completed.
+	// barrierPending is true until the term's first read index has completed. Until then the state may lack committed
+	// entries.
 	barrierPending bool
-	// pending counts the proposed commands that have no result yet.
-	pending           int
+	// pendingCommands counts the proposed commands that have no result yet.
+	pendingCommands   int
 	lastReportRequest time.Duration
 	// lastUpgradeAttempt is the time of the last attempt to complete an upgrade.
 	lastUpgradeAttempt time.Duration
@@ -81,8 +82,8 @@ func (n *node) initCluster() {
 	}
 	n.filesLevel = n.w.rollout.level
 	key := raft.ReplicaKey{Group: raft.ConfigGroup, Replica: 1}
-	first := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}
-	err = store.Create(key, first)
+	firstMembership := raft.Membership{Epoch: 1, Voters: []raft.Member{{Replica: 1, Node: 1}}}
+	err = store.Create(key, firstMembership)
 	if err == nil {
 		err = store.SetIdentity(logstore.Identity{ClusterID: clusterID, Node: 1})
 	}
@@ -109,7 +110,7 @@ func (n *node) initialise() {
 
 func (n *node) registration() shardctrler.Registration {
 	r := shardctrler.Registration{RandomID: n.randomID, Name: n.name, Addr: n.addr}
-	if !n.zoneForgotten {
+	if !n.omitsZone {
 		r.Zone = n.zone()
 	}
 	return r
@@ -129,13 +130,13 @@ func (n *node) zone() string {
 // function must not modify shared data.
 func (n *node) send(peer *node, handle func()) {
 	if n == peer {
-		n.schedule(0, func() { handle(); n.settle() })
+		n.schedule(0, func() { handle(); n.runUntilIdle() })
 		return
 	}
 	for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
 		n.w.after(d, func() {
 			if peer.up() {
-				peer.schedule(0, func() { handle(); peer.settle() })
+				peer.schedule(0, func() { handle(); peer.runUntilIdle() })
 			}
 		})
 	}
@@ -150,7 +151,7 @@ func (n *node) controlTurn() {
 	n.learnMap()
 	n.syncReplicas()
 	n.reconcile()
-	n.settle()
+	n.runUntilIdle()
 }
 
 // register asks a random node to assign this node an ID.
@@ -270,8 +271,8 @@ func (n *node) syncReplicas() {
 	}
 }
 
-// askRemoved asks the config group, with a linearizable read, whether a replica
-// that is not in the map was removed.
+// askRemoved is called for a replica that the shard map does not list. It asks the config group, with a linearizable
+// read, whether the replica was removed, and deletes it if so.
 func (n *node) askRemoved(key raft.ReplicaKey) {
 	peer := n.w.anyUp()
 	proc := n.process
@@ -306,9 +307,9 @@ func (n *node) leaderChanged(c multiraft.LeaderChange) {
 		return
 	}
 	w.raft.leaderChanged(n, c)
-	if c.Role == raft.Leader && w.phase == phaseFaulty && w.chance(w.profile.leaderCrashes) {
+	if c.Role == raft.Leader && w.phase == phaseFaulty && w.chance(w.profile.leaderCrashPercent) {
 		proc := n.process
-		w.after(w.upTo(w.profile.sync+2*w.profile.delay), func() {
+		w.after(w.upTo(w.profile.syncTimeMax+2*w.profile.delay), func() {
 			if n.process == proc {
 				n.crash()
 				n.scheduleRestart()
@@ -356,7 +357,7 @@ func (n *node) reconcile() {
 	}
 	state := leadership.machine.State()
 	status, ok := shardctrler.OverMultiraft(n.host).Status(raft.ConfigGroup)
-	if leadership.barrierPending || leadership.pending > 0 || !ok || !state.Initialised() {
+	if leadership.barrierPending || leadership.pendingCommands > 0 || !ok || !state.Initialised() {
 		return
 	}
 	n.askReports(leadership)
@@ -370,18 +371,18 @@ func (n *node) reconcile() {
 		n.execute(leadership, s)
 	}
 	for _, c := range out.Commands {
-		leadership.pending++
-		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { leadership.pending-- })
+		leadership.pendingCommands++
+		n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) { leadership.pendingCommands-- })
 	}
 }
 
 func (n *node) takeHints(s *shardctrler.State) (hints []shardctrler.LeaderHint) {
-	groups := make([]raft.GroupID, 0, len(n.control.leaderHints))
+	groupIDs := make([]raft.GroupID, 0, len(n.control.leaderHints))
 	for g := range n.control.leaderHints {
-		groups = append(groups, g)
+		groupIDs = append(groupIDs, g)
 	}
-	slices.Sort(groups)
-	for _, g := range groups {
+	slices.Sort(groupIDs)
+	for _, g := range groupIDs {
 		if node := n.control.leaderHints[g]; node != 0 {
 			hints = append(hints, shardctrler.LeaderHint{Group: g, Node: node})
 		}

@@ -44,6 +44,7 @@
 // The simulation replaces time, the network, the disks and the loops that call
 // the real code. The disks are models of both stores, in which the simulation
 // decides what is durable.
+//
 // # Terms
 //
 // Requests:
@@ -62,7 +63,8 @@
 //   - The cut of a backup is the one moment as of which it copies all groups. The fault "cut" is unrelated: it
 //     truncates a log.
 //   - A closed group refuses clients, for example because it is frozen or belongs to a standby. Its closure record says
-//     why. A standby's group has a held clock, which only advances when the standby's writer says so.
+//     why. A standby is a cluster that keeps a copy of another one. Its groups have held clocks, which advance only
+//     when the writer that feeds the standby says so.
 //
 // Damage:
 //
@@ -75,7 +77,13 @@
 //     one log index.
 //   - A witness is another voter that confirms the data of a snapshot or patch before it is used.
 //
-// Code that drives a node calls node.settle afterwards, which runs the node until it has no work left.
+// The simulation:
+//
+//   - A task is a function that may block. It runs as a coroutine, and waits in simulated time.
+//   - A turn is one iteration of a loop that the simulation repeats at intervals.
+//   - The host is a node's multiraft.Host, which runs its replicas.
+//   - A token is a unique string that a write appends to a list, so that the checks can recognize that write.
+//   - An aimed fault is injected right after a step of a transaction or of a repair, and not at a random time.
 //
 // # A run
 //
@@ -142,14 +150,14 @@
 //	Explained              questions about shards, groups, nodes and decisions get correct explanations (state.go)
 //	Equal Histories        a version of a shard is the same change at every replica (state.go)
 //	Linearizability        of each key; writes with an unknown outcome may or may not have happened
-//	                       (history.go)
+//	                       (linearizability.go)
 //	Exactly Once           an acknowledged write took effect once, a failed one did not, and one with an
-//	                       unknown outcome at most once (history.go)
+//	                       unknown outcome at most once (history_check.go)
 //	Stale Reads            return a value that the key had, with its version, within the requested age
-//	                       (history.go)
+//	                       (stale.go)
 //	Watches                report every change once and in order, or say that they cannot (watch.go)
-//	Versions               no two writes of a shard have the same version (history.go)
-//	Lanes                  operations that a client orders take effect in that order (history.go)
+//	Versions               no two writes of a shard have the same version (history_check.go)
+//	Lanes                  operations that a client orders take effect in that order (history_check.go)
 //	Strict Serializability some order of all operations and transactions explains all responses, and
 //	                       respects their real-time order (txn_check.go)
 //	One Moment             all reads of a transaction see the same point in time: money that moves between
@@ -157,9 +165,7 @@
 //	Backup                 a backup can be rebuilt, and holds the keys of one point in an order of all
 //	                       transactions that respects each client's own order (backup.go, txn_check.go)
 //	Held Clock             no replica of a standby lacks a key that expires after its held clock (standby.go)
-//	Acknowledged Writes    are still there at the end (history.go)
-//	Backup                 a backup can be restored, and holds a consistent state of all keys (backup.go)
-//	Held Clock             a standby keeps each key that expires after its held clock (standby.go)
+//	Acknowledged Writes    are still there at the end (history_check.go)
 //	Lost Updates           a program overwrites no write that came after its read (races.go)
 //	Expiry                 a key exists as long as it should, and never comes back (expiry.go)
 //	Feature Levels         never decrease, and no data of a level reaches a node whose files are not prepared

@@ -56,8 +56,8 @@ type task struct {
 	stop  func()
 }
 
-// startTask runs f as a task and calls settle after each of its steps.
-func (w *world) startTask(f func(), settle func()) {
+// startTask runs f as a task. It calls the function afterStep each time that f blocks, and when f ends.
+func (w *world) startTask(f func(), afterStep func()) {
 	t := &task{}
 	t.next, t.stop = iter.Pull(func(yield func(time.Duration) bool) {
 		t.yield = yield
@@ -66,19 +66,19 @@ func (w *world) startTask(f func(), settle func()) {
 	w.tasks = append(w.tasks, t)
 	var step func()
 	step = func() {
-		outerTask := w.running
-		w.running = t
+		outerTask := w.runningTask
+		w.runningTask = t
 		wait, unfinished := t.next()
-		w.running = outerTask
+		w.runningTask = outerTask
 		if unfinished {
 			w.after(wait, step)
 		} else {
 			w.tasks = slices.DeleteFunc(w.tasks, func(other *task) bool { return other == t })
 		}
-		settle()
+		afterStep()
 	}
 	w.after(0, step)
 }
 
 // wait suspends the current task. It returns false if the simulation has ended.
-func (w *world) wait(d time.Duration) bool { return w.running != nil && w.running.yield(d) }
+func (w *world) wait(d time.Duration) bool { return w.runningTask != nil && w.runningTask.yield(d) }

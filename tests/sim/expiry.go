@@ -14,13 +14,14 @@ func (o *op) ttl() time.Duration {
 	return time.Duration(50+o.id%700) * time.Millisecond
 }
 
-// probe reads an expiring key after it was written, around the time of its expiry.
-func (c *client) probe(put *op) {
+// scheduleExpiryReads schedules two reads of the key that the operation put has written: one at a random time around
+// its expiry, and one when it must have expired.
+func (c *client) scheduleExpiryReads(put *op) {
 	w := c.w
 	afterExpiry := put.ttl() + w.expirySlack(w.now) + w.upTo(time.Second)
 	for _, delay := range []time.Duration{w.upTo(2 * put.ttl()), afterExpiry} {
 		w.after(delay, func() {
-			if w.history.finalReads == 0 && c.calls < maxCalls/2 {
+			if w.history.finalReads == 0 && c.openCalls < maxCalls/2 {
 				w.history.lastID++
 				c.begin(&op{id: w.history.lastID, kind: opGet, key: put.key})
 			}
@@ -28,9 +29,9 @@ func (c *client) probe(put *op) {
 	}
 }
 
-// expirySlack returns how far a group's time may be from the true time when no clock has jumped.
-// Clocks may still run at different rates. Also, right after an outage a leader has heard the clocks of too few nodes
-// to trust its own, and expires nothing.
+// expirySlack returns how far a group's time may be from the true time when no clock has jumped. The slack has two
+// causes. Clocks run at different rates. And right after an outage, a leader knows the clocks of too few other nodes
+// to confirm its own clock, so it expires nothing.
 func (w *world) expirySlack(now time.Duration) time.Duration {
 	slack := 5 * time.Second
 	if w.profile.quiet {
@@ -39,9 +40,9 @@ func (w *world) expirySlack(now time.Duration) time.Duration {
 	return slack + 2*now*time.Duration(w.profile.drift)/1000
 }
 
-// overdueBy returns how long the value that put wrote was overdue when the operation read began, after subtracting the
-// slack. A leap of all clocks just before the read does not count, because the leader may not
-// have learned of it yet.
+// overdueBy returns how long the value of the operation put had outlived its TTL when the operation read began, less
+// the slack. A leap of all clocks just before the read does not count, because the leader may not have learned of it
+// yet.
 func (w *world) overdueBy(put, read *op) time.Duration {
 	observedUntil := max(put.end, read.begin-w.expirySlack(read.end))
 	return w.elapsed(put.end, observedUntil) - put.ttl()
@@ -53,7 +54,7 @@ func (w *world) maxLateness(from, to time.Duration) time.Duration {
 	if w.clocksCorrect(from, to) {
 		return 0
 	}
-	return w.clocks.ahead + max(maxSkew, leapBy)
+	return w.clocks.jumpAhead + max(maxSkew, leapBy)
 }
 
 // checkExpiry checks the property Expiry: a key lives as long as its TTL says, and a value never
@@ -63,19 +64,19 @@ func (w *world) checkExpiry(key string, ops []*op) {
 		if put.kind != opTTL || put.outcome == outcomeFailed {
 			continue
 		}
-		// writtenBy is the earliest time at which the value is known to have been written.
-		writtenBy := put.end
+		// writtenAt is the earliest time at which the value is known to have been written.
+		writtenAt := put.end
 		if put.outcome != outcomeOK {
-			writtenBy = never
+			writtenAt = never
 		}
 		for _, read := range ops {
 			if read.sees(put) {
-				writtenBy = min(writtenBy, read.end)
+				writtenAt = min(writtenAt, read.end)
 			}
 		}
 		goneAt := never
 		for _, read := range ops {
-			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > writtenBy {
+			if read.kind == opGet && read.outcome == outcomeOK && !read.present && read.begin > writtenAt {
 				goneAt = min(goneAt, read.end)
 				w.checkEarly(put, read, ops)
 			}
@@ -111,9 +112,10 @@ func (w *world) checkEarly(put, read *op, ops []*op) {
 	w.fail("Expiry", "operation %d does not find %q of %s, which should exist for another %v", read.id, put.value, put.key, timeLeft)
 }
 
-// sees reports whether the operation has read the value of a write.
+// sees reports whether the operation o has read the value that the operation put wrote.
 func (o *op) sees(put *op) bool {
 	return o.kind == opGet && o.outcome == outcomeOK && o.present && o.result == put.value
 }
 
+// never is a time after the end of every run.
 const never = time.Duration(1<<63 - 1)

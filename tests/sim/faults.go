@@ -19,6 +19,7 @@ const (
 	faultOneWay
 	faultRing
 	faultChain
+	// faultSwizzle disconnects some nodes one by one, and reconnects them in another order.
 	faultSwizzle
 	faultClientCut
 	faultHeal
@@ -26,9 +27,11 @@ const (
 	faultFullDisk
 	faultDamage
 	faultClock
+	// faultLeap advances the true time, and all clocks with it.
 	faultLeap
 	faultTransfer
 	faultReset
+	// faultKinds is the number of kinds.
 	faultKinds
 )
 
@@ -43,9 +46,9 @@ func (w *world) faultTurn() {
 	if n == nil {
 		return
 	}
-	k := faultKind(draw(w.rng, w.profile.faults[:]))
-	w.note("fault", n.num, uint64(k), 0, k.String)
-	switch k {
+	fault := faultKind(drawIndex(w.rng, w.profile.faults[:]))
+	w.note("fault", n.num, uint64(fault), 0, fault.String)
+	switch fault {
 	case faultCrash:
 		n.crash()
 		n.scheduleRestart()
@@ -61,7 +64,7 @@ func (w *world) faultTurn() {
 		n.pause(w.between(100*time.Millisecond, 2500*time.Millisecond))
 	case faultIsolate, faultSplit, faultOneWay, faultRing, faultChain, faultSwizzle, faultClientCut:
 		w.counts.Partitions++
-		w.partition(k, n)
+		w.partition(fault, n)
 	case faultHeal:
 		w.network.heal()
 	case faultSlowDisk:
@@ -73,15 +76,15 @@ func (w *world) faultTurn() {
 			w.failAllDisks()
 		}
 	case faultDamage:
-		w.damage(n)
+		w.damageDisk(n)
 	case faultClock:
-		w.jump(n)
+		w.jumpClock(n)
 	case faultLeap:
 		if w.chance(20) {
 			w.leapForward()
 		}
 	case faultTransfer:
-		w.transfer(n)
+		w.transferLeadership(n)
 	case faultReset:
 		for _, c := range w.allClients() {
 			c.breakLink(n.addr)
@@ -115,7 +118,7 @@ func (k faultKind) String() string {
 func (n *node) pause(d time.Duration) {
 	n.w.counts.Pauses++
 	n.pausedUntil = n.w.now + d
-	n.schedule(d, n.settle)
+	n.schedule(d, n.runUntilIdle)
 }
 
 // partition cuts the network in one of several ways.
@@ -155,9 +158,9 @@ func (w *world) partition(k faultKind, n *node) {
 	}
 }
 
-// damage damages a disk in the one way that the profile allows. Mixing several ways
+// damageDisk damages a disk in the one way that the profile allows. Mixing several ways
 // could affect a majority, which no cluster survives.
-func (w *world) damage(n *node) {
+func (w *world) damageDisk(n *node) {
 	if n.id == 0 || len(w.nodes) < w.profile.nodes {
 		return
 	}
@@ -218,25 +221,25 @@ func (w *world) wipe(n *node) {
 	n.crash()
 	n.wiped = true
 	w.counts.Wiped++
-	o := w.newNode()
-	w.after(w.between(100*time.Millisecond, time.Second), o.start)
+	replacement := w.newNode()
+	w.after(w.between(100*time.Millisecond, time.Second), replacement.start)
 }
 
-// clockNewsDelay is the longest time that other nodes need to learn of a change to
+// clockSpreadDelay is the longest time that other nodes need to learn of a change to
 // a clock.
-const clockNewsDelay = 3 * time.Second
+const clockSpreadDelay = 3 * time.Second
 
 // maxSkew is the largest error of a single node's clock.
 const maxSkew = time.Hour
 
-// jump gives a node's wall clock a random error, or corrects it. Only a minority of
+// jumpClock gives a node's wall clock a random error, or corrects it. Only a minority of
 // clocks may be wrong, because the majority determines the time. A recently
 // corrected clock still counts as wrong, since other nodes may not have learned of
 // the correction yet.
-func (w *world) jump(n *node) {
+func (w *world) jumpClock(n *node) {
 	wrongClocks := 0
 	for _, o := range w.nodes {
-		if o != n && (o.skew != 0 || o.correctedAt != 0 && w.now-o.correctedAt < clockNewsDelay) {
+		if o != n && (o.skew != 0 || o.correctedAt != 0 && w.now-o.correctedAt < clockSpreadDelay) {
 			wrongClocks++
 		}
 	}
@@ -253,8 +256,8 @@ func (w *world) jump(n *node) {
 	w.note("jump", n.num, uint64(n.skew), 0, n.skew.String)
 }
 
-// transfer asks a leader to transfer its leadership to some voter.
-func (w *world) transfer(n *node) {
+// transferLeadership asks a leader to transfer its leadership to some voter.
+func (w *world) transferLeadership(n *node) {
 	if n.host == nil {
 		return
 	}
@@ -269,5 +272,5 @@ func (w *world) transfer(n *node) {
 		_ = n.host.Transfer(s.Key.Group, target.Replica)
 		break
 	}
-	n.settle()
+	n.runUntilIdle()
 }

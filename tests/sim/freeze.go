@@ -20,8 +20,8 @@ const (
 	// freezeEvery is the interval between two turns of the freezer.
 	freezeEvery = 50 * time.Millisecond
 	// A turn freezes a group with a probability of 1/freezeOdds.
-	freezeOdds = 10
-	frozenMax  = 800 * time.Millisecond
+	freezeOdds    = 10
+	frozenTimeMax = 800 * time.Millisecond
 	// Only seeds that are multiples of freezeSeeds have freezes.
 	freezeSeeds = 13
 )
@@ -59,6 +59,7 @@ func (f *freezer) turn() {
 		case g.ID == raft.ConfigGroup || n.kv.GroupLevel(g.ID) < protocol.Level4:
 			continue
 		case frozen && w.now >= f.thawAt[g.ID] && n.kv.GroupLevel(g.ID) >= protocol.Level5 && closure.GetName() == protocol.Frozen:
+			// From feature level 5 on, a thaw has two steps. This one marks the group as thawing.
 			q.Reason = flotillav1.Closure_FREEZE
 			q.Backup = protocol.Thawing
 		case frozen && w.now >= f.thawAt[g.ID]:
@@ -67,14 +68,14 @@ func (f *freezer) turn() {
 			w.counts.Thaws++
 		case !frozen && w.phase == phaseFaulty && f.rng.IntN(freezeOdds) == 0:
 			q.Reason = flotillav1.Closure_FREEZE
-			f.thawAt[g.ID] = w.now + time.Duration(f.rng.Int64N(int64(frozenMax)))
+			f.thawAt[g.ID] = w.now + time.Duration(f.rng.Int64N(int64(frozenTimeMax)))
 		default:
 			continue
 		}
 		w.note("close", n.num, uint64(g.ID), uint64(q.GetStep()), q.String)
 		n.closeGroup(q)
 	}
-	n.settle()
+	n.runUntilIdle()
 }
 
 // closeGroup proposes a CloseRequest without waiting for the response.

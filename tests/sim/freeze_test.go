@@ -15,5 +15,5 @@ func TestFrozenGroups(t *testing.T) {
 			return
 		}
 	}
-	t.Error("no group was frozen")
+	t.Error("none of the 50 seeds froze and thawed a group")
 }

@@ -29,23 +29,23 @@ func TestLongALargeCluster(t *testing.T) {
 	g := newGrowth(t, *firstFlag, shards)
 	g.nextDiskBytes = func() uint64 { return 16 * gib << g.rng.IntN(3) }
 	for _, n := range g.nodes {
-		g.hardware.disks[n] = 64 * gib
+		g.hardware.diskBytes[n] = 64 * gib
 	}
-	fill := func(percent uint64) {
+	fillDisks := func(percent uint64) {
 		totalBytes := uint64(0)
 		for _, n := range g.upNodes() {
-			totalBytes += g.hardware.disks[n]
+			totalBytes += g.hardware.diskBytes[n]
 		}
 		g.hardware.shardBytes = totalBytes * percent / 100 / 3 / uint64(shards)
 	}
 	g.hardware.baseLoad = 100
 	g.join(*nodesFlag/4 + g.rng.IntN(*nodesFlag/4))
 	g.waitStable("nodes have joined")
-	fill(40)
+	fillDisks(40)
 	g.join(*nodesFlag - len(g.nodes))
-	g.waitStable("more have joined")
+	g.waitStable("more nodes have joined")
 
-	fill(55)
+	fillDisks(55)
 	g.lose(g.anyUp())
 	g.lose(g.anyUp())
 	g.join(2)
@@ -58,7 +58,7 @@ func TestLongALargeCluster(t *testing.T) {
 	g.hardware.loads = map[shardmap.ShardID]uint64{hotShard: 1_200}
 	g.waitUntil("the hot shard is relieved", func() bool { return g.state().Config().Num > configBefore })
 	g.hardware.loads = nil
-	g.waitUntil("its group is filled again", func() bool {
+	g.waitUntil("the group of the formerly hot shard has enough shards again", func() bool {
 		s := g.state()
 		return g.pendingMove() == "" && 2*len(s.ShardsOf(s.Shards[hotShard].Group)) > shards/len(s.Groups)
 	})

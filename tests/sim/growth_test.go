@@ -33,7 +33,7 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	// Seeds of this form have three zones.
 	w := newWorld(Options{Seed: 3*seed + 2})
 	w.rollout = rollout{release: newRelease, level: newRelease}
-	w.clocks.ahead = 0
+	w.clocks.jumpAhead = 0
 	p := &w.profile
 	p.beQuiet()
 	p.nodes = 3
@@ -41,18 +41,18 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 	p.groups = 4
 	p.shards = shards
 	p.clients = 2
-	p.window = 1
+	p.openCallsMax = 1
 	p.keys = 3
 	p.smallPages = false
 	p.concurrencyMax = 0
 	p.replaceAfter = 20 * time.Second
 	p.opEvery = time.Second
 	p.duration = 1000 * time.Hour
-	w.hardware = &fakeHardware{disks: make(map[*node]uint64), partners: make(map[*node]partnerCache), shardBytes: 1 << 20}
+	w.hardware = &fakeHardware{diskBytes: make(map[*node]uint64), partners: make(map[*node]partnerCache), shardBytes: 1 << 20}
 	g := &growth{world: w, t: t, nextDiskBytes: func() uint64 { return 1000 * gib }}
 	w.bootstrap()
 	for _, n := range w.nodes {
-		w.hardware.disks[n] = g.nextDiskBytes()
+		w.hardware.diskBytes[n] = g.nextDiskBytes()
 	}
 	g.waitUntil("the cluster serves", func() bool { return w.phase == phaseFaulty })
 	g.waitUntil("the planner owns the groups", func() bool {
@@ -66,18 +66,18 @@ func newGrowth(t *testing.T, seed uint64, shards int) *growth {
 // advance runs the simulation for d, and then checks that no disk is full.
 func (g *growth) advance(d time.Duration) {
 	g.t.Helper()
-	paused := false
+	endedByTimer := false
 	g.after(d, func() {
-		paused = !g.done
+		endedByTimer = !g.done
 		g.done = true
 	})
 	g.runEvents()
 	if g.err != nil {
 		g.t.Fatalf("seed %d: %v", g.options.Seed, g.err)
 	}
-	g.done = !paused
+	g.done = !endedByTimer
 	for _, n := range g.upNodes() {
-		if n.host != nil && g.hardware.storedBytes(n) > g.hardware.disks[n] {
+		if n.host != nil && g.hardware.storedBytes(n) > g.hardware.diskBytes[n] {
 			g.t.Fatalf("seed %d: after %v the disk of node %d is full", g.options.Seed, g.now, n.id)
 		}
 	}
@@ -108,7 +108,7 @@ func (g *growth) propose(c shardctrler.Command) {
 	for _, n := range g.upNodes() {
 		if n.leadsConfigGroup() {
 			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(c), func(multiraft.Result) {})
-			n.settle()
+			n.runUntilIdle()
 		}
 	}
 }
@@ -117,7 +117,7 @@ func (g *growth) propose(c shardctrler.Command) {
 func (g *growth) join(nodes int) {
 	for range nodes {
 		n := g.newNode()
-		g.hardware.disks[n] = g.nextDiskBytes()
+		g.hardware.diskBytes[n] = g.nextDiskBytes()
 		g.after(g.upTo(8*time.Second), n.start)
 	}
 	g.advance(8 * time.Second)
@@ -140,7 +140,7 @@ func (g *growth) lose(n *node) {
 func (g *growth) waitStable(change string) {
 	g.t.Helper()
 	began, lastDecision, stableSince := g.now, shardctrler.DecisionID(0), g.now
-	g.waitUntil("the cluster rests after "+change, func() bool {
+	g.waitUntil("the cluster is stable after "+change, func() bool {
 		if s := g.state(); s.LastDecision != lastDecision || g.pendingMove() != "" {
 			lastDecision = s.LastDecision
 			stableSince = g.now
@@ -149,14 +149,15 @@ func (g *growth) waitStable(change string) {
 	})
 	s, fullest, emptiest := g.state(), 0.0, 1.0
 	for _, n := range g.upNodes() {
-		fill := float64(g.hardware.storedBytes(n)) / float64(g.hardware.disks[n])
-		fullest = max(fullest, fill)
-		emptiest = min(emptiest, fill)
+		usedFraction := float64(g.hardware.storedBytes(n)) / float64(g.hardware.diskBytes[n])
+		fullest = max(fullest, usedFraction)
+		emptiest = min(emptiest, usedFraction)
 	}
 	g.t.Logf("%s: at rest after %v with %d nodes, %d groups, and disks that are %.0f to %.0f %% full",
 		change, stableSince-began, len(g.upNodes()), len(s.Groups)-1, 100*emptiest, 100*fullest)
 	if fullest > 0.85 || len(s.Groups)-1 < len(g.upNodes()) {
-		g.t.Error("a disk is too full, or there are too few groups")
+		g.t.Errorf("the fullest disk is %.0f %% full and there are %d data groups, want at most 85 %% and at least %d groups",
+			100*fullest, len(s.Groups)-1, len(g.upNodes()))
 	}
 	for _, group := range s.Groups {
 		zones := make(map[string]int)

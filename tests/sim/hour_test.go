@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler"
 )
 
-var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOperatorsHour; 0 means a short one that fits into a test run")
+var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOperatorsHour; 0 means a duration that fits into a test run")
 
 // TestAnOperatorsHour issues a random operator command every second while
 // faults come and go. Every second it also checks all explanations and replays
@@ -24,23 +24,23 @@ func TestAnOperatorsHour(t *testing.T) {
 	p.groups = 3
 	p.shards = 8
 	p.clients = 2
-	p.window = 2
+	p.openCallsMax = 2
 	p.keys = 2
 	p.damage = damageNone
 	p.smallSend = false
-	p.leaderCrashes = 0
+	p.leaderCrashPercent = 0
 	p.leases = false
 	p.replaceAfter = 4 * time.Second
 	p.dropRate = 10
 	p.delay = 3 * time.Millisecond
-	p.sync = 3 * time.Millisecond
+	p.syncTimeMax = 3 * time.Millisecond
 	p.drift = 10
 	p.moveEvery = time.Second
 	p.faultEvery = 3 * time.Second
 	p.opEvery = 500 * time.Millisecond
 	p.duration = duration
 	w.rollout.installEvery = 0
-	w.clocks.ahead = 0
+	w.clocks.jumpAhead = 0
 	checks, lastCheck := 0, time.Duration(0)
 	w.afterEvent = func() {
 		if w.now-lastCheck >= time.Second {
@@ -65,6 +65,7 @@ func TestAnOperatorsHour(t *testing.T) {
 	// The bounds are low, because half of the commands are refused and no
 	// decisions are made without a leader.
 	if c := r.Counts; decisions < shardctrler.DecisionID(duration/(6*time.Second)) || c.Moves+c.Drains+c.Joins+c.Leaves < int(duration/(15*time.Second)) {
-		t.Error("too few operator commands took effect for a meaningful test")
+		t.Errorf("only %d decisions and %d operator commands took effect, too few for a meaningful test",
+			decisions, c.Moves+c.Drains+c.Joins+c.Leaves)
 	}
 }

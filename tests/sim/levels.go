@@ -142,8 +142,8 @@ type groupLevel struct {
 
 func newLevelChecker(w *world) levelChecker { return levelChecker{w, make(map[groupLevel]raft.Index)} }
 
-// These are the highest command kinds of release 0.1.0. The second byte of a command is its
-// kind.
+// These are the highest command kinds that the old release (0.1.0) knows, for the config group and for other groups.
+// The second byte of a command is its kind.
 const (
 	lastConfigCommand = 19
 	lastGroupCommand  = 21
@@ -194,7 +194,7 @@ func (c *levelChecker) checkLevel(n *node, group raft.GroupID, index raft.Index)
 	if level > n.filesLevel {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d, but its files are prepared for level %d", n.num, group, level, n.filesLevel)
 	}
-	if firstIndex, known := c.firstIndexOfLevel[groupLevel{group, newRelease}]; known && index >= firstIndex && level < newRelease {
+	if firstIndex, isKnown := c.firstIndexOfLevel[groupLevel{group, newRelease}]; isKnown && index >= firstIndex && level < newRelease {
 		c.w.fail("Feature Levels", "node %d has group %d with level %d at index %d, but it had a higher one at index %d", n.num, group, level, index, firstIndex)
 	}
 	if level < newRelease {

@@ -11,7 +11,7 @@ import (
 // fakeHardware supplies the figures that nodes report in a growth test. It invents disks and cores, and
 // shard sizes and loads that the few keys of a run could not produce. Replicas and shards still really move.
 type fakeHardware struct {
-	disks      map[*node]uint64
+	diskBytes  map[*node]uint64
 	shardBytes uint64
 	// loads holds extra reads per second for some shards, on top of baseLoad.
 	loads    map[shardmap.ShardID]uint64
@@ -39,24 +39,24 @@ func (m *fakeHardware) storedBytes(n *node) (bytes uint64) {
 // fillReport writes the invented figures into a node's report.
 func (m *fakeHardware) fillReport(n *node, r *flotillav1.NodeReport) {
 	r.Cores = 2
-	r.DiskTotal = m.disks[n]
+	r.DiskTotal = m.diskBytes[n]
 	r.DiskFree = r.DiskTotal - min(r.DiskTotal, m.storedBytes(n))
 	for _, g := range r.Groups {
 		if g.Size != nil {
 			g.Size = &flotillav1.GroupSize{Shards: g.Size.Shards, Bytes: g.Size.Shards * m.shardBytes}
 		}
 	}
-	for _, l := range r.Loads {
-		l.Shards = nil
+	for _, load := range r.Loads {
+		load.Shards = nil
 		for shard, placement := range n.control.shardMap.Shards {
-			if uint64(placement.Group) == l.Group {
-				l.Shards = append(l.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.baseLoad + m.loads[shardmap.ShardID(shard)]})
+			if uint64(placement.Group) == load.Group {
+				load.Shards = append(load.Shards, &flotillav1.ShardLoad{Shard: uint64(shard), ReadsPerS: m.baseLoad + m.loads[shardmap.ShardID(shard)]})
 			}
 		}
 	}
 }
 
-// pings reports whether n pings o. It does if they share a group, or if one of them leads the config group.
+// pings reports whether node n pings node o. It does if they share a group, or if one of them leads the config group.
 // In runs without fakeHardware, all nodes ping each other.
 func (m *fakeHardware) pings(n, o *node) bool {
 	if n.control.shardMap == nil {

@@ -25,6 +25,7 @@ type moveStep int
 
 const (
 	stepNone moveStep = iota
+	// stepOrdered means that the config group has recorded the request for the move.
 	stepOrdered
 	// stepImporting means that the target has committed BeginImport.
 	stepImporting
@@ -55,14 +56,15 @@ type moveScenario struct {
 	victim string
 	// fault is "kill", "pause" or "cut".
 	fault string
+	// twice is true if the fault is injected a second time.
 	twice bool
 
-	from, to raft.GroupID
+	sourceGroup, targetGroup raft.GroupID
 	// orderedAt is the time at which the move was requested, or 0 before that.
 	orderedAt      time.Duration
 	lastPoll       time.Duration
 	faultsInjected int
-	reached        moveStep
+	reachedStep    moveStep
 }
 
 // TestEachStepOfAMove kills, pauses or disconnects a leader right after each step
@@ -101,12 +103,12 @@ func (s *moveScenario) run(seed uint64) {
 	p.groups = 2
 	p.shards = 4
 	p.clients = 3
-	p.window = 3
+	p.openCallsMax = 3
 	p.keys = 2
 	p.beQuiet()
 	p.quiet = false
 	w.rollout.installEvery = 0
-	w.clocks.ahead = 0
+	w.clocks.jumpAhead = 0
 	p.opEvery = 5 * time.Millisecond
 	p.duration = 4 * time.Second
 	s.w = w
@@ -121,9 +123,9 @@ func (s *moveScenario) run(seed uint64) {
 	case r.Violation != nil:
 		s.Fatalf("seed %d: %v", seed, r.Violation)
 	case s.faultsInjected == 0:
-		s.Fatalf("the move reached step %v, want %v", s.reached, s.step)
-	case s.reached != stepDone:
-		s.Fatalf("the move got stuck at step %v", s.reached)
+		s.Fatalf("the move reached step %v, want %v", s.reachedStep, s.step)
+	case s.reachedStep != stepDone:
+		s.Fatalf("the move got stuck at step %v", s.reachedStep)
 	}
 }
 
@@ -133,12 +135,12 @@ func (s *moveScenario) poll() {
 	if w.phase == phaseFaulty && s.orderedAt == 0 {
 		s.requestMove()
 	}
-	if s.orderedAt == 0 || s.reached == stepDone || w.now-s.lastPoll < pollEvery {
+	if s.orderedAt == 0 || s.reachedStep == stepDone || w.now-s.lastPoll < pollEvery {
 		return
 	}
 	s.lastPoll = w.now
-	s.reached = max(s.reached, s.currentStep())
-	if s.faultsInjected == 0 && s.reached >= s.step {
+	s.reachedStep = max(s.reachedStep, s.currentStep())
+	if s.faultsInjected == 0 && s.reachedStep >= s.step {
 		s.inject()
 	}
 }
@@ -152,17 +154,18 @@ func (s *moveScenario) requestMove() {
 	}
 	state := n.control.machine.State()
 	shard := shardmap.Shard([]byte("c0"), s.w.profile.shards)
-	s.from = state.Shards[shard].Group
-	s.to = 2 + (s.from-2+1)%2
+	s.sourceGroup = state.Shards[shard].Group
+	// The data groups are 2 and 3. The target is the one that is not the source.
+	s.targetGroup = 2 + (s.sourceGroup-2+1)%2
 	s.orderedAt = s.w.now
 	var propose func()
 	propose = func() {
 		if n := s.w.leader(raft.ConfigGroup); n != nil {
-			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(shardctrler.OrderMove{Shard: shard, To: s.to}), func(multiraft.Result) {})
-			n.settle()
+			n.host.ProposeUrgent(raft.ConfigGroup, shardctrler.EncodeCommand(shardctrler.OrderMove{Shard: shard, To: s.targetGroup}), func(multiraft.Result) {})
+			n.runUntilIdle()
 		}
 		s.w.after(300*time.Millisecond, func() {
-			if s.reached == stepNone {
+			if s.reachedStep == stepNone {
 				propose()
 			}
 		})
@@ -181,23 +184,23 @@ func (s *moveScenario) currentStep() moveStep {
 			}
 		}
 	}
-	if n := s.w.leader(s.to); n != nil {
-		for _, m := range n.kv.MoveReports(s.to) {
+	if n := s.w.leader(s.targetGroup); n != nil {
+		for _, m := range n.kv.MoveReports(s.targetGroup) {
 			step = max(step, stepImporting)
 			if m.GetPhase() == "verifying" {
 				step = stepServed
 			}
 		}
 	}
-	n := s.w.leader(s.from)
-	if n == nil || step < stepImporting && s.reached < stepImporting {
+	n := s.w.leader(s.sourceGroup)
+	if n == nil || step < stepImporting && s.reachedStep < stepImporting {
 		return step
 	}
-	for _, sh := range n.kv.ShardStatuses(s.from) {
-		if sh.GetShard() != uint64(shardmap.Shard([]byte("c0"), s.w.profile.shards)) {
+	for _, shardStatus := range n.kv.ShardStatuses(s.sourceGroup) {
+		if shardStatus.GetShard() != uint64(shardmap.Shard([]byte("c0"), s.w.profile.shards)) {
 			continue
 		}
-		switch sh.GetState() {
+		switch shardStatus.GetState() {
 		case "exporting":
 			step = max(step, stepExporting)
 		case "handed-off":
@@ -212,7 +215,7 @@ func (s *moveScenario) currentStep() moveStep {
 // inject injects the fault. If s.twice is set, it injects a second one after the
 // first has ended.
 func (s *moveScenario) inject() {
-	group := map[string]raft.GroupID{"source": s.from, "target": s.to, "config": raft.ConfigGroup}[s.victim]
+	group := map[string]raft.GroupID{"source": s.sourceGroup, "target": s.targetGroup, "config": raft.ConfigGroup}[s.victim]
 	n := s.w.leader(group)
 	if n == nil {
 		// poll will try again after the next event.
@@ -221,7 +224,7 @@ func (s *moveScenario) inject() {
 	s.faultsInjected++
 	w := s.w
 	faultTime := 600 * time.Millisecond
-	w.note("script", n.num, uint64(s.reached), 0, func() string { return s.fault })
+	w.note("script", n.num, uint64(s.reachedStep), 0, func() string { return s.fault })
 	w.after(0, func() {
 		switch s.fault {
 		case "kill":

@@ -15,8 +15,8 @@ type direction struct{ from, to endpoint }
 type network struct {
 	w       *world
 	blocked map[direction]bool
-	// calm is true after the faults have ended. Messages are then fast, and none is lost or repeated.
-	calm bool
+	// isCalm is true after the faults have ended. Messages are then fast, and none is lost or repeated.
+	isCalm bool
 	// lastArrival holds the arrival time of the last message in each direction, to
 	// keep streams in order.
 	lastArrival map[direction]time.Duration
@@ -33,7 +33,7 @@ func (n *network) datagramDelays(from, to endpoint) (delays []time.Duration) {
 	if n.blocked[direction{from, to}] {
 		return nil
 	}
-	if n.calm {
+	if n.isCalm {
 		return []time.Duration{w.upTo(2 * time.Millisecond)}
 	}
 	if w.rng.IntN(1000) < p.dropRate {
@@ -62,7 +62,7 @@ func (n *network) streamDelay(from, to endpoint) (time.Duration, bool) {
 		return 0, false
 	}
 	d := w.upTo(2 * time.Millisecond)
-	if !n.calm {
+	if !n.isCalm {
 		d = w.upTo(w.profile.delay)
 	}
 	arrival := max(w.now+d, n.lastArrival[key])

@@ -54,8 +54,8 @@ type node struct {
 	drift int64
 	// skew is how far the wall clock is ahead.
 	skew time.Duration
-	// wobble is added to skew, but is too small to count as a wrong clock.
-	wobble time.Duration
+	// minorSkew is added to skew, but is too small for the clock to count as wrong.
+	minorSkew time.Duration
 	// correctedAt is the time at which the clock was last corrected, or 0 if it was
 	// never wrong.
 	correctedAt time.Duration
@@ -67,13 +67,14 @@ type node struct {
 
 	// process is nil while the node is down.
 	*process
+	// boots counts the processes that were started, and crashes lists the times of all crashes.
 	boots   uint64
 	crashes []time.Duration
 	// id is the ID stored on the node's disk, or 0 before the node is registered.
 	id raft.NodeID
 
-	// zoneForgotten is true if the node does not tell the cluster its zone.
-	zoneForgotten bool
+	// omitsZone is true if the node does not tell the cluster its zone.
+	omitsZone bool
 }
 
 // process is a running process of a node.
@@ -101,10 +102,11 @@ type process struct {
 	removedReplicas []raft.ReplicaKey
 	control         control
 	internalClient  *client
-	suppliers       map[raft.GroupID]suppliers
-	watches         []*shardkv.DirectWatch
-	// sources caches the leaders of the groups from which the node pulls shards.
-	sources map[raft.GroupID]raft.NodeID
+	// suppliers holds, for each group, the nodes from which the last repair fetched records.
+	suppliers map[raft.GroupID]suppliers
+	watches   []*shardkv.DirectWatch
+	// sourceLeaders caches the leaders of the groups from which the node pulls shards.
+	sourceLeaders map[raft.GroupID]raft.NodeID
 }
 
 func (n *node) up() bool { return n.process != nil }
@@ -117,7 +119,7 @@ func (n *node) clock() time.Time {
 
 // wall returns the node's wall clock in Unix milliseconds.
 func (n *node) wall() int64 {
-	return n.clock().Add(n.w.leap + n.w.clocksAhead + n.skew + n.wobble).UnixMilli()
+	return n.clock().Add(n.w.leap + n.w.clocksAhead + n.skew + n.minorSkew).UnixMilli()
 }
 
 // newNode creates a machine with empty disks.
@@ -138,9 +140,9 @@ func (w *world) newNode() *node {
 // start starts the process.
 func (n *node) start() {
 	w := n.w
-	proc := &process{boot: n.boots + 1, startedAt: w.now, liveness: make(map[raft.NodeID]*transport.Liveness), sources: make(map[raft.GroupID]raft.NodeID)}
+	proc := &process{boot: n.boots + 1, startedAt: w.now, liveness: make(map[raft.NodeID]*transport.Liveness), sourceLeaders: make(map[raft.GroupID]raft.NodeID)}
 	if err := n.openLevels(proc); err != nil {
-		n.refuse(err)
+		n.refuseToStart(err)
 		return
 	}
 	store, err := n.log.Open()
@@ -156,7 +158,7 @@ func (n *node) start() {
 	n.kv = shardkv.NewServer(shardkv.Options{
 		ClusterID: func() string { return clusterID },
 		Self:      func() raft.NodeID { return n.id },
-		Shards:    n.shards,
+		Shards:    n.shardCount,
 		Level:     n.groupsLevel,
 		Address:   n.addressOf,
 		HasQuorum: n.hasQuorum,
@@ -164,7 +166,7 @@ func (n *node) start() {
 		Compare: func(ctx context.Context, id raft.GroupID, keys statestore.KeyRange) (multiraft.Comparison, error) {
 			return proc.host.CompareRange(ctx, id, keys)
 		},
-		Go:     func(f func()) { w.startTask(f, n.settleFunc(proc)) },
+		Go:     func(f func()) { w.startTask(f, n.runUntilIdleFunc(proc)) },
 		Send:   n.request,
 		Owner:  n.ownerOf,
 		Logger: n.logger(),
@@ -178,10 +180,10 @@ func (n *node) start() {
 		n.id = identity.Node
 		n.openHost()
 	}
-	n.loop(func() time.Duration { return n.toSimTime(tickEvery) }, n.settle)
+	n.loop(func() time.Duration { return n.toSimTime(tickEvery) }, n.runUntilIdle)
 	n.loop(func() time.Duration { return pingEvery }, n.ping)
 	n.loop(func() time.Duration { return controlEvery }, n.controlTurn)
-	n.settle()
+	n.runUntilIdle()
 }
 
 // toSimTime converts a duration on the node's clock to simulated time.
@@ -199,17 +201,17 @@ func (n *node) openHost() {
 	})
 	host, err := multiraft.Open(multiraft.Options{
 		Self: n.id, Log: watchedLog{n.store, n}, States: proc.stateStore, Transport: n, Manual: true, Workers: 2,
-		Clock: n.clock, Wall: n.wall, Sleep: caller{n, proc}.sleep, Peers: caller{n, proc}.peer,
-		Go:           func(f func()) { w.startTask(f, n.settleFunc(proc)) },
+		Clock: n.clock, Wall: n.wall, Sleep: blockingCaller{n, proc}.sleep, Peers: blockingCaller{n, proc}.peer,
+		Go:           func(f func()) { w.startTask(f, n.runUntilIdleFunc(proc)) },
 		Rand:         rand.New(rand.NewPCG(uint64(n.num), n.boot)),
 		Logger:       n.logger(),
 		OnLeader:     n.leaderChanged,
 		OnRemoved:    func(key raft.ReplicaKey) { proc.removedReplicas = append(proc.removedReplicas, key) },
 		OnDifference: w.foundDifference,
-		OnRepair:     n.repaired,
+		OnRepair:     n.onRepaired,
 		OnFatal:      func(err error) { proc.fatalErr = err },
 		Lateness:     n.lateness,
-		Limits:       w.profile.limits(),
+		Limits:       w.profile.multiraftLimits(),
 		Timing:       w.profile.timing(),
 	})
 	if err != nil {
@@ -227,8 +229,8 @@ func (n *node) openHost() {
 	w.raft.reopened(n)
 }
 
-func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferred raft.NodeID) {
-	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: first, Preferred: preferred, HaltOnDamage: true}
+func (n *node) startReplica(key raft.ReplicaKey, firstMembership raft.Membership, preferred raft.NodeID) {
+	spec := multiraft.ReplicaSpec{Group: key.Group, Replica: key.Replica, First: firstMembership, Preferred: preferred, HaltOnDamage: true}
 	if key.Group == raft.ConfigGroup {
 		spec.NewStateMachine = func(r *statestore.Replica) multiraft.StateMachine {
 			n.control.machine = shardctrler.NewMachine()
@@ -246,7 +248,7 @@ func (n *node) startReplica(key raft.ReplicaKey, first raft.Membership, preferre
 	}
 }
 
-func (n *node) shards() int {
+func (n *node) shardCount() int {
 	if n.control.shardMap == nil {
 		return 0
 	}
@@ -309,7 +311,7 @@ func (n *node) schedule(d time.Duration, action func()) {
 	n.w.after(d, run)
 }
 
-// loop runs action repeatedly while the process lives.
+// loop runs action repeatedly while the process lives. The first run comes after a random part of the interval.
 func (n *node) loop(interval func() time.Duration, action func()) {
 	n.schedule(n.w.upTo(interval()), func() {
 		action()
@@ -319,6 +321,7 @@ func (n *node) loop(interval func() time.Duration, action func()) {
 	})
 }
 
+// repeat runs action after each interval while the process lives.
 func (n *node) repeat(interval func() time.Duration, action func()) {
 	n.schedule(interval(), func() {
 		proc := n.process
@@ -332,8 +335,8 @@ func (n *node) repeat(interval func() time.Duration, action func()) {
 // turnsMax limits the turns that one event may cause. More means an endless loop.
 const turnsMax = 10_000
 
-// settle runs the process until it has no more work that is ready.
-func (n *node) settle() {
+// runUntilIdle runs the process until it has no more work that is ready.
+func (n *node) runUntilIdle() {
 	if !n.up() || n.pausedUntil > n.w.now {
 		return
 	}
@@ -357,8 +360,8 @@ func (n *node) settle() {
 	n.kv.RunOnce(n.clock())
 	n.turnWatches()
 	n.w.raft.checkCommits()
-	// The log store detects every simulated cut, so Raft must never be the one to
-	// find it.
+	// The log store detects every simulated truncation of a log, so the Raft core must never be the first to notice
+	// one.
 	if errors.Is(n.fatalErr, raft.ErrLogCut) {
 		n.w.fail("LogCut", "node %d: %v", n.num, n.fatalErr)
 		return
@@ -372,12 +375,11 @@ func (n *node) settle() {
 	n.useDisk()
 }
 
-// settleFunc returns a function that calls settle, unless the given process has
-// ended.
-func (n *node) settleFunc(proc *process) func() {
+// runUntilIdleFunc returns a function that calls runUntilIdle, unless the process proc has ended by then.
+func (n *node) runUntilIdleFunc(proc *process) func() {
 	return func() {
 		if n.process == proc {
-			n.settle()
+			n.runUntilIdle()
 		}
 	}
 }
@@ -387,24 +389,24 @@ func (n *node) useDisk() {
 	w := n.w
 	if queued := n.log.Queued(); queued > 0 && !n.syncing {
 		n.syncing = true
-		n.schedule(w.upTo(w.profile.sync)+n.syncDelay, func() {
+		n.schedule(w.upTo(w.profile.syncTimeMax)+n.syncDelay, func() {
 			n.syncing = false
 			if n.diskErr != nil {
 				n.log.Fail(n.diskErr)
 			} else {
 				n.log.Sync(queued)
 			}
-			n.settle()
+			n.runUntilIdle()
 		})
 	}
 	if n.states.FlushWanted() && !n.flushing {
 		n.flushing = true
-		n.schedule(w.upTo(w.profile.flush)+n.syncDelay, func() {
+		n.schedule(w.upTo(w.profile.flushTimeMax)+n.syncDelay, func() {
 			n.flushing = false
 			if n.diskErr != nil {
 				// The real state store reports this error to its owner.
 				n.fatalErr = n.diskErr
-				n.settle()
+				n.runUntilIdle()
 				return
 			}
 			unflushed := n.states.Unflushed()
@@ -413,7 +415,7 @@ func (n *node) useDisk() {
 			}
 			n.states.FlushSome(unflushed)
 			w.states.compare(n)
-			n.settle()
+			n.runUntilIdle()
 		})
 	}
 }
@@ -440,7 +442,7 @@ func (n *node) crash() {
 		n.log.CrashKeep(keptWrites)
 	}
 	n.states.Crash()
-	n.end(proc)
+	n.stopComponents(proc)
 }
 
 // These timings of a graceful stop match those of package node.
@@ -458,7 +460,7 @@ func (n *node) handOver(deadline time.Duration) {
 			return
 		}
 		proc := n.process
-		n.settle()
+		n.runUntilIdle()
 		switch {
 		case n.process != proc:
 			return
@@ -482,11 +484,11 @@ func (n *node) close() {
 	n.process = nil
 	n.log.Crash()
 	n.states.Crash()
-	n.end(proc)
+	n.stopComponents(proc)
 }
 
-// end stops the components of a process.
-func (n *node) end(proc *process) {
+// stopComponents stops the components of a process.
+func (n *node) stopComponents(proc *process) {
 	if proc.host != nil {
 		n.w.unconfirmedByEnded += proc.host.Stats().UnconfirmedCopies
 		proc.host.Close()
@@ -494,14 +496,14 @@ func (n *node) end(proc *process) {
 	proc.kv.Close()
 	n.w.raft.crashed(n)
 	// If the machine is still up, it resets the connections of the dead process.
-	reset := n.w.chance(70)
+	resetsConnections := n.w.chance(70)
 	for _, o := range n.w.nodes {
-		if reset && o.up() {
-			o.schedule(n.w.upTo(5*time.Millisecond), func() { o.reset(n) })
+		if resetsConnections && o.up() {
+			o.schedule(n.w.upTo(5*time.Millisecond), func() { o.onConnectionReset(n) })
 		}
 	}
 	for _, c := range n.w.allClients() {
-		c.nodeDied(n, reset)
+		c.nodeDied(n, resetsConnections)
 	}
 }
 

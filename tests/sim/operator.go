@@ -46,22 +46,22 @@ func (w *world) operate() {
 		}
 		w.note("ordered", leader.num, 0, 0, nil)
 	})
-	leader.settle()
+	leader.runUntilIdle()
 }
 
 // drawCommand draws an operator command. It may return nil.
 func (w *world) drawCommand(leader *node) shardctrler.Command {
 	state := leader.control.machine.State()
 	group := state.Groups[w.rng.IntN(len(state.Groups))].ID
-	switch draw := w.rng.IntN(100); {
-	case draw < 60 || w.profile.replicas > 3:
+	switch roll := w.rng.IntN(100); {
+	case roll < 60 || w.profile.replicas > 3:
 		key := fmt.Sprint(string("rcl"[w.rng.IntN(3)]), w.rng.IntN(w.profile.keys))
 		return shardctrler.OrderMove{Shard: shardmap.Shard([]byte(key), w.profile.shards), To: group}
-	case draw < 75:
+	case roll < 75:
 		if n := len(state.Moves); n > 0 {
 			return shardctrler.CancelMove{Move: state.Moves[n-1-w.rng.IntN(min(n, 3))].ID}
 		}
-	case draw < 82:
+	case roll < 82:
 		var observed shardctrler.Observed
 		for _, n := range state.Nodes {
 			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: n.ID, Alive: leader.Alive(n.ID)})
@@ -69,7 +69,7 @@ func (w *world) drawCommand(leader *node) shardctrler.Command {
 		if command, err := shardctrler.Join(state, observed, 1, 0); err == nil && len(state.Groups) < maxGroups {
 			return command
 		}
-	case draw < 88:
+	case roll < 88:
 		return shardctrler.RemoveGroup{Group: group}
 	default:
 		return shardctrler.DrainNode{Node: state.Nodes[w.rng.IntN(len(state.Nodes))].ID, Back: w.chance(60)}

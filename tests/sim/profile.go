@@ -18,8 +18,8 @@ type profile struct {
 	groups   int
 	shards   int
 	clients  int
-	// window limits each client's operations in progress.
-	window int
+	// openCallsMax limits each client's operations in progress.
+	openCallsMax int
 	// keys is the number of keys of each kind.
 	keys int
 	// lanePercent is the percentage of operations that use their client's lane, which keeps them in order.
@@ -29,13 +29,13 @@ type profile struct {
 	// duplicated and delayed.
 	dropRate, repeatRate, lateRate int
 	delay, maxExtraDelay           time.Duration
-	// damagedChunks says how many snapshot chunks in a thousand are corrupted.
-	damagedChunks int
+	// damagedChunkRate says how many snapshot chunks in a thousand are corrupted.
+	damagedChunkRate int
 
-	// sync is the longest duration of a log sync.
-	sync time.Duration
-	// flush is the longest duration of a flush of the state store.
-	flush time.Duration
+	// syncTimeMax is the longest duration of a log sync.
+	syncTimeMax time.Duration
+	// flushTimeMax is the longest duration of a flush of the state store.
+	flushTimeMax time.Duration
 	// flushAll makes a flush write all pending changes, instead of a random number of them.
 	flushAll bool
 	// smallLogs compacts logs early, so that followers need snapshots.
@@ -72,10 +72,10 @@ type profile struct {
 	// replaceAfter is how long a node may be silent before it is replaced, or 0 for no
 	// limit.
 	replaceAfter time.Duration
-	// leaderCrashes is the percentage of new leaders that crash soon after their
+	// leaderCrashPercent is the percentage of new leaders that crash soon after their
 	// election.
-	leaderCrashes int
-	faultEvery    time.Duration
+	leaderCrashPercent int
+	faultEvery         time.Duration
 	// faults holds the relative weight of each kind of fault.
 	faults   [faultKinds]int
 	damage   damage
@@ -104,36 +104,36 @@ func drawProfile(rng *rand.Rand) profile {
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
 	ms := func(list ...int) time.Duration { return time.Duration(pick(list...)) * time.Millisecond }
 	p := profile{
-		nodes:         pick(3, 3, 3, 4, 5),
-		groups:        pick(1, 2, 3),
-		shards:        pick(4, 8),
-		clients:       pick(2, 3, maxClients),
-		window:        pick(1, 2, 4),
-		keys:          pick(1, 2, 3),
-		lanePercent:   pick(20, 20, 90),
-		dropRate:      pick(0, 0, 10, 100, 250),
-		repeatRate:    pick(0, 20, 200),
-		lateRate:      pick(0, 20, 200),
-		delay:         ms(1, 3, 8, 30),
-		maxExtraDelay: ms(20, 100, 1000),
-		damagedChunks: pick(0, 0, 50, 300),
-		sync:          ms(1, 3, 15, 60),
-		flush:         ms(5, 50, 300),
-		flushAll:      rng.IntN(2) == 0,
-		smallLogs:     rng.IntN(3) > 0,
-		smallSend:     rng.IntN(2) == 0, appendBytes: 100,
-		drift:          pick(0, 0, 10, 50),
-		leases:         rng.IntN(4) == 0,
-		leaderCrashes:  pick(0, 0, 0, 20, 60),
-		concurrencyMax: pick(0, 1),
-		smallPages:     rng.IntN(2) == 0,
-		sessionsMax:    pick(0, 0, 4, 8),
-		moveEvery:      ms(0, 100, 400, 1500),
-		replaceAfter:   ms(0, 0, 1500, 4000),
-		faultEvery:     ms(60, 200, 600, 1500),
-		damage:         damage(pick(0, 0, 1, 1, 2)),
-		opEvery:        ms(2, 8, 25, 80),
-		duration:       ms(3000, 5000, 8000),
+		nodes:            pick(3, 3, 3, 4, 5),
+		groups:           pick(1, 2, 3),
+		shards:           pick(4, 8),
+		clients:          pick(2, 3, maxClients),
+		openCallsMax:     pick(1, 2, 4),
+		keys:             pick(1, 2, 3),
+		lanePercent:      pick(20, 20, 90),
+		dropRate:         pick(0, 0, 10, 100, 250),
+		repeatRate:       pick(0, 20, 200),
+		lateRate:         pick(0, 20, 200),
+		delay:            ms(1, 3, 8, 30),
+		maxExtraDelay:    ms(20, 100, 1000),
+		damagedChunkRate: pick(0, 0, 50, 300),
+		syncTimeMax:      ms(1, 3, 15, 60),
+		flushTimeMax:     ms(5, 50, 300),
+		flushAll:         rng.IntN(2) == 0,
+		smallLogs:        rng.IntN(3) > 0,
+		smallSend:        rng.IntN(2) == 0, appendBytes: 100,
+		drift:              pick(0, 0, 10, 50),
+		leases:             rng.IntN(4) == 0,
+		leaderCrashPercent: pick(0, 0, 0, 20, 60),
+		concurrencyMax:     pick(0, 1),
+		smallPages:         rng.IntN(2) == 0,
+		sessionsMax:        pick(0, 0, 4, 8),
+		moveEvery:          ms(0, 100, 400, 1500),
+		replaceAfter:       ms(0, 0, 1500, 4000),
+		faultEvery:         ms(60, 200, 600, 1500),
+		damage:             damage(pick(0, 0, 1, 1, 2)),
+		opEvery:            ms(2, 8, 25, 80),
+		duration:           ms(3000, 5000, 8000),
 
 		smallQueues: rng.IntN(4) == 0,
 	}
@@ -162,7 +162,7 @@ func drawProfile(rng *rand.Rand) profile {
 // crash soon after their election and leave entries on only some disks, and each
 // message carries a single entry.
 func (p *profile) shortLeaderships() {
-	p.leaderCrashes = 70
+	p.leaderCrashPercent = 70
 	p.smallSend = true
 	p.appendBytes = 1
 	p.dropRate = 0
@@ -170,8 +170,8 @@ func (p *profile) shortLeaderships() {
 	p.lateRate = 0
 	p.damage = damageNone
 	p.opEvery = 15 * time.Millisecond
-	p.window = 2
-	p.sync = 3 * time.Millisecond
+	p.openCallsMax = 2
+	p.syncTimeMax = 3 * time.Millisecond
 	p.delay = 8 * time.Millisecond
 	p.faultEvery = 600 * time.Millisecond
 	p.duration = 3 * time.Second
@@ -184,12 +184,12 @@ func (p *profile) beQuiet() {
 	p.dropRate = 0
 	p.repeatRate = 0
 	p.lateRate = 0
-	p.damagedChunks = 0
+	p.damagedChunkRate = 0
 	p.drift = 0
-	p.leaderCrashes = 0
+	p.leaderCrashPercent = 0
 	p.delay = 2 * time.Millisecond
-	p.sync = 2 * time.Millisecond
-	p.flush = 50 * time.Millisecond
+	p.syncTimeMax = 2 * time.Millisecond
+	p.flushTimeMax = 50 * time.Millisecond
 	p.leases = false
 	p.smallSend = false
 	p.smallQueues = false
@@ -209,7 +209,7 @@ func (p profile) String() string {
 	return fmt.Sprintf("%+v", plain(p))
 }
 
-func (p profile) limits() multiraft.Limits {
+func (p profile) multiraftLimits() multiraft.Limits {
 	l := multiraft.Limits{CampaignsMax: p.concurrencyMax, SnapshotSendsMax: p.concurrencyMax, CompareBytes: p.compareBytes}
 	if p.smallLogs {
 		l.LogKeepBytes = 2 << 10
@@ -249,8 +249,8 @@ func (p profile) timing() multiraft.Timing {
 	return multiraft.Timing{FlushAfter: 400 * time.Millisecond, TrimEvery: 200 * time.Millisecond}
 }
 
-// draw returns a random index, with the given weights.
-func draw(rng *rand.Rand, weights []int) int {
+// drawIndex returns a random index, with the given weights.
+func drawIndex(rng *rand.Rand, weights []int) int {
 	total := 0
 	for _, w := range weights {
 		total += w

@@ -17,15 +17,14 @@ const (
 	// healedWithin is how soon everything must work again after the faults end.
 	healedWithin = 40 * time.Second
 
-	// The following queue limits are several times the largest values seen in a correct
-	// cluster. They catch a growing queue while it is still small.
-	// maxQueuedWrites limits the writes that wait for a node's disk, which may block for
-	// seconds.
+	// maxQueuedWrites limits the writes that wait for a node's disk, which may block for seconds. Like the next two
+	// limits, it is several times the largest value seen in a correct cluster, so it catches a growing queue while
+	// that is still small.
 	maxQueuedWrites = 1000
 	// maxCalls limits a client's calls in progress.
 	maxCalls = 30
-	// maxRouterCalls also counts the steps of transactions, including those of abandoned
-	// attempts.
+	// maxRouterCalls limits the calls in a client's router. These include the steps of transactions, even those of
+	// abandoned attempts.
 	maxRouterCalls = 200
 
 	// proposalOverhead is the number of bytes that multiraft charges for a proposal in
@@ -38,7 +37,7 @@ func (w *world) phaseTurn() {
 	w.checkBounds()
 	switch w.phase {
 	case phaseBootstrap:
-		if w.serves() {
+		if w.isReady() {
 			w.beginFaults()
 		} else if w.now > readyWithin {
 			w.fail("Progress", "the cluster is not ready after %v%s", readyWithin, w.describe())
@@ -62,8 +61,8 @@ func (w *world) phaseTurn() {
 	}
 }
 
-// serves reports whether the cluster is ready: all groups exist and have leaders.
-func (w *world) serves() bool {
+// isReady reports whether the cluster can serve requests: all groups exist and have leaders.
+func (w *world) isReady() bool {
 	n := w.nodes[0]
 	if !n.up() || n.control.shardMap == nil || len(n.control.shardMap.Groups) <= w.profile.groups {
 		return false
@@ -102,8 +101,8 @@ func (w *world) beginFaults() {
 	w.beginComparisons()
 	duration := cmp.Or(w.options.Faulty, w.profile.duration)
 	w.every(func() time.Duration { return w.between(5*time.Millisecond, w.profile.faultEvery) }, w.faultTurn)
-	if every := w.profile.moveEvery; every > 0 {
-		w.every(func() time.Duration { return w.upTo(2 * every) }, func() {
+	if moveEvery := w.profile.moveEvery; moveEvery > 0 {
+		w.every(func() time.Duration { return w.upTo(2 * moveEvery) }, func() {
 			if w.phase == phaseFaulty {
 				w.operate()
 			}
@@ -117,7 +116,7 @@ func (w *world) beginFaults() {
 			}
 		})
 	}
-	if w.clocks.ahead > 0 {
+	if w.clocks.jumpAhead > 0 {
 		w.every(func() time.Duration { return w.between(300*time.Millisecond, 4*time.Second) }, w.jumpClocksAhead)
 	}
 	w.after(duration, w.heal)
@@ -129,10 +128,10 @@ func (w *world) heal() {
 	w.phase = phaseHealed
 	w.healedAt = w.now
 	w.network.heal()
-	w.network.calm = true
+	w.network.isCalm = true
 	if w.profile.smallPages {
-		// Each command takes several syncs then, so the clients alone could overload the slowest disks.
-		w.profile.sync = min(w.profile.sync, 15*time.Millisecond)
+		// With small pages each command takes several syncs, so the clients alone could overload the slowest disks.
+		w.profile.syncTimeMax = min(w.profile.syncTimeMax, 15*time.Millisecond)
 	}
 	w.resetClocks()
 	w.endClockFaults()
@@ -143,7 +142,7 @@ func (w *world) heal() {
 		n.skew = 0
 		if n.up() {
 			n.pausedUntil = min(n.pausedUntil, w.now)
-			n.settle()
+			n.runUntilIdle()
 		} else if n.boots > 0 {
 			n.restartIfDown()
 		}
@@ -190,8 +189,8 @@ func (w *world) pendingWork() string {
 		level = max(level, n.control.shardMap.Level)
 	}
 	for _, c := range w.clients {
-		if c.calls > 0 {
-			return fmt.Sprintf("client %d waits for %d calls", -c.num, c.calls)
+		if c.openCalls > 0 {
+			return fmt.Sprintf("client %d waits for %d calls", -c.num, c.openCalls)
 		}
 		if c.router.Map().Level < level {
 			return fmt.Sprintf("client %d does not know yet that the cluster has a new feature level", -c.num)
@@ -321,9 +320,9 @@ func (w *world) finish() {
 	w.levels.checkMembers()
 	w.states.checkDecisions()
 	w.states.checkExplained()
-	for o := range w.states.owners {
+	for owned := range w.states.owners {
 		// Each move raises the generation of a shard by one.
-		w.counts.Moved += int(o.generation) - 1
+		w.counts.Moved += int(owned.generation) - 1
 	}
 	w.checkHistory()
 	w.checkRaces()
@@ -354,7 +353,7 @@ func (w *world) checkBounds() {
 		if !w.profile.smallQueues || !n.up() || n.host == nil {
 			continue
 		}
-		limits, s := w.profile.limits(), n.host.Stats()
+		limits, s := w.profile.multiraftLimits(), n.host.Stats()
 		// A single proposal is accepted regardless of its size.
 		bytesMax := max(limits.NodeBytes, n.maxCommandBytes+proposalOverhead)
 		if s.InFlightBytes > bytesMax || s.ReadsWaiting > limits.ReadsMax {
@@ -363,7 +362,7 @@ func (w *world) checkBounds() {
 		}
 	}
 	for _, c := range w.clients {
-		if calls := c.router.Calls(); c.calls > maxCalls || calls > maxRouterCalls {
+		if calls := c.router.Calls(); c.openCalls > maxCalls || calls > maxRouterCalls {
 			w.fail("Bounded", "client %d has %d calls in progress", -c.num, calls)
 		}
 	}

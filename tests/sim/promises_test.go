@@ -25,23 +25,23 @@ func (g *growth) status() *flotillav1.ClusterStatus {
 
 // drawPromise picks nodes that "status" or "can-stop" says may be stopped, and names the source of that promise. The
 // name is empty if neither makes a promise.
-func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, victims []*node) {
+func (g *growth) drawPromise(status *flotillav1.ClusterStatus) (promise string, victims []*node) {
 	candidates := slices.DeleteFunc(g.upNodes(), func(n *node) bool { return n.host == nil })
 	g.rng.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
-	zone, survival := candidates[0].zone(), report.SurvivalOf(s)
+	zone, survival := candidates[0].zone(), report.SurvivalOf(status)
 	inZone := slices.DeleteFunc(slices.Clone(candidates), func(n *node) bool { return n.zone() != zone })
 	switch choice := g.rng.IntN(4); {
 	case choice == 0 && survival.Failures > 0:
 		return "status, for nodes", candidates[:survival.Failures]
 	case choice == 1 && survival.SurvivesZone():
 		return "status, for a zone", inZone
-	case choice == 2 && report.CanStop(s, slices.Concat(report.NodesIn(s, zone), report.NodesIn(s, "")), g.clock()).OK:
+	case choice == 2 && report.CanStop(status, slices.Concat(report.NodesIn(status, zone), report.NodesIn(status, "")), g.clock()).OK:
 		return "can-stop, for a zone", inZone
 	}
 	var ids []uint64
 	// Pick as many nodes as can-stop allows.
 	for _, n := range candidates {
-		if report.CanStop(s, append(ids, uint64(n.id)), g.clock()).OK {
+		if report.CanStop(status, append(ids, uint64(n.id)), g.clock()).OK {
 			promise = "can-stop, for nodes"
 			ids = append(ids, uint64(n.id))
 			victims = append(victims, n)
@@ -50,8 +50,8 @@ func (g *growth) drawPromise(s *flotillav1.ClusterStatus) (promise string, victi
 	return promise, victims
 }
 
-// unserved returns the groups that cannot complete a read index within a few seconds.
-func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupStatus {
+// unservedGroups returns the groups that cannot complete a read index within a few seconds.
+func (g *growth) unservedGroups(groups []*flotillav1.GroupStatus) []*flotillav1.GroupStatus {
 	served := make(map[uint64]bool)
 	// Wait for messages of the stopped nodes that are still in flight.
 	g.advance(time.Second)
@@ -64,7 +64,7 @@ func (g *growth) unserved(groups []*flotillav1.GroupStatus) []*flotillav1.GroupS
 				n.host.ReadIndex(raft.GroupID(group.Id), multiraft.ReadOptions{}, func(_ raft.Index, err error) {
 					served[group.Id] = served[group.Id] || err == nil
 				})
-				n.settle()
+				n.runUntilIdle()
 			}
 		}
 		g.advance(500 * time.Millisecond)
@@ -87,8 +87,8 @@ func tryPromises(t *testing.T, seed uint64) {
 		switch {
 		case round%3 == 2 && len(g.nodes) < 7:
 			n := g.newNode()
-			n.zoneForgotten = len(g.nodes) == 7
-			g.hardware.disks[n] = g.nextDiskBytes()
+			n.omitsZone = len(g.nodes) == 7
+			g.hardware.diskBytes[n] = g.nextDiskBytes()
 			n.start()
 		case round == 15 && g.chance(50):
 			g.propose(shardctrler.Set{Name: "replicas", Number: 5})
@@ -107,18 +107,18 @@ func tryPromises(t *testing.T, seed uint64) {
 			n.crash()
 		}
 		if promise != "" {
-			if stopped := g.unserved(s.Groups); len(stopped) > 0 {
-				t.Fatalf("seed %d, round %d: despite the promise of %s, these do not serve without the nodes %v: %v", seed, round, promise, ids, stopped)
+			if stuckGroups := g.unservedGroups(s.Groups); len(stuckGroups) > 0 {
+				t.Fatalf("seed %d, round %d: %s promised that the nodes %v may be stopped, but these groups no longer serve: %v", seed, round, promise, ids, stuckGroups)
 			}
 		}
 		for _, n := range g.nodes {
-			// Forget the crashes, or all nodes would soon be on probation.
+			// Forget the crashes, or the planner would soon distrust all nodes and put them on probation.
 			n.crashes = nil
 			n.restartIfDown()
 		}
 	}
 	t.Logf("seed %d: %v", seed, promiseCounts)
 	if promiseCounts[""] > 20 {
-		t.Errorf("seed %d: hardly anything was promised", seed)
+		t.Errorf("seed %d: in %d of 24 rounds no node was declared safe to stop, want at most 20", seed, promiseCounts[""])
 	}
 }

@@ -46,8 +46,8 @@ const (
 	raceTTL = 30 * time.Millisecond
 	// maxStall is the longest delay between a proposal and its time stamp.
 	maxStall = 30 * time.Millisecond
-	// maxWobble is how far a clock may be set ahead during a stall.
-	maxWobble = 100 * time.Millisecond
+	// maxMinorSkew is how far a clock may be set ahead during a stall.
+	maxMinorSkew = 100 * time.Millisecond
 	// maxLag is the longest time that a follower is cut off. It is too short to start an election.
 	maxLag = 300 * time.Millisecond
 )
@@ -93,9 +93,9 @@ func (w *world) onlyRaces() {
 	p.quiet = false
 	p.smallLogs = true
 	p.eagerTrims = true
-	p.flush = 5 * time.Millisecond
+	p.flushTimeMax = 5 * time.Millisecond
 	p.delay = ms(1, 3)
-	p.sync = ms(3, 8)
+	p.syncTimeMax = ms(3, 8)
 	p.opEvery = 200 * time.Millisecond
 	p.faultEvery = ms(600, 3000)
 	p.moveEvery = ms(0, 400)
@@ -116,25 +116,25 @@ func (w *world) beginRaces() {
 // race starts a random racer.
 func (c *client) race() {
 	w := c.w
-	if w.phase != phaseFaulty || c.pausedUntil > w.now || c.calls >= raceWindow {
+	if w.phase != phaseFaulty || c.pausedUntil > w.now || c.openCalls >= raceWindow {
 		return
 	}
-	r := &racer{kind: raceKind(draw(w.rng, w.races.weights[:])), begin: w.now, end: never}
+	r := &racer{kind: raceKind(drawIndex(w.rng, w.races.weights[:])), begin: w.now, end: never}
 	r.key = fmt.Sprint("x", w.rng.IntN(w.races.keys))
 	r.token = fmt.Sprint(len(w.racers))
 	w.racers = append(w.racers, r)
 	w.note("race", c.num, uint64(len(w.racers)), uint64(r.kind), r.String)
-	q := &flotillav1.Request{Ops: []*flotillav1.Op{r.wire(1 + w.upTo(raceTTL).Milliseconds())}}
+	q := &flotillav1.Request{Ops: []*flotillav1.Op{r.toProto(1 + w.upTo(raceTTL).Milliseconds())}}
 	if r.kind == raceClear {
 		q.Shard = uint64(shardmap.Shard([]byte(r.key), w.profile.shards))
 	}
-	c.calls++
+	c.openCalls++
 	c.router.Submit(c.now(), &routing.Call{Request: q, Deadline: c.now().Add(2 * time.Second), Owner: r})
-	c.pump()
+	c.handleRouterOutput()
 }
 
-// wire converts the racer to its protobuf form.
-func (r *racer) wire(ttlMS int64) *flotillav1.Op {
+// toProto converts the racer to its protobuf form.
+func (r *racer) toProto(ttlMS int64) *flotillav1.Op {
 	key, token := []byte(r.key), []byte(r.token)
 	switch r.kind {
 	case racePut:
@@ -180,7 +180,7 @@ func (n *node) maybeStall() {
 	if w := n.w; n.up() && w.phase == phaseFaulty && w.races.stallPercent > 0 && w.chance(w.races.stallPercent) {
 		w.note("stall", n.num, 0, 0, nil)
 		n.pause(w.between(time.Millisecond, maxStall))
-		n.wobble = w.upTo(maxWobble)
+		n.minorSkew = w.upTo(maxMinorSkew)
 	}
 }
 

@@ -28,8 +28,8 @@ type commit struct {
 	index raft.Index
 }
 
-// groupHistory holds everything that the checker knows about a group. A chain is the hash of all log entries up to
-// and including an index.
+// groupHistory holds everything that the checker knows about a group. In this file, the chain at an index is the hash
+// of all log entries up to and including that index.
 type groupHistory struct {
 	leaders map[raft.Term]*leader
 	// terms lists the terms that had a leader, in the order of the elections.
@@ -83,6 +83,7 @@ type leader struct {
 
 // logView mirrors a replica's log by observing its writes.
 type logView struct {
+	// base is the index before the log's first entry. baseChain is the chain at base, if baseKnown is true.
 	base      raft.Index
 	baseChain uint64
 	baseKnown bool
@@ -134,8 +135,8 @@ func (g *groupHistory) log(id raft.ReplicaID) *logView {
 	return v
 }
 
-// chainOf returns the chain at a committed index.
-func (g *groupHistory) chainOf(i raft.Index) (uint64, bool) {
+// committedChainAt returns the chain at a committed index.
+func (g *groupHistory) committedChainAt(i raft.Index) (uint64, bool) {
 	if i == 0 {
 		return 0, true
 	}
@@ -145,7 +146,7 @@ func (g *groupHistory) chainOf(i raft.Index) (uint64, bool) {
 	return g.committed[i-1].chain, true
 }
 
-func chain(previousChain uint64, e *raft.Entry) uint64 {
+func extendChain(previousChain uint64, e *raft.Entry) uint64 {
 	h := fnv.New64a()
 	fmt.Fprintf(h, "%d %d %d %d ", previousChain, e.Index, e.Term, e.Kind)
 	h.Write(e.Data)
@@ -172,7 +173,7 @@ func (c *raftChecker) onWrite(n *node, w logstore.Write) {
 	g := c.group(w.ID.Group)
 	v := g.log(w.ID.Replica)
 	if mark := w.Write.Reset; mark != nil {
-		chainHash, known := g.chainOf(mark.Index)
+		chainHash, known := g.committedChainAt(mark.Index)
 		*v = logView{base: mark.Index, baseChain: chainHash, baseKnown: known, applied: max(v.applied, mark.Index)}
 		g.maxCommit = max(g.maxCommit, mark.Index)
 	}
@@ -193,7 +194,7 @@ func (c *raftChecker) onWrite(n *node, w logstore.Write) {
 	v.chains = v.chains[:keptEntries]
 	for i := range w.Write.Entries {
 		e := &w.Write.Entries[i]
-		chainHash = chain(chainHash, e)
+		chainHash = extendChain(chainHash, e)
 		v.terms = append(v.terms, e.Term)
 		v.chains = append(v.chains, chainHash)
 		p := position{e.Index, e.Term}
@@ -275,15 +276,15 @@ func (c *raftChecker) onSend(n *node, m *raft.Message) {
 }
 
 // acknowledged records a reply when it is sent.
-func (g *groupHistory) acknowledged(id raft.ReplicaID, term raft.Term, b *raft.AppendEntriesReply) {
-	if !b.Success {
+func (g *groupHistory) acknowledged(id raft.ReplicaID, term raft.Term, reply *raft.AppendEntriesReply) {
+	if !reply.Success {
 		return
 	}
 	a := g.acks[replicaTerm{id, term}]
-	if b.Suspect {
-		a.suspect = max(a.suspect, b.MatchIndex)
+	if reply.Suspect {
+		a.suspect = max(a.suspect, reply.MatchIndex)
 	} else {
-		a.counted = max(a.counted, b.MatchIndex)
+		a.counted = max(a.counted, reply.MatchIndex)
 	}
 	g.acks[replicaTerm{id, term}] = a
 }
@@ -324,8 +325,8 @@ func (c *raftChecker) checkCommits() {
 				commit.n.num, commit.group, s.Term, s.Commit, v.terms[i-1])
 		}
 		// A membership change may have started since the commit, so a majority of the outgoing voters is enough too.
-		if !g.quorum(commit.n, s, s.Membership.Voters) &&
-			!(s.Membership.Joint() && g.quorum(commit.n, s, s.Membership.Outgoing)) {
+		if !g.hasQuorum(commit.n, s, s.Membership.Voters) &&
+			!(s.Membership.Joint() && g.hasQuorum(commit.n, s, s.Membership.Outgoing)) {
 			c.w.fail("Quorum Commit",
 				"node %d leads group %d in term %d and commits entry %d, which no majority has acknowledged: %+v",
 				commit.n.num, commit.group, s.Term, s.Commit, g.acks)
@@ -333,8 +334,8 @@ func (c *raftChecker) checkCommits() {
 	}
 }
 
-// quorum reports whether a majority of voters has acknowledged the leader's commit index.
-func (g *groupHistory) quorum(leader *node, s multiraft.GroupStatus, voters []raft.Member) bool {
+// hasQuorum reports whether a majority of voters has acknowledged the leader's commit index.
+func (g *groupHistory) hasQuorum(leader *node, s multiraft.GroupStatus, voters []raft.Member) bool {
 	ackCount := 0
 	for _, m := range voters {
 		ackedIndex := g.acks[replicaTerm{m.Replica, s.Term}].counted
@@ -393,7 +394,7 @@ type watchedMachine struct {
 // conditions anyway, and returns an error if one fails.
 func (m watchedMachine) Apply(b *statestore.Batch, e multiraft.Applied, results []any) error {
 	m.n.checkHalted(m.state)
-	m.n.w.raft.apply(m.n, m.state.ID(), e)
+	m.n.w.raft.onApply(m.n, m.state.ID(), e)
 	m.n.w.raft.checkStamp(m.n, m.state, e)
 	m.n.w.levels.checkEntry(m.n, m.state.ID().Group, e)
 	m.n.w.onEntryApplied(m.n, m.state.ID(), e)
@@ -441,15 +442,15 @@ func (m watchedMachine) SetDamage(d raft.Damage) {
 	}
 }
 
-// stampAhead is how far a correct clock may get ahead during a run. Clocks run up to 30% too fast.
-const stampAhead = time.Minute
+// stampAheadMax is how far a correct clock may get ahead during a run. Clocks run up to 30% too fast.
+const stampAheadMax = time.Minute
 
 // checkStamp checks Group Time: a single wrong clock does not determine the time of
 // a group, unless the group has one voter, or had one when the entry was stamped.
 func (c *raftChecker) checkStamp(n *node, state *statestore.Replica, e multiraft.Applied) {
-	aheadMS := e.Stamp - c.w.clock().Add(c.w.clocks.ahead).UnixMilli()
+	aheadMS := e.Stamp - c.w.clock().Add(c.w.clocks.jumpAhead).UnixMilli()
 	g := c.group(state.ID().Group)
-	if aheadMS <= stampAhead.Milliseconds() || e.Stamp <= g.soleVoterStamp {
+	if aheadMS <= stampAheadMax.Milliseconds() || e.Stamp <= g.soleVoterStamp {
 		return
 	}
 	if _, _, m, err := state.Applied(); err == nil && len(m.Voters) <= 1 {
@@ -459,9 +460,9 @@ func (c *raftChecker) checkStamp(n *node, state *statestore.Replica, e multiraft
 	c.w.fail("Group Time", "node %d group %d: entry %d has a time stamp that is %d s ahead", n.num, state.ID().Group, e.Index, aheadMS/1000)
 }
 
-// apply checks that all replicas apply the same entry at an index, and that each applies entries in ascending
+// onApply checks that all replicas apply the same entry at an index, and that each applies entries in ascending
 // order.
-func (c *raftChecker) apply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
+func (c *raftChecker) onApply(n *node, key raft.ReplicaKey, e multiraft.Applied) {
 	g := c.group(key.Group)
 	v := g.log(key.Replica)
 	if e.Index <= v.applied {
@@ -497,7 +498,7 @@ func (c *raftChecker) restarted(n *node) {
 	c.forEachReplica(n, func(g *groupHistory, key raft.ReplicaKey, v *logView) {
 		r := n.store.Reader(key)
 		base := r.FirstIndex() - 1
-		chainHash, known := g.chainOf(base)
+		chainHash, known := g.committedChainAt(base)
 		*v = logView{base: base, baseChain: chainHash, baseKnown: known}
 		if last := r.LastIndex(); last > base {
 			entries, err := r.Entries(base+1, last+1, 1<<30)
@@ -506,7 +507,7 @@ func (c *raftChecker) restarted(n *node) {
 				return
 			}
 			for i := range entries {
-				chainHash = chain(chainHash, &entries[i])
+				chainHash = extendChain(chainHash, &entries[i])
 				v.terms = append(v.terms, entries[i].Term)
 				v.chains = append(v.chains, chainHash)
 			}

@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// repairCrashes is the percentage of repair steps after which one of the two nodes involved crashes.
-	repairCrashes = 15
+	// repairCrashPercent is the percentage of repair steps after which one of the two nodes involved crashes.
+	repairCrashPercent = 15
 	// stuckAfter is how long a group must stay unrepairable after the faults before the run ends.
 	stuckAfter = 8 * time.Second
 )
@@ -27,20 +27,21 @@ func (n *node) isMarkedDamaged(g raft.GroupID) bool {
 	return slices.ContainsFunc(n.states.Inspect().Damaged(), func(key raft.ReplicaKey) bool { return key.Group == g })
 }
 
-// fetched is called when the node has received records from another replica.
-func (n *node) fetched(from raft.NodeID, c transport.Checkpoint) {
+// onFetched is called when the node has received records from another replica.
+func (n *node) onFetched(from raft.NodeID, c transport.Checkpoint) {
 	g := c.Replica.Group
 	if n.suppliers[g].index != c.Index {
 		n.suppliers[g] = suppliers{c.Index, make(map[raft.NodeID]bool)}
 	}
 	n.suppliers[g].nodes[from] = true
-	n.aimAtRepair(g, n.w.find(from))
+	n.maybeCrashDuringRepair(g, n.w.find(from))
 }
 
-// aimAtRepair may crash this node or its source, if the node's replica is being repaired.
-func (n *node) aimAtRepair(g raft.GroupID, source *node) {
+// maybeCrashDuringRepair may crash this node or the node that supplies its data, if this node's replica is being
+// repaired.
+func (n *node) maybeCrashDuringRepair(g raft.GroupID, source *node) {
 	w := n.w
-	if w.phase != phaseFaulty || !n.isMarkedDamaged(g) || !w.chance(repairCrashes) {
+	if w.phase != phaseFaulty || !n.isMarkedDamaged(g) || !w.chance(repairCrashPercent) {
 		return
 	}
 	victim := n
@@ -56,8 +57,8 @@ func (n *node) aimAtRepair(g raft.GroupID, source *node) {
 	})
 }
 
-// repaired implements multiraft.Options.OnRepair.
-func (n *node) repaired(r multiraft.Repair) {
+// onRepaired implements multiraft.Options.OnRepair.
+func (n *node) onRepaired(r multiraft.Repair) {
 	w := n.w
 	w.note("repaired", n.num, uint64(r.Key.Group), 0, nil)
 	switch {
@@ -107,9 +108,9 @@ func (w *world) stuckCounter() *int {
 		}
 		switch {
 		case len(g.voters) < len(leader.Membership.Voters):
-		case g.isApart():
+		case g.isStuckAtDifferentIndexes():
 			return &w.counts.StuckApart
-		case g.isDisputed() && !g.decide():
+		case g.isDisputed() && !g.resolveDispute():
 			return &w.counts.StuckInDispute
 		}
 	}
@@ -136,12 +137,12 @@ func (g stuckGroup) isBehind(r replica) bool {
 	return r.Commit+1 < g.leader.n.store.Reader(g.leader.Key).FirstIndex()
 }
 
-// decide resolves the dispute in favour of an undamaged replica that lacks the wrong record. It returns false if there
-// is no such replica.
-func (g stuckGroup) decide() bool {
+// resolveDispute resolves the dispute in favour of an undamaged replica that lacks the wrong record. It returns false
+// if there is no such replica.
+func (g stuckGroup) resolveDispute() bool {
 	w := g.leader.n.w
 	for _, r := range g.voters {
-		if g.blockedAt(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isAt(r.n, r.Key) {
+		if g.blockedAt(r) != 0 || r.n.states.HasDamage(r.Key) || w.wrong.isStoredAt(r.n, r.Key) {
 			continue
 		}
 		if pass := w.comparisons.forGroup(r.Key.Group); pass.trusted == 0 {
@@ -154,14 +155,14 @@ func (g stuckGroup) decide() bool {
 	return false
 }
 
-// isApart reports whether the group is stuck because its replicas stopped at different indexes. No voter can send a
-// snapshot, and the good copies that each voter needs exist only at other indexes.
-func (g stuckGroup) isApart() bool {
+// isStuckAtDifferentIndexes reports whether the group is stuck because its replicas stopped at different indexes. No
+// voter can send a snapshot, and the good copies that each voter needs exist only at other indexes.
+func (g stuckGroup) isStuckAtDifferentIndexes() bool {
 	for _, r := range g.voters {
 		hasSource := func(o replica) bool { return g.blockedAt(o) == g.blockedAt(r) && !o.state().Different() }
 		canPatch := func(keys statestore.KeyRange) bool { return g.canRead(keys, hasSource) }
 		appliesLog := g.blockedAt(r) == 0
-		acceptsPatch := appliesLog || r.Damage == raft.Halted && !r.state().Different() && !r.isRecordless()
+		acceptsPatch := appliesLog || r.Damage == raft.Halted && !r.state().Different() && !r.lacksAppliedRecord()
 		if appliesLog && r.Damage == raft.Whole || acceptsPatch && slices.ContainsFunc(r.state().Unreadable(), canPatch) {
 			return false
 		}
@@ -183,10 +184,11 @@ func (g stuckGroup) isDisputed() bool {
 	if record == nil {
 		return false
 	}
+	// Both maps are keyed by side: true for the voters that have the wrong record, false for the others.
 	votes, unconfirmed := make(map[bool]int), make(map[bool]bool)
 	for _, r := range g.voters {
 		// The model can tell that a key does not exist, even in a damaged range.
-		if hasRecord := record.isAt(r.n, r.Key); g.blockedAt(r) == 0 && (!hasRecord || r.canRead(string(record.key))) {
+		if hasRecord := record.isStoredAt(r.n, r.Key); g.blockedAt(r) == 0 && (!hasRecord || r.canRead(string(record.key))) {
 			votes[hasRecord]++
 			unconfirmed[hasRecord] = unconfirmed[hasRecord] || r.state().Unconfirmed()
 		}

@@ -21,9 +21,9 @@ func (o *op) fitsRedis() bool {
 	})
 }
 
-// useCollections mirrors each append and get on an account's list (key j0, j1, ...) to the matching Redis list (key p0,
-// p1, ...).
-func (w *world) useCollections(o *op) {
+// mirrorToRedisLists mirrors each append and get on an account's list (key j0, j1, ...) to the matching Redis list (key
+// p0, p1, ...).
+func (w *world) mirrorToRedisLists(o *op) {
 	for _, part := range o.then {
 		if part.key[0] == 'j' && (part.kind == opAppend || part.kind == opGet) {
 			w.addOp(o, part.kind, "p"+part.key[1:]).delta = part.delta
@@ -31,10 +31,11 @@ func (w *world) useCollections(o *op) {
 	}
 }
 
-// Tiny pages make even small collections use several pages. Each append also replaces a copy of the list, so the
-// pages of the old copy have to be deleted.
+// init makes the pages of collections tiny, so that even small lists use several.
 func init() { keyspace.SmallPages(20, 40) }
 
+// appendAndCopy appends to a list and then replaces a copy of that list, so that the pages of the old copy have to be
+// deleted.
 const appendAndCopy = `local n = redis.call('rpush', KEYS[1], ARGV[1]) redis.call('copy', KEYS[1], KEYS[2], 'replace') return n`
 
 // redisListOp converts an operation on a collection to a Redis command.

@@ -44,15 +44,15 @@ func (n *node) request(q *flotillav1.Request, done func(*flotillav1.Response, er
 	n.schedule(0, func() {
 		c := n.internalClient
 		c.router.MapChanged(c.now(), n.control.shardMap)
-		c.calls++
+		c.openCalls++
 		c.router.Submit(c.now(), &routing.Call{Request: q, Deadline: c.now().Add(timeout), Owner: done})
-		c.pump()
-		n.settle()
+		c.handleRouterOutput()
+		n.runUntilIdle()
 	})
 }
 
-// waitForMap passes the node's shard map to its internal client as soon as the node has a newer
-// one.
+// waitForMap waits until the client's node has a newer shard map than the client, and then passes that map to the
+// router. Only internal clients use it.
 func (c *client) waitForMap() {
 	if c.awaitsMap {
 		return
@@ -64,8 +64,8 @@ func (c *client) waitForMap() {
 		switch {
 		case nodeMap != nil && (clientMap == nil || nodeMap.Revision > clientMap.Revision):
 			c.router.MapChanged(c.now(), nodeMap)
-			c.pump()
-		case c.calls > 0:
+			c.handleRouterOutput()
+		case c.openCalls > 0:
 			c.waitForMap()
 		}
 	})

@@ -34,7 +34,7 @@ func TestSmallSeeds(t *testing.T) {
 			total.Steps, total.Aimed, total.Nearby)
 	}
 	if total.RefusedInFrames == 0 || total.Framed < 2*total.RefusedInFrames {
-		t.Errorf("%d of %d commands in frames were refused", total.RefusedInFrames, total.Framed)
+		t.Errorf("%d of %d commands in frames were refused, want at least one and at most half", total.RefusedInFrames, total.Framed)
 	}
 }
 
@@ -52,12 +52,12 @@ func TestRaces(t *testing.T) {
 // unreadable.
 func TestUnreadable(t *testing.T) {
 	total := runSeeds(t, Options{Unreadable: true}, "make sim ONLY=unreadable")
-	needed := []int{total.AllDamaged, total.Halts, total.Patched, total.Replaced}
+	requiredCounts := []int{total.AllDamaged, total.Halts, total.Patched, total.Replaced}
 	// Require the rarer events only if there were enough seeds.
 	if total.Unreadable > 200 {
-		needed = append(needed, total.PatchedBySeveral, total.RepairCrashes, total.Outvoted, total.Moved, total.Backups)
+		requiredCounts = append(requiredCounts, total.PatchedBySeveral, total.RepairCrashes, total.Outvoted, total.Moved, total.Backups)
 	}
-	if slices.Contains(needed, 0) {
+	if slices.Contains(requiredCounts, 0) {
 		t.Errorf("some kind of damage or repair has not occurred: %+v", total)
 	}
 }
@@ -87,7 +87,7 @@ func TestSameSeedSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 10; seed++ {
 		a, b := Run(Options{Seed: seed}), Run(Options{Seed: seed})
 		if a.Hash != b.Hash {
-			t.Errorf("seed %d ran as %016x and as %016x", seed, a.Hash, b.Hash)
+			t.Errorf("two runs of seed %d have the trace hashes %016x and %016x, want equal ones", seed, a.Hash, b.Hash)
 		}
 		fmt.Fprintf(&lines, "%d %016x\n", seed, a.Hash)
 	}

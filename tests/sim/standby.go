@@ -13,20 +13,21 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// With Options.Standby the cluster has one group and no clients. A standbyWriter closes the group and loads keys into
-// it. The keys expire soon by the clock of the source cluster, which is a minute behind the nodes' clocks. Meanwhile
-// all the usual faults happen.
-// A standby holds its groups' clocks back, so that keys do not expire before they do at the source. The property Held
-// Clock says that each replica keeps every key that expires after the time at which its clock is held. After the faults
-// the writer opens the group, and then all keys must expire.
+// A standby is a cluster that keeps a copy of another one, its source. With Options.Standby the simulated cluster is a
+// standby with one group and no clients. A standbyWriter closes the group to clients and loads keys into it, while all
+// the usual faults happen. The keys expire soon by the clock of the source, which is a minute behind the nodes'
+// clocks. A standby holds its groups' clocks back, so that keys do not expire before they do at the source. The
+// property Held Clock says that each replica keeps every key that expires after the time at which its clock is held.
+// After the faults the writer opens the group, and then all keys must expire.
 
 const (
-	// followEvery is the interval between two turns of the standbyWriter.
-	followEvery = 20 * time.Millisecond
-	followName  = "standby"
-	followKeys  = 6
-	sourceLag   = time.Minute
-	// heldSlack is how far a group's time may exceed its held clock. The time is rounded up when it has to step back.
+	// standbyTurnEvery is the interval between two turns of the standbyWriter.
+	standbyTurnEvery = 20 * time.Millisecond
+	standbyName      = "standby"
+	standbyKeyCount  = 6
+	sourceLag        = time.Minute
+	// heldSlack is how far a group's time may exceed its held clock. It allows for the rounding up that happens when a
+	// group sets its time back.
 	heldSlack = 100 * time.Millisecond
 )
 
@@ -61,7 +62,7 @@ func (w *world) beginStandby() {
 		f.group = max(f.group, g.ID)
 	}
 	w.standby = f
-	w.every(func() time.Duration { return followEvery }, f.turn)
+	w.every(func() time.Duration { return standbyTurnEvery }, f.turn)
 }
 
 // turn checks the replica on a random node, and sends the next step to that node. The step only succeeds at the leader.
@@ -75,7 +76,7 @@ func (f *standbyWriter) turn() {
 	if closure != nil {
 		f.check(n, closure)
 	}
-	q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(f.group), Backup: followName}
+	q := &flotillav1.CloseRequest{ClusterId: clusterID, Group: uint64(f.group), Backup: standbyName}
 	switch last := len(f.loads) - 1; {
 	case f.opening:
 		q.Step = flotillav1.CloseRequest_OPEN_RESTORED
@@ -95,25 +96,26 @@ func (f *standbyWriter) turn() {
 		f.loads = append(f.loads, f.renewal())
 		return
 	default:
-		f.sourceTimeMS += w.rng.Int64N(2 * followEvery.Milliseconds())
+		f.sourceTimeMS += w.rng.Int64N(2 * standbyTurnEvery.Milliseconds())
 		q.Step = flotillav1.CloseRequest_HOLD
 		q.Until = f.sourceTimeMS
-		q.Standby = &flotillav1.StandbyReport{Source: followName, Cut: f.sourceTimeMS}
+		q.Standby = &flotillav1.StandbyReport{Source: standbyName, Cut: f.sourceTimeMS}
 	}
 	w.note("close", n.num, uint64(f.group), uint64(q.GetStep()), q.String)
 	n.closeGroup(q)
-	n.settle()
+	n.runUntilIdle()
 }
 
-// firstRound exceeds every round that a group grants, no matter how many delayed copies of CLOSE arrive.
+// firstRound is the round of the first load. Each CLOSE request raises the group's round, and firstRound exceeds every
+// round that delayed copies of that request can cause.
 const firstRound = 1 << 60
 
 // renewal returns a load that gives some key a new expiry.
 func (f *standbyWriter) renewal() *flotillav1.LoadRequest {
-	name := fmt.Append(nil, "renewed", f.w.rng.IntN(followKeys))
+	name := fmt.Append(nil, "renewed", f.w.rng.IntN(standbyKeyCount))
 	return &flotillav1.LoadRequest{
 		ClusterId: clusterID, Group: uint64(f.group), Shard: uint32(shardmap.Shard(name, f.w.profile.shards)),
-		Backup: followName, Changes: true, Round: firstRound + uint64(len(f.loads))*roundsApart,
+		Backup: standbyName, Changes: true, Round: firstRound + uint64(len(f.loads))*roundsApart,
 		Records: []*flotillav1.LoadRecord{{Name: name, ExpireAt: f.sourceTimeMS + 1 + f.w.rng.Int64N(500)}},
 	}
 }
@@ -126,7 +128,7 @@ const roundsApart = 1 << 46
 func (f *standbyWriter) load(n *node, q *flotillav1.LoadRequest) {
 	f.w.note("load", n.num, uint64(f.group), q.GetRound(), q.String)
 	n.callBackup(func(ctx context.Context, service flotillav1.BackupServer) { _, _ = service.Load(ctx, q) })
-	n.settle()
+	n.runUntilIdle()
 }
 
 // check checks the property Held Clock at the replica on n.
@@ -141,7 +143,7 @@ func (f *standbyWriter) check(n *node, closure *flotillav1.Closure) {
 			want[string(r.GetName())] = r.GetExpireAt()
 		}
 	}
-	for i := range followKeys {
+	for i := range standbyKeyCount {
 		name := fmt.Sprint("renewed", i)
 		if expiry := want[name]; expiry > closure.GetUntil()+heldSlack.Milliseconds() {
 			f.w.counts.Held++

@@ -6,15 +6,15 @@ import "testing"
 func TestHeldClock(t *testing.T) { t.Parallel(); runStandbys(t, 8) }
 
 func runStandbys(t *testing.T, seeds uint64) {
-	held := 0
+	checkedKeys := 0
 	for seed := range seeds {
 		r := Run(Options{Seed: seed, Standby: true})
 		if r.Violation != nil {
 			t.Fatalf("Options{Seed: %d, Standby: true}: %v", seed, r.Violation)
 		}
-		held += r.Counts.Held
+		checkedKeys += r.Counts.Held
 	}
-	if held == 0 {
-		t.Error("no key was checked")
+	if checkedKeys == 0 {
+		t.Error("no run checked a key that only its held clock keeps from expiring")
 	}
 }

@@ -99,27 +99,27 @@ func (c *stateChecker) compareChanges(n *node, key raft.ReplicaKey) {
 	}
 	c.comparedChanges[n.kv][key] = n.kv.Changes(key, c.comparedChanges[n.kv][key], func(shard shardmap.ShardID, version uint64, head, value []byte) {
 		id := changeID{shard, version}
-		current, known := changeHashes{head: sum(head)}, c.changes[id]
+		observed, recorded := changeHashes{head: hashBytes(head)}, c.changes[id]
 		if value != nil {
-			current.value = sum(value)
+			observed.value = hashBytes(value)
 		}
-		if !known.agrees(current) {
+		if !recorded.agrees(observed) {
 			c.w.fail("Equal Histories", "shard %d version %d: node %d, group %d: the change differs from the one at other replicas", shard, version, n.num, key.Group)
 		}
-		c.changes[id] = changeHashes{current.head, cmp.Or(known.value, current.value)}
+		c.changes[id] = changeHashes{observed.head, cmp.Or(recorded.value, observed.value)}
 	})
 }
 
 // changeHashes holds the hashes of a change. A hash of 0 means that the part is unknown.
 type changeHashes struct{ head, value uint64 }
 
-// agrees reports whether t and other can describe the same change. A value may be unknown, because a replica drops
-// some values when it applies a large batch.
+// agrees reports whether the hashes t and other can describe the same change. A value may be unknown, because a
+// replica drops some values when it applies a large batch.
 func (t changeHashes) agrees(other changeHashes) bool {
 	return (t.head == 0 || t.head == other.head) && (t.value == 0 || other.value == 0 || t.value == other.value)
 }
 
-func sum(b []byte) uint64 {
+func hashBytes(b []byte) uint64 {
 	h := fnv.New64a()
 	h.Write(b)
 	return h.Sum64()
@@ -157,8 +157,8 @@ func (c *stateChecker) checkOwners(n *node) {
 		if s.Key.Group == raft.ConfigGroup {
 			continue
 		}
-		for _, sh := range n.kv.ShardStatuses(s.Key.Group) {
-			c.recordOwner(s.Key.Group, sh)
+		for _, shardStatus := range n.kv.ShardStatuses(s.Key.Group) {
+			c.recordOwner(s.Key.Group, shardStatus)
 		}
 	}
 }
@@ -203,12 +203,12 @@ func (c *stateChecker) checkExplained() {
 			continue
 		}
 		s := n.control.machine.State()
-		var o shardctrler.Observed
+		var observed shardctrler.Observed
 		for _, other := range s.Nodes {
-			o.Nodes = append(o.Nodes, shardctrler.ObservedNode{ID: other.ID, Alive: n.Alive(other.ID)})
+			observed.Nodes = append(observed.Nodes, shardctrler.ObservedNode{ID: other.ID, Alive: n.Alive(other.ID)})
 		}
 		var err error
-		c.explained, err = shardctrler.CheckExplained(s, o, c.explained)
+		c.explained, err = shardctrler.CheckExplained(s, observed, c.explained)
 		if err != nil {
 			c.w.fail("Explained", "%v", err)
 		}

@@ -20,9 +20,9 @@ func (t *trace) mix(v uint64) {
 	t.hash = h ^ h>>29
 }
 
-// note adds an event with two numbers to the trace. num identifies the node or client
-// where it happened. detail is only called if the trace is printed. The event's name is
-// part of the hash, so renaming an event changes all hashes.
+// note adds an event to the trace. The parameter num identifies the node or client where it happened, and a and b are
+// two numbers that describe it. The function detail is only called if the trace is printed. The event's name is part
+// of the hash, so renaming an event changes all hashes.
 func (w *world) note(event string, num int, a, b uint64, detail func() string) {
 	t := &w.trace
 	t.mix(uint64(w.now))
@@ -39,7 +39,7 @@ func (w *world) note(event string, num int, a, b uint64, detail func() string) {
 	if detail != nil {
 		text = detail()
 	}
-	w.print(num, event, column(a), column(b), text)
+	w.print(num, event, formatColumn(a), formatColumn(b), text)
 }
 
 // print writes a line of the timeline.
@@ -47,9 +47,9 @@ func (w *world) print(num int, event, a, b, text string) {
 	w.trace.printLine(fmt.Sprintf("%10.3f  %-5s  %-12s %9s %9s  %s", float64(w.now)/float64(time.Millisecond), endpointName(num), event, a, b, text))
 }
 
-// column formats a number to fit its column. Large numbers are hashes or sums.
+// formatColumn formats a number to fit its column. Large numbers are hashes or sums.
 // They are shortened, which is enough to see whether two are equal.
-func column(n uint64) string {
+func formatColumn(n uint64) string {
 	if s := int64(n); -10_000_000 < s && s < 100_000_000 {
 		return strconv.FormatInt(s, 10)
 	}
@@ -70,18 +70,18 @@ func endpointName(num int) string {
 
 // describe returns a short description of a message.
 func describe(m *raft.Message) string {
-	head := fmt.Sprintf("g%d %d>%d t%d ", m.Group, m.From, m.To, m.Term)
+	prefix := fmt.Sprintf("g%d %d>%d t%d ", m.Group, m.From, m.To, m.Term)
 	switch b := m.Body.(type) {
 	case *raft.RequestVote:
-		return head + fmt.Sprintf("RequestVote last %d/%d pre=%t transfer=%t", b.LastLogIndex, b.LastLogTerm, b.PreVote, b.Transfer)
+		return prefix + fmt.Sprintf("RequestVote last %d/%d pre=%t transfer=%t", b.LastLogIndex, b.LastLogTerm, b.PreVote, b.Transfer)
 	case *raft.RequestVoteReply:
-		return head + fmt.Sprintf("RequestVoteReply granted=%t pre=%t", b.Granted, b.PreVote)
+		return prefix + fmt.Sprintf("RequestVoteReply granted=%t pre=%t", b.Granted, b.PreVote)
 	case *raft.AppendEntries:
-		return head + fmt.Sprintf("AppendEntries prev %d/%d +%d commit %d round %d sleep=%t", b.PrevLogIndex, b.PrevLogTerm, len(b.Entries), b.LeaderCommit, b.ReadRound, b.Sleep)
+		return prefix + fmt.Sprintf("AppendEntries prev %d/%d +%d commit %d round %d sleep=%t", b.PrevLogIndex, b.PrevLogTerm, len(b.Entries), b.LeaderCommit, b.ReadRound, b.Sleep)
 	case *raft.AppendEntriesReply:
-		return head + fmt.Sprintf("AppendEntriesReply ok=%t match %d conflict %d/%d round %d", b.Success, b.MatchIndex, b.ConflictIndex, b.ConflictTerm, b.ReadRound)
+		return prefix + fmt.Sprintf("AppendEntriesReply ok=%t match %d conflict %d/%d round %d", b.Success, b.MatchIndex, b.ConflictIndex, b.ConflictTerm, b.ReadRound)
 	}
-	return head + strings.TrimPrefix(fmt.Sprintf("%T", m.Body), "*raft.")
+	return prefix + strings.TrimPrefix(fmt.Sprintf("%T", m.Body), "*raft.")
 }
 
 // hashOf returns the number that represents a message in the trace's hash.

@@ -32,26 +32,26 @@ func (n *node) ping() {
 		return
 	}
 	stuck := n.host.Stuck() != ""
-	for _, o := range n.w.nodes {
-		if o == n || o.id == 0 || o.wiped && n.liveness[o.id] == nil {
+	for _, peer := range n.w.nodes {
+		if peer == n || peer.id == 0 || peer.wiped && n.liveness[peer.id] == nil {
 			continue
 		}
-		shouldPing := n.w.hardware == nil || n.w.hardware.pings(n, o)
-		if !shouldPing && !n.Alive(o.id) {
+		shouldPing := n.w.hardware == nil || n.w.hardware.pings(n, peer)
+		if !shouldPing && !n.Alive(peer.id) {
 			continue
 		}
-		l := n.livenessOf(o.id)
+		l := n.livenessOf(peer.id)
 		l.Expire(n.clock(), suspectAfter)
-		n.reportLiveness(o.id, l)
+		n.reportLiveness(peer.id, l)
 		if stuck || !shouldPing {
 			continue
 		}
 		p, greeting := l.Next(n.clock(), n.wall()), n.greeting()
-		for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
-			n.w.after(d, func() { o.onPing(greeting, p) })
+		for _, d := range n.w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
+			n.w.after(d, func() { peer.onPing(greeting, p) })
 		}
 	}
-	n.settle()
+	n.runUntilIdle()
 }
 
 func (n *node) onPing(sender greeting, p transport.Ping) {
@@ -61,7 +61,7 @@ func (n *node) onPing(sender greeting, p transport.Ping) {
 	l := n.livenessOf(sender.from)
 	l.Heard(n.clock(), p, suspectAfter)
 	n.reportLiveness(sender.from, l)
-	n.settle()
+	n.runUntilIdle()
 }
 
 // lateness simulates transport.Transport.Lateness.
@@ -76,12 +76,12 @@ func (n *node) lateness() (worst time.Duration) {
 	return worst
 }
 
-// reset is called when the connection to a node has broken.
-func (n *node) reset(o *node) {
+// onConnectionReset is called when the connection to a node has broken.
+func (n *node) onConnectionReset(o *node) {
 	if l := n.liveness[o.id]; l != nil && n.host != nil {
 		l.Broken()
 		n.reportLiveness(o.id, l)
-		n.settle()
+		n.runUntilIdle()
 	}
 }
 
@@ -104,23 +104,23 @@ func (n *node) reportLiveness(id raft.NodeID, l *transport.Liveness) {
 // The following methods are the host's transport.
 
 // Send implements multiraft.Transport.
-func (n *node) Send(to raft.NodeID, ms []raft.Message) {
+func (n *node) Send(to raft.NodeID, messages []raft.Message) {
 	w := n.w
-	o := w.find(to)
-	if o == nil || !n.up() {
+	peer := w.find(to)
+	if peer == nil || !n.up() {
 		return
 	}
-	ms = append([]raft.Message(nil), ms...)
+	messages = append([]raft.Message(nil), messages...)
 	greeting := n.greeting()
-	for i := range ms {
-		w.raft.onSend(n, &ms[i])
+	for i := range messages {
+		w.raft.onSend(n, &messages[i])
 	}
-	for _, d := range w.network.datagramDelays(endpoint(n.num), endpoint(o.num)) {
-		w.after(d, func() { o.deliver(greeting, ms) })
+	for _, d := range w.network.datagramDelays(endpoint(n.num), endpoint(peer.num)) {
+		w.after(d, func() { peer.deliver(greeting, messages) })
 	}
 }
 
-func (n *node) deliver(sender greeting, ms []raft.Message) {
+func (n *node) deliver(sender greeting, messages []raft.Message) {
 	switch {
 	case !n.up() || n.host == nil:
 		return
@@ -128,69 +128,69 @@ func (n *node) deliver(sender greeting, ms []raft.Message) {
 		proc := n.process
 		n.w.after(n.pausedUntil-n.w.now, func() {
 			if n.process == proc {
-				n.deliver(sender, ms)
+				n.deliver(sender, messages)
 			}
 		})
 		return
 	case !n.admits(sender):
 		return
 	}
-	for i := range ms {
-		m := &ms[i]
+	for i := range messages {
+		m := &messages[i]
 		n.w.raft.onReceive(m)
 		n.w.note("deliver", n.num, uint64(sender.from), hashOf(m), func() string { return describe(m) })
 	}
-	n.host.HandleMessages(sender.from, ms)
-	n.settle()
+	n.host.HandleMessages(sender.from, messages)
+	n.runUntilIdle()
 }
 
 // SendSnapshot implements multiraft.Transport. It runs as a task, and each chunk
 // takes some time.
 func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	w := n.w
-	o := w.find(to)
+	peer := w.find(to)
 	proc := n.process
-	if o == nil || !o.up() || o.host == nil || proc == nil || !o.admits(n.greeting()) {
+	if peer == nil || !peer.up() || peer.host == nil || proc == nil || !peer.admits(n.greeting()) {
 		return errCutOff
 	}
-	receiver := o.process
-	w.note("snapshot", n.num, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", o.num) })
-	w.wrong.offered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, o, false)
+	receiver := peer.process
+	w.note("snapshot", n.num, uint64(h.Group), uint64(h.Mark.Index), func() string { return fmt.Sprintf("to n%d", peer.num) })
+	w.wrong.onCopyOffered(n, raft.ReplicaKey{Group: h.Group, Replica: h.From}, peer, false)
 	nextChunkArrives := func() bool {
 		if !w.wait(w.upTo(2 * w.profile.delay)) {
 			return false
 		}
 		// Wait while the receiver is paused.
-		for o.process == receiver && receiver.pausedUntil > w.now {
+		for peer.process == receiver && receiver.pausedUntil > w.now {
 			if !w.wait(receiver.pausedUntil - w.now) {
 				return false
 			}
 		}
-		return ctx.Err() == nil && n.process == proc && o.process == receiver &&
-			!w.network.blocked[direction{endpoint(n.num), endpoint(o.num)}]
+		return ctx.Err() == nil && n.process == proc && peer.process == receiver &&
+			!w.network.blocked[direction{endpoint(n.num), endpoint(peer.num)}]
 	}
 	damaged := false
 	err := receiver.host.HandleSnapshot(ctx, n.id, h, func() ([]byte, error) {
 		if !nextChunkArrives() {
 			return nil, io.ErrUnexpectedEOF
 		}
-		o.aimAtRepair(h.Group, n)
+		peer.maybeCrashDuringRepair(h.Group, n)
 		chunk, err := nextChunk()
-		if err == nil && len(chunk) > 0 && !w.network.calm && w.rng.IntN(1000) < w.profile.damagedChunks {
+		if err == nil && len(chunk) > 0 && !w.network.isCalm && w.rng.IntN(1000) < w.profile.damagedChunkRate {
 			damaged = true
-			chunk = flipped(w.rng, chunk)
+			chunk = withFlippedBit(w.rng, chunk)
 		}
 		return chunk, err
 	})
 	if damaged {
 		w.counts.Damaged++
-		w.note("damaged", o.num, uint64(h.Group), uint64(h.Mark.Index), nil)
+		w.note("damaged", peer.num, uint64(h.Group), uint64(h.Mark.Index), nil)
 		if err == nil && n.process == proc {
-			w.fail("Equal Replicas", "node %d accepts a snapshot of group %d that was damaged on its way", o.num, h.Group)
+			w.fail("Equal Replicas", "node %d accepts a snapshot of group %d that was damaged on its way", peer.num, h.Group)
 		}
 	}
-	if o.process == receiver {
-		o.settle()
+	if peer.process == receiver {
+		peer.runUntilIdle()
 	}
 	if errors.Is(err, multiraft.ErrSnapshotRefused) {
 		return fmt.Errorf("%w: %w", transport.ErrSnapshotRefused, err)
@@ -198,13 +198,13 @@ func (n *node) SendSnapshot(ctx context.Context, to raft.NodeID, h transport.Sna
 	if err == nil {
 		w.counts.Snapshots++
 		w.wrong.check()
-		w.note("installed", o.num, uint64(h.Group), uint64(h.Mark.Index), nil)
+		w.note("installed", peer.num, uint64(h.Group), uint64(h.Mark.Index), nil)
 	}
 	return err
 }
 
-// flipped returns a copy of a chunk with one changed bit.
-func flipped(rng *rand.Rand, chunk []byte) []byte {
+// withFlippedBit returns a copy of a chunk with one changed bit.
+func withFlippedBit(rng *rand.Rand, chunk []byte) []byte {
 	chunk = bytes.Clone(chunk)
 	chunk[rng.IntN(len(chunk))] ^= 1 << rng.IntN(8)
 	return chunk
@@ -253,30 +253,30 @@ func (n *node) pull(q *flotillav1.PullRequest, done func(*flotillav1.PullRespons
 		answered = true
 		switch {
 		case r == nil || r.GetCode() == flotillav1.Code_UNAVAILABLE:
-			delete(n.sources, group)
+			delete(n.sourceLeaders, group)
 		case r.GetCode() == flotillav1.Code_NOT_LEADER:
-			n.sources[group] = raft.NodeID(r.GetLeaderNode())
+			n.sourceLeaders[group] = raft.NodeID(r.GetLeaderNode())
 		}
 		done(r)
-		n.settle()
+		n.runUntilIdle()
 	}
 	w.after(askTimeout, func() { finish(nil) })
-	o := w.find(n.sources[group])
-	if o == nil {
-		o = n.anyMember(group)
-		if o == nil {
+	source := w.find(n.sourceLeaders[group])
+	if source == nil {
+		source = n.anyMember(group)
+		if source == nil {
 			return
 		}
-		n.sources[group] = o.id
+		n.sourceLeaders[group] = source.id
 	}
-	w.note("pull", n.num, q.GetShard(), q.GetMigration(), func() string { return fmt.Sprintf("g%d at n%d: %v", group, o.num, q.GetWant()) })
-	n.send(o, func() {
-		if o.host == nil {
+	w.note("pull", n.num, q.GetShard(), q.GetMigration(), func() string { return fmt.Sprintf("g%d at n%d: %v", group, source.num, q.GetWant()) })
+	n.send(source, func() {
+		if source.host == nil {
 			return
 		}
-		o.kv.PullDirectly(q, func(r *flotillav1.PullResponse) {
-			if o.up() {
-				o.send(n, func() { finish(w.maybeCorrupt(r)) })
+		source.kv.PullDirectly(q, func(r *flotillav1.PullResponse) {
+			if source.up() {
+				source.send(n, func() { finish(w.maybeCorrupt(r)) })
 			}
 		})
 	})
@@ -296,11 +296,11 @@ func (n *node) anyMember(id raft.GroupID) *node {
 
 // maybeCorrupt returns the response, sometimes with one bit flipped.
 func (w *world) maybeCorrupt(r *flotillav1.PullResponse) *flotillav1.PullResponse {
-	if len(r.GetItems()) == 0 || len(r.Items[0].Stored) == 0 || w.network.calm || w.rng.IntN(1000) >= w.profile.damagedChunks {
+	if len(r.GetItems()) == 0 || len(r.Items[0].Stored) == 0 || w.network.isCalm || w.rng.IntN(1000) >= w.profile.damagedChunkRate {
 		return r
 	}
 	r = proto.Clone(r).(*flotillav1.PullResponse)
-	r.Items[0].Stored = flipped(w.rng, r.Items[0].Stored)
+	r.Items[0].Stored = withFlippedBit(w.rng, r.Items[0].Stored)
 	return r
 }
 
@@ -320,8 +320,8 @@ func (n *node) serve(q *flotillav1.Request, respond func(*flotillav1.Response)) 
 	})
 	if len(q.GetFrame()) > 0 && q.GetId()%2 == 0 {
 		// Delay the frame, so that other requests arrive before its commands run.
-		n.w.after(2*time.Millisecond, n.settleFunc(proc))
+		n.w.after(2*time.Millisecond, n.runUntilIdleFunc(proc))
 		return
 	}
-	n.settle()
+	n.runUntilIdle()
 }

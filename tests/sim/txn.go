@@ -21,7 +21,7 @@ import (
 // txn is the part of an op that only transactions have.
 type txn struct {
 	compares []compare
-	// then runs if all compares hold.
+	// then lists the operations that run if all compares hold.
 	then []*op
 	// otherwise lists the gets that run if a compare fails.
 	otherwise []*op
@@ -47,20 +47,20 @@ func (c compare) holds(read *op) bool {
 
 // txnProfile says how many transactions a run has, and which faults are aimed at them.
 type txnProfile struct {
-	// share is the percentage of operations that are transactions.
-	share    int
+	// percent is the percentage of operations that are transactions.
+	percent  int
 	accounts int
-	// aimed is the probability, in thousandths, that the leader suffers a fault after a step.
-	aimed int
-	// vanish is the probability, in thousandths, that a client dies or pauses after a step.
-	vanish int
+	// leaderFaultRate is the probability, in thousandths, that the leader suffers a fault after a step.
+	leaderFaultRate int
+	// clientFaultRate is the probability, in thousandths, that a client dies or pauses after a step.
+	clientFaultRate int
 }
 
 // drawTxns uses a separate random source, like drawRollout.
 func drawTxns(seed uint64) txnProfile {
 	rng := rand.New(rand.NewPCG(seed, 0x74786e73))
 	pick := func(list ...int) int { return list[rng.IntN(len(list))] }
-	return txnProfile{share: pick(0, 20, 50, 90), accounts: pick(2, 3, 5), aimed: pick(0, 5, 20, 50), vanish: pick(0, 5, 20)}
+	return txnProfile{percent: pick(0, 20, 50, 90), accounts: pick(2, 3, 5), leaderFaultRate: pick(0, 5, 20, 50), clientFaultRate: pick(0, 5, 20)}
 }
 
 // onlyTransactions adjusts the profile for Options.Transactions.
@@ -81,13 +81,13 @@ func (w *world) onlyTransactions() {
 	p.replaceAfter = 0
 	p.drift = min(p.drift, 10)
 	p.delay = ms(1, 3, 8)
-	p.sync = ms(1, 3, 15)
-	p.flush = ms(5, 50)
+	p.syncTimeMax = ms(1, 3, 15)
+	p.flushTimeMax = ms(5, 50)
 	p.opEvery = ms(2, 5, 15)
 	p.faultEvery = ms(200, 600)
 	p.moveEvery = ms(0, 100, 300)
 	p.duration = ms(800, 1500)
-	w.txns = txnProfile{share: pick(80, 95), accounts: pick(2, 3, 4), aimed: pick(20, 60, 150), vanish: pick(0, 20, 60)}
+	w.txns = txnProfile{percent: pick(80, 95), accounts: pick(2, 3, 4), leaderFaultRate: pick(20, 60, 150), clientFaultRate: pick(0, 20, 60)}
 	if w.rng.IntN(5) > 0 {
 		w.rollout = rollout{release: newRelease, level: uint32(pick(2, 3, 4, 5, 5, 5))}
 	}
@@ -110,11 +110,11 @@ func (c *client) chooseTxn() *op {
 	case n < 82:
 		w.createTogether(o)
 	default:
-		c.mix(o)
+		c.addMixedOps(o)
 	}
 	o.asRedis = w.rollout.level > 1 && o.id%2 == 0 && o.fitsRedis()
 	if o.asRedis {
-		w.useCollections(o)
+		w.mirrorToRedisLists(o)
 	}
 	return o
 }
@@ -228,8 +228,8 @@ func (w *world) createTogether(o *op) {
 	w.readCompared(o)
 }
 
-// mix fills the transaction with operations on keys that clients also use outside transactions.
-func (c *client) mix(o *op) {
+// addMixedOps fills the transaction with operations on keys that clients also use outside transactions.
+func (c *client) addMixedOps(o *op) {
 	w := c.w
 	used := make(map[string]bool)
 	putsOnly := w.chance(30)
@@ -266,15 +266,15 @@ func (t *txn) fill(q *flotillav1.Request) {
 			q.Ops = append(q.Ops, o.redisOp(i == 0 || o.id%3 > 0))
 			continue
 		}
-		q.Ops = append(q.Ops, o.wire())
+		q.Ops = append(q.Ops, o.toProto())
 	}
 	for _, o := range t.otherwise {
-		q.Otherwise = append(q.Otherwise, o.wire())
+		q.Otherwise = append(q.Otherwise, o.toProto())
 	}
 }
 
-// ran returns the branch that a completed transaction ran, and the branch that it skipped.
-func (t *txn) ran() (ran, skipped []*op) {
+// branches returns the branch that a completed transaction ran, and the branch that it skipped.
+func (t *txn) branches() (ran, skipped []*op) {
 	if t.conditionsHeld {
 		return t.then, t.otherwise
 	}
@@ -282,19 +282,19 @@ func (t *txn) ran() (ran, skipped []*op) {
 }
 
 // recordAll records the response to a transaction.
-func (t *txn) recordAll(p *flotillav1.Response) {
-	t.conditionsHeld = p.GetCompared()
-	ran, skipped := t.ran()
+func (t *txn) recordAll(response *flotillav1.Response) {
+	t.conditionsHeld = response.GetCompared()
+	ran, skipped := t.branches()
 	for _, o := range skipped {
 		o.outcome = outcomeFailed
 	}
-	assert.That(len(p.GetResults()) == len(ran), "%d operations have %d results", len(ran), len(p.GetResults()))
+	assert.That(len(response.GetResults()) == len(ran), "%d operations have %d results", len(ran), len(response.GetResults()))
 	for i, o := range ran {
 		if t.asRedis {
-			o.record(o.fromRedis(p.GetResults()[i]))
+			o.record(o.fromRedis(response.GetResults()[i]))
 			continue
 		}
-		o.record(p.GetResults()[i])
+		o.record(response.GetResults()[i])
 	}
 }
 

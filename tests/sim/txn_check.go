@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// checkMoments checks the property One Moment: all reads of a transaction see the same point in time.
-func (w *world) checkMoments() {
+// checkOneMoment checks the property One Moment: all reads of a transaction see the same point in time.
+func (w *world) checkOneMoment() {
 	// amounts maps each token to the amount of its transfer.
 	amounts := make(map[string]int64)
 	for _, o := range w.history.ops {
@@ -23,7 +23,7 @@ func (w *world) checkMoments() {
 		if o.kind != opTxn || o.outcome != outcomeOK {
 			continue
 		}
-		ran, _ := o.ran()
+		ran, _ := o.branches()
 		reads := make(map[string]*op)
 		for _, part := range ran {
 			if part.kind == opGet {
@@ -70,11 +70,11 @@ func (w *world) checkCompares(o *op, reads map[string]*op) {
 func (w *world) checkSum(o *op, reads map[string]*op) {
 	sum := int64(0)
 	for account := range w.txns.accounts {
-		balance := reads[fmt.Sprint("a", account)]
-		if balance == nil {
+		read := reads[fmt.Sprint("a", account)]
+		if read == nil {
 			return
 		}
-		sum += balance.balance()
+		sum += read.balance()
 	}
 	if sum != 0 {
 		w.fail("One Moment", "operation %d reads accounts whose sum is %d: %s", o.id, sum, o)
@@ -138,8 +138,8 @@ func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
 		}
 		t := cycles.Txn{Name: fmt.Sprint("operation ", o.id), Begin: o.begin, End: o.end}
 		if withBackups {
-			// A read does not advance a group's hybrid logical clock to that of the client, so the read may be ordered
-			// early.
+			// A client passes its hybrid logical clock to the groups, but a read does not advance a group's clock. So
+			// a read may be ordered before the client's earlier operations.
 			t.Client = o.process
 			t.Early = !o.backup && !o.writes()
 		}
@@ -153,7 +153,7 @@ func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
 		if o.kind == opTxn {
 			ran = o.then
 			if o.outcome == outcomeOK {
-				ran, _ = o.ran()
+				ran, _ = o.branches()
 			}
 		}
 		for _, part := range ran {
@@ -180,9 +180,9 @@ func (o *op) cycleOp() (cycles.Op, bool) {
 	case isList(o.key), isCollection(o.key):
 		return cycles.Op{Kind: cycles.ReadList, Key: o.key, Value: o.result}, answered
 	case o.kind == opGet:
-		// Redis replies carry no versions, so they are skipped too.
+		// Reads that were sent as Redis commands have no version, so they are skipped too.
 		return cycles.Op{Kind: cycles.Read, Key: o.key, Version: o.version, Value: o.uniqueValue()}, answered && o.present && o.version != 0
-	case o.kind == opDelete, answered && !o.wrote():
+	case o.kind == opDelete, answered && !o.createdVersion():
 		return cycles.Op{}, false
 	}
 	return cycles.Op{Kind: cycles.Write, Key: o.key, Version: o.version, Value: o.uniqueValue()}, true

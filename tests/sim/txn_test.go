@@ -17,7 +17,7 @@ const usableWithin = 6 * time.Second
 type txnScenario struct {
 	*testing.T
 	w *world
-	// The fault happens right after a leader has applied step.
+	// step is the step of the transaction after which the fault happens, as soon as a leader has applied it.
 	step txnStep
 	// victim is "home", "participant" or "client".
 	victim string
@@ -66,7 +66,7 @@ func (s *txnScenario) run(seed uint64, withMoves bool) {
 	p.beQuiet()
 	p.groups = 2
 	p.clients = 3
-	p.window = 2
+	p.openCallsMax = 2
 	p.quiet = false
 	p.opEvery = 8 * time.Millisecond
 	p.duration = 3 * time.Second
@@ -74,8 +74,8 @@ func (s *txnScenario) run(seed uint64, withMoves bool) {
 		p.moveEvery = 150 * time.Millisecond
 	}
 	w.rollout = rollout{release: newRelease, level: 2}
-	w.clocks.ahead = 0
-	w.txns = txnProfile{share: 90, accounts: 3}
+	w.clocks.jumpAhead = 0
+	w.txns = txnProfile{percent: 90, accounts: 3}
 	w.onStep = s.onStep
 	r := w.run()
 	switch {
@@ -107,7 +107,7 @@ func (s *txnScenario) onStep(n *node, group raft.GroupID, step txnStep) {
 	}
 	s.faultAt = w.now
 	victim := n
-	// If the victim leads the other group, leave it to inject to find that leader.
+	// If the victim is the leader of the other group, pass nil, so that the method inject looks that leader up.
 	if (s.victim == "home") != (group == homeGroup) {
 		victim = nil
 	}

@@ -12,8 +12,8 @@ import (
 
 // plantedDamage is the part of the world that Options.Unreadable uses.
 type plantedDamage struct {
-	// hotDamage is the percentage of damaged ranges that may include client data.
-	hotDamage int
+	// clientDataDamagePercent is the percentage of damaged ranges that may include client data.
+	clientDataDamagePercent int
 	// damageBounds has both bounds of each range that was ever damaged.
 	damageBounds []string
 	wrong        *wrongRecord
@@ -28,7 +28,7 @@ type plantedDamage struct {
 func (w *world) addUnreadable() {
 	w.profile.damage = damageNone
 	w.rollout = rollout{release: newRelease, level: newRelease}
-	w.hotDamage = []int{0, 10, 30, 100}[w.rng.IntN(4)]
+	w.clientDataDamagePercent = []int{0, 10, 30, 100}[w.rng.IntN(4)]
 	pause := w.between(500*time.Millisecond, 3*time.Second)
 	w.every(func() time.Duration { return w.upTo(pause) }, w.unreadableTurn)
 	w.every(func() time.Duration { return w.upTo(300 * time.Millisecond) }, func() {
@@ -71,10 +71,10 @@ func (r replica) keys() (keys []string) {
 // canRead reports whether a key is readable. No key is readable if the replica has lost its applied record, which holds
 // its applied index.
 func (r replica) canRead(key string) bool {
-	return !r.n.states.HasDamageAt(r.Key, []byte(key)) && !r.isRecordless()
+	return !r.n.states.HasDamageAt(r.Key, []byte(key)) && !r.lacksAppliedRecord()
 }
 
-func (r replica) isRecordless() bool { return r.n.states.HasDamageAt(r.Key, nil) }
+func (r replica) lacksAppliedRecord() bool { return r.n.states.HasDamageAt(r.Key, nil) }
 
 // runningVoters returns a group's voters that are running and have a state, in random order. It returns nil if the
 // group has no leader, has fewer than three voters or is changing its membership.
@@ -106,17 +106,18 @@ func (w *world) unreadableTurn() {
 	if len(voters) == 0 {
 		return
 	}
-	if survivor := voters[0]; !survivor.n.states.HasDamage(survivor.Key) && !w.wrong.isAt(survivor.n, survivor.Key) && w.chance(5) {
+	if survivor := voters[0]; !survivor.n.states.HasDamage(survivor.Key) && !w.wrong.isStoredAt(survivor.n, survivor.Key) && w.chance(5) {
 		for _, r := range voters[1:] {
-			r.crashWithoutRecord()
+			r.crashAndLoseAppliedRecord()
 		}
 		return
 	}
 	firstRange := voters[0].drawKeys()
-	if x := w.wrong; x != nil && x.replica.Group == g && w.chance(30) {
-		firstRange = []string{string(x.key)}
+	if wrong := w.wrong; wrong != nil && wrong.replica.Group == g && w.chance(30) {
+		firstRange = []string{string(wrong.key)}
 	}
 	voters[0].damage(firstRange, voters)
+	// With pattern 0, the other voters stay undamaged.
 	pattern := w.rng.IntN(3)
 	for _, r := range voters[1:] {
 		switch pattern {
@@ -135,8 +136,8 @@ func (w *world) unreadableTurn() {
 	}
 }
 
-// crashWithoutRecord crashes the node, and makes the applied record of the replica unreadable.
-func (r replica) crashWithoutRecord() {
+// crashAndLoseAppliedRecord crashes the node, and makes the applied record of the replica unreadable.
+func (r replica) crashAndLoseAppliedRecord() {
 	n := r.n
 	n.w.note("recordless", n.num, uint64(r.Key.Group), 0, nil)
 	n.states.Flush()
@@ -154,7 +155,7 @@ func (r replica) damage(keys []string, voters []replica) {
 	// It is enough to check the bounds of all damaged ranges, because an unreadable range must begin at one of them.
 	bounds := append(slices.Clone(w.damageBounds), lo, hi)
 	for _, key := range bounds {
-		hasGoodCopy := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isAt(o.n, o.Key) }
+		hasGoodCopy := func(o replica) bool { return o.n != r.n && o.canRead(key) && !w.wrong.isStoredAt(o.n, o.Key) }
 		if lo <= key && key < hi && !slices.ContainsFunc(voters, hasGoodCopy) {
 			return
 		}
@@ -167,13 +168,13 @@ func (r replica) damage(keys []string, voters []replica) {
 	w.counts.Unreadable++
 }
 
-// drawKeys returns one stored key or several adjacent ones. Except in hotDamage percent of the calls, it avoids client
-// data, which almost every entry reads.
+// drawKeys returns one stored key or several adjacent ones. Almost every entry reads client data, so only
+// clientDataDamagePercent percent of the calls may return keys of such data.
 func (r replica) drawKeys() []string {
 	const kindValue = "k"
 	w, keys := r.n.w, r.keys()
-	if coldKeyCount, _ := slices.BinarySearch(keys, kindValue); coldKeyCount > 0 && !w.chance(w.hotDamage) {
-		keys = keys[:coldKeyCount]
+	if internalKeyCount, _ := slices.BinarySearch(keys, kindValue); internalKeyCount > 0 && !w.chance(w.clientDataDamagePercent) {
+		keys = keys[:internalKeyCount]
 	}
 	if w.chance(25) {
 		return keys
@@ -199,5 +200,5 @@ func (n *node) scrub() {
 			}
 		}
 	}
-	n.settle()
+	n.runUntilIdle()
 }

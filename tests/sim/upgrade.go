@@ -39,9 +39,9 @@ func (n *node) install(release uint32) {
 	n.handOver(n.w.now + handOverTimeout)
 }
 
-// refuse is called if the node's release is too old for its files. The operator notices it
+// refuseToStart is called if the node's release is too old for its files. The operator notices it
 // after a while and installs the new one.
-func (n *node) refuse(err error) {
+func (n *node) refuseToStart(err error) {
 	n.w.counts.Refused++
 	n.w.note("refuses", n.num, uint64(n.release), uint64(n.filesLevel), err.Error)
 	n.w.after(n.w.between(100*time.Millisecond, 1500*time.Millisecond), func() {
@@ -50,8 +50,8 @@ func (n *node) refuse(err error) {
 	})
 }
 
-// finishTurn simulates an operator who runs "flotilla upgrade finish". The nodes may not be
-// ready, and another finish may be in progress.
+// finishTurn simulates an operator who runs "flotilla upgrade finish". The nodes may not be ready, and an earlier run
+// of that command may still be in progress.
 func (w *world) finishTurn() {
 	for _, n := range w.upNodes() {
 		if n.leadsConfigGroup() && n.levels.Highest() == newRelease {
@@ -71,7 +71,7 @@ func (n *node) raiseLevel(level uint32, requester string) {
 		if raised != nil {
 			w.counts.Finished++
 		}
-	}, n.settleFunc(proc))
+	}, n.runUntilIdleFunc(proc))
 }
 
 // upgradeSteps implements shardctrler.UpgradeSteps. Its methods run in a task.
@@ -190,13 +190,13 @@ func (u upgradeSteps) RaiseLevel(_ context.Context, c shardctrler.RaiseLevel) er
 // completeUpgrade resumes an interrupted upgrade if a node is prepared for a higher level than
 // the cluster has, as the real leader of the config group does.
 func (n *node) completeUpgrade(leadership *leaderTerm, s *shardctrler.State) {
-	prepared := n.levels.Prepared()
+	preparedLevel := n.levels.Prepared()
 	for _, report := range leadership.reports {
-		prepared = max(prepared, report.GetLevel())
+		preparedLevel = max(preparedLevel, report.GetLevel())
 	}
-	if n.levels.Highest() == newRelease && !s.Has(prepared) && n.w.now-leadership.lastUpgradeAttempt >= completeEvery {
+	if n.levels.Highest() == newRelease && !s.Has(preparedLevel) && n.w.now-leadership.lastUpgradeAttempt >= completeEvery {
 		leadership.lastUpgradeAttempt = n.w.now
-		n.raiseLevel(prepared, "a node")
+		n.raiseLevel(preparedLevel, "a node")
 	}
 }
 
@@ -207,7 +207,7 @@ func (w *world) endRollout() {
 	if r.installEvery == 0 {
 		return
 	}
-	r.mustFinish = w.clocks.ahead > 0 || w.chance(75)
+	r.mustFinish = w.clocks.jumpAhead > 0 || w.chance(75)
 	r.selfCompletes = w.chance(50)
 	for _, n := range w.nodes {
 		r.mustFinish = r.mustFinish || n.filesLevel > oldRelease && !n.wiped
@@ -217,8 +217,8 @@ func (w *world) endRollout() {
 // driveUpgrade performs the operator's next step after the faults. It returns what the upgrade
 // is waiting for, or "".
 func (w *world) driveUpgrade() string {
-	prepared := false
-	// A finish that began before the faults ended may still prepare nodes.
+	anyPrepared := false
+	// A run of "upgrade finish" that began before the faults ended may still prepare nodes.
 	for _, n := range w.nodes {
 		w.rollout.mustFinish = w.rollout.mustFinish || w.rollout.installEvery != 0 && n.filesLevel > oldRelease && !n.wiped
 	}
@@ -236,7 +236,7 @@ func (w *world) driveUpgrade() string {
 		if !n.up() || n.host == nil {
 			return fmt.Sprintf("node %d does not run", n.num)
 		}
-		prepared = prepared || n.filesLevel == newRelease
+		anyPrepared = anyPrepared || n.filesLevel == newRelease
 	}
 	level := uint32(0)
 	for _, n := range w.nodes {
@@ -247,8 +247,8 @@ func (w *world) driveUpgrade() string {
 		level = s.FeatureLevel()
 		if w.rollout.mustFinish && level < newRelease {
 			w.removeWiped(n, s)
-			// Sometimes leave an interrupted finish to complete without the operator.
-			if !(prepared && w.rollout.selfCompletes) && w.chance(20) {
+			// Sometimes let an interrupted "upgrade finish" complete without the operator.
+			if !(anyPrepared && w.rollout.selfCompletes) && w.chance(20) {
 				w.finishTurn()
 			}
 			return "the cluster has not got the new feature level"

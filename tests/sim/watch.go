@@ -33,7 +33,7 @@ type watchedShard struct {
 	id      shardmap.ShardID
 	start   flotillav1.WatchFrom_Start
 	version uint64
-	// begun is true once the stream has sent BEGIN for the shard.
+	// begun is true once the stream has sent the BEGIN message for the shard.
 	begun  bool
 	stream *watchStream
 	// retryAt is the earliest time of the next attempt to watch the shard.
@@ -89,12 +89,12 @@ func (v *watcher) openStreams() {
 		}
 	}
 	byGroup := make(map[raft.GroupID][]*watchedShard)
-	for _, sh := range v.shards {
-		if sh.stream != nil || sh.retryAt > w.now {
+	for _, shard := range v.shards {
+		if shard.stream != nil || shard.retryAt > w.now {
 			continue
 		}
-		if group := v.c.router.Owner(sh.id); group != 0 {
-			byGroup[group] = append(byGroup[group], sh)
+		if group := v.c.router.Owner(shard.id); group != 0 {
+			byGroup[group] = append(byGroup[group], shard)
 		}
 	}
 	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
@@ -104,7 +104,7 @@ func (v *watcher) openStreams() {
 		}
 		v.open(group, byGroup[group])
 	}
-	v.c.pump()
+	v.c.handleRouterOutput()
 }
 
 func (v *watcher) sortedStreams() (streams []*watchStream) {
@@ -122,11 +122,11 @@ func (v *watcher) end(s *watchStream, delayMax time.Duration) {
 	s.closed = true
 	delete(v.streams, s.group)
 	retryAt := v.w.now + v.w.upTo(delayMax)
-	for _, sh := range v.shards {
-		if sh.stream == s {
-			sh.stream = nil
-			sh.begun = false
-			sh.retryAt = retryAt
+	for _, shard := range v.shards {
+		if shard.stream == s {
+			shard.stream = nil
+			shard.begun = false
+			shard.retryAt = retryAt
 		}
 	}
 }
@@ -142,9 +142,9 @@ func (v *watcher) open(group raft.GroupID, shards []*watchedShard) {
 	s := &watchStream{group: group, target: target, node: w.nodes[nodeIndex], lastMessageAt: w.now}
 	v.streams[group] = s
 	q := &flotillav1.WatchRequest{ClusterId: clusterID, Group: uint64(group)}
-	for _, sh := range shards {
-		sh.stream = s
-		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(sh.id), Start: sh.start, Version: sh.version})
+	for _, shard := range shards {
+		shard.stream = s
+		q.Shards = append(q.Shards, &flotillav1.WatchFrom{Shard: uint64(shard.id), Start: shard.start, Version: shard.version})
 	}
 	d, reachable := w.network.streamDelay(endpoint(v.c.num), endpoint(s.node.num))
 	if !reachable {
@@ -164,7 +164,7 @@ func (v *watcher) open(group raft.GroupID, shards []*watchedShard) {
 func (n *node) serveWatch(q *flotillav1.WatchRequest, send func(*flotillav1.WatchResponse) error) {
 	n.w.note("watch", n.num, q.GetGroup(), uint64(len(q.GetShards())), q.String)
 	n.watches = append(n.watches, n.kv.WatchDirectly(q, send))
-	n.settle()
+	n.runUntilIdle()
 }
 
 // turnWatches lets all watches of the process send what is new.
@@ -201,96 +201,98 @@ func (v *watcher) receive(s *watchStream, r *flotillav1.WatchResponse) {
 	}
 	for _, part := range r.GetParts() {
 		w.note("told", v.c.num, part.GetShard(), part.GetVersion(), part.String)
-		sh := v.shards[part.GetShard()]
-		if sh.stream != s {
-			w.fail("Watches", "group %d reports shard %d, which was not requested", s.group, sh.id)
+		shard := v.shards[part.GetShard()]
+		if shard.stream != s {
+			w.fail("Watches", "group %d reports shard %d, which was not requested", s.group, shard.id)
 			return
 		}
-		v.handlePart(s, sh, part)
+		v.handlePart(s, shard, part)
 	}
-	v.c.pump()
+	v.c.handleRouterOutput()
 }
 
 // reportEnd tells the router how a stream ended. r is nil if the node does not respond.
 func (v *watcher) reportEnd(s *watchStream, r *flotillav1.WatchResponse) {
 	v.c.router.WatchEnded(s.group, s.target, r.GetCode(), raft.NodeID(r.GetLeaderNode()), r.GetLeaderAddr())
 	v.end(s, maxWatchBackoff)
-	v.c.pump()
+	v.c.handleRouterOutput()
 }
 
 // handlePart handles a message about a shard.
-func (v *watcher) handlePart(s *watchStream, sh *watchedShard, p *flotillav1.WatchPart) {
-	detach := func(wait time.Duration) { sh.stream, sh.begun, sh.retryAt = nil, false, v.w.now+v.w.upTo(wait) }
-	switch p.GetKind() {
+func (v *watcher) handlePart(s *watchStream, shard *watchedShard, part *flotillav1.WatchPart) {
+	detach := func(wait time.Duration) {
+		shard.stream, shard.begun, shard.retryAt = nil, false, v.w.now+v.w.upTo(wait)
+	}
+	switch part.GetKind() {
 	case flotillav1.WatchPart_BEGIN:
-		v.handleBegin(s, sh, p.GetVersion())
+		v.handleBegin(s, shard, part.GetVersion())
 	case flotillav1.WatchPart_CHANGES:
-		v.handleChanges(sh, p)
+		v.handleChanges(shard, part)
 	case flotillav1.WatchPart_STATE, flotillav1.WatchPart_STATE_END:
-		v.handleState(sh, p)
+		v.handleState(shard, part)
 	case flotillav1.WatchPart_MOVED:
-		if sh.begun && p.GetVersion() != sh.version {
-			v.fail(sh, "was reported through version %d, but moves at version %d", sh.version, p.GetVersion())
+		if shard.begun && part.GetVersion() != shard.version {
+			v.fail(shard, "was reported through version %d, but moves at version %d", shard.version, part.GetVersion())
 		}
-		v.c.router.WatchMoved(sh.id, s.group, raft.GroupID(p.GetGroup()))
+		v.c.router.WatchMoved(shard.id, s.group, raft.GroupID(part.GetGroup()))
 		detach(0)
 	case flotillav1.WatchPart_COMPACTED:
-		if sh.start == flotillav1.WatchFrom_AFTER {
+		if shard.start == flotillav1.WatchFrom_AFTER {
 			v.w.counts.Resets++
 		}
-		sh.start = flotillav1.WatchFrom_STATE
+		shard.start = flotillav1.WatchFrom_STATE
 		detach(maxWatchBackoff)
 	}
 }
 
-func (v *watcher) fail(sh *watchedShard, format string, args ...any) {
-	v.w.fail("Watches", "shard %d "+format, append([]any{sh.id}, args...)...)
+func (v *watcher) fail(shard *watchedShard, format string, args ...any) {
+	v.w.fail("Watches", "shard %d "+format, append([]any{shard.id}, args...)...)
 }
 
-func (v *watcher) handleBegin(s *watchStream, sh *watchedShard, version uint64) {
+func (v *watcher) handleBegin(s *watchStream, shard *watchedShard, version uint64) {
 	v.c.router.Watching(s.group, s.target)
-	sh.begun = true
-	if sh.start != flotillav1.WatchFrom_STATE {
-		if version != sh.version {
-			v.fail(sh, "was reported through version %d, but the watch starts after version %d", sh.version, version)
+	shard.begun = true
+	if shard.start != flotillav1.WatchFrom_STATE {
+		if version != shard.version {
+			v.fail(shard, "was reported through version %d, but the watch starts after version %d", shard.version, version)
 		}
 		return
 	}
-	if version < sh.version {
-		v.fail(sh, "was reported through version %d, but restarts at version %d", sh.version, version)
+	if version < shard.version {
+		v.fail(shard, "was reported through version %d, but restarts at version %d", shard.version, version)
 	}
-	sh.version = version
+	shard.version = version
 	for _, k := range v.keys {
-		k.reported = k.reported && k.shard != sh.id
+		k.reported = k.reported && k.shard != shard.id
 	}
 }
 
 // handleChanges checks that each event is the next one of its shard and is consistent with
 // the key's previous value.
-func (v *watcher) handleChanges(sh *watchedShard, p *flotillav1.WatchPart) {
-	if !sh.begun || sh.start != flotillav1.WatchFrom_AFTER || p.GetAfter() != sh.version {
-		v.fail(sh, "was reported through version %d, but continues after version %d", sh.version, p.GetAfter())
+func (v *watcher) handleChanges(shard *watchedShard, part *flotillav1.WatchPart) {
+	if !shard.begun || shard.start != flotillav1.WatchFrom_AFTER || part.GetAfter() != shard.version {
+		v.fail(shard, "was reported through version %d, but continues after version %d", shard.version, part.GetAfter())
 	}
-	for _, e := range p.GetEvents() {
-		if e.GetVersion() <= sh.version || e.GetVersion() > p.GetVersion() {
-			v.fail(sh, "was reported through version %d, but the next event has version %d in a response through version %d", sh.version, e.GetVersion(), p.GetVersion())
+	for _, e := range part.GetEvents() {
+		if e.GetVersion() <= shard.version || e.GetVersion() > part.GetVersion() {
+			v.fail(shard, "was reported through version %d, but the next event has version %d in a response through version %d", shard.version, e.GetVersion(), part.GetVersion())
 		}
-		sh.version = e.GetVersion()
+		shard.version = e.GetVersion()
 		key, value := string(e.GetKey()), string(e.GetValue())
-		k := v.key(sh, key)
-		if e.GetKind() == flotillav1.WatchEvent_PUT && !follows(key, k.value, value) {
-			v.fail(sh, "version %d: %s becomes %q, but was %q at version %d", e.GetVersion(), key, value, k.value, k.version)
+		k := v.key(shard, key)
+		if e.GetKind() == flotillav1.WatchEvent_PUT && !canDirectlyFollow(key, k.value, value) {
+			v.fail(shard, "version %d: %s becomes %q, but was %q at version %d", e.GetVersion(), key, value, k.value, k.version)
 		}
 		k.update(e.GetKind() == flotillav1.WatchEvent_PUT, value, e.GetVersion())
 		v.w.counts.Watched++
 	}
-	sh.version = p.GetVersion()
+	shard.version = part.GetVersion()
 }
 
-func (v *watcher) key(sh *watchedShard, name string) *watchedKey {
+func (v *watcher) key(shard *watchedShard, name string) *watchedKey {
 	k := v.keys[name]
 	if k == nil {
-		k = &watchedKey{shard: sh.id}
+		k = &watchedKey{shard: shard.id}
 		v.keys[name] = k
 	}
 	return k
@@ -306,14 +308,14 @@ func (k *watchedKey) update(present bool, value string, version uint64) {
 	}
 }
 
-// follows reports whether value can directly follow the value previous. Counters grow by one. Lists grow
-// by one token, or by several if transactions ran as one batch.
-func follows(key, previous, value string) bool {
+// canDirectlyFollow reports whether one write can change a key from its previous value to the new value. Counters grow
+// by one. Lists grow by one token, or by several if transactions ran as one batch.
+func canDirectlyFollow(key, previous, value string) bool {
 	switch {
 	case key[0] == 'c':
-		a, _ := strconv.Atoi(previous)
-		b, err := strconv.Atoi(value)
-		return err == nil && b == a+1
+		previousCount, _ := strconv.Atoi(previous)
+		count, err := strconv.Atoi(value)
+		return err == nil && count == previousCount+1
 	case isList(key):
 		token, hasPrefix := strings.CutPrefix(value, previous)
 		return hasPrefix && token != ""
@@ -323,41 +325,41 @@ func follows(key, previous, value string) bool {
 
 // handleState checks the full state with which the watch of a shard starts. No key may be
 // older than an earlier report of it.
-func (v *watcher) handleState(sh *watchedShard, p *flotillav1.WatchPart) {
-	if !sh.begun || sh.start != flotillav1.WatchFrom_STATE || p.GetVersion() != sh.version {
-		v.fail(sh, "restarts at version %d, but gets the keys of version %d", sh.version, p.GetVersion())
+func (v *watcher) handleState(shard *watchedShard, part *flotillav1.WatchPart) {
+	if !shard.begun || shard.start != flotillav1.WatchFrom_STATE || part.GetVersion() != shard.version {
+		v.fail(shard, "restarts at version %d, but gets the keys of version %d", shard.version, part.GetVersion())
 	}
-	for _, e := range p.GetEvents() {
+	for _, e := range part.GetEvents() {
 		key, value := string(e.GetKey()), string(e.GetValue())
-		k := v.key(sh, key)
-		if k.reported || e.GetVersion() < k.version || e.GetVersion() > sh.version || !grows(key, k.value, value) {
-			v.fail(sh, "at version %d has %s as %q of version %d, but it was %q at version %d before", sh.version, key, value, e.GetVersion(), k.value, k.version)
+		k := v.key(shard, key)
+		if k.reported || e.GetVersion() < k.version || e.GetVersion() > shard.version || !canFollow(key, k.value, value) {
+			v.fail(shard, "at version %d has %s as %q of version %d, but it was %q at version %d before", shard.version, key, value, e.GetVersion(), k.value, k.version)
 		}
 		k.update(true, value, e.GetVersion())
 	}
-	if p.GetKind() == flotillav1.WatchPart_STATE {
+	if part.GetKind() == flotillav1.WatchPart_STATE {
 		return
 	}
-	sh.start = flotillav1.WatchFrom_AFTER
+	shard.start = flotillav1.WatchFrom_AFTER
 	for _, name := range slices.Sorted(maps.Keys(v.keys)) {
 		k := v.keys[name]
-		if k.shard != sh.id || k.reported {
+		if k.shard != shard.id || k.reported {
 			continue
 		}
 		if k.present && (name[0] == 'c' || isList(name)) {
-			v.fail(sh, "has no %s at version %d; it was %q, and no client deletes it", name, sh.version, k.value)
+			v.fail(shard, "has no %s at version %d; it was %q, and no client deletes it", name, shard.version, k.value)
 		}
-		k.update(false, "", sh.version)
+		k.update(false, "", shard.version)
 	}
 }
 
-// grows reports whether value can follow the value previous after any number of writes.
-func grows(key, previous, value string) bool {
+// canFollow reports whether any number of writes can change a key from its previous value to the new value.
+func canFollow(key, previous, value string) bool {
 	switch {
 	case key[0] == 'c':
-		a, _ := strconv.Atoi(previous)
-		b, err := strconv.Atoi(value)
-		return err == nil && b >= a
+		previousCount, _ := strconv.Atoi(previous)
+		count, err := strconv.Atoi(value)
+		return err == nil && count >= previousCount
 	case isList(key):
 		return strings.HasPrefix(value, previous)
 	}

@@ -39,17 +39,22 @@ type Result struct {
 	Hash uint64
 	// Violation is nil if all properties held.
 	Violation error
-	Took      time.Duration
-	Profile   string
-	Counts    Counts
+	// Took is the length of the run in simulated time.
+	Took time.Duration
+	// Profile describes the settings that the seed has drawn.
+	Profile string
+	Counts  Counts
 }
 
 // Counts says how often things happened in a run.
 type Counts struct {
+	// Unknown and Failed count the clients' operations with these outcomes.
 	Events, Operations, Unknown, Failed int
+	// Leaders counts elections that were won, and Cuts counts truncated logs.
 	Leaders, Crashes, Restarts, Cuts    int
 	Snapshots, Wiped, FullDisks, Pauses int
-	Partitions, Jumps, Transfers        int
+	// Jumps counts jumps of clocks, and Transfers counts requests to transfer leadership.
+	Partitions, Jumps, Transfers int
 	// Moves, Moved and Cancels count the requested shard moves, the completed
 	// ones, and the cancellations.
 	Moves, Moved, Cancels int
@@ -111,7 +116,8 @@ type Counts struct {
 	Decided int
 	// Recordless counts the replicas whose applied record became unreadable.
 	Recordless int
-	// These count the runs that have ended with a group beyond repair; see repairs.go.
+	// StuckApart and StuckInDispute count the runs that ended with a group beyond repair. In the first case its
+	// replicas stopped at different indexes. In the second they disagree without a majority.
 	StuckApart, StuckInDispute int
 }
 
@@ -254,8 +260,8 @@ type world struct {
 	onStep func(*node, raft.GroupID, txnStep)
 	// tasks lists the waiting tasks, which must be stopped when the simulation
 	// ends.
-	tasks   []*task
-	running *task
+	tasks       []*task
+	runningTask *task
 }
 
 // Run simulates the cluster of a seed.
@@ -363,18 +369,18 @@ func (w *world) find(id raft.NodeID) *node {
 
 // leader returns the node that considers itself the leader of a group, in the
 // highest term.
-func (w *world) leader(g raft.GroupID) (best *node) {
+func (w *world) leader(g raft.GroupID) (leader *node) {
 	var term raft.Term
 	for _, n := range w.upNodes() {
 		if n.host == nil {
 			continue
 		}
-		if st, ok := n.host.Status(g); ok && st.Role == raft.Leader && st.Term > term {
-			best = n
-			term = st.Term
+		if status, ok := n.host.Status(g); ok && status.Role == raft.Leader && status.Term > term {
+			leader = n
+			term = status.Term
 		}
 	}
-	return best
+	return leader
 }
 
 // upNodes returns the running nodes.

@@ -23,8 +23,8 @@ type wrongRecord struct {
 	mayBeCopied bool
 	// plantedAt is the time at which the record appeared.
 	plantedAt time.Duration
-	// wasCopied is true if the record was copied while no witness was readable. Even then it must not outvote a correct
-	// replica.
+	// wasCopied is true if the record was copied while no voter could be a witness. Even then the replicas that have
+	// it must not outvote a correct replica.
 	wasCopied bool
 }
 
@@ -38,6 +38,7 @@ func (w *world) plantWrongRecord() {
 	if i := slices.IndexFunc(voters, func(r replica) bool { return r.Role == raft.Leader }); i >= 0 && w.chance(50) {
 		r = voters[i]
 	}
+	// No real key begins with one of these bytes. The repeated one is drawn more often.
 	const unusedKinds = "bbbhmz"
 	key := []byte{unusedKinds[w.rng.IntN(len(unusedKinds))]}
 	index, term, membership, err := r.state().Applied()
@@ -73,8 +74,8 @@ func (x *wrongRecord) isKey(g raft.GroupID, key []byte) bool {
 	return x != nil && g == x.replica.Group && slices.Equal(key, x.key)
 }
 
-// isAt reports whether a replica has the record.
-func (x *wrongRecord) isAt(n *node, key raft.ReplicaKey) bool {
+// isStoredAt reports whether a replica has the record.
+func (x *wrongRecord) isStoredAt(n *node, key raft.ReplicaKey) bool {
 	if x == nil || key.Group != x.replica.Group {
 		return false
 	}
@@ -85,10 +86,10 @@ func (x *wrongRecord) isAt(n *node, key raft.ReplicaKey) bool {
 // witnessPatience is how long package multiraft lets a copy wait for an absent witness.
 const witnessPatience = 30 * time.Second
 
-// offered is called when a replica offers a snapshot or a piece of a patch to a node. It notes whether the copy may be
-// made without a witness.
-func (x *wrongRecord) offered(sender *node, key raft.ReplicaKey, receiver *node, isPatch bool) {
-	if !x.isAt(sender, key) || !sender.up() || sender.host == nil {
+// onCopyOffered is called when a replica offers a snapshot or a piece of a patch to a node. It notes whether the copy
+// may be made without a witness.
+func (x *wrongRecord) onCopyOffered(sender *node, key raft.ReplicaKey, receiver *node, isPatch bool) {
+	if !x.isStoredAt(sender, key) || !sender.up() || sender.host == nil {
 		return
 	}
 	status, _ := sender.host.Status(key.Group)
@@ -118,7 +119,7 @@ func (x *wrongRecord) check() {
 	for _, n := range w.nodes {
 		for _, key := range n.log.Known() {
 			switch {
-			case x.wasCopied || key == x.replica || !x.isAt(n, key):
+			case x.wasCopied || key == x.replica || !x.isStoredAt(n, key):
 			case !x.mayBeCopied || w.unconfirmedCopies() == x.unconfirmedBefore:
 				w.fail("Good Copies", "node %d has got the wrong record of group %d", n.num, key.Group)
 			default:
@@ -140,8 +141,8 @@ func (x *wrongRecord) explains(g raft.GroupID, v multiraft.Verdict) bool {
 		return true
 	}
 	x.w.counts.Outvoted++
-	// A snapshot may have removed the record since the checkpoint, so look at the verdict instead of the replica's
-	// state.
+	// A snapshot may have removed the record since the comparison took its checkpoint, so look at the verdict instead
+	// of the replica's current state.
 	hasRecord := func(d multiraft.Difference) bool { return d.Got != nil }
 	return v.Member.Replica == x.replica.Replica || x.wasCopied && (len(v.Differences) == 0 || slices.ContainsFunc(v.Differences, hasRecord))
 }
@@ -156,7 +157,7 @@ func (n *node) checkHalted(state *statestore.Replica) {
 // checkGone fails if the record has survived the final comparison.
 func (x *wrongRecord) checkGone() {
 	x.check()
-	if x != nil && !x.wasCopied && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isAt(r.n, r.Key) }) {
+	if x != nil && !x.wasCopied && slices.ContainsFunc(x.w.replicas(), func(r replica) bool { return x.isStoredAt(r.n, r.Key) }) {
 		x.w.fail("Equal Replicas", "no comparison has found the wrong record of group %d", x.replica.Group)
 	}
 }

@@ -101,7 +101,7 @@ func (o *options) replay() (status int) {
 	return status
 }
 
-// run runs seeds with all workers until they are done or it is stopped.
+// run runs seeds on all workers until the seeds are done, the time is over, or the process is interrupted.
 func (o *options) run() (status int) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()

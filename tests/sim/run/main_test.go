@@ -20,7 +20,7 @@ func TestAnInterruptAbandonsAnEndlessSeed(t *testing.T) {
 			}
 		})
 		if !slices.Equal(abandoned, []uint64{2}) {
-			t.Errorf("seeds %v were abandoned, want 2", abandoned)
+			t.Errorf("seeds %v were abandoned, want only seed 2", abandoned)
 		}
 	})
 }

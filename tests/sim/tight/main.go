@@ -1,6 +1,5 @@
-// Tight builds and runs the simulation of clusters with very low limits in the
-// code. Simulated clusters are small and would otherwise never reach limits of
-// thousands.
+// Tight builds and runs the cluster simulation with very low values for the limits in the product's code. Simulated
+// clusters are small, and would never reach the real limits, which are in the thousands.
 //
 //	make soak LIMITS=tight DURATION=10m
 //	go run ./tests/sim/tight -for 10m        # same arguments as tests/sim/run
@@ -90,7 +89,7 @@ func run(ctx context.Context, args []string) error {
 	if err != nil {
 		return fmt.Errorf("go env GOMOD: %w", err)
 	}
-	texts, err := tightened(filepath.Dir(strings.TrimSpace(string(mod))))
+	texts, err := tightenedSources(filepath.Dir(strings.TrimSpace(string(mod))))
 	if err != nil {
 		return err
 	}
@@ -119,9 +118,9 @@ func run(ctx context.Context, args []string) error {
 	return nil
 }
 
-// tightened returns the files below root that declare the limits, with the low
-// values.
-func tightened(root string) (map[string]string, error) {
+// tightenedSources returns the source texts of the packages that declare the limits, keyed by path, with the low
+// values filled in. The parameter root is the module's directory.
+func tightenedSources(root string) (map[string]string, error) {
 	remaining := make(map[limit]bool)
 	for _, l := range limits {
 		remaining[l] = true

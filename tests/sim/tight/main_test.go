@@ -15,7 +15,7 @@ func TestEveryLimitFits(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	texts, err := tightened(filepath.Dir(strings.TrimSpace(string(mod))))
+	texts, err := tightenedSources(filepath.Dir(strings.TrimSpace(string(mod))))
 	if err != nil {
 		t.Fatal(err)
 	}

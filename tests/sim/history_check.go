@@ -1,0 +1,174 @@
+package sim
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
+)
+
+// checkHistory checks the whole history.
+func (w *world) checkHistory() {
+	h := &w.history
+	byKey := make(map[string][]*op)
+	var keys []string
+	for _, o := range h.ops {
+		w.countOutcome(o)
+		if byKey[o.key] == nil {
+			keys = append(keys, o.key)
+		}
+		byKey[o.key] = append(byKey[o.key], o)
+	}
+	slices.Sort(keys)
+	w.checkVersions()
+	w.checkLanes()
+	w.checkOneMoment()
+	w.checkCycles()
+	for _, key := range keys {
+		if !usedOutsideTxns(key) {
+			continue
+		}
+		switch key[0] {
+		case 't':
+			w.checkExpiry(key, byKey[key])
+			continue
+		case 'l':
+			w.checkList(key, byKey[key])
+		case 'c':
+			w.checkCounter(key, byKey[key])
+		}
+		w.checkLinearizable(key, byKey[key])
+		w.checkStale(key, byKey[key])
+	}
+}
+
+func (w *world) countOutcome(o *op) {
+	if o.inTxn {
+		return
+	}
+	if o.kind == opTxn {
+		w.counts.Txns++
+	}
+	w.counts.Operations++
+	switch o.outcome {
+	case outcomeUnknown, outcomeOpen:
+		w.counts.Unknown++
+	case outcomeFailed:
+		w.counts.Failed++
+	}
+}
+
+// lastRead returns the last linearizable read.
+func lastRead(ops []*op) (last *op) {
+	for _, o := range ops {
+		if o.kind == opGet && o.outcome == outcomeOK && (last == nil || o.begin > last.begin) {
+			last = o
+		}
+	}
+	return last
+}
+
+// checkList checks that an acknowledged token appears exactly once, a failed one
+// never, and any other at most once.
+func (w *world) checkList(key string, ops []*op) {
+	finalRead := lastRead(ops)
+	if finalRead == nil {
+		return
+	}
+	occurrences := make(map[string]int)
+	for _, token := range strings.SplitAfter(finalRead.result, ",") {
+		occurrences[token]++
+	}
+	for _, o := range ops {
+		if o.kind != opAppend || o.begin > finalRead.begin {
+			continue
+		}
+		n := occurrences[o.value]
+		acked := o.outcome == outcomeOK || o.outcome == outcomeApplied
+		switch {
+		case n > 1:
+			w.fail("Exactly Once", "token %s is %[3]d times in %[2]s: %[4]s", o.value, key, n, finalRead.result)
+		case acked && n == 0 && o.end < finalRead.begin:
+			w.fail("Acknowledged Writes", "token %s was acknowledged, but is not in %s: %s", o.value, key, finalRead.result)
+		case o.outcome == outcomeFailed && n != 0:
+			w.fail("Exactly Once", "the write of token %s certainly failed, but it is in %s: %s", o.value, key, finalRead.result)
+		}
+	}
+}
+
+// checkCounter checks that the counter lies between the number of acknowledged
+// increments and the number of increments that may have taken effect.
+func (w *world) checkCounter(key string, ops []*op) {
+	finalRead := lastRead(ops)
+	if finalRead == nil {
+		return
+	}
+	n, _ := strconv.Atoi(finalRead.result)
+	countMin, countMax := 0, 0
+	for _, o := range ops {
+		if o.kind != opIncr || o.outcome == outcomeFailed {
+			continue
+		}
+		countMax++
+		if (o.outcome == outcomeOK || o.outcome == outcomeApplied) && o.end < finalRead.begin {
+			countMin++
+		}
+	}
+	if n < countMin || n > countMax {
+		w.fail("Exactly Once", "counter %s is %d, but %d increments were acknowledged and at most %d can have happened", key, n, countMin, countMax)
+	}
+}
+
+// checkLanes checks that the writes of a lane (see op.inLane) take effect in the order in which
+// they were sent, within each shard. Later reads in the lane must see them.
+func (w *world) checkLanes() {
+	type lane struct {
+		client int
+		shard  shardmap.ShardID
+	}
+	type laneKey struct {
+		lane
+		key string
+	}
+	lastInLane := make(map[lane]*op)
+	lastOfKey := make(map[laneKey]*op)
+	// The history is sorted by start time.
+	for _, o := range w.history.ops {
+		if !o.inLane || o.outcome != outcomeOK {
+			continue
+		}
+		opLane := lane{o.client, shardmap.Shard([]byte(o.key), w.profile.shards)}
+		key := laneKey{opLane, o.key}
+		switch {
+		case o.createdVersion() && o.version != 0:
+			if previous := lastInLane[opLane]; previous != nil && previous.version >= o.version {
+				w.fail("Lanes", "operation %d of client %d in shard %d has version %d, but operation %d before it in the lane has version %d", o.id, -o.client, opLane.shard, o.version, previous.id, previous.version)
+			}
+			lastInLane[opLane], lastOfKey[key] = o, o
+		case o.kind == opGet && o.present:
+			if previous := lastOfKey[key]; previous != nil && previous.version > o.version {
+				w.fail("Lanes", "operation %d of client %d reads version %d of %s, but operation %d before it in the lane has written version %d", o.id, -o.client, o.version, o.key, previous.id, previous.version)
+			}
+		}
+	}
+}
+
+// checkVersions checks that no two writes to a shard have the same version.
+func (w *world) checkVersions() {
+	type shardVersion struct {
+		shard   shardmap.ShardID
+		version uint64
+	}
+	writers := make(map[shardVersion]*op)
+	for _, o := range w.history.ops {
+		if o.outcome != outcomeOK || !o.createdVersion() || o.version == 0 {
+			continue
+		}
+		key := shardVersion{shardmap.Shard([]byte(o.key), w.profile.shards), o.version}
+		if other := writers[key]; other != nil {
+			w.fail("Versions", "operations %d and %d of shard %d both have version %d", other.id, o.id, key.shard, key.version)
+		}
+		writers[key] = o
+	}
+}
