@@ -12,15 +12,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// outdatedMax is "outdated for 1.5 s at most" in docs/perf.md, Failover. It applies if a node other than the client's
-// fails.
+// outdatedMax is how long a client's cache may keep an old value if a node other than the client's fails. See
+// "outdated for 1.5 s at most" in docs/perf.md, Failover.
 const outdatedMax = 1500 * time.Millisecond
 
 // TestCachesAreOutdatedOnlyBriefly has clients of all nodes cache keys that are written before, during and after a
 // fault. Each key is written only once, so no later write can make up for a lost invalidation.
 func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
-	const keys, step = 16, 250 * time.Millisecond
-	throughFaults(t, "{cached}", func(s *scenario) {
+	const keys, writeInterval = 16, 250 * time.Millisecond
+	forEachFault(t, "{cached}", func(s *scenario) {
 		var caches []*cache
 		for i := range nodes {
 			for _, mode := range []string{"", "BCAST"} {
@@ -32,7 +32,7 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				c.socket.Close()
 			}
 		}()
-		allCache := func(want any) func() error {
+		checkCaches := func(want any) func() error {
 			return func() (err error) {
 				for _, c := range caches {
 					err = errors.Join(err, c.checkAll(want))
@@ -40,7 +40,7 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 				return err
 			}
 		}
-		wait.NoError(s.t, allCache(nil))
+		wait.NoError(s.t, checkCaches(nil))
 
 		s.scheduleFault(time.Second)
 		var writers sync.WaitGroup
@@ -48,16 +48,16 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 		for k := range keys {
 			c := s.dial(s.survivors()[k%len(s.survivors())])
 			writers.Add(1)
-			s.at(time.Duration(k-1)*step-3*time.Millisecond, func() {
+			s.atOffset(time.Duration(k-1)*writeInterval-3*time.Millisecond, func() {
 				defer writers.Done()
 				_, err := c.do("SET", fmt.Sprint(s.key, k), "new")
-				s.served(c, err)
+				s.checkServed(c, err)
 				writtenAt[k] = time.Now()
 			})
 		}
 		s.runFault()
 		writers.Wait()
-		wait.Promised(s.t, recoveryMax, allCache("new"))
+		wait.Promised(s.t, recoveryMax, checkCaches("new"))
 
 		var atSurvivors, atVictim maxDuration
 		for _, c := range caches {
@@ -68,16 +68,16 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 			c.mu.Lock()
 			for _, entry := range c.dropped {
 				if entry.requestedAt.After(writtenAt[entry.key]) {
-					s.t.Errorf("%v gave the old value of key %d, %v after the write", c, entry.key, entry.requestedAt.Sub(writtenAt[entry.key]))
+					s.t.Errorf("%v returned the old value of key %d for a read that began %v after the write", c, entry.key, entry.requestedAt.Sub(writtenAt[entry.key]))
 				}
-				outdated.record(entry.droppedAt.Sub(writtenAt[entry.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, entry.key, s.when(writtenAt[entry.key]))
+				outdated.record(entry.droppedAt.Sub(writtenAt[entry.key]), "a cache at %v %s kept key %d, written %s", c, c.mode, entry.key, s.formatFaultOffset(writtenAt[entry.key]))
 			}
 			c.mu.Unlock()
 		}
-		atSurvivors.atMost(s.t, outdatedMax)
+		atSurvivors.checkAtMost(s.t, outdatedMax)
 		// Clients of an unplugged machine receive nothing, so only their own timeout can help them.
-		if s.victim >= 0 && !s.silent {
-			atVictim.atMost(s.t, outdatedMax)
+		if s.victim >= 0 && !s.isSilent {
+			atVictim.checkAtMost(s.t, outdatedMax)
 		}
 	}, isolatedFollower)
 }
@@ -92,7 +92,7 @@ type cacheEntry struct {
 // cache is a client that caches all keys, and rereads a key as soon as it is invalidated.
 type cache struct {
 	*conn
-	// socket is the network connection of conn. Unlike conn.nc, it stays set after it has been closed.
+	// socket is the network connection of conn. Unlike conn.netConn, it stays set after it has been closed.
 	socket net.Conn
 	prefix string
 	mode   string
@@ -111,9 +111,9 @@ type cache struct {
 
 func (s *scenario) startCache(node int, mode string, keys int) *cache {
 	c := &cache{conn: s.dial(node), prefix: s.key, mode: mode, entries: make([]*cacheEntry, keys)}
-	c.socket = c.nc
-	s.must(c.conn, "HELLO 3")
-	s.must(c.conn, "CLIENT TRACKING ON", mode)
+	c.socket = c.netConn
+	s.mustDo(c.conn, "HELLO 3")
+	s.mustDo(c.conn, "CLIENT TRACKING ON", mode)
 	for k := range keys {
 		c.request(k)
 	}
@@ -122,7 +122,7 @@ func (s *scenario) startCache(node int, mode string, keys int) *cache {
 			message, err := c.receive(wait.Deadline)
 			c.handle(message, err)
 			if !errors.Is(err, net.ErrClosed) {
-				s.served(c.conn, err)
+				s.checkServed(c.conn, err)
 			}
 		}
 	})
@@ -138,7 +138,7 @@ func (c *cache) handle(message any, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	invalidation, isPush := message.(push)
-	c.broken = c.nc == nil
+	c.broken = c.netConn == nil
 	if isPush || c.broken {
 		for k := range c.entries {
 			if c.broken || invalidation[1] == nil || slices.Contains(invalidation[1].([]any), any(fmt.Sprint(c.prefix, k))) {

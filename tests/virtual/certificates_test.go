@@ -31,7 +31,7 @@ func TestANewCertificateIsTaken(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		if presented := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]; presented.SerialNumber.Cmp(newCertificate.Serial(t)) != 0 {
+		if certificate := conn.(*tls.Conn).ConnectionState().PeerCertificates[0]; certificate.SerialNumber.Cmp(newCertificate.Serial(t)) != 0 {
 			t.Error("the node still shows its old certificate")
 		}
 	})

@@ -20,10 +20,10 @@ func TestKeysExpireOnTime(t *testing.T) {
 		t.Run(offset.String(), func(t *testing.T) {
 			t.Parallel()
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-				var ahead atomic.Int64
-				ahead.Store(int64(offset))
+				var clockOffset atomic.Int64
+				clockOffset.Store(int64(offset))
 				c.Adjust = func(_ int, o *node.Options) {
-					o.Clock = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+					o.Clock = func() time.Time { return time.Now().Add(time.Duration(clockOffset.Load())) }
 				}
 				c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
 				conn := connTo(c, 0)
@@ -37,20 +37,21 @@ func TestKeysExpireOnTime(t *testing.T) {
 					meanwhile()
 					sleepUntil(sentAt.Add(ttl - 10*memnet.Latency))
 					if n, err := conn.do("EXISTS", key); n != 1 {
-						t.Errorf("a key with a TTL of %v is gone after %v: %v", ttl, time.Since(sentAt), err)
+						t.Errorf("a key with a TTL of %v is already gone after %v; error: %v", ttl, time.Since(sentAt), err)
 					}
 					sleepUntil(answeredAt.Add(ttl + lateMax))
 					if n, err := conn.do("EXISTS", key); n != 0 {
-						t.Errorf("a key with a TTL of %v is there after %v: %v", ttl, time.Since(sentAt), err)
+						t.Errorf("a key with a TTL of %v still exists after %v; error: %v", ttl, time.Since(sentAt), err)
 					}
 				}
-				correctClocks := func() { ahead.Store(0) }
+				correctClocks := func() { clockOffset.Store(0) }
 				if offset < time.Minute {
 					checkExpiry(2*time.Second, offset, correctClocks)
 				} else {
 					checkExpiry(2*time.Second, 0, func() {})
 					correctClocks()
-					// The docs give no figure for this. Nodes learn each other's clocks from pings.
+					// Wait until the nodes have learned the corrected clocks from each other's pings. The docs give no
+					// figure for this.
 					time.Sleep(time.Second)
 				}
 				checkExpiry(300*time.Millisecond, 0, func() {})

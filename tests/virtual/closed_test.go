@@ -46,8 +46,8 @@ func (n backupNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 	return nil, fmt.Errorf("no node has the address %s", addr)
 }
 
-// succeeds stops the test if err is not nil.
-func succeeds(t *testing.T, err error) {
+// mustSucceed stops the test if err is not nil.
+func mustSucceed(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
@@ -63,46 +63,46 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 		c.Found(3, cluster.Shape{Shards: 8, Groups: 3})
 		ctx, began, redis := t.Context(), time.Now(), goredis.At(t, c.Cluster.Cluster, 0)
 		target, err := backup.CloseForImport(ctx, backupNodes{c}, "import", began.Add(-backup.ClockMargin).UnixMilli())
-		succeeds(t, err)
+		mustSucceed(t, err)
 		if closure, err := backup.Closed(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
-			t.Errorf("the cluster is closed for %v: %v", closure, err)
+			t.Errorf("the cluster's closure is %v (error %v), want the reason IMPORT", closure, err)
 		}
 		w := target.Writer(ctx)
-		succeeds(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"),
+		mustSucceed(t, w.Put(rebuild.Record{Name: []byte("session"), Value: []byte("1"),
 			Expires: began.UnixMilli() + 1000}))
-		succeeds(t, w.Close())
+		mustSucceed(t, w.Close())
 		time.Sleep(5 * time.Second)
 
 		importer, err := client.New(client.Options{Servers: c.Servers(), Rand: backup.ImportRand("import"),
 			Dialer: &client.GRPCDialer{Options: []grpc.DialOption{c.DialOption()}}})
-		succeeds(t, err)
+		mustSucceed(t, err)
 		defer importer.Close()
 		args := []any{"SUNIONSTORE", "all"}
 		for i := range 12 {
 			_, err := importer.Do(ctx, "SADD", fmt.Sprint("set", i), i)
-			succeeds(t, err)
+			mustSucceed(t, err)
 			args = append(args, fmt.Sprint("set", i))
 		}
 		_, err = importer.Do(ctx, "SUNIONSTORE", args[1:]...)
-		succeeds(t, err)
+		mustSucceed(t, err)
 		_, err = importer.Do(ctx, "PEXPIREAT", "session", began.UnixMilli()+8000)
-		succeeds(t, err)
+		mustSucceed(t, err)
 		for _, write := range [][]any{{"SET", "k", "v"}, {"SADD", "all", "x"},
 			{"MSET", "a", 1, "b", 2, "c", 3, "d", 4}, args} {
 			if err := redis.Do(ctx, write...).Err(); err == nil || !strings.HasPrefix(err.Error(), "READONLY ") {
-				t.Errorf("%v of another client: %v", write[0], err)
+				t.Errorf("%v of another client returned %v, want READONLY", write[0], err)
 			}
 		}
-		n, keys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val()
-		if n != 12 || keys != 1 {
-			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", n, keys)
+		members, existingKeys := redis.SCard(ctx, "all").Val(), redis.Exists(ctx, "session", "k", "a", "b").Val()
+		if members != 12 || existingKeys != 1 {
+			t.Errorf("the set has %d members, and %d keys exist; want 12 and 1", members, existingKeys)
 		}
 
 		time.Sleep(5 * time.Second)
-		succeeds(t, target.Open(ctx))
-		succeeds(t, redis.Set(ctx, "k", "v", 0).Err())
+		mustSucceed(t, target.Open(ctx))
+		mustSucceed(t, redis.Set(ctx, "k", "v", 0).Err())
 		if n := redis.Exists(ctx, "session").Val(); n != 0 {
-			t.Error("the key has not expired after the opening")
+			t.Error("the key has not expired after the cluster was opened")
 		}
 	})
 }
@@ -120,17 +120,17 @@ func TestAFreezeEndsWatches(t *testing.T) {
 			ClusterId: c.Map().GetClusterId(), Group: group,
 			Shards: []*flotillav1.WatchFrom{{Start: flotillav1.WatchFrom_NOW}},
 		})
-		succeeds(t, err)
+		mustSucceed(t, err)
 		r, err := stream.Recv()
 		if err != nil || r.GetCode() != flotillav1.Code_OK {
-			t.Fatal(r, err)
+			t.Fatalf("the watch began with %v (error %v), want OK", r, err)
 		}
-		succeeds(t, backup.Freeze(ctx, backupNodes{c}))
+		mustSucceed(t, backup.Freeze(ctx, backupNodes{c}))
 		for err == nil && r.GetCode() == flotillav1.Code_OK {
 			r, err = stream.Recv()
 		}
 		if !strings.Contains(r.GetMessage(), "frozen") {
-			t.Errorf("the watch has ended with %v, %v", r, err)
+			t.Errorf("the watch ended with %v (error %v), want a message that says \"frozen\"", r, err)
 		}
 	})
 }

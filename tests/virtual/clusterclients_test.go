@@ -16,7 +16,7 @@ import (
 func (s *scenario) scanAll(pattern string, conns ...*conn) (keys []any) {
 	s.t.Helper()
 	for step, cursor := 0, any("0"); step == 0 || cursor != "0"; step++ {
-		page := s.must(conns[step%len(conns)], "SCAN", cursor, "COUNT 3 MATCH", pattern).([]any)
+		page := s.mustDo(conns[step%len(conns)], "SCAN", cursor, "COUNT 3 MATCH", pattern).([]any)
 		cursor = page[0]
 		keys = append(keys, page[1].([]any)...)
 	}
@@ -32,13 +32,13 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 		var redisPorts, finders, listeners []*conn
 		for i := range nodes {
 			redisPorts = append(redisPorts, s.dial(i))
-			finders = append(finders, s.sentinel(i))
-			listeners = append(listeners, s.sentinel(i))
-			s.must(listeners[i], "SUBSCRIBE __keyevent@0__:del")
+			finders = append(finders, s.finderConn(i))
+			listeners = append(listeners, s.finderConn(i))
+			s.mustDo(listeners[i], "SUBSCRIBE __keyevent@0__:del")
 		}
-		owner := func(key any) int {
-			slot := s.must(finders[0], "CLUSTER KEYSLOT", key).(int)
-			for _, r := range s.must(finders[0], "CLUSTER SLOTS").([]any) {
+		ownerOf := func(key any) int {
+			slot := s.mustDo(finders[0], "CLUSTER KEYSLOT", key).(int)
+			for _, r := range s.mustDo(finders[0], "CLUSTER SLOTS").([]any) {
 				if r := r.([]any); slot >= r[0].(int) && slot <= r[1].(int) {
 					return slices.IndexFunc(s.Nodes, func(n *cluster.Node) bool { return n.Host == r[2].([]any)[0] })
 				}
@@ -48,51 +48,52 @@ func TestRepliesOfAllNodesAddUp(t *testing.T) {
 		keysByNode := make([][]any, nodes)
 		for tag := range tags {
 			key, pattern := fmt.Sprintf("{%d}:a", tag), fmt.Sprintf("{%d}:*", tag)
-			s.must(redisPorts[0], "SET", key, 1)
-			node := owner(key)
+			s.mustDo(redisPorts[0], "SET", key, 1)
+			node := ownerOf(key)
 			keysByNode[node] = append(keysByNode[node], key)
-			got := fmt.Sprint(s.scanAll(pattern, finders[node]), s.must(finders[node], "KEYS", pattern))
+			got := fmt.Sprint(s.scanAll(pattern, finders[node]), s.mustDo(finders[node], "KEYS", pattern))
 			if got != "["+key+"] ["+key+"]" {
-				s.t.Errorf("the node with the slot of %s finds %s", key, got)
+				s.t.Errorf("at the node that has the slot of %s, SCAN and KEYS return %s, want that key from each", key, got)
 			}
 		}
 		if keys := s.scanAll("*", redisPorts...); !sameElements(keys, slices.Concat(keysByNode...)) {
-			s.t.Errorf("a scan that changes nodes finds %v", keys)
+			s.t.Errorf("a scan that switches nodes between steps returns %v, want all keys", keys)
 		}
 
 		time.Sleep(11 * time.Second) // INFO keyspace may be up to ten seconds stale
 		dbsizeSum, infoSum, subscribers := 0, 0, 0
 		for i, c := range finders {
-			for _, keys := range [][]any{s.scanAll("*", c), s.must(c, "KEYS *").([]any)} {
+			for _, keys := range [][]any{s.scanAll("*", c), s.mustDo(c, "KEYS *").([]any)} {
 				if !sameElements(keys, keysByNode[i]) {
-					s.t.Errorf("%v lists %v, and has the slots of %v", c, keys, keysByNode[i])
+					s.t.Errorf("%v lists the keys %v, want those of its slots: %v", c, keys, keysByNode[i])
 				}
 			}
-			if key := s.must(c, "RANDOMKEY"); !slices.Contains(keysByNode[i], key) {
-				s.t.Errorf("RANDOMKEY at %v is %v", c, key)
+			if key := s.mustDo(c, "RANDOMKEY"); !slices.Contains(keysByNode[i], key) {
+				s.t.Errorf("RANDOMKEY at %v returns %v, want a key of that node's slots", c, key)
 			}
-			dbsizeSum += s.must(c, "DBSIZE").(int)
-			subscribers += s.must(c, "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1].(int)
+			dbsizeSum += s.mustDo(c, "DBSIZE").(int)
+			subscribers += s.mustDo(c, "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1].(int)
 			var n int
-			_, line, _ := strings.Cut(s.must(c, "INFO keyspace").(string), "db0:keys=")
+			_, line, _ := strings.Cut(s.mustDo(c, "INFO keyspace").(string), "db0:keys=")
 			fmt.Sscanf(line, "%d", &n)
 			infoSum += n
 		}
 		if dbsizeSum != tags || infoSum != tags || subscribers != nodes {
-			s.t.Errorf("the sums are %d for DBSIZE, %d for INFO and %d for NUMSUB", dbsizeSum, infoSum, subscribers)
+			s.t.Errorf("the sums are %d for DBSIZE, %d for INFO and %d for NUMSUB, want %d, %d and %d",
+				dbsizeSum, infoSum, subscribers, tags, tags, nodes)
 		}
-		if got := s.must(redisPorts[0], "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1]; got != nodes {
-			s.t.Errorf("NUMSUB at the Redis port is %v", got)
+		if got := s.mustDo(redisPorts[0], "PUBSUB NUMSUB __keyevent@0__:del").([]any)[1]; got != nodes {
+			s.t.Errorf("NUMSUB at the Redis port is %v, want %d", got, nodes)
 		}
 
-		s.must(redisPorts[0], append([]any{"DEL"}, slices.Concat(keysByNode...)...)...)
+		s.mustDo(redisPorts[0], append([]any{"DEL"}, slices.Concat(keysByNode...)...)...)
 		for i, c := range listeners {
 			var notifiedKeys []any
 			for message, err := c.receive(time.Second); err == nil; message, err = c.receive(time.Second) {
 				notifiedKeys = append(notifiedKeys, message.([]any)[2])
 			}
 			if !sameElements(notifiedKeys, keysByNode[i]) {
-				s.t.Errorf("%v notifies of %v, and has the slots of %v", c, notifiedKeys, keysByNode[i])
+				s.t.Errorf("%v sends notifications for the keys %v, want those of its slots: %v", c, notifiedKeys, keysByNode[i])
 			}
 		}
 	})
@@ -112,17 +113,17 @@ func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 		c.Set("master-name", "orders")
 		time.Sleep(changeMax)
 		s := &scenario{Cluster: c, t: t}
-		finder := s.sentinel(1)
-		slots := fmt.Sprint(s.must(finder, "CLUSTER SLOTS"))
+		finder := s.finderConn(1)
+		slots := fmt.Sprint(s.mustDo(finder, "CLUSTER SLOTS"))
 		if !strings.Contains(slots, "outer.test 16381") || !strings.Contains(slots, "other.test 7004") {
-			t.Errorf("the slots are %s", slots)
+			t.Errorf("CLUSTER SLOTS returns %s, want the advertised addresses", slots)
 		}
-		got := fmt.Sprint(s.must(finder, "SENTINEL get-master-addr-by-name orders"))
+		got := fmt.Sprint(s.mustDo(finder, "SENTINEL get-master-addr-by-name orders"))
 		if got != "[outer.test 16379]" && got != "[other.test 7002]" {
-			t.Errorf("the master is %s", got)
+			t.Errorf("the master's address is %s, want an advertised one", got)
 		}
-		if got := s.must(finder, "SENTINEL get-master-addr-by-name mymaster"); got != nil {
-			t.Errorf("the old name gets %v", got)
+		if got := s.mustDo(finder, "SENTINEL get-master-addr-by-name mymaster"); got != nil {
+			t.Errorf("the master's old name resolves to %v, want nil", got)
 		}
 	})
 }

@@ -21,18 +21,19 @@ import (
 
 const configGroupID = uint64(raft.ConfigGroup)
 
-// withUser returns a cluster that has a user and a setting whose texts contain the word "right".
-func withUser(t *testing.T, nodes *nodetest.Cluster, n int) tampering {
-	c := newTampering(t, nodes, n)
+// newClusterWithUser returns a cluster that has a user and a setting whose names or values contain the word "right".
+// Tests replace that word with "wrong" to corrupt a replica.
+func newClusterWithUser(t *testing.T, nodes *nodetest.Cluster, nodeCount int) tamperedCluster {
+	c := newTamperedCluster(t, nodes, nodeCount)
 	c.put("key", "value")
 	c.Set("master-name", "rightmaster")
-	c.redis(0, "ACL SETUSER rightuser on")
+	c.redisReply(0, "ACL SETUSER rightuser on")
 	c.Settle()
 	return c
 }
 
-// redis sends a command to a node, and returns the reply and the error as text.
-func (c tampering) redis(node int, command string) string {
+// redisReply sends a command to a node, and returns the reply and the error as text.
+func (c tamperedCluster) redisReply(node int, command string) string {
 	conn := connTo(c.Cluster, node)
 	defer conn.close()
 	response, err := conn.do(command)
@@ -40,14 +41,14 @@ func (c tampering) redis(node int, command string) string {
 }
 
 // waitConfig waits until the user and the setting contain word at all given nodes.
-func (c tampering) waitConfig(word string, nodes ...int) {
+func (c tamperedCluster) waitConfig(word string, nodes ...int) {
 	c.t.Helper()
 	for _, node := range nodes {
 		wait.NoError(c.t, func() error {
 			m, _ := c.Operator(node).GetMap(c.t.Context(), new(flotillav1.GetMapRequest))
-			got := c.redis(node, "ACL USERS") + m.GetMasterName()
+			got := c.redisReply(node, "ACL USERS") + m.GetMasterName()
 			if !strings.Contains(got, word+"user") || !strings.Contains(got, word+"master") {
-				return fmt.Errorf("node %d has %s", node, got)
+				return fmt.Errorf("node %d has the users and master name %s, want %q in both", node, got, word)
 			}
 			return nil
 		})
@@ -55,7 +56,7 @@ func (c tampering) waitConfig(word string, nodes ...int) {
 }
 
 // stopAndFlip stops a node, and flips a bit in every occurrence of text in its tables.
-func (c tampering) stopAndFlip(node int, text string) {
+func (c tamperedCluster) stopAndFlip(node int, text string) {
 	c.t.Helper()
 	if c.Runs(node) {
 		c.Stop(node)
@@ -66,10 +67,10 @@ func (c tampering) stopAndFlip(node int, text string) {
 func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		c := withUser(t, nodes, 3)
+		c := newClusterWithUser(t, nodes, 3)
 		c.stopAndFlip(0, "rightuser")
 		c.Set("master-name", "newmaster")
-		c.redis(1, "ACL SETUSER newuser on")
+		c.redisReply(1, "ACL SETUSER newuser on")
 		c.Start(0)
 		c.waitConfig("new", 0)
 		wait.For(t, "the repair", func() bool {
@@ -86,7 +87,7 @@ func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		c := withUser(t, nodes, 4)
+		c := newClusterWithUser(t, nodes, 4)
 		nonMember := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
 		corruptedNode := (nonMember + 1) % 4
 		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("right", "wrong"))
@@ -95,17 +96,18 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 		c.Stop(nonMember)
 		c.Start(nonMember)
 		c.Settle()
-		c.redis(corruptedNode, "ACL SETUSER other on")
+		c.redisReply(corruptedNode, "ACL SETUSER other on")
 		c.waitConfig("wrong", corruptedNode)
 		c.Set("verify-every", "5s")
 		c.waitConfig("right", c.Running()...)
 		wait.For(t, "the repair", func() bool { return c.Metric(corruptedNode, "flotilla_replicas_damaged") == 0 })
+		// This edit changes nothing, but it fails unless the replica contains the right name again.
 		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("rightuser", "rightuser"))
 	})
 }
 
 // trimLog removes the first entry from a replica's log. The node must be stopped.
-func (c tampering) trimLog(node int, key raft.ReplicaKey) {
+func (c tamperedCluster) trimLog(node int, key raft.ReplicaKey) {
 	log, err := logstore.Open(logstore.Options{
 		Dir: filepath.Join(c.Nodes[node].DataDir, "log"), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
 	})
@@ -120,17 +122,17 @@ func (c tampering) trimLog(node int, key raft.ReplicaKey) {
 
 func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 	t.Parallel()
-	for name, damage := range map[string]func(c tampering){
-		"different":  func(c tampering) { c.stopAndEdit(0, configGroupID, (*statestore.Replica).MarkDifferent) },
-		"unreadable": func(c tampering) { c.stopAndFlip(0, "rightuser") },
-		"replayable": func(c tampering) { c.stopAndFlip(0, "rightuser") },
+	for name, damage := range map[string]func(c tamperedCluster){
+		"different":  func(c tamperedCluster) { c.stopAndEdit(0, configGroupID, (*statestore.Replica).MarkDifferent) },
+		"unreadable": func(c tamperedCluster) { c.stopAndFlip(0, "rightuser") },
+		"replayable": func(c tamperedCluster) { c.stopAndFlip(0, "rightuser") },
 	} {
 		if !size.Of(t, name == "unreadable", true) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-				c := withUser(t, nodes, 3)
+				c := newClusterWithUser(t, nodes, 3)
 				c.MoveShardOf("key")
 				c.Settle()
 				key := c.replicaOf(0, configGroupID)
@@ -139,7 +141,7 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 					c.trimLog(0, key)
 				}
 				if _, err := node.RecoverConfig(c.Nodes[0].DataDir); err == nil || !strings.Contains(err.Error(), "--use-damaged") {
-					t.Fatalf("the recovery from a damaged replica has returned %v", err)
+					t.Fatalf("the recovery from a damaged replica returned %v, want the advice --use-damaged", err)
 				}
 				recovery, err := node.RecoverDamagedConfig(c.Nodes[0].DataDir)
 				if err != nil {
@@ -157,10 +159,10 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 				c.Settle()
 				c.waitConfig("right", c.Running()...)
 				c.MoveShardOf("key")
-				c.want("key", "value")
+				c.wantValue("key", "value")
 				events, _ := c.Operator(0).ListEvents(t.Context(), new(flotillav1.ListEventsRequest))
 				if rebuilt := strings.Contains(events.String(), "rebuild-config"); rebuilt != (name == "unreadable") {
-					t.Errorf("the events are %v", events)
+					t.Errorf("the events are %v, want rebuild-config only for an unreadable replica", events)
 				}
 			})
 		})

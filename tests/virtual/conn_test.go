@@ -21,11 +21,11 @@ const readTimeout = 3 * time.Second
 type conn struct {
 	cluster *nodetest.Cluster
 	node    int
-	// finder is true if the connection uses the finder port.
-	finder bool
-	// nc is nil while disconnected. The next command then dials.
-	nc net.Conn
-	in *bufio.Reader
+	// usesFinderPort is true if the connection uses the finder port.
+	usesFinderPort bool
+	// netConn is nil while disconnected. The next command then dials.
+	netConn net.Conn
+	reader  *bufio.Reader
 }
 
 // refusal is an error reply. Any other error closes the connection.
@@ -41,27 +41,27 @@ func connTo(c *nodetest.Cluster, node int) *conn { return &conn{cluster: c, node
 func (c *conn) String() string { return c.cluster.Nodes[c.node].Name }
 
 func (c *conn) close() {
-	if c.nc != nil {
-		c.nc.Close()
-		c.nc = nil
+	if c.netConn != nil {
+		c.netConn.Close()
+		c.netConn = nil
 	}
 }
 
 func (c *conn) send(args ...any) error {
-	if c.nc == nil {
+	if c.netConn == nil {
 		ctx, cancel := context.WithTimeout(context.Background(), readTimeout)
 		defer cancel()
 		addr := c.cluster.RESP(c.node)
-		if c.finder {
+		if c.usesFinderPort {
 			addr = c.cluster.Finder(c.node)
 		}
 		nc, err := c.cluster.Dial(ctx, "tcp", addr)
 		if err != nil {
 			return err
 		}
-		c.nc, c.in = nc, bufio.NewReader(nc)
+		c.netConn, c.reader = nc, bufio.NewReader(nc)
 	}
-	_, err := fmt.Fprintln(c.nc, args...)
+	_, err := fmt.Fprintln(c.netConn, args...)
 	if err != nil {
 		c.close()
 	}
@@ -78,8 +78,8 @@ func (c *conn) do(args ...any) (any, error) {
 
 // receive returns nil, an int, a string, a []any or a push.
 func (c *conn) receive(timeout time.Duration) (any, error) {
-	c.nc.SetReadDeadline(time.Now().Add(timeout))
-	v, err := parse(c.in)
+	c.netConn.SetReadDeadline(time.Now().Add(timeout))
+	v, err := parseReply(c.reader)
 	if r, refused := v.(refusal); refused {
 		return nil, r
 	}
@@ -89,8 +89,8 @@ func (c *conn) receive(timeout time.Duration) (any, error) {
 	return v, err
 }
 
-func parse(in *bufio.Reader) (any, error) {
-	line, err := in.ReadString('\n')
+func parseReply(reader *bufio.Reader) (any, error) {
+	line, err := reader.ReadString('\n')
 	if err != nil {
 		return nil, err
 	}
@@ -107,14 +107,14 @@ func parse(in *bufio.Reader) (any, error) {
 		return nil, nil
 	case kind == '$':
 		data := make([]byte, n+len("\r\n"))
-		_, err := io.ReadFull(in, data)
+		_, err := io.ReadFull(reader, data)
 		return string(data[:n]), err
 	case kind == '%':
 		n *= 2
 	}
 	list := make([]any, n)
 	for i := range list {
-		if list[i], err = parse(in); err != nil {
+		if list[i], err = parseReply(reader); err != nil {
 			return nil, err
 		}
 	}
@@ -124,8 +124,8 @@ func parse(in *bufio.Reader) (any, error) {
 	return list, nil
 }
 
-// must is like do, but fails the test on an error. Only the test's goroutine may call it.
-func (s *scenario) must(c *conn, args ...any) any {
+// mustDo is like conn.do, but fails the test on an error. Only the test's goroutine may call it.
+func (s *scenario) mustDo(c *conn, args ...any) any {
 	s.t.Helper()
 	v, err := c.do(args...)
 	if err != nil {
@@ -138,14 +138,15 @@ func (s *scenario) must(c *conn, args ...any) any {
 func (s *scenario) dial(node int) *conn {
 	s.t.Helper()
 	c := connTo(s.Cluster, node)
-	s.must(c, "PING")
+	s.mustDo(c, "PING")
 	return c
 }
 
-// served reports whether a call succeeded. An error fails the test, unless the call went to the victim.
-func (s *scenario) served(c *conn, err error) bool {
+// checkServed reports whether a call succeeded. An error fails the test, unless the call went to the victim, the node
+// that the fault affects.
+func (s *scenario) checkServed(c *conn, err error) bool {
 	if err != nil && c.node != s.victim {
-		s.t.Errorf("a command at %v has failed, %s: %v", c, s.when(time.Now()), err)
+		s.t.Errorf("a command at %v has failed, %s: %v", c, s.formatFaultOffset(time.Now()), err)
 	}
 	return err == nil
 }

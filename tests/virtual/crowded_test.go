@@ -38,23 +38,23 @@ func TestLocksAndBlockingCommandsNeedNoWatch(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
-		other, kv := c.Client(), clientAt(t, c, "10.9.0.1", client.Options{}, refuseWatches())
+		otherClient, kv := c.Client(), clientAt(t, c, "10.9.0.1", client.Options{}, refuseWatches())
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
 
-		first, err := other.Lock(ctx, "job")
-		noError(t, err)
-		time.AfterFunc(2*time.Second, func() { _ = first.Unlock(ctx) })
+		firstLock, err := otherClient.Lock(ctx, "job")
+		mustSucceed(t, err)
+		time.AfterFunc(2*time.Second, func() { _ = firstLock.Unlock(ctx) })
 		_, err = kv.Lock(ctx, "job")
-		noError(t, err)
-		if first.Err() == nil {
+		mustSucceed(t, err)
+		if firstLock.Err() == nil {
 			t.Error("the lock has two holders")
 		}
 
 		for _, timeout := range []string{"0", "2.05"} {
-			time.AfterFunc(2*time.Second, func() { _, _ = other.Do(ctx, "RPUSH", "jobs", "a") })
+			time.AfterFunc(2*time.Second, func() { _, _ = otherClient.Do(ctx, "RPUSH", "jobs", "a") })
 			if r, err := kv.Do(ctx, "BLPOP", "jobs", timeout); err != nil || r.IsNull() {
-				t.Errorf("BLPOP with the timeout %s: %v, %v", timeout, r, err)
+				t.Errorf("BLPOP with the timeout %s returned %v (error %v), want the pushed value", timeout, r, err)
 			}
 		}
 	})
@@ -79,7 +79,7 @@ func TestASlowLinkCarriesEachValueOnce(t *testing.T) {
 			}
 			calls.Wait()
 			if sent := c.Net.Sent(from, to); sent > callers*valueBytes*11/10 {
-				t.Errorf("%s has sent %d bytes for %d", from, sent, callers*valueBytes)
+				t.Errorf("%s sent %d bytes for values of %d bytes, want at most 10 %% more", from, sent, callers*valueBytes)
 			}
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -17,9 +17,9 @@ import (
 // detourMax is the longest wait that docs/faults.md allows if one link is cut.
 const detourMax = 2 * time.Second
 
-// forEachCutAge runs a test several times, with different delays between cutting a link and sending an order, which is
-// a request to the config group. The test gets that delay as age. Each run has a new cluster, so that the nodes still
-// use the connections over which they joined.
+// forEachCutAge runs a test several times. The test cuts a link, waits for the duration age, and then sends an order,
+// which is a request to the config group. Each run has a new cluster, so that the nodes still use the connections over
+// which they joined.
 func forEachCutAge(t *testing.T, test func(t *testing.T, c *nodetest.Cluster, age time.Duration)) {
 	t.Parallel()
 	for _, age := range []time.Duration{0, 3 * time.Second, 20 * time.Second} {
@@ -42,7 +42,7 @@ func TestRedisOrdersAvoidACutLink(t *testing.T) {
 				admin, began := connTo(c, entryNode), time.Now()
 				defer admin.close()
 				if _, err := admin.do(command); err != nil || time.Since(began) > detourMax {
-					t.Errorf("%s: %v after %v", command, err, time.Since(began))
+					t.Errorf("%s returned %v after %v, want success within %v", command, err, time.Since(began), detourMax)
 				}
 			})
 		}
@@ -67,7 +67,7 @@ func TestAllOrdersAvoidACutLink(t *testing.T) {
 				cancel()
 				// A refusal counts as a response. The leader refuses some orders because it considers the node down.
 				if code := status.Code(err); code == codes.Unavailable || code == codes.DeadlineExceeded {
-					t.Errorf("%s: %v", kind.name, err)
+					t.Errorf("the order %q got no response: %v", kind.name, err)
 				}
 			}
 		}

@@ -17,7 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// coldRows is a cluster of three nodes and two groups. Each of its rows fills one table block.
+// coldRows is a cluster of three nodes and two groups, whose keys are on disk and in no cache. Each row (a key and its
+// value) fills one block of a table file.
 type coldRows struct {
 	*nodetest.Cluster
 	t *testing.T
@@ -54,21 +55,22 @@ func (r *coldRows) restart(node int) {
 	r.Settle()
 }
 
-// flip flips one bit of a row on the disk of a running node.
-func (r *coldRows) flip(node int, key string) {
+// flipBit flips one bit of a row on the disk of a running node.
+func (r *coldRows) flipBit(node int, key string) {
 	bitrot.Flip(r.t, r.Nodes[node].DataDir, coldValue(key))
 }
 
-// check reads a key, and fails the test unless it has its coldValue.
-func (r *coldRows) check(kv *client.Client, key string, options ...client.ReadOption) {
+// checkValue reads a key, and fails the test unless it has its coldValue.
+func (r *coldRows) checkValue(kv *client.Client, key string, options ...client.ReadOption) {
 	r.t.Helper()
 	if item, err := kv.Get(r.t.Context(), key, options...); !bytes.Equal(item.Value, coldValue(key)) {
-		r.t.Errorf("%s has %d wrong bytes, %v", key, len(item.Value), err)
+		r.t.Errorf("a read of %s returned a wrong value of %d bytes (error %v)", key, len(item.Value), err)
 	}
 }
 
-// load increments counters at each node until stop is called. Every command must succeed and take effect exactly once.
-func (r *coldRows) load() (stop func()) {
+// startLoad increments counters at each node until the function stop is called. Every command must succeed and take
+// effect exactly once.
+func (r *coldRows) startLoad() (stop func()) {
 	var running sync.WaitGroup
 	done := make(chan struct{})
 	for i := range 6 {
@@ -77,13 +79,13 @@ func (r *coldRows) load() (stop func()) {
 			defer c.close()
 			for want := 1; ; want++ {
 				if got, err := c.do("INCR", fmt.Sprint("warm", i)); fmt.Sprint(got) != fmt.Sprint(want) {
-					r.t.Errorf("INCR at %v: %v, %v, want %d", c, got, err, want)
+					r.t.Errorf("INCR at %v returned %v (error %v), want %d", c, got, err, want)
 					return
 				}
 				select {
 				case <-done:
 					return
-				case <-time.After(pace / 4):
+				case <-time.After(callInterval / 4):
 				}
 			}
 		})
@@ -106,7 +108,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 	t.Parallel()
 	write := func(r *coldRows, key string) {
 		if n, err := r.Client().Append(r.t.Context(), key, nil); int(n) != len(coldValue(key)) {
-			r.t.Errorf("after an empty append %s has %d bytes, %v", key, n, err)
+			r.t.Errorf("after an empty append %s has %d bytes (error %v), want its old length", key, n, err)
 		}
 	}
 	redis := func(args ...any) func(*coldRows, string) {
@@ -114,7 +116,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 			c := connTo(r.Cluster, r.LeaderOf(key))
 			defer c.close()
 			if got, err := c.do(append(args, key)...); fmt.Sprintf("%s", got) != string(coldValue(key)) {
-				r.t.Errorf("%v: %.40q, %v", args, got, err)
+				r.t.Errorf("%v returned %.40q (error %v), want the stored value", args, got, err)
 			}
 		}
 	}
@@ -131,7 +133,7 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 		"follower-reads": {1, func(r *coldRows, key string) {
 			kv := r.Client()
 			for range 60 {
-				r.check(kv, key, client.Follower())
+				r.checkValue(kv, key, client.Follower())
 			}
 		}},
 	} {
@@ -144,13 +146,13 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 				c.Delay(5 * time.Millisecond)
 				key := r.keys[len(r.keys)/2]
 				victim := (c.LeaderOf(key) + test.victimOffset) % 3
-				r.flip(victim, key)
-				defer r.load()()
+				r.flipBit(victim, key)
+				defer r.startLoad()()
 				test.trigger(r, key)
 				r.waitRepaired(victim)
 				kv := c.Client()
 				for _, key := range r.keys {
-					r.check(kv, key)
+					r.checkValue(kv, key)
 				}
 			})
 		})
@@ -162,23 +164,23 @@ func TestAFlippedBitOnEachNodeIsRepaired(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		r := newColdRows(t, c)
 		for node := range 3 {
-			r.flip(node, r.keys[4+3*node])
+			r.flipBit(node, r.keys[4+3*node])
 		}
-		defer r.load()()
+		defer r.startLoad()()
 		kv := c.Client()
-		wait.For(t, "each node has met its damage", func() bool {
-			found := 0.0
+		wait.For(t, "each node has found its damage", func() bool {
+			damageCount := 0.0
 			for node := range 3 {
-				r.check(kv, r.keys[4+3*node], client.Follower())
-				found += c.Metric(node, "flotilla_damage_found_total")
+				r.checkValue(kv, r.keys[4+3*node], client.Follower())
+				damageCount += c.Metric(node, "flotilla_damage_found_total")
 			}
-			return found == 3
+			return damageCount == 3
 		})
 		for node := range 3 {
 			r.waitRepaired(node)
 		}
 		for _, key := range r.keys {
-			r.check(kv, key)
+			r.checkValue(kv, key)
 		}
 	})
 }
@@ -188,7 +190,7 @@ func TestARowThatNoNodeCanReadDeletesNothingElse(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		r := newColdRows(t, c)
 		for node := range 3 {
-			r.flip(node, r.keys[5])
+			r.flipBit(node, r.keys[5])
 		}
 		kv := c.Client()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -197,18 +199,18 @@ func TestARowThatNoNodeCanReadDeletesNothingElse(t *testing.T) {
 			t.Error("the damaged row was read")
 		}
 		for node := range 3 {
-			wait.For(t, "the mark", func() bool { return c.Metric(node, "flotilla_replicas_damaged") == 1 })
+			wait.For(t, "the replica is marked as damaged", func() bool { return c.Metric(node, "flotilla_replicas_damaged") == 1 })
 		}
 		c.Kill(0)
 		c.Start(0)
 		c.WaitReady(0)
-		defer r.load()()
-		wait.For(t, "a status that counts no copy", func() bool {
-			v := report.SurvivalOf(c.Status())
-			return v.Failures == 0 && len(v.Short) == 1 && v.Short[0].Copies == 0
+		defer r.startLoad()()
+		wait.For(t, "the status shows a group without an undamaged copy", func() bool {
+			survival := report.SurvivalOf(c.Status())
+			return survival.Failures == 0 && len(survival.Short) == 1 && survival.Short[0].Copies == 0
 		})
 		for _, key := range r.keys[9:] {
-			r.check(kv, key)
+			r.checkValue(kv, key)
 		}
 	})
 }

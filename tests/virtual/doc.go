@@ -18,6 +18,7 @@
 //
 // # Terms
 //
+//   - A scenario is a cluster of three nodes, one fault, and the clients that run during that fault.
 //   - The victim is the node that cannot serve during a fault. The other nodes are the survivors.
 //   - The finder port is a node's second Redis port, at which Sentinel and cluster clients find the nodes.
 //   - An order is an operator's request to the config group, such as draining a node or changing a user.
@@ -25,6 +26,12 @@
 //   - A page is a part of a large collection or string. It is stored like a separate key.
 //   - One group decides a transaction on several groups. The others are its participants.
 //   - A virtual etcd is one named set of keys, leases and revisions that the etcd port serves.
+//   - The data groups store the keys. Their IDs begin at 2, because group 1 is the config group.
+//   - A table is a file of the state store (an sstable). A row is a key and its value in such a file.
+//   - A halted replica has stopped applying its log, because its data is unreadable or differs from the others'.
+//   - A round of the files promises_*.go is one transaction that writes the next number to a set of keys, the ledger.
+//   - A mirror is the Go client's local copy of the keys with a prefix. In lostarchive_test.go it is the follow
+//     process's local copy of a cluster.
 //
 // The files import*.go test imports from Redis:
 //

@@ -21,7 +21,7 @@ const leaseTTL = 2
 // breaks, its watcher resumes at the next node. Each watcher must get every revision exactly once and in order. One
 // lease is kept alive and must never expire. The others must expire on time (docs/etcd.md, What is different).
 func TestEtcdWatchesAndLeases(t *testing.T) {
-	throughFaults(t, "etcd:{default}", func(s *scenario) {
+	forEachFault(t, "etcd:{default}", func(s *scenario) {
 		e := &etcd{scenario: s, puts: make(map[int64]string)}
 		for i := range nodes {
 			e.conns[i] = s.ConnAs(s.Etcd(i), nil)
@@ -39,30 +39,30 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		// The first lease expires before the fault, and the second just after it. The third is granted just before it.
 		s.scheduleFault(2500*time.Millisecond + 10*s.delay)
 		leases := make(chan lease, 3)
-		for n, leadTime := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, pace + 10*s.delay} {
-			s.at(-leadTime, func() { leases <- e.grant(fmt.Sprint("lease", n)) })
+		for n, leadTime := range []time.Duration{2500*time.Millisecond + 10*s.delay, 1900 * time.Millisecond, callInterval + 10*s.delay} {
+			s.atOffset(-leadTime, func() { leases <- e.grant(fmt.Sprint("lease", n)) })
 		}
-		s.at(-time.Second, func() {
-			kept := e.grant("kept")
-			s.every(leaseTTL*time.Second/3, func() { e.keepAlive(kept) })
+		s.atOffset(-time.Second, func() {
+			keptLease := e.grant("kept")
+			s.every(leaseTTL*time.Second/3, func() { e.keepAlive(keptLease) })
 		})
-		s.at(-pace, func() {
+		s.atOffset(-callInterval, func() {
 			n := 0
-			s.every(2*pace, func() { n++; e.put(fmt.Sprint("key", n), 0) })
+			s.every(2*callInterval, func() { n++; e.put(fmt.Sprint("key", n), 0) })
 		})
 
 		s.beginFault()
 		e.put("struck", 0)
-		resumed := time.Now() // the new leader or group has now served its first command
-		witness := watchers[s.survivors()[0]]
+		resumedAt := time.Now() // the new leader or group has now served its first command
+		survivingWatcher := watchers[s.survivors()[0]]
 		if s.victim < 0 {
-			witness = watchers[s.leader]
+			survivingWatcher = watchers[s.leader]
 		}
 		// Keep the fault in place until the leases have expired, because a returning leader would extend them.
 		for range cap(leases) {
 			l := <-leases
-			wait.For(s.t, "a lease ends", func() bool { return !witness.deletion(l.key).IsZero() })
-			e.checkEnd(l, witness.deletion(l.key), resumed)
+			wait.For(s.t, "a lease ends", func() bool { return !survivingWatcher.deletionTime(l.key).IsZero() })
+			e.checkExpiryTime(l, survivingWatcher.deletionTime(l.key), resumedAt)
 		}
 		s.endFault()
 		lastRevision := e.put("last", 0)
@@ -88,9 +88,10 @@ type etcd struct {
 	puts map[int64]string
 }
 
-func (e *etcd) failed(call string, err error) bool {
+// reportIfFailed fails the test if err is not nil, and reports whether it did.
+func (e *etcd) reportIfFailed(call string, err error) bool {
 	if err != nil {
-		e.t.Errorf("%s has failed, %s: %v", call, e.when(time.Now()), err)
+		e.t.Errorf("%s has failed, %s: %v", call, e.formatFaultOffset(time.Now()), err)
 	}
 	return err != nil
 }
@@ -98,12 +99,12 @@ func (e *etcd) failed(call string, err error) bool {
 // put writes a key and returns the new revision.
 func (e *etcd) put(key string, lease int64) int64 {
 	r, err := pb.NewKVClient(e.survivorConn).Put(e.t.Context(), &pb.PutRequest{Key: []byte(key), Lease: lease})
-	if e.failed("Put", err) {
+	if e.reportIfFailed("Put", err) {
 		return 0
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if other, taken := e.puts[r.Header.Revision]; taken {
+	if other, isTaken := e.puts[r.Header.Revision]; isTaken {
 		e.t.Errorf("%s and %s both got revision %d", other, key, r.Header.Revision)
 	}
 	e.puts[r.Header.Revision] = key
@@ -120,7 +121,7 @@ type lease struct {
 func (e *etcd) grant(key string) lease {
 	l := lease{key: key, requestedAt: time.Now()}
 	r, err := pb.NewLeaseClient(e.survivorConn).LeaseGrant(e.t.Context(), &pb.LeaseGrantRequest{TTL: leaseTTL})
-	if !e.failed("LeaseGrant", err) {
+	if !e.reportIfFailed("LeaseGrant", err) {
 		l.id, l.grantedAt = r.ID, time.Now()
 		e.put(key, l.id)
 	}
@@ -131,34 +132,34 @@ func (e *etcd) keepAlive(l lease) {
 	ctx, cancel := context.WithCancel(e.t.Context())
 	defer cancel()
 	stream, err := pb.NewLeaseClient(e.survivorConn).LeaseKeepAlive(ctx)
-	if e.failed("LeaseKeepAlive", err) {
+	if e.reportIfFailed("LeaseKeepAlive", err) {
 		return
 	}
 	stream.Send(&pb.LeaseKeepAliveRequest{ID: l.id}) // Recv reports any error
-	if r, err := stream.Recv(); !e.failed("LeaseKeepAlive", err) && r.TTL != leaseTTL {
-		e.t.Errorf("the lease that is kept alive has ended, %s", e.when(time.Now()))
+	if r, err := stream.Recv(); !e.reportIfFailed("LeaseKeepAlive", err) && r.TTL != leaseTTL {
+		e.t.Errorf("the lease that is kept alive has ended, %s", e.formatFaultOffset(time.Now()))
 	}
 }
 
-// checkEnd checks the time at which a watcher saw a lease expire. resumed is when the cluster first served a command
-// after the fault began.
-func (e *etcd) checkEnd(l lease, ended, resumed time.Time) {
+// checkExpiryTime checks the time at which a watcher saw a lease expire. resumedAt is when the cluster first served a
+// command after the fault began.
+func (e *etcd) checkExpiryTime(l lease, expiredAt, resumedAt time.Time) {
 	const ttl = leaseTTL * time.Second
 	earliest, latest := l.requestedAt.Add(ttl), l.grantedAt.Add(ttl)
 	if earliest.After(e.faultAt) {
-		if e.elects { // an election restarts the TTL of every lease
+		if e.causesElection { // an election restarts the TTL of every lease
 			earliest = e.faultAt.Add(ttl)
 		}
-		if e.elects || e.name == movedShard.name {
-			latest = resumed.Add(ttl)
+		if e.causesElection || e.name == movedShard.name {
+			latest = resumedAt.Add(ttl)
 		}
 	}
 	// The docs give no figure for the time from the expiry to the event. Expired leases are removed in the same way as
 	// expired hash fields, and then the watcher's node has to read the event.
 	latest = latest.Add(sweepMax + 8*e.delay)
-	e.t.Logf("%s has ended %v after the earliest and %v before the latest time", l.key, ended.Sub(earliest), latest.Sub(ended))
-	if ended.Before(earliest) || ended.After(latest) {
-		e.t.Errorf("%s has ended %s, want from %s to %s", l.key, e.when(ended), e.when(earliest), e.when(latest))
+	e.t.Logf("%s has ended %v after the earliest and %v before the latest time", l.key, expiredAt.Sub(earliest), latest.Sub(expiredAt))
+	if expiredAt.Before(earliest) || expiredAt.After(latest) {
+		e.t.Errorf("%s has ended %s, want from %s to %s", l.key, e.formatFaultOffset(expiredAt), e.formatFaultOffset(earliest), e.formatFaultOffset(latest))
 	}
 }
 
@@ -178,7 +179,7 @@ func (e *etcd) watch(node int, nextRevision int64) *watcher {
 	e.clients.Go(func() {
 		for current := node; ; current = (current + 1) % nodes {
 			err := w.follow(e.ctx, e.conns[current], &nextRevision)
-			if e.ctx.Err() != nil || current != e.victim && e.failed("Watch", err) {
+			if e.ctx.Err() != nil || current != e.victim && e.reportIfFailed("Watch", err) {
 				return
 			}
 		}
@@ -192,8 +193,8 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, nextRevisio
 	if err != nil {
 		return err
 	}
-	all := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *nextRevision}
-	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: all}}) // Recv reports any error
+	allKeys := &pb.WatchCreateRequest{Key: []byte{0}, RangeEnd: []byte{0}, StartRevision: *nextRevision}
+	stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: allKeys}}) // Recv reports any error
 	for {
 		r, err := stream.Recv()
 		if err != nil {
@@ -211,8 +212,8 @@ func (w *watcher) follow(ctx context.Context, conn *grpc.ClientConn, nextRevisio
 	}
 }
 
-// deletion returns when the watcher saw the deletion of key, or the zero time if it has not.
-func (w *watcher) deletion(key string) time.Time {
+// deletionTime returns when the watcher saw the deletion of key, or the zero time if it has not.
+func (w *watcher) deletionTime(key string) time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.deletedAt[key]
@@ -229,12 +230,12 @@ func (w *watcher) checkReached(revision int64) error {
 
 // checkEvents checks a watcher's events. It assumes that each revision has one event: an acknowledged put, or the
 // expiry of a lease.
-func (e *etcd) checkEvents(w *watcher, first, last int64) {
+func (e *etcd) checkEvents(w *watcher, firstRevision, lastRevision int64) {
 	for i, event := range w.events {
-		revision, key := first+int64(i), string(event.Kv.Key)
+		revision, key := firstRevision+int64(i), string(event.Kv.Key)
 		putKey, isPut := e.puts[revision]
 		if event.Kv.ModRevision != revision || isPut != (event.Type == mvccpb.Event_PUT) || isPut && key != putKey || key == "kept" && !isPut {
-			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, last, putKey)
+			e.t.Fatalf("the watcher of n%d got %v in place of revision %d of %d, which put %q", w.node+1, event, revision, lastRevision, putKey)
 		}
 	}
 }

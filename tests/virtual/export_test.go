@@ -30,8 +30,8 @@ func (c countingConn) Write(p []byte) (int, error) {
 	return c.Conn.Write(p)
 }
 
-// export starts an export, which calls onCount the first time that it compares key counts.
-func (r *regions) export(target *redistest.Server, onCount func()) *job {
+// startExport starts an export, which calls onCount the first time that it compares key counts.
+func (r *regions) startExport(target *redistest.Server, onCount func()) *job {
 	onCount = sync.OnceFunc(onCount)
 	connect := func(_ context.Context, network, addr string) (net.Conn, error) {
 		conn, err := net.Dial(network, addr)
@@ -55,19 +55,19 @@ func TestAnExportNoticesAnUndoneFreeze(t *testing.T) {
 			server := redistest.Start(t)
 			inRegions(t, 1, func(r *regions) {
 				t, ctx, primary := r.t, r.t.Context(), backupNodes{r.primary}
-				r.archive(r.primary)
+				r.startArchive(r.primary)
 				countingBegan, thawed := make(chan struct{}), make(chan struct{})
-				export := r.export(server, func() { close(countingBegan); <-thawed })
-				succeeds(t, backup.Freeze(ctx, primary))
+				export := r.startExport(server, func() { close(countingBegan); <-thawed })
+				mustSucceed(t, backup.Freeze(ctx, primary))
 				<-countingBegan
-				succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
-				command(t, r.primary.Client(), "SET", "later", "v")
+				mustSucceed(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
+				mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
 				close(thawed)
 				time.Sleep(servingTime)
-				succeeds(t, backup.Freeze(ctx, primary))
-				succeeds(t, export.wait())
+				mustSucceed(t, backup.Freeze(ctx, primary))
+				mustSucceed(t, export.wait())
 				if keys := server.Do(t, "KEYS", "*"); keys != "*1\r\n$5\r\nlater\r\n" {
-					t.Errorf("the server has %q", keys)
+					t.Errorf("the server has the keys %q, want only the key \"later\"", keys)
 				}
 			})
 		})
@@ -80,14 +80,14 @@ func TestAnExportKeepsTheKeysOfOthers(t *testing.T) {
 	server := redistest.Start(t)
 	inRegions(t, 1, func(r *regions) {
 		t := r.t
-		r.archive(r.primary)
-		export := r.export(server, func() {})
+		r.startArchive(r.primary)
+		export := r.startExport(server, func() {})
 		time.Sleep(time.Second)
 		export.stop()
 		server.Do(t, "SET", "other", "v")
-		succeeds(t, backup.Freeze(t.Context(), backupNodes{r.primary}))
-		if err := r.export(server, func() {}).wait(); err == nil || server.Do(t, "EXISTS", "other") != ":1\r\n" {
-			t.Errorf("the export has ended with %v", err)
+		mustSucceed(t, backup.Freeze(t.Context(), backupNodes{r.primary}))
+		if err := r.startExport(server, func() {}).wait(); err == nil || server.Do(t, "EXISTS", "other") != ":1\r\n" {
+			t.Errorf("the export ended with %v, want an error and the other client's key kept", err)
 		}
 	})
 }
@@ -98,14 +98,14 @@ func TestAnExportNamesAllThatTheServerCannotStore(t *testing.T) {
 	server := redistest.Start(t, "--databases", "2", "--proto-max-bulk-len", "1mb")
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
-		command(t, kv, "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
-		command(t, kv, "SETBIT", "large", 9<<20, 1)
-		command(t, kv.Database(2), "SET", "far", "v")
-		r.archive(r.primary)
-		err := fmt.Sprint(r.export(server, func() {}).wait())
+		mustRunCommand(t, kv, "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
+		mustRunCommand(t, kv, "SETBIT", "large", 9<<20, 1)
+		mustRunCommand(t, kv.Database(2), "SET", "far", "v")
+		r.startArchive(r.primary)
+		err := fmt.Sprint(r.startExport(server, func() {}).wait())
 		if !strings.Contains(err, `"large" has more than`) || !strings.Contains(err, `"far" is in database 2`) ||
 			server.Do(t, "DBSIZE") != ":0\r\n" {
-			t.Errorf("the server has %q keys, and the export has ended with %s", server.Do(t, "DBSIZE"), err)
+			t.Errorf("the server has %q keys, and the export ended with %s; want no keys, and an error that names both problem keys", server.Do(t, "DBSIZE"), err)
 		}
 	})
 }
@@ -120,15 +120,15 @@ func TestAFreezeIsNotUndoneAfterAnExport(t *testing.T) {
 				r.key = key
 				r.startFollowing()
 				r.freeze()
-				succeeds(r.t, r.export(server, func() {}).wait())
+				mustSucceed(r.t, r.startExport(server, func() {}).wait())
 				for range 2 {
-					failsWith(r.t, r.undo(backup.ThawOptions{}), "an export of this cluster has finished")
+					failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "an export of this cluster has finished")
 				}
 				failsWith(r.t, r.takeOver(false).wait(), "was exported")
-				succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
+				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{AcceptLoss: true}))
 				r.waitCaughtUp()
 				r.freeze()
-				succeeds(r.t, r.undo(backup.ThawOptions{}))
+				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
 			})
 		})
 	}

@@ -26,8 +26,8 @@ const (
 	slowLink = 50 * time.Millisecond
 	// faultDuration is longer than the 2.5 s for which a node retries a Redis command.
 	faultDuration = 3 * time.Second
-	// pace is the time between two calls of a client.
-	pace = 100 * time.Millisecond
+	// callInterval is the time between two calls of a client.
+	callInterval = 100 * time.Millisecond
 )
 
 // fault is a failure that is injected into a scenario and undone later.
@@ -36,14 +36,14 @@ type fault struct {
 	inject, undo func(*scenario)
 	// victim returns the node that cannot serve during the fault. It is nil if all nodes can.
 	victim func(*scenario) int
-	// elects is true if the fault causes an election.
-	elects bool
-	// silent is true if the victim's clients receive nothing, not even a connection reset.
-	silent bool
+	// causesElection is true if the fault causes an election.
+	causesElection bool
+	// isSilent is true if the victim's clients receive nothing, not even a connection reset.
+	isSilent bool
 	// delay applies to all links between nodes, for the whole test.
 	delay time.Duration
-	// zoned is true if each node is in its own zone.
-	zoned bool
+	// hasZones is true if each node is in its own zone.
+	hasZones bool
 }
 
 func leader(s *scenario) int   { return s.leader }
@@ -58,18 +58,18 @@ func heal(s *scenario)    { s.Heal() }
 func move(s *scenario)    { s.MoveShardOf(s.key) }
 
 var (
-	killedLeader     = fault{name: "killed-leader", inject: kill, undo: restart, victim: leader, elects: true}
+	killedLeader     = fault{name: "killed-leader", inject: kill, undo: restart, victim: leader, causesElection: true}
 	killedFollower   = fault{name: "killed-follower", inject: kill, undo: restart, victim: follower}
-	isolatedLeader   = fault{name: "isolated-leader", inject: isolate, undo: heal, victim: leader, elects: true}
+	isolatedLeader   = fault{name: "isolated-leader", inject: isolate, undo: heal, victim: leader, causesElection: true}
 	isolatedFollower = fault{name: "isolated-follower", inject: isolate, undo: heal, victim: follower}
-	unpluggedLeader  = fault{name: "unplugged-leader", inject: unplug, undo: heal, victim: leader, elects: true, silent: true}
+	unpluggedLeader  = fault{name: "unplugged-leader", inject: unplug, undo: heal, victim: leader, causesElection: true, isSilent: true}
 	cutSlowLink      = fault{name: "cut-slow-link", inject: cutLink, undo: heal, delay: slowLink}
 	movedShard       = fault{name: "moved-shard", inject: move, undo: move}
 )
 
-// throughFaults runs a test once for each fault. Workloads have clients at all nodes, so some clients are always
-// connected to the victim.
-func throughFaults(t *testing.T, key string, test func(*scenario), extraFaults ...fault) {
+// forEachFault runs a test once for each fault. The fault hits the group that stores key. Workloads have clients at
+// all nodes, so some clients are always connected to the victim.
+func forEachFault(t *testing.T, key string, test func(*scenario), extraFaults ...fault) {
 	t.Parallel()
 	for _, f := range append(extraFaults, killedLeader, killedFollower, isolatedLeader, unpluggedLeader, cutSlowLink, movedShard) {
 		t.Run(f.name, func(t *testing.T) { runScenario(t, f, key, test) })
@@ -84,8 +84,8 @@ type scenario struct {
 
 	// key selects the group that the fault targets.
 	key string
-	// leader and follower are the initial nodes of that group. If possible, follower is the node that leads the other
-	// data group.
+	// leader and follower are the nodes that initially lead and follow in that group. If possible, follower is the
+	// node that leads the other data group.
 	leader, follower int
 	// victim is the node that cannot serve during the fault, or -1.
 	victim  int
@@ -107,7 +107,7 @@ func runScenario(t *testing.T, f fault, key string, test func(*scenario)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		if f.zoned {
+		if f.hasZones {
 			addInZones(c, "a", "b", "c")
 		}
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
@@ -138,9 +138,9 @@ func (s *scenario) targetGroup(group uint64) {
 }
 
 // scheduleFault sets the time of the fault, so that clients can time their calls around it. The time falls at a random
-// point between heartbeats, and never on a whole millisecond, when messages arrive.
+// point between two heartbeats. It is never a whole millisecond, because messages arrive at those times.
 func (s *scenario) scheduleFault(delay time.Duration) {
-	s.faultAt = time.Now().Add(delay + rand.N(pace).Truncate(time.Millisecond) + time.Millisecond/2)
+	s.faultAt = time.Now().Add(delay + rand.N(callInterval).Truncate(time.Millisecond) + time.Millisecond/2)
 }
 
 // runFault injects the fault at its scheduled time, and undoes it after faultDuration.
@@ -151,7 +151,7 @@ func (s *scenario) runFault() {
 
 func (s *scenario) beginFault() {
 	if time.Now().After(s.faultAt) {
-		s.t.Fatalf("the test is %v late for its fault", time.Since(s.faultAt))
+		s.t.Fatalf("the test began its fault %v after the scheduled time", time.Since(s.faultAt))
 	}
 	sleepUntil(s.faultAt)
 	s.inject(s)
@@ -180,8 +180,8 @@ func (s *scenario) every(period time.Duration, f func()) {
 	})
 }
 
-// at calls f at the given offset from the start of the fault.
-func (s *scenario) at(offset time.Duration, f func()) {
+// atOffset calls f at the given offset from the start of the fault.
+func (s *scenario) atOffset(offset time.Duration, f func()) {
 	s.clients.Go(func() {
 		sleepUntil(s.faultAt.Add(offset))
 		f()
@@ -199,8 +199,8 @@ func (s *scenario) survivors() []int {
 	return slices.DeleteFunc([]int{0, 1, 2}, func(i int) bool { return i == s.victim })
 }
 
-// when formats a time relative to the start of the fault.
-func (s *scenario) when(t time.Time) string {
+// formatFaultOffset formats a time relative to the start of the fault.
+func (s *scenario) formatFaultOffset(t time.Time) string {
 	return fmt.Sprintf("%+.3f s from the fault", t.Sub(s.faultAt).Seconds())
 }
 
@@ -220,7 +220,7 @@ func keyOfEachGroup(c *nodetest.Cluster) (keys []string) {
 
 func sleepUntil(t time.Time) { time.Sleep(time.Until(t)) }
 
-func later(a, b time.Time) time.Time {
+func laterOf(a, b time.Time) time.Time {
 	if a.After(b) {
 		return a
 	}
@@ -243,20 +243,20 @@ func (l *maxDuration) record(d time.Duration, format string, args ...any) {
 	}
 }
 
-// atMost checks that the longest duration since its last call is within limit, and returns that duration.
-func (l *maxDuration) atMost(t *testing.T, limit time.Duration) time.Duration {
+// checkAtMost checks that the longest duration since its last call is within limit, and returns that duration.
+func (l *maxDuration) checkAtMost(t *testing.T, limit time.Duration) time.Duration {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	took, what := l.longest, l.description
+	took, description := l.longest, l.description
 	l.longest, l.description = 0, ""
 	switch {
-	case what == "":
+	case description == "":
 		t.Error("nothing was measured")
 	case took > limit:
-		t.Errorf("%v, but the limit is %v: %s", took, limit, what)
+		t.Errorf("the longest duration is %v, but the limit is %v: %s", took, limit, description)
 	default:
-		t.Logf("%v of %v: %s", took, limit, what)
+		t.Logf("%v of %v: %s", took, limit, description)
 	}
 	return took
 }

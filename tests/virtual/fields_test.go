@@ -19,8 +19,8 @@ const (
 	sweepAgainMax = 2 * time.Second
 )
 
-// sweptBy returns the time by which data with the given expiry must have been removed.
-func (s *scenario) sweptBy(expiry time.Time) time.Time {
+// sweepDeadline returns the time by which data with the given expiry must have been removed.
+func (s *scenario) sweepDeadline(expiry time.Time) time.Time {
 	deadline := expiry.Add(sweepMax + 4*s.delay)
 	switch {
 	case deadline.Before(s.faultAt):
@@ -28,8 +28,8 @@ func (s *scenario) sweptBy(expiry time.Time) time.Time {
 	case s.name == movedShard.name || deadline.After(s.faultAt.Add(faultDuration)): // after a fault, leadership can move back at any time
 		deadline = deadline.Add(sweepAgainMax)
 	}
-	if s.elects {
-		return later(deadline, s.faultAt.Add(failoverMax+sweepAgainMax))
+	if s.causesElection {
+		return laterOf(deadline, s.faultAt.Add(failoverMax+sweepAgainMax))
 	}
 	return deadline
 }
@@ -37,13 +37,13 @@ func (s *scenario) sweptBy(expiry time.Time) time.Time {
 // TestFieldsExpireOnTime lets the fields of a hash expire one by one before, during and after a fault. Each node must
 // return a field until its expiry and never after. A hash must be removed once its only field has expired.
 func TestFieldsExpireOnTime(t *testing.T) {
-	const fields, step = 18, 230 * time.Millisecond
-	throughFaults(t, "{hash}", func(s *scenario) {
+	const fields, expiryInterval = 18, 230 * time.Millisecond
+	forEachFault(t, "{hash}", func(s *scenario) {
 		s.scheduleFault(time.Second + 20*s.delay)
 		writer, expiries, existsCommand := s.dial(s.leader), make([]time.Time, fields), []any{"EXISTS"}
-		s.must(writer, "HSET", s.key, "stays", 1)
+		s.mustDo(writer, "HSET", s.key, "stays", 1)
 		for f := range expiries {
-			expiries[f] = s.faultAt.Add(time.Duration(f-2) * step).Truncate(time.Millisecond)
+			expiries[f] = s.faultAt.Add(time.Duration(f-2) * expiryInterval).Truncate(time.Millisecond)
 			existsCommand = append(existsCommand, fmt.Sprint(s.key, f))
 			for _, hash := range []any{s.key, existsCommand[1+f]} {
 				writer.send("HSETEX", hash, "PXAT", expiries[f].UnixMilli(), "FIELDS", 1, f, 1) // receive reports any error
@@ -55,26 +55,26 @@ func TestFieldsExpireOnTime(t *testing.T) {
 			}
 		}
 
-		read := func(c *conn) {
+		checkFields := func(c *conn) {
 			began := time.Now()
 			reply, err := c.do("HKEYS", s.key)
-			if !s.served(c, err) {
+			if !s.checkServed(c, err) {
 				return
 			}
-			has := func(field any) bool { return slices.Contains(reply.([]any), any(fmt.Sprint(field))) }
-			if !has("stays") {
-				s.t.Errorf("%v lacks the field without an expiry, %s", c, s.when(began))
+			hasField := func(field any) bool { return slices.Contains(reply.([]any), any(fmt.Sprint(field))) }
+			if !hasField("stays") {
+				s.t.Errorf("%v lacks the field without an expiry, %s", c, s.formatFaultOffset(began))
 			}
 			for f, expiry := range expiries {
-				if has(f) && began.After(expiry) {
-					s.t.Errorf("%v shows field %d %v after its time, %s", c, f, began.Sub(expiry), s.when(began))
+				if hasField(f) && began.After(expiry) {
+					s.t.Errorf("%v still returns field %d %v after its expiry, %s", c, f, began.Sub(expiry), s.formatFaultOffset(began))
 				}
-				if !has(f) && time.Now().Before(expiry) {
-					s.t.Errorf("%v lacks field %d %v before its time, %s", c, f, time.Until(expiry), s.when(began))
+				if !hasField(f) && time.Now().Before(expiry) {
+					s.t.Errorf("%v lacks field %d %v before its expiry, %s", c, f, time.Until(expiry), s.formatFaultOffset(began))
 				}
 			}
 		}
-		count := func(c *conn) {
+		checkHashCount := func(c *conn) {
 			began := time.Now()
 			reply, err := c.do(existsCommand...)
 			wantMin, wantMax := 0, 0
@@ -82,36 +82,36 @@ func TestFieldsExpireOnTime(t *testing.T) {
 				if expiry.After(time.Now()) {
 					wantMin++
 				}
-				if s.sweptBy(expiry).After(began) {
+				if s.sweepDeadline(expiry).After(began) {
 					wantMax++
 				}
 			}
-			if s.served(c, err) && (reply.(int) < wantMin || reply.(int) > wantMax) {
-				s.t.Errorf("%v has %d of the hashes with one field, %s; want %d to %d", c, reply, s.when(began), wantMin, wantMax)
+			if s.checkServed(c, err) && (reply.(int) < wantMin || reply.(int) > wantMax) {
+				s.t.Errorf("%v has %d of the hashes with one field, %s; want %d to %d", c, reply, s.formatFaultOffset(began), wantMin, wantMax)
 			}
 		}
 		for i := range nodes {
 			// Read at each node just before and just after each expiry.
-			early, late := s.dial(i), s.dial(i)
-			for c, offset := range map[*conn]time.Duration{early: -7*time.Millisecond - 4*s.delay, late: time.Microsecond} {
+			earlyConn, lateConn := s.dial(i), s.dial(i)
+			for c, offset := range map[*conn]time.Duration{earlyConn: -7*time.Millisecond - 4*s.delay, lateConn: time.Microsecond} {
 				s.clients.Go(func() {
 					for _, expiry := range expiries {
-						if at := expiry.Add(offset); time.Now().Before(at) {
-							sleepUntil(at)
-							read(c)
+						if readAt := expiry.Add(offset); time.Now().Before(readAt) {
+							sleepUntil(readAt)
+							checkFields(c)
 						}
 					}
 				})
 			}
 		}
-		counter := s.dial(s.survivors()[0])
-		s.every(pace, func() { count(counter) })
+		countConn := s.dial(s.survivors()[0])
+		s.every(callInterval, func() { checkHashCount(countConn) })
 		s.runFault()
-		sleepUntil(s.sweptBy(expiries[fields-1]))
+		sleepUntil(s.sweepDeadline(expiries[fields-1]))
 		s.finish()
 		for i := range nodes {
 			c := s.dial(i)
-			if fieldCount, hashCount := s.must(c, "HLEN", s.key), s.must(c, existsCommand...); fieldCount != 1 || hashCount != 0 {
+			if fieldCount, hashCount := s.mustDo(c, "HLEN", s.key), s.mustDo(c, existsCommand...); fieldCount != 1 || hashCount != 0 {
 				s.t.Errorf("at the end %v has %v fields and %v hashes with one field, want 1 and 0", c, fieldCount, hashCount)
 			}
 		}

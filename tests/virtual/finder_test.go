@@ -13,12 +13,13 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// switchMax is "+switch-master after half a second" in docs/redis.md, If a node fails. It adds the 50 ms between a
-// node's checks of its peers, and the latency of the message.
+// switchMax is how soon Sentinel clients must learn of a new master: "+switch-master after half a second" in
+// docs/redis.md, If a node fails. It adds the 50 ms between a node's checks of its peers, and the latency of the
+// message.
 const switchMax = 550*time.Millisecond + 2*memnet.Latency
 
-// TestAClusterClientGoesOn checks that the cluster client of go-redis continues when one of its nodes is killed. The
-// docs promise "within seconds" for finder clients. The test uses the general limit for a failover.
+// TestAClusterClientGoesOn checks that the cluster client of go-redis continues when one of its nodes is killed.
+// The docs promise "within seconds" for clients of the finder port. The test uses the general limit for a failover.
 //
 // The client dials only once for each attempt. By default it dials five times with pauses of 100 ms,
 // whatever the cluster does, and then needs 1.6 to 2.5 s.
@@ -31,7 +32,7 @@ func TestAClusterClientGoesOn(t *testing.T) {
 		s.writeAll(set)
 		s.scheduleFault(0)
 		s.beginFault()
-		s.writeAll(set).atMost(s.t, failoverMax)
+		s.writeAll(set).checkAtMost(s.t, failoverMax)
 	})
 }
 
@@ -46,9 +47,9 @@ func TestASentinelClientGoesOn(t *testing.T) {
 		t.Run(f.name, func(t *testing.T) {
 			runScenario(t, f, "", func(s *scenario) {
 				s.waitAdvertised()
-				s.victim = s.masterAt(0)
-				listener := s.sentinel(s.survivors()[0])
-				s.must(listener, "SUBSCRIBE +switch-master")
+				s.victim = s.masterReportedBy(0)
+				listener := s.finderConn(s.survivors()[0])
+				s.mustDo(listener, "SUBSCRIBE +switch-master")
 				s.scheduleFault(0)
 				s.beginFault()
 				message, err := listener.receive(recoveryMax)
@@ -57,16 +58,16 @@ func TestASentinelClientGoesOn(t *testing.T) {
 				}
 				var switchTime maxDuration
 				switchTime.record(time.Since(s.faultAt), "until +switch-master")
-				switchTime.atMost(s.t, switchMax)
+				switchTime.checkAtMost(s.t, switchMax)
 
 				text := message.([]any)[2].(string) // name, old host and port, new host and port
 				words := strings.Fields(text)
-				master := s.nodeAt(words[3], words[4])
-				if s.nodeAt(words[1], words[2]) != s.victim || master == s.victim || master != s.masterAt(listener.node) {
-					s.t.Fatalf("%s is gone, and %v sends %q", s.RESP(s.victim), listener, text)
+				master := s.nodeWithAddr(words[3], words[4])
+				if s.nodeWithAddr(words[1], words[2]) != s.victim || master == s.victim || master != s.masterReportedBy(listener.node) {
+					s.t.Fatalf("the master %s is gone, and %v sends %q, want a switch from it to a surviving node", s.RESP(s.victim), listener, text)
 				}
 				c := connTo(s.Cluster, master)
-				s.writeAll(func(key string) error { _, err := c.do("SET", key, 1); return err }).atMost(s.t, failoverMax)
+				s.writeAll(func(key string) error { _, err := c.do("SET", key, 1); return err }).checkAtMost(s.t, failoverMax)
 			})
 		})
 	}
@@ -87,25 +88,25 @@ func (s *scenario) writeAll(set func(key string) error) *maxDuration {
 	return &maxDuration{longest: time.Since(s.faultAt), description: "until all keys were written again"}
 }
 
-// sentinel returns a connection to a node's finder port, which serves Sentinel and cluster clients.
-func (s *scenario) sentinel(node int) *conn {
-	return &conn{cluster: s.Cluster, node: node, finder: true}
+// finderConn returns a connection to a node's finder port, which serves Sentinel and cluster clients.
+func (s *scenario) finderConn(node int) *conn {
+	return &conn{cluster: s.Cluster, node: node, usesFinderPort: true}
 }
 
 // waitAdvertised waits until every node advertises all nodes to clients.
 func (s *scenario) waitAdvertised() {
 	for i := range nodes {
-		c := s.sentinel(i)
-		wait.For(s.t, "all nodes take clients", func() bool { return len(s.must(c, "CLUSTER SHARDS").([]any)) == nodes })
+		c := s.finderConn(i)
+		wait.For(s.t, "all nodes take clients", func() bool { return len(s.mustDo(c, "CLUSTER SHARDS").([]any)) == nodes })
 	}
 }
 
-// masterAt returns the master that node reports to Sentinel clients.
-func (s *scenario) masterAt(node int) int {
-	addr := s.must(s.sentinel(node), "SENTINEL get-master-addr-by-name mymaster").([]any)
-	return s.nodeAt(addr[0], addr[1])
+// masterReportedBy returns the master that node reports to Sentinel clients.
+func (s *scenario) masterReportedBy(node int) int {
+	addr := s.mustDo(s.finderConn(node), "SENTINEL get-master-addr-by-name mymaster").([]any)
+	return s.nodeWithAddr(addr[0], addr[1])
 }
 
-func (s *scenario) nodeAt(host, port any) int {
+func (s *scenario) nodeWithAddr(host, port any) int {
 	return slices.IndexFunc([]int{0, 1, 2}, func(i int) bool { return s.RESP(i) == fmt.Sprint(host, ":", port) })
 }

@@ -30,7 +30,7 @@ func forwardedClient(t *testing.T, dial nodetest.Dialer, o client.Options) *clie
 	o.Servers = []string{nodetest.Forwarded}
 	o.Dialer = &client.GRPCDialer{Credentials: o.Credentials, Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
 	kv, err := client.New(o)
-	noError(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { kv.Close() })
 	return kv
 }
@@ -41,49 +41,51 @@ func useEveryFeature(t *testing.T, kv *client.Client) {
 	const keys = 12
 	ctx := t.Context()
 	w, err := kv.WatchPrefix(ctx, "key")
-	noError(t, err)
+	mustSucceed(t, err)
 	defer w.Close()
 	txn := kv.Txn()
 	for i := range keys {
 		txn.Then(client.PutOp(fmt.Sprint("key", i), make([]byte, 70_000)))
 	}
 	_, err = txn.Commit(ctx)
-	noError(t, err)
-	found := 0
+	mustSucceed(t, err)
+	keyCount := 0
 	for item, err := range kv.Scan(ctx, client.Prefix("key")) {
-		noError(t, err)
+		mustSucceed(t, err)
 		_, err = w.Next(ctx)
-		noError(t, err)
+		mustSucceed(t, err)
 		_, err = kv.Get(ctx, item.Key, client.Follower())
-		noError(t, err)
-		found++
+		mustSucceed(t, err)
+		keyCount++
 	}
-	if found != keys {
-		t.Errorf("the scan has found %d of %d keys", found, keys)
+	if keyCount != keys {
+		t.Errorf("the scan has found %d of %d keys", keyCount, keys)
 	}
 	lock, err := kv.Lock(ctx, "job")
-	noError(t, err)
-	noError(t, lock.Unlock(ctx))
+	mustSucceed(t, err)
+	mustSucceed(t, lock.Unlock(ctx))
 	s, err := kv.Subscribe(ctx, "news")
-	noError(t, err)
+	mustSucceed(t, err)
 	defer s.Close()
 	_, err = kv.Publish(ctx, "news", []byte("hello"))
-	noError(t, err)
+	mustSucceed(t, err)
 	_, err = s.Next(ctx)
-	noError(t, err)
+	mustSucceed(t, err)
 }
 
 func TestOneForwardedPortIsEnough(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(3, threeGroups)
-		other := nodetest.Another(t)
-		other.Found(1, cluster.Shape{Shards: 4, Groups: 1})
+		otherCluster := nodetest.Another(t)
+		otherCluster.Found(1, cluster.Shape{Shards: 4, Groups: 1})
 		for name, dialAdvertised := range map[string]nodetest.Dialer{
-			"nothing":         nodetest.Refusing,
-			"silence":         nodetest.Silent,
-			"another cluster": func(ctx context.Context, _ string) (net.Conn, error) { return other.Direct(ctx, other.GRPC(0)) },
-			"the same node":   func(ctx context.Context, _ string) (net.Conn, error) { return c.Direct(ctx, c.GRPC(0)) },
+			"nothing": nodetest.Refusing,
+			"silence": nodetest.Silent,
+			"another cluster": func(ctx context.Context, _ string) (net.Conn, error) {
+				return otherCluster.Direct(ctx, otherCluster.GRPC(0))
+			},
+			"the same node": func(ctx context.Context, _ string) (net.Conn, error) { return c.Direct(ctx, c.GRPC(0)) },
 		} {
 			t.Log("the advertised addresses lead to", name)
 			kv := forwardedClient(t, c.Forward(0, dialAdvertised), client.Options{})
@@ -141,7 +143,7 @@ func TestAClientThatReachesAllNodesOpensNoTunnel(t *testing.T) {
 		c.Kill(leader)
 		_, err := kv.Get(t.Context(), "key0")
 		if n := tunnels.Load(); n > 0 || err != nil {
-			t.Errorf("the client has asked for %d tunnels: %v", n, err)
+			t.Errorf("the client has asked for %d tunnels, and Get returned %v; want no tunnel and no error", n, err)
 		}
 	})
 }

@@ -10,14 +10,14 @@ import (
 // requests (frames). Meanwhile transactions lock the keys, so that the groups refuse individual commands. Each command
 // must take effect exactly once, and after the commands before it.
 func TestPipelinesKeepTheirOrder(t *testing.T) {
-	throughFaults(t, "pipelined", func(s *scenario) {
+	forEachFault(t, "pipelined", func(s *scenario) {
 		s.scheduleFault(time.Second)
 		for i := range 2 * nodes {
 			p := &pipeliner{scenario: s, conn: s.dial(i % nodes)}
 			p.keys = []string{fmt.Sprintf("{%s}%d", s.key, i), fmt.Sprint("a", i), fmt.Sprint("b", i)}
-			s.every(4*pace, p.sendPipeline)
+			s.every(4*callInterval, p.sendPipeline)
 			locker := s.dial((i + 1) % nodes)
-			s.every(12*pace, func() { p.lock(locker) })
+			s.every(12*callInterval, func() { p.lockKeys(locker) })
 		}
 		s.runFault()
 		s.finish()
@@ -29,9 +29,9 @@ type pipeliner struct {
 	*scenario
 	conn *conn
 	keys []string
-	// n is the value of every counter and the length of every list.
-	n int
-	// failed is true once a command has failed, which leaves n unknown.
+	// counterValue is the value of every counter and the length of every list.
+	counterValue int
+	// failed is true once a command has failed, which leaves counterValue unknown.
 	failed bool
 }
 
@@ -41,7 +41,7 @@ func (p *pipeliner) sendPipeline() {
 	}
 	var want []any
 	for _, key := range p.keys {
-		for n := p.n + 1; n <= p.n+2; n++ {
+		for n := p.counterValue + 1; n <= p.counterValue+2; n++ {
 			p.conn.send("INCR", key) // receive reports any error
 			p.conn.send("RPUSH", key+"-list", "x")
 			p.conn.send("GET", key)
@@ -49,25 +49,25 @@ func (p *pipeliner) sendPipeline() {
 			want = append(want, n, n, fmt.Sprint(n), n)
 		}
 	}
-	p.n += 2
+	p.counterValue += 2
 	for i, wantReply := range want {
-		p.failed = p.conn.nc == nil
+		p.failed = p.conn.netConn == nil
 		if p.failed {
 			return
 		}
 		got, err := p.conn.receive(readTimeout)
-		p.failed = !p.served(p.conn, err)
+		p.failed = !p.checkServed(p.conn, err)
 		if p.failed {
 			return
 		}
 		if got != wantReply {
-			p.t.Errorf("command %d of a pipeline at %v got %v, want %v, %s", i, p.conn, got, wantReply, p.when(time.Now()))
+			p.t.Errorf("command %d of a pipeline at %v got %v, want %v, %s", i, p.conn, got, wantReply, p.formatFaultOffset(time.Now()))
 		}
 	}
 }
 
-// lock runs a transaction that locks the keys without changing them.
-func (p *pipeliner) lock(c *conn) {
+// lockKeys runs a transaction that locks the keys without changing them.
+func (p *pipeliner) lockKeys(c *conn) {
 	c.do("MULTI")
 	for _, key := range p.keys {
 		c.do("PERSIST", key)

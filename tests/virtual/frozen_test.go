@@ -33,12 +33,12 @@ func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
 		c.Net.Delay(c.Nodes[leader].Host, c.Nodes[follower].Host, 100*time.Millisecond)
 		_, err := flotillav1.NewBackupClient(c.Conn(leader)).Close(t.Context(),
 			&flotillav1.CloseRequest{ClusterId: id, Group: group, Backup: "freeze", Reason: flotillav1.Closure_FREEZE})
-		succeeds(t, err)
+		mustSucceed(t, err)
 		get := &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: []byte("key")}}}
 		r, err := flotillav1.NewKVClient(c.Conn(follower)).Do(t.Context(),
 			&flotillav1.Request{Group: group, Follower: true, Ops: []*flotillav1.Op{get}})
 		if !strings.Contains(r.GetMessage(), "frozen") {
-			t.Errorf("the follower has answered %v, %v", r, err)
+			t.Errorf("the follower responded with %v (error %v), want a message that says \"frozen\"", r, err)
 		}
 	})
 }
@@ -55,9 +55,9 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 		checkProbes := func(wantServing int) {
 			t.Helper()
 			for i := range c.Nodes {
-				ready, _ := c.Get(i, "/readyz")
-				if got, body := c.Get(i, "/servingz"); got != wantServing || ready != http.StatusOK {
-					t.Errorf("node %d: /readyz answers %d, and /servingz %d: %s", i, ready, got, body)
+				readyStatus, _ := c.Get(i, "/readyz")
+				if got, body := c.Get(i, "/servingz"); got != wantServing || readyStatus != http.StatusOK {
+					t.Errorf("node %d: /readyz answers %d, and /servingz %d (%s); want 200 and %d", i, readyStatus, got, body, wantServing)
 				}
 			}
 		}
@@ -68,18 +68,18 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 			for _, args := range [][]any{{"SUBSCRIBE", "news"}, {"PSUBSCRIBE", "*"}, {"BLPOP", "jobs", 0}, {"XREAD", "BLOCK", 0, "STREAMS", "s", "$"}} {
 				client := connTo(c, i)
 				defer client.close()
-				succeeds(t, client.send(args...))
+				mustSucceed(t, client.send(args...))
 				waitingClients = append(waitingClients, client)
 			}
 			messages, err := flotillav1.NewChannelsClient(c.Conn(i)).Subscribe(ctx, &flotillav1.SubscribeRequest{Channels: [][]byte{[]byte("news")}})
-			succeeds(t, err)
+			mustSucceed(t, err)
 			events, err := pb.NewWatchClient(c.ConnAs(c.Etcd(i), nil)).Watch(ctx)
-			succeeds(t, err)
-			streamEnds = append(streamEnds, func() error { return endOf(messages.Recv) }, func() error { return endOf(events.Recv) })
+			mustSucceed(t, err)
+			streamEnds = append(streamEnds, func() error { return streamError(messages.Recv) }, func() error { return streamError(events.Recv) })
 		}
 		time.Sleep(time.Second)
 
-		succeeds(t, backup.Freeze(ctx, backupNodes{c}))
+		mustSucceed(t, backup.Freeze(ctx, backupNodes{c}))
 		checkProbes(http.StatusServiceUnavailable)
 		for n, client := range waitingClients {
 			var err error
@@ -102,18 +102,18 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 			failsWith(t, end(), "frozen")
 		}
 
-		succeeds(t, backup.Thaw(ctx, backupNodes{c}, backup.ThawOptions{}))
+		mustSucceed(t, backup.Thaw(ctx, backupNodes{c}, backup.ThawOptions{}))
 		checkProbes(http.StatusOK)
 		time.Sleep(3 * time.Second)
 		for i := range c.Nodes {
 			_, err := connTo(c, i).do("SUBSCRIBE", "news")
-			succeeds(t, err)
+			mustSucceed(t, err)
 		}
 	})
 }
 
-// endOf returns the error with which a stream ends.
-func endOf[T any](receive func() (T, error)) (err error) {
+// streamError returns the error with which a stream ends.
+func streamError[T any](receive func() (T, error)) (err error) {
 	for err == nil {
 		_, err = receive()
 	}

@@ -33,7 +33,7 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 		wait.For(t, "three voters are in three zones", func() bool { return warning() == "" })
 		c.Settle()
 		if members := c.Map().Groups[0].Members; len(members) != 3 {
-			t.Errorf("three of five voters would be in one zone, but the config group has the members %v", members)
+			t.Errorf("the config group has the members %v, want three, because three of five would be in one zone", members)
 		}
 		c.Start(add("b"))
 		wait.For(t, "five voters", func() bool { return len(c.Map().Groups[0].Members) == 5 && warning() == "" })
@@ -50,7 +50,7 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 		}
 		c.Map() // fails unless the config group still has a majority
 		if _, err := c.Client(3).Put(t.Context(), "key", nil); err != nil {
-			t.Errorf("without zone a: %v", err)
+			t.Errorf("a write after the loss of zone a has failed: %v", err)
 		}
 	})
 }

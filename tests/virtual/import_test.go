@@ -25,12 +25,13 @@ import (
 
 // importFixture is a cluster, and a fake Redis master with some counters to import.
 type importFixture struct {
-	t      *testing.T
-	c      *nodetest.Cluster
-	kv     *client.Client
-	master *redisMaster
-	temp   string
+	t       *testing.T
+	c       *nodetest.Cluster
+	kv      *client.Client
+	master  *redisMaster
+	tempDir string
 
+	// acceptLoss makes the import commands run with --accept-loss.
 	acceptLoss bool
 	// onNote, if not nil, receives the messages that import commands print.
 	onNote func(string)
@@ -40,8 +41,8 @@ func testImport(t *testing.T, nodes int, test func(*importFixture)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
-		s := &importFixture{t: t, c: c, kv: c.Client(), master: newRedisMaster(), temp: t.TempDir()}
-		defer s.master.cut(true)
+		s := &importFixture{t: t, c: c, kv: c.Client(), master: newRedisMaster(), tempDir: t.TempDir()}
+		defer s.master.disconnect(true)
 		for i := range 20 {
 			s.master.increment(fmt.Sprint("counter", i))
 		}
@@ -49,19 +50,20 @@ func testImport(t *testing.T, nodes int, test func(*importFixture)) {
 	})
 }
 
-// writer returns a client that may write during an import.
-func (s *importFixture) writer() (*client.Client, error) {
+// newWriter returns a client that may write during an import.
+func (s *importFixture) newWriter() (*client.Client, error) {
 	return client.New(client.Options{Servers: s.c.Servers(), Rand: backup.ImportRand(importer.Name),
 		Dialer: &client.GRPCDialer{Options: []grpc.DialOption{s.c.DialOption()}}})
 }
 
-// command calls the function do with a new importer and its own client, as flotilla import would.
-func (s *importFixture) command(do func(*importer.Import) error) error {
-	return s.commandThrough(backupNodes{s.c}, do)
+// runCommand calls the function action with a new importer that has its own client, as "flotilla import" would.
+func (s *importFixture) runCommand(action func(*importer.Import) error) error {
+	return s.runCommandThrough(backupNodes{s.c}, action)
 }
 
-func (s *importFixture) commandThrough(nodes backup.Cluster, do func(*importer.Import) error) error {
-	writer, err := s.writer()
+// runCommandThrough is like runCommand, but reaches the cluster through nodes, which may intercept requests.
+func (s *importFixture) runCommandThrough(nodes backup.Cluster, action func(*importer.Import) error) error {
+	writer, err := s.newWriter()
 	if err != nil {
 		return err
 	}
@@ -70,7 +72,7 @@ func (s *importFixture) commandThrough(nodes backup.Cluster, do func(*importer.I
 	if s.onNote != nil {
 		note = s.onNote
 	}
-	return do(importer.New(importer.Options{Nodes: nodes, Client: writer, Temp: s.temp, Note: note, AcceptLoss: s.acceptLoss}))
+	return action(importer.New(importer.Options{Nodes: nodes, Client: writer, Temp: s.tempDir, Note: note, AcceptLoss: s.acceptLoss}))
 }
 
 // liveImport is an import that runs in the background.
@@ -90,7 +92,7 @@ func (s *importFixture) startThrough(nodes backup.Cluster) *liveImport {
 	l.kill = func() { cancel(); <-l.ended }
 	go func() {
 		defer close(l.ended)
-		l.err = s.commandThrough(nodes, func(im *importer.Import) error {
+		l.err = s.runCommandThrough(nodes, func(im *importer.Import) error {
 			created <- im
 			return im.Live(ctx, s.master.server())
 		})
@@ -111,7 +113,7 @@ func (l *liveImport) waitCaughtUp() *liveImport {
 		default:
 		}
 		if s := l.Status(); s.Stage != importer.Following || s.Lag >= time.Since(began) {
-			return fmt.Errorf("%+v", s)
+			return fmt.Errorf("the import has not caught up: %+v", s)
 		}
 		return nil
 	})
@@ -133,7 +135,7 @@ func (l *liveImport) wantEnd(texts ...string) {
 func failsWith(t *testing.T, err error, texts ...string) {
 	t.Helper()
 	if len(texts) == 0 {
-		succeeds(t, err)
+		mustSucceed(t, err)
 	}
 	for _, text := range texts {
 		if err == nil || !strings.Contains(err.Error(), text) {
@@ -144,11 +146,11 @@ func failsWith(t *testing.T, err error, texts ...string) {
 
 // finish runs flotilla import finish, with --source-stopped if sourceStopped is true.
 func (s *importFixture) finish(sourceStopped bool) error {
-	return s.command(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), sourceStopped) })
+	return s.runCommand(func(im *importer.Import) error { return im.Finish(s.t.Context(), s.master.server(), sourceStopped) })
 }
 
-// load increments counters at the master until stop is called.
-func (s *importFixture) load() (stop func()) {
+// startLoad increments counters at the master until the function stop is called.
+func (s *importFixture) startLoad() (stop func()) {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() {
@@ -169,16 +171,16 @@ func (s *importFixture) wantKeys(counters map[string]int) {
 		}
 	})
 	_, err := s.kv.Put(s.t.Context(), "open", []byte("yes"))
-	succeeds(s.t, err)
+	mustSucceed(s.t, err)
 	for item, err := range s.kv.Scan(s.t.Context()) {
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		got[item.Key] = string(item.Value)
 	}
 	if !maps.Equal(got, want) {
 		s.t.Fatalf("the cluster has %v, want %v", got, want)
 	}
 	_, err = s.kv.Delete(s.t.Context(), "open")
-	succeeds(s.t, err)
+	mustSucceed(s.t, err)
 }
 
 // TestAnImportAppliesEachWriteOnce checks that each write is applied exactly once while importers, links and nodes
@@ -186,7 +188,7 @@ func (s *importFixture) wantKeys(counters map[string]int) {
 func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 	testImport(t, 3, func(s *importFixture) {
 		s.c.Delay(2 * time.Millisecond)
-		stop, live := s.load(), s.start().waitCaughtUp()
+		stop, live := s.startLoad(), s.start().waitCaughtUp()
 		defer stop()
 		for round := range 8 {
 			time.Sleep(rand.N(200 * time.Millisecond))
@@ -195,7 +197,7 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 				live.kill()
 				live = s.start()
 			case 1:
-				s.master.cut(false)
+				s.master.disconnect(false)
 			case 2:
 				victim := s.c.LeaderOf("flotilla:import")
 				s.c.Kill(victim)
@@ -209,14 +211,14 @@ func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 		}
 		s.c.Settle()
 		began := time.Now()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		if took := time.Since(began); took > time.Second {
-			s.t.Errorf("finish took %v", took)
+			s.t.Errorf("finish took %v, want at most a second", took)
 		}
 		live.wantEnd()
 		s.wantKeys(s.master.counters)
-		if s.master.copies != 1 {
-			s.t.Errorf("the source has made %d copies", s.master.copies)
+		if s.master.fullCopies != 1 {
+			s.t.Errorf("the source has made %d full copies, want 1", s.master.fullCopies)
 		}
 	})
 }
@@ -235,7 +237,7 @@ func TestAnImportKeepsRenewedKeys(t *testing.T) {
 		}
 		failsWith(s.t, s.finish(false), "more than 1s behind", "Nothing was changed")
 		s.start().waitCaughtUp()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.master.counters["session"] = 1
 		s.wantKeys(s.master.counters)
 	})
@@ -250,9 +252,9 @@ func TestAnImportStopsBeforeACommandThatFails(t *testing.T) {
 		live.wantEnd(`"LPUSH" on "a"`, "WRONGTYPE", "flotilla backup abandon import")
 		s.start().wantEnd(`"LPUSH" on "a"`)
 		if item, err := s.kv.Get(s.t.Context(), "a"); string(item.Value) != "3" {
-			s.t.Errorf("a is %q, %v", item.Value, err)
+			s.t.Errorf("the key a is %q (error %v), want 3", item.Value, err)
 		}
-		succeeds(s.t, s.abandon())
+		mustSucceed(s.t, s.abandon())
 		s.wantKeys(nil)
 		failsWith(s.t, s.finish(false), "no import is under way")
 	})
@@ -268,7 +270,7 @@ func TestAnImportSaysThatItHasMore(t *testing.T) {
 		live.wantEnd("WRONGTYPE")
 		item, err := s.kv.Get(s.t.Context(), backup.ImportKey)
 		if !bytes.Contains(item.Value, []byte(`"more":true`)) {
-			s.t.Errorf("the position is %s, %v", item.Value, err)
+			s.t.Errorf("the position is %s (error %v), want the flag \"more\"", item.Value, err)
 		}
 	})
 }
@@ -293,18 +295,18 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 			return time.Since(began)
 		}
 		apply(func(i int) string {
-			var add strings.Builder
+			var zaddArgs strings.Builder
 			for n := range members {
-				fmt.Fprint(&add, " ", n, " ", longName, n)
+				fmt.Fprint(&zaddArgs, " ", n, " ", longName, n)
 			}
-			return fmt.Sprint("ZADD z", i, add.String())
+			return fmt.Sprint("ZADD z", i, zaddArgs.String())
 		})
 		s.c.Delay(delay)
 		setTime := apply(func(i int) string { return fmt.Sprint("SET {z", i, "} v") })
 		zincrbyTime := apply(func(i int) string { return fmt.Sprint("ZINCRBY z", i, " 500 ", longName, 7) })
-		s.t.Log(setTime, zincrbyTime)
+		s.t.Logf("SET took %v, and ZINCRBY %v", setTime, zincrbyTime)
 		if zincrbyTime > 16*delay { // a transaction takes 12 delays, or 20 if it fetches pages
-			s.t.Errorf("ZINCRBY takes %v, and SET %v", zincrbyTime, setTime)
+			s.t.Errorf("ZINCRBY takes %v, and SET %v; want at most %v", zincrbyTime, setTime, 16*delay)
 		}
 		s.c.Delay(0)
 	})
@@ -338,7 +340,7 @@ func TestAFileIsImported(t *testing.T) {
 		failsWith(s.t, s.importFiles(nil), "not an RDB file")
 		s.wantKeys(nil)
 		expired := "REDIS0010\xfc\x01\x00\x00\x00\x00\x00\x00\x00\x00\x03old\x011"
-		succeeds(s.t, s.importFiles(append([]byte(expired), file[9:]...)))
+		mustSucceed(s.t, s.importFiles(append([]byte(expired), file[9:]...)))
 		s.wantKeys(s.master.counters)
 		failsWith(s.t, s.importFiles(file), "has keys")
 		s.wantKeys(s.master.counters)
@@ -349,12 +351,12 @@ func TestAFileIsImported(t *testing.T) {
 // from a source that has lost its data.
 func TestAnImportCopiesAgain(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		overrun := func() {
-			s.master.cut(true)
+		overrunBacklog := func() {
+			s.master.disconnect(true)
 			s.master.increment("total")
 			s.master.withLock(func() {
 				s.master.backlogStart = len(s.master.stream)
-				s.master.down = false
+				s.master.isDown = false
 			})
 		}
 		live := s.start().waitCaughtUp()
@@ -366,25 +368,25 @@ func TestAnImportCopiesAgain(t *testing.T) {
 		}
 		s.master.failOver(len(s.master.stream) - sharedBytes) // The new master lacks no write.
 		live.waitCaughtUp()
-		overrun()
+		overrunBacklog()
 		live.waitCaughtUp()
-		if s.master.copies != 3 {
-			s.t.Errorf("the source has made %d copies", s.master.copies)
+		if s.master.fullCopies != 3 {
+			s.t.Errorf("the source has made %d full copies, want 3", s.master.fullCopies)
 		}
-		overrun()
+		overrunBacklog()
 		live.wantEnd("repl-backlog-size 256mb", "run the command again")
 		live = s.start().waitCaughtUp()
 		s.master.withLock(func() {
-			s.master.id, s.master.oldID = strings.Repeat("z", 40), ""
+			s.master.replicationID, s.master.oldReplicationID = strings.Repeat("z", 40), ""
 			s.master.hangUp()
 		})
 		live.wantEnd("has not got the history")
 		failsWith(s.t, s.finish(false), "has not got the history")
 		failsWith(s.t, s.finish(true), "it has keys", "--accept-loss")
-		s.accepting().finishWithLoss(true)
+		s.acceptingLoss().finishWithLoss(true)
 		s.wantKeys(s.master.counters)
 		if s.master.minReplicas != "0" {
-			s.t.Error("the source was changed")
+			s.t.Error("finish has changed the settings of the source")
 		}
 	})
 }
@@ -394,7 +396,7 @@ func TestAnImportCopiesAgain(t *testing.T) {
 func TestOneOfTwoImportersEnds(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.c.Delay(time.Millisecond)
-		defer s.load()()
+		defer s.startLoad()()
 		first := s.start()
 		time.Sleep(rand.N(100 * time.Millisecond))
 		second := s.start()
@@ -411,7 +413,7 @@ func TestOneOfTwoImportersEnds(t *testing.T) {
 			third = second
 		}
 		third.waitCaughtUp()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -426,7 +428,7 @@ func TestAFailedFinishLetsTheSourceWrite(t *testing.T) {
 		})
 		failsWith(s.t, s.finish(false), "more than 10s behind", "has its earlier settings")
 		if _, err := s.kv.Put(s.t.Context(), "k", nil); err == nil || s.master.minReplicas != "0" {
-			s.t.Errorf("the cluster takes writes (%v), or the source does not (%s)", err, s.master.minReplicas)
+			s.t.Errorf("a write to the cluster returned %v, and the source has min-replicas-to-write %s; want an error and 0", err, s.master.minReplicas)
 		}
 		live.kill()
 	})
@@ -438,16 +440,16 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		ctx := s.t.Context()
 		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1)
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		older.Outrank(0)
-		succeeds(s.t, older.Clear(ctx))
+		mustSucceed(s.t, older.Clear(ctx))
 		s.start().waitCaughtUp()
-		// Try several times, because each attempt of the older importer carries a higher fencing token (its round) than
-		// the one before.
+		// Try several times, because each attempt of the older importer carries a higher fencing token than the one
+		// before.
 		for range 4 {
 			failsWith(s.t, older.Clear(ctx), "another process has taken over")
 		}
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -496,29 +498,29 @@ func TestAnImportAfterHalfAnAbandonHasAllKeys(t *testing.T) {
 			s.start().waitCaughtUp().kill()
 			for key := range s.master.counters {
 				_, err := s.kv.Get(s.t.Context(), key)
-				succeeds(s.t, err)
+				mustSucceed(s.t, err)
 			}
 		}
 		s.start().waitCaughtUp()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.wantKeys(s.master.counters)
 		_, err := s.kv.Put(s.t.Context(), backup.ImportKey, []byte("{}"))
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		s.start().wantEnd("an earlier import has left")
 	})
 }
 
 func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		defer s.load()()
+		defer s.startLoad()()
 		live := s.start().waitCaughtUp()
-		slow := hookedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
-		slow.beforeOpen = func() {
+		slowNodes := hookedNodes{backupNodes: backupNodes{s.c}, afterClear: func() { time.Sleep(200 * time.Millisecond) }}
+		slowNodes.beforeOpen = func() {
 			for item, err := range s.kv.Scan(s.t.Context()) {
-				s.t.Errorf("a group opens, and the cluster has %q (%v)", item.Key, err)
+				s.t.Errorf("a group is opened while the cluster still has the key %q (error %v)", item.Key, err)
 			}
 		}
-		succeeds(s.t, backup.Abandon(s.t.Context(), importer.Name, slow))
+		mustSucceed(s.t, backup.Abandon(s.t.Context(), importer.Name, slowNodes))
 		<-live.ended
 		s.wantKeys(nil)
 	})
@@ -529,17 +531,17 @@ func TestAnAbandonedImportLeavesNoKeys(t *testing.T) {
 func TestFinishWaitsForASlowImporter(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.cut(true)
-		writer, err := s.writer()
-		succeeds(s.t, err)
+		s.master.disconnect(true)
+		writer, err := s.newWriter()
+		mustSucceed(s.t, err)
 		defer writer.Close()
 		for _, commitTime := range []time.Duration{11 * time.Second, 23 * time.Second} {
-			finished := make(chan error, 1)
-			go func() { finished <- s.finish(true) }()
+			finishErr := make(chan error, 1)
+			go func() { finishErr <- s.finish(true) }()
 			time.Sleep(commitTime)
 			_, err := writer.Put(s.t.Context(), backup.ImportKey, []byte(`{"id":"a","masters":1,"more":true}`))
-			succeeds(s.t, err)
-			failsWith(s.t, <-finished, "still applies commands")
+			mustSucceed(s.t, err)
+			failsWith(s.t, <-finishErr, "still applies commands")
 		}
 	})
 }
@@ -551,11 +553,11 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 		live := s.start().waitCaughtUp()
 		s.master.send("SET late 1")
 		live.waitCaughtUp()
-		s.master.withLock(func() { s.master.uptime = 0 })
+		s.master.withLock(func() { s.master.uptimeSeconds = 0 })
 		s.master.failOver(len("*3\r\n$3\r\nSET\r\n$4\r\nlate\r\n$1\r\n1\r\n"))
 		live.wantEnd("it was restarted")
 		s.start().wantEnd("it was restarted")
-		succeeds(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true))
 		s.master.counters["late"] = 1
 		s.wantKeys(s.master.counters)
 	})
@@ -565,19 +567,19 @@ func TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile(t *testing.T) {
 func TestFinishNoticesAnAbandon(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		s.master.cut(true)
-		finished := make(chan error, 1)
+		s.master.disconnect(true)
+		abandonErr := make(chan error, 1)
 		note := func(text string) {
 			if strings.Contains(text, "has the writes up to") {
-				finished <- s.abandon()
+				abandonErr <- s.abandon()
 			}
 		}
-		writer, err := s.writer()
-		succeeds(s.t, err)
+		writer, err := s.newWriter()
+		mustSucceed(s.t, err)
 		defer writer.Close()
 		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: writer, Note: note})
 		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "the import was abandoned")
-		succeeds(s.t, <-finished)
+		mustSucceed(s.t, <-abandonErr)
 	})
 }
 
@@ -587,17 +589,17 @@ func TestAFailedFinishDoesNotUndoAnotherOne(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
 		s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
-		finished := make(chan error, 1)
-		go func() { finished <- s.finish(false) }()
+		finishErr := make(chan error, 1)
+		go func() { finishErr <- s.finish(false) }()
 		time.Sleep(2 * time.Second)
-		writer, err := s.writer()
-		succeeds(s.t, err)
+		writer, err := s.newWriter()
+		mustSucceed(s.t, err)
 		defer writer.Close()
 		_, err = writer.Txn().Then(client.AppendOp(backup.ImportKey, []byte(" sealed"))).Commit(s.t.Context())
-		succeeds(s.t, err)
-		failsWith(s.t, <-finished, "by another command")
+		mustSucceed(s.t, err)
+		failsWith(s.t, <-finishErr, "by another command")
 		if s.master.minReplicas != "99" {
-			s.t.Error("the source takes writes")
+			s.t.Error("the source accepts writes again, although another finish has sealed the position")
 		}
 		s.master.withLock(func() { s.master.minReplicas = "0" })
 		failsWith(s.t, s.finish(false), "the cluster is open", "takes writes")

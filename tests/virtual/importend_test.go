@@ -35,16 +35,16 @@ func (n pausedNodes) Invoke(ctx context.Context, method string, in, out any, opt
 	return n.ClientConnInterface.Invoke(ctx, method, in, out, options...)
 }
 
-// pausedAt returns nodes that run action just before the nth request that the function matches accepts. The returned
-// function reports whether that request has been reached.
+// pausedAt returns a cluster that counts the requests for which the function matches returns true, and runs action
+// just before the nth of them. The returned function reports whether that request has been reached.
 func (s *importFixture) pausedAt(n int, matches func(any) bool, action func()) (_ backup.Cluster, reached func() bool) {
-	var seen atomic.Int64
-	before := func(request any) {
-		if matches(request) && seen.Add(1) == int64(n) {
+	var matchCount atomic.Int64
+	beforeRequest := func(request any) {
+		if matches(request) && matchCount.Add(1) == int64(n) {
 			action()
 		}
 	}
-	return pausedNodes{backupNodes: backupNodes{s.c}, beforeRequest: before}, func() bool { return seen.Load() >= int64(n) }
+	return pausedNodes{backupNodes: backupNodes{s.c}, beforeRequest: beforeRequest}, func() bool { return matchCount.Load() >= int64(n) }
 }
 
 func anyRequest(any) bool { return true }
@@ -70,7 +70,7 @@ func (s *importFixture) abandonOneShard() error {
 }
 
 func (s *importFixture) finishThrough(ctx context.Context, nodes backup.Cluster) error {
-	return s.commandThrough(nodes, func(im *importer.Import) error { return im.Finish(ctx, s.master.server(), false) })
+	return s.runCommandThrough(nodes, func(im *importer.Import) error { return im.Finish(ctx, s.master.server(), false) })
 }
 
 // checkOutcome checks the state after a finish that returned finishErr. After a success, the cluster must have all
@@ -81,16 +81,16 @@ func (s *importFixture) checkOutcome(finishErr error) {
 	minReplicas := ""
 	s.master.withLock(func() { minReplicas, s.master.minReplicas = s.master.minReplicas, "0" })
 	if (finishErr == nil) != (minReplicas == "99") {
-		s.t.Fatalf("finish returns %v, and the source needs %s replicas", finishErr, minReplicas)
+		s.t.Fatalf("finish returned %v, and the source has min-replicas-to-write %s; want 99 only after a success", finishErr, minReplicas)
 	}
 	if finishErr != nil {
-		succeeds(s.t, s.abandon())
+		mustSucceed(s.t, s.abandon())
 		s.wantKeys(nil)
 		return
 	}
 	s.wantKeys(s.master.counters)
 	_, err := s.kv.Clear(s.t.Context())
-	succeeds(s.t, err)
+	mustSucceed(s.t, err)
 }
 
 // TestAnAbandonDuringFinish runs an abandon before each request of finish in turn. Exactly one of the two must
@@ -106,7 +106,7 @@ func TestAnAbandonDuringFinish(t *testing.T) {
 				reached = hasReached()
 				abandonTookEffect := abandonErr == nil || strings.Contains(abandonErr.Error(), "may have lost keys")
 				if abandonTookEffect == (finishErr == nil) {
-					s.t.Fatalf("before request %d: abandon returns %v, and finish %v", n, abandonErr, finishErr)
+					s.t.Fatalf("before request %d: abandon returned %v, and finish returned %v; want exactly one to take effect", n, abandonErr, finishErr)
 				}
 				s.checkOutcome(finishErr)
 			}
@@ -157,7 +157,7 @@ func TestALateAbandonLeavesTheNextImportAlone(t *testing.T) {
 		s.start().waitCaughtUp().kill()
 		close(copied)
 		failsWith(s.t, <-ended, "cancel")
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -175,7 +175,7 @@ func TestAnAbandonDuringTheCopy(t *testing.T) {
 			if !reached() {
 				return
 			}
-			succeeds(s.t, <-abandoned)
+			mustSucceed(s.t, <-abandoned)
 			live.wantEnd("abandoned")
 			s.wantKeys(nil)
 		}
@@ -187,7 +187,7 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		interrupt := func(n int, step flotillav1.CloseRequest_Step) {
 			_, err := s.kv.Clear(s.t.Context())
-			succeeds(s.t, err)
+			mustSucceed(s.t, err)
 			s.interruptImport(n, isStep(step), s.master.file())
 		}
 		for _, step := range []flotillav1.CloseRequest_Step{
@@ -195,9 +195,9 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 		} {
 			for n := 1; n <= 2; n++ {
 				interrupt(n, step)
-				counts, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(s.master.file()))
+				counts, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.writeFiles(s.master.file()))
 				if err != nil || !counts.Earlier {
-					s.t.Fatalf("after %v: %+v, %v", step, counts, err)
+					s.t.Fatalf("after an interruption at %v, the rerun returned %+v (error %v), want it to complete the earlier import", step, counts, err)
 				}
 				s.wantKeys(s.master.counters)
 			}
@@ -219,17 +219,17 @@ func TestAFailedFinishWithoutTheCluster(t *testing.T) {
 			s.master.withLock(func() { s.master.onSet = func() { s.master.propagate("PING") } })
 			s.start().waitCaughtUp().kill()
 			ctx, cancel := context.WithCancel(s.t.Context())
-			finished := make(chan error)
-			go func() { finished <- s.finishThrough(ctx, backupNodes{s.c}) }()
+			finishErr := make(chan error)
+			go func() { finishErr <- s.finishThrough(ctx, backupNodes{s.c}) }()
 			time.Sleep(2 * time.Second)
 			s.c.Kill(0)
 			if c.maxLag != "" {
 				s.master.withLock(func() { s.master.maxLag = c.maxLag })
 			}
 			cancel()
-			failsWith(s.t, <-finished, c.wantMessage)
+			failsWith(s.t, <-finishErr, c.wantMessage)
 			if s.master.minReplicas != c.wantMinReplicas {
-				s.t.Errorf("the source needs %s replicas, want %s", s.master.minReplicas, c.wantMinReplicas)
+				s.t.Errorf("the source has min-replicas-to-write %s, want %s", s.master.minReplicas, c.wantMinReplicas)
 			}
 			s.c.Start(0)
 			s.c.WaitReady(0)
@@ -256,31 +256,31 @@ func TestFinishNoticesThatTheSourceTakesWrites(t *testing.T) {
 func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		s.start().waitCaughtUp().kill()
-		writer, err := s.writer()
-		succeeds(s.t, err)
+		writer, err := s.newWriter()
+		mustSucceed(s.t, err)
 		defer writer.Close()
 		item, err := writer.Get(s.t.Context(), backup.ImportKey)
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		_, err = writer.Put(s.t.Context(), backup.ImportKey, append([]byte(`{"more":true,`), item.Value[1:]...))
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		target, err := backup.FindImport(s.t.Context(), backupNodes{s.c}, importer.Name)
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 		ctx, cancel := context.WithCancel(s.t.Context())
 		var reporting sync.WaitGroup
 		reporting.Go(func() {
 			for tick.Sleep(ctx, 5*time.Second) == nil && target.Hold(ctx, 0, 0) == nil {
 			}
 		})
-		s.master.cut(true)
+		s.master.disconnect(true)
 		err = s.finish(true)
 		cancel()
 		reporting.Wait()
 		failsWith(s.t, err, "still applies commands")
 
-		s.master.cut(false)
+		s.master.disconnect(false)
 		live := s.start().waitCaughtUp()
-		s.master.cut(true)
-		succeeds(s.t, s.finish(true))
+		s.master.disconnect(true)
+		mustSucceed(s.t, s.finish(true))
 		live.wantEnd()
 	})
 }
@@ -297,7 +297,7 @@ func TestAnImportThatOnlyOpensSaysSo(t *testing.T) {
 		other, notes := *s, ""
 		other.onNote = func(text string) { notes += text }
 		other.master = newRedisMaster()
-		other.master.report("master_replid:other")
+		other.master.overrideInfo("master_replid:other")
 		other.master.increment("other")
 		other.start().wantEnd()
 		if !strings.Contains(notes, "imported nothing from "+masterAddr) {

@@ -17,19 +17,19 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// files writes a file for each of the contents.
-func (s *importFixture) files(contents ...[]byte) (files importer.Files) {
+// writeFiles writes a file for each of the contents.
+func (s *importFixture) writeFiles(contents ...[]byte) (files importer.Files) {
 	dir := s.t.TempDir()
 	for i, content := range contents {
 		files.Paths = append(files.Paths, filepath.Join(dir, fmt.Sprint("file", i)))
-		succeeds(s.t, os.WriteFile(files.Paths[i], content, 0o600))
+		mustSucceed(s.t, os.WriteFile(files.Paths[i], content, 0o600))
 	}
 	return files
 }
 
 func (s *importFixture) importThrough(ctx context.Context, nodes backup.Cluster,
 	files importer.Files) (counts importer.Counts, err error) {
-	err = s.commandThrough(nodes, func(im *importer.Import) (err error) {
+	err = s.runCommandThrough(nodes, func(im *importer.Import) (err error) {
 		counts, err = im.Files(ctx, files)
 		return err
 	})
@@ -37,24 +37,25 @@ func (s *importFixture) importThrough(ctx context.Context, nodes backup.Cluster,
 }
 
 func (s *importFixture) importFiles(contents ...[]byte) error {
-	_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.files(contents...))
+	_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.writeFiles(contents...))
 	return err
 }
 
 func (s *importFixture) checkFiles(contents ...[]byte) error {
-	return s.command(func(im *importer.Import) error {
-		_, err := im.CheckFiles(s.t.Context(), s.files(contents...))
+	return s.runCommand(func(im *importer.Import) error {
+		_, err := im.CheckFiles(s.t.Context(), s.writeFiles(contents...))
 		return err
 	})
 }
 
-// interruptImport imports files, and is interrupted before the nth request that the function matches accepts.
+// interruptImport imports files, and interrupts the import before the nth request for which the function matches
+// returns true.
 func (s *importFixture) interruptImport(n int, matches func(any) bool, contents ...[]byte) {
 	s.t.Helper()
 	ctx, cancel := context.WithCancel(s.t.Context())
 	defer cancel()
 	nodes, _ := s.pausedAt(n, matches, cancel)
-	_, err := s.importThrough(ctx, nodes, s.files(contents...))
+	_, err := s.importThrough(ctx, nodes, s.writeFiles(contents...))
 	failsWith(s.t, err, "run the command again")
 }
 
@@ -81,21 +82,21 @@ func TestAnAOFKeepsRenewedKeys(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		hoursFromNow := func(hours time.Duration) time.Time { return time.Now().Add(hours * time.Hour) }
 		for _, baseExpires := range []time.Time{hoursFromNow(-9), hoursFromNow(-1)} {
-			succeeds(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
+			mustSucceed(s.t, s.importFiles(aofWith(baseExpires, "INCR base", "PERSIST base",
 				fmt.Sprint("SET renewed 7 PXAT ", hoursFromNow(-5).UnixMilli()), fmt.Sprint("EXPIREAT renewed ", hoursFromNow(1).Unix()),
 				fmt.Sprint("SET expired 1 PXAT ", hoursFromNow(-2).UnixMilli()), "INCR expired")))
 			s.wantKeys(map[string]int{"base": 2, "renewed": 7})
 			_, err := s.kv.Clear(s.t.Context())
-			succeeds(s.t, err)
+			mustSucceed(s.t, err)
 		}
 	})
 }
 
 func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		flushed := aofWith(time.Now().Add(time.Hour), "SET early 1", "FLUSHALL", "INCR late", "SELECT 1", "SET k 1")
-		many := commandLog(slices.Repeat([]string{"INCR many"}, 1000)...)
-		succeeds(s.t, s.importFiles(s.master.file(), flushed, many))
+		flushingFile := aofWith(time.Now().Add(time.Hour), "SET early 1", "FLUSHALL", "INCR late", "SELECT 1", "SET k 1")
+		largeFile := commandLog(slices.Repeat([]string{"INCR many"}, 1000)...)
+		mustSucceed(s.t, s.importFiles(s.master.file(), flushingFile, largeFile))
 		s.master.counters["late"], s.master.counters["many"] = 1, 1000
 		s.wantKeys(s.master.counters)
 	})
@@ -103,7 +104,7 @@ func TestAFlushInAnAOFSparesOtherFiles(t *testing.T) {
 
 func TestAKeyOfAnAOFOutlivesItsFirstDatabase(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		succeeds(s.t, s.importFiles(commandLog("SELECT 1", "MSET a 1 b 2", "MOVE a 0", "FLUSHDB", "MOVE b 0")))
+		mustSucceed(s.t, s.importFiles(commandLog("SELECT 1", "MSET a 1 b 2", "MOVE a 0", "FLUSHDB", "MOVE b 0")))
 		s.wantKeys(map[string]int{"a": 1})
 	})
 }
@@ -114,7 +115,7 @@ func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
 		s.wantKeys(nil)
 
 		for _, file := range [][]byte{commandLog("SET a 1"), aofWith(time.Now().Add(time.Hour))} {
-			files := s.files(file)
+			files := s.writeFiles(file)
 			nodes, _ := s.pausedAt(1, isClear, func() { os.WriteFile(files.Paths[0], append(file, commandLog("INCR a")...), 0) })
 			_, err := s.importThrough(s.t.Context(), nodes, files)
 			failsWith(s.t, err, "has changed since the import began", "is open, and has no keys")
@@ -125,15 +126,15 @@ func TestAFailedAOFLeavesAnEmptyCluster(t *testing.T) {
 
 func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		renewed := aofWith(time.Now().Add(-time.Hour), "INCR base", "PERSIST base")
+		renewingFile := aofWith(time.Now().Add(-time.Hour), "INCR base", "PERSIST base")
 		s.interruptImport(4, hasRecords, s.master.file())
-		failsWith(s.t, s.checkFiles(renewed), "would expire too early")
-		failsWith(s.t, s.importFiles(renewed), "would expire too early")
-		succeeds(s.t, s.abandon())
+		failsWith(s.t, s.checkFiles(renewingFile), "would expire too early")
+		failsWith(s.t, s.importFiles(renewingFile), "would expire too early")
+		mustSucceed(s.t, s.abandon())
 
-		s.interruptImport(4, hasRecords, s.master.file(), renewed)
+		s.interruptImport(4, hasRecords, s.master.file(), renewingFile)
 		failsWith(s.t, s.finish(true), "no whole copy")
-		succeeds(s.t, s.importFiles(renewed))
+		mustSucceed(s.t, s.importFiles(renewingFile))
 		s.wantKeys(map[string]int{"base": 2})
 	})
 }
@@ -142,7 +143,7 @@ func TestAnInterruptedImportGetsOtherFiles(t *testing.T) {
 func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		for _, rerun := range []func(){
-			func() { succeeds(s.t, s.importFiles(commandLog("SET a 1"))) },
+			func() { mustSucceed(s.t, s.importFiles(commandLog("SET a 1"))) },
 			func() { failsWith(s.t, s.importFiles(commandLog("SET a 2")), "these files were not imported") },
 			func() { s.start().wantEnd("this run has imported nothing") },
 		} {
@@ -151,7 +152,7 @@ func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 			rerun()
 			s.wantKeys(map[string]int{"a": 1})
 			_, err := s.kv.Clear(s.t.Context())
-			succeeds(s.t, err)
+			mustSucceed(s.t, err)
 		}
 	})
 }
@@ -160,11 +161,11 @@ func TestOnlyTheSameFilesCompleteAnImport(t *testing.T) {
 // position. The position must expire by itself.
 func TestThePositionOfFilesExpires(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		writer, err := s.writer()
-		succeeds(s.t, err)
+		writer, err := s.newWriter()
+		mustSucceed(s.t, err)
 		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { writer.Close() })
-		_, err = importer.New(importer.Options{Nodes: nodes, Client: writer}).Files(s.t.Context(), s.files(s.master.file()))
-		succeeds(s.t, err)
+		_, err = importer.New(importer.Options{Nodes: nodes, Client: writer}).Files(s.t.Context(), s.writeFiles(s.master.file()))
+		mustSucceed(s.t, err)
 		time.Sleep(70 * time.Second)
 		s.wantKeys(s.master.counters)
 	})
@@ -176,7 +177,7 @@ func TestFilesDoNotDisturbALiveImport(t *testing.T) {
 		failsWith(s.t, s.checkFiles(commandLog("SET a 1")), "an import from a server")
 		failsWith(s.t, s.importFiles(commandLog("SET a 1")), "an import from a server")
 		live.waitCaughtUp()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		s.wantKeys(s.master.counters)
 	})
 }
@@ -187,13 +188,13 @@ func TestADryRunNamesAllAndChangesNothing(t *testing.T) {
 			_, err := im.CheckLive(s.t.Context(), s.master.server())
 			return err
 		}
-		succeeds(s.t, s.checkFiles(s.master.file()))
-		succeeds(s.t, s.command(checkLive))
+		mustSucceed(s.t, s.checkFiles(s.master.file()))
+		mustSucceed(s.t, s.runCommand(checkLive))
 		s.wantKeys(nil)
 
-		succeeds(s.t, s.importFiles(commandLog("SET own 1")))
+		mustSucceed(s.t, s.importFiles(commandLog("SET own 1")))
 		s.master.increment("", backup.ImportKey)
-		failsWith(s.t, s.command(checkLive), "has keys", "cannot store (2 in all)")
+		failsWith(s.t, s.runCommand(checkLive), "has keys", "cannot store (2 in all)")
 		file := s.master.file()
 		failsWith(s.t, s.checkFiles(file[:30], file, commandLog("SWAPDB 0 1", "EVAL x 0", "INCR counter0", "MULTI")),
 			"has keys", "file0: damaged", "cannot store (2 in all)", "cannot apply (2 in all)", "keys in common",

@@ -18,11 +18,11 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// accepting returns a copy of the fixture whose commands run with --accept-loss.
-func (s *importFixture) accepting() *importFixture {
-	accepting := *s
-	accepting.acceptLoss = true
-	return &accepting
+// acceptingLoss returns a copy of the fixture whose commands run with --accept-loss.
+func (s *importFixture) acceptingLoss() *importFixture {
+	fixture := *s
+	fixture.acceptLoss = true
+	return &fixture
 }
 
 func (s *importFixture) checkAbandon() error { return s.checkAbandonWith("") }
@@ -33,13 +33,13 @@ func (s *importFixture) checkAbandonWith(password string) error {
 	source := s.master.server().At("")
 	source.Password = password
 	warn := func(text string) error { return errors.New("warning: " + text) }
-	return s.command(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source, warn) })
+	return s.runCommand(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source, warn) })
 }
 
 // finishWithLoss finishes the import, and checks that finish does not claim to have all writes.
 func (s *importFixture) finishWithLoss(sourceStopped bool) {
 	s.t.Helper()
-	succeeds(s.t, s.command(func(im *importer.Import) error {
+	mustSucceed(s.t, s.runCommand(func(im *importer.Import) error {
 		err := im.Finish(s.t.Context(), s.master.server(), sourceStopped)
 		if err == nil && !im.MayLackWrites() {
 			s.t.Error("finish claims that the cluster has all writes")
@@ -53,13 +53,13 @@ const fullMemory = "maxmemory:16777216 used_memory:16777216 maxmemory_policy:vol
 
 func TestAnImportRefusesABacklogThatDoesNotFit(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		s.master.report(fullMemory + " used_memory:2000000 repl_backlog_size:16777216")
+		s.master.overrideInfo(fullMemory + " used_memory:2000000 repl_backlog_size:16777216")
 		s.start().wantEnd("will evict keys", "repl-backlog-size 1mb", "--accept-loss")
 		s.wantKeys(nil)
-		if s.master.copies != 0 {
-			s.t.Error("the source has got a replica")
+		if s.master.fullCopies != 0 {
+			s.t.Error("the refused import has made the source send a copy")
 		}
-		s.accepting().start().waitCaughtUp()
+		s.acceptingLoss().start().waitCaughtUp()
 	})
 }
 
@@ -80,9 +80,9 @@ func TestAnImportStopsBeforeAnEviction(t *testing.T) {
 		failsWith(s.t, s.finish(true), "has evicted 1 of", "Nothing was changed")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 		_, err := s.kv.Get(s.t.Context(), "counter0")
-		succeeds(s.t, err)
+		mustSucceed(s.t, err)
 
-		s.accepting().start().waitCaughtUp()
+		s.acceptingLoss().start().waitCaughtUp()
 		s.finishWithLoss(false)
 		s.wantKeys(s.master.counters)
 	})
@@ -90,14 +90,14 @@ func TestAnImportStopsBeforeAnEviction(t *testing.T) {
 
 func TestACacheIsImported(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		s.master.report(fullMemory)
+		s.master.overrideInfo(fullMemory)
 		s.master.evict("counter0")
 		live := s.start().waitCaughtUp()
 		s.master.evict("counter1")
 		live.waitCaughtUp()
-		s.master.report("repl_backlog_size:16777216")
+		s.master.overrideInfo("repl_backlog_size:16777216")
 		failsWith(s.t, s.finish(false), "has evicted 1 of", "repl-backlog-size")
-		s.master.report(fullMemory)
+		s.master.overrideInfo(fullMemory)
 		s.finishWithLoss(false)
 		s.wantKeys(s.master.counters)
 	})
@@ -107,8 +107,8 @@ func TestACacheIsImported(t *testing.T) {
 // master has more keys, so finish must refuse.
 func TestFinishAfterAFailover(t *testing.T) {
 	for name, changeOldMaster := range map[string]func(*redisMaster){
-		"demoted": func(m *redisMaster) { m.report("role:slave") },
-		"dead":    func(m *redisMaster) { m.cut(true) },
+		"demoted": func(m *redisMaster) { m.overrideInfo("role:slave") },
+		"dead":    func(m *redisMaster) { m.disconnect(true) },
 		"emptied": (*redisMaster).restartEmpty,
 		"unaware": func(*redisMaster) {},
 	} {
@@ -123,7 +123,7 @@ func TestFinishAfterAFailover(t *testing.T) {
 				changeOldMaster(s.master)
 				failsWith(s.t, s.finish(false), "Nothing was changed")
 				failsWith(s.t, s.finish(true), replicaAddr, "may have writes", "--accept-loss")
-				s.accepting().finishWithLoss(true)
+				s.acceptingLoss().finishWithLoss(true)
 				s.wantKeys(wantCounters)
 			})
 		})
@@ -136,7 +136,7 @@ func TestFinishLooksAgainAfterItsWait(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		replica := s.master.addReplica()
 		s.start().waitCaughtUp()
-		s.master.cut(true)
+		s.master.disconnect(true)
 		time.AfterFunc(10*time.Second, func() {
 			s.master.promote()
 			replica.increment("new")
@@ -149,20 +149,20 @@ func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		failsWith(s.t, s.finish(true), "none has finished")
 		s.start().waitCaughtUp()
-		stop := s.load()
+		stop := s.startLoad()
 		err := s.finish(true)
 		stop()
 		failsWith(s.t, err, "still takes writes")
-		failsWith(s.t, s.command(func(im *importer.Import) error {
+		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 			return im.Finish(s.t.Context(), s.master.server().At("typo:6379"), true)
 		}), "imports from redis:6379")
 		tlsServer := s.master.server()
 		tlsServer.TLS = new(tls.Config)
-		failsWith(s.t, s.command(func(im *importer.Import) error {
+		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 			return im.Finish(s.t.Context(), tlsServer, true)
 		}), "same scheme")
 		time.AfterFunc(time.Second/2, func() { s.master.send("PING") })
-		succeeds(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true))
 		s.wantKeys(s.master.counters)
 		failsWith(s.t, s.finish(true), "its last import has finished")
 	})
@@ -172,7 +172,7 @@ func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		replica := s.master.addReplica()
 		s.start().waitCaughtUp()
-		succeeds(s.t, s.finish(false))
+		mustSucceed(s.t, s.finish(false))
 		if replica.minReplicas != "99" {
 			s.t.Error("the replica would take writes after a failover")
 		}
@@ -181,20 +181,20 @@ func TestFinishMakesReplicasRefuseWrites(t *testing.T) {
 
 func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		live, stranger := s.start().waitCaughtUp(), s.master.addReplica()
-		stranger.report("role:master master_replid:other")
-		s.master.withLock(func() { s.master.down = true }) // Only the running import still reaches the source.
-		failsWith(s.t, s.command(func(im *importer.Import) error {
+		live, otherServer := s.start().waitCaughtUp(), s.master.addReplica()
+		otherServer.overrideInfo("role:master master_replid:other")
+		s.master.withLock(func() { s.master.isDown = true }) // Only the running import still reaches the source.
+		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
 		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
 		live.waitCaughtUp().kill()
-		s.master.cut(false)
+		s.master.disconnect(false)
 		typo := s.master.server().At("typo:6379")
 		typo.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			return s.master.connect(ctx, network, strings.Replace(addr, "typo", "replica", 1))
 		}
-		failsWith(s.t, s.command(func(im *importer.Import) error { return im.Live(s.t.Context(), typo) }),
+		failsWith(s.t, s.runCommand(func(im *importer.Import) error { return im.Live(s.t.Context(), typo) }),
 			"imports from redis://redis:6379")
 	})
 }
@@ -219,32 +219,32 @@ func TestAnImportStoresAllThatItHasReceived(t *testing.T) {
 				s.t.Errorf("the advice deletes the only copy: %v", live.err)
 			}
 		}
-		succeeds(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true))
 		s.wantKeys(want)
 	})
 }
 
 func TestAbandonKeepsTheOnlyCopyOfAnImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		succeeds(s.t, s.checkAbandon())
+		mustSucceed(s.t, s.checkAbandon())
 		live := s.start().waitCaughtUp()
-		succeeds(s.t, s.checkAbandon())
-		s.master.withLock(func() { s.master.down = true }) // Only the import still reaches the source.
-		succeeds(s.t, s.checkAbandon())
-		s.master.cut(true)
+		mustSucceed(s.t, s.checkAbandon())
+		s.master.withLock(func() { s.master.isDown = true }) // Only the import still reaches the source.
+		mustSucceed(s.t, s.checkAbandon())
+		s.master.disconnect(true)
 		failsWith(s.t, s.checkAbandon(), "only copy", "--accept-loss")
 		live.kill()
-		s.master.cut(false)
+		s.master.disconnect(false)
 		withPassword := func(password string) error {
 			s.master.withLock(func() { s.master.needsPassword = true })
 			defer s.master.withLock(func() { s.master.needsPassword = false })
 			return s.checkAbandonWith(password)
 		}
-		succeeds(s.t, withPassword(masterPassword))
+		mustSucceed(s.t, withPassword(masterPassword))
 		failsWith(s.t, withPassword(""), "warning", "--redis-")
 		failsWith(s.t, withPassword("wrong"), "cannot find out", "--accept-loss")
 		s.master.restartEmpty()
-		s.master.report("aof_enabled:1")
+		s.master.overrideInfo("aof_enabled:1")
 		s.master.increment("new")
 		failsWith(s.t, s.checkAbandon(), "only copy")
 		failsWith(s.t, withPassword(masterPassword), "only copy")
@@ -268,17 +268,17 @@ func TestARestartedSourceDoesNotCountAsACopy(t *testing.T) {
 	})
 }
 
-// needSecondCopy leaves the cluster with a complete copy from which the master cannot resume its stream.
-func (s *importFixture) needSecondCopy() {
+// forceSecondCopy leaves the cluster with a complete copy from which the master cannot resume its stream.
+func (s *importFixture) forceSecondCopy() {
 	s.start().waitCaughtUp().kill()
 	s.master.increment("missed")
 	s.master.withLock(func() { s.master.backlogStart = len(s.master.stream) })
 }
 
-// leftFiles returns the files in the temporary directory, and checks their number.
-func (s *importFixture) leftFiles(want int) []string {
+// wantTempFiles returns the files in the temporary directory, and checks their number.
+func (s *importFixture) wantTempFiles(want int) []string {
 	s.t.Helper()
-	paths, err := filepath.Glob(filepath.Join(s.temp, "*"))
+	paths, err := filepath.Glob(filepath.Join(s.tempDir, "*"))
 	if err != nil || len(paths) != want {
 		s.t.Fatalf("the import has left %v, want %d files: %v", paths, want, err)
 	}
@@ -288,19 +288,19 @@ func (s *importFixture) leftFiles(want int) []string {
 func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		for range 2 {
-			s.needSecondCopy()
-			s.leftFiles(0)
+			s.forceSecondCopy()
+			s.wantTempFiles(0)
 			ctx, cancel := context.WithCancel(s.t.Context())
 			nodes, _ := s.pausedAt(1, hasRecords, cancel)
-			err := s.commandThrough(nodes, func(im *importer.Import) error { return im.Live(ctx, s.master.server()) })
+			err := s.runCommandThrough(nodes, func(im *importer.Import) error { return im.Live(ctx, s.master.server()) })
 			failsWith(s.t, err, "interrupted")
 		}
 		want := maps.Clone(s.master.counters)
 		s.master.restartEmpty()
 		s.start().waitCaughtUp().kill() // A supervisor starts the import again, which copies the empty source.
-		succeeds(s.t, s.abandon())
-		_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, importer.Files{Paths: s.leftFiles(1)})
-		succeeds(s.t, err)
+		mustSucceed(s.t, s.abandon())
+		_, err := s.importThrough(s.t.Context(), backupNodes{s.c}, importer.Files{Paths: s.wantTempFiles(1)})
+		mustSucceed(s.t, err)
 		s.wantKeys(want)
 	})
 }
@@ -308,7 +308,7 @@ func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 // TestASecondCopyDoesNotHideEvictions evicts all keys between the request for the copy and the fork.
 func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		s.needSecondCopy()
+		s.forceSecondCopy()
 		s.master.withLock(func() {
 			s.master.corrupt = func([]byte) []byte {
 				s.master.evicted = 21
@@ -317,8 +317,8 @@ func TestASecondCopyDoesNotHideEvictions(t *testing.T) {
 		})
 		s.start().wantEnd("has evicted 21 of")
 		_, err := s.kv.Get(s.t.Context(), "counter0")
-		succeeds(s.t, err)
-		s.leftFiles(0)
+		mustSucceed(s.t, err)
+		s.wantTempFiles(0)
 	})
 }
 
@@ -333,17 +333,17 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 			s.master.increment("paid")
 			s.master.send("PING")
 			live.waitCaughtUp()
-			s.master.cut(true)
+			s.master.disconnect(true)
 			s.master.promote()
 			replica.increment("new")
 			failsWith(s.t, s.checkAbandon(), "only copy", keepAdvice)
 			failsWith(s.t, s.finish(true), "lacks writes that the cluster has", keepAdvice)
-			failsWith(s.t, s.command(func(im *importer.Import) error {
+			failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 				defer cancel()
 				return im.Live(ctx, s.master.server().At(replicaAddr))
 			}), "(39 bytes", "(52 bytes", keepAdvice)
-			s.accepting().finishWithLoss(true)
+			s.acceptingLoss().finishWithLoss(true)
 			s.wantKeys(s.master.counters)
 		})
 	})
@@ -356,7 +356,7 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 			s.master.failOver(len(s.master.stream) - sharedBytes)
 			live.wantEnd("lacks writes that the cluster has", keepAdvice)
 			failsWith(s.t, s.finish(false), keepAdvice)
-			s.accepting().start().waitCaughtUp()
+			s.acceptingLoss().start().waitCaughtUp()
 			s.finishWithLoss(false)
 			s.wantKeys(s.master.counters)
 		})
@@ -377,11 +377,11 @@ func TestFinishWarnsOfAnotherFinish(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
 		for _, want := range []bool{false, true} {
 			_, err := s.kv.Clear(s.t.Context())
-			succeeds(s.t, err)
+			mustSucceed(s.t, err)
 			s.start().waitCaughtUp().kill()
 			fixture, notes := *s, ""
 			fixture.onNote = func(text string) { notes += text }
-			succeeds(s.t, fixture.finish(false))
+			mustSucceed(s.t, fixture.finish(false))
 			if strings.Contains(notes, "already refuses writes") != want {
 				s.t.Errorf("finish says %q; want a warning: %v", notes, want)
 			}
@@ -401,9 +401,9 @@ func TestTheAdviceAfterAnEvictionKeepsTheKeys(t *testing.T) {
 		live.wantEnd(keepAdvice)
 		failsWith(s.t, s.checkAbandon(), keepAdvice)
 		failsWith(s.t, s.finish(false), keepAdvice)
-		failsWith(s.t, s.accepting().finish(false), keepAdvice)
+		failsWith(s.t, s.acceptingLoss().finish(false), keepAdvice)
 		began := time.Now()
-		s.accepting().finishWithLoss(true)
+		s.acceptingLoss().finishWithLoss(true)
 		if took := time.Since(began); took > 5*time.Second {
 			s.t.Errorf("finish has waited %v for an import that has ended", took)
 		}
@@ -420,8 +420,8 @@ func TestASourceThatHangsIsNotLost(t *testing.T) {
 			return conn, nil
 		}
 		finish := func(im *importer.Import) error { return im.Finish(s.t.Context(), hanging, true) }
-		failsWith(s.t, s.command(finish), "may still run", "--accept-loss")
-		succeeds(s.t, s.accepting().command(finish))
+		failsWith(s.t, s.runCommand(finish), "may still run", "--accept-loss")
+		mustSucceed(s.t, s.acceptingLoss().runCommand(finish))
 	})
 }
 
@@ -434,46 +434,46 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 		defer oldImport.Wait()
 		defer cancel()
 		importFrom := func(source remote.Server) error {
-			return s.command(func(im *importer.Import) error { return im.Live(ctx, source) })
+			return s.runCommand(func(im *importer.Import) error { return im.Live(ctx, source) })
 		}
-		var stalls atomic.Bool
-		slow := s.master.server()
-		slow.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
-			if stalls.Swap(false) {
+		var shouldStall atomic.Bool
+		slowSource := s.master.server()
+		slowSource.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
+			if shouldStall.Swap(false) {
 				time.Sleep(10 * time.Second)
 			}
 			return s.master.connect(ctx, network, addr)
 		}
 		s.master.addReplica()
-		oldImport.Go(func() { _ = importFrom(slow) })
+		oldImport.Go(func() { _ = importFrom(slowSource) })
 		time.Sleep(5 * time.Second)
-		stalls.Store(true)
+		shouldStall.Store(true)
 		s.master.send("DEL missing") // Before it applies a deletion, the import connects to ask for evictions.
 		s.master.increment("paid")
 		time.Sleep(time.Second)
-		s.master.cut(true)
+		s.master.disconnect(true)
 		s.master.promote()
 		promoted := s.master.server().At(replicaAddr)
 		failsWith(s.t, importFrom(promoted), "still applies", "--accept-loss")
 		failsWith(s.t, importFrom(promoted), "lacks writes that the cluster has")
-		succeeds(s.t, s.finish(true))
+		mustSucceed(s.t, s.finish(true))
 		s.wantKeys(s.master.counters)
 	})
 }
 
 func TestANewMasterTakesOverFromAnIdleImport(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		newFixture := *s
-		newFixture.master = s.master.addReplica()
-		defer newFixture.master.cut(true)
+		newMasterFixture := *s
+		newMasterFixture.master = s.master.addReplica()
+		defer newMasterFixture.master.disconnect(true)
 		oldImport := s.start().waitCaughtUp()
-		s.master.cut(true)
+		s.master.disconnect(true)
 		s.master.promote()
-		newFixture.master.increment("new")
-		live := newFixture.start()
+		newMasterFixture.master.increment("new")
+		live := newMasterFixture.start()
 		oldImport.wantEnd("taken over")
 		live.waitCaughtUp()
-		succeeds(s.t, newFixture.finish(false))
-		newFixture.wantKeys(newFixture.master.counters)
+		mustSucceed(s.t, newMasterFixture.finish(false))
+		newMasterFixture.wantKeys(newMasterFixture.master.counters)
 	})
 }

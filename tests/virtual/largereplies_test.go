@@ -38,10 +38,10 @@ func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 			clients.Go(func() {
 				redis := connTo(c, (leader+1)%3)
 				defer redis.close()
-				served, unknown := repeatUntilServed(redis, commands, 4)
+				successes, unknownOutcomes := repeatUntilSucceeded(redis, commands, 4)
 				item, err := kv.Get(t.Context(), counter)
-				if got, _ := strconv.Atoi(string(item.Value)); err != nil || served < 4 || got < served || got > served+unknown {
-					t.Errorf("%s is %d (%v) after %d replies and %d unknown outcomes", counter, got, err, served, unknown)
+				if got, _ := strconv.Atoi(string(item.Value)); err != nil || successes < 4 || got < successes || got > successes+unknownOutcomes {
+					t.Errorf("%s is %d (%v) after %d replies and %d unknown outcomes, want 4 replies and one increment for each, and at most one for each unknown outcome", counter, got, err, successes, unknownOutcomes)
 				}
 			})
 		}
@@ -49,20 +49,20 @@ func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 	})
 }
 
-// repeatUntilServed sends commands until the last one has succeeded the given number of times, or has failed too
+// repeatUntilSucceeded sends commands until the last one has succeeded the given number of times, or has failed too
 // often.
-func repeatUntilServed(redis *conn, commands []string, times int) (served, unknown int) {
-	for tries := 0; served < times && tries < 5*times; tries++ {
+func repeatUntilSucceeded(redis *conn, commands []string, times int) (successes, unknownOutcomes int) {
+	for tries := 0; successes < times && tries < 5*times; tries++ {
 		var err error
 		for _, command := range commands {
 			_, err = redis.do(command)
 		}
 		switch {
 		case err == nil:
-			served++
+			successes++
 		case !strings.HasPrefix(err.Error(), "NOTAPPLIED"):
-			unknown++
+			unknownOutcomes++
 		}
 	}
-	return served, unknown
+	return successes, unknownOutcomes
 }

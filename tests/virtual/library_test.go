@@ -25,9 +25,9 @@ func (s *scenario) lossyClient(ip string) *client.Client {
 
 // TestLocksUpdatesAndMirrors runs three workloads through each fault.
 func TestLocksUpdatesAndMirrors(t *testing.T) {
-	throughFaults(t, "{app}", func(s *scenario) {
+	forEachFault(t, "{app}", func(s *scenario) {
 		s.scheduleFault(500 * time.Millisecond)
-		checks := []func(){s.contend(), s.transfer(), s.mirror()}
+		checks := []func(){s.startLockContest(), s.startTransfers(), s.startMirroredWrites()}
 		s.runFault()
 		s.finish()
 		for _, check := range checks {
@@ -36,9 +36,9 @@ func TestLocksUpdatesAndMirrors(t *testing.T) {
 	})
 }
 
-// contend has three clients take turns holding a lock. The second holder is cut off for longer than the TTL, then
-// writes as if it still held the lock, and never unlocks.
-func (s *scenario) contend() (check func()) {
+// startLockContest has three clients take turns holding a lock. The second holder is cut off for longer than the TTL,
+// then writes as if it still held the lock, and never unlocks.
+func (s *scenario) startLockContest() (check func()) {
 	var mu sync.Mutex
 	var holders []*client.Lock
 	for i := range 3 {
@@ -54,7 +54,7 @@ func (s *scenario) contend() (check func()) {
 				mu.Lock()
 				for _, earlier := range holders {
 					if earlier.Context().Err() == nil || earlier.Token() >= lock.Token() {
-						s.t.Errorf("token %d follows %d: %v", lock.Token(), earlier.Token(), earlier.Err())
+						s.t.Errorf("a lock with token %d was acquired after one with token %d, whose error is %v; want a higher token and an ended lock", lock.Token(), earlier.Token(), earlier.Err())
 					}
 				}
 				holders = append(holders, lock)
@@ -69,32 +69,32 @@ func (s *scenario) contend() (check func()) {
 						s.Net.Heal(ip, n.Host)
 					}
 					mu.Lock()
-					replaced := len(holders) > 2 // false if the end of the fault healed this cut early
+					wasReplaced := len(holders) > 2 // false if the end of the fault healed this cut early
 					mu.Unlock()
 					r, err := c.Txn().If(lock.Held()).Then(client.CommandOp("SET", s.key, "late")).Commit(s.t.Context())
-					if replaced && err == nil && r.Succeeded {
+					if wasReplaced && err == nil && r.Succeeded {
 						s.t.Error("a holder has written after its pause, although another has had the lock")
 					}
 					c.Close()
 					return
 				}
-				time.Sleep(7 * pace)
+				time.Sleep(7 * callInterval)
 				lock.Unlock(s.t.Context()) // the lock may have expired during the fault
 			}
 		})
 	}
 	return func() {
 		if len(holders) < 5 {
-			s.t.Errorf("the lock was acquired %d times", len(holders))
+			s.t.Errorf("the lock was acquired %d times, want at least 5", len(holders))
 		}
 	}
 }
 
-// transfer has two callers move units between accounts in different groups. The balances must reflect each successful
-// transfer exactly once.
-func (s *scenario) transfer() (check func()) {
+// startTransfers has two callers move units between accounts in different groups. The balances must reflect each
+// successful transfer exactly once.
+func (s *scenario) startTransfers() (check func()) {
 	keys, c := keyOfEachGroup(s.Cluster), s.lossyClient("10.2.1.1")
-	var moved atomic.Int64
+	var transferCount atomic.Int64
 	move := func(amount int) (balance int, err error) {
 		err = c.Update(s.t.Context(), func(tx *client.Tx) error {
 			var balances [2]int
@@ -107,7 +107,7 @@ func (s *scenario) transfer() (check func()) {
 			}
 			balance = balances[1] + amount
 			if balances[0]+balances[1] != 0 {
-				s.t.Errorf("a transaction has read %v", balances)
+				s.t.Errorf("a transaction has read the balances %v, want a sum of 0", balances)
 			}
 			tx.Put(keys[0], []byte(strconv.Itoa(balances[0]-amount)))
 			tx.Put(keys[1], []byte(strconv.Itoa(balance)))
@@ -116,23 +116,23 @@ func (s *scenario) transfer() (check func()) {
 		return balance, err
 	}
 	for range 2 {
-		s.every(4*pace, func() {
+		s.every(4*callInterval, func() {
 			if _, err := move(1); err != nil {
 				s.t.Errorf("Update: %v", err)
 			}
-			moved.Add(1)
+			transferCount.Add(1)
 		})
 	}
 	return func() {
-		if got, err := move(0); err != nil || int64(got) != moved.Load() {
-			s.t.Errorf("the account has %d, %v, want %d", got, err, moved.Load())
+		if got, err := move(0); err != nil || int64(got) != transferCount.Load() {
+			s.t.Errorf("the account has %d (error %v), want %d", got, err, transferCount.Load())
 		}
 	}
 }
 
-// mirror changes keys in several shards. Once the writes have stopped, both an existing mirror and a newly loaded one
-// must equal a scan.
-func (s *scenario) mirror() (check func()) {
+// startMirroredWrites changes keys in several shards. Once the writes have stopped, both an existing mirror and a newly
+// loaded one must equal a scan.
+func (s *scenario) startMirroredWrites() (check func()) {
 	c, ctx := s.Client(), s.t.Context()
 	load := func() *client.Mirror {
 		m, err := c.Mirror(ctx, "m/")
@@ -141,8 +141,8 @@ func (s *scenario) mirror() (check func()) {
 		}
 		return m
 	}
-	existing := load()
-	s.every(pace, func() {
+	existingMirror := load()
+	s.every(callInterval, func() {
 		key := fmt.Sprint("m/", rand.N(3), []string{s.key, "a", "b"}[rand.N(3)])
 		switch rand.N(10) { // errors do not matter
 		case 0:
@@ -150,13 +150,13 @@ func (s *scenario) mirror() (check func()) {
 		case 1:
 			c.Delete(ctx, key)
 		case 2:
-			c.Put(ctx, key, nil, client.TTL(pace))
+			c.Put(ctx, key, nil, client.TTL(callInterval))
 		default:
 			c.Put(ctx, key, []byte(time.Now().String()))
 		}
 	})
 	return func() {
-		time.Sleep(2 * pace) // let the keys with a TTL expire
+		time.Sleep(2 * callInterval) // let the keys with a TTL expire
 		var want []client.Item
 		for item, err := range c.Scan(ctx, client.Prefix("m/")) {
 			if err != nil {
@@ -164,16 +164,16 @@ func (s *scenario) mirror() (check func()) {
 			}
 			want = append(want, item)
 		}
-		equals := func(m *client.Mirror) error {
+		checkEqualsScan := func(m *client.Mirror) error {
 			if got := m.Items(); !reflect.DeepEqual(got, want) {
 				return fmt.Errorf("the mirror has %v, want %v", got, want)
 			}
 			return m.Err()
 		}
-		if err := equals(load()); err != nil {
+		if err := checkEqualsScan(load()); err != nil {
 			s.t.Error(err)
 		}
-		wait.Promised(s.t, recoveryMax, func() error { return equals(existing) })
+		wait.Promised(s.t, recoveryMax, func() error { return checkEqualsScan(existingMirror) })
 	}
 }
 
@@ -188,32 +188,32 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 		write := func(first int, value []byte) {
 			for i := range keys {
 				_, err := writer.Put(ctx, fmt.Sprint("{m}", first+i), value)
-				noError(t, err)
+				mustSucceed(t, err)
 			}
 		}
 		write(0, nil)
 		m, err := reader.Mirror(ctx, "{m}")
-		noError(t, err)
-		witness, err := reader.WatchPrefix(ctx, "{m}")
-		noError(t, err)
+		mustSucceed(t, err)
+		watch, err := reader.WatchPrefix(ctx, "{m}")
+		mustSucceed(t, err)
 		changed := m.Changed()
 		cutOff(c, "10.2.0.1")
 		time.Sleep(5 * time.Second) // until the client gives up on its streams
 		_, err = writer.Delete(ctx, "{m}0")
-		noError(t, err)
+		mustSucceed(t, err)
 		write(1, make([]byte, 60<<10))
 		c.Net.Limit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // so that the keys arrive in several messages
 		c.Net.HealAll()
-		if e, err := witness.Next(ctx); e.Kind != client.EventReset {
-			t.Fatalf("a watch got %v, %v, want a reset", e.Kind, err)
+		if e, err := watch.Next(ctx); e.Kind != client.EventReset {
+			t.Fatalf("a watch got %v (error %v), want a reset", e.Kind, err)
 		}
 		select {
 		case <-changed:
 		case <-time.After(recoveryMax):
 		}
 		items := m.Items()
-		if _, kept := m.Get("{m}0"); kept || len(items) != keys {
-			t.Errorf("after its first change the mirror has %d keys, and still has the deleted key: %v", len(items), kept)
+		if _, hasDeletedKey := m.Get("{m}0"); hasDeletedKey || len(items) != keys {
+			t.Errorf("after its first change the mirror has %d keys, and still has the deleted key: %v", len(items), hasDeletedKey)
 		}
 		for _, item := range items {
 			if len(item.Value) == 0 {
@@ -230,11 +230,11 @@ func TestALossyClientLosesOnlyAnswersToWrites(t *testing.T) {
 		kv := clientAt(s.t, s.Cluster, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return true }))
 		keys := keyOfEachGroup(s.Cluster)
 		for i, key := range keys {
-			other := client.Absent("nothing" + keys[1-i])
-			_, err := kv.Txn().If(other).Then(client.GetOp(key)).Commit(s.ctx)
-			noError(s.t, err)
-			if _, err := kv.Txn().If(other).Then(client.PutOp(key, nil)).Commit(s.ctx); !errors.Is(err, client.ErrUnknownOutcome) {
-				s.t.Errorf("a write of %s: %v", key, err)
+			otherGroupCompare := client.Absent("nothing" + keys[1-i])
+			_, err := kv.Txn().If(otherGroupCompare).Then(client.GetOp(key)).Commit(s.ctx)
+			mustSucceed(s.t, err)
+			if _, err := kv.Txn().If(otherGroupCompare).Then(client.PutOp(key, nil)).Commit(s.ctx); !errors.Is(err, client.ErrUnknownOutcome) {
+				s.t.Errorf("a write of %s returned %v, want ErrUnknownOutcome", key, err)
 			}
 		}
 	})

@@ -43,7 +43,7 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 				_, err = io.ReadFull(conn, replies)
 			}
 			if err != nil || string(replies) != want {
-				t.Fatalf("got %.40q: %v", replies, err)
+				t.Fatalf("the pipeline returned %.40q (error %v), want only nil replies", replies, err)
 			}
 		}
 		after, reportedReads := status(), uint64(0)
@@ -53,7 +53,8 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 			}
 		}
 		if after.ConfigNum != before.ConfigNum || reportedReads < reads*perSecond*9/10 || reportedReads > reads*perSecond*11/10 {
-			t.Errorf("config %d has become %d, and the status shows %d reads a second", before.ConfigNum, after.ConfigNum, reportedReads)
+			t.Errorf("the config number went from %d to %d, and the status shows %d reads a second; want no change and about %d",
+				before.ConfigNum, after.ConfigNum, reportedReads, reads*perSecond)
 		}
 	})
 }

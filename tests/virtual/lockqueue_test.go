@@ -48,7 +48,7 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 		movedBytes := c.Net.Sent(ip, c.Nodes[0].Host) + c.Net.Sent(c.Nodes[0].Host, ip)
 		t.Logf("%d waiters have moved %d bytes", waiters, movedBytes)
 		if movedBytes > waiters*bytesEach {
-			t.Errorf("the limit is %d bytes", waiters*bytesEach)
+			t.Errorf("the waiters have moved %d bytes, want at most %d", movedBytes, waiters*bytesEach)
 		}
 	})
 }
@@ -58,16 +58,16 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 // the next waiter must not be reported as free in between.
 func TestOnlyCallersThatAcquiredALockAreReportedAsHolders(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
-		kv, other, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
+		kv, otherClient, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
 		hold := func(value string, d time.Duration) {
 			lock, err := kv.Lock(ctx, "job", client.LockValue([]byte(value)))
-			noError(t, err)
+			mustSucceed(t, err)
 			time.AfterFunc(d, func() { _ = lock.Unlock(ctx) })
 		}
-		_, err := other.Put(ctx, "connected", nil)
-		noError(t, err)
-		c.Net.Delay(c.Nodes[0].Host, "10.2.0.1", pace)
-		hold("a", pace)
+		_, err := otherClient.Put(ctx, "connected", nil)
+		mustSucceed(t, err)
+		c.Net.Delay(c.Nodes[0].Host, "10.2.0.1", callInterval)
+		hold("a", callInterval)
 		watchCtx, stop := context.WithCancel(ctx)
 		defer stop()
 		var reportedHolders []string
@@ -80,21 +80,21 @@ func TestOnlyCallersThatAcquiredALockAreReportedAsHolders(t *testing.T) {
 			}
 		})
 
-		hold("b", pace*3/2) // released while the response to TryLock's scan is in flight
-		if _, err := other.TryLock(ctx, "job", client.LockValue([]byte("refused"))); !errors.Is(err, client.ErrLocked) {
-			t.Errorf("TryLock: %v", err)
+		hold("b", callInterval*3/2) // released while the response to TryLock's scan is in flight
+		if _, err := otherClient.TryLock(ctx, "job", client.LockValue([]byte("refused"))); !errors.Is(err, client.ErrLocked) {
+			t.Errorf("TryLock of a held lock returned %v, want ErrLocked", err)
 		}
 
-		hold("c", 2*pace)
-		running.Go(func() { _, _ = other.Lock(ctx, "job", client.LockValue([]byte("dead"))) })
-		time.Sleep(pace * 3 / 2)
-		other.Close()
-		time.Sleep(pace)
+		hold("c", 2*callInterval)
+		running.Go(func() { _, _ = otherClient.Lock(ctx, "job", client.LockValue([]byte("dead"))) })
+		time.Sleep(callInterval * 3 / 2)
+		otherClient.Close()
+		time.Sleep(callInterval)
 		if h, err := kv.Holder(ctx, "job"); !errors.Is(err, client.ErrNotFound) {
-			t.Errorf("the holder is %q, %v", h.Value, err)
+			t.Errorf("the holder is %q (error %v), want ErrNotFound", h.Value, err)
 		}
 		if _, err := kv.TryLock(ctx, "job"); !errors.Is(err, client.ErrLocked) {
-			t.Errorf("TryLock behind a dead waiter: %v", err)
+			t.Errorf("TryLock behind a dead waiter returned %v, want ErrLocked", err)
 		}
 		stop()
 		running.Wait()
@@ -113,7 +113,7 @@ func TestAClearEndsALock(t *testing.T) {
 			time.Second / 2: clientAt(t, c, "10.2.0.1", client.Options{}, refuseWatches()),
 		} {
 			lock, err := kv.Lock(t.Context(), "config/db", client.LockTTL(time.Hour))
-			noError(t, err)
+			mustSucceed(t, err)
 			waiterErr := make(chan error, 1)
 			go func() {
 				lock, err := kv.Lock(t.Context(), "config/db")
@@ -124,11 +124,11 @@ func TestAClearEndsALock(t *testing.T) {
 			}()
 			time.Sleep(time.Second)
 			_, err = kv.Clear(t.Context(), client.Prefix("config/"))
-			noError(t, err)
+			mustSucceed(t, err)
 			if limit := pollInterval + 20*time.Millisecond; !endsWithin(lock, limit) {
 				t.Errorf("the holder has not noticed the clear within %v", limit)
 			}
-			noError(t, <-waiterErr)
+			mustSucceed(t, <-waiterErr)
 		}
 	})
 }
@@ -154,27 +154,27 @@ func (s putRecorder) SendMsg(m any) error {
 func TestALateRenewalDoesNotDisplaceTheLockHolder(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		var last, renewal atomic.Pointer[flotillav1.Request]
-		record := grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
+		recordPuts := grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 			open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
 			s, err := open(ctx, d, cc, method, options...)
 			return putRecorder{s, &last}, err
 		})
 		kv, ctx := c.Client().Database(1), t.Context()
 		first, err := kv.Lock(ctx, "job")
-		noError(t, err)
+		mustSucceed(t, err)
 		time.AfterFunc(3*time.Second, func() {
 			renewal.Store(last.Load())
 			_ = first.Unlock(ctx)
 		})
-		second, err := clientAt(t, c, "10.2.0.1", client.Options{}, record).Database(1).Lock(ctx, "job")
-		noError(t, err)
-		late := renewal.Load()
-		late.Session = nil
-		if r, err := flotillav1.NewKVClient(c.Conn(0)).Do(ctx, late); err != nil || r.Code != flotillav1.Code_OK {
-			t.Fatal(r, err)
+		second, err := clientAt(t, c, "10.2.0.1", client.Options{}, recordPuts).Database(1).Lock(ctx, "job")
+		mustSucceed(t, err)
+		lateRenewal := renewal.Load()
+		lateRenewal.Session = nil
+		if r, err := flotillav1.NewKVClient(c.Conn(0)).Do(ctx, lateRenewal); err != nil || r.Code != flotillav1.Code_OK {
+			t.Fatalf("the late renewal got %v (error %v), want OK", r, err)
 		}
 		if h, err := kv.Holder(ctx, "job"); h.Token != second.Token() {
-			t.Errorf("the holder is %d, %v, want %d", h.Token, err, second.Token())
+			t.Errorf("the holder's token is %d (error %v), want %d", h.Token, err, second.Token())
 		}
 	})
 }

@@ -27,16 +27,9 @@ func clientAt(t *testing.T, c *nodetest.Cluster, ip string, o client.Options, di
 	o.Servers, o.Timeout = c.Servers(), recoveryMax
 	o.Dialer = &client.GRPCDialer{Options: append(dialOptions, grpc.WithContextDialer(dial))}
 	kv, err := client.New(o)
-	noError(t, err)
+	mustSucceed(t, err)
 	t.Cleanup(func() { kv.Close(); host.Kill() })
 	return kv
-}
-
-func noError(t *testing.T, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
 }
 
 // cutOff drops all traffic between a host and the nodes.
@@ -80,8 +73,8 @@ func TestWaitersTakeTurns(t *testing.T) {
 		const waiters, quitter = 6, 3
 		var scans [waiters]atomic.Int64
 		var locks [waiters]atomic.Pointer[client.Lock]
-		held, err := c.Client().Lock(t.Context(), "job", client.LockTTL(time.Second))
-		noError(t, err)
+		currentLock, err := c.Client().Lock(t.Context(), "job", client.LockTTL(time.Second))
+		mustSucceed(t, err)
 		quitCtx, quit := context.WithCancel(t.Context())
 		for i := range waiters {
 			kv, ctx := clientAt(t, c, fmt.Sprint("10.2.0.", i+1), client.Options{}, countScans(&scans[i])), t.Context()
@@ -92,10 +85,10 @@ func TestWaitersTakeTurns(t *testing.T) {
 				lock, _ := kv.Lock(ctx, "job", client.LockTTL(time.Second))
 				locks[i].Store(lock)
 			}()
-			time.Sleep(pace)
+			time.Sleep(callInterval)
 		}
-		// woken returns the waiters that have scanned the queue since its last call.
-		woken := func() (indexes []int) {
+		// wokenWaiters returns the waiters that have scanned the queue since its last call.
+		wokenWaiters := func() (indexes []int) {
 			time.Sleep(1500 * time.Millisecond) // longer than the TTL, so every waiter has to renew
 			for i := range scans {
 				if scans[i].Swap(0) > 0 {
@@ -104,17 +97,17 @@ func TestWaitersTakeTurns(t *testing.T) {
 			}
 			return indexes
 		}
-		woken()
+		wokenWaiters()
 		quit()
-		if awake := woken(); !slices.Equal(awake, []int{quitter + 1}) || locks[quitter+1].Load() != nil {
-			t.Errorf("waiter %d has left, and %v have woken. The next waiter has the lock %v", quitter, awake, locks[quitter+1].Load())
+		if awake := wokenWaiters(); !slices.Equal(awake, []int{quitter + 1}) || locks[quitter+1].Load() != nil {
+			t.Errorf("after waiter %d has left, the waiters %v have woken, and the next one holds the lock %v; want only it to wake, without the lock", quitter, awake, locks[quitter+1].Load())
 		}
 		for _, next := range []int{0, 1, 2, 4, 5} {
-			noError(t, held.Unlock(t.Context()))
-			if awake := woken(); !slices.Equal(awake, []int{next}) {
+			mustSucceed(t, currentLock.Unlock(t.Context()))
+			if awake := wokenWaiters(); !slices.Equal(awake, []int{next}) {
 				t.Errorf("%v have woken, want only %d", awake, next)
 			}
-			if held = locks[next].Load(); held == nil {
+			if currentLock = locks[next].Load(); currentLock == nil {
 				t.Fatalf("waiter %d has not got the lock", next)
 			}
 		}
@@ -127,31 +120,31 @@ func TestAPausedHolder(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const ttl = 2 * time.Minute
-		var paused atomic.Int64
-		clock := func() time.Time { return time.Now().Add(time.Duration(paused.Load())) }
+		var pauseLength atomic.Int64
+		clock := func() time.Time { return time.Now().Add(time.Duration(pauseLength.Load())) }
 		c.Adjust = func(_ int, o *node.Options) { o.Clock = clock }
 		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		holder := clientAt(t, c, "10.2.0.1", client.Options{Clock: clock})
 		oldLock, err := holder.Lock(t.Context(), "job", client.LockTTL(ttl))
-		noError(t, err)
+		mustSucceed(t, err)
 		began, holderCtx := time.Now(), oldLock.Context()
-		paused.Store(int64(ttl + time.Second))
+		pauseLength.Store(int64(ttl + time.Second))
 		newLock, err := clientAt(t, c, "10.2.0.2", client.Options{Clock: clock}).Lock(t.Context(), "job")
-		noError(t, err)
+		mustSucceed(t, err)
 		if took := time.Since(began); took >= ttl/4 {
 			t.Fatalf("the holder's timers have fired after %v, so the test does not simulate a pause", took)
 		}
 		if holderCtx.Err() == nil || newLock.Err() != nil || newLock.Token() <= oldLock.Token() {
-			t.Errorf("token %d (%v) follows token %d (%v)", newLock.Token(), newLock.Err(), oldLock.Token(), oldLock.Err())
+			t.Errorf("the new lock has token %d and error %v, and the old one token %d and error %v; want a higher token, and only the old lock ended", newLock.Token(), newLock.Err(), oldLock.Token(), oldLock.Err())
 		}
 		lateWrite, err := holder.Txn().If(oldLock.Held()).Then(client.PutOp("report", nil)).Commit(t.Context())
 		if err != nil || lateWrite.Succeeded {
-			t.Errorf("a write of the former holder: %+v, %v", lateWrite, err)
+			t.Errorf("a write of the former holder returned %+v (error %v), want a failed condition", lateWrite, err)
 		}
 		if err := oldLock.Unlock(t.Context()); !errors.Is(err, client.ErrNotHeld) {
-			t.Errorf("Unlock of the former holder: %v", err)
+			t.Errorf("Unlock of the former holder returned %v, want ErrNotHeld", err)
 		}
-		noError(t, newLock.Unlock(t.Context()))
+		mustSucceed(t, newLock.Unlock(t.Context()))
 	})
 }
 
@@ -173,11 +166,11 @@ func TestUnlockReportsALostLock(t *testing.T) {
 			{"a clear", func() { kv.Clear(t.Context(), client.Prefix("job")) }, client.ErrNotHeld},
 		} {
 			lock, err := kv.Lock(t.Context(), "job")
-			noError(t, err)
+			mustSucceed(t, err)
 			step.before()
 			for call := range 2 {
 				if err := lock.Unlock(t.Context()); !errors.Is(err, step.want) {
-					t.Errorf("call %d after %s: %v, want %v", call, step.name, err, step.want)
+					t.Errorf("call %d of Unlock after %s returned %v, want %v", call, step.name, err, step.want)
 				}
 			}
 		}

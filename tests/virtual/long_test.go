@@ -6,13 +6,13 @@ import "testing"
 
 var cutFastLink = fault{name: "cut-link", inject: cutLink, undo: heal}
 
-// oneWay returns a fault injector that drops all the victim's traffic to other nodes if sends is true, and all its
-// traffic from them otherwise.
-func oneWay(sends bool) func(*scenario) {
+// oneWay returns a fault injector. If dropsSent is true, it drops all traffic from the victim to the other nodes.
+// Otherwise it drops all traffic in the opposite direction.
+func oneWay(dropsSent bool) func(*scenario) {
 	return func(s *scenario) {
 		for _, i := range s.survivors() {
 			from, to := s.Nodes[s.victim].Host, s.Nodes[i].Host
-			if !sends {
+			if !dropsSent {
 				from, to = to, from
 			}
 			s.Net.Cut(from, to)
@@ -43,7 +43,7 @@ func TestLongZoneReadsThroughFaults(t *testing.T) {
 	checkZoneReads(t, isolatedFollower, replicaSilentMax)
 	checkZoneReads(t, killedLeader, killMax)
 	checkZoneReads(t, isolatedLeader, silentMax)
-	checkZoneReads(t, movedShard, rollMax)
+	checkZoneReads(t, movedShard, rollingRestartMax)
 }
 
 func TestLongAFlippedBitFailsNoRequest(t *testing.T) { TestAFlippedBitFailsNoRequest(t) }

@@ -30,9 +30,9 @@ func (r *regions) regainLocation() {
 func (r *regions) moveFiles(from, to string) {
 	synctest.Wait()
 	entries, err := os.ReadDir(from)
-	succeeds(r.t, err)
+	mustSucceed(r.t, err)
 	for _, e := range entries {
-		succeeds(r.t, os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
+		mustSucceed(r.t, os.Rename(filepath.Join(from, e.Name()), filepath.Join(to, e.Name())))
 	}
 }
 
@@ -45,10 +45,10 @@ func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
 		backup.AbandonOptions{Archive: archive, AcceptLoss: acceptLoss})
 }
 
-func (r *regions) standbyHas(key string) {
+func (r *regions) wantKeyAtStandby(key string) {
 	r.t.Helper()
 	if _, err := r.standby.Client().Get(r.t.Context(), key); err != nil {
-		r.t.Fatalf("the key %s at the standby: %v", key, err)
+		r.t.Fatalf("cannot read the key %s at the standby: %v", key, err)
 	}
 }
 
@@ -68,27 +68,27 @@ func TestTheLastCopyOpens(t *testing.T) {
 				archive, follower := r.startFollowing()
 				archive.stop()
 				r.loseLocation()
-				wait.For(t, "the follower's advice", func() bool { return r.printed("take-over --accept-loss") > 0 })
+				wait.For(t, "the follower's advice", func() bool { return r.countPrinted("take-over --accept-loss") > 0 })
 				if !followerRuns {
 					follower.stop()
 				}
 				failsWith(t, r.abandon(backup.Location{}, false), "only copy")
 				failsWith(t, r.takeOver(false).wait(), "take-over --accept-loss")
 
-				result, err := r.follower().TakeOver(t.Context(), backup.TakeOverOptions{AcceptLoss: true})
-				succeeds(t, err)
-				r.standbyHas("first")
+				result, err := r.newFollower().TakeOver(t.Context(), backup.TakeOverOptions{AcceptLoss: true})
+				mustSucceed(t, err)
+				r.wantKeyAtStandby("first")
 				warnings := strings.Join(result.Warnings, "; ")
 				if !strings.Contains(warnings, "cannot stop the old primary") || strings.Contains(warnings, "incomplete") == followerRuns {
-					t.Errorf("the warnings are %q", warnings)
+					t.Errorf("the warnings are %q, want one about the old primary, and \"incomplete\" only without a follow process", warnings)
 				}
 
 				r.regainLocation()
-				r.archive(r.primary)
+				r.startArchive(r.primary)
 				if followerRuns {
-					succeeds(t, r.takeOver(true).wait())
+					mustSucceed(t, r.takeOver(true).wait())
 				} else {
-					r.archive(r.standby)
+					r.startArchive(r.standby)
 				}
 				r.waitPrimaryRetired()
 			})
@@ -102,14 +102,14 @@ func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.key = locationKey
 		_, follower := r.startFollowing()
-		_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
+		_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: r.dir + "x"}, AcceptLoss: true})
 		failsWith(r.t, err, "still receives new records")
 		follower.stop()
 		for name, want := range map[string]string{r.dir + "x": "This standby follows " + r.dir, r.dir: "no key was given"} {
-			_, err := r.follower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
+			_, err := r.newFollower().TakeOver(r.t.Context(), backup.TakeOverOptions{Archive: backup.Location{Name: name}, AcceptLoss: true})
 			failsWith(r.t, err, want)
 		}
-		succeeds(r.t, r.abandon(backup.Location{}, false)) // allowed, because the follow process was healthy a moment ago
+		mustSucceed(r.t, r.abandon(backup.Location{}, false)) // allowed, because the follow process was healthy a moment ago
 	})
 }
 
@@ -117,10 +117,10 @@ func TestAWrongNameOrMissingKeyIsNotTreatedAsALostLocation(t *testing.T) {
 // archive. It would otherwise look like a complete copy.
 func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
-		r.archive(r.primary).stop()
+		r.startArchive(r.primary).stop()
 		ctx, interrupt := context.WithCancel(r.t.Context())
 		defer interrupt()
-		f := r.follower()
+		f := r.newFollower()
 		f.From = r.repo()
 		f.Stage = func(string) (backup.Progress, func()) { return nil, interrupt }
 		failsWith(r.t, f.Run(ctx), "canceled")
@@ -137,28 +137,28 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 		archive, follower := r.startFollowing()
 		archive.stop()
 		earlyRecords, err := backup.Records(t.Context(), r.repo())
-		succeeds(t, err)
-		command(t, r.primary.Client(), "SET", "late", "v")
-		archive = r.archive(r.primary)
+		mustSucceed(t, err)
+		mustRunCommand(t, r.primary.Client(), "SET", "late", "v")
+		archive = r.startArchive(r.primary)
 		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
 		allRecords, err := backup.Records(t.Context(), r.repo())
-		succeeds(t, err)
+		mustSucceed(t, err)
 		for _, record := range allRecords[len(earlyRecords):] {
-			succeeds(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
+			mustSucceed(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
 		}
 
-		follower = r.follow()
-		wait.For(t, "the follower's warning", func() bool { return r.printed("and keeps them") > 0 })
+		follower = r.startFollower()
+		wait.For(t, "the follower's warning", func() bool { return r.countPrinted("and keeps them") > 0 })
 		follower.stop()
 		failsWith(t, r.abandon(r.location(), false), "is intact only until")
 		failsWith(t, r.takeOver(true).wait(), "--ignore-archive")
-		o := r.options(true)
+		o := r.takeOverOptions(true)
 		o.IgnoreArchive = true
-		_, err = r.follower().TakeOver(t.Context(), o)
-		succeeds(t, err)
-		r.standbyHas("late")
+		_, err = r.newFollower().TakeOver(t.Context(), o)
+		mustSucceed(t, err)
+		r.wantKeyAtStandby("late")
 	})
 }
 
@@ -167,25 +167,25 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		r.archive(r.primary).stop()
+		r.startArchive(r.primary).stop()
 		m, err := backup.OpenMirror(ctx, r.repo(), r.primary.Map().GetClusterId(), filepath.Join(t.TempDir(), "m"), nil)
-		succeeds(t, err)
+		mustSucceed(t, err)
 		defer m.Close()
 		_, err = m.Changes(m.Last.Shards)
-		succeeds(t, err)
-		before, err := backup.Records(ctx, r.repo())
-		succeeds(t, err)
+		mustSucceed(t, err)
+		earlyRecords, err := backup.Records(ctx, r.repo())
+		mustSucceed(t, err)
 		for i := range 20 {
-			command(t, r.primary.Client(), "SET", i, "v")
+			mustRunCommand(t, r.primary.Client(), "SET", i, "v")
 		}
-		r.archive(r.primary).stop()
+		r.startArchive(r.primary).stop()
 		records, err := backup.Records(ctx, r.repo())
-		succeeds(t, err)
-		succeeds(t, os.Remove(filepath.Join(r.dir, records[len(before)].Groups[2].Log[0].Pieces[0])))
+		mustSucceed(t, err)
+		mustSucceed(t, os.Remove(filepath.Join(r.dir, records[len(earlyRecords)].Groups[2].Log[0].Pieces[0])))
 		_, err = m.CatchUp(ctx, true)
 		failsWith(t, err, "gap")
 		if changes, err := m.Changes(m.Last.Shards); err != nil || len(changes.Names) > 0 {
-			t.Errorf("the mirror has applied %v: %v", changes.Names, err)
+			t.Errorf("the mirror has applied changes to %v (error %v), want none", changes.Names, err)
 		}
 	})
 }
@@ -206,14 +206,14 @@ func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
 				t, planned := r.t, name == "planned"
 				_, err := pb.NewKVClient(r.primary.ConnAs(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
-				succeeds(t, err)
+				mustSucceed(t, err)
 				archive, follower := r.startFollowing()
 				prepare(r, archive, follower)
-				succeeds(t, r.takeOver(!planned).wait())
+				mustSucceed(t, r.takeOver(!planned).wait())
 				info, err := virtual.Etcd{Cluster: r.standby.Client(), Name: "default"}.Describe(t.Context())
-				succeeds(t, err)
+				mustSucceed(t, err)
 				if raised := info.Revision > 1e9; raised == planned {
-					t.Errorf("the revision is %d", info.Revision)
+					t.Errorf("the revision is %d, want it raised above 1e9 only after an unplanned take-over", info.Revision)
 				}
 			})
 		})

@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// port writes and reads the rows of coldRows through one protocol.
+// port writes and reads keys through one protocol. Each key gets its coldValue.
 type port struct {
 	put func(ctx context.Context, key string) error
 	get func(ctx context.Context, key string) ([]byte, error)
@@ -64,7 +64,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		nodes.Adjust = func(i int, o *node.Options) { o.EtcdListen = nodes.Etcd(i) }
 		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
-		c := tampering{nodes, t}
+		c := tamperedCluster{nodes, t}
 		c.Set("verify-every", "off")
 		const rows, lostRow = 9, 5
 		for name, p := range portsOf(nodes) {
@@ -97,7 +97,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 					defer cancel()
 					value, err := p.get(ctx, key)
 					if row == lostRow && !strings.Contains(fmt.Sprint(err), "data is damaged") || row != lostRow && !bytes.Equal(value, coldValue(key)) {
-						t.Errorf("%s has %d bytes: %v", key, len(value), err)
+						t.Errorf("a read of %s returned %d bytes (error %v); want a damage error for the lost row, and the value for all others", key, len(value), err)
 					}
 				})
 			}
@@ -106,15 +106,15 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := c.Client().Append(ctx, "go05", []byte("more")); !errors.Is(err, client.ErrDamaged) {
-			t.Errorf("a write to a lost key has returned %v", err)
+			t.Errorf("a write to a lost key returned %v, want ErrDamaged", err)
 		}
 		c.put("go00", "new")
-		c.want("go00", "new")
+		c.wantValue("go00", "new")
 	})
 }
 
 // recoverGroup recovers a group from its replica on node, or from the best replica if node is 0.
-func (c tampering) recoverGroup(group, node uint64) error {
+func (c tamperedCluster) recoverGroup(group, node uint64) error {
 	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: node}}
 	_, err := c.Operator(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})
 	return err
@@ -125,7 +125,7 @@ func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
 	for _, unreadable := range []bool{false, true} {
 		nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 			nodes.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
-			c := tampering{nodes, t}
+			c := tamperedCluster{nodes, t}
 			for _, key := range strings.Fields("a b c d e f g") {
 				c.put(key, string(coldValue(key)))
 			}
@@ -139,22 +139,22 @@ func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 			defer cancel()
 			if _, err := kv.Get(ctx, "d"); !errors.Is(err, client.ErrDamaged) {
-				t.Fatalf("a read has returned %v", err)
+				t.Fatalf("a read of the damaged key returned %v, want ErrDamaged", err)
 			}
 			if leader := c.Status().Groups[1].LeaderNode; !unreadable && leader != 0 {
-				t.Errorf("a halted replica describes its group")
+				t.Errorf("the status names node %d as leader, want none, because its replica is halted", leader)
 			}
 			if err := c.recoverGroup(2, 0); !strings.Contains(fmt.Sprint(err), "--from") {
-				t.Fatalf("a recovery without a node has returned %v", err)
+				t.Fatalf("a recovery without a node returned %v, want the advice --from", err)
 			}
 			if err := c.recoverGroup(2, c.ID(0)); err != nil {
 				t.Fatal(err)
 			}
-			wait.For(t, "a whole replica", func() bool { return c.Metric(0, "flotilla_replicas_damaged") == 0 })
-			c.want("b", string(coldValue("b")))
-			c.want("f", string(coldValue("f")))
+			wait.For(t, "an undamaged replica", func() bool { return c.Metric(0, "flotilla_replicas_damaged") == 0 })
+			c.wantValue("b", string(coldValue("b")))
+			c.wantValue("f", string(coldValue("f")))
 			c.put("d", "new")
-			c.want("d", "new")
+			c.wantValue("d", "new")
 		})
 	}
 }

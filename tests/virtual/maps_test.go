@@ -41,12 +41,12 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 			return countedConn{conn, &received}, err
 		})
 		dialer := &client.GRPCDialer{Options: []grpc.DialOption{dial}}
-		idle, err := client.New(client.Options{Servers: []string{c.GRPC(2)}, Dialer: dialer})
+		idleClient, err := client.New(client.Options{Servers: []string{c.GRPC(2)}, Dialer: dialer})
 		if err != nil {
 			t.Fatal(err)
 		}
-		defer idle.Close()
-		m, err := idle.WaitMap(t.Context())
+		defer idleClient.Close()
+		m, err := idleClient.WaitMap(t.Context())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,9 +55,10 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 			t.Fatal(err)
 		}
 		checkMove := func(step string, shard uint64) {
+			// The data groups are 2 and 3.
 			otherGroup := 2 + 3 - m.Shards[shard].Group
 			c.MoveShard(shard, uint64(otherGroup))
-			wait.For(t, "the client knows of the move", func() bool { return idle.Map().Shards[shard].Group == otherGroup })
+			wait.For(t, "the client knows of the move", func() bool { return idleClient.Map().Shards[shard].Group == otherGroup })
 			time.Sleep(time.Second)
 			n := received.Swap(0)
 			t.Logf("%s: %d bytes", step, n)
@@ -68,9 +69,9 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 		received.Store(0)
 		checkMove("a move", 7)
 		if update, err := oldClientStream.Recv(); err != nil || update.Change != nil || len(update.Shards) != shards {
-			t.Errorf("an old client gets %d shards: %v", len(update.GetShards()), err)
+			t.Errorf("an old client gets a map with %d shards (error %v), want the whole map", len(update.GetShards()), err)
 		}
 		c.Stop(2)
-		checkMove("another node, and a move", 8)
+		checkMove("a move after the client's node has stopped", 8)
 	})
 }

@@ -20,22 +20,22 @@ import (
 // keys are counters. The tests in tests/process import from real servers.
 type redisMaster struct {
 	// mu guards the fields below.
-	mu    sync.Mutex
-	id    string
-	oldID string
-	// oldEnd is the offset up to which oldID, the replication ID from before the last failover, is valid.
-	oldEnd   int
-	counters map[string]int
-	stream   []byte
+	mu               sync.Mutex
+	replicationID    string
+	oldReplicationID string
+	// oldEndOffset is the offset in the replication stream up to which the ID from before the last failover is valid.
+	oldEndOffset int
+	counters     map[string]int
+	stream       []byte
 	// backlogStart is the offset in stream at which the backlog begins.
 	backlogStart int
 	// corrupt, if not nil, modifies each full copy before it is sent, including the length prefix.
 	corrupt func([]byte) []byte
-	// copies counts the full copies that the master has sent.
-	copies int
-	// uptime is in seconds.
-	uptime int
-	down   bool
+	// fullCopies counts the full copies that the master has sent.
+	fullCopies int
+	// uptimeSeconds is the uptime that INFO reports.
+	uptimeSeconds int
+	isDown        bool
 	// minReplicas and maxLag are the settings min-replicas-to-write and min-replicas-max-lag.
 	minReplicas string
 	maxLag      string
@@ -55,15 +55,15 @@ type redisMaster struct {
 
 func newRedisMaster() *redisMaster {
 	return &redisMaster{
-		id: strings.Repeat("a", 40), counters: make(map[string]int), minReplicas: "0", maxLag: "10", uptime: 3600,
+		replicationID: strings.Repeat("a", 40), counters: make(map[string]int), minReplicas: "0", maxLag: "10", uptimeSeconds: 3600,
 	}
 }
 
-// withLock calls the function do while holding the master's lock.
-func (m *redisMaster) withLock(do func()) {
+// withLock calls the function action while holding the master's lock.
+func (m *redisMaster) withLock(action func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	do()
+	action()
 }
 
 // send appends commands to the replication stream, without changing the counters.
@@ -93,9 +93,9 @@ func (m *redisMaster) increment(keys ...string) {
 	})
 }
 
-// cut closes all connections. If down is true, the master also refuses new ones.
-func (m *redisMaster) cut(down bool) {
-	m.withLock(func() { m.hangUp(); m.down = down })
+// disconnect closes all connections. If stayDown is true, the master also refuses new ones.
+func (m *redisMaster) disconnect(stayDown bool) {
+	m.withLock(func() { m.hangUp(); m.isDown = stayDown })
 }
 
 func (m *redisMaster) hangUp() {
@@ -111,13 +111,13 @@ func (m *redisMaster) failOver(missingBytes int) {
 	m.withLock(func() {
 		m.hangUp()
 		m.stream = slices.Clone(m.stream[:len(m.stream)-missingBytes])
-		m.oldID, m.oldEnd = m.id, len(m.stream)
-		m.id = strings.Repeat(string(m.id[0]+1), 40)
+		m.oldReplicationID, m.oldEndOffset = m.replicationID, len(m.stream)
+		m.replicationID = strings.Repeat(string(m.replicationID[0]+1), 40)
 	})
 }
 
-// report overrides fields of INFO. The fields are separated by spaces.
-func (m *redisMaster) report(fields string) {
+// overrideInfo overrides fields of INFO. The fields are separated by spaces.
+func (m *redisMaster) overrideInfo(fields string) {
 	m.withLock(func() { m.extraInfo += strings.ReplaceAll(fields, " ", "\n") + "\n" })
 }
 
@@ -134,7 +134,7 @@ func (m *redisMaster) restartEmpty() {
 	m.withLock(func() {
 		m.hangUp()
 		m.restarts++
-		m.id, m.oldID = strings.Repeat("z", 40), ""
+		m.replicationID, m.oldReplicationID = strings.Repeat("z", 40), ""
 		m.stream = nil
 		clear(m.counters)
 	})
@@ -147,20 +147,20 @@ const masterAddr, replicaAddr = "redis:6379", "replica:6379"
 // addReplica returns a replica with the master's current data. It receives no later writes.
 func (m *redisMaster) addReplica() *redisMaster {
 	r := newRedisMaster()
-	r.report("role:slave")
+	r.overrideInfo("role:slave")
 	m.withLock(func() {
-		r.id, r.stream, r.counters = m.id, slices.Clone(m.stream), maps.Clone(m.counters)
+		r.replicationID, r.stream, r.counters = m.replicationID, slices.Clone(m.stream), maps.Clone(m.counters)
 		m.replica = r
 	})
-	m.report("slave0:ip=replica,port=6379")
+	m.overrideInfo("slave0:ip=replica,port=6379")
 	return r
 }
 
 // promote makes the replica a second master.
 func (m *redisMaster) promote() {
-	m.report("slave0:")
+	m.overrideInfo("slave0:")
 	m.replica.failOver(0)
-	m.replica.report("role:master")
+	m.replica.overrideInfo("role:master")
 }
 
 func (m *redisMaster) server() remote.Server {
@@ -173,7 +173,7 @@ func (m *redisMaster) connect(ctx context.Context, network, addr string) (net.Co
 	switch {
 	case addr == replicaAddr && m.replica != nil:
 		return m.replica.connect(ctx, network, masterAddr)
-	case addr != masterAddr || m.down:
+	case addr != masterAddr || m.isDown:
 		return nil, errors.New("connection refused")
 	}
 	serverEnd, clientEnd := net.Pipe()
@@ -219,8 +219,8 @@ func (m *redisMaster) reply(args [][]byte) (reply string, streamOffset int) {
 		return string(remote.AppendCommand(nil, fmt.Sprint(now.Unix()), fmt.Sprint(now.Nanosecond()/1000))), -1
 	case "INFO":
 		info := fmt.Sprintf("redis_version:7.0.0\nrole:master\nmaster_replid:%s\nmaster_replid2:%s\n"+
-			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.id, m.oldID, m.oldEnd+1, len(m.stream))
-		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptime, m.backlogStart+1)
+			"second_repl_offset:%d\nmaster_repl_offset:%d\n", m.replicationID, m.oldReplicationID, m.oldEndOffset+1, len(m.stream))
+		info += fmt.Sprintf("uptime_in_seconds:%d\nrepl_backlog_first_byte_offset:%d\n", m.uptimeSeconds, m.backlogStart+1)
 		info += fmt.Sprintf("run_id:%p-%d\nrdb_changes_since_last_save:%d\nevicted_keys:%d\n",
 			m, m.restarts, m.changes, m.evicted)
 		if len(m.counters) > 0 {
@@ -238,17 +238,17 @@ func (m *redisMaster) reply(args [][]byte) (reply string, streamOffset int) {
 			m.onSet()
 		}
 	case "PSYNC":
-		next, _ := strconv.Atoi(string(args[2]))
-		if id := string(args[1]); next > m.backlogStart && (id == m.id || id == m.oldID && next <= m.oldEnd+1) {
-			return "+CONTINUE " + m.id + "\r\n", next - 1
+		nextOffset, _ := strconv.Atoi(string(args[2]))
+		if id := string(args[1]); nextOffset > m.backlogStart && (id == m.replicationID || id == m.oldReplicationID && nextOffset <= m.oldEndOffset+1) {
+			return "+CONTINUE " + m.replicationID + "\r\n", nextOffset - 1
 		}
 		file := m.file()
-		sent := fmt.Appendf(nil, "$%d\r\n%s", len(file), file)
-		m.copies++
+		payload := fmt.Appendf(nil, "$%d\r\n%s", len(file), file)
+		m.fullCopies++
 		if m.corrupt != nil {
-			sent = m.corrupt(sent)
+			payload = m.corrupt(payload)
 		}
-		return fmt.Sprintf("+FULLRESYNC %s %d\r\n%s", m.id, len(m.stream), sent), len(m.stream)
+		return fmt.Sprintf("+FULLRESYNC %s %d\r\n%s", m.replicationID, len(m.stream), payload), len(m.stream)
 	}
 	return "+OK\r\n", -1
 }

@@ -23,19 +23,19 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(5, cluster.Shape{Shards: 4, Groups: 1})
 		s := &scenario{Cluster: c, t: t, key: "k"}
-		var minority, others []int
+		var minority, majority []int
 		configLeader, members := c.Leader(uint64(raft.ConfigGroup)), c.Map().Groups[1].Members
 		for i := range c.Nodes {
 			isMember := slices.ContainsFunc(members, func(m *v1.GroupMember) bool { return m.NodeId == c.ID(i) })
 			if isMember && i != configLeader && len(minority) < 2 {
 				minority = append(minority, i)
 			} else {
-				others = append(others, i)
+				majority = append(majority, i)
 			}
 		}
 		cut := func() {
 			for _, a := range minority {
-				for _, b := range others {
+				for _, b := range majority {
 					c.Cut(a, b)
 				}
 			}
@@ -43,7 +43,7 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 		revoke := func(name string) (unconfirmed []string) {
 			r := setUserRequest(name, "off")
 			r.Confirm = true
-			response, err := v1.NewAccessClient(c.Conn(others[0])).ChangeAccess(t.Context(), r)
+			response, err := v1.NewAccessClient(c.Conn(majority[0])).ChangeAccess(t.Context(), r)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -55,37 +55,37 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 		}
 
 		if unconfirmed := revoke("first"); len(unconfirmed) > 0 {
-			t.Errorf("%v have not confirmed, although all nodes are there", unconfirmed)
+			t.Errorf("the nodes %v have not confirmed the change, although all nodes are connected", unconfirmed)
 		}
 		for i := range c.Nodes {
-			s.expect(connTo(c, i), "first", "after the confirmation", s.logInAndRead(i, "first", s.key), "WRONGPASS")
+			s.wantOutcome(connTo(c, i), "first", "after the confirmation", s.logInAndRead(i, "first", s.key), "WRONGPASS")
 		}
 		cut()
 		want := []string{c.Nodes[minority[0]].Name, c.Nodes[minority[1]].Name}
 		if got := revoke("second"); !slices.Equal(got, want) {
-			t.Errorf("%v have not confirmed, want %v", got, want)
+			t.Errorf("the nodes %v have not confirmed the change, want %v", got, want)
 		}
 		time.Sleep(3 * failoverMax)
-		s.expect(admin, "keeper", "without rights-timeout", s.logInAndRead(cutNode, "keeper", s.key), "served")
+		s.wantOutcome(admin, "keeper", "without rights-timeout", s.logInAndRead(cutNode, "keeper", s.key), "served")
 		c.Heal()
 		wait.NoError(t, c.Unsettled)
 
 		const timeout = 5 * time.Second
 		c.Set("rights-timeout", timeout.String())
 		openConn := connTo(c, cutNode)
-		s.must(openConn, "AUTH keeper secret")
-		for end := time.Now().Add(2 * timeout); time.Now().Before(end); time.Sleep(pace) {
-			s.expect(openConn, "keeper", "while the config group answers", s.read(openConn), "served")
+		s.mustDo(openConn, "AUTH keeper secret")
+		for end := time.Now().Add(2 * timeout); time.Now().Before(end); time.Sleep(callInterval) {
+			s.wantOutcome(openConn, "keeper", "while the config group answers", s.read(openConn), "served")
 		}
 		cut()
 		time.Sleep(timeout)
 		if err := s.read(openConn); err == nil || !strings.Contains(err.Error(), "rights-timeout") {
-			t.Errorf("after rights-timeout a restricted user gets %v", err)
+			t.Errorf("after rights-timeout a restricted user gets %v, want an error that names the timeout", err)
 		}
-		s.expect(admin, "default", "after rights-timeout", s.read(admin), "served")
-		rules := fmt.Sprint(s.must(admin, "ACL GETUSER keeper"), s.must(admin, "ACL LIST"))
+		s.wantOutcome(admin, "default", "after rights-timeout", s.read(admin), "served")
+		rules := fmt.Sprint(s.mustDo(admin, "ACL GETUSER keeper"), s.mustDo(admin, "ACL LIST"))
 		if strings.Count(rules, "+get") != 4 {
-			t.Errorf("the rules are shown as %s", rules)
+			t.Errorf("the rules are shown as %s, want +get four times", rules)
 		}
 		c.Heal()
 		wait.Promised(t, 3*failoverMax, func() error { return s.read(openConn) })
@@ -100,9 +100,9 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 		s.targetGroup(uint64(raft.ConfigGroup))
 		admin, cutNode := s.dial(s.leader), (s.leader+1)%nodes
 		s.Set("rights-timeout", timeout.String())
-		s.must(admin, "ACL SETUSER app off >secret +ping")
+		s.mustDo(admin, "ACL SETUSER app off >secret +ping")
 		s.Delay(slowLink)
-		deliver := func(period time.Duration) {
+		deliverLateMessages := func(period time.Duration) {
 			for _, n := range s.Nodes {
 				s.Net.Replay(n.Host, s.Nodes[cutNode].Host)
 				s.Net.Replay(s.Nodes[cutNode].Host, n.Host)
@@ -121,12 +121,12 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 		}
 
 		s.Cut(cutNode, s.leader)
-		s.must(admin, "ACL SETUSER app on")
-		s.must(admin, "ACL SETUSER app off")
+		s.mustDo(admin, "ACL SETUSER app on")
+		s.mustDo(admin, "ACL SETUSER app off")
 		time.Sleep(failoverMax)
-		deliver(failoverMax)
+		deliverLateMessages(failoverMax)
 
-		s.must(admin, "ACL SETUSER app on")
+		s.mustDo(admin, "ACL SETUSER app on")
 		// Cut only the links toward the node, so that its own requests still arrive.
 		for _, n := range s.Nodes {
 			if n != s.Nodes[cutNode] {
@@ -134,8 +134,8 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 			}
 		}
 		time.Sleep(timeout / 2)
-		s.must(admin, "ACL SETUSER app off")
+		s.mustDo(admin, "ACL SETUSER app off")
 		time.Sleep(timeout / 2)
-		deliver(timeout)
+		deliverLateMessages(timeout)
 	})
 }

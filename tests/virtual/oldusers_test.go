@@ -22,14 +22,14 @@ func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 			_, err = c.do("AUTH", name, "secret")
 			return c, err
 		}
-		s.must(admin, "ACL SETUSER keeper on >secret +ping")
+		s.mustDo(admin, "ACL SETUSER keeper on >secret +ping")
 		s.addUser(admin, "app")
 		s.Kill(node)
-		s.must(admin, "ACL SETUSER app off")
+		s.mustDo(admin, "ACL SETUSER app off")
 		s.Delay(slowLink)
 		s.Start(node)
 		c, err := logIn("app")
-		s.expect(c, "app", "at the start", err, "WRONGPASS")
+		s.wantOutcome(c, "app", "at the start", err, "WRONGPASS")
 		s.Delay(0)
 
 		for _, want := range []string{"served", "NOPERM"} {
@@ -40,9 +40,9 @@ func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 			if c, err = logIn("keeper"); err == nil {
 				_, err = c.do("PING")
 			}
-			s.expect(c, "keeper", "at a start without the config group", err, want)
-			if took := time.Since(began); took > usersWaitMax+pace {
-				s.t.Errorf("the node has kept a client waiting for %v", took)
+			s.wantOutcome(c, "keeper", "at a start without the config group", err, want)
+			if took := time.Since(began); took > usersWaitMax+callInterval {
+				s.t.Errorf("the node has kept a client waiting for %v, want at most %v", took, usersWaitMax+callInterval)
 			}
 			s.Heal()
 			wait.NoError(s.t, s.Unsettled)

@@ -13,38 +13,38 @@ import (
 // TestOnceCountsOnce has clients increment a counter with ONCE, and resend a command to the next node if they get no
 // reply. Each increment must count exactly once, and every node must always return the same reply for it.
 func TestOnceCountsOnce(t *testing.T) {
-	throughFaults(t, "counter", func(s *scenario) {
-		o := &increments{scenario: s, replies: make(map[string]int)}
+	forEachFault(t, "counter", func(s *scenario) {
+		counter := &increments{scenario: s, replies: make(map[string]int)}
 		s.scheduleFault(time.Second)
 		for i := range nodes {
 			steadyConn, n := s.dial(i), 0
 			survives := s.victim >= 0 && i != s.victim
-			s.every(3*pace, func() {
-				if untilFault := time.Until(s.faultAt); survives && untilFault > 0 && untilFault < pace {
+			s.every(3*callInterval, func() {
+				if untilFault := time.Until(s.faultAt); survives && untilFault > 0 && untilFault < callInterval {
 					// Wait for the fault. Otherwise the log entry that is in flight then might contain no command from
 					// the victim.
 					time.Sleep(untilFault)
 				}
 				n++
-				o.increment(steadyConn, fmt.Sprint("steady-", i, "-", n))
+				counter.increment(steadyConn, fmt.Sprint("steady-", i, "-", n))
 			})
 
 			// Time these commands so that the fault catches one at each step of its path.
 			for ms := 0; ms < 7 && !survives; ms++ {
 				c := s.dial(i)
-				s.at(-time.Duration(ms)*time.Millisecond-time.Millisecond/4, func() { o.increment(c, fmt.Sprint("aimed-", i, "-", ms)) })
+				s.atOffset(-time.Duration(ms)*time.Millisecond-time.Millisecond/4, func() { counter.increment(c, fmt.Sprint("aimed-", i, "-", ms)) })
 			}
 
 			// This client never reads its reply, and retries at another node during the fault.
 			id := fmt.Sprint("dropped-", i)
-			if err := s.dial(i).send(o.command(id)...); err != nil {
+			if err := s.dial(i).send(counter.command(id)...); err != nil {
 				s.t.Fatal(err)
 			}
-			s.at(time.Second, func() { o.increment(connTo(s.Cluster, (i+1)%nodes), id) })
+			s.atOffset(time.Second, func() { counter.increment(connTo(s.Cluster, (i+1)%nodes), id) })
 		}
 		s.runFault()
 		s.finish()
-		o.check()
+		counter.check()
 	})
 }
 
@@ -56,10 +56,10 @@ type increments struct {
 	mu sync.Mutex
 	// replies maps the ID of each increment to its reply.
 	replies map[string]int
-	// unknown counts the commands that were resent after an unknown outcome.
-	unknown int
-	// applied counts those resent commands that had already taken effect.
-	applied int
+	// resentCount counts the commands that were resent after an unknown outcome.
+	resentCount int
+	// alreadyAppliedCount counts those resent commands that had already taken effect.
+	alreadyAppliedCount int
 }
 
 func (o *increments) command(id string) []any { return []any{"ONCE", id, 600, "INCR", o.key} }
@@ -68,7 +68,7 @@ func (o *increments) command(id string) []any { return []any{"ONCE", id, 600, "I
 func (o *increments) increment(c *conn, id string) {
 	reply, err := c.do(o.command(id)...)
 	outcomeUnknown, counterBefore := false, 0
-	for !o.served(c, err) && !o.t.Failed() {
+	for !o.checkServed(c, err) && !o.t.Failed() {
 		r, refused := errors.AsType[refusal](err)
 		outcomeUnknown = !refused || strings.HasPrefix(string(r), "UNKNOWN")
 		c.close()
@@ -82,9 +82,9 @@ func (o *increments) increment(c *conn, id string) {
 	defer o.mu.Unlock()
 	o.replies[id], _ = reply.(int)
 	if outcomeUnknown {
-		o.unknown++
+		o.resentCount++
 		if o.replies[id] <= counterBefore {
-			o.applied++
+			o.alreadyAppliedCount++
 		}
 	}
 }
@@ -93,7 +93,7 @@ func (o *increments) check() {
 	t, owners := o.t, make(map[int]string)
 	for id, n := range o.replies {
 		if other, taken := owners[n]; taken || n < 1 || n > len(o.replies) {
-			t.Errorf("%s got the reply %d of %d. The same reply went to %q", id, n, len(o.replies), other)
+			t.Errorf("increment %s got the reply %d, want a unique one from 1 to %d; the same reply went to %q", id, n, len(o.replies), other)
 		}
 		owners[n] = id
 	}
@@ -104,15 +104,15 @@ func (o *increments) check() {
 		}
 		for n := 1; n <= len(owners); n++ {
 			if reply, err := c.receive(readTimeout); reply != n {
-				t.Fatalf("%s got %d, and now gets %v at %v: %v", owners[n], n, reply, c, err)
+				t.Fatalf("increment %s first got %d, and now gets %v at %v (error %v)", owners[n], n, reply, c, err)
 			}
 		}
-		if sum := o.must(c, "GET", o.key); sum != strconv.Itoa(len(o.replies)) {
+		if sum := o.mustDo(c, "GET", o.key); sum != strconv.Itoa(len(o.replies)) {
 			t.Errorf("after %d increments the counter is %v at %v", len(o.replies), sum, c)
 		}
 	}
-	t.Logf("%d increments; %d were sent again after an unknown outcome, and %d of those had taken effect", len(o.replies), o.unknown, o.applied)
-	if o.victim >= 0 && o.applied == 0 {
+	t.Logf("%d increments; %d were sent again after an unknown outcome, and %d of those had taken effect", len(o.replies), o.resentCount, o.alreadyAppliedCount)
+	if o.victim >= 0 && o.alreadyAppliedCount == 0 {
 		t.Error("no applied command had an unknown outcome, so deduplication was not tested")
 	}
 }

@@ -47,12 +47,12 @@ func TestLongOrdersOnABrokenLink(t *testing.T) {
 				if err != nil && !strings.HasSuffix(err.Error(), "it is down") { // a node that is marked down cannot be drained
 					t.Fatalf("after %q: %v", kind.name, err)
 				}
-				before := orderEvents(t, c)
+				eventsBefore := orderEvents(t, c)
 				c.Net.Replay(c.Nodes[entryNode].Host, c.Nodes[leader].Host)
 				c.Heal()
 				time.Sleep(2 * failoverMax)
-				if after := orderEvents(t, c); len(after) != len(before) {
-					t.Errorf("%s: the broken link has caused %q", kind.name, after[len(before):])
+				if eventsAfter := orderEvents(t, c); len(eventsAfter) != len(eventsBefore) {
+					t.Errorf("%s: the delayed messages have caused the events %q, want none", kind.name, eventsAfter[len(eventsBefore):])
 				}
 				c.Delay(0)
 				wait.NoError(t, c.Unsettled)

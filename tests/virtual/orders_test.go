@@ -21,7 +21,7 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// order is a call that changes the config group.
+// order is a call that changes the state of the config group, such as an operator's request to drain a node.
 type order func(context.Context, *grpc.ClientConn) (proto.Message, error)
 
 // orderOf returns the order that calls a method of a gRPC service with request.
@@ -69,8 +69,8 @@ func transferLeader(group, to uint64) order {
 type orderKind struct {
 	name            string
 	first, followUp order
-	// refused is true if the cluster of setUpOrders refuses the first order.
-	refused bool
+	// isRefused is true if the cluster of setUpOrders refuses the first order.
+	isRefused bool
 }
 
 // setUpOrders creates a cluster in which one node is idle, and returns every kind of order.
@@ -78,6 +78,7 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 	c.Found(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 	c.Set("balancing", "off")
 	m := c.Map()
+	// The data groups are 2 and 3.
 	shardGroup, otherGroup, idleNode := m.Shards[0].Group, 5-m.Shards[0].Group, uint64(0)
 	for _, n := range m.Nodes {
 		if !slices.ContainsFunc(m.Groups[0].Members, func(r *v1.GroupMember) bool { return r.NodeId == n.Id }) {
@@ -145,24 +146,24 @@ func TestLateCopiesOfOrders(t *testing.T) {
 				attempts = append(attempts, ctx)
 				return kind.first(ctx, c.Conn(len(attempts)%len(c.Nodes)))
 			})
-			if (err != nil) != kind.refused {
-				t.Fatalf("%s: %v", kind.name, err)
+			if (err != nil) != kind.isRefused {
+				t.Fatalf("the order %q returned %v; want a refusal: %t", kind.name, err, kind.isRefused)
 			}
 			if _, err := kind.followUp(t.Context(), c.Conn(0)); err != nil {
 				t.Fatalf("after %q: %v", kind.name, err)
 			}
-			before := orderEvents(t, c)
+			eventsBefore := orderEvents(t, c)
 			for n, ctx := range attempts {
 				for i := range c.Nodes {
 					copyResponse, err := kind.first(ctx, c.Conn(i))
-					if answered := n > 0 && !kind.refused; answered && (err != nil || !sameOutcome(response, copyResponse)) ||
-						!answered && status.Code(err) != codes.Aborted {
+					if wantSameResponse := n > 0 && !kind.isRefused; wantSameResponse && (err != nil || !sameOutcome(response, copyResponse)) ||
+						!wantSameResponse && status.Code(err) != codes.Aborted {
 						t.Errorf("%s: copy %d gets %v, %v; the order got %v", kind.name, n, copyResponse, err, response)
 					}
 				}
 			}
-			if after := orderEvents(t, c); len(after) != len(before) {
-				t.Errorf("%s: late copies have caused %q", kind.name, after[len(before):])
+			if eventsAfter := orderEvents(t, c); len(eventsAfter) != len(eventsBefore) {
+				t.Errorf("%s: late copies have caused %q", kind.name, eventsAfter[len(eventsBefore):])
 			}
 		}
 	})
@@ -191,7 +192,7 @@ func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 		register("10.9.0.3:1")
 		replaySecond()
 		if c.Map().Nodes[1].Addr != "10.9.0.3:1" {
-			t.Errorf("the node is %v", c.Map().Nodes[1])
+			t.Errorf("the node is %v, want its third address", c.Map().Nodes[1])
 		}
 	})
 }
@@ -227,15 +228,15 @@ func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
 			return func() error { _, err := o(heldCtx, s.Conn(1)); return err }
 		}
 		admin := s.dial(2)
-		s.must(admin, "ACL SETUSER app off")
+		s.mustDo(admin, "ACL SETUSER app off")
 		deliverApp, deliverApple := holdBack(setUser("app", "on")), holdBack(setUser("apple", "on"))
 		deliverSetting := holdBack(setSetting("replace-after", "1h"))
-		s.must(admin, "ACL SETUSER app off") // a no-op, but it must still supersede the delayed order
+		s.mustDo(admin, "ACL SETUSER app off") // a no-op, but it must still supersede the delayed order
 		if err := deliverApp(); status.Code(err) != codes.Aborted {
-			s.t.Errorf("the late order gets %v", err)
+			s.t.Errorf("the late order gets %v, want Aborted", err)
 		}
 		if err := errors.Join(deliverApple(), deliverSetting()); err != nil {
-			s.t.Errorf("the orders on other subjects get %v", err)
+			s.t.Errorf("the orders on other subjects get %v, want success", err)
 		}
 	})
 }

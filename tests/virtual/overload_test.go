@@ -18,7 +18,7 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(3, cluster.Shape{Groups: 2})
 		redis := connTo(c, 0)
-		starve := func(times int) {
+		stallTraffic := func(times int) {
 			for i := range times {
 				c.Isolate(0)
 				c.Isolate(1)
@@ -38,18 +38,18 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 			}
 			return terms, connections
 		}
-		starve(4)
+		stallTraffic(4)
 		c.Settle()
 		for i := range 16 {
 			if _, err := redis.do("SET", fmt.Sprint("key:", i), i); err != nil {
 				t.Fatal(err)
 			}
 		}
-		starve(2)
+		stallTraffic(2)
 		terms, connections := snapshot()
-		starve(12)
+		stallTraffic(12)
 		if nowTerms, nowConnections := snapshot(); !maps.Equal(terms, nowTerms) || nowConnections > connections {
-			t.Errorf("the terms went from %v to %v, and there were %d new connections", terms, nowTerms, nowConnections-connections)
+			t.Errorf("the terms went from %v to %v, and there were %d new connections; want no change", terms, nowTerms, nowConnections-connections)
 		}
 	})
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// roll restarts the nodes one by one with the given CPU limit. Each stays away until it is marked down.
-func (e *elastic) roll(millicores int) {
+// restartWithCPULimit restarts the nodes one by one with the given CPU limit. Each stays away until it is marked down.
+func (e *elasticCluster) restartWithCPULimit(millicores int) {
 	e.Adjust = func(_ int, o *node.Options) {
 		o.Cores = 64
 		o.Millicores = millicores
@@ -29,7 +29,7 @@ func (e *elastic) roll(millicores int) {
 
 // awaitGroups waits until the cluster has settled with want groups. It returns the number of moves so far, and their
 // total bytes.
-func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
+func (e *elasticCluster) awaitGroups(want int) (moves int, bytes int64) {
 	e.t.Helper()
 	wait.Within(e.t, 10*time.Minute, func() error {
 		time.Sleep(time.Second)
@@ -56,12 +56,12 @@ func (e *elastic) awaitGroups(want int) (moves int, bytes int64) {
 func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const keys, valueBytes = 1000, 10_000
-		e := foundElastic(t, c, 16, keys, valueBytes)
-		e.roll(6000)
+		e := newElasticCluster(t, c, 16, keys, valueBytes)
+		e.restartWithCPULimit(6000)
 		moves, bytes := e.awaitGroups(16)
 		t.Logf("to 16 groups: %d moves have copied %d of %d bytes", moves, bytes, keys*valueBytes)
 
-		e.roll(3000) // Three nodes of this size call for more than four groups. Two such nodes would not.
+		e.restartWithCPULimit(3000) // Three nodes of this size call for more than four groups. Two such nodes would not.
 		c.Kill(2)
 		time.Sleep(6 * time.Minute)
 		c.Start(2)
@@ -69,7 +69,7 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 			t.Errorf("fewer cores and a lost zone have caused %d moves", laterMoves-moves)
 		}
 
-		e.roll(2000)
+		e.restartWithCPULimit(2000)
 		allMoves, allBytes := e.awaitGroups(3)
 		t.Logf("back to 3 groups: %d moves have copied %d bytes", allMoves-moves, allBytes-bytes)
 		e.checkValues()
@@ -78,13 +78,13 @@ func TestLongShardsGetTheirOwnGroupsAndBack(t *testing.T) {
 
 func TestLongARollingRestartMovesNoShard(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		e := foundElastic(t, c, 128, 200, 1000)
+		e := newElasticCluster(t, c, 128, 200, 1000)
 		time.Sleep(2 * time.Minute)
 		before, _ := e.awaitGroups(4)
-		e.roll(2000)
+		e.restartWithCPULimit(2000)
 		time.Sleep(2 * time.Minute)
 		if after, _ := e.awaitGroups(4); after != before {
-			t.Errorf("%d shards have moved", after-before)
+			t.Errorf("the rolling restart has moved %d shards, want none", after-before)
 		}
 		e.checkValues()
 	})

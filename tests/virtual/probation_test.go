@@ -40,7 +40,7 @@ func TestProbationForAFlappingLink(t *testing.T) {
 		waitForProbation(t, c, "a loss of contact")
 		events, err := c.Operator(0).ListEvents(t.Context(), &flotillav1.ListEventsRequest{Limit: 1000})
 		if failures := strings.Count(events.String(), "node-failure"); failures != 3 {
-			t.Errorf("%d failures, %v; the orderly restart must not count", failures, err)
+			t.Errorf("the events show %d failures (error %v), want 3, because the graceful restart must not count", failures, err)
 		}
 	})
 }

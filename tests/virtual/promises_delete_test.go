@@ -13,8 +13,8 @@ import (
 
 const deletedPrefix = "d/"
 
-// deletions uses a mirror and a watch to track keys that are created and removed.
-type deletions struct {
+// deletionChecker uses a mirror and a watch to track keys that are created and removed.
+type deletionChecker struct {
 	*ledger
 	kv     *client.Client
 	mirror *client.Mirror
@@ -26,12 +26,12 @@ type deletions struct {
 // checkDeletedKeys starts to watch a prefix. The returned function creates keys in both groups, and removes them in
 // turn by delete, clear and expiry.
 func (l *ledger) checkDeletedKeys() (run func()) {
-	d := &deletions{ledger: l, kv: l.clientAt("10.3.8.1"), watched: make(map[string]int)}
+	d := &deletionChecker{ledger: l, kv: l.clientAt("10.3.8.1"), watched: make(map[string]int)}
 	var err error
 	d.mirror, err = d.kv.Mirror(l.t.Context(), deletedPrefix)
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	d.watch, err = d.kv.WatchPrefix(l.t.Context(), deletedPrefix)
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	return func() {
 		eventKinds := []client.EventKind{client.EventDelete, client.EventClear, client.EventExpired}
 		for i := 0; i < len(eventKinds) || l.ctx.Err() == nil; i++ {
@@ -40,12 +40,12 @@ func (l *ledger) checkDeletedKeys() (run func()) {
 			if !l.ensure(err == nil, "mirrors and watches follow deletions", removal, err) {
 				return
 			}
-			time.Sleep(3 * pace)
+			time.Sleep(3 * callInterval)
 		}
 	}
 }
 
-func (d *deletions) createAndRemove(prefix string, removal client.EventKind) error {
+func (d *deletionChecker) createAndRemove(prefix string, removal client.EventKind) error {
 	ctx, cancel := context.WithTimeout(d.t.Context(), 2*recoveryMax)
 	defer cancel()
 	update := func(write func(tx *client.Tx, key string)) error {
@@ -64,10 +64,10 @@ func (d *deletions) createAndRemove(prefix string, removal client.EventKind) err
 	case client.EventDelete:
 		err = update(func(tx *client.Tx, key string) { tx.Delete(key) })
 	case client.EventExpired:
-		err = update(func(tx *client.Tx, key string) { tx.Put(key, nil, client.TTL(pace)) })
+		err = update(func(tx *client.Tx, key string) { tx.Put(key, nil, client.TTL(callInterval)) })
 	default:
 		for retry := true; retry; retry = err != nil && ctx.Err() == nil {
-			time.Sleep(pace)
+			time.Sleep(callInterval)
 			_, err = d.kv.Clear(ctx, client.Prefix(prefix))
 		}
 	}
@@ -76,7 +76,7 @@ func (d *deletions) createAndRemove(prefix string, removal client.EventKind) err
 
 // awaitKeys waits until the watch and the mirror have n keys. removal is the kind of event that is expected to remove
 // keys.
-func (d *deletions) awaitKeys(ctx context.Context, n int, removal client.EventKind) error {
+func (d *deletionChecker) awaitKeys(ctx context.Context, n int, removal client.EventKind) error {
 	for loading := make(map[int]bool); len(d.watched) != n || len(loading) > 0; {
 		e, err := d.watch.Next(ctx)
 		if err != nil {

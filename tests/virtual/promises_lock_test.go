@@ -12,7 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/client"
 )
 
-// contest records the history of a lock whose keys share the ledger's prefix.
+// contest records the history of a lock for which several callers compete. The lock's keys have the same prefix as the
+// ledger's.
 type contest struct {
 	*ledger
 	name string
@@ -30,15 +31,15 @@ const contestTTL = 4 * faultDuration
 // checkLock lets three callers of Lock and two of TryLock compete, while an observer watches the holder.
 func (l *ledger) checkLock() (check func()) {
 	k := &contest{ledger: l, name: l.keys[0]}
-	c, lossy := l.clientAt("10.3.4.1"), l.lossyClient("10.3.4.2")
+	c, lossyClient := l.clientAt("10.3.4.1"), l.lossyClient("10.3.4.2")
 	for i := range 3 {
-		l.every(7*pace, func() {
-			time.Sleep(time.Duration(i) * pace / 3)
+		l.every(7*callInterval, func() {
+			time.Sleep(time.Duration(i) * callInterval / 3)
 			k.takeTurn(c, true)
 		})
 	}
 	for range 2 {
-		l.every(3*pace, func() { k.takeTurn(lossy, false) })
+		l.every(3*callInterval, func() { k.takeTurn(lossyClient, false) })
 	}
 	var reportedHolders []client.Holder
 	l.clients.Go(func() {
@@ -52,8 +53,8 @@ func (l *ledger) checkLock() (check func()) {
 	return func() {
 		l.ensure(len(k.holders) >= 3 && len(reportedHolders) > 0, "callers get the lock", len(k.holders), len(reportedHolders))
 		for i, h := range reportedHolders {
-			held := slices.ContainsFunc(k.holders, func(lock *client.Lock) bool { return lock.Token() == h.Token })
-			l.ensure(held, "WatchHolder names only holders", h.Token, string(h.Value))
+			wasHolder := slices.ContainsFunc(k.holders, func(lock *client.Lock) bool { return lock.Token() == h.Token })
+			l.ensure(wasHolder, "WatchHolder names only holders", h.Token, string(h.Value))
 			l.ensure(i == 0 || h.Token > reportedHolders[i-1].Token, "WatchHolder names each holder once and in order", h.Token)
 		}
 		h, err := c.Holder(l.t.Context(), k.name)
@@ -61,9 +62,9 @@ func (l *ledger) checkLock() (check func()) {
 	}
 }
 
-func (k *contest) takeTurn(c *client.Client, blocks bool) {
+func (k *contest) takeTurn(c *client.Client, shouldBlock bool) {
 	acquire := c.TryLock
-	if blocks {
+	if shouldBlock {
 		acquire = c.Lock
 	}
 	ctx, calledAt := k.t.Context(), time.Now()
@@ -72,23 +73,24 @@ func (k *contest) takeTurn(c *client.Client, blocks bool) {
 	lock, err := acquire(waitCtx, k.name, client.LockTTL(contestTTL), client.LockValue([]byte(value)))
 	cancel() // the lock must outlive this context
 	if err != nil {
-		k.ensure(errors.Is(err, client.ErrLocked) && !blocks, "Lock waits through faults, and TryLock says ErrLocked", err)
+		k.ensure(errors.Is(err, client.ErrLocked) && !shouldBlock, "Lock waits through faults, and TryLock says ErrLocked", err)
 		return
 	}
-	// The arrival time of a TryLock is unknown, because it arrives again after a lost response.
-	if !blocks {
+	// The time at which a TryLock reached the queue is unknown, because the client sends it again after a lost
+	// response.
+	if !shouldBlock {
 		calledAt = time.Time{}
 	}
-	former := k.addHolder(lock, calledAt)
+	formerHolder := k.addHolder(lock, calledAt)
 	h, err := c.Holder(ctx, k.name)
 	k.ensure(h.Token == lock.Token() && string(h.Value) == value, "Holder names the holder", h.Token, lock.Token(), err)
 	err = k.writeIfHeld(c, lock)
 	k.ensure(err == nil, "Held is true for the holder", err)
-	if former != nil {
-		err := k.writeIfHeld(c, former)
+	if formerHolder != nil {
+		err := k.writeIfHeld(c, formerHolder)
 		k.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false for a former holder", err)
 	}
-	time.Sleep(pace)
+	time.Sleep(callInterval)
 	err = lock.Unlock(ctx)
 	k.ensure(err == nil, "a lock outlasts an outage of half its TTL", err)
 	k.ensure(errors.Is(context.Cause(lock.Context()), client.ErrNotHeld), "Unlock ends the context", lock.Err())
@@ -96,12 +98,12 @@ func (k *contest) takeTurn(c *client.Client, blocks bool) {
 
 // addHolder records a new holder, and returns the previous one or nil. calledAt is zero if the arrival time is
 // unknown.
-func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (former *client.Lock) {
+func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (formerHolder *client.Lock) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	for _, former = range k.holders {
-		k.ensure(former.Context().Err() != nil, "a lock has one holder", former.Token(), lock.Token())
-		k.ensure(former.Token() < lock.Token(), "tokens grow", former.Token(), lock.Token())
+	for _, formerHolder = range k.holders {
+		k.ensure(formerHolder.Context().Err() != nil, "a lock has one holder", formerHolder.Token(), lock.Token())
+		k.ensure(formerHolder.Token() < lock.Token(), "tokens grow", formerHolder.Token(), lock.Token())
 	}
 	k.holders = append(k.holders, lock)
 	if !calledAt.IsZero() {
@@ -109,7 +111,7 @@ func (k *contest) addHolder(lock *client.Lock, calledAt time.Time) (former *clie
 		k.ensure(!k.beforeFault() || overtakenBy < 10*k.roundTrip, "callers get the lock in the order of arrival", overtakenBy)
 		k.calledAt = calledAt
 	}
-	return former
+	return formerHolder
 }
 
 // writeIfHeld runs a transaction over both groups, which takes effect only if the lock is still held.
@@ -127,12 +129,12 @@ func (l *ledger) writeIfHeld(c *client.Client, lock *client.Lock) error {
 // through a renewal.
 func (l *ledger) checkDeletedLock() {
 	c, ctx, name := l.clientAt("10.3.5.1"), l.t.Context(), "cleared"+l.key
-	l.every(5*pace, func() {
+	l.every(5*callInterval, func() {
 		lock, err := c.Lock(ctx, name, client.LockTTL(time.Hour))
 		if !l.ensure(err == nil, "Lock waits through faults", err) {
 			return
 		}
-		time.Sleep(pace)
+		time.Sleep(callInterval)
 		_, err = c.Clear(ctx, client.Prefix(name))
 		limit := 5 * l.roundTrip
 		if time.Now().Add(limit).After(l.firstFaultAt) {
@@ -140,16 +142,16 @@ func (l *ledger) checkDeletedLock() {
 		}
 		l.ensure(endsWithin(lock, limit), "a holder learns at once that its key is gone", limit, err)
 		err = lock.Unlock(ctx)
-		l.ensure(errors.Is(err, client.ErrNotHeld), "Unlock tells of a loss", err)
+		l.ensure(errors.Is(err, client.ErrNotHeld), "Unlock reports a lost lock", err)
 	})
 }
 
-// checkLapse acquires a lock. The returned function cuts the holder off until the lock expires, and has another caller
-// acquire it.
-func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
+// checkLockExpiry acquires a lock. The returned function cuts the holder off until the lock expires, and has another
+// caller acquire it.
+func (l *ledger) checkLockExpiry(ip string, ttl time.Duration) (run func()) {
 	c, name := l.clientAt(ip+"0"), ip+l.key
 	oldLock, err := l.clientAt(ip).Lock(l.t.Context(), name, client.LockTTL(ttl))
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	ended := make(chan time.Time, 1)
 	context.AfterFunc(oldLock.Context(), func() { ended <- time.Now() })
 	return func() {
@@ -163,10 +165,10 @@ func (l *ledger) checkLapse(ip string, ttl time.Duration) (run func()) {
 		}
 		margin := time.Since(<-ended)
 		l.ensure(margin >= ttl/5, "Context ends a fifth of the TTL before the lock expires", margin, ttl)
-		l.ensure(errors.Is(oldLock.Err(), client.ErrNotHeld), "Err tells of a lapse", oldLock.Err())
+		l.ensure(errors.Is(oldLock.Err(), client.ErrNotHeld), "Err reports that the lock has expired", oldLock.Err())
 		l.ensure(oldLock.Token() < newLock.Token(), "tokens grow", oldLock.Token(), newLock.Token())
 		err = l.writeIfHeld(c, oldLock)
-		l.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false after a lapse", err)
+		l.ensure(errors.Is(err, client.ErrConditionFailed), "Held is false after the lock has expired", err)
 		err = errors.Join(l.writeIfHeld(c, newLock), newLock.Unlock(ctx))
 		l.ensure(err == nil, "Held is true for the holder", err)
 	}
@@ -187,7 +189,7 @@ func (l *ledger) checkWakeUps() (run func()) {
 			l.ensure(err == nil, "a release wakes the next waiter", err)
 			holders <- lock
 		})
-		time.Sleep(2*pace + 5*l.roundTrip)
+		time.Sleep(2*callInterval + 5*l.roundTrip)
 	}
 	scans.Store(0)
 	return func() {
@@ -196,7 +198,7 @@ func (l *ledger) checkWakeUps() (run func()) {
 			if lock == nil {
 				return
 			}
-			time.Sleep(6*pace + 20*l.delay)
+			time.Sleep(6*callInterval + 20*l.delay)
 			l.ensure((scans.Load() > 0) == (c == lastCaller), "a release wakes only the next waiter", scans.Load())
 			err := lock.Unlock(l.t.Context())
 			l.ensure(err == nil, "a lock outlasts an outage of half its TTL", err)

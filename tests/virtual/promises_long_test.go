@@ -55,19 +55,19 @@ func (l *ledger) checkSlowSubscriber() {
 	c := l.clientAt("10.3.3.2")
 	ctx, cancel := context.WithTimeout(l.t.Context(), time.Minute)
 	defer cancel()
-	slow, err := c.Subscribe(ctx, "bulk")
+	slowSubscription, err := c.Subscribe(ctx, "bulk")
 	for i := 0; i < published && err == nil; i++ {
 		_, err = c.Publish(ctx, "bulk", fmt.Appendf(nil, "%-*d", 512<<10, i))
 	}
 	for i := 0; i < published && err == nil; i++ {
 		var m client.Message
-		m, err = slow.Next(ctx)
+		m, err = slowSubscription.Next(ctx)
 		l.ensure(err != nil || roundOf(m.Payload) == i, "a slow subscriber loses no message without notice", i)
 	}
 	if !l.ensure(errors.Is(err, client.ErrMissed), "a subscriber that is too far behind gets ErrMissed", err) {
 		return
 	}
 	_, err = c.Publish(ctx, "bulk", []byte("again"))
-	m, nextErr := slow.Next(ctx)
+	m, nextErr := slowSubscription.Next(ctx)
 	l.ensure(string(m.Payload) == "again", "a slow subscriber subscribes again", err, nextErr)
 }

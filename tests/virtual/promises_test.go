@@ -28,17 +28,17 @@ func TestPromises(t *testing.T) {
 func checkPromises(t *testing.T, faults ...fault) {
 	runScenario(t, faults[0], "{app}", func(s *scenario) {
 		l := newLedger(s)
-		handOver := l.checkWakeUps()
-		lapseBeforeFault := l.checkLapse("10.3.6.1", 5*pace+10*s.delay)
-		lapseInFault := l.checkLapse("10.3.6.2", 2*time.Second+40*s.delay)
+		passLockOn := l.checkWakeUps()
+		expireLockBeforeFault := l.checkLockExpiry("10.3.6.1", 5*callInterval+10*s.delay)
+		expireLockDuringFault := l.checkLockExpiry("10.3.6.2", 2*time.Second+40*s.delay)
 		deleteKeys := l.checkDeletedKeys()
 		s.scheduleFault(time.Second + 40*s.delay)
 		l.firstFaultAt = s.faultAt
-		s.clients.Go(lapseBeforeFault)
-		s.clients.Go(lapseInFault)
+		s.clients.Go(expireLockBeforeFault)
+		s.clients.Go(expireLockDuringFault)
 		checks := []func(){l.checkMirror(), l.checkWatch(), l.checkSubscribe(), l.checkLock(), l.checkUpdate()}
 		l.checkDeletedLock()
-		s.clients.Go(handOver)
+		s.clients.Go(passLockOn)
 		s.clients.Go(deleteKeys)
 		l.checkCutMirror()
 		s.runFault()
@@ -56,10 +56,10 @@ func checkPromises(t *testing.T, faults ...fault) {
 	})
 }
 
-// ledger is a set of keys in both groups. Each transaction writes the next number to all of them, and is called a
-// round.
+// ledger is a set of keys in both groups. A round is one transaction that writes the next number to all of these keys.
 type ledger struct {
 	*scenario
+	// tags lists the hash tags of the keys, which decide their shards.
 	tags, keys []string
 	// roundTrip is the round-trip time between two nodes.
 	roundTrip time.Duration
@@ -75,7 +75,8 @@ type ledger struct {
 
 const (
 	ledgerPrefix = "p/"
-	// A round writes more bytes under the first tag than fit in one watch message, which holds 32 KiB.
+	// A round writes so many bytes to the keys of the first tag that they do not fit in one watch message, which holds
+	// 32 KiB.
 	ledgerKeysOfFirstTag, ledgerValueBytes = 9, 4 << 10
 )
 
@@ -90,7 +91,7 @@ func newLedger(s *scenario) *ledger {
 	for i := range ledgerKeysOfFirstTag - 1 {
 		l.keys = append(l.keys, fmt.Sprint(l.keys[0], i))
 	}
-	noError(s.t, s.Client().Update(s.t.Context(), func(tx *client.Tx) error {
+	mustSucceed(s.t, s.Client().Update(s.t.Context(), func(tx *client.Tx) error {
 		l.write(tx, 0)
 		return nil
 	}))
@@ -101,7 +102,7 @@ func newLedger(s *scenario) *ledger {
 func (l *ledger) ensure(isKept bool, promise string, evidence ...any) bool {
 	l.t.Helper()
 	if !isKept {
-		l.t.Errorf("broken %v after the first fault: %s: %v", time.Since(l.firstFaultAt), promise, evidence)
+		l.t.Errorf("%v after the first fault, this promise is broken: %s; evidence: %v", time.Since(l.firstFaultAt), promise, evidence)
 	}
 	return isKept
 }
@@ -128,8 +129,8 @@ func roundOf(value []byte) int {
 	return round
 }
 
-// ackedAt returns the last round that had been acknowledged by time t.
-func (l *ledger) ackedAt(t time.Time) (last int) {
+// lastAckedAt returns the last round that had been acknowledged by time t.
+func (l *ledger) lastAckedAt(t time.Time) (last int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for round, ackTime := range l.acks {
@@ -140,11 +141,11 @@ func (l *ledger) ackedAt(t time.Time) (last int) {
 	return last
 }
 
-func (l *ledger) acked() int { return l.ackedAt(time.Now()) }
+func (l *ledger) lastAcked() int { return l.lastAckedAt(time.Now()) }
 
 // read reads one key of each tag in a transaction, and returns their round.
 func (l *ledger) read(tx *client.Tx) (round int, err error) {
-	acked := l.acked()
+	acked := l.lastAcked()
 	for i, key := range l.keys[:len(l.tags)] {
 		item, err := tx.Get(key)
 		if err != nil {
@@ -158,20 +159,20 @@ func (l *ledger) read(tx *client.Tx) (round int, err error) {
 	return round, nil
 }
 
-// checkUpdate has two lossy clients compete to write rounds. It starts new mirrors and watches right after each
-// acknowledgement, when the participant has not yet applied the round.
+// checkUpdate has two clients that lose responses compete to write rounds. It starts new mirrors and watches right
+// after each acknowledgement, when the group that did not decide the transaction has not yet applied the round.
 func (l *ledger) checkUpdate() (check func()) {
 	reader := l.clientAt("10.3.0.9")
 	for i, checkNewReader := range []func(*client.Client){l.checkNewMirror, l.checkNewWatches} {
 		c := l.lossyClient(fmt.Sprint("10.3.0.", i+1))
-		l.every(4*pace+20*l.delay, func() {
+		l.every(4*callInterval+20*l.delay, func() {
 			l.addRound(c)
 			checkNewReader(reader)
 		})
 	}
-	l.every(2*pace, func() { l.failUpdate(reader) })
+	l.every(2*callInterval, func() { l.failUpdate(reader) })
 	return func() {
-		noError(l.t, reader.Update(l.t.Context(), func(tx *client.Tx) error {
+		mustSucceed(l.t, reader.Update(l.t.Context(), func(tx *client.Tx) error {
 			round, err := l.read(tx)
 			l.ensure(err != nil || round == len(l.acks) && round > 0, "each Update takes effect once", round, len(l.acks))
 			return err

@@ -20,7 +20,7 @@ const (
 	// ageMax is the limit that the doc comment of Mirror.Age gives.
 	ageMax = 3 * time.Second
 	// ageMargin is the margin that the same comment allows: one second, plus the latency of a message.
-	ageMargin = time.Second + 2*pace
+	ageMargin = time.Second + 2*callInterval
 )
 
 // roundsIn checks the keys of a mirror, and returns the round of each shard: the number of the last ledger transaction
@@ -42,7 +42,7 @@ func (l *ledger) roundsIn(m *client.Mirror, roundMin int, promise string) map[sh
 }
 
 func (l *ledger) checkNewMirror(c *client.Client) {
-	acked := l.acked()
+	acked := l.lastAcked()
 	m, err := c.Mirror(l.t.Context(), ledgerPrefix)
 	if l.ensure(err == nil, "a mirror loads", err) {
 		m.Close()
@@ -60,7 +60,7 @@ func (l *ledger) checkMirror() (check func()) {
 	loadCtx, cancel := context.WithCancel(l.t.Context())
 	m, err := l.clientAt(ip).Mirror(loadCtx, ledgerPrefix)
 	cancel() // the mirror must outlive this context
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	l.clients.Go(func() {
 		var previousRounds map[shardmap.ShardID]int
 		var previousChanged <-chan struct{}
@@ -73,20 +73,20 @@ func (l *ledger) checkMirror() (check func()) {
 			select {
 			case <-previousChanged:
 			default:
-				l.ensure(previousRounds == nil || maps.Equal(previousRounds, rounds), "Changed tells of each change", previousRounds, rounds)
+				l.ensure(previousRounds == nil || maps.Equal(previousRounds, rounds), "Changed signals each change", previousRounds, rounds)
 			}
 			previousRounds, previousChanged = rounds, changed
 			select {
 			case <-changed:
-			case <-time.After(pace):
+			case <-time.After(callInterval):
 			}
 		}
 	})
 	return func() {
 		wait.Promised(l.t, recoveryMax, func() error {
 			for _, key := range l.keys {
-				if item, _ := m.Get(key); roundOf(item.Value) != l.acked() || m.Age() > ageMax {
-					return fmt.Errorf("the mirror has round %d of %d in %s, and the age %v", roundOf(item.Value), l.acked(), key, m.Age())
+				if item, _ := m.Get(key); roundOf(item.Value) != l.lastAcked() || m.Age() > ageMax {
+					return fmt.Errorf("the mirror has round %d, want %d, in the key %s; its age is %v", roundOf(item.Value), l.lastAcked(), key, m.Age())
 				}
 			}
 			return nil
@@ -98,19 +98,20 @@ func (l *ledger) checkMirror() (check func()) {
 func (l *ledger) checkCutMirror() {
 	const ip = "10.3.1.2"
 	m, err := l.clientAt(ip).Mirror(l.t.Context(), ledgerPrefix)
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	cutOff(l.Cluster, ip)
-	l.every(pace, func() { l.roundsByAge(m) })
+	l.every(callInterval, func() { l.roundsByAge(m) })
 }
 
-// roundsByAge is roundsIn, and requires every round that a mirror of the reported age must have.
+// roundsByAge calls roundsIn, and requires the mirror to have every round that was acknowledged longer ago than its
+// reported age.
 func (l *ledger) roundsByAge(m *client.Mirror) map[shardmap.ShardID]int {
-	return l.roundsIn(m, l.ackedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
+	return l.roundsIn(m, l.lastAckedAt(time.Now().Add(-m.Age()-ageMargin)), "a mirror is no older than its Age")
 }
 
 // checkNewWatches checks the version at which a key's watch starts, both by default and with FromVersion.
 func (l *ledger) checkNewWatches(c *client.Client) {
-	key, acked := l.keys[1], l.acked()
+	key, acked := l.keys[1], l.lastAcked()
 	expect := func(w *client.Watcher, roundMin, roundMax int, promise string) {
 		l.clients.Go(func() {
 			defer w.Close()
@@ -171,7 +172,7 @@ func (l *ledger) checkEvent(s *watchedShard, e client.Event) {
 func (l *ledger) checkWatch() (check func()) {
 	c := l.clientAt("10.3.2.1")
 	w, err := c.WatchPrefix(l.t.Context(), ledgerPrefix, client.WithState())
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	var watchedShards [shards]watchedShard
 	step := func(ctx context.Context) error {
 		e, err := w.Next(ctx)
@@ -196,7 +197,7 @@ func (l *ledger) checkWatch() (check func()) {
 		ctx, cancel := context.WithTimeout(l.t.Context(), recoveryMax)
 		defer cancel()
 		for _, key := range l.keys {
-			for watchedShards[shardmap.Shard([]byte(key), shards)].rounds[key] < l.acked() {
+			for watchedShards[shardmap.Shard([]byte(key), shards)].rounds[key] < l.lastAcked() {
 				if err := step(ctx); !l.ensure(err == nil, "a watch reports the last change", key, err) {
 					return
 				}
@@ -208,7 +209,7 @@ func (l *ledger) checkWatch() (check func()) {
 // checkSubscribe publishes ascending numbers. Every second one is published by a transaction that spans both groups.
 func (l *ledger) checkSubscribe() (check func()) {
 	c := l.clientAt("10.3.3.1")
-	var sent, sentBeforeFault atomic.Int64
+	var sentCount, sentBeforeFault atomic.Int64
 	byName := l.listen(c.Subscribe, "news", "", &sentBeforeFault)
 	byPattern := l.listen(c.SubscribePatterns, "n*", "n*", &sentBeforeFault)
 	publishIf := func(condition client.Compare, payload any) error {
@@ -218,23 +219,23 @@ func (l *ledger) checkSubscribe() (check func()) {
 	}
 	publish := func() {
 		var err error
-		if n := sent.Add(1); n%2 == 1 {
+		if n := sentCount.Add(1); n%2 == 1 {
 			_, err = c.Publish(l.t.Context(), "news", fmt.Append(nil, n))
 		} else {
 			err = errors.Join(publishIf(client.Absent("nothing"), n), publishIf(client.VersionIs("nothing", 1), "failed"))
 		}
 		if time.Now().Add(2 * l.roundTrip).Before(l.firstFaultAt) {
 			l.ensure(err == nil, "a message can be published", err)
-			sentBeforeFault.Store(sent.Load())
+			sentBeforeFault.Store(sentCount.Load())
 		}
 	}
 	publish()
-	l.every(2*pace, publish)
+	l.every(2*callInterval, publish)
 	return func() {
-		before := sent.Load()
+		countBefore := sentCount.Load()
 		wait.Promised(l.t, recoveryMax, func() error {
 			publish()
-			if last := min(byName.Load(), byPattern.Load()); last <= before {
+			if last := min(byName.Load(), byPattern.Load()); last <= countBefore {
 				return fmt.Errorf("a subscription has got nothing after message %d", last)
 			}
 			return nil
@@ -250,7 +251,7 @@ func (l *ledger) listen(
 	subscribeCtx, cancel := context.WithCancel(l.t.Context())
 	s, err := subscribe(subscribeCtx, name)
 	cancel() // the subscription must outlive this context
-	noError(l.t, err)
+	mustSucceed(l.t, err)
 	latest := new(atomic.Int64)
 	go func() {
 		for missed := false; ; {

@@ -22,7 +22,7 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 		add := func(name, want string, read func() (any, error)) {
 			readers = append(readers, func() {
 				if got, err := read(); err != nil || !strings.Contains(fmt.Sprint(got), want) {
-					s.t.Errorf("%s returns %v, %v, want %s", name, got, err, want)
+					s.t.Errorf("%s returns %v (error %v), want %s", name, got, err, want)
 				}
 			})
 		}
@@ -60,10 +60,10 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 			{"2", []any{"EVAL_RO", `"return redis.call('DBSIZE')"`, 0}},
 		} {
 			conn := s.dial(s.LeaderOf(key))
-			s.must(conn, "PING")
+			s.mustDo(conn, "PING")
 			add(fmt.Sprint(c.args), c.want, func() (any, error) { return conn.do(c.args...) })
 		}
-		noError(s.t, kv.Update(ctx, func(tx *client.Tx) error {
+		mustSucceed(s.t, kv.Update(ctx, func(tx *client.Tx) error {
 			tx.Put(key, []byte("new"))
 			tx.Put(keyInDecidingGroup, []byte("new"))
 			return nil
@@ -81,23 +81,23 @@ func TestEveryReaderSeesAnAcknowledgedTransaction(t *testing.T) {
 func TestAMirrorKnowsItsAge(t *testing.T) {
 	onOneNode(t, func(t *testing.T, c *nodetest.Cluster) {
 		m, err := clientAt(t, c, "10.2.0.1", client.Options{}).Mirror(t.Context(), "config/")
-		noError(t, err)
-		isCurrent := func() error {
+		mustSucceed(t, err)
+		checkCurrent := func() error {
 			if age := m.Age(); age > ageMax {
-				return fmt.Errorf("the age is %v", age)
+				return fmt.Errorf("the age is %v, want at most %v", age, ageMax)
 			}
 			return nil
 		}
-		for range 2 * ageMax / pace {
-			noError(t, isCurrent())
-			time.Sleep(pace)
+		for range 2 * ageMax / callInterval {
+			mustSucceed(t, checkCurrent())
+			time.Sleep(callInterval)
 		}
 		cutOff(c, "10.2.0.1")
-		time.Sleep(2*ageMax + pace)
+		time.Sleep(2*ageMax + callInterval)
 		if age := m.Age(); age < 2*ageMax || m.Err() != nil {
-			t.Errorf("the mirror is cut off, and has the age %v: %v", age, m.Err())
+			t.Errorf("a mirror that is cut off has the age %v and the error %v, want at least %v and no error", age, m.Err(), 2*ageMax)
 		}
 		c.Net.HealAll()
-		wait.Promised(t, recoveryMax, isCurrent)
+		wait.Promised(t, recoveryMax, checkCurrent)
 	})
 }

@@ -14,7 +14,7 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const shards, keys, valueBytes = 256, 5_000, 20_000
-		e := foundElastic(t, c, shards, keys, valueBytes)
+		e := newElasticCluster(t, c, shards, keys, valueBytes)
 		sentBetweenNodes := func() (bytes int) {
 			for _, from := range c.Nodes {
 				for _, to := range c.Nodes {
@@ -34,11 +34,11 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 		e.growTo(12)
 		e.awaitEven(24, 3)
 		const minimumBytes = 3 * keys * valueBytes * 9 / 12
-		sent := float64(sentBetweenNodes() - sentBefore)
-		copied := sent - float64(comparedBytes()-comparedBefore)
+		sentBytes := float64(sentBetweenNodes() - sentBefore)
+		copiedBytes := sentBytes - float64(comparedBytes()-comparedBefore)
 		t.Logf("the nodes have sent %.2f times the minimum, or %.2f times without the bytes that are only compared",
-			sent/minimumBytes, copied/minimumBytes)
-		if copied > 1.3*minimumBytes {
+			sentBytes/minimumBytes, copiedBytes/minimumBytes)
+		if copiedBytes > 1.3*minimumBytes {
 			t.Error("the nodes copied more than 1.3 times the minimum")
 		}
 		c.Set("replicas", "5")

@@ -18,20 +18,20 @@ import (
 	"github.com/flotilla-kv/flotilla/node"
 )
 
-// elastic is a cluster in three zones whose planner manages the number of groups. It has data, and a client that
+// elasticCluster is a cluster in three zones whose planner manages the number of groups. It has data, and a client that
 // checks its own writes.
-type elastic struct {
+type elasticCluster struct {
 	*nodetest.Cluster
 	t      *testing.T
 	values map[string][]byte
 	stop   func()
 }
 
-func foundElastic(t *testing.T, c *nodetest.Cluster, shards, keys, valueBytes int) *elastic {
-	e := &elastic{Cluster: c, t: t, values: make(map[string][]byte)}
+func newElasticCluster(t *testing.T, c *nodetest.Cluster, shards, keys, valueBytes int) *elasticCluster {
+	e := &elasticCluster{Cluster: c, t: t, values: make(map[string][]byte)}
 	c.Adjust = func(_ int, o *node.Options) { o.Cores = 2 }
 	for range 3 {
-		e.add()
+		e.addNode()
 	}
 	c.Found(3, cluster.Shape{Shards: shards})
 	c.Set("groups", "auto")
@@ -57,25 +57,25 @@ func foundElastic(t *testing.T, c *nodetest.Cluster, shards, keys, valueBytes in
 				t.Errorf("%s was set to %s (%v), and is %q (%v)", key, value, putErr, item.Value, getErr)
 				return
 			}
-			time.Sleep(pace)
+			time.Sleep(callInterval)
 		}
 	})
 	return e
 }
 
-func (e *elastic) add() int {
+func (e *elasticCluster) addNode() int {
 	i := e.Add()
 	e.Nodes[i].Zone = string("abc"[i%3])
 	return i
 }
 
-func (e *elastic) growTo(nodes int) {
+func (e *elasticCluster) growTo(nodes int) {
 	for len(e.Nodes) < nodes {
-		e.Start(e.add())
+		e.Start(e.addNode())
 	}
 }
 
-func (e *elastic) change(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeClusterResponse {
+func (e *elasticCluster) changeCluster(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeClusterResponse {
 	e.t.Helper()
 	response, err := e.Operator(0).ChangeCluster(e.t.Context(), r)
 	if err != nil {
@@ -85,15 +85,15 @@ func (e *elastic) change(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeC
 }
 
 // drainTo drains nodes until only the given number is left.
-func (e *elastic) drainTo(nodes int) {
+func (e *elasticCluster) drainTo(nodes int) {
 	for i := nodes; i < len(e.Nodes); i++ {
-		e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: e.ID(i)}})
+		e.changeCluster(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: e.ID(i)}})
 	}
 }
 
 // awaitEven waits until there are the given number of groups, and every live node stores and leads within 15 % of the
 // mean number of shards.
-func (e *elastic) awaitEven(groups, replicas int) {
+func (e *elasticCluster) awaitEven(groups, replicas int) {
 	e.t.Helper()
 	wait.Within(e.t, 10*time.Minute, func() error {
 		time.Sleep(time.Second) // poll slowly, because a status call costs more CPU than a virtual second
@@ -101,31 +101,31 @@ func (e *elastic) awaitEven(groups, replicas int) {
 		if len(s.Groups) != groups+1 {
 			return fmt.Errorf("there are %d groups", len(s.Groups)-1)
 		}
-		stored, led := make(map[uint64]float64), make(map[uint64]float64)
+		shardsStored, shardsLed := make(map[uint64]float64), make(map[uint64]float64)
 		for _, g := range s.Groups {
-			led[g.LeaderNode] += float64(g.Shards)
+			shardsLed[g.LeaderNode] += float64(g.Shards)
 			for _, r := range g.Replicas {
-				stored[r.NodeId] += float64(g.Shards) / float64(replicas)
+				shardsStored[r.NodeId] += float64(g.Shards) / float64(replicas)
 			}
 		}
 		liveNodes := slices.DeleteFunc(s.Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.State != "up" })
 		mean := float64(s.ShardsTotal) / float64(len(liveNodes))
 		for _, n := range liveNodes {
-			if id := n.Node.Id; math.Abs(stored[id]/mean-1) > 0.15 || math.Abs(led[id]/mean-1) > 0.15 {
-				return fmt.Errorf("node %d stores %.2f and leads %.2f of the mean", id, stored[id]/mean, led[id]/mean)
+			if id := n.Node.Id; math.Abs(shardsStored[id]/mean-1) > 0.15 || math.Abs(shardsLed[id]/mean-1) > 0.15 {
+				return fmt.Errorf("node %d stores %.2f and leads %.2f of the mean", id, shardsStored[id]/mean, shardsLed[id]/mean)
 			}
 		}
 		return e.Unsettled()
 	})
 }
 
-func (e *elastic) checkValues() {
+func (e *elasticCluster) checkValues() {
 	e.t.Helper()
 	e.stop()
 	kv := e.Client(0, 1, 2)
 	for key, want := range e.values {
 		if item, err := kv.Get(e.t.Context(), key); err != nil || string(item.Value) != string(want) {
-			e.t.Fatalf("%s has %d bytes: %v", key, len(item.Value), err)
+			e.t.Fatalf("a read of %s returned a wrong value of %d bytes (error %v)", key, len(item.Value), err)
 		}
 	}
 }
@@ -135,17 +135,17 @@ func (e *elastic) checkValues() {
 func TestJoiningNodesGetGroups(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		e := foundElastic(t, c, 64, 200, 5_000)
+		e := newElasticCluster(t, c, 64, 200, 5_000)
 		wait.For(t, "the status has the sizes", func() bool { return c.Status().Nodes[0].StoredBytes >= 200*5_000 })
-		forecast := e.change(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
+		forecast := e.changeCluster(&flotillav1.ChangeClusterRequest{DryRun: true, AddNodes: []string{"a", "b", "c"}}).Foresight
 		if n := forecast.Nodes; len(n) != 6 || forecast.CopiedBytes < 3*n[5].BytesAfter || 3*n[5].BytesAfter < n[0].BytesBefore {
-			t.Errorf("%d bytes would be copied, and the nodes would store %v", forecast.CopiedBytes, n)
+			t.Errorf("%d bytes would be copied, and the nodes would store %v; want six nodes with similar shares", forecast.CopiedBytes, n)
 		}
 		e.growTo(6)
 		e.awaitEven(12, 3)
 		e.checkValues()
-		if response := e.change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !response.GroupsFixed {
-			t.Errorf("after an order to add a group: %v", response)
+		if response := e.changeCluster(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}); !response.GroupsFixed {
+			t.Errorf("a request to add a group returned %v, want GroupsFixed", response)
 		}
 	})
 }
@@ -167,7 +167,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			{"balancing", "", "want on or off"}, {"leader-zone", "west", "no node is in zone"},
 		} {
 			if err := set(i%3, invalid[0], invalid[1]); err == nil || !strings.Contains(err.Error(), invalid[2]) {
-				t.Errorf("%s %q: %v", invalid[0], invalid[1], err)
+				t.Errorf("setting %s to %q returned %v, want an error with %q", invalid[0], invalid[1], err, invalid[2])
 			}
 		}
 		wait.For(t, "the status advises more groups", func() bool {

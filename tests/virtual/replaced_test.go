@@ -21,14 +21,14 @@ var locationKey = []byte("a key of more than thirty-two bytes")
 
 // startFollowing starts an archive and a follow process, and waits until the standby has the key "first".
 func (r *regions) startFollowing() (archive, follower *job) {
-	command(r.t, r.primary.Client(), "SET", "first", "v")
-	archive, follower = r.archive(r.primary), r.follow()
+	mustRunCommand(r.t, r.primary.Client(), "SET", "first", "v")
+	archive, follower = r.startArchive(r.primary), r.startFollower()
 	r.waitCaughtUp()
 	return archive, follower
 }
 
-// takesWrites reports whether any group of a cluster acknowledges a write.
-func takesWrites(t *testing.T, c *nodetest.Cluster) bool {
+// acceptsWrites reports whether any group of a cluster acknowledges a write.
+func acceptsWrites(t *testing.T, c *nodetest.Cluster) bool {
 	kv := c.Client()
 	defer kv.Close()
 	for i := range 8 {
@@ -48,19 +48,19 @@ func (r *regions) waitPrimaryRetired() {
 	began := time.Now()
 	wait.For(r.t, "the old primary is frozen", func() bool {
 		_, text := r.primary.Get(0, "/servingz")
-		return strings.Contains(text, "has replaced it") && !takesWrites(r.t, r.primary)
+		return strings.Contains(text, "has replaced it") && !acceptsWrites(r.t, r.primary)
 	})
 	if took := time.Since(began); took > freezesWithin {
-		r.t.Errorf("the old primary was frozen after %v", took)
+		r.t.Errorf("the old primary was frozen after %v, want at most %v", took, freezesWithin)
 	}
 }
 
-// undo undoes a freeze of the primary.
-func (r *regions) undo(o backup.ThawOptions) error {
+// undoFreeze undoes a freeze of the primary.
+func (r *regions) undoFreeze(o backup.ThawOptions) error {
 	return backup.Thaw(r.t.Context(), backupNodes{r.primary}, o)
 }
 
-func (r *regions) freeze() { succeeds(r.t, backup.Freeze(r.t.Context(), backupNodes{r.primary})) }
+func (r *regions) freeze() { mustSucceed(r.t, backup.Freeze(r.t.Context(), backupNodes{r.primary})) }
 
 func (r *regions) backUpPrimary(o backup.Options) error {
 	_, err := backup.Create(r.t.Context(), backupNodes{r.primary}, r.repo(), o)
@@ -74,10 +74,10 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 		"archive after the nodes": func(r *regions) {
 			r.primary.Start(0)
 			r.primary.WaitReady(0)
-			failsWith(r.t, r.archive(r.primary).wait(), "frozen now")
+			failsWith(r.t, r.startArchive(r.primary).wait(), "frozen now")
 		},
 		"archive before the nodes": func(r *regions) {
-			r.archive(r.primary)
+			r.startArchive(r.primary)
 			time.Sleep(15 * time.Second)
 			r.primary.Start(0)
 		},
@@ -89,14 +89,14 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 		"end of the archive": func(r *regions) {
 			r.primary.Start(0)
 			r.primary.WaitReady(0)
-			succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, r.dir))
+			mustSucceed(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, r.dir))
 		},
 		"after another switch": func(r *regions) {
 			current, err := r.repo().Ownership(r.t.Context())
-			succeeds(r.t, err)
-			succeeds(r.t, r.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
+			mustSucceed(r.t, err)
+			mustSucceed(r.t, r.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
 			r.primary.Start(0)
-			r.archive(r.primary)
+			r.startArchive(r.primary)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -104,12 +104,12 @@ func TestAReplacedPrimaryFreezesWhenItReturns(t *testing.T) {
 				archive, _ := r.startFollowing()
 				archive.stop()
 				r.primary.Kill(0)
-				succeeds(r.t, r.takeOver(true).wait())
-				r.archive(r.standby)
+				mustSucceed(r.t, r.takeOver(true).wait())
+				r.startArchive(r.standby)
 				comeBack(r)
 				r.waitPrimaryRetired()
 				r.freeze()
-				failsWith(r.t, r.undo(backup.ThawOptions{}), "has taken over")
+				failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "has taken over")
 				_, err := connTo(r.primary, 0).do("GET", "first")
 				failsWith(r.t, err, "has replaced it")
 			})
@@ -123,11 +123,11 @@ func TestAStuckArchiveFreezesItsReplacedCluster(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		archive, _ := r.startFollowing()
 		archive.stop()
-		r.archiveWith(r.primary, func(ctx context.Context, _ *backup.Record) error {
+		r.startArchiveWith(r.primary, func(ctx context.Context, _ *backup.Record) error {
 			<-ctx.Done()
 			return ctx.Err()
 		})
-		succeeds(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true).wait())
 		r.waitPrimaryRetired()
 	})
 }
@@ -141,12 +141,12 @@ func TestAFreezeIsNotUndoneAfterATakeOver(t *testing.T) {
 		r.freeze()
 		r.waitCaughtUp()
 		archive.stop()
-		succeeds(r.t, r.takeOver(true).wait())
-		failsWith(r.t, r.undo(backup.ThawOptions{}), "cannot check")
-		failsWith(r.t, r.undo(backup.ThawOptions{Archive: r.location()}), "has taken over")
+		mustSucceed(r.t, r.takeOver(true).wait())
+		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "cannot check")
+		failsWith(r.t, r.undoFreeze(backup.ThawOptions{Archive: r.location()}), "has taken over")
 		r.waitPrimaryRetired()
-		succeeds(r.t, r.undo(backup.ThawOptions{AcceptLoss: true}))
-		if !takesWrites(r.t, r.primary) {
+		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{AcceptLoss: true}))
+		if !acceptsWrites(r.t, r.primary) {
 			r.t.Error("the cluster is still frozen")
 		}
 	})
@@ -166,8 +166,8 @@ func TestAFreezeIsUndoneWithoutTheLocation(t *testing.T) {
 		for want := range 2 {
 			r.freeze()
 			time.Sleep(2 * time.Second)
-			succeeds(r.t, r.undo(o))
-			if warnings != want || !takesWrites(r.t, r.primary) {
+			mustSucceed(r.t, r.undoFreeze(o))
+			if warnings != want || !acceptsWrites(r.t, r.primary) {
 				r.t.Errorf("%d warnings, want %d and a cluster that serves", warnings, want)
 			}
 			archive.stop()
@@ -182,12 +182,12 @@ func TestAnUndoRevokesAClaimThatIsOnItsWay(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
 				r.key = key
-				r.archive(r.primary)
+				r.startArchive(r.primary)
 				r.freeze()
 				time.Sleep(2 * time.Second)
 				ownership, err := r.repo().Ownership(r.t.Context())
-				succeeds(r.t, err)
-				succeeds(r.t, r.undo(backup.ThawOptions{}))
+				mustSucceed(r.t, err)
+				mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
 				claim := repository.Ownership{ID: "standby", Replaces: ownership.ID}
 				failsWith(r.t, r.repo().SwapOwnership(r.t.Context(), ownership, claim), "in use")
 			})
@@ -204,13 +204,13 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 		takeOver := r.takeOver(true)
 		failsWith(r.t, archive.wait(), "frozen now")
 		takeOver.stop()
-		succeeds(r.t, r.abandon(backup.Location{}, false))
-		failsWith(r.t, r.undo(backup.ThawOptions{}), "has taken over")
+		mustSucceed(r.t, r.abandon(backup.Location{}, false))
+		failsWith(r.t, r.undoFreeze(backup.ThawOptions{}), "has taken over")
 		failsWith(r.t, r.backUpPrimary(backup.Options{TakeOver: true}), "may have newer writes")
 		failsWith(r.t, r.takeOver(true).wait(), "was abandoned")
-		succeeds(r.t, r.backUpPrimary(backup.Options{TakeOver: true}))
-		succeeds(r.t, r.undo(backup.ThawOptions{}))
-		if !takesWrites(r.t, r.primary) {
+		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true}))
+		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
+		if !acceptsWrites(r.t, r.primary) {
 			r.t.Error("the primary is still frozen")
 		}
 	})
@@ -221,16 +221,16 @@ func TestThePrimaryGoesOnAfterItsStandbyWasAbandoned(t *testing.T) {
 func TestAnArchiveThatCannotFreezeIsNamed(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		save := r.saver()
-		r.archiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
+		r.startArchiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
 			record.CannotFreeze = true
 			return save(ctx, record)
 		})
-		r.follow()
+		r.startFollower()
 		r.waitCaughtUp()
-		result, err := r.follower().TakeOver(r.t.Context(), r.options(true))
-		succeeds(r.t, err)
-		if r.printed("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
-			r.t.Errorf("the take-over warns of %q", result.Warnings)
+		result, err := r.newFollower().TakeOver(r.t.Context(), r.takeOverOptions(true))
+		mustSucceed(r.t, err)
+		if r.countPrinted("could not freeze the primary") != 1 || !strings.Contains(fmt.Sprint(result.Warnings), "lacks the rights") {
+			r.t.Errorf("the take-over warns of %q; want a warning about missing rights from it and from the follow process", result.Warnings)
 		}
 	})
 }
@@ -244,13 +244,13 @@ func TestANewLocationOfTheSameNameFreezesTheOldPrimary(t *testing.T) {
 				archive, _ := r.startFollowing()
 				archive.stop()
 				r.loseLocation()
-				succeeds(r.t, r.takeOver(true).wait())
+				mustSucceed(r.t, r.takeOver(true).wait())
 				clusters := []*nodetest.Cluster{r.standby, r.primary}
 				if oldIsFirst {
 					slices.Reverse(clusters)
 				}
 				for _, c := range clusters {
-					r.archive(c)
+					r.startArchive(c)
 				}
 				r.waitPrimaryRetired()
 			})
@@ -264,10 +264,10 @@ func TestADrillDoesNotStopThePrimary(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		archive, _ := r.startFollowing()
 		archive.stop()
-		succeeds(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true).wait())
 		r.dir = r.t.TempDir()
-		r.archive(r.primary)
-		failsWith(r.t, r.archive(r.standby).wait(), "belong to another cluster")
+		r.startArchive(r.primary)
+		failsWith(r.t, r.startArchive(r.standby).wait(), "belong to another cluster")
 		failsWith(r.t, r.takeOver(false).wait(), "no standby")
 	})
 }
@@ -278,12 +278,12 @@ func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.startFollowing()
 		second := &regions{t: r.t, primary: r.primary, dir: r.t.TempDir()}
-		second.archive(r.primary).stop()
+		second.startArchive(r.primary).stop()
 		r.freeze()
 		current, err := second.repo().Ownership(r.t.Context())
-		succeeds(r.t, err)
-		succeeds(r.t, second.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
-		succeeds(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, second.dir))
+		mustSucceed(r.t, err)
+		mustSucceed(r.t, second.repo().SwapOwnership(r.t.Context(), current, repository.Ownership{ID: "third", Replaces: current.ID}))
+		mustSucceed(r.t, backup.EndArchive(r.t.Context(), backupNodes{r.primary}, second.dir))
 		failsWith(r.t, r.takeOver(false).wait(), "cluster third has replaced it")
 	})
 }
@@ -293,11 +293,11 @@ func TestNoPlannedTakeOverFromAReplacedPrimary(t *testing.T) {
 func TestTakingTheLocationBackFreezesTheSuccessor(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		r.startFollowing()
-		succeeds(r.t, r.takeOver(true).wait())
+		mustSucceed(r.t, r.takeOver(true).wait())
 		r.waitPrimaryRetired()
-		successor := r.archive(r.standby)
-		succeeds(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
-		succeeds(r.t, r.undo(backup.ThawOptions{}))
+		successor := r.startArchive(r.standby)
+		mustSucceed(r.t, r.backUpPrimary(backup.Options{TakeOver: true, AcceptLoss: true}))
+		mustSucceed(r.t, r.undoFreeze(backup.ThawOptions{}))
 		failsWith(r.t, successor.wait(), "frozen now")
 		failsWith(r.t, r.takeOver(true).wait(), "no standby")
 	})

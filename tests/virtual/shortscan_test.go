@@ -28,21 +28,21 @@ func TestAShortScanFetchesLittle(t *testing.T) {
 			puts = append(puts, client.PutOp(key, make([]byte, valueBytes)))
 		}
 		_, err := kv.Batch(t.Context(), puts...)
-		noError(t, err)
+		mustSucceed(t, err)
 
 		for _, first := range []int{0, 2990, 3000, 5980} {
 			for _, limit := range []int{1, 2, 50, 700} {
 				before := c.Net.Sent(c.Nodes[0].Host, ip)
 				var got []string
 				for item, err := range kv.Scan(t.Context(), client.Range(keys[first], ""), client.Limit(limit)) {
-					noError(t, err)
+					mustSucceed(t, err)
 					got = append(got, item.Key)
 				}
 				if want := keys[first:min(first+limit, len(keys))]; !slices.Equal(got, want) {
-					t.Errorf("%d keys from %s: got %v", limit, keys[first], got)
+					t.Errorf("a scan of %d keys from %s returned the wrong keys: %v", limit, keys[first], got)
 				}
 				if ratio := (c.Net.Sent(c.Nodes[0].Host, ip) - before) / (limit * valueBytes); limit >= 50 && ratio > 20 {
-					t.Errorf("%d keys from %s: fetched %d bytes for each byte of the result", limit, keys[first], ratio)
+					t.Errorf("a scan of %d keys from %s fetched %d bytes for each byte of the result, want at most 20", limit, keys[first], ratio)
 				}
 			}
 		}

@@ -13,15 +13,15 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// foundInZones creates a cluster in three zones, with one group per node.
-func foundInZones(c *nodetest.Cluster, nodes int) {
+// createInZones creates a cluster in three zones, with one group per node.
+func createInZones(c *nodetest.Cluster, nodes int) {
 	for i := range nodes {
 		c.Nodes[c.Add()].Zone = fmt.Sprint("zone", i%3)
 	}
 	c.Found(nodes, cluster.Shape{Shards: 64, Groups: nodes})
 }
 
-func sentByAll(c *nodetest.Cluster) (packets int) {
+func packetsSentByAll(c *nodetest.Cluster) (packets int) {
 	for _, n := range c.Nodes {
 		packets += c.Net.Packets(n.Host)
 	}
@@ -47,18 +47,18 @@ func TestLongAnIdleNodeSendsTheSameAtAnySize(t *testing.T) {
 	for _, nodes := range []int{6, 18} {
 		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 			const seconds = 20
-			foundInZones(c, nodes)
+			createInZones(c, nodes)
 			writeEverywhere(t, c)
 			time.Sleep(90 * time.Second)
-			before := sentByAll(c)
+			before := packetsSentByAll(c)
 			time.Sleep(seconds * time.Second)
-			after := sentByAll(c)
+			after := packetsSentByAll(c)
 			perSecond[nodes] = float64(after-before) / seconds / float64(nodes)
 		})
 	}
 	t.Logf("packets a second of a node, by the number of nodes: %.1f", []float64{perSecond[6], perSecond[18]})
 	if ratio := perSecond[18] / perSecond[6]; ratio > 1.5 {
-		t.Errorf("a node among 18 sends %.2f times as much as one among 6", ratio)
+		t.Errorf("a node among 18 sends %.2f times as much as one among 6, want at most 1.5 times", ratio)
 	}
 }
 
@@ -88,22 +88,22 @@ func nonPartnerOf(t *testing.T, c *nodetest.Cluster, node int) int {
 func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const nodes = 12
-		foundInZones(c, nodes)
+		createInZones(c, nodes)
 		key := "key"
 		for c.LeaderOf(key) == c.Leader(1) {
 			key += "+"
 		}
 		leaderNode := c.LeaderOf(key)
 		clientNode := nonPartnerOf(t, c, leaderNode)
-		redis, finder := connTo(c, clientNode), &conn{cluster: c, node: clientNode, finder: true}
+		redis, finder := connTo(c, clientNode), &conn{cluster: c, node: clientNode, usesFinderPort: true}
 		set := func(situation string, limit time.Duration) {
 			t.Helper()
 			began := time.Now()
 			if _, err := redis.do("SET", key, 1); err != nil || time.Since(began) > limit {
-				t.Errorf("%s, a write takes %v: %v", situation, time.Since(began), err)
+				t.Errorf("%s, a write took %v (error %v), want at most %v", situation, time.Since(began), err, limit)
 			}
 		}
-		advertises := func(want int) func() error {
+		checkAdvertised := func(want int) func() error {
 			return func() error {
 				shards, err := finder.do("CLUSTER", "SHARDS")
 				if all, _ := shards.([]any); len(all) != want {
@@ -112,34 +112,34 @@ func TestLongNodesThatDoNotPingEachOther(t *testing.T) {
 				return nil
 			}
 		}
-		wait.NoError(t, advertises(nodes))
+		wait.NoError(t, checkAdvertised(nodes))
 		set("at first", 100*time.Millisecond)
 		time.Sleep(5 * time.Second)
 		c.Cut(clientNode, leaderNode)
 		set("after the link has broken", time.Second)
 		c.Heal()
 		time.Sleep(45 * time.Second)
-		wait.NoError(t, advertises(nodes))
+		wait.NoError(t, checkAdvertised(nodes))
 
 		c.Unplug(leaderNode)
 		time.Sleep(1200 * time.Millisecond)
-		if err := advertises(nodes - 1)(); err != nil {
+		if err := checkAdvertised(nodes - 1)(); err != nil {
 			t.Error(err)
 		}
 		c.Heal()
 		c.Settle()
 		time.Sleep(45 * time.Second)
-		set("after its return", 100*time.Millisecond)
+		set("after the leader's return", 100*time.Millisecond)
 		c.Unplug(c.LeaderOf(key))
 		set("after the loss of the leader", 1500*time.Millisecond)
 		c.Heal()
 		c.Settle()
-		wait.NoError(t, advertises(nodes))
+		wait.NoError(t, checkAdvertised(nodes))
 
-		if watcher := c.Leader(1); watcher != clientNode {
-			c.Unplug(watcher)
+		if configLeader := c.Leader(1); configLeader != clientNode {
+			c.Unplug(configLeader)
 			time.Sleep(2500 * time.Millisecond)
-			if err := advertises(nodes - 1)(); err != nil {
+			if err := checkAdvertised(nodes - 1)(); err != nil {
 				t.Errorf("without the config group's leader, which watches all nodes: %v", err)
 			}
 		}

@@ -34,11 +34,11 @@ func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 			"AllOrNothing": func() error { return errorOnly(kv.Txn().AllOrNothing().Then(ops...).Commit(ctx)) },
 			"Update":       func() error { return kv.Update(ctx, func(tx *client.Tx) error { tx.Put("key", value); return nil }) },
 		} {
-			noError(t, errorOnly(kv.Delete(ctx, "key")))
+			mustSucceed(t, errorOnly(kv.Delete(ctx, "key")))
 			before := c.Net.Sent(from, to)
 			err := write()
 			if sent := c.Net.Sent(from, to) - before; err != nil || sent > bytes*11/10 {
-				t.Errorf("%s has sent %d bytes for %d: %v", name, sent, bytes, err)
+				t.Errorf("%s sent %d bytes for a value of %d (error %v), want at most 10 %% more", name, sent, bytes, err)
 			}
 		}
 	})
@@ -55,7 +55,7 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 		for i := range values {
 			keys = append(keys, fmt.Sprint("key", i))
 			txn.Then(client.GetOp(keys[i]))
-			noError(t, errorOnly(kv.Put(ctx, keys[i], make([]byte, bytes))))
+			mustSucceed(t, errorOnly(kv.Put(ctx, keys[i], make([]byte, bytes))))
 		}
 		c.Net.Limit(c.Nodes[entryNode].Host, embedded.ClientHost, values*bytes/6)
 		for name, read := range map[string]func() error{
@@ -79,9 +79,9 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 			},
 			"Subscribe": func() error {
 				s, err := kv.Subscribe(ctx, "news")
-				noError(t, err)
+				mustSucceed(t, err)
 				defer s.Close()
-				noError(t, errorOnly(kv.Publish(ctx, "news", make([]byte, min(bytes, 1<<20)))))
+				mustSucceed(t, errorOnly(kv.Publish(ctx, "news", make([]byte, min(bytes, 1<<20)))))
 				return errorOnly(s.Next(ctx))
 			},
 		} {
@@ -92,7 +92,7 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 		shortCtx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
 		if _, err := kv.MultiGet(shortCtx, keys); !errors.Is(err, context.DeadlineExceeded) {
-			t.Errorf("with a deadline, MultiGet returns %v", err)
+			t.Errorf("with a deadline, MultiGet returns %v, want DeadlineExceeded", err)
 		}
 	})
 }

@@ -25,7 +25,7 @@ func TestSpringSession(t *testing.T) {
 
 // replaySpringSession mimics RedisIndexedSessionRepository as of July 2026. One application listens for events while
 // another changes sessions.
-func replaySpringSession(t *testing.T, listener, other *redis.Client) {
+func replaySpringSession(t *testing.T, listener, writer *redis.Client) {
 	const (
 		deleted, expired = "__keyevent@0__:del", "__keyevent@0__:expired"
 		created          = "spring:session:event:0:created:"
@@ -71,18 +71,18 @@ func replaySpringSession(t *testing.T, listener, other *redis.Client) {
 	// deleted. The hash lives five minutes longer.
 	runSession := func(id string, seconds int, endChannel string) {
 		shadow := sessions + "expires:" + id
-		must(other.HMSet(ctx, sessions+id, "creationTime", 1, "maxInactiveInterval", seconds, "lastAccessedTime", 1).Err())
-		must(other.Publish(ctx, created+id, "attributes").Err())
+		must(writer.HMSet(ctx, sessions+id, "creationTime", 1, "maxInactiveInterval", seconds, "lastAccessedTime", 1).Err())
+		must(writer.Publish(ctx, created+id, "attributes").Err())
 		wantMessage(created+id, "attributes")
-		must(other.Append(ctx, shadow, "").Err())
-		must(other.Expire(ctx, shadow, time.Duration(seconds)*time.Second).Err())
-		must(other.Expire(ctx, sessions+id, time.Duration(seconds+300)*time.Second).Err())
+		must(writer.Append(ctx, shadow, "").Err())
+		must(writer.Expire(ctx, shadow, time.Duration(seconds)*time.Second).Err())
+		must(writer.Expire(ctx, sessions+id, time.Duration(seconds+300)*time.Second).Err())
 		if endChannel == deleted {
-			must(other.Del(ctx, shadow).Err())
+			must(writer.Del(ctx, shadow).Err())
 		}
 		wantMessage(endChannel, shadow)
 		if fields, err := listener.HGetAll(ctx, sessions+id).Result(); len(fields) != 3 {
-			t.Errorf("after %s, the session is %v (%v)", endChannel, fields, err)
+			t.Errorf("after %s, the session is %v (error %v), want its three fields", endChannel, fields, err)
 		}
 	}
 	runSession("session-1", 1800, deleted)

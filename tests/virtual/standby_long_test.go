@@ -29,15 +29,15 @@ func TestLongThePrimaryIsLostAtAnyTime(t *testing.T) {
 func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 	inRegions(t, 3, func(r *regions) {
 		t := r.t
-		r.archive(r.primary)
-		r.follow()
+		r.startArchive(r.primary)
+		r.startFollower()
 		transfers := startBank(t, r.primary)
 		for i, change := range []*flotillav1.ChangeClusterRequest{
 			{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}},
 			{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: 2}},
 		} {
 			_, err := r.primary.Operator(0).ChangeCluster(t.Context(), change)
-			succeeds(t, err)
+			mustSucceed(t, err)
 			groups := 4 - i
 			wait.For(t, "the groups have changed", func() bool { return len(r.primary.Map().GetGroups()) == 1+groups })
 			r.primary.Settle()
@@ -45,7 +45,7 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 		}
 		transfers.stop()
 		r.switchOver()
-		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
+		if n := r.countPrinted("follows it") + r.countPrinted("WARNING"); n != 1 {
 			t.Errorf("the follower has started a copy or repaired the standby %d times, want once", n)
 		}
 	})
@@ -55,23 +55,23 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, kv := r.t, r.t.Context(), r.primary.Client()
-		command(t, kv, "MSET", "deleted", 1, "kept", 2)
-		archive := r.archive(r.primary)
-		r.follow()
+		mustRunCommand(t, kv, "MSET", "deleted", 1, "kept", 2)
+		archive := r.startArchive(r.primary)
+		r.startFollower()
 		r.waitCaughtUp()
 		archive.stop()
-		command(t, kv, "DEL", "deleted")
-		command(t, kv, "SET", "new", 3)
+		mustRunCommand(t, kv, "DEL", "deleted")
+		mustRunCommand(t, kv, "SET", "new", 3)
 		time.Sleep(20 * time.Second)
 		repo := r.repo()
 		record, err := backup.Create(ctx, backupNodes{r.primary}, repo, backup.Options{})
-		succeeds(t, err)
+		mustSucceed(t, err)
 		names, err := repo.Names(ctx)
-		succeeds(t, err)
-		succeeds(t, backup.Save(ctx, repo, record))
-		succeeds(t, repo.Delete(ctx, names...))
-		r.archive(r.primary)
-		wait.For(t, "the follower has begun anew", func() bool { return r.printed("follows it") == 2 })
+		mustSucceed(t, err)
+		mustSucceed(t, backup.Save(ctx, repo, record))
+		mustSucceed(t, repo.Delete(ctx, names...))
+		r.startArchive(r.primary)
+		wait.For(t, "the follower has begun anew", func() bool { return r.countPrinted("follows it") == 2 })
 		r.switchOver()
 	})
 }
@@ -81,48 +81,48 @@ func TestLongAFollowerBeginsAnewAfterAGap(t *testing.T) {
 func TestLongAStandbyIsGivenUp(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		command(t, r.primary.Client(), "SET", "key", "v")
-		r.archive(r.primary)
-		follower := r.follow()
+		mustRunCommand(t, r.primary.Client(), "SET", "key", "v")
+		r.startArchive(r.primary)
+		follower := r.startFollower()
 		r.waitCaughtUp()
 		closure, err := backup.Closed(ctx, backupNodes{r.standby})
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
-			t.Fatal(closure, err)
+			t.Fatalf("the standby's closure is %v (error %v), want the reason FOLLOW", closure, err)
 		}
-		succeeds(t, r.abandon(backup.Location{}, false))
+		mustSucceed(t, r.abandon(backup.Location{}, false))
 		if err, contents := follower.wait(), dumpAll(t, r.standby); err == nil || len(contents) > 0 {
-			t.Errorf("the follower has ended with %v, and the cluster has %v", err, contents)
+			t.Errorf("the follow process ended with %v, and the cluster has %v; want an error and no keys", err, contents)
 		}
-		command(t, r.standby.Client(), "SET", "own", "v")
-		if err := r.follow().wait(); err == nil {
+		mustRunCommand(t, r.standby.Client(), "SET", "own", "v")
+		if err := r.startFollower().wait(); err == nil {
 			t.Error("a cluster with keys has become a standby")
 		}
-		command(t, r.standby.Client(), "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
+		mustRunCommand(t, r.standby.Client(), "MSET", "a", 1, "b", 2, "c", 3, "d", 4)
 	})
 }
 
-// TestLongATakeOverGoesBackBehindTheHeldClock has a take-over roll back to a time before the standby's clock, which the
-// follow process holds back so that keys do not expire too early. Even so, some keys from that time have already
-// expired at the standby.
+// TestLongATakeOverGoesBackBehindTheHeldClock has a take-over roll back to a time before the standby's clock. The
+// follow process holds that clock back, so that keys do not expire too early. But this rollback goes so far that a key
+// which existed at its target time has already expired at the standby.
 func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, repo := r.t, r.t.Context(), r.repo()
-		command(t, r.primary.Client(), "SET", "expires", "v", "EX", 10)
-		command(t, r.primary.Client(), "SET", "stays", "v")
-		archive, follower := r.archive(r.primary), r.follow()
+		mustRunCommand(t, r.primary.Client(), "SET", "expires", "v", "EX", 10)
+		mustRunCommand(t, r.primary.Client(), "SET", "stays", "v")
+		archive, follower := r.startArchive(r.primary), r.startFollower()
 		time.Sleep(backup.ClockMargin + 20*time.Second)
 		follower.stop()
 		archive.stop()
 		records, err := backup.Records(ctx, repo)
-		succeeds(t, err)
-		succeeds(t, repo.Delete(ctx, records[2].Name))
+		mustSucceed(t, err)
+		mustSucceed(t, repo.Delete(ctx, records[2].Name))
 		failsWith(t, r.takeOver(true).wait(), "the only copy")
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
-		_, err = r.follower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
-		succeeds(t, err)
+		_, err = r.newFollower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
+		mustSucceed(t, err)
 		if contents := dumpAll(t, r.standby); len(contents) != 1 || contents["stays"] == "" {
-			t.Errorf("the standby has %v", contents)
+			t.Errorf("the standby has %v, want only the key \"stays\"", contents)
 		}
 	})
 }

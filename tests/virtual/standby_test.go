@@ -25,7 +25,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// regions is a primary that archives to a directory, and a standby with different numbers of shards and groups.
+// regions is a pair of clusters: a primary that archives to a directory (the location), and a standby with different
+// numbers of shards and groups.
 type regions struct {
 	t                *testing.T
 	primary, standby *nodetest.Cluster
@@ -54,7 +55,7 @@ func inRegions(t *testing.T, nodes int, test func(*regions)) {
 
 func (r *regions) repo() *repository.Repository {
 	repo, err := repository.Create(r.t.Context(), r.dir, repository.Options{Key: r.key})
-	succeeds(r.t, err)
+	mustSucceed(r.t, err)
 	r.t.Cleanup(func() { repo.Close() })
 	return repo
 }
@@ -79,19 +80,19 @@ func (j *job) stop() {
 	_ = j.wait()
 }
 
-// archive starts to archive a cluster to the location.
-func (r *regions) archive(c *nodetest.Cluster) *job { return r.archiveWith(c, r.saver()) }
+// startArchive starts to archive a cluster to the location.
+func (r *regions) startArchive(c *nodetest.Cluster) *job { return r.startArchiveWith(c, r.saver()) }
 
 func (r *regions) saver() func(context.Context, *backup.Record) error {
 	repo := r.repo()
 	return func(ctx context.Context, record *backup.Record) error { return backup.Save(ctx, repo, record) }
 }
 
-func (r *regions) archiveWith(c *nodetest.Cluster, save func(context.Context, *backup.Record) error) *job {
-	return r.archiveOf(backupNodes{c}, save)
+func (r *regions) startArchiveWith(c *nodetest.Cluster, save func(context.Context, *backup.Record) error) *job {
+	return r.startArchiveOf(backupNodes{c}, save)
 }
 
-func (r *regions) archiveOf(c backup.Cluster, save func(context.Context, *backup.Record) error) *job {
+func (r *regions) startArchiveOf(c backup.Cluster, save func(context.Context, *backup.Record) error) *job {
 	a := &backup.Archive{Cluster: c, To: r.repo(), Every: time.Second,
 		Waits: func(error, time.Duration) {}, Save: save,
 		Saved: func(context.Context, *backup.Record) error { return nil },
@@ -101,7 +102,7 @@ func (r *regions) archiveOf(c backup.Cluster, save func(context.Context, *backup
 	return j
 }
 
-func (r *regions) follower() *backup.Follower {
+func (r *regions) newFollower() *backup.Follower {
 	say := func(format string, args ...any) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -112,9 +113,9 @@ func (r *regions) follower() *backup.Follower {
 		Say: say}
 }
 
-// follow starts a follow process, which applies the archive to the standby.
-func (r *regions) follow() *job {
-	f := r.follower()
+// startFollower starts a follow process, which applies the archive to the standby.
+func (r *regions) startFollower() *job {
+	f := r.newFollower()
 	f.From = r.repo()
 	return startJob(r.t, f.Run)
 }
@@ -123,12 +124,12 @@ func (r *regions) location() backup.Location {
 	return backup.Location{Name: r.dir, Options: repository.Options{Key: r.key}}
 }
 
-func (r *regions) options(acceptLoss bool) backup.TakeOverOptions {
+func (r *regions) takeOverOptions(acceptLoss bool) backup.TakeOverOptions {
 	return backup.TakeOverOptions{Archive: r.location(), AcceptLoss: acceptLoss}
 }
 
-// printed counts how often follow processes have printed text.
-func (r *regions) printed(text string) int {
+// countPrinted counts how often follow processes have printed text.
+func (r *regions) countPrinted(text string) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return strings.Count(strings.Join(r.output, "\n"), text)
@@ -157,21 +158,21 @@ func (r *regions) waitCaughtUp() {
 func (r *regions) switchOver() (pause time.Duration) {
 	r.t.Helper()
 	ctx, began := r.t.Context(), time.Now()
-	succeeds(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
-	first, err := r.follower().TakeOver(ctx, r.options(false))
-	succeeds(r.t, err)
+	mustSucceed(r.t, backup.Freeze(ctx, backupNodes{r.primary}))
+	firstResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false))
+	mustSucceed(r.t, err)
 	pause = time.Since(began)
-	second, err := r.follower().TakeOver(ctx, r.options(false))
-	succeeds(r.t, err)
-	if !first.SawFreeze || second.SawFreeze {
-		r.t.Errorf("the first take-over saw the freeze: %v, and the second: %v; want only the first", first.SawFreeze, second.SawFreeze)
+	secondResult, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false))
+	mustSucceed(r.t, err)
+	if !firstResult.SawFreeze || secondResult.SawFreeze {
+		r.t.Errorf("the first take-over saw the freeze: %v, and the second: %v; want only the first", firstResult.SawFreeze, secondResult.SawFreeze)
 	}
 	// Let the old archive exit, so that it does not freeze the primary again.
 	time.Sleep(5 * time.Second)
-	succeeds(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
-	lastRecord := first.Last
+	mustSucceed(r.t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{AcceptLoss: true}))
+	lastRecord := firstResult.Last
 	if want, got := dumpAll(r.t, r.primary), dumpAll(r.t, r.standby); !lastRecord.Frozen || !maps.Equal(want, got) {
-		r.t.Errorf("frozen: %v. The standby has\n%.60v\nand the primary had\n%.60v", lastRecord.Frozen, got, want)
+		r.t.Errorf("the last record shows a freeze: %v; want that, and equal keys. The standby has\n%.60v\nand the primary had\n%.60v", lastRecord.Frozen, got, want)
 	}
 	return pause
 }
@@ -181,28 +182,28 @@ func dumpAll(t *testing.T, c *nodetest.Cluster) map[string]string {
 	t.Helper()
 	ctx, redis, all := t.Context(), goredis.At(t, c.Cluster.Cluster, 0), make(map[string]string)
 	keys, err := redis.Keys(ctx, "*").Result()
-	succeeds(t, err)
+	mustSucceed(t, err)
 	for _, key := range keys {
 		dump, err := redis.Dump(ctx, key).Result()
-		succeeds(t, err)
+		mustSucceed(t, err)
 		all[key] = fmt.Sprintf("%v %q", redis.PExpireTime(ctx, key).Val(), dump)
 	}
 	return all
 }
 
-func command(t *testing.T, kv *client.Client, name string, args ...any) {
+func mustRunCommand(t *testing.T, kv *client.Client, name string, args ...any) {
 	t.Helper()
 	_, err := kv.Do(t.Context(), name, args...)
-	succeeds(t, err)
+	mustSucceed(t, err)
 }
 
-// largeHash stores a hash that is large enough to be stored in several parts (pages).
-func largeHash(t *testing.T, kv *client.Client, key string) {
+// putLargeHash stores a hash that is large enough to be stored in several parts (pages).
+func putLargeHash(t *testing.T, kv *client.Client, key string) {
 	args := []any{key}
 	for i := range 300 {
 		args = append(args, i, strings.Repeat("v", 100))
 	}
-	command(t, kv, "HSET", args...)
+	mustRunCommand(t, kv, "HSET", args...)
 }
 
 const bankAccounts = 8
@@ -210,8 +211,8 @@ const bankAccounts = 8
 // bank moves money between accounts in several groups, and counts the transfers.
 type bank struct {
 	*job
-	// acknowledged holds the time of each transfer. Read it only after the job has ended.
-	acknowledged []time.Time
+	// ackTimes holds the time of each transfer. Read it only after the job has ended.
+	ackTimes []time.Time
 }
 
 func startBank(t *testing.T, c *nodetest.Cluster) *bank {
@@ -224,7 +225,7 @@ func startBank(t *testing.T, c *nodetest.Cluster) *bank {
 			if _, err := kv.Txn().Then(ops...).Commit(ctx); err != nil {
 				return err
 			}
-			b.acknowledged = append(b.acknowledged, time.Now())
+			b.ackTimes = append(b.ackTimes, time.Now())
 			time.Sleep(50 * time.Millisecond)
 		}
 		return nil
@@ -256,40 +257,40 @@ func TestAPlannedSwitchLosesNothing(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
 		for _, key := range []string{"changed", "deleted", "cleared:hash", "kept"} {
-			largeHash(t, kv, key)
+			putLargeHash(t, kv, key)
 		}
-		archive := r.archive(r.primary)
-		follower, transfers := r.follow(), startBank(t, r.primary)
+		archive := r.startArchive(r.primary)
+		follower, transfers := r.startFollower(), startBank(t, r.primary)
 		r.waitCaughtUp()
-		old, err := kv.Get(t.Context(), "transfers")
-		succeeds(t, err)
+		oldItem, err := kv.Get(t.Context(), "transfers")
+		mustSucceed(t, err)
 		_, err = kv.Clear(t.Context(), client.Prefix("cleared:"))
-		succeeds(t, err)
+		mustSucceed(t, err)
 		r.waitCaughtUp()
-		command(t, kv, "DEL", "deleted")
+		mustRunCommand(t, kv, "DEL", "deleted")
 		r.primary.WaitMove(r.primary.MoveShardOf("changed").GetId())
-		command(t, kv, "HSET", "changed", 7, "other")
-		command(t, kv, "SET", "expires", "v", "EX", 3600)
+		mustRunCommand(t, kv, "HSET", "changed", 7, "other")
+		mustRunCommand(t, kv, "SET", "expires", "v", "EX", 3600)
 		if lag := r.standby.Metric(0, "flotilla_source_lag_seconds"); lag <= 0 || lag > lagMax.Seconds() {
-			t.Errorf("the metric shows a lag of %v s", lag)
+			t.Errorf("the metric shows a lag of %v s, want more than 0 and at most %v", lag, lagMax)
 		}
 		if _, err := connTo(r.standby, 0).do("GET", "transfers"); err == nil ||
 			!strings.Contains(err.Error(), "standby") {
-			t.Errorf("a read at the standby: %v", err)
+			t.Errorf("a read at the standby returned %v, want an error that says \"standby\"", err)
 		}
 		transfers.stop()
 		if pause := r.switchOver(); pause > 3*time.Second {
-			t.Errorf("the switch took %v", pause)
+			t.Errorf("the switchover took %v, want at most 3 s", pause)
 		}
-		if item, _ := r.standby.Client().Get(t.Context(), "transfers"); item.Version < old.Version+1<<30 {
-			t.Errorf("version %d may be confused with those of the primary, such as %d", item.Version, old.Version)
+		if item, _ := r.standby.Client().Get(t.Context(), "transfers"); item.Version < oldItem.Version+1<<30 {
+			t.Errorf("version %d may be confused with those of the primary, such as %d", item.Version, oldItem.Version)
 		}
-		succeeds(t, follower.wait())
+		mustSucceed(t, follower.wait())
 		if err := archive.wait(); !errors.Is(err, backup.ErrOtherCluster) {
-			t.Errorf("the archive of the old primary has ended with %v", err)
+			t.Errorf("the archive of the old primary ended with %v, want ErrOtherCluster", err)
 		}
-		if n := r.printed("WARNING") + r.printed("waits") + r.printed("No follower"); n > 0 {
-			t.Errorf("the follower has had trouble %d times", n)
+		if n := r.countPrinted("WARNING") + r.countPrinted("waits") + r.countPrinted("No follower"); n > 0 {
+			t.Errorf("the follow process has printed %d warnings or delays, want none", n)
 		}
 	})
 }
@@ -314,9 +315,9 @@ const (
 func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 	t := r.t
 	r.primary.Delay(30 * time.Millisecond)
-	archive := r.archive(r.primary)
+	archive := r.startArchive(r.primary)
 	time.Sleep(2 * time.Second)
-	follower, transfers := r.follow(), startBank(t, r.primary)
+	follower, transfers := r.startFollower(), startBank(t, r.primary)
 	r.waitCaughtUp()
 	if lostParts == followerIsLost {
 		follower.stop()
@@ -342,26 +343,26 @@ func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 	if lostParts == locationIsLost {
 		r.loseLocation()
 	}
-	result, err := r.follower().TakeOver(t.Context(), r.options(true))
-	succeeds(t, err)
+	result, err := r.newFollower().TakeOver(t.Context(), r.takeOverOptions(true))
+	mustSucceed(t, err)
 	lastRecord := result.Last
 	limits := map[loss]time.Duration{followerSurvives: time.Second, locationIsLost: 5 * time.Second, followerIsLost: time.Minute}
 	if took := time.Since(lostAt); took > limits[lostParts] {
-		t.Errorf("the take-over took %v", took)
+		t.Errorf("the take-over took %v, want at most %v", took, limits[lostParts])
 	}
 	if lastRecord.Frozen || lostAt.Sub(lastRecord.Time()) > 2*time.Second {
-		t.Errorf("the last record is %v old; frozen: %v", lostAt.Sub(lastRecord.Time()), lastRecord.Frozen)
+		t.Errorf("the last record is %v old; frozen: %v; want at most 2 s, and not frozen", lostAt.Sub(lastRecord.Time()), lastRecord.Frozen)
 	}
 	standby := r.standby.Client()
 	for i := range pairs {
 		left, _ := standby.Get(t.Context(), fmt.Sprint("left", i))
 		right, _ := standby.Get(t.Context(), fmt.Sprint("right", i))
 		if string(left.Value) != string(right.Value) {
-			t.Errorf("pair %d has %q and %q", i, left.Value, right.Value)
+			t.Errorf("pair %d has the values %q and %q, want equal ones", i, left.Value, right.Value)
 		}
 	}
-	if n := audit(t, r.standby); n < len(transfers.acknowledged) && transfers.acknowledged[n].Before(lastRecord.Time()) {
-		t.Errorf("transfer %d is lost, and was acknowledged before %v", n+1, lastRecord.Time())
+	if n := audit(t, r.standby); n < len(transfers.ackTimes) && transfers.ackTimes[n].Before(lastRecord.Time()) {
+		t.Errorf("transfer %d is lost, although it was acknowledged before the last record at %v", n+1, lastRecord.Time())
 	}
 }
 
@@ -370,20 +371,20 @@ func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, kv := r.t, r.primary.Client()
-		largeHash(t, kv, "session")
-		command(t, kv, "EXPIRE", "session", 6)
-		archive := r.archive(r.primary)
-		r.follow()
+		putLargeHash(t, kv, "session")
+		mustRunCommand(t, kv, "EXPIRE", "session", 6)
+		archive := r.startArchive(r.primary)
+		r.startFollower()
 		r.waitCaughtUp()
 		archive.stop()
-		command(t, kv, "EXPIRE", "session", 3600)
+		mustRunCommand(t, kv, "EXPIRE", "session", 3600)
 		time.Sleep(15 * time.Second)
 		if lag := r.lag(); lag < 15*time.Second {
-			t.Errorf("status shows a lag of %v", lag)
+			t.Errorf("status shows a lag of %v, want at least 15 s", lag)
 		}
-		r.archive(r.primary)
+		r.startArchive(r.primary)
 		r.switchOver()
-		if n := r.printed("follows it") + r.printed("WARNING"); n != 1 {
+		if n := r.countPrinted("follows it") + r.countPrinted("WARNING"); n != 1 {
 			t.Errorf("the follower has started a copy or repaired the standby %d times, want once", n)
 		}
 	})
@@ -394,28 +395,28 @@ func TestARenewedKeySurvivesAStoppedArchive(t *testing.T) {
 func TestAFollowerRepairsItsStandby(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		r.archive(r.primary)
-		first := r.follow()
+		r.startArchive(r.primary)
+		first := r.startFollower()
 		r.waitCaughtUp()
-		r.follow()
+		r.startFollower()
 		r.waitCaughtUp()
 		if err := first.wait(); err == nil || !strings.Contains(err.Error(), "another process") {
-			t.Errorf("the first follower has ended with %v", err)
+			t.Errorf("the first follow process ended with %v, want an error that names another process", err)
 		}
 
 		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8)
 		_, group := r.standby.Locate("stray")
 		closure, err := backup.Closed(ctx, backupNodes{r.standby})
-		succeeds(t, err)
+		mustSucceed(t, err)
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
 			Backup:  closure.GetName(),
 			Changes: true, Round: closure.GetRound() + 2, Records: []*flotillav1.LoadRecord{{Name: []byte("stray")}}}
-		time.Sleep(3 * time.Second) // let the follow process pass q.Round, so that this load does not fence it off
+		time.Sleep(3 * time.Second) // until the follow process has a higher fencing token (Round) than this load
 		response, err := flotillav1.NewBackupClient(r.standby.Conn(0)).Load(ctx, q)
 		if err != nil || response.GetCode() != flotillav1.Code_OK {
-			t.Fatal(response, err)
+			t.Fatalf("loading the stray key returned %v (error %v), want OK", response, err)
 		}
-		wait.For(t, "the follower has found the key", func() bool { return r.printed("differs from the archive") == 1 })
+		wait.For(t, "the follower has found the key", func() bool { return r.countPrinted("differs from the archive") == 1 })
 		r.switchOver()
 	})
 }
@@ -424,21 +425,21 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 func TestATakeOverWaitsForTheFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		if _, err := r.follower().TakeOver(ctx, r.options(true)); err == nil || !strings.Contains(err.Error(), "no standby") {
-			t.Errorf("a take-over by a cluster that has not followed: %v", err)
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true)); err == nil || !strings.Contains(err.Error(), "no standby") {
+			t.Errorf("a take-over by a cluster that has not followed returned %v, want \"no standby\"", err)
 		}
-		archive := r.archive(r.primary)
-		follower := r.follow()
-		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		archive := r.startArchive(r.primary)
+		follower := r.startFollower()
+		mustSucceed(t, backup.Freeze(ctx, backupNodes{r.primary}))
 		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
-		succeeds(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))
-		command(t, r.primary.Client(), "SET", "later", "v")
-		if _, err := r.follower().TakeOver(ctx, r.options(false)); !errors.Is(err, backup.ErrNotFrozen) {
-			t.Errorf("a take-over from a primary that serves: %v", err)
+		mustSucceed(t, backup.Thaw(ctx, backupNodes{r.primary}, backup.ThawOptions{}))
+		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
+		if _, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(false)); !errors.Is(err, backup.ErrNotFrozen) {
+			t.Errorf("a take-over from a primary that still serves returned %v, want ErrNotFrozen", err)
 		}
-		r.archive(r.primary)
+		r.startArchive(r.primary)
 		r.switchOver()
 	})
 }

@@ -31,7 +31,7 @@ func wantNext(t *testing.T, s *client.Subscription, want string) {
 	m, err := s.Next(ctx)
 	got := strings.TrimSpace(fmt.Sprintf("%s %s %s", m.Pattern, m.Channel, m.Payload))
 	if err == nil && got != want || err != nil && !strings.Contains(err.Error(), want) {
-		t.Fatalf("got %.80q, %v, want %q", got, err, want)
+		t.Fatalf("Next returned %.80q (error %v), want %q", got, err, want)
 	}
 }
 
@@ -45,30 +45,30 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 		publish := func(node int, want string) {
 			t.Helper()
 			if got, err := connTo(c, node).do("PUBLISH", "news", fmt.Sprint(node)); fmt.Sprint(got) != want {
-				t.Fatalf("PUBLISH at node %d: %v, %v, want %s", node, got, err, want)
+				t.Fatalf("PUBLISH at node %d returned %v (error %v), want %s", node, got, err, want)
 			}
 		}
 		for i := range nodes {
 			publish(i, "0") // each node has now learned that the others have no subscribers, and drops such messages
 		}
 		news, err := kv.Subscribe(ctx, "news", "sport", "news")
-		noError(t, err)
+		mustSucceed(t, err)
 		for i := range nodes {
 			publish(i, "1")
 			wantNext(t, news, fmt.Sprint("news ", i))
 		}
 
 		patterns, err := kv.SubscribePatterns(ctx, "*", "__keyevent@0__:*")
-		noError(t, err)
+		mustSucceed(t, err)
 		_, err = connTo(c, 0).do("SUBSCRIBE", "sport")
-		noError(t, err)
+		mustSucceed(t, err)
 		if n, err := kv.Publish(ctx, "sport", []byte("goal")); n != 3 || err != nil {
-			t.Errorf("Publish: %d, %v, want 3 receivers", n, err)
+			t.Errorf("Publish returned %d (error %v), want 3 receivers", n, err)
 		}
 		wantNext(t, news, "sport goal")
 		wantNext(t, patterns, "* sport goal")
-		_, err = kv.Put(ctx, "session", nil, client.TTL(pace))
-		noError(t, err)
+		_, err = kv.Put(ctx, "session", nil, client.TTL(callInterval))
+		mustSucceed(t, err)
 		wantNext(t, patterns, "__keyevent@0__:* __keyevent@0__:expired session")
 		wantNext(t, patterns, "deadline exceeded") // an idle subscription must not report a gap
 
@@ -76,11 +76,11 @@ func TestGoAndRedisClientsShareChannels(t *testing.T) {
 		kv.Close()
 		wantNext(t, news, client.ErrClosed.Error())
 		wantNext(t, patterns, client.ErrClosed.Error())
-		time.Sleep(pace)
+		time.Sleep(callInterval)
 		publish(1, "0")
 		for _, channels := range [][]string{nil, {strings.Repeat("x", 1<<20+1)}} {
 			if _, err := c.Client().Subscribe(ctx, channels...); !errors.Is(err, client.ErrInvalid) {
-				t.Errorf("Subscribe to %d channels: %v", len(channels), err)
+				t.Errorf("Subscribe to %d channels returned %v, want ErrInvalid", len(channels), err)
 			}
 		}
 	})
@@ -100,13 +100,13 @@ func TestASubscriptionOutlastsItsNode(t *testing.T) {
 			{func() { c.Unplug(0); c.Net.Cut(c.Nodes[0].Host, "10.2.0.1") }, c.Heal},
 		} {
 			s, err := kv.Subscribe(t.Context(), "news")
-			noError(t, err)
+			mustSucceed(t, err)
 			f.inject()
 			wantNext(t, s, client.ErrMissed.Error())
 			publisher := connTo(c, 1)
 			for i := range 3 {
 				_, err := publisher.do("PUBLISH", "news", strconv.Itoa(i))
-				noError(t, err)
+				mustSucceed(t, err)
 				wantNext(t, s, fmt.Sprint("news ", i))
 			}
 			s.Close()
@@ -123,21 +123,21 @@ func TestASlowSubscriberMissesMessages(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
 		s, err := c.Client().Subscribe(t.Context(), "news")
-		noError(t, err)
+		mustSucceed(t, err)
 		publisher, large := goredis.At(t, c.Cluster.Cluster, 0), strings.Repeat("x", 1<<20)
 		const published = 48
 		for range published {
-			noError(t, publisher.Publish(t.Context(), "news", large).Err())
+			mustSucceed(t, publisher.Publish(t.Context(), "news", large).Err())
 		}
 		for got := 0; !errors.Is(err, client.ErrMissed); got++ {
 			if _, err = s.Next(t.Context()); got == published-1 {
 				t.Fatalf("the node has buffered all messages: %v", err)
 			}
 		}
-		noError(t, publisher.Publish(t.Context(), "news", "again").Err())
+		mustSucceed(t, publisher.Publish(t.Context(), "news", "again").Err())
 		wantNext(t, s, "news again")
 		if n := c.Metric(0, "flotilla_pubsub_slow_subscribers_total"); n != 1 {
-			t.Errorf("the metric counts %v slow subscribers", n)
+			t.Errorf("the metric counts %v slow subscribers, want 1", n)
 		}
 	})
 }
@@ -161,23 +161,23 @@ func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {
 	})
 }
 
-// wantFailsOnlyIfAllRefuse checks that Subscribe fails only if all nodes respond with the error refusal. Its own error
-// must then be want.
-func wantFailsOnlyIfAllRefuse(t *testing.T, c *nodetest.Cluster, refusal, want error) {
+// wantFailsOnlyIfAllRefuse checks that Subscribe fails only if all nodes respond with nodeErr. Subscribe must then
+// return wantErr.
+func wantFailsOnlyIfAllRefuse(t *testing.T, c *nodetest.Cluster, nodeErr, wantErr error) {
 	var refusalsLeft atomic.Int64 // the number of further calls to refuse
 	kv := clientAt(t, c, "10.2.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context,
 		d *grpc.StreamDesc, cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption,
 	) (grpc.ClientStream, error) {
 		if method == flotillav1.Channels_Subscribe_FullMethodName && refusalsLeft.Add(-1) >= 0 {
-			return nil, refusal
+			return nil, nodeErr
 		}
 		return open(ctx, d, cc, method, options...)
 	}))
 	wait.For(t, "the client knows all nodes", func() bool { return kv.Map() != nil && len(kv.Map().Nodes) == nodes })
-	for n, wantErr := range map[int64]error{nodes - 1: nil, nodes: want} {
+	for n, expectedErr := range map[int64]error{nodes - 1: nil, nodes: wantErr} {
 		refusalsLeft.Store(n)
-		if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, wantErr) {
-			t.Errorf("with %d nodes that refuse: %v, want %v", n, err, wantErr)
+		if _, err := kv.Subscribe(t.Context(), "news"); !errors.Is(err, expectedErr) {
+			t.Errorf("with %d nodes that refuse: %v, want %v", n, err, expectedErr)
 		}
 	}
 }

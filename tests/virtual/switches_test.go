@@ -71,9 +71,9 @@ func (d *switchRun) run() {
 	}{
 		{"freeze", d.tryFreeze},
 		{"undo", d.tryUndo},
-		{"take over", func() { d.tryTakeOver(d.options(false)) }},
-		{"take over with a loss", func() { d.tryTakeOver(d.options(true)) }},
-		{"take over beside an undo", d.raceUndo},
+		{"take over", func() { d.tryTakeOver(d.takeOverOptions(false)) }},
+		{"take over with a loss", func() { d.tryTakeOver(d.takeOverOptions(true)) }},
+		{"take over during an undo", d.raceTakeOverWithUndo},
 		{"abandon", func() { d.tryAbandon(false) }},
 		{"take the location back", d.tryTakeBack},
 		{"stop or start the archive", d.toggleArchive},
@@ -89,8 +89,8 @@ func (d *switchRun) run() {
 		d.t.Logf("%s step %d: %s", time.Now().Format(time.TimeOnly), n, step.name)
 		step.do()
 		time.Sleep(d.upTo(2 * time.Second))
-		d.listenToFollower()
-		d.write(fmt.Sprint("step", n))
+		d.followPrintedAdvice()
+		d.tryWrite(fmt.Sprint("step", n))
 		d.check()
 	}
 	if !d.abandoned {
@@ -102,9 +102,9 @@ func (d *switchRun) upTo(limit time.Duration) time.Duration {
 	return time.Duration(d.random.Int64N(int64(limit)))
 }
 
-// command runs a command with a timeout, which is sometimes short enough to interrupt it. It returns the text of the
+// runCommand runs a command with a timeout, which is sometimes short enough to interrupt it. It returns the text of the
 // error.
-func (d *switchRun) command(run func(context.Context) error) string {
+func (d *switchRun) runCommand(run func(context.Context) error) string {
 	timeout := 10 * time.Second
 	if d.random.IntN(4) == 0 {
 		timeout = d.upTo(3 * time.Second)
@@ -117,29 +117,29 @@ func (d *switchRun) command(run func(context.Context) error) string {
 }
 
 func (d *switchRun) tryFreeze() {
-	d.command(func(ctx context.Context) error { return backup.Freeze(ctx, backupNodes{d.primary}) })
+	d.runCommand(func(ctx context.Context) error { return backup.Freeze(ctx, backupNodes{d.primary}) })
 }
 
 func (d *switchRun) tryUndo() {
-	d.followAdvice(d.command(func(ctx context.Context) error {
+	d.followAdvice(d.runCommand(func(ctx context.Context) error {
 		return backup.Thaw(ctx, backupNodes{d.primary}, backup.ThawOptions{})
 	}))
 }
 
 func (d *switchRun) tryTakeOver(o backup.TakeOverOptions) {
 	d.acceptedLoss = d.acceptedLoss || o.AcceptLoss
-	d.followAdvice(d.command(func(ctx context.Context) error {
-		_, err := d.follower().TakeOver(ctx, o)
+	d.followAdvice(d.runCommand(func(ctx context.Context) error {
+		_, err := d.newFollower().TakeOver(ctx, o)
 		return err
 	}))
 }
 
-func (d *switchRun) raceUndo() {
+func (d *switchRun) raceTakeOverWithUndo() {
 	d.tryFreeze()
 	takeOver := d.takeOver(false)
 	time.Sleep(d.upTo(2500 * time.Millisecond))
 	d.tryUndo()
-	d.write(fmt.Sprint("race", d.random.Int()))
+	d.tryWrite(fmt.Sprint("race", d.random.Int()))
 	time.Sleep(4 * time.Second)
 	takeOver.stop()
 }
@@ -164,7 +164,7 @@ func (d *switchRun) tryAbandon(acceptLoss bool) {
 
 func (d *switchRun) tryTakeBack() {
 	if d.hiddenDir == "" {
-		d.followAdvice(d.command(func(ctx context.Context) error {
+		d.followAdvice(d.runCommand(func(ctx context.Context) error {
 			_, err := backup.Create(ctx, backupNodes{d.primary}, d.repo(), backup.Options{TakeOver: true})
 			return err
 		}))
@@ -182,7 +182,7 @@ func (d *switchRun) followAdvice(message string) {
 			d.tryAbandon(true)
 		case d.random.IntN(2) == 0:
 		case advice[1] == "take-over":
-			o := d.options(strings.Contains(advice[0], "--accept-loss"))
+			o := d.takeOverOptions(strings.Contains(advice[0], "--accept-loss"))
 			o.IgnoreArchive = strings.Contains(message, "--ignore-archive")
 			d.tryTakeOver(o)
 			return
@@ -193,7 +193,7 @@ func (d *switchRun) followAdvice(message string) {
 	}
 }
 
-func (d *switchRun) listenToFollower() {
+func (d *switchRun) followPrintedAdvice() {
 	d.mu.Lock()
 	lines := strings.Join(d.output[d.linesRead:], ". ")
 	d.linesRead = len(d.output)
@@ -235,14 +235,14 @@ func (n cuttableNodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 
 func (d *switchRun) toggleArchive() {
 	if !stopJob(&d.oldArchive) && d.hiddenDir == "" {
-		d.oldArchive = d.archiveOf(cuttableNodes{backupNodes{d.primary}, &d.archiveCut}, d.saver())
+		d.oldArchive = d.startArchiveOf(cuttableNodes{backupNodes{d.primary}, &d.archiveCut}, d.saver())
 	}
 }
 
 func (d *switchRun) archiveStandby() {
 	stopJob(&d.newArchive)
 	if d.hiddenDir == "" {
-		d.newArchive = d.archive(d.standby)
+		d.newArchive = d.startArchive(d.standby)
 	}
 }
 
@@ -250,7 +250,7 @@ func (d *switchRun) toggleFollower() {
 	if stopJob(&d.followProcess) || d.hiddenDir != "" {
 		return
 	}
-	f := d.follower()
+	f := d.newFollower()
 	f.From = d.repo()
 	d.followProcess = startJob(d.t, func(ctx context.Context) error {
 		f.Say("The follower has ended: %v", f.Run(ctx))
@@ -286,7 +286,7 @@ func (d *switchRun) toggleRegion() {
 	d.togglePrimary()
 }
 
-func (d *switchRun) write(key string) {
+func (d *switchRun) tryWrite(key string) {
 	if !d.primary.Runs(0) {
 		return
 	}
@@ -301,7 +301,7 @@ func (d *switchRun) write(key string) {
 
 func (d *switchRun) standbyIsOpen() bool {
 	closure, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
-	succeeds(d.t, err)
+	mustSucceed(d.t, err)
 	return closure == nil
 }
 
@@ -309,10 +309,10 @@ func (d *switchRun) check() {
 	if d.abandoned || !d.standbyIsOpen() {
 		return
 	}
-	d.standbyHas("first")
+	d.wantKeyAtStandby("first")
 	if !d.acceptedLoss {
-		d.standbyHas(d.lastWrite)
-		if d.primary.Runs(0) && takesWrites(d.t, d.primary) {
+		d.wantKeyAtStandby(d.lastWrite)
+		if d.primary.Runs(0) && acceptsWrites(d.t, d.primary) {
 			d.t.Fatal("both clusters take writes")
 		}
 	}
@@ -320,10 +320,10 @@ func (d *switchRun) check() {
 		return
 	}
 	owner, err := d.repo().Ownership(d.t.Context())
-	succeeds(d.t, err)
-	// The take-over could not reach the location, and told the operator to run it again.
+	mustSucceed(d.t, err)
+	// If the location has no new owner, the take-over could not reach it, and told the operator to run it again.
 	if owner.Replaces == "" {
-		succeeds(d.t, d.takeOver(true).wait())
+		mustSucceed(d.t, d.takeOver(true).wait())
 	}
 	d.t.Log("checking that the old primary freezes")
 	d.waitPrimaryRetired()
@@ -335,9 +335,9 @@ func (d *switchRun) loseAllButTheStandby() {
 	}
 	time.Sleep(2 * time.Second)
 	d.tryAbandon(false)
-	d.listenToFollower()
+	d.followPrintedAdvice()
 	if !d.standbyIsOpen() {
-		succeeds(d.t, d.takeOver(true).wait())
+		mustSucceed(d.t, d.takeOver(true).wait())
 	}
-	d.standbyHas("first")
+	d.wantKeyAtStandby("first")
 }

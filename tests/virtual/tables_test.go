@@ -48,13 +48,13 @@ func damageAnyTable(t *testing.T, rng *rand.Rand, dataDir string) {
 // hasIntactFiles makes a node check all its files, and reports whether it found no damage.
 func hasIntactFiles(t *testing.T, c *nodetest.Cluster, node int) bool {
 	stream, err := flotillav1.NewVerifierClient(c.Conn(node)).CheckFiles(t.Context(), &flotillav1.CheckFilesRequest{NodeId: c.ID(node)})
-	found := 0
+	findings := 0
 	for err == nil {
 		var progress *flotillav1.CheckProgress
 		progress, err = stream.Recv()
-		found += len(progress.GetFiles()) + len(progress.GetVerdicts())
+		findings += len(progress.GetFiles()) + len(progress.GetVerdicts())
 	}
-	return found == 0 && errors.Is(err, io.EOF)
+	return findings == 0 && errors.Is(err, io.EOF)
 }
 
 // TestAnyByteOfASmallTable damages random bytes of small tables. In a small cluster, all replicas of a node share
@@ -83,7 +83,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 		}
 		for key, value := range want {
 			if item, err := kv.Get(t.Context(), key); string(item.Value) != value {
-				t.Fatalf("%s is %q, %v, want %q", key, item.Value, err, value)
+				t.Fatalf("%s is %q (error %v), want %q", key, item.Value, err, value)
 			}
 		}
 	}
@@ -124,24 +124,24 @@ func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 			}
 		}
 		r.restart(0)
-		tables := bitrot.Blobs(c.Nodes[0].DataDir)
-		intact := map[string][]byte{}
-		for _, table := range tables {
-			intact[table], _ = os.ReadFile(table)
+		blobFiles := bitrot.Blobs(c.Nodes[0].DataDir)
+		intactContents := map[string][]byte{}
+		for _, table := range blobFiles {
+			intactContents[table], _ = os.ReadFile(table)
 		}
-		r.flip(0, "c")
+		r.flipBit(0, "c")
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		defer cancel()
 		if _, err := kv.Append(ctx, "c", nil); err == nil {
 			t.Fatal("an append to the damaged key has succeeded")
 		}
-		for table, content := range intact {
+		for table, content := range intactContents {
 			if err := os.WriteFile(table, content, 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}
 		time.Sleep(2 * time.Minute)
 		r.waitRepaired(0)
-		r.check(kv, "c")
+		r.checkValue(kv, "c")
 	})
 }

@@ -16,9 +16,9 @@ import (
 
 // takeOver runs a take-over in the background.
 func (r *regions) takeOver(acceptLoss bool) *job {
-	f := r.follower()
+	f := r.newFollower()
 	return startJob(r.t, func(ctx context.Context) error {
-		_, err := f.TakeOver(ctx, r.options(acceptLoss))
+		_, err := f.TakeOver(ctx, r.takeOverOptions(acceptLoss))
 		return err
 	})
 }
@@ -28,21 +28,21 @@ func (r *regions) takeOver(acceptLoss bool) *job {
 func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, repo := r.t, r.t.Context(), r.repo()
-		archive := r.archive(r.primary)
-		r.follow()
+		archive := r.startArchive(r.primary)
+		r.startFollower()
 		r.waitCaughtUp()
 		archive.stop()
-		command(t, r.primary.Client(), "SET", "later", "v")
-		succeeds(t, backup.Freeze(ctx, backupNodes{r.primary}))
+		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
+		mustSucceed(t, backup.Freeze(ctx, backupNodes{r.primary}))
 		takeOver := r.takeOver(false)
 		for range 2 {
 			time.Sleep(time.Second)
 			record, err := backup.Create(ctx, backupNodes{r.primary}, repo, backup.Options{})
-			succeeds(t, err)
-			succeeds(t, backup.Save(ctx, repo, record))
+			mustSucceed(t, err)
+			mustSucceed(t, backup.Save(ctx, repo, record))
 		}
 		if err := takeOver.wait(); !errors.Is(err, backup.ErrNotFrozen) {
-			t.Errorf("the take-over has ended with %v", err)
+			t.Errorf("the take-over ended with %v, want ErrNotFrozen", err)
 		}
 	})
 }
@@ -52,21 +52,21 @@ func TestABackupOfAFrozenClusterAllowsNoPlannedTakeOver(t *testing.T) {
 func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx := r.t, r.t.Context()
-		r.archive(r.primary)
-		follower := r.follow()
+		r.startArchive(r.primary)
+		follower := r.startFollower()
 		r.waitCaughtUp()
 		follower.stop()
 		takeOver := r.takeOver(true)
 		time.Sleep(time.Second)
 		takeOver.stop()
 		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
-			t.Errorf("an interrupted take-over has ended with %v", err)
+			t.Errorf("an interrupted take-over ended with %v, want a note that the location is claimed", err)
 		}
 		closure, err := backup.Closed(ctx, backupNodes{r.standby})
-		succeeds(t, err)
-		succeeds(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
+		mustSucceed(t, err)
+		mustSucceed(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
 		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
-			t.Errorf("the next one has ended with %v", err)
+			t.Errorf("the next take-over ended with %v, want \"was abandoned\"", err)
 		}
 	})
 }
@@ -85,42 +85,42 @@ func TestATakeOverGoesBackBeforeDamage(t *testing.T) {
 			return os.Truncate(filepath.Join(dir, "records", r.Name), 10)
 		},
 	} {
-		t.Run(name, func(t *testing.T) { inRegions(t, 1, func(r *regions) { goBack(r, damage) }) })
+		t.Run(name, func(t *testing.T) { inRegions(t, 1, func(r *regions) { checkRollback(r, damage) }) })
 	}
 }
 
-func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
+func checkRollback(r *regions, damage func(dir string, r *backup.Record) error) {
 	t, ctx, kv := r.t, r.t.Context(), r.primary.Client()
-	archive, follower := r.archive(r.primary), r.follow()
-	command(t, kv, "SET", "key", "early")
+	archive, follower := r.startArchive(r.primary), r.startFollower()
+	mustRunCommand(t, kv, "SET", "key", "early")
 	time.Sleep(2 * time.Second)
 	records, err := backup.Records(ctx, r.repo())
-	succeeds(t, err)
+	mustSucceed(t, err)
 	lastIntact := len(records) - 1
-	command(t, kv, "SET", "key", "late")
+	mustRunCommand(t, kv, "SET", "key", "late")
 	r.waitCaughtUp()
 	follower.stop()
 	archive.stop()
 	records, err = backup.Records(ctx, r.repo())
-	succeeds(t, err)
-	succeeds(t, damage(r.dir, records[lastIntact+1]))
+	mustSucceed(t, err)
+	mustSucceed(t, damage(r.dir, records[lastIntact+1]))
 
 	interrupted := r.takeOver(true) // gets only as far as claiming the location
 	time.Sleep(time.Second)
 	interrupted.stop()
 	if err := r.takeOver(false).wait(); !strings.Contains(fmt.Sprint(err), "With --accept-loss") {
-		t.Fatalf("a take-over that may lose nothing has ended with %v", err)
+		t.Fatalf("a take-over that may lose nothing ended with %v, want the advice --accept-loss", err)
 	}
 	for range 2 {
-		result, err := r.follower().TakeOver(ctx, r.options(true))
-		succeeds(t, err)
+		result, err := r.newFollower().TakeOver(ctx, r.takeOverOptions(true))
+		mustSucceed(t, err)
 		last := result.Last
 		if want := records[lastIntact].Time(); !last.Time().Equal(want) {
-			t.Errorf("it reports that writes after %v are lost, want %v", last.Time(), want)
+			t.Errorf("the take-over reports that writes after %v are lost, want %v", last.Time(), want)
 		}
 	}
 	if item, err := r.standby.Client().Get(ctx, "key"); string(item.Value) != "early" {
-		t.Errorf("the key is %q: %v", item.Value, err)
+		t.Errorf("the key is %q (error %v), want \"early\"", item.Value, err)
 	}
 }
 
@@ -129,16 +129,16 @@ func goBack(r *regions, damage func(dir string, r *backup.Record) error) {
 func TestADelayedRecordProvesNoFreeze(t *testing.T) {
 	inRegions(t, 1, func(r *regions) {
 		t, ctx, repo, primary := r.t, r.t.Context(), r.repo(), backupNodes{r.primary}
-		archive := r.archive(r.primary)
-		r.follow()
+		archive := r.startArchive(r.primary)
+		r.startFollower()
 		r.waitCaughtUp()
 		archive.stop()
-		succeeds(t, backup.Freeze(ctx, primary))
-		r.archiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
+		mustSucceed(t, backup.Freeze(ctx, primary))
+		r.startArchiveWith(r.primary, func(ctx context.Context, record *backup.Record) error {
 			return errors.Join(tick.Sleep(ctx, 3*time.Second), backup.Save(ctx, repo, record))
 		})
-		succeeds(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
-		command(t, r.primary.Client(), "SET", "later", "v")
+		mustSucceed(t, backup.Thaw(ctx, primary, backup.ThawOptions{}))
+		mustRunCommand(t, r.primary.Client(), "SET", "later", "v")
 		r.switchOver()
 	})
 }

@@ -21,16 +21,17 @@ import (
 )
 
 const (
-	// lockedMax is "usable again within 1.5 s" in docs/faults.md, Transactions.
+	// lockedMax is how long the keys of a dead client's transaction may stay locked: "usable again within 1.5 s" in
+	// docs/faults.md, Transactions.
 	lockedMax = 1500 * time.Millisecond
-	// releasedMax applies to a transaction that its client has given up on. The docs give no figure, so it is the time
-	// for which the client tries to release the keys: releaseTimeout of client/routing.
+	// releasedMax is how long keys may stay locked after a client has given up on its transaction. The docs give no
+	// figure, so it is the time for which the client tries to release the keys: releaseTimeout of client/routing.
 	releasedMax = time.Second
 	// retriesMax is "retries a command for up to 2.5 seconds" in docs/redis.md, plus one round trip to the node.
 	retriesMax = 2500*time.Millisecond + 2*memnet.Latency
-	// steps is the number of transactions that a test starts one millisecond apart. A transaction on two groups takes
-	// fewer milliseconds than that, so one is at each step of the protocol when the fault begins.
-	steps = 16
+	// txnCount is the number of transactions that a test starts one millisecond apart. A transaction on two groups
+	// takes fewer milliseconds than that, so one is at each step of the protocol when the fault begins.
+	txnCount = 16
 )
 
 // TestWaitsDuringTransactions injects a fault while transactions on two groups are at each of their steps. Neither the
@@ -48,54 +49,54 @@ func TestWaitsDuringTransactions(t *testing.T) {
 func checkTransactionWaits(t *testing.T, f fault, limit time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "", func(s *scenario) {
-			g := newGauges(s)
+			g := newWaitMeter(s)
 			_, decidingGroup := s.Locate(g.keys[1])
 			s.targetGroup(decidingGroup)
-			step := time.Millisecond + s.delay/2
-			s.scheduleFault(300*time.Millisecond + 30*s.delay + steps*step)
+			startInterval := time.Millisecond + s.delay/2
+			s.scheduleFault(300*time.Millisecond + 30*s.delay + txnCount*startInterval)
 			var pairs [][]string
-			for n := range nodes * steps {
-				c, keys := s.dial(n%nodes), suffixed(g.keys, n)
+			for n := range nodes * txnCount {
+				c, keys := s.dial(n%nodes), withSuffix(g.keys, n)
 				if n < nodes {
-					s.must(c, "MSET", keys[0], 0, keys[1], 0) // opens the node's sessions
+					s.mustDo(c, "MSET", keys[0], 0, keys[1], 0) // opens the node's sessions
 				}
 				pairs = append(pairs, keys)
-				s.at(-time.Duration(n/nodes)*step-time.Millisecond/4, func() {
+				s.atOffset(-time.Duration(n/nodes)*startInterval-time.Millisecond/4, func() {
 					began := time.Now()
-					if _, err := c.do("MSET", keys[0], 100, keys[1], 100); s.served(c, err) {
-						g.record(time.Since(began), "MSET at %v, begun %s", c, s.when(began))
+					if _, err := c.do("MSET", keys[0], 100, keys[1], 100); s.checkServed(c, err) {
+						g.record(time.Since(began), "MSET at %v, begun %s", c, s.formatFaultOffset(began))
 					}
 				})
 				for _, key := range keys {
 					writer := connTo(s.Cluster, s.survivors()[n%2])
-					s.at(0, func() {
+					s.atOffset(0, func() {
 						_, err := writer.do("APPEND", key, "+")
-						s.served(writer, err)
+						s.checkServed(writer, err)
 						g.record(time.Since(s.faultAt), "a write at %v of a key of an MSET at %v", writer, c)
 					})
 				}
 			}
 			s.runFault()
 			s.finish()
-			g.atMost(s.t, limit)
-			s.allOrNothing(s.dial(0), pairs)
+			g.checkAtMost(s.t, limit)
+			s.checkAllOrNothing(s.dial(0), pairs)
 		})
 	})
 }
 
-func suffixed(keys []string, suffix any) (result []string) {
+func withSuffix(keys []string, suffix any) (result []string) {
 	for _, key := range keys {
 		result = append(result, fmt.Sprint(key, "-", suffix))
 	}
 	return result
 }
 
-// allOrNothing checks that in each pair, either both values begin with 100 or neither does.
-func (s *scenario) allOrNothing(c *conn, pairs [][]string) {
+// checkAllOrNothing checks that in each pair, either both values begin with 100 or neither does.
+func (s *scenario) checkAllOrNothing(c *conn, pairs [][]string) {
 	for _, keys := range pairs {
-		values := s.must(c, "MGET", keys[0], keys[1]).([]any)
+		values := s.mustDo(c, "MGET", keys[0], keys[1]).([]any)
 		if strings.HasPrefix(fmt.Sprint(values[0]), "100") != strings.HasPrefix(fmt.Sprint(values[1]), "100") {
-			s.t.Errorf("a transaction has left %q with %q", keys, values)
+			s.t.Errorf("a transaction has left the keys %q with the values %q, want both or neither written", keys, values)
 		}
 	}
 }
@@ -105,13 +106,13 @@ func setBoth(ctx context.Context, kv *client.Client, keys []string) error {
 	return err
 }
 
-// appendAt writes to each key when the fault begins, and records how long that takes.
-func (g *gauges) appendAt(keys []string) {
+// appendAtFault writes to each key when the fault begins, and records how long that takes.
+func (g *waitMeter) appendAtFault(keys []string) {
 	for _, key := range keys {
 		c := g.dial(0)
-		g.at(0, func() {
+		g.atOffset(0, func() {
 			_, err := c.do("APPEND", key, "+")
-			g.served(c, err)
+			g.checkServed(c, err)
 			g.record(time.Since(g.faultAt), "a write of %s", key)
 		})
 	}
@@ -128,38 +129,38 @@ func TestKeysOfAbandonedTransactions(t *testing.T) {
 			s.t.Fatal(err)
 		}
 		defer kv.Close()
-		g := newGauges(s)
+		g := newWaitMeter(s)
 		if err := setBoth(s.t.Context(), kv, g.keys); err != nil {
 			s.t.Fatal(err)
 		}
-		for _, dies := range []bool{false, true} {
-			s.scheduleFault(pace + 10*steps*time.Millisecond)
+		for _, clientDies := range []bool{false, true} {
+			s.scheduleFault(callInterval + 10*txnCount*time.Millisecond)
 			var pairs [][]string
-			for n := range steps {
-				keys := suffixed(g.keys, fmt.Sprint(dies, "-", n))
+			for n := range txnCount {
+				keys := withSuffix(g.keys, fmt.Sprint(clientDies, "-", n))
 				pairs = append(pairs, keys)
-				s.at(-time.Duration(n)*time.Millisecond-time.Millisecond/4, func() {
+				s.atOffset(-time.Duration(n)*time.Millisecond-time.Millisecond/4, func() {
 					deadline := s.faultAt
-					if dies {
+					if clientDies {
 						deadline = deadline.Add(lockedMax)
 					}
 					ctx, cancel := context.WithDeadline(s.t.Context(), deadline)
 					defer cancel()
 					setBoth(ctx, kv, keys) // any outcome is allowed
 				})
-				g.appendAt(keys)
+				g.appendAtFault(keys)
 			}
 			limit := releasedMax
 			sleepUntil(s.faultAt)
-			if dies {
+			if clientDies {
 				process.Kill()
 				limit = lockedMax
 			}
 			s.clients.Wait()
-			if took := g.atMost(s.t, limit); dies && took < pace {
+			if took := g.checkAtMost(s.t, limit); clientDies && took < callInterval {
 				s.t.Error("no key was locked when the client died, so the release of locks was not tested")
 			}
-			s.allOrNothing(s.dial(0), pairs)
+			s.checkAllOrNothing(s.dial(0), pairs)
 		}
 	})
 }
@@ -206,7 +207,7 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 			}
 			write("an MSET")
 		}
-		writeTime.atMost(t, releasedMax)
+		writeTime.checkAtMost(t, releasedMax)
 
 		c.Start(victim)
 		c.WaitReady(victim)

@@ -13,7 +13,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// changeMax is "a change counts at all nodes within a second" in docs/security.md, Rules.
+// changeMax is how soon all nodes must apply a change to a user: "a change counts at all nodes within a second" in
+// docs/security.md, Rules.
 const changeMax = time.Second
 
 // revocation is an idempotent command that takes a right from a user.
@@ -35,11 +36,11 @@ var revocations = []revocation{
 }
 
 // TestRevokedUsersAreRefused revokes users' rights before, during and after a fault of the config group's nodes. One
-// second after the order was acknowledged, all nodes must refuse the users, even on open connections. The victim
+// second after a revocation was acknowledged, all nodes must refuse the users, even on open connections. The victim
 // cannot learn of the change during the fault, but must have caught up when it is ready again.
 func TestRevokedUsersAreRefused(t *testing.T) {
 	offsets := []time.Duration{-1500, -50, -3, 0, 200, 700, 1500, 2900, 3000, 3100}
-	throughFaults(t, "{app}", func(s *scenario) {
+	forEachFault(t, "{app}", func(s *scenario) {
 		s.targetGroup(uint64(raft.ConfigGroup))
 		admin := s.dial(s.leader)
 		s.addUser(admin, "keeper")
@@ -51,7 +52,7 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 		for u := range offsets {
 			for i := range nodes {
 				openConns[u][i] = connTo(s.Cluster, i)
-				s.must(openConns[u][i], "AUTH", fmt.Sprint("user", u), "secret")
+				s.mustDo(openConns[u][i], "AUTH", fmt.Sprint("user", u), "secret")
 			}
 		}
 
@@ -59,32 +60,32 @@ func TestRevokedUsersAreRefused(t *testing.T) {
 		for u, ms := range offsets {
 			name, r := fmt.Sprint("user", u), revocations[u%len(revocations)]
 			admin := s.dial(s.survivors()[u%len(s.survivors())])
-			s.at(ms*time.Millisecond, func() {
+			s.atOffset(ms*time.Millisecond, func() {
 				if err := wait.Poll(recoveryMax, func() error { _, err := admin.do(fmt.Sprintf(r.command, name)); return err }); err != nil {
 					s.t.Errorf("%s: %v", r.command, err)
 				}
 				time.Sleep(changeMax)
 				for i, c := range openConns[u] {
-					if i != s.victim || time.Until(s.faultAt) > pace {
-						s.clients.Go(func() { s.expect(c, name, "on an open connection", s.read(c), r.wantOnOpenConn) })
-						s.clients.Go(func() { s.expect(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.wantOnNewConn) })
+					if i != s.victim || time.Until(s.faultAt) > callInterval {
+						s.clients.Go(func() { s.wantOutcome(c, name, "on an open connection", s.read(c), r.wantOnOpenConn) })
+						s.clients.Go(func() { s.wantOutcome(c, name, "as a new client", s.logInAndRead(i, name, s.key), r.wantOnNewConn) })
 					}
 				}
 			})
 		}
 		for _, i := range s.survivors() {
 			c := connTo(s.Cluster, i)
-			s.must(c, "AUTH", "keeper", "secret")
-			s.every(5*pace, func() { s.expect(c, "keeper", "on an open connection", s.read(c), "served") })
+			s.mustDo(c, "AUTH", "keeper", "secret")
+			s.every(5*callInterval, func() { s.wantOutcome(c, "keeper", "on an open connection", s.read(c), "served") })
 		}
 		s.runFault()
 		s.finish()
 		for i := range nodes {
 			c := connTo(s.Cluster, i)
-			s.expectKeeper(i)
+			s.wantKeeperRights(i)
 			for u := range offsets {
 				name := fmt.Sprint("user", u)
-				s.expect(c, name, "at the end", s.logInAndRead(i, name, s.key), revocations[u%len(revocations)].wantOnNewConn)
+				s.wantOutcome(c, name, "at the end", s.logInAndRead(i, name, s.key), revocations[u%len(revocations)].wantOnNewConn)
 			}
 		}
 	})
@@ -98,7 +99,7 @@ func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
 		s.addUser(admin, "keeper")
 		for u, r := range revocations {
 			s.addUser(admin, fmt.Sprint("user", u))
-			s.must(admin, fmt.Sprintf(r.command, fmt.Sprint("user", u)))
+			s.mustDo(admin, fmt.Sprintf(r.command, fmt.Sprint("user", u)))
 		}
 		s.faultAt = time.Now()
 		for i := range nodes {
@@ -109,10 +110,10 @@ func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
 		}
 		s.Settle()
 		for i := range nodes {
-			s.expectKeeper(i)
+			s.wantKeeperRights(i)
 			for u, r := range revocations {
 				name := fmt.Sprint("user", u)
-				s.expect(connTo(s.Cluster, i), name, "after the restart", s.logInAndRead(i, name, s.key), r.wantOnNewConn)
+				s.wantOutcome(connTo(s.Cluster, i), name, "after the restart", s.logInAndRead(i, name, s.key), r.wantOnNewConn)
 			}
 		}
 	})
@@ -120,14 +121,15 @@ func TestRightsSurviveAKillOfAllNodes(t *testing.T) {
 
 // addUser adds a user that may only read the scenario's key.
 func (s *scenario) addUser(admin *conn, name string) {
-	s.must(admin, "ACL SETUSER", name, "on >secret +get", "~"+s.key)
+	s.mustDo(admin, "ACL SETUSER", name, "on >secret +get", "~"+s.key)
 }
 
-// expectKeeper checks that the user "keeper", whose rights are never revoked, still has exactly its rights at node i.
-func (s *scenario) expectKeeper(i int) {
+// wantKeeperRights checks that the user "keeper", whose rights are never revoked, still has exactly its rights at node
+// i.
+func (s *scenario) wantKeeperRights(i int) {
 	c := connTo(s.Cluster, i)
-	s.expect(c, "keeper", "for its key", s.logInAndRead(i, "keeper", s.key), "served")
-	s.expect(c, "keeper", "for another key", s.logInAndRead(i, "keeper", "other"), "NOPERM")
+	s.wantOutcome(c, "keeper", "for its key", s.logInAndRead(i, "keeper", s.key), "served")
+	s.wantOutcome(c, "keeper", "for another key", s.logInAndRead(i, "keeper", "other"), "NOPERM")
 }
 
 func (s *scenario) read(c *conn) error {
@@ -145,8 +147,8 @@ func (s *scenario) logInAndRead(i int, user, key string) error {
 	return err
 }
 
-// expect checks an outcome. want is "served", "closed" or the first word of an error reply.
-func (s *scenario) expect(c *conn, user, situation string, err error, want string) {
+// wantOutcome checks an outcome. want is "served", "closed" or the first word of an error reply.
+func (s *scenario) wantOutcome(c *conn, user, situation string, err error, want string) {
 	got := "served"
 	if r, refused := errors.AsType[refusal](err); refused {
 		got, _, _ = strings.Cut(string(r), " ")
@@ -156,6 +158,6 @@ func (s *scenario) expect(c *conn, user, situation string, err error, want strin
 		got = err.Error()
 	}
 	if got != want {
-		s.t.Errorf("%s at %v %s, %s: %s, want %s", user, c, situation, s.when(time.Now()), got, want)
+		s.t.Errorf("user %s at %v %s, %s: got %s, want %s", user, c, situation, s.formatFaultOffset(time.Now()), got, want)
 	}
 }

@@ -28,12 +28,12 @@ func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 					item, err := kv.Get(t.Context(), key)
 					items = append(items, item)
 					if firstErr != nil || secondErr != nil || err != nil {
-						t.Errorf("key %s: %v, %v, %v", key, firstErr, secondErr, err)
+						t.Errorf("key %s: the two puts returned %v and %v, and the get %v; want no errors", key, firstErr, secondErr, err)
 					}
 				}
 				for _, item := range items {
 					if string(item.Value) != item.Key {
-						t.Errorf("key %s has %q", item.Key, item.Value)
+						t.Errorf("key %s has the value %q, want its own name", item.Key, item.Value)
 					}
 				}
 			})

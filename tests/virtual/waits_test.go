@@ -18,63 +18,65 @@ const (
 	// silentMax is failoverMax for a Go client whose node stops responding. The client waits two seconds for that node
 	// (docs/architecture.md, What happens when a node dies), and then needs a few round trips to other nodes.
 	silentMax = failoverMax + 20*memnet.Latency
-	// rollMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must not
-	// include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
-	rollMax = 200 * time.Millisecond
+	// rollingRestartMax is the limit for a rolling restart. The docs promise only "at most a short wait". The wait must
+	// not include any of the product's timeouts, and the shortest of those is the election timeout of 250 ms.
+	rollingRestartMax = 200 * time.Millisecond
 	// healedMax is the longest wait after a slow link has come back (docs/testing.md, Chaos).
 	healedMax = 5 * time.Second
 )
 
-// gauges is a set of clients that measure how long their calls take. No call may fail.
-type gauges struct {
+// waitMeter is a set of clients that measure how long their calls take. No call may fail.
+type waitMeter struct {
 	*scenario
 	maxDuration
 	// keys has one key in each group.
 	keys []string
 }
 
-func newGauges(s *scenario) *gauges { return &gauges{scenario: s, keys: keyOfEachGroup(s.Cluster)} }
+func newWaitMeter(s *scenario) *waitMeter {
+	return &waitMeter{scenario: s, keys: keyOfEachGroup(s.Cluster)}
+}
 
-func (g *gauges) measure(what string, call func() error) {
-	g.every(pace, func() {
+func (g *waitMeter) measure(description string, call func() error) {
+	g.every(callInterval, func() {
 		began := time.Now()
 		if err := call(); err != nil {
-			g.t.Errorf("%s, begun %s, has failed after %v: %v", what, g.when(began), time.Since(began), err)
+			g.t.Errorf("%s, begun %s, has failed after %v: %v", description, g.formatFaultOffset(began), time.Since(began), err)
 		}
-		g.record(time.Since(began), "%s, begun %s", what, g.when(began))
+		g.record(time.Since(began), "%s, begun %s", description, g.formatFaultOffset(began))
 	})
 }
 
-// counting wraps increment in a check that each call counts exactly once.
-func counting(increment func() (any, error)) func() error {
+// withCountCheck wraps the function increment in a check that each call counts exactly once.
+func withCountCheck(increment func() (any, error)) func() error {
 	n := 0
 	return func() error {
 		got, err := increment()
 		n++
 		if err == nil && fmt.Sprint(got) != fmt.Sprint(n) {
-			return fmt.Errorf("increment %d got %v", n, got)
+			return fmt.Errorf("increment number %d returned %v", n, got)
 		}
 		return err
 	}
 }
 
-// redis increments a key of each group at a node.
-func (g *gauges) redis(node int) {
+// measureRedis increments a key of each group at a node.
+func (g *waitMeter) measureRedis(node int) {
 	for _, key := range g.keys {
 		c := connTo(g.Cluster, node)
-		g.measure(fmt.Sprintf("INCR %s at %v", key, c), counting(func() (any, error) { return c.do("INCR", key+c.String()) }))
+		g.measure(fmt.Sprintf("INCR %s at %v", key, c), withCountCheck(func() (any, error) { return c.do("INCR", key+c.String()) }))
 	}
 }
 
-// goClient increments a key of each group with a client that knows all nodes.
-func (g *gauges) goClient(kv *client.Client) {
+// measureGoClient increments a key of each group with a client that knows all nodes.
+func (g *waitMeter) measureGoClient(kv *client.Client) {
 	for _, key := range g.keys {
-		g.measure("Incr "+key+" of a Go client", counting(func() (any, error) { return kv.Incr(g.t.Context(), key+"go", 1) }))
+		g.measure("Incr "+key+" of a Go client", withCountCheck(func() (any, error) { return kv.Incr(g.t.Context(), key+"go", 1) }))
 	}
 }
 
-// worker pushes jobs at one node to a client that blocks for them at another.
-func (g *gauges) worker(from, to int) {
+// measureWorker pushes jobs at one node to a client that blocks for them at another.
+func (g *waitMeter) measureWorker(from, to int) {
 	producer, worker, n := connTo(g.Cluster, from), connTo(g.Cluster, to), 0
 	g.measure(fmt.Sprintf("a job from %v to %v", producer, worker), func() error {
 		n++
@@ -107,24 +109,24 @@ func TestWaits(t *testing.T) {
 func checkWaits(t *testing.T, f fault, limitDuring, limitAfter time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "{key}", func(s *scenario) {
-			redisClients, goClients := newGauges(s), newGauges(s)
-			s.scheduleFault(3*pace + 10*s.delay)
-			goClients.goClient(s.Client())
+			redisClients, goClients := newWaitMeter(s), newWaitMeter(s)
+			s.scheduleFault(3*callInterval + 10*s.delay)
+			goClients.measureGoClient(s.Client())
 			for _, i := range s.survivors() {
-				redisClients.redis(i)
+				redisClients.measureRedis(i)
 			}
 			s.beginFault()
 			sleepUntil(s.faultAt.Add(faultDuration))
-			redisClients.atMost(s.t, limitDuring)
-			if s.silent {
+			redisClients.checkAtMost(s.t, limitDuring)
+			if s.isSilent {
 				limitDuring = silentMax
 			}
-			goClients.atMost(s.t, limitDuring)
+			goClients.checkAtMost(s.t, limitDuring)
 			s.endFault()
 			time.Sleep(time.Second)
 			s.finish()
-			redisClients.atMost(s.t, limitAfter)
-			goClients.atMost(s.t, limitAfter)
+			redisClients.checkAtMost(s.t, limitAfter)
+			goClients.checkAtMost(s.t, limitAfter)
 		})
 	})
 }
@@ -138,12 +140,12 @@ func checkWorkers(t *testing.T, faults ...fault) {
 	for _, f := range faults {
 		t.Run(f.name, func(t *testing.T) {
 			runScenario(t, f, "{key}", func(s *scenario) {
-				g := newGauges(s)
-				s.scheduleFault(3 * pace)
-				g.worker(s.survivors()[0], s.survivors()[1])
+				g := newWaitMeter(s)
+				s.scheduleFault(3 * callInterval)
+				g.measureWorker(s.survivors()[0], s.survivors()[1])
 				s.runFault()
 				s.finish()
-				g.atMost(s.t, failoverMax)
+				g.checkAtMost(s.t, failoverMax)
 			})
 		})
 	}
@@ -156,14 +158,14 @@ func TestARollingRestart(t *testing.T) {
 		for i := range nodes {
 			s.ctx, s.stop = context.WithCancel(s.t.Context())
 			s.victim = i
-			g := newGauges(s)
+			g := newWaitMeter(s)
 			for k := range g.keys {
 				g.keys[k] += fmt.Sprint(i)
 			}
 			g.keys = append(g.keys, fmt.Sprint(s.key, i))
-			s.scheduleFault(pace)
-			g.goClient(kv)
-			g.redis(s.survivors()[0])
+			s.scheduleFault(callInterval)
+			g.measureGoClient(kv)
+			g.measureRedis(s.survivors()[0])
 			sleepUntil(s.faultAt)
 			s.Stop(i)
 			move(s)
@@ -171,7 +173,7 @@ func TestARollingRestart(t *testing.T) {
 			s.Settle()
 			move(s)
 			s.finish()
-			g.atMost(s.t, rollMax)
+			g.checkAtMost(s.t, rollingRestartMax)
 		}
 	})
 }
@@ -180,41 +182,41 @@ func TestARollingRestart(t *testing.T) {
 func TestThePauseOfAMove(t *testing.T) {
 	const unservedMax, waitMax = 17 * time.Millisecond, 22 * time.Millisecond
 	runScenario(t, fault{}, "{key}", func(s *scenario) {
-		var waits, unserved maxDuration
+		var waits, unservedTimes maxDuration
 		s.faultAt = time.Now()
 		for i := range nodes {
 			c := s.dial(i)
-			increment := counting(func() (any, error) { return c.do("INCR", s.key+c.String()) })
-			s.served(c, increment()) // a session's first write takes longer
+			increment := withCountCheck(func() (any, error) { return c.do("INCR", s.key+c.String()) })
+			s.checkServed(c, increment()) // a session's first write takes longer
 			s.every(time.Millisecond, func() {
 				began := time.Now()
-				s.served(c, increment())
+				s.checkServed(c, increment())
 				waits.record(time.Since(began), "INCR at %v", c)
 			})
 		}
 		for n := range 2 {
-			unserved.record(time.Duration(s.MoveShardOf(s.key).PauseUs)*time.Microsecond, "nobody served the shard in move %d", n)
+			unservedTimes.record(time.Duration(s.MoveShardOf(s.key).PauseUs)*time.Microsecond, "nobody served the shard in move %d", n)
 		}
 		s.finish()
-		unserved.atMost(s.t, unservedMax)
-		waits.atMost(s.t, waitMax)
+		unservedTimes.checkAtMost(s.t, unservedMax)
+		waits.checkAtMost(s.t, waitMax)
 	})
 }
 
 // TestAnIsolatedFollowerChangesNoLeader checks "nothing; the leader stays" in docs/faults.md, Networks.
 func TestAnIsolatedFollowerChangesNoLeader(t *testing.T) {
 	runScenario(t, isolatedFollower, "{key}", func(s *scenario) {
-		victim, before := s.ID(s.victim), s.Status().Groups
+		victim, groupsBefore := s.ID(s.victim), s.Status().Groups
 		c := s.dial(s.leader)
-		g := newGauges(s)
-		s.scheduleFault(3 * pace)
-		g.measure("INCR", counting(func() (any, error) { return c.do("INCR", s.key) }))
+		g := newWaitMeter(s)
+		s.scheduleFault(3 * callInterval)
+		g.measure("INCR", withCountCheck(func() (any, error) { return c.do("INCR", s.key) }))
 		s.runFault()
 		time.Sleep(2 * time.Second)
 		s.finish()
-		g.atMost(s.t, stopMax)
+		g.checkAtMost(s.t, stopMax)
 		for i, after := range s.Status().Groups {
-			if b := before[i]; b.LeaderNode != victim && (after.LeaderNode != b.LeaderNode || after.Term != b.Term) {
+			if b := groupsBefore[i]; b.LeaderNode != victim && (after.LeaderNode != b.LeaderNode || after.Term != b.Term) {
 				s.t.Errorf("node %d led group %d in term %d, and now node %d does in term %d", b.LeaderNode, b.Id, b.Term, after.LeaderNode, after.Term)
 			}
 		}

@@ -17,22 +17,22 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// tampering is a cluster whose replicas a test modifies while keeping their checksums valid. Its background checks are
-// off.
-type tampering struct {
+// tamperedCluster is a cluster whose replicas a test modifies while keeping their checksums valid. Its background
+// checks are off.
+type tamperedCluster struct {
 	*nodetest.Cluster
 	t *testing.T
 }
 
-func newTampering(t *testing.T, c *nodetest.Cluster, nodes int) tampering {
+func newTamperedCluster(t *testing.T, c *nodetest.Cluster, nodes int) tamperedCluster {
 	c.Found(nodes, cluster.Shape{Shards: 2, Groups: 2})
 	c.Set("verify-every", "off")
 	c.Settle()
-	return tampering{c, t}
+	return tamperedCluster{c, t}
 }
 
 // replicaOf returns the key of a node's replica of a group. The replica ID is 0 if the node has none.
-func (c tampering) replicaOf(node int, group uint64) raft.ReplicaKey {
+func (c tamperedCluster) replicaOf(node int, group uint64) raft.ReplicaKey {
 	key := raft.ReplicaKey{Group: raft.GroupID(group)}
 	for _, g := range c.Status().Groups {
 		for _, r := range g.Replicas {
@@ -45,14 +45,14 @@ func (c tampering) replicaOf(node int, group uint64) raft.ReplicaKey {
 }
 
 // stopAndEdit stops a node, and passes its replica of a group to each edit.
-func (c tampering) stopAndEdit(node int, group uint64, edits ...func(*statestore.Replica) error) {
+func (c tamperedCluster) stopAndEdit(node int, group uint64, edits ...func(*statestore.Replica) error) {
 	c.t.Helper()
 	c.Stop(node)
 	bitrot.Edit(c.t, c.Nodes[node].DataDir, group, edits...)
 }
 
 // startAsLeader starts a node, and makes it lead a group.
-func (c tampering) startAsLeader(node int, group uint64) {
+func (c tamperedCluster) startAsLeader(node int, group uint64) {
 	c.Start(node)
 	c.WaitReady(node)
 	transfer := &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: c.ID(node)}}
@@ -63,14 +63,14 @@ func (c tampering) startAsLeader(node int, group uint64) {
 	wait.For(c.t, "the transfer", func() bool { return c.Leader(group) == node })
 }
 
-func (c tampering) put(key, value string) {
+func (c tamperedCluster) put(key, value string) {
 	c.t.Helper()
 	if _, err := c.Client().Put(c.t.Context(), key, []byte(value)); err != nil {
 		c.t.Fatal(err)
 	}
 }
 
-func (c tampering) want(key, value string) {
+func (c tamperedCluster) wantValue(key, value string) {
 	c.t.Helper()
 	if item, err := c.Client().Get(c.t.Context(), key); string(item.Value) != value {
 		c.t.Fatalf("%s is %q, want %q: %v", key, item.Value, value, err)
@@ -79,14 +79,14 @@ func (c tampering) want(key, value string) {
 
 // withWrongLeader returns a cluster in which node 0 leads the group of "key", and has a different value for it than
 // its followers.
-func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tampering {
-	c := newTampering(t, nodes, 3)
+func withWrongLeader(t *testing.T, nodes *nodetest.Cluster) tamperedCluster {
+	c := newTamperedCluster(t, nodes, 3)
 	c.put("key", "right")
 	_, group := c.Locate("key")
 	c.Settle()
 	c.stopAndEdit(0, group, bitrot.Replacing("right", "wrong"))
 	c.startAsLeader(0, group)
-	c.want("key", "wrong")
+	c.wantValue("key", "wrong")
 	return c
 }
 
@@ -96,12 +96,13 @@ func TestAMoveFromAWrongLeaderBringsTheRightValue(t *testing.T) {
 		c := withWrongLeader(t, nodes)
 		c.Delay(5 * time.Millisecond)
 		move := c.MoveShardOf("key")
-		c.want("key", "right")
+		c.wantValue("key", "right")
 		if pause := time.Duration(move.PauseUs) * time.Microsecond; pause > 30*time.Millisecond {
-			t.Errorf("the shard has paused for %v", pause)
+			t.Errorf("the shard has paused for %v, want at most 30 ms", pause)
 		}
 		c.Settle()
 		for node := range 3 {
+			// This edit changes nothing, but it fails unless the replica has the right value.
 			c.stopAndEdit(node, move.To, bitrot.Replacing("right", "right"))
 			c.Start(node)
 			c.WaitReady(node)
@@ -115,7 +116,7 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 		c := withWrongLeader(t, nodes)
 		shard, from := c.Locate("key")
 		c.Stop(2)
-		order, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
+		response, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -123,17 +124,17 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 			time.Sleep(time.Second)
 			return strings.Contains(fmt.Sprint(c.Status().Warnings), "does not copy shard")
 		})
-		if held := c.Metric(0, "flotilla_moves_held") + c.Metric(1, "flotilla_moves_held"); held != 1 {
-			t.Errorf("%v moves are held", held)
+		if heldMoves := c.Metric(0, "flotilla_moves_held") + c.Metric(1, "flotilla_moves_held"); heldMoves != 1 {
+			t.Errorf("the metrics count %v held moves, want 1", heldMoves)
 		}
 		c.Agree(concern.MoveHeld, report.Warning)
 		c.Start(2)
-		if move := c.WaitMove(order.MoveId); move.Phase != "done" {
-			t.Fatal(move)
+		if move := c.WaitMove(response.MoveId); move.Phase != "done" {
+			t.Fatalf("the move is %v, want the phase \"done\"", move)
 		}
 		c.Settle()
 		c.Kill(2)
 		c.MoveShardOf("key")
-		c.want("key", "right")
+		c.wantValue("key", "right")
 	})
 }

@@ -21,16 +21,17 @@ import (
 const (
 	// zoneDelay is how long a message takes between zones.
 	zoneDelay = 5 * time.Millisecond
-	// zoneReadMax is "two round trips between zones" in docs/operations.md, Zone-local reads, plus two round trips
-	// within the zone.
+	// zoneReadMax is how long a read in the client's zone may take: "two round trips between zones" in
+	// docs/operations.md, Zone-local reads, plus two round trips within the zone.
 	zoneReadMax = 4*zoneDelay + 4*memnet.Latency
-	// atOnce is "at once" in the same section. It includes no timeout, only the round trips for a pipeline of three
-	// commands.
-	atOnce = 30 * memnet.Latency
-	// replicaSilentMax is "after a second" in the same section.
-	replicaSilentMax = time.Second + atOnce
-	// zoneReturnMax is "within five seconds" in the same section.
-	zoneReturnMax = 5*time.Second + pace
+	// immediateMax is the limit for what that section says happens "at once". It includes no timeout, only the round
+	// trips for a pipeline of three commands.
+	immediateMax = 30 * memnet.Latency
+	// replicaSilentMax is how long a read may wait for a silent replica: "after a second" in the same section.
+	replicaSilentMax = time.Second + immediateMax
+	// zoneReturnMax is how soon after a fault reads must stay in their zone again: "within five seconds" in the same
+	// section.
+	zoneReturnMax = 5*time.Second + callInterval
 )
 
 // largeValue is a value that is much larger than anything else that the nodes send.
@@ -49,7 +50,7 @@ func checkStaysInZone(c *nodetest.Cluster, zone string, read func() error) error
 	for _, n := range c.Nodes {
 		zones[n.Host] = n.Zone
 	}
-	crossed := func() (bytes int) {
+	crossZoneBytes := func() (bytes int) {
 		for from := range zones {
 			for to := range zones {
 				if zones[from] != zones[to] {
@@ -59,11 +60,11 @@ func checkStaysInZone(c *nodetest.Cluster, zone string, read func() error) error
 		}
 		return bytes
 	}
-	before := crossed()
+	before := crossZoneBytes()
 	if err := read(); err != nil {
 		return err
 	}
-	if bytes := crossed() - before; bytes > len(largeValue)/2 {
+	if bytes := crossZoneBytes() - before; bytes > len(largeValue)/2 {
 		return fmt.Errorf("%d bytes have crossed zones", bytes)
 	}
 	return nil
@@ -85,7 +86,7 @@ func readLarge(c *conn, commands ...string) error {
 func getLarge(t *testing.T, kv *client.Client, key string) error {
 	item, err := kv.Get(t.Context(), key)
 	if err == nil && string(item.Value) != largeValue {
-		return fmt.Errorf("%s has %d bytes", key, len(item.Value))
+		return fmt.Errorf("%s has a wrong value of %d bytes", key, len(item.Value))
 	}
 	return err
 }
@@ -109,17 +110,17 @@ func TestReadsStayInTheirZone(t *testing.T) {
 		key, otherGroupKey, sameGroupKey := keys[0], keys[1], neighbourOf(c, keys[0])
 		writer := s.dial(0)
 		for _, key := range []string{key, otherGroupKey, sameGroupKey} {
-			s.must(writer, "SET", key, largeValue)
+			s.mustDo(writer, "SET", key, largeValue)
 		}
-		s.must(writer, "HSET", key+"hash", "field", largeValue)
-		time.Sleep(pace) // until all replicas have the values
+		s.mustDo(writer, "HSET", key+"hash", "field", largeValue)
+		time.Sleep(callInterval) // until all replicas have the values
 
-		var took maxDuration
+		var readTime maxDuration
 		for i, n := range c.Nodes {
 			redis := s.dial(i)
 			// Warm up, so that the node finds the leaders and connects to them.
 			for range 2 {
-				s.must(redis, "MGET", key+"none", otherGroupKey+"none")
+				s.mustDo(redis, "MGET", key+"none", otherGroupKey+"none")
 			}
 			for _, commands := range [][]string{
 				{"GET " + key},
@@ -134,28 +135,28 @@ func TestReadsStayInTheirZone(t *testing.T) {
 					t.Errorf("%q at %v: %v", commands, redis, err)
 				}
 			}
-			s.must(redis, "SET", key+"small", i)
+			s.mustDo(redis, "SET", key+"small", i)
 			began := time.Now()
-			if got := s.must(redis, "GET", key+"small"); got != fmt.Sprint(i) {
+			if got := s.mustDo(redis, "GET", key+"small"); got != fmt.Sprint(i) {
 				t.Errorf("%v has written %d, and read %v", redis, i, got)
 			}
-			took.record(time.Since(began), "a GET after a SET at %v", redis)
+			readTime.record(time.Since(began), "a GET after a SET at %v", redis)
 		}
-		took.atMost(t, zoneReadMax)
+		readTime.checkAtMost(t, zoneReadMax)
 
 		zone := "b"
 		if c.Nodes[c.LeaderOf(key)].Zone == zone {
 			zone = "c"
 		}
 		clients := map[*client.Client]bool{c.ClientIn(zone): true, c.Client(): false, c.ClientIn("none"): false}
-		for kv, stays := range clients {
+		for kv, wantStays := range clients {
 			var err error
 			// Only the last read counts. The earlier ones find the leader and connect to it.
 			for range 4 {
 				err = checkStaysInZone(c, zone, func() error { return getLarge(t, kv, key) })
 			}
-			if stays != (err == nil) {
-				t.Errorf("a Go client whose reads stay in the zone (%t): %v", stays, err)
+			if wantStays != (err == nil) {
+				t.Errorf("the check of a Go client's reads returned %v; want them to stay in the zone: %t", err, wantStays)
 			}
 		}
 	})
@@ -175,28 +176,28 @@ func neighbourOf(c *nodetest.Cluster, key string) string {
 // no longer than documented. After the fault, reads must stay in the zone again.
 func TestZoneReadsThroughFaults(t *testing.T) {
 	t.Parallel()
-	checkZoneReads(t, killedFollower, atOnce)
+	checkZoneReads(t, killedFollower, immediateMax)
 	checkZoneReads(t, fault{name: "unplugged-follower", inject: unplug, undo: heal, victim: follower}, replicaSilentMax)
 	checkZoneReads(t, unpluggedLeader, silentMax)
 }
 
 func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
-	f.zoned = true
+	f.hasZones = true
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "{key}", func(s *scenario) {
 			zone, counter := s.Nodes[s.follower].Zone, s.key+"counter"
-			kv, writer, reads := s.ClientIn(zone), s.Client(), newGauges(s)
-			s.must(s.dial(s.leader), "MSET", s.key, largeValue, counter, 0)
-			s.scheduleFault(5 * pace)
+			kv, writer, reads := s.ClientIn(zone), s.Client(), newWaitMeter(s)
+			s.mustDo(s.dial(s.leader), "MSET", s.key, largeValue, counter, 0)
+			s.scheduleFault(5 * callInterval)
 
-			var written atomic.Int64
-			s.every(pace/3, func() {
+			var lastWritten atomic.Int64
+			s.every(callInterval/3, func() {
 				if n, err := writer.Incr(s.t.Context(), counter, 1); err == nil {
-					written.Store(n)
+					lastWritten.Store(n)
 				}
 			})
 			reads.measure("Get of a Go client", func() error {
-				countMin := written.Load()
+				countMin := lastWritten.Load()
 				item, err := kv.Get(s.t.Context(), counter)
 				if n, _ := strconv.ParseInt(string(item.Value), 10, 64); err == nil && n < countMin {
 					return fmt.Errorf("read %d after %d was written", n, countMin)
@@ -204,13 +205,13 @@ func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
 				return err
 			})
 			for _, i := range s.survivors() {
-				reads.measure(fmt.Sprint("a pipeline at ", s.Nodes[i].Name), inOrder(s.dial(i), s.key))
+				reads.measure(fmt.Sprint("a pipeline at ", s.Nodes[i].Name), pipelineOrderCheck(s.dial(i), s.key))
 			}
 			s.beginFault()
-			sleepUntil(s.faultAt.Add(limit + 2*pace))
-			reads.atMost(s.t, limit)
+			sleepUntil(s.faultAt.Add(limit + 2*callInterval))
+			reads.checkAtMost(s.t, limit)
 			sleepUntil(s.faultAt.Add(faultDuration))
-			reads.atMost(s.t, atOnce) // no further read waits for the victim
+			reads.checkAtMost(s.t, immediateMax) // no further read waits for the victim
 			s.endFault()
 			s.finish()
 			wait.Promised(s.t, zoneReturnMax, func() error {
@@ -220,8 +221,9 @@ func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
 	})
 }
 
-// inOrder returns a call that checks that a read in a pipeline sees the write before it, and not the one after it.
-func inOrder(c *conn, tag string) func() error {
+// pipelineOrderCheck returns a call that checks that a read in a pipeline sees the write before it, and not the one
+// after it.
+func pipelineOrderCheck(c *conn, tag string) func() error {
 	key, n := tag+c.String(), 0
 	return func() error {
 		n += 2
