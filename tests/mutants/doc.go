@@ -28,8 +28,12 @@
 //   - page: a part of a large collection or string, or of a shard's copy.
 //   - moment: a reading of a group's hybrid logical clock.
 //   - home: the group that decides a transaction on several groups.
-//   - fence: makes plain writes wait for a program that they have made fail.
-//   - promise: memory that a node has set aside for a request.
+//   - fence: makes plain writes wait for a program that has failed because of them.
+//   - chain: the calls of one lane that are sent together.
+//   - basis: what a batch has read, and must still be unchanged when the batch is applied.
+//   - intent: the writes that a participant of a transaction stores until it learns the decision.
+//   - witness: another replica that confirms the data of a snapshot or patch.
+//   - promise-: the prefix of bugs that break a guarantee in the doc comments of the Go client.
 //   - patch: keys that other replicas send to repair a damaged range.
 //   - level: the cluster's feature level, which rises after an upgrade.
 //

@@ -21,7 +21,7 @@ const (
 	passed outcome = iota
 	// failed means that the test failed or crashed.
 	failed
-	// failedOtherwise means that the test failed without printing killer.says.
+	// failedOtherwise means that the test failed without printing killer.wantOutput.
 	failedOtherwise
 	// hung means that the test timed out.
 	hung
@@ -32,8 +32,8 @@ const (
 	notRun
 )
 
-// run is one go test command.
-type run struct {
+// testCommand is one go test command.
+type testCommand struct {
 	root string
 	// overlay is the file for go's -overlay flag, if any.
 	overlay string
@@ -66,9 +66,9 @@ type result struct {
 // buildTimeout is the extra time that a run gets for compiling.
 const buildTimeout = 10 * time.Minute
 
-// do runs the command. A failing test is not an error; a command that cannot run
+// run runs the command. A failing test is not an error; a command that cannot run
 // is.
-func (r run) do(ctx context.Context) (result, error) {
+func (r testCommand) run(ctx context.Context) (result, error) {
 	args := []string{"test", "-json", "-vet=off", "-tags", "long", "-count=1", "-timeout", r.timeout.String(), "-run", r.pattern}
 	if r.overlay != "" {
 		args = append(args, "-overlay", r.overlay)
@@ -97,12 +97,12 @@ func (r run) do(ctx context.Context) (result, error) {
 	if err != nil && !errors.As(err, &exit) {
 		return result{}, fmt.Errorf("go %s: %w", strings.Join(args, " "), err)
 	}
-	return parse(stdout.Bytes(), stderr.String()), nil
+	return parseOutput(stdout.Bytes(), stderr.String()), nil
 }
 
-// parse decodes the events. Other output, such as errors of the go command, is
+// parseOutput decodes the events. Other output, such as errors of the go command, is
 // kept as text.
-func parse(stdout []byte, stderr string) result {
+func parseOutput(stdout []byte, stderr string) result {
 	var r result
 	var text strings.Builder
 	for line := range bytes.Lines(stdout) {
@@ -157,5 +157,5 @@ func (r result) tail() string {
 	return strings.Join(lines[max(0, len(lines)-20):], "\n")
 }
 
-// exactly returns a pattern that matches only these top-level tests.
-func exactly(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }
+// exactPattern returns a pattern that matches only these top-level tests.
+func exactPattern(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }

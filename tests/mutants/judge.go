@@ -17,9 +17,9 @@ type verdict struct {
 	err error
 }
 
-// errTable returns an error about a row of the table.
-func errTable(m *mutant, k killer, what string, r result) error {
-	return fmt.Errorf("the row of %s has to be adapted: %s: %s\n%s", m.name, k, what, r.tail())
+// rowError returns an error about a row of the table.
+func rowError(m *mutant, k killer, problem string, r result) error {
+	return fmt.Errorf("the row of %s has to be adapted: %s: %s\n%s", m.name, k, problem, r.tail())
 }
 
 // judge runs the tests of m with the bug. It returns an error only if they could
@@ -31,14 +31,14 @@ func judge(ctx context.Context, root string, m *mutant, timeout time.Duration) (
 		return v, err
 	}
 	defer os.RemoveAll(dir)
-	overlay, err := m.overlay(root, dir)
+	overlay, err := m.writeOverlay(root, dir)
 	if err != nil {
 		return verdict{err: err}, nil
 	}
 	for _, k := range m.killers {
-		test := k.run(root, timeout)
+		test := k.command(root, timeout)
 		test.overlay = overlay
-		r, err := test.do(ctx)
+		r, err := test.run(ctx)
 		if err != nil {
 			return v, err
 		}
@@ -47,15 +47,15 @@ func judge(ctx context.Context, root string, m *mutant, timeout time.Duration) (
 			v.survived = append(v.survived, k.String())
 		case failed:
 		case failedOtherwise:
-			v.err = errTable(m, k, fmt.Sprintf("the test fails without saying %q", k.says), r)
+			v.err = rowError(m, k, fmt.Sprintf("the test fails without saying %q", k.wantOutput), r)
 		case hung:
-			if !m.hangs {
-				v.err = errTable(m, k, "the test hangs; if that is how the bug shows, set hangs in the row", r)
+			if !m.mayHang {
+				v.err = rowError(m, k, "the test hangs; if that is how the bug shows, set mayHang in the row", r)
 			}
 		case notBuilt:
-			v.err = errTable(m, k, "the changed code does not compile", r)
+			v.err = rowError(m, k, "the changed code does not compile", r)
 		case notRun:
-			v.err = errTable(m, k, "the test did not run; was it renamed?", r)
+			v.err = rowError(m, k, "the test did not run; was it renamed?", r)
 		}
 	}
 	return v, nil
@@ -68,24 +68,24 @@ func (b *sharedBuild) kills(ctx context.Context, root string, m *mutant, timeout
 		return false, nil
 	}
 	for _, k := range m.killers {
-		r, err := b.use(k.run(root, timeout), m.name).do(ctx)
-		if got := k.outcome(r); err != nil || got != failed && (got != hung || !m.hangs) {
+		r, err := b.use(k.command(root, timeout), m.name).run(ctx)
+		if got := k.outcome(r); err != nil || got != failed && (got != hung || !m.mayHang) {
 			return false, err
 		}
 	}
 	return true, nil
 }
 
-// run returns the command that runs the test until its first failure.
-func (k killer) run(root string, timeout time.Duration) run {
+// command returns the command that runs the test until its first failure.
+func (k killer) command(root string, timeout time.Duration) testCommand {
 	args := append([]string{"-failfast"}, k.args...)
-	return run{root: root, pkg: k.pkg, pattern: exactly(k.test), args: args, timeout: timeout}
+	return testCommand{root: root, pkg: k.pkg, pattern: exactPattern(k.test), args: args, timeout: timeout}
 }
 
-// outcome returns how the test ended, taking k.says into account.
+// outcome returns how the test ended, taking k.wantOutput into account.
 func (k killer) outcome(r result) outcome {
 	got := r.outcomeOf(k.test)
-	if got == failed && !strings.Contains(r.output, k.says) {
+	if got == failed && !strings.Contains(r.output, k.wantOutput) {
 		return failedOtherwise
 	}
 	return got
@@ -106,17 +106,17 @@ func (s *trial) try(ctx context.Context, shared *sharedBuild, m *mutant) (verdic
 // failure with the bug would prove nothing.
 func (s *trial) baseline(ctx context.Context, m *mutant) error {
 	for _, k := range m.killers {
-		if slices.ContainsFunc(s.passed, k.equal) {
+		if slices.ContainsFunc(s.passedTests, k.equal) {
 			continue
 		}
-		r, err := k.run(s.root, s.timeout).do(ctx)
+		r, err := k.command(s.root, s.timeout).run(ctx)
 		if err != nil {
 			return err
 		}
 		if r.outcomeOf(k.test) != passed {
 			return fmt.Errorf("%s does not pass even without a mutant; fix it first:\n%s", k, r.tail())
 		}
-		s.passed = append(s.passed, k)
+		s.passedTests = append(s.passedTests, k)
 	}
 	return nil
 }
@@ -124,13 +124,13 @@ func (s *trial) baseline(ctx context.Context, m *mutant) error {
 // sharedBaseline runs the tests of the shared build with no mutant active. If a test fails, its mutants are removed
 // from that build. This can happen because the inserted branches change what a function allocates.
 func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
-	for _, tests := range byCommand(b.mutants) {
+	for _, tests := range groupByCommand(b.mutants) {
 		var names []string
 		for _, k := range tests {
 			names = append(names, k.test)
 		}
 		start, pkg, timeout := time.Now(), tests[0].pkg, time.Duration(len(names))*s.timeout
-		r, err := b.use(run{root: s.root, pkg: pkg, pattern: exactly(names...), args: tests[0].args, timeout: timeout}, "").do(ctx)
+		r, err := b.use(testCommand{root: s.root, pkg: pkg, pattern: exactPattern(names...), args: tests[0].args, timeout: timeout}, "").run(ctx)
 		if err != nil {
 			return err
 		}
@@ -146,8 +146,8 @@ func (s *trial) sharedBaseline(ctx context.Context, b *sharedBuild) error {
 	return nil
 }
 
-// byCommand returns the distinct tests of the mutants, grouped so that one go test command can run each group.
-func byCommand(mutants []*mutant) (commands [][]killer) {
+// groupByCommand returns the distinct tests of the mutants, grouped so that one go test command can run each group.
+func groupByCommand(mutants []*mutant) (commands [][]killer) {
 	for _, m := range mutants {
 		for _, k := range m.killers {
 			switch i := slices.IndexFunc(commands, func(tests []killer) bool { return k.sameCommand(tests[0]) }); {

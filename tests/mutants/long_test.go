@@ -79,7 +79,7 @@ func TestLongVerdicts(t *testing.T) {
 	sumTest, zeroTest := killer{pkg: ".", test: "TestSum"}, killer{pkg: ".", test: "TestZero"}
 	endless := mutant{name: "endless", changes: in("toy.go", "n--", "n++"), killers: by(".", "TestSteps")}
 	expectedToHang := endless
-	expectedToHang.hangs = true
+	expectedToHang.mayHang = true
 	for _, c := range []struct {
 		m                     *mutant
 		wantSurvived, wantErr string
@@ -91,8 +91,8 @@ func TestLongVerdicts(t *testing.T) {
 		{m: sum("rotten", "return a - b", killer{pkg: ".", test: "TestGone"}), wantErr: "did not run"},
 		{m: &mutant{name: "rotted", changes: in("toy.go", "return a * b", ""), killers: by(".", "TestSum")}, wantErr: "occurs 0 times"},
 		{m: &mutant{name: "ambiguous", changes: in("toy.go", "func S", ""), killers: by(".", "TestSum")}, wantErr: "occurs 2 times"},
-		{m: sum("says", "return a - b", killer{pkg: ".", test: "TestSum", says: "wrong"})},
-		{m: sum("says-not", "panic(a)", killer{pkg: ".", test: "TestSum", says: "wrong"}), wantErr: "without saying"},
+		{m: sum("says", "return a - b", killer{pkg: ".", test: "TestSum", wantOutput: "wrong"})},
+		{m: sum("says-not", "panic(a)", killer{pkg: ".", test: "TestSum", wantOutput: "wrong"}), wantErr: "without saying"},
 		{m: &endless, wantErr: "hangs"},
 		{m: &expectedToHang},
 	} {
@@ -131,7 +131,7 @@ func TestLongASession(t *testing.T) {
 	s := &trial{root: toyModule(t), mutants: []*mutant{killed, survives}, seeds: 5, timeout: time.Minute, out: &out}
 	err := s.run(t.Context())
 	if err == nil || !strings.Contains(err.Error(), "survived: survives\n") {
-		t.Errorf("error %v", err)
+		t.Errorf("the trial returned %v, want an error that names the survivor", err)
 	}
 	for _, want := range []string{`no column "cluster"`, "\nkilled    . TestSum", "\nsurvives  SURVIVED: . TestZero passes", "2 mutants, 1 killed"} {
 		if !strings.Contains(out.String(), want) {
@@ -141,7 +141,7 @@ func TestLongASession(t *testing.T) {
 
 	s.mutants = []*mutant{{name: "any", changes: killed.changes, killers: by(".", "TestGone")}}
 	if err := s.run(t.Context()); err == nil || !strings.Contains(err.Error(), "TestGone does not pass") {
-		t.Errorf("a killer that is not there: %v", err)
+		t.Errorf("with a test that does not exist, the trial returned %v, want an error that names it", err)
 	}
 }
 
@@ -169,11 +169,11 @@ func TestLongSharedBuild(t *testing.T) {
 	}
 	for _, m := range mutants {
 		if killed, err := shared.kills(t.Context(), s.root, m, s.timeout); err != nil || killed != (m.name == "killed") {
-			t.Errorf("%s: killed is %v: %v", m.name, killed, err)
+			t.Errorf("%s: killed is %v (error %v), want true only for the mutant named killed", m.name, killed, err)
 		}
 	}
 	if v, err := s.try(t.Context(), shared, mutants[3]); err != nil || v.err != nil || v.survived != nil {
-		t.Errorf("with a build of its own: %+v, %v", v, err)
+		t.Errorf("a mutant with a build of its own got the verdict %+v (error %v), want it killed", v, err)
 	}
 	if _, err := s.try(t.Context(), shared, mutants[4]); err == nil {
 		t.Error("a test that always fails has killed a mutant")

@@ -20,11 +20,11 @@ import (
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	os.Exit(command(ctx, os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(runProgram(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// command runs the program and returns its exit status.
-func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+// runProgram runs the program and returns its exit status.
+func runProgram(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags := flag.NewFlagSet("mutants", flag.ContinueOnError)
 	flags.SetOutput(stderr)
 	pattern := flags.String("run", "", "only run mutants whose name matches this `regexp`")
@@ -38,25 +38,25 @@ func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "mutants: usage: mutants [-run REGEXP] [-list] [-sim SEEDS]")
 		return 2
 	}
-	var picked []*mutant
+	var selected []*mutant
 	for _, m := range allMutants() {
 		if nameRegexp.MatchString(m.name) {
-			picked = append(picked, m)
+			selected = append(selected, m)
 		}
 	}
-	if len(picked) == 0 {
+	if len(selected) == 0 {
 		fmt.Fprintf(stderr, "mutants: no mutant matches %q; -list prints all names\n", *pattern)
 		return 2
 	}
 	if *list {
-		for _, m := range picked {
-			fmt.Fprintln(stdout, row(m))
+		for _, m := range selected {
+			fmt.Fprintln(stdout, listRow(m))
 		}
 		return 0
 	}
 	root, err := moduleRoot()
 	if err == nil {
-		err = (&trial{root: root, mutants: picked, seeds: *seeds, timeout: killerTimeout, out: stdout}).run(ctx)
+		err = (&trial{root: root, mutants: selected, seeds: *seeds, timeout: killerTimeout, out: stdout}).run(ctx)
 	}
 	if err != nil {
 		fmt.Fprintln(stderr, "mutants:", err)
@@ -65,9 +65,9 @@ func command(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	return 0
 }
 
-// row returns the mutant's row for -list.
-func row(m *mutant) string {
-	return fmt.Sprintf("| %s | %s | %s |", m.name, m.breaks, "`"+strings.ReplaceAll(m.killedBy(), ", ", "`, `")+"`")
+// listRow returns the mutant's row for -list.
+func listRow(m *mutant) string {
+	return fmt.Sprintf("| %s | %s | %s |", m.name, m.breaks, "`"+strings.ReplaceAll(m.killerNames(), ", ", "`, `")+"`")
 }
 
 // moduleRoot returns the directory of the module's go.mod.
@@ -91,8 +91,8 @@ type trial struct {
 	seeds   int
 	timeout time.Duration
 	out     io.Writer
-	// passed lists the tests that have passed on the unchanged source.
-	passed []killer
+	// passedTests lists the tests that have passed on the unchanged source.
+	passedTests []killer
 }
 
 func (s *trial) printf(format string, args ...any) { fmt.Fprintf(s.out, format, args...) }
@@ -115,7 +115,7 @@ func (s *trial) run(ctx context.Context) error {
 		return err
 	}
 	sims := s.simulations()
-	rows := newRows(s.mutants, sims)
+	rows := newTableFormat(s.mutants, sims)
 	s.printf("\n%s", rows.header())
 	var survivors []string
 	var rowErrs []error
@@ -125,7 +125,7 @@ func (s *trial) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		cells := []string{m.name, m.killedBy(), fmt.Sprintf("%.1f", time.Since(began).Seconds())}
+		cells := []string{m.name, m.killerNames(), fmt.Sprintf("%.1f", time.Since(began).Seconds())}
 		switch {
 		case v.err != nil:
 			rowErrs = append(rowErrs, v.err)
@@ -157,7 +157,7 @@ func (s *trial) simulations() (sims []simulation) {
 		return nil
 	}
 	for _, sim := range simulations {
-		if sim.present(s.root) {
+		if sim.exists(s.root) {
 			sims = append(sims, sim)
 		} else {
 			s.printf("no column %q: %s does not exist\n", sim.column, sim.pkg)
@@ -166,14 +166,14 @@ func (s *trial) simulations() (sims []simulation) {
 	return sims
 }
 
-// rows formats aligned columns.
-type rows struct {
+// tableFormat formats aligned columns.
+type tableFormat struct {
 	titles []string
 	widths []int
 }
 
-func newRows(mutants []*mutant, sims []simulation) *rows {
-	r := &rows{titles: []string{"mutant", "killed by", "seconds"}}
+func newTableFormat(mutants []*mutant, sims []simulation) *tableFormat {
+	r := &tableFormat{titles: []string{"mutant", "killed by", "seconds"}}
 	for _, s := range sims {
 		r.titles = append(r.titles, "seeds: "+s.column)
 	}
@@ -181,14 +181,14 @@ func newRows(mutants []*mutant, sims []simulation) *rows {
 		r.widths = append(r.widths, len(t))
 	}
 	for _, m := range mutants {
-		r.widths[0], r.widths[1] = max(r.widths[0], len(m.name)), max(r.widths[1], len(m.killedBy()))
+		r.widths[0], r.widths[1] = max(r.widths[0], len(m.name)), max(r.widths[1], len(m.killerNames()))
 	}
 	return r
 }
 
-func (r *rows) header() string { return r.row(r.titles) }
+func (r *tableFormat) header() string { return r.row(r.titles) }
 
-func (r *rows) row(cells []string) string {
+func (r *tableFormat) row(cells []string) string {
 	padded := slices.Clone(cells)
 	for i := range padded {
 		padded[i] = fmt.Sprintf("%-*s", r.widths[i], cells[i])

@@ -18,8 +18,8 @@ type mutant struct {
 	changes []change
 	// killers lists the tests that must fail.
 	killers []killer
-	// hangs is true if a timeout also counts as a failure of a test.
-	hangs bool
+	// mayHang is true if a timeout also counts as a failure of a test.
+	mayHang bool
 }
 
 // change replaces a piece of text in a file.
@@ -39,8 +39,8 @@ type killer struct {
 	test string
 	// args holds extra arguments for the test, such as seeds.
 	args []string
-	// says, if set, is a text that the output must contain for a failure to count.
-	says string
+	// wantOutput, if set, is a text that the output must contain for a failure to count.
+	wantOutput string
 }
 
 // killerTimeout is how long one test may run, not counting the build. A test that
@@ -70,8 +70,8 @@ func (m *mutant) apply(root string) (map[string]string, error) {
 	return texts, nil
 }
 
-// overlay writes the changed files to dir and returns the file for go's -overlay.
-func (m *mutant) overlay(root, dir string) (string, error) {
+// writeOverlay writes the changed files to dir and returns the file for go's -overlay.
+func (m *mutant) writeOverlay(root, dir string) (string, error) {
 	texts, err := m.apply(root)
 	if err != nil {
 		return "", err
@@ -88,8 +88,8 @@ func (m *mutant) packages() (dirs []string) {
 	return dirs
 }
 
-// killedBy returns the names of the tests.
-func (m *mutant) killedBy() string {
+// killerNames returns the names of the tests.
+func (m *mutant) killerNames() string {
 	var names []string
 	for _, k := range m.killers {
 		names = append(names, k.String())

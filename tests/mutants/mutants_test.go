@@ -165,25 +165,25 @@ func TestSimulationColumn(t *testing.T) {
 		{column: "cluster", want: "hangs", events: []event{{Action: "run", Test: "TestSeeds"}, {Action: "fail"}}, output: "panic: test timed out after 20m0s\n"},
 	} {
 		i := slices.IndexFunc(simulations, func(s simulation) bool { return s.column == c.column })
-		got, err := simulations[i].read(result{events: c.events, output: c.output})
+		got, err := simulations[i].parseSeedCount(result{events: c.events, output: c.output})
 		if err != nil || got != c.want {
-			t.Errorf("%s: %q, %v, want %q", c.column, got, err, c.want)
+			t.Errorf("column %s: parsed %q (error %v), want %q", c.column, got, err, c.want)
 		}
 	}
 	core := mutant{changes: in("raft/log.go", "", "")}
-	if !simulations[0].reachesAny(core.packages()) || simulations[0].reachesAny([]string{"raft/multiraft"}) {
+	if !simulations[0].coversAny(core.packages()) || simulations[0].coversAny([]string{"raft/multiraft"}) {
 		t.Error("the simulation of one group covers the wrong packages")
 	}
 }
 
 func TestUsage(t *testing.T) {
 	for _, args := range [][]string{{"-run", "("}, {"-run", "no such mutant"}, {"-nonsense"}, {"argument"}} {
-		if status := command(t.Context(), args, new(bytes.Buffer), new(bytes.Buffer)); status != 2 {
-			t.Errorf("%q: exit status %d", args, status)
+		if status := runProgram(t.Context(), args, new(bytes.Buffer), new(bytes.Buffer)); status != 2 {
+			t.Errorf("the arguments %q give exit status %d, want 2", args, status)
 		}
 	}
 	var out bytes.Buffer
-	if status := command(t.Context(), []string{"-list", "-run", "^vote-not-durable$"}, &out, &out); status != 0 || !strings.Contains(out.String(), "TestVoteIsDurableFirst") {
-		t.Errorf("-list: exit status %d, %s", status, &out)
+	if status := runProgram(t.Context(), []string{"-list", "-run", "^vote-not-durable$"}, &out, &out); status != 0 || !strings.Contains(out.String(), "TestVoteIsDurableFirst") {
+		t.Errorf("-list gives exit status %d and prints %s, want 0 and the mutant's test", status, &out)
 	}
 }

@@ -46,17 +46,17 @@ type branch struct {
 // newSharedBuild writes the source of the shared build to dir. It leaves out the mutants that need a build of their own.
 func newSharedBuild(root, dir string, mutants []*mutant) (*sharedBuild, error) {
 	b := &sharedBuild{dir: dir}
-	all := make(map[string][]branch)
+	branchesByPath := make(map[string][]branch)
 	for _, m := range mutants {
 		if branches, ok := m.branches(root); ok {
 			b.mutants = append(b.mutants, m)
 			for path, fileBranches := range branches {
-				all[path] = append(all[path], fileBranches...)
+				branchesByPath[path] = append(branchesByPath[path], fileBranches...)
 			}
 		}
 	}
 	texts := make(map[string]string)
-	for path, branches := range all {
+	for path, branches := range branchesByPath {
 		s, err := readSource(path)
 		if err != nil {
 			return nil, err
@@ -70,7 +70,7 @@ func newSharedBuild(root, dir string, mutants []*mutant) (*sharedBuild, error) {
 }
 
 // use makes a run use the shared build, with the named mutant or none.
-func (b *sharedBuild) use(r run, mutant string) run {
+func (b *sharedBuild) use(r testCommand, mutant string) testCommand {
 	r.overlay, r.mutant, r.binary = b.overlay, mutant, filepath.Join(b.dir, filepath.FromSlash(r.pkg), "shared.test")
 	return r
 }
@@ -160,7 +160,7 @@ func (s *source) outsideBodies() (texts []string) {
 // asCall returns statements that run the body of f as a function literal and then return. It returns false if the
 // literal might behave differently from f: recover depends on the call depth, and a parameter may shadow a type name.
 func (s *source) asCall(f *ast.FuncDecl) (string, bool) {
-	if strings.Contains(s.textOf(f.Body), "recover()") || hidesType(f) {
+	if strings.Contains(s.textOf(f.Body), "recover()") || shadowsType(f) {
 		return "", false
 	}
 	var parameters, arguments []string
@@ -182,8 +182,8 @@ func (s *source) asCall(f *ast.FuncDecl) (string, bool) {
 	return "return " + head + s.textOf(f.Type.Results) + tail, true
 }
 
-// hidesType reports whether a name in the signature of f also occurs in one of its types.
-func hidesType(f *ast.FuncDecl) (hides bool) {
+// shadowsType reports whether a name in the signature of f also occurs in one of its types.
+func shadowsType(f *ast.FuncDecl) (shadows bool) {
 	fields := fieldsOf(f.Recv, f.Type.Params, f.Type.Results)
 	declared := make(map[string]bool)
 	for _, field := range fields {
@@ -194,10 +194,10 @@ func hidesType(f *ast.FuncDecl) (hides bool) {
 	for _, field := range fields {
 		for n := range ast.Preorder(field.Type) {
 			name, isIdent := n.(*ast.Ident)
-			hides = hides || isIdent && declared[name.Name]
+			shadows = shadows || isIdent && declared[name.Name]
 		}
 	}
-	return hides
+	return shadows
 }
 
 func fieldsOf(lists ...*ast.FieldList) (fields []*ast.Field) {

@@ -14,12 +14,13 @@ import (
 // simulation is a test that tries seeds in ascending order and prints which one
 // failed.
 type simulation struct {
+	// column is the title of the simulation's column in the output.
 	column string
 	pkg    string
 	test   string
-	// reaches lists the packages whose bugs the simulation can find.
-	reaches []string
-	// firstSeed is the first seed.
+	// coveredPackages lists the packages whose bugs the simulation can find.
+	coveredPackages []string
+	// firstSeed is the seed with which the test begins.
 	firstSeed int
 	// args returns the arguments for n seeds. With one processor the seeds run in
 	// order.
@@ -34,36 +35,36 @@ const simulationTimeout = 20 * time.Minute
 var simulations = []simulation{
 	{
 		column: "one group", pkg: "./raft/rafttest", test: "TestSimulation", firstSeed: 1,
-		reaches:    []string{"raft"},
-		args:       func(n int) []string { return []string{"-cpu", "1", "-seeds", strconv.Itoa(n)} },
-		failedSeed: regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
+		coveredPackages: []string{"raft"},
+		args:            func(n int) []string { return []string{"-cpu", "1", "-seeds", strconv.Itoa(n)} },
+		failedSeed:      regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): `),
 	},
 	{
 		column: "many groups", pkg: "./raft/multiraft", test: "TestLongSeeds", firstSeed: 0,
-		reaches: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore"},
+		coveredPackages: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore"},
 		// This test has a fixed set of seeds.
 		args:       func(int) []string { return nil },
 		failedSeed: regexp.MustCompile(`(?m)^\s*--- FAIL: TestLongSeeds/(\d+) `),
 	},
 	{
 		column: "cluster", pkg: "./tests/sim", test: "TestSeeds", firstSeed: 1,
-		reaches:    []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardkv", "shardkv/internal/machine", "client/routing"},
-		args:       func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
-		failedSeed: regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
+		coveredPackages: []string{"raft", "raft/multiraft", "raft/logstore", "raft/statestore", "raft/transport", "shardctrler", "shardctrler/internal/topology", "shardkv", "shardkv/internal/machine", "client/routing"},
+		args:            func(n int) []string { return []string{"-seeds", strconv.Itoa(n), "-first", "1"} },
+		failedSeed:      regexp.MustCompile(`(?m)^\s*\S*\s*seed (\d+): violation: `),
 	},
 }
 
-// present reports whether the simulation exists in this tree.
-func (s *simulation) present(root string) bool {
+// exists reports whether the simulation exists in this tree.
+func (s *simulation) exists(root string) bool {
 	files, err := filepath.Glob(filepath.Join(root, filepath.FromSlash(s.pkg), "*_test.go"))
 	return err == nil && len(files) > 0
 }
 
-// reachesAny reports whether the simulation uses one of the packages.
-func (s *simulation) reachesAny(packages []string) bool {
+// coversAny reports whether the simulation uses one of the packages.
+func (s *simulation) coversAny(packages []string) bool {
 	for _, pkg := range packages {
-		for _, reached := range s.reaches {
-			if pkg == reached {
+		for _, covered := range s.coveredPackages {
+			if pkg == covered {
 				return true
 			}
 		}
@@ -74,7 +75,7 @@ func (s *simulation) reachesAny(packages []string) bool {
 // seedsToKill runs up to n seeds with the bug, and returns how many were needed
 // to find it.
 func (s *simulation) seedsToKill(ctx context.Context, root string, m *mutant, n int) (string, error) {
-	if !s.reachesAny(m.packages()) {
+	if !s.coversAny(m.packages()) {
 		return "", nil
 	}
 	dir, err := os.MkdirTemp("", "mutant-")
@@ -82,19 +83,19 @@ func (s *simulation) seedsToKill(ctx context.Context, root string, m *mutant, n 
 		return "", err
 	}
 	defer os.RemoveAll(dir)
-	overlay, err := m.overlay(root, dir)
+	overlay, err := m.writeOverlay(root, dir)
 	if err != nil {
 		return "", err
 	}
-	r, err := run{root: root, overlay: overlay, pkg: s.pkg, pattern: exactly(s.test), args: s.args(n), timeout: simulationTimeout}.do(ctx)
+	r, err := testCommand{root: root, overlay: overlay, pkg: s.pkg, pattern: exactPattern(s.test), args: s.args(n), timeout: simulationTimeout}.run(ctx)
 	if err != nil {
 		return "", err
 	}
-	return s.read(r)
+	return s.parseSeedCount(r)
 }
 
-// read extracts the number of needed seeds from a result.
-func (s *simulation) read(r result) (string, error) {
+// parseSeedCount extracts the number of needed seeds from a result.
+func (s *simulation) parseSeedCount(r result) (string, error) {
 	switch r.outcomeOf(s.test) {
 	case passed:
 		return "-", nil
@@ -103,17 +104,17 @@ func (s *simulation) read(r result) (string, error) {
 	case notBuilt, notRun:
 		return "", fmt.Errorf("simulation %s: %s did not run:\n%s", s.column, s.test, r.tail())
 	}
-	found := s.failedSeed.FindStringSubmatch(r.output)
-	if found == nil {
+	match := s.failedSeed.FindStringSubmatch(r.output)
+	if match == nil {
 		if strings.Contains(r.output, "panic: ") {
 			// The output of a crash does not name the seed.
 			return "crash", nil
 		}
 		return "fails", nil
 	}
-	seed, err := strconv.Atoi(found[1])
+	seed, err := strconv.Atoi(match[1])
 	if err != nil {
-		return "", fmt.Errorf("simulation %s: seed %q: %w", s.column, found[1], err)
+		return "", fmt.Errorf("simulation %s: seed %q: %w", s.column, match[1], err)
 	}
 	return strconv.Itoa(seed - s.firstSeed + 1), nil
 }

@@ -5,37 +5,37 @@ func blobMutants() []*mutant {
 	const statestore = "./raft/statestore"
 	return []*mutant{
 		{
-			name:    "blob-empty-value",
+			name:    "blob-unreadable-value-returned-as-empty",
 			breaks:  "an iterator reports an error when it moves to a key whose value is unreadable",
 			changes: in("raft/statestore/iter.go", " && (i.value != nil || i.raw.Error() == nil)", ""),
 			killers: by(statestore, "TestAReadFindsDamageInABlobFile"),
 		},
 		{
-			name:    "blob-exchanged",
+			name:    "blob-with-content-of-another-accepted",
 			breaks:  "a blob file with the content of another one counts as damaged",
 			changes: in("raft/statestore/blob_read.go", "number != f.number {", "false {"),
 			killers: by(statestore, "TestABlobFileWithTheContentOfAnother"),
 		},
 		{
-			name:    "blob-half-written",
+			name:    "blob-half-written-is-kept",
 			breaks:  "a blob file that was cut short by a full disk is removed",
 			changes: in("raft/statestore/blob_fs.go", "errors.Join(err, f.fs.Remove(f.name))", "err"),
 			killers: by(statestore, "TestAFullDiskWithBlobFiles"),
 		},
 		{
-			name:    "blob-cut-table",
+			name:    "blob-values-of-destroyed-replica-stay",
 			breaks:  "the values of a destroyed replica are freed",
 			changes: in("raft/statestore/blob_garbage.go", "err = cmp.Or(e.rewriteTable(t), err)", ""),
 			killers: by(statestore, "TestTheValuesOfADestroyedReplicaAreFreed"),
 		},
 		{
-			name:    "blob-estimate-by-blocks",
-			breaks:  "a range counts only its own separated values",
+			name:    "blob-size-estimate-counts-other-ranges",
+			breaks:  "the size of a key range includes only its own values in blob files",
 			changes: in("raft/statestore/estimate.go", "countRatioMin = 4", "countRatioMin = 1e9"),
 			killers: by(statestore, "TestEstimatesOfSeparatedValues"),
 		},
 		{
-			name:    "clear-reads-all",
+			name:    "clear-reads-the-whole-range",
 			breaks:  "a large range is deleted without being read",
 			changes: in("raft/statestore/pebble_batch.go", "b.engine.isLarge(span{lo, hi})", "false"),
 			killers: by(statestore, "TestClearingReadsLittle"),

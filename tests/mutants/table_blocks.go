@@ -4,13 +4,13 @@ package main
 func blockMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "block-hole-not-found",
+			name:    "block-hole-read-as-missing-key",
 			breaks:  "reading a key that may have been in a hole (a range lost to damage) returns an error",
 			changes: in("raft/statestore/pebble_read.go", "if ss.contains(key) {", "if false {"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
 		{
-			name:    "block-hole-scanned",
+			name:    "block-hole-skipped-by-scan",
 			breaks:  "a scan does not skip over a hole",
 			changes: in("raft/statestore/pebble_read.go", "g.err = errHole", "g.err = nil"),
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
@@ -29,13 +29,13 @@ func blockMutants() []*mutant {
 		},
 		{
 			name:    "block-excise-unchecked",
-			breaks:  "the range that an excise removes ends in readable blocks",
+			breaks:  "a range that is cut out of a table (excised) begins and ends in readable blocks",
 			changes: in("raft/statestore/pebble_replace.go", "if !keepsLeft && !keepsRight {", "if true {"),
 			killers: by("./raft/statestore", "TestASalvageBeyondItsLimitKeepsTheAppliedRecord"),
 		},
 		{
-			name:    "block-excise-blind",
-			breaks:  "an excise that cannot read its edge does not complete",
+			name:    "block-excise-ignores-unreadable-edge",
+			breaks:  "a range is not cut out of a table if the block at its edge is unreadable",
 			changes: in("raft/statestore/pebble_reports.go", "calledBy(\"determineLeftTableBounds\")", "false"),
 			killers: by("./raft/statestore", "TestAnExciseBesideDamageLosesNothing"),
 		},
@@ -58,25 +58,25 @@ func blockMutants() []*mutant {
 			killers: by("./raft/statestore", "TestANeighbourKeepsWhatIsReadable"),
 		},
 		{
-			name:    "block-salvage-overtaken",
-			breaks:  "nothing is written between a salvage and its excise",
+			name:    "block-salvage-overtaken-by-write",
+			breaks:  "nothing is written between saving the readable records of a range and cutting the range out",
 			changes: in("raft/statestore/pebble_replace.go", "\te.buffers.writes.Lock()\n\tdefer e.buffers.writes.Unlock()\n", ""),
 			killers: by("./raft/statestore", "TestASalvageLosesNoConcurrentCommit"),
 		},
 		{
-			name:    "block-patch-ahead-of-index",
-			breaks:  "a patch makes the applied index durable first",
+			name:    "block-patch-before-applied-index-is-durable",
+			breaks:  "the applied index is durable before a patch (keys from other replicas) is written",
 			changes: in("raft/statestore/pebble_replace.go", "e.flush(), e.closedErr()", "e.closedErr()"),
 			killers: by("./raft/statestore", "TestPatchReplacesARange"),
 		},
 		{
-			name:    "block-patch-clears-different",
+			name:    "block-patch-clears-mark-of-difference",
 			breaks:  "a patch does not clear the mark that a replica differs from the others",
 			changes: in("raft/statestore/pebble_damage.go", "e.different().has(id) || e.unreadable()", "e.unreadable()"),
 			killers: by("./raft/statestore", "TestPatchKeepsTheMarkOfADifferentReplica"),
 		},
 		{
-			name:    "block-never-cut",
+			name:    "block-damage-never-cut-out",
 			breaks:  "damage is cut out before it blocks all writes",
 			changes: in("raft/statestore/pebble_reports.go", "return e.cutFile(file)", "return nil"),
 			killers: by("./raft/statestore", "TestUnrepairedDamageDoesNotBlockWrites"),
@@ -94,13 +94,13 @@ func blockMutants() []*mutant {
 			killers: by("./raft/statestore", "TestARepairLeavesTheReserveOfTheDisk"),
 		},
 		{
-			name:    "block-record-taken-for-empty",
-			breaks:  "a replica without a readable applied record halts",
+			name:    "block-unreadable-applied-record-treated-as-empty",
+			breaks:  "a replica halts if the record with its applied index is unreadable",
 			changes: in("raft/multiraft/lifecycle.go", "cmp.Or(appliedErr, ", "cmp.Or("),
 			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),
 		},
 		{
-			name:    "block-members-not-recalled",
+			name:    "block-repair-does-not-restore-membership",
 			breaks:  "a repair restores the membership that a replica has lost",
 			changes: in("raft/snapshot.go", "r.memberships.initFromSnapshot(s)", ""),
 			killers: by("./raft/multiraft", "TestAReplicaThatKnowsNoMembersDoesNotVote"),

@@ -38,19 +38,19 @@ func chaosMutants() []*mutant {
 			killers: chaos("TestChaos"),
 		},
 		{
-			name:    "reads-pass-locked-keys",
+			name:    "reads-ignore-locked-keys",
 			breaks:  "a read waits for a key that a transaction has locked",
 			changes: in("shardkv/internal/machine/txn_lock.go", "return locked || err != nil", "locked = false; return err != nil"),
 			killers: chaos("TestChaos"),
 		},
 		{
-			name:    "no-way-through-a-third-node",
+			name:    "no-relay-through-a-third-node",
 			breaks:  "two nodes whose link is cut reach each other through a third",
 			changes: in("node/internal/relay/route.go", "if !isPeer {", "if true || !isPeer {"),
 			killers: chaos("TestLinks"),
 		},
 		{
-			name:    "archive-begins-anew",
+			name:    "archive-starts-over-after-restart",
 			breaks:  "a restarted archive continues where the previous one ended",
 			changes: in("internal/ops/backup/create.go", "resumeCandidates(Of(m.ClusterID, records))", "resumeCandidates(Of(m.ClusterID, records)[:0])"),
 			killers: chaos("TestArchive"),

@@ -5,13 +5,13 @@ func clientMutants() []*mutant {
 	const resp, node = "./resp", "./node"
 	return []*mutant{
 		{
-			name:    "moved-in-a-circle",
-			breaks:  "no command is redirected twice, whatever the nodes believe",
+			name:    "moved-redirects-form-a-loop",
+			breaks:  "no command is redirected twice, even if the nodes have different maps",
 			changes: in("resp/internal/finder/roster.go", "gaveAway := home == r.self && partNode != home", "gaveAway := home == r.self"),
 			killers: by("./resp/internal/finder", "TestNoCommandGoesInACircle"),
 		},
 		{
-			name:    "old-maps-stay",
+			name:    "old-slot-maps-stay-at-clients",
 			breaks:  "a cluster client learns that a node has come back",
 			changes: in("resp/internal/finder/roster.go", "(gaveAway || returned)", "(gaveAway || returned && false)"),
 			killers: by("./resp/internal/finder", "TestOldMapsGetMoved"),
@@ -35,7 +35,7 @@ func clientMutants() []*mutant {
 			killers: append(by(node, "TestAWatchOfNamesReportsInterruptions"), by("./tests/virtual", "TestCachesAreOutdatedOnlyBriefly")...),
 		},
 		{
-			name:    "hidden-names-are-told",
+			name:    "hidden-keys-appear-in-notifications",
 			breaks:  "clients get no notifications about pages and receipts",
 			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key) && (", "return ("),
 			killers: by(node, "TestNotificationsAtAnyNode"),

@@ -10,13 +10,13 @@ func collectionMutants() []*mutant {
 	)
 	return []*mutant{
 		{
-			name:    "pages-stay",
+			name:    "pages-outlive-their-collection",
 			breaks:  "a collection's pages are removed when its key is deleted or overwritten",
 			changes: in(file, "case id == newRecord.collectionID():", "case true:"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
 		},
 		{
-			name:    "cleared-pages-stay",
+			name:    "cleared-collections-keep-their-pages",
 			breaks:  "clearing a span clears the pages of the collections in it",
 			changes: in(file, "	if !hasPages {\n", "	if true {\n"),
 			killers: by(machine, "TestPagesGoWithTheirCollection"),
@@ -34,13 +34,13 @@ func collectionMutants() []*mutant {
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
-			name:    "a-large-element-stays",
+			name:    "a-large-element-leaves-its-pages",
 			breaks:  "a large element's pages are removed together with it",
 			changes: in("internal/keys/keyspace/tree.go", "	t.pages.drop(leaf.node.elements[leaf.i : leaf.i+n]...)\n", ""),
 			killers: by(keyspace, "TestLongRandomProgramsWithPages"),
 		},
 		{
-			name:    "pages-of-a-group-stay",
+			name:    "pages-outlive-their-consumer-group",
 			breaks:  "the pages with a consumer group's pending entries are removed when the group is destroyed",
 			changes: in("internal/keys/keyspace/streamgroup.go", "		s.groups[i].open().pending.clear()\n", ""),
 			killers: by(keyspace, "TestStreamsWithPagesAreStored"),
@@ -52,7 +52,7 @@ func collectionMutants() []*mutant {
 			killers: by(commands, "TestLongZSetsInPages"),
 		},
 		{
-			name:    "failed-command-goes-on",
+			name:    "failed-command-changes-keys",
 			breaks:  "a Redis command that has failed changes no keys",
 			changes: in("internal/redis/commands/call.go", "		c.Env = &Env{Space: keyspace.New(keyspace.Empty{}, c.Space.Now()), Random: c.Random}\n", ""),
 			killers: by(commands, "TestWrongArgumentsDoNoHarm"),

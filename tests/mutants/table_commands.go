@@ -6,7 +6,7 @@ func commandMutants() []*mutant {
 	const commands = "./cmd/flotilla"
 	return []*mutant{
 		{
-			name:    "health-does-not-fall",
+			name:    "health-service-stays-serving",
 			breaks:  "the gRPC health service agrees with /readyz",
 			changes: in("node/health.go", "\t\tstatus = healthv1.HealthCheckResponse_NOT_SERVING\n", ""),
 			killers: by("./node", "TestHealthAgreesWithReadiness"),
@@ -24,19 +24,19 @@ func commandMutants() []*mutant {
 			killers: by("./node", "TestALearnerLeavesItsNodeReady"),
 		},
 		{
-			name:    "command-without-its-term",
+			name:    "command-delivered-with-wrong-term",
 			breaks:  "a command is delivered with its own term",
 			changes: in("raft/peer/applier.go", ", CommandTerm: int(d.entries[i].Term)", ""),
 			killers: by("./raft/peer", "TestTermOfACommand"),
 		},
 		{
-			name:    "binary-keys-alike",
+			name:    "binary-keys-look-equal-in-json",
 			breaks:  "JSON output distinguishes keys that are not valid UTF-8",
 			changes: in("cmd/flotilla/text.go", "if utf8.ValidString(key) {", "if true || utf8.ValidString(key) {"),
 			killers: by(commands, "TestBinaryKeys"),
 		},
 		{
-			name:    "silence-taken-for-tls",
+			name:    "silence-reported-as-protocol-mismatch",
 			breaks:  "a paused process is not reported as one with another protocol",
 			changes: in("internal/ops/admin/probe.go", "return protocolNone", "return protocolClosed"),
 			killers: by(commands, "TestSilentServer"),
@@ -48,20 +48,20 @@ func commandMutants() []*mutant {
 			killers: by(commands, "TestWrongPorts"),
 		},
 		{
-			name:    "waits-of-former-leaders",
+			name:    "waits-at-former-leaders-shown-in-status",
 			breaks:  "status shows only the transactions that wait at the current leaders",
 			changes: in("shardctrler/status.go", "if isLeaderOf(r.node, groups, w.Group) {", "if true {"),
 			killers: by("./shardctrler", "TestTxnWaitsComeFromPresentLeaders"),
 		},
 		{
-			name:    "groups-led-for-ever",
+			name:    "groups-stay-reported-as-led",
 			breaks:  "a node tells an observer which groups it does not lead any more",
 			changes: in("shardctrler/revisions.go", "report.Left = append(report.Left, uint64(g.id))", ""),
 			killers: by("./shardctrler", "TestObserverSeesTheSame"),
 		},
 		{
 			name:    "unnoticed-loss-of-quorum",
-			breaks:  "the changes of a host include sleeping leaders that have lost their quorum",
+			breaks:  "the changes that a host reports include sleeping leaders that have lost their quorum",
 			changes: in("raft/multiraft/elections.go", "w.noteChange(r)", ""),
 			killers: by("./raft/multiraft", "TestChangesLeadToTheStatuses"),
 		},

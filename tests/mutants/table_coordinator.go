@@ -5,14 +5,14 @@ func coordinatorMutants() []*mutant {
 	const routing = "./client/routing"
 	return []*mutant{
 		{
-			name:    "released-after-decide",
+			name:    "released-by-client-after-decide",
 			breaks:  "once Decide was sent, the client does not give a transaction up on its own",
 			changes: in("client/routing/transaction.go", "\tif !t.mayHaveEffect() {\n\t\tr.abortAttempt(now, t)", "\tif true {\n\t\tr.abortAttempt(now, t)"),
 			killers: by(routing, "TestACallThatEndsAfterItsDecideMayHaveHadAnEffect"),
 		},
 		{
 			name:    "unanswered-prepares-not-released",
-			breaks:  "abandoning an attempt also closes the numbers whose Prepare got no response",
+			breaks:  "abandoning an attempt also closes the sequence numbers of the Prepare requests that got no response",
 			changes: in("client/routing/commit.go", "p.mayBePrepared || p.step != nil && p.step.mayHaveEffect()", "p.mayBePrepared"),
 			killers: by(routing, "TestPreparesGoOutTogetherUntilOneMeetsALock"),
 		},
@@ -29,13 +29,13 @@ func coordinatorMutants() []*mutant {
 			killers: by(routing, "TestPreparesAreRepeatedWhileTheTransactionWaits"),
 		},
 		{
-			name:    "home-not-heard-from",
+			name:    "home-without-response-leaves-locks",
 			breaks:  "a transaction that names a lost shard leaves no lock",
 			changes: in("client/routing/commit.go", "now.Sub(g.answeredAt) <= answerAgeMax", "true"),
 			killers: by(routing, "TestAHomeThatWasNotHeardFromIsAskedFirst"),
 		},
 		{
-			name:    "locked-while-a-group-is-down",
+			name:    "locked-keys-stay-while-a-group-is-down",
 			breaks:  "an unresponsive group does not keep the keys of other groups locked",
 			changes: in("client/routing/retry.go", "if c.wouldHoldUpOthers(rule) {", "if false {"),
 			killers: by(routing, "TestAGroupThatFailsDoesNotKeepOthersLocked"),
@@ -47,25 +47,25 @@ func coordinatorMutants() []*mutant {
 			killers: by(routing, "TestADecideThatMovedIsCleared"),
 		},
 		{
-			name:    "step-follows-one-shard",
-			breaks:  "a step goes to the group that has all its parts, or to none",
+			name:    "step-routed-by-only-one-of-its-shards",
+			breaks:  "a step of a transaction is sent only to a group that serves all of its shards",
 			changes: in("client/routing/attempt.go", "if c.isPinned() && c.attempt.group != c.party.group {", "if false {"),
 			killers: by(routing, "TestAMapMayMoveAStepThatWaits"),
 		},
 		{
 			name:    "participants-forget-too-early",
-			breaks:  "a client acknowledges a participant's number only after it has the results",
+			breaks:  "a client acknowledges a participant's sequence number only after it has the results",
 			changes: in("client/routing/commit.go", "int(answer.GetResultBytes())\n", "int(answer.GetResultBytes())\n\tp.number.finish()\n"),
 			killers: by(routing, "TestParticipantResultsAreNotAcknowledgedBeforeTheyArrive"),
 		},
 		{
-			name:    "values-of-different-moments",
+			name:    "values-read-at-different-times",
 			breaks:  "values that are read together come from the same point in time",
 			changes: in("client/routing/multiread.go", "len(t.parties) == 1, s.checking && !s.changed:", "true:"),
 			killers: by(routing, "TestAReadOfSeveralGroupsIsChecked"),
 		},
 		{
-			name:    "transaction-starts-with-one-place",
+			name:    "transaction-starts-when-first-in-only-one-shard",
 			breaks:  "a transaction starts only when it is first in line in all its shards",
 			changes: in("client/routing/lane.go", "case c.frontCount < len(c.laneShards):", "case c.frontCount != 1:"),
 			killers: by(routing, "TestATransactionWaitsUntilItIsFirstInAllItsShards"),
@@ -77,7 +77,7 @@ func coordinatorMutants() []*mutant {
 			killers: by(routing, "TestAnUnknownTransactionIsClosedBeforeTheNextCall"),
 		},
 		{
-			name:    "old-steps-come-back",
+			name:    "old-steps-are-sent-again",
 			breaks:  "a step of an attempt that has ended is not sent again",
 			changes: in("client/routing/links.go", "if c.state == stateInFlight {", "if true {"),
 			killers: by(routing, "TestALostConnectionEndsAllStepsOnce"),
@@ -101,20 +101,20 @@ func coordinatorMutants() []*mutant {
 			killers: by("./tests/virtual", "TestTheConfigGroupIsSpreadOverZones"),
 		},
 		{
-			name:    "copies-ignore-room",
+			name:    "copies-ignore-free-disk-space",
 			breaks:  "no copy fills a disk beyond the limit",
 			changes: in("shardctrler/internal/topology/planner.go", "p.nodeUse(node).roomNow() >= p.bytesOf(group)", "true"),
 			killers: by("./shardctrler/internal/topology", "TestAZoneIsAway"),
 		},
 		{
-			name:    "groups-do-not-wait",
+			name:    "groups-added-while-nodes-still-join",
 			breaks:  "nothing is copied while nodes are still joining",
 			changes: in("shardctrler/internal/topology/plan_regroup.go", "p.regrouping = true", "p.regrouping = false"),
 			killers: by("./shardctrler/internal/topology", "TestGroupsWaitForMoreNodes"),
 		},
 		{
-			name:    "estimates-believed",
-			breaks:  "small differences between estimates move no shards",
+			name:    "estimates-that-barely-differ-move-shards",
+			breaks:  "small differences between estimated sizes move no shards",
 			changes: in("shardctrler/internal/topology/sizes.go", "min(ratio, max(1, 2*ratio-2))", "ratio"),
 			killers: by("./shardctrler/internal/topology", "TestNoisyEstimatesMoveNothing"),
 		},

@@ -54,7 +54,7 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestOldTermsAreNotCounted"),
 		},
 		{
-			name:    "commit-through-the-end-of-the-log",
+			name:    "commit-index-of-follower-goes-to-end-of-log",
 			breaks:  "a follower's commitIndex goes to the last new entry of the message at most, not to the end of its log",
 			changes: in("raft/append_entries.go", "min(a.LeaderCommit, lastNew)", "min(a.LeaderCommit, r.log.last)"),
 			killers: by(raft, "TestCommitOnlyWhatTheMessageVouchesFor"),
@@ -66,7 +66,7 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestTruncateOnlyOnConflict"),
 		},
 		{
-			name:    "applied-before-durable-here",
+			name:    "applied-before-locally-durable",
 			breaks:  "a replica only applies entries that are durable in its own log",
 			changes: in("raft/commit.go", "return min(r.log.commit, r.log.durable)", "return r.log.commit"),
 			killers: by(raft, "TestAppliesOnlyWhatIsDurableHere"),
@@ -91,7 +91,7 @@ func coreMutants() []*mutant {
 		},
 		{
 			name:    "suspect-confirms-its-read",
-			breaks:  "a suspect replica counts for no quorum, not even for its own read",
+			breaks:  "a suspect replica (one that may have lost entries) counts for no quorum, not even for its own read",
 			changes: in("raft/readindex.go", " || r.leading.find(read.from).suspect", ""),
 			killers: by(raft, "TestSuspectDoesNotConfirmItsRead"),
 		},
@@ -102,7 +102,7 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestAFollowersReadWaitsForOwnTerm"),
 		},
 		{
-			name:    "read-answer-of-an-earlier-life",
+			name:    "read-reply-from-before-restart-accepted",
 			breaks:  "a reply to a read from before a restart is ignored",
 			changes: in("raft/readindex.go", "uint64(r.rand(1<<31-1)+1) << 32", "1 << 32"),
 			killers: by(raft, "TestReadReplyFromBeforeARestartIsIgnored"),
@@ -126,8 +126,8 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestTransferDropsLease"),
 		},
 		{
-			name:    "promise-forgotten-at-restart",
-			breaks:  "after a start a replica grants no vote until every earlier promise to a lease has expired",
+			name:    "promise-to-lease-forgotten-at-restart",
+			breaks:  "after a start, a replica grants no vote until every lease that it may have supported has expired",
 			changes: in("raft/raft.go", "\tr.suspicion.on = c.Suspect\n", "\tr.suspicion.on = c.Suspect\n\tr.election.sinceLeader = options.ElectionTicks\n"),
 			killers: by(raft, "TestPromiseOutlivesSuspicionAndRestart"),
 		},
@@ -138,19 +138,19 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestSuspectDoesNotVote"),
 		},
 		{
-			name:    "suspect-counts",
+			name:    "suspect-counts-towards-quorum",
 			breaks:  "acknowledgements of a replica whose log was cut do not count",
 			changes: in("raft/commit.go", "p != nil && !p.suspect {", "p != nil {"),
 			killers: by(raft, "TestSuspectDoesNotCount"),
 		},
 		{
-			name:    "suspect-trusted-before-it-is-whole",
+			name:    "suspect-trusted-before-it-is-repaired",
 			breaks:  "a suspect replica is trusted again only when its log is durably repaired",
 			changes: in("raft/suspect.go", "s.matchIndex >= s.target && r.log.durable >= s.target", "s.matchIndex >= s.target"),
 			killers: by(raft, "TestSuspectIsTrustedWhenWhole"),
 		},
 		{
-			name:    "cut-unnoticed",
+			name:    "cut-log-does-not-stop-the-node",
 			breaks:  "a replica that has lost acknowledged entries stops its node",
 			changes: in("raft/suspect.go", "if r.suspicion.on || acknowledged <= r.log.last {", "if true {"),
 			killers: by(raft, "TestALogThatIsCutUnnoticed"),
@@ -186,19 +186,19 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestJointPhaseEndsWhenItIsCommitted"),
 		},
 		{
-			name:    "lost-replicas-are-heard",
+			name:    "lost-replicas-accepted-after-recovery",
 			breaks:  "a recovered group ignores the replicas from before its recovery",
 			changes: in("raft/admit.go", "case r.memberships.current().isLost(m.From):", "case m.From == 0:"),
 			killers: by(raft, "TestRecover"),
 		},
 		{
-			name:    "lost-replicas-are-heard-by-new-ones",
+			name:    "lost-replicas-accepted-by-new-replicas",
 			breaks:  "replicas that a recovered group gets later also ignore those from before its recovery",
 			changes: in("raft/reconfigure.go", "Learners: slices.Clone(learners), Floor: current.Floor, Survivor: current.Survivor}", "Learners: slices.Clone(learners)}"),
 			killers: by(raft, "TestRecover"),
 		},
 		{
-			name:    "snapshot-of-the-lost-taken",
+			name:    "snapshot-of-lost-replica-installed",
 			breaks:  "a recovered group does not install snapshots of replicas from before its recovery",
 			changes: in("raft/snapshot.go", "return !r.memberships.current().isLost(from) && r.replacesState", "return r.replacesState"),
 			killers: by("./raft/multiraft", "TestASurvivorRefusesASnapshotFromLostReplicas"),
@@ -210,7 +210,7 @@ func coreMutants() []*mutant {
 			killers: by(raft, "TestLearnersDoNotCount"),
 		},
 		{
-			name:    "voter-that-is-not-caught-up",
+			name:    "voter-added-before-it-has-caught-up",
 			breaks:  "a new voter's log durably includes the current membership",
 			changes: in("raft/reconfigure.go", "p == nil || p.suspect || p.match < r.memberships.index()", "p == nil || p.suspect"),
 			killers: by(raft, "TestNewVoterHasCaughtUp"),

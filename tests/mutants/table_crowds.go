@@ -4,7 +4,7 @@ package main
 func crowdMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "crowd-repeats-queued",
+			name:    "crowd-resends-queued-request",
 			breaks:  "a request that waits behind others is not sent again",
 			changes: in("client/routing/router.go", " || r.waitsInBacklog(now, c)", ""),
 			killers: by("./tests/virtual", "TestASlowLinkCarriesEachValueOnce"),
@@ -16,50 +16,50 @@ func crowdMutants() []*mutant {
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
 		{
-			name:    "crowd-kv-write-unsized",
+			name:    "crowd-kv-write-response-reserves-no-memory",
 			breaks:  "the response to a write needs reserved memory",
 			changes: in("shardkv/submit.go", "if resultBytes > 0 {", "if resultBytes < 0 {"),
 			killers: by("./shardkv", "TestAWriteHasNoEffectUntilItsAnswerHasRoom"),
 		},
 		{
-			name:    "crowd-kv-script-unsized",
+			name:    "crowd-kv-script-response-reserves-no-memory",
 			breaks:  "the response to a script needs reserved memory",
 			changes: in("shardkv/submit.go", "c.program.Room = c", ""),
 			killers: by("./shardkv", "TestAWriteHasNoEffectUntilItsAnswerHasRoom"),
 		},
 		{
-			name:    "crowd-kv-doubtful-write-limited",
+			name:    "crowd-kv-possibly-applied-write-is-renumbered",
 			breaks:  "a write that may have had an effect gets no new sequence number",
 			changes: in("client/routing/replylimit.go", "c.history.mayHaveEffect || ", ""),
 			killers: by("./client/routing", "TestAWriteAsksForRoomOnlyIfItHadNoEffect"),
 		},
 		{
-			name:    "crowd-kv-frame-reads-on",
-			breaks:  "a frame never reads a whole large collection",
+			name:    "crowd-kv-frame-reads-whole-large-collection",
+			breaks:  "a command in a frame (a request that many callers share) never reads a whole large collection",
 			changes: in("shardkv/internal/batches/frames.go", "\t\tf.rememberLargeKeys()", ""),
 			killers: by("./shardkv", "TestReadsInAFrameDoNotBuildOnEachOther"),
 		},
 		{
-			name:    "crowd-kv-reply-unasked",
+			name:    "crowd-kv-reply-reserves-no-memory",
 			breaks:  "a large response waits for memory",
 			changes: in("shardkv/read_memory.go", "return c.origin.hasMemoryFor(length)", "return true"),
 			killers: by("./shardkv", "TestAnAnswerNeedsRoom"),
 		},
 		{
-			name:    "crowd-kv-leader-never-short",
+			name:    "crowd-kv-leader-ignores-lack-of-memory",
 			breaks:  "a leader that is out of memory refuses large forwarded requests",
 			changes: in("shardkv/origin.go", "c.server.options.Gate.Short()", "false"),
 			killers: by("./shardkv", "TestALeaderLowOnMemoryRefusesLargeForwardedRequests"),
 		},
 		{
-			name:    "crowd-kv-read-for-nobody",
+			name:    "crowd-kv-read-outlives-its-caller",
 			breaks:  "long reads are dropped if their caller has disconnected",
 			changes: in("shardkv/submit.go", "s.options.Gate.ByTag(c.owner).Close()", ""),
 			killers: by("./shardkv", "TestSlowReadsTakeTurnsAndEndWithTheirCaller"),
 		},
 		{
-			name:    "crowd-kv-no-sign-of-life",
-			breaks:  "a client that waits does not repeat its request",
+			name:    "crowd-kv-sends-no-keepalive",
+			breaks:  "a client whose request waits at a node gets keepalives, and does not repeat the request",
 			changes: in("shardkv/stream_signs.go", "b.keepaliveDue.Store(true)", ""),
 			killers: by("./shardkv", "TestAClientThatWaitsRepeatsNothing"),
 		},
@@ -70,7 +70,7 @@ func crowdMutants() []*mutant {
 			killers: by("./client", "TestADelayedReadTimesOutAsBusy"),
 		},
 		{
-			name:    "crowd-redis-half-closed-is-gone",
+			name:    "crowd-redis-half-closed-counts-as-disconnected",
 			breaks:  "half-closed clients are served while no client disconnects",
 			changes: in("resp/hangup.go", "if h.shared.areClientsDisconnecting() {", "if true {"),
 			killers: by("./resp", "TestHalfClosedClientsGetTheirReplies"),
@@ -82,13 +82,13 @@ func crowdMutants() []*mutant {
 			killers: by("./shardkv", "TestALockIsRenewedWhileItsClientWaits"),
 		},
 		{
-			name:    "crowd-kv-event-unasked",
+			name:    "crowd-kv-event-reserves-no-memory",
 			breaks:  "a large event waits for memory",
 			changes: in("shardkv/watch_room.go", "r.owner == nil || bytes <=", "true || bytes <="),
 			killers: by("./shardkv", "TestLargeEventsWaitForMemory"),
 		},
 		{
-			name:    "crowd-kv-watch-oversleeps",
+			name:    "crowd-kv-idle-watch-falls-behind-history",
 			breaks:  "an idle watch keeps up with the history",
 			changes: in("shardkv/internal/watches/waker.go", "if wakeAll || k.reader", "if wakeAll && k.reader"),
 			killers: by("./shardkv", "TestACommitWakesTheWatchesThatItConcerns"),
@@ -106,7 +106,7 @@ func crowdMutants() []*mutant {
 			killers: by("./internal/redis/script", "TestTheCacheKeepsToItsSize"),
 		},
 		{
-			name:    "crowd-etcd-buffers",
+			name:    "crowd-etcd-response-buffers-too-large",
 			breaks:  "an etcd response gets a buffer of about its size",
 			changes: in("internal/base/wire/codec.go", "return Marshal(v)", "return c.standard.Marshal(v)"),
 			killers: by("./internal/base/wire", "TestAResponseTakesAtMostTwiceItsSize"),

@@ -5,32 +5,32 @@ func redisCrowdMutants() []*mutant {
 	const resp = "./resp"
 	return []*mutant{
 		{
-			name:    "large-redis-command-read-unasked",
-			breaks:  "a large command is not read before memory is promised to it",
+			name:    "large-redis-command-reserves-no-memory",
+			breaks:  "a large command is not read before memory is reserved for it",
 			changes: in("resp/reader.go", "if d.weight <= c.owner.Allowance() {", "if true {"),
 			killers: by(resp, "TestALargeCommandAsksBeforeItIsRead"),
 		},
 		{
-			name:    "deep-redis-pipeline-unasked",
-			breaks:  "the allowance counts all commands of a pipeline",
+			name:    "deep-redis-pipeline-reserves-no-memory",
+			breaks:  "all commands of a pipeline count towards the connection's memory allowance",
 			changes: in("resp/memory.go", "return m.held+extraBytes <= m.owner", "return extraBytes <= m.owner"),
 			killers: by(resp, "TestADeepPipelineSlowsDownOnAFullNode"),
 		},
 		{
-			name:    "redis-exec-unasked",
+			name:    "redis-exec-reserves-no-memory",
 			breaks:  "EXEC asks for the memory of its transaction",
 			changes: in("resp/reader.go", "weigh(bytes+tx.bytes,", "weigh(bytes,"),
 			killers: by(resp, "TestRefusalsHaveNoEffect"),
 		},
 		{
-			name:    "redis-reply-always-kept",
+			name:    "redis-reply-kept-although-too-large",
 			breaks:  "a response that does not fit is dropped, even if the leader ignores the limit",
 			changes: in("resp/reread.go", " && p.replies.owner.Fits(size)", ""),
 			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
 		},
 		{
-			name:    "redis-read-waits-with-a-promise",
-			breaks:  "a connection that waits for memory holds no promise of other memory",
+			name:    "redis-read-holds-memory-while-waiting",
+			breaks:  "a connection that waits for memory holds no other reserved memory",
 			changes: in("resp/reread.go", "p.replies.grants.endAll()", ""),
 			killers: by(resp, "TestADroppedReadKeepsItsPlace"),
 		},
@@ -48,18 +48,18 @@ func redisCrowdMutants() []*mutant {
 		},
 		{
 			name:    "stalled-redis-sender-stays",
-			breaks:  "a client that announces a command and stops cannot make others wait forever",
+			breaks:  "a client that stops in the middle of sending a command cannot make others wait forever",
 			changes: in("resp/input.go", "in.owner.AddPending(bytes - in.awaitedBytes)", ""),
 			killers: by(resp, "TestStalledClientsMakeRoom"),
 		},
 		{
-			name:    "blocked-redis-command-keeps-its-promise",
-			breaks:  "a client cannot hold a memory promise indefinitely",
+			name:    "blocked-redis-command-keeps-its-memory",
+			breaks:  "a client cannot hold reserved memory indefinitely",
 			changes: in("resp/blocking.go", "j.c.pipe.endGrants()", ""),
 			killers: by(resp, "TestABlockedCommandHoldsNoPromise"),
 		},
 		{
-			name:    "gone-redis-client-unnoticed",
+			name:    "gone-redis-client-does-not-stop-reads",
 			breaks:  "reads stop when their client has disconnected",
 			changes: in("resp/input.go", "s.readFailed(err)", ""),
 			killers: by(resp, "TestReadsOfClientsThatGaveUpAreDropped"),

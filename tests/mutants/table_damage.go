@@ -11,12 +11,12 @@ func damageMutants() []*mutant {
 		},
 		{
 			name:    "damage-forgotten-by-iterator",
-			breaks:  "an iterator reports every failed move",
+			breaks:  "an iterator reports every failed step to another key",
 			changes: in("raft/statestore/iter.go", "i.err = i.raw.Error()", "i.err = nil"),
 			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
 		},
 		{
-			name:    "damage-committed",
+			name:    "damage-ignored-by-batch-commit",
 			breaks:  "a batch with a failed read is not committed",
 			changes: in("raft/statestore/batch.go", "b.recordError(err)", "b.recordError(nil)"),
 			killers: by("./raft/statestore", "TestDamageIsNotForgottenByAReader"),
@@ -28,8 +28,8 @@ func damageMutants() []*mutant {
 			killers: by("./raft/statestore", "TestADamageMarkIsClearedWhenTheDamageIsGone"),
 		},
 		{
-			name:    "damage-beside-old-release",
-			breaks:  "below level 5, damage stops the store",
+			name:    "damage-tolerated-below-level-five",
+			breaks:  "below feature level 5, damage stops the store",
 			changes: in("raft/statestore/pebble_damage.go", ">= protocol.Level5", ">= protocol.Level4"),
 			killers: by("./raft/statestore", "TestDamageThatStopsTheStore"),
 		},
@@ -40,19 +40,19 @@ func damageMutants() []*mutant {
 			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
 		},
 		{
-			name:    "damage-idle-not-repaired",
+			name:    "damage-in-idle-group-not-repaired",
 			breaks:  "an idle group repairs its replicas",
 			changes: in("raft/damage.go", "index == r.delivery.handedOut &&", "false &&"),
 			killers: by("./raft/multiraft", "TestAnIdleGroupRepairsDamage"),
 		},
 		{
-			name:    "damage-outruns-snapshots",
+			name:    "damage-follower-applies-past-offered-snapshot",
 			breaks:  "a damaged follower waits for the snapshot that it was offered",
 			changes: in("raft/multiraft/snapshots.go", "r.holdForRepair()", ""),
 			killers: by("./raft/multiraft", "TestAnOfferStopsADamagedFollowerForAWhile"),
 		},
 		{
-			name:    "damage-keeps-leading",
+			name:    "damage-does-not-end-leadership",
 			breaks:  "a damaged leader transfers its leadership",
 			changes: in("raft/multiraft/damage.go", "_ = r.transfer(to)", "_ = to"),
 			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
@@ -64,13 +64,13 @@ func damageMutants() []*mutant {
 			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
-			name:    "damage-halts-for-ever",
+			name:    "damage-halts-replica-even-after-repair",
 			breaks:  "a repaired replica resumes applying entries",
 			changes: in("raft/multiraft/applyqueue.go", "q.halted = false", ""),
 			killers: []killer{{pkg: "./tests/sim", test: "TestUnreadable", args: []string{"-seeds", "500"}}},
 		},
 		{
-			name:    "damage-last-whole-removed",
+			name:    "damage-last-undamaged-voter-removed",
 			breaks:  "the last undamaged voter stays in its group",
 			changes: in("raft/multiraft/damage.go", "len(voters) > 0 &&", "false &&"),
 			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
@@ -82,7 +82,7 @@ func damageMutants() []*mutant {
 			killers: by("./raft/multiraft", "TestAHaltedReplicaVotesAndAcknowledges"),
 		},
 		{
-			name:    "damage-unrestored-answers",
+			name:    "damage-unrestored-replica-serves",
 			breaks:  "a replica whose state machine could not be restored serves nothing",
 			changes: in("shardkv/machine.go", "m.restoreFailed.Store(true)", ""),
 			killers: by("./shardkv", "TestAReplicaThatCannotBeRestoredIsHidden"),

@@ -10,14 +10,14 @@ func diskMutants() []*mutant {
 			killers: by("./raft/logstore", "TestAFullDiskIsWaitedFor"),
 		},
 		{
-			name:    "full-table-stops-the-store",
+			name:    "full-disk-during-flush-stops-the-store",
 			breaks:  "a flush or compaction on a full disk is retried, and the node keeps running",
 			changes: in("internal/base/disk/stop.go", "if errors.As(err, &full) {", "if errors.As(err, &full) && false {"),
 			killers: by("./raft/statestore", "TestAFullDiskIsWaitedFor"),
-			hangs:   true, // The stopped store keeps its callers waiting.
+			mayHang: true, // The stopped store keeps its callers waiting.
 		},
 		{
-			name:    "found-names-trusted",
+			name:    "found-directory-entries-trusted-without-sync",
 			breaks:  "a starting store relies only on directory entries that are durable",
 			changes: in("internal/base/disk/claim.go", "directory.\n\t\terr = SyncDir(fs, dir)", "directory."),
 			killers: by("./internal/base/disk", "TestNamesThatWereNotSynced"),

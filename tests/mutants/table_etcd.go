@@ -23,7 +23,7 @@ func etcdMutants() []*mutant {
 			killers: by("./node", "TestEtcdParity"),
 		},
 		{
-			name:    "etcd-writes-travel-alone",
+			name:    "etcd-writes-share-no-frame",
 			breaks:  "writes to a virtual etcd may share a frame",
 			changes: in("internal/etcd/virtual/virtual.go", "Quick: store.IsQuick(args)", "Quick: false"),
 			killers: by("./internal/etcd/virtual", "TestWritesFitFramesButRangesDoNot"),
@@ -53,13 +53,13 @@ func etcdMutants() []*mutant {
 			killers: by(store, "TestAsInAModel"),
 		},
 		{
-			name:    "etcd-sweep-at-once",
+			name:    "etcd-sweep-does-not-wait-for-watchers",
 			breaks:  "a watcher that is slightly behind a compaction gets its events",
 			changes: in("internal/etcd/store/compact.go", "e.now + sweepAfterMs", "e.now"),
 			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
 		},
 		{
-			name:    "etcd-half-swept-revision-is-told",
+			name:    "etcd-half-swept-revision-is-reported",
 			breaks:  "a watcher gets all events of a revision or none",
 			changes: in("internal/etcd/store/events.go", " || from.revision == e.swept.revision && from.number < e.swept.number", ""),
 			killers: by(store, "TestLiveEventsAreWholeOrRefused"),
@@ -78,7 +78,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-sweep-ignores-old-values",
-			breaks:  "a sweep removes few bytes, because writes wait for it",
+			breaks:  "one sweep of compacted revisions removes only a few bytes, because writes wait for it",
 			changes: in("internal/etcd/store/compact.go", "size-e.tables.Bytes() > sweptBytesMax", "size < 0"),
 			killers: by(store, "TestSweepsAreSmall"),
 		},
@@ -89,13 +89,13 @@ func etcdMutants() []*mutant {
 			killers: by("./node", "TestEtcdPort"),
 		},
 		{
-			name:    "etcd-turn-is-lost",
+			name:    "etcd-canceled-caller-keeps-its-turn",
 			breaks:  "a caller that gives up just as it is admitted returns its turn",
 			changes: in("internal/etcd/virtual/turns.go", "sc.end(t, false)", "_ = t"),
 			killers: by("./internal/etcd/virtual", "TestTurnsWithCallersThatLeave"),
 		},
 		{
-			name:    "etcd-busy-one-goes-first",
+			name:    "etcd-busy-tenant-starves-others",
 			breaks:  "a busy virtual etcd starves no other",
 			changes: in("internal/etcd/virtual/turns.go", "\t\t\tq.waitingEtcds = append(q.waitingEtcds, s)", "\t\t\tq.waitingEtcds = slices.Insert(q.waitingEtcds, 0, s)"),
 			killers: by("./internal/etcd/virtual", "TestABusyEtcdStarvesNoOther"),
@@ -144,8 +144,8 @@ func etcdMutants() []*mutant {
 			killers: by("./node", "TestEtcdPortWaitsForTheUsers"),
 		},
 		{
-			name:    "etcd-sweep-stops-one-short",
-			breaks:  "a full etcd has room again after its keys are deleted and compacted",
+			name:    "etcd-sweep-stops-one-revision-early",
+			breaks:  "a full virtual etcd has room again after its keys are deleted and compacted",
 			changes: in("internal/etcd/store/compact.go", "historyPosition{revision: e.sweepTo + 1}.key()", "historyPosition{revision: e.sweepTo}.key()"),
 			killers: by(store, "TestAFullEtcdTakesWritesAgain"),
 		},
@@ -195,7 +195,7 @@ func etcdMutants() []*mutant {
 		},
 		{
 			name:    "etcd-probe-creates-default",
-			breaks:  "a probe leaves the cluster without keys",
+			breaks:  "a health probe creates no keys",
 			changes: in("internal/etcd/door/default.go", "if admittedCall.need != needsEtcd {", "if false {"),
 			killers: by("./node", "TestEtcdForItsClients"),
 		},

@@ -8,14 +8,14 @@ func fieldMutants() []*mutant {
 	)
 	return []*mutant{
 		{
-			name:    "fields-swept-once",
-			breaks:  "a failed sweep is retried",
+			name:    "fields-sweep-not-retried",
+			breaks:  "a failed sweep (removal of expired fields) is retried",
 			changes: in("shardkv/internal/machine/fields.go", "	b.Set(expiryKey(d.shard.ID, d.shard.Incarnation, retryTime, key), nil)\n", ""),
 			killers: by(machine, "TestSweepsAreAskedForUntilOneIsDone"),
 		},
 		{
-			name:    "fields-indexed-at-unlock",
-			breaks:  "a replica that was restarted under a lock has the same expiry index as the others",
+			name:    "fields-index-differs-after-restart-under-lock",
+			breaks:  "a replica that was restarted while a key was locked has the same expiry index as the others",
 			changes: in("shardkv/internal/machine/txn_lock.go", "		if r.Expires != 0 {\n", "\t\tif m.indexExpiry(b, sh, key, &r); r.Expires != 0 {\n"),
 			killers: by(machine, "TestReplicasAgreeOnSweeps"),
 		},
@@ -26,13 +26,13 @@ func fieldMutants() []*mutant {
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{
-			name:    "fields-keep-the-latest-expiry",
+			name:    "fields-keep-expiry-of-deleted-field",
 			breaks:  "a hash knows when its last field expires, even after a field with a later expiry was deleted",
 			changes: in("internal/keys/keyspace/hashexpiry.go", "	if expiry == h.lastExpiry {", "	if expiryTree.count == 0 {"),
 			killers: by(commands, "TestFieldsExpireAsInAModel"),
 		},
 		{
-			name:    "fields-lose-their-expiry",
+			name:    "fields-lose-their-expiry-in-rename",
 			breaks:  "RENAME refuses a name under which fields cannot expire",
 			changes: in("internal/redis/commands/hashexpiry.go", "c.checkFieldExpiry(dst, src.LastFieldExpiry())", "c.checkFieldExpiry(dst, 0)"),
 			killers: by(commands, "TestFieldsDoNotLoseTheirExpiry"),

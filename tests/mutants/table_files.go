@@ -23,8 +23,8 @@ func fileMutants() []*mutant {
 			killers: by("./raft/logstore", "TestDamageInAFreeSegmentDoesNotCutTheLog"),
 		},
 		{
-			name:    "log-opens-past-unapplied",
-			breaks:  "a start skips only damaged entries that were applied",
+			name:    "log-skips-damaged-unapplied-entries",
+			breaks:  "a starting node skips damaged entries only if they were applied",
 			changes: in("raft/logstore/gaps.go", "case state.Index < lastMissing:", "case false:"),
 			killers: by("./raft/logstore", "TestOpenSkipsOnlyAppliedEntries"),
 		},
@@ -35,7 +35,7 @@ func fileMutants() []*mutant {
 			killers: by("./node", "TestALeaderMeetsDamageInItsLog"),
 		},
 		{
-			name:    "damage-ends-the-manifest",
+			name:    "damage-treated-as-end-of-manifest",
 			breaks:  "a store with a damaged manifest does not open with an old state",
 			changes: in("raft/statestore/scrub_manifest.go", "damageOffset := endOfChunks(content, 0)", "damageOffset := len(content)"),
 			killers: by("./raft/statestore", "TestOpenRefusesDamageWithinTheManifest"),
@@ -53,13 +53,13 @@ func fileMutants() []*mutant {
 			killers: by("./"+topology, "TestADamagedReplicaIsGivenNoLeadership"),
 		},
 		{
-			name:    "planner-moves-without-a-whole-replica",
+			name:    "planner-moves-without-an-undamaged-replica",
 			breaks:  "no shard begins to move from or to a group without an undamaged replica",
 			changes: in(topology+"/plan_moves.go", "p.lacksIntact(r.from) || p.lacksIntact(r.to)", "false"),
 			killers: by("./"+topology, "TestNoMoveWithoutAWholeReplica"),
 		},
 		{
-			name:    "silent-voter-counts-as-whole",
+			name:    "silent-voter-counts-as-undamaged",
 			breaks:  "a new leader does not assume that a silent voter is undamaged",
 			changes: in("raft/multiraft/damage.go", " && p.Match > 0 && r.worker.h.alive(p.Member.Node)", ""),
 			killers: by("./raft/multiraft", "TestANewLeaderDoesNotAssumeASilentVoterIsIntact"),

@@ -14,7 +14,7 @@ func frameMutants() []*mutant {
 		return []killer{{pkg: "./tests/sim", test: test, args: []string{"-seeds", n}}}
 	}
 	lostUpdates := seeds("TestRaces", "200")
-	lostUpdates[0].says = "violation: Lost Updates"
+	lostUpdates[0].wantOutput = "violation: Lost Updates"
 	return []*mutant{
 		{
 			name:    "local-read-confirms-the-leader",
@@ -23,21 +23,21 @@ func frameMutants() []*mutant {
 			killers: by(routing, "TestALocalReadDoesNotConfirmTheLeader"),
 		},
 		{
-			name:    "frames-compare-at-each-replica",
+			name:    "frames-need-lookup-at-each-replica",
 			breaks:  "an HSET in a frame needs no lookup if there is no conflict",
 			changes: in(machine+"frame_programs.go", "c.Parts[i:i+1], c.Basis)", "c.Parts[i:i+1], Basis{})"),
 			killers: by("./shardkv/internal/machine", "TestUndisturbedFramesReadNothing"),
 		},
 		{
 			name:   "reads-at-followers-do-not-count",
-			breaks: "an even load at one node moves no shard",
+			breaks: "reads that are spread evenly over the shards move no shard, even if all arrive at one node",
 			changes: in("shardctrler/loads.go",
 				"if !followersReport {", "if true {"),
 			killers: by("./tests/virtual", "TestEvenReadsAtOneNodeMoveNoShard"),
 		},
 		{
 			name:   "reused-call-keeps-its-options",
-			breaks: "a put does not get the condition of an earlier one",
+			breaks: "a put that reuses memory does not get the condition of an earlier put",
 			changes: in("client/reuse.go",
 				"*k = keyCall{}", "k.pending = pending{}"),
 			killers: by("./tests/virtual", "TestCallsInFramesLeaveNothingToEachOther"),
@@ -50,7 +50,7 @@ func frameMutants() []*mutant {
 			killers: by("./client/routing", "TestOnlyACallThatAFrameHasAnsweredIsReusable"),
 		},
 		{
-			name:   "reused-answers-are-still-needed",
+			name:   "reused-response-memory-is-still-needed",
 			breaks: "the memory of responses is reused only after all replies are written",
 			changes: in("resp/replies.go",
 				"\t\tr.answers = r.answers[:0]\n\t}", "\t}\n\tr.answers = r.answers[:0]"),
@@ -63,8 +63,8 @@ func frameMutants() []*mutant {
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
-			name:    "frame-refusal-concerns-other-callers",
-			breaks:  "a refused command holds up no command of another caller",
+			name:    "frame-refusal-delays-other-callers",
+			breaks:  "a refused command delays no command of another caller",
 			changes: in("internal/base/frame/command.go", "buf[start] &^= followsFlag", "buf[start] |= followsFlag"),
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
@@ -93,7 +93,7 @@ func frameMutants() []*mutant {
 			killers: by(server, "TestAFrameWaitsForNoLock"),
 		},
 		{
-			name:    "frame-answers-a-large-string-by-its-head",
+			name:    "frame-returns-large-string-without-its-pages",
 			breaks:  "a read of a large string includes its pages",
 			changes: in(machine+"frame_read.go", "(needsPages || ", "(needsPages && false || "),
 			killers: by(server, "TestLargeValuesStayOutOfFrames"),
@@ -117,21 +117,21 @@ func frameMutants() []*mutant {
 			killers: seeds("TestSmallSeeds", "400"),
 		},
 		{
-			name:   "frame-of-programs-puts-blindly",
+			name:   "frame-of-programs-overwrites-later-writes",
 			breaks: "a program overwrites no write that came after its read",
 			changes: in(machine+"frame_programs.go", "basis); !holds || err != nil {",
 				"basis); !holds && (len(part.Ops) != 1 || part.Ops[0].Kind != OpPut) || err != nil {"),
 			killers: lostUpdates,
 		},
 		{
-			name:    "frame-answers-programs-without-effect",
+			name:    "frame-returns-results-of-unapplied-programs",
 			breaks:  "a command gets its result only if it has taken effect",
 			changes: in("shardkv/internal/leader/batch.go", "b.Done[i].Answer.Results[0] = a.Results[i]", "_ = a"),
 			killers: append(by(server, "TestAConflictConcernsOneShard"), lostUpdates...),
 		},
 		{
 			name:    "frame-script-uses-another-shard",
-			breaks:  "the shards of a batch of frames do not depend on each other",
+			breaks:  "in a batch of frames, the commands for one shard do not depend on another shard",
 			changes: in("shardkv/internal/batches/frames.go", "return f.Names(name) || ", "return true || "),
 			killers: by(server, "TestScriptsInAFrameAreConfined"),
 		},
@@ -143,12 +143,12 @@ func frameMutants() []*mutant {
 		},
 		{
 			name:    "frame-waits-for-a-slow-script",
-			breaks:  "a slow command holds up no frame",
+			breaks:  "a slow command delays no frame",
 			changes: in("shardkv/internal/leader/frames.go", "if g.programs.lengthyBatches == 0 && ", "if "),
 			killers: by(server, "TestAFrameWaitsOnlyForQuickPrograms"),
 		},
 		{
-			name:    "frame-passes-a-fence",
+			name:    "frame-ignores-a-fence",
 			breaks:  "plain writes cannot make a program fail forever",
 			changes: in("shardkv/internal/leader/commit.go", "\t\tg.skipWrites(r)\n", ""),
 			killers: by("./shardkv/internal/leader", "TestWritesWaitForAFence"),
@@ -166,7 +166,7 @@ func frameMutants() []*mutant {
 			killers: by(server, "TestRandomRequestsKeepToTheirRights"),
 		},
 		{
-			name:    "frame-believes-the-shard-of-a-command",
+			name:    "frame-does-not-check-the-shard-of-a-key",
 			breaks:  "a key is stored only in its shard",
 			changes: in("shardkv/internal/requests/frame.go", " == shardmap.ShardID(shard)", " == shardmap.Shard(key, shardCount)"),
 			killers: by(server, "TestAnInvalidPartOfAFrameIsRefusedAlone"),
@@ -190,31 +190,31 @@ func frameMutants() []*mutant {
 			killers: by(server, "TestAFrameQueuesBehindNoSlowProgram"),
 		},
 		{
-			name:    "frame-outcome-of-another-command",
+			name:    "frame-returns-outcome-of-another-command",
 			breaks:  "a caller finds the outcome of its own write",
 			changes: in(parts, "withCommandIndex(c.framing.firstCommand)", "withCommandIndex(0)"),
 			killers: by(routing, keepsPlace),
 		},
 		{
-			name:    "frame-forgotten-while-in-doubt",
+			name:    "frame-with-unknown-outcome-is-forgotten",
 			breaks:  "the outcome of a write can be queried",
 			changes: in("client/routing/router.go", " || c.isFrame() && c.frameState.inDoubt {", " {"),
 			killers: by(routing, keepsPlace),
 		},
 		{
-			name:    "frame-in-doubt-is-dissolved",
+			name:    "frame-with-unknown-outcome-is-split-and-resent",
 			breaks:  "a write takes effect at most once, even if its shard moves",
 			changes: in("client/routing/retry.go", "actionFollowMove && !h.mayHaveEffect {", "actionFollowMove {"),
 			killers: by(routing, "TestAFrameFollowsItsShardOnlyInDoubt"),
 		},
 		{
-			name:    "frame-number-ended-by-one-lane",
-			breaks:  "one caller's timeout makes no other outcome unknown",
+			name:    "frame-number-closed-by-one-caller's-timeout",
+			breaks:  "one caller's timeout does not make the outcome of another caller's write unknown",
 			changes: in("client/routing/lane.go", "c.number.borrowed = true", "c.number.borrowed = false"),
 			killers: by(routing, "TestALaneClosesTheNumberOfAFrame"),
 		},
 		{
-			name:    "chain-passes-a-refused-call",
+			name:    "chain-overtakes-a-refused-call",
 			breaks:  "the calls of a lane take effect in order, even within a frame",
 			changes: in(parts, "Follows: followsInChain}", "Follows: followsInChain && false}"),
 			killers: by(routing, "TestSimulation"),
@@ -226,19 +226,19 @@ func frameMutants() []*mutant {
 			killers: by(routing, "TestTheRefusedCallsOfAChainGoOnInOrder"),
 		},
 		{
-			name:    "chain-is-over-with-its-first-call",
+			name:    "chain-ends-after-its-first-call",
 			breaks:  "a lane has at most one request in flight for each shard",
 			changes: in("client/routing/lane.go", "slices.Delete(q.running, i, i+1)", "q.running[:0]"),
 			killers: by(routing, "TestACallOfAChainEndsAtItsOwnDeadline"),
 		},
 		{
-			name:    "refused-command-boards-again",
+			name:    "refused-command-resent-in-a-frame",
 			breaks:  "a Redis command that was refused in a frame is resent on its own",
 			changes: in(frames, "c.Lane != nil && c.Lane.Serial\n", "false\n"),
 			killers: by(routing, "TestASerialLaneSendsOperationsWithoutAFrame"),
 		},
 		{
-			name:    "frame-below-its-level",
+			name:    "frame-sent-below-its-feature-level",
 			breaks:  "nodes of release 0.3.0 get no frames",
 			changes: in("client/routing/belowlevel4.go", "Level >= protocol.Level4", "Level >= protocol.Level3"),
 			killers: by(routing, "TestFewCallsNeedNoFrame"),

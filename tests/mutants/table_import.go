@@ -34,7 +34,7 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAFenceStopsAnOlderImporter"),
 		},
 		{
-			name:   "import-copies-a-stranger",
+			name:   "import-copies-source-that-lost-its-data",
 			breaks: "a source that has lost its data does not replace the cluster's data",
 			changes: []change{ // Either check is enough, so the mutant removes both.
 				{files + "stream.go", "case !m.hasHistory(p.ID):", "case false:"},
@@ -50,7 +50,7 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAFailedFinishLetsTheSourceWrite"),
 		},
 		{
-			name:    "import-cuts-transactions",
+			name:    "import-splits-transactions",
 			breaks:  "a transaction of the source arrives as a whole",
 			changes: in(files+"queue.go", `s.end.Torn = name == "multi"`, ""),
 			killers: by("./internal/ops/importer", "TestWhereTheStreamIsCut"),
@@ -68,7 +68,7 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAnImportKeepsItsKeysIfTheSourceStartsFromAnOldFile"),
 		},
 		{
-			name:    "finish-names-no-round",
+			name:    "finish-sends-no-fencing-token",
 			breaks:  "an import cannot be completed after the abandon command has deleted keys",
 			changes: in(end, "CloseRequest_OPEN_SOON, Round: round}", "CloseRequest_OPEN_SOON, Round: round & 0}"),
 			killers: by(virtual, "TestAnAbandonDuringFinish"),
@@ -80,25 +80,25 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAFinishDuringAnAbandon"),
 		},
 		{
-			name:    "late-abandon-opens",
+			name:    "late-abandon-affects-next-import",
 			breaks:  "a late abandon command does not delete the keys of the next import",
 			changes: in(end, "CloseRequest_OPEN_CLEARED, round)", "CloseRequest_OPEN_CLEARED, round<<20)"),
 			killers: by(virtual, "TestALateAbandonLeavesTheNextImportAlone"),
 		},
 		{
-			name:    "finish-undoes-another",
+			name:    "finish-undoes-another-finish",
 			breaks:  "a failed finish command does not let the source take writes while another finish command switches over",
 			changes: in(files+"settings.go", "if err == nil && token == s.token {", "if err == nil {"),
 			killers: by(virtual, "TestAFailedFinishWithoutTheCluster"),
 		},
 		{
-			name:    "finish-ignores-reports",
+			name:    "finish-ignores-busy-importer",
 			breaks:  "the cluster does not open while an importer still applies a large command",
 			changes: in(files+"stopped.go", "lastReport-firstReport > outageMax.Milliseconds()", "lastReport < firstReport"),
 			killers: by(virtual, "TestFinishWaitsForAnImporterThatReports"),
 		},
 		{
-			name:    "import-fills-the-source",
+			name:    "import-backlog-fills-source-memory",
 			breaks:  "an import does not start if its backlog would make the source evict keys",
 			changes: in(files+"source.go", "append(dangers, m.checkBacklog())", "append(dangers, nil)"),
 			killers: by(virtual, "TestAnImportRefusesABacklogThatDoesNotFit"),
@@ -111,7 +111,7 @@ func importMutants() []*mutant {
 		},
 		{
 			name:    "finish-hides-evictions",
-			breaks:  "the finish command does not claim to have all writes of a cache",
+			breaks:  "the finish command does not claim to have all writes of a source that evicts keys",
 			changes: in(files+"finish.go", "im.reportEvictions(positions)", ""),
 			killers: by(virtual, "TestACacheIsImported"),
 		},
@@ -128,7 +128,7 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestFinishAfterAFailover"),
 		},
 		{
-			name:    "finish-trusts-stopped",
+			name:    "finish-does-not-check-that-source-has-stopped",
 			breaks:  "the finish command refuses if a stopped source still takes writes",
 			changes: in(files+"stopped.go", "m.changeCounter() != oldStates[i].changeCounter()", "false"),
 			killers: by(virtual, "TestFinishChecksThatTheSourceHasStopped"),
@@ -140,7 +140,7 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestAnImportStoresAllThatItHasReceived"),
 		},
 		{
-			name:    "abandon-deletes-only-import",
+			name:    "abandon-deletes-the-only-copy",
 			breaks:  "an import is not abandoned if its source is lost",
 			changes: in(files+"lastcopy.go", "reached > reportedAt, err", "reached+reportedAt > 0, err"),
 			killers: by(virtual, "TestAbandonKeepsTheOnlyCopyOfAnImport"),
@@ -158,14 +158,14 @@ func importMutants() []*mutant {
 			killers: by(virtual, "TestALaggingReplicaIsPromoted"),
 		},
 		{
-			name:    "import-keeps-no-spare",
-			breaks:  "a second copy outlives the import until it is written",
+			name:    "import-discards-second-copy-too-early",
+			breaks:  "the file with a second full copy is kept until it is written to the cluster, even if the import ends",
 			changes: in(files+"spare.go", "!d.isSpare", "true"),
 			killers: by(virtual, "TestASecondCopyOutlivesTheImportAndTheSource"),
 		},
 		{
 			name:    "import-copies-evictions",
-			breaks:  "a copy without evicted keys does not replace one that has them",
+			breaks:  "a new copy that lacks evicted keys does not replace an older copy that has them",
 			changes: in(files+"live.go", "err = guard.check(ctx)", ""),
 			killers: by(virtual, "TestASecondCopyDoesNotHideEvictions"),
 		},

@@ -9,7 +9,7 @@ func importFileMutants() []*mutant {
 	)
 	return []*mutant{
 		{
-			name:    "files-part-accepted",
+			name:    "files-base-of-aof-accepted-as-complete",
 			breaks:  "the base of an AOF is not imported as if it were complete",
 			changes: in(files+"inventory.go", "v.recordLoss(in.missingFiles())", ""),
 			killers: by(importer, "TestPartsOfDataSetsNeedAcceptLoss"),
@@ -21,19 +21,19 @@ func importFileMutants() []*mutant {
 			killers: by(importer, "TestBadFilesAreRefusedDespiteAcceptLoss"),
 		},
 		{
-			name:    "files-expire-early",
+			name:    "files-keys-expire-before-their-renewal",
 			breaks:  "a key does not expire before a later command of its AOF renews it",
 			changes: in(files+"inventory.go", "v.recordExpiries(expiry)", "_ = expiry"),
 			killers: by(virtual, "TestAnAOFKeepsRenewedKeys"),
 		},
 		{
-			name:    "files-ignore-late-clock",
-			breaks:  "an AOF is not applied with the clock that another import has left",
+			name:    "files-ignore-clock-of-earlier-import",
+			breaks:  "an AOF is not applied if an earlier import has left the cluster's held clock too far ahead",
 			changes: in(files+"files.go", "return positions, false, v.checkClock(ctx)", "return positions, false, nil"),
 			killers: by(virtual, "TestAnInterruptedImportGetsOtherFiles"),
 		},
 		{
-			name:    "files-one-listpack-form",
+			name:    "files-support-only-one-listpack-format",
 			breaks:  "listpacks of both Redis 7 and Redis 8.8 are read",
 			changes: in("internal/redis/rdb/backlen.go", "len(d.rest) > 0 && d.rest[0] == 0", "true"),
 			killers: by("./internal/redis/rdb", "TestBacklensOfRealServers"),

@@ -52,7 +52,7 @@ func libraryMutants() []*mutant {
 			killers: by("./node", "TestALoginEndsWithItsPassword"),
 		},
 		{
-			name:    "listeners-have-no-total",
+			name:    "listeners-have-no-total-limit",
 			breaks:  "the messages of a node's listeners stay within their limit",
 			changes: in("internal/redis/pubsub/backlog.go", "s.bytes <= s.bytesMax", "true"),
 			killers: by("./internal/redis/pubsub", "TestStalledListenersMakeRoom"),
@@ -76,13 +76,13 @@ func libraryMutants() []*mutant {
 			killers: by("./node", "TestALoginDeterminesTheRights"),
 		},
 		{
-			name:    "login-takes-nopass",
+			name:    "login-accepts-user-without-password",
 			breaks:  "a restricted certificate cannot become a user that has no password",
 			changes: in("node/internal/guard/login.go", "g.options.TLS && u.NoPass", "false && u.NoPass"),
 			killers: by("./node", "TestALoginDeterminesTheRights"),
 		},
 		{
-			name:    "first-groups-do-not-wait",
+			name:    "first-groups-placed-before-nodes-join",
 			breaks:  "a new cluster waits for the nodes that it knows, before it places its groups",
 			changes: in("shardctrler/reconciler_loop.go", "now.Sub(l.foundedAt) < firstNodesWaitMax", "false"),
 			killers: by("./node/flotillatest", "TestTheFirstGroupsAreSpread"),

@@ -4,8 +4,8 @@ package main
 func nameMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "two-founders",
-			breaks:  "a node that has deferred to another does not create a cluster in that round",
+			name:    "two-nodes-create-a-cluster",
+			breaks:  "a node that has let another node go first does not create a cluster in the same attempt",
 			changes: in("shardctrler/founding.go", "if c.state == candidacyYielded {", "if false {"),
 			killers: by("./shardctrler", "TestOneFounder"),
 		},
@@ -16,13 +16,13 @@ func nameMutants() []*mutant {
 			killers: by("./shardctrler", "TestOneFounder"),
 		},
 		{
-			name:    "long-name-in-the-short-field",
+			name:    "long-address-in-field-of-old-releases",
 			breaks:  "an address that older releases cannot read comes after the part that they read",
 			changes: in("gossip/codec.go", "isLongAddr := len(addr) > shortAddrBytesMax", "isLongAddr := false"),
 			killers: by("./gossip", "TestMetaFitsAndRoundTrips"),
 		},
 		{
-			name:    "gossip-open-to-all",
+			name:    "gossip-listens-on-all-addresses",
 			breaks:  "gossip listens only at the address of the given name",
 			changes: in("gossip/gossip.go", "c.BindAddr, c.BindPort = listenIP.String(), port", "c.BindAddr, c.BindPort = host, port"),
 			killers: by("./gossip", "TestListensAtTheConfiguredAddress"),

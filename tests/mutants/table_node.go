@@ -5,7 +5,7 @@ func nodeMutants() []*mutant {
 	const multiraft, relay = "./raft/multiraft", "./node/internal/relay"
 	return []*mutant{
 		{
-			name:    "a-broken-link-stays-broken",
+			name:    "a-broken-link-is-not-bypassed",
 			breaks:  "a node that cannot be reached directly is reached through any third node that reaches it",
 			changes: in("node/internal/relay/route.go", "for len(untried) > 0 || pendingAttempts > 0 {", "for pendingAttempts > 0 {"),
 			killers: by(relay, "TestAThirdNodeConnects"),
@@ -35,7 +35,7 @@ func nodeMutants() []*mutant {
 			killers: by("./tests/virtual", "TestRedisOrdersAvoidACutLink"),
 		},
 		{
-			name:    "healing-breaks-calls",
+			name:    "healing-of-link-breaks-calls",
 			breaks:  "calls that are not retried survive the return to the direct link",
 			changes: in("node/internal/relay/route.go", "if resends && directFor >= directTime ||", "if directFor >= directTime ||"),
 			killers: by(relay, "TestTheDirectWayIsTakenAgain"),
@@ -47,13 +47,13 @@ func nodeMutants() []*mutant {
 			killers: by(relay, "TestBytesInFlightAreLimited"),
 		},
 		{
-			name:    "handed-to-who-is-out-of-reach",
+			name:    "handed-over-to-unreachable-node",
 			breaks:  "a leader does not hand over to a node that it cannot reach",
 			changes: in("raft/multiraft/leadership.go", "if to == 0 || !r.canReach(to) {", "if to == 0 {"),
 			killers: by(multiraft, "TestLeadershipIsNotHandedToAnUnreachableNode"),
 		},
 		{
-			name:    "two-copies-run",
+			name:    "two-copies-of-a-node-run",
 			breaks:  "a process with a copy of another node's data is refused, with a reason, by the nodes that still hear the original",
 			changes: in("raft/transport/link.go", "return l.boot != boot && l.up && !l.leaving && l.isFresh(now, suspectAfter)", "return false"),
 			killers: by("./raft/transport", "TestTwins"),
@@ -65,7 +65,7 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestAStuckWorkerOverTheRealTransport"),
 		},
 		{
-			name:    "slow-disks-are-deaths",
+			name:    "slow-disks-count-as-dead-nodes",
 			breaks:  "a node with a slow disk does not count as dead, and pauses of all disks do not make leaderships move around",
 			changes: in("raft/multiraft/watchdog.go", "min(2*wd.factor, factorMax)", "1"),
 			killers: by(multiraft, "TestSlowDisksAreNotMistakenForDeadNodes"),
@@ -83,7 +83,7 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestARestartAppliesEachEntryOnce"),
 		},
 		{
-			name:   "applied-index-apart-from-the-data",
+			name:   "applied-index-stored-apart-from-the-data",
 			breaks: "each batch stores the applied index together with its effects",
 			changes: in("raft/multiraft/statemachine.go", "\tb.SetApplied(last.Index, last.Term, r.appliedMembership)\n", `	before, term, members, err := r.state.Applied()
 	if err != nil {
@@ -128,13 +128,13 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestADiskThatStandsStill"),
 		},
 		{
-			name:    "undecided-answered-as-failed",
+			name:    "undecided-proposal-reported-as-failed",
 			breaks:  "a proposal with an open outcome ends as unknown, not as failed",
 			changes: in("raft/multiraft/ticks.go", "\th.failWaiters(waiters, ErrUnknown)\n\tlateReads = append", "\th.failWaiters(waiters, r.notLeader())\n\tlateReads = append"),
 			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
 		},
 		{
-			name:    "answered-for-another-term",
+			name:    "answered-with-result-of-another-term",
 			breaks:  "if another entry was committed at a proposal's index, the proposal had no effect, and the response says so",
 			changes: in("raft/multiraft/apply.go", "if w.term != applied.term {", "if false {"),
 			killers: by(multiraft, "TestReplacedProposalsHaveNoEffectAndUndecidedOnesAreUnknown"),
@@ -170,7 +170,7 @@ func nodeMutants() []*mutant {
 			killers: by(multiraft, "TestAStateAheadOfItsLogMakesSuspect"),
 		},
 		{
-			name:    "half-open-connection-of-a-controller",
+			name:    "half-open-connection-of-a-controller-unnoticed",
 			breaks:  "a connection without a live peer is noticed",
 			changes: in("node/conns.go", "\t\tgrpc.WithKeepaliveParams(keepalive.ClientParameters{Time: connAliveEvery, Timeout: connAliveTimeout, PermitWithoutStream: true}),\n", "\t\tgrpc.WithKeepaliveParams(keepalive.ClientParameters{Time: 100 * connAliveEvery, Timeout: connAliveTimeout}),\n"),
 			killers: by("./node", "TestHalfOpenConnectionsOfControllers"),
@@ -194,25 +194,25 @@ func nodeMutants() []*mutant {
 			killers: by("./internal/redis/pubsub", "TestNoMessageAfterASubscriptionIsLost"),
 		},
 		{
-			name:    "lease-on-an-interest-never-ends",
+			name:    "lease-on-subscriber-list-never-ends",
 			breaks:  "a message reaches a subscription that was confirmed before it",
 			changes: in("internal/redis/pubsub/lease.go", "return publishTime.Before(l.expiry) &&", "return l.interest != nil &&"),
 			killers: by("./internal/redis/pubsub", "TestASubscriptionOutwaitsLeases"),
 		},
 		{
-			name:    "subscribe-is-answered-at-once",
+			name:    "subscribe-confirmed-before-publishers-know",
 			breaks:  "a message reaches a subscription that was confirmed before it",
 			changes: in("resp/pubsub.go", "\tc.server.pubsub.Announce(c.gone)\n", ""),
 			killers: by("./node", "TestAMessageAfterSubscribeArrives"),
 		},
 		{
-			name:    "impatience-ends-the-map's-stream",
+			name:    "impatience-of-callers-ends-the-map-stream",
 			breaks:  "a newer map arrives, however often it is requested",
 			changes: in("shardctrler/mapsource.go", "wait, kick = min(wait, remaining), nil", "wait = min(wait, remaining)"),
 			killers: by("./shardctrler", "TestFrequentRefreshesDoNotDelayTheMap"),
 		},
 		{
-			name:    "next-leader-forgets-who-is-away",
+			name:    "next-leader-drops-log-of-absent-member",
 			breaks:  "a new leader keeps the log that its predecessor kept for a member that has not contacted it yet",
 			changes: in("raft/replication.go", "next = max(next, r.neededFrom)", "next = 0"),
 			killers: by("./raft/multiraft", "TestTheNextLeaderHasTheLogToo"),
@@ -224,19 +224,19 @@ func nodeMutants() []*mutant {
 			killers: by("./raft/multiraft", "TestLongStaleReadsStayWithinTheirBound"),
 		},
 		{
-			name:    "log-cut-before-the-flush",
+			name:    "log-compacted-before-the-flush",
 			breaks:  "the log is compacted only up to the index that is durable in the state store",
 			changes: in("raft/multiraft/trimplan.go", "through := min(u.durable, u.needed-1, u.pinned-1)", "through := min(u.needed-1, u.pinned-1)"),
 			killers: byRapid(multiraft, "TestNoCutGoesBehindWhatIsDurableOrPinned"),
 		},
 		{
-			name:    "gone-believed-from-an-old-map",
+			name:    "gone-replica-inferred-from-an-old-map",
 			breaks:  "a replica is deleted only if its own log or a linearizable read of the config group says so",
 			changes: in("node/follow.go", "if err != nil || !response.Removed {", "if err != nil || !response.Removed && false {"),
 			killers: by("./node", "TestAnOldMapRemovesNothing"),
 		},
 		{
-			name:    "gone-believed-from-a-lagging-peer",
+			name:    "gone-replica-inferred-from-a-lagging-peer",
 			breaks:  "an unknown higher ReplicaID does not count as removed, because a lagging replica may not know it yet",
 			changes: in("shardctrler/internal/topology/queries.go", "\tcase key.Replica == 0 || key.Replica > g.LastReplica:\n\t\treturn false, false\n", ""),
 			killers: by("./shardctrler", "TestALaggingReplicaDoesNotSayWhatIsGone"),
@@ -248,13 +248,13 @@ func nodeMutants() []*mutant {
 			killers: by("./shardctrler", "TestALaggingReplicaDoesNotSayWhatIsGone"),
 		},
 		{
-			name:    "foreign-cluster-heard",
+			name:    "foreign-cluster-messages-accepted",
 			breaks:  "a message from another cluster closes the stream",
 			changes: in("raft/transport/codec.go", "case e.clusterID != self.ClusterID:", "case false:"),
 			killers: by("./raft/transport", "TestEnvelopeCheck"),
 		},
 		{
-			name:    "alive-without-an-echo",
+			name:    "alive-although-peer-does-not-hear-us",
 			breaks:  "a peer counts as alive only if it also hears us",
 			changes: in("raft/transport/link.go", "now.Sub(l.heardAt) < timeout && now.Sub(l.provenAt) < timeout", "now.Sub(l.heardAt) < timeout"),
 			killers: by("./raft/transport", "TestLinkDeafPeerGoesDown"),

@@ -4,25 +4,25 @@ package main
 func promiseMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "promise-silent-first-address",
+			name:    "promise-client-hangs-on-silent-first-address",
 			breaks:  "a client connects although the first address of a name is silent",
 			changes: in("internal/base/reach/network.go", "race(ctx, len(ips), headStart,", "race(ctx, len(ips), time.Hour,"),
 			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
 		},
 		{
-			name:    "promise-slow-look-up",
+			name:    "promise-slow-dns-prevents-connecting",
 			breaks:  "a client connects even if each DNS lookup takes longer than a call waits",
 			changes: in("internal/base/reach/connector.go", "c.keepAsSpare(key, newAttempt)", "newAttempt.cancel()"),
 			killers: by("./internal/base/reach", "TestANameWithABadFirstAddress"),
 		},
 		{
-			name:    "promise-no-tunnels",
-			breaks:  "one forwarded port is enough",
+			name:    "promise-client-opens-no-tunnels",
+			breaks:  "a client works even if it reaches only one node, through a forwarded port",
 			changes: in("internal/base/reach/history.go", "serversMax = 3", "serversMax = 0"),
 			killers: by("./tests/virtual", "TestOneForwardedPortIsEnough"),
 		},
 		{
-			name:    "promise-storm-of-connections",
+			name:    "promise-client-floods-node-with-connections",
 			breaks:  "a client does not add to the overload of a node",
 			changes: in("internal/base/reach/pacer.go", "silence > unansweredGrace", "silence < 0"),
 			killers: by("./internal/base/reach", "TestAnOverloadedNodeGetsFewConnections"),
@@ -34,7 +34,7 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestLargeWritesPassASlowLink"),
 		},
 		{
-			name:    "promise-seq-zero-twice",
+			name:    "promise-write-with-seq-zero-applied-twice",
 			breaks:  "the write with seq 0 takes effect once",
 			changes: in("shardkv/internal/requests/request.go", " || s.GetBirthMs() > 0", ""),
 			killers: by("./shardkv/internal/requests", "TestASessionMayCountFromZero"),
@@ -65,19 +65,19 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-lag-ignores-intents",
-			breaks:  "a mirror ages while a transaction is in doubt",
+			breaks:  "a mirror's Age grows while the outcome of a transaction is unknown",
 			changes: in("shardkv/internal/watches/events.go", "= w.horizon.resolvedTime", "= w.source.Clock()"),
 			killers: by("./shardkv", "TestAWatchLagsWhileATransactionIsInDoubt"),
 		},
 		{
-			name:    "promise-half-a-transaction",
+			name:    "promise-mirror-shows-half-a-transaction",
 			breaks:  "a mirror shows whole transactions within a shard",
 			changes: in("client/watchstream.go", " && !response.GetUnfinished()", ""),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
 			name:    "promise-held-events-outlive-a-reset",
-			breaks:  "a mirror never goes back",
+			breaks:  "a mirror never returns to an older state",
 			changes: in("client/watchstream.go", "\t\tsh.held = nil\n", ""),
 			killers: by("./client", "TestAMirrorHoldsBackHalfATransaction"),
 		},
@@ -113,7 +113,7 @@ func promiseMutants() []*mutant {
 		},
 		{
 			name:    "promise-update-ignores-conditions",
-			breaks:  "a former holder cannot write",
+			breaks:  "a former holder of a lock cannot write under the condition that it holds the lock",
 			changes: in("client/update.go", "slices.Concat(tx.conditions, versionChecks), then", "versionChecks, then"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
@@ -124,7 +124,7 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
-			name:    "promise-node-hides-the-holder",
+			name:    "promise-node-hides-the-lock-holder",
 			breaks:  "a lock has one holder",
 			changes: in("shardkv/internal/requests/lockqueue.go", "Before: f.placeBefore}", "Before: f.placeBefore + 1}"),
 			killers: by("./tests/virtual", "TestPromises"),
@@ -136,19 +136,19 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
-			name:    "promise-waiter-is-named",
+			name:    "promise-waiter-reported-as-holder",
 			breaks:  "only callers that have acquired a lock are named as its holder",
 			changes: in("client/lockholder.go", "if !first.Claimed {", "if false {"),
 			killers: by("./tests/virtual", "TestOnlyCallersThatAcquiredALockAreReportedAsHolders"),
 		},
 		{
-			name:    "promise-renewal-undoes-a-claim",
+			name:    "promise-late-renewal-displaces-the-holder",
 			breaks:  "Holder names the holder",
 			changes: in("client/lock.go", "IfVersion(l.version)", "IfPresent()"),
 			killers: by("./tests/virtual", "TestALateRenewalDoesNotDisplaceTheLockHolder"),
 		},
 		{
-			name:    "promise-waiters-read-the-queue",
+			name:    "promise-waiters-read-the-whole-queue",
 			breaks:  "the bytes that a waiter reads do not grow with the queue",
 			changes: in("shardkv/read.go", "\tr.placeFilter.Apply(response)\n", ""),
 			killers: by("./tests/virtual", "TestWaitersMoveFewBytes"),
@@ -172,8 +172,8 @@ func promiseMutants() []*mutant {
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
-			name:    "promise-holders-take-old-watches",
-			breaks:  "waiters of 0.4.0 get watches",
+			name:    "promise-holders-use-up-watches-of-old-waiters",
+			breaks:  "lock waiters of release 0.4.0 still get watches",
 			changes: in("client/lockqueue.go", "protocol.Level5", "protocol.Level4"),
 			killers: by("./client", "TestHoldersLeaveWatchesToWaiters"),
 		},
@@ -184,8 +184,8 @@ func promiseMutants() []*mutant {
 			killers: by("./client", "TestCallersPollIfWatchesFail"),
 		},
 		{
-			name:    "promise-slow-mirror-only-ages",
-			breaks:  "the age of a mirror that keeps pace is bounded",
+			name:    "promise-slow-mirror-ages-without-bound",
+			breaks:  "the Age of a mirror that keeps up with the writes is bounded",
 			changes: in("shardkv/internal/watches/events.go", "w.horizon.readTime = w.horizon.targetTime", "_ = w.horizon.targetTime"),
 			killers: by("./shardkv/internal/watches", "TestTheLagOfAWatchThatStaysBehind"),
 		},

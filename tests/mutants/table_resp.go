@@ -5,7 +5,7 @@ func respMutants() []*mutant {
 	const resp = "./resp"
 	return []*mutant{
 		{
-			name:    "error-that-clients-retry",
+			name:    "error-makes-clients-repeat-a-pipeline",
 			breaks:  "no error makes a client repeat a pipeline of which a part was executed",
 			changes: in("resp/errors.go", `const notApplied = "NOTAPPLIED "`, `const notApplied = "TRYAGAIN "`),
 			killers: by(resp, "TestPipelineIsAppliedOnce"),
@@ -23,13 +23,13 @@ func respMutants() []*mutant {
 			killers: by(resp, "TestAPipelineTakesTheTimeOfACommand"),
 		},
 		{
-			name:    "a-long-pipeline-arrives-piece-by-piece",
+			name:    "a-long-pipeline-waits-once-for-each-piece",
 			breaks:  "a pipeline completes within about the time limit of one command, even if the server cannot execute all of it at once",
 			changes: in("resp/input.go", "in.timer.Reset(aheadAfter)", "in.timer.Reset(time.Hour)"),
 			killers: by(resp, "TestALongPipelineTakesTheTimeOfACommand"),
 		},
 		{
-			name:    "read-ahead-counts-as-sent-before",
+			name:    "read-ahead-counts-as-sent-before-the-outage",
 			breaks:  "a command that was sent after an outage gets its full time limit, even if the client has never stopped sending",
 			changes: in("resp/reader.go", "if arrivedAt.After(c.pipe.arrival.Received) {", "if false {"),
 			killers: by(resp, "TestAClientThatNeverStopsSending"),
@@ -57,7 +57,7 @@ func respMutants() []*mutant {
 			breaks:  "a pipeline is executed even if its replies are not read",
 			changes: in("resp/output.go", "if o.state.CompareAndSwap(writeBegun, writeBlocked) {", "if false {"),
 			killers: by(resp, "TestLongAllIsSentBeforeReading"),
-			hangs:   true,
+			mayHang: true,
 		},
 		{
 			name:    "closing-cuts-a-pipeline",
@@ -66,7 +66,7 @@ func respMutants() []*mutant {
 			killers: by(resp, "TestCloseEndsBetweenPipelines"),
 		},
 		{
-			name:    "crossing-request-overtakes",
+			name:    "crossing-request-overtakes-in-another-shard",
 			breaks:  "a request with keys in several shards is submitted only when it is first in line in all of them",
 			changes: in("resp/internal/pipeline/order.go", "if r.blockers > 0 {", "if r.blockers > 1 {"),
 			killers: by(resp, "TestPipelinesKeepTheirOrder"),
@@ -78,7 +78,7 @@ func respMutants() []*mutant {
 			killers: by(resp, "TestPipelinesKeepTheirOrder"),
 		},
 		{
-			name:    "event-before-its-order",
+			name:    "event-overtakes-earlier-writes",
 			breaks:  "a command that can wake other clients takes effect after the earlier writes of its connection",
 			changes: in("resp/internal/pipeline/wakeups.go", "case len(w.openWrites) > 0 && w.openWrites[0].number <= max(c.previousWrite, w.lastReleased):", "case false:"),
 			killers: by(resp, "TestWakeupsComeLast"),
@@ -90,8 +90,8 @@ func respMutants() []*mutant {
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},
 		{
-			name:    "later-write-counts-as-part-of-an-event",
-			breaks:  "a write counts as part of a wake-up only until the wake-up has completed",
+			name:    "later-write-counts-as-part-of-a-wake-up",
+			breaks:  "a write counts as part of a command that wakes other clients only until that command has completed",
 			changes: in("resp/internal/pipeline/wakeups.go", "if w.unanswered == 0 && len(w.held) == 0 {", "if false {"),
 			killers: by("./resp/internal/pipeline", "TestOrder"),
 		},

@@ -5,7 +5,7 @@ func rsmMutants() []*mutant {
 	const rsm = "./raft/rsm"
 	return []*mutant{
 		{
-			name:    "rsm-serves-before-it-has-heard",
+			name:    "rsm-serves-before-hearing-from-peers",
 			breaks:  "replicas that return after a recovery form no second group",
 			changes: in("raft/rsm/fence.go", "case !g.host.decisionsSynced():", "case false:"),
 			killers: by(rsm, "TestLostReplicasThatReturnFormNoSecondGroup"),
@@ -29,7 +29,7 @@ func rsmMutants() []*mutant {
 			killers: by(rsm, "TestALostAnswerIsRepeated"),
 		},
 		{
-			name:    "rsm-keeps-serials-after-a-snapshot",
+			name:    "rsm-keeps-old-serials-after-a-snapshot",
 			breaks:  "a proposal takes effect at most once, even at a replica that has received a snapshot",
 			changes: in("raft/rsm/machine.go", "\tm.serials = nil\n", ""),
 			killers: by(rsm, "TestASnapshotReplacesTheSerials"),
@@ -47,8 +47,8 @@ func rsmMutants() []*mutant {
 			killers: by(rsm, "TestGroupOneIsLikeTheOthers"),
 		},
 		{
-			name:    "rsm-forgets-its-boot",
-			breaks:  "a proposal is not mistaken for one of an earlier process",
+			name:    "rsm-confuses-proposals-of-earlier-process",
+			breaks:  "a proposal is not mistaken for a proposal of an earlier process",
 			changes: in("raft/rsm/group.go", "boot: g.host.stores.boot}", "boot: 1}"),
 			killers: by(rsm, "TestAllSurviveALossOfPower"),
 		},
@@ -59,7 +59,7 @@ func rsmMutants() []*mutant {
 			killers: by(rsm, "TestErrorsSayWhetherACommandMayTakeEffect"),
 		},
 		{
-			name:    "rsm-reads-without-asking",
+			name:    "rsm-reads-without-read-index",
 			breaks:  "reads of a user's group are linearizable",
 			changes: in("raft/rsm/group.go", "{Follower: true}", "{Follower: true, Stale: 1 << 40}"),
 			killers: by(rsm, "TestAMemberThatIsCutOffDoesNotRead"),

@@ -11,7 +11,7 @@ func slipMutants() []*mutant {
 			killers: by("./internal/ops/backup/repository", "TestADamagedPieceIsNotReused"),
 		},
 		{
-			name:    "slip-keep-trusts-the-clock",
+			name:    "slip-retention-trusts-the-clock",
 			breaks:  "a clock that is ahead deletes no backups",
 			changes: in("internal/ops/backupjob/prune.go", ".Add(-clockLead(records))", ""),
 			killers: by("./internal/ops/backupjob", "TestKeepWithAClockThatIsAhead"),
@@ -23,7 +23,7 @@ func slipMutants() []*mutant {
 			killers: by(tool, "TestEachRestoreGivesHigherRevisions"),
 		},
 		{
-			name:    "slip-restore-overwrites",
+			name:    "slip-restore-overwrites-client-writes",
 			breaks:  "a restore of some keys keeps the writes of clients",
 			changes: in("shardkv/internal/machine/load.go", "if exists && (old.Type", "if false && (old.Type"),
 			killers: by(tool, "TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck"),
@@ -80,12 +80,12 @@ func slipMutants() []*mutant {
 		},
 		{
 			name:    "slip-foreign-state-opened",
-			breaks:  "a node refuses the state of another",
+			breaks:  "a node refuses the state of another node",
 			changes: in("internal/base/datadir/owner.go", "case owner == randomID:", "case owner != \"\":"),
 			killers: by("./node", "TestLogAndStateMustBelongTogether"),
 		},
 		{
-			name:    "slip-node-changes-sides",
+			name:    "slip-node-follows-a-second-recovery",
 			breaks:  "a node that has run after one recovery does not follow a different recovery",
 			changes: in("node/recovery.go", "case !canLeaveRecovery(log, dataDir, oldCluster):", "case false:"),
 			killers: by("./node", "TestAMistakenRecoveryIsCorrected"),

@@ -29,8 +29,8 @@ func storeMutants() []*mutant {
 			killers: by(logstore, "TestWhatWasAppendedIsReadBackAfterReopen"),
 		},
 		{
-			name:    "evidence-before-the-sync",
-			breaks:  "the evidence file never records more than is synced",
+			name:    "evidence-file-written-before-the-sync",
+			breaks:  "the evidence file, which says how far the log reaches, never records more than is synced",
 			changes: in("raft/logstore/writer.go", "\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)", "\ts.evidence.update(evidence{seq: t.seq, votes: s.votes.state.number})\n\tif err := s.files.active().sync(); err != nil {\n\t\treturn err\n\t}\n\tif len(t.votes)"),
 			killers: by(logstore, "TestEvidenceIsNeverAheadOfTheSync"),
 		},
@@ -57,7 +57,7 @@ func storeMutants() []*mutant {
 			killers: by(statestore, "TestPowerCutDuringInstall"),
 		},
 		{
-			name:    "reads-compact-late",
+			name:    "reads-trigger-compaction-too-late",
 			breaks:  "files that many reads have to check are compacted",
 			changes: in("raft/statestore/pebble.go", "ReadSamplingMultiplier = 1\n\tpo.Experimental.ReadCompactionRate = 64_000", "ReadSamplingMultiplier = 16\n\tpo.Experimental.ReadCompactionRate = 16_000"),
 			killers: by(statestore, "TestReadsFlattenTheFirstLevel"),
@@ -69,7 +69,7 @@ func storeMutants() []*mutant {
 			killers: by(statestore, "TestBulkDataCanDeleteKeys"),
 		},
 		{
-			name:    "bulk-files-one-by-one",
+			name:    "bulk-files-ingested-one-by-one",
 			breaks:  "bulk data and its applied record become durable together",
 			changes: in("raft/statestore/bulk.go", "return e.db.Ingest(context.Background(), files)", "return errors.Join(e.db.Ingest(context.Background(), files[:1]), e.db.Ingest(context.Background(), files[1:]))"),
 			killers: by(statestore, "TestPowerCutDuringBulkData"),
@@ -81,7 +81,7 @@ func storeMutants() []*mutant {
 			killers: by(statestore, "TestBulkDataOnAFullDisk"),
 		},
 		{
-			name:    "bulk-in-one-file",
+			name:    "bulk-data-in-one-file-is-rewritten",
 			breaks:  "bulk data is written only once",
 			changes: in("raft/statestore/bulk.go", "if hasNextStored && bytes", "if false && hasNextStored && bytes"),
 			killers: by(statestore, "TestBulkDataIsWrittenOnce"),
@@ -105,13 +105,13 @@ func storeMutants() []*mutant {
 			killers: by("./raft/transport", "TestHowLongAChunkIsValid"),
 		},
 		{
-			name:    "snapshot-right-after-another",
-			breaks:  "a follower lets a new leader learn of its snapshot before it takes another",
+			name:    "snapshot-accepted-right-after-another",
+			breaks:  "a follower lets a new leader learn of its last snapshot before it accepts another",
 			changes: in("raft/multiraft/snapshots.go", "if r.worker.h.now().Before(r.refuseUntil) {", "if false {"),
 			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),
 		},
 		{
-			name:    "snapshot-of-the-last-leader-has-no-log",
+			name:    "snapshot-of-previous-leader-loses-its-log",
 			breaks:  "a new leader keeps its log for a follower that receives the snapshot of the old one",
 			changes: in("raft/multiraft/trimmer.go", "if r.worker.h.now().Before(r.keepAllUntil) {", "if false {"),
 			killers: by("./raft/multiraft", "TestANewLeaderSendsNoSecondSnapshot"),

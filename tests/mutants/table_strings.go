@@ -40,19 +40,19 @@ func stringMutants() []*mutant {
 			killers: by(machine, "TestAppendsKeepTheString"),
 		},
 		{
-			name:    "large-string-below-level-three",
+			name:    "large-string-stored-below-level-three",
 			breaks:  "no group stores large strings as long as nodes of release 0.2.0 can be in it",
 			changes: in("shardkv/internal/machine/effects.go", "if r.Type == 0 && x.atLeastLevel3 &&", "if r.Type == 0 &&"),
 			killers: by(machine, "TestNoLargeStringsBelowLevelThree"),
 		},
 		{
-			name:    "restore-makes-pages",
+			name:    "restore-splits-strings-into-pages",
 			breaks:  "restored data is compared with the backup",
 			changes: in("shardkv/internal/machine/effects.go", "x.atLeastLevel3 && !x.keepUnsplit &&", "x.atLeastLevel3 &&"),
 			killers: by(machine, "TestALoadStoresRecordsAsTheyAre"),
 		},
 		{
-			name:    "watch-shows-the-head-of-a-large-string",
+			name:    "watch-shows-large-string-without-its-pages",
 			breaks:  "a watch reports the string that was written",
 			changes: in("shardkv/internal/watches/events.go", "machine.ReadString(", "machine.ReadKey("),
 			killers: by("./shardkv", "TestLargeStringsAreWatched"),

@@ -5,7 +5,7 @@ func txnMutants() []*mutant {
 	const machine = "./shardkv/internal/machine"
 	return []*mutant{
 		{
-			name:    "home-forgets-its-answer",
+			name:    "home-ignores-its-recorded-response",
 			breaks:  "if the home group has forgotten a decision, it finds it in the session's recorded response",
 			changes: in("shardkv/internal/machine/txn.go", "		a.Verdict = verdictOf(a.Compared)\n", "		a.Verdict = VerdictAborted\n"),
 			killers: by(machine, "TestTheHomeRemembersWhatItDecided"),
@@ -24,24 +24,24 @@ func txnMutants() []*mutant {
 		},
 		{
 			name:    "closed-number-reopened",
-			breaks:  "forgetting decisions does not open a number that was closed",
+			breaks:  "forgetting decisions does not reopen a sequence number that was closed",
 			changes: in("shardkv/internal/machine/txn.go", "			m.forget(b, home)\n", "			m.forget(b, home)\n			delete(m.shards[home.Shard].sessions.byID, home.ID)\n			m.shards[home.Shard].deleteAnswers(b, home.ID, 9)\n"),
 			killers: by(machine, "TestAnAbortedNumberStaysClosed"),
 		},
 		{
 			name:    "closed-number-is-an-error",
-			breaks:  "a late step with a closed number is answered ABORTED, so that the client tries again",
+			breaks:  "a late step with a closed sequence number gets the response ABORTED, so that the client tries again",
 			changes: in("shardkv/internal/machine/txn.go", "	case a.Message == abortedMessage:\n", "	case a.Message == \"\":\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{
 			name:    "release-before-prepare-ignored",
-			breaks:  "a Resolve that overtakes its Prepare closes the number",
+			breaks:  "a Resolve that overtakes its Prepare closes the sequence number",
 			changes: in("shardkv/internal/machine/txn.go", "	return m.closeStep(b, answerShard, c.Number)\n", "	return &Answer{Verdict: VerdictAborted}, nil\n"),
 			killers: by(machine, "TestAReleaseOvertakesItsPrepare"),
 		},
 		{
-			name:    "decisions-stay-behind",
+			name:    "decisions-do-not-move-with-home-shard",
 			breaks:  "decisions move with the shard of their home",
 			changes: in("shardkv/internal/machine/move_import.go", "		m.storeDecision(b, decision)\n", "		_ = decision\n"),
 			killers: by(machine, "TestDecisionsMoveWithTheirShard"),
@@ -83,13 +83,13 @@ func txnMutants() []*mutant {
 			killers: by(machine, "TestAParticipantForgetsAnswers"),
 		},
 		{
-			name:    "recovered-group-decides",
+			name:    "recovered-group-joins-transactions-too-early",
 			breaks:  "a recovered group takes part in no transaction until it has adopted the shard table",
 			changes: in("shardkv/internal/machine/txn.go", "!isForget && m.state.Unsettled(m.floor)", "!isForget && false"),
 			killers: by(machine, "TestARecoveredGroupWaitsForTheTable"),
 		},
 		{
-			name:    "recovered-group-stays-out",
+			name:    "recovered-group-never-joins-transactions",
 			breaks:  "a recovered group takes part in transactions again when it has adopted the shard table",
 			changes: in("shardkv/internal/moves/settle.go", "len(entries) == 0 && hs.isRecovered", "len(entries) == 0 && hs.isRecovered && hs.floor == 0"),
 			killers: by("./shardkv", "TestARecoveredGroupTakesPartAgain"),

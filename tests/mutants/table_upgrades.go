@@ -6,7 +6,7 @@ func upgradeMutants() []*mutant {
 	const sim = "./tests/sim"
 	return []*mutant{
 		{
-			name:    "level-without-preparation",
+			name:    "level-raised-without-preparation",
 			breaks:  "every node prepares its files before the cluster gets a feature level; otherwise an old release could open them",
 			changes: in("shardctrler/upgrade.go", "\t\t\tlevels.ask(ctx, steps, levels.targetLevel)\n", ""),
 			killers: []killer{{pkg: sim, test: "TestSeeds", args: []string{"-seeds", "200"}}},

@@ -4,8 +4,8 @@ package main
 func verifyMutants() []*mutant {
 	return []*mutant{
 		{
-			name:    "verify-missed-counts",
-			breaks:  "a replica that was not checked is not verified",
+			name:    "verify-counts-unchecked-replica",
+			breaks:  "a replica that was not checked does not count as verified",
 			changes: in("shardctrler/verifier_schedule.go", "case verdicts(r.result.GetVerdicts()).allEqual():", "case r.result != nil:"),
 			killers: by("./shardctrler", "TestAMissedReplicaIsNotVerifiedAndHidesNothing"),
 		},
@@ -16,13 +16,13 @@ func verifyMutants() []*mutant {
 			killers: by("./shardctrler", "TestAPassOver100GiBSurvivesDailyRestarts"),
 		},
 		{
-			name:    "verify-waits-for-the-future",
+			name:    "verify-stalls-after-clocks-were-ahead",
 			breaks:  "comparisons count again after the clocks were ahead",
 			changes: in("shardctrler/internal/topology/draft.go", "d.setChecksBack(aheadMs)", ""),
 			killers: by("./shardctrler/internal/topology", "TestPassesCountAfterTheClocksWereAhead"),
 		},
 		{
-			name:    "verify-finding-twice",
+			name:    "verify-counts-finding-twice",
 			breaks:  "a finding that is delivered again counts once",
 			changes: in("shardctrler/internal/topology/findings.go", "f.Number <= j.Number", "f.Number < j.Number"),
 			killers: by("./shardctrler/internal/topology", "TestFindingsCountOnceAndAreBounded"),
