@@ -241,7 +241,7 @@ func (e *pebbleEngine) openDB(dir string) (db *pebble.DB, damagedFiles []uint64,
 }
 
 // manifestIsCurrent reports whether the manifest names all files that are newer than a
-// missingFiles one. If not, the manifest may have lost its end. The data would then be in those
+// missing one. If not, the manifest may have lost its end. The data would then be in those
 // files, and opening the store would delete them.
 func (e *pebbleEngine) manifestIsCurrent(dir string, missingFiles []uint64) bool {
 	tables, blobs, readErr := e.namedFiles(dir)
