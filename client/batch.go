@@ -130,7 +130,7 @@ func splitBatch(ops []Op, database, shardCount int) []*batchPart {
 		part := lastParts[shard]
 		isCommand := op.wire.GetRun() != nil
 		valueCount := valueCountOf(op.wire)
-		bytes := wire.Bytes(op.wire)
+		bytes := wire.OpBytes(op.wire)
 		if part == nil || isCrossShard || part.hasCommands != isCommand || len(part.positions) >= limits.MergedOpsMax || part.valueCount+valueCount > limits.MergedValuesMax || part.bytes+bytes > limits.MergedBytesMax {
 			part = &batchPart{shard: shard, hasCommands: isCommand}
 			parts = append(parts, part)

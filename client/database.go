@@ -10,7 +10,7 @@ import (
 )
 
 // Databases is the number of databases in a cluster. Redis clients see the same databases.
-const Databases = keyname.Databases
+const Databases = keyname.DatabaseCount
 
 // Database returns a client for database n, from 0 to 15. Each database is a separate key space. The returned client
 // shares its connections with c, and closing either closes both. New returns a client for database 0.
@@ -69,9 +69,9 @@ func (m *keyMapper) mapKey(name *[]byte) {
 }
 
 func (m *keyMapper) mapPrefix(name *[]byte) {
-	m.sawReserved = m.sawReserved || keyname.Reserved(*name)
+	m.sawReserved = m.sawReserved || keyname.IsReserved(*name)
 	if m.database != 0 {
-		*name = keyname.In(m.database, *name)
+		*name = keyname.InDatabase(m.database, *name)
 	}
 }
 

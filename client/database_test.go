@@ -77,12 +77,12 @@ func TestEveryOperationIsKnown(t *testing.T) {
 			}
 		}
 		key := fields.ByName("key")
-		if kind, _, _, _ := wire.Fields(op); kind.Name != string(kinds.Get(i).Name()) || kind.Keyed != (key != nil) || wire.Bytes(op) != size {
-			t.Errorf("package wire describes %s as %+v with %d bytes, not %d", kinds.Get(i).Name(), *kind, wire.Bytes(op), size)
+		if kind, _, _, _ := wire.OpFields(op); kind.Name != string(kinds.Get(i).Name()) || kind.HasKey != (key != nil) || wire.OpBytes(op) != size {
+			t.Errorf("package wire describes %s as %+v with %d bytes, not %d", kinds.Get(i).Name(), *kind, wire.OpBytes(op), size)
 		}
 		mapper := keyMapper{database: 3}
 		mapper.mapOp(op)
-		if key != nil && !bytes.Equal(body.Get(key).Bytes(), keyname.In(3, []byte("k"))) {
+		if key != nil && !bytes.Equal(body.Get(key).Bytes(), keyname.InDatabase(3, []byte("k"))) {
 			t.Errorf("%s in database 3 uses key %q", kinds.Get(i).Name(), body.Get(key).Bytes())
 		}
 	}
@@ -103,7 +103,7 @@ func TestWrongDatabasesAndNames(t *testing.T) {
 			wantInvalid(db0.Database(n).Batch(ctx, GetOp("k")))
 			wantInvalid(db0.Database(n).Do(ctx, "HLEN", "h"))
 		}
-		storedKey := string(keyname.In(3, []byte("k")))
+		storedKey := string(keyname.InDatabase(3, []byte("k")))
 		wantInvalid(db0.Get(ctx, storedKey))
 		wantInvalid(db0.Database(3).Put(ctx, storedKey, nil))
 		wantInvalid(db0.Txn().If(Exists(storedKey)).Then(GetOp("k")).Commit(ctx))

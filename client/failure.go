@@ -53,7 +53,7 @@ func explain(f *routing.Failure) error {
 	}
 	switch f.Reason {
 	case routing.ReasonDeadline:
-		if strings.HasPrefix(f.Message, protocol.Damaged) {
+		if strings.HasPrefix(f.Message, protocol.DamagedPrefix) {
 			return interruptedError(context.DeadlineExceeded, f.Message, ErrUnavailable, ErrDamaged)
 		}
 		causes := causeErrors(f.Last)
@@ -77,10 +77,10 @@ func explain(f *routing.Failure) error {
 
 // invalidOrDenied converts the message of an INVALID response into an error.
 func invalidOrDenied(message string) error {
-	if strings.HasPrefix(message, wire.Denied) {
+	if strings.HasPrefix(message, wire.DeniedPrefix) {
 		return &explainedError{message, []error{ErrDenied}}
 	}
-	if strings.HasPrefix(message, protocol.ReadOnly) {
+	if strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
 		return &explainedError{message, []error{ErrInvalid}}
 	}
 	return &explainedError{withPrefix(ErrInvalid.Error(), message), []error{ErrInvalid}}

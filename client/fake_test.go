@@ -101,7 +101,7 @@ func newFakeCluster(t *testing.T, n int) *fakeCluster {
 		})
 	}
 	for i := range n {
-		listener := loopback.Listen(t, loopback.Any)
+		listener := loopback.Listen(t, loopback.AnyPort)
 		node := &fakeNode{cluster: f, id: uint64(i + 1), addr: listener.Addr().String(), server: newFakeServer()}
 		flotillav1.RegisterKVServer(node.server, node)
 		flotillav1.RegisterClusterServer(node.server, node)
@@ -408,7 +408,7 @@ func (h *fakeShard) get(key []byte) *flotillav1.Result {
 	if item == nil {
 		return &flotillav1.Result{Status: flotillav1.Result_ABSENT}
 	}
-	if item.kind != keyspace.String {
+	if item.kind != keyspace.KindString {
 		return &flotillav1.Result{Status: flotillav1.Result_WRONG_TYPE, Version: item.version, ExpireAtMs: item.expireAtMS, Existed: true, Type: uint32(item.kind)}
 	}
 	return &flotillav1.Result{Value: item.value, Version: item.version, ExpireAtMs: item.expireAtMS, Existed: true}
@@ -461,7 +461,7 @@ func (h *fakeShard) scan(s *flotillav1.Scan) *flotillav1.Result {
 	var keys []string
 	for key := range h.items {
 		inRange := key >= string(s.GetStart()) && (len(s.GetEnd()) == 0 || key < string(s.GetEnd()))
-		if inRange && bytes.HasPrefix([]byte(key), s.GetPrefix()) && keyname.Reserved([]byte(key)) == keyname.Reserved(s.GetPrefix()) {
+		if inRange && bytes.HasPrefix([]byte(key), s.GetPrefix()) && keyname.IsReserved([]byte(key)) == keyname.IsReserved(s.GetPrefix()) {
 			keys = append(keys, key)
 		}
 	}

@@ -16,7 +16,7 @@ import (
 
 const (
 	// congestedBytes is the message size above which a link expects its first connection to be throttled.
-	congestedBytes = admit.Small / 2
+	congestedBytes = admit.AllowanceMax / 2
 	// sideDialsMax limits the attempts to open the connection for large requests.
 	sideDialsMax = 5
 )
@@ -36,7 +36,7 @@ type sideQueue struct {
 func (s *sideQueue) push(q *flotillav1.Request) {
 	s.mu.Lock()
 	position := len(s.queue)
-	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.Small {
+	if len(q.GetTxn().GetParticipants()) > 0 && requestBytes(q) > admit.AllowanceMax {
 		// The request that decides a transaction on several groups goes first, because the other groups hold locks
 		// until it arrives.
 		position = 0
@@ -83,7 +83,7 @@ func (l *link) divertLarge(ctx context.Context, firstConn Conn, message []*floti
 	small = message[:0]
 	for _, q := range message {
 		size := requestBytes(q)
-		if size > messageBytesMax || l.isDirect.Load() && size > admit.Small && len(q.Frame) == 0 {
+		if size > messageBytesMax || l.isDirect.Load() && size > admit.AllowanceMax && len(q.Frame) == 0 {
 			l.startLarge.Do(func() { l.client.goroutines.Go(func() { l.pumpLarge(ctx, firstConn) }) })
 			l.large.push(q)
 		} else {

@@ -35,7 +35,7 @@ const (
 )
 
 // lockPauses is the backoff after a failed request for a lock.
-var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Most: 250 * time.Millisecond}
+var lockPauses = backoff.Backoff{First: 10 * time.Millisecond, Max: 250 * time.Millisecond}
 
 // LockTTL sets how long others have to wait if the holder dies. The default is 10 s, and the minimum 100 ms.
 //
@@ -304,7 +304,7 @@ func (l *Lock) leaveQueue(ctx context.Context) (missing bool, err error) {
 			return outcomesKnown && !result.Existed, nil
 		}
 		outcomesKnown = outcomesKnown && !errors.Is(err, ErrUnknownOutcome)
-		if !isTransient(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+		if !isTransient(err) || tick.Sleep(ctx, lockPauses.Delay(tries)) != nil {
 			return false, err
 		}
 	}

@@ -53,12 +53,12 @@ func (c *Client) Holder(ctx context.Context, name string) (Holder, error) {
 func (c *Client) holder(ctx context.Context, name string) (Holder, error) {
 	deadline := time.Now().Add(handoverMax)
 	for tries := 0; ; tries++ {
-		_, first, err := c.placeBefore(ctx, name, lockqueue.Front)
+		_, first, err := c.placeBefore(ctx, name, lockqueue.MinToken)
 		h, isHandover := holderOf(first)
 		if err != nil || !isHandover || !time.Now().Before(deadline) {
 			return h, err
 		}
-		if err := tick.Sleep(ctx, min(lockPauses.Wait(tries), time.Until(deadline))); err != nil {
+		if err := tick.Sleep(ctx, min(lockPauses.Delay(tries), time.Until(deadline))); err != nil {
 			return Holder{}, err
 		}
 	}
@@ -108,11 +108,11 @@ func mirroredHolder(ctx context.Context, m *Mirror, prefix string) (h Holder, ch
 	timeout := time.After(handoverMax)
 	for m.Err() == nil {
 		changed := m.Changed()
-		search := lockqueue.Search{PrefixBytes: len(prefix), Before: lockqueue.Front}
+		search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: lockqueue.MinToken}
 		for _, item := range m.Items() {
 			search.Offer(len(item.Key), item.Value, item.Version)
 		}
-		if h, isHandover := holderOf(search.Found); !isHandover {
+		if h, isHandover := holderOf(search.Best); !isHandover {
 			return h, changed, nil
 		}
 		select {

@@ -49,7 +49,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 	}
 	// Current nodes return at most one place for each page of the scan. Nodes of release 0.4.0 return all places, so
 	// filter here too.
-	search := lockqueue.Search{PrefixBytes: len(prefix), Before: token}
+	search := lockqueue.Search{PrefixBytes: len(prefix), BeforeToken: token}
 	for item, err := range c.Scan(ctx, Prefix(prefix), scanOption(func(s *scanSpec) { s.placeBefore = token })) {
 		if err != nil {
 			return "", p, err
@@ -58,7 +58,7 @@ func (c *Client) placeBefore(ctx context.Context, name string, token uint64) (ke
 			key = item.Key
 		}
 	}
-	return key, search.Found, nil
+	return key, search.Best, nil
 }
 
 // acquire takes a new place in the queue, and waits until that place is the first. If it fails, it gives up the place.
@@ -153,7 +153,7 @@ func (l *Lock) claim(ctx context.Context) error {
 	l.claimed.Store(true)
 	for tries := 0; ; tries++ {
 		_, err := l.writePlace(ctx, true, IfPresent())
-		if err == nil || l.Err() != nil || !isTransient(err) || tick.Sleep(ctx, lockPauses.Wait(tries)) != nil {
+		if err == nil || l.Err() != nil || !isTransient(err) || tick.Sleep(ctx, lockPauses.Delay(tries)) != nil {
 			return err
 		}
 	}
@@ -189,7 +189,7 @@ func (l *Lock) watchPlace() {
 			l.end(errLockDeleted)
 			return
 		}
-		if !isTransient(err) || tick.Sleep(l.ctx, lockPauses.Wait(tries)) != nil {
+		if !isTransient(err) || tick.Sleep(l.ctx, lockPauses.Delay(tries)) != nil {
 			return
 		}
 	}

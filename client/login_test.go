@@ -56,7 +56,7 @@ func TestAStrangerAtAnAdvertisedAddressGetsNoPassword(t *testing.T) {
 			}
 			return errors.New("unknown call")
 		}))
-		l := loopback.Listen(t, loopback.Any)
+		l := loopback.Listen(t, loopback.AnyPort)
 		go stranger.Serve(l)
 		defer stranger.Stop()
 		c := newFakeCluster(t, 1).client(Options{Password: "secret"})

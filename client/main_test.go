@@ -74,8 +74,8 @@ func runNodes() {
 	plainCluster, tlsCluster := nodetest.OnLoopback(t), nodetest.OnLoopback(t)
 	tlsCluster.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
 	tlsCluster.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
-	plainCluster.Found(1, cluster.Shape{Groups: 2})
-	tlsCluster.Found(1, cluster.Shape{Groups: 2})
+	plainCluster.Bootstrap(1, cluster.Shape{Groups: 2})
+	tlsCluster.Bootstrap(1, cluster.Shape{Groups: 2})
 	fmt.Printf("FLOTILLA_SERVER=%s\nFLOTILLA_TLS_SERVER=%s\n", plainCluster.GRPC(0), tlsCluster.GRPC(0))
 	fmt.Printf("FLOTILLA_TLS_CA=%s\nFLOTILLA_TLS_CERT=%s\nFLOTILLA_TLS_KEY=%s\n\n", files.CA, files.Cert, files.Key)
 	io.Copy(io.Discard, os.Stdin)

@@ -146,7 +146,7 @@ func (w *mapWatch) run(ctx context.Context) {
 	var refresher sync.WaitGroup
 	refresher.Go(func() { w.refreshLoop(ctx) })
 	defer refresher.Wait()
-	pauses := backoff.Backoff{First: mapRetryMin, Most: mapRetryMax}
+	pauses := backoff.Backoff{First: mapRetryMin, Max: mapRetryMax}
 	retries := 0
 	for attempt := 0; ctx.Err() == nil; attempt++ {
 		addr := pickServer(w.knownAddrs(), attempt)
@@ -161,7 +161,7 @@ func (w *mapWatch) run(ctx context.Context) {
 			retries = 0
 			w.logger.Info("shard map watch ended", slog.String("addr", addr), slog.Any("error", err))
 		}
-		if tick.Sleep(ctx, pauses.Wait(retries)) != nil {
+		if tick.Sleep(ctx, pauses.Delay(retries)) != nil {
 			return
 		}
 		retries++
@@ -210,7 +210,7 @@ func (w *mapWatch) watch(ctx context.Context, addr string) (gotMap bool, err err
 
 // refreshLoop asks for a newer map after calls of Refresh.
 func (w *mapWatch) refreshLoop(ctx context.Context) {
-	pauses := backoff.Backoff{First: refreshPauseMin, Most: refreshPauseMax, Factor: 1.5}
+	pauses := backoff.Backoff{First: refreshPauseMin, Max: refreshPauseMax, Factor: 1.5}
 	unchangedTries := 0
 	var lastMap *shardmap.Map
 	for attempt := 0; ; attempt++ {
@@ -235,7 +235,7 @@ func (w *mapWatch) refreshLoop(ctx context.Context) {
 			lastMap = current
 			unchangedTries = 0
 		}
-		if tick.Sleep(ctx, pauses.Wait(unchangedTries)) != nil {
+		if tick.Sleep(ctx, pauses.Delay(unchangedTries)) != nil {
 			return
 		}
 		unchangedTries++
@@ -262,7 +262,7 @@ var errOtherCluster = errors.New("the node belongs to another cluster")
 
 // update decodes the map in a message, which may be a delta against base. It stores the map if it is newer.
 func (w *mapWatch) update(base mapcodec.Version, message *flotillav1.ShardMap) (mapcodec.Version, error) {
-	v, err := base.Next(message)
+	v, err := base.Apply(message)
 	if err != nil {
 		return v, err
 	}

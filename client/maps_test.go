@@ -103,7 +103,7 @@ func TestAMapOverASlowLink(t *testing.T) {
 
 func TestAClientAtTheRedisPort(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
-		port := loopback.Listen(t, loopback.Any)
+		port := loopback.Listen(t, loopback.AnyPort)
 		go func() {
 			for conn, err := port.Accept(); err == nil; conn, err = port.Accept() {
 				io.WriteString(conn, "-ERR unknown command 'PRI'\r\n")

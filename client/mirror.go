@@ -205,7 +205,7 @@ func (m *Mirror) apply(e Event) (changed bool) {
 
 // Get returns a key, given with its prefix, and whether it exists. It sends no request. Do not change the item's Value.
 func (m *Mirror) Get(key string) (Item, bool) {
-	shard := shardmap.Shard(keyname.In(m.database, []byte(key)), m.watcher.shardCount)
+	shard := shardmap.Shard(keyname.InDatabase(m.database, []byte(key)), m.watcher.shardCount)
 	m.mu.RLock()
 	defer m.mu.RUnlock()
 	item, found := m.shards[int(shard)][key]

@@ -165,7 +165,7 @@ func TestAllOrNothingOnANode(t *testing.T) {
 		}
 		return describeResults(r)
 	}
-	for range size.Of(t, 100, 3000) {
+	for range size.Choose(t, 100, 3000) {
 		key := func() string { return keys[rng.IntN(2)] }
 		value := func() []byte { return []byte(values[rng.IntN(len(values))]) }
 		ops := func() (ops []client.Op) {

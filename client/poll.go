@@ -19,9 +19,9 @@ var errNoWatch = errors.New("no watch is available")
 const retriesBeforePolling = 4
 
 // rewatchPauses determines how long to poll before trying a watch again. Each try may open new connections.
-var rewatchPauses = backoff.Backoff{First: time.Second, Most: 8 * time.Second}
+var rewatchPauses = backoff.Backoff{First: time.Second, Max: 8 * time.Second}
 
-var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Most: 500 * time.Millisecond}
+var pollPauses = backoff.Backoff{First: 20 * time.Millisecond, Max: 500 * time.Millisecond}
 
 // endIfBusy is a WatchOption for a caller that can poll. It makes the watch end with errNoWatch if no node serves it.
 func endIfBusy(s *watchSpec) { s.endsIfBusy = true }
@@ -35,7 +35,7 @@ func (c *Client) watchOrPoll(ctx context.Context, watch func() error, poll func(
 		if err := watch(); !errors.Is(err, errNoWatch) {
 			return err
 		}
-		if time.Since(began) > rewatchPauses.Most {
+		if time.Since(began) > rewatchPauses.Max {
 			// The watch worked for a while, so reset the backoff.
 			tries, polls = 0, 0
 		}

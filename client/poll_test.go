@@ -77,7 +77,7 @@ func TestHoldersLeaveWatchesToWaiters(t *testing.T) {
 				mustLock(t, c, fmt.Sprint("job", i))
 			}
 			time.Sleep(2 * holderWatchDelay)
-			expectLossWithin(t, mustLock(t, c, "last"), pollPauses.Most)
+			expectLossWithin(t, mustLock(t, c, "last"), pollPauses.Max)
 			if got := d.streams.Load(); got != want {
 				t.Errorf("holders have %d watches at level %d, want %d", got, level, want)
 			}

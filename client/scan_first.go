@@ -61,7 +61,7 @@ func (s *scanMerger) narrow() {
 func (s *scanMerger) readWave(ctx context.Context, m *shardmap.Map, shards []uint32, pageSize int) error {
 	var pendingReads []chan firstPages
 	for len(shards) > 0 {
-		groupShards, rest := shardscan.Cut(m, shards)
+		groupShards, rest := shardscan.CutRun(m, shards)
 		result := make(chan firstPages, 1)
 		pendingReads = append(pendingReads, result)
 		shards = rest
@@ -102,7 +102,7 @@ type firstPages struct {
 // readGroupShards reads the first pages of some shards of a group.
 func (s *scanMerger) readGroupShards(ctx context.Context, groupShards []uint32, pageSize int) (firstRead firstPages) {
 	for len(groupShards) > 0 {
-		q := shardscan.Ask(s.spec.request(0, s.spec.start, pageSize), groupShards, 0)
+		q := shardscan.AddRun(s.spec.request(0, s.spec.start, pageSize), groupShards, 0)
 		response, err := s.client.do(ctx, q)
 		pages, shardsDone, err := pagesOf(groupShards, answer{response, err})
 		if err != nil {

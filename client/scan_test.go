@@ -279,7 +279,7 @@ func TestARequestOfABatchStaysWithinItsLimits(t *testing.T) {
 		values, bytes := 0, 0
 		for i, op := range part.wireOps {
 			values += valueCountOf(op)
-			bytes += wire.Bytes(op)
+			bytes += wire.OpBytes(op)
 			if part.positions[i] != next {
 				t.Fatalf("got op %d, want op %d", part.positions[i], next)
 			}

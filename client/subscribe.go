@@ -142,7 +142,7 @@ func (s *Subscription) run() {
 	defer close(s.ended)
 	stopWatchingClose := context.AfterFunc(s.client.ctx, func() { s.end(ErrClosed) })
 	defer stopWatchingClose()
-	pauses := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax}
+	pauses := backoff.Backoff{First: watchBackoffMin, Max: watchBackoffMax}
 	lastAddr := ""
 	for tries := 0; ; tries++ {
 		if addr := s.tryNodes(lastAddr); addr != "" {

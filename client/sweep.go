@@ -70,12 +70,12 @@ func (c *Client) sweep(ctx context.Context, options []ScanOption, newRequest fun
 	var requests []*flotillav1.Request
 	addRequest := func(groupShards []uint32, start []byte) {
 		shardLists = append(shardLists, groupShards)
-		requests = append(requests, shardscan.Ask(newRequest(&spec, start), groupShards, 0))
+		requests = append(requests, shardscan.AddRun(newRequest(&spec, start), groupShards, 0))
 	}
 	for isScan := newRequest(&spec, nil).Ops[0].GetScan() != nil; len(shards) > 0; {
 		groupShards := shards[:1]
 		if isScan {
-			groupShards, _ = shardscan.Cut(m, shards)
+			groupShards, _ = shardscan.CutRun(m, shards)
 		}
 		addRequest(groupShards, spec.start)
 		shards = shards[len(groupShards):]

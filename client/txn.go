@@ -222,7 +222,7 @@ func (t *Txn) shards() int {
 	shardCount := len(t.client.Map().Shards)
 	seen := make(map[shardmap.ShardID]struct{})
 	for _, cmp := range t.compares {
-		seen[shardmap.Shard(keyname.In(t.client.database, cmp.GetKey()), shardCount)] = struct{}{}
+		seen[shardmap.Shard(keyname.InDatabase(t.client.database, cmp.GetKey()), shardCount)] = struct{}{}
 	}
 	for _, ops := range [2][]Op{t.thenOps, t.elseOps} {
 		for _, op := range ops {

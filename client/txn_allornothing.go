@@ -67,7 +67,7 @@ var (
 )
 
 // conflictPauses bounds the random pause before a transaction is retried after a conflict.
-var conflictPauses = backoff.Backoff{First: time.Millisecond, Most: 50 * time.Millisecond}
+var conflictPauses = backoff.Backoff{First: time.Millisecond, Max: 50 * time.Millisecond}
 
 func (t *Txn) hasCommands() bool {
 	return slices.ContainsFunc(slices.Concat(t.thenOps, t.elseOps), func(op Op) bool { return op.wire.GetRun() != nil })
@@ -121,7 +121,7 @@ func (t *Txn) commitAfterReading(ctx context.Context) (TxnResult, error) {
 		if result.Succeeded {
 			return TxnResult{Succeeded: conditionsHold, Results: result.Results, Shards: t.shards()}, nil
 		}
-		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Delay(tries))); err != nil {
 			return TxnResult{}, errors.Join(errContended, err)
 		}
 	}
@@ -273,8 +273,8 @@ func (t *Txn) predict(op Op, k *predictedKey) error {
 		*k = predictedKey{item: Item{Key: op.key}}
 	case *flotillav1.Op_Append:
 		bytesMax := limits.ValueBytesMax
-		if keyname.HasPages(keyname.In(t.client.database, []byte(op.key))) {
-			bytesMax = limits.OfString(t.client.Map().Level)
+		if keyname.CanHavePages(keyname.InDatabase(t.client.database, []byte(op.key))) {
+			bytesMax = limits.StringBytesMaxAt(t.client.Map().Level)
 		}
 		if k.size+len(o.Append.GetValue()) > bytesMax {
 			return ErrTooLarge

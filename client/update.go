@@ -43,7 +43,7 @@ func (c *Client) Update(ctx context.Context, f func(tx *Tx) error) error {
 		default:
 			return err
 		}
-		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Wait(tries))); err != nil {
+		if err := tick.Sleep(retryCtx, rand.N(conflictPauses.Delay(tries))); err != nil {
 			return fmt.Errorf("update: %w: %w", errContended, err)
 		}
 		prefetchKeys = tx.keysRead()

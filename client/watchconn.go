@@ -75,7 +75,7 @@ func (s *watchConns) acquire(d WatchDialer, target Target) (*watchConn, error) {
 		if cc, ok := grpcWatch.cc.(*reach.Conn); ok {
 			// Update the expected node. The connection may have been made for an address in Options.Servers, or for a
 			// node that had the address before.
-			cc.Expect(target.reach())
+			cc.SetTarget(target.reach())
 		}
 	}
 	conn.streamCount++

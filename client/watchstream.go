@@ -115,7 +115,7 @@ func (p *watchPlacer) takeBack(returned shardReturn) {
 
 // backoff returns an exponential backoff, which jitter reduces by up to half.
 func (p *watchPlacer) backoff(tries int) time.Duration {
-	return backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax}.Jittered(tries, p.client.options.Rand())
+	return backoff.Backoff{First: watchBackoffMin, Max: watchBackoffMax}.Jittered(tries, p.client.options.Rand())
 }
 
 // startStreams starts streams for idle shards. If a group already has a stream, that stream is stopped, so that the

@@ -72,7 +72,7 @@ func TestNodesFindEachOther(t *testing.T) {
 
 // An address at which no node listens yet is tried until one does.
 func TestJoinIsRetriedForEver(t *testing.T) {
-	unusedAddr := porttest.Closed(t)
+	unusedAddr := porttest.ClosedAddr(t)
 	a := start(t, "1", func(o *Options) { o.Join = []string{unusedAddr} })
 	b := start(t, "2", func(o *Options) { o.Listen = unusedAddr })
 	wait.For(t, "they meet", func() bool { return len(a.Members()) == 1 && len(b.Members()) == 1 })
@@ -82,7 +82,7 @@ func TestJoinIsRetriedForEver(t *testing.T) {
 // another name does not count.
 func TestLonely(t *testing.T) {
 	t.Parallel()
-	unusedAddr, ownAddr := porttest.Closed(t), porttest.Closed(t)
+	unusedAddr, ownAddr := porttest.ClosedAddr(t), porttest.ClosedAddr(t)
 	_, port, _ := net.SplitHostPort(ownAddr)
 	var logs syncBuffer
 	a := start(t, "1", func(o *Options) {
@@ -172,7 +172,7 @@ func TestLossAndFalseSuspicion(t *testing.T) {
 		setLossRate := func(fraction float64) {
 			for _, from := range ips {
 				for _, to := range ips {
-					network.Lose(from, to, fraction)
+					network.SetLossRate(from, to, fraction)
 				}
 			}
 		}

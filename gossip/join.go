@@ -57,7 +57,7 @@ func (g *Gossip) joinForever() {
 			g.setLonely(nil)
 		} else {
 			if !wasMember {
-				pause = backoff.Backoff{First: joinPauseMin, Most: joinPauseMax}.Wait(round + 1)
+				pause = backoff.Backoff{First: joinPauseMin, Max: joinPauseMax}.Delay(round + 1)
 			}
 			g.diagnose(failedAttempts)
 			hasDiagnosis := slices.ContainsFunc(failedAttempts, func(a attempt) bool { return a.diagnosis != "" })

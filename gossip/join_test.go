@@ -80,7 +80,7 @@ func TestOneLivingAddressIsEnough(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer silentListener.Close()
-	deadAddrs := []string{porttest.Closed(t), "a..b:7001", silentListener.Addr().String()}
+	deadAddrs := []string{porttest.ClosedAddr(t), "a..b:7001", silentListener.Addr().String()}
 	a := start(t, "1", nil)
 	_, port, _ := net.SplitHostPort(a.Addr())
 	withSeed := start(t, "2", func(o *Options) { o.Join = append(slices.Clone(deadAddrs), "localhost:"+port) })
@@ -125,7 +125,7 @@ func TestOneJoinNameMayResolveToAllNodes(t *testing.T) {
 
 // Meet returns when it has tried each address. The nodes that responded are then members.
 func TestMeet(t *testing.T) {
-	deadAddr := porttest.Closed(t)
+	deadAddr := porttest.ClosedAddr(t)
 	a := start(t, "1", nil)
 	b := start(t, "2", func(o *Options) { o.Join = []string{a.Addr(), deadAddr} })
 	if silent := b.Meet(t.Context()); !slices.Equal(silent, []string{deadAddr}) || len(b.Members()) != 1 {

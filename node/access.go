@@ -27,8 +27,8 @@ const clientsSaveEvery = time.Minute
 // newGuard returns the guard that authenticates the callers of the gRPC port and of the web
 // page.
 func (n *Node) newGuard() *guard.Guard {
-	g := guard.New(guard.Options{Users: n.users, TLS: n.security.files != nil, Name: n.options.Name, Moved: n.gossipedAddresses, Cluster: n.ctrl,
-		RedisPasswords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
+	g := guard.New(guard.Options{Users: n.users, HasTLS: n.security.files != nil, Name: n.options.Name, MovedAddresses: n.gossipedAddresses, Cluster: n.ctrl,
+		RedisPasswords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		HasPagePassword: n.options.HTTPPassword != ""})
 	encoded, err := os.ReadFile(filepath.Join(n.options.DataDir, clientsFile))
 	if err == nil {

@@ -121,7 +121,7 @@ func TestARemovedNodeLosesItsRights(t *testing.T) {
 					leaver = s.restart(1)
 				}
 				wait.For(t, "the node learns that it was removed", func() bool { return len(leaver.Failed()) > 0 })
-				if removed, err := leaver.IsRemoved(t.Context()), cl.Failure(1); !removed || !errors.Is(err, shardctrler.ErrNodeRemoved) {
+				if removed, err := leaver.IsRemoved(t.Context()), cl.WaitFailure(1); !removed || !errors.Is(err, shardctrler.ErrNodeRemoved) {
 					t.Errorf("the node ends with %v, want a confirmed removal", err)
 				}
 				if !leaver.users.Table().Enforced {

@@ -199,7 +199,7 @@ func archiveLogLimit(free, total uint64, segments int) int64 {
 	if total == 0 { // The file system does not report its size.
 		return int64(limitBytes / 4)
 	}
-	spareBytes := max(free, 2*disk.Reserve(total)) - 2*disk.Reserve(total)
+	spareBytes := max(free, 2*disk.ReserveBytes(total)) - 2*disk.ReserveBytes(total)
 	return int64(min(total/archiveLogDivisor, limitBytes, spareBytes/2))
 }
 

@@ -98,7 +98,7 @@ func TestRoomForArchives(t *testing.T) {
 		t.Errorf("with 12 segments the limit is %d bytes, want their size", got)
 	}
 	for free := uint64(0); free < 20*gb; free += gb / 4 {
-		if room := uint64(archiveLogLimit(free, 100*gb, 1000)); room > 0 && free-room <= disk.Reserve(100*gb) {
+		if room := uint64(archiveLogLimit(free, 100*gb, 1000)); room > 0 && free-room <= disk.ReserveBytes(100*gb) {
 			t.Errorf("a limit of %d bytes with %d bytes free would use up the disk's reserve", room, free)
 		}
 	}

@@ -170,7 +170,7 @@ func (n *Node) followClocks(ctx context.Context) {
 	for {
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-ctx.Done():
 			return
 		}

@@ -127,7 +127,7 @@ func (c *closures) checkOpen(ctx context.Context) (err error) {
 		closure, err = c.ask(ctx)
 	}
 	if closure != nil {
-		return errors.New(report.ClosedBy(closure, time.Now()).Text())
+		return errors.New(report.GroupClosure(closure, time.Now()).Text())
 	}
 	return err
 }

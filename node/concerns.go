@@ -11,7 +11,7 @@ import (
 // concerns lists what this node knows to be wrong with itself. Each source returns lines without a final period.
 func (n *Node) concerns() []*flotillav1.Concern {
 	toDiskConcerns := concern.DiskSpaceLow.Warnings
-	if n.stores.diskSpace.space.Level() == disk.Out {
+	if n.stores.diskSpace.space.Level() == disk.SpaceExhausted {
 		toDiskConcerns = concern.DiskFull.Problems
 	}
 	return slices.Concat(

@@ -57,8 +57,8 @@ func (cl *world) startOnAdjustableDisks() (disks []*adjustableDisk) {
 
 // startSlowMove fills the shard of the key {a}, and returns a move of it that has begun to copy and needs 20 s.
 func (cl *world) startSlowMove(t *testing.T) (id, from uint64) {
-	cl.Set("balancing", "off")
-	cl.Set("copy-rate", "128KiB")
+	cl.SetSetting("balancing", "off")
+	cl.SetSetting("copy-rate", "128KiB")
 	kv := cl.Client(0)
 	for i := range 26 {
 		key := fmt.Sprint("{a}", i)
@@ -67,7 +67,7 @@ func (cl *world) startSlowMove(t *testing.T) (id, from uint64) {
 	succeed(kv.Put(t.Context(), "{a}last", []byte("original")))(t)
 	shard, from := cl.Locate("{a}")
 	// The groups are 2 and 3, so this names the other one.
-	move := succeed(cl.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from}))(t)
+	move := succeed(cl.ClusterClient(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from}))(t)
 	wait.For(t, "the move has copied some bytes", func() bool {
 		moves := cl.Status().Moves
 		return len(moves) == 1 && moves[0].BytesDone > 0
@@ -79,16 +79,16 @@ func TestConcernsOfFullDisks(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		disks, kv := cl.startOnAdjustableDisks(), cl.Client(0)
 		disks[1].free.Store(belowReserve)
-		cl.Agree(concern.DiskSpaceLow, report.Warning)
+		cl.WaitForConcern(concern.DiskSpaceLow, report.Warning)
 		succeed(kv.Put(t.Context(), "key", nil))(t)
 
 		disks[2].free.Store(belowReserve)
-		cl.Agree(concern.WritesRefused, report.Problem)
+		cl.WaitForConcern(concern.WritesRefused, report.Problem)
 		if _, err := kv.Put(t.Context(), "key", nil); err == nil || !strings.Contains(err.Error(), "no space") {
 			t.Errorf("with two disks below the reserve, a write got %v, want no space", err)
 		}
 		disks[2].free.Store(noSpace)
-		cl.Agree(concern.DiskFull, report.Problem)
+		cl.WaitForConcern(concern.DiskFull, report.Problem)
 	})
 }
 
@@ -101,7 +101,7 @@ func TestAMovePausesAtTheDiskReserve(t *testing.T) {
 		if moves := cl.Status().Moves; len(moves) != 1 || moves[0].Phase != "importing" || !strings.Contains(moves[0].WaitingFor, "free disk space on n2") {
 			t.Fatalf("got the moves %v, want one that waits for disk space", moves)
 		}
-		cl.Agree(concern.Stalled, report.Warning)
+		cl.WaitForConcern(concern.Stalled, report.Warning)
 		succeed(cl.Client(0).Put(t.Context(), "{a}0", nil))(t)
 		disks[1].free.Store(plentyOfSpace)
 		if move := cl.WaitMove(id); move.Phase != "done" {
@@ -116,10 +116,10 @@ func TestADrainResumesAMoveThatPausesAtTheDiskReserve(t *testing.T) {
 		id, _ := cl.startSlowMove(t)
 		disks[1].free.Store(belowReserve)
 		time.Sleep(time.Minute)
-		cl.Agree(concern.Stalled, report.Warning)
+		cl.WaitForConcern(concern.Stalled, report.Warning)
 		cl.adjust = func(_ int, o *Options) { o.fs = disks[0] }
 		cl.add()
-		cl.Set("copy-rate", "8MiB")
+		cl.SetSetting("copy-rate", "8MiB")
 		cl.drain(1)
 		if move := cl.WaitMove(id); move.Phase != "done" {
 			t.Errorf("after the drain, the move ended as %v", move)
@@ -132,7 +132,7 @@ func TestConcernOfAFailedMove(t *testing.T) {
 		n := cl.createClusterAs(1, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})[0]
 		id, from := cl.startSlowMove(t)
 		source := n.stores.states.Replica(raft.ReplicaKey{Group: raft.GroupID(from), Replica: 1})
-		cl.Set("copy-rate", "1MiB")
+		cl.SetSetting("copy-rate", "1MiB")
 		// The source computes a new digest for each attempt, so its data must keep changing.
 		for i := 0; len(cl.Status().Moves) > 0; i++ {
 			succeed(0, bitrot.Replacing("original", fmt.Sprint("original", i%10))(source))(t)
@@ -141,7 +141,7 @@ func TestConcernOfAFailedMove(t *testing.T) {
 		if move := cl.WaitMove(id); move.Phase != "failed" {
 			t.Fatalf("got %v, want a failed move", move)
 		}
-		cl.Agree(concern.MoveFailed, report.Warning)
+		cl.WaitForConcern(concern.MoveFailed, report.Warning)
 	})
 }
 
@@ -150,11 +150,11 @@ func TestConcernOfOverload(t *testing.T) {
 		const readsMax = 100_000
 		nodes := cl.createClusterAs(3, cluster.Shape{Shards: 2, Groups: 1})
 		host := nodes[cl.Leader(2)].host.Load()
-		cl.Delay(time.Millisecond) // In virtual time, no read is confirmed before the loop ends.
+		cl.SetDelay(time.Millisecond) // In virtual time, no read is confirmed before the loop ends.
 		for range readsMax + 1000 {
 			host.ReadIndex(2, multiraft.ReadOptions{}, func(raft.Index, error) {})
 		}
-		cl.Agree(concern.Overloaded, report.Warning)
+		cl.WaitForConcern(concern.Overloaded, report.Warning)
 	})
 }
 
@@ -168,7 +168,7 @@ func TestConcernOfShortMemory(t *testing.T) {
 				t.Fatal("a client got all memory")
 			}
 		}
-		cl.Agree(concern.MemoryShort, report.Warning)
+		cl.WaitForConcern(concern.MemoryShort, report.Warning)
 	})
 }
 
@@ -180,7 +180,7 @@ func TestConcernOfTooManyConnections(t *testing.T) {
 			conn := succeed(cl.Dial(t.Context(), "tcp", cl.RESP(0)))(t)
 			defer conn.Close()
 		}
-		cl.Agree(concern.ConnectionsRefused, report.Warning)
+		cl.WaitForConcern(concern.ConnectionsRefused, report.Warning)
 	})
 }
 
@@ -190,7 +190,7 @@ func TestConcernOfADamagedFile(t *testing.T) {
 		path := filepath.Join(n.dir(), "state", "FORMAT")
 		succeed(0, errors.Join(os.Remove(path), os.Mkdir(path, 0o700)))(t)
 		succeed(n.checkFiles(t.Context(), 0, nil))(t)
-		cl.Agree(concern.FileDamaged, report.Problem)
+		cl.WaitForConcern(concern.FileDamaged, report.Problem)
 	})
 }
 
@@ -207,7 +207,7 @@ func TestConcernOfAFailingRestartCheck(t *testing.T) {
 		}
 		cl.createSingleNode()
 		broken.Store(true)
-		cl.Agree(concern.CannotRestart, report.Problem)
+		cl.WaitForConcern(concern.CannotRestart, report.Problem)
 		broken.Store(false)
 		wait.For(t, "a healthy cluster", func() bool { return report.Judge(cl.Status(), time.Now()).Level == report.OK })
 	})

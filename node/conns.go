@@ -149,7 +149,7 @@ func (c *conns) renew(addr string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	conn, ok := c.byAddr[addr]
-	if !ok || c.closed || conn.route == nil || !conn.route.Relayed() || conn.GetState() != connectivity.Ready {
+	if !ok || c.closed || conn.route == nil || !conn.route.IsRelayed() || conn.GetState() != connectivity.Ready {
 		return
 	}
 	delete(c.byAddr, addr)

@@ -38,7 +38,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Meet:   n.meet,
 		Silent: n.gossip.Silent,
 		Dial:   n.conns.get,
-		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.Reaches(id) },
+		Alive:  func(id raft.NodeID) bool { return n.transport.Alive(id) || n.connector.HasRelayedConn(id) },
 		Heard: func(id raft.NodeID) bool {
 			serves, current := n.transport.Serves(id)
 			return n.transport.Alive(id) || serves && current
@@ -47,7 +47,7 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 			waiting := n.WaitingFor()
 			if host := n.host.Load(); host != nil && host.SlowDisk() {
 				reason := "its slow disk to recover; other nodes lead its groups meanwhile"
-				if n.stores.diskSpace.space.Level() != disk.Roomy {
+				if n.stores.diskSpace.space.Level() != disk.SpaceAmple {
 					reason = "free space on its disk; other nodes lead its groups meanwhile"
 				}
 				waiting = append(waiting, reason)
@@ -62,9 +62,9 @@ func (n *Node) controllerOptions(identity logstore.Identity) shardctrler.Options
 		Checker:  checker{n},
 		Failures: n.failures.report,
 		Disk:     n.stores.diskSpace.space.Size,
-		Reserve:  disk.Reserve,
+		Reserve:  disk.ReserveBytes,
 		Cores:    cmp.Or(n.options.Cores, runtime.GOMAXPROCS(0)),
-		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.After(after) },
+		Requests: func(after int64) []*flotillav1.Requests { return n.servers.history.SamplesAfter(after) },
 
 		Millicores:   n.options.Millicores,
 		SlowRequests: n.slowRequests,

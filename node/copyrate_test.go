@@ -32,7 +32,7 @@ func (n testNode) cutLogs() {
 // drain begins to move all replicas away from a node.
 func (cl *world) drain(i int) {
 	change := &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: cl.ID(i)}
-	succeed(cl.Operator(i).ChangeCluster(cl.t.Context(), &flotillav1.ChangeClusterRequest{Change: change}))(cl.t)
+	succeed(cl.ClusterClient(i).ChangeCluster(cl.t.Context(), &flotillav1.ChangeClusterRequest{Change: change}))(cl.t)
 }
 
 func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
@@ -42,7 +42,7 @@ func TestTheCopyRateChangesForAMoveUnderWay(t *testing.T) {
 		n.setCopyRate(1000)
 		// The groups are 2 and 3, so this names the other one.
 		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
-		response := succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
+		response := succeed(cl.ClusterClient(0).MoveShard(t.Context(), move))(t)
 		time.Sleep(5 * time.Second)
 		if cl.Map().Shards[shard].Group != sourceGroup {
 			t.Fatal("the shard has moved faster than the rate allows")

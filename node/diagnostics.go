@@ -11,10 +11,10 @@ import (
 // newDiagnostics returns the service behind flotilla debug bundle.
 func (n *Node) newDiagnostics() *bundle.Server {
 	return bundle.NewServer(bundle.Sources{
-		Log:     n.recentLog,
-		Metrics: n.metrics.registry,
-		Options: n.publicOptions(),
-		Records: n.ctrl.LocalRecords,
+		Log:           n.recentLog,
+		Metrics:       n.metrics.registry,
+		Options:       n.publicOptions(),
+		ConfigRecords: n.ctrl.LocalRecords,
 		Map: func() *flotillav1.ShardMap {
 			if m := n.ctrl.Maps().Current(); m != nil {
 				return mapcodec.Encode(m)

@@ -32,7 +32,7 @@
 //     replicas if that lasts.
 //   - A standstill is a time in which a part of the host makes no progress.
 //   - The vitals are the figures about its recent health that a node reports to the config group.
-//   - The level of a disk says how full it is: disk.Roomy, disk.Low (the reserve is in use) or disk.Out
+//   - The level of a disk says how full it is: disk.SpaceAmple, disk.SpaceLow (the reserve is in use) or disk.SpaceExhausted
 //     (full). A ballast is a file that reserves disk space.
 //   - A feature level says which formats nodes may write. A node is prepared for a level once its stores
 //     have durably recorded it.

@@ -36,7 +36,7 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		Client:     n.servers.client,
 		Gate:       n.admission,
 		Users:      n.users,
-		Passwords:  access.HashGiven(n.options.RespPassword, n.options.RespPasswordTyped),
+		Passwords:  access.HashNodePasswords(n.options.RespPassword, n.options.RespPasswordTyped),
 		TempDir:    filepath.Join(n.options.DataDir, etcdTempDir),
 		RosterFile: filepath.Join(n.options.DataDir, etcdRosterFile),
 		Nodes:      n.etcdAddresses,
@@ -47,7 +47,7 @@ func (n *Node) serveEtcd(maxClients int, sharedConns *semaphore.Weighted) error 
 		Logger:     n.logger,
 	}
 	if n.security.files != nil {
-		o.TLS = n.security.files.AskingConfig(door.Protocols)
+		o.TLS = n.security.files.OptionalClientCertConfig(door.Protocols)
 	}
 	if err := os.RemoveAll(o.TempDir); err != nil { // Remove what a crash has left behind.
 		return err

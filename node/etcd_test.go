@@ -83,7 +83,7 @@ type etcdClient struct {
 // dialEtcd connects to a node with the given host name as the authority.
 func dialEtcd(t *testing.T, n testNode, host string, options ...grpc.DialOption) *etcdClient {
 	t.Helper()
-	conn := n.cl.ConnAs(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
+	conn := n.cl.ConnWithTLS(n.Addresses().Etcd, nil, append([]grpc.DialOption{grpc.WithAuthority(host), grpc.WithStaticStreamWindowSize(64 << 10)}, options...)...)
 	return &etcdClient{
 		KVClient: pb.NewKVClient(conn), LeaseClient: pb.NewLeaseClient(conn), MaintenanceClient: pb.NewMaintenanceClient(conn),
 		t: t, ctx: longContext(t), node: n, host: host, conn: conn, direct: virtual.Etcd{Cluster: n.servers.client, Name: strings.TrimSuffix(host, etcdDomain)},
@@ -289,7 +289,7 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 		c.put(fmt.Sprint(i), strings.Repeat("x", store.PageBytes/3))
 	}
 	for limit, want := range map[int64]int{0: keys, 3: 3, 5: 5, keys: keys} {
-		q := virtual.All(0)
+		q := virtual.RangeAll(0)
 		q.Limit = limit
 		if response := succeed(c.Range(c.ctx, q))(t); len(response.Kvs) != want || response.Count != keys || response.More != (want < keys) {
 			t.Errorf("limit %d: %d keys, count %d, more %v; want %d keys", limit, len(response.Kvs), response.Count, response.More, want)
@@ -312,7 +312,7 @@ func testEtcdLargeRanges(t *testing.T, n testNode) {
 				}
 			}
 		}}
-		response := succeed(e.Range(c.ctx, virtual.All(0), func(int) error { return nil }))(t)
+		response := succeed(e.Range(c.ctx, virtual.RangeAll(0), func(int) error { return nil }))(t)
 		if requests < 2 || len(response.Kvs) != keys || response.Kvs[keys-1].ModRevision != response.Header.Revision {
 			t.Errorf("compaction %v: %d requests, %d keys, header %v; want several requests, and all keys at the header's revision", compact, requests, len(response.Kvs), response.Header)
 		}

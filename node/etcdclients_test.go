@@ -87,7 +87,7 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 		if got := dialEtcd(t, nodes[1], "a.n2.test:2379").urls(); !slices.Equal(got, want) {
 			t.Errorf("the members are at %s, want %s", got, want)
 		}
-		cl.Delay(10 * time.Millisecond)
+		cl.SetDelay(10 * time.Millisecond)
 		c.keepLeases(250, 2, 2)
 
 		nodes[0].HandOver(c.ctx)
@@ -103,7 +103,7 @@ func TestEtcdClientsOfSeveralNodes(t *testing.T) {
 				strings.NewReader(`{"key":"aw=="}`)))(t)
 			r.Host = c.host
 			r.Close = true
-			if response, err := cl.Browser(nil).Do(r); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
+			if response, err := cl.HTTPClient(nil).Do(r); err != nil || response.Body.Close() != nil || response.StatusCode != http.StatusOK {
 				t.Errorf("a JSON write that is in progress when the node stops: got %v (%v), want status 200", response, err)
 			}
 		})
@@ -234,7 +234,7 @@ func testEtcdOutlastsAFlush(t *testing.T, n testNode) {
 		succeed(r.MSet(c.ctx, "{a}", 1, "etcd:{a", 1, "etcd:{a}x", 1, "etcd:{b}", 1, "a{a}", 1).Result())(t)
 		succeed(r.Do(c.ctx, flush...).Result())(t)
 		keys := succeed(r.Keys(c.ctx, "*").Result())(t)
-		response, err := c.Range(c.ctx, virtual.All(0))
+		response, err := c.Range(c.ctx, virtual.RangeAll(0))
 		if !slices.Equal(keys, []string{store.Key("a")}) || len(response.GetKvs()) != 20 {
 			t.Errorf("%v leaves the keys %q, and %d in the etcd (%v)", flush, keys, len(response.GetKvs()), err)
 		}

@@ -18,7 +18,7 @@ func TestLongEtcdKeepsManyLeases(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.etcdCluster(3, nil)
 		newEtcd(t, nodes[0], "a", store.Settings{})
-		cl.Delay(5 * time.Millisecond)
+		cl.SetDelay(5 * time.Millisecond)
 		follower := nodes[(cl.LeaderOf(store.Key("a"))+1)%len(nodes)]
 		dialEtcd(t, follower, "a"+etcdDomain).keepLeases(25_000, 10, 3)
 	})
@@ -39,7 +39,7 @@ func TestLongEtcdReadsBeforeALongHistory(t *testing.T) {
 			for i := range test.keys * test.rounds {
 				c.put(fmt.Sprint(i%test.keys), value)
 			}
-			response := succeed(c.Range(c.ctx, virtual.All(revision)))(t)
+			response := succeed(c.Range(c.ctx, virtual.RangeAll(revision)))(t)
 			if len(response.Kvs) != test.keys || int(response.Count) != test.keys || string(response.Kvs[test.keys-1].Value) != "first" {
 				t.Errorf("%+v: got %.200v, want the first value of each key", test, response)
 			}

@@ -108,7 +108,7 @@ func TestEtcdCallsThatRequireALeaderFailAtOnce(t *testing.T) {
 		time.Sleep(time.Second)
 		began := time.Now()
 		_, putErr := c.Put(c.ctx, &pb.PutRequest{Key: []byte("k")})
-		_, getErr := c.Range(c.ctx, virtual.All(0))
+		_, getErr := c.Range(c.ctx, virtual.RangeAll(0))
 		_, watchErr := succeed(pb.NewWatchClient(c.conn).Watch(c.ctx))(t).Recv()
 		_, keepAliveErr := succeed(c.LeaseKeepAlive(c.ctx))(t).Recv()
 		for i, err := range []error{putErr, getErr, watchErr, keepAliveErr} {

@@ -211,7 +211,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		} {
 			x.callAll(t, n)
 		}
-		expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.Expired(c); c.Subject.CommonName = "owner" })
+		expired := ca.Issue(t, func(c *x509.Certificate) { tlstest.MakeExpired(c); c.Subject.CommonName = "owner" })
 		for name, x := range map[string]etcdCaller{"plain text": {}, "expired": {tls: tlsWith(expired)}, "of another CA": {tls: tlsWith(tlstest.NewCA(t, "ca").User(t, "owner"))}} {
 			c := x.dial(t, n)
 			if _, err := c.Status(c.ctx, new(pb.StatusRequest)); status.Code(err) != codes.Unavailable && !errors.Is(err, rpctypes.ErrGRPCUserEmpty) {
@@ -220,7 +220,7 @@ func TestEtcdRightsWithTLS(t *testing.T) {
 		}
 
 		for user, want := range map[string]codes.Code{"owner": codes.PermissionDenied, "redis": codes.PermissionDenied, "root": codes.OK} {
-			direct := cl.ClientAs(tlsAs(user))
+			direct := cl.ClientWithTLS(tlsAs(user))
 			if _, err := (virtual.Etcd{Cluster: direct, Name: "a"}).Describe(anonymous.ctx); status.Code(err) != want {
 				t.Errorf("%s sends the command of the port to the gRPC port: got %v, want %v", user, err, want)
 			}

@@ -25,7 +25,7 @@ func (cl *world) startAndReport(nodes ...int) {
 }
 
 func (cl *world) countEvents(kind string) (n int) {
-	for _, e := range succeed(cl.Operator(0).ListEvents(cl.t.Context(), &flotillav1.ListEventsRequest{Limit: 1000}))(cl.t).Events {
+	for _, e := range succeed(cl.ClusterClient(0).ListEvents(cl.t.Context(), &flotillav1.ListEventsRequest{Limit: 1000}))(cl.t).Events {
 		if e.Kind == kind {
 			n++
 		}
@@ -36,7 +36,7 @@ func (cl *world) countEvents(kind string) (n int) {
 func TestProbationOfACrashingNode(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		cl.createCluster(4)
-		cl.Set("replace-after", "1m")
+		cl.SetSetting("replace-after", "1m")
 		const crashingNode = 1
 		status := func() *flotillav1.NodeStatus {
 			nodes, id := cl.Status().Nodes, cl.ID(crashingNode)

@@ -26,7 +26,7 @@ func (n *Node) openFileCheck() {
 		FS:        disk.Private(vfs.Default),
 		Path:      filepath.Join(n.options.DataDir, checkedFile),
 		Logger:    n.logger,
-		List:      datadir.Files(n.stores.log, n.stores.states),
+		List:      datadir.FileLister(n.stores.log, n.stores.states),
 		Alarm:     n.stores.logDamaged,
 		OnProblem: n.noteFileProblem,
 	})
@@ -54,7 +54,7 @@ func (n *Node) checkFiles(ctx context.Context, group raft.GroupID, progress func
 }
 
 // lastFileCheck returns the last complete pass over all files, or zero if there was none. It survives restarts.
-func (n *Node) lastFileCheck() fileCheckResult { return n.stores.checker.Last() }
+func (n *Node) lastFileCheck() fileCheckResult { return n.stores.checker.LastPass() }
 
 // fileProblems lists the files that are damaged, missing or unreadable now, and that the node could not repair.
 // It survives restarts.

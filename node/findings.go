@@ -123,7 +123,7 @@ func (j *findings) save() {
 // run saves and delivers new findings until ctx ends. After a restart it delivers all of
 // them again, and the config group skips those that it already has.
 func (j *findings) run(ctx context.Context, deliver func(context.Context, []finding) error) {
-	pauses := backoff.Backoff{First: time.Second, Most: 15 * time.Second}
+	pauses := backoff.Backoff{First: time.Second, Max: 15 * time.Second}
 	for delivered, failures := uint64(0), 0; ; {
 		var retry <-chan time.Time
 		switch undelivered := j.after(delivered); {
@@ -132,7 +132,7 @@ func (j *findings) run(ctx context.Context, deliver func(context.Context, []find
 			delivered = lastNumber(undelivered)
 			failures = 0
 		default:
-			retry = time.After(pauses.Wait(failures))
+			retry = time.After(pauses.Delay(failures))
 			failures++
 		}
 		select {

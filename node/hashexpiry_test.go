@@ -44,7 +44,7 @@ func TestExpiredFieldsAreSwept(t *testing.T) {
 				// This type lacks the flag for expiring fields.
 				const largeHash = 0x41
 				return storedRecord(someExpire).GetType() == largeHash && storedRecord(allExpire).GetStatus() == flotillav1.Result_ABSENT &&
-					storedRecord(string(keyname.In(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
+					storedRecord(string(keyname.InDatabase(3, []byte(allExpire)))).GetStatus() == flotillav1.Result_ABSENT
 			})
 			if got, err := c.Hash(someExpire).Len(ctx); got != 1 || err != nil {
 				t.Fatalf("%s the hash has %d fields (%v), want 1", when, got, err)

@@ -54,7 +54,7 @@ func (h *healthService) follow(ctx context.Context) {
 	for {
 		began := time.Now()
 		h.update()
-		if tick.Sleep(ctx, max(tick.Until(healthInterval), healthPauseFactor*time.Since(began))) != nil {
+		if tick.Sleep(ctx, max(tick.UntilNextTick(healthInterval), healthPauseFactor*time.Since(began))) != nil {
 			return
 		}
 	}

@@ -70,7 +70,7 @@ func expectChecks(t *testing.T, when string, n testNode, readyStatus int) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		response, err := n.cl.Browser(nil).Do(r)
+		response, err := n.cl.HTTPClient(nil).Do(r)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -134,10 +134,10 @@ func (h hostAndConns) PeerDown(id raft.NodeID) {
 // HandleMessages implements transport.Handler. If the disk is full, the node drops large
 // appends of groups that can commit without it.
 func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
-	if h.node.stores.diskSpace.space.Level() == disk.Out {
+	if h.node.stores.diskSpace.space.Level() == disk.SpaceExhausted {
 		ms = withoutLargeAppends(ms, func(id raft.GroupID) bool {
 			level, _ := h.node.diskLevelOfGroup(id)
-			return level == disk.Roomy
+			return level == disk.SpaceAmple
 		})
 	}
 	h.Host.HandleMessages(from, ms)
@@ -147,7 +147,7 @@ func (h hostAndConns) HandleMessages(from raft.NodeID, ms []raft.Message) {
 // its snapshot may not use the last free space on the disk.
 func (h hostAndConns) HandleSnapshot(ctx context.Context, from raft.NodeID, s transport.SnapshotHeader, nextChunk func() ([]byte, error)) error {
 	install := func(nextChunk func() ([]byte, error)) error { return h.Host.HandleSnapshot(ctx, from, s, nextChunk) }
-	if level, _ := h.node.diskLevelOfGroup(s.Group); level != disk.Roomy {
+	if level, _ := h.node.diskLevelOfGroup(s.Group); level != disk.SpaceAmple {
 		return install(nextChunk)
 	}
 	return h.node.stores.diskSpace.installIfRoom(install, nextChunk)

@@ -69,7 +69,7 @@ func serveHTTP(listener net.Listener, registry *prometheus.Registry, ready readi
 	public.HandleFunc("OPTIONS /{$}", readyz)
 	protected := http.NewServeMux()
 	public.Handle("/", o.protect(protected))
-	protected.HandleFunc("GET /{$}", o.pages.Page)
+	protected.HandleFunc("GET /{$}", o.pages.ServePage)
 	o.pages.AddTo(protected)
 	if o.pprof {
 		protected.HandleFunc("GET /debug/pprof/", pprof.Index) // Omit cmdline, because it may contain a password.

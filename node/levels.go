@@ -15,7 +15,7 @@ func (n *Node) openLevels() error {
 	if err := s.prepare(prepared); err != nil {
 		return err
 	}
-	supported := protocol.Ours()
+	supported := protocol.OwnRange()
 	n.levels = protocol.NewLevels(supported.Current, max(supported.Oldest, prepared), s.prepare)
 	return nil
 }

@@ -101,7 +101,7 @@ func TestABuildThatIsTooOldStops(t *testing.T) {
 			t.Error("the node follows a map of a level that it does not support")
 		}
 		const want = "the cluster uses feature level 6, but this version of flotilla supports only levels up to 5: start a newer version on this node"
-		if err := cl.Failure(0); err.Error() != want {
+		if err := cl.WaitFailure(0); err.Error() != want {
 			t.Errorf("the node ends with %v", err)
 		}
 		if log, _ := formats(t, dir); log != "flotilla logstore 1" {

@@ -61,7 +61,7 @@ func (o *Options) Ports(ctx context.Context) ([]Port, error) {
 		}
 		host, text, err := net.SplitHostPort(listen)
 		if err != nil {
-			return nil, fmt.Errorf("%s port %w", port.Name, hosts.NotHostPort(port.Listen))
+			return nil, fmt.Errorf("%s port %w", port.Name, hosts.HostPortError(port.Listen))
 		}
 		number, err := net.DefaultResolver.LookupPort(ctx, "tcp", text)
 		if err != nil {
@@ -224,14 +224,14 @@ func advertisedHosts(ctx context.Context, o Options, ports []Port) ([]string, er
 			// The first two ports are gRPC and gossip. The others may be meant for this
 			// machine only.
 			isForNodes := i < respIndex
-			if isForNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.Beyond(ctx, o.Join) {
+			if isForNodes && port.Opens.Addr().IsLoopback() && host != "localhost" && hosts.AnyRemote(ctx, o.Join) {
 				return nil, fmt.Errorf("%s port %s: on this machine %s resolves to %s, which other machines cannot reach: "+
 					"listen at 0.0.0.0 or at an address of the machine, and set --advertise %s", port.Name, port.Listen, host, port.Opens.Addr(), host)
 			}
 			advertised[i] = port.Opens.Addr().String()
 		case port.Opens.Addr().IsUnspecified():
 			if machineAddr == "" {
-				addr, isCertain := hosts.Finder{}.Own(ctx, o.Join, port.Opens.Addr().Is4())
+				addr, isCertain := hosts.Finder{}.OwnAddress(ctx, o.Join, port.Opens.Addr().Is4())
 				machineAddr = addr.String()
 				if !isCertain {
 					o.Logger.Warn("this machine has no route to other machines, so the node advertises one of its addresses: if that is wrong, set --advertise", "addr", machineAddr)

@@ -194,9 +194,9 @@ func (n *Node) newHub() *pubsub.Hub {
 			id, _ := n.ctrl.Identity()
 			return id.ClusterID, id.Node
 		},
-		Map:     n.ctrl.Maps().Current,
-		Dial:    n.conns.get,
-		Refusal: n.closures.Refusal,
+		Map:           n.ctrl.Maps().Current,
+		Dial:          n.conns.get,
+		RefusalReason: n.closures.Refusal,
 	})
 }
 

@@ -65,7 +65,7 @@ func (w *groupWatch) follow(ctx context.Context) {
 	for {
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-ctx.Done():
 			return
 		}

@@ -24,7 +24,7 @@ import (
 // are not counted, because those nodes have counted them. Redirects are not counted either,
 // because the client repeats the request at another node.
 type grpcCalls struct {
-	byKind    [requests.Kinds]requests.Counter
+	byKind    [requests.KindCount]requests.Counter
 	slowCount atomic.Uint64
 	slow      requests.Latest[*flotillav1.SlowRequest]
 }
@@ -40,7 +40,7 @@ func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 	return []grpc.ServerOption{
 		grpc.ChainUnaryInterceptor(func(ctx context.Context, q any, _ *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (any, error) {
 			request, ok := q.(*flotillav1.Request)
-			if !ok || wire.FromNode(ctx) {
+			if !ok || wire.IsFromNode(ctx) {
 				return handle(ctx, q)
 			}
 			c := newClientCalls(g, ctx)
@@ -52,7 +52,7 @@ func (g *grpcCalls) serverOptions() []grpc.ServerOption {
 			return r, err
 		}),
 		grpc.ChainStreamInterceptor(func(s any, stream grpc.ServerStream, info *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
-			if info.FullMethod == flotillav1.KV_Batch_FullMethodName && !wire.FromNode(stream.Context()) {
+			if info.FullMethod == flotillav1.KV_Batch_FullMethodName && !wire.IsFromNode(stream.Context()) {
 				stream = &measuredStream{stream, newClientCalls(g, stream.Context())}
 			}
 			return handle(s, stream)
@@ -193,7 +193,7 @@ func outcomeOf(r *flotillav1.Response) (invalid, failed int, isRedirect bool) {
 // returns any other request unchanged, with a count of 1.
 func firstCommand(q *flotillav1.Request) (first *flotillav1.Request, n int) {
 	first = q
-	for i, c := range frame.All(q.GetFrame()) {
+	for i, c := range frame.Commands(q.GetFrame()) {
 		n++
 		if i == 0 {
 			ops, _ := wire.AppendOps(nil, c)
@@ -237,7 +237,7 @@ func describeOp(op *flotillav1.Op) (kind requests.Kind, command string, key []by
 	if run := op.GetRun(); run != nil {
 		return describeRun(run)
 	}
-	opInfo, key, _, _ := wire.Fields(op)
+	opInfo, key, _, _ := wire.OpFields(op)
 	kind = requests.Read
 	if opInfo.Writes {
 		kind = requests.Write

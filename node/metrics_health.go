@@ -50,12 +50,12 @@ func (c *healthCollector) Collect(metrics chan<- prometheus.Metric) {
 	}
 	health := report.Judge(status, time.Now())
 	for _, kind := range concern.Kinds() {
-		gauge(c.concerns, len(health.Of(kind)), string(kind))
+		gauge(c.concerns, len(health.ConcernsOfKind(kind)), string(kind))
 	}
 	gauge(c.problems, len(health.Texts(report.Problem)))
 	gauge(c.warnings, len(health.Texts(report.Warning)))
 
-	shortOfCopies, lastCopy := health.Survival.Short, 0
+	shortOfCopies, lastCopy := health.Survival.ShortGroups, 0
 	if len(status.Groups) < 2 {
 		shortOfCopies = nil // There is no data yet.
 	}

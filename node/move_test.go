@@ -57,7 +57,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: cl.ID(0)}})
 		wait.NoError(t, func() error { return checkPlacement(nodes[1], nodes[1], nodes[2], nodes[3], n5) })
 		change(&flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_RemoveNode{RemoveNode: cl.ID(0)}})
-		if err := cl.Failure(0); !errors.Is(err, shardctrler.ErrNodeRemoved) {
+		if err := cl.WaitFailure(0); !errors.Is(err, shardctrler.ErrNodeRemoved) {
 			t.Errorf("the removed node ends with %v, want ErrNodeRemoved", err)
 		}
 		nodes[3].kill()

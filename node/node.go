@@ -163,7 +163,7 @@ func (n *Node) open() error {
 	}
 	n.openConnector(files)
 	n.conns = newConns(n.security.credentials(), n.env.dialOptions(), func() *relay.Route { return n.connector.NewRoute(false) })
-	n.scripts = script.NewCache(n.admission.Share(script.CacheShare))
+	n.scripts = script.NewCache(n.admission.Share(script.CacheMemoryDivisor))
 	n.kv = shardkv.NewServer(n.kvOptions())
 	n.ctrl = shardctrler.New(n.controllerOptions(identity))
 	n.gossip.ctrl.Store(n.ctrl)

@@ -95,7 +95,7 @@ func TestANodeThatLostItsVotesStillForwardsRequests(t *testing.T) {
 			s, err := nodes[0].ctrl.GetStatus(t.Context(), &flotillav1.GetStatusRequest{})
 			return err == nil && slices.ContainsFunc(s.WaitingFor, func(what string) bool { return strings.Contains(what, "to be replaced") })
 		})
-		cl.Agree(concern.NotReady, report.Problem)
+		cl.WaitForConcern(concern.NotReady, report.Problem)
 	})
 }
 

@@ -53,7 +53,7 @@ func TestNotificationsAtAnyNode(t *testing.T) {
 					t.Fatalf("after %s: %q, want %q", step[0], got, want)
 				}
 			}
-			shard := shardmap.Shard(keyname.In(4, []byte("{probe}")), 16)
+			shard := shardmap.Shard(keyname.InDatabase(4, []byte("{probe}")), 16)
 			// The groups are numbered from 2 to 5, so this names another group.
 			cl.MoveShard(uint64(shard), cl.Map().Shards[shard].Group%4+2)
 		}

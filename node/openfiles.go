@@ -60,7 +60,7 @@ func shareOpenFiles(limit int) openFiles {
 	return openFiles{
 		stores:       min(half/2, storeFilesMax),
 		archives:     half / 8,
-		relayed:      min(half/10, relay.CarriedMax),
+		relayed:      min(half/10, relay.DefaultRelayedMax),
 		clientLimits: clientLimits{grpc: min(half*9/20, portClientsMax), resp: min(half*9/20, portClientsMax), http: min(half/10, browserClientMax)},
 	}
 }
@@ -240,7 +240,7 @@ func (g *gate) checkCall(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	if wire.FromNode(ctx) {
+	if wire.IsFromNode(ctx) {
 		g.removeUnproven(caller.Addr.String(), nil)
 		return nil
 	}

@@ -15,24 +15,24 @@ import (
 // health checks have the rest.
 func (n *Node) newConsole(connections int) *console.Console {
 	return console.New(console.Options{
-		Cluster:  n.ctrl,
-		Observe:  func() console.Observer { return n.ctrl.Observe() },
-		Map:      n.ctrl.Maps().Current,
-		Name:     n.options.Name,
-		Version:  release(),
-		PagesMax: connections / 2,
-		KeyNames: func(r *http.Request) bool {
-			return guard.VisitorOf(r) == guard.Reader || guard.VisitorOf(r) == guard.Anybody && isLocal(r)
+		Cluster:     n.ctrl,
+		NewObserver: func() console.Observer { return n.ctrl.Observe() },
+		Map:         n.ctrl.Maps().Current,
+		Name:        n.options.Name,
+		Version:     release(),
+		PagesMax:    connections / 2,
+		MayShowKeyNames: func(r *http.Request) bool {
+			return guard.VisitorOf(r) == guard.KeyReadingVisitor || guard.VisitorOf(r) == guard.AnonymousVisitor && isLocal(r)
 		},
 	})
 }
 
 // Console writes the web page that a browser shows at the HTTP port.
-func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.pages.Page(w, r) }
+func (n *Node) Console(w http.ResponseWriter, r *http.Request) { n.servers.http.pages.ServePage(w, r) }
 
 // protectPage requires the node's password or that of a user, if one is set.
 func (n *Node) protectPage(next http.Handler) http.Handler {
-	return n.servers.guard.Page(access.HashGiven(n.options.HTTPPassword, n.options.HTTPPasswordTyped), next)
+	return n.servers.guard.ProtectPage(access.HashNodePasswords(n.options.HTTPPassword, n.options.HTTPPasswordTyped), next)
 }
 
 // isLocal reports whether a request comes from a browser on this machine. It recognizes a

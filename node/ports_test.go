@@ -286,7 +286,7 @@ func TestEveryRPCWithoutTLS(t *testing.T) {
 func (s *securedCluster) createWithFinder(password string) (n testNode, addrs []string) {
 	s.adjust = func(o *Options) { o.RespPassword = password }
 	s.createCluster(1, 1, 1)
-	return s.nodes[0], []string{s.cl.RESP(0), s.cl.Finder(0)}
+	return s.nodes[0], []string{s.cl.RESP(0), s.cl.FinderAddr(0)}
 }
 
 // redisRights are the replies to GET app:1 and GET other for each user.

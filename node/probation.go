@@ -75,7 +75,7 @@ func (n *Node) countFaults(ctx context.Context) {
 				n.failures.add(failure{Cause: "damaged data"})
 			}
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 			fault := n.lastingFault()
 			if fault != "" && lastFault != "" {
 				n.failures.add(failure{Cause: fault, Severe: true})
@@ -92,7 +92,7 @@ func (n *Node) lastingFault() string {
 	switch {
 	case n.stores.log.Lost():
 		return "lost votes"
-	case slices.ContainsFunc(n.fileProblems(), func(p filecheck.Problem) bool { return p.Damage }):
+	case slices.ContainsFunc(n.fileProblems(), func(p filecheck.Problem) bool { return p.IsDamage }):
 		return "a damaged file that it cannot repair"
 	}
 	return ""

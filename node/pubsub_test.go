@@ -79,7 +79,7 @@ func TestAMessageAfterSubscribeArrives(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		publisher := nodes[0].redis()
 		succeed(publisher.SPublish(t.Context(), "news", "nobody").Result())(t)
-		cl.Net.Delay(cl.Nodes[1].Host, cl.Nodes[0].Host, 100*time.Millisecond)
+		cl.Net.SetDelay(cl.Nodes[1].Host, cl.Nodes[0].Host, 100*time.Millisecond)
 		s := nodes[1].redis().SSubscribe(t.Context(), "news")
 		defer s.Close()
 		succeed(s.Receive(t.Context()))(t)

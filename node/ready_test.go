@@ -35,7 +35,7 @@ func TestReadyMeansCaughtUp(t *testing.T) {
 			t.Fatalf("node 1 has replicas of %d groups, want 5", len(committed))
 		}
 		// With this delay, catching up spans many readiness checks.
-		cl.Delay(50 * time.Millisecond)
+		cl.SetDelay(50 * time.Millisecond)
 		restarted := cl.start(2)
 		cl.WaitReady(2)
 		for group, index := range committed {
@@ -54,7 +54,7 @@ func TestALearnerLeavesItsNodeReady(t *testing.T) {
 		first.cutLogs()
 		second := cl.add()
 		cl.Settle()
-		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
+		cl.Net.SetRateLimit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
 		cl.drain(0)
 		servesDuringCopy := func(n testNode) {
 			t.Helper()
@@ -83,9 +83,9 @@ func TestALearnerLeavesItsNodeReady(t *testing.T) {
 func TestANewGroupLeavesItsNodesReady(t *testing.T) {
 	inWorld(t, func(t *testing.T, cl *world) {
 		nodes := cl.createClusterAs(3, cluster.Shape{Groups: 1})
-		cl.Delay(20 * time.Millisecond)
+		cl.SetDelay(20 * time.Millisecond)
 		add := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}}
-		added := raft.GroupID(succeed(cl.Operator(0).ChangeCluster(t.Context(), add))(t).Groups[0])
+		added := raft.GroupID(succeed(cl.ClusterClient(0).ChangeCluster(t.Context(), add))(t).Groups[0])
 		wait.For(t, "the new group starts", func() bool {
 			for _, n := range nodes {
 				if waiting := n.WaitingFor(); len(waiting) > 0 {

@@ -29,7 +29,7 @@ func (s *stores) reclaim(ctx context.Context, logger *slog.Logger) {
 func (s *stores) reclaimLog(ctx context.Context) {
 	wasFull := false
 	for tick.Sleep(ctx, reclaimEvery) == nil {
-		if isFull := s.diskSpace.space.Level() != disk.Roomy; isFull != wasFull {
+		if isFull := s.diskSpace.space.Level() != disk.SpaceAmple; isFull != wasFull {
 			wasFull = isFull
 			if s.log.SpareRoom(wasFull) != nil {
 				return // The store logs the reason.
@@ -40,7 +40,7 @@ func (s *stores) reclaimLog(ctx context.Context) {
 
 func (s *stores) reclaimStates(ctx context.Context, logger *slog.Logger) {
 	space := s.diskSpace.space
-	isRoomy := func() bool { return space.Level() == disk.Roomy || ctx.Err() != nil }
+	isRoomy := func() bool { return space.Level() == disk.SpaceAmple || ctx.Err() != nil }
 	hasReclaimed := false
 	for pause := reclaimEvery; tick.Sleep(ctx, pause) == nil; {
 		pause = reclaimEvery
@@ -49,7 +49,7 @@ func (s *stores) reclaimStates(ctx context.Context, logger *slog.Logger) {
 			continue
 		}
 		began := time.Now()
-		if space.Level() == disk.Out {
+		if space.Level() == disk.SpaceExhausted {
 			s.diskSpace.reclaimBallast.Release()
 		}
 		if err := s.states.Reclaim(hasReclaimed, isRoomy); err != nil {

@@ -76,7 +76,7 @@ func openStoppedLog(dataDir string) (*logstore.Store, error) {
 	}
 	log, err := logstore.Open(logstore.Options{
 		Dir: dir, FS: env.disk(), Logger: slog.New(slog.DiscardHandler), OnFatal: func(error) {},
-		Applied: datadir.Applied(env.disk(), dataDir),
+		Applied: datadir.AppliedIndexReader(env.disk(), dataDir),
 	})
 	if err != nil {
 		return nil, datadir.WrapError(dataDir, err)

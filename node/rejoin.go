@@ -52,7 +52,7 @@ func hasDeletingMark(dataDir string) bool {
 // whileUnused calls the function work while no node can use the data dir. A node locks its log first, and
 // releases it last.
 func whileUnused(dataDir string, work func() error) error {
-	claim, err := disk.Take(disk.Private(vfs.Default), filepath.Join(dataDir, "log"), "logstore")
+	claim, err := disk.ClaimDir(disk.Private(vfs.Default), filepath.Join(dataDir, "log"), "logstore")
 	if err != nil {
 		return err
 	}

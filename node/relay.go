@@ -38,7 +38,7 @@ func (n *Node) openConnector(files openFiles) {
 		Pings:      n.transport,
 		Dial:       n.env.connect,
 		Conn:       n.connector.relays.get,
-		CarriedMax: files.relayed,
+		RelayedMax: files.relayed,
 		Logger:     n.logger,
 	})
 }
@@ -68,7 +68,7 @@ func (n *Node) peerDown(id raft.NodeID) {
 	}
 	n.connector.PeerDown(id)
 	delay := connTimeout + n.transport.Lateness()
-	if n.connector.Uses(id) {
+	if n.connector.UsesRelay(id) {
 		delay = 0
 	}
 	time.AfterFunc(delay, func() {
@@ -86,10 +86,10 @@ func (d remoteDialer) Dial(ctx context.Context, to client.Target, deliver func([
 	ctx, cancel := d.prolong(ctx)
 	defer cancel()
 	route := d.node.connector.NewRoute(true)
-	route.Sent(1)
-	defer route.Answered(1)
+	route.RequestsSent(1)
+	defer route.RequestsEnded(1)
 	conn, err := d.dialerOver(route).Dial(ctx, to, func(responses []*flotillav1.Response, err error) {
-		route.Answered(len(responses))
+		route.RequestsEnded(len(responses))
 		deliver(responses, err)
 	})
 	if err != nil {
@@ -123,7 +123,7 @@ type routedConn struct {
 
 // Send implements client.Conn.
 func (c routedConn) Send(requests []*flotillav1.Request) error {
-	c.route.Sent(len(requests))
+	c.route.RequestsSent(len(requests))
 	return c.Conn.Send(requests)
 }
 

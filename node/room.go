@@ -50,7 +50,7 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 		ballast:        disk.NewBallast(fs, dataDir, "ballast"),
 		reclaimBallast: disk.NewBallast(fs, dataDir, "ballast-deletes"),
 	}
-	if d.space.Level() == disk.Out {
+	if d.space.Level() == disk.SpaceExhausted {
 		d.ballast.Release()
 	}
 	registry.MustRegister(
@@ -61,7 +61,7 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_writes_refused_no_space_total", Help: "Writes refused because most nodes of their group have no disk space."},
 			func() float64 { return float64(d.refusedWrites.Load()) }),
 		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "flotilla_disk_full_errors_total", Help: "Writes to the disk that failed because it was full."},
-			func() float64 { return float64(d.space.Refused()) }),
+			func() float64 { return float64(d.space.FailedWrites()) }),
 	)
 	return d
 }
@@ -69,7 +69,7 @@ func openDiskSpace(fs vfs.FS, dataDir string, logger *slog.Logger, registry *pro
 // storesOpened is called when the stores are open. It refills the ballast for the next start, as
 // far as there is space.
 func (d *diskSpace) storesOpened() {
-	d.space.Opened()
+	d.space.AllowWaiting()
 	d.ballast.Fill()
 	d.reclaimBallast.Fill()
 }
@@ -80,17 +80,17 @@ func (n *Node) watchDiskSpace() {
 	// Writers that wait for disk space must end even while this goroutine waits for a
 	// worker, which may be one of them.
 	context.AfterFunc(n.life.ctx, d.space.Close)
-	ticker := tick.New(disk.SpaceEvery)
+	ticker := tick.New(disk.SpaceCheckInterval)
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-n.life.ctx.Done():
 			return
 		}
 		level := d.space.Refresh(time.Now())
-		if level == disk.Roomy {
+		if level == disk.SpaceAmple {
 			d.ballast.Fill()
 			d.reclaimBallast.Fill()
 		}
@@ -99,12 +99,12 @@ func (n *Node) watchDiskSpace() {
 			continue
 		}
 		n.transport.TellDiskFull(uint32(level))
-		d.isScarce.Store(level != disk.Roomy || n.othersLackSpace())
-		host.SpareRoom(level != disk.Roomy)
+		d.isScarce.Store(level != disk.SpaceAmple || n.othersLackSpace())
+		host.SpareRoom(level != disk.SpaceAmple)
 		free, total := d.space.Size()
 		host.ArchiveLogMax(archiveLogLimit(free, total, shareOpenFiles(n.options.OpenFiles).archives))
-		host.NoRoom(level == disk.Out)
-		if now := time.Now(); level != disk.Roomy && now.Sub(d.handedOverAt) >= handOverEvery {
+		host.NoRoom(level == disk.SpaceExhausted)
+		if now := time.Now(); level != disk.SpaceAmple && now.Sub(d.handedOverAt) >= handOverEvery {
 			d.handedOverAt = now
 			n.transferToNodesWithSpace(host)
 		}
@@ -133,7 +133,7 @@ func (n *Node) othersLackSpace() bool {
 // level that it sent last. Otherwise a write would get a permanent refusal although the group could accept it soon
 // after.
 const (
-	diskLevelSilent = disk.Out + 1
+	diskLevelSilent = disk.SpaceExhausted + 1
 	silentAfter     = 10 * time.Second
 )
 
@@ -149,14 +149,14 @@ func (n *Node) diskLevelOf(id raft.NodeID) disk.Level {
 	if l, known := n.transport.Liveness(id); !known || now().Sub(l.HeardAt) > silentAfter {
 		return diskLevelSilent
 	}
-	return disk.Level(min(n.transport.DiskFull(id), uint32(disk.Out)))
+	return disk.Level(min(n.transport.DiskFull(id), uint32(disk.SpaceExhausted)))
 }
 
 // diskLevelOfMajority returns the level of the fullest disk within the majority that has the
 // most free space.
 func diskLevelOfMajority(levels []disk.Level) disk.Level {
 	if len(levels) == 0 {
-		return disk.Roomy
+		return disk.SpaceAmple
 	}
 	slices.Sort(levels)
 	return levels[len(levels)/2]
@@ -170,7 +170,7 @@ func (n *Node) noSpaceReason(id raft.GroupID) string {
 		return ""
 	}
 	level, fullNodes := n.diskLevelOfGroup(id)
-	if level == disk.Roomy || level == diskLevelSilent {
+	if level == disk.SpaceAmple || level == diskLevelSilent {
 		return ""
 	}
 	d.refusedWrites.Add(1)
@@ -192,7 +192,7 @@ func (n *Node) fullDisks(id raft.GroupID) string {
 func (n *Node) diskLevelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []string) {
 	m := n.ctrl.Maps().Current()
 	if m == nil {
-		return disk.Roomy, nil
+		return disk.SpaceAmple, nil
 	}
 	group, _ := m.Group(id)
 	var levels []disk.Level
@@ -202,7 +202,7 @@ func (n *Node) diskLevelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []
 		}
 		level := n.diskLevelOf(member.Node)
 		levels = append(levels, level)
-		if node, ok := m.Node(member.Node); ok && (level == disk.Low || level == disk.Out) {
+		if node, ok := m.Node(member.Node); ok && (level == disk.SpaceLow || level == disk.SpaceExhausted) {
 			fullNodes = append(fullNodes, cmp.Or(node.Name, fmt.Sprint(node.ID)))
 		}
 	}
@@ -212,7 +212,7 @@ func (n *Node) diskLevelOfGroup(id raft.GroupID) (level disk.Level, fullNodes []
 // transferToNodesWithSpace transfers leaderships to nodes that have disk space, if there
 // are any. The controller then gives this node no leaderships for a while.
 func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
-	if m := n.ctrl.Maps().Current(); m == nil || !slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return n.diskLevelOf(node.ID) == disk.Roomy }) {
+	if m := n.ctrl.Maps().Current(); m == nil || !slices.ContainsFunc(m.Nodes, func(node shardmap.Node) bool { return n.diskLevelOf(node.ID) == disk.SpaceAmple }) {
 		return
 	}
 	host.LetOthersLead()
@@ -221,7 +221,7 @@ func (n *Node) transferToNodesWithSpace(host *multiraft.Host) {
 			continue
 		}
 		i := slices.IndexFunc(st.Members, func(m multiraft.MemberStatus) bool {
-			return !m.Learner && m.Alive && m.Replica != st.Key.Replica && n.diskLevelOf(m.Node) == disk.Roomy
+			return !m.Learner && m.Alive && m.Replica != st.Key.Replica && n.diskLevelOf(m.Node) == disk.SpaceAmple
 		})
 		if i < 0 {
 			continue
@@ -263,11 +263,11 @@ const snapshotPause = time.Minute
 
 // installIfRoom installs a snapshot, and gives up when the disk is full.
 func (d *diskSpace) installIfRoom(install func(nextChunk func() ([]byte, error)) error, nextChunk func() ([]byte, error)) error {
-	if refusedAt := d.snapshotRefusedAt.Load(); refusedAt != nil && time.Since(*refusedAt) < snapshotPause && d.space.Level() != disk.Roomy {
+	if refusedAt := d.snapshotRefusedAt.Load(); refusedAt != nil && time.Since(*refusedAt) < snapshotPause && d.space.Level() != disk.SpaceAmple {
 		return statestore.ErrNoRoom
 	}
 	err := install(func() ([]byte, error) {
-		if d.space.Level() == disk.Out {
+		if d.space.Level() == disk.SpaceExhausted {
 			return nil, statestore.ErrNoRoom
 		}
 		return nextChunk()
@@ -285,9 +285,9 @@ func (n *Node) diskSpaceWarnings() []string {
 	free, reserve := space.Free()
 	freeText := fmt.Sprintf("%d MiB are free on the disk of %s", free>>20, n.options.DataDir)
 	switch space.Level() {
-	case disk.Low:
+	case disk.SpaceLow:
 		return []string{fmt.Sprintf("%s, less than the reserve of %d MiB: groups with most of their nodes in this state refuse new data, reads and deletes still work", freeText, reserve>>20)}
-	case disk.Out:
+	case disk.SpaceExhausted:
 		return []string{freeText + ": the disk is full, and the node accepts no new data"}
 	}
 	return nil

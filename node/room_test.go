@@ -11,7 +11,7 @@ import (
 // TestLevelOfMajority checks that a group accepts writes as long as a majority of its
 // voters has disk space.
 func TestLevelOfMajority(t *testing.T) {
-	const roomy, low, full = disk.Roomy, disk.Low, disk.Out
+	const roomy, low, full = disk.SpaceAmple, disk.SpaceLow, disk.SpaceExhausted
 	for _, c := range []struct {
 		name   string
 		levels []disk.Level

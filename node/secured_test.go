@@ -104,7 +104,7 @@ func (s *securedCluster) change(r *flotillav1.ChangeAccessRequest) {
 		s.Fatal(err)
 	}
 	for _, n := range s.nodes {
-		wait.For(s.T, n.options.Name+" has the change", func() bool { return !s.cl.Runs(n.index) || n.users.Table().Revision >= response.Revision })
+		wait.For(s.T, n.options.Name+" has the change", func() bool { return !s.cl.IsRunning(n.index) || n.users.Table().Revision >= response.Revision })
 	}
 }
 
@@ -138,12 +138,12 @@ func (s *securedCluster) certOf(user string) *tls.Config { return s.withCerts(s.
 
 // dial connects to the gRPC port, without TLS if config is nil.
 func (s *securedCluster) dial(n testNode, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
-	return s.cl.ConnAs(n.Addresses().GRPC, config, options...)
+	return s.cl.ConnWithTLS(n.Addresses().GRPC, config, options...)
 }
 
 func (s *securedCluster) client(n testNode, user string) *client.Client {
 	s.Helper()
-	return s.cl.ClientAs(s.certOf(user), n.index)
+	return s.cl.ClientWithTLS(s.certOf(user), n.index)
 }
 
 // redisConn is one connection to a Redis port. Unlike a client library, it never reconnects
@@ -232,7 +232,7 @@ func (s *securedCluster) browse(n testNode, config *tls.Config, request, login s
 	if name, password, hasLogin := strings.Cut(login, ":"); hasLogin {
 		r.SetBasicAuth(name, password)
 	}
-	response, err := s.cl.Browser(config).Do(r)
+	response, err := s.cl.HTTPClient(config).Do(r)
 	if err != nil {
 		s.Fatal(err)
 	}

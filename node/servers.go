@@ -132,7 +132,7 @@ func (n *Node) startServers(limits clientLimits) error {
 	n.life.running.Go(func() { n.saveClients(ctx) })
 	n.life.running.Go(func() { n.assignments.follow(ctx) })
 	n.life.running.Go(func() { n.followPartners(ctx) })
-	n.life.running.Go(func() { s.history.Follow(ctx) })
+	n.life.running.Go(func() { s.history.Run(ctx) })
 	n.life.running.Go(func() { newGroupWatch(n).follow(ctx) })
 	n.life.running.Go(func() { s.health.follow(ctx) })
 	n.life.running.Go(func() { n.closures.follow(ctx) })

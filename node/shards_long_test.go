@@ -146,7 +146,7 @@ type shardBench struct {
 func (b *shardBench) measure(w shardWorkload) shardCost {
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	cpu := cputime.Of(func() {
+	cpu := cputime.Measure(func() {
 		w.run(b)
 		synctest.Wait()
 	})
@@ -293,7 +293,7 @@ func measureSessions(t *testing.T, shards int, clients []int) (costs []sessionCo
 			for ; clientCount < total; clientCount++ {
 				added = append(added, &shardBench{T: t, ctx: t.Context(), client: n.client()})
 			}
-			cpu := cputime.Of(func() {
+			cpu := cputime.Measure(func() {
 				var all sync.WaitGroup
 				for _, b := range added {
 					all.Go(func() { b.calls(3072, b.put) })

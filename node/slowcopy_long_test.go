@@ -22,8 +22,8 @@ func TestLongADistantLearnerOfABusyGroupBecomesAVoter(t *testing.T) {
 		kv := cl.Client()
 		cl.add()
 		cl.Settle()
-		cl.Net.Delay(cl.Nodes[0].Host, cl.Nodes[1].Host, 100*time.Millisecond)
-		cl.Net.Delay(cl.Nodes[1].Host, cl.Nodes[0].Host, 100*time.Millisecond)
+		cl.Net.SetDelay(cl.Nodes[0].Host, cl.Nodes[1].Host, 100*time.Millisecond)
+		cl.Net.SetDelay(cl.Nodes[1].Host, cl.Nodes[0].Host, 100*time.Millisecond)
 		ctx, stop := context.WithCancel(t.Context())
 		var writers sync.WaitGroup
 		defer writers.Wait()

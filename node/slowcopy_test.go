@@ -32,18 +32,18 @@ func copySlowly(t *testing.T, seconds time.Duration, bySnapshot bool) {
 		if !bySnapshot {
 			fill()
 		}
-		cl.Net.Limit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
+		cl.Net.SetRateLimit(cl.Nodes[0].Host, cl.Nodes[1].Host, 50_000)
 		began := time.Now()
 		cl.drain(0)
 		target := cl.ID(1)
 		wait.Within(t, 2*seconds*time.Second, func() error {
 			time.Sleep(time.Second)
 			if _, err := kv.Incr(t.Context(), "counter", 1); err != nil {
-				return wait.Final(err)
+				return wait.Permanent(err)
 			}
 			members := cl.Map().Groups[1].Members
 			if slices.ContainsFunc(members, func(m *flotillav1.GroupMember) bool { return m.ReplicaId > 2 }) {
-				return wait.Final(fmt.Errorf("the copy was begun again after %v: %v", time.Since(began), members))
+				return wait.Permanent(fmt.Errorf("the copy was begun again after %v: %v", time.Since(began), members))
 			}
 			if len(members) != 1 || members[0].NodeId != target {
 				return fmt.Errorf("the group has the members %v", members)
@@ -71,10 +71,10 @@ func TestAShardMovesOverASlowLink(t *testing.T) {
 		key, kv := cl.fillShard(values), cl.Client()
 		shard, sourceGroup := cl.Locate(key)
 		source := cl.Leader(sourceGroup)
-		cl.Net.Limit(cl.Nodes[source].Host, cl.Nodes[1-source].Host, rate)
+		cl.Net.SetRateLimit(cl.Nodes[source].Host, cl.Nodes[1-source].Host, rate)
 		// The groups are 2 and 3, so this names the other one.
 		move := &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 5 - sourceGroup}
-		succeed(cl.Operator(0).MoveShard(t.Context(), move))(t)
+		succeed(cl.ClusterClient(0).MoveShard(t.Context(), move))(t)
 		for range 2 * values * 100_000 / rate {
 			time.Sleep(time.Second)
 			succeed(kv.Incr(t.Context(), key+"counter", 1))(t)

@@ -55,7 +55,7 @@ func (n *Node) openStores(filesMax int) error {
 		Metrics:      n.metrics,
 		SegmentBytes: logSegmentBytes,
 		OnDamage:     s.alarmChecker,
-		Applied:      datadir.Applied(fs, n.options.DataDir),
+		Applied:      datadir.AppliedIndexReader(fs, n.options.DataDir),
 	})
 	if err != nil {
 		return n.explainOpenError(err)

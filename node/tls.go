@@ -41,7 +41,7 @@ func (n *Node) openSecurity() error {
 		Namespace: "flotilla", Name: "tls_expiry_timestamp_seconds", Help: "When the TLS certificate or a CA that it depends on expires.",
 	}, func() float64 { return float64(n.security.files.Expires().Unix()) }))
 	n.logger.Info("TLS is enabled", "not_after", n.security.files.Expires().UTC().Format(time.RFC3339),
-		"resp_wants_certificate", respClients(n.options.RespPassword) == tlsfiles.Certified)
+		"resp_wants_certificate", respClients(n.options.RespPassword) == tlsfiles.ClientCertRequired)
 	return nil
 }
 
@@ -90,9 +90,9 @@ func (s security) respListener(inner net.Listener, password string) net.Listener
 // respClients returns whether clients of the RESP port need a certificate. They do unless there is a password.
 func respClients(password string) tlsfiles.ClientCertificates {
 	if password == "" {
-		return tlsfiles.Certified
+		return tlsfiles.ClientCertRequired
 	}
-	return tlsfiles.Anybody
+	return tlsfiles.ClientCertNotRequired
 }
 
 // httpListener adds TLS to the HTTP port, if TLS is enabled. net/http recognises a
@@ -101,5 +101,5 @@ func (s security) httpListener(inner net.Listener) net.Listener {
 	if s.files == nil {
 		return inner
 	}
-	return tls.NewListener(inner, s.files.ServerConfig(tlsfiles.Anybody))
+	return tls.NewListener(inner, s.files.ServerConfig(tlsfiles.ClientCertNotRequired))
 }

@@ -104,8 +104,8 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 		}{
 			{"good", client(ca.Client(t)), true, true},
 			{"a node", client(ca.Node(t, hostOf(n))), true, true},
-			{"expired", client(ca.Issue(t, tlstest.Expired)), false, true},
-			{"not yet valid", client(ca.Issue(t, tlstest.NotYetValid)), false, true},
+			{"expired", client(ca.Issue(t, tlstest.MakeExpired)), false, true},
+			{"not yet valid", client(ca.Issue(t, tlstest.MakeNotYetValid)), false, true},
 			{"of another CA", client(other.Client(t)), false, true},
 			{"for servers only", client(ca.Issue(t, func(c *x509.Certificate) { c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} })), false, true},
 			{"without certificate", &tls.Config{RootCAs: ca.Pool()}, false, true},
@@ -124,7 +124,7 @@ func TestTLSPortsAcceptOnlyTheRightClients(t *testing.T) {
 				}
 			}
 		}
-		if got := n.security.files.Expires(); got.After(time.Now().Add(tlstest.Life)) || got.Before(time.Now()) {
+		if got := n.security.files.Expires(); got.After(time.Now().Add(tlstest.Validity)) || got.Before(time.Now()) {
 			t.Errorf("the certificate expires at %s", got)
 		}
 	})
@@ -190,7 +190,7 @@ func TestTLSCluster(t *testing.T) {
 		}
 		cl.TLS = clientOf(oldCA)
 		nodes := cl.createCluster(3)
-		oldClient := cl.ClientAs(clientOf(oldCA), 1)
+		oldClient := cl.ClientWithTLS(clientOf(oldCA), 1)
 		if _, err := oldClient.Put(t.Context(), "k", []byte("1")); err != nil {
 			t.Fatal(err)
 		}
@@ -219,13 +219,13 @@ func TestTLSCluster(t *testing.T) {
 				t.Fatalf("a client from before, at step %d: %v", i, err)
 			}
 		}
-		newClient := cl.ClientAs(clientOf(nextCA), 0)
+		newClient := cl.ClientWithTLS(clientOf(nextCA), 0)
 		if item, err := newClient.Get(t.Context(), "k"); err != nil || string(item.Value) != "2" {
 			t.Fatalf("with the new CA: got %q (%v), want 2", item.Value, err)
 		}
 		shortCtx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		if _, err := cl.ClientAs(clientOf(oldCA), 0).Get(shortCtx, "k"); err == nil {
+		if _, err := cl.ClientWithTLS(clientOf(oldCA), 0).Get(shortCtx, "k"); err == nil {
 			t.Error("a client of the old CA is let in")
 		}
 
@@ -233,7 +233,7 @@ func TestTLSCluster(t *testing.T) {
 		cl.TLS = clientOf(nextCA)
 		cl.Start(2)
 		cl.Settle()
-		if _, err := cl.ClientAs(clientOf(nextCA), 2).Put(t.Context(), "k", []byte("3")); err != nil {
+		if _, err := cl.ClientWithTLS(clientOf(nextCA), 2).Put(t.Context(), "k", []byte("3")); err != nil {
 			t.Errorf("through the node that was started again: %v", err)
 		}
 

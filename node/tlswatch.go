@@ -73,7 +73,7 @@ func (n *Node) tlsProblems() (problems []string) {
 	if n.security.files == nil {
 		return nil
 	}
-	if reason := n.security.files.Invalid(); reason != "" {
+	if reason := n.security.files.InvalidReason(); reason != "" {
 		problems = append(problems, "it could not restart, because its TLS files are invalid: "+reason)
 	}
 	if mismatch := n.security.mismatch.Load(); mismatch != nil {

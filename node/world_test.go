@@ -72,7 +72,7 @@ func (cl *world) createCluster(nodes int) []testNode {
 }
 
 func (cl *world) createClusterAs(nodes int, shape cluster.Shape) (all []testNode) {
-	cl.Found(nodes, shape)
+	cl.Bootstrap(nodes, shape)
 	for i := range cl.Nodes {
 		all = append(all, testNode{cl.Node(i), cl, i})
 	}
@@ -80,7 +80,7 @@ func (cl *world) createClusterAs(nodes int, shape cluster.Shape) (all []testNode
 }
 
 // add starts a new node.
-func (cl *world) add() testNode { return cl.start(cl.Add()) }
+func (cl *world) add() testNode { return cl.start(cl.AddNode()) }
 
 func (cl *world) start(i int) testNode {
 	cl.Start(i)
@@ -94,9 +94,11 @@ func (n testNode) stop()                  { n.cl.Stop(n.index) }
 func (n testNode) kill()                  { n.cl.Kill(n.index) }
 func (n testNode) dir() string            { return n.cl.Nodes[n.index].DataDir }
 func (n testNode) client() *client.Client { return n.cl.Client(n.index) }
-func (n testNode) redis() *redis.Client   { return goredis.At(n.cl.t, n.cl.Cluster.Cluster, n.index) }
+func (n testNode) redis() *redis.Client {
+	return goredis.DialNode(n.cl.t, n.cl.Cluster.Cluster, n.index)
+}
 
-func (n testNode) get(path string) (status int, body string) { return n.cl.Get(n.index, path) }
+func (n testNode) get(path string) (status int, body string) { return n.cl.HTTPGet(n.index, path) }
 
 func (n testNode) id() raft.NodeID {
 	id, _ := n.ctrl.Identity()

@@ -147,7 +147,7 @@ func (s *Server) followUsers(ended <-chan struct{}) {
 
 // displayedUser returns u as the ACL commands display it, including the password from Options if that applies to u.
 func (s *Server) displayedUser(u *access.User) *access.User {
-	if !s.passwords.StandFor(u) {
+	if !s.passwords.AreRequiredFor(u) {
 		return u
 	}
 	displayed := *u

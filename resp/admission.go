@@ -164,7 +164,7 @@ func (p *pipe) waitForMemory(d demand) (fault string) {
 			// A small command keeps waiting, because later commands may depend on it, as they do on MULTI or SELECT.
 			return fault
 		case pendingRequest == nil && p.replies.incompleteCount == 0 && !p.isFull(d.received) && p.mustAsk(d):
-			if d.received > admit.Small && inputMemory.fitRequest(owner, d.received) != "" {
+			if d.received > admit.AllowanceMax && inputMemory.fitRequest(owner, d.received) != "" {
 				return errMemoryUsedUp
 			}
 			pendingRequest = p.askForGrant(p.grantSize(d), &fault)

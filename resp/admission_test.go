@@ -72,7 +72,7 @@ func (n *smallNode) NewLane() Lane { return n }
 
 func (n *smallNode) Submit(req *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	n.lastOwner.Store(req.Owner)
-	isWrite := slices.ContainsFunc(req.Ops, wire.Writes)
+	isWrite := slices.ContainsFunc(req.Ops, wire.IsWrite)
 	if neededBytes := n.writeReplyBytes.Load(); isWrite && req.ReplyBytes > 0 && neededBytes > req.ReplyBytes {
 		go done(&flotillav1.Response{Code: flotillav1.Code_BUSY, NeedBytes: neededBytes}, nil)
 		return
@@ -145,7 +145,7 @@ func TestALargeCommandAsksBeforeItIsRead(t *testing.T) {
 			go io.WriteString(c.nc, command+array("EXISTS", "0"))
 			usage, _ := n.gate.Sample(t.Context(), time.Second)
 			got := usage[admit.Client{Port: admit.Redis, User: "default", Host: "127.0.0.1"}]
-			if got.Waiting != 1 || got.ReceivedBytes > 3*admit.Small {
+			if got.Waiting != 1 || got.ReceivedBytes > 3*admit.AllowanceMax {
 				t.Errorf("the usage is %+v, want one waiting client whose command is mostly unread", usage)
 			}
 			n.dial().expect("+OK\r\n", "SET", "small", "v")
@@ -180,8 +180,8 @@ func TestADeepPipelineSlowsDownOnAFullNode(t *testing.T) {
 		release, c := n.holdAnswers(), n.dial()
 		c.send(strings.Repeat(array("INCR", "n"), commands))
 		n.expectWaiters(0)
-		if held := n.Bytes(); held > 6*admit.Small {
-			t.Errorf("the connection holds %d bytes, want at most 6*admit.Small", held)
+		if held := n.Bytes(); held > 6*admit.AllowanceMax {
+			t.Errorf("the connection holds %d bytes, want at most 6*admit.AllowanceMax", held)
 		}
 		release()
 		for i := range commands {
@@ -223,8 +223,8 @@ func TestACrowdOfReadsAsksBeforeItGetsTheValues(t *testing.T) {
 			clients[i].send(array("GET", "k"))
 		}
 		n.expectWaiters(len(clients))
-		if bytes := n.deliveredBytes.Load(); bytes > admit.Small {
-			t.Errorf("%d bytes of responses were fetched while memory was full, want at most admit.Small", bytes)
+		if bytes := n.deliveredBytes.Load(); bytes > admit.AllowanceMax {
+			t.Errorf("%d bytes of responses were fetched while memory was full, want at most admit.AllowanceMax", bytes)
 		}
 		free()
 		for _, c := range clients {

@@ -26,7 +26,7 @@ func (c *rawClient) sendAll(commands string) {
 // commands must run meanwhile, and no reply may be lost.
 func TestAllIsSentBeforeReading(t *testing.T) {
 	const echoBytes = 500
-	n := size.Of(t, 50_000, 200_000)
+	n := size.Choose(t, 50_000, 200_000)
 	s, _ := startModel(t, 64, func(o *Options) { o.HeldBytesMax = 256 << 20 })
 	c := dial(t, s.Addr().String())
 	echo := strings.Repeat("e", echoBytes)

@@ -49,7 +49,7 @@ func parseAll(p *parser.Parser, input []byte) int {
 	n := 0
 	for len(input) > 0 {
 		k := copy(p.ReadBuffer(), input)
-		p.Received(k)
+		p.AddReceived(k)
 		input = input[k:]
 		for {
 			args, err := p.Next()

@@ -76,7 +76,7 @@ func (j *job) block(w *waiter, timeout time.Duration) reply.Reply {
 		r, _ = j.runAndWait(w.call.args, w.call.receipt, true)
 	}
 	// The client asked to block, so the wait does not count as latency.
-	j.c.pipe.arrival.Received = time.Now()
+	j.c.pipe.arrival.ReceivedAt = time.Now()
 	return r
 }
 
@@ -167,7 +167,7 @@ func (j *job) runAndWait(args [][]byte, receipt *flotillav1.Once, asUser bool) (
 	if !ok || !j.mayCrossShards(shards) {
 		return *j.dst, false
 	}
-	j.c.pipe.arrival.Received = time.Now()
+	j.c.pipe.arrival.ReceivedAt = time.Now()
 	responses, ok := j.runRequests([]*flotillav1.Request{{Shard: uint64(shards[0]), Ops: []*flotillav1.Op{op}}})
 	if !ok {
 		return *j.dst, false

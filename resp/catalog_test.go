@@ -11,7 +11,7 @@ func TestEveryCommandIsInTheCatalog(t *testing.T) {
 	table := newCommandTable()
 	for _, table := range []*commandTable{table, table.forFinder()} {
 		table.forEach(func(c *command) {
-			if c.entry == nil || c.entry != catalog.Named(c.Name) || c.entry.Arity != c.Arity {
+			if c.entry == nil || c.entry != catalog.ByName(c.Name) || c.entry.Arity != c.Arity {
 				t.Errorf("%s has no entry, or that of another command", c.Name)
 			}
 		})

@@ -65,7 +65,7 @@ func (c *cluster) level() uint32 {
 }
 
 // requestMax returns how many operations and bytes a request may have.
-func (c *cluster) requestMax() (ops, bytes int) { return limits.OfRequest(c.level()) }
+func (c *cluster) requestMax() (ops, bytes int) { return limits.RequestLimitsAt(c.level()) }
 
 // allowsCrossShard reports whether a request may have keys in several shards.
 func (c *cluster) allowsCrossShard() bool { return c.level() >= protocol.Level2 }

@@ -23,7 +23,7 @@ func clusterCommands() []*command {
 			newCommand("cluster|nodes", "The same as text", 0, withLargeReply(runClusterNodes)),
 			newCommand("cluster|info", "Count slots and nodes", 0, runClusterInfo),
 			newCommand("cluster|myid", "ID of this node", 0, runMyID),
-			newCommand("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(hashslot.Of(j.arg(2))))) }),
+			newCommand("cluster|keyslot", "The slot of a key", 0, func(j *job) { j.reply(reply.Int(int64(hashslot.Slot(j.arg(2))))) }),
 			newCommand("cluster|replicas", "None: every node takes writes", 0, always(reply.Array())),
 			newCommand("cluster|slaves", "Likewise", 0, always(reply.Array())),
 			newCommand("cluster|help", "Describe CLUSTER's subcommands", 0, help(
@@ -49,12 +49,12 @@ func (j *job) redirection() string {
 	if len(keyPositions) == 0 {
 		return ""
 	}
-	slot := hashslot.Of(j.args[keyPositions[0]])
-	targetAddr := c.roster().MovedTo(slot, c.connectedAt)
-	if targetAddr == "" || slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Of(j.args[i]) != slot }) {
+	slot := hashslot.Slot(j.args[keyPositions[0]])
+	targetAddr := c.roster().RedirectAddr(slot, c.connectedAt)
+	if targetAddr == "" || slices.ContainsFunc(keyPositions[1:], func(i int) bool { return hashslot.Slot(j.args[i]) != slot }) {
 		return ""
 	}
-	if c.redirects.Stuck(j.args, time.Now()) {
+	if c.redirects.RecordAndCheckStuck(j.args, time.Now()) {
 		return ""
 	}
 	return fmt.Sprintf("MOVED %d %s", slot, targetAddr)

@@ -77,7 +77,7 @@ func (t *commandTable) add(c *command) {
 
 // newCommand returns a row for a command that this package runs itself. Inside a script, a leader may still run it.
 func newCommand(name, summary string, mode commandMode, run func(*job), subcommands ...*command) *command {
-	e := catalog.Named(name)
+	e := catalog.ByName(name)
 	c := *e
 	c.Summary = summary
 	c.Runs = false

@@ -189,7 +189,7 @@ func (c *conn) redirectID() int64 {
 	if c.session.tracker == nil {
 		return -1
 	}
-	return int64(c.session.tracker.Redirect)
+	return int64(c.session.tracker.RedirectID)
 }
 
 // giveUp ends the connection without waiting for replies.

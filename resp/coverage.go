@@ -52,11 +52,11 @@ func (j *job) widenIfSlotsMoved(s *keyScan) {
 	from := 0
 	to := hashslot.Count
 	if hasLiteralTag(s.prefix) { // All keys of the scan are in one slot.
-		from = hashslot.Of(s.prefix)
+		from = hashslot.Slot(s.prefix)
 		to = from + 1
 	}
 	for slot := from; slot < to; slot++ {
-		if !oldRoster.SameOwner(newRoster, slot) {
+		if !oldRoster.HasSameOwner(newRoster, slot) {
 			s.pos = position{order: s.pos.order, coverage: allKeys}
 			return
 		}

@@ -86,7 +86,9 @@ func TestPipelinesKeepTheirOrder(t *testing.T) {
 	comparePipelines(t, s.Addr().String(), 10)
 }
 
-func TestRandomPipelinesAsRedis(t *testing.T) { comparePipelines(t, startRedis(t), size.Of(t, 20, 60)) }
+func TestRandomPipelinesAsRedis(t *testing.T) {
+	comparePipelines(t, startRedis(t), size.Choose(t, 20, 60))
+}
 
 // TestTransfers moves money between accounts in different shards, while other clients add up the balances. Every sum
 // must be the same.

@@ -51,7 +51,7 @@ func (t *cursors) orderOf(m *shardmap.Map) *shardOrder {
 	defer t.mu.Unlock()
 	if t.order == nil || t.revision != m.Revision {
 		t.revision = m.Revision
-		if shards := shardscan.Order(m, 0, len(m.Shards)); t.order == nil || !slices.Equal(shards, t.order.shards) {
+		if shards := shardscan.SortByGroup(m, 0, len(m.Shards)); t.order == nil || !slices.Equal(shards, t.order.shards) {
 			t.order = &shardOrder{shards: shards}
 		}
 	}

@@ -69,9 +69,9 @@ const notApplied = "NOTAPPLIED "
 // errors. So ERR is used only for errors that redis-server also returns. Other errors have one of these prefixes.
 const (
 	noSpace           = "OOM "
-	unsupported       = reply.Unsupported
+	unsupported       = reply.UnsupportedPrefix
 	errUnknownOutcome = "UNKNOWN outcome unknown: "
-	errInternal       = reply.Internal
+	errInternal       = reply.InternalErrorPrefix
 	errBadResponse    = errInternal + ": the answer does not fit the request"
 )
 
@@ -110,7 +110,7 @@ func codeText(code flotillav1.Code, message string) string {
 	case flotillav1.Code_MOVED:
 		return notApplied + cmp.Or(message, "the shard is moving")
 	case flotillav1.Code_INVALID:
-		if strings.HasPrefix(message, wire.Denied) || strings.HasPrefix(message, protocol.ReadOnly) {
+		if strings.HasPrefix(message, wire.DeniedPrefix) || strings.HasPrefix(message, protocol.ReadOnlyPrefix) {
 			return message
 		}
 		return unsupported + cmp.Or(message, "invalid request")

@@ -9,7 +9,7 @@ type expiry struct {
 }
 
 func expiryOf(ms int64, t syntax.Timing) expiry {
-	if t.At {
+	if t.IsAbsolute {
 		return expiry{atMS: ms}
 	}
 	return expiry{ttlMS: ms}
@@ -17,7 +17,7 @@ func expiryOf(ms int64, t syntax.Timing) expiry {
 
 // valueExpiry parses argument i as the expiry of a value that the command writes.
 func (j *job) valueExpiry(i int, t syntax.Timing) (expiry, bool) {
-	ms, fault := t.PositiveMillis(j.cmd.Name, j.arg(i), j.c.server.now().UnixMilli())
+	ms, fault := t.ParsePositiveMillis(j.cmd.Name, j.arg(i), j.c.server.now().UnixMilli())
 	return expiryOf(ms, t), j.accepts(fault)
 }
 
@@ -27,8 +27,8 @@ func runExpire(j *job) {
 	if !j.accepts(fault) {
 		return
 	}
-	key, timing := j.key(1), syntax.TimingIn(j.cmd.Name)
-	ms, fault := timing.Millis(j.cmd.Name, j.arg(2), j.c.server.now().UnixMilli())
+	key, timing := j.key(1), syntax.TimingOfCommand(j.cmd.Name)
+	ms, fault := timing.ParseMillis(j.cmd.Name, j.arg(2), j.c.server.now().UnixMilli())
 	e := expiryOf(ms, timing)
 	switch {
 	case !j.accepts(fault):

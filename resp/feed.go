@@ -76,10 +76,10 @@ func newFeed(s *Server) *feed {
 	onFailure := func(err error) {
 		if !errors.Is(err, errNoNames) {
 			s.options.Logger.Warn("resp: cannot follow the changes of keys, trying again", "error", err)
-			f.trackers.ForgetSoon(false)
+			f.trackers.ScheduleInvalidateAll(false)
 		}
 	}
-	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, Failed: onFailure, Pause: feedPause,
+	f.Follower = follow.New(ctx, &f.running, follow.Options{Watch: f.watch, OnFailure: onFailure, RetryDelay: feedPause,
 		Linger: feedLinger})
 	return f
 }
@@ -96,7 +96,7 @@ func (f *feed) wait(gone <-chan struct{}) {
 		return
 	}
 	select {
-	case <-f.Begun():
+	case <-f.Established():
 	case <-gone:
 	case <-time.After(feedStartWaitMax):
 	}
@@ -134,7 +134,7 @@ func (f *feed) close() {
 	f.mu.Unlock()
 	f.stop()
 	f.running.Wait()
-	f.trackers.ForgetIfDue()
+	f.trackers.SendScheduledInvalidation()
 }
 
 func (f *feed) watch(ctx context.Context, onStarted func()) error {
@@ -144,18 +144,18 @@ func (f *feed) watch(ctx context.Context, onStarted func()) error {
 	followedShards := make(map[int]struct{})
 	return f.names.FollowNames(ctx, func(c Change) {
 		if c.Kind <= KeyExpired {
-			f.trackers.Changed(c.Database, c.Key)
+			f.trackers.InvalidateKey(c.Database, c.Key)
 			f.notifier.publishChange(&c)
 			return
 		}
-		f.trackers.ForgetSoon(c.Kind == KeysCleared)
+		f.trackers.ScheduleInvalidateAll(c.Kind == KeysCleared)
 		if _, seen := followedShards[c.Shard]; seen || c.Kind != NamesResumed {
 			return
 		}
 		followedShards[c.Shard] = struct{}{}
 		if len(followedShards) == f.cluster.shards() {
 			// Invalidate now, so that clients that are waiting for the feed to start get no needless invalidation.
-			f.trackers.ForgetIfDue()
+			f.trackers.SendScheduledInvalidation()
 			onStarted()
 		}
 	})

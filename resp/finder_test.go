@@ -118,7 +118,7 @@ func TestTheFinderPortReportsItsShareOfKeys(t *testing.T) {
 		shardShareCount := 0
 		for _, key := range keys {
 			inShards := shardmap.Shard([]byte(key), 16) < 16/3
-			inSlots := hashslot.Of([]byte(key)) <= hashslot.Count/3
+			inSlots := hashslot.Slot([]byte(key)) <= hashslot.Count/3
 			if inShards {
 				shardShareCount++
 			}
@@ -168,7 +168,7 @@ func TestAScanMissesNoKeysIfSlotsMove(t *testing.T) {
 	_, addr := serveFinder(t, nodes, nil)
 	c, listener := dial(t, addr), dial(t, addr)
 	tag := "{0}"
-	for i := 1; hashslot.Of([]byte(tag)) >= hashslot.Count/9; i++ {
+	for i := 1; hashslot.Slot([]byte(tag)) >= hashslot.Count/9; i++ {
 		// Find a tag in the slots that this node never reassigns.
 		tag = fmt.Sprintf("{%d}", i)
 	}

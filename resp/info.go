@@ -119,7 +119,7 @@ func clientLines(s *Server) []string {
 		"cluster_connections:0",
 		fmt.Sprintf("maxclients:%d", s.options.MaxClients),
 		fmt.Sprintf("blocked_clients:%d", s.blocked.blockedCount()),
-		fmt.Sprintf("tracking_clients:%d", s.trackers.Count()),
+		fmt.Sprintf("tracking_clients:%d", s.trackers.ClientCount()),
 	}
 }
 
@@ -218,7 +218,7 @@ func clusterLines(*Server) []string { return []string{"cluster_enabled:0"} }
 // keyspaceLines reports the key counts of the cluster or, if roster is not nil, this node's share of them.
 func keyspaceLines(s *Server, roster *finder.Roster) []string {
 	info := s.options.Backend.Info()
-	keys := [keyname.Databases]int64{info.Keys}
+	keys := [keyname.DatabaseCount]int64{info.Keys}
 	for db := 1; db < len(keys); db++ {
 		keys[db] = info.Others[db]
 		keys[0] -= keys[db]
@@ -227,7 +227,7 @@ func keyspaceLines(s *Server, roster *finder.Roster) []string {
 	for db, n := range keys {
 		expiring := min(info.Expiring[db], n)
 		if roster != nil && n > 0 {
-			from, to := roster.Share(int(n))
+			from, to := roster.OwnRange(int(n))
 			// The shares of all nodes add up, and none has more expiring keys than keys.
 			expiringAmong := func(keyCount int) int64 { return int64(math.Round(float64(keyCount) * float64(expiring) / float64(n))) }
 			expiring = expiringAmong(to) - expiringAmong(from)

@@ -81,7 +81,7 @@ func (in *input) read() (received time.Time, err error) {
 	if n > 0 {
 		in.extendDeadline(received)
 	}
-	in.parser.Received(n)
+	in.parser.AddReceived(n)
 	return received, err
 }
 
@@ -94,13 +94,13 @@ func (in *input) demand() demand {
 	if p.Args == 0 {
 		return demand{}
 	}
-	d := demand{received: p.Parsed, weight: weigh(p.Announced+p.Args*opBytes, p.Args)}
+	d := demand{received: p.ParsedBytes, weight: weigh(p.DeclaredBytes+p.Args*opBytes, p.Args)}
 	bytesPerArg := argWeight
-	if p.Unknown > optionsMax {
-		bytesPerArg = p.Announced / max(p.Args-p.Unknown-1, 1) // The name of the command is left out of the average.
-		bytesPerArg = min(bytesPerArg+bytesPerArg/8, limits.RequestBytesMax/p.Unknown)
+	if p.UnsizedArgs > optionsMax {
+		bytesPerArg = p.DeclaredBytes / max(p.Args-p.UnsizedArgs-1, 1) // The name of the command is left out of the average.
+		bytesPerArg = min(bytesPerArg+bytesPerArg/8, limits.RequestBytesMax/p.UnsizedArgs)
 	}
-	d.estimatedWeight = d.weight + p.Unknown*bytesPerArg
+	d.estimatedWeight = d.weight + p.UnsizedArgs*bytesPerArg
 	return d
 }
 
@@ -181,7 +181,7 @@ func (in *input) readToPause(quietTime time.Duration, deadline time.Time) bool {
 // hasRoom reports whether more input may be read ahead. That memory is freed only by running the commands, so enough
 // must remain to run them.
 func (in *input) hasRoom() bool {
-	bytes := in.parser.Unparsed()
+	bytes := in.parser.UnparsedBytes()
 	if bytes < in.owner.Allowance() {
 		return true
 	}
@@ -198,17 +198,17 @@ func (in *input) readPiece() (int, error) {
 	if n > 0 {
 		now := time.Now()
 		in.addPiece(now)
-		in.parser.Received(n)
+		in.parser.AddReceived(n)
 		in.drained = n < len(buf)
 		in.extendDeadline(now)
-		in.hold(in.parser.Unread())
+		in.hold(in.parser.UnparsedMemory())
 	}
 	return n, err
 }
 
 // addPiece begins a new piece of the input, unless the last one is small and has just arrived.
 func (in *input) addPiece(now time.Time) {
-	offset := in.parser.Total
+	offset := in.parser.ReceivedBytes
 	if n := len(in.pieces); n > 0 {
 		if last := in.pieces[n-1]; now.Sub(last.arrivedAt) < aheadAfter && offset-last.offset < parser.ChunkBytesMax {
 			return
@@ -228,14 +228,14 @@ func (in *input) hold(bytes int) {
 // nextPiece reports whether the last parsed command ends in another piece of the input than the one before it, and
 // when that piece arrived.
 func (in *input) nextPiece() (arrivedAt time.Time, isNewPiece bool) {
-	parsed := in.parser.Total - int64(in.parser.Unparsed())
+	parsed := in.parser.ReceivedBytes - int64(in.parser.UnparsedBytes())
 	for len(in.pieces) > 0 && in.pieces[0].offset < parsed {
 		arrivedAt = in.pieces[0].arrivedAt
 		isNewPiece = true
 		in.pieces = in.pieces[1:]
 	}
 	if isNewPiece {
-		in.hold(in.parser.Unread())
+		in.hold(in.parser.UnparsedMemory())
 	}
 	return arrivedAt, isNewPiece
 }
@@ -256,7 +256,7 @@ func (in *input) watch() (lost <-chan struct{}, stop func()) {
 		defer close(done)
 		for bytesLeft := watchBytesMax; bytesLeft > 0; {
 			n, err := in.receive(in.parser.ReadBuffer())
-			in.parser.Received(n)
+			in.parser.AddReceived(n)
 			bytesLeft -= n
 			if err != nil {
 				if !errors.Is(err, os.ErrDeadlineExceeded) {

@@ -71,13 +71,13 @@ func (j *job) accepts(fault string) bool { return fault == "" || j.failed(fault)
 func (j *job) failed(text string) bool { j.fail(text); return false }
 
 // key returns argument i as a stored key, which includes the database prefix.
-func (j *job) key(i int) []byte { return keyname.In(j.c.session.database, j.args[i]) }
+func (j *job) key(i int) []byte { return keyname.InDatabase(j.c.session.database, j.args[i]) }
 
 // storedKeys adds the prefix of the selected database to keys.
 func (j *job) storedKeys(keys [][]byte) [][]byte {
 	names := make([][]byte, len(keys))
 	for i, key := range keys {
-		names[i] = keyname.In(j.c.session.database, key)
+		names[i] = keyname.InDatabase(j.c.session.database, key)
 	}
 	return names
 }
@@ -96,7 +96,7 @@ func (j *job) shard(key []byte) (shardmap.ShardID, bool) {
 	switch _, name := keyname.Split(key); {
 	case len(name) == 0 || len(key) > limits.KeyBytesMax:
 		return 0, j.failed(errKeyLength)
-	case keyname.Hidden(key):
+	case keyname.IsHidden(key):
 		return 0, j.failed(errReserved)
 	}
 	n := j.shards()
@@ -112,7 +112,7 @@ const shardsPause = 20 * time.Millisecond
 // shards returns the number of shards. A node that has just started may not know it yet. In that case shards waits, and
 // returns 0 after the request timeout.
 func (j *job) shards() int {
-	deadline := j.c.pipe.arrival.Received.Add(j.c.server.options.RequestTimeout)
+	deadline := j.c.pipe.arrival.ReceivedAt.Add(j.c.server.options.RequestTimeout)
 	for {
 		if n := j.c.server.shards(); n > 0 || time.Now().After(deadline) {
 			return n
@@ -135,7 +135,7 @@ func (j *job) shardsOf(keys [][]byte) ([]shardmap.ShardID, bool) {
 			return nil, false
 		}
 	}
-	return pipeline.Distinct(shards), true
+	return pipeline.DistinctShards(shards), true
 }
 
 // mayCrossShards reports whether a request may have keys in these shards. If not, the reply is an error.
@@ -188,10 +188,10 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 			ops[i] = newOp(key)
 		}
 		p := j.partOn(shards)
-		p.Write = isWrite
+		p.IsWrite = isWrite
 		p.Bytes = bytes
 		p.Op = ops[0]
-		p.More = ops[1:]
+		p.MoreOps = ops[1:]
 		p.Divisible = true
 		p.Target.Shape = s
 		j.add(p)
@@ -199,7 +199,7 @@ func (j *job) addPerKey(keys [][]byte, s shape, isWrite bool, initial reply.Repl
 	}
 	for i, key := range keys {
 		shard, _ := j.shard(key)
-		j.add(pipeline.Part{Shard: shard, Write: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
+		j.add(pipeline.Part{Shard: shard, IsWrite: isWrite, Bytes: len(key) + opBytes, Op: newOp(key), Target: pipeline.Target{Shape: s, Index: int32(i)}})
 	}
 }
 
@@ -217,11 +217,11 @@ func (j *job) write(key []byte, size int, s shape, op *flotillav1.Op, moreOps ..
 	if !ok {
 		return
 	}
-	if size > limits.OfString(j.c.server.level())+limits.KeyBytesMax {
+	if size > limits.StringBytesMaxAt(j.c.server.level())+limits.KeyBytesMax {
 		j.fail(errValueTooLarge)
 		return
 	}
-	j.add(pipeline.Part{Shard: shard, Write: true, Bytes: size + opBytes*(1+len(moreOps)), Op: op, More: moreOps, Target: pipeline.Target{Shape: s}})
+	j.add(pipeline.Part{Shard: shard, IsWrite: true, Bytes: size + opBytes*(1+len(moreOps)), Op: op, MoreOps: moreOps, Target: pipeline.Target{Shape: s}})
 }
 
 // runAtLeader sends the command as it is to the leader of its keys, which runs it (see package commands)
@@ -254,8 +254,8 @@ func (j *job) sendToLeader(args [][]byte, keyPositions []int, isRead bool, wakeu
 	if !ok {
 		return
 	}
-	p.Run = true
-	p.Write = !isRead
+	p.IsRun = true
+	p.IsWrite = !isRead
 	p.Wakeup = wakeup
 	p.Bytes = argsBytes(args) + receipt.SizeVT()
 	p.Op = op
@@ -335,7 +335,7 @@ type execBuilder struct {
 }
 
 func (e *execBuilder) add(p *pipeline.Part) {
-	if !p.Run || len(p.Op.GetRun().Keys) > 0 {
+	if !p.IsRun || len(p.Op.GetRun().Keys) > 0 {
 		e.shards = append(append(e.shards, p.Shard), p.OtherShards...)
 	}
 	e.bytes += p.Bytes

@@ -72,20 +72,20 @@ func (s *keyScan) step(j *job, requestsMax, limit int, visit func(keys [][]byte)
 	var requests []*flotillav1.Request
 	m := j.c.server.backend.Map()
 	for rest := s.pos.order.shards[s.pos.next:]; len(rest) > 0 && len(shardBatches) < requestsMax; {
-		scan := &flotillav1.Scan{Prefix: keyname.In(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
-		batch, _ := shardscan.Cut(m, rest)
+		scan := &flotillav1.Scan{Prefix: keyname.InDatabase(s.db, s.prefix), Limit: uint32(limit), KeysOnly: true}
+		batch, _ := shardscan.CutRun(m, rest)
 		if len(shardBatches) == 0 && len(s.pos.start) > 0 {
-			scan.Start = keyname.In(s.db, s.pos.start)
+			scan.Start = keyname.InDatabase(s.db, s.pos.start)
 			batch = batch[:1]
 		}
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
 		shardBatches = append(shardBatches, batch)
-		requests = append(requests, shardscan.Ask(request, batch, limit))
+		requests = append(requests, shardscan.AddRun(request, batch, limit))
 		rest = rest[len(batch):]
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
-		pages, shardsDone, err := shardscan.Read(shardBatches[i], resp)
+		pages, shardsDone, err := shardscan.SplitResponse(shardBatches[i], resp)
 		if err != nil {
 			return j.failed(errBadResponse)
 		}
@@ -241,7 +241,7 @@ func (j *job) filterByType(keys [][]byte, kind string) (matching [][]byte, ok bo
 	}
 	var requests []*flotillav1.Request
 	for _, key := range keys {
-		shard, ok := j.shard(keyname.In(j.c.session.database, key))
+		shard, ok := j.shard(keyname.InDatabase(j.c.session.database, key))
 		if !ok {
 			return nil, false
 		}
@@ -273,8 +273,8 @@ func (j *job) shardsToScan(c coverage) (*shardOrder, bool) {
 	case c != ownShards:
 		return j.c.server.cursors.orderOf(m), true
 	default:
-		from, to := j.c.roster().Share(shards)
-		return &shardOrder{shards: shardscan.Order(m, from, to)}, true
+		from, to := j.c.roster().OwnRange(shards)
+		return &shardOrder{shards: shardscan.SortByGroup(m, from, to)}, true
 	}
 }
 
@@ -305,7 +305,7 @@ func (j *job) scanFrom(id uint64, pattern []byte) (_ *keyScan, ok bool) {
 func runKeys(j *job) {
 	pattern := j.arg(1)
 	db := j.c.session.database
-	prefix := keyname.In(db, glob.Prefix(pattern))
+	prefix := keyname.InDatabase(db, glob.Prefix(pattern))
 	var keys [][]byte
 	// size is the encoded size of the reply.
 	size := 0
@@ -363,7 +363,7 @@ func runRandomKey(j *job) {
 // runDBSize counts shard by shard. The result is not a snapshot. It has only keys that the client may read.
 func runDBSize(j *job) {
 	total := int64(0)
-	dbPrefix := keyname.In(j.c.session.database, nil)
+	dbPrefix := keyname.InDatabase(j.c.session.database, nil)
 	u := j.c.mailbox.login.restrictedUser()
 	needsNames := u != nil && !u.ReadsDatabase(j.c.session.database)
 	ok := j.eachShard(j.coverage(nil), func(start []byte) *flotillav1.Op {
@@ -383,7 +383,7 @@ func runFlush(j *job) {
 		j.fail(errSyntax)
 		return
 	}
-	clearOp := &flotillav1.Clear{Prefix: keyname.In(j.c.session.database, nil)}
+	clearOp := &flotillav1.Clear{Prefix: keyname.InDatabase(j.c.session.database, nil)}
 	switch {
 	case j.is("flushall"):
 		clearOp.Prefix = nil
@@ -415,8 +415,8 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 	if !ok {
 		return false
 	}
-	receivedAt := j.c.pipe.arrival.Received
-	defer func() { j.c.pipe.arrival.Received = receivedAt }()
+	receivedAt := j.c.pipe.arrival.ReceivedAt
+	defer func() { j.c.pipe.arrival.ReceivedAt = receivedAt }()
 	m := j.c.server.backend.Map()
 	isScan := newOp(nil).GetScan() != nil
 	var tasks []shardTask
@@ -424,7 +424,7 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 		for len(rest) > 0 && len(tasks) < requestsAtOnce {
 			batch := rest[:1]
 			if isScan {
-				batch, _ = shardscan.Cut(m, rest)
+				batch, _ = shardscan.CutRun(m, rest)
 			}
 			tasks = append(tasks, shardTask{shards: batch})
 			rest = rest[len(batch):]
@@ -434,7 +434,7 @@ func (j *job) eachShard(c coverage, newOp func(start []byte) *flotillav1.Op, vis
 		unfinished, ok = j.runTasks(tasks[:n], newOp, visit)
 		tasks = append(tasks[n:], unfinished...)
 		// Each step gets the full timeout, because there may be many keys.
-		j.c.pipe.arrival.Received = time.Now()
+		j.c.pipe.arrival.ReceivedAt = time.Now()
 	}
 	return ok
 }
@@ -446,12 +446,12 @@ func (j *job) runTasks(
 	requests := make([]*flotillav1.Request, len(tasks))
 	for i, t := range tasks {
 		request := &flotillav1.Request{Ops: []*flotillav1.Op{newOp(t.start)}}
-		requests[i] = shardscan.Ask(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
+		requests[i] = shardscan.AddRun(request, t.shards, int(request.Ops[0].GetScan().GetLimit()))
 	}
 	responses, ok := j.runRequests(requests)
 	for i, resp := range responses {
 		batch := tasks[i].shards
-		pages, shardsDone, err := shardscan.Read(batch, resp)
+		pages, shardsDone, err := shardscan.SplitResponse(batch, resp)
 		if err != nil {
 			return nil, j.failed(errBadResponse)
 		}
@@ -460,7 +460,7 @@ func (j *job) runTasks(
 				return nil, false
 			}
 			if db, next := keyname.Split(page.GetNext()); len(next) > 0 && j.skipHidden(next) != nil {
-				unfinished = append(unfinished, shardTask{batch[page.Index:][:1], keyname.In(db, j.skipHidden(next))})
+				unfinished = append(unfinished, shardTask{batch[page.Index:][:1], keyname.InDatabase(db, j.skipHidden(next))})
 			}
 		}
 		if shardsDone < len(batch) {

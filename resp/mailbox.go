@@ -37,7 +37,7 @@ func (m *mailbox) put(msg *message) {
 // port it includes only its own hash slots, because cluster clients ask all nodes or the slot's owner. At the Redis
 // port it includes all keys.
 func (m *mailbox) reportsKey(key []byte) bool {
-	return m.finder == nil || m.finder.Roster().Owns(hashslot.Of(key))
+	return m.finder == nil || m.finder.Roster().Owns(hashslot.Slot(key))
 }
 
 // ClientAddr implements finder.Subscriber.

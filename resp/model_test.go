@@ -186,7 +186,7 @@ func (m *model) do(req *flotillav1.Request) *flotillav1.Response {
 	}
 	for _, op := range ops {
 		s := &m.shards[req.Shard]
-		if key, ok := wire.Key(op); ok {
+		if key, ok := wire.OpKey(op); ok {
 			s = m.shardOf(key)
 		}
 		r := s.apply(op)
@@ -221,7 +221,7 @@ func (m *model) lock(req *flotillav1.Request) (unlock func()) {
 			shards = append(shards, shardmap.ShardID(i))
 		}
 	}
-	shards = pipeline.Distinct(shards)
+	shards = pipeline.DistinctShards(shards)
 	for _, s := range shards {
 		m.shards[s].mu.Lock()
 	}
@@ -362,9 +362,9 @@ func (s *modelShard) change(c keyspace.Change) {
 
 // hasWrongType reports whether an operation on strings finds a key of another kind.
 func (s *modelShard) hasWrongType(op *flotillav1.Op) bool {
-	key, _ := wire.Key(op)
+	key, _ := wire.OpKey(op)
 	e, _ := s.find(key)
-	return e.kind != keyspace.String && (op.GetGet() != nil && !op.GetGet().NoValue || op.GetPut().GetPrevious() ||
+	return e.kind != keyspace.KindString && (op.GetGet() != nil && !op.GetGet().NoValue || op.GetPut().GetPrevious() ||
 		op.GetAppend() != nil || op.GetIncr() != nil || op.GetDelete().GetPrevious())
 }
 
@@ -544,7 +544,7 @@ func (s *modelShard) clear(x *flotillav1.Clear) *flotillav1.Result {
 
 // hasPrefixInDB reports whether a key has the given prefix, and is in the same database as the prefix.
 func hasPrefixInDB(key string, prefix []byte) bool {
-	return strings.HasPrefix(key, string(prefix)) && keyname.Reserved([]byte(key)) == keyname.Reserved(prefix)
+	return strings.HasPrefix(key, string(prefix)) && keyname.IsReserved([]byte(key)) == keyname.IsReserved(prefix)
 }
 
 func (s *modelShard) scan(x *flotillav1.Scan) *flotillav1.Result {

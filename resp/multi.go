@@ -113,11 +113,11 @@ func (c *conn) isWatching(key []byte) bool {
 // addWatches adds conditions for the watched keys. If there are no operations, it adds one without effect,
 // because a request needs one.
 func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
-	if len(keys) > 0 && e.request.Parts() == 0 {
+	if len(keys) > 0 && e.request.PartCount() == 0 {
 		p := pipeline.Part{Shard: keys[0].shard, Op: newGet(keys[0].key, true), Target: pipeline.Target{Slot: j.slot, Reply: j.dst, Shape: shapeNone}}
-		if e.request.Run {
+		if e.request.IsRun {
 			db, name := keyname.Split(keys[0].key)
-			p.Write = true
+			p.IsWrite = true
 			p.Op = newRun(db, [][]byte{[]byte("exists"), name}, []int{1}, false)
 		}
 		e.add(&p)
@@ -128,7 +128,7 @@ func (e *execBuilder) addWatches(j *job, keys []watchedKey) {
 		e.request.Message.Compares = append(e.request.Message.Compares,
 			&flotillav1.Compare{Target: flotillav1.Compare_VERSION, Key: w.key, Version: w.version})
 	}
-	e.shards = pipeline.Distinct(e.shards)
+	e.shards = pipeline.DistinctShards(e.shards)
 }
 
 // runExec turns the transaction into one request with the versions of watched keys as
@@ -154,7 +154,7 @@ func runExec(j *job) {
 	// A queued SELECT applies only after the transaction has taken effect.
 	j.selectedDB = j.c.session.database
 	j.c.session.database = previousDB
-	if len(e.shards) == 0 && e.request.Parts() > 0 {
+	if len(e.shards) == 0 && e.request.PartCount() > 0 {
 		e.shards, _ = j.anyShard()
 	}
 	switch {
@@ -184,7 +184,7 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 	}
 	for _, q := range queued {
 		switch keyPositions, _ := q.cmd.KeysOf(q.args); {
-		case q.cmd.is(atLeaderInMulti) || q.once != nil || q.cmd.Name == "set" && catalog.SetCompares(q.args):
+		case q.cmd.is(atLeaderInMulti) || q.once != nil || q.cmd.Name == "set" && catalog.SetHasComparison(q.args):
 			return true
 		case q.cmd.Name == "select":
 			if n, fault := databaseOf(q.args[1]); fault == "" {
@@ -195,11 +195,11 @@ func (j *job) needsLeader(queued []queued, keys []watchedKey) bool {
 			isWatchedRead = false
 		default:
 			for _, key := range argsAt(q.args, keyPositions) {
-				shards = append(shards, shardmap.Shard(keyname.In(db, key), j.shards()))
+				shards = append(shards, shardmap.Shard(keyname.InDatabase(db, key), j.shards()))
 			}
 		}
 	}
-	return isWatchedRead && len(pipeline.Distinct(shards)) > 1
+	return isWatchedRead && len(pipeline.DistinctShards(shards)) > 1
 }
 
 // start runs the handler of the job's command. If atLeader is true, the command is sent to the leader even if it could

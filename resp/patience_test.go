@@ -108,16 +108,16 @@ func playOutage(t *testing.T, seed uint64) {
 		if random.IntN(4) == 0 {
 			burst = 1 + random.IntN(20)
 		}
-		p.arrival.Received = time.Now()
+		p.arrival.ReceivedAt = time.Now()
 		spansShards := random.IntN(2) == 0
-		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.Received.After(o.begin) && p.arrival.Received.Add(fullTimeout).Before(o.end)
+		allDown := isIdle && !spansShards && o.down == [outageShards]bool{true, true, true, true} && p.arrival.ReceivedAt.After(o.begin) && p.arrival.ReceivedAt.Add(fullTimeout).Before(o.end)
 		for range burst {
 			shard, otherShard := byte(random.IntN(outageShards)), byte(random.IntN(outageShards))
-			part := pipeline.Part{Shard: shardmap.ShardID(shard), Write: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
+			part := pipeline.Part{Shard: shardmap.ShardID(shard), IsWrite: random.IntN(2) == 0, Op: newGet([]byte{shard}, false)}
 			if otherShard != shard && spansShards && random.IntN(2) == 0 {
-				part.OtherShards, part.More = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
+				part.OtherShards, part.MoreOps = []shardmap.ShardID{shardmap.ShardID(otherShard)}, []*flotillav1.Op{newGet([]byte{otherShard}, false)}
 			}
-			commands <- sentCommand{p.arrival.Received, fmt.Sprintf("a command on shards %d%v", shard, part.OtherShards), allDown}
+			commands <- sentCommand{p.arrival.ReceivedAt, fmt.Sprintf("a command on shards %d%v", shard, part.OtherShards), allDown}
 			s, _ := p.newSlot(demand{})
 			part.Target = pipeline.Target{Slot: s, Reply: &s.reply, Shape: shapeNone}
 			p.push(s, []pipeline.Part{part}, true)

@@ -53,7 +53,7 @@ func (c *conn) readOnce() bool {
 	}
 	afterPause := c.input.drained
 	received, err := c.input.read()
-	c.pipe.arrival.Received = received
+	c.pipe.arrival.ReceivedAt = received
 	if c.pipe.clientNotReading && afterPause {
 		c.pipe.acceptAgain()
 	}
@@ -68,7 +68,7 @@ func (c *conn) readOnce() bool {
 		c.owner.CountRequests(int(commands))
 		c.updateProfile(lastCommand)
 	}
-	if isLastPipeline && !c.input.parser.Unfinished() {
+	if isLastPipeline && !c.input.parser.HasPartialCommand() {
 		// Linger before closing, because a client that does not wait for its replies may send more.
 		c.quits = c.quits || commands > 0 || c.pipe.hasOutstandingReplies()
 		return false
@@ -95,14 +95,14 @@ func (c *conn) runReceived(isLastPipeline bool) (keepOpen bool, lastCommand *com
 		commands++
 		if arrivedAt, isNewPiece := c.input.nextPiece(); isNewPiece {
 			c.pipe.flush()
-			c.pipe.arrival.Reached = time.Now()
+			c.pipe.arrival.ProcessingBeganAt = time.Now()
 			if !isLastPipeline && c.isPastCutoff() {
 				// Treat the command as if it had not been read.
 				return false, lastCommand, commands - 1
 			}
 			// Never move the time back: a blocking command may have advanced it.
-			if arrivedAt.After(c.pipe.arrival.Received) {
-				c.pipe.arrival.Received = arrivedAt
+			if arrivedAt.After(c.pipe.arrival.ReceivedAt) {
+				c.pipe.arrival.ReceivedAt = arrivedAt
 			}
 		}
 		if !c.run(args) {
@@ -120,14 +120,14 @@ func (c *conn) admitUnfinished() bool {
 	if d.weight <= c.owner.Allowance() {
 		return false
 	}
-	receivedBefore := in.parser.Total
+	receivedBefore := in.parser.ReceivedBytes
 	in.reportAwaited(0)
 	if fault := c.pipe.admitPartial(d); fault != "" {
 		in.refusal = fault
 		return in.parser.Skip()
 	}
-	in.reportAwaited(d.weight + admit.Small) // The gate ignores what is within an allowance.
-	return in.parser.Total != receivedBefore
+	in.reportAwaited(d.weight + admit.AllowanceMax) // The gate ignores what is within an allowance.
+	return in.parser.ReceivedBytes != receivedBefore
 }
 
 // demand returns the memory for a command that has arrived.

@@ -975,7 +975,7 @@ func TestSameAsRedis(t *testing.T) {
 					args := scriptLine(line)
 					want := reference.do(args...)
 					got := ours.do(args...)
-					if !redistest.Same(args, got, want, began) {
+					if !redistest.SameReplies(args, got, want, began) {
 						t.Errorf("%q\n ours: %q\nRedis: %q", args, got, want)
 					}
 				}

@@ -23,7 +23,7 @@ func TestRequestsByKind(t *testing.T) {
 		} {
 			c.do(strings.Fields(command)...)
 		}
-		want := [requests.Kinds]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
+		want := [requests.KindCount]uint64{requests.Read: 3, requests.Write: 2, requests.Script: 1, requests.Transaction: 3, requests.PubSub: 1, requests.Other: 4, requests.Blocking: 1}
 		var got requests.Counts
 		// The writer counts a command when it writes the reply.
 		wait.For(t, "all commands are counted", func() bool {

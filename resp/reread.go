@@ -19,7 +19,7 @@ import (
 // rereads are the dropped reads of a connection. The pipe's lock guards them.
 type rereads struct {
 	// dropped lists the reads that wait only for memory, in command order.
-	dropped *pipeline.Dropped
+	dropped *pipeline.DroppedQueue
 	// waitsAtGate is true while a read that was taken from the list dropped waits at the gate.
 	waitsAtGate bool
 	// inFlightBytes is the expected size of the responses to the retries in flight.
@@ -35,25 +35,27 @@ func replyLimitFor(neededBytes int) int { return neededBytes + neededBytes/8 + 1
 
 // replyLimit returns the size up to which a response is kept without consulting the gate. The admission of a command covers a
 // short reply.
-func (r *request) replyLimit() int { return replyLimitFor(r.Need) + r.Parts()<<10 + r.Ops<<7 }
+func (r *request) replyLimit() int {
+	return replyLimitFor(r.DroppedBytes) + r.PartCount()<<10 + r.Ops<<7
+}
 
 // setReplyLimit sets the response size limit of a request before it is submitted. Frames have their own limit.
 func (p *pipe) setReplyLimit(r *request) {
-	if r.Framed() {
+	if r.IsFrame() {
 		return
 	}
-	if r.Need == 0 {
-		r.offer = p.replies.pool.offer(r.Write)
+	if r.DroppedBytes == 0 {
+		r.offer = p.replies.pool.offer(r.IsWrite)
 	}
 	r.Message.ReplyBytes = uint64(max(r.offer, r.replyLimit(), p.replies.owner.Allowance()))
-	if r.Write && r.Need == 0 {
+	if r.IsWrite && r.DroppedBytes == 0 {
 		r.Message.ReplyBytes = min(r.Message.ReplyBytes, writeOfferMax)
 	}
 }
 
 // droppedBytes returns the size of a response if it was or must be dropped, and otherwise zero.
 func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
-	if neededBytes := resp.GetNeedBytes(); neededBytes > 0 || r.Write {
+	if neededBytes := resp.GetNeedBytes(); neededBytes > 0 || r.IsWrite {
 		return int(neededBytes)
 	}
 	size := len(resp.GetFrame())
@@ -63,7 +65,7 @@ func (p *pipe) droppedBytes(r *request, resp *flotillav1.Response) int {
 	if size <= r.replyLimit() || p.replies.isSmall(size) {
 		return 0
 	}
-	isNext := r.Single() && r.firstSlot() == p.replies.ring.first()
+	isNext := r.IsSingleCommand() && r.firstSlot() == p.replies.ring.first()
 	if (isNext || size <= r.ValueBytes() || p.hasShareFor(size)) && p.replies.owner.Fits(size) {
 		return 0
 	}
@@ -86,14 +88,14 @@ func (p *pipe) resume() {
 	q := &p.rereads
 	for q.dropped.Len() > 0 && !q.waitsAtGate && !p.abandoned() {
 		r := requestOf(q.dropped.First())
-		allowed := p.hasShareFor(r.Need) || p.blocksNextReply(r) || r.Write && p.output == outputStalled
+		allowed := p.hasShareFor(r.DroppedBytes) || p.blocksNextReply(r) || r.IsWrite && p.output == outputStalled
 		if allowed {
-			if promise, ok := p.replies.owner.TryTake(r.Need * admit.ReplyCopies); ok {
+			if promise, ok := p.replies.owner.TryTake(r.DroppedBytes * admit.ReplyCopies); ok {
 				p.reread(q.pop(), promise)
 				continue
 			}
 		}
-		if p.output == outputStalled && !r.Write {
+		if p.output == outputStalled && !r.IsWrite {
 			// Only reads fail here. A write must not, because later writes may depend on it.
 			p.failRead(q.pop(), errUnread)
 			continue
@@ -111,7 +113,7 @@ func (p *pipe) resume() {
 // nothing else is in flight, because a cross-shard request may be queued behind a later command.
 func (p *pipe) blocksNextReply(r *request) bool {
 	next := p.replies.ring.first()
-	return next == r.firstSlot() || next.missingOps > 0 && !next.pending && p.order.Started() == p.rereads.dropped.Len()
+	return next == r.firstSlot() || next.missingOps > 0 && !next.pending && p.order.StartedCount() == p.rereads.dropped.Len()
 }
 
 // askForReplyMemory makes a read wait at the gate. If the node stays busy, the other dropped reads fail with it, because each
@@ -120,17 +122,17 @@ func (p *pipe) askForReplyMemory(r *request) {
 	q := &p.rereads
 	q.waitsAtGate = true
 	take := p.replies.owner.Take
-	if r.Write {
+	if r.IsWrite {
 		take = p.replies.owner.TakeEvenIfGone
 	}
-	p.requestPromise(take, r.Need*admit.ReplyCopies, func(promise *admit.Promise, err error) {
+	p.requestPromise(take, r.DroppedBytes*admit.ReplyCopies, func(promise *admit.Promise, err error) {
 		q.waitsAtGate = false
 		if err == nil {
 			p.reread(r, promise)
 		} else {
 			p.failRead(r, refusalText(err))
 		}
-		for errors.Is(err, admit.ErrBusy) && q.dropped.Len() > 0 && !q.dropped.First().Write {
+		for errors.Is(err, admit.ErrBusy) && q.dropped.Len() > 0 && !q.dropped.First().IsWrite {
 			p.failRead(q.pop(), refusalText(err))
 		}
 		p.resume()
@@ -139,7 +141,7 @@ func (p *pipe) askForReplyMemory(r *request) {
 
 func (p *pipe) reread(r *request, promise *admit.Promise) {
 	r.promise = promise
-	p.rereads.inFlightBytes += r.Need
+	p.rereads.inFlightBytes += r.DroppedBytes
 	p.toSubmit = append(p.toSubmit, r)
 	p.writer.Broadcast()
 }
@@ -151,7 +153,7 @@ func (p *pipe) releaseReplyMemory(r *request) {
 	if r.promise != nil {
 		r.promise.End()
 		r.promise = nil
-		p.rereads.inFlightBytes -= r.Need
+		p.rereads.inFlightBytes -= r.DroppedBytes
 	}
 }
 

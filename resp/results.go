@@ -85,8 +85,8 @@ func statusText(s flotillav1.Result_Status) string {
 // the request has failed.
 func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output, resp *flotillav1.Response, fault string) {
 	var found keysFound
-	for i := range out.Ended {
-		endedPart := &out.Ended[i]
+	for i := range out.EndedParts {
+		endedPart := &out.EndedParts[i]
 		it := itemOf(&endedPart.Target)
 		s := it.slot
 		r.recordPath(s, endedPart.Shard, resp)
@@ -95,9 +95,9 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 		case endedPart.Outcome == pipeline.Done:
 			it.fill(replies, c, endedPart.Results)
 			found.add(&it, endedPart.Results)
-		case endedPart.Outcome == pipeline.Unmet && it.shape == shapeAllNew:
+		case endedPart.Outcome == pipeline.ConditionFailed && it.shape == shapeAllNew:
 			*it.dst = reply.Int(0)
-		case endedPart.Outcome == pipeline.Unmet:
+		case endedPart.Outcome == pipeline.ConditionFailed:
 			s.reply = reply.NullArray()
 		case endedPart.Outcome == pipeline.Malformed:
 			s.fail(errBadResponse)
@@ -106,11 +106,11 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 		}
 		replies.opsDone(s, int(endedPart.Ops))
 	}
-	if !r.Write && r.Applied() {
+	if !r.IsWrite && r.Applied() {
 		replies.recorder.countKeys(found)
 	}
-	for i := range out.Refused {
-		if s := itemOf(&out.Refused[i]).slot.script; s != nil {
+	for i := range out.RefusedParts {
+		if s := itemOf(&out.RefusedParts[i]).slot.script; s != nil {
 			s.WasRefused()
 		}
 	}
@@ -118,16 +118,16 @@ func (r *request) fillReplies(replies *replies, c *cluster, out *pipeline.Output
 
 // failReplies answers the parts that have ended with an error.
 func failReplies(replies *replies, out *pipeline.Output, fault string) {
-	for i := range out.Ended {
-		s := itemOf(&out.Ended[i].Target).slot
+	for i := range out.EndedParts {
+		s := itemOf(&out.EndedParts[i].Target).slot
 		s.fail(fault)
-		replies.opsDone(s, int(out.Ended[i].Ops))
+		replies.opsDone(s, int(out.EndedParts[i].Ops))
 	}
 }
 
 // recordPath records a command's shard and timings, and whether it has written anything.
 func (r *request) recordPath(s *slot, shard shardmap.ShardID, resp *flotillav1.Response) {
-	s.applied = s.applied || r.Write && r.Applied()
+	s.applied = s.applied || r.IsWrite && r.Applied()
 	spentUs, logUs := uint32(resp.GetSpentUs()), uint32(resp.GetLogUs())
 	s.call.path = path{true, uint32(shard), uint32(r.delay.Microseconds()), spentUs, logUs}
 }

@@ -13,7 +13,7 @@ import (
 type authenticator struct {
 	users *access.Users
 	// passwords holds the hashes of the passwords from Options.
-	passwords access.Given
+	passwords access.NodePasswords
 }
 
 // accepts reports whether the credentials are valid for u, which may be nil.
@@ -50,8 +50,8 @@ func (c *conn) logIn(name string, creds credentials) bool {
 	l.credentials = creds
 	l.editedUser = nil
 	c.reviewedTable = nil
-	c.input.parser.Limited = false
-	c.needsDefaultReport = name == access.Default && u.NoPass && !creds.byCertificate && !c.server.passwords.StandFor(u)
+	c.input.parser.Unauthenticated = false
+	c.needsDefaultReport = name == access.Default && u.NoPass && !creds.byCertificate && !c.server.passwords.AreRequiredFor(u)
 	return true
 }
 
@@ -61,7 +61,7 @@ func (c *conn) logInImplicitly() {
 	l.mu.Lock()
 	l.user.Store(nil)
 	l.mu.Unlock()
-	c.input.parser.Limited = true
+	c.input.parser.Unauthenticated = true
 	if name := c.certificateName(); name != access.Default && c.server.users.Table().User(name) != nil {
 		c.logIn(name, credentials{byCertificate: true})
 	} else {
@@ -106,12 +106,12 @@ func (c *conn) review(thorough bool) {
 	if u.Unrestricted() || u == previousUser && !thorough {
 		return
 	}
-	if !c.subs.isPermittedFor(u) || c.server.monitors.contains(c) && u.PermitCommand(catalog.Named("monitor")) != nil {
+	if !c.subs.isPermittedFor(u) || c.server.monitors.contains(c) && u.PermitCommand(catalog.ByName("monitor")) != nil {
 		c.disconnect()
 	}
 	if args, db := c.server.blocked.command(c.id); args != nil {
 		if _, r := u.PermitArgs(db, args); r != nil {
-			c.server.users.Log.Add(r, access.AtTop, c.describe(time.Now()))
+			c.server.users.Log.Add(r, access.ContextTopLevel, c.describe(time.Now()))
 			c.server.blocked.unblock(c.id, r.Reply())
 		}
 	}
@@ -155,9 +155,9 @@ func (c *conn) checkPermission(cmd *command, args [][]byte, db int) *access.Refu
 
 // logRefusal adds a refusal to ACL LOG.
 func (c *conn) logRefusal(r *access.Refusal) {
-	context := access.AtTop
+	context := access.ContextTopLevel
 	if c.session.tx != nil {
-		context = access.InMulti
+		context = access.ContextMulti
 	}
 	c.updateProfile(c.job.cmd)
 	c.server.users.Log.Add(r, context, c.describe(time.Now()))

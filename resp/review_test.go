@@ -147,7 +147,7 @@ func TestCommandsAreCheckedWhenTheyArrive(t *testing.T) {
 		c.expectPrefix(row[0], row[1])
 	}
 	w.admin.expect(array("1", "2", "3"), "mget", "other", "app:1", "shared")
-	if log := w.users.Log.Entries(); log[0].Object != "other" || log[0].Context != access.InMulti || !strings.Contains(log[0].Client, "user=app") {
+	if log := w.users.Log.Entries(); log[0].Object != "other" || log[0].Context != access.ContextMulti || !strings.Contains(log[0].Client, "user=app") {
 		t.Errorf("the last refusal is %+v, want the key other, inside MULTI, by the user app", log[0])
 	}
 }
@@ -332,7 +332,7 @@ func TestTrackingHidesOtherDatabases(t *testing.T) {
 	c.expectInvalidations()
 	// The client must still be told that its copy is stale, even if it may no longer read the key.
 	w.set("tenant", "resetdbs")
-	w.trackers.Changed(0, "k")
+	w.trackers.InvalidateKey(0, "k")
 	c.expectInvalidations("k")
 }
 

@@ -79,7 +79,7 @@ func runEval(j *job) {
 	if suffix, bySHA := strings.CutPrefix(j.cmd.Name, "evalsha"); bySHA {
 		s = j.c.server.findScript(j.arg(1))
 		if s == nil {
-			j.fail(script.NoScript)
+			j.fail(script.ErrNoScript)
 			return
 		}
 		args[0], args[1] = []byte("eval"+suffix), s.Source
@@ -108,9 +108,9 @@ func runEval(j *job) {
 		_, suffix, _ := strings.Cut(j.cmd.Name, "_")
 		args[0], args[1] = []byte(strings.TrimSuffix("evalsha_"+suffix, "_")), []byte(s.SHA)
 	}
-	partsBefore := j.exec.request.Parts()
+	partsBefore := j.exec.request.PartCount()
 	j.sendToLeader(args, keyPositions, isRead, wakeup)
-	if j.exec.request.Parts() > partsBefore {
+	if j.exec.request.PartCount() > partsBefore {
 		// The call was accepted, so the request now contains the source.
 		j.exec.scripts[s.SHA] = struct{}{}
 	}

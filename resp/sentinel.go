@@ -16,7 +16,7 @@ func sentinelCommand() *command {
 		newCommand("sentinel|slaves", "Likewise", 0, withMasterName(func(*job) reply.Reply { return reply.Array() })),
 		newCommand("sentinel|sentinels", "The other nodes", 0, withMasterName((*job).describeSentinels)),
 		newCommand("sentinel|ckquorum", "Count the nodes that serve", 0, withMasterName(func(j *job) reply.Reply {
-			return reply.Status("OK " + strconv.Itoa(j.c.roster().Active()) + " usable Sentinels. Quorum and failover authorization can be reached")
+			return reply.Status("OK " + strconv.Itoa(j.c.roster().ActiveCount()) + " usable Sentinels. Quorum and failover authorization can be reached")
 		})),
 		newCommand("sentinel|myid", "ID of this node", 0, runMyID),
 		newCommand("sentinel|help", "Describe SENTINEL's subcommands", 0, help(

@@ -26,12 +26,12 @@ func hasRuleFor(u *access.User, space pubsub.Space, name []byte) bool {
 
 // mayLookUpMaster reports whether the client is at the finder port and may look up the Sentinel master.
 func (m *mailbox) mayLookUpMaster(u *access.User) bool {
-	return m.finder != nil && u.PermitCommand(catalog.Named("sentinel|get-master-addr-by-name")) == nil
+	return m.finder != nil && u.PermitCommand(catalog.ByName("sentinel|get-master-addr-by-name")) == nil
 }
 
 // maySubscribe reports whether the client may have a subscription.
 func (m *mailbox) maySubscribe(u *access.User, space pubsub.Space, name []byte) bool {
-	return hasRuleFor(u, space, name) || m.mayLookUpMaster(u) && finder.IsForSentinel(space, name)
+	return hasRuleFor(u, space, name) || m.mayLookUpMaster(u) && finder.MatchesSentinelChannel(space, name)
 }
 
 // isAllowedForSentinel reports whether a command that the ACL rules deny is allowed anyway, because the client needs it

@@ -24,7 +24,7 @@ const testDeadline = wait.Deadline
 // start serves a backend on a free port until the test ends.
 func start(t testing.TB, backend Backend, adjust func(*Options)) *Server {
 	t.Helper()
-	listener := loopback.Listen(t, loopback.Any)
+	listener := loopback.Listen(t, loopback.AnyPort)
 	o := Options{Listener: listener, Backend: backend, Version: "test", RequestTimeout: testDeadline, HandshakeTimeout: testDeadline}
 	if adjust != nil {
 		adjust(&o)
@@ -89,7 +89,7 @@ func (c *rawClient) send(s string) {
 }
 
 // array encodes a command as clients send it.
-var array = parsertest.Array
+var array = parsertest.EncodeCommand
 
 // do sends a command and reads its reply.
 func (c *rawClient) do(args ...string) string {

@@ -92,7 +92,7 @@ func runAuth(j *job) {
 	user, password := access.Default, j.arg(1)
 	switch len(j.args) {
 	case 2:
-		if u := j.c.server.users.Table().User(user); u.NoPass && !j.c.server.passwords.StandFor(u) {
+		if u := j.c.server.users.Table().User(user); u.NoPass && !j.c.server.passwords.AreRequiredFor(u) {
 			j.fail(errNoPassword)
 			return
 		}
@@ -193,7 +193,7 @@ func databaseOf(arg []byte) (db int, fault string) {
 		return 0, errNotInteger
 	case n != int64(int32(n)):
 		return 0, "ERR value is out of range, value must between -2147483648 and 2147483647"
-	case n < 0 || n >= keyname.Databases:
+	case n < 0 || n >= keyname.DatabaseCount:
 		return 0, errDatabase
 	}
 	return int(n), ""

@@ -97,6 +97,6 @@ func runSlowLogLen(j *job) {
 }
 
 func runSlowLogReset(j *job) {
-	j.c.server.stats.slowLog.Forget()
+	j.c.server.stats.slowLog.Clear()
 	j.reply(reply.OK())
 }

@@ -39,7 +39,7 @@ func (j *job) runRequests(requests []*flotillav1.Request) ([]*flotillav1.Respons
 	for i, req := range requests {
 		s := &steps[i]
 		*s = step{pipe: j.c.pipe, done: done}
-		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, isRead: !slices.ContainsFunc(req.Ops, wire.Writes)}
+		s.attempt = attempt{lane: s.pipe.lane, req: req, owner: s, client: owner, isRead: !slices.ContainsFunc(req.Ops, wire.IsWrite)}
 		s.offer = j.c.server.pool.offer(!s.attempt.isRead)
 		s.start(max(s.offer, owner.Allowance()))
 	}

@@ -34,10 +34,10 @@ func (j *job) track() {
 	}
 	for _, i := range keyPositions {
 		if recordsWrite {
-			j.c.server.trackers.Written(t, j.args[i])
+			j.c.server.trackers.InvalidateOwnWrite(t, j.args[i])
 		}
 		if recordsRead {
-			j.c.server.trackers.Read(t, j.c.session.database, j.args[i])
+			j.c.server.trackers.RecordRead(t, j.c.session.database, j.args[i])
 		}
 	}
 }
@@ -91,7 +91,7 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 	if !syntax.IsWord(j.arg(2), "on") {
 		return o, errSyntax
 	}
-	o.To = j.c.mailbox
+	o.Receiver = j.c.mailbox
 	flags := map[string]*bool{"bcast": &o.Broadcast, "optin": &o.OptIn, "optout": &o.OptOut, "noloop": &o.NoLoop}
 	for args := j.args[3:]; len(args) > 0; args = args[1:] {
 		switch word := string(lowerOf(args[0])); {
@@ -100,7 +100,7 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 		case word == "prefix" && len(args) > 1:
 			args = args[1:]
 			o.Prefixes = append(o.Prefixes, string(args[0]))
-		case word == "redirect" && len(args) > 1 && o.Redirect != 0:
+		case word == "redirect" && len(args) > 1 && o.RedirectID != 0:
 			return o, "ERR A client can only redirect to a single other client"
 		case word == "redirect" && len(args) > 1:
 			args = args[1:]
@@ -112,8 +112,8 @@ func (j *job) trackingOptions() (o tracking.Options, fault string) {
 			if u := j.c.mailbox.login.restrictedUser(); target == nil || u != nil && target.mailbox.login.name() != u.Name {
 				return o, "ERR The client ID you want redirect to does not exist"
 			}
-			o.Redirect = target.id
-			o.To = target.mailbox
+			o.RedirectID = target.id
+			o.Receiver = target.mailbox
 		default:
 			return o, errSyntax
 		}
@@ -168,7 +168,7 @@ func runClientTrackingInfo(j *job) {
 		add(t.OptOut, "optout")
 		add(t.OptOut && t.Caching, "caching-no")
 		add(t.NoLoop, "noloop")
-		add(t.To.Closed(), "broken_redirect")
+		add(t.Receiver.Closed(), "broken_redirect")
 		for _, prefix := range slices.Sorted(slices.Values(t.Prefixes)) {
 			prefixes.Elems = append(prefixes.Elems, reply.Text(prefix))
 		}

@@ -278,7 +278,7 @@ func TestTheFeedEndsWithItsLastUser(t *testing.T) {
 	s, _, names := startNames(t)
 	var running sync.WaitGroup
 	t.Cleanup(running.Wait)
-	withoutLinger := follow.Options{Watch: s.feed.watch, Failed: func(err error) { t.Error(err) }}
+	withoutLinger := follow.Options{Watch: s.feed.watch, OnFailure: func(err error) { t.Error(err) }}
 	s.feed.Follower = follow.New(t.Context(), &running, withoutLinger)
 	c := dial(t, s.Addr().String())
 	c.do("psubscribe", "__key*__:*")

@@ -78,7 +78,7 @@ func (q *waitQueue) startNextCall() {
 	c.isPeek = q.shouldPeek && !q.servedReaders
 	db, name := keyname.Split([]byte(q.key))
 	req := &flotillav1.Request{Shard: uint64(shardmap.Shard([]byte(q.key), q.queues.cluster.shards()))}
-	for _, args := range catalog.Peek(name) {
+	for _, args := range catalog.PeekCommands(name) {
 		if c.isPeek || len(req.Ops) == 0 {
 			req.Ops = append(req.Ops, newRun(db, args, []int{len(args) - 1}, true))
 		}
@@ -101,7 +101,7 @@ func (q *waitQueue) startNextCall() {
 func (p *queueEntry) op() *flotillav1.Op {
 	args := p.call.args
 	if !p.isNewcomer {
-		args = catalog.OnKey(args, p.call.keyPositions, p.keyPosition)
+		args = catalog.RestrictToKey(args, p.call.keyPositions, p.keyPosition)
 	}
 	positions, _ := p.call.cmd.KeysOf(args)
 	op := newRun(p.call.database, args, positions, p.call.cmd.Reads())
@@ -183,7 +183,7 @@ func (c *queueCall) answered(resp *flotillav1.Response, err error) {
 // advance. So after a large response, the queue pauses until there is memory for another one.
 func (c *queueCall) endAfter(size int) {
 	queues := c.queue.queues
-	if size <= admit.Small || queues.gate.Anonymous().Fits(size) {
+	if size <= admit.AllowanceMax || queues.gate.Anonymous().Fits(size) {
 		c.end()
 		return
 	}
@@ -379,7 +379,7 @@ func (qs *waitQueues) pollNow() {
 		}
 		db, name := keyname.Split([]byte(q.key))
 		c.queues = append(c.queues, q)
-		op := newRun(db, catalog.Peek(name)[0], []int{1}, true)
+		op := newRun(db, catalog.PeekCommands(name)[0], []int{1}, true)
 		if q.entries[0].call.valueType == "stream" {
 			// A stream exists even without new entries, so its type is not enough to detect a change.
 			op = newRun(db, [][]byte{[]byte("xinfo"), []byte("stream"), name}, []int{2}, true)

@@ -232,7 +232,7 @@ func (qs *waitQueues) open(key string) *waitQueue {
 	if qs.changes != nil && qs.watchedKeys < watchedKeysMax {
 		qs.watchedKeys++
 		q.watch = follow.New(qs.ctx, &qs.running,
-			follow.Options{Watch: q.follow, Failed: q.pollInstead, Pause: checkPause})
+			follow.Options{Watch: q.follow, OnFailure: q.pollInstead, RetryDelay: checkPause})
 		q.watch.Join()
 	}
 	return q

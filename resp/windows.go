@@ -24,11 +24,11 @@ const (
 // windowBytes returns how much of the window a request and its response take, or zero if the request bypasses the
 // window.
 func (r *request) windowBytes() int {
-	largeBytes := min(largeCommandBytes*r.Parts(), largeRequestBytes)
-	if !r.Write || r.Need+r.Bytes <= largeBytes {
+	largeBytes := min(largeCommandBytes*r.PartCount(), largeRequestBytes)
+	if !r.IsWrite || r.DroppedBytes+r.Bytes <= largeBytes {
 		return 0
 	}
-	if bytes := r.Need + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes { // r.Bytes includes guesses for values.
+	if bytes := r.DroppedBytes + min(r.Bytes, r.Message.SizeVT()); bytes > largeBytes { // r.Bytes includes guesses for values.
 		return min(bytes, admit.WindowPartMax)
 	}
 	return 0
@@ -94,7 +94,7 @@ type writeInWindow struct {
 }
 
 func (w *writeInWindow) answered(resp *flotillav1.Response, err error) {
-	if code := answerCode(resp, err); pipeline.GaveUp(code) && code != flotillav1.Code_BUSY {
+	if code := answerCode(resp, err); pipeline.IsRetryTimeout(code) && code != flotillav1.Code_BUSY {
 		w.window.failures.Add(1)
 	}
 	w.leave()

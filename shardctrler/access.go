@@ -79,7 +79,7 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		case rules == oldUser.Rules:
 			return nil, nil
 		}
-		return topology.PutUser{Name: name, Rules: rules, Before: oldUser.Revision, Told: redactRules(rules)}, nil
+		return topology.PutUser{Name: name, Rules: rules, BaseRevision: oldUser.Revision, RedactedRules: redactRules(rules)}, nil
 	case *flotillav1.ChangeAccessRequest_DeleteUsers:
 		var existing []string
 		for _, name := range toStrings(change.DeleteUsers.GetNames()) {
@@ -92,9 +92,9 @@ func accessCommand(s *topology.State, r *flotillav1.ChangeAccessRequest) (topolo
 		}
 		return topology.DeleteUsers{Names: existing}, nil
 	case *flotillav1.ChangeAccessRequest_Enforce:
-		return topology.Enforce{On: change.Enforce}, nil
+		return topology.SetEnforced{On: change.Enforce}, nil
 	case *flotillav1.ChangeAccessRequest_Restore:
-		return topology.NoteRestore{Told: describeRestore(change.Restore)}, nil
+		return topology.NoteRestore{Description: describeRestore(change.Restore)}, nil
 	}
 	return nil, topology.Invalidf("the request names no change")
 }
@@ -137,7 +137,7 @@ func redactRules(rules string) string {
 // withCaller wraps an order in a command that names the calling user, if the feature level supports that.
 func withCaller(ctx context.Context, s *topology.State, command topology.Command) topology.Command {
 	if name := access.CallerOf(ctx).Name(); name != "" && topology.IsOrder(command) && s.Has(protocol.Level3) {
-		return topology.Signed{User: strings.ToValidUTF8(name[:min(len(name), limits.UserNameBytesMax)], "?"), Order: command}
+		return topology.UserOrder{User: strings.ToValidUTF8(name[:min(len(name), limits.UserNameBytesMax)], "?"), Order: command}
 	}
 	return command
 }

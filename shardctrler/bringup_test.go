@@ -299,7 +299,7 @@ func TestRegisterIsRefused(t *testing.T) {
 		if status.Code(err) != codes.FailedPrecondition {
 			t.Errorf("registering an unknown node ID returned %v, want FailedPrecondition", err)
 		}
-		next := protocol.Ours().Current + 1
+		next := protocol.OwnRange().Current + 1
 		_, err = b.controller().Register(ctx, &flotillav1.RegisterRequest{RandomId: "new", Name: "new", Addr: "x:1", Protocol: next, OldestProtocol: next})
 		if status.Code(err) != codes.FailedPrecondition || !strings.Contains(err.Error(), "upgrade the cluster first") {
 			t.Errorf("a build that is too new: %v", err)
@@ -316,8 +316,8 @@ func TestRefusalOfAnotherBuildIsLoggedOnce(t *testing.T) {
 	var log bytes.Buffer
 	c := New(Options{Logger: slog.New(slog.NewTextHandler(&log, nil))})
 	defer c.Close()
-	r := registrationToWire(Identity{}, topology.Registration{RandomID: "random", Name: "n", Addr: "n:7000"}, protocol.Ours())
-	if err := c.checkProtocol(r); err != nil || r.Protocol != protocol.Ours().Current {
+	r := registrationToWire(Identity{}, topology.Registration{RandomID: "random", Name: "n", Addr: "n:7000"}, protocol.OwnRange())
+	if err := c.checkProtocol(r); err != nil || r.Protocol != protocol.OwnRange().Current {
 		t.Fatalf("a node of this build says %d: %v", r.Protocol, err)
 	}
 	r.Protocol, r.OldestProtocol = r.Protocol+1, r.Protocol+1

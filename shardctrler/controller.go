@@ -158,7 +158,7 @@ const proposalsMax = 256
 func New(options Options) *Controller {
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	if options.Levels == nil {
-		buildLevels := protocol.Ours()
+		buildLevels := protocol.OwnRange()
 		options.Levels = protocol.NewLevels(buildLevels.Current, buildLevels.Oldest, func(uint32) error { return nil })
 	}
 	c := &Controller{options: options, logger: options.Logger, identitySem: make(chan struct{}, 1), upgradeSem: make(chan struct{}, 1),

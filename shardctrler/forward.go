@@ -57,7 +57,7 @@ func hopsOf(ctx context.Context) int {
 // oneMoreHop returns the context for forwarding a call.
 func oneMoreHop(ctx context.Context) context.Context {
 	md := metadata.Pairs(hopsKey, strconv.Itoa(hopsOf(ctx)+1), access.NameHeader, access.CallerOf(ctx).Name())
-	return orders.PassOn(metadata.NewOutgoingContext(ctx, md))
+	return orders.ForwardStamp(metadata.NewOutgoingContext(ctx, md))
 }
 
 // withCallTimeout gives a call a deadline if it has none.
@@ -101,14 +101,14 @@ func forwardTo[A any](ctx context.Context, c *Controller, local func(context.Con
 	ctx, cancel := withCallTimeout(ctx)
 	defer cancel()
 	var none A
-	pauses := backoff.Backoff{First: forwardBackoffMin, Most: forwardBackoffMax, Factor: 1.5}
+	pauses := backoff.Backoff{First: forwardBackoffMin, Max: forwardBackoffMax, Factor: 1.5}
 	for tries, timeout := 0, forwardTimeout; ; tries, timeout = tries+1, 2*timeout {
 		viewChanged := c.News()
 		v, err := forwardOnce(ctx, c, timeout, local, remote)
 		if err == nil || isFinal(err) || hopsOf(ctx) > 0 {
 			return v, c.toStatus(err)
 		}
-		sleep(ctx, pauses.Wait(tries), viewChanged)
+		sleep(ctx, pauses.Delay(tries), viewChanged)
 		if ctx.Err() != nil || c.ctx.Err() != nil {
 			return none, status.Error(codes.Unavailable, "no node could answer in time: "+status.Convert(toStatus(err)).Message())
 		}

@@ -200,7 +200,7 @@ func (c *Controller) awaitAgreement(ctx context.Context) (level uint32, silentAd
 				return commonLevel(c.options.Levels.Highest(), answers), silentAddrs, nil
 			}
 		}
-		sleep(ctx, backoff.Backoff{First: foundingPauseMin, Most: foundingPauseMax}.Wait(rounds))
+		sleep(ctx, backoff.Backoff{First: foundingPauseMin, Max: foundingPauseMax}.Delay(rounds))
 		rounds++
 		if ctx.Err() != nil {
 			return 0, nil, disagreementError(ctx, objectors, unanswered)

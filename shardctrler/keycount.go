@@ -53,7 +53,7 @@ func reportKeys(node raft.NodeID, groups Groups, counter KeyCounter) *flotillav1
 // sumKeys adds up the keys in the reports. A shard that no report covers is assumed to have the average number of
 // keys.
 func sumKeys(m *shardmap.Map, reports []*flotillav1.NodeReport) []int64 {
-	sum := make([]int64, keyname.Databases)
+	sum := make([]int64, keyname.DatabaseCount)
 	add := func(firstDB int, keys []int64) (total int64) {
 		for i, n := range keys[:min(len(keys), len(sum)-firstDB)] {
 			sum[firstDB+i] += n

@@ -223,7 +223,7 @@ func (w *watcher) follow(ctx context.Context) {
 	} else {
 		w.next++
 	}
-	pause := backoff.Backoff{First: watchBackoffMin, Most: watchBackoffMax, Factor: 1.5}.Wait(w.pauses)
+	pause := backoff.Backoff{First: watchBackoffMin, Max: watchBackoffMax, Factor: 1.5}.Delay(w.pauses)
 	w.pauses++
 	sleep(ctx, pause, viewChanged, s.wakeWatcher)
 }
@@ -302,7 +302,7 @@ func (w *watcher) stream(ctx context.Context, addr string) (gotMap bool) {
 		if err != nil {
 			return gotMap
 		}
-		base, err = base.Next(update)
+		base, err = base.Apply(update)
 		if err != nil {
 			s.logger.Warn("ignored an invalid shard map", "addr", addr, "error", err)
 			return gotMap
@@ -351,7 +351,7 @@ func (w *watcher) guard(ctx context.Context, cancel context.CancelFunc, trustAtS
 			if m := s.Current(); m != lastMap {
 				lastMap, lastMapAt = m, time.Now()
 			}
-			wait, kick := tick.Until(freshCheckInterval), s.wakeWatcher
+			wait, kick := tick.UntilNextTick(freshCheckInterval), s.wakeWatcher
 			if remaining := w.gracePeriod - time.Since(lastMapAt); remaining > 0 {
 				wait, kick = min(wait, remaining), nil
 			}

@@ -96,7 +96,7 @@ func CommitPlan(s *State, o Observed, planned []Operation) Commit {
 // Join returns the command that adds n groups on the emptiest nodes. It adds groups, not nodes. The command is refused
 // unless the given config number is the latest, or 0.
 func Join(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
-	return topology.Join(s, observed, n, config)
+	return topology.AddGroupsCommand(s, observed, n, config)
 }
 
 // ExplainShard explains why a shard is at its group.

@@ -76,7 +76,7 @@ func (q *orderQueue) predecessor(slot *orderSlot) *orderSlot {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for i := slices.Index(q.slots, slot) - 1; i >= 0; i-- {
-		if topology.Overlap(q.slots[i].subject, slot.subject) {
+		if topology.SubjectsOverlap(q.slots[i].subject, slot.subject) {
 			return q.slots[i]
 		}
 	}

@@ -16,7 +16,7 @@ import (
 // sendOrder attempts an order until it is decided. If the call already has a stamp (the order's ID, and the number of
 // the latest receipt that its sender knows), the caller does the retrying, and sendOrder makes a single attempt.
 func sendOrder[A any](ctx context.Context, attempt func(context.Context) (A, error)) (A, error) {
-	if _, stamped := orders.Of(ctx); stamped {
+	if _, stamped := orders.StampOf(ctx); stamped {
 		return attempt(ctx)
 	}
 	ctx, cancel := withCallTimeout(ctx)
@@ -73,7 +73,7 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 		return topology.Outcome{}, nil, errElsewhere
 	}
 	var overtaken *topology.OvertakenError
-	if stamp, _ := orders.Of(ctx); stamp.Numbered {
+	if stamp, _ := orders.StampOf(ctx); stamp.IsNumbered {
 		slot := c.orders.join(stamp.ID, o.subject)
 		defer func() { c.orders.leave(slot, overtaken != nil) }()
 		if err := c.orders.await(ctx, slot); err != nil {
@@ -90,7 +90,7 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 	}
 	outcome, err := decideFunc(ctx, s, o)
 	if errors.As(err, &overtaken) {
-		err = orders.Overtaken(overtaken.Latest)
+		err = orders.OvertakenError(overtaken.Latest)
 	}
 	return outcome, lead.machine.State(), err
 }
@@ -98,8 +98,8 @@ func (c *Controller) decideOrder(ctx context.Context, o order) (topology.Outcome
 // decideOnce proposes an order together with its stamp, so that the config group stores a receipt for it. If the order
 // already has a receipt, it returns the stored outcome.
 func (c *Controller) decideOnce(ctx context.Context, s *topology.State, o order) (topology.Outcome, error) {
-	stamp, _ := orders.Of(ctx)
-	if !stamp.Numbered {
+	stamp, _ := orders.StampOf(ctx)
+	if !stamp.IsNumbered {
 		return topology.Outcome{}, &topology.OvertakenError{Latest: s.LastReceipt()}
 	}
 	once := topology.Once{ID: stamp.ID, After: stamp.After, Subject: o.subject}

@@ -56,7 +56,7 @@ func TestARefusedAttemptFindsTheReceiptOfAnEarlierOne(t *testing.T) {
 
 func TestAForgottenOrderIsNotTriedAgain(t *testing.T) {
 	runAtLeader(t, func(t *testing.T, c *Controller) {
-		began, stamp := time.Now(), &orders.Stamp{ID: 1, Numbered: true, After: 1 << 40}
+		began, stamp := time.Now(), &orders.Stamp{ID: 1, IsNumbered: true, After: 1 << 40}
 		_, err := orders.Send(t.Context(), stamp, func(ctx context.Context) (any, error) {
 			return c.MoveShard(ctx, new(flotillav1.MoveShardRequest))
 		})

@@ -113,7 +113,7 @@ func (r *Reconciler) Turn(in TurnInput) TurnOutput {
 		r.retryAt(in, h)
 	}
 	observed := r.observe(in)
-	out.Commands = append(out.Commands, topology.Observations(in.State, observed)...)
+	out.Commands = append(out.Commands, topology.MembershipCommands(in.State, observed)...)
 	out.Commands = append(out.Commands, probationCommands(in)...)
 	out.Commands = append(out.Commands, r.absenceCommands(in)...)
 	if len(out.Commands) == 0 {
@@ -133,7 +133,7 @@ func (r *Reconciler) forgetEnded(in TurnInput) {
 			delete(r.attempts, id)
 		}
 	}
-	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, hotAt time.Time) bool { return in.Now.Sub(hotAt) >= topology.CoolFor })
+	maps.DeleteFunc(r.hotAt, func(_ raft.GroupID, hotAt time.Time) bool { return in.Now.Sub(hotAt) >= topology.CoolDownTime })
 	if len(r.leaders) > len(in.State.Groups) {
 		maps.DeleteFunc(r.leaders, func(id raft.GroupID, _ observedLeader) bool { _, exists := in.State.Group(id); return !exists })
 	}

@@ -94,7 +94,7 @@ func (r *Reconciler) ledSince(now time.Time, g *topology.ObservedGroup) time.Tim
 // measureOverload records in o how long each group has been overloaded.
 func (r *Reconciler) measureOverload(in TurnInput, o topology.Observed) {
 	overloadedSince := make(map[raft.GroupID]time.Time)
-	for id := range topology.Overloaded(in.State, o) {
+	for id := range topology.OverloadedGroups(in.State, o) {
 		overloadedSince[id] = in.Now
 		if since, known := r.overloadedSince[id]; known {
 			overloadedSince[id] = since

@@ -107,7 +107,7 @@ func (a *sendState) backoff() time.Duration {
 	if a.failures > quickRetries {
 		limit = sendBackoffMax
 	}
-	return backoff.Backoff{First: sendBackoffMin, Most: limit}.Wait(a.failures - 1)
+	return backoff.Backoff{First: sendBackoffMin, Max: limit}.Delay(a.failures - 1)
 }
 
 // giveUp returns the command that ends an operation that has been refused for too long, or nil if it should be

@@ -231,7 +231,7 @@ func TestAnUncommittedMembershipIsNotReported(t *testing.T) {
 		st := GroupStatus{Group: 2, IsLeader: true, Leader: raft.Member{Replica: 1, Node: 1}, Term: 1, Unsettled: unsettled,
 			Membership: raft.Membership{Epoch: 9, Voters: []raft.Member{{Replica: 1, Node: 1}}}}
 		observed := observedGroup(groupReport(st, true))
-		if commands := topology.Observations(r.state, topology.Observed{Groups: []topology.ObservedGroup{observed}}); (len(commands) == 0) != unsettled {
+		if commands := topology.MembershipCommands(r.state, topology.Observed{Groups: []topology.ObservedGroup{observed}}); (len(commands) == 0) != unsettled {
 			t.Errorf("with unsettled = %v, got the commands %+v, want an Observe only for a committed membership", unsettled, commands)
 		}
 	}

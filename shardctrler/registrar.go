@@ -56,7 +56,7 @@ func (r *registrar) recordFailure(err error, addrCount int) time.Duration {
 	if addrCount > 0 {
 		rounds = r.failures / addrCount
 	}
-	return backoff.Backoff{First: registerBackoffMin, Most: registerBackoffMax}.Wait(rounds)
+	return backoff.Backoff{First: registerBackoffMin, Max: registerBackoffMax}.Delay(rounds)
 }
 
 // isRefusal reports whether an error is a definite refusal rather than a transient failure.

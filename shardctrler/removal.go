@@ -19,7 +19,7 @@ func (c *Controller) checkRemoval(ctx context.Context, s *topology.State, observ
 	if s.IsUp(node) {
 		return nil // The state machine checks running nodes: it refuses unless the node is drained.
 	}
-	if err := topology.CheckLastWhole(s, observed, node); err != nil && !r.GetAcceptLoss() {
+	if err := topology.CheckLastIntactCopy(s, observed, node); err != nil && !r.GetAcceptLoss() {
 		return err
 	}
 	for _, g := range s.Groups {

@@ -112,7 +112,7 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 		return nil, toStatus(err)
 	}
 	local := func(ctx context.Context) (*flotillav1.RegisterResponse, error) {
-		return c.registerHere(ctx, command, protocol.Reported(r.Protocol, r.OldestProtocol).Current)
+		return c.registerHere(ctx, command, protocol.ReportedRange(r.Protocol, r.OldestProtocol).Current)
 	}
 	return forwardOrder(ctx, c, flotillav1.ClusterClient.Register, r, local)
 }
@@ -121,7 +121,7 @@ func (c *Controller) Register(ctx context.Context, r *flotillav1.RegisterRequest
 func (c *Controller) checkProtocol(r *flotillav1.RegisterRequest) error {
 	name := fmt.Sprintf("node %.64s", r.Name)
 	err := protocol.Check(protocol.Node{Name: "the cluster", Range: c.options.Levels.Range()},
-		protocol.Node{Name: name, Range: protocol.Reported(r.Protocol, r.OldestProtocol)})
+		protocol.Node{Name: name, Range: protocol.ReportedRange(r.Protocol, r.OldestProtocol)})
 	if err == nil {
 		c.loggedRefusals.Forget(name)
 	} else if c.loggedRefusals.Record(name, err.Error()) {

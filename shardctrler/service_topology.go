@@ -102,7 +102,7 @@ func (c *Controller) observeLiveness(s *topology.State) topology.Observed {
 func changeFromWire(s *topology.State, observed topology.Observed, r *flotillav1.ChangeClusterRequest) (topology.Command, error) {
 	switch change := r.Change.(type) {
 	case *flotillav1.ChangeClusterRequest_AddGroups:
-		return topology.Join(s, observed, int(change.AddGroups), shardmap.ConfigNum(r.Config))
+		return topology.AddGroupsCommand(s, observed, int(change.AddGroups), shardmap.ConfigNum(r.Config))
 	case *flotillav1.ChangeClusterRequest_RemoveGroup:
 		return topology.RemoveGroup{Group: raft.GroupID(change.RemoveGroup)}, nil
 	case *flotillav1.ChangeClusterRequest_DrainNode:

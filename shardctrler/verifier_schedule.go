@@ -139,10 +139,10 @@ func (s *schedule) untilStale(record topology.Comparison, clusterMs int64) time.
 func (s *schedule) finish(r *scheduledRange, groupBytes int64, now time.Time) {
 	g := s.groups[r.group]
 	g.running = false
-	retryBackoff := backoff.Backoff{First: min(10*time.Second, s.period/30), Most: min(15*time.Minute, s.period/passesPerPeriod)}
+	retryBackoff := backoff.Backoff{First: min(10*time.Second, s.period/30), Max: min(15*time.Minute, s.period/passesPerPeriod)}
 	switch {
 	case r.isLookahead && r.result == nil:
-		g.lookaheadDue = now.Add(retryBackoff.Most)
+		g.lookaheadDue = now.Add(retryBackoff.Max)
 	case r.isLookahead:
 		g.lookaheadDue = s.advance(&g.lookahead, r, groupBytes)
 	case verdicts(r.result.GetVerdicts()).allEqual():
@@ -154,7 +154,7 @@ func (s *schedule) finish(r *scheduledRange, groupBytes int64, now time.Time) {
 		saved.Next = saved.Next[:min(len(saved.Next), savedKeyMax)]
 		g.unsaved = &saved
 	default:
-		g.due = now.Add(retryBackoff.Wait(g.failures))
+		g.due = now.Add(retryBackoff.Delay(g.failures))
 		g.failures++
 		if r.result != nil && g.lookahead.Next == "" && !now.Before(g.lookaheadDue) {
 			g.lookahead = g.pass

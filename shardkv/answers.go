@@ -31,16 +31,16 @@ func (c *call) response(a *leader.Answer) *flotillav1.Response {
 			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Results: results})
 		}
 	case c.spread != nil:
-		c.spread.Restore(r)
-	case ok && (a.Ran || c.program == nil):
+		c.spread.RestoreOrder(r)
+	case ok && (a.IsFromRun || c.program == nil):
 		r.Group = uint64(c.group.nextOwner(c.Shard))
 	}
 	if c.IfHeld == leader.Skip {
-		requests.AsFrame(r)
+		requests.MoveResultToFrame(r)
 	} else if c.outcomeCommand > 0 {
-		requests.OfCommand(r, c.outcomeCommand)
+		requests.NarrowToCommand(r, c.outcomeCommand)
 	}
-	if a.Ran { // The program may have read from other groups, so pass on the latest moment of any group.
+	if a.IsFromRun { // The program may have read from other groups, so pass on the latest moment of any group.
 		r.Moment = c.server.latestMoment.Load()
 	}
 	if c.read != nil {
@@ -57,13 +57,13 @@ func (e responseError) Error() string { return e.response.Message }
 
 // refusalCodes maps the leader's reasons for a refusal to wire codes.
 var refusalCodes = [...]flotillav1.Code{
-	leader.Busy:        flotillav1.Code_BUSY,
-	leader.Locked:      flotillav1.Code_BUSY,
-	leader.Apart:       flotillav1.Code_INVALID,
-	leader.Elsewhere:   flotillav1.Code_ELSEWHERE,
-	leader.Unavailable: flotillav1.Code_UNAVAILABLE,
-	leader.NoQuorum:    flotillav1.Code_NO_QUORUM,
-	leader.Unknown:     flotillav1.Code_UNKNOWN,
+	leader.Busy:           flotillav1.Code_BUSY,
+	leader.Locked:         flotillav1.Code_BUSY,
+	leader.SendSeparately: flotillav1.Code_INVALID,
+	leader.WrongHome:      flotillav1.Code_ELSEWHERE,
+	leader.Unavailable:    flotillav1.Code_UNAVAILABLE,
+	leader.NoQuorum:       flotillav1.Code_NO_QUORUM,
+	leader.Unknown:        flotillav1.Code_UNKNOWN,
 }
 
 // refusal returns the response to a request that the leader has ended with an error.
@@ -82,8 +82,8 @@ func (g *group) refusal(err error) *flotillav1.Response {
 	}
 	r := &flotillav1.Response{Code: refusalCodes[refusal.Reason], Message: refusal.Text}
 	r.Locked = refusal.Reason == leader.Locked
-	r.Replayed = refusal.Reason == leader.Apart && refusal.Closed
-	if refusal.Reason == leader.Elsewhere {
+	r.Replayed = refusal.Reason == leader.SendSeparately && refusal.IsNumberClosed
+	if refusal.Reason == leader.WrongHome {
 		r.Parts = []*flotillav1.TxnAnswer{{Shard: uint64(refusal.Home)}}
 	}
 	return r

@@ -19,15 +19,15 @@ import (
 func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches.Program) {
 	hasWrites := slices.ContainsFunc(entry.Parts, func(p machine.TxnPart) bool { return len(p.Ops) > 0 })
 	switch {
-	case !hasWrites && !b.Exact && !b.Again:
+	case !hasWrites && !b.NeedsSnapshot && !b.IsRestarted:
 		// The batch has only read, but from cached or separately fetched values. Run it again on values that are
 		// all read as of one time. It may then need no locks.
 		for _, p := range finished {
-			p.Learn(entry)
+			p.AddKeysReadBy(entry)
 		}
-		b.RestartExactly(b.rewindPrograms(finished))
+		b.RestartOnSnapshot(b.rewindPrograms(finished))
 		b.start()
-	case !hasWrites && !b.Mixed:
+	case !hasWrites && !b.MixesSnapshots:
 		// All keys were read at the same time, so nothing has to be compared. Only the programs' sequence numbers
 		// are left to record.
 		entry.Parts = nil
@@ -36,10 +36,10 @@ func (b *batchRun) commitAcross(entry *machine.ProgramBatch, finished []*batches
 		b.CompareContents(entry)
 		b.group.server.options.Send(toTxnRequest(entry), func(a *flotillav1.Response, err error) {
 			b.cacheRemoteKeys(err == nil && a.GetCompared())
-			ran := leader.Ran{Entry: entry, Conflict: err == nil && !a.GetCompared()}
+			ran := leader.BatchRan{Entry: entry, HasConflict: err == nil && !a.GetCompared()}
 			if err != nil {
 				ran.Err = responseError{clientErrorResponse(err)}
-				ran.Permanent = isPermanent(err)
+				ran.IsPermanent = isPermanent(err)
 			}
 			b.end(finished, ran)
 		})
@@ -57,9 +57,9 @@ func (b *batchRun) cacheRemoteKeys(committed bool) {
 	}
 	isRemote := func(key []byte) bool {
 		shard := s.shardOf(key)
-		return s.owner(shard) != b.group.id && !b.Current[shard]
+		return s.owner(shard) != b.group.id && !b.CaughtUpShards[shard]
 	}
-	s.remoteKeyCache.Note(&b.Batch, committed, isRemote, now.UnixMilli())
+	s.remoteKeyCache.RecordBatch(&b.Batch, committed, isRemote, now.UnixMilli())
 }
 
 // codedError is implemented by the errors of the node's client.
@@ -112,7 +112,7 @@ func toTxnRequest(entry *machine.ProgramBatch) *flotillav1.Request {
 			Session: &flotillav1.Session{ClientId: p.Session.ID.Client, BirthMs: p.Session.ID.Birth, Seq: p.Session.Seq, Lowest: p.Session.Lowest},
 		})
 	}
-	q.TimeoutMs = batches.AcrossTimeoutMs + uint32(limits.ExtraTime(bytes).Milliseconds())
+	q.TimeoutMs = batches.CrossGroupTimeoutMs + uint32(limits.ExtraTime(bytes).Milliseconds())
 	return q
 }
 
@@ -121,7 +121,7 @@ func wireOp(o *machine.Op) *flotillav1.Op {
 	case machine.OpDelete:
 		return &flotillav1.Op{Op: &flotillav1.Op_Delete{Delete: &flotillav1.Delete{Key: o.Key}}}
 	case machine.OpSplice:
-		return &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: o.Key, Type: uint32(o.Type), ExpireAtMs: o.ExpireAt, From: o.From, Cut: o.Cut, Insert: o.Value}}}
+		return &flotillav1.Op{Op: &flotillav1.Op_Splice{Splice: &flotillav1.Splice{Key: o.Key, Type: uint32(o.Type), ExpireAtMs: o.ExpireAt, From: o.Offset, Cut: o.CutBytes, Insert: o.Value}}}
 	case machine.OpExpire:
 		return &flotillav1.Op{Op: &flotillav1.Op_Expire{Expire: &flotillav1.Expire{Key: o.Key, ExpireAtMs: o.ExpireAt}}}
 	}

@@ -20,9 +20,9 @@ func (b *batchRun) awaitMemory() error {
 	var owner admit.Tag
 	neededBytes := 0
 	for _, p := range b.Programs {
-		if p.LacksMemory > neededBytes {
+		if p.MissingMemoryBytes > neededBytes {
 			owner = callOf(p.Request).owner
-			neededBytes = p.LacksMemory
+			neededBytes = p.MissingMemoryBytes
 		}
 	}
 	if neededBytes == 0 {
@@ -39,7 +39,7 @@ func (b *batchRun) awaitMemory() error {
 func (b *batchRun) awaitTurn() (endTurn func()) {
 	s := b.group.server
 	for _, p := range b.Programs {
-		if owner := callOf(p.Request).owner; p.Lengthy && p.Slow && owner != 0 {
+		if owner := callOf(p.Request).owner; p.IsLengthy && p.HasSlowCommand && owner != 0 {
 			ctx, cancel := context.WithTimeout(s.ctx, batchTurnWaitMax)
 			endTurn, err := takeTurn(ctx, s.options.Gate.ByTag(owner))
 			cancel()

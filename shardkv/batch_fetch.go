@@ -26,15 +26,15 @@ func (b *batchRun) fetch() (isPending bool) {
 	if len(missing) == 0 {
 		return false
 	}
-	b.Fetches++
+	b.FetchCount++
 	keysPerRequest := fetchKeysExactMax
-	if !b.Exact { // With small requests sorted by shard, a moving shard delays only a few keys.
+	if !b.NeedsSnapshot { // With small requests sorted by shard, a moving shard delays only a few keys.
 		slices.SortFunc(missing, func(a, b []byte) int { return cmp.Compare(s.shardOf(a), s.shardOf(b)) })
 		keysPerRequest = fetchKeysMax
 	}
 	f := &fetch{batch: b, unsent: slices.Collect(slices.Chunk(missing, keysPerRequest))}
 	f.unanswered = len(f.unsent)
-	b.Mixed = b.Mixed || f.unanswered > 1
+	b.MixesSnapshots = b.MixesSnapshots || f.unanswered > 1
 	for range min(f.unanswered, fetchesAtOnce) {
 		f.sendNext()
 	}
@@ -47,7 +47,7 @@ func (b *batchRun) missingKeys() (missing [][]byte) {
 	keys := &batchKeys{server: b.group.server, batch: b, now: b.group.programTime()}
 	for _, p := range b.Programs {
 		for _, key := range p.Keys {
-			if !b.Lacks(key, keys) {
+			if !b.NeedsFetch(key, keys) {
 				continue
 			}
 			if _, known := keys.cached(key); !known {
@@ -96,7 +96,7 @@ func (f *fetch) sendNext() {
 	keys := f.unsent[0]
 	f.unsent = f.unsent[1:]
 	f.mu.Unlock()
-	q := &flotillav1.Request{TimeoutMs: batches.AcrossTimeoutMs}
+	q := &flotillav1.Request{TimeoutMs: batches.CrossGroupTimeoutMs}
 	for _, key := range keys {
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Get{Get: &flotillav1.Get{Key: key, AnyType: true}}})
 	}
@@ -139,7 +139,7 @@ func (f *fetch) storeResults(keys [][]byte, response *flotillav1.Response, err e
 		// The values are too large for one response, so split the request.
 		f.unsent = append(f.unsent, keys[:len(keys)/2], keys[len(keys)/2:])
 		f.unanswered += 2
-		f.batch.Mixed = true
+		f.batch.MixesSnapshots = true
 		return
 	case err != nil:
 		f.failure = clientErrorResponse(err)

@@ -35,8 +35,8 @@ func (x *batchKeys) Serves(shard shardmap.ShardID) bool {
 	return x.batch.group.machine.owned.serves(shard)
 }
 
-// IsHigher implements batches.Keys.
-func (x *batchKeys) IsHigher(shard shardmap.ShardID) bool {
+// IsInHigherGroup implements batches.Keys.
+func (x *batchKeys) IsInHigherGroup(shard shardmap.ShardID) bool {
 	return x.server.owner(shard) > x.batch.group.id
 }
 
@@ -44,23 +44,23 @@ func (x *batchKeys) IsHigher(shard shardmap.ShardID) bool {
 func (x *batchKeys) Level() uint32 { return x.batch.group.machine.level.Load() }
 
 // Read implements batches.Keys.
-func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Origin, err error) {
+func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.ReadOutcome, err error) {
 	g, shard := x.batch.group, x.Shard(name)
 	shardState, _, _, known := g.machine.owned.current(shard)
 	if !known || !shardState.state.Serves() {
 		if stored, known := x.cached(name); known {
-			return stored, batches.Read, nil
+			return stored, batches.KeyRead, nil
 		}
 		_, isKeyFetched := x.batch.Fetched[string(keyname.Owner(name))]
 		g, shardState = x.localReplicaFor(shard)
 		if g == nil || isKeyFetched && keyname.IsPage(name) {
 			// There is no usable local replica, or the name is a page of a large value whose main record was fetched
 			// from the other group. In the second case the local page may be older than that record.
-			return keyspace.Stored{}, batches.Unread, nil
+			return keyspace.Stored{}, batches.KeyNeedsFetch, nil
 		}
 	}
 	if !x.batch.lock(name) {
-		return keyspace.Stored{}, batches.Busy, nil
+		return keyspace.Stored{}, batches.KeyBusy, nil
 	}
 	get := x.reader.Get
 	if g != x.batch.group {
@@ -69,14 +69,14 @@ func (x *batchKeys) Read(name []byte) (stored keyspace.Stored, origin batches.Or
 	x.key = machine.AppendValueKey(x.key[:0], shard, shardState.incarnation, name)
 	value, exists, err := get(x.key)
 	if err != nil || !exists {
-		return keyspace.Stored{}, batches.Read, err
+		return keyspace.Stored{}, batches.KeyRead, err
 	}
 	record, err := machine.DecodeRecord(value)
-	x.basis.Saw(&record, x.now)
+	x.basis.NoteRead(&record, x.now)
 	if err != nil || record.Expires != 0 && record.Expires <= x.now {
-		return keyspace.Stored{}, batches.Read, err
+		return keyspace.Stored{}, batches.KeyRead, err
 	}
-	return storedOf(record), batches.Read, nil
+	return storedOf(record), batches.KeyRead, nil
 }
 
 func storedOf(r machine.Record) keyspace.Stored {
@@ -85,7 +85,7 @@ func storedOf(r machine.Record) keyspace.Stored {
 
 // cached returns a key of another group from the cache of this node's recent batches.
 func (x *batchKeys) cached(key []byte) (stored keyspace.Stored, known bool) {
-	if shard := x.Shard(key); x.groupForStaleReads(shard) == 0 || x.batch.Current[shard] {
+	if shard := x.Shard(key); x.groupForStaleReads(shard) == 0 || x.batch.CaughtUpShards[shard] {
 		return keyspace.Stored{}, false
 	}
 	stored, known = x.server.remoteKeyCache.Get(string(key), x.now)
@@ -100,7 +100,7 @@ func (x *batchKeys) cached(key []byte) (stored keyspace.Stored, known bool) {
 // stale knowledge of its keys, and 0 otherwise. A group with a higher ID does not qualify, because a
 // program must run in the group with the highest ID among those of its keys.
 func (x *batchKeys) groupForStaleReads(shard shardmap.ShardID) raft.GroupID {
-	if owner := x.server.owner(shard); x.batch.Fetched != nil && !x.batch.Exact && owner < x.batch.group.id {
+	if owner := x.server.owner(shard); x.batch.Fetched != nil && !x.batch.NeedsSnapshot && owner < x.batch.group.id {
 		return owner
 	}
 	return 0
@@ -115,7 +115,7 @@ const localReadPause = 50 * time.Millisecond
 // program finds while it runs, and not for those in its arguments. It is unlikely that the client has just
 // written such a key. A replica that has caught up for an import is used for all keys.
 func (x *batchKeys) localReplicaFor(shard shardmap.ShardID) (*group, ownedShard) {
-	g, isCaughtUp := x.server.group(x.groupForStaleReads(shard)), x.batch.Current[shard]
+	g, isCaughtUp := x.server.group(x.groupForStaleReads(shard)), x.batch.CaughtUpShards[shard]
 	if g != nil && (isCaughtUp || x.server.now().UnixNano() > x.server.localReadsPausedUntil.Load()) {
 		shardState, locked, _, known := g.machine.owned.current(shard)
 		if known && (isCaughtUp || !locked) && shardState.state.Serves() {
@@ -129,7 +129,7 @@ func (x *batchKeys) localReplicaFor(shard shardmap.ShardID) (*group, ownedShard)
 // earlier time, unless the leader changes.
 func (g *group) programTime() int64 {
 	groupTime, clock := g.machine.owned.groupTime(), g.host().GroupClock(g.id)
-	if clock != 0 && machine.Ahead(g.machine.level.Load(), groupTime, clock) && !g.machine.isExpiringAheadOfClock(clock) {
+	if clock != 0 && machine.IsTimeAhead(g.machine.level.Load(), groupTime, clock) && !g.machine.isExpiringAheadOfClock(clock) {
 		return clock // The next entry will set the group's time back.
 	}
 	return max(groupTime, clock)

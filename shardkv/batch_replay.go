@@ -27,20 +27,20 @@ const (
 // catchUp waits for this node's replicas of other groups, and notes the shards that the batch can read from them.
 func (b *batchRun) catchUp() {
 	s := b.group.server
-	if s.options.Manual || !b.MayGuess() {
+	if s.options.Manual || !b.MayUseCache() {
 		return
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, catchUpMax)
 	defer cancel()
 	shards := b.shardsByLocalReplica()
-	b.Current = make(map[shardmap.ShardID]bool)
+	b.CaughtUpShards = make(map[shardmap.ShardID]bool)
 	for g, index := range readIndexes(ctx, shards) {
 		for _, shard := range shards[g] {
 			isCaughtUp := g.machine.owned.wasUnlockedSince(shard, index)
 			for !isCaughtUp && tick.Sleep(ctx, catchUpPoll) == nil {
 				isCaughtUp = g.machine.owned.wasUnlockedSince(shard, index)
 			}
-			b.Current[shard] = isCaughtUp
+			b.CaughtUpShards[shard] = isCaughtUp
 		}
 	}
 }
@@ -105,6 +105,6 @@ func (o *ownedShards) wasUnlockedSince(shard shardmap.ShardID, index raft.Index)
 // isPermanentlyRefused reports whether all programs of an import's batch were refused, and
 // stale local reads cannot be the reason.
 func (b *batchRun) isPermanentlyRefused(finished []*batches.Program) bool {
-	mayBeStale := b.Fetched != nil && !b.Exact && !b.Again && len(finished) > 0
-	return b.Replays && !mayBeStale && !slices.ContainsFunc(finished, func(p *batches.Program) bool { return !p.Refused() })
+	mayBeStale := b.Fetched != nil && !b.NeedsSnapshot && !b.IsRestarted && len(finished) > 0
+	return b.IsImport && !mayBeStale && !slices.ContainsFunc(finished, func(p *batches.Program) bool { return !p.IsRefused() })
 }

@@ -47,13 +47,13 @@ func (b *batchRun) takePrograms() {
 
 // lock adds a key to the batch's locks. It returns false if another batch holds the key.
 func (b *batchRun) lock(key []byte) bool {
-	if b.Frames.Names(key) {
+	if b.Frames.IsDeclared(key) {
 		return true
 	}
 	g := b.group
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.leader.Extend(b.leaderBatch, key)
+	return g.leader.ExtendLocks(b.leaderBatch, key)
 }
 
 func (b *batchRun) run() {
@@ -63,17 +63,17 @@ func (b *batchRun) run() {
 		b.fail(g.server.notAdmitted(err))
 		return
 	}
-	b.Replays = g.machine.closure().Why == machine.ForImport
-	if b.Replays && b.Crosses() && b.Fetched == nil {
+	b.IsImport = g.machine.closure().Reason == machine.ForImport
+	if b.IsImport && b.CrossesGroups() && b.Fetched == nil {
 		b.catchUp()
 	}
-	if b.Crosses() && b.Fetched == nil && b.fetch() {
+	if b.CrossesGroups() && b.Fetched == nil && b.fetch() {
 		return
 	}
 	endTurn := b.awaitTurn()
 	keys := &batchKeys{server: g.server, batch: b, now: g.programTime(), reader: g.replica.NewReader()}
 	keys.basis = machine.NewBasis(g.machine.owned.applied())
-	b.LeadsSince = g.firstBatchTime(keys.now)
+	b.FirstBatchAt = g.firstBatchTime(keys.now)
 	for _, p := range b.Programs {
 		if len(p.Parts) > 1 {
 			g.prefetchProgram(p)
@@ -84,27 +84,27 @@ func (b *batchRun) run() {
 	endTurn()
 	b.interrupt(result.Unfinished)
 	switch {
-	case result.LacksKeys && b.CanGoOn(&result, b.withRetries(result.Done), keys, b.lock):
-		b.Programs = b.rewindPrograms(result.Done)
+	case result.LacksKeys && b.ShouldFetchAndRerun(&result, b.withRetries(result.DonePrograms), keys, b.lock):
+		b.Programs = b.rewindPrograms(result.DonePrograms)
 		if !b.fetch() {
 			b.start()
 		}
-	case b.isPermanentlyRefused(result.Done):
-		b.commitLocally(new(machine.ProgramBatch), result.Done) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
-	case len(result.Done) > 0 && b.Fetched != nil:
-		b.commitAcross(result.Entry, result.Done)
+	case b.isPermanentlyRefused(result.DonePrograms):
+		b.commitLocally(new(machine.ProgramBatch), result.DonePrograms) // Propose nothing. During an import the group would refuse an entry without one of the import's sessions.
+	case len(result.DonePrograms) > 0 && b.Fetched != nil:
+		b.commitAcross(result.Entry, result.DonePrograms)
 	default:
 		if keys.Level() >= protocol.Level4 {
 			result.Entry.Basis = keys.basis
 		}
-		b.commitLocally(result.Entry, result.Done)
+		b.commitLocally(result.Entry, result.DonePrograms)
 	}
 }
 
 // withRetries returns the finished programs, followed by those that have to run again.
 func (b *batchRun) withRetries(finished []*batches.Program) []*batches.Program {
 	all := slices.Clone(finished)
-	for _, p := range b.leaderBatch.Again {
+	for _, p := range b.leaderBatch.Retries {
 		all = append(all, programOf(p))
 	}
 	return all
@@ -113,7 +113,7 @@ func (b *batchRun) withRetries(finished []*batches.Program) []*batches.Program {
 // rewindPrograms rewinds and returns all programs that are still in the batch, for another run.
 func (b *batchRun) rewindPrograms(finished []*batches.Program) []*batches.Program {
 	all := b.withRetries(finished)
-	b.leaderBatch.Again = nil
+	b.leaderBatch.Retries = nil
 	for _, p := range all {
 		p.Rewind()
 	}
@@ -124,7 +124,7 @@ func (b *batchRun) rewindPrograms(finished []*batches.Program) []*batches.Progra
 var interruptions = map[batches.Reason]leader.Interruption{
 	batches.NextBatch:       leader.NextBatch,
 	batches.UsesOtherGroups: leader.UsesOtherGroups,
-	batches.ShardAway:       leader.ShardAway,
+	batches.ShardNotServed:  leader.ShardNotServed,
 	batches.NeedsListing:    leader.Suspended,
 	batches.NeedsReceivers:  leader.Suspended,
 	batches.NeedsRoom:       leader.Suspended,
@@ -133,17 +133,17 @@ var interruptions = map[batches.Reason]leader.Interruption{
 
 // interrupt returns unfinished programs to the leader, and starts to obtain what each of
 // them needs.
-func (b *batchRun) interrupt(unfinished []batches.Unfinished) {
+func (b *batchRun) interrupt(unfinished []batches.UnfinishedProgram) {
 	if len(unfinished) == 0 {
 		return
 	}
-	g, input := b.group, leader.Interrupted{Batch: b.leaderBatch}
+	g, input := b.group, leader.BatchInterrupted{Batch: b.leaderBatch}
 	for _, u := range unfinished {
-		input.Programs = append(input.Programs, leader.Unfinished{Program: &u.Program.Program, Why: interruptions[u.Why]})
+		input.Programs = append(input.Programs, leader.UnfinishedProgram{Program: &u.Program.Program, Reason: interruptions[u.Reason]})
 	}
 	g.step(input)
 	for _, u := range unfinished {
-		switch c := callOf(u.Request); u.Why {
+		switch c := callOf(u.Request); u.Reason {
 		case batches.NeedsListing:
 			c.listKeys(u.Prefix)
 		case batches.NeedsReceivers:
@@ -151,7 +151,7 @@ func (b *batchRun) interrupt(unfinished []batches.Unfinished) {
 		case batches.NeedsRoom:
 			// Do not wait after a conflict, because the program may be blocking other writes
 			// to its keys.
-			c.awaitRoom(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.Tries > 0}, c.resume)
+			c.awaitRoom(writeNeeds{responseBytes: u.AnswerBytes, mustReserve: true, mustNotWait: u.ConflictCount > 0}, c.resume)
 		case batches.ReadFailed:
 			c.answer(g.readFailed(u.Shard, u.Err))
 		}
@@ -160,7 +160,7 @@ func (b *batchRun) interrupt(unfinished []batches.Unfinished) {
 
 // commitLocally commits a batch that concerns only this group. If nothing was read or written, it needs no entry.
 func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batches.Program) {
-	ran := leader.Ran{Entry: entry}
+	ran := leader.BatchRan{Entry: entry}
 	if len(finished) > 0 && len(entry.Parts)+len(entry.Programs) > 0 {
 		ran.Command = machine.EncodeCommand(entry)
 		ran.Urgent = batches.AllRunOnFullDisk(finished)
@@ -171,26 +171,26 @@ func (b *batchRun) commitLocally(entry *machine.ProgramBatch, finished []*batche
 // fail ends a batch that cannot run. An INVALID refusal is marked as permanent: a single program may have
 // asked for too much, so the same batch would fail again.
 func (b *batchRun) fail(refusal *flotillav1.Response) {
-	b.end(b.Programs, leader.Ran{Err: responseError{refusal}, Permanent: refusal.Code == flotillav1.Code_INVALID})
+	b.end(b.Programs, leader.BatchRan{Err: responseError{refusal}, IsPermanent: refusal.Code == flotillav1.Code_INVALID})
 }
 
 // waitForMemory ends a batch that has no memory for the keys that it fetches. Its programs
 // return to the leader, and wait for memory when they run again.
 func (b *batchRun) waitForMemory() {
 	for _, p := range b.Programs {
-		p.LacksMemory = b.Memory.Lacks()
-		b.leaderBatch.Again = append(b.leaderBatch.Again, &p.Program)
+		p.MissingMemoryBytes = b.Memory.RefusedBytes()
+		b.leaderBatch.Retries = append(b.leaderBatch.Retries, &p.Program)
 	}
-	b.end(nil, leader.Ran{})
+	b.end(nil, leader.BatchRan{})
 }
 
 // end hands the batch back to the leader.
-func (b *batchRun) end(finished []*batches.Program, ran leader.Ran) {
+func (b *batchRun) end(finished []*batches.Program, ran leader.BatchRan) {
 	ran.Batch = b.leaderBatch
-	b.leaderBatch.Done = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
+	b.leaderBatch.DonePrograms = b.leaderBatch.Programs[:0] // Reuse the list, which is no longer needed.
 	for _, p := range finished {
-		p.Publishes = ran.Err == nil && !p.Refused() && len(p.Published) > 0 && b.group.server.options.Publish != nil
-		b.leaderBatch.Done = append(b.leaderBatch.Done, &p.Program)
+		p.HasMessages = ran.Err == nil && !p.IsRefused() && len(p.PublishedMessages) > 0 && b.group.server.options.Publish != nil
+		b.leaderBatch.DonePrograms = append(b.leaderBatch.DonePrograms, &p.Program)
 	}
 	b.group.step(ran)
 }
@@ -199,28 +199,28 @@ func (b *batchRun) end(finished []*batches.Program, ran leader.Ran) {
 // after its messages are delivered, so that its client's next messages cannot overtake
 // them.
 func (g *group) publish(b *leader.Batch) {
-	for _, p := range b.Done {
-		if p := programOf(p); p.Publishes {
-			g.server.options.Publish(p.Published, func(receivers []int) {
-				p.CountReceivers(receivers)
-				g.step(leader.Published{Request: p.Request})
+	for _, p := range b.DonePrograms {
+		if p := programOf(p); p.HasMessages {
+			g.server.options.Publish(p.PublishedMessages, func(receivers []int) {
+				p.SetPublishReplies(receivers)
+				g.step(leader.PubSubDelivered{Request: p.Request})
 			})
 		}
 	}
-	g.step(leader.Sent{Batch: b})
+	g.step(leader.PubSubSent{Batch: b})
 }
 
 // resume lets a program run again.
 func (c *call) resume() {
 	c.isKnownToLeader = true
-	c.group.step(leader.Resumed{Request: &c.Request})
+	c.group.step(leader.RequestResumed{Request: &c.Request})
 }
 
 // countReceivers counts the subscribers for the messages of a program that uses those
 // counts, and then resumes the program.
 func (c *call) countReceivers(messages []keyspace.Message) {
 	onCounts := func(receivers []int) {
-		c.program.Count(messages, receivers)
+		c.program.SetSubscriberCounts(messages, receivers)
 		c.resume()
 	}
 	if count := c.group.server.options.Receivers; count != nil {
@@ -237,19 +237,19 @@ func (c *call) listKeys(prefix []byte) {
 	case s.options.Send == nil:
 		c.answer(cannotSend())
 		return
-	case len(p.Listed) >= batches.ListingsMax:
+	case len(p.Listings) >= batches.ListingsMax:
 		c.answer(invalid("a script can only list keys with %d prefixes", batches.ListingsMax))
 		return
 	}
-	batches.List(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, refusal *flotillav1.Response) {
+	batches.ListKeys(s.options.Send, s.options.Shards(), prefix, func(names [][]byte, refusal *flotillav1.Response) {
 		if refusal != nil {
 			c.answer(refusal)
 			return
 		}
-		if p.Listed == nil {
-			p.Listed = make(map[string][][]byte)
+		if p.Listings == nil {
+			p.Listings = make(map[string][][]byte)
 		}
-		p.Listed[string(prefix)] = names
+		p.Listings[string(prefix)] = names
 		c.group.raiseMoment(s.latestMoment.Load())
 		c.resume()
 	})

@@ -204,12 +204,12 @@ func TestScriptsThatRunLong(t *testing.T) {
 			{10 * time.Second, true, flotillav1.Code_OK},
 		} {
 			// Occupy all script slots, so that the script has to wait.
-			for range batches.ScriptsAtOnce {
-				b.server.interpreter.Running <- struct{}{}
+			for range batches.ConcurrentScriptsMax {
+				b.server.interpreter.ScriptSlots <- struct{}{}
 			}
 			time.AfterFunc(5*time.Second, func() {
-				for range batches.ScriptsAtOnce {
-					<-b.server.interpreter.Running
+				for range batches.ConcurrentScriptsMax {
+					<-b.server.interpreter.ScriptSlots
 				}
 			})
 			q := evalRequest("return redis.call('EXISTS', KEYS[1])")
@@ -240,8 +240,8 @@ func TestOneLargeScript(t *testing.T) {
 			others.values[key] = value
 		}
 		// Occupy all script slots, so that the first script waits until the others have arrived.
-		for range batches.ScriptsAtOnce {
-			b.server.interpreter.Running <- struct{}{}
+		for range batches.ConcurrentScriptsMax {
+			b.server.interpreter.ScriptSlots <- struct{}{}
 		}
 		var scripts sync.WaitGroup
 		scripts.Go(func() { b.eval("return redis.call('INCR', KEYS[1])") })
@@ -251,8 +251,8 @@ func TestOneLargeScript(t *testing.T) {
 		})
 		scripts.Go(func() { b.eval("return redis.call('INCR', KEYS[1])") })
 		synctest.Wait()
-		for range batches.ScriptsAtOnce {
-			<-b.server.interpreter.Running
+		for range batches.ConcurrentScriptsMax {
+			<-b.server.interpreter.ScriptSlots
 		}
 		scripts.Wait()
 		if others.fetches > 10 {
@@ -269,16 +269,16 @@ func TestLargeBatches(t *testing.T) {
 		defer b.server.Close()
 		entriesBefore := b.host.committedEntries()
 		// Occupy all script slots, so that the first program waits until the others have arrived.
-		for range batches.ScriptsAtOnce {
-			b.server.interpreter.Running <- struct{}{}
+		for range batches.ConcurrentScriptsMax {
+			b.server.interpreter.ScriptSlots <- struct{}{}
 		}
 		var programs sync.WaitGroup
 		for range 5 {
 			programs.Go(func() { b.eval("redis.call('SET', KEYS[1], string.rep('x', 4000000)) return 1") })
 		}
 		synctest.Wait()
-		for range batches.ScriptsAtOnce {
-			<-b.server.interpreter.Running
+		for range batches.ConcurrentScriptsMax {
+			<-b.server.interpreter.ScriptSlots
 		}
 		programs.Wait()
 		if batchCount := b.host.committedEntries() - entriesBefore; batchCount != 3 {
@@ -318,7 +318,7 @@ func TestAScriptNeedNotFetchKeysThatThePreviousOneWrote(t *testing.T) {
 				t.Errorf("the script returned %d after %d reads and %d transactions, want %+v", n, others.fetches, others.commits, step)
 			}
 		}
-		time.Sleep(batches.ForeignMs * time.Millisecond)
+		time.Sleep(batches.ContentionPauseMs * time.Millisecond)
 		b.eval(countScript, keyIn(2))
 		if fetchesBefore := others.fetches; b.eval(countScript, keyIn(2)) != 24 || others.fetches != fetchesBefore {
 			t.Error("the key is still fetched, although no other client has written it for a long time")

@@ -153,7 +153,7 @@ func TestAShardMovesToAGroupThatWasAhead(t *testing.T) {
 		startedAt := time.Now()
 		w.beginMove(b, a.id, 0, 2, 1)
 		w.waitUntil("the shard is served by the target", func() bool { return b.shard(0).State == machine.ShardOwned })
-		elapsed, pause := time.Since(startedAt), time.Duration(b.shard(0).Pause)*time.Microsecond
+		elapsed, pause := time.Since(startedAt), time.Duration(b.shard(0).PauseMicros)*time.Microsecond
 		if elapsed > time.Second || pause == 0 || pause > 20*time.Millisecond {
 			t.Errorf("the move took %v, and no group served the shard for %v; want at most 1 s, and a pause of up to 20 ms", elapsed, pause)
 		}

@@ -14,11 +14,11 @@ import (
 // checks reads.
 func refuseClosed(closure *machine.Closure, r *requests.Request) *machine.Answer {
 	switch {
-	case closure.For == "":
+	case closure.Name == "":
 		return nil
 	case r.Program.MayChange():
 		return closure.RefuseWrite(r.Program.Session)
-	case r.Changes():
+	case r.MayChange():
 		return closure.Refuse(r.Command())
 	}
 	return closure.RefuseRead()
@@ -43,7 +43,7 @@ type clockLimitingHost struct {
 func (h clockLimitingHost) GroupClock(id raft.GroupID) int64 {
 	clock := h.Host.GroupClock(id)
 	if g := h.server.group(id); g != nil {
-		return g.machine.closure().Limit(clock)
+		return g.machine.closure().CapTime(clock)
 	}
 	return clock
 }
@@ -56,13 +56,13 @@ func (s *Server) Closure(id raft.GroupID) *flotillav1.Closure {
 		return nil
 	}
 	c := g.machine.closure()
-	if c.For == "" {
+	if c.Name == "" {
 		return nil
 	}
 	return &flotillav1.Closure{
-		Reason: flotillav1.Closure_Reason(c.Why), Name: c.For, Until: c.Until, Round: c.Round,
-		Reached: c.Reached, Reported: c.Reported,
-		Source: c.Standby.Source, Cut: c.Standby.Cut, Rewriting: c.Standby.ClearedRound != 0, Finishing: c.Standby.Finishing,
+		Reason: flotillav1.Closure_Reason(c.Reason), Name: c.Name, Until: c.Until, Round: c.Round,
+		Reached: c.CompleteUntil, Reported: c.LastHoldTime,
+		Source: c.Standby.Source, Cut: c.Standby.CoveredUntil, Rewriting: c.Standby.ClearedRound != 0, Finishing: c.Standby.Finishing,
 	}
 }
 
@@ -83,5 +83,5 @@ func (s *Server) Origin(id raft.GroupID) (name, location string) {
 	if err != nil {
 		return "", ""
 	}
-	return state.Restored, state.Followed
+	return state.RestoredBackup, state.FollowedArchive
 }

@@ -71,14 +71,14 @@ func (s *Server) haltedReplica(id raft.GroupID) *flotillav1.Response {
 
 // damaged refuses a request that another replica, or this one after its repair, may be able to answer.
 func damaged(format string, args ...any) *flotillav1.Response {
-	return unavailable(protocol.Damaged + fmt.Sprintf(format, args...) + "; see flotilla status")
+	return unavailable(protocol.DamagedPrefix + fmt.Sprintf(format, args...) + "; see flotilla status")
 }
 
 // refuseUnreadable keeps a write out of the log if the leader cannot read one of its keys. The write would halt each
 // replica with that damage, and if all have it, the group's other keys would be unavailable too. In a frame, only the
 // commands with such keys are skipped.
 func (g *group) refuseUnreadable(r *requests.Request) *flotillav1.Response {
-	if raft.Damage(g.machine.damage.Load()) == raft.Whole || !r.Changes() || !g.leads() {
+	if raft.Damage(g.machine.damage.Load()) == raft.Whole || !r.MayChange() || !g.leads() {
 		return nil
 	}
 	checker := unreadableKeys{group: g, ranges: g.replica.Unreadable()}
@@ -134,7 +134,7 @@ func (u unreadableKeys) skipInFrame(r *requests.Request) {
 	}
 	w := r.Frame.Write
 	w.Commands = bytes.Clone(w.Commands) // The client may send the frame again.
-	for _, c := range frame.All(w.Commands) {
+	for _, c := range frame.Commands(w.Commands) {
 		if ops, _ := machine.AppendOps(nil, c); u.anyUsedBy(machine.TxnPart{Ops: ops}) {
 			c.Skip()
 		}

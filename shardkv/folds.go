@@ -13,7 +13,7 @@ import (
 )
 
 // sessionCompactor chooses which sessions the leader compacts if its group has too many. A session has a
-// record in each shard that it has written. Compacting it (a machine.Fold) replaces those records by one
+// record in each shard that it has written. Compacting it (a machine.CompactSession) replaces those records by one
 // watermark, the sequence number below which the client waits for no response. A write adds at most one
 // such record. So after every few writes, the leader compacts the sessions that have written most since
 // their last compaction.
@@ -29,7 +29,7 @@ type sessionCompactor struct {
 
 // writingSession is a session that has written while the group had too many sessions.
 type writingSession struct {
-	machine.Fold
+	machine.CompactSession
 	writes int
 }
 
@@ -38,7 +38,7 @@ type writingSession struct {
 // With the default limit, a round of compactions starts after 1,024 writes. It selects sessions with at
 // least 16 writes each, until they account for 2,048 writes. That is twice as many writes as lie between two
 // rounds, so compaction catches up after a delay. A round has at most 128 commands.
-func (s *sessionCompactor) countWrite(fold machine.Fold, writersMax int) (due []machine.Fold) {
+func (s *sessionCompactor) countWrite(fold machine.CompactSession, writersMax int) (due []machine.CompactSession) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w := s.writers[fold.ID]
@@ -46,7 +46,7 @@ func (s *sessionCompactor) countWrite(fold machine.Fold, writersMax int) (due []
 		if s.writers == nil || len(s.writers) >= writersMax {
 			s.writers = make(map[machine.SessionID]*writingSession)
 		}
-		w = &writingSession{Fold: fold}
+		w = &writingSession{CompactSession: fold}
 		s.writers[fold.ID] = w
 	}
 	w.Watermark = max(w.Watermark, fold.Watermark)
@@ -62,7 +62,7 @@ func (s *sessionCompactor) countWrite(fold machine.Fold, writersMax int) (due []
 		if writesToCover <= 0 || w.writes < writesMin {
 			break
 		}
-		due = append(due, w.Fold)
+		due = append(due, w.CompactSession)
 		writesToCover -= w.writes
 		delete(s.writers, w.ID)
 	}
@@ -79,7 +79,7 @@ func (g *group) noteWatermark(host Host, s *flotillav1.Session) {
 	if s.GetWatermark() == 0 || s.Watermark >= s.Lowest || !g.machine.hasTooManySessions.Load() {
 		return
 	}
-	fold := machine.Fold{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
+	fold := machine.CompactSession{ID: machine.SessionID{Client: s.ClientId, Birth: s.BirthMs}, Watermark: s.Watermark}
 	for _, due := range g.compactor.countWrite(fold, g.machine.state.Limits.WatermarksMax()) {
 		host.ProposeUrgent(g.id, machine.EncodeCommand(&due), func(multiraft.Result) { g.compactor.inFlight.Add(-1) })
 	}

@@ -20,11 +20,11 @@ import (
 // encodeCommands encodes the commands of one caller. Each command has one operation.
 func encodeCommands(kind frame.Kind, ops ...*flotillav1.Op) (encoded []byte) {
 	for _, op := range ops {
-		key, _ := wire.Key(op)
+		key, _ := wire.OpKey(op)
 		if run := op.GetRun(); run != nil {
 			key = run.Args[run.Keys[0]]
 		}
-		head := frame.Head{Kind: kind, Shard: uint32(shardmap.Shard(key, 4)), Follows: true}
+		head := frame.Head{Kind: kind, Shard: uint32(shardmap.Shard(key, 4)), HasSameCaller: true}
 		encoded = wire.AppendCommand(encoded, head, op)
 	}
 	return encoded

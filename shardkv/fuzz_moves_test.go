@@ -66,25 +66,25 @@ func FuzzPullAnswers(f *testing.F) {
 				answer.Checksum = wireform.ItemsChecksum(answer.Items)
 			}
 			now = now.Add(time.Minute)
-			status, importing := r.machine.currentMoves().Importing(movedShard)
+			status, importing := r.machine.currentMoves().FindImport(movedShard)
 			if !importing {
 				return
 			}
 			action := importer.Next(now, moves.Target{ImportStatus: &status})
-			if action.Ask != nil {
-				importer.Answered(now, action.Ask, answer)
+			if action.Request != nil {
+				importer.OnResponse(now, action.Request, answer)
 				action = importer.Next(now.Add(time.Hour), moves.Target{ImportStatus: &status})
 			}
 			for _, c := range action.Entries {
 				mustRoundTrip(t, c)
 				a := r.apply(startTimeMs, c)[0]
-				if current, isImporting := r.machine.currentMoves().Importing(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
+				if current, isImporting := r.machine.currentMoves().FindImport(movedShard); c.Kind == machine.MoveActivate && a.Refused == machine.CodeOK && isImporting && current.Record.State == machine.ShardOwned && current.Import.Digest != c.Digest {
 					t.Fatalf("the shard is served with digest %v, want %v", current.Import.Digest, c.Digest)
 				}
-				importer.Applied(now, true)
+				importer.OnApplied(now, true)
 			}
-			if action.Compare != nil || action.CheckDigest {
-				importer.Compared(now, action.Compare, "", nil)
+			if action.PageToCompare != nil || action.CheckDigest {
+				importer.OnCompared(now, action.PageToCompare, "", nil)
 			}
 		}
 	})

@@ -41,8 +41,8 @@ func FuzzRequest(f *testing.F) {
 			t.Fatalf("the request was accepted for shard %d, but there are only 2 shards", r.Shard)
 		}
 		switch {
-		case r.Ask != nil:
-			mustRoundTrip(t, r.Ask)
+		case r.OutcomeQuery != nil:
+			mustRoundTrip(t, r.OutcomeQuery)
 		case r.Write != nil:
 			checkOps(t, r.Shard, r.Write.Compares, r.Write.Ops, r.Write.Otherwise)
 			mustRoundTrip(t, r.Write)

@@ -127,7 +127,7 @@ func (s *Server) GroupLevel(id raft.GroupID) uint32 {
 // nextOwner returns the group that a shard was handed to, or is about to be handed to. It
 // returns 0 if the shard stays.
 func (g *group) nextOwner(shard shardmap.ShardID) raft.GroupID {
-	export, exporting := g.machine.currentMoves().Exporting(shard)
+	export, exporting := g.machine.currentMoves().FindExport(shard)
 	if exporting && (export.Record.State == machine.ShardHandedOff || g.isLeaving(shard)) {
 		return export.Record.Peer
 	}
@@ -190,7 +190,7 @@ func (s *Server) recordMoment(moment int64) {
 // withMoments wraps the node's client. It adds the latest known moment to requests, and
 // records the moments of responses. A Redis command may use keys of several groups, and its
 // client then depends on the responses of all of them.
-func (s *Server) withMoments(send batches.Send) batches.Send {
+func (s *Server) withMoments(send batches.SendFunc) batches.SendFunc {
 	if send == nil {
 		return nil
 	}

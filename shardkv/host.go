@@ -57,7 +57,7 @@ func addsAnyData(encoded []byte) bool {
 	}
 	switch c := c.(type) {
 	case *machine.Piece:
-		return c.Adds
+		return c.AddsData
 	case *machine.Write:
 		return slices.ContainsFunc(c.Ops, addsData) || slices.ContainsFunc(c.Otherwise, addsData)
 	case *machine.Frame:

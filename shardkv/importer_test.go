@@ -24,7 +24,7 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 	r.assignShards(1)
 	move := machine.MoveEntry{Shard: movedShard, ID: 6, Generation: 1, Peer: otherGroup}
 	r.apply(startTimeMs, entryWithKind(move, machine.MoveBeginExport), entryWithKind(move, machine.MoveHandOff))
-	target := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
+	target := moves.Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{HasAllChunks: true, ChangesPosition: machine.TouchPosition(1, 0)}}}
 	var importer moves.Importer
 	now := time.Now()
 	for hour := range 100 {
@@ -35,16 +35,16 @@ func TestNoTimerTakesAShardBack(t *testing.T) {
 		}
 		action := importer.Next(now, target)
 		switch {
-		case action.Ask != nil && (action.Ask.Want == flotillav1.PullRequest_WANT_TAKE_BACK || action.Ask.Want == flotillav1.PullRequest_WANT_CANCEL):
-			t.Fatalf("after %d hours the target asks for %v", hour+1, action.Ask.Want)
-		case action.Ask != nil && hour%10 == 0:
+		case action.Request != nil && (action.Request.Want == flotillav1.PullRequest_WANT_TAKE_BACK || action.Request.Want == flotillav1.PullRequest_WANT_CANCEL):
+			t.Fatalf("after %d hours the target asks for %v", hour+1, action.Request.Want)
+		case action.Request != nil && hour%10 == 0:
 			// Sometimes the target gets all that it needs for Activate, but cannot commit the entry.
-			importer.Answered(now, action.Ask, &flotillav1.PullResponse{To: action.Ask.From, Done: true, Frozen: true, Summed: true, Checksum: wireform.ItemsChecksum(nil), Handed: &flotillav1.HandedOff{}})
-		case action.Ask != nil:
-			importer.Answered(now, action.Ask, nil)
+			importer.OnResponse(now, action.Request, &flotillav1.PullResponse{To: action.Request.From, Done: true, Frozen: true, Summed: true, Checksum: wireform.ItemsChecksum(nil), Handed: &flotillav1.HandedOff{}})
+		case action.Request != nil:
+			importer.OnResponse(now, action.Request, nil)
 		case len(action.Entries) > 0:
 			for range action.Entries {
-				importer.Applied(now, false)
+				importer.OnApplied(now, false)
 			}
 		default:
 			t.Fatalf("after %d hours the importer does nothing", hour+1)
@@ -63,15 +63,15 @@ func TestNothingIsHandedOffWhileMuchIsLeft(t *testing.T) {
 		})
 		w.beginMove(b, testGroup, 0, 1, 1)
 		w.waitUntil("the target has scanned the shard", func() bool {
-			status, _ := b.host.replica.machine.currentMoves().Importing(0)
-			return status.Import.Scanned
+			status, _ := b.host.replica.machine.currentMoves().FindImport(0)
+			return status.Import.HasAllChunks
 		})
 		for i := range 50 {
 			a.wantCode(a.do(newRequest(wirePut(fmt.Sprintf("{%s}%d", key, i), strings.Repeat("x", 1000)))), flotillav1.Code_OK)
 		}
-		status, _ := b.host.replica.machine.currentMoves().Importing(0)
+		status, _ := b.host.replica.machine.currentMoves().FindImport(0)
 		r, err := a.server.Pull(w.Context(), &flotillav1.PullRequest{ClusterId: "cluster", Group: uint64(testGroup), ToGroup: uint64(otherGroup),
-			Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: status.Import.Position, BytesMax: 4_000})
+			Migration: 1, Generation: 1, Want: flotillav1.PullRequest_WANT_HAND_OFF, From: status.Import.ChangesPosition, BytesMax: 4_000})
 		if err != nil || r.GetCode() != flotillav1.Code_OK || r.GetDone() || r.GetFrozen() || a.shard(0).State != machine.ShardExporting {
 			t.Fatalf("an early request for the hand-off returned %v, done %v, frozen %v, and the shard is %v (error %v); want OK, an unfinished page, and a shard that is still exporting", r.GetCode(), r.GetDone(), r.GetFrozen(), a.shard(0).State, err)
 		}

@@ -72,7 +72,7 @@ const (
 // measureOf returns the measure under which the operations of a request are counted.
 func measureOf(r *requests.Request) measure {
 	switch {
-	case r.Changes():
+	case r.MayChange():
 		return writeOps
 	case r.Nearby:
 		return localReadOps
@@ -160,7 +160,7 @@ func (m *meter) add(shard shardmap.ShardID, shardCount int, kind measure, ops []
 func (m *meter) countFrame(r *requests.Request, shardCount int, kind measure) {
 	var firstOp frame.Op
 	var ops [1]machine.Op
-	for i, c := range frame.All(r.Frame.Commands) {
+	for i, c := range frame.Commands(r.Frame.Commands) {
 		if r.Program == nil {
 			firstOp.Cut(c.Body)
 			ops[0].Key = firstOp.Key

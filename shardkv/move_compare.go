@@ -24,7 +24,7 @@ func (g *group) comparesReplicas() bool {
 // confirmed that part, waitingFor gives the reason. It does not call done if the server closes.
 func (g *group) compareReplicas(agreement *moves.Agreement, done func(complete bool, waitingFor string)) {
 	s := g.server
-	keys, hasMore := agreement.Next()
+	keys, hasMore := agreement.NextRange()
 	if !hasMore || s.options.Compare == nil {
 		done(true, "")
 		return
@@ -90,15 +90,15 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 		p.runSlow(proceed)
 		return
 	}
-	progress, isNewRound := p.group.machine.agreements.For(export.Shard, &export.Record, p.GetRound())
+	progress, isNewRound := p.group.machine.agreements.GetOrCreate(export.Shard, &export.Record, p.GetRound())
 	if isNewRound && p.GetRound() > 0 {
 		// The digest stays wrong if a client has overwritten a wrong value, so make the next entry compute the
 		// digest from scratch.
-		export.Export.Distrust()
+		export.Export.DiscardDigest()
 	}
-	spentBefore := progress.Spent()
+	spentBefore := progress.TimeSpent()
 	p.group.compareReplicas(progress, func(complete bool, waitingFor string) {
-		p.compareTime += progress.Spent() - spentBefore
+		p.compareTime += progress.TimeSpent() - spentBefore
 		if complete {
 			p.runSlow(proceed)
 			return
@@ -115,12 +115,12 @@ func (p *pullRequest) whenConfirmed(proceed func()) {
 
 // recheckImport compares the target group's replicas of an imported shard, and reports the result to the importer.
 func (g *group) recheckImport(importer *moves.Importer, status *machine.ImportStatus, round uint64) {
-	progress, _ := g.machine.agreements.For(status.Shard, &status.Record, round)
+	progress, _ := g.machine.agreements.GetOrCreate(status.Shard, &status.Record, round)
 	g.compareReplicas(progress, func(complete bool, waitingFor string) {
 		if complete {
-			g.machine.agreements.End(status.Shard)
+			g.machine.agreements.Forget(status.Shard)
 		}
-		g.server.updateImporter(func(now time.Time) { importer.ComparedReplicas(now, complete, waitingFor) })
+		g.server.updateImporter(func(now time.Time) { importer.OnReplicasCompared(now, complete, waitingFor) })
 	})
 }
 
@@ -133,7 +133,7 @@ func (s *Server) HeldMoves() (lines []string) {
 	defer s.drivers.mu.Unlock()
 	for _, g := range groups {
 		for _, x := range g.machine.currentMoves().Imports {
-			if reason := s.drivers.importers.Held(g.id, &x); reason != "" {
+			if reason := s.drivers.importers.AdviceIfStuck(g.id, &x); reason != "" {
 				lines = append(lines, reason)
 			}
 		}

@@ -188,7 +188,7 @@ func TestOldCopiesStayIfTheMajorityHasOtherData(t *testing.T) {
 		})
 		m.waitHeld(machine.ShardHandedOff, "has received other data")
 		m.target.host.withLock(func() { m.target.host.replica.restart(m) })
-		if x, _ := m.target.host.replica.machine.currentMoves().Importing(0); x.Import.Handed == nil {
+		if x, _ := m.target.host.replica.machine.currentMoves().FindImport(0); x.Import.HandOffDigest == nil {
 			m.Error("a restart has lost the digest of the hand-off")
 		}
 		m.force()

@@ -113,7 +113,7 @@ func (p *pullRequest) servePage() {
 
 // export returns the state of the move, or false if this replica has not applied such an export.
 func (p *pullRequest) export() (machine.ExportStatus, bool) {
-	x, exporting := p.group.machine.currentMoves().Exporting(shardmap.ShardID(p.GetShard()))
+	x, exporting := p.group.machine.currentMoves().FindExport(shardmap.ShardID(p.GetShard()))
 	return x, exporting && x.Record.Migration == machine.MigrationID(p.GetMigration())
 }
 
@@ -166,9 +166,9 @@ func (p *pullRequest) commitDelete() {
 	s, g, shard := p.server, p.group, shardmap.ShardID(p.GetShard())
 	begunAt := g.machine.currentMoves().times[shard].begunAt
 	p.propose(machine.MoveDeleteCopy, func() {
-		if spent := g.machine.agreements.End(shard); !begunAt.IsZero() {
+		if spent := g.machine.agreements.Forget(shard); !begunAt.IsZero() {
 			s.drivers.mu.Lock()
-			s.drivers.importers.RestAfterMove(g.id, begunAt.Add(spent), s.now())
+			s.drivers.importers.StartCooldown(g.id, begunAt.Add(spent), s.now())
 			s.drivers.mu.Unlock()
 		}
 		p.done(new(flotillav1.PullResponse))
@@ -180,7 +180,7 @@ func (p *pullRequest) isCoolingDown() bool {
 	d := p.server.drivers
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.importers.Rests(p.group.id, p.server.now())
+	return d.importers.IsCoolingDown(p.group.id, p.server.now())
 }
 
 func (p *pullRequest) busy(why string) {
@@ -237,7 +237,7 @@ func (p *pullRequest) readRest(earlierPage *flotillav1.PullResponse) {
 	}
 	r, err := p.readPage(earlierPage.GetTo())
 	if r.GetCode() == flotillav1.Code_OK && err == nil {
-		moves.Join(earlierPage, r)
+		moves.PrependItems(earlierPage, r)
 	}
 	p.answer(r, err)
 }
@@ -289,14 +289,14 @@ func (p *pullRequest) readPage(from []byte) (*flotillav1.PullResponse, error) {
 	}
 	defer view.Close()
 	source := moves.Source{View: view}
-	if x, exporting := groupMoves.Exporting(shard); exporting {
+	if x, exporting := groupMoves.FindExport(shard); exporting {
 		source.Export = &x
-		source.HandedAgo = p.timeSinceHandOff(&x, groupMoves.times[shard].handedOffAt)
+		source.TimeSinceHandOff = p.timeSinceHandOff(&x, groupMoves.times[shard].handedOffAt)
 	}
 	r, touches, err := source.ReadPage(p.PullRequest, from)
 	if err == nil && r.GetCode() == flotillav1.Code_OK && !r.GetFrozen() && p.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 		move := machine.MigrationID(p.GetMigration())
-		p.group.step(leader.Copied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone()})
+		p.group.step(leader.PageCopied{Shard: shard, Move: move, Touches: touches, CaughtUp: r.GetDone()})
 	}
 	return r, err
 }
@@ -307,8 +307,8 @@ func (p *pullRequest) timeSinceHandOff(x *machine.ExportStatus, handedOffAt time
 	switch {
 	case !handedOffAt.IsZero():
 		return p.server.now().Sub(handedOffAt)
-	case x.Record.HandedTime != 0:
-		return time.Duration(p.host.GroupClock(p.group.id)-x.Record.HandedTime) * time.Millisecond
+	case x.Record.HandOffTime != 0:
+		return time.Duration(p.host.GroupClock(p.group.id)-x.Record.HandOffTime) * time.Millisecond
 	}
 	return 0
 }
@@ -356,5 +356,5 @@ func (p *pullRequest) whenUnlocked(handOff func(waited bool, endDrain func())) {
 		}
 	}
 	p.server.wheel.add(c, drainTimeout)
-	p.group.step(leader.Arrived{Request: &c.Request})
+	p.group.step(leader.RequestArrived{Request: &c.Request})
 }

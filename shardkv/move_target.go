@@ -117,7 +117,7 @@ func (s *Server) driveOnce(now time.Time) (wait time.Duration) {
 	}
 	s.drivers.mu.Lock()
 	defer s.drivers.mu.Unlock()
-	s.drivers.importers.Keep(ledImports, now)
+	s.drivers.importers.RetainOnly(ledImports, now)
 	return wait
 }
 
@@ -132,7 +132,7 @@ func sooner(a, b time.Duration) time.Duration {
 // driveImport carries out the importer's next action. It returns the time until the next
 // call, or 0 if no call is needed before the next event.
 func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *machine.ImportStatus, now time.Time) (wait time.Duration) {
-	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), Ahead: g.machine.isExpiringAheadOfClock(host.GroupClock(g.id))}
+	target := moves.Target{ImportStatus: status, Level: g.machine.level.Load(), IsTimeAhead: g.machine.isExpiringAheadOfClock(host.GroupClock(g.id))}
 	if s.options.FullDisks != nil {
 		target.FullDisks = s.options.FullDisks(g.id)
 	}
@@ -141,36 +141,36 @@ func (s *Server) driveImport(host Host, g *group, id moves.ImportID, status *mac
 	action := importer.Next(now, target)
 	s.drivers.mu.Unlock()
 	switch {
-	case action.Raise > 0:
-		raiseLevel(host, g.id, action.Raise, func(res multiraft.Result) {
-			s.updateImporter(func(now time.Time) { importer.Applied(now, res.Err == nil) })
+	case action.RaiseToLevel > 0:
+		raiseLevel(host, g.id, action.RaiseToLevel, func(res multiraft.Result) {
+			s.updateImporter(func(now time.Time) { importer.OnApplied(now, res.Err == nil) })
 		})
-	case action.Ask != nil:
-		action.Ask.ClusterId = s.options.ClusterID()
-		action.Ask.ToGroup = uint64(g.id)
-		action.Ask.BytesMax = uint32(s.options.Limits.PageBytes)
-		action.Ask.Moment = g.machine.moment.Load()
-		s.options.Pull(action.Ask, func(r *flotillav1.PullResponse) {
-			s.updateImporter(func(now time.Time) { importer.Answered(now, action.Ask, r) })
+	case action.Request != nil:
+		action.Request.ClusterId = s.options.ClusterID()
+		action.Request.ToGroup = uint64(g.id)
+		action.Request.BytesMax = uint32(s.options.Limits.PageBytes)
+		action.Request.Moment = g.machine.moment.Load()
+		s.options.Pull(action.Request, func(r *flotillav1.PullResponse) {
+			s.updateImporter(func(now time.Time) { importer.OnResponse(now, action.Request, r) })
 		})
 	case action.Entries != nil:
 		s.proposeImport(host, g, importer, action.Entries)
-	case action.CompareReplicas > 0:
-		g.recheckImport(importer, status, action.CompareReplicas)
-	case action.Compare != nil || action.CheckDigest:
+	case action.ReplicaComparisonRound > 0:
+		g.recheckImport(importer, status, action.ReplicaComparisonRound)
+	case action.PageToCompare != nil || action.CheckDigest:
 		queue := &s.background
 		if action.CheckDigest {
 			queue = &s.digests
 		}
 		queue.run(func() {
-			difference, err := s.compareCopy(g, id, action.Compare)
+			difference, err := s.compareCopy(g, id, action.PageToCompare)
 			if difference != "" {
 				s.logger.Error("a moved shard differs from what its source handed off; both copies are kept", "group", g.id, "shard", id.Shard, "migration", id.Move, "differs", difference)
 			}
-			s.updateImporter(func(now time.Time) { importer.Compared(now, action.Compare, difference, err) })
+			s.updateImporter(func(now time.Time) { importer.OnCompared(now, action.PageToCompare, difference, err) })
 		})
 	}
-	return action.Wait
+	return action.Delay
 }
 
 // updateImporter passes a result to an importer.
@@ -201,7 +201,7 @@ func (s *Server) proposeImport(host Host, g *group, importer *moves.Importer, en
 			}
 			a, ok := res.Value.(*machine.Answer)
 			s.updateImporter(func(now time.Time) {
-				pause, activated := importer.Applied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
+				pause, activated := importer.OnApplied(now, res.Err == nil && ok && a.Refused == machine.CodeOK)
 				if activated {
 					s.recordMovedShard(pause)
 				}
@@ -221,7 +221,7 @@ func (s *Server) compareCopy(g *group, id moves.ImportID, page *moves.Page) (dif
 		return "", err
 	}
 	defer view.Close()
-	return moves.Compare(s.ctx, view, g.machine.currentMoves().Moves, id, page)
+	return moves.CompareCopy(s.ctx, view, g.machine.currentMoves().Moves, id, page)
 }
 
 // Import makes a group take over a shard, or cancels the move if the order asks for that
@@ -240,11 +240,13 @@ func (s *Server) Import(id raft.GroupID, number uint64, order *flotillav1.Import
 	c := &machine.MoveEntry{Kind: machine.MoveBeginImport, Shard: shardmap.ShardID(order.GetShard()), ID: machine.MigrationID(number), Generation: order.GetGeneration(), Attempt: 1, Peer: raft.GroupID(order.GetFromGroup())}
 	if order.GetSourceLost() {
 		s.drivers.mu.Lock()
-		s.drivers.importers.SourceLost(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID})
+		s.drivers.importers.MarkSourceLost(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID})
 		s.drivers.mu.Unlock()
 	}
 	if order.GetForced() {
-		s.updateImporter(func(time.Time) { s.drivers.importers.Force(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID}) })
+		s.updateImporter(func(time.Time) {
+			s.drivers.importers.ForceFinish(moves.ImportID{Group: id, Shard: c.Shard, Move: c.ID})
+		})
 	}
 	report, cancellable, err := s.moveReport(g, c)
 	if err != nil || report != nil && !(order.GetCancel() && cancellable) {
@@ -279,7 +281,7 @@ func (s *Server) moveReport(g *group, c *machine.MoveEntry) (report *flotillav1.
 	if err != nil || record.Migration < c.ID {
 		return nil, false, err
 	}
-	status, isImporting := g.machine.currentMoves().Importing(c.Shard)
+	status, isImporting := g.machine.currentMoves().FindImport(c.Shard)
 	if isImporting && status.Record.Migration == c.ID && record.Migration == c.ID {
 		return s.importReport(g, &status), status.Record.State == machine.ShardImporting && !status.Import.Cancelled, nil
 	}

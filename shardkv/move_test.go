@@ -87,7 +87,7 @@ func (b *testServer) shard(id shardmap.ShardID) machine.ShardRecord {
 
 // isImporting reports whether the group still has a record of an import.
 func (b *testServer) isImporting(id shardmap.ShardID) bool {
-	_, ok := b.host.replica.machine.currentMoves().Importing(id)
+	_, ok := b.host.replica.machine.currentMoves().FindImport(id)
 	return ok
 }
 
@@ -520,7 +520,7 @@ func TestHandOffFollowsRequests(t *testing.T) {
 				return false
 			})
 			w.beginMove(b, testGroup, 0, 1, 1)
-			for !a.server.handOffs.Waiting() {
+			for !a.server.handOffs.HasWaiting() {
 				time.Sleep(moves.HandOffWait / 100)
 			}
 			startedAt, entriesBefore := time.Now(), a.host.committedEntries()
@@ -590,7 +590,7 @@ func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
 		// This is the pause that follows a move of 40 ms.
 		const pause = 600 * time.Millisecond
 		a.server.drivers.mu.Lock()
-		a.server.drivers.importers.RestAfterMove(testGroup, time.Now().Add(-40*time.Millisecond), time.Now())
+		a.server.drivers.importers.StartCooldown(testGroup, time.Now().Add(-40*time.Millisecond), time.Now())
 		a.server.drivers.mu.Unlock()
 		startedAt := time.Now()
 		w.beginMove(b, testGroup, 0, 1, 1)
@@ -600,7 +600,7 @@ func TestTheSourcePausesBeforeItsNextMove(t *testing.T) {
 		}
 		b.server.drivers.mu.Lock()
 		defer b.server.drivers.mu.Unlock()
-		if b.server.drivers.importers.Rests(otherGroup, time.Now().Add(pause)) {
+		if b.server.drivers.importers.IsCoolingDown(otherGroup, time.Now().Add(pause)) {
 			t.Error("the target pauses too long: it counts the source's pause as part of the move")
 		}
 	})
@@ -648,7 +648,7 @@ func TestWhatIsStoredIsReadBack(t *testing.T) {
 				if isDeleted := a.shard(0).State == machine.ShardAbsent; isDeleted == test.wantDetected {
 					t.Fatalf("the source's copy is deleted: %v, want %v", isDeleted, !test.wantDetected)
 				}
-				if status, importing := b.host.replica.machine.currentMoves().Importing(0); importing != test.wantDetected || status.Import.Unequal != test.wantDetected {
+				if status, importing := b.host.replica.machine.currentMoves().FindImport(0); importing != test.wantDetected || status.Import.Unequal != test.wantDetected {
 					t.Fatalf("the target still imports: %v, with %+v; want an unfinished, unequal import only if the copy was damaged", importing, status.Import)
 				}
 			})

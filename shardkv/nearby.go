@@ -18,7 +18,7 @@ func (g *group) refuseNearby(shard shardmap.ShardID) *flotillav1.Response {
 	if leader, _, ok := g.host().Leader(g.id); !ok || leader.Node == 0 {
 		return g.askLeader()
 	}
-	if _, importing := g.machine.currentMoves().Importing(shard); importing {
+	if _, importing := g.machine.currentMoves().FindImport(shard); importing {
 		return g.leaderOnly()
 	}
 	return nil

@@ -42,7 +42,7 @@ func (o *origin) tagOf(q *flotillav1.Request) admit.Tag {
 // hasMemoryFor reports whether a client may have another response of the given length without
 // waiting.
 func (o *origin) hasMemoryFor(length int) bool {
-	unsent := int(o.queuedBytes.Load()) + admitrpc.Unsent(o.ctx)
+	unsent := int(o.queuedBytes.Load()) + admitrpc.UnsentBytes(o.ctx)
 	return unsent+length <= o.client.Allowance() || o.client.Fits(length)
 }
 
@@ -58,7 +58,7 @@ func (o *origin) keepMessage(requests int) *messageMemory {
 	if !o.isClient() || requests == 0 {
 		return nil
 	}
-	m := &messageMemory{release: admitrpc.Keep(o.ctx)}
+	m := &messageMemory{release: admitrpc.KeepRequestMemory(o.ctx)}
 	m.requests.Store(int64(requests))
 	return m
 }
@@ -74,7 +74,7 @@ func (c *call) releaseMessage() {
 // lacksMemoryFor reports whether the node has to refuse a request or response of the given size for lack of
 // memory. That applies only to large ones that have come over gRPC on behalf of a client.
 func (c *call) lacksMemoryFor(bytes int) bool {
-	return bytes > admit.Small && c.origin != nil && c.owner != 0 && c.server.options.Gate.Short()
+	return bytes > admit.AllowanceMax && c.origin != nil && c.owner != 0 && c.server.options.Gate.Short()
 }
 
 // refuseForMemory returns the response for a call for which lacksMemoryFor is true.

@@ -95,7 +95,7 @@ func (h *pieceHost) enqueue(c *largeCommand) {
 func (h *pieceHost) sendPiece(c *largeCommand) {
 	start, end := c.offset, min(c.offset+h.pieceBytes, len(c.encoded))
 	isLast := end == len(c.encoded)
-	piece := machine.EncodeCommand(&machine.Piece{Command: c.number, At: uint64(start), Last: isLast, Adds: c.addsData, Data: c.encoded[start:end]})
+	piece := machine.EncodeCommand(&machine.Piece{CommandID: c.number, Offset: uint64(start), Last: isLast, AddsData: c.addsData, Data: c.encoded[start:end]})
 	propose := h.Host.Propose
 	if start > 0 { // The first piece was admitted, and a refusal now would waste it.
 		propose = h.Host.ProposeUrgent

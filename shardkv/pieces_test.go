@@ -87,8 +87,8 @@ func TestLargeCommandsEnterTheLogInPieces(t *testing.T) {
 			t.Fatalf("before piece %d there are %d answers, want %d", i, len(answers), i/3)
 		}
 		p := host.completeNext(t, multiraft.Result{})
-		if p.At != want.offset || p.Last != want.last || p.Command != want.command {
-			t.Fatalf("piece %d is at %d, last %t, of command %d; want %+v", i, p.At, p.Last, p.Command, want)
+		if p.Offset != want.offset || p.Last != want.last || p.CommandID != want.command {
+			t.Fatalf("piece %d is at %d, last %t, of command %d; want %+v", i, p.Offset, p.Last, p.CommandID, want)
 		}
 	}
 	// The other group's queue remains.

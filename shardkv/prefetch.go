@@ -47,7 +47,7 @@ func (g *group) prefetchProgram(p *batches.Program) {
 
 func (g *group) addFrameKeys(prefetcher *statestore.Prefetcher, commands []byte) {
 	var firstOp frame.Op
-	for _, c := range frame.All(commands) {
+	for _, c := range frame.Commands(commands) {
 		firstOp.Cut(c.Body)
 		g.addKey(prefetcher, shardmap.ShardID(c.Shard), firstOp.Key)
 	}

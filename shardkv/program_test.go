@@ -29,8 +29,8 @@ func TestAProgramHasItsOwnMemory(t *testing.T) {
 			for _, arg := range run.Args {
 				clear(arg)
 			}
-			env := b.server.interpreter.Env(nil, 1, new(admit.Claim))
-			if got, _ := b.server.interpreter.Command(env, &r.Program.Commands[0]); got.Text != "answer 4" {
+			env := b.server.interpreter.NewEnv(nil, 1, new(admit.Claim))
+			if got, _ := b.server.interpreter.RunCommand(env, &r.Program.Commands[0]); got.Text != "answer 4" {
 				t.Errorf("the script replied %q, want \"answer 4\"", got.Text)
 			}
 			if string(r.Program.Keys[0]) != keyIn(0) {

@@ -50,7 +50,7 @@ func detachLongReads(batch []*read) (others []*read) {
 
 // mustDetach reports whether a read may take so long that it needs a goroutine of its own.
 func (r *read) mustDetach() bool {
-	return (r.detached.isLong || r.program != nil && r.program.Slow) && !r.group.server.options.Manual
+	return (r.detached.isLong || r.program != nil && r.program.HasSlowCommand) && !r.group.server.options.Manual
 }
 
 // shortScanKeys is the number of keys up to which a scan of one shard counts as short. It then costs no
@@ -62,7 +62,7 @@ const shortScanKeys = 64
 func (r *read) isLongScan() bool {
 	for i := range r.request.Ops {
 		if o := &r.request.Ops[i]; o.HasSpan() && (o.Span.Limit == 0 || o.Span.Limit > shortScanKeys) {
-			return !r.placeFilter.Filters()
+			return !r.placeFilter.IsActive()
 		}
 	}
 	return r.furtherShards != nil
@@ -73,7 +73,7 @@ func (r *read) detach(needs memoryNeeds) {
 	c := r.call
 	if p := r.program; p != nil {
 		p.Answer = nil // The result may be large.
-		r.detached.isLong = r.detached.isLong || p.Lengthy
+		r.detached.isLong = r.detached.isLong || p.IsLengthy
 	}
 	if needs.reply > 0 {
 		c.releaseMessage() // A call must not hold one reservation while it waits for another.

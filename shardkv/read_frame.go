@@ -35,7 +35,7 @@ func (r *read) answerFrame(view *statestore.View, state machine.GroupRecord, app
 		return
 	}
 	rest := answers
-	for _, c := range frame.All(r.frame) {
+	for _, c := range frame.Commands(r.frame) {
 		var answer []byte
 		answer, rest, _ = frame.CutAnswer(rest)
 		r.group.meter.countResponse(shardmap.ShardID(c.Shard), len(answer))

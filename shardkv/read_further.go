@@ -18,14 +18,14 @@ func (r *read) finishFurther(
 ) {
 	shards := r.furtherShards.Shards
 	first, last := shardmap.ShardID(shards[0]), shardmap.ShardID(shards[len(shards)-1])
-	scan := machine.NewFurtherScan(view, groupTime, r.request.Ops[0].Span, &answer.Results[0], r.furtherShards.Keys, first, last)
+	scan := machine.NewMultiShardScan(view, groupTime, r.request.Ops[0].Span, &answer.Results[0], r.furtherShards.KeysMax, first, last)
 	response := requests.EncodeAnswer(answer, r.call.id)
 	r.meterAnswer(response) // Meter before adding other shards, or the first shard would look hot.
 	if err := errors.Join(r.scanFurther(view, applied, scan, response), scan.Close()); err != nil {
 		r.call.answer(r.group.readFailed(r.shard, err))
 		return
 	}
-	if !r.waitsForTimeCommit(earliestExpiry) && !r.waitsForTimeCommit(scan.Soonest) {
+	if !r.waitsForTimeCommit(earliestExpiry) && !r.waitsForTimeCommit(scan.EarliestExpiry) {
 		r.reply(response)
 	}
 }
@@ -34,7 +34,7 @@ func (r *read) finishFurther(
 // does not serve, or in which a transaction has locked a key of the range. The caller's
 // next request begins there, and is redirected or waits.
 func (r *read) scanFurther(
-	view *statestore.View, applied raft.Index, scan *machine.FurtherScan, response *flotillav1.Response,
+	view *statestore.View, applied raft.Index, scan *machine.MultiShardScan, response *flotillav1.Response,
 ) error {
 	for _, id := range r.furtherShards.Shards {
 		shard, locked := shardmap.ShardID(id), false
@@ -54,7 +54,7 @@ func (r *read) scanFurther(
 			response.Results[0].Count += result.Count
 			continue
 		}
-		response.Parts = append(response.Parts, requests.EncodeFurther(id, &result))
+		response.Parts = append(response.Parts, requests.EncodeFurtherResult(id, &result))
 	}
 	return nil
 }

@@ -13,13 +13,13 @@ import (
 
 // multiShardScanRequest returns a request that scans several shards.
 func multiShardScanRequest(scan *flotillav1.Scan, keysMax int, shards ...uint32) *flotillav1.Request {
-	return shardscan.Ask(inShard(0, scanOp(scan)), shards, keysMax)
+	return shardscan.AddRun(inShard(0, scanOp(scan)), shards, keysMax)
 }
 
 // wantScanned checks the values in the response to a scan, and how many shards the response covers.
 func (w *txnGroups) wantScanned(r *flotillav1.Response, want string) {
 	w.Helper()
-	pages, shardsDone, err := shardscan.Read([]uint32{0, 1, 2}, w.wantCode(r, flotillav1.Code_OK))
+	pages, shardsDone, err := shardscan.SplitResponse([]uint32{0, 1, 2}, w.wantCode(r, flotillav1.Code_OK))
 	var values []string
 	for _, page := range pages {
 		for _, p := range page.Pairs {
@@ -98,8 +98,8 @@ func TestWrongFurtherShards(t *testing.T) {
 		fullScan := new(flotillav1.Scan)
 		for _, q := range []*flotillav1.Request{
 			multiShardScanRequest(fullScan, 0, 0, 0), multiShardScanRequest(fullScan, 0, 1, 0), multiShardScanRequest(fullScan, 0, 0, 2, 1), multiShardScanRequest(fullScan, 0, 0, 4),
-			shardscan.Ask(newRequest(wirePut(keyIn(0), "v")), []uint32{0, 1}, 0),
-			shardscan.Ask(newRequest(wireScan(), wireScan()), []uint32{0, 1}, 0),
+			shardscan.AddRun(newRequest(wirePut(keyIn(0), "v")), []uint32{0, 1}, 0),
+			shardscan.AddRun(newRequest(wireScan(), wireScan()), []uint32{0, 1}, 0),
 		} {
 			q.Group = uint64(testGroup)
 			b.wantCode(b.do(q), flotillav1.Code_INVALID)

@@ -37,10 +37,10 @@ type replyRoom struct {
 
 func (r *replyRoom) exceedsLimit(length int) bool { return r.limit > 0 && length > r.limit }
 
-// Fits implements machine.Room.
+// Fits implements machine.MemoryLimiter.
 func (r *read) Fits(length int) bool { return r.fits(r.room.earlierBytes + length) }
 
-// MayAssemble implements machine.Room. Assembling a large value takes milliseconds, so a
+// MayAssemble implements machine.MemoryLimiter. Assembling a large value takes milliseconds, so a
 // client's read needs a processor for it.
 func (r *read) MayAssemble(length int) bool {
 	return (r.detached.isLong || r.call.owner == 0 || length <= batchBytesMax) && r.Fits(length)
@@ -69,14 +69,14 @@ func (r *read) reply(response *flotillav1.Response) {
 	case r.room.exceedsLimit(length):
 		response.Frame = frame.Shorten(response.Frame, r.room.limit)
 	default:
-		response.Frame = frame.Shorten(response.Frame, min(r.call.origin.client.Allowance(), admit.Small))
+		response.Frame = frame.Shorten(response.Frame, min(r.call.origin.client.Allowance(), admit.AllowanceMax))
 	}
 	r.call.answer(response)
 }
 
 // fail handles an error of a read's query.
 func (r *read) fail(shard shardmap.ShardID, err error) {
-	if length, isNoRoom := errors.AsType[machine.NoRoom](err); isNoRoom {
+	if length, isNoRoom := errors.AsType[machine.NoMemoryError](err); isNoRoom {
 		r.handleOversizedReply(int(length))
 		return
 	}

@@ -23,9 +23,9 @@ import (
 // view is taken, so the view may include more writes.
 func (r *read) countWrites() {
 	for i := range r.parts {
-		if p := &r.parts[i]; !p.Check {
+		if p := &r.parts[i]; !p.IsCheck {
 			h, _, _ := r.group.machine.state.History.Shard(p.Shard)
-			p.Writes = h.Through
+			p.WriteCount = h.LastVersion
 		}
 	}
 }
@@ -41,7 +41,7 @@ func (r *read) answerParts(view *statestore.View, state machine.GroupRecord, app
 		part := partView{View: view, state: state, applied: applied, read: r, PartRead: &r.parts[i]}
 		r.room.earlierBytes = totalBytes
 		result, partExpiry, refusal, err := part.answer()
-		droppedBytes, isNoRoom := errors.AsType[machine.NoRoom](err)
+		droppedBytes, isNoRoom := errors.AsType[machine.NoMemoryError](err)
 		switch {
 		case isNoRoom:
 			isWithinMemory = false
@@ -94,7 +94,7 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 	if err != nil {
 		return nil, 0, nil, err
 	}
-	result = &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Writes: p.Writes}
+	result = &flotillav1.TxnAnswer{Shard: uint64(p.Shard), Writes: p.WriteCount}
 	if !isUnlocked && record.State.Serves() {
 		name, locked, err := p.Query.LockedKey(p.View, p.Shard, record.Incarnation)
 		if err != nil {
@@ -104,9 +104,9 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 			switch lock := r.group.lockOn(p.Shard, name, p.applied); {
 			// A read of one key may ignore a lock that was taken after its read index; see reads.go of package
 			// leader. A read of several keys may not, because its other keys may have older locks.
-			case lock != nil && lock.Since > r.index && p.Query.IsGet() && (p.Check || r.isGet()):
+			case lock != nil && lock.PrepareIndex > r.index && p.Query.IsGet() && (p.IsCheck || r.isGet()):
 				p.state.Time = lock.Time
-			case p.Check:
+			case p.IsCheck:
 				result.Changed = true
 				return result, 0, nil, nil
 			default:
@@ -116,8 +116,8 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 		}
 	}
 	partRead := read{group: r.group, shard: p.Shard, request: p.Query}
-	if !p.Check {
-		partRead.request.Room = r
+	if !p.IsCheck {
+		partRead.request.MemoryLimiter = r
 	}
 	a, earliestExpiry, err := partRead.evaluate(p.View, p.state, record)
 	switch {
@@ -127,7 +127,7 @@ func (p *partView) answer() (result *flotillav1.TxnAnswer, earliestExpiry int64,
 		if a.Refused == machine.CodeMoved {
 			refusal.Parts = []*flotillav1.TxnAnswer{result}
 		}
-	case p.Check:
+	case p.IsCheck:
 		result.Changed, err = p.mayHaveChanged(a, record.Incarnation)
 	default:
 		result.Results = requests.EncodeAnswer(a, 0).Results
@@ -142,7 +142,7 @@ func (p *partView) mayHaveChanged(answer *machine.Answer, incarnation machine.In
 	for i := range p.Query.Ops {
 		key := p.Query.Ops[i].Key
 		if answer.Results[i].Existed {
-			if answer.Results[i].Version > p.Since {
+			if answer.Results[i].Version > p.SinceWriteCount {
 				return true, nil
 			}
 			continue
@@ -163,14 +163,14 @@ func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 	if !known || publishedIndex < p.applied {
 		return true
 	}
-	if shardHistory.Through <= p.Since {
+	if shardHistory.LastVersion <= p.SinceWriteCount {
 		return false
 	}
 	r := machine.HistoryReader{History: history}
 	buf, isHistoryLost := make([]byte, 64<<10), false
 	for {
 		b, isEnd := r.Read(buf, slices.Values([]shardmap.ShardID{p.Shard}), func(_ shardmap.ShardID, current machine.ShardHistory) {
-			isHistoryLost = isHistoryLost || current.Begin > p.Since
+			isHistoryLost = isHistoryLost || current.BeginVersion > p.SinceWriteCount
 		})
 		if isHistoryLost {
 			return true
@@ -180,7 +180,7 @@ func (p *partView) mayHaveWritten(keys map[string]bool) bool {
 			if !ok {
 				break
 			}
-			if e.Shard == p.Shard && e.Version > p.Since && touches(&e, keys) {
+			if e.Shard == p.Shard && e.Version > p.SinceWriteCount && touches(&e, keys) {
 				return true
 			}
 			r.Offset += uint64(len(b) - len(rest))

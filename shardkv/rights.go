@@ -51,7 +51,7 @@ func (c *call) authorize(u *access.User, q *flotillav1.Request) bool {
 
 // deny refuses a request. It returns false.
 func (c *call) deny(r *access.Refusal) bool {
-	c.caller.Refused(r)
+	c.caller.RecordRefusal(r)
 	c.answer(invalid("%v", r))
 	return false
 }
@@ -68,7 +68,7 @@ type filteredScan struct {
 	deadline time.Time
 
 	isCountOnly bool
-	placeFilter requests.PlaceFilter
+	placeFilter requests.PredecessorFilter
 	// page is the response for the caller. It is nil until the first step is answered.
 	page *flotillav1.Response
 }
@@ -79,7 +79,7 @@ func (f *filteredScan) begin() {
 	// not read.
 	f.request.Further = nil
 	f.call.releaseMessage() // A step may wait for memory.
-	f.placeFilter = requests.PlaceFilterOf(f.request)
+	f.placeFilter = requests.PredecessorFilterOf(f.request)
 	scan.PlaceBefore = 0 // Keys that the user may not read must not affect which key is reported as the previous one in a lock's queue.
 	f.isCountOnly = scan.CountOnly
 	scan.KeysOnly = scan.KeysOnly || f.isCountOnly
@@ -115,7 +115,7 @@ func (f *filteredScan) onResponse(r *flotillav1.Response) {
 	if len(next) > 0 && !f.mayRead(next) {
 		db, name := keyname.Split(next)
 		if start, ok := f.user.NextReadable(db, name); ok {
-			f.continueFrom(keyname.In(db, start))
+			f.continueFrom(keyname.InDatabase(db, start))
 			return
 		}
 		next = nil
@@ -185,11 +185,11 @@ func narrowClear(u *access.User, q *flotillav1.WatchRequest, e *flotillav1.Watch
 // firstReadable returns the first stored name at or after the name start that the user may read in a database.
 // start need not lie in that database.
 func firstReadable(u *access.User, db int, start []byte) (stored []byte, ok bool) {
-	base := keyname.In(db, nil)
+	base := keyname.InDatabase(db, nil)
 	name, isInDatabase := bytes.CutPrefix(start, base)
 	switch {
-	case db == 0 && keyname.Reserved(start):
-		_, name = keyname.Span()
+	case db == 0 && keyname.IsReserved(start):
+		_, name = keyname.ReservedRange()
 	case !isInDatabase && bytes.Compare(start, base) > 0:
 		return nil, false
 	case !isInDatabase:
@@ -199,7 +199,7 @@ func firstReadable(u *access.User, db int, start []byte) (stored []byte, ok bool
 	if !ok {
 		return nil, false
 	}
-	return keyname.In(db, name), true
+	return keyname.InDatabase(db, name), true
 }
 
 // refuseWatch returns the final message of a watch if the user may not have it, and
@@ -212,6 +212,6 @@ func refuseWatch(caller access.Caller, u *access.User, q *flotillav1.WatchReques
 	if r == nil {
 		return nil
 	}
-	caller.Refused(r)
+	caller.RecordRefusal(r)
 	return watchRefusal(invalid("%v", r))
 }

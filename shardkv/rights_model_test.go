@@ -36,7 +36,7 @@ type grants []grant
 // page, which is a stored part of a large value.
 func (userGrants grants) allows(rights string, stored []byte) bool {
 	db, name := keyname.Split(stored)
-	return !keyname.Hidden(stored) && slices.ContainsFunc(userGrants, func(g grant) bool {
+	return !keyname.IsHidden(stored) && slices.ContainsFunc(userGrants, func(g grant) bool {
 		matches, _ := path.Match(g.pattern, string(name))
 		return matches && strings.Contains(g.rights, rights) && (g.databases == nil || slices.Contains(g.databases, db))
 	})
@@ -62,9 +62,9 @@ type testCaller struct {
 	refusalCount atomic.Int64
 }
 
-func (c *testCaller) User() *access.User      { return c.user.Load() }
-func (c *testCaller) Name() string            { return c.User().Name }
-func (c *testCaller) Refused(*access.Refusal) { c.refusalCount.Add(1) }
+func (c *testCaller) User() *access.User            { return c.user.Load() }
+func (c *testCaller) Name() string                  { return c.User().Name }
+func (c *testCaller) RecordRefusal(*access.Refusal) { c.refusalCount.Add(1) }
 
 // tenantFixture holds two groups with the keys of three tenants in three databases, and a client that acts as a user.
 type tenantFixture struct {
@@ -96,7 +96,7 @@ func withTenants(t *testing.T, test func(t *testing.T, w *tenantFixture)) {
 		time.Sleep(time.Second)
 		addKey := func(db int, name string) {
 			secret := fmt.Sprint(7301_0000_0000_00 + w.Int64N(1e10))
-			key := keyname.In(db, []byte(strings.ReplaceAll(name, "MARK", secret)))
+			key := keyname.InDatabase(db, []byte(strings.ReplaceAll(name, "MARK", secret)))
 			w.keys = append(w.keys, key)
 			w.secrets[string(key)] = secret
 			if !strings.Contains(name, "MARK") {
@@ -208,7 +208,7 @@ func (w *tenantFixture) resetKey(key []byte) {
 // versions returns the version of each stored name.
 func (w *tenantFixture) versions() map[string]uint64 {
 	versions := make(map[string]uint64, len(w.knownVersions))
-	reservedPrefix, _ := keyname.Span()
+	reservedPrefix, _ := keyname.ReservedRange()
 	for shard := range shardmap.ShardID(4) {
 		q := inShard(shard, scanOp(&flotillav1.Scan{KeysOnly: true}), scanOp(&flotillav1.Scan{KeysOnly: true, Prefix: reservedPrefix}))
 		for _, result := range w.wantCode(w.do(q), flotillav1.Code_OK).Results {
@@ -224,7 +224,7 @@ func (w *tenantFixture) versions() map[string]uint64 {
 func (w *tenantFixture) changedKeys() (keys [][]byte) {
 	current := w.versions()
 	for name := range current {
-		if _, known := w.knownVersions[name]; !known && !keyname.Hidden([]byte(name)) {
+		if _, known := w.knownVersions[name]; !known && !keyname.IsHidden([]byte(name)) {
 			w.Fatalf("there is a new key %q", name)
 		}
 	}
@@ -255,9 +255,9 @@ func (w *tenantFixture) leakedKey(m proto.Message) []byte {
 func (w *tenantFixture) randomRange() (start, end, prefix []byte, isUnusual bool) {
 	db := oneOf(w, 0, 0, 1, 2)
 	bound := func() []byte {
-		return keyname.In(db, []byte(oneOf(w, "\x00", "a:2", "b", "b:3", "c:", "\xff", "\xff\xff")))
+		return keyname.InDatabase(db, []byte(oneOf(w, "\x00", "a:2", "b", "b:3", "c:", "\xff", "\xff\xff")))
 	}
-	prefix = keyname.In(db, []byte(oneOf(w, "", "", "", "a", "a:", "b:", "b:2", "c:", "\xff")))
+	prefix = keyname.InDatabase(db, []byte(oneOf(w, "", "", "", "a", "a:", "b:", "b:2", "c:", "\xff")))
 	if w.IntN(3) == 0 {
 		start = bound()
 	}
@@ -267,9 +267,9 @@ func (w *tenantFixture) randomRange() (start, end, prefix []byte, isUnusual bool
 	if w.IntN(4) != 0 {
 		return start, end, prefix, false
 	}
-	reservedStart, reservedEnd := keyname.Span()
-	pagesStart, _ := keyname.Pages()
-	names := [][]byte{nil, nil, reservedStart, reservedEnd, reservedStart[:len(reservedStart)-1], pagesStart, w.pages[0], keyname.OtherDatabases(), keyname.In(1, nil), keyname.In(2, []byte("b")),
-		keyname.In(keyname.Databases, nil), keyname.In(0, reservedStart)}
+	reservedStart, reservedEnd := keyname.ReservedRange()
+	pagesStart, _ := keyname.PageRange()
+	names := [][]byte{nil, nil, reservedStart, reservedEnd, reservedStart[:len(reservedStart)-1], pagesStart, w.pages[0], keyname.OtherDatabasesPrefix(), keyname.InDatabase(1, nil), keyname.InDatabase(2, []byte("b")),
+		keyname.InDatabase(keyname.DatabaseCount, nil), keyname.InDatabase(0, reservedStart)}
 	return oneOf(w, names...), oneOf(w, append(names, nil, nil, nil, nil, end)...), oneOf(w, append(names, nil, nil, nil, nil, prefix)...), true
 }

@@ -175,7 +175,7 @@ func (d *requestBuilder) sendFrame(shard shardmap.ShardID) (q *flotillav1.Reques
 		head.Kind = frame.Programs
 		op.GetRun().Quick = true
 	}
-	if wire.Writes(op) {
+	if wire.IsWrite(op) {
 		head.Kind |= frame.Writes
 	}
 	if wire.FitsFrame(op) {

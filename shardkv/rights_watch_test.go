@@ -72,7 +72,7 @@ func (w *tenantFixture) randomWatch() (q *flotillav1.WatchRequest, coveredKeys [
 		_, _, q.Prefix, mayBeReserved = w.randomRange()
 	}
 	for _, k := range w.keys {
-		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.Reserved(k) == keyname.Reserved(q.Prefix)
+		inRange := bytes.HasPrefix(k, q.Prefix) && keyname.IsReserved(k) == keyname.IsReserved(q.Prefix)
 		if shardOf(k) == shardOf(key) && (q.Names || bytes.Equal(k, q.Key) || q.Key == nil && inRange) {
 			coveredKeys = append(coveredKeys, k)
 		}
@@ -86,7 +86,7 @@ func (w *tenantFixture) clearAndRewrite(shard shardmap.ShardID) {
 	for range 3 {
 		key := oneOf(w, w.keys...)
 		db, _ := keyname.Split(key)
-		base := keyname.In(db, nil)
+		base := keyname.InDatabase(db, nil)
 		c := oneOf(w, &flotillav1.Clear{Prefix: key}, &flotillav1.Clear{Prefix: base, Start: key}, &flotillav1.Clear{Prefix: base, End: key},
 			&flotillav1.Clear{Start: oneOf(w, w.keys...), End: key}, &flotillav1.Clear{Prefix: base})
 		q.Ops = append(q.Ops, &flotillav1.Op{Op: &flotillav1.Op_Clear{Clear: c}})

@@ -72,7 +72,7 @@ func (s *Server) Stats() Stats {
 		if backupTime := g.(*group).machine.lastBackupAt.Load(); backupTime > 0 { // Skip a new group, which the next backup will include.
 			oldestBackupAt = min(oldestBackupAt, backupTime)
 		}
-		if copiedUpTo := g.(*group).machine.closure().Reached; copiedUpTo != 0 {
+		if copiedUpTo := g.(*group).machine.closure().CompleteUntil; copiedUpTo != 0 {
 			stats.SourceLag = max(stats.SourceLag, time.Millisecond, s.now().Sub(time.UnixMilli(copiedUpTo)))
 		}
 		g.(*group).addToStats(&stats)
@@ -127,7 +127,7 @@ func (s *Server) TxnWaits(id raft.GroupID) []*flotillav1.TxnWait {
 	var txnWaits []leader.TxnWait
 	g.inspect(func(l *leader.Group) { txnWaits = l.TxnWaits() })
 	for _, w := range txnWaits {
-		addWait(w.Since, w.For, w.Decided, w.Keys)
+		addWait(w.Since, w.Shard, w.Decided, w.Keys)
 	}
 	var all []*flotillav1.TxnWait
 	for _, w := range waits {

@@ -24,15 +24,15 @@ func (g *group) step(in leader.Input) { g.stepAt(g.now(), in) }
 
 func (g *group) now() leader.Now {
 	term, leads := g.leadership()
-	return leader.Now{Time: g.server.now(), Term: term, Leads: leads}
+	return leader.Now{Time: g.server.now(), Term: term, IsLeader: leads}
 }
 
 func (g *group) stepAt(now leader.Now, in leader.Input) {
 	out := outputs.Get().(*leader.Output)
 	g.mu.Lock()
 	g.leader.Step(now, in, out)
-	g.isBusy.Store(g.leader.Busy())
-	g.throttlesShard.Store(g.leader.Slows())
+	g.isBusy.Store(g.leader.IsBusy())
+	g.throttlesShard.Store(g.leader.IsThrottling())
 	g.mu.Unlock()
 	g.carryOut(out)
 	out.Reset()
@@ -42,14 +42,14 @@ func (g *group) stepAt(now leader.Now, in leader.Input) {
 // onCommit tells the leader what a commit has changed. The state machine calls it, so it
 // must not call the host.
 func (g *group) onCommit(changes *machine.TxnChanges) {
-	if changes.Anew || len(changes.Prepared)+len(changes.Resolved)+len(changes.Decided)+len(changes.Forgotten) > 0 {
-		g.stepAt(leader.Now{}, leader.Committed{Changes: changes})
+	if changes.Reloaded || len(changes.Prepared)+len(changes.Resolved)+len(changes.Decided)+len(changes.Forgotten) > 0 {
+		g.stepAt(leader.Now{}, leader.EntriesCommitted{Changes: changes})
 	}
 }
 
 // close refuses the waiting requests, and all later requests that would have to wait.
 func (g *group) close(refusal *flotillav1.Response) {
-	g.stepAt(leader.Now{}, leader.Closed{Err: responseError{refusal}})
+	g.stepAt(leader.Now{}, leader.GroupClosed{Err: responseError{refusal}})
 }
 
 // inspect calls visit with the leader's state, under the lock.
@@ -77,34 +77,34 @@ func (g *group) carryOut(out *leader.Output) {
 	for _, p := range out.Proposals {
 		g.propose(p)
 	}
-	for _, b := range out.Publish {
+	for _, b := range out.BatchesToPublish {
 		g.publish(b)
 	}
 	for i := range out.Answers {
 		c := callOf(out.Answers[i].Request)
 		c.deliver(c.response(&out.Answers[i]))
 	}
-	for _, r := range out.Proceed {
+	for _, r := range out.ReadyRequests {
 		callOf(r).proceed()
 	}
 	for _, c := range out.Confirmations {
 		g.host().ReadIndex(g.id, multiraft.ReadOptions{Lease: c.Lease}, func(_ raft.Index, err error) {
-			g.step(leader.Confirmed{Request: c.Request, Err: err})
+			g.step(leader.ReadIndexConfirmed{Request: c.Request, Err: err})
 		})
 	}
 	for _, m := range out.Messages {
 		g.send(m)
 	}
-	for _, b := range out.Ended {
+	for _, b := range out.EndedBatches {
 		b.Caller.(*batchRun).Memory.Release()
 	}
-	for _, b := range out.Runs {
+	for _, b := range out.BatchesToRun {
 		run := &batchRun{group: g, leaderBatch: b}
 		b.Caller = run
 		run.start()
 	}
-	if out.Ticks != leader.AsBefore {
-		g.server.ticker.add(g, out.Ticks == leader.AtOnce)
+	if out.TickUrgency != leader.TicksUnchanged {
+		g.server.ticker.add(g, out.TickUrgency == leader.TickAtOnce)
 	}
 	if out.CheckMoves {
 		g.server.drivers.add(g)
@@ -119,12 +119,12 @@ func (g *group) propose(p leader.Proposal) {
 		case *leader.Request:
 			callOf(x).recordLogTime(res)
 		case *leader.Batch:
-			for _, p := range x.Done {
+			for _, p := range x.DonePrograms {
 				callOf(p.Request).recordLogTime(res)
 			}
 		}
 		a, _ := res.Value.(*machine.Answer)
-		g.step(leader.Applied{Subject: subject, Result: a, Err: res.Err})
+		g.step(leader.ProposalApplied{Subject: subject, Result: a, Err: res.Err})
 	}
 	if p.Urgent {
 		g.host().ProposeUrgent(g.id, p.Command, done)
@@ -159,7 +159,7 @@ func (c *call) onApplied(res multiraft.Result) {
 		c.deliver(c.response(&leader.Answer{Result: a, Err: res.Err}))
 		return
 	}
-	c.group.step(leader.Applied{Subject: &c.Request, Result: a})
+	c.group.step(leader.ProposalApplied{Subject: &c.Request, Result: a})
 }
 
 // messageTimeoutMs bounds a message to another group.
@@ -169,7 +169,7 @@ const messageTimeoutMs = 2_000
 // decides it) for the decision.
 func (g *group) send(m leader.Message) {
 	if g.server.options.Send == nil {
-		g.step(leader.Replied{Message: m})
+		g.step(leader.ReplyReceived{Message: m})
 		return
 	}
 	number := wireform.EncodeNumber(m.Number)
@@ -180,7 +180,7 @@ func (g *group) send(m leader.Message) {
 	}
 	q := &flotillav1.Request{Shard: number.Shard, TimeoutMs: messageTimeoutMs, Moment: m.Moment, Txn: txn}
 	g.server.options.Send(q, func(r *flotillav1.Response, err error) {
-		in := leader.Replied{Message: m}
+		in := leader.ReplyReceived{Message: m}
 		if err == nil && r != nil && r.Code == flotillav1.Code_OK {
 			in.Reply = &leader.Reply{Verdict: machine.Verdict(r.Verdict), Results: r.Results, Moment: r.Moment}
 		}

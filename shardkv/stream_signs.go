@@ -23,7 +23,7 @@ type keepalives struct {
 func (s *keepalives) run(ctx context.Context) {
 	for tick.Sleep(ctx, keepalivePeriod) == nil {
 		for key := range s.streams.Range {
-			if b := key.(*batchStream); b.waitingRequests.Load() > 0 || admitrpc.Waiting(b.ctx) {
+			if b := key.(*batchStream); b.waitingRequests.Load() > 0 || admitrpc.IsWaiting(b.ctx) {
 				b.keepaliveDue.Store(true)
 				signal(b.arrived)
 			}

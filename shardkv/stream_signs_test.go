@@ -118,13 +118,13 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 		lock, err := kv.Lock(ctx, "job")
 		b.must(err)
 		freeMemory := b.fillMemory()
-		// Make the heap so large that even requests of just under admit.Small have to wait.
-		b.heap.Store(memoryLimit*65/100 - admit.Small)
+		// Make the heap so large that even requests of just under admit.AllowanceMax have to wait.
+		b.heap.Store(memoryLimit*65/100 - admit.AllowanceMax)
 		var puts sync.WaitGroup
 		// These puts fill the first connection and reach the client's own limit.
 		for i := range 40 {
 			puts.Go(func() {
-				if _, err := kv.Put(ctx, fmt.Sprint(i+10), make([]byte, admit.Small-70)); err != nil {
+				if _, err := kv.Put(ctx, fmt.Sprint(i+10), make([]byte, admit.AllowanceMax-70)); err != nil {
 					t.Error(err)
 				}
 			})
@@ -142,14 +142,14 @@ func TestALockIsRenewedWhileItsClientWaits(t *testing.T) {
 func TestAMessageThatTakesLongTravelsOnce(t *testing.T) {
 	serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 		kv := b.goClient(client.Options{Timeout: time.Minute})
-		b.network.Limit(clientIP, nodeIP, 100_000)
-		b.network.Limit(nodeIP, clientIP, 100_000)
+		b.network.SetRateLimit(clientIP, nodeIP, 100_000)
+		b.network.SetRateLimit(nodeIP, clientIP, 100_000)
 		_, err := kv.Put(t.Context(), "k", []byte(largeValue))
 		b.must(err)
 		_, err = kv.Get(t.Context(), "k")
 		b.must(err)
 		time.Sleep(time.Minute)
-		if sentBytes, receivedBytes := b.network.Sent(clientIP, nodeIP), b.network.Sent(nodeIP, clientIP); int(max(sentBytes, receivedBytes)) > len(largeValue)*11/10 {
+		if sentBytes, receivedBytes := b.network.SentBytes(clientIP, nodeIP), b.network.SentBytes(nodeIP, clientIP); int(max(sentBytes, receivedBytes)) > len(largeValue)*11/10 {
 			t.Errorf("the client sent %d bytes and received %d, for a value of %d; want the value to travel once in each direction", sentBytes, receivedBytes, len(largeValue))
 		}
 	})

@@ -59,7 +59,7 @@ func (d *ticker) next(now time.Time) (groups []*group, hasGroups bool) {
 	defer d.mu.Unlock()
 	due := d.urgent
 	if !now.Before(d.nextTickAt) {
-		d.nextTickAt = now.Add(leader.TickEvery)
+		d.nextTickAt = now.Add(leader.TickInterval)
 		maps.DeleteFunc(d.groups, func(_ raft.GroupID, g *group) bool { return !g.isBusy.Load() })
 		due = d.groups
 	}
@@ -70,11 +70,11 @@ func (d *ticker) next(now time.Time) (groups []*group, hasGroups bool) {
 
 // run ticks the groups until ctx ends.
 func (d *ticker) run(ctx context.Context) {
-	timer := time.NewTimer(leader.TickEvery)
+	timer := time.NewTimer(leader.TickInterval)
 	defer timer.Stop()
 	for {
 		if d.tick(time.Now()) {
-			timer.Reset(leader.TickEvery)
+			timer.Reset(leader.TickInterval)
 		} else {
 			timer.Stop()
 		}

@@ -88,7 +88,7 @@ func (s *Server) runDueChecks(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case now := <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 			s.checkDueOnce(now)
 		}
 	}
@@ -166,7 +166,7 @@ func (s *Server) endSessions(host Host, g *group, now time.Time) {
 // endExpired ends the sessions that had expired at the given time. It repeats that until none
 // is left, because one entry ends only a bounded number.
 func (s *Server) endExpired(host Host, g *group, clock int64) {
-	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Over: clock}), func(r multiraft.Result) {
+	host.ProposeUrgent(g.id, machine.EncodeCommand(&machine.EndSessions{Cutoff: clock}), func(r multiraft.Result) {
 		if r.Err == nil && s.ctx.Err() == nil && g.machine.NextOver() <= clock {
 			s.endExpired(host, g, clock)
 		}

@@ -122,7 +122,7 @@ func (w *txnGroups) wantIdle() {
 	time.Sleep(2 * leader.ResendMax)
 	for _, b := range []*testServer{w.participant, w.home} {
 		b.server.group(b.id).inspect(func(l *leader.Group) {
-			if l.Busy() || l.Status() != (leader.Status{}) {
+			if l.IsBusy() || l.Status() != (leader.Status{}) {
 				w.Errorf("group %d is still busy: %+v", b.id, l.Status())
 			}
 		})

@@ -46,7 +46,7 @@ func TestACheckLooksAtAllLocks(t *testing.T) {
 			(&read{call: &call{server: s, group: s.group(testGroup), done: func(r *flotillav1.Response) { answer <- r }},
 				group: s.group(testGroup), index: readIndex,
 				parts: []requests.PartRead{{Query: machine.Query{Ops: []machine.Op{getOp(keys[0]), getOp(keys[1])}},
-					Check: true}}}).queue()
+					IsCheck: true}}}).queue()
 			if r := w.wantCode(<-answer, flotillav1.Code_OK); !r.Parts[0].Changed {
 				t.Errorf("%s was locked before the read began, but the check reports no change", earlierKey)
 			}

@@ -117,7 +117,7 @@ func (s *openWatches) supervise(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 			s.wakeWatchesThatMustEnd(n%leaderChecksPerRightsCheck == 0)
 		}
 	}

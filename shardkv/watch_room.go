@@ -31,8 +31,8 @@ type watchRoom struct {
 	isWaiting atomic.Bool
 }
 
-// Has reports whether there is memory for a message of the given size, without waiting. It implements watches.Room.
-func (r *watchRoom) Has(bytes int) bool {
+// HasMemory reports whether there is memory for a message of the given size, without waiting. It implements watches.Room.
+func (r *watchRoom) HasMemory(bytes int) bool {
 	if r.owner == nil || bytes <= max(r.reservedLength, watchSmallBytes) {
 		return true
 	}
@@ -47,8 +47,8 @@ func (r *watchRoom) Has(bytes int) bool {
 	return true
 }
 
-// Await waits for the memory for a message of the given size. It implements watches.Room.
-func (r *watchRoom) Await(ctx context.Context, bytes int) error {
+// AwaitMemory waits for the memory for a message of the given size. It implements watches.Room.
+func (r *watchRoom) AwaitMemory(ctx context.Context, bytes int) error {
 	r.release()
 	return r.wait(ctx, func(ctx context.Context) (err error) {
 		r.reservation, err = r.owner.Take(ctx, bytes*watchMemoryFactor)
@@ -57,8 +57,8 @@ func (r *watchRoom) Await(ctx context.Context, bytes int) error {
 	})
 }
 
-// Turn waits for a processor slot. It implements watches.Room.
-func (r *watchRoom) Turn(ctx context.Context) error {
+// AwaitTurn waits for a processor slot. It implements watches.Room.
+func (r *watchRoom) AwaitTurn(ctx context.Context) error {
 	if r.endTurn != nil {
 		return nil
 	}

@@ -484,16 +484,16 @@ func TestAWatchOfAShardThatDoesNotArriveEnds(t *testing.T) {
 		w.beginMove(b, testGroup, 1, 2, 1)
 		startedAt := time.Now()
 		targetWatch := b.watch(watchRequest(flotillav1.WatchFrom_NOW, 0, 0, 1))
-		time.Sleep(watches.ImportMax / 2)
+		time.Sleep(watches.ImportWaitMax / 2)
 		importRecord := b.shard(1)
 		b.commit(&machine.MoveEntry{Kind: machine.MoveRefuse, Shard: 1, ID: importRecord.Migration, Generation: 1, Attempt: 1, Peer: testGroup})
 		targetWatch.expect("1 MOVED @0 to 7")
-		if elapsed := time.Since(startedAt); elapsed > watches.ImportMax*3/4 {
+		if elapsed := time.Since(startedAt); elapsed > watches.ImportWaitMax*3/4 {
 			t.Errorf("the watch waited %v for a refused import", elapsed)
 		}
 		targetWatch.expect("0 MOVED @0 to 7")
-		if elapsed := time.Since(startedAt); elapsed < watches.ImportMax || elapsed > watches.ImportMax+2*watchHeartbeatInterval {
-			t.Errorf("the watch waited %v for the import, want about watches.ImportMax", elapsed)
+		if elapsed := time.Since(startedAt); elapsed < watches.ImportWaitMax || elapsed > watches.ImportWaitMax+2*watchHeartbeatInterval {
+			t.Errorf("the watch waited %v for the import, want about watches.ImportWaitMax", elapsed)
 		}
 		if err := <-targetWatch.result; err != nil {
 			t.Errorf("the stream ended with %v, want nil", err)

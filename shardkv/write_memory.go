@@ -66,7 +66,7 @@ func (c *call) largeResultBytes(command machine.Command) int {
 	if command == nil || c.owner == 0 && c.room.limit == 0 {
 		return 0
 	}
-	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.Small {
+	if length := machine.ExpectedResults(command, c.group.lookUp); length > admit.AllowanceMax {
 		return length
 	}
 	return 0
@@ -86,7 +86,7 @@ func (g *group) lookUp(shard shardmap.ShardID, key []byte) []byte {
 // length.
 func (c *call) startWithLargeResults(r *requests.Request, length int) {
 	needs := writeNeeds{responseBytes: length, windowBytes: length, mustReserve: c.origin.isClient()}
-	if r.Txn != nil && r.Txn.LocksElsewhere() {
+	if r.Txn != nil && r.Txn.HoldsLocksElsewhere() {
 		if needs.mustReserve && c.lacksMemoryFor(length) {
 			c.answer(c.refuseForMemory())
 			return
@@ -95,7 +95,7 @@ func (c *call) startWithLargeResults(r *requests.Request, length int) {
 		// Writes in the window may wait for locks. To avoid a deadlock, only a step that
 		// locks groups in order may wait for the window.
 		_, isPrepare := r.Txn.Command.(*machine.Prepare)
-		needs.mustNotWait = isPrepare && !r.Txn.Wait
+		needs.mustNotWait = isPrepare && !r.Txn.WaitsForLocks
 	}
 	c.awaitRoom(needs, c.startLater(r))
 }
@@ -106,7 +106,7 @@ const largeRequestBytes = 256 << 10
 // isLargeRequest reports whether a call must wait for the window because of its own size. Steps of transactions do not,
 // because other groups may keep locks for them.
 func (c *call) isLargeRequest(r *requests.Request) bool {
-	return c.Bytes > largeRequestBytes && c.origin.isClient() && r.Frame == nil && (c.Kind == leader.Write || c.Kind == leader.Run)
+	return c.Bytes > largeRequestBytes && c.origin.isClient() && r.Frame == nil && (c.Kind == leader.Write || c.Kind == leader.RunProgram)
 }
 
 // startLargeRequest starts a write once it fits into the group's window. It keeps the memory of its message meanwhile.
@@ -125,7 +125,7 @@ func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
 	if rate == nil || rate() == 0 {
 		return false
 	}
-	return r.Changes() && r.Bytes > smallMessageBytes && !hasParticipants(q) && (r.Txn == nil || !r.Txn.LocksElsewhere()) && c.group.leads()
+	return r.MayChange() && r.Bytes > smallMessageBytes && !hasParticipants(q) && (r.Txn == nil || !r.Txn.HoldsLocksElsewhere()) && c.group.leads()
 }
 
 // startLater returns a function that starts the call. It works even after the sender has
@@ -133,7 +133,7 @@ func (c *call) isThrottled(q *flotillav1.Request, r *requests.Request) bool {
 func (c *call) startLater(r *requests.Request) func() {
 	otherShards := c.group.otherShards(r)
 	return func() {
-		if c.Kind == leader.Run {
+		if c.Kind == leader.RunProgram {
 			c.start(nil, otherShards)
 			return
 		}
@@ -160,7 +160,7 @@ type writeNeeds struct {
 // FitsAnswer implements batches.Room.
 func (c *call) FitsAnswer(length int) bool {
 	switch {
-	case length <= max(admit.Small, c.room.reservedBytes):
+	case length <= max(admit.AllowanceMax, c.room.reservedBytes):
 		return true
 	case c.room.exceedsLimit(length):
 		return false

@@ -28,7 +28,7 @@ func TestAWriteHasNoEffectUntilItsAnswerHasRoom(t *testing.T) {
 			serveWithMemoryLimit(t, func(t *testing.T, b *memoryTestServer) {
 				b.wantCode(b.do(newRequest(wirePut(keyIn(0), largeValue))), flotillav1.Code_OK)
 				q.Owner = 7
-				q.ReplyBytes = admit.Small
+				q.ReplyBytes = admit.AllowanceMax
 				q.ReplyBytes = b.wantCode(b.do(q), flotillav1.Code_BUSY).NeedBytes
 				if q.ReplyBytes < uint64(len(largeValue)) || b.isMarked() {
 					t.Fatalf("the refusal asks for %d bytes, and the write took effect: %v; want the value's size and no effect", q.ReplyBytes, b.isMarked())

@@ -63,7 +63,7 @@ func (c *Call) unframe() bool {
 	q.ReplyBytes = c.Request.ReplyBytes
 	counts := make([]int, 0, c.framing.commands)
 	// Clone the frame, because a connection may hold the operations after the call has ended.
-	for _, command := range frame.All(bytes.Clone(c.Request.Frame)) {
+	for _, command := range frame.Commands(bytes.Clone(c.Request.Frame)) {
 		ops, ok := wire.AppendOps(q.Ops, command)
 		if !ok || command.IsSkipped() {
 			return false

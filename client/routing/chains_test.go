@@ -74,8 +74,8 @@ func (b *chainBench) expectIdle() {
 
 // followsFlags returns the Follows flag of each command in a frame.
 func followsFlags(q *flotillav1.Request) (flags []bool) {
-	for _, c := range frame.All(q.Frame) {
-		flags = append(flags, c.Follows)
+	for _, c := range frame.Commands(q.Frame) {
+		flags = append(flags, c.HasSameCaller)
 	}
 	return flags
 }

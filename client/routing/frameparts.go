@@ -53,7 +53,7 @@ func (c *Call) encode() {
 			encoded = frame.Join(encoded, part.Request.Frame)
 		} else {
 			followsInChain := previousLane != nil && previousLane == part.Lane
-			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), Follows: followsInChain}
+			head := frame.Head{Kind: c.framing.batcher.kind, Shard: uint32(part.shard), HasSameCaller: followsInChain}
 			encoded = wire.AppendCommand(encoded, head, part.Request.Ops...)
 		}
 		part.framing.firstCommand = commandCount
@@ -101,7 +101,7 @@ func (c *Call) skipDropped() {
 	}
 	c.frameState.endedParts = nil
 	c.Request = &flotillav1.Request{Frame: bytes.Clone(c.Request.Frame), Owner: c.Request.Owner}
-	for i, command := range frame.All(c.Request.Frame) {
+	for i, command := range frame.Commands(c.Request.Frame) {
 		if skipped[i] {
 			command.Skip()
 		}

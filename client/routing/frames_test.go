@@ -47,7 +47,7 @@ func answeredWith(versions ...uint64) func(*flotillav1.Response) {
 
 // commandShards returns the shard of each command in a frame, or -1 if the command is skipped.
 func commandShards(q *flotillav1.Request) (shards []int) {
-	for _, c := range frame.All(q.Frame) {
+	for _, c := range frame.Commands(q.Frame) {
 		shards = append(shards, int(c.Shard))
 		if c.IsSkipped() {
 			shards[len(shards)-1] = -1
@@ -60,7 +60,7 @@ func commandShards(q *flotillav1.Request) (shards []int) {
 func preframedPuts(shards ...shardmap.ShardID) *flotillav1.Request {
 	q := new(flotillav1.Request)
 	for _, s := range shards {
-		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes, Shard: uint32(s), Follows: true},
+		q.Frame = wire.AppendCommand(q.Frame, frame.Head{Kind: frame.Writes, Shard: uint32(s), HasSameCaller: true},
 			put(s).Ops...)
 	}
 	return q

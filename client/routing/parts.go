@@ -50,7 +50,7 @@ func split(q *flotillav1.Request, shardCount int) (parts []*part, ok bool) {
 	}
 	for branch, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for i, op := range ops {
-			key, hasKey := wire.Key(op)
+			key, hasKey := wire.OpKey(op)
 			if !hasKey {
 				ok = false
 				continue
@@ -82,7 +82,7 @@ func valueBytes(results []*flotillav1.Result) (n int) {
 
 // exceededLimit says which limit of a feature level a request exceeds. It returns "" if it exceeds none.
 func exceededLimit(q *flotillav1.Request, level uint32) string {
-	opsMax, bytesMax := limits.OfRequest(level)
+	opsMax, bytesMax := limits.RequestLimitsAt(level)
 	if len(q.GetPrograms()) > 0 && level >= protocol.Level3 {
 		// The request holds the changes made by Redis commands, which have their own limits.
 		opsMax, bytesMax = limits.CommandOpsMax, limits.CommandBytesMax

@@ -34,7 +34,7 @@ func kindOf(q *flotillav1.Request) kind {
 }
 
 func onlyReads(ops []*flotillav1.Op) bool {
-	return !slices.ContainsFunc(ops, wire.Writes)
+	return !slices.ContainsFunc(ops, wire.IsWrite)
 }
 
 // hasRedisCommands reports whether a request consists of Run operations.
@@ -64,7 +64,7 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 		visit(c.GetKey())
 	}
 	for _, op := range q.GetOps() {
-		for key := range keyname.Of(op.GetRun()) {
+		for key := range keyname.CommandKeys(op.GetRun()) {
 			visit(key)
 		}
 	}
@@ -82,7 +82,7 @@ func (r *Router) homeShard(now time.Time, q *flotillav1.Request) (home shardmap.
 // firstKey is the first key of a request with Redis commands, nil if it names none.
 func firstKey(q *flotillav1.Request) []byte {
 	for _, op := range q.GetOps() {
-		for key := range keyname.Of(op.GetRun()) {
+		for key := range keyname.CommandKeys(op.GetRun()) {
 			return key
 		}
 	}
@@ -91,7 +91,7 @@ func firstKey(q *flotillav1.Request) []byte {
 
 func opsBytes(ops []*flotillav1.Op) (sum int) {
 	for _, op := range ops {
-		sum += wire.Bytes(op)
+		sum += wire.OpBytes(op)
 	}
 	return sum
 }
@@ -102,12 +102,12 @@ func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shardCount int)
 	ok = true
 	for _, op := range q.GetOps() {
 		if run := op.GetRun(); run != nil {
-			for key := range keyname.Of(run) {
+			for key := range keyname.CommandKeys(run) {
 				dst = append(dst, shardmap.Shard(key, shardCount))
 			}
 			continue
 		}
-		key, hasKey := wire.Key(op)
+		key, hasKey := wire.OpKey(op)
 		dst = append(dst, shardmap.Shard(key, shardCount))
 		ok = ok && hasKey
 	}
@@ -133,7 +133,7 @@ func shardOf(q *flotillav1.Request, shardCount int) (id shardmap.ShardID, ok boo
 	}
 	for _, ops := range [2][]*flotillav1.Op{q.GetOps(), q.GetOtherwise()} {
 		for _, op := range ops {
-			if key, ok := wire.Key(op); ok {
+			if key, ok := wire.OpKey(op); ok {
 				visit(key)
 			}
 		}

@@ -76,7 +76,7 @@ func (r *Router) handleFailure(now time.Time, c *Call, cause Cause, message stri
 	h := &c.history
 	h.lastCause = cause
 	h.message = message
-	if strings.HasPrefix(message, protocol.Damaged) {
+	if strings.HasPrefix(message, protocol.DamagedPrefix) {
 		h.damageMessage = message
 	}
 	if r.localFailed(now, c, cause) {
@@ -190,7 +190,7 @@ func (r *Router) backOff(now time.Time, c *Call, rule rule) {
 
 // jitter returns a randomized backoff. earlierBackoffs is the number of earlier backoffs.
 func (r *Router) jitter(minWait, maxWait time.Duration, earlierBackoffs int) time.Duration {
-	return backoff.Backoff{First: minWait, Most: maxWait}.Jittered(earlierBackoffs, r.options.Rand())
+	return backoff.Backoff{First: minWait, Max: maxWait}.Jittered(earlierBackoffs, r.options.Rand())
 }
 
 // giveUp ends a call that no further attempt can help. If the call is a frame

@@ -65,7 +65,7 @@ func (s *simulation) choosesFrame(c *simCall, q *flotillav1.Request) bool {
 
 // frameOf returns a request with a command for each operation of q.
 func (s *simulation) frameOf(c *simCall, q *flotillav1.Request) *flotillav1.Request {
-	head := frame.Head{Follows: true}
+	head := frame.Head{HasSameCaller: true}
 	request := new(flotillav1.Request)
 	if c.isWrite {
 		head.Kind = frame.Writes
@@ -114,7 +114,7 @@ func (s *simulation) applySpread(home *simShard, q *flotillav1.Request, group ra
 // runSpread carries out all operations of a spread request, or none.
 func (s *simulation) runSpread(q *flotillav1.Request, group raft.GroupID) *flotillav1.Response {
 	shardOf := func(op *flotillav1.Op) *simShard {
-		key, _ := wire.Key(op)
+		key, _ := wire.OpKey(op)
 		return s.shards[shardmap.Shard(key, len(s.shards))]
 	}
 	isUnavailable := func(op *flotillav1.Op) bool { return shardOf(op).owner != group || shardOf(op).lock != nil }
@@ -152,14 +152,14 @@ func (s *simulation) applyFrame(home *simShard, q *flotillav1.Request, group raf
 
 // runFrame carries out the commands of a frame, and refuses some.
 func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answers []byte) {
-	var order frame.Order
-	for _, c := range frame.All(q.Frame) {
+	var order frame.RefusalTracker
+	for _, c := range frame.Commands(q.Frame) {
 		shard := s.shards[c.Shard]
 		if !order.Allows(c.Head) || c.IsSkipped() || shard.owner != group || shard.lock != nil || s.chance(10) {
 			answers = order.Refuse(c.Head, answers)
 			continue
 		}
-		if c.Follows {
+		if c.HasSameCaller {
 			s.chainedCount++
 		}
 		if c.Kind == frame.Writes {

@@ -33,7 +33,7 @@ func TestSimulation(t *testing.T) {
 		simulate(t, *seedFlag)
 		return
 	}
-	for seed := uint64(1); seed <= uint64(cmp.Or(*seedsFlag, size.Of(t, 50, 150))); seed++ {
+	for seed := uint64(1); seed <= uint64(cmp.Or(*seedsFlag, size.Choose(t, 50, 150))); seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { simulate(t, seed) }) {
 			t.Fatalf("replay: go test ./client/routing -run 'TestSimulation$' -seed %d", seed)
 		}

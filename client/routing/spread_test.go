@@ -269,7 +269,7 @@ func TestAFrameTravelsAsASpreadRequestAtLevel3(t *testing.T) {
 func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
 	skipped := preframedPuts(1)
 	malformed := frame.End(append(frame.Begin(nil, frame.Head{}), 0xff), 0)
-	for _, c := range frame.All(skipped.Frame) {
+	for _, c := range frame.Commands(skipped.Frame) {
 		c.Skip()
 	}
 	for _, q := range []*flotillav1.Request{preframedPuts(0, 1), skipped, {Frame: malformed}} {

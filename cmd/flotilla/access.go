@@ -78,12 +78,12 @@ func getAccess(ctx context.Context, g *globals, _ []string) (accessJSON, error) 
 	timeText := func(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 	return accessJSON{
 		Enforced: r.Enforced, TLS: r.Tls, ClientsSince: timeText(time.UnixMilli(r.ClientsSinceMs)),
-		SilentNodes: report.Each(r.SilentNodes, plainText), Warnings: report.Each(r.Warnings, plainText),
-		OutdatedNodes: report.Each(r.OutdatedNodes, plainText),
-		Clients: report.Each(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
-			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.Each(c.Needs, plainText), Last: timeText(time.UnixMilli(c.LastMs)), Problem: c.Problem}
+		SilentNodes: report.ConvertAll(r.SilentNodes, plainText), Warnings: report.ConvertAll(r.Warnings, plainText),
+		OutdatedNodes: report.ConvertAll(r.OutdatedNodes, plainText),
+		Clients: report.ConvertAll(r.Clients, func(c *flotillav1.SeenClient) clientJSON {
+			return clientJSON{Name: string(c.Name), Port: c.Door, Host: c.Host, Needs: report.ConvertAll(c.Needs, plainText), Last: timeText(time.UnixMilli(c.LastMs)), Problem: c.Problem}
 		}),
-		Refusals: report.Each(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
+		Refusals: report.ConvertAll(r.Refusals, func(r *flotillav1.Refusal) refusalJSON {
 			return refusalJSON{Last: timeText(time.Unix(0, r.LastNs)), Count: r.Count, Node: r.Node, User: string(r.User), Reason: r.Reason,
 				Object: string(r.Object), ObjectBase64: base64IfBinary(string(r.Object)), Context: r.Context, Client: string(r.Client)}
 		}),
@@ -115,7 +115,7 @@ func printAccess(out io.Writer, a accessJSON) error {
 	for _, r := range a.Refusals[:min(len(a.Refusals), refusalsShownMax)] {
 		_, from, _ := strings.Cut(r.Client, "addr=")
 		from, _, _ = strings.Cut(from, " ")
-		t.row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.ShownKey(r.Object), r.Context, cmp.Or(from, "-"))
+		t.row(r.Last, r.Count, r.Node, cmp.Or(r.User, "-"), r.Reason, report.PrintableKey(r.Object), r.Context, cmp.Or(from, "-"))
 	}
 	return t.flush()
 }
@@ -127,7 +127,7 @@ func printClients(out io.Writer, a accessJSON) error {
 		verb = "would be refused now"
 	}
 	if a.TLS {
-		fmt.Fprintf(out, "%s recorded since %s; %d %s\n", report.Counted(len(a.Clients), "client"), a.ClientsSince, len(refused), verb)
+		fmt.Fprintf(out, "%s recorded since %s; %d %s\n", report.CountWithNoun(len(a.Clients), "client"), a.ClientsSince, len(refused), verb)
 	}
 	if len(refused) > 0 {
 		fmt.Fprintln(out)
@@ -144,13 +144,13 @@ func printClients(out io.Writer, a accessJSON) error {
 	}
 	for _, name := range a.SilentNodes {
 		fmt.Fprintf(out, "warning: node %s did not answer, so its clients and refusals are missing, "+
-			"and it may have old users\n", report.Shown(name))
+			"and it may have old users\n", report.Printable(name))
 	}
 	for _, name := range a.OutdatedNodes {
-		fmt.Fprintf(out, "warning: node %s does not have the last change of the users yet\n", report.Shown(name))
+		fmt.Fprintf(out, "warning: node %s does not have the last change of the users yet\n", report.Printable(name))
 	}
 	for _, warning := range a.Warnings {
-		fmt.Fprintf(out, "warning: %s\n", report.Shown(warning))
+		fmt.Fprintf(out, "warning: %s\n", report.Printable(warning))
 	}
 	return nil
 }
@@ -207,7 +207,7 @@ func checkEnforce(ctx context.Context, g *globals, out io.Writer, force bool) er
 		return err
 	}
 	if n := len(a.refusedClients()); n > 0 {
-		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.Counted(n, "client"))
+		return fmt.Errorf("nothing was changed, because %s would be refused: give the rights with flotilla user set, or use --force", report.CountWithNoun(n, "client"))
 	}
 	if len(a.SilentNodes) > 0 {
 		return errors.New("nothing was changed, because not all nodes have told their clients: try again when they are up, or use --force")

@@ -41,8 +41,8 @@ func TestTLSMistakes(t *testing.T) {
 			"the node does not trust the command's CA": {server, files(other.Client(t), ca, other), "does not trust the CA that signed the certificate in --tls-cert"},
 			"the node's cert has another name":         {stub(ca.Node(t, "n1.example"), ca), validFlags, "does not name the host in --server"},
 			"the node's cert has no name":              {stub(ca.Node(t), ca), validFlags, "does not name the host in --server"},
-			"the node's cert has expired":              {stub(ca.Issue(t, tlstest.Expired), ca), validFlags, "not valid yet"},
-			"the command's cert has expired":           {server, files(ca.Issue(t, tlstest.Expired), ca), "expired at"},
+			"the node's cert has expired":              {stub(ca.Issue(t, tlstest.MakeExpired), ca), validFlags, "not valid yet"},
+			"the command's cert has expired":           {server, files(ca.Issue(t, tlstest.MakeExpired), ca), "expired at"},
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "300ms"}} {
 				args := append(append(command, "--server", test.server), test.flags...)

@@ -124,7 +124,7 @@ was added or removed.`,
 				return err
 			}
 			defer repo.Close()
-			records, err := backup.Records(c.Context(), repo)
+			records, err := backup.LoadRecords(c.Context(), repo)
 			if err != nil {
 				return err
 			}
@@ -181,7 +181,7 @@ func listBackups(records []*backup.Record) backupsJSON {
 			if s.From == s.To {
 				continue // A single backup is not a period.
 			}
-			span := spanJSON{From: backup.TimeText(s.From), Until: backup.TimeText(s.To), AheadMS: s.Ahead, ClusterID: clusterRecords[0].ClusterID}
+			span := spanJSON{From: backup.TimeText(s.From), Until: backup.TimeText(s.To), AheadMS: s.AheadMs, ClusterID: clusterRecords[0].ClusterID}
 			if previousEnd != 0 {
 				span.MissingMS = max(0, s.From-previousEnd)
 			}

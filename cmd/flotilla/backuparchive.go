@@ -62,13 +62,13 @@ every day too.`,
 			}
 			defer nodes.Close()
 			a := &backupjob.Archiver{
-				Cluster: &g.cluster,
-				Nodes:   nodes,
-				To:      repo,
-				Reopen:  func(ctx context.Context) (*repository.Repository, error) { return location.open(ctx, args[0]) },
-				Keep:    keep,
-				Out:     &lockedWriter{out: c.OutOrStdout()},
-				Stage:   stagePrinter(c.ErrOrStderr()),
+				Cluster:    &g.cluster,
+				Nodes:      nodes,
+				Repository: repo,
+				Reopen:     func(ctx context.Context) (*repository.Repository, error) { return location.open(ctx, args[0]) },
+				Retention:  keep,
+				Out:        &lockedWriter{out: c.OutOrStdout()},
+				Stage:      stagePrinter(c.ErrOrStderr()),
 			}
 			return a.Run(ctx, interval, backup.Options{BytesPerSecond: rate})
 		},
@@ -82,7 +82,7 @@ every day too.`,
 
 // endArchive runs flotilla backup archive --end. The location does not have to exist.
 func endArchive(ctx context.Context, out io.Writer, g *globals, dest string) error {
-	location, err := repository.Place(dest)
+	location, err := repository.LocationName(dest)
 	if err != nil {
 		return err
 	}

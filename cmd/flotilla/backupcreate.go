@@ -28,15 +28,15 @@ keys the nodes counted, and its size.`,
   flotilla backup create "s3://backups/flotilla?endpoint=https://s3.example.com&region=eu-1" --key-file backup.key`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
-			job.Options.BytesPerSecond, job.Keep, err = copying.parse()
+			job.Options.BytesPerSecond, job.Retention, err = copying.parse()
 			if err != nil {
 				return err
 			}
-			job.To, err = location.create(c.Context(), args[0])
+			job.Repository, err = location.create(c.Context(), args[0])
 			if err != nil {
 				return err
 			}
-			defer job.To.Close()
+			defer job.Repository.Close()
 			job.Out = c.OutOrStdout()
 			job.Stderr = c.ErrOrStderr()
 			job.Stage = stagePrinter(job.Stderr)

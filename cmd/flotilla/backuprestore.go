@@ -55,7 +55,7 @@ func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Wr
 		return "", nil, usagef("--occurrence %d: want 1 or more, with --at", m.occurrence)
 	}
 	if m.clusterID != "" {
-		records = backup.Of(m.clusterID, records)
+		records = backup.RecordsOf(m.clusterID, records)
 		if len(records) == 0 {
 			return "", nil, fmt.Errorf("cluster %q has no backups here: see flotilla backup list", m.clusterID)
 		}
@@ -64,7 +64,7 @@ func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Wr
 		return m.planAt(records, owner, stderr)
 	}
 	if m.name == "" {
-		records, err = backup.Belonging(records, owner, math.MaxInt64)
+		records, err = backup.RecordsOfOwnerAt(records, owner, math.MaxInt64)
 		if err != nil {
 			return "", nil, err
 		}
@@ -72,7 +72,7 @@ func (m *restorePoint) plan(records []*backup.Record, owner string, stderr io.Wr
 	for _, r := range slices.Backward(records) {
 		if r.IsWhole() && (r.Name == m.name || m.name == "") {
 			m.omitsArchive = m.name == "" && warnOfArchive(stderr, records, r)
-			p, err = backup.At([]*backup.Record{r}, r.Cut)
+			p, err = backup.PlanForMoment([]*backup.Record{r}, r.Cut)
 			return r.Name, p, err
 		}
 	}
@@ -102,11 +102,11 @@ func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.
 	if err != nil {
 		return "", nil, usagef("--at %q: want a time with its zone, such as 2026-12-20T14:03:07Z", m.timeText)
 	}
-	records, err = backup.Belonging(records, owner, restoreTime.UnixMilli())
+	records, err = backup.RecordsOfOwnerAt(records, owner, restoreTime.UnixMilli())
 	if err != nil {
 		return "", nil, err
 	}
-	p, choice, err := backup.Back(records, restoreTime.UnixMilli(), m.occurrence)
+	p, choice, err := backup.PlanForWallTime(records, restoreTime.UnixMilli(), m.occurrence)
 	if err != nil {
 		return "", nil, err
 	}
@@ -122,7 +122,7 @@ func (m *restorePoint) planAt(records []*backup.Record, owner string, stderr io.
 
 // find reads the records at a location, and calls the method plan.
 func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, stderr io.Writer) (name string, p *backup.Plan, err error) {
-	records, err := backup.Records(ctx, repo)
+	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil {
 		return "", nil, err
 	}
@@ -135,7 +135,7 @@ func (m *restorePoint) find(ctx context.Context, repo *repository.Repository, st
 
 // rebuild reconstructs the cluster's data in a temporary directory, and passes it to the function use. It shows the
 // progress on out.
-func (m *restorePoint) rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
+func (m *restorePoint) rebuild(ctx context.Context, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
 	dir, remove, err := backupjob.TempDir(m.tempDir)
 	if err != nil {
 		return err
@@ -145,7 +145,7 @@ func (m *restorePoint) rebuild(ctx context.Context, repo *repository.Repository,
 }
 
 // rebuildIn is like rebuild, but uses dir for the temporary files.
-func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.Rebuilt) error) error {
+func rebuildIn(ctx context.Context, dir string, repo *repository.Repository, name string, p *backup.Plan, out io.Writer, use func(*backup.RebuiltCluster) error) error {
 	readStage := beginStage(out, "read")
 	defer readStage.end()
 	rebuilt, err := backup.Rebuild(ctx, repo, name, p, dir, readStage.progress)
@@ -160,8 +160,8 @@ func newBackupRestoreCommand(g *globals) *cobra.Command {
 	var (
 		location  locationFlags
 		point     restorePoint
-		selection backup.Keys
-		bump      revisionBump = store.RestoreRaises
+		selection backup.KeySelection
+		bump      revisionBump = store.RestoreIncrement
 	)
 	command := &cobra.Command{
 		Use:   "restore DEST",
@@ -216,7 +216,7 @@ writes nothing.`,
 				if _, err := nodes.Map(ctx); err != nil { // Fail early, because reading the backup may take long.
 					return err
 				}
-				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+				return point.rebuild(ctx, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 					b.RaiseRevisions(int64(bump))
 					return restoreSome(c, b, selection, nodes)
 				})
@@ -286,7 +286,7 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 		return err
 	}
 	defer remove()
-	isRestored, err := backup.Check(ctx, name, nodes)
+	isRestored, err := backup.CheckRestorable(ctx, name, nodes)
 	if err != nil {
 		return err
 	}
@@ -294,7 +294,7 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 		fmt.Fprintf(c.OutOrStdout(), "restored backup %s: an earlier attempt had written all keys, and the cluster now serves them\n", name)
 		return nil
 	}
-	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+	return rebuildIn(ctx, dir, repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 		b.RaiseRevisions(int64(bump))
 		return runLoad(c, name, func(p backup.Progress) (backup.Contents, error) { return b.Load(ctx, nodes, p) })
 	})
@@ -302,7 +302,7 @@ func restoreAll(c *cobra.Command, tempDir string, repo *repository.Repository, n
 
 // restoreSome restores some keys into a cluster that keeps serving. A prefix without keys is not an error, because a
 // script may restore the prefixes of many tenants, some of which are empty.
-func restoreSome(c *cobra.Command, b *backup.Rebuilt, selection backup.Keys, nodes *admin.Nodes) error {
+func restoreSome(c *cobra.Command, b *backup.RebuiltCluster, selection backup.KeySelection, nodes *admin.Nodes) error {
 	var contents backup.Contents
 	err := runLoad(c, b.Name, func(p backup.Progress) (_ backup.Contents, err error) {
 		contents, err = b.LoadKeys(c.Context(), selection, nodes, p)

@@ -26,7 +26,7 @@ import (
 
 // createWithBackup starts the cluster with one node and one key, and returns a location with a backup of it.
 func (c testCluster) createWithBackup() (dir string) {
-	c.Found(1, smallShape)
+	c.Bootstrap(1, smallShape)
 	dir = c.t.TempDir()
 	c.mustRun("put old 1", "backup create "+dir)
 	return dir
@@ -82,7 +82,7 @@ func TestTheWrongClusterDoesNotTakeALocationOver(t *testing.T) {
 		takeOver := "backup create --take-over " + dir
 		other := c.startAnother()
 		other.expect(takeOver, exitFailed, "has no keys")
-		if _, err := backup.Close(t.Context(), "interrupted", other.nodes()); err != nil {
+		if _, err := backup.CloseForRestore(t.Context(), "interrupted", other.nodes()); err != nil {
 			t.Fatal(err)
 		}
 		other.expect(takeOver+" --accept-loss", exitFailed, "cannot be backed up")
@@ -106,7 +106,7 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer repo.Close()
-		if err := backup.Own(t.Context(), repo, "abandoned standby", true); err != nil {
+		if err := backup.EnsureOwner(t.Context(), repo, "abandoned standby", true); err != nil {
 			t.Fatal(err)
 		}
 		c.mustRun("backup create --take-over " + dir)
@@ -115,8 +115,8 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 
 func TestABackupWithLostShardsIsRefused(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
-		c.Set("balancing", "off")
+		c.Bootstrap(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.SetSetting("balancing", "off")
 		group, nodes := c.groupToLose()
 		shard, owner := uint64(0), group
 		for i := 0; owner == group; i++ {
@@ -130,7 +130,7 @@ func TestABackupWithLostShardsIsRefused(t *testing.T) {
 		time.Sleep(20 * time.Second)
 		c.mustRun("group recover --all --accept-loss")
 		time.Sleep(20 * time.Second)
-		for _, i := range c.Running() {
+		for _, i := range c.RunningNodes() {
 			c.expect("status --check --server "+c.GRPC(i), exitFailed, "are lost")
 		}
 		dir := t.TempDir()
@@ -153,12 +153,12 @@ func expectNothingOutdated(t *testing.T, dir string) {
 		t.Fatal(err)
 	}
 	defer repo.Close()
-	records, err := backup.Records(t.Context(), repo)
+	records, err := backup.LoadRecords(t.Context(), repo)
 	if err != nil || len(records) == 0 {
 		t.Fatalf("got %d records, %v; want at least one", len(records), err)
 	}
 	older := &backup.Record{Cut: 1, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}}
-	if len(backup.Outdated(append(records, older), time.Now().UnixMilli())) > 0 {
+	if len(backup.OutdatedRecords(append(records, older), time.Now().UnixMilli())) > 0 {
 		t.Error("--keep would delete the last backup that can be restored")
 	}
 }
@@ -182,10 +182,10 @@ func TestRestoringAPrefixThatTheBackupLacks(t *testing.T) {
 
 func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		first, second := t.TempDir(), t.TempDir()
 		c.mustRun("etcd create a", "backup create "+first)
-		lastRevision := int64(store.RestoreRaises)
+		lastRevision := int64(store.RestoreIncrement)
 		restore := func(target testCluster, args string) {
 			t.Helper()
 			time.Sleep(time.Second)
@@ -210,7 +210,7 @@ func TestEachRestoreGivesHigherRevisions(t *testing.T) {
 }
 
 // withBackup calls the function use with the last backup at a location, and with connections to the cluster.
-func (c testCluster) withBackup(dir string, use func(*backup.Rebuilt, backup.Cluster) error) error {
+func (c testCluster) withBackup(dir string, use func(*backup.RebuiltCluster, backup.Cluster) error) error {
 	ctx, point := c.t.Context(), restorePoint{tempDir: c.t.TempDir()}
 	repo, err := repository.Open(ctx, dir, repository.Options{})
 	if err != nil {
@@ -221,7 +221,7 @@ func (c testCluster) withBackup(dir string, use func(*backup.Rebuilt, backup.Clu
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return point.rebuild(ctx, repo, name, p, io.Discard, func(b *backup.Rebuilt) error { return use(b, c.nodes()) })
+	return point.rebuild(ctx, repo, name, p, io.Discard, func(b *backup.RebuiltCluster) error { return use(b, c.nodes()) })
 }
 
 // nodes returns connections to the cluster, which are closed when the test ends.
@@ -263,8 +263,8 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
-		if c.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, hookedCluster{Cluster: target, afterCall: write}, nil)
+		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.KeySelection{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")
@@ -277,7 +277,7 @@ func TestARestoreOfSomeKeysNoticesANewWrite(t *testing.T) {
 // different revision.
 func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		dir, other := t.TempDir(), c.startAnother()
 		c.mustRun("etcd create a", "backup create "+dir)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -287,7 +287,7 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 				cancel()
 			}
 		}
-		if other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+		if other.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
 			_, err := b.Load(ctx, hookedCluster{Cluster: target, afterCall: interrupt}, nil)
 			return err
 		}) == nil {
@@ -300,7 +300,7 @@ func TestARestoreOfEtcdsIsResumed(t *testing.T) {
 func TestARestoreThatIsAbandonedAtItsEndFails(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir, other := c.createWithBackup(), c.startAnother()
-		if other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+		if other.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
 			var checksumRequests atomic.Int64
 			abandon := func(request any) { // A restore requests two checksums of each shard, the second after writing it.
 				if _, ok := request.(*flotillav1.SumRequest); ok && int(checksumRequests.Add(1)) == 2*smallShape.Shards {

@@ -48,10 +48,10 @@ read once.`,
 			if err != nil {
 				return err
 			}
-			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.Rebuilt) error {
+			return point.rebuild(c.Context(), repo, name, p, c.ErrOrStderr(), func(b *backup.RebuiltCluster) error {
 				countStage := beginStage(c.ErrOrStderr(), "counted")
 				defer countStage.end()
-				contents, err := b.Count(c.Context(), countStage.progress)
+				contents, err := b.CountContents(c.Context(), countStage.progress)
 				countStage.end()
 				switch {
 				case err != nil:
@@ -132,7 +132,7 @@ func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) err
 
 // verifyChains returns an error if the latest record cannot be restored because earlier records are missing.
 func verifyChains(ctx context.Context, repo *repository.Repository) error {
-	records, err := backup.Records(ctx, repo)
+	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil {
 		return err
 	}
@@ -140,7 +140,7 @@ func verifyChains(ctx context.Context, repo *repository.Repository) error {
 		return fmt.Errorf("%s has no backup", repo)
 	}
 	last := records[len(records)-1]
-	if _, err := backup.At(backup.Of(last.ClusterID, records), last.Cut); err != nil {
+	if _, err := backup.PlanForMoment(backup.RecordsOf(last.ClusterID, records), last.Cut); err != nil {
 		return fmt.Errorf("the last record, %s, cannot be restored, because earlier records are missing. "+
 			"Make a new backup, and check what deletes files there: %w", last.Name, err)
 	}

@@ -113,9 +113,9 @@ func (o *benchOptions) run(ctx context.Context, out, progress io.Writer) error {
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
 		return err
 	}
-	writtenKeys := bench.NewWritten(o.Keys)
+	writtenKeys := bench.NewWrittenKeys(o.Keys)
 	defer o.deleteKeys(c, writtenKeys, progress)
-	if err := bench.Prepare(ctx, writtenKeys.Through(c), o.Workload); err != nil {
+	if err := bench.Prepare(ctx, writtenKeys.Wrap(c), o.Workload); err != nil {
 		return o.cluster.Explain(ctx, err)
 	}
 	result, err := o.measure(ctx, c, writtenKeys, progress)
@@ -152,7 +152,7 @@ func (o *benchOptions) refuseForeignKeys(ctx context.Context, c *client.Client) 
 const extraCalls = 1024
 
 // measure runs the workload and shows its progress.
-func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKeys *bench.Written, progress io.Writer) (bench.Result, error) {
+func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKeys *bench.WrittenKeys, progress io.Writer) (bench.Result, error) {
 	meter := bench.NewMeter(o.Clients)
 	ended := make(chan struct{})
 	var display sync.WaitGroup
@@ -161,7 +161,7 @@ func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKey
 	if o.Txn > 0 {
 		store = withoutVersions{c}
 	}
-	result, err := bench.Run(ctx, writtenKeys.Through(store), o.Workload, meter)
+	result, err := bench.Run(ctx, writtenKeys.Wrap(store), o.Workload, meter)
 	close(ended)
 	display.Wait()
 	return result, err
@@ -169,7 +169,7 @@ func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKey
 
 // deleteKeys deletes the written keys and the extra ones, unless --keep is set. It also runs after an interrupt, and
 // a second interrupt stops it.
-func (o *benchOptions) deleteKeys(c *client.Client, writtenKeys *bench.Written, progress io.Writer, extra ...string) {
+func (o *benchOptions) deleteKeys(c *client.Client, writtenKeys *bench.WrittenKeys, progress io.Writer, extra ...string) {
 	if o.keepKeys {
 		return
 	}

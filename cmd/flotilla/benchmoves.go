@@ -29,13 +29,13 @@ func (o *benchOptions) duringMoves(ctx context.Context, out, progress io.Writer)
 	if err := o.refuseForeignKeys(ctx, c); err != nil {
 		return err
 	}
-	writtenKeys := bench.NewWritten(o.Keys)
+	writtenKeys := bench.NewWrittenKeys(o.Keys)
 	defer o.deleteKeys(c, writtenKeys, progress, bench.MovingKeys()...)
-	if err := bench.Prepare(ctx, writtenKeys.Through(c), o.Workload); err != nil {
+	if err := bench.Prepare(ctx, writtenKeys.Wrap(c), o.Workload); err != nil {
 		return o.cluster.Explain(ctx, err)
 	}
 	b := &bench.MoveBench{
-		Cluster: &o.cluster, Client: c, Store: writtenKeys.Through(c), Workload: o.Workload, Moves: o.moveCount, Progress: progress,
+		Cluster: &o.cluster, Client: c, Store: writtenKeys.Wrap(c), Workload: o.Workload, Moves: o.moveCount, Progress: progress,
 	}
 	result, err := b.Run(ctx, m)
 	if err != nil {

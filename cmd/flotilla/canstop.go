@@ -15,7 +15,7 @@ import (
 
 // canStopJSON is the result of node can-stop.
 type canStopJSON struct {
-	report.Stop
+	report.StopVerdict
 	// Nodes has the names of all nodes that were assumed to stop.
 	Nodes []string `json:"nodes"`
 }
@@ -66,7 +66,7 @@ stop nodes at the same time.`,
 
 // canStop resolves the names with the status instead of the map, so that it works without the config group.
 func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStopJSON, _ error) {
-	nodes := report.Each(s.Nodes, (*flotillav1.NodeStatus).GetNode)
+	nodes := report.ConvertAll(s.Nodes, (*flotillav1.NodeStatus).GetNode)
 	var ids, unzoned []uint64
 	for _, name := range names {
 		n, err := admin.FindNode(nodes, name)
@@ -78,13 +78,13 @@ func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStop
 	for _, zone := range zones {
 		zoneNodes := report.NodesIn(s, zone)
 		if len(zoneNodes) == 0 {
-			return result, fmt.Errorf("no node is in zone %s: see flotilla node list", report.Shown(zone))
+			return result, fmt.Errorf("no node is in zone %s: see flotilla node list", report.Printable(zone))
 		}
 		ids = append(ids, zoneNodes...)
 		unzoned = report.NodesIn(s, "")
 	}
 	ids = append(ids, unzoned...)
-	result.Stop = report.CanStop(s, ids, time.Now())
+	result.StopVerdict = report.CanStop(s, ids, time.Now())
 	for _, id := range unzoned {
 		result.Warnings = append(result.Warnings, report.NodeText(s, id)+" has no zone, so it counts as stopped")
 	}
@@ -104,6 +104,6 @@ func printCanStop(out io.Writer, format string, r canStopJSON) error {
 	if r.OK {
 		verdict = "can stop: every group keeps a healthy majority"
 	}
-	fmt.Fprintln(out, report.Shown(joinWords(r.Nodes, "and")), verdict)
+	fmt.Fprintln(out, report.Printable(joinWords(r.Nodes, "and")), verdict)
 	return printProblems(out, r.Obstacles, r.Warnings)
 }

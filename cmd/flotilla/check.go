@@ -94,7 +94,7 @@ func (o *checkOptions) run(ctx context.Context, out, stderr io.Writer) error {
 	if admin.IsDenied(h.Error) {
 		return h.Error
 	}
-	if len(h.Ops) == h.Unknown() {
+	if len(h.Ops) == h.UnknownCount() {
 		return o.cluster.Explain(ctx, fmt.Errorf("no operation was answered: %w", orStopped(h.Error)))
 	}
 	o.cleanUp(c, stderr)
@@ -147,7 +147,7 @@ func (o *checkOptions) report(out, stderr io.Writer, h *history.History, f histo
 		return err
 	}
 	if h.Error != nil {
-		fmt.Fprintf(stderr, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.Unknown(), admin.OneLine(h.Error))
+		fmt.Fprintf(stderr, "flotilla: %d operations failed and %d have an unknown outcome; one error: %s\n", h.Failed, h.UnknownCount(), admin.OneLine(h.Error))
 	}
 	switch f.Verdict {
 	case history.Linearizable:
@@ -167,7 +167,7 @@ func (o *checkOptions) print(out io.Writer, h *history.History, f history.Findin
 	result := checkJSON{
 		Verdict: string(f.Verdict),
 		Ops:     len(h.Ops),
-		Unknown: h.Unknown(),
+		Unknown: h.UnknownCount(),
 		Failed:  h.Failed,
 		Keys:    countKeys(h),
 		Seconds: h.Took.Seconds(),
@@ -207,7 +207,7 @@ func printOps(out io.Writer, f history.Finding) error {
 	}
 	t := newTable(out, "client", "began ms", "ended ms", "operation", "answer")
 	for _, op := range ops {
-		t.row(op.Client, millis(op.Begin), millis(op.End), op.Call(), op.Answer())
+		t.row(op.Client, millis(op.Begin), millis(op.End), op.CallText(), op.ResponseText())
 	}
 	return t.flush()
 }
@@ -215,7 +215,7 @@ func printOps(out io.Writer, f history.Finding) error {
 // lastOps returns the last completed operations, and the incomplete ones that began after the first of those. ops
 // must be sorted by end time, with the incomplete operations last.
 func lastOps(ops []history.Op) []history.Op {
-	completedCount := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.Open })
+	completedCount := slices.IndexFunc(ops, func(op history.Op) bool { return op.End == history.NeverEnded })
 	if completedCount < 0 {
 		completedCount = len(ops)
 	}
@@ -229,7 +229,7 @@ func lastOps(ops []history.Op) []history.Op {
 }
 
 func millis(d time.Duration) string {
-	if d == history.Open {
+	if d == history.NeverEnded {
 		return "never"
 	}
 	return fmt.Sprintf("%.3f", float64(d.Microseconds())/1000)

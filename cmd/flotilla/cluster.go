@@ -42,7 +42,7 @@ func printShards(out io.Writer, s *flotillav1.ClusterStatus) error {
 
 func newNodeCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
-		func(s *flotillav1.ClusterStatus) any { return report.Each(s.Nodes, toNodeJSON) },
+		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, toNodeJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error { return printNodes(out, s.Nodes, true) })
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
@@ -54,7 +54,7 @@ LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 
 func newGroupCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the groups, their leaders and replicas", getGroups,
-		func(s *flotillav1.ClusterStatus) any { return report.Each(s.Groups, toGroupJSON) },
+		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Groups, toGroupJSON) },
 		func(out io.Writer, s *flotillav1.ClusterStatus) error { return printGroups(out, s.Groups) })
 	return newParentCommand("group", "List, add, remove and recover Raft groups",
 		`A group is a set of replicas on several nodes that hold the same shards. Group
@@ -65,7 +65,7 @@ shard.`,
 
 func newShardCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the shards with their group and approximate size", getShards,
-		func(s *flotillav1.ClusterStatus) any { return report.Each(s.Shards, toShardJSON) },
+		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Shards, toShardJSON) },
 		printShards)
 	addHotFlag(g, list)
 	var keys keySyntax
@@ -93,7 +93,7 @@ func newShardCommand(g *globals) *cobra.Command {
 				return writeJSON(c.OutOrStdout(), placement)
 			}
 			t := newTable(c.OutOrStdout(), "key", "shard", "group", "leader node")
-			t.row(report.ShownKey(placement.Key), placement.Shard, idText(placement.Group), idText(placement.LeaderNode))
+			t.row(report.PrintableKey(placement.Key), placement.Shard, idText(placement.Group), idText(placement.LeaderNode))
 			return t.flush()
 		},
 	}

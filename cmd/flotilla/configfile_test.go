@@ -43,7 +43,7 @@ tls-ca = 'ca.crt'
 `
 	t.Setenv("FLOTILLA_TLS_CA", "from the environment")
 	t.Setenv("FLOTILLA_TLS_CERT", "environment.crt")
-	for format, content := range saved.Ways(file) {
+	for format, content := range saved.Variants(file) {
 		flags, _, err := startFlags(t, string(content), "--log-level", "debug", "--zone", "z1")
 		if err != nil {
 			t.Errorf("%s: %v", format, err)

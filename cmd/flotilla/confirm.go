@@ -80,7 +80,7 @@ func confirmIfRisky(c *cobra.Command, g *globals, order report.Order) error {
 // did. It ignores a failed status request, because the change will then fail with the same error.
 func warnIfRisky(c *cobra.Command, g *globals, order report.Order) bool {
 	s, _ := g.cluster.Status(c.Context(), false)
-	loss := order.Lowers(s)
+	loss := order.LostTolerance(s)
 	if loss != "" {
 		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", loss)
 	}

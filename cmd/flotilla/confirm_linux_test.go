@@ -38,7 +38,7 @@ func TestQuestionsOnATerminal(t *testing.T) {
 		dir := t.TempDir()
 		oldCluster.mustRun("put key 1", "backup create "+dir)
 		oldCluster.runArchive(dir)
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		for _, x := range []struct {
 			line, typed string
 			want        int

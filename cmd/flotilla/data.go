@@ -292,7 +292,7 @@ changes and the exit code is 1.`,
 		}
 		_, err = c.CompareAndSwap(ctx, key, []byte(args[1]), []byte(args[2]))
 		if errors.Is(err, client.ErrConditionFailed) {
-			return fmt.Errorf("the value of %s is not %q: nothing was changed", report.ShownKey(key), args[1])
+			return fmt.Errorf("the value of %s is not %q: nothing was changed", report.PrintableKey(key), args[1])
 		}
 		return err
 	})
@@ -387,12 +387,12 @@ added or deleted while it runs may be missing or included.`,
 }
 
 func printItem(out io.Writer, item client.Item) error {
-	_, err := fmt.Fprintf(out, "%s\t%s\n", report.ShownKey(item.Key), shownValue(item.Value))
+	_, err := fmt.Fprintf(out, "%s\t%s\n", report.PrintableKey(item.Key), shownValue(item.Value))
 	return err
 }
 
 func printKey(out io.Writer, item client.Item) error {
-	_, err := fmt.Fprintln(out, report.ShownKey(item.Key))
+	_, err := fmt.Fprintln(out, report.PrintableKey(item.Key))
 	return err
 }
 

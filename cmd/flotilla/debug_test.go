@@ -45,7 +45,7 @@ func TestADebugBundle(t *testing.T) {
 			o.RespPassword = secret
 			o.Millicores = 500
 		}
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		c.mustRun("put "+secret+" "+secret, "user set app on >"+secret+" ~"+secret+"* +get", "settings set replace-after 77m")
 		kv := c.Client()
 		for range 1000 {
@@ -84,7 +84,7 @@ func TestADebugBundle(t *testing.T) {
 
 func TestADebugBundleNeedsAnOperator(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		name := filepath.Join(t.TempDir(), "bundle.tar.gz")
 		c.mustRun("user set default -flotilla|change")
 		c.expect("debug bundle --cpu-profile 2m "+name, exitUsage, "want 0 to")

@@ -52,7 +52,7 @@ releases can no longer open it.`,
 				return err
 			}
 			tuneRuntime(o.Memory)
-			o.FlagGiven = c.Flags().Changed
+			o.IsFlagSet = c.Flags().Changed
 			return devcluster.Run(c.Context(), c.OutOrStdout(), logger, o.Options)
 		},
 	}
@@ -93,7 +93,7 @@ func (o *devOptions) resolveEtcd(ctx context.Context) error {
 	}
 	host, port, err := net.SplitHostPort(o.EtcdListen)
 	if err != nil {
-		return fmt.Errorf("--etcd-listen %w", hosts.NotHostPort(o.EtcdListen))
+		return fmt.Errorf("--etcd-listen %w", hosts.HostPortError(o.EtcdListen))
 	}
 	addr, err := hosts.Resolve(ctx, host)
 	if err != nil {

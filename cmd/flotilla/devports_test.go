@@ -11,7 +11,7 @@ import (
 
 func TestDevNamesTheFlagForATakenPort(t *testing.T) {
 	const etcdOffset = 5
-	base := porttest.Block(t)
+	base := porttest.ReserveBlock(t)
 	addrOf := func(offset int) string { return fmt.Sprint("127.0.0.1:", base+offset) }
 	for offset, flag := range map[int]string{0: "--base-port", 1: "--base-port", 2: "--base-port", etcdOffset: "--etcd-listen"} {
 		listener, err := net.Listen("tcp", addrOf(offset))

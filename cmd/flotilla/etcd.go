@@ -226,7 +226,7 @@ etcds. For read-only access, run:
 }
 
 func namesOf(etcds []etcdJSON) []string {
-	return report.Each(etcds, func(e etcdJSON) string { return e.Name })
+	return report.ConvertAll(etcds, func(e etcdJSON) string { return e.Name })
 }
 
 // missingNames returns the names that are not among etcds, which must be sorted by name.
@@ -249,7 +249,7 @@ func printEtcds(g *globals, out io.Writer, verb string, etcds []etcdJSON) error 
 	if g.output == "json" {
 		return writeJSON(out, etcds)
 	}
-	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.Counted(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
+	_, err := fmt.Fprintf(out, "%s %s: %s\n", verb, report.CountWithNoun(len(etcds), "virtual etcd"), abbreviateNames(namesOf(etcds)))
 	return err
 }
 
@@ -261,7 +261,7 @@ func grantEtcds(ctx context.Context, g *globals, stderr io.Writer, user string, 
 	if user == "" {
 		return nil
 	}
-	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.Each(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
+	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.ConvertAll(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
 	s := &userSetter{g: g, stderr: stderr}
 	if err := s.send(ctx, change, true); err != nil {
 		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
@@ -423,7 +423,7 @@ func deleteEtcds(ctx context.Context, c *client.Client, names []string, acceptLo
 		case store.IsMissing(err):
 			return nil, fmt.Errorf("there is no virtual etcd %s: see flotilla etcd list", e.Name)
 		case err == nil && info.HasData() && !acceptLoss:
-			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, report.Counted(int(info.Keys), "key"))
+			return nil, fmt.Errorf("the virtual etcd %s has %s: add --accept-loss to delete it", e.Name, report.CountWithNoun(int(info.Keys), "key"))
 		}
 		return info, err
 	}

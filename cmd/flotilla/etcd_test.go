@@ -59,7 +59,7 @@ type etcdNode struct {
 func startEtcdNode(t *testing.T) *etcdNode {
 	c := nodetest.OnLoopback(t)
 	c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-	c.Found(1, cluster.Shape{Shards: 4, Groups: 2})
+	c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 2})
 	n, e := c.Node(0), &etcdNode{t: t, server: c.GRPC(0), client: c.Client()}
 	var addressLine strings.Builder
 	serve.PrintAddresses(&addressLine, n)
@@ -187,9 +187,9 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.expect("etcd import new whole", exitOK, "imported new: 8 keys and 2 leases at revision 14")
 
 	anySize := func(int) error { return nil }
-	before, err := e.etcd("old").Range(t.Context(), virtual.All(0), anySize)
+	before, err := e.etcd("old").Range(t.Context(), virtual.RangeAll(0), anySize)
 	e.must(err)
-	after, err := e.etcd("new").Range(t.Context(), virtual.All(0), anySize)
+	after, err := e.etcd("new").Range(t.Context(), virtual.RangeAll(0), anySize)
 	e.must(err)
 	before.Header = nil
 	after.Header = nil

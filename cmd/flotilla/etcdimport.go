@@ -54,9 +54,9 @@ the etcd is removed again.`,
 			return err
 		}
 		defer file.Close()
-		if file.LaterWrites > 0 && !*acceptLoss {
+		if file.UnappliedWrites > 0 && !*acceptLoss {
 			return fmt.Errorf("%s may lack %s that its etcd has logged: start that etcd and use etcdctl snapshot save, or add --accept-loss",
-				path, report.Counted(file.LaterWrites, "write"))
+				path, report.CountWithNoun(file.UnappliedWrites, "write"))
 		}
 		file.Revision += int64(bump)
 		return g.withEtcdClient(cmd.Context(), func(ctx context.Context, c *client.Client) error {
@@ -72,7 +72,7 @@ the etcd is removed again.`,
 				err = writeJSON(out, created)
 			} else {
 				_, err = fmt.Fprintf(out, "imported %s: %s and %s at revision %d\n",
-					name, report.Counted(int(info.Keys), "key"), report.Counted(int(info.Leases), "lease"), info.Revision)
+					name, report.CountWithNoun(int(info.Keys), "key"), report.CountWithNoun(int(info.Leases), "lease"), info.Revision)
 			}
 			if !file.HasChecksum {
 				fmt.Fprintf(stderr, "flotilla: warning: %s has no checksum, and lacks the latest writes if its etcd was not shut down cleanly\n", path)
@@ -92,8 +92,8 @@ type revisionBump int64
 // Set implements pflag.Value.
 func (b *revisionBump) Set(text string) error {
 	n, err := strconv.ParseInt(text, 10, 64)
-	if err != nil || n < 1 || n > store.RaiseMax {
-		return fmt.Errorf("want a number from 1 to %d", int64(store.RaiseMax))
+	if err != nil || n < 1 || n > store.IncrementMax {
+		return fmt.Errorf("want a number from 1 to %d", int64(store.IncrementMax))
 	}
 	*b = revisionBump(n)
 	return nil

@@ -39,7 +39,7 @@ the DECISION column.`,
 				return err
 			}
 			if g.output == "json" {
-				return writeJSON(c.OutOrStdout(), report.Each(response.Events, report.ToEvent))
+				return writeJSON(c.OutOrStdout(), report.ConvertAll(response.Events, report.ToEvent))
 			}
 			if isGrouped {
 				return printEventGroups(c.OutOrStdout(), c.ErrOrStderr(), groupEvents(response.Events), limit)

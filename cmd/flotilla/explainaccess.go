@@ -72,14 +72,14 @@ func parseCall(database int, args []string) (access.Call, error) {
 		return access.Call{}, usagef("--database %d: want 0 to %d", database, client.Databases-1)
 	}
 	args = slices.Concat(strings.SplitN(args[0], "|", 2), args[1:])
-	call, err := access.ParseCall(database, report.Each(args, bytesOf))
+	call, err := access.ParseCall(database, report.ConvertAll(args, bytesOf))
 	switch {
 	case err == nil:
 		return call, nil
 	case strings.EqualFold(args[0], "flotilla"):
 		return call, usagef("want flotilla status, flotilla change, flotilla backup or flotilla restore")
 	}
-	return call, usageError{errors.New(report.Shown(err.Error()))}
+	return call, usageError{errors.New(report.Printable(err.Error()))}
 }
 
 // verdictJSON says whether a user may run a command.
@@ -124,6 +124,6 @@ func printVerdict(out io.Writer, v verdictJSON) error {
 	if v.Allowed {
 		word = "allowed"
 	}
-	_, err := fmt.Fprintf(out, "%s: %s\n", word, strings.Join(report.Each(v.Facts, report.Shown), "\n  "))
+	_, err := fmt.Fprintf(out, "%s: %s\n", word, strings.Join(report.ConvertAll(v.Facts, report.Printable), "\n  "))
 	return err
 }

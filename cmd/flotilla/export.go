@@ -49,14 +49,14 @@ Virtual etcds are left out, and the command names them.`,
 				return err
 			}
 			defer remove()
-			e := &exporter.Export{From: repo, To: target, Dir: dir, Say: linePrinter(c.OutOrStdout()),
-				Stage: stagePrinter(c.ErrOrStderr())}
+			e := &exporter.Export{Repository: repo, Redis: target, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+				BeginStage: stagePrinter(c.ErrOrStderr())}
 			keys, err := e.Run(ctx)
 			if errors.Is(err, context.Canceled) && ctx.Err() != nil {
 				return errors.New("the export is not finished: run the command again")
 			}
 			if err == nil {
-				e.Say("The export is finished: %s has %d keys. Switch the programs to it", target.Addr, keys)
+				e.Logf("The export is finished: %s has %d keys. Switch the programs to it", target.Addr, keys)
 			}
 			return err
 		},

@@ -38,8 +38,8 @@ func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*backu
 		return err
 	}
 	defer remove()
-	return use(&backup.Follower{Standby: nodes, Dir: dir, Say: linePrinter(c.OutOrStdout()),
-		Stage: stagePrinter(c.ErrOrStderr())})
+	return use(&backup.Follower{Standby: nodes, Dir: dir, Logf: linePrinter(c.OutOrStdout()),
+		BeginStage: stagePrinter(c.ErrOrStderr())})
 }
 
 // linePrinter returns a Printf-like function that appends a newline. It is safe for concurrent use.
@@ -94,13 +94,13 @@ the name that "flotilla status" shows.`,
 			}
 			defer repo.Close()
 			return f.withFollower(c, g, func(follower *backup.Follower) error {
-				follower.From = repo
+				follower.Repository = repo
 				err := follower.Run(c.Context())
 				if errors.Is(err, context.Canceled) && c.Context().Err() != nil {
 					return nil // The operator stopped the command.
 				}
 				if err == nil {
-					follower.Say("The standby has taken over, and serves")
+					follower.Logf("The standby has taken over, and serves")
 				}
 				return err
 			})

@@ -20,9 +20,9 @@ import (
 // read or change.
 func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
 		other, dir := c.startAnother(), t.TempDir()
-		c.forward = c.Forward((c.LeaderOf("key")+1)%3, func(ctx context.Context, _ string) (net.Conn, error) {
+		c.forward = c.ForwardingDialer((c.LeaderOf("key")+1)%3, func(ctx context.Context, _ string) (net.Conn, error) {
 			return other.dial(ctx, other.GRPC(0))
 		})
 		c.mustRun("put key mine", "status --check", "verify", "backup create "+dir, "del key", "backup restore "+dir)
@@ -32,7 +32,7 @@ func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 		other.mustRun("put key theirs")
 		c.mustRun("freeze --undo")
 
-		c.forward = c.Forward(0, nodetest.Silent)
+		c.forward = c.ForwardingDialer(0, nodetest.DialSilent)
 		c.mustRun("top --node n2", "user set default -set")
 		c.expect("put key again", exitFailed, "NOPERM")
 	})
@@ -40,9 +40,9 @@ func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 
 func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.mustRun("put key " + strings.Repeat("v", 900_000))
-		c.Net.Limit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
+		c.Net.SetRateLimit(c.Nodes[0].Host, embedded.ClientHost, 75_000)
 		c.mustRun("get key")
 		c.expect("get key --timeout 2s", exitFailed, "")
 	})
@@ -52,13 +52,13 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 // cluster it belongs to.
 func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		foreignServer, port := grpc.NewServer(), bufconn.Listen(1<<16)
 		go foreignServer.Serve(port)
 		defer foreignServer.Stop()
-		dial := c.Forward(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
+		dial := c.ForwardingDialer(0, func(ctx context.Context, _ string) (net.Conn, error) { return port.DialContext(ctx) })
 		askedNodes := make(map[uint64]bool)
-		operator := &admin.Client{Server: nodetest.Forwarded, Dial: admin.DialFunc(dial)}
+		operator := &admin.Client{Server: nodetest.ForwardedAddr, Dial: admin.DialFunc(dial)}
 		_, _, err := operator.CallEachNode(t.Context(), func(ctx context.Context, conn grpc.ClientConnInterface) error {
 			identity, _ := flotillav1.NewTunnelsClient(conn).Identify(ctx, new(flotillav1.IdentifyRequest))
 			askedNodes[identity.GetNode()] = true

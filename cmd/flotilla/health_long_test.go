@@ -24,12 +24,12 @@ func TestLongHealthyGrowthShowsNoWarning(t *testing.T) {
 				t.Fatalf("got %v from --check and %v from the page, want no concerns", concerns, page)
 			}
 			sawProgress = sawProgress || page.Progress != nil && strings.Contains(page.Progress.Text, " to go")
-			return page.Progress == nil && c.Unsettled() == nil
+			return page.Progress == nil && c.CheckSettled() == nil
 		}
-		c.LeadersRest = false
+		c.WaitForPreferredLeaders = false
 		c.mustRun("settings set groups auto")
 		for _, zone := range []string{"a", "b", "c", "a"} {
-			i := c.Add()
+			i := c.AddNode()
 			c.Nodes[i].Zone = zone
 			c.Start(i)
 		}

@@ -43,7 +43,7 @@ func (c testCluster) pageState() (state struct {
 	if c.TLS != nil {
 		scheme = "https://"
 	}
-	response, err := c.Browser(c.TLS).Get(scheme + c.HTTP(c.Running()[0]) + "/console/live")
+	response, err := c.HTTPClient(c.TLS).Get(scheme + c.HTTP(c.RunningNodes()[0]) + "/console/live")
 	c.noError(err)
 	defer response.Body.Close()
 	for lines := bufio.NewReader(response.Body); ; {
@@ -70,7 +70,7 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 		if out := c.expect("status", exitOK, ""); !strings.Contains(out, fmt.Sprintf("%s: %.20s", level, concerns[i].Text)) {
 			return fmt.Errorf("the status lacks %v: %s", concerns[i], out)
 		}
-		nodeIndex, series := c.Running()[0], "flotilla_groups_without_quorum"
+		nodeIndex, series := c.RunningNodes()[0], "flotilla_groups_without_quorum"
 		if kind != concern.NoQuorum {
 			nodeIndex, series = c.Leader(1), fmt.Sprintf("flotilla_concerns{kind=%q}", kind)
 		}
@@ -84,10 +84,10 @@ func (c testCluster) awaitConcern(kind concern.Kind, level report.Level) {
 // createInZones creates the cluster with one node for each of the given zones.
 func (c testCluster) createInZones(shape cluster.Shape, zones ...string) {
 	for _, zone := range zones {
-		i := c.Add()
+		i := c.AddNode()
 		c.Nodes[i].Zone = zone
 	}
-	c.Found(len(zones), shape)
+	c.Bootstrap(len(zones), shape)
 }
 
 func TestHealthOfCertificates(t *testing.T) {
@@ -106,11 +106,11 @@ func TestHealthOfCertificates(t *testing.T) {
 		}
 		for range 3 {
 			files = append(files, tlstest.FilesIn(t.TempDir()))
-			renew(c.Add(), time.Hour)
+			renew(c.AddNode(), time.Hour)
 		}
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Adjust = func(i int, o *node.Options) { o.TLS = tlsfiles.Paths(files[i]) }
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		c.awaitConcern(concern.CertificateExpires, report.Warning)
 		c.mustRun("status --check")
 
@@ -154,7 +154,7 @@ func TestHealthOfFailingNodes(t *testing.T) {
 // zones nor moves data.
 func TestHealthWhileZonesArrive(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(5, cluster.Shape{Shards: 8, Groups: 5})
+		c.Bootstrap(5, cluster.Shape{Shards: 8, Groups: 5})
 		for i, zone := range []string{"a", "a", "b", "c"} {
 			c.restartAround(i, func() { c.Nodes[i].Zone = zone })
 		}
@@ -166,7 +166,7 @@ func TestHealthWhileZonesArrive(t *testing.T) {
 
 func TestRefusedCommandsAreNoConcern(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.mustRun("user set default -set")
 		for range 10 {
 			c.expect("put key value", exitFailed, "NOPERM")
@@ -180,7 +180,7 @@ func TestRefusedCommandsAreNoConcern(t *testing.T) {
 
 func TestStatusShowsTheStore(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.mustRun("put key value", "get key")
 		var shown statusJSON
 		c.noError(json.Unmarshal([]byte(c.expect("status -o json", exitOK, "compaction_debt_bytes")), &shown))
@@ -252,7 +252,7 @@ func (c testCluster) fill(keys int) {
 
 func TestHealthOfASlowMoveAndAStuckOne(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 2, Groups: 2, Replicas: 1})
 		c.mustRun("settings set copy-rate 64KiB", "settings set balancing off")
 		c.fill(260)
 		sourceGroup := c.Map().Shards[0].Group

@@ -90,7 +90,7 @@ func shardsByLoad(groups []*flotillav1.GroupLoad) []hotShardJSON {
 		}
 		for _, s := range g.Shards {
 			shards = append(shards, hotShardJSON{Shard: s.Shard, Group: g.Group, ReadsPerS: s.ReadsPerS, WritesPerS: s.WritesPerS, BytesPerS: s.BytesPerS,
-				Load: loadOf(s), Share: float64(loadOf(s)) / float64(max(sum, 1)), HotKeys: report.Each(s.HotKeys, toHotKeyJSON)})
+				Load: loadOf(s), Share: float64(loadOf(s)) / float64(max(sum, 1)), HotKeys: report.ConvertAll(s.HotKeys, toHotKeyJSON)})
 		}
 	}
 	slices.SortFunc(shards, func(a, b hotShardJSON) int {

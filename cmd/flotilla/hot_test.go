@@ -10,7 +10,7 @@ import (
 
 func TestHotKeysHaveTheirPlainNames(t *testing.T) {
 	shard := &flotillav1.ShardLoad{ReadsPerS: 100, HotKeys: []*flotillav1.HotKey{
-		{Key: []byte("cart"), Share: 0.5, Type: "string", Size: 7}, {Key: keyname.In(3, []byte("cart")), Share: 0.25, Type: "list", Size: 1_000_000},
+		{Key: []byte("cart"), Share: 0.5, Type: "string", Size: 7}, {Key: keyname.InDatabase(3, []byte("cart")), Share: 0.25, Type: "list", Size: 1_000_000},
 	}}
 	shards := shardsByLoad([]*flotillav1.GroupLoad{{Group: 2, Shards: []*flotillav1.ShardLoad{shard}}})
 	if k := shards[0].HotKeys[1]; k.Key != "cart" || k.Encoding != "utf-8" || k.Database != 3 || k.Type != "list" || k.Size != 1_000_000 {

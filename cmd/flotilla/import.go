@@ -87,7 +87,7 @@ func (f *importFlags) importServer(c *cobra.Command, g *globals, url string) err
 			counts, err := im.CheckLive(c.Context(), source)
 			return dryRunText(counts), err
 		}
-		return "The import has ended, and the cluster is open", im.Live(c.Context(), source)
+		return "The import has ended, and the cluster is open", im.FromServer(c.Context(), source)
 	})
 }
 
@@ -108,7 +108,7 @@ func (f *importFlags) importFiles(c *cobra.Command, g *globals, paths []string) 
 			return dryRunText(counts), err
 		}
 		began := time.Now()
-		counts, err := im.Files(c.Context(), files)
+		counts, err := im.FromFiles(c.Context(), files)
 		return importedText(counts, time.Since(began).Round(100*time.Millisecond)), err
 	})
 }
@@ -135,7 +135,7 @@ func dryRunText(counts importer.Counts) string {
 }
 
 func importedText(counts importer.Counts, took time.Duration) string {
-	if counts.Earlier {
+	if counts.WasAlreadyStored {
 		return "This run has stored nothing, because an earlier one had stored all keys of these files. The cluster is open now"
 	}
 	text := fmt.Sprintf("Imported %v in %v", counts, took)
@@ -176,7 +176,7 @@ func runImport(c *cobra.Command, g *globals, temp string, perform func(*importer
 	}
 	defer kv.Close()
 	view := &importView{out: c.OutOrStdout(), progress: c.ErrOrStderr(), bar: newBar(c.ErrOrStderr())}
-	options := importer.Options{Nodes: nodes, Client: kv, Temp: temp, Note: view.printLine}
+	options := importer.Options{Nodes: nodes, Client: kv, TempDir: temp, Log: view.printLine}
 	// A flag that the command lacks counts as not set.
 	options.AcceptLoss, _ = c.Flags().GetBool("accept-loss")
 	options.RewriteConfig, _ = c.Flags().GetBool("rewrite-config")

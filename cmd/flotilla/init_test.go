@@ -29,7 +29,7 @@ func (f *initServer) Init(ctx context.Context, _ *flotillav1.InitRequest) (*flot
 // Creating a cluster takes seconds if other nodes are down.
 func TestInitHasTimeWithManyServers(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		listener := loopback.Listen(t, loopback.Any)
+		listener := loopback.Listen(t, loopback.AnyPort)
 		f := new(initServer)
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, f)
@@ -67,7 +67,7 @@ func TestInitWaitsUntilTheTimeIsUp(t *testing.T) {
 
 func TestInitWarnsOfNineReplicas(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		listener := loopback.Listen(t, loopback.Any)
+		listener := loopback.Listen(t, loopback.AnyPort)
 		server := grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, new(initServer))
 		go server.Serve(listener)

@@ -52,7 +52,7 @@ type closedJSON struct {
 }
 
 func toClosedJSON(s *flotillav1.ClusterStatus) *closedJSON {
-	c, isClosed := report.ClosedOf(s, time.Now())
+	c, isClosed := report.ClusterClosure(s, time.Now())
 	if !isClosed {
 		return nil
 	}
@@ -187,23 +187,23 @@ func toStatusJSON(s *flotillav1.ClusterStatus) statusJSON {
 	return statusJSON{
 		ClusterID:   s.ClusterId,
 		ConfigNum:   s.ConfigNum,
-		Nodes:       report.Each(s.Nodes, toNodeJSON),
-		Groups:      report.Each(s.Groups, toGroupJSON),
+		Nodes:       report.ConvertAll(s.Nodes, toNodeJSON),
+		Groups:      report.ConvertAll(s.Groups, toGroupJSON),
 		ShardsTotal: s.ShardsTotal,
-		Moves:       report.Each(s.Moves, toMoveJSON),
-		WaitingFor:  report.Each(s.WaitingFor, plainText),
+		Moves:       report.ConvertAll(s.Moves, toMoveJSON),
+		WaitingFor:  report.ConvertAll(s.WaitingFor, plainText),
 		Warnings:    warnings,
-		Advice:      report.Each(s.Advice, plainText),
+		Advice:      report.ConvertAll(s.Advice, plainText),
 		Level:       s.Level,
-		TxnWaits: report.Each(s.TxnWaits, func(w *flotillav1.TxnWait) txnWaitJSON {
-			since := time.Now().Add(-report.TxnWaited(w)).UTC().Format(time.RFC3339)
+		TxnWaits: report.ConvertAll(s.TxnWaits, func(w *flotillav1.TxnWait) txnWaitJSON {
+			since := time.Now().Add(-report.LongestTxnWait(w)).UTC().Format(time.RFC3339)
 			return txnWaitJSON{Group: w.Group, ForGroup: w.ForGroup, Decided: w.Decided, Count: w.Count, Keys: w.Keys, Since: since}
 		}),
 		BackedUp:         lastBackupText(s),
 		Verification:     report.VerificationOf(s),
 		Closed:           toClosedJSON(s),
 		FailuresSurvived: health.Survival.Failures,
-		FailuresPlanned:  health.Survival.Planned,
+		FailuresPlanned:  health.Survival.PlannedFailures,
 		Health:           health,
 		Progress:         report.ProgressOf(s),
 	}
@@ -252,7 +252,7 @@ func toGroupJSON(g *flotillav1.GroupStatus) groupJSON {
 		ID:         g.Id,
 		LeaderNode: g.LeaderNode,
 		Term:       g.Term,
-		Replicas: report.Each(g.Replicas, func(r *flotillav1.ReplicaStatus) replicaJSON {
+		Replicas: report.ConvertAll(g.Replicas, func(r *flotillav1.ReplicaStatus) replicaJSON {
 			return replicaJSON{ReplicaID: r.ReplicaId, NodeID: r.NodeId, Role: r.Role, MatchLag: r.MatchLag, Suspect: r.Suspect,
 				Damaged: r.Damaged}
 		}),
@@ -269,17 +269,17 @@ func toConfigJSON(c *flotillav1.Config) configJSON {
 		Num:     c.Num,
 		Created: c.Created,
 		Reason:  c.Reason,
-		Groups: report.Each(c.Groups, func(g *flotillav1.Group) configGroupJSON {
+		Groups: report.ConvertAll(c.Groups, func(g *flotillav1.Group) configGroupJSON {
 			return configGroupJSON{
 				ID: g.Id,
-				Replicas: report.Each(g.Members, func(m *flotillav1.GroupMember) memberJSON {
+				Replicas: report.ConvertAll(g.Members, func(m *flotillav1.GroupMember) memberJSON {
 					return memberJSON{ReplicaID: m.ReplicaId, NodeID: m.NodeId}
 				}),
 			}
 		}),
-		Shards: report.Each(c.Shards, func(group uint64) uint64 { return group }),
+		Shards: report.ConvertAll(c.Shards, func(group uint64) uint64 { return group }),
 	}
 }
 
-// plainText is the identity function, for use with report.Each.
+// plainText is the identity function, for use with report.ConvertAll.
 func plainText(text string) string { return text }

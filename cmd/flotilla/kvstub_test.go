@@ -36,7 +36,7 @@ type kvStub struct {
 }
 
 func newKVStub(t *testing.T, options ...grpc.ServerOption) *kvStub {
-	listener := loopback.Listen(t, loopback.Any)
+	listener := loopback.Listen(t, loopback.AnyPort)
 	s := &kvStub{addr: listener.Addr().String(), items: make(map[string]*flotillav1.Result), previous: make(map[string]*flotillav1.Result)}
 	server := grpc.NewServer(options...)
 	flotillav1.RegisterKVServer(server, s)

@@ -111,7 +111,7 @@ was compared with the original. WAITING FOR says what holds a move up.`,
 	}, func(ctx context.Context, g *globals, _ []string) ([]*flotillav1.Move, error) {
 		moves, _, err := g.cluster.Moves(ctx, false)
 		return moves, err
-	}, func(moves []*flotillav1.Move) []moveJSON { return report.Each(moves, toMoveJSON) }, printMoves)
+	}, func(moves []*flotillav1.Move) []moveJSON { return report.ConvertAll(moves, toMoveJSON) }, printMoves)
 }
 
 func printMoves(out io.Writer, moves []*flotillav1.Move) error {
@@ -217,7 +217,7 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 			return checkCompleted(moves, awaited)
 		}
 		view.refresh(ctx, g)
-		view.draw(report.Each(unfinished, moveLine)...)
+		view.draw(report.ConvertAll(unfinished, moveLine)...)
 		select {
 		case <-ctx.Done():
 			if len(unfinished) == 0 {

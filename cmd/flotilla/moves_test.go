@@ -83,7 +83,7 @@ func TestTheProgressBarErasesItsLines(t *testing.T) {
 
 func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, cluster.Shape{Shards: 2, Groups: 2})
+		c.Bootstrap(1, cluster.Shape{Shards: 2, Groups: 2})
 		c.mustRun("settings set balancing off", "settings set copy-rate 1MiB", "put {row} original")
 		kv := c.Client()
 		for i := range 20 {
@@ -94,7 +94,7 @@ func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 		shard, sourceGroup := c.Locate("{row}")
 		// The groups are 2 and 3, so this names the other one.
 		targetGroup := 2 + 3 - sourceGroup
-		response, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: targetGroup})
+		response, err := c.ClusterClient(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: targetGroup})
 		c.noError(err)
 		finish := fmt.Sprint("move finish ", response.MoveId)
 		c.expect(finish+" --accept-loss", exitFailed, "does not serve")

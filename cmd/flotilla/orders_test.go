@@ -29,11 +29,11 @@ func (c *lossyCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcc
 	*flotillav1.ChangeAccessResponse, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	stamp, _ := orders.Of(ctx)
+	stamp, _ := orders.StampOf(ctx)
 	c.stamps = append(c.stamps, stamp)
 	switch {
 	case len(c.stamps) == 1:
-		return nil, orders.Overtaken(7)
+		return nil, orders.OvertakenError(7)
 	case len(c.stamps) == 2 || !r.Confirm:
 		return nil, status.Error(codes.Unavailable, "the answer is lost")
 	}
@@ -60,7 +60,7 @@ func TestAnOrderKeepsItsStampAtTheNextServer(t *testing.T) {
 		if code != exitOK || !strings.Contains(stderr, "no confirmation from n4 and n5") {
 			t.Fatalf("%s: exit %d, want success and a warning about n4 and n5: %s", line, code, stderr)
 		}
-		numberedStamp := orders.Stamp{ID: c.stamps[0].ID, Numbered: true, After: 7}
+		numberedStamp := orders.Stamp{ID: c.stamps[0].ID, IsNumbered: true, After: 7}
 		if !slices.Equal(c.stamps, []orders.Stamp{{ID: numberedStamp.ID}, numberedStamp, numberedStamp}) || numberedStamp.ID == 0 {
 			t.Errorf("%s: got the stamps %+v, want one ID, with the number 7 from the second attempt on", line, c.stamps)
 		}

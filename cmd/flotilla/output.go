@@ -56,7 +56,7 @@ func (t *table) row(cells ...any) {
 		if i > 0 {
 			fmt.Fprint(t.w, "\t")
 		}
-		fmt.Fprint(t.w, report.Shown(fmt.Sprint(cell)))
+		fmt.Fprint(t.w, report.Printable(fmt.Sprint(cell)))
 	}
 	fmt.Fprintln(t.w)
 }

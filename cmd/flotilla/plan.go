@@ -167,17 +167,17 @@ type leaderChangeJSON struct {
 func toForesightJSON(f *flotillav1.Foresight) foresightJSON {
 	identity := func(n uint64) uint64 { return n }
 	return foresightJSON{
-		Shards: report.Each(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON {
+		Shards: report.ConvertAll(f.Shards, func(s *flotillav1.ShardChange) shardChangeJSON {
 			return shardChangeJSON{s.Shard, s.From, s.To, s.Bytes}
 		}),
-		Replicas: report.Each(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
-			return replicaChangeJSON{r.Group, report.Each(r.Before, identity), report.Each(r.After, identity), r.Bytes}
+		Replicas: report.ConvertAll(f.Replicas, func(r *flotillav1.ReplicaChange) replicaChangeJSON {
+			return replicaChangeJSON{r.Group, report.ConvertAll(r.Before, identity), report.ConvertAll(r.After, identity), r.Bytes}
 		}),
-		Leaders:     report.Each(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
-		WaitingFor:  report.Each(f.WaitingFor, plainText),
-		Steps:       report.Each(f.Steps, plainText),
+		Leaders:     report.ConvertAll(f.Leaders, func(l *flotillav1.LeaderChange) leaderChangeJSON { return leaderChangeJSON{l.Group, l.From, l.To} }),
+		WaitingFor:  report.ConvertAll(f.WaitingFor, plainText),
+		Steps:       report.ConvertAll(f.Steps, plainText),
 		CopiedBytes: f.CopiedBytes,
-		Nodes: report.Each(f.Nodes, func(n *flotillav1.NodeChange) nodeChangeJSON {
+		Nodes: report.ConvertAll(f.Nodes, func(n *flotillav1.NodeChange) nodeChangeJSON {
 			return nodeChangeJSON{n.NodeId, n.Name, n.BytesBefore, n.BytesAfter, n.DiskTotal}
 		}),
 	}
@@ -193,7 +193,7 @@ func printForesight(out io.Writer, f *flotillav1.Foresight) error {
 			}
 		}
 	}
-	fmt.Fprintf(out, "%s, %s and %s would move\n", report.Counted(len(f.Shards), "shard"), report.Counted(replicas, "replica"), report.Counted(len(f.Leaders), "leader"))
+	fmt.Fprintf(out, "%s, %s and %s would move\n", report.CountWithNoun(len(f.Shards), "shard"), report.CountWithNoun(replicas, "replica"), report.CountWithNoun(len(f.Leaders), "leader"))
 	if err := printNodeChanges(out, f); err != nil {
 		return err
 	}

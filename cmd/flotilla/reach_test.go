@@ -25,7 +25,7 @@ const closedPort = "127.0.0.1:1"
 // then closes the connection.
 func cannedServer(t *testing.T, response string, keepOpen bool) string {
 	t.Helper()
-	listener := loopback.Listen(t, loopback.Any)
+	listener := loopback.Listen(t, loopback.AnyPort)
 	go func() {
 		for {
 			conn, err := listener.Accept()
@@ -54,7 +54,7 @@ func cannedServer(t *testing.T, response string, keepOpen bool) string {
 func TestWrongPorts(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
 		newWebServer := func() *httptest.Server {
-			return &httptest.Server{Listener: loopback.Listen(t, loopback.Any), Config: &http.Server{
+			return &httptest.Server{Listener: loopback.Listen(t, loopback.AnyPort), Config: &http.Server{
 				Handler: http.NotFoundHandler(), ErrorLog: slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)}}
 		}
 		httpServer, httpsServer := newWebServer(), newWebServer()

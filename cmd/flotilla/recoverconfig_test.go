@@ -10,7 +10,7 @@ import (
 
 func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		c.Stop(2)
 		c.mustRun("user set late on")
 		c.Stop(1)
@@ -30,7 +30,7 @@ func TestANodeWithALaterLogDoesNotFollow(t *testing.T) {
 
 func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.mustRun("put key value", "user set kept on")
 		c.Stop(0)
 		bitrot.Edit(t, c.Nodes[0].DataDir, 1, (*statestore.Replica).MarkDifferent)
@@ -52,7 +52,7 @@ func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 
 func TestAnIntactReplicaDoesNotFollowADamagedOne(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		for node := range 3 {
 			c.Stop(node)
 		}

@@ -17,18 +17,18 @@ import (
 // request per second, and the abandon starts at a different offset in each round. Exactly one of them must succeed.
 func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		dir, keys := t.TempDir(), []string{"a", "b", "c", "d", "e", "f"}
 		for _, key := range keys {
 			c.mustRun("put " + key + " 1")
 		}
 		c.mustRun("backup create " + dir)
-		other := testCluster{Cluster: nodetest.Another(t), t: t}
-		other.Found(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
+		other := testCluster{Cluster: nodetest.NewSeparateCluster(t), t: t}
+		other.Bootstrap(1, cluster.Shape{Shards: smallShape.Shards, Groups: 2})
 		outcomes := make(map[bool]bool)
 		for offset := range time.Duration(9) {
 			var abandonErr error
-			restoreErr := other.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
+			restoreErr := other.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
 				var abandoning sync.WaitGroup
 				defer abandoning.Wait()
 				var checksumRequests atomic.Int64
@@ -73,8 +73,8 @@ func TestARestoreOfSomeKeysKeepsAWriteAfterItsLastCheck(t *testing.T) {
 				c.run(t.Context(), "put old newer", nil, io.Discard)
 			}
 		}
-		if c.withBackup(dir, func(b *backup.Rebuilt, target backup.Cluster) error {
-			_, err := b.LoadKeys(t.Context(), backup.Keys{}, hookedCluster{Cluster: target, afterCall: write}, nil)
+		if c.withBackup(dir, func(b *backup.RebuiltCluster, target backup.Cluster) error {
+			_, err := b.LoadKeys(t.Context(), backup.KeySelection{}, hookedCluster{Cluster: target, afterCall: write}, nil)
 			return err
 		}) == nil {
 			t.Error("the restore succeeded, want an error")

@@ -46,7 +46,7 @@ Nodes that you add need no such step: start them with --join.`,
 		s := admin.Scaler{
 			Cluster:   &g.cluster,
 			Name:      args[0],
-			Count:     count,
+			KeepCount: count,
 			Out:       c.OutOrStdout(),
 			Stderr:    c.ErrOrStderr(),
 			Confirm:   func(o report.Order) error { return confirmIfRisky(c, g, o) },

@@ -100,7 +100,7 @@ func TestPasswordFiles(t *testing.T) {
 		secret, err := readPassword(slog.New(slog.NewTextHandler(&lines, nil)), "--resp-password-file", file)
 		return secret.Exact, secret.Typed, lines.String(), err
 	}
-	for format, content := range saved.Ways("secret\n") {
+	for format, content := range saved.Variants("secret\n") {
 		exact, typed, log, err := read(content)
 		if exact != strings.TrimRight(string(content), "\r\n") || typed != "secret" || err != nil {
 			t.Errorf("%s: got exact %q, typed %q, %v; want the file's bytes and the plain password", format, exact, typed, err)
@@ -141,7 +141,7 @@ func TestGossipKeyFiles(t *testing.T) {
 		return string(key), err
 	}
 	const key = "0123456789abcdef01234567"
-	for format, content := range saved.Ways(key + "\n") {
+	for format, content := range saved.Variants(key + "\n") {
 		if got, err := read(content); got != key || err != nil {
 			t.Errorf("%s: got %q, %v; want %q", format, got, err, key)
 		}

@@ -14,11 +14,11 @@ import (
 
 func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
-		c.Set("balancing", "off")
+		c.Bootstrap(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.SetSetting("balancing", "off")
 		_, nodes := c.groupToLose()
 		removed := nodes[2]
-		spare := c.Add()
+		spare := c.AddNode()
 		c.Start(spare)
 		c.Settle()
 		c.Kill(removed)
@@ -30,7 +30,7 @@ func TestARemovedNodeKeepsWhatMayBeTheLastCopy(t *testing.T) {
 			c.Start(removed)
 			n := c.Node(removed)
 			wait.For(t, "the node learns of its removal", func() bool { return len(n.Failed()) > 0 })
-			defer c.Failure(removed)
+			defer c.WaitFailure(removed)
 			return serve.ProtectLastCopy(t.Context(), n, shardctrler.ErrNodeRemoved)
 		}
 		_, nodes = c.groupToLose()

@@ -22,7 +22,7 @@ type testCluster struct {
 	*nodetest.Cluster
 	t *testing.T
 	// forward imitates port forwarding. If it is set, commands dial with it, and their only server is the forwarded
-	// address, nodetest.Forwarded.
+	// address, nodetest.ForwardedAddr.
 	forward nodetest.Dialer
 	// flags are added to each command line.
 	flags string
@@ -42,8 +42,8 @@ func withCluster(t *testing.T, test func(*testing.T, testCluster)) {
 
 // startAnother starts a separate cluster with one node.
 func (c testCluster) startAnother() testCluster {
-	other := testCluster{Cluster: nodetest.Another(c.t), t: c.t}
-	other.Found(1, smallShape)
+	other := testCluster{Cluster: nodetest.NewSeparateCluster(c.t), t: c.t}
+	other.Bootstrap(1, smallShape)
 	return other
 }
 
@@ -55,7 +55,7 @@ func (c testCluster) dial(ctx context.Context, addr string) (net.Conn, error) {
 func (c testCluster) run(ctx context.Context, line string, in io.Reader, out io.Writer) int {
 	servers, dial := strings.Join(c.Servers(), ","), c.dial
 	if c.forward != nil {
-		servers, dial = nodetest.Forwarded, c.forward
+		servers, dial = nodetest.ForwardedAddr, c.forward
 	}
 	args := append([]string{"--server=" + servers}, strings.Fields(c.flags+" "+line)...)
 	return execute(ctx, rootCommandOf(&globals{cluster: admin.Client{Dial: dial}}), args, in, out, out)
@@ -87,7 +87,7 @@ func (c testCluster) mustRun(lines ...string) {
 
 func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		const bench = "bench --keys 10 --clients 1 --duration 10ms"
 		c.mustRun("put bench-00000003:a mine", "put bench-00000010 mine", bench+" --keep", bench+" --value-size 9")
 		for _, value := range []string{"1", "a-longer-value"} {
@@ -101,11 +101,11 @@ func TestBenchLeavesTheKeysOfOthersAlone(t *testing.T) {
 
 func TestInitWaitNoticesTwoClusters(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.mustRun("init --wait")
 		other := c.startAnother()
 		other.Stop(0)
-		stray := c.Add()
+		stray := c.AddNode()
 		c.Nodes[stray].Name, c.Nodes[stray].DataDir = other.Nodes[0].Name, other.Nodes[0].DataDir
 		c.Start(stray)
 		c.WaitReady(stray)
@@ -117,7 +117,7 @@ func TestInitWaitNoticesTwoClusters(t *testing.T) {
 // TestAnEmptyFileOfUsersGetsAWarning checks that the file is not refused, because an aclfile of Redis may be empty.
 func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.expect("user set --file -", exitOK, "has no users")
 	})
 }
@@ -126,8 +126,8 @@ func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
 // has lost log entries and cannot vote, so the removal must be refused.
 func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(5, cluster.Shape{Shards: 4, Groups: 2})
-		c.Set("balancing", "off")
+		c.Bootstrap(5, cluster.Shape{Shards: 4, Groups: 2})
+		c.SetSetting("balancing", "off")
 		_, nodes := c.groupToLose()
 		rolledBackNode, neededNode := nodes[0], nodes[1]
 		c.Stop(rolledBackNode)
@@ -142,7 +142,7 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 		c.Stop(rolledBackNode)
 		c.Nodes[rolledBackNode].DataDir = dir
 		c.Start(rolledBackNode)
-		t.Log(c.Failure(rolledBackNode))
+		t.Log(c.WaitFailure(rolledBackNode))
 		c.Kill(neededNode)
 		time.Sleep(10 * time.Second)
 		c.Start(rolledBackNode)
@@ -167,7 +167,7 @@ func (c testCluster) groupToLose() (group uint64, nodes []int) {
 		return slices.ContainsFunc(g.Members, func(m *flotillav1.GroupMember) bool { return m.NodeId == c.ID(i) })
 	}
 	for _, g := range groups[1:] {
-		nodes = slices.DeleteFunc(c.Running(), func(i int) bool { return !hasReplicaOn(g, i) })
+		nodes = slices.DeleteFunc(c.RunningNodes(), func(i int) bool { return !hasReplicaOn(g, i) })
 		for position, i := range nodes {
 			if len(groups[0].Members) == 5 || !hasReplicaOn(groups[0], i) {
 				nodes[0], nodes[position] = nodes[position], nodes[0]

@@ -52,7 +52,7 @@ A dash means that it is not known, mostly because it was short.`,
 			if limit > 0 {
 				slow = slow[max(0, len(slow)-limit):]
 			}
-			requests := report.Each(slow, toSlowJSON)
+			requests := report.ConvertAll(slow, toSlowJSON)
 			if g.output == "json" {
 				return writeJSON(c.OutOrStdout(), requests)
 			}
@@ -120,7 +120,7 @@ func printSlow(out io.Writer, requests []slowJSON) error {
 		if s.Failed {
 			command += " (failed)"
 		}
-		key := cmp.Or(report.ShownKey(s.rawKey), "-")
+		key := cmp.Or(report.PrintableKey(s.rawKey), "-")
 		if s.Database != 0 {
 			key += fmt.Sprintf(" in database %d", s.Database)
 		}

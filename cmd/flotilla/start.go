@@ -193,7 +193,7 @@ key. On a network that you trust, --insecure allows it.`,
 func deriveListenAddrs(o *node.Options) error {
 	host, text, err := net.SplitHostPort(o.Listen)
 	if err != nil {
-		return fmt.Errorf("--listen %w", hosts.NotHostPort(o.Listen))
+		return fmt.Errorf("--listen %w", hosts.HostPortError(o.Listen))
 	}
 	port, err := strconv.Atoi(text)
 	if err != nil || port < 0 || port > 65535-3 {
@@ -204,7 +204,7 @@ func deriveListenAddrs(o *node.Options) error {
 		switch {
 		case *listen != "":
 			if _, _, err := net.SplitHostPort(*listen); err != nil {
-				return fmt.Errorf("--%s %w", flags[i], hosts.NotHostPort(*listen))
+				return fmt.Errorf("--%s %w", flags[i], hosts.HostPortError(*listen))
 			}
 		case port == 0:
 			*listen = net.JoinHostPort(host, "0")

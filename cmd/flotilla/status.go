@@ -75,7 +75,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintf(out, "\nlast backup: %s\n", backupTime)
 	}
 	printVerification(out, s)
-	if closed, ok := report.ClosedOf(s, time.Now()); ok {
+	if closed, ok := report.ClusterClosure(s, time.Now()); ok {
 		fmt.Fprintf(out, "\n%s\n", closed.Text())
 	}
 	printConcerns(out, s, health)
@@ -98,7 +98,7 @@ func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) 
 			fmt.Fprintln(out)
 		}
 		for _, line := range lines[:min(len(lines), statusLinesMax)] {
-			fmt.Fprintln(out, prefix+report.Shown(line))
+			fmt.Fprintln(out, prefix+report.Printable(line))
 		}
 		if hidden := len(lines) - statusLinesMax; hidden > 0 {
 			fmt.Fprintf(out, "... and %d more: see -o json\n", hidden)
@@ -110,7 +110,7 @@ func printConcerns(out io.Writer, s *flotillav1.ClusterStatus, h report.Health) 
 		printBlock("waiting for: ", slices.DeleteFunc(slices.Clone(s.WaitingFor), isProblem))
 	}
 	shortWaits := slices.DeleteFunc(slices.Clone(s.TxnWaits), report.IsTxnProblem)
-	printBlock("", report.Each(shortWaits, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
+	printBlock("", report.ConvertAll(shortWaits, func(w *flotillav1.TxnWait) string { return report.TxnWaitText(s, w) }))
 	printBlock("", report.StoreNotes(s))
 	printBlock("problem: ", problems)
 	printBlock("warning: ", h.Texts(report.Warning))

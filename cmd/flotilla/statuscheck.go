@@ -65,12 +65,12 @@ func printCheck(out io.Writer, format string, result statusCheckJSON) error {
 
 func printProblems(out io.Writer, problems, warnings []string) error {
 	for _, problem := range problems {
-		if _, err := fmt.Fprintln(out, report.Shown(problem)); err != nil {
+		if _, err := fmt.Fprintln(out, report.Printable(problem)); err != nil {
 			return err
 		}
 	}
 	for _, warning := range warnings {
-		if _, err := fmt.Fprintf(out, "warning: %s\n", report.Shown(warning)); err != nil {
+		if _, err := fmt.Fprintf(out, "warning: %s\n", report.Printable(warning)); err != nil {
 			return err
 		}
 	}

@@ -34,9 +34,9 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, args []string) (err error) {
 			switch {
-			case (o.GoBack || o.IgnoreArchive) && !o.AcceptLoss:
+			case (o.AllowRollback || o.IgnoreArchive) && !o.AcceptLoss:
 				return usagef("--go-back and --ignore-archive need --accept-loss")
-			case o.GoBack && o.IgnoreArchive:
+			case o.AllowRollback && o.IgnoreArchive:
 				return usagef("--go-back and --ignore-archive cannot be used together")
 			}
 			if o.Archive, err = f.location.locationOf(cmp.Or(args...)); err != nil {
@@ -47,12 +47,12 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 				if err != nil {
 					return err
 				}
-				follower.Say("The standby has taken over, and serves. %s", lossText(result.Last, result.SawFreeze))
+				follower.Logf("The standby has taken over, and serves. %s", lossText(result.Last, result.SawFreeze))
 				for _, warning := range result.Warnings {
-					follower.Say("WARNING: %s", warning)
+					follower.Logf("WARNING: %s", warning)
 				}
-				follower.Say("An archive has no users: load them with flotilla user set --file, if you have not yet")
-				follower.Say("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
+				follower.Logf("An archive has no users: load them with flotilla user set --file, if you have not yet")
+				follower.Logf("Start an archive for this cluster: flotilla backup archive %s --every 1s%s",
 					shellQuote(cmp.Or(o.Archive.Name, "PLACE")),
 					givenFlags(c, "server", "tls-ca", "tls-cert", "tls-key", "key-file"))
 				return nil
@@ -64,7 +64,7 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 		"do not wait until the primary is frozen, and lose its last writes")
 	command.Flags().BoolVar(&o.IgnoreArchive, "ignore-archive", false,
 		"open the standby with what it has, even if the archive may still exist")
-	command.Flags().BoolVar(&o.GoBack, "go-back", false,
+	command.Flags().BoolVar(&o.AllowRollback, "go-back", false,
 		"go back before damaged files, even if that deletes more than a minute of writes from the standby")
 	return command
 }

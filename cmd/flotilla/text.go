@@ -56,13 +56,13 @@ func (k keySyntax) decode(arg string) (string, error) {
 		}
 		key, err := strconv.Unquote(arg)
 		if err != nil {
-			return "", usagef("key %s: want it quoted as in the output of lists, such as \"\\x00\\n\"", report.Shown(arg))
+			return "", usagef("key %s: want it quoted as in the output of lists, such as \"\\x00\\n\"", report.Printable(arg))
 		}
 		return key, nil
 	case keysBase64:
 		key, err := base64.StdEncoding.DecodeString(arg)
 		if err != nil {
-			return "", usagef("key %s: want base64", report.ShownKey(arg))
+			return "", usagef("key %s: want base64", report.PrintableKey(arg))
 		}
 		return string(key), nil
 	}
@@ -89,7 +89,7 @@ func (k keySyntax) cut(text string) (key, rest string, hasRest bool, err error) 
 		if end == len(text) {
 			end = -1
 		} else if text[end] != ' ' {
-			return "", "", false, usagef("%s: want a space after the key", report.Shown(text))
+			return "", "", false, usagef("%s: want a space after the key", report.Printable(text))
 		}
 	}
 	if end < 0 {

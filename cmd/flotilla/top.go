@@ -140,10 +140,10 @@ func (o topOptions) sample(ctx context.Context, conns *admin.Nodes, nodes []*flo
 		result.Nodes = append(result.Nodes, topNodeJSON{nodes[i].Name, s.MemoryLimitBytes, s.MemoryUsedBytes, s.MemoryFreeBytes, o.figures(s.Total)})
 	}
 	slices.SortStableFunc(result.Nodes, func(a, b topNodeJSON) int { return cmp.Compare(a.MemoryFreeBytes, b.MemoryFreeBytes) })
-	result.Users = report.Each(o.sortOrder.First(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
+	result.Users = report.ConvertAll(o.sortOrder.Top(top.Sum(users), o.limit), func(u *flotillav1.ClientUsage) topUserJSON {
 		return topUserJSON{u.User, o.figures(u)}
 	})
-	result.Clients = report.Each(o.sortOrder.First(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
+	result.Clients = report.ConvertAll(o.sortOrder.Top(top.Sum(clients), o.limit), func(u *flotillav1.ClientUsage) topClientJSON {
 		return topClientJSON{u.Host, u.Port, u.User, u.Name, o.figures(u)}
 	})
 	return result, nil

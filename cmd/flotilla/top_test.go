@@ -14,7 +14,7 @@ func TestTopNamesTheBusiestClient(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		const memory = 4 << 30
 		c.Adjust = func(_ int, o *node.Options) { o.Memory = memory }
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		for _, line := range []string{"top --sort size", "top --interval 0", "top --limit 0", "start --memory 512", "dev --memory lots"} {
 			c.expect(line, exitUsage, "want")
 		}

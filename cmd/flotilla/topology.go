@@ -19,7 +19,7 @@ import (
 // nothing changes, and it prints what would move.
 func changeCluster(c *cobra.Command, g *globals, r *flotillav1.ChangeClusterRequest, describe func(*flotillav1.ChangeClusterResponse) string) error {
 	if node := cmp.Or(r.GetDrainNode(), r.GetRemoveNode()); node != 0 {
-		if err := confirmIfRisky(c, g, report.Order{Without: []uint64{node}}); err != nil {
+		if err := confirmIfRisky(c, g, report.Order{LeavingNodes: []uint64{node}}); err != nil {
 			return err
 		}
 	}
@@ -77,7 +77,7 @@ A cluster whose setting "groups" is auto adds groups by itself. This command and
 		}
 		r := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: uint32(n)}, DryRun: *dryRun, Config: m.ConfigNum}
 		return changeCluster(c, g, r, func(response *flotillav1.ChangeClusterResponse) string {
-			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.Counted(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
+			return fmt.Sprintf("added %s: %s (config %d); flotilla move list shows the moves", report.CountWithNoun(len(response.Groups), "group"), idsText(response.Groups), response.ConfigNum)
 		})
 	}
 	return add

@@ -74,7 +74,7 @@ func printTop(out io.Writer, result topJSON, limit int) error {
 		fmt.Fprintf(out, "and %d with more free memory\n", hidden)
 	}
 	for _, problem := range result.Errors {
-		fmt.Fprintln(out, "Not observed:", report.Shown(problem))
+		fmt.Fprintln(out, "Not observed:", report.Printable(problem))
 	}
 
 	fmt.Fprintln(out)

@@ -54,7 +54,7 @@ VALUE extends to the end of the argument and may contain spaces.`,
 		result, err := t.Commit(ctx)
 		if failed := (*client.OpError)(nil); errors.As(err, &failed) {
 			return fmt.Errorf("nothing was changed, because an operation on %s would fail: %w",
-				report.ShownKey(failed.Key), failed.Err)
+				report.PrintableKey(failed.Key), failed.Err)
 		}
 		if err != nil {
 			return err
@@ -162,7 +162,7 @@ func parseOp(keys keySyntax, text string) (client.Op, error) {
 
 // resultLine describes the result of one operation of a transaction.
 func resultLine(op string, r client.OpResult) string {
-	key := report.ShownKey(r.Item.Key)
+	key := report.PrintableKey(r.Item.Key)
 	name, _, _ := strings.Cut(op, " ")
 	switch {
 	case errors.Is(r.Err, client.ErrNotFound):

@@ -145,11 +145,11 @@ type groupLevelJSON struct {
 
 func toUpgradeJSON(s *flotillav1.UpgradeStatus) upgradeJSON {
 	return upgradeJSON{Level: s.Level, Next: s.Next,
-		Nodes: report.Each(s.Nodes, func(n *flotillav1.NodeLevel) nodeLevelJSON {
+		Nodes: report.ConvertAll(s.Nodes, func(n *flotillav1.NodeLevel) nodeLevelJSON {
 			return nodeLevelJSON{ID: n.NodeId, Name: n.Name, Version: n.Version, Supports: n.Highest, Prepared: n.Prepared, Problem: n.Problem}
 		}),
-		Groups: report.Each(s.Groups, func(g *flotillav1.GroupLevel) groupLevelJSON {
+		Groups: report.ConvertAll(s.Groups, func(g *flotillav1.GroupLevel) groupLevelJSON {
 			return groupLevelJSON{ID: g.Group, Level: g.Level, Problem: g.Problem}
 		}),
-		WaitingFor: report.Each(s.WaitingFor, plainText)}
+		WaitingFor: report.ConvertAll(s.WaitingFor, plainText)}
 }

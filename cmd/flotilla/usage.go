@@ -105,9 +105,9 @@ func wantedValue(flagType string) string {
 	case "int", "int64":
 		return "a whole number"
 	case "revisions":
-		return fmt.Sprintf("a number from 1 to %d", int64(store.RaiseMax))
+		return fmt.Sprintf("a number from 1 to %d", int64(store.IncrementMax))
 	case "size":
-		return "a size such as 2GiB, and at least " + bytesize.Exact(admit.BytesMin)
+		return "a size such as 2GiB, and at least " + bytesize.ExactText(admit.BytesMin)
 	case "bool":
 		return "true or false"
 	}

@@ -44,7 +44,7 @@ type userList struct {
 
 func getUsers(ctx context.Context, g *globals) (userList, error) {
 	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.GetUsers, new(flotillav1.GetUsersRequest))
-	return userList{enforced: response.GetEnforced(), all: report.Each(response.GetUsers(), func(w *flotillav1.User) *access.User {
+	return userList{enforced: response.GetEnforced(), all: report.ConvertAll(response.GetUsers(), func(w *flotillav1.User) *access.User {
 		u := access.Parse(w.Name, string(w.Rules))
 		u.Revision = w.Revision
 		return u
@@ -70,7 +70,7 @@ type userJSON struct {
 }
 
 func toUserJSON(u *access.User) userJSON {
-	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.Each(u.Rules(), report.ShownKey), Unchanged: userfile.IsUnchanged(u)}
+	return userJSON{Name: u.Name, On: u.On, NoPass: u.NoPass, Passwords: len(u.Passwords), Rules: report.ConvertAll(u.Rules(), report.PrintableKey), Unchanged: userfile.IsUnchanged(u)}
 }
 
 func newUserGetCommand(g *globals) *cobra.Command {
@@ -96,7 +96,7 @@ The user default is a comment as long as nobody has changed it, so that loading
 the list does not count as a change.`,
 		Example: "  flotilla user list > users.new && mv users.new users.acl",
 	}, func(ctx context.Context, g *globals, _ []string) (userList, error) { return getUsers(ctx, g) },
-		func(us userList) []userJSON { return report.Each(us.all, toUserJSON) },
+		func(us userList) []userJSON { return report.ConvertAll(us.all, toUserJSON) },
 		func(out io.Writer, us userList) error { return userfile.Write(out, us.all...) })
 }
 
@@ -125,7 +125,7 @@ everything. To lock one out before that, run "flotilla user set NAME off".`,
 
 func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names []string) error {
 	response, err := changeAccess(ctx, g, &flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_DeleteUsers{
-		DeleteUsers: &flotillav1.DeleteUsers{Names: report.Each(names, bytesOf)}}, Confirm: true})
+		DeleteUsers: &flotillav1.DeleteUsers{Names: report.ConvertAll(names, bytesOf)}}, Confirm: true})
 	if err != nil {
 		return err
 	}
@@ -134,7 +134,7 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 	if g.output == "json" {
 		err = writeJSON(out, deletedJSON{deleted, response.UnconfirmedNodes})
 	} else if deleted > 0 {
-		_, err = fmt.Fprintf(out, "deleted %s\n", report.Counted(deleted, "user"))
+		_, err = fmt.Fprintf(out, "deleted %s\n", report.CountWithNoun(deleted, "user"))
 	}
 	if deleted > 0 && g.cluster.TLS.Given() {
 		if userList, err := getUsers(ctx, g); err == nil && !userList.enforced {
@@ -145,7 +145,7 @@ func deleteUsers(ctx context.Context, g *globals, out, stderr io.Writer, names [
 	case deleted == len(names):
 		return err
 	case deleted == 0:
-		return fmt.Errorf("there is no user %s: see flotilla user list", joinWords(report.Each(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
+		return fmt.Errorf("there is no user %s: see flotilla user list", joinWords(report.ConvertAll(names, func(name string) string { return fmt.Sprintf("%q", name) }), "or"))
 	}
 	return fmt.Errorf("%d of the %d users did not exist", len(names)-deleted, len(names))
 }
@@ -156,7 +156,7 @@ func bytesOf(text string) []byte { return []byte(text) }
 func changeAccess(ctx context.Context, g *globals, r *flotillav1.ChangeAccessRequest) (*flotillav1.ChangeAccessResponse, error) {
 	response, err := admin.CallAccess(ctx, &g.cluster, flotillav1.AccessClient.ChangeAccess, r)
 	if err != nil && !report.IsPrintable(err.Error(), "\n") {
-		err = errors.New(strings.Trim(report.Shown(err.Error()), `"`))
+		err = errors.New(strings.Trim(report.Printable(err.Error()), `"`))
 	}
 	return response, err
 }
@@ -166,6 +166,6 @@ func warnUnconfirmed(stderr io.Writer, nodes []string) {
 	if len(nodes) > 0 {
 		fmt.Fprintf(stderr, "flotilla: warning: no confirmation from %s: a node that runs but cannot reach "+
 			"the config group keeps the old rules; see flotilla access status\n",
-			joinWords(report.Each(nodes, report.Shown), "and"))
+			joinWords(report.ConvertAll(nodes, report.Printable), "and"))
 	}
 }

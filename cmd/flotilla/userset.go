@@ -166,7 +166,7 @@ func (s *userSetter) load(ctx context.Context, stdin io.Reader) error {
 		}
 	}
 	defer s.warn(ctx, changes)
-	return s.print(usersSetJSON{Users: report.Each(changes, func(c userfile.Change) string { return c.Name })}, "set "+report.Counted(len(changes), "user"))
+	return s.print(usersSetJSON{Users: report.ConvertAll(changes, func(c userfile.Change) string { return c.Name })}, "set "+report.CountWithNoun(len(changes), "user"))
 }
 
 func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
@@ -183,7 +183,7 @@ func (s *userSetter) readFile(stdin io.Reader) ([]userfile.Change, error) {
 
 // send applies one change. Only the last one asks the nodes for confirmations, which cover the earlier changes too.
 func (s *userSetter) send(ctx context.Context, c userfile.Change, isLast bool) error {
-	set := &flotillav1.SetUser{Name: []byte(c.Name), Rules: report.Each(c.Rules, bytesOf)}
+	set := &flotillav1.SetUser{Name: []byte(c.Name), Rules: report.ConvertAll(c.Rules, bytesOf)}
 	response, err := changeAccess(ctx, s.g,
 		&flotillav1.ChangeAccessRequest{Change: &flotillav1.ChangeAccessRequest_SetUser{SetUser: set}, Confirm: isLast})
 	s.unconfirmed = response.GetUnconfirmedNodes()

@@ -53,8 +53,8 @@ The same checks run slowly in the background: see the setting verify-every.`,
 		Args: checkArgs,
 		RunE: func(c *cobra.Command, _ []string) error {
 			switch {
-			case o.Wait < 0:
-				return usagef("--wait %v: want 0 or more", o.Wait)
+			case o.RepairTimeout < 0:
+				return usagef("--wait %v: want 0 or more", o.RepairTimeout)
 			case o.Parallel < 1 || o.Parallel > verifyParallelMax:
 				return usagef("--parallel %d: want 1 to %d", o.Parallel, verifyParallelMax)
 			case len(nodes) > 1 || len(groups) > 1:
@@ -86,7 +86,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 	command.Flags().StringArrayVar(&nodes, "node", nil, "check only the files and the groups of this `NODE`")
 	command.Flags().StringArrayVar(&groups, "group", nil, "check only the replicas of the group with this `ID`")
 	command.Flags().StringArrayVar(&trusted, "trust", nil, "let the replica on this `NODE` win if no majority of --group agrees")
-	command.Flags().DurationVar(&o.Wait, "wait", verify.DefaultWait, "wait up to this long for repairs")
+	command.Flags().DurationVar(&o.RepairTimeout, "wait", verify.DefaultWait, "wait up to this long for repairs")
 	command.Flags().IntVar(&o.Parallel, "parallel", verify.DefaultParallel, "check `N` nodes or groups at a time")
 	g.addOutputFlag(command)
 	return command
@@ -110,7 +110,7 @@ func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedN
 		if err != nil {
 			return nil, err
 		}
-		o.Trust = n.Id
+		o.TrustedNode = n.Id
 	}
 	addrs, _ := g.cluster.Servers() // Status has validated the servers.
 	for _, n := range s.Nodes[:min(len(s.Nodes), verifyFallbackNodes)] {
@@ -180,8 +180,8 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 	if format == "json" {
 		return writeJSON(out, r)
 	}
-	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.Counted(r.Nodes, "node"),
-		bytesize.Text(r.ComparedBytes), report.Counted(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
+	fmt.Fprintf(out, "read %s on %s and compared %s in %s, in %v\n", bytesize.Text(r.FileBytes), report.CountWithNoun(r.Nodes, "node"),
+		bytesize.Text(r.ComparedBytes), report.CountWithNoun(r.Groups, "group"), time.Duration(r.TookMs)*time.Millisecond)
 	printTruncated(out, r.Damage)
 	printTruncated(out, r.NotChecked)
 	printLosses(out, r.Lost)
@@ -191,7 +191,7 @@ func printVerified(out io.Writer, format string, r *verify.Result) error {
 
 func printTruncated[T fmt.Stringer](out io.Writer, items []T) {
 	for _, item := range items[:min(len(items), verifyLinesMax)] {
-		fmt.Fprintln(out, report.Shown(item.String()))
+		fmt.Fprintln(out, report.Printable(item.String()))
 	}
 	if hidden := len(items) - verifyLinesMax; hidden > 0 {
 		fmt.Fprintf(out, "... and %d more: see -o json\n", hidden)

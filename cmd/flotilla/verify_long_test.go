@@ -57,7 +57,7 @@ func (c testCluster) decideDispute(shards string) {
 	c.expect("status --check", exitFailed, shards)
 	c.expect("status", exitOK, command)
 	flags := strings.NewReplacer("flotilla verify ", "", "NODE", c.Nodes[2].Name).Replace(command)
-	if r := c.verifyJSON(flags, exitFailed); !r.Whole {
+	if r := c.verifyJSON(flags, exitFailed); !r.IsIntact {
 		c.t.Fatalf("got %+v, want everything repaired", r)
 	}
 	c.mustRun("verify")
@@ -131,13 +131,13 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 
 func TestLongVerifyWhileLeadersAndServersRestart(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(3, smallShape)
+		c.Bootstrap(3, smallShape)
 		kv := c.Client()
 		for i := range 80 {
 			_, err := kv.Put(t.Context(), fmt.Sprint(i), bytes.Repeat([]byte("v"), 512<<10))
 			c.noError(err)
 		}
-		c.Delay(20 * time.Millisecond)
+		c.SetDelay(20 * time.Millisecond)
 		for offset := range 2 {
 			c.Settle()
 			leader, hasRestarted := c.Leader(2), false

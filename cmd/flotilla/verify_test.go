@@ -27,7 +27,7 @@ func rowValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
 // createWithRows starts a cluster in which victimKey lies between other keys of its shard.
 func (c testCluster) createWithRows(nodes int) {
-	c.Found(nodes, smallShape)
+	c.Bootstrap(nodes, smallShape)
 	kv := c.Client()
 	for i := range 10 {
 		key := fmt.Sprint("{row}", i)
@@ -123,7 +123,7 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 		}
 
 		c.Kill(c.Leader(2))
-		if r := c.verifyJSON("", exitFailed); r.Whole || r.Nodes != 2 || r.Groups != 2 || len(r.NotChecked) != 3 || len(r.Damage) > 0 {
+		if r := c.verifyJSON("", exitFailed); r.IsIntact || r.Nodes != 2 || r.Groups != 2 || len(r.NotChecked) != 3 || len(r.Damage) > 0 {
 			t.Errorf("with a dead node: got %+v, want 2 nodes, 2 groups, 3 skipped checks and no damage", r)
 		}
 	})
@@ -172,7 +172,7 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, damage func(te
 		c.mustRun("backup create " + location)
 		damage(c)
 		r := c.verifyJSON("", exitFailed)
-		if r.Whole || len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, reason) || r.TookMs > time.Minute.Milliseconds() {
+		if r.IsIntact || len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Reason, reason) || r.TookMs > time.Minute.Milliseconds() {
 			t.Fatalf("got %+v, want one loss with the expected reason, within a minute", r)
 		}
 		c.expect("status --check", exitFailed, shards)
@@ -216,7 +216,7 @@ func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 
 func TestARepairCountsIfACrashKeptItOutOfTheJournal(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
-		c.Found(1, smallShape)
+		c.Bootstrap(1, smallShape)
 		c.restartAround(0, func() {
 			journal := `[{"number":1,"at":"2000-01-01T00:00:00Z","kind":"damage-found","here":true,"group":2,"text":"unreadable"}]`
 			c.noError(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))

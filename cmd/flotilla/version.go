@@ -22,7 +22,7 @@ type versionJSON struct {
 }
 
 func thisVersion() versionJSON {
-	build, protocols := version.Current(), nodeprotocol.Ours()
+	build, protocols := version.Current(), nodeprotocol.OwnRange()
 	return versionJSON{
 		Version: version.Number, Commit: build.Commit, Modified: build.Modified,
 		Protocol: protocols.Current, OldestProtocol: protocols.Oldest, Level: protocols.Current,
@@ -34,7 +34,7 @@ func thisVersion() versionJSON {
 func versionLine() string {
 	v := thisVersion()
 	return fmt.Sprintf("flotilla %s (%s, protocol %d, %s, %s)",
-		v.Version, cmp.Or(version.Current().Short(), "unknown commit"), v.Protocol, v.Go, v.Platform)
+		v.Version, cmp.Or(version.Current().ShortCommit(), "unknown commit"), v.Protocol, v.Go, v.Platform)
 }
 
 func newVersionCommand(g *globals) *cobra.Command {

@@ -61,7 +61,7 @@ func (v *waitView) update(s *flotillav1.ClusterStatus) {
 		v.printedAt = time.Now()
 		v.printLine(v.progress.Text)
 	}
-	for _, c := range report.Judge(s, time.Now()).Of(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
+	for _, c := range report.Judge(s, time.Now()).ConcernsOfKind(concern.Stalled, concern.MoveHeld, concern.CannotPlace) {
 		if key := (report.Concern{Kind: c.Kind, Node: c.Node, Move: c.Move}); !v.printed[key] {
 			v.printed[key] = true
 			v.printLine(c.Text)
@@ -72,7 +72,7 @@ func (v *waitView) update(s *flotillav1.ClusterStatus) {
 // printLine prints a line that is not erased with the bar.
 func (v *waitView) printLine(text string) {
 	v.clear()
-	fmt.Fprintln(v.stderr, "flotilla:", report.Shown(text))
+	fmt.Fprintln(v.stderr, "flotilla:", report.Printable(text))
 }
 
 // draw shows the progress and some details on a terminal.
@@ -81,7 +81,7 @@ func (v *waitView) draw(details ...string) {
 	if v.progress != nil {
 		lines = append(lines, v.progress.Text)
 	}
-	lines = append(lines, report.Each(details, report.Shown)...)
+	lines = append(lines, report.ConvertAll(details, report.Printable)...)
 	if len(lines) == 0 {
 		v.clear()
 		return

@@ -56,9 +56,9 @@ func printEvent(out io.Writer, e client.Event) error {
 	var err error
 	switch e.Kind {
 	case client.EventPut:
-		_, err = fmt.Fprintf(out, "%v\t%d\t%s\t%s\n", e.Kind, e.Version, report.ShownKey(e.Key), shownValue(e.Value))
+		_, err = fmt.Fprintf(out, "%v\t%d\t%s\t%s\n", e.Kind, e.Version, report.PrintableKey(e.Key), shownValue(e.Value))
 	case client.EventDelete, client.EventExpired:
-		_, err = fmt.Fprintf(out, "%v\t%d\t%s\n", e.Kind, e.Version, report.ShownKey(e.Key))
+		_, err = fmt.Fprintf(out, "%v\t%d\t%s\n", e.Kind, e.Version, report.PrintableKey(e.Key))
 	case client.EventClear:
 		_, err = fmt.Fprintf(out, "%v\t%d\tfrom %q to %q, prefix %q\n", e.Kind, e.Version, e.Key, e.End, e.Prefix)
 	default:

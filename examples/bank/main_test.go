@@ -70,7 +70,7 @@ func (b *bank) expectAnswer(t *testing.T, line, answer string) {
 }
 
 func TestTheBankSurvivesKills(t *testing.T) {
-	dir, port := t.TempDir(), porttest.Block(t)
+	dir, port := t.TempDir(), porttest.ReserveBlock(t)
 	addr := func(i int) string { return fmt.Sprint("127.0.0.1:", port+i) }
 	open := func(i int) *bank {
 		return start(t, filepath.Join(dir, fmt.Sprint(i)), fmt.Sprint(i+1), addr(0), addr(1), addr(2))

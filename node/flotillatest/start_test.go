@@ -15,10 +15,10 @@ import (
 func TestStartWaitsLittle(t *testing.T) {
 	for nodes, limit := range map[int]time.Duration{1: 400 * time.Millisecond, 3: 750 * time.Millisecond} {
 		nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-			// Real clusters do not set LeadersRest either, so the times here are like theirs.
-			c.LeadersRest = false
+			// Real clusters do not set WaitForPreferredLeaders either, so the times here are like theirs.
+			c.WaitForPreferredLeaders = false
 			began := time.Now()
-			c.Found(nodes, shape)
+			c.Bootstrap(nodes, shape)
 			if took := time.Since(began); took > limit {
 				t.Errorf("%d nodes are ready after %v, want at most %v", nodes, took, limit)
 			}
@@ -30,7 +30,7 @@ func TestStartWaitsLittle(t *testing.T) {
 // first node could hold them all.
 func TestTheFirstGroupsAreSpread(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Groups: 3, Replicas: 1})
+		c.Bootstrap(3, cluster.Shape{Groups: 3, Replicas: 1})
 		used := make(map[uint64]bool)
 		for _, g := range c.Map().Groups {
 			if g.Id != uint64(raft.ConfigGroup) {

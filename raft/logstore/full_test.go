@@ -40,7 +40,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 				o := testOptions(t, space.FS(fs))
 				o.SegmentBytes = 128 << 10
 				s := mustOpen(t, o)
-				space.Opened()
+				space.AllowWaiting()
 				id := replicaKey(2, 1)
 				mustCreate(t, s, id)
 				armed.Store(true)

@@ -39,7 +39,7 @@ func TestAFailedSyncAndARestart(t *testing.T) {
 // during Open. Whatever a store has acknowledged, or has returned from Load
 // after a start, must never be lost.
 func TestFailedSyncsKillsAndPowerCuts(t *testing.T) {
-	seeds := size.Of[uint64](t, 10, 60)
+	seeds := size.Choose[uint64](t, 10, 60)
 	starts := 0
 	for seed := range seeds {
 		rig := newCrashRig(t, seed)

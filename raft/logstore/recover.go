@@ -50,7 +50,7 @@ func (s *Store) recover() error {
 // openError wraps an error that prevents opening the log. The result is a *DamagedError, unless a newer version wrote
 // the log or the operating system refused the operation.
 func openError(dir string, err error) error {
-	if errors.Is(err, raft.ErrNewerVersion) || disk.Refused(err) {
+	if errors.Is(err, raft.ErrNewerVersion) || disk.IsOSRefusal(err) {
 		return fmt.Errorf("open log in %s: %w", dir, err)
 	}
 	return &DamagedError{Dir: dir, Err: err}

@@ -60,7 +60,7 @@ func (s *Store) replayAfter(damagedIndex int, side sideFiles) (bool, error) {
 		groups:  map[raft.ReplicaKey]*group{},
 	}
 	err := restStore.replayAll(side)
-	if errors.Is(err, errAppliedUnknown) || disk.Refused(err) {
+	if errors.Is(err, errAppliedUnknown) || disk.IsOSRefusal(err) {
 		// Fail instead of truncating the log. Truncation cannot be undone, and the next Open may succeed without it.
 		return false, err
 	}

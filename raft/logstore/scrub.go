@@ -18,7 +18,7 @@ type FlushState func(context.Context, raft.ReplicaKey) (raft.Index, error)
 // can; see "Damage" in the package documentation. It calls the function flush if it has to compact a log.
 func (s *Store) Files(ctx context.Context, flush FlushState) ([]filecheck.File, error) {
 	files := []filecheck.File{
-		filecheck.Format(s.claim, s.options.FS, s.options.Dir),
+		filecheck.FormatFile(s.claim, s.options.FS, s.options.Dir),
 		s.sideFile("votes", s.votes.check, s.votes.rewrite),
 		s.sideFile("evidence", s.checkEvidence, s.rewriteEvidence),
 	}

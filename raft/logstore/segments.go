@@ -138,7 +138,7 @@ func (s *segments) rewriteUnsynced(lastSynced uint64) error {
 	if startOffset == frames.offset {
 		return nil
 	}
-	if err := disk.Renew(seg.file, startOffset, frames.offset); err != nil {
+	if err := disk.RewriteAndSync(seg.file, startOffset, frames.offset); err != nil {
 		return fmt.Errorf("%s: %w", seg.name, err)
 	}
 	return nil

@@ -474,7 +474,7 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 				t.Fatal(err)
 			}
 			var formatErr *disk.FormatError
-			if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.Found != 99 || formatErr.Known != protocol.Highest {
+			if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.FoundVersion != 99 || formatErr.HighestVersion != protocol.Highest {
 				t.Errorf("opening a newer format returned %v, want a FormatError", err)
 			}
 			if err := disk.WriteFile(fs, o.Dir+"/FORMAT", []byte("flotilla statestore 1\n")); err != nil {

@@ -109,7 +109,7 @@ func (w *worker) startCampaigns(due []*replica, limit int) {
 			limit--
 		}
 		c := &r.campaign
-		pause := backoff.Backoff{First: 100 * time.Millisecond, Most: campaignPauseMax}.Wait(c.attempts)
+		pause := backoff.Backoff{First: 100 * time.Millisecond, Max: campaignPauseMax}.Delay(c.attempts)
 		c.attempts = min(c.attempts+1, 10)
 		c.nextAttempt = w.now.Add(pause + w.h.rand.duration(pause))
 		w.h.stats.campaigns.Add(1)

@@ -158,7 +158,7 @@ func (c *cluster) start(id int) {
 	c.must(err)
 	host.Store(n.host)
 
-	listener := loopback.Listen(c.t, loopback.Any)
+	listener := loopback.Listen(c.t, loopback.AnyPort)
 	n.addr = listener.Addr().String()
 	n.server = grpc.NewServer(transport.ServerOptions()...)
 	n.tr.Register(n.server)

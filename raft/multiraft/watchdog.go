@@ -140,7 +140,7 @@ func (wd *watchdog) loop() {
 		select {
 		case <-ticker.C:
 			wd.check()
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-wd.stop:
 			return
 		}

@@ -476,7 +476,7 @@ func TestALeaseReadThatWaitedLooksAtTheLeaseAgain(t *testing.T) {
 // TestSeeds injects random crashes, partitions and leadership transfers. An acknowledged proposal must be applied once,
 // a refused one never, and one with an unknown outcome at most once. All replicas must agree.
 func TestSeeds(t *testing.T) {
-	seeds := size.Of(t, 5, 40)
+	seeds := size.Choose(t, 5, 40)
 	succeeded, seedsRun := 0, 0
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

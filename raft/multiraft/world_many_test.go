@@ -141,7 +141,7 @@ func TestManySnapshotsWaitWithoutCost(t *testing.T) {
 	for i := range groups {
 		s.setMark(keyOf(i), 3, raft.Index(i))
 	}
-	took := cputime.Of(func() {
+	took := cputime.Measure(func() {
 		for i := range groups {
 			if got := s.lowestMark(keyOf(i)); got != raft.Index(i) {
 				t.Fatalf("lowestMark of group %d returned %d, want the index that was set", i, got)
@@ -163,7 +163,7 @@ func (deadNodes) Alive(raft.NodeID) bool { return false }
 // the node is away.
 func TestManySnapshotsForADeadNodeBeginWithoutCost(t *testing.T) {
 	opts := Options{Self: 1, Transport: deadNodes{}, Clock: time.Now, Go: func(func()) { t.Error("a snapshot for a dead node was started") }}
-	took := cputime.Of(func() {
+	took := cputime.Measure(func() {
 		s := newSnapshotSender(&Host{opts: opts})
 		for i := range 10_000 {
 			s.enqueue(&replica{key: raft.ReplicaKey{Group: raft.GroupID(2 + i), Replica: 1}}, raft.Member{Replica: 3, Node: 3}, false)

@@ -142,7 +142,7 @@ func TestStaleReadsBesideASleepingLeaderThatWasReplaced(t *testing.T) {
 // TestStaleReadsStayWithinTheirBound combines random crashes, partitions, message delays and sleeping groups. A stale
 // read must see every write that was acknowledged at least its bound before the read began.
 func TestStaleReadsStayWithinTheirBound(t *testing.T) {
-	seeds := size.Of(t, 8, 60)
+	seeds := size.Choose(t, 8, 60)
 	var sum staleTally
 	for seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { sum.add(runStaleSeed(t, uint64(seed))) })

@@ -110,7 +110,7 @@ func TestConcurrentStarts(t *testing.T) {
 		c.retry(5, func() bool {
 			leader := c.waitForLeader()
 			lastIndex, term := c.mustStart(leader)
-			indexes, commands, stable := c.startTogether(leader, term, size.Of(c.t, 20, 200))
+			indexes, commands, stable := c.startTogether(leader, term, size.Choose(c.t, 20, 200))
 			if !stable {
 				return false // The leader has changed, so try again.
 			}
@@ -188,7 +188,7 @@ func TestRejoinOfAPartitionedLeader(t *testing.T) {
 // round trips.
 func TestBackUpOverLongConflictingLogs(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
-		commandCount := size.Of(c.t, 20, 50)
+		commandCount := size.Choose(c.t, 20, 50)
 		c.commitOnPeers(5)
 
 		// A leader with only one follower accepts many commands that are never committed.
@@ -247,7 +247,7 @@ func TestUnreliableAgreement(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(netFaults{lossy: true})
 		var running sync.WaitGroup
-		for round := range size.Of(c.t, 10, 50) {
+		for round := range size.Choose(c.t, 10, 50) {
 			for j := range 4 {
 				command := fmt.Appendf(nil, "round %d, %d", round, j)
 				running.Go(func() { c.startAnywhere(command) })
@@ -265,7 +265,7 @@ func TestUnreliableAgreement(t *testing.T) {
 func TestAgreementInAStorm(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(allFaults)
-		for round := range size.Of(c.t, 5, 25) {
+		for round := range size.Choose(c.t, 5, 25) {
 			c.commitOnPeers(3)
 			if round%3 == 0 {
 				leader := c.waitForLeader()

@@ -170,7 +170,7 @@ func randomBytes(rng *rand.Rand, n int) []byte {
 func TestHostileDeliveries(t *testing.T) {
 	t.Parallel()
 	rng := rand.New(rand.NewPCG(3, 4))
-	for range size.Of(t, 300, 1000) {
+	for range size.Choose(t, 300, 1000) {
 		deliverHostileRequests(t, randomBytes(rng, 800))
 	}
 }

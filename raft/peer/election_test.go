@@ -58,7 +58,7 @@ func TestReElection(t *testing.T) {
 func TestManyElections(t *testing.T) {
 	runScenario(t, 7, func(c *cluster) {
 		c.waitForLeader()
-		for range size.Of(c.t, 4, 12) {
+		for range size.Choose(c.t, 4, 12) {
 			absent := c.otherPeers(-1)[:3]
 			c.disconnect(absent...)
 			c.waitForLeader()
@@ -73,7 +73,7 @@ func TestManyElections(t *testing.T) {
 func TestElectionsInAStorm(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(allFaults)
-		for range size.Of(c.t, 4, 15) {
+		for range size.Choose(c.t, 4, 15) {
 			leader := c.waitForLeader()
 			c.disconnect(leader)
 			c.waitForLeader()

@@ -50,7 +50,7 @@ func TestRestarts(t *testing.T) {
 // Different majorities commit commands while the other peers are down.
 func TestRestartsOfChangingMajorities(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
-		for range size.Of(c.t, 2, 5) {
+		for range size.Choose(c.t, 2, 5) {
 			c.commitOnPeers(5)
 			firstLeader := c.waitForLeader()
 			rest := c.otherPeers(firstLeader)
@@ -100,7 +100,7 @@ func TestFigure8(t *testing.T) {
 	runScenario(t, 5, func(c *cluster) {
 		c.commitOnPeers(1)
 		running := 5
-		for range size.Of(c.t, 60, 400) {
+		for range size.Choose(c.t, 60, 400) {
 			leader := -1
 			for i, rf := range c.peers {
 				if rf == nil {
@@ -146,7 +146,7 @@ func runFigure8(t *testing.T, initialFaults, laterFaults netFaults) {
 	runScenario(t, 5, func(c *cluster) {
 		c.net.setFaults(initialFaults)
 		c.commitOnPeers(1)
-		rounds := size.Of(c.t, 100, 600)
+		rounds := size.Choose(c.t, 100, 600)
 		for n := range rounds {
 			if n == rounds/5 {
 				c.net.setFaults(laterFaults)
@@ -191,7 +191,7 @@ func runChurn(t *testing.T, faults netFaults, minConfirmed int) {
 		c.commitOnPeers(5)
 		c.net.setFaults(faults)
 		clients := newClients(c, 3)
-		for range size.Of(c.t, 6, 20) {
+		for range size.Choose(c.t, 6, 20) {
 			c.churnOnce(clients)
 			time.Sleep(time.Duration(100+c.net.intn(600)) * time.Millisecond)
 			c.stopIfFailed()

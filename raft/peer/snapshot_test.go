@@ -43,7 +43,7 @@ func runSnapshotScenario(t *testing.T, absenceKind absence, faults netFaults, ro
 		c.net.setFaults(faults)
 		c.commitOnPeers(3)
 		leader := c.waitForLeader()
-		for round := range size.Of(c.t, 6, rounds) {
+		for round := range size.Choose(c.t, 6, rounds) {
 			victim, sender := c.otherPeers(leader)[0], leader
 			if round%3 == 1 {
 				sender, victim = c.otherPeers(leader)[0], leader
@@ -92,7 +92,7 @@ func (c *cluster) checkStateSizes() {
 func TestSnapshotAllCrash(t *testing.T) {
 	runScenarioWithSnapshots(t, 3, 10, func(c *cluster) {
 		c.commitOnPeers(3)
-		for range size.Of(c.t, 2, 5) {
+		for range size.Choose(c.t, 2, 5) {
 			for range 5 + c.net.intn(10) {
 				c.commitOnPeers(3)
 			}
@@ -126,7 +126,7 @@ func TestSnapshotAndSecondRestart(t *testing.T) {
 func TestSnapshotOfEveryCommand(t *testing.T) {
 	runScenarioWithSnapshots(t, 3, 1, func(c *cluster) {
 		c.net.setFaults(netFaults{lossy: true})
-		for range size.Of(c.t, 5, 20) {
+		for range size.Choose(c.t, 5, 20) {
 			victim := c.net.intn(3)
 			c.crash(victim)
 			for range 3 {

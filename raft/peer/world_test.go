@@ -17,7 +17,7 @@ import (
 func TestNumbersOfCommands(t *testing.T) {
 	t.Parallel()
 	var seen coverage
-	steps := size.Of(t, 200, 600)
+	steps := size.Choose(t, 200, 600)
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t, 3)
 		actions := []func(*rapid.T){

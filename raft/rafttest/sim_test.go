@@ -25,7 +25,7 @@ func TestSimulation(t *testing.T) {
 		replay(t, *seed, 1<<30)
 		return
 	}
-	n := cmp.Or(*seeds, size.Of(t, 100, 1000))
+	n := cmp.Or(*seeds, size.Choose(t, 100, 1000))
 	var total SimResult
 	var mu sync.Mutex
 	var lastSeed atomic.Uint64

@@ -130,7 +130,7 @@ func TestABanSettlesADisagreementAboutAThirdNode(t *testing.T) {
 		}
 		w.must(w.groupAt(1).RemoveMember(w.timeout(2*callMax), 3))
 		w.wantAdd(1, 3)
-		wait.Promised(t, callMax, w.groupAt(1).Err)
+		wait.WithinPromise(t, callMax, w.groupAt(1).Err)
 		w.wantNoService(3, "has node 3 in its option Banned")
 		w.kill(3)
 		w.wantStop(w.options(3), "is in option Banned")

@@ -88,7 +88,7 @@ func TestAFlippedBitIsRepaired(t *testing.T) {
 		w.start(3)
 		_, err := w.groupAt(3).Propose(w.timeout(callMax), []byte("get c"))
 		w.must(err)
-		wait.Promised(t, 2*callMax, func() error { return w.readBlob(3, "c") })
+		wait.WithinPromise(t, 2*callMax, func() error { return w.readBlob(3, "c") })
 		w.wantAdd(3, 2)
 		w.wantRead(3, 2)
 	})

@@ -133,7 +133,7 @@ func TestLeadersReturnToANodeAndThenRest(t *testing.T) {
 	inWorld(t, 6, func(t *testing.T, w *world) {
 		wantLedByNode2 := func(want int) {
 			t.Helper()
-			wait.Promised(t, 5*time.Second, func() error {
+			wait.WithinPromise(t, 5*time.Second, func() error {
 				got := 0
 				for _, g := range w.node(1).groups {
 					if leader := g.Status().Leader; leader == 0 {
@@ -171,13 +171,13 @@ func TestGroupOneIsLikeTheOthers(t *testing.T) {
 		leader, follower, _ := w.roles() // Group 4 has the same roles.
 		bytesSent := func(id raft.GroupID) int {
 			time.Sleep(5 * time.Second)
-			bytesBefore := w.net.Sent(ipOf(leader), ipOf(follower))
+			bytesBefore := w.net.SentBytes(ipOf(leader), ipOf(follower))
 			for range 50 {
 				_, err := add(w.timeout(callMax), w.node(leader).groups[id], "k")
 				w.must(err)
 				time.Sleep(time.Millisecond)
 			}
-			return w.net.Sent(ipOf(leader), ipOf(follower)) - bytesBefore
+			return w.net.SentBytes(ipOf(leader), ipOf(follower)) - bytesBefore
 		}
 		if group1Bytes, group4Bytes := bytesSent(1), bytesSent(4); group1Bytes > group4Bytes*12/10 {
 			t.Errorf("the leader has sent %d bytes for group 1, and %d for group 4", group1Bytes, group4Bytes)
@@ -205,7 +205,7 @@ func TestFollowersApplyLazily(t *testing.T) {
 		if len(appliedIndexes) > commands/4 {
 			t.Errorf("a follower without reads has applied %d commands in %d batches", commands, len(appliedIndexes))
 		}
-		wait.Promised(t, 200*time.Millisecond, func() error {
+		wait.WithinPromise(t, 200*time.Millisecond, func() error {
 			if got, want := w.groupAt(third).Status().Applied, w.groupAt(leader).Status().Applied; got != want {
 				return fmt.Errorf("the follower has applied %d entries of %d", got, want)
 			}

@@ -50,7 +50,7 @@ func (w *world) wantStop(o Options, text string) {
 // wantProblem waits until group 1 reports an error at a node.
 func (w *world) wantProblem(node raft.NodeID, limit time.Duration, text string) {
 	w.t.Helper()
-	wait.Promised(w.t, limit, func() error {
+	wait.WithinPromise(w.t, limit, func() error {
 		if err := w.groupAt(node).Err(); !strings.Contains(fmt.Sprint(err), text) {
 			return fmt.Errorf("node %d reports %v, want %q", node, err, text)
 		}
@@ -100,7 +100,7 @@ func TestANodeOfAnEarlierClusterIsRefused(t *testing.T) {
 		w.swapDisk(3, vfs.NewCrashableMem())
 		w.start(3)
 		w.wantRead(3, 2)
-		wait.Promised(t, callMax, w.groupAt(1).Err)
+		wait.WithinPromise(t, callMax, w.groupAt(1).Err)
 	})
 }
 
@@ -143,7 +143,7 @@ func TestAnEmptyMajorityAsksBeforeItServes(t *testing.T) {
 		for _, node := range []raft.NodeID{1, 2} {
 			w.kill(node)
 			w.swapDisk(node, vfs.NewCrashableMem())
-			w.net.Delay(ipOf(3), ipOf(node), startWait/5)
+			w.net.SetDelay(ipOf(3), ipOf(node), startWait/5)
 		}
 		w.start(1)
 		w.wantStop(w.options(2), "knows node 2 with another directory")

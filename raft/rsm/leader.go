@@ -50,7 +50,7 @@ func (r *retries) checkEnded(reason error) error {
 
 // pause waits before the next attempt, at most until the channel wake is closed.
 func (r *retries) pause(wake <-chan struct{}) {
-	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Most: pauseMax}.Jittered(r.pauseCount, rand.Uint64()))
+	timer := time.NewTimer(backoff.Backoff{First: pauseFirst, Max: pauseMax}.Jittered(r.pauseCount, rand.Uint64()))
 	defer timer.Stop()
 	r.pauseCount++
 	if g := r.group; r.pauseCount > inquireAfter && g.local.Load().leader == 0 {

@@ -14,7 +14,7 @@ import (
 
 func (w *world) wantMembers(node raft.NodeID, want ...raft.NodeID) {
 	w.t.Helper()
-	wait.Promised(w.t, time.Second, func() error {
+	wait.WithinPromise(w.t, time.Second, func() error {
 		if s := w.groupAt(node).Status(); !slices.Equal(s.Members, want) || len(s.Joining) > 0 {
 			return fmt.Errorf("node %d has the status %+v, want the members %v", node, s, want)
 		}
@@ -25,7 +25,7 @@ func (w *world) wantMembers(node raft.NodeID, want ...raft.NodeID) {
 // wantNoReplica waits until a node has deleted its replica of group 1.
 func (w *world) wantNoReplica(node raft.NodeID, limit time.Duration) {
 	w.t.Helper()
-	wait.Promised(w.t, limit, func() error {
+	wait.WithinPromise(w.t, limit, func() error {
 		if records := w.node(node).raft.Recorded(); len(records) > 0 {
 			return fmt.Errorf("node %d still has %v", node, records)
 		}

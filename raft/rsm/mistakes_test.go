@@ -115,7 +115,7 @@ func (m *mistakes) restoreService() {
 	for _, node := range m.founders {
 		_, err := read(m.timeout(4*callMax), m.groupAt(node), "k")
 		m.must(err)
-		wait.Promised(m.t, callMax, func() error {
+		wait.WithinPromise(m.t, callMax, func() error {
 			if m.node(node).raft.Recorded()[0].Suspect {
 				return errSuspect
 			}

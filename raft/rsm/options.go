@@ -154,7 +154,7 @@ func checkNode(node raft.NodeID) error {
 func checkAddr(addr string) error {
 	host, port, err := net.SplitHostPort(addr)
 	if err != nil || port == "" || len(addr) > addrBytesMax {
-		return hosts.NotHostPort(addr)
+		return hosts.HostPortError(addr)
 	}
 	if ip, _ := netip.ParseAddr(host); host == "" || ip.IsUnspecified() {
 		return fmt.Errorf("%q: want a host that other nodes can reach; option Listen is for all interfaces", addr)

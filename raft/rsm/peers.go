@@ -198,7 +198,7 @@ func (ps *peers) setStream(node raft.NodeID, s *stream) {
 
 // keepConnected maintains a stream to a node, reconnecting until the host ends or forgets the node.
 func (ps *peers) keepConnected(node raft.NodeID, p *peer) {
-	retryBackoff := backoff.Backoff{First: 10 * time.Millisecond, Most: time.Second}
+	retryBackoff := backoff.Backoff{First: 10 * time.Millisecond, Max: time.Second}
 	lastReached := time.Now()
 	for failures := 0; time.Since(lastReached) < ps.host.options.forgetAfter || !ps.forget(node); failures++ {
 		if accepted := ps.runStream(node, p); accepted {
@@ -206,7 +206,7 @@ func (ps *peers) keepConnected(node raft.NodeID, p *peer) {
 			lastReached = time.Now()
 		}
 		select {
-		case <-time.After(retryBackoff.Wait(failures)):
+		case <-time.After(retryBackoff.Delay(failures)):
 		case <-p.wake:
 		case <-ps.host.Done():
 			return

@@ -41,7 +41,7 @@ func (w *world) wantNoRecovery(node raft.NodeID, reason string) {
 // awaitNoReplica waits until the nodes have no replica of group 1 on their disks.
 func (w *world) awaitNoReplica(nodes ...raft.NodeID) {
 	w.t.Helper()
-	wait.Promised(w.t, time.Minute, func() error {
+	wait.WithinPromise(w.t, time.Minute, func() error {
 		for _, node := range nodes {
 			if records := w.node(node).raft.Recorded(); len(records) > 0 && records[0].ID.Group == 1 {
 				return fmt.Errorf("node %d has a replica", node)
@@ -63,16 +63,16 @@ func TestLostReplicasThatReturnFormNoSecondGroup(t *testing.T) {
 		w.start(3)
 
 		// The lost nodes elect a leader long before they hear from the survivor.
-		w.net.Delay(ipOf(3), ipOf(1), 300*time.Millisecond)
-		w.net.Delay(ipOf(3), ipOf(2), 300*time.Millisecond)
+		w.net.SetDelay(ipOf(3), ipOf(1), 300*time.Millisecond)
+		w.net.SetDelay(ipOf(3), ipOf(2), 300*time.Millisecond)
 		w.start(1, 2)
 		if got, err := add(w.timeout(time.Minute), w.groupAt(2), "k"); got != 3 || err != nil {
 			t.Fatalf("an addition at a lost node returned %d and error %v, want 3 from the survivor", got, err)
 		}
 		_, err := read(w.timeout(callMax), w.groupAt(1), "k")
 		wantError(t, err, "", ErrNotMember)
-		w.net.Delay(ipOf(3), ipOf(1), 0)
-		w.net.Delay(ipOf(3), ipOf(2), 0)
+		w.net.SetDelay(ipOf(3), ipOf(1), 0)
+		w.net.SetDelay(ipOf(3), ipOf(2), 0)
 		w.awaitNoReplica(1, 2)
 		w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 1))
 		w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 2))
@@ -292,8 +292,8 @@ func TestAHostWaitsForDecisionsThatAreUnderWay(t *testing.T) {
 		w.must(w.node(3).ledger.add(deletions...))
 		w.recoverAt(3)
 		w.wantAdd(3, 2)
-		w.net.Limit(ipOf(3), ipOf(1), 40_000)
-		w.net.Limit(ipOf(3), ipOf(2), 40_000)
+		w.net.SetRateLimit(ipOf(3), ipOf(1), 40_000)
+		w.net.SetRateLimit(ipOf(3), ipOf(2), 40_000)
 		w.start(1, 2)
 		_, err := read(w.timeout(time.Minute), w.groupAt(2), "k")
 		wantError(t, err, "", ErrNotMember)

@@ -67,7 +67,7 @@ func TestLongRows(t *testing.T) {
 			w.startAndMeet()
 			for _, from := range w.founders {
 				for _, to := range w.founders {
-					w.net.Lose(ipOf(from), ipOf(to), 0.9)
+					w.net.SetLossRate(ipOf(from), ipOf(to), 0.9)
 				}
 			}
 			for i := range 60 {
@@ -79,13 +79,13 @@ func TestLongRows(t *testing.T) {
 			w.tune = trimEarly
 			w.startWithBlobs()
 			time.Sleep(3 * time.Second)
-			w.net.Limit(ipOf(2), ipOf(4), 16<<10)
+			w.net.SetRateLimit(ipOf(2), ipOf(4), 16<<10)
 			w.start(4)
 			if err := w.groupAt(1).AddMember(w.timeout(2*time.Second), 4); err == nil {
 				t.Fatal("the copy has ended too early for this test")
 			}
 			w.kill(4)
-			w.net.Limit(ipOf(2), ipOf(4), 1<<30)
+			w.net.SetRateLimit(ipOf(2), ipOf(4), 1<<30)
 			w.start(4)
 			w.must(w.groupAt(1).AddMember(w.timeout(time.Minute), 4))
 			w.must(w.readBlob(4, "c"))
@@ -118,7 +118,7 @@ func TestLongRows(t *testing.T) {
 			keys := map[raft.NodeID]string{1: "b", 2: "c", 3: "d"}
 			w.restartWithFlips(keys)
 			for node, key := range keys {
-				wait.Promised(t, time.Minute, func() error { return w.readBlob(node, key) })
+				wait.WithinPromise(t, time.Minute, func() error { return w.readBlob(node, key) })
 			}
 		},
 		"the same record at all replicas": func(t *testing.T, w *world) {
@@ -158,7 +158,7 @@ func TestLongRows(t *testing.T) {
 		"slow links": func(_ *testing.T, w *world) {
 			for _, from := range w.founders {
 				for _, to := range w.founders {
-					w.net.Delay(ipOf(from), ipOf(to), 50*time.Millisecond)
+					w.net.SetDelay(ipOf(from), ipOf(to), 50*time.Millisecond)
 				}
 			}
 			w.startAndMeet()

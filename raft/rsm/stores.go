@@ -36,7 +36,7 @@ func (s *stores) open(o Options, onFatal func(error), onFlushed func(), onDamage
 	s.log, err = logstore.Open(logstore.Options{
 		Dir: o.fs.PathJoin(o.Dir, "log"), FS: o.fs, Logger: o.Logger, OnFatal: onFatal,
 		OnDamage: func() { signal(s.logDamaged) },
-		Applied:  datadir.Applied(o.fs, o.Dir),
+		Applied:  datadir.AppliedIndexReader(o.fs, o.Dir),
 	})
 	if err != nil {
 		return err

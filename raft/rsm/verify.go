@@ -39,7 +39,7 @@ func (h *Host) checkFiles() {
 	o, s := &h.options, &h.stores
 	checker := filecheck.New(filecheck.Options{
 		FS: o.fs, Path: o.fs.PathJoin(o.Dir, "checked"), Logger: o.Logger,
-		List:      datadir.Files(s.log, s.states),
+		List:      datadir.FileLister(s.log, s.states),
 		Alarm:     s.logDamaged,
 		OnProblem: func(filecheck.Problem, bool) {}, // The checker logs it.
 	})

@@ -189,7 +189,7 @@ func (w *world) isolate(node raft.NodeID) {
 // roles waits until the founders know the preferred leader of group 1, and returns it and the two others.
 func (w *world) roles() (leader, follower, third raft.NodeID) {
 	w.t.Helper()
-	wait.Promised(w.t, 5*time.Second, func() error {
+	wait.WithinPromise(w.t, 5*time.Second, func() error {
 		for _, node := range w.founders {
 			if got := w.groupAt(node).Status().Leader; got != 2 {
 				return fmt.Errorf("node %d knows the leader %d, want 2", node, got)

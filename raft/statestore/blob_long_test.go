@@ -21,7 +21,7 @@ func TestLongBytesOfLargeValues(t *testing.T) {
 		checkPhase := func(phase string, writtenPercent, storedPercent int) {
 			l.must(l.Flush())
 			storedBytes := l.storedBytes()
-			writtenBytes := int(l.disk.Written.Swap(0))
+			writtenBytes := int(l.disk.WrittenBytes.Swap(0))
 			t.Logf("%s: wrote %.2f and stores %.2f times the data", phase, float64(writtenBytes)/dataBytes, float64(storedBytes)/dataBytes)
 			l.wantAtMost("bytes written", writtenBytes, dataBytes/100*writtenPercent)
 			l.wantAtMost("bytes stored", storedBytes, dataBytes/100*storedPercent)

@@ -152,7 +152,7 @@ func TestLargeValuesAreWrittenOnce(t *testing.T) {
 	loadTest(t, func(l *loadRig) {
 		l.load(2, 100, noise(100_000))
 		l.compact()
-		l.wantAtMost("bytes written", int(l.disk.Written.Load()), 11_000_000)
+		l.wantAtMost("bytes written", int(l.disk.WrittenBytes.Load()), 11_000_000)
 		copyTo(l.T, l.Replica(key(2, 1)), l.Replica(key(3, 1)))
 		l.wantAtMost("keys that a snapshot lacks", 100-l.verify(3, noise(100_000)), 0)
 	})
@@ -316,7 +316,7 @@ func TestAFullDiskWithBlobFiles(t *testing.T) {
 			space := disk.NewSpace(fs, "state", quiet())
 			l := newLoadRig(t, space.FS(fs))
 			defer closeTest(t, l)
-			space.Opened()
+			space.AllowWaiting()
 			opsUntilFull.Store(n)
 			l.must(l.churn())
 			l.wantAtMost(fmt.Sprintf("bytes stored after operation %d has failed", n), l.storedBytes(), 70_000)
@@ -357,11 +357,11 @@ func TestClearingReadsLittle(t *testing.T) {
 			l.compact()
 			l.reopen()
 			time.Sleep(time.Second)
-			bytesBefore := l.disk.Read.Load()
+			bytesBefore := l.disk.ReadBytes.Load()
 			for shard := range shards {
 				l.commit(2, func(b *Batch) { b.DeleteRange(numberedKey(shard*keysPerShard), numberedKey((shard+1)*keysPerShard)) })
 			}
-			l.wantAtMost("bytes read", int(l.disk.Read.Load()-bytesBefore), shards*shardBytes/50)
+			l.wantAtMost("bytes read", int(l.disk.ReadBytes.Load()-bytesBefore), shards*shardBytes/50)
 			l.wantAtMost("keys left", l.verify(2, noise(size)), 0)
 		})
 	}

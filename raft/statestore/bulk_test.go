@@ -225,7 +225,7 @@ func TestBulkDataOnAFullDisk(t *testing.T) {
 			fs, armed, wasFull := fillingDisk(n)
 			space := disk.NewSpace(fs, "state", quiet())
 			s := openTest(t, testOptions(t, space.FS(fs)))
-			space.Opened()
+			space.AllowWaiting()
 			r := s.Replica(key(2, 1))
 			put(t, r, 1, "g=1", "s=1")
 			mustDrain(t, s)

@@ -59,7 +59,7 @@ func TestAFullDiskIsWaitedFor(t *testing.T) {
 				o := testOptions(t, space.FS(fs))
 				o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
 				s := openTest(t, o)
-				space.Opened()
+				space.AllowWaiting()
 				armed.Store(true)
 				time.AfterFunc(10*time.Second, func() { armed.Store(false) })
 				r, other := s.Replica(key(2, 7)), s.Replica(key(3, 1))
@@ -110,7 +110,7 @@ func TestCloseOnAFullDisk(t *testing.T) {
 		o := testOptions(t, space.FS(fs))
 		o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
 		s := openTest(t, o)
-		space.Opened()
+		space.AllowWaiting()
 		r := s.Replica(key(2, 1))
 		put(t, r, 1, "a=1")
 		if err := s.Flush(); err != nil {
@@ -142,7 +142,7 @@ func TestCloseOnAFullDiskWhileDraining(t *testing.T) {
 		o := testOptions(t, space.FS(fs))
 		o.OnFatal = func(err error) { t.Errorf("the store has stopped: %v", err) }
 		s := openTest(t, o)
-		space.Opened()
+		space.AllowWaiting()
 		e := s.engine.(*pebbleEngine)
 		put(t, s.Replica(key(2, 1)), 1, "a=1")
 		isFull.Store(true)
@@ -201,7 +201,7 @@ func TestReclaim(t *testing.T) {
 	// flush. Pebble counts deletions and deletes files in the background, so the test polls.
 	wait.NoError(t, func() error {
 		if err := s.Reclaim(true, func() bool { return false }); err != nil {
-			return wait.Final(err)
+			return wait.Permanent(err)
 		}
 		if bytesAfter := size(); bytesAfter > bytesBefore/4 {
 			return fmt.Errorf("%d bytes before the deletes, and %d after them", bytesBefore, bytesAfter)

@@ -25,12 +25,12 @@ func (l *loadRig) slowDown() {
 
 // prefetch prefetches the keys with the numbers 0 to keyCount-1, and returns the number of bytes read.
 func (l *loadRig) prefetch(keyCount int) int {
-	bytesBefore, p := l.disk.Read.Load(), l.Replica(key(2, 1)).NewPrefetcher()
+	bytesBefore, p := l.disk.ReadBytes.Load(), l.Replica(key(2, 1)).NewPrefetcher()
 	for n := range keyCount {
 		p.Add(numberedKey(n))
 	}
 	p.Flush()
-	return int(l.disk.Read.Load() - bytesBefore)
+	return int(l.disk.ReadBytes.Load() - bytesBefore)
 }
 
 func TestKeysWaitForASlowDiskTogether(t *testing.T) {
@@ -43,10 +43,10 @@ func TestKeysWaitForASlowDiskTogether(t *testing.T) {
 			const keys = 200
 			l.load(2, keys+20, noise(blockBytes))
 			l.slowDown()
-			hintsBefore := l.disk.Announced.Load()
+			hintsBefore := l.disk.PrefetchCalls.Load()
 			l.prefetch(keys)
-			if got := l.disk.TakePeak(); got != wantInFlight || l.disk.Announced.Load() < hintsBefore+40 {
-				l.Errorf("%d reads were in flight, want %d; %d read-ahead hints were given", got, wantInFlight, l.disk.Announced.Load()-hintsBefore)
+			if got := l.disk.TakePeak(); got != wantInFlight || l.disk.PrefetchCalls.Load() < hintsBefore+40 {
+				l.Errorf("%d reads were in flight, want %d; %d read-ahead hints were given", got, wantInFlight, l.disk.PrefetchCalls.Load()-hintsBefore)
 			}
 			for n := range keys {
 				wantGet(l.T, l.Replica(key(2, 1)).Get, string(numberedKey(n)), string(noise(blockBytes)(n)))

@@ -97,7 +97,7 @@ func TestPebbleFormat(t *testing.T) {
 		_, err = Open(o)
 		var formatErr *disk.FormatError
 		var damagedErr *DamagedError
-		if !errors.As(err, &formatErr) || formatErr.Found != newerFormat || errors.As(err, &damagedErr) {
+		if !errors.As(err, &formatErr) || formatErr.FoundVersion != newerFormat || errors.As(err, &damagedErr) {
 			t.Errorf("Open of format %d returned %v, want a FormatError", newerFormat, err)
 		}
 		if text, err := atomicfs.ReadMarker(fs, "state/pebble", pebbleFormatMarker); err != nil || text != strconv.Itoa(newerFormat) {

@@ -109,7 +109,7 @@ func (m *manifestFile) Close() error {
 func (e *pebbleEngine) filesForOpen() []filecheck.File {
 	m := e.mirror.manifest.Load()
 	files := []filecheck.File{
-		filecheck.Format(e.claim, e.fs, e.damage.dir),
+		filecheck.FormatFile(e.claim, e.fs, e.damage.dir),
 		e.mirroredFile(m.path, *m.content.Load(), func() bool { return e.mirror.manifest.Load() == m }, func() error { return e.rewriteManifest(m) }),
 	}
 	for path, content := range e.mirror.options {

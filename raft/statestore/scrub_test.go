@@ -121,7 +121,7 @@ func (d *damageRig) flipByteOf(path string, offset int64) {
 
 // Whichever block of keys is damaged, the scrubber finds it. If it marks a replica, a snapshot removes the damage.
 func TestScrubOfEachBlock(t *testing.T) {
-	for offset := 100; offset < 300_000; offset += size.Of(t, 100_000, 8_000) {
+	for offset := 100; offset < 300_000; offset += size.Choose(t, 100_000, 8_000) {
 		d := newDamageRig(t, protocol.Level5)
 		text, err := os.ReadFile(d.table)
 		d.must(err)

@@ -471,7 +471,7 @@ func TestDirectoryIsRefusedWhileOpenAndWhenNewer(t *testing.T) {
 		t.Fatal(err)
 	}
 	var formatErr *disk.FormatError
-	if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.Found != 7 {
+	if _, err := Open(o); !errors.As(err, &formatErr) || formatErr.FoundVersion != 7 {
 		t.Errorf("Open of a newer format returned %v, want a FormatError", err)
 	}
 }

@@ -493,8 +493,8 @@ func damageEachBlock(t *testing.T, sweepTest func(*testing.T, int, func(*sweepRi
 		w.nthBlock(neededKind, 0)
 		w.nthBlock("range deletions", 0)
 	})
-	for seed := range blockCount * size.Of(t, 1, 8) {
-		if size.Of(t, seed%5 != 0 && !slices.Contains(slices.Collect(maps.Values(lastOfKind)), seed), false) {
+	for seed := range blockCount * size.Choose(t, 1, 8) {
+		if size.Choose(t, seed%5 != 0 && !slices.Contains(slices.Collect(maps.Values(lastOfKind)), seed), false) {
 			continue
 		}
 		sweepTest(t, seed, func(w *sweepRig) {

@@ -42,7 +42,7 @@ func decodeEnvelope(e *flotillav1.Envelope) envelope {
 	// The cluster ID points into the batch's memory. Cloning it lets the batch be
 	// freed while the envelope is in use.
 	return envelope{clusterID: strings.Clone(e.GetClusterId()), from: raft.NodeID(e.GetFromNode()), to: raft.NodeID(e.GetToNode()), boot: e.GetBoot(),
-		protocols: protocol.Reported(e.GetProtocol(), e.GetOldestProtocol())}
+		protocols: protocol.ReportedRange(e.GetProtocol(), e.GetOldestProtocol())}
 }
 
 // check refuses an envelope unless it comes from another node of this cluster

@@ -169,7 +169,7 @@ func TestCodecDropsWhatIsMalformed(t *testing.T) {
 
 func TestEnvelopeCheck(t *testing.T) {
 	self := Identity{ClusterID: "ours", Self: 2, Boot: 1}
-	ours := protocol.Ours()
+	ours := protocol.OwnRange()
 	good := envelope{clusterID: "ours", from: 1, to: 2, boot: 5, protocols: ours}
 	if err := good.check(self, ours); err != nil {
 		t.Fatal(err)
@@ -233,7 +233,7 @@ func TestDecodedMessagesShareNothing(t *testing.T) {
 
 func FuzzDecodeBatch(f *testing.F) {
 	var e batchEncoder
-	encoded, err := proto.Marshal(e.encode(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), everyMessage()))
+	encoded, err := proto.Marshal(e.encode(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.OwnRange()}.encode(), everyMessage()))
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -246,7 +246,7 @@ func FuzzDecodeBatch(f *testing.F) {
 		if proto.Unmarshal(wire, batch) != nil {
 			return
 		}
-		decodeEnvelope(batch.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.Ours())
+		decodeEnvelope(batch.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.OwnRange())
 		ms, _, _ := decodeBatch(batch, nil)
 		for i := range ms {
 			m := &ms[i]

@@ -218,14 +218,14 @@ func (pc *peerConn) maintainStream(runStream func(idle <-chan struct{}) error, o
 }
 
 // reconnectBackoff is the pause after a stream has broken.
-var reconnectBackoff = backoff.Backoff{First: backoffBase, Most: backoffMax, Factor: backoffMultiplier}
+var reconnectBackoff = backoff.Backoff{First: backoffBase, Max: backoffMax, Factor: backoffMultiplier}
 
 // pause waits before the next attempt to open a stream. The wait grows with
 // the number of failures, and ends early if a ping from the peer arrives. If
 // the peer has refused us, the wait always lasts RefusedPause. If the
 // connection is down, the method then also waits for gRPC's own backoff.
 func (pc *peerConn) pause(failures int, err error) {
-	delay := reconnectBackoff.Wait(failures)
+	delay := reconnectBackoff.Delay(failures)
 	revived := pc.p.revivedChannel()
 	if status.Code(err) == codes.FailedPrecondition {
 		delay = pc.t.opts.Timing.RefusedPause
@@ -454,7 +454,7 @@ func (pc *peerConn) sendPings(<-chan struct{}) error {
 		}
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-pc.p.pingNow:
 		case <-ctx.Done():
 			return out.end()

@@ -32,7 +32,7 @@ func FuzzSnapshotWire(f *testing.F) {
 	f.Add(mustMarshal(f, h.encode()))
 	f.Add(mustMarshal(f, chunk{number: 3, data: []byte("data"), last: true}.encode()))
 	f.Add(mustMarshal(f, snapshotReply{next: 4, refusal: refusalBusy, message: "m"}.encode()))
-	f.Add(mustMarshal(f, encodePing(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), ping{boot: 3, seq: 5, clock: 7, echoSeq: 2, echoBoot: 9, rtt: time.Second})))
+	f.Add(mustMarshal(f, encodePing(envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.OwnRange()}.encode(), ping{boot: 3, seq: 5, clock: 7, echoSeq: 2, echoBoot: 9, rtt: time.Second})))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		header := new(flotillav1.SnapshotHeader)
 		if proto.Unmarshal(b, header) == nil {
@@ -50,7 +50,7 @@ func FuzzSnapshotWire(f *testing.F) {
 			if c, err := decodeChunk(wireChunk); err == nil && len(c.data) > SnapshotChunkBytesMax && !c.cancel {
 				t.Fatalf("an invalid message was accepted: %d bytes", len(c.data))
 			}
-			decodeEnvelope(wireChunk.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.Ours())
+			decodeEnvelope(wireChunk.GetEnvelope()).check(Identity{ClusterID: "c", Self: 2, Boot: 1}, protocol.OwnRange())
 		}
 		reply := new(flotillav1.SnapshotReply)
 		if proto.Unmarshal(b, reply) == nil {
@@ -111,7 +111,7 @@ func (k *snapshotSink) HandleSnapshot(_ context.Context, _ raft.NodeID, _ Snapsh
 // order, and must see the end only after the last chunk. The stream must not outlive the transport.
 func FuzzSnapshotStream(f *testing.F) {
 	h := testHeader()
-	hello := &flotillav1.SnapshotChunk{Envelope: envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.Ours()}.encode(), Header: h.encode(), Transfer: 1}
+	hello := &flotillav1.SnapshotChunk{Envelope: envelope{clusterID: "c", from: 1, to: 2, boot: 3, protocols: protocol.OwnRange()}.encode(), Header: h.encode(), Transfer: 1}
 	encodeStream := func(chunks ...*flotillav1.SnapshotChunk) (b []byte) {
 		for _, c := range chunks {
 			data := mustMarshal(f, c)

@@ -148,7 +148,7 @@ const (
 func (o Options) withDefaults() Options {
 	o.Logger = cmp.Or(o.Logger, slog.Default())
 	if o.Levels == nil {
-		ours := protocol.Ours()
+		ours := protocol.OwnRange()
 		o.Levels = protocol.NewLevels(ours.Current, ours.Oldest, func(uint32) error { return nil })
 	}
 	if o.Clock == nil {

@@ -21,7 +21,7 @@ const hostA, hostB = "10.0.0.1", "10.0.0.2"
 func onSlowLink(t *testing.T, test func(t *testing.T, network *memnet.Network, a, b *testNode)) {
 	bubble.Test(t, func(t *testing.T) {
 		network := memnet.New()
-		network.Limit(hostA, hostB, 20_000)
+		network.SetRateLimit(hostA, hostB, 20_000)
 		start := func(id raft.NodeID, ip string) *testNode {
 			host := network.Host(ip)
 			dial := func(ctx context.Context, addr string) (net.Conn, error) { return host.DialContext(ctx, "tcp", addr) }

@@ -136,7 +136,7 @@ func (s *outgoingTransfer) run(ctx context.Context) error {
 		if now.After(deadline) {
 			return fmt.Errorf("%w: %w", ErrSnapshotBroken, err)
 		}
-		if err := tick.Sleep(ctx, reconnectBackoff.Wait(failures)); err != nil {
+		if err := tick.Sleep(ctx, reconnectBackoff.Delay(failures)); err != nil {
 			return err
 		}
 	}

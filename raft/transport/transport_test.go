@@ -480,7 +480,7 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 		a, b, c := startNode(t, nodeSpec{id: 1, editOptions: overTCP}), startNode(t, nodeSpec{id: 2, editOptions: overTCP}), startNode(t, nodeSpec{id: 3, editOptions: overTCP})
 		introduce(t, a, b, c)
 		awaitUp(t, a, b, c)
-		a.SetAddr(4, porttest.Closed(t))
+		a.SetAddr(4, porttest.ClosedAddr(t))
 		a.Send(2, []raft.Message{numberedMessage(1)})
 		a.Send(4, []raft.Message{numberedMessage(1)})
 		wait.For(t, "arrival", func() bool { return b.messageCount(1) == 1 })

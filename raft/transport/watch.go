@@ -18,7 +18,7 @@ func (t *Transport) watchPeers() {
 	for {
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 		case <-t.ctx.Done():
 			return
 		}

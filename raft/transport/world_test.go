@@ -115,7 +115,7 @@ func startNode(t testing.TB, spec nodeSpec) *testNode {
 		spec.cluster = testCluster
 	}
 	if spec.addr == "" {
-		spec.addr = loopback.Any
+		spec.addr = loopback.AnyPort
 	}
 	opts := Options{Dial: loopback.Dialer(t), Logger: slog.New(slog.NewTextHandler(testLog{t}, &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	if spec.editOptions != nil {

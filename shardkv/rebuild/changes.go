@@ -203,7 +203,7 @@ func (v *View) Get(name []byte) (r Record, exists bool, err error) {
 // Records is like Cluster.Records, with two differences: expiry depends only on timeMs, and the revisions of
 // virtual etcds (key spaces that are served through etcd's API) are not raised.
 func (v *View) Records(timeMs int64, visitPages bool, visit func(Record) error) error {
-	return machine.Contents(v.view, v.shard, v.incarnation, timeMs, visitPages, func(name []byte, r machine.Record) error {
+	return machine.VisitContents(v.view, v.shard, v.incarnation, timeMs, visitPages, func(name []byte, r machine.Record) error {
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	})
 }

@@ -65,7 +65,7 @@ func emptySnapshot(t *testing.T) (raft.SnapshotMark, func() ([]byte, error)) {
 // TestRecordsCarryTheirLevel checks the feature level that each kind of record needs. Only large strings and large
 // elements need level 3.
 func TestRecordsCarryTheirLevel(t *testing.T) {
-	if got := (Record{Type: byte(keyspace.KindText)}).Level(); got != protocol.Level3 {
+	if got := (Record{Type: byte(keyspace.KindRawPage)}).Level(); got != protocol.Level3 {
 		t.Errorf("a page of a large element needs level %d, want 3", got)
 	}
 	for level, r := range map[uint32]Record{0: {Value: make([]byte, limits.ValueBytesMax)}, protocol.Level2: {Type: byte(keyspace.KindHash)}, protocol.Level3: {Type: largestring.Type}} {
@@ -225,10 +225,10 @@ func TestAGroupFromItsBeginningToItsEnd(t *testing.T) {
 // it.
 func TestAHalfRestoredCluster(t *testing.T) {
 	a, b := newGroupLog(0), newGroupLog(1)
-	b.add(&machine.Close{For: "monday"})
+	b.add(&machine.Close{Name: "monday"})
 	closedAt := b.now
-	b.add(&machine.Load{For: "monday", Write: machine.Write{Shard: 1, Ops: []machine.Op{put("b", "1")}}})
-	b.add(&machine.Open{For: "monday", How: machine.OpenRestored})
+	b.add(&machine.Load{Name: "monday", Write: machine.Write{Shard: 1, Ops: []machine.Op{put("b", "1")}}})
+	b.add(&machine.Open{Name: "monday", Mode: machine.OpenRestored})
 	for cut := closedAt - 1; cut <= b.now; cut++ {
 		_, err := keysAt(t, cut, a, b)
 		if isRefused := err != nil && strings.Contains(err.Error(), "monday"); isRefused != (cut >= closedAt && cut < b.now) {

@@ -45,12 +45,12 @@ func (c *Cluster) Records(shard shardmap.ShardID, timeMs int64, visitPages bool,
 		return c.failure(err)
 	}
 	defer view.Close()
-	return c.failure(machine.Contents(view, shard, o.record.Incarnation, max(timeMs, o.lastUpdate.Time), visitPages, func(name []byte, r machine.Record) error {
+	return c.failure(machine.VisitContents(view, shard, o.record.Incarnation, max(timeMs, o.lastUpdate.Time), visitPages, func(name []byte, r machine.Record) error {
 		if r.Version > o.writeCount {
 			r.Version = 0
 		}
 		if !visitPages {
-			r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
+			r.Type, r.Value = etcd.RestoredValue(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		}
 		return visit(Record{name, r.Type, r.Value, r.Expires, r.Version})
 	}))
@@ -78,7 +78,7 @@ func (c *Cluster) KeySum(key []byte) (s Sum, exists bool, err error) {
 	defer view.Close()
 	r, exists, err := machine.ReadKey(view, shard, o.record.Incarnation, key)
 	if exists {
-		r.Type, r.Value = etcd.Restored(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
+		r.Type, r.Value = etcd.RestoredValue(r.Type, r.Value, c.revisionMin, c.revisionIncrement)
 		s, err = machine.KeySum(view, shard, o.record.Incarnation, key, r)
 	}
 	return s, exists, c.failure(err)

@@ -176,13 +176,13 @@ func (a *agreement) add(kind concern.Kind, want bool, change func(*scenario)) {
 	s := newScenario()
 	change(s)
 	health := report.Judge(s.ClusterStatus, time.UnixMilli(a.evalTime.Milliseconds()))
-	if hasConcern := len(health.Of(kind)) > 0; hasConcern != want {
+	if hasConcern := len(health.ConcernsOfKind(kind)) > 0; hasConcern != want {
 		a.t.Errorf("want %s: %t, but the concerns are %v", kind, want, health.Concerns)
 	}
 	a.jobs++
 	job := fmt.Sprintf(`job="%d-%s"`, a.jobs, kind)
 	for _, k := range concern.Kinds() {
-		if concerns := health.Of(k); len(concerns) > 0 {
+		if concerns := health.ConcernsOfKind(k); len(concerns) > 0 {
 			s.gauge(fmt.Sprintf("concerns kind=%q", k), float64(len(concerns)))
 			fmt.Fprintf(&a.alerts, "    - {labels: '{alertname=\"Flotilla%s\",%s}', value: 1}\n", k, job)
 		}
@@ -271,8 +271,8 @@ func TestTroubleshootingIsTriedOnRunningClusters(t *testing.T) {
 	}
 	for _, alert := range regexp.MustCompile("`Flotilla(\\w+)`").FindAllStringSubmatch(troubleshooting(t), -1) {
 		call := "(concern." + alert[1] + ","
-		if !strings.Contains(tests.String(), ".Agree"+call) && !strings.Contains(tests.String(), ".awaitConcern"+call) {
-			t.Errorf("no test calls Agree or awaitConcern for %s", alert[0])
+		if !strings.Contains(tests.String(), ".WaitForConcern"+call) && !strings.Contains(tests.String(), ".awaitConcern"+call) {
+			t.Errorf("no test calls WaitForConcern or awaitConcern for %s", alert[0])
 		}
 	}
 }

@@ -42,8 +42,8 @@ func TestMetricsExist(t *testing.T) {
 func exportedMetrics(t *testing.T) (metricsText string) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
-		_, metricsText = c.Get(0, "/metrics")
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 1})
+		_, metricsText = c.HTTPGet(0, "/metrics")
 	})
 	return metricsText
 }

@@ -155,7 +155,7 @@ func compressRuns(values []string) string {
 // TestRecordNodes records a cluster that is healthy at first, then loses a node, and then loses its majority.
 func TestRecordNodes(t *testing.T) {
 	needRecording(t)
-	c := scrapedCluster{processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
+	c := scrapedCluster{processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 4, Replicas: 3}), t}
 	c.load()
 	time.Sleep(interval)
 	c.record("well.txt", 24, nil)
@@ -177,7 +177,7 @@ func TestRecordDisk(t *testing.T) {
 	})
 	c := scrapedCluster{processes.New(t, 1), t}
 	c.Nodes[0].DataDir = filepath.Join(disk, "n1")
-	c.Found(1, cluster.Shape{Shards: 8, Groups: 1, Replicas: 1})
+	c.Bootstrap(1, cluster.Shape{Shards: 8, Groups: 1, Replicas: 1})
 	c.load()
 	c.record("disk-full.txt", 24, map[int]func(){4: func() {
 		var st syscall.Statfs_t

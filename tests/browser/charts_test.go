@@ -54,12 +54,12 @@ func TestThePointerFollowsTheSpan(t *testing.T) {
 // TestTheTour opens the page of flotilla dev, as the walkthrough in the README does. The README shows this test's screenshot.
 func TestTheTour(t *testing.T) {
 	needBrowser(t)
-	c := processes.FoundDev(t, 3, cluster.Shape{})
+	c := processes.BootstrapDev(t, 3, cluster.Shape{})
 	p := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 940)
-	c.Must("shard", "move", "7", "3")
-	c.Must("move", "wait")
+	c.MustRun("shard", "move", "7", "3")
+	c.MustRun("move", "wait")
 	p.waitText("#moves", "shard 7", "moved")
-	c.Begin("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // killed when the test ends
+	c.StartCommand("bench", "--duration", "10m", "--rate", "1000", "--reads", "80", "--keys", "300") // killed when the test ends
 	wait.NoError(t, p.checkChartsFilled)
 	if *screenshots != "" {
 		time.Sleep(time.Minute) // collect more samples for the screenshot

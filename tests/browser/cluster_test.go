@@ -14,7 +14,7 @@ import (
 // TestCluster checks the page of a real cluster during load, a move, a new group and a node failure.
 func TestCluster(t *testing.T) {
 	needBrowser(t)
-	c := processes.Found(t, 3, cluster.Shape{Shards: 64}) // with few shards, a new group soon has its share
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 64}) // with few shards, a new group soon has its share
 	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1000)
 	page.waitText("#summary", "All 4 groups serve, and all 3 nodes are up.")
 
@@ -31,11 +31,11 @@ func TestCluster(t *testing.T) {
 	stop()
 
 	page.showsAfter("a move", func() {
-		c.Must("shard", "move", "7", "3")
+		c.MustRun("shard", "move", "7", "3")
 		c.Settle()
 	}, "#moves", "shard 7", "moved", "both copies had the same digest")
 	page.showsAfter("a new group", func() {
-		c.Must("group", "add")
+		c.MustRun("group", "add")
 		c.Settle()
 	}, "#summary", "All 5 groups serve")
 	page.showsAfter("the death of a node", func() { c.Kill(2) }, "#summary", "n3")
@@ -58,9 +58,9 @@ func (p *tab) showsAfter(what string, action func(), selector string, parts ...s
 // shrinks again.
 func TestGrowth(t *testing.T) {
 	needBrowser(t)
-	c := processes.Found(t, 3, cluster.Shape{Shards: 64})
-	c.Must("bench", "--keys", "2000", "--value-size", "10000", "--clients", "2", "--duration", "1s", "--keep")
-	c.Set("copy-rate", "512KiB")
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 64})
+	c.MustRun("bench", "--keys", "2000", "--value-size", "10000", "--clients", "2", "--duration", "1s", "--keep")
+	c.SetSetting("copy-rate", "512KiB")
 	page := (&site{t: t, addr: c.HTTP(0)}).tab(1440, 1500)
 	page.waitText("#summary", "all 3 nodes are up")
 	page.waitText("#legend", "idle", "low to high load", "not served")
@@ -69,26 +69,26 @@ func TestGrowth(t *testing.T) {
 		for (const sign of document.querySelectorAll(':is(#problems, .body) .sign:is(.warning, .problem)')) alarms.add(sign.closest('li, tr').innerText);
 	}, 100)`)
 
-	c.Set("groups", "auto")
+	c.SetSetting("groups", "auto")
 	for range 4 {
-		c.Start(c.Add())
+		c.Start(c.AddNode())
 	}
 	page.waitText("#summary", "all 7 nodes are up")
 	page.waitText("#progress", "done", "left", "/s", "to go")
 	page.screenshot("growing")
-	c.Set("copy-rate", "default")
+	c.SetSetting("copy-rate", "default")
 	page.waitText("#problems", "Nothing is moving")
-	c.Set("copy-rate", "512KiB")
+	c.SetSetting("copy-rate", "512KiB")
 	for _, n := range c.Nodes[3:] {
-		c.Must("node", "drain", n.Name)
+		c.MustRun("node", "drain", n.Name)
 	}
 	page.waitText("#progress", "replica", "to go")
 	page.screenshot("shrinking")
-	c.Set("copy-rate", "default")
+	c.SetSetting("copy-rate", "default")
 	for i := 3; i < 7; i++ {
-		c.Must("node", "drain", c.Nodes[i].Name, "--wait")
+		c.MustRun("node", "drain", c.Nodes[i].Name, "--wait")
 		c.Stop(i)
-		c.Must("node", "remove", c.Nodes[i].Name)
+		c.MustRun("node", "remove", c.Nodes[i].Name)
 	}
 	page.waitText("#summary", "all 3 nodes are up")
 	if alarms := js[[]string](page, "[...alarms]"); len(alarms) > 0 {

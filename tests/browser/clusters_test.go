@@ -51,7 +51,7 @@ func healthy() *console.State {
 func healthyOfSize(nodes, groups, shards int) *console.State {
 	random := rand.New(rand.NewPCG(1, 2))
 	s := &console.State{
-		Cluster: "7c1e0d52", Via: "n1", Version: "0.5.0", Config: 9, Now: nowMs,
+		Cluster: "7c1e0d52", NodeName: "n1", Version: "0.5.0", Config: 9, Now: nowMs,
 		Health: console.Health{Level: "ok", Summary: fmt.Sprintf("All %d groups serve, and all %d nodes are up. The data survives 1 more node failure.", groups, nodes)},
 		Nodes:  make(map[uint64]console.Node), Groups: make(map[uint64]console.Group), Shards: make(console.ShardTable, shards),
 		Loads: make(map[uint64]console.Load), Moves: make(map[uint64]console.Move), Events: make(map[uint64]console.Event), History: history(),
@@ -125,7 +125,7 @@ func withDeadNode() *console.State {
 		{Level: "problem", Text: "Groups 1-3 have 2 of 3 copies, and another node failure may stop requests: start node 3 (n3) again, or wait until other nodes have the copies",
 			Command: "flotilla status"}}}
 	n := s.Nodes[3]
-	n.State, n.Silent, n.Replaced, n.Leaders, n.Replicas, n.Disk = "down", nowMs-2*minute, nowMs+3*minute, 0, -1, console.Disk{}
+	n.State, n.DownSince, n.ReplacedAt, n.Leaders, n.Replicas, n.Disk = "down", nowMs-2*minute, nowMs+3*minute, 0, -1, console.Disk{}
 	n.Usage = console.Usage{}
 	s.Nodes[3] = n
 	for id, g := range s.Groups {
@@ -151,7 +151,7 @@ func withoutQuorum() *console.State {
 		{Level: "warning", Text: "n3 has been down for 2 min", Command: "flotilla explain node n3", Node: 3},
 		{Level: "warning", Text: "n4 has been down for 20 s", Command: "flotilla explain node n4", Node: 4}}}
 	n := s.Nodes[4]
-	n.State, n.Silent, n.Leaders, n.Replicas, n.Disk = "down", nowMs-20*second, 0, -1, console.Disk{}
+	n.State, n.DownSince, n.Leaders, n.Replicas, n.Disk = "down", nowMs-20*second, 0, -1, console.Disk{}
 	s.Nodes[4] = n
 	s.Groups[3] = console.Group{Shards: 64, Replicas: []console.Replica{{Node: 3, Role: "follower", Lag: -1}, {Node: 4, Role: "follower", Lag: -1}, {Node: 5, Role: "follower"}}}
 	return s

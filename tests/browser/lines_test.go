@@ -19,7 +19,7 @@ func withLongNames() *console.State {
 	hostName := func(i uint64) string {
 		return fmt.Sprintf("storage-%d-eu-central-1%c-rack-17.production.example.internal", i, 'a'+i%3)
 	}
-	s.Via, s.Version = hostName(1), "0.3.0-dev+2c6c574d1f0e"
+	s.NodeName, s.Version = hostName(1), "0.3.0-dev+2c6c574d1f0e"
 	s.Health.Summary = strings.ReplaceAll(s.Health.Summary, "n3", hostName(3))
 	s.Health.Problems = []console.Problem{
 		{Level: "warning", Text: hostName(3) + " has been down for 2 min, its replicas move in 3 min", Command: "flotilla explain node " + hostName(3), Node: 3},

@@ -233,7 +233,7 @@ func TestTheMap(t *testing.T) {
 
 // TestANewCluster checks the page before any data group exists, when most of the state is missing.
 func TestANewCluster(t *testing.T) {
-	s := newSite(t, &console.State{Via: "n1", Now: nowMs, Health: console.Health{Level: "warning", Summary: "Waits for 2 more nodes."},
+	s := newSite(t, &console.State{NodeName: "n1", Now: nowMs, Health: console.Health{Level: "warning", Summary: "Waits for 2 more nodes."},
 		Nodes: map[uint64]console.Node{1: {Name: "n1", State: "up", Leaders: -1, Replicas: -1}}, Groups: map[uint64]console.Group{1: {Quorum: true, Leader: 1}}})
 	p := s.tab(1440, 1000)
 	p.waitText("#summary", "Waits for 2 more nodes")

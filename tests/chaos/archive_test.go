@@ -131,7 +131,7 @@ type span struct{ From, Until time.Time }
 
 // archived returns the spans of the archive at a location. It returns an error if there are none.
 func (c *faultyCluster) archived(location string) ([]span, error) {
-	out, err := c.Try(context.Background(), "backup", "list", location, "-o", "json")
+	out, err := c.TryRun(context.Background(), "backup", "list", location, "-o", "json")
 	if err != nil {
 		return nil, err
 	}
@@ -179,7 +179,7 @@ func (a *archive) check(w *serialWriter, i int) {
 func (c *faultyCluster) keysAt(location string, at time.Time) int {
 	c.t.Helper()
 	var result struct{ Keys int }
-	if err := json.Unmarshal([]byte(c.Must("backup", "verify", location, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &result); err != nil {
+	if err := json.Unmarshal([]byte(c.MustRun("backup", "verify", location, "--at", at.UTC().Format(time.RFC3339Nano), "-o", "json")), &result); err != nil {
 		c.t.Fatal(err)
 	}
 	return result.Keys

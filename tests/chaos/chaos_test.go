@@ -25,7 +25,7 @@ func TestChaos(t *testing.T) {
 	// Lease reads are off in the product, and only a test setting enables them. Half of the seeds turn them on.
 	leases := rand.New(rand.NewPCG(seed, 1)).IntN(2) == 0
 	r := newRunner(t, clusterOptions{nodes: *nodes, leases: leases}, replay)
-	r.cluster.Set("verify-every", "20s") // The background checks must raise no false alarm during faults.
+	r.cluster.SetSetting("verify-every", "20s") // The background checks must raise no false alarm during faults.
 	operator := r.startOperator(seed)
 	rounds := r.chaos(newSchedule(seed, *nodes), *duration)
 	operator.end()

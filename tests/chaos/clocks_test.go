@@ -113,11 +113,11 @@ func (s *clockTest) waitExpired(keys []string, firstWriteAt, lastWriteAt time.Ti
 			case err != nil:
 				return err
 			case n == 0 && timeLeft > 0:
-				return wait.Final(fmt.Errorf("%s expired %v early", key, timeLeft))
+				return wait.Permanent(fmt.Errorf("%s expired %v early", key, timeLeft))
 			case n == 0:
 				return nil
 			case overdue > time.Second: // a slow machine cannot cause this, because the read itself began that late
-				return wait.Final(fmt.Errorf("%s is still there %v after its time", key, overdue))
+				return wait.Permanent(fmt.Errorf("%s is still there %v after its time", key, overdue))
 			}
 			return fmt.Errorf("%s is still there", key)
 		})
@@ -138,7 +138,7 @@ func (s *clockTest) checkExpiry(when string) {
 func (s *clockTest) moveAll() {
 	s.Helper()
 	for shard, owner := range s.cluster.Map().Shards {
-		s.cluster.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(owner.Group-2+1)%groups))
+		s.cluster.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(owner.Group-2+1)%groups))
 	}
 	s.cluster.Settle()
 }
@@ -146,7 +146,7 @@ func (s *clockTest) moveAll() {
 // restart kills all nodes at once, and restarts them with the given clock offset.
 func (s *clockTest) restart(ahead time.Duration) {
 	s.Helper()
-	all := s.cluster.Running()
+	all := s.cluster.RunningNodes()
 	s.must(s.cluster.kill(all))
 	s.setClocks(ahead)
 	for _, i := range all {
@@ -187,7 +187,7 @@ func TestClocksThatWereWrong(t *testing.T) {
 	s.writeAll("while running clocks have jumped 2 h ahead")
 	s.checkExpiry("while running clocks have jumped 2 h ahead")
 	s.must(wait.Poll(wait.Deadline, func() error {
-		out, err := s.cluster.Try(t.Context(), "status")
+		out, err := s.cluster.TryRun(t.Context(), "status")
 		if want := "its clock has jumped 2h0m0s ahead"; err == nil && strings.Count(out, want) != 3 {
 			err = fmt.Errorf("not every node warns that %s:\n%s", want, out)
 		}
@@ -235,11 +235,11 @@ func TestClocksThatWereWrongBeforeTheUpgradeIsFinished(t *testing.T) {
 		}
 		s.writeAll("at level 1, after the clocks were put right")
 		s.writeAll("at level 1, again")
-		if out := s.cluster.Must("upgrade", "status", "-o", "json"); !strings.Contains(out, `"level": 1,`) {
+		if out := s.cluster.MustRun("upgrade", "status", "-o", "json"); !strings.Contains(out, `"level": 1,`) {
 			t.Errorf("the cluster is not at level 1:\n%s", out)
 		}
 	}
-	s.cluster.Must("upgrade", "finish")
+	s.cluster.MustRun("upgrade", "finish")
 	s.cluster.MustVerify()
 }
 

@@ -96,7 +96,7 @@ func newCluster(t testing.TB, o clusterOptions, problem func(error)) *faultyClus
 	for i := range c.Nodes {
 		c.start(i)
 	}
-	c.Found(o.nodes, cluster.Shape{Shards: shards, Groups: groups})
+	c.Bootstrap(o.nodes, cluster.Shape{Shards: shards, Groups: groups})
 	return c
 }
 
@@ -174,7 +174,7 @@ func (c *faultyCluster) set(i int, change func(*chaos.Settings)) error {
 		return err
 	}
 	return wait.Poll(wait.Deadline, func() error {
-		if !c.Runs(i) || chaos.Taken(c.settingsPath(i)) == settings.Number {
+		if !c.IsRunning(i) || chaos.Taken(c.settingsPath(i)) == settings.Number {
 			return nil
 		}
 		return fmt.Errorf("%s has not applied version %d of its settings", c.Nodes[i].Name, settings.Number)
@@ -190,11 +190,11 @@ func (c *faultyCluster) residentBytes(i int) int64 {
 	return kib << 10
 }
 
-// busiest returns the node that leads the most groups. Unlike Cluster.Busiest, it works without a quorum. It trusts the
+// busiest returns the node that leads the most groups. Unlike Cluster.BusiestNode, it works without a quorum. It trusts the
 // node that knows the most leaders, because an isolated node knows none.
 func (c *faultyCluster) busiest() (node int, known bool) {
 	mostLeaders := 0
-	for _, i := range c.Running() {
+	for _, i := range c.RunningNodes() {
 		s, err := c.StatusAt(i)
 		if err != nil {
 			continue

@@ -102,8 +102,8 @@ func (d *corruptor) runRound(number int, plan round) {
 		d.flipAnywhere(order)
 	}
 	backups := filepath.Join(d.t.TempDir(), "backups")
-	backup, verification := d.cluster.Begin("backup", "create", backups), d.cluster.Begin("verify")
-	for end := time.Now().Add(wait.Deadline); verification.Runs() && time.Now().Before(end); d.wait(5 * time.Millisecond) {
+	backup, verification := d.cluster.StartCommand("backup", "create", backups), d.cluster.StartCommand("verify")
+	for end := time.Now().Add(wait.Deadline); verification.IsRunning() && time.Now().Before(end); d.wait(5 * time.Millisecond) {
 		if d.countLogged(damageMessage, victim) > messagesBefore {
 			d.wait(time.Duration(d.random.IntN(50)) * time.Millisecond)
 			d.must(d.cluster.kill([]int{victim}))
@@ -131,7 +131,7 @@ func (d *corruptor) runRound(number int, plan round) {
 		d.problem("the backup has failed: %s", stderr)
 		return
 	}
-	_, err := d.cluster.Try(d.t.Context(), "backup", "verify", backups)
+	_, err := d.cluster.TryRun(d.t.Context(), "backup", "verify", backups)
 	d.must(err)
 }
 

@@ -76,7 +76,7 @@ func TestDiskReallyFull(t *testing.T) {
 		r.must(r.flood(256, 64<<10))
 	}
 	r.checkServing()
-	if !r.cluster.Runs(victim) {
+	if !r.cluster.IsRunning(victim) {
 		t.Error("the node with the full disk has ended")
 	}
 	r.must(os.Remove(ballast))

@@ -52,7 +52,7 @@ func convertError(err error) error {
 }
 
 // redisStore adapts a node's Redis port to history.Store. Redis replies have no versions, so results have the version
-// history.Untold.
+// history.NoVersion.
 type redisStore struct{ *redis.Client }
 
 // otherReads is the number of reads of other keys that precede every fourth read. A node reads from its own replica
@@ -72,11 +72,11 @@ func (s redisStore) Get(ctx context.Context, key string, _ ...client.ReadOption)
 	if errors.Is(err, redis.Nil) {
 		return client.Item{}, client.ErrNotFound
 	}
-	return client.Item{Key: key, Value: value, Version: history.Untold}, err
+	return client.Item{Key: key, Value: value, Version: history.NoVersion}, err
 }
 
 func (s redisStore) Put(ctx context.Context, key string, value []byte, _ ...client.PutOption) (client.PutResult, error) {
-	return client.PutResult{Version: history.Untold}, convertError(s.Set(ctx, key, value, 0).Err())
+	return client.PutResult{Version: history.NoVersion}, convertError(s.Set(ctx, key, value, 0).Err())
 }
 
 func (s redisStore) Delete(ctx context.Context, key string, _ ...client.DeleteOption) (client.DeleteResult, error) {
@@ -106,7 +106,7 @@ func (s redisStore) CompareAndSwap(ctx context.Context, key string, old, value [
 		_, err = tx.TxPipelined(ctx, func(p redis.Pipeliner) error { return p.Set(ctx, key, value, 0).Err() })
 		return err
 	}, key)
-	return client.PutResult{Version: history.Untold}, convertError(err)
+	return client.PutResult{Version: history.NoVersion}, convertError(err)
 }
 
 // randomStore is a store that uses a random connection for each operation.

@@ -152,7 +152,7 @@ func (e *epoch) checkWatch() (problems []string) {
 
 // tally counts the operations after the load has stopped.
 func (e *epoch) tally() (sum tally) {
-	unknown := int64(e.history.Unknown())
+	unknown := int64(e.history.UnknownCount())
 	sum = tally{ok: int64(len(e.history.Ops)) - unknown, failed: int64(e.history.Failed), unknown: unknown}
 	for i := range e.counters {
 		sum.addAll(e.counters[i].outcomes)
@@ -216,7 +216,7 @@ func lastOps(ops []history.Op) string {
 	var b strings.Builder
 	for _, op := range ops[max(0, len(ops)-opsMax):] {
 		end := "never"
-		if op.End != history.Open {
+		if op.End != history.NeverEnded {
 			end = op.End.Round(time.Microsecond).String()
 		}
 		fmt.Fprintf(&b, "  client %-3d %14v .. %-14s %s\n", op.Client, op.Begin.Round(time.Microsecond), end, op)

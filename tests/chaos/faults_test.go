@@ -142,7 +142,7 @@ func pausedLeader(r *runner) {
 		if strings.HasPrefix(got, "-") { // an error reply: an election is under way
 			return err
 		}
-		return wait.Final(err)
+		return wait.Permanent(err)
 	})) {
 		return
 	}
@@ -182,7 +182,7 @@ func leasedLeader(r *runner) {
 		case !ok:
 			return errors.New("the leader answers no lease read")
 		case value != 1:
-			return wait.Final(fmt.Errorf("a lease read at the leader answers %d, want 1", value))
+			return wait.Permanent(fmt.Errorf("a lease read at the leader answers %d, want 1", value))
 		}
 		return nil
 	})) {
@@ -366,7 +366,7 @@ func diskFull(r *runner) {
 	r.withFault(fault{kind: kindNamed("disk-full"), order: r.nodesStartingWith(victim)}, func() { r.wait(2 * time.Second) })
 	n := r.cluster.Nodes[victim]
 	if r.must(wait.Poll(wait.Deadline, func() error {
-		out, err := r.cluster.Try(context.Background(), "status", "-o", "json", "--server", r.cluster.GRPC(victim))
+		out, err := r.cluster.TryRun(context.Background(), "status", "-o", "json", "--server", r.cluster.GRPC(victim))
 		if err == nil && strings.Contains(out, "the disk is full") {
 			return fmt.Errorf("%s still considers its disk full", n.Name)
 		}

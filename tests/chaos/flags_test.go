@@ -73,7 +73,7 @@ func build(m *testing.M) (code int, err error) {
 // buildBinary builds flotilla with the tag "chaos". If tests/mutants runs the tests, the build includes its planted
 // bug.
 func buildBinary(path string) error {
-	args := []string{"build", "-tags", "chaos", "-o", path, "-overlay=" + os.Getenv(overlay.Environment)}
+	args := []string{"build", "-tags", "chaos", "-o", path, "-overlay=" + os.Getenv(overlay.EnvVar)}
 	flags, err := exec.Command("go", "env", "GOFLAGS").Output()
 	if err != nil {
 		return fmt.Errorf("go env GOFLAGS: %w", err)

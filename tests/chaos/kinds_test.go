@@ -203,7 +203,7 @@ func allExcept(nodes []int, excluded int) (others []int) {
 // startAll starts the nodes that are not running, in this order.
 func (r *runner) startAll(nodes []int) {
 	for _, i := range nodes {
-		if !r.cluster.Runs(i) {
+		if !r.cluster.IsRunning(i) {
 			r.cluster.start(i)
 		}
 	}
@@ -241,7 +241,7 @@ func (r *runner) breakDisk(i int, wantMessage string, change func(*chaos.Setting
 	select {
 	case <-process.Exited:
 	case <-time.After(5 * time.Second):
-		if !process.Printed(wantMessage) {
+		if !process.HasPrinted(wantMessage) {
 			r.logEvent("wrote nothing", process.Name, "and is killed")
 			return r.cluster.kill([]int{i})
 		}

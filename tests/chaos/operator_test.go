@@ -73,7 +73,7 @@ func (o *operator) sendOrder() {
 func (o *operator) command(kind string, args ...string) string {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second) // leave time for further orders
 	defer cancel()
-	out, err := o.r.cluster.Try(ctx, args...)
+	out, err := o.r.cluster.TryRun(ctx, args...)
 	if err == nil {
 		o.accepted[kind]++
 		return out
@@ -92,8 +92,8 @@ func (o *operator) end() {
 	for _, n := range o.r.cluster.Nodes {
 		o.command("drain-back", "node", "drain", n.Name, "--back")
 	}
-	o.r.must(wait.Poll(wait.Deadline, o.r.cluster.Unsettled))
-	out, err := o.r.cluster.Try(context.Background(), "move", "list", "-o", "json")
+	o.r.must(wait.Poll(wait.Deadline, o.r.cluster.CheckSettled))
+	out, err := o.r.cluster.TryRun(context.Background(), "move", "list", "-o", "json")
 	var moves []struct {
 		ID    uint64
 		Phase string

@@ -288,7 +288,7 @@ func (r *runner) finish() {
 			}
 		}
 	}
-	r.must(wait.Poll(wait.Deadline, r.cluster.Unsettled))
+	r.must(wait.Poll(wait.Deadline, r.cluster.CheckSettled))
 	keys, err := replicas.Compare(r.cluster.Cluster.Cluster)
 	if r.must(err) {
 		r.logEvent("replicas", "", fmt.Sprintf("%d keys, equal on all nodes", keys))

@@ -22,7 +22,7 @@ import (
 // invalid settings.
 func TestServiceRestarts(t *testing.T) {
 	unit := readUnit(t)
-	port := porttest.Block(t)
+	port := porttest.ReserveBlock(t)
 	validArgs := []string{"--name", "n1", "--listen", fmt.Sprintf("127.0.0.1:%d", port), "--data-dir"}
 	const startMessage = "flotilla: waiting for init"
 	for _, test := range []struct {
@@ -61,7 +61,7 @@ func TestServiceRestarts(t *testing.T) {
 				p.Signal(test.signal)
 			}
 			p.WaitExit(wait.Deadline)
-			if !p.Printed(test.wantOutput) {
+			if !p.HasPrinted(test.wantOutput) {
 				t.Errorf("it did not print %q", test.wantOutput)
 			}
 			if got := restarts(t, unit, p.Cmd.ProcessState); got != test.wantRestart {

@@ -50,7 +50,7 @@ func (r *runner) replace(i int) {
 
 func (r *runner) finishUpgrade() {
 	r.must(wait.Poll(wait.Deadline, func() error {
-		_, err := r.cluster.Try(r.t.Context(), "upgrade", "finish")
+		_, err := r.cluster.TryRun(r.t.Context(), "upgrade", "finish")
 		return err
 	}))
 	r.logEvent("upgraded", "", "the feature level has risen")

@@ -307,7 +307,7 @@ func withRetries(ctx context.Context, try func() error) error {
 	return wait.Poll(wait.Deadline, func() error {
 		err := try()
 		if err != nil && ctx.Err() != nil {
-			return wait.Final(err)
+			return wait.Permanent(err)
 		}
 		return err
 	})

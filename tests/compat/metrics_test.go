@@ -24,19 +24,19 @@ var labelName = regexp.MustCompile(`[{,](\w+)="`)
 func TestMetricsCompat(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		ca, files := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir())
-		files.Write(t, ca.Node(t, c.Nodes[c.Add()].Host), ca)
+		files.Write(t, ca.Node(t, c.Nodes[c.AddNode()].Host), ca)
 		c.Adjust = func(i int, o *node.Options) {
 			o.TLS = tlsfiles.Paths(files)
 			o.EtcdListen = c.Etcd(i)
 		}
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
-		c.Found(1, cluster.Shape{Shards: 4, Groups: 1})
-		response, err := c.Browser(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 1})
+		response, err := c.HTTPClient(c.TLS).Post("https://"+c.Etcd(0)+"/v3/maintenance/status", "application/json", strings.NewReader("{}"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		response.Body.Close() // even a refused call creates the series
-		_, metricsText := c.Get(0, "/metrics")
+		_, metricsText := c.HTTPGet(0, "/metrics")
 		seriesIn(metricsText).Compare(t, ".", "metrics.txt")
 		reference.Check(t, "../../docs/metrics.md", metricsReference(metricsText))
 	})

@@ -111,8 +111,8 @@ func newWorld(t *testing.T) *world {
 		args = append(args, "--etcd-listen", c.Etcd(i), "--pprof", fmt.Sprintf("--memory=%dMiB", *memoryMiB))
 		return slices.Concat(confine(t), args)
 	}
-	c.Found(*nodes, cluster.Shape{Shards: 1024, Groups: 4, Replicas: min(*nodes, 3)})
-	return &world{Cluster: c, t: t, ctx: t.Context(), kv: c.Client(), etcd: pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))}
+	c.Bootstrap(*nodes, cluster.Shape{Shards: 1024, Groups: 4, Replicas: min(*nodes, 3)})
+	return &world{Cluster: c, t: t, ctx: t.Context(), kv: c.Client(), etcd: pb.NewKVClient(c.ConnWithTLS(c.Etcd(0), nil))}
 }
 
 func memberKey(i int) string { return fmt.Sprint("member/", i) }

@@ -18,7 +18,7 @@ func TestLimits(t *testing.T) {
 		t.Skip("SKIPPED: make crowds ONLY=Limits MIB=2048 runs it")
 	}
 	w := newWorld(t)
-	w.Set("balancing", "off") // A huge transaction starts over whenever one of its shards moves.
+	w.SetSetting("balancing", "off") // A huge transaction starts over whenever one of its shards moves.
 	ctx, cancel := context.WithTimeout(w.ctx, 10*clientTimeout)
 	defer cancel()
 	redis := newRedisClient(w.RESP(0))

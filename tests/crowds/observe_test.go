@@ -40,7 +40,7 @@ func (w *world) peakMiB(t *testing.T) (peak int) {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", w.Process(i).Cmd.Process.Pid))
 		_, rest, _ := strings.Cut(string(status), "VmHWM:")
 		var kib int
-		if _, err := fmt.Sscan(rest, &kib); err != nil || !w.Runs(i) {
+		if _, err := fmt.Sscan(rest, &kib); err != nil || !w.IsRunning(i) {
 			t.Fatalf("%s has died", w.Nodes[i].Name)
 		}
 		peak = max(peak, kib>>10)
@@ -56,7 +56,7 @@ func errorOf[T any](_ T, err error) error { return err }
 // servesLargeValues checks that each port of the first node can transfer a value of 1 MiB on a new connection.
 func (w *world) servesLargeValues() error {
 	value := make([]byte, 1<<20)
-	_, etcdErr := pb.NewKVClient(w.ConnAs(w.Etcd(0), nil)).Put(w.ctx, &pb.PutRequest{Key: []byte("after"), Value: value})
+	_, etcdErr := pb.NewKVClient(w.ConnWithTLS(w.Etcd(0), nil)).Put(w.ctx, &pb.PutRequest{Key: []byte("after"), Value: value})
 	if etcdErr != nil && strings.Contains(etcdErr.Error(), "database space exceeded") { // The crowd has used up the quota.
 		etcdErr = nil
 	}

@@ -83,7 +83,7 @@ func (r testCommand) run(ctx context.Context) (result, error) {
 	cmd.Dir = r.root
 	// Nobody reads the failing case, so package rapid need not spend half a minute
 	// on shrinking it.
-	cmd.Env = append(cmd.Environ(), overlay.Environment+"="+r.overlay, switchVariable+"="+r.mutant, "RAPID_SHRINKTIME=0s")
+	cmd.Env = append(cmd.Environ(), overlay.EnvVar+"="+r.overlay, switchVariable+"="+r.mutant, "RAPID_SHRINKTIME=0s")
 	// The go command forwards the signal to the test.
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	cmd.WaitDelay = 10 * time.Second

@@ -52,7 +52,7 @@ func TestEveryMutantFits(t *testing.T) {
 			if _, err := format.Source([]byte(text)); err != nil {
 				t.Errorf("%s: %s: %v", m.name, path, err)
 			}
-			if !size.Of(t, false, true) {
+			if !size.Choose(t, false, true) {
 				// Type-checking whole packages is too slow for the quick variant.
 				continue
 			}

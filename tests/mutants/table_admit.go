@@ -30,7 +30,7 @@ func admitMutants() []*mutant {
 		{
 			name:    "admit-disconnects-slow-reader",
 			breaks:  "a client that still reads is not disconnected",
-			changes: in("internal/base/admit/relief.go", " || transferred-lastProgress.bytes >= Small", ""),
+			changes: in("internal/base/admit/relief.go", " || transferred-lastProgress.bytes >= AllowanceMax", ""),
 			killers: by("./internal/base/admit", "TestOnlyAStalledClientIsDisconnected"),
 		},
 		{

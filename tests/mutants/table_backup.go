@@ -98,7 +98,7 @@ func backupMutants() []*mutant {
 		{
 			name:    "two-clusters-share-a-backup-location",
 			breaks:  "a backup location belongs to only one cluster",
-			changes: in("internal/ops/backup/owner.go", "if len(records) > 0 && len(Of(cluster, records)) == 0 {", "if false {"),
+			changes: in("internal/ops/backup/owner.go", "if len(records) > 0 && len(RecordsOf(cluster, records)) == 0 {", "if false {"),
 			killers: by(backup, "TestALocationBelongsToOneCluster"),
 		},
 		{

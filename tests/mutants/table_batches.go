@@ -63,13 +63,13 @@ func batchMutants() []*mutant {
 		{
 			name:    "program-counted-twice",
 			breaks:  "a program that has to run again leaves nothing in the batch",
-			changes: in("shardkv/internal/batches/batch.go", "env.Space.Undo()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead", "env.Space.Take()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.Done, keys)\n\t\t\tr.lookAhead"),
+			changes: in("shardkv/internal/batches/batch.go", "env.Space.Undo()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)\n\t\t\tr.lookAhead", "env.Space.Take()\n\t\t\tr.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)\n\t\t\tr.lookAhead"),
 			killers: by("./shardkv/internal/batches", "TestBatchesCountRight"),
 		},
 		{
 			name:    "two-groups-run-programs-on-the-same-keys",
 			breaks:  "a group redirects programs if a group with a higher ID runs programs on the same keys",
-			changes: in("shardkv/internal/leader/program.go", "known && !p.Reads &&", "known && false &&"),
+			changes: in("shardkv/internal/leader/program.go", "known && !p.IsReadOnly &&", "known && false &&"),
 			killers: by(server, "TestProgramsOnTheSameKeysHaveOneHome"),
 		},
 		{
@@ -93,7 +93,7 @@ func batchMutants() []*mutant {
 		{
 			name:    "piece-missing-but-command-applied",
 			breaks:  "a command that is split into pieces takes effect only if all pieces are in the log",
-			changes: in("shardkv/internal/machine/pieces.go", "case c.Command != m.pieces.command || c.At != m.pieces.size:", "case c.At != 0 && m.pieces.size == 0:"),
+			changes: in("shardkv/internal/machine/pieces.go", "case c.CommandID != m.pieces.command || c.Offset != m.pieces.size:", "case c.Offset != 0 && m.pieces.size == 0:"),
 			killers: by(machine, "TestPiecesOfACommandThatNeverComes"),
 		},
 		{

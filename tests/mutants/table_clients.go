@@ -37,7 +37,7 @@ func clientMutants() []*mutant {
 		{
 			name:    "hidden-keys-appear-in-notifications",
 			breaks:  "clients get no notifications about pages and receipts",
-			changes: in("shardkv/internal/machine/selection.go", "return !keyname.Hidden(e.Key) && (", "return ("),
+			changes: in("shardkv/internal/machine/selection.go", "return !keyname.IsHidden(e.Key) && (", "return ("),
 			killers: by(node, "TestNotificationsAtAnyNode"),
 		},
 		{

@@ -54,7 +54,7 @@ func collectionMutants() []*mutant {
 		{
 			name:    "failed-command-changes-keys",
 			breaks:  "a Redis command that has failed changes no keys",
-			changes: in("internal/redis/commands/call.go", "		c.Env = &Env{Space: keyspace.New(keyspace.Empty{}, c.Space.Now()), Random: c.Random}\n", ""),
+			changes: in("internal/redis/commands/call.go", "		c.Env = &Env{Space: keyspace.New(keyspace.EmptySource{}, c.Space.Now()), Random: c.Random}\n", ""),
 			killers: by(commands, "TestWrongArgumentsDoNoHarm"),
 		},
 	}

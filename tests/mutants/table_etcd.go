@@ -109,7 +109,7 @@ func etcdMutants() []*mutant {
 		{
 			name:    "etcd-overload-ends-watches",
 			breaks:  "an open watch stream survives an overload",
-			changes: in("internal/etcd/door/history.go", "f.etcd.Retrying().Events(", "f.etcd.Events("),
+			changes: in("internal/etcd/door/history.go", "f.etcd.WithRetries().Events(", "f.etcd.Events("),
 			killers: by("./internal/etcd/door", "TestAWatchOutlastsAnOverload"),
 		},
 		{

@@ -126,13 +126,13 @@ func frameMutants() []*mutant {
 		{
 			name:    "frame-returns-results-of-unapplied-programs",
 			breaks:  "a command gets its result only if it has taken effect",
-			changes: in("shardkv/internal/leader/batch.go", "b.Done[i].Answer.Results[0] = a.Results[i]", "_ = a"),
+			changes: in("shardkv/internal/leader/batch.go", "b.DonePrograms[i].Answer.Results[0] = a.Results[i]", "_ = a"),
 			killers: append(by(server, "TestAConflictConcernsOneShard"), lostUpdates...),
 		},
 		{
 			name:    "frame-script-uses-another-shard",
 			breaks:  "in a batch of frames, the commands for one shard do not depend on another shard",
-			changes: in("shardkv/internal/batches/frames.go", "return f.Names(name) || ", "return true || "),
+			changes: in("shardkv/internal/batches/frames.go", "return f.IsDeclared(name) || ", "return true || "),
 			killers: by(server, "TestScriptsInAFrameAreConfined"),
 		},
 		{
@@ -216,7 +216,7 @@ func frameMutants() []*mutant {
 		{
 			name:    "chain-overtakes-a-refused-call",
 			breaks:  "the calls of a lane take effect in order, even within a frame",
-			changes: in(parts, "Follows: followsInChain}", "Follows: followsInChain && false}"),
+			changes: in(parts, "HasSameCaller: followsInChain}", "HasSameCaller: followsInChain && false}"),
 			killers: by(routing, "TestSimulation"),
 		},
 		{

@@ -25,19 +25,19 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-rejects-node-with-new-address",
 			breaks:  "nodes can reconnect even if all of them have new addresses",
-			changes: in("node/internal/guard/caller.go", " || slices.ContainsFunc(c.guard.options.Moved(m), c.certMatchesHost)", ""),
+			changes: in("node/internal/guard/caller.go", " || slices.ContainsFunc(c.guard.options.MovedAddresses(m), c.certMatchesHost)", ""),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
 			name:    "guard-trusts-claim-to-be-a-node",
 			breaks:  "with TLS, only the certificate identifies a caller as a node",
-			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "c.claimsNode"),
+			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.HasTLS", "c.claimsNode"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
 			name:    "guard-treats-every-caller-as-node",
 			breaks:  "without TLS, a caller that does not claim to be a node is the user default",
-			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.TLS", "!c.guard.options.TLS"),
+			changes: in("node/internal/guard/caller.go", "c.claimsNode && !c.guard.options.HasTLS", "!c.guard.options.HasTLS"),
 			killers: by(guard, "TestWithoutTLS"),
 		},
 		{
@@ -79,7 +79,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-refusals-are-not-logged",
 			breaks:  "each refusal is recorded in ACL LOG",
-			changes: in("node/internal/guard/guard.go", "\tc.Refused(r)\n", ""),
+			changes: in("node/internal/guard/guard.go", "\tc.RecordRefusal(r)\n", ""),
 			killers: by(guard, "TestRefusalsAreRecorded"),
 		},
 		{
@@ -175,7 +175,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-lets-rule-allow-node-only-methods",
 			breaks:  "no rule allows node-only methods",
-			changes: in("node/internal/guard/guard.go", "return access.ForNodes(u.Name, callName)", "return nil"),
+			changes: in("node/internal/guard/guard.go", "return access.RefuseNodeOnly(u.Name, callName)", "return nil"),
 			killers: by(guard, "TestCallsAllowedForEachKindOfCaller"),
 		},
 		{
@@ -253,7 +253,7 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-enforces-without-tls",
 			breaks:  "rights are enforced only with TLS",
-			changes: in("node/internal/guard/service.go", "case r.GetEnforce() && !g.options.TLS:", "case false:"),
+			changes: in("node/internal/guard/service.go", "case r.GetEnforce() && !g.options.HasTLS:", "case false:"),
 			killers: by(guard, "TestEnforceLocksNobodyOut"),
 		},
 		{
@@ -289,13 +289,13 @@ func guardMutants() []*mutant {
 		{
 			name:    "guard-web-page-admits-every-user",
 			breaks:  "the web page needs flotilla|status",
-			changes: in("node/internal/guard/page.go", "return Reader, refusal", "return Reader, nil"),
+			changes: in("node/internal/guard/page.go", "return KeyReadingVisitor, refusal", "return KeyReadingVisitor, nil"),
 			killers: by(guard, "TestRightsToViewThePage"),
 		},
 		{
 			name:    "guard-web-page-reveals-key-names",
 			breaks:  "the web page shows key names only to users who may read all keys",
-			changes: in("node/internal/guard/page.go", "return Restricted, nil", "return Reader, nil"),
+			changes: in("node/internal/guard/page.go", "return RestrictedVisitor, nil", "return KeyReadingVisitor, nil"),
 			killers: by(guard, "TestRightsToViewThePage"),
 		},
 		{

@@ -12,7 +12,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-ignores-errors",
 			breaks:  "an import stops before a command that fails",
-			changes: in("shardkv/internal/batches/program.go", "env.Replays && !p.Reads && r.IsError()", "false"),
+			changes: in("shardkv/internal/batches/program.go", "env.Replays && !p.IsReadOnly && r.IsError()", "false"),
 			killers: by(virtual, "TestAnImportStopsBeforeACommandThatFails"),
 		},
 		{
@@ -30,7 +30,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-not-fenced",
 			breaks:  "an older importer cannot delete the keys of its successor",
-			changes: in(files+"copy.go", "im.target.Outrank(rank)", ""),
+			changes: in(files+"copy.go", "im.target.SetRank(rank)", ""),
 			killers: by(virtual, "TestAFenceStopsAnOlderImporter"),
 		},
 		{
@@ -52,7 +52,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-splits-transactions",
 			breaks:  "a transaction of the source arrives as a whole",
-			changes: in(files+"queue.go", `s.end.Torn = name == "multi"`, ""),
+			changes: in(files+"queue.go", `s.end.InTransaction = name == "multi"`, ""),
 			killers: by("./internal/ops/importer", "TestWhereTheStreamIsCut"),
 		},
 		{
@@ -76,7 +76,7 @@ func importMutants() []*mutant {
 		{
 			name:    "complete-import-is-cleared",
 			breaks:  "the abandon command deletes no keys after the import is complete",
-			changes: in(machine+"load.go", "case closure.Opens:", "case false:"),
+			changes: in(machine+"load.go", "case closure.OpensSoon:", "case false:"),
 			killers: by(virtual, "TestAFinishDuringAnAbandon"),
 		},
 		{
@@ -196,7 +196,7 @@ func importMutants() []*mutant {
 		{
 			name:    "import-fetches-pages",
 			breaks:  "an import needs no round trips for the pages of large collections",
-			changes: in("shardkv/batch_replay.go", "b.Current[shard] = isCaughtUp", "b.Current[shard] = false"),
+			changes: in("shardkv/batch_replay.go", "b.CaughtUpShards[shard] = isCaughtUp", "b.CaughtUpShards[shard] = false"),
 			killers: by(virtual, "TestAnImportFetchesNoPages"),
 		},
 		{

@@ -18,7 +18,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "lock-wakes-all-waiters",
 			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.Front)"),
+			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.MinToken)"),
 			killers: by("./tests/virtual", "TestWaitersTakeTurns"),
 		},
 		{
@@ -78,7 +78,7 @@ func libraryMutants() []*mutant {
 		{
 			name:    "login-accepts-user-without-password",
 			breaks:  "a restricted certificate cannot become a user that has no password",
-			changes: in("node/internal/guard/login.go", "g.options.TLS && u.NoPass", "false && u.NoPass"),
+			changes: in("node/internal/guard/login.go", "g.options.HasTLS && u.NoPass", "false && u.NoPass"),
 			killers: by("./node", "TestALoginDeterminesTheRights"),
 		},
 		{

@@ -44,13 +44,13 @@ func lineMutants() []*mutant {
 		{
 			name:    "read-of-a-locked-key-does-not-wait",
 			breaks:  "a read of a key that was locked when it began waits for the end of the lock",
-			changes: in("shardkv/internal/leader/reads.go", "r.OneKey && lock.Since > r.Index:", "r.OneKey:"),
+			changes: in("shardkv/internal/leader/reads.go", "r.IsSingleKey && lock.PrepareIndex > r.Index:", "r.IsSingleKey:"),
 			killers: by(shardkv, "TestARequestForALockedKeyWaits"),
 		},
 		{
 			name:    "reader-waits-for-younger-locks",
 			breaks:  "a read of several keys waits for younger locks too",
-			changes: in("shardkv/internal/leader/reads.go", "r.OneKey && lock.Since > r.Index:", "lock.Since > r.Index:"),
+			changes: in("shardkv/internal/leader/reads.go", "r.IsSingleKey && lock.PrepareIndex > r.Index:", "lock.PrepareIndex > r.Index:"),
 			killers: by(shardkv, "TestAKeyThatIsAlwaysLocked"),
 		},
 		{

@@ -140,7 +140,7 @@ func lookupMutants() []*mutant {
 			name:   "batch-always-looks-keys-up",
 			breaks: "a batch needs no lookup if there is no conflict",
 			changes: in("shardkv/internal/machine/last_writes.go",
-				"knownUnchanged && !m.ReadsAll", "false"),
+				"knownUnchanged && !m.VerifySkippedReads", "false"),
 			killers: by(machine, "TestAnUndisturbedBatchReadsNothing"),
 		},
 		{

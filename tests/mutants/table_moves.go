@@ -151,7 +151,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "cancel-applied-at-the-target-first",
 			breaks:  "the target drops its copy only after the source's log has decided",
-			changes: in("shardkv/internal/moves/importer.go", "return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)", "return v.propose(target.Step(machine.MoveDropImport))"),
+			changes: in("shardkv/internal/moves/importer.go", "return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)", "return v.propose(target.NewEntry(machine.MoveDropImport))"),
 			killers: by(shardkv, "TestACancelledMoveStays"),
 		},
 		{
@@ -205,7 +205,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "writes-wait-for-activate",
 			breaks:  "waiting writes directly follow Activate in the log",
-			changes: in("shardkv/internal/leader/moves.go", "g.lockTable.Releasing(&a.holder, a.isActivating)", "nil"),
+			changes: in("shardkv/internal/leader/moves.go", "g.lockTable.SetReleasing(&a.holder, a.isActivating)", "nil"),
 			killers: by(shardkv, "TestWritesFollowActivate"),
 		},
 		{
@@ -235,7 +235,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "hand-off-not-timed-after-a-request",
 			breaks:  "a shard with writes is handed off right after a request of the target, and not at an arbitrary time",
-			changes: in("shardkv/internal/moves/handoff.go", "\tif h.Waiting() {", "\tif false {"),
+			changes: in("shardkv/internal/moves/handoff.go", "\tif h.HasWaiting() {", "\tif false {"),
 			killers: by(shardkv, "TestHandOffFollowsRequests"),
 		},
 		{
@@ -247,7 +247,7 @@ func moveMutants() []*mutant {
 		{
 			name:    "sent-to-new-owner-by-an-outdated-state",
 			breaks:  "writers are redirected only according to the currently committed state",
-			changes: in("shardkv/internal/leader/commit.go", "export.Export.HandedIn == g.now.Term", "export.Export.HandedIn <= g.now.Term"),
+			changes: in("shardkv/internal/leader/commit.go", "export.Export.HandOffTerm == g.now.Term", "export.Export.HandOffTerm <= g.now.Term"),
 			killers: by(shardkv, "TestAnOldStateSendsNoClientAway"),
 		},
 		{

@@ -126,7 +126,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-node-hides-the-lock-holder",
 			breaks:  "a lock has one holder",
-			changes: in("shardkv/internal/requests/lockqueue.go", "Before: f.placeBefore}", "Before: f.placeBefore + 1}"),
+			changes: in("shardkv/internal/requests/lockqueue.go", "BeforeToken: f.placeBefore}", "BeforeToken: f.placeBefore + 1}"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{
@@ -162,7 +162,7 @@ func promiseMutants() []*mutant {
 		{
 			name:    "promise-release-wakes-all",
 			breaks:  "a release wakes only the next waiter",
-			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.Front)"),
+			changes: in("client/lockqueue.go", "l.spec.name, l.token)", "l.spec.name, lockqueue.MinToken)"),
 			killers: by("./tests/virtual", "TestPromises"),
 		},
 		{

@@ -31,7 +31,7 @@ func respMutants() []*mutant {
 		{
 			name:    "read-ahead-counts-as-sent-before-the-outage",
 			breaks:  "a command that was sent after an outage gets its full time limit, even if the client has never stopped sending",
-			changes: in("resp/reader.go", "if arrivedAt.After(c.pipe.arrival.Received) {", "if false {"),
+			changes: in("resp/reader.go", "if arrivedAt.After(c.pipe.arrival.ReceivedAt) {", "if false {"),
 			killers: by(resp, "TestAClientThatNeverStopsSending"),
 		},
 		{

@@ -51,7 +51,7 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-denied-key-loaded",
 			breaks:  "a key that the guard refuses is not loaded",
-			changes: in(guard, "\t\treturn New(Empty{}, s.now).Stored(name)\n", ""),
+			changes: in(guard, "\t\treturn New(EmptySource{}, s.now).Stored(name)\n", ""),
 			killers: programs,
 		},
 		{
@@ -351,19 +351,19 @@ func rightMutants() []*mutant {
 		{
 			name:    "rights-unknown-operation-allowed",
 			breaks:  "Permit refuses operations that it does not know",
-			changes: in(permit, "o.Run)\n\t}\n\treturn access.ForNodes(u.Name, \"this operation\")", "o.Run)\n\t}\n\treturn nil"),
+			changes: in(permit, "o.Run)\n\t}\n\treturn access.RefuseNodeOnly(u.Name, \"this operation\")", "o.Run)\n\t}\n\treturn nil"),
 			killers: rules,
 		},
 		{
 			name:    "rights-reserved-range-counts-as-first-database",
 			breaks:  "a range that starts among reserved names does not belong to database 0",
-			changes: in(permit, " || db == 0 && keyname.Reserved(start)", ""),
+			changes: in(permit, " || db == 0 && keyname.IsReserved(start)", ""),
 			killers: rules,
 		},
 		{
 			name:    "rights-reserved-prefix-counts-as-first-database",
 			breaks:  "a reserved prefix does not belong to database 0",
-			changes: in(permit, "if keyname.Hidden(storedPrefix) || ", "if "),
+			changes: in(permit, "if keyname.IsHidden(storedPrefix) || ", "if "),
 			killers: rules,
 		},
 		{

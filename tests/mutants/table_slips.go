@@ -37,7 +37,7 @@ func slipMutants() []*mutant {
 		{
 			name:    "slip-versions-repeat",
 			breaks:  "a second restore does not reuse the versions of the first",
-			changes: in("shardkv/internal/machine/load.go", "max(c.After, m.versionBase())", "c.After"),
+			changes: in("shardkv/internal/machine/load.go", "max(c.VersionFloor, m.versionBase())", "c.VersionFloor"),
 			killers: by(tool, "TestEachRestoreGivesHigherVersions"),
 		},
 		{

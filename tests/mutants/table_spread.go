@@ -25,7 +25,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "spread-results-in-the-order-of-shards",
 			breaks:  "each operation gets its own result",
-			changes: in("shardkv/answers.go", "\t\tc.spread.Restore(r)\n", ""),
+			changes: in("shardkv/answers.go", "\t\tc.spread.RestoreOrder(r)\n", ""),
 			killers: by(server, "TestASpreadRequestIsOneCommand"),
 		},
 		{

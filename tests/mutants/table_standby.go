@@ -20,14 +20,14 @@ func standbyMutants() []*mutant {
 		{
 			name:   "anybody-writes-in-an-import",
 			breaks: "only the import writes while it runs",
-			changes: in(closure, "c.Why == ForImport && protocol.IsImportClient(c.For, s.ID.Client)",
-				"c.Why == ForImport"),
+			changes: in(closure, "c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client)",
+				"c.Reason == ForImport"),
 			killers: by(machine, "TestOnlyTheImportWrites"),
 		},
 		{
 			name:    "frozen-group-opened-by-abandon",
 			breaks:  "only a thaw opens a frozen group",
-			changes: in(closure, "closure.Frozen() != (c.How == OpenThawed)", "!closure.Frozen() && c.How == OpenThawed"),
+			changes: in(closure, "closure.Frozen() != (c.Mode == OpenThawed)", "!closure.Frozen() && c.Mode == OpenThawed"),
 			killers: by(machine, "TestAFrozenGroupKeepsItsKeys"),
 		},
 		{
@@ -100,7 +100,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "mirror-stops-at-a-gap",
 			breaks:  "a take-over notices a missing record",
-			changes: in(backup+"mirror.go", "At(clusterRecords, latest.Cut)", "At(clusterRecords, Spans(clusterRecords)[0].To)"),
+			changes: in(backup+"mirror.go", "PlanForMoment(clusterRecords, latest.Cut)", "PlanForMoment(clusterRecords, Spans(clusterRecords)[0].To)"),
 			killers: by(virtual, "TestATakeOverGoesBackBeforeDamage"),
 		},
 		{
@@ -112,7 +112,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "entries-pass-the-held-clock",
 			breaks:  "no entry makes keys of a standby expire early, whichever leader has stamped it",
-			changes: in("shardkv/internal/machine/time.go", "m.state.Closed.Limit(e.Stamp)", "e.Stamp"),
+			changes: in("shardkv/internal/machine/time.go", "m.state.Closed.CapTime(e.Stamp)", "e.Stamp"),
 			killers: by("./tests/sim", "TestHeldClock"),
 		},
 		{
@@ -168,7 +168,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "thawing-counts-as-frozen",
 			breaks:  "no record shows a freeze that is being undone",
-			changes: in("shardkv/backup.go", " && closure.For != protocol.Thawing", ""),
+			changes: in("shardkv/backup.go", " && closure.Name != protocol.Thawing", ""),
 			killers: by(virtual, "TestAFreezeIsUndoneWithoutTheLocation"),
 		},
 		{
@@ -192,7 +192,7 @@ func standbyMutants() []*mutant {
 		{
 			name:    "take-over-discards-only-copy",
 			breaks:  "a takeover does not go far back without confirmation",
-			changes: in(backup+"follow.go", "&& !f.takeOver.GoBack {", "&& false {"),
+			changes: in(backup+"follow.go", "&& !f.takeOver.AllowRollback {", "&& false {"),
 			killers: by(virtual, "TestAStandbyKeepsWhatTheArchiveHasLost"),
 		},
 		{

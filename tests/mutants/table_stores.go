@@ -13,7 +13,7 @@ func storeMutants() []*mutant {
 		{
 			name:    "page-cache-trusted",
 			breaks:  "a starting store relies only on data that it knows to be durable",
-			changes: in("raft/logstore/segments.go", "if err := disk.Renew(seg.file, startOffset, frames.offset); err != nil {", "if err := seg.sync(); err != nil {"),
+			changes: in("raft/logstore/segments.go", "if err := disk.RewriteAndSync(seg.file, startOffset, frames.offset); err != nil {", "if err := seg.sync(); err != nil {"),
 			killers: by(logstore, "TestAFailedSyncAndARestart"),
 		},
 		{

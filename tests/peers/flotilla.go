@@ -24,12 +24,12 @@ func startNodes(o options, dir string, s *system, flags func(c *processes.Cluste
 	for _, n := range c.Nodes {
 		n.DataDir = filepath.Join(dir, n.Name)
 	}
-	c.Found(3, cluster.Shape{})
+	c.Bootstrap(3, cluster.Shape{})
 	c.Settle()
 	// From feature level 4 on, the planner would move some shards after half a minute, in the middle of
 	// whichever workload is running.
 	if c.Map().GetLevel() >= protocol.Level4 {
-		c.Set("balancing", "off")
+		c.SetSetting("balancing", "off")
 	}
 	for i := range c.Nodes {
 		s.servers = append(s.servers, c.Process(i))

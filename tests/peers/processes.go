@@ -42,7 +42,7 @@ func retry(ctx context.Context, description string, attempt func(ctx context.Con
 			return nil
 		}
 		if err = fmt.Errorf("%s: %w", description, err); ctx.Err() != nil {
-			return wait.Final(err)
+			return wait.Permanent(err)
 		}
 		return err
 	})
@@ -50,7 +50,7 @@ func retry(ctx context.Context, description string, attempt func(ctx context.Con
 
 // addresses returns up to porttest.BlockPorts free addresses on loopback.
 func (s *system) addresses(n int) (addrs []string) {
-	firstPort := porttest.Block(&s.harness)
+	firstPort := porttest.ReserveBlock(&s.harness)
 	for i := range n {
 		addrs = append(addrs, net.JoinHostPort("127.0.0.1", strconv.Itoa(firstPort+i)))
 	}

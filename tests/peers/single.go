@@ -84,8 +84,8 @@ func singleNode(name, binary string, flags ...string) singlePeer {
 		}
 		c.Adjust = func(_ int, args []string) []string { return append(args, flags...) }
 		c.Nodes[0].DataDir = filepath.Join(dir, "node")
-		c.Found(1, cluster.Shape{Shards: 1024, Groups: 4, Replicas: 1})
-		c.Set("balancing", "off")
+		c.Bootstrap(1, cluster.Shape{Shards: 1024, Groups: 4, Replicas: 1})
+		c.SetSetting("balancing", "off")
 		s.nodes = c
 		s.servers = servers{c.Process(0)}
 		kv := c.Client()

@@ -84,7 +84,7 @@ func requireUnlocked(t testing.TB, c *redis.Client, keys []string, cause string)
 // TestDeadlinesOfTransactions checks that a transaction with an expired deadline has no effect. If the deadline
 // expires in flight, the transaction applies to all keys or to none, Outcome reports which, and no lock remains.
 func TestDeadlinesOfTransactions(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	expiredCtx, cancel := context.WithDeadline(t.Context(), time.Now().Add(-time.Second))
 	defer cancel()
@@ -171,7 +171,7 @@ func transactUntilKilled(servers, keys []string) error {
 // TestKilledClients kills client processes with -9 in the middle of their transactions. Their keys must become
 // writable again, and no transaction may be partially applied.
 func TestKilledClients(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	keys, rdb := keyPerGroup(c), c.Redis(0)
 	args := append([]string{transactingClient, strings.Join(c.Servers(), ",")}, keys...)
 	for kill := range soakOrShort(100, 5) {
@@ -194,7 +194,7 @@ func TestKilledClients(t *testing.T) {
 // TestTooLargeTransactions checks that a transaction over a limit is refused with an error that names the limit. It
 // must change nothing and leave the connection usable. Transactions within the limits succeed.
 func TestTooLargeTransactions(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	rdb := c.Redis(0)
 	const opsMax, opsWithinLimit = limits.RequestOpsMax, 20_000
 	keys := numberedKeys("many", opsMax+1)
@@ -255,7 +255,7 @@ func TestTooLargeTransactions(t *testing.T) {
 // it is back.
 func TestTransactionsOnLostShards(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := waitReplicasBalanced(t, c)
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	// busyKeys are in the same shards as keys, and transactions write them continuously.

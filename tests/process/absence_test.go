@@ -18,11 +18,11 @@ import (
 // catch up from the log while the load continues. In the end, all replicas must be equal.
 func TestAwayUnderLoad(t *testing.T) {
 	absence, loadAfterReturn := soakOrShort(60*time.Second, 8*time.Second), soakOrShort(20*time.Second, 5*time.Second)
-	c := processes.Found(t, 3, cluster.Shape{})
-	victim := c.Busiest()
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	victim := c.BusiestNode()
 	other := (victim + 1) % 3
 	victimID := c.ID(victim)
-	bench := c.Begin("bench", "--duration", (absence + loadAfterReturn).String(), "-o", "json",
+	bench := c.StartCommand("bench", "--duration", (absence + loadAfterReturn).String(), "-o", "json",
 		"--clients", "64", "--reads", "0", "--keys", "50000", "--value-size", "256", "--keep")
 	waitApplied(t, c, 500)
 	c.Kill(victim)
@@ -63,14 +63,14 @@ func TestAStoppedNodeCostsNoMemory(t *testing.T) {
 		memoryMax = 650 << 20
 	)
 	totalBytes := soakOrShort(float64(1<<30), float64(400<<20))
-	c := processes.Found(t, 3, cluster.Shape{})
-	other := c.Busiest()
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	other := c.BusiestNode()
 	// Suspend a node that leads fewer groups, because the test is about the memory of leaders.
 	victim := (other + 1) % 3
 	c.Process(victim).Signal(syscall.SIGSTOP)
 	var ops int64
 	for float64(ops*valueBytes) < totalBytes {
-		bench := c.Begin("bench", "--server", c.GRPC(other), "--duration", "4s", "-o", "json",
+		bench := c.StartCommand("bench", "--server", c.GRPC(other), "--duration", "4s", "-o", "json",
 			"--clients", "32", "--reads", "0", "--keys", "2000", "--value-size", strconv.Itoa(valueBytes))
 		r := waitBench(t, bench, wait.Deadline)
 		if r.Failed > 0 {

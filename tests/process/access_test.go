@@ -154,7 +154,7 @@ func (c *accessCluster) pageStatus(user string) int {
 	if user != "" {
 		login = user + ":" + c.passwords[user] + "@"
 	}
-	response, err := c.Browser(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + login + c.HTTP(0) + "/")
+	response, err := c.HTTPClient(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + login + c.HTTP(0) + "/")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func (c *accessCluster) tryApplication() {
 	sentinel := regexp.MustCompile("Sentinel clients also need `([^`]*)`").FindStringSubmatch(c.securityManual)
 	c.mustRunAs("ops", "user", "set", "app", sentinel[1])
 	c.waitUsers()
-	finders, config := []string{c.Finder(0), c.Finder(1)}, c.clientTLSConfig()
+	finders, config := []string{c.FinderAddr(0), c.FinderAddr(1)}, c.clientTLSConfig()
 	for _, r := range []redis.UniversalClient{
 		redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: finders, TLSConfig: config,
 			Username: "app", Password: c.passwords["app"], SentinelUsername: "app", SentinelPassword: c.passwords["app"]}),
@@ -338,11 +338,11 @@ func (c *accessCluster) saveAndLoadUsers() {
 // TestAccessRescue checks that commands run as the user "default" if there is no TLS, and that --rescue undoes a
 // lockout.
 func TestAccessRescue(t *testing.T) {
-	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
+	c := processes.Bootstrap(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	argsOf := func(line string) []string { return c.Args(strings.Fields(line)...) }
 	must := func(line string) {
 		t.Helper()
-		c.Must(strings.Fields(line)...)
+		c.MustRun(strings.Fields(line)...)
 	}
 	wantFailure(t, argsOf("access enforce"), "without TLS")
 	wantFailure(t, argsOf("user delete default"), "cannot be removed")

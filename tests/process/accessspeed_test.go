@@ -25,7 +25,7 @@ import (
 // is a pair of short runs, and the benchmark reports the quartiles of their ratios. Run it with -benchtime 24x.
 func BenchmarkRights(b *testing.B) {
 	needProgram(b, "redis-benchmark")
-	c := processes.Found(b, 3, cluster.Shape{})
+	c := processes.Bootstrap(b, 3, cluster.Shape{})
 	var users strings.Builder
 	for user := range 1000 {
 		fmt.Fprintf(&users, "user u%d on >secret +@all -@dangerous", user)
@@ -39,7 +39,7 @@ func BenchmarkRights(b *testing.B) {
 	if err := os.WriteFile(file, []byte(users.String()), 0o600); err != nil {
 		b.Fatal(err)
 	}
-	c.Must("user", "set", "--file", file)
+	c.MustRun("user", "set", "--file", file)
 	for i := range c.Nodes {
 		wait.NoError(b, commandCheck(c, "user", "get", "free", "--server", c.GRPC(i)))
 	}

@@ -213,7 +213,7 @@ func (d aclGenerator) call(command string) []string {
 // TestACLAsRedis gives the same random rules to redis-server and to a cluster, and compares which Redis commands they
 // allow.
 func TestACLAsRedis(t *testing.T) {
-	redisServer, dev := dialACL(t, redistest.Start(t).Addr), processes.FoundDev(t, 3, cluster.Shape{})
+	redisServer, dev := dialACL(t, redistest.Start(t).Addr), processes.BootstrapDev(t, 3, cluster.Shape{})
 	flotillaNode := dialACL(t, dev.RESP(1))
 	gen := aclGenerator{arities: redisServer.arities(), categories: redisServer.askSorted("ACL", "CAT")}
 	gen.commands = slices.Sorted(maps.Keys(gen.arities))
@@ -325,7 +325,7 @@ func TestDatabaseRulesAsValkey(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
-	valkey, flotillaNode := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.FoundDev(t, 3, cluster.Shape{}).RESP(0))
+	valkey, flotillaNode := dialACL(t, redistest.Start(t).Addr), dialACL(t, processes.BootstrapDev(t, 3, cluster.Shape{}).RESP(0))
 	calls, flotillaArities := [][]string{{"flushall"}, {"flushdb"}}, flotillaNode.arities()
 	// FUNCTION FLUSH is skipped because Valkey requires access to all databases for it. In Flotilla it has nothing to
 	// delete.

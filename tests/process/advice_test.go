@@ -18,8 +18,8 @@ import (
 // also checks that scripts can test the cluster's health with status --check.
 func TestCommandsSayWhatIsWrong(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
-	c.Must("status", "--check", "--wait", "1m")
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	c.MustRun("status", "--check", "--wait", "1m")
 	wantFailure(t, []string{"status", "--server", c.Gossip(0)}, "gossip port", c.GRPC(0))
 	wantFailure(t, []string{"get", "k", "--server", c.RESP(0)}, "Redis clients", c.GRPC(0))
 	wantFailure(t, []string{"put", "k", "v", "--server", c.HTTP(0)}, "HTTP port", c.GRPC(0))
@@ -42,7 +42,7 @@ func TestCommandsSayWhatIsWrong(t *testing.T) {
 
 	c.Process(1).Signal(syscall.SIGCONT)
 	c.Start(2)
-	c.Must("status", "--check", "--wait", "1m")
+	c.MustRun("status", "--check", "--wait", "1m")
 }
 
 // TestANodeThatIsAloneDoesNotAdviseInit checks that a new node does not suggest init while none of its join addresses
@@ -69,7 +69,7 @@ func TestANodeThatIsAloneDoesNotAdviseInit(t *testing.T) {
 
 // TestNoNodeAnswers checks that a command suggests --server if it cannot reach any node.
 func TestNoNodeAnswers(t *testing.T) {
-	server := porttest.Closed(t)
+	server := porttest.ClosedAddr(t)
 	for _, args := range [][]string{{"status"}, {"get", "k", "--timeout", "2s"}, {"put", "k", "v", "--timeout", "2s"}, {"init"}, {"shard", "list"}} {
 		wantFailure(t, append(args, "--server", server), "--server")
 	}

@@ -22,7 +22,7 @@ import (
 // nodes are killed again, the archive must wait for them.
 func TestAnArchiveIsKilled(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
 	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")

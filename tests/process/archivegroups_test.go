@@ -23,7 +23,7 @@ import (
 // any time in that period.
 func TestArchiveWhileGroupsChange(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
 	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
@@ -38,7 +38,7 @@ func TestArchiveWhileGroupsChange(t *testing.T) {
 	var changePeriods [][2]time.Time
 	for _, args := range [][]string{{"add"}, {"remove", "2"}} {
 		changeBegan := time.Now()
-		c.Must(append([]string{"group"}, args...)...)
+		c.MustRun(append([]string{"group"}, args...)...)
 		wait.NoError(t, func() error { return checkGroupExists(c, 2, args[0] == "add") })
 		changePeriods = append(changePeriods, [2]time.Time{changeBegan, time.Now().Add(time.Second)}) // nodes remove their replicas a little later
 		pause(ctx, 2*time.Second)
@@ -69,6 +69,6 @@ func checkGroupExists(c *processes.Cluster, id uint64, wantExists bool) error {
 	if exists := slices.ContainsFunc(c.Map().Groups, func(g *flotillav1.Group) bool { return g.Id == id }); exists != wantExists {
 		return fmt.Errorf("group %d exists: %t", id, exists)
 	}
-	c.Must("move", "wait")
+	c.MustRun("move", "wait")
 	return nil
 }

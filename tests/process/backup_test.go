@@ -59,7 +59,7 @@ var restoredShapes = []struct {
 // into clusters of other shapes. A restored cluster must have every write that was acknowledged before the time that it
 // was restored to (the cut), no write that began after that time, and no partial transaction.
 func TestBackup(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	storeBulk(t, c.Redis(0))
 	writers := newBackupWriters(t, c)
 	dir := filepath.Join(t.TempDir(), "backups")
@@ -143,7 +143,7 @@ func runAll(ctx context.Context, running *sync.WaitGroup, writers []*sequenceWri
 // runBackup runs flotilla backup with a long timeout, and returns its output.
 func runBackup(t *testing.T, c *processes.Cluster, args ...string) string {
 	t.Helper()
-	stdout, stderr, code := c.Begin(append([]string{"backup"}, args...)...).Wait(time.Hour)
+	stdout, stderr, code := c.StartCommand(append([]string{"backup"}, args...)...).Wait(time.Hour)
 	if code != 0 {
 		t.Fatalf("flotilla backup %s: exit %d: %s", strings.Join(args, " "), code, stderr)
 	}
@@ -157,7 +157,7 @@ func backupRecords(t *testing.T, dir string) []*backup.Record {
 		t.Fatal(err)
 	}
 	defer repo.Close()
-	records, err := backup.Records(t.Context(), repo)
+	records, err := backup.LoadRecords(t.Context(), repo)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -171,12 +171,12 @@ func restore(t *testing.T, dir string, shapeIndex int, flags ...string) (addr st
 	flags = append([]string{"backup", "restore", dir, "--temp", t.TempDir()}, flags...)
 	target := restoredShapes[shapeIndex%len(restoredShapes)]
 	if target.devNodes > 0 {
-		restored := processes.FoundDev(t, target.devNodes, target.Shape)
+		restored := processes.BootstrapDev(t, target.devNodes, target.Shape)
 		restoreWithKills(t, restored.Args(flags...))
 		restored.MustVerify()
 		return restored.RESP(0)
 	}
-	restored := processes.Found(t, 3, target.Shape)
+	restored := processes.Bootstrap(t, 3, target.Shape)
 	var killing sync.WaitGroup
 	killing.Go(func() {
 		pause(t.Context(), rand.N(time.Second))

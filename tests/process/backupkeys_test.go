@@ -78,7 +78,7 @@ func (s *selection) delete(t *testing.T) {
 func TestRestoresThatAreRepeated(t *testing.T) {
 	t.Parallel()
 	// With only two shards, a restore takes many steps.
-	c := processes.FoundDev(t, 1, cluster.Shape{Shards: 2, Groups: 2})
+	c := processes.BootstrapDev(t, 1, cluster.Shape{Shards: 2, Groups: 2})
 	selections := []*selection{
 		{[]string{"--prefix", "user:"}, databaseAt(t, c.RESP(0), 0), "user:"},
 		{[]string{"--database", "3"}, databaseAt(t, c.RESP(0), 3), ""},
@@ -157,7 +157,7 @@ func killWhileWriting(t *testing.T, c *processes.Cluster, reset func(), hasWritt
 	t.Helper()
 	wait.For(t, "a restore is killed before its end", func() bool {
 		reset()
-		command := c.Begin(append([]string{"backup"}, args...)...)
+		command := c.StartCommand(append([]string{"backup"}, args...)...)
 		wait.For(t, "the restore writes", hasWritten)
 		command.Kill()
 		_, _, code := command.Wait(wait.Deadline)

@@ -50,7 +50,7 @@ func TestBackupSpeed(t *testing.T) {
 	if *backupGB == 0 {
 		t.Skip("SKIPPED: make backup-speed runs it")
 	}
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	count := int(*backupGB * 1e9 / documentBytes)
 	began := time.Now()
 	fillCollections(t, c, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
@@ -79,7 +79,7 @@ func TestBackupSpeed(t *testing.T) {
 // BenchmarkArchive measures how much throughput clients at full load keep while an archive runs, after its first backup.
 // It compares that with the throughput before and after.
 func BenchmarkArchive(b *testing.B) {
-	c := processes.Found(b, 3, cluster.Shape{})
+	c := processes.Bootstrap(b, 3, cluster.Shape{})
 	load := startLoad(b, c)
 	waitPeriod := func() { pause(b.Context(), *archiveLoad) }
 	var rateWithoutArchive, rateWithArchive float64
@@ -97,7 +97,7 @@ func BenchmarkArchive(b *testing.B) {
 }
 
 func measureRestore(t *testing.T, dir string, count int) {
-	target := processes.Found(t, 3, cluster.Shape{})
+	target := processes.Bootstrap(t, 3, cluster.Shape{})
 	rawDiskSpeed := diskSpeed(t)
 	began := time.Now()
 	t.Log(runBackup(t, target, "restore", dir))
@@ -149,7 +149,7 @@ type fullLoad struct {
 func startLoad(t testing.TB, c *processes.Cluster, flags ...string) *fullLoad {
 	l := &fullLoad{done: make(chan struct{})}
 	bench := []string{"bench", "--duration", "2h", "--clients", "64", "--keys", "100000", "--value-size", "256"}
-	l.cmd = exec.CommandContext(t.Context(), processes.Product(t), c.Args(append(bench, flags...)...)...)
+	l.cmd = exec.CommandContext(t.Context(), processes.ProductBinary(t), c.Args(append(bench, flags...)...)...)
 	progress, err := l.cmd.StderrPipe()
 	if err != nil {
 		t.Fatal(err)

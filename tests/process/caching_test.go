@@ -180,7 +180,7 @@ func (c *cachingClient) checkHistory(t *testing.T, ackTimes *[cachedKeys][]time.
 // Writes come in rounds, and all caches must reach the latest values after each round. That way a later write cannot
 // hide a lost invalidation.
 func TestCachesFollowTheCluster(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{Shards: cachedKeys})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: cachedKeys})
 	writer := c.Client(0)
 	caches := []*cachingClient{startCaching(t, c.RESP(0), ""), startCaching(t, c.RESP(0), ""), startCaching(t, c.RESP(0), "BCAST")}
 	ctx, stop := context.WithCancel(t.Context())

@@ -26,10 +26,10 @@ type verdict struct {
 // TestCheckWithKills runs flotilla check while two nodes are killed with -9 and restarted in turn. The first is the
 // node that leads the most groups. The recorded history must be linearizable.
 func TestCheckWithKills(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
-	victim := c.Busiest()
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	victim := c.BusiestNode()
 	other := (victim + 1) % 3
-	check := c.Begin("check", "--follower", "--duration", "1h", "-o", "json")
+	check := c.StartCommand("check", "--follower", "--duration", "1h", "-o", "json")
 	for _, victim := range []int{victim, other} {
 		waitApplied(t, c, 500)
 		c.Kill(victim)
@@ -59,7 +59,7 @@ func TestCheckWithKills(t *testing.T) {
 // leader must not return the old value.
 func TestPausedLeader(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	for attempt := range 2 {
 		if got := readAtPausedLeader(t, c, fmt.Sprintf("paused-%d", attempt)); got != "new" {
 			t.Errorf("the leader that was paused answered %q, want %q", got, "new")

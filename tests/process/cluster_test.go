@@ -20,13 +20,13 @@ import (
 // launch starts flotilla with args. The process is killed when the test ends.
 func launch(t testing.TB, name string, args ...string) *processes.Process {
 	t.Helper()
-	return processes.Launch(t, processes.Product(t), name, args...)
+	return processes.Launch(t, processes.ProductBinary(t), name, args...)
 }
 
 // flotilla runs a command that needs no cluster, and waits for it to exit.
 func flotilla(t testing.TB, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
-	return processes.Begin(t, processes.Product(t), args...).Wait(wait.Deadline)
+	return processes.StartCommand(t, processes.ProductBinary(t), args...).Wait(wait.Deadline)
 }
 
 // redisAt connects to the Redis port at addr, which need not belong to a node.

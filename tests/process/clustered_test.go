@@ -43,8 +43,8 @@ func TestRueidisHearsTheSentinel(t *testing.T) {
 
 // startFinders starts three nodes and returns the addresses of their finder ports.
 func startFinders(t *testing.T) []string {
-	c := processes.Found(t, 3, cluster.Shape{})
-	finders := []string{c.Finder(0), c.Finder(1), c.Finder(2)}
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	finders := []string{c.FinderAddr(0), c.FinderAddr(1), c.FinderAddr(2)}
 	for _, addr := range finders {
 		finder := redis.NewClient(&redis.Options{Addr: addr})
 		defer finder.Close()
@@ -57,7 +57,7 @@ func startFinders(t *testing.T) []string {
 func startRedisCluster(t *testing.T) (addrs []string) {
 	const masters, slots = 3, 16384
 	var servers []*redistest.Server
-	busPort := porttest.Block(t)
+	busPort := porttest.ReserveBlock(t)
 	for i := range masters {
 		s := redistest.Start(t, "--cluster-enabled", "yes", "--cluster-port", strconv.Itoa(busPort+i),
 			"--cluster-config-file", filepath.Join(t.TempDir(), "nodes.conf"))

@@ -59,7 +59,7 @@ func TestCollections(t *testing.T) {
 	if *growDuration == 0 {
 		t.Skip("SKIPPED: make collections runs it")
 	}
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), *growDuration)
 	defer stop()
 	monitor, list := newUsageMonitor(t, c), &growingList{t: t, samples: make(map[int64]string)}
@@ -226,7 +226,7 @@ func moveCollections(ctx context.Context, c *processes.Cluster, list *growingLis
 		group := 2 + (shardsOf(c)[shard].Group-1)%4 // the next of the four data groups
 		list.measureWaits(fmt.Sprintf("moving the shard of %s to group %d", key, group), func() {
 			for _, args := range [][]string{{"shard", "move", fmt.Sprint(shard), fmt.Sprint(group)}, {"move", "wait"}} {
-				command := c.Begin(args...)
+				command := c.StartCommand(args...)
 				if _, stderr, code := command.Wait(moveWaitMax); code != 0 {
 					list.t.Errorf("%v: exit %d: %s", args, code, stderr)
 				}

@@ -116,7 +116,7 @@ func waitEvidence(t *testing.T, dataDir string) {
 // writes, could become leader. When all nodes are back, every acknowledged write must be present.
 func TestCutLog(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	const intactNode, laggingNode, cutNode = 0, 1, 2
 	r := rows{count: 2_000}
 	for _, d := range []struct {
@@ -178,7 +178,7 @@ func TestCutLog(t *testing.T) {
 // toward a quorum.
 func TestAnOlderCopy(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	const restoredNode = 2
 	r := rows{count: 1_000}
 	r.load(t, c.RESP(0))
@@ -215,13 +215,13 @@ func TestAnOlderCopy(t *testing.T) {
 // the other nodes accept messages only from the original, and the copy stops.
 func TestTwoCopiesRun(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	const copiedNode = 1
 	r := rows{count: 200}
 	r.load(t, c.RESP(0))
 	waitCaughtUp(t, c, copiedNode)
 	for _, copyIsBehind := range []bool{false, true} {
-		secondNode := c.Add()
+		secondNode := c.AddNode()
 		c.Nodes[secondNode].Name = c.Nodes[copiedNode].Name
 		if err := os.CopyFS(c.Nodes[secondNode].DataDir, os.DirFS(c.Nodes[copiedNode].DataDir)); err != nil {
 			t.Fatal(err)
@@ -255,7 +255,7 @@ func waitKnownUp(t *testing.T, c *processes.Cluster, i int) {
 // A node that has lost its data dir is removed and joins again. No data is lost.
 func TestDamagedFiles(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	const victim = 2
 	r := rows{count: 20_000, seed: 1}
 	r.load(t, c.RESP(0))
@@ -313,7 +313,7 @@ func TestDamagedFiles(t *testing.T) {
 	oldID := c.ID(victim)
 	c.Stop(victim)
 	c.Settle() // wait until the node is marked down
-	c.Must("node", "remove", c.Nodes[victim].Name)
+	c.MustRun("node", "remove", c.Nodes[victim].Name)
 	if err := os.RemoveAll(c.Nodes[victim].DataDir); err != nil {
 		t.Fatal(err)
 	}

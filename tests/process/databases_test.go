@@ -20,7 +20,7 @@ import (
 // TestDatabases checks that clients of different databases do not see each other's keys, whichever node they use.
 func TestDatabases(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
 	connect := func(node, db int) *redis.Client {

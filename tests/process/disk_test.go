@@ -82,12 +82,12 @@ func TestFullDisk(t *testing.T) { fillOneDisk(t, memoryDisk(t, 1<<30)) }
 func fillOneDisk(t *testing.T, disk string) {
 	c := processes.New(t, 3)
 	c.Nodes[2].DataDir = filepath.Join(disk, "n3")
-	c.Found(len(c.Nodes), cluster.Shape{})
+	c.Bootstrap(len(c.Nodes), cluster.Shape{})
 	client := c.Redis(0)
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
 	waitWriters := startCounterLoad(ctx, client, counterKeyNames(8))
-	bench := c.Begin("bench", "--server", c.GRPC(0), "--duration", "1h", "-o", "json",
+	bench := c.StartCommand("bench", "--server", c.GRPC(0), "--duration", "1h", "-o", "json",
 		"--clients", "16", "--reads", "0", "--keys", "20000", "--value-size", "4096", "--keep")
 	waitApplied(t, c, 500)
 
@@ -131,7 +131,7 @@ func waitWarning(t *testing.T, c *processes.Cluster, text string) {
 func requireRunning(t *testing.T, c *processes.Cluster) {
 	t.Helper()
 	for i, n := range c.Nodes {
-		if !c.Runs(i) {
+		if !c.IsRunning(i) {
 			t.Fatalf("%s has ended:\n%s", n.Name, c.Process(i).Tail(20))
 		}
 	}

@@ -42,7 +42,7 @@ func etcdctlAt(addr string) etcdctl { return etcdctl{"--endpoints", addr} }
 
 func (e etcdctl) try(t *testing.T, args ...string) (stdout, stderr string, code int) {
 	t.Helper()
-	return processes.Begin(t, "etcdctl", slices.Concat(e, args)...).Wait(wait.Deadline)
+	return processes.StartCommand(t, "etcdctl", slices.Concat(e, args)...).Wait(wait.Deadline)
 }
 
 func (e etcdctl) run(t *testing.T, args ...string) string {
@@ -98,7 +98,7 @@ func (e etcdctl) fill(t *testing.T) {
 // startRealEtcd starts a single etcd member on the data directory dir.
 func startRealEtcd(t *testing.T, dir string) (*processes.Process, etcdctl) {
 	t.Helper()
-	port := porttest.Block(t)
+	port := porttest.ReserveBlock(t)
 	url := fmt.Sprint("http://127.0.0.1:", port)
 	p := processes.Launch(t, "etcd", "etcd", "--data-dir", dir, "--listen-client-urls", url, "--advertise-client-urls", url,
 		"--listen-peer-urls", fmt.Sprint("http://127.0.0.1:", port+1))
@@ -116,7 +116,7 @@ func startEtcdDev(t *testing.T, shape cluster.Shape) (*processes.Cluster, etcdct
 	t.Helper()
 	d := processes.NewDev(t, 1, shape)
 	d.Adjust = withEtcdPort(d)
-	d.Found(1, shape)
+	d.Bootstrap(1, shape)
 	return d, etcdctlAt(d.Etcd(0))
 }
 
@@ -153,12 +153,12 @@ func TestEtcdComesAndLeaves(t *testing.T) {
 			}
 			stopRealEtcd(process)
 			for _, file := range []string{"first/member/snap/db", "coming.db"} {
-				d.Must("etcd", "import", "default", pathOf(file))
+				d.MustRun("etcd", "import", "default", pathOf(file))
 				virtualEtcd.expect(t, "the import of "+file, want)
 				virtualEtcd.run(t, "snapshot", "save", pathOf("leaving.db"))
-				d.Must("etcd", "delete", "default", "--accept-loss")
+				d.MustRun("etcd", "delete", "default", "--accept-loss")
 			}
-			if _, stderr, code := processes.Begin(t, restoreProgram, "snapshot", "restore", pathOf("leaving.db"), "--data-dir", pathOf("last")).Wait(wait.Deadline); code != 0 {
+			if _, stderr, code := processes.StartCommand(t, restoreProgram, "snapshot", "restore", pathOf("leaving.db"), "--data-dir", pathOf("last")).Wait(wait.Deadline); code != 0 {
 				t.Fatalf("%s snapshot restore: exit %d: %s", restoreProgram, code, stderr)
 			}
 			_, restoredEtcd := startRealEtcd(t, pathOf("last"))
@@ -192,11 +192,11 @@ func TestEtcdSurvivesBackup(t *testing.T) {
 		return restoredEtcd
 	}
 	restoredEtcd := backUpAndRestore()
-	revision := expectRestored(restoredEtcd, 10+store.RestoreRaises)
+	revision := expectRestored(restoredEtcd, 10+store.RestoreIncrement)
 	if stdout, stderr, _ := restoredEtcd.try(t, "watch", "key0", "--rev=12"); !strings.Contains(stdout+stderr, "compacted") {
 		t.Errorf("a watcher that resumes after the backup gets %s%s", stdout, stderr)
 	}
-	sourceCluster.Must("etcd", "delete", "default", "--accept-loss")
+	sourceCluster.MustRun("etcd", "delete", "default", "--accept-loss")
 	runBackup(t, sourceCluster, "restore", dir, "--prefix", store.Key("default"), "--temp", t.TempDir())
 	expectRestored(sourceEtcd, revision)
 
@@ -268,11 +268,11 @@ func TestEtcdManual(t *testing.T) {
 	c.Adjust = func(i int, line []string) []string { return withEtcdPort(c)(i, append(line, nodeFlags...)) }
 	c.Flags = tlsFlags(filesOf(ca.User(t, "ops")))
 	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "ops").TLS(t)}}
-	c.Found(1, cluster.Shape{Shards: 4, Replicas: 1, Groups: 2})
+	c.Bootstrap(1, cluster.Shape{Shards: 4, Replicas: 1, Groups: 2})
 	c.Process(0).WaitLine("etcd "+addr, wait.Deadline)
 	var password string
 	for _, args := range etcdRecipes(t) {
-		if out := c.Must(args...); slices.Contains(args, "--generate-password") {
+		if out := c.MustRun(args...); slices.Contains(args, "--generate-password") {
 			password = strings.TrimSpace(out)
 		}
 	}

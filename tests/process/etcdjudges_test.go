@@ -37,7 +37,7 @@ func bootstrapWithEtcd(t *testing.T, shape cluster.Shape) *processes.Cluster {
 	t.Helper()
 	c := processes.New(t, 3)
 	c.Adjust = withEtcdPort(c)
-	c.Found(3, shape)
+	c.Bootstrap(3, shape)
 	return c
 }
 
@@ -77,7 +77,7 @@ func TestEtcdJudgeKubernetes(t *testing.T) {
 	binary := buildStorageTests(t)
 	c := bootstrapWithEtcd(t, cluster.Shape{})
 	cmd := exec.CommandContext(t.Context(), binary, "-test.v", "-test.timeout=8m")
-	cmd.Env = append(os.Environ(), "JUDGE_FLOTILLA="+processes.Product(t), "JUDGE_SERVERS="+strings.Join(c.Servers(), ","), "JUDGE_ENDPOINTS="+strings.Join(endpoints(c), ","))
+	cmd.Env = append(os.Environ(), "JUDGE_FLOTILLA="+processes.ProductBinary(t), "JUDGE_SERVERS="+strings.Join(c.Servers(), ","), "JUDGE_ENDPOINTS="+strings.Join(endpoints(c), ","))
 	out, err := cmd.CombinedOutput()
 	passed := len(regexp.MustCompile(`(?m)^--- PASS: `).FindAll(out, -1))
 	t.Logf("%d of %d storage tests passed", passed, storageTestCount)
@@ -137,7 +137,7 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 	for _, traffic := range []string{"etcd", "kubernetes"} {
 		t.Run(traffic, func(t *testing.T) {
 			c := bootstrapWithEtcd(t, cluster.Shape{})
-			judge := processes.Begin(t, binary, append([]string{"-traffic", traffic}, endpoints(c)...)...)
+			judge := processes.StartCommand(t, binary, append([]string{"-traffic", traffic}, endpoints(c)...)...)
 			for round := range *etcdRounds {
 				awaitWrites(t, c, judge, 0)
 				c.MoveShardOf(defaultEtcdKey)
@@ -156,7 +156,7 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 				awaitWrites(t, c, judge, (victim+1)%len(c.Nodes))
 				c.Start(victim)
 				c.WaitReady(victim)
-				c.Must("move", "wait")
+				c.MustRun("move", "wait")
 				awaitWrites(t, c, judge, victim)
 			}
 			judge.Interrupt()
@@ -173,7 +173,7 @@ func TestEtcdJudgeRobustness(t *testing.T) {
 func beginMoveOf(c *processes.Cluster, key string) {
 	shard, group := c.Locate(key)
 	groups := uint64(len(c.Map().Groups) - 1) // group 1 is the config group and has no shards
-	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(group-1)%groups))
+	c.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+(group-1)%groups))
 }
 
 // awaitWrites waits until a node has seen the default etcd advance by 100 revisions. This ensures traffic between any
@@ -182,7 +182,7 @@ func awaitWrites(t *testing.T, c *processes.Cluster, judge *processes.Command, n
 	t.Helper()
 	var firstRevision int64
 	wait.NoError(t, func() error {
-		if !judge.Runs() {
+		if !judge.IsRunning() {
 			stdout, stderr, code := judge.Wait(wait.Deadline)
 			t.Fatalf("the client ended early: exit %d: %s%s", code, stdout, stderr)
 		}

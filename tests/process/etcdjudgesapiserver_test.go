@@ -107,7 +107,7 @@ type kubeObject struct {
 }
 
 func newAPIServer(t *testing.T, endpoints []string) *apiServer {
-	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), porttest.Block(t)
+	ca, files, port := tlstest.NewCA(t, "kubernetes"), tlstest.FilesIn(t.TempDir()), porttest.ReserveBlock(t)
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	signingKeyPath := writeSigningKey(t)
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.User(t, "test").TLS(t)}}}

@@ -29,7 +29,7 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 		t.Helper()
 		nodes := []*processes.Process{c.Process(0), c.Process(1), c.Process(2)}
 		before := cpuOfAll(t, nodes)
-		finish(t, processes.Begin(t, binary, append([]string{task}, endpoints(c)...)...))
+		finish(t, processes.StartCommand(t, binary, append([]string{task}, endpoints(c)...)...))
 		return cpuOfAll(t, nodes) - before
 	}
 	t.Run("leases", func(t *testing.T) {
@@ -43,7 +43,7 @@ func TestEtcdJudgeGoClient(t *testing.T) {
 	// The client starts with a single address, and none of its writes may fail.
 	t.Run("SIGTERM", func(t *testing.T) {
 		c := bootstrapWithEtcd(t, cluster.Shape{})
-		writer := processes.Begin(t, binary, "write", c.Etcd(0))
+		writer := processes.StartCommand(t, binary, "write", c.Etcd(0))
 		for i := range c.Nodes {
 			awaitWrites(t, c, writer, i)
 			c.Stop(i)

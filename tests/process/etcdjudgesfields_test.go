@@ -39,8 +39,8 @@ func TestEtcdJudgeFields(t *testing.T) {
 	t.Setenv("PATH", dir+string(filepath.ListSeparator)+os.Getenv("PATH"))
 	_, realEtcd := startRealEtcd(t, t.TempDir())
 	d, _ := startEtcdDev(t, cluster.Shape{})
-	d.Must("etcd", "create", "default")
-	etcdConn, virtualConn := d.ConnAs(strings.TrimPrefix(realEtcd[1], "http://"), nil), d.ConnAs(d.Etcd(0), nil)
+	d.MustRun("etcd", "create", "default")
+	etcdConn, virtualConn := d.ConnWithTLS(strings.TrimPrefix(realEtcd[1], "http://"), nil), d.ConnWithTLS(d.Etcd(0), nil)
 	for line := range strings.Lines(string(calls)) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue

@@ -34,8 +34,8 @@ func TestEtcdJudgePatroni(t *testing.T) {
 		t.Skip("SKIPPED: postgresql is not installed")
 	}
 	c := bootstrapWithEtcd(t, cluster.Shape{})
-	c.Must("etcd", "create", "ours", "theirs")
-	password := strings.TrimSpace(c.Must("user", "set", "patroni", "on ~etcd:{ours} +flotilla|etcd",
+	c.MustRun("etcd", "create", "ours", "theirs")
+	password := strings.TrimSpace(c.MustRun("user", "set", "patroni", "on ~etcd:{ours} +flotilla|etcd",
 		"--generate-password"))
 	leaderKey := base64.StdEncoding.EncodeToString([]byte("/service/judge/leader"))
 	postToEtcd(t, c.Etcd(0), nil, "http://theirs.etcd.example/v3/kv/put", "",
@@ -118,7 +118,7 @@ func newPatroni(t *testing.T, name, binDir, etcd string) *patroni {
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := &patroni{t: t, name: name, dir: dir, binDir: binDir, port: porttest.Block(t)}
+	p := &patroni{t: t, name: name, dir: dir, binDir: binDir, port: porttest.ReserveBlock(t)}
 	t.Cleanup(func() {
 		p.kill()
 		if t.Failed() {

@@ -37,7 +37,7 @@ disable_cache = true
 func TestEtcdJudgeVault(t *testing.T) {
 	needsEtcdJudges(t)
 	needProgram(t, "vault")
-	c, port := bootstrapWithEtcd(t, cluster.Shape{}), porttest.Block(t)
+	c, port := bootstrapWithEtcd(t, cluster.Shape{}), porttest.ReserveBlock(t)
 	config := filepath.Join(t.TempDir(), "vault.hcl")
 	if err := os.WriteFile(config, fmt.Appendf(nil, vaultConfig, strings.Join(endpoints(c), ",http://"), port),
 		0o600); err != nil {

@@ -31,7 +31,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 	t.Setenv("GOGC", "") // run the node with its default GC settings
 	t.Setenv("GOMEMLIMIT", "")
 	d, _ := startEtcdDev(t, cluster.Shape{})
-	conn := d.ConnAs(d.Etcd(0), nil, grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
+	conn := d.ConnWithTLS(d.Etcd(0), nil, grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(math.MaxInt32)))
 	ctx, kv := t.Context(), pb.NewKVClient(conn)
 	for i := range keys {
 		q := &pb.PutRequest{Key: fmt.Appendf(nil, "k%04d", i), Value: make([]byte, size)}
@@ -53,7 +53,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		}
 	}
 	rangeCall := func(change func(*pb.RangeRequest)) func() error {
-		q := virtual.All(0)
+		q := virtual.RangeAll(0)
 		change(q)
 		return func() error { _, err := kv.Range(ctx, q); return err }
 	}
@@ -72,7 +72,7 @@ func TestEtcdLargeRequestsFitInMemory(t *testing.T) {
 		}
 	}
 	const backwards = pb.RangeRequest_DESCEND
-	readAll := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.All(0)}}
+	readAll := &pb.RequestOp{Request: &pb.RequestOp_RequestRange{RequestRange: virtual.RangeAll(0)}}
 	deleteAll := &pb.DeleteRangeRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: true}
 	for _, c := range []struct {
 		name string

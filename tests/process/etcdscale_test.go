@@ -147,7 +147,7 @@ func makeTenants(t *testing.T, c *processes.Cluster, n int) (tenants []*tenant) 
 		tenants = append(tenants, &tenant{name: names[i], conn: conn})
 	}
 	for batch := range slices.Chunk(names, 500) {
-		c.Must(append([]string{"etcd", "create"}, batch...)...)
+		c.MustRun(append([]string{"etcd", "create"}, batch...)...)
 	}
 	var loads errgroup.Group
 	loads.SetLimit(8)
@@ -270,7 +270,7 @@ func disturbEtcds(t *testing.T, c *processes.Cluster, movedTenants []*tenant, be
 			moves++
 		}
 	}
-	c.Must("move", "wait")
+	c.MustRun("move", "wait")
 	return memoryBytesMax
 }
 

@@ -52,7 +52,7 @@ func TestFullDisks(t *testing.T) {
 		disks = append(disks, smallDisk(t, 512<<20))
 		c.Nodes[i].DataDir = filepath.Join(disks[i], "data")
 	}
-	c.Found(len(c.Nodes), cluster.Shape{})
+	c.Bootstrap(len(c.Nodes), cluster.Shape{})
 	client, ctx := c.Redis(0), context.Background()
 	key := func(i int) string { return fmt.Sprintf("key-%d", i) }
 	value := strings.Repeat("v", valueBytes)

@@ -103,8 +103,8 @@ func TestKillLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.C
 func TestTerminateLeaderUnderLoad(t *testing.T) { endLeaderUnderLoad(t, (*processes.Cluster).Stop) }
 
 func endLeaderUnderLoad(t *testing.T, stopNode func(c *processes.Cluster, node int)) {
-	c := processes.Found(t, 3, cluster.Shape{})
-	victim := c.Busiest()
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	victim := c.BusiestNode()
 	client := c.Redis((victim + 1) % 3)
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

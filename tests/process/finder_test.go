@@ -208,12 +208,12 @@ func waitAdvertised(t *testing.T, c *processes.Cluster, nodes ...int) (master in
 	t.Helper()
 	var want []string
 	for _, i := range nodes {
-		want = append(want, c.Finder(i))
+		want = append(want, c.FinderAddr(i))
 	}
 	slices.Sort(want)
 	wait.NoError(t, func() error {
 		for _, i := range nodes {
-			advertised, masterAddr, err := advertisedBy(t.Context(), &redis.Options{Addr: c.Finder(i)})
+			advertised, masterAddr, err := advertisedBy(t.Context(), &redis.Options{Addr: c.FinderAddr(i)})
 			if err != nil || !slices.Equal(advertised, want) {
 				return fmt.Errorf("n%d names %v (%v), want %v", i+1, advertised, err, want)
 			}
@@ -282,9 +282,9 @@ func (o outage) inject(t *testing.T, node *processes.Process) time.Time {
 
 // measure injects the outage into a new cluster, and logs how long each client takes to write all keys again.
 func (o outage) measure(t *testing.T, clients []finderClient) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	victim := waitAdvertised(t, c, 0, 1, 2)
-	servers := []string{c.Finder(victim), c.Finder((victim + 1) % 3), c.Finder((victim + 2) % 3)} // the victim comes first, which is the worst case
+	servers := []string{c.FinderAddr(victim), c.FinderAddr((victim + 1) % 3), c.FinderAddr((victim + 2) % 3)} // the victim comes first, which is the worst case
 	if o.signal == syscall.SIGSTOP {
 		servers = servers[1:] // a client that subscribes at the suspended node would get no messages
 	}
@@ -304,9 +304,9 @@ func (o outage) measure(t *testing.T, clients []finderClient) {
 
 // restartUnderClients stops the clients' node gracefully, and starts it again.
 func restartUnderClients(t *testing.T, clients []finderClient) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	node := waitAdvertised(t, c, 0, 1, 2)
-	servers := []string{c.Finder(node), c.Finder((node + 1) % 3), c.Finder((node + 2) % 3)}
+	servers := []string{c.FinderAddr(node), c.FinderAddr((node + 1) % 3), c.FinderAddr((node + 2) % 3)}
 	writers := startWriters(t, clients, servers)
 	scanner := redis.NewClusterClient(&redis.ClusterOptions{Addrs: servers})
 	defer scanner.Close()

@@ -46,14 +46,14 @@ func useSecuredFinder(t *testing.T, host string) {
 	var finders []string
 	for i, n := range c.Nodes {
 		n.Host = host
-		finders = append(finders, c.Finder(i))
+		finders = append(finders, c.FinderAddr(i))
 	}
 	c.Flags = tlsFlags(files)
 	c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 	c.Adjust = func(_ int, line []string) []string {
 		return slices.Concat(line, tlsFlags(files), []string{"--resp-password-file", passwordFile})
 	}
-	c.Found(3, cluster.Shape{})
+	c.Bootstrap(3, cluster.Shape{})
 
 	tlsConfig := &tls.Config{RootCAs: ca.Pool()}
 	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: finders[:1], Password: password, TLSConfig: tlsConfig, DialerRetries: 1})
@@ -111,25 +111,25 @@ func useSecuredFinder(t *testing.T, host string) {
 // be directed to that program.
 func TestFinderPortTaken(t *testing.T) {
 	c := processes.New(t, 3)
-	listener, err := net.Listen("tcp", c.Finder(1))
+	listener, err := net.Listen("tcp", c.FinderAddr(1))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	c.Found(len(c.Nodes), cluster.Shape{})
+	c.Bootstrap(len(c.Nodes), cluster.Shape{})
 	c.Process(1).WaitLine("the finder port is closed", wait.Deadline)
 	wait.NoError(t, func() error { return c.Redis(1).Set(t.Context(), "key:0", "v", 0).Err() })
 
 	if master := waitAdvertised(t, c, 0, 2); master != 0 && master != 2 {
 		t.Errorf("the master is n%d, want a node whose finder port is open", master+1)
 	}
-	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.Finder(0)})
+	sentinel := redis.NewSentinelClient(&redis.Options{Addr: c.FinderAddr(0)})
 	defer sentinel.Close()
-	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.Finder(0)}})
+	clusterClient := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{c.FinderAddr(0)}})
 	defer clusterClient.Close()
 	wait.NoError(t, func() error {
 		others, err := sentinel.Sentinels(t.Context(), "mymaster").Result()
-		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.Finder(2) {
+		if err != nil || len(others) != 1 || net.JoinHostPort(others[0]["ip"], others[0]["port"]) != c.FinderAddr(2) {
 			return fmt.Errorf("the other Sentinels are %v (%v), want only n3", others, err)
 		}
 		clusterClient.ReloadState(t.Context())

@@ -33,7 +33,7 @@ func bootstrapInZones(t *testing.T, prepare func(*processes.Cluster), flags ...s
 		prepare(c)
 	}
 	c.StartAll()
-	c.Must(append([]string{"init", "--wait"}, flags...)...)
+	c.MustRun(append([]string{"init", "--wait"}, flags...)...)
 	c.Settle()
 	return c
 }
@@ -41,7 +41,7 @@ func bootstrapInZones(t *testing.T, prepare func(*processes.Cluster), flags ...s
 // addInZones adds nodes across three zones until the cluster has the given number.
 func addInZones(c *processes.Cluster, nodes int) {
 	for len(c.Nodes) < nodes {
-		i := c.Add()
+		i := c.AddNode()
 		c.Nodes[i].Zone = string("abc"[i%3])
 	}
 }
@@ -85,7 +85,7 @@ func (s *quiescence) check(t *testing.T, c *processes.Cluster) error {
 	if time.Since(s.since) < 35*time.Second {
 		return errors.New("the map is still changing")
 	}
-	return c.Unsettled()
+	return c.CheckSettled()
 }
 
 // waitBalanced waits until the planner has finished, and every node stores and leads within 15 % of the mean.
@@ -97,7 +97,7 @@ func waitBalanced(t *testing.T, c *processes.Cluster, change string) {
 		if err := planner.check(t, c); err != nil {
 			return err
 		}
-		s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
+		s, err := c.ClusterClient(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
 		if err != nil {
 			return err
 		}
@@ -186,22 +186,22 @@ func TestFromThreeToManyNodes(t *testing.T) {
 		data.check(t, c.RESP(0))
 		c.StartAll()
 	})
-	step("5 replicas", false, func() { c.Must("settings", "set", "replicas", "5", "--server", c.GRPC(0)) })
-	step("3 replicas", false, func() { c.Must("settings", "set", "replicas", "3", "--server", c.GRPC(0)) })
+	step("5 replicas", false, func() { c.MustRun("settings", "set", "replicas", "5", "--server", c.GRPC(0)) })
+	step("3 replicas", false, func() { c.MustRun("settings", "set", "replicas", "3", "--server", c.GRPC(0)) })
 	step("all killed and restarted", true, func() {
 		c.KillAll()
 		c.StartAll()
 	})
 	step(fmt.Sprint(nodes, " to 3 nodes"), false, func() {
 		for _, n := range c.Nodes[3:] {
-			c.Must("node", "drain", n.Name, "--server", c.GRPC(0))
+			c.MustRun("node", "drain", n.Name, "--server", c.GRPC(0))
 		}
 		for i := 3; i < nodes; i++ {
-			if _, stderr, code := c.Begin("node", "drain", c.Nodes[i].Name, "--wait", "--server", c.GRPC(0)).Wait(rebalanceDeadline); code != 0 {
+			if _, stderr, code := c.StartCommand("node", "drain", c.Nodes[i].Name, "--wait", "--server", c.GRPC(0)).Wait(rebalanceDeadline); code != 0 {
 				t.Fatal(stderr)
 			}
 			c.Stop(i)
-			c.Must("node", "remove", c.Nodes[i].Name)
+			c.MustRun("node", "remove", c.Nodes[i].Name)
 		}
 	})
 	data.check(t, c.RESP(1))
@@ -223,16 +223,16 @@ func TestSmallAndLargeDisks(t *testing.T) {
 		if groups := len(c.Map().Groups) - 1; groups < 6 {
 			return fmt.Errorf("there are %d groups", groups)
 		}
-		return c.Unsettled()
+		return c.CheckSettled()
 	})
 	kv, value := c.Client(), make([]byte, 100_000)
 	for i := range 9_000 {
 		fillRandom(value, i)
 		if _, err := kv.Put(t.Context(), rowKey(i), value); err != nil {
-			t.Fatalf("after %d MB: %v\n%s", i/10, err, c.Must("status"))
+			t.Fatalf("after %d MB: %v\n%s", i/10, err, c.MustRun("status"))
 		}
 	}
-	t.Log(c.Must("node", "list"))
+	t.Log(c.MustRun("node", "list"))
 	// The drain is refused only after the nodes have reported their sizes.
 	wait.NoError(t, func() error {
 		if _, stderr, code := c.Run("node", "drain", "n4", "--dry-run"); code != 1 || !strings.Contains(stderr, "iB are missing") {

@@ -43,7 +43,7 @@ func startSource(t *testing.T, program string, options ...string) *source {
 	if err != nil {
 		t.Skipf("SKIPPED: %s is not installed; see .ci/install", program)
 	}
-	port := porttest.Block(t)
+	port := porttest.ReserveBlock(t)
 	s := &source{t: t, addr: fmt.Sprint("127.0.0.1:", port), dir: t.TempDir()}
 	var config []string
 	if len(options) > 0 && filepath.IsAbs(options[0]) {
@@ -116,7 +116,7 @@ func finishImport(t *testing.T, c *processes.Cluster, importer *processes.Proces
 		case strings.Contains(stderr, "behind"), strings.Contains(stderr, "no whole copy"):
 			return fmt.Errorf("%s", stderr)
 		}
-		return wait.Final(fmt.Errorf("%s", stderr))
+		return wait.Permanent(fmt.Errorf("%s", stderr))
 	})
 	if code := importer.WaitExit(wait.Deadline); code != 0 {
 		t.Fatalf("the importer has ended with %d", code)
@@ -269,7 +269,7 @@ func TestImportEqualsAReplica(t *testing.T) { importEqualsAReplica(t, "redis-ser
 
 func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	s := startSource(t, program, options...)
-	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.startReplica(program)
+	c, replica := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16}), s.startReplica(program)
 	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("copied:")
 	s.writeLargeValues("copied:")
@@ -307,7 +307,7 @@ func importEqualsAReplica(t *testing.T, program string, options ...string) {
 	c.Redis(0).FlushAll(t.Context())
 	// Retry, because FLUSHALL removes the pages of large keys in the background.
 	wait.NoError(t, func() error {
-		_, err := c.Try(t.Context(), "import", filepath.Join(s.dir, "dump.rdb"))
+		_, err := c.TryRun(t.Context(), "import", filepath.Join(s.dir, "dump.rdb"))
 		return err
 	})
 	checkSameContents(t, describeContents(t, c.RESP(2), client.Databases, hasFieldExpiry), want)

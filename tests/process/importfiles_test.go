@@ -36,7 +36,7 @@ func TestImportOfAnAOFDirectory(t *testing.T) {
 func importAOF(t *testing.T, program, preamble string) {
 	s := startSource(t, program, "--appendonly", "yes", "--aof-use-rdb-preamble", preamble,
 		"--aof-timestamp-enabled", "yes", "--appendfsync", "no")
-	c, dir := processes.Found(t, 3, cluster.Shape{Shards: 16}), filepath.Join(s.dir, "appendonlydir")
+	c, dir := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16}), filepath.Join(s.dir, "appendonlydir")
 	hasFieldExpiry := s.Do(t.Context(), "HTTL", "k", "FIELDS", 1, "a").Err() == nil
 	s.runWriteCommands("base:")
 	s.writeLargeValues("base:")
@@ -51,14 +51,14 @@ func importAOF(t *testing.T, program, preamble string) {
 			t.Errorf("the import of %s exited with %d, want a refusal: %s", part, code, stderr)
 		}
 	}
-	c.Must("import", "--dry-run", dir)
-	c.Must("import", dir)
+	c.MustRun("import", "--dry-run", dir)
+	c.MustRun("import", dir)
 	s.start()
 	checkSameContents(t, describeContents(t, c.RESP(0), client.Databases, hasFieldExpiry), describeContents(t, s.addr, client.Databases, hasFieldExpiry))
 }
 
 func TestImportOfAPipeForEachMaster(t *testing.T) {
-	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	nodes, c := startShardedSource(t), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	want := make(map[string]string)
 	for _, s := range nodes[:3] {
 		for key := range 2000 {
@@ -79,11 +79,11 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 		t.Cleanup(func() { writer.Wait() })
 		return path
 	}
-	c.Must("import", "--dry-run", nodes[0].url())
+	c.MustRun("import", "--dry-run", nodes[0].url())
 	if _, stderr, _ := c.Run("import", startPipe(0, "cat"), startPipe(2, "cat")); !strings.Contains(stderr, "was missing") {
 		t.Fatalf("an import without the second master says: %s", stderr)
 	}
-	c.Must("import", startPipe(0, "cat"), startPipe(1, "gzip"), startPipe(2, "cat"))
+	c.MustRun("import", startPipe(0, "cat"), startPipe(1, "gzip"), startPipe(2, "cat"))
 	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), want)
 }
 
@@ -91,19 +91,19 @@ func TestImportOfAPipeForEachMaster(t *testing.T) {
 // encode listpacks.
 func TestImportAndExportAtListpackBoundaries(t *testing.T) {
 	withEachServer(t, func(t *testing.T, program string) {
-		s, c := startSource(t, program), processes.Found(t, 3, cluster.Shape{Shards: 16})
+		s, c := startSource(t, program), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 		for _, size := range []int{125, 126, 16377, 16378, 16379, 2097145, 2097146, 2097147} {
 			s.mustDo("XADD", size, "*", "field", strings.Repeat("v", size))
 			s.mustDo("RPUSH", "list", strings.Repeat("v", size))
 		}
 		s.mustDo("SAVE")
-		c.Must("import", filepath.Join(s.dir, "dump.rdb"))
+		c.MustRun("import", filepath.Join(s.dir, "dump.rdb"))
 
 		target, dir := startSource(t, program), filepath.Join(t.TempDir(), "archive")
 		startArchive(t, c, dir, "1s")
 		export := launch(t, "export", "export", dir, target.url())
 		export.WaitLine("The export goes on until", wait.Deadline)
-		c.Must("freeze")
+		c.MustRun("freeze")
 		if export.WaitExit(wait.Deadline) != 0 {
 			t.Fatal(export.Tail(10))
 		}

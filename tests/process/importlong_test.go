@@ -67,7 +67,7 @@ func keepWriting(t *testing.T, r redis.UniversalClient) (stop func()) {
 // TestImportThroughKills kills the importer or a node 20 times, cuts the replication link, and fails the source over.
 func TestImportThroughKills(t *testing.T) {
 	s := startSource(t, "redis-server")
-	c, replica := processes.Found(t, 3, cluster.Shape{Shards: 16}), s.startReplica("redis-server")
+	c, replica := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16}), s.startReplica("redis-server")
 	stop := keepWriting(t, plainRedis(t, s.addr, 0))
 	importer := startImport(t, c, s.url())
 	for round := range 20 {
@@ -89,7 +89,7 @@ func TestImportThroughKills(t *testing.T) {
 	importer.Kill()
 	importer = startImport(t, c, replica.url())
 	finishImport(t, c, importer, replica.url())
-	if importer.Printed("Copied") {
+	if importer.HasPrinted("Copied") {
 		t.Error("the importer made a new copy, want it to continue the earlier import")
 	}
 	checkSameContents(t, describeContents(t, c.RESP(0), 1, false), describeContents(t, replica.addr, 1, false))
@@ -98,7 +98,7 @@ func TestImportThroughKills(t *testing.T) {
 // TestImportAfterAStop keeps renewing the TTLs of keys at the source while the importer is down for 30 s. It then
 // stops the importer again and overflows the replication backlog.
 func TestImportAfterAStop(t *testing.T) {
-	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	s, c := startSource(t, "redis-server"), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	renew := func(ms int) {
 		s.mustDo("EVAL", "for i = 1, 800 do redis.call('incr', i); redis.call('pexpire', i, ARGV[1]) end return 1", 0, ms)
 	}
@@ -124,7 +124,7 @@ func TestImportAfterAStop(t *testing.T) {
 		s.mustDo("SET", "filler", strings.Repeat("x", 100_000))
 	}
 	importer = startImport(t, c, s.url())
-	if !importer.Printed("next commands: run CONFIG SET repl-backlog-size") {
+	if !importer.HasPrinted("next commands: run CONFIG SET repl-backlog-size") {
 		t.Error("the importer does not name the setting")
 	}
 	finishImport(t, c, importer, s.url())
@@ -135,7 +135,7 @@ func TestImportAfterAStop(t *testing.T) {
 // make a new copy.
 func TestImportAfterALargeFlush(t *testing.T) {
 	s := startSource(t, "redis-server", "--enable-debug-command", "yes")
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	s.mustDo("DEBUG", "POPULATE", 400_000)
 	plainRedis(t, s.addr, 1).Set(t.Context(), "stays", 1, 0)
 	importer := startImport(t, c, s.url())
@@ -149,7 +149,7 @@ func TestImportAfterALargeFlush(t *testing.T) {
 // TestImportFromARestartedSource checks that an import continues if the source saved all writes before its restart. If
 // the source starts from an old file or from none, the importer must stop and the cluster must keep its keys.
 func TestImportFromARestartedSource(t *testing.T) {
-	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	s, c := startSource(t, "redis-server"), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
 	increment := func() {
 		s.mustDo("INCR", "n")
@@ -166,7 +166,7 @@ func TestImportFromARestartedSource(t *testing.T) {
 	s.start()
 	checkRefuses := func(importer *processes.Process) {
 		t.Helper()
-		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("it was restarted") {
+		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.HasPrinted("it was restarted") {
 			t.Fatalf("the importer has ended with %d, and should say that the source was restarted", code)
 		}
 		if _, stderr, code := c.Run("import", "finish", s.url()); code != 1 || !strings.Contains(stderr, "history") {
@@ -181,7 +181,7 @@ func TestImportFromARestartedSource(t *testing.T) {
 	}
 	s.start()
 	checkRefuses(launch(t, "import", c.Args("import", s.url())...))
-	c.Must("import", "finish", "--source-stopped", s.url())
+	c.MustRun("import", "finish", "--source-stopped", s.url())
 	if n, err := c.Redis(0).Incr(t.Context(), "n").Result(); n != 4 {
 		t.Errorf("the counter is %d after 4 increments: %v", n, err)
 	}
@@ -214,14 +214,14 @@ func startShardedSource(t *testing.T) (nodes []*source) {
 // TestImportFromARedisCluster checks that an import stops if a slot moves or a master is flushed, and that it survives
 // the loss of a master.
 func TestImportFromARedisCluster(t *testing.T) {
-	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	nodes, c := startShardedSource(t), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	checkStops := func(wantMessage string, disturb func()) {
 		importer := startImport(t, c, nodes[4].url())
 		disturb()
-		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed(wantMessage) {
+		if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.HasPrinted(wantMessage) {
 			t.Fatalf("the importer has ended with %d, and should say %q", code, wantMessage)
 		}
-		c.Must("backup", "abandon", "import")
+		c.MustRun("backup", "abandon", "import")
 	}
 	checkStops("slots must not move", func() {
 		nodes[0].mustDo("CLUSTER", "SETSLOT", 0, "MIGRATING",
@@ -247,7 +247,7 @@ func TestImportFromARedisCluster(t *testing.T) {
 		return len(masters) == 3 && strings.Contains(nodes[1].ClusterInfo(t.Context()).Val(), "cluster_slots_ok:16384")
 	})
 	wait.For(t, "the importer has found the new master",
-		func() bool { return importer.Printed("Continuing") || importer.Printed("again") })
+		func() bool { return importer.HasPrinted("Continuing") || importer.HasPrinted("again") })
 	finishImport(t, c, importer, nodes[1].url())
 	want := make(map[string]string)
 	for _, s := range masters {
@@ -259,7 +259,7 @@ func TestImportFromARedisCluster(t *testing.T) {
 // TestImportWithRightsAndTLS imports over TLS, with users at the source and in the cluster that have the rules from
 // docs/migrate.md.
 func TestImportWithRightsAndTLS(t *testing.T) {
-	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.Block(t))
+	ca, files, port := tlstest.NewCA(t, "source"), tlstest.FilesIn(t.TempDir()), fmt.Sprint(porttest.ReserveBlock(t))
 	files.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", files.Cert, "--tls-key-file", files.Key,
 		"--tls-ca-cert-file", files.CA, "--min-replicas-max-lag", "0")
@@ -308,7 +308,7 @@ func TestImportWithRightsAndTLS(t *testing.T) {
 
 // TestImportOfManyKeys copies keys of 100 bytes, and logs the lag while they are overwritten.
 func TestImportOfManyKeys(t *testing.T) {
-	s, c := startSource(t, "redis-server", "--enable-debug-command", "yes"), processes.Found(t, 3, cluster.Shape{})
+	s, c := startSource(t, "redis-server", "--enable-debug-command", "yes"), processes.Bootstrap(t, 3, cluster.Shape{})
 	s.mustDo("DEBUG", "POPULATE", *importKeys, "key", 100)
 	began := time.Now()
 	importer := startImport(t, c, s.url())
@@ -326,7 +326,7 @@ func checkSameSize(t *testing.T, c *processes.Cluster, s *source) {
 	wait.NoError(t, func() error {
 		got, err := c.Redis(0).DBSize(t.Context()).Result()
 		if want := plainRedis(t, s.addr, 0).DBSize(t.Context()).Val(); err == nil && got != want {
-			return wait.Final(fmt.Errorf("%d keys, want %d", got, want))
+			return wait.Permanent(fmt.Errorf("%d keys, want %d", got, want))
 		}
 		return err
 	})
@@ -335,7 +335,7 @@ func checkSameSize(t *testing.T, c *processes.Cluster, s *source) {
 // TestImportOfLargeCollections imports a hash and sorted sets, logs the lag under mixed writes, and exports the data
 // again. With -import-keys 1000000, the hash has 100 MB.
 func TestImportOfLargeCollections(t *testing.T) {
-	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{})
+	s, c := startSource(t, "redis-server"), processes.Bootstrap(t, 3, cluster.Shape{})
 	s.mustDo("EVAL", `for i = 1, ARGV[1] / 10 do redis.call('hset', 'hash', i, string.rep(redis.sha1hex(i), 25)) end
 		for i = 1, ARGV[1] / 5 do redis.call('zadd', 'zset:' .. i % 4, i, i) end return 1`, 0, *importKeys)
 	importer := startImport(t, c, s.url())
@@ -390,7 +390,7 @@ func exportTo(t *testing.T, c *processes.Cluster, target *source, beforeFreeze f
 	export := launch(t, "export", "export", location, target.url())
 	export.WaitLine("until flotilla freeze", wait.Deadline)
 	beforeFreeze()
-	c.Must("freeze")
+	c.MustRun("freeze")
 	if code := export.WaitExit(wait.Deadline); code != 0 {
 		t.Fatalf("the export has ended with %d", code)
 	}
@@ -451,7 +451,7 @@ func finishUnderLoad(t *testing.T, c *processes.Cluster, s *source, importer *pr
 func TestAShopComesAndLeaves(t *testing.T) {
 	sidekiq := jobQueues[1]
 	sidekiq.skipIfMissing(t)
-	s, c := startSource(t, "redis-server"), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	s, c := startSource(t, "redis-server"), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	shop := &shop{t: t, program: sidekiq.program, runsByJob: make(map[string]int)}
 	stop := shop.open(s.addr)
 	importer := startImport(t, c, s.url())

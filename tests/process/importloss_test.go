@@ -32,7 +32,7 @@ func checkRefusesLoss(t *testing.T, c *processes.Cluster, text string, args ...s
 func TestImportFromASourceThatEvicts(t *testing.T) {
 	s := startSource(t, "redis-server", "--maxmemory", "16mb", "--maxmemory-policy", "volatile-lru",
 		"--repl-backlog-size", "16mb")
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	s.mustDo("EVAL", "for i = 1, 2000 do redis.call('set', i, i, 'ex', 3600) end return 1", 0)
 	checkRefusesLoss(t, c, "will evict keys", "import", s.url())
 	s.waitInfo("repl_backlog_active:0")
@@ -44,7 +44,7 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	for s.mustDo("DBSIZE").(int64) > 0 {
 		s.Publish(t.Context(), "filler", strings.Repeat("x", 100_000))
 	}
-	if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.Printed("has evicted") {
+	if code := importer.WaitExit(wait.Deadline); code != 1 || !importer.HasPrinted("has evicted") {
 		t.Fatalf("the importer has ended with %d, and should name the eviction", code)
 	}
 	checkRefusesLoss(t, c, "has evicted 2000", "import", "finish", s.url())
@@ -52,14 +52,14 @@ func TestImportFromASourceThatEvicts(t *testing.T) {
 	if n, err := c.Redis(0).DBSize(t.Context()).Result(); n != 2001 {
 		t.Errorf("the cluster has %d keys, want all 2000 and the key with the import's position: %v", n, err)
 	}
-	c.Must("backup", "abandon", "import", "--accept-loss")
+	c.MustRun("backup", "abandon", "import", "--accept-loss")
 }
 
 // TestImportFinishAfterAFailover checks that import finish refuses after a failover of the source, and that its advice
 // works. The source must still refuse writes after another failover.
 func TestImportFinishAfterAFailover(t *testing.T) {
 	s := startSource(t, "redis-server")
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, s.url())
 	s.mustDo("FAILOVER") // The import is the only replica so far.
 	importer.WaitLine("FAILOVER ABORT", wait.Deadline)
@@ -86,7 +86,7 @@ func TestImportFinishAfterAFailover(t *testing.T) {
 // TestImportFromARedisClusterThatLosesAShard checks that the cluster keeps the keys of a lost source shard, and still
 // gets the last writes of the other shards.
 func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
-	nodes, c := startShardedSource(t), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	nodes, c := startShardedSource(t), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	importer := startImport(t, c, nodes[0].url())
 	nodes[0].mustDo("SET", "b", 1)
 	nodes[0].mustDo("WAIT", 2, 0)
@@ -109,7 +109,7 @@ func TestImportFromARedisClusterThatLosesAShard(t *testing.T) {
 	startImport(t, c, promoted.url())
 	promoted.process.Kill()
 	checkRefusesLoss(t, c, "only copy", "backup", "abandon", "import")
-	c.Must("import", "finish", "--source-stopped", nodes[1].url())
+	c.MustRun("import", "finish", "--source-stopped", nodes[1].url())
 	if n, err := c.Redis(0).Exists(t.Context(), "a", "b", "{b}lost").Result(); n != 3 {
 		t.Errorf("the cluster has %d of 3 keys: %v", n, err)
 	}
@@ -120,7 +120,7 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 	if err := os.WriteFile(config, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s, c := startSource(t, "redis-server", config), processes.Found(t, 3, cluster.Shape{Shards: 16})
+	s, c := startSource(t, "redis-server", config), processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	finishImport(t, c, startImport(t, c, s.url()), s.url(), "--rewrite-config")
 	s.process.Kill()
 	s.start()
@@ -132,21 +132,21 @@ func TestASourceRefusesWritesAfterARestart(t *testing.T) {
 // TestAbandonChecksASourceWithTLS empties a TLS source while no importer runs. Then backup abandon must refuse to
 // delete the only copy.
 func TestAbandonChecksASourceWithTLS(t *testing.T) {
-	ca, port := tlstest.NewCA(t, "source"), fmt.Sprint(porttest.Block(t))
+	ca, port := tlstest.NewCA(t, "source"), fmt.Sprint(porttest.ReserveBlock(t))
 	serverFiles, clientFiles := tlstest.FilesIn(t.TempDir()), tlstest.FilesIn(t.TempDir())
 	serverFiles.Write(t, ca.Node(t, "127.0.0.1"), ca)
 	clientFiles.Write(t, ca.Client(t), ca)
 	s := startSource(t, "redis-server", "--tls-port", port, "--tls-cert-file", serverFiles.Cert, "--tls-key-file", serverFiles.Key,
 		"--tls-ca-cert-file", serverFiles.CA)
 	s.mustDo("SET", "k", "v")
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	urlArgs, abandonArgs := []string{"rediss://127.0.0.1:" + port}, []string{"backup", "abandon", "import"}
 	caFlags := []string{"--redis-ca", clientFiles.CA}
 	loginFlags := slices.Concat(caFlags, []string{"--redis-cert", clientFiles.Cert, "--redis-key", clientFiles.Key})
 
 	startImport(t, c, slices.Concat(urlArgs, loginFlags)...).Kill()
 	checkRefusesLoss(t, c, "client certificate", slices.Concat([]string{"import", "finish", "--source-stopped"}, urlArgs, caFlags)...)
-	c.Must(slices.Concat(abandonArgs, loginFlags)...)
+	c.MustRun(slices.Concat(abandonArgs, loginFlags)...)
 
 	startImport(t, c, slices.Concat(urlArgs, loginFlags)...).Kill()
 	s.process.Kill()

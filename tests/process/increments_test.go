@@ -46,7 +46,7 @@ func TestIncrementsThroughEverything(t *testing.T) {
 	const shards, clients, callers, counters = 16, 8, 64, 16
 	const cutsMin, movesMin = 10, 3
 	total := soakOrShort[int64](1_000_000, 40_000)
-	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: shards})
 	var connCutter cutter
 	var stores []*client.Client
 	for i := range clients {

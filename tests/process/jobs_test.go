@@ -70,7 +70,7 @@ func TestJobs(t *testing.T) {
 	for _, q := range jobQueues {
 		t.Run(q.name, func(t *testing.T) {
 			q.skipIfMissing(t)
-			c := processes.Found(t, 3, cluster.Shape{})
+			c := processes.Bootstrap(t, 3, cluster.Shape{})
 			b := startBalancer(t, c)
 			r := jobRun{t: t, balancer: b, jobs: make(map[string]*job)}
 			var disturbing sync.WaitGroup

@@ -17,7 +17,7 @@ import (
 // signal must have no effect.
 func TestKilledAtAnyMoment(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	r := rows{count: 5_000, seed: 1}
 	r.load(t, c.RESP(0))
 	c.KillAll()

@@ -29,7 +29,7 @@ var (
 // meanwhile. Every second transaction has all its keys in one group. The test also logs how long another client has to
 // wait.
 func TestLargeTransactions(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()
 	otherClient := c.Redis(0)
@@ -102,7 +102,7 @@ func TestLargeTransactions(t *testing.T) {
 // TestALargeReplyIsKept pops a job that is much larger than a log entry, and moves the shard before the client has
 // acknowledged the reply. A retry of the request must return the same job.
 func TestALargeReplyIsKept(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	job := strings.Repeat("job ", *largeBytes/2)
 	producer := c.Redis(0)
 	if err := producer.RPush(t.Context(), "jobs", job, "next").Err(); err != nil {

@@ -17,7 +17,7 @@ var largeScale = flag.Int("large-scale", 1, "how many times as large as usual th
 // TestLargeRequestsOfLibraries runs programs that send very large requests, against both Flotilla and Redis.
 func TestLargeRequestsOfLibraries(t *testing.T) {
 	t.Setenv("SCALE", fmt.Sprint(*largeScale))
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	for _, l := range []library{
 		python("Python", "large.py", "python3-django-redis python3-rq", "django_redis, rq"),
 		debian("Laravel", "php-illuminate-queue php-illuminate-redis php-redis", []string{"php", "-r", "require 'Illuminate/Queue/autoload.php';"},

@@ -98,8 +98,8 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", "")
 	c := processes.New(t, *moveReplicas)
 	c.Adjust = func(_ int, line []string) []string { return append(line, "--memory", fmt.Sprint(moveMemoryMiB, "MiB")) }
-	c.Found(*moveReplicas, cluster.Shape{Shards: 16, Groups: 2, Replicas: *moveReplicas})
-	c.Set("balancing", "off")
+	c.Bootstrap(*moveReplicas, cluster.Shape{Shards: 16, Groups: 2, Replicas: *moveReplicas})
+	c.SetSetting("balancing", "off")
 	s, began := make(largeShard, *moveMiB<<20/movedValueBytes), time.Now()
 	replicaContent{count: len(s), key: movedKey, value: func(i int) string { return string(s.value(i)) }}.load(t, c)
 	t.Logf("%d keys written in %v", len(s), time.Since(began).Round(time.Second))
@@ -144,9 +144,9 @@ func TestALargeShardMovesUnderLoad(t *testing.T) {
 // any node.
 func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move, memorySamples []int64) {
 	shard, sourceGroup := c.Locate(movedKey(0))
-	c.Must("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup))
+	c.MustRun("shard", "move", fmt.Sprint(shard), fmt.Sprint(2+3-sourceGroup))
 	for began := time.Now(); move.GetEnded() == ""; pause(t.Context(), 250*time.Millisecond) {
-		response, err := c.Operator(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
+		response, err := c.ClusterClient(0).ListMoves(t.Context(), new(flotillav1.ListMovesRequest))
 		if err != nil || len(response.Moves) != 1 {
 			t.Fatalf("the moves are %v (error %v), want exactly one", response, err)
 		}
@@ -160,7 +160,7 @@ func followLargeMove(t *testing.T, c *processes.Cluster) (move *flotillav1.Move,
 		}
 		memorySamples = append(memorySamples, largest)
 	}
-	if strings.Contains(c.Must("events"), "move-stalled") {
+	if strings.Contains(c.MustRun("events"), "move-stalled") {
 		t.Error("the cluster reported the move as stalled")
 	}
 	return move, memorySamples

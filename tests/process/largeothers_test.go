@@ -26,7 +26,7 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	const million = 1_000_000
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	client := c.Redis(0)
 	fill := func(command string, key string, args func(i int) []any) {
 		t.Helper()
@@ -59,7 +59,7 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 		}
 	})
 	startBench := func(rate float64, duration time.Duration) *processes.Command {
-		return c.Begin("bench", "--duration", duration.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
+		return c.StartCommand("bench", "--duration", duration.String(), "-o", "json", "--clients", "64", "--rate", fmt.Sprint(int(rate)))
 	}
 	fullLoad := waitBench(t, startBench(0, 10*time.Second), wait.Deadline)
 	halfLoad := waitBench(t, startBench(fullLoad.OpsPerS/2, 20*time.Second), wait.Deadline)
@@ -106,7 +106,7 @@ func TestOthersDuringLargeRequests(t *testing.T) {
 	for _, group := range []string{"2", "3"} {
 		began := time.Now()
 		_, stderr, code := c.Run("shard", "move", shard, group)
-		c.Must("move", "wait")
+		c.MustRun("move", "wait")
 		t.Logf("moving the shard to group %s: exit %d after %v %s", group, code, time.Since(began).Round(time.Millisecond), stderr)
 	}
 	if err := <-done; err != nil {

@@ -151,7 +151,7 @@ rpush {t}list# x*1000000`, "MAX", strconv.Itoa(math.MaxInt64)), "\n")
 // be refused, but no node may ever use more than 2 GiB.
 func TestLargestNumbers(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", fmt.Sprint(memoryCap/4*3)) // the limit that a node would choose in a container with this cap
-	c := processes.Found(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
+	c := processes.Bootstrap(t, *largestNodes, cluster.Shape{Replicas: min(3, *largestNodes|1)})
 	monitor := watchMemory(t, c)
 	runCase := func(name string, call func(t *testing.T, client int) string) {
 		t.Run(name[:min(len(name), 60)], func(t *testing.T) {
@@ -168,7 +168,7 @@ func TestLargestNumbers(t *testing.T) {
 				t.Error("a node used more than the memory cap of 2 GiB")
 			}
 		})
-		if len(c.Running()) < *largestNodes {
+		if len(c.RunningNodes()) < *largestNodes {
 			t.Fatalf("a node died during the case %.100s", name)
 		}
 	}

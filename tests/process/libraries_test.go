@@ -52,7 +52,7 @@ func TestLibraries(t *testing.T) {
 	// Compile the Go programs first, because rueidis takes longer to compile than a program may run. If this fails,
 	// the subtest reports the error.
 	exec.Command("go", "-C", "libraries/golang", "test", "-run", "^$", ".").Run()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	for server, start := range map[string]func(*testing.T) []string{
 		"Flotilla": func(*testing.T) []string { return []string{c.RESP(0), c.RESP(1), c.RESP(2)} },
 		"Redis":    func(t *testing.T) []string { return []string{redistest.Start(t).Addr} },

@@ -19,7 +19,7 @@ import (
 // TestLimits checks that keys and values over the limits get a clear error at the Redis port, and change nothing.
 func TestLimits(t *testing.T) {
 	t.Parallel()
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	client := d.Redis(0)
 	oversizedValue := strings.Repeat("v", 64<<20+1)
 	if err := client.Set(t.Context(), "big", oversizedValue, 0).Err(); err == nil {
@@ -43,7 +43,7 @@ func TestLimits(t *testing.T) {
 // TestForeignProtocols sends the wrong protocol or random bytes to each port of a node. The node must keep serving.
 func TestForeignProtocols(t *testing.T) {
 	t.Parallel()
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	noise := bytes.Repeat([]byte{0xff, 0x00, 0x0d, 0x0a}, 4096)
 	for _, c := range []struct{ addr, payload string }{
 		{d.RESP(0), "POST / HTTP/1.1\r\nHost: x\r\n\r\n"},
@@ -69,7 +69,7 @@ func TestForeignProtocols(t *testing.T) {
 		t.Errorf("SET failed after the invalid input: %v", err)
 	}
 	for _, path := range []string{"/healthz", "/readyz", "/metrics"} {
-		if status, body := d.Get(0, path); status != http.StatusOK {
+		if status, body := d.HTTPGet(0, path); status != http.StatusOK {
 			t.Errorf("GET %s returned %d %s, want 200", path, status, body)
 		}
 	}

@@ -18,7 +18,7 @@ import (
 
 // killAndRestart kills the node that leads the most groups with -9, and restarts it.
 func killAndRestart(ctx context.Context, c *processes.Cluster) {
-	victim := c.Busiest()
+	victim := c.BusiestNode()
 	c.Kill(victim)
 	pause(ctx, time.Second)
 	c.Start(victim)
@@ -36,7 +36,7 @@ func moveRandomly(ctx context.Context, c *processes.Cluster, interval time.Durat
 
 // finishMoves waits for all shard moves to finish, and returns the number of verified moves.
 func finishMoves(c *processes.Cluster) int {
-	c.Must("move", "wait")
+	c.MustRun("move", "wait")
 	return verifiedMoves(c)
 }
 
@@ -91,7 +91,7 @@ func waitBench(t testing.TB, bench *processes.Command, timeout time.Duration) (r
 // waitApplied waits until the first running node has applied n more entries.
 func waitApplied(t *testing.T, c *processes.Cluster, n float64) {
 	t.Helper()
-	i := c.Running()[0]
+	i := c.RunningNodes()[0]
 	appliedAtStart := c.Metric(i, "flotilla_entries_applied_total")
 	wait.NoError(t, func() error {
 		if applied := c.Metric(i, "flotilla_entries_applied_total"); applied < appliedAtStart+n {

@@ -74,7 +74,7 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 	fillPipe(t, writer)
 	reader.Close()
 	orphanWriter.Close()
-	c.Must("init", "--server", c.GRPC(0))
+	c.MustRun("init", "--server", c.GRPC(0))
 	c.WaitReady(2)
 
 	// After this kill, every group needs both remaining nodes, and both must log the new leaders.
@@ -94,7 +94,7 @@ func TestLogReadersThatHangOrGoAway(t *testing.T) {
 // | head.
 func TestACommandEndsWithItsReader(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
+	c := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	reader, writer, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func TestACommandEndsWithItsReader(t *testing.T) {
 	reader.Close()
 	defer writer.Close()
 	var stderr strings.Builder
-	events := exec.Command(processes.Product(t), "events", "--server", c.GRPC(0))
+	events := exec.Command(processes.ProductBinary(t), "events", "--server", c.GRPC(0))
 	events.Stdout, events.Stderr = writer, &stderr
 	events.Run() // ProcessState is checked below
 	status := events.ProcessState.Sys().(syscall.WaitStatus)

@@ -91,8 +91,8 @@ func (l *netns) cluster(nodes int, flags func(i int) []string) *processes.Cluste
 
 func (l *netns) startCommand(args ...string) *processes.Command {
 	l.t.Helper()
-	line := l.wrap(append([]string{processes.Product(l.t)}, args...))
-	return processes.Begin(l.t, line[0], line[1:]...)
+	line := l.wrap(append([]string{processes.ProductBinary(l.t)}, args...))
+	return processes.StartCommand(l.t, line[0], line[1:]...)
 }
 
 func (l *netns) flotilla(args ...string) (stdout, stderr string, code int) {

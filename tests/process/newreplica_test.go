@@ -32,7 +32,7 @@ func TestNewReplicaSpeed(t *testing.T) {
 	}
 	for _, data := range replicaContents() {
 		t.Run(data.name, func(t *testing.T) {
-			c := processes.Found(t, 3, cluster.Shape{Groups: 1})
+			c := processes.Bootstrap(t, 3, cluster.Shape{Groups: 1})
 			data.load(t, c)
 			plainTime := timePlainTransfer(t, data)
 			took := moveReplica(t, c)
@@ -90,14 +90,14 @@ func cpuOfNodes(t *testing.T, nodes []*processes.Process) (sum time.Duration) {
 // moveReplica starts a fourth node and returns how long it takes to drain node 2.
 func moveReplica(t *testing.T, c *processes.Cluster) time.Duration {
 	p99Before := p99During(t, c.RESP(0), func() { pause(t.Context(), 2*time.Second) })
-	c.Start(c.Add())
+	c.Start(c.AddNode())
 	c.WaitReady(3)
 	oldNodes, newNodes := processesOf(c)[:3], processesOf(c)[3:]
 	oldCPU, newCPU := cpuOfNodes(t, oldNodes), cpuOfNodes(t, newNodes)
 	var took time.Duration
 	p99Meanwhile := p99During(t, c.RESP(0), func() {
 		began := time.Now()
-		c.Must("node", "drain", "n2", "--wait", "--server", c.GRPC(0))
+		c.MustRun("node", "drain", "n2", "--wait", "--server", c.GRPC(0))
 		took = time.Since(began)
 	})
 	t.Logf("CPU: %v on the old nodes, %v on the new one, which takes %d MiB. p99: %v before, %v meanwhile",

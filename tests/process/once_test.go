@@ -25,7 +25,7 @@ import (
 func TestOnceThroughEverything(t *testing.T) {
 	const shards, callers, counters, pipelineLength = 16, 16, 16, 32
 	total := soakOrShort[int64](1_000_000, 30_000)
-	c := processes.Found(t, 3, cluster.Shape{Shards: shards})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: shards})
 	nodes := []*redis.Client{c.Redis(0), c.Redis(1), c.Redis(2)}
 	counterKey := func(i int) string { return fmt.Sprint("counter-", i%counters) }
 	ctx, stop := context.WithCancel(t.Context())
@@ -104,7 +104,7 @@ func TestOnceThroughEverything(t *testing.T) {
 // cluster with a different number of shards.
 func TestReceiptsAreInBackups(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
+	c := processes.Bootstrap(t, 1, cluster.Shape{Shards: 4, Replicas: 1})
 	dir := filepath.Join(t.TempDir(), "backups")
 	sendAll := func(rdb *redis.Client) {
 		t.Helper()
@@ -124,7 +124,7 @@ func TestReceiptsAreInBackups(t *testing.T) {
 	}
 	sendAll(c.Redis(0))
 	runBackup(t, c, "create", dir)
-	restored := processes.FoundDev(t, 1, cluster.Shape{Shards: 16})
+	restored := processes.BootstrapDev(t, 1, cluster.Shape{Shards: 16})
 	runBackup(t, restored, "restore", dir, "--temp", t.TempDir())
 	sendAll(restored.Redis(0))
 }

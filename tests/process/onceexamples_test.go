@@ -24,7 +24,7 @@ func TestOnceExamples(t *testing.T) {
 	for i := range increments {
 		fmt.Fprintln(&want, i+1)
 	}
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	for _, l := range []library{
 		python("redis-py", "once_example.py", "python3-redis", "redis"),
 		withRedisRB("once_example.rb"),

@@ -19,10 +19,10 @@ import (
 // TestDevGoesOnWithoutARemovedNode removes a node from flotilla dev. The other nodes must keep serving, even after a
 // restart on the same data dir.
 func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
-	d := processes.FoundDev(t, 4, cluster.Shape{Shards: 16})
+	d := processes.BootstrapDev(t, 4, cluster.Shape{Shards: 16})
 	server := d.GRPC(1)
 	for _, args := range [][]string{{"put", "key", "value"}, {"node", "drain", "node1"}, {"node", "drain", "node1"}} {
-		d.Must(append([]string{"--server", server}, args...)...)
+		d.MustRun(append([]string{"--server", server}, args...)...)
 	}
 	wait.NoError(t, commandCheck(d, "--server", server, "node", "remove", "node1"))
 	const removedMessage = "node1 was removed from the cluster and stops; the other nodes keep running"
@@ -49,7 +49,7 @@ func TestDevGoesOnWithoutARemovedNode(t *testing.T) {
 // rejoin afterwards.
 func TestGroupRecover(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 16, Groups: 4})
 	const keys = 200
 	for i := range keys {
 		if err := c.Redis(0).Set(t.Context(), fmt.Sprint("key", i), i, 0).Err(); err != nil {
@@ -182,7 +182,7 @@ func loseAMajority(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterStat
 // finish.
 func TestWithoutTheController(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 5, cluster.Shape{Shards: 64, Groups: 8})
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 64, Groups: 8})
 	s := waitReplicasBalanced(t, c)
 	firstNode, secondNode, group := findMajorityPair(t, c, s)
 	server, key := c.GRPC(firstNode), ""
@@ -222,7 +222,7 @@ func TestWithoutTheController(t *testing.T) {
 	}
 	c.StartAll()
 	c.Settle()
-	c.Must("--server", server, "move", "wait")
+	c.MustRun("--server", server, "move", "wait")
 	if n, err := rdb.Incr(t.Context(), key).Result(); err != nil || n != sum+1 {
 		t.Errorf("in the end increment %d returned %d, %v", sum+1, n, err)
 	}
@@ -251,8 +251,8 @@ func findMajorityPair(t *testing.T, c *processes.Cluster, s *flotillav1.ClusterS
 // TestNoQuorum kills two of three nodes. Writes and linearizable reads must fail with an error that mentions the
 // quorum, and work again after the nodes restart.
 func TestNoQuorum(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
-	c.Must("put", "k", "v", "--server", c.GRPC(0))
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	c.MustRun("put", "k", "v", "--server", c.GRPC(0))
 	c.Kill(1)
 	c.Kill(2)
 	for _, command := range [][]string{{"put", "k", "w"}, {"get", "k"}} {
@@ -264,7 +264,7 @@ func TestNoQuorum(t *testing.T) {
 	}
 	c.StartAll()
 	c.Settle()
-	c.Must("put", "k", "x", "--server", c.GRPC(0))
+	c.MustRun("put", "k", "x", "--server", c.GRPC(0))
 	if stdout, stderr, code := c.Run("get", "k", "--server", c.GRPC(0)); code != 0 || stdout != "x" {
 		t.Fatalf("get after the restart: exit %d: %q %s", code, stdout, stderr)
 	}
@@ -284,7 +284,7 @@ func commandCheck(c *processes.Cluster, args ...string) func() error {
 // readJSON runs a command and decodes its output.
 func readJSON(t *testing.T, c *processes.Cluster, target any, args ...string) {
 	t.Helper()
-	stdout := c.Must(args...)
+	stdout := c.MustRun(args...)
 	if err := json.Unmarshal([]byte(stdout), target); err != nil {
 		t.Fatalf("%v: %v: %s", args, err, stdout)
 	}

@@ -117,7 +117,7 @@ func TestPackageIndexInDev(t *testing.T) {
 	needProgram(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	loadThroughRedisCLI(t, d.RESP(0), records)
 	d.Kill(0)
 	d.Start(0)
@@ -135,7 +135,7 @@ func TestPackageIndexWithKills(t *testing.T) {
 	needProgram(t, "redis-cli")
 	records := packageIndex(t)
 	keys := slices.Sorted(maps.Keys(records))
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	loadDone := make(chan struct{})
 	go func() {
 		defer close(loadDone)

@@ -33,11 +33,11 @@ func TestPagesCost(t *testing.T) {
 		t.Skip("SKIPPED: make load runs it")
 	}
 	t.Run("three processes", func(t *testing.T) {
-		c := processes.Found(t, 3, cluster.Shape{})
+		c := processes.Bootstrap(t, 3, cluster.Shape{})
 		measurePagesCost(t, c.Redis(0), []string{c.HTTP(0), c.HTTP(1), c.HTTP(2)}, processesOf(c)...)
 	})
 	t.Run("10,000 groups and 65,536 shards", func(t *testing.T) {
-		d := processes.FoundDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
+		d := processes.BootstrapDev(t, 3, cluster.Shape{Shards: 65536, Groups: 10000})
 		pause(t.Context(), time.Minute) // let the leaders balance and the idle groups go to sleep
 		measurePagesCost(t, d.Redis(0), []string{d.HTTP(0), d.HTTP(1), d.HTTP(2)}, d.Process(0))
 	})

@@ -18,7 +18,7 @@ import (
 // retries, the client resends a whole pipeline if the connection closes partway through. No INCR may count twice.
 func TestPipelinesThroughRestarts(t *testing.T) {
 	const restarts, pipelineLength = 4, 5000
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	client := redis.NewClient(&redis.Options{Addr: c.RESP(0), ReadTimeout: wait.Deadline})
 	t.Cleanup(func() { client.Close() })
 	ctx, stop := context.WithCancel(context.Background())

@@ -19,7 +19,7 @@ import (
 func TestTwoBuilds(t *testing.T) {
 	t.Parallel()
 	nextLevelBinary := buildTagged(t, "protocolnext")
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	r := rows{count: 1_000, seed: 1}
 	mismatchMessage := func(older, newer string) string {
 		return fmt.Sprintf("%s supports feature levels up to %d, but %s requires level %d: upgrade %[1]s first",
@@ -29,7 +29,7 @@ func TestTwoBuilds(t *testing.T) {
 	t.Log("a new node")
 	refusal := mismatchMessage("the cluster", "node n4")
 	c.Binary = nextLevelBinary
-	c.Start(c.Add())
+	c.Start(c.AddNode())
 	c.Binary = ""
 	joiner := c.Process(3)
 	joiner.WaitLine("flotilla: waiting for registration, which is refused: "+refusal, wait.Deadline)

@@ -22,8 +22,8 @@ import (
 // exactly one worker.
 func TestWorkersThroughFailures(t *testing.T) {
 	const workers, jobs = 20, 300
-	c := processes.Found(t, 3, cluster.Shape{})
-	victim := c.Busiest()
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
+	victim := c.BusiestNode()
 	other := (victim + 1) % 3
 	ctx, stop := context.WithCancel(t.Context())
 	defer stop()

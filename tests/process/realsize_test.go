@@ -42,7 +42,7 @@ func fillRandom(value []byte, i int) {
 func TestRealSizeGroupIsCopied(t *testing.T) {
 	needRealSize(t)
 	const valueBytes, values, writers = 128 << 10, 128 << 10, 8
-	c := processes.Found(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
+	c := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1, Groups: 1})
 	kv, began := c.Client(), time.Now()
 	// Write the keys in the store's order. Otherwise, compactions on two cores would take longer than the rest of the
 	// test.
@@ -76,11 +76,11 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 	})
 	t.Logf("written in %v", time.Since(began).Round(time.Second))
 	checkOperatorCommands(t, c)
-	c.Start(c.Add())
+	c.Start(c.AddNode())
 	c.WaitReady(1)
 	began = time.Now()
 	p99 := p99During(t, c.RESP(0), func() {
-		if _, stderr, code := c.Begin("node", "drain", "n1", "--wait").Wait(time.Hour); code != 0 {
+		if _, stderr, code := c.StartCommand("node", "drain", "n1", "--wait").Wait(time.Hour); code != 0 {
 			t.Fatal(stderr)
 		}
 	})
@@ -103,12 +103,12 @@ func TestRealSizeGroupIsCopied(t *testing.T) {
 func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 	for _, command := range [][]string{{"node", "list"}, {"shard", "list"}, {"status"}} {
 		began := time.Now()
-		if _, stderr, code := c.Begin(command...).Wait(wait.Deadline); code != 0 {
+		if _, stderr, code := c.StartCommand(command...).Wait(wait.Deadline); code != 0 {
 			t.Errorf("%s: %s", command, stderr)
 		}
 		t.Logf("%s took %v", command, time.Since(began).Round(time.Millisecond))
 	}
-	s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
+	s, err := c.ClusterClient(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Shards: true})
 	if err != nil || slices.ContainsFunc(s.Shards, func(s *flotillav1.ShardStatus) bool { return s.Bytes < 0 }) {
 		t.Errorf("some shards have no size: %v", err)
 	}
@@ -122,7 +122,7 @@ func checkOperatorCommands(t *testing.T, c *processes.Cluster) {
 func TestRealSizeKeys(t *testing.T) {
 	needRealSize(t)
 	const keysPerPart = 10_000_000
-	c := processes.Found(t, 1, cluster.Shape{Replicas: 1})
+	c := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1})
 	var memory []int64
 	for part := range 3 {
 		began := time.Now()

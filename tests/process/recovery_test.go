@@ -19,7 +19,7 @@ import (
 // back at full strength.
 func TestOneDiskLeft(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16, Groups: 4})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16, Groups: 4})
 	const keys = 200
 	fillAndCatchUp(t, c, keys)
 	for i := 1; i < 3; i++ {
@@ -39,7 +39,7 @@ func TestOneDiskLeft(t *testing.T) {
 	checkKeys(t, c, 0, keys)
 
 	for i := 1; i < 3; i++ {
-		c.Must("--server", c.GRPC(0), "node", "remove", fmt.Sprint("n", i+1))
+		c.MustRun("--server", c.GRPC(0), "node", "remove", fmt.Sprint("n", i+1))
 	}
 	checkLastCopyWarnings(t, c)
 	for i := 1; i < 3; i++ {
@@ -49,7 +49,7 @@ func TestOneDiskLeft(t *testing.T) {
 		c.Start(i)
 	}
 	waitFullyReplicated(t, c, 0, 3)
-	c.Must("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
+	c.MustRun("status", "--check", "--wait", "1m", "--server", c.GRPC(0))
 	if stdout, _, _ := c.Run("status", "--server", c.GRPC(0)); !strings.Contains(stdout, "survives 1 more node failure\n") {
 		t.Errorf("all replicas are back, so the cluster should survive a node failure, but the status says\n%s", stdout)
 	}
@@ -82,7 +82,7 @@ func checkLastCopyWarnings(t *testing.T, c *processes.Cluster) {
 // clusters that ignore each other's messages, and no node may switch from one to the other.
 func TestRecoveredOnTwoSides(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Replicas: 5, Groups: 2})
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 16, Replicas: 5, Groups: 2})
 	const keys = 50
 	fillAndCatchUp(t, c, keys)
 	c.KillAll()

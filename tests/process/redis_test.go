@@ -24,7 +24,7 @@ import (
 // TestGoRedisOnACluster uses go-redis with RESP2 and RESP3. Data that is written through one node must be readable
 // through the others.
 func TestGoRedisOnACluster(t *testing.T) {
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	for _, protocol := range []int{2, 3} {
 		t.Run(fmt.Sprint("RESP", protocol), func(t *testing.T) {
 			clientOf := func(i int) *redis.Client {
@@ -206,7 +206,7 @@ func pipelineAndScan(ctx context.Context, t *testing.T, a *redis.Client, clients
 // TestRedisBenchmarkOnACluster checks that redis-benchmark completes without errors.
 func TestRedisBenchmarkOnACluster(t *testing.T) {
 	needProgram(t, "redis-benchmark")
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	for i, depth := range []string{"1", "16"} {
 		host, port, _ := net.SplitHostPort(d.RESP(i))
 		ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
@@ -232,12 +232,12 @@ func TestRedisCLIWithTLS(t *testing.T) {
 	clientFiles.Write(t, ca.Client(t), ca)
 	c := newTLSCluster(t, ca)
 	c.Flags = tlsFlags(clientFiles)
-	c.Found(3, cluster.Shape{Shards: 16})
-	c.Must("put", "k", "v")
+	c.Bootstrap(3, cluster.Shape{Shards: 16})
+	c.MustRun("put", "k", "v")
 
 	host, port, _ := net.SplitHostPort(c.RESP(1))
 	run := func(args ...string) string {
-		stdout, stderr, _ := processes.Begin(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...).Wait(wait.Deadline)
+		stdout, stderr, _ := processes.StartCommand(t, "redis-cli", append([]string{"-h", host, "-p", port}, args...)...).Wait(wait.Deadline)
 		return strings.TrimSpace(stdout + stderr)
 	}
 	withCert := []string{"--tls", "--cacert", clientFiles.CA, "--cert", clientFiles.Cert, "--key", clientFiles.Key}

@@ -62,7 +62,7 @@ func TestRedisUnits(t *testing.T) {
 	if err := os.WriteFile(skipFile, []byte(strings.Join(names, "\n")), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	for _, unit := range redisUnits {
 		t.Run(unit, func(t *testing.T) {
 			if runRedisUnit(t, d.RESP(0), unit, skipFile) == 0 {
@@ -98,7 +98,7 @@ func runUnitWithUsers(t *testing.T, unit, skipFile string) {
 			if err := os.WriteFile(filepath.Join(*redisSource, "tests", part+".tcl"), []byte("start_server {} {\n"+block[2]+"}\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			d := processes.FoundDev(t, 3, cluster.Shape{})
+			d := processes.BootstrapDev(t, 3, cluster.Shape{})
 			c := dialACL(t, d.RESP(0))
 			for _, user := range configuredUsers(t, block[1]) {
 				if reply := c.ask(slices.Concat([]string{"ACL", "SETUSER", user[0], "reset"}, user[1:])...); reply != "OK" {

@@ -17,7 +17,7 @@ import (
 
 // TestUsageErrors checks that an invalid command line exits with code 2 and a one-line message.
 func TestUsageErrors(t *testing.T) {
-	t.Setenv("FLOTILLA_SERVER", porttest.Closed(t)) // a command that is wrongly accepted must not reach a real cluster
+	t.Setenv("FLOTILLA_SERVER", porttest.ClosedAddr(t)) // a command that is wrongly accepted must not reach a real cluster
 	for _, args := range [][]string{
 		{"nonsense"},
 		{"status", "--nonsense"},
@@ -85,11 +85,11 @@ func wantFailure(t *testing.T, args []string, words ...string) {
 // TestStartRefusals checks the conditions under which a node refuses to start.
 func TestStartRefusals(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	startArgs := func(name, dir string, port int, extraFlags ...string) []string {
 		return append([]string{"start", "--name", name, "--data-dir", dir, "--listen", fmt.Sprintf("127.0.0.1:%d", port)}, extraFlags...)
 	}
-	freePort := porttest.Block(t)
+	freePort := porttest.ReserveBlock(t)
 
 	t.Run("port in use", func(t *testing.T) {
 		wantFailure(t, startArgs("x", filepath.Join(t.TempDir(), "x"), c.Nodes[0].Port), "in use")
@@ -176,7 +176,7 @@ func newerDataDir(t *testing.T) (dir string) {
 // TestDevRefusals checks that flotilla dev refuses flags that contradict its data dir.
 func TestDevRefusals(t *testing.T) {
 	t.Parallel()
-	d := processes.FoundDev(t, 3, cluster.Shape{Shards: 64})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{Shards: 64})
 	d.Stop(0)
 	dir, base := filepath.Dir(d.Nodes[0].DataDir), fmt.Sprint(d.Nodes[0].Port)
 	wantFailure(t, []string{"dev", "--data-dir", dir, "--base-port", base, "--shards", "128"}, "--shards", "64")

@@ -38,9 +38,9 @@ type coldCluster struct {
 
 // newColdCluster returns three nodes that have all rows in their tables, and none in their caches.
 func newColdCluster(t *testing.T) *coldCluster {
-	c := &coldCluster{Cluster: processes.Found(t, 3, cluster.Shape{Shards: 2, Groups: 2}), t: t, rows: rows{count: 4000, seed: 1}}
-	c.Set("verify-every", "off")
-	c.Set("balancing", "off")
+	c := &coldCluster{Cluster: processes.Bootstrap(t, 3, cluster.Shape{Shards: 2, Groups: 2}), t: t, rows: rows{count: 4000, seed: 1}}
+	c.SetSetting("verify-every", "off")
+	c.SetSetting("balancing", "off")
 	c.rows.load(t, c.RESP(0))
 	for _, row := range []int{1000, 2000, 3000} {
 		for shardmap.Shard([]byte(rowKey(row)), 2) != 0 {
@@ -68,9 +68,9 @@ func (c *coldCluster) flipBits(nodes ...int) {
 // readTargets reads the target rows through each Redis port, and from followers. No read may fail.
 func (c *coldCluster) readTargets() {
 	c.t.Helper()
-	kv := c.Client(c.Running()...)
+	kv := c.Client(c.RunningNodes()...)
 	defer kv.Close()
-	for _, i := range c.Running() {
+	for _, i := range c.RunningNodes() {
 		rdb := c.Redis(i)
 		for _, row := range c.targets {
 			if value, err := rdb.Get(c.t.Context(), rowKey(row)).Result(); value != c.rows.value(row) {
@@ -101,7 +101,7 @@ func (c *coldCluster) waitRepaired(trigger func(), nodes ...int) {
 	for _, i := range nodes {
 		wait.For(c.t, "a repair on "+c.Nodes[i].Name, func() bool {
 			trigger()
-			return c.Process(i).Printed("damaged replica has been repaired")
+			return c.Process(i).HasPrinted("damaged replica has been repaired")
 		})
 	}
 	c.t.Logf("repaired after %v", time.Since(began).Round(time.Millisecond))
@@ -111,8 +111,8 @@ func (c *coldCluster) waitRepaired(trigger func(), nodes ...int) {
 func (c *coldCluster) checkIntact() {
 	c.t.Helper()
 	c.Settle()
-	c.Must("verify")
-	c.rows.check(c.t, c.RESP(c.Running()[0]))
+	c.MustRun("verify")
+	c.rows.check(c.t, c.RESP(c.RunningNodes()[0]))
 }
 
 // whileCounting runs action while the given nodes increment a counter in every group. Each increment must succeed and
@@ -151,12 +151,12 @@ func TestRepairOfDataThatNobodyReads(t *testing.T) {
 	c := newColdCluster(t)
 	leader := c.Leader(c.group)
 	firstFollower, secondFollower := (leader+1)%3, (leader+2)%3
-	whileCounting(t, c.Cluster, c.Running(), func() {
+	whileCounting(t, c.Cluster, c.RunningNodes(), func() {
 		c.flipBits(firstFollower)
 		c.verifyFindsDamage()
 		c.waitRepaired(func() {}, firstFollower)
 		c.flipBits(secondFollower)
-		c.Set("verify-every", "5s")
+		c.SetSetting("verify-every", "5s")
 		c.waitRepaired(func() {}, secondFollower)
 	})
 	c.checkIntact()
@@ -189,7 +189,7 @@ func TestRepairOfDataThatClientsUse(t *testing.T) {
 				for _, offset := range damage.offsetsFromLeader {
 					victims = append(victims, (leader+offset)%3)
 				}
-				whileCounting(t, c.Cluster, c.Running(), func() {
+				whileCounting(t, c.Cluster, c.RunningNodes(), func() {
 					c.flipBits(victims...)
 					if access == "modify" {
 						kv := c.Client()
@@ -231,7 +231,7 @@ func TestRepairWhenWritesMeetDamageEverywhere(t *testing.T) {
 				t.Fatal(err, stderr)
 			}
 			t.Logf("%s; lost: %+v", result.Summary(), result.Lost)
-			if result.Whole {
+			if result.IsIntact {
 				c.checkIntact()
 				return
 			}
@@ -259,9 +259,9 @@ func TestRepairWhileANodeIsReplaced(t *testing.T) {
 	c.flipBits(0, 1, 2)
 	c.Kill(2)
 	c.Settle()
-	whileCounting(t, c.Cluster, c.Running(), func() {
-		c.Must("node", "remove", "n3")
-		c.Start(c.Add())
+	whileCounting(t, c.Cluster, c.RunningNodes(), func() {
+		c.MustRun("node", "remove", "n3")
+		c.Start(c.AddNode())
 		c.WaitReady(3)
 		waitReplaced(t, c.Cluster, 2, func() {})
 		c.waitRepaired(c.readTargets, 0, 1)
@@ -282,9 +282,9 @@ func TestRepairOfAWrongValue(t *testing.T) {
 			bitrot.Edit(t, c.Nodes[0].DataDir, c.group, bitrot.Replacing(c.rows.value(c.targets[0]), "wrong"))
 			c.Start(0)
 			c.Settle()
-			c.Must("group", "transfer-leader", fmt.Sprint(c.group), "n1")
+			c.MustRun("group", "transfer-leader", fmt.Sprint(c.group), "n1")
 			wait.For(t, "n1 leads", func() bool { return c.Leader(c.group) == 0 })
-			whileCounting(t, c.Cluster, c.Running(), func() {
+			whileCounting(t, c.Cluster, c.RunningNodes(), func() {
 				trigger(c)
 				c.waitRepaired(func() {}, 0)
 			})
@@ -296,8 +296,8 @@ func TestRepairOfAWrongValue(t *testing.T) {
 // TestRepairAfterASecondDeath kills two of five nodes, one after the other. Their replicas must be replaced although
 // no operator removes the nodes.
 func TestRepairAfterASecondDeath(t *testing.T) {
-	c := processes.Found(t, 5, cluster.Shape{Shards: 8, Groups: 4})
-	c.Set("replace-after", "5s")
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 8, Groups: 4})
+	c.SetSetting("replace-after", "5s")
 	r := rows{count: 1000, seed: 1}
 	r.load(t, c.RESP(0))
 	whileCounting(t, c, []int{0}, func() {
@@ -314,14 +314,14 @@ func TestRepairAfterASecondDeath(t *testing.T) {
 func TestRepairLeavesNodesReady(t *testing.T) {
 	for name, takeNodeOut := range map[string]func(*processes.Cluster){
 		"lost":    func(c *processes.Cluster) { c.Stop(3) },
-		"drained": func(c *processes.Cluster) { c.Must("node", "drain", "n4") },
+		"drained": func(c *processes.Cluster) { c.MustRun("node", "drain", "n4") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := processes.Found(t, 4, cluster.Shape{Shards: 8, Groups: 4})
+			c := processes.Bootstrap(t, 4, cluster.Shape{Shards: 8, Groups: 4})
 			r := rows{count: 16_000, seed: 1}
 			r.load(t, c.RESP(0))
-			c.Set("replace-after", "5s")
-			c.Set("copy-rate", "64KiB")
+			c.SetSetting("replace-after", "5s")
+			c.SetSetting("copy-rate", "64KiB")
 			pause(t.Context(), logTruncationDelay)
 			c.Settle()
 			const probes = 50
@@ -334,10 +334,10 @@ func TestRepairLeavesNodesReady(t *testing.T) {
 					}
 					probesDuringCopy++
 					if probesDuringCopy == probes {
-						c.Set("copy-rate", "default")
+						c.SetSetting("copy-rate", "default")
 					}
 					for i := range 3 {
-						if status, body := c.Get(i, "/readyz"); status != http.StatusOK {
+						if status, body := c.HTTPGet(i, "/readyz"); status != http.StatusOK {
 							t.Fatalf("/readyz of %s answers %d: %s", c.Nodes[i].Name, status, body)
 						}
 					}

@@ -30,9 +30,9 @@ func TestVerifySpeed(t *testing.T) {
 		t.Skip("SKIPPED: make verify-speed runs it")
 	}
 	const group = 2
-	c := processes.Found(t, 3, cluster.Shape{Groups: 1})
-	c.Set("verify-every", "off")
-	c.Set("balancing", "off")
+	c := processes.Bootstrap(t, 3, cluster.Shape{Groups: 1})
+	c.SetSetting("verify-every", "off")
+	c.SetSetting("balancing", "off")
 	count := *verifyMiB << 20 / (len(rowKey(0)) + *verifyValueBytes)
 	value := func(row int) []byte { return bitrot.Value(rowKey(row), *verifyValueBytes) }
 	replicaContent{count: count, key: rowKey, value: func(row int) string { return string(value(row)) }}.load(t, c)
@@ -45,7 +45,7 @@ func TestVerifySpeed(t *testing.T) {
 		waitIdle(t, c)
 	}
 	runVerify := func(want int) {
-		if stdout, stderr, code := c.Begin("verify").Wait(time.Hour); code != want {
+		if stdout, stderr, code := c.StartCommand("verify").Wait(time.Hour); code != want {
 			t.Fatalf("flotilla verify exits with %d, want %d: %s%s", code, want, stdout, stderr)
 		}
 	}
@@ -69,18 +69,18 @@ func TestVerifySpeed(t *testing.T) {
 			if item, err := kv.Get(t.Context(), rowKey(count/2), client.Follower()); string(item.Value) != string(value(count/2)) {
 				t.Fatalf("the damaged row is %.20q, %v", item.Value, err)
 			}
-			return c.Process(victim).Printed(foundMessage)
+			return c.Process(victim).HasPrinted(foundMessage)
 		})
 		c.Process(victim).WaitLine(repairedMessage, time.Hour)
 	})
-	if c.Process(victim).Printed(snapshotMessage) {
+	if c.Process(victim).HasPrinted(snapshotMessage) {
 		t.Error("the repair of one flipped bit needed a snapshot")
 	}
 
 	restart(victim, func() {
 		bitrot.Edit(t, c.Nodes[victim].DataDir, group, bitrot.Replacing(string(value(count/3)), "wrong"))
 	})
-	verification := c.Begin("verify")
+	verification := c.StartCommand("verify")
 	c.Process(victim).WaitLine(foundMessage, time.Hour)
 	verification.Kill()
 	measureNodes(t, c, "the snapshot for "+c.Nodes[victim].Name, func() { c.Process(victim).WaitLine(repairedMessage, time.Hour) })

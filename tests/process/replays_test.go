@@ -12,7 +12,7 @@ import (
 // TestReplays replays the commands of Redis Insight, which CI cannot install. The commands were taken from its source
 // code.
 func TestReplays(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	insight := javaScript("the replay of Redis Insight", "insight.js", "ioredis")
 	insight.runAgainst(t, []string{c.RESP(2)})
 }

@@ -19,21 +19,21 @@ import (
 func TestNodesAreKilledDuringARestore(t *testing.T) {
 	// The documents are several times as large as the group's write buffer.
 	const count = 30_000
-	source := processes.Found(t, 1, cluster.Shape{Replicas: 1})
+	source := processes.Bootstrap(t, 1, cluster.Shape{Replicas: 1})
 	fillCollections(t, source, count, func(i int) []string { return []string{"SET", documentKey(i), document(i)} })
 	dir := filepath.Join(t.TempDir(), "backup")
 	runBackup(t, source, "create", dir, "--rate", "0")
 	source.Kill(0)
 
-	target := processes.Found(t, 3, cluster.Shape{Groups: 1})
-	restoreCommand := target.Begin("backup", "restore", dir, "--temp", t.TempDir())
+	target := processes.Bootstrap(t, 3, cluster.Shape{Groups: 1})
+	restoreCommand := target.StartCommand("backup", "restore", dir, "--temp", t.TempDir())
 	wait.NoError(t, func() error {
-		if files, err := filepath.Glob(filepath.Join(target.Nodes[0].DataDir, "state/pebble/*.sst")); len(files) < 3 && restoreCommand.Runs() {
+		if files, err := filepath.Glob(filepath.Join(target.Nodes[0].DataDir, "state/pebble/*.sst")); len(files) < 3 && restoreCommand.IsRunning() {
 			return errors.Join(errors.New("node 1 has not stored any files"), err)
 		}
 		return nil
 	})
-	if !restoreCommand.Runs() {
+	if !restoreCommand.IsRunning() {
 		_, stderr, code := restoreCommand.Wait(wait.Deadline)
 		t.Fatalf("the restore ended before a node was killed: exit %d: %s", code, stderr)
 	}

@@ -204,7 +204,7 @@ func (r rows) sendForEachRow(t testing.TB, addr string, command func(i int) []st
 				}
 				return nil
 			}); err != nil {
-				return wait.Final(err)
+				return wait.Permanent(err)
 			}
 			return refusal
 		})

@@ -30,7 +30,7 @@ func TestScale(t *testing.T) {
 	}
 	c.Start(0)
 	c.Start(1)
-	initCommand := c.Begin("init", "--wait", "--shards", "16", "--server", firstThree)
+	initCommand := c.StartCommand("init", "--wait", "--shards", "16", "--server", firstThree)
 	c.Process(1).WaitLine("flotilla: waiting for", wait.Deadline)
 	if _, stderr, _ := c.Run("status", "--check", "--wait", "1m", "--server", c.GRPC(0)); !strings.Contains(stderr, "no cluster yet") {
 		t.Errorf("init --wait has not waited for the third node: %s", stderr)

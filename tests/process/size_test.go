@@ -30,7 +30,7 @@ func checkGoal(t *testing.T, description string, took, limit time.Duration) {
 // and after SIGTERM, and all keys must survive. With -soak, the restart must take at most 5 s.
 func TestManyKeys(t *testing.T) {
 	r := rows{count: soakOrShort(1_000_000, 100_000), seed: 1}
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	begin := time.Now()
 	r.load(t, d.RESP(0))
 	t.Logf("%d keys of %d bytes loaded at %.0f a second", r.count, rowBytes, float64(r.count)/time.Since(begin).Seconds())

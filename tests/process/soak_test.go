@@ -35,9 +35,9 @@ func TestSoak(t *testing.T) {
 	if *soak == 0 {
 		t.Skip("SKIPPED: make load runs it")
 	}
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	duration, warmUp := *soak, *soak/5 // the first fifth is the warm-up
-	bench := c.Begin("bench", "--duration", duration.String(), "-o", "json",
+	bench := c.StartCommand("bench", "--duration", duration.String(), "-o", "json",
 		"--clients", "64", "--reads", "50", "--keys", "100000", "--value-size", "256", "--keep")
 	ctx, stop := context.WithTimeout(t.Context(), duration)
 	defer stop()

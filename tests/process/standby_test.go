@@ -72,7 +72,7 @@ func waitFollowed(t *testing.T, standby *processes.Cluster) {
 	t.Helper()
 	began := time.Now()
 	wait.For(t, "the standby has caught up", func() bool {
-		closure, _ := report.ClosedOf(standby.Status(), time.Now())
+		closure, _ := report.ClusterClosure(standby.Status(), time.Now())
 		return closure.Lag > 0 && closure.Lag < time.Since(began)
 	})
 }
@@ -81,8 +81,8 @@ func waitFollowed(t *testing.T, standby *processes.Cluster) {
 // both clusters fail in turn. Then the primary is lost and the standby takes over. A third cluster follows the
 // standby, and takes over without losing a write.
 func TestLongStandby(t *testing.T) {
-	primary := processes.Found(t, 3, cluster.Shape{Shards: 16})
-	standby := processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 2})
+	primary := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
+	standby := processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 2})
 	storeBulk(t, primary.Redis(0))
 	writers, dir, tempDir := newTransferWriters(t, primary), filepath.Join(t.TempDir(), "place"), t.TempDir()
 	startFollow := func(c *processes.Cluster) *processes.Process {
@@ -116,15 +116,15 @@ func TestLongStandby(t *testing.T) {
 	stop()
 	checkRestored(t, standby.RESP(0), writers, cut.UnixMilli())
 
-	thirdCluster := processes.FoundDev(t, 1, cluster.Shape{Shards: 4, Groups: 2})
+	thirdCluster := processes.BootstrapDev(t, 1, cluster.Shape{Shards: 4, Groups: 2})
 	archive, followProcess = startArchive(t, standby, dir, "1s"), startFollow(thirdCluster)
 	followProcess.WaitLine("follows it", wait.Deadline)
 	if err := standby.Redis(0).Set(t.Context(), "last", "write", 0).Err(); err != nil {
 		t.Fatal(err)
 	}
 	frozenAt := time.Now()
-	standby.Must("freeze")
-	if output := thirdCluster.Must("take-over", dir, "--temp", tempDir); !strings.Contains(output, "No write is lost") {
+	standby.MustRun("freeze")
+	if output := thirdCluster.MustRun("take-over", dir, "--temp", tempDir); !strings.Contains(output, "No write is lost") {
 		t.Errorf("take-over said %q", output)
 	}
 	checkDuration(t, "pause", time.Since(frozenAt), pauseMax)
@@ -132,7 +132,7 @@ func TestLongStandby(t *testing.T) {
 	if lastValue, err := thirdCluster.Redis(0).Get(t.Context(), "last").Result(); lastValue != "write" {
 		t.Errorf("the last write is %q: %v", lastValue, err)
 	}
-	if archive.WaitExit(wait.Deadline) == 0 || !archive.Printed("which is frozen now") {
+	if archive.WaitExit(wait.Deadline) == 0 || !archive.HasPrinted("which is frozen now") {
 		t.Errorf("the old archive said:\n%s", archive.Tail(5))
 	}
 	standby.MustVerify()
@@ -147,10 +147,10 @@ func losePrimary(t *testing.T, primary *processes.Cluster, archive *processes.Pr
 	lostAt := time.Now()
 	archive.Kill()
 	primary.KillAll()
-	output := standby.Must("take-over", dir, "--accept-loss", "--temp", t.TempDir())
+	output := standby.MustRun("take-over", dir, "--accept-loss", "--temp", t.TempDir())
 	checkDuration(t, "take-over", time.Since(lostAt), takeOverMax)
 	cut, err := time.Parse(time.RFC3339, regexp.MustCompile(`\d{4}-\S+Z`).FindString(output))
-	if err != nil || followProcess.WaitExit(wait.Deadline) != 0 || followProcess.Printed("WARNING") {
+	if err != nil || followProcess.WaitExit(wait.Deadline) != 0 || followProcess.HasPrinted("WARNING") {
 		t.Fatalf("take-over said %q (%v), and the follower:\n%s", output, err, followProcess.Tail(10))
 	}
 	checkDuration(t, "lost", lostAt.Sub(cut), lostWritesMax)
@@ -169,8 +169,8 @@ func TestTakeOverSpeed(t *testing.T) {
 }
 
 func switchUnderLoad(t *testing.T, isPlanned bool) {
-	primary := processes.Found(t, 3, cluster.Shape{Shards: 16})
-	standby := processes.Found(t, 3, cluster.Shape{Shards: 64, Groups: 2})
+	primary := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
+	standby := processes.Bootstrap(t, 3, cluster.Shape{Shards: 64, Groups: 2})
 	storeBulk(t, primary.Redis(0))
 	writers, dir := newTransferWriters(t, primary), filepath.Join(t.TempDir(), "place")
 	archive := startArchive(t, primary, dir, "1s")
@@ -182,8 +182,8 @@ func switchUnderLoad(t *testing.T, isPlanned bool) {
 	t.Logf("writes a second: %.0f", load.ratesSoFar())
 	var cut time.Time
 	if frozenAt := time.Now(); isPlanned {
-		primary.Must("freeze")
-		standby.Must("take-over", dir, "--temp", t.TempDir())
+		primary.MustRun("freeze")
+		standby.MustRun("take-over", dir, "--temp", t.TempDir())
 		checkDuration(t, "pause", time.Since(frozenAt), pauseMax)
 		cut = time.Now()
 	} else {
@@ -199,7 +199,7 @@ func switchUnderLoad(t *testing.T, isPlanned bool) {
 // a FLUSHDB.
 func TestLongExport(t *testing.T) {
 	server := redistest.Start(t)
-	c := processes.Found(t, 3, cluster.Shape{Shards: 16})
+	c := processes.Bootstrap(t, 3, cluster.Shape{Shards: 16})
 	ctx, source, target := t.Context(), c.Redis(0), redisAt(t, server.Addr)
 	mustDo := func(rdb *redis.Client, args ...any) {
 		t.Helper()
@@ -218,13 +218,13 @@ func TestLongExport(t *testing.T) {
 	mustDo(source, "SETBIT", "bits", 8<<20, 1)
 	mustDo(source, "SET", "flotilla:export", "an application's")
 	mustDo(databaseAt(t, c.RESP(0), 5), "SET", "flushed", "v")
-	c.Must("etcd", "create", "left")
+	c.MustRun("etcd", "create", "left")
 	writers, dir, tempDir := newTransferWriters(t, c), filepath.Join(t.TempDir(), "place"), t.TempDir()
 	startArchive(t, c, dir, "1s")
 	args := []string{"export", dir, "redis://" + server.Addr, "--temp", tempDir}
 
 	mustDo(target, "SET", "other", "v")
-	if refusedExport := launch(t, "export", args...); refusedExport.WaitExit(wait.Deadline) == 0 || !refusedExport.Printed("has keys") {
+	if refusedExport := launch(t, "export", args...); refusedExport.WaitExit(wait.Deadline) == 0 || !refusedExport.HasPrinted("has keys") {
 		t.Errorf("an export to a server with keys said:\n%s", refusedExport.Tail(5))
 	}
 	mustDo(target, "DEL", "other")
@@ -254,7 +254,7 @@ func TestLongExport(t *testing.T) {
 	}
 
 	frozenAt := time.Now()
-	c.Must("freeze")
+	c.MustRun("freeze")
 	if export.WaitExit(wait.Deadline) != 0 {
 		t.Fatal(export.Tail(10))
 	}

@@ -32,7 +32,7 @@ func TestOneNodeForMachines(t *testing.T) {
 	c.Adjust = func(_ int, line []string) []string {
 		return append(line, "--log-format", "json", "--resp-password-file", passwordFile)
 	}
-	c.Found(1, cluster.Shape{Replicas: 1, Groups: 2})
+	c.Bootstrap(1, cluster.Shape{Replicas: 1, Groups: 2})
 	n := c.Process(0)
 	for password, want := range map[string]string{"sesame": "", "": "NOAUTH"} {
 		r := c.RedisWith(redis.Options{Addr: c.RESP(0), Password: password})

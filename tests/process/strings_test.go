@@ -63,7 +63,7 @@ func (s *largeText) appendPart(ctx context.Context, part string) {
 // TestLargeStrings changes parts of large strings while nodes are killed and restarted, and the strings' shards move.
 // In the end, every node must return the expected contents.
 func TestLargeStrings(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	ctx, stop := context.WithTimeout(t.Context(), stringChangeDuration)
 	defer stop()
 	var running sync.WaitGroup

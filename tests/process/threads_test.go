@@ -20,7 +20,7 @@ func TestTimerSlackOfThreads(t *testing.T) {
 	if runtime.GOOS != "linux" {
 		t.Skip("SKIPPED: timer slack is Linux's")
 	}
-	d := processes.FoundDev(t, 3, cluster.Shape{})
+	d := processes.BootstrapDev(t, 3, cluster.Shape{})
 	pid := d.Process(0).Cmd.Process.Pid
 	threads, err := filepath.Glob(fmt.Sprintf("/proc/%d/task/*", pid))
 	if err != nil || len(threads) == 0 {

@@ -122,17 +122,17 @@ func TestTLS(t *testing.T) {
 	operatorFiles := tlstest.FilesIn(t.TempDir())
 	operatorFiles.Write(t, oldCA.Client(t), oldCA)
 	c.Flags = tlsFlags(operatorFiles)
-	c.Found(3, cluster.Shape{Shards: 64})
+	c.Bootstrap(3, cluster.Shape{Shards: 64})
 
-	c.Must("put", "k", "v")
-	if got := c.Must("get", "k"); got != "v" {
+	c.MustRun("put", "k", "v")
+	if got := c.MustRun("get", "k"); got != "v" {
 		t.Errorf("get printed %q, want v", got)
 	}
-	if got := c.Must("status"); strings.Count(got, "127.0.0.1") < 9 {
+	if got := c.MustRun("status"); strings.Count(got, "127.0.0.1") < 9 {
 		t.Errorf("status does not show three nodes with their addresses:\n%s", got)
 	}
-	c.Must("bench", "--duration", "300ms", "--keys", "100", "--clients", "8")
-	c.Must("check", "--duration", "300ms", "--clients", "4")
+	c.MustRun("bench", "--duration", "300ms", "--keys", "100", "--clients", "8")
+	c.MustRun("check", "--duration", "300ms", "--clients", "4")
 	c.tryWithoutTLS()
 
 	client := c.Redis(0)
@@ -160,14 +160,14 @@ func TestTLS(t *testing.T) {
 	operatorFiles.Write(t, oldCA.Client(t), oldCA, newCA)
 	wantFailure(t, c.Args("status"), "does not trust the CA that signed the certificate in --tls-cert")
 	operatorFiles.Write(t, newCA.Client(t), newCA)
-	if got := c.Must("get", "k"); got != "v" {
+	if got := c.MustRun("get", "k"); got != "v" {
 		t.Errorf("get with the new CA printed %q, want v", got)
 	}
 
 	// An invalid file is logged and otherwise ignored.
 	tlstest.Replace(t, c.files[0].Cert, []byte("nonsense"))
 	c.Process(0).WaitLine("the new TLS files are invalid", wait.Deadline)
-	if got := c.Must("get", "k"); got != "v" {
+	if got := c.MustRun("get", "k"); got != "v" {
 		t.Errorf("get after a certificate file became invalid printed %q, want v", got)
 	}
 	c.Stop(1)
@@ -190,7 +190,7 @@ func (c *tlsCluster) tryWithoutTLS() {
 	if response.StatusCode != http.StatusBadRequest {
 		c.t.Errorf("/metrics without TLS returned %s, want 400", response.Status)
 	}
-	response, err = c.Browser(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + c.HTTP(0) + "/readyz")
+	response, err = c.HTTPClient(&tls.Config{RootCAs: c.trustedCAs}).Get("https://" + c.HTTP(0) + "/readyz")
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -204,7 +204,7 @@ func (c *tlsCluster) tryWithoutTLS() {
 func TestTLSRefusals(t *testing.T) {
 	t.Parallel()
 	ca, otherCA := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
-	freePort := porttest.Block(t)
+	freePort := porttest.ReserveBlock(t)
 	for name, test := range map[string]struct {
 		pair       tlstest.Pair
 		listen     string

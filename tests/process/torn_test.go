@@ -17,7 +17,7 @@ import (
 // may be partially applied, but all their keys must become usable again, and new transactions must succeed.
 func TestTransactionsAfterGroupRecover(t *testing.T) {
 	t.Parallel()
-	c := processes.Found(t, 5, cluster.Shape{Shards: 16, Groups: 4})
+	c := processes.Bootstrap(t, 5, cluster.Shape{Shards: 16, Groups: 4})
 	s := waitReplicasBalanced(t, c)
 	keys, store, rdb := keyPerGroup(c), c.Client(), c.Redis(0)
 	ctx, stop := context.WithCancel(t.Context())

@@ -113,7 +113,7 @@ func transact(ctx context.Context, c *redis.Client, keys []string) (acked, unkno
 // The victim is in turn the leader of the deciding group, the leader of the other group, and a node that only has
 // clients. Both keys must become writable again, and each transaction must apply to both keys or to neither.
 func TestKillsDuringTransactions(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	groupKeys := keyPerGroup(c)
 	keys := []string{groupKeys[0], groupKeys[len(groupKeys)-1]}
 	store := c.Client()
@@ -180,7 +180,7 @@ func TestKillsDuringTransactions(t *testing.T) {
 // shards. The group that decides the transaction needs one command, Decide. Each other group needs two, Prepare and
 // Resolve.
 func TestCommandsOfATransaction(t *testing.T) {
-	c := processes.Found(t, 3, cluster.Shape{})
+	c := processes.Bootstrap(t, 3, cluster.Shape{})
 	groups := len(keyPerGroup(c))
 	keys, rdb := numberedKeys("key", 64), c.Redis(0)
 	const transactions = 200

@@ -55,10 +55,10 @@ func (c upgradingCluster) restartWith(i int, bin string) {
 func TestFinishUpgrade(t *testing.T) {
 	t.Parallel()
 	const awayNode, lostNode = 2, 3
-	oldBinary, currentBinary := buildTagged(t, "protocolfirst"), processes.Product(t)
+	oldBinary, currentBinary := buildTagged(t, "protocolfirst"), processes.ProductBinary(t)
 	c := upgradingCluster{processes.New(t, 4), t}
 	c.Binary = oldBinary
-	c.Found(len(c.Nodes), cluster.Shape{Groups: 3})
+	c.Bootstrap(len(c.Nodes), cluster.Shape{Groups: 3})
 	r := rows{count: 500, seed: 1}
 	r.load(t, c.RESP(0))
 	if text, code := c.finish(0); code != 0 || !strings.Contains(text, "nothing to finish") {
@@ -75,7 +75,7 @@ func TestFinishUpgrade(t *testing.T) {
 	if text, code := c.finish(1); code != 1 || !strings.Contains(text, "flotilla node remove n4") {
 		t.Errorf("finish with a lost node: exit %d: %s", code, text)
 	}
-	c.Must("node", "remove", "n4", "--wait", "--server", c.GRPC(0))
+	c.MustRun("node", "remove", "n4", "--wait", "--server", c.GRPC(0))
 	c.Stop(awayNode)
 	c.waitDown(awayNode)
 	if text, code := c.finish(1); code != 1 || strings.Contains(text, "n4") || !strings.Contains(text, "(n3): it has been down for") {
@@ -96,7 +96,7 @@ func TestFinishUpgrade(t *testing.T) {
 		}
 		return nil
 	})
-	finishCommand := c.Begin("upgrade", "finish")
+	finishCommand := c.StartCommand("upgrade", "finish")
 	leader := c.Leader(uint64(raft.ConfigGroup))
 	c.Kill(leader)
 	c.Start(leader)

@@ -31,9 +31,9 @@ func buildTagged(t *testing.T, tag string) string {
 func TestWrongReadsAreFound(t *testing.T) {
 	c := processes.New(t, 3)
 	c.Binary = buildTagged(t, "wrongreads")
-	c.Found(len(c.Nodes), cluster.Shape{})
+	c.Bootstrap(len(c.Nodes), cluster.Shape{})
 	t.Run("check", func(t *testing.T) {
-		stdout, stderr, code := c.Begin("check", "--follower", "--duration", "3s").Wait(wait.Deadline)
+		stdout, stderr, code := c.StartCommand("check", "--follower", "--duration", "3s").Wait(wait.Deadline)
 		if code != 1 || !strings.Contains(stdout, "no order of its operations explains the last answer") || !strings.Contains(stderr, "not linearizable") {
 			t.Errorf("flotilla check of wrong reads: exit %d; want 1 and the operations of a key\n%s%s", code, stdout, stderr)
 		}

@@ -41,7 +41,7 @@ func TestImage(t *testing.T) {
 	case len(archives) == 0:
 		t.Skip("SKIPPED image: dist/ has none, because buildah is not installed")
 	}
-	base := porttest.DevBlock(t)
+	base := porttest.ReserveDevBlock(t)
 	var containers []*container
 	var join []string
 	for i := range 3 {

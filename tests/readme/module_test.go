@@ -59,7 +59,7 @@ func TestOutsideTheCheckout(t *testing.T) {
 	if got := o.run(home+"/flotilla", "version"); !strings.Contains(got, commit[:8]) {
 		t.Errorf("the installed program prints %q, want commit %s", got, commit[:8])
 	}
-	port := porttest.DevBlock(t)
+	port := porttest.ReserveDevBlock(t)
 	dev := command{page: "go install", text: fmt.Sprintf("%s/flotilla dev --base-port %d", home, port)}
 	defer startServer(t, terminal{dir: home}, dev)()
 
@@ -164,7 +164,7 @@ func (o *outsideModule) copy(path, folder string) {
 func runBank(t *testing.T, program string) {
 	ctx, cancel := context.WithTimeout(t.Context(), wait.Deadline)
 	defer cancel()
-	dir, port := t.TempDir(), porttest.Block(t)
+	dir, port := t.TempDir(), porttest.ReserveBlock(t)
 	addr := func(i int) string { return fmt.Sprint("127.0.0.1:", port+i) }
 	var stdins [3]io.Writer
 	var stdouts [3]*bufio.Scanner

@@ -24,7 +24,7 @@ func newPorts(t *testing.T, bases ...int) ports {
 	t.Helper()
 	p := make(ports)
 	for _, base := range bases {
-		p[base] = porttest.DevBlock(t)
+		p[base] = porttest.ReserveDevBlock(t)
 	}
 	return p
 }

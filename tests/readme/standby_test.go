@@ -24,7 +24,7 @@ func followSteps(t *testing.T, commands []command, afterCommand func(command)) {
 		t.Fatalf("found only %d commands", len(commands))
 	}
 	dir, ports := t.TempDir(), newPorts(t, devPort, 8000)
-	if err := os.Symlink(processes.Product(t), filepath.Join(dir, "flotilla")); err != nil {
+	if err := os.Symlink(processes.ProductBinary(t), filepath.Join(dir, "flotilla")); err != nil {
 		t.Fatal(err)
 	}
 	term := ports.terminal(dir)

@@ -38,12 +38,12 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 		defer stop()
 		var outageStart time.Time
 		var messages []string
-		a := backup.Archive{Cluster: noGroups{}, To: repo, Every: time.Second,
+		a := backup.Archive{Cluster: noGroups{}, Repository: repo, Interval: time.Second,
 			Save: func(ctx context.Context, r *backup.Record) error {
 				r.Cut = time.Now().UnixMilli()
 				return backup.Save(ctx, repo, r)
 			},
-			Saved: func(context.Context, *backup.Record) error {
+			AfterSave: func(context.Context, *backup.Record) error {
 				switch {
 				case outageStart.IsZero():
 					outageStart = time.Now()
@@ -60,7 +60,7 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 				}
 				return nil
 			},
-			Waits: func(reason error, waited time.Duration) { messages = append(messages, fmt.Sprint(reason, " ", waited)) },
+			OnStall: func(reason error, waited time.Duration) { messages = append(messages, fmt.Sprint(reason, " ", waited)) },
 		}
 		err := a.Run(ctx)
 		if !errors.Is(err, context.Canceled) || time.Since(outageStart) > outage+time.Minute {
@@ -70,8 +70,8 @@ func TestAnArchiveWaitsForTheServer(t *testing.T) {
 			t.Errorf("the archive reported %q, want the reason why it waits, and then that it has resumed", messages)
 		}
 		p.set(func() { p.decide = func(*http.Request) fault { return faultForbid } })
-		a = backup.Archive{Cluster: noGroups{}, To: repo, Every: time.Second, Waits: a.Waits}
-		if err := a.Run(t.Context()); err == nil || errors.Is(err, repository.ErrAway) {
+		a = backup.Archive{Cluster: noGroups{}, Repository: repo, Interval: time.Second, OnStall: a.OnStall}
+		if err := a.Run(t.Context()); err == nil || errors.Is(err, repository.ErrUnavailable) {
 			t.Errorf("with a server that forbids everything, the archive returned %v, want a permanent error", err)
 		}
 	})

@@ -30,7 +30,7 @@ type oneNode struct{ c *nodetest.Cluster }
 
 func bootstrapOneNode(t *testing.T, shape cluster.Shape) oneNode {
 	c := nodetest.OnLoopback(t)
-	c.Found(1, shape)
+	c.Bootstrap(1, shape)
 	return oneNode{c}
 }
 
@@ -73,17 +73,17 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 		standby := bootstrapOneNode(t, cluster.Shape{Shards: 2, Groups: 2})
 		startArchive := func() (stop func()) {
 			repo := createRepository(t, primaryLink, "")
-			a := &backup.Archive{Cluster: primary, To: repo, Every: time.Second, Waits: func(error, time.Duration) {},
-				Save:  func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, repo, r) },
-				Saved: func(context.Context, *backup.Record) error { return nil },
+			a := &backup.Archive{Cluster: primary, Repository: repo, Interval: time.Second, OnStall: func(error, time.Duration) {},
+				Save:      func(ctx context.Context, r *backup.Record) error { return backup.Save(ctx, repo, r) },
+				AfterSave: func(context.Context, *backup.Record) error { return nil },
 			}
 			stop = inBackground(t, a.Run)
-			wait.For(t, "the archive has begun", func() bool { return backup.Owns(t.Context(), primary, repo) })
+			wait.For(t, "the archive has begun", func() bool { return backup.IsOwner(t.Context(), primary, repo) })
 			return stop
 		}
 		newFollower := func() *backup.Follower {
-			return &backup.Follower{From: createRepository(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
-				Say: t.Logf}
+			return &backup.Follower{Repository: createRepository(t, standbyLink, ""), Standby: standby, Dir: filepath.Join(t.TempDir(), "d"),
+				Logf: t.Logf}
 		}
 		stopArchive := startArchive()
 		stopFollower := inBackground(t, newFollower().Run)
@@ -108,7 +108,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			p.set(func() { p.decide = func(*http.Request) fault { return faultDisconnect } })
 			began := time.Now().UnixMilli()
 			wait.For(t, "the follower reports that it lacks some records", func() bool {
-				closure, _ := backup.Closed(t.Context(), standby)
+				closure, _ := backup.FirstClosure(t.Context(), standby)
 				return closure.GetReported()-max(began, closure.GetReached()) > 3*time.Second.Milliseconds()
 			})
 			p.set(func() { p.decide = nil })
@@ -124,7 +124,7 @@ func TestAStandbyFollowsThroughABucket(t *testing.T) {
 			injectFault()
 			healedAt := time.Now().UnixMilli()
 			wait.For(t, "the standby has caught up", func() bool {
-				closure, _ := backup.Closed(t.Context(), standby)
+				closure, _ := backup.FirstClosure(t.Context(), standby)
 				return closure.GetReached() > healedAt && closure.GetUntil() > 1
 			})
 		}

@@ -317,7 +317,7 @@ func (b *backup) rebuild(shards int) (map[string]rebuild.Record, error) {
 		if err == nil {
 			err = c.Records(shardmap.ShardID(shard), 0, true, func(r rebuild.Record) error {
 				if owner := keys[string(keyname.Owner(r.Name))]; owner.Type == largestring.Type {
-					largestring.New(0, 0).Put(owner.Value, keyname.Number(r.Name), r.Value)
+					largestring.New(0, 0).CopyPage(owner.Value, keyname.PageNumber(r.Name), r.Value)
 				}
 				return nil
 			})

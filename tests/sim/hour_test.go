@@ -16,7 +16,7 @@ var ordersFlag = flag.Duration("orders", 0, "simulated `duration` of TestAnOpera
 // faults come and go. Every second it also checks all explanations and replays
 // all decisions.
 func TestAnOperatorsHour(t *testing.T) {
-	duration := cmp.Or(*ordersFlag, size.Of(t, 30*time.Second, 2*time.Minute))
+	duration := cmp.Or(*ordersFlag, size.Choose(t, 30*time.Second, 2*time.Minute))
 	w := newWorld(Options{Seed: *firstFlag})
 	p := &w.profile
 	p.nodes = 5

@@ -78,7 +78,7 @@ func TestEachStepOfAMove(t *testing.T) {
 			for _, fault := range []string{"kill", "pause", "cut"} {
 				for _, twice := range []bool{false, true} {
 					seed++
-					if !*allSteps && seed%size.Of[uint64](t, 18, 2) != 0 {
+					if !*allSteps && seed%size.Choose[uint64](t, 18, 2) != 0 {
 						continue
 					}
 					name := fmt.Sprintf("%v/%s/%s", step, victim, fault)

@@ -63,7 +63,7 @@ func TestUnreadable(t *testing.T) {
 }
 
 func runSeeds(t *testing.T, o Options, replayCommand string) (total Counts) {
-	seeds := cmp.Or(*seedsFlag, size.Of(t, 10, 100))
+	seeds := cmp.Or(*seedsFlag, size.Choose(t, 10, 100))
 	for seed := *firstFlag; seed < *firstFlag+uint64(seeds); seed++ {
 		o.Seed = seed
 		r := Run(o)

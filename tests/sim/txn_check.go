@@ -141,7 +141,7 @@ func (w *world) cycleTxns(withBackups bool) (txns []cycles.Txn) {
 			// A client passes its hybrid logical clock to the groups, but a read does not advance a group's clock. So
 			// a read may be ordered before the client's earlier operations.
 			t.Client = o.process
-			t.Early = !o.backup && !o.writes()
+			t.MayReadStale = !o.backup && !o.writes()
 		}
 		switch o.outcome {
 		case outcomeOpen, outcomeUnknown:
@@ -238,7 +238,7 @@ func (n *node) pendingCleanup(key raft.ReplicaKey) string {
 	it := view.NewIter([]byte{kindValue}, []byte{kindValue + 1})
 	reason := ""
 	for ok := it.First(); ok && reason == ""; ok = it.Next() {
-		if owner, _, isLeftover := keyname.SplitRest(it.Key()[nameOffset:]); isLeftover {
+		if owner, _, isLeftover := keyname.SplitRemnant(it.Key()[nameOffset:]); isLeftover {
 			reason = fmt.Sprintf("group %d has not removed the pages that %s has left", key.Group, owner)
 		}
 	}

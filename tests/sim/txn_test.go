@@ -42,7 +42,7 @@ func TestEachStepOfATransaction(t *testing.T) {
 			for _, fault := range []string{"kill", "silent", "pause", "cut"} {
 				for _, withMoves := range []bool{false, true} {
 					seed++
-					if victim == "client" && fault == "silent" || !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Of[uint64](t, 10, 1) != 0) {
+					if victim == "client" && fault == "silent" || !*allSteps && ((seed/2+uint64(step))%2 == 0 || seed%size.Choose[uint64](t, 10, 1) != 0) {
 						continue
 					}
 					name := fmt.Sprintf("%v/%s/%s", step, victim, fault)

@@ -27,7 +27,7 @@ type upgradeStatus struct {
 
 func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 	c.t.Helper()
-	if err := json.Unmarshal([]byte(c.Must("upgrade", "status", "-o", "json")), &s); err != nil {
+	if err := json.Unmarshal([]byte(c.MustRun("upgrade", "status", "-o", "json")), &s); err != nil {
 		c.t.Fatal(err)
 	}
 	return s
@@ -38,7 +38,7 @@ func (c *mixedCluster) upgradeStatus() (s upgradeStatus) {
 func (c *mixedCluster) checkFinishRefused(level uint32, blockingNode string) {
 	c.t.Helper()
 	if level == protocol.Highest {
-		c.Must("upgrade", "finish")
+		c.MustRun("upgrade", "finish")
 		return
 	}
 	_, stderr, code := c.Run("upgrade", "finish", "--timeout", "5s")
@@ -93,7 +93,7 @@ func runInterruptedUpgrade(t *testing.T, old, current build) {
 		c.wantStartRefused(old, 0)
 		c.checkNewNodeRefused(old)
 	} else {
-		c.Must("upgrade", "finish")
+		c.MustRun("upgrade", "finish")
 		c.restart(0, old)
 		c.waitHealthy()
 	}
@@ -108,7 +108,7 @@ func runInterruptedUpgrade(t *testing.T, old, current build) {
 // feature level.
 func (c *mixedCluster) finishWithKills(old build, data *testData) {
 	t, current := c.t, currentBuild(c.t)
-	finishCommand := processes.Begin(t, current.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
+	finishCommand := processes.StartCommand(t, current.path, "upgrade", "finish", "--server", strings.Join(c.Servers(), ","))
 	preparedNode := c.waitFirstPrepared(old.level)
 	c.Kill(preparedNode)
 	finishCommand.Kill()
@@ -123,7 +123,7 @@ func (c *mixedCluster) finishWithKills(old build, data *testData) {
 		return nil
 	})
 	data.check()
-	t.Logf("%s", strings.TrimSpace(c.Must("upgrade", "finish")))
+	t.Logf("%s", strings.TrimSpace(c.MustRun("upgrade", "finish")))
 	if s := c.upgradeStatus(); s.Level <= old.level || s.Level != s.Next || len(s.WaitingFor) > 0 {
 		t.Errorf("after upgrade finish the status is %+v, want a higher level and no node to wait for", s)
 	}
@@ -164,7 +164,7 @@ func (c *mixedCluster) wantStartRefused(b build, i int) {
 // checkNewNodeRefused checks that the cluster refuses a new node that runs an outdated release.
 func (c *mixedCluster) checkNewNodeRefused(b build) {
 	c.t.Helper()
-	i := c.Add()
+	i := c.AddNode()
 	c.Nodes[i].Name, c.Nodes[i].DataDir = "late", filepath.Join(c.t.TempDir(), "late")
 	c.start(i, b)
 	c.Process(i).WaitLine("upgrade node late first", wait.Deadline)

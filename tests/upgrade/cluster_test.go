@@ -24,7 +24,7 @@ type build struct {
 // currentBuild returns the build under test.
 func currentBuild(t testing.TB) build {
 	t.Helper()
-	return build{name: "present", path: processes.Product(t), level: protocol.Highest}
+	return build{name: "present", path: processes.ProductBinary(t), level: protocol.Highest}
 }
 
 // releasedBuild returns the build of an earlier release.
@@ -50,7 +50,7 @@ func newCluster(t testing.TB, builds []build, shape cluster.Shape) *mixedCluster
 		c.Nodes[i].Zone = string(rune('a' + i%3)) // with zones, reads go to followers of either build
 		c.start(i, b)
 	}
-	c.withCommandsOf(builds[0], func() { c.Found(len(builds), shape) })
+	c.withCommandsOf(builds[0], func() { c.Bootstrap(len(builds), shape) })
 	return c
 }
 
@@ -89,7 +89,7 @@ func (c *mixedCluster) waitHealthy() {
 func (c *mixedCluster) waitSuccess(args ...string) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		_, err := c.Try(c.t.Context(), args...)
+		_, err := c.TryRun(c.t.Context(), args...)
 		return err
 	})
 }

@@ -60,7 +60,7 @@ func TestDirectories(t *testing.T) {
 // join adds a node, and returns as soon as it has a replica.
 func (c *mixedCluster) join(b build) {
 	c.t.Helper()
-	i := c.Add()
+	i := c.AddNode()
 	c.start(i, b)
 	wait.For(c.t, "a replica on the new node", func() bool {
 		return slices.ContainsFunc(c.Status().Nodes, func(n *flotillav1.NodeStatus) bool { return n.Node.Name == c.Nodes[i].Name && n.Replicas > 0 })
@@ -247,7 +247,7 @@ func (d *testData) send(q *flotillav1.Request) (response *flotillav1.Response, e
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	err = wait.Poll(wait.Deadline, func() (err error) {
-		for _, i := range d.c.Running() {
+		for _, i := range d.c.RunningNodes() {
 			for group := range uint64(3) {
 				q.Group = 2 + group
 				response, err = flotillav1.NewKVClient(d.c.Conn(i)).Do(ctx, q)
@@ -293,7 +293,7 @@ func (d *testData) check() {
 // startMoves starts shard moves, waits for a random time, and returns their IDs.
 func (d *testData) startMoves() (ids []uint64) {
 	d.c.t.Helper()
-	server, owners := d.c.Operator(0), d.c.Map().Shards
+	server, owners := d.c.ClusterClient(0), d.c.Map().Shards
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
 	for shard := range uint64(d.shards) {

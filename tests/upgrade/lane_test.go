@@ -122,7 +122,7 @@ func (s tappedStream) SendMsg(message any) error {
 	for _, q := range batch.GetRequests() {
 		<-s.release
 		framedCalls := 0 // From feature level 4 on, merged calls are in the request's Frame instead of its Ops.
-		for range frame.All(q.Frame) {
+		for range frame.Commands(q.Frame) {
 			framedCalls++
 		}
 		switch {

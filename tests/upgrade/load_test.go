@@ -33,7 +33,7 @@ type report struct {
 // loadProgram builds testdata/load with the client of a release.
 func loadProgram(t testing.TB, r releases.Release) string {
 	t.Helper()
-	return r.Program(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/load"), "internal/ops/history", "internal/base/tick")
+	return r.BuildProgram(t, filepath.Join(releases.Root(t), "tests/upgrade/testdata/load"), "internal/ops/history", "internal/base/tick")
 }
 
 // startLoad starts a load program, and waits until its clients are running.
@@ -136,7 +136,7 @@ func (c *mixedCluster) startMoves(shards int, groups []uint64) *shardMover {
 	m := &shardMover{stop: stop}
 	var servers []flotillav1.ClusterClient
 	for _, addr := range c.Servers() {
-		servers = append(servers, flotillav1.NewClusterClient(c.ConnAs(addr, nil)))
+		servers = append(servers, flotillav1.NewClusterClient(c.ConnWithTLS(addr, nil)))
 	}
 	m.running.Go(func() {
 		for tick := time.NewTicker(200 * time.Millisecond); ctx.Err() == nil; <-tick.C {
@@ -173,7 +173,7 @@ func (m *shardMover) end(c *mixedCluster) {
 func (c *mixedCluster) moves() (moves []*flotillav1.Move) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
-		list, err := c.Operator(0).ListMoves(c.t.Context(), new(flotillav1.ListMovesRequest))
+		list, err := c.ClusterClient(0).ListMoves(c.t.Context(), new(flotillav1.ListMovesRequest))
 		moves = list.GetMoves()
 		return err
 	})

@@ -25,7 +25,7 @@ func TestReleasesShareALock(t *testing.T) {
 		if out, err := exec.Command("go", "build", "-o", currentProgram, dir).CombinedOutput(); err != nil {
 			t.Fatalf("%v: %s", err, out)
 		}
-		programs := []string{r.Program(t, dir), currentProgram}
+		programs := []string{r.BuildProgram(t, dir), currentProgram}
 		for _, b := range []build{releasedBuild(t, r), currentBuild(t)} {
 			t.Run(b.name, func(t *testing.T) { shareALock(t, b, programs) })
 		}

@@ -85,16 +85,16 @@ func currentLoadProgram(t testing.TB) string {
 // tryCommands runs commands against one node.
 func (c *mixedCluster) tryCommands(i int, greeting string) {
 	c.t.Helper()
-	if out := c.Must("put", "greeting", greeting, "--server", c.GRPC(i)); out != "" {
+	if out := c.MustRun("put", "greeting", greeting, "--server", c.GRPC(i)); out != "" {
 		c.t.Errorf("put of %q at %s prints %q", greeting, c.Nodes[i].Name, out)
 	}
 	for _, args := range readCommands {
-		out := c.Must(append(args, "--server", c.GRPC(i))...)
+		out := c.MustRun(append(args, "--server", c.GRPC(i))...)
 		if out == "" || args[0] == "get" && strings.TrimSpace(out) != greeting {
 			c.t.Errorf("after the put of %q, flotilla %s at %s prints %q", greeting, strings.Join(args, " "), c.Nodes[i].Name, out)
 		}
 	}
-	kv := c.ClientIn(c.Nodes[i].Zone)
+	kv := c.ClientInZone(c.Nodes[i].Zone)
 	defer kv.Close()
 	// Read several times, because the first reads always go to the leader.
 	for range 20 {
@@ -107,12 +107,12 @@ func (c *mixedCluster) tryCommands(i int, greeting string) {
 // addAndRemoveNode adds a node of one build, and drains and removes it with the commands of another.
 func (c *mixedCluster) addAndRemoveNode(nodeBuild, commandBuild build) {
 	c.t.Helper()
-	i, name := c.Add(), "extra-of-"+nodeBuild.name
+	i, name := c.AddNode(), "extra-of-"+nodeBuild.name
 	c.Nodes[i].Name, c.Nodes[i].DataDir = name, filepath.Join(c.t.TempDir(), name)
 	c.start(i, nodeBuild)
 	c.WaitReady(i)
 	c.withCommandsOf(commandBuild, func() {
-		c.Must("node", "drain", name, "--server", c.GRPC(0))
+		c.MustRun("node", "drain", name, "--server", c.GRPC(0))
 		c.waitSuccess("node", "remove", name, "--server", c.GRPC(0)) // succeeds once the node is empty
 	})
 	c.Process(i).WaitExit(wait.Deadline)

@@ -74,7 +74,7 @@ func (r *rollingUpgrade) replace(i int, b build) {
 // finish finishes the upgrade, and creates a user if there is none yet.
 func (r *rollingUpgrade) finish() {
 	r.t.Helper()
-	r.Must("upgrade", "finish")
+	r.MustRun("upgrade", "finish")
 	if !r.hasUser {
 		r.createUser()
 	}

@@ -23,12 +23,12 @@ import (
 // together.
 func TestTheBankIsUpgradedAndGoesBack(t *testing.T) {
 	firstRelease := releases.All[slices.IndexFunc(releases.All, func(r releases.Release) bool { return r.Version == "0.4.0" })]
-	old := firstRelease.Program(t, filepath.Join(firstRelease.Source(t), "examples/bank"))
+	old := firstRelease.BuildProgram(t, filepath.Join(firstRelease.Source(t), "examples/bank"))
 	current := filepath.Join(t.TempDir(), "bank")
 	if out, err := exec.Command("go", "build", "-o", current, "../../examples/bank").CombinedOutput(); err != nil {
 		t.Fatalf("go build: %v\n%s", err, out)
 	}
-	dir, port := t.TempDir(), porttest.Block(t)
+	dir, port := t.TempDir(), porttest.ReserveBlock(t)
 	addr := func(i int) string { return fmt.Sprint("127.0.0.1:", port+i) }
 	start := func(program string, i int) *bank {
 		return startBank(t, program, filepath.Join(dir, fmt.Sprint(i)), fmt.Sprint(i+1), addr(0), addr(1), addr(2))

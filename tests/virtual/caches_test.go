@@ -57,7 +57,7 @@ func TestCachesAreOutdatedOnlyBriefly(t *testing.T) {
 		}
 		s.runFault()
 		writers.Wait()
-		wait.Promised(s.t, recoveryMax, checkCaches("new"))
+		wait.WithinPromise(s.t, recoveryMax, checkCaches("new"))
 
 		var atSurvivors, atVictim maxDuration
 		for _, c := range caches {

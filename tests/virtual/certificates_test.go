@@ -17,11 +17,11 @@ import (
 func TestANewCertificateIsTaken(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		ca, files, host := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir()), c.Nodes[c.Add()].Host
+		ca, files, host := tlstest.NewCA(t, "ca"), tlstest.FilesIn(t.TempDir()), c.Nodes[c.AddNode()].Host
 		files.Write(t, ca.Node(t, host), ca)
 		c.TLS = &tls.Config{RootCAs: ca.Pool(), Certificates: []tls.Certificate{ca.Client(t).TLS(t)}}
 		c.Adjust = func(_ int, o *node.Options) { o.TLS = tlsfiles.Paths(files) }
-		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 1})
 
 		newCertificate := ca.Node(t, host)
 		files.Write(t, newCertificate, ca)

@@ -25,7 +25,7 @@ func TestKeysExpireOnTime(t *testing.T) {
 				c.Adjust = func(_ int, o *node.Options) {
 					o.Clock = func() time.Time { return time.Now().Add(time.Duration(clockOffset.Load())) }
 				}
-				c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
+				c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 1})
 				conn := connTo(c, 0)
 				checkExpiry := func(ttl, lateMax time.Duration, meanwhile func()) {
 					t.Helper()

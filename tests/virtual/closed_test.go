@@ -60,11 +60,11 @@ func mustSucceed(t *testing.T, err error) {
 func TestAnImportHasTheClusterToItself(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Shards: 8, Groups: 3})
-		ctx, began, redis := t.Context(), time.Now(), goredis.At(t, c.Cluster.Cluster, 0)
+		c.Bootstrap(3, cluster.Shape{Shards: 8, Groups: 3})
+		ctx, began, redis := t.Context(), time.Now(), goredis.DialNode(t, c.Cluster.Cluster, 0)
 		target, err := backup.CloseForImport(ctx, backupNodes{c}, "import", began.Add(-backup.ClockMargin).UnixMilli())
 		mustSucceed(t, err)
-		if closure, err := backup.Closed(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
+		if closure, err := backup.FirstClosure(ctx, backupNodes{c}); closure.GetReason() != flotillav1.Closure_IMPORT {
 			t.Errorf("the cluster's closure is %v (error %v), want the reason IMPORT", closure, err)
 		}
 		w := target.Writer(ctx)
@@ -112,7 +112,7 @@ func TestAnImportHasTheClusterToItself(t *testing.T) {
 func TestAFreezeEndsWatches(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 1, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		_, group := c.Locate("key")

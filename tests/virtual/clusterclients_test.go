@@ -109,8 +109,8 @@ func TestAnnouncedAddressesAndMasterName(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.RespAdvertise = []string{"outer.test:16379", "other.test"}[i] }
-		c.Found(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
-		c.Set("master-name", "orders")
+		c.Bootstrap(2, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		c.SetSetting("master-name", "orders")
 		time.Sleep(changeMax)
 		s := &scenario{Cluster: c, t: t}
 		finder := s.finderConn(1)

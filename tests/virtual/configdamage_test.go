@@ -26,7 +26,7 @@ const configGroupID = uint64(raft.ConfigGroup)
 func newClusterWithUser(t *testing.T, nodes *nodetest.Cluster, nodeCount int) tamperedCluster {
 	c := newTamperedCluster(t, nodes, nodeCount)
 	c.put("key", "value")
-	c.Set("master-name", "rightmaster")
+	c.SetSetting("master-name", "rightmaster")
 	c.redisReply(0, "ACL SETUSER rightuser on")
 	c.Settle()
 	return c
@@ -45,7 +45,7 @@ func (c tamperedCluster) waitConfig(word string, nodes ...int) {
 	c.t.Helper()
 	for _, node := range nodes {
 		wait.NoError(c.t, func() error {
-			m, _ := c.Operator(node).GetMap(c.t.Context(), new(flotillav1.GetMapRequest))
+			m, _ := c.ClusterClient(node).GetMap(c.t.Context(), new(flotillav1.GetMapRequest))
 			got := c.redisReply(node, "ACL USERS") + m.GetMasterName()
 			if !strings.Contains(got, word+"user") || !strings.Contains(got, word+"master") {
 				return fmt.Errorf("node %d has the users and master name %s, want %q in both", node, got, word)
@@ -58,7 +58,7 @@ func (c tamperedCluster) waitConfig(word string, nodes ...int) {
 // stopAndFlip stops a node, and flips a bit in every occurrence of text in its tables.
 func (c tamperedCluster) stopAndFlip(node int, text string) {
 	c.t.Helper()
-	if c.Runs(node) {
+	if c.IsRunning(node) {
 		c.Stop(node)
 	}
 	bitrot.Flip(c.t, c.Nodes[node].DataDir, []byte(text))
@@ -69,7 +69,7 @@ func TestAnUnreadableConfigReplicaIsRepaired(t *testing.T) {
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := newClusterWithUser(t, nodes, 3)
 		c.stopAndFlip(0, "rightuser")
-		c.Set("master-name", "newmaster")
+		c.SetSetting("master-name", "newmaster")
 		c.redisReply(1, "ACL SETUSER newuser on")
 		c.Start(0)
 		c.waitConfig("new", 0)
@@ -88,7 +88,7 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := newClusterWithUser(t, nodes, 4)
-		nonMember := slices.IndexFunc(c.Running(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
+		nonMember := slices.IndexFunc(c.RunningNodes(), func(i int) bool { return c.replicaOf(i, configGroupID).Replica == 0 })
 		corruptedNode := (nonMember + 1) % 4
 		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("right", "wrong"))
 		c.startAsLeader(corruptedNode, configGroupID)
@@ -98,8 +98,8 @@ func TestADifferentConfigReplicaLeavesNoWrongUsers(t *testing.T) {
 		c.Settle()
 		c.redisReply(corruptedNode, "ACL SETUSER other on")
 		c.waitConfig("wrong", corruptedNode)
-		c.Set("verify-every", "5s")
-		c.waitConfig("right", c.Running()...)
+		c.SetSetting("verify-every", "5s")
+		c.waitConfig("right", c.RunningNodes()...)
 		wait.For(t, "the repair", func() bool { return c.Metric(corruptedNode, "flotilla_replicas_damaged") == 0 })
 		// This edit changes nothing, but it fails unless the replica contains the right name again.
 		c.stopAndEdit(corruptedNode, configGroupID, bitrot.Replacing("rightuser", "rightuser"))
@@ -127,7 +127,7 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 		"unreadable": func(c tamperedCluster) { c.stopAndFlip(0, "rightuser") },
 		"replayable": func(c tamperedCluster) { c.stopAndFlip(0, "rightuser") },
 	} {
-		if !size.Of(t, name == "unreadable", true) {
+		if !size.Choose(t, name == "unreadable", true) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
@@ -157,10 +157,10 @@ func TestTheConfigGroupRecoversFromADamagedReplica(t *testing.T) {
 					c.Start(i)
 				}
 				c.Settle()
-				c.waitConfig("right", c.Running()...)
+				c.waitConfig("right", c.RunningNodes()...)
 				c.MoveShardOf("key")
 				c.wantValue("key", "value")
-				events, _ := c.Operator(0).ListEvents(t.Context(), new(flotillav1.ListEventsRequest))
+				events, _ := c.ClusterClient(0).ListEvents(t.Context(), new(flotillav1.ListEventsRequest))
 				if rebuilt := strings.Contains(events.String(), "rebuild-config"); rebuilt != (name == "unreadable") {
 					t.Errorf("the events are %v, want rebuild-config only for an unreadable replica", events)
 				}

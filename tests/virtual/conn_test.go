@@ -53,7 +53,7 @@ func (c *conn) send(args ...any) error {
 		defer cancel()
 		addr := c.cluster.RESP(c.node)
 		if c.usesFinderPort {
-			addr = c.cluster.Finder(c.node)
+			addr = c.cluster.FinderAddr(c.node)
 		}
 		nc, err := c.cluster.Dial(ctx, "tcp", addr)
 		if err != nil {

@@ -37,7 +37,7 @@ func refuseWatches() grpc.DialOption {
 func TestLocksAndBlockingCommandsNeedNoWatch(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
 		otherClient, kv := c.Client(), clientAt(t, c, "10.9.0.1", client.Options{}, refuseWatches())
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 		defer cancel()
@@ -64,11 +64,11 @@ func TestASlowLinkCarriesEachValueOnce(t *testing.T) {
 	t.Parallel()
 	const callers, valueBytes, ip = 32, 500_000, "10.9.0.1"
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 		kv := clientAt(t, c, ip, client.Options{})
 		checkTraffic := func(from, to string, call func(key string) error) {
 			t.Helper()
-			c.Net.Limit(from, to, 5*valueBytes)
+			c.Net.SetRateLimit(from, to, 5*valueBytes)
 			var calls sync.WaitGroup
 			for i := range callers {
 				calls.Go(func() {
@@ -78,7 +78,7 @@ func TestASlowLinkCarriesEachValueOnce(t *testing.T) {
 				})
 			}
 			calls.Wait()
-			if sent := c.Net.Sent(from, to); sent > callers*valueBytes*11/10 {
+			if sent := c.Net.SentBytes(from, to); sent > callers*valueBytes*11/10 {
 				t.Errorf("%s sent %d bytes for values of %d bytes, want at most 10 %% more", from, sent, callers*valueBytes)
 			}
 		}

@@ -31,7 +31,7 @@ func forEachCutAge(t *testing.T, test func(t *testing.T, c *nodetest.Cluster, ag
 
 func TestRedisOrdersAvoidACutLink(t *testing.T) {
 	forEachCutAge(t, func(t *testing.T, c *nodetest.Cluster, age time.Duration) {
-		c.Found(3, cluster.Shape{Shards: 4, Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 1})
 		leader := c.Leader(uint64(raft.ConfigGroup))
 		entryNode := (leader + 1) % len(c.Nodes)
 		c.Cut(entryNode, leader)

@@ -30,7 +30,7 @@ type coldRows struct {
 func coldValue(key string) []byte { return bitrot.Value(key, 20_000) }
 
 func newColdRows(t *testing.T, c *nodetest.Cluster) *coldRows {
-	c.Found(3, cluster.Shape{Shards: 2, Groups: 2})
+	c.Bootstrap(3, cluster.Shape{Shards: 2, Groups: 2})
 	r, kv := &coldRows{Cluster: c, t: t}, c.Client()
 	for i := range 40 {
 		key := fmt.Sprintf("cold%02d", i)
@@ -137,13 +137,13 @@ func TestAFlippedBitFailsNoRequest(t *testing.T) {
 			}
 		}},
 	} {
-		if !size.Of(t, name == "leader-reads" || name == "leader-applies", true) {
+		if !size.Choose(t, name == "leader-reads" || name == "leader-applies", true) {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 				r := newColdRows(t, c)
-				c.Delay(5 * time.Millisecond)
+				c.SetDelay(5 * time.Millisecond)
 				key := r.keys[len(r.keys)/2]
 				victim := (c.LeaderOf(key) + test.victimOffset) % 3
 				r.flipBit(victim, key)
@@ -207,7 +207,7 @@ func TestARowThatNoNodeCanReadDeletesNothingElse(t *testing.T) {
 		defer r.startLoad()()
 		wait.For(t, "the status shows a group without an undamaged copy", func() bool {
 			survival := report.SurvivalOf(c.Status())
-			return survival.Failures == 0 && len(survival.Short) == 1 && survival.Short[0].Copies == 0
+			return survival.Failures == 0 && len(survival.ShortGroups) == 1 && survival.ShortGroups[0].Copies == 0
 		})
 		for _, key := range r.keys[9:] {
 			r.checkValue(kv, key)

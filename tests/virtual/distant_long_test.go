@@ -21,9 +21,9 @@ import (
 func TestLongDistantNodes(t *testing.T) {
 	const values, valueBytes, roundTrip = 2000, 50_000, 100 * time.Millisecond
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Groups: 1})
-		c.Add()
-		c.Delay(roundTrip / 2)
+		c.Bootstrap(3, cluster.Shape{Groups: 1})
+		c.AddNode()
+		c.SetDelay(roundTrip / 2)
 		kv, began := c.Client(), time.Now()
 		var writers errgroup.Group
 		writers.SetLimit(200)
@@ -45,12 +45,12 @@ func TestLongDistantNodes(t *testing.T) {
 		began = time.Now()
 		follower := c.ID((c.Leader(2) + 1) % 3)
 		drain := &flotillav1.ChangeClusterRequest{Change: &flotillav1.ChangeClusterRequest_DrainNode{DrainNode: follower}}
-		if _, err := c.Operator(0).ChangeCluster(t.Context(), drain); err != nil {
+		if _, err := c.ClusterClient(0).ChangeCluster(t.Context(), drain); err != nil {
 			t.Fatal(err)
 		}
 		waitUntilSent := func(bytes int) time.Duration {
 			leader := c.Nodes[c.Leader(2)].Host
-			wait.For(t, "the snapshot is sent", func() bool { return c.Net.Sent(leader, c.Nodes[3].Host) > bytes })
+			wait.For(t, "the snapshot is sent", func() bool { return c.Net.SentBytes(leader, c.Nodes[3].Host) > bytes })
 			return time.Since(began)
 		}
 		snapshotBegan, snapshotEnded := waitUntilSent(10*valueBytes), waitUntilSent(values*valueBytes)

@@ -24,7 +24,7 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 	forEachFault(t, "etcd:{default}", func(s *scenario) {
 		e := &etcd{scenario: s, puts: make(map[int64]string)}
 		for i := range nodes {
-			e.conns[i] = s.ConnAs(s.Etcd(i), nil)
+			e.conns[i] = s.ConnWithTLS(s.Etcd(i), nil)
 		}
 		e.survivorConn = e.conns[s.survivors()[0]]
 		if s.victim != s.follower {
@@ -67,7 +67,7 @@ func TestEtcdWatchesAndLeases(t *testing.T) {
 		s.endFault()
 		lastRevision := e.put("last", 0)
 		for _, w := range watchers {
-			wait.Promised(s.t, failoverMax, func() error { return w.checkReached(lastRevision) })
+			wait.WithinPromise(s.t, failoverMax, func() error { return w.checkReached(lastRevision) })
 		}
 		s.finish()
 		for _, w := range watchers {

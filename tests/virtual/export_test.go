@@ -37,9 +37,9 @@ func (r *regions) startExport(target *redistest.Server, onCount func()) *job {
 		conn, err := net.Dial(network, addr)
 		return countingConn{conn, onCount}, err
 	}
-	e := &exporter.Export{From: r.repo(), To: remote.Server{Addr: target.Addr, Connect: connect}, Say: r.t.Logf,
-		Dir:   filepath.Join(r.t.TempDir(), "d"),
-		Stage: func(string) (backup.Progress, func()) { return nil, func() {} },
+	e := &exporter.Export{Repository: r.repo(), Redis: remote.Server{Addr: target.Addr, Connect: connect}, Logf: r.t.Logf,
+		Dir:        filepath.Join(r.t.TempDir(), "d"),
+		BeginStage: func(string) (backup.Progress, func()) { return nil, func() {} },
 	}
 	return startJob(r.t, func(ctx context.Context) error {
 		_, err := e.Run(ctx)

@@ -110,9 +110,9 @@ func runScenario(t *testing.T, f fault, key string, test func(*scenario)) {
 		if f.hasZones {
 			addInZones(c, "a", "b", "c")
 		}
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
-		c.LeadersRest = false // waiting for the leaders to settle would take half a minute after each fault
-		c.Delay(f.delay)
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.WaitForPreferredLeaders = false // waiting for the leaders to settle would take half a minute after each fault
+		c.SetDelay(f.delay)
 		s := &scenario{Cluster: c, fault: f, t: t, key: key}
 		s.ctx, s.stop = context.WithCancel(t.Context())
 		defer s.finish()
@@ -161,7 +161,7 @@ func (s *scenario) beginFault() {
 func (s *scenario) endFault() {
 	sleepUntil(s.faultAt.Add(faultDuration))
 	s.undo(s)
-	wait.Promised(s.t, recoveryMax, s.Unsettled)
+	wait.WithinPromise(s.t, recoveryMax, s.CheckSettled)
 }
 
 // every calls f once per period until the scenario finishes. The calls are timed so that one is in flight when the

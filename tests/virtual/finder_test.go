@@ -26,7 +26,7 @@ const switchMax = 550*time.Millisecond + 2*memnet.Latency
 func TestAClusterClientGoesOn(t *testing.T) {
 	runScenario(t, killedLeader, "key:0", func(s *scenario) {
 		s.waitAdvertised()
-		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.Finder(0), s.Finder(1), s.Finder(2)}, Dialer: s.Dial, DialerRetries: 1})
+		r := redis.NewClusterClient(&redis.ClusterOptions{Addrs: []string{s.FinderAddr(0), s.FinderAddr(1), s.FinderAddr(2)}, Dialer: s.Dial, DialerRetries: 1})
 		defer r.Close()
 		set := func(key string) error { return r.Set(s.t.Context(), key, 1, 0).Err() }
 		s.writeAll(set)

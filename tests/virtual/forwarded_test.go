@@ -25,9 +25,9 @@ import (
 
 var threeGroups = cluster.Shape{Shards: 4, Groups: 3}
 
-// forwardedClient returns a client whose only server address is nodetest.Forwarded.
+// forwardedClient returns a client whose only server address is nodetest.ForwardedAddr.
 func forwardedClient(t *testing.T, dial nodetest.Dialer, o client.Options) *client.Client {
-	o.Servers = []string{nodetest.Forwarded}
+	o.Servers = []string{nodetest.ForwardedAddr}
 	o.Dialer = &client.GRPCDialer{Credentials: o.Credentials, Options: []grpc.DialOption{grpc.WithContextDialer(dial)}}
 	kv, err := client.New(o)
 	mustSucceed(t, err)
@@ -76,19 +76,19 @@ func useEveryFeature(t *testing.T, kv *client.Client) {
 func TestOneForwardedPortIsEnough(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, threeGroups)
-		otherCluster := nodetest.Another(t)
-		otherCluster.Found(1, cluster.Shape{Shards: 4, Groups: 1})
+		c.Bootstrap(3, threeGroups)
+		otherCluster := nodetest.NewSeparateCluster(t)
+		otherCluster.Bootstrap(1, cluster.Shape{Shards: 4, Groups: 1})
 		for name, dialAdvertised := range map[string]nodetest.Dialer{
-			"nothing": nodetest.Refusing,
-			"silence": nodetest.Silent,
+			"nothing": nodetest.DialRefused,
+			"silence": nodetest.DialSilent,
 			"another cluster": func(ctx context.Context, _ string) (net.Conn, error) {
-				return otherCluster.Direct(ctx, otherCluster.GRPC(0))
+				return otherCluster.DialDirect(ctx, otherCluster.GRPC(0))
 			},
-			"the same node": func(ctx context.Context, _ string) (net.Conn, error) { return c.Direct(ctx, c.GRPC(0)) },
+			"the same node": func(ctx context.Context, _ string) (net.Conn, error) { return c.DialDirect(ctx, c.GRPC(0)) },
 		} {
 			t.Log("the advertised addresses lead to", name)
-			kv := forwardedClient(t, c.Forward(0, dialAdvertised), client.Options{})
+			kv := forwardedClient(t, c.ForwardingDialer(0, dialAdvertised), client.Options{})
 			useEveryFeature(t, kv)
 			kv.Close()
 		}
@@ -98,8 +98,8 @@ func TestOneForwardedPortIsEnough(t *testing.T) {
 func TestAForwardedClientSurvivesFailures(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, threeGroups)
-		kv := forwardedClient(t, c.Forward(0, nodetest.Refusing), client.Options{})
+		c.Bootstrap(3, threeGroups)
+		kv := forwardedClient(t, c.ForwardingDialer(0, nodetest.DialRefused), client.Options{})
 		useEveryFeature(t, kv)
 		c.Stop(0)
 		c.Start(0)
@@ -113,9 +113,9 @@ func TestAForwardedClientSurvivesFailures(t *testing.T) {
 func TestEveryConnectionMayTakeLong(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, threeGroups)
-		for _, dialAdvertised := range []nodetest.Dialer{c.Direct, nodetest.Silent} {
-			dial := c.Forward(0, dialAdvertised)
+		c.Bootstrap(3, threeGroups)
+		for _, dialAdvertised := range []nodetest.Dialer{c.DialDirect, nodetest.DialSilent} {
+			dial := c.ForwardingDialer(0, dialAdvertised)
 			useEveryFeature(t, forwardedClient(t, func(ctx context.Context, addr string) (net.Conn, error) {
 				if err := tick.Sleep(ctx, 1200*time.Millisecond); err != nil {
 					return nil, err
@@ -129,7 +129,7 @@ func TestEveryConnectionMayTakeLong(t *testing.T) {
 func TestAClientThatReachesAllNodesOpensNoTunnel(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, threeGroups)
+		c.Bootstrap(3, threeGroups)
 		var tunnels atomic.Int64
 		kv := clientAt(t, c, "10.9.0.1", client.Options{}, grpc.WithStreamInterceptor(func(ctx context.Context, d *grpc.StreamDesc,
 			cc *grpc.ClientConn, method string, open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
@@ -158,8 +158,8 @@ func TestATunnelKeepsTheRightsOfTheCaller(t *testing.T) {
 			files.Write(t, ca.Node(t, c.Nodes[i].Host, "127.0.0.1"), ca)
 			o.TLS = tlsfiles.Paths(files)
 		}
-		c.Found(3, threeGroups)
-		dial := c.Forward((c.LeaderOf("key0")+1)%3, nodetest.Refusing)
+		c.Bootstrap(3, threeGroups)
+		dial := c.ForwardingDialer((c.LeaderOf("key0")+1)%3, nodetest.DialRefused)
 		o := client.Options{Credentials: credentials.NewTLS(c.TLS)}
 		useEveryFeature(t, forwardedClient(t, dial, o))
 		o.User = "nobody"

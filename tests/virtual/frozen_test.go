@@ -23,14 +23,14 @@ import (
 func TestALaggingFollowerServesNoReadAfterAFreeze(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 1, Groups: 1})
 		_, group := c.Locate("key")
 		leader, id := c.Leader(group), c.Map().GetClusterId()
 		follower := (leader + 1) % 3
 		if follower == c.Leader(1) { // avoid the config group's leader, or the freeze's event would wait for the slow link
 			follower = (leader + 2) % 3
 		}
-		c.Net.Delay(c.Nodes[leader].Host, c.Nodes[follower].Host, 100*time.Millisecond)
+		c.Net.SetDelay(c.Nodes[leader].Host, c.Nodes[follower].Host, 100*time.Millisecond)
 		_, err := flotillav1.NewBackupClient(c.Conn(leader)).Close(t.Context(),
 			&flotillav1.CloseRequest{ClusterId: id, Group: group, Backup: "freeze", Reason: flotillav1.Closure_FREEZE})
 		mustSucceed(t, err)
@@ -49,14 +49,14 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		c.Found(2, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+		c.Bootstrap(2, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		checkProbes := func(wantServing int) {
 			t.Helper()
 			for i := range c.Nodes {
-				readyStatus, _ := c.Get(i, "/readyz")
-				if got, body := c.Get(i, "/servingz"); got != wantServing || readyStatus != http.StatusOK {
+				readyStatus, _ := c.HTTPGet(i, "/readyz")
+				if got, body := c.HTTPGet(i, "/servingz"); got != wantServing || readyStatus != http.StatusOK {
 					t.Errorf("node %d: /readyz answers %d, and /servingz %d (%s); want 200 and %d", i, readyStatus, got, body, wantServing)
 				}
 			}
@@ -73,7 +73,7 @@ func TestAFrozenClusterLetsNobodyWait(t *testing.T) {
 			}
 			messages, err := flotillav1.NewChannelsClient(c.Conn(i)).Subscribe(ctx, &flotillav1.SubscribeRequest{Channels: [][]byte{[]byte("news")}})
 			mustSucceed(t, err)
-			events, err := pb.NewWatchClient(c.ConnAs(c.Etcd(i), nil)).Watch(ctx)
+			events, err := pb.NewWatchClient(c.ConnWithTLS(c.Etcd(i), nil)).Watch(ctx)
 			mustSucceed(t, err)
 			streamEnds = append(streamEnds, func() error { return streamError(messages.Recv) }, func() error { return streamError(events.Recv) })
 		}

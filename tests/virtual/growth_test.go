@@ -18,17 +18,17 @@ func TestTheConfigGroupIsSpreadOverZones(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		add := func(zone string) int {
-			i := c.Add()
+			i := c.AddNode()
 			c.Nodes[i].Zone = zone
 			return i
 		}
 		for range 3 {
 			add("a")
 		}
-		c.Found(3, cluster.Shape{Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Groups: 1})
 		c.Start(add("b"))
 		c.Start(add("c"))
-		c.LeadersRest = false
+		c.WaitForPreferredLeaders = false
 		warning := func() string { s := c.Status(); return report.SurvivalOf(s).ZoneWarning(s) }
 		wait.For(t, "three voters are in three zones", func() bool { return warning() == "" })
 		c.Settle()

@@ -40,7 +40,7 @@ type importFixture struct {
 func testImport(t *testing.T, nodes int, test func(*importFixture)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
+		c.Bootstrap(nodes, cluster.Shape{Shards: 8, Groups: 2})
 		s := &importFixture{t: t, c: c, kv: c.Client(), master: newRedisMaster(), tempDir: t.TempDir()}
 		defer s.master.disconnect(true)
 		for i := range 20 {
@@ -72,7 +72,7 @@ func (s *importFixture) runCommandThrough(nodes backup.Cluster, action func(*imp
 	if s.onNote != nil {
 		note = s.onNote
 	}
-	return action(importer.New(importer.Options{Nodes: nodes, Client: writer, Temp: s.tempDir, Note: note, AcceptLoss: s.acceptLoss}))
+	return action(importer.New(importer.Options{Nodes: nodes, Client: writer, TempDir: s.tempDir, Log: note, AcceptLoss: s.acceptLoss}))
 }
 
 // liveImport is an import that runs in the background.
@@ -94,7 +94,7 @@ func (s *importFixture) startThrough(nodes backup.Cluster) *liveImport {
 		defer close(l.ended)
 		l.err = s.runCommandThrough(nodes, func(im *importer.Import) error {
 			created <- im
-			return im.Live(ctx, s.master.server())
+			return im.FromServer(ctx, s.master.server())
 		})
 	}()
 	l.Import = <-created
@@ -109,7 +109,7 @@ func (l *liveImport) waitCaughtUp() *liveImport {
 	wait.NoError(l.t, func() error {
 		select {
 		case <-l.ended:
-			return wait.Final(fmt.Errorf("the import has ended: %v", l.err))
+			return wait.Permanent(fmt.Errorf("the import has ended: %v", l.err))
 		default:
 		}
 		if s := l.Status(); s.Stage != importer.Following || s.Lag >= time.Since(began) {
@@ -187,7 +187,7 @@ func (s *importFixture) wantKeys(counters map[string]int) {
 // fail, and the source fails over.
 func TestAnImportAppliesEachWriteOnce(t *testing.T) {
 	testImport(t, 3, func(s *importFixture) {
-		s.c.Delay(2 * time.Millisecond)
+		s.c.SetDelay(2 * time.Millisecond)
 		stop, live := s.startLoad(), s.start().waitCaughtUp()
 		defer stop()
 		for round := range 8 {
@@ -301,14 +301,14 @@ func TestAnImportFetchesNoPages(t *testing.T) {
 			}
 			return fmt.Sprint("ZADD z", i, zaddArgs.String())
 		})
-		s.c.Delay(delay)
+		s.c.SetDelay(delay)
 		setTime := apply(func(i int) string { return fmt.Sprint("SET {z", i, "} v") })
 		zincrbyTime := apply(func(i int) string { return fmt.Sprint("ZINCRBY z", i, " 500 ", longName, 7) })
 		s.t.Logf("SET took %v, and ZINCRBY %v", setTime, zincrbyTime)
 		if zincrbyTime > 16*delay { // a transaction takes 12 delays, or 20 if it fetches pages
 			s.t.Errorf("ZINCRBY takes %v, and SET %v; want at most %v", zincrbyTime, setTime, 16*delay)
 		}
-		s.c.Delay(0)
+		s.c.SetDelay(0)
 	})
 }
 
@@ -395,7 +395,7 @@ func TestAnImportCopiesAgain(t *testing.T) {
 // copy or after it.
 func TestOneOfTwoImportersEnds(t *testing.T) {
 	testImport(t, 1, func(s *importFixture) {
-		s.c.Delay(time.Millisecond)
+		s.c.SetDelay(time.Millisecond)
 		defer s.startLoad()()
 		first := s.start()
 		time.Sleep(rand.N(100 * time.Millisecond))
@@ -441,7 +441,7 @@ func TestAFenceStopsAnOlderImporter(t *testing.T) {
 		ctx := s.t.Context()
 		older, err := backup.CloseForImport(ctx, backupNodes{s.c}, importer.Name, 1)
 		mustSucceed(s.t, err)
-		older.Outrank(0)
+		older.SetRank(0)
 		mustSucceed(s.t, older.Clear(ctx))
 		s.start().waitCaughtUp()
 		// Try several times, because each attempt of the older importer carries a higher fencing token than the one
@@ -577,7 +577,7 @@ func TestFinishNoticesAnAbandon(t *testing.T) {
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
 		defer writer.Close()
-		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: writer, Note: note})
+		im := importer.New(importer.Options{Nodes: backupNodes{s.c}, Client: writer, Log: note})
 		failsWith(s.t, im.Finish(s.t.Context(), s.master.server(), true), "the import was abandoned")
 		mustSucceed(s.t, <-abandonErr)
 	})

@@ -196,7 +196,7 @@ func TestAFileImportIsRunAgain(t *testing.T) {
 			for n := 1; n <= 2; n++ {
 				interrupt(n, step)
 				counts, err := s.importThrough(s.t.Context(), backupNodes{s.c}, s.writeFiles(s.master.file()))
-				if err != nil || !counts.Earlier {
+				if err != nil || !counts.WasAlreadyStored {
 					s.t.Fatalf("after an interruption at %v, the rerun returned %+v (error %v), want it to complete the earlier import", step, counts, err)
 				}
 				s.wantKeys(s.master.counters)
@@ -268,7 +268,7 @@ func TestFinishWaitsForAnImporterThatReports(t *testing.T) {
 		ctx, cancel := context.WithCancel(s.t.Context())
 		var reporting sync.WaitGroup
 		reporting.Go(func() {
-			for tick.Sleep(ctx, 5*time.Second) == nil && target.Hold(ctx, 0, 0) == nil {
+			for tick.Sleep(ctx, 5*time.Second) == nil && target.HoldClock(ctx, 0, 0) == nil {
 			}
 		})
 		s.master.disconnect(true)

@@ -30,7 +30,7 @@ func (s *importFixture) writeFiles(contents ...[]byte) (files importer.Files) {
 func (s *importFixture) importThrough(ctx context.Context, nodes backup.Cluster,
 	files importer.Files) (counts importer.Counts, err error) {
 	err = s.runCommandThrough(nodes, func(im *importer.Import) (err error) {
-		counts, err = im.Files(ctx, files)
+		counts, err = im.FromFiles(ctx, files)
 		return err
 	})
 	return counts, err
@@ -164,7 +164,7 @@ func TestThePositionOfFilesExpires(t *testing.T) {
 		writer, err := s.newWriter()
 		mustSucceed(s.t, err)
 		nodes, _ := s.pausedAt(2, isStep(flotillav1.CloseRequest_OPEN_RESTORED), func() { writer.Close() })
-		_, err = importer.New(importer.Options{Nodes: nodes, Client: writer}).Files(s.t.Context(), s.writeFiles(s.master.file()))
+		_, err = importer.New(importer.Options{Nodes: nodes, Client: writer}).FromFiles(s.t.Context(), s.writeFiles(s.master.file()))
 		mustSucceed(s.t, err)
 		time.Sleep(70 * time.Second)
 		s.wantKeys(s.master.counters)

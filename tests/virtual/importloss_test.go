@@ -30,7 +30,7 @@ func (s *importFixture) checkAbandon() error { return s.checkAbandonWith("") }
 // checkAbandonWith runs the check that precedes an abandon. It returns a warning as an error that begins with
 // "warning".
 func (s *importFixture) checkAbandonWith(password string) error {
-	source := s.master.server().At("")
+	source := s.master.server().WithAddr("")
 	source.Password = password
 	warn := func(text string) error { return errors.New("warning: " + text) }
 	return s.runCommand(func(im *importer.Import) error { return im.CheckAbandon(s.t.Context(), source, warn) })
@@ -154,7 +154,7 @@ func TestFinishChecksThatTheSourceHasStopped(t *testing.T) {
 		stop()
 		failsWith(s.t, err, "still takes writes")
 		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
-			return im.Finish(s.t.Context(), s.master.server().At("typo:6379"), true)
+			return im.Finish(s.t.Context(), s.master.server().WithAddr("typo:6379"), true)
 		}), "imports from redis:6379")
 		tlsServer := s.master.server()
 		tlsServer.TLS = new(tls.Config)
@@ -185,16 +185,16 @@ func TestAWrongSourceDoesNotEndAnImport(t *testing.T) {
 		otherServer.overrideInfo("role:master master_replid:other")
 		s.master.withLock(func() { s.master.isDown = true }) // Only the running import still reaches the source.
 		failsWith(s.t, s.runCommand(func(im *importer.Import) error {
-			return im.Live(s.t.Context(), s.master.server().At(replicaAddr))
+			return im.FromServer(s.t.Context(), s.master.server().WithAddr(replicaAddr))
 		}), "has not got the history", "Another import is running")
 		s.master.increment("later")
 		live.waitCaughtUp().kill()
 		s.master.disconnect(false)
-		typo := s.master.server().At("typo:6379")
+		typo := s.master.server().WithAddr("typo:6379")
 		typo.Connect = func(ctx context.Context, network, addr string) (net.Conn, error) {
 			return s.master.connect(ctx, network, strings.Replace(addr, "typo", "replica", 1))
 		}
-		failsWith(s.t, s.runCommand(func(im *importer.Import) error { return im.Live(s.t.Context(), typo) }),
+		failsWith(s.t, s.runCommand(func(im *importer.Import) error { return im.FromServer(s.t.Context(), typo) }),
 			"imports from redis://redis:6379")
 	})
 }
@@ -292,7 +292,7 @@ func TestASecondCopyOutlivesTheImportAndTheSource(t *testing.T) {
 			s.wantTempFiles(0)
 			ctx, cancel := context.WithCancel(s.t.Context())
 			nodes, _ := s.pausedAt(1, hasRecords, cancel)
-			err := s.runCommandThrough(nodes, func(im *importer.Import) error { return im.Live(ctx, s.master.server()) })
+			err := s.runCommandThrough(nodes, func(im *importer.Import) error { return im.FromServer(ctx, s.master.server()) })
 			failsWith(s.t, err, "interrupted")
 		}
 		want := maps.Clone(s.master.counters)
@@ -341,7 +341,7 @@ func TestALaggingReplicaIsPromoted(t *testing.T) {
 			failsWith(s.t, s.runCommand(func(im *importer.Import) error {
 				ctx, cancel := context.WithTimeout(s.t.Context(), time.Minute)
 				defer cancel()
-				return im.Live(ctx, s.master.server().At(replicaAddr))
+				return im.FromServer(ctx, s.master.server().WithAddr(replicaAddr))
 			}), "(39 bytes", "(52 bytes", keepAdvice)
 			s.acceptingLoss().finishWithLoss(true)
 			s.wantKeys(s.master.counters)
@@ -434,7 +434,7 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 		defer oldImport.Wait()
 		defer cancel()
 		importFrom := func(source remote.Server) error {
-			return s.runCommand(func(im *importer.Import) error { return im.Live(ctx, source) })
+			return s.runCommand(func(im *importer.Import) error { return im.FromServer(ctx, source) })
 		}
 		var shouldStall atomic.Bool
 		slowSource := s.master.server()
@@ -453,7 +453,7 @@ func TestANewMasterWaitsForTheOldImport(t *testing.T) {
 		time.Sleep(time.Second)
 		s.master.disconnect(true)
 		s.master.promote()
-		promoted := s.master.server().At(replicaAddr)
+		promoted := s.master.server().WithAddr(replicaAddr)
 		failsWith(s.t, importFrom(promoted), "still applies", "--accept-loss")
 		failsWith(s.t, importFrom(promoted), "lacks writes that the cluster has")
 		mustSucceed(s.t, s.finish(true))

@@ -20,12 +20,12 @@ import (
 func TestWritesWithLargeRepliesTakeEffectOnce(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Groups: 2})
+		c.Bootstrap(3, cluster.Shape{Groups: 2})
 		kv := c.Client()
 		if _, err := kv.Put(t.Context(), "large", bytes.Repeat([]byte("v"), 600_000)); err != nil {
 			t.Fatal(err)
 		}
-		c.Delay(10 * time.Millisecond)
+		c.SetDelay(10 * time.Millisecond)
 		leader := c.LeaderOf("large")
 		time.AfterFunc(100*time.Millisecond+rand.N(200*time.Millisecond), func() { c.Isolate(leader) })
 		time.AfterFunc(1500*time.Millisecond, c.Heal)

@@ -173,7 +173,7 @@ func (s *scenario) startMirroredWrites() (check func()) {
 		if err := checkEqualsScan(load()); err != nil {
 			s.t.Error(err)
 		}
-		wait.Promised(s.t, recoveryMax, func() error { return checkEqualsScan(existingMirror) })
+		wait.WithinPromise(s.t, recoveryMax, func() error { return checkEqualsScan(existingMirror) })
 	}
 }
 
@@ -182,7 +182,7 @@ func (s *scenario) startMirroredWrites() (check func()) {
 func TestAMirrorSurvivesAReset(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 1})
 		writer, reader, ctx := c.Client(), clientAt(t, c, "10.2.0.1", client.Options{}), t.Context()
 		const keys = 40
 		write := func(first int, value []byte) {
@@ -202,7 +202,7 @@ func TestAMirrorSurvivesAReset(t *testing.T) {
 		_, err = writer.Delete(ctx, "{m}0")
 		mustSucceed(t, err)
 		write(1, make([]byte, 60<<10))
-		c.Net.Limit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // so that the keys arrive in several messages
+		c.Net.SetRateLimit(c.Nodes[0].Host, "10.2.0.1", 8<<20) // so that the keys arrive in several messages
 		c.Net.HealAll()
 		if e, err := watch.Next(ctx); e.Kind != client.EventReset {
 			t.Fatalf("a watch got %v (error %v), want a reset", e.Kind, err)

@@ -18,9 +18,9 @@ func TestEvenReadsAtOneNodeMoveNoShard(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const reads, perSecond, seconds = 200, 25, 60
-		c.Found(3, cluster.Shape{Shards: 32, Groups: 3})
+		c.Bootstrap(3, cluster.Shape{Shards: 32, Groups: 3})
 		status := func() *flotillav1.ClusterStatus {
-			s, err := c.Operator(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Loads: true})
+			s, err := c.ClusterClient(0).GetStatus(t.Context(), &flotillav1.GetStatusRequest{Loads: true})
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -21,7 +21,7 @@ import (
 func onOneNode(t *testing.T, test func(*testing.T, *nodetest.Cluster)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 2, Groups: 1, Replicas: 1})
 		test(t, c)
 	})
 }
@@ -45,7 +45,7 @@ func TestWaitersMoveFewBytes(t *testing.T) {
 			})
 		}
 		callers.Wait()
-		movedBytes := c.Net.Sent(ip, c.Nodes[0].Host) + c.Net.Sent(c.Nodes[0].Host, ip)
+		movedBytes := c.Net.SentBytes(ip, c.Nodes[0].Host) + c.Net.SentBytes(c.Nodes[0].Host, ip)
 		t.Logf("%d waiters have moved %d bytes", waiters, movedBytes)
 		if movedBytes > waiters*bytesEach {
 			t.Errorf("the waiters have moved %d bytes, want at most %d", movedBytes, waiters*bytesEach)
@@ -66,7 +66,7 @@ func TestOnlyCallersThatAcquiredALockAreReportedAsHolders(t *testing.T) {
 		}
 		_, err := otherClient.Put(ctx, "connected", nil)
 		mustSucceed(t, err)
-		c.Net.Delay(c.Nodes[0].Host, "10.2.0.1", callInterval)
+		c.Net.SetDelay(c.Nodes[0].Host, "10.2.0.1", callInterval)
 		hold("a", callInterval)
 		watchCtx, stop := context.WithCancel(ctx)
 		defer stop()

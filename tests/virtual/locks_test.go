@@ -69,7 +69,7 @@ func (s scanCounter) SendMsg(m any) error {
 func TestWaitersTakeTurns(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 2})
 		const waiters, quitter = 6, 3
 		var scans [waiters]atomic.Int64
 		var locks [waiters]atomic.Pointer[client.Lock]
@@ -123,7 +123,7 @@ func TestAPausedHolder(t *testing.T) {
 		var pauseLength atomic.Int64
 		clock := func() time.Time { return time.Now().Add(time.Duration(pauseLength.Load())) }
 		c.Adjust = func(_ int, o *node.Options) { o.Clock = clock }
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		holder := clientAt(t, c, "10.2.0.1", client.Options{Clock: clock})
 		oldLock, err := holder.Lock(t.Context(), "job", client.LockTTL(ttl))
 		mustSucceed(t, err)
@@ -153,7 +153,7 @@ func TestAPausedHolder(t *testing.T) {
 func TestUnlockReportsALostLock(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 1})
 		var losesResponse atomic.Bool
 		kv := clientAt(t, c, "10.2.0.1", client.Options{}, lossy.DialOption(func() bool { return losesResponse.Swap(false) }))
 		for _, step := range []struct {

@@ -37,7 +37,7 @@ func (r *regions) moveFiles(from, to string) {
 }
 
 func (r *regions) abandon(archive backup.Location, acceptLoss bool) error {
-	closure, err := backup.Closed(r.t.Context(), backupNodes{r.standby})
+	closure, err := backup.FirstClosure(r.t.Context(), backupNodes{r.standby})
 	if err != nil || closure == nil {
 		return err
 	}
@@ -121,8 +121,8 @@ func TestAnUnfilledStandbyDoesNotOpenWithoutTheArchive(t *testing.T) {
 		ctx, interrupt := context.WithCancel(r.t.Context())
 		defer interrupt()
 		f := r.newFollower()
-		f.From = r.repo()
-		f.Stage = func(string) (backup.Progress, func()) { return nil, interrupt }
+		f.Repository = r.repo()
+		f.BeginStage = func(string) (backup.Progress, func()) { return nil, interrupt }
 		failsWith(r.t, f.Run(ctx), "canceled")
 		r.loseLocation()
 		failsWith(r.t, r.takeOver(true).wait(), "no complete copy")
@@ -136,14 +136,14 @@ func TestAStandbyKeepsWhatTheArchiveHasLost(t *testing.T) {
 		t := r.t
 		archive, follower := r.startFollowing()
 		archive.stop()
-		earlyRecords, err := backup.Records(t.Context(), r.repo())
+		earlyRecords, err := backup.LoadRecords(t.Context(), r.repo())
 		mustSucceed(t, err)
 		mustRunCommand(t, r.primary.Client(), "SET", "late", "v")
 		archive = r.startArchive(r.primary)
 		r.waitCaughtUp()
 		archive.stop()
 		follower.stop()
-		allRecords, err := backup.Records(t.Context(), r.repo())
+		allRecords, err := backup.LoadRecords(t.Context(), r.repo())
 		mustSucceed(t, err)
 		for _, record := range allRecords[len(earlyRecords):] {
 			mustSucceed(t, os.Remove(filepath.Join(r.dir, "records", record.Name)))
@@ -173,13 +173,13 @@ func TestAMirrorAppliesARecordCompletelyOrNotAtAll(t *testing.T) {
 		defer m.Close()
 		_, err = m.Changes(m.Last.Shards)
 		mustSucceed(t, err)
-		earlyRecords, err := backup.Records(ctx, r.repo())
+		earlyRecords, err := backup.LoadRecords(ctx, r.repo())
 		mustSucceed(t, err)
 		for i := range 20 {
 			mustRunCommand(t, r.primary.Client(), "SET", i, "v")
 		}
 		r.startArchive(r.primary).stop()
-		records, err := backup.Records(ctx, r.repo())
+		records, err := backup.LoadRecords(ctx, r.repo())
 		mustSucceed(t, err)
 		mustSucceed(t, os.Remove(filepath.Join(r.dir, records[len(earlyRecords)].Groups[2].Log[0].Pieces[0])))
 		_, err = m.CatchUp(ctx, true)
@@ -205,7 +205,7 @@ func TestATakeOverWithALossRaisesRevisions(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inRegions(t, 1, func(r *regions) {
 				t, planned := r.t, name == "planned"
-				_, err := pb.NewKVClient(r.primary.ConnAs(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
+				_, err := pb.NewKVClient(r.primary.ConnWithTLS(r.primary.Etcd(0), nil)).Put(t.Context(), &pb.PutRequest{Key: []byte("k")})
 				mustSucceed(t, err)
 				archive, follower := r.startFollowing()
 				prepare(r, archive, follower)

@@ -28,7 +28,7 @@ type port struct {
 }
 
 func portsOf(c *nodetest.Cluster) map[string]port {
-	kv, etcd := c.Client(), pb.NewKVClient(c.ConnAs(c.Etcd(0), nil))
+	kv, etcd := c.Client(), pb.NewKVClient(c.ConnWithTLS(c.Etcd(0), nil))
 	put := func(ctx context.Context, key string) error {
 		_, err := kv.Put(ctx, key, coldValue(key))
 		return err
@@ -63,9 +63,9 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		nodes.Adjust = func(i int, o *node.Options) { o.EtcdListen = nodes.Etcd(i) }
-		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		nodes.Bootstrap(3, cluster.Shape{Shards: 1, Groups: 1})
 		c := tamperedCluster{nodes, t}
-		c.Set("verify-every", "off")
+		c.SetSetting("verify-every", "off")
 		const rows, lostRow = 9, 5
 		for name, p := range portsOf(nodes) {
 			for row := range rows {
@@ -116,7 +116,7 @@ func TestOnlyKeysWithoutAGoodCopyFail(t *testing.T) {
 // recoverGroup recovers a group from its replica on node, or from the best replica if node is 0.
 func (c tamperedCluster) recoverGroup(group, node uint64) error {
 	order := &flotillav1.ChangeClusterRequest_RecoverGroup{RecoverGroup: &flotillav1.RecoverGroup{Group: group, Node: node}}
-	_, err := c.Operator(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})
+	_, err := c.ClusterClient(0).ChangeCluster(c.t.Context(), &flotillav1.ChangeClusterRequest{Change: order})
 	return err
 }
 
@@ -124,7 +124,7 @@ func TestAGroupRecoversFromItsLastDamagedReplica(t *testing.T) {
 	t.Parallel()
 	for _, unreadable := range []bool{false, true} {
 		nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-			nodes.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+			nodes.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 			c := tamperedCluster{nodes, t}
 			for _, key := range strings.Fields("a b c d e f g") {
 				c.put(key, string(coldValue(key)))

@@ -34,7 +34,7 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const shards, bytesMax = 16_384, 2000
-		c.Found(3, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(3, cluster.Shape{Shards: shards, Groups: 2})
 		var received atomic.Int64
 		dial := grpc.WithContextDialer(func(ctx context.Context, addr string) (net.Conn, error) {
 			conn, err := c.Dial(ctx, "tcp", addr)
@@ -50,7 +50,7 @@ func TestAMoveSendsLittleToAnIdleClient(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		oldClientStream, err := c.Operator(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
+		oldClientStream, err := c.ClusterClient(0).WatchMap(t.Context(), &flotillav1.WatchMapRequest{AfterRevision: m.Revision})
 		if err != nil {
 			t.Fatal(err)
 		}

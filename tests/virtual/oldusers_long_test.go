@@ -21,7 +21,7 @@ import (
 func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(5, cluster.Shape{Shards: 4, Groups: 1})
+		c.Bootstrap(5, cluster.Shape{Shards: 4, Groups: 1})
 		s := &scenario{Cluster: c, t: t, key: "k"}
 		var minority, majority []int
 		configLeader, members := c.Leader(uint64(raft.ConfigGroup)), c.Map().Groups[1].Members
@@ -68,10 +68,10 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 		time.Sleep(3 * failoverMax)
 		s.wantOutcome(admin, "keeper", "without rights-timeout", s.logInAndRead(cutNode, "keeper", s.key), "served")
 		c.Heal()
-		wait.NoError(t, c.Unsettled)
+		wait.NoError(t, c.CheckSettled)
 
 		const timeout = 5 * time.Second
-		c.Set("rights-timeout", timeout.String())
+		c.SetSetting("rights-timeout", timeout.String())
 		openConn := connTo(c, cutNode)
 		s.mustDo(openConn, "AUTH keeper secret")
 		for end := time.Now().Add(2 * timeout); time.Now().Before(end); time.Sleep(callInterval) {
@@ -88,7 +88,7 @@ func TestLongUsersAtNodesThatAreCutOff(t *testing.T) {
 			t.Errorf("the rules are shown as %s, want +get four times", rules)
 		}
 		c.Heal()
-		wait.Promised(t, 3*failoverMax, func() error { return s.read(openConn) })
+		wait.WithinPromise(t, 3*failoverMax, func() error { return s.read(openConn) })
 	})
 }
 
@@ -99,13 +99,13 @@ func TestLongLateMessagesBringNoUserBack(t *testing.T) {
 	runScenario(t, fault{}, "k", func(s *scenario) {
 		s.targetGroup(uint64(raft.ConfigGroup))
 		admin, cutNode := s.dial(s.leader), (s.leader+1)%nodes
-		s.Set("rights-timeout", timeout.String())
+		s.SetSetting("rights-timeout", timeout.String())
 		s.mustDo(admin, "ACL SETUSER app off >secret +ping")
-		s.Delay(slowLink)
+		s.SetDelay(slowLink)
 		deliverLateMessages := func(period time.Duration) {
 			for _, n := range s.Nodes {
-				s.Net.Replay(n.Host, s.Nodes[cutNode].Host)
-				s.Net.Replay(s.Nodes[cutNode].Host, n.Host)
+				s.Net.HealAndReplay(n.Host, s.Nodes[cutNode].Host)
+				s.Net.HealAndReplay(s.Nodes[cutNode].Host, n.Host)
 			}
 			for end := time.Now().Add(period); time.Now().Before(end); time.Sleep(slowLink) {
 				c := connTo(s.Cluster, cutNode)

@@ -26,11 +26,11 @@ func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 		s.addUser(admin, "app")
 		s.Kill(node)
 		s.mustDo(admin, "ACL SETUSER app off")
-		s.Delay(slowLink)
+		s.SetDelay(slowLink)
 		s.Start(node)
 		c, err := logIn("app")
 		s.wantOutcome(c, "app", "at the start", err, "WRONGPASS")
-		s.Delay(0)
+		s.SetDelay(0)
 
 		for _, want := range []string{"served", "NOPERM"} {
 			s.Kill(node)
@@ -45,8 +45,8 @@ func TestANodeThatStartsAsksForTheUsers(t *testing.T) {
 				s.t.Errorf("the node has kept a client waiting for %v, want at most %v", took, usersWaitMax+callInterval)
 			}
 			s.Heal()
-			wait.NoError(s.t, s.Unsettled)
-			s.Set("rights-timeout", "1h")
+			wait.NoError(s.t, s.CheckSettled)
+			s.SetSetting("rights-timeout", "1h")
 			time.Sleep(changeMax)
 		}
 	})

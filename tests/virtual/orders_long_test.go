@@ -32,7 +32,7 @@ func TestLongOrdersOnABrokenLink(t *testing.T) {
 				for entryNode == leader || entryNode == c.Leader(2) || entryNode == c.Leader(3) {
 					entryNode++
 				}
-				c.Net.Delay(c.Nodes[entryNode].Host, c.Nodes[leader].Host, slowLink)
+				c.Net.SetDelay(c.Nodes[entryNode].Host, c.Nodes[leader].Host, slowLink)
 				if _, err := setUser("probe", "off")(t.Context(), c.Conn(entryNode)); err != nil { // opens the connection
 					t.Fatal(err)
 				}
@@ -48,14 +48,14 @@ func TestLongOrdersOnABrokenLink(t *testing.T) {
 					t.Fatalf("after %q: %v", kind.name, err)
 				}
 				eventsBefore := orderEvents(t, c)
-				c.Net.Replay(c.Nodes[entryNode].Host, c.Nodes[leader].Host)
+				c.Net.HealAndReplay(c.Nodes[entryNode].Host, c.Nodes[leader].Host)
 				c.Heal()
 				time.Sleep(2 * failoverMax)
 				if eventsAfter := orderEvents(t, c); len(eventsAfter) != len(eventsBefore) {
 					t.Errorf("%s: the delayed messages have caused the events %q, want none", kind.name, eventsAfter[len(eventsBefore):])
 				}
-				c.Delay(0)
-				wait.NoError(t, c.Unsettled)
+				c.SetDelay(0)
+				wait.NoError(t, c.CheckSettled)
 			}
 		}
 	})

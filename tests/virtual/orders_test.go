@@ -75,8 +75,8 @@ type orderKind struct {
 
 // setUpOrders creates a cluster in which one node is idle, and returns every kind of order.
 func setUpOrders(c *nodetest.Cluster) []orderKind {
-	c.Found(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
-	c.Set("balancing", "off")
+	c.Bootstrap(4, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+	c.SetSetting("balancing", "off")
 	m := c.Map()
 	// The data groups are 2 and 3.
 	shardGroup, otherGroup, idleNode := m.Shards[0].Group, 5-m.Shards[0].Group, uint64(0)
@@ -123,7 +123,7 @@ func setUpOrders(c *nodetest.Cluster) []orderKind {
 // orderEvents returns the events that orders have caused.
 func orderEvents(t *testing.T, c *nodetest.Cluster) (events []string) {
 	t.Helper()
-	response, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
+	response, err := c.ClusterClient(c.Leader(uint64(raft.ConfigGroup))).ListEvents(t.Context(), new(v1.ListEventsRequest))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -174,7 +174,7 @@ func TestLateCopiesOfOrders(t *testing.T) {
 func TestALateRegistrationBringsNoOldAddressBack(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1, Replicas: 1})
 		register := func(addr string) (replay func()) {
 			q := &v1.RegisterRequest{RandomId: strings.Repeat("0", 32), Name: "other", Addr: addr,
 				Protocol: protocol.Highest, OldestProtocol: protocol.Level1}
@@ -216,7 +216,7 @@ func TestAnAbandonedOrderDoesNotUndoALaterOne(t *testing.T) {
 		holdBack := func(o order) (deliver func() error) {
 			var heldCtx context.Context
 			orders.Send(s.ctx, orders.New(), func(ctx context.Context) (proto.Message, error) {
-				if stamp, _ := orders.Of(ctx); stamp.Numbered {
+				if stamp, _ := orders.StampOf(ctx); stamp.IsNumbered {
 					heldCtx = ctx
 					return nil, context.DeadlineExceeded
 				}

@@ -16,7 +16,7 @@ import (
 func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Groups: 2})
+		c.Bootstrap(3, cluster.Shape{Groups: 2})
 		redis := connTo(c, 0)
 		stallTraffic := func(times int) {
 			for i := range times {
@@ -34,7 +34,7 @@ func TestStarvedNodesKeepLeadersAndConnections(t *testing.T) {
 				terms[g.Id] = g.Term
 			}
 			for i := range c.Nodes {
-				connections += c.Net.Connections(c.GRPC(i))
+				connections += c.Net.ConnectionCount(c.GRPC(i))
 			}
 			return terms, connections
 		}

@@ -39,9 +39,9 @@ func (e *elasticCluster) awaitGroups(want int) (moves int, bytes int64) {
 				return fmt.Errorf("there are %d groups, and group %d has %d shards", len(groups), g.Id, g.Shards)
 			}
 		}
-		return e.Unsettled()
+		return e.CheckSettled()
 	})
-	response, err := e.Operator(0).ListMoves(e.t.Context(), new(flotillav1.ListMovesRequest))
+	response, err := e.ClusterClient(0).ListMoves(e.t.Context(), new(flotillav1.ListMovesRequest))
 	if err != nil {
 		e.t.Fatal(err)
 	}

@@ -25,7 +25,7 @@ func waitForProbation(t *testing.T, c *nodetest.Cluster, cause string) {
 func TestProbationForAFlappingLink(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Shards: 2, Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 2, Groups: 1})
 		time.Sleep(15 * time.Second)
 		c.Stop(1)
 		time.Sleep(10 * time.Second)
@@ -38,7 +38,7 @@ func TestProbationForAFlappingLink(t *testing.T) {
 			time.Sleep(10 * time.Second)
 		}
 		waitForProbation(t, c, "a loss of contact")
-		events, err := c.Operator(0).ListEvents(t.Context(), &flotillav1.ListEventsRequest{Limit: 1000})
+		events, err := c.ClusterClient(0).ListEvents(t.Context(), &flotillav1.ListEventsRequest{Limit: 1000})
 		if failures := strings.Count(events.String(), "node-failure"); failures != 3 {
 			t.Errorf("the events show %d failures (error %v), want 3, because the graceful restart must not count", failures, err)
 		}
@@ -48,7 +48,7 @@ func TestProbationForAFlappingLink(t *testing.T) {
 func TestProbationForADamagedLog(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Shards: 2, Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 2, Groups: 1})
 		value := []byte("a value in the log")
 		if _, err := c.Client().Put(t.Context(), "k", value); err != nil {
 			t.Fatal(err)

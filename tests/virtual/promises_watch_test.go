@@ -55,7 +55,7 @@ func (l *ledger) checkNewMirror(c *client.Client) {
 func (l *ledger) checkMirror() (check func()) {
 	const ip = "10.3.1.1"
 	for _, n := range l.Nodes {
-		l.Net.Limit(n.Host, ip, 2<<20)
+		l.Net.SetRateLimit(n.Host, ip, 2<<20)
 	}
 	loadCtx, cancel := context.WithCancel(l.t.Context())
 	m, err := l.clientAt(ip).Mirror(loadCtx, ledgerPrefix)
@@ -83,7 +83,7 @@ func (l *ledger) checkMirror() (check func()) {
 		}
 	})
 	return func() {
-		wait.Promised(l.t, recoveryMax, func() error {
+		wait.WithinPromise(l.t, recoveryMax, func() error {
 			for _, key := range l.keys {
 				if item, _ := m.Get(key); roundOf(item.Value) != l.lastAcked() || m.Age() > ageMax {
 					return fmt.Errorf("the mirror has round %d, want %d, in the key %s; its age is %v", roundOf(item.Value), l.lastAcked(), key, m.Age())
@@ -233,7 +233,7 @@ func (l *ledger) checkSubscribe() (check func()) {
 	l.every(2*callInterval, publish)
 	return func() {
 		countBefore := sentCount.Load()
-		wait.Promised(l.t, recoveryMax, func() error {
+		wait.WithinPromise(l.t, recoveryMax, func() error {
 			publish()
 			if last := min(byName.Load(), byPattern.Load()); last <= countBefore {
 				return fmt.Errorf("a subscription has got nothing after message %d", last)

@@ -98,6 +98,6 @@ func TestAMirrorKnowsItsAge(t *testing.T) {
 			t.Errorf("a mirror that is cut off has the age %v and the error %v, want at least %v and no error", age, m.Err(), 2*ageMax)
 		}
 		c.Net.HealAll()
-		wait.Promised(t, recoveryMax, checkCurrent)
+		wait.WithinPromise(t, recoveryMax, checkCurrent)
 	})
 }

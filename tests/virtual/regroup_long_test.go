@@ -18,7 +18,7 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 		sentBetweenNodes := func() (bytes int) {
 			for _, from := range c.Nodes {
 				for _, to := range c.Nodes {
-					bytes += c.Net.Sent(from.Host, to.Host)
+					bytes += c.Net.SentBytes(from.Host, to.Host)
 				}
 			}
 			return bytes
@@ -41,9 +41,9 @@ func TestLongFromThreeToTwelveNodesAndBack(t *testing.T) {
 		if copiedBytes > 1.3*minimumBytes {
 			t.Error("the nodes copied more than 1.3 times the minimum")
 		}
-		c.Set("replicas", "5")
+		c.SetSetting("replicas", "5")
 		e.awaitEven(24, 5)
-		c.Set("replicas", "3")
+		c.SetSetting("replicas", "3")
 		e.awaitEven(24, 3)
 		e.drainTo(3)
 		e.awaitEven(6, 3)

@@ -33,8 +33,8 @@ func newElasticCluster(t *testing.T, c *nodetest.Cluster, shards, keys, valueByt
 	for range 3 {
 		e.addNode()
 	}
-	c.Found(3, cluster.Shape{Shards: shards})
-	c.Set("groups", "auto")
+	c.Bootstrap(3, cluster.Shape{Shards: shards})
+	c.SetSetting("groups", "auto")
 	kv, random := c.Client(0, 1, 2), rand.NewChaCha8([32]byte{})
 	for i := range keys {
 		key, value := fmt.Sprint("key", i), make([]byte, valueBytes)
@@ -64,7 +64,7 @@ func newElasticCluster(t *testing.T, c *nodetest.Cluster, shards, keys, valueByt
 }
 
 func (e *elasticCluster) addNode() int {
-	i := e.Add()
+	i := e.AddNode()
 	e.Nodes[i].Zone = string("abc"[i%3])
 	return i
 }
@@ -77,7 +77,7 @@ func (e *elasticCluster) growTo(nodes int) {
 
 func (e *elasticCluster) changeCluster(r *flotillav1.ChangeClusterRequest) *flotillav1.ChangeClusterResponse {
 	e.t.Helper()
-	response, err := e.Operator(0).ChangeCluster(e.t.Context(), r)
+	response, err := e.ClusterClient(0).ChangeCluster(e.t.Context(), r)
 	if err != nil {
 		e.t.Fatalf("%v: %v", r, err)
 	}
@@ -115,7 +115,7 @@ func (e *elasticCluster) awaitEven(groups, replicas int) {
 				return fmt.Errorf("node %d stores %.2f and leads %.2f of the mean", id, shardsStored[id]/mean, shardsLed[id]/mean)
 			}
 		}
-		return e.Unsettled()
+		return e.CheckSettled()
 	})
 }
 
@@ -155,8 +155,8 @@ func TestJoiningNodesGetGroups(t *testing.T) {
 func TestSettingsAtAnyNode(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Nodes[c.Add()].Zone = "east"
-		c.Found(3, cluster.Shape{Groups: 2})
+		c.Nodes[c.AddNode()].Zone = "east"
+		c.Bootstrap(3, cluster.Shape{Groups: 2})
 		set := func(node int, name, value string) error {
 			_, err := flotillav1.NewSettingsClient(c.Conn(node)).SetSetting(t.Context(), &flotillav1.SetSettingRequest{Name: name, Value: value})
 			return err
@@ -185,7 +185,7 @@ func TestSettingsAtAnyNode(t *testing.T) {
 			})
 		}
 		wait.For(t, "the groups are led in zone east", func() bool { return ledInEast(3) })
-		c.Set("replicas", "1")
+		c.SetSetting("replicas", "1")
 		wait.For(t, "the groups have one replica, in zone east", func() bool { return ledInEast(1) })
 		for i := range 3 {
 			c.Kill(i)

@@ -15,9 +15,9 @@ import (
 func TestRemovingTheLastWholeCopyNeedsConsent(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
-		nodes.Found(3, cluster.Shape{Shards: 1, Groups: 1})
+		nodes.Bootstrap(3, cluster.Shape{Shards: 1, Groups: 1})
 		c := tamperedCluster{nodes, t}
-		c.Set("verify-every", "5s")
+		c.SetSetting("verify-every", "5s")
 		for _, key := range strings.Fields("a b c d e f g") {
 			c.put(key, string(coldValue(key)))
 		}
@@ -34,11 +34,11 @@ func TestRemovingTheLastWholeCopyNeedsConsent(t *testing.T) {
 		})
 		// Let the config group learn of the damage and of the stopped node.
 		time.Sleep(5 * time.Second)
-		if _, err := c.Operator(0).ChangeCluster(t.Context(), r); !strings.Contains(fmt.Sprint(err), "--accept-loss") {
+		if _, err := c.ClusterClient(0).ChangeCluster(t.Context(), r); !strings.Contains(fmt.Sprint(err), "--accept-loss") {
 			t.Fatalf("the removal returned %v, want the advice --accept-loss", err)
 		}
 		r.AcceptLoss = true
-		if _, err := c.Operator(0).ChangeCluster(t.Context(), r); err != nil {
+		if _, err := c.ClusterClient(0).ChangeCluster(t.Context(), r); err != nil {
 			t.Fatal(err)
 		}
 		c.wantValue("a", string(coldValue("a")))

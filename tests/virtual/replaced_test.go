@@ -47,7 +47,7 @@ func (r *regions) waitPrimaryRetired() {
 	r.t.Helper()
 	began := time.Now()
 	wait.For(r.t, "the old primary is frozen", func() bool {
-		_, text := r.primary.Get(0, "/servingz")
+		_, text := r.primary.HTTPGet(0, "/servingz")
 		return strings.Contains(text, "has replaced it") && !acceptsWrites(r.t, r.primary)
 	})
 	if took := time.Since(began); took > freezesWithin {

@@ -15,7 +15,7 @@ func TestAShortScanFetchesLittle(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		const ip, valueBytes = "10.2.0.1", 1000
-		c.Found(1, cluster.Shape{Shards: 1024, Groups: 2})
+		c.Bootstrap(1, cluster.Shape{Shards: 1024, Groups: 2})
 		kv := clientAt(t, c, ip, client.Options{})
 		var keys []string
 		var puts []client.Op
@@ -32,7 +32,7 @@ func TestAShortScanFetchesLittle(t *testing.T) {
 
 		for _, first := range []int{0, 2990, 3000, 5980} {
 			for _, limit := range []int{1, 2, 50, 700} {
-				before := c.Net.Sent(c.Nodes[0].Host, ip)
+				before := c.Net.SentBytes(c.Nodes[0].Host, ip)
 				var got []string
 				for item, err := range kv.Scan(t.Context(), client.Range(keys[first], ""), client.Limit(limit)) {
 					mustSucceed(t, err)
@@ -41,7 +41,7 @@ func TestAShortScanFetchesLittle(t *testing.T) {
 				if want := keys[first:min(first+limit, len(keys))]; !slices.Equal(got, want) {
 					t.Errorf("a scan of %d keys from %s returned the wrong keys: %v", limit, keys[first], got)
 				}
-				if ratio := (c.Net.Sent(c.Nodes[0].Host, ip) - before) / (limit * valueBytes); limit >= 50 && ratio > 20 {
+				if ratio := (c.Net.SentBytes(c.Nodes[0].Host, ip) - before) / (limit * valueBytes); limit >= 50 && ratio > 20 {
 					t.Errorf("a scan of %d keys from %s fetched %d bytes for each byte of the result, want at most 20", limit, keys[first], ratio)
 				}
 			}

@@ -16,14 +16,14 @@ import (
 // createInZones creates a cluster in three zones, with one group per node.
 func createInZones(c *nodetest.Cluster, nodes int) {
 	for i := range nodes {
-		c.Nodes[c.Add()].Zone = fmt.Sprint("zone", i%3)
+		c.Nodes[c.AddNode()].Zone = fmt.Sprint("zone", i%3)
 	}
-	c.Found(nodes, cluster.Shape{Shards: 64, Groups: nodes})
+	c.Bootstrap(nodes, cluster.Shape{Shards: 64, Groups: nodes})
 }
 
 func packetsSentByAll(c *nodetest.Cluster) (packets int) {
 	for _, n := range c.Nodes {
-		packets += c.Net.Packets(n.Host)
+		packets += c.Net.PacketCount(n.Host)
 	}
 	return packets
 }

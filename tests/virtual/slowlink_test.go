@@ -19,11 +19,11 @@ func errorOnly[T any](_ T, err error) error { return err }
 // client's timeout.
 func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		c.Bootstrap(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 		entryNode := (c.LeaderOf("key") + 1) % nodes
-		kv := forwardedClient(t, c.Forward(entryNode, nodetest.Refusing), client.Options{Timeout: timeout})
+		kv := forwardedClient(t, c.ForwardingDialer(entryNode, nodetest.DialRefused), client.Options{Timeout: timeout})
 		from, to := embedded.ClientHost, c.Nodes[entryNode].Host
-		c.Net.Limit(from, to, 4<<20)
+		c.Net.SetRateLimit(from, to, 4<<20)
 		ctx, value := t.Context(), make([]byte, bytes)
 		ops := []client.Op{client.PutOp("key", value), client.IncrOp("a", 1), client.IncrOp("b", 1), client.IncrOp("c", 1)}
 		for name, write := range map[string]func() error{
@@ -35,9 +35,9 @@ func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 			"Update":       func() error { return kv.Update(ctx, func(tx *client.Tx) error { tx.Put("key", value); return nil }) },
 		} {
 			mustSucceed(t, errorOnly(kv.Delete(ctx, "key")))
-			before := c.Net.Sent(from, to)
+			before := c.Net.SentBytes(from, to)
 			err := write()
-			if sent := c.Net.Sent(from, to) - before; err != nil || sent > bytes*11/10 {
+			if sent := c.Net.SentBytes(from, to) - before; err != nil || sent > bytes*11/10 {
 				t.Errorf("%s sent %d bytes for a value of %d (error %v), want at most 10 %% more", name, sent, bytes, err)
 			}
 		}
@@ -47,9 +47,9 @@ func checkLargeWrites(t *testing.T, nodes, bytes int, timeout time.Duration) {
 // checkLargeReads fetches values with each kind of call over a link that needs 6 seconds for them.
 func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
+		c.Bootstrap(nodes, cluster.Shape{Shards: 4, Groups: 2, Replicas: 1})
 		entryNode := (c.LeaderOf("key0") + 1) % nodes
-		kv := forwardedClient(t, c.Forward(entryNode, nodetest.Refusing), client.Options{Timeout: 2 * time.Second})
+		kv := forwardedClient(t, c.ForwardingDialer(entryNode, nodetest.DialRefused), client.Options{Timeout: 2 * time.Second})
 		ctx, txn := t.Context(), kv.Txn().Then(client.GetOp("a"), client.GetOp("b"), client.GetOp("c"))
 		var keys []string
 		for i := range values {
@@ -57,7 +57,7 @@ func checkLargeReads(t *testing.T, nodes, values, bytes int) {
 			txn.Then(client.GetOp(keys[i]))
 			mustSucceed(t, errorOnly(kv.Put(ctx, keys[i], make([]byte, bytes))))
 		}
-		c.Net.Limit(c.Nodes[entryNode].Host, embedded.ClientHost, values*bytes/6)
+		c.Net.SetRateLimit(c.Nodes[entryNode].Host, embedded.ClientHost, values*bytes/6)
 		for name, read := range map[string]func() error{
 			"Get":      func() error { return errorOnly(kv.Get(ctx, keys[0])) },
 			"Do":       func() error { return errorOnly(kv.Do(ctx, "GET", keys[0])) },

@@ -18,8 +18,8 @@ import (
 func TestSpringSession(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
-		replaySpringSession(t, goredis.At(t, c.Cluster.Cluster, 0), goredis.At(t, c.Cluster.Cluster, 1))
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		replaySpringSession(t, goredis.DialNode(t, c.Cluster.Cluster, 0), goredis.DialNode(t, c.Cluster.Cluster, 1))
 	})
 }
 

@@ -36,7 +36,7 @@ func TestLongAFollowerKeepsUpWithNewGroups(t *testing.T) {
 			{Change: &flotillav1.ChangeClusterRequest_AddGroups{AddGroups: 1}},
 			{Change: &flotillav1.ChangeClusterRequest_RemoveGroup{RemoveGroup: 2}},
 		} {
-			_, err := r.primary.Operator(0).ChangeCluster(t.Context(), change)
+			_, err := r.primary.ClusterClient(0).ChangeCluster(t.Context(), change)
 			mustSucceed(t, err)
 			groups := 4 - i
 			wait.For(t, "the groups have changed", func() bool { return len(r.primary.Map().GetGroups()) == 1+groups })
@@ -85,7 +85,7 @@ func TestLongAStandbyIsGivenUp(t *testing.T) {
 		r.startArchive(r.primary)
 		follower := r.startFollower()
 		r.waitCaughtUp()
-		closure, err := backup.Closed(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			t.Fatalf("the standby's closure is %v (error %v), want the reason FOLLOW", closure, err)
 		}
@@ -113,13 +113,13 @@ func TestLongATakeOverGoesBackBehindTheHeldClock(t *testing.T) {
 		time.Sleep(backup.ClockMargin + 20*time.Second)
 		follower.stop()
 		archive.stop()
-		records, err := backup.Records(ctx, repo)
+		records, err := backup.LoadRecords(ctx, repo)
 		mustSucceed(t, err)
 		mustSucceed(t, repo.Delete(ctx, records[2].Name))
 		failsWith(t, r.takeOver(true).wait(), "the only copy")
 		ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
 		defer cancel()
-		_, err = r.newFollower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, GoBack: true})
+		_, err = r.newFollower().TakeOver(ctx, backup.TakeOverOptions{AcceptLoss: true, AllowRollback: true})
 		mustSucceed(t, err)
 		if contents := dumpAll(t, r.standby); len(contents) != 1 || contents["stays"] == "" {
 			t.Errorf("the standby has %v, want only the key \"stays\"", contents)

@@ -45,10 +45,10 @@ type regions struct {
 func inRegions(t *testing.T, nodes int, test func(*regions)) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		r := &regions{t: t, primary: c, standby: nodetest.Another(t), dir: t.TempDir()}
+		r := &regions{t: t, primary: c, standby: nodetest.NewSeparateCluster(t), dir: t.TempDir()}
 		c.Adjust = func(i int, o *node.Options) { o.EtcdListen = c.Etcd(i) }
-		r.primary.Found(nodes, cluster.Shape{Shards: 4, Groups: 3})
-		r.standby.Found(nodes, cluster.Shape{Shards: 8, Groups: 2})
+		r.primary.Bootstrap(nodes, cluster.Shape{Shards: 4, Groups: 3})
+		r.standby.Bootstrap(nodes, cluster.Shape{Shards: 8, Groups: 2})
 		test(r)
 	})
 }
@@ -93,9 +93,9 @@ func (r *regions) startArchiveWith(c *nodetest.Cluster, save func(context.Contex
 }
 
 func (r *regions) startArchiveOf(c backup.Cluster, save func(context.Context, *backup.Record) error) *job {
-	a := &backup.Archive{Cluster: c, To: r.repo(), Every: time.Second,
-		Waits: func(error, time.Duration) {}, Save: save,
-		Saved: func(context.Context, *backup.Record) error { return nil },
+	a := &backup.Archive{Cluster: c, Repository: r.repo(), Interval: time.Second,
+		OnStall: func(error, time.Duration) {}, Save: save,
+		AfterSave: func(context.Context, *backup.Record) error { return nil },
 	}
 	j := startJob(r.t, a.Run)
 	time.Sleep(time.Second)
@@ -110,13 +110,13 @@ func (r *regions) newFollower() *backup.Follower {
 		r.t.Logf(format, args...)
 	}
 	return &backup.Follower{Standby: backupNodes{r.standby}, Dir: filepath.Join(r.t.TempDir(), "d"),
-		Say: say}
+		Logf: say}
 }
 
 // startFollower starts a follow process, which applies the archive to the standby.
 func (r *regions) startFollower() *job {
 	f := r.newFollower()
-	f.From = r.repo()
+	f.Repository = r.repo()
 	return startJob(r.t, f.Run)
 }
 
@@ -136,7 +136,7 @@ func (r *regions) countPrinted(text string) int {
 }
 
 func (r *regions) lag() time.Duration {
-	closure, _ := report.ClosedOf(r.standby.Status(), time.Now())
+	closure, _ := report.ClusterClosure(r.standby.Status(), time.Now())
 	return closure.Lag
 }
 
@@ -180,7 +180,7 @@ func (r *regions) switchOver() (pause time.Duration) {
 // dumpAll returns the expiry and value of every key in database 0.
 func dumpAll(t *testing.T, c *nodetest.Cluster) map[string]string {
 	t.Helper()
-	ctx, redis, all := t.Context(), goredis.At(t, c.Cluster.Cluster, 0), make(map[string]string)
+	ctx, redis, all := t.Context(), goredis.DialNode(t, c.Cluster.Cluster, 0), make(map[string]string)
 	keys, err := redis.Keys(ctx, "*").Result()
 	mustSucceed(t, err)
 	for _, key := range keys {
@@ -314,7 +314,7 @@ const (
 // follows. extraWait shifts the time of the loss.
 func loseThePrimary(r *regions, lostParts loss, extraWait time.Duration) {
 	t := r.t
-	r.primary.Delay(30 * time.Millisecond)
+	r.primary.SetDelay(30 * time.Millisecond)
 	archive := r.startArchive(r.primary)
 	time.Sleep(2 * time.Second)
 	follower, transfers := r.startFollower(), startBank(t, r.primary)
@@ -406,7 +406,7 @@ func TestAFollowerRepairsItsStandby(t *testing.T) {
 
 		m, shard := r.standby.Map(), shardmap.Shard([]byte("stray"), 8)
 		_, group := r.standby.Locate("stray")
-		closure, err := backup.Closed(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		q := &flotillav1.LoadRequest{ClusterId: m.GetClusterId(), Group: group, Shard: uint32(shard),
 			Backup:  closure.GetName(),

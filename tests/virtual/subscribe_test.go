@@ -40,7 +40,7 @@ func wantNext(t *testing.T, s *client.Subscription, want string) {
 func TestGoAndRedisClientsShareChannels(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
 		kv, ctx := c.Client(), t.Context()
 		publish := func(node int, want string) {
 			t.Helper()
@@ -92,8 +92,8 @@ func TestASubscriptionOutlastsItsNode(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		addInZones(c, "a", "b", "c")
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 2})
-		c.LeadersRest = false
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 2})
+		c.WaitForPreferredLeaders = false
 		kv := clientAt(t, c, "10.2.0.1", client.Options{PreferZone: "a"})
 		for _, f := range []struct{ inject, undo func() }{
 			{func() { c.Kill(0) }, func() { c.Start(0) }},
@@ -121,10 +121,10 @@ func TestASubscriptionOutlastsItsNode(t *testing.T) {
 func TestASlowSubscriberMissesMessages(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: shards, Groups: 1})
 		s, err := c.Client().Subscribe(t.Context(), "news")
 		mustSucceed(t, err)
-		publisher, large := goredis.At(t, c.Cluster.Cluster, 0), strings.Repeat("x", 1<<20)
+		publisher, large := goredis.DialNode(t, c.Cluster.Cluster, 0), strings.Repeat("x", 1<<20)
 		const published = 48
 		for range published {
 			mustSucceed(t, publisher.Publish(t.Context(), "news", large).Err())
@@ -146,7 +146,7 @@ func TestASlowSubscriberMissesMessages(t *testing.T) {
 func TestSubscribePassesOldNodesBy(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 1})
 		wantFailsOnlyIfAllRefuse(t, c, status.Error(codes.Unimplemented, "unknown service"), client.ErrInvalid)
 	})
 }
@@ -156,7 +156,7 @@ func TestSubscribePassesOldNodesBy(t *testing.T) {
 func TestADenialCountsOnlyIfNoNodeAccepts(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: 1})
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: 1})
 		wantFailsOnlyIfAllRefuse(t, c, status.Error(codes.PermissionDenied, "NOPERM no such user"), client.ErrDenied)
 	})
 }

@@ -251,15 +251,15 @@ func (d *switchRun) toggleFollower() {
 		return
 	}
 	f := d.newFollower()
-	f.From = d.repo()
+	f.Repository = d.repo()
 	d.followProcess = startJob(d.t, func(ctx context.Context) error {
-		f.Say("The follower has ended: %v", f.Run(ctx))
+		f.Logf("The follower has ended: %v", f.Run(ctx))
 		return nil
 	})
 }
 
 func (d *switchRun) togglePrimary() {
-	if d.primary.Runs(0) {
+	if d.primary.IsRunning(0) {
 		d.primary.Kill(0)
 	} else if d.hiddenDir == "" {
 		d.primary.Start(0)
@@ -287,7 +287,7 @@ func (d *switchRun) toggleRegion() {
 }
 
 func (d *switchRun) tryWrite(key string) {
-	if !d.primary.Runs(0) {
+	if !d.primary.IsRunning(0) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(d.t.Context(), 100*time.Millisecond)
@@ -300,7 +300,7 @@ func (d *switchRun) tryWrite(key string) {
 }
 
 func (d *switchRun) standbyIsOpen() bool {
-	closure, err := backup.Closed(d.t.Context(), backupNodes{d.standby})
+	closure, err := backup.FirstClosure(d.t.Context(), backupNodes{d.standby})
 	mustSucceed(d.t, err)
 	return closure == nil
 }
@@ -312,11 +312,11 @@ func (d *switchRun) check() {
 	d.wantKeyAtStandby("first")
 	if !d.acceptedLoss {
 		d.wantKeyAtStandby(d.lastWrite)
-		if d.primary.Runs(0) && acceptsWrites(d.t, d.primary) {
+		if d.primary.IsRunning(0) && acceptsWrites(d.t, d.primary) {
 			d.t.Fatal("both clusters take writes")
 		}
 	}
-	if d.oldArchive == nil || d.archiveCut.Load() || !d.primary.Runs(0) {
+	if d.oldArchive == nil || d.archiveCut.Load() || !d.primary.IsRunning(0) {
 		return
 	}
 	owner, err := d.repo().Ownership(d.t.Context())

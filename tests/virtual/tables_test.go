@@ -61,17 +61,17 @@ func hasIntactFiles(t *testing.T, c *nodetest.Cluster, node int) bool {
 // table blocks, including the config group's replica.
 func TestAnyByteOfASmallTable(t *testing.T) {
 	t.Parallel()
-	for seed := range size.Of(t, 1, 12) {
+	for seed := range size.Choose(t, 1, 12) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-				damageSmallTables(t, c, rand.New(rand.NewPCG(uint64(seed), 0)), size.Of(t, 2, 6))
+				damageSmallTables(t, c, rand.New(rand.NewPCG(uint64(seed), 0)), size.Choose(t, 2, 6))
 			})
 		})
 	}
 }
 
 func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds int) {
-	c.Found(3, cluster.Shape{Shards: 4, Groups: 4})
+	c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 4})
 	kv, want := c.Client(), map[string]string{}
 	writeAndVerify := func() {
 		for range 10 {
@@ -101,7 +101,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 		}
 		writeAndVerify()
 		wait.For(t, "the repair", func() bool {
-			if !c.Runs(victim) {
+			if !c.IsRunning(victim) {
 				t.Fatal("the node has stopped")
 			}
 			return c.Metric(victim, "flotilla_replicas_damaged") == 0 && hasIntactFiles(t, c, victim)
@@ -116,7 +116,7 @@ func damageSmallTables(t *testing.T, c *nodetest.Cluster, rng *rand.Rand, rounds
 func TestASingleNodeContinuesWhenItsDamageIsGone(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(1, cluster.Shape{Shards: 1, Groups: 1})
+		c.Bootstrap(1, cluster.Shape{Shards: 1, Groups: 1})
 		r, kv := &coldRows{Cluster: c, t: t}, c.Client()
 		for _, key := range []string{"a", "b", "c", "d", "e"} {
 			if _, err := kv.Put(t.Context(), key, coldValue(key)); err != nil {

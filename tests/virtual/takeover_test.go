@@ -62,7 +62,7 @@ func TestAnAbandonedStandbyHasNotTakenOver(t *testing.T) {
 		if err := takeOver.wait(); !strings.Contains(fmt.Sprint(err), "is claimed for the standby") {
 			t.Errorf("an interrupted take-over ended with %v, want a note that the location is claimed", err)
 		}
-		closure, err := backup.Closed(ctx, backupNodes{r.standby})
+		closure, err := backup.FirstClosure(ctx, backupNodes{r.standby})
 		mustSucceed(t, err)
 		mustSucceed(t, backup.Abandon(ctx, closure.GetName(), backupNodes{r.standby}))
 		if err := r.takeOver(true).wait(); !strings.Contains(fmt.Sprint(err), "was abandoned") {
@@ -94,14 +94,14 @@ func checkRollback(r *regions, damage func(dir string, r *backup.Record) error) 
 	archive, follower := r.startArchive(r.primary), r.startFollower()
 	mustRunCommand(t, kv, "SET", "key", "early")
 	time.Sleep(2 * time.Second)
-	records, err := backup.Records(ctx, r.repo())
+	records, err := backup.LoadRecords(ctx, r.repo())
 	mustSucceed(t, err)
 	lastIntact := len(records) - 1
 	mustRunCommand(t, kv, "SET", "key", "late")
 	r.waitCaughtUp()
 	follower.stop()
 	archive.stop()
-	records, err = backup.Records(ctx, r.repo())
+	records, err = backup.LoadRecords(ctx, r.repo())
 	mustSucceed(t, err)
 	mustSucceed(t, damage(r.dir, records[lastIntact+1]))
 

@@ -171,8 +171,8 @@ func TestKeysOfAbandonedTransactions(t *testing.T) {
 func TestAGroupWithoutAMajority(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(nodes, cluster.Shape{Shards: shards, Groups: nodes, Replicas: 1})
-		c.LeadersRest = false
+		c.Bootstrap(nodes, cluster.Shape{Shards: shards, Groups: nodes, Replicas: 1})
+		c.WaitForPreferredLeaders = false
 		keys, kv := keyOfEachGroup(c), c.Client()
 		configLeader := c.Leader(uint64(raft.ConfigGroup))
 		lostKey := keys[slices.IndexFunc(keys, func(key string) bool { return c.LeaderOf(key) != configLeader })]
@@ -211,6 +211,6 @@ func TestAGroupWithoutAMajority(t *testing.T) {
 
 		c.Start(victim)
 		c.WaitReady(victim)
-		wait.Promised(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lostKey, otherKeys[0]}) })
+		wait.WithinPromise(t, releasedMax, func() error { return setBoth(t.Context(), kv, []string{lostKey, otherKeys[0]}) })
 	})
 }

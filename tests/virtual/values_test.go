@@ -15,7 +15,7 @@ import (
 func TestCallsInFramesLeaveNothingToEachOther(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
-		c.Found(3, cluster.Shape{Shards: 8, Groups: 1})
+		c.Bootstrap(3, cluster.Shape{Shards: 8, Groups: 1})
 		kv := c.Client()
 		var callers sync.WaitGroup
 		for caller := range 32 {

@@ -25,8 +25,8 @@ type tamperedCluster struct {
 }
 
 func newTamperedCluster(t *testing.T, c *nodetest.Cluster, nodes int) tamperedCluster {
-	c.Found(nodes, cluster.Shape{Shards: 2, Groups: 2})
-	c.Set("verify-every", "off")
+	c.Bootstrap(nodes, cluster.Shape{Shards: 2, Groups: 2})
+	c.SetSetting("verify-every", "off")
 	c.Settle()
 	return tamperedCluster{c, t}
 }
@@ -57,7 +57,7 @@ func (c tamperedCluster) startAsLeader(node int, group uint64) {
 	c.WaitReady(node)
 	transfer := &flotillav1.ExecuteRequest_TransferLeader{TransferLeader: &flotillav1.TransferLeader{ToNode: c.ID(node)}}
 	wait.NoError(c.t, func() error {
-		_, err := c.Operator(node).Execute(c.t.Context(), &flotillav1.ExecuteRequest{Group: group, Operation: transfer})
+		_, err := c.ClusterClient(node).Execute(c.t.Context(), &flotillav1.ExecuteRequest{Group: group, Operation: transfer})
 		return err
 	})
 	wait.For(c.t, "the transfer", func() bool { return c.Leader(group) == node })
@@ -94,7 +94,7 @@ func TestAMoveFromAWrongLeaderBringsTheRightValue(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, nodes *nodetest.Cluster) {
 		c := withWrongLeader(t, nodes)
-		c.Delay(5 * time.Millisecond)
+		c.SetDelay(5 * time.Millisecond)
 		move := c.MoveShardOf("key")
 		c.wantValue("key", "right")
 		if pause := time.Duration(move.PauseUs) * time.Microsecond; pause > 30*time.Millisecond {
@@ -116,7 +116,7 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 		c := withWrongLeader(t, nodes)
 		shard, from := c.Locate("key")
 		c.Stop(2)
-		response, err := c.Operator(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
+		response, err := c.ClusterClient(0).MoveShard(t.Context(), &flotillav1.MoveShardRequest{Shard: shard, ToGroup: 2 + 3 - from})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -127,7 +127,7 @@ func TestAMoveWaitsForANodeOnlyToSettleADispute(t *testing.T) {
 		if heldMoves := c.Metric(0, "flotilla_moves_held") + c.Metric(1, "flotilla_moves_held"); heldMoves != 1 {
 			t.Errorf("the metrics count %v held moves, want 1", heldMoves)
 		}
-		c.Agree(concern.MoveHeld, report.Warning)
+		c.WaitForConcern(concern.MoveHeld, report.Warning)
 		c.Start(2)
 		if move := c.WaitMove(response.MoveId); move.Phase != "done" {
 			t.Fatalf("the move is %v, want the phase \"done\"", move)

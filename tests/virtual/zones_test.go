@@ -39,7 +39,7 @@ var largeValue = strings.Repeat("v", 32<<10)
 
 func addInZones(c *nodetest.Cluster, zones ...string) {
 	for _, zone := range zones {
-		c.Nodes[c.Add()].Zone = zone
+		c.Nodes[c.AddNode()].Zone = zone
 	}
 }
 
@@ -54,7 +54,7 @@ func checkStaysInZone(c *nodetest.Cluster, zone string, read func() error) error
 		for from := range zones {
 			for to := range zones {
 				if zones[from] != zones[to] {
-					bytes += c.Net.Sent(from, to)
+					bytes += c.Net.SentBytes(from, to)
 				}
 			}
 		}
@@ -97,11 +97,11 @@ func TestReadsStayInTheirZone(t *testing.T) {
 	t.Parallel()
 	nodetest.Virtual(t, func(t *testing.T, c *nodetest.Cluster) {
 		addInZones(c, "a", "b", "c", "a")
-		c.Found(4, cluster.Shape{Shards: shards, Groups: 2})
+		c.Bootstrap(4, cluster.Shape{Shards: shards, Groups: 2})
 		for _, from := range c.Nodes {
 			for _, to := range c.Nodes {
 				if from.Zone != to.Zone {
-					c.Net.Delay(from.Host, to.Host, zoneDelay)
+					c.Net.SetDelay(from.Host, to.Host, zoneDelay)
 				}
 			}
 		}
@@ -148,7 +148,7 @@ func TestReadsStayInTheirZone(t *testing.T) {
 		if c.Nodes[c.LeaderOf(key)].Zone == zone {
 			zone = "c"
 		}
-		clients := map[*client.Client]bool{c.ClientIn(zone): true, c.Client(): false, c.ClientIn("none"): false}
+		clients := map[*client.Client]bool{c.ClientInZone(zone): true, c.Client(): false, c.ClientInZone("none"): false}
 		for kv, wantStays := range clients {
 			var err error
 			// Only the last read counts. The earlier ones find the leader and connect to it.
@@ -186,7 +186,7 @@ func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
 	t.Run(f.name, func(t *testing.T) {
 		runScenario(t, f, "{key}", func(s *scenario) {
 			zone, counter := s.Nodes[s.follower].Zone, s.key+"counter"
-			kv, writer, reads := s.ClientIn(zone), s.Client(), newWaitMeter(s)
+			kv, writer, reads := s.ClientInZone(zone), s.Client(), newWaitMeter(s)
 			s.mustDo(s.dial(s.leader), "MSET", s.key, largeValue, counter, 0)
 			s.scheduleFault(5 * callInterval)
 
@@ -214,7 +214,7 @@ func checkZoneReads(t *testing.T, f fault, limit time.Duration) {
 			reads.checkAtMost(s.t, immediateMax) // no further read waits for the victim
 			s.endFault()
 			s.finish()
-			wait.Promised(s.t, zoneReturnMax, func() error {
+			wait.WithinPromise(s.t, zoneReturnMax, func() error {
 				return checkStaysInZone(s.Cluster, zone, func() error { return getLarge(s.t, kv, s.key) })
 			})
 		})

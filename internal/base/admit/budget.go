@@ -9,8 +9,8 @@ const (
 	// BytesTested is the smallest budget with which a node is known to survive crowds of clients.
 	BytesTested = 512 << 20
 
-	// Small is the largest Allowance of a connection.
-	Small = 64 << 10
+	// AllowanceMax is the largest Allowance of a connection.
+	AllowanceMax = 64 << 10
 	// allowanceMin is the Allowance on a node with very many connections.
 	allowanceMin = 4 << 10
 

@@ -66,8 +66,8 @@ func (c *Claim) grow(bytes int) bool {
 	return true
 }
 
-// Lacks returns the number of bytes that the last refused call of Grant asked for.
-func (c *Claim) Lacks() int { return c.refusedNeed }
+// RefusedBytes returns the number of bytes that the last refused call of Grant asked for.
+func (c *Claim) RefusedBytes() int { return c.refusedNeed }
 
 // Wait waits until the claim has at least the needed number of bytes. The tag decides its place in the queue, and may
 // be zero. The error is ErrTooLarge or ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.

@@ -18,7 +18,7 @@ func TestClaimsDoNotWaitForPromises(t *testing.T) {
 			t.Fatal("claims must share a tenth of the memory")
 		}
 		waitResult := make(chan error, 1)
-		go func() { waitResult <- b.Wait(t.Context(), 0, b.Lacks()) }()
+		go func() { waitResult <- b.Wait(t.Context(), 0, b.RefusedBytes()) }()
 		time.Sleep(time.Minute)
 		if len(waitResult) > 0 || !isGranted(a, 120*mib) {
 			t.Fatal("exactly one claim may have more than a tenth of the memory")

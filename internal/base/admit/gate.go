@@ -61,7 +61,7 @@ func New(o Options) *Gate {
 	g := &Gate{options: o, owners: newOwners()}
 	g.standing.byUser = make(map[userID]int)
 	g.ctx, g.cancel = context.WithCancel(context.Background())
-	g.allowance.Store(Small)
+	g.allowance.Store(AllowanceMax)
 	return g
 }
 

@@ -71,7 +71,7 @@ func TestWorkWaitsForPromisesAndTheHeap(t *testing.T) {
 		if !first.granted() || second.granted() {
 			t.Fatalf("granted: %v and %v, want only the first", first.granted(), second.granted())
 		}
-		if o := n.connect(""); o.Fits(mib) || !o.Fits(Small) {
+		if o := n.connect(""); o.Fits(mib) || !o.Fits(AllowanceMax) {
 			t.Error("while others wait, a modest reply must fit, and a large one must not")
 		}
 		if !first.promise.Grow(200*mib) || first.promise.Grow(mib) {
@@ -279,7 +279,7 @@ func TestAPeakOfTheHeapRefusesNoWatcher(t *testing.T) {
 	withNode(t, func(t *testing.T, n *testNode) {
 		n.live.Store(900)
 		o := n.connect("")
-		if tinyErr, largeErr := o.Reserve(500), o.Reserve(Small); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
+		if tinyErr, largeErr := o.Reserve(500), o.Reserve(AllowanceMax); tinyErr != nil || !errors.Is(largeErr, ErrBusy) {
 			t.Errorf("a tiny reservation: got %v, want nil; a large one: got %v, want ErrBusy", tinyErr, largeErr)
 		}
 	})

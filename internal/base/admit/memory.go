@@ -10,7 +10,7 @@ import (
 )
 
 // modestBytes is how much a connection may be promised without waiting behind others.
-const modestBytes = RequestCopies * Small
+const modestBytes = RequestCopies * AllowanceMax
 
 var errNoMemory = fmt.Errorf("%w: it has no free memory (see flotilla top, and start --memory)", ErrBusy)
 

@@ -114,7 +114,7 @@ func (g *Gate) Connect(port Port, address string, disconnect func()) *Owner {
 // eighth of the memory.
 func (g *Gate) updateAllowance() {
 	bytesPerConnection := g.Share(8) / RequestCopies / max(len(g.owners.connected), 1)
-	g.allowance.Store(int64(min(max(bytesPerConnection, allowanceMin), Small)))
+	g.allowance.Store(int64(min(max(bytesPerConnection, allowanceMin), AllowanceMax)))
 }
 
 // ByTag returns the owner of a forwarded request, or nil for the zero tag. It returns a

@@ -110,7 +110,7 @@ func (g *Gate) observeHolders(previous map[*Owner]progress) map[*Owner]progress 
 		}
 		transferred := o.counters.received.Load() + o.counters.sent.Load()
 		lastProgress, ok := previous[o]
-		if !ok || transferred-lastProgress.bytes >= Small {
+		if !ok || transferred-lastProgress.bytes >= AllowanceMax {
 			lastProgress = progress{now, transferred}
 		}
 		holders[o] = lastProgress

@@ -45,9 +45,9 @@ func Text[T int | int64 | uint64](bytes T) string {
 	return fmt.Sprintf("%d B", bytes)
 }
 
-// Exact formats a size so that Parse reads it back unchanged. The config group stores the text in its events, so the
+// ExactText formats a size so that Parse reads it back unchanged. The config group stores the text in its events, so the
 // format must not change.
-func Exact(bytes uint64) string {
+func ExactText(bytes uint64) string {
 	unit := "B"
 	for _, next := range []string{"KiB", "MiB", "GiB"} {
 		if bytes == 0 || bytes%1024 != 0 {

@@ -25,9 +25,9 @@ func Replicas(log *logstore.Store) (keys []raft.ReplicaKey) {
 	return keys
 }
 
-// Files returns the function for filecheck.Options.List, which lists the files with data of a group. For group 0 it
+// FileLister returns the function for filecheck.Options.List, which lists the files with data of a group. For group 0 it
 // lists all files, including those of the log.
-func Files(log *logstore.Store, states *statestore.Store) func(context.Context, raft.GroupID) ([]filecheck.File, error) {
+func FileLister(log *logstore.Store, states *statestore.Store) func(context.Context, raft.GroupID) ([]filecheck.File, error) {
 	flush := func(ctx context.Context, key raft.ReplicaKey) (raft.Index, error) {
 		return flushState(ctx, states, key)
 	}
@@ -41,9 +41,9 @@ func Files(log *logstore.Store, states *statestore.Store) func(context.Context, 
 	}
 }
 
-// Applied returns the function for logstore.Options.Applied, which reports the last entry that each replica has
+// AppliedIndexReader returns the function for logstore.Options.Applied, which reports the last entry that each replica has
 // applied. The log is opened before the state store, so the function briefly opens that store itself.
-func Applied(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
+func AppliedIndexReader(fs vfs.FS, dataDir string) func([]raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 	return func(replicas []raft.ReplicaKey) (map[raft.ReplicaKey]logstore.Applied, error) {
 		states, err := OpenStatesQuietly(fs, dataDir, func() []raft.ReplicaKey { return replicas })
 		if err != nil {

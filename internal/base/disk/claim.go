@@ -36,9 +36,9 @@ type Claim struct {
 	level uint32
 }
 
-// Take creates dir if necessary, locks it, and checks its FORMAT file. A new directory gets
+// ClaimDir creates dir if necessary, locks it, and checks its FORMAT file. A new directory gets
 // a FORMAT file with the lowest feature level.
-func Take(fs vfs.FS, dir, kind string) (*Claim, error) {
+func ClaimDir(fs vfs.FS, dir, kind string) (*Claim, error) {
 	if err := MakeDir(fs, dir); err != nil {
 		return nil, err
 	}
@@ -95,7 +95,7 @@ func (c *Claim) CheckFormat() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	level, err := readFormat(c.fs, c.dir, c.kind)
-	if level == c.level || Refused(err) {
+	if level == c.level || IsOSRefusal(err) {
 		return err
 	}
 	return fmt.Errorf("it no longer says %q", formatText(c.kind, c.level))

@@ -17,7 +17,7 @@ import (
 
 func claimTestDir(t *testing.T, fs vfs.FS) *Claim {
 	t.Helper()
-	c, err := Take(fs, "store", "teststore")
+	c, err := ClaimDir(fs, "store", "teststore")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,7 @@ func TestFormatOfANewerRelease(t *testing.T) {
 		if err := errors.Join(fs.MkdirAll("store", 0o755), WriteFile(fs, "store/FORMAT", []byte(text))); err != nil {
 			t.Fatal(err)
 		}
-		_, err := Take(fs, "store", "teststore")
+		_, err := ClaimDir(fs, "store", "teststore")
 		var newer *FormatError
 		if !errors.As(err, &newer) || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\x1b") {
 			t.Errorf("%q: %v\nwant ...%s", text, err, want)
@@ -152,7 +152,7 @@ func TestWhyALockFails(t *testing.T) {
 		{syscall.EACCES, true, "in use by a running node"}, // fcntl returns this on some systems.
 		{syscall.ENOLCK, false, "lock store: no locks available"},
 	} {
-		_, err := Take(lockFailingFS{vfs.NewMem(), test.err}, "store", "teststore")
+		_, err := ClaimDir(lockFailingFS{vfs.NewMem(), test.err}, "store", "teststore")
 		if errors.Is(err, ErrInUse) != test.inUse || !strings.Contains(fmt.Sprint(err), test.want) {
 			t.Errorf("%#v: %v, want %q", test.err, err, test.want)
 		}
@@ -173,7 +173,7 @@ func TestForeignDirectories(t *testing.T) {
 		if err := errors.Join(fs.MkdirAll("store", 0o755), WriteFile(fs, "store/FORMAT", []byte(text))); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Take(fs, "store", "teststore"); !errors.Is(err, ErrForeign) {
+		if _, err := ClaimDir(fs, "store", "teststore"); !errors.Is(err, ErrForeign) {
 			t.Errorf("a FORMAT file with %q: got %v, want ErrForeign", text, err)
 		}
 	}

@@ -17,19 +17,19 @@ import (
 // that version and all later ones can read it.
 type FormatError struct {
 	Dir string
-	// What names the part that is newer. Empty means the format of the directory.
-	What string
-	// Found is the version of the data, and HighestVersion is the latest version that this program
+	// Part names the part that is newer. Empty means the format of the directory.
+	Part string
+	// FoundVersion is the version of the data, and HighestVersion is the latest version that this program
 	// reads. If FoundVersion is 0, Part is the whole explanation.
-	Found, Known int
+	FoundVersion, HighestVersion int
 	// Release is the first release that reads the data, or empty if that is unknown.
 	Release string
 }
 
 func (e *FormatError) Error() string {
-	detail := fmt.Sprintf("%s %d, this version supports up to %d", cmp.Or(e.What, "format"), e.Found, e.Known)
-	if e.Found == 0 {
-		detail = e.What
+	detail := fmt.Sprintf("%s %d, this version supports up to %d", cmp.Or(e.Part, "format"), e.FoundVersion, e.HighestVersion)
+	if e.FoundVersion == 0 {
+		detail = e.Part
 	}
 	advice := "the newer version again"
 	if e.Release != "" {
@@ -54,11 +54,11 @@ func readFormat(fs vfs.FS, dir, kind string) (level uint32, err error) {
 	_, err = fmt.Sscanf(string(text), "flotilla %s %d", &foundKind, &foundLevel)
 	switch {
 	case err != nil && strings.HasPrefix(string(text), "flotilla "):
-		return 0, &FormatError{Dir: dir, What: fmt.Sprintf("its format is %.40q", strings.TrimSpace(string(text))), Release: releaseIn(string(text))}
+		return 0, &FormatError{Dir: dir, Part: fmt.Sprintf("its format is %.40q", strings.TrimSpace(string(text))), Release: releaseIn(string(text))}
 	case err != nil || foundKind != kind || foundLevel < protocol.Lowest:
 		return 0, fmt.Errorf("%s: %w: its FORMAT file contains %.40q, want %q", dir, ErrForeign, text, formatText(kind, protocol.Lowest))
 	case foundLevel > protocol.Highest:
-		return 0, &FormatError{Dir: dir, Found: foundLevel, Known: protocol.Highest, Release: releaseIn(string(text))}
+		return 0, &FormatError{Dir: dir, FoundVersion: foundLevel, HighestVersion: protocol.Highest, Release: releaseIn(string(text))}
 	}
 	return uint32(foundLevel), nil
 }
@@ -101,10 +101,10 @@ func readSmall(fs vfs.FS, name string) ([]byte, error) {
 	return text, errors.Join(err, f.Close())
 }
 
-// Refused reports whether the operating system refused an operation: no space, no
+// IsOSRefusal reports whether the operating system refused an operation: no space, no
 // permission, too many open files, or a device that does not answer. Such an error says
 // nothing about the data.
-func Refused(err error) bool {
+func IsOSRefusal(err error) bool {
 	for _, refusal := range []error{syscall.ENOSPC, syscall.EDQUOT, syscall.EACCES, syscall.EPERM, syscall.EROFS,
 		syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.EIO} {
 		if errors.Is(err, refusal) {

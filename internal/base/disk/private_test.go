@@ -34,7 +34,7 @@ func TestNewDirectoriesArePrivate(t *testing.T) {
 	}
 	wantMode(t, 0o700, dir)
 	fs := Private(vfs.Default)
-	claim, err := Take(fs, filepath.Join(dir, "log"), "log")
+	claim, err := ClaimDir(fs, filepath.Join(dir, "log"), "log")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -36,7 +36,7 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 		t.Errorf("the directory is gone: %v", err)
 	}
 
-	claim, err := Take(fs, "a/b", "logstore")
+	claim, err := ClaimDir(fs, "a/b", "logstore")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	}
 	for _, restart := range []func(int) *disktest.FS{fs.AfterKill, func(int) *disktest.FS { return fs.AfterPowerCut(0) }} {
 		fs = restart(0)
-		claim, err := Take(fs, "a/b", "logstore")
+		claim, err := ClaimDir(fs, "a/b", "logstore")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -82,7 +82,7 @@ func TestRenew(t *testing.T) {
 		}
 		err = f.Sync()
 		if renewed {
-			err = Renew(f, 0, int64(len(want)))
+			err = RewriteAndSync(f, 0, int64(len(want)))
 		}
 		if err != nil {
 			t.Fatal(err)

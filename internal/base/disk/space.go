@@ -15,13 +15,13 @@ import (
 type Level uint32
 
 const (
-	// Roomy means that there is space for new data.
-	Roomy Level = iota
-	// Low means that only the reserve is left. It is for the log, flushes, compactions and
+	// SpaceAmple means that there is space for new data.
+	SpaceAmple Level = iota
+	// SpaceLow means that only the reserve is left. It is for the log, flushes, compactions and
 	// deletes.
-	Low
-	// Out means that the reserve is nearly used up too. The log accepts only small entries.
-	Out
+	SpaceLow
+	// SpaceExhausted means that the reserve is nearly used up too. The log accepts only small entries.
+	SpaceExhausted
 )
 
 // These constants size the reserve. Data still arrives after the level becomes SpaceLow:
@@ -35,37 +35,37 @@ const (
 	exhaustedDivisor = 4
 )
 
-// SpaceEvery is how often a node checks the disk. In that time the fastest disks write less than
+// SpaceCheckInterval is how often a node checks the disk. In that time the fastest disks write less than
 // the reserve.
-const SpaceEvery = 250 * time.Millisecond
+const SpaceCheckInterval = 250 * time.Millisecond
 
 // fullHold is how long the level stays SpaceExhausted after a write failed for lack of space, even if
 // the file system reports free space. There may be a quota, or the file system may have run
 // out of inodes.
 const fullHold = 5 * time.Second
 
-// Reserve returns how many bytes of a disk of this size are reserved, that is, not available for
+// ReserveBytes returns how many bytes of a disk of this size are reserved, that is, not available for
 // new data.
-func Reserve(total uint64) uint64 { return min(reserveBytes, total/reserveDivisor) }
+func ReserveBytes(total uint64) uint64 { return min(reserveBytes, total/reserveDivisor) }
 
 // levelOf returns the new level of a disk. It applies hysteresis, so that the level does
 // not change with each file.
 func levelOf(previous Level, free, total uint64) Level {
-	lowThreshold := Reserve(total)
+	lowThreshold := ReserveBytes(total)
 	exhaustedThreshold := lowThreshold / exhaustedDivisor
-	if previous >= Low {
+	if previous >= SpaceLow {
 		lowThreshold += lowThreshold / 8
 	}
-	if previous == Out {
+	if previous == SpaceExhausted {
 		exhaustedThreshold += exhaustedThreshold / 2
 	}
 	switch {
 	case free < exhaustedThreshold:
-		return Out
+		return SpaceExhausted
 	case free < lowThreshold:
-		return Low
+		return SpaceLow
 	}
-	return Roomy
+	return SpaceAmple
 }
 
 // IsFull reports whether err means that the disk is full.
@@ -103,14 +103,14 @@ func NewSpace(fs vfs.FS, dir string, log *slog.Logger) *Space {
 // Refresh reads the free space from the file system, and returns the level. If the file system
 // does not report it, the level is SpaceAmple until a write fails for lack of space.
 func (s *Space) Refresh(now time.Time) Level {
-	before, level := s.Level(), Roomy
+	before, level := s.Level(), SpaceAmple
 	if usage, err := s.fs.GetDiskUsage(s.dir); err == nil {
 		s.free.Store(usage.AvailBytes)
 		s.total.Store(usage.TotalBytes)
 		level = levelOf(before, usage.AvailBytes, usage.TotalBytes)
 	}
 	if fullAt := s.fullAt.Load(); fullAt != nil && now.Sub(*fullAt) < fullHold {
-		level = Out
+		level = SpaceExhausted
 	}
 	if s.level.Swap(uint32(level)) != uint32(level) {
 		s.logLevel(level)
@@ -119,13 +119,13 @@ func (s *Space) Refresh(now time.Time) Level {
 }
 
 func (s *Space) logLevel(level Level) {
-	attrs := []any{"dir", s.dir, "free_bytes", s.free.Load(), "reserve_bytes", Reserve(s.total.Load())}
+	attrs := []any{"dir", s.dir, "free_bytes", s.free.Load(), "reserve_bytes", ReserveBytes(s.total.Load())}
 	switch level {
-	case Roomy:
+	case SpaceAmple:
 		s.log.Info("the disk has enough free space again", attrs...)
-	case Low:
+	case SpaceLow:
 		s.log.Warn("the disk is nearly full: the node refuses new data, reads and deletes still work. Delete data or free disk space", attrs...)
-	case Out:
+	case SpaceExhausted:
 		s.log.Error("the disk is full: delete data or free disk space", attrs...)
 	}
 }
@@ -135,18 +135,18 @@ func (s *Space) Level() Level { return Level(s.level.Load()) }
 
 // Free returns how many bytes were free at the last Refresh, and the size of the reserve. Both
 // are 0 if the file system does not report them.
-func (s *Space) Free() (free, reserve uint64) { return s.free.Load(), Reserve(s.total.Load()) }
+func (s *Space) Free() (free, reserve uint64) { return s.free.Load(), ReserveBytes(s.total.Load()) }
 
 // Size returns how many bytes were free at the last Refresh, and how many the disk has. Both
 // are 0 if the file system does not report them.
 func (s *Space) Size() (free, total uint64) { return s.free.Load(), s.total.Load() }
 
-// Refused returns how many writes have failed for lack of space.
-func (s *Space) Refused() uint64 { return s.failedWrites.Load() }
+// FailedWrites returns how many writes have failed for lack of space.
+func (s *Space) FailedWrites() uint64 { return s.failedWrites.Load() }
 
-// Opened must be called when the stores are open. From then on writes wait for space.
+// AllowWaiting must be called when the stores are open. From then on writes wait for space.
 // Before that they fail, so that the start fails too.
-func (s *Space) Opened() { s.writesMayWait.Store(true) }
+func (s *Space) AllowWaiting() { s.writesMayWait.Store(true) }
 
 // Close ends all waits. From now on, writes fail if the disk is full.
 func (s *Space) Close() {
@@ -163,7 +163,7 @@ func (s *Space) noteFull(err error) {
 	s.failedWrites.Add(1)
 	now := time.Now()
 	s.fullAt.Store(&now)
-	if s.level.Swap(uint32(Out)) != uint32(Out) {
+	if s.level.Swap(uint32(SpaceExhausted)) != uint32(SpaceExhausted) {
 		s.log.Error("the disk is full, a write waits for room: delete data or free disk space", "err", err)
 	}
 }

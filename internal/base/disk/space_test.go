@@ -26,16 +26,16 @@ func TestLevels(t *testing.T) {
 		free, total uint64
 		want        Level
 	}{
-		{"a laptop whose disk is nearly full", Roomy, 8 * gib, 256 * gib, Roomy},
-		{"a small disk", Roomy, 250 << 20, 300 << 20, Roomy},
-		{"a small disk that fills up", Roomy, 70 << 20, 300 << 20, Low},
-		{"below the reserve", Roomy, 511 << 20, 100 * gib, Low},
-		{"a little above the reserve stays low", Low, 513 << 20, 100 * gib, Low},
-		{"well above the reserve becomes ample", Low, 577 << 20, 100 * gib, Roomy},
-		{"below a quarter of the reserve", Low, 100 << 20, 100 * gib, Out},
-		{"a little above a quarter of the reserve stays exhausted", Out, 150 << 20, 100 * gib, Out},
-		{"from ample straight to exhausted", Roomy, 0, 100 * gib, Out},
-		{"from exhausted straight to ample", Out, 50 * gib, 100 * gib, Roomy},
+		{"a laptop whose disk is nearly full", SpaceAmple, 8 * gib, 256 * gib, SpaceAmple},
+		{"a small disk", SpaceAmple, 250 << 20, 300 << 20, SpaceAmple},
+		{"a small disk that fills up", SpaceAmple, 70 << 20, 300 << 20, SpaceLow},
+		{"below the reserve", SpaceAmple, 511 << 20, 100 * gib, SpaceLow},
+		{"a little above the reserve stays low", SpaceLow, 513 << 20, 100 * gib, SpaceLow},
+		{"well above the reserve becomes ample", SpaceLow, 577 << 20, 100 * gib, SpaceAmple},
+		{"below a quarter of the reserve", SpaceLow, 100 << 20, 100 * gib, SpaceExhausted},
+		{"a little above a quarter of the reserve stays exhausted", SpaceExhausted, 150 << 20, 100 * gib, SpaceExhausted},
+		{"from ample straight to exhausted", SpaceAmple, 0, 100 * gib, SpaceExhausted},
+		{"from exhausted straight to ample", SpaceExhausted, 50 * gib, 100 * gib, SpaceAmple},
 	} {
 		if got := levelOf(c.before, c.free, c.total); got != c.want {
 			t.Errorf("%s: level %d, want %d", c.name, got, c.want)
@@ -74,7 +74,7 @@ func TestSpaceFollowsTheDisk(t *testing.T) {
 	for _, step := range []struct {
 		free uint64
 		want Level
-	}{{10 * gib, Roomy}, {400 << 20, Low}, {1 << 20, Out}, {400 << 20, Low}, {gib, Roomy}} {
+	}{{10 * gib, SpaceAmple}, {400 << 20, SpaceLow}, {1 << 20, SpaceExhausted}, {400 << 20, SpaceLow}, {gib, SpaceAmple}} {
 		d.free.Store(step.free)
 		if got := s.Refresh(time.Now()); got != step.want || s.Level() != got {
 			t.Errorf("with %d bytes free: level %d, want %d", step.free, got, step.want)
@@ -88,7 +88,7 @@ func TestWritesWaitForRoom(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		d := newSmallDisk(10 * gib)
 		s := NewSpace(d, "data", discardLogger())
-		s.Opened()
+		s.AllowWaiting()
 		fs := s.FS(d)
 		f, err := fs.Create("log", vfs.WriteCategoryUnspecified)
 		if err != nil {
@@ -110,8 +110,8 @@ func TestWritesWaitForRoom(t *testing.T) {
 			t.Fatalf("the write ended without room: %v", err)
 		default:
 		}
-		if s.Level() != Out || s.Refused() == 0 {
-			t.Errorf("level %d after %d writes without room", s.Level(), s.Refused())
+		if s.Level() != SpaceExhausted || s.FailedWrites() == 0 {
+			t.Errorf("level %d after %d writes without room", s.Level(), s.FailedWrites())
 		}
 		d.free.Store(10 * gib)
 		if err := <-written; err != nil {
@@ -124,10 +124,10 @@ func TestWritesWaitForRoom(t *testing.T) {
 		if text, err := io.ReadAll(reader); err != nil || string(text) != "Jello" {
 			t.Errorf("the file holds %q, %v", text, err)
 		}
-		if s.Refresh(time.Now()) != Out {
+		if s.Refresh(time.Now()) != SpaceExhausted {
 			t.Error("the level is not SpaceExhausted right after a write has failed")
 		}
-		if s.Refresh(time.Now().Add(fullHold)) != Roomy {
+		if s.Refresh(time.Now().Add(fullHold)) != SpaceAmple {
 			t.Error("the level is not SpaceAmple after fullHold")
 		}
 	})
@@ -145,7 +145,7 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 	if shift := time.Until(later.Round(0)); shift > -time.Minute {
 		t.Fatalf("the clock was not set back: %v", shift)
 	}
-	if level := s.Refresh(later); level != Roomy {
+	if level := s.Refresh(later); level != SpaceAmple {
 		t.Errorf("got level %d after fullHold, want ample space", level)
 	}
 }
@@ -165,7 +165,7 @@ func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 		}
 	}
 	wantCreateFails("before the stores are open", "log", false)
-	s.Opened()
+	s.AllowWaiting()
 	wantCreateFails("a table", "000001.sst", true)
 	s.Close()
 	wantCreateFails("after Close", "log", false)
@@ -177,7 +177,7 @@ func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 		return nil
 	}))
 	s = NewSpace(broken, "data", discardLogger())
-	s.Opened()
+	s.AllowWaiting()
 	f, err := s.FS(broken).Create("log", vfs.WriteCategoryUnspecified)
 	if err != nil {
 		t.Fatal(err)

@@ -74,12 +74,12 @@ func (c *Checker) wait(ctx context.Context, start time.Time, pauseFor func(perio
 // waitForPass waits until a period has elapsed since the last pass began. A pass on demand counts too.
 func (c *Checker) waitForPass(ctx context.Context) error {
 	for {
-		began := c.Last().Began
+		began := c.LastPass().Began
 		if began.After(time.Now()) {
 			return nil // The clock was set back, so the age of that pass is unknown.
 		}
 		err := c.wait(ctx, began, func(period time.Duration) time.Duration { return period })
-		if err != nil || c.Last().Began.Equal(began) {
+		if err != nil || c.LastPass().Began.Equal(began) {
 			return err
 		}
 	}

@@ -43,8 +43,8 @@ type Problem struct {
 	Path     string `json:"path"`
 	Cause    string `json:"cause"`
 	Repaired bool   `json:"repaired,omitempty"`
-	// Damage is false if the file may be intact; see IsDamage.
-	Damage bool `json:"damage,omitempty"`
+	// IsDamage is false if the file may be intact; see IsDamage.
+	IsDamage bool `json:"damage,omitempty"`
 }
 
 // add records the check of a file. Copies of p are not affected.
@@ -61,7 +61,7 @@ func (p *Pass) add(f File, finding Finding) {
 }
 
 func (finding Finding) problem(f File) Problem {
-	return Problem{Path: f.Path, Cause: finding.Cause.Error(), Repaired: finding.Repaired, Damage: IsDamage(finding.Cause)}
+	return Problem{Path: f.Path, Cause: finding.Cause.Error(), Repaired: finding.Repaired, IsDamage: IsDamage(finding.Cause)}
 }
 
 // Options configures a Checker. All fields but Alarm are required.
@@ -106,8 +106,8 @@ func New(options Options) *Checker {
 	return c
 }
 
-// Last returns the last complete pass over all files, or zero if there was none. The caller must not change it.
-func (c *Checker) Last() Pass { return c.record.Load().Last }
+// LastPass returns the last complete pass over all files, or zero if there was none. The caller must not change it.
+func (c *Checker) LastPass() Pass { return c.record.Load().Last }
 
 // Problems returns the problems that are not solved yet. The caller must not change them.
 func (c *Checker) Problems() []Problem { return c.record.Load().Open }

@@ -133,7 +133,7 @@ func TestAPassContinuesAfterARestart(t *testing.T) {
 			r.expectReads(2*firstPause, want...)
 			r.restart(week)
 		}
-		if last := r.Last(); !last.Began.Equal(began) || !last.Ended.After(began) || last.Bytes != 4<<10 {
+		if last := r.LastPass(); !last.Began.Equal(began) || !last.Ended.After(began) || last.Bytes != 4<<10 {
 			t.Errorf("the last pass is %+v, want one that began before the restarts and read all 4 KiB", last)
 		}
 	})
@@ -149,14 +149,14 @@ func TestCheckOnDemand(t *testing.T) {
 			}
 		})
 		r.expectReads(0, 0, 1, 0, 0)
-		if _, groupErr := r.Check(t.Context(), 2, nil); !errors.Is(err, context.Canceled) || groupErr != nil || !r.Last().Began.IsZero() {
-			t.Fatalf("a canceled check returned %v, the check of a group %v, and the last pass is %+v; want Canceled, nil and none", err, groupErr, r.Last())
+		if _, groupErr := r.Check(t.Context(), 2, nil); !errors.Is(err, context.Canceled) || groupErr != nil || !r.LastPass().Began.IsZero() {
+			t.Fatalf("a canceled check returned %v, the check of a group %v, and the last pass is %+v; want Canceled, nil and none", err, groupErr, r.LastPass())
 		}
 		damaged := Finding{Replicas: []raft.ReplicaKey{{Group: 2, Replica: 1}}}
 		r.locked(func() { r.findings = [4]Finding{damaged, damaged} })
 		var steps []int64
 		pass, err := r.Check(t.Context(), 0, func(done, _ int64) { steps = append(steps, done) })
-		if err != nil || !pass.Ended.Equal(pass.Began) || len(r.Last().Damaged) != 1 || !slices.IsSorted(steps) || slices.Max(steps) != 64<<20 {
+		if err != nil || !pass.Ended.Equal(pass.Began) || len(r.LastPass().Damaged) != 1 || !slices.IsSorted(steps) || slices.Max(steps) != 64<<20 {
 			t.Errorf("a full check returned %+v, %v, with progress %v; want one damaged replica, and progress that rises to 64 MiB", pass, err, steps)
 		}
 	})

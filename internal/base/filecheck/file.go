@@ -76,7 +76,7 @@ func ReadSmall(fs vfs.FS, path string, limit int64) ([]byte, error) {
 // IsDamage reports whether the cause of a problem lies in the file. It is false if the process merely lacks
 // permission or resources.
 func IsDamage(cause error) bool {
-	return cause != nil && (!disk.Refused(cause) || errors.Is(cause, syscall.EIO))
+	return cause != nil && (!disk.IsOSRefusal(cause) || errors.Is(cause, syscall.EIO))
 }
 
 // Repair calls the function repair if the cause of a problem is damage, and returns the outcome. The cause is nil for

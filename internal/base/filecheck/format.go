@@ -8,8 +8,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/disk"
 )
 
-// Format returns the FORMAT file of a store as a File that can be checked and repaired.
-func Format(claim *disk.Claim, fs vfs.FS, dir string) File {
+// FormatFile returns the FORMAT file of a store as a File that can be checked and repaired.
+func FormatFile(claim *disk.Claim, fs vfs.FS, dir string) File {
 	path := fs.PathJoin(dir, "FORMAT")
 	return File{Path: path, Check: func(context.Context, Meter) (Finding, error) {
 		_, err := ReadSmall(fs, path, 1) // This replaces the cached content by that of the disk.

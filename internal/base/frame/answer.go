@@ -7,9 +7,9 @@ import (
 
 // Limits of the total size of the responses to a frame. Commands that would exceed them are refused.
 const (
-	ReadAnswersMax = 4 << 20
-	// WriteAnswersMax is lower, because responses to writes are stored for deduplication.
-	WriteAnswersMax = 256 << 10
+	ReadAnswerBytesMax = 4 << 20
+	// WriteAnswerBytesMax is lower, because responses to writes are stored for deduplication.
+	WriteAnswerBytesMax = 256 << 10
 )
 
 const answerHeaderBytes = 4

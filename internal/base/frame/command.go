@@ -24,8 +24,8 @@ const (
 	Writes Kind = 1 << iota
 	Programs
 
-	// Kinds is the number of possible kinds.
-	Kinds = 4
+	// KindCount is the number of possible kinds.
+	KindCount = 4
 )
 
 // Further flags of a command.
@@ -40,9 +40,9 @@ const commandHeaderBytes = 1 + 4 + 2
 type Head struct {
 	Kind  Kind
 	Shard uint32
-	// Follows is true if the previous command is from the same caller. If an earlier command of that caller for the
+	// HasSameCaller is true if the previous command is from the same caller. If an earlier command of that caller for the
 	// same shard is refused, this one is refused too, which keeps them in order.
-	Follows bool
+	HasSameCaller bool
 }
 
 // Command is a decoded command. It aliases the memory of its frame.
@@ -61,7 +61,7 @@ func (c Command) IsSkipped() bool { return *c.flags&skippedFlag != 0 }
 // Begin appends the header of a command. The caller appends the body, and then calls End with the original len(buf).
 func Begin(buf []byte, h Head) []byte {
 	flags := byte(h.Kind)
-	if h.Follows {
+	if h.HasSameCaller {
 		flags |= followsFlag
 	}
 	return append(binary.LittleEndian.AppendUint32(append(buf, flags), h.Shard), 0, 0)
@@ -83,15 +83,15 @@ func Join(buf, commands []byte) []byte {
 	return buf
 }
 
-// All returns the commands of a frame, up to the first one that is truncated.
-func All(frame []byte) iter.Seq2[int, Command] {
+// Commands returns the commands of a frame, up to the first one that is truncated.
+func Commands(frame []byte) iter.Seq2[int, Command] {
 	return func(yield func(int, Command) bool) {
 		for i, b := 0, frame; len(b) >= commandHeaderBytes; i++ {
 			end := commandHeaderBytes + int(binary.LittleEndian.Uint16(b[5:]))
 			if end > len(b) {
 				return
 			}
-			head := Head{Kind: Kind(b[0] % Kinds), Shard: binary.LittleEndian.Uint32(b[1:]), Follows: b[0]&followsFlag != 0}
+			head := Head{Kind: Kind(b[0] % KindCount), Shard: binary.LittleEndian.Uint32(b[1:]), HasSameCaller: b[0]&followsFlag != 0}
 			if !yield(i, Command{Head: head, Body: b[commandHeaderBytes:end:end], flags: &b[0]}) {
 				return
 			}
@@ -104,7 +104,7 @@ func All(frame []byte) iter.Seq2[int, Command] {
 // large, or names a shard that does not exist. Check does not look into the bodies.
 func Check(frame []byte, shards int) (kind Kind, commands int) {
 	size := 0
-	for i, c := range All(frame) {
+	for i, c := range Commands(frame) {
 		if i > 0 && c.Kind != kind || uint64(c.Shard) >= uint64(shards) {
 			return 0, 0
 		}
@@ -118,20 +118,20 @@ func Check(frame []byte, shards int) (kind Kind, commands int) {
 	return kind, commands
 }
 
-// Order finds the commands that must be refused because an earlier command of their caller for the same shard was
+// RefusalTracker finds the commands that must be refused because an earlier command of their caller for the same shard was
 // refused. The zero value is for the beginning of a frame.
-type Order struct{ refusedShards []uint32 }
+type RefusalTracker struct{ refusedShards []uint32 }
 
 // Allows reports whether the next command may run. It must be called for each command of the frame, in order.
-func (o *Order) Allows(h Head) bool {
-	if !h.Follows {
+func (o *RefusalTracker) Allows(h Head) bool {
+	if !h.HasSameCaller {
 		o.refusedShards = o.refusedShards[:0]
 	}
 	return !slices.Contains(o.refusedShards, h.Shard)
 }
 
 // Refuse records that a command is refused, and appends the refusal to answers.
-func (o *Order) Refuse(h Head, answers []byte) []byte {
+func (o *RefusalTracker) Refuse(h Head, answers []byte) []byte {
 	if !slices.Contains(o.refusedShards, h.Shard) {
 		o.refusedShards = append(o.refusedShards, h.Shard)
 	}

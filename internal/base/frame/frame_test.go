@@ -24,11 +24,11 @@ func TestTheFormatStays(t *testing.T) {
 	}
 	const wantFrame = "\x05\x02\x01\x00\x00\x13\x00" + "\x02\x08\x01k\x01v" +
 		"\x02\x80\x01k\x00\x04\xac\x02\x01e\x02\x04\x05"
-	head := Head{Kind: Writes, Shard: 258, Follows: true}
+	head := Head{Kind: Writes, Shard: 258, HasSameCaller: true}
 	if got := commandOf(nil, head, ops...); string(got) != wantFrame {
 		t.Errorf("the frame is %q, want %q", got, wantFrame)
 	}
-	for _, c := range All([]byte(wantFrame)) {
+	for _, c := range Commands([]byte(wantFrame)) {
 		var first, second Op
 		rest, _ := first.Cut(c.Body)
 		if rest, ok := second.Cut(rest); !ok || len(rest) > 0 || c.Head != head ||
@@ -53,11 +53,11 @@ func TestTheFormatStays(t *testing.T) {
 func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 	var callerCommands []byte
 	for _, shard := range []uint32{1, 2, 1} {
-		callerCommands = commandOf(callerCommands, Head{Shard: shard, Follows: true}, Op{Kind: Get, Key: []byte("k")})
+		callerCommands = commandOf(callerCommands, Head{Shard: shard, HasSameCaller: true}, Op{Kind: Get, Key: []byte("k")})
 	}
-	var order Order
+	var order RefusalTracker
 	var allowed []int
-	for i, c := range All(Join(Join(nil, callerCommands), callerCommands)) {
+	for i, c := range Commands(Join(Join(nil, callerCommands), callerCommands)) {
 		if order.Allows(c.Head) && i != 0 {
 			allowed = append(allowed, i)
 		} else {

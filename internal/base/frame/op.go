@@ -80,8 +80,8 @@ func (o *Op) Cut(body []byte) (rest []byte, ok bool) {
 	return d.b, !d.failed && kind >= Get && kind <= Expire
 }
 
-// IsUsual reports whether the operation's options are allowed in a frame. It does not check the key or the size.
-func (o *Op) IsUsual() bool {
+// HasAllowedOptions reports whether the operation's options are allowed in a frame. It does not check the key or the size.
+func (o *Op) HasAllowedOptions() bool {
 	if o.Kind == Put && (o.Condition > conditionMax || o.TTL != 0 && o.ExpireAt != 0) {
 		return false
 	}

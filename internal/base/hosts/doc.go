@@ -4,6 +4,6 @@
 // # Contract
 //
 //   - [Resolve] resolves a host once. To check an address and then listen at it, use the same result for both.
-//   - [Finder.Own] returns a loopback address only if there is no better one. It consults the routing table, and
+//   - [Finder.OwnAddress] returns a loopback address only if there is no better one. It consults the routing table, and
 //     sends no packets.
 package hosts

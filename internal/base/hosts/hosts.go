@@ -77,11 +77,11 @@ type Finder struct {
 // them, so their route is the default route.
 var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
 
-// Own returns the address at which other machines can reach a port that listens on all interfaces. That is the source
+// OwnAddress returns the address at which other machines can reach a port that listens on all interfaces. That is the source
 // address of packets to the peers, which are HOST:PORTs. If no peer can be resolved, it is the source address of
 // packets on the default route. It is a loopback address if all peers are on this machine. If there is no route,
 // hasRoute is false, and it returns the address of an interface that is up, or a loopback address.
-func (f Finder) Own(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
+func (f Finder) OwnAddress(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
 	if f.Source == nil {
 		f.Source = routeSource
 	}
@@ -132,19 +132,19 @@ func lookupPeers(ctx context.Context, hostports []string) (addrs []netip.AddrPor
 	lookups.Wait()
 	allResolved = true
 	for _, peerAddrs := range found {
-		peerAddrs = slices.DeleteFunc(peerAddrs, func(a netip.AddrPort) bool { return a.Addr() == OwnName })
+		peerAddrs = slices.DeleteFunc(peerAddrs, func(a netip.AddrPort) bool { return a.Addr() == DebianHostnameAddr })
 		allResolved = allResolved && len(peerAddrs) > 0
 		addrs = append(addrs, peerAddrs...)
 	}
 	return addrs, allResolved
 }
 
-// OwnName is the address of the machine's own name in Debian's /etc/hosts, if the machine has no
+// DebianHostnameAddr is the address of the machine's own name in Debian's /etc/hosts, if the machine has no
 // fixed address. No other machine can use it.
-var OwnName = netip.AddrFrom4([4]byte{127, 0, 1, 1})
+var DebianHostnameAddr = netip.AddrFrom4([4]byte{127, 0, 1, 1})
 
-// NotHostPort returns the error for an address that is not a HOST:PORT. For IPv6 it mentions the brackets.
-func NotHostPort(addr string) error {
+// HostPortError returns the error for an address that is not a HOST:PORT. For IPv6 it mentions the brackets.
+func HostPortError(addr string) error {
 	host := addr
 	if i := strings.LastIndexByte(addr, ':'); i >= 0 && !isIPv6(addr) {
 		host = addr[:i]
@@ -164,7 +164,7 @@ func isIPv6(host string) bool {
 func LookupPort(ctx context.Context, hostport string) ([]netip.AddrPort, error) {
 	host, portText, err := net.SplitHostPort(hostport)
 	if err != nil {
-		return nil, NotHostPort(hostport)
+		return nil, HostPortError(hostport)
 	}
 	port, err := net.DefaultResolver.LookupPort(ctx, "tcp", portText)
 	if err != nil {
@@ -233,8 +233,8 @@ func sortIPv4First(addrs []netip.Addr) {
 	slices.SortStableFunc(addrs, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
 }
 
-// Beyond reports whether any of the peers is on another machine. It ignores hosts that cannot be resolved.
-func Beyond(ctx context.Context, peers []string) bool {
+// AnyRemote reports whether any of the peers is on another machine. It ignores hosts that cannot be resolved.
+func AnyRemote(ctx context.Context, peers []string) bool {
 	addrs, _ := lookupPeers(ctx, peers)
 	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !a.Addr().IsLoopback() })
 }

@@ -36,7 +36,7 @@ func TestNotHostPort(t *testing.T) {
 		"::1": true, "::1:7000": true, "fe80::1%eth0:7000": true, "1:2:3:4:5:6:7:8:7000": true,
 		"": false, "7000": false, "10.0.0.1": false, "[::1]": false, "http://n1:7000": false, "n1:7000 n2:7000": false,
 	} {
-		if err := NotHostPort(addr).Error(); strings.Contains(err, "in brackets") != wantBrackets || !strings.Contains(err, "want HOST:PORT") {
+		if err := HostPortError(addr).Error(); strings.Contains(err, "in brackets") != wantBrackets || !strings.Contains(err, "want HOST:PORT") {
 			t.Errorf("%q: got the error %q, want one that asks for HOST:PORT (mentioning brackets: %v)", addr, err, wantBrackets)
 		}
 	}
@@ -77,13 +77,13 @@ func TestOwn(t *testing.T) {
 		"no route":                  {noRoute: true, want: "10.0.0.5", wantNoRoute: true},
 	} {
 		f := Finder{Source: routes(!test.noRoute), Interfaces: interfaces}
-		addr, hasRoute := f.Own(t.Context(), test.peers, test.onlyIPv4)
+		addr, hasRoute := f.OwnAddress(t.Context(), test.peers, test.onlyIPv4)
 		if addr.String() != test.want || hasRoute == test.wantNoRoute {
 			t.Errorf("%s: %v (has a route: %v), want %s", name, addr, hasRoute, test.want)
 		}
 	}
 	alone := Finder{Source: routes(false), Interfaces: func() []netip.Addr { return nil }}
-	if addr, hasRoute := alone.Own(t.Context(), nil, false); addr.String() != "127.0.0.1" || hasRoute {
+	if addr, hasRoute := alone.OwnAddress(t.Context(), nil, false); addr.String() != "127.0.0.1" || hasRoute {
 		t.Errorf("without a network: %v (has a route: %v)", addr, hasRoute)
 	}
 }
@@ -112,7 +112,7 @@ func TestOwnAvoidsInterfacesThatAreDown(t *testing.T) {
 			Source:     func(netip.AddrPort) (netip.Addr, bool) { return netip.Addr{}, false },
 			Interfaces: func() []netip.Addr { return usableAddrs(interfaces, addrsOf) },
 		}
-		if got, hasRoute := f.Own(t.Context(), nil, false); got.String() != want || hasRoute {
+		if got, hasRoute := f.OwnAddress(t.Context(), nil, false); got.String() != want || hasRoute {
 			t.Errorf("got %v (has a route: %v), want %s without a route", got, hasRoute, want)
 		}
 	}

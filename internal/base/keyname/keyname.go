@@ -40,22 +40,24 @@ const (
 	escapeByte = 0xff
 )
 
-// More is the number of bytes that a page name adds to its owner's name, not counting escapes.
-const More = kindPrefixBytes + len(terminator) + collectionBytes + numberBytes
+// PageOverheadBytes is the number of bytes that a page name adds to its owner's name, not counting escapes.
+const PageOverheadBytes = kindPrefixBytes + len(terminator) + collectionBytes + numberBytes
 
-// Reserved reports whether clients cannot choose the name.
-func Reserved(name []byte) bool {
+// IsReserved reports whether clients cannot choose the name.
+func IsReserved(name []byte) bool {
 	return len(name) >= len(prefix) && string(name[:len(prefix)]) == prefix
 }
 
-// Span is the range of all reserved names.
-func Span() (from, to []byte) { return []byte(prefix), []byte(afterPrefix) }
+// ReservedRange is the range of all reserved names.
+func ReservedRange() (from, to []byte) { return []byte(prefix), []byte(afterPrefix) }
 
-// Pages is the range of all pages.
-func Pages() (from, to []byte) { return kindPrefix(kindPage, 0), append([]byte(prefix), kindPage+1) }
+// PageRange is the range of all pages.
+func PageRange() (from, to []byte) {
+	return kindPrefix(kindPage, 0), append([]byte(prefix), kindPage+1)
+}
 
-// Rests is the range of all names that Remnant returns.
-func Rests() (from, to []byte) {
+// RemnantRange is the range of all names that Remnant returns.
+func RemnantRange() (from, to []byte) {
 	return kindPrefix(kindRemnant, 0), append([]byte(prefix), kindRemnant+1)
 }
 
@@ -64,21 +66,21 @@ func kindPrefix(kind byte, extraCapacity int) []byte {
 }
 
 func hasKind(name []byte, kind byte) bool {
-	return len(name) > kindPrefixBytes && Reserved(name) && name[len(prefix)] == kind
+	return len(name) > kindPrefixBytes && IsReserved(name) && name[len(prefix)] == kind
 }
 
-// Hidden reports whether a stored name is internal, so that no client may see it.
-func Hidden(name []byte) bool {
+// IsHidden reports whether a stored name is internal, so that no client may see it.
+func IsHidden(name []byte) bool {
 	if hasKind(name, kindDatabase) {
 		db, clientName := Split(name)
-		return db == 0 || db >= Databases || Reserved(clientName)
+		return db == 0 || db >= DatabaseCount || IsReserved(clientName)
 	}
-	return Reserved(name)
+	return IsReserved(name)
 }
 
 // Page is the name of a page.
 func Page(owner []byte, collection uint64, number uint32) []byte {
-	b := appendOwner(kindPrefix(kindPage, len(owner)+More), owner)
+	b := appendOwner(kindPrefix(kindPage, len(owner)+PageOverheadBytes), owner)
 	return binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(b, collection), number)
 }
 
@@ -92,27 +94,27 @@ func Receipt(owner, id []byte) []byte {
 // ownerBytesMax limits the length of keys that can own pages. Escaping can make a page name twice as long.
 const ownerBytesMax = 32_000
 
-// HasPages reports whether a key can have pages.
-func HasPages(name []byte) bool { return len(name) < ownerBytesMax }
+// CanHavePages reports whether a key can have pages.
+func CanHavePages(name []byte) bool { return len(name) < ownerBytesMax }
 
-// Number is the number of a page.
-func Number(name []byte) uint32 { return binary.BigEndian.Uint32(name[len(name)-numberBytes:]) }
+// PageNumber is the number of a page.
+func PageNumber(name []byte) uint32 { return binary.BigEndian.Uint32(name[len(name)-numberBytes:]) }
 
-// Collection is the collection that a page belongs to.
-func Collection(name []byte) uint64 {
+// PageCollection is the collection that a page belongs to.
+func PageCollection(name []byte) uint64 {
 	return binary.BigEndian.Uint64(name[len(name)-numberBytes-collectionBytes:])
 }
 
 // IsPage reports whether a name is that of a page.
 func IsPage(name []byte) bool { return hasKind(name, kindPage) }
 
-// Rest is the name under which a deleted collection is kept until its pages are removed.
-func Rest(owner []byte, collection uint64) []byte {
-	return binary.BigEndian.AppendUint64(appendOwner(kindPrefix(kindRemnant, len(owner)+More), owner), collection)
+// Remnant is the name under which a deleted collection is kept until its pages are removed.
+func Remnant(owner []byte, collection uint64) []byte {
+	return binary.BigEndian.AppendUint64(appendOwner(kindPrefix(kindRemnant, len(owner)+PageOverheadBytes), owner), collection)
 }
 
-// SplitRest is the inverse of Remnant.
-func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
+// SplitRemnant is the inverse of Remnant.
+func SplitRemnant(name []byte) (owner []byte, collection uint64, ok bool) {
 	if !hasKind(name, kindRemnant) || len(name) < kindPrefixBytes+len(terminator)+collectionBytes {
 		return nil, 0, false
 	}
@@ -125,7 +127,7 @@ func SplitRest(name []byte) (owner []byte, collection uint64, ok bool) {
 func Owner(name []byte) []byte {
 	suffixBytes := collectionBytes
 	switch {
-	case !Reserved(name) || len(name) <= kindPrefixBytes+len(terminator)+collectionBytes:
+	case !IsReserved(name) || len(name) <= kindPrefixBytes+len(terminator)+collectionBytes:
 		return name
 	case hasKind(name, kindPage):
 		suffixBytes += numberBytes
@@ -169,16 +171,16 @@ func decodeOwner(b []byte) (owner []byte, ok bool) {
 	return bytes.ReplaceAll(b, []byte{0, escapeByte}, []byte{0}), true
 }
 
-// Etcds is the prefix of the keys of all etcd clusters that Flotilla emulates. They are in database 0.
-const Etcds = "etcd:{"
+// EtcdPrefix is the prefix of the keys of all etcd clusters that Flotilla emulates. They are in database 0.
+const EtcdPrefix = "etcd:{"
 
-// Databases is the number of databases.
-const Databases = 16
+// DatabaseCount is the number of databases.
+const DatabaseCount = 16
 
-// In returns the stored name of a key in a database. Keys of database 0 are stored unchanged. For a reserved name or an
+// InDatabase returns the stored name of a key in a database. Keys of database 0 are stored unchanged. For a reserved name or an
 // invalid database, the result is hidden (see IsHidden) and cannot be stored.
-func In(db int, name []byte) []byte {
-	if db == 0 && !Reserved(name) {
+func InDatabase(db int, name []byte) []byte {
+	if db == 0 && !IsReserved(name) {
 		return name
 	}
 	return append(append(kindPrefix(kindDatabase, 1+len(name)), byte(db)), name...)
@@ -192,8 +194,8 @@ func Split(name []byte) (db int, clientName []byte) {
 	return int(name[kindPrefixBytes]), name[kindPrefixBytes+1:]
 }
 
-// OtherDatabases returns the common prefix of all keys outside database 0.
-func OtherDatabases() []byte { return kindPrefix(kindDatabase, 0) }
+// OtherDatabasesPrefix returns the common prefix of all keys outside database 0.
+func OtherDatabasesPrefix() []byte { return kindPrefix(kindDatabase, 0) }
 
 // Command is a Redis command of a request.
 type Command interface {
@@ -205,12 +207,12 @@ type Command interface {
 	GetOthers() [][]byte
 }
 
-// Of yields the stored names of a command's keys. It skips positions that are out of range.
-func Of(c Command) iter.Seq[[]byte] {
+// CommandKeys yields the stored names of a command's keys. It skips positions that are out of range.
+func CommandKeys(c Command) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		args, db := c.GetArgs(), int(c.GetDatabase())
 		for _, position := range c.GetKeys() {
-			if int(position) < len(args) && !yield(In(db, args[position])) {
+			if int(position) < len(args) && !yield(InDatabase(db, args[position])) {
 				return
 			}
 		}

@@ -16,7 +16,7 @@ func TestPages(t *testing.T) {
 		owner, other := names().Draw(t, "owner"), names().Draw(t, "other")
 		id, number := rapid.Uint64().Draw(t, "collection"), rapid.Uint32().Draw(t, "number")
 		page, otherPage := Page(owner, id, number), Page(other, rapid.Uint64().Draw(t, "other collection"), 7)
-		if got := Owner(page); !bytes.Equal(got, owner) || !IsPage(page) || !Reserved(page) {
+		if got := Owner(page); !bytes.Equal(got, owner) || !IsPage(page) || !IsReserved(page) {
 			t.Fatalf("the owner of %q is %q, want %q", page, got, owner)
 		}
 		if c := bytes.Compare(owner, other); c != 0 && c != bytes.Compare(page, otherPage) {
@@ -26,27 +26,27 @@ func TestPages(t *testing.T) {
 		if within := string(lo) <= string(otherPage) && string(otherPage) < string(hi); within != bytes.Equal(owner, other) {
 			t.Fatalf("a page of %q is among those of %q: %v", other, owner, within)
 		}
-		r := Rest(owner, id)
-		if gotOwner, collection, ok := SplitRest(r); !ok || collection != id || !bytes.Equal(gotOwner, owner) || !bytes.Equal(Owner(r), owner) {
+		r := Remnant(owner, id)
+		if gotOwner, collection, ok := SplitRemnant(r); !ok || collection != id || !bytes.Equal(gotOwner, owner) || !bytes.Equal(Owner(r), owner) {
 			t.Fatalf("%q is read as %q %d %v", r, gotOwner, collection, ok)
 		}
-		if _, _, ok := SplitRest(page); ok || IsPage(r) {
+		if _, _, ok := SplitRemnant(page); ok || IsPage(r) {
 			t.Fatal("a page is taken for the remnant of a collection, or the other way round")
 		}
 	})
 }
 
 func TestDatabases(t *testing.T) {
-	for db := range Databases {
-		name := In(db, []byte("{user}:1"))
+	for db := range DatabaseCount {
+		name := InDatabase(db, []byte("{user}:1"))
 		got, plain := Split(name)
-		if got != db || string(plain) != "{user}:1" || Reserved(name) != (db != 0) || !bytes.Equal(Owner(name), name) {
+		if got != db || string(plain) != "{user}:1" || IsReserved(name) != (db != 0) || !bytes.Equal(Owner(name), name) {
 			t.Errorf("database %d: %q is read as %d %q", db, name, got, plain)
 		}
 	}
-	from, to := Span()
-	inner := In(3, []byte{0xff, 0xff})
-	if string(inner) < string(from) || string(inner) >= string(to) || Reserved(to) {
+	from, to := ReservedRange()
+	inner := InDatabase(3, []byte{0xff, 0xff})
+	if string(inner) < string(from) || string(inner) >= string(to) || IsReserved(to) {
 		t.Errorf("%q is not between %q and %q", inner, from, to)
 	}
 }
@@ -57,7 +57,7 @@ func TestDamagedNames(t *testing.T) {
 	name := Page([]byte("a\x00b"), 1, 2)
 	for n := range name {
 		Owner(name[:n])
-		SplitRest(name[:n])
+		SplitRemnant(name[:n])
 		Split(name[:n])
 	}
 }

@@ -34,9 +34,9 @@ const (
 	RequestWorkBytesMax = 256 << 20
 )
 
-// OfRequest returns how many operations and bytes a request may have in a cluster of a feature level. Below
+// RequestLimitsAt returns how many operations and bytes a request may have in a cluster of a feature level. Below
 // level 3 its group must carry it out with one log entry.
-func OfRequest(level uint32) (ops, bytes int) {
+func RequestLimitsAt(level uint32) (ops, bytes int) {
 	if level < protocol.Level3 {
 		return EntryOpsMax, EntryDataBytesMax
 	}
@@ -47,17 +47,17 @@ func OfRequest(level uint32) (ops, bytes int) {
 // handles 2 MiB/s.
 func ExtraTime(bytes int) time.Duration { return time.Duration(bytes>>20) * 500 * time.Millisecond }
 
-// OfString returns how many bytes a string can have in a cluster of a feature level.
-func OfString(level uint32) int {
+// StringBytesMaxAt returns how many bytes a string can have in a cluster of a feature level.
+func StringBytesMaxAt(level uint32) int {
 	if level < protocol.Level3 {
 		return ValueBytesMax
 	}
 	return StringBytesMax
 }
 
-// OfReplies returns the limit of the replies to Redis commands that write, in a group of the given feature level. The
+// ReplyBytesMaxAt returns the limit of the replies to Redis commands that write, in a group of the given feature level. The
 // replies are recorded, and below level 3 they must fit into one log entry when their shard moves.
-func OfReplies(level uint32) int {
+func ReplyBytesMaxAt(level uint32) int {
 	if level < protocol.Level3 {
 		return EntryResultBytesMax
 	}
@@ -84,8 +84,8 @@ const (
 	PieceBytes      = 2 << 20
 )
 
-// OfCommand returns how many bytes a command may have in a group of a feature level.
-func OfCommand(level uint32) int {
+// CommandBytesMaxAt returns how many bytes a command may have in a group of a feature level.
+func CommandBytesMaxAt(level uint32) int {
 	if level < protocol.Level3 {
 		return EntryBytesMax
 	}

@@ -18,8 +18,8 @@ const header = "flotilla-order"
 // Stamp is what all attempts of one order carry.
 type Stamp struct {
 	// ID identifies the order. It is never 0.
-	ID       uint64
-	Numbered bool
+	ID         uint64
+	IsNumbered bool
 	// After is the number of the latest order known to the sender. It is valid only if IsNumbered is true.
 	After uint64
 }
@@ -33,7 +33,7 @@ type stampKey struct{}
 // called again with the same stamp, also with another node as the receiver.
 func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A, error)) (A, error) {
 	for {
-		answer, err := attempt(PassOn(context.WithValue(ctx, stampKey{}, *s)))
+		answer, err := attempt(ForwardStamp(context.WithValue(ctx, stampKey{}, *s)))
 		latest, overtaken := latestNumberIn(err)
 		if !overtaken {
 			return answer, err
@@ -41,13 +41,13 @@ func Send[A any](ctx context.Context, s *Stamp, attempt func(context.Context) (A
 		if ctx.Err() != nil {
 			return answer, status.FromContextError(ctx.Err()).Err()
 		}
-		s.Numbered = true
+		s.IsNumbered = true
 		s.After = latest
 	}
 }
 
-// Of returns the stamp of an attempt or of an incoming call, if it has one.
-func Of(ctx context.Context) (s Stamp, stamped bool) {
+// StampOf returns the stamp of an attempt or of an incoming call, if it has one.
+func StampOf(ctx context.Context) (s Stamp, stamped bool) {
 	s, stamped = ctx.Value(stampKey{}).(Stamp)
 	if stamped {
 		return s, true
@@ -58,28 +58,28 @@ func Of(ctx context.Context) (s Stamp, stamped bool) {
 	}
 	id, err := strconv.ParseUint(values[0], 10, 64)
 	s.ID = id
-	s.Numbered = len(values) > 1
-	if s.Numbered && err == nil {
+	s.IsNumbered = len(values) > 1
+	if s.IsNumbered && err == nil {
 		s.After, err = strconv.ParseUint(values[1], 10, 64)
 	}
 	return s, err == nil && id != 0
 }
 
-// PassOn returns a context whose outgoing calls carry the stamp of ctx, if there is one.
-func PassOn(ctx context.Context) context.Context {
-	s, stamped := Of(ctx)
+// ForwardStamp returns a context whose outgoing calls carry the stamp of ctx, if there is one.
+func ForwardStamp(ctx context.Context) context.Context {
+	s, stamped := StampOf(ctx)
 	if !stamped {
 		return ctx
 	}
 	pairs := []string{header, strconv.FormatUint(s.ID, 10)}
-	if s.Numbered {
+	if s.IsNumbered {
 		pairs = append(pairs, header, strconv.FormatUint(s.After, 10))
 	}
 	return metadata.AppendToOutgoingContext(ctx, pairs...)
 }
 
-// Overtaken returns the error that makes the sender try again with the number of the latest order.
-func Overtaken(latest uint64) error {
+// OvertakenError returns the error that makes the sender try again with the number of the latest order.
+func OvertakenError(latest uint64) error {
 	s, err := status.New(codes.Aborted, "the order must be sent again with a newer number").
 		WithDetails(wrapperspb.UInt64(latest))
 	if err != nil {

@@ -20,6 +20,6 @@ func ImportClient(name string, random uint64) uint64 {
 // IsImportClient reports whether a client ID belongs to an import.
 func IsImportClient(name string, client uint64) bool { return ImportClient(name, client) == client }
 
-// ReadOnly is the prefix of the message with which a group refuses the writes of other
+// ReadOnlyPrefix is the prefix of the message with which a group refuses the writes of other
 // clients during an import.
-const ReadOnly = "READONLY "
+const ReadOnlyPrefix = "READONLY "

@@ -63,17 +63,17 @@ func Release(level uint32) string { return releases[level] }
 // The names are from release 0.1.0, which calls them its protocol and the oldest protocol that it understands.
 type Range struct{ Current, Oldest uint32 }
 
-// Ours returns the range of this build on a node that is not prepared for a higher level.
-func Ours() Range {
+// OwnRange returns the range of this build on a node that is not prepared for a higher level.
+func OwnRange() Range {
 	if requiresNextLevel {
 		return Range{Current: Highest + 1, Oldest: Highest + 1}
 	}
 	return Range{Current: Highest, Oldest: Lowest}
 }
 
-// Reported returns the range of another node from the numbers in its message. A field that is not set
+// ReportedRange returns the range of another node from the numbers in its message. A field that is not set
 // stands for level 1.
-func Reported(current, oldest uint32) Range {
+func ReportedRange(current, oldest uint32) Range {
 	return Range{Current: max(1, current), Oldest: max(1, oldest)}
 }
 
@@ -143,6 +143,6 @@ func (r *Refusals) Forget(node string) {
 	maps.DeleteFunc(r.logged, func(entry refusal, _ bool) bool { return entry.node == node })
 }
 
-// Damaged is the prefix of the message of an UNAVAILABLE response if the request needs data
+// DamagedPrefix is the prefix of the message of an UNAVAILABLE response if the request needs data
 // that the replica has lost.
-const Damaged = "data is damaged: "
+const DamagedPrefix = "data is damaged: "

@@ -25,11 +25,11 @@ func TestUpgrade(t *testing.T) {
 
 // TestANodeThatSendsNoRangeCountsAsLevelOne checks that a node that sends no range counts as level 1.
 func TestANodeThatSendsNoRangeCountsAsLevelOne(t *testing.T) {
-	if got := Reported(0, 0); got != (Range{1, 1}) {
-		t.Errorf("Reported(0, 0) = %+v, want level 1", got)
+	if got := ReportedRange(0, 0); got != (Range{1, 1}) {
+		t.Errorf("ReportedRange(0, 0) = %+v, want level 1", got)
 	}
-	if got := Reported(3, 2); got != (Range{3, 2}) {
-		t.Errorf("Reported(3, 2) = %+v, want {3 2}", got)
+	if got := ReportedRange(3, 2); got != (Range{3, 2}) {
+		t.Errorf("ReportedRange(3, 2) = %+v, want {3 2}", got)
 	}
 }
 

@@ -55,9 +55,9 @@ func (c *Connector) Conn(target Target, purpose Purpose, received func(bytes int
 	return conn
 }
 
-// Expect sets the node that later calls are meant for, if the target names one. The address
+// SetTarget sets the node that later calls are meant for, if the target names one. The address
 // must be the same as before.
-func (c *Conn) Expect(target Target) {
+func (c *Conn) SetTarget(target Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if !target.isServer() {
@@ -83,7 +83,7 @@ func (c *Conn) NewStream(ctx context.Context, d *grpc.StreamDesc, method string,
 		return nil, err
 	}
 	stream, err := l.cc.NewStream(ctx, d, method, options...)
-	if err == nil && !slices.Contains(c.connector.options.Resumable, method) {
+	if err == nil && !slices.Contains(c.connector.options.ResumableMethods, method) {
 		l.calls.Add(1)
 		context.AfterFunc(stream.Context(), func() { l.calls.Add(-1) })
 	}

@@ -39,12 +39,12 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// DialOptions apply to all connections. They may replace the dialer.
 	DialOptions []grpc.DialOption
-	// Patience is how long a call waits for a connection. After a slow connection, calls wait up to three times as
+	// ConnectWait is how long a call waits for a connection. After a slow connection, calls wait up to three times as
 	// long. If it is 0, a call waits for a whole attempt.
-	Patience time.Duration
-	// Resumable lists the methods whose streams never end by themselves, and which the caller resumes without loss.
+	ConnectWait time.Duration
+	// ResumableMethods lists the methods whose streams never end by themselves, and which the caller resumes without loss.
 	// Only these streams are interrupted when a Conn switches from a detour to the node's own address.
-	Resumable []string
+	ResumableMethods []string
 }
 
 // Connector makes the connections of one client. It is safe for concurrent use.
@@ -166,7 +166,7 @@ func (c *Connector) spare(key spareKey) <-chan *link {
 // known to be slow. Otherwise a caller that tries nodes in turn, and closes the connections
 // to the wrong ones, would time out at each of them again and again.
 func (c *Connector) connectWait() time.Duration {
-	configured := c.options.Patience
+	configured := c.options.ConnectWait
 	return min(max(configured, 2*time.Duration(c.lastConnectTime.Load())), 3*configured)
 }
 

@@ -9,9 +9,9 @@ import (
 	"google.golang.org/grpc/credentials"
 )
 
-// Counting returns credentials whose connections report the bytes that they receive. A dialer could do that too, but
+// CountingCredentials returns credentials whose connections report the bytes that they receive. A dialer could do that too, but
 // the program may have set its own.
-func Counting(c credentials.TransportCredentials, received func(bytes int)) credentials.TransportCredentials {
+func CountingCredentials(c credentials.TransportCredentials, received func(bytes int)) credentials.TransportCredentials {
 	return countingCredentials{c, received}
 }
 

@@ -100,7 +100,7 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 			network := memnet.New()
 			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
 			conn := connTo(t, network, firstIP, 0, secondIP+":7000")
-			conn.connector.options.Resumable = resumable
+			conn.connector.options.ResumableMethods = resumable
 			wasCut := watch(t, conn)
 			detour, _, _ := conn.linkOrDialing()
 			fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
@@ -121,7 +121,7 @@ func TestACallForAnEarlierNodeLeavesStreamsAlone(t *testing.T) {
 		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 		conn := connTo(t, network, firstIP, 0)
 		wasCut := watch(t, conn)
-		conn.Expect(Target{Addr: firstIP + ":7000", ClusterID: "ours", Node: 2})
+		conn.SetTarget(Target{Addr: firstIP + ":7000", ClusterID: "ours", Node: 2})
 		if _, err := call(t, conn, 1); err == nil {
 			t.Error("the call has reached the wrong node")
 		}

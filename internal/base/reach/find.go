@@ -64,7 +64,7 @@ func (c *Connector) askServers(ctx, directCtx context.Context, target Target, se
 			return l, nil
 		}
 		detourErr := fmt.Errorf("through %s: %s", servers[i], status.Convert(err).Message())
-		if status.Code(err) == Unreachable {
+		if status.Code(err) == UnreachableCode {
 			// One member's report is enough if the node's address fails too, or has failed before. That member may be
 			// cut off itself, so the next attempt begins at a random one.
 			c.history.prefer("")

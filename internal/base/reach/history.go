@@ -52,7 +52,7 @@ type targetHistory struct {
 }
 
 func (t *targetHistory) pause() {
-	t.detourAt = time.Now().Add(backoff.Backoff{First: pauseMin, Most: pauseMax}.Jittered(t.pauses, rand.Uint64()))
+	t.detourAt = time.Now().Add(backoff.Backoff{First: pauseMin, Max: pauseMax}.Jittered(t.pauses, rand.Uint64()))
 	t.pauses++
 	t.generation++
 }

@@ -59,7 +59,7 @@ func (c *Connector) open(ctx context.Context, addr string, viaTunnel *tunnel) (*
 // identify is like open, without the pacer. It calls the function onConnected when the socket is connected.
 func (c *Connector) identify(ctx context.Context, addr string, viaTunnel *tunnel, onConnected func()) (*link, error) {
 	l := &link{tunnel: viaTunnel}
-	creds := &sealableCredentials{onConnected: onConnected, TransportCredentials: Counting(c.options.Credentials, l.countReceived)}
+	creds := &sealableCredentials{onConnected: onConnected, TransportCredentials: CountingCredentials(c.options.Credentials, l.countReceived)}
 	addrsToSkip := c.history.failures(addr) // An address may accept connections and then never respond.
 	options := slices.Concat([]grpc.DialOption{
 		grpc.WithTransportCredentials(creds),

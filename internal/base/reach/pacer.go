@@ -69,7 +69,7 @@ func (p *pacer) recordAccepted(addr string) {
 	}
 	u.last = now
 	if silence := now.Sub(u.first); silence > unansweredGrace {
-		u.retryAt = now.Add(backoff.Backoff{First: silence / 2, Most: pauseMax}.Jittered(0, rand.Uint64()))
+		u.retryAt = now.Add(backoff.Backoff{First: silence / 2, Max: pauseMax}.Jittered(0, rand.Uint64()))
 	}
 }
 

@@ -30,7 +30,7 @@ func TestAnOverloadedNodeGetsFewConnections(t *testing.T) {
 			}
 			conn := connTo(t, network, firstIP, 0)
 			callForAMinute(t, conn)
-			if n := network.Connections(firstIP + ":7000"); n > 35 {
+			if n := network.ConnectionCount(firstIP + ":7000"); n > 35 {
 				t.Errorf("closes=%v: %d connections in a minute, want at most 35", closesConns, n)
 			}
 			overloaded.Close()

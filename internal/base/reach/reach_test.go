@@ -45,7 +45,7 @@ func (n fakeNode) Open(flotillav1.Tunnels_OpenServer) error {
 	if n.refusals != nil {
 		n.refusals.Add(1)
 	}
-	return status.Error(Unreachable, "the node is down")
+	return status.Error(UnreachableCode, "the node is down")
 }
 
 // WatchMap sends five maps, one in each drainTime.
@@ -80,7 +80,7 @@ func (n fakeNode) serve(t *testing.T, network *memnet.Network) (stop func()) {
 
 // connTo returns a connection to node 1 of the cluster "ours". The name "both" has two addresses.
 func connTo(t *testing.T, network *memnet.Network, host string, lookUpTime time.Duration, servers ...string) *Conn {
-	c := New(Options{Servers: servers, Credentials: insecure.NewCredentials(), Patience: time.Second})
+	c := New(Options{Servers: servers, Credentials: insecure.NewCredentials(), ConnectWait: time.Second})
 	c.network.open = network.Host(clientIP).DialContext
 	c.network.lookUp = func(ctx context.Context, host string) ([]string, error) {
 		if host == "both" {

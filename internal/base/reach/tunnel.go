@@ -15,8 +15,8 @@ import (
 // PieceBytes is the most data that a message of a tunnel carries.
 const PieceBytes = 32 << 10
 
-// Unreachable is the code with which a member refuses a tunnel because it cannot connect to the target.
-const Unreachable = codes.NotFound
+// UnreachableCode is the code with which a member refuses a tunnel because it cannot connect to the target.
+const UnreachableCode = codes.NotFound
 
 // Stream is either end of a call of Tunnels.Open.
 type Stream interface {

@@ -20,12 +20,12 @@ const (
 	PubSub
 	// Other covers invalid requests and those about the connection or the server.
 	Other
-	// Kinds is the number of kinds.
-	Kinds
+	// KindCount is the number of kinds.
+	KindCount
 )
 
 func (k Kind) String() string {
-	return [Kinds]string{"read", "write", "script", "transaction", "blocking", "pubsub", "other"}[k]
+	return [KindCount]string{"read", "write", "script", "transaction", "blocking", "pubsub", "other"}[k]
 }
 
 // Latencies use the same buckets as the node's other histograms. The first upper bound is firstBucketBound, each
@@ -115,7 +115,7 @@ func (c Count) Since(earlier Count) Count {
 }
 
 // Counts has a count for each kind.
-type Counts [Kinds]Count
+type Counts [KindCount]Count
 
 // Plus returns the sum of c and other for each kind.
 func (c Counts) Plus(other Counts) Counts {

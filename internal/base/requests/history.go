@@ -30,8 +30,8 @@ type History struct {
 // NewHistory returns a History that takes its samples from the given function.
 func NewHistory(counts func() Counts) *History { return &History{counts: counts, last: counts()} }
 
-// Follow takes samples until ctx ends.
-func (h *History) Follow(ctx context.Context) {
+// Run takes samples until ctx ends.
+func (h *History) Run(ctx context.Context) {
 	for {
 		now := time.Now()
 		end := now.Truncate(sampleTime).Add(sampleTime)
@@ -65,7 +65,7 @@ func (h *History) addSample(endMs int64) {
 func sampleOf(current, previous *Counts) *flotillav1.Requests {
 	s := new(flotillav1.Requests)
 	var nonBlocking Count
-	for k := range Kinds {
+	for k := range KindCount {
 		n := current[k].Since(previous[k])
 		switch k {
 		case Read:
@@ -88,8 +88,8 @@ func sampleOf(current, previous *Counts) *flotillav1.Requests {
 	return s
 }
 
-// After returns the samples that ended later than a time in unix milliseconds. They must not be changed.
-func (h *History) After(ms int64) []*flotillav1.Requests {
+// SamplesAfter returns the samples that ended later than a time in unix milliseconds. They must not be changed.
+func (h *History) SamplesAfter(ms int64) []*flotillav1.Requests {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	i, _ := slices.BinarySearchFunc(h.samples, ms+1, func(s *flotillav1.Requests, ms int64) int { return int(s.EndMs - ms) })

@@ -47,8 +47,8 @@ func (l *Latest[T]) Items() (items []T, added uint64) {
 	return items, l.added
 }
 
-// Forget drops all items.
-func (l *Latest[T]) Forget() {
+// Clear drops all items.
+func (l *Latest[T]) Clear() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.ring = nil

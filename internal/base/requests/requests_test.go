@@ -22,7 +22,7 @@ func TestBuckets(t *testing.T) {
 // TestHistory checks that each sample has the counts since the previous one, that samples
 // are kept for an hour, and that they stay in order if the clock is set back.
 func TestHistory(t *testing.T) {
-	var counters [Kinds]Counter
+	var counters [KindCount]Counter
 	h := NewHistory(func() (all Counts) {
 		for k := range counters {
 			all[k] = counters[k].Count()
@@ -35,18 +35,18 @@ func TestHistory(t *testing.T) {
 	h.addSample(10_000)
 	counters[Write].Add(time.Microsecond, 1, 0, 0)
 	h.addSample(20_000)
-	all := h.After(0)
+	all := h.SamplesAfter(0)
 	if s := all[0]; len(all) != 2 || s.EndMs != 10_000 || s.Reads != 5 || s.Writes != 3 || s.Others != 1 || s.Errors != 3 || !slices.Equal(s.Latencies, []uint64{3, 5}) {
 		t.Errorf("the first of %d samples is %v", len(all), s)
 	}
-	if s := h.After(10_000); len(s) != 1 || s[0].Writes != 1 || s[0].Reads != 0 {
+	if s := h.SamplesAfter(10_000); len(s) != 1 || s[0].Writes != 1 || s[0].Reads != 0 {
 		t.Errorf("got %v after the first sample, want one sample with one write", s)
 	}
 	for end := int64(3); end < 500; end++ {
 		h.addSample(end * 10_000)
 	}
 	h.addSample(4_000_000) // The clock was set back.
-	all = h.After(0)
+	all = h.SamplesAfter(0)
 	if !slices.IsSortedFunc(all, func(a, b *flotillav1.Requests) int { return int(a.EndMs - b.EndMs) }) || all[len(all)-1].EndMs != 4_000_000 || len(all) > samplesMax {
 		t.Errorf("%d samples end with %v, want at most samplesMax, sorted, ending at 4000000", len(all), all[len(all)-1])
 	}
@@ -61,7 +61,7 @@ func TestLatest(t *testing.T) {
 	if len(items) != LatestMax || items[0] != 3*LatestMax/2-1 || items[LatestMax-1] != LatestMax/2 || added != 3*LatestMax/2 {
 		t.Errorf("%d of %d items, from %d to %d; want the last LatestMax, newest first", len(items), added, items[0], items[len(items)-1])
 	}
-	l.Forget()
+	l.Clear()
 	for i := range LatestMax + 1 {
 		l.Add(i)
 	}

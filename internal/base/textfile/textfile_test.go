@@ -13,7 +13,7 @@ import (
 
 func TestDecode(t *testing.T) {
 	const text = "zone = Zürich # 本\n\nname = n1\n"
-	for way, content := range saved.Ways(text) {
+	for way, content := range saved.Variants(text) {
 		if strings.HasSuffix(way, "without a mark") {
 			continue // Without a byte-order mark, only Latin text can be recognized.
 		}
@@ -37,7 +37,7 @@ func TestDecode(t *testing.T) {
 }
 
 func TestSecret(t *testing.T) {
-	for way, content := range saved.Ways("secret\n") {
+	for way, content := range saved.Variants("secret\n") {
 		s := NewSecret(content)
 		if s.Exact != strings.TrimRight(string(content), "\r\n") || s.Typed != "secret" || (len(s.Oddities) > 0) != (s.Exact != s.Typed) {
 			t.Errorf("saved as %s: got %+q, want the typed text \"secret\", and oddities if the exact one differs", way, s)
@@ -65,7 +65,7 @@ func TestSecret(t *testing.T) {
 // TestForms checks that the forms of a secret include the exact content of each way in
 // which Windows may save it.
 func TestForms(t *testing.T) {
-	ways := saved.Ways("one\ntwo\n")
+	ways := saved.Variants("one\ntwo\n")
 	for way, content := range ways {
 		forms := NewSecret(content).Forms()
 		for _, other := range []string{"plain", "without the last newline", "Windows", "Notepad", "PowerShell", "with a blank at the end"} {

@@ -25,19 +25,21 @@ type Ticker struct {
 
 // New starts a Ticker.
 func New(interval time.Duration) *Ticker {
-	t := &Ticker{timer: time.NewTimer(Until(interval)), interval: interval}
+	t := &Ticker{timer: time.NewTimer(UntilNextTick(interval)), interval: interval}
 	t.C = t.timer.C
 	return t
 }
 
-// Again schedules the next tick.
-func (t *Ticker) Again() { t.timer.Reset(Until(t.interval)) }
+// ScheduleNext schedules the next tick.
+func (t *Ticker) ScheduleNext() { t.timer.Reset(UntilNextTick(t.interval)) }
 
 // Stop stops the Ticker.
 func (t *Ticker) Stop() { t.timer.Stop() }
 
-// Until returns the time until the next tick of a Ticker with this interval.
-func Until(interval time.Duration) time.Duration { return untilNext(time.Since(origin), interval) }
+// UntilNextTick returns the time until the next tick of a Ticker with this interval.
+func UntilNextTick(interval time.Duration) time.Duration {
+	return untilNext(time.Since(origin), interval)
+}
 
 // Sleep waits for d. It returns the error of ctx if that ends first.
 func Sleep(ctx context.Context, d time.Duration) error {

@@ -21,7 +21,7 @@ func TestTickersAreAligned(t *testing.T) {
 				if late := time.Since(origin) % interval; late != 0 {
 					t.Errorf("a tick is %v late", late)
 				}
-				ticker.Again()
+				ticker.ScheduleNext()
 			}
 		}
 	})

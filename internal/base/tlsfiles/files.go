@@ -174,8 +174,8 @@ func sameFileInfos(a, b [3]os.FileInfo) bool {
 // Expires returns when the certificate expires, or a CA that it depends on, whichever is first.
 func (f *Files) Expires() time.Time { return f.latest().expires }
 
-// Invalid returns why the files on the disk are not in use, or "". Load would fail for the same reason.
-func (f *Files) Invalid() string {
+// InvalidReason returns why the files on the disk are not in use, or "". Load would fail for the same reason.
+func (f *Files) InvalidReason() string {
 	f.latest()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -237,15 +237,15 @@ type ClientCertificates bool
 
 // Which clients a server accepts.
 const (
-	Anybody ClientCertificates = false
-	// Certified accepts only clients with a certificate signed by a trusted CA.
-	Certified ClientCertificates = true
+	ClientCertNotRequired ClientCertificates = false
+	// ClientCertRequired accepts only clients with a certificate signed by a trusted CA.
+	ClientCertRequired ClientCertificates = true
 )
 
-// AskingConfig is like ServerConfig, but client certificates are optional and verified if present. protocols lists the
+// OptionalClientCertConfig is like ServerConfig, but client certificates are optional and verified if present. protocols lists the
 // ALPN protocols in order of preference.
-func (f *Files) AskingConfig(protocols []string) *tls.Config {
-	c := f.ServerConfig(Certified)
+func (f *Files) OptionalClientCertConfig(protocols []string) *tls.Config {
+	c := f.ServerConfig(ClientCertRequired)
 	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
 		config := f.latest().mutual.Clone()
 		config.ClientAuth = tls.VerifyClientCertIfGiven
@@ -261,7 +261,7 @@ func (f *Files) ServerConfig(clients ClientCertificates) *tls.Config {
 		MinVersion:             tls.VersionTLS13,
 		SessionTicketsDisabled: true,
 		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-			if clients == Certified {
+			if clients == ClientCertRequired {
 				return f.latest().mutual, nil
 			}
 			return f.latest().serverOnly, nil

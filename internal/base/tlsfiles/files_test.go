@@ -84,8 +84,8 @@ next:
 func TestFilesSavedInOtherWays(t *testing.T) {
 	ca, other := tlstest.NewCA(t, "ca"), tlstest.NewCA(t, "other")
 	pair := ca.Node(t, host)
-	bundle := saved.Ways(string(ca.PEM) + string(other.PEM))
-	certs, keys := saved.Ways(string(pair.Cert)), saved.Ways(string(pair.Key))
+	bundle := saved.Variants(string(ca.PEM) + string(other.PEM))
+	certs, keys := saved.Variants(string(pair.Cert)), saved.Variants(string(pair.Key))
 	indented := func(text []byte) []byte { return []byte("  " + strings.ReplaceAll(string(text), "\n", "\n  ")) }
 	bundle["indented"], certs["indented"], keys["indented"] = indented(ca.PEM), indented(pair.Cert), indented(pair.Key)
 	for way := range certs {
@@ -135,8 +135,8 @@ func TestLoadRefuses(t *testing.T) {
 		"of no server":    {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Client(t), ca) }, []string{"--tls-cert", "serverAuth, clientAuth"}},
 		"for no host":     {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Node(t), ca) }, []string{"valid for no host, but others reach this node at 127.0.0.1", "subjectAltName", "--advertise"}},
 		"for other hosts": {func(t *testing.T, f tlstest.Files) { f.Write(t, ca.Node(t, "n1.example", "10.1.2.3"), ca) }, []string{"valid for n1.example 10.1.2.3, but"}},
-		"expired":         {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.Expired), ca) }, []string{"--tls-cert", "expired at"}},
-		"not yet valid":   {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.NotYetValid), ca) }, []string{"--tls-cert", "not valid before", "clock"}},
+		"expired":         {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.MakeExpired), ca) }, []string{"--tls-cert", "expired at"}},
+		"not yet valid":   {func(t *testing.T, f tlstest.Files) { f.Write(t, issueNodeCert(t, ca, tlstest.MakeNotYetValid), ca) }, []string{"--tls-cert", "not valid before", "clock"}},
 		"expired CA": {func(t *testing.T, f tlstest.Files) {
 			old := tlstest.NewExpiredCA(t, "old")
 			f.Write(t, old.Node(t, host), old)
@@ -356,7 +356,7 @@ func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 		{"does not belong", func() { tlstest.Replace(t, w.paths.Cert, next.Cert) }},
 		{"no such file", func() { remove(t, w.paths.Cert) }},
 		{"valid for n9.example", func() { w.paths.Write(t, w.ca.Node(t, "n9.example"), w.ca) }},
-		{"expired", func() { w.paths.Write(t, issueNodeCert(t, w.ca, tlstest.Expired), w.ca) }},
+		{"expired", func() { w.paths.Write(t, issueNodeCert(t, w.ca, tlstest.MakeExpired), w.ca) }},
 		{"not signed", func() { w.paths.Write(t, next, tlstest.NewCA(t, "other")) }},
 	}
 	for i, b := range broken {
@@ -385,7 +385,7 @@ func TestBrokenFilesLeaveTheOldOnesInUse(t *testing.T) {
 // does not change again.
 func TestCertificateOfTheFuture(t *testing.T) {
 	w := newWorld(t)
-	next := issueNodeCert(t, w.ca, tlstest.NotYetValid)
+	next := issueNodeCert(t, w.ca, tlstest.MakeNotYetValid)
 	w.paths.Write(t, next, w.ca)
 	w.advance(checkInterval)
 	if w.serial().Cmp(next.Serial(t)) == 0 {
@@ -400,8 +400,8 @@ func TestCertificateOfTheFuture(t *testing.T) {
 // The expiry of a certificate must be logged once for each stage.
 func TestExpiryIsAnnounced(t *testing.T) {
 	w := newWorld(t)
-	if remaining := w.Expires().Sub(w.currentTime()); remaining <= 0 || remaining > tlstest.Life {
-		t.Errorf("%s of life left, of %s", remaining, tlstest.Life)
+	if remaining := w.Expires().Sub(w.currentTime()); remaining <= 0 || remaining > tlstest.Validity {
+		t.Errorf("%s of life left, of %s", remaining, tlstest.Validity)
 	}
 	warnRepeatedly := func() {
 		for range 3 {
@@ -412,7 +412,7 @@ func TestExpiryIsAnnounced(t *testing.T) {
 	if lines := w.log.lines("expire"); len(lines) != 0 {
 		t.Errorf("with half of the certificate's lifetime left: logged %q, want nothing", lines)
 	}
-	w.advance(tlstest.Life - 5*time.Minute)
+	w.advance(tlstest.Validity - 5*time.Minute)
 	warnRepeatedly()
 	if lines := w.log.lines("expires soon"); len(lines) != 1 {
 		t.Errorf("five minutes before the expiry: logged %q, want one warning", lines)
@@ -459,7 +459,7 @@ func TestFailuresAreLoggedSparingly(t *testing.T) {
 
 func TestServerConfigIsTLS13Only(t *testing.T) {
 	w := newWorld(t)
-	for _, clients := range []ClientCertificates{Anybody, Certified} {
+	for _, clients := range []ClientCertificates{ClientCertNotRequired, ClientCertRequired} {
 		config := w.ServerConfig(clients)
 		inner, err := config.GetConfigForClient(nil)
 		if err != nil {

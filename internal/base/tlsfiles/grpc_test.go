@@ -80,8 +80,8 @@ func TestCallerRefuses(t *testing.T) {
 		want   string
 	}{
 		"good":          {server(w.ca.Node(t, host), noChange), ""},
-		"expired":       {server(issueNodeCert(t, w.ca, tlstest.Expired), noChange), "expired"},
-		"not yet valid": {server(issueNodeCert(t, w.ca, tlstest.NotYetValid), noChange), "not yet valid"},
+		"expired":       {server(issueNodeCert(t, w.ca, tlstest.MakeExpired), noChange), "expired"},
+		"not yet valid": {server(issueNodeCert(t, w.ca, tlstest.MakeNotYetValid), noChange), "not yet valid"},
 		"wrong CA":      {server(other.Node(t, host), noChange), "unknown authority"},
 		"wrong SAN":     {server(w.ca.Node(t, "10.0.0.1", "n2.example"), noChange), "valid for 10.0.0.1"},
 		"no SAN":        {server(w.ca.Node(t), noChange), host},

@@ -88,11 +88,11 @@ func (b Build) String() string {
 	if b.Commit == "" {
 		return Number
 	}
-	return Number + "+" + b.Short()
+	return Number + "+" + b.ShortCommit()
 }
 
-// Short returns the abbreviated commit. It ends in "-dirty" if the source had uncommitted changes.
-func (b Build) Short() string {
+// ShortCommit returns the abbreviated commit. It ends in "-dirty" if the source had uncommitted changes.
+func (b Build) ShortCommit() string {
 	short := b.Commit[:min(len(b.Commit), shortCommitLength)]
 	if b.Modified {
 		short += dirtySuffix

@@ -135,12 +135,14 @@ func (b *Borrowed[M]) Free() {
 }
 
 // Unmarshal decodes a message into v and overwrites it.
-func (c Codec) Unmarshal(data mem.BufferSlice, v any) error { return c.UnmarshalIf(data, v, nil) }
+func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
+	return c.UnmarshalIfAllowed(data, v, nil)
+}
 
-// UnmarshalIf is Unmarshal for the request of a client. Before it decodes a large message, it tells the function allow
+// UnmarshalIfAllowed is Unmarshal for the request of a client. Before it decodes a large message, it tells the function allow
 // how much memory the message's parts will take. If that function returns an error, it returns that error without
 // decoding.
-func (c Codec) UnmarshalIf(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
+func (c Codec) UnmarshalIfAllowed(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
 	g := guard{partsBytesMax: c.partsBytesMax, allow: allow}
 	switch m := v.(type) {
 	case interface {

@@ -22,7 +22,7 @@ func FitsFrame(ops ...*flotillav1.Op) bool {
 	size := 0
 	var o frame.Op
 	for _, op := range ops {
-		if !toFrameOp(op, &o) || !o.IsUsual() {
+		if !toFrameOp(op, &o) || !o.HasAllowedOptions() {
 			return false
 		}
 		size += len(o.Key) + len(o.Value) + len(o.Expected)

@@ -7,18 +7,18 @@ type Kind struct {
 	// Name is the operation's name in kv.proto.
 	Name   string
 	Writes bool
-	// Keyed is true if the operation names one key. Other operations work on a range or are Redis commands.
-	Keyed bool
+	// HasKey is true if the operation names one key. Other operations work on a range or are Redis commands.
+	HasKey bool
 }
 
 var (
-	opGet     = Kind{Name: "get", Keyed: true}
-	opPut     = Kind{Name: "put", Writes: true, Keyed: true}
-	opDelete  = Kind{Name: "delete", Writes: true, Keyed: true}
-	opAppend  = Kind{Name: "append", Writes: true, Keyed: true}
-	opIncr    = Kind{Name: "incr", Writes: true, Keyed: true}
-	opExpire  = Kind{Name: "expire", Writes: true, Keyed: true}
-	opSplice  = Kind{Name: "splice", Writes: true, Keyed: true}
+	opGet     = Kind{Name: "get", HasKey: true}
+	opPut     = Kind{Name: "put", Writes: true, HasKey: true}
+	opDelete  = Kind{Name: "delete", Writes: true, HasKey: true}
+	opAppend  = Kind{Name: "append", Writes: true, HasKey: true}
+	opIncr    = Kind{Name: "incr", Writes: true, HasKey: true}
+	opExpire  = Kind{Name: "expire", Writes: true, HasKey: true}
+	opSplice  = Kind{Name: "splice", Writes: true, HasKey: true}
 	opScan    = Kind{Name: "scan"}
 	opClear   = Kind{Name: "clear", Writes: true}
 	opRun     = Kind{Name: "run", Writes: true}
@@ -27,9 +27,9 @@ var (
 	opUnknown = Kind{Writes: true}
 )
 
-// Fields returns what both ends of a connection must know about an operation: its kind; its key, or
+// OpFields returns what both ends of a connection must know about an operation: its kind; its key, or
 // where its range begins; the value that it stores; and the size of its other names and values.
-func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int) {
+func OpFields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int) {
 	switch o := op.GetOp().(type) {
 	case *flotillav1.Op_Get:
 		return &opGet, o.Get.GetKey(), nil, 0
@@ -61,23 +61,23 @@ func Fields(op *flotillav1.Op) (kind *Kind, key, value []byte, otherBytes int) {
 	return &opUnknown, nil, nil, 0
 }
 
-// Key returns the key of an operation. ok is false if the operation does not name exactly one key.
-func Key(op *flotillav1.Op) (key []byte, ok bool) {
-	kind, key, _, _ := Fields(op)
-	if !kind.Keyed {
+// OpKey returns the key of an operation. ok is false if the operation does not name exactly one key.
+func OpKey(op *flotillav1.Op) (key []byte, ok bool) {
+	kind, key, _, _ := OpFields(op)
+	if !kind.HasKey {
 		return nil, false
 	}
 	return key, true
 }
 
-// Bytes is the size of all names, values and arguments of an operation.
-func Bytes(op *flotillav1.Op) int {
-	_, key, value, otherBytes := Fields(op)
+// OpBytes is the size of all names, values and arguments of an operation.
+func OpBytes(op *flotillav1.Op) int {
+	_, key, value, otherBytes := OpFields(op)
 	return len(key) + len(value) + otherBytes
 }
 
-// Writes reports whether an operation may change something.
-func Writes(op *flotillav1.Op) bool {
-	kind, _, _, _ := Fields(op)
+// IsWrite reports whether an operation may change something.
+func IsWrite(op *flotillav1.Op) bool {
+	kind, _, _, _ := OpFields(op)
 	return kind.Writes
 }

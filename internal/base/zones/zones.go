@@ -1,9 +1,9 @@
 // Package zones has the zone placement rule that the planner and the cluster reports share.
 package zones
 
-// Fit reports whether the given number of voters can be placed so that a majority survives the loss of any one zone.
+// CanSurviveZoneLoss reports whether the given number of voters can be placed so that a majority survives the loss of any one zone.
 // The map has the number of nodes in each zone.
-func Fit(voters int, nodesByZone map[string]int) bool {
+func CanSurviveZoneLoss(voters int, nodesByZone map[string]int) bool {
 	placeableVoters := 0
 	for _, n := range nodesByZone {
 		placeableVoters += min(n, (voters-1)/2)

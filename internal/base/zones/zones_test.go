@@ -16,7 +16,7 @@ func TestFit(t *testing.T) {
 		for _, zone := range c.nodes {
 			nodes[string(zone)]++
 		}
-		if got := Fit(c.voters, nodes); got != c.want {
+		if got := CanSurviveZoneLoss(c.voters, nodes); got != c.want {
 			t.Errorf("%d voters on nodes in the zones %s: got %t, want %t", c.voters, c.nodes, got, c.want)
 		}
 	}

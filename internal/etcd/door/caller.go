@@ -24,7 +24,7 @@ const authorityHeader = ":authority"
 
 // etcdCommand is the command that a user must be allowed to run to use this port. The user also needs access to the key
 // of the virtual etcd.
-var etcdCommand = catalog.Named("flotilla|etcd")
+var etcdCommand = catalog.ByName("flotilla|etcd")
 
 // caller is the sender of a call.
 type caller struct {
@@ -107,7 +107,7 @@ func (s *Server) userOf(t *access.Table, c *caller) *access.User {
 	case c.byCertificate:
 		// A certificate with the name "default" is accepted only if an operator has configured that user.
 		isAuthenticated = u.Revision != 0
-	case s.options.Passwords.StandFor(u), !u.NoPass:
+	case s.options.Passwords.AreRequiredFor(u), !u.NoPass:
 		isAuthenticated = !c.isAnonymous && s.options.Passwords.Accepts(t, u, c.password)
 	default:
 		// With TLS, a user without a password can log in only with a certificate.
@@ -198,7 +198,7 @@ func (s *Server) logRefusal(c *caller, r *access.Refusal) {
 	if c.addr != nil {
 		client = "addr=" + c.addr.String() + " " + client
 	}
-	s.options.Users.Log.Add(r, access.AtEtcd, client)
+	s.options.Users.Log.Add(r, access.ContextEtcd, client)
 }
 
 // useOf returns the rights that an operation needs. Writes also need read access, because they can return old values.

@@ -138,7 +138,7 @@ func (v *maintenanceService) HashKV(ctx context.Context, q *pb.HashKVRequest) (*
 	table := crc32.MakeTable(crc32.Castagnoli)
 	memory := v.s.newReplyMemory(ctx)
 	defer memory.release()
-	err = described.Within(memory).Pages(ctx, virtual.All(a.HashRevision), func(page *pb.RangeResponse) error {
+	err = described.WithMemory(memory).EachPage(ctx, virtual.RangeAll(a.HashRevision), func(page *pb.RangeResponse) error {
 		b, err := proto.MarshalOptions{Deterministic: true}.Marshal(&pb.RangeResponse{Kvs: page.Kvs})
 		a.Hash = crc32.Update(a.Hash, table, b)
 		return err
@@ -172,7 +172,7 @@ func (v *maintenanceService) Snapshot(_ *pb.SnapshotRequest, stream pb.Maintenan
 	case <-ctx.Done():
 		return status.FromContextError(ctx.Err()).Err()
 	}
-	return snapshot.Save(ctx, admittedCall.Retrying(), v.s.options.TempDir, &snapshotSender{s: v.s, call: admittedCall, stream: stream})
+	return snapshot.Save(ctx, admittedCall.WithRetries(), v.s.options.TempDir, &snapshotSender{s: v.s, call: admittedCall, stream: stream})
 }
 
 // snapshotSender streams a snapshot to a client. It checks the caller's rights again before each piece.

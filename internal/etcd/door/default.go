@@ -62,7 +62,7 @@ func (s *Server) describe(ctx context.Context, admittedCall *admitted) (*store.I
 		}
 	}
 	if admittedCall.need != needsEtcd {
-		admittedCall.Cluster = virtual.Empty{}
+		admittedCall.Cluster = virtual.EmptyCluster{}
 		return admittedCall.Describe(ctx)
 	}
 	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, useOf(false)) != nil {

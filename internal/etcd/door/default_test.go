@@ -43,7 +43,7 @@ func (c mixedCluster) Load(name []byte) (keyspace.Stored, bool, error) {
 func (c mixedCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	args := q.Ops[0].GetRun().Args
 	if string(args[1]) == store.Key("real") {
-		virtual.Empty{}.Submit(q, done)
+		virtual.EmptyCluster{}.Submit(q, done)
 		return
 	}
 	env := &commands.Env{Space: keyspace.New(c, 0), Random: rand.New(rand.NewPCG(1, 1)), Level: protocol.Level3}

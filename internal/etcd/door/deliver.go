@@ -177,7 +177,7 @@ func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.nextRevision, Through: x.nextRevision, Previous: x.PrevKv,
 		Live: x.isLive()}
 	r := &response{w: w, x: x, through: x.nextRevision}
-	etcd := w.call.Retrying().Within(w.memory)
+	etcd := w.call.WithRetries().WithMemory(w.memory)
 	for hasMore := true; hasMore; {
 		a, err := virtual.Call(w.ctx, etcd, store.ReadEvents, &q)
 		if err := w.checkRead(a, err); err != nil {

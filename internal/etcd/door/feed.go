@@ -167,7 +167,7 @@ func (s *Server) newKeyWatch() *follow.Follower {
 		return follow.Each(ctx, w, s.feeds.wake)
 	}
 	onFailure := func(err error) { s.options.Logger.Debug("the etcd port cannot watch yet", "error", err) }
-	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, Failed: onFailure, Pause: time.Second,
+	return follow.New(s.ctx, &s.running, follow.Options{Watch: watch, OnFailure: onFailure, RetryDelay: time.Second,
 		Linger: time.Minute})
 }
 

@@ -237,7 +237,7 @@ func (x *exchange) admitParts(text []byte) (err error) {
 	switch submessages := bytes.Count(text, []byte("{")); {
 	case submessages*partBytes > partsBytesMax:
 		err = status.Errorf(codes.ResourceExhausted, "the request has too many parts: %d", submessages)
-	case submessages*partBytes > max(len(text), admit.Small):
+	case submessages*partBytes > max(len(text), admit.AllowanceMax):
 		_, err = x.call.Admit(len(text) + submessages*partBytes/admit.RequestCopies)
 	}
 	return err

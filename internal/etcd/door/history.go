@@ -115,9 +115,9 @@ func (f *feed) readHistory(ctx context.Context) {
 			keys = append(keys, l.keys...)
 			q.Previous = q.Previous || l.wantsPrevious
 		}
-		q.Cover(keys)
+		q.SetRanges(keys)
 		result := &excerpt{from: q.From}
-		result.Events, result.err = f.etcd.Retrying().Events(ctx, q)
+		result.Events, result.err = f.etcd.WithRetries().Events(ctx, q)
 		if ctx.Err() != nil {
 			// The streams get the reason from the feed.
 			return

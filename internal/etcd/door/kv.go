@@ -24,7 +24,7 @@ func (v *kvService) Range(ctx context.Context, q *pb.RangeRequest) (*pb.RangeRes
 	memory.expectedSize = v.s.sizes.find(ctx, admittedCall.Name, q)
 	var response *pb.RangeResponse
 	err = memory.join(func() (err error) {
-		response, err = admittedCall.Within(memory).Range(ctx, q, memory.keep)
+		response, err = admittedCall.WithMemory(memory).Range(ctx, q, memory.keep)
 		return err
 	})
 	return response, v.s.forgetIfMissing(admittedCall, err)
@@ -41,7 +41,7 @@ func (v *kvService) RangeStream(q *pb.RangeRequest, stream pb.KV_RangeStreamServ
 	defer memory.release()
 	var header *pb.ResponseHeader
 	var count, sentKeys int64
-	return v.s.forgetIfMissing(admittedCall, admittedCall.Within(memory).Pages(stream.Context(), q, func(page *pb.RangeResponse) error {
+	return v.s.forgetIfMissing(admittedCall, admittedCall.WithMemory(memory).EachPage(stream.Context(), q, func(page *pb.RangeResponse) error {
 		if err := v.s.mayRead(admittedCall); err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ func TestRepeatedKeepAlivesShareARenewal(t *testing.T) {
 				return reply.Reply{}, false
 			}
 			c.locked(func() { writes = append(writes, len(q.IDs)) })
-			args, _ := encode(&store.Renewed{TTLs: q.IDs})
+			args, _ := encode(&store.RenewalResult{TTLs: q.IDs})
 			return reply.Bulk(args[3]), true
 		}
 		s := &stream[pb.LeaseKeepAliveRequest, pb.LeaseKeepAliveResponse]{

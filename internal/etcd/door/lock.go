@@ -299,7 +299,7 @@ func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit fun
 	}
 	defer release()
 	// Release the memory that was promised for the request, because the wait may take hours.
-	admitrpc.Keep(ctx)()
+	admitrpc.KeepRequestMemory(ctx)()
 	// The watcher needs no reservation of its own, and sends nothing to the client.
 	ctx = admit.WithOwner(ctx, nil)
 	err = (&watchService{s: s}).Watch(&innerStream{ctx: ctx, request: q, visit: visit})

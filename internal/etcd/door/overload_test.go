@@ -177,7 +177,7 @@ func (c *fakeCluster) start(call func() error) <-chan error {
 }
 
 func (c *fakeCluster) get(ctx context.Context) error {
-	_, err := (&kvService{s: c.server}).Range(ctx, virtual.All(0))
+	_, err := (&kvService{s: c.server}).Range(ctx, virtual.RangeAll(0))
 	return err
 }
 
@@ -337,7 +337,7 @@ func TestRightsAreCheckedAgainAfterAWait(t *testing.T) {
 		watch, watchEnded := c.watch()
 		watch.requests <- watchFrom(1)
 		list := newStream[pb.RangeRequest, pb.RangeStreamResponse](watch.ctx)
-		listEnded := c.start(func() error { return (&kvService{s: c.server}).RangeStream(virtual.All(0), list) })
+		listEnded := c.start(func() error { return (&kvService{s: c.server}).RangeStream(virtual.RangeAll(0), list) })
 		c.lockOut()
 		c.completeAll()
 		if len(watchEnded) == 0 || <-watchEnded == nil || len(watch.responses) != 1 {

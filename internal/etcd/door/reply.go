@@ -42,7 +42,7 @@ var (
 	errStartOver = errors.New("the reply has outgrown its memory")
 )
 
-// replyMemory accounts for the memory of a call's next reply. It implements virtual.Room. All sizes are reply lengths,
+// replyMemory accounts for the memory of a call's next reply. It implements virtual.ResponseMemory. All sizes are reply lengths,
 // and are multiplied by the field copies to get the memory.
 type replyMemory struct {
 	server *Server
@@ -75,7 +75,7 @@ func (s *Server) newReplyMemory(ctx context.Context) *replyMemory {
 
 // replaceRequestPromise releases the promise of a call's request, and waits for a new one.
 func replaceRequestPromise(ctx context.Context, bytes int) (*admit.Promise, error) {
-	admitrpc.Keep(ctx)()
+	admitrpc.KeepRequestMemory(ctx)()
 	return admitrpc.Take(ctx, bytes)
 }
 
@@ -84,7 +84,7 @@ func replyLimit(gate *admit.Gate) int {
 	return min(max(gate.Share(replyShare), replyBytesMax), math.MaxInt32)
 }
 
-// Offer implements virtual.Room. It returns the size limit for the next response of the leader.
+// Offer implements virtual.ResponseMemory. It returns the size limit for the next response of the leader.
 func (m *replyMemory) Offer() int {
 	if m.latestBytes > 0 {
 		// Assume that the next response is about as large as the last.
@@ -102,7 +102,7 @@ func (m *replyMemory) Offer() int {
 	return trialBytes
 }
 
-// Accept implements virtual.Room. It reports whether there is memory for a response that has arrived.
+// Accept implements virtual.ResponseMemory. It reports whether there is memory for a response that has arrived.
 func (m *replyMemory) Accept(length int) bool {
 	if m.isTrialRead {
 		m.isTrialRead = false
@@ -113,7 +113,7 @@ func (m *replyMemory) Accept(length int) bool {
 	return length <= tinyBytes || m.tryEnsure(m.keptBytes+length)
 }
 
-// Await implements virtual.Room. It waits for the memory of a response that did not fit.
+// Await implements virtual.ResponseMemory. It waits for the memory of a response that did not fit.
 func (m *replyMemory) Await(length int) error {
 	if m.isJoining {
 		return errStartOver
@@ -126,7 +126,7 @@ func withSlack(length int) int { return length + length/8 }
 
 // tryEnsure tries to get memory for a reply without waiting, and reports whether it succeeded.
 func (m *replyMemory) tryEnsure(length int) bool {
-	if length <= m.grantedBytes || length <= m.owner.Allowance()-admitrpc.Unsent(m.ctx) {
+	if length <= m.grantedBytes || length <= m.owner.Allowance()-admitrpc.UnsentBytes(m.ctx) {
 		return true
 	}
 	if m.promise == nil {

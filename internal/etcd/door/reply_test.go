@@ -76,11 +76,11 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		method   string
 		q, reply proto.Message
 	}{
-		"range":       {pb.KV_Range_FullMethodName, virtual.All(0), new(pb.RangeResponse)},
-		"stream":      {pb.KV_RangeStream_FullMethodName, virtual.All(0), new(pb.RangeStreamResponse)},
+		"range":       {pb.KV_Range_FullMethodName, virtual.RangeAll(0), new(pb.RangeResponse)},
+		"stream":      {pb.KV_RangeStream_FullMethodName, virtual.RangeAll(0), new(pb.RangeStreamResponse)},
 		"hash":        {pb.Maintenance_HashKV_FullMethodName, new(pb.HashKVRequest), new(pb.HashKVResponse)},
-		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.All(0))}}, new(pb.TxnResponse)},
-		"write":       {pb.KV_Txn_FullMethodName, putAndRange(virtual.All(0)), new(pb.TxnResponse)},
+		"transaction": {pb.KV_Txn_FullMethodName, &pb.TxnRequest{Success: []*pb.RequestOp{rangeOp(virtual.RangeAll(0))}}, new(pb.TxnResponse)},
+		"write":       {pb.KV_Txn_FullMethodName, putAndRange(virtual.RangeAll(0)), new(pb.TxnResponse)},
 	} {
 		// Only the leader can drop the reply to a write, because a write cannot simply run again. So that case is not
 		// tried with an old leader, which ignores size limits.
@@ -106,7 +106,7 @@ func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
 	withPortOf(t, 128<<20, func(c *fakeCluster) {
 		pageReads := c.withLargeValues(3)
 		for range 2 {
-			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); err != nil || pageReads.Swap(0) != 3 {
+			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.RangeAll(0)); err != nil || pageReads.Swap(0) != 3 {
 				c.Errorf("want three page reads and no error, got error %v", err)
 			}
 		}
@@ -139,7 +139,7 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 		c.withLargeValues(4)
 		otherPromise := c.leaveFree(8 * largeBytes)
 		promised := c.gate.Stats().Promised
-		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		c.expectGate("after two pages", 1, promised)
 		otherPromise.End()
 		a := new(pb.RangeResponse)
@@ -160,7 +160,7 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 	})
 	withPortOf(t, 8<<20, func(c *fakeCluster) {
 		c.withLargeValues(4)
-		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.All(0)); status.Code(err) != codes.ResourceExhausted {
+		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.RangeAll(0)); status.Code(err) != codes.ResourceExhausted {
 			c.Errorf("a range at a node with 8 MiB returned %v, want ResourceExhausted", err)
 		}
 	})
@@ -171,7 +171,7 @@ func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 		pageReads := c.withLargeValues(2)
 		c.heap.Store(fullHeap)
 		ctx, cancel := context.WithCancel(c.Context())
-		c.begin(ctx, pb.KV_Range_FullMethodName, virtual.All(0))
+		c.begin(ctx, pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		cancel()
 		time.Sleep(time.Second)
 		c.heap.Store(0)
@@ -206,7 +206,7 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		// The response must be larger than the network's buffers.
 		c.withLargeValues(6)
-		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		stalledResponse, err := c.beginPost("kv/range", allAsJSON)
 		if err != nil {
 			c.Fatal(err)
@@ -214,13 +214,13 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 		defer stalledResponse.Body.Close()
 		slowClient := pb.NewKVClient(c.dial(time.Second / 10))
 		ended := c.start(func() error {
-			_, err := slowClient.Range(c.Context(), virtual.All(0))
+			_, err := slowClient.Range(c.Context(), virtual.RangeAll(0))
 			return err
 		})
 		time.Sleep(time.Second)
 		c.expectGate("while clients read", 0, 0)
 		c.heap.Store(fullHeap)
-		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.All(0))
+		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		time.Sleep(admit.StallTime)
 		if evictions, err := c.gate.Stats().Evictions, <-ended; evictions != 2 || err != nil {
 			c.Errorf("%d clients were disconnected, and the slow one got the error %v; want 2 and no error", evictions, err)
@@ -230,7 +230,7 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 
 func TestALargeRequestInJSONWaitsForMemory(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		put := func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 4*admit.Small)+`"}`) }
+		put := func() error { return c.post("kv/put", `{"value":"`+strings.Repeat("A", 4*admit.AllowanceMax)+`"}`) }
 		for _, heap := range []int64{testMemory, fullHeap} {
 			c.heap.Store(heap)
 			result := c.start(put)

@@ -49,7 +49,7 @@ type Options struct {
 	Client    Client
 	Gate      *admit.Gate
 	Users     *access.Users
-	Passwords access.Given
+	Passwords access.NodePasswords
 	// TempDir holds snapshots while they are sent.
 	TempDir string
 	// RosterFile keeps the addresses that Nodes has returned.

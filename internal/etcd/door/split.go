@@ -44,7 +44,7 @@ func (s *Server) split(grpcListener, httpListener *admitrpc.Branch) {
 				s.options.Logger.Debug("a client of the etcd port did not begin", "from", raw.RemoteAddr(), "error", err)
 				raw.Close()
 			case string(c.peeked) == http2Prefix:
-				grpcListener.Give(c)
+				grpcListener.Deliver(c)
 			default:
 				s.giveToHTTP(c, httpListener)
 			}
@@ -60,7 +60,7 @@ const refusalTime = 500 * time.Millisecond
 func (s *Server) giveToHTTP(c *conn, httpListener *admitrpc.Branch) {
 	accountedConn, err := s.grpc.Connect(c, c.tls)
 	if err == nil {
-		httpListener.Give(accountedConn)
+		httpListener.Deliver(accountedConn)
 		return
 	}
 	defer c.Close()

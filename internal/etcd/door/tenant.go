@@ -127,7 +127,7 @@ func (s *Server) chargeRateLimit(ctx context.Context, admittedCall *admitted) er
 	now := time.Now()
 	if t == nil || t.claimRefresh(now) {
 		switch info, err := s.describe(ctx, admittedCall); {
-		case err == nil && admittedCall.Cluster == virtual.Empty{}:
+		case err == nil && admittedCall.Cluster == virtual.EmptyCluster{}:
 			s.tenants.byName.Delete(admittedCall.Name)
 			return nil
 		case err == nil:
@@ -152,13 +152,13 @@ func (t *tenant) claimRefresh(now time.Time) bool {
 
 // call admits and runs an operation. The memory of the response stays reserved until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
-	admittedCall, err := s.admit(ctx, useOf(op.Reads()))
+	admittedCall, err := s.admit(ctx, useOf(op.IsRead()))
 	if err != nil {
 		return nil, err
 	}
 	memory := s.newReplyMemory(ctx)
 	defer memory.handOver()
-	response, err := virtual.Call(ctx, admittedCall.Within(memory), op, q)
+	response, err := virtual.Call(ctx, admittedCall.WithMemory(memory), op, q)
 	return response, s.forgetIfMissing(admittedCall, err)
 }
 

@@ -148,7 +148,7 @@ func (w *watchStream) receive(requests chan<- *pb.WatchRequest, receiveErrors ch
 		w.memory.owner.CountRequests(1)
 		// Release the memory that was promised for the request. The stream may be waiting for memory, and must not hold
 		// a promise meanwhile.
-		admitrpc.Keep(w.ctx)()
+		admitrpc.KeepRequestMemory(w.ctx)()
 		select {
 		case requests <- q:
 		case <-w.ctx.Done():
@@ -246,7 +246,7 @@ func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int6
 
 // describe refreshes w.info, and wakes the feed if it is behind.
 func (w *watchStream) describe() error {
-	info, err := w.call.Retrying().Describe(w.ctx)
+	info, err := w.call.WithRetries().Describe(w.ctx)
 	switch {
 	case err != nil:
 		return err

@@ -26,8 +26,8 @@ type File struct {
 	HasChecksum bool
 	// HasAuth is true if the snapshot contains users. Load ignores them.
 	HasAuth bool
-	// LaterWrites counts the writes in a member's log that its database does not contain yet. Some may be no-ops.
-	LaterWrites int
+	// UnappliedWrites counts the writes in a member's log that its database does not contain yet. Some may be no-ops.
+	UnappliedWrites int
 
 	file *os.File
 	// lock holds bbolt's file lock, so that no etcd can open the file.
@@ -58,7 +58,7 @@ func Open(ctx context.Context, path string) (*File, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	if !f.HasChecksum {
-		f.LaterWrites = unappliedWrites(ctx, path, f.appliedIndex)
+		f.UnappliedWrites = unappliedWrites(ctx, path, f.appliedIndex)
 	}
 	return f, nil
 }

@@ -73,7 +73,7 @@ func Save(ctx context.Context, e virtual.Etcd, dir string, out io.Writer) (err e
 func fill(ctx context.Context, e virtual.Etcd, db *bbolt.DB) error {
 	var revision, number int64
 	leases := make(map[int64]bool)
-	err := e.Pages(ctx, virtual.All(0), func(page *pb.RangeResponse) error {
+	err := e.EachPage(ctx, virtual.RangeAll(0), func(page *pb.RangeResponse) error {
 		if revision == 0 {
 			revision = page.Header.GetRevision()
 		}

@@ -229,7 +229,7 @@ func TestFileOfARunningEtcd(t *testing.T) {
 // pages.
 func TestDamageNeverCrashes(t *testing.T) {
 	validFile, path, random := deepDatabase().dbFile(t), filepath.Join(t.TempDir(), "db"), rand.New(rand.NewPCG(1, 2))
-	refusedCount, fileCount := 0, size.Of(t, 600, 3000)
+	refusedCount, fileCount := 0, size.Choose(t, 600, 3000)
 	for range fileCount {
 		content := slices.Clone(validFile)
 		for range 1 + random.IntN(4) {

@@ -23,19 +23,19 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 	infoBefore, want := w.info(), must(w, Range, rangeAll)
 	w.commit()
 	r := w.records[Key(testName)]
-	kind, body := Restored(byte(r.Kind), r.Body, 0, RestoreRaises)
-	if _, secondBody := Restored(byte(r.Kind), r.Body, 0, RestoreRaises); string(secondBody) != string(body) {
+	kind, body := RestoredValue(byte(r.Kind), r.Body, 0, RestoreIncrement)
+	if _, secondBody := RestoredValue(byte(r.Kind), r.Body, 0, RestoreIncrement); string(secondBody) != string(body) {
 		t.Error("a repeated restore writes a different value")
 	}
 	r.Kind, r.Body = keyspace.Kind(kind), body
 	w.records[Key(testName)] = r
 
-	for revisionsAhead, want := range map[int64]bool{0: false, 1000: false, RestoreRaises: true} {
+	for revisionsAhead, want := range map[int64]bool{0: false, 1000: false, RestoreIncrement: true} {
 		if info := w.info(); info.IsLostHistory(info.Revision+revisionsAhead, info.Revision) != want {
 			t.Errorf("a watcher that is %d revisions ahead is canceled: %v, want %v", revisionsAhead, !want, want)
 		}
 	}
-	want.Header.Revision += RestoreRaises
+	want.Header.Revision += RestoreIncrement
 	a := must(w, ReadEvents, &EventsQuery{End: everything, From: infoBefore.Revision + 5})
 	if a.Compacted != want.Header.Revision {
 		t.Errorf("a watcher that resumes after the backup gets %+v, want a compaction at the raised revision", a)
@@ -49,7 +49,7 @@ func TestARestoreRaisesAndCompacts(t *testing.T) {
 		w.lostPages() != 0 {
 		t.Errorf("after the restore and a sweep: header %v, %d keys, info %+v; want the same keys and lease, half the bytes and no lost pages (before: %+v)", got.Header, len(got.Kvs), w.info(), infoBefore)
 	}
-	if kind, body := Restored(byte(keyspace.KindHash), []byte("x"), 0, 1); kind != byte(keyspace.KindHash) ||
+	if kind, body := RestoredValue(byte(keyspace.KindHash), []byte("x"), 0, 1); kind != byte(keyspace.KindHash) ||
 		string(body) != "x" {
 		t.Errorf("a hash is restored as kind %d with the value %q, want it unchanged", kind, body)
 	}

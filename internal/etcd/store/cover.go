@@ -25,9 +25,9 @@ func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key
 // onlyBytesMax limits the size of the list of subranges, EventsQuery.Only.
 const onlyBytesMax = 1 << 20
 
-// Cover sets the query to the union of the given ranges, of which there must be at least one. If the list of ranges
+// SetRanges sets the query to the union of the given ranges, of which there must be at least one. If the list of ranges
 // exceeds onlyBytesMax, the query also includes the keys between the ranges. It overwrites the slice.
-func (q *EventsQuery) Cover(ranges []Bounds) {
+func (q *EventsQuery) SetRanges(ranges []Bounds) {
 	slices.SortFunc(ranges, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
 	mergedRanges := ranges[:1]
 	for _, b := range ranges[1:] {

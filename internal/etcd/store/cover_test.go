@@ -20,7 +20,7 @@ func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 			bounds = append(bounds, BoundsOf(s.key, s.end))
 		}
 		var q EventsQuery
-		q.Cover(bounds)
+		q.SetRanges(bounds)
 		for _, key := range keys {
 			got := InRange(q.Key, q.End, key) && (len(q.Only) == 0 || inBounds(q.Only, key))
 			if got != slices.ContainsFunc(spans, func(s keyRange) bool { return s.contains(key) }) {

@@ -162,8 +162,8 @@ type Renewals struct{ IDs []int64 }
 // RenewalsMax limits the leases in Renewals.
 const RenewalsMax = 4096
 
-// Renewed is the response to Renewals.
-type Renewed struct {
+// RenewalResult is the response to Renewals.
+type RenewalResult struct {
 	// ID identifies the virtual etcd.
 	ID       uint64
 	Revision int64
@@ -171,11 +171,11 @@ type Renewed struct {
 	TTLs []int64
 }
 
-func (e *etcd) runKeepAlives(q *Renewals) (*Renewed, error) {
+func (e *etcd) runKeepAlives(q *Renewals) (*RenewalResult, error) {
 	if len(q.IDs) > RenewalsMax {
 		return nil, rpctypes.ErrGRPCRequestTooLarge
 	}
-	a := &Renewed{ID: e.tables.ID(), Revision: e.revision, TTLs: make([]int64, len(q.IDs))}
+	a := &RenewalResult{ID: e.tables.ID(), Revision: e.revision, TTLs: make([]int64, len(q.IDs))}
 	for i, id := range q.IDs {
 		if l := e.lease(id); l.ttl != 0 && l.deadline != partlyRevoked {
 			a.TTLs[i] = l.ttl

@@ -67,7 +67,7 @@ const futureRevisionsMax = 1_000_000
 // an import or a restore. currentRevision is the etcd's revision. A restored etcd is recognized by its high compacted
 // revision.
 func (i *Info) IsLostHistory(seenRevision, currentRevision int64) bool {
-	return seenRevision > currentRevision && (i.Rewound || i.Compacted >= RestoreRaises && seenRevision-currentRevision > futureRevisionsMax)
+	return seenRevision > currentRevision && (i.Rewound || i.Compacted >= RestoreIncrement && seenRevision-currentRevision > futureRevisionsMax)
 }
 
 func (e *etcd) runCreate(q *Creation) (*Info, error) {

@@ -12,7 +12,7 @@ import (
 )
 
 // KeyPrefix is the prefix of the keys that store virtual etcds.
-const KeyPrefix = keyname.Etcds
+const KeyPrefix = keyname.EtcdPrefix
 
 // Default is the virtual etcd that a client gets if it names none, unless its user has access to only one etcd.
 const Default = "default"

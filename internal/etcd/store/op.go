@@ -97,8 +97,8 @@ func define[Q, A any](name string, f flags, run func(*etcd, *Q) (*A, error)) Op[
 	return Op[Q, A]{name, f}
 }
 
-// Reads reports whether the operation changes nothing.
-func (o Op[Q, A]) Reads() bool { return o.flags&readOnly != 0 }
+// IsRead reports whether the operation changes nothing.
+func (o Op[Q, A]) IsRead() bool { return o.flags&readOnly != 0 }
 
 // Args returns the command that runs the operation on a virtual etcd. The key is argument 1.
 func (o Op[Q, A]) Args(name string, q *Q) ([][]byte, error) {

@@ -41,9 +41,9 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 	return Run(env, args)
 }
 
-// RestoreRaises is how far a restore raises the revision by default. The raise is needed because clients may
+// RestoreIncrement is how far a restore raises the revision by default. The raise is needed because clients may
 // have seen revisions that the backup lacks.
-const RestoreRaises = 10_000_000_000
+const RestoreIncrement = 10_000_000_000
 
 // RestoreBase returns the base revision for a restore at the given time. The base grows by 100,000 a second, which is
 // faster than an etcd can write. So a restore starts above the revisions used since any earlier restore, without having
@@ -53,13 +53,13 @@ func RestoreBase(unixMs int64) int64 {
 	return max(0, unixMs-startOf2025) * revisionsPerMs
 }
 
-// RaiseMax limits how far an operator can raise a revision at once, to keep revisions from overflowing.
-const RaiseMax = 1_000_000_000_000_000
+// IncrementMax limits how far an operator can raise a revision at once, to keep revisions from overflowing.
+const IncrementMax = 1_000_000_000_000_000
 
-// Restored returns the type and value with which a key of a backup is restored. If the revision of a virtual etcd is
+// RestoredValue returns the type and value with which a key of a backup is restored. If the revision of a virtual etcd is
 // below startRevision, it is set to startRevision. Otherwise, increment is added to it. All older revisions count as
 // compacted, so watchers that resume learn that they have to read everything again. Other keys stay as they are.
-func Restored(kind byte, value []byte, startRevision, increment int64) (byte, []byte) {
+func RestoredValue(kind byte, value []byte, startRevision, increment int64) (byte, []byte) {
 	if keyspace.Kind(kind).Plain() != keyspace.KindEtcd {
 		return kind, value
 	}

@@ -119,7 +119,7 @@ func (w *world) lostPages() int {
 // nextSweepAt returns the time of the next sweep, or 0 if none is needed.
 func (w *world) nextSweepAt() int64 {
 	w.commit()
-	if r := w.records[Key(testName)]; r.Kind&keyspace.Timed != 0 {
+	if r := w.records[Key(testName)]; r.Kind&keyspace.FlagTimed != 0 {
 		return int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:]))
 	}
 	return 0
@@ -156,7 +156,7 @@ func attemptOp[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
 func do[Q, A any](w *world, op Op[Q, A], q *Q) (*A, error) {
 	w.t.Helper()
 	a, err := attemptOp(w, op, q)
-	if w.keep() && (err != nil || op.Reads()) {
+	if w.keep() && (err != nil || op.IsRead()) {
 		w.t.Fatalf("%s %v has changed records, and returned the error %v", op.name, q, err)
 	}
 	return a, err

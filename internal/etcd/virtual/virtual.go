@@ -32,11 +32,11 @@ type Cluster interface {
 	Submit(*flotillav1.Request, func(*flotillav1.Response, error))
 }
 
-// Empty is a Cluster in which each virtual etcd has just been created. It stores nothing.
-type Empty struct{}
+// EmptyCluster is a Cluster in which each virtual etcd has just been created. It stores nothing.
+type EmptyCluster struct{}
 
 // Submit implements Cluster, for the requests of Call.
-func (Empty) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
+func (EmptyCluster) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	r := store.RunOnEmpty(q.Ops[0].GetRun().GetArgs())
 	done(&flotillav1.Response{Results: []*flotillav1.Result{{Value: r.Append(nil)}}}, nil)
 }
@@ -50,11 +50,11 @@ type Etcd struct {
 
 	// retriesLeft points to the number of retries that are left. See WithRetries.
 	retriesLeft *int
-	memory      Room
+	memory      ResponseMemory
 }
 
-// Room accounts for the memory of the responses that one goroutine receives.
-type Room interface {
+// ResponseMemory accounts for the memory of the responses that one goroutine receives.
+type ResponseMemory interface {
 	// Offer returns the size limit for the response to the next read. The caller must then call Accept.
 	Offer() int
 	// Accept reports whether there is memory for a response, without waiting. length is zero if the read has failed.
@@ -63,8 +63,8 @@ type Room interface {
 	Await(length int) error
 }
 
-// Within returns an Etcd whose calls are retried until the given ResponseMemory accepts their responses.
-func (e Etcd) Within(memory Room) Etcd {
+// WithMemory returns an Etcd whose calls are retried until the given ResponseMemory accepts their responses.
+func (e Etcd) WithMemory(memory ResponseMemory) Etcd {
 	e.memory = memory
 	return e
 }
@@ -75,10 +75,10 @@ const (
 	retryPause = 200 * time.Millisecond
 )
 
-// Retrying returns an Etcd that retries calls after ErrOverloaded, up to retriesMax times in total. It is meant for a
+// WithRetries returns an Etcd that retries calls after ErrOverloaded, up to retriesMax times in total. It is meant for a
 // single goroutine in the middle of work that would be expensive to restart. If e already retries, the result shares
 // its count.
-func (e Etcd) Retrying() Etcd {
+func (e Etcd) WithRetries() Etcd {
 	if e.retriesLeft == nil {
 		retriesLeft := retriesMax
 		e.retriesLeft = &retriesLeft
@@ -110,7 +110,7 @@ func callOnce[Q, A any](ctx context.Context, e Etcd, op store.Op[Q, A], q *Q) (*
 		return nil, status.Error(codes.InvalidArgument, err.Error())
 	}
 	var answer []byte
-	if run := (&flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.Reads(), Quick: store.IsQuick(args)}); run.Reads {
+	if run := (&flotillav1.Run{Args: args, Keys: []uint32{1}, Reads: op.IsRead(), Quick: store.IsQuick(args)}); run.Reads {
 		answer, err = e.fetch(ctx, run)
 	} else {
 		answer, err = e.write(ctx, run, guessResponseBytes(q))
@@ -223,7 +223,7 @@ func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 }
 
 // KeepAlive renews up to store.RenewalsMax leases, at least one.
-func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
+func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.RenewalResult, error) {
 	if len(ids) == 1 {
 		// The leader can batch single renewals of many etcds.
 		return e.keepEachAlive(ctx, ids)
@@ -240,8 +240,8 @@ func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.Renewed, error
 }
 
 // keepEachAlive renews each lease with a separate call, up to turnCallsMax at a time.
-func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, error) {
-	result := &store.Renewed{TTLs: make([]int64, len(ids))}
+func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.RenewalResult, error) {
+	result := &store.RenewalResult{TTLs: make([]int64, len(ids))}
 	calls, ctx := errgroup.WithContext(ctx)
 	calls.SetLimit(turnCallsMax)
 	for i, id := range ids {
@@ -258,9 +258,9 @@ func (e Etcd) keepEachAlive(ctx context.Context, ids []int64) (*store.Renewed, e
 	return result, calls.Wait()
 }
 
-// Pages reads a range page by page, at the revision of the first page. Only the first page has the correct header and
+// EachPage reads a range page by page, at the revision of the first page. Only the first page has the correct header and
 // count.
-func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.RangeResponse) error) error {
+func (e Etcd) EachPage(ctx context.Context, q *pb.RangeRequest, visit func(*pb.RangeResponse) error) error {
 	for id := uint64(0); ; {
 		a, err := Call(ctx, e, store.Range, q)
 		if err != nil {
@@ -275,7 +275,7 @@ func (e Etcd) Pages(ctx context.Context, q *pb.RangeRequest, visit func(*pb.Rang
 		}
 		id = a.Header.GetClusterId()
 		q = nextPageRequest(q, a)
-		e = e.Retrying()
+		e = e.WithRetries()
 	}
 }
 
@@ -316,7 +316,7 @@ func (e Etcd) joinPages(
 	ctx context.Context, q *pb.RangeRequest, checkSize func(int) error,
 ) (joined *pb.RangeResponse, err error) {
 	bytes := 0
-	err = e.Pages(ctx, q, func(a *pb.RangeResponse) error {
+	err = e.EachPage(ctx, q, func(a *pb.RangeResponse) error {
 		if joined == nil {
 			joined = a
 		} else {
@@ -334,8 +334,8 @@ func (e Etcd) joinPages(
 	return joined, nil
 }
 
-// All returns a request for all keys at a revision. 0 means the current revision.
-func All(revision int64) *pb.RangeRequest {
+// RangeAll returns a request for all keys at a revision. 0 means the current revision.
+func RangeAll(revision int64) *pb.RangeRequest {
 	return &pb.RangeRequest{Key: []byte{0}, RangeEnd: []byte{0}, Revision: revision}
 }
 

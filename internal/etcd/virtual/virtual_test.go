@@ -18,7 +18,7 @@ type frameRecorder []bool
 
 func (f *frameRecorder) Submit(q *flotillav1.Request, done func(*flotillav1.Response, error)) {
 	*f = append(*f, wire.FitsFrame(q.Ops...))
-	Empty{}.Submit(q, done)
+	EmptyCluster{}.Submit(q, done)
 }
 
 func TestWritesFitFramesButRangesDoNot(t *testing.T) {

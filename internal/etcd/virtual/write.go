@@ -57,7 +57,7 @@ func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, responseByte
 	if e.memory == nil {
 		return e.submit(ctx, turn, run, 0, leaveWindow)
 	}
-	return e.submit(ctx, turn, run, max(admit.Small, responseBytes+responseBytes/8), leaveWindow)
+	return e.submit(ctx, turn, run, max(admit.AllowanceMax, responseBytes+responseBytes/8), leaveWindow)
 }
 
 func (e Etcd) enterWindow(ctx context.Context, bytes int) (leave func(), err error) {

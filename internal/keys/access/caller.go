@@ -8,8 +8,8 @@ type Caller interface {
 	User() *User
 	// Name returns the name to record as the author of an administrative request, or "" if a node initiated it.
 	Name() string
-	// Refused records a refusal.
-	Refused(*Refusal)
+	// RecordRefusal records a refusal.
+	RecordRefusal(*Refusal)
 }
 
 type callerKey struct{}
@@ -36,8 +36,8 @@ func (OnBehalfOf) User() *User { return nil }
 // Name implements Caller.
 func (name OnBehalfOf) Name() string { return string(name) }
 
-// Refused implements Caller.
-func (OnBehalfOf) Refused(*Refusal) {}
+// RecordRefusal implements Caller.
+func (OnBehalfOf) RecordRefusal(*Refusal) {}
 
 // NameHeader is the gRPC header that names the original user when a node forwards an administrative request.
 const NameHeader = "flotilla-user-bin"

@@ -11,8 +11,8 @@ type Checker struct {
 	User *User
 	// InScript is true if the commands are called by a script.
 	InScript bool
-	// Refused holds the first refusalsMax refusals.
-	Refused []Refused
+	// Refusals holds the first refusalsMax refusals.
+	Refusals []RefusalInContext
 
 	// call is the running command.
 	call Call
@@ -20,22 +20,22 @@ type Checker struct {
 	argumentKeys map[string]struct{}
 }
 
-// Refused is a refusal and where it occurred. Context is a constant such as ContextTopLevel.
-type Refused struct {
+// RefusalInContext is a refusal and where it occurred. Context is a constant such as ContextTopLevel.
+type RefusalInContext struct {
 	*Refusal
 	Context string
 }
 
-// refusalsMax bounds Checker.Refused, because a script can catch errors in a loop.
+// refusalsMax bounds Checker.Refusals, because a script can catch errors in a loop.
 const refusalsMax = 8
 
 func (c *Checker) refuse(r *Refusal) (errorReply string) {
-	context, errorReply := AtTop, r.Reply()
+	context, errorReply := ContextTopLevel, r.Reply()
 	if c.InScript {
-		context, errorReply = InScript, r.ScriptReply()
+		context, errorReply = ContextScript, r.ScriptReply()
 	}
-	if len(c.Refused) < refusalsMax {
-		c.Refused = append(c.Refused, Refused{r, context})
+	if len(c.Refusals) < refusalsMax {
+		c.Refusals = append(c.Refusals, RefusalInContext{r, context})
 	}
 	return errorReply
 }

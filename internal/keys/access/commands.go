@@ -128,7 +128,7 @@ func parseCommandRule(rule string) (commandRule, error) {
 		}
 		return r, nil
 	}
-	if e := catalog.Named(r.name); e != nil {
+	if e := catalog.ByName(r.name); e != nil {
 		r.set.add(e)
 		return r, nil
 	}
@@ -136,7 +136,7 @@ func parseCommandRule(rule string) (commandRule, error) {
 	if separatorIndex < 0 || !r.isAllowRule {
 		return r, errUnknown
 	}
-	r.command = catalog.Named(r.name[:separatorIndex])
+	r.command = catalog.ByName(r.name[:separatorIndex])
 	r.firstArg = r.name[separatorIndex+1:]
 	switch {
 	case r.command == nil:

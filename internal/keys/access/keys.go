@@ -23,7 +23,7 @@ func (u *User) May(use catalog.Use, db int, name []byte) bool {
 // access hidden, internal names.
 func (u *User) MayStored(use catalog.Use, storedName []byte) bool {
 	db, name := keyname.Split(storedName)
-	return u.unrestricted || !keyname.Hidden(storedName) && u.May(use, db, name)
+	return u.unrestricted || !keyname.IsHidden(storedName) && u.May(use, db, name)
 }
 
 // ReadsDatabase reports whether the user may read all keys of a database.
@@ -33,7 +33,7 @@ func (u *User) ReadsDatabase(db int) bool {
 
 // ReadsAll reports whether the user may read all keys.
 func (u *User) ReadsAll() bool {
-	for db := range keyname.Databases {
+	for db := range keyname.DatabaseCount {
 		if !u.ReadsDatabase(db) {
 			return false
 		}
@@ -53,7 +53,7 @@ func (u *User) PermitCommand(e *catalog.Entry) *Refusal {
 // to run the given command. If command is nil, only the key is checked.
 func (u *User) PermitKey(command *catalog.Entry, use catalog.Use, storedName []byte) *Refusal {
 	db, name := keyname.Split(storedName)
-	isHidden := keyname.Hidden(storedName)
+	isHidden := keyname.IsHidden(storedName)
 	return u.permitWithKeyCheck(command, use, db, name, func(s *Selector) bool { return !isHidden && s.allowsKey(name, use) })
 }
 

@@ -17,12 +17,12 @@ const (
 
 // The contexts in which a request can be refused.
 const (
-	AtTop    = "toplevel"
-	InMulti  = "multi"
-	InScript = "lua"
-	AtGRPC   = "grpc"
-	AtHTTP   = "http"
-	AtEtcd   = "etcd"
+	ContextTopLevel = "toplevel"
+	ContextMulti    = "multi"
+	ContextScript   = "lua"
+	ContextGRPC     = "grpc"
+	ContextHTTP     = "http"
+	ContextEtcd     = "etcd"
 )
 
 // LogEntry aggregates refusals with the same user, object, reason and context.

@@ -19,7 +19,7 @@ type Call struct {
 }
 
 // CallOf returns the call of a command without arguments, such as "flotilla|status". The command must exist.
-func CallOf(name string) Call { return Call{Command: catalog.Named(name)} }
+func CallOf(name string) Call { return Call{Command: catalog.ByName(name)} }
 
 // ParseCall looks up the command in args, so that it can be checked without being run. For ONCE, which runs another
 // command at most once, it returns that other command. Errors are worded as in Redis.
@@ -144,7 +144,7 @@ func (s *Selector) forbiddenDatabase(c *Call) (db int, isForbidden bool) {
 		}
 	}
 	for _, arg := range dbArgs {
-		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.Databases && !s.allowsDatabase(int(n)) {
+		if n, ok := syntax.ParseInt(arg); ok && n >= 0 && n < keyname.DatabaseCount && !s.allowsDatabase(int(n)) {
 			return int(n), true
 		}
 	}

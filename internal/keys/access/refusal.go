@@ -57,8 +57,8 @@ func (u *User) RefuseOff(object string) *Refusal {
 	return &Refusal{User: u.Name, Reason: ReasonAuth, Object: object, failedLogin: u.failedLogin}
 }
 
-// ForNodes returns the refusal for an operation that only nodes may perform.
-func ForNodes(user, operation string) *Refusal {
+// RefuseNodeOnly returns the refusal for an operation that only nodes may perform.
+func RefuseNodeOnly(user, operation string) *Refusal {
 	return &Refusal{User: user, Reason: ReasonCommand, Object: operation, isNodeOnly: true}
 }
 

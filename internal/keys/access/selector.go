@@ -25,7 +25,7 @@ type Selector struct {
 	hasAllKeysRule bool
 }
 
-const allDatabases = 1<<keyname.Databases - 1
+const allDatabases = 1<<keyname.DatabaseCount - 1
 
 func newSelector() Selector { return Selector{databases: allDatabases} }
 
@@ -129,7 +129,7 @@ func (s *Selector) applyDatabases(list string) error {
 		switch {
 		case err != nil:
 			return errSyntax
-		case n < 0 || n >= keyname.Databases:
+		case n < 0 || n >= keyname.DatabaseCount:
 			return errDatabase
 		}
 		set |= 1 << n
@@ -174,7 +174,7 @@ func (s *Selector) Databases() string {
 		return "resetdbs"
 	}
 	var numbers []string
-	for db := range keyname.Databases {
+	for db := range keyname.DatabaseCount {
 		if s.allowsDatabase(db) {
 			numbers = append(numbers, strconv.Itoa(db))
 		}

@@ -62,16 +62,18 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
-// Given holds the passwords that a node was given at its start. While the default user has the rule nopass, a client
+// NodePasswords holds the passwords that a node was given at its start. While the default user has the rule nopass, a client
 // needs one of them to log in as that user.
-type Given []Password
+type NodePasswords []Password
 
-// StandFor reports whether u must log in with one of these passwords.
-func (g Given) StandFor(u *User) bool { return u.Name == Default && u.NoPass && len(g) > 0 }
+// AreRequiredFor reports whether u must log in with one of these passwords.
+func (g NodePasswords) AreRequiredFor(u *User) bool {
+	return u.Name == Default && u.NoPass && len(g) > 0
+}
 
 // Accepts is like Table.Accepts, but takes the node's passwords into account.
-func (g Given) Accepts(t *Table, u *User, p Password) bool {
-	if u != nil && u.On && g.StandFor(u) {
+func (g NodePasswords) Accepts(t *Table, u *User, p Password) bool {
+	if u != nil && u.On && g.AreRequiredFor(u) {
 		return p.Among(g)
 	}
 	return t.Accepts(u, p)

@@ -26,9 +26,9 @@ type Password [sha256.Size]byte
 // Hash returns the hash of a password.
 func Hash(password []byte) Password { return sha256.Sum256(password) }
 
-// HashGiven returns the hashes of a node's password and of altSpelling, an optional alternative spelling of that
+// HashNodePasswords returns the hashes of a node's password and of altSpelling, an optional alternative spelling of that
 // password. It returns nil if password is empty.
-func HashGiven(password, altSpelling string) (hashes Given) {
+func HashNodePasswords(password, altSpelling string) (hashes NodePasswords) {
 	for _, text := range []string{password, altSpelling} {
 		if text != "" && password != "" {
 			hashes = append(hashes, Hash([]byte(text)))

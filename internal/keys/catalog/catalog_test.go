@@ -13,7 +13,7 @@ func words(line string) [][]byte { return bytes.Split([]byte(line), []byte(" "))
 func TestEntriesAreComplete(t *testing.T) {
 	for i, e := range All() {
 		switch {
-		case e.ID != i || Named(e.Name) != e || Find(words(strings.ToUpper(strings.ReplaceAll(e.Name, "|", " ")))) != e:
+		case e.ID != i || ByName(e.Name) != e || Find(words(strings.ToUpper(strings.ReplaceAll(e.Name, "|", " ")))) != e:
 			t.Errorf("%s is not found", e.Name)
 		case e.Arity == 0 || e.In("fast") == e.In("slow"):
 			t.Errorf("%s has the arity %d and the categories %q", e.Name, e.Arity, e.Categories)
@@ -44,7 +44,7 @@ func TestFindRefusesWhatIsNoCommand(t *testing.T) {
 }
 
 func TestSweepIsHiddenFromClients(t *testing.T) {
-	if Named(Sweep) != nil || Find(words(Sweep)) != nil {
+	if ByName(Sweep) != nil || Find(words(Sweep)) != nil {
 		t.Error("ACL rules or clients can name the command Sweep")
 	}
 	if e := FindAtLeader(words(Sweep)); e == nil || !e.Runs {

@@ -172,7 +172,7 @@ func specialCommandOf(name string) specialCommand {
 func (s specialCommand) appendKeys(keys []Key, args [][]byte) []Key {
 	switch s {
 	case specialSet:
-		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "get") }) || SetCompares(args) {
+		if slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "get") }) || SetHasComparison(args) {
 			return append(keys, Key{1, Read | Write})
 		}
 		return append(keys, Key{1, Write})
@@ -188,9 +188,9 @@ func (s specialCommand) appendKeys(keys []Key, args [][]byte) []Key {
 	return keys
 }
 
-// SetCompares reports whether a call of SET may have the option IFEQ or IFNE. The reply then reveals something about
+// SetHasComparison reports whether a call of SET may have the option IFEQ or IFNE. The reply then reveals something about
 // the value, so unlike in Redis, the call needs read access to the key.
-func SetCompares(args [][]byte) bool {
+func SetHasComparison(args [][]byte) bool {
 	return slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "ifeq") || equalFold(arg, "ifne") })
 }
 

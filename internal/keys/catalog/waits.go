@@ -37,8 +37,8 @@ func (e *Entry) WaitsFor(args [][]byte) (valueType, queueLabel string) {
 	return e.Group, e.Group
 }
 
-// Peek returns read-only commands that inspect a key on which clients are blocked. Pass their replies to FindsNothing.
-func Peek(key []byte) [][][]byte {
+// PeekCommands returns read-only commands that inspect a key on which clients are blocked. Pass their replies to FindsNothing.
+func PeekCommands(key []byte) [][][]byte {
 	return [][][]byte{{[]byte("type"), key}, {[]byte("xinfo"), []byte("groups"), key}}
 }
 
@@ -62,9 +62,9 @@ func (e *Entry) FindsNothing(args [][]byte, peekReplies []reply.Reply) bool {
 	return false
 }
 
-// OnKey rewrites the arguments of a blocking command so that it waits only for the key args[keyIndex]. keys holds the
+// RestrictToKey rewrites the arguments of a blocking command so that it waits only for the key args[keyIndex]. keys holds the
 // positions that Wait has returned, and must contain keyIndex.
-func OnKey(args [][]byte, keys []int, keyIndex int) [][]byte {
+func RestrictToKey(args [][]byte, keys []int, keyIndex int) [][]byte {
 	if len(keys) == 1 {
 		return args
 	}
@@ -109,7 +109,7 @@ func FixLastIDs(args [][]byte, run func(args [][]byte) reply.Reply) (fixedArgs [
 	}
 	fixedArgs = slices.Clone(args)
 	for _, key := range o.Keys() {
-		if idIndex := key + o.Streams; string(args[idIndex]) == "$" {
+		if idIndex := key + o.StreamCount; string(args[idIndex]) == "$" {
 			r := run([][]byte{[]byte("xinfo"), []byte("stream"), args[key]})
 			fixedArgs[idIndex] = lastIDIn(&r)
 			if fixedArgs[idIndex] == nil {

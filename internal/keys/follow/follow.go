@@ -19,11 +19,11 @@ type Options struct {
 	// Watch reports changes until ctx is done or the watch fails. It calls onEstablished once the watch is established,
 	// so that no later change can be missed.
 	Watch func(ctx context.Context, onEstablished func()) error
-	// Failed is called if Watch returns while it is still needed. Changes are missed until the next watch is
+	// OnFailure is called if Watch returns while it is still needed. Changes are missed until the next watch is
 	// established.
-	Failed func(error)
-	// Pause is the time between a failure and the next watch.
-	Pause time.Duration
+	OnFailure func(error)
+	// RetryDelay is the time between a failure and the next watch.
+	RetryDelay time.Duration
 	// Linger is how long the watch stays open after the last user has left, in case another one joins.
 	Linger time.Duration
 }
@@ -67,8 +67,8 @@ func (f *Follower) Join() {
 	f.goroutines.Go(func() { f.run(ctx, sync.OnceFunc(func() { close(established) })) })
 }
 
-// Begun returns a channel that is closed when the watch is first established. The caller must have called Join.
-func (f *Follower) Begun() <-chan struct{} {
+// Established returns a channel that is closed when the watch is first established. The caller must have called Join.
+func (f *Follower) Established() <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.established
@@ -106,8 +106,8 @@ func (f *Follower) stopLingering() {
 func (f *Follower) run(ctx context.Context, onEstablished func()) {
 	for ctx.Err() == nil {
 		if err := f.options.Watch(ctx, onEstablished); ctx.Err() == nil {
-			f.options.Failed(err)
-			_ = tick.Sleep(ctx, f.options.Pause)
+			f.options.OnFailure(err)
+			_ = tick.Sleep(ctx, f.options.RetryDelay)
 		}
 	}
 	if f.ctx.Err() != nil {

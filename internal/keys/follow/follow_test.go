@@ -40,7 +40,7 @@ func inBubble(t *testing.T, test func(*testing.T, *Follower, *watchCounts)) {
 			}
 		}
 		onFailure := func(error) { w.failedCount.Add(1) }
-		test(t, New(ctx, &goroutines, Options{Watch: watch, Failed: onFailure, Pause: time.Second, Linger: time.Minute}), w)
+		test(t, New(ctx, &goroutines, Options{Watch: watch, OnFailure: onFailure, RetryDelay: time.Second, Linger: time.Minute}), w)
 	})
 }
 
@@ -59,7 +59,7 @@ func TestUsersShareAWatchThatLingers(t *testing.T) {
 		w.expectAfter(t, time.Hour, 0, 0, 0)
 		f.Join()
 		f.Join()
-		<-f.Begun()
+		<-f.Established()
 		f.Leave()
 		w.expectAfter(t, time.Hour, 1, 1, 0)
 		f.Leave()
@@ -69,7 +69,7 @@ func TestUsersShareAWatchThatLingers(t *testing.T) {
 		f.Leave()
 		w.expectAfter(t, time.Minute, 1, 0, 0)
 		f.Join()
-		<-f.Begun()
+		<-f.Established()
 		w.expectAfter(t, 0, 2, 1, 0)
 	})
 }

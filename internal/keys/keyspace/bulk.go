@@ -39,8 +39,8 @@ func (p *pages) copySubtree(n *node, dst *pages, level int) {
 	for _, e := range n.elements {
 		for _, number := range slices.Concat(e.keyParts.pageNumbers(), e.parts.pageNumbers()) {
 			part := p.key(number)
-			dst.store(number, KindText, part.pageBody())
-			space.isTorn = space.isTorn || !part.isMissing && (!part.exists || part.kind != KindText)
+			dst.store(number, KindRawPage, part.pageBody())
+			space.isTorn = space.isTorn || !part.isMissing && (!part.exists || part.kind != KindRawPage)
 		}
 	}
 	for _, child := range n.children {
@@ -72,7 +72,7 @@ func (z *ZSet) Fill(names [][]byte, scores []float64) {
 	canBulkLoad := z.key.canHavePages()
 	for _, name := range names {
 		size += scoreBytes + itemBytes(name)
-		canBulkLoad = canBulkLoad && !largestring.Has(scoreBytes+len(name))
+		canBulkLoad = canBulkLoad && !largestring.NeedsPages(scoreBytes+len(name))
 	}
 	space := z.key.space
 	if space.Stopped() {

@@ -148,7 +148,7 @@ func TestNamesWithTheSameLongBeginning(t *testing.T) {
 func TestDamagedPages(t *testing.T) {
 	defer SmallPages(40, 100)()
 	rng := rand.New(rand.NewPCG(3, 0))
-	for range size.Of(t, 300, 2000) {
+	for range size.Choose(t, 300, 2000) {
 		c := &fakeStore{stored: make(map[string]Stored)}
 		space := New(c, 1)
 		space.DrawIDs(rng.Uint64)

@@ -49,7 +49,7 @@ func (s *Space) guardedKey(name []byte) *Key {
 	}
 	if err != nil {
 		s.deny(err)
-		return New(Empty{}, s.now).Stored(name)
+		return New(EmptySource{}, s.now).Stored(name)
 	}
 	return s.Stored(name)
 }
@@ -68,11 +68,11 @@ func (s *Space) deny(err error) {
 	}
 }
 
-// Empty is a source without keys.
-type Empty struct{}
+// EmptySource is a source without keys.
+type EmptySource struct{}
 
 // Load implements Source.
-func (Empty) Load([]byte) (s Stored, known bool, err error) { return s, true, nil }
+func (EmptySource) Load([]byte) (s Stored, known bool, err error) { return s, true, nil }
 
 // List implements Lister.
-func (Empty) List([]byte) (names [][]byte, known bool) { return nil, true }
+func (EmptySource) List([]byte) (names [][]byte, known bool) { return nil, true }

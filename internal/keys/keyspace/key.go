@@ -91,7 +91,7 @@ type pagedValue interface {
 // collection returns the decoded value of a key that has pages.
 func (k *Key) collection() pagedValue {
 	switch k.kind {
-	case String:
+	case KindString:
 		return k.largeString()
 	case KindHash:
 		return k.Hash()
@@ -142,7 +142,7 @@ func (k *Key) load() {
 	if k.owner != nil {
 		k.space.loadedPages++
 	}
-	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pagesID: stored.pagesID(), hasExpiringData: stored.Kind&Timed != 0, expires: stored.Expires, body: stored.Body}
+	k.state = state{exists: stored.Version != 0, kind: stored.Kind.Plain(), pagesID: stored.pagesID(), hasExpiringData: stored.Kind&FlagTimed != 0, expires: stored.Expires, body: stored.Body}
 	// Drop the empty collection that a command may have opened while the key was missing.
 	k.value = nil
 	k.space.workBytes += len(stored.Body)
@@ -176,7 +176,7 @@ func (k *Key) peekExists() bool {
 // Kind is the type of the value. It is KindString if the key does not exist.
 func (k *Key) Kind() Kind {
 	if !k.Exists() {
-		return String
+		return KindString
 	}
 	return k.kind
 }
@@ -285,7 +285,7 @@ func (k *Key) CopyTo(dst *Key) {
 		dst.expires = k.expires
 		return
 	}
-	if k.Kind() == String {
+	if k.Kind() == KindString {
 		dst.SetBytes(k.Bytes(), k.expires)
 		return
 	}
@@ -338,10 +338,10 @@ func (k *Key) pendingChange() (c Change, ok bool) {
 func (k *Key) changeSince(old state, isRewritten, isBlind bool) (c Change, ok bool) {
 	c = Change{Key: k.name, Expires: k.expires, Kind: k.kind, Body: k.body, Page: k.owner != nil || k.kind == KindReceipt}
 	if k.pagesID != 0 {
-		c.Kind |= Large
+		c.Kind |= FlagLarge
 	}
 	if k.pagesID != 0 && k.hasExpiringData {
-		c.Kind |= Timed
+		c.Kind |= FlagTimed
 	}
 	c.Existed = old.exists && (k.wasRead || !k.wasPeeked)
 	if c.Existed && old.kind == k.kind && old.pagesID == k.pagesID && old.hasExpiringData == k.hasExpiringData {

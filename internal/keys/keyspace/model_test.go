@@ -63,7 +63,7 @@ var kindOfOp = map[string]Kind{
 // applyStep applies a step to the model at time now, and returns what the program observes.
 func (m model) applyStep(s step, now int64) string {
 	c := m[s.key].clone()
-	if kind := kindOfOp[s.op]; kind != String {
+	if kind := kindOfOp[s.op]; kind != KindString {
 		if c.exists && c.kind != kind {
 			return "wrong type"
 		}
@@ -80,7 +80,7 @@ func (m model) applyStep(s step, now int64) string {
 	case "set":
 		c = content{exists: true, text: s.value, expires: s.expires}
 	case "write":
-		if c.exists && c.kind != String {
+		if c.exists && c.kind != KindString {
 			return "wrong type"
 		}
 		offset := s.offset(len(c.text))
@@ -89,7 +89,7 @@ func (m model) applyStep(s step, now int64) string {
 		copy(text[offset:], s.value)
 		c = content{exists: true, text: string(text), expires: c.expires}
 	case "read":
-		if c.kind != String {
+		if c.kind != KindString {
 			return "wrong type"
 		}
 		offset := s.offset(len(c.text))
@@ -140,7 +140,7 @@ func (m model) applyStep(s step, now int64) string {
 			delete(c.scores, name)
 		}
 	}
-	if c.kind != String && len(c.items)+len(c.fields)+len(c.scores) == 0 || c.expires != 0 && c.expires <= now {
+	if c.kind != KindString && len(c.items)+len(c.fields)+len(c.scores) == 0 || c.expires != 0 && c.expires <= now {
 		c = content{}
 	}
 	m[s.key] = c
@@ -186,19 +186,19 @@ func (c content) String() string {
 func applyStep(space *Space, s step) string {
 	k := space.Key([]byte(s.key))
 	name, value := []byte(s.name), []byte(s.value)
-	if kind := kindOfOp[s.op]; kind != String && !k.Is(kind) {
+	if kind := kindOfOp[s.op]; kind != KindString && !k.Is(kind) {
 		return "wrong type"
 	}
 	switch s.op {
 	case "set":
 		k.SetBytes(value, s.expires)
 	case "write":
-		if !k.Is(String) {
+		if !k.Is(KindString) {
 			return "wrong type"
 		}
 		k.Overwrite(s.offset(k.Size()), value)
 	case "read":
-		if !k.Is(String) {
+		if !k.Is(KindString) {
 			return "wrong type"
 		}
 		offset := s.offset(k.Size())
@@ -261,7 +261,7 @@ func readContent(k *Key) content {
 	}
 	c := content{exists: true, kind: k.Kind(), expires: k.Expires(), fields: map[string]string{}, scores: map[string]float64{}}
 	switch k.Kind() {
-	case String:
+	case KindString:
 		c.text = string(k.Bytes())
 	case KindHash:
 		k.Hash().Each(func(name, value []byte) bool { c.fields[string(name)] = string(value); return true })

@@ -17,8 +17,8 @@ type Lister interface {
 // the guard. They are in no particular order. It may miss a key that another client creates concurrently. A concurrent
 // deletion is detected at commit, because the results depend on the existence of each returned key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
-	return s.list(keyname.In(s.db, prefix), func(name []byte) bool {
-		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.In(s.db, name)))
+	return s.list(keyname.InDatabase(s.db, prefix), func(name []byte) bool {
+		return matches(name) && (s.guard == nil || s.guard.Shows(keyname.InDatabase(s.db, name)))
 	})
 }
 
@@ -28,21 +28,21 @@ func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false) }
 // Flush is like Clear, but if keepVirtualEtcds is true, it keeps the keys that hold the data of the etcd port (the
 // virtual etcds).
 func (s *Space) Flush(allDatabases, keepVirtualEtcds bool) {
-	prefixes := [][]byte{keyname.In(s.db, nil)}
+	prefixes := [][]byte{keyname.InDatabase(s.db, nil)}
 	if allDatabases {
-		prefixes = [][]byte{nil, keyname.OtherDatabases()}
+		prefixes = [][]byte{nil, keyname.OtherDatabasesPrefix()}
 	}
 	for _, prefix := range prefixes {
-		for _, k := range s.list(prefix, Any) {
-			if !keepVirtualEtcds || !bytes.HasPrefix(k.name, []byte(keyname.Etcds)) || k.Kind() != KindEtcd {
+		for _, k := range s.list(prefix, MatchAll) {
+			if !keepVirtualEtcds || !bytes.HasPrefix(k.name, []byte(keyname.EtcdPrefix)) || k.Kind() != KindEtcd {
 				k.Delete()
 			}
 		}
 	}
 }
 
-// Any matches all names.
-func Any([]byte) bool { return true }
+// MatchAll matches all names.
+func MatchAll([]byte) bool { return true }
 
 // list returns the keys whose stored name has a prefix, and whose name within its database satisfies the function
 // matches.
@@ -72,7 +72,7 @@ func (s *Space) list(prefix []byte, matches func(name []byte) bool) (keys []*Key
 	}
 	// Add the keys that programs have created in this space.
 	for _, k := range s.keysInOrder {
-		isMatch := k.isLoaded && bytes.HasPrefix(k.name, prefix) && keyname.Reserved(k.name) == keyname.Reserved(prefix) && matches(k.Name())
+		isMatch := k.isLoaded && bytes.HasPrefix(k.name, prefix) && keyname.IsReserved(k.name) == keyname.IsReserved(prefix) && matches(k.Name())
 		if _, isListed := seen[k]; !isListed && isMatch && k.peekExists() {
 			keys = append(keys, k)
 		}

@@ -24,7 +24,7 @@ func (l *lister) List([]byte) (names [][]byte, known bool) {
 func TestNames(t *testing.T) {
 	l := &lister{fakeStore: fakeStore{stored: map[string]Stored{"page:1": {Version: 1}, "page:2": {Version: 2}, "other": {Version: 3}}}}
 	s := New(l, 0)
-	if names := s.Keys([]byte("page:"), Any); len(names) != 0 || !s.Stopped() {
+	if names := s.Keys([]byte("page:"), MatchAll); len(names) != 0 || !s.Stopped() {
 		t.Errorf("without a list, there are %d keys and the program's stop flag is %v, want no keys and a stop", len(names), s.Stopped())
 	}
 	if prefix, ok := s.Unlisted(); string(prefix) != "page:" || !ok {
@@ -40,7 +40,7 @@ func TestNames(t *testing.T) {
 	s.Key([]byte("new")).SetBytes([]byte("new"), 0)
 	s.Key([]byte("page:1")).Delete()
 	var names []string
-	for _, k := range s.Keys([]byte("page:"), Any) {
+	for _, k := range s.Keys([]byte("page:"), MatchAll) {
 		names = append(names, string(k.Name()))
 	}
 	slices.Sort(names)
@@ -61,7 +61,7 @@ func TestNamesOfLargeValues(t *testing.T) {
 		l.stored[name], l.listed = Stored{Version: 1, Body: value}, append(l.listed, name)
 	}
 	s := New(l, 0)
-	s.Keys(nil, Any)
+	s.Keys(nil, MatchAll)
 	if !s.TooMuch() || len(s.Reads()) != 5 {
 		t.Errorf("the program has read %d values of 64 MiB, and has exceeded its limits: %v; want 5 and true", len(s.Reads()), s.TooMuch())
 	}
@@ -76,7 +76,7 @@ func TestPresence(t *testing.T) {
 	}
 	delete(l.stored, "gone")
 	s := New(l, 0)
-	if n := len(s.Keys(nil, Any)); n != 4 {
+	if n := len(s.Keys(nil, MatchAll)); n != 4 {
 		t.Errorf("there are %d keys, want 4", n)
 	}
 	s.Key([]byte("deleted")).Delete()

@@ -28,20 +28,20 @@ func SmallPages(inlineBytes, nodeBytes int) (restore func()) {
 
 // Flags in the stored Kind.
 const (
-	// Large marks a collection or string that has pages.
-	Large Kind = 0x40
-	// Timed marks a key from which a sweep must remove expired data, such as a hash with expiring fields.
-	Timed Kind = 0x10
+	// FlagLarge marks a collection or string that has pages.
+	FlagLarge Kind = 0x40
+	// FlagTimed marks a key from which a sweep must remove expired data, such as a hash with expiring fields.
+	FlagTimed Kind = 0x10
 )
 
 // The kinds of internal records, which clients do not see as keys.
 const (
 	// KindPage is a page of a collection.
 	KindPage Kind = 0x20
-	// KindRest is a deleted collection or large string whose pages have not been removed yet.
-	KindRest Kind = 0x21
-	// KindText is a page of a large string, or of a large value in a collection.
-	KindText Kind = 0x22
+	// KindCleanup is a deleted collection or large string whose pages have not been removed yet.
+	KindCleanup Kind = 0x21
+	// KindRawPage is a page of a large string, or of a large value in a collection.
+	KindRawPage Kind = 0x22
 
 	// KindReceipt is the saved reply of a command that must not run twice; see Receipt.
 	KindReceipt Kind = 0x23
@@ -49,14 +49,14 @@ const (
 
 // pagesID returns the ID of the value's pages, or 0 if it has none.
 func (s *Stored) pagesID() uint64 {
-	if s.Kind&Large == 0 || len(s.Body) < 8 {
+	if s.Kind&FlagLarge == 0 || len(s.Body) < 8 {
 		return 0
 	}
 	return binary.BigEndian.Uint64(s.Body)
 }
 
 // Plain is the kind without its flags.
-func (k Kind) Plain() Kind { return k &^ (Large | Timed) }
+func (k Kind) Plain() Kind { return k &^ (FlagLarge | FlagTimed) }
 
 // pages allocates and loads the pages of a collection. Every change of a page also changes the collection's key, so the
 // key's version covers all pages.
@@ -77,7 +77,7 @@ const (
 )
 
 // canHavePages reports whether the key's name is short enough for pages, whose names are longer than the key's.
-func (k *Key) canHavePages() bool { return keyname.HasPages(k.name) }
+func (k *Key) canHavePages() bool { return keyname.CanHavePages(k.name) }
 
 // missingPagesMax returns how many missing pages an iteration may request in one run. The limit grows with the number
 // of loaded pages, because most iterations need only a few.

@@ -26,7 +26,7 @@ type parts struct {
 // divide stores a large key or value in separate pages. It returns nil if the value is small, or if such pages are not
 // allowed.
 func (p *pages) divide(value []byte) *parts {
-	if !p.owner.space.allowsLargeStrings || p.id == 0 || !largestring.Has(len(value)) || len(value) > dividedBytesMax {
+	if !p.owner.space.allowsLargeStrings || p.id == 0 || !largestring.NeedsPages(len(value)) || len(value) > dividedBytesMax {
 		return nil
 	}
 	s := &parts{pages: p, size: len(value)}
@@ -50,7 +50,7 @@ func (s *parts) join() []byte {
 	for _, number := range s.numbers {
 		k := s.pages.key(number)
 		part := k.pageBody()
-		space.isTorn = space.isTorn || !k.isMissing && (!k.exists || k.kind != KindText || len(value)+len(part) > s.size)
+		space.isTorn = space.isTorn || !k.isMissing && (!k.exists || k.kind != KindRawPage || len(value)+len(part) > s.size)
 		if space.Stopped() {
 			return nil
 		}

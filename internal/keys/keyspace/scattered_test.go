@@ -36,7 +36,7 @@ func (d *lazySource) run(program func(*Space)) (runs, fetchedKeys int) {
 func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
 	const elementCount = 50_000
 	element := func(i int) []byte { return fmt.Appendf(nil, "%0100d", i) }
-	s, d := New(Empty{}, 1), &lazySource{records: make(map[string]Stored)}
+	s, d := New(EmptySource{}, 1), &lazySource{records: make(map[string]Stored)}
 	list := s.Key([]byte("list")).List()
 	for i := range elementCount {
 		list.Insert(i, element(i))

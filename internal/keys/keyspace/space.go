@@ -11,7 +11,7 @@ type Kind uint8
 
 // The kinds of values.
 const (
-	String Kind = iota
+	KindString Kind = iota
 	KindHash
 	KindList
 	KindSet
@@ -19,15 +19,15 @@ const (
 	KindStream
 	// KindEtcd is a virtual etcd; see Tables.
 	KindEtcd
-	// Kinds is the number of kinds.
-	Kinds
+	// KindCount is the number of kinds.
+	KindCount
 )
 
-var kindNames = [Kinds]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
+var kindNames = [KindCount]string{"string", "hash", "list", "set", "zset", "stream", "etcd"}
 
 // String returns the name that TYPE replies.
 func (k Kind) String() string {
-	if k < Kinds {
+	if k < KindCount {
 		return kindNames[k]
 	}
 	return "unknown"
@@ -158,7 +158,7 @@ func (s *Space) Select(db int) { s.db = db }
 func (s *Space) Key(name []byte) *Key { return s.KeyIn(s.db, name) }
 
 // KeyIn returns a key of another database.
-func (s *Space) KeyIn(db int, name []byte) *Key { return s.guardedKey(keyname.In(db, name)) }
+func (s *Space) KeyIn(db int, name []byte) *Key { return s.guardedKey(keyname.InDatabase(db, name)) }
 
 // Database is the database that was selected.
 func (s *Space) Database() int { return s.db }

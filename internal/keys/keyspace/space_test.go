@@ -73,11 +73,11 @@ func (c *fakeStore) apply(t *testing.T, changes []Change) {
 
 // dropPages removes the pages of a collection that a change replaces, as the state machine does.
 func (c *fakeStore) dropPages(name string, old Stored, change Change) {
-	if old.Kind&Large == 0 || change.Kind&Large != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
+	if old.Kind&FlagLarge == 0 || change.Kind&FlagLarge != 0 && !change.Deleted && string(change.Body[:8]) == string(old.Body[:8]) {
 		return
 	}
 	for page := range c.stored {
-		if keyname.IsPage([]byte(page)) && string(keyname.Owner([]byte(page))) == name && keyname.Collection([]byte(page)) == old.pagesID() {
+		if keyname.IsPage([]byte(page)) && string(keyname.Owner([]byte(page))) == name && keyname.PageCollection([]byte(page)) == old.pagesID() {
 			delete(c.stored, page)
 		}
 	}
@@ -88,10 +88,10 @@ func (c *fakeStore) checkPages(t *testing.T) {
 	t.Helper()
 	missingPages := 0
 	for name, s := range c.stored {
-		if s.Kind&Large == 0 {
+		if s.Kind&FlagLarge == 0 {
 			continue
 		}
-		if s.Kind == Large {
+		if s.Kind == FlagLarge {
 			missingPages += c.countStringPages(t, name, s)
 			continue
 		}
@@ -118,7 +118,7 @@ func (c *fakeStore) checkPages(t *testing.T) {
 func (c *fakeStore) countStringPages(t *testing.T, name string, s Stored) (pageCount int) {
 	t.Helper()
 	h := largestring.Decode(s.Body)
-	for n := range h.Pages() {
+	for n := range h.PageCount() {
 		page, exists := c.stored[string(keyname.Page([]byte(name), h.ID, uint32(n)))]
 		if exists {
 			pageCount++
@@ -259,14 +259,14 @@ func runProgram(space *Space, program []step) (results []string) {
 
 // Random programs must observe and store the same values as the model.
 func TestRandomPrograms(t *testing.T) {
-	testRandomPrograms(t, size.Of[uint64](t, 100, 300))
+	testRandomPrograms(t, size.Choose[uint64](t, 100, 300))
 }
 
 func TestRandomProgramsWithPages(t *testing.T) {
 	defer SmallPages(24, 64)()
 	fieldNames = "xyzuvwopqrstklmnabcdefghij"
 	defer func() { fieldNames = "xyz" }()
-	seeds := size.Of[uint64](t, 100, 600)
+	seeds := size.Choose[uint64](t, 100, 600)
 	testRandomPrograms(t, seeds)
 }
 

@@ -88,7 +88,7 @@ func TestTablesAreSortedMaps(t *testing.T) {
 		changes, _ := s.Take()
 		c.apply(t, changes)
 		r := c.stored[string(name)]
-		if hasSweepTime := r.Kind&Timed != 0; r.Kind&^Timed != KindEtcd|Large || hasSweepTime != (m.sweepTime != 0) || hasSweepTime && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
+		if hasSweepTime := r.Kind&FlagTimed != 0; r.Kind&^FlagTimed != KindEtcd|FlagLarge || hasSweepTime != (m.sweepTime != 0) || hasSweepTime && int64(binary.BigEndian.Uint64(r.Body[len(r.Body)-8:])) != m.sweepTime {
 			t.Fatalf("round %d: the record has the kind %#x and ends with %x, and a sweep is due at %d", round, byte(r.Kind), r.Body[len(r.Body)-8:], m.sweepTime)
 		}
 	}

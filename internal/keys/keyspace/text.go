@@ -28,7 +28,7 @@ func (t *largeString) copyTo(dst *Key) {
 	dstString := dst.makeLargeString(nil)
 	dstString.head.Bytes = t.head.Bytes
 	dstString.head.PageBytes = t.head.PageBytes
-	for n := range t.head.Pages() {
+	for n := range t.head.PageCount() {
 		if t.shouldStop() {
 			return
 		}
@@ -84,7 +84,7 @@ func (t *largeString) read(from, to int) []byte {
 	}
 	b := make([]byte, to-from)
 	rest := b
-	for s := range t.head.Spans(from, to) {
+	for s := range t.head.PageParts(from, to) {
 		if t.shouldStop() {
 			break
 		}
@@ -101,7 +101,7 @@ func (t *largeString) write(offset int, part []byte) {
 	t.key.touch()
 	t.head.Bytes = max(t.head.Bytes, offset+len(part))
 	t.cachedBytes = nil
-	for s := range t.head.Spans(offset, offset+len(part)) {
+	for s := range t.head.PageParts(offset, offset+len(part)) {
 		page := t.page(s.Page)
 		if n := s.To - s.From; n == t.head.PageBytes {
 			page.setPage(largestring.Trim(part[:n]))
@@ -120,7 +120,7 @@ func (k *Key) pageBody() []byte {
 
 func (k *Key) setPage(body []byte) {
 	k.markChanged(written)
-	k.state = state{exists: true, kind: KindText, body: body}
+	k.state = state{exists: true, kind: KindRawPage, body: body}
 	k.space.workBytes += len(body)
 }
 
@@ -133,11 +133,11 @@ func (k *Key) largeString() *largeString {
 }
 
 // InPages reports whether the key has a string with pages.
-func (k *Key) InPages() bool { return k.pagesID != 0 && k.kind == String }
+func (k *Key) InPages() bool { return k.pagesID != 0 && k.kind == KindString }
 
 // mayBeLarge reports whether a string of that size gets pages.
 func (k *Key) mayBeLarge(size int) bool {
-	return k.space.allowsLargeStrings && largestring.Has(size) && k.canHavePages()
+	return k.space.allowsLargeStrings && largestring.NeedsPages(size) && k.canHavePages()
 }
 
 // makeLargeString sets the key to a large string with the given value. The key must be a string or absent.
@@ -151,7 +151,7 @@ func (k *Key) makeLargeString(value []byte) *largeString {
 		k.space.newStringIDs = make(map[uint64]bool)
 	}
 	k.space.newStringIDs[t.head.ID] = true
-	for s := range t.head.Spans(0, len(value)) {
+	for s := range t.head.PageParts(0, len(value)) {
 		if page := largestring.Trim(value[:s.To]); len(page) > 0 {
 			t.page(s.Page).setPage(page)
 		}

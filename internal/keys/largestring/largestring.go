@@ -33,8 +33,8 @@ func SmallPages(smallBytesMax, pageSize int) (restore func()) {
 	return func() { unpagedBytesMax, pageBytes = oldUnpagedBytesMax, oldPageBytes }
 }
 
-// Has reports whether a string of the given size is written in pages.
-func Has(size int) bool { return size > unpagedBytesMax }
+// NeedsPages reports whether a string of the given size is written in pages.
+func NeedsPages(size int) bool { return size > unpagedBytesMax }
 
 // Type is the type byte with which the record of a large string is stored.
 const Type = 0x40
@@ -72,8 +72,8 @@ func Decode(b []byte) Head {
 	return Head{ID: id, Bytes: int(size), PageBytes: int(pageSize)}
 }
 
-// Pages returns the number of pages, including those that are not stored.
-func (h Head) Pages() int { return (h.Bytes + h.PageBytes - 1) / h.PageBytes }
+// PageCount returns the number of pages, including those that are not stored.
+func (h Head) PageCount() int { return (h.Bytes + h.PageBytes - 1) / h.PageBytes }
 
 // PagePart is the byte range [From, To) of a page.
 type PagePart struct {
@@ -81,8 +81,8 @@ type PagePart struct {
 	From, To int
 }
 
-// Spans returns the parts of pages that hold the byte range [from, to) of the string.
-func (h Head) Spans(from, to int) iter.Seq[PagePart] {
+// PageParts returns the parts of pages that hold the byte range [from, to) of the string.
+func (h Head) PageParts(from, to int) iter.Seq[PagePart] {
 	return func(yield func(PagePart) bool) {
 		for from < to {
 			page := from / h.PageBytes
@@ -95,8 +95,8 @@ func (h Head) Spans(from, to int) iter.Seq[PagePart] {
 	}
 }
 
-// Put copies a stored page to its place in dst, which is a buffer for the whole string.
-func (h Head) Put(dst []byte, page uint32, stored []byte) {
+// CopyPage copies a stored page to its place in dst, which is a buffer for the whole string.
+func (h Head) CopyPage(dst []byte, page uint32, stored []byte) {
 	if offset := int(page) * h.PageBytes; offset < len(dst) {
 		copy(dst[offset:min(offset+h.PageBytes, len(dst))], stored)
 	}

@@ -21,17 +21,17 @@ func TestPages(t *testing.T) {
 				part[i] = byte(rng.IntN(3))
 			}
 			copy(want[offset:], part)
-			for s := range h.Spans(offset, offset+len(part)) {
+			for s := range h.PageParts(offset, offset+len(part)) {
 				pages[s.Page] = Overwrite(pages[s.Page], s.From, part[:s.To-s.From])
 				part = part[s.To-s.From:]
 			}
 		}
 		got := make([]byte, h.Bytes)
 		for n, page := range pages {
-			if len(page) > h.PageBytes || int(n) >= h.Pages() || len(Trim(page)) != len(page) {
+			if len(page) > h.PageBytes || int(n) >= h.PageCount() || len(Trim(page)) != len(page) {
 				t.Fatalf("page %d of %+v is %v, want it trimmed and within the string", n, h, page)
 			}
-			h.Put(got, n, page)
+			h.CopyPage(got, n, page)
 		}
 		if !bytes.Equal(got, want) {
 			t.Fatalf("%+v is %v\n   want %v", h, got, want)

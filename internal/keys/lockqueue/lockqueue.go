@@ -80,8 +80,8 @@ func decode(stored []byte) (p Place, valid bool) {
 	return Place{Token: token, Claimed: len(number) == 1 || number[0] != '0', Value: value}, true
 }
 
-// Front is the lowest possible token. A Search with BeforeToken set to MinToken finds the first place.
-const Front = 1
+// MinToken is the lowest possible token. A Search with BeforeToken set to MinToken finds the first place.
+const MinToken = 1
 
 // Search finds the place with the highest token that is less than BeforeToken. If there is none, it finds the
 // first place. It can run in stages: search each part of a queue, and then search the places that were found. The
@@ -89,9 +89,9 @@ const Front = 1
 type Search struct {
 	// PrefixBytes is the length of the lock's prefix.
 	PrefixBytes int
-	Before      uint64
-	// Found is the best place so far. Its Token is 0 if there is none.
-	Found Place
+	BeforeToken uint64
+	// Best is the best place so far. Its Token is 0 if there is none.
+	Best Place
 }
 
 // Offer considers a key that has the lock's prefix, and reports whether it is the best place so far. It ignores keys
@@ -99,17 +99,17 @@ type Search struct {
 func (s *Search) Offer(keyBytes int, value []byte, version uint64) (isBest bool) {
 	p, valid := decode(value)
 	p.Token = cmp.Or(p.Token, version)
-	switch bestToken := s.Found.Token; {
+	switch bestToken := s.Best.Token; {
 	case !valid || keyBytes != s.PrefixBytes+idBytes:
 	case bestToken == 0:
 		isBest = true
-	case bestToken < s.Before:
-		isBest = bestToken < p.Token && p.Token < s.Before
+	case bestToken < s.BeforeToken:
+		isBest = bestToken < p.Token && p.Token < s.BeforeToken
 	default:
 		isBest = p.Token < bestToken
 	}
 	if isBest {
-		s.Found = p
+		s.Best = p
 	}
 	return isBest
 }

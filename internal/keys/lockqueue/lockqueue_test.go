@@ -41,20 +41,20 @@ func TestTheFormatStays(t *testing.T) {
 // TestSearch distributes the tokens 10, 20, ... 90 over the pages of a scan at random, searches each page, and merges
 // the results.
 func TestSearch(t *testing.T) {
-	for beforeToken := uint64(Front); beforeToken <= 100; beforeToken++ {
-		merged := Search{Before: beforeToken}
+	for beforeToken := uint64(MinToken); beforeToken <= 100; beforeToken++ {
+		merged := Search{BeforeToken: beforeToken}
 		pages := [...]Search{merged, merged, merged}
 		for _, i := range rand.Perm(9) {
 			pages[rand.N(len(pages))].Offer(idBytes, Place{}.Encode(), uint64(10*i+10))
 		}
 		for _, page := range pages {
-			if page.Found.Token != 0 {
-				merged.Offer(idBytes, page.Found.Encode(), 999)
+			if page.Best.Token != 0 {
+				merged.Offer(idBytes, page.Best.Encode(), 999)
 			}
 		}
 		merged.Offer(idBytes+1, Place{Token: 5}.Encode(), 5)
-		if want := max((beforeToken-1)/10*10, 10); merged.Found.Token != want {
-			t.Errorf("the search before token %d found %d, want %d", beforeToken, merged.Found.Token, want)
+		if want := max((beforeToken-1)/10*10, 10); merged.Best.Token != want {
+			t.Errorf("the search before token %d found %d, want %d", beforeToken, merged.Best.Token, want)
 		}
 	}
 }

@@ -94,7 +94,7 @@ func TestChangesLeadToTheSameMap(t *testing.T) {
 				t.Fatalf("the map for a client contains users: %v", w)
 			}
 			var err error
-			if received, err = received.Next(w); err != nil {
+			if received, err = received.Apply(w); err != nil {
 				t.Fatal(err)
 			}
 			if got, want := EncodeForNodes(received.Map), h.Since(nil).Encode(withUsers); !proto.Equal(got, want) {
@@ -137,7 +137,7 @@ func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
 	oldVersion := h.Latest()
 	h.Add(withMove(oldVersion.Map, 16_000))
 	w := h.Since(&oldVersion.Digest).Encode(true)
-	newVersion, err := oldVersion.Next(w)
+	newVersion, err := oldVersion.Apply(w)
 	if err != nil || !reflect.DeepEqual(newVersion, h.Latest()) || proto.Size(w) > 100 {
 		t.Fatalf("the change has %d bytes and applying it returned %v, want at most 100 bytes that yield the latest map", proto.Size(w), err)
 	}
@@ -166,7 +166,7 @@ func TestNextRefuses(t *testing.T) {
 	} {
 		v, w := base, h.Since(&base.Digest).Encode(false)
 		corrupt(&v, w)
-		if _, err := v.Next(w); err == nil {
+		if _, err := v.Apply(w); err == nil {
 			t.Errorf("%s: the invalid change was accepted", name)
 		}
 	}
@@ -191,7 +191,7 @@ func BenchmarkMove(b *testing.B) {
 					w := new(flotillav1.ShardMap)
 					err := proto.Unmarshal(encoded, w)
 					if err == nil {
-						received, err = received.Next(w)
+						received, err = received.Apply(w)
 					}
 					if err != nil {
 						b.Fatal(err)

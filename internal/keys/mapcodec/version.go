@@ -15,9 +15,9 @@ type Version struct {
 	Digest uint64
 }
 
-// Next returns the version that results from the message, which is either a full map or a change to v. The result
+// Apply returns the version that results from the message, which is either a full map or a change to v. The result
 // shares unchanged parts with v.
-func (v Version) Next(message *flotillav1.ShardMap) (Version, error) {
+func (v Version) Apply(message *flotillav1.ShardMap) (Version, error) {
 	change := message.GetChange()
 	if change == nil {
 		m, err := Decode(message)

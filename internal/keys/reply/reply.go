@@ -82,10 +82,10 @@ func OK() Reply { return Status("OK") }
 // Errors that Redis itself never returns have their own codes. If they began with ERR, phpredis would silently return
 // false instead of throwing an exception.
 const (
-	// Unsupported is the prefix of errors for requests that Redis would accept, mostly because of size limits.
-	Unsupported = "UNSUPPORTED "
-	// Internal is the prefix of errors that should never happen.
-	Internal = "INTERNAL internal error"
+	// UnsupportedPrefix is the prefix of errors for requests that Redis would accept, mostly because of size limits.
+	UnsupportedPrefix = "UNSUPPORTED "
+	// InternalErrorPrefix is the prefix of errors that should never happen.
+	InternalErrorPrefix = "INTERNAL internal error"
 )
 
 // Error is an error line. It begins with a code, such as ERR.

@@ -166,7 +166,7 @@ func TestAnEncodedReplyIsWrittenWithoutMemory(t *testing.T) {
 	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false); w.Flush() }); n > 0 {
 		t.Errorf("writing the reply takes %v allocations, want 0", n)
 	}
-	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+Internal) {
+	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+InternalErrorPrefix) {
 		t.Errorf("a damaged reply is written as %.40q, want an internal error", got)
 	}
 }

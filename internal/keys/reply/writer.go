@@ -149,7 +149,7 @@ func (w *Writer) double(f float64, resp3 bool) {
 // memory.
 func (w *Writer) writeEncoded(b []byte, resp3 bool) {
 	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
-		w.line('-', Internal+": "+ErrMalformed.Error())
+		w.line('-', InternalErrorPrefix+": "+ErrMalformed.Error())
 		return
 	}
 	w.writeFirst(b, resp3)

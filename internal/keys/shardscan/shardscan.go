@@ -14,9 +14,9 @@ import (
 // runsMin limits a run to 1/runsMin of all shards, so that a large scan has enough requests to keep the nodes busy.
 const runsMin = 64
 
-// Order returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
+// SortByGroup returns the shards in [from, to), sorted by group and then by number. Below feature level 4, they are sorted
 // only by number.
-func Order(m *shardmap.Map, from, to int) []uint32 {
+func SortByGroup(m *shardmap.Map, from, to int) []uint32 {
 	shards := make([]uint32, 0, to-from)
 	if m.Level < protocol.Level4 {
 		for shard := from; shard < to; shard++ {
@@ -35,8 +35,8 @@ func Order(m *shardmap.Map, from, to int) []uint32 {
 	return shards
 }
 
-// Cut splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.
-func Cut(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
+// CutRun splits shards into the longest prefix that may share a request, and the rest. shards must not be empty.
+func CutRun(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
 	n := 1
 	group := m.Shards[shards[0]].Group
 	if m.Level >= protocol.Level4 {
@@ -48,9 +48,9 @@ func Cut(m *shardmap.Map, shards []uint32) (run, rest []uint32) {
 	return shards[:n:n], shards[n:]
 }
 
-// Ask extends a request that has a single scan to all shards of a run, and returns the request. The node stops once it
+// AddRun extends a request that has a single scan to all shards of a run, and returns the request. The node stops once it
 // has found keysMax keys. If keysMax is 0, the node uses its own limit.
-func Ask(request *flotillav1.Request, run []uint32, keysMax int) *flotillav1.Request {
+func AddRun(request *flotillav1.Request, run []uint32, keysMax int) *flotillav1.Request {
 	request.Shard = uint64(run[0])
 	if len(run) > 1 {
 		request.Further = &flotillav1.FurtherShards{Shards: run[1:], Keys: uint32(keysMax)}
@@ -67,9 +67,9 @@ type Page struct {
 
 var errMismatch = errors.New("the response does not fit the scan")
 
-// Read returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
+// SplitResponse returns the pages of a response in the order of the run, and the number of shards that were scanned. Only the
 // first shard is guaranteed to have a page. Key counts are meaningful only when summed over all pages.
-func Read(run []uint32, r *flotillav1.Response) (pages []Page, scannedShards int, err error) {
+func SplitResponse(run []uint32, r *flotillav1.Response) (pages []Page, scannedShards int, err error) {
 	if len(r.GetResults()) != 1 || uint64(r.GetFurtherDone()) >= uint64(len(run)) {
 		return nil, 0, errMismatch
 	}

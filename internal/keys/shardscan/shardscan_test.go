@@ -20,17 +20,17 @@ func TestRuns(t *testing.T) {
 		var runs [][]uint32
 		for len(shards) > 0 {
 			runs = append(runs, nil)
-			runs[len(runs)-1], shards = Cut(m, shards)
+			runs[len(runs)-1], shards = CutRun(m, shards)
 		}
 		if got := fmt.Sprint(runs); got != want {
 			t.Errorf("the runs are %s, want %s", got, want)
 		}
 	}
 	m.Level = protocol.Level3
-	check(Order(m, 1, 4), "[[1] [2] [3]]")
+	check(SortByGroup(m, 1, 4), "[[1] [2] [3]]")
 	check([]uint32{2, 4}, "[[2] [4]]")
 	m.Level = protocol.Level4
-	order := Order(m, 1, 9)
+	order := SortByGroup(m, 1, 9)
 	check(order, "[[2 4 6] [8] [1 3 5] [7]]")
 	m.Shards[1].Group, m.Shards[4].Group = 2, 3
 	check(order, "[[2] [4] [6 8] [1] [3 5 7]]")
@@ -49,7 +49,7 @@ func TestRead(t *testing.T) {
 		for _, shard := range test.partShards {
 			r.Parts = append(r.Parts, &flotillav1.TxnAnswer{Shard: shard, Results: r.Results})
 		}
-		pages, scannedShards, err := Read([]uint32{3, 5, 7, 9}, r)
+		pages, scannedShards, err := SplitResponse([]uint32{3, 5, 7, 9}, r)
 		var indexes []int
 		for _, p := range pages {
 			indexes = append(indexes, p.Index)

@@ -9,36 +9,36 @@ import (
 type Timing struct {
 	// Unit is the number of milliseconds in one unit of the argument.
 	Unit int64
-	// At is true for an absolute unix time, and false for a duration.
-	At bool
+	// IsAbsolute is true for an absolute unix time, and false for a duration.
+	IsAbsolute bool
 }
 
 // The timings of EX, PX, EXAT and PXAT.
 var (
-	InSeconds = Timing{Unit: 1000}
-	InMillis  = Timing{Unit: 1}
-	AtSecond  = Timing{Unit: 1000, At: true}
-	AtMilli   = Timing{Unit: 1, At: true}
+	RelativeSeconds = Timing{Unit: 1000}
+	RelativeMillis  = Timing{Unit: 1}
+	AbsoluteSeconds = Timing{Unit: 1000, IsAbsolute: true}
+	AbsoluteMillis  = Timing{Unit: 1, IsAbsolute: true}
 )
 
-// TimingOf returns the timing that an option names: EX, PX, EXAT or PXAT.
-func TimingOf(option []byte) (t Timing, ok bool) {
+// TimingOfOption returns the timing that an option names: EX, PX, EXAT or PXAT.
+func TimingOfOption(option []byte) (t Timing, ok bool) {
 	switch {
 	case IsWord(option, "ex"):
-		return InSeconds, true
+		return RelativeSeconds, true
 	case IsWord(option, "px"):
-		return InMillis, true
+		return RelativeMillis, true
 	case IsWord(option, "exat"):
-		return AtSecond, true
+		return AbsoluteSeconds, true
 	case IsWord(option, "pxat"):
-		return AtMilli, true
+		return AbsoluteMillis, true
 	}
 	return t, false
 }
 
-// TimingIn returns the timing of SETEX, PSETEX, or one of the four EXPIRE commands. command must be in lower case.
-func TimingIn(command string) Timing {
-	t := Timing{Unit: 1000, At: strings.HasSuffix(command, "at")}
+// TimingOfCommand returns the timing of SETEX, PSETEX, or one of the four EXPIRE commands. command must be in lower case.
+func TimingOfCommand(command string) Timing {
+	t := Timing{Unit: 1000, IsAbsolute: strings.HasSuffix(command, "at")}
 	if strings.HasPrefix(command, "p") {
 		t.Unit = 1
 	}
@@ -50,23 +50,23 @@ func InvalidExpiry(command string) string {
 	return "ERR invalid expire time in '" + command + "' command"
 }
 
-// Millis parses the time argument of a command such as EXPIRE, which may be in the past. The result is in ms. It is a
+// ParseMillis parses the time argument of a command such as EXPIRE, which may be in the past. The result is in ms. It is a
 // unix time if t.IsAbsolute is set, and otherwise a duration. The parameter now is the current time in unix ms, and is
 // only used to detect overflow.
-func (t Timing) Millis(command string, arg []byte, now int64) (ms int64, errorReply string) {
+func (t Timing) ParseMillis(command string, arg []byte, now int64) (ms int64, errorReply string) {
 	n, ok := ParseInt(arg)
 	switch {
 	case !ok:
 		return 0, ErrNotInteger
-	case n > math.MaxInt64/t.Unit || n < math.MinInt64/t.Unit || !t.At && n*t.Unit > math.MaxInt64-now:
+	case n > math.MaxInt64/t.Unit || n < math.MinInt64/t.Unit || !t.IsAbsolute && n*t.Unit > math.MaxInt64-now:
 		return 0, InvalidExpiry(command)
 	}
 	return n * t.Unit, ""
 }
 
-// PositiveMillis is like ParseMillis, but requires a positive argument, as SET and similar commands do.
-func (t Timing) PositiveMillis(command string, arg []byte, now int64) (ms int64, errorReply string) {
-	ms, errorReply = t.Millis(command, arg, now)
+// ParsePositiveMillis is like ParseMillis, but requires a positive argument, as SET and similar commands do.
+func (t Timing) ParsePositiveMillis(command string, arg []byte, now int64) (ms int64, errorReply string) {
+	ms, errorReply = t.ParseMillis(command, arg, now)
 	if errorReply == "" && ms <= 0 {
 		return 0, InvalidExpiry(command)
 	}

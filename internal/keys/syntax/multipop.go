@@ -6,9 +6,9 @@ import "math"
 type MultiPop struct {
 	// Keys holds the positions of the keys.
 	Keys []int
-	// Last is true if the side is RIGHT or MAX.
-	Last  bool
-	Count int
+	// FromEnd is true if the side is RIGHT or MAX.
+	FromEnd bool
+	Count   int
 }
 
 // ParseMultiPop parses the arguments starting at numkeys, which is args[i]. firstSide and lastSide are the keywords for
@@ -26,8 +26,8 @@ func ParseMultiPop(args [][]byte, i int, firstSide, lastSide string) (p MultiPop
 		p.Keys = append(p.Keys, i)
 	}
 	i++
-	p.Last = IsWord(args[i], lastSide)
-	if !p.Last && !IsWord(args[i], firstSide) {
+	p.FromEnd = IsWord(args[i], lastSide)
+	if !p.FromEnd && !IsWord(args[i], firstSide) {
 		return p, ErrSyntax
 	}
 	p.Count = 1

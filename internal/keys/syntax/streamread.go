@@ -11,7 +11,7 @@ type StreamRead struct {
 	Group, Consumer []byte
 	NoAck           bool
 	// firstKeyIndex is the position of the first key, and StreamCount is the number of keys. The IDs follow the keys.
-	firstKeyIndex, Streams int
+	firstKeyIndex, StreamCount int
 }
 
 // ParseStreamRead parses the arguments of XREAD or XREADGROUP.
@@ -39,7 +39,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, errorReply string) {
 				return o, "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
 			}
 			o.firstKeyIndex = i + 1
-			o.Streams = argsLeft / 2
+			o.StreamCount = argsLeft / 2
 		case IsWord(word, "group") && argsLeft >= 2:
 			if !isGroupRead {
 				return o, "ERR The GROUP option is only supported by XREADGROUP. You called XREAD instead."
@@ -67,7 +67,7 @@ func ParseStreamRead(args [][]byte) (o StreamRead, errorReply string) {
 
 // Keys returns the positions of the keys.
 func (o *StreamRead) Keys() []int {
-	positions := make([]int, o.Streams)
+	positions := make([]int, o.StreamCount)
 	for i := range positions {
 		positions[i] = o.firstKeyIndex + i
 	}

@@ -2,56 +2,56 @@ package syntax
 
 // ValueOptions holds the options of SET, MSETEX and GETEX.
 type ValueOptions struct {
-	// Absent is set by NX, and IfPresent by XX.
-	Absent, Present bool
-	// Compare is the index of the argument of IFEQ or IFNE, or 0 if there is none.
-	Compare int
-	// Differs is true for IFNE, and false for IFEQ.
-	Differs    bool
+	// IfAbsent is set by NX, and IfPresent by XX.
+	IfAbsent, IfPresent bool
+	// CompareIndex is the index of the argument of IFEQ or IFNE, or 0 if there is none.
+	CompareIndex int
+	// IsIfNE is true for IFNE, and false for IFEQ.
+	IsIfNE     bool
 	Get        bool
 	KeepExpiry bool
 	Persist    bool
 	Timing     Timing
-	// Time is the index of the expiry argument, or 0 if there is none.
-	Time int
+	// ExpiryIndex is the index of the expiry argument, or 0 if there is none.
+	ExpiryIndex int
 }
 
-// OptionsOf says which command's options are parsed.
-type OptionsOf uint8
+// ValueCommand says which command's options are parsed.
+type ValueCommand uint8
 
 // The commands with ValueOptions.
 const (
-	OfGetEx OptionsOf = iota
-	OfSet
-	OfMSetEx
+	CommandGetEx ValueCommand = iota
+	CommandSet
+	CommandMSetEx
 )
 
 // ParseValueOptions parses args[start:]. If an option is repeated, the last one wins.
-func ParseValueOptions(args [][]byte, start int, command OptionsOf) (o ValueOptions, errorReply string) {
-	setsValue := command != OfGetEx
+func ParseValueOptions(args [][]byte, start int, command ValueCommand) (o ValueOptions, errorReply string) {
+	setsValue := command != CommandGetEx
 	for i := start; i < len(args); i++ {
 		a := args[i]
 		isLast := i+1 == len(args)
-		timing, isTiming := TimingOf(a)
+		timing, isTiming := TimingOfOption(a)
 		isIfNE := IsWord(a, "ifne")
 		switch {
 		case isTiming && !isLast && o.takesTime(timing):
 			i++
 			o.Timing = timing
-			o.Time = i
-		case setsValue && IsWord(a, "nx") && !o.Present && o.Compare == 0:
-			o.Absent = true
-		case setsValue && IsWord(a, "xx") && !o.Absent && o.Compare == 0:
-			o.Present = true
-		case command == OfSet && (isIfNE || IsWord(a, "ifeq")) && !isLast && o.takesCompare(isIfNE):
+			o.ExpiryIndex = i
+		case setsValue && IsWord(a, "nx") && !o.IfPresent && o.CompareIndex == 0:
+			o.IfAbsent = true
+		case setsValue && IsWord(a, "xx") && !o.IfAbsent && o.CompareIndex == 0:
+			o.IfPresent = true
+		case command == CommandSet && (isIfNE || IsWord(a, "ifeq")) && !isLast && o.takesCompare(isIfNE):
 			i++
-			o.Compare = i
-			o.Differs = isIfNE
-		case command == OfSet && IsWord(a, "get"):
+			o.CompareIndex = i
+			o.IsIfNE = isIfNE
+		case command == CommandSet && IsWord(a, "get"):
 			o.Get = true
-		case setsValue && IsWord(a, "keepttl") && o.Time == 0:
+		case setsValue && IsWord(a, "keepttl") && o.ExpiryIndex == 0:
 			o.KeepExpiry = true
-		case !setsValue && IsWord(a, "persist") && o.Time == 0:
+		case !setsValue && IsWord(a, "persist") && o.ExpiryIndex == 0:
 			o.Persist = true
 		default:
 			return o, ErrSyntax
@@ -61,9 +61,9 @@ func ParseValueOptions(args [][]byte, start int, command OptionsOf) (o ValueOpti
 }
 
 func (o *ValueOptions) takesTime(t Timing) bool {
-	return !o.KeepExpiry && !o.Persist && (o.Time == 0 || o.Timing == t)
+	return !o.KeepExpiry && !o.Persist && (o.ExpiryIndex == 0 || o.Timing == t)
 }
 
 func (o *ValueOptions) takesCompare(isIfNE bool) bool {
-	return !o.Absent && !o.Present && (o.Compare == 0 || o.Differs == isIfNE)
+	return !o.IfAbsent && !o.IfPresent && (o.CompareIndex == 0 || o.IsIfNE == isIfNE)
 }

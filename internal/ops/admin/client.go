@@ -80,7 +80,7 @@ func (c *Client) credentials() (credentials.TransportCredentials, error) {
 // IsDenied reports whether a request failed because the user lacks a right, so that retrying is pointless. It also
 // matches the text, because many errors keep only the message of the node's response.
 func IsDenied(err error) bool {
-	return err != nil && (errors.Is(err, client.ErrDenied) || status.Code(err) == codes.PermissionDenied || strings.Contains(err.Error(), wire.Denied+`user "`))
+	return err != nil && (errors.Is(err, client.ErrDenied) || status.Code(err) == codes.PermissionDenied || strings.Contains(err.Error(), wire.DeniedPrefix+`user "`))
 }
 
 // UserName returns the user that the nodes see for this client, or "" if the certificate is unreadable.

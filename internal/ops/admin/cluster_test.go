@@ -49,7 +49,7 @@ func (s statusServer) GetStatus(context.Context, *flotillav1.GetStatusRequest) (
 
 func TestAStatusWithHealthIsPreferred(t *testing.T) {
 	serve := func(cluster string, health *flotillav1.HealthFacts) string {
-		listener, server := loopback.Listen(t, loopback.Any), grpc.NewServer()
+		listener, server := loopback.Listen(t, loopback.AnyPort), grpc.NewServer()
 		flotillav1.RegisterClusterServer(server, statusServer{status: &flotillav1.ClusterStatus{ClusterId: cluster, Health: health}})
 		var serving sync.WaitGroup
 		serving.Go(func() { _ = server.Serve(listener) })

@@ -81,7 +81,7 @@ func (n *Nodes) Conn(addr string) (grpc.ClientConnInterface, error) {
 		conn = n.connector.Conn(reach.Target{Addr: addr}, "commands", nil)
 		n.conns[addr] = conn
 	}
-	conn.Expect(n.members[addr])
+	conn.SetTarget(n.members[addr])
 	return conn, nil
 }
 

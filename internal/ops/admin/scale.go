@@ -19,9 +19,9 @@ import (
 
 // Scaler scales a cluster down to the nodes Name-0 to Name-(KeepCount-1), as in a Kubernetes StatefulSet.
 type Scaler struct {
-	Cluster *Client
-	Name    string
-	Count   uint64
+	Cluster   *Client
+	Name      string
+	KeepCount uint64
 	// Out receives a line for each completed step, and Stderr receives one for each wait.
 	Out, Stderr io.Writer
 	// Confirm is called before nodes are drained or removed. If it returns an error, the step is not taken.
@@ -56,7 +56,7 @@ func (s *Scaler) KeepsAllPods(ctx context.Context, service string) bool {
 	return err == nil && len(pods) > 0 && !slices.ContainsFunc(pods, func(pod *net.SRV) bool {
 		name, _, _ := strings.Cut(pod.Target, ".")
 		i, numbered := s.ordinalIn(name)
-		return !numbered || i >= s.Count
+		return !numbered || i >= s.KeepCount
 	})
 }
 
@@ -74,7 +74,7 @@ func (s *Scaler) undrainKept(ctx context.Context) (others []*flotillav1.Node, m 
 		i, numbered := s.ordinalOf(n)
 		switch {
 		case !numbered || n.State == "removed":
-		case i >= s.Count:
+		case i >= s.KeepCount:
 			others = append(others, n)
 		case n.State == "draining":
 			if err := s.drain(ctx, n, true); err != nil {
@@ -116,7 +116,7 @@ func (s *Scaler) Prepare(ctx context.Context) error {
 					return fmt.Errorf("%w; node %s is still being drained: %w", err, n.Name, undoErr)
 				}
 			}
-			return fmt.Errorf("cannot keep only %s: %w", report.Counted(int(s.Count), "node"), err)
+			return fmt.Errorf("cannot keep only %s: %w", report.CountWithNoun(int(s.KeepCount), "node"), err)
 		}
 		draining = append(draining, n)
 	}
@@ -159,7 +159,7 @@ func (s *Scaler) Finish(ctx context.Context) error {
 }
 
 func orderWithout(nodes []*flotillav1.Node) report.Order {
-	return report.Order{Without: report.Each(nodes, (*flotillav1.Node).GetId)}
+	return report.Order{LeavingNodes: report.ConvertAll(nodes, (*flotillav1.Node).GetId)}
 }
 
 // stopPollInterval is the interval at which waitStopped polls the map.

@@ -27,20 +27,20 @@ const frozenEveryMax = 10 * time.Second
 
 // Archive continuously copies a cluster's writes into a repository.
 type Archive struct {
-	Cluster Cluster
-	To      *repository.Repository
-	// Every is the approximate interval between records.
-	Every   time.Duration
-	Options Options
+	Cluster    Cluster
+	Repository *repository.Repository
+	// Interval is the approximate interval between records.
+	Interval time.Duration
+	Options  Options
 	// Save saves a record.
 	Save func(context.Context, *Record) error
-	// Saved is called after Save, once the backup lock is released.
-	Saved func(context.Context, *Record) error
-	// Waits is called with a reason when the archive stalls, and again occasionally while it stays stalled. It is
+	// AfterSave is called after Save, once the backup lock is released.
+	AfterSave func(context.Context, *Record) error
+	// OnStall is called with a reason when the archive stalls, and again occasionally while it stays stalled. It is
 	// called with nil when the archive resumes. It may be called concurrently.
-	Waits func(reason error, waited time.Duration)
-	// Full is called when the location is out of space. It should delete outdated backups.
-	Full func(context.Context)
+	OnStall func(reason error, waited time.Duration)
+	// OnFull is called when the location is out of space. It should delete outdated backups.
+	OnFull func(context.Context)
 
 	stalls *stallReporter
 	keeper *logKeeper
@@ -61,7 +61,7 @@ type Archive struct {
 //
 // If a standby has taken over, Run freezes the cluster, and returns an error that matches ErrOtherCluster.
 func (a *Archive) Run(ctx context.Context) error {
-	a.stalls = &stallReporter{report: a.Waits}
+	a.stalls = &stallReporter{report: a.OnStall}
 	err := a.runUntilReplaced(ctx)
 	replaced, ok := errors.AsType[replacedError](err)
 	if !ok {
@@ -69,7 +69,7 @@ func (a *Archive) Run(ctx context.Context) error {
 	}
 	for {
 		err := retire(ctx, a.Cluster, a.shardMap.Load(), replaced.successor)
-		if err == nil || IsLasting(err) {
+		if err == nil || IsPermanent(err) {
 			return replaced.afterRetiring(err)
 		}
 		a.stalls.markStalled(a, fmt.Errorf("%w, but not all groups are frozen yet: %w", replaced, err))
@@ -102,7 +102,7 @@ func (a *Archive) runUntilReplaced(ctx context.Context) error {
 func (a *Archive) awaitSuccessor(ctx context.Context) error {
 	for tick.Sleep(ctx, successorCheckEvery) == nil {
 		if m := a.shardMap.Load(); m != nil {
-			if err := checkNotReplaced(ctx, a.To, m.ClusterID); errors.As(err, new(replacedError)) {
+			if err := checkNotReplaced(ctx, a.Repository, m.ClusterID); errors.As(err, new(replacedError)) {
 				return err
 			}
 		}
@@ -112,7 +112,7 @@ func (a *Archive) awaitSuccessor(ctx context.Context) error {
 
 // runAndRetry saves records until ctx ends or a permanent error occurs.
 func (a *Archive) runAndRetry(ctx context.Context) error {
-	a.keeper = newLogKeeper(a.Cluster, a.Every)
+	a.keeper = newLogKeeper(a.Cluster, a.Interval)
 	keeperCtx, stop := context.WithCancel(ctx)
 	keeperDone := make(chan struct{})
 	go func() {
@@ -131,13 +131,13 @@ func (a *Archive) runAndRetry(ctx context.Context) error {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		isFull := a.Full != nil && repository.IsFull(err) && Owns(ctx, a.Cluster, a.To)
-		if !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrAway)) || errors.Is(err, ErrOtherCluster) {
+		isFull := a.OnFull != nil && repository.IsFull(err) && IsOwner(ctx, a.Cluster, a.Repository)
+		if !a.hasSavedRecord && !isFull && !(a.unlock != nil && errors.Is(err, repository.ErrUnavailable)) || errors.Is(err, ErrOtherCluster) {
 			return err
 		}
 		a.stalls.markStalled(a, err)
 		if isFull {
-			a.Full(ctx)
+			a.OnFull(ctx)
 		}
 		if err := tick.Sleep(ctx, archivePause); err != nil {
 			return err
@@ -155,7 +155,7 @@ func (a *Archive) run(ctx context.Context) error {
 		return cmp.Or(a.checkOwner(ctx), err)
 	}
 	// The backup lock lets a new backup reuse existing pieces. If another process holds it, continue without reuse.
-	unlock, err := a.To.Lock(ctx)
+	unlock, err := a.Repository.Lock(ctx)
 	switch {
 	case errors.Is(err, repository.ErrInUse):
 		unlock = func() {}
@@ -163,21 +163,21 @@ func (a *Archive) run(ctx context.Context) error {
 		return err
 	}
 	defer func() { unlock() }()
-	records, err := Records(ctx, a.To)
+	records, err := LoadRecords(ctx, a.Repository)
 	if err != nil {
 		return err
 	}
 	a.noteEarlierArchive(records)
-	s, err := startSeries(ctx, a.Cluster, a.To, records, a.stalls)
+	s, err := startSeries(ctx, a.Cluster, a.Repository, records, a.stalls)
 	if err != nil {
 		return err
 	}
 	defer s.stop()
-	id, err := a.To.ID(ctx)
+	id, err := a.Repository.ID(ctx)
 	if err != nil {
 		return err
 	}
-	a.keeper.setArchive(a.To.String() + "@" + id)
+	a.keeper.setArchive(a.Repository.String() + "@" + id)
 	s.pace.bytesPerSecond = a.Options.BytesPerSecond
 	s.options = a.Options
 	s.isArchive = true
@@ -210,10 +210,10 @@ func (a *Archive) run(ctx context.Context) error {
 		unlock()
 		a.keeper.setRecord(r, s.m)
 		a.stalls.markResumed(a)
-		if err := a.Saved(ctx, r); err != nil {
+		if err := a.AfterSave(ctx, r); err != nil {
 			return s.cause(err)
 		}
-		interval := a.Every
+		interval := a.Interval
 		if r.isClosed() {
 			interval = min(interval, frozenEveryMax)
 		}
@@ -228,11 +228,11 @@ func (a *Archive) checkOwner(ctx context.Context) error {
 	m, err := a.Cluster.Map(ctx)
 	if err == nil {
 		a.shardMap.Store(m)
-		err = takeOwnership(ctx, a.Cluster, m, a.To, Options{})
+		err = takeOwnership(ctx, a.Cluster, m, a.Repository, Options{})
 	}
 	if err != nil && !a.hasSavedRecord && !errors.Is(err, ErrOtherCluster) {
 		// If the records cannot be read, hasSavedRecord stays false and the archive ends with err.
-		records, _ := Records(ctx, a.To)
+		records, _ := LoadRecords(ctx, a.Repository)
 		a.noteEarlierArchive(records)
 	}
 	return err
@@ -250,13 +250,13 @@ func (a *Archive) noteEarlierArchive(records []*Record) {
 func (a *Archive) followFreeze(ctx context.Context, previous, r *Record) error {
 	switch {
 	case previous.Frozen && !r.Frozen, previous.isClosed() && !r.isClosed():
-		_, err := revokeFreeze(ctx, a.To, r.ClusterID, !r.isClosed())
+		_, err := revokeFreeze(ctx, a.Repository, r.ClusterID, !r.isClosed())
 		r.Exported = errors.Is(err, errExported)
 		if !r.Exported {
 			return err
 		}
 	case r.isClosed():
-		o, err := a.To.Ownership(ctx)
+		o, err := a.Repository.Ownership(ctx)
 		r.Exported = o.ExportedTo != ""
 		return err
 	}
@@ -287,13 +287,13 @@ func (r *freezeRights) refresh(ctx context.Context, cluster Cluster, m *shardmap
 
 // lock acquires archiveLock, unless the archive still has it.
 func (a *Archive) lock(ctx context.Context) error {
-	if a.To.Holds(archiveLock) {
+	if a.Repository.Holds(archiveLock) {
 		return nil
 	}
 	if a.unlock != nil {
 		a.unlock()
 	}
-	unlock, err := a.To.LockAs(ctx, archiveLock, func(reason error) { a.stalls.markStalled(archiveLock, reason) })
+	unlock, err := a.Repository.LockAs(ctx, archiveLock, func(reason error) { a.stalls.markStalled(archiveLock, reason) })
 	if err == nil {
 		a.unlock = unlock
 		a.stalls.markResumed(archiveLock)
@@ -322,7 +322,7 @@ func EndArchive(ctx context.Context, cluster Cluster, location string) error {
 	if repo, err := (Location{}).orDirectory(location).open(ctx); err == nil {
 		defer repo.Close()
 		if replaced, ok := errors.AsType[replacedError](checkNotReplaced(ctx, repo, m.ClusterID)); ok {
-			if err := retire(ctx, cluster, m, replaced.successor); err != nil && !IsLasting(err) {
+			if err := retire(ctx, cluster, m, replaced.successor); err != nil && !IsPermanent(err) {
 				return replaced.afterRetiring(err)
 			}
 		}

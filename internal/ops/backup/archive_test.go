@@ -44,7 +44,7 @@ func TestAnArchiveGoesOn(t *testing.T) {
 				defer stop()
 				var reports []string
 				attempts := 0
-				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, To: repo, Every: 10 * time.Second,
+				a := Archive{Cluster: &mapOnly{ClusterID: "c"}, Repository: repo, Interval: 10 * time.Second,
 					Save: func(context.Context, *Record) error {
 						attempts++
 						if slices.Contains(test.failingAttempts, attempts) {
@@ -52,13 +52,13 @@ func TestAnArchiveGoesOn(t *testing.T) {
 						}
 						return nil
 					},
-					Saved: func(context.Context, *Record) error {
+					AfterSave: func(context.Context, *Record) error {
 						if attempts == 10 {
 							stop()
 						}
 						return nil
 					},
-					Waits: func(reason error, _ time.Duration) {
+					OnStall: func(reason error, _ time.Duration) {
 						if reason == nil {
 							reports = append(reports, "on")
 						} else {
@@ -129,10 +129,10 @@ func TestARestartedArchiveWaitsForTheCluster(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
 		saved := false
-		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, To: repo, Every: 10 * time.Second,
-			Save:  func(context.Context, *Record) error { saved = true; return nil },
-			Saved: func(context.Context, *Record) error { stop(); return nil },
-			Waits: func(error, time.Duration) {},
+		a := Archive{Cluster: &downCluster{&mapOnly{ClusterID: "c"}, time.Now().Add(time.Hour)}, Repository: repo, Interval: 10 * time.Second,
+			Save:      func(context.Context, *Record) error { saved = true; return nil },
+			AfterSave: func(context.Context, *Record) error { stop(); return nil },
+			OnStall:   func(error, time.Duration) {},
 		}
 		if err := a.Run(ctx); !errors.Is(err, context.Canceled) || !saved {
 			t.Errorf("the archive ended with %v (saved a record: %v), want a cancellation after a saved record", err, saved)

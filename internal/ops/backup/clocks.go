@@ -39,8 +39,8 @@ func (r clockReading) leapSince(previous clockReading) int64 {
 	return leap
 }
 
-// Step is the clock information of one record. Its fields correspond to those of Record.
-type Step struct {
+// ClockSample is the clock information of one record. Its fields correspond to those of Record.
+type ClockSample struct {
 	Cut int64 `json:"cut"`
 	// Clock equals Cut, unless the clocks were behind the cut.
 	Clock int64 `json:"clock"`
@@ -52,8 +52,8 @@ type Step struct {
 // If the record has no Clock, clockSample infers it. The clocks were behind the cut if the cut is ahead of the backup
 // host's time and has barely advanced since the previous record. If the cut has advanced normally, the host's clock was
 // slow instead.
-func (r *Record) clockSample(previous *Record) Step {
-	s := Step{Cut: r.Cut, Clock: r.Clock, Leap: r.Leap}
+func (r *Record) clockSample(previous *Record) ClockSample {
+	s := ClockSample{Cut: r.Cut, Clock: r.Clock, Leap: r.Leap}
 	if s.Clock == 0 && r.aheadOfHost() > hostSlack.Milliseconds() && r.cutHasStalled(previous) {
 		s.Clock = r.Ended.UnixMilli()
 	}
@@ -80,14 +80,14 @@ func (r *Record) aheadOfHost() int64 {
 	return r.Cut - r.Ended.UnixMilli()
 }
 
-func (s Step) isBehind() bool { return s.Clock < s.Cut }
+func (s ClockSample) isBehind() bool { return s.Clock < s.Cut }
 
 // mustBeKept reports whether the sample must be kept when records are joined.
-func (s Step) mustBeKept() bool { return s.isBehind() || s.Leap != 0 }
+func (s ClockSample) mustBeKept() bool { return s.isBehind() || s.Leap != 0 }
 
 // era is the period between two backward corrections of the clocks. Times and offsets are in milliseconds.
 type era struct {
-	samples []Step
+	samples []ClockSample
 	// aheadOfHost is the smallest Record.aheadOfHost in the era.
 	aheadOfHost int64
 	// correctedAt is the moment at which the clocks were set back, or the constant never if they were not.
@@ -103,13 +103,13 @@ type era struct {
 // eras returns the eras of a cluster, in ascending order.
 func eras(records []*Record) (result []era) {
 	type sampleWithOffset struct {
-		Step
+		ClockSample
 		aheadOfHost int64
 	}
 	var samples []sampleWithOffset
 	var previous *Record
 	for _, r := range records {
-		for _, s := range r.Steps {
+		for _, s := range r.ClockSamples {
 			samples = append(samples, sampleWithOffset{s, never})
 		}
 		samples = append(samples, sampleWithOffset{r.clockSample(previous), r.aheadOfHost()})
@@ -119,19 +119,19 @@ func eras(records []*Record) (result []era) {
 	for i, s := range samples {
 		if i == 0 || s.isBehind() && (!samples[i-1].isBehind() || s.Clock < samples[i-1].Clock) {
 			if i > 0 {
-				result[len(result)-1].endBefore(s.Step)
+				result[len(result)-1].endBefore(s.ClockSample)
 			}
 			result = append(result, era{correctedAt: never, aheadOfHost: never})
 		}
 		e := &result[len(result)-1]
-		e.samples = append(e.samples, s.Step)
+		e.samples = append(e.samples, s.ClockSample)
 		e.aheadOfHost = min(e.aheadOfHost, s.aheadOfHost)
 	}
 	return result
 }
 
 // endBefore ends an era. next is the first sample after the clocks were corrected.
-func (e *era) endBefore(next Step) {
+func (e *era) endBefore(next ClockSample) {
 	e.correctedAt = next.Cut
 	e.aheadMs = next.Cut - next.Clock
 	if next.Leap < 0 {
@@ -178,7 +178,7 @@ func (e *era) lastMomentAt(clockTime int64) (moment int64, ok bool) {
 
 // clockTimeAt returns what the clocks showed at a moment of the era.
 func (e *era) clockTimeAt(moment int64) int64 {
-	if i := slices.IndexFunc(e.samples, func(s Step) bool { return s.Cut == moment }); i >= 0 {
+	if i := slices.IndexFunc(e.samples, func(s ClockSample) bool { return s.Cut == moment }); i >= 0 {
 		return e.samples[i].Clock
 	}
 	return moment
@@ -187,8 +187,8 @@ func (e *era) clockTimeAt(moment int64) int64 {
 // Period is an interval in which any moment can be restored, as measured by the nodes' clocks.
 type Period struct {
 	From, To int64
-	// Ahead is how many milliseconds the clocks were ahead, if the period ends with their correction.
-	Ahead int64
+	// AheadMs is how many milliseconds the clocks were ahead, if the period ends with their correction.
+	AheadMs int64
 }
 
 // Periods returns the periods of a cluster in the order in which they occurred. The records must be sorted by cut.
@@ -206,7 +206,7 @@ func Periods(records []*Record) (periods []Period) {
 			}
 			p := Period{From: e.clockTimeAt(from), To: e.clockTimeAt(to)}
 			if to < s.To {
-				p.Ahead = e.aheadMs
+				p.AheadMs = e.aheadMs
 			}
 			periods = append(periods, p)
 		}
@@ -217,23 +217,23 @@ func Periods(records []*Record) (periods []Period) {
 // A Choice is one of the moments that a wall-clock time can refer to.
 type Choice struct {
 	Moment int64
-	// Shown is the time that the nodes' clocks showed at Moment.
-	Shown int64
-	// Ahead is how many milliseconds the clocks were ahead, if that is known.
-	Ahead int64
-	// Until is the time that the clocks showed when they were corrected, or math.MaxInt64 if they were not.
-	Until int64
+	// ClockTime is the time that the nodes' clocks showed at Moment.
+	ClockTime int64
+	// AheadMs is how many milliseconds the clocks were ahead, if that is known.
+	AheadMs int64
+	// CorrectedAt is the time that the clocks showed when they were corrected, or math.MaxInt64 if they were not.
+	CorrectedAt int64
 }
 
 // String describes the moment for an operator.
 func (c Choice) String() string {
 	switch {
-	case c.Ahead > 0:
-		return fmt.Sprintf("%s, when the clocks of the nodes were %v ahead and showed %s", TimeText(c.Shown-c.Ahead), milliseconds(c.Ahead), TimeText(c.Shown))
-	case c.Until != never:
-		return fmt.Sprintf("%s, before the clocks of the nodes were put back at %s", TimeText(c.Shown), TimeText(c.Until))
+	case c.AheadMs > 0:
+		return fmt.Sprintf("%s, when the clocks of the nodes were %v ahead and showed %s", TimeText(c.ClockTime-c.AheadMs), milliseconds(c.AheadMs), TimeText(c.ClockTime))
+	case c.CorrectedAt != never:
+		return fmt.Sprintf("%s, before the clocks of the nodes were put back at %s", TimeText(c.ClockTime), TimeText(c.CorrectedAt))
 	}
-	return TimeText(c.Shown) + " by clocks that were right"
+	return TimeText(c.ClockTime) + " by clocks that were right"
 }
 
 func milliseconds(n int64) time.Duration {
@@ -260,9 +260,9 @@ func Choices(records []*Record, wallTime int64) (choices []Choice) {
 		if !ok || slices.ContainsFunc(choices, func(c Choice) bool { return c.Moment == moment }) {
 			return
 		}
-		c := Choice{Moment: moment, Shown: e.clockTimeAt(moment), Until: e.correctedAt}
+		c := Choice{Moment: moment, ClockTime: e.clockTimeAt(moment), CorrectedAt: e.correctedAt}
 		if e.wasAhead(clockTime) {
-			c.Ahead = e.aheadMs
+			c.AheadMs = e.aheadMs
 		}
 		choices = append(choices, c)
 	}
@@ -283,10 +283,10 @@ func Choices(records []*Record, wallTime int64) (choices []Choice) {
 // ErrAmbiguous means that a time refers to several moments.
 var ErrAmbiguous = errors.New("this time can stand for several moments, because the clocks of the nodes were wrong")
 
-// Back returns the plan for restoring a wall-clock time, and the moment that the time refers to. If there are several
+// PlanForWallTime returns the plan for restoring a wall-clock time, and the moment that the time refers to. If there are several
 // moments, occurrence selects one, counting from 1. If occurrence is 0, the time must be unambiguous. All records must
 // belong to one cluster.
-func Back(records []*Record, wallTime int64, occurrence int) (*Plan, Choice, error) {
+func PlanForWallTime(records []*Record, wallTime int64, occurrence int) (*Plan, Choice, error) {
 	choices := Choices(records, wallTime)
 	if len(choices) == 0 {
 		return nil, Choice{}, notRestorableError(records, wallTime)
@@ -302,11 +302,11 @@ func Back(records []*Record, wallTime int64, occurrence int) (*Plan, Choice, err
 		return nil, Choice{}, fmt.Errorf("%w. Choose one:%s", ErrAmbiguous, text)
 	}
 	c := choices[max(occurrence, 1)-1]
-	p, err := At(records, c.Moment)
+	p, err := PlanForMoment(records, c.Moment)
 	return p, c, err
 }
 
 // IsPlain reports whether the moment equals the requested time, with no clock correction involved.
 func (c Choice) IsPlain(wallTime int64) bool {
-	return c.Moment == wallTime && c.Ahead == 0 && c.Until == never
+	return c.Moment == wallTime && c.AheadMs == 0 && c.CorrectedAt == never
 }

@@ -178,7 +178,7 @@ func TestTimesOfRightClocks(t *testing.T) {
 	p := newTimeline(noon+2*hour, true, func(real int64) int64 { return real % 7 * second })
 	for _, p := range []*timeline{p, p.joined()} {
 		for wallTime := int64(noon) + minute; wallTime < noon+2*hour-minute; wallTime += 61234 {
-			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime || c[0].Ahead != 0 {
+			if c := Choices(p.records, wallTime); len(c) != 1 || c[0].Moment != wallTime || c[0].AheadMs != 0 {
 				t.Fatalf("the choices for %s are %v, want only that time, with correct clocks", TimeText(wallTime), c)
 			}
 		}

@@ -11,10 +11,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Check returns an error if the named backup cannot be restored because the cluster has other keys. If an earlier
+// CheckRestorable returns an error if the named backup cannot be restored because the cluster has other keys. If an earlier
 // attempt had written everything and was interrupted while opening the cluster, CheckRestorable finishes opening it and
 // returns true.
-func Check(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
+func CheckRestorable(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
 		return false, err
@@ -40,9 +40,9 @@ func (l *loader) reopenAndRefuse(ctx context.Context, m *shardmap.Map, cause err
 	return fmt.Errorf("a backup can only be restored into a cluster without keys: %w", cause)
 }
 
-// Close closes a cluster to all clients until a backup is restored. It refuses in the same cases as CheckRestorable,
+// CloseForRestore closes a cluster to all clients until a backup is restored. It refuses in the same cases as CheckRestorable,
 // and then closes nothing.
-func Close(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
+func CloseForRestore(ctx context.Context, name string, cluster Cluster) (restored bool, err error) {
 	l, m, err := newCloser(ctx, name, cluster)
 	if err != nil {
 		return false, err

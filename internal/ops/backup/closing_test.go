@@ -66,7 +66,7 @@ func TestOnlyAnEmptyClusterIsClosed(t *testing.T) {
 		{nil, "go away", ""},
 	} {
 		cluster := &closableCluster{checks: map[uint64]*flotillav1.LoadResponse{2: empty, 3: empty, 4: c.lastGroupResponse}}
-		_, err := Close(t.Context(), "monday", cluster)
+		_, err := CloseForRestore(t.Context(), "monday", cluster)
 		if (err == nil) != (c.wantErr == "") || err != nil && !strings.Contains(err.Error(), c.wantErr) || strings.Contains(fmt.Sprint(err), "stays closed") {
 			t.Errorf("closing returned %v, want an error with %q (none if empty) that does not say that the cluster stays closed", err, c.wantErr)
 		}
@@ -88,7 +88,7 @@ func TestAnotherAttemptOpensTheOtherGroups(t *testing.T) {
 	}
 	const openingSteps = "OPEN_SOON 2, OPEN_SOON 3, OPEN_SOON 4, OPEN_RESTORED 2, OPEN_RESTORED 3, OPEN_RESTORED 4"
 	cluster := interruptedCluster()
-	if restored, err := Close(t.Context(), "monday", cluster); !restored || err != nil || strings.Join(cluster.steps, ", ") != openingSteps {
+	if restored, err := CloseForRestore(t.Context(), "monday", cluster); !restored || err != nil || strings.Join(cluster.steps, ", ") != openingSteps {
 		t.Errorf("closing returned %v and the error %v, and sent the steps %v; want true, no error and the opening steps", restored, err, cluster.steps)
 	}
 	cluster = interruptedCluster()

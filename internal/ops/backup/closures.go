@@ -17,8 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Closed returns the closure of the first closed group, or nil if all groups are open. It changes nothing.
-func Closed(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
+// FirstClosure returns the closure of the first closed group, or nil if all groups are open. It changes nothing.
+func FirstClosure(ctx context.Context, cluster Cluster) (*flotillav1.Closure, error) {
 	l, m, err := newCloser(ctx, "", cluster)
 	if err != nil {
 		return nil, err

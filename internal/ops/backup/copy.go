@@ -261,7 +261,7 @@ func (c *copier) setCopiedBytes(bytes int64) {
 // follow copies the log after an index until ctx ends.
 func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 	ctx, cancel := context.WithCancel(ctx)
-	out := c.repo.NewOwnStream(ctx)
+	out := c.repo.NewUnsharedStream(ctx)
 	defer func() {
 		cancel()
 		out.Close()
@@ -292,7 +292,7 @@ func (c *copier) follow(ctx context.Context, afterIndex, term uint64) error {
 			if err := c.endPart(out, afterIndex, term); err != nil {
 				return err
 			}
-			out = c.repo.NewOwnStream(ctx)
+			out = c.repo.NewUnsharedStream(ctx)
 		}
 		began := time.Now()
 		answer, err := c.entriesAfter(ctx, afterIndex, term, sealAt)

@@ -98,7 +98,7 @@ func TestARecordWithTooManyShards(t *testing.T) {
 	if err := Save(t.Context(), repo, &Record{Version: recordVersion, Shards: 1 << 30}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Records(t.Context(), repo); !errors.Is(err, repository.ErrDamaged) {
+	if _, err := LoadRecords(t.Context(), repo); !errors.Is(err, repository.ErrDamaged) {
 		t.Errorf("Records returned %v, want ErrDamaged", err)
 	}
 }

@@ -102,7 +102,7 @@ func startSeries(ctx context.Context, cluster Cluster, repo *repository.Reposito
 		return nil, err
 	}
 	s := &series{cluster: cluster, clusterID: m.ClusterID, repo: repo, copiers: make(map[raft.GroupID]*copier), m: m, stalls: stalls}
-	s.resumeFrom = resumeCandidates(Of(m.ClusterID, records))
+	s.resumeFrom = resumeCandidates(RecordsOf(m.ClusterID, records))
 	ctx, cancel := context.WithCancel(ctx)
 	s.copierTasks, s.ctx = errgroup.WithContext(ctx)
 	s.stop = func() {
@@ -364,8 +364,8 @@ func (c *copier) mark(ctx context.Context, cut int64) (answer *flotillav1.MarkRe
 	return c.markReplicas.mark(ctx, &flotillav1.MarkRequest{ClusterId: c.clusterID, Group: uint64(c.id), Cut: cut})
 }
 
-// Complete tells all groups that a record is saved, for the metric that shows the age of the last backup.
-func Complete(ctx context.Context, cluster Cluster, r *Record) error {
+// ReportSaved tells all groups that a record is saved, for the metric that shows the age of the last backup.
+func ReportSaved(ctx context.Context, cluster Cluster, r *Record) error {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {

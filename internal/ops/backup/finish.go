@@ -39,7 +39,7 @@ func (f *Follower) finishClaimed(ctx context.Context) error {
 func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Ownership)) error {
 	ctx, cancel := context.WithTimeout(ctx, locationTimeout)
 	defer cancel()
-	current, err := f.From.Ownership(ctx)
+	current, err := f.Repository.Ownership(ctx)
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,7 @@ func (f *Follower) amendClaim(ctx context.Context, change func(*repository.Owner
 	if next == current {
 		return nil
 	}
-	return f.From.SwapOwnership(ctx, current, next)
+	return f.Repository.SwapOwnership(ctx, current, next)
 }
 
 // finishFromMirror completes the standby after a take-over has decided to continue without the archive. The location
@@ -79,8 +79,8 @@ func (f *Follower) finishFromMirror(ctx context.Context) error {
 // tryToClaim claims the location for a standby that will open whether or not this succeeds.
 func (f *Follower) tryToClaim(ctx context.Context) error {
 	current, err := f.ownership(ctx)
-	if err == nil && !(f.isClaimed(current) && current.Unread) {
-		err = f.From.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primaryID, Unread: true})
+	if err == nil && !(f.isClaimed(current) && current.SkippedArchiveEnd) {
+		err = f.Repository.SwapOwnership(ctx, current, repository.Ownership{ID: f.standbyID, Replaces: f.primaryID, SkippedArchiveEnd: true})
 	}
 	return err
 }
@@ -121,7 +121,7 @@ func (f *Follower) raiseRevisions(ctx context.Context) error {
 
 func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID, w *Writer) error {
 	q := &flotillav1.ListKeysRequest{ClusterId: f.standbyID, Shard: uint32(shard), Prefix: []byte(store.KeyPrefix), WithRecords: true}
-	start := store.RestoreBase(time.Now().UnixMilli()) + store.RestoreRaises
+	start := store.RestoreBase(time.Now().UnixMilli()) + store.RestoreIncrement
 	for {
 		var page *flotillav1.ListKeysResponse
 		err := f.target.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (_ flotillav1.Code, err error) {
@@ -133,12 +133,12 @@ func (f *Follower) raiseRevisionsIn(ctx context.Context, shard shardmap.ShardID,
 			return err
 		}
 		for _, key := range page.GetKeys() {
-			f.Say("WARNING: a node of release 0.4.0 cannot raise the revision of %.200q: restart its clients", key.GetName())
+			f.Logf("WARNING: a node of release 0.4.0 cannot raise the revision of %.200q: restart its clients", key.GetName())
 			q.After = key.GetName()
 		}
 		for _, key := range page.GetRecords() {
 			r := rebuild.Record{Name: key.GetName(), Expires: key.GetExpireAt()}
-			r.Type, r.Value = store.Restored(byte(key.GetType()), key.GetValue(), start, store.RestoreRaises)
+			r.Type, r.Value = store.RestoredValue(byte(key.GetType()), key.GetValue(), start, store.RestoreIncrement)
 			if err := w.Put(r); err != nil {
 				return err
 			}

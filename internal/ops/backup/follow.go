@@ -28,15 +28,15 @@ const followPause = time.Second
 
 // Follower keeps a standby equal to the cluster that archives to a location, and opens the standby after TakeOver.
 type Follower struct {
-	From    *repository.Repository
-	Standby Cluster
+	Repository *repository.Repository
+	Standby    Cluster
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
-	// Say tells the user what happens. Several goroutines may call it.
-	Say func(format string, args ...any)
-	// Stage, if not nil, is called when a long step begins. Its argument is "read" for reading the archive, and
+	// Logf tells the user what happens. Several goroutines may call it.
+	Logf func(format string, args ...any)
+	// BeginStage, if not nil, is called when a long step begins. Its argument is "read" for reading the archive, and
 	// "written" for writing the standby. The returned function end is called after the step.
-	Stage func(what string) (progress Progress, end func())
+	BeginStage func(what string) (progress Progress, end func())
 
 	// primaryID and standbyID are the cluster IDs of the primary and of the standby.
 	primaryID, standbyID string
@@ -64,7 +64,7 @@ func (f *Follower) Run(ctx context.Context) error {
 	if err := f.begin(ctx); err != nil {
 		return err
 	}
-	if !f.target.Complete {
+	if !f.target.IsComplete {
 		if err := f.follow(ctx); err != nil {
 			return err
 		}
@@ -96,7 +96,7 @@ func (f *Follower) begin(ctx context.Context) error {
 	if err != nil {
 		return WithTakeOverAdvice(err)
 	}
-	f.reporter = &reporter{source: f.From.String(), wake: make(chan struct{}, 1), progress: sendProgress{cut: state.cut}}
+	f.reporter = &reporter{source: f.Repository.String(), wake: make(chan struct{}, 1), progress: sendProgress{cut: state.cut}}
 	return f.closeStandby(ctx)
 }
 
@@ -108,33 +108,33 @@ func (f *Follower) closeStandby(ctx context.Context) (err error) {
 
 // choosePrimary returns the cluster that a new standby is going to follow.
 func (f *Follower) choosePrimary(ctx context.Context) (string, error) {
-	owner, err := f.From.Owner(ctx)
+	owner, err := f.Repository.Owner(ctx)
 	switch {
 	case err != nil:
 		return "", err
 	case owner == "":
-		return "", fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.From)
+		return "", fmt.Errorf("no cluster archives to %s: run flotilla backup archive at the primary first", f.Repository)
 	case owner == f.standbyID:
-		return "", fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.From)
+		return "", fmt.Errorf("%s belongs to this cluster, so it cannot follow it: name the standby with --server", f.Repository)
 	}
 	return owner, nil
 }
 
 // ownership returns the ownership of the location, if that belongs to the primary or to the standby.
 func (f *Follower) ownership(ctx context.Context) (repository.Ownership, error) {
-	o, err := f.From.Ownership(ctx)
+	o, err := f.Repository.Ownership(ctx)
 	if err != nil || o.ID == f.primaryID || o.ID == f.standbyID {
 		return o, err
 	}
-	mention, err := lastMention(ctx, f.From, f.primaryID)
+	mention, err := lastMention(ctx, f.Repository, f.primaryID)
 	switch {
 	case err != nil:
 		return o, err
 	case mention.ID == "":
-		return o, fmt.Errorf("%s has %w of cluster %s", f.From, errNoArchive, f.primaryID)
+		return o, fmt.Errorf("%s has %w of cluster %s", f.Repository, errNoArchive, f.primaryID)
 	}
 	return o, fmt.Errorf("%w: this standby follows cluster %s, but cluster %s has taken %s over. "+
-		"Only an empty cluster can follow that one", ErrOtherCluster, f.primaryID, o.ID, f.From)
+		"Only an empty cluster can follow that one", ErrOtherCluster, f.primaryID, o.ID, f.Repository)
 }
 
 // isClaimed reports whether a take-over has given the location to the standby.
@@ -179,13 +179,13 @@ func (f *Follower) followArchive(ctx context.Context) error {
 		if errors.Is(err, ErrGap) {
 			f.giveUpMirror(ctx)
 		}
-		pause := LookEvery
+		pause := PollInterval
 		switch {
 		case complete:
 			return nil
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
-		case IsLasting(err), f.takeOver.AcceptLoss && errors.Is(err, errNoArchive):
+		case IsPermanent(err), f.takeOver.AcceptLoss && errors.Is(err, errNoArchive):
 			return err
 		case f.isStuck(ctx, err):
 			return fmt.Errorf("the primary's archive has ended, and cannot be used to its end: %w. "+
@@ -209,15 +209,15 @@ func (f *Follower) followArchive(ctx context.Context) error {
 func isUnusable(err error) bool { return errors.Is(err, ErrGap) || isDamage(err) }
 
 // goBackMax is how much of the standby's own copy a take-over may discard because of damaged files, unless the operator
-// has set TakeOverOptions.GoBack.
+// has set TakeOverOptions.AllowRollback.
 const goBackMax = time.Minute
 
 // goBack rolls back to the latest cut that needs no damaged file. If that loses writes, it first records the loss at
 // the location, so that a repeated take-over reports it too.
 func (f *Follower) goBack(ctx context.Context) error {
 	f.dropMirror()
-	intact, hasLostRecords, err := intactRecords(ctx, f.From, f.primaryID, func(name string, cause error) {
-		f.Say("WARNING: record %s cannot be used: %v", name, cause)
+	intact, hasLostRecords, err := intactRecords(ctx, f.Repository, f.primaryID, func(name string, cause error) {
+		f.Logf("WARNING: record %s cannot be used: %v", name, cause)
 	})
 	if err != nil {
 		return err
@@ -226,17 +226,17 @@ func (f *Follower) goBack(ctx context.Context) error {
 	standbyCut := f.reporter.current().cut
 	intactUntil := last.Time().UnixMilli()
 	standbyLead := time.Duration(standbyCut-last.Cut) * time.Millisecond
-	if (standbyLead > goBackMax || standbyLead > 0 && !hasLostRecords) && !f.takeOver.GoBack {
+	if (standbyLead > goBackMax || standbyLead > 0 && !hasLostRecords) && !f.takeOver.AllowRollback {
 		return finalError{fmt.Errorf("the archive is intact only until %s, and the standby has the only copy of the "+
 			"writes until %s. Add --ignore-archive to keep them, although the last transactions may be incomplete. "+
 			"The help describes the alternative",
 			TimeText(intactUntil), TimeText(standbyCut))}
 	}
 	if standbyLead > 0 {
-		f.Say("WARNING: to have only complete transactions, the standby discards the writes of its last %v", standbyLead)
+		f.Logf("WARNING: to have only complete transactions, the standby discards the writes of its last %v", standbyLead)
 	}
 	if hasLostRecords || standbyLead > 0 {
-		f.Say("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(intactUntil))
+		f.Logf("WARNING: the end of the archive is damaged, so the take-over goes back to %s", TimeText(intactUntil))
 		if err := f.amendClaim(ctx, func(o *repository.Ownership) { o.LostAfter = intactUntil }); err != nil {
 			return err
 		}
@@ -251,14 +251,14 @@ func (f *Follower) isStuck(ctx context.Context, err error) bool {
 	if !isUnusable(err) {
 		return false
 	}
-	if owner, err := f.From.Owner(ctx); err == nil && owner == f.standbyID {
+	if owner, err := f.Repository.Owner(ctx); err == nil && owner == f.standbyID {
 		f.unusableCount++
 	}
 	return f.unusableCount > 1
 }
 
-// IsLasting reports whether an error of a Mirror or a Target is permanent.
-func IsLasting(err error) bool {
+// IsPermanent reports whether an error of a Mirror or a Target is permanent.
+func IsPermanent(err error) bool {
 	return errors.As(err, new(finalError)) || errors.Is(err, ErrOtherCluster) ||
 		errors.Is(err, raft.ErrNewerVersion) || errors.Is(err, errNewerRecord)
 }
@@ -273,10 +273,10 @@ func (f *Follower) withAdvice(err error) error {
 
 func (f *Follower) logStall(reason error, waited time.Duration) {
 	if reason == nil {
-		f.Say("The follower goes on after %v", waited.Round(time.Second))
+		f.Logf("The follower goes on after %v", waited.Round(time.Second))
 		return
 	}
-	f.Say("The follower waits, and goes on as soon as it can: %v", reason)
+	f.Logf("The follower waits, and goes on as soon as it can: %v", reason)
 }
 
 // giveUpMirror drops a mirror that cannot continue. It may be impossible to build another one, so giveUpMirror first
@@ -298,16 +298,16 @@ func (f *Follower) dropMirror() {
 }
 
 func (f *Follower) stage(name string) (Progress, func()) {
-	if f.Stage == nil {
+	if f.BeginStage == nil {
 		return nil, func() {}
 	}
-	return f.Stage(name)
+	return f.BeginStage(name)
 }
 
 // turn brings the standby up to date once. complete is true if the standby can be opened.
 func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 	if f.standby == nil {
-		if err := f.load(ctx); err != nil || f.target.Complete {
+		if err := f.load(ctx); err != nil || f.target.IsComplete {
 			return err == nil, err
 		}
 	}
@@ -339,11 +339,11 @@ func (f *Follower) turn(ctx context.Context) (complete bool, err error) {
 		}
 	}
 	if shard, differs := s.compare(ctx); differs {
-		f.Say("WARNING: shard %d of the standby differs from the archive, and is written again", shard)
+		f.Logf("WARNING: shard %d of the standby differs from the archive, and is written again", shard)
 	}
 	if s.mirror.Last.CannotFreeze && !f.warned {
 		f.warned = true
-		f.Say("WARNING: after a take-over, the primary's archive could not freeze the primary. " +
+		f.Logf("WARNING: after a take-over, the primary's archive could not freeze the primary. " +
 			"Give its user the rights of flotilla backup restore")
 	}
 	if time.Since(s.versionsRaisedAt) > raiseVersionsEvery {
@@ -357,18 +357,18 @@ func (f *Follower) rebuild(ctx context.Context) (*Mirror, error) {
 	progress, end := f.stage("read")
 	defer end()
 	if f.intactRecords != nil {
-		return openMirror(ctx, f.From, f.primaryID, f.intactRecords, f.Dir, progress)
+		return openMirror(ctx, f.Repository, f.primaryID, f.intactRecords, f.Dir, progress)
 	}
-	records, err := Records(ctx, f.From)
+	records, err := LoadRecords(ctx, f.Repository)
 	if err != nil {
 		return nil, err
 	}
 	// The location may have lost its last records, or may have been restored from an old copy.
-	if primaryRecords, standbyCut := Of(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
+	if primaryRecords, standbyCut := RecordsOf(f.primaryID, records), f.reporter.current().cut; len(primaryRecords) > 0 && primaryRecords[len(primaryRecords)-1].Cut < standbyCut {
 		return nil, asGap(fmt.Errorf("it ends at %s, but the standby already has the writes until %s, and keeps them",
 			TimeText(primaryRecords[len(primaryRecords)-1].Cut), TimeText(standbyCut)))
 	}
-	return openMirror(ctx, f.From, f.primaryID, records, f.Dir, progress)
+	return openMirror(ctx, f.Repository, f.primaryID, records, f.Dir, progress)
 }
 
 // load rebuilds the primary, and writes the slices that the standby does not have. If goBack has rolled the follower
@@ -384,9 +384,9 @@ func (f *Follower) load(ctx context.Context) error {
 	}
 	if err == nil {
 		// An earlier follower may have completed the standby before it was fenced off.
-		f.target.Complete, err = f.target.stepAll(ctx, f.target.closedMap, flotillav1.CloseRequest_CHECK)
+		f.target.IsComplete, err = f.target.stepAll(ctx, f.target.closedMap, flotillav1.CloseRequest_CHECK)
 	}
-	if f.target.Complete {
+	if f.target.IsComplete {
 		return nil
 	}
 	if err == nil && f.intactRecords != nil {
@@ -402,7 +402,7 @@ func (f *Follower) load(ctx context.Context) error {
 	err = f.send(ctx, progress)
 	end()
 	if err == nil {
-		f.Say("The standby has cluster %s as of %s, and follows it", f.primaryID, TimeText(m.Last.Time().UnixMilli()))
+		f.Logf("The standby has cluster %s as of %s, and follows it", f.primaryID, TimeText(m.Last.Time().UnixMilli()))
 	}
 	return err
 }

@@ -81,7 +81,7 @@ func IsReplaced(ctx context.Context, repo *repository.Repository, cluster string
 // retire freezes a cluster that has been replaced, so that only its successor takes writes. m may be out of date.
 func retire(ctx context.Context, cluster Cluster, m *shardmap.Map, successor string) error {
 	freezeErr := freezeAs(ctx, cluster, m, protocol.ReplacedBy+successor)
-	if IsLasting(freezeErr) {
+	if IsPermanent(freezeErr) {
 		return freezeErr
 	}
 	m, err := cluster.Map(ctx)

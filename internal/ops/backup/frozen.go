@@ -35,9 +35,9 @@ func (m *Mirror) WatchFreeze(ctx context.Context) (*FreezeWatch, error) {
 	return w, nil
 }
 
-// Until returns the latest cut up to which the archive shows the freeze, or ErrThawed. It applies no records, so it
+// FrozenUntil returns the latest cut up to which the archive shows the freeze, or ErrThawed. It applies no records, so it
 // also works on a settled mirror.
-func (w *FreezeWatch) Until(ctx context.Context) (cut int64, err error) {
+func (w *FreezeWatch) FrozenUntil(ctx context.Context) (cut int64, err error) {
 	if err := w.mirror.poll(ctx, false); err != nil {
 		return 0, err
 	}

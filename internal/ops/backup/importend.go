@@ -86,7 +86,7 @@ func (l *loader) decision(ctx context.Context) (_ ImportState, round uint64, err
 // readIsComplete must read ImportKey, and report whether it shows a complete copy. If it does not, or if keys have been
 // deleted since, the error is ErrAbandoned. CompleteImport may be called repeatedly, and by several processes.
 func (t *Target) CompleteImport(ctx context.Context, readIsComplete func() (bool, error)) error {
-	if !t.Complete {
+	if !t.IsComplete {
 		if err := t.decideComplete(ctx, readIsComplete); err != nil {
 			return err
 		}
@@ -180,7 +180,7 @@ func (l *loader) abandonImport(ctx context.Context, m *shardmap.Map) (found bool
 }
 
 // closedForImport returns the groups that are closed for an import, and a round above those that the import has used.
-// This round fences off the current importer, but not one that starts later; see Target.Outrank.
+// This round fences off the current importer, but not one that starts later; see Target.SetRank.
 func (l *loader) closedForImport(ctx context.Context, m *shardmap.Map) ([]shardmap.Group, uint64, error) {
 	var closedGroups []shardmap.Group
 	var round uint64

@@ -34,13 +34,13 @@ func FindImport(ctx context.Context, cluster Cluster, name string) (*Target, err
 	for i, g := range m.Groups {
 		if a := answers[i]; l.isImport(a) {
 			t.closedMap.Groups = append(t.closedMap.Groups, g)
-			t.Complete = t.Complete || a.GetRestored()
+			t.IsComplete = t.IsComplete || a.GetRestored()
 			allClosed = allClosed && a.GetClosure().GetReached() != 0
 		} else if shardOf(m, g.ID) >= 0 {
 			allClosed = false
 		}
 	}
-	if !allClosed && !t.Complete {
+	if !allClosed && !t.IsComplete {
 		return nil, nil
 	}
 	return t, nil
@@ -138,9 +138,9 @@ func shardOf(m *shardmap.Map, id raft.GroupID) int {
 // ClearImport takes two.
 const roundsPerRank = 8
 
-// Outrank sets this process's rank. Its next rounds are above those of all lower ranks, and below those of all higher
+// SetRank sets this process's rank. Its next rounds are above those of all lower ranks, and below those of all higher
 // ranks. Every process of an import must call it with a unique rank before writing.
-func (t *Target) Outrank(rank uint64) { t.round.last.Store(rank * roundsPerRank) }
+func (t *Target) SetRank(rank uint64) { t.round.last.Store(rank * roundsPerRank) }
 
 // ErrOutranked means that a process with a higher rank has called Fence, or that the cluster is no longer closed.
 var ErrOutranked = errors.New("another process has taken over")

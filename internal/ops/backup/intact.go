@@ -26,7 +26,7 @@ func intactRecords(ctx context.Context, repo *repository.Repository, cluster str
 	if err != nil {
 		return nil, false, err
 	}
-	clusterRecords := Of(cluster, records)
+	clusterRecords := RecordsOf(cluster, records)
 	verified := make(map[string]bool)
 	for intact = slices.Clone(clusterRecords); ; {
 		spans := Spans(intact)
@@ -35,7 +35,7 @@ func intactRecords(ctx context.Context, repo *repository.Repository, cluster str
 		}
 		cut := spans[len(spans)-1].To
 		intact = slices.DeleteFunc(intact, func(r *Record) bool { return r.Cut > cut })
-		p, err := At(intact, cut)
+		p, err := PlanForMoment(intact, cut)
 		if err != nil {
 			return nil, false, asGap(err)
 		}

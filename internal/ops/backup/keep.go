@@ -2,9 +2,9 @@ package backup
 
 import "slices"
 
-// Outdated returns the records that are not needed to restore the given moment or any later one. All records must
+// OutdatedRecords returns the records that are not needed to restore the given moment or any later one. All records must
 // belong to one cluster.
-func Outdated(records []*Record, moment int64) (outdated []*Record) {
+func OutdatedRecords(records []*Record, moment int64) (outdated []*Record) {
 	// base is the latest whole backup at or before the moment.
 	var base *Record
 	for _, r := range records {
@@ -44,12 +44,12 @@ func Join(records []*Record) *Record {
 	for i := range joined.Groups {
 		joined.Groups[i].Log = slices.Clone(joined.Groups[i].Log)
 	}
-	joined.Steps = nil
+	joined.ClockSamples = nil
 	var previous *Record
 	for n, r := range records {
-		joined.Steps = append(joined.Steps, r.Steps...)
+		joined.ClockSamples = append(joined.ClockSamples, r.ClockSamples...)
 		if step := r.clockSample(previous); n < len(records)-1 && step.mustBeKept() {
-			joined.Steps = append(joined.Steps, step)
+			joined.ClockSamples = append(joined.ClockSamples, step)
 		}
 		previous = r
 		if !sameGroups(r.Groups, joined.Groups) {
@@ -74,8 +74,8 @@ func Join(records []*Record) *Record {
 	return &joined
 }
 
-// Runs splits records into consecutive runs with the same groups, as Join requires.
-func Runs(records []*Record) (runs [][]*Record) {
+// SplitIntoRuns splits records into consecutive runs with the same groups, as Join requires.
+func SplitIntoRuns(records []*Record) (runs [][]*Record) {
 	for i, r := range records {
 		if i == 0 || !sameGroups(r.Groups, records[i-1].Groups) {
 			runs = append(runs, nil)

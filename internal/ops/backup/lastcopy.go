@@ -88,7 +88,7 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 	// arrives.
 	firstReportAt := int64(0)
 	for began := time.Now(); time.Since(began) < timeout; {
-		closure, err := Closed(ctx, cluster)
+		closure, err := FirstClosure(ctx, cluster)
 		switch {
 		case err != nil:
 			return false, false, err
@@ -99,7 +99,7 @@ func awaitNewRecord(ctx context.Context, cluster Cluster, oldState standbyState,
 		case firstReportAt == 0 && time.Since(began) > followerDeadAfter:
 			return false, false, nil
 		}
-		if err := tick.Sleep(ctx, LookEvery); err != nil {
+		if err := tick.Sleep(ctx, PollInterval); err != nil {
 			return false, false, err
 		}
 	}

@@ -33,12 +33,12 @@ type Contents struct {
 
 // Load writes a backup into a cluster, verifies it, and reopens the cluster. If Load is interrupted, calling it again
 // with the same backup resumes it.
-func (b *Rebuilt) Load(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
+func (b *RebuiltCluster) Load(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
 	if err := b.checkLevel(ctx, cluster, nil); err != nil {
 		return Contents{}, err
 	}
 	// Close the cluster again, because groups may have been created since the caller closed it.
-	if restored, err := Close(ctx, b.Name, cluster); err != nil || restored {
+	if restored, err := CloseForRestore(ctx, b.Name, cluster); err != nil || restored {
 		return Contents{}, err
 	}
 	contents, err := b.loadAll(ctx, cluster, progress)
@@ -47,7 +47,7 @@ func (b *Rebuilt) Load(ctx context.Context, cluster Cluster, progress Progress) 
 
 // checkLevel returns an error if some keys need a higher feature level than the cluster has. Its nodes may run release
 // 0.2.0, which would accept such keys and misread them.
-func (b *Rebuilt) checkLevel(ctx context.Context, cluster Cluster, selection *Keys) error {
+func (b *RebuiltCluster) checkLevel(ctx context.Context, cluster Cluster, selection *KeySelection) error {
 	m, err := cluster.Map(ctx)
 	// No key needs a level above 3.
 	if err != nil || m.Level >= protocol.Level3 {
@@ -70,7 +70,7 @@ func (b *Rebuilt) checkLevel(ctx context.Context, cluster Cluster, selection *Ke
 	return nil
 }
 
-func (b *Rebuilt) loadAll(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
+func (b *RebuiltCluster) loadAll(ctx context.Context, cluster Cluster, progress Progress) (Contents, error) {
 	l, err := b.loader(ctx, cluster, progress)
 	if err != nil {
 		return Contents{}, err
@@ -115,11 +115,11 @@ type loader struct {
 	clusterID string
 	// shardCount is the number of shards in the target cluster.
 	shardCount int
-	source     *Rebuilt
+	source     *RebuiltCluster
 	// closureName is the name under which the cluster is closed, or "" if it stays open.
 	closureName string
 	// selection selects the keys to restore. nil means all keys.
-	selection *Keys
+	selection *KeySelection
 	// writeMeter tracks progress, with one part for each slice.
 	writeMeter meter
 	scheduler  *sliceScheduler
@@ -136,7 +136,7 @@ type loader struct {
 	restored Contents
 }
 
-func (b *Rebuilt) loader(ctx context.Context, cluster Cluster, progress Progress) (*loader, error) {
+func (b *RebuiltCluster) loader(ctx context.Context, cluster Cluster, progress Progress) (*loader, error) {
 	cluster = shareMaps(ctx, cluster)
 	m, err := cluster.Map(ctx)
 	if err != nil {

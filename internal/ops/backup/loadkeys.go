@@ -12,13 +12,13 @@ import (
 	"github.com/flotilla-kv/flotilla/shardkv/rebuild"
 )
 
-// Keys selects the keys of a database that start with a prefix.
-type Keys struct {
+// KeySelection selects the keys of a database that start with a prefix.
+type KeySelection struct {
 	Database int
 	Prefix   string
 }
 
-func (k *Keys) String() string {
+func (k *KeySelection) String() string {
 	s := fmt.Sprintf("keys of database %d", k.Database)
 	if k.Prefix != "" {
 		s += fmt.Sprintf(" that begin with %q", k.Prefix)
@@ -27,7 +27,7 @@ func (k *Keys) String() string {
 }
 
 // contains reports whether a stored name is a selected key, or a page of one. A nil *KeySelection contains everything.
-func (k *Keys) contains(name []byte) bool {
+func (k *KeySelection) contains(name []byte) bool {
 	if k == nil {
 		return true
 	}
@@ -38,7 +38,7 @@ func (k *Keys) contains(name []byte) bool {
 // LoadKeys writes the selected keys of a backup into a cluster that is serving clients. It writes nothing if a selected
 // key in the cluster differs from the backup. Identical keys are allowed, so an interrupted call can be repeated, and
 // resumes.
-func (b *Rebuilt) LoadKeys(ctx context.Context, keys Keys, cluster Cluster, progress Progress) (Contents, error) {
+func (b *RebuiltCluster) LoadKeys(ctx context.Context, keys KeySelection, cluster Cluster, progress Progress) (Contents, error) {
 	if err := b.checkLevel(ctx, cluster, &keys); err != nil {
 		return Contents{}, err
 	}
@@ -133,7 +133,7 @@ func (l *loader) checkEqualsBackup(k *flotillav1.KeyDigest) error {
 
 // list returns the batch of a shard's keys that follows the given key.
 func (l *loader) list(ctx context.Context, shard shardmap.ShardID, after []byte) (page *flotillav1.ListKeysResponse, err error) {
-	prefix := keyname.In(l.selection.Database, []byte(l.selection.Prefix))
+	prefix := keyname.InDatabase(l.selection.Database, []byte(l.selection.Prefix))
 	err = l.askOwner(ctx, shard, func(ctx context.Context, group uint64, leader flotillav1.BackupClient) (flotillav1.Code, error) {
 		page, err = leader.ListKeys(ctx, &flotillav1.ListKeysRequest{ClusterId: l.clusterID, Group: group, Shard: uint32(shard), Prefix: prefix, After: after})
 		return page.GetCode(), responseError(page, err)

@@ -43,7 +43,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 			return fmt.Errorf("%w. But the follower still receives new records: name the location that it reads", failure)
 		}
 	}
-	namedLocation, err := repository.Place(f.takeOver.Archive.Name)
+	namedLocation, err := repository.LocationName(f.takeOver.Archive.Name)
 	// err is set if the operator has named no location.
 	if err != nil || state.source == "" || namedLocation == state.source {
 		return nil
@@ -63,7 +63,7 @@ func (f *Follower) checkArchiveLost(ctx context.Context, state standbyState, fai
 }
 
 // takeOverWithoutArchive opens the standby with what it has. If the follower still runs, it completes the last
-// transactions from its mirror. f.From may be nil.
+// transactions from its mirror. f.Repository may be nil.
 func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult, err error) {
 	state, _, err := readStandby(ctx, f.Standby)
 	if err != nil {
@@ -101,7 +101,7 @@ func (f *Follower) takeOverWithoutArchive(ctx context.Context) (r TakeOverResult
 	claimCtx, cancel := context.WithTimeout(ctx, lastTryTimeout)
 	defer cancel()
 	claimErr := errNoLocation
-	if f.From != nil {
+	if f.Repository != nil {
 		claimErr = f.tryToClaim(claimCtx)
 	}
 	if errors.Is(claimErr, ErrOtherCluster) {
@@ -139,7 +139,7 @@ func (f *Follower) openAsItIs(ctx context.Context) (warnings []string, err error
 	if err := f.closeStandby(ctx); err != nil {
 		return nil, err
 	}
-	if f.target.Complete {
+	if f.target.IsComplete {
 		return nil, f.target.Open(ctx)
 	}
 	// Read the state again, now that no follower can change it.

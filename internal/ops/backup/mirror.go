@@ -56,7 +56,7 @@ type mirroredLog struct {
 // OpenMirror rebuilds a cluster as of its latest record, or returns ErrGap. It makes dir, and Close removes it.
 func OpenMirror(ctx context.Context, repo *repository.Repository, cluster, dir string,
 	progress Progress) (*Mirror, error) {
-	records, err := Records(ctx, repo)
+	records, err := LoadRecords(ctx, repo)
 	if err != nil {
 		return nil, err
 	}
@@ -66,13 +66,13 @@ func OpenMirror(ctx context.Context, repo *repository.Repository, cluster, dir s
 // openMirror is like OpenMirror, but uses only the given records, which must be sorted by cut.
 func openMirror(ctx context.Context, repo *repository.Repository, cluster string, records []*Record, dir string,
 	progress Progress) (*Mirror, error) {
-	clusterRecords := Of(cluster, records)
+	clusterRecords := RecordsOf(cluster, records)
 	if len(clusterRecords) == 0 {
 		return nil, fmt.Errorf("%s has %w of cluster %s yet", repo, errNoArchive, cluster)
 	}
 	// Do not fall back to an earlier cut. The mirror would find no new records, and so appear to be up to date.
 	latest := clusterRecords[len(clusterRecords)-1]
-	p, err := At(clusterRecords, latest.Cut)
+	p, err := PlanForMoment(clusterRecords, latest.Cut)
 	if err != nil {
 		return nil, fmt.Errorf("%w before record %s, which only a new backup can close", ErrGap, latest.Name)
 	}

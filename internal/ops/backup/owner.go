@@ -14,20 +14,20 @@ import (
 // ErrOtherCluster means that the location belongs to another cluster.
 var ErrOtherCluster = errors.New("these backups belong to another cluster")
 
-// Own ensures that a location belongs to a cluster, and must be called before storing anything there. It claims an
+// EnsureOwner ensures that a location belongs to a cluster, and must be called before storing anything there. It claims an
 // empty location, or one from release 0.2.0 that has backups of this cluster. If takeOver is true, it also takes the
 // location from another owner, for example from a lost cluster.
-func Own(ctx context.Context, repo *repository.Repository, cluster string, takeOver bool) error {
+func EnsureOwner(ctx context.Context, repo *repository.Repository, cluster string, takeOver bool) error {
 	owner, err := repo.Owner(ctx)
 	if err != nil || owner == cluster {
 		return err
 	}
 	if owner == "" && !takeOver {
-		records, err := Records(ctx, repo)
+		records, err := LoadRecords(ctx, repo)
 		if err != nil {
 			return err
 		}
-		if len(records) > 0 && len(Of(cluster, records)) == 0 {
+		if len(records) > 0 && len(RecordsOf(cluster, records)) == 0 {
 			owner = records[len(records)-1].ClusterID
 		}
 	}
@@ -53,7 +53,7 @@ func takeOwnership(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *
 	case ownership.Replaces == m.ClusterID:
 		return replacedError{ownership.ID}
 	}
-	return Own(ctx, repo, m.ClusterID, o.TakeOver)
+	return EnsureOwner(ctx, repo, m.ClusterID, o.TakeOver)
 }
 
 // takeBack returns a location to the primary after a standby has claimed it. Unless the standby is known to be
@@ -92,13 +92,13 @@ func claimLate(ctx context.Context, cluster Cluster, m *shardmap.Map, repo *repo
 		if !isNew && (current.ID != primary || current.TakenBack) {
 			return nil
 		}
-		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: m.ClusterID, Replaces: primary, Unread: true})
+		return repo.SwapOwnership(ctx, current, repository.Ownership{ID: m.ClusterID, Replaces: primary, SkippedArchiveEnd: true})
 	}
 	return nil
 }
 
-// Owns reports whether a location belongs to a cluster. It stores nothing, so it also works on a full disk.
-func Owns(ctx context.Context, cluster Cluster, repo *repository.Repository) bool {
+// IsOwner reports whether a location belongs to a cluster. It stores nothing, so it also works on a full disk.
+func IsOwner(ctx context.Context, cluster Cluster, repo *repository.Repository) bool {
 	m, err := cluster.Map(ctx)
 	if err != nil {
 		return false
@@ -108,8 +108,8 @@ func Owns(ctx context.Context, cluster Cluster, repo *repository.Repository) boo
 		return err == nil && owner == m.ClusterID
 	}
 	// A location from release 0.2.0 has no owner file, so its records decide.
-	records, err := Records(ctx, repo)
-	return err == nil && len(records) > 0 && len(Of(m.ClusterID, records)) == len(records)
+	records, err := LoadRecords(ctx, repo)
+	return err == nil && len(records) > 0 && len(RecordsOf(m.ClusterID, records)) == len(records)
 }
 
 // clusterSpan holds a cluster's records, and the times of the first and the last by that cluster's clocks.
@@ -137,10 +137,10 @@ func clusterSpans(records []*Record) (spans []clusterSpan) {
 	return spans
 }
 
-// Belonging returns the records of the cluster that used a location at the given time. That is either the current
+// RecordsOfOwnerAt returns the records of the cluster that used a location at the given time. That is either the current
 // owner, or a predecessor from which the owner was restored. It returns an error if several clusters used the location
 // at that time, and none of them is the owner.
-func Belonging(records []*Record, owner string, wallTime int64) ([]*Record, error) {
+func RecordsOfOwnerAt(records []*Record, owner string, wallTime int64) ([]*Record, error) {
 	// overlapping is the last set of overlapping spans that starts by the given time.
 	var overlapping []clusterSpan
 	overlapEnd := int64(0)

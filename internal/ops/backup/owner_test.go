@@ -39,7 +39,7 @@ func TestALocationBelongsToOneCluster(t *testing.T) {
 		{current, "a", false, false}, {current, "a", false, false}, {current, "b", false, true}, {current, "b", true, false}, {current, "b", false, false}, {current, "a", false, true},
 		{legacy, "c", false, true}, {legacy, "a", false, false}, {legacy, "b", false, true}, {legacy, "b", true, false},
 	} {
-		if err := Own(t.Context(), step.repo, step.cluster, step.takeOver); errors.Is(err, ErrOtherCluster) != step.wantRefusal || !step.wantRefusal && err != nil {
+		if err := EnsureOwner(t.Context(), step.repo, step.cluster, step.takeOver); errors.Is(err, ErrOtherCluster) != step.wantRefusal || !step.wantRefusal && err != nil {
 			t.Errorf("step %d: got the error %v, want a refusal: %v", i, err, step.wantRefusal)
 		}
 	}
@@ -74,7 +74,7 @@ func TestBelonging(t *testing.T) {
 		{replaced, "", never, "b"}, {replaced, "b", never, "b"}, {replaced, "b", 2500, "a"}, {replaced, "b", 500, "a"}, {replaced, "b", 3500, "a"}, {replaced, "b", 4500, "b"},
 		{overlapping, "a", never, "a"}, {overlapping, "b", never, "b"}, {overlapping, "a", 4000, "a"}, {overlapping, "", never, ""}, {overlapping, "c", 3000, ""},
 	} {
-		got, err := Belonging(test.records, test.owner, test.wallTime)
+		got, err := RecordsOfOwnerAt(test.records, test.owner, test.wallTime)
 		if test.want == "" && err == nil || test.want != "" && (err != nil || got[0].ClusterID != test.want) {
 			t.Errorf("owner %q, time %d: got the records %v and the error %v, want those of cluster %q", test.owner, test.wallTime, got, err, test.want)
 		}

@@ -20,12 +20,12 @@ type Plan struct {
 	groups []Group
 }
 
-// ErrNoTime means that no backup covers the requested time.
-var ErrNoTime = errors.New("there is no backup of that time")
+// ErrNotRestorable means that no backup covers the requested time.
+var ErrNotRestorable = errors.New("there is no backup of that time")
 
-// At returns the plan for a moment, which is usually a time in Unix milliseconds. The records may belong to several
+// PlanForMoment returns the plan for a moment, which is usually a time in Unix milliseconds. The records may belong to several
 // clusters.
-func At(records []*Record, cut int64) (*Plan, error) {
+func PlanForMoment(records []*Record, cut int64) (*Plan, error) {
 	var last *Record
 	var recordsUpToLast []*Record
 	for clusterRecords := range ByCluster(records) {
@@ -58,11 +58,11 @@ func notRestorableError(records []*Record, cut int64) error {
 			}
 		}
 	}
-	return fmt.Errorf("%w: %s, and %s", ErrNoTime, textBefore, textAfter)
+	return fmt.Errorf("%w: %s, and %s", ErrNotRestorable, textBefore, textAfter)
 }
 
-// Of returns the records of one cluster. A location can also hold records of other clusters, such as a predecessor.
-func Of(cluster string, records []*Record) (clusterRecords []*Record) {
+// RecordsOf returns the records of one cluster. A location can also hold records of other clusters, such as a predecessor.
+func RecordsOf(cluster string, records []*Record) (clusterRecords []*Record) {
 	for _, r := range records {
 		if r.ClusterID == cluster {
 			clusterRecords = append(clusterRecords, r)
@@ -113,7 +113,7 @@ func planGroup(records []*Record, id uint64, cut int64) (Group, error) {
 		return g, nil
 	}
 	// This can happen only if the function restorableStarts has a bug.
-	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNoTime, id)
+	return Group{}, fmt.Errorf("%w: the log of group %d is missing", ErrNotRestorable, id)
 }
 
 // stateAndLog returns the latest state at or before the cut, with the log from there through the last part. No state is

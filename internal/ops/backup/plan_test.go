@@ -62,9 +62,9 @@ func TestPlans(t *testing.T) {
 		{205, "wednesday", []string{"wednesday", "log-4"}},
 		{211, "", nil},
 	} {
-		p, err := At(sampleRecords(), test.cut)
+		p, err := PlanForMoment(sampleRecords(), test.cut)
 		if test.state == "" {
-			if !errors.Is(err, ErrNoTime) {
+			if !errors.Is(err, ErrNotRestorable) {
 				t.Errorf("time %d: got the plan %+v and the error %v, want that it cannot be restored", test.cut, p, err)
 			}
 			continue
@@ -86,7 +86,7 @@ func TestPlans(t *testing.T) {
 // TestPlanAfterARecovery covers a group that was recovered from an old replica, and so writes new entries at indexes
 // that the archive already has.
 func TestPlanAfterARecovery(t *testing.T) {
-	p, err := At([]*Record{backupRecord("monday", 100, 10, 20), archiveRecord("lost", 110, 20, 2000), backupRecord("tuesday", 200, 1505, 1520), archiveRecord("new", 210, 1520, 2100)}, 205)
+	p, err := PlanForMoment([]*Record{backupRecord("monday", 100, 10, 20), archiveRecord("lost", 110, 20, 2000), backupRecord("tuesday", 200, 1505, 1520), archiveRecord("new", 210, 1520, 2100)}, 205)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -113,8 +113,8 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 			t.Errorf("%d: %d records are outdated, want %d", test.moment, outdated, test.outdated)
 		}
 		for cut := test.moment; cut < 220; cut++ {
-			_, errBefore := At(test.records, cut)
-			if _, errAfter := At(rest, cut); (errBefore == nil) != (errAfter == nil) {
+			_, errBefore := PlanForMoment(test.records, cut)
+			if _, errAfter := PlanForMoment(rest, cut); (errBefore == nil) != (errAfter == nil) {
 				t.Errorf("%d: restoring to %d: got %v after pruning, and %v before", test.moment, cut, errAfter, errBefore)
 			}
 		}
@@ -123,7 +123,7 @@ func TestNothingNeededIsOutdated(t *testing.T) {
 
 // prune returns the records that are not outdated.
 func prune(records []*Record, moment int64) (outdatedCount int, kept []*Record) {
-	outdatedRecords := Outdated(records, moment)
+	outdatedRecords := OutdatedRecords(records, moment)
 	return len(outdatedRecords), slices.DeleteFunc(slices.Clone(records), func(r *Record) bool { return slices.Contains(outdatedRecords, r) })
 }
 
@@ -135,8 +135,8 @@ func TestInterleavedRecords(t *testing.T) {
 		records, moment := interleavedRecords(random), random.Int64N(100)
 		_, rest := prune(records, moment)
 		for cut := moment; cut < 110; cut++ {
-			_, errBefore := At(records, cut)
-			p, errAfter := At(rest, cut)
+			_, errBefore := PlanForMoment(records, cut)
+			p, errAfter := PlanForMoment(rest, cut)
 			if (errBefore == nil) != (errAfter == nil) {
 				t.Fatalf("seed %d: restoring to %d: got %v after pruning, and %v before", seed, cut, errAfter, errBefore)
 			}
@@ -201,46 +201,46 @@ func TestSpans(t *testing.T) {
 	logOnly := func(id, after, last uint64) Group { return Group{ID: id, After: after, Last: last} }
 	for name, test := range map[string]struct {
 		records []*Record
-		spans   []Restorable
+		spans   []Span
 	}{
-		"the archive was down": {withOutage, []Restorable{{100, 130}, {200, 210}}},
+		"the archive was down": {withOutage, []Span{{100, 130}, {200, 210}}},
 		"a backup while the archive was down": {[]*Record{
 			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
 			record(150, withState(2, 30)),
 			record(160, logOnly(2, 35, 40)),
-		}, []Restorable{{100, 110}, {150, 160}}},
+		}, []Span{{100, 110}, {150, 160}}},
 		"the log of one group is lost": {[]*Record{
 			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
 			record(150, withState(2, 30), logOnly(3, 20, 40)), record(160, logOnly(2, 35, 40), logOnly(3, 40, 50)),
-		}, []Restorable{{100, 110}, {150, 160}}},
+		}, []Span{{100, 110}, {150, 160}}},
 		"a group is created": {[]*Record{
 			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
 			record(120, logOnly(2, 20, 30), withState(3, 10)), record(130, logOnly(2, 30, 40), logOnly(3, 15, 20)),
-		}, []Restorable{{100, 110}, {120, 130}}},
+		}, []Span{{100, 110}, {120, 130}}},
 		"the whole log of a new group is archived": {[]*Record{
 			record(100, withState(2, 10)), record(110, logOnly(2, 15, 20)),
 			record(120, logOnly(2, 20, 30), logOnly(3, 0, 10)), record(130, logOnly(2, 30, 40), logOnly(3, 10, 20)),
-		}, []Restorable{{100, 130}}},
+		}, []Span{{100, 130}}},
 		"the log of a removed group is archived to its end": {[]*Record{
 			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
 			// This backup was made while the archive was running.
 			{Cut: 115, Shards: 4, Groups: []Group{{ID: 2, Index: 25, After: 25, Last: 27, State: repository.Stream{Bytes: 1}}}},
 			record(120, logOnly(2, 20, 30), Group{ID: 3, After: 20, Last: 22, Ended: true, Over: true}), record(130, logOnly(2, 30, 40)),
-		}, []Restorable{{100, 130}}},
+		}, []Span{{100, 130}}},
 		"a group is removed during the cut": {[]*Record{
 			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), Group{ID: 3, After: 15, Last: 20, Ended: true}),
 			record(120, logOnly(2, 20, 30)), record(130, logOnly(2, 30, 40)),
-		}, []Restorable{{100, 110}, {120, 130}}},
+		}, []Span{{100, 110}, {120, 130}}},
 		"a group with a gap is removed": {[]*Record{
 			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
 			record(150, logOnly(2, 20, 30), withState(3, 30)), record(160, logOnly(2, 30, 40), Group{ID: 3, After: 35, Last: 40, Ended: true, Over: true}),
 			record(170, logOnly(2, 40, 50)),
-		}, []Restorable{{100, 110}, {150, 170}}},
+		}, []Span{{100, 110}, {150, 170}}},
 		"a group is removed": {[]*Record{
 			record(100, withState(2, 10), withState(3, 10)), record(110, logOnly(2, 15, 20), logOnly(3, 15, 20)),
 			record(120, logOnly(2, 20, 30)), record(130, logOnly(2, 30, 40)),
-		}, []Restorable{{100, 110}, {120, 130}}},
-		"no archive": {[]*Record{withOutage[0], withOutage[3], withOutage[5]}, []Restorable{{100, 100}, {125, 125}, {200, 200}}},
+		}, []Span{{100, 110}, {120, 130}}},
+		"no archive": {[]*Record{withOutage[0], withOutage[3], withOutage[5]}, []Span{{100, 100}, {125, 125}, {200, 200}}},
 		"nothing":    {nil, nil},
 	} {
 		spans := Spans(test.records)
@@ -248,8 +248,8 @@ func TestSpans(t *testing.T) {
 			t.Errorf("%s: %v, want %v", name, spans, test.spans)
 		}
 		for cut := int64(90); cut < 220; cut++ {
-			_, err := At(test.records, cut)
-			if isInSpan := slices.ContainsFunc(spans, func(s Restorable) bool { return s.From <= cut && cut <= s.To }); isInSpan != (err == nil) {
+			_, err := PlanForMoment(test.records, cut)
+			if isInSpan := slices.ContainsFunc(spans, func(s Span) bool { return s.From <= cut && cut <= s.To }); isInSpan != (err == nil) {
 				t.Errorf("%s: restoring to %d returned %v, which contradicts the spans", name, cut, err)
 			}
 		}
@@ -263,7 +263,7 @@ func TestNearestTimes(t *testing.T) {
 		131: "the last one before it is 1970-01-01T00:00:00.130Z, and the first one after it is 1970-01-01T00:00:00.200Z",
 		300: "the last one before it is 1970-01-01T00:00:00.210Z, and there is none after it",
 	} {
-		if _, err := At(sampleRecords(), cut); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := PlanForMoment(sampleRecords(), cut); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%d: %v, want %q", cut, err, want)
 		}
 	}
@@ -281,8 +281,8 @@ func TestJoin(t *testing.T) {
 		t.Errorf("the joined group is %+v, want the entries after 20 through 50, and the last term 3", g)
 	}
 	for cut := int64(90); cut < 220; cut++ {
-		_, errBefore := At(records, cut)
-		p, errAfter := At([]*Record{records[0], joined, records[3], records[5], records[6]}, cut)
+		_, errBefore := PlanForMoment(records, cut)
+		p, errAfter := PlanForMoment([]*Record{records[0], joined, records[3], records[5], records[6]}, cut)
 		if (errBefore == nil) != (errAfter == nil) {
 			t.Errorf("restoring to %d: got %v after joining, and %v before", cut, errAfter, errBefore)
 		}

@@ -25,10 +25,10 @@ type Record struct {
 	Clock int64 `json:"clock,omitempty"`
 	// Leap is how many milliseconds the clocks have jumped since the previous record. A backward jump is negative.
 	Leap int64 `json:"leap,omitempty"`
-	// Steps preserves the clock changes of the earlier records that were joined into this one.
-	Steps []Step    `json:"steps,omitempty"`
-	Began time.Time `json:"began"`
-	Ended time.Time `json:"ended"`
+	// ClockSamples preserves the clock changes of the earlier records that were joined into this one.
+	ClockSamples []ClockSample `json:"steps,omitempty"`
+	Began        time.Time     `json:"began"`
+	Ended        time.Time     `json:"ended"`
 	// Archived is true if an archive made the record.
 	Archived bool `json:"archived,omitempty"`
 	// Frozen is true if all groups were frozen before the cut, so that no write is missing.

@@ -42,8 +42,8 @@ func Save(ctx context.Context, repo *repository.Repository, r *Record) error {
 // errNewerRecord means that a record cannot be read before the program is upgraded.
 var errNewerRecord = errors.New("this is an older version: use that one")
 
-// Records loads all records, sorted by cut. It is safe to call while an archive is joining records.
-func Records(ctx context.Context, repo *repository.Repository) ([]*Record, error) {
+// LoadRecords loads all records, sorted by cut. It is safe to call while an archive is joining records.
+func LoadRecords(ctx context.Context, repo *repository.Repository) ([]*Record, error) {
 	return loadAllRecords(ctx, repo, nil)
 }
 

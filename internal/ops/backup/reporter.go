@@ -66,7 +66,7 @@ func (r *reporter) run(ctx context.Context, target *Target, onFinishRequest func
 			lag = max(0, time.Since(s.last.Time()))
 		}
 		finishing, err := target.holdClock(ctx, s.clockLimit, lag, &flotillav1.StandbyReport{Source: r.source, Cut: s.cut, WrittenRound: s.round})
-		if IsLasting(err) {
+		if IsPermanent(err) {
 			return err
 		}
 		if finishing {

@@ -27,8 +27,8 @@ const (
 	groupsAtOnce  = 4
 )
 
-// Rebuilt is a local reconstruction of a cluster's data from a backup.
-type Rebuilt struct {
+// RebuiltCluster is a local reconstruction of a cluster's data from a backup.
+type RebuiltCluster struct {
 	// Name is the name of the backup.
 	Name    string
 	Shards  int
@@ -38,7 +38,7 @@ type Rebuilt struct {
 }
 
 // Rebuild reconstructs a cluster's data as of a plan's cut. dir is for temporary files, about as large as the data.
-func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, dir string, progress Progress) (*Rebuilt, error) {
+func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *Plan, dir string, progress Progress) (*RebuiltCluster, error) {
 	c, err := rebuild.Open(dir, p.Cut)
 	if err != nil {
 		return nil, err
@@ -57,7 +57,7 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
-	r := &Rebuilt{Name: name, Shards: p.Shards, cluster: c}
+	r := &RebuiltCluster{Name: name, Shards: p.Shards, cluster: c}
 	for i := range p.groups {
 		r.bytes += p.groups[i].State.Bytes
 	}
@@ -66,15 +66,15 @@ func Rebuild(ctx context.Context, repo *repository.Repository, name string, p *P
 
 // RaiseRevisions makes virtual etcds start the given number of revisions above store.RestoreBase for the current time.
 // It must be called before any other method.
-func (b *Rebuilt) RaiseRevisions(increment int64) {
+func (b *RebuiltCluster) RaiseRevisions(increment int64) {
 	b.cluster.RaiseRevisionsAt(time.Now().UnixMilli(), increment)
 }
 
 // Close frees what Rebuild has stored. The directory can then be deleted.
-func (b *Rebuilt) Close() error { return b.cluster.Close() }
+func (b *RebuiltCluster) Close() error { return b.cluster.Close() }
 
-// Count counts the keys and bytes in the backup.
-func (b *Rebuilt) Count(ctx context.Context, progress Progress) (contents Contents, err error) {
+// CountContents counts the keys and bytes in the backup.
+func (b *RebuiltCluster) CountContents(ctx context.Context, progress Progress) (contents Contents, err error) {
 	bytesRead := meter{progress: progress, parts: b.Shards}
 	for shard := range b.Shards {
 		bytesBefore := contents.Bytes

@@ -8,17 +8,17 @@ import (
 	"time"
 )
 
-// Restorable is an interval in which every moment can be restored, in Unix milliseconds.
-type Restorable struct{ From, To int64 }
+// Span is an interval in which every moment can be restored, in Unix milliseconds.
+type Span struct{ From, To int64 }
 
 // Spans returns the restorable intervals of a cluster in ascending order. The records must be sorted by cut.
-func Spans(records []*Record) (spans []Restorable) {
+func Spans(records []*Record) (spans []Span) {
 	for i, start := range restorableStarts(records) {
 		if start <= records[i].Cut {
-			spans = append(spans, Restorable{start, records[i].Cut})
+			spans = append(spans, Span{start, records[i].Cut})
 		}
 	}
-	slices.SortFunc(spans, func(a, b Restorable) int { return cmp.Compare(a.From, b.From) })
+	slices.SortFunc(spans, func(a, b Span) int { return cmp.Compare(a.From, b.From) })
 	merged := spans[:0]
 	for _, s := range spans {
 		if n := len(merged); n > 0 && s.From <= merged[n-1].To+1 {
@@ -108,7 +108,7 @@ func ByCluster(records []*Record) iter.Seq[[]*Record] {
 	return func(yield func([]*Record) bool) {
 		for len(sorted) > 0 {
 			id := sorted[0].ClusterID
-			if !yield(Of(id, sorted)) {
+			if !yield(RecordsOf(id, sorted)) {
 				return
 			}
 			sorted = slices.DeleteFunc(sorted, func(r *Record) bool { return r.ClusterID == id })

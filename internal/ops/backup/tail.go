@@ -10,8 +10,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/ops/backup/repository"
 )
 
-// LookEvery is how often followers of an archive look for new records.
-const LookEvery = 100 * time.Millisecond
+// PollInterval is how often followers of an archive look for new records.
+const PollInterval = 100 * time.Millisecond
 
 // listAllAfter is how long tail waits for a new record before it lists all names. A new record can sort before the last
 // one if it is a whole backup, or if the clocks were set back.
@@ -70,7 +70,7 @@ func (t *tail) next(ctx context.Context, listAll bool) ([]*Record, error) {
 	for _, name := range names {
 		t.seen[name] = true
 	}
-	records = Of(t.cluster, records)
+	records = RecordsOf(t.cluster, records)
 	slices.SortStableFunc(records, func(a, b *Record) int { return cmp.Compare(a.Cut, b.Cut) })
 	for _, r := range records {
 		if strings.HasPrefix(r.Name, logPrefix) {

@@ -33,8 +33,8 @@ type TakeOverOptions struct {
 	Archive Location
 	// AcceptLoss takes over from a primary that is not frozen, even if the archive is damaged or lost.
 	AcceptLoss bool
-	// GoBack, with AcceptLoss, rolls back to before damaged files even if that discards many of the standby's writes.
-	GoBack bool
+	// AllowRollback, with AcceptLoss, rolls back to before damaged files even if that discards many of the standby's writes.
+	AllowRollback bool
 	// IgnoreArchive, with AcceptLoss, opens the standby with what it has.
 	IgnoreArchive bool
 }
@@ -60,9 +60,9 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	if err != nil {
 		return r, err
 	}
-	f.From, err = o.Archive.orDirectory(state.source).open(ctx)
+	f.Repository, err = o.Archive.orDirectory(state.source).open(ctx)
 	if err == nil {
-		defer f.From.Close()
+		defer f.Repository.Close()
 	}
 	switch {
 	case f.primaryID == "" && err != nil:
@@ -82,7 +82,7 @@ func (f *Follower) TakeOver(ctx context.Context, o TakeOverOptions) (r TakeOverR
 	if err := f.checkArchiveLost(ctx, state, err); err != nil {
 		return r, err
 	}
-	f.Say("The take-over goes on without the archive: %v", err)
+	f.Logf("The take-over goes on without the archive: %v", err)
 	return f.takeOverWithoutArchive(ctx)
 }
 
@@ -110,12 +110,12 @@ func (f *Follower) takeOverFromArchive(ctx context.Context) (TakeOverResult, err
 func (f *Follower) repeatTakeOver(ctx context.Context) (TakeOverResult, error) {
 	m, err := f.Standby.Map(ctx)
 	if err == nil {
-		err = claimLate(ctx, f.Standby, m, f.From, f.takeOver.AcceptLoss)
+		err = claimLate(ctx, f.Standby, m, f.Repository, f.takeOver.AcceptLoss)
 	}
 	if err != nil {
 		return TakeOverResult{}, err
 	}
-	current, err := f.From.Ownership(ctx)
+	current, err := f.Repository.Ownership(ctx)
 	if err != nil {
 		return TakeOverResult{}, err
 	}
@@ -132,12 +132,12 @@ func (f *Follower) checkAndBuildResult(ctx context.Context, lastBeforeClaim *Rec
 	complete, err := wasCompleted(ctx, f.Standby, f.primaryID)
 	if err == nil && !complete {
 		// A cluster that has stored records of its own is in use, and must not be marked as abandoned.
-		if _, err := lastRecord(ctx, f.From, f.standbyID); errors.Is(err, errNoArchive) {
+		if _, err := lastRecord(ctx, f.Repository, f.standbyID); errors.Is(err, errNoArchive) {
 			// The error is ignored. If the flag Abandoned is not stored, taking the location back needs --accept-loss.
 			_ = f.amendClaim(ctx, func(o *repository.Ownership) { o.Abandoned = true })
 		}
 		return r, fmt.Errorf("%w. %s is claimed for it. If the primary still exists, give the location back with "+
-			"flotilla backup create --take-over there. Otherwise restore its archive", errAbandoned, f.From)
+			"flotilla backup create --take-over there. Otherwise restore its archive", errAbandoned, f.Repository)
 	}
 	if err == nil {
 		r.Last, err = f.lastRecordReached(ctx, lastBeforeClaim)
@@ -160,14 +160,14 @@ var errAbandoned = errors.New("the standby was abandoned, so this cluster does n
 // before the claim, or nil if it is unknown. It is preferred to the latest record, because the archive may have saved
 // another record after the follower finished.
 func (f *Follower) lastRecordReached(ctx context.Context, lastBeforeClaim *Record) (*Record, error) {
-	claim, err := f.From.Ownership(ctx)
+	claim, err := f.Repository.Ownership(ctx)
 	switch {
-	case err != nil || claim.Unread:
+	case err != nil || claim.SkippedArchiveEnd:
 		return nil, err
 	case claim.LostAfter != 0:
 		return &Record{ClusterID: f.primaryID, Cut: claim.LostAfter}, nil
 	}
-	last, err := lastRecord(ctx, f.From, f.primaryID)
+	last, err := lastRecord(ctx, f.Repository, f.primaryID)
 	if err != nil || lastBeforeClaim == nil {
 		return last, err
 	}
@@ -181,7 +181,7 @@ func (f *Follower) withClaimAdvice(err error) error {
 		return err
 	}
 	return fmt.Errorf("%w. %s is claimed for the standby, which may open at any time: run flotilla take-over again",
-		err, f.From)
+		err, f.Repository)
 }
 
 // wasCompleted reports whether a cluster was a standby of primary, and has been marked as complete.
@@ -215,7 +215,7 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 		if err != nil {
 			return nil, unreadableError{err}
 		}
-		last, err := lastRecord(ctx, f.From, f.primaryID)
+		last, err := lastRecord(ctx, f.Repository, f.primaryID)
 		if err != nil {
 			return nil, unreadableError{err}
 		}
@@ -228,7 +228,7 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 				return nil, fmt.Errorf("the primary was exported to %s, which may have newer writes. "+
 					"If that Redis is not in use, add --accept-loss", current.ExportedTo)
 			}
-			if last, err = awaitFreeze(ctx, f.From, last); err != nil {
+			if last, err = awaitFreeze(ctx, f.Repository, last); err != nil {
 				return nil, err
 			}
 			if last.Freeze != "" && last.Freeze != protocol.Frozen {
@@ -238,12 +238,12 @@ func (f *Follower) claim(ctx context.Context) (*Record, error) {
 			}
 			claim.FrozenAt = last.Cut
 		}
-		switch err := f.From.SwapOwnership(ctx, current, claim); {
+		switch err := f.Repository.SwapOwnership(ctx, current, claim); {
 		case err == nil:
 			return last, nil
 		case !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax:
 			return nil, fmt.Errorf("%w. The claim of %s may have succeeded: run flotilla take-over again. "+
-				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.From)
+				"If nothing can be written there, add --accept-loss and --ignore-archive", err, f.Repository)
 		}
 	}
 }
@@ -279,7 +279,7 @@ func awaitFreeze(ctx context.Context, repo *repository.Repository, last *Record)
 		} else if newRecords > 0 && !last.Frozen {
 			reason = "the primary still serves. Run flotilla freeze there"
 		}
-		if err := tick.Sleep(ctx, LookEvery); err != nil {
+		if err := tick.Sleep(ctx, PollInterval); err != nil {
 			return nil, err
 		}
 	}
@@ -295,10 +295,10 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 	for began := heardAt; ; {
 		if !hasWarned && time.Since(began) > stallReportAfter {
 			hasWarned = true
-			f.Say("The take-over waits for the follower, which has not finished yet: see its output. " +
+			f.Logf("The take-over waits for the follower, which has not finished yet: see its output. " +
 				"If it fails and is restarted, stop it. If the archive has been lost meanwhile, run this command again")
 		}
-		closure, err := Closed(ctx, f.Standby)
+		closure, err := FirstClosure(ctx, f.Standby)
 		if err != nil || closure.GetReason() != flotillav1.Closure_FOLLOW {
 			return err == nil, err
 		}
@@ -312,7 +312,7 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 		if time.Since(heardAt) > followerDeadAfter {
 			return false, nil
 		}
-		if err := tick.Sleep(ctx, LookEvery); err != nil {
+		if err := tick.Sleep(ctx, PollInterval); err != nil {
 			return false, err
 		}
 	}
@@ -322,7 +322,7 @@ func (f *Follower) awaitFollower(ctx context.Context) (isOpen bool, err error) {
 func (f *Follower) isTakenBack(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, reportEvery)
 	defer cancel()
-	owner, err := f.From.Owner(ctx)
+	owner, err := f.Repository.Owner(ctx)
 	return err == nil && owner == f.primaryID
 }
 
@@ -331,12 +331,12 @@ func (f *Follower) awaitOpening(ctx context.Context) error {
 	if isOpen, err := f.awaitFollower(ctx); isOpen || err != nil {
 		return err
 	}
-	f.Say("No follower runs, so this command reads the archive. That takes about as long as a restore")
+	f.Logf("No follower runs, so this command reads the archive. That takes about as long as a restore")
 	primary := f.primaryID
 	err := f.Run(ctx)
 	// Run clears f.primaryID if the standby has just opened.
 	f.primaryID = primary
-	if closure, checkErr := Closed(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
+	if closure, checkErr := FirstClosure(ctx, f.Standby); err != nil && checkErr == nil && closure == nil {
 		// The follower was only slow, and has opened the standby.
 		return nil
 	}
@@ -357,7 +357,7 @@ func lastRecord(ctx context.Context, repo *repository.Repository, cluster string
 			if err != nil {
 				return nil, err
 			}
-			records = Of(cluster, records)
+			records = RecordsOf(cluster, records)
 			if len(records) == 0 {
 				continue
 			}

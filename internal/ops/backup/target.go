@@ -35,9 +35,9 @@ type Target struct {
 	*loader
 	// closedMap is a shard map with all groups that were closed.
 	closedMap *shardmap.Map
-	// Complete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
+	// IsComplete is true if an earlier attempt called MarkComplete. Some groups may be open, and only Open remains to be
 	// called.
-	Complete bool
+	IsComplete bool
 }
 
 // CloseForImport closes an empty cluster, or continues with one that is already closed under this name. All clients may
@@ -65,8 +65,8 @@ func closeTarget(ctx context.Context, cluster Cluster, name string, reason floti
 	l.reason = reason
 	l.clockLimit = max(clockLimit, 1)
 	t := &Target{loader: l, closedMap: m}
-	t.Complete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
-	if t.Complete {
+	t.IsComplete, err = l.stepAll(ctx, m, flotillav1.CloseRequest_CHECK)
+	if t.IsComplete {
 		return t, nil
 	}
 	if err == nil {
@@ -78,7 +78,7 @@ func closeTarget(ctx context.Context, cluster Cluster, name string, reason floti
 		return nil, fmt.Errorf("the cluster must be open and have no keys: %w", err)
 	}
 	if err == nil {
-		err = t.Hold(ctx, clockLimit, unknownLag)
+		err = t.HoldClock(ctx, clockLimit, unknownLag)
 	}
 	return t, err
 }
@@ -117,16 +117,16 @@ func (l *loader) closeAll(ctx context.Context, m *shardmap.Map) (*shardmap.Map, 
 	}
 }
 
-// Shards is the number of shards of the cluster.
-func (t *Target) Shards() int { return t.shardCount }
+// ShardCount is the number of shards of the cluster.
+func (t *Target) ShardCount() int { return t.shardCount }
 
 // unknownLag is the lag argument of HoldClock that makes the cluster keep the last reported lag. If none has been
 // reported, the lag is measured from now.
 const unknownLag = -time.Millisecond
 
-// Hold lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
+// HoldClock lets the cluster's clock advance up to the given time (Unix ms), and tells the cluster how far it lags behind
 // its source. The clock never goes back. HoldClock fails if the cluster is no longer closed under this name.
-func (t *Target) Hold(ctx context.Context, clockLimit int64, lag time.Duration) error {
+func (t *Target) HoldClock(ctx context.Context, clockLimit int64, lag time.Duration) error {
 	_, err := t.holdClock(ctx, clockLimit, lag, nil)
 	return err
 }

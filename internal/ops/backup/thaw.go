@@ -257,7 +257,7 @@ func revokeFreeze(ctx context.Context, repo *repository.Repository, cluster stri
 		next.ExportedTo = ""
 		err = repo.SwapOwnership(ctx, current, next)
 		if !errors.Is(err, repository.ErrInUse) || attempt == swapAttemptsMax {
-			return current.Place, err
+			return current.RepositoryID, err
 		}
 	}
 }
@@ -270,7 +270,7 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 		timeout = max(timeout, callTimeout+2*time.Duration(a.GetEvery())*time.Millisecond)
 	}
 	for began := time.Now(); len(unreached) > 0 && time.Since(began) < min(timeout, freezeTimeout); {
-		if err := tick.Sleep(ctx, 5*LookEvery); err != nil {
+		if err := tick.Sleep(ctx, 5*PollInterval); err != nil {
 			return err
 		}
 		known, err := t.knownArchives(ctx)
@@ -298,7 +298,7 @@ func (t *thaw) awaitArchives(ctx context.Context, unreached map[string]*flotilla
 
 // checkStillThawing returns an error if an archive has found a successor, and has renamed the freeze.
 func (t *thaw) checkStillThawing(ctx context.Context) error {
-	closure, err := Closed(ctx, t.cluster)
+	closure, err := FirstClosure(ctx, t.cluster)
 	if successor, replaced := protocol.Successor(closure.GetName()); replaced {
 		return replacedError{successor}
 	}

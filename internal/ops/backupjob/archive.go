@@ -14,13 +14,13 @@ import (
 
 // Archiver runs flotilla backup archive.
 type Archiver struct {
-	Cluster *admin.Client
-	Nodes   backup.Cluster
-	To      *repository.Repository
+	Cluster    *admin.Client
+	Nodes      backup.Cluster
+	Repository *repository.Repository
 	// Reopen opens a second handle on the same location, for compaction in the background.
 	Reopen func(context.Context) (*repository.Repository, error)
-	// Keep is the retention period. Zero means that nothing is deleted.
-	Keep time.Duration
+	// Retention is the retention period. Zero means that nothing is deleted.
+	Retention time.Duration
 	// Out receives messages for the operator. It must be safe for concurrent use.
 	Out   io.Writer
 	Stage StageFunc
@@ -40,7 +40,7 @@ func (a *Archiver) Run(ctx context.Context, interval time.Duration, o backup.Opt
 	o.Progress, a.endCopyStage = a.Stage("copied")
 	defer a.endCopyStage()
 	a.lostShards = lostShardsWatch{cluster: a.Cluster, out: a.Out}
-	a.compactor = &compactor{out: a.Out, retention: a.Keep, open: a.Reopen}
+	a.compactor = &compactor{out: a.Out, retention: a.Retention, open: a.Reopen}
 	o.Sizes = groupSizes(ctx, a.Cluster)
 	ctx, stop := context.WithCancelCause(ctx)
 	defer a.compactor.wait()
@@ -52,7 +52,7 @@ func (a *Archiver) Run(ctx context.Context, interval time.Duration, o backup.Opt
 			a.printWait(reason, waited)
 		}
 	}
-	archive := backup.Archive{Cluster: a.Nodes, To: a.To, Every: interval, Options: o, Save: a.save, Saved: a.afterSave, Waits: onWait, Full: a.freeSpace}
+	archive := backup.Archive{Cluster: a.Nodes, Repository: a.Repository, Interval: interval, Options: o, Save: a.save, AfterSave: a.afterSave, OnStall: onWait, OnFull: a.freeSpace}
 	err := archive.Run(ctx)
 	if cause := context.Cause(ctx); admin.IsDenied(cause) {
 		return cause
@@ -105,7 +105,7 @@ func (a *Archiver) save(ctx context.Context, r *backup.Record) (err error) {
 		a.lostShards.check(ctx)
 		r.LacksShards = a.lostShards.areLost
 	}
-	a.storedBytes, err = saveBackup(ctx, a.To, r, a.storedBytes)
+	a.storedBytes, err = saveBackup(ctx, a.Repository, r, a.storedBytes)
 	return err
 }
 
@@ -116,16 +116,16 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 	}
 	if !a.lostShards.areLost {
 		completeCtx, cancel := context.WithTimeout(ctx, completeTimeout)
-		_ = backup.Complete(completeCtx, a.Nodes, r) // Only flotilla status needs this, and the next record repeats it.
+		_ = backup.ReportSaved(completeCtx, a.Nodes, r) // Only flotilla status needs this, and the next record repeats it.
 		cancel()
 	}
 	// Report after the first record, and whenever a group was added, was removed or had to be copied again.
 	if r.HasState() || len(r.Groups) != a.groupCount {
-		records, err := backup.Records(ctx, a.To)
+		records, err := backup.LoadRecords(ctx, a.Repository)
 		if err != nil {
 			return err
 		}
-		fmt.Fprintln(a.Out, archiveReport(backup.Of(r.ClusterID, records), r))
+		fmt.Fprintln(a.Out, archiveReport(backup.RecordsOf(r.ClusterID, records), r))
 	}
 	a.groupCount = len(r.Groups)
 	a.compactor.addRecord(ctx, r)
@@ -135,12 +135,12 @@ func (a *Archiver) afterSave(ctx context.Context, r *backup.Record) error {
 // freeSpace deletes outdated backups when the location is full. It deletes the records first, because taking the
 // lock needs a little space.
 func (a *Archiver) freeSpace(ctx context.Context) {
-	if a.Keep == 0 {
+	if a.Retention == 0 {
 		return
 	}
-	_, err := deleteOutdated(ctx, a.To, a.Keep)
+	_, err := deleteOutdated(ctx, a.Repository, a.Retention)
 	if err == nil {
-		err = withLockIfFree(ctx, a.To, func() error { return pruneAndPrint(ctx, a.Out, a.To, a.Keep) })
+		err = withLockIfFree(ctx, a.Repository, func() error { return pruneAndPrint(ctx, a.Out, a.Repository, a.Retention) })
 	}
 	if err != nil && ctx.Err() == nil {
 		fmt.Fprintf(a.Out, "There is no room, and nothing could be deleted: %v\n", err)

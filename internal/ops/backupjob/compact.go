@@ -101,7 +101,7 @@ func joinRecords(ctx context.Context, repo *repository.Repository, records []*ba
 		_, found := slices.BinarySearch(existing, r.Name)
 		return !found // The record was deleted as outdated.
 	})
-	for _, run := range backup.Runs(records) {
+	for _, run := range backup.SplitIntoRuns(records) {
 		joined := backup.Join(run)
 		if joined == nil {
 			continue

@@ -38,7 +38,7 @@ func TestAnArchiveDoesNotWaitForItsTidier(t *testing.T) {
 	}
 	close(release)
 	compactor.wait()
-	records, err := backup.Records(ctx, repo)
+	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil || len(records) != 3 || records[0].Groups[0].After != 1 || records[0].Groups[0].Last != 4 ||
 		out.Len() > 0 {
 		t.Errorf("got %d records, error %v and output %q; want one joined record, two more and no output", len(records), err, &out)

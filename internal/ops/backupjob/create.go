@@ -20,11 +20,11 @@ type StageFunc func(verb string) (progress backup.Progress, end func())
 
 // Creation runs flotilla backup create.
 type Creation struct {
-	Cluster *admin.Client
-	To      *repository.Repository
-	// Keep is the retention period. Zero means that nothing is deleted.
-	Keep    time.Duration
-	Options backup.Options
+	Cluster    *admin.Client
+	Repository *repository.Repository
+	// Retention is the retention period. Zero means that nothing is deleted.
+	Retention time.Duration
+	Options   backup.Options
 
 	// Confirm shows a warning to the operator. If it returns an error, no backup is made.
 	Confirm func(warning string) error
@@ -53,10 +53,10 @@ func (b *Creation) Run(ctx context.Context) error {
 		return err
 	}
 	defer func() { b.unlock() }()
-	WarnOfRisks(ctx, b.Stderr, b.To)
+	WarnOfRisks(ctx, b.Stderr, b.Repository)
 	b.Options.Sizes = groupSizes(ctx, b.Cluster)
 	r, err := b.copy(ctx)
-	if repository.IsFull(err) && b.Keep > 0 {
+	if repository.IsFull(err) && b.Retention > 0 {
 		r, err = b.pruneAndRetry(ctx, err)
 	}
 	if err != nil {
@@ -66,8 +66,8 @@ func (b *Creation) Run(ctx context.Context) error {
 		err = b.OnSaved(r)
 	}
 	err = errors.Join(err, announceBackup(ctx, b.Out, b.nodes, r))
-	if b.Keep > 0 {
-		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.To, b.Keep))
+	if b.Retention > 0 {
+		err = errors.Join(err, pruneAndPrint(ctx, b.Out, b.Repository, b.Retention))
 	}
 	return err
 }
@@ -75,14 +75,14 @@ func (b *Creation) Run(ctx context.Context) error {
 // lock keeps other backups out of the location by writing a small file. If there is no space for that file, it first
 // deletes outdated records, unless the location belongs to another cluster.
 func (b *Creation) lock(ctx context.Context) (err error) {
-	b.unlock, err = b.To.Lock(ctx)
-	if !repository.IsFull(err) || b.Keep == 0 || !backup.Owns(ctx, b.nodes, b.To) {
+	b.unlock, err = b.Repository.Lock(ctx)
+	if !repository.IsFull(err) || b.Retention == 0 || !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return err
 	}
-	if _, errDelete := deleteOutdated(ctx, b.To, b.Keep); errDelete != nil {
+	if _, errDelete := deleteOutdated(ctx, b.Repository, b.Retention); errDelete != nil {
 		return errors.Join(err, errDelete)
 	}
-	b.unlock, err = b.To.Lock(ctx)
+	b.unlock, err = b.Repository.Lock(ctx)
 	return err
 }
 
@@ -91,17 +91,17 @@ func (b *Creation) copy(ctx context.Context) (*backup.Record, error) {
 	progress, end := b.Stage("copied")
 	defer end()
 	b.Options.Progress = progress
-	_, _, storedBefore := b.To.Stats()
-	r, err := backup.Create(ctx, b.nodes, b.To, b.Options)
+	_, _, storedBefore := b.Repository.Stats()
+	r, err := backup.Create(ctx, b.nodes, b.Repository, b.Options)
 	if err == nil {
-		_, err = saveBackup(ctx, b.To, r, storedBefore)
+		_, err = saveBackup(ctx, b.Repository, r, storedBefore)
 	}
 	return r, err
 }
 
 // pruneAndRetry deletes outdated backups after a copy has run out of space, and then copies once more.
 func (b *Creation) pruneAndRetry(ctx context.Context, fullErr error) (*backup.Record, error) {
-	_, freed, err := prune(ctx, b.To, b.Keep)
+	_, freed, err := prune(ctx, b.Repository, b.Retention)
 	if err != nil || freed == 0 {
 		return nil, errors.Join(fullErr, err)
 	}
@@ -136,7 +136,7 @@ func saveBackup(ctx context.Context, repo *repository.Repository, r *backup.Reco
 func announceBackup(ctx context.Context, out io.Writer, cluster backup.Cluster, r *backup.Record) error {
 	fmt.Fprintf(out, "backup %s: %s of %d groups in %v, of which %s were new\n",
 		r.Name, bytesize.Text(r.Bytes), len(r.Groups), r.Ended.Sub(r.Began).Round(100*time.Millisecond), bytesize.Text(r.Stored))
-	if err := backup.Complete(ctx, cluster, r); err != nil {
+	if err := backup.ReportSaved(ctx, cluster, r); err != nil {
 		return fmt.Errorf("backup %s is complete, but flotilla status may show an earlier one: %w", r.Name, err)
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 // mount a small disk.
 func TestKeepOnAFullDisk(t *testing.T) {
 	dir, repo := smallLocation(t)
-	b := &Creation{To: repo, nodes: clusterWithID{id: "other"}}
+	b := &Creation{Repository: repo, nodes: clusterWithID{id: "other"}}
 	if err := b.lock(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -33,7 +33,7 @@ func TestKeepOnAFullDisk(t *testing.T) {
 	if err := b.lock(t.Context()); !repository.IsFull(err) {
 		t.Fatalf("the disk is not full: %v", err)
 	}
-	b.Keep = 24 * time.Hour
+	b.Retention = 24 * time.Hour
 	if err := b.lock(t.Context()); !repository.IsFull(err) {
 		t.Fatalf("a cluster that does not own the location: got %v, want a full disk", err)
 	}
@@ -85,7 +85,7 @@ func TestAnArchiveOnAFullDisk(t *testing.T) {
 		groups = append(groups, backup.Group{ID: 2 + id, After: 1, Last: 1})
 	}
 	var out strings.Builder
-	a := &Archiver{Out: &out, To: repo, Keep: 24 * time.Hour}
+	a := &Archiver{Out: &out, Repository: repo, Retention: 24 * time.Hour}
 	now := time.Now().UnixMilli()
 	for i, r := range []*backup.Record{
 		{Cut: 1000, Groups: []backup.Group{{ID: 2, State: repository.Stream{Bytes: 1}}}},

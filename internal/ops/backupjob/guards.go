@@ -24,8 +24,8 @@ func (b *Creation) check(ctx context.Context) error {
 	if err := refuseLostShards(s); err != nil {
 		return err
 	}
-	warnOfNewLocation(ctx, b.Stderr, b.To, s)
-	if b.Options.TakeOver && !backup.Owns(ctx, b.nodes, b.To) {
+	warnOfNewLocation(ctx, b.Stderr, b.Repository, s)
+	if b.Options.TakeOver && !backup.IsOwner(ctx, b.nodes, b.Repository) {
 		return b.checkTakeOver(ctx, s)
 	}
 	return nil
@@ -113,17 +113,17 @@ func (b *Creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 				"a restore or an import (%s). A standby is opened with flotilla take-over", closure.GetName())
 		}
 	}
-	if b.Options.AcceptLoss || backup.IsReplaced(ctx, b.To, s.GetClusterId()) { // backup.Create checks a replaced cluster itself.
+	if b.Options.AcceptLoss || backup.IsReplaced(ctx, b.Repository, s.GetClusterId()) { // backup.Create checks a replaced cluster itself.
 		return nil
 	}
-	records, err := backup.Records(ctx, b.To)
+	records, err := backup.LoadRecords(ctx, b.Repository)
 	if err != nil || len(records) == 0 {
 		return err
 	}
 	last := records[len(records)-1]
 	if last.ClusterID == s.GetClusterId() {
 		return b.Confirm(fmt.Sprintf("Another cluster has taken %s over, and has stored nothing there yet. "+
-			"If it serves clients, it can then make no backups.", b.To))
+			"If it serves clients, it can then make no backups.", b.Repository))
 	}
 	if problem == "" && CountKeys(ctx, b.Cluster) == 0 {
 		problem = "has no keys"
@@ -134,5 +134,5 @@ func (b *Creation) checkTakeOver(ctx context.Context, s *flotillav1.ClusterStatu
 	}
 	return b.Confirm(fmt.Sprintf("Cluster %s last wrote to %s at %s. Its backups and its archive will stop, "+
 		"and restores will use the backups of the cluster at %s.",
-		last.ClusterID, b.To, backup.TimeText(last.Time().UnixMilli()), b.Cluster.Server))
+		last.ClusterID, b.Repository, backup.TimeText(last.Time().UnixMilli()), b.Cluster.Server))
 }

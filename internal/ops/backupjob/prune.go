@@ -21,14 +21,14 @@ func prune(ctx context.Context, repo *repository.Repository, retention time.Dura
 
 // deleteOutdated is like prune, but deletes only the records and leaves their files. It does not need the lock.
 func deleteOutdated(ctx context.Context, repo *repository.Repository, retention time.Duration) (deleted int, err error) {
-	records, err := backup.Records(ctx, repo)
+	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil {
 		return 0, err
 	}
 	var names []string
 	oldest := time.Now().Add(-retention).Add(-clockLead(records))
 	for clusterRecords := range backup.ByCluster(records) {
-		for _, r := range backup.Outdated(clusterRecords, oldest.UnixMilli()) {
+		for _, r := range backup.OutdatedRecords(clusterRecords, oldest.UnixMilli()) {
 			names = append(names, r.Name)
 		}
 	}

@@ -75,8 +75,8 @@ func (c *Counters) increment(key int, done func()) {
 // Ops returns how many increments were acknowledged.
 func (c *Counters) Ops() int64 { return c.ops.Load() }
 
-// Failed returns how many increments failed, and the last error.
-func (c *Counters) Failed() (int64, error) {
+// Failures returns how many increments failed, and the last error.
+func (c *Counters) Failures() (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.failed.Load(), c.err

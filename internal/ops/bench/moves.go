@@ -139,7 +139,7 @@ func (b *MoveBench) Run(ctx context.Context, m *shardmap.Map) (r MovesResult, er
 	loads.Wait()
 	var failure error
 	r.Ops = b.counters.Ops()
-	r.Failed, failure = b.counters.Failed()
+	r.Failed, failure = b.counters.Failures()
 	if failure != nil {
 		fmt.Fprintf(b.Progress, "flotilla: %d increments failed; one error: %s\n", r.Failed, admin.OneLine(failure))
 	}

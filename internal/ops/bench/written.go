@@ -17,24 +17,24 @@ const trackedMax = 1 << 28
 
 const keyPrefix = "bench-"
 
-// Written remembers which keys of a workload were written, so that Delete can delete them. It is
+// WrittenKeys remembers which keys of a workload were written, so that Delete can delete them. It is
 // safe for concurrent use.
-type Written struct {
+type WrittenKeys struct {
 	// bits has one bit for each key.
 	bits []atomic.Uint64
 }
 
-// NewWritten returns an empty WrittenKeys for a workload with this number of keys.
-func NewWritten(keys int) *Written {
-	return &Written{bits: make([]atomic.Uint64, (min(keys, trackedMax)+63)/64)}
+// NewWrittenKeys returns an empty WrittenKeys for a workload with this number of keys.
+func NewWrittenKeys(keys int) *WrittenKeys {
+	return &WrittenKeys{bits: make([]atomic.Uint64, (min(keys, trackedMax)+63)/64)}
 }
 
-// Through returns a store that forwards requests to s, and records the keys that they write.
-func (w *Written) Through(s Store) Store { return recorder{s, w} }
+// Wrap returns a store that forwards requests to s, and records the keys that they write.
+func (w *WrittenKeys) Wrap(s Store) Store { return recorder{s, w} }
 
 type recorder struct {
 	Store
-	written *Written
+	written *WrittenKeys
 }
 
 func (r recorder) Submit(request *flotillav1.Request, done func(*flotillav1.Response, error)) {
@@ -46,7 +46,7 @@ func (r recorder) Submit(request *flotillav1.Request, done func(*flotillav1.Resp
 	r.Store.Submit(request, done)
 }
 
-func (w *Written) add(key []byte) {
+func (w *WrittenKeys) add(key []byte) {
 	i, err := strconv.Atoi(strings.TrimPrefix(string(key), keyPrefix))
 	if err == nil && i < len(w.bits)*64 {
 		w.bits[i/64].Or(1 << (i % 64))
@@ -54,7 +54,7 @@ func (w *Written) add(key []byte) {
 }
 
 // Count returns how many keys were written.
-func (w *Written) Count() (n int) {
+func (w *WrittenKeys) Count() (n int) {
 	for i := range w.bits {
 		n += bits.OnesCount64(w.bits[i].Load())
 	}
@@ -62,7 +62,7 @@ func (w *Written) Count() (n int) {
 }
 
 // keys yields the names of the keys that were written.
-func (w *Written) keys(yield func(key []byte) bool) {
+func (w *WrittenKeys) keys(yield func(key []byte) bool) {
 	for wordIndex := range w.bits {
 		word := w.bits[wordIndex].Load()
 		for i := range 64 {
@@ -80,7 +80,7 @@ var errIdle = fmt.Errorf("no key was deleted for %v", idleMax)
 
 // Delete deletes the written keys and the extra ones. It returns the number of keys that remain because ctx ended or
 // their deletion failed, and the last error.
-func (w *Written) Delete(ctx context.Context, s Store, extra ...string) (remainingKeys int, err error) {
+func (w *WrittenKeys) Delete(ctx context.Context, s Store, extra ...string) (remainingKeys int, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	idle := time.AfterFunc(idleMax, func() { cancel(errIdle) })

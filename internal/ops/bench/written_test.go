@@ -36,8 +36,8 @@ func (d *deleter) Submit(r *flotillav1.Request, done func(*flotillav1.Response, 
 func TestWhatWasWrittenIsDeleted(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		const keys = 1000
-		w := NewWritten(keys)
-		store := w.Through(&deleter{})
+		w := NewWrittenKeys(keys)
+		store := w.Wrap(&deleter{})
 		for key := 0; key < keys; key += 3 {
 			store.Submit(&flotillav1.Request{Ops: []*flotillav1.Op{getOp(key + 1), putOp(key, nil)}}, nil)
 		}

@@ -42,9 +42,9 @@ type Sources struct {
 	Options map[string]any
 	// Map returns the shard map without waiting, or nil if there is none.
 	Map func() *flotillav1.ShardMap
-	// Records returns the events and settings in this node's replica of the config group, and the index that the
+	// ConfigRecords returns the events and settings in this node's replica of the config group, and the index that the
 	// replica has applied. The index is 0 if the node has no such replica.
-	Records func() (*flotillav1.ListEventsResponse, *flotillav1.ClusterSettings, uint64)
+	ConfigRecords func() (*flotillav1.ListEventsResponse, *flotillav1.ClusterSettings, uint64)
 }
 
 // Server is the Diagnostics service of a node.
@@ -98,7 +98,7 @@ func (s *Server) GetDiagnostic(ctx context.Context, q *flotillav1.GetDiagnosticR
 }
 
 func (s *Server) configFile(r redactor, name string) (*flotillav1.Diagnostic, error) {
-	events, settings, applied := s.sources.Records()
+	events, settings, applied := s.sources.ConfigRecords()
 	if applied == 0 {
 		return nil, status.Error(codes.NotFound, "this node has no replica of the config group")
 	}

@@ -31,8 +31,8 @@ type Observer interface {
 // Options configures a Console. All fields are required.
 type Options struct {
 	Cluster Cluster
-	// Observe is called when the first page is opened.
-	Observe func() Observer
+	// NewObserver is called when the first page is opened.
+	NewObserver func() Observer
 	// Map returns the node's latest shard map, or nil if it has none.
 	Map func() *shardmap.Map
 	// Name and Version describe this node.
@@ -40,8 +40,8 @@ type Options struct {
 	Version string
 	// PagesMax limits the open pages, each of which holds a connection.
 	PagesMax int
-	// KeyNames reports whether the response to a request may contain key names.
-	KeyNames func(*http.Request) bool
+	// MayShowKeyNames reports whether the response to a request may contain key names.
+	MayShowKeyNames func(*http.Request) bool
 }
 
 // Console serves the page.
@@ -83,9 +83,9 @@ func (c *Console) serveAsset(w http.ResponseWriter, r *http.Request) {
 	c.files.ServeHTTP(w, r)
 }
 
-// Page serves the page, regardless of the request path. Its links are relative, so that a proxy can serve it under a
+// ServePage serves the page, regardless of the request path. Its links are relative, so that a proxy can serve it under a
 // prefix.
-func (c *Console) Page(w http.ResponseWriter, r *http.Request) {
+func (c *Console) ServePage(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
 	servePage(w, r)
 }

@@ -86,10 +86,10 @@ func (f *fakeCluster) Explain(_ context.Context, r *flotillav1.ExplainRequest) (
 }
 
 func serve(t *testing.T, cluster *fakeCluster, keyNames bool) (*Console, string) {
-	c := New(Options{Cluster: cluster, Observe: func() Observer { return cluster }, Map: func() *shardmap.Map { return &shardmap.Map{Shards: make([]shardmap.Assignment, 4)} }, Name: "n1", PagesMax: 10,
-		KeyNames: func(*http.Request) bool { return keyNames }})
+	c := New(Options{Cluster: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return &shardmap.Map{Shards: make([]shardmap.Assignment, 4)} }, Name: "n1", PagesMax: 10,
+		MayShowKeyNames: func(*http.Request) bool { return keyNames }})
 	mux := http.NewServeMux()
-	mux.HandleFunc("GET /{$}", c.Page)
+	mux.HandleFunc("GET /{$}", c.ServePage)
 	c.AddTo(mux)
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
@@ -194,7 +194,7 @@ func TestKeyNames(t *testing.T) {
 // TestReload checks that a reloaded page gets the loads at once, although not every poll requests them.
 func TestReload(t *testing.T) {
 	cluster := new(fakeCluster)
-	options := Options{Cluster: cluster, Observe: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }}
+	options := Options{Cluster: cluster, NewObserver: func() Observer { return cluster }, Map: func() *shardmap.Map { return nil }}
 	for range 2 {
 		if s := newObserver(options).poll(t.Context(), new(State)); len(s.Loads) != 1 {
 			t.Errorf("got the loads %v, want one", s.Loads)

@@ -30,12 +30,12 @@ func healthOf(s *flotillav1.ClusterStatus, health report.Health, now time.Time) 
 		h.Progress = &Progress{Text: sentence(p.Text), Percent: percent(int64(p.DoneBytes), int64(max(1, p.DoneBytes+p.LeftBytes)))}
 	}
 	if v := s.Verification; v != nil {
-		h.Verified = "Last verified: " + report.VerifiedText(v, func(t time.Time) string { return report.Spoken(now.Sub(t)) + " ago" }) + "."
+		h.Verified = "Last verified: " + report.VerifiedText(v, func(t time.Time) string { return report.RoughDuration(now.Sub(t)) + " ago" }) + "."
 	}
 	h.Summary = "There are no groups yet."
 	if len(s.Groups) > 1 {
 		h.Summary = groupSummary(s) + nodeSummary(s, now)
-		if closed, ok := report.ClosedOf(s, now); ok {
+		if closed, ok := report.ClusterClosure(s, now); ok {
 			h.Summary = closed.Text() + nodeSummary(s, now)
 		}
 		if health.Survival.Failures >= 0 {
@@ -131,10 +131,10 @@ func downNodeTexts(s *flotillav1.ClusterStatus, now time.Time) (texts []string) 
 		}
 		text := n.Node.GetName() + " is down"
 		if n.DownSinceMs > 0 {
-			text = fmt.Sprintf("%s has been down for %s", n.Node.GetName(), report.Spoken(now.Sub(time.UnixMilli(n.DownSinceMs))))
+			text = fmt.Sprintf("%s has been down for %s", n.Node.GetName(), report.RoughDuration(now.Sub(time.UnixMilli(n.DownSinceMs))))
 		}
 		if left := time.UnixMilli(n.ReplacedAtMs).Sub(now); n.ReplacedAtMs > 0 && left > 0 {
-			text += ", its replicas move in " + report.Spoken(left)
+			text += ", its replicas move in " + report.RoughDuration(left)
 		} else if n.ReplacedAtMs > 0 {
 			text += ", its replicas are moving"
 		}

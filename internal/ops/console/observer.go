@@ -40,7 +40,7 @@ type observer struct {
 	groups     []*flotillav1.GroupStatus
 }
 
-func newObserver(o Options) *observer { return &observer{options: o, cluster: o.Observe()} }
+func newObserver(o Options) *observer { return &observer{options: o, cluster: o.NewObserver()} }
 
 // responses holds the results of one poll.
 type responses struct {
@@ -59,7 +59,7 @@ type responses struct {
 func (o *observer) poll(ctx context.Context, previous *State) *State {
 	now := time.Now()
 	fetched := o.fetch(ctx, previous)
-	s := &State{Cluster: previous.Cluster, Config: previous.Config, Via: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
+	s := &State{Cluster: previous.Cluster, Config: previous.Config, NodeName: o.options.Name, Version: o.options.Version, Now: now.UnixMilli(),
 		Nodes: previous.Nodes, Groups: previous.Groups, Shards: previous.Shards, Loads: previous.Loads, Moves: previous.Moves, Events: previous.Events, History: previous.History}
 	if m := o.options.Map(); m != nil && m != o.shardMap {
 		o.shardMap = m
@@ -163,7 +163,7 @@ func isAboutMove(e *flotillav1.Event) bool { return strings.Contains(e.Kind, "mo
 func setDownSince(s *flotillav1.ClusterStatus, before *State, now time.Time) {
 	for _, n := range s.Nodes {
 		if n.Node.GetState() == "down" && n.DownSinceMs == 0 {
-			n.DownSinceMs = cmp.Or(before.Nodes[n.Node.GetId()].Silent, now.UnixMilli())
+			n.DownSinceMs = cmp.Or(before.Nodes[n.Node.GetId()].DownSince, now.UnixMilli())
 		}
 	}
 }
@@ -172,7 +172,7 @@ func nodesOf(s *flotillav1.ClusterStatus, before map[uint64]Node, now time.Time)
 	nodes := make(map[uint64]Node, len(s.Nodes))
 	for _, n := range s.Nodes {
 		node := n.GetNode()
-		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), Silent: n.DownSinceMs, Replaced: n.ReplacedAtMs,
+		nodes[node.GetId()] = Node{Name: node.GetName(), Zone: node.GetZone(), State: node.GetState(), DownSince: n.DownSinceMs, ReplacedAt: n.ReplacedAtMs,
 			Addr: node.GetAddr(), Resp: node.GetRespAddr(), HTTP: node.GetHttpAddr(), Version: n.Version, Leaders: n.Leaders, Replicas: n.Replicas,
 			Disk: Disk{Free: int64(smooth(0, n.DiskFree)), Total: int64(n.DiskTotal)}, Stored: int64(smooth(0, n.StoredBytes)),
 			Usage: usageOf(n, before[node.GetId()].Usage, now)}
@@ -240,7 +240,7 @@ func groupOf(g *flotillav1.GroupStatus, states map[uint64]string, hasQuorum bool
 
 func withoutQuorum(s *flotillav1.ClusterStatus) map[uint64]bool {
 	lost := make(map[uint64]bool)
-	for _, id := range report.WithoutQuorum(s) {
+	for _, id := range report.GroupsWithoutQuorum(s) {
 		lost[id] = true
 	}
 	return lost
@@ -272,7 +272,7 @@ func loadsOf(s *flotillav1.ClusterStatus, before map[uint64]Load) map[uint64]Loa
 func hotKeys(hot []*flotillav1.HotKey) (keys []HotKey) {
 	for _, k := range hot {
 		db, name := keyname.Split(k.Key)
-		key := HotKey{Name: report.ShownKey(string(name)), Database: db, Share: int(100*k.Share/5) * 5, Type: k.Type, Size: smooth(0, k.Size)}
+		key := HotKey{Name: report.PrintableKey(string(name)), Database: db, Share: int(100*k.Share/5) * 5, Type: k.Type, Size: smooth(0, k.Size)}
 		keys = append(keys, key)
 	}
 	return keys

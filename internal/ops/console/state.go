@@ -12,9 +12,9 @@ type State struct {
 	// Cluster is the cluster's ID.
 	Cluster string `json:"cluster"`
 	// NodeName and Version are the name and the version of the node that serves the page.
-	Via     string `json:"via"`
-	Version string `json:"version"`
-	Config  uint64 `json:"config"`
+	NodeName string `json:"via"`
+	Version  string `json:"version"`
+	Config   uint64 `json:"config"`
 	// Now is sent along with any change, and at least every 10 seconds.
 	Now int64 `json:"now"`
 
@@ -72,10 +72,10 @@ type Node struct {
 	Zone string `json:"zone,omitempty"`
 	// State is "up", "down", "draining", "drained" or "removed".
 	State string `json:"state"`
-	// Silent is the time since which the node has been down.
-	Silent int64 `json:"silent,omitempty"`
-	// Replaced is when the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
-	Replaced int64 `json:"replaced,omitempty"`
+	// DownSince is the time since which the node has been down.
+	DownSince int64 `json:"silent,omitempty"`
+	// ReplacedAt is when the node's replicas will be rebuilt elsewhere, or 0 if that is not planned.
+	ReplacedAt int64 `json:"replaced,omitempty"`
 	// Addr, Resp and HTTP are the addresses of the gRPC, Redis and HTTP ports.
 	Addr string `json:"addr"`
 	Resp string `json:"resp"`

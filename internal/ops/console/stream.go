@@ -13,7 +13,7 @@ const sendTimeout = 20 * time.Second
 func (c *Console) serveLive(w http.ResponseWriter, r *http.Request) {
 	setSecurityHeaders(w)
 	viewers := withoutNames
-	if c.options.KeyNames(r) {
+	if c.options.MayShowKeyNames(r) {
 		viewers = withNames
 	}
 	out := http.NewResponseController(w)

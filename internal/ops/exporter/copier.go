@@ -88,7 +88,7 @@ func isEtcd(r rebuild.Record) bool { return keyspace.Kind(r.Type).Plain() == key
 
 func hasTimedFields(r rebuild.Record) bool {
 	kind := keyspace.Kind(r.Type)
-	return kind.Plain() == keyspace.KindHash && kind&keyspace.Timed != 0
+	return kind.Plain() == keyspace.KindHash && kind&keyspace.FlagTimed != 0
 }
 
 // encodedKey is a key in the form in which it is sent to the server.
@@ -124,7 +124,7 @@ func (c *copier) encode(view *rebuild.View, r rebuild.Record) (e encodedKey, err
 			key, c.server.addr)
 	}
 	keySource := &source{view: view, key: r, bytesLeft: readLimitFactor * c.server.payloadBytesMax}
-	v, exists, err := commands.Value(keySource, r.Name, c.now)
+	v, exists, err := commands.ReadValue(keySource, r.Name, c.now)
 	if err == nil && exists {
 		// Field expiries are sent separately, because Valkey refuses Redis's encoding of them.
 		e.fields = v.Items
@@ -312,7 +312,7 @@ func (c *copier) compare(ctx context.Context) error {
 		}
 		return nil
 	})
-	for db := range keyname.Databases {
+	for db := range keyname.DatabaseCount {
 		if err == nil && (actual[db] < expectedMin[db] || actual[db] > expectedMax[db]) {
 			want := strconv.FormatInt(expectedMin[db], 10)
 			if expectedMax[db] > expectedMin[db] {

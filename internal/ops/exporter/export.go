@@ -21,15 +21,15 @@ const waitNoticeAfter = 10 * time.Second
 
 // Export copies a cluster from its archive into a Redis server.
 type Export struct {
-	From *repository.Repository
-	To   remote.Server
+	Repository *repository.Repository
+	Redis      remote.Server
 	// Dir is a directory for temporary files, about as large as the data. It must not exist yet.
 	Dir string
-	// Say tells the user what happens.
-	Say func(format string, args ...any)
-	// Stage is called when a long step begins. Its argument is "read" for reading the archive, and "written" for
+	// Logf tells the user what happens.
+	Logf func(format string, args ...any)
+	// BeginStage is called when a long step begins. Its argument is "read" for reading the archive, and "written" for
 	// writing to the server. The returned function end is called after the step.
-	Stage func(what string) (progress backup.Progress, end func())
+	BeginStage func(what string) (progress backup.Progress, end func())
 
 	clusterID string
 	// mirror is nil if it must be rebuilt.
@@ -56,35 +56,35 @@ func permanentErrorf(format string, args ...any) error {
 // Run exports until the cluster is frozen and the server has all keys, and returns their number. Once it has reached
 // the location and the server, it waits out their failures.
 func (e *Export) Run(ctx context.Context) (keys int64, err error) {
-	if e.clusterID, err = e.From.Owner(ctx); err != nil {
+	if e.clusterID, err = e.Repository.Owner(ctx); err != nil {
 		return 0, err
 	}
 	if e.clusterID == "" {
-		return 0, fmt.Errorf("no cluster archives to %s: run flotilla backup archive first", e.From)
+		return 0, fmt.Errorf("no cluster archives to %s: run flotilla backup archive first", e.Repository)
 	}
-	if e.server, err = connect(ctx, e.To, e.clusterID); err != nil {
+	if e.server, err = connect(ctx, e.Redis, e.clusterID); err != nil {
 		return 0, err
 	}
 	e.warnedEtcds = make(map[string]bool)
-	e.Say("Users, scripts and the receipts of ONCE are left out")
+	e.Logf("Users, scripts and the receipts of ONCE are left out")
 	if e.server.mayEvict {
-		e.Say("WARNING: %s evicts keys when it reaches its maxmemory. The export fails if that happens", e.To.Addr)
+		e.Logf("WARNING: %s evicts keys when it reaches its maxmemory. The export fails if that happens", e.Redis.Addr)
 	}
 	defer e.dropMirror()
 	defer e.disconnect()
 	for isWaiting := false; ; {
 		done, err := e.turn(ctx)
-		pause := backup.LookEvery
+		pause := backup.PollInterval
 		switch {
 		case done:
 			return e.copier.keyCount, nil
 		case ctx.Err() != nil:
 			return 0, ctx.Err()
-		case errors.As(err, new(permanentError)), backup.IsLasting(err):
+		case errors.As(err, new(permanentError)), backup.IsPermanent(err):
 			return 0, err
 		case err != nil:
 			if !isWaiting {
-				e.Say("The export waits, and goes on as soon as it can: %v", err)
+				e.Logf("The export waits, and goes on as soon as it can: %v", err)
 			}
 			isWaiting = true
 			pause = retryPause
@@ -93,7 +93,7 @@ func (e *Export) Run(ctx context.Context) (keys int64, err error) {
 			}
 		case isWaiting:
 			isWaiting = false
-			e.Say("The export goes on")
+			e.Logf("The export goes on")
 		case e.mirror.IsBehind():
 			pause = 0
 		}
@@ -149,8 +149,8 @@ func (e *Export) turn(ctx context.Context) (done bool, err error) {
 // catchUp applies new records to the mirror, and reports whether there were any.
 func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 	if e.mirror == nil {
-		progress, end := e.Stage("read")
-		e.mirror, err = backup.OpenMirror(ctx, e.From, e.clusterID, e.Dir, progress)
+		progress, end := e.BeginStage("read")
+		e.mirror, err = backup.OpenMirror(ctx, e.Repository, e.clusterID, e.Dir, progress)
 		end()
 		if err != nil {
 			return false, err
@@ -166,9 +166,9 @@ func (e *Export) catchUp(ctx context.Context) (hasNewRecords bool, err error) {
 }
 
 func (e *Export) checkOwner(ctx context.Context) error {
-	owner, err := e.From.Owner(ctx)
+	owner, err := e.Repository.Owner(ctx)
 	if err == nil && owner != e.clusterID {
-		return permanentErrorf("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.From)
+		return permanentErrorf("cluster %s has taken %s over: empty the Redis server, and export again", owner, e.Repository)
 	}
 	return err
 }
@@ -179,7 +179,7 @@ func (e *Export) confirmFreeze(ctx context.Context, freezeWatch *backup.FreezeWa
 	firstCut := int64(0)
 	hasWarned := false
 	for began := time.Now(); ; {
-		latest, err := freezeWatch.Until(ctx)
+		latest, err := freezeWatch.FrozenUntil(ctx)
 		if err != nil {
 			return fmt.Errorf("it has to start anew: %w", err)
 		}
@@ -189,12 +189,12 @@ func (e *Export) confirmFreeze(ctx context.Context, freezeWatch *backup.FreezeWa
 		}
 		if !hasWarned && time.Since(began) > waitNoticeAfter {
 			hasWarned = true
-			e.Say("The export waits until the archive shows that the cluster is still frozen")
+			e.Logf("The export waits until the archive shows that the cluster is still frozen")
 		}
 		if err := e.checkOwner(ctx); err != nil {
 			return err
 		}
-		if err := tick.Sleep(ctx, backup.LookEvery); err != nil {
+		if err := tick.Sleep(ctx, backup.PollInterval); err != nil {
 			return err
 		}
 	}
@@ -226,7 +226,7 @@ func (e *Export) send(ctx context.Context, freezeWatch *backup.FreezeWatch) (err
 // longer be undone by mistake.
 func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) error {
 	// Read the ownership before verifying the freeze; see backup.Thaw.
-	oldOwnership, err := e.From.Ownership(ctx)
+	oldOwnership, err := e.Repository.Ownership(ctx)
 	if err != nil {
 		return err
 	}
@@ -238,19 +238,19 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 		return cmp.Or(e.checkOwner(ctx), backup.ErrThawed)
 	}
 	newOwnership := oldOwnership
-	newOwnership.ExportedTo = e.To.Addr
-	switch err := e.From.SwapOwnership(ctx, oldOwnership, newOwnership); {
+	newOwnership.ExportedTo = e.Redis.Addr
+	switch err := e.Repository.SwapOwnership(ctx, oldOwnership, newOwnership); {
 	case errors.Is(err, repository.ErrInUse):
 		return fmt.Errorf("it has to start anew: %w", backup.ErrThawed)
 	case err != nil:
 		// Only warn, because an export does not require write access.
-		e.Say("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
+		e.Logf("WARNING: flotilla freeze --undo will not know that the export has finished: %v", err)
 	}
 	err = e.copier.finish(ctx)
 	if err != nil {
-		if current, readErr := e.From.Ownership(ctx); readErr == nil && current.ExportedTo == e.To.Addr {
+		if current, readErr := e.Repository.Ownership(ctx); readErr == nil && current.ExportedTo == e.Redis.Addr {
 			// If this fails, undoing the freeze needs --accept-loss.
-			_ = e.From.SwapOwnership(ctx, current, oldOwnership)
+			_ = e.Repository.SwapOwnership(ctx, current, oldOwnership)
 		}
 	}
 	return err
@@ -261,7 +261,7 @@ func (e *Export) finish(ctx context.Context, freezeWatch *backup.FreezeWatch) er
 func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	// Reconnect, because the server may have closed the connection while the archive was being read.
 	e.disconnect()
-	if e.server, err = connect(ctx, e.To, e.clusterID); err != nil {
+	if e.server, err = connect(ctx, e.Redis, e.clusterID); err != nil {
 		return err
 	}
 	e.copier = newCopier(e.mirror, e.server, now, e.warnOfSkippedEtcd)
@@ -271,12 +271,12 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 	if err := e.server.reset(ctx); err != nil {
 		return err
 	}
-	progress, end := e.Stage("written")
+	progress, end := e.BeginStage("written")
 	err = e.copier.sendAll(ctx, progress)
 	end()
 	if err == nil {
-		e.Say("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
-			e.To.Addr, e.clusterID, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
+		e.Logf("%s has cluster %s as of %s. The export goes on until flotilla freeze has run",
+			e.Redis.Addr, e.clusterID, backup.TimeText(e.mirror.Last.Time().UnixMilli()))
 	}
 	return err
 }
@@ -285,6 +285,6 @@ func (e *Export) fill(ctx context.Context, now int64) (err error) {
 func (e *Export) warnOfSkippedEtcd(key []byte) {
 	if !e.warnedEtcds[string(key)] {
 		e.warnedEtcds[string(key)] = true
-		e.Say("WARNING: the virtual etcd %.200q is left out: save it with etcdctl snapshot save", key)
+		e.Logf("WARNING: the virtual etcd %.200q is left out: save it with etcdctl snapshot save", key)
 	}
 }

@@ -90,7 +90,7 @@ func (s *server) check(ctx context.Context) error {
 		return err
 	}
 	probes := [][][]byte{words("HPEXPIREAT"), words("CONFIG", "GET", "proto-max-bulk-len", "client-query-buffer-limit")}
-	for db := keyname.Databases - 1; db >= 0; db-- {
+	for db := keyname.DatabaseCount - 1; db >= 0; db-- {
 		probes = append(probes, words("SELECT", strconv.Itoa(db)))
 	}
 	replies, err := s.Pipeline(ctx, probes...)

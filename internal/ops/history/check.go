@@ -78,7 +78,7 @@ func byKey(ops []Op) map[string][]Op {
 func shorten(ops []Op, timeout time.Duration) []Op {
 	var endTimes []time.Duration
 	for _, op := range ops {
-		if op.End != Open {
+		if op.End != NeverEnded {
 			endTimes = append(endTimes, op.End)
 		}
 	}
@@ -107,7 +107,7 @@ func historyAsOf(ops []Op, cutoff time.Duration) []Op {
 			if op.Kind == Get {
 				continue
 			}
-			op.End = Open
+			op.End = NeverEnded
 		}
 		kept = append(kept, op)
 	}

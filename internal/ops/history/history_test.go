@@ -172,7 +172,7 @@ func TestLinearizableHistoriesPass(t *testing.T) {
 	for name, f := range map[string]fault{"sound": faultNone, "unknown": faultUnknown, "refused": faultRefused} {
 		t.Run(name, func(t *testing.T) {
 			h := recordWithFault(t, f)
-			if f == faultUnknown && (h.Unknown() == 0 || h.Error == nil) {
+			if f == faultUnknown && (h.UnknownCount() == 0 || h.Error == nil) {
 				t.Fatal("no outcome is unknown")
 			}
 			if f == faultRefused && h.Failed == 0 {
@@ -201,14 +201,14 @@ func TestViolationsAreFoundAndShown(t *testing.T) {
 			}
 			lastIndex := len(got.Ops) - 1
 			for i, op := range got.Ops {
-				if op.End != Open && (got.Ops[lastIndex].End == Open || op.End > got.Ops[lastIndex].End) {
+				if op.End != NeverEnded && (got.Ops[lastIndex].End == NeverEnded || op.End > got.Ops[lastIndex].End) {
 					lastIndex = i
 				}
 			}
 			withoutLastResponse := append(append([]Op(nil), got.Ops[:lastIndex]...), got.Ops[lastIndex+1:]...)
 			if got.Ops[lastIndex].Kind != Get {
 				op := got.Ops[lastIndex]
-				op.End = Open
+				op.End = NeverEnded
 				withoutLastResponse = append(withoutLastResponse, op)
 			}
 			if check(withoutLastResponse, time.Minute) != "Ok" {
@@ -252,8 +252,8 @@ func TestAKeyIsReplacedBeforeItsHistoryIsTooLong(t *testing.T) {
 // TestHistoriesMixOperationsWithAndWithoutVersions checks that a history can mix operations that
 // report versions with operations that do not.
 func TestHistoriesMixOperationsWithAndWithoutVersions(t *testing.T) {
-	write := Op{Key: "k", Kind: Put, Value: 1, Begin: 1, End: 2, Version: Untold}
-	read := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 3, End: 4, Version: Untold}
+	write := Op{Key: "k", Kind: Put, Value: 1, Begin: 1, End: 2, Version: NoVersion}
+	read := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 3, End: 4, Version: NoVersion}
 	versioned := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 5, End: 6, Version: 9}
 	other := Op{Key: "k", Kind: Get, Present: true, Result: 1, Begin: 7, End: 8, Version: 8}
 	if got := Check(&History{Ops: []Op{write, read, versioned}}, time.Minute); got.Verdict != Linearizable {

@@ -45,7 +45,7 @@ func (s keyState) hash() uint64 {
 
 // step applies an operation, and reports whether its response is possible.
 func step(s keyState, op Op) (bool, any) {
-	isOpen := op.End == Open
+	isOpen := op.End == NeverEnded
 	switch op.Kind {
 	case Get:
 		if op.Present != s.present || s.present && op.Result != s.value {
@@ -56,7 +56,7 @@ func step(s keyState, op Op) (bool, any) {
 		}
 		return s.withVersion(op.Version)
 	case Put:
-		return s.write(op.Value, op.Version, isOpen || op.Version == Untold)
+		return s.write(op.Value, op.Version, isOpen || op.Version == NoVersion)
 	case Delete:
 		ok := isOpen || op.Present == s.present
 		return ok, keyState{highestVersion: s.highestVersion}
@@ -77,7 +77,7 @@ func step(s keyState, op Op) (bool, any) {
 	case !conditionHolds:
 		return true, s
 	}
-	return s.write(op.Value, op.Version, isOpen || op.Version == Untold)
+	return s.write(op.Value, op.Version, isOpen || op.Version == NoVersion)
 }
 
 // write sets the value. It also checks and sets the version, unless the response had none.
@@ -96,7 +96,7 @@ func (s keyState) write(value int64, version uint64, versionUnknown bool) (bool,
 // withVersion applies the version that a read returned.
 func (s keyState) withVersion(version uint64) (bool, any) {
 	switch {
-	case version == Untold || s.version == version && version != 0:
+	case version == NoVersion || s.version == version && version != 0:
 		return true, s
 	case s.version != 0 || version <= s.highestVersion:
 		return false, s
@@ -117,10 +117,10 @@ func (s keyState) String() string {
 }
 
 // String formats the operation and its response.
-func (op Op) String() string { return op.Call() + " -> " + op.Answer() }
+func (op Op) String() string { return op.CallText() + " -> " + op.ResponseText() }
 
-// Call formats the operation without its response.
-func (op Op) Call() string {
+// CallText formats the operation without its response.
+func (op Op) CallText() string {
 	switch op.Kind {
 	case Get:
 		return "get"
@@ -137,9 +137,9 @@ func (op Op) Call() string {
 	return fmt.Sprintf("cas %d %d", op.Old, op.Value)
 }
 
-// Answer formats the operation's response.
-func (op Op) Answer() string {
-	if op.End == Open {
+// ResponseText formats the operation's response.
+func (op Op) ResponseText() string {
+	if op.End == NeverEnded {
 		return "unknown"
 	}
 	switch op.Kind {
@@ -166,7 +166,7 @@ func (op Op) Answer() string {
 
 // versionSuffix formats the version in the response, if there is one.
 func (op Op) versionSuffix() string {
-	if op.Version == Untold {
+	if op.Version == NoVersion {
 		return ""
 	}
 	return fmt.Sprintf(" at version %d", op.Version)
@@ -178,7 +178,7 @@ func operations(ops []Op) []porcupine.Operation {
 	lastTime := int64(0)
 	for _, op := range ops {
 		lastTime = max(lastTime, int64(op.Begin))
-		if op.End != Open {
+		if op.End != NeverEnded {
 			lastTime = max(lastTime, int64(op.End))
 		}
 	}

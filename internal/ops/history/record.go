@@ -65,8 +65,8 @@ func (p Plan) Check() error {
 	return nil
 }
 
-// Untold is the Version of a response that carries no version, such as a reply of the Redis port.
-const Untold = math.MaxUint64
+// NoVersion is the Version of a response that carries no version, such as a reply of the Redis port.
+const NoVersion = math.MaxUint64
 
 // Store is the store to test, such as a client.Client.
 type Store interface {
@@ -114,8 +114,8 @@ type Op struct {
 	Version uint64
 }
 
-// Open is the End of an operation with an unknown outcome.
-const Open = time.Duration(math.MaxInt64)
+// NeverEnded is the End of an operation with an unknown outcome.
+const NeverEnded = time.Duration(math.MaxInt64)
 
 // History is the result of a recording.
 type History struct {
@@ -127,11 +127,11 @@ type History struct {
 	Took  time.Duration
 }
 
-// Unknown counts the operations with an unknown outcome.
-func (h *History) Unknown() int {
+// UnknownCount counts the operations with an unknown outcome.
+func (h *History) UnknownCount() int {
 	n := 0
 	for _, op := range h.Ops {
-		if op.End == Open {
+		if op.End == NeverEnded {
 			n++
 		}
 	}
@@ -302,7 +302,7 @@ func (r *recorder) addOp(op Op, err error, clientID int) (nextClientID int, full
 	}
 	switch {
 	case errors.Is(err, client.ErrUnknownOutcome):
-		op.End = Open
+		op.End = NeverEnded
 		r.history.Ops = append(r.history.Ops, op)
 		clientID = r.clientCount
 		r.clientCount++

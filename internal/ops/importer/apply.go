@@ -81,7 +81,7 @@ func (s *stream) apply(ctx context.Context, start position) (err error) {
 // list of servers, it updates the position instead, because Finish depends on these. handledBytes is the number of
 // bytes of the spool in which nothing is left to apply.
 func (a *applier) waitForCommands(ctx context.Context, handledBytes int64) error {
-	if _, start := a.masterAndStart(); start.ID != a.position.ID || a.position.More || a.knownServers() != a.position.Servers {
+	if _, start := a.masterAndStart(); start.ID != a.position.ID || a.position.HasPending || a.knownServers() != a.position.Servers {
 		return a.tryCommit(ctx, nil)
 	}
 	a.handledBytes.Store(handledBytes)
@@ -100,14 +100,14 @@ func (a *applier) waitForCommands(ctx context.Context, handledBytes int64) error
 // mustAnnounce reports whether the position must first say that commands are waiting (see announce). That is so if
 // the next commit may take so long that Finish would wrongly consider the stream fully applied.
 func (a *applier) mustAnnounce(steps []step) bool {
-	return !a.position.More && !a.hasAnnounced && (a.failures > 0 || bytesOf(steps) > announceBytesMin)
+	return !a.position.HasPending && !a.hasAnnounced && (a.failures > 0 || bytesOf(steps) > announceBytesMin)
 }
 
 // announce makes one attempt to set HasPending in the stored position. That flag tells Finish that commands are still
 // waiting, even if the position does not advance for a long time.
 func (a *applier) announce(ctx context.Context) error {
 	next := a.position
-	next.More = true
+	next.HasPending = true
 	a.hasAnnounced = true
 	// If this fails, announce runs again after the next attempt.
 	_ = a.im.commit(ctx, a.index, a.position.version, next, nil)
@@ -136,17 +136,17 @@ func (a *applier) tryCommit(ctx context.Context, steps []step) error {
 	oldVersion := a.position.version
 	next.ID = start.ID
 	next.Time = a.gauge.read(time.Now()).sourceTime
-	next.More = a.queue.hasMore(len(steps))
+	next.HasPending = a.queue.hasMore(len(steps))
 	a.hasAnnounced = false
 	next.Servers = a.knownServers()
 	next.TLS = server.TLS != nil
 	next.Evictions = a.guard.evictionCounts
 	for _, s := range steps {
 		next.cursor = s.end
-		next.OnlyCopy = false
-		next.Idle += int64(s.bytes)
+		next.MayBeOnlyCopy = false
+		next.IdleBytes += int64(s.bytes)
 		if s.run != nil {
-			next.Idle = 0
+			next.IdleBytes = 0
 		}
 	}
 	began := time.Now()
@@ -183,7 +183,7 @@ func (a *applier) reload(ctx context.Context) (err error) {
 	if a.position, err = a.im.readPosition(ctx, a.index); err != nil {
 		return err
 	}
-	if a.position.Run != a.im.runID || a.position.sealed {
+	if a.position.RunID != a.im.runID || a.position.sealed {
 		return errOtherImporter
 	}
 	a.im.commands.Add(a.queue.drop(a.position.Offset))
@@ -215,5 +215,5 @@ func (a *applier) handleFailure(ctx context.Context, steps []step, failure error
 	case isFinal(failure) || time.Since(a.firstFailureAt) > outageMax:
 		return fmt.Errorf("the cluster does not take the commands: %w", failure)
 	}
-	return tick.Sleep(ctx, retryPauses.Wait(a.singleStepFailures))
+	return tick.Sleep(ctx, retryPauses.Delay(a.singleStepFailures))
 }

@@ -82,7 +82,7 @@ func (f *problemList) checkDump(ctx context.Context, d *dump, visit func(*rdb.Ke
 	// keysInMissingDatabases counts the keys of each database whose number is too high for Flotilla.
 	keysInMissingDatabases := make(map[uint64]int)
 	extras, err := f.im.walk(ctx, d, func(k *rdb.Key, size int64) error {
-		if k.Database >= keyname.Databases {
+		if k.Database >= keyname.DatabaseCount {
 			keysInMissingDatabases[k.Database]++
 		} else if reason := d.whyUnsupported(k, size); reason != "" {
 			f.refuse("the key %.200q of database %d: %s", k.Name, k.Database, reason)
@@ -92,7 +92,7 @@ func (f *problemList) checkDump(ctx context.Context, d *dump, visit func(*rdb.Ke
 		return nil
 	})
 	for _, db := range slices.Sorted(maps.Keys(keysInMissingDatabases)) {
-		f.refuse("database %d (keys: %d): there are only the databases 0 to %d", db, keysInMissingDatabases[db], keyname.Databases-1)
+		f.refuse("database %d (keys: %d): there are only the databases 0 to %d", db, keysInMissingDatabases[db], keyname.DatabaseCount-1)
 	}
 	for _, library := range extras.Libraries {
 		f.refuse("the functions %q: use scripts instead", library)
@@ -103,7 +103,7 @@ func (f *problemList) checkDump(ctx context.Context, d *dump, visit func(*rdb.Ke
 	for _, module := range extras.Modules {
 		f.im.note("Leaving out what the module %s has stored besides keys, such as indexes", module)
 	}
-	d.database = int(min(extras.Database, keyname.Databases))
+	d.database = int(min(extras.Database, keyname.DatabaseCount))
 	return extras
 }
 
@@ -112,11 +112,11 @@ func (d *dump) whyUnsupported(k *rdb.Key, size int64) string {
 	if reason := whyNameIsRefused(int(k.Database), k.Name, d.slots); reason != "" {
 		return reason
 	}
-	name := keyname.In(int(k.Database), k.Name)
-	if k.Refusal != "" || size <= smallBytes && keyname.HasPages(name) {
+	name := keyname.InDatabase(int(k.Database), k.Name)
+	if k.Refusal != "" || size <= smallBytes && keyname.CanHavePages(name) {
 		return k.Refusal
 	}
-	if _, err := commands.Records(name, k.Value, k.Expires, d.time); err != nil {
+	if _, err := commands.ToRecords(name, k.Value, k.Expires, d.time); err != nil {
 		return err.Error()
 	}
 	return ""
@@ -127,9 +127,9 @@ func whyNameIsRefused(database int, name []byte, allowedSlots *slots) string {
 	switch {
 	case len(name) == 0:
 		return "its name is empty"
-	case keyname.Reserved(name), database == 0 && isPositionKey(name):
+	case keyname.IsReserved(name), database == 0 && isPositionKey(name):
 		return "its name is reserved"
-	case len(keyname.In(database, name)) > limits.KeyBytesMax:
+	case len(keyname.InDatabase(database, name)) > limits.KeyBytesMax:
 		return "its name is too long"
 	case !allowedSlots.contains(name):
 		return "its slot belongs to another master: " + slotsMustStay

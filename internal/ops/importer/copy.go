@@ -46,8 +46,8 @@ type Counts struct {
 	Keys, Bytes int64
 	// Expired counts the keys that were skipped because they had expired.
 	Expired int64
-	// Earlier is true if nothing was stored because an earlier run had already done so.
-	Earlier bool
+	// WasAlreadyStored is true if nothing was stored because an earlier run had already done so.
+	WasAlreadyStored bool
 
 	// Commands is how many commands of AOFs were applied after the keys were stored.
 	Commands int64
@@ -129,12 +129,12 @@ func (im *Import) replace(ctx context.Context, positions []position, dumps []*du
 	if err != nil {
 		return nil, counts, err
 	}
-	if current, err := backup.FindImport(ctx, im.options.Nodes, Name); err != nil || current == nil || current.Complete {
+	if current, err := backup.FindImport(ctx, im.options.Nodes, Name); err != nil || current == nil || current.IsComplete {
 		// The import has already ended, which is why the position key was absent. Remove it again.
 		return nil, counts, cmp.Or(err, im.deletePositions(ctx), errOtherImporter)
 	}
 	rank := positions[0].version
-	im.target.Outrank(rank)
+	im.target.SetRank(rank)
 	if err = im.target.Fence(ctx); err == nil {
 		err = im.target.ClearImport(ctx)
 	}
@@ -185,10 +185,10 @@ func (im *Import) write(ctx context.Context, dumps []*dump) (counts Counts, err 
 }
 
 func (n *Counts) put(w *backup.Writer, k *rdb.Key, now int64) error {
-	if k.Refusal != "" || k.Database >= keyname.Databases {
+	if k.Refusal != "" || k.Database >= keyname.DatabaseCount {
 		return errFileChanged
 	}
-	records, err := commands.Records(keyname.In(int(k.Database), k.Name), k.Value, k.Expires, now)
+	records, err := commands.ToRecords(keyname.InDatabase(int(k.Database), k.Name), k.Value, k.Expires, now)
 	if len(records) == 0 {
 		n.Expired++
 		return err

@@ -49,7 +49,7 @@
 //
 // # Files
 //
-// Each input of [Import.Files] holds the data of one server: a copy, logs of commands (see package aof), or both. All
+// Each input of [Import.FromFiles] holds the data of one server: a copy, logs of commands (see package aof), or both. All
 // inputs are checked before the cluster is closed. No key may occur in two of them, so their order does not matter.
 // The logs are applied like a stream, while the cluster's clock is held before the earliest expiry in the AOFs. The
 // position says that there is no whole copy until the last command is applied, so an interrupted import starts over.

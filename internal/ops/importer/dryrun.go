@@ -10,7 +10,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/remote"
 )
 
-// CheckFiles runs the checks of [Import.Files] without changing anything. It continues after a problem, and returns all
+// CheckFiles runs the checks of [Import.FromFiles] without changing anything. It continues after a problem, and returns all
 // problems in one error. Counts.Bytes is not set.
 func (im *Import) CheckFiles(ctx context.Context, files Files) (Counts, error) {
 	problems := &problemList{im: im, shouldListAll: true}
@@ -27,7 +27,7 @@ func (im *Import) CheckFiles(ctx context.Context, files Files) (Counts, error) {
 	return inventory.counts, problems.err(ctx)
 }
 
-// CheckLive is like CheckFiles for [Import.Live]. It has each master send a copy, unless that could harm the master.
+// CheckLive is like CheckFiles for [Import.FromServer]. It has each master send a copy, unless that could harm the master.
 func (im *Import) CheckLive(ctx context.Context, source remote.Server) (counts Counts, err error) {
 	problems := &problemList{im: im, shouldListAll: true}
 	problems.record(im.findTarget(ctx))
@@ -38,7 +38,7 @@ func (im *Import) CheckLive(ctx context.Context, source remote.Server) (counts C
 	var masters []*master
 	// Check one master at a time, so that only one copy is on the disk.
 	for i, shard := range l.shards {
-		if m, err := dialMaster(ctx, source.At(shard.addr), shard.slots); problems.record(err) {
+		if m, err := dialMaster(ctx, source.WithAddr(shard.addr), shard.slots); problems.record(err) {
 			m.index = i
 			masters = append(masters, m)
 			counts.Keys += problems.checkMaster(ctx, m)

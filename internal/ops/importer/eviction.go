@@ -15,12 +15,12 @@ type evictions struct {
 	// Counter is the evicted_keys of that server.
 	Counter int64 `json:"counter,omitempty"`
 	// BeforeImport and DuringImport count the keys that were evicted before the import began, and since then.
-	Before int64 `json:"before,omitempty"`
-	During int64 `json:"during,omitempty"`
-	// Cache is true if the master was a cache when the import began; see master.isCache.
-	Cache bool `json:"cache,omitempty"`
-	// Accepted is true if the import has run with Options.AcceptLoss.
-	Accepted bool `json:"accepted,omitempty"`
+	BeforeImport int64 `json:"before,omitempty"`
+	DuringImport int64 `json:"during,omitempty"`
+	// IsCache is true if the master was a cache when the import began; see master.isCache.
+	IsCache bool `json:"cache,omitempty"`
+	// IsLossAccepted is true if the import has run with Options.AcceptLoss.
+	IsLossAccepted bool `json:"accepted,omitempty"`
 }
 
 func (m *master) evictedKeys() int64 { return m.info.Int("evicted_keys") }
@@ -29,16 +29,16 @@ func (m *master) evictedKeys() int64 { return m.info.Int("evicted_keys") }
 func (im *Import) countEvictions(e evictions, m *master) evictions {
 	switch {
 	case e.Server == "":
-		e.Before = m.evictedKeys()
-		e.Cache = m.isCache()
+		e.BeforeImport = m.evictedKeys()
+		e.IsCache = m.isCache()
 	case e.Server == m.runID() && m.evictedKeys() >= e.Counter:
-		e.During += m.evictedKeys() - e.Counter
+		e.DuringImport += m.evictedKeys() - e.Counter
 	default:
-		e.During += m.evictedKeys()
+		e.DuringImport += m.evictedKeys()
 	}
 	e.Server = m.runID()
 	e.Counter = m.evictedKeys()
-	e.Accepted = e.Accepted || im.options.AcceptLoss
+	e.IsLossAccepted = e.IsLossAccepted || im.options.AcceptLoss
 	return e
 }
 
@@ -47,7 +47,7 @@ type evictedError struct{ error }
 
 // check returns an evictedError if the master has evicted keys during the import, and was not expected to.
 func (e evictions) check(m *master) error {
-	if e.During == 0 || e.Accepted || e.Cache && m.hasSmallBacklog() {
+	if e.DuringImport == 0 || e.IsLossAccepted || e.IsCache && m.hasSmallBacklog() {
 		return nil
 	}
 	advice := "raise its maxmemory"
@@ -55,7 +55,7 @@ func (e evictions) check(m *master) error {
 		advice += ", or run " + setBacklogCommand(m.safeBacklog()) + " there"
 	}
 	return evictedError{fmt.Errorf("%s has evicted %d of its keys during the import (to stop that, %s)",
-		m.server.Addr, e.During, advice)}
+		m.server.Addr, e.DuringImport, advice)}
 }
 
 // evictionTimeout limits how long the applier waits for the master's counter. This wait and one transaction together
@@ -131,8 +131,8 @@ func (im *Import) checkEvictions(masters []*master, positions []position) error 
 func (im *Import) reportEvictions(positions []position) {
 	var before, during int64
 	for _, p := range positions {
-		before += p.Evictions.Before
-		during += p.Evictions.During
+		before += p.Evictions.BeforeImport
+		during += p.Evictions.DuringImport
 	}
 	if before+during > 0 {
 		im.warnOfLoss(fmt.Errorf("the source has evicted keys, which the cluster may lack too: "+

@@ -29,9 +29,9 @@ var (
 	errOtherRun = errors.New("the cluster has the keys of another run of flotilla import")
 )
 
-// Files imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
+// FromFiles imports files, and opens the cluster. It leaves the cluster untouched if a file is damaged or incomplete, or
 // contains unsupported data.
-func (im *Import) Files(ctx context.Context, files Files) (counts Counts, err error) {
+func (im *Import) FromFiles(ctx context.Context, files Files) (counts Counts, err error) {
 	// Reading the files may take long, so refuse the wrong cluster first. If some of its groups are closed,
 	// closeCluster has to open them again.
 	if heldUntil, err := backup.CheckImport(ctx, im.options.Nodes, Name); err != nil && heldUntil == 0 {
@@ -58,7 +58,7 @@ func (im *Import) Files(ctx context.Context, files Files) (counts Counts, err er
 	case err != nil:
 		return counts, err
 	case isStored:
-		return Counts{Earlier: true}, im.open(ctx)
+		return Counts{WasAlreadyStored: true}, im.open(ctx)
 	}
 	if counts, err = im.loadFiles(ctx, inventory, positions, id); err == nil {
 		return counts, im.open(ctx)
@@ -94,7 +94,7 @@ func (v *inventory) checkEarlierImport(ctx context.Context, id string) (position
 		return nil, false, err
 	case positions[0].ID == id:
 		return positions, true, nil
-	case positions[0].sealed, v.im.target.Complete:
+	case positions[0].sealed, v.im.target.IsComplete:
 		return nil, false, errOtherRun
 	case !positions[0].isCopying():
 		return nil, false, errOtherImport

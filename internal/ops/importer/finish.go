@@ -36,7 +36,7 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	switch {
 	case err != nil:
 		return err
-	case im.target.Complete || positions[0].sealed:
+	case im.target.IsComplete || positions[0].sealed:
 		err = im.finishAgain(ctx, source, positions, sourceStopped)
 	case positions[0].isCopying():
 		return errNoCopy
@@ -47,7 +47,7 @@ func (im *Import) Finish(ctx context.Context, source remote.Server, sourceStoppe
 	}
 	if err == nil {
 		im.reportEvictions(positions)
-		if slices.ContainsFunc(positions, func(p position) bool { return p.Discarded }) {
+		if slices.ContainsFunc(positions, func(p position) bool { return p.HasDiscardedWrites }) {
 			im.warnOfLoss(errors.New("the cluster lacks writes that the source has lost in a failover"))
 		}
 	}

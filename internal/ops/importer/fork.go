@@ -82,7 +82,7 @@ func (im *Import) awaitOldImport(ctx context.Context, masters []*master) error {
 	for i, p := range positions {
 		if i < len(masters) && (masters[i].replicationID() == p.ID || p.hasEnded()) {
 			safeMasters[i] = masters[i].server.Addr
-		} else if p.More {
+		} else if p.HasPending {
 			mayStillApply = true
 		}
 	}

@@ -38,10 +38,10 @@ type Options struct {
 	Nodes backup.Cluster
 	// Client must connect to the same cluster, and be created with backup.ImportRand(Name).
 	Client *client.Client
-	// Temp is the directory for temporary files. "" means the system default.
-	Temp string
-	// Note receives messages for the operator. It may be called concurrently.
-	Note func(text string)
+	// TempDir is the directory for temporary files. "" means the system default.
+	TempDir string
+	// Log receives messages for the operator. It may be called concurrently.
+	Log func(text string)
 	// AcceptLoss turns the refusals that protect against a loss of data into warnings.
 	AcceptLoss bool
 	// RewriteConfig makes Finish save the source's settings in its configuration files.
@@ -127,7 +127,7 @@ func (im *Import) begin(stage Stage, total int64) {
 	im.total.Store(total)
 }
 
-func (im *Import) note(format string, args ...any) { im.options.Note(fmt.Sprintf(format, args...)) }
+func (im *Import) note(format string, args ...any) { im.options.Log(fmt.Sprintf(format, args...)) }
 
 // unlessAccepted turns a possible loss of data into an error that says how to override the refusal. With
 // Options.AcceptLoss it only warns, and returns nil. It returns nil if loss is nil.
@@ -219,7 +219,7 @@ func (im *Import) openComplete(ctx context.Context) error {
 		err = im.target.OpenImport(ctx)
 	}
 	if err == nil && p.isFromFiles() {
-		if current, _ := im.readPosition(ctx, 0); current.Run == p.Run {
+		if current, _ := im.readPosition(ctx, 0); current.RunID == p.RunID {
 			_ = im.runOnPosition(ctx, current, "DEL") // If this fails, the key expires.
 		}
 	}
@@ -254,24 +254,24 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 		return fmt.Errorf("%w. %s", cause, retryAdvice)
 	case target == nil:
 		return im.howEnded(ctx, positions[0])
-	case target.Complete || positions[0].sealed:
+	case target.IsComplete || positions[0].sealed:
 		if err := im.open(ctx); err != nil {
 			return err
 		}
 		return errEnded
-	case errors.Is(cause, errOtherImporter), positions[0].Run != im.runID && positions[0].Run != "":
+	case errors.Is(cause, errOtherImporter), positions[0].RunID != im.runID && positions[0].RunID != "":
 		return errOtherImporter
 	}
 	if keepErr := im.adviseToKeep(ctx, cause, positions); keepErr != nil {
 		return keepErr
 	}
 	switch {
-	case positions[0].Run == im.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
+	case positions[0].RunID == im.runID && (positions[0].isCopying() || errors.Is(cause, errDamaged)):
 		if backup.Abandon(ctx, Name, im.options.Nodes) == nil {
 			return fmt.Errorf("%w. The cluster is open, and has no keys", cause)
 		}
 	case errors.As(cause, new(stuckError)):
-		if positions[0].Run == im.runID {
+		if positions[0].RunID == im.runID {
 			im.markEnded(ctx, positions, false)
 		}
 		return fmt.Errorf("%w. %s", cause, startOverAdvice)
@@ -281,7 +281,7 @@ func (im *Import) giveUp(ctx context.Context, cause error) error {
 
 // howEnded returns how another command has ended the import. It is called when groups turn out to be open.
 func (im *Import) howEnded(ctx context.Context, first position) error {
-	if first.Run == im.runID && first.isCopying() {
+	if first.RunID == im.runID && first.isCopying() {
 		// This process wrote the position after the import had ended.
 		if err := im.deletePositions(ctx); err != nil {
 			return err

@@ -186,11 +186,11 @@ func (in *input) split(ctx context.Context) error {
 }
 
 func (in *input) splitBase(ctx context.Context, f *file) (err error) {
-	in.base = &dump{name: f.name, data: rdb.TrimMark(f.data)}
+	in.base = &dump{name: f.name, data: rdb.TrimEOFMark(f.data)}
 	in.base.file, err = rdb.OpenFile(in.base.data)
 	origin := rdb.OriginOf(f.data)
-	in.hasPreamble = origin == rdb.AOFPreamble
-	if err == nil || origin != rdb.AOFBase && !in.hasPreamble {
+	in.hasPreamble = origin == rdb.OriginAOFPreamble
+	if err == nil || origin != rdb.OriginAOFBase && !in.hasPreamble {
 		return err
 	}
 	size, err := rdb.PreambleSize(f.data, func(*rdb.Key) error { return ctx.Err() })

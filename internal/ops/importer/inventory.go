@@ -63,7 +63,7 @@ func (f *problemList) inspectFiles(ctx context.Context, files Files) *inventory 
 	f.im.begin(Checking, size)
 	if len(v.inputs) > 1 {
 		var err error
-		v.names, err = newNameIndex(f.im.options.Temp, size)
+		v.names, err = newNameIndex(f.im.options.TempDir, size)
 		if f.record(err) {
 			defer v.names.close()
 		}
@@ -139,7 +139,7 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 		d.time = v.now.UnixMilli()
 	}
 	extras := v.checkDump(ctx, d, func(k *rdb.Key) {
-		v.slots.used[hashslot.Of(k.Name)] = true
+		v.slots.used[hashslot.Slot(k.Name)] = true
 		switch {
 		case hasLogs:
 			v.recordExpiries(k.Expires)
@@ -149,7 +149,7 @@ func (v *inventory) checkBase(ctx context.Context, input int) {
 			return
 		}
 		v.counts.Keys++
-		v.recordKey(input, keyname.In(int(k.Database), k.Name))
+		v.recordKey(input, keyname.InDatabase(int(k.Database), k.Name))
 	})
 	v.slots.isCluster = v.slots.isCluster || extras.HasSlots
 }
@@ -164,9 +164,9 @@ func (v *inventory) checkLogs(ctx context.Context, input int) {
 			v.list("the command at byte %d of %s: %v", c.End-len(c.Raw), l.name, err)
 		} else if run != nil {
 			v.counts.Commands++
-			for storedName := range keyname.Of(run) {
+			for storedName := range keyname.CommandKeys(run) {
 				_, name := keyname.Split(storedName)
-				v.slots.used[hashslot.Of(name)] = true
+				v.slots.used[hashslot.Slot(name)] = true
 				v.recordKey(input, storedName)
 			}
 		}
@@ -208,12 +208,12 @@ func (v *inventory) checkCommand(c *aof.Command) (*flotillav1.Run, error) {
 // tryCommand runs a command in an empty database. It returns the error if the command would fail whatever the keys
 // hold, for example because it has an option of a later Redis.
 func tryCommand(run *flotillav1.Run) string {
-	space := keyspace.New(keyspace.Empty{}, 1)
+	space := keyspace.New(keyspace.EmptySource{}, 1)
 	space.AllowLargeStrings()
 	space.Select(int(run.Database))
 	env := &commands.Env{Space: space, Random: rand.New(rand.NewPCG(0, 0)), Level: protocol.Level4, Replays: true}
 	r := commands.Run(env, run.Args)
-	for _, prefix := range []string{syntax.ErrSyntax, reply.Unsupported, "ERR wrong number", "ERR DB index",
+	for _, prefix := range []string{syntax.ErrSyntax, reply.UnsupportedPrefix, "ERR wrong number", "ERR DB index",
 		"ERR Invalid stream ID", "ERR DUMP payload", "ERR Bad data format"} {
 		if r.IsError() && strings.HasPrefix(r.Text, prefix) {
 			return r.Text

@@ -49,7 +49,7 @@ func gzipped(data string) string {
 // keysIn generates n numbered keys, and returns those whose slots are in [first, last].
 func keysIn(n, first, last int) (keys []string) {
 	for i := range n {
-		if key := fmt.Appendf(nil, "key:%d", i); first <= hashslot.Of(key) && hashslot.Of(key) <= last {
+		if key := fmt.Appendf(nil, "key:%d", i); first <= hashslot.Slot(key) && hashslot.Slot(key) <= last {
 			keys = append(keys, string(key))
 		}
 	}
@@ -67,7 +67,7 @@ func (d directory) inspect(t *testing.T, paths string, acceptLoss bool) (output 
 			t.Fatal(err)
 		}
 	}
-	problems := &problemList{im: New(Options{AcceptLoss: acceptLoss, Note: func(text string) { output += text + "\n" }})}
+	problems := &problemList{im: New(Options{AcceptLoss: acceptLoss, Log: func(text string) { output += text + "\n" }})}
 	v := problems.inspectFiles(t.Context(), Files{Paths: strings.Fields(paths), Stdin: strings.NewReader(d[StdinPath])})
 	defer v.close()
 	err = problems.err(t.Context())
@@ -174,7 +174,7 @@ func TestNumberedKeysAreNotMistakenForAMissingMaster(t *testing.T) {
 		for suffix := range 32 {
 			var c coverage
 			for i, nextCheck := 1, 1; i < 3000; i++ {
-				c.used[hashslot.Of(fmt.Appendf(nil, format, i, strings.Repeat("s", suffix)))] = true
+				c.used[hashslot.Slot(fmt.Appendf(nil, format, i, strings.Repeat("s", suffix)))] = true
 				if i < nextCheck {
 					continue
 				}
@@ -221,7 +221,7 @@ func FuzzInput(f *testing.F) {
 	f.Add([]byte(logOf("copy", "select 99", "hsetex k fields 1 a b pxat 5", "xadd s maxlen = 1 limit 1 1 a b")))
 	f.Fuzz(func(t *testing.T, data []byte) {
 		in := &input{name: "f", files: []*file{{data: data}}}
-		v := &inventory{problemList: &problemList{im: New(Options{Note: func(string) {}})}, inputs: []*input{in}}
+		v := &inventory{problemList: &problemList{im: New(Options{Log: func(string) {}})}, inputs: []*input{in}}
 		if v.prepare(t.Context(), in) == nil {
 			v.checkBase(t.Context(), 0)
 			v.checkLogs(t.Context(), 0)

@@ -47,7 +47,7 @@ func Abandon(ctx context.Context, nodes backup.Cluster) error {
 // TLS settings apply only if the import has used TLS. If a server demands credentials that are missing, CheckAbandon
 // calls the function warn and returns its result.
 func (im *Import) CheckAbandon(ctx context.Context, credentials remote.Server, warn func(warning string) error) (err error) {
-	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.Complete {
+	if im.target, err = backup.FindImport(ctx, im.options.Nodes, Name); err != nil || im.target == nil || im.target.IsComplete {
 		return err
 	}
 	positions, err := im.readPositions(ctx)
@@ -138,7 +138,7 @@ func (p *position) isHeldBy(server surveyResult) bool {
 	isRemembered := p.remembers(server.addr)
 	if server.err != nil {
 		// Without credentials, we only know that the server runs, and what the import has recorded.
-		return isRemembered && !p.OnlyCopy && server.refusesAccess()
+		return isRemembered && !p.MayBeOnlyCopy && server.refusesAccess()
 	}
 	switch {
 	case server.replicationID() == p.ID:
@@ -148,7 +148,7 @@ func (p *position) isHeldBy(server surveyResult) bool {
 	}
 	// A master also forgets its replication ID if it has no replicas for an hour. If it has restarted, its keys prove
 	// nothing, even with an AOF: applications may have written them since.
-	return isRemembered && !p.OnlyCopy && server.hasKeys() && server.runID() == p.Evictions.Server
+	return isRemembered && !p.MayBeOnlyCopy && server.hasKeys() && server.runID() == p.Evictions.Server
 }
 
 // adviseToKeep returns the error with which an import ends if the cluster may have the only copy, and nil otherwise. It
@@ -166,7 +166,7 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 	} else {
 		return nil
 	}
-	if positions[0].Run == im.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.More }) {
+	if positions[0].RunID == im.runID || !slices.ContainsFunc(positions, func(p position) bool { return p.HasPending }) {
 		im.markEnded(ctx, positions, true)
 	}
 	return cause
@@ -176,8 +176,8 @@ func (im *Import) adviseToKeep(ctx context.Context, cause error, positions []pos
 func (im *Import) markEnded(ctx context.Context, positions []position, onlyCopy bool) {
 	marked := slices.Clone(positions)
 	for i := range marked {
-		marked[i].Ended = im.runID
-		marked[i].OnlyCopy = marked[i].OnlyCopy || onlyCopy
+		marked[i].EndedRunID = im.runID
+		marked[i].MayBeOnlyCopy = marked[i].MayBeOnlyCopy || onlyCopy
 	}
 	_, _ = im.swap(ctx, positions, marked) // The advice holds even if this fails.
 }
@@ -189,8 +189,8 @@ func (im *Import) markLost(ctx context.Context, masters []*master, positions []p
 		p := positions[m.index]
 		if p.remembers(m.server.Addr) && !p.isHeldBy(surveyResult{master: m, addr: m.server.Addr}) {
 			lost = true
-			if !p.OnlyCopy {
-				p.OnlyCopy = true
+			if !p.MayBeOnlyCopy {
+				p.MayBeOnlyCopy = true
 				_ = im.commit(ctx, m.index, p.version, p, nil) // Without the mark, CheckAbandon still warns.
 			}
 		}

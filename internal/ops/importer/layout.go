@@ -22,7 +22,7 @@ type slots struct {
 	members [hashslot.Count]bool
 }
 
-func (s *slots) contains(key []byte) bool { return s == nil || s.members[hashslot.Of(key)] }
+func (s *slots) contains(key []byte) bool { return s == nil || s.members[hashslot.Slot(key)] }
 
 func (s *slots) ranges() string {
 	if s == nil {

@@ -21,10 +21,10 @@ import (
 // holdEvery is how often the cluster's held clock is advanced.
 const holdEvery = time.Second
 
-// Live imports from a running server or Redis Cluster, or resumes an interrupted import. It returns nil when another
+// FromServer imports from a running server or Redis Cluster, or resumes an interrupted import. It returns nil when another
 // command has finished the import.
-func (im *Import) Live(ctx context.Context, source remote.Server) error {
-	probe, err := tempFile(im.options.Temp)
+func (im *Import) FromServer(ctx context.Context, source remote.Server) error {
+	probe, err := tempFile(im.options.TempDir)
 	if err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func (im *Import) Live(ctx context.Context, source remote.Server) error {
 	if err := im.checkResume(ctx, masters); err != nil {
 		return err
 	}
-	if im.target.Complete {
+	if im.target.IsComplete {
 		// The positions may be gone, and nothing else says which server was imported.
 		im.note("WARNING: this run has imported nothing from %s. It only opens the cluster, which has the keys of "+
 			"an earlier import, possibly from another server", source.Addr)
@@ -229,7 +229,7 @@ func (im *Import) advanceClock(ctx context.Context, streams []*stream) error {
 			// Keep the clock still, because the cluster may have the keys of an earlier copy.
 			clockLimit = 0
 		}
-		if err := im.target.Hold(ctx, clockLimit, status.Lag); err != nil {
+		if err := im.target.HoldClock(ctx, clockLimit, status.Lag); err != nil {
 			return err
 		}
 		if !hasReportedInStep && !isEstimate && status.Lag < lagMax {
@@ -319,13 +319,13 @@ func (im *Import) prepareReplace(ctx context.Context, masters []*master, streams
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(current, func(p position) bool { return p.Run != im.runID }) {
+	if slices.ContainsFunc(current, func(p position) bool { return p.RunID != im.runID }) {
 		return nil, errOtherImporter
 	}
 	for i := 0; i < len(masters) && err == nil; i++ {
 		if i < len(current) {
 			next[i].Evictions = current[i].Evictions
-			next[i].Discarded = current[i].Discarded || !current[i].isCopying() && masters[i].missingBytes(current[i]) > 0
+			next[i].HasDiscardedWrites = current[i].HasDiscardedWrites || !current[i].isCopying() && masters[i].missingBytes(current[i]) > 0
 		}
 		next[i].Evictions = im.countEvictions(next[i].Evictions, masters[i])
 		if !current[0].isCopying() {

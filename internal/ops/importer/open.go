@@ -76,7 +76,7 @@ func (im *Import) unpack(ctx context.Context, in *bufio.Reader) ([]byte, error) 
 	if magic, err := in.Peek(magicBytes); err == nil && !rdb.IsFile(magic) && !aof.IsLog(magic) {
 		return nil, errFormat
 	}
-	temp, err := tempFile(im.options.Temp)
+	temp, err := tempFile(im.options.TempDir)
 	if err != nil {
 		return nil, err
 	}

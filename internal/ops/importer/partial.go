@@ -25,7 +25,7 @@ func (in *input) missingFiles() error {
 		return in.unlistedFiles()
 	}
 	origin := rdb.OriginOf(in.files[0].data)
-	if origin == rdb.DragonflyPart || dragonflyName.MatchString(in.name) {
+	if origin == rdb.OriginDragonflyPart || dragonflyName.MatchString(in.name) {
 		return fmt.Errorf("%s is only a part of a Dragonfly snapshot: run SAVE RDB there, and import that", in.name)
 	}
 	part, isPart := aof.ParseName(filepath.Base(in.name))
@@ -39,7 +39,7 @@ func (in *input) missingFiles() error {
 	switch {
 	case slices.ContainsFunc(listed, hasMore):
 		return fmt.Errorf("%s is only a part of an AOF: import %s instead", in.name, manifest)
-	case err != nil && (isPart || origin == rdb.AOFBase):
+	case err != nil && (isPart || origin == rdb.OriginAOFBase):
 		return fmt.Errorf("%s is only a part of an AOF: import the whole AOF directory instead", in.name)
 	}
 	return nil
@@ -58,7 +58,7 @@ func (in *input) unlistedFiles() error {
 	entries, _ := os.ReadDir(dir) // The listed files may be readable although the directory is not.
 	for _, e := range entries {
 		part, _ := aof.ParseName(e.Name())
-		isNewer := part.Incremental && (!last.Incremental || part.Seq > last.Seq)
+		isNewer := part.IsIncremental && (!last.IsIncremental || part.Seq > last.Seq)
 		if isNewer && part.Manifest == filepath.Base(in.manifest) && !isEmptyFile(filepath.Join(dir, e.Name())) {
 			return fmt.Errorf("%s does not list the newer file %s: %s", in.manifest, e.Name(), stopServerAdvice)
 		}

@@ -41,14 +41,14 @@ type cursor struct {
 	Offset int64 `json:"offset"`
 	// Database is the currently selected database.
 	Database int `json:"database"`
-	// Torn is true between MULTI and EXEC, where only a part of a transaction has been applied.
-	Torn bool `json:"torn,omitempty"`
+	// InTransaction is true between MULTI and EXEC, where only a part of a transaction has been applied.
+	InTransaction bool `json:"torn,omitempty"`
 }
 
 // position is the value of a position key. It records how much of one master's data the cluster has.
 type position struct {
-	// Run identifies the process that owns the position.
-	Run string `json:"run"`
+	// RunID identifies the process that owns the position.
+	RunID string `json:"run"`
 	// ID is the replication ID. It is empty until the cluster has a complete copy.
 	ID string `json:"id,omitempty"`
 	cursor
@@ -59,24 +59,24 @@ type position struct {
 	// Slots has the master's slot ranges in a Redis Cluster.
 	Slots string `json:"slots,omitempty"`
 	// Rank is the rank of the process that is writing a copy. A process with a higher rank makes the cluster refuse the
-	// writes of lower ranks. See backup.Target.Outrank.
+	// writes of lower ranks. See backup.Target.SetRank.
 	Rank uint64 `json:"rank,omitempty"`
-	// More is true if the process had received transactions beyond this position.
-	More bool `json:"more,omitempty"`
+	// HasPending is true if the process had received transactions beyond this position.
+	HasPending bool `json:"more,omitempty"`
 
 	// Servers has the addresses of the master and of its replicas, past and present, separated by spaces.
 	Servers string `json:"servers,omitempty"`
 	// TLS is true if the import connects to them with TLS.
 	TLS bool `json:"tls,omitempty"`
-	// OnlyCopy is true if a command has found that the source may have lost keys which the cluster has.
-	OnlyCopy  bool      `json:"only_copy,omitempty"`
-	Evictions evictions `json:"evictions,omitzero"`
-	// Idle is how many bytes just before Offset are known to change no key, such as those of pings.
-	Idle int64 `json:"idle,omitempty"`
-	// Discarded is true if a copy from a new master has replaced writes that this master lacked.
-	Discarded bool `json:"discarded,omitempty"`
-	// Ended is the RunID of the last process that has stopped by itself.
-	Ended string `json:"ended,omitempty"`
+	// MayBeOnlyCopy is true if a command has found that the source may have lost keys which the cluster has.
+	MayBeOnlyCopy bool      `json:"only_copy,omitempty"`
+	Evictions     evictions `json:"evictions,omitzero"`
+	// IdleBytes is how many bytes just before Offset are known to change no key, such as those of pings.
+	IdleBytes int64 `json:"idle,omitempty"`
+	// HasDiscardedWrites is true if a copy from a new master has replaced writes that this master lacked.
+	HasDiscardedWrites bool `json:"discarded,omitempty"`
+	// EndedRunID is the RunID of the last process that has stopped by itself.
+	EndedRunID string `json:"ended,omitempty"`
 
 	// version is the version of the key, or 0 if it does not exist.
 	version uint64
@@ -90,10 +90,10 @@ const sealMark = " sealed"
 func (p *position) isCopying() bool { return p.ID == "" }
 
 // lastWrite returns the offset that a server must have reached to have all writes of the position.
-func (p *position) lastWrite() int64 { return p.Offset - p.Idle }
+func (p *position) lastWrite() int64 { return p.Offset - p.IdleBytes }
 
 // hasEnded reports whether it is certain that no process applies commands at the position.
-func (p *position) hasEnded() bool { return p.Ended != "" && p.Ended == p.Run }
+func (p *position) hasEnded() bool { return p.EndedRunID != "" && p.EndedRunID == p.RunID }
 
 // remembers reports whether an address is among Servers.
 func (p *position) remembers(addr string) bool {
@@ -136,7 +136,7 @@ const (
 	outageMax = 2 * time.Minute
 )
 
-var retryPauses = backoff.Backoff{First: 50 * time.Millisecond, Most: time.Second}
+var retryPauses = backoff.Backoff{First: 50 * time.Millisecond, Max: time.Second}
 
 // isFinal reports whether a request to the cluster would fail again.
 func isFinal(err error) bool {
@@ -153,7 +153,7 @@ func withRetries(ctx context.Context, request func(context.Context) error) error
 		if err == nil || isFinal(err) || time.Since(began) > outageMax {
 			return err
 		}
-		if err := tick.Sleep(ctx, retryPauses.Wait(tries)); err != nil {
+		if err := tick.Sleep(ctx, retryPauses.Delay(tries)); err != nil {
 			return err
 		}
 	}
@@ -204,7 +204,7 @@ func (im *Import) swap(ctx context.Context, old, next []position) (stored []posi
 	err = withRetries(ctx, func(ctx context.Context) error {
 		txn := im.options.Client.Txn()
 		for i := range next {
-			next[i].Run = im.runID
+			next[i].RunID = im.runID
 			next[i].Masters = len(next)
 			if i < len(old) {
 				txn.If(client.VersionIs(positionKey(i), old[i].version))

@@ -117,7 +117,7 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 	switch name := strings.ToLower(string(args[0][:min(len(args[0]), 40)])); name {
 	case "ping", "replconf", "publish", "spublish", "script":
 	case "multi", "exec":
-		s.end.Torn = name == "multi"
+		s.end.InTransaction = name == "multi"
 	case "select":
 		if s.end.Database, err = strconv.Atoi(string(args[len(args)-1])); err != nil || s.end.Database < 0 {
 			return fmt.Errorf("%w at offset %d: SELECT has no database", errDamaged, q.end.Offset)
@@ -132,8 +132,8 @@ func (q *queue) add(args [][]byte, size int) (err error) {
 		}
 		s.flushes = true
 		// A database that Flotilla does not have holds no keys, and needs no flush.
-		if name == "flushall" || s.end.Database < keyname.Databases {
-			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.end.Database % keyname.Databases)}
+		if name == "flushall" || s.end.Database < keyname.DatabaseCount {
+			s.run = &flotillav1.Run{Args: args[:1], Database: uint32(s.end.Database % keyname.DatabaseCount)}
 		}
 	default:
 		args, missingFeature := rewrite(name, args)
@@ -163,8 +163,8 @@ func (q *queue) runOf(args [][]byte) (*flotillav1.Run, error) {
 	switch c := catalog.FindAtLeader(args); {
 	case c == nil || !c.Runs || !c.Takes(len(args)):
 		return nil, refuse(args[min(1, len(args)-1)], "Flotilla does not have this command")
-	case database >= keyname.Databases:
-		return nil, refuse(args[min(1, len(args)-1)], fmt.Sprintf("the last database is %d", keyname.Databases-1))
+	case database >= keyname.DatabaseCount:
+		return nil, refuse(args[min(1, len(args)-1)], fmt.Sprintf("the last database is %d", keyname.DatabaseCount-1))
 	default:
 		run := &flotillav1.Run{Args: args, Database: uint32(database), Others: c.Others(args)}
 		// Invalid arguments are reported when the command runs.
@@ -190,7 +190,7 @@ func (q *queue) next(softLimit, hardLimit int) []step {
 	}
 	completeSteps := 0
 	for i := 0; i < n && completeSteps < softLimit; i++ {
-		if !q.steps[i].end.Torn {
+		if !q.steps[i].end.InTransaction {
 			completeSteps = i + 1
 		}
 	}
@@ -202,7 +202,7 @@ func (q *queue) next(softLimit, hardLimit int) []step {
 
 // hasMore reports whether another complete transaction follows the first n steps. It assumes so if the queue is full.
 func (q *queue) hasMore(n int) bool {
-	return q.isFull() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.end.Torn })
+	return q.isFull() || slices.ContainsFunc(q.steps[n:], func(s step) bool { return !s.end.InTransaction })
 }
 
 // drop removes the steps up to an offset, and returns how many of them were commands on keys.

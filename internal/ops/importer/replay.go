@@ -29,14 +29,14 @@ type flushes struct {
 // observe takes note of the command with the given number.
 func (f *flushes) observe(number int64, c *aof.Command) {
 	switch {
-	case c.Is("flushall"):
+	case c.HasName("flushall"):
 		*f = flushes{lastFlushAll: number}
-	case c.Is("flushdb") && !f.hasCrossedDatabases:
+	case c.HasName("flushdb") && !f.hasCrossedDatabases:
 		if f.byDatabase == nil {
 			f.byDatabase = make(map[int]int64)
 		}
 		f.byDatabase[c.Database] = number
-	case c.Is("swapdb"), c.Is("move"), c.Is("copy") && catalog.FindAtLeader(c.Args).Others(c.Args) != nil:
+	case c.HasName("swapdb"), c.HasName("move"), c.HasName("copy") && catalog.FindAtLeader(c.Args).Others(c.Args) != nil:
 		f.hasCrossedDatabases = true
 	}
 }
@@ -83,7 +83,7 @@ func (im *Import) eachCommand(ctx context.Context, in *input, visit func(*log, *
 			number++
 			im.done.Add(int64(c.End - countedBytes))
 			countedBytes = c.End
-			if err := ctx.Err(); err != nil || in.flushes.erases(number, c.Database) && !c.Is("function") {
+			if err := ctx.Err(); err != nil || in.flushes.erases(number, c.Database) && !c.HasName("function") {
 				return err
 			}
 			return visit(&l, c)

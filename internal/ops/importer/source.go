@@ -171,7 +171,7 @@ func dialMasters(ctx context.Context, source remote.Server) (masters []*master, 
 		return nil, err
 	}
 	for _, shard := range l.shards {
-		m, err := dialMaster(ctx, source.At(shard.addr), shard.slots)
+		m, err := dialMaster(ctx, source.WithAddr(shard.addr), shard.slots)
 		if err != nil {
 			closeMasters(masters)
 			return nil, err

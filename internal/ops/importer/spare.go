@@ -24,9 +24,9 @@ func (m *master) spareName() string {
 // createCopyFile returns an empty file for the copy of a master. Only a spare outlives the process.
 func (im *Import) createCopyFile(m *master, d *dump) (*os.File, error) {
 	if !d.isSpare {
-		return tempFile(im.options.Temp)
+		return tempFile(im.options.TempDir)
 	}
-	f, err := os.CreateTemp(im.options.Temp, m.spareName()+"*.rdb")
+	f, err := os.CreateTemp(im.options.TempDir, m.spareName()+"*.rdb")
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", errTemp, err)
 	}
@@ -46,7 +46,7 @@ func sparesIn(dumps []*dump) (paths []string) {
 
 // findSpares returns the paths of the spares whose names begin with a prefix.
 func (im *Import) findSpares(prefix string) (paths []string) {
-	dir := cmp.Or(im.options.Temp, os.TempDir())
+	dir := cmp.Or(im.options.TempDir, os.TempDir())
 	entries, _ := os.ReadDir(dir) // FromServer has checked the directory.
 	for _, e := range entries {
 		if strings.HasPrefix(e.Name(), prefix) {

@@ -94,7 +94,7 @@ func (im *Import) awaitLost(ctx context.Context, source remote.Server, positions
 	var masters []*master
 	for i := range positions {
 		if addr := survivors[i]; addr != "" {
-			m, err := dialServer(ctx, source.At(addr))
+			m, err := dialServer(ctx, source.WithAddr(addr))
 			if err != nil {
 				return err
 			}
@@ -174,7 +174,7 @@ func (im *Import) awaitQuiet(ctx context.Context, survivors map[int]string) erro
 		return nil
 	}
 	quietPeriod := quietTime
-	if slices.ContainsFunc(initialPositions, func(p position) bool { return p.More }) {
+	if slices.ContainsFunc(initialPositions, func(p position) bool { return p.HasPending }) {
 		quietPeriod += outageMax
 	}
 	im.note("Waiting %v to see whether flotilla import still applies commands", quietPeriod)
@@ -212,10 +212,10 @@ func (im *Import) reportReached(positions []position) {
 	for _, p := range positions {
 		im.note("The cluster has the writes up to offset %d, which are at least those until %s", p.Offset,
 			backup.TimeText(p.Time))
-		if p.More {
+		if p.HasPending {
 			im.note("It lacks later writes that flotilla import had received, but has not applied")
 		}
-		if p.Torn {
+		if p.InTransaction {
 			im.note("It has only a part of the last transaction")
 		}
 	}
@@ -224,9 +224,9 @@ func (im *Import) reportReached(positions []position) {
 // sameProgress reports whether an importer has neither applied commands nor announced any (by setting HasPending)
 // between two readings of a position.
 func sameProgress(a, b position) bool {
-	if b.hasEnded() || b.OnlyCopy && !a.OnlyCopy {
+	if b.hasEnded() || b.MayBeOnlyCopy && !a.MayBeOnlyCopy {
 		// markEnded or markLost has changed the position, which is not progress.
-		return a.point() == b.point() && a.More == b.More
+		return a.point() == b.point() && a.HasPending == b.HasPending
 	}
 	return a == b
 }

@@ -49,7 +49,7 @@ type stream struct {
 
 func (im *Import) newStream(index int, m *master) *stream {
 	s := &stream{
-		im: im, index: index, slots: m.slots, spool: newSpool(im.options.Temp), appliedSignal: make(chan struct{}, 1),
+		im: im, index: index, slots: m.slots, spool: newSpool(im.options.TempDir), appliedSignal: make(chan struct{}, 1),
 		server: m.server, peers: m.peers, servers: m.addToServers(""),
 	}
 	s.handledBytes.Store(-1)
@@ -135,7 +135,7 @@ func (s *stream) receive(ctx context.Context, link *remote.Link) (err error) {
 			lastMessage = err.Error()
 			s.im.note("Waiting for %v: %s", s.slots, lastMessage)
 		}
-		if err := tick.Sleep(ctx, retryPauses.Wait(tries)); err != nil {
+		if err := tick.Sleep(ctx, retryPauses.Delay(tries)); err != nil {
 			return err
 		}
 		link, err = s.reconnect(ctx, tries)
@@ -186,7 +186,7 @@ func (s *stream) reconnect(ctx context.Context, tries int) (link *remote.Link, e
 	if err = m.canContinue(end); err == nil {
 		link, err = m.conn.Sync(ctx, end, m.isValkey())
 	}
-	if err == nil && link.Full {
+	if err == nil && link.HasFullCopy {
 		err = m.backlogOverrunError()
 	}
 	if err != nil {
@@ -250,10 +250,10 @@ func (s *stream) findMaster(ctx context.Context, lastMaster remote.Server, tries
 		return lastMaster
 	}
 	// On an error, fall back to the last master, whose own error may explain more.
-	l, _ := layoutAt(ctx, lastMaster.At(peers[tries%len(peers)]))
+	l, _ := layoutAt(ctx, lastMaster.WithAddr(peers[tries%len(peers)]))
 	for _, shard := range l.shards {
 		if shard.slots.ranges() == s.slots.ranges() {
-			return lastMaster.At(shard.addr)
+			return lastMaster.WithAddr(shard.addr)
 		}
 	}
 	return lastMaster

@@ -125,7 +125,7 @@ func visitServers(ctx context.Context, source remote.Server, addrs []string, tim
 		visits.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, timeout)
 			defer cancel()
-			m, err := dialServer(ctx, source.At(addr))
+			m, err := dialServer(ctx, source.WithAddr(addr))
 			if err == nil {
 				defer m.conn.Close()
 				err = do(ctx, m)

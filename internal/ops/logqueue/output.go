@@ -55,9 +55,9 @@ func NewLogger(w io.Writer, handler func(io.Writer) slog.Handler) *slog.Logger {
 	return slog.New(handler(w))
 }
 
-// Dropped returns a function that reports how many lines w's [Output] has dropped. It returns nil if w does not belong
+// DroppedCounter returns a function that reports how many lines w's [Output] has dropped. It returns nil if w does not belong
 // to an Output.
-func Dropped(w io.Writer) func() uint64 {
+func DroppedCounter(w io.Writer) func() uint64 {
 	if s, ok := w.(stream); ok {
 		return s.queue.dropped.Load
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Stop is the result of CanStop.
-type Stop struct {
+// StopVerdict is the result of CanStop.
+type StopVerdict struct {
 	OK bool `json:"ok"`
 	// Obstacles are the reasons why the nodes must not stop.
 	Obstacles []string `json:"obstacles"`
@@ -23,7 +23,7 @@ type Stop struct {
 
 // CanStop says whether every group keeps a caught-up, healthy majority without the given nodes, and whether these
 // could start again. It assumes the worst about anything that is unknown.
-func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
+func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) StopVerdict {
 	check := stopCheck{statusIndex: newStatusIndex(s), isStopping: make(map[uint64]bool), unreliable: make(map[uint64]string)}
 	for _, id := range nodes {
 		check.isStopping[id] = true
@@ -33,8 +33,8 @@ func CanStop(s *flotillav1.ClusterStatus, nodes []uint64, now time.Time) Stop {
 			check.unreliable[n.Node.GetId()] = "has no disk space"
 		}
 	}
-	result := Stop{Obstacles: []string{}, Warnings: []string{}}
-	for _, c := range Judge(s, now).Of(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
+	result := StopVerdict{Obstacles: []string{}, Warnings: []string{}}
+	for _, c := range Judge(s, now).ConcernsOfKind(concern.CannotRestart, concern.FileDamaged, concern.DiskFull) {
 		check.unreliable[c.Node] = "has a problem that flotilla status shows"
 		switch drained := check.nodes[c.Node].GetState() == "draining" && !check.hasVoter[c.Node]; {
 		case !check.isStopping[c.Node]:
@@ -86,7 +86,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 	voters := 0
 	for _, r := range g.Replicas {
 		if r.Role == "learner" {
-			if p.isStopping[r.NodeId] && Serves(p.nodes[r.NodeId]) {
+			if p.isStopping[r.NodeId] && IsServing(p.nodes[r.NodeId]) {
 				joiningNodes = append(joiningNodes, p.name(r.NodeId))
 			}
 			continue
@@ -105,7 +105,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 		// The learner could be promoted between this check and the stop.
 		return fmt.Sprintf("the new replica on %s may replace one that the majority needs", joinNames(joiningNodes))
 	case g.Id != uint64(raft.ConfigGroup) && wantedReplicas > 0 && voters > wantedReplicas && len(lostVoters) > (wantedReplicas-1)/2:
-		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", Counted(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
+		return fmt.Sprintf("it is shrinking to %s, and may keep the wrong ones: %s", CountWithNoun(wantedReplicas, "replica"), strings.Join(lostVoters, ", "))
 	}
 	return ""
 }
@@ -113,7 +113,7 @@ func (p stopCheck) obstacleFor(g *flotillav1.GroupStatus) string {
 // whyLost returns the reason why a voter would not count toward the majority, or "".
 func (p stopCheck) whyLost(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) string {
 	switch {
-	case !Serves(p.nodes[r.NodeId]):
+	case !IsServing(p.nodes[r.NodeId]):
 		return "is down"
 	case p.isStopping[r.NodeId]:
 		return "would stop"

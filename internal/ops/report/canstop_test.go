@@ -99,16 +99,16 @@ func TestOrdersThatLowerSurvival(t *testing.T) {
 		order  Order
 		want   string
 	}{
-		{withData(80 << 30), Order{Without: []uint64{1}}, ""},
-		{withData(90 << 30), Order{Without: []uint64{1}}, "any one zone"},
+		{withData(80 << 30), Order{LeavingNodes: []uint64{1}}, ""},
+		{withData(90 << 30), Order{LeavingNodes: []uint64{1}}, "any one zone"},
 		{nil, Order{Replicas: 1}, ""},
-		{clusterOf(3, "up a", "up b", "up c", "up a"), Order{Without: []uint64{1}}, ""},
-		{clusterOf(3, "up a", "up b", "up c", "up"), Order{Without: []uint64{1}}, "any one zone"},
+		{clusterOf(3, "up a", "up b", "up c", "up a"), Order{LeavingNodes: []uint64{1}}, ""},
+		{clusterOf(3, "up a", "up b", "up c", "up"), Order{LeavingNodes: []uint64{1}}, "any one zone"},
 		{clusterOf(3, "up a", "up b", "up c", "up a", "up a"), Order{Replicas: 5}, "any one zone"},
 		{clusterOf(5, "up", "up", "up", "up", "up"), Order{Replicas: 3}, "1 node failure instead of 2"},
-		{clusterOf(3, "up", "up", "down"), Order{Without: []uint64{3}}, "0 node failures instead of 1"},
+		{clusterOf(3, "up", "up", "down"), Order{LeavingNodes: []uint64{3}}, "0 node failures instead of 1"},
 	} {
-		if got := test.order.Lowers(test.status); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
+		if got := test.order.LostTolerance(test.status); (got == "") != (test.want == "") || !strings.Contains(got, test.want) {
 			t.Errorf("%+v: got %q, want %q", test.order, got, test.want)
 		}
 	}

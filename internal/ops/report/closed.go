@@ -14,43 +14,43 @@ const LagMax = time.Minute
 // silentAfter is the time without a report after which flotilla follow or flotilla import counts as stopped.
 const silentAfter = 10 * time.Second
 
-// Closed says why a cluster does not serve as usual.
-type Closed struct {
+// Closure says why a cluster does not serve as usual.
+type Closure struct {
 	Reason flotillav1.Closure_Reason
 	Name   string
 	// Lag is how far the slowest group is behind its source. SilentFor is the longest time since a group has heard from
 	// flotilla follow or flotilla import. Both are 0 unless the cluster is a standby or runs an import.
-	Lag, Silent time.Duration
+	Lag, SilentFor time.Duration
 }
 
-// ClosedOf returns why a cluster is closed. closed is false if no group reports a closure.
-func ClosedOf(s *flotillav1.ClusterStatus, now time.Time) (c Closed, closed bool) {
+// ClusterClosure returns why a cluster is closed. closed is false if no group reports a closure.
+func ClusterClosure(s *flotillav1.ClusterStatus, now time.Time) (c Closure, closed bool) {
 	for _, g := range s.Groups {
 		closure := g.GetClosure()
 		if closure == nil {
 			continue
 		}
-		group := ClosedBy(closure, now)
+		group := GroupClosure(closure, now)
 		group.Lag = max(group.Lag, c.Lag)
-		group.Silent = max(group.Silent, c.Silent)
+		group.SilentFor = max(group.SilentFor, c.SilentFor)
 		c = group
 		closed = true
 	}
 	return c, closed
 }
 
-// ClosedBy returns why one group is closed.
-func ClosedBy(closure *flotillav1.Closure, now time.Time) Closed {
-	c := Closed{Reason: closure.GetReason(), Name: closure.GetName()}
+// GroupClosure returns why one group is closed.
+func GroupClosure(closure *flotillav1.Closure, now time.Time) Closure {
+	c := Closure{Reason: closure.GetReason(), Name: closure.GetName()}
 	if closure.GetReached() != 0 {
 		c.Lag = max(0, now.Sub(time.UnixMilli(closure.GetReached())))
-		c.Silent = max(0, now.Sub(time.UnixMilli(closure.GetReported())))
+		c.SilentFor = max(0, now.Sub(time.UnixMilli(closure.GetReported())))
 	}
 	return c
 }
 
 // Text describes the closure in a sentence.
-func (c Closed) Text() string {
+func (c Closure) Text() string {
 	lag := c.Lag.Round(100 * time.Millisecond)
 	switch c.Reason {
 	case flotillav1.Closure_FOLLOW:
@@ -64,14 +64,14 @@ func (c Closed) Text() string {
 }
 
 // Warning returns a warning if a standby or an import lags or has stopped, and otherwise "".
-func (c Closed) Warning() string {
+func (c Closure) Warning() string {
 	command := "flotilla follow"
 	if c.Reason == flotillav1.Closure_IMPORT {
 		command = "flotilla import"
 	}
 	switch {
-	case c.Silent > silentAfter:
-		return fmt.Sprintf("%s has not reported for %v: run it again", command, c.Silent.Round(time.Second))
+	case c.SilentFor > silentAfter:
+		return fmt.Sprintf("%s has not reported for %v: run it again", command, c.SilentFor.Round(time.Second))
 	case c.Lag > LagMax:
 		return fmt.Sprintf("%s is %v behind: see its output", command, c.Lag.Round(time.Second))
 	}

@@ -27,7 +27,7 @@ func TestTheLagIsThatOfTheLastGroup(t *testing.T) {
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: c.reached, Reported: c.reported}},
 			{Closure: &flotillav1.Closure{Reason: c.reason, Reached: 999_999, Reported: 999_999}},
 		}}
-		closed, found := ClosedOf(s, now)
+		closed, found := ClusterClosure(s, now)
 		warning := closed.Warning()
 		if !found || !strings.Contains(closed.Text(), c.text) || !strings.HasPrefix(warning, c.warning) ||
 			c.warning == "" && warning != "" {

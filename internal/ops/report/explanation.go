@@ -43,12 +43,12 @@ func ToExplanation(x *flotillav1.Explanation) Explanation {
 	identity := func(text string) string { return text }
 	return Explanation{
 		Subject: x.Subject,
-		Facts:   Each(x.Facts, identity),
-		Candidates: Each(x.Candidates, func(c *flotillav1.Candidate) Candidate {
-			return Candidate{ID: c.Id, Name: c.Name, Chosen: c.Chosen, For: Each(c.For, identity), Against: Each(c.Against, identity)}
+		Facts:   ConvertAll(x.Facts, identity),
+		Candidates: ConvertAll(x.Candidates, func(c *flotillav1.Candidate) Candidate {
+			return Candidate{ID: c.Id, Name: c.Name, Chosen: c.Chosen, For: ConvertAll(c.For, identity), Against: ConvertAll(c.Against, identity)}
 		}),
-		Events: Each(x.Events, ToEvent),
-		Parts:  Each(x.Parts, ToExplanation),
+		Events: ConvertAll(x.Events, ToEvent),
+		Parts:  ConvertAll(x.Parts, ToExplanation),
 	}
 }
 
@@ -57,8 +57,8 @@ func ToEvent(e *flotillav1.Event) Event {
 	return Event{ID: e.Id, Time: e.Time, Kind: e.Kind, Subject: e.Subject, Name: e.Name, Reason: e.Reason, User: e.User, Operation: e.Operation, Decision: e.Decision}
 }
 
-// Each converts a list. The result is never nil, so that JSON has no null.
-func Each[A, B any](list []A, convert func(A) B) []B {
+// ConvertAll converts a list. The result is never nil, so that JSON has no null.
+func ConvertAll[A, B any](list []A, convert func(A) B) []B {
 	out := make([]B, 0, len(list))
 	for _, a := range list {
 		out = append(out, convert(a))

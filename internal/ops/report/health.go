@@ -74,8 +74,8 @@ func Judge(s *flotillav1.ClusterStatus, now time.Time) Health {
 	return h
 }
 
-// Of returns the concerns of the given kinds.
-func (h Health) Of(kinds ...concern.Kind) (matches []Concern) {
+// ConcernsOfKind returns the concerns of the given kinds.
+func (h Health) ConcernsOfKind(kinds ...concern.Kind) (matches []Concern) {
 	for _, c := range h.Concerns {
 		if slices.Contains(kinds, c.Kind) {
 			matches = append(matches, c)
@@ -102,7 +102,7 @@ const RecheckDelay = 600 * time.Millisecond
 // MayBeTransient reports whether a problem may be an artifact of the way the status is collected. Nodes do not
 // respond at the same instant, so a group can appear to lack a leader or replicas during a leadership transfer.
 func (h Health) MayBeTransient() bool {
-	return len(h.Of(concern.NoLeader, concern.FewCopies, concern.LastCopy, concern.NotReady, concern.NodeDown, concern.WeakZone)) > 0
+	return len(h.ConcernsOfKind(concern.NoLeader, concern.FewCopies, concern.LastCopy, concern.NotReady, concern.NodeDown, concern.WeakZone)) > 0
 }
 
 // judge collects the concerns of one status.

@@ -39,7 +39,7 @@ func (j *judge) checkLeaders() {
 			c.Command = "flotilla config recover --help"
 		case lost:
 			c = j.add(Problem, concern.NoQuorum, "group %d has no leader and no quorum, so its %s cannot be used: start %s again, "+
-				"or recover the group if they are lost for good", g.Id, Counted(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)))
+				"or recover the group if they are lost for good", g.Id, CountWithNoun(int(g.Shards), "shard"), joinNames(j.unavailableVoters(g)))
 			c.Command = fmt.Sprintf("flotilla group recover %d", g.Id)
 		case j.isEmpty(g):
 			continue
@@ -54,7 +54,7 @@ func (j *judge) checkLeaders() {
 // unavailableVoters names the nodes of a group's voters that are down or removed.
 func (j *judge) unavailableVoters(g *flotillav1.GroupStatus) (names []string) {
 	for _, r := range g.Replicas {
-		if r.Role != "learner" && !Serves(j.nodes[r.NodeId]) {
+		if r.Role != "learner" && !IsServing(j.nodes[r.NodeId]) {
 			names = append(names, j.name(r.NodeId))
 		}
 	}
@@ -71,7 +71,7 @@ func (j *judge) checkCopies(survival Survival) {
 		j.add(Problem, kind, "%s", shortage.Text)
 	}
 	reported := make(map[uint64]bool)
-	for _, group := range survival.Short {
+	for _, group := range survival.ShortGroups {
 		reported[group.ID] = group.Failures >= 0
 	}
 	var others groupsByText
@@ -115,7 +115,7 @@ func (j *judge) checkGroupSpace() {
 				continue
 			}
 			voters++
-			if !Serves(j.nodes[r.NodeId]) {
+			if !IsServing(j.nodes[r.NodeId]) {
 				continue
 			}
 			up++
@@ -145,6 +145,6 @@ func (j *judge) checkStalledCopies() {
 	p := j.status.GetProgress()
 	if idle := milliseconds(p.GetIdleMs()); p.GetReplicasLeft() > 0 && idle >= stalledAfter {
 		j.add(Warning, concern.Stalled, "the copies of %s have made no progress for %s",
-			Counted(int(p.ReplicasLeft), "replica"), Spoken(idle)).Command = "flotilla events"
+			CountWithNoun(int(p.ReplicasLeft), "replica"), RoughDuration(idle)).Command = "flotilla events"
 	}
 }

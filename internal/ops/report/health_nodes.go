@@ -36,7 +36,7 @@ const gracePeriod = time.Minute
 func (j *judge) checkIsolation() {
 	down := 0
 	for _, n := range j.nodes {
-		if !Serves(n) {
+		if !IsServing(n) {
 			down++
 		}
 	}
@@ -112,25 +112,25 @@ func (j *judge) checkVitals(n *flotillav1.NodeStatus) {
 		add(Warning, concern.DiskSpaceLow, "only %s are free on its disk, and it takes no new data below %s", bytesize.Text(n.DiskFree), bytesize.Text(n.DiskReserve))
 	}
 	if recent.GetSpaceRefusals() > 0 {
-		add(Warning, concern.WritesRefused, "it has refused writes for lack of disk space in the last %s", Spoken(concern.LongPeriod))
+		add(Warning, concern.WritesRefused, "it has refused writes for lack of disk space in the last %s", RoughDuration(concern.LongPeriod))
 	}
 	if 2*recent.GetSlowSyncs() > recent.GetSyncs() {
-		add(Warning, concern.DiskSlow, "most syncs of its disk have taken more than %v in the last %s", concern.SlowSync, Spoken(concern.LongPeriod))
+		add(Warning, concern.DiskSlow, "most syncs of its disk have taken more than %v in the last %s", concern.SlowSync, RoughDuration(concern.LongPeriod))
 	}
 	if float64(recent.GetBusyRefusals()) > busyPerSecondMax*concern.LongPeriod.Seconds() {
-		add(Warning, concern.Overloaded, "it has refused requests as busy in the last %s: see flotilla top", Spoken(concern.LongPeriod))
+		add(Warning, concern.Overloaded, "it has refused requests as busy in the last %s: see flotilla top", RoughDuration(concern.LongPeriod))
 	}
 	if isShortOfMemory(v) {
 		add(Warning, concern.MemoryShort, "it has too little memory for its clients: see flotilla top --sort memory")
 	}
 	if recent.GetConnectionRefusals() > 0 {
-		add(Warning, concern.ConnectionsRefused, "it has had too many connections in the last %s: raise ulimit -n, or close idle ones", Spoken(concern.ShortPeriod))
+		add(Warning, concern.ConnectionsRefused, "it has had too many connections in the last %s: raise ulimit -n, or close idle ones", RoughDuration(concern.ShortPeriod))
 	}
 	if recent.GetStandstills() > 0 {
-		add(Warning, concern.Standstill, "a part of it was stuck in the last %s: see its log", Spoken(concern.StandstillPeriod))
+		add(Warning, concern.Standstill, "a part of it was stuck in the last %s: see its log", RoughDuration(concern.StandstillPeriod))
 	}
 	if recent.GetDamageFindings() > 0 {
-		add(Warning, concern.DamageFound, "it has found damaged data in the last %s: check its disk", Spoken(concern.DamagePeriod))
+		add(Warning, concern.DamageFound, "it has found damaged data in the last %s: check its disk", RoughDuration(concern.DamagePeriod))
 	}
 }
 
@@ -153,11 +153,11 @@ func (j *judge) checkRequests() {
 	}
 	if failed > badShareMax*requests {
 		j.add(Warning, concern.RequestsFail, "%.0f %% of the requests have failed in the last %s, including attempts that clients retried",
-			100*failed/max(failed, requests), Spoken(concern.ShortPeriod)).Command = "flotilla slow"
+			100*failed/max(failed, requests), RoughDuration(concern.ShortPeriod)).Command = "flotilla slow"
 	}
 	if slow > badShareMax*readsAndWrites {
 		j.add(Warning, concern.RequestsSlow, "%.0f %% of the reads and writes have taken more than %v in the last %s",
-			100*slow/max(slow, readsAndWrites), concern.SlowRequest, Spoken(concern.LongPeriod)).Command = "flotilla slow"
+			100*slow/max(slow, readsAndWrites), concern.SlowRequest, RoughDuration(concern.LongPeriod)).Command = "flotilla slow"
 	}
 }
 
@@ -173,7 +173,7 @@ func LastBackup(s *flotillav1.ClusterStatus) (last int64) {
 // checkBackups reports backups, archives, standbys and imports that are behind.
 func (j *judge) checkBackups() {
 	if last := LastBackup(j.status); last > 0 && j.now.Sub(time.UnixMilli(last)) > backupAgeMax {
-		j.add(Warning, concern.BackupOld, "the last complete backup is %s old", Spoken(j.now.Sub(time.UnixMilli(last))))
+		j.add(Warning, concern.BackupOld, "the last complete backup is %s old", RoughDuration(j.now.Sub(time.UnixMilli(last))))
 	}
 	// Use the smallest delay of each archive, because a node that was down may have missed recent progress.
 	overdueMs := make(map[string]int64)
@@ -186,10 +186,10 @@ func (j *judge) checkBackups() {
 	}
 	for _, location := range slices.Sorted(maps.Keys(overdueMs)) {
 		if delay := milliseconds(overdueMs[location]); delay > archiveLateMax {
-			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Shown(location), Spoken(delay))
+			j.add(Warning, concern.ArchiveLate, "the archive at %s is %s late: see the output of flotilla backup archive", Printable(location), RoughDuration(delay))
 		}
 	}
-	if closed, _ := ClosedOf(j.status, j.now); closed.Warning() != "" {
+	if closed, _ := ClusterClosure(j.status, j.now); closed.Warning() != "" {
 		j.add(Warning, concern.SourceLag, "%s", closed.Warning())
 	}
 }

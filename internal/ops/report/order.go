@@ -13,20 +13,20 @@ import (
 
 // Order is an operator's command that may reduce the cluster's fault tolerance.
 type Order struct {
-	// Without lists the nodes to drain or remove.
-	Without []uint64
+	// LeavingNodes lists the nodes to drain or remove.
+	LeavingNodes []uint64
 	// Replicas is the new number of replicas, or 0 if it does not change.
 	Replicas int
 }
 
-// Lowers describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
+// LostTolerance describes the fault tolerance that the cluster would lose through the order, or returns "". It compares the
 // best possible placements before and after. It therefore counts nodes that are down.
-func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
+func (o Order) LostTolerance(s *flotillav1.ClusterStatus) string {
 	failures, survivesZone := Order{}.tolerance(s)
 	failuresAfter, survivesZoneAfter := o.tolerance(s)
 	var losses []string
 	if failuresAfter < failures {
-		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", Counted(failuresAfter, "node failure"), failures))
+		losses = append(losses, fmt.Sprintf("each group survives %s instead of %d", CountWithNoun(failuresAfter, "node failure"), failures))
 	}
 	if survivesZone && !survivesZoneAfter {
 		losses = append(losses, "the cluster no longer survives the loss of any one zone")
@@ -41,7 +41,7 @@ func (o Order) Lowers(s *flotillav1.ClusterStatus) string {
 // any one zone.
 func (o Order) tolerance(s *flotillav1.ClusterStatus) (failures int, survivesZone bool) {
 	nodes, byZone, capacity := 0, make(map[string]int), make(map[string]float64)
-	leaving := slices.Concat(o.Without, s.GetHealth().GetDrainedNodes())
+	leaving := slices.Concat(o.LeavingNodes, s.GetHealth().GetDrainedNodes())
 	for _, n := range s.GetNodes() {
 		if state := n.Node.GetState(); state == "draining" || state == "removed" || slices.Contains(leaving, n.Node.GetId()) {
 			continue
@@ -53,7 +53,7 @@ func (o Order) tolerance(s *flotillav1.ClusterStatus) (failures int, survivesZon
 		}
 	}
 	voters := max(1, min(nodes, cmp.Or(o.Replicas, int(s.GetReplicas()))))
-	return (voters - 1) / 2, zones.Fit(voters, byZone) && disksFit(s, voters, byZone, capacity)
+	return (voters - 1) / 2, zones.CanSurviveZoneLoss(voters, byZone) && disksFit(s, voters, byZone, capacity)
 }
 
 // diskFillMax is the fraction of a disk up to which the planner fills it.

@@ -38,7 +38,7 @@ func ProgressOf(s *flotillav1.ClusterStatus) *Progress {
 	if repairs == 0 {
 		return p
 	}
-	text := "repairing " + Counted(repairs, "damaged replica")
+	text := "repairing " + CountWithNoun(repairs, "damaged replica")
 	if p == nil {
 		return &Progress{LeftMs: -1, RepairsLeft: uint64(repairs), Text: text}
 	}
@@ -62,10 +62,10 @@ func repairsLeft(s *flotillav1.ClusterStatus) (n int) {
 func copyProgress(reported *flotillav1.CopyProgress) *Progress {
 	var parts []string
 	if reported.GetReplicasLeft() > 0 {
-		parts = append(parts, Counted(int(reported.ReplicasLeft), "replica"))
+		parts = append(parts, CountWithNoun(int(reported.ReplicasLeft), "replica"))
 	}
 	if reported.GetShardsLeft() > 0 {
-		parts = append(parts, Counted(int(reported.ShardsLeft), "shard"))
+		parts = append(parts, CountWithNoun(int(reported.ShardsLeft), "shard"))
 	}
 	if len(parts) == 0 {
 		return nil
@@ -86,7 +86,7 @@ func copyProgress(reported *flotillav1.CopyProgress) *Progress {
 	case reported.Paused && idle >= pauseShownAfter:
 		p.Text += ", which the planner begins after a pause"
 	case idle >= idleShownAfter:
-		p.Text += ", nothing copied for " + Spoken(idle)
+		p.Text += ", nothing copied for " + RoughDuration(idle)
 	case p.BytesPerS > 0 && reported.Underestimated:
 		p.Text += fmt.Sprintf(", %s/s", bytesize.Text(p.BytesPerS))
 	case p.BytesPerS > 0:
@@ -101,9 +101,9 @@ func copyProgress(reported *flotillav1.CopyProgress) *Progress {
 func timeLeft(d time.Duration) string {
 	switch {
 	case d < 10*time.Second:
-		return Spoken(d)
+		return RoughDuration(d)
 	case d >= time.Minute && d < 3*time.Hour:
 		return fmt.Sprintf("about %.0f min", d.Minutes())
 	}
-	return "about " + Spoken(d)
+	return "about " + RoughDuration(d)
 }

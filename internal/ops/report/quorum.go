@@ -16,15 +16,15 @@ func QuorumAdvice(s *flotillav1.ClusterStatus) string {
 	if trouble, noQuorum := ConfigTrouble(s); noQuorum {
 		return trouble
 	}
-	lost := WithoutQuorum(s)
+	lost := GroupsWithoutQuorum(s)
 	if len(lost) == 0 {
 		return ""
 	}
 	return fmt.Sprintf("groups without quorum: %s. Start their nodes again. If these are lost for good, see flotilla group recover --help", shardctrler.IDsText(lost))
 }
 
-// WithoutQuorum returns the groups that have lost their majority.
-func WithoutQuorum(s *flotillav1.ClusterStatus) (lost []uint64) {
+// GroupsWithoutQuorum returns the groups that have lost their majority.
+func GroupsWithoutQuorum(s *flotillav1.ClusterStatus) (lost []uint64) {
 	for _, group := range s.GetGroups() {
 		if group.LeaderNode == 0 && hasLostQuorum(s, group) {
 			lost = append(lost, group.Id)
@@ -65,7 +65,7 @@ func votersDown(s *flotillav1.ClusterStatus, group *flotillav1.GroupStatus) (dow
 		i := slices.IndexFunc(s.GetNodes(), func(n *flotillav1.NodeStatus) bool { return n.Node.GetId() == r.NodeId })
 		if i < 0 {
 			down = append(down, fmt.Sprintf("node %d (removed)", r.NodeId))
-		} else if n := s.Nodes[i].Node; !Serves(n) {
+		} else if n := s.Nodes[i].Node; !IsServing(n) {
 			down = append(down, fmt.Sprintf("node %d (%s, %s)", r.NodeId, n.GetName(), n.GetAddr()))
 		}
 	}

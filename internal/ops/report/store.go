@@ -53,7 +53,7 @@ func StoreNotes(s *flotillav1.ClusterStatus) (lines []string) {
 			continue
 		}
 		lines = append(lines, fmt.Sprintf("%s: writes have stalled for %v in the last %s (compaction debt %s, cache hits %d%% of keys and %d%% of blocks)",
-			nameOf(n.Node), stalled.Round(time.Second), Spoken(concern.LongPeriod), bytesize.Text(v.DebtBytes),
+			nameOf(n.Node), stalled.Round(time.Second), RoughDuration(concern.LongPeriod), bytesize.Text(v.DebtBytes),
 			hitPercent(v.KeyCacheHits, v.KeyCacheMisses), hitPercent(v.BlockCacheHits, v.BlockCacheMisses)))
 	}
 	return lines

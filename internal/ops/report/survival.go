@@ -18,13 +18,13 @@ type Survival struct {
 	// Failures is how many arbitrary nodes may fail while each group keeps a majority of its replicas. It is negative
 	// if a group has already lost its majority.
 	Failures int
-	// Planned is the value that Failures would have if no replica were missing.
-	Planned int
-	// Short lists the groups that lack copies, in ascending order.
-	Short []ShortGroup
+	// PlannedFailures is the value that Failures would have if no replica were missing.
+	PlannedFailures int
+	// ShortGroups lists the groups that lack copies, in ascending order.
+	ShortGroups []ShortGroup
 	// Zones is the number of zones. WeakZones lists the zones whose failure might stop a group.
-	Zones int
-	Weak  []string
+	Zones     int
+	WeakZones []string
 
 	// nodesWithoutZone names the nodes without a zone, if other nodes have one. They are assumed to fail with any zone.
 	nodesWithoutZone []string
@@ -68,12 +68,12 @@ func (c *statusIndex) survival() (v Survival) {
 		if i == 0 || toleratedFailures < v.Failures {
 			v.Failures = toleratedFailures
 		}
-		if planned := (counts.wanted - 1) / 2; i == 0 || planned < v.Planned {
-			v.Planned = planned
+		if planned := (counts.wanted - 1) / 2; i == 0 || planned < v.PlannedFailures {
+			v.PlannedFailures = planned
 		}
 		if counts.failures >= 0 && len(c.zones) > 1 {
 			mayShrink := g.Id == uint64(raft.ConfigGroup) && s.GetReplicas() <= configReplicas
-			fits := zones.Fit(counts.voters, c.upByZone) || mayShrink && zones.Fit(configReplicas, c.upByZone)
+			fits := zones.CanSurviveZoneLoss(counts.voters, c.upByZone) || mayShrink && zones.CanSurviveZoneLoss(configReplicas, c.upByZone)
 			for _, z := range weakZones {
 				weak[z.name] = true
 				if z.certain {
@@ -87,7 +87,7 @@ func (c *statusIndex) survival() (v Survival) {
 		}
 		missingNodes := max(0, counts.wanted-c.upCount)
 		if counts.failures < (counts.wanted-1)/2 || missingNodes > 0 || counts.damaged > 0 {
-			v.Short = append(v.Short, ShortGroup{ID: g.Id, Copies: counts.copies, Replicas: counts.wanted, Failures: counts.failures, Remedy: c.remedy(g, missingNodes)})
+			v.ShortGroups = append(v.ShortGroups, ShortGroup{ID: g.Id, Copies: counts.copies, Replicas: counts.wanted, Failures: counts.failures, Remedy: c.remedy(g, missingNodes)})
 		}
 	}
 	v.Zones = len(c.zones)
@@ -96,7 +96,7 @@ func (c *statusIndex) survival() (v Survival) {
 			v.nodesWithoutZone = append(v.nodesWithoutZone, c.name(id))
 		}
 	}
-	v.Weak = slices.Sorted(maps.Keys(weak))
+	v.WeakZones = slices.Sorted(maps.Keys(weak))
 	v.certainlyWeak = slices.Sorted(maps.Keys(certainlyWeak))
 	v.repairable = v.repairable && !c.plannerWaitsForZones()
 	return v
@@ -112,7 +112,7 @@ func (c *statusIndex) plannerWaitsForZones() bool {
 	for _, n := range c.upByZone {
 		zoned += n
 	}
-	return c.status.Health.GetZonesArriving() || 2*zoned <= c.upCount || !zones.Fit(int(c.status.Replicas), c.upByZone)
+	return c.status.Health.GetZonesArriving() || 2*zoned <= c.upCount || !zones.CanSurviveZoneLoss(int(c.status.Replicas), c.upByZone)
 }
 
 // statusIndex is a cluster status with lookup tables for its nodes and groups.
@@ -184,7 +184,7 @@ func (c *statusIndex) countReplicas(g *flotillav1.GroupStatus) (n replicaCounts)
 		if c.nodes[r.NodeId].GetState() != "draining" {
 			n.staying++
 		}
-		if r.Damaged && Serves(c.nodes[r.NodeId]) {
+		if r.Damaged && IsServing(c.nodes[r.NodeId]) {
 			n.damaged++
 		}
 		if c.isHealthy(g, r) {
@@ -213,7 +213,7 @@ func (c *statusIndex) countReplicas(g *flotillav1.GroupStatus) (n replicaCounts)
 // isHealthy reports whether a replica is up, undamaged and caught up. It ignores the lag in a group without a leader,
 // where it is unknown, and in a group without shards.
 func (c *statusIndex) isHealthy(g *flotillav1.GroupStatus, r *flotillav1.ReplicaStatus) bool {
-	return Serves(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
+	return IsServing(c.nodes[r.NodeId]) && !r.Suspect && !r.Damaged &&
 		(g.LeaderNode == 0 || c.isEmpty(g) || isCaughtUp(r))
 }
 
@@ -225,8 +225,8 @@ func (c *statusIndex) isEmpty(g *flotillav1.GroupStatus) bool {
 	return g.Shards == 0 && c.status.ShardsTotal > 0 && g.Id != uint64(raft.ConfigGroup)
 }
 
-// Serves reports whether a node is up or draining.
-func Serves(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState() == "draining" }
+// IsServing reports whether a node is up or draining.
+func IsServing(n *flotillav1.Node) bool { return n.GetState() == "up" || n.GetState() == "draining" }
 
 // remedy tells the operator how a group gets its missing copies.
 func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string {
@@ -238,7 +238,7 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 			down = append(down, NodeText(c.status, r.NodeId))
 		case r.Damaged:
 			damaged = append(damaged, NodeText(c.status, r.NodeId))
-		case Serves(node):
+		case IsServing(node):
 			behind = append(behind, NodeText(c.status, r.NodeId))
 		}
 	}
@@ -248,9 +248,9 @@ func (c *statusIndex) remedy(g *flotillav1.GroupStatus, missingNodes int) string
 	case len(damaged) > 0 && len(damaged) == len(g.Replicas):
 		return "every replica is damaged: keep all data directories, and wait until they have repaired each other"
 	case missingNodes > 0 && len(down) > 0:
-		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), Counted(missingNodes, "new node"))
+		return fmt.Sprintf("start %s again, or %s", strings.Join(down, " and "), CountWithNoun(missingNodes, "new node"))
 	case missingNodes > 0:
-		return "start " + Counted(missingNodes, "new node")
+		return "start " + CountWithNoun(missingNodes, "new node")
 	case len(down) > 0:
 		return fmt.Sprintf("start %s again, or wait until other nodes have the copies", strings.Join(down, " and "))
 	case len(damaged) > 0:
@@ -306,12 +306,12 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 		text += ", but not the loss of zone " + strings.Join(v.certainlyWeak, " or ")
 	case v.Failures > 0 && len(v.nodesWithoutZone) > 0:
 		text += ", but perhaps not the loss of a zone, because " + v.unzonedText()
-	case v.Failures > 0 && v.Zones > 1 && len(v.Weak) == v.Zones:
+	case v.Failures > 0 && v.Zones > 1 && len(v.WeakZones) == v.Zones:
 		text += ", but not the loss of a zone"
 	case v.Failures > 0 && v.Zones > 1:
-		text += ", but not the loss of zone " + strings.Join(v.Weak, " or ")
-	case v.Failures == 0 && v.Planned == 0 && len(v.Short) == 0:
-		text += fmt.Sprintf(", because each group has %s", Counted(int(max(1, s.Replicas)), "replica"))
+		text += ", but not the loss of zone " + strings.Join(v.WeakZones, " or ")
+	case v.Failures == 0 && v.PlannedFailures == 0 && len(v.ShortGroups) == 0:
+		text += fmt.Sprintf(", because each group has %s", CountWithNoun(int(max(1, s.Replicas)), "replica"))
 	}
 	separator := ": "
 	for _, short := range v.shortages(func(ShortGroup) string { return "" }) {
@@ -322,7 +322,7 @@ func (v Survival) Text(s *flotillav1.ClusterStatus) string {
 }
 
 // SurvivesZone reports whether all groups keep a majority if any one zone fails.
-func (v Survival) SurvivesZone() bool { return v.Failures > 0 && v.Zones > 1 && len(v.Weak) == 0 }
+func (v Survival) SurvivesZone() bool { return v.Failures > 0 && v.Zones > 1 && len(v.WeakZones) == 0 }
 
 func (v Survival) unzonedText() string {
 	if len(v.nodesWithoutZone) == 1 {
@@ -336,12 +336,12 @@ func (v Survival) Phrase() string {
 	switch {
 	case v.Failures < 0:
 		return "at least one group has lost its majority"
-	case v.Failures == 0 && v.Planned > 0:
+	case v.Failures == 0 && v.PlannedFailures > 0:
 		return "survives no further node failure"
 	case v.Failures == 0:
 		return "survives no node failure"
 	}
-	return "survives " + Counted(v.Failures, "more node failure")
+	return "survives " + CountWithNoun(v.Failures, "more node failure")
 }
 
 // Problems lists the groups that lack copies, with a remedy. It omits groups without a majority, which Judge reports
@@ -366,7 +366,7 @@ const zonesMin = 3
 // ZoneWarning names the zones whose loss would stop a group, although the cluster has enough zones and
 // replicas to survive it. It returns "" if there are none, or if missing copies are the cause.
 func (v Survival) ZoneWarning(s *flotillav1.ClusterStatus) string {
-	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.certainlyWeak) == 0 || v.Failures < v.Planned {
+	if v.Zones < zonesMin || s.GetReplicas() < zonesMin || len(v.certainlyWeak) == 0 || v.Failures < v.PlannedFailures {
 		return ""
 	}
 	remedy := "wait until its replicas have moved, or add nodes or disk space to the other zones"
@@ -402,7 +402,7 @@ func (v Survival) shortages(suffix func(ShortGroup) string) (lines []Shortage) {
 	}
 	groups := make(map[kind][]uint64)
 	var kinds []kind
-	for _, g := range v.Short {
+	for _, g := range v.ShortGroups {
 		k := kind{g.Copies, g.Replicas, suffix(g)}
 		if groups[k] == nil && k.suffix != omit {
 			kinds = append(kinds, k)

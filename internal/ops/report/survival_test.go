@@ -104,7 +104,7 @@ func TestSurvival(t *testing.T) {
 		if got := v.Text(test.status); got != test.text {
 			t.Errorf("%s: got %q, want %q", name, got, test.text)
 		}
-		if got := Each(v.Problems(), func(s Shortage) string { return s.Text }); !slices.Equal(got, test.problems) {
+		if got := ConvertAll(v.Problems(), func(s Shortage) string { return s.Text }); !slices.Equal(got, test.problems) {
 			t.Errorf("%s: got the problems %q, want %q", name, got, test.problems)
 		}
 	}

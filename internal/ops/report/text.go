@@ -14,21 +14,21 @@ import (
 // Keys and values are arbitrary bytes, and may contain line breaks or terminal escape codes. Lists, tables and
 // messages show such strings as quoted Go literals.
 
-// Shown returns text unchanged if it is printable, and quoted otherwise.
-func Shown(text string) string {
+// Printable returns text unchanged if it is printable, and quoted otherwise.
+func Printable(text string) string {
 	if IsPrintable(text, "") {
 		return text
 	}
 	return strconv.Quote(text)
 }
 
-// ShownKey is like Printable, but also quotes a key that begins with a quotation mark. That way, different keys never
+// PrintableKey is like Printable, but also quotes a key that begins with a quotation mark. That way, different keys never
 // look the same.
-func ShownKey(key string) string {
+func PrintableKey(key string) string {
 	if strings.HasPrefix(key, `"`) {
 		return strconv.Quote(key)
 	}
-	return Shown(key)
+	return Printable(key)
 }
 
 // IsPrintable reports whether text is valid UTF-8 and has only printable characters or characters from allowed. All
@@ -47,8 +47,8 @@ func IsPrintable(text, allowed string) bool {
 	return true
 }
 
-// Counted returns a number with its noun, such as "1 shard" or "3 shards".
-func Counted(n int, noun string) string {
+// CountWithNoun returns a number with its noun, such as "1 shard" or "3 shards".
+func CountWithNoun(n int, noun string) string {
 	if n != 1 {
 		noun += "s"
 	}
@@ -61,8 +61,8 @@ func AdvisesInit(message string) bool {
 	return strings.Contains(message, shardctrler.ErrNotInitialised.Error())
 }
 
-// Spoken formats a duration coarsely, such as "3 min", so that the text rarely changes.
-func Spoken(d time.Duration) string {
+// RoughDuration formats a duration coarsely, such as "3 min", so that the text rarely changes.
+func RoughDuration(d time.Duration) string {
 	switch {
 	case d < 10*time.Second:
 		return "a few seconds"

@@ -11,22 +11,22 @@ import (
 // group needs to replace a dead leader.
 const txnWaitProblemAfter = 5 * time.Second
 
-// TxnWaited is how long the oldest of the transactions has waited.
-func TxnWaited(w *flotillav1.TxnWait) time.Duration {
+// LongestTxnWait is how long the oldest of the transactions has waited.
+func LongestTxnWait(w *flotillav1.TxnWait) time.Duration {
 	return time.Duration(w.LongestMs) * time.Millisecond
 }
 
 // IsTxnProblem reports whether transactions have waited for too long.
-func IsTxnProblem(w *flotillav1.TxnWait) bool { return TxnWaited(w) >= txnWaitProblemAfter }
+func IsTxnProblem(w *flotillav1.TxnWait) bool { return LongestTxnWait(w) >= txnWaitProblemAfter }
 
 // TxnWaitText describes transactions that wait for another group. If that group has a leader and the wait is a
 // problem, it names the log to read.
 func TxnWaitText(s *flotillav1.ClusterStatus, w *flotillav1.TxnWait) string {
 	text := fmt.Sprintf("transactions waiting in group %d for group %d to decide: %d (longest %v, %s locked)",
-		w.Group, w.ForGroup, w.Count, TxnWaited(w).Truncate(time.Second), Counted(int(w.Keys), "key"))
+		w.Group, w.ForGroup, w.Count, LongestTxnWait(w).Truncate(time.Second), CountWithNoun(int(w.Keys), "key"))
 	if w.Decided {
 		text = fmt.Sprintf("transactions waiting in group %d for group %d to apply them: %d (longest %v)",
-			w.Group, w.ForGroup, w.Count, TxnWaited(w).Truncate(time.Second))
+			w.Group, w.ForGroup, w.Count, LongestTxnWait(w).Truncate(time.Second))
 	}
 	for _, g := range s.Groups {
 		if g.Id == w.ForGroup && g.LeaderNode != 0 && IsTxnProblem(w) {

@@ -27,7 +27,7 @@ type Loss struct {
 // changes the data of this cluster.
 func Losses(s *flotillav1.ClusterStatus) []Loss {
 	groups := s.GetGroups()
-	return Each(s.GetVerification().GetLosses(), func(reported *flotillav1.Loss) Loss {
+	return ConvertAll(s.GetVerification().GetLosses(), func(reported *flotillav1.Loss) Loss {
 		loss := Loss{Group: reported.Group, Shards: append([]uint64{}, reported.Shards...), Reason: reported.Reason,
 			Advice:   "Keep all data directories, start a new cluster, and restore a backup there",
 			Commands: []string{"flotilla backup list LOCATION", "flotilla backup restore LOCATION --server NEW_CLUSTER"}}
@@ -102,7 +102,7 @@ func VerificationOf(s *flotillav1.ClusterStatus) *Verification {
 		return nil
 	}
 	return &Verification{EveryMs: v.EveryMs, Verified: timeText(v.VerifiedMs), Overdue: v.Overdue, Found: v.Found, Repaired: v.Repaired,
-		Lost: Losses(s), Findings: Each(v.Findings, func(f *flotillav1.Finding) Finding {
+		Lost: Losses(s), Findings: ConvertAll(v.Findings, func(f *flotillav1.Finding) Finding {
 			return Finding{Time: timeText(f.TimeMs), Kind: f.Kind, Node: f.NodeId, Group: f.Group, Text: f.Text}
 		})}
 }
@@ -127,7 +127,7 @@ func VerifiedText(v *flotillav1.Verification, formatTime func(time.Time) string)
 		text += " (verify-every is off)"
 	}
 	if v.Found > 0 {
-		text += fmt.Sprintf("; so far %s of damage and %s", Counted(int(v.Found), "finding"), Counted(int(v.Repaired), "repair"))
+		text += fmt.Sprintf("; so far %s of damage and %s", CountWithNoun(int(v.Found), "finding"), CountWithNoun(int(v.Repaired), "repair"))
 	}
 	return text
 }
@@ -145,7 +145,7 @@ func RecentFindings(s *flotillav1.ClusterStatus, now time.Time) (lines []string)
 		if f.NodeId != 0 {
 			subject = NodeText(s, f.NodeId)
 		}
-		lines = append(lines, fmt.Sprintf("%s %s: %s", timeText(f.TimeMs), subject, Shown(f.Text)))
+		lines = append(lines, fmt.Sprintf("%s %s: %s", timeText(f.TimeMs), subject, Printable(f.Text)))
 	}
 	return lines
 }

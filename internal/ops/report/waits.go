@@ -12,9 +12,9 @@ import (
 // This file parses the lines that say what a cluster or a node is waiting for. Their prefixes are the same in all
 // releases.
 
-// IsForMoreNodes reports whether a line says that the config group waits for more nodes than the cluster has. That is
+// IsWaitForMoreNodes reports whether a line says that the config group waits for more nodes than the cluster has. That is
 // not a problem, because a cluster of one or two nodes may be intended.
-func IsForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
+func IsWaitForMoreNodes(s *flotillav1.ClusterStatus, line string) bool {
 	replicas := 0
 	if _, err := fmt.Sscanf(line, "the config group to have %d replicas", &replicas); err != nil {
 		return false
@@ -82,7 +82,7 @@ func (j *judge) addReportedByOldRelease() {
 	}
 	for _, line := range j.status.GetWaitingFor() {
 		switch firstWord, _, _ := strings.Cut(line, " "); {
-		case firstWord == "move" || firstWord == "operation" || IsForMoreNodes(j.status, line):
+		case firstWord == "move" || firstWord == "operation" || IsWaitForMoreNodes(j.status, line):
 		case firstWord == "node" || firstWord == "more" || isWaitForLeader(line): // Other rules report these.
 		default:
 			j.add(Problem, concern.NotReady, "waiting for: %s", line)

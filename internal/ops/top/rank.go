@@ -34,8 +34,8 @@ func (o Order) compare(a, b *flotillav1.ClientUsage) int {
 	return cmp.Compare(b.ReceivedBytes+b.SentBytes, a.ReceivedBytes+a.SentBytes)
 }
 
-// First sorts usages in place, and returns the top n.
-func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
+// Top sorts usages in place, and returns the top n.
+func (o Order) Top(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	slices.SortFunc(usages, func(a, b *flotillav1.ClientUsage) int {
 		return cmp.Or(o.compare(a, b), ByBytes.compare(a, b), ByMemory.compare(a, b),
 			cmp.Compare(a.User, b.User), cmp.Compare(a.Host, b.Host), cmp.Compare(a.Port, b.Port), cmp.Compare(a.Name, b.Name))
@@ -47,7 +47,7 @@ func (o Order) First(usages []*flotillav1.ClientUsage, n int) []*flotillav1.Clie
 func topOfEachOrder(usages []*flotillav1.ClientUsage, n int) []*flotillav1.ClientUsage {
 	keptCount := 0
 	for _, order := range Orders() {
-		keptCount += len(order.First(usages[keptCount:], n))
+		keptCount += len(order.Top(usages[keptCount:], n))
 	}
 	return usages[:keptCount]
 }

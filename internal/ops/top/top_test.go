@@ -36,11 +36,11 @@ func TestATruncatedSampleKeepsTheTopRowsOfEachRanking(t *testing.T) {
 		if _, err := proto.Marshal(s); err != nil || len(s.Clients) >= clients {
 			t.Errorf("got %d clients and the error %v, want a truncated sample that can be encoded", len(s.Clients), err)
 		}
-		if first := ByRequests.First(s.Clients, 1)[0]; first.Host != "chatty" || first.Requests != 7 {
+		if first := ByRequests.Top(s.Clients, 1)[0]; first.Host != "chatty" || first.Requests != 7 {
 			t.Errorf("got %v as the top client by requests, want chatty with 7", first)
 		}
 		twoNodes := Sum(append(s.Users, s.Users...))
-		if first := ByBytes.First(twoNodes, 1)[0]; first.User != "batch" || first.SentBytes != 2*10*clients || first.Connections != 0 {
+		if first := ByBytes.Top(twoNodes, 1)[0]; first.User != "batch" || first.SentBytes != 2*10*clients || first.Connections != 0 {
 			t.Errorf("got %v as the top user by bytes, want batch", first)
 		}
 	})

@@ -36,7 +36,7 @@ func Write(out io.Writer, users ...*access.User) error {
 }
 
 func writeUser(out io.Writer, u *access.User) error {
-	line := "user " + strings.Join(report.Each(append([]string{u.Name}, u.Rules()...), report.ShownKey), " ")
+	line := "user " + strings.Join(report.ConvertAll(append([]string{u.Name}, u.Rules()...), report.PrintableKey), " ")
 	if IsUnchanged(u) { // Loading this line would keep the user "default" open when rights are enforced.
 		line = "# unchanged: " + line
 	}
@@ -72,7 +72,7 @@ func Read(file io.Reader) ([]Change, error) {
 		}
 		c, stored, err := parseLine(line)
 		if err != nil {
-			return nil, fmt.Errorf("line %d: %s", i+1, report.Shown(err.Error()))
+			return nil, fmt.Errorf("line %d: %s", i+1, report.Printable(err.Error()))
 		}
 		if earlier := lineOf[c.Name]; earlier != 0 {
 			return nil, fmt.Errorf("line %d: user %q is already on line %d", i+1, c.Name, earlier)

@@ -19,7 +19,7 @@ type target struct{ node, group uint64 }
 // check is one call, with the outcome of its latest attempt.
 type check struct {
 	target
-	// trustedNode is the node whose replica wins if no majority agrees, or 0. It comes from Options.Trust.
+	// trustedNode is the node whose replica wins if no majority agrees, or 0. It comes from Options.TrustedNode.
 	trustedNode uint64
 	// estimatedBytes is the expected number of bytes, used for progress until the node reports a total.
 	estimatedBytes int64

@@ -141,15 +141,15 @@ func (r *run) result() *Result {
 			result.FileBytes += c.lastProgress.BytesDone
 		}
 	}
-	result.Whole = len(result.NotChecked) == 0 && len(result.Lost) == 0
+	result.IsIntact = len(result.NotChecked) == 0 && len(result.Lost) == 0
 	for key, d := range r.damage {
 		d.Repaired = d.Repaired || r.isRepaired(key)
-		result.Whole = result.Whole && d.Repaired
+		result.IsIntact = result.IsIntact && d.Repaired
 		result.Damage = append(result.Damage, *d)
 	}
 	slices.SortFunc(result.Damage, func(a, b Damage) int {
 		return cmp.Or(cmp.Compare(a.Group, b.Group), cmp.Compare(a.Node, b.Node), cmp.Compare(a.Path, b.Path))
 	})
-	result.OK = result.Whole && len(result.Damage) == 0
+	result.OK = result.IsIntact && len(result.Damage) == 0
 	return result
 }

@@ -11,8 +11,8 @@ import (
 type Result struct {
 	// OK is true if everything was checked, and no damage was found.
 	OK bool `json:"ok"`
-	// Whole is true if everything was checked, and all damage that was found is repaired.
-	Whole bool `json:"whole"`
+	// IsIntact is true if everything was checked, and all damage that was found is repaired.
+	IsIntact bool `json:"whole"`
 	// Nodes counts the nodes that have read their files, and Groups counts the groups that have compared their
 	// replicas.
 	Nodes  int `json:"nodes"`
@@ -101,7 +101,7 @@ func (r *Result) Summary() string {
 	}
 	parts := []string{"no damage found"}
 	if len(r.Damage) > 0 {
-		parts[0] = fmt.Sprintf("%s of damage, %d repaired", report.Counted(len(r.Damage), "finding"), repaired)
+		parts[0] = fmt.Sprintf("%s of damage, %d repaired", report.CountWithNoun(len(r.Damage), "finding"), repaired)
 	} else if len(r.Lost) > 0 {
 		parts[0] = "earlier damage is not repaired"
 	}

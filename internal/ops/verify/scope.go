@@ -45,7 +45,7 @@ func (r *run) coversReplica(node, group uint64) bool {
 func (r *run) plan() {
 	bytesByTarget := make(map[target]int64)
 	for _, n := range r.status.Nodes {
-		if r.Group == 0 && (r.Node == n.Node.GetId() || r.Node == 0 && report.Serves(n.Node)) {
+		if r.Group == 0 && (r.Node == n.Node.GetId() || r.Node == 0 && report.IsServing(n.Node)) {
 			bytesByTarget[target{node: n.Node.GetId()}] = 0
 		}
 	}
@@ -72,7 +72,7 @@ func (r *run) plan() {
 // checkOf returns the check of a target. A new one is due.
 func (r *run) checkOf(t target) *check {
 	if r.checks[t] == nil {
-		r.checks[t] = &check{target: t, trustedNode: r.Trust, isDue: true, err: errNotRun}
+		r.checks[t] = &check{target: t, trustedNode: r.TrustedNode, isDue: true, err: errNotRun}
 	}
 	return r.checks[t]
 }

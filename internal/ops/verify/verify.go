@@ -48,10 +48,10 @@ type Options struct {
 	Node uint64
 	// Group limits the checks to the replicas of this group and their files, unless it is 0.
 	Group uint64
-	// Trust is the node whose replica of Group wins if no majority agrees, or 0.
-	Trust uint64
-	// Wait bounds the total wait for repairs. If it is 0, Run does not wait.
-	Wait time.Duration
+	// TrustedNode is the node whose replica of Group wins if no majority agrees, or 0.
+	TrustedNode uint64
+	// RepairTimeout bounds the total wait for repairs. If it is 0, Run does not wait.
+	RepairTimeout time.Duration
 	// Parallel is how many nodes or groups are checked at a time. If it is 0, DefaultParallel applies.
 	Parallel int
 	// Progress may be nil. It is called often, from the goroutine of Run.
@@ -127,31 +127,31 @@ func (r *run) checkScope() error {
 		return fmt.Errorf("there is no group %d: see flotilla group list", r.Group)
 	case r.Group != 0 && !r.covers(r.Group):
 		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.Node, r.Group)
-	case r.Trust != 0 && !r.hasReplica(r.Trust, r.Group):
-		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.Trust, r.Group)
-	case r.Trust != 0 && r.damage[damageKey{target: target{r.Trust, r.Group}}] != nil:
-		return fmt.Errorf("the replica of group %d on node %d is damaged, so it cannot replace the others: trust another node", r.Group, r.Trust)
+	case r.TrustedNode != 0 && !r.hasReplica(r.TrustedNode, r.Group):
+		return fmt.Errorf("node %d has no replica of group %d: see flotilla group list", r.TrustedNode, r.Group)
+	case r.TrustedNode != 0 && r.damage[damageKey{target: target{r.TrustedNode, r.Group}}] != nil:
+		return fmt.Errorf("the replica of group %d on node %d is damaged, so it cannot replace the others: trust another node", r.Group, r.TrustedNode)
 	}
 	return nil
 }
 
-// isHopeless reports whether a group's damage cannot be repaired. It ignores a dispute that Options.Trust has resolved,
+// isHopeless reports whether a group's damage cannot be repaired. It ignores a dispute that Options.TrustedNode has resolved,
 // which the status still shows.
 func (r *run) isHopeless(group uint64) bool {
-	isResolved := r.Trust != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
+	isResolved := r.TrustedNode != 0 && slices.ContainsFunc(slices.Collect(maps.Values(r.damage)), func(d *Damage) bool { return d.Kind == Different })
 	return slices.ContainsFunc(r.status.Verification.GetLosses(), func(l *flotillav1.Loss) bool {
 		return l.Group == group && (!l.Disputed || !isResolved)
 	})
 }
 
 func pauses() backoff.Backoff {
-	return backoff.Backoff{First: 250 * time.Millisecond, Most: 4 * time.Second}
+	return backoff.Backoff{First: 250 * time.Millisecond, Max: 4 * time.Second}
 }
 
 // round runs the checks that are due, and waits for the repairs of what they find.
 func (r *run) round(ctx context.Context, number int) error {
 	if number > 0 {
-		if err := tick.Sleep(ctx, pauses().Wait(number-1)); err != nil {
+		if err := tick.Sleep(ctx, pauses().Delay(number-1)); err != nil {
 			return err
 		}
 		if err := r.refresh(ctx); err != nil {
@@ -196,8 +196,8 @@ func (r *run) markedGroups() map[uint64]bool {
 
 // awaitRepairs returns when no repair is left that can succeed, or the time for waiting is used up.
 func (r *run) awaitRepairs(ctx context.Context) error {
-	deadline := time.Now().Add(r.Wait)
-	defer func() { r.Wait = time.Until(deadline) }()
+	deadline := time.Now().Add(r.RepairTimeout)
+	defer func() { r.RepairTimeout = time.Until(deadline) }()
 	for damagedMax, hopelessPolls := 0, 0; ; {
 		if err := r.refresh(ctx); err != nil {
 			return err
@@ -230,7 +230,7 @@ func (r *run) awaitRepairs(ctx context.Context) error {
 func (r *run) refresh(ctx context.Context) error {
 	s, err := r.servers.status(ctx)
 	for attempt := 0; err != nil && r.status != nil && !isRefusal(err) && attempt < attemptsMax; attempt++ {
-		if err = tick.Sleep(ctx, pauses().Wait(attempt)); err == nil {
+		if err = tick.Sleep(ctx, pauses().Delay(attempt)); err == nil {
 			s, err = r.servers.status(ctx)
 		}
 	}

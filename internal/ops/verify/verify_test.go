@@ -109,8 +109,8 @@ func TestOnlyALaterCheckProvesARepair(t *testing.T) {
 				}
 				return test.later, nil
 			}
-			r, err := Run(t.Context(), Options{Wait: time.Hour}, c)
-			if err != nil || r.OK != test.ok || r.Whole != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
+			r, err := Run(t.Context(), Options{RepairTimeout: time.Hour}, c)
+			if err != nil || r.OK != test.ok || r.IsIntact != test.whole || r.Summary() != test.summary || r.TookMs > 30_000 {
 				t.Errorf("with the verdicts %v and then %v, Run returned %+v and the error %v, which differs from the case", test.first, test.later, r, err)
 			}
 		})
@@ -121,11 +121,11 @@ func TestTheWaitForARepairIsBounded(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		c := newFakeCluster(1)
 		c.status.Verification.Damaged = []*v1.DamagedReplica{{Group: 1, NodeId: 1}}
-		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || r.Whole || r.TookMs < 60_000 || r.TookMs > 65_000 {
+		if r, err := Run(t.Context(), Options{RepairTimeout: time.Minute}, c); err != nil || r.IsIntact || r.TookMs < 60_000 || r.TookMs > 65_000 {
 			t.Errorf("a replica that stays marked: got %+v and the error %v, want unrepaired damage after a minute", r, err)
 		}
 		c.status.Verification.Losses = []*v1.Loss{{Group: 1}}
-		if r, err := Run(t.Context(), Options{Wait: time.Minute}, c); err != nil || len(r.Lost) != 1 || r.TookMs > 10_000 {
+		if r, err := Run(t.Context(), Options{RepairTimeout: time.Minute}, c); err != nil || len(r.Lost) != 1 || r.TookMs > 10_000 {
 			t.Errorf("a replica beyond repair: got %+v and the error %v, want one loss within seconds", r, err)
 		}
 	})

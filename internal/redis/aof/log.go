@@ -20,8 +20,8 @@ type Command struct {
 	End int
 }
 
-// Is reports whether the command has the given name, ignoring case.
-func (c *Command) Is(name string) bool { return isWord(c.Args[0], name) }
+// HasName reports whether the command has the given name, ignoring case.
+func (c *Command) HasName(name string) bool { return isWord(c.Args[0], name) }
 
 func isWord(arg []byte, word string) bool {
 	return len(arg) == len(word) && bytes.EqualFold(arg, []byte(word))
@@ -47,12 +47,12 @@ func Walk(data []byte, start int, visit func(*Command) error) (completeEnd int, 
 		c = Command{Args: args, Database: c.Database, Raw: data[offset : offset+size], End: offset + size}
 		switch {
 		case args == nil:
-		case c.Is("multi"), c.Is("exec"):
-			if inTransaction == c.Is("multi") {
+		case c.HasName("multi"), c.HasName("exec"):
+			if inTransaction == c.HasName("multi") {
 				return completeEnd, fmt.Errorf("damaged at byte %d: unexpected %s", offset, args[0])
 			}
 			inTransaction = !inTransaction
-		case c.Is("select"):
+		case c.HasName("select"):
 			c.Database, err = strconv.Atoi(string(args[len(args)-1]))
 			if err != nil || c.Database < 0 {
 				return completeEnd, fmt.Errorf("damaged at byte %d: SELECT has no database", offset)

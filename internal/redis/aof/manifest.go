@@ -69,9 +69,9 @@ func parseFields(line string) map[string]string {
 // Part describes a base file or an incremental file.
 type Part struct {
 	// Manifest is the name of the manifest that belongs to the file.
-	Manifest    string
-	Seq         uint64
-	Incremental bool
+	Manifest      string
+	Seq           uint64
+	IsIncremental bool
 }
 
 // ParseName reports whether a file is named like a part of an AOF directory. The name may end with .gz.
@@ -81,5 +81,5 @@ func ParseName(name string) (Part, bool) {
 		return Part{}, false
 	}
 	seq, err := strconv.ParseUint(m[2], 10, 64)
-	return Part{Manifest: m[1] + ManifestSuffix, Seq: seq, Incremental: m[3] == "incr.aof"}, err == nil
+	return Part{Manifest: m[1] + ManifestSuffix, Seq: seq, IsIncremental: m[3] == "incr.aof"}, err == nil
 }

@@ -17,7 +17,7 @@ func allKeysFamily() family {
 		"keys":      runKeys,
 		"scan":      runScan,
 		"randomkey": runRandomKey,
-		"dbsize":    func(c *Call) { c.answerInt(len(c.Space.Keys(nil, keyspace.Any))) },
+		"dbsize":    func(c *Call) { c.answerInt(len(c.Space.Keys(nil, keyspace.MatchAll))) },
 		"flushdb":   runFlush,
 		"flushall":  runFlush,
 	}

@@ -209,7 +209,7 @@ func TestBitFieldOnOneRecord(t *testing.T) {
 	local.stored["k"] = keyspace.Stored{Version: 1, Body: make([]byte, limits.ValueBytesMax)}
 	space := keyspace.New(local, 0)
 	if r := Run(&Env{Space: space}, args); r.IsError() || space.TooMuch() {
-		t.Errorf("BITFIELD replied %.100q, and exceeded the work limit: %v; want success within the limit", redistest.Written(r, false), space.TooMuch())
+		t.Errorf("BITFIELD replied %.100q, and exceeded the work limit: %v; want success within the limit", redistest.EncodeReply(r, false), space.TooMuch())
 	}
 }
 

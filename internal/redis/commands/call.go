@@ -73,7 +73,7 @@ func (c *Call) answer(r reply.Reply) {
 func (c *Call) fail(text string) {
 	if !c.failed() {
 		c.reply = reply.Error(text)
-		c.Env = &Env{Space: keyspace.New(keyspace.Empty{}, c.Space.Now()), Random: c.Random}
+		c.Env = &Env{Space: keyspace.New(keyspace.EmptySource{}, c.Space.Now()), Random: c.Random}
 	}
 }
 

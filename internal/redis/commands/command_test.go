@@ -50,7 +50,7 @@ func TestOddArguments(t *testing.T) {
 	rng := rand.New(rand.NewPCG(5, 0))
 	for _, c := range leaderCommands() {
 		local := newLocal()
-		for range size.Of(t, 60, 300) {
+		for range size.Choose(t, 60, 300) {
 			for _, line := range []string{"set s 12", "hset h f 1 m 2", "rpush l f m 3", "sadd t f m", "zadd z 1 f 2 m", "xadd x 1-1 f m"} {
 				if rng.IntN(10) == 0 {
 					local.do(words(line)...)
@@ -71,7 +71,7 @@ func checkCall(t *testing.T, local *localDB, args []string) {
 			t.Errorf("%q has panicked: %v", args, p)
 		}
 	}()
-	if cpuTime := cputime.Of(func() { local.do(args...) }); cpuTime > 3*time.Second {
+	if cpuTime := cputime.Measure(func() { local.do(args...) }); cpuTime > 3*time.Second {
 		t.Errorf("%q took %v of CPU time, want at most 3s", args, cpuTime)
 	}
 }

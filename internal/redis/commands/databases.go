@@ -11,7 +11,7 @@ const errSameObject = "ERR source and destination objects are the same"
 // databaseArg parses argument i as the number of a database.
 func (c *Call) databaseArg(i int) int {
 	n := c.intArgInRange(i, math.MinInt32, math.MaxInt32)
-	if n < 0 || n >= keyname.Databases {
+	if n < 0 || n >= keyname.DatabaseCount {
 		c.fail("ERR DB index is out of range")
 		return 0
 	}

@@ -21,7 +21,7 @@ func runDump(c *Call) {
 	k := c.key(1)
 	c.answer(reply.Null())
 	if k.Kind() == keyspace.KindEtcd {
-		c.fail(reply.Unsupported + "DUMP has no format for a virtual etcd: use etcdctl snapshot save")
+		c.fail(reply.UnsupportedPrefix + "DUMP has no format for a virtual etcd: use etcdctl snapshot save")
 	} else if k.Exists() {
 		if v := valueOf(c.Space, k); !c.Space.Stopped() {
 			c.answer(reply.Bulk(rdb.Encode(v)))
@@ -38,7 +38,7 @@ func valueOf(space *keyspace.Space, k *keyspace.Key) rdb.Value {
 	}
 	defer func() { space.Frees(argBytes * len(v.Items)) }()
 	switch v.Kind {
-	case keyspace.String:
+	case keyspace.KindString:
 		add(k.Bytes())
 	case keyspace.KindList:
 		k.List().Each(0, false, func(_ int, item []byte) bool { return add(item) })
@@ -133,7 +133,7 @@ func (o *restoreOptions) parse(c *Call) {
 // setValue stores v in a key that does not exist yet.
 func setValue(space *keyspace.Space, k *keyspace.Key, v rdb.Value) {
 	switch v.Kind {
-	case keyspace.String:
+	case keyspace.KindString:
 		k.SetBytes(v.Items[0], 0)
 	case keyspace.KindList:
 		l := k.List()
@@ -179,7 +179,7 @@ func setStream(s *keyspace.Stream, v *rdb.Stream) {
 	}
 	s.SetCounters(v.StreamCounters)
 	for _, g := range v.Groups {
-		if v.Uncounted {
+		if v.LacksEntriesRead {
 			g.Read = entriesReadUpTo(s, g.LastID)
 		}
 		s.RestoreGroup(g)

@@ -45,7 +45,7 @@ func randomLikeRedis(t *testing.T, seed uint64, g grammar, firstCommand string, 
 		if slices.Contains(unordered, args[0]) {
 			want, got = sortLines(want), sortLines(got)
 		}
-		if !redistest.Same(args, got, want, start) {
+		if !redistest.SameReplies(args, got, want, start) {
 			t.Fatalf("seed %d: %s\n got %q\nwant %q", seed, line, got, want)
 		}
 	}

@@ -14,14 +14,14 @@ import (
 // 9 differ, the commands accept what either one accepts, and use the error messages of Redis.
 func hashExpiryFamily() family {
 	return family{
-		"hexpire":      expireFields(syntax.InSeconds),
-		"hpexpire":     expireFields(syntax.InMillis),
-		"hexpireat":    expireFields(syntax.AtSecond),
-		"hpexpireat":   expireFields(syntax.AtMilli),
-		"httl":         readFieldExpiry(syntax.InSeconds),
-		"hpttl":        readFieldExpiry(syntax.InMillis),
-		"hexpiretime":  readFieldExpiry(syntax.AtSecond),
-		"hpexpiretime": readFieldExpiry(syntax.AtMilli),
+		"hexpire":      expireFields(syntax.RelativeSeconds),
+		"hpexpire":     expireFields(syntax.RelativeMillis),
+		"hexpireat":    expireFields(syntax.AbsoluteSeconds),
+		"hpexpireat":   expireFields(syntax.AbsoluteMillis),
+		"httl":         readFieldExpiry(syntax.RelativeSeconds),
+		"hpttl":        readFieldExpiry(syntax.RelativeMillis),
+		"hexpiretime":  readFieldExpiry(syntax.AbsoluteSeconds),
+		"hpexpiretime": readFieldExpiry(syntax.AbsoluteMillis),
 		"hpersist":     runHPersist,
 		"hgetex":       runHGetEx,
 		"hsetex":       runHSetEx,
@@ -65,9 +65,9 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
 	switch {
 	case expiry <= c.Space.Now():
 	case c.Level < protocol.Level3:
-		c.fail(reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish")
+		c.fail(reply.UnsupportedPrefix + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish")
 	case !k.FieldsMayExpire():
-		c.fail(reply.Unsupported + "the name of the hash is too long for fields that expire")
+		c.fail(reply.UnsupportedPrefix + "the name of the hash is too long for fields that expire")
 	}
 }
 
@@ -75,7 +75,7 @@ func (c *Call) checkFieldExpiry(k *keyspace.Key, expiry int64) {
 // cannot hold the value, for example because fields would lose their expiry.
 func (c *Call) copyKey(src, dst *keyspace.Key) bool {
 	if src.Kind() == keyspace.KindEtcd && !dst.FieldsMayExpire() {
-		c.fail(reply.Unsupported + "the name is too long for a virtual etcd")
+		c.fail(reply.UnsupportedPrefix + "the name is too long for a virtual etcd")
 		return false
 	}
 	c.checkFieldExpiry(dst, src.LastFieldExpiry())
@@ -215,7 +215,7 @@ func readFieldExpiry(t syntax.Timing) func(*Call) {
 			if expiry == 0 {
 				return fieldPermanent
 			}
-			if !t.At {
+			if !t.IsAbsolute {
 				expiry -= c.Space.Now()
 			}
 			return (expiry + t.Unit - 1) / t.Unit
@@ -253,7 +253,7 @@ type expiryOption struct {
 
 // parse returns the number of arguments that it consumed, or 0 if argument i is not an expiry option.
 func (o *expiryOption) parse(c *Call, i int) (n int) {
-	t, isTiming := syntax.TimingOf(c.arg(i))
+	t, isTiming := syntax.TimingOfOption(c.arg(i))
 	switch {
 	case !isTiming && !c.argIs(i, strings.ToLower(o.keyword)):
 		return 0

@@ -109,7 +109,7 @@ func TestAHashWithOnlyExpiredFieldsIsAbsent(t *testing.T) {
 }
 
 func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
-	const refusal = " => -" + reply.Unsupported + "the name of the hash is too long for fields that expire\n"
+	const refusal = " => -" + reply.UnsupportedPrefix + "the name of the hash is too long for fields that expire\n"
 	local := newLocalWithStoppedClock()
 	local.replay(t, "hsetex h px 10 fields 1 a 1 => :1\n hset h b 2 => :1")
 	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "h"), "\r\n"), "\r\n")
@@ -121,7 +121,7 @@ func TestFieldsDoNotLoseTheirExpiry(t *testing.T) {
 }
 
 func TestNoFieldExpiresBelowLevelThree(t *testing.T) {
-	const refusal = " => -" + reply.Unsupported + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish\n"
+	const refusal = " => -" + reply.UnsupportedPrefix + "fields cannot expire until the upgrade of the cluster is finished: run flotilla upgrade finish\n"
 	local := newLocalWithStoppedClock()
 	local.do("hsetex", "g", "ex", "1", "fields", "1", "a", "1")
 	_, dump, _ := strings.Cut(strings.TrimSuffix(local.do("dump", "g"), "\r\n"), "\r\n")
@@ -142,7 +142,7 @@ func TestSweepsAreBounded(t *testing.T) {
 		local.do("hset", "h", "stays", "1")
 		local.now += 10
 		sweeps := 0
-		for ; local.stored["h"].Kind&keyspace.Timed != 0 && sweeps < 10; sweeps++ {
+		for ; local.stored["h"].Kind&keyspace.FlagTimed != 0 && sweeps < 10; sweeps++ {
 			local.do(catalog.Sweep, "h")
 		}
 		if size := keyspace.New(local, local.now).Key([]byte("h")).Size(); sweeps != test.sweeps || size > 100 {

@@ -92,7 +92,7 @@ func (m modelHashes) apply(args []string, now int64) (want string) {
 	case "copy", "renamenx", "move":
 		dst := args[2]
 		if args[0] == "move" {
-			dst = string(keyname.In(1, []byte(key)))
+			dst = string(keyname.InDatabase(1, []byte(key)))
 		}
 		_, dstExists := m[dst]
 		switch {
@@ -222,7 +222,7 @@ func (p *hashProgram) run(m modelHashes, lines, names []string) modelHashes {
 	p.checkReads(key, m[key], names)
 	if len(lines) == 0 {
 		p.env.Space.Select(1)
-		p.checkReads(key, m[string(keyname.In(1, []byte(key)))], names)
+		p.checkReads(key, m[string(keyname.InDatabase(1, []byte(key)))], names)
 		p.env.Space.Select(0)
 	}
 	if dump := p.do("dump", key); len(lines) == 1 && len(dump) == 1 {
@@ -310,7 +310,7 @@ func checkSwept(t *testing.T, local *localDB, key string, m modelHashes) {
 	sweptDB.do(catalog.Sweep, key)
 	stored, _, _ := sweptDB.Load([]byte(key))
 	var got, want string
-	if stored.Kind&keyspace.Timed != 0 {
+	if stored.Kind&keyspace.FlagTimed != 0 {
 		got = fmt.Sprintf("%x", stored.Body[len(stored.Body)-8:])
 	}
 	for _, f := range m[key].fields {

@@ -17,15 +17,15 @@ func keyFamily() family {
 		"renamenx":    runRename,
 		"copy":        runCopy,
 		"move":        runMove,
-		"expire":      runExpire(syntax.InSeconds),
-		"pexpire":     runExpire(syntax.InMillis),
-		"expireat":    runExpire(syntax.AtSecond),
-		"pexpireat":   runExpire(syntax.AtMilli),
+		"expire":      runExpire(syntax.RelativeSeconds),
+		"pexpire":     runExpire(syntax.RelativeMillis),
+		"expireat":    runExpire(syntax.AbsoluteSeconds),
+		"pexpireat":   runExpire(syntax.AbsoluteMillis),
 		"persist":     runPersist,
-		"ttl":         runTTL(syntax.InSeconds),
-		"pttl":        runTTL(syntax.InMillis),
-		"expiretime":  runTTL(syntax.AtSecond),
-		"pexpiretime": runTTL(syntax.AtMilli),
+		"ttl":         runTTL(syntax.RelativeSeconds),
+		"pttl":        runTTL(syntax.RelativeMillis),
+		"expiretime":  runTTL(syntax.AbsoluteSeconds),
+		"pexpiretime": runTTL(syntax.AbsoluteMillis),
 	}
 }
 
@@ -144,7 +144,7 @@ func runTTL(t syntax.Timing) func(*Call) {
 			c.answerInt(-1)
 		default:
 			n := k.Expires()
-			if !t.At {
+			if !t.IsAbsolute {
 				n -= c.Space.Now()
 			}
 			// Round to the nearest unit.

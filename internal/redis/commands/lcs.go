@@ -10,7 +10,7 @@ import (
 const lcsCellsMax = 128 << 20
 
 func runLCS(c *Call) {
-	if !c.key(1).Is(keyspace.String) || !c.key(2).Is(keyspace.String) {
+	if !c.key(1).Is(keyspace.KindString) || !c.key(2).Is(keyspace.KindString) {
 		c.fail("ERR The specified keys must contain string values")
 	}
 	a := c.key(1).Bytes()

@@ -72,7 +72,7 @@ func runLMPop(countIndex int) func(*Call) {
 		}
 		c.answer(reply.NullArray())
 		if l, key, ok := firstNonEmpty(c, p.Keys, (*Call).list); ok {
-			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, listEnd(p.Last), p.Count))))
+			c.answer(reply.Array(reply.Bulk(key), reply.Bulks(pop(l, listEnd(p.FromEnd), p.Count))))
 		}
 	}
 }

@@ -51,7 +51,7 @@ func runObjectRefCount(c *Call) {
 		return
 	}
 	c.answerInt(1)
-	if n, isInt := syntax.ParseInt(k.Bytes()); k.Kind() == keyspace.String && isInt && n >= 0 && n < 10000 {
+	if n, isInt := syntax.ParseInt(k.Bytes()); k.Kind() == keyspace.KindString && isInt && n >= 0 && n < 10000 {
 		c.answerInt(math.MaxInt32)
 	}
 }

@@ -17,7 +17,7 @@ import (
 
 func useSmallPages(t *testing.T) { t.Cleanup(keyspace.SmallPages(40, 100)) }
 
-func pageSteps(t *testing.T) int { return size.Of(t, 500, 2500) }
+func pageSteps(t *testing.T) int { return size.Choose(t, 500, 2500) }
 
 func TestStringsInPages(t *testing.T) {
 	// This gives strings pages of 3 bytes.

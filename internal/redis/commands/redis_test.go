@@ -43,7 +43,7 @@ func (l *localDB) time() int64 { return cmp.Or(l.now, time.Now().UnixMilli()) }
 
 // Load implements keyspace.Source.
 func (l *localDB) Load(name []byte) (keyspace.Stored, bool, error) {
-	if !keyname.Hidden(name) {
+	if !keyname.IsHidden(name) {
 		l.usedKeys = append(l.usedKeys, string(name))
 	}
 	s := l.stored[string(name)]
@@ -57,7 +57,7 @@ func (l *localDB) Load(name []byte) (keyspace.Stored, bool, error) {
 func (l *localDB) List(prefix []byte) (names [][]byte, known bool) {
 	l.hasListedKeys = true
 	for name := range l.stored {
-		if strings.HasPrefix(name, string(prefix)) && keyname.Reserved([]byte(name)) == keyname.Reserved(prefix) {
+		if strings.HasPrefix(name, string(prefix)) && keyname.IsReserved([]byte(name)) == keyname.IsReserved(prefix) {
 			names = append(names, []byte(name))
 		}
 	}
@@ -86,7 +86,7 @@ func (l *localDB) do(args ...string) string {
 	}
 	l.db = space.Database()
 	l.store(changes)
-	return redistest.Written(r, l.resp3)
+	return redistest.EncodeReply(r, l.resp3)
 }
 
 func (l *localDB) store(changes []keyspace.Change) {
@@ -131,7 +131,7 @@ func (l *localDB) violation(args [][]byte, r reply.Reply, changes []keyspace.Cha
 	}
 	declaredKeys := c.Others(args)
 	for _, i := range keys {
-		declaredKeys = append(declaredKeys, keyname.In(l.db, args[i]))
+		declaredKeys = append(declaredKeys, keyname.InDatabase(l.db, args[i]))
 	}
 	for _, name := range l.usedKeys {
 		if ok && !slices.ContainsFunc(declaredKeys, func(key []byte) bool { return string(key) == name }) {
@@ -152,7 +152,7 @@ func words(line string) []string {
 }
 
 // likeRedis runs the lines of a script both locally and on a real Redis, in RESP2 and RESP3. All replies must
-// match according to redistest.Same.
+// match according to redistest.SameReplies.
 func likeRedis(t *testing.T, script string) {
 	t.Helper()
 	redis := redistest.Start(t)
@@ -168,7 +168,7 @@ func likeRedis(t *testing.T, script string) {
 			if len(args) == 0 {
 				continue
 			}
-			if want, got := redis.Do(t, args...), local.do(args...); !redistest.Same(args, got, want, start) {
+			if want, got := redis.Do(t, args...), local.do(args...); !redistest.SameReplies(args, got, want, start) {
 				t.Errorf("RESP3 %v: %s\n got %q\nwant %q", resp3, strings.TrimSpace(line), got, want)
 			}
 		}

@@ -223,7 +223,7 @@ func (c *Call) lookup(pattern, element []byte) (value []byte) {
 	k := c.Space.Key(slices.Concat(prefix, element, suffix))
 	switch {
 	case !k.Exists():
-	case len(field) == 0 && k.Kind() == keyspace.String:
+	case len(field) == 0 && k.Kind() == keyspace.KindString:
 		return k.Bytes()
 	case len(field) > 0 && k.Kind() == keyspace.KindHash:
 		value, _ = k.Hash().Get(field)

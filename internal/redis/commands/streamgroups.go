@@ -25,7 +25,7 @@ func runXReadGroup(c *Call) {
 		c.fail(fault)
 		return
 	}
-	reads := make([]groupRead, o.Streams)
+	reads := make([]groupRead, o.StreamCount)
 	for i, key := range o.Keys() {
 		c.parseGroupRead(&reads[i], key, &o)
 	}
@@ -56,7 +56,7 @@ func (c *Call) parseGroupRead(r *groupRead, keyArg int, o *syntax.StreamRead) {
 		c.fail("NOGROUP No such key '" + string(c.arg(keyArg)) + "' or consumer group '" + string(o.Group) +
 			"' in XREADGROUP with GROUP option")
 	}
-	switch idArg := keyArg + o.Streams; string(c.arg(idArg)) {
+	switch idArg := keyArg + o.StreamCount; string(c.arg(idArg)) {
 	case "$":
 		c.fail("ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of " +
 			"this consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would " +

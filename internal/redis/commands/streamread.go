@@ -37,8 +37,8 @@ func (c *Call) entriesBetween(s *keyspace.Stream, from, to keyspace.EntryID, bac
 	return entries.array()
 }
 
-// BlocksStreams returns the error for a script that calls XREAD or XREADGROUP with BLOCK, and "" for any other call.
-func BlocksStreams(args [][]byte) (fault string) {
+// CheckNoBlockOption returns the error for a script that calls XREAD or XREADGROUP with BLOCK, and "" for any other call.
+func CheckNoBlockOption(args [][]byte) (fault string) {
 	if !syntax.IsWord(args[0], "xread") && !syntax.IsWord(args[0], "xreadgroup") {
 		return ""
 	}
@@ -61,10 +61,10 @@ func runXRead(c *Call) {
 		c.fail(fault)
 		return
 	}
-	afterIDs := make([]keyspace.EntryID, o.Streams)
+	afterIDs := make([]keyspace.EntryID, o.StreamCount)
 	for i, key := range o.Keys() {
 		c.keyOfKind(key, keyspace.KindStream)
-		switch idArg := key + o.Streams; string(c.arg(idArg)) {
+		switch idArg := key + o.StreamCount; string(c.arg(idArg)) {
 		case "$":
 			afterIDs[i] = lastID(c.key(key))
 		case ">":

@@ -570,7 +570,7 @@ func TestStreamsToWaitFor(t *testing.T) {
 // TestRandomStreams runs random commands. It uses few keys, IDs and names, so that the commands interact.
 func TestRandomStreams(t *testing.T) {
 	redis := redistest.Start(t)
-	for seed := range size.Of[uint64](t, 2, 6) {
+	for seed := range size.Choose[uint64](t, 2, 6) {
 		pair := newServerPair(t, redis, seed%2 == 1)
 		g := streamGenerator{rand.New(rand.NewPCG(seed, 1))}
 		for step := range 2000 {

@@ -38,7 +38,7 @@ func stringFamily() family {
 }
 
 // stringKey returns the key that argument i names, which must be a string or absent.
-func (c *Call) stringKey(i int) *keyspace.Key { return c.keyOfKind(i, keyspace.String) }
+func (c *Call) stringKey(i int) *keyspace.Key { return c.keyOfKind(i, keyspace.KindString) }
 
 // answerValue replies with value, or with null if it is nil.
 func (c *Call) answerValue(value []byte) {
@@ -60,7 +60,7 @@ func (c *Call) write(k *keyspace.Key, value []byte, expires int64) {
 // checkSize fails the call if k cannot hold a string of the given size.
 func (c *Call) checkSize(k *keyspace.Key, size int) {
 	if size > k.BytesMax() {
-		c.fail(fmt.Sprintf("%sthe string would have more than %d MiB", reply.Unsupported, k.BytesMax()>>20))
+		c.fail(fmt.Sprintf("%sthe string would have more than %d MiB", reply.UnsupportedPrefix, k.BytesMax()>>20))
 	}
 }
 
@@ -78,7 +78,7 @@ func runGet(c *Call) { c.answerValue(c.stringKey(1).Bytes()) }
 func runMGet(c *Call) {
 	values := make([][]byte, len(c.args)-1)
 	for i := range values {
-		if k := c.key(1 + i); k.Is(keyspace.String) {
+		if k := c.key(1 + i); k.Is(keyspace.KindString) {
 			values[i] = k.Bytes()
 			// Charge for each argument, because the same key may be named many times.
 			c.Space.Work(len(values[i]))
@@ -91,10 +91,10 @@ func runStrlen(c *Call) { c.answerInt(c.stringKey(1).Size()) }
 
 // runSet reads the key only if an option requires it. A write without a read cannot conflict with other writes.
 func runSet(c *Call) {
-	o := c.valueOptions(3, syntax.OfSet)
+	o := c.valueOptions(3, syntax.CommandSet)
 	expires := int64(0)
-	if o.Time != 0 {
-		expires = c.positiveExpiryArg(o.Time, o.Timing)
+	if o.ExpiryIndex != 0 {
+		expires = c.positiveExpiryArg(o.ExpiryIndex, o.Timing)
 	}
 	k := c.key(1)
 	c.answer(reply.OK())
@@ -102,11 +102,11 @@ func runSet(c *Call) {
 		k = c.stringKey(1)
 		c.answerValue(k.Bytes())
 	}
-	if o.Compare != 0 {
+	if o.CompareIndex != 0 {
 		k = c.stringKey(1)
 	}
 	switch {
-	case !conditionAllows(&o, k), o.Compare != 0 && hasValue(k, c.arg(o.Compare)) == o.Differs:
+	case !conditionAllows(&o, k), o.CompareIndex != 0 && hasValue(k, c.arg(o.CompareIndex)) == o.IsIfNE:
 		if !o.Get {
 			c.answer(reply.Null())
 		}
@@ -123,11 +123,11 @@ func hasValue(k *keyspace.Key, value []byte) bool {
 
 // conditionAllows reports whether NX and XX let a key be written.
 func conditionAllows(o *syntax.ValueOptions, k *keyspace.Key) bool {
-	return !(o.Absent && k.Exists()) && !(o.Present && !k.Exists())
+	return !(o.IfAbsent && k.Exists()) && !(o.IfPresent && !k.Exists())
 }
 
 // valueOptions parses the options that start at argument i.
-func (c *Call) valueOptions(i int, command syntax.OptionsOf) syntax.ValueOptions {
+func (c *Call) valueOptions(i int, command syntax.ValueCommand) syntax.ValueOptions {
 	o, fault := syntax.ParseValueOptions(c.args, i, command)
 	c.failIf(fault)
 	return o
@@ -142,7 +142,7 @@ func runSetNX(c *Call) {
 }
 
 func runSetEx(c *Call) {
-	expires := c.positiveExpiryArg(2, syntax.TimingIn(c.entry.Name))
+	expires := c.positiveExpiryArg(2, syntax.TimingOfCommand(c.entry.Name))
 	c.answer(reply.OK())
 	c.write(c.key(1), c.arg(3), expires)
 }
@@ -160,15 +160,15 @@ func runGetDel(c *Call) {
 }
 
 func runGetEx(c *Call) {
-	o := c.valueOptions(2, syntax.OfGetEx)
+	o := c.valueOptions(2, syntax.CommandGetEx)
 	k := c.stringKey(1)
 	expires := k.Expires()
 	switch {
 	case o.Persist:
 		expires = 0
-	case o.Time != 0 && k.Exists():
+	case o.ExpiryIndex != 0 && k.Exists():
 		// Redis validates the time only if the key exists.
-		expires = c.positiveExpiryArg(o.Time, o.Timing)
+		expires = c.positiveExpiryArg(o.ExpiryIndex, o.Timing)
 	}
 	if !c.failed() {
 		c.answerValue(k.Bytes())
@@ -206,11 +206,11 @@ func runMSetEx(c *Call) {
 		return
 	}
 	end := 2 + 2*int(n)
-	o := c.valueOptions(end, syntax.OfMSetEx)
+	o := c.valueOptions(end, syntax.CommandMSetEx)
 	expires := int64(0)
 	isAllowed := true
-	if o.Time != 0 {
-		expires = c.positiveExpiryArg(o.Time, o.Timing)
+	if o.ExpiryIndex != 0 {
+		expires = c.positiveExpiryArg(o.ExpiryIndex, o.Timing)
 	}
 	for i := 2; i < end; i += 2 {
 		c.checkSize(c.key(i), len(c.arg(i+1)))

@@ -362,7 +362,7 @@ func testLongStrings(t *testing.T, maxBytes int) {
 	local := newLocal()
 	local.shortStrings = maxBytes == limits.ValueBytesMax
 	longestValue := strings.Repeat("x", maxBytes)
-	tooLong := "-" + reply.Unsupported + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
+	tooLong := "-" + reply.UnsupportedPrefix + "the string would have more than " + strconv.Itoa(maxBytes>>20) + " MiB\r\n"
 	endOffset, lastOffset, endBit, lastBit := strconv.Itoa(maxBytes), strconv.Itoa(maxBytes-1), strconv.Itoa(8*maxBytes), strconv.Itoa(8*maxBytes-1)
 	for _, args := range [][]string{
 		{"set", "k", longestValue},

@@ -7,9 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/rdb"
 )
 
-// Value reads the complete value of a key, of any size, as DUMP would see it at the time now, which is in unix ms. name
+// ReadValue reads the complete value of a key, of any size, as DUMP would see it at the time now, which is in unix ms. name
 // is the stored name. The key must not be a virtual etcd. A hash whose fields have all expired counts as absent.
-func Value(source keyspace.Source, name []byte, now int64) (v rdb.Value, exists bool, err error) {
+func ReadValue(source keyspace.Source, name []byte, now int64) (v rdb.Value, exists bool, err error) {
 	space := keyspace.New(source, now)
 	space.AllowLargeStrings()
 	space.LiftLimits()

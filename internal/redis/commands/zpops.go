@@ -81,7 +81,7 @@ func runZMPop(c *Call) {
 	}
 	c.answer(reply.NullArray())
 	if z, key, ok := firstNonEmpty(c, p.Keys, (*Call).zset); ok {
-		c.answer(reply.Array(reply.Bulk(key), c.nestedReply(c.popEnd(z, p.Count, p.Last))))
+		c.answer(reply.Array(reply.Bulk(key), c.nestedReply(c.popEnd(z, p.Count, p.FromEnd))))
 	}
 }
 

@@ -6,8 +6,8 @@ import "bytes"
 // Count is the number of slots.
 const Count = 16384
 
-// Of is the slot of a key: the CRC-16 (XMODEM) of the key or its {tag}.
-func Of(key []byte) int {
+// Slot is the slot of a key: the CRC-16 (XMODEM) of the key or its {tag}.
+func Slot(key []byte) int {
 	if tag := Tag(key); len(tag) > 0 {
 		key = tag
 	}

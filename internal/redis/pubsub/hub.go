@@ -31,9 +31,9 @@ type Options struct {
 	Map func() *shardmap.Map
 	// Dial returns the connection to a gRPC address.
 	Dial func(addr string) (grpc.ClientConnInterface, error)
-	// Refusal, if set, returns the reason why clients should use another cluster, or "" if they may use this one. It
+	// RefusalReason, if set, returns the reason why clients should use another cluster, or "" if they may use this one. It
 	// must not block.
-	Refusal func() string
+	RefusalReason func() string
 	// Admission determines how much memory the queues for listeners and for other nodes may use. It may be nil.
 	Admission *admit.Gate
 }

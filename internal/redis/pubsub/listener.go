@@ -87,10 +87,10 @@ func (s channelService) Subscribe(q *flotillav1.SubscribeRequest, stream flotill
 // refusal returns an error if clients should use another cluster. A listener here would then miss the messages that
 // they publish.
 func (h *Hub) refusal() error {
-	if h.options.Refusal == nil {
+	if h.options.RefusalReason == nil {
 		return nil
 	}
-	if reason := h.options.Refusal(); reason != "" {
+	if reason := h.options.RefusalReason(); reason != "" {
 		return status.Error(codes.Unavailable, reason)
 	}
 	return nil
@@ -138,7 +138,7 @@ func (l *Listener) checkPermissions() error {
 		return nil
 	}
 	if r := l.refusal(u); r != nil {
-		l.caller.Refused(r)
+		l.caller.RecordRefusal(r)
 		if r.Suspended() {
 			return status.Error(codes.Unavailable, r.Error())
 		}

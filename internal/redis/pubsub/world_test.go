@@ -62,7 +62,7 @@ func (w *world) start(n *testNode, register func(*grpc.Server)) {
 	w.t.Helper()
 	addr := n.addr
 	if addr == "" {
-		addr = loopback.Any
+		addr = loopback.AnyPort
 	}
 	listener := loopback.Listen(w.t, addr)
 	n.addr = listener.Addr().String()

@@ -14,7 +14,7 @@ import (
 const (
 	errChecksum = "ERR DUMP payload version or checksum are wrong"
 	errFormat   = "ERR Bad data format"
-	errTooLarge = reply.Unsupported + "the value in the payload is too large"
+	errTooLarge = reply.UnsupportedPrefix + "the value in the payload is too large"
 )
 
 // Limits bounds the memory that decoding a payload may use.
@@ -40,7 +40,7 @@ func Decode(payload []byte, limits Limits) (v Value, fault string) {
 	d := decoder{rest: payload[:end], limits: limits}
 	v = d.checkedValue(d.byte())
 	if d.refusalReason != "" {
-		return v, reply.Unsupported + d.refusalReason
+		return v, reply.UnsupportedPrefix + d.refusalReason
 	}
 	if v.isEmpty() {
 		d.fail(errFormat)
@@ -63,7 +63,7 @@ func (d *decoder) checkedValue(valueType byte) Value {
 func (v *Value) isEmpty() bool { return v.Stream == nil && len(v.Items) == 0 }
 
 func unknownType(valueType byte) string {
-	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.Unsupported, valueType)
+	return fmt.Sprintf("%sthe payload has a value of type %d, which Flotilla cannot store", reply.UnsupportedPrefix, valueType)
 }
 
 // IsString reports whether a payload has a string.
@@ -109,7 +109,7 @@ func (d *decoder) fail(fault string) {
 func (d *decoder) value(valueType byte) Value {
 	switch valueType {
 	case typeString:
-		return Value{Kind: keyspace.String, Items: [][]byte{d.string()}}
+		return Value{Kind: keyspace.KindString, Items: [][]byte{d.string()}}
 	case typeList:
 		return Value{Kind: keyspace.KindList, Items: d.strings(1)}
 	case typeSet:
@@ -155,7 +155,7 @@ func (d *decoder) value(valueType byte) Value {
 func hasDuplicates(v Value) bool {
 	step := 1
 	switch v.Kind {
-	case keyspace.String, keyspace.KindList, keyspace.KindStream:
+	case keyspace.KindString, keyspace.KindList, keyspace.KindStream:
 		return false
 	case keyspace.KindHash:
 		step = 2

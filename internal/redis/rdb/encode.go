@@ -56,7 +56,7 @@ const (
 )
 
 var typeNumbers = map[keyspace.Kind]byte{
-	keyspace.String:     typeString,
+	keyspace.KindString: typeString,
 	keyspace.KindList:   typeList,
 	keyspace.KindSet:    typeSet,
 	keyspace.KindHash:   typeHash,
@@ -96,7 +96,7 @@ func EncodeWith(v Value, form Backlen) []byte {
 	}
 	b := append(make([]byte, 0, size), typeNumbers[v.Kind])
 	switch v.Kind {
-	case keyspace.String:
+	case keyspace.KindString:
 	case keyspace.KindStream:
 		b = appendStream(b, v.Stream, form)
 	case keyspace.KindHash:

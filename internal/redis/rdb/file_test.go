@@ -179,7 +179,7 @@ func FuzzFile(f *testing.F) {
 			if _, fault := rdb.Decode(rdb.Encode(k.Value), rdb.Limits{Bytes: 1 << 30}); fault != "" {
 				t.Errorf("%+v cannot be decoded after it was encoded: %s", k.Value, fault)
 			}
-			if records, err := commands.Records([]byte("k"), k.Value, 0, -1); len(records) == 0 {
+			if records, err := commands.ToRecords([]byte("k"), k.Value, 0, -1); len(records) == 0 {
 				t.Errorf("%+v has no records: %v", k.Value, err)
 			}
 			return nil

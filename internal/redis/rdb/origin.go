@@ -14,14 +14,14 @@ func IsFile(data []byte) bool {
 type Origin int
 
 const (
-	// Snapshot is a file with all keys of its server.
-	Snapshot Origin = iota
-	// AOFBase is the first file of an AOF directory. Later writes are in other files.
-	AOFBase
-	// AOFPreamble begins an AOF that is a single file. Later writes follow its checksum.
-	AOFPreamble
-	// DragonflyPart is the summary or one shard of a snapshot in Dragonfly's own format.
-	DragonflyPart
+	// OriginSnapshot is a file with all keys of its server.
+	OriginSnapshot Origin = iota
+	// OriginAOFBase is the first file of an AOF directory. Later writes are in other files.
+	OriginAOFBase
+	// OriginAOFPreamble begins an AOF that is a single file. Later writes follow its checksum.
+	OriginAOFPreamble
+	// OriginDragonflyPart is the summary or one shard of a snapshot in Dragonfly's own format.
+	OriginDragonflyPart
 )
 
 // OriginOf reads the fields at the beginning of a file. It works even if the rest of the file cannot be read.
@@ -32,22 +32,22 @@ func OriginOf(data []byte) Origin {
 	for IsFile(data) && d.byte() == opField {
 		switch name, value := string(d.string()), d.string(); {
 		case name == "aof-base" && string(value) == "1":
-			return AOFBase
+			return OriginAOFBase
 		case name == "aof-preamble" && string(value) == "1":
-			return AOFPreamble
+			return OriginAOFPreamble
 		case name == "df-ver":
 			isDragonfly = true
 		case isDragonfly && (name == "shard-count" || name == "shard-id"):
-			return DragonflyPart
+			return OriginDragonflyPart
 		}
 	}
-	return Snapshot
+	return OriginSnapshot
 }
 
-// TrimMark removes the 40 hexadecimal digits with which a master ends a diskless transfer. When redis-cli --rdb writes
+// TrimEOFMark removes the 40 hexadecimal digits with which a master ends a diskless transfer. When redis-cli --rdb writes
 // to a pipe, it leaves them in. A plain RDB file never ends with such digits, because its last nine bytes include
 // opEnd.
-func TrimMark(data []byte) []byte {
+func TrimEOFMark(data []byte) []byte {
 	const markBytes = 40
 	if end := len(data) - markBytes; end > 0 && len(bytes.Trim(data[end:], "0123456789abcdef")) == 0 {
 		return data[:end]

@@ -38,8 +38,8 @@ type Stream struct {
 	keyspace.StreamCounters
 	Entries []Entry
 	Groups  []*keyspace.GroupValue
-	// Uncounted is true if the stream comes from Redis 6 or earlier, whose groups have no entries-read counter.
-	Uncounted bool
+	// LacksEntriesRead is true if the stream comes from Redis 6 or earlier, whose groups have no entries-read counter.
+	LacksEntriesRead bool
 }
 
 // Entry is an entry of a stream.
@@ -131,7 +131,7 @@ const errNoConsumer = "the stream has pending entries without a consumer: claim 
 
 // stream reads a stream with the given type number.
 func (d *decoder) stream(valueType byte) *Stream {
-	s := &Stream{Uncounted: valueType == typeStream}
+	s := &Stream{LacksEntriesRead: valueType == typeStream}
 	d.readRepeatedly(func() {
 		idDecoder := decoder{rest: d.string()}
 		d.entries(idDecoder.rawID(), d.readPacked(readListpack), s)

@@ -150,8 +150,8 @@ func (s *Server) read(dst []byte) ([]byte, error) {
 	return dst, nil
 }
 
-// Written returns the bytes that a client would receive for r.
-func Written(r reply.Reply, resp3 bool) string {
+// EncodeReply returns the bytes that a client would receive for r.
+func EncodeReply(r reply.Reply, resp3 bool) string {
 	var out byteBuffer
 	w := reply.Writer{Out: &out}
 	w.Reply(&r, resp3)

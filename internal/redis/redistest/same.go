@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// Same reports whether a and b, the replies of two servers to a command, are equivalent. start is when the comparison
+// SameReplies reports whether a and b, the replies of two servers to a command, are equivalent. start is when the comparison
 // of the servers started.
 //
 // Replies must be equal byte for byte, except for TTLs and idle times. The servers run each command at slightly
 // different times, so those may differ by the time that has passed since the comparison started, plus one unit for
 // rounding.
-func Same(args []string, a, b string, start time.Time) bool {
+func SameReplies(args []string, a, b string, start time.Time) bool {
 	if a == b {
 		return true
 	}

@@ -61,7 +61,7 @@ func TestBothKindsOfCopy(t *testing.T) {
 			if err != nil {
 				return "", err
 			}
-			if !link.Full || link.Point != (Point{id, 7}) {
+			if !link.HasFullCopy || link.Point != (Point{id, 7}) {
 				t.Fatalf("got the link %+v, want a full copy at offset 7", link)
 			}
 			var got bytes.Buffer

@@ -27,9 +27,9 @@ type Point struct {
 type Link struct {
 	// Point is where the stream begins.
 	Point
-	// Full is true if a copy of the data as of Point precedes the stream; see ReadCopy.
-	Full bool
-	conn *Conn
+	// HasFullCopy is true if a copy of the data as of Point precedes the stream; see ReadCopy.
+	HasFullCopy bool
+	conn        *Conn
 }
 
 // Sync asks a master for its replication stream after the given point, or for a full copy if the point is zero. The
@@ -62,7 +62,7 @@ func (c *Conn) Sync(ctx context.Context, point Point, isValkey bool) (*Link, err
 		return &Link{Point: Point{words[1], point.Offset}, conn: c}, nil
 	case len(words) == 3 && words[0] == "FULLRESYNC" && len(words[1]) == idBytes:
 		if offset, err := strconv.ParseUint(words[2], 10, 62); err == nil {
-			return &Link{Point: Point{words[1], int64(offset)}, Full: true, conn: c}, nil
+			return &Link{Point: Point{words[1], int64(offset)}, HasFullCopy: true, conn: c}, nil
 		}
 	}
 	return nil, c.wrapError(ctx, malformedError(r.Text))

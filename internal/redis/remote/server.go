@@ -55,8 +55,8 @@ func ParseURL(text string) (Server, error) {
 	return s, nil
 }
 
-// At returns a server at another address, with the same credentials.
-func (s Server) At(addr string) Server {
+// WithAddr returns a server at another address, with the same credentials.
+func (s Server) WithAddr(addr string) Server {
 	s.Addr = addr
 	return s
 }

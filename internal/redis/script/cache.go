@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// CacheShare is the number by which a node's memory is divided to get the size of its Cache.
-const CacheShare = 64
+// CacheMemoryDivisor is the number by which a node's memory is divided to get the size of its Cache.
+const CacheMemoryDivisor = 64
 
 // CacheBytes is the size of a Cache that is not part of a node.
 const CacheBytes = 64 << 20

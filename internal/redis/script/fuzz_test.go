@@ -16,7 +16,7 @@ func fuzz(f *testing.F, source string, seeds ...[2]string) {
 	db := newDatabase()
 	f.Fuzz(func(t *testing.T, a, b string) {
 		var text string
-		if cpuTime := cputime.Of(func() { text = db.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); cpuTime > 5*time.Second {
+		if cpuTime := cputime.Measure(func() { text = db.eval(Options{Time: 100 * time.Millisecond}, source, nil, []string{a, b}).Text }); cpuTime > 5*time.Second {
 			t.Errorf("%q and %q: the script has run for %v", a, b, cpuTime)
 		}
 		if text == "wrong" {

@@ -136,7 +136,7 @@ func (in *interpreter) run(s *Script, env *commands.Env, keys, args [][]byte, o 
 	}
 	switch {
 	case in.stopReason != "":
-		return reply.Error(reply.Unsupported + in.stopReason + ", so it was ended and has no effect. script: " + s.SHA)
+		return reply.Error(reply.UnsupportedPrefix + in.stopReason + ", so it was ended and has no effect. script: " + s.SHA)
 	case err != nil:
 		if location != "" {
 			location = " script: " + s.SHA + ", on @" + location + "."

@@ -112,8 +112,8 @@ func TestHungryScriptsEnd(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&before)
 		var r reply.Reply
-		cpuTime := cputime.Of(func() {
-			r = db.eval(Options{Time: size.Of(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil)
+		cpuTime := cputime.Measure(func() {
+			r = db.eval(Options{Time: size.Choose(t, 30*time.Millisecond, 150*time.Millisecond)}, s, nil, nil)
 		})
 		runtime.ReadMemStats(&after)
 		grownBytes := int64(after.Sys) - int64(before.Sys)
@@ -215,7 +215,7 @@ func TestLimitsThatLuaLacksEndAScript(t *testing.T) {
 		local s = {ok = ('x'):rep(1e6)} local t = {} for i = 1, 40 do t[i] = s end return t`) {
 		db := newDatabase()
 		r := db.eval(Options{}, "redis.call('set', 'k', 'v') "+s, nil, nil)
-		if !strings.HasPrefix(r.Text, reply.Unsupported) || len(db.stored) > 0 {
+		if !strings.HasPrefix(r.Text, reply.UnsupportedPrefix) || len(db.stored) > 0 {
 			t.Errorf("%s: the reply is %.100q, and %d keys are stored; want an error about an unsupported script, and no keys", s, r.Text, len(db.stored))
 		}
 	}

@@ -165,7 +165,7 @@ func TestProgramsLikeRedis(t *testing.T) {
 		for _, c := range calls {
 			want := redis.Do(t, append([]string{"eval"}, c...)...)
 			n := int(c[1][0] - '0')
-			got := redistest.Written(db.eval(Options{}, c[0], c[2:2+n], c[2+n:]), resp3)
+			got := redistest.EncodeReply(db.eval(Options{}, c[0], c[2:2+n], c[2+n:]), resp3)
 			if got != want {
 				t.Errorf("RESP3 %v: %q\n got %q\nwant %q", resp3, c, got, want)
 			}
@@ -181,7 +181,7 @@ func TestReadOnlyLikeRedis(t *testing.T) {
 		"return redis.call('publish', 'a', 'b')", "#!lua\nreturn 1", "#!lua flags=no-writes\nreturn 1",
 	} {
 		want := redis.Do(t, "eval_ro", s, "0")
-		if got := redistest.Written(db.eval(Options{ReadOnly: true}, s, nil, nil), false); got != want {
+		if got := redistest.EncodeReply(db.eval(Options{ReadOnly: true}, s, nil, nil), false); got != want {
 			t.Errorf("%q\n got %q\nwant %q", s, got, want)
 		}
 	}

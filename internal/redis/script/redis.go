@@ -110,7 +110,7 @@ func (c call) checkAllowed(command *catalog.Entry, args [][]byte) (fault string)
 	case c.in.options.ReadOnly && (countsAsWrite(command)):
 		return "Write commands are not allowed from read-only scripts."
 	}
-	return commands.BlocksStreams(args)
+	return commands.CheckNoBlockOption(args)
 }
 
 // countsAsWrite reports whether a command is forbidden in read-only scripts. This includes PUBLISH, although it changes

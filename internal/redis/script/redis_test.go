@@ -94,7 +94,7 @@ func likeRedis(t *testing.T, scripts ...string) {
 		}
 		for _, s := range scripts {
 			want := redis.Do(t, "eval", s, "1", "k", "a", "7")
-			got := redistest.Written(db.eval(Options{}, s, []string{"k"}, []string{"a", "7"}), resp3)
+			got := redistest.EncodeReply(db.eval(Options{}, s, []string{"k"}, []string{"a", "7"}), resp3)
 			if got != want {
 				t.Errorf("RESP3 %v: %s\n got %q\nwant %q", resp3, s, got, want)
 			}

@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/redis/commands"
 )
 
-// NoScript is the error of EVALSHA if the script was not loaded.
-const NoScript = "NOSCRIPT No matching script. Please use EVAL."
+// ErrNoScript is the error of EVALSHA if the script was not loaded.
+const ErrNoScript = "NOSCRIPT No matching script. Please use EVAL."
 
 const (
 	sourceBytesMax = 1 << 20
@@ -65,7 +65,7 @@ func SHA1(source []byte) string {
 // Compile compiles a script. If that fails, fault is the text of the error reply.
 func Compile(source string) (s *Script, fault string) {
 	if len(source) > sourceBytesMax {
-		return nil, reply.Unsupported + "Error compiling script (new function): user_script: the script is longer than 1 MiB"
+		return nil, reply.UnsupportedPrefix + "Error compiling script (new function): user_script: the script is longer than 1 MiB"
 	}
 	h, code, fault := cutHeader(source)
 	if fault != "" {

@@ -59,17 +59,17 @@ func transportCredentials(config *tls.Config) credentials.TransportCredentials {
 // Client returns a Go client that first asks the given nodes, or all. It is closed when the test ends.
 func (c *Cluster) Client(nodes ...int) *client.Client {
 	c.t.Helper()
-	return c.ClientAs(c.TLS, nodes...)
+	return c.ClientWithTLS(c.TLS, nodes...)
 }
 
-// ClientAs is like Client, with other certificates.
-func (c *Cluster) ClientAs(config *tls.Config, nodes ...int) *client.Client {
+// ClientWithTLS is like Client, with other certificates.
+func (c *Cluster) ClientWithTLS(config *tls.Config, nodes ...int) *client.Client {
 	c.t.Helper()
 	return c.client(client.Options{}, config, nodes)
 }
 
-// ClientIn is like Client, for an application in the given zone.
-func (c *Cluster) ClientIn(zone string) *client.Client {
+// ClientInZone is like Client, for an application in the given zone.
+func (c *Cluster) ClientInZone(zone string) *client.Client {
 	c.t.Helper()
 	return c.client(client.Options{PreferZone: zone}, c.TLS, nil)
 }
@@ -92,19 +92,19 @@ func (c *Cluster) client(o client.Options, config *tls.Config, nodes []int) *cli
 	return kv
 }
 
-// Browser returns an HTTP client with the given certificates, or none.
-func (c *Cluster) Browser(config *tls.Config) *http.Client {
+// HTTPClient returns an HTTP client with the given certificates, or none.
+func (c *Cluster) HTTPClient(config *tls.Config) *http.Client {
 	return &http.Client{Timeout: wait.Deadline, Transport: &http.Transport{DialContext: c.Dial, TLSClientConfig: config, DisableKeepAlives: true}}
 }
 
-// Get fetches a path from a node's HTTP port.
-func (c *Cluster) Get(i int, path string) (status int, body string) {
+// HTTPGet fetches a path from a node's HTTP port.
+func (c *Cluster) HTTPGet(i int, path string) (status int, body string) {
 	c.t.Helper()
 	scheme := "http://"
 	if c.TLS != nil {
 		scheme = "https://"
 	}
-	response, err := c.Browser(c.TLS).Get(scheme + c.HTTP(i) + path)
+	response, err := c.HTTPClient(c.TLS).Get(scheme + c.HTTP(i) + path)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func (c *Cluster) Get(i int, path string) (status int, body string) {
 // Metric returns one series of a node's metrics, by its name with labels.
 func (c *Cluster) Metric(i int, series string) float64 {
 	c.t.Helper()
-	_, page := c.Get(i, "/metrics")
+	_, page := c.HTTPGet(i, "/metrics")
 	for line := range strings.Lines(page) {
 		if text, found := strings.CutPrefix(line, series+" "); found {
 			value, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
@@ -139,8 +139,8 @@ func (c *Cluster) Conn(i int) *grpc.ClientConn {
 	return c.conns.get(c.GRPC(i), c.TLS, func() *grpc.ClientConn { return c.open(c.GRPC(i), c.TLS) })
 }
 
-// ConnAs returns a new gRPC connection with other certificates. It is closed when the test ends.
-func (c *Cluster) ConnAs(addr string, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
+// ConnWithTLS returns a new gRPC connection with other certificates. It is closed when the test ends.
+func (c *Cluster) ConnWithTLS(addr string, config *tls.Config, options ...grpc.DialOption) *grpc.ClientConn {
 	conn := c.open(addr, config, options...)
 	c.t.Cleanup(func() { conn.Close() })
 	return conn

@@ -14,21 +14,21 @@ import (
 
 // Backend runs the nodes of a cluster, and ends them when the test ends.
 type Backend interface {
-	// Place returns the host and the first port for a new node.
-	Place(i int) (host string, port int)
+	// AllocateAddr returns the host and the first port for a new node.
+	AllocateAddr(i int) (host string, port int)
 	// Launch starts node i. It need not wait for anything.
-	Launch(i int) Life
+	Launch(i int) NodeRun
 	// Init runs flotilla init at the first node, which may have just been launched.
 	Init(Shape)
 	// Dial connects a client to a node.
 	Dial(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-// Life is one run of a node, from its start to its end.
-type Life interface {
-	Runs() bool
-	// Ready returns an error that says what the node is still waiting for, or nil.
-	Ready() error
+// NodeRun is one run of a node, from its start to its end.
+type NodeRun interface {
+	IsRunning() bool
+	// CheckReady returns an error that says what the node is still waiting for, or nil.
+	CheckReady() error
 	// Kill ends the node as kill -9 does. It does nothing if the node has ended.
 	Kill()
 	// Stop ends the node as SIGTERM does. The node hands over its leaderships, and must end without an error.
@@ -49,7 +49,7 @@ type Node struct {
 	Port int
 
 	// latestRun is the node's latest run, or nil before the first start.
-	latestRun Life
+	latestRun NodeRun
 }
 
 // Cluster is a set of nodes for one test.
@@ -57,9 +57,9 @@ type Cluster struct {
 	Nodes []*Node
 	// TLS is the configuration of the harness's own connections. If it is nil, they use plain text.
 	TLS *tls.Config
-	// LeadersRest makes Settle also wait until each group is led by its preferred node. After a restart that can take
+	// WaitForPreferredLeaders makes Settle also wait until each group is led by its preferred node. After a restart that can take
 	// half a minute, so it is the default only in virtual time.
-	LeadersRest bool
+	WaitForPreferredLeaders bool
 
 	t       testing.TB
 	backend Backend
@@ -74,26 +74,26 @@ func New(t testing.TB, backend Backend) *Cluster {
 	return c
 }
 
-// Add adds a node that is not started yet, and returns its number.
-func (c *Cluster) Add() int {
+// AddNode adds a node that is not started yet, and returns its number.
+func (c *Cluster) AddNode() int {
 	c.t.Helper()
 	i := len(c.Nodes)
 	n := &Node{Name: fmt.Sprint("n", i+1)}
 	n.DataDir = filepath.Join(c.dir, n.Name)
-	n.Host, n.Port = c.backend.Place(i)
+	n.Host, n.Port = c.backend.AllocateAddr(i)
 	c.Nodes = append(c.Nodes, n)
 	return i
 }
 
-// Found adds nodes until there are the given number, starts those that are not running, creates a cluster of them,
+// Bootstrap adds nodes until there are the given number, starts those that are not running, creates a cluster of them,
 // and waits until it has settled.
-func (c *Cluster) Found(nodes int, shape Shape) {
+func (c *Cluster) Bootstrap(nodes int, shape Shape) {
 	c.t.Helper()
 	for len(c.Nodes) < nodes {
-		c.Add()
+		c.AddNode()
 	}
 	for i := range c.Nodes {
-		if !c.Runs(i) {
+		if !c.IsRunning(i) {
 			c.Start(i)
 		}
 	}
@@ -104,7 +104,7 @@ func (c *Cluster) Found(nodes int, shape Shape) {
 // Start starts a node, and does not wait for it.
 func (c *Cluster) Start(i int) {
 	c.t.Helper()
-	if c.Runs(i) {
+	if c.IsRunning(i) {
 		c.t.Fatalf("%s runs already", c.Nodes[i].Name)
 	}
 	c.conns.forget(c.GRPC(i))
@@ -114,7 +114,7 @@ func (c *Cluster) Start(i int) {
 // WaitReady waits until a node that was started is ready.
 func (c *Cluster) WaitReady(i int) {
 	c.t.Helper()
-	wait.NoError(c.t, c.Nodes[i].latestRun.Ready)
+	wait.NoError(c.t, c.Nodes[i].latestRun.CheckReady)
 }
 
 // Kill ends a node as kill -9 does.
@@ -131,13 +131,15 @@ func (c *Cluster) Stop(i int) {
 	c.conns.forget(c.GRPC(i))
 }
 
-// Runs reports whether a node was started and has not ended.
-func (c *Cluster) Runs(i int) bool { return c.Nodes[i].latestRun != nil && c.Nodes[i].latestRun.Runs() }
+// IsRunning reports whether a node was started and has not ended.
+func (c *Cluster) IsRunning(i int) bool {
+	return c.Nodes[i].latestRun != nil && c.Nodes[i].latestRun.IsRunning()
+}
 
-// Running lists the nodes that run.
-func (c *Cluster) Running() (nodes []int) {
+// RunningNodes lists the nodes that run.
+func (c *Cluster) RunningNodes() (nodes []int) {
 	for i := range c.Nodes {
-		if c.Runs(i) {
+		if c.IsRunning(i) {
 			nodes = append(nodes, i)
 		}
 	}
@@ -156,8 +158,8 @@ func (c *Cluster) RESP(i int) string { return c.addrAt(i, 2) }
 // HTTP returns the address of a node's web page and metrics.
 func (c *Cluster) HTTP(i int) string { return c.addrAt(i, 3) }
 
-// Finder returns the address of a node's port for Sentinel and Cluster clients.
-func (c *Cluster) Finder(i int) string { return c.addrAt(i, 4) }
+// FinderAddr returns the address of a node's port for Sentinel and Cluster clients.
+func (c *Cluster) FinderAddr(i int) string { return c.addrAt(i, 4) }
 
 // Etcd returns the address that is kept free for a node's etcd port.
 func (c *Cluster) Etcd(i int) string { return c.addrAt(i, 5) }
@@ -174,8 +176,8 @@ func (c *Cluster) Servers() (addrs []string) {
 	return addrs
 }
 
-// Join returns the gossip addresses of all nodes except node i.
-func (c *Cluster) Join(i int) (addrs []string) {
+// JoinAddrs returns the gossip addresses of all nodes except node i.
+func (c *Cluster) JoinAddrs(i int) (addrs []string) {
 	for other := range c.Nodes {
 		if other != i {
 			addrs = append(addrs, c.Gossip(other))

@@ -14,10 +14,10 @@ import (
 	"github.com/flotilla-kv/flotilla/raft"
 )
 
-// Agree waits until three sources all show a concern of the given kind and level: the status as report.Judge sees it,
+// WaitForConcern waits until three sources all show a concern of the given kind and level: the status as report.Judge sees it,
 // the web page, and the metric flotilla_concerns. A concern is something in the cluster's state that an operator should
 // know of. The config group must have a leader, and the cluster must not use TLS.
-func (c *Cluster) Agree(kind concern.Kind, level report.Level) {
+func (c *Cluster) WaitForConcern(kind concern.Kind, level report.Level) {
 	c.t.Helper()
 	hasConcern := func(concerns []report.Concern) bool {
 		return slices.ContainsFunc(concerns, func(candidate report.Concern) bool { return candidate.Kind == kind && candidate.Level == level })
@@ -39,7 +39,7 @@ func (c *Cluster) Agree(kind concern.Kind, level report.Level) {
 
 // concernsOnPage returns the concerns in the first state that a node sends to its web page.
 func (c *Cluster) concernsOnPage(i int) ([]report.Concern, error) {
-	response, err := c.Browser(nil).Get("http://" + c.HTTP(i) + "/console/live")
+	response, err := c.HTTPClient(nil).Get("http://" + c.HTTP(i) + "/console/live")
 	if err != nil {
 		return nil, err
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Operator returns a client of a node's Cluster service.
-func (c *Cluster) Operator(i int) flotillav1.ClusterClient {
+// ClusterClient returns a client of a node's Cluster service.
+func (c *Cluster) ClusterClient(i int) flotillav1.ClusterClient {
 	return flotillav1.NewClusterClient(c.Conn(i))
 }
 
@@ -22,7 +22,7 @@ func (c *Cluster) callAnyNode(call func(i int) error) {
 	c.t.Helper()
 	wait.NoError(c.t, func() error {
 		errs := []error{errors.New("no node answers")}
-		for _, i := range c.Running() {
+		for _, i := range c.RunningNodes() {
 			err := call(i)
 			if err == nil {
 				return nil
@@ -53,8 +53,8 @@ func (c *Cluster) Status() (s *flotillav1.ClusterStatus) {
 	return s
 }
 
-// Set changes a setting, as flotilla settings set does.
-func (c *Cluster) Set(name, value string) {
+// SetSetting changes a setting, as flotilla settings set does.
+func (c *Cluster) SetSetting(name, value string) {
 	c.t.Helper()
 	c.callAnyNode(func(i int) error {
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
@@ -109,8 +109,8 @@ func (c *Cluster) LeaderOf(key string) int {
 	return c.Leader(group)
 }
 
-// Busiest returns the running node that leads the most groups.
-func (c *Cluster) Busiest() int {
+// BusiestNode returns the running node that leads the most groups.
+func (c *Cluster) BusiestNode() int {
 	c.t.Helper()
 	m, groupsLed := c.Map(), make([]int, len(c.Nodes))
 	for _, g := range c.Status().Groups {
@@ -118,7 +118,7 @@ func (c *Cluster) Busiest() int {
 			groupsLed[c.nodeIndex(m, g.LeaderNode)]++
 		}
 	}
-	return slices.MaxFunc(c.Running(), func(a, b int) int { return groupsLed[a] - groupsLed[b] })
+	return slices.MaxFunc(c.RunningNodes(), func(a, b int) int { return groupsLed[a] - groupsLed[b] })
 }
 
 // MoveShardOf moves the shard of a key to the next group, and returns the move when it is done.
@@ -135,7 +135,7 @@ func (c *Cluster) MoveShard(shard, toGroup uint64) *flotillav1.Move {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), wait.Deadline)
 	defer cancel()
-	response, err := c.Operator(c.Leader(uint64(raft.ConfigGroup))).MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: toGroup})
+	response, err := c.ClusterClient(c.Leader(uint64(raft.ConfigGroup))).MoveShard(ctx, &flotillav1.MoveShardRequest{Shard: shard, ToGroup: toGroup})
 	if err != nil {
 		c.t.Fatalf("move shard %d to group %d: %v", shard, toGroup, err)
 	}
@@ -152,7 +152,7 @@ func (c *Cluster) WaitMove(id uint64) (move *flotillav1.Move) {
 	c.callAnyNode(func(i int) error {
 		ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 		defer cancel()
-		response, err := c.Operator(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
+		response, err := c.ClusterClient(i).ListMoves(ctx, new(flotillav1.ListMovesRequest))
 		for _, m := range response.GetMoves() {
 			if m.Id == id && m.Ended != "" {
 				move = m

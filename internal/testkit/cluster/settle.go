@@ -28,17 +28,17 @@ const callTimeout = 10 * time.Second
 // Clients may be busy meanwhile. All links must work, and each group needs a majority.
 func (c *Cluster) Settle() {
 	c.t.Helper()
-	wait.NoError(c.t, c.Unsettled)
+	wait.NoError(c.t, c.CheckSettled)
 }
 
-// Unsettled returns why the cluster has not settled, or nil.
-func (c *Cluster) Unsettled() error {
-	running := c.Running()
+// CheckSettled returns why the cluster has not settled, or nil.
+func (c *Cluster) CheckSettled() error {
+	running := c.RunningNodes()
 	if len(running) == 0 {
-		return wait.Final(errors.New("no node runs"))
+		return wait.Permanent(errors.New("no node runs"))
 	}
 	for _, i := range running {
-		if err := c.Nodes[i].latestRun.Ready(); err != nil {
+		if err := c.Nodes[i].latestRun.CheckReady(); err != nil {
 			return err
 		}
 	}
@@ -76,7 +76,7 @@ func (c *Cluster) Unsettled() error {
 // unfinishedWork lists the work in progress and the problems of groups. It omits problems with disks and TLS files,
 // which need an operator.
 func unfinishedWork(s *flotillav1.ClusterStatus) []string {
-	descriptions := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsForMoreNodes(s, what) })
+	descriptions := slices.DeleteFunc(slices.Clone(s.WaitingFor), func(what string) bool { return report.IsWaitForMoreNodes(s, what) })
 	operatorKinds := []concern.Kind{concern.CannotRestart, concern.FileDamaged, concern.DiskFull, concern.WritesRefused}
 	for _, c := range report.Judge(s, time.Now()).Concerns {
 		if c.Level == report.Problem && !slices.Contains(operatorKinds, c.Kind) {
@@ -107,7 +107,7 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 		switch {
 		case !c.isNodeRunning(m, g.LeaderNode):
 			return fmt.Errorf("group %d has no leader", g.Id)
-		case c.LeadersRest && allRun && g.LeaderNode != plannedGroup.PreferredNode && c.isNodeRunning(m, plannedGroup.PreferredNode):
+		case c.WaitForPreferredLeaders && allRun && g.LeaderNode != plannedGroup.PreferredNode && c.isNodeRunning(m, plannedGroup.PreferredNode):
 			return fmt.Errorf("node %d leads group %d, but node %d is preferred", g.LeaderNode, g.Id, plannedGroup.PreferredNode)
 		case g.Level != 0 && g.Level < s.Level:
 			return fmt.Errorf("group %d has feature level %d of %d", g.Id, g.Level, s.Level)
@@ -130,7 +130,7 @@ func (c *Cluster) unsettledGroups(m *flotillav1.ShardMap, s *flotillav1.ClusterS
 
 func (c *Cluster) isNodeRunning(m *flotillav1.ShardMap, id uint64) bool {
 	i := c.nodeIndex(m, id)
-	return i >= 0 && c.Runs(i)
+	return i >= 0 && c.IsRunning(i)
 }
 
 // nodeIndex returns the number of the node with an ID, or -1.
@@ -147,7 +147,7 @@ func (c *Cluster) nodeIndex(m *flotillav1.ShardMap, id uint64) int {
 func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	s, err := c.Operator(i).GetStatus(ctx, new(flotillav1.GetStatusRequest))
+	s, err := c.ClusterClient(i).GetStatus(ctx, new(flotillav1.GetStatusRequest))
 	if err != nil {
 		return nil, fmt.Errorf("the status at %s: %w", c.Nodes[i].Name, err)
 	}
@@ -158,7 +158,7 @@ func (c *Cluster) StatusAt(i int) (*flotillav1.ClusterStatus, error) {
 func (c *Cluster) mapAt(i int, linearizable bool) (*flotillav1.ShardMap, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
-	m, err := c.Operator(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable})
+	m, err := c.ClusterClient(i).GetMap(ctx, &flotillav1.GetMapRequest{Linearizable: linearizable})
 	if err != nil {
 		return nil, fmt.Errorf("the map at %s: %w", c.Nodes[i].Name, err)
 	}

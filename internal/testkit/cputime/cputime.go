@@ -4,8 +4,8 @@ package cputime
 
 import "time"
 
-// Of returns the CPU time that the process uses while the given function runs. The test must not be parallel.
-func Of(work func()) time.Duration {
+// Measure returns the CPU time that the process uses while the given function runs. The test must not be parallel.
+func Measure(work func()) time.Duration {
 	usedBefore := used()
 	work()
 	return used() - usedBefore

@@ -99,7 +99,7 @@ func (c *checker) object(key string) *object {
 }
 
 func (c *checker) newAnomaly(name, reason string, txns ...int32) *Anomaly {
-	a := &Anomaly{Name: name, Why: []string{reason}}
+	a := &Anomaly{Name: name, Reasons: []string{reason}}
 	for _, t := range slices.Compact(txns) {
 		a.Txns = append(a.Txns, &c.txns[t])
 	}
@@ -301,7 +301,7 @@ func (c *checker) checkRegisterRead(o *object, ref opRef, sortedVersions []uint6
 
 // addMissedWrite adds an anti-dependency: the reader did not see another transaction's write.
 func (c *checker) addMissedWrite(reader int32, e edge) {
-	if !c.txns[reader].Early {
+	if !c.txns[reader].MayReadStale {
 		c.graph.add(reader, e)
 	}
 }
@@ -365,7 +365,7 @@ func (c *checker) anomaly(cycle []step) *Anomaly {
 			a.Txns = append(a.Txns, &c.txns[from])
 		}
 		if int(s.to) < len(c.txns) {
-			a.Why = append(a.Why, c.explain(&c.txns[from], &c.txns[s.to], firstEdge))
+			a.Reasons = append(a.Reasons, c.explain(&c.txns[from], &c.txns[s.to], firstEdge))
 		}
 	}
 	switch {

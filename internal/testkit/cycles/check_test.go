@@ -352,7 +352,7 @@ func TestRealTimeOrderIsRequiredOnlyWithinAClient(t *testing.T) {
 	}{{0, false, true}, {1, false, false}, {0, true, false}} {
 		anomaly := Check([]Txn{
 			{Name: "append", End: 1, Ops: []Op{{Kind: Append, Key: "x", Value: "1,"}}},
-			{Name: "miss", Client: c.reader, Early: c.mayReadStale, Begin: 2, End: 3, Ops: []Op{{Kind: ReadList, Key: "x"}}},
+			{Name: "miss", Client: c.reader, MayReadStale: c.mayReadStale, Begin: 2, End: 3, Ops: []Op{{Kind: ReadList, Key: "x"}}},
 			{Name: "see", Begin: 4, End: 5, Ops: []Op{{Kind: ReadList, Key: "x", Value: "1,"}}},
 		})
 		if (anomaly != nil) != c.wantAnomaly {

@@ -13,9 +13,9 @@ type Txn struct {
 	Client     int
 	Begin, End time.Duration
 	Outcome    Outcome
-	// Early is true if the transaction is allowed to read an outdated state. A write that it missed may then still
+	// MayReadStale is true if the transaction is allowed to read an outdated state. A write that it missed may then still
 	// precede it.
-	Early bool
+	MayReadStale bool
 	// Ops holds the operations in the order in which they ran.
 	Ops []Op
 }
@@ -96,8 +96,8 @@ func shorten(list string) string {
 // Anomaly describes why no order of the transactions explains all results.
 type Anomaly struct {
 	Name string
-	// Why gives the reason for each step of a cycle.
-	Why []string
+	// Reasons gives the reason for each step of a cycle.
+	Reasons []string
 	// Txns are the transactions involved.
 	Txns []*Txn
 }
@@ -105,7 +105,7 @@ type Anomaly struct {
 func (a *Anomaly) Error() string {
 	var b strings.Builder
 	b.WriteString(a.Name)
-	for _, why := range a.Why {
+	for _, why := range a.Reasons {
 		b.WriteString("\n  " + why)
 	}
 	for _, t := range a.Txns {

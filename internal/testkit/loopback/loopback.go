@@ -15,8 +15,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/memnet"
 )
 
-// Any is the address for a free port.
-const Any = "127.0.0.1:0"
+// AnyPort is the address for a free port.
+const AnyPort = "127.0.0.1:0"
 
 // hosts has the *memnet.Host of each testing.TB that is inside Virtual.
 var hosts sync.Map

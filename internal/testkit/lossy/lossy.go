@@ -85,7 +85,7 @@ func (l *losses) isDecidingWrite(q *flotillav1.Request) bool {
 	for _, p := range q.GetTxn().GetParts() {
 		ops = append(ops, slices.Concat(p.GetOps(), p.GetOtherwise())...)
 	}
-	hasWrites := slices.ContainsFunc(ops, wire.Writes)
+	hasWrites := slices.ContainsFunc(ops, wire.IsWrite)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch txn := q.GetTxn(); txn.GetStep() {

@@ -104,9 +104,9 @@ func (n *Network) Cut(from, to string) {
 // Heal ends a Cut.
 func (n *Network) Heal(from, to string) { n.change(from, to, func(l *link) { l.cutAt = time.Time{} }) }
 
-// Replay ends a Cut, and delivers what it has held back at the pace at which it was sent. So a receiver has time to
+// HealAndReplay ends a Cut, and delivers what it has held back at the pace at which it was sent. So a receiver has time to
 // act on a request before it learns that the sender has given up.
-func (n *Network) Replay(from, to string) {
+func (n *Network) HealAndReplay(from, to string) {
 	n.change(from, to, func(l *link) {
 		if l.isCut() {
 			l.replayFrom, l.replayTo, l.cutAt = l.cutAt, time.Now(), time.Time{}
@@ -124,31 +124,31 @@ func (n *Network) HealAll() {
 	n.wakeAll()
 }
 
-// Delay sets how long data takes from one host to another. It is at least the Latency.
-func (n *Network) Delay(from, to string, d time.Duration) {
+// SetDelay sets how long data takes from one host to another. It is at least the Latency.
+func (n *Network) SetDelay(from, to string, d time.Duration) {
 	n.change(from, to, func(l *link) { l.delay = max(d, Latency) })
 }
 
-// Limit sets how many bytes a second each stream from one host to another carries; 0 means unlimited.
+// SetRateLimit sets how many bytes a second each stream from one host to another carries; 0 means unlimited.
 // Streams do not slow each other down, as on a link that queues fairly.
-func (n *Network) Limit(from, to string, bytesPerSecond int) {
+func (n *Network) SetRateLimit(from, to string, bytesPerSecond int) {
 	n.change(from, to, func(l *link) { l.rate = bytesPerSecond })
 }
 
-// Sent returns how many bytes one host has written to its streams to another.
-func (n *Network) Sent(from, to string) int {
+// SentBytes returns how many bytes one host has written to its streams to another.
+func (n *Network) SentBytes(from, to string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.link(netip.MustParseAddr(from), netip.MustParseAddr(to)).sentBytes
 }
 
-// Lose sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
-func (n *Network) Lose(from, to string, fraction float64) {
+// SetLossRate sets the fraction of the packets from one host to another that are lost. Streams lose nothing.
+func (n *Network) SetLossRate(from, to string, fraction float64) {
 	n.change(from, to, func(l *link) { l.loss = fraction })
 }
 
-// Packets returns how many packets a host has sent to others. A write to a stream counts as one.
-func (n *Network) Packets(host string) (packets int) {
+// PacketCount returns how many packets a host has sent to others. A write to a stream counts as one.
+func (n *Network) PacketCount(host string) (packets int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	from := netip.MustParseAddr(host)
@@ -160,8 +160,8 @@ func (n *Network) Packets(host string) (packets int) {
 	return packets
 }
 
-// Connections returns how many connections were made to an address since it was opened.
-func (n *Network) Connections(addr string) int {
+// ConnectionCount returns how many connections were made to an address since it was opened.
+func (n *Network) ConnectionCount(addr string) int {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if l := n.listeners[netip.MustParseAddrPort(addr)]; l != nil {

@@ -58,9 +58,9 @@ func (p pair) wantRead(c net.Conn, text string, want error, wantDuration time.Du
 
 func TestDelaysKeepTheOrder(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Delay(ipA, ipB, 50*time.Millisecond)
+		p.net.SetDelay(ipA, ipB, 50*time.Millisecond)
 		io.WriteString(p.endA, "slow ")
-		p.net.Delay(ipA, ipB, 0)
+		p.net.SetDelay(ipA, ipB, 0)
 		io.WriteString(p.endA, "fast")
 		p.endA.Close()
 		p.wantRead(p.endB, "slow fast", nil, 50*time.Millisecond)
@@ -70,7 +70,7 @@ func TestDelaysKeepTheOrder(t *testing.T) {
 
 func TestALimitSlowsAStream(t *testing.T) {
 	withPair(t, func(p pair) {
-		p.net.Limit(ipA, ipB, 10)
+		p.net.SetRateLimit(ipA, ipB, 10)
 		io.WriteString(p.endA, "12")
 		io.WriteString(p.endA, "3")
 		p.wantRead(p.endB, "1", nil, 100*time.Millisecond+Latency)
@@ -141,9 +141,9 @@ func TestPacketsAreLostOnACutLink(t *testing.T) {
 		p.net.Cut(ipA, ipB)
 		senderConn.WriteTo([]byte("cut"), receiverConn.LocalAddr())
 		p.net.Heal(ipA, ipB)
-		p.net.Lose(ipA, ipB, 1)
+		p.net.SetLossRate(ipA, ipB, 1)
 		senderConn.WriteTo([]byte("lost"), receiverConn.LocalAddr())
-		p.net.Lose(ipA, ipB, 0)
+		p.net.SetLossRate(ipA, ipB, 0)
 		senderConn.WriteTo([]byte("arrives"), receiverConn.LocalAddr())
 		buffer := make([]byte, 100)
 		if n, sender, err := receiverConn.ReadFrom(buffer); string(buffer[:n]) != "arrives" || sender.String() != senderConn.LocalAddr().String() {

@@ -32,8 +32,8 @@ func Virtual(t *testing.T, test func(*testing.T, *Cluster)) {
 	})
 }
 
-// Another returns a further cluster without nodes, within Virtual. It cannot reach the others.
-func Another(t *testing.T) *Cluster {
+// NewSeparateCluster returns a further cluster without nodes, within Virtual. It cannot reach the others.
+func NewSeparateCluster(t *testing.T) *Cluster {
 	c := new(Cluster)
 	c.Cluster = embedded.InBubble(t, c.start)
 	return c

@@ -11,7 +11,7 @@ import (
 func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
 	t.Parallel()
 	Virtual(t, func(t *testing.T, c *Cluster) {
-		c.Found(3, cluster.Shape{})
+		c.Bootstrap(3, cluster.Shape{})
 		kv := c.Client()
 		if _, err := kv.Put(t.Context(), "key", []byte("value")); err != nil {
 			t.Fatal(err)
@@ -20,8 +20,8 @@ func TestAKillKeepsOnlyWhatWasWritten(t *testing.T) {
 		for i := range c.Nodes {
 			c.Kill(i)
 		}
-		if took := time.Since(start); took != 0 || len(c.Running()) > 0 {
-			t.Errorf("the kills took %v, and nodes %v run; want no time and no running node", took, c.Running())
+		if took := time.Since(start); took != 0 || len(c.RunningNodes()) > 0 {
+			t.Errorf("the kills took %v, and nodes %v run; want no time and no running node", took, c.RunningNodes())
 		}
 		for i := range c.Nodes {
 			c.Start(i)
@@ -47,17 +47,17 @@ func TestSettledMeansAtRest(t *testing.T) {
 			name string
 			do   func()
 		}{
-			{"init", func() { c.Found(3, cluster.Shape{}) }},
-			{"a kill", func() { c.Kill(c.Busiest()) }},
+			{"init", func() { c.Bootstrap(3, cluster.Shape{}) }},
+			{"a kill", func() { c.Kill(c.BusiestNode()) }},
 			{"a restart", func() {
 				for i := range c.Nodes {
-					if !c.Runs(i) {
+					if !c.IsRunning(i) {
 						c.Start(i)
 					}
 				}
 			}},
 			{"a cut", func() { c.Isolate(0); time.Sleep(10 * time.Second); c.Heal() }},
-			{"a new node", func() { c.Start(c.Add()) }},
+			{"a new node", func() { c.Start(c.AddNode()) }},
 		} {
 			began := time.Now()
 			step.do()

@@ -22,17 +22,17 @@ const (
 	devBlockCount = 100
 )
 
-// Block returns the first of BlockPorts consecutive free ports. They belong to the test until it ends, even while
+// ReserveBlock returns the first of BlockPorts consecutive free ports. They belong to the test until it ends, even while
 // nothing listens on them, so a server can restart there.
 //
 // The port after the block stays open in the meantime. It is the lock that keeps the tests of other processes away.
-func Block(t testing.TB) int {
+func ReserveBlock(t testing.TB) int {
 	t.Helper()
 	return reserve(t, blockFirst, blockCount, BlockPorts)
 }
 
-// DevBlock is like ReserveBlock with DevPorts ports. The result is a --base-port for up to four nodes.
-func DevBlock(t testing.TB) int {
+// ReserveDevBlock is like ReserveBlock with DevPorts ports. The result is a --base-port for up to four nodes.
+func ReserveDevBlock(t testing.TB) int {
 	t.Helper()
 	return reserve(t, devFirst, devBlockCount, DevPorts)
 }

@@ -6,11 +6,11 @@ import (
 	"testing"
 )
 
-// Closed returns an address on loopback that refuses connections. The test may listen there later.
+// ClosedAddr returns an address on loopback that refuses connections. The test may listen there later.
 //
 // A port that is merely closed may be assigned to any process that listens on port 0. To prevent that, a connection
 // stays open on this port until the test ends.
-func Closed(t testing.TB) string {
+func ClosedAddr(t testing.TB) string {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

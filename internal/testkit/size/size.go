@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// Of returns its argument long if the name of the running test begins with TestLong, and otherwise its argument quick.
-func Of[T any](t testing.TB, quick, long T) T {
+// Choose returns its argument long if the name of the running test begins with TestLong, and otherwise its argument quick.
+func Choose[T any](t testing.TB, quick, long T) T {
 	if strings.HasPrefix(t.Name(), "TestLong") {
 		return long
 	}

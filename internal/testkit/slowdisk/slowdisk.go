@@ -13,9 +13,9 @@ import (
 type FS struct {
 	vfs.FS
 	// ReadBytes counts the bytes of ReadAt, and WrittenBytes those of Write.
-	Read, Written atomic.Int64
-	// Announced counts the calls of Prefetch.
-	Announced atomic.Int64
+	ReadBytes, WrittenBytes atomic.Int64
+	// PrefetchCalls counts the calls of Prefetch.
+	PrefetchCalls atomic.Int64
 
 	// mu guards the following fields.
 	mu             sync.Mutex
@@ -72,16 +72,16 @@ type file struct {
 func (f file) ReadAt(p []byte, offset int64) (int, error) {
 	time.Sleep(f.fs.addInFlight(1))
 	defer f.fs.addInFlight(-1)
-	f.fs.Read.Add(int64(len(p)))
+	f.fs.ReadBytes.Add(int64(len(p)))
 	return f.File.ReadAt(p, offset)
 }
 
 func (f file) Write(p []byte) (int, error) {
-	f.fs.Written.Add(int64(len(p)))
+	f.fs.WrittenBytes.Add(int64(len(p)))
 	return f.File.Write(p)
 }
 
 func (f file) Prefetch(offset, length int64) error {
-	f.fs.Announced.Add(1)
+	f.fs.PrefetchCalls.Add(1)
 	return f.File.Prefetch(offset, length)
 }

@@ -17,8 +17,8 @@ import (
 	"time"
 )
 
-// Life is how long a certificate remains valid, and how long it has already been valid.
-const Life = time.Hour
+// Validity is how long a certificate remains valid, and how long it has already been valid.
+const Validity = time.Hour
 
 // CA signs certificates.
 type CA struct {
@@ -32,7 +32,7 @@ type CA struct {
 // NewCA creates a self-signed CA.
 func NewCA(t testing.TB, name string) *CA {
 	t.Helper()
-	return newCA(t, name, time.Now().Add(Life), nil)
+	return newCA(t, name, time.Now().Add(Validity), nil)
 }
 
 // NewExpiredCA creates a self-signed CA that has expired.
@@ -44,7 +44,7 @@ func NewExpiredCA(t testing.TB, name string) *CA {
 // Intermediate creates a CA that ca has signed.
 func (ca *CA) Intermediate(t testing.TB, name string) *CA {
 	t.Helper()
-	return newCA(t, name, time.Now().Add(Life), ca)
+	return newCA(t, name, time.Now().Add(Validity), ca)
 }
 
 // newCA creates a CA signed by parent, or a self-signed one if parent is nil.
@@ -53,7 +53,7 @@ func newCA(t testing.TB, name string, notAfter time.Time, parent *CA) *CA {
 	template := &x509.Certificate{
 		SerialNumber:          serial(t),
 		Subject:               pkix.Name{CommonName: name},
-		NotBefore:             time.Now().Add(-Life),
+		NotBefore:             time.Now().Add(-Validity),
 		NotAfter:              notAfter,
 		IsCA:                  true,
 		BasicConstraintsValid: true,
@@ -118,8 +118,8 @@ func (ca *CA) Issue(t testing.TB, adjust func(*x509.Certificate)) Pair {
 	template := &x509.Certificate{
 		SerialNumber: serial(t),
 		Subject:      pkix.Name{CommonName: "test"},
-		NotBefore:    time.Now().Add(-Life),
-		NotAfter:     time.Now().Add(Life),
+		NotBefore:    time.Now().Add(-Validity),
+		NotAfter:     time.Now().Add(Validity),
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 	}
@@ -136,9 +136,9 @@ func (ca *CA) Issue(t testing.TB, adjust func(*x509.Certificate)) Pair {
 	return Pair{Cert: encode("CERTIFICATE", der), Key: encode("PRIVATE KEY", keyDER)}
 }
 
-// Expired makes a certificate expired. Like MakeNotYetValid, it is an argument for Issue.
-func Expired(c *x509.Certificate)     { c.NotAfter = time.Now().Add(-time.Minute) }
-func NotYetValid(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Minute) }
+// MakeExpired makes a certificate expired. Like MakeNotYetValid, it is an argument for Issue.
+func MakeExpired(c *x509.Certificate)     { c.NotAfter = time.Now().Add(-time.Minute) }
+func MakeNotYetValid(c *x509.Certificate) { c.NotBefore = time.Now().Add(time.Minute) }
 
 // TLS returns the pair as a tls.Certificate.
 func (p Pair) TLS(t testing.TB) tls.Certificate {

@@ -46,9 +46,9 @@ func Within(t testing.TB, limit time.Duration, check func() error) {
 	}
 }
 
-// Promised is like Within, for a time that the product promises. It also fails if check succeeds only after the
+// WithinPromise is like Within, for a time that the product promises. It also fails if check succeeds only after the
 // limit. Use it in virtual time.
-func Promised(t testing.TB, limit time.Duration, check func() error) {
+func WithinPromise(t testing.TB, limit time.Duration, check func() error) {
 	t.Helper()
 	began := time.Now()
 	Within(t, limit, check)
@@ -77,7 +77,7 @@ func Poll(limit time.Duration, check func() error) error {
 	}
 }
 
-// Final marks an error that further waiting cannot fix, so that polling stops.
-func Final(err error) error { return finalError{err} }
+// Permanent marks an error that further waiting cannot fix, so that polling stops.
+func Permanent(err error) error { return finalError{err} }
 
 type finalError struct{ error }

@@ -18,7 +18,7 @@ func TestPoll(t *testing.T) {
 	}{
 		"at once":              {func(time.Duration) error { return nil }, nil, 0},
 		"never":                {func(time.Duration) error { return io.EOF }, io.EOF, limit},
-		"final":                {func(time.Duration) error { return Final(io.EOF) }, io.EOF, 0},
+		"final":                {func(time.Duration) error { return Permanent(io.EOF) }, io.EOF, 0},
 		"exactly at the limit": {func(elapsed time.Duration) error { return errUnless(elapsed >= limit) }, nil, limit},
 		"just after the limit": {func(elapsed time.Duration) error { return errUnless(elapsed > limit) }, io.EOF, limit},
 		"stood still during a check": {func(elapsed time.Duration) error {

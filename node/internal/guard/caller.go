@@ -44,7 +44,7 @@ type identity struct {
 }
 
 func (g *Guard) newCaller(ctx context.Context, method string) *caller {
-	c := &caller{guard: g, method: method, claimsNode: wire.FromNode(ctx), onBehalfOf: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
+	c := &caller{guard: g, method: method, claimsNode: wire.IsFromNode(ctx), onBehalfOf: metadata.ValueFromIncomingContext(ctx, access.NameHeader)}
 	c.login = loginOf(ctx)
 	if sender, ok := peer.FromContext(ctx); ok {
 		c.addr = sender.Addr.String()
@@ -106,12 +106,12 @@ func (c *caller) identify(id *identity) {
 
 func (c *caller) isNode(m *shardmap.Map) bool {
 	if c.certificate == nil {
-		return c.claimsNode && !c.guard.options.TLS
+		return c.claimsNode && !c.guard.options.HasTLS
 	}
 	if m == nil || !c.isServer() {
 		return false
 	}
-	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.certMatchesHost(n.Addr) }) || slices.ContainsFunc(c.guard.options.Moved(m), c.certMatchesHost)
+	return slices.ContainsFunc(m.Nodes, func(n shardmap.Node) bool { return c.certMatchesHost(n.Addr) }) || slices.ContainsFunc(c.guard.options.MovedAddresses(m), c.certMatchesHost)
 }
 
 // isServer reports whether the caller's certificate is usable as a server certificate.
@@ -140,7 +140,7 @@ func (c *caller) Name() string {
 	return c.userName()
 }
 
-// Refused logs a refusal of this caller. It implements access.Caller.
-func (c *caller) Refused(r *access.Refusal) {
-	c.guard.options.Users.Log.Add(r, access.AtGRPC, "addr="+c.addr+" user="+c.userName()+" cmd="+c.method)
+// RecordRefusal logs a refusal of this caller. It implements access.Caller.
+func (c *caller) RecordRefusal(r *access.Refusal) {
+	c.guard.options.Users.Log.Add(r, access.ContextGRPC, "addr="+c.addr+" user="+c.userName()+" cmd="+c.method)
 }

@@ -75,7 +75,7 @@ func (l *clientList) noteCall(port, name, addr string, needed permission) {
 
 // SawUnnamed records a Redis client that acts as the user "default" without a password.
 func (g *Guard) SawUnnamed(certificateName string, from net.Addr) {
-	if g.options.TLS {
+	if g.options.HasTLS {
 		g.clients.noteCall(portRedis, certificateName, from.String(), needKeys)
 	}
 }

@@ -105,7 +105,7 @@ func TestWarnings(t *testing.T) {
 		t.Errorf("nothing is open, but: %q", all)
 	}
 	w.setUser("open", "on nopass")
-	w.options.RedisPasswords = access.HashGiven("secret", "")
+	w.options.RedisPasswords = access.HashNodePasswords("secret", "")
 	for world, words := range map[*world][]string{w: {`log in as "open"`, "--resp-password-file"}, newWorldWithUsers(t, false): {"web page"}, newWorld(t, false): {"without TLS"}} {
 		for _, word := range words {
 			if all := world.warnings(); !strings.Contains(strings.Join(all, "\n"), word) {

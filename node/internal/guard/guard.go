@@ -20,15 +20,15 @@ import (
 
 // Options of a Guard. All are required.
 type Options struct {
-	Users *access.Users
-	TLS   bool
+	Users  *access.Users
+	HasTLS bool
 	// Name is the name of this node.
 	Name string
-	// Moved returns new addresses of nodes that the map does not have yet. If all nodes change their addresses at once,
+	// MovedAddresses returns new addresses of nodes that the map does not have yet. If all nodes change their addresses at once,
 	// they must accept each other before they can update the map.
-	Moved func(*shardmap.Map) []string
+	MovedAddresses func(*shardmap.Map) []string
 	// RedisPasswords are the passwords from the node's flags, if any.
-	RedisPasswords access.Given
+	RedisPasswords access.NodePasswords
 	// HasPagePassword is true if the node's flags set a password for the web page.
 	HasPagePassword bool
 	// Cluster is the node's controller.
@@ -75,7 +75,7 @@ func (g *Guard) UserName(ctx context.Context) string {
 // not need the shard map, because nodes call each other before they are in it.
 func (g *Guard) MayBeNode(ctx context.Context) bool {
 	c := g.newCaller(ctx, "")
-	return c.claimsNode && (!g.options.TLS || c.isServer())
+	return c.claimsNode && (!g.options.HasTLS || c.isServer())
 }
 
 // Allows reports whether the client of a call in progress could also call another method. It records no refusal.
@@ -161,8 +161,8 @@ func (c *caller) authorize(request any) error {
 	if r == nil {
 		return nil
 	}
-	c.Refused(r)
-	return status.Error(codes.PermissionDenied, wire.Denied+reason)
+	c.RecordRefusal(r)
+	return status.Error(codes.PermissionDenied, wire.DeniedPrefix+reason)
 }
 
 // needToRecord returns the permission to record in the list of clients. It is empty for a joining node, which needs no
@@ -179,7 +179,7 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 	name := c.userName()
 	switch register, isRegister := request.(*flotillav1.RegisterRequest); {
 	case needed == "":
-		r = access.ForNodes(name, c.method)
+		r = access.RefuseNodeOnly(name, c.method)
 		return r, "nobody may call " + c.method
 	case needed == needNothing, needed == needKeys, id.user == nil && !isRegister:
 		return nil, ""
@@ -187,7 +187,7 @@ func (c *caller) refusal(id *identity, needed permission, request any) (r *acces
 		if c.certMatchesHost(register.Addr) {
 			return nil, ""
 		}
-		return access.ForNodes(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
+		return access.RefuseNodeOnly(name, c.method), fmt.Sprintf("the certificate %q may not register a node at %.255q, because it does not name that host", name, register.Addr)
 	case id.user == nil, id.unknownCert && c.isServer() && needed == needJoining:
 		return nil, ""
 	case c.certificate == nil && id.user.Unrestricted():
@@ -210,7 +210,7 @@ func checkPermission(u *access.User, needed permission, callName string) *access
 	case needed == needKeys:
 		return nil
 	case needed == needNode, needed == needJoining:
-		return access.ForNodes(u.Name, callName)
+		return access.RefuseNodeOnly(u.Name, callName)
 	}
 	return u.Permit(access.CallOf(string(needed)))
 }

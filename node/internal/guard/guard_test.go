@@ -43,7 +43,7 @@ var errNoMap = status.Error(codes.Unavailable, "no map")
 // newWorld returns a guard without a map.
 func newWorld(t *testing.T, hasTLS bool) *world {
 	w := &world{t: t, shardMap: shardmap.Map{ClusterID: "c", Nodes: []shardmap.Node{{ID: 1, Name: "n1", Addr: "n1.test:7000"}}}}
-	w.Guard = New(Options{Users: access.NewUsers(), TLS: hasTLS, Name: "n1", Cluster: w, Moved: func(*shardmap.Map) []string { return w.movedAddrs }})
+	w.Guard = New(Options{Users: access.NewUsers(), HasTLS: hasTLS, Name: "n1", Cluster: w, MovedAddresses: func(*shardmap.Map) []string { return w.movedAddrs }})
 	return w
 }
 
@@ -414,7 +414,7 @@ func TestRefusalsAreRecorded(t *testing.T) {
 }
 
 func TestOnlyAServerMayClaimToBeANode(t *testing.T) {
-	g := New(Options{TLS: true})
+	g := New(Options{HasTLS: true})
 	if g.MayBeNode(callFrom(userCert("app"), "user-agent", wire.NodeAgent)) || g.MayBeNode(callFrom(serverCert("new"))) {
 		t.Error("a client counts as a node")
 	}

@@ -38,7 +38,7 @@ func loginOf(ctx context.Context) *login {
 func (g *Guard) userOf(t *access.Table, l *login) *access.User {
 	u := t.User(l.name)
 	flagPasswords := g.options.RedisPasswords
-	if !l.valid || !flagPasswords.Accepts(t, u, l.password) || g.options.TLS && u.NoPass && !flagPasswords.StandFor(u) {
+	if !l.valid || !flagPasswords.Accepts(t, u, l.password) || g.options.HasTLS && u.NoPass && !flagPasswords.AreRequiredFor(u) {
 		return access.FailedLogin(l.name)
 	}
 	return u

@@ -13,12 +13,12 @@ type Visitor uint8
 
 // The access levels.
 const (
-	// Anybody means that the page requires no password.
-	Anybody Visitor = iota
-	// Restricted is the level of a user who may not read all keys.
-	Restricted
-	// Reader is the level of a visitor who may see the names of all keys.
-	Reader
+	// AnonymousVisitor means that the page requires no password.
+	AnonymousVisitor Visitor = iota
+	// RestrictedVisitor is the level of a user who may not read all keys.
+	RestrictedVisitor
+	// KeyReadingVisitor is the level of a visitor who may see the names of all keys.
+	KeyReadingVisitor
 )
 
 type visitorKey struct{}
@@ -29,10 +29,10 @@ func VisitorOf(r *http.Request) Visitor {
 	return v
 }
 
-// Page wraps next with authentication. It admits a request that has one of the given passwords, with any name, or the
+// ProtectPage wraps next with authentication. It admits a request that has one of the given passwords, with any name, or the
 // credentials of a user who may see the status. If passwords is empty, it admits all requests until rights are
 // enforced. A running request is cancelled if its access changes.
-func (g *Guard) Page(passwords []access.Password, next http.Handler) http.Handler {
+func (g *Guard) ProtectPage(passwords []access.Password, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		select {
 		case <-g.options.Users.Held():
@@ -69,27 +69,27 @@ func authenticateVisitor(t *access.Table, passwords []access.Password, r *http.R
 	u := t.User(name)
 	switch {
 	case password.Among(passwords):
-		return Reader, nil
+		return KeyReadingVisitor, nil
 	case len(passwords) == 0 && !t.Enforced:
-		return Anybody, nil
+		return AnonymousVisitor, nil
 	case u == nil || !u.On || !password.Among(u.Passwords):
 		// The web page requires a real password, even for a user with the rule nopass.
 		return 0, &access.Refusal{User: name, Reason: access.ReasonAuth, Object: "page"}
 	}
 	if refusal := u.Permit(access.CallOf(string(needStatus))); refusal != nil || u.ReadsAll() {
-		return Reader, refusal
+		return KeyReadingVisitor, refusal
 	}
 	if strings.HasPrefix(r.URL.Path, "/debug/") {
 		// Profiles may contain any data, so they need the same right as a backup.
 		return 0, u.Permit(access.CallOf(string(needBackup)))
 	}
-	return Restricted, nil
+	return RestrictedVisitor, nil
 }
 
 func (g *Guard) refuseVisitor(w http.ResponseWriter, r *http.Request, refusal *access.Refusal, hasPassword bool) {
 	// Do not log requests without credentials, because browsers always try that first.
 	if _, _, hasLogin := r.BasicAuth(); hasLogin {
-		g.options.Users.Log.Add(refusal, access.AtHTTP, "addr="+r.RemoteAddr)
+		g.options.Users.Log.Add(refusal, access.ContextHTTP, "addr="+r.RemoteAddr)
 	}
 	if refusal.Reason != access.ReasonAuth {
 		http.Error(w, refusal.Explain(), http.StatusForbidden)

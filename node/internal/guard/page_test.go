@@ -21,7 +21,7 @@ func newPageRequest(path, login string) *http.Request {
 }
 
 func TestRightsToViewThePage(t *testing.T) {
-	pagePasswords := access.HashGiven("secret ", "secret")
+	pagePasswords := access.HashNodePasswords("secret ", "secret")
 	for _, test := range []struct {
 		enforced    bool
 		passwords   []access.Password
@@ -29,27 +29,27 @@ func TestRightsToViewThePage(t *testing.T) {
 		code        int
 		visitor     Visitor
 	}{
-		{false, nil, "/", "", 200, Anybody},
+		{false, nil, "/", "", 200, AnonymousVisitor},
 		{false, pagePasswords, "/", "", 401, 0},
 		{false, pagePasswords, "/", "x:", 401, 0},
 		{false, pagePasswords, "/", "x:secre", 401, 0},
-		{false, pagePasswords, "/", "x:secret", 200, Reader},
-		{false, pagePasswords, "/", "viewer:viewer-pw", 200, Restricted},
-		{true, pagePasswords, "/", "x:secret ", 200, Reader},
+		{false, pagePasswords, "/", "x:secret", 200, KeyReadingVisitor},
+		{false, pagePasswords, "/", "viewer:viewer-pw", 200, RestrictedVisitor},
+		{true, pagePasswords, "/", "x:secret ", 200, KeyReadingVisitor},
 		{true, nil, "/", "", 401, 0},
 		{true, nil, "/", "default:", 401, 0},
 		{true, nil, "/", "open:anything", 401, 0},
 		{true, nil, "/", "off:off-pw", 401, 0},
 		{true, nil, "/", "admin:viewer-pw", 401, 0},
 		{true, nil, "/", "app:app-pw", 403, 0},
-		{true, nil, "/", "viewer:viewer-pw", 200, Restricted},
-		{true, nil, "/", "admin:admin-pw", 200, Reader},
+		{true, nil, "/", "viewer:viewer-pw", 200, RestrictedVisitor},
+		{true, nil, "/", "admin:admin-pw", 200, KeyReadingVisitor},
 		{true, nil, "/debug/pprof/", "viewer:viewer-pw", 403, 0},
-		{true, nil, "/debug/pprof/", "admin:admin-pw", 200, Reader},
+		{true, nil, "/debug/pprof/", "admin:admin-pw", 200, KeyReadingVisitor},
 	} {
 		w, recorder, visitor := newWorldWithUsers(t, test.enforced), httptest.NewRecorder(), Visitor(0)
 		w.setUser("open", "on nopass ~* +@all")
-		w.Page(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(recorder, newPageRequest(test.path, test.login))
+		w.ProtectPage(test.passwords, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { visitor = VisitorOf(r) })).ServeHTTP(recorder, newPageRequest(test.path, test.login))
 		asksForLogin, logged := recorder.Header().Get("WWW-Authenticate") != "", len(w.options.Users.Log.Entries()) > 0
 		if recorder.Code != test.code || visitor != test.visitor || asksForLogin != (test.code == 401) || logged != (test.code != 200 && test.login != "") {
 			t.Errorf("%q at %s, enforced %v, %d passwords: status %d, visitor %d, asks for a password %v, logged %v; want %d and %d",
@@ -64,7 +64,7 @@ func TestARequestEndsWithItsRights(t *testing.T) {
 			w, testEnds := newWorldWithUsers(t, true), make(chan struct{})
 			defer close(testEnds)
 			ended := false
-			go w.Page(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+			go w.ProtectPage(nil, http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 				select {
 				case <-r.Context().Done():
 					ended = true

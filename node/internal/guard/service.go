@@ -44,7 +44,7 @@ func (g *Guard) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAccessRequ
 	}
 	c, _ := access.CallerOf(ctx).(*caller)
 	switch {
-	case r.GetEnforce() && !g.options.TLS:
+	case r.GetEnforce() && !g.options.HasTLS:
 		return nil, status.Error(codes.FailedPrecondition, "rights cannot be enforced without TLS, because the gRPC port does not know who calls")
 	case r.GetEnforce() && c != nil && c.identity().unknownCert:
 		return nil, status.Errorf(codes.FailedPrecondition, "that would lock you out, because there is no user %q for your certificate: create it first", c.userName())
@@ -69,7 +69,7 @@ func (g *Guard) GetAccessRecord(ctx context.Context, r *flotillav1.GetAccessReco
 	slices.SortStableFunc(merged.Refusals, func(a, b *flotillav1.Refusal) int { return cmp.Compare(b.LastNs, a.LastNs) })
 	t := g.options.Users.Table()
 	merged.Enforced = t.Enforced
-	merged.Tls = g.options.TLS
+	merged.Tls = g.options.HasTLS
 	merged.Clients = mergeClients(merged.Clients)
 	for _, c := range merged.Clients {
 		c.Problem = problemOf(t, c)
@@ -102,7 +102,7 @@ func (g *Guard) localRecord(r *flotillav1.GetAccessRecordRequest) *flotillav1.Ac
 // merged.
 func (g *Guard) warnings() (all []string) {
 	t := g.options.Users.Table()
-	if !g.options.TLS {
+	if !g.options.HasTLS {
 		all = append(all, "without TLS, whoever reaches the gRPC port can claim to be a node, and may then do everything")
 	}
 	for _, u := range t.Users() {
@@ -113,7 +113,7 @@ func (g *Guard) warnings() (all []string) {
 	if u := t.User(access.Default); u.On && u.NoPass && len(g.options.RedisPasswords) > 0 && u.Unrestricted() {
 		all = append(all, "the password in --resp-password-file opens the user default, which may do everything")
 	}
-	if !t.Enforced && !g.options.HasPagePassword && g.options.TLS {
+	if !t.Enforced && !g.options.HasPagePassword && g.options.HasTLS {
 		all = append(all, "everybody may look at the web page; if rights are enforced, it asks for a user and its password")
 	}
 	return all

@@ -18,15 +18,15 @@ func (rt *Route) DialOptions() []grpc.DialOption {
 
 func (rt *Route) call(ctx context.Context, method string, request, reply any, cc *grpc.ClientConn,
 	invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
-	rt.Sent(1)
-	defer rt.Answered(1)
+	rt.RequestsSent(1)
+	defer rt.RequestsEnded(1)
 	return invoke(ctx, method, request, reply, cc, options...)
 }
 
 func (rt *Route) openStream(ctx context.Context, desc *grpc.StreamDesc, cc *grpc.ClientConn, method string,
 	open grpc.Streamer, options ...grpc.CallOption) (grpc.ClientStream, error) {
-	rt.Sent(1)
-	defer rt.Answered(1)
+	rt.RequestsSent(1)
+	defer rt.RequestsEnded(1)
 	s, err := open(ctx, desc, cc, method, options...)
 	if err != nil {
 		return nil, err
@@ -41,6 +41,6 @@ type routedStream struct {
 
 func (s routedStream) SendMsg(m any) error {
 	// This reports a message that may get no response.
-	s.route.Sent(0)
+	s.route.RequestsSent(0)
 	return s.ClientStream.SendMsg(m)
 }

@@ -74,9 +74,9 @@ func (c *directConn) node() raft.NodeID {
 	return raft.NodeID(c.target.Load())
 }
 
-// Sent adds to the number of outstanding requests. The caller must later report each of them to RequestsEnded. A count of 0
+// RequestsSent adds to the number of outstanding requests. The caller must later report each of them to RequestsEnded. A count of 0
 // reports a message that may get no response; any sign of life from the node then ends the wait for that response.
-func (rt *Route) Sent(requests int) {
+func (rt *Route) RequestsSent(requests int) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.pending += requests
@@ -89,8 +89,8 @@ func (rt *Route) Sent(requests int) {
 	}
 }
 
-// Answered subtracts requests that have completed or were abandoned.
-func (rt *Route) Answered(requests int) {
+// RequestsEnded subtracts requests that have completed or were abandoned.
+func (rt *Route) RequestsEnded(requests int) {
 	rt.mu.Lock()
 	defer rt.mu.Unlock()
 	rt.pending = max(0, rt.pending-requests)

@@ -18,8 +18,8 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// CarriedMax is the default of Options.RelayedMax.
-const CarriedMax = 128
+// DefaultRelayedMax is the default of Options.RelayedMax.
+const DefaultRelayedMax = 128
 
 // Pings reports which nodes respond directly. *transport.Transport implements it. No method may block.
 type Pings interface {
@@ -44,8 +44,8 @@ type Options struct {
 	// Conn returns a direct gRPC connection, made with Dial, for calls to a relaying node.
 	Conn func(addr string) (grpc.ClientConnInterface, error)
 
-	// CarriedMax limits the connections that this node relays for others. 0 means the constant DefaultRelayedMax.
-	CarriedMax int
+	// RelayedMax limits the connections that this node relays for others. 0 means the constant DefaultRelayedMax.
+	RelayedMax int
 	Logger     *slog.Logger
 }
 
@@ -75,11 +75,11 @@ type Relay struct {
 
 // New returns a Relay.
 func New(options Options) *Relay {
-	options.CarriedMax = cmp.Or(options.CarriedMax, CarriedMax)
+	options.RelayedMax = cmp.Or(options.RelayedMax, DefaultRelayedMax)
 	options.Logger = cmp.Or(options.Logger, slog.New(slog.DiscardHandler))
 	r := &Relay{
 		options:    options,
-		relaySlots: make(chan struct{}, options.CarriedMax),
+		relaySlots: make(chan struct{}, options.RelayedMax),
 		lastRelay:  make(map[raft.NodeID]raft.NodeID),
 		direct:     make(map[*directConn]struct{}),
 		relayed:    make(map[raft.NodeID]int),
@@ -110,15 +110,15 @@ func (r *Relay) trackConn() bool {
 	return !r.closed
 }
 
-// Reaches reports whether this node has a connection to another one through a third.
-func (r *Relay) Reaches(node raft.NodeID) bool {
+// HasRelayedConn reports whether this node has a connection to another one through a third.
+func (r *Relay) HasRelayedConn(node raft.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.relayed[node] > 0
 }
 
-// Uses reports whether relayNode is the most recent relay for any node to which a relayed connection is still open.
-func (r *Relay) Uses(relayNode raft.NodeID) bool {
+// UsesRelay reports whether relayNode is the most recent relay for any node to which a relayed connection is still open.
+func (r *Relay) UsesRelay(relayNode raft.NodeID) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for target := range r.relayed {
@@ -196,7 +196,7 @@ func (r *Relay) dialAndServe(ctx context.Context, target shardmap.Node, serve fu
 	}
 	route := r.NewRoute(false)
 	// A relay cannot see whether requests are outstanding, so it assumes that one always is.
-	route.Sent(1)
+	route.RequestsSent(1)
 	// If this closes the socket, the node that asked for it dials again.
 	socket = route.trackDirect(target.ID, target.Addr, socket)
 	defer socket.Close()

@@ -59,7 +59,7 @@ func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
 	w := &world{T: t, shardMap: &shardmap.Map{ClusterID: "c"}, cut: make(map[[2]raft.NodeID]bool)}
 	var listeners []net.Listener
 	for i := range nodes {
-		l := loopback.Listen(t, loopback.Any)
+		l := loopback.Listen(t, loopback.AnyPort)
 		listeners = append(listeners, l)
 		w.shardMap.Nodes = append(w.shardMap.Nodes, shardmap.Node{ID: raft.NodeID(i + 1), Addr: l.Addr().String()})
 	}
@@ -73,7 +73,7 @@ func newWorld(t *testing.T, nodes int, oldNodes ...raft.NodeID) *world {
 			Conn: func(addr string) (grpc.ClientConnInterface, error) {
 				return w.conn(addr, func(ctx context.Context, addr string) (net.Conn, error) { return w.dial(ctx, n.id, addr) }), nil
 			},
-			CarriedMax: 2,
+			RelayedMax: 2,
 		})
 		count := grpc.StreamInterceptor(func(s any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handle grpc.StreamHandler) error {
 			n.connectCalls.Add(1)
@@ -143,28 +143,28 @@ func TestAThirdNodeConnects(t *testing.T) {
 	loopback.Virtual(t, func(t *testing.T) {
 		w := newWorld(t, 5, 2)
 		conn, route := w.connectTo(5, true)
-		if err := w.callHealth(conn); err != nil || route.Relayed() {
-			t.Fatalf("without a cut link, a call returns %v and relayed is %t; want a direct call that succeeds", err, route.Relayed())
+		if err := w.callHealth(conn); err != nil || route.IsRelayed() {
+			t.Fatalf("without a cut link, a call returns %v and relayed is %t; want a direct call that succeeds", err, route.IsRelayed())
 		}
 		w.setCut(1, 5, true)
 		// Node 2 runs an old release, so only node 4 can relay.
 		w.setCut(3, 5, true)
 		w.nodes[0].PeerDown(5)
 		time.Sleep(idleProbeDelay / 2)
-		if err := w.callHealth(conn); err != nil || route.Relayed() {
+		if err := w.callHealth(conn); err != nil || route.IsRelayed() {
 			t.Fatalf("an idle connection was closed at the first suspicion: %v", err)
 		}
 		for range 5 {
 			w.nodes[0].PeerDown(5)
 			time.Sleep(2 * idleProbeDelay)
-			wait.For(t, "the broken connection is noticed", func() bool { return w.callHealth(conn) == nil && route.Relayed() })
+			wait.For(t, "the broken connection is noticed", func() bool { return w.callHealth(conn) == nil && route.IsRelayed() })
 		}
-		if !w.nodes[0].Reaches(5) || w.nodes[0].Reaches(4) {
-			t.Errorf("a relayed connection to node 5 exists: %t, and to node 4: %t; want only the first", w.nodes[0].Reaches(5), w.nodes[0].Reaches(4))
+		if !w.nodes[0].HasRelayedConn(5) || w.nodes[0].HasRelayedConn(4) {
+			t.Errorf("a relayed connection to node 5 exists: %t, and to node 4: %t; want only the first", w.nodes[0].HasRelayedConn(5), w.nodes[0].HasRelayedConn(4))
 		}
 		w.setCut(4, 5, true)
 		w.nodes[3].PeerDown(5)
-		wait.For(t, "no node relays to node 5 any more", func() bool { return !w.nodes[0].Reaches(5) })
+		wait.For(t, "no node relays to node 5 any more", func() bool { return !w.nodes[0].HasRelayedConn(5) })
 	})
 }
 
@@ -183,8 +183,8 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 			if err == nil {
 				_, err = watch.Recv()
 			}
-			if err != nil || !route.Relayed() {
-				t.Fatalf("resends %t: a watch returns %v and relayed is %t; want a relayed watch", resends, err, route.Relayed())
+			if err != nil || !route.IsRelayed() {
+				t.Fatalf("resends %t: a watch returns %v and relayed is %t; want a relayed watch", resends, err, route.IsRelayed())
 			}
 			watches = append(watches, watch)
 			conns = append(conns, conn)
@@ -195,15 +195,15 @@ func TestTheDirectWayIsTakenAgain(t *testing.T) {
 		if _, err := watches[0].Recv(); err == nil || time.Since(healedAt) < directTime-quietTime {
 			t.Errorf("the connection of an owner that resends ended with %v after %v, want an error after directTime", err, time.Since(healedAt))
 		}
-		if err := w.callHealth(conns[1]); err != nil || !routes[1].Relayed() {
-			t.Errorf("a call of the owner that does not resend returns %v and relayed is %t; want it still relayed", err, routes[1].Relayed())
+		if err := w.callHealth(conns[1]); err != nil || !routes[1].IsRelayed() {
+			t.Errorf("a call of the owner that does not resend returns %v and relayed is %t; want it still relayed", err, routes[1].IsRelayed())
 		}
 		if _, err := watches[1].Recv(); err == nil || time.Since(healedAt) < finishTime-quietTime {
 			t.Errorf("the connection of the owner that does not resend ended with %v after %v, want an error after finishTime", err, time.Since(healedAt))
 		}
 		for i, conn := range conns {
-			if err := w.callHealth(conn); err != nil || routes[i].Relayed() {
-				t.Errorf("connection %d: a call returns %v and relayed is %t; want a direct call that succeeds", i, err, routes[i].Relayed())
+			if err := w.callHealth(conn); err != nil || routes[i].IsRelayed() {
+				t.Errorf("connection %d: a call returns %v and relayed is %t; want a direct call that succeeds", i, err, routes[i].IsRelayed())
 			}
 		}
 	})

@@ -66,8 +66,8 @@ func (r *Relay) NewWatchRoute() *Route {
 	return &Route{relay: r, ownerResends: true, failFast: true, pending: 1}
 }
 
-// Relayed reports whether the last connection leads through a third node.
-func (rt *Route) Relayed() bool { return rt.relayed.Load() }
+// IsRelayed reports whether the last connection leads through a third node.
+func (rt *Route) IsRelayed() bool { return rt.relayed.Load() }
 
 // Dial connects to an address before ctx ends. It is for grpc.WithContextDialer.
 func (rt *Route) Dial(ctx context.Context, addr string) (net.Conn, error) {

@@ -82,7 +82,7 @@ func (t *Tunnels) Open(s flotillav1.Tunnels_OpenServer) error {
 		}
 	})
 	if !connected && t.Relay.ctx.Err() == nil {
-		return status.Error(reach.Unreachable, status.Convert(err).Message())
+		return status.Error(reach.UnreachableCode, status.Convert(err).Message())
 	}
 	return err
 }

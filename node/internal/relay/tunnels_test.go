@@ -64,7 +64,7 @@ func TestTunnelsLeadOnlyToMembersAndWithinLimits(t *testing.T) {
 			expect(what, to, codes.FailedPrecondition)
 		}
 		w.shardMap.Nodes[1].Addr = "no port"
-		expect("a member that cannot be dialed", peer, reach.Unreachable)
+		expect("a member that cannot be dialed", peer, reach.UnreachableCode)
 		hasSocket = false
 		expect("without a socket", peer, codes.Unavailable)
 		hasSocket = true

@@ -26,8 +26,8 @@ var sentinelChannels = func() map[string]bool {
 // IsSentinelChannel reports whether clients may interpret a channel's messages as Sentinel's events.
 func IsSentinelChannel(name []byte) bool { return sentinelChannels[string(name)] }
 
-// IsForSentinel reports whether a subscription gets messages of one of Sentinel's channels.
-func IsForSentinel(space pubsub.Space, name []byte) bool {
+// MatchesSentinelChannel reports whether a subscription gets messages of one of Sentinel's channels.
+func MatchesSentinelChannel(space pubsub.Space, name []byte) bool {
 	if space != pubsub.Patterns {
 		return space == pubsub.Channels && sentinelChannels[string(name)]
 	}

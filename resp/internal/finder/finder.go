@@ -82,7 +82,7 @@ func (f *Finder) Follow(closed <-chan struct{}) {
 	for {
 		select {
 		case <-ticker.C:
-			ticker.Again()
+			ticker.ScheduleNext()
 			f.Update(time.Now())
 		case <-closed:
 			return

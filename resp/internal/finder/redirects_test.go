@@ -13,7 +13,7 @@ func TestRedirectLoops(t *testing.T) {
 	var conns [4]Redirects
 	began := time.Now()
 	isStuck := func(conn uint64, command string, elapsed time.Duration) bool {
-		return conns[conn].Stuck(bytes.Fields([]byte(command)), began.Add(elapsed))
+		return conns[conn].RecordAndCheckStuck(bytes.Fields([]byte(command)), began.Add(elapsed))
 	}
 	for i := range 10 * loopRepeats {
 		if isStuck(1, fmt.Sprint("set k ", i), time.Duration(i)*loopTime) || isStuck(2, "incr k", 0) {

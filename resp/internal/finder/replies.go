@@ -73,8 +73,8 @@ func (r *Roster) Info() reply.Reply {
 // MasterName returns the only master name that Sentinel clients can ask for.
 func (r *Roster) MasterName() string { return r.masterName }
 
-// Active returns the number of nodes that take clients.
-func (r *Roster) Active() int { return len(r.active) }
+// ActiveCount returns the number of nodes that take clients.
+func (r *Roster) ActiveCount() int { return len(r.active) }
 
 // MasterAddr returns the reply to SENTINEL GET-MASTER-ADDR-BY-NAME for a client.
 func (r *Roster) MasterAddr(client netip.Addr) reply.Reply {

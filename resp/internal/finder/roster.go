@@ -70,9 +70,9 @@ func (r *Roster) master(client netip.Addr) *listedNode {
 	return best
 }
 
-// Share returns this node's range when a number of items, such as shards, is divided among the active nodes. It is for
+// OwnRange returns this node's range when a number of items, such as shards, is divided among the active nodes. It is for
 // clients that add up the replies of all nodes.
-func (r *Roster) Share(items int) (from, to int) {
+func (r *Roster) OwnRange(items int) (from, to int) {
 	i := slices.Index(r.active, r.self)
 	if i < 0 {
 		return 0, 0
@@ -112,14 +112,14 @@ func (r *Roster) owner(slot int) int {
 // Owns reports whether clients are told to send a slot's commands to this node.
 func (r *Roster) Owns(slot int) bool { return r.owner(slot) == r.self }
 
-// SameOwner reports whether two rosters assign a slot to the same node.
-func (r *Roster) SameOwner(other *Roster, slot int) bool {
+// HasSameOwner reports whether two rosters assign a slot to the same node.
+func (r *Roster) HasSameOwner(other *Roster, slot int) bool {
 	return r.nodes[r.owner(slot)].id == other.nodes[other.owner(slot)].id
 }
 
-// MovedTo returns the address to which a command is redirected, or "" if this node runs it. connectedAt is when the
+// RedirectAddr returns the address to which a command is redirected, or "" if this node runs it. connectedAt is when the
 // command's connection began.
-func (r *Roster) MovedTo(slot int, connectedAt time.Time) string {
+func (r *Roster) RedirectAddr(slot int, connectedAt time.Time) string {
 	if target := r.redirectTarget(slot, connectedAt); target != nil {
 		return target.finderAddr()
 	}
@@ -156,8 +156,8 @@ type Redirects struct {
 	isStuck     bool
 }
 
-// Stuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
-func (r *Redirects) Stuck(args [][]byte, now time.Time) bool {
+// RecordAndCheckStuck counts a command that would get MOVED. Once it returns true, the connection gets no more MOVED.
+func (r *Redirects) RecordAndCheckStuck(args [][]byte, now time.Time) bool {
 	if r.isStuck {
 		return true
 	}

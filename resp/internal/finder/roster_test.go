@@ -94,7 +94,7 @@ func TestSlotsAndShardsAreShared(t *testing.T) {
 		}
 		var reported [shards]int
 		for self := range n {
-			for from, to := rosterOf(n, self, active, time.Now()).Share(shards); from < to; from++ {
+			for from, to := rosterOf(n, self, active, time.Now()).OwnRange(shards); from < to; from++ {
 				reported[from]++
 			}
 		}

@@ -1,6 +1,6 @@
 // Package parser splits what a Redis client sends into commands: arrays of RESP, and lines of words.
 //
-// The caller reads from the socket into [Parser.ReadBuffer], reports the bytes to [Parser.Received], and calls [Parser.Next]
+// The caller reads from the socket into [Parser.ReadBuffer], reports the bytes to [Parser.AddReceived], and calls [Parser.Next]
 // until it returns nil.
 package parser
 
@@ -98,10 +98,10 @@ type Parser struct {
 	chunkBytes int
 	// lastReadBytes is the size of the last read.
 	lastReadBytes int
-	// Total is the number of bytes received.
-	Total int64
-	// Limited enables the lower limits for clients that have not authenticated.
-	Limited bool
+	// ReceivedBytes is the number of bytes received.
+	ReceivedBytes int64
+	// Unauthenticated enables the lower limits for clients that have not authenticated.
+	Unauthenticated bool
 }
 
 func New() *Parser {
@@ -120,7 +120,7 @@ func (p *Parser) ReadBuffer() []byte {
 // roomWanted returns the minimum buffer size for a read. The next pipeline is probably as long as the last one, and its
 // commands are batched only if they arrive in one read.
 func (p *Parser) roomWanted() int {
-	if p.Unfinished() {
+	if p.HasPartialCommand() {
 		return readBytesMin
 	}
 	return max(readBytesMin, min(p.lastReadBytes, p.chunkBytes/2))
@@ -142,8 +142,8 @@ func (p *Parser) newChunk() {
 	p.start = 0
 }
 
-// Received records that n bytes were read into the buffer from ReadBuffer.
-func (p *Parser) Received(n int) {
+// AddReceived records that n bytes were read into the buffer from ReadBuffer.
+func (p *Parser) AddReceived(n int) {
 	switch {
 	case n == cap(p.buf)-len(p.buf):
 		p.chunkBytes = min(2*p.chunkBytes, ChunkBytesMax)
@@ -152,14 +152,14 @@ func (p *Parser) Received(n int) {
 	}
 	p.buf = p.buf[:len(p.buf)+n]
 	p.lastReadBytes = n
-	p.Total += int64(n)
+	p.ReceivedBytes += int64(n)
 }
 
-// Unparsed is the number of received bytes that have not been parsed.
-func (p *Parser) Unparsed() int { return len(p.buf) - p.pos }
+// UnparsedBytes is the number of received bytes that have not been parsed.
+func (p *Parser) UnparsedBytes() int { return len(p.buf) - p.pos }
 
-// Unread returns the memory of the unparsed bytes, including the buffer's spare capacity.
-func (p *Parser) Unread() int { return cap(p.buf) - p.pos }
+// UnparsedMemory returns the memory of the unparsed bytes, including the buffer's spare capacity.
+func (p *Parser) UnparsedMemory() int { return cap(p.buf) - p.pos }
 
 // Next returns the next command with its name first, or nil if more bytes are needed. The slice
 // is valid until the next call, but the arguments in it stay valid. A command that was too
@@ -189,16 +189,16 @@ func (p *Parser) Next() ([][]byte, error) {
 	}
 }
 
-// Unfinished reports whether a part of a command has been received.
-func (p *Parser) Unfinished() bool { return p.argsLeft > 0 || p.start < len(p.buf) }
+// HasPartialCommand reports whether a part of a command has been received.
+func (p *Parser) HasPartialCommand() bool { return p.argsLeft > 0 || p.start < len(p.buf) }
 
 // Progress describes a command that has not arrived completely.
 type Progress struct {
-	// Parsed is the size of the complete arguments. DeclaredBytes is that size plus the declared length of the argument
+	// ParsedBytes is the size of the complete arguments. DeclaredBytes is that size plus the declared length of the argument
 	// that is arriving.
-	Parsed, Announced int
+	ParsedBytes, DeclaredBytes int
 	// Args is the number of all arguments, and UnsizedArgs is the number of those whose length is not known yet.
-	Args, Unknown int
+	Args, UnsizedArgs int
 }
 
 // Progress describes the current command. It is zero if there is none, or if the command is being skipped.
@@ -206,10 +206,10 @@ func (p *Parser) Progress() Progress {
 	if p.argsLeft == 0 || p.isSkipping {
 		return Progress{}
 	}
-	progress := Progress{Parsed: p.size(), Announced: p.size(), Args: len(p.spans) + p.argsLeft, Unknown: p.argsLeft}
+	progress := Progress{ParsedBytes: p.size(), DeclaredBytes: p.size(), Args: len(p.spans) + p.argsLeft, UnsizedArgs: p.argsLeft}
 	if p.bulkBytes >= 0 {
-		progress.Announced += p.bulkBytes
-		progress.Unknown--
+		progress.DeclaredBytes += p.bulkBytes
+		progress.UnsizedArgs--
 	}
 	return progress
 }
@@ -264,7 +264,7 @@ func (p *Parser) inline() (args [][]byte, needsInput bool, err error) {
 	if !ok {
 		return nil, false, errQuotes
 	}
-	if p.Limited && len(args) > argsBeforeAuthMax {
+	if p.Unauthenticated && len(args) > argsBeforeAuthMax {
 		return nil, false, errArrayUnauth
 	}
 	p.args = args
@@ -282,7 +282,7 @@ func (p *Parser) header() (needsInput bool, err error) {
 	switch {
 	case !ok || n > argsSkippedMax:
 		return false, errArrayLength
-	case p.Limited && n > argsBeforeAuthMax:
+	case p.Unauthenticated && n > argsBeforeAuthMax:
 		return false, errArrayUnauth
 	case n <= 0:
 		p.start = p.pos
@@ -364,7 +364,7 @@ func (p *Parser) bulkHeader() (needsInput bool, err error) {
 	switch {
 	case !ok || n < 0 || n > bulkSkippedMax:
 		return false, errBulkLength
-	case p.Limited && n > bulkBeforeAuthMax:
+	case p.Unauthenticated && n > bulkBeforeAuthMax:
 		return false, errBulkUnauth
 	case p.isSkipping || n > limits.StringBytesMax || p.size()+int(n)+2 > limits.RequestBytesMax:
 		p.skipLeft = int(n)

@@ -28,7 +28,7 @@ func feed(p *Parser, input []byte, pieceBytes int) (commands []string, err error
 		}
 		p.Release()
 		k := copy(p.ReadBuffer(), input[:min(pieceBytes, len(input))])
-		p.Received(k)
+		p.AddReceived(k)
 		input = input[k:]
 	}
 }
@@ -76,7 +76,7 @@ func TestParserBeforeAuth(t *testing.T) {
 		"*2\r\n$4\r\nAUTH\r\n$1\r\nx": nil,
 	} {
 		p := New()
-		p.Limited = true
+		p.Unauthenticated = true
 		if _, err := feed(p, []byte(input), 1<<20); !errors.Is(err, want) {
 			t.Errorf("%q: %v, want %v", input, err, want)
 		}
@@ -122,7 +122,7 @@ func TestParserTrickle(t *testing.T) {
 	p := New()
 	for i := range input {
 		p.ReadBuffer()[0] = input[i]
-		p.Received(1)
+		p.AddReceived(1)
 		got, err := p.Next()
 		if err != nil {
 			t.Fatal(err)
@@ -140,14 +140,14 @@ func TestParserKeepsArguments(t *testing.T) {
 	var keys [][]byte
 	const n = 5000
 	for i := range n {
-		input := parsertest.Array("SET", fmt.Sprint("key", i), strings.Repeat("v", i%300))
+		input := parsertest.EncodeCommand("SET", fmt.Sprint("key", i), strings.Repeat("v", i%300))
 		k := copy(p.ReadBuffer(), input)
-		p.Received(k)
+		p.AddReceived(k)
 		rest := input[k:]
 		args, err := p.Next()
 		for args == nil && err == nil {
 			k = copy(p.ReadBuffer(), rest)
-			p.Received(k)
+			p.AddReceived(k)
 			rest = rest[k:]
 			args, err = p.Next()
 		}
@@ -245,7 +245,7 @@ func TestEqualPipelinesTakeOneReadEach(t *testing.T) {
 			if rest != "" && i >= 10 {
 				t.Fatalf("pipeline %d is cut after %d bytes", i, n)
 			}
-			p.Received(n)
+			p.AddReceived(n)
 			for args, _ := p.Next(); args != nil; args, _ = p.Next() {
 			}
 		}

@@ -58,8 +58,8 @@ var Inputs = []struct {
 	{"nested array", "*1\r\n*1\r\n$4\r\nPING\r\n", ``, "expected '$', got '*'"},
 }
 
-// Array encodes a command as a RESP array.
-func Array(args ...string) string {
+// EncodeCommand encodes a command as a RESP array.
+func EncodeCommand(args ...string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "*%d\r\n", len(args))
 	for _, a := range args {

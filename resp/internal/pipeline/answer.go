@@ -21,9 +21,9 @@ type Answer struct {
 	// disconnected.
 	Inconclusive bool
 
-	// Need is the size of the response if it was dropped for lack of memory, and otherwise 0. The request has then had
+	// DroppedBytes is the size of the response if it was dropped for lack of memory, and otherwise 0. The request has then had
 	// no effect.
-	Need int
+	DroppedBytes int
 	// KeepTogether is true if the dropped response is small enough to be fetched again in one piece.
 	KeepTogether bool
 
@@ -33,12 +33,12 @@ type Answer struct {
 
 // Output is what the caller has to do after a step. The zero value is empty.
 type Output struct {
-	// Submit lists the requests to submit. The caller must call HandleAnswer for each of them.
-	Submit []*Request
-	// Ended lists the parts that have ended.
-	Ended []Ended
-	// Refused lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
-	Refused []Target
+	// ToSubmit lists the requests to submit. The caller must call HandleAnswer for each of them.
+	ToSubmit []*Request
+	// EndedParts lists the parts that have ended.
+	EndedParts []EndedPart
+	// RefusedParts lists the parts that the group has refused in a frame. They have not ended, and will be sent again.
+	RefusedParts []Target
 
 	// decoded backs the results of a frame. Its elements are reused.
 	decoded []*flotillav1.Result
@@ -49,17 +49,17 @@ func (o *Output) Reset() {
 	for _, result := range o.decoded {
 		result.Value = nil
 	}
-	clear(o.Submit)
-	clear(o.Ended)
-	o.Submit = o.Submit[:0]
-	o.Ended = o.Ended[:0]
-	o.Refused = nil
+	clear(o.ToSubmit)
+	clear(o.EndedParts)
+	o.ToSubmit = o.ToSubmit[:0]
+	o.EndedParts = o.EndedParts[:0]
+	o.RefusedParts = nil
 	o.decoded = o.decoded[:0]
 }
 
-// Ended reports the end of a part. A part that was divided ends in several pieces, whose operation counts add up to
+// EndedPart reports the end of a part. A part that was divided ends in several pieces, whose operation counts add up to
 // that of the part.
-type Ended struct {
+type EndedPart struct {
 	Target Target
 	// Results has one result per operation if Outcome is Done. It is valid until Output.Reset.
 	Results []*flotillav1.Result
@@ -75,8 +75,8 @@ type Outcome uint8
 const (
 	// Done means that the operations have run.
 	Done Outcome = iota
-	// Unmet means that a condition of the request did not hold, so no operation has run.
-	Unmet
+	// ConditionFailed means that a condition of the request did not hold, so no operation has run.
+	ConditionFailed
 	// Failed means that the request has failed. Its Answer says why.
 	Failed
 	// Malformed means that the response does not fit the request.
@@ -85,14 +85,14 @@ const (
 	refused
 )
 
-// Answered handles the end of an attempt. Each part of the request ends, or is sent again. The request must be in
+// HandleAnswer handles the end of an attempt. Each part of the request ends, or is sent again. The request must be in
 // flight. The caller may read its fields until the next call of a method of p, which may reuse the request.
-func (p *Pipeline) Answered(now time.Time, r *Request, a *Answer, out *Output) {
+func (p *Pipeline) HandleAnswer(now time.Time, r *Request, a *Answer, out *Output) {
 	if r.Timeout > 0 && !a.Inconclusive {
 		p.timeouts.recordOutcome(now, r.Shards, r.isCrossShard(), a.Code)
 	}
 	switch {
-	case a.Need > 0:
+	case a.DroppedBytes > 0:
 		p.sendAgain(r, r.items, a)
 		if !r.Ended() {
 			// The request keeps its position while it waits for memory.
@@ -126,9 +126,9 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 	unreadFrame := a.Frame
 	for i := range r.items {
 		it := &r.items[i]
-		lastIndex := len(out.Ended)
-		out.Ended = append(out.Ended, Ended{})
-		endedPart := &out.Ended[lastIndex]
+		lastIndex := len(out.EndedParts)
+		out.EndedParts = append(out.EndedParts, EndedPart{})
+		endedPart := &out.EndedParts[lastIndex]
 		endedPart.Target = it.target
 		endedPart.Shard = r.Shards[0]
 		endedPart.Ops = it.ops
@@ -145,8 +145,8 @@ func (r *Request) readResults(a *Answer, out *Output) (refusedItems []item) {
 		}
 		if endedPart.Outcome == refused {
 			refusedItems = append(refusedItems, *it)
-			out.Refused = append(out.Refused, it.target)
-			out.Ended = slices.Delete(out.Ended, lastIndex, lastIndex+1)
+			out.RefusedParts = append(out.RefusedParts, it.target)
+			out.EndedParts = slices.Delete(out.EndedParts, lastIndex, lastIndex+1)
 		}
 	}
 	return refusedItems
@@ -160,7 +160,7 @@ func (r *Request) outcome(a *Answer) Outcome {
 	case r.framed:
 		return Done
 	case len(r.Message.Compares) > 0 && !a.Response.Compared:
-		return Unmet
+		return ConditionFailed
 	case len(a.Response.Results) != r.Ops:
 		return Malformed
 	}

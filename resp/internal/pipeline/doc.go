@@ -25,7 +25,7 @@
 //   - Commands on the same key, or on keys with the same {tag}, take effect in the order in which they were added, even
 //     if some are sent again. To ensure that, each shard has at most one request in flight.
 //   - A command that can wake other clients takes effect after all earlier writes.
-//   - Each operation ends exactly once, provided that the caller answers each request in Output.Submit, and retries or
+//   - Each operation ends exactly once, provided that the caller answers each request in Output.ToSubmit, and retries or
 //     fails each request in [Pipeline.Dropped].
 //   - If a shard is down, all commands that are queued for it end within about one timeout.
 //

@@ -154,12 +154,12 @@ func (m *model) addCommand() {
 		c.keys = append(c.keys, key)
 		shards = append(shards, shardOf(key))
 	}
-	shards = Distinct(shards)
-	part := Part{Shard: shards[0], OtherShards: shards[1:], Write: c.write, Run: m.oneIn(2), Bytes: 1, Target: Target{Slot: c}}
-	ops := c.operations(part.Run)
+	shards = DistinctShards(shards)
+	part := Part{Shard: shards[0], OtherShards: shards[1:], IsWrite: c.write, IsRun: m.oneIn(2), Bytes: 1, Target: Target{Slot: c}}
+	ops := c.operations(part.IsRun)
 	part.Op = ops[0]
-	part.More = ops[1:]
-	part.Divisible = !part.Run && m.oneIn(2)
+	part.MoreOps = ops[1:]
+	part.Divisible = !part.IsRun && m.oneIn(2)
 	c.openOps = len(ops)
 	if c.write {
 		part.Wakeup = []string{"", "", "lpush", "xadd"}[m.random.IntN(4)]
@@ -167,10 +167,10 @@ func (m *model) addCommand() {
 	if m.oneIn(20) {
 		c.wakeup = part.Wakeup
 		m.commands = append(m.commands, c)
-		r := m.p.NewTransaction(part.Run)
+		r := m.p.NewTransaction(part.IsRun)
 		r.Append(&part)
 		r.Message.Compares = []*flotillav1.Compare{{Key: []byte(c.keys[0])}}
-		m.p.AddTransaction(r, shards, c.wakeup, Arrival{Received: m.now})
+		m.p.AddTransaction(r, shards, c.wakeup, Arrival{ReceivedAt: m.now})
 		return
 	}
 	for _, shard := range shards {
@@ -185,7 +185,7 @@ func (m *model) addCommand() {
 		m.t.Fatalf("write %d counts as %s, although all wake-ups have ended", c.id, c.wakeup)
 	}
 	m.commands = append(m.commands, c)
-	m.p.Add(&part, Arrival{Received: m.now})
+	m.p.Add(&part, Arrival{ReceivedAt: m.now})
 }
 
 // operations returns one operation per key, or a single Run for all keys. A write stores the command's ID.
@@ -209,10 +209,10 @@ func (c *command) operations(asRun bool) (ops []*flotillav1.Op) {
 
 // takeOutput checks and carries out the output of a step.
 func (m *model) takeOutput() {
-	for _, end := range m.out.Ended {
+	for _, end := range m.out.EndedParts {
 		m.checkEnded(end)
 	}
-	ready := slices.Clone(m.out.Submit)
+	ready := slices.Clone(m.out.ToSubmit)
 	m.out.Reset()
 	for _, r := range ready {
 		m.checkTimeout(r)
@@ -262,8 +262,8 @@ func (m *model) resumeOne() {
 			m.t.Fatalf("command %d got memory before command %d", first.id, later.id)
 		}
 	}
-	if r.Need == 0 || r.Framed() {
-		m.t.Fatalf("a request that waits for memory needs %d bytes and is a frame: %v; want more than 0 bytes and no frame", r.Need, r.Framed())
+	if r.DroppedBytes == 0 || r.IsFrame() {
+		m.t.Fatalf("a request that waits for memory needs %d bytes and is a frame: %v; want more than 0 bytes and no frame", r.DroppedBytes, r.IsFrame())
 	}
 	if m.fault("no memory", 5) {
 		m.p.Fail(r, &m.out)
@@ -287,13 +287,13 @@ func (m *model) answerOne() {
 	}
 	a := m.answer(r)
 	a.ShardCount = modelShards
-	if r.Timeout > 0 && !a.Inconclusive && !GaveUp(a.Code) {
+	if r.Timeout > 0 && !a.Inconclusive && !IsRetryTimeout(a.Code) {
 		for _, shard := range r.Shards {
 			delete(m.downSince, shard)
 		}
 	}
-	m.p.Answered(m.now, r, &a, &m.out)
-	if a.Need > 0 && r.Ended() {
+	m.p.HandleAnswer(m.now, r, &a, &m.out)
+	if a.DroppedBytes > 0 && r.Ended() {
 		m.events["split response"]++
 	}
 	m.takeOutput()
@@ -321,10 +321,10 @@ func (m *model) answer(r *Request) Answer {
 	case m.fault("invalid request", 8):
 		return Answer{Code: flotillav1.Code_INVALID}
 	case m.fault("dropped response", 8):
-		if r.Framed() {
+		if r.IsFrame() {
 			m.events["dropped frame"]++
 		}
-		return Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, Need: 1 << 20, KeepTogether: m.oneIn(2)}
+		return Answer{Code: flotillav1.Code_BUSY, Inconclusive: true, DroppedBytes: 1 << 20, KeepTogether: m.oneIn(2)}
 	case len(r.Message.Compares) > 0 && m.fault("unmet condition", 3):
 		return Answer{Response: new(flotillav1.Response)}
 	}
@@ -345,8 +345,8 @@ func (m *model) execute(message *flotillav1.Request) *flotillav1.Response {
 	if _, n := frame.Check(message.Frame, modelShards); n == 0 || len(message.Ops) > 0 || message.Spread {
 		m.t.Fatalf("the frame is malformed, or its request has other contents: %v", message)
 	}
-	var order frame.Order
-	for _, framed := range frame.All(message.Frame) {
+	var order frame.RefusalTracker
+	for _, framed := range frame.Commands(message.Frame) {
 		if !order.Allows(framed.Head) || m.fault("refusal", 5) {
 			response.Frame = order.Refuse(framed.Head, response.Frame)
 			continue
@@ -386,7 +386,7 @@ func (m *model) apply(ops []*flotillav1.Op) (results []*flotillav1.Result) {
 }
 
 // checkEnded checks that a part has ended only once, and has received its own results.
-func (m *model) checkEnded(end Ended) {
+func (m *model) checkEnded(end EndedPart) {
 	c := end.Target.Slot.(*command)
 	c.openOps -= int(end.Ops)
 	if c.openOps < 0 || end.Outcome == Malformed || end.Outcome != Done && !m.hasFaults {
@@ -431,8 +431,8 @@ func (m *model) checkEnd() {
 		}
 	}
 	p, w := m.p, &m.p.wakeups
-	if p.Ops() != 0 || p.Started() != 0 || len(p.tails) != 0 || p.lastCrossing != nil {
-		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.Started(), len(p.tails))
+	if p.Ops() != 0 || p.StartedCount() != 0 || len(p.tails) != 0 || p.lastCrossing != nil {
+		m.t.Fatalf("%d operations, %d requests and %d queues are left", p.Ops(), p.StartedCount(), len(p.tails))
 	}
 	if len(w.held)+len(w.openWrites)+len(w.tags)+w.unanswered != 0 {
 		m.t.Fatalf("wake-ups are left: %+v", *w)

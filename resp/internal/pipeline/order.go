@@ -33,7 +33,7 @@ type Options struct {
 // one read from the socket produces one frame per group.
 type Pipeline struct {
 	// Dropped holds the requests that wait for memory.
-	Dropped Dropped
+	Dropped DroppedQueue
 
 	options  Options
 	timeouts timeouts
@@ -69,9 +69,9 @@ func New(options Options) *Pipeline {
 // Ops returns the number of operations that have been added and have not ended.
 func (p *Pipeline) Ops() int { return p.ops }
 
-// Started returns the number of requests that no longer wait for a predecessor and have not ended. It includes those
+// StartedCount returns the number of requests that no longer wait for a predecessor and have not ended. It includes those
 // in p.Dropped.
-func (p *Pipeline) Started() int { return p.started }
+func (p *Pipeline) StartedCount() int { return p.started }
 
 // frameKey is what the parts in a frame have in common.
 type frameKey struct {
@@ -109,7 +109,7 @@ func (p *Pipeline) Add(part *Part, arrival Arrival) {
 	if part.Wakeup != "" || len(p.wakeups.held) > 0 {
 		isBulk := p.isBulk(arrival)
 		part.Wakeup = p.wakeups.effectiveKind(part.Wakeup, isBulk)
-		if p.wakeups.hold(heldCommand{part: *part, number: p.addedCount, wakeup: part.Wakeup, write: part.Write, arrival: arrival}, isBulk) {
+		if p.wakeups.hold(heldCommand{part: *part, number: p.addedCount, wakeup: part.Wakeup, write: part.IsWrite, arrival: arrival}, isBulk) {
 			return
 		}
 	}
@@ -130,14 +130,14 @@ func (p *Pipeline) AddTransaction(r *Request, shards []shardmap.ShardID, wakeup 
 	if r.wakeup != "" || len(p.wakeups.held) > 0 {
 		isBulk := p.isBulk(arrival)
 		r.wakeup = p.wakeups.effectiveKind(r.wakeup, isBulk)
-		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.Write, arrival: arrival}, isBulk) {
+		if p.wakeups.hold(heldCommand{transaction: r, wakeup: r.wakeup, write: r.IsWrite, arrival: arrival}, isBulk) {
 			return
 		}
 	}
 	p.enqueue(r, arrival)
 }
 
-// Flush appends to out.Submit the requests that were created since the last Flush and have no predecessor.
+// Flush appends to out.ToSubmit the requests that were created since the last Flush and have no predecessor.
 func (p *Pipeline) Flush(out *Output) {
 	clear(p.joinable)
 	p.startAwaiting(0, out)
@@ -151,13 +151,13 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 	}
 	r := p.tails[part.Shard].request
 	isShardIdle := r == nil
-	key := frameKey{part.FrameGroup, part.Write, part.Run}
+	key := frameKey{part.FrameGroup, part.IsWrite, part.IsRun}
 	if isShardIdle && part.FrameGroup != 0 {
 		r = p.joinable[key]
 	}
 	if r != nil && r.acceptsSingleShard(part, isShardIdle) {
 		r.add(part, number)
-		r.lastArrivedAt = arrival.Received
+		r.lastArrivedAt = arrival.ReceivedAt
 		if isShardIdle {
 			r.Shards = append(r.Shards, part.Shard)
 			r.spread = true
@@ -166,7 +166,7 @@ func (p *Pipeline) merge(part *Part, number uint32, arrival Arrival) {
 		}
 		return
 	}
-	r = p.reuseRequest(part.Write, part.Run)
+	r = p.reuseRequest(part.IsWrite, part.IsRun)
 	r.wakeup = part.Wakeup
 	r.group = part.FrameGroup
 	r.framed = part.FrameGroup != 0 && p.options.Frames
@@ -186,7 +186,7 @@ func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 	r := p.lastCrossing
 	isUnsent := r != nil && r.blockers > 0
 	if canJoin := isUnsent && r.accepts(part) && p.mayJoin(r, shards, part.Groups); !canJoin {
-		r = p.newRequest(part.Write, part.Run)
+		r = p.newRequest(part.IsWrite, part.IsRun)
 		r.wakeup = part.Wakeup
 		r.Shards = shards
 		r.groups = part.Groups
@@ -195,7 +195,7 @@ func (p *Pipeline) mergeCrossing(part *Part, number uint32, arrival Arrival) {
 		return
 	}
 	r.add(part, number)
-	r.lastArrivedAt = arrival.Received
+	r.lastArrivedAt = arrival.ReceivedAt
 	for _, shard := range shards {
 		if p.tails[shard].crossingNumber != p.crossingCount {
 			r.Shards = append(r.Shards, shard)
@@ -218,13 +218,13 @@ func (p *Pipeline) mayJoin(r *Request, shards []shardmap.ShardID, groups []raft.
 // isBulk reports whether a command may skip waiting for other kinds of wake-ups. It may during a bulk load, or if a
 // shard is down and each wait could be long.
 func (p *Pipeline) isBulk(arrival Arrival) bool {
-	return p.ops >= bulkWakeupOps || p.timeouts.waitedForAny(arrival.Received) > 0
+	return p.ops >= bulkWakeupOps || p.timeouts.waitedForAny(arrival.ReceivedAt) > 0
 }
 
 // enqueue makes a request the last one on its shards.
 func (p *Pipeline) enqueue(r *Request, arrival Arrival) {
-	r.Since = arrival.Start()
-	r.lastArrivedAt = arrival.Received
+	r.ArrivedAt = arrival.Start()
+	r.lastArrivedAt = arrival.ReceivedAt
 	p.wakeups.created(r)
 	r.Message.Shard = uint64(r.Shards[0])
 	if r.isCrossShard() {
@@ -268,10 +268,10 @@ func (p *Pipeline) unblock(r *Request, out *Output) {
 	if r.wakeup != "" {
 		r.Timeout = min(r.Timeout, p.timeouts.leftForWakeup(r.lastArrivedAt))
 	}
-	if r.Need > 0 {
+	if r.DroppedBytes > 0 {
 		p.Dropped.add(r)
 	} else {
-		out.Submit = append(out.Submit, r)
+		out.ToSubmit = append(out.ToSubmit, r)
 	}
 }
 

@@ -23,14 +23,14 @@ func newGet(key []byte) *flotillav1.Op {
 func flush(p *Pipeline) []*Request {
 	var out Output
 	p.Flush(&out)
-	return out.Submit
+	return out.ToSubmit
 }
 
 // succeed answers a request that is not a frame, and returns the requests to submit next.
 func succeed(p *Pipeline, r *Request) []*Request {
 	var out Output
-	p.Answered(time.Time{}, r, &Answer{Response: &flotillav1.Response{Results: make([]*flotillav1.Result, r.Ops)}}, &out)
-	return out.Submit
+	p.HandleAnswer(time.Time{}, r, &Answer{Response: &flotillav1.Response{Results: make([]*flotillav1.Result, r.Ops)}}, &out)
+	return out.ToSubmit
 }
 
 // TestReadsOfLongKeysFitTheirFrames checks that reads start a new frame when one is full, although the size limit of a
@@ -61,13 +61,13 @@ func TestARequestKeepsItsForm(t *testing.T) {
 		p.Add(&Part{Op: newGet([]byte("large"))}, Arrival{})
 	}
 	firstRequests := flush(p)
-	if len(firstRequests) != 1 || !firstRequests[0].Framed() || firstRequests[0].Ops != 1 {
+	if len(firstRequests) != 1 || !firstRequests[0].IsFrame() || firstRequests[0].Ops != 1 {
 		t.Fatalf("got %d requests at first, want a frame with one command", len(firstRequests))
 	}
 	var out Output
-	p.Answered(time.Time{}, firstRequests[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
-	if len(out.Submit) != 1 || out.Submit[0].Framed() || len(out.Submit[0].Message.Ops) != 5 {
-		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.Submit))
+	p.HandleAnswer(time.Time{}, firstRequests[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
+	if len(out.ToSubmit) != 1 || out.ToSubmit[0].IsFrame() || len(out.ToSubmit[0].Message.Ops) != 5 {
+		t.Errorf("got %d requests next, want one with the other five commands as operations", len(out.ToSubmit))
 	}
 }
 
@@ -81,9 +81,9 @@ func TestAMalformedFrameResponse(t *testing.T) {
 		p.Add(&Part{FrameGroup: 1, Op: newGet([]byte("k"))}, Arrival{})
 	}
 	var out Output
-	p.Answered(time.Time{}, flush(p)[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
-	if len(out.Ended) != 2 || out.Ended[0].Outcome != Done || out.Ended[1].Outcome != Malformed {
-		t.Errorf("got %+v, want one part that is done and one that is malformed", out.Ended)
+	p.HandleAnswer(time.Time{}, flush(p)[0], &Answer{Response: new(flotillav1.Response), Frame: appendOneResult(nil)}, &out)
+	if len(out.EndedParts) != 2 || out.EndedParts[0].Outcome != Done || out.EndedParts[1].Outcome != Malformed {
+		t.Errorf("got %+v, want one part that is done and one that is malformed", out.EndedParts)
 	}
 }
 
@@ -102,9 +102,9 @@ func TestFramesAllocateNothing(t *testing.T) {
 			p.Add(&Part{Shard: shard, FrameGroup: 1, Op: op}, Arrival{})
 		}
 		p.Flush(&out)
-		r := out.Submit[0]
+		r := out.ToSubmit[0]
 		out.Reset()
-		p.Answered(time.Time{}, r, &answer, &out)
+		p.HandleAnswer(time.Time{}, r, &answer, &out)
 		out.Reset()
 	})
 	if allocations > 0 || p.Ops() > 0 {
@@ -133,7 +133,7 @@ func TestARunWaitsOnce(t *testing.T) {
 					key = fmt.Append(nil, "key", added-1)
 					wakeup = ""
 				}
-				p.Add(&Part{Shard: shardmap.Shard(key, shards), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{})
+				p.Add(&Part{Shard: shardmap.Shard(key, shards), IsWrite: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{})
 			}
 			var next []*Request
 			for _, r := range append(inFlight, flush(p)...) {
@@ -157,7 +157,7 @@ func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 	add := func(shard int, arrivedAt time.Time) {
 		key := fmt.Append(nil, "key", shard)
 		wakeup := []string{"lpush", "zadd"}[shard%2]
-		p.Add(&Part{Shard: shardmap.ShardID(shard), Write: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{Received: arrivedAt})
+		p.Add(&Part{Shard: shardmap.ShardID(shard), IsWrite: true, Wakeup: wakeup, Op: newGet(key), Bytes: 100}, Arrival{ReceivedAt: arrivedAt})
 	}
 	const commands = bulkWakeupOps / 2
 	for shard := range commands {
@@ -168,9 +168,9 @@ func TestDifferentWakeupsDuringAnOutage(t *testing.T) {
 		t.Fatalf("got %d requests at first, want 1", len(firstRequests))
 	}
 	var out Output
-	p.Answered(receivedAt.Add(fullTimeout), firstRequests[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
-	if len(out.Submit) != commands-1 {
-		t.Errorf("got %d requests after the timeout, want %d", len(out.Submit), commands-1)
+	p.HandleAnswer(receivedAt.Add(fullTimeout), firstRequests[0], &Answer{Code: flotillav1.Code_NO_QUORUM}, &out)
+	if len(out.ToSubmit) != commands-1 {
+		t.Errorf("got %d requests after the timeout, want %d", len(out.ToSubmit), commands-1)
 	}
 	add(commands, receivedAt.Add(2*fullTimeout))
 	add(commands+1, receivedAt.Add(2*fullTimeout))

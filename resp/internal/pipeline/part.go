@@ -29,14 +29,14 @@ type Part struct {
 
 	// Op is the first operation.
 	Op *flotillav1.Op
-	// More holds the operations after Op. It is usually empty.
-	More []*flotillav1.Op
+	// MoreOps holds the operations after Op. It is usually empty.
+	MoreOps []*flotillav1.Op
 	// Compares are conditions that must all hold for the part to take effect.
 	Compares []*flotillav1.Compare
 
-	Write bool
-	// Run is true if the operation is a Run, which is a command that the leader executes.
-	Run bool
+	IsWrite bool
+	// IsRun is true if the operation is a Run, which is a command that the leader executes.
+	IsRun bool
 	// Divisible is true if the operations may take effect one by one when they cannot take effect together.
 	Divisible bool
 	// Copied is set by Add if it has encoded the operations into a frame. The caller may then reuse them.
@@ -70,7 +70,7 @@ type Target struct {
 type Shape uint8
 
 // Ops returns the number of operations in the part.
-func (p *Part) Ops() int { return 1 + len(p.More) }
+func (p *Part) Ops() int { return 1 + len(p.MoreOps) }
 
 // FitsFrame reports whether the part may be a command of a frame.
 func (p *Part) FitsFrame() bool {
@@ -80,49 +80,49 @@ func (p *Part) FitsFrame() bool {
 }
 
 func (p *Part) appendOps(ops []*flotillav1.Op) []*flotillav1.Op {
-	return append(append(ops, p.Op), p.More...)
+	return append(append(ops, p.Op), p.MoreOps...)
 }
 
 // Arrival says when commands have arrived.
 type Arrival struct {
-	Received time.Time
-	// Reached is when the connection began to process the commands, if they had been read ahead.
-	Reached time.Time
+	ReceivedAt time.Time
+	// ProcessingBeganAt is when the connection began to process the commands, if they had been read ahead.
+	ProcessingBeganAt time.Time
 }
 
 // Start returns the time from which the latency of the commands is measured.
 func (a *Arrival) Start() time.Time {
-	if a.Reached.After(a.Received) {
-		return a.Reached
+	if a.ProcessingBeganAt.After(a.ReceivedAt) {
+		return a.ProcessingBeganAt
 	}
-	return a.Received
+	return a.ReceivedAt
 }
 
 // OnlyKey returns the stored key of an operation, or nil if it has no key or several.
 func OnlyKey(op *flotillav1.Op) []byte {
 	run := op.GetRun()
 	if run == nil {
-		key, _ := wire.Key(op)
+		key, _ := wire.OpKey(op)
 		return key
 	}
 	if len(run.Keys) != 1 || len(run.Others) > 0 {
 		return nil
 	}
-	return keyname.In(int(run.Database), run.Args[run.Keys[0]])
+	return keyname.InDatabase(int(run.Database), run.Args[run.Keys[0]])
 }
 
 // Keys returns the stored keys of an operation.
 func Keys(op *flotillav1.Op) [][]byte {
 	run := op.GetRun()
 	if run == nil {
-		key, _ := wire.Key(op)
+		key, _ := wire.OpKey(op)
 		return [][]byte{key}
 	}
-	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.Of(run))
+	return slices.AppendSeq(make([][]byte, 0, len(run.Keys)), keyname.CommandKeys(run))
 }
 
-// Distinct returns the shards in ascending order, each once. It changes the slice.
-func Distinct(shards []shardmap.ShardID) []shardmap.ShardID {
+// DistinctShards returns the shards in ascending order, each once. It changes the slice.
+func DistinctShards(shards []shardmap.ShardID) []shardmap.ShardID {
 	slices.Sort(shards)
 	return slices.Compact(shards)
 }

@@ -28,18 +28,18 @@ type Request struct {
 	// Owner belongs to the caller; see Options.NewRequest.
 	Owner any
 
-	Shards []shardmap.ShardID
-	Write  bool
-	// Run is true if all operations are Runs.
-	Run bool
+	Shards  []shardmap.ShardID
+	IsWrite bool
+	// IsRun is true if all operations are Runs.
+	IsRun bool
 	Size
-	// Need is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
-	Need int
+	// DroppedBytes is the size of a response that was dropped for lack of memory, or 0 if none was dropped.
+	DroppedBytes int
 	// Timeout is set when the request becomes ready. If it is 0, the caller must answer with a failure instead of
 	// submitting the request.
 	Timeout time.Duration
-	// Since is when the first part arrived.
-	Since time.Time
+	// ArrivedAt is when the first part arrived.
+	ArrivedAt time.Time
 
 	// lastArrivedAt is when the last part arrived.
 	lastArrivedAt time.Time
@@ -122,17 +122,17 @@ func (r *Request) Ended() bool { return r.state != requestOpen }
 // Applied reports whether the request has ended and taken effect.
 func (r *Request) Applied() bool { return r.state == requestApplied }
 
-// Framed reports whether the request is a frame.
-func (r *Request) Framed() bool { return r.framed }
+// IsFrame reports whether the request is a frame.
+func (r *Request) IsFrame() bool { return r.framed }
 
-// Parts returns the number of parts in the request.
-func (r *Request) Parts() int { return len(r.items) }
+// PartCount returns the number of parts in the request.
+func (r *Request) PartCount() int { return len(r.items) }
 
 // FirstSlot returns the Target.Slot of the request's earliest command.
 func (r *Request) FirstSlot() any { return r.items[0].target.Slot }
 
-// Single reports whether all parts of the request belong to one command.
-func (r *Request) Single() bool { return r.FirstSlot() == r.items[len(r.items)-1].target.Slot }
+// IsSingleCommand reports whether all parts of the request belong to one command.
+func (r *Request) IsSingleCommand() bool { return r.FirstSlot() == r.items[len(r.items)-1].target.Slot }
 
 // ValueBytes returns the estimated size of all values in the response.
 func (r *Request) ValueBytes() (bytes int) {
@@ -153,12 +153,12 @@ func (r *Request) opsOf(it *item) []*flotillav1.Op { return r.Message.Ops[it.fir
 func (r *Request) accepts(part *Part) bool {
 	limit := mergeReadBytesMax
 	switch {
-	case r.Write && r.Run:
+	case r.IsWrite && r.IsRun:
 		limit = MergeRunBytesMax
-	case r.Write:
+	case r.IsWrite:
 		limit = mergeWriteBytesMax
 	}
-	sameKind := r.Write == part.Write && r.Run == part.Run && r.wakeup == part.Wakeup
+	sameKind := r.IsWrite == part.IsWrite && r.IsRun == part.IsRun && r.wakeup == part.Wakeup
 	fitsForm := !r.framed || part.FrameGroup != 0 && len(r.Message.Frame) <= frame.BytesMax/2
 	return sameKind && fitsForm && !r.sealed && part.Compares == nil && r.Ops+part.Ops() <= mergeOpsMax &&
 		r.Bytes+part.Bytes <= limit && r.SourceBytes+part.SourceBytes <= mergeSourceBytesMax
@@ -192,7 +192,7 @@ func (r *Request) add(part *Part, number uint32) {
 	it.first = int32(r.Ops)
 	it.ops = int32(part.Ops())
 	it.valueBytes = int32(part.ValueBytes)
-	it.divisible = part.Divisible && len(part.More) > 0
+	it.divisible = part.Divisible && len(part.MoreOps) > 0
 	r.Ops += part.Ops()
 	r.Bytes += part.Bytes
 	r.SourceBytes += part.SourceBytes
@@ -204,11 +204,11 @@ func (r *Request) add(part *Part, number uint32) {
 
 // encode appends a part to the request's frame.
 func (r *Request) encode(part *Part) {
-	head := frame.Head{Shard: uint32(part.Shard), Follows: true}
-	if r.Write {
+	head := frame.Head{Shard: uint32(part.Shard), HasSameCaller: true}
+	if r.IsWrite {
 		head.Kind = frame.Writes
 	}
-	if r.Run {
+	if r.IsRun {
 		head.Kind |= frame.Programs
 	}
 	var buf [frame.OpsMax]*flotillav1.Op
@@ -228,14 +228,14 @@ func (p *Pipeline) NewTransaction(isRun bool) *Request {
 
 // Append adds a part to a request from NewTransaction.
 func (r *Request) Append(part *Part) {
-	r.Write = r.Write || part.Write
+	r.IsWrite = r.IsWrite || part.IsWrite
 	r.add(part, 0)
 }
 
 func (p *Pipeline) newRequest(isWrite, isRun bool) *Request {
 	r := p.options.NewRequest()
-	r.Write = isWrite
-	r.Run = isRun
+	r.IsWrite = isWrite
+	r.IsRun = isRun
 	r.Shards = r.inline.shards[:0]
 	r.items = r.inline.items[:0]
 	r.next = r.inline.next[:0]
@@ -272,7 +272,7 @@ func (p *Pipeline) reuseRequest(isWrite, isRun bool) *Request {
 	r := p.spare[last]
 	p.spare = p.spare[:last]
 	encoded := r.Message.Frame[:0]
-	*r = Request{Owner: r.Owner, Write: isWrite, Run: isRun, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
+	*r = Request{Owner: r.Owner, IsWrite: isWrite, IsRun: isRun, Shards: r.Shards[:0], items: r.items[:0], links: links{next: r.next[:0]}}
 	r.Message.Frame = encoded
 	r.Message.Ops = r.inline.ops[:0]
 	return r

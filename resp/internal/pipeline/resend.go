@@ -13,7 +13,7 @@ import (
 // sendAgain arranges for items of r that have had no effect to be sent again, as operations. They keep their position,
 // so no later command overtakes them. Either r itself waits for memory, or r ends and new requests replace it.
 func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
-	for _, command := range frame.All(r.Message.Frame) {
+	for _, command := range frame.Commands(r.Message.Frame) {
 		r.Message.Ops, _ = wire.AppendOps(r.Message.Ops, command)
 	}
 	r.Message.Frame = nil
@@ -24,16 +24,16 @@ func (p *Pipeline) sendAgain(r *Request, items []item, a *Answer) {
 	case r.Applied():
 		// The group has refused these items, and has run the rest of the frame.
 		p.replace(r, p.splitByShard(r, items))
-	case a.Need > 0 && (a.KeepTogether || r.Single() || r.sealed):
-		r.Need = a.Need
+	case a.DroppedBytes > 0 && (a.KeepTogether || r.IsSingleCommand() || r.sealed):
+		r.DroppedBytes = a.DroppedBytes
 		p.Dropped.add(r)
 	default:
 		// Separate requests keep an invalid command from failing the others. After a dropped response, they let the
 		// caller fetch the next reply without also fetching many others.
 		pieces := p.split(r, a.ShardCount)
-		if a.Need > 0 {
+		if a.DroppedBytes > 0 {
 			for _, piece := range pieces {
-				piece.Need = a.Need/len(pieces) + 1
+				piece.DroppedBytes = a.DroppedBytes/len(pieces) + 1
 			}
 		}
 		r.state = requestEnded
@@ -50,7 +50,7 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 	}
 	for _, piece := range pieces {
 		p.ops += piece.Ops
-		piece.Since = r.Since
+		piece.ArrivedAt = r.ArrivedAt
 		piece.lastArrivedAt = r.lastArrivedAt
 		piece.Message.Shard = uint64(piece.Shards[0])
 		p.wakeups.replaced(r, piece)
@@ -70,7 +70,7 @@ func (p *Pipeline) replace(r *Request, pieces []*Request) {
 // part turns an item back into a part with the given operations and size.
 func (it *item) part(ops []*flotillav1.Op, bytes int) Part {
 	return Part{
-		Shard: it.shard, Op: ops[0], More: ops[1:], Divisible: it.divisible, Bytes: bytes,
+		Shard: it.shard, Op: ops[0], MoreOps: ops[1:], Divisible: it.divisible, Bytes: bytes,
 		ValueBytes: int(it.valueBytes), Target: it.target,
 	}
 }
@@ -82,7 +82,7 @@ func (p *Pipeline) splitByShard(r *Request, items []item) (pieces []*Request) {
 		it := &items[i]
 		piece := byShard[it.shard]
 		if piece == nil {
-			piece = p.newRequest(r.Write, r.Run)
+			piece = p.newRequest(r.IsWrite, r.IsRun)
 			piece.Shards = append(piece.Shards, it.shard)
 			byShard[it.shard] = piece
 			pieces = append(pieces, piece)
@@ -112,7 +112,7 @@ func (p *Pipeline) split(r *Request, shardCount int) []*Request {
 func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
 	ops := r.opsOf(it)
 	part := it.part(ops, r.Bytes)
-	piece := p.newRequest(r.Write, r.Run)
+	piece := p.newRequest(r.IsWrite, r.IsRun)
 	piece.add(&part, it.number)
 	piece.sealed = !it.divisible
 	if len(r.Shards) > 1 {
@@ -121,7 +121,7 @@ func (p *Pipeline) isolate(r *Request, it *item, shardCount int) *Request {
 				piece.Shards = append(piece.Shards, shardmap.Shard(key, shardCount))
 			}
 		}
-		piece.Shards = Distinct(piece.Shards)
+		piece.Shards = DistinctShards(piece.Shards)
 	}
 	if len(piece.Shards) == 0 {
 		// Either r has only one shard, or the command has no keys.
@@ -136,9 +136,9 @@ func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
 	lastByShard := make(map[shardmap.ShardID]*Request)
 	it, ops := &r.items[0], r.Message.Ops
 	for i, op := range ops {
-		key, _ := wire.Key(op)
+		key, _ := wire.OpKey(op)
 		part := it.part(ops[i:i+1], len(key)+OpBytes)
-		part.Write = r.Write
+		part.IsWrite = r.IsWrite
 		part.Shard = shardmap.Shard(key, shardCount)
 		part.Target.Index += int32(i)
 		if part.ValueBytes > 0 {
@@ -147,7 +147,7 @@ func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
 		}
 		piece := lastByShard[part.Shard]
 		if piece == nil || !piece.accepts(&part) {
-			piece = p.newRequest(r.Write, r.Run)
+			piece = p.newRequest(r.IsWrite, r.IsRun)
 			piece.Shards = append(piece.Shards, part.Shard)
 			lastByShard[part.Shard] = piece
 			pieces = append(pieces, piece)
@@ -157,25 +157,25 @@ func (p *Pipeline) divide(r *Request, shardCount int) (pieces []*Request) {
 	return pieces
 }
 
-// Dropped is a queue of requests whose responses were dropped for lack of memory, in the order of their commands. They
+// DroppedQueue is a queue of requests whose responses were dropped for lack of memory, in the order of their commands. They
 // wait for nothing else. The caller pops each of them, and then submits it again or passes it to Pipeline.Fail.
-type Dropped struct{ requests []*Request }
+type DroppedQueue struct{ requests []*Request }
 
 // Len returns the number of requests in the queue.
-func (q *Dropped) Len() int { return len(q.requests) }
+func (q *DroppedQueue) Len() int { return len(q.requests) }
 
 // First returns the request with the earliest command. The queue must not be empty.
-func (q *Dropped) First() *Request { return q.requests[0] }
+func (q *DroppedQueue) First() *Request { return q.requests[0] }
 
 // Pop removes and returns the first request.
-func (q *Dropped) Pop() *Request {
+func (q *DroppedQueue) Pop() *Request {
 	r := q.requests[0]
 	q.requests[0] = nil
 	q.requests = q.requests[1:]
 	return r
 }
 
-func (q *Dropped) add(r *Request) {
+func (q *DroppedQueue) add(r *Request) {
 	i, _ := slices.BinarySearchFunc(q.requests, r, func(a, b *Request) int {
 		return int(int32(a.items[0].number - b.items[0].number))
 	})

@@ -57,8 +57,8 @@ func (p *Pipeline) TimeLeft(shards []shardmap.ShardID, received time.Time) time.
 	return p.timeouts.timeLeft(shards, len(shards) > 1, received, false)
 }
 
-// Learn records the result of a request that has bypassed the pipeline.
-func (p *Pipeline) Learn(now time.Time, shards []shardmap.ShardID, code flotillav1.Code) {
+// RecordOutcome records the result of a request that has bypassed the pipeline.
+func (p *Pipeline) RecordOutcome(now time.Time, shards []shardmap.ShardID, code flotillav1.Code) {
 	p.timeouts.recordOutcome(now, shards, len(shards) > 1, code)
 }
 
@@ -120,7 +120,7 @@ func (t *timeouts) waited(shards []shardmap.ShardID, isCrossShard bool, received
 // recordOutcome records the result of a request.
 func (t *timeouts) recordOutcome(now time.Time, shards []shardmap.ShardID, isCrossShard bool, code flotillav1.Code) {
 	switch {
-	case GaveUp(code):
+	case IsRetryTimeout(code):
 		if t.lastTimeouts == nil {
 			t.lastTimeouts = make(map[timeoutKey]time.Time)
 		}
@@ -144,8 +144,8 @@ func (t *timeouts) forget(received time.Time) {
 	}
 }
 
-// GaveUp reports whether code is a temporary failure, which means that the request was retried until it timed out.
-func GaveUp(code flotillav1.Code) bool {
+// IsRetryTimeout reports whether code is a temporary failure, which means that the request was retried until it timed out.
+func IsRetryTimeout(code flotillav1.Code) bool {
 	switch code {
 	case flotillav1.Code_NO_QUORUM, flotillav1.Code_UNAVAILABLE, flotillav1.Code_UNKNOWN,
 		flotillav1.Code_BUSY, flotillav1.Code_NOT_LEADER, flotillav1.Code_MOVED:

@@ -103,11 +103,11 @@ func tagsOf(req *flotillav1.Request) (tags []shardmap.ShardID) {
 
 // kindOf returns a part's kind of wake-up. A plain write to the key of the latest wake-up inherits that wake-up's kind.
 func (w *wakeups) kindOf(p *Part) string {
-	if !p.Write || p.Wakeup == "" && w.latest.key == nil {
+	if !p.IsWrite || p.Wakeup == "" && w.latest.key == nil {
 		return p.Wakeup
 	}
 	var key []byte
-	if len(p.More) == 0 {
+	if len(p.MoreOps) == 0 {
 		key = OnlyKey(p.Op)
 	}
 	if p.Wakeup != "" {
@@ -195,7 +195,7 @@ func (w *wakeups) created(r *Request) {
 	case r.wakeup != "":
 		w.unanswered++
 		w.kind = r.wakeup
-	case r.Write:
+	case r.IsWrite:
 		w.writes++
 		if last := len(w.spare) - 1; last >= 0 {
 			r.writePosition = w.spare[last]

@@ -85,15 +85,15 @@ func (table *Table) Remove(t *Tracker) {
 	}
 }
 
-// Count returns the number of clients.
-func (table *Table) Count() int {
+// ClientCount returns the number of clients.
+func (table *Table) ClientCount() int {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	return len(table.byID)
 }
 
-// Read records that a client is about to read a key.
-func (table *Table) Read(t *Tracker, db int, key []byte) {
+// RecordRead records that a client is about to read a key.
+func (table *Table) RecordRead(t *Tracker, db int, key []byte) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	t.readDatabases |= 1 << db
@@ -118,8 +118,8 @@ func (table *Table) Read(t *Tracker, db int, key []byte) {
 	}
 }
 
-// Written invalidates a key for the client that is about to write it, if that client may have cached it.
-func (table *Table) Written(t *Tracker, key []byte) {
+// InvalidateOwnWrite invalidates a key for the client that is about to write it, if that client may have cached it.
+func (table *Table) InvalidateOwnWrite(t *Tracker, key []byte) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	ids := table.readers[string(key)]
@@ -138,9 +138,9 @@ func (table *Table) setReaders(key string, ids []uint64) {
 	}
 }
 
-// Changed invalidates a key for the clients that may have cached it. A client that tracks it by prefix, or has read
+// InvalidateKey invalidates a key for the clients that may have cached it. A client that tracks it by prefix, or has read
 // only in other databases, is notified only if it is allowed to read the key.
-func (table *Table) Changed(db int, key string) {
+func (table *Table) InvalidateKey(db int, key string) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	if ids := table.readers[key]; ids != nil {
@@ -177,19 +177,19 @@ func (table *Table) invalidate(ids []uint64, key string) {
 	}
 }
 
-// ForgetSoon schedules an invalidation of all keys for all clients within invalidateAllDelay. sendsNull is true if it
+// ScheduleInvalidateAll schedules an invalidation of all keys for all clients within invalidateAllDelay. sendsNull is true if it
 // must be a null invalidation, which lists no keys.
-func (table *Table) ForgetSoon(sendsNull bool) {
+func (table *Table) ScheduleInvalidateAll(sendsNull bool) {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	if table.invalidateAllTimer == nil && len(table.byID) > 0 {
-		table.invalidateAllTimer = time.AfterFunc(invalidateAllDelay, table.ForgetIfDue)
+		table.invalidateAllTimer = time.AfterFunc(invalidateAllDelay, table.SendScheduledInvalidation)
 	}
 	table.sendsNull = table.sendsNull || sendsNull && table.invalidateAllTimer != nil
 }
 
-// ForgetIfDue immediately sends the invalidation that ScheduleInvalidateAll has scheduled, if any.
-func (table *Table) ForgetIfDue() {
+// SendScheduledInvalidation immediately sends the invalidation that ScheduleInvalidateAll has scheduled, if any.
+func (table *Table) SendScheduledInvalidation() {
 	table.mu.Lock()
 	defer table.mu.Unlock()
 	if table.invalidateAllTimer == nil {
@@ -202,8 +202,8 @@ func (table *Table) ForgetIfDue() {
 		name := []byte(key)
 		for _, id := range ids {
 			if t := table.byID[id]; t != nil {
-				sizes[t.To] += len(key) + nameBytes
-				if sizes[t.To] <= table.listBytesMax {
+				sizes[t.Receiver] += len(key) + nameBytes
+				if sizes[t.Receiver] <= table.listBytesMax {
 					names[id] = append(names[id], name)
 				}
 			}
@@ -213,7 +213,7 @@ func (table *Table) ForgetIfDue() {
 		}))
 	}
 	for id, t := range table.byID {
-		if table.sendsNull || t.Broadcast || sizes[t.To] > table.listBytesMax {
+		if table.sendsNull || t.Broadcast || sizes[t.Receiver] > table.listBytesMax {
 			// Send a null invalidation. In bcast mode there is no list of keys to send.
 			t.invalidate()
 			continue

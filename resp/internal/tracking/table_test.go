@@ -25,11 +25,11 @@ func TestTrackedKeysHaveALimit(t *testing.T) {
 	table := NewTable(limit*(trackedKeyBytes+len("k00")+readerBytes), 0)
 	c := &cache{keys: make(map[string]bool)}
 	tracker := NewTracker(c)
-	table.Set(tracker, Options{To: c})
+	table.Set(tracker, Options{Receiver: c})
 	for i := range 100 {
 		key := fmt.Sprintf("k%02d", i)
 		c.keys[key] = true
-		table.Read(tracker, 0, []byte(key))
+		table.RecordRead(tracker, 0, []byte(key))
 	}
 	if len(c.keys) != limit {
 		t.Errorf("the client has %d keys, want %d", len(c.keys), limit)

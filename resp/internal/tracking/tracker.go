@@ -49,10 +49,10 @@ func NewTracker(client Client) *Tracker { return &Tracker{client: client} }
 
 // Options are the options of CLIENT TRACKING ON.
 type Options struct {
-	// Redirect is the ID of the connection that gets the invalidations, or 0 for the client's own.
-	Redirect uint64
-	// To is the connection that gets the invalidations.
-	To Client
+	// RedirectID is the ID of the connection that gets the invalidations, or 0 for the client's own.
+	RedirectID uint64
+	// Receiver is the connection that gets the invalidations.
+	Receiver Client
 	// Prefixes has at least one element if Broadcast is true.
 	Prefixes []string
 
@@ -78,7 +78,7 @@ func (o *Options) Conflict(existing *Tracker) (fault string) {
 	case existing != nil && (o.OptIn && existing.OptOut || o.OptOut && existing.OptIn):
 		return "ERR You can't switch OPTIN/OPTOUT mode" + offFirst
 	case len(oldPrefixes)+len(o.Prefixes) > prefixesMax || slices.ContainsFunc(o.Prefixes, func(p string) bool { return len(p) > prefixBytesMax }):
-		return reply.Unsupported + "a client may track " + strconv.Itoa(prefixesMax) + " prefixes of up to " + strconv.Itoa(prefixBytesMax) + " bytes"
+		return reply.UnsupportedPrefix + "a client may track " + strconv.Itoa(prefixesMax) + " prefixes of up to " + strconv.Itoa(prefixBytesMax) + " bytes"
 	}
 	for i, prefix := range o.Prefixes {
 		for n, other := range slices.Concat(oldPrefixes, o.Prefixes[i+1:]) {
@@ -97,13 +97,15 @@ func (o *Options) Conflict(existing *Tracker) (fault string) {
 
 // mayBeOvertaken reports whether an invalidation that goes to another connection may arrive before a pending reply. If
 // so, the key must stay tracked, because the value in that reply may be newer than the change.
-func (t *Tracker) mayBeOvertaken() bool { return t.To != t.client && t.client.AwaitsTrackedReply() }
+func (t *Tracker) mayBeOvertaken() bool {
+	return t.Receiver != t.client && t.client.AwaitsTrackedReply()
+}
 
 // invalidate sends an invalidation for the given keys, or for all keys if none is given.
 func (t *Tracker) invalidate(keys ...[]byte) {
-	if t.To.Closed() {
-		t.client.RedirectBroken(t.Redirect)
+	if t.Receiver.Closed() {
+		t.client.RedirectBroken(t.RedirectID)
 		return
 	}
-	t.To.Invalidate(keys, t.Redirect != 0)
+	t.Receiver.Invalidate(keys, t.RedirectID != 0)
 }

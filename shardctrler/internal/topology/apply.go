@@ -95,13 +95,13 @@ func (d *draft) apply(c Command) any {
 		return errorOrNil(d.putUser(c))
 	case DeleteUsers:
 		return d.deleteUsers(c)
-	case Enforce:
+	case SetEnforced:
 		d.enforce(c)
 		return nil
 	case NoteRestore:
 		d.noteRestore(c)
 		return nil
-	case Signed:
+	case UserOrder:
 		return d.applyWithUser(c)
 	case Once:
 		return d.applyOnce(c)

@@ -177,17 +177,17 @@ func (c *codec) command(tag byte, v Command) Command {
 		})
 	case tagPutUser:
 		return codeFields(v, func(v *PutUser) {
-			c.fields(&v.Name, &v.Rules, &v.Before)
-			c.reason(&v.Told)
+			c.fields(&v.Name, &v.Rules, &v.BaseRevision)
+			c.reason(&v.RedactedRules)
 		})
 	case tagDeleteUsers:
 		return codeFields(v, func(v *DeleteUsers) { codeList(c, &v.Names, c.text) })
 	case tagEnforce:
-		return codeFields(v, func(v *Enforce) { c.fields(&v.On) })
+		return codeFields(v, func(v *SetEnforced) { c.fields(&v.On) })
 	case tagSigned:
 		return codeFields(v, c.signed)
 	case tagNoteRestore:
-		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Told) })
+		return codeFields(v, func(v *NoteRestore) { c.reason(&v.Description) })
 	case tagSet:
 		return codeFields(v, func(v *Set) { c.fields(&v.Name, &v.Number, &v.Text) })
 	case tagOnce:
@@ -219,7 +219,7 @@ func (c *codec) command(tag byte, v Command) Command {
 }
 
 // signed writes or reads a UserOrder, which contains another command.
-func (c *codec) signed(v *Signed) {
+func (c *codec) signed(v *UserOrder) {
 	var tag byte
 	if !c.reading {
 		tag = v.Order.tag()
@@ -233,7 +233,7 @@ func (c *codec) signed(v *Signed) {
 	v.Order = c.command(tag, v.Order)
 }
 
-// once writes or reads a OnceOrder, which may contain another command.
+// once writes or reads a Once, which may contain another command.
 func (c *codec) once(v *Once) {
 	var tag byte
 	if v.Order != nil {

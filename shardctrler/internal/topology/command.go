@@ -67,7 +67,7 @@ type DrainNode struct {
 type RemoveNode struct{ Node raft.NodeID }
 
 // AddGroups creates groups, on an operator's request. It makes one config, which gives them their share of the
-// shards. Its result is an AddGroupsResult.
+// shards. Its result is an Added.
 type AddGroups struct {
 	Groups []NewGroup
 	// Config is the latest config that the caller knows. If there is a newer one, the command is refused, because
@@ -82,14 +82,14 @@ type Added struct {
 }
 
 // RemoveGroup moves all shards of a group to other groups and then deletes it. It makes one config. Its result is a
-// RemoveGroupResult.
+// Left.
 type RemoveGroup struct{ Group raft.GroupID }
 
 // Left is the result of RemoveGroup.
 type Left struct{ Config shardmap.ConfigNum }
 
 // OrderMove moves a shard to a group and pins it there, on an operator's request. It makes at most one config. Its
-// result is an OrderMoveResult.
+// result is an Ordered.
 type OrderMove struct {
 	Shard shardmap.ShardID
 	// To is the target group. Zero unpins the shard, so that the planner may move it.

@@ -129,7 +129,7 @@
 //	26 UserOrder    user t, then the tag and the fields of another command
 //	27 NoteRestore  description t
 //	28 Set          name t, number u, text t; from level 4 on
-//	29 OnceOrder    id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
+//	29 Once         id u, after u, subject t, note t, refused b, then 0 or the tag and the fields of another
 //	                command; likewise
 //	30 ReportFailures node u, (number u, age in nanoseconds i, cause t, severe b)*; from level 5 on
 //	31 EndProbation node u, number u; likewise

@@ -59,7 +59,7 @@ func (w *rolledBackCluster) observe() Observed {
 // turn commits and carries out one round of the reconciler's commands. It returns false if there was nothing to do.
 func (w *rolledBackCluster) turn() (busy bool) {
 	o := w.observe()
-	commands := Observations(w.state, o)
+	commands := MembershipCommands(w.state, o)
 	if planned := Plan(w.state, o); len(commands) == 0 && len(planned) > 0 {
 		commands = append(commands, CommitPlan(w.state, o, planned))
 	}
@@ -169,7 +169,7 @@ func TestAConfigGroupThatWentBack(t *testing.T) {
 		}
 		for round := 0; w.turn(); round++ {
 			if round > 300 {
-				t.Fatalf("the recovery does not converge: doubts %+v, operations %+v, planned %+v, commands %+v, last %+v", w.state.Doubts, w.state.Operations, Plan(w.state, w.observe()), Observations(w.state, w.observe()), w.state.Events[len(w.state.Events)-6:])
+				t.Fatalf("the recovery does not converge: doubts %+v, operations %+v, planned %+v, commands %+v, last %+v", w.state.Doubts, w.state.Operations, Plan(w.state, w.observe()), MembershipCommands(w.state, w.observe()), w.state.Events[len(w.state.Events)-6:])
 			}
 			// An operator removes again the groups whose removal was lost.
 			for _, g := range w.state.dataGroups() {

@@ -137,7 +137,7 @@ func (f *fleet) setLoads(baseLoad uint64, hot map[shardmap.ShardID]uint64) {
 // plannerInput returns the observation for the next plan. An overloaded group counts as hot at once.
 func (f *fleet) plannerInput() Observed {
 	o := f.observe()
-	overloaded := Overloaded(f.state, o)
+	overloaded := OverloadedGroups(f.state, o)
 	for i := range o.Groups {
 		if overloaded[o.Groups[i].ID] {
 			o.Groups[i].Over = loadSettleTime

@@ -132,9 +132,9 @@ func (d *draft) addGroups(c AddGroups) (Added, error) {
 	return added, nil
 }
 
-// Join returns the command that adds n groups on the emptiest live nodes. When the command is applied, it is refused
+// AddGroupsCommand returns the command that adds n groups on the emptiest live nodes. When the command is applied, it is refused
 // unless the given config number is still the latest. The config number 0 skips that check.
-func Join(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
+func AddGroupsCommand(s *State, observed Observed, n int, config shardmap.ConfigNum) (Command, error) {
 	p := newPlanner(s, observed)
 	if want := int(s.Policy.Replicas); len(p.liveSites) < want {
 		return nil, Stalef("%d nodes are up, and a group needs %d: add nodes first", len(p.liveSites), want)

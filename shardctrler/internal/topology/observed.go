@@ -100,8 +100,8 @@ type ObservedMember struct {
 	Unrepaired time.Duration
 }
 
-// Observations returns the commands that report new memberships.
-func Observations(s *State, o Observed) []Command {
+// MembershipCommands returns the commands that report new memberships.
+func MembershipCommands(s *State, o Observed) []Command {
 	var commands []Command
 	for _, observed := range o.Groups {
 		g, known := s.Group(observed.ID)

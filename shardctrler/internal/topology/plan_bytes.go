@@ -33,8 +33,8 @@ const (
 	worthwhileShards = 8
 	worthwhileBytes  = 256 << 20
 
-	// CoolFor is how long a group that was hot takes no shards, because the load may return.
-	CoolFor = 2 * time.Minute
+	// CoolDownTime is how long a group that was hot takes no shards, because the load may return.
+	CoolDownTime = 2 * time.Minute
 )
 
 // balanceBytes moves shards from groups that are too large to groups that are too small.
@@ -88,7 +88,7 @@ func (p *planner) isWorthwhile(moved []Reassigned) bool {
 // move it away again.
 func (p *planner) limitLoads(d *dealer) {
 	d.loads = make(map[shardmap.ShardID]uint64)
-	overloaded, sum := Overloaded(p.state, p.observed), uint64(0)
+	overloaded, sum := OverloadedGroups(p.state, p.observed), uint64(0)
 	for _, group := range d.serving {
 		observed, _ := p.observedGroup(group.id)
 		for _, l := range servedShardLoads(p.state.Shards, group.id, observed.Loads) {

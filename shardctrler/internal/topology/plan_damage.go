@@ -46,9 +46,9 @@ func (p *planner) risksData(observed ObservedGroup, staying []ObservedMember) bo
 	return observed.hasDamage() && !slices.ContainsFunc(staying, p.isIntact) && slices.ContainsFunc(observed.Members, leavesWithData)
 }
 
-// CheckLastWhole refuses to remove a node that is down if all other voters of one of its groups are damaged or down.
+// CheckLastIntactCopy refuses to remove a node that is down if all other voters of one of its groups are damaged or down.
 // The node may have the last intact copy, and once it is removed, it can never return to repair the others.
-func CheckLastWhole(s *State, o Observed, node raft.NodeID) error {
+func CheckLastIntactCopy(s *State, o Observed, node raft.NodeID) error {
 	if n, known := s.node(node); !known || n.State != shardmap.NodeDown {
 		return nil
 	}

@@ -89,11 +89,11 @@ func TestNoReplicaLeavesUnlessAWholeOneStays(t *testing.T) {
 			}
 			loseNode(f, members[0].Node)
 			f.wantReplicas(2, true, members...)
-			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); (err != nil) != (name == "down") {
+			if err := CheckLastIntactCopy(f.state, f.plannerInput(), members[0].Node); (err != nil) != (name == "down") {
 				t.Errorf("the check for removing the node returned %v, want a refusal only if the node is down", err)
 			}
 			f.damage(2, 0, members[:2]...)
-			if err := CheckLastWhole(f.state, f.plannerInput(), members[0].Node); err != nil {
+			if err := CheckLastIntactCopy(f.state, f.plannerInput(), members[0].Node); err != nil {
 				t.Error(err)
 			}
 			f.wantReplicas(2, true, members[2])

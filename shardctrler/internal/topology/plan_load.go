@@ -88,8 +88,8 @@ func (p *planner) balanceLoad() {
 	}
 }
 
-// Overloaded returns the groups that have far more load than the others.
-func Overloaded(s *State, o Observed) map[raft.GroupID]bool {
+// OverloadedGroups returns the groups that have far more load than the others.
+func OverloadedGroups(s *State, o Observed) map[raft.GroupID]bool {
 	type group struct {
 		id   raft.GroupID
 		load uint64

@@ -225,7 +225,7 @@ func (w *planWorld) randomEvent(n int) {
 	case 6:
 		c = RemoveNode{Node: node()}
 	case 7:
-		c, _ = Join(w.state, w.observe(), rapid.IntRange(1, 3).Draw(w.T, "groups"), 0)
+		c, _ = AddGroupsCommand(w.state, w.observe(), rapid.IntRange(1, 3).Draw(w.T, "groups"), 0)
 	case 8:
 		c = RemoveGroup{Group: group()}
 	case 9:

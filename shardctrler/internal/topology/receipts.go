@@ -98,8 +98,8 @@ var ErrOrderForgotten = errors.New("the outcome is unknown: the config group no 
 // ErrOrderRefused confirms the leader's refusal: no attempt of the order has taken effect, and no duplicate will.
 var ErrOrderRefused = errors.New("the leader has refused the order")
 
-// Overlap reports whether one subject begins with the other. Orders on such subjects can overtake each other.
-func Overlap(a, b string) bool { return strings.HasPrefix(a, b) || strings.HasPrefix(b, a) }
+// SubjectsOverlap reports whether one subject begins with the other. Orders on such subjects can overtake each other.
+func SubjectsOverlap(a, b string) bool { return strings.HasPrefix(a, b) || strings.HasPrefix(b, a) }
 
 // LastReceipt returns the number of the latest receipt, 0 if there is none.
 func (s *State) LastReceipt() uint64 {
@@ -121,7 +121,7 @@ func (s *State) CheckOnce(c Once) (*Outcome, error) {
 		if r.ID == c.ID && c.ID != 0 {
 			return &r.Outcome, nil
 		}
-		if Overlap(r.Subject, c.Subject) {
+		if SubjectsOverlap(r.Subject, c.Subject) {
 			err = &OvertakenError{Latest: latest}
 		}
 	}

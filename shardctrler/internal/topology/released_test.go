@@ -239,16 +239,16 @@ func (h *history) withUsers(c Command) Command {
 	switch h.intN(40) {
 	case 0, 1:
 		user, _ := h.state.User(name)
-		c = PutUser{Name: name, Rules: fmt.Sprint("on ~", h.intN(9)), Before: user.Revision + uint64(h.intN(6)/5), Told: "on"}
+		c = PutUser{Name: name, Rules: fmt.Sprint("on ~", h.intN(9)), BaseRevision: user.Revision + uint64(h.intN(6)/5), RedactedRules: "on"}
 	case 2:
 		c = DeleteUsers{Names: []string{name, "nobody"}}
 	case 3:
-		c = Enforce{On: h.intN(2) == 0}
+		c = SetEnforced{On: h.intN(2) == 0}
 	case 4:
-		c = NoteRestore{Told: fmt.Sprint("backup ", h.intN(2))}
+		c = NoteRestore{Description: fmt.Sprint("backup ", h.intN(2))}
 	}
 	if IsOrder(c) && h.intN(2) == 0 {
-		return Signed{User: name, Order: c}
+		return UserOrder{User: name, Order: c}
 	}
 	return c
 }

@@ -115,7 +115,7 @@ func (p Policy) Setting(name string) string {
 	case SettingGroups:
 		return choose(p.AutoGroups, "auto", "fixed")
 	case SettingCopyRate:
-		return choose(p.CopyRate == 0, "default", bytesize.Exact(p.CopyRate))
+		return choose(p.CopyRate == 0, "default", bytesize.ExactText(p.CopyRate))
 	case SettingReplaceAfter:
 		return p.replaceAfter().String()
 	case SettingBalancing:
@@ -179,7 +179,7 @@ func (p Policy) withSetting(c Set) (Policy, error) {
 	case SettingCopyRate:
 		if c.Number != 0 && (c.Number < copyRateMin || c.Number > copyRateMax) {
 			return p, Invalidf("copy-rate %s: want %s to %s, or default",
-				bytesize.Exact(c.Number), bytesize.Exact(copyRateMin), bytesize.Exact(copyRateMax))
+				bytesize.ExactText(c.Number), bytesize.ExactText(copyRateMin), bytesize.ExactText(copyRateMax))
 		}
 		p.CopyRate = c.Number
 	case SettingReplaceAfter:

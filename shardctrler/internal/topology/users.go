@@ -29,34 +29,34 @@ type Access struct {
 // PutUser creates or replaces a user. Its result is nil.
 type PutUser struct {
 	Name, Rules string
-	// Before is the revision of the user on which the new rules are based, or 0 for a new user. If the
+	// BaseRevision is the revision of the user on which the new rules are based, or 0 for a new user. If the
 	// user's revision differs, the command is refused with ErrUserChanged.
-	Before uint64
-	// Told is the text of the rules without passwords. It appears in the event.
-	Told string
+	BaseRevision uint64
+	// RedactedRules is the text of the rules without passwords. It appears in the event.
+	RedactedRules string
 }
 
 // DeleteUsers deletes the named users that exist. Its result is their number, as an int.
 type DeleteUsers struct{ Names []string }
 
-// Enforce sets whether the rights of users are enforced. Its result is nil.
-type Enforce struct{ On bool }
+// SetEnforced sets whether the rights of users are enforced. Its result is nil.
+type SetEnforced struct{ On bool }
 
 // NoteRestore adds an event for a restore, of a backup. It only records the event: the data groups carry out the
 // restore by themselves. Its result is nil.
-type NoteRestore struct{ Told string }
+type NoteRestore struct{ Description string }
 
-// Signed wraps an order with the name of the user who gave it, so that the events of the order can name that user. Its
+// UserOrder wraps an order with the name of the user who gave it, so that the events of the order can name that user. Its
 // result is the result of the order.
-type Signed struct {
+type UserOrder struct {
 	User  string
 	Order Command
 }
 
 func (PutUser) tag() byte     { return tagPutUser }
 func (DeleteUsers) tag() byte { return tagDeleteUsers }
-func (Enforce) tag() byte     { return tagEnforce }
-func (Signed) tag() byte      { return tagSigned }
+func (SetEnforced) tag() byte { return tagEnforce }
+func (UserOrder) tag() byte   { return tagSigned }
 func (NoteRestore) tag() byte { return tagNoteRestore }
 
 // ErrUserChanged refuses a PutUser that conflicts with a concurrent one. The caller can retry at once.
@@ -66,7 +66,7 @@ var ErrUserChanged = errors.New("the user has just been changed by another call"
 func IsOrder(c Command) bool {
 	switch c.(type) {
 	case Prefer, RemakeShard, OrderMove, CancelMove, AddGroups, RemoveGroup, DrainNode, RemoveNode, RaiseLevel, RecoverGroup, Set,
-		PutUser, DeleteUsers, Enforce, NoteRestore, FinishMove:
+		PutUser, DeleteUsers, SetEnforced, NoteRestore, FinishMove:
 		return true
 	}
 	return false
@@ -88,7 +88,7 @@ func (s *State) access() shardmap.Access {
 	return a
 }
 
-func (d *draft) applyWithUser(c Signed) any {
+func (d *draft) applyWithUser(c UserOrder) any {
 	d.author = c.User
 	defer func() { d.author = "" }()
 	return d.apply(c.Order)
@@ -96,7 +96,7 @@ func (d *draft) applyWithUser(c Signed) any {
 
 func (d *draft) putUser(c PutUser) error {
 	u, exists := d.User(c.Name)
-	if u.Revision != c.Before || exists && u.Revision == uint64(d.Applied) {
+	if u.Revision != c.BaseRevision || exists && u.Revision == uint64(d.Applied) {
 		return ErrUserChanged
 	}
 	size := len(c.Name) + len(c.Rules)
@@ -119,7 +119,7 @@ func (d *draft) putUser(c PutUser) error {
 	}
 	u.User = shardmap.User{Name: c.Name, Rules: c.Rules, Revision: uint64(d.Applied)}
 	put(d, &d.Users, u)
-	d.accessChanged("set-user", "user "+c.Name, c.Told)
+	d.accessChanged("set-user", "user "+c.Name, c.RedactedRules)
 	return nil
 }
 
@@ -134,7 +134,7 @@ func (d *draft) deleteUsers(c DeleteUsers) (deleted int) {
 	return deleted
 }
 
-func (d *draft) enforce(c Enforce) {
+func (d *draft) enforce(c SetEnforced) {
 	if d.Access.Enforced == c.On {
 		return
 	}
@@ -163,10 +163,10 @@ func (d *draft) noteRestore(c NoteRestore) {
 		if e.Kind != kind {
 			continue
 		}
-		if e.User == d.author && e.Reason == clip(c.Told) && d.Time-e.Time < restoreNotedEvery.Milliseconds() {
+		if e.User == d.author && e.Reason == clip(c.Description) && d.Time-e.Time < restoreNotedEvery.Milliseconds() {
 			return
 		}
 		break
 	}
-	d.addEvent(kind, "cluster", c.Told)
+	d.addEvent(kind, "cluster", c.Description)
 }

@@ -12,18 +12,18 @@ import (
 
 func TestUsers(t *testing.T) {
 	r := afterBringUp(t)
-	r.mustApply(t, Signed{User: "ops", Order: PutUser{Name: "app", Rules: "on", Told: "on"}})
+	r.mustApply(t, UserOrder{User: "ops", Order: PutUser{Name: "app", Rules: "on", RedactedRules: "on"}})
 	first := r.state.Map()
 	if want := (shardmap.Access{Revision: first.Revision, Users: []shardmap.User{{Name: "app", Rules: "on", Revision: first.Revision}}}); !reflect.DeepEqual(first.Access, want) {
 		t.Fatalf("the map has %+v, want %+v", first.Access, want)
 	}
 	r.wantRefusal(t, PutUser{Name: "app", Rules: "off"}, "just been changed")
-	r.wantRefusal(t, PutUser{Name: "gone", Rules: "off", Before: first.Revision}, "just been changed")
+	r.wantRefusal(t, PutUser{Name: "gone", Rules: "off", BaseRevision: first.Revision}, "just been changed")
 	r.wantRefusal(t, PutUser{Name: "large", Rules: strings.Repeat("x", limits.UserBytesMax+1)}, "limit")
-	r.mustApply(t, PutUser{Name: "app", Rules: "off", Before: first.Revision})
+	r.mustApply(t, PutUser{Name: "app", Rules: "off", BaseRevision: first.Revision})
 	r.mustApply(t, PutUser{Name: "other", Rules: "on"})
-	r.mustApply(t, Signed{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
-	r.mustApply(t, Enforce{On: true})
+	r.mustApply(t, UserOrder{User: "root", Order: DeleteUsers{Names: []string{"app", "none", "app"}}})
+	r.mustApply(t, SetEnforced{On: true})
 	if a := r.state.Map().Access; !a.Enforced || len(a.Users) != 1 || a.Users[0].Name != "other" || a.Revision != uint64(r.state.Revision) {
 		t.Errorf("the map has %+v, want enforced rights and only the user \"other\", at the latest revision", a)
 	}
@@ -55,5 +55,5 @@ func TestAllUsersHaveALimit(t *testing.T) {
 		r.mustApply(t, PutUser{Name: fmt.Sprint(i), Rules: rules})
 	}
 	r.wantRefusal(t, PutUser{Name: "more", Rules: rules}, "all users")
-	r.mustApply(t, PutUser{Name: "0", Rules: rules, Before: r.state.Users[0].Revision})
+	r.mustApply(t, PutUser{Name: "0", Rules: rules, BaseRevision: r.state.Users[0].Revision})
 }

@@ -112,7 +112,7 @@ func Foresee(checkCanceled func() error, s *State, o Observed, w WhatIf) (Foresi
 		}
 	}
 	if w.Groups != 0 {
-		addGroups, err := Join(f.state, f.observe(), w.Groups, 0)
+		addGroups, err := AddGroupsCommand(f.state, f.observe(), w.Groups, 0)
 		if err == nil {
 			err = f.apply(addGroups)
 		}

@@ -65,7 +65,7 @@ func (p *planner) findZoning() zoning {
 	if !p.state.Has(protocol.Level5) || withZone == 0 || withoutZone == 0 {
 		return zoning{}
 	}
-	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.Fit(int(p.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}
+	z := zoning{mixed: true, avoided: withZone > withoutZone && zones.CanSurviveZoneLoss(int(p.state.Policy.Replicas), nodesByZone), incomplete: unzonedReplicas > 0}
 	z.repairsWait = z.incomplete && (p.observed.ZonesArriving || !z.avoided)
 	return z
 }
@@ -124,7 +124,7 @@ func (p *planner) sitesExcept(members []ObservedMember, node raft.NodeID) []Site
 // on a node without a zone counts as lost together with whichever zone fails.
 func (z zoning) survivesAnyZone(voters int, nodesByZone map[string]int) bool {
 	if !z.mixed {
-		return zones.Fit(voters, nodesByZone)
+		return zones.CanSurviveZoneLoss(voters, nodesByZone)
 	}
 	mayFail := (voters - 1) / 2
 	for unzonedVoters := range min(nodesByZone[""], mayFail) + 1 {

@@ -11,48 +11,48 @@ import (
 // earlier batches, and those in its own replicas of these groups. It fetches the remaining keys. The transaction that
 // commits the batch checks all keys that were read. If one has changed, the programs run again on freshly fetched keys.
 
-// Across is the state of a batch that uses keys of other groups.
-type Across struct {
+// CrossGroupState is the state of a batch that uses keys of other groups.
+type CrossGroupState struct {
 	// Fetched holds the fetched and the cached keys. It is nil if no program uses keys of other groups.
 	Fetched map[string]keyspace.Stored
-	// Fetches counts the rounds of fetching.
-	Fetches int
-	// Exact is true if all declared keys must be read from one consistent snapshot.
-	Exact bool
-	// Again is true if the batch was restarted by RestartOnSnapshot.
-	Again bool
-	// Mixed is true if the keys do not all come from the same snapshot.
-	Mixed bool
-	// Current is used during an import. It has the shards whose local replica has caught up, so that they need no
+	// FetchCount counts the rounds of fetching.
+	FetchCount int
+	// NeedsSnapshot is true if all declared keys must be read from one consistent snapshot.
+	NeedsSnapshot bool
+	// IsRestarted is true if the batch was restarted by RestartOnSnapshot.
+	IsRestarted bool
+	// MixesSnapshots is true if the keys do not all come from the same snapshot.
+	MixesSnapshots bool
+	// CaughtUpShards is used during an import. It has the shards whose local replica has caught up, so that they need no
 	// fetch.
-	Current map[shardmap.ShardID]bool
+	CaughtUpShards map[shardmap.ShardID]bool
 	// changes are the net changes of the batch's programs.
 	changes []keyspace.Change
 }
 
-// AcrossTimeoutMs is the timeout of each read and each transaction that a batch sends to other groups.
-const AcrossTimeoutMs = 2_000
+// CrossGroupTimeoutMs is the timeout of each read and each transaction that a batch sends to other groups.
+const CrossGroupTimeoutMs = 2_000
 
 // fetchesMax limits the rounds of fetching for a batch in which some programs are already waiting to be committed.
 const fetchesMax = 4
 
-// Crosses reports whether a program of the batch uses keys of several groups.
-func (b *Batch) Crosses() bool {
-	return slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.Crosses })
+// CrossesGroups reports whether a program of the batch uses keys of several groups.
+func (b *Batch) CrossesGroups() bool {
+	return slices.ContainsFunc(b.Programs, func(p *Program) bool { return p.CrossesGroups })
 }
 
 // expectsConflicts reports whether cached keys are likely to be stale: a program has had a conflict, or its client
 // watches keys. The compares of an import are ignored, because an import sends them with every transaction.
 func (b *Batch) expectsConflicts() bool {
 	return slices.ContainsFunc(b.Programs, func(p *Program) bool {
-		return p.Tries > 0 || len(p.Compares) > 0 && !b.Replays
+		return p.ConflictCount > 0 || len(p.Compares) > 0 && !b.IsImport
 	})
 }
 
-// MayGuess reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a
+// MayUseCache reports whether the batch may run on cached values. A batch that is read-only or expects conflicts reads a
 // consistent snapshot instead. It then needs no transaction if it changes nothing.
-func (b *Batch) MayGuess() bool {
-	return !b.Exact && !b.expectsConflicts() && slices.ContainsFunc(b.Programs, (*Program).MayChange)
+func (b *Batch) MayUseCache() bool {
+	return !b.NeedsSnapshot && !b.expectsConflicts() && slices.ContainsFunc(b.Programs, (*Program).MayChange)
 }
 
 // PrepareFetch prepares the batch for keys of other groups.
@@ -60,39 +60,39 @@ func (b *Batch) PrepareFetch() {
 	if b.Fetched != nil {
 		// After a second fetch the batch needs a transaction anyway, so it can use cached values for the additional
 		// keys.
-		b.Mixed = true
-		b.Exact = b.Exact && b.expectsConflicts()
+		b.MixesSnapshots = true
+		b.NeedsSnapshot = b.NeedsSnapshot && b.expectsConflicts()
 		return
 	}
-	b.Exact = !b.MayGuess()
+	b.NeedsSnapshot = !b.MayUseCache()
 	b.Fetched = make(map[string]keyspace.Stored)
-	b.Mixed = !b.Exact
+	b.MixesSnapshots = !b.NeedsSnapshot
 }
 
-// RestartExactly resets the batch, so that the given programs run again on a consistent snapshot.
-func (b *Batch) RestartExactly(programs []*Program) {
+// RestartOnSnapshot resets the batch, so that the given programs run again on a consistent snapshot.
+func (b *Batch) RestartOnSnapshot(programs []*Program) {
 	b.Programs = programs
-	b.Across = Across{Exact: true, Again: true}
+	b.CrossGroupState = CrossGroupState{NeedsSnapshot: true, IsRestarted: true}
 }
 
-// Lacks reports whether a key must be fetched before the batch runs. Keys that need no fetch are read from a local
+// NeedsFetch reports whether a key must be fetched before the batch runs. Keys that need no fetch are read from a local
 // replica on demand.
-func (b *Batch) Lacks(key []byte, keys Keys) bool {
-	if _, exists := b.Fetched[string(key)]; exists || !b.Mixed {
+func (b *Batch) NeedsFetch(key []byte, keys Keys) bool {
+	if _, exists := b.Fetched[string(key)]; exists || !b.MixesSnapshots {
 		return !exists
 	}
 	shard := keys.Shard(key)
-	return !b.Current[shard] && !keys.Serves(shard)
+	return !b.CaughtUpShards[shard] && !keys.Serves(shard)
 }
 
-// CanGoOn reports whether a batch with missing keys should fetch them and rerun the same programs. If not, the finished
+// ShouldFetchAndRerun reports whether a batch with missing keys should fetch them and rerun the same programs. If not, the finished
 // programs are committed without the others. The function lock tries to lock a key for the batch.
-func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key []byte) bool) bool {
-	if !r.LacksKeys || b.Fetched == nil || len(r.Done) > 0 && b.Fetches >= fetchesMax {
+func (b *Batch) ShouldFetchAndRerun(r *Result, programs []*Program, keys Keys, lock func(key []byte) bool) bool {
+	if !r.LacksKeys || b.Fetched == nil || len(r.DonePrograms) > 0 && b.FetchCount >= fetchesMax {
 		return false
 	}
 	// Read-only programs need a consistent snapshot, which an additional fetch would break.
-	if !slices.ContainsFunc(programs, (*Program).MayChange) || len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.Alone }) {
+	if !slices.ContainsFunc(programs, (*Program).MayChange) || len(programs) > 1 && slices.ContainsFunc(programs, func(p *Program) bool { return p.MustRunAlone }) {
 		return false
 	}
 	lacksKeys := false
@@ -101,7 +101,7 @@ func (b *Batch) CanGoOn(r *Result, programs []*Program, keys Keys, lock func(key
 			if !lock(key) {
 				return false
 			}
-			lacksKeys = lacksKeys || b.Lacks(key, keys)
+			lacksKeys = lacksKeys || b.NeedsFetch(key, keys)
 		}
 	}
 	return lacksKeys

@@ -20,7 +20,7 @@ const (
 
 // changeBytesMax limits the total size of the changes and replies of a program or a batch, which must fit into one log
 // command.
-func changeBytesMax(level uint32) int { return limits.OfCommand(level) - commandOverheadBytes }
+func changeBytesMax(level uint32) int { return limits.CommandBytesMaxAt(level) - commandOverheadBytes }
 
 // Upper bounds on the encoding overhead of a log command, and of each change in it.
 const (
@@ -31,15 +31,15 @@ const (
 // Batch is a set of programs that take effect together.
 type Batch struct {
 	Programs []*Program
-	// LeadsSince is when the leader ran its first writing program, in Unix milliseconds.
-	LeadsSince int64
-	// Replays is true during an import from Redis. A program that may write is then refused as soon as one of its
+	// FirstBatchAt is when the leader ran its first writing program, in Unix milliseconds.
+	FirstBatchAt int64
+	// IsImport is true during an import from Redis. A program that may write is then refused as soon as one of its
 	// commands returns an error.
-	Replays bool
+	IsImport bool
 	// Memory is the batch's memory reservation. The caller releases it when the batch has ended.
 	Memory admit.Claim
-	// Across is used only if a program uses keys of other groups.
-	Across
+	// CrossGroupState is used only if a program uses keys of other groups.
+	CrossGroupState
 	// Frames is set when a batch of frames runs.
 	Frames *Frames
 }
@@ -48,44 +48,44 @@ type Batch struct {
 type Keys interface {
 	// Read returns a key as the node knows it. This may be out of date: the state machine checks it when the batch
 	// is applied.
-	Read(name []byte) (keyspace.Stored, Origin, error)
+	Read(name []byte) (keyspace.Stored, ReadOutcome, error)
 	Shard(name []byte) shardmap.ShardID
 	// Serves reports whether the group serves a shard.
 	Serves(shardmap.ShardID) bool
-	// IsHigher reports whether a group with a higher ID serves a shard.
-	IsHigher(shardmap.ShardID) bool
+	// IsInHigherGroup reports whether a group with a higher ID serves a shard.
+	IsInHigherGroup(shardmap.ShardID) bool
 	// Level is the feature level of the group.
 	Level() uint32
 }
 
-// Origin is the outcome of Keys.Read.
-type Origin byte
+// ReadOutcome is the outcome of Keys.Read.
+type ReadOutcome byte
 
 // The outcomes of reading a key.
 const (
-	// Unread means that the node does not have the key, so the batch must fetch it.
-	Unread Origin = iota
-	// Busy means that another batch holds the key.
-	Busy
-	// Read means that the key was read. It may not exist.
-	Read
+	// KeyNeedsFetch means that the node does not have the key, so the batch must fetch it.
+	KeyNeedsFetch ReadOutcome = iota
+	// KeyBusy means that another batch holds the key.
+	KeyBusy
+	// KeyRead means that the key was read. It may not exist.
+	KeyRead
 )
 
 // Result is the outcome of running a batch.
 type Result struct {
-	// Done lists the programs that were refused, or that take effect with Entry.
-	Done []*Program
+	// DonePrograms lists the programs that were refused, or that take effect with Entry.
+	DonePrograms []*Program
 	// Entry has the reads, changes and replies of the programs in DonePrograms.
 	Entry      *machine.ProgramBatch
-	Unfinished []Unfinished
+	Unfinished []UnfinishedProgram
 	// LacksKeys means that the run has ended early, because a program uses keys that the batch does not have.
 	LacksKeys bool
 }
 
-// Unfinished is a program that this batch cannot commit.
-type Unfinished struct {
+// UnfinishedProgram is a program that this batch cannot commit.
+type UnfinishedProgram struct {
 	*Program
-	Why Reason
+	Reason Reason
 	// Err is set for ReadFailed.
 	Err error
 	// Prefix is set for NeedsListing.
@@ -105,8 +105,8 @@ const (
 	NextBatch Reason = iota
 	// UsesOtherGroups means that the program runs again as a transaction, provided that this group can be its home.
 	UsesOtherGroups
-	// ShardAway means that the group no longer serves the program's shard.
-	ShardAway
+	// ShardNotServed means that the group no longer serves the program's shard.
+	ShardNotServed
 	// NeedsListing means that the program runs again once the keys with Prefix are listed.
 	NeedsListing
 	// NeedsReceivers means that the program runs again once the subscribers for Messages are counted.
@@ -124,9 +124,9 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 		return b.runFrames(interpreter, keys, now)
 	}
 	source := &source{batch: b, keys: keys}
-	env := interpreter.Env(source, now, &b.Memory)
+	env := interpreter.NewEnv(source, now, &b.Memory)
 	b.prepare(env, keys)
-	defer func() { b.Mixed = b.Mixed || source.readLocally }()
+	defer func() { b.MixesSnapshots = b.MixesSnapshots || source.readLocally }()
 	entryBytes := 0
 	for i, p := range b.Programs {
 		if entryBytes > batchChangesMax || env.Space.Memory() > batchMemoryMax {
@@ -140,8 +140,8 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 		isValid := interpreter.Run(p, env)
 		if !isValid && env.Space.Short() {
 			// Wait for more memory only if the program ran first. Otherwise it may fit at the start of the next batch.
-			if len(r.Done) == 0 {
-				p.LacksMemory = b.Memory.Lacks()
+			if len(r.DonePrograms) == 0 {
+				p.MissingMemoryBytes = b.Memory.RefusedBytes()
 			}
 			env.Space.Undo()
 			r.postpone(b.Programs[i:])
@@ -151,47 +151,47 @@ func (b *Batch) Run(interpreter *Interpreter, keys Keys, now int64) (r Result) {
 			r.Unfinished = append(r.Unfinished, source.diagnose(p, env.Space))
 			r.LacksKeys = true
 			env.Space.Undo()
-			r.Entry = b.buildEntry(env.Space, r.Done, keys)
+			r.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)
 			r.lookAhead(interpreter, env, source, b.Programs[i:])
 			return r
 		}
 		switch {
 		case b.writesOtherGroups(p, keys):
-			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: UsesOtherGroups})
-		case len(r.Done) > 0 && entryBytes+p.size() > changeBytesMax(env.Level):
+			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: UsesOtherGroups})
+		case len(r.DonePrograms) > 0 && entryBytes+p.size() > changeBytesMax(env.Level):
 			env.Space.Undo()
 			r.postpone(b.Programs[i:])
-			r.Entry = b.buildEntry(env.Space, r.Done, keys)
+			r.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)
 			return r
 		case p.Room != nil && !p.Room.FitsAnswer(p.answerBytes()):
-			r.Unfinished = append(r.Unfinished, Unfinished{Program: p, Why: NeedsRoom, AnswerBytes: p.answerBytes()})
+			r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p, Reason: NeedsRoom, AnswerBytes: p.answerBytes()})
 			// Count the discarded work too, so that the batch ends soon.
 			entryBytes += p.size()
 			p.Answer = nil
 			p.changes = nil
 		default:
-			r.Done = append(r.Done, p)
+			r.DonePrograms = append(r.DonePrograms, p)
 			entryBytes += p.size()
-			if !p.Refused() {
-				p.Published = env.Space.Keep()
+			if !p.IsRefused() {
+				p.PublishedMessages = env.Space.Keep()
 				continue
 			}
 		}
 		env.Space.Undo()
 	}
-	r.Entry = b.buildEntry(env.Space, r.Done, keys)
+	r.Entry = b.buildEntry(env.Space, r.DonePrograms, keys)
 	return r
 }
 
 // prepare configures env for the group and the batch.
 func (b *Batch) prepare(env *Env, keys Keys) {
 	env.Level = keys.Level()
-	env.LeadsSince = b.LeadsSince
-	env.Replays = b.Replays
+	env.LeadsSince = b.FirstBatchAt
+	env.Replays = b.IsImport
 	if env.Level >= protocol.Level3 {
 		env.Space.AllowLargeStrings()
 	}
-	if b.Replays {
+	if b.IsImport {
 		env.Space.ExpectScattered()
 	}
 }
@@ -199,7 +199,7 @@ func (b *Batch) prepare(env *Env, keys Keys) {
 // postpone defers programs to the next batch.
 func (r *Result) postpone(programs []*Program) {
 	for _, p := range programs {
-		r.Unfinished = append(r.Unfinished, Unfinished{Program: p})
+		r.Unfinished = append(r.Unfinished, UnfinishedProgram{Program: p})
 	}
 }
 
@@ -217,7 +217,7 @@ func (r *Result) lookAhead(interpreter *Interpreter, env *Env, source *source, p
 			r.postpone(programs[1+i:])
 			return
 		}
-		u := Unfinished{Program: p}
+		u := UnfinishedProgram{Program: p}
 		if !interpreter.Run(p, env) {
 			u = source.diagnose(p, env.Space)
 		}
@@ -235,9 +235,9 @@ func (b *Batch) writesOtherGroups(p *Program, keys Keys) (found bool) {
 		if keys.Serves(shard) {
 			continue
 		}
-		p.Use(key)
-		if b.Fetched == nil || keys.IsHigher(shard) {
-			p.Crosses = true
+		p.AddKey(key)
+		if b.Fetched == nil || keys.IsInHigherGroup(shard) {
+			p.CrossesGroups = true
 			found = true
 		}
 	}
@@ -262,24 +262,24 @@ func (x *source) Load(name []byte) (keyspace.Stored, bool, error) {
 	}
 	stored, outcome, err := x.keys.Read(name)
 	x.readLocally = true
-	if outcome == Busy {
+	if outcome == KeyBusy {
 		if x.busyKeys == nil {
 			x.busyKeys = make(map[string]struct{})
 		}
 		x.busyKeys[string(name)] = struct{}{}
 	}
-	return stored, err != nil || outcome == Read, err
+	return stored, err != nil || outcome == KeyRead, err
 }
 
 // List implements keyspace.Lister.
 func (x *source) List(prefix []byte) (names [][]byte, known bool) {
-	names, known = x.program.Listed[string(prefix)]
+	names, known = x.program.Listings[string(prefix)]
 	return names, known
 }
 
 // Receivers implements keyspace.Audience.
 func (x *source) Receivers(m *keyspace.Message) (n int, known bool) {
-	n, known = x.program.Counted[channelOf(m)]
+	n, known = x.program.SubscriberCounts[channelOf(m)]
 	return n, known || x.program.countRounds >= countRoundsMax
 }
 
@@ -295,45 +295,45 @@ var errPageLost = errors.New("a value is damaged: one of its pages is missing")
 func (p *Program) useOwnersOfLostPages(space *keyspace.Space) {
 	for _, r := range space.Reads() {
 		if r.Page && r.Version == 0 {
-			p.Use(keyname.Owner(r.Key))
+			p.AddKey(keyname.Owner(r.Key))
 		}
 	}
 }
 
 // diagnose determines why a program could not finish. It adds the undeclared keys that the program needs to p.Keys.
-func (x *source) diagnose(p *Program, space *keyspace.Space) Unfinished {
+func (x *source) diagnose(p *Program, space *keyspace.Space) UnfinishedProgram {
 	if err := space.Err(); err != nil {
-		return Unfinished{Program: p, Why: ReadFailed, Err: err}
+		return UnfinishedProgram{Program: p, Reason: ReadFailed, Err: err}
 	}
 	if prefix, found := space.Unlisted(); found {
-		return Unfinished{Program: p, Why: NeedsListing, Prefix: prefix}
+		return UnfinishedProgram{Program: p, Reason: NeedsListing, Prefix: prefix}
 	}
 	if messages := space.Uncounted(); len(messages) > 0 && len(space.Missing()) == 0 {
-		return Unfinished{Program: p, Why: NeedsReceivers, Messages: messages}
+		return UnfinishedProgram{Program: p, Reason: NeedsReceivers, Messages: messages}
 	}
 	if space.Torn() {
 		// Counting a conflict makes the next batch read a consistent snapshot.
-		p.Tries++
+		p.ConflictCount++
 		if x.batch.Fetched == nil {
 			p.missingPageRuns++
 			p.useOwnersOfLostPages(space)
 		}
 		if p.missingPageRuns > missingPageRetriesMax {
-			return Unfinished{Program: p, Why: ReadFailed, Err: errPageLost}
+			return UnfinishedProgram{Program: p, Reason: ReadFailed, Err: errPageLost}
 		}
 	}
 	for _, name := range space.Missing() {
-		p.Use(name)
+		p.AddKey(name)
 		if _, isBusy := x.busyKeys[string(name)]; isBusy {
 			continue
 		}
 		if x.keys.Shard(name) == p.Shard {
-			return Unfinished{Program: p, Why: ShardAway}
+			return UnfinishedProgram{Program: p, Reason: ShardNotServed}
 		}
-		p.Crosses = true
+		p.CrossesGroups = true
 	}
-	if p.Crosses {
-		return Unfinished{Program: p, Why: UsesOtherGroups}
+	if p.CrossesGroups {
+		return UnfinishedProgram{Program: p, Reason: UsesOtherGroups}
 	}
-	return Unfinished{Program: p}
+	return UnfinishedProgram{Program: p}
 }

@@ -28,19 +28,19 @@ type store struct {
 	version  uint64
 }
 
-func (x *store) Shard(name []byte) shardmap.ShardID   { return shardmap.ShardID(name[0] - 'a') }
-func (x *store) Serves(shard shardmap.ShardID) bool   { return shard == 0 }
-func (x *store) IsHigher(shard shardmap.ShardID) bool { return false }
-func (x *store) Level() uint32                        { return protocol.Highest }
+func (x *store) Shard(name []byte) shardmap.ShardID          { return shardmap.ShardID(name[0] - 'a') }
+func (x *store) Serves(shard shardmap.ShardID) bool          { return shard == 0 }
+func (x *store) IsInHigherGroup(shard shardmap.ShardID) bool { return false }
+func (x *store) Level() uint32                               { return protocol.Highest }
 
-func (x *store) Read(name []byte) (keyspace.Stored, Origin, error) {
+func (x *store) Read(name []byte) (keyspace.Stored, ReadOutcome, error) {
 	switch {
 	case !x.Serves(x.Shard(name)):
-		return keyspace.Stored{}, Unread, nil
+		return keyspace.Stored{}, KeyNeedsFetch, nil
 	case x.busyKeys[string(name)]:
-		return keyspace.Stored{}, Busy, nil
+		return keyspace.Stored{}, KeyBusy, nil
 	}
-	return x.stored[string(name)], Read, nil
+	return x.stored[string(name)], KeyRead, nil
 }
 
 // apply applies an entry as the state machine does. It returns false if a key has changed.
@@ -90,7 +90,7 @@ func TestBatchesCountRight(t *testing.T) {
 				p.Commands = append(p.Commands, Command{Args: [][]byte{[]byte("incr"), []byte(key)}})
 				// Declare only some keys, because scripts can use keys that they do not declare.
 				if random.IntN(2) == 0 {
-					p.Use([]byte(key))
+					p.AddKey([]byte(key))
 				}
 			}
 			queue = append(queue, p)
@@ -104,7 +104,7 @@ func TestBatchesCountRight(t *testing.T) {
 			b := &Batch{Programs: slices.Clone(queue[:n])}
 			queue = queue[n:]
 			keys.busyKeys = map[string]bool{fmt.Sprint("a", random.IntN(6)): true}
-			if b.Crosses() {
+			if b.CrossesGroups() {
 				b.PrepareFetch()
 				for _, p := range b.Programs {
 					for _, key := range p.Keys {
@@ -116,13 +116,13 @@ func TestBatchesCountRight(t *testing.T) {
 				p.Rewind()
 			}
 			r := b.Run(interpreter, keys, 1)
-			if len(r.Done)+len(r.Unfinished) != n {
-				t.Fatalf("seed %d: of %d programs, %d are done and %d are unfinished; want each to be one or the other", seed, n, len(r.Done), len(r.Unfinished))
+			if len(r.DonePrograms)+len(r.Unfinished) != n {
+				t.Fatalf("seed %d: of %d programs, %d are done and %d are unfinished; want each to be one or the other", seed, n, len(r.DonePrograms), len(r.Unfinished))
 			}
 			var unfinished []*Program
 			for _, u := range r.Unfinished {
-				if u.Why != NextBatch && u.Why != UsesOtherGroups {
-					t.Fatalf("seed %d: a program is unfinished for reason %v, want one that lets it run again", seed, u.Why)
+				if u.Reason != NextBatch && u.Reason != UsesOtherGroups {
+					t.Fatalf("seed %d: a program is unfinished for reason %v, want one that lets it run again", seed, u.Reason)
 				}
 				unfinished = append(unfinished, u.Program)
 			}
@@ -132,13 +132,13 @@ func TestBatchesCountRight(t *testing.T) {
 			}
 			if !keys.apply(t, r.Entry) {
 				failures++
-				for _, p := range r.Done {
-					p.Learn(r.Entry)
+				for _, p := range r.DonePrograms {
+					p.AddKeysReadBy(r.Entry)
 				}
-				queue = append(append(r.Done, unfinished...), queue...)
+				queue = append(append(r.DonePrograms, unfinished...), queue...)
 				continue
 			}
-			for _, p := range r.Done {
+			for _, p := range r.DonePrograms {
 				for i, c := range p.Commands {
 					key := string(c.Args[1])
 					counts[key]++
@@ -174,21 +174,21 @@ func TestScriptsAtOnce(t *testing.T) {
 		interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 		source := &slowSource{release: make(chan struct{})}
 		var finishedCount atomic.Int32
-		for range ScriptsAtOnce + 8 {
+		for range ConcurrentScriptsMax + 8 {
 			go func() {
 				args := [][]byte{[]byte("eval"), []byte("redis.call('GET', KEYS[1]) return 7"), []byte("1"), []byte("k")}
-				if r, _ := interpreter.Command(interpreter.Env(source, 1, new(admit.Claim)), &Command{Args: args}); r.N == 7 {
+				if r, _ := interpreter.RunCommand(interpreter.NewEnv(source, 1, new(admit.Claim)), &Command{Args: args}); r.N == 7 {
 					finishedCount.Add(1)
 				}
 			}()
 		}
 		synctest.Wait()
-		if n := source.readCount.Load(); n != ScriptsAtOnce {
-			t.Errorf("%d scripts run at once, want %d", n, ScriptsAtOnce)
+		if n := source.readCount.Load(); n != ConcurrentScriptsMax {
+			t.Errorf("%d scripts run at once, want %d", n, ConcurrentScriptsMax)
 		}
 		close(source.release)
 		synctest.Wait()
-		if n := finishedCount.Load(); n != ScriptsAtOnce+8 {
+		if n := finishedCount.Load(); n != ConcurrentScriptsMax+8 {
 			t.Errorf("%d scripts have finished, want all", n)
 		}
 	})
@@ -203,13 +203,13 @@ func TestEndlessChannels(t *testing.T) {
 	for range 2 * countRoundsMax {
 		p.Rewind()
 		r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
-		if len(r.Done) == 1 {
+		if len(r.DonePrograms) == 1 {
 			return
 		}
-		if r.Unfinished[0].Why != NeedsReceivers {
-			t.Fatalf("the script runs again for reason %d, want NeedsReceivers", r.Unfinished[0].Why)
+		if r.Unfinished[0].Reason != NeedsReceivers {
+			t.Fatalf("the script runs again for reason %d, want NeedsReceivers", r.Unfinished[0].Reason)
 		}
-		p.Count(r.Unfinished[0].Messages, make([]int, len(r.Unfinished[0].Messages)))
+		p.SetSubscriberCounts(r.Unfinished[0].Messages, make([]int, len(r.Unfinished[0].Messages)))
 	}
 	t.Error("the script has not finished after twice countRoundsMax runs")
 }
@@ -232,18 +232,18 @@ func TestFlushWhileOthersWrite(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	keys := &store{stored: make(map[string]keyspace.Stored)}
 	p := new(Program)
-	p.Listed = map[string][][]byte{"": nil}
+	p.Listings = map[string][][]byte{"": nil}
 	for i := range 10 {
 		name := fmt.Sprint("a", i)
 		keys.put(name, "value")
-		p.Listed[""] = append(p.Listed[""], []byte(name))
+		p.Listings[""] = append(p.Listings[""], []byte(name))
 	}
 	for _, command := range []string{"dbsize", "keys *", "flushdb"} {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(command))})
 	}
 	r := (&Batch{Programs: []*Program{p}}).Run(interpreter, keys, 1)
 	keys.put("a3", "another value")
-	if len(r.Done) != 1 || !keys.apply(t, r.Entry) || len(keys.stored) != 0 {
-		t.Errorf("%d programs are done, and %d keys are left; want the program applied and no keys", len(r.Done), len(keys.stored))
+	if len(r.DonePrograms) != 1 || !keys.apply(t, r.Entry) || len(keys.stored) != 0 {
+		t.Errorf("%d programs are done, and %d keys are left; want the program applied and no keys", len(r.DonePrograms), len(keys.stored))
 	}
 }

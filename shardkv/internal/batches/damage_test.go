@@ -17,8 +17,8 @@ type oneShard struct{ store }
 
 func (x *oneShard) Shard([]byte) shardmap.ShardID { return 0 }
 
-func (x *oneShard) Read(name []byte) (keyspace.Stored, Origin, error) {
-	return x.stored[string(name)], Read, nil
+func (x *oneShard) Read(name []byte) (keyspace.Stored, ReadOutcome, error) {
+	return x.stored[string(name)], KeyRead, nil
 }
 
 // TestALostPageEndsAProgram checks that a program that misses a page runs again a few times, and then fails. A program
@@ -27,21 +27,21 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
 	keys := &oneShard{store{stored: make(map[string]keyspace.Stored)}}
 	program := func(line string) *Program { return &Program{Commands: []Command{{Args: bytes.Fields([]byte(line))}}} }
-	run := func(p *Program, state Across) Result {
+	run := func(p *Program, state CrossGroupState) Result {
 		p.Rewind()
-		return (&Batch{Programs: []*Program{p}, Across: state}).Run(interpreter, keys, 1)
+		return (&Batch{Programs: []*Program{p}, CrossGroupState: state}).Run(interpreter, keys, 1)
 	}
 	push := program("rpush list" + strings.Repeat(" element", 5_000))
-	run(push, Across{})
+	run(push, CrossGroupState{})
 	for _, c := range push.changes {
 		if !c.Page {
 			keys.stored[string(c.Key)] = keyspace.Stored{Version: 1, Kind: c.Kind, Body: c.Body}
 		}
 	}
 	pop := program("lpop list")
-	for _, state := range []Across{{Fetched: make(map[string]keyspace.Stored)}, {}} {
+	for _, state := range []CrossGroupState{{Fetched: make(map[string]keyspace.Stored)}, {}} {
 		for i := range missingPageRetriesMax {
-			if r := run(pop, state); len(r.Unfinished) != 1 || r.Unfinished[0].Why != NextBatch {
+			if r := run(pop, state); len(r.Unfinished) != 1 || r.Unfinished[0].Reason != NextBatch {
 				t.Fatalf("run %d: %+v, want another run", i, r)
 			}
 		}
@@ -49,7 +49,7 @@ func TestALostPageEndsAProgram(t *testing.T) {
 	if len(pop.Keys) != 1 || string(pop.Keys[0]) != "list" {
 		t.Errorf("the program has the keys %q, want only the list", pop.Keys)
 	}
-	if u := run(pop, Across{}).Unfinished[0]; u.Why != ReadFailed || !errors.Is(u.Err, errPageLost) {
-		t.Errorf("the last run ends with reason %d and error %v, want ReadFailed and errPageLost", u.Why, u.Err)
+	if u := run(pop, CrossGroupState{}).Unfinished[0]; u.Reason != ReadFailed || !errors.Is(u.Err, errPageLost) {
+		t.Errorf("the last run ends with reason %d and error %v, want ReadFailed and errPageLost", u.Reason, u.Err)
 	}
 }

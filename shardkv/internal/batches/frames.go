@@ -49,7 +49,7 @@ func (x *Interpreter) NewFrames(source keyspace.Source, shardOf func([]byte) sha
 	memory *admit.Claim) *Frames {
 	f := &Frames{source: source, shardOf: shardOf, interpreter: x}
 	f.current.reuseBuffers = true
-	f.Env = x.Env(f, now, memory)
+	f.Env = x.NewEnv(f, now, memory)
 	f.Env.Space.Confine(f.allows)
 	return f
 }
@@ -82,11 +82,11 @@ func (f *Frames) rememberLargeKeys() {
 }
 
 func (f *Frames) allows(name []byte) bool {
-	return f.Names(name) || f.shardOf(name) == shardmap.ShardID(f.part.Shard)
+	return f.IsDeclared(name) || f.shardOf(name) == shardmap.ShardID(f.part.Shard)
 }
 
-// Names reports whether the running command has declared the given key. f may be nil.
-func (f *Frames) Names(key []byte) bool {
+// IsDeclared reports whether the running command has declared the given key. f may be nil.
+func (f *Frames) IsDeclared(key []byte) bool {
 	for i := 0; f != nil && i < len(f.part.Keys); i++ {
 		if string(f.part.Keys[i]) == string(key) {
 			return true
@@ -97,17 +97,17 @@ func (f *Frames) Names(key []byte) bool {
 
 // Run runs the commands of a frame, and sets its answer.
 func (f *Frames) Run(p *Program) {
-	answerBytesMax := frame.WriteAnswersMax
-	if p.Reads {
-		answerBytesMax = frame.ReadAnswersMax
+	answerBytesMax := frame.WriteAnswerBytesMax
+	if p.IsReadOnly {
+		answerBytesMax = frame.ReadAnswerBytesMax
 	}
 	answers := make([]byte, 0, 16*len(p.Parts))
-	var refusals frame.Order
+	var refusals frame.RefusalTracker
 	for i := range p.Parts {
 		f.part = &p.Parts[i]
 		f.pagesRead = 0
 		f.current.Commands = p.Commands[i : i+1]
-		f.current.Reads = p.Reads
+		f.current.IsReadOnly = p.IsReadOnly
 		if !refusals.Allows(f.part.Head) || f.part.Skipped || len(answers) >= answerBytesMax || !f.runOne() {
 			answers = refusals.Refuse(f.part.Head, answers)
 			continue
@@ -125,11 +125,11 @@ func (f *Frames) runOne() bool {
 	if f.changeBytes > batchChangesMax || space.Memory() > batchMemoryMax || f.largeKeys != nil && slices.ContainsFunc(f.part.Keys, f.isLarge) {
 		return false
 	}
-	isValid := f.interpreter.Run(p, f.Env) && !p.Refused() && space.Published() == 0
+	isValid := f.interpreter.Run(p, f.Env) && !p.IsRefused() && space.Published() == 0
 	if f.hasReadTooMuch() {
 		f.rememberLargeKeys()
 	}
-	if !isValid || p.size() > batchChangesMax || !p.Reads && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
+	if !isValid || p.size() > batchChangesMax || !p.IsReadOnly && len(p.Answer.Results[0].Value) > frame.CommandBytesMax {
 		space.Undo()
 		return false
 	}
@@ -150,18 +150,18 @@ func (b *Batch) runFrames(interpreter *Interpreter, keys Keys, now int64) (r Res
 		}
 		if p.Begin() {
 			b.Frames.Run(p)
-			r.Done = append(r.Done, p)
+			r.DonePrograms = append(r.DonePrograms, p)
 		}
 	}
-	r.Entry = b.buildEntry(b.Frames.Env.Space, r.Done, keys)
-	r.Entry.OfFrames = true
+	r.Entry = b.buildEntry(b.Frames.Env.Space, r.DonePrograms, keys)
+	r.Entry.IsFrameBatch = true
 	// Every frame of writes has a sequence number, so r.Entry.Programs is parallel to r.DonePrograms.
-	for i, p := range r.Done {
+	for i, p := range r.DonePrograms {
 		shards := make([]shardmap.ShardID, len(p.Parts))
 		for j := range p.Parts {
 			shards[j] = shardmap.ShardID(p.Parts[j].Shard)
 		}
-		r.Entry.Programs[i].Commands = shards
+		r.Entry.Programs[i].CommandShards = shards
 	}
 	return r
 }

@@ -22,12 +22,12 @@ const (
 	concurrentScansMax = 64
 )
 
-// Send is a function that sends a request through the node's client, which routes it to the right node.
-type Send = func(*flotillav1.Request, func(*flotillav1.Response, error))
+// SendFunc is a function that sends a request through the node's client, which routes it to the right node.
+type SendFunc = func(*flotillav1.Request, func(*flotillav1.Response, error))
 
 // listing collects the names of all keys with a prefix.
 type listing struct {
-	send       Send
+	send       SendFunc
 	shardCount int
 	prefix     []byte
 	// inFlight counts the scans that have not finished.
@@ -42,8 +42,8 @@ type listing struct {
 	failure   *flotillav1.Response
 }
 
-// List scans all shards for the keys with a prefix. It calls the function done exactly once; failure is nil on success.
-func List(send Send, shardCount int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
+// ListKeys scans all shards for the keys with a prefix. It calls the function done exactly once; failure is nil on success.
+func ListKeys(send SendFunc, shardCount int, prefix []byte, done func(names [][]byte, failure *flotillav1.Response)) {
 	initialScans := min(shardCount, concurrentScansMax)
 	l := &listing{send: send, shardCount: shardCount, prefix: prefix, nextShard: initialScans, done: done}
 	l.inFlight.Store(int64(initialScans))
@@ -55,7 +55,7 @@ func List(send Send, shardCount int, prefix []byte, done func(names [][]byte, fa
 // scanPage scans one page of a shard, and then continues with the next page or shard.
 func (l *listing) scanPage(shard int, start []byte) {
 	scan := &flotillav1.Scan{Start: start, Prefix: l.prefix, KeysOnly: true}
-	q := &flotillav1.Request{Shard: uint64(shard), TimeoutMs: AcrossTimeoutMs, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
+	q := &flotillav1.Request{Shard: uint64(shard), TimeoutMs: CrossGroupTimeoutMs, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: scan}}}}
 	l.send(q, func(a *flotillav1.Response, err error) {
 		nextShard, start, hasMore := l.addPage(shard, a, err)
 		switch {

@@ -41,7 +41,7 @@ func TestListing(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			calls, seen := 0, make(map[string]bool)
 			send := func(q *flotillav1.Request, done func(*flotillav1.Response, error)) { done(test.send(q)) }
-			List(send, shards, []byte("page:"), func(names [][]byte, failure *flotillav1.Response) {
+			ListKeys(send, shards, []byte("page:"), func(names [][]byte, failure *flotillav1.Response) {
 				calls++
 				for _, name := range names {
 					seen[string(name)] = true

@@ -29,7 +29,7 @@ func (x records) run(t *testing.T, work int, lines ...string) *Program {
 		p.Commands = append(p.Commands, Command{Args: bytes.Fields([]byte(line))})
 	}
 	interpreter := NewInterpreter(rand.Uint64, slog.New(slog.DiscardHandler))
-	env := interpreter.Env(x, 1, new(admit.Claim))
+	env := interpreter.NewEnv(x, 1, new(admit.Claim))
 	env.Level = protocol.Highest
 	env.Space.AllowLargeStrings()
 	env.Space.Work(work)
@@ -57,7 +57,7 @@ func TestAProgramWithAnIncompleteResultIsRefused(t *testing.T) {
 		"hgetall h", "sunionstore to s", "zunionstore to 1 z", "xrange x - +", "copy l to",
 		"rename x to", "sort l alpha store to",
 	} {
-		if p := keys.run(t, nearLimit, line, "set large "+strings.Repeat("v", 1<<20)); !p.Refused() {
+		if p := keys.run(t, nearLimit, line, "set large "+strings.Repeat("v", 1<<20)); !p.IsRefused() {
 			t.Errorf("%s has replied %d bytes and changed %d keys, want a refusal",
 				line, len(p.Answer.Results[0].Value), len(p.changes))
 		}
@@ -76,8 +76,8 @@ func TestNothingLargeIsBuiltInVain(t *testing.T) {
 		runtime.ReadMemStats(&before)
 		p := keys.run(t, 0, line)
 		runtime.ReadMemStats(&after)
-		if allocated := after.TotalAlloc - before.TotalAlloc; !p.Refused() || allocated > 4<<20 {
-			t.Errorf("%.40s: refused = %v after allocating %d MiB, want a refusal after at most 4 MiB", line, p.Refused(), allocated>>20)
+		if allocated := after.TotalAlloc - before.TotalAlloc; !p.IsRefused() || allocated > 4<<20 {
+			t.Errorf("%.40s: refused = %v after allocating %d MiB, want a refusal after at most 4 MiB", line, p.IsRefused(), allocated>>20)
 		}
 	}
 }
@@ -94,7 +94,7 @@ func TestAProgramWithoutMemoryStops(t *testing.T) {
 		for i := range n {
 			args = append(args, fmt.Append(nil, i))
 		}
-		env := interpreter.Env(make(records), 1, &admit.Claim{Gate: fullGate})
+		env := interpreter.NewEnv(make(records), 1, &admit.Claim{Gate: fullGate})
 		env.Level = protocol.Highest
 		if interpreter.Run(&Program{Commands: []Command{{Args: args}}}, env) || env.Space.Memory() > 64*n {
 			t.Errorf("%s continued until it used %d bytes, want it to stop early", line, env.Space.Memory())

@@ -19,21 +19,21 @@ type Once struct {
 	Key, ID, Digest []byte
 	// KeepMs is how long the receipt is kept.
 	KeepMs int64
-	// Waits is true for a blocking command. A null reply, which means that it found nothing, is then not stored.
-	Waits bool
+	// IsBlocking is true for a blocking command. A null reply, which means that it found nothing, is then not stored.
+	IsBlocking bool
 	// KeepsErrors is true if an error reply is stored too.
 	KeepsErrors bool
 }
 
 const (
-	onceReusedText = reply.Unsupported + "the ID of ONCE was used for another command on this key"
-	onceLevelText  = reply.Unsupported + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
+	onceReusedText = reply.UnsupportedPrefix + "the ID of ONCE was used for another command on this key"
+	onceLevelText  = reply.UnsupportedPrefix + "there is no ONCE until the upgrade of the cluster is finished: run flotilla upgrade finish"
 )
 
 // runWithReceipt is like RunCommand, but returns the stored reply if the command has run before with ONCE.
 func (x *Interpreter) runWithReceipt(env *Env, c *Command) (r reply.Reply, mustUndo bool) {
 	if c.Once == nil {
-		return x.Command(env, c)
+		return x.RunCommand(env, c)
 	}
 	if env.Level < protocol.Level3 {
 		return reply.Error(onceLevelText), false
@@ -46,13 +46,13 @@ func (x *Interpreter) runWithReceipt(env *Env, c *Command) (r reply.Reply, mustU
 		if !sameCommand || err != nil {
 			return reply.Error(onceReusedText), false
 		}
-		if c.Once.Waits && storedReply.IsNull() {
+		if c.Once.IsBlocking && storedReply.IsNull() {
 			return reply.OK(), false
 		}
 		return storedReply, false
 	}
-	r, mustUndo = x.Command(env, c)
-	if mustUndo || r.IsError() && !c.Once.KeepsErrors || c.Once.Waits && r.IsNull() {
+	r, mustUndo = x.RunCommand(env, c)
+	if mustUndo || r.IsError() && !c.Once.KeepsErrors || c.Once.IsBlocking && r.IsNull() {
 		return r, mustUndo
 	}
 	if r.EncodedBytes() > limits.OnceReplyBytesMax {

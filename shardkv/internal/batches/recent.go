@@ -7,9 +7,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/keyspace"
 )
 
-// Recent caches the keys of other groups that this node's batches have read or written, so that the next batch can
+// KeyCache caches the keys of other groups that this node's batches have read or written, so that the next batch can
 // start without fetching them. Entries become stale if other clients write the same keys.
-type Recent struct {
+type KeyCache struct {
 	// BytesMax limits the size of all keys. It must be set before the first use.
 	BytesMax int
 
@@ -31,14 +31,14 @@ type recentKey struct {
 	contendedUntil int64
 }
 
-// ForeignMs is how long a key is not cached after another client has written it.
-const ForeignMs = 1_000
+// ContentionPauseMs is how long a key is not cached after another client has written it.
+const ContentionPauseMs = 1_000
 
 // versionUnknown is the version of a key that a batch has written in another group.
 const versionUnknown = ^uint64(0)
 
 // Get returns the cached state of a key. A key that has expired by now is returned as missing.
-func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool) {
+func (x *KeyCache) Get(name string, now int64) (stored keyspace.Stored, known bool) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k, known := x.find(name)
@@ -53,7 +53,7 @@ func (x *Recent) Get(name string, now int64) (stored keyspace.Stored, known bool
 
 // put caches a key that a batch has read or written. If a stale entry turns out to have been changed by another client,
 // the key is not cached for ContentionPauseMs.
-func (x *Recent) put(name string, stored keyspace.Stored, now int64) {
+func (x *KeyCache) put(name string, stored keyspace.Stored, now int64) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	k, _ := x.find(name)
@@ -61,7 +61,7 @@ func (x *Recent) put(name string, stored keyspace.Stored, now int64) {
 	case now < k.contendedUntil:
 		return
 	case k.isStale && !sameContent(k.Stored, stored):
-		x.add(name, recentKey{contendedUntil: now + ForeignMs})
+		x.add(name, recentKey{contendedUntil: now + ContentionPauseMs})
 		return
 	}
 	// The body may share memory with a network message.
@@ -74,7 +74,7 @@ func sameContent(a, b keyspace.Stored) bool {
 }
 
 // invalidate marks a key as stale after a batch that used it has failed. The next batch reads it again.
-func (x *Recent) invalidate(name string) {
+func (x *KeyCache) invalidate(name string) {
 	x.mu.Lock()
 	defer x.mu.Unlock()
 	if k, known := x.find(name); known {
@@ -83,9 +83,9 @@ func (x *Recent) invalidate(name string) {
 	}
 }
 
-// Note updates the cache after a batch has ended. If the batch was not committed, all keys that it fetched are
+// RecordBatch updates the cache after a batch has ended. If the batch was not committed, all keys that it fetched are
 // invalidated. The function isInOtherGroup reports whether a key belongs to another group.
-func (x *Recent) Note(b *Batch, committed bool, isInOtherGroup func(key []byte) bool, now int64) {
+func (x *KeyCache) RecordBatch(b *Batch, committed bool, isInOtherGroup func(key []byte) bool, now int64) {
 	for key, stored := range b.Fetched {
 		switch {
 		case !committed:
@@ -113,7 +113,7 @@ func (x *Recent) Note(b *Batch, committed bool, isInOtherGroup func(key []byte) 
 }
 
 // find looks up a key, and promotes it to the young generation.
-func (x *Recent) find(name string) (k recentKey, known bool) {
+func (x *KeyCache) find(name string) (k recentKey, known bool) {
 	k, known = x.youngKeys[name]
 	if known {
 		return k, true
@@ -125,7 +125,7 @@ func (x *Recent) find(name string) (k recentKey, known bool) {
 	return k, known
 }
 
-func (x *Recent) add(name string, k recentKey) {
+func (x *KeyCache) add(name string, k recentKey) {
 	if previous, known := x.youngKeys[name]; known {
 		x.youngBytes -= previous.size(name)
 	}

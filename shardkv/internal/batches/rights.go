@@ -10,7 +10,7 @@ import (
 )
 
 // runAsUser runs a command with the current rights of its user. It appends any denied accesses to *denials.
-func (x *Interpreter) runAsUser(env *Env, c *Command, denials *[]access.Refused) (r reply.Reply, mustUndo bool) {
+func (x *Interpreter) runAsUser(env *Env, c *Command, denials *[]access.RefusalInContext) (r reply.Reply, mustUndo bool) {
 	if c.User == "" {
 		return x.runWithReceipt(env, c)
 	}
@@ -20,7 +20,7 @@ func (x *Interpreter) runAsUser(env *Env, c *Command, denials *[]access.Refused)
 	defer func() {
 		env.Rights = nil
 		env.Space.Guard(nil)
-		*denials = append(*denials, rights.Refused...)
+		*denials = append(*denials, rights.Refusals...)
 	}()
 	// commands.Run checks the rights for all other commands.
 	if c.Once != nil || c.isScript() {

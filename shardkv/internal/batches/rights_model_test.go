@@ -74,7 +74,7 @@ func (u *modelUser) rules() []string {
 			words = append(words, "-"+u.bannedCommand)
 		}
 		var databases []string
-		for db := range keyname.Databases {
+		for db := range keyname.DatabaseCount {
 			if s.databases>>db&1 != 0 {
 				databases = append(databases, strconv.Itoa(db))
 			}
@@ -93,7 +93,7 @@ func (u *modelUser) rules() []string {
 
 func pick[T any](rng *rand.Rand, choices ...T) T { return choices[rng.IntN(len(choices))] }
 
-const everyDatabase = 1<<keyname.Databases - 1
+const everyDatabase = 1<<keyname.DatabaseCount - 1
 
 func randomUser(rng *rand.Rand, name string) *modelUser {
 	u := &modelUser{name: name, bannedCommand: pick(rng, "", "", "", "", "", "", "", "eval", "get", "del")}
@@ -178,7 +178,7 @@ func (x *recordingSource) Load(name []byte) (keyspace.Stored, bool, error) {
 func (x *recordingSource) List(prefix []byte) (names [][]byte, known bool) {
 	x.hasListed = true
 	for _, name := range x.keys {
-		if bytes.HasPrefix(name, prefix) && keyname.Reserved(name) == keyname.Reserved(prefix) {
+		if bytes.HasPrefix(name, prefix) && keyname.IsReserved(name) == keyname.IsReserved(prefix) {
 			names = append(names, name)
 		}
 	}

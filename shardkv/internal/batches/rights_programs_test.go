@@ -63,14 +63,14 @@ func argsOf(words ...string) [][]byte {
 
 func newWorld(t *testing.T) *world {
 	w := &world{stored: make(map[string]keyspace.Stored), byKey: make(map[string]int), byMark: make(map[string]int)}
-	env := envOf(keyspace.Empty{}, worldTime-1000, 0)
+	env := envOf(keyspace.EmptySource{}, worldTime-1000, 0)
 	for db := range worldDatabases {
 		env.Space.Select(db)
 		for _, tenant := range tenants {
 			for _, recipe := range keyRecipes {
 				mark := fmt.Sprintf("%s%010d", markHead, env.Random.Int64N(1e10))
 				name := string(tenant) + ":" + strings.ReplaceAll(recipe.letter, "M", mark)
-				stored := keyname.In(db, []byte(name))
+				stored := keyname.InDatabase(db, []byte(name))
 				w.byKey[string(stored)] = len(w.keys)
 				w.byMark[mark] = len(w.keys)
 				w.keys = append(w.keys, stored)
@@ -194,7 +194,7 @@ func newGenerator(interpreter *Interpreter) *generator {
 	for _, line := range strings.FieldsFunc(templates, func(r rune) bool { return r == ';' || r == '\n' }) {
 		g.templates = append(g.templates, strings.Fields(line))
 	}
-	env := envOf(keyspace.Empty{}, worldTime, 0)
+	env := envOf(keyspace.EmptySource{}, worldTime, 0)
 	commands.Run(env, argsOf("set", "k", "v"))
 	g.dump = string(commands.Run(env, argsOf("dump", "k")).Data)
 	return g
@@ -346,5 +346,5 @@ func onceOf(c *Command) *Once {
 		return nil
 	}
 	digest := sha256.Sum256(slices.Concat(c.Args...))
-	return &Once{Key: keyname.In(c.Database, c.Args[keyPositions[0]]), ID: []byte("id"), Digest: digest[:limits.OnceDigestBytes], KeepMs: 1000, KeepsErrors: c.isScript()}
+	return &Once{Key: keyname.InDatabase(c.Database, c.Args[keyPositions[0]]), ID: []byte("id"), Digest: digest[:limits.OnceDigestBytes], KeepMs: 1000, KeepsErrors: c.isScript()}
 }

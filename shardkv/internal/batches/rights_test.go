@@ -57,7 +57,7 @@ func runAs(t *testing.T, interpreter *Interpreter, env *commands.Env, user strin
 	switch {
 	case !interpreter.Run(p, env):
 		t.Fatalf("the program did not finish: %s", programText(p))
-	case p.Refused():
+	case p.IsRefused():
 		env.Space.Undo()
 	default:
 		env.Space.Keep()
@@ -296,7 +296,7 @@ func sameOutcome(p, q *Program) bool {
 // that user may still run the command.
 func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	env := envOf(keyspace.Empty{}, worldTime, 0)
+	env := envOf(keyspace.EmptySource{}, worldTime, 0)
 	runAs(t, interpreter, env, "", Command{Args: argsOf("set", "k", "secret")})
 	c := Command{Args: argsOf("getdel", "k")}
 	c.Once = onceOf(&c)
@@ -318,8 +318,8 @@ func TestAReceiptNeedsTheRightsOfItsCommand(t *testing.T) {
 func TestTheLastDestinationOfSortOpens(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~list", "%W~*"}})
-	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
-	if p.Refused() || isError(p.Answer.Results[0]) {
+	p := runAs(t, interpreter, envOf(keyspace.EmptySource{}, worldTime, 0), "app", Command{Args: argsOf("sort", "list", "store", "limit", "store", "to")})
+	if p.IsRefused() || isError(p.Answer.Results[0]) {
 		t.Errorf("SORT was refused or failed: %s", programText(p))
 	}
 }
@@ -328,7 +328,7 @@ func TestTheLastDestinationOfSortOpens(t *testing.T) {
 // may have no user.
 func TestRightsEndWithTheirCommand(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
-	env := envOf(keyspace.Empty{}, worldTime, 0)
+	env := envOf(keyspace.EmptySource{}, worldTime, 0)
 	set := Command{Args: argsOf("set", "k", "v")}
 	if p := runAs(t, interpreter, env, "nobody", set); len(p.changes) != 0 {
 		t.Errorf("a user that does not exist has written: %s", programText(p))
@@ -349,7 +349,7 @@ func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 		if errorText := rights.Begin(0, argsOf("lpush", names[0], "v")); errorText != "" || rights.Open(namedKey) != nil {
 			t.Fatalf("LPUSH cannot open %s: %s", namedKey, errorText)
 		}
-		if rights.Open(otherKey) == nil || rights.Open(keyname.In(1, namedKey)) == nil {
+		if rights.Open(otherKey) == nil || rights.Open(keyname.InDatabase(1, namedKey)) == nil {
 			t.Errorf("LPUSH %s can open another key", namedKey)
 		}
 	}
@@ -359,8 +359,8 @@ func TestOnlyANamedKeyOpensWithoutTheRightToRead(t *testing.T) {
 func TestAUserCannotSweep(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "~k"}})
-	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
-	if p.Refused() || !isRefusal(p.Answer.Results[0].Value) {
+	p := runAs(t, interpreter, envOf(keyspace.EmptySource{}, worldTime, 0), "app", Command{Args: argsOf(catalog.Sweep, "k")})
+	if p.IsRefused() || !isRefusal(p.Answer.Results[0].Value) {
 		t.Errorf("the sweep command did not get a permission error: %s", programText(p))
 	}
 }
@@ -370,7 +370,7 @@ func TestAScriptCanAskForItsRights(t *testing.T) {
 	interpreter := NewInterpreter(nil, slog.New(slog.DiscardHandler))
 	setUsers(t, interpreter, map[string][]string{"app": {"on", "+@all", "%R~k"}})
 	const source = `return tostring(redis.acl_check_cmd('get', 'k')) .. ' ' .. tostring(redis.acl_check_cmd('del', 'k'))`
-	p := runAs(t, interpreter, envOf(keyspace.Empty{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
+	p := runAs(t, interpreter, envOf(keyspace.EmptySource{}, worldTime, 0), "app", Command{Args: argsOf("eval", source, "0")})
 	if !bytes.Contains(p.Answer.Results[0].Value, []byte("true false")) {
 		t.Errorf("want the script to report that it may read k but not delete it: %s", programText(p))
 	}

@@ -44,13 +44,13 @@ type Batch struct {
 	Caller any
 	// Programs lists the programs in the order in which they run.
 	Programs []*Program
-	// Done lists the programs that were refused, or that take effect with the batch's entry. The caller sets it.
-	Done []*Program
-	// Again lists the programs that must run again in a later batch.
-	Again []*Program
+	// DonePrograms lists the programs that were refused, or that take effect with the batch's entry. The caller sets it.
+	DonePrograms []*Program
+	// Retries lists the programs that must run again in a later batch.
+	Retries []*Program
 
 	holder holder
-	// isLengthy is true if one of the programs has Program.Lengthy set, or uses keys of other groups.
+	// isLengthy is true if one of the programs has Program.IsLengthy set, or uses keys of other groups.
 	isLengthy bool
 	// entry is the result of running the batch. It is set by the input BatchRan.
 	entry *machine.ProgramBatch
@@ -78,7 +78,7 @@ func (g *Group) addToBatch(b *Batch, r *Request) {
 	}
 	b.Programs = append(b.Programs, p)
 	if len(b.Programs) == 1 {
-		g.out.Runs = append(g.out.Runs, b)
+		g.out.BatchesToRun = append(g.out.BatchesToRun, b)
 	}
 }
 
@@ -101,22 +101,22 @@ func (g *Group) queueProgram(r *Request, isRetry bool) {
 		g.skipParts(p)
 	}
 	w := p.waiter
-	w.Locks = &b.holder
-	w.Alone = p.Alone
+	w.LockHolder = &b.holder
+	w.IsExclusive = p.MustRunAlone
 	w.Keys = locks.SortUnique(appendKeys(make([]locks.Key, 0, len(p.Keys)), p))
 	b.holder.Keys = slices.Clone(w.Keys)
 	if p.IsFrame() {
 		w.Class = frameClass
 		b.holder.Class = frameClass
 	}
-	if !p.Alone {
+	if !p.MustRunAlone {
 		b.holder.Vacancies = batchProgramsMax - 1
 		b.holder.VacantBytes = batchBytesMax - r.Bytes
 	}
 	switch outcome, _ := g.programs.lockTable.Enter(&w.tableEntry, isRetry || hasRoom(&g.programs.lockTable, w)); outcome {
 	case locks.Admitted:
-		g.addToBatch(w.Locks.Owner.batch, r)
-		w.Locks.Vacancies = 0
+		g.addToBatch(w.LockHolder.Owner.batch, r)
+		w.LockHolder.Vacancies = 0
 	case locks.Refused:
 		g.fail(r, refusal(Busy, "too many commands wait for the same keys"))
 	}
@@ -132,23 +132,23 @@ func appendKeys(keys []locks.Key, p *Program) []locks.Key {
 // startBatches starts the batches of programs that the table has admitted together.
 func (g *Group) startBatches(admitted []*tableEntry) {
 	for _, w := range admitted {
-		g.addToBatch(w.Locks.Owner.batch, w.Owner.request)
+		g.addToBatch(w.LockHolder.Owner.batch, w.Owner.request)
 	}
 	for _, w := range admitted {
-		w.Locks.Vacancies = 0
+		w.LockHolder.Vacancies = 0
 	}
 }
 
-// Extend locks another key for a running batch. It returns false if another batch holds the key. The pages of a large
+// ExtendLocks locks another key for a running batch. It returns false if another batch holds the key. The pages of a large
 // collection need no lock, because the lock on their collection's key covers them.
-func (g *Group) Extend(b *Batch, key []byte) bool {
-	return keyname.IsPage(key) || g.programs.lockTable.Extend(&b.holder, locks.Key{Name: string(key)})
+func (g *Group) ExtendLocks(b *Batch, key []byte) bool {
+	return keyname.IsPage(key) || g.programs.lockTable.TryAddKey(&b.holder, locks.Key{Name: string(key)})
 }
 
-// Unfinished is a program that its batch cannot commit.
-type Unfinished struct {
+// UnfinishedProgram is a program that its batch cannot commit.
+type UnfinishedProgram struct {
 	Program *Program
-	Why     Interruption
+	Reason  Interruption
 }
 
 // Interruption is why a batch cannot commit a program.
@@ -160,40 +160,40 @@ const (
 	NextBatch Interruption = iota
 	// UsesOtherGroups means that the program must run again as a transaction, provided that this group can be its home.
 	UsesOtherGroups
-	// ShardAway means that the group does not seem to serve the program's shard.
-	ShardAway
+	// ShardNotServed means that the group does not seem to serve the program's shard.
+	ShardNotServed
 	// Suspended means that the caller is fetching something that the program needs. RequestResumed or RequestEnded
 	// follows.
 	Suspended
 )
 
-func (g *Group) onInterrupted(b *Batch, unfinished []Unfinished) {
+func (g *Group) onInterrupted(b *Batch, unfinished []UnfinishedProgram) {
 	for _, u := range unfinished {
 		switch r := u.Program.Request; {
 		case r.state == answered:
-		case u.Why == Suspended:
+		case u.Reason == Suspended:
 			r.state = waiting
-		case u.Why == ShardAway:
+		case u.Reason == ShardNotServed:
 			g.requestReadIndex(r, false)
-		case u.Why == NextBatch || g.becomeHome(r):
-			b.Again = append(b.Again, u.Program)
+		case u.Reason == NextBatch || g.becomeHome(r):
+			b.Retries = append(b.Retries, u.Program)
 		}
 	}
 }
 
 // onRan proposes the entry of a batch that has run, or ends the batch if there is nothing to propose.
-func (g *Group) onRan(in Ran) {
+func (g *Group) onRan(in BatchRan) {
 	b := in.Batch
 	b.entry = in.Entry
-	for _, p := range b.Done {
+	for _, p := range b.DonePrograms {
 		p.Request.setState(proposed)
 	}
 	switch {
-	case in.Permanent && len(b.Done) > 1:
+	case in.IsPermanent && len(b.DonePrograms) > 1:
 		g.retrySeparately(b)
-	case in.Err != nil || len(b.Done) == 0:
+	case in.Err != nil || len(b.DonePrograms) == 0:
 		g.failBatch(b, in.Err)
-	case in.Conflict:
+	case in.HasConflict:
 		g.onRemoteConflict(b)
 	case in.Command != nil && g.closeErr != nil:
 		// Do not propose. The node may have a new replica by now, and the batch has read from the old one.
@@ -215,12 +215,12 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		return
 	}
 	isRefused := a.Refused != machine.CodeOK || a.Replayed
-	firstRequest := b.Done[0].Request
+	firstRequest := b.DonePrograms[0].Request
 	hasConflict := !isRefused && !a.Compared
-	switch hasSeveral := len(b.Done) > 1; {
+	switch hasSeveral := len(b.DonePrograms) > 1; {
 	case a.Locked:
 		keys := new(waiter).addKeys(b.entry.Parts).Keys
-		for _, p := range b.Done {
+		for _, p := range b.DonePrograms {
 			p.Request.waiter = newWaiter(p.Request, locks.Read)
 			p.Request.waiter.Keys = keys
 			g.onHeld(p.Request, nil)
@@ -229,7 +229,7 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 	case a.NoSpace && b.urgentRetry != nil:
 		g.out.Proposals = append(g.out.Proposals, Proposal{Command: b.urgentRetry, Urgent: true, Subject: b})
 		b.urgentRetry = nil
-	case a.Split || isRefused && hasSeveral:
+	case a.MustSplit || isRefused && hasSeveral:
 		// The refusal may concern only one of the programs.
 		g.retrySeparately(b)
 	case a.Refused == machine.CodeMoved && a.Shard != firstRequest.Shard:
@@ -243,8 +243,8 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 		g.retry(b)
 	default:
 		// Use the state machine's results for frames, because it may have refused more of their commands.
-		for i := 0; b.entry.OfFrames && i < len(b.Done); i++ {
-			b.Done[i].Answer.Results[0] = a.Results[i]
+		for i := 0; b.entry.IsFrameBatch && i < len(b.DonePrograms); i++ {
+			b.DonePrograms[i].Answer.Results[0] = a.Results[i]
 		}
 		g.onBatchSucceeded(b)
 	}
@@ -253,10 +253,10 @@ func (b *Batch) applied(g *Group, a *machine.Answer, err error) {
 // noteConflict records that a concurrent write has changed a key that the batch read. It adds the keys that were read
 // to each program's declared keys, so that a fence can hold back other writes to them.
 func (b *Batch) noteConflict() {
-	for _, p := range b.Done {
-		p.Tries++
-		p.Listed = nil
-		p.Learn(b.entry)
+	for _, p := range b.DonePrograms {
+		p.ConflictCount++
+		p.Listings = nil
+		p.AddKeysReadBy(b.entry)
 	}
 }
 
@@ -265,11 +265,11 @@ func (b *Batch) noteConflict() {
 // again.
 func (g *Group) onRemoteConflict(b *Batch) {
 	b.noteConflict()
-	b.checksInFlight = len(b.Done)
-	for _, p := range b.Done {
+	b.checksInFlight = len(b.DonePrograms)
+	for _, p := range b.DonePrograms {
 		// Isolate a program that keeps failing. The batch may contain both the program and the client's retry of it,
 		// which can never commit together.
-		p.Alone = p.Alone || p.Tries > conflictsBeforeFence
+		p.MustRunAlone = p.MustRunAlone || p.ConflictCount > conflictsBeforeFence
 		g.checkDuplicate(&duplicateCheck{request: p.Request, batch: b})
 	}
 }
@@ -277,12 +277,12 @@ func (g *Group) onRemoteConflict(b *Batch) {
 // onBatchSucceeded answers the programs of a batch that has taken effect.
 func (g *Group) onBatchSucceeded(b *Batch) {
 	hasMessages := false
-	for _, p := range b.Done {
+	for _, p := range b.DonePrograms {
 		switch r := p.Request; {
-		case p.Refused():
+		case p.IsRefused():
 			// Before refusing the program, check whether an earlier attempt has taken effect.
-			g.checkDuplicate(&duplicateCheck{request: r, fallback: Answer{Request: r, Result: p.Answer, Ran: true}})
-		case p.Publishes:
+			g.checkDuplicate(&duplicateCheck{request: r, fallback: Answer{Request: r, Result: p.Answer, IsFromRun: true}})
+		case p.HasMessages:
 			hasMessages = true
 		default:
 			g.answerRun(r)
@@ -290,7 +290,7 @@ func (g *Group) onBatchSucceeded(b *Batch) {
 	}
 	if hasMessages {
 		// The batch keeps its locks until the input PubSubSent, so that messages about a key stay in order.
-		g.out.Publish = append(g.out.Publish, b)
+		g.out.BatchesToPublish = append(g.out.BatchesToPublish, b)
 		return
 	}
 	g.endBatch(b)
@@ -298,7 +298,7 @@ func (g *Group) onBatchSucceeded(b *Batch) {
 
 // failBatch answers programs whose commit has failed, or has an unknown outcome.
 func (g *Group) failBatch(b *Batch, err error) {
-	for _, p := range b.Done {
+	for _, p := range b.DonePrograms {
 		g.fail(p.Request, err)
 	}
 	g.endBatch(b)
@@ -306,29 +306,29 @@ func (g *Group) failBatch(b *Batch, err error) {
 
 // retrySeparately is like retry, but each program in b.DonePrograms runs in a batch of its own.
 func (g *Group) retrySeparately(b *Batch) {
-	for _, p := range b.Done {
-		p.Alone = true
+	for _, p := range b.DonePrograms {
+		p.MustRunAlone = true
 	}
 	g.retry(b)
 }
 
 // retry ends a batch that has had no effect. All its programs run again.
 func (g *Group) retry(b *Batch) {
-	b.Again = slices.Concat(b.Done, b.Again)
+	b.Retries = slices.Concat(b.DonePrograms, b.Retries)
 	g.endBatch(b)
 }
 
 // endBatch releases the keys of a batch. It first queues the programs that must run again, so that they keep their
 // turn.
 func (g *Group) endBatch(b *Batch) {
-	for _, p := range b.Again {
+	for _, p := range b.Retries {
 		if g.closeErr != nil {
 			g.fail(p.Request, g.closeErr)
 		}
 		if !p.Request.setState(waiting) {
 			continue
 		}
-		if p.Tries >= conflictsBeforeFence {
+		if p.ConflictCount >= conflictsBeforeFence {
 			g.addFence(p)
 		}
 		g.queueProgram(p.Request, true)
@@ -336,6 +336,6 @@ func (g *Group) endBatch(b *Batch) {
 	if b.isLengthy {
 		g.programs.lengthyBatches--
 	}
-	g.out.Ended = append(g.out.Ended, b)
+	g.out.EndedBatches = append(g.out.EndedBatches, b)
 	g.startBatches(g.programs.lockTable.Release(&b.holder))
 }

@@ -36,7 +36,7 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 		g.skipWrites(r)
 	}
 	var buf [1]machine.TxnPart
-	if parts := partsOf(r.decodedCommand(command), &buf); g.now.Leads && g.isAnyHeld(parts) {
+	if parts := partsOf(r.decodedCommand(command), &buf); g.now.IsLeader && g.isAnyHeld(parts) {
 		r.waiter = newWaiter(r, r.mode).addKeys(parts)
 		g.enter(r)
 		return
@@ -57,14 +57,14 @@ func (g *Group) commitWhenFree(r *Request, command machine.Command) {
 // would know if the shard had come back. A new leader may not have applied all entries yet, so it first waits for a
 // read index.
 func (g *Group) commit(r *Request) {
-	export, exporting := g.replica.Moves().Exporting(r.Shard)
+	export, exporting := g.replica.Moves().FindExport(r.Shard)
 	isHandedOff := exporting && export.Record.State == machine.ShardHandedOff
 	isLeaving := exporting && !isHandedOff && g.replica.IsLeaving(r.Shard)
 	wouldBeRefused := r.Kind == Write && (isHandedOff || isLeaving)
 	switch {
-	case !wouldBeRefused || !g.now.Leads:
+	case !wouldBeRefused || !g.now.IsLeader:
 		g.propose(r)
-	case isLeaving || export.Export.HandedIn == g.now.Term:
+	case isLeaving || export.Export.HandOffTerm == g.now.Term:
 		g.answer(Answer{Request: r, Result: machine.NotServed(g.id, r.Shard, export.Record)})
 	default:
 		g.requestReadIndex(r, true)
@@ -91,7 +91,7 @@ func (g *Group) requestReadIndex(r *Request, lease bool) {
 // onReadIndex redirects a request, unless its shard has come back.
 func (g *Group) onReadIndex(r *Request, err error) {
 	state, peer := g.replica.State(r.Shard)
-	export, _ := g.replica.Moves().Exporting(r.Shard)
+	export, _ := g.replica.Moves().FindExport(r.Shard)
 	switch {
 	case r.state == answered:
 	case r.Kind == Write && (err != nil || export.Record.State != machine.ShardHandedOff):
@@ -146,7 +146,7 @@ func (g *Group) closeAndRefuse(r *Request, reason *Refusal) {
 // sessionNumber returns the sequence number of a program or of a write to several shards. It is zero for other requests.
 func (r *Request) sessionNumber() machine.Session {
 	switch r.Kind {
-	case Run:
+	case RunProgram:
 		return r.Program.Session
 	case Write:
 		if c, ok := r.decodedCommand(nil).(*machine.Decide); ok {
@@ -162,9 +162,9 @@ func (c *numberClosing) applied(g *Group, a *machine.Answer, err error) {
 	case err != nil:
 		g.fail(r, err)
 	case a.Outcome == machine.OutcomeNotApplied:
-		c.refusal.Closed = true
+		c.refusal.IsNumberClosed = true
 		g.fail(r, c.refusal)
-	case a.Outcome == machine.OutcomeExpired && c.refusal.Reason == Apart:
+	case a.Outcome == machine.OutcomeExpired && c.refusal.Reason == SendSeparately:
 		// The client knows whether it has sent an earlier attempt that may have taken effect.
 		g.fail(r, c.refusal)
 	case a.Outcome == machine.OutcomeExpired:
@@ -173,7 +173,7 @@ func (c *numberClosing) applied(g *Group, a *machine.Answer, err error) {
 		g.checkDuplicate(&duplicateCheck{request: r, fallback: Answer{Request: r, Err: refusal(Busy, "the session has ended")}})
 	default:
 		// An earlier attempt has taken effect, or the state machine has refused the command.
-		if c.refusal.Reason == Apart {
+		if c.refusal.Reason == SendSeparately {
 			a.Replayed = a.Outcome == machine.OutcomeApplied
 		}
 		a.Outcome = 0

@@ -192,7 +192,7 @@ func (g *Group) onParticipantReply(p *participant, r *Reply) {
 	d := p.decision
 	p.inFlight = false
 	if r == nil {
-		p.nextSend = g.now.Time.Add(backoff.Backoff{First: resendMin, Most: ResendMax}.Wait(p.failures))
+		p.nextSend = g.now.Time.Add(backoff.Backoff{First: resendMin, Max: ResendMax}.Delay(p.failures))
 		p.failures++
 		return
 	}
@@ -234,7 +234,7 @@ func (g *Group) collect(r *Request) {
 	r.state = collecting
 	options.decision = d
 	d.collectors = append(d.collectors, r)
-	g.requestTicks(AtOnce)
+	g.requestTicks(TickAtOnce)
 }
 
 // stopCollecting stops a request's wait for the participants' results.

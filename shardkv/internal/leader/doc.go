@@ -41,7 +41,7 @@
 // A read has no log entry. The caller serves it from the store, and returns it to the group only if it finds a locked
 // key; see reads.go. A frame counts as one request. Its commands are skipped if they would have to wait; see frames.go.
 //
-// There is a fast path for writes. If no shard moves and [Group.Busy] is false, the caller can propose a write without
+// There is a fast path for writes. If no shard moves and [Group.IsBusy] is false, the caller can propose a write without
 // calling Step. When the state machine has answered, the caller asks [Request.IsSettledBy] whether that answer is
 // final. Only if it is not does the caller pass it to Step, as the input [ProposalApplied]. The fast path is safe
 // because the lock tables here only order requests. The state machine enforces the locks when it applies an entry.

@@ -26,13 +26,13 @@ func (p *Program) IsFrame() bool { return p.Parts != nil }
 
 // skipWrites skips the commands in a frame of writes whose keys are held, or whose shard is throttled.
 func (g *Group) skipWrites(r *Request) {
-	if !g.now.Leads || g.lockTable.Idle() && !g.Slows() {
+	if !g.now.IsLeader || g.lockTable.IsIdle() && !g.IsThrottling() {
 		return
 	}
 	isHeld := func(h *holder) bool { return !h.IsReleasing() }
 	var ops []machine.Op
 	// The decoded commands alias r.Command, so c.Skip modifies the command that will be proposed.
-	for _, c := range frame.All(r.decodedCommand(nil).(*machine.Frame).Commands) {
+	for _, c := range frame.Commands(r.decodedCommand(nil).(*machine.Frame).Commands) {
 		shard := shardmap.ShardID(c.Shard)
 		mustWait := g.isThrottled(shard)
 		ops, _ = machine.AppendOps(ops[:0], c)
@@ -47,7 +47,7 @@ func (g *Group) skipWrites(r *Request) {
 
 // isTooSlowForFrames reports whether frames should not wait for the program. A program that uses keys of other groups
 // counts as lengthy too, because it has to wait for those groups.
-func (p *Program) isTooSlowForFrames() bool { return p.Lengthy || p.Crosses }
+func (p *Program) isTooSlowForFrames() bool { return p.IsLengthy || p.CrossesGroups }
 
 // skipParts skips a command in a frame of programs if its shard is throttled, or if a lengthy program holds or waits
 // for one of its keys. The frame does wait for ordinary batches, because it would otherwise never get a hot key.
@@ -59,7 +59,7 @@ func (g *Group) skipParts(p *Program) {
 		return len(holders) > 0 && holders[0].Owner.batch.isLengthy ||
 			slices.ContainsFunc(waiters, func(w *tableEntry) bool { return w.Owner.request.Program.isTooSlowForFrames() })
 	}
-	if g.programs.lengthyBatches == 0 && !g.programs.lengthyMayWait && !g.Slows() {
+	if g.programs.lengthyBatches == 0 && !g.programs.lengthyMayWait && !g.IsThrottling() {
 		return
 	}
 	p.Keys = nil

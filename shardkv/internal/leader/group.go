@@ -57,9 +57,9 @@ func New(id raft.GroupID, replica Replica) *Group {
 	return g
 }
 
-// Closed reports that the replica was removed, or that its server is stopping. Waiting requests fail with Err, and so
+// GroupClosed reports that the replica was removed, or that its server is stopping. Waiting requests fail with Err, and so
 // do later requests that would have to wait.
-type Closed struct {
+type GroupClosed struct {
 	input
 	Err error
 }
@@ -68,7 +68,7 @@ type Closed struct {
 func (g *Group) Step(now Now, in Input, out *Output) {
 	g.now = now
 	g.out = out
-	if c, ok := in.(Committed); ok {
+	if c, ok := in.(EntriesCommitted); ok {
 		g.onCommitted(c.Changes)
 	} else {
 		g.continueReady()
@@ -80,51 +80,51 @@ func (g *Group) Step(now Now, in Input, out *Output) {
 
 func (g *Group) dispatch(in Input) {
 	switch in := in.(type) {
-	case Arrived:
+	case RequestArrived:
 		g.onArrived(in)
-	case Expired:
+	case RequestExpired:
 		g.onExpired(in)
-	case Ended:
+	case RequestEnded:
 		g.end(in.Request)
-	case FoundLocked:
+	case LockFound:
 		g.onFoundLocked(in)
-	case Confirmed:
+	case ReadIndexConfirmed:
 		g.onReadIndex(in.Request, in.Err)
-	case Applied:
+	case ProposalApplied:
 		in.Subject.applied(g, in.Result, in.Err)
-	case Replied:
+	case ReplyReceived:
 		g.onReply(in.Message, in.Reply)
 	case Tick:
 		g.tick()
-	case Interrupted:
+	case BatchInterrupted:
 		g.onInterrupted(in.Batch, in.Programs)
-	case Ran:
+	case BatchRan:
 		g.onRan(in)
-	case Resumed:
+	case RequestResumed:
 		g.onResumed(in.Request)
-	case Sent:
+	case PubSubSent:
 		g.endBatch(in.Batch)
-	case Published:
+	case PubSubDelivered:
 		g.answerRun(in.Request)
 	case MovesChecked:
 		g.checkMoves()
 	case Activation:
 		g.onActivation(in.Shard, in.Stage)
-	case Copied:
+	case PageCopied:
 		g.onCopied(in)
-	case Closed:
+	case GroupClosed:
 		g.close(in.Err)
 	default:
 		assert.That(false, "a group is stepped with an input that it does not know")
 	}
 }
 
-func (g *Group) onArrived(in Arrived) {
+func (g *Group) onArrived(in RequestArrived) {
 	if in.Request.state == answered {
 		// The request timed out before it reached the group.
 		return
 	}
-	if !g.waitsForShard(in.Request, in.Command, in.Others) {
+	if !g.waitsForShard(in.Request, in.Command, in.OtherShards) {
 		g.begin(in.Request, in.Command)
 	}
 }
@@ -138,7 +138,7 @@ func (g *Group) begin(r *Request, command machine.Command) {
 		g.commitWhenFree(r, command)
 	case Txn:
 		g.transact(r, command)
-	case Run:
+	case RunProgram:
 		g.schedule(r)
 	case Drain:
 		g.drain(r)
@@ -148,7 +148,7 @@ func (g *Group) begin(r *Request, command machine.Command) {
 // proceed hands a read or a drain to the caller.
 func (g *Group) proceed(r *Request) {
 	r.state = withCaller
-	g.out.Proceed = append(g.out.Proceed, r)
+	g.out.ReadyRequests = append(g.out.ReadyRequests, r)
 }
 
 // answer completes a request. It does nothing if the request is already answered.
@@ -170,7 +170,7 @@ func (g *Group) end(r *Request) {
 		g.markReady(g.lockTable.Leave(&r.waiter.tableEntry))
 		g.forgetPrepare(r)
 	}
-	if r.Kind == Run {
+	if r.Kind == RunProgram {
 		g.endProgram(r.Program)
 	}
 	if previous == collecting {
@@ -179,7 +179,7 @@ func (g *Group) end(r *Request) {
 }
 
 // onExpired answers a request that has timed out.
-func (g *Group) onExpired(in Expired) {
+func (g *Group) onExpired(in RequestExpired) {
 	r := in.Request
 	message := "no answer in time"
 	if !in.HasQuorum {
@@ -188,11 +188,11 @@ func (g *Group) onExpired(in Expired) {
 	switch {
 	case r.state == answered:
 	case g.isInTable(r):
-		g.fail(r, g.refusalFor(r.waiter.WaitsFor()))
+		g.fail(r, g.refusalFor(r.waiter.BlockingHolder()))
 	case in.HasGrace && in.HasQuorum && r.Program != nil && r.Program.hasBegun():
 	case r.state == collecting:
 		g.fail(r, resultsMissing(g.nameOfOwner(r.Txn.decision.unconfirmedShard())))
-	case r.Kind == Run && r.withdraw():
+	case r.Kind == RunProgram && r.withdraw():
 		g.fail(r, refusal(Busy, "other commands and writes on the same keys came first each time"))
 	case in.HasGrace && in.HasQuorum && r.state == running:
 		// The program has begun since hasBegun was checked.
@@ -216,7 +216,7 @@ func (g *Group) close(err error) {
 	}
 }
 
-func (g *Group) requestTicks(u Urgency) { g.out.Ticks = max(g.out.Ticks, u) }
+func (g *Group) requestTicks(u Urgency) { g.out.TickUrgency = max(g.out.TickUrgency, u) }
 
 // nameOfOwner describes the group that serves a shard, for error messages.
 func (g *Group) nameOfOwner(shard shardmap.ShardID) string {

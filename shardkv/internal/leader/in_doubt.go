@@ -58,7 +58,7 @@ func (g *Group) askHomes() {
 // onHomeReply resolves a transaction according to its home group's reply. r is nil if the message has failed.
 func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 	txn.inDoubt.inFlight = false
-	txn.inDoubt.nextAskAt = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Most: askHomeBackoffMax}.Wait(txn.inDoubt.failures))
+	txn.inDoubt.nextAskAt = g.now.Time.Add(backoff.Backoff{First: askHomeAfter, Max: askHomeBackoffMax}.Delay(txn.inDoubt.failures))
 	txn.inDoubt.failures++
 	if r != nil && r.Verdict != machine.VerdictNone {
 		g.resolve(&machine.Resolve{Number: txn.number, Verdict: r.Verdict, Moment: r.Moment}, nil)
@@ -69,6 +69,6 @@ func (g *Group) onHomeReply(txn *openTxn, r *Reply) {
 func (g *Group) resetInDoubt() {
 	for _, txn := range g.holdingTxns() {
 		txn.inDoubt = askTimer{grace: txn.inDoubt.grace}
-		g.lockTable.Releasing(&txn.holder, false)
+		g.lockTable.SetReleasing(&txn.holder, false)
 	}
 }

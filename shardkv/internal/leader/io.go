@@ -12,8 +12,8 @@ import (
 type Now struct {
 	Time time.Time
 	Term raft.Term
-	// Leads is true if this replica believes that it is the leader.
-	Leads bool
+	// IsLeader is true if this replica believes that it is the leader.
+	IsLeader bool
 }
 
 // Input is an event for Group.Step: a value of one of the types below.
@@ -27,18 +27,18 @@ func (input) isInput() {}
 
 // Inputs about one request.
 type (
-	// Arrived submits a new request.
-	Arrived struct {
+	// RequestArrived submits a new request.
+	RequestArrived struct {
 		input
 		Request *Request
 		// Command is the decoded Request.Command. Step does not retain its keys and values.
 		Command machine.Command
-		// Others lists the request's shards besides Request.Shard. It is needed only while shards move.
-		Others []shardmap.ShardID
+		// OtherShards lists the request's shards besides Request.Shard. It is needed only while shards move.
+		OtherShards []shardmap.ShardID
 	}
 
-	// Expired reports that a request has timed out.
-	Expired struct {
+	// RequestExpired reports that a request has timed out.
+	RequestExpired struct {
 		input
 		Request   *Request
 		HasQuorum bool
@@ -46,26 +46,26 @@ type (
 		HasGrace bool
 	}
 
-	// Ended reports that the caller has answered a request itself, so that the group can drop it.
-	Ended struct {
+	// RequestEnded reports that the caller has answered a request itself, so that the group can drop it.
+	RequestEnded struct {
 		input
 		Request *Request
 	}
 
-	// FoundLocked says that a read needs a key that is locked in its view of the store.
-	FoundLocked struct {
+	// LockFound says that a read needs a key that is locked in its view of the store.
+	LockFound struct {
 		input
 		Request *Request
 		// Lock is the result of Group.LockOn. If it is nil, the read is retried at the next tick.
 		Lock *machine.Intent
-		// OneKey is true if the read needs only the locked key.
-		OneKey bool
+		// IsSingleKey is true if the read needs only the locked key.
+		IsSingleKey bool
 		// Keys has all keys that the read needs. It is nil if they are unknown.
 		Keys []machine.TxnPart
 	}
 
-	// Confirmed answers a Confirmation.
-	Confirmed struct {
+	// ReadIndexConfirmed answers a Confirmation.
+	ReadIndexConfirmed struct {
 		input
 		Request *Request
 		Err     error
@@ -74,8 +74,8 @@ type (
 
 // Inputs about the log and other groups.
 type (
-	// Applied answers a Proposal.
-	Applied struct {
+	// ProposalApplied answers a Proposal.
+	ProposalApplied struct {
 		input
 		Subject Subject
 		// Result is nil if Err is set.
@@ -83,68 +83,68 @@ type (
 		Err    error
 	}
 
-	// Committed reports the changes of a commit. It must be passed in before the ProposalApplied inputs of the same
-	// entries, and before readers can see the commit. It sets only Output.Ticks, so it is safe to pass in from the
+	// EntriesCommitted reports the changes of a commit. It must be passed in before the ProposalApplied inputs of the same
+	// entries, and before readers can see the commit. It sets only Output.TickUrgency, so it is safe to pass in from the
 	// state machine's goroutine.
-	Committed struct {
+	EntriesCommitted struct {
 		input
 		Changes *machine.TxnChanges
 	}
 
-	// Replied answers a Message.
-	Replied struct {
+	// ReplyReceived answers a Message.
+	ReplyReceived struct {
 		input
 		Message Message
 		// Reply is nil if the message has failed or was refused.
 		Reply *Reply
 	}
 
-	// Tick drives the timers of transactions; see Output.Ticks.
+	// Tick drives the timers of transactions; see Output.TickUrgency.
 	Tick struct{ input }
 )
 
 // Inputs about programs, the lists of Redis commands that the leader runs in batches.
 type (
-	// Interrupted lists the programs of a running batch that could not finish. Step adds those that can simply run
-	// again to Batch.Again.
-	Interrupted struct {
+	// BatchInterrupted lists the programs of a running batch that could not finish. Step adds those that can simply run
+	// again to Batch.Retries.
+	BatchInterrupted struct {
 		input
 		Batch    *Batch
-		Programs []Unfinished
+		Programs []UnfinishedProgram
 	}
 
-	// Ran reports that a batch has run. If none of Command, HasConflict and Err is set, the programs in Batch.Done have
+	// BatchRan reports that a batch has run. If none of Command, HasConflict and Err is set, the programs in Batch.DonePrograms have
 	// already taken effect: they were committed by a transaction across groups, or needed no log entry.
-	Ran struct {
+	BatchRan struct {
 		input
 		Batch *Batch
-		// Entry has the reads, changes and replies of the programs in Batch.Done.
+		// Entry has the reads, changes and replies of the programs in Batch.DonePrograms.
 		Entry *machine.ProgramBatch
 		// Command is the encoded Entry. It is set if Entry is to be proposed in this group.
 		Command []byte
 		// Urgent is true if Command must take effect even when the disks are full.
 		Urgent bool
-		// Conflict is true if a transaction across groups has failed because a key had changed.
-		Conflict bool
-		Err      error
-		// Permanent is true if retrying the same batch would fail with Err again. A single program may be the cause.
-		Permanent bool
+		// HasConflict is true if a transaction across groups has failed because a key had changed.
+		HasConflict bool
+		Err         error
+		// IsPermanent is true if retrying the same batch would fail with Err again. A single program may be the cause.
+		IsPermanent bool
 	}
 
-	// Resumed resubmits a Suspended program, or a read that turned out to need keys of other groups.
-	Resumed struct {
+	// RequestResumed resubmits a Suspended program, or a read that turned out to need keys of other groups.
+	RequestResumed struct {
 		input
 		Request *Request
 	}
 
-	// Sent reports that the pub/sub messages of a batch have been sent; see Output.Publish.
-	Sent struct {
+	// PubSubSent reports that the pub/sub messages of a batch have been sent; see Output.BatchesToPublish.
+	PubSubSent struct {
 		input
 		Batch *Batch
 	}
 
-	// Published reports that the pub/sub messages of a program have been delivered.
-	Published struct {
+	// PubSubDelivered reports that the pub/sub messages of a program have been delivered.
+	PubSubDelivered struct {
 		input
 		Request *Request
 	}
@@ -163,9 +163,9 @@ type (
 		Stage Stage
 	}
 
-	// Copied reports that the target of a move has pulled a page of the shard. Touches is the number of changes that
+	// PageCopied reports that the target of a move has pulled a page of the shard. Touches is the number of changes that
 	// the page covers.
-	Copied struct {
+	PageCopied struct {
 		input
 		Shard    shardmap.ShardID
 		Move     machine.MigrationID
@@ -178,20 +178,20 @@ type (
 type Output struct {
 	// Proposals must be proposed in order.
 	Proposals []Proposal
-	// Publish lists committed batches with pub/sub messages. The caller sends the messages of Batch.Done, and passes in
+	// BatchesToPublish lists committed batches with pub/sub messages. The caller sends the messages of Batch.DonePrograms, and passes in
 	// PubSubSent. After delivery it passes in PubSubDelivered for each program that has HasMessages set.
-	Publish []*Batch
-	Answers []Answer
-	// Proceed lists the reads and drains that the caller can carry out now.
-	Proceed       []*Request
+	BatchesToPublish []*Batch
+	Answers          []Answer
+	// ReadyRequests lists the reads and drains that the caller can carry out now.
+	ReadyRequests []*Request
 	Confirmations []Confirmation
 	Messages      []Message
-	// Ended lists finished batches, whose resources the caller can free.
-	Ended []*Batch
-	// Runs lists the batches to run. The caller must pass in BatchRan for each.
-	Runs []*Batch
+	// EndedBatches lists finished batches, whose resources the caller can free.
+	EndedBatches []*Batch
+	// BatchesToRun lists the batches to run. The caller must pass in BatchRan for each.
+	BatchesToRun []*Batch
 
-	Ticks Urgency
+	TickUrgency Urgency
 	// CheckMoves is true if the result of NextMovesCheck may have changed.
 	CheckMoves bool
 	Counts     Counts
@@ -200,9 +200,9 @@ type Output struct {
 // Reset empties an output, and keeps its memory.
 func (o *Output) Reset() {
 	*o = Output{
-		Proposals: cleared(o.Proposals), Publish: cleared(o.Publish), Answers: cleared(o.Answers),
-		Proceed: cleared(o.Proceed), Confirmations: cleared(o.Confirmations), Messages: cleared(o.Messages),
-		Ended: cleared(o.Ended), Runs: cleared(o.Runs),
+		Proposals: cleared(o.Proposals), BatchesToPublish: cleared(o.BatchesToPublish), Answers: cleared(o.Answers),
+		ReadyRequests: cleared(o.ReadyRequests), Confirmations: cleared(o.Confirmations), Messages: cleared(o.Messages),
+		EndedBatches: cleared(o.EndedBatches), BatchesToRun: cleared(o.BatchesToRun),
 	}
 }
 
@@ -236,15 +236,15 @@ type Urgency byte
 
 // The urgencies.
 const (
-	AsBefore Urgency = iota
-	// Regularly asks for a Tick at intervals of TickInterval, for as long as the group is busy.
-	Regularly
-	// AtOnce asks for an immediate Tick, followed by regular ones.
-	AtOnce
+	TicksUnchanged Urgency = iota
+	// TickRegularly asks for a Tick at intervals of TickInterval, for as long as the group is busy.
+	TickRegularly
+	// TickAtOnce asks for an immediate Tick, followed by regular ones.
+	TickAtOnce
 )
 
-// TickEvery is the interval at which all transactions of a group are checked.
-const TickEvery = 50 * time.Millisecond
+// TickInterval is the interval at which all transactions of a group are checked.
+const TickInterval = 50 * time.Millisecond
 
 // Counts are events for the metrics.
 type Counts struct {

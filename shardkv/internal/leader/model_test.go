@@ -34,7 +34,7 @@ func anyOrderOfEvents(t *testing.T, seeds uint64) {
 			}
 		})
 	}
-	for _, reason := range []Reason{Busy, Locked, Apart, NotLeader, LeaderOnly, Unavailable, Unknown} {
+	for _, reason := range []Reason{Busy, Locked, SendSeparately, NotLeader, LeaderOnly, Unavailable, Unknown} {
 		if !seenReasons[reason] {
 			t.Errorf("no request was refused for reason %d", reason)
 		}
@@ -52,9 +52,9 @@ func (w *world) act(withFaults bool) {
 		w.setArriving(w.random.IntN(3) == 0)
 	case n < 29 && withFaults && len(w.clients) > 0:
 		c := w.clients[max(0, len(w.clients)-1-w.random.IntN(8))]
-		w.step(Expired{Request: &c.Request, HasQuorum: true})
+		w.step(RequestExpired{Request: &c.Request, HasQuorum: true})
 	case n < 32 && withFaults:
-		w.now.Leads = w.random.IntN(3) > 0
+		w.now.IsLeader = w.random.IntN(3) > 0
 	default:
 		w.runOneEvent()
 	}
@@ -89,9 +89,9 @@ func (w *world) sendAny() {
 
 // runUntilIdle ends all faults, and advances time until the group is idle.
 func (w *world) runUntilIdle() {
-	w.now.Leads = true
+	w.now.IsLeader = true
 	w.setArriving(false)
-	for n := 0; n == 0 || w.group.Busy(); n++ {
+	for n := 0; n == 0 || w.group.IsBusy(); n++ {
 		w.runPending()
 		w.advance(time.Second)
 		w.runPending()
@@ -99,7 +99,7 @@ func (w *world) runUntilIdle() {
 			w.t.Fatalf("the group stays busy: %+v, %+v", w.group.Status(), w.group.TxnWaits())
 		}
 	}
-	if g := w.group; len(g.txns.byNumber) > 0 || !g.programs.lockTable.Idle() || g.HasMoves() {
+	if g := w.group; len(g.txns.byNumber) > 0 || !g.programs.lockTable.IsIdle() || g.HasMoves() {
 		w.t.Errorf("the idle group has %d open transactions, or programs or moves are left; want none", len(g.txns.byNumber))
 	}
 }
@@ -114,7 +114,7 @@ func (w *world) checkAnswer(c *client) {
 	case (version > 0) != (a.Err == nil && a.Result.Refused == machine.CodeOK):
 		w.t.Errorf("%s of kind %d has written version %d, and got %+v, %v; want an effect exactly if the answer is OK", c.name, c.Kind, version, a.Result,
 			a.Err)
-	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.Results && len(a.Parts) != 1:
+	case a.Err == nil && version > 0 && c.Txn != nil && c.Txn.WantsResults && len(a.Parts) != 1:
 		w.t.Errorf("%s has the results %v, want those of one participant", c.name, a.Parts)
 	}
 }

@@ -52,7 +52,7 @@ func (g *Group) arrivalOf(shard shardmap.ShardID) *arrival {
 }
 
 func (g *Group) isArriving(shard shardmap.ShardID) bool {
-	status, importing := g.replica.Moves().Importing(shard)
+	status, importing := g.replica.Moves().FindImport(shard)
 	return importing && status.Record.State == machine.ShardImporting
 }
 
@@ -65,10 +65,10 @@ func (g *Group) shardToWaitFor(r *Request, otherShards []shardmap.ShardID) shard
 	moves := g.replica.Moves()
 	waitShard := r.Shard
 	for _, shard := range otherShards {
-		if _, importing := moves.Importing(shard); importing && (r.IfHeld != Split || shard == r.Shard) {
+		if _, importing := moves.FindImport(shard); importing && (r.IfHeld != Split || shard == r.Shard) {
 			return shard
 		}
-		if _, exporting := moves.Exporting(shard); exporting && r.IfHeld == Split {
+		if _, exporting := moves.FindExport(shard); exporting && r.IfHeld == Split {
 			// The shard may be throttled.
 			waitShard = shard
 		}
@@ -97,7 +97,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards [
 	case r.IfHeld == Skip && !r.mayChange():
 		// A frame of reads records no answer, so it does not depend on r.Shard.
 		return false
-	case g.isArriving(shard) && (g.now.Leads || !r.mayChange()):
+	case g.isArriving(shard) && (g.now.IsLeader || !r.mayChange()):
 		blocker = &g.arrivalOf(shard).holder
 		p = nil
 	default:
@@ -109,7 +109,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards [
 		w.Mode = locks.Read
 		w.allowsFollower = true
 	}
-	w.Until = blocker
+	w.AwaitedHolder = blocker
 	w.waitsForShard = true
 	w.waitingSince = now
 	w.releaseTime = releaseTime
@@ -119,7 +119,7 @@ func (g *Group) waitsForShard(r *Request, command machine.Command, otherShards [
 		return false
 	case locks.Refused:
 		g.fail(r, refusal(Busy, "shard %d is moving, and too many requests already wait for it", shard))
-	case locks.Waits:
+	case locks.Queued:
 		r.state = waiting
 		r.waiter = w
 		if p != nil {
@@ -136,7 +136,7 @@ func (g *Group) checkMoves() {
 			g.markReady(g.lockTable.Release(&a.holder))
 			return true
 		}
-		for _, w := range g.lockTable.WaitersFor(&a.holder) {
+		for _, w := range g.lockTable.WaitersBlockedBy(&a.holder) {
 			if w := w.Owner; g.now.Time.Sub(w.waitingSince) >= ArrivalWaitMax {
 				g.answer(Answer{Request: w.request, Result: g.notYetServed(a.shard)})
 			}
@@ -144,9 +144,9 @@ func (g *Group) checkMoves() {
 		return false
 	})
 	for _, p := range g.moves.paces {
-		for _, w := range g.lockTable.WaitersFor(&p.holder) {
+		for _, w := range g.lockTable.WaitersBlockedBy(&p.holder) {
 			if p.interval == 0 || !g.now.Time.Before(w.Owner.releaseTime) {
-				g.markReady(g.lockTable.Pass(w))
+				g.markReady(g.lockTable.SkipAwaitedHolder(w))
 			}
 		}
 		if !p.IsWaitedFor() {
@@ -158,7 +158,7 @@ func (g *Group) checkMoves() {
 
 // notYetServed sends a client back to the source of an arriving shard.
 func (g *Group) notYetServed(shard shardmap.ShardID) *machine.Answer {
-	status, _ := g.replica.Moves().Importing(shard)
+	status, _ := g.replica.Moves().FindImport(shard)
 	a := machine.NotServed(g.id, shard, status.Record)
 	a.Message = fmt.Sprintf("shard %d is moving to group %d, which does not serve it yet", shard, g.id)
 	return a
@@ -170,7 +170,7 @@ func (g *Group) HasMoves() bool { return len(g.moves.arrivals)+len(g.moves.paces
 // NextMovesCheck returns the delay after which the caller must pass in MovesChecked even without progress. 0 means
 // never.
 func (g *Group) NextMovesCheck() time.Duration {
-	switch hasWaiters, isThrottling := g.waitingForShards() > 0, g.Slows(); {
+	switch hasWaiters, isThrottling := g.waitingForShards() > 0, g.IsThrottling(); {
 	case hasWaiters && isThrottling:
 		return releaseCheckInterval
 	case hasWaiters || isThrottling:
@@ -182,10 +182,10 @@ func (g *Group) NextMovesCheck() time.Duration {
 // waitingForShards counts the requests that wait for a shard.
 func (g *Group) waitingForShards() (n int) {
 	for _, a := range g.moves.arrivals {
-		n += len(g.lockTable.WaitersFor(&a.holder))
+		n += len(g.lockTable.WaitersBlockedBy(&a.holder))
 	}
 	for _, p := range g.moves.paces {
-		n += len(g.lockTable.WaitersFor(&p.holder))
+		n += len(g.lockTable.WaitersBlockedBy(&p.holder))
 	}
 	return n
 }
@@ -211,7 +211,7 @@ func (g *Group) onActivation(shard shardmap.ShardID, stage Stage) {
 	for _, a := range g.moves.arrivals {
 		if a.shard == shard {
 			a.isActivating = a.isActivating && stage == ActivateProposed
-			g.markReady(g.lockTable.Releasing(&a.holder, a.isActivating))
+			g.markReady(g.lockTable.SetReleasing(&a.holder, a.isActivating))
 		}
 	}
 	if stage == ActivateProposed {

@@ -72,12 +72,12 @@ func (g *Group) paceOf(shard shardmap.ShardID) *pace {
 	return nil
 }
 
-// Slows reports whether any shard is throttled. If so, all requests must go through Step.
-func (g *Group) Slows() bool {
+// IsThrottling reports whether any shard is throttled. If so, all requests must go through Step.
+func (g *Group) IsThrottling() bool {
 	return slices.ContainsFunc(g.moves.paces, func(p *pace) bool { return p.interval > 0 || p.IsWaitedFor() })
 }
 
-func (g *Group) onCopied(in Copied) {
+func (g *Group) onCopied(in PageCopied) {
 	p := g.paceOf(in.Shard)
 	if p == nil {
 		p = &pace{shard: in.Shard}
@@ -91,7 +91,7 @@ func (g *Group) onCopied(in Copied) {
 	}
 	p.measure(g.now.Time, in.Touches, in.CaughtUp)
 	// The periodic checks are also needed to end throttling.
-	g.out.CheckMoves = g.out.CheckMoves || g.Slows()
+	g.out.CheckMoves = g.out.CheckMoves || g.IsThrottling()
 }
 
 // measure counts a page that the target has copied.

@@ -19,24 +19,24 @@ type Program struct {
 	// Parts are the commands of a frame, a program with independent commands of many callers. It is nil for other
 	// programs.
 	Parts []Part
-	// Reads is true if the program is read-only.
-	Reads bool
-	// Lengthy is true if the program may take so long that frames should not wait for it.
-	Lengthy bool
+	// IsReadOnly is true if the program is read-only.
+	IsReadOnly bool
+	// IsLengthy is true if the program may take so long that frames should not wait for it.
+	IsLengthy bool
 
-	// Crosses is true if the program uses keys of other groups.
-	Crosses bool
-	// Alone is true if the program must not share a batch.
-	Alone bool
-	// Tries counts the runs that have failed because of conflicting writes.
-	Tries int
-	// Listed caches key listings by prefix. A conflict clears it.
-	Listed map[string][][]byte
+	// CrossesGroups is true if the program uses keys of other groups.
+	CrossesGroups bool
+	// MustRunAlone is true if the program must not share a batch.
+	MustRunAlone bool
+	// ConflictCount counts the runs that have failed because of conflicting writes.
+	ConflictCount int
+	// Listings caches key listings by prefix. A conflict clears it.
+	Listings map[string][][]byte
 
 	// Answer is the result of the last run.
 	Answer *machine.Answer
-	// Publishes is true if the last run has produced pub/sub messages. The answer then waits for their delivery.
-	Publishes bool
+	// HasMessages is true if the last run has produced pub/sub messages. The answer then waits for their delivery.
+	HasMessages bool
 
 	// keySet is Keys as a set. It is built only if there are many keys.
 	keySet map[string]struct{}
@@ -75,14 +75,14 @@ func (r *Request) withdraw() bool {
 	return r.state == withCaller || r.state == waiting || r.state == closing
 }
 
-// Refused reports whether the last run was refused, so that its changes must be discarded.
-func (p *Program) Refused() bool { return p.Answer.Refused != machine.CodeOK }
+// IsRefused reports whether the last run was refused, so that its changes must be discarded.
+func (p *Program) IsRefused() bool { return p.Answer.Refused != machine.CodeOK }
 
 // linearSearchKeysMax is the number of keys up to which AddKey searches Program.Keys linearly.
 const linearSearchKeysMax = 16
 
-// Use adds a key that the program uses to p.Keys, unless it is there.
-func (p *Program) Use(key []byte) {
+// AddKey adds a key that the program uses to p.Keys, unless it is there.
+func (p *Program) AddKey(key []byte) {
 	if len(p.Keys) < linearSearchKeysMax {
 		if !slices.ContainsFunc(p.Keys, func(known []byte) bool { return string(known) == string(key) }) {
 			p.Keys = append(p.Keys, key)
@@ -104,11 +104,11 @@ func (p *Program) Use(key []byte) {
 // addedKeysMax limits the keys per shard that AddKeysReadBy adds.
 const addedKeysMax = 64
 
-// Learn adds the keys that the program's batch has read to p.Keys.
-func (p *Program) Learn(entry *machine.ProgramBatch) {
+// AddKeysReadBy adds the keys that the program's batch has read to p.Keys.
+func (p *Program) AddKeysReadBy(entry *machine.ProgramBatch) {
 	for i := range entry.Parts {
 		for j := range min(len(entry.Parts[i].Compares), addedKeysMax) {
-			p.Use(entry.Parts[i].Compares[j].Key)
+			p.AddKey(entry.Parts[i].Compares[j].Key)
 		}
 	}
 }
@@ -120,12 +120,12 @@ const conflictsBeforeFence = 2
 // addFence makes writes of a program's keys wait until the program is answered.
 func (g *Group) addFence(p *Program) {
 	if p.fence == nil {
-		p.fence = &holder{Owner: owner{refusalText: "commands on the same keys come first"}, Fence: true}
+		p.fence = &holder{Owner: owner{refusalText: "commands on the same keys come first"}, IsFence: true}
 		g.lockTable.Hold(p.fence)
 	}
 	for _, key := range p.Keys {
 		if !keyname.IsPage(key) {
-			g.lockTable.Widen(p.fence, locks.Key{Shard: g.replica.ShardOf(key), Name: string(key)})
+			g.lockTable.AddSharedKey(p.fence, locks.Key{Shard: g.replica.ShardOf(key), Name: string(key)})
 		}
 	}
 }
@@ -146,7 +146,7 @@ func (g *Group) schedule(r *Request) {
 	r.state = waiting
 	state, _ := g.replica.State(r.Shard)
 	switch {
-	case !g.now.Leads:
+	case !g.now.IsLeader:
 		g.fail(r, notLeader())
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
@@ -159,7 +159,7 @@ func (g *Group) schedule(r *Request) {
 
 func (g *Group) onResumed(r *Request) {
 	if r.state != answered {
-		r.Kind = Run
+		r.Kind = RunProgram
 		r.locksFound = 0
 		g.schedule(r)
 	}
@@ -167,7 +167,7 @@ func (g *Group) onResumed(r *Request) {
 
 // answerRun answers a program with the result of its last run.
 func (g *Group) answerRun(r *Request) {
-	g.answer(Answer{Request: r, Result: r.Program.Answer, Ran: true})
+	g.answer(Answer{Request: r, Result: r.Program.Answer, IsFromRun: true})
 }
 
 // A batch that uses keys of several groups is committed by the caller as a transaction. This group is the transaction's
@@ -177,14 +177,14 @@ func (g *Group) answerRun(r *Request) {
 // markIfCrossesGroups sets p.CrossesGroups if one of p.Keys belongs to another group. It reports whether it has changed
 // p.CrossesGroups.
 func (g *Group) markIfCrossesGroups(p *Program) bool {
-	if p.Crosses {
+	if p.CrossesGroups {
 		return false
 	}
-	p.Crosses = slices.ContainsFunc(p.Keys, func(key []byte) bool {
+	p.CrossesGroups = slices.ContainsFunc(p.Keys, func(key []byte) bool {
 		owner := g.replica.Owner(g.replica.ShardOf(key))
 		return owner != 0 && owner != g.id
 	})
-	return p.Crosses
+	return p.CrossesGroups
 }
 
 // becomeHome reports whether this group can commit a program that uses keys of several groups. If not, it refuses the
@@ -206,18 +206,18 @@ func (g *Group) becomeHome(r *Request) bool {
 		}
 		// Prefer a higher group that has recently run programs on this key. If two groups both ran programs on
 		// it, they would keep conflicting.
-		if lastHome, known := g.programs.homes.Find(key, g.now.Time); known && !p.Reads && g.replica.Owner(lastHome) > home {
+		if lastHome, known := g.programs.homes.Find(key, g.now.Time); known && !p.IsReadOnly && g.replica.Owner(lastHome) > home {
 			home = g.replica.Owner(lastHome)
 			homeShard = lastHome
 		}
 	}
 	switch {
 	case home == g.id:
-	case p.Reads:
+	case p.IsReadOnly:
 		// A read-only program records nothing, so any group can be its home, as long as it runs alone.
-		p.Alone = true
+		p.MustRunAlone = true
 	default:
-		redirect := refusal(Elsewhere, "the program uses keys of a group with a higher ID")
+		redirect := refusal(WrongHome, "the program uses keys of a group with a higher ID")
 		redirect.Home = homeShard
 		g.closeAndRefuse(r, redirect)
 		return false

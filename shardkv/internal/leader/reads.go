@@ -15,7 +15,7 @@ import (
 // EntriesCommitted input.
 func (g *Group) LockOn(shard shardmap.ShardID, key []byte, viewIndex raft.Index) *machine.Intent {
 	for _, h := range g.lockTable.HoldersOf(locks.Key{Shard: shard, Name: string(key)}) {
-		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since <= viewIndex {
+		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.PrepareIndex <= viewIndex {
 			return txn.intent
 		}
 	}
@@ -25,42 +25,42 @@ func (g *Group) LockOn(shard shardmap.ShardID, key []byte, viewIndex raft.Index)
 // Intents returns the unresolved intents that were prepared at or after firstIndex.
 func (g *Group) Intents(firstIndex raft.Index) (intents []*machine.Intent) {
 	for _, h := range g.lockTable.Holders() {
-		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.Since >= firstIndex {
+		if txn := h.Owner.txn; txn != nil && txn.intent != nil && txn.intent.PrepareIndex >= firstIndex {
 			intents = append(intents, txn.intent)
 		}
 	}
 	return intents
 }
 
-// Reading has the properties of a read that decide whether it must wait for a lock.
-type Reading struct {
-	OneKey bool
+// ReadInfo has the properties of a read that decide whether it must wait for a lock.
+type ReadInfo struct {
+	IsSingleKey bool
 	// Index is the read index. The read must see all entries up to it.
 	Index raft.Index
-	// Since is set for a stale read, which may miss writes from this group time on. It is 0 if the read must see all
+	// StaleSince is set for a stale read, which may miss writes from this group time on. It is 0 if the read must see all
 	// writes.
-	Since int64
+	StaleSince int64
 }
 
-// Passes reports whether a read may ignore a lock and return the key's old value. readTime is the group time at which
+// MayIgnore reports whether a read may ignore a lock and return the key's old value. readTime is the group time at which
 // to evaluate the read. viewTime is the group time of the read's view. lock may be nil.
 //
 // If the key was locked after the read began, the transaction was still undecided at that point, so the old value was
 // current during the read. This is sufficient only for a single key, because several values must all have been current
 // at the same instant. The rule keeps a constantly locked key readable.
-func (r Reading) Passes(lock *machine.Intent, viewTime int64) (readTime int64, mayIgnore bool) {
+func (r ReadInfo) MayIgnore(lock *machine.Intent, viewTime int64) (readTime int64, mayIgnore bool) {
 	switch {
 	case lock == nil:
 		return viewTime, false
-	case r.OneKey && lock.Since > r.Index:
+	case r.IsSingleKey && lock.PrepareIndex > r.Index:
 		return lock.Time, true
 	}
-	return viewTime, r.Since != 0 && lock.Time >= r.Since
+	return viewTime, r.StaleSince != 0 && lock.Time >= r.StaleSince
 }
 
 // onFoundLocked makes a read wait until a lock is released. At the leader, a read of several keys also blocks new locks
 // on these keys. Otherwise it might never find all of them unlocked.
-func (g *Group) onFoundLocked(in FoundLocked) {
+func (g *Group) onFoundLocked(in LockFound) {
 	r := in.Request
 	if r.state == answered {
 		return
@@ -69,20 +69,20 @@ func (g *Group) onFoundLocked(in FoundLocked) {
 		g.postpone(r)
 		return
 	}
-	if !in.OneKey {
+	if !in.IsSingleKey {
 		r.locksFound = min(r.locksFound, followerLocksMax) + 1
 	}
 	if r.waiter == nil {
 		r.waiter = newWaiter(r, locks.Read)
 	}
 	switch w := r.waiter; {
-	case in.OneKey || in.Keys == nil || !g.now.Leads:
+	case in.IsSingleKey || in.Keys == nil || !g.now.IsLeader:
 		w.allowsFollower = true
-		w.Until = g.holderOf(in.Lock)
+		w.AwaitedHolder = g.holderOf(in.Lock)
 	case w.Mode != locks.Barrier:
 		w.Mode = locks.Barrier
 		w.allowsFollower = false
-		w.Until = nil
+		w.AwaitedHolder = nil
 		w.addKeys(in.Keys)
 	}
 	g.onHeld(r, g.holderOf(in.Lock))
@@ -91,5 +91,5 @@ func (g *Group) onFoundLocked(in FoundLocked) {
 // postpone retries a read at the next tick. An immediate retry would find the same lock again.
 func (g *Group) postpone(r *Request) {
 	g.postponed = append(g.postponed, r)
-	g.requestTicks(AtOnce)
+	g.requestTicks(TickAtOnce)
 }

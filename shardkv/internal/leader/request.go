@@ -46,8 +46,8 @@ const (
 	Write
 	// Txn is one log command with a step of a transaction on several shards.
 	Txn
-	// Run is a program: Redis commands that the leader runs together. Its batch produces the log command.
-	Run
+	// RunProgram is a program: Redis commands that the leader runs together. Its batch produces the log command.
+	RunProgram
 	// Drain waits until no key of its shard is locked, and blocks new locks until the input RequestEnded.
 	Drain
 )
@@ -98,7 +98,7 @@ func (r *Request) setState(next state) bool {
 
 // mayChange reports whether the request can have an effect.
 func (r *Request) mayChange() bool {
-	return r.Kind == Write || r.Kind == Txn || r.Kind == Run && !r.Program.Reads
+	return r.Kind == Write || r.Kind == Txn || r.Kind == RunProgram && !r.Program.IsReadOnly
 }
 
 // IsSettledBy reports whether the given answer is the final one to a Write. If not, the caller must pass the answer
@@ -117,8 +117,8 @@ type TxnOptions struct {
 	Grace time.Duration
 	// RunsPrograms is true for a Prepare whose home group runs programs on the prepared keys.
 	RunsPrograms bool
-	// Results is true if the answer to a Decide must include the participants' results.
-	Results bool
+	// WantsResults is true if the answer to a Decide must include the participants' results.
+	WantsResults bool
 
 	// home and participants are copied from a Decide command.
 	home         machine.TxnNumber
@@ -133,9 +133,9 @@ type Answer struct {
 	Request *Request
 	// Result is nil if Err is set.
 	Result *machine.Answer
-	// Ran is true if Result comes from the last run of the request's program.
-	Ran bool
-	// Parts has the participants' results, sorted by shard, if TxnOptions.Results was set.
+	// IsFromRun is true if Result comes from the last run of the request's program.
+	IsFromRun bool
+	// Parts has the participants' results, sorted by shard, if TxnOptions.WantsResults was set.
 	Parts []PartResults
 	// Err is a *Refusal, or an error that the caller has passed in with an input.
 	Err error
@@ -154,8 +154,8 @@ type Refusal struct {
 	Text   string
 	// Home is set with WrongHome. The client must send the program to the group of this shard.
 	Home shardmap.ShardID
-	// Closed is true if the request's sequence number is closed, so that no other attempt can take effect either.
-	Closed bool
+	// IsNumberClosed is true if the request's sequence number is closed, so that no other attempt can take effect either.
+	IsNumberClosed bool
 }
 
 func (r *Refusal) Error() string { return r.Text }
@@ -169,10 +169,10 @@ const (
 	Busy Reason = iota
 	// Locked is like Busy, but the cause is a transaction's lock.
 	Locked
-	// Apart means that the client should send the operations separately.
-	Apart
-	// Elsewhere means that the client should send the program to the group of Refusal.Home.
-	Elsewhere
+	// SendSeparately means that the client should send the operations separately.
+	SendSeparately
+	// WrongHome means that the client should send the program to the group of Refusal.Home.
+	WrongHome
 	// NotLeader means that this replica is not the leader.
 	NotLeader
 	// LeaderOnly means that only the leader can serve this read now.

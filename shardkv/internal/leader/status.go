@@ -6,10 +6,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Busy reports whether the group has locks, waiting requests or unfinished transactions. If it has none, writes may
+// IsBusy reports whether the group has locks, waiting requests or unfinished transactions. If it has none, writes may
 // bypass Step, and the group needs no ticks.
-func (g *Group) Busy() bool {
-	return !g.lockTable.Idle() || len(g.decisions.byHome)+len(g.decisions.confirmed)+len(g.ready)+len(g.postponed) > 0
+func (g *Group) IsBusy() bool {
+	return !g.lockTable.IsIdle() || len(g.decisions.byHome)+len(g.decisions.confirmed)+len(g.ready)+len(g.postponed) > 0
 }
 
 // Status is a snapshot of a group's gauges.
@@ -36,7 +36,7 @@ func (g *Group) Status() Status {
 type TxnWait struct {
 	// Since is when this leader began to wait. It is zero until the first tick.
 	Since time.Time
-	For   shardmap.ShardID
+	Shard shardmap.ShardID
 	// Decided is true if this group has decided and waits for a confirmation. Otherwise it waits for the decision.
 	Decided bool
 	// Keys is the number of keys that the transaction has locked in this group.
@@ -47,13 +47,13 @@ type TxnWait struct {
 func (g *Group) TxnWaits() (waits []TxnWait) {
 	for _, txn := range g.holdingTxns() {
 		if txn.intent != nil {
-			waits = append(waits, TxnWait{Since: txn.inDoubt.firstSeenAt, For: txn.intent.Home.Shard, Keys: len(txn.Keys)})
+			waits = append(waits, TxnWait{Since: txn.inDoubt.firstSeenAt, Shard: txn.intent.Home.Shard, Keys: len(txn.Keys)})
 		}
 	}
 	for _, d := range g.decisions.oldestFirst {
 		for i := range d.participants {
 			if !d.participants[i].hasConfirmed {
-				waits = append(waits, TxnWait{Since: d.firstSentAt, For: d.Participants[i].Shard, Decided: true})
+				waits = append(waits, TxnWait{Since: d.firstSentAt, Shard: d.Participants[i].Shard, Decided: true})
 			}
 		}
 	}

@@ -109,7 +109,7 @@ func (g *Group) prepare(r *Request, c *machine.Prepare) {
 		txn = g.openTxn(txnNumberOf(c.Shard, c.Session), r.waiter.Keys)
 		txn.prepare = r
 		txn.inDoubt.grace = r.Txn.Grace
-		r.waiter.Locks = &txn.holder
+		r.waiter.LockHolder = &txn.holder
 		g.enter(r)
 	}
 }
@@ -127,15 +127,15 @@ func (g *Group) forgetPrepare(r *Request) {
 	if r.mode != locks.Lock {
 		return
 	}
-	txn := r.waiter.Locks.Owner.txn
-	if g.txns.byNumber[txn.number] == txn && txn.prepare == r && !txn.Held() && !g.isWaiting(txn) {
+	txn := r.waiter.LockHolder.Owner.txn
+	if g.txns.byNumber[txn.number] == txn && txn.prepare == r && !txn.IsHeld() && !g.isWaiting(txn) {
 		delete(g.txns.byNumber, txn.number)
 	}
 }
 
 // isWaiting reports whether the Prepare of a transaction is queued for its keys.
 func (g *Group) isWaiting(txn *openTxn) bool {
-	return txn != nil && txn.prepare != nil && g.lockTable.Has(&txn.prepare.waiter.tableEntry)
+	return txn != nil && txn.prepare != nil && g.lockTable.Contains(&txn.prepare.waiter.tableEntry)
 }
 
 // answerDecide answers a Decide. If its client wants the participants' results, it waits until they have confirmed.
@@ -145,7 +145,7 @@ func (g *Group) answerDecide(r *Request, a *machine.Answer) {
 		g.out.Counts.TxnsCommitted++
 	}
 	switch {
-	case !isCommitted || !r.Txn.Results || len(r.Txn.participants) == 0:
+	case !isCommitted || !r.Txn.WantsResults || len(r.Txn.participants) == 0:
 		g.answer(Answer{Request: r, Result: a})
 	case g.closeErr != nil || r.state == answered:
 		g.fail(r, resultsMissing("this node"))
@@ -172,7 +172,7 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 	txn := g.txns.byNumber[c.Number]
 	isAbort := c.Verdict == machine.VerdictAborted
 	if txn != nil && txn.intent != nil && !txn.IsReleasing() {
-		g.markReady(g.lockTable.Releasing(&txn.holder, true))
+		g.markReady(g.lockTable.SetReleasing(&txn.holder, true))
 		if isAbort {
 			g.out.Counts.TxnsAborted++
 		}
@@ -185,7 +185,7 @@ func (g *Group) resolve(c *machine.Resolve, r *Request) {
 
 func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
 	if txn := g.txns.byNumber[s.number]; txn != nil && (err != nil || a.Refused != machine.CodeOK) {
-		g.lockTable.Releasing(&txn.holder, false)
+		g.lockTable.SetReleasing(&txn.holder, false)
 	}
 	if s.request != nil {
 		g.answer(Answer{Request: s.request, Result: a, Err: err})
@@ -194,7 +194,7 @@ func (s *resolution) applied(g *Group, a *machine.Answer, err error) {
 
 // onCommitted updates the locks and the decisions after a commit.
 func (g *Group) onCommitted(changes *machine.TxnChanges) {
-	if changes.Anew {
+	if changes.Reloaded {
 		g.dropAllBut(changes)
 	}
 	for _, number := range changes.Resolved {
@@ -220,9 +220,9 @@ func (g *Group) onCommitted(changes *machine.TxnChanges) {
 	}
 	switch {
 	case len(g.ready) > 0 || g.txns.wasLeader && len(g.decisions.unsent) > 0:
-		g.requestTicks(AtOnce)
-	case g.Busy():
-		g.requestTicks(Regularly)
+		g.requestTicks(TickAtOnce)
+	case g.IsBusy():
+		g.requestTicks(TickRegularly)
 	}
 }
 
@@ -233,7 +233,7 @@ func (g *Group) endTxn(txn *openTxn) {
 		// A retry of the Prepare is queued at this leader, and needs a new holder.
 		retryTxn := g.openTxn(txn.number, txn.Keys)
 		retryTxn.prepare = txn.prepare
-		txn.prepare.waiter.Locks = &retryTxn.holder
+		txn.prepare.waiter.LockHolder = &retryTxn.holder
 	}
 	g.markReady(g.lockTable.Release(&txn.holder))
 }
@@ -258,12 +258,12 @@ func (g *Group) dropAllBut(changes *machine.TxnChanges) {
 func (g *Group) tick() {
 	g.ready = append(g.ready, g.postponed...)
 	g.postponed = nil
-	if g.now.Leads && !g.txns.wasLeader {
+	if g.now.IsLeader && !g.txns.wasLeader {
 		g.decisions.resendAll()
 		g.resetInDoubt()
 	}
-	g.txns.wasLeader = g.now.Leads
-	if !g.now.Leads {
+	g.txns.wasLeader = g.now.IsLeader
+	if !g.now.IsLeader {
 		needLeader := slices.DeleteFunc(g.lockTable.Waiters(), func(w *tableEntry) bool { return w.Owner.allowsFollower })
 		g.refuseAll(needLeader, notLeader())
 		// The next leader resends all decisions.
@@ -273,7 +273,7 @@ func (g *Group) tick() {
 	checkAll := !g.now.Time.Before(g.txns.nextCheckAt)
 	g.sendDecisions(checkAll)
 	if checkAll {
-		g.txns.nextCheckAt = g.now.Time.Add(TickEvery)
+		g.txns.nextCheckAt = g.now.Time.Add(TickInterval)
 		g.askHomes()
 	}
 	g.forgetConfirmed()

@@ -132,10 +132,10 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 	switch {
 	case r.state == answered:
 	case r.IfHeld == Split:
-		g.closeAndRefuse(r, refusal(Apart, "a key is locked, or a shard has moved: send the operations one by one"))
+		g.closeAndRefuse(r, refusal(SendSeparately, "a key is locked, or a shard has moved: send the operations one by one"))
 	case r.IfHeld == AskLeader:
 		g.fail(r, refusal(LeaderOnly, "a key is locked, and the lock ends at the leader first"))
-	case r.locksFound > followerLocksMax && !g.now.Leads:
+	case r.locksFound > followerLocksMax && !g.now.IsLeader:
 		g.fail(r, notLeader())
 	case g.closeErr != nil:
 		g.fail(r, g.closeErr)
@@ -148,7 +148,7 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 		g.markReady(admitted)
 		if !slices.Contains(admitted, &r.waiter.tableEntry) {
 			g.out.Counts.LockWaits++
-			g.requestTicks(Regularly)
+			g.requestTicks(TickRegularly)
 		}
 		return
 	}
@@ -159,12 +159,12 @@ func (g *Group) onHeld(r *Request, blocker *holder) {
 func hasRoom(t *table, w *waiter) bool {
 	requests, size := t.Size()
 	fits := requests < waitersMax && size+w.Bytes <= waiterBytesMax
-	return fits || requests == 0 || t.Has(&w.tableEntry)
+	return fits || requests == 0 || t.Contains(&w.tableEntry)
 }
 
 // isInTable reports whether a request waits in the lock table g.lockTable.
 func (g *Group) isInTable(r *Request) bool {
-	return r.state == waiting && r.waiter != nil && g.lockTable.Has(&r.waiter.tableEntry)
+	return r.state == waiting && r.waiter != nil && g.lockTable.Contains(&r.waiter.tableEntry)
 }
 
 // markReady schedules the requests that the lock table has admitted.
@@ -191,7 +191,7 @@ func (g *Group) runAdmitted(r *Request) {
 	case r.waiter != nil && r.waiter.waitsForShard:
 		r.waiter = nil
 		g.begin(r, nil)
-	case r.Kind == Run:
+	case r.Kind == RunProgram:
 		g.schedule(r)
 	case r.Kind == Read || r.Kind == Drain:
 		g.proceed(r)

@@ -56,7 +56,7 @@ func TestWritesWaitForAFence(t *testing.T) {
 	if firstAnswer, rest, _ := frame.CutAnswer(frameClient.answer.Result.Results[0].Value); len(firstAnswer) > 0 || len(rest) <= 4 {
 		t.Errorf("got the results %q and %q, want only the command on the fenced key refused", firstAnswer, rest)
 	}
-	if p.answer == nil || !p.answer.Ran || fencedWrite.answer == nil || w.group.Busy() {
+	if p.answer == nil || !p.answer.IsFromRun || fencedWrite.answer == nil || w.group.IsBusy() {
 		t.Errorf("the program got %+v, and the write %+v; want both answered, and an idle group", p.answer, fencedWrite.answer)
 	}
 }
@@ -87,7 +87,7 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 	w.runPending()
 	w.program(Wait, false, "b")
 	waitingClients := []*client{w.write("a"), w.prepare(Wait, "a"), w.program(Wait, false, "b")}
-	w.step(Closed{Err: errLost})
+	w.step(GroupClosed{Err: errLost})
 	for _, c := range append(waitingClients, w.write("a"), w.program(Wait, true, "c")) {
 		if c.answer == nil || c.answer.Err != errLost {
 			t.Errorf("%s got %+v, want the error with which the group was closed", c.name, c.answer)
@@ -99,14 +99,14 @@ func TestAClosedGroupRefusesWhatWaits(t *testing.T) {
 func (w *world) reportPages(pages int, interval time.Duration) {
 	for range pages {
 		w.advance(interval)
-		w.step(Copied{Move: 7, Touches: 100})
+		w.step(PageCopied{Move: 7, Touches: 100})
 	}
 }
 
 func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 	w := newWorld(t, 1)
 	w.reportPages(10, 20*time.Millisecond)
-	if w.group.Slows() {
+	if w.group.IsThrottling() {
 		t.Error("writes are throttled too early")
 	}
 	// The target copies 5,000 changes per second, which allows one request every 800 µs.
@@ -129,7 +129,7 @@ func TestWritesGoOnAtThePaceOfTheTarget(t *testing.T) {
 		t.Error("a request may wait for longer than paceWaitMax")
 	}
 	w.advance(paceIdleMin + time.Millisecond)
-	if w.group.Slows() {
+	if w.group.IsThrottling() {
 		t.Error("writes are still throttled although the target is idle")
 	}
 }
@@ -140,11 +140,11 @@ func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 	w := newWorld(t, 1)
 	w.reportPages(2*pacePagesMin, 5*time.Second)
 	w.advance(5 * time.Second)
-	if !w.group.Slows() {
+	if !w.group.IsThrottling() {
 		t.Error("requests are not throttled between two pages of a slow target")
 	}
 	w.advance(6 * time.Second)
-	if w.group.Slows() {
+	if w.group.IsThrottling() {
 		t.Error("writes are still throttled although the target is idle")
 	}
 	w.advance(paceGapMax)
@@ -158,9 +158,9 @@ func TestASlowTargetSlowsRequestsDown(t *testing.T) {
 func TestARequestMayExpireBeforeItArrives(t *testing.T) {
 	w := newWorld(t, 1)
 	drain := w.newClient(Drain, Wait)
-	w.step(Expired{Request: &drain.Request})
+	w.step(RequestExpired{Request: &drain.Request})
 	w.send(drain, nil)
-	if w.group.Busy() || len(w.events) > 0 {
+	if w.group.IsBusy() || len(w.events) > 0 {
 		t.Error("an expired request is still processed")
 	}
 }
@@ -186,9 +186,9 @@ func TestARefusedPrepareLeavesNothing(t *testing.T) {
 
 func TestAProgramThatExpiresBeforeItArrivesIsRefused(t *testing.T) {
 	w := newWorld(t, 1)
-	c := w.newClient(Run, Wait)
+	c := w.newClient(RunProgram, Wait)
 	c.Program = &Program{Request: &c.Request}
-	w.step(Expired{Request: &c.Request, HasQuorum: true})
+	w.step(RequestExpired{Request: &c.Request, HasQuorum: true})
 	if refusal, _ := c.answer.Err.(*Refusal); refusal == nil || refusal.Reason != Busy {
 		t.Errorf("got %v, want a refusal without effect", c.answer.Err)
 	}

@@ -60,11 +60,11 @@ func clientOf(r *Request) *client { return r.Caller.(*client) }
 
 func newWorld(t *testing.T, seed uint64) *world {
 	w := &world{t: t, random: rand.New(rand.NewPCG(seed, 1)), machine: machine.New(ownGroup)}
-	w.now = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, Leads: true}
+	w.now = Now{Time: time.UnixMilli(1_700_000_000_000), Term: 1, IsLeader: true}
 	w.lastBatchByKey = map[string]*Batch{}
 	w.replica = statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: ownGroup, Replica: 1})
 	w.group = New(ownGroup, w)
-	_, err := w.machine.Restored(w.replica)
+	_, err := w.machine.Reload(w.replica)
 	w.must(err)
 	w.apply(machine.EncodeCommand(&machine.RaiseLevel{Level: protocol.Highest}))
 	w.apply(machine.EncodeCommand(&machine.Birth{Generation: 1, Shards: []shardmap.ShardID{0}}))
@@ -94,7 +94,7 @@ func (w *world) step(in Input) {
 	var out Output
 	w.group.Step(w.now, in, &out)
 	w.log = append(w.log, out.Proposals...)
-	for _, b := range out.Publish {
+	for _, b := range out.BatchesToPublish {
 		w.enqueue(func() { w.publish(b) })
 	}
 	for _, a := range out.Answers {
@@ -107,13 +107,13 @@ func (w *world) step(in Input) {
 			w.enqueue(c.onAnswer)
 		}
 	}
-	for _, r := range out.Proceed {
+	for _, r := range out.ReadyRequests {
 		w.enqueue(func() { w.read(clientOf(r)) })
 	}
 	for _, m := range out.Messages {
 		w.enqueue(func() { w.reply(m) })
 	}
-	for _, b := range out.Runs {
+	for _, b := range out.BatchesToRun {
 		w.enqueue(func() { w.run(b) })
 	}
 	for _, c := range w.clients {
@@ -134,7 +134,7 @@ func (w *world) apply(command []byte) *machine.Answer {
 	b.SetApplied(w.index, 1, raft.Membership{})
 	w.must(b.Commit())
 	update := w.machine.Committed(w.index)
-	w.step(Committed{Changes: &update.Txns})
+	w.step(EntriesCommitted{Changes: &update.Txns})
 	return results[0].(*machine.Answer)
 }
 
@@ -143,14 +143,14 @@ func (w *world) apply(command []byte) *machine.Answer {
 func (w *world) applyNext() {
 	p := w.log[0]
 	w.log = w.log[1:]
-	if w.now.Leads {
-		w.step(Applied{Subject: p.Subject, Result: w.apply(p.Command)})
+	if w.now.IsLeader {
+		w.step(ProposalApplied{Subject: p.Subject, Result: w.apply(p.Command)})
 		return
 	}
 	if w.random.IntN(2) == 0 {
 		w.apply(p.Command)
 	}
-	w.step(Applied{Subject: p.Subject, Err: errLost})
+	w.step(ProposalApplied{Subject: p.Subject, Err: errLost})
 }
 
 // lookUp returns the version of a key, or 0 if it does not exist, and whether the key is locked.
@@ -179,14 +179,14 @@ func (w *world) read(c *client) {
 	for _, key := range c.keys {
 		if _, locked := w.lookUp(key); locked {
 			lock, keys := w.group.LockOn(0, []byte(key), w.index), []machine.TxnPart{c.part()}
-			w.step(FoundLocked{Request: &c.Request, Lock: lock, OneKey: len(c.keys) == 1, Keys: keys})
+			w.step(LockFound{Request: &c.Request, Lock: lock, IsSingleKey: len(c.keys) == 1, Keys: keys})
 			return
 		}
 	}
 	if c.answer == nil {
 		c.answer = &Answer{Result: new(machine.Answer)}
 	}
-	w.step(Ended{Request: &c.Request})
+	w.step(RequestEnded{Request: &c.Request})
 }
 
 // run runs a batch in which each program reads and writes its keys. A later event delivers the result.
@@ -196,7 +196,7 @@ func (w *world) run(b *Batch) {
 	for _, p := range b.Programs {
 		c := clientOf(p.Request)
 		for _, key := range c.keys {
-			if other := w.lastBatchByKey[key]; other != nil && other != b && other.holder.Held() {
+			if other := w.lastBatchByKey[key]; other != nil && other != b && other.holder.IsHeld() {
 				w.t.Fatalf("two batches use %s", key)
 			}
 			w.lastBatchByKey[key] = b
@@ -214,24 +214,24 @@ func (w *world) run(b *Batch) {
 		donePrograms = append(donePrograms, p)
 	}
 	w.enqueue(func() {
-		b.Done = donePrograms
-		w.step(Ran{Batch: b, Entry: entry, Command: machine.EncodeCommand(entry)})
+		b.DonePrograms = donePrograms
+		w.step(BatchRan{Batch: b, Entry: entry, Command: machine.EncodeCommand(entry)})
 	})
 }
 
 func (w *world) publish(b *Batch) {
-	for _, p := range b.Done {
-		if p.Publishes {
-			w.enqueue(func() { w.step(Published{Request: p.Request}) })
+	for _, p := range b.DonePrograms {
+		if p.HasMessages {
+			w.enqueue(func() { w.step(PubSubDelivered{Request: p.Request}) })
 		}
 	}
-	w.step(Sent{Batch: b})
+	w.step(PubSubSent{Batch: b})
 }
 
 // reply responds on behalf of another group. As a home it always reports a commit, so that a stray lock causes a
 // visible write.
 func (w *world) reply(m Message) {
-	in := Replied{Message: m}
+	in := ReplyReceived{Message: m}
 	if w.random.IntN(4) > 0 {
 		in.Reply = &Reply{Verdict: machine.VerdictCompared, Results: "results"}
 	}
@@ -252,7 +252,7 @@ func (w *world) send(c *client, command machine.Command) *client {
 	if command != nil {
 		c.Command = machine.EncodeCommand(command)
 	}
-	w.step(Arrived{Request: &c.Request, Command: command})
+	w.step(RequestArrived{Request: &c.Request, Command: command})
 	return c
 }
 
@@ -277,7 +277,7 @@ func (w *world) decide(kind Kind, ifHeld Policy, keys ...string) *client {
 	c := w.newClient(kind, ifHeld, keys...)
 	command := &machine.Decide{Session: c.session, Verdict: machine.VerdictCompared, Parts: []machine.TxnPart{c.part()}}
 	if kind == Txn {
-		c.Txn = &TxnOptions{Results: w.random.IntN(2) == 0}
+		c.Txn = &TxnOptions{WantsResults: w.random.IntN(2) == 0}
 		command.Participants = []machine.TxnNumber{txnNumberOf(otherShard, c.session)}
 	}
 	return w.send(c, command)
@@ -299,10 +299,10 @@ func (w *world) resolve(preparingClient *client) *client {
 
 // program sends a request that runs Redis commands on the given keys.
 func (w *world) program(ifHeld Policy, lengthy bool, keys ...string) *client {
-	c := w.newClient(Run, ifHeld, keys...)
-	c.Program = &Program{Request: &c.Request, Session: c.session, Lengthy: lengthy, Publishes: w.random.IntN(4) == 0}
+	c := w.newClient(RunProgram, ifHeld, keys...)
+	c.Program = &Program{Request: &c.Request, Session: c.session, IsLengthy: lengthy, HasMessages: w.random.IntN(4) == 0}
 	for _, key := range keys {
-		c.Program.Use([]byte(key))
+		c.Program.AddKey([]byte(key))
 	}
 	return w.send(c, nil)
 }

@@ -20,12 +20,12 @@ func TestLocksShareAHolder(t *testing.T) {
 		lastArrival := make(map[Key]uint64)
 		start := func(granted []*waiter) {
 			for _, w := range granted {
-				programsByBatch[w.Locks] = append(programsByBatch[w.Locks], w)
-				if n := len(programsByBatch[w.Locks]); n > vacancies+1 || w.Alone && n > 1 {
-					t.Fatalf("seed %d: a batch has %d programs, more than it may share", seed, len(programsByBatch[w.Locks]))
+				programsByBatch[w.LockHolder] = append(programsByBatch[w.LockHolder], w)
+				if n := len(programsByBatch[w.LockHolder]); n > vacancies+1 || w.IsExclusive && n > 1 {
+					t.Fatalf("seed %d: a batch has %d programs, more than it may share", seed, len(programsByBatch[w.LockHolder]))
 				}
 				for _, k := range w.Keys {
-					if holders := table.HoldersOf(k); !slices.Equal(holders, []*holder{w.Locks}) {
+					if holders := table.HoldersOf(k); !slices.Equal(holders, []*holder{w.LockHolder}) {
 						t.Fatalf("seed %d: key %v has %d holders, want only the admitted program's batch", seed, k, len(holders))
 					}
 					if w.arrivalNumber < lastArrival[k] {
@@ -35,13 +35,13 @@ func TestLocksShareAHolder(t *testing.T) {
 				}
 			}
 			for _, w := range granted {
-				w.Locks.Vacancies = 0
+				w.LockHolder.Vacancies = 0
 			}
 		}
 		enter := func(w *waiter) {
-			w.Locks = &holder{Keys: slices.Clone(w.Keys), Vacancies: vacancies, VacantBytes: 10}
-			if w.Alone {
-				w.Locks.Vacancies = 0
+			w.LockHolder = &holder{Keys: slices.Clone(w.Keys), Vacancies: vacancies, VacantBytes: 10}
+			if w.IsExclusive {
+				w.LockHolder.Vacancies = 0
 			}
 			if outcome, _ := table.Enter(w, true); outcome == Admitted {
 				start([]*waiter{w})
@@ -72,7 +72,7 @@ func TestLocksShareAHolder(t *testing.T) {
 				continue
 			}
 			arrivedCount++
-			w := &waiter{Mode: Lock, Bytes: random.IntN(5), Alone: random.IntN(8) == 0}
+			w := &waiter{Mode: Lock, Bytes: random.IntN(5), IsExclusive: random.IntN(8) == 0}
 			for range 1 + random.IntN(3) {
 				w.Keys = append(w.Keys, Key{Name: fmt.Sprint(random.IntN(5))})
 			}
@@ -82,7 +82,7 @@ func TestLocksShareAHolder(t *testing.T) {
 		for range 100 * arrivedCount {
 			endOneBatch()
 		}
-		if !table.Idle() || ranCount != arrivedCount || retries == 0 || len(table.keys) > 0 {
+		if !table.IsIdle() || ranCount != arrivedCount || retries == 0 || len(table.keys) > 0 {
 			t.Fatalf("seed %d: %d of %d programs ran, and %d keys are left; want all to run, some retries, and an empty table", seed, ranCount, arrivedCount, len(table.keys))
 		}
 	}
@@ -96,9 +96,9 @@ func TestClassesShareNoHolder(t *testing.T) {
 	table.Hold(firstHolder)
 	for _, class := range []Class{1, 1, 0, 1} {
 		newHolder := &holder{Keys: keys, Class: class, Vacancies: 8}
-		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, Locks: newHolder}, true)
+		table.Enter(&waiter{Mode: Lock, Keys: keys, Class: class, LockHolder: newHolder}, true)
 	}
-	if granted := table.Release(firstHolder); len(granted) != 2 || granted[0].Locks != granted[1].Locks {
+	if granted := table.Release(firstHolder); len(granted) != 2 || granted[0].LockHolder != granted[1].LockHolder {
 		t.Errorf("%d requests were admitted, want the first two with one holder", len(granted))
 	}
 }

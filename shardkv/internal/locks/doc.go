@@ -14,7 +14,7 @@
 //	Barrier   until its release is committed        no, but later Locks wait until it has left
 //	Lock      until its release is proposed         yes, if they name one of its keys
 //
-// A request can also wait for a holder regardless of keys; see Waiter.Until. A fence blocks only the Writes that arrive
+// A request can also wait for a holder regardless of keys; see Waiter.AwaitedHolder. A fence blocks only the Writes that arrive
 // after it. It protects a command that keeps failing because of conflicting writes.
 //
 // There is no deadlock, because a waiting request holds no keys of the group, and transactions lock groups in ascending

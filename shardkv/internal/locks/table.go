@@ -38,8 +38,8 @@ type Holder[H, W any] struct {
 	// Owner is opaque data for the caller.
 	Owner H
 	Keys  []Key
-	// Fence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
-	Fence bool
+	// IsFence is true if the holder blocks only Writes. A fence protects a command that keeps failing because of them.
+	IsFence bool
 	// Committed is true once the lock is committed to the log.
 	Committed bool
 	// Vacancies is the number of further Lock requests that may share the holder, and VacantBytes limits their total
@@ -76,13 +76,13 @@ type Waiter[H, W any] struct {
 	// Keys must not contain duplicates.
 	Keys  []Key
 	Spans []Span
-	// Until is an optional holder that the request waits for, regardless of its keys.
-	Until *Holder[H, W]
-	// Locks is the holder that gets the keys when a Lock request is admitted. The table replaces it if the request
+	// AwaitedHolder is an optional holder that the request waits for, regardless of its keys.
+	AwaitedHolder *Holder[H, W]
+	// LockHolder is the holder that gets the keys when a Lock request is admitted. The table replaces it if the request
 	// shares an existing holder.
-	Locks *Holder[H, W]
-	// Alone is true if a Lock request must not share a holder.
-	Alone bool
+	LockHolder *Holder[H, W]
+	// IsExclusive is true if a Lock request must not share a holder.
+	IsExclusive bool
 	// Class restricts sharing to holders of the same class.
 	Class Class
 	// Bytes is the memory that the request uses while it waits.
@@ -108,8 +108,8 @@ const (
 	finished
 )
 
-// Over reports whether the request is answered or is being refused.
-func (w *Waiter[H, W]) Over() bool { return w.state == finished }
+// IsFinished reports whether the request is answered or is being refused.
+func (w *Waiter[H, W]) IsFinished() bool { return w.state == finished }
 
 // Table orders the requests of one group. H and W are the types of the owners of holders and waiters. It is not safe
 // for concurrent use.
@@ -138,14 +138,14 @@ func NewTable[H, W any]() Table[H, W] {
 	return Table[H, W]{keys: make(map[Key]*queue[H, W]), queued: make(map[*Waiter[H, W]]struct{})}
 }
 
-// Idle reports whether there are neither holders nor requests.
-func (t *Table[H, W]) Idle() bool { return len(t.holders) == 0 && len(t.queued) == 0 }
+// IsIdle reports whether there are neither holders nor requests.
+func (t *Table[H, W]) IsIdle() bool { return len(t.holders) == 0 && len(t.queued) == 0 }
 
 // Size returns how many requests are in the table, and the memory that they take.
 func (t *Table[H, W]) Size() (requests, bytes int) { return len(t.queued), t.queuedBytes }
 
-// Has reports whether a request is in the table.
-func (t *Table[H, W]) Has(w *Waiter[H, W]) bool {
+// Contains reports whether a request is in the table.
+func (t *Table[H, W]) Contains(w *Waiter[H, W]) bool {
 	_, ok := t.queued[w]
 	return ok
 }
@@ -168,8 +168,8 @@ type Outcome byte
 // The outcomes of Enter.
 const (
 	Admitted Outcome = iota
-	// Waits means that the request is queued. A later call returns it when it is admitted.
-	Waits
+	// Queued means that the request is queued. A later call returns it when it is admitted.
+	Queued
 	// Refused means that the request is blocked, and was not allowed to wait.
 	Refused
 )
@@ -187,7 +187,7 @@ func (t *Table[H, W]) Enter(w *Waiter[H, W], mayWait bool) (outcome Outcome, blo
 	}
 	if b != nil {
 		w.waitFor(b)
-		return Waits, b.holder
+		return Queued, b.holder
 	}
 	t.admit(w)
 	return Admitted, nil
@@ -212,34 +212,34 @@ func (t *Table[H, W]) Retry(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
 
 // Abandon releases the keys of an admitted Lock, unless the lock is committed. It returns the newly admitted requests.
 func (t *Table[H, W]) Abandon(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
-	if w.Mode != Lock || w.Locks.Committed {
+	if w.Mode != Lock || w.LockHolder.Committed {
 		return nil
 	}
-	return t.Release(w.Locks)
+	return t.Release(w.LockHolder)
 }
 
-// WaitsFor returns the holder that a request waits for, or nil if it waits for another request.
-func (w *Waiter[H, W]) WaitsFor() *Holder[H, W] {
+// BlockingHolder returns the holder that a request waits for, or nil if it waits for another request.
+func (w *Waiter[H, W]) BlockingHolder() *Holder[H, W] {
 	if w.blockedBy == nil {
 		return nil
 	}
 	return w.blockedBy.holder
 }
 
-// Pass stops w from waiting for w.AwaitedHolder, and admits it unless something else blocks it. It returns the newly
+// SkipAwaitedHolder stops w from waiting for w.AwaitedHolder, and admits it unless something else blocks it. It returns the newly
 // admitted requests.
-func (t *Table[H, W]) Pass(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
-	if w.state != waiting || w.Until == nil || w.blockedBy != &w.Until.blocker {
+func (t *Table[H, W]) SkipAwaitedHolder(w *Waiter[H, W]) (ready []*Waiter[H, W]) {
+	if w.state != waiting || w.AwaitedHolder == nil || w.blockedBy != &w.AwaitedHolder.blocker {
 		return nil
 	}
 	w.blockedBy.blockedWaiters = Remove(w.blockedBy.blockedWaiters, w)
 	temporaryBlocker := blocker[H, W]{blockedWaiters: []*Waiter[H, W]{w}}
-	w.Until = nil
+	w.AwaitedHolder = nil
 	return t.unblock(&temporaryBlocker)
 }
 
-// WaitersFor returns the requests that wait for a holder, in the order of arrival.
-func (t *Table[H, W]) WaitersFor(h *Holder[H, W]) []*Waiter[H, W] {
+// WaitersBlockedBy returns the requests that wait for a holder, in the order of arrival.
+func (t *Table[H, W]) WaitersBlockedBy(h *Holder[H, W]) []*Waiter[H, W] {
 	waiters := slices.DeleteFunc(slices.Clone(h.blockedWaiters), func(w *Waiter[H, W]) bool { return w.state != waiting })
 	slices.SortFunc(waiters, byArrival)
 	return waiters
@@ -278,17 +278,17 @@ func (t *Table[H, W]) Hold(h *Holder[H, W]) {
 	}
 }
 
-// Extend adds k to the keys of h, unless another holder has it. It reports whether h now holds k.
-func (t *Table[H, W]) Extend(h *Holder[H, W], k Key) bool {
+// TryAddKey adds k to the keys of h, unless another holder has it. It reports whether h now holds k.
+func (t *Table[H, W]) TryAddKey(h *Holder[H, W], k Key) bool {
 	if others := t.HoldersOf(k); len(others) > 0 {
 		return others[0] == h
 	}
-	t.Widen(h, k)
+	t.AddSharedKey(h, k)
 	return true
 }
 
-// Widen gives a holder another key, even if other holders have it.
-func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
+// AddSharedKey gives a holder another key, even if other holders have it.
+func (t *Table[H, W]) AddSharedKey(h *Holder[H, W], k Key) {
 	q := t.queueOf(k)
 	if !slices.Contains(q.holders, h) {
 		q.holders = append(q.holders, h)
@@ -296,9 +296,9 @@ func (t *Table[H, W]) Widen(h *Holder[H, W], k Key) {
 	}
 }
 
-// Releasing records that the release of a holder was proposed. If isProposed is false, it records instead
+// SetReleasing records that the release of a holder was proposed. If isProposed is false, it records instead
 // that the proposal has failed. It returns the newly admitted requests.
-func (t *Table[H, W]) Releasing(h *Holder[H, W], isProposed bool) (ready []*Waiter[H, W]) {
+func (t *Table[H, W]) SetReleasing(h *Holder[H, W], isProposed bool) (ready []*Waiter[H, W]) {
 	h.isReleasing = isProposed
 	if !isProposed {
 		return nil
@@ -329,8 +329,8 @@ func (t *Table[H, W]) Release(h *Holder[H, W]) (ready []*Waiter[H, W]) {
 // IsWaitedFor reports whether requests wait for the holder.
 func (h *Holder[H, W]) IsWaitedFor() bool { return len(h.blockedWaiters) > 0 }
 
-// Held reports whether a holder is in the table.
-func (h *Holder[H, W]) Held() bool { return h.holder != nil }
+// IsHeld reports whether a holder is in the table.
+func (h *Holder[H, W]) IsHeld() bool { return h.holder != nil }
 
 // HoldersOf returns the holders of a key.
 func (t *Table[H, W]) HoldersOf(k Key) []*Holder[H, W] {
@@ -379,15 +379,15 @@ func (t *Table[H, W]) admit(w *Waiter[H, W]) {
 		return
 	}
 	if h := t.shareableHolder(w); h != nil {
-		w.Locks = h
+		w.LockHolder = h
 		h.Vacancies--
 		h.VacantBytes -= w.Bytes
 		for _, k := range w.Keys {
-			t.Extend(h, k)
+			t.TryAddKey(h, k)
 		}
 		return
 	}
-	t.Hold(w.Locks)
+	t.Hold(w.LockHolder)
 }
 
 // shareableHolder returns a holder of one of w's keys that w can share, or nil.
@@ -404,7 +404,7 @@ func (t *Table[H, W]) shareableHolder(w *Waiter[H, W]) *Holder[H, W] {
 
 // canShare reports whether a Lock can share the holder.
 func (h *Holder[H, W]) canShare(w *Waiter[H, W]) bool {
-	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && h.Class == w.Class && !w.Alone
+	return h.Vacancies > 0 && h.VacantBytes >= w.Bytes && h.Class == w.Class && !w.IsExclusive
 }
 
 // unblock rechecks the requests that wait for b, after b was removed or began its release. It returns those that it
@@ -441,7 +441,7 @@ func (t *Table[H, W]) unblock(b *blocker[H, W]) (ready []*Waiter[H, W]) {
 
 // blockerOf finds something that the request has to wait for, nil if there is nothing.
 func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
-	if h := w.Until; h != nil && h.Held() && h.blocks(w) {
+	if h := w.AwaitedHolder; h != nil && h.IsHeld() && h.blocks(w) {
 		return &h.blocker
 	}
 	var sharedHolder *Holder[H, W]
@@ -485,16 +485,16 @@ func (t *Table[H, W]) blockerOf(w *Waiter[H, W]) *blocker[H, W] {
 // isFenced reports whether a request waits for a fence. No Lock waits behind it: the fenced command may itself
 // wait for that Lock's transaction.
 func (w *Waiter[H, W]) isFenced() bool {
-	return w.blockedBy != nil && w.blockedBy.holder != nil && w.blockedBy.holder.Fence
+	return w.blockedBy != nil && w.blockedBy.holder != nil && w.blockedBy.holder.IsFence
 }
 
 // blocks reports whether a request for h's keys must wait for h. A Lock does not wait for its own holder, which is in
 // the table if an earlier attempt was committed in the meantime.
 func (h *Holder[H, W]) blocks(w *Waiter[H, W]) bool {
 	switch {
-	case h.Fence:
+	case h.IsFence:
 		return w.Mode == Write && w.arrivalNumber > h.addedAt
-	case w.Mode == Lock && w.Locks == h:
+	case w.Mode == Lock && w.LockHolder == h:
 		return false
 	}
 	return !h.isReleasing || w.Mode == Read || w.Mode == Barrier

@@ -41,7 +41,7 @@ func TestNoRequestStarves(t *testing.T) {
 			r.oneStep()
 			r.check(seed)
 		}
-		if requests, bytes := r.Size(); !r.Idle() || r.admittedCount != arrivedCount || len(r.keys)+len(r.spanWaiters)+bytes > 0 {
+		if requests, bytes := r.Size(); !r.IsIdle() || r.admittedCount != arrivedCount || len(r.keys)+len(r.spanWaiters)+bytes > 0 {
 			t.Fatalf("seed %d: %d of %d were admitted, %d still wait, %d keys and %d holders are left; want all admitted and an empty table", seed, r.admittedCount, arrivedCount, requests, len(r.keys), len(r.holders))
 		}
 	}
@@ -56,14 +56,14 @@ func (r *simulation) arrive() {
 	w.Keys = SortUnique(w.Keys)
 	switch {
 	case w.Mode == Lock:
-		w.Locks = &holder{Keys: w.Keys, Fence: r.rand.IntN(8) == 0}
+		w.LockHolder = &holder{Keys: w.Keys, IsFence: r.rand.IntN(8) == 0}
 	case w.Mode == Barrier && r.rand.IntN(2) == 0:
 		// This is the barrier of a hand-off, which covers all keys.
 		w.Keys = nil
 		w.Spans = []Span{{}}
 	case w.Mode == Read && len(r.holders) > 0 && r.rand.IntN(2) == 0:
 		w.Keys = nil
-		w.Until = r.holders[r.rand.IntN(len(r.holders))]
+		w.AwaitedHolder = r.holders[r.rand.IntN(len(r.holders))]
 	}
 	if outcome, _ := r.Enter(w, true); outcome == Admitted {
 		r.checkAdmitted(w)
@@ -79,13 +79,13 @@ func (r *simulation) checkAdmitted(admittedNow ...*waiter) {
 		r.admittedCount++
 		r.granted = append(r.granted, w)
 		for _, h := range r.holders {
-			heldByThisOrLater := slices.ContainsFunc(admittedNow[i:], func(other *waiter) bool { return other.Locks == h })
+			heldByThisOrLater := slices.ContainsFunc(admittedNow[i:], func(other *waiter) bool { return other.LockHolder == h })
 			waitsForCommit := w.Mode == Read || w.Mode == Barrier
 			mustWait := !h.isReleasing || waitsForCommit
-			if h.Fence {
+			if h.IsFence {
 				mustWait = w.Mode == Write && w.arrivalNumber > h.addedAt
 			}
-			if !heldByThisOrLater && mustWait && (h == w.Until || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
+			if !heldByThisOrLater && mustWait && (h == w.AwaitedHolder || slices.ContainsFunc(h.Keys, func(k Key) bool { return usesKey(w, k) })) {
 				r.Fatalf("%v was admitted although a holder has %v", w.Keys, h.Keys)
 			}
 		}
@@ -105,7 +105,7 @@ func (r *simulation) oneStep() {
 	i := r.rand.IntN(len(r.granted))
 	w := r.granted[i]
 	switch {
-	case w.Mode == Lock && !w.Locks.Committed && r.rand.IntN(4) == 0:
+	case w.Mode == Lock && !w.LockHolder.Committed && r.rand.IntN(4) == 0:
 		// The state machine found a key locked after all, so the request retries.
 		r.granted = slices.Delete(r.granted, i, i+1)
 		r.admittedCount--
@@ -115,16 +115,16 @@ func (r *simulation) oneStep() {
 			r.Fatal("a request loses its position because a key was locked")
 		}
 		return
-	case w.Mode == Lock && !w.Locks.Committed:
-		w.Locks.Committed = true
+	case w.Mode == Lock && !w.LockHolder.Committed:
+		w.LockHolder.Committed = true
 		return
-	case w.Mode == Lock && !w.Locks.Fence && !w.Locks.isReleasing:
-		r.checkAdmitted(r.Releasing(w.Locks, true)...)
+	case w.Mode == Lock && !w.LockHolder.IsFence && !w.LockHolder.isReleasing:
+		r.checkAdmitted(r.SetReleasing(w.LockHolder, true)...)
 		return
 	}
 	r.granted = slices.Delete(r.granted, i, i+1)
 	if w.Mode == Lock {
-		r.checkAdmitted(r.Release(w.Locks)...)
+		r.checkAdmitted(r.Release(w.LockHolder)...)
 	}
 	r.checkAdmitted(r.Leave(w)...)
 }
@@ -147,13 +147,13 @@ func TestNoLockWaitsForAFence(t *testing.T) {
 	keys := []Key{{Name: "k"}}
 	for _, isHeld := range []bool{false, true} {
 		table := NewTable[int, int]()
-		h, fence := &holder{Keys: keys}, &holder{Keys: keys, Fence: true}
+		h, fence := &holder{Keys: keys}, &holder{Keys: keys, IsFence: true}
 		if isHeld {
 			table.Hold(h)
 		}
 		table.Hold(fence)
-		write, lock := &waiter{Keys: keys}, &waiter{Mode: Lock, Keys: keys, Locks: &holder{Keys: keys}}
-		if outcome, _ := table.Enter(write, true); outcome != Waits {
+		write, lock := &waiter{Keys: keys}, &waiter{Mode: Lock, Keys: keys, LockHolder: &holder{Keys: keys}}
+		if outcome, _ := table.Enter(write, true); outcome != Queued {
 			t.Fatal("the write does not wait")
 		}
 		outcome, _ := table.Enter(lock, true)
@@ -171,7 +171,7 @@ func TestARefusedRequestDoesNotGoOn(t *testing.T) {
 	h := &holder{Keys: keys}
 	table.Hold(h)
 	w := &waiter{Keys: keys}
-	if outcome, blockingHolder := table.Enter(w, true); outcome != Waits || blockingHolder != h {
+	if outcome, blockingHolder := table.Enter(w, true); outcome != Queued || blockingHolder != h {
 		t.Fatal("the request does not wait")
 	}
 	if !table.Refuse(w) {
@@ -181,7 +181,7 @@ func TestARefusedRequestDoesNotGoOn(t *testing.T) {
 		t.Error("the refused request was admitted")
 	}
 	table.Leave(w)
-	if !table.Idle() || len(table.keys) > 0 {
+	if !table.IsIdle() || len(table.keys) > 0 {
 		t.Error("the table is not empty after the request has left")
 	}
 }

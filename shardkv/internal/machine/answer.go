@@ -24,8 +24,8 @@ type Answer struct {
 	NoSpace bool
 	// Locked is set with CodeBusy if a transaction has locked one of the keys.
 	Locked bool
-	// Split is set with CodeBusy if the programs of a batch must be proposed separately.
-	Split bool
+	// MustSplit is set with CodeBusy if the programs of a batch must be proposed separately.
+	MustSplit bool
 	// Restored is set in the answers to Close, Hold and Open if all groups have loaded their part of the backup. Some
 	// of the groups may already be open to clients again.
 	Restored bool

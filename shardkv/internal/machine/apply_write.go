@@ -107,9 +107,9 @@ func (m *Machine) runWrite(b *statestore.Batch, w *Write, sh *Shard) (*Answer, e
 	}
 	a := m.scratch.newAnswer(len(branch))
 	a.Compared = compared
-	wasPaged := sh.Paged
+	wasPaged := sh.HasHadPages
 	err = x.run(branch, a.Results)
-	if sh.Paged != wasPaged {
+	if sh.HasHadPages != wasPaged {
 		m.save(sh)
 	}
 	for i := range a.Results {

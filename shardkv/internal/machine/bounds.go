@@ -93,7 +93,7 @@ func needsBudget(ops []Op) bool {
 
 // isBlindWrite reports whether the operation runs without reading what is stored.
 func (o *Op) isBlindWrite() bool {
-	return o.Kind == OpPut && o.Condition == putAlways && !o.KeepTTL && !o.Previous
+	return o.Kind == OpPut && o.Condition == putAlways && !o.KeepTTL && !o.ReturnPrevious
 }
 
 // size returns the largest size that the key's value can have now.
@@ -207,9 +207,9 @@ func (o *Op) returnsValue() bool {
 	case OpGet:
 		return !o.NoValue
 	case OpPut:
-		return o.Previous || o.Condition >= putIfVersion
+		return o.ReturnPrevious || o.Condition >= putIfVersion
 	case OpDelete:
-		return o.Previous || o.Version != 0
+		return o.ReturnPrevious || o.Version != 0
 	}
 	return false
 }

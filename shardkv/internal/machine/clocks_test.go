@@ -207,7 +207,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 	for name, endSession := range map[string]func(*testing.T, *rig) *rig{
 		"by the leader": func(t *testing.T, r *rig) *rig {
 			r.raiseToHighestLevel(t, epoch)
-			r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour})
+			r.applyOne(t, epoch+hour, &EndSessions{Cutoff: epoch + hour})
 			return r
 		},
 		"by the time of level 1": func(t *testing.T, r *rig) *rig {
@@ -232,7 +232,7 @@ func TestAnEndedSessionStaysEnded(t *testing.T) {
 		},
 		"by the leader of a source": func(t *testing.T, r *rig) *rig {
 			r.raiseToHighestLevel(t, epoch)
-			return move(t, r, func() { r.applyOne(t, epoch+hour, &EndSessions{Over: epoch + hour}) })
+			return move(t, r, func() { r.applyOne(t, epoch+hour, &EndSessions{Cutoff: epoch + hour}) })
 		},
 		"before a hand-off at level 1 that level 2 takes back": func(t *testing.T, r *rig) *rig {
 			r.applyOne(t, epoch+hour, TimeOnly{})
@@ -271,7 +271,7 @@ func TestARefusalReportsWhichBirthTimeIsAccepted(t *testing.T) {
 			r.assignShards(t, epoch, 1)
 			r.applyOne(t, epoch, &RaiseLevel{Level: level})
 			r.applyOne(t, epoch, numbered(0, SessionID{Client: 1, Birth: epoch - hour/2}, 1, 1, get("k")))
-			r.applyOne(t, epoch, &EndSessions{Over: epoch + hour})
+			r.applyOne(t, epoch, &EndSessions{Cutoff: epoch + hour})
 			a := r.applyOne(t, epoch, numbered(0, SessionID{Client: 2, Birth: epoch + clockError}, 1, 1, get("k")))
 			if a.Refused == CodeOK && level > protocol.Level1 && clockError == 61_000 {
 				continue

@@ -41,20 +41,20 @@ func (r Reason) holdsClock() bool { return r == ForFollow || r == ForImport }
 
 // Closure says why a group is closed. It is the zero value if the group is open.
 type Closure struct {
-	// For is the name of the backup, follower or import.
-	For string
-	Why Reason
+	// Name is the name of the backup, follower or import.
+	Name   string
+	Reason Reason
 	// Until is the upper limit of the group's time in Unix milliseconds, or 0 if the clock is not held.
 	Until int64
-	// Reached is the time up to which the group has all data of its source, by the group's clocks. It is 0 before the
+	// CompleteUntil is the time up to which the group has all data of its source, by the group's clocks. It is 0 before the
 	// first Hold.
-	Reached int64
-	// Reported is the timestamp of the last Hold.
-	Reported int64
+	CompleteUntil int64
+	// LastHoldTime is the timestamp of the last Hold.
+	LastHoldTime int64
 	// Round is the highest round that a Load has used or that Close has granted.
 	Round uint64
-	// Opens is true once an Open with the mode OpenSoon has been applied. It is set only for ForImport.
-	Opens bool
+	// OpensSoon is true once an Open with the mode OpenSoon has been applied. It is set only for ForImport.
+	OpensSoon bool
 	// Standby describes the replication from the source cluster. It is set only for ForFollow, from level 5 on.
 	Standby Standby
 }
@@ -72,19 +72,19 @@ const holdRoundsBehind = 1 << 20
 // The name of a freeze records its phase, such as protocol.Frozen. From level 5 on, Close can change that name while
 // the group stays frozen.
 type Close struct {
-	// For is the name of the backup, follower, import or freeze.
-	For string
-	// Check makes the command a dry run.
-	Check bool
-	Why   Reason
+	// Name is the name of the backup, follower, import or freeze.
+	Name string
+	// DryRun makes the command a dry run.
+	DryRun bool
+	Reason Reason
 	// Until is the initial Closure.Until. It must be positive if the reason holds the clock, and 0 otherwise.
 	Until int64
 }
 
 // Hold raises the limit of a held clock, and records how far the group lags behind its source. It needs level 4.
 type Hold struct {
-	// For must equal the name for which the group is closed.
-	For string
+	// Name must equal the name for which the group is closed.
+	Name string
 	// Until is the new Closure.Until. It is ignored if the current limit is later.
 	Until int64
 	// Lag is in milliseconds. It is negative if the lag is unknown.
@@ -97,9 +97,9 @@ type Hold struct {
 
 // Open reopens a closed group. The field Mode determines what happens to its keys.
 type Open struct {
-	// For must equal the name for which the group is closed.
-	For string
-	How Opening
+	// Name must equal the name for which the group is closed.
+	Name string
+	Mode OpenMode
 	// If Round is not 0, the group refuses the command once it has seen a higher Load.Round. This keeps a replaced
 	// follower from opening the group while its successor is still writing. It needs level 4.
 	//
@@ -108,31 +108,31 @@ type Open struct {
 	Round uint64
 }
 
-// Opening is the mode of an Open command.
-type Opening byte
+// OpenMode is the mode of an Open command.
+type OpenMode byte
 
 // The ways to open a group.
 const (
 	// OpenEmpty cancels a restore that has not begun. It is refused if the group has keys.
-	OpenEmpty Opening = 0
+	OpenEmpty OpenMode = 0
 	// OpenRestored opens the group with the restored keys.
-	OpenRestored Opening = 1
+	OpenRestored OpenMode = 1
 	// OpenCleared abandons the restore and deletes all keys.
-	OpenCleared Opening = 2
+	OpenCleared OpenMode = 2
 	// OpenSoon leaves the group closed, and records that all groups have loaded their data. Every group must apply it
 	// before the first one opens.
-	OpenSoon Opening = 3
+	OpenSoon OpenMode = 3
 	// OpenThawed ends a freeze. A frozen group accepts no other mode, and other groups refuse this one. It needs level
 	// 4.
-	OpenThawed Opening = 4
+	OpenThawed OpenMode = 4
 )
 
 func (*Close) isCommand() {}
 func (*Hold) isCommand()  {}
 func (*Open) isCommand()  {}
 
-// Limit caps a time at Until if the clock is held.
-func (c *Closure) Limit(time int64) int64 {
+// CapTime caps a time at Until if the clock is held.
+func (c *Closure) CapTime(time int64) int64 {
 	if c.Until != 0 {
 		return min(time, c.Until)
 	}
@@ -140,52 +140,52 @@ func (c *Closure) Limit(time int64) int64 {
 }
 
 // Frozen reports whether the group is frozen.
-func (c *Closure) Frozen() bool { return c.Why == ForFreeze }
+func (c *Closure) Frozen() bool { return c.Reason == ForFreeze }
 
 // String says what the group is closed for.
 func (c *Closure) String() string {
-	switch c.Why {
+	switch c.Reason {
 	case ForFollow:
-		return fmt.Sprintf("the cluster is a standby (%s)", c.For)
+		return fmt.Sprintf("the cluster is a standby (%s)", c.Name)
 	case ForImport:
-		return fmt.Sprintf("a Redis is being imported (%s)", c.For)
+		return fmt.Sprintf("a Redis is being imported (%s)", c.Name)
 	case ForFreeze:
 		return "the cluster is frozen"
 	}
-	return fmt.Sprintf("backup %s is being restored", c.For)
+	return fmt.Sprintf("backup %s is being restored", c.Name)
 }
 
 // refusal returns the answer to a client's request while the group is closed.
 func (c *Closure) refusal() *Answer {
-	switch c.Why {
+	switch c.Reason {
 	case ForFollow:
 		return Refuse(CodeUnavailable, c.String()+": it serves after flotilla take-over")
 	case ForImport:
-		if c.Opens {
+		if c.OpensSoon {
 			// Avoid READONLY here. Some clients react to it by retrying a whole pipeline, and groups that are already
 			// open have applied part of that pipeline.
 			return Refuse(CodeBusy, c.String()+": the cluster takes writes in a moment")
 		}
-		return Refuse(CodeInvalid, protocol.ReadOnly+c.String()+": the cluster takes writes when that is finished")
+		return Refuse(CodeInvalid, protocol.ReadOnlyPrefix+c.String()+": the cluster takes writes when that is finished")
 	case ForFreeze:
-		return Refuse(CodeUnavailable, "the cluster is "+protocol.FreezeText(c.For))
+		return Refuse(CodeUnavailable, "the cluster is "+protocol.FreezeText(c.Name))
 	}
 	return Refuse(CodeUnavailable, c.String()+": the cluster serves when that is complete")
 }
 
 // refuseSuperseded returns the answer to a command with an outdated round.
 func (c *Closure) refuseSuperseded() *Answer {
-	return refuseInvalid("another process has taken over writing for %s", c.For)
+	return refuseInvalid("another process has taken over writing for %s", c.Name)
 }
 
 // refuseCompleted returns the answer to a command that would delete imported or restored keys after OpenSoon.
 func (c *Closure) refuseCompleted() *Answer {
-	return refuseInvalid("%s is complete, and keeps its keys", c.For)
+	return refuseInvalid("%s is complete, and keeps its keys", c.Name)
 }
 
 // RefuseRead returns the refusal of a read or a watch, nil if the group serves it.
 func (c *Closure) RefuseRead() *Answer {
-	if c.For == "" || c.Why == ForImport {
+	if c.Name == "" || c.Reason == ForImport {
 		return nil
 	}
 	return c.refusal()
@@ -193,7 +193,7 @@ func (c *Closure) RefuseRead() *Answer {
 
 // RefuseWrite returns the refusal of a write in session s, or nil if the group accepts it.
 func (c *Closure) RefuseWrite(s Session) *Answer {
-	if c.For == "" || c.Why == ForImport && protocol.IsImportClient(c.For, s.ID.Client) {
+	if c.Name == "" || c.Reason == ForImport && protocol.IsImportClient(c.Name, s.ID.Client) {
 		return nil
 	}
 	return c.refusal()
@@ -202,7 +202,7 @@ func (c *Closure) RefuseWrite(s Session) *Answer {
 // Refuse returns the refusal of a command, or nil if the group accepts it. The commands that release a transaction's
 // locks are always accepted.
 func (c *Closure) Refuse(command Command) *Answer {
-	if c.For == "" {
+	if c.Name == "" {
 		return nil
 	}
 	switch command := command.(type) {
@@ -218,11 +218,11 @@ func (c *Closure) Refuse(command Command) *Answer {
 		// During an import, leaders send Prepare in their own sessions, so a participant cannot tell whether it belongs
 		// to the import. It relies on the transaction's home group to refuse other clients. That is safe after the
 		// first Hold, which shows that all groups are closed.
-		if c.Why != ForImport || c.Reached == 0 {
+		if c.Reason != ForImport || c.CompleteUntil == 0 {
 			return c.refusal()
 		}
 	case *Outcome:
-		if c.Why != ForImport && c.Why != ForFreeze {
+		if c.Reason != ForImport && c.Reason != ForFreeze {
 			return c.refusal()
 		}
 	}
@@ -245,33 +245,33 @@ func (c *Closure) refusePrograms(programs []ProgramAnswer, fallback Session) *An
 
 func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 	closure := &m.state.Closed
-	mayRename := c.Why == ForFreeze && m.state.Level >= protocol.Level5
+	mayRename := c.Reason == ForFreeze && m.state.Level >= protocol.Level5
 	switch {
-	case m.state.Level < protocol.Level2 || c.For == "":
+	case m.state.Level < protocol.Level2 || c.Name == "":
 		return refuseInvalid("the group has not got the feature level for restoring backups"), nil
-	case c.Why != ForRestore && m.state.Level < protocol.Level4:
+	case c.Reason != ForRestore && m.state.Level < protocol.Level4:
 		return Refuse(CodeBusy, fmt.Sprintf("group %d has not got feature level %d yet", m.group, protocol.Level4)), nil
-	case c.Why > ForFreeze || c.Until < 0 || c.Why.holdsClock() != (c.Until > 0):
-		return refuseInvalid("a group cannot be closed for reason %d until %d", c.Why, c.Until), nil
-	case closure.For == c.For && (closure.Why == c.Why || c.Check && !closure.Frozen()):
-		return &Answer{Restored: m.state.Restored == c.For, Round: closure.grantRounds(c)}, nil
-	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.For, c.For):
+	case c.Reason > ForFreeze || c.Until < 0 || c.Reason.holdsClock() != (c.Until > 0):
+		return refuseInvalid("a group cannot be closed for reason %d until %d", c.Reason, c.Until), nil
+	case closure.Name == c.Name && (closure.Reason == c.Reason || c.DryRun && !closure.Frozen()):
+		return &Answer{Restored: m.state.RestoredBackup == c.Name, Round: closure.grantRounds(c)}, nil
+	case mayRename && closure.Frozen() && protocol.MayRenameFreeze(closure.Name, c.Name):
 		// The group stays frozen, under the new name.
-	case closure.For != "":
+	case closure.Name != "":
 		return refuseInvalid("%v", closure), nil
-	case mayRename && (c.For == protocol.Thawing || c.For == protocol.Exported):
+	case mayRename && (c.Name == protocol.Thawing || c.Name == protocol.Exported):
 		// A delayed copy of a rename must not freeze a group that serves again.
 		return new(Answer), nil
-	case c.Why != ForFreeze:
+	case c.Reason != ForFreeze:
 		if a, err := m.refuseUnlessEmpty(b, c); a != nil || err != nil {
 			return a, err
 		}
 	}
-	if !c.Check {
-		m.state.Closed = Closure{For: c.For, Why: c.Why, Until: c.Until}
-		if c.Why != ForFreeze {
-			m.state.Restored = ""
-			m.state.Followed = ""
+	if !c.DryRun {
+		m.state.Closed = Closure{Name: c.Name, Reason: c.Reason, Until: c.Until}
+		if c.Reason != ForFreeze {
+			m.state.RestoredBackup = ""
+			m.state.FollowedArchive = ""
 		}
 	}
 	return &Answer{Round: closure.grantRounds(c)}, nil
@@ -280,7 +280,7 @@ func (m *Machine) applyClose(b *statestore.Batch, c *Close) (*Answer, error) {
 // grantRounds reserves a fresh range of rounds for a follower, and returns the first round. It returns 0 for a dry run,
 // and for reasons other than ForFollow.
 func (c *Closure) grantRounds(command *Close) uint64 {
-	if command.Why != ForFollow || command.Check {
+	if command.Reason != ForFollow || command.DryRun {
 		return 0
 	}
 	c.Round = (c.Round/roundsPerGrant + 1) * roundsPerGrant
@@ -293,11 +293,11 @@ func (m *Machine) refuseUnlessEmpty(b *statestore.Batch, c *Close) (*Answer, err
 	switch {
 	case err != nil:
 		return nil, err
-	case len(nonEmpty) > 0 && m.state.Restored == c.For && c.Why == ForRestore:
-		return refuseInvalid("backup %s is already restored", c.For), nil
+	case len(nonEmpty) > 0 && m.state.RestoredBackup == c.Name && c.Reason == ForRestore:
+		return refuseInvalid("backup %s is already restored", c.Name), nil
 	case len(nonEmpty) > 0:
 		return refuseInvalid("shard %d has keys", nonEmpty[0].ID), nil
-	case len(m.txns.intents) > 0 && c.Why != ForRestore:
+	case len(m.txns.intents) > 0 && c.Reason != ForRestore:
 		// ForRestore is exempt from this check, because its released behaviour must not change.
 		return Refuse(CodeBusy, "transactions are under way"), nil
 	}
@@ -323,49 +323,49 @@ func (m *Machine) nonEmptyShards(b *statestore.Batch) (nonEmpty []*Shard, err er
 
 func (m *Machine) applyHold(c *Hold) *Answer {
 	closure := &m.state.Closed
-	if closure.For != c.For || !closure.Why.holdsClock() {
-		a := refuseInvalid("the group is not closed for %s", c.For)
+	if closure.Name != c.Name || !closure.Reason.holdsClock() {
+		a := refuseInvalid("the group is not closed for %s", c.Name)
 		// Tell the caller whether the load was completed rather than abandoned.
-		a.Restored = c.For != "" && m.state.Restored == c.For
+		a.Restored = c.Name != "" && m.state.RestoredBackup == c.Name
 		return a
 	}
 	if c.Round != 0 && c.Round < closure.Round && closure.Round-c.Round > holdRoundsBehind {
 		return closure.refuseSuperseded()
 	}
 	closure.Until = max(closure.Until, c.Until)
-	closure.Reported = m.stamp
+	closure.LastHoldTime = m.stamp
 	if m.tracksStandby() {
 		closure.Standby.update(c.Standby)
 	}
-	if c.Lag >= 0 || closure.Reached == 0 {
-		closure.Reached = max(1, m.stamp-max(0, c.Lag))
+	if c.Lag >= 0 || closure.CompleteUntil == 0 {
+		closure.CompleteUntil = max(1, m.stamp-max(0, c.Lag))
 	}
-	return &Answer{Restored: m.state.Restored == c.For}
+	return &Answer{Restored: m.state.RestoredBackup == c.Name}
 }
 
 func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 	switch closure := &m.state.Closed; {
-	case closure.For == "":
-		return &Answer{Restored: c.Round != 0 && m.state.Restored == c.For}, nil
-	case closure.For != c.For, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.How == OpenThawed):
+	case closure.Name == "":
+		return &Answer{Restored: c.Round != 0 && m.state.RestoredBackup == c.Name}, nil
+	case closure.Name != c.Name, m.state.Level >= protocol.Level4 && closure.Frozen() != (c.Mode == OpenThawed):
 		return refuseInvalid("%v", closure), nil
 	case c.Round != 0 && c.Round < closure.Round:
 		return closure.refuseSuperseded(), nil
-	case closure.Opens && (c.How == OpenCleared || c.How == OpenEmpty):
+	case closure.OpensSoon && (c.Mode == OpenCleared || c.Mode == OpenEmpty):
 		return closure.refuseCompleted(), nil
-	case c.How == OpenCleared && closure.Why == ForRestore && m.state.Restored == c.For && m.state.Level >= protocol.Level5:
+	case c.Mode == OpenCleared && closure.Reason == ForRestore && m.state.RestoredBackup == c.Name && m.state.Level >= protocol.Level5:
 		a := closure.refuseCompleted()
 		a.Restored = true
 		return a, nil
-	case closure.Why == ForImport && (c.How == OpenSoon && c.Round > closure.Round || c.How == OpenCleared && c.Round == 0):
+	case closure.Reason == ForImport && (c.Mode == OpenSoon && c.Round > closure.Round || c.Mode == OpenCleared && c.Round == 0):
 		// The command belongs to an earlier import.
 		return closure.refuseSuperseded(), nil
-	case c.How == OpenSoon:
-		m.state.Restored = c.For
-		closure.Opens = closure.Why == ForImport
-		m.state.Followed = closure.Standby.Source
+	case c.Mode == OpenSoon:
+		m.state.RestoredBackup = c.Name
+		closure.OpensSoon = closure.Reason == ForImport
+		m.state.FollowedArchive = closure.Standby.Source
 		return &Answer{Restored: c.Round != 0}, nil
-	case c.How != OpenRestored && !closure.Frozen():
+	case c.Mode != OpenRestored && !closure.Frozen():
 		if a, err := m.ensureEmpty(b, c); a != nil || err != nil {
 			return a, err
 		}
@@ -376,7 +376,7 @@ func (m *Machine) applyOpen(b *statestore.Batch, c *Open) (*Answer, error) {
 
 // ensureEmpty deletes the group's keys, or for OpenEmpty checks that there are none. It returns a refusal if it fails.
 func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
-	if len(m.txns.intents) > 0 && m.state.Closed.Why == ForImport {
+	if len(m.txns.intents) > 0 && m.state.Closed.Reason == ForImport {
 		// Pending intents could write keys after the deletion.
 		return Refuse(CodeBusy, "transactions are under way"), nil
 	}
@@ -385,8 +385,8 @@ func (m *Machine) ensureEmpty(b *statestore.Batch, c *Open) (*Answer, error) {
 		return nil, err
 	}
 	for _, sh := range nonEmpty {
-		if c.How == OpenEmpty {
-			return refuseInvalid("shard %d has a part of backup %s", sh.ID, c.For), nil
+		if c.Mode == OpenEmpty {
+			return refuseInvalid("shard %d has a part of backup %s", sh.ID, c.Name), nil
 		}
 		if a, err := m.clearShard(b, sh); err != nil || a.Refused != CodeOK {
 			return a, err

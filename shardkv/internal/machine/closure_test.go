@@ -36,7 +36,7 @@ func (r *rig) storedValue(t *testing.T, key string) string {
 
 // loadChanges returns an incremental Load of ops into shard 0. round counts from the first round that Close grants.
 func loadChanges(round uint64, ops ...Op) *Load {
-	return &Load{For: "east", Changes: true, Round: roundsPerGrant + round, Write: *plain(0, ops...)}
+	return &Load{Name: "east", Incremental: true, Round: roundsPerGrant + round, Write: *plain(0, ops...)}
 }
 
 // TestAHeldClockKeepsKeysForTheirRenewal checks that a key that has expired by the clock stays until the source's time
@@ -48,31 +48,31 @@ func TestAHeldClockKeepsKeysForTheirRenewal(t *testing.T) {
 	}
 	for _, reason := range []Reason{ForFollow, ForImport} {
 		r := newRigAtHighestLevel(t, 1)
-		r.wantAnswer(t, &Close{For: "east", Why: reason}, CodeInvalid, "cannot be closed")
-		r.wantAnswer(t, &Close{For: "east", Why: reason, Until: until}, CodeOK, "")
+		r.wantAnswer(t, &Close{Name: "east", Reason: reason}, CodeInvalid, "cannot be closed")
+		r.wantAnswer(t, &Close{Name: "east", Reason: reason, Until: until}, CodeOK, "")
 		r.wantAnswer(t, loadChanges(1, expiring("soon", until+1000), expiring("later", until+5000)), CodeOK, "")
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
 		if s := r.machine.state; s.Time != until || s.Moment != epoch+hour || r.storedValue(t, "soon") == "" {
 			t.Fatalf("the group's state is %+v and the key's value is %q, want a held time and an unexpired key", s, r.storedValue(t, "soon"))
 		}
-		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until + 2000, Lag: 700})
-		r.applyOne(t, epoch+hour, &Hold{For: "east", Until: until, Lag: 500}) // This Hold was delayed.
+		r.applyOne(t, epoch+hour, &Hold{Name: "east", Until: until + 2000, Lag: 700})
+		r.applyOne(t, epoch+hour, &Hold{Name: "east", Until: until, Lag: 500}) // This Hold was delayed.
 		r.restart(t)
 		r.applyOne(t, epoch+hour, TimeOnly{})
-		if c := r.machine.state.Closed; c.Until != until+2000 || c.Reached != epoch+hour-500 {
+		if c := r.machine.state.Closed; c.Until != until+2000 || c.CompleteUntil != epoch+hour-500 {
 			t.Errorf("after two Holds the closure is %+v, want the later limit and the lag of the last Hold", c)
 		}
 		if r.storedValue(t, "soon") != "" || r.storedValue(t, "later") == "" {
 			t.Error("the time did not advance exactly to the Until of the Hold")
 		}
-		r.wantAnswer(t, &Hold{For: "west", Until: epoch}, CodeInvalid, "not closed for west")
-		r.applyOne(t, epoch+hour, &Open{For: "east", How: OpenRestored})
+		r.wantAnswer(t, &Hold{Name: "west", Until: epoch}, CodeInvalid, "not closed for west")
+		r.applyOne(t, epoch+hour, &Open{Name: "east", Mode: OpenRestored})
 		r.applyOne(t, epoch+hour, TimeOnly{})
 		if r.storedValue(t, "later") != "" {
 			t.Error("the clock is still held after the opening")
 		}
-		r.wantAnswer(t, &Hold{For: "east", Until: epoch}, CodeInvalid, "not closed for east")
+		r.wantAnswer(t, &Hold{Name: "east", Until: epoch}, CodeInvalid, "not closed for east")
 	}
 }
 
@@ -90,10 +90,10 @@ func TestOnlyTheImportWrites(t *testing.T) {
 		}
 		return answers
 	}
-	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	r.wantAnswer(t, &Close{Name: "east", Reason: ForImport, Until: 1}, CodeOK, "")
 	// A participant must refuse too, because the transaction's home may be open.
 	r.wantAnswer(t, newPrepare(1, stepNumber(9, 1), part(1, put("p", "v"))), CodeInvalid, "READONLY ")
-	r.wantAnswer(t, &Hold{For: "east"}, CodeOK, "")
+	r.wantAnswer(t, &Hold{Name: "east"}, CodeOK, "")
 	for _, c := range []Command{
 		plain(0, incr("n", 1)),
 		&Write{Session: session(2), Ops: parts[0].Ops},
@@ -116,11 +116,11 @@ func TestOnlyTheImportWrites(t *testing.T) {
 	if n := r.storedValue(t, "n"); n != "4" {
 		t.Errorf("the counter is %q, want 4", n)
 	}
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: 1}, CodeBusy, "transactions are under way")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenCleared, Round: 1}, CodeBusy, "transactions are under way")
 
 	// Just before it opens, the group responds BUSY. Some clients resend a whole pipeline after READONLY, and other
 	// groups may have accepted a part of it by now.
-	r.wantAnswer(t, &Open{For: "east", How: OpenSoon}, CodeOK, "")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenSoon}, CodeOK, "")
 	r.restart(t)
 	r.wantAnswer(t, plain(0, incr("n", 1)), CodeBusy, "in a moment")
 	r.wantAnswer(t, &Write{Session: importSession(5), Ops: parts[0].Ops}, CodeOK, "")
@@ -130,27 +130,27 @@ func TestOnlyTheImportWrites(t *testing.T) {
 // never both.
 func TestAnImportIsCompletedOrAbandoned(t *testing.T) {
 	const copyRound, clearRound = roundsPerGrant + 1, roundsPerGrant + 2
-	completeImport := func(round uint64) *Open { return &Open{For: "east", How: OpenSoon, Round: round} }
+	completeImport := func(round uint64) *Open { return &Open{Name: "east", Mode: OpenSoon, Round: round} }
 	r := newRigAtHighestLevel(t, 1)
-	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	r.wantAnswer(t, &Close{Name: "east", Reason: ForImport, Until: 1}, CodeOK, "")
 	r.wantAnswer(t, loadChanges(1, put("k", "v")), CodeOK, "")
 	r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
 	r.wantAnswer(t, completeImport(copyRound), CodeInvalid, "taken over")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound}, CodeOK, "")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenCleared, Round: clearRound}, CodeOK, "")
 	if r.wantAnswer(t, completeImport(copyRound), CodeOK, "").Restored {
 		t.Error("an abandoned import counts as complete")
 	}
 
-	r.wantAnswer(t, &Close{For: "east", Why: ForImport, Until: 1}, CodeOK, "")
+	r.wantAnswer(t, &Close{Name: "east", Reason: ForImport, Until: 1}, CodeOK, "")
 	r.wantAnswer(t, completeImport(copyRound), CodeInvalid, "taken over")
 	r.wantAnswer(t, loadChanges(3, put("k", "v")), CodeOK, "")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared}, CodeInvalid, "taken over")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound}, CodeInvalid, "taken over")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenCleared}, CodeInvalid, "taken over")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenCleared, Round: clearRound}, CodeInvalid, "taken over")
 	r.wantAnswer(t, completeImport(clearRound+1), CodeOK, "")
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(4, Op{Kind: OpClear}), CodeInvalid, "is complete")
-	r.wantAnswer(t, &Open{For: "east", How: OpenCleared, Round: clearRound + 2}, CodeInvalid, "is complete")
-	r.wantAnswer(t, &Open{For: "east", How: OpenRestored}, CodeOK, "")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenCleared, Round: clearRound + 2}, CodeInvalid, "is complete")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenRestored}, CodeOK, "")
 	if !r.wantAnswer(t, completeImport(clearRound+1), CodeOK, "").Restored || r.storedValue(t, "k") != "v" {
 		t.Error("a complete import counts as abandoned, or has lost its key")
 	}
@@ -162,27 +162,27 @@ func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
 	r.applyOne(t, epoch, newPrepare(1, stepNumber(9, 1), part(0, put("decided", "v"))))
-	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
+	r.wantAnswer(t, &Close{Name: "freeze", Reason: ForFreeze}, CodeOK, "")
 	r.restart(t)
-	r.wantAnswer(t, &Close{For: "freeze", Why: ForFreeze}, CodeOK, "")
+	r.wantAnswer(t, &Close{Name: "freeze", Reason: ForFreeze}, CodeOK, "")
 	r.wantAnswer(t, plain(0, del("k")), CodeUnavailable, "frozen")
 	r.wantAnswer(t, newPrepare(2, stepNumber(9, 2), part(0, del("k"))), CodeUnavailable, "frozen")
-	r.wantAnswer(t, &Load{For: "freeze", Write: *plain(0, put("k", "w"))}, CodeInvalid, "not closed")
-	r.wantAnswer(t, &Close{For: "freeze", Check: true}, CodeInvalid, "frozen")
+	r.wantAnswer(t, &Load{Name: "freeze", Write: *plain(0, put("k", "w"))}, CodeInvalid, "not closed")
+	r.wantAnswer(t, &Close{Name: "freeze", DryRun: true}, CodeInvalid, "frozen")
 	r.wantAnswer(t, &MoveEntry{Kind: MoveBeginExport, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "frozen")
 	for mode := range OpenThawed {
-		r.wantAnswer(t, &Open{For: "freeze", How: mode}, CodeInvalid, "frozen")
+		r.wantAnswer(t, &Open{Name: "freeze", Mode: mode}, CodeInvalid, "frozen")
 	}
 	r.wantAnswer(t, &Resolve{Number: stepNumber(0, 1), Verdict: VerdictCompared}, CodeOK, "")
-	r.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeOK, "")
+	r.wantAnswer(t, &Open{Name: "freeze", Mode: OpenThawed}, CodeOK, "")
 	r.wantAnswer(t, plain(0, put("more", "v")), CodeOK, "")
 	if r.storedValue(t, "k") != "v" || r.storedValue(t, "decided") != "v" {
 		t.Error("a key is lost")
 	}
 
 	other := newRigAtHighestLevel(t, 1)
-	other.applyOne(t, epoch, &Close{For: "freeze"})
-	other.wantAnswer(t, &Open{For: "freeze", How: OpenThawed}, CodeInvalid, "being restored")
+	other.applyOne(t, epoch, &Close{Name: "freeze"})
+	other.wantAnswer(t, &Open{Name: "freeze", Mode: OpenThawed}, CodeInvalid, "being restored")
 }
 
 // TestChangesDeleteAndClear checks that loaded changes can delete and clear keys, including those of virtual etcds (key
@@ -190,8 +190,8 @@ func TestAFrozenGroupKeepsItsKeys(t *testing.T) {
 func TestChangesDeleteAndClear(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.wantAnswer(t, loadChanges(1, put("a", "1")), CodeInvalid, "not closed")
-	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch})
-	etcd := Op{Kind: OpPut, Key: []byte(keyname.Etcds + "one"), Type: typeEtcd, Value: []byte("v")}
+	r.applyOne(t, epoch, &Close{Name: "east", Reason: ForFollow, Until: epoch})
+	etcd := Op{Kind: OpPut, Key: []byte(keyname.EtcdPrefix + "one"), Type: typeEtcd, Value: []byte("v")}
 	r.wantAnswer(t, loadChanges(1, put("b", "1"), put("a", "1"), etcd), CodeOK, "")
 	r.wantAnswer(t, loadChanges(2, put("b", "2"), del("a"), del("never")), CodeOK, "")
 	r.restart(t)
@@ -199,18 +199,18 @@ func TestChangesDeleteAndClear(t *testing.T) {
 	if a, b := r.storedValue(t, "a"), r.storedValue(t, "b"); a != "" || b != "2" {
 		t.Errorf("a is %q and b is %q, want a deleted and b 2", a, b)
 	}
-	r.wantAnswer(t, &Open{For: "east", How: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
+	r.wantAnswer(t, &Open{Name: "east", Mode: OpenSoon, Round: roundsPerGrant + 1}, CodeInvalid, "another process")
 	r.wantAnswer(t, loadChanges(3, Op{Kind: OpClear}), CodeOK, "")
 	// This succeeds only if the group has no keys.
-	r.wantAnswer(t, &Open{For: "east"}, CodeOK, "")
+	r.wantAnswer(t, &Open{Name: "east"}, CodeOK, "")
 }
 
 // TestClosuresSurviveTheirEncoding checks that Close, Hold and Load round-trip through their encoding.
 func TestClosuresSurviveTheirEncoding(t *testing.T) {
 	for _, c := range []Command{
-		&Close{For: "east", Why: ForImport, Until: epoch, Check: true},
-		&Hold{For: "east", Until: epoch, Lag: 3, Round: 7},
-		&Load{For: "east", After: 5, Changes: true, Round: 9, Write: *plain(3, del("k"))},
+		&Close{Name: "east", Reason: ForImport, Until: epoch, DryRun: true},
+		&Hold{Name: "east", Until: epoch, Lag: 3, Round: 7},
+		&Load{Name: "east", VersionFloor: 5, Incremental: true, Round: 9, Write: *plain(3, del("k"))},
 	} {
 		if decoded, err := DecodeCommand(EncodeCommand(c), nil); err != nil || !reflect.DeepEqual(decoded, c) {
 			t.Errorf("%+v came back as %+v: %v", c, decoded, err)
@@ -222,21 +222,21 @@ func TestClosuresSurviveTheirEncoding(t *testing.T) {
 // previous process has not written anything yet.
 func TestEachFollowerGetsItsOwnRounds(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	firstRound := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
-	secondRound := r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch}).Round
-	r.applyOne(t, epoch, &Close{For: "east", Why: ForFollow, Until: epoch, Check: true})
+	firstRound := r.applyOne(t, epoch, &Close{Name: "east", Reason: ForFollow, Until: epoch}).Round
+	secondRound := r.applyOne(t, epoch, &Close{Name: "east", Reason: ForFollow, Until: epoch}).Round
+	r.applyOne(t, epoch, &Close{Name: "east", Reason: ForFollow, Until: epoch, DryRun: true})
 	r.restart(t)
 	r.wantAnswer(t, loadChanges(1, put("a", "1")), CodeInvalid, "another process")
-	r.wantAnswer(t, &Hold{For: "east", Round: firstRound}, CodeInvalid, "another process")
+	r.wantAnswer(t, &Hold{Name: "east", Round: firstRound}, CodeInvalid, "another process")
 	r.wantAnswer(t, loadChanges(secondRound-firstRound+1, put("a", "1")), CodeOK, "")
 	// This Hold is accepted although a later load of the same process has overtaken it.
-	r.wantAnswer(t, &Hold{For: "east", Round: secondRound}, CodeOK, "")
+	r.wantAnswer(t, &Hold{Name: "east", Round: secondRound}, CodeOK, "")
 }
 
 // TestAFreezeRemembersItsSuccessor checks that an ordinary freeze or thaw cannot make a group forget which cluster has
 // replaced it.
 func TestAFreezeRemembersItsSuccessor(t *testing.T) {
-	freeze := func(name string) *Close { return &Close{For: name, Why: ForFreeze} }
+	freeze := func(name string) *Close { return &Close{Name: name, Reason: ForFreeze} }
 	level4 := newRigAtLevel(t, protocol.Level4)
 	level4.wantAnswer(t, freeze(protocol.Frozen), CodeOK, "")
 	level4.wantAnswer(t, freeze(protocol.Thawing), CodeInvalid, "frozen")
@@ -251,7 +251,7 @@ func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 	r.restart(t)
 	for _, name := range []string{protocol.Frozen, protocol.Thawing} {
 		r.wantAnswer(t, freeze(name), CodeInvalid, "frozen")
-		r.wantAnswer(t, &Open{For: name, How: OpenThawed}, CodeInvalid, "frozen")
+		r.wantAnswer(t, &Open{Name: name, Mode: OpenThawed}, CodeInvalid, "frozen")
 	}
 }
 
@@ -260,7 +260,7 @@ func TestAFreezeRemembersItsSuccessor(t *testing.T) {
 func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
 	level4Rig, r := newRigAtLevel(t, protocol.Level4), newOneShardRig(t)
 	for _, r := range []*rig{level4Rig, r} {
-		r.wantAnswer(t, &Close{For: "east", Why: ForFollow, Until: 1}, CodeOK, "")
+		r.wantAnswer(t, &Close{Name: "east", Reason: ForFollow, Until: 1}, CodeOK, "")
 		r.wantAnswer(t, loadChanges(2, Op{Kind: OpClear}), CodeOK, "")
 	}
 	if got := level4Rig.machine.state.Closed.Standby; got != (Standby{}) {
@@ -270,11 +270,11 @@ func TestAStandbyKnowsHowCompleteItIs(t *testing.T) {
 		report StandbyReport
 		want   Standby
 	}{
-		{StandbyReport{Source: "/a", Cut: 7, WrittenRound: roundsPerGrant + 1}, Standby{Source: "/a", Cut: 7, ClearedRound: roundsPerGrant + 2}},
-		{StandbyReport{Cut: 9, WrittenRound: roundsPerGrant + 3, Finish: true}, Standby{Source: "/a", Cut: 9, Finishing: true}},
-		{StandbyReport{Cut: 7}, Standby{Source: "/a", Cut: 9, Finishing: true}},
+		{StandbyReport{Source: "/a", CoveredUntil: 7, WrittenRound: roundsPerGrant + 1}, Standby{Source: "/a", CoveredUntil: 7, ClearedRound: roundsPerGrant + 2}},
+		{StandbyReport{CoveredUntil: 9, WrittenRound: roundsPerGrant + 3, Finish: true}, Standby{Source: "/a", CoveredUntil: 9, Finishing: true}},
+		{StandbyReport{CoveredUntil: 7}, Standby{Source: "/a", CoveredUntil: 9, Finishing: true}},
 	} {
-		r.wantAnswer(t, &Hold{For: "east", Standby: step.report}, CodeOK, "")
+		r.wantAnswer(t, &Hold{Name: "east", Standby: step.report}, CodeOK, "")
 		r.restart(t)
 		if got := r.machine.state.Closed.Standby; got != step.want {
 			t.Errorf("after %+v: %+v, want %+v", step.report, got, step.want)

@@ -20,8 +20,8 @@ type OutcomeState int32
 
 // What may have become of a numbered write.
 const (
-	// OutcomeUnasked means that the command did not ask for an outcome.
-	OutcomeUnasked    OutcomeState = 0
+	// OutcomeNotAsked means that the command did not ask for an outcome.
+	OutcomeNotAsked   OutcomeState = 0
 	OutcomeApplied    OutcomeState = 1
 	OutcomeExpired    OutcomeState = 2
 	OutcomeNotApplied OutcomeState = 3

@@ -19,7 +19,7 @@ import (
 //   - scans and watches do not show them,
 //   - clearing a span clears the pages of the collections in it,
 //   - they must be removed when their collection is deleted, overwritten or expires. That would take too long for one
-//     entry. So the state machine stores a cleanup marker (named by keyname.Rest), and each later entry removes some
+//     entry. So the state machine stores a cleanup marker (named by keyname.Remnant), and each later entry removes some
 //     of the pages.
 
 const (
@@ -48,7 +48,7 @@ func (r *Record) collectionID() uint64 {
 // releasePages schedules the removal of a key's pages, unless newRecord uses the same pages. It must be
 // called before a key is overwritten or deleted.
 func (x *effects) releasePages(key []byte, newRecord Record) error {
-	if !x.target.Paged || keyname.Hidden(key) || !x.target.paged.mayHavePages(key) {
+	if !x.target.HasHadPages || keyname.IsHidden(key) || !x.target.paged.mayHavePages(key) {
 		return nil
 	}
 	var old Record
@@ -75,7 +75,7 @@ func (x *effects) releasePages(key []byte, newRecord Record) error {
 		}
 	}
 	x.machine.cleanupPending = true
-	return storeCleanup(x.batch, x.target, x.tracker, keyname.Rest(key, id), 0)
+	return storeCleanup(x.batch, x.target, x.tracker, keyname.Remnant(key, id), 0)
 }
 
 // pagesOf returns the store range of a collection's pages, starting at the page number firstPage.
@@ -136,7 +136,7 @@ func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, pagesL
 	if err != nil {
 		return err
 	}
-	owner, id, _ := keyname.SplitRest(name)
+	owner, id, _ := keyname.SplitRemnant(name)
 	firstPage, _ := binary.Uvarint(r.Value)
 	view := shardView{shard: sh.ID, inc: sh.Incarnation}
 	it := b.Iter(view.pagesOf(owner, id, uint32(firstPage)))
@@ -150,7 +150,7 @@ func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, pagesL
 	}
 	*pagesLeft -= len(pages)
 	if *pagesLeft == 0 && err == nil {
-		return storeCleanup(b, sh, &m.tracker, name, uint64(keyname.Number(pages[len(pages)-1]))+1)
+		return storeCleanup(b, sh, &m.tracker, name, uint64(keyname.PageNumber(pages[len(pages)-1]))+1)
 	}
 	sh.cleanups = sh.cleanups[1:]
 	return errors.Join(err, m.removeInternalRecord(b, sh, name))
@@ -158,9 +158,9 @@ func (m *Machine) runCleanup(b *statestore.Batch, sh *Shard, name []byte, pagesL
 
 // restoreCleanups loads the names of all cleanup markers from the store.
 func (m *Machine) restoreCleanups(view *statestore.View) error {
-	from, to := keyname.Rests()
+	from, to := keyname.RemnantRange()
 	for _, sh := range m.sortedShards {
-		if !sh.Paged {
+		if !sh.HasHadPages {
 			continue
 		}
 		it := view.NewIter(valueKey(sh.ID, sh.Incarnation, from), valueKey(sh.ID, sh.Incarnation, to))
@@ -179,12 +179,12 @@ var errCleanupPending = errors.New("pages of deleted keys are still being remove
 
 // checkNoCleanups returns errCleanupPending if a deleted key with the given prefix still has a cleanup marker.
 func checkNoCleanups(view *statestore.View, shard shardmap.ShardID, inc Incarnation, prefix []byte) (err error) {
-	from, to := keyname.Rests()
+	from, to := keyname.RemnantRange()
 	it := view.NewIter(valueKey(shard, inc, from), valueKey(shard, inc, to))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
-		owner, _, _ := keyname.SplitRest(it.Key()[spaceBytes:])
+		owner, _, _ := keyname.SplitRemnant(it.Key()[spaceBytes:])
 		// The second condition keeps a prefix in database 0 from matching the keys of other databases.
-		if bytes.HasPrefix(owner, prefix) && keyname.Reserved(owner) == keyname.Reserved(prefix) {
+		if bytes.HasPrefix(owner, prefix) && keyname.IsReserved(owner) == keyname.IsReserved(prefix) {
 			err = errCleanupPending
 		}
 	}
@@ -209,7 +209,7 @@ type storedRange struct{ lo, hi []byte }
 // among them.
 func (v *shardView) visibleRanges(s Span) []storedRange {
 	lo, hi := v.bounds(s)
-	from, to := keyname.Span()
+	from, to := keyname.ReservedRange()
 	from, to = v.storeKeyOf(from), v.storeKeyOf(to)
 	switch {
 	case string(lo) >= string(hi):
@@ -234,7 +234,7 @@ func (v *shardView) rangesToClear(s Span, hasPages bool) []storedRange {
 	}
 	for _, keyRange := range ranges {
 		lo, _ := keyname.PagesBetween(keyRange.lo[spaceBytes:], nil)
-		_, hi := keyname.Pages()
+		_, hi := keyname.PageRange()
 		if len(keyRange.hi) > spaceBytes && bytes.HasPrefix(keyRange.hi, keyRange.lo[:spaceBytes]) {
 			_, hi = keyname.PagesBetween(nil, keyRange.hi[spaceBytes:])
 		}

@@ -10,12 +10,12 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Contents visits the records of a shard's copy that are live at the given time, in name order. If visitPages is true,
+// VisitContents visits the records of a shard's copy that are live at the given time, in name order. If visitPages is true,
 // it visits the pages of large collections and the receipts. Otherwise it visits the keys. Expired and deleted data is
 // skipped even if it is still stored. visit must not retain its arguments.
-func Contents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, visitPages bool, visit func(name []byte, r Record) error) error {
+func VisitContents(view *statestore.View, shard shardmap.ShardID, inc Incarnation, time int64, visitPages bool, visit func(name []byte, r Record) error) error {
 	c := contentsReader{view: view, shard: shard, inc: inc, time: time, visit: visit}
-	from, to := keyname.Pages()
+	from, to := keyname.PageRange()
 	if visitPages {
 		return c.read(from, to, c.visitPage)
 	}
@@ -31,9 +31,9 @@ func ContentsSum(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 		s.AddContent(name, r)
 		return nil
 	}
-	err = Contents(view, shard, inc, time, true, add)
+	err = VisitContents(view, shard, inc, time, true, add)
 	if err == nil {
-		err = Contents(view, shard, inc, time, false, add)
+		err = VisitContents(view, shard, inc, time, false, add)
 	}
 	return s, err
 }
@@ -204,7 +204,7 @@ func (c *contentsReader) read(from, to []byte, visit func([]byte, Record) error)
 }
 
 func (c *contentsReader) visitKey(name []byte, r Record) error {
-	if keyname.Hidden(name) || !r.liveAt(c.time) {
+	if keyname.IsHidden(name) || !r.liveAt(c.time) {
 		return nil
 	}
 	return c.visit(name, r)
@@ -234,7 +234,7 @@ func (c *contentsReader) visitPage(name []byte, r Record) error {
 			}
 		}
 	}
-	if keyname.Collection(name) != c.ownerCollection {
+	if keyname.PageCollection(name) != c.ownerCollection {
 		return nil
 	}
 	return c.visit(name, r)

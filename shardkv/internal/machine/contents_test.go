@@ -44,17 +44,17 @@ func TestDigestsOfKeysHaveTheirPages(t *testing.T) {
 // being removed. A collection that is restored during that time would lose its pages, because they have the same names.
 func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
-	key := string(keyname.In(3, []byte("a")))
+	key := string(keyname.InDatabase(3, []byte("a")))
 	r.applyOne(t, epoch, plain(0, largeSet(key, 7, 2*cleanupPagesMax)...))
 	r.applyOne(t, epoch, plain(0, del(key)))
 	list := func(prefix []byte) error {
 		_, _, err := ListShard(r.replica, 0, prefix, nil, func([]byte, Sum, int64) {})
 		return err
 	}
-	if err := list(keyname.In(3, nil)); !errors.Is(err, errCleanupPending) {
+	if err := list(keyname.InDatabase(3, nil)); !errors.Is(err, errCleanupPending) {
 		t.Errorf("listing during the cleanup returned %v, want errCleanupPending", err)
 	}
-	for _, prefix := range [][]byte{nil, []byte("a"), keyname.In(3, []byte("b")), keyname.In(4, nil)} {
+	for _, prefix := range [][]byte{nil, []byte("a"), keyname.InDatabase(3, []byte("b")), keyname.InDatabase(4, nil)} {
 		if err := list(prefix); err != nil {
 			t.Errorf("listing the keys that begin with %q: %v", prefix, err)
 		}
@@ -62,7 +62,7 @@ func TestKeysAreNotListedWhileTheirPagesGo(t *testing.T) {
 	for range 3 {
 		r.applyOne(t, epoch, TimeOnly{})
 	}
-	if err := list(keyname.In(3, nil)); err != nil {
+	if err := list(keyname.InDatabase(3, nil)); err != nil {
 		t.Errorf("listing failed although all pages are gone: %v", err)
 	}
 }

@@ -9,10 +9,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Difference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
+// FirstDifference compares a page of the source's frozen copy with the local copy. It returns the name of the first item
 // that differs although it was not changed since the target began to serve the copy (MoveActivate), or "" if there is
 // none.
-func Difference(view *statestore.View, status *ImportStatus, items []MoveItem) (differingName string, err error) {
+func FirstDifference(view *statestore.View, status *ImportStatus, items []MoveItem) (differingName string, err error) {
 	state, err := ReadGroup(view)
 	if err != nil {
 		return "", err

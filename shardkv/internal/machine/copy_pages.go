@@ -16,15 +16,15 @@ const pageExaminedMax = 65_536
 
 // CopyPage is a page of items. NextPosition is where the next page continues.
 type CopyPage struct {
-	Items []MoveItem
-	To    []byte
+	Items        []MoveItem
+	NextPosition []byte
 	// Done is true if this is the last page in the view.
 	Done bool
 
 	// bytesLeft is the number of bytes that still fit.
 	bytesLeft int
-	// Looked is the number of answers and touches that were examined.
-	Looked int
+	// ExaminedCount is the number of answers and touches that were examined.
+	ExaminedCount int
 }
 
 func (p *CopyPage) add(item MoveItem) {
@@ -33,7 +33,7 @@ func (p *CopyPage) add(item MoveItem) {
 }
 
 // isFull reports whether the page takes no more items.
-func (p *CopyPage) isFull() bool { return p.bytesLeft <= 0 || p.Looked >= pageExaminedMax }
+func (p *CopyPage) isFull() bool { return p.bytesLeft <= 0 || p.ExaminedCount >= pageExaminedMax }
 
 // copyReader reads a shard's copy from a view. It uses one iterator for all answers, because
 // creating an iterator is expensive: it examines everything in its range that the store still
@@ -147,7 +147,7 @@ func (p *CopyPage) scanKeys(r *copyReader, from []byte) error {
 	for ; ok && !p.isFull(); ok = it.Next() {
 		key := bytes.Clone(it.Key()[spaceBytes:])
 		p.add(MoveItem{Kind: kindValue, Name: key, Stored: bytes.Clone(it.Value())})
-		p.To = append([]byte{kindValue}, key...)
+		p.NextPosition = append([]byte{kindValue}, key...)
 	}
 	p.Done = !ok
 	return it.Close()
@@ -186,17 +186,17 @@ func (p *CopyPage) scanAnswers(r *copyReader, from []byte) error {
 		if err != nil {
 			return err
 		}
-		p.Looked++
+		p.ExaminedCount++
 		if head.seq >= index.lowest {
 			p.add(MoveItem{Kind: kindAnswer, Name: answerName(location.id, head.seq), Stored: bytes.Clone(content)})
 		}
-		p.To = append([]byte{kindAnswer}, it.Key()[spaceBytes:]...)
+		p.NextPosition = append([]byte{kindAnswer}, it.Key()[spaceBytes:]...)
 	}
 	p.Done = true
-	if len(p.To) == 0 || p.To[0] == kindValue {
-		p.To = from
+	if len(p.NextPosition) == 0 || p.NextPosition[0] == kindValue {
+		p.NextPosition = from
 		if len(from) == 0 {
-			p.To = []byte{kindAnswer}
+			p.NextPosition = []byte{kindAnswer}
 		}
 	}
 	return it.Error()
@@ -215,7 +215,7 @@ type touchRecord struct{ position, item string }
 // If something is touched again soon after, only the last touch counts. Otherwise a few large
 // values would be copied as often as they are written.
 func TouchedSince(view *statestore.View, shard shardmap.ShardID, inc Incarnation, from []byte, bytesMax int) (p CopyPage, err error) {
-	p = CopyPage{To: from, bytesLeft: bytesMax}
+	p = CopyPage{NextPosition: from, bytesLeft: bytesMax}
 	r := newCopyReader(view, shard, inc)
 	space := appendSpace(nil, kindTouch, shard, inc)
 	it := view.NewIter(append(bytes.Clone(space), append(bytes.Clone(from), 0)...), successor(space))
@@ -251,8 +251,8 @@ func (p *CopyPage) takeTouched(r *copyReader, touches []touchRecord, lastTouch m
 		if p.isFull() {
 			return len(touches) - n, nil
 		}
-		p.Looked++
-		p.To = []byte(t.position)
+		p.ExaminedCount++
+		p.NextPosition = []byte(t.position)
 		if lastTouch[t.item] != n {
 			continue
 		}

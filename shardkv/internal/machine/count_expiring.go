@@ -38,7 +38,7 @@ func (c *Census) recountExpiring(replica *statestore.Replica, view *statestore.V
 	for costLimit := c.Cost + budget/2; checkedCount < lookups && c.Cost <= costLimit; checkedCount++ {
 		entry := entries[checkedCount*len(entries)/lookups]
 		expires, key, ok := splitExpiryKey(entry)
-		if !ok || keyname.Hidden(key) || !isServed[copyOfKey(entry)] {
+		if !ok || keyname.IsHidden(key) || !isServed[copyOfKey(entry)] {
 			continue
 		}
 		shardCopy := copyOfKey(entry)

@@ -11,7 +11,7 @@ import (
 )
 
 // KeyCount is a number of keys for each database.
-type KeyCount [keyname.Databases]int64
+type KeyCount [keyname.DatabaseCount]int64
 
 // add adds a multiple of another count.
 func (c *KeyCount) add(other *KeyCount, factor float64) {
@@ -132,7 +132,7 @@ func (c *keyCounter) countShard(shardCopy Copy, costMax int) error {
 	costBefore := c.cost
 	for costLimit := c.cost + costMax; c.iter.Valid() && bytes.HasPrefix(c.iter.Key(), c.keyPrefix); {
 		name := c.iter.Key()[spaceBytes:]
-		if db, _ := keyname.Split(name); keyname.Hidden(name) {
+		if db, _ := keyname.Split(name); keyname.IsHidden(name) {
 			c.cost++
 			c.skipInternal(shardCopy, name)
 		} else if c.cost >= costLimit {
@@ -166,8 +166,8 @@ func (c *keyCounter) skipInternal(shardCopy Copy, name []byte) {
 
 // internalRange returns the store range of a copy's pages and cleanup markers.
 func internalRange(shardCopy Copy) storedRange {
-	from, _ := keyname.Pages()
-	_, to := keyname.Span()
+	from, _ := keyname.PageRange()
+	_, to := keyname.ReservedRange()
 	return storedRange{valueKey(shardCopy.Shard, shardCopy.Incarnation, from), valueKey(shardCopy.Shard, shardCopy.Incarnation, to)}
 }
 

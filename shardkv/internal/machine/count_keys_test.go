@@ -36,7 +36,7 @@ func TestFewKeysAreCountedExactly(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 8)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Highest})
-	r.applyOne(t, epoch, plain(1, put("a", "1"), put(string(keyname.In(3, []byte("a"))), "1"), put("\xff\xff", "1")))
+	r.applyOne(t, epoch, plain(1, put("a", "1"), put(string(keyname.InDatabase(3, []byte("a"))), "1"), put("\xff\xff", "1")))
 	r.applyOne(t, epoch, plain(7, put("b", "1")))
 	b := r.replica.NewBatch()
 	defer b.Close()

@@ -22,8 +22,8 @@ func TestADatabaseIsClearedWhileItsShardMoves(t *testing.T) {
 		t.Helper()
 		wantCode(t, x.source.applyOne(t, epoch, plain(0, Op{Kind: OpClear, Span: s})), want)
 	}
-	database0, database3 := Span{Start: []byte{0}}, Span{Prefix: keyname.In(3, nil)}
-	keyInDatabase3 := string(keyname.In(3, []byte("k")))
+	database0, database3 := Span{Start: []byte{0}}, Span{Prefix: keyname.InDatabase(3, nil)}
+	keyInDatabase3 := string(keyname.InDatabase(3, []byte("k")))
 	x.source.applyOne(t, epoch, plain(0, put(keyInDatabase3, "1")))
 	wantClear(database0, CodeBusy)
 	wantClear(database3, CodeOK)
@@ -46,8 +46,8 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 		s.encode(&e)
 		return &Event{Kind: EventClear, Value: e.b}
 	}
-	keyInDatabase := func(db int) []byte { return keyname.In(db, []byte("k")) }
-	selections := []Selection{{}, {Key: keyInDatabase(0)}, {Prefix: keyname.In(3, nil)}, {Key: keyInDatabase(3)}, {Prefix: keyname.In(4, nil)}}
+	keyInDatabase := func(db int) []byte { return keyname.InDatabase(db, []byte("k")) }
+	selections := []Selection{{}, {Key: keyInDatabase(0)}, {Prefix: keyname.InDatabase(3, nil)}, {Key: keyInDatabase(3)}, {Prefix: keyname.InDatabase(4, nil)}}
 	for _, test := range []struct {
 		event *Event
 		// want lists, for each selection, whether it matches the event.
@@ -57,7 +57,7 @@ func TestWatchesOfOneDatabase(t *testing.T) {
 		{&Event{Key: keyInDatabase(3)}, "[false false true true false]"},
 		{clearEvent(Span{}), "[true true true true true]"},
 		{clearEvent(Span{Start: []byte{0}}), "[true true false false false]"},
-		{clearEvent(Span{Prefix: keyname.In(3, nil)}), "[false false true true false]"},
+		{clearEvent(Span{Prefix: keyname.InDatabase(3, nil)}), "[false false true true false]"},
 	} {
 		var got []bool
 		for _, w := range selections {

@@ -14,8 +14,8 @@ type Event struct {
 	Shard   shardmap.ShardID
 	Version uint64
 	Expires int64
-	// Large is true if the value was too large to keep and is omitted.
-	Large bool
+	// ValueOmitted is true if the value was too large to keep and is omitted.
+	ValueOmitted bool
 	// Type is the type of the value, or 0 for a string. Values of other types are omitted.
 	Type byte
 	Key  []byte
@@ -130,14 +130,14 @@ func CutEvent(b []byte) (e Event, rest []byte, complete bool) {
 	}
 	keyEnd := eventHeadBytes + int(binary.BigEndian.Uint16(b[25:]))
 	e = Event{
-		Kind:    EventKind(b[4] &^ (eventLarge | eventTypeMask)),
-		Type:    b[4] & eventTypeMask >> 4,
-		Large:   b[4]&eventLarge != 0,
-		Shard:   shardmap.ShardID(binary.BigEndian.Uint32(b[5:])),
-		Version: binary.BigEndian.Uint64(b[9:]),
-		Expires: int64(binary.BigEndian.Uint64(b[17:])),
-		Key:     b[eventHeadBytes:keyEnd:keyEnd],
-		Value:   b[keyEnd:size:size],
+		Kind:         EventKind(b[4] &^ (eventLarge | eventTypeMask)),
+		Type:         b[4] & eventTypeMask >> 4,
+		ValueOmitted: b[4]&eventLarge != 0,
+		Shard:        shardmap.ShardID(binary.BigEndian.Uint32(b[5:])),
+		Version:      binary.BigEndian.Uint64(b[9:]),
+		Expires:      int64(binary.BigEndian.Uint64(b[17:])),
+		Key:          b[eventHeadBytes:keyEnd:keyEnd],
+		Value:        b[keyEnd:size:size],
 	}
 	return e, b[size:], true
 }

@@ -202,7 +202,7 @@ func (m *Machine) removeIfExpired(b *statestore.Batch, d dueKey) error {
 	}
 	if id := r.collectionID(); id != 0 {
 		m.cleanupPending = true
-		if err := storeCleanup(b, d.shard, &m.tracker, keyname.Rest(key, id), 0); err != nil {
+		if err := storeCleanup(b, d.shard, &m.tracker, keyname.Remnant(key, id), 0); err != nil {
 			return err
 		}
 	}

@@ -13,7 +13,7 @@ import (
 // TestExpiredKeysGoInOneOrder checks that an entry removes the same expired keys on every replica, whatever the replica
 // has prefetched, and even if other keys get an earlier expiry in the meantime.
 func TestExpiredKeysGoInOneOrder(t *testing.T) {
-	for seed := range size.Of[uint64](t, 4, 20) {
+	for seed := range size.Choose[uint64](t, 4, 20) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		steadyRig, restartedRig := newRig(t), newRig(t)
 		expiryTime := epoch + 1000

@@ -18,16 +18,16 @@ type Export struct {
 	// cleared is true if all keys were cleared after the scan took its view, so that the scan's sum of keys is
 	// obsolete.
 	cleared bool
-	// HandedIn is the term in which HandOff was proposed. It is 0 if the replica was restored
+	// HandOffTerm is the term in which HandOff was proposed. It is 0 if the replica was restored
 	// after HandOff.
-	HandedIn raft.Term
+	HandOffTerm raft.Term
 }
 
 // Failed reports whether the DigestScan could not read the copy. The next entry of the move starts a new scan.
 func (x *Export) Failed() bool { return x.scan != nil && x.scan.failed.Load() }
 
-// Distrust discards the digest, as if its DigestScan had failed.
-func (x *Export) Distrust() {
+// DiscardDigest discards the digest, as if its DigestScan had failed.
+func (x *Export) DiscardDigest() {
 	if x.scan != nil {
 		x.scan.failed.Store(true)
 		x.scan.Stop()
@@ -83,7 +83,7 @@ func (m *Machine) newScans() (scans []*DigestScan, err error) {
 func (m *Machine) retryScans() {
 	for _, sh := range m.possiblyMovingShards() {
 		if sh.export != nil && sh.export.scan != nil && sh.export.scan.failed.Load() {
-			sh.export = &Export{HandedIn: sh.export.HandedIn}
+			sh.export = &Export{HandOffTerm: sh.export.HandOffTerm}
 			m.needsDigestScan = true
 		}
 	}

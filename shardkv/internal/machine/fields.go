@@ -42,14 +42,14 @@ func (m *Machine) indexExpiry(b *statestore.Batch, sh *Shard, key []byte, r *Rec
 	for _, expires := range [...]int64{r.Expires, m.nextFieldExpiry(r)} {
 		if expires != 0 {
 			b.Set(expiryKey(sh.ID, sh.Incarnation, expires, key), nil)
-			earliestExpiry = Sooner(earliestExpiry, expires)
+			earliestExpiry = EarlierExpiry(earliestExpiry, expires)
 		}
 	}
 	return earliestExpiry
 }
 
-// Sooner is the earlier of two expiries. 0 means never.
-func Sooner(a, b int64) int64 {
+// EarlierExpiry is the earlier of two expiries. 0 means never.
+func EarlierExpiry(a, b int64) int64 {
 	if a == 0 || b != 0 && b < a {
 		return b
 	}

@@ -62,7 +62,7 @@ func TestSweepsAreAskedForUntilOneIsDone(t *testing.T) {
 		},
 		"from a backup": func(t *testing.T) *rig {
 			r := newRigAtHighestLevel(t, 1)
-			r.apply(t, newEntry(epoch, &Close{For: "b"}, &Load{For: "b", Write: *write}, &Open{For: "b", How: OpenRestored}))
+			r.apply(t, newEntry(epoch, &Close{Name: "b"}, &Load{Name: "b", Write: *write}, &Open{Name: "b", Mode: OpenRestored}))
 			return r
 		},
 	} {

@@ -29,7 +29,7 @@ func (x *effects) spansOf(o *Op) (spans []Span, err error) {
 		s, err = x.widenSpan(s)
 		return []Span{s}, err
 	case s.unbounded():
-		spans = append(spans, Span{Prefix: keyname.OtherDatabases()})
+		spans = append(spans, Span{Prefix: keyname.OtherDatabasesPrefix()})
 	}
 	return spans, nil
 }
@@ -40,7 +40,7 @@ func (x *effects) spansAroundVirtualEtcds() (spans []Span, err error) {
 	spanStart := []byte{0}
 	// mayHaveOrdinaryKeys is true if there may be ordinary keys between spanStart and the iterator.
 	mayHaveOrdinaryKeys := true
-	prefix := x.storeKeyOf([]byte(keyname.Etcds))
+	prefix := x.storeKeyOf([]byte(keyname.EtcdPrefix))
 	it := x.iter(prefix, successor(prefix))
 	for ok := it.First(); ok && err == nil; ok = it.Next() {
 		var r Record

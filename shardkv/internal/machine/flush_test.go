@@ -13,7 +13,7 @@ import (
 func TestAFlushSparesEtcds(t *testing.T) {
 	pageName := func(owner string) string { return string(keyname.Page([]byte(owner), 7, 0)) }
 	etcdKeys := []string{"etcd:{a}", "etcd:{b}", "etcd:{d}", pageName("etcd:{a}"), pageName("etcd:{b}"), pageName("etcd:{d}")}
-	keyInDatabase3 := string(keyname.In(3, []byte("etcd:{a}")))
+	keyInDatabase3 := string(keyname.InDatabase(3, []byte("etcd:{a}")))
 	ordinaryKeys := []string{"a", "etcd:{", "etcd:{c}", "etcd:{e}", "z", "\xff\xff", pageName("a"), pageName("etcd:{c}"),
 		pageName("\xff\xff")}
 	allKeys := slices.Concat(etcdKeys, ordinaryKeys, []string{keyInDatabase3})
@@ -61,8 +61,8 @@ func TestARestoreThatIsGivenUpLeavesNoEtcd(t *testing.T) {
 	putEtcd.Type = typeEtcd
 	r.assignShards(t, epoch, 1)
 	for _, c := range []Command{
-		&RaiseLevel{Level: protocol.Level4}, &Close{For: "b"}, &Load{For: "b", Write: *plain(0, putEtcd)},
-		&Open{For: "b", How: OpenCleared}, &Close{For: "other"},
+		&RaiseLevel{Level: protocol.Level4}, &Close{Name: "b"}, &Load{Name: "b", Write: *plain(0, putEtcd)},
+		&Open{Name: "b", Mode: OpenCleared}, &Close{Name: "other"},
 	} {
 		wantCode(t, r.applyOne(t, epoch, c), CodeOK)
 	}

@@ -41,7 +41,7 @@ func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 	var o frame.Op
 	for body, n := c.Body, 0; len(body) > 0; n++ {
 		body, ok = o.Cut(body)
-		if !ok || !o.IsUsual() || n == frame.OpsMax {
+		if !ok || !o.HasAllowedOptions() || n == frame.OpsMax {
 			return ops, false
 		}
 		ops = append(ops, Op{})
@@ -53,11 +53,11 @@ func AppendOps(ops []Op, c frame.Command) (_ []Op, ok bool) {
 		op.Expected = o.Expected
 		op.TTL = o.TTL
 		op.ExpireAt = o.ExpireAt
-		op.By = o.By
+		op.Delta = o.By
 		op.NoValue = o.Flags&frame.NoValue != 0
 		op.AnyType = o.Flags&frame.AnyType != 0
 		op.KeepTTL = o.Flags&frame.KeepTTL != 0
-		op.Previous = o.Flags&frame.Previous != 0
+		op.ReturnPrevious = o.Flags&frame.Previous != 0
 		if o.Kind == frame.Expire {
 			op.ExpireIf = ExpireIf(o.Condition)
 		} else {
@@ -75,7 +75,7 @@ var frameOps = [...]opKind{
 // AddsData reports whether a command of the frame may add data.
 func (c *Frame) AddsData() bool {
 	var ops []Op
-	for _, command := range frame.All(c.Commands) {
+	for _, command := range frame.Commands(c.Commands) {
 		ops, _ = AppendOps(ops[:0], command)
 		if slices.ContainsFunc(ops, func(o Op) bool { return o.AddsData() }) {
 			return true
@@ -130,10 +130,10 @@ func (m *Machine) applyFrame(b *statestore.Batch, c *Frame) (*Answer, error) {
 	memory := frameMemories.Get().(*frameMemory)
 	defer memory.release()
 	m.prefetchFrame(c.Commands, memory)
-	var laneOrder frame.Order
+	var laneOrder frame.RefusalTracker
 	workMax := m.scratch.workBytes + frameWorkBytesMax
-	for _, command := range frame.All(c.Commands) {
-		hasRoom := m.scratch.workBytes < workMax && len(memory.answers) < frame.WriteAnswersMax
+	for _, command := range frame.Commands(c.Commands) {
+		hasRoom := m.scratch.workBytes < workMax && len(memory.answers) < frame.WriteAnswerBytesMax
 		ran := false
 		if laneOrder.Allows(command.Head) && !command.IsSkipped() && hasRoom {
 			ran, err = m.applyFrameCommand(b, command, memory)

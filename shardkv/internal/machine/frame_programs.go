@@ -21,8 +21,8 @@ import (
 // encodeFrames encodes the shard of each command. Only batches of frames have this section.
 func encodeFrames(e *encoder, programs []ProgramAnswer) {
 	for i := range programs {
-		e.uint(uint64(len(programs[i].Commands)))
-		for _, shard := range programs[i].Commands {
+		e.uint(uint64(len(programs[i].CommandShards)))
+		for _, shard := range programs[i].CommandShards {
 			e.uint(uint64(shard))
 		}
 	}
@@ -31,9 +31,9 @@ func encodeFrames(e *encoder, programs []ProgramAnswer) {
 func decodeFrames(d *decoder, programs []ProgramAnswer) {
 	for i := range programs {
 		p := &programs[i]
-		p.Commands = make([]shardmap.ShardID, d.count())
-		for j := range p.Commands {
-			p.Commands[j] = shardmap.ShardID(d.uint())
+		p.CommandShards = make([]shardmap.ShardID, d.count())
+		for j := range p.CommandShards {
+			p.CommandShards[j] = shardmap.ShardID(d.uint())
 		}
 		if len(p.Replies) != 1 {
 			d.fail()
@@ -145,7 +145,7 @@ func (m *Machine) applyPart(b *statestore.Batch, parts []TxnPart, basis Basis) (
 func (p *ProgramAnswer) withRefusals(shards []shardmap.ShardID) []byte {
 	rest := p.Replies[0]
 	answers := make([]byte, 0, len(rest))
-	for _, shard := range p.Commands {
+	for _, shard := range p.CommandShards {
 		var answer []byte
 		answer, rest, _ = frame.CutAnswers(rest, 1)
 		if slices.Contains(shards, shard) {

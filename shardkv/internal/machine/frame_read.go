@@ -25,11 +25,11 @@ func (r *FrameRead) Answers(commands []byte) ([]byte, error) {
 	f := frameMemories.Get().(*frameMemory)
 	defer f.release()
 	v := shardView{view: snapshotView{r.View}, time: r.Time, atLeastLevel3: true}
-	var laneOrder frame.Order
-	for _, c := range frame.All(commands) {
+	var laneOrder frame.RefusalTracker
+	for _, c := range frame.Commands(commands) {
 		answerStart := len(f.answers)
 		answered := false
-		if laneOrder.Allows(c.Head) && !c.IsSkipped() && answerStart < frame.ReadAnswersMax {
+		if laneOrder.Allows(c.Head) && !c.IsSkipped() && answerStart < frame.ReadAnswerBytesMax {
 			var err error
 			answered, err = r.answer(&v, c, f)
 			if err != nil {

@@ -8,11 +8,11 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// FurtherScan continues a scan in further shards, in ascending order. It uses one iterator for all of them, so an empty
+// MultiShardScan continues a scan in further shards, in ascending order. It uses one iterator for all of them, so an empty
 // shard costs only a key comparison. The size limits of one page apply, roughly, to all results together.
-type FurtherScan struct {
-	// Soonest is the earliest expiry among the keys found so far, or 0 if none of them expires.
-	Soonest int64
+type MultiShardScan struct {
+	// EarliestExpiry is the earliest expiry among the keys found so far, or 0 if none of them expires.
+	EarliestExpiry int64
 
 	view shardView
 	span Span
@@ -29,13 +29,13 @@ type FurtherScan struct {
 	seekKey []byte
 }
 
-// NewFurtherScan continues a scan in the shards from firstShard to lastShard, inclusive. firstResult is what the scan
+// NewMultiShardScan continues a scan in the shards from firstShard to lastShard, inclusive. firstResult is what the scan
 // has returned so far. keysMax limits the total number of keys, including those in firstResult; 0 means the maximum for
 // a page. The caller must close the scan.
-func NewFurtherScan(
+func NewMultiShardScan(
 	view *statestore.View, time int64, s Span, firstResult *Result, keysMax uint64, firstShard, lastShard shardmap.ShardID,
-) *FurtherScan {
-	f := &FurtherScan{view: shardView{view: snapshotView{view}, time: time, atLeastLevel3: true}, span: s, resultBytes: firstResult.size()}
+) *MultiShardScan {
+	f := &MultiShardScan{view: shardView{view: snapshotView{view}, time: time, atLeastLevel3: true}, span: s, resultBytes: firstResult.size()}
 	limit := uint64(scanKeysMax)
 	if s.CountOnly {
 		limit = countKeysMax
@@ -55,12 +55,12 @@ func NewFurtherScan(
 }
 
 // Full reports whether no further shard may be scanned.
-func (f *FurtherScan) Full() bool {
+func (f *MultiShardScan) Full() bool {
 	return f.keysLeft == 0 || f.resultBytes >= scanBytesMax || f.view.bytesRead >= pageReadBytesMax
 }
 
 // Scan reads a page of a copy.
-func (f *FurtherScan) Scan(shardCopy Copy) (Result, error) {
+func (f *MultiShardScan) Scan(shardCopy Copy) (Result, error) {
 	f.view.shard = shardCopy.Shard
 	f.view.inc = shardCopy.Incarnation
 	p := page{view: &f.view, span: f.span, limit: min(f.span.pageKeys(), f.keysLeft)}
@@ -86,11 +86,11 @@ func (f *FurtherScan) Scan(shardCopy Copy) (Result, error) {
 	f.keysLeft -= p.Count
 	f.resultBytes += p.bytes + len(p.Next)
 	f.view.bytesRead += p.bytesRead
-	if p.earliestExpiry != 0 && (f.Soonest == 0 || p.earliestExpiry < f.Soonest) {
-		f.Soonest = p.earliestExpiry
+	if p.earliestExpiry != 0 && (f.EarliestExpiry == 0 || p.earliestExpiry < f.EarliestExpiry) {
+		f.EarliestExpiry = p.earliestExpiry
 	}
 	return p.Result, nil
 }
 
 // Close ends the scan.
-func (f *FurtherScan) Close() error { return f.iter.Close() }
+func (f *MultiShardScan) Close() error { return f.iter.Close() }

@@ -22,7 +22,7 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 		for i := range b {
 			b[i] = "\x00ab\xff"[random.IntN(4)]
 		}
-		return keyname.In(db, b)
+		return keyname.InDatabase(db, b)
 	}
 	for range 120 {
 		op := put(string(randomKey(random.IntN(3), 1)), "v")
@@ -42,7 +42,7 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 		if random.IntN(2) == 0 {
 			s.Start, s.End = randomKey(db, 0), randomKey(db, 1)
 		}
-		f, wantExpiry := NewFurtherScan(view, now, s, new(Result), 0, 0, shardCount-1), int64(0)
+		f, wantExpiry := NewMultiShardScan(view, now, s, new(Result), 0, 0, shardCount-1), int64(0)
 		for shard := shardmap.ShardID(0); shard < shardCount; shard += shardmap.ShardID(1 + random.IntN(2)) {
 			inc := r.machine.shards[shard].Incarnation
 			want, expires, err := (&Query{Ops: []Op{{Kind: OpScan, Span: s}}}).Run(view, shard, inc, now)
@@ -52,8 +52,8 @@ func TestAFurtherScanIsLikeSingleScans(t *testing.T) {
 			}
 			wantExpiry = max(wantExpiry, expires)
 		}
-		if err := f.Close(); err != nil || f.Soonest != wantExpiry {
-			t.Fatalf("%+v: the soonest expiry is %d, want %d: %v", s, f.Soonest, wantExpiry, err)
+		if err := f.Close(); err != nil || f.EarliestExpiry != wantExpiry {
+			t.Fatalf("%+v: the soonest expiry is %d, want %d: %v", s, f.EarliestExpiry, wantExpiry, err)
 		}
 	}
 }

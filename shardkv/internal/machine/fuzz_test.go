@@ -49,7 +49,7 @@ func FuzzDecodeCommand(f *testing.F) {
 	f.Add(EncodeCommand(&Outcome{ID: alice, Seq: 4}))
 	f.Add(EncodeCommand(TimeOnly{}))
 	f.Add(EncodeCommand(&RaiseLevel{Level: protocol.Highest}))
-	f.Add(EncodeCommand(&EndSessions{Over: epoch}))
+	f.Add(EncodeCommand(&EndSessions{Cutoff: epoch}))
 	f.Add(EncodeCommand(&Settled{Floor: 3}))
 	f.Add(EncodeCommand(&MoveEntry{Kind: MoveActivate, Moment: epoch, Decisions: []*Decision{{Home: stepNumber(0, 1), Verdict: VerdictCompared, Participants: []TxnNumber{stepNumber(1, 1)}}}}))
 	for _, c := range fuzzedSteps() {
@@ -161,7 +161,7 @@ func FuzzRestored(f *testing.F) {
 		if err := b.Commit(); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := r.machine.Restored(r.replica); err != nil {
+		if _, err := r.machine.Reload(r.replica); err != nil {
 			return
 		}
 		b = r.replica.NewBatch()

@@ -44,25 +44,25 @@ func (h *History) allEvents(t fataler, bufferBytes int) (events map[shardmap.Sha
 }
 
 func (e Event) String() string {
-	return fmt.Sprintf("%v %q=%q@%d/%d large=%v", e.Kind, e.Key, e.Value, e.Version, e.Expires, e.Large)
+	return fmt.Sprintf("%v %q=%q@%d/%d large=%v", e.Kind, e.Key, e.Value, e.Version, e.Expires, e.ValueOmitted)
 }
 
 // compareEvents checks that a shard's history has exactly the spec's events from history.BeginVersion on. If
 // mayOmitValues is true, any value may be omitted as too large.
 func compareEvents(t fataler, shard shardmap.ShardID, history ShardHistory, got, want []Event, mayOmitValues bool) {
 	t.Helper()
-	if history.Through != uint64(len(want)) {
-		t.Fatalf("shard %d: the history ends at version %d, want %d, the number of writes", shard, history.Through, len(want))
+	if history.LastVersion != uint64(len(want)) {
+		t.Fatalf("shard %d: the history ends at version %d, want %d, the number of writes", shard, history.LastVersion, len(want))
 	}
-	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= history.Begin })
-	want = slices.Clone(want[history.Begin:])
+	got = slices.DeleteFunc(slices.Clone(got), func(e Event) bool { return e.Version <= history.BeginVersion })
+	want = slices.Clone(want[history.BeginVersion:])
 	for i := range max(len(got), len(want)) {
-		if i < min(len(got), len(want)) && got[i].Large && len(want[i].Value) > 0 && mayOmitValues {
-			want[i].Large = true
+		if i < min(len(got), len(want)) && got[i].ValueOmitted && len(want[i].Value) > 0 && mayOmitValues {
+			want[i].ValueOmitted = true
 			want[i].Value = nil
 		}
 		if i >= len(got) || i >= len(want) {
-			t.Fatalf("shard %d after version %d: got %d events, want %d", shard, history.Begin, len(got), len(want))
+			t.Fatalf("shard %d after version %d: got %d events, want %d", shard, history.BeginVersion, len(got), len(want))
 		}
 		if g, w := got[i].String(), want[i].String(); g != w {
 			t.Fatalf("shard %d event %d: got %s, want %s", shard, i, g, w)
@@ -97,8 +97,8 @@ func TestEventsAreTheWrites(t *testing.T) {
 			got := r.machine.History.allEvents(t, rapid.IntRange(eventHeadBytes, 500).Draw(t, "piece"))
 			for shard, sh := range s.shards {
 				history, _, _ := r.machine.History.Shard(shard)
-				if r != restartedRig && history.Begin != 0 {
-					t.Fatalf("shard %d: the history begins at version %d, want 0", shard, history.Begin)
+				if r != restartedRig && history.BeginVersion != 0 {
+					t.Fatalf("shard %d: the history begins at version %d, want 0", shard, history.BeginVersion)
 				}
 				compareEvents(t, shard, history, got[shard], sh.events, false)
 			}
@@ -160,7 +160,7 @@ func TestTheRing(t *testing.T) {
 				h.add(sh, e.Kind, e.Key, e.Value, e.Expires)
 				if len(e.Value) > historyValueMax {
 					e.Value = nil
-					e.Large = true
+					e.ValueOmitted = true
 				}
 				want[sh.ID] = append(want[sh.ID], e)
 			}
@@ -204,14 +204,14 @@ func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	wantBegins := func(want0, want1 uint64) {
 		t.Helper()
 		h.updateBeginVersions()
-		if h.shards[0].Begin != want0 || h.shards[1].Begin != want1 {
-			t.Fatalf("the histories begin at %d and %d, want %d and %d", h.shards[0].Begin, h.shards[1].Begin, want0, want1)
+		if h.shards[0].BeginVersion != want0 || h.shards[1].BeginVersion != want1 {
+			t.Fatalf("the histories begin at %d and %d, want %d and %d", h.shards[0].BeginVersion, h.shards[1].BeginVersion, want0, want1)
 		}
 	}
 	wantBegins(1, 0) // One event was dropped.
-	h.shards[0].Begin = 0
+	h.shards[0].BeginVersion = 0
 	wantBegins(0, 0) // No further event was dropped, so the start is not recomputed.
-	h.shards[0].Begin = 1
+	h.shards[0].BeginVersion = 1
 	write(shards[0])
 	wantBegins(1, 1)
 	write(shards[1])
@@ -219,7 +219,7 @@ func TestTheStartOfAHistoryIsRecomputedOnlyAfterDrops(t *testing.T) {
 	if firstOffset := h.shards[0].firstOffset; firstOffset != h.ring.start {
 		t.Errorf("the first event is at %d, want %d", firstOffset, h.ring.start)
 	}
-	h.shards[1].Begin = 0
+	h.shards[1].BeginVersion = 0
 	write(shards[0])
 	wantBegins(3, 0) // No event of shard 1 was dropped.
 }
@@ -261,12 +261,12 @@ func TestABatchThatIsTooLargeLosesItsValues(t *testing.T) {
 		}
 		h.publish(2, nil)
 		got := h.allEvents(t, 1000)[0]
-		if history, _, _ := h.Shard(0); history.Begin != c.wantBegin || len(got) != int(history.Through-c.wantBegin) {
-			t.Errorf("%s: the history begins at %d and has %d events, want all events after version %d", c.name, history.Begin, len(got), c.wantBegin)
+		if history, _, _ := h.Shard(0); history.BeginVersion != c.wantBegin || len(got) != int(history.LastVersion-c.wantBegin) {
+			t.Errorf("%s: the history begins at %d and has %d events, want all events after version %d", c.name, history.BeginVersion, len(got), c.wantBegin)
 		}
 		for i, e := range got {
-			if i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix) || i == 0 && e.Large {
-				t.Errorf("%s: event %d has %d bytes, large=%v", c.name, i, len(e.Value), e.Large)
+			if i > 0 && !strings.HasSuffix(e.String(), c.wantSuffix) || i == 0 && e.ValueOmitted {
+				t.Errorf("%s: event %d has %d bytes, large=%v", c.name, i, len(e.Value), e.ValueOmitted)
 			}
 		}
 	}
@@ -286,15 +286,15 @@ func TestNoEventIsPublishedBeforeItIsCommitted(t *testing.T) {
 	}
 	r.machine.Finish(b)
 	b.SetApplied(r.index+1, 1, raft.Membership{})
-	if history, _, _ := h.Shard(0); history.Through != 1 || len(h.allEvents(t, 100)[0]) != 1 {
-		t.Fatalf("before the commit, the history ends at version %d and has the events %v, want only the first write", history.Through, h.allEvents(t, 100))
+	if history, _, _ := h.Shard(0); history.LastVersion != 1 || len(h.allEvents(t, 100)[0]) != 1 {
+		t.Fatalf("before the commit, the history ends at version %d and has the events %v, want only the first write", history.LastVersion, h.allEvents(t, 100))
 	}
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
 	update := r.machine.Committed(r.index + 1)
-	if history, _, _ := h.Shard(0); history.Through != 3 || len(h.allEvents(t, 100)[0]) != 3 || !update.Changes {
-		t.Fatalf("after the commit, the history ends at version %d and has the events %v, want all three writes", history.Through, h.allEvents(t, 100))
+	if history, _, _ := h.Shard(0); history.LastVersion != 3 || len(h.allEvents(t, 100)[0]) != 3 || !update.WakeWatchers {
+		t.Fatalf("after the commit, the history ends at version %d and has the events %v, want all three writes", history.LastVersion, h.allEvents(t, 100))
 	}
 }
 

@@ -21,7 +21,7 @@ const (
 
 // stringMax returns the maximum length of a string that is stored under key.
 func (v *shardView) stringMax(key []byte) int {
-	if v.atLeastLevel3 && keyname.HasPages(key) {
+	if v.atLeastLevel3 && keyname.CanHavePages(key) {
 		return limits.StringBytesMax
 	}
 	return limits.ValueBytesMax
@@ -51,7 +51,7 @@ func (v *shardView) loadString(key []byte, r Record) (Record, error) {
 		return r, nil
 	}
 	if v.memoryLimiter != nil && !v.memoryLimiter.MayAssemble(v.resultBytes+h.Bytes) {
-		return r, NoRoom(h.Bytes)
+		return r, NoMemoryError(h.Bytes)
 	}
 	r.Type = 0
 	r.Value = make([]byte, h.Bytes)
@@ -63,7 +63,7 @@ func (v *shardView) loadString(key []byte, r Record) (Record, error) {
 			return r, err
 		}
 		v.bytesRead += len(page.Value)
-		h.Put(r.Value, keyname.Number(it.Key()), page.Value)
+		h.CopyPage(r.Value, keyname.PageNumber(it.Key()), page.Value)
 	}
 	return r, it.Close()
 }
@@ -117,7 +117,7 @@ func (x *effects) appendLarge(key []byte, old Record, suffix []byte) (version ui
 	oldSize := h.Bytes
 	h.Bytes += len(suffix)
 	version, err = x.store(key, Record{Type: typeLargeString, Expires: old.Expires, Value: h.Encode()})
-	for s := range h.Spans(oldSize, h.Bytes) {
+	for s := range h.PageParts(oldSize, h.Bytes) {
 		name := keyname.Page(key, h.ID, s.Page)
 		part := suffix[:s.To-s.From]
 		var page Record
@@ -139,7 +139,7 @@ func (x *effects) storeLarge(key []byte, r Record) (version uint64, err error) {
 	r.Type = typeLargeString
 	r.Value = h.Encode()
 	version, err = x.store(key, r)
-	for s := range h.Spans(0, h.Bytes) {
+	for s := range h.PageParts(0, h.Bytes) {
 		if err == nil {
 			err = x.storePage(keyname.Page(key, h.ID, s.Page), nil, largestring.Trim(rest[:s.To]))
 		}

@@ -25,7 +25,7 @@ func TestLimitsOfStrings(t *testing.T) {
 		t.Errorf("an append beyond the limit got %s, want StatusTooLarge", show(a))
 	}
 	getSet, getDel := put("a", "x"), del("a")
-	getSet.Previous, getDel.Previous = true, true
+	getSet.ReturnPrevious, getDel.ReturnPrevious = true, true
 	for _, o := range []Op{getSet, getDel, get("a")} {
 		if a := r.applyOne(t, epoch, plain(0, o)); a.Results[0].Status != StatusTooLarge {
 			t.Errorf("a write whose answer is too large got %.100s, want StatusTooLarge", show(a))
@@ -163,7 +163,7 @@ func TestWatchesAndLargeStrings(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	valueAtLimit, valueOverLimit := strings.Repeat("s", limits.ValueBytesMax), strings.Repeat("l", limits.ValueBytesMax+1)
 	r.applyOne(t, epoch, plain(0, put("a", valueAtLimit), put("b", valueOverLimit)))
-	if events := r.machine.History.allEvents(t, 500)[0]; len(events) != 2 || !events[0].Large || events[0].Type != 0 || !events[1].Large {
+	if events := r.machine.History.allEvents(t, 500)[0]; len(events) != 2 || !events[0].ValueOmitted || events[0].Type != 0 || !events[1].ValueOmitted {
 		t.Errorf("the events are %v, want two string events without values", events)
 	}
 	r.view(t, func(view *statestore.View) error {
@@ -174,7 +174,7 @@ func TestWatchesAndLargeStrings(t *testing.T) {
 			t.Errorf("ReadString returned the types %d and %d and the errors %v and %v, want only the shorter string assembled", a.Type, b.Type, errA, errB)
 		}
 		return EachKey(view, 0, inc, epoch, nil, nil, func(key []byte, r Record) error {
-			if bytes.Equal(key, []byte("a")) != (string(r.Text()) == valueAtLimit) || keyname.Hidden(key) {
+			if bytes.Equal(key, []byte("a")) != (string(r.Text()) == valueAtLimit) || keyname.IsHidden(key) {
 				t.Errorf("EachKey visited %q with %d bytes, want a value only for key a, and no pages", key, len(r.Text()))
 			}
 			return nil

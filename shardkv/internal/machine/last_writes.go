@@ -17,18 +17,18 @@ import (
 
 // Basis describes the state from which the leader read the keys of a batch. It needs level 4.
 type Basis struct {
-	// Applied is the leader's applied index before its first read. 0 means that the batch has no basis.
-	Applied raft.Index
+	// AppliedIndex is the leader's applied index before its first read. 0 means that the batch has no basis.
+	AppliedIndex raft.Index
 	// From and Until delimit a range of the group's time. While that time is in [From, Until), the keys that the leader
 	// saw as expired are expired, and the other keys that it read are not.
 	From, Until int64
 }
 
 // NewBasis returns the basis of a batch that has not read anything yet.
-func NewBasis(applied raft.Index) Basis { return Basis{Applied: applied, Until: math.MaxInt64} }
+func NewBasis(applied raft.Index) Basis { return Basis{AppliedIndex: applied, Until: math.MaxInt64} }
 
-// Saw narrows [From, Until) for a record that the leader read at the given time.
-func (b *Basis) Saw(r *Record, time int64) {
+// NoteRead narrows [From, Until) for a record that the leader read at the given time.
+func (b *Basis) NoteRead(r *Record, time int64) {
 	switch {
 	case !r.liveAt(time):
 		b.From = max(b.From, r.Expires)
@@ -88,13 +88,13 @@ func (p *partsRun) compareSince(basis Basis) (Verdict, error) {
 func (m *Machine) comparesHold(b *statestore.Batch, sh *Shard, compares []Compare, basis Basis) (bool, error) {
 	sameExpiries := basis.From <= m.state.Time && m.state.Time < basis.Until
 	for _, c := range compares {
-		knownUnchanged := m.lastWrites.isUnchangedSince(c.Key, basis.Applied) && sameExpiries
-		if knownUnchanged && !m.ReadsAll {
+		knownUnchanged := m.lastWrites.isUnchangedSince(c.Key, basis.AppliedIndex) && sameExpiries
+		if knownUnchanged && !m.VerifySkippedReads {
 			continue
 		}
 		switch holds, _, err := m.scratch.effectsOn(b, sh, m.state.Time, m).holds(c); {
 		case err == nil && !holds && knownUnchanged:
-			return false, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.Applied)
+			return false, fmt.Errorf("%q is not as the leader has read it at index %d", c.Key, basis.AppliedIndex)
 		case err != nil || !holds:
 			return false, err
 		}

@@ -24,7 +24,7 @@ func (m *Machine) raiseLevel(c *RaiseLevel) *Answer {
 		}
 		// Treat the shards as settled. Recoveries before this entry do not matter, because level 1 has no transactions
 		// on several shards.
-		m.state.Settled = m.floor
+		m.state.SettledFloor = m.floor
 	}
 	m.state.Level = max(m.state.Level, c.Level)
 	m.raiseMoment(m.state.Time)

@@ -17,43 +17,43 @@ func TestAClosedGroupServesOnlyItsBackup(t *testing.T) {
 			t.Errorf("%T: %v %q, want %v %q", c, a.Refused, a.Message, code, wantText)
 		}
 	}
-	load := func(backup string) *Load { return &Load{For: backup, Write: *plain(1, put("k", "v"))} }
+	load := func(backup string) *Load { return &Load{Name: backup, Write: *plain(1, put("k", "v"))} }
 	expect(load("monday"), CodeInvalid, "not closed")
 	r.applyOne(t, epoch, plain(1, put("old", "v")))
-	expect(&Close{For: "monday"}, CodeInvalid, "shard 1 has keys")
+	expect(&Close{Name: "monday"}, CodeInvalid, "shard 1 has keys")
 	r.applyOne(t, epoch, plain(1, del("old")))
 
-	expect(&Close{For: "monday"}, CodeOK, "")
+	expect(&Close{Name: "monday"}, CodeOK, "")
 	r.restart(t)
-	expect(&Close{For: "monday"}, CodeOK, "")
-	expect(&Close{For: "tuesday"}, CodeInvalid, "monday is being restored")
-	expect(&Open{For: "tuesday"}, CodeInvalid, "monday is being restored")
+	expect(&Close{Name: "monday"}, CodeOK, "")
+	expect(&Close{Name: "tuesday"}, CodeInvalid, "monday is being restored")
+	expect(&Open{Name: "tuesday"}, CodeInvalid, "monday is being restored")
 	expect(load("tuesday"), CodeInvalid, "not closed")
 	expect(plain(0, put("k", "v")), CodeUnavailable, "monday is being restored")
 	expect(newPrepare(1, stepNumber(9, 1), part(0, put("k", "v"))), CodeUnavailable, "monday is being restored")
 	expect(load("monday"), CodeOK, "")
-	expect(&Load{For: "monday", After: 1000, Write: Write{Shard: 1}}, CodeOK, "")
+	expect(&Load{Name: "monday", VersionFloor: 1000, Write: Write{Shard: 1}}, CodeOK, "")
 	r.restart(t)
 	expect(load("monday"), CodeOK, "")
 	expect(&MoveEntry{Kind: MoveBeginExport, Shard: 1, ID: 1, Generation: 1, Peer: 9}, CodeBusy, "monday is being restored")
 
-	expect(&Open{For: "monday"}, CodeInvalid, "shard 1 has a part of backup monday")
-	expect(&Open{For: "monday", How: OpenSoon}, CodeOK, "")
-	expect(&Open{For: "monday", How: OpenRestored}, CodeOK, "")
+	expect(&Open{Name: "monday"}, CodeInvalid, "shard 1 has a part of backup monday")
+	expect(&Open{Name: "monday", Mode: OpenSoon}, CodeOK, "")
+	expect(&Open{Name: "monday", Mode: OpenRestored}, CodeOK, "")
 	if a := r.applyOne(t, epoch, plain(1, get("k"))); string(a.Results[0].Value) != "v" {
 		t.Errorf("a get of the loaded key returned %s, want the value v", show(a))
 	}
 	expect(load("monday"), CodeInvalid, "not closed")
-	expect(&Close{For: "monday"}, CodeInvalid, "monday is already restored")
-	expect(&Close{For: "tuesday"}, CodeInvalid, "shard 1 has keys")
+	expect(&Close{Name: "monday"}, CodeInvalid, "monday is already restored")
+	expect(&Close{Name: "tuesday"}, CodeInvalid, "shard 1 has keys")
 	if a := r.applyOne(t, epoch, plain(1, del("k"), put("k", "w"))); a.Results[1].Version <= 1000 {
 		t.Errorf("the versions do not continue above those of the backup: %s", show(a))
 	}
 	r.applyOne(t, epoch, plain(1, del("k")))
-	expect(&Close{For: "monday"}, CodeOK, "")
+	expect(&Close{Name: "monday"}, CodeOK, "")
 	expect(load("monday"), CodeOK, "")
-	expect(&Load{For: "monday", Write: *plain(0, put("k", "v"))}, CodeOK, "")
-	expect(&Open{For: "monday", How: OpenCleared}, CodeOK, "")
+	expect(&Load{Name: "monday", Write: *plain(0, put("k", "v"))}, CodeOK, "")
+	expect(&Open{Name: "monday", Mode: OpenCleared}, CodeOK, "")
 	if a := r.applyOne(t, epoch, plain(1, get("k"))); a.Results[0].Existed {
 		t.Error("a key of a restore that was given up is still there")
 	}
@@ -65,18 +65,18 @@ func TestARestoredGroupSaysSo(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	wantRestored := func(want bool) {
 		t.Helper()
-		for _, c := range []*Close{{For: "monday", Check: true}, {For: "monday"}} {
+		for _, c := range []*Close{{Name: "monday", DryRun: true}, {Name: "monday"}} {
 			if a := r.applyOne(t, epoch, c); a.Refused != CodeOK || a.Restored != want {
 				t.Errorf("%+v: %v %q, restored %v, want %v", c, a.Refused, a.Message, a.Restored, want)
 			}
 		}
 	}
-	r.applyOne(t, epoch, &Close{For: "monday", Check: true})
+	r.applyOne(t, epoch, &Close{Name: "monday", DryRun: true})
 	if a := r.applyOne(t, epoch, plain(0, put("k", "v"), del("k"))); a.Refused != CodeOK {
 		t.Fatalf("a group that was only checked does not serve: %s", a.Message)
 	}
 	wantRestored(false)
-	if a := r.applyOne(t, epoch, &Open{For: "monday", How: OpenSoon}); a.Refused != CodeOK {
+	if a := r.applyOne(t, epoch, &Open{Name: "monday", Mode: OpenSoon}); a.Refused != CodeOK {
 		t.Fatalf("OpenSoon was refused: %s", a.Message)
 	}
 	if a := r.applyOne(t, epoch, plain(0, put("k", "v"))); a.Refused != CodeUnavailable {
@@ -84,7 +84,7 @@ func TestARestoredGroupSaysSo(t *testing.T) {
 	}
 	r.restart(t)
 	wantRestored(true)
-	r.applyOne(t, epoch, &Open{For: "monday", How: OpenRestored})
+	r.applyOne(t, epoch, &Open{Name: "monday", Mode: OpenRestored})
 	for range 2 {
 		// The group has no keys, so it can be closed for a new restore.
 		wantRestored(false)
@@ -96,11 +96,11 @@ func TestARestoredGroupSaysSo(t *testing.T) {
 func TestTheHistoryBeginsAboveTheBackup(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("k", "v"), del("k")))
-	r.applyOne(t, epoch, &Close{For: "monday"})
-	r.apply(t, newEntry(epoch, &Load{For: "monday", After: 1 << 50}, &Load{For: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{For: "monday", After: 1 << 50, Write: Write{Shard: 1}}))
+	r.applyOne(t, epoch, &Close{Name: "monday"})
+	r.apply(t, newEntry(epoch, &Load{Name: "monday", VersionFloor: 1 << 50}, &Load{Name: "monday", Write: *plain(0, put("k", "v"))}), newEntry(epoch, &Load{Name: "monday", VersionFloor: 1 << 50, Write: Write{Shard: 1}}))
 	for shard, lastVersion := range []uint64{1<<50 + 1, 1 << 50} {
-		if history, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); history.Begin != 1<<50 || history.Through != lastVersion {
-			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, history.Begin, history.Through, lastVersion)
+		if history, _, _ := r.machine.History.Shard(shardmap.ShardID(shard)); history.BeginVersion != 1<<50 || history.LastVersion != lastVersion {
+			t.Errorf("shard %d: the history goes from %d to %d, want 1<<50 to %d", shard, history.BeginVersion, history.LastVersion, lastVersion)
 		}
 	}
 }
@@ -125,21 +125,21 @@ func TestALoadStoresRecordsAsTheyAre(t *testing.T) {
 	for _, backup := range []string{"monday", ""} {
 		targetRig := newRigAtHighestLevel(t, 1)
 		if backup != "" {
-			targetRig.applyOne(t, epoch, &Close{For: backup})
+			targetRig.applyOne(t, epoch, &Close{Name: backup})
 		}
-		if a := targetRig.applyOne(t, epoch, &Load{For: backup, Write: *plain(0, put("k", longValue))}); a.Refused != CodeOK {
+		if a := targetRig.applyOne(t, epoch, &Load{Name: backup, Write: *plain(0, put("k", longValue))}); a.Refused != CodeOK {
 			t.Fatalf("the load was refused: %s", a.Message)
 		}
 		if sum(targetRig) != sum(sourceRig) {
 			t.Errorf("backup %q: the digest differs from that of the backup", backup)
 		}
-		targetRig.applyOne(t, epoch, &Open{For: backup, How: OpenRestored})
+		targetRig.applyOne(t, epoch, &Open{Name: backup, Mode: OpenRestored})
 		if a := targetRig.applyOne(t, epoch, plain(0, appendTo("k", "y"), get("k"))); string(a.Results[1].Value) != longValue+"y" {
 			t.Errorf("backup %q: the string has %d bytes after an append", backup, len(a.Results[1].Value))
 		}
 	}
 	closedRig := newRigAtHighestLevel(t, 1)
-	closedRig.applyOne(t, epoch, &Close{For: "monday"})
+	closedRig.applyOne(t, epoch, &Close{Name: "monday"})
 	if a := closedRig.applyOne(t, epoch, &Load{Write: *plain(0, put("k", "v"))}); a.Refused != CodeUnavailable {
 		t.Errorf("some keys were loaded while a whole backup is restored: %v", a.Refused)
 	}
@@ -184,8 +184,8 @@ func TestARestoreIsBulkData(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
 	r.raiseToHighestLevel(t, epoch)
-	r.applyOne(t, epoch, &Close{For: "monday"})
-	r.applyOne(t, epoch, &Load{For: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
+	r.applyOne(t, epoch, &Close{Name: "monday"})
+	r.applyOne(t, epoch, &Load{Name: "monday", Write: *plain(0, put("k", strings.Repeat("v", 1<<20)))})
 	// Taking a snapshot drains the store's buffer.
 	snapshot, err := r.replica.Snapshot()
 	if err != nil {
@@ -200,7 +200,7 @@ func TestARestoreIsBulkData(t *testing.T) {
 // TestALoadIsEncodedWithoutGrowing checks that a Load is encoded into a buffer of the right size. Each time the buffer
 // grew, the leader would copy the records again.
 func TestALoadIsEncodedWithoutGrowing(t *testing.T) {
-	load := &Load{For: "monday"}
+	load := &Load{Name: "monday"}
 	for range 128 {
 		load.Ops = append(load.Ops, put("k", strings.Repeat("v", 4<<10)))
 	}

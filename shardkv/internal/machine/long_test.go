@@ -16,7 +16,7 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
 	const commandsPerEntry, keyCount = 1000, 300_000
-	createTime := cputime.Of(func() {
+	createTime := cputime.Measure(func() {
 		for first := 0; first < keyCount; first += commandsPerEntry {
 			e := entry{stamp: epoch}
 			for i := range commandsPerEntry {
@@ -27,7 +27,7 @@ func TestLongManyKeysExpireTogether(t *testing.T) {
 			r.apply(t, e)
 		}
 	})
-	expireTime := cputime.Of(func() {
+	expireTime := cputime.Measure(func() {
 		for stamp := epoch + 60_100; r.machine.nextExpiry <= stamp; {
 			r.applyOne(t, stamp, TimeOnly{})
 		}
@@ -44,7 +44,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 	r := newPebbleRig(t)
 	r.assignShards(t, epoch, 1)
 	const commandsPerEntry = 1024
-	createTime := cputime.Of(func() {
+	createTime := cputime.Measure(func() {
 		for first := 1; first < sessionCount; first += commandsPerEntry {
 			e := entry{stamp: epoch}
 			for i := range commandsPerEntry {
@@ -53,7 +53,7 @@ func TestLongManySessionsEndTogether(t *testing.T) {
 			r.apply(t, e)
 		}
 	})
-	endTime := cputime.Of(func() {
+	endTime := cputime.Measure(func() {
 		for stamp := epoch + sessionLifetime.Milliseconds(); r.machine.sessionTotals.sessions > 0; {
 			r.applyOne(t, stamp, TimeOnly{})
 			r.view(t, func(view *statestore.View) error {

@@ -72,7 +72,7 @@ func TestAScanFindsAllKeysWithPages(t *testing.T) {
 		for i := range 2 * stepRecords {
 			applyToBoth(Op{Kind: OpPut, Key: keyname.Receipt([]byte("5"), fmt.Append(nil, i)), Type: typeReceipt})
 		}
-		largeKeys := []string{"\x00", "large", string(keyname.In(3, []byte("large"))), "\xff\xff\xff"}
+		largeKeys := []string{"\x00", "large", string(keyname.InDatabase(3, []byte("large"))), "\xff\xff\xff"}
 		for _, key := range largeKeys {
 			applyToBoth(largeSet(key, 7, 3)...)
 		}
@@ -105,7 +105,7 @@ func (r *rig) newBatchWithRead(t fataler, key string, time int64) *ProgramBatch 
 	basis, version := NewBasis(r.index), uint64(0)
 	stored, exists, err := r.replica.Get(valueKey(0, r.machine.shards[0].Incarnation, []byte(key)))
 	if record, _ := decodeRecord(stored); exists {
-		basis.Saw(&record, time)
+		basis.NoteRead(&record, time)
 		if record.liveAt(time) {
 			version = record.Version
 		}
@@ -120,7 +120,7 @@ func TestUndisturbedFramesReadNothing(t *testing.T) {
 	r := newOneShardRig(t)
 	r.applyOne(t, epoch, plain(0, append(largeSet("large", 7, 3), put("hash", "fields"))...))
 	batch := r.newBatchWithRead(t, "hash", epoch)
-	batch.OfFrames = true
+	batch.IsFrameBatch = true
 	batch.Parts[0].Ops = []Op{put("hash", "new")}
 	putOp := frame.Op{Kind: frame.Put, Key: []byte("string"), Value: []byte("new")}
 	putFrame := &Frame{Commands: frame.End(putOp.Append(frame.Begin(nil, frame.Head{Kind: frame.Writes})), 0)}
@@ -215,7 +215,7 @@ func TestABasisChangesNoOutcome(t *testing.T) {
 				pendingBatches = pendingBatches[1:]
 			case step == 11:
 				// Simulate a snapshot that is installed in the same term.
-				if _, err := withBasis.machine.Restored(withBasis.replica); err != nil {
+				if _, err := withBasis.machine.Reload(withBasis.replica); err != nil {
 					t.Fatalf("reloading the machine: %v", err)
 				}
 				continue

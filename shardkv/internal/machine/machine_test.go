@@ -216,14 +216,14 @@ func TestManyKeysExpireOverSeveralEntries(t *testing.T) {
 func TestBirthHappensOnce(t *testing.T) {
 	r := newRig(t)
 	wantCode(t, r.applyOne(t, epoch, plain(0, put("k", "v"))), CodeUnavailable)
-	if r.machine.Born() {
+	if r.machine.HasShards() {
 		t.Fatal("the machine reports shards before the Birth command")
 	}
 	r.assignShards(t, epoch, 1)
 	r.applyOne(t, epoch, plain(0, put("k", "v")))
 	wantCode(t, r.applyOne(t, epoch, &Birth{Generation: 3, Shards: nil}), CodeOK)
 	r.assignShards(t, epoch, 4)
-	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "v" || !r.machine.Born() {
+	if a := r.applyOne(t, epoch, plain(0, get("k"))); string(a.Results[0].Value) != "v" || !r.machine.HasShards() {
 		t.Fatalf("the second birth changed something: %s", show(a))
 	}
 	wantCode(t, r.applyOne(t, epoch, plain(3, put("k", "v"))), CodeMoved)
@@ -315,7 +315,7 @@ func TestASnapshotReplacesEverything(t *testing.T) {
 
 	machine := r.machine
 	snapshotSource.copyTo(t, r)
-	if _, err := machine.Restored(r.replica); err != nil {
+	if _, err := machine.Reload(r.replica); err != nil {
 		t.Fatal(err)
 	}
 	r.machine = machine
@@ -338,7 +338,7 @@ func TestTheGroupsTimeIsStored(t *testing.T) {
 	r.applyOne(t, epoch+5, TimeOnly{})
 	machine := r.machine
 	snapshotSource.copyTo(t, r)
-	if _, err := machine.Restored(r.replica); err != nil {
+	if _, err := machine.Reload(r.replica); err != nil {
 		t.Fatal(err)
 	}
 	r.machine = machine

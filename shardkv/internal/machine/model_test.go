@@ -62,7 +62,7 @@ func newLogGenerator(txnShards ...shardmap.ShardID) *logGenerator {
 func (g *logGenerator) log(t *rapid.T) (log []randomEntry) {
 	g.raisePercent = rapid.SampledFrom([]int{0, 10, 100}).Draw(t, "raised")
 	log = append(log, randomEntry{epoch, []Command{&Birth{Generation: 1, Shards: []shardmap.ShardID{0, 1, 5}}}})
-	g.atLevel3 = largestring.Has(21)
+	g.atLevel3 = largestring.NeedsPages(21)
 	if g.atLevel3 {
 		g.raisePercent = 100
 		log = append(log, randomEntry{epoch, []Command{&RaiseLevel{Level: 3}}})
@@ -117,7 +117,7 @@ func (g *logGenerator) command(t *rapid.T) Command {
 	case choice == 1:
 		return &Birth{Generation: 2, Shards: []shardmap.ShardID{9}}
 	case choice == 2 && rapid.Bool().Draw(t, "ends sessions"):
-		return &EndSessions{Over: g.time - rapid.Int64Range(-30, 30).Draw(t, "over")*60_000}
+		return &EndSessions{Cutoff: g.time - rapid.Int64Range(-30, 30).Draw(t, "over")*60_000}
 	case choice <= 3:
 		id := rapid.SampledFrom(g.ids).Draw(t, "session")
 		return &Outcome{Shard: g.shard(t), ID: id, Seq: rapid.Uint64Range(1, 12).Draw(t, "seq")}
@@ -166,7 +166,7 @@ func (g *logGenerator) write(t *rapid.T) *Write {
 func (g *logGenerator) compares(t *rapid.T) (compares []Compare) {
 	for range rapid.IntRange(1, 2).Draw(t, "compares") {
 		c := Compare{
-			Target:  rapid.SampledFrom([]Target{compareExists, compareAbsent, compareVersion, compareValue, compareContent}).Draw(t, "target"),
+			Target:  rapid.SampledFrom([]CompareTarget{compareExists, compareAbsent, compareVersion, compareValue, compareContent}).Draw(t, "target"),
 			Key:     drawKey(t),
 			Version: rapid.Uint64Range(0, 8).Draw(t, "version"),
 			Value:   drawValue(t),
@@ -236,18 +236,18 @@ func (g *logGenerator) op(t *rapid.T) Op {
 		o.Condition = Condition(rapid.IntRange(int(putAlways), int(putIfValue)).Draw(t, "condition"))
 		o.Version = rapid.Uint64Range(0, 8).Draw(t, "version")
 		o.Expected = drawValue(t)
-		o.Previous = rapid.Bool().Draw(t, "previous")
+		o.ReturnPrevious = rapid.Bool().Draw(t, "previous")
 		o.KeepTTL = rapid.IntRange(0, 3).Draw(t, "keep ttl") == 0
 		if !o.KeepTTL {
 			g.drawExpiry(t, &o)
 		}
 	case OpDelete:
-		o.Previous = rapid.Bool().Draw(t, "previous")
+		o.ReturnPrevious = rapid.Bool().Draw(t, "previous")
 		o.Version = rapid.SampledFrom([]uint64{0, 0, 1, 2, 3, 5, 8}).Draw(t, "version")
 	case OpAppend:
 		o.Value = drawValue(t)
 	case OpIncr:
-		o.By = rapid.SampledFrom([]int64{1, -1, 0, 1 << 62, -1 << 63}).Draw(t, "by")
+		o.Delta = rapid.SampledFrom([]int64{1, -1, 0, 1 << 62, -1 << 63}).Draw(t, "by")
 	case OpExpire:
 		g.drawExpiry(t, &o)
 		o.ExpireIf = rapid.SampledFrom([]ExpireIf{0, 0, IfNone, IfAny, IfLater, IfSooner, IfAny | IfLater}).Draw(t, "expire if")
@@ -430,7 +430,7 @@ func (r *rig) checkPages(t fataler) {
 					n, _ := binary.Uvarint(record.Value[8:])
 					missingPages += int(n)
 				}
-				if keyname.Hidden(it.Key()[spaceBytes:]) {
+				if keyname.IsHidden(it.Key()[spaceBytes:]) {
 					missingPages--
 				}
 			}
@@ -445,7 +445,7 @@ func (r *rig) checkPages(t fataler) {
 // countStringPages checks the pages of a large string, and returns how many there are.
 func (r *rig) countStringPages(t fataler, view *statestore.View, storeKey []byte, record Record) (pageCount int) {
 	h, key := largestring.Decode(record.Value), storeKey[spaceBytes:]
-	for n := range h.Pages() {
+	for n := range h.PageCount() {
 		stored, exists, err := view.Get(append(bytes.Clone(storeKey[:spaceBytes]), keyname.Page(key, h.ID, uint32(n))...))
 		if err != nil || exists && n*h.PageBytes+len(stored)-recordHeadBytes > h.Bytes {
 			t.Fatalf("page %d of %q has %d bytes (%v)", n, key, len(stored), err)

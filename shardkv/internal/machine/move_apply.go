@@ -79,7 +79,7 @@ func (m *Machine) deleteCopy(b *statestore.Batch, sh *Shard) {
 	sh.dueKeys = nil
 	sh.cleanups = nil
 	sh.Writes = 0
-	sh.Paged = false
+	sh.HasHadPages = false
 	sh.paged = pagedKeys{}
 	m.save(sh)
 }

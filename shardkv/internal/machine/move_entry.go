@@ -58,8 +58,8 @@ type MoveEntry struct {
 	// From and To are the positions of the import before and after a page. MoveChunk uses the positions of ScanCopy,
 	// and MoveChanges uses TouchPosition. MoveActivate has only To.
 	From, To []byte
-	// Begun is set for MoveChunk. It is the position at which the first MoveChanges starts.
-	Begun []byte
+	// ChangesStart is set for MoveChunk. It is the position at which the first MoveChanges starts.
+	ChangesStart []byte
 	// Done marks the last MoveChunk. MoveSettle uses the same field for another purpose: to allow a lost shard to be
 	// recreated empty.
 	Done  bool
@@ -71,8 +71,8 @@ type MoveEntry struct {
 	Writes uint64
 	Digest CopyDigest
 	Ended  int64
-	// Pause is set for MoveActivate and MoveVerified. It is the time since HandOff in microseconds, or 0 if unknown.
-	Pause int64
+	// PauseMicros is set for MoveActivate and MoveVerified. It is the time since HandOff in microseconds, or 0 if unknown.
+	PauseMicros int64
 
 	// Moment is the other group's hybrid logical clock. It needs level 2.
 	Moment int64
@@ -100,7 +100,7 @@ func (c *MoveEntry) encode(e *encoder) {
 	case MoveChunk, MoveChanges:
 		e.bytes(c.From)
 		e.bytes(c.To)
-		e.bytes(c.Begun)
+		e.bytes(c.ChangesStart)
 		e.bool(c.Done)
 		e.uint(uint64(len(c.Items)))
 		for i := range c.Items {
@@ -112,10 +112,10 @@ func (c *MoveEntry) encode(e *encoder) {
 		e.uint(c.Writes)
 		c.Digest.Keys.encode(e)
 		c.Digest.Answers.encode(e)
-		e.int(c.Pause)
+		e.int(c.PauseMicros)
 		e.int(c.Ended)
 	case MoveVerified:
-		e.int(c.Pause)
+		e.int(c.PauseMicros)
 	case MoveCompared:
 		e.bytes(c.To)
 	case MoveSettle:
@@ -137,7 +137,7 @@ func decodeMove(d *decoder, kind MoveKind) *MoveEntry {
 	case MoveChunk, MoveChanges:
 		c.From = d.bytes()
 		c.To = d.bytes()
-		c.Begun = d.bytes()
+		c.ChangesStart = d.bytes()
 		c.Done = d.bool()
 		for range d.count() {
 			c.Items = append(c.Items, decodeItem(d))
@@ -147,13 +147,13 @@ func decodeMove(d *decoder, kind MoveKind) *MoveEntry {
 		c.Time = d.int()
 		c.Writes = d.uint()
 		c.Digest = CopyDigest{Keys: decodeSum(d), Answers: decodeSum(d)}
-		c.Pause = d.int()
+		c.PauseMicros = d.int()
 		if len(d.b) > 0 {
 			// Releases that never ended sessions early did not write this field.
 			c.Ended = d.int()
 		}
 	case MoveVerified:
-		c.Pause = d.int()
+		c.PauseMicros = d.int()
 	case MoveCompared:
 		c.To = d.bytes()
 	case MoveSettle:

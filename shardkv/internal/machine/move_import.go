@@ -52,11 +52,11 @@ func (sh *Shard) importMismatch(c *MoveEntry) string {
 // applyPage adds a page to the copy, if it begins where the copy ends.
 func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answer, error) {
 	importState := sh.importState
-	position := &importState.Scan
+	position := &importState.ChunkPosition
 	if c.Kind == MoveChanges {
-		position = &importState.Position
+		position = &importState.ChangesPosition
 	}
-	if importState.Refused || importState.Scanned != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
+	if importState.Refused || importState.HasAllChunks != (c.Kind == MoveChanges) || !bytes.Equal(*position, c.From) {
 		return refuseInvalid("shard %d stands elsewhere", sh.ID), nil
 	}
 	for i := range c.Items {
@@ -67,9 +67,9 @@ func (m *Machine) applyPage(b *statestore.Batch, c *MoveEntry, sh *Shard) (*Answ
 	*position = bytes.Clone(c.To)
 	if c.Kind == MoveChunk {
 		if len(c.From) == 0 {
-			importState.Position = bytes.Clone(c.Begun)
+			importState.ChangesPosition = bytes.Clone(c.ChangesStart)
 		}
-		importState.Scanned = c.Done
+		importState.HasAllChunks = c.Done
 	}
 	m.saveImport(sh)
 	return new(Answer), nil
@@ -99,7 +99,7 @@ func (m *Machine) importItem(b *statestore.Batch, sh *Shard, item *MoveItem) err
 
 func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []byte) error {
 	storeKey := valueKey(sh.ID, sh.Incarnation, key)
-	if sh.importState.Scanned {
+	if sh.importState.HasAllChunks {
 		// Only a page of changes can overwrite a key. The initial scan delivers each key once.
 		old, ok, err := b.Get(storeKey)
 		if err != nil {
@@ -121,8 +121,8 @@ func (m *Machine) importKeyItem(b *statestore.Batch, sh *Shard, key, stored []by
 		sh.cleanups.add(string(key))
 	}
 	sh.paged = pagedKeys{}
-	if (r.Type&typeLarge != 0 || keyname.Hidden(key)) && !sh.Paged {
-		sh.Paged = true
+	if (r.Type&typeLarge != 0 || keyname.IsHidden(key)) && !sh.HasHadPages {
+		sh.HasHadPages = true
 		m.save(sh)
 	}
 	sh.importState.Digest.Keys.add(kindValue, key, stored)
@@ -226,7 +226,7 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 		return nil
 	}
 	v := shardView{view: batchView{b}, shard: sh.ID, inc: sh.Incarnation, belowLevel2: m.state.Level < protocol.Level2}
-	for _, keyRange := range v.rangesToClear(s, sh.Paged) {
+	for _, keyRange := range v.rangesToClear(s, sh.HasHadPages) {
 		it := b.Iter(keyRange.lo, keyRange.hi)
 		for ok := it.First(); ok; ok = it.Next() {
 			sh.importState.Digest.Keys.sub(kindValue, it.Key()[spaceBytes:], it.Value())
@@ -242,7 +242,7 @@ func (m *Machine) clearImported(b *statestore.Batch, sh *Shard, s Span) error {
 // activate serves the shard, if the copy equals what was handed off.
 func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer {
 	importState := sh.importState
-	if !importState.Scanned || importState.Refused || !bytes.Equal(importState.Position, c.To) {
+	if !importState.HasAllChunks || importState.Refused || !bytes.Equal(importState.ChangesPosition, c.To) {
 		return refuseInvalid("shard %d stands elsewhere", sh.ID)
 	}
 	if importState.Digest != c.Digest {
@@ -255,14 +255,14 @@ func (m *Machine) activate(b *statestore.Batch, c *MoveEntry, sh *Shard) *Answer
 	}
 	importState.writes = c.Writes
 	if m.state.Level >= protocol.Level5 {
-		importState.Handed = new(c.Digest)
+		importState.HandOffDigest = new(c.Digest)
 	}
 	m.saveImport(sh)
 	for _, decision := range c.Decisions {
 		m.storeDecision(b, decision)
 	}
-	sh.Pause = c.Pause
-	sh.Copied = c.Digest.Bytes()
+	sh.PauseMicros = c.PauseMicros
+	sh.CopiedBytes = c.Digest.Bytes()
 	sh.Ended = max(sh.Ended, c.Ended)
 	sh.State = ShardOwned
 	sh.Generation = c.Generation + 1
@@ -304,7 +304,7 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 	}
 	switch c.Kind {
 	case MoveCompared:
-		sh.importState.Compared = bytes.Clone(c.To)
+		sh.importState.ComparePosition = bytes.Clone(c.To)
 		m.saveImport(sh)
 	case MoveDiffers:
 		sh.importState.Unequal = true
@@ -315,8 +315,8 @@ func (m *Machine) applyVerification(b *statestore.Batch, c *MoveEntry, sh *Shard
 		}
 		sh.Unverified = false
 		sh.importState.Verified = true
-		if c.Pause != 0 {
-			sh.Pause = c.Pause
+		if c.PauseMicros != 0 {
+			sh.PauseMicros = c.PauseMicros
 		}
 		b.DeleteRange(spaceOf(kindTombstone, sh))
 		m.save(sh)

@@ -69,7 +69,7 @@ func TestAPageEndsWithinASession(t *testing.T) {
 	const answerCount, valueBytes = 64, 1 << 10
 	for seq := range uint64(answerCount) {
 		r.applyOne(t, epoch, plain(0, put("big", strings.Repeat("v", valueBytes))))
-		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), Previous: true}))
+		r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, Op{Kind: OpPut, Key: []byte("big"), Value: []byte("x"), ReturnPrevious: true}))
 	}
 	r.view(t, func(view *statestore.View) error {
 		inc := r.machine.shards[0].Incarnation
@@ -91,14 +91,14 @@ func TestAPageEndsWithinASession(t *testing.T) {
 			if size > 6*valueBytes {
 				t.Fatalf("a page has %d bytes, far more than was asked for", size)
 			}
-			position, done = p.To, p.Done
+			position, done = p.NextPosition, p.Done
 		}
 		if len(seen) != answerCount+1 || pageCount < answerCount/8 {
 			t.Errorf("the copy has %d items in %d pages, want the key and all answers, in many pages", len(seen), pageCount)
 		}
 		return nil
 	})
-	getDel := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}
+	getDel := Op{Kind: OpDelete, Key: []byte("a"), ReturnPrevious: true}
 	largePut := plain(0, put("a", strings.Repeat("v", limits.ValueBytesMax)))
 	r.applyOne(t, epoch, largePut)
 	oversizedOps := []Op{getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel, put("a", strings.Repeat("v", limits.ValueBytesMax-1)), getDel}

@@ -59,32 +59,32 @@ func (x *migration) copyPage(t fataler, bytesMax int) (done bool) {
 	t.Helper()
 	importState, source := x.target.machine.shards[movedShard].importState, x.source.machine.shards[movedShard]
 	var p CopyPage
-	kind, position := MoveChunk, importState.Scan
-	if importState.Scanned {
-		kind, position = MoveChanges, importState.Position
+	kind, position := MoveChunk, importState.ChunkPosition
+	if importState.HasAllChunks {
+		kind, position = MoveChanges, importState.ChangesPosition
 	}
 	x.source.view(t, func(view *statestore.View) (err error) {
-		if importState.Scanned {
+		if importState.HasAllChunks {
 			p, err = TouchedSince(view, movedShard, source.Incarnation, position, bytesMax)
 		} else {
 			p, err = ScanCopy(view, movedShard, source.Incarnation, position, bytesMax)
 		}
 		return err
 	})
-	if importState.Scanned && p.Done && bytes.Equal(p.To, position) {
+	if importState.HasAllChunks && p.Done && bytes.Equal(p.NextPosition, position) {
 		return true
 	}
 	setPage := func(c *MoveEntry) {
 		c.From = bytes.Clone(position)
-		c.To = p.To
+		c.To = p.NextPosition
 		c.Done = p.Done && kind == MoveChunk
 		c.Items = p.Items
-		c.Begun = TouchPosition(source.Begun, 0)
+		c.ChangesStart = TouchPosition(source.ExportIndex, 0)
 	}
 	digestBefore := importState.Digest
 	x.mustApplyStep(x.target, t, kind, setPage)
 	digestAfter := x.target.machine.shards[movedShard].importState.Digest
-	if a := x.applyStep(x.target, t, kind, setPage); a.Refused == CodeOK && !bytes.Equal(position, p.To) {
+	if a := x.applyStep(x.target, t, kind, setPage); a.Refused == CodeOK && !bytes.Equal(position, p.NextPosition) {
 		t.Fatalf("the same page was taken twice: the digest was %v, %v, and is %v", digestBefore, digestAfter, x.target.machine.shards[movedShard].importState.Digest)
 	}
 	return kind == MoveChanges && p.Done
@@ -121,8 +121,8 @@ func (x *migration) handOffState(t fataler) func(*MoveEntry) {
 		return err
 	})
 	return func(c *MoveEntry) {
-		c.To = x.target.machine.shards[movedShard].importState.Position
-		c.Time = source.HandedTime
+		c.To = x.target.machine.shards[movedShard].importState.ChangesPosition
+		c.Time = source.HandOffTime
 		c.Writes = source.Writes
 		c.Digest = digest
 		c.Ended = source.Ended
@@ -193,7 +193,7 @@ func TestAMoveDoesNotShow(t *testing.T) {
 			// If the level was just raised, the next entry may set the time back. Apply such an entry to both groups
 			// and to the spec now. Otherwise an entry of the move would set the time back, and the spec would not see
 			// that.
-			if Ahead(s.level, s.time, logEntry.stamp) {
+			if IsTimeAhead(s.level, s.time, logEntry.stamp) {
 				s.apply(logEntry.stamp, nil)
 				a.applyOne(t, entries[a].stamp, TimeOnly{})
 				b.applyOne(t, entries[b].stamp, TimeOnly{})
@@ -293,7 +293,7 @@ func (r *rig) expireAll(t fataler, stamp int64) {
 	for _, intent := range sortedIntents(r.machine.txns.intents) {
 		r.applyOne(t, stamp, &Resolve{Number: intent.Number, Verdict: intent.Verdict})
 	}
-	r.applyOne(t, stamp, &EndSessions{Over: math.MaxInt64})
+	r.applyOne(t, stamp, &EndSessions{Cutoff: math.MaxInt64})
 	for range 10 {
 		r.applyOne(t, stamp, TimeOnly{})
 	}
@@ -386,7 +386,7 @@ func TestACopyThatDiffersIsNotServed(t *testing.T) {
 	x.mustApplyStep(x.source, t, MoveHandOff, nil)
 	for !x.copyPage(t, 1<<20) {
 	}
-	source, position := x.source.machine.shards[movedShard], x.target.machine.shards[movedShard].importState.Position
+	source, position := x.source.machine.shards[movedShard], x.target.machine.shards[movedShard].importState.ChangesPosition
 	activate := func(c *MoveEntry) {
 		c.To = position
 		c.Writes = source.Writes

@@ -58,8 +58,8 @@ func (m *Machine) buildMoves(applied raft.Index) *Moves {
 	return moves
 }
 
-// Exporting finds a shard's export.
-func (v *Moves) Exporting(shard shardmap.ShardID) (ExportStatus, bool) {
+// FindExport finds a shard's export.
+func (v *Moves) FindExport(shard shardmap.ShardID) (ExportStatus, bool) {
 	for _, x := range v.Exports {
 		if x.Shard == shard {
 			return x, true
@@ -68,8 +68,8 @@ func (v *Moves) Exporting(shard shardmap.ShardID) (ExportStatus, bool) {
 	return ExportStatus{}, false
 }
 
-// Importing finds a shard's import.
-func (v *Moves) Importing(shard shardmap.ShardID) (ImportStatus, bool) {
+// FindImport finds a shard's import.
+func (v *Moves) FindImport(shard shardmap.ShardID) (ImportStatus, bool) {
 	for _, x := range v.Imports {
 		if x.Shard == shard {
 			return x, true
@@ -78,8 +78,8 @@ func (v *Moves) Importing(shard shardmap.ShardID) (ImportStatus, bool) {
 	return ImportStatus{}, false
 }
 
-// Step returns a log entry of the given kind for this import.
-func (x *ImportStatus) Step(kind MoveKind) *MoveEntry {
+// NewEntry returns a log entry of the given kind for this import.
+func (x *ImportStatus) NewEntry(kind MoveKind) *MoveEntry {
 	return &MoveEntry{Kind: kind, Shard: x.Shard, ID: x.Record.Migration, Generation: x.Import.Generation, Attempt: x.Import.Attempt, Peer: x.Record.Peer}
 }
 

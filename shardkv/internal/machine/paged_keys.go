@@ -92,9 +92,9 @@ func (p *pagedKeys) needsRebuild() bool {
 
 // notePagedKey notes that a record with pages, or a receipt, is stored in the shard.
 func (sh *Shard) notePagedKey(key []byte, r *Record) {
-	if !sh.Paged {
+	if !sh.HasHadPages {
 		// No other key has pages yet, so an empty filter is accurate.
-		sh.Paged = true
+		sh.HasHadPages = true
 		sh.paged = pagedKeys{filter: new(keyFilter)}
 	}
 	if r.Type&typeLarge != 0 {
@@ -104,7 +104,7 @@ func (sh *Shard) notePagedKey(key []byte, r *Record) {
 
 // notePage adds the owner of a page to the filter. This is needed because a restore stores keys and pages separately.
 func (sh *Shard) notePage(name []byte, r *Record) {
-	if sh.Paged && r.Type != typeReceipt && keyname.IsPage(name) {
+	if sh.HasHadPages && r.Type != typeReceipt && keyname.IsPage(name) {
 		sh.paged.add(keyname.Owner(name))
 	}
 }
@@ -116,7 +116,7 @@ func (x *effects) noteWastedRead() error {
 	if p.wastedReads < wastedReadsPerStep || !p.needsRebuild() || x.machine.state.Level < protocol.Level4 {
 		return nil
 	}
-	pagesStart, pagesEnd := keyname.Pages()
+	pagesStart, pagesEnd := keyname.PageRange()
 	p.wastedReads = 0
 	if p.nextFilter == nil {
 		p.nextFilter = new(keyFilter)

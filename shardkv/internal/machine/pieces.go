@@ -18,14 +18,14 @@ import (
 // The group keeps the pieces of only one command at a time. The leader proposes them in order, and proposes the last
 // one only when all others are committed. A piece that is out of sequence has no effect. Pieces need level 3.
 type Piece struct {
-	// Command identifies the command among those that the leader has split.
-	Command uint64
-	// At is the offset of Data in the command. A piece at offset 0 starts a new command.
-	At   uint64
-	Last bool
-	// Adds is true if the command adds data, and so must be refused when disks are full.
-	Adds bool
-	Data []byte
+	// CommandID identifies the command among those that the leader has split.
+	CommandID uint64
+	// Offset is the offset of Data in the command. A piece at offset 0 starts a new command.
+	Offset uint64
+	Last   bool
+	// AddsData is true if the command adds data, and so must be refused when disks are full.
+	AddsData bool
+	Data     []byte
 }
 
 func (*Piece) isCommand() {}
@@ -37,18 +37,18 @@ const (
 )
 
 func decodePiece(d *decoder) *Piece {
-	c := &Piece{Command: d.uint(), At: d.uint()}
+	c := &Piece{CommandID: d.uint(), Offset: d.uint()}
 	flags := d.byte()
 	c.Last = flags&pieceIsLast != 0
-	c.Adds = flags&pieceAdds != 0
+	c.AddsData = flags&pieceAdds != 0
 	c.Data = d.bytes()
 	return c
 }
 
 func (c *Piece) encode(e *encoder) {
-	e.uint(c.Command)
-	e.uint(c.At)
-	e.byte(bitIf(c.Last, pieceIsLast) | bitIf(c.Adds, pieceAdds))
+	e.uint(c.CommandID)
+	e.uint(c.Offset)
+	e.byte(bitIf(c.Last, pieceIsLast) | bitIf(c.AddsData, pieceAdds))
 	e.bytes(c.Data)
 }
 
@@ -83,14 +83,14 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 	switch {
 	case m.state.Level < protocol.Level3:
 		return Refuse(CodeUnavailable, fmt.Sprintf("group %d does not have the feature level for requests of this size", m.group)), nil
-	case c.At == 0:
+	case c.Offset == 0:
 		m.dropPieces(b)
-		m.pieces.command = c.Command
+		m.pieces.command = c.CommandID
 		m.pieces.term = m.term
-	case c.Command != m.pieces.command || c.At != m.pieces.size:
+	case c.CommandID != m.pieces.command || c.Offset != m.pieces.size:
 		return Refuse(CodeBusy, "the beginning of the request is not there any more"), nil
 	}
-	if c.At+uint64(len(c.Data)) > limits.CommandBytesMax {
+	if c.Offset+uint64(len(c.Data)) > limits.CommandBytesMax {
 		return Refuse(CodeInvalid, fmt.Sprintf("the request changes and answers more than %d bytes", limits.CommandBytesMax)), nil
 	}
 	if !c.Last {
@@ -114,11 +114,11 @@ func (m *Machine) applyPiece(b *statestore.Batch, c *Piece) (*Answer, error) {
 
 func (m *Machine) keepPiece(b *statestore.Batch, c *Piece) {
 	e := m.scratch.resetEncoder()
-	e.uint(c.Command)
+	e.uint(c.CommandID)
 	e.uint(uint64(m.term))
 	e.int(m.state.Time)
-	b.SetJoined(pieceKey(c.At), e.b, c.Data)
-	m.pieces.add(c.At, len(c.Data), m.state.Time)
+	b.SetJoined(pieceKey(c.Offset), e.b, c.Data)
+	m.pieces.add(c.Offset, len(c.Data), m.state.Time)
 }
 
 func (p *pieces) add(offset uint64, size int, time int64) {

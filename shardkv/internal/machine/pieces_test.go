@@ -15,7 +15,7 @@ func piecesOf(commandID uint64, c Command, n int) (pieces []Command) {
 	encoded := EncodeCommand(c)
 	for i := range n {
 		start, end := len(encoded)*i/n, len(encoded)*(i+1)/n
-		pieces = append(pieces, &Piece{Command: commandID, At: uint64(start), Last: i == n-1, Adds: true, Data: encoded[start:end]})
+		pieces = append(pieces, &Piece{CommandID: commandID, Offset: uint64(start), Last: i == n-1, AddsData: true, Data: encoded[start:end]})
 	}
 	return pieces
 }
@@ -117,7 +117,7 @@ func TestPiecesAreRefused(t *testing.T) {
 	}
 	r := newRigAtHighestLevel(t, 1)
 	for offset := 0; offset <= limits.CommandBytesMax; offset += 8 << 20 {
-		a := r.applyOne(t, epoch, &Piece{Command: 1, At: uint64(offset), Data: make([]byte, 8<<20)})
+		a := r.applyOne(t, epoch, &Piece{CommandID: 1, Offset: uint64(offset), Data: make([]byte, 8<<20)})
 		if wantRefusal := offset == limits.CommandBytesMax; wantRefusal != (a.Refused == CodeInvalid) {
 			t.Fatalf("the piece at offset %d got %s, want a refusal only beyond the size limit", offset, show(a))
 		}

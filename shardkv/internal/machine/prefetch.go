@@ -15,7 +15,7 @@ func (m *Machine) prefetchFrame(commands []byte, f *frameMemory) {
 		return
 	}
 	prefetcher := m.replica.NewPrefetcher()
-	for _, c := range frame.All(commands) {
+	for _, c := range frame.Commands(commands) {
 		ops, _ := AppendOps(f.ops[:0], c)
 		m.prefetchPart(&prefetcher, &TxnPart{Shard: shardmap.ShardID(c.Shard), Ops: ops})
 	}

@@ -95,15 +95,15 @@ func TestAProgramIsAnsweredOnce(t *testing.T) {
 		t.Errorf("a retry while its key is locked got %s, want the recorded answer", show(a))
 	}
 	r.applyOne(t, epoch, &Resolve{Number: stepNumber(0, 8), Verdict: VerdictAborted})
-	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.Split {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), programAnswer(0, 1, "again"))); !a.MustSplit {
 		t.Errorf("a retry in a batch with a new program got %s, want a request to split the batch", show(a))
 	}
-	if a := r.applyOne(t, epoch, incrBatch(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.Split {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(1, 5, "twice"), programAnswer(1, 5, "twice"))); !a.MustSplit {
 		t.Errorf("a batch with the same number twice got %s, want a request to split the batch", show(a))
 	}
 	unservedAnswer := programAnswer(1, 6, "")
 	unservedAnswer.Shard = 77
-	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), unservedAnswer)); !a.Split {
+	if a := r.applyOne(t, epoch, incrBatch(programAnswer(0, 2, "new"), unservedAnswer)); !a.MustSplit {
 		t.Errorf("a batch with a shard that is not served got %s, want a request to split the batch", show(a))
 	}
 	if a := r.applyOne(t, epoch, plain(0, get("n"))); string(a.Results[0].Value) != "1" {
@@ -148,7 +148,7 @@ func TestOtherTypes(t *testing.T) {
 	hash.ExpireAt = epoch + 1000
 	r.applyOne(t, epoch, plain(0, hash))
 	getset, getdel := put("h", "x"), del("h")
-	getset.Previous, getdel.Previous = true, true
+	getset.ReturnPrevious, getdel.ReturnPrevious = true, true
 	for _, op := range []Op{get("h"), incr("h", 1), {Kind: OpAppend, Key: []byte("h")}, getset, getdel} {
 		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusWrongType || a.Results[0].Type != 1 || a.Results[0].Value != nil {
 			t.Errorf("operation %d on a hash got %s, want StatusWrongType", op.Kind, show(a))
@@ -177,13 +177,13 @@ func TestSplice(t *testing.T) {
 	r := newRigAtHighestLevel(t, 1)
 	r.applyOne(t, epoch, plain(0, put("s", "hello world")))
 	splice := func(offset, cutBytes uint64, newText string) Op {
-		return Op{Kind: OpSplice, Key: []byte("s"), From: offset, Cut: cutBytes, Value: []byte(newText), ExpireAt: epoch + 100}
+		return Op{Kind: OpSplice, Key: []byte("s"), Offset: offset, CutBytes: cutBytes, Value: []byte(newText), ExpireAt: epoch + 100}
 	}
 	spliceOfOtherType := splice(0, 1, "")
 	spliceOfOtherType.Type = 1
 	for _, op := range []Op{splice(12, 0, "x"), splice(3, 9, "x"), splice(3, ^uint64(0), "x"), spliceOfOtherType} {
 		if a := r.applyOne(t, epoch, plain(0, op)); a.Results[0].Status != StatusConditionFailed {
-			t.Errorf("a splice of %d bytes at offset %d got %s, want StatusConditionFailed", op.Cut, op.From, show(a))
+			t.Errorf("a splice of %d bytes at offset %d got %s, want StatusConditionFailed", op.CutBytes, op.Offset, show(a))
 		}
 	}
 	r.applyOne(t, epoch, plain(0, splice(5, 1, ", "), splice(12, 0, "!")))

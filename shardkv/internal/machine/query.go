@@ -14,22 +14,22 @@ type Query struct {
 	Compares  []Compare
 	Ops       []Op
 	Otherwise []Op
-	// Room limits the memory for large results. Nil means no limit.
-	Room Room
+	// MemoryLimiter limits the memory for large results. Nil means no limit.
+	MemoryLimiter MemoryLimiter
 }
 
-// Room decides how large the results of a query may be.
-type Room interface {
+// MemoryLimiter decides how large the results of a query may be.
+type MemoryLimiter interface {
 	// Fits reports whether results of this size may be kept.
 	Fits(bytes int) bool
 	// MayAssemble reports whether a large string may be read from its pages now. The size includes earlier results.
 	MayAssemble(bytes int) bool
 }
 
-// NoRoom is the error of a query whose results do not fit. Its value is the number of bytes that they need.
-type NoRoom int
+// NoMemoryError is the error of a query whose results do not fit. Its value is the number of bytes that they need.
+type NoMemoryError int
 
-func (NoRoom) Error() string { return "there is no memory for the results" }
+func (NoMemoryError) Error() string { return "there is no memory for the results" }
 
 const (
 	// memoryStepBytes is by how much results may grow before a query asks for memory again.
@@ -117,11 +117,11 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		v.memoryLimiter = nil
 		v.resultBytes = size
 		if ops[i].Kind == OpGet {
-			v.memoryLimiter = q.Room
+			v.memoryLimiter = q.MemoryLimiter
 		}
 		var expires int64
 		a.Results[i], expires, err = v.read(&ops[i])
-		if length, isTooLarge := errors.AsType[NoRoom](err); isTooLarge {
+		if length, isTooLarge := errors.AsType[NoMemoryError](err); isTooLarge {
 			size += int(length)
 			fits = false
 		} else if err != nil {
@@ -132,9 +132,9 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		if overLimit := exceededLimit(v.bytesRead, size, limits.RequestResultBytesMax); overLimit != "" {
 			return Refuse(CodeInvalid, overLimit), 0, nil
 		}
-		if fits && q.Room != nil && size-approvedSize > memoryStepBytes {
+		if fits && q.MemoryLimiter != nil && size-approvedSize > memoryStepBytes {
 			approvedSize = size
-			fits = q.Room.Fits(size)
+			fits = q.MemoryLimiter.Fits(size)
 		}
 		if !fits {
 			// Drop the result. The query continues only to compute the total size.
@@ -142,7 +142,7 @@ func (q *Query) RunIn(view *statestore.View, copies []Copy, time int64) (a *Answ
 		}
 	}
 	if !fits {
-		return nil, 0, NoRoom(size + (len(ops)+1)*resultHeadBytes)
+		return nil, 0, NoMemoryError(size + (len(ops)+1)*resultHeadBytes)
 	}
 	return a, earliestExpiry, nil
 }

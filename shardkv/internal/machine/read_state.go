@@ -58,7 +58,7 @@ func ShardWrites(view *statestore.View) (map[shardmap.ShardID]uint64, error) {
 // Size is how much a shard has stored.
 type Size struct {
 	// Keys is the number of keys in each database.
-	Keys [keyname.Databases]int64
+	Keys [keyname.DatabaseCount]int64
 	// Records counts both keys and the pages of large collections.
 	Records int64
 	// Bytes is the total size of the records' names and values.
@@ -71,7 +71,7 @@ func Measure(view *statestore.View, shard shardmap.ShardID, inc Incarnation) (si
 	it := view.NewIter(space, successor(space))
 	for ok := it.First(); ok; ok = it.Next() {
 		name := it.Key()[spaceBytes:]
-		if db, _ := keyname.Split(name); !keyname.Hidden(name) {
+		if db, _ := keyname.Split(name); !keyname.IsHidden(name) {
 			size.Keys[db]++
 		}
 		size.Records++

@@ -186,18 +186,18 @@ func (rec *recording) op() Op {
 		o.Value = rec.value()
 		o.Expected = rec.value()
 		o.Condition, o.Version = Condition(rec.pick(5)), uint64(rec.pick(9))
-		o.Previous = rec.pick(2) == 0
+		o.ReturnPrevious = rec.pick(2) == 0
 		o.KeepTTL = rec.pick(4) == 0
 		if !o.KeepTTL {
 			rec.setRandomExpiry(&o)
 		}
 	case OpDelete:
-		o.Previous = rec.pick(2) == 0
+		o.ReturnPrevious = rec.pick(2) == 0
 		o.Version = uint64(max(0, rec.pick(9)-4))
 	case OpAppend:
 		o.Value = rec.value()
 	case OpIncr:
-		o.By = pickOf[int64](rec, 1, -1, 0, 1<<62, -1<<63)
+		o.Delta = pickOf[int64](rec, 1, -1, 0, 1<<62, -1<<63)
 	case OpExpire:
 		rec.setRandomExpiry(&o)
 		o.ExpireIf = ExpireIf(max(0, rec.pick(24)-8))
@@ -237,7 +237,7 @@ func (rec *recording) write(shard shardmap.ShardID) *Write {
 	w := &Write{Shard: shard, Ops: rec.ops()}
 	if rec.pick(3) == 0 {
 		for range 1 + rec.pick(2) {
-			w.Compares = append(w.Compares, Compare{Target: Target(rec.pick(4)), Key: rec.key(), Version: uint64(rec.pick(9)), Value: rec.value()})
+			w.Compares = append(w.Compares, Compare{Target: CompareTarget(rec.pick(4)), Key: rec.key(), Version: uint64(rec.pick(9)), Value: rec.value()})
 		}
 		w.Otherwise = rec.ops()
 	}
@@ -303,7 +303,7 @@ func recordWrites(t *testing.T, rec *recording) {
 // recordSessions exceeds the limits of sessions and answers.
 func recordSessions(t *testing.T, rec *recording) {
 	r := newRig(t)
-	r.machine.Limits = Limits{Sessions: 20, SessionYoung: time.Minute, AnswerBytes: 4000}
+	r.machine.Limits = Limits{Sessions: 20, SessionAgeMin: time.Minute, AnswerBytes: 4000}
 	r.assignShards(t, epoch, 2)
 	rec.raiseLevel(t, r)
 	for i := range 400 {
@@ -311,7 +311,7 @@ func recordSessions(t *testing.T, rec *recording) {
 		id := SessionID{Client: uint64(1 + i/3), Birth: rec.time - int64(rec.pick(20_000))}
 		shard := shardmap.ShardID(rec.pick(2))
 		rec.apply(t, r, numbered(shard, id, 1, 1, put("k", "v")))
-		rec.apply(t, r, numbered(shard, id, uint64(2+rec.pick(3)), 1, Op{Kind: OpPut, Key: rec.key(), Value: rec.value(), Previous: true}))
+		rec.apply(t, r, numbered(shard, id, uint64(2+rec.pick(3)), 1, Op{Kind: OpPut, Key: rec.key(), Value: rec.value(), ReturnPrevious: true}))
 		rec.apply(t, r, &Outcome{Shard: shard, ID: id, Seq: uint64(1 + rec.pick(5))})
 		rec.apply(t, r, numbered(shard, SessionID{Client: uint64(1 + rec.pick(1+i/3)), Birth: epoch}, 9, 1, incr("n", 1)))
 		if i%50 == 0 {
@@ -502,7 +502,7 @@ func recordClocks(t *testing.T, rec *recording) {
 		case 0:
 			rec.time += int64(rec.pick(200)-100) * 60_000
 		case 1:
-			rec.apply(t, r, &EndSessions{Over: rec.time + int64(rec.pick(100)-50)*60_000})
+			rec.apply(t, r, &EndSessions{Cutoff: rec.time + int64(rec.pick(100)-50)*60_000})
 		case 2:
 			rec.apply(t, r, numbered(shard, SessionID{Client: uint64(i), Birth: rec.time + int64(rec.pick(60)-30)*3_600_000}, 1, 1, incr("n", 1)))
 		default:
@@ -580,7 +580,7 @@ func (rec *recording) parts() (parts []TxnPart) {
 			}
 		}
 		if rec.pick(3) == 0 {
-			p.Compares = []Compare{{Target: Target(rec.pick(4)), Key: rec.key(), Version: uint64(rec.pick(9)), Value: rec.value()}}
+			p.Compares = []Compare{{Target: CompareTarget(rec.pick(4)), Key: rec.key(), Version: uint64(rec.pick(9)), Value: rec.value()}}
 		}
 		parts = append(parts, p)
 	}

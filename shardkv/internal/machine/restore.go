@@ -12,9 +12,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// Restored rebuilds what the machine keeps in memory. It must be called after the start, and
+// Reload rebuilds what the machine keeps in memory. It must be called after the start, and
 // after a snapshot was installed.
-func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
+func (m *Machine) Reload(r *statestore.Replica) (Update, error) {
 	view, err := r.View()
 	if err != nil {
 		return Update{}, err
@@ -34,7 +34,7 @@ func (m *Machine) Restored(r *statestore.Replica) (Update, error) {
 		sh.historyBegin = sh.Writes
 	}
 	m.History.restart(applied, m.sortedShards)
-	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, BackedUp: m.state.BackedUp, Shards: m.sortedShards, Scans: scans, Txns: m.allTxns()}), err
+	return m.publish(Update{Applied: applied, Time: m.state.Time, Moment: m.state.Moment, Closed: m.state.Closed, LastBackupTime: m.state.LastBackupTime, Shards: m.sortedShards, Scans: scans, Txns: m.allTxns()}), err
 }
 
 func (m *Machine) restore(r *statestore.Replica, view *statestore.View) error {

@@ -29,7 +29,7 @@ func TestALoadChangesNoKeyOfAnOpenGroup(t *testing.T) {
 func TestARemadeShardPassesTheVersionsOfARestore(t *testing.T) {
 	restoredRig, recreatedRig := newRig(t), newRig(t)
 	restoredRig.assignShards(t, epoch, 1)
-	restoredRig.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{For: "b"}, &Load{For: "b", After: 1}))
+	restoredRig.apply(t, newEntry(epoch, &RaiseLevel{Level: protocol.Level5}, &Close{Name: "b"}, &Load{Name: "b", VersionFloor: 1}))
 	recreatedRig.assignShards(t, epoch, 0)
 	recreatedRig.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level5})
 	if restoredVersion, recreatedVersion := restoredRig.machine.shards[0].Writes, recreatedRig.settle(t, rigGroup, 1, true).Writes; recreatedVersion <= restoredVersion {

@@ -85,7 +85,7 @@ func (r *rig) open(t fataler) {
 func (r *rig) restart(t fataler) {
 	t.Helper()
 	r.machine = New(rigGroup)
-	update, err := r.machine.Restored(r.replica)
+	update, err := r.machine.Reload(r.replica)
 	if err != nil {
 		t.Fatalf("reloading the machine: %v", err)
 	}
@@ -254,7 +254,7 @@ func (r *rig) copyTo(t fataler, target *rig) {
 func get(key string) Op                 { return Op{Kind: OpGet, Key: []byte(key)} }
 func put(key, value string) Op          { return Op{Kind: OpPut, Key: []byte(key), Value: []byte(value)} }
 func del(key string) Op                 { return Op{Kind: OpDelete, Key: []byte(key)} }
-func incr(key string, delta int64) Op   { return Op{Kind: OpIncr, Key: []byte(key), By: delta} }
+func incr(key string, delta int64) Op   { return Op{Kind: OpIncr, Key: []byte(key), Delta: delta} }
 func expireIn(key string, ttl int64) Op { return Op{Kind: OpExpire, Key: []byte(key), TTL: ttl} }
 func scanAll() Op                       { return Op{Kind: OpScan} }
 func appendTo(key, value string) Op {

@@ -13,14 +13,14 @@ type Selection struct {
 	Key []byte
 	// Prefix selects all keys that begin with it. It is used if Key is empty.
 	Prefix []byte
-	// All makes an empty Prefix select the keys of all databases. It also makes every clear event match.
-	All bool
+	// AllDatabases makes an empty Prefix select the keys of all databases. It also makes every clear event match.
+	AllDatabases bool
 }
 
 // Match reports whether an event changes a selected key.
 func (w *Selection) Match(e *Event) (bool, error) {
-	if w.All {
-		return !keyname.Hidden(e.Key) && (e.Kind == EventClear || bytes.HasPrefix(e.Key, w.Prefix)), nil
+	if w.AllDatabases {
+		return !keyname.IsHidden(e.Key) && (e.Kind == EventClear || bytes.HasPrefix(e.Key, w.Prefix)), nil
 	}
 	if e.Kind != EventClear {
 		return w.selects(e.Key), nil
@@ -32,10 +32,10 @@ func (w *Selection) Match(e *Event) (bool, error) {
 	return w.overlaps(&s), nil
 }
 
-// WrittenBy reports whether operations on single keys may change a selected key.
-func (w *Selection) WrittenBy(ops []Op) bool {
+// IsWrittenBy reports whether operations on single keys may change a selected key.
+func (w *Selection) IsWrittenBy(ops []Op) bool {
 	for i := range ops {
-		if !ops[i].Reads() && w.selects(ops[i].Key) {
+		if !ops[i].IsReadOnly() && w.selects(ops[i].Key) {
 			return true
 		}
 	}
@@ -46,12 +46,12 @@ func (w *Selection) selects(key []byte) bool {
 	if len(w.Key) > 0 {
 		return bytes.Equal(w.Key, key)
 	}
-	return bytes.HasPrefix(key, w.Prefix) && keyname.Reserved(key) == keyname.Reserved(w.Prefix)
+	return bytes.HasPrefix(key, w.Prefix) && keyname.IsReserved(key) == keyname.IsReserved(w.Prefix)
 }
 
 // overlaps reports whether a span may contain a selected key.
 func (w *Selection) overlaps(s *Span) bool {
-	if reserved := keyname.Reserved(w.Key) || keyname.Reserved(w.Prefix); !s.unbounded() && reserved != s.startsInReservedNames() {
+	if reserved := keyname.IsReserved(w.Key) || keyname.IsReserved(w.Prefix); !s.unbounded() && reserved != s.startsInReservedNames() {
 		return false
 	}
 	if len(w.Key) > 0 {

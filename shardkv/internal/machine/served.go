@@ -18,7 +18,7 @@ func (m *Machine) ServedName(storeKey []byte, isRange bool) (shard shardmap.Shar
 	shard = shardmap.ShardID(binary.BigEndian.Uint32(storeKey[kindBytes:]))
 	name = storeKey[spaceBytes:]
 	sh := m.shards[shard]
-	if sh == nil || !sh.State.Serves() || !isRange && keyname.Hidden(name) && !keyname.IsPage(name) {
+	if sh == nil || !sh.State.Serves() || !isRange && keyname.IsHidden(name) && !keyname.IsPage(name) {
 		return 0, nil, false
 	}
 	var space [spaceBytes]byte
@@ -31,7 +31,7 @@ func ReadContent(view *statestore.View, shard shardmap.ShardID, inc Incarnation,
 	if !exists || !keyname.IsPage(name) || r.Type == typeReceipt {
 		return r, exists, err
 	}
-	_, deleted, err := view.Get(valueKey(shard, inc, keyname.Rest(keyname.Owner(name), keyname.Collection(name))))
+	_, deleted, err := view.Get(valueKey(shard, inc, keyname.Remnant(keyname.Owner(name), keyname.PageCollection(name))))
 	return r, !deleted && err == nil, err
 }
 
@@ -50,7 +50,7 @@ func decodeKind(command []byte, kind byte) Command {
 // IsThaw reports whether an encoded command undoes a freeze.
 func IsThaw(command []byte) bool {
 	open, ok := decodeKind(command, commandOpen).(*Open)
-	return ok && open.How == OpenThawed
+	return ok && open.Mode == OpenThawed
 }
 
 // EachLoadedKey visits the keys with pages that an encoded Load command restores. Earlier commands wrote their pages,

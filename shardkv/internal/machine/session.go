@@ -43,14 +43,14 @@ const (
 // limits.
 type Limits struct {
 	Sessions int
-	// SessionYoung is the age below which no session ends early.
-	SessionYoung time.Duration
-	AnswerBytes  int
+	// SessionAgeMin is the age below which no session ends early.
+	SessionAgeMin time.Duration
+	AnswerBytes   int
 }
 
 func (l Limits) sessionsMax() int       { return cmp.Or(l.Sessions, sessionsMax) }
 func (l Limits) answerBytesMax() int    { return cmp.Or(l.AnswerBytes, answersBytesMax) }
-func (l Limits) sessionAgeMinMs() int64 { return cmp.Or(l.SessionYoung, sessionAgeMin).Milliseconds() }
+func (l Limits) sessionAgeMinMs() int64 { return cmp.Or(l.SessionAgeMin, sessionAgeMin).Milliseconds() }
 
 // SessionID identifies a session: a random number that the client has chosen, and the time at which it did so.
 type SessionID struct {

@@ -48,7 +48,7 @@ func TestALargeAnswerIsKept(t *testing.T) {
 	r.assignShards(t, epoch, 1)
 	largeValue := strings.Repeat("v", 1<<20)
 	r.applyOne(t, epoch, plain(0, put("k", largeValue)))
-	swap := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("new"), Previous: true})
+	swap := numbered(0, alice, 1, 1, Op{Kind: OpPut, Key: []byte("k"), Value: []byte("new"), ReturnPrevious: true})
 	for i := range 3 {
 		a := r.applyOne(t, epoch, swap)
 		wantCode(t, a, CodeOK)
@@ -164,7 +164,7 @@ func TestNothingHappensPastTheBounds(t *testing.T) {
 	for range 40 {
 		appends = append(appends, appendTo("large0", ""))
 	}
-	getSet := Op{Kind: OpPut, Key: []byte("large1"), Value: []byte("small"), Previous: true}
+	getSet := Op{Kind: OpPut, Key: []byte("large1"), Value: []byte("small"), ReturnPrevious: true}
 	for name, ops := range map[string][]Op{
 		"answers":  append([]Op{put("mark", "x")}, getLarge(9)...),
 		"work":     appends,
@@ -240,7 +240,7 @@ func TestAnOutcomeQueryAcknowledgesAnswers(t *testing.T) {
 	r := newRig(t)
 	r.assignShards(t, epoch, 1)
 	largePut := put("k", strings.Repeat("x", 100_000))
-	largePut.Previous = true
+	largePut.ReturnPrevious = true
 	for seq := range uint64(3) {
 		wantCode(t, r.applyOne(t, epoch, numbered(0, alice, seq+1, 1, largePut)), CodeOK)
 	}

@@ -52,7 +52,7 @@ func TestTheOldestAnswersMakeRoom(t *testing.T) {
 	r.machine.Limits.AnswerBytes = 100_000
 	r.assignShards(t, epoch, 1)
 	largePut := put("k", strings.Repeat("x", 10_000))
-	largePut.Previous = true
+	largePut.ReturnPrevious = true
 	write := func(stamp int64, client uint64) Code {
 		return r.applyOne(t, stamp, numbered(0, SessionID{Client: client, Birth: epoch}, 1, 1, largePut)).Refused
 	}

@@ -24,7 +24,7 @@ func (m *Machine) settleShard(b *statestore.Batch, c *MoveEntry, sh *Shard) (*An
 		return refuseTimeAhead(), nil
 	case sh.State != ShardAbsent:
 		wasServed := sh.State.Serves()
-		handOffTime := sh.HandedTime
+		handOffTime := sh.HandOffTime
 		// The source's copy is gone, so the import cannot be verified.
 		m.endImport(b, sh)
 		m.endExport(b, sh, ShardOwned)

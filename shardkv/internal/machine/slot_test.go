@@ -241,7 +241,7 @@ func TestAnAnswerInTwoSlotsIsDamage(t *testing.T) {
 	if err := b.Commit(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := New(rigGroup).Restored(r.replica); !errors.Is(err, errMalformed) {
+	if _, err := New(rigGroup).Reload(r.replica); !errors.Is(err, errMalformed) {
 		t.Fatalf("reloading the machine returned %v, want errMalformed", err)
 	}
 }

@@ -113,7 +113,7 @@ func (s *spec) command(c Command) *Answer {
 		if s.level < 2 {
 			return Refuse(CodeInvalid, "")
 		}
-		s.endSessions(c.Over)
+		s.endSessions(c.Cutoff)
 	case *Prepare, *Decide, *Resolve, *AskVerdict, *Forget:
 		return s.txn(c)
 	}
@@ -313,7 +313,7 @@ func (s *spec) expiry(o *Op) int64 {
 
 func (s *spec) op(sh *specShard, o *Op) Result {
 	// Clients do not see pages, and pages have no versions of their own.
-	if keyname.Hidden(o.Key) {
+	if keyname.IsHidden(o.Key) {
 		return Result{Version: sh.writes + 1}
 	}
 	r, exists := s.lookup(sh, o.Key)
@@ -334,7 +334,7 @@ func (s *spec) op(sh *specShard, o *Op) Result {
 			return Result{Status: StatusAbsent}
 		case o.Version != 0 && o.Version != r.Version:
 			return Result{Status: StatusConditionFailed, Existed: true, Version: r.Version, Value: r.Value}
-		case o.Previous:
+		case o.ReturnPrevious:
 			return Result{Existed: true, Version: sh.remove(o.Key, EventDelete), Value: r.Value}
 		}
 		return Result{Existed: true, Version: sh.remove(o.Key, EventDelete)}
@@ -389,7 +389,7 @@ func (s *spec) put(sh *specShard, o *Op, r Record, exists bool) Result {
 	}[o.Condition]
 	if !conditionHolds {
 		res := Result{Status: StatusConditionFailed, Existed: exists, Version: r.Version, Expires: r.Expires}
-		if o.Previous || o.Condition == putIfVersion || o.Condition == putIfValue {
+		if o.ReturnPrevious || o.Condition == putIfVersion || o.Condition == putIfValue {
 			res.Value = r.Value
 		}
 		return res
@@ -399,11 +399,11 @@ func (s *spec) put(sh *specShard, o *Op, r Record, exists bool) Result {
 		expires = r.Expires
 	}
 	res := Result{Expires: expires, Version: sh.store(o.Key, Record{Type: o.Type, Value: o.Value, Expires: expires})}
-	if o.Condition == putAlways && !o.KeepTTL && !o.Previous {
+	if o.Condition == putAlways && !o.KeepTTL && !o.ReturnPrevious {
 		return res // A plain put does not read the old value.
 	}
 	res.Existed = exists
-	if o.Previous {
+	if o.ReturnPrevious {
 		res.Value = r.Value
 	}
 	return res
@@ -418,8 +418,8 @@ func (s *spec) incr(sh *specShard, o *Op, r Record, exists bool) Result {
 			return Result{Status: StatusNotAnInteger, Existed: true, Version: r.Version}
 		}
 	}
-	sum := n + o.By
-	if (sum > n) != (o.By > 0) && o.By != 0 {
+	sum := n + o.Delta
+	if (sum > n) != (o.Delta > 0) && o.Delta != 0 {
 		return Result{Status: StatusOverflow, Existed: exists, Version: r.Version}
 	}
 	return Result{Existed: exists, Number: sum, Expires: r.Expires, Version: sh.write(o.Key, []byte(fmt.Sprint(sum)), r.Expires)}

@@ -11,8 +11,8 @@ import (
 type Standby struct {
 	// Source is the location of the archive.
 	Source string
-	// Cut is the time up to which the latest fully applied archive record covers the source's changes.
-	Cut int64
+	// CoveredUntil is the time up to which the latest fully applied archive record covers the source's changes.
+	CoveredUntil int64
 	// ClearedRound is the latest round (Load.Round) in which a shard was cleared to be loaded anew. It is 0 once the
 	// shard is complete again.
 	ClearedRound uint64
@@ -22,8 +22,8 @@ type Standby struct {
 
 // StandbyReport is a change of Standby; see flotillav1.StandbyReport. Reports may arrive twice, and in any order.
 type StandbyReport struct {
-	Source string
-	Cut    int64
+	Source       string
+	CoveredUntil int64
 	// WrittenRound means that all shards that were cleared in this round or before are complete again.
 	WrittenRound uint64
 	Finish       bool
@@ -31,12 +31,12 @@ type StandbyReport struct {
 
 // tracksStandby reports whether the group maintains Closure.Standby.
 func (m *Machine) tracksStandby() bool {
-	return m.state.Closed.Why == ForFollow && m.state.Level >= protocol.Level5
+	return m.state.Closed.Reason == ForFollow && m.state.Level >= protocol.Level5
 }
 
 func (s *Standby) update(r StandbyReport) {
 	s.Source = cmp.Or(r.Source, s.Source)
-	s.Cut = max(s.Cut, r.Cut)
+	s.CoveredUntil = max(s.CoveredUntil, r.CoveredUntil)
 	s.Finishing = s.Finishing || r.Finish
 	if r.WrittenRound >= s.ClearedRound {
 		s.ClearedRound = 0
@@ -47,7 +47,7 @@ func (s *Standby) update(r StandbyReport) {
 func (s Standby) encode(e *encoder) {
 	if s != (Standby{}) {
 		e.bytes([]byte(s.Source))
-		e.int(s.Cut)
+		e.int(s.CoveredUntil)
 		e.uint(s.ClearedRound)
 		e.bool(s.Finishing)
 	}
@@ -57,14 +57,14 @@ func decodeStandby(d *decoder) Standby {
 	if len(d.b) == 0 {
 		return Standby{}
 	}
-	return Standby{Source: string(d.bytes()), Cut: d.int(), ClearedRound: d.uint(), Finishing: d.bool()}
+	return Standby{Source: string(d.bytes()), CoveredUntil: d.int(), ClearedRound: d.uint(), Finishing: d.bool()}
 }
 
 // encode appends nothing for the zero value, so that commands below level 5 keep their format.
 func (r StandbyReport) encode(e *encoder) {
 	if r != (StandbyReport{}) {
 		e.bytes([]byte(r.Source))
-		e.int(r.Cut)
+		e.int(r.CoveredUntil)
 		e.uint(r.WrittenRound)
 		e.bool(r.Finish)
 	}
@@ -74,5 +74,5 @@ func decodeStandbyReport(d *decoder) StandbyReport {
 	if len(d.b) == 0 {
 		return StandbyReport{}
 	}
-	return StandbyReport{Source: string(d.bytes()), Cut: d.int(), WrittenRound: d.uint(), Finish: d.bool()}
+	return StandbyReport{Source: string(d.bytes()), CoveredUntil: d.int(), WrittenRound: d.uint(), Finish: d.bool()}
 }

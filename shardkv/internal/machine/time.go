@@ -22,7 +22,7 @@ const stepBackMin = time.Second
 // stamp.
 func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 	m.stamp = e.Stamp
-	m.clock = m.state.Closed.Limit(e.Stamp)
+	m.clock = m.state.Closed.CapTime(e.Stamp)
 	m.state.Time = max(m.state.Time, m.clock)
 	m.raiseMoment(max(m.state.Time, m.stamp))
 	isAhead := m.isTimeAhead()
@@ -40,10 +40,10 @@ func (m *Machine) advance(b *statestore.Batch, e Entry) error {
 }
 
 // isTimeAhead reports whether the group's time has to step back to the stamp of the current entry.
-func (m *Machine) isTimeAhead() bool { return Ahead(m.state.Level, m.state.Time, m.clock) }
+func (m *Machine) isTimeAhead() bool { return IsTimeAhead(m.state.Level, m.state.Time, m.clock) }
 
-// Ahead reports whether an entry with this stamp requires the group's time to step back.
-func Ahead(level uint32, time, stamp int64) bool {
+// IsTimeAhead reports whether an entry with this stamp requires the group's time to step back.
+func IsTimeAhead(level uint32, time, stamp int64) bool {
 	return time-stepBackMin.Milliseconds() > stamp && level >= protocol.Level2
 }
 

@@ -39,8 +39,8 @@ type Intent struct {
 	Parts []TxnPart
 	// ResultBytes is an upper bound on the total size of the values in the results.
 	ResultBytes uint64
-	// Since is the log index of the Prepare. It is 0 if the intent was loaded from the store.
-	Since raft.Index
+	// PrepareIndex is the log index of the Prepare. It is 0 if the intent was loaded from the store.
+	PrepareIndex raft.Index
 	// lowest is the Session.Lowest of the Prepare.
 	lowest uint64
 	// size is the stored size in bytes.
@@ -60,8 +60,8 @@ type Decision struct {
 // TxnChanges describes how a commit has changed the transactions of a group. A transaction can be in two lists, so the
 // lists must be processed in field order.
 type TxnChanges struct {
-	// Anew is true if the state was reloaded. Prepared and Decided are then complete, and replace all earlier state.
-	Anew bool
+	// Reloaded is true if the state was reloaded. Prepared and Decided are then complete, and replace all earlier state.
+	Reloaded bool
 	// Resolved lists the intents that were removed.
 	Resolved []TxnNumber
 	Prepared []*Intent
@@ -227,7 +227,7 @@ func (m *Machine) prepare(b *statestore.Batch, c *Prepare) (*Answer, error) {
 		}
 	}
 	s.pins++
-	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), Since: m.tracker.index, lowest: p.number.lowest}
+	intent := &Intent{Number: step, Home: c.Home, Verdict: verdict, Time: m.state.Time, Parts: c.Parts, ResultBytes: uint64(resultBytes), PrepareIndex: m.tracker.index, lowest: p.number.lowest}
 	m.storeIntent(b, intent, c.encodedParts)
 	a = m.scratch.newAnswer(0)
 	a.Verdict = verdict
@@ -286,7 +286,7 @@ func (m *Machine) decide(b *statestore.Batch, c *Decide) (*Answer, error) {
 	numbers, programSessions, refusal, openErr := m.openPrograms(b, c.Programs, verdict, p.number)
 	switch {
 	case refusal == nil:
-	case refusal.Refused == CodeBusy && !refusal.Split && openErr == nil:
+	case refusal.Refused == CodeBusy && !refusal.MustSplit && openErr == nil:
 		// Record nothing, because a retry may find room for the sessions.
 		return refusal, nil
 	default:

@@ -191,7 +191,7 @@ func (m *Machine) takeTxnChanges() TxnChanges {
 
 // allTxns returns all transactions after a restore.
 func (m *Machine) allTxns() TxnChanges {
-	changes := TxnChanges{Anew: true, Prepared: sortedIntents(m.txns.intents)}
+	changes := TxnChanges{Reloaded: true, Prepared: sortedIntents(m.txns.intents)}
 	for _, decision := range sortedDecisions(m.txns.decisions) {
 		if m.serves(decision.Home.Shard) {
 			changes.Decided = append(changes.Decided, decision)

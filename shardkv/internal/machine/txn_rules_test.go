@@ -54,7 +54,7 @@ func TestADecisionOutlivesItsAnswer(t *testing.T) {
 	d.Verdict = VerdictNotCompared
 	r.applyOne(t, epoch, d)
 	wantCode(t, r.applyOne(t, epoch, numbered(0, alice, 2, 2, get("a"))), CodeOK)
-	r.applyOne(t, epoch+2*hour, &EndSessions{Over: epoch + 2*hour})
+	r.applyOne(t, epoch+2*hour, &EndSessions{Cutoff: epoch + 2*hour})
 	r.restart(t)
 	wantVerdict(t, r.applyOne(t, epoch, &AskVerdict{Home: stepNumber(0, 1)}), VerdictNotCompared)
 }

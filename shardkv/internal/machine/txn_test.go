@@ -57,7 +57,7 @@ func TestPrepareReportsHowLargeItsResultsCanBe(t *testing.T) {
 	r := newRigAtHighestLevel(t, 2)
 	r.applyOne(t, epoch, plain(0, put("a", strings.Repeat("a", 1000))))
 	r.applyOne(t, epoch, plain(1, put("b", strings.Repeat("b", 300))))
-	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), Previous: true}, uint64(r.machine.resultOverheadBytes())
+	getdel, resultOverhead := Op{Kind: OpDelete, Key: []byte("a"), ReturnPrevious: true}, uint64(r.machine.resultOverheadBytes())
 	for seq, c := range []struct {
 		want  uint64
 		parts []TxnPart

@@ -45,7 +45,7 @@ type shardView struct {
 	key []byte
 
 	// room, if not nil, decides whether there is memory for a large string before it is read.
-	memoryLimiter Room
+	memoryLimiter MemoryLimiter
 	// resultBytes is the size of the query's results so far.
 	resultBytes int
 }

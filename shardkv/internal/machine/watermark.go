@@ -10,15 +10,15 @@ import (
 	"github.com/flotilla-kv/flotilla/raft/statestore"
 )
 
-// Fold compacts a session: it replaces the session's records in the shards by a single watermark for the group. It
+// CompactSession compacts a session: it replaces the session's records in the shards by a single watermark for the group. It
 // needs level 4. See "Compacted sessions" in the package comment.
-type Fold struct {
+type CompactSession struct {
 	ID SessionID
 	// Watermark is a sequence number that the client never uses. It acknowledges all lower numbers in all shards.
 	Watermark uint64
 }
 
-func (*Fold) isCommand() {}
+func (*CompactSession) isCommand() {}
 
 const (
 	// compactedAnswersMax limits the answers that one CompactSession deletes. The remaining shards keep the session
@@ -36,8 +36,8 @@ const (
 // moves.
 func (l Limits) WatermarksMax() int { return max(l.sessionsMax()/16, 2) }
 
-// Crowded reports whether the group has so many sessions that the leader should compact them.
-func (m *Machine) Crowded() bool {
+// NeedsSessionCompaction reports whether the group has so many sessions that the leader should compact them.
+func (m *Machine) NeedsSessionCompaction() bool {
 	return m.state.Level >= protocol.Level4 && m.sessionTotals.sessions >= m.Limits.sessionsMax()/2
 }
 
@@ -54,7 +54,7 @@ func (s *sessionState) coveredBy(watermark uint64) bool {
 	return s.pins == 0 && len(answers) > 0 && answers[len(answers)-1].seq <= watermark
 }
 
-func (m *Machine) applyCompactSession(b *statestore.Batch, c *Fold) (*Answer, error) {
+func (m *Machine) applyCompactSession(b *statestore.Batch, c *CompactSession) (*Answer, error) {
 	if m.state.Level < protocol.Level4 {
 		return refuseInvalid("the group has not got the feature level for folding sessions"), nil
 	}

@@ -44,7 +44,7 @@ func (r *rig) moveTo(t fataler, target *rig, generation uint64, stamp int64) {
 // after a move.
 func TestAFoldedSessionIsOneRecord(t *testing.T) {
 	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
-	a.applyOne(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 0, 1, 2)})
+	a.applyOne(t, epoch, &CompactSession{id, a.incrEach(t, epoch, id, 0, 1, 2)})
 	a.moveTo(t, b, 1, epoch)
 	for shard, r := range []*rig{b, a} {
 		r.restart(t)
@@ -53,9 +53,9 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 		}
 		retry := numbered(shardmap.ShardID(shard), id, uint64(2+2*shard), 1, incr("k", 1))
 		wantCode(t, r.applyOne(t, epoch, retry), CodeInvalid)
-		r.applyOne(t, epoch, &EndSessions{Over: r.machine.NextOver()})
+		r.applyOne(t, epoch, &EndSessions{Cutoff: r.machine.NextSessionEnd()})
 		r.restart(t)
-		if len(r.machine.watermarks) != 0 || r.machine.NextOver() != math.MaxInt64 {
+		if len(r.machine.watermarks) != 0 || r.machine.NextSessionEnd() != math.MaxInt64 {
 			t.Errorf("the watermarks %v have not ended", r.machine.watermarks)
 		}
 		wantCode(t, r.applyOne(t, epoch, retry), CodeSessionExpired)
@@ -66,7 +66,7 @@ func TestAFoldedSessionIsOneRecord(t *testing.T) {
 // watermark must not let that write run again after a move.
 func TestAWatermarkDoesNotReviveASession(t *testing.T) {
 	a, b, id := newRigWithShards(t, 0, 1, 2), newRigWithShards(t), SessionID{Client: 1, Birth: epoch}
-	a.applyOne(t, epoch, &Fold{id, a.incrEach(t, epoch, id, 1, 2)})
+	a.applyOne(t, epoch, &CompactSession{id, a.incrEach(t, epoch, id, 1, 2)})
 	write, laterTime := numbered(movedShard, id, 6, 6, incr("k", 1)), epoch+2*sessionAgeMin.Milliseconds()
 	wantCode(t, a.applyOne(t, epoch, write), CodeOK)
 	a.machine.Limits.Sessions = 1
@@ -79,7 +79,7 @@ func TestAWatermarkDoesNotReviveASession(t *testing.T) {
 // compacted session that was born in the future, although it refuses such sessions otherwise.
 func TestAVerdictOfAFoldedSessionFromTheFuture(t *testing.T) {
 	r, id := newRigWithShards(t, 0, 1), SessionID{Client: 1, Birth: epoch + 2*birthAheadMaxAtLevel1.Milliseconds()}
-	r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)})
+	r.applyOne(t, epoch, &CompactSession{id, r.incrEach(t, epoch, id, 0, 1)})
 	r.incrEach(t, epoch, SessionID{Client: 2, Birth: epoch}, 0, 1)
 	r.machine.Limits.Sessions = 4
 	// One number is below the watermark, and the other above it.
@@ -104,7 +104,7 @@ func TestReplicasFoldTheSameShards(t *testing.T) {
 		for _, sh := range r.machine.sortedShards {
 			sh.sessions.get(id).slotCount = max(1, i*pointDeletesMax)
 		}
-		r.applyOne(t, epoch, &Fold{id, watermark})
+		r.applyOne(t, epoch, &CompactSession{id, watermark})
 		totals[i] = r.machine.sessionTotals
 	}
 	if totals[0] != totals[1] {
@@ -117,7 +117,7 @@ func TestTheOldestWatermarksMakeRoom(t *testing.T) {
 	r.machine.Limits.Sessions = 32
 	writeAndCompact := func(client uint64, stamp int64) {
 		id := SessionID{Client: client, Birth: stamp}
-		r.applyOne(t, stamp, &Fold{id, r.incrEach(t, stamp, id, 0, 1)})
+		r.applyOne(t, stamp, &CompactSession{id, r.incrEach(t, stamp, id, 0, 1)})
 	}
 	writeAndCompact(1, epoch)
 	writeAndCompact(2, epoch+1)
@@ -140,8 +140,8 @@ func TestFoldingNeedsItsLevel(t *testing.T) {
 	r.assignShards(t, epoch, 2)
 	r.applyOne(t, epoch, &RaiseLevel{Level: protocol.Level3})
 	r.machine.Limits.Sessions = 2
-	wantCode(t, r.applyOne(t, epoch, &Fold{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
-	if r.machine.Crowded() || r.machine.sessionTotals.sessions != 2 {
+	wantCode(t, r.applyOne(t, epoch, &CompactSession{id, r.incrEach(t, epoch, id, 0, 1)}), CodeInvalid)
+	if r.machine.NeedsSessionCompaction() || r.machine.sessionTotals.sessions != 2 {
 		t.Errorf("the session totals are %+v, want 2 sessions and no compaction below level 4", r.machine.sessionTotals)
 	}
 }
@@ -158,7 +158,7 @@ type compactionWorld struct {
 	moveCount   uint64
 	clients     [3]compactionClient
 	sentWrites  []*compactionWrite
-	compactions []*Fold
+	compactions []*CompactSession
 }
 
 type compactionClient struct {
@@ -178,7 +178,7 @@ type compactionWrite struct {
 // still waits for an answer gets it.
 func TestFoldedWritesTakeEffectOnce(t *testing.T) {
 	compactedCount := 0
-	for seed := range uint64(size.Of(t, 12, 2000)) {
+	for seed := range uint64(size.Choose(t, 12, 2000)) {
 		w := &compactionWorld{T: t, Rand: rand.New(rand.NewPCG(seed, 0))}
 		w.groups = [2]*rig{newRigWithShards(t, 0, 1, 2), newRigWithShards(t, 3, 4)}
 		for i := range w.clients {
@@ -214,7 +214,7 @@ func (w *compactionWorld) step() {
 		if len(c.pending) > 0 {
 			watermark = c.pending[0].Session.Seq - 1
 		}
-		w.compactions = append(w.compactions, &Fold{c.id, watermark})
+		w.compactions = append(w.compactions, &CompactSession{c.id, watermark})
 		r.applyOne(w, epoch, w.compactions[max(0, len(w.compactions)-1-w.IntN(3))])
 	case choice < 19:
 		w.advanceMove()

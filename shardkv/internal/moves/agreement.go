@@ -30,15 +30,15 @@ type Agreement struct {
 	timeSpent   time.Duration
 }
 
-// Spent returns the total time of all comparisons for this move so far.
-func (a *Agreement) Spent() time.Duration {
+// TimeSpent returns the total time of all comparisons for this move so far.
+func (a *Agreement) TimeSpent() time.Duration {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.timeSpent
 }
 
-// Next returns the next range to compare. It returns false if the whole copy is confirmed.
-func (a *Agreement) Next() (statestore.KeyRange, bool) {
+// NextRange returns the next range to compare. It returns false if the whole copy is confirmed.
+func (a *Agreement) NextRange() (statestore.KeyRange, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.unconfirmed) == 0 {
@@ -69,8 +69,8 @@ type Agreements struct {
 	byShard map[shardmap.ShardID]*Agreement
 }
 
-// For returns the agreement on the copy that the given record describes. isNew is true if this call has created it.
-func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, isNew bool) {
+// GetOrCreate returns the agreement on the copy that the given record describes. isNew is true if this call has created it.
+func (s *Agreements) GetOrCreate(shard shardmap.ShardID, record *machine.ShardRecord, round uint64) (a *Agreement, isNew bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	id := comparisonID{move: record.Migration, state: record.State, round: round}
@@ -83,18 +83,18 @@ func (s *Agreements) For(shard shardmap.ShardID, record *machine.ShardRecord, ro
 	}
 	a = &Agreement{id: id, unconfirmed: machine.MovedRanges(shard, record)}
 	if previous != nil && previous.id.move == id.move {
-		a.timeSpent = previous.Spent()
+		a.timeSpent = previous.TimeSpent()
 	}
 	s.byShard[shard] = a
 	return a, true
 }
 
-// End forgets the agreement on a shard, and returns how long the comparisons of its move have taken.
-func (s *Agreements) End(shard shardmap.ShardID) (timeSpent time.Duration) {
+// Forget forgets the agreement on a shard, and returns how long the comparisons of its move have taken.
+func (s *Agreements) Forget(shard shardmap.ShardID) (timeSpent time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a := s.byShard[shard]; a != nil {
-		timeSpent = a.Spent()
+		timeSpent = a.TimeSpent()
 	}
 	delete(s.byShard, shard)
 	return timeSpent

@@ -44,12 +44,12 @@ func (h *HandOffs) ProposeAfterRequest(group raft.GroupID, shard shardmap.ShardI
 	}
 }
 
-// Waiting reports whether any hand-off is waiting for a request.
-func (h *HandOffs) Waiting() bool { return h.waitingCount.Load() > 0 }
+// HasWaiting reports whether any hand-off is waiting for a request.
+func (h *HandOffs) HasWaiting() bool { return h.waitingCount.Load() > 0 }
 
-// RequestsProposed proposes the hand-offs that wait for one of these requests.
-func (h *HandOffs) RequestsProposed(requests []*flotillav1.Request) {
-	if h.Waiting() {
+// OnRequestsProposed proposes the hand-offs that wait for one of these requests.
+func (h *HandOffs) OnRequestsProposed(requests []*flotillav1.Request) {
+	if h.HasWaiting() {
 		for _, q := range requests {
 			if propose, ok := h.proposeFuncs.LoadAndDelete(requestShard{q.GetGroup(), q.GetShard()}); ok {
 				propose.(func())()

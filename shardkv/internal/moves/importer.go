@@ -124,20 +124,20 @@ type Importer struct {
 // Action is the next step that the caller must carry out. At most one field is set. If none is, the importer waits for
 // a result or for a state change.
 type Action struct {
-	// Wait is the delay after which to call Next again.
-	Wait time.Duration
-	// Raise is the feature level to which the target group must be raised.
-	Raise uint32
-	// Ask is a request to send to the source.
-	Ask *flotillav1.PullRequest
+	// Delay is the delay after which to call Next again.
+	Delay time.Duration
+	// RaiseToLevel is the feature level to which the target group must be raised.
+	RaiseToLevel uint32
+	// Request is a request to send to the source.
+	Request *flotillav1.PullRequest
 	// Entries are to be proposed in the target's log, in order.
 	Entries []*machine.MoveEntry
-	// Compare is a page to compare with the stored copy.
-	Compare *Page
+	// PageToCompare is a page to compare with the stored copy.
+	PageToCompare *Page
 	// CheckDigest asks to check the digest of the stored copy.
 	CheckDigest bool
-	// CompareReplicas asks for the next step in comparing the target's own replicas. Its value is the round number.
-	CompareReplicas uint64
+	// ReplicaComparisonRound asks for the next step in comparing the target's own replicas. Its value is the round number.
+	ReplicaComparisonRound uint64
 }
 
 // Target is the state of the target group, as this replica has applied it.
@@ -145,8 +145,8 @@ type Target struct {
 	*machine.ImportStatus
 	// Level is the group's feature level.
 	Level uint32
-	// Ahead is true if the group's time is ahead of the clock, and must be set back before the group can serve the shard.
-	Ahead bool
+	// IsTimeAhead is true if the group's time is ahead of the clock, and must be set back before the group can serve the shard.
+	IsTimeAhead bool
 	// FullDisks names the nodes of the group that have no room for new data, or is "".
 	FullDisks string
 }
@@ -157,10 +157,10 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	case v.inFlight > 0:
 		return Action{}
 	case now.Before(v.retryAt):
-		return Action{Wait: v.retryAt.Sub(now)}
+		return Action{Delay: v.retryAt.Sub(now)}
 	case v.sourceLevel > target.Level:
 		v.inFlight = 1
-		return Action{Raise: v.sourceLevel}
+		return Action{RaiseToLevel: v.sourceLevel}
 	}
 	if target.Record.State != machine.ShardImporting {
 		return v.nextWhileServing(now, target)
@@ -168,43 +168,43 @@ func (v *Importer) Next(now time.Time, target Target) Action {
 	progress := &target.Import
 	switch {
 	case v.phase == dropping:
-		return v.propose(target.Step(machine.MoveDropImport))
+		return v.propose(target.NewEntry(machine.MoveDropImport))
 	case progress.Refused:
 		return v.ask(target, flotillav1.PullRequest_WANT_TAKE_BACK, nil)
 	case progress.Cancelled && !v.cancelRefused:
 		return v.ask(target, flotillav1.PullRequest_WANT_CANCEL, nil)
 	case progress.Unequal && progress.Attempt < attemptsMax:
-		nextAttempt := target.Step(machine.MoveBeginImport)
+		nextAttempt := target.NewEntry(machine.MoveBeginImport)
 		nextAttempt.Attempt++
 		return v.propose(nextAttempt)
 	case progress.Unequal || v.phase == refusing:
-		return v.propose(target.Step(machine.MoveRefuse))
+		return v.propose(target.NewEntry(machine.MoveRefuse))
 	}
 	if page := v.page; page != nil {
 		v.page = nil
 		if entries := page.entries(target.ImportStatus); entries != nil {
 			if c := entries[len(entries)-1]; c.Kind == machine.MoveActivate {
 				v.handOff.isActivating = true
-				c.Pause = v.timeSinceHandOff(now).Microseconds()
+				c.PauseMicros = v.timeSinceHandOff(now).Microseconds()
 			}
 			return v.propose(entries...)
 		}
 	}
 	switch {
-	case !progress.Scanned && progress.Attempt == 1 && target.FullDisks != "":
+	case !progress.HasAllChunks && progress.Attempt == 1 && target.FullDisks != "":
 		// Only the first copy pauses. At any later step the source may have stopped serving the shard.
 		v.tryLater(now, "free disk space on %s", target.FullDisks)
 		v.report.isSourceComparing = false
-		return Action{Wait: v.retryAt.Sub(now)}
-	case !progress.Scanned:
-		return v.askForCopy(now, target, progress.Scan)
-	case v.phase == handingOff && target.Ahead:
+		return Action{Delay: v.retryAt.Sub(now)}
+	case !progress.HasAllChunks:
+		return v.askForCopy(now, target, progress.ChunkPosition)
+	case v.phase == handingOff && target.IsTimeAhead:
 		v.tryLater(now, "this group to remove keys that expired while its clocks were ahead")
-		return Action{Wait: v.retryAt.Sub(now)}
+		return Action{Delay: v.retryAt.Sub(now)}
 	case v.phase == handingOff:
-		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, progress.Position)
+		return v.ask(target, flotillav1.PullRequest_WANT_HAND_OFF, progress.ChangesPosition)
 	}
-	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, progress.Position)
+	return v.ask(target, flotillav1.PullRequest_WANT_TOUCHED, progress.ChangesPosition)
 }
 
 // nextWhileServing compares the served copy with the source's. Then it asks the source to delete its copy.
@@ -212,7 +212,7 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	if !v.phase.isServed() {
 		v.resetFailures()
 		v.phase = comparingPages
-		v.comparison.position = target.Import.Compared
+		v.comparison.position = target.Import.ComparePosition
 		v.page = nil
 		v.ownPace = pace{}
 		v.cancelRefused = false
@@ -221,26 +221,26 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 	v.page = nil
 	switch {
 	case v.phase == finishing:
-		return v.propose(target.Step(machine.MoveDone))
+		return v.propose(target.NewEntry(machine.MoveDone))
 	case v.mismatch.isForced && target.Import.Verified:
 		return v.askToDelete(target)
 	case v.mismatch.isForced:
-		return v.propose(target.Step(machine.MoveVerified))
+		return v.propose(target.NewEntry(machine.MoveVerified))
 	case target.Import.Unequal:
 		v.waitFor(now, "an operator: the stored copy differs from what was handed off, and both copies are kept")
 		return Action{}
 	case v.phase == differing && (target.Level < protocol.Level5 || v.mismatch.rechecks == rechecksMax):
-		return v.propose(target.Step(machine.MoveDiffers))
+		return v.propose(target.NewEntry(machine.MoveDiffers))
 	case v.phase == differing || v.phase == rechecking:
 		return v.recheck()
 	case target.Import.Verified:
 		return v.askToDelete(target)
 	case page != nil:
 		v.inFlight = 1
-		return Action{Compare: page}
+		return Action{PageToCompare: page}
 	case v.comparison.pages >= cmp.Or(v.comparison.pagesMax, comparedPagesDefault):
 		v.comparison.pages = 0
-		c := target.Step(machine.MoveCompared)
+		c := target.NewEntry(machine.MoveCompared)
 		c.To = v.comparison.position
 		return v.propose(c)
 	case v.phase == comparingPages:
@@ -249,8 +249,8 @@ func (v *Importer) nextWhileServing(now time.Time, target Target) Action {
 		v.inFlight = 1
 		return Action{CheckDigest: true}
 	}
-	c := target.Step(machine.MoveVerified)
-	c.Pause = v.handOff.pause.Microseconds()
+	c := target.NewEntry(machine.MoveVerified)
+	c.PauseMicros = v.handOff.pause.Microseconds()
 	return v.propose(c)
 }
 
@@ -261,7 +261,7 @@ func (v *Importer) propose(entries ...*machine.MoveEntry) Action {
 
 func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position []byte) Action {
 	v.inFlight = 1
-	return Action{Ask: &flotillav1.PullRequest{
+	return Action{Request: &flotillav1.PullRequest{
 		Group: uint64(target.Source()), Shard: uint64(target.Shard), Migration: uint64(target.Record.Migration),
 		Generation: target.Import.Generation, Want: want, From: position, Round: target.Import.Attempt - 1 + v.mismatch.rechecks,
 	}}
@@ -270,13 +270,13 @@ func (v *Importer) ask(target Target, want flotillav1.PullRequest_Want, position
 // askForCopy asks for the next page of the source's copy, unless that would exceed the rate.
 func (v *Importer) askForCopy(now time.Time, target Target, position []byte) Action {
 	if next := v.pace().nextPageAt; now.Before(next) {
-		return Action{Wait: next.Sub(now)}
+		return Action{Delay: next.Sub(now)}
 	}
 	return v.ask(target, flotillav1.PullRequest_WANT_SCAN, position)
 }
 
-// Answered handles the source's response r to the request q. r is nil if the request has failed.
-func (v *Importer) Answered(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
+// OnResponse handles the source's response r to the request q. r is nil if the request has failed.
+func (v *Importer) OnResponse(now time.Time, q *flotillav1.PullRequest, r *flotillav1.PullResponse) {
 	v.inFlight = 0
 	if !v.firstPageAt.IsZero() {
 		// Exclude the time of comparisons from the move's duration, which determines the cooldown.
@@ -359,9 +359,9 @@ func (v *Importer) keepPage(now time.Time, q *flotillav1.PullRequest, r *flotill
 	}
 }
 
-// Compared handles the result of Action.Compare, or of Action.CheckDigest if page is nil. mismatch names the first
+// OnCompared handles the result of Action.PageToCompare, or of Action.CheckDigest if page is nil. mismatch names the first
 // difference, or is "". If err is not nil, the comparison is retried.
-func (v *Importer) Compared(now time.Time, page *Page, mismatch string, err error) {
+func (v *Importer) OnCompared(now time.Time, page *Page, mismatch string, err error) {
 	v.inFlight = 0
 	if err != nil {
 		v.tryLater(now, "%v", err)
@@ -383,9 +383,9 @@ func (v *Importer) Compared(now time.Time, page *Page, mismatch string, err erro
 	}
 }
 
-// Applied handles the result of a proposed entry. ok is true if the entry took effect. hasActivated is true if the target
+// OnApplied handles the result of a proposed entry. ok is true if the entry took effect. hasActivated is true if the target
 // now serves the shard. pause is then the time for which no group served it, or 0 if unknown.
-func (v *Importer) Applied(now time.Time, ok bool) (pause time.Duration, hasActivated bool) {
+func (v *Importer) OnApplied(now time.Time, ok bool) (pause time.Duration, hasActivated bool) {
 	v.inFlight--
 	v.hasFailedEntry = v.hasFailedEntry || !ok
 	if v.inFlight > 0 {
@@ -423,7 +423,7 @@ func (v *Importer) resetFailures() {
 // tryLater records what the importer waits for, as a phrase that follows "waits for", and makes it try again later.
 func (v *Importer) tryLater(now time.Time, format string, args ...any) {
 	v.waitFor(now, format, args...)
-	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Most: retryMax}.Wait(v.failures))
+	v.retryAt = now.Add(backoff.Backoff{First: retryMin, Max: retryMax}.Delay(v.failures))
 	v.failures++
 	if v.phase == handingOff {
 		// Many changes may accumulate before the retry, so catch up first.

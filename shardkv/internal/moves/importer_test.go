@@ -16,20 +16,20 @@ import (
 // TestAHandOffIsAskedForOnlyAfterASuccess checks that after a lost response, the importer first copies the latest
 // changes before it asks for the hand-off again.
 func TestAHandOffIsAskedForOnlyAfterASuccess(t *testing.T) {
-	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{Scanned: true, Position: machine.TouchPosition(1, 0)}}}
+	target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: machine.Import{HasAllChunks: true, ChangesPosition: machine.TouchPosition(1, 0)}}}
 	var importer Importer
 	now := time.Now()
 	next := func() *flotillav1.PullRequest {
 		now = now.Add(time.Minute)
-		return importer.Next(now, target).Ask
+		return importer.Next(now, target).Request
 	}
 	q := next()
-	importer.Answered(now, q, &flotillav1.PullResponse{To: q.From, Done: true, Checksum: wireform.ItemsChecksum(nil)})
+	importer.OnResponse(now, q, &flotillav1.PullResponse{To: q.From, Done: true, Checksum: wireform.ItemsChecksum(nil)})
 	q = next()
 	if q.GetWant() != flotillav1.PullRequest_WANT_HAND_OFF {
 		t.Fatalf("with nothing left to copy, the importer asks for %v, want the hand-off", q.GetWant())
 	}
-	importer.Answered(now, q, nil)
+	importer.OnResponse(now, q, nil)
 	q = next()
 	if q.GetWant() != flotillav1.PullRequest_WANT_TOUCHED {
 		t.Fatalf("after a lost response, the importer asks for %v, want the changes", q.GetWant())
@@ -44,21 +44,21 @@ func TestTheReadBackGoesOnWhereItWas(t *testing.T) {
 	var cursor []byte
 	for page := range comparedPagesDefault {
 		action := importer.Next(now, target)
-		if !bytes.Equal(action.Ask.GetFrom(), cursor) {
-			t.Fatalf("page %d begins at %q, want the end of the previous page", page, action.Ask.GetFrom())
+		if !bytes.Equal(action.Request.GetFrom(), cursor) {
+			t.Fatalf("page %d begins at %q, want the end of the previous page", page, action.Request.GetFrom())
 		}
 		cursor = []byte{'k', byte(page)}
-		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
-		importer.Compared(now, importer.Next(now, target).Compare, "", nil)
+		importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Frozen: true, To: cursor, Checksum: wireform.ItemsChecksum(nil)})
+		importer.OnCompared(now, importer.Next(now, target).PageToCompare, "", nil)
 	}
 	action := importer.Next(now, target)
 	if len(action.Entries) != 1 || action.Entries[0].Kind != machine.MoveCompared || !bytes.Equal(action.Entries[0].To, cursor) {
 		t.Fatalf("after %d pages the next action is %+v, want an entry that commits the progress", comparedPagesDefault, action)
 	}
-	target.Import.Compared = cursor
+	target.Import.ComparePosition = cursor
 	var nextLeader Importer
-	if action := nextLeader.Next(now, target); !bytes.Equal(action.Ask.GetFrom(), cursor) {
-		t.Errorf("another leader begins at %q, want the committed position", action.Ask.GetFrom())
+	if action := nextLeader.Next(now, target); !bytes.Equal(action.Request.GetFrom(), cursor) {
+		t.Errorf("another leader begins at %q, want the committed position", action.Request.GetFrom())
 	}
 }
 
@@ -70,12 +70,12 @@ func TestOnlyAFrozenCopyIsComparedWith(t *testing.T) {
 		var importer Importer
 		now := time.Now()
 		action := importer.Next(now, target)
-		if action.Ask.GetWant() != flotillav1.PullRequest_WANT_SCAN {
+		if action.Request.GetWant() != flotillav1.PullRequest_WANT_SCAN {
 			t.Fatalf("the next action is %+v, want a request for a page", action)
 		}
-		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Frozen: isFrozen, Checksum: wireform.ItemsChecksum(nil)})
+		importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Frozen: isFrozen, Checksum: wireform.ItemsChecksum(nil)})
 		action = importer.Next(now.Add(time.Minute), target)
-		if (action.Compare != nil) != isFrozen || (action.Ask != nil) == isFrozen {
+		if (action.PageToCompare != nil) != isFrozen || (action.Request != nil) == isFrozen {
 			t.Fatalf("after a page with Frozen = %v the next action is %+v, want a comparison only if the copy is frozen", isFrozen, action)
 		}
 	}
@@ -89,7 +89,7 @@ func TestOnlyTheSourcesLogEndsAMove(t *testing.T) {
 		var importer Importer
 		now := time.Now()
 		action := importer.Next(now, target)
-		importer.Answered(now, action.Ask, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: hasEnded})
+		importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Code: flotillav1.Code_INVALID, Ended: hasEnded})
 		action = importer.Next(now.Add(time.Minute), target)
 		if isDropped := len(action.Entries) == 1 && action.Entries[0].Kind == machine.MoveDropImport; isDropped != hasEnded {
 			t.Fatalf("after a refusal with Ended = %v the next action is %+v, want DropImport only if the move has ended", hasEnded, action)
@@ -112,7 +112,7 @@ func TestAMalformedPageIsNotCommitted(t *testing.T) {
 		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}}}
 		now := time.Now()
 		action := importer.Next(now, target)
-		importer.Answered(now, action.Ask, page)
+		importer.OnResponse(now, action.Request, page)
 		action = importer.Next(now.Add(time.Minute), target)
 		if action.Entries != nil {
 			t.Errorf("%s: the malformed page was proposed", name)
@@ -129,18 +129,18 @@ func TestCopiesAreThrottled(t *testing.T) {
 	copiedBytes := 0
 	for end := now.Add(duration); now.Before(end); {
 		switch action := importer.Next(now, target); {
-		case action.Ask != nil:
+		case action.Request != nil:
 			copiedBytes += len(items[0].Stored)
 			position := fmt.Appendf(nil, "%09d", copiedBytes)
-			importer.Answered(now, action.Ask, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
+			importer.OnResponse(now, action.Request, &flotillav1.PullResponse{Items: items, Checksum: wireform.ItemsChecksum(items), To: position})
 		case action.Entries != nil:
-			target.Import.Scan = action.Entries[0].To
-			importer.Applied(now, true)
+			target.Import.ChunkPosition = action.Entries[0].To
+			importer.OnApplied(now, true)
 		default:
-			if action.Wait <= 0 {
+			if action.Delay <= 0 {
 				t.Fatal("the importer has no action and no time to wait")
 			}
-			now = now.Add(action.Wait)
+			now = now.Add(action.Delay)
 		}
 	}
 	if rate := float64(copiedBytes) / duration.Seconds() / copyBytesPerSecond; rate > 1.02 || rate < 0.9 {
@@ -156,15 +156,15 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 	move := func(shard shardmap.ShardID, duration time.Duration) (waited time.Duration) {
 		importer := m.Importer(ImportID{Group: 2, Shard: shard, Move: 1}, 0)
 		waited = max(0, importer.retryAt.Sub(now))
-		if waited != cooldown(2) || m.Rests(2, now) != (waited > 0) {
+		if waited != cooldown(2) || m.IsCoolingDown(2, now) != (waited > 0) {
 			t.Errorf("exports pause for %v and imports for %v, want the same", cooldown(2), waited)
 		}
 		now = now.Add(waited)
 		if duration > 0 {
-			importer.Answered(now, new(flotillav1.PullRequest), &flotillav1.PullResponse{Checksum: wireform.ItemsChecksum(nil)})
+			importer.OnResponse(now, new(flotillav1.PullRequest), &flotillav1.PullResponse{Checksum: wireform.ItemsChecksum(nil)})
 		}
 		now = now.Add(duration)
-		m.Keep(nil, now)
+		m.RetainOnly(nil, now)
 		return waited
 	}
 	for i, c := range []struct{ duration, wantWait time.Duration }{
@@ -179,11 +179,11 @@ func TestAGroupRestsBetweenMoves(t *testing.T) {
 			t.Errorf("move %d waited %v, want %v", i, got, c.wantWait)
 		}
 	}
-	m.RestAfterMove(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
+	m.StartCooldown(2, now.Add(-cooldownThreshold-30*time.Millisecond), now)
 	if got := cooldown(2); got != cooldownFactor*30*time.Millisecond {
 		t.Errorf("a group that gave a shard away pauses for %v, want 600 ms", got)
 	}
-	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.Rests(3, now) {
+	if m.Importer(ImportID{Group: 3}, 0).retryAt.After(now) || m.IsCoolingDown(3, now) {
 		t.Error("a group without a move has a cooldown")
 	}
 }
@@ -196,12 +196,12 @@ func TestOnlyTheFirstCopyWaitsForDiskSpace(t *testing.T) {
 	}{
 		{"the first copy", machine.Import{Attempt: 1}, true},
 		{"a cancelled copy", machine.Import{Attempt: 1, Cancelled: true}, false},
-		{"the changes, which may follow the hand-off", machine.Import{Attempt: 1, Scanned: true}, false},
+		{"the changes, which may follow the hand-off", machine.Import{Attempt: 1, HasAllChunks: true}, false},
 		{"a second copy", machine.Import{Attempt: 2}, false},
 	} {
 		target := Target{ImportStatus: &machine.ImportStatus{Record: machine.ShardRecord{State: machine.ShardImporting}, Import: test.progress}, FullDisks: "n2"}
 		var importer Importer
-		if action := importer.Next(time.Now(), target); (action.Ask == nil) != test.wantPause {
+		if action := importer.Next(time.Now(), target); (action.Request == nil) != test.wantPause {
 			t.Errorf("%s: got %+v, want a pause: %t", test.name, action, test.wantPause)
 		}
 	}

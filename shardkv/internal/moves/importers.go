@@ -49,27 +49,27 @@ func (m *Importers) Importer(id ImportID, comparedPages int) *Importer {
 	return v
 }
 
-// Keep removes all importers except those that are still needed here.
-func (m *Importers) Keep(needed map[ImportID]bool, now time.Time) {
+// RetainOnly removes all importers except those that are still needed here.
+func (m *Importers) RetainOnly(needed map[ImportID]bool, now time.Time) {
 	for id, v := range m.byID {
 		if !needed[id] {
-			m.RestAfterMove(id.Group, v.firstPageAt, now)
+			m.StartCooldown(id.Group, v.firstPageAt, now)
 			delete(m.byID, id)
 		}
 	}
 	maps.DeleteFunc(m.cooldownUntil, func(_ raft.GroupID, until time.Time) bool { return !until.After(now) })
 }
 
-// SourceLost notes that the source of a move was recovered from an earlier state.
-func (m *Importers) SourceLost(id ImportID) {
+// MarkSourceLost notes that the source of a move was recovered from an earlier state.
+func (m *Importers) MarkSourceLost(id ImportID) {
 	if v := m.byID[id]; v != nil {
 		v.sourceLost = true
 	}
 }
 
-// RestAfterMove starts a group's cooldown after a move. If startedAt is zero, the move did not begin on this node, and
+// StartCooldown starts a group's cooldown after a move. If startedAt is zero, the move did not begin on this node, and
 // there is no cooldown.
-func (m *Importers) RestAfterMove(id raft.GroupID, startedAt, now time.Time) {
+func (m *Importers) StartCooldown(id raft.GroupID, startedAt, now time.Time) {
 	if excess := now.Sub(startedAt) - cooldownThreshold; excess > 0 && !startedAt.IsZero() {
 		if until := now.Add(min(cooldownFactor*excess, cooldownMax)); until.After(m.cooldownUntil[id]) {
 			m.cooldownUntil[id] = until
@@ -77,5 +77,7 @@ func (m *Importers) RestAfterMove(id raft.GroupID, startedAt, now time.Time) {
 	}
 }
 
-// Rests reports whether a group is still in its cooldown.
-func (m *Importers) Rests(id raft.GroupID, now time.Time) bool { return m.cooldownUntil[id].After(now) }
+// IsCoolingDown reports whether a group is still in its cooldown.
+func (m *Importers) IsCoolingDown(id raft.GroupID, now time.Time) bool {
+	return m.cooldownUntil[id].After(now)
+}

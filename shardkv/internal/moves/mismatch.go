@@ -33,9 +33,9 @@ type mismatchState struct {
 // askToDelete asks the source to delete its copy, provided that it has the digest of the activated copy.
 func (v *Importer) askToDelete(target Target) Action {
 	action := v.ask(target, flotillav1.PullRequest_WANT_DELETE, nil)
-	action.Ask.Forced = v.mismatch.isForced
-	if d := target.Import.Handed; d != nil {
-		action.Ask.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
+	action.Request.Forced = v.mismatch.isForced
+	if d := target.Import.HandOffDigest; d != nil {
+		action.Request.Served = &flotillav1.HandedOff{Keys: wireform.EncodeSum(d.Keys), Answers: wireform.EncodeSum(d.Answers)}
 	}
 	return action
 }
@@ -71,12 +71,12 @@ func (v *Importer) recheck() Action {
 		v.mismatch.rechecks++
 	}
 	v.inFlight = 1
-	return Action{CompareReplicas: v.mismatch.rechecks}
+	return Action{ReplicaComparisonRound: v.mismatch.rechecks}
 }
 
-// ComparedReplicas handles the result of Action.CompareReplicas. If no majority has confirmed the step, waitingFor says
+// OnReplicasCompared handles the result of Action.ReplicaComparisonRound. If no majority has confirmed the step, waitingFor says
 // why. Otherwise isComplete says whether it was the last step.
-func (v *Importer) ComparedReplicas(now time.Time, isComplete bool, waitingFor string) {
+func (v *Importer) OnReplicasCompared(now time.Time, isComplete bool, waitingFor string) {
 	v.inFlight = 0
 	if waitingFor != "" {
 		v.onNoMajority(now, waitingFor)
@@ -88,16 +88,16 @@ func (v *Importer) ComparedReplicas(now time.Time, isComplete bool, waitingFor s
 	}
 }
 
-// Force notes that an operator wants the old copies of a served shard deleted without a comparison.
-func (m *Importers) Force(id ImportID) {
+// ForceFinish notes that an operator wants the old copies of a served shard deleted without a comparison.
+func (m *Importers) ForceFinish(id ImportID) {
 	if v := m.byID[id]; v != nil {
 		v.mismatch.isForced = true
 	}
 }
 
-// Held returns advice for the operator if differing copies hold up an import. It returns "" if they do not, or if this
+// AdviceIfStuck returns advice for the operator if differing copies hold up an import. It returns "" if they do not, or if this
 // node does not drive the import.
-func (m *Importers) Held(group raft.GroupID, status *machine.ImportStatus) string {
+func (m *Importers) AdviceIfStuck(group raft.GroupID, status *machine.ImportStatus) string {
 	id := status.Record.Migration
 	v := m.byID[ImportID{group, status.Shard, id}]
 	switch isServed := status.Record.State != machine.ShardImporting; {

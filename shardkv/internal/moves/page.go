@@ -24,29 +24,29 @@ type Page struct {
 func (p *Page) entries(status *machine.ImportStatus) (entries []*machine.MoveEntry) {
 	progress := &status.Import
 	pageEntry := func(kind machine.MoveKind) *machine.MoveEntry {
-		c := status.Step(kind)
+		c := status.NewEntry(kind)
 		c.From = p.startPosition
 		c.To = p.GetTo()
-		c.Begun = p.GetBegun()
+		c.ChangesStart = p.GetBegun()
 		c.Items = wireform.DecodeItems(p.GetItems())
 		return c
 	}
 	if p.requestKind == flotillav1.PullRequest_WANT_SCAN {
-		if progress.Scanned || !bytes.Equal(progress.Scan, p.startPosition) {
+		if progress.HasAllChunks || !bytes.Equal(progress.ChunkPosition, p.startPosition) {
 			return nil
 		}
 		c := pageEntry(machine.MoveChunk)
 		c.Done = p.GetDone()
 		return []*machine.MoveEntry{c}
 	}
-	if !progress.Scanned || !bytes.Equal(progress.Position, p.startPosition) {
+	if !progress.HasAllChunks || !bytes.Equal(progress.ChangesPosition, p.startPosition) {
 		return nil
 	}
 	if !bytes.Equal(p.GetTo(), p.startPosition) {
 		entries = append(entries, pageEntry(machine.MoveChanges))
 	}
 	if handOff := p.GetHanded(); handOff != nil && p.GetDone() {
-		c := status.Step(machine.MoveActivate)
+		c := status.NewEntry(machine.MoveActivate)
 		c.To = p.GetTo()
 		c.Time = handOff.GetTime()
 		c.Writes = handOff.GetWrites()
@@ -87,15 +87,15 @@ func isWellFormed(r *flotillav1.PullResponse) bool {
 // ErrChanged means that the state changed while it was read.
 var ErrChanged = errors.New("the group's state changed while it was read: try again")
 
-// Compare compares a page of the source's copy with the target's stored copy. If page is nil, it checks the digest of
+// CompareCopy compares a page of the source's copy with the target's stored copy. If page is nil, it checks the digest of
 // the stored copy instead. It returns the name of the first mismatch, or "". The argument moves must have been read
 // after the view was created.
-func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (mismatch string, err error) {
+func CompareCopy(ctx context.Context, view *statestore.View, moves *machine.Moves, id ImportID, page *Page) (mismatch string, err error) {
 	viewIndex, err := view.Index()
 	if err != nil {
 		return "", err
 	}
-	status, importing := moves.Importing(id.Shard)
+	status, importing := moves.FindImport(id.Shard)
 	switch {
 	case !importing || status.Record.Migration != id.Move:
 		return "", ErrChanged
@@ -104,7 +104,7 @@ func Compare(ctx context.Context, view *statestore.View, moves *machine.Moves, i
 		// look lost.
 		return "", ErrChanged
 	case page != nil:
-		return machine.Difference(view, &status, wireform.DecodeItems(page.GetItems()))
+		return machine.FirstDifference(view, &status, wireform.DecodeItems(page.GetItems()))
 	case viewIndex < moves.Applied:
 		return "", ErrChanged
 	}

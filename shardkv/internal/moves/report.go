@@ -18,9 +18,9 @@ func ReportEnded(move *machine.MoveEntry, record *machine.ShardRecord) (*flotill
 		return nil, fmt.Errorf("shard %d has seen migration %d", move.Shard, record.Migration)
 	case record.State.Serves():
 		r.Phase = "done"
-		r.PauseUs = record.Pause
-		r.BytesDone = int64(record.Copied)
-		r.BytesTotal = int64(record.Copied)
+		r.PauseUs = record.PauseMicros
+		r.BytesDone = int64(record.CopiedBytes)
+		r.BytesTotal = int64(record.CopiedBytes)
 	case record.State == machine.ShardImporting:
 		// An import has begun or ended since the caller checked.
 		return nil, ErrChanged
@@ -39,14 +39,14 @@ func (m *Importers) Report(group raft.GroupID, status *machine.ImportStatus, now
 	switch {
 	case status.Record.State != machine.ShardImporting:
 		r.Phase = "verifying"
-		r.PauseUs = status.Record.Pause
-		r.BytesDone = int64(status.Record.Copied)
-		r.BytesTotal = int64(status.Record.Copied)
+		r.PauseUs = status.Record.PauseMicros
+		r.BytesDone = int64(status.Record.CopiedBytes)
+		r.BytesTotal = int64(status.Record.CopiedBytes)
 		if v != nil {
 			// Only the bytes that this leader has compared are known.
 			r.BytesDone = min(int64(v.comparison.bytes), r.BytesTotal)
 		}
-	case !status.Import.Scanned:
+	case !status.Import.HasAllChunks:
 		r.Phase = "importing"
 	case v != nil && v.phase == handingOff:
 		r.Phase = "handing-off"

@@ -23,8 +23,8 @@ type Source struct {
 	*statestore.View
 	// Export is nil if the shard is not being exported.
 	Export *machine.ExportStatus
-	// HandedAgo is the time since HandOff.
-	HandedAgo time.Duration
+	// TimeSinceHandOff is the time since HandOff.
+	TimeSinceHandOff time.Duration
 }
 
 // ReadPage returns the page that follows the given position. touches is the number of changes that the page covers.
@@ -53,9 +53,9 @@ func (s *Source) ReadPage(q *flotillav1.PullRequest, position []byte) (r *flotil
 	if err != nil {
 		return nil, 0, err
 	}
-	r = &flotillav1.PullResponse{To: page.To, Done: page.Done, Begun: machine.TouchPosition(record.Begun, 0), Frozen: record.State == machine.ShardHandedOff, Level: group.Level, Moment: group.Moment, Items: wireform.EncodeItems(page.Items)}
+	r = &flotillav1.PullResponse{To: page.NextPosition, Done: page.Done, Begun: machine.TouchPosition(record.ExportIndex, 0), Frozen: record.State == machine.ShardHandedOff, Level: group.Level, Moment: group.Moment, Items: wireform.EncodeItems(page.Items)}
 	r.Checksum = wireform.ItemsChecksum(r.Items)
-	return r, page.Looked, s.describeCopy(r)
+	return r, page.ExaminedCount, s.describeCopy(r)
 }
 
 // describeCopy adds the size of the copy to r, once the digest is computed. After HandOff it also adds the final state
@@ -76,20 +76,20 @@ func (s *Source) describeCopy(r *flotillav1.PullResponse) (err error) {
 	}
 	decisions, err := machine.ReadDecisions(s.View, s.Export.Shard)
 	r.Handed = &flotillav1.HandedOff{
-		Index:     uint64(record.Handed),
-		Time:      record.HandedTime,
+		Index:     uint64(record.HandOffIndex),
+		Time:      record.HandOffTime,
 		Writes:    record.Writes,
 		Ended:     record.Ended,
 		Keys:      wireform.EncodeSum(digest.Keys),
 		Answers:   wireform.EncodeSum(digest.Answers),
-		AgoUs:     max(0, s.HandedAgo).Microseconds(),
+		AgoUs:     max(0, s.TimeSinceHandOff).Microseconds(),
 		Decisions: wireform.EncodeDecisions(decisions),
 	}
 	return err
 }
 
-// Join prepends the items of the previous page to r.
-func Join(previous, r *flotillav1.PullResponse) {
+// PrependItems prepends the items of the previous page to r.
+func PrependItems(previous, r *flotillav1.PullResponse) {
 	r.Items = append(previous.GetItems(), r.GetItems()...)
 	r.Checksum = wireform.ItemsChecksum(r.GetItems())
 }

@@ -69,7 +69,7 @@ func decodeFrame(q *flotillav1.Request, r Request, shardCount int, u *access.Use
 func (f *Frame) skipInvalid(shardCount int, u *access.User) {
 	var invalidPositions []int
 	ops := make([]machine.Op, 0, 1)
-	for i, c := range frame.All(f.Commands) {
+	for i, c := range frame.Commands(f.Commands) {
 		var ok bool
 		ops, ok = machine.AppendOps(ops[:0], c)
 		if !ok || !matchesHead(c, ops, shardCount) || !permits(u, c) {
@@ -81,7 +81,7 @@ func (f *Frame) skipInvalid(shardCount int, u *access.User) {
 	}
 	// Modify a copy, because the sender may reuse the frame for a retry.
 	f.Commands = bytes.Clone(f.Commands)
-	for i, c := range frame.All(f.Commands) {
+	for i, c := range frame.Commands(f.Commands) {
 		if _, isInvalid := slices.BinarySearch(invalidPositions, i); isInvalid {
 			c.Skip()
 		}
@@ -91,7 +91,7 @@ func (f *Frame) skipInvalid(shardCount int, u *access.User) {
 // matchesHead reports whether a command's operations agree with the shard and the kind in its header.
 func matchesHead(c frame.Command, ops []machine.Op, shardCount int) bool {
 	for i := range ops {
-		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, shardCount) || c.Kind&frame.Writes == 0 && !o.Reads() {
+		if o := &ops[i]; !isKeyInShard(o.Key, c.Shard, shardCount) || c.Kind&frame.Writes == 0 && !o.IsReadOnly() {
 			return false
 		}
 	}
@@ -100,7 +100,7 @@ func matchesHead(c frame.Command, ops []machine.Op, shardCount int) bool {
 
 // isKeyInShard reports whether key is a valid client key that belongs to the given shard.
 func isKeyInShard(key []byte, shard uint32, shardCount int) bool {
-	return batches.IsKey(key) && !keyname.Hidden(key) && shardmap.Shard(key, shardCount) == shardmap.ShardID(shard)
+	return batches.IsKey(key) && !keyname.IsHidden(key) && shardmap.Shard(key, shardCount) == shardmap.ShardID(shard)
 }
 
 func permits(u *access.User, c frame.Command) bool {
@@ -114,14 +114,14 @@ func permits(u *access.User, c frame.Command) bool {
 // decodePrograms decodes a frame of Redis commands. The result shares memory with f.Commands.
 func (f *Frame) decodePrograms(commandCount, shardCount int, u *access.User) *batches.Program {
 	p := &batches.Program{Commands: make([]batches.Command, commandCount), Bytes: len(f.Commands)}
-	p.Reads = f.Kind&frame.Writes == 0
+	p.IsReadOnly = f.Kind&frame.Writes == 0
 	p.Parts = make([]leader.Part, commandCount)
 	p.Keys = make([][]byte, 0, commandCount)
 	var run flotillav1.Run
 	// The argument lists of many commands share one allocation.
 	var args [][]byte
 	positions := make([]uint32, 1, 8)
-	for i, c := range frame.All(f.Commands) {
+	for i, c := range frame.Commands(f.Commands) {
 		if cap(args)-len(args) < typicalArgsMax {
 			args = make([][]byte, 0, typicalArgsMax*min(commandCount-i, 64))
 		}
@@ -154,12 +154,12 @@ var noArgs = [][]byte{nil}
 
 // addPart stores a command as part i of a frame. An invalid or slow command stays marked as skipped.
 func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
-	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.Databases {
+	if len(run.Args) == 0 || len(run.Keys) == 0 || len(run.Others) > 0 || run.Database >= keyname.DatabaseCount {
 		return
 	}
 	traits := batches.TraitsOf(run.Args)
 	part := &p.Parts[i]
-	if !traits.Quick || traits.ByName || p.Reads && (traits.Writes || run.Once != nil) {
+	if !traits.Quick || traits.NamesScript || p.IsReadOnly && (traits.Writes || run.Once != nil) {
 		return
 	}
 	command := batches.Command{Args: run.Args, Database: int(run.Database), User: run.User}
@@ -168,7 +168,7 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
 		if int(position) >= len(run.Args) || traits.Script && position == 1 {
 			return
 		}
-		keys = append(keys, keyname.In(command.Database, run.Args[position]))
+		keys = append(keys, keyname.InDatabase(command.Database, run.Args[position]))
 	}
 	if run.Once != nil {
 		var err error
@@ -189,16 +189,16 @@ func addPart(p *batches.Program, i int, run *flotillav1.Run, shardCount int) {
 	p.UserRevision = max(p.UserRevision, run.UserRevision)
 }
 
-// AsFrame turns the response to a frame into its wire form: it moves the single result's value to r.Frame.
-func AsFrame(r *flotillav1.Response) {
+// MoveResultToFrame turns the response to a frame into its wire form: it moves the single result's value to r.Frame.
+func MoveResultToFrame(r *flotillav1.Response) {
 	if len(r.Results) == 1 {
 		r.Frame = r.Results[0].Value
 		r.Results = nil
 	}
 }
 
-// OfCommand narrows the outcome of a frame to one of its commands. The parameter command is its 1-based position.
-func OfCommand(r *flotillav1.Response, command int) {
+// NarrowToCommand narrows the outcome of a frame to one of its commands. The parameter command is its 1-based position.
+func NarrowToCommand(r *flotillav1.Response, command int) {
 	if r.Outcome != flotillav1.OutcomeState_APPLIED || len(r.Results) != 1 {
 		return
 	}

@@ -11,16 +11,16 @@ import (
 // furtherShardsMax limits the further shards that one request scans. The caller asks again for the others.
 const furtherShardsMax = 1024
 
-// Further lists the additional shards in which a request's scan is repeated.
-type Further struct {
+// FurtherShards lists the additional shards in which a request's scan is repeated.
+type FurtherShards struct {
 	// Shards is sorted, and all its elements are above the request's shard.
 	Shards []uint32
-	// Keys limits the total number of keys in all results. 0 means the default.
-	Keys uint64
+	// KeysMax limits the total number of keys in all results. 0 means the default.
+	KeysMax uint64
 }
 
 // decodeFurther returns nil if the request names no further shards. The result shares no memory with q.
-func decodeFurther(q *flotillav1.Request, shardCount int) (*Further, error) {
+func decodeFurther(q *flotillav1.Request, shardCount int) (*FurtherShards, error) {
 	shards := q.GetFurther().GetShards()
 	if len(shards) == 0 {
 		return nil, nil
@@ -36,11 +36,11 @@ func decodeFurther(q *flotillav1.Request, shardCount int) (*Further, error) {
 		}
 		previous = uint64(shard)
 	}
-	return &Further{Shards: slices.Clone(shards[:min(len(shards), furtherShardsMax)]), Keys: uint64(q.Further.Keys)}, nil
+	return &FurtherShards{Shards: slices.Clone(shards[:min(len(shards), furtherShardsMax)]), KeysMax: uint64(q.Further.Keys)}, nil
 }
 
-// EncodeFurther returns the result of a further shard as a part of a response.
-func EncodeFurther(shard uint32, result *machine.Result) *flotillav1.TxnAnswer {
+// EncodeFurtherResult returns the result of a further shard as a part of a response.
+func EncodeFurtherResult(shard uint32, result *machine.Result) *flotillav1.TxnAnswer {
 	// Allocate the part and its result together.
 	memory := new(struct {
 		part    flotillav1.TxnAnswer

@@ -7,31 +7,31 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/lockqueue"
 )
 
-// PlaceFilter reduces a scan of a named lock's wait queue to the entry just ahead of the caller. Each client that
+// PredecessorFilter reduces a scan of a named lock's wait queue to the entry just ahead of the caller. Each client that
 // waits for such a lock has a key in the queue; see Scan.PlaceBefore. The zero value filters nothing.
-type PlaceFilter struct {
+type PredecessorFilter struct {
 	prefixBytes int
 	placeBefore uint64
 }
 
-// PlaceFilterOf returns the filter that a request asks for.
-func PlaceFilterOf(q *flotillav1.Request) PlaceFilter {
+// PredecessorFilterOf returns the filter that a request asks for.
+func PredecessorFilterOf(q *flotillav1.Request) PredecessorFilter {
 	if len(q.GetOps()) != 1 || len(q.GetCompares()) > 0 {
-		return PlaceFilter{}
+		return PredecessorFilter{}
 	}
 	scan := q.Ops[0].GetScan()
-	return PlaceFilter{prefixBytes: len(scan.GetPrefix()), placeBefore: scan.GetPlaceBefore()}
+	return PredecessorFilter{prefixBytes: len(scan.GetPrefix()), placeBefore: scan.GetPlaceBefore()}
 }
 
-// Filters reports whether the request has asked for a filter.
-func (f PlaceFilter) Filters() bool { return f.placeBefore != 0 }
+// IsActive reports whether the request has asked for a filter.
+func (f PredecessorFilter) IsActive() bool { return f.placeBefore != 0 }
 
 // Apply removes all other entries from the scan's response.
-func (f PlaceFilter) Apply(response *flotillav1.Response) {
+func (f PredecessorFilter) Apply(response *flotillav1.Response) {
 	if f.placeBefore == 0 || len(response.Results) != 1 {
 		return
 	}
-	search := lockqueue.Search{PrefixBytes: f.prefixBytes, Before: f.placeBefore}
+	search := lockqueue.Search{PrefixBytes: f.prefixBytes, BeforeToken: f.placeBefore}
 	var predecessor []*flotillav1.KeyValue
 	for _, p := range response.Results[0].Pairs {
 		if search.Offer(len(p.Key), p.Value, p.Version) {

@@ -9,15 +9,15 @@ import (
 
 // For access control, each operation is treated as the equivalent Redis command.
 var (
-	getCommand    = catalog.Named("get")
-	existsCommand = catalog.Named("exists")
-	setCommand    = catalog.Named("set")
-	delCommand    = catalog.Named("del")
-	appendCommand = catalog.Named("append")
-	incrCommand   = catalog.Named("incrby")
-	expireCommand = catalog.Named("pexpire")
-	scanCommand   = catalog.Named("scan")
-	flushCommand  = catalog.Named("flushdb")
+	getCommand    = catalog.ByName("get")
+	existsCommand = catalog.ByName("exists")
+	setCommand    = catalog.ByName("set")
+	delCommand    = catalog.ByName("del")
+	appendCommand = catalog.ByName("append")
+	incrCommand   = catalog.ByName("incrby")
+	expireCommand = catalog.ByName("pexpire")
+	scanCommand   = catalog.ByName("scan")
+	flushCommand  = catalog.ByName("flushdb")
 )
 
 const readWrite = catalog.Read | catalog.Write
@@ -31,7 +31,7 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	t := q.Txn
 	switch {
 	case len(q.Programs) > 0, t.GetRuns(), t.GetStep() == flotillav1.Txn_ASK, t.GetStep() == flotillav1.Txn_RESOLVE && t.Verdict != flotillav1.Txn_ABORTED:
-		return access.ForNodes(u.Name, "this step of a transaction")
+		return access.RefuseNodeOnly(u.Name, "this step of a transaction")
 	case NeedsFilter(u, q):
 		s := q.Ops[0].GetScan()
 		db, prefix, _ := databaseOfRange(s.Start, s.Prefix)
@@ -39,7 +39,7 @@ func Permit(u *access.User, q *flotillav1.Request) *access.Refusal {
 	}
 	for _, p := range t.GetParts() {
 		if len(p.GetPrograms()) > 0 {
-			return access.ForNodes(u.Name, "this step of a transaction")
+			return access.RefuseNodeOnly(u.Name, "this step of a transaction")
 		}
 		if r := permitAll(u, p.GetCompares(), p.GetOps(), p.GetOtherwise()); r != nil {
 			return r
@@ -115,14 +115,14 @@ func permitOp(u *access.User, op *flotillav1.Op) *access.Refusal {
 	case *flotillav1.Op_Run:
 		return permitRun(u, o.Run)
 	}
-	return access.ForNodes(u.Name, "this operation")
+	return access.RefuseNodeOnly(u.Name, "this operation")
 }
 
 // databaseOfRange returns the database of a range, and the prefix of its keys there. It returns false if the range may
 // have names of several databases.
 func databaseOfRange(start, storedPrefix []byte) (db int, prefix []byte, ok bool) {
 	db, prefix = keyname.Split(storedPrefix)
-	if keyname.Hidden(storedPrefix) || db == 0 && keyname.Reserved(start) {
+	if keyname.IsHidden(storedPrefix) || db == 0 && keyname.IsReserved(start) {
 		return 0, nil, false
 	}
 	return db, prefix, true
@@ -140,8 +140,8 @@ func permitClear(u *access.User, c *flotillav1.Clear) *access.Refusal {
 }
 
 func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
-	if len(run.GetArgs()) == 0 || run.Database >= keyname.Databases {
-		return access.ForNodes(u.Name, "this operation")
+	if len(run.GetArgs()) == 0 || run.Database >= keyname.DatabaseCount {
+		return access.RefuseNodeOnly(u.Name, "this operation")
 	}
 	run.User = u.Name
 	run.UserRevision = 0
@@ -149,7 +149,7 @@ func permitRun(u *access.User, run *flotillav1.Run) *access.Refusal {
 		return r
 	}
 	// Check all declared keys, because they are locked and fetched even if the command does not use them.
-	for key := range keyname.Of(run) {
+	for key := range keyname.CommandKeys(run) {
 		if r := u.PermitKey(nil, 0, key); r != nil {
 			return r
 		}
@@ -170,7 +170,7 @@ func PermitWatch(u *access.User, q *flotillav1.WatchRequest) *access.Refusal {
 	case len(q.GetKey()) > 0:
 		return u.PermitKey(getCommand, catalog.Read, q.GetKey())
 	case !inOneDatabase && !u.Unrestricted():
-		return access.ForNodes(u.Name, "a watch of this prefix")
+		return access.RefuseNodeOnly(u.Name, "a watch of this prefix")
 	default:
 		return u.PermitListing(getCommand, db, prefix)
 	}

@@ -20,7 +20,7 @@ func hasRedisCommands(q *flotillav1.Request) bool { return len(q.Ops) > 0 && q.O
 // message.
 func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	p := &batches.Program{Shard: r.Shard, Spread: q.Spread}
-	p.Reads = true
+	p.IsReadOnly = true
 	p.Commands = make([]batches.Command, 0, len(q.Ops))
 	if len(q.Otherwise) > 0 {
 		return Request{}, fmt.Errorf("a request with Redis commands must not have operations for the case that a compare does not hold")
@@ -33,10 +33,10 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 		if !batches.IsKey(key) {
 			return fmt.Errorf("a key has 1 to %d bytes", limits.KeyBytesMax)
 		}
-		if keyname.Hidden(key) {
-			return errors.New(batches.ReservedName)
+		if keyname.IsHidden(key) {
+			return errors.New(batches.ReservedNameMessage)
 		}
-		p.Use(key)
+		p.AddKey(key)
 		return nil
 	}
 	for _, c := range q.Compares {
@@ -69,10 +69,10 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 		}
 		otherKeys, otherBytes := cloneArgs(run.GetOthers(), -1)
 		size += otherBytes
-		if run.GetDatabase() >= keyname.Databases {
+		if run.GetDatabase() >= keyname.DatabaseCount {
 			return Request{}, fmt.Errorf("there is no database %d", run.GetDatabase())
 		}
-		for key := range keyname.Of(&flotillav1.Run{Args: args, Keys: run.Keys, Database: run.Database, Others: otherKeys}) {
+		for key := range keyname.CommandKeys(&flotillav1.Run{Args: args, Keys: run.Keys, Database: run.Database, Others: otherKeys}) {
 			if err := useKey(key); err != nil {
 				return Request{}, err
 			}
@@ -96,9 +96,9 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 		}
 		switch {
 		case borrowedArg < 0:
-		case traits.ByName:
-			command.Repeats = scripts[string(args[1])]
-			if command.Repeats == 0 {
+		case traits.NamesScript:
+			command.SameScriptAs = scripts[string(args[1])]
+			if command.SameScriptAs == 0 {
 				return Request{}, fmt.Errorf("no earlier command of the request has the script %.40q", args[1])
 			}
 		case len(q.Ops) > 1:
@@ -109,13 +109,13 @@ func decodeProgram(q *flotillav1.Request, r Request, shardCount int) (Request, e
 		}
 		p.Commands = append(p.Commands, command)
 		p.Bytes += size
-		p.Reads = p.Reads && run.GetReads() && command.Once == nil && !traits.Writes
-		p.Slow = p.Slow || traits.Slow
+		p.IsReadOnly = p.IsReadOnly && run.GetReads() && command.Once == nil && !traits.Writes
+		p.HasSlowCommand = p.HasSlowCommand || traits.Slow
 	}
 	if p.Bytes > limits.RequestBytesMax {
 		return Request{}, fmt.Errorf("the request has %d bytes: the limit is %d", p.Bytes, limits.RequestBytesMax)
 	}
-	if s := q.Session; s.GetSeq() != 0 || namesSession(s) && !p.Reads {
+	if s := q.Session; s.GetSeq() != 0 || namesSession(s) && !p.IsReadOnly {
 		var err error
 		p.Session, err = decodeSession(s)
 		if err != nil {
@@ -133,11 +133,11 @@ func decodeOnce(o *flotillav1.Once) (*batches.Once, error) {
 		return nil, fmt.Errorf("ONCE needs an ID of 1 to %d bytes and a digest of %d", limits.OnceIDBytesMax, limits.OnceDigestBytes)
 	case o.KeepMs < 1 || o.KeepMs > limits.OnceSecondsMax*1000:
 		return nil, fmt.Errorf("ONCE keeps a reply for up to %d seconds", limits.OnceSecondsMax)
-	case !keyname.HasPages(o.Key):
+	case !keyname.CanHavePages(o.Key):
 		return nil, errors.New("the name of the first key is too long for ONCE")
 	}
 	clones, _ := cloneArgs([][]byte{o.Key, o.Id, o.Digest}, -1)
-	return &batches.Once{Key: clones[0], ID: clones[1], Digest: clones[2], KeepMs: o.KeepMs, Waits: o.Waits, KeepsErrors: o.KeepsErrors}, nil
+	return &batches.Once{Key: clones[0], ID: clones[1], Digest: clones[2], KeepMs: o.KeepMs, IsBlocking: o.Waits, KeepsErrors: o.KeepsErrors}, nil
 }
 
 // cloneArgs copies the arguments of a command, except for the one at borrowedIndex. Pass -1 to copy all.

@@ -18,8 +18,8 @@ type Request struct {
 	Shard shardmap.ShardID
 	// Write is set if the request writes.
 	Write *machine.Write
-	// Ask is set if the request asks for the outcome of an earlier write.
-	Ask *machine.Outcome
+	// OutcomeQuery is set if the request asks for the outcome of an earlier write.
+	OutcomeQuery *machine.Outcome
 	// Txn is set if the request is a step of a transaction.
 	Txn *TxnStep
 	// Program is set if the request has Redis commands.
@@ -29,8 +29,8 @@ type Request struct {
 	Read  machine.Query
 	// Spread maps the operations of Read or Txn to their shards, if the request spans several shards.
 	Spread Spread
-	// Further is set if Read is a scan that continues in further shards.
-	Further *Further
+	// FurtherShards is set if Read is a scan that continues in further shards.
+	FurtherShards *FurtherShards
 	// Bytes is the size of the keys and values.
 	Bytes int
 	// Nearby is true for a linearizable read that a follower may answer, if it can do so soon.
@@ -47,7 +47,7 @@ func Decode(q *flotillav1.Request, shardCount int, u *access.User) (Request, err
 	if err != nil {
 		return Request{}, err
 	}
-	r := Request{Shard: shardmap.ShardID(q.Shard), Further: further, Nearby: q.Nearby}
+	r := Request{Shard: shardmap.ShardID(q.Shard), FurtherShards: further, Nearby: q.Nearby}
 	if len(q.Frame) > 0 {
 		return decodeFrame(q, r, shardCount, u)
 	}
@@ -123,7 +123,7 @@ func decodeOutcome(q *flotillav1.Request, r Request) (Request, error) {
 	if q.Outcome.Seq == 0 || q.Outcome.BirthMs <= 0 {
 		return Request{}, fmt.Errorf("invalid outcome: number %d, birth %d: both must be positive", q.Outcome.Seq, q.Outcome.BirthMs)
 	}
-	r.Ask = &machine.Outcome{Shard: r.Shard, ID: machine.SessionID{Client: q.Outcome.ClientId, Birth: q.Outcome.BirthMs}, Seq: q.Outcome.Seq, Lowest: min(q.Outcome.Lowest, q.Outcome.Seq)}
+	r.OutcomeQuery = &machine.Outcome{Shard: r.Shard, ID: machine.SessionID{Client: q.Outcome.ClientId, Birth: q.Outcome.BirthMs}, Seq: q.Outcome.Seq, Lowest: min(q.Outcome.Lowest, q.Outcome.Seq)}
 	return r, nil
 }
 
@@ -152,7 +152,7 @@ func (c *checker) key(key []byte) []byte {
 	case len(key) > limits.KeyBytesMax:
 		c.fail("the key has %d bytes: the limit is %d", len(key), limits.KeyBytesMax)
 	case shardmap.Shard(key, c.shardCount) != c.shard:
-		c.fail("key %q belongs to shard %d, not %d", Clip(key), shardmap.Shard(key, c.shardCount), c.shard)
+		c.fail("key %q belongs to shard %d, not %d", ShortenKey(key), shardmap.Shard(key, c.shardCount), c.shard)
 	}
 	return key
 }
@@ -160,15 +160,15 @@ func (c *checker) key(key []byte) []byte {
 // stringKey checks the key of an operation that stores a string. It rejects the names that are reserved for internal
 // records.
 func (c *checker) stringKey(key []byte) []byte {
-	if keyname.Hidden(key) {
-		c.fail("%s", batches.ReservedName)
+	if keyname.IsHidden(key) {
+		c.fail("%s", batches.ReservedNameMessage)
 	}
 	return c.key(key)
 }
 
 // stringValue checks the size of a string. The limit is higher if the key allows the string to be split into pages.
 func (c *checker) stringValue(key, value []byte) []byte {
-	if len(value) <= limits.ValueBytesMax || !keyname.HasPages(key) {
+	if len(value) <= limits.ValueBytesMax || !keyname.CanHavePages(key) {
 		return c.value(value)
 	}
 	c.totalBytes += len(value)
@@ -197,8 +197,8 @@ func (c *checker) value(value []byte) []byte {
 	return value
 }
 
-// Clip shortens a key for use in a message.
-func Clip(key []byte) []byte { return key[:min(len(key), 64)] }
+// ShortenKey shortens a key for use in a message.
+func ShortenKey(key []byte) []byte { return key[:min(len(key), 64)] }
 
 func (c *checker) compares(encoded []*flotillav1.Compare) []machine.Compare {
 	if len(encoded) == 0 {
@@ -210,7 +210,7 @@ func (c *checker) compares(encoded []*flotillav1.Compare) []machine.Compare {
 			c.fail("unknown compare %d", w.GetTarget())
 			return nil
 		}
-		compares = append(compares, machine.Compare{Target: machine.Target(w.GetTarget()), Key: c.key(w.GetKey()), Version: w.GetVersion(), Value: c.stringValue(w.GetKey(), w.GetValue())})
+		compares = append(compares, machine.Compare{Target: machine.CompareTarget(w.GetTarget()), Key: c.key(w.GetKey()), Version: w.GetVersion(), Value: c.stringValue(w.GetKey(), w.GetValue())})
 	}
 	return compares
 }
@@ -222,7 +222,7 @@ func (c *checker) ops(encoded []*flotillav1.Op) []machine.Op {
 	ops := make([]machine.Op, len(encoded))
 	for i, w := range encoded {
 		ops[i] = c.op(w)
-		c.hasWrites = c.hasWrites || !ops[i].Reads()
+		c.hasWrites = c.hasWrites || !ops[i].IsReadOnly()
 	}
 	return ops
 }
@@ -238,17 +238,17 @@ func (c *checker) op(encoded *flotillav1.Op) machine.Op {
 	case *flotillav1.Op_Put:
 		return c.put(w.Put)
 	case *flotillav1.Op_Delete:
-		return machine.Op{Kind: machine.OpDelete, Key: c.key(w.Delete.GetKey()), Previous: w.Delete.GetPrevious(), Version: w.Delete.GetVersion()}
+		return machine.Op{Kind: machine.OpDelete, Key: c.key(w.Delete.GetKey()), ReturnPrevious: w.Delete.GetPrevious(), Version: w.Delete.GetVersion()}
 	case *flotillav1.Op_Append:
 		return machine.Op{Kind: machine.OpAppend, Key: c.stringKey(w.Append.GetKey()), Value: c.stringValue(w.Append.GetKey(), w.Append.GetValue())}
 	case *flotillav1.Op_Incr:
-		return machine.Op{Kind: machine.OpIncr, Key: c.stringKey(w.Incr.GetKey()), By: w.Incr.GetBy()}
+		return machine.Op{Kind: machine.OpIncr, Key: c.stringKey(w.Incr.GetKey()), Delta: w.Incr.GetBy()}
 	case *flotillav1.Op_Expire:
 		e := w.Expire
 		return machine.Op{Kind: machine.OpExpire, Key: c.key(e.GetKey()), TTL: e.GetTtlMs(), ExpireAt: c.expiryTime(e.GetExpireAtMs()), ExpireIf: conditionsOf(e)}
 	case *flotillav1.Op_Splice:
 		p := w.Splice
-		return machine.Op{Kind: machine.OpSplice, Key: c.key(p.GetKey()), Type: byte(p.GetType()), ExpireAt: c.expiryTime(p.GetExpireAtMs()), From: p.GetFrom(), Cut: p.GetCut(), Value: c.value(p.GetInsert())}
+		return machine.Op{Kind: machine.OpSplice, Key: c.key(p.GetKey()), Type: byte(p.GetType()), ExpireAt: c.expiryTime(p.GetExpireAtMs()), Offset: p.GetFrom(), CutBytes: p.GetCut(), Value: c.value(p.GetInsert())}
 	case *flotillav1.Op_Clear:
 		s := w.Clear
 		c.bounds(s.GetStart(), s.GetEnd(), s.GetPrefix())
@@ -291,17 +291,17 @@ func (c *checker) put(w *flotillav1.Put) machine.Op {
 		checkValue = func(_, value []byte) []byte { return c.value(value) }
 	}
 	return machine.Op{
-		Kind:      machine.OpPut,
-		Key:       checkKey(w.GetKey()),
-		Value:     checkValue(w.GetKey(), w.GetValue()),
-		Condition: machine.Condition(w.GetCondition()),
-		Version:   w.GetVersion(),
-		Expected:  c.stringValue(w.GetKey(), w.GetExpected()),
-		TTL:       w.GetTtlMs(),
-		ExpireAt:  c.expiryTime(w.GetExpireAtMs()),
-		KeepTTL:   w.GetKeepTtl(),
-		Previous:  w.GetPrevious(),
-		Type:      byte(w.GetType()),
+		Kind:           machine.OpPut,
+		Key:            checkKey(w.GetKey()),
+		Value:          checkValue(w.GetKey(), w.GetValue()),
+		Condition:      machine.Condition(w.GetCondition()),
+		Version:        w.GetVersion(),
+		Expected:       c.stringValue(w.GetKey(), w.GetExpected()),
+		TTL:            w.GetTtlMs(),
+		ExpireAt:       c.expiryTime(w.GetExpireAtMs()),
+		KeepTTL:        w.GetKeepTtl(),
+		ReturnPrevious: w.GetPrevious(),
+		Type:           byte(w.GetType()),
 	}
 }
 
@@ -318,8 +318,8 @@ func (r *Request) Command() machine.Command {
 	switch {
 	case r.Write != nil:
 		return r.Write
-	case r.Ask != nil:
-		return r.Ask
+	case r.OutcomeQuery != nil:
+		return r.OutcomeQuery
 	case r.Txn != nil:
 		return r.Txn.Command
 	case r.Frame != nil && r.Frame.Write != nil:
@@ -328,5 +328,5 @@ func (r *Request) Command() machine.Command {
 	return nil
 }
 
-// Changes reports whether the request may have an effect.
-func (r *Request) Changes() bool { return r.Command() != nil || r.Program.MayChange() }
+// MayChange reports whether the request may have an effect.
+func (r *Request) MayChange() bool { return r.Command() != nil || r.Program.MayChange() }

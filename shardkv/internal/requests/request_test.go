@@ -47,7 +47,7 @@ func TestCodesAreThoseOfTheWire(t *testing.T) {
 		}
 	}
 	for machineValue, wire := range map[machine.OutcomeState]flotillav1.OutcomeState{
-		machine.OutcomeUnasked:    flotillav1.OutcomeState_OUTCOME_UNSPECIFIED,
+		machine.OutcomeNotAsked:   flotillav1.OutcomeState_OUTCOME_UNSPECIFIED,
 		machine.OutcomeApplied:    flotillav1.OutcomeState_APPLIED,
 		machine.OutcomeExpired:    flotillav1.OutcomeState_EXPIRED,
 		machine.OutcomeNotApplied: flotillav1.OutcomeState_NOT_APPLIED,
@@ -89,7 +89,7 @@ func TestACommandRepeatsAScript(t *testing.T) {
 	source := "return redis.call('incr', KEYS[1])"
 	q := &flotillav1.Request{Ops: []*flotillav1.Op{eval("eval", source), eval("evalsha", batches.ScriptName([]byte(source))), eval("eval", "return 1")}}
 	r, err := Decode(q, 1, nil)
-	if err != nil || r.Program.Commands[1].Repeats != 1 || r.Program.Commands[2].Repeats != 0 {
+	if err != nil || r.Program.Commands[1].SameScriptAs != 1 || r.Program.Commands[2].SameScriptAs != 0 {
 		t.Fatalf("Decode returned %+v, %v; want only the second command to refer to the first one's script", r.Program, err)
 	}
 	batches.NewInterpreter(nil, nil).KeepScripts(r.Program)

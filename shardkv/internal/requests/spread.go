@@ -23,8 +23,8 @@ type SpreadOp struct {
 	Index int32
 }
 
-// Restore puts the results of a response into the order of the request.
-func (s Spread) Restore(r *flotillav1.Response) {
+// RestoreOrder puts the results of a response into the order of the request.
+func (s Spread) RestoreOrder(r *flotillav1.Response) {
 	if len(r.Results) != len(s) {
 		// A refusal has no results.
 		return
@@ -39,7 +39,7 @@ func (s Spread) Restore(r *flotillav1.Response) {
 func decodeSpread(q *flotillav1.Request, r Request, shardCount int) (Request, error) {
 	r.Spread = make(Spread, len(q.Ops))
 	for i, op := range q.Ops {
-		key, hasKey := wire.Key(op)
+		key, hasKey := wire.OpKey(op)
 		if !hasKey {
 			return Request{}, errors.New("a spread request may only have operations on keys")
 		}
@@ -51,7 +51,7 @@ func decodeSpread(q *flotillav1.Request, r Request, shardCount int) (Request, er
 	for i, spreadOp := range r.Spread {
 		c.shard = spreadOp.Shard
 		ops[i] = c.op(q.Ops[spreadOp.Index])
-		c.hasWrites = c.hasWrites || !ops[i].Reads()
+		c.hasWrites = c.hasWrites || !ops[i].IsReadOnly()
 	}
 	switch {
 	case c.shard != r.Shard:

@@ -17,12 +17,12 @@ type TxnStep struct {
 	// Command is nil if the step only reads.
 	Command machine.Command
 	Reads   []PartRead
-	// Wait makes a Prepare wait for locked keys.
-	Wait bool
-	// Results makes a Decide return the participants' results.
-	Results bool
-	// Runs is true for a Prepare whose home group runs Redis commands on the prepared keys.
-	Runs bool
+	// WaitsForLocks makes a Prepare wait for locked keys.
+	WaitsForLocks bool
+	// WantsResults makes a Decide return the participants' results.
+	WantsResults bool
+	// RunsPrograms is true for a Prepare whose home group runs Redis commands on the prepared keys.
+	RunsPrograms bool
 	// Grace extends the time for which the group waits for the client's next message after a Prepare.
 	Grace time.Duration
 }
@@ -33,16 +33,16 @@ const graceMax = 30 * time.Second
 // PartRead is a step's read in one shard. If IsCheck is set, the read returns no values. It only reports whether the keys
 // may have changed since the time when the shard's write count had the value SinceWriteCount.
 type PartRead struct {
-	Shard shardmap.ShardID
-	Query machine.Query
-	Since uint64
-	Check bool
-	// Writes is a lower bound on the shard's write count in the state that was read.
-	Writes uint64
+	Shard           shardmap.ShardID
+	Query           machine.Query
+	SinceWriteCount uint64
+	IsCheck         bool
+	// WriteCount is a lower bound on the shard's write count in the state that was read.
+	WriteCount uint64
 }
 
-// LocksElsewhere reports whether other groups keep keys locked until this step is decided.
-func (t *TxnStep) LocksElsewhere() bool {
+// HoldsLocksElsewhere reports whether other groups keep keys locked until this step is decided.
+func (t *TxnStep) HoldsLocksElsewhere() bool {
 	switch c := t.Command.(type) {
 	case *machine.Prepare:
 		return len(c.Parts) > 0
@@ -93,7 +93,7 @@ func decodeTxn(q *flotillav1.Request, r Request, shardCount int) (Request, error
 	}
 	t := q.Txn
 	c := txnChecker{checker: checker{shardCount: shardCount}, requestShard: r.Shard}
-	step := &TxnStep{Wait: t.Wait, Results: t.Results, Runs: t.Runs,
+	step := &TxnStep{WaitsForLocks: t.Wait, WantsResults: t.Results, RunsPrograms: t.Runs,
 		Grace: min(time.Duration(t.PatienceMs)*time.Millisecond, graceMax)}
 	switch t.Step {
 	case flotillav1.Txn_PREPARE:
@@ -248,7 +248,7 @@ func (c *txnChecker) reads(encoded []*flotillav1.TxnPart) []PartRead {
 	reads := make([]PartRead, len(encoded))
 	for i, w := range encoded {
 		c.shard = shardmap.ShardID(w.GetShard())
-		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, Since: w.GetSince(), Check: w.GetCheck()}
+		reads[i] = PartRead{Shard: c.shard, Query: machine.Query{Ops: c.keyOps(w.GetOps())}, SinceWriteCount: w.GetSince(), IsCheck: w.GetCheck()}
 		if c.hasWrites || len(w.GetOtherwise())+len(w.GetCompares()) > 0 {
 			c.fail("a read of several shards may only have gets")
 		}

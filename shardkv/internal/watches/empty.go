@@ -40,19 +40,19 @@ func (w *Watch) beginEmptyShards(ctx context.Context) (err error) {
 	}
 	// Scan at time 0, at which no key is expired, so that the scan never has to skip keys.
 	span := machine.Span{Prefix: w.selection.Prefix, KeysOnly: true, Limit: 1}
-	scan := machine.NewFurtherScan(view, 0, span, new(machine.Result), 0, cursors[0].shard(), cursors[len(cursors)-1].shard())
+	scan := machine.NewMultiShardScan(view, 0, span, new(machine.Result), 0, cursors[0].shard(), cursors[len(cursors)-1].shard())
 	defer func() { err = errors.Join(err, scan.Close()) }()
 	for i, history := range histories {
 		c := &cursors[i]
 		if c.phase != startsWithSnapshot || !c.isServed || !history.Served || scan.Full() {
 			continue
 		}
-		result, err := scan.Scan(machine.Copy{Shard: c.shard(), Incarnation: history.Copy})
+		result, err := scan.Scan(machine.Copy{Shard: c.shard(), Incarnation: history.LastIncarnation})
 		if err != nil {
 			return err
 		}
 		if result.Count == 0 && len(result.Next) == 0 {
-			w.beginShard(c, history.Through)
+			w.beginShard(c, history.LastVersion)
 			w.add(&flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE_END, Shard: uint64(c.shardID), Version: c.version})
 		}
 	}

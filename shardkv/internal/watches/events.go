@@ -21,9 +21,9 @@ const (
 	PieceBytes = 32 << 10
 	// PageBytes is the size of keys and values at which a message is full.
 	PageBytes = 256 << 10
-	// ImportMax is how long a watch waits for a shard to be imported. Then it ends, and the client looks up the shard
+	// ImportWaitMax is how long a watch waits for a shard to be imported. Then it ends, and the client looks up the shard
 	// again.
-	ImportMax = 5 * time.Second
+	ImportWaitMax = 5 * time.Second
 )
 
 // pieceBuffers holds memory for pieces of the history while they are read.
@@ -71,7 +71,7 @@ func (w *Watch) reportPiece(ctx context.Context) (hasMore bool, err error) {
 		return false, err
 	case neededBytes > 0:
 		// Wait here, where the watch holds no buffers or values.
-		return true, w.source.Room.Await(ctx, neededBytes)
+		return true, w.source.Room.AwaitMemory(ctx, neededBytes)
 	case isAtEnd:
 		return w.beginWithKeys(ctx)
 	}
@@ -108,20 +108,20 @@ func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
 	c.isServed = history.Served
 	switch {
 	case c.phase == ended:
-	case c.phase == begun && c.version < history.Begin:
-		w.endCompacted(c, history.Begin)
+	case c.phase == begun && c.version < history.BeginVersion:
+		w.endCompacted(c, history.BeginVersion)
 	case !c.isServed:
 		if w.unserved == nil {
-			w.unserved = make(map[shardmap.ShardID]machine.Standing)
+			w.unserved = make(map[shardmap.ShardID]machine.Ownership)
 		}
-		w.unserved[c.shard()] = history.Standing
+		w.unserved[c.shard()] = history.Ownership
 		w.endIfAbsent(c)
 	case c.phase == startsNow && !w.waitsForIntents():
-		w.beginShard(c, history.Through)
+		w.beginShard(c, history.LastVersion)
 	case c.phase != startsAfter:
-	case c.version < history.Begin || c.version > history.Through:
+	case c.version < history.BeginVersion || c.version > history.LastVersion:
 		// The requested version is too old, or belongs to a copy of the shard that no longer exists.
-		w.endCompacted(c, history.Begin)
+		w.endCompacted(c, history.BeginVersion)
 	default:
 		w.beginShard(c, c.version)
 	}
@@ -130,7 +130,7 @@ func (w *Watch) beginOrEnd(c *cursor, history machine.ShardHistory) {
 // endIfAbsent ends the watch of a shard that has not begun, unless the shard is served here or is about to be.
 func (w *Watch) endIfAbsent(c *cursor) {
 	ownership, isUnserved := w.unserved[c.shard()]
-	if isUnserved && c.phase < begun && (!ownership.Importing || w.source.Clock().Sub(w.createdAt) >= ImportMax) {
+	if isUnserved && c.phase < begun && (!ownership.Importing || w.source.Clock().Sub(w.createdAt) >= ImportWaitMax) {
 		w.endShard(c, &flotillav1.WatchPart{Kind: flotillav1.WatchPart_MOVED, Group: uint64(ownership.Peer)})
 	}
 }
@@ -193,20 +193,20 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 	if e.Version != c.version+1 {
 		return 0, historyGap(fmt.Sprintf("group %d shard %d: the history goes from version %d to %d", w.source.Group, e.Shard, c.version, e.Version))
 	}
-	if w.selection.All {
+	if w.selection.AllDatabases {
 		// The client wants only the names of changed keys.
 		e.Value = nil
-		e.Large = false
+		e.ValueOmitted = false
 		e.Type = 0
 	}
-	if e.Large && e.Kind == machine.EventClear {
+	if e.ValueOmitted && e.Kind == machine.EventClear {
 		// The history has dropped the cleared span.
 		w.endBeforeLostValue(e, c)
 		return 0, nil
 	}
 	isMatch, err := w.selection.Match(e)
 	if isMatch {
-		if eventSize := eventBytesMax(e); !w.source.Room.Has(w.pending.bytes + eventSize) {
+		if eventSize := eventBytesMax(e); !w.source.Room.HasMemory(w.pending.bytes + eventSize) {
 			return eventSize, nil
 		}
 		err = w.addEvent(e, c)
@@ -219,14 +219,14 @@ func (w *Watch) readEvent(e *machine.Event, c *cursor) (neededBytes int, err err
 
 // eventBytesMax returns an upper bound of the memory that an event takes in a message.
 func eventBytesMax(e *machine.Event) int {
-	if e.Large {
+	if e.ValueOmitted {
 		return eventBytes + len(e.Key) + limits.ValueBytesMax
 	}
 	return eventBytes + len(e.Key) + len(e.Value)
 }
 
 func (w *Watch) addEvent(e *machine.Event, c *cursor) error {
-	if e.Large {
+	if e.ValueOmitted {
 		found, err := w.lookUpValue(e)
 		if err != nil {
 			return err
@@ -266,7 +266,7 @@ func (w *Watch) lookUpValue(e *machine.Event) (found bool, err error) {
 		}
 	}
 	history, _, _ := w.source.History.Shard(e.Shard)
-	r, exists, err := machine.ReadString(w.view, e.Shard, history.Copy, e.Key)
+	r, exists, err := machine.ReadString(w.view, e.Shard, history.LastIncarnation, e.Key)
 	e.Type = r.Type
 	e.Value = r.Text()
 	return exists && r.Version == e.Version, err

@@ -49,13 +49,13 @@ func (w *Watch) advanceHorizon() {
 		h.markTime = now
 		intents := w.source.Intents(h.firstIndex)
 		for _, intent := range intents {
-			h.endIndex = max(h.endIndex, intent.Since+1)
+			h.endIndex = max(h.endIndex, intent.PrepareIndex+1)
 		}
 		w.awaitIntents(intents)
 	}
 	if wasWaiting && !w.waitsForIntents() {
 		// The shards that have waited can begin now.
-		w.reader.LookAgain()
+		w.reader.RevisitShards()
 	}
 }
 
@@ -64,8 +64,8 @@ func (w *Watch) awaitIntents(intents []*machine.Intent) {
 	h := &w.horizon
 	h.firstIndex = h.endIndex
 	for _, intent := range intents {
-		if intent.Since < h.firstIndex && slices.ContainsFunc(intent.Parts, w.mustWaitFor) {
-			h.firstIndex = intent.Since
+		if intent.PrepareIndex < h.firstIndex && slices.ContainsFunc(intent.Parts, w.mustWaitFor) {
+			h.firstIndex = intent.PrepareIndex
 		}
 	}
 	if h.firstIndex == h.endIndex {
@@ -76,7 +76,7 @@ func (w *Watch) awaitIntents(intents []*machine.Intent) {
 // mustWaitFor reports whether a part of a transaction delays the horizon. A names-only watch never waits: client caches
 // depend on its progress, and a late event only causes an extra read.
 func (w *Watch) mustWaitFor(p machine.TxnPart) bool {
-	return !w.selection.All && w.cursors.find(p.Shard) != nil && (w.selection.WrittenBy(p.Ops) || w.selection.WrittenBy(p.Otherwise))
+	return !w.selection.AllDatabases && w.cursors.find(p.Shard) != nil && (w.selection.IsWrittenBy(p.Ops) || w.selection.IsWrittenBy(p.Otherwise))
 }
 
 // waitsForIntents reports whether the history may lack a write that was acknowledged before the watch was requested.

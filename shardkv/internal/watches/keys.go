@@ -77,11 +77,11 @@ func (w *Watch) nextWithKeys() *cursor {
 // possible page.
 func (w *Watch) awaitPage(ctx context.Context, reserveLargest bool) error {
 	if reserveLargest {
-		if err := w.source.Room.Await(ctx, messageBytesMax); err != nil {
+		if err := w.source.Room.AwaitMemory(ctx, messageBytesMax); err != nil {
 			return err
 		}
 	}
-	return w.source.Room.Turn(ctx)
+	return w.source.Room.AwaitTurn(ctx)
 }
 
 var errNoRoom = errors.New("there is no memory for the first page of a shard")
@@ -103,15 +103,15 @@ func (w *Watch) reportKeys(ctx context.Context, c *cursor) (sentBytes int, err e
 	if err != nil {
 		return 0, err
 	}
-	w.beginShard(c, history.Through)
+	w.beginShard(c, history.LastVersion)
 	part := &flotillav1.WatchPart{Kind: flotillav1.WatchPart_STATE, Shard: uint64(id), Version: c.version}
 	size := 0
-	err = machine.EachKey(view, id, history.Copy, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
+	err = machine.EachKey(view, id, history.LastIncarnation, state.Time, w.selection.Key, w.selection.Prefix, func(key []byte, r machine.Record) error {
 		part.Events = append(part.Events, &flotillav1.WatchEvent{Key: key, Value: r.Text(), Version: r.Version, ExpireAtMs: r.Expires, Type: uint32(r.Type)})
 		keyBytes := keyOverheadBytes + len(key) + len(r.Value)
 		size += keyBytes
 		w.pending.bytes += keyBytes
-		if sentBytes == 0 && !w.source.Room.Has(w.pending.bytes) {
+		if sentBytes == 0 && !w.source.Room.HasMemory(w.pending.bytes) {
 			return errNoRoom
 		}
 		if size < PageBytes {

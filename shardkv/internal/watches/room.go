@@ -8,12 +8,12 @@ import (
 
 // Room is the admission control of a watch. It grants memory and CPU time, each until the next message is sent.
 type Room interface {
-	// Has reports whether there is memory for a message of the given size. It does not block.
-	Has(bytes int) bool
-	// Await blocks until there is memory for a message of the given size.
-	Await(ctx context.Context, bytes int) error
-	// Turn blocks until the watch may use a CPU.
-	Turn(ctx context.Context) error
+	// HasMemory reports whether there is memory for a message of the given size. It does not block.
+	HasMemory(bytes int) bool
+	// AwaitMemory blocks until there is memory for a message of the given size.
+	AwaitMemory(ctx context.Context, bytes int) error
+	// AwaitTurn blocks until the watch may use a CPU.
+	AwaitTurn(ctx context.Context) error
 }
 
 const (
@@ -26,6 +26,6 @@ const (
 // unlimitedRoom is the Room of a watch that never waits.
 type unlimitedRoom struct{}
 
-func (unlimitedRoom) Has(int) bool                     { return true }
-func (unlimitedRoom) Await(context.Context, int) error { return nil }
-func (unlimitedRoom) Turn(context.Context) error       { return nil }
+func (unlimitedRoom) HasMemory(int) bool                     { return true }
+func (unlimitedRoom) AwaitMemory(context.Context, int) error { return nil }
+func (unlimitedRoom) AwaitTurn(context.Context) error        { return nil }

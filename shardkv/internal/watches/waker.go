@@ -46,7 +46,7 @@ func NewWaker(history *machine.History) *Waker {
 
 // prefix returns the common prefix of all keys that the watch reports.
 func (w *Watch) prefix() string {
-	if len(w.selection.Key) > 0 && !w.selection.All {
+	if len(w.selection.Key) > 0 && !w.selection.AllDatabases {
 		return string(w.selection.Key)
 	}
 	return string(w.selection.Prefix)

@@ -53,7 +53,7 @@ type Watch struct {
 	// openShards is the number of shards whose watch has not ended.
 	openShards int
 	// unserved has the ownership state of the watched shards that this group does not serve.
-	unserved map[shardmap.ShardID]machine.Standing
+	unserved map[shardmap.ShardID]machine.Ownership
 	// nextSnapshot is the index of the first cursor that may still need its initial snapshot.
 	nextSnapshot int
 	// snapshotLacksMemory is true if there was no memory for the first keys of the shard at nextSnapshot.
@@ -92,7 +92,7 @@ func New(q *flotillav1.WatchRequest, shardCount int, source Source, send func(*f
 	}
 	w := &Watch{
 		source:     source,
-		selection:  machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), All: q.GetNames()},
+		selection:  machine.Selection{Key: q.GetKey(), Prefix: q.GetPrefix(), AllDatabases: q.GetNames()},
 		send:       send,
 		createdAt:  source.Clock(),
 		stalled:    make(chan struct{}, 1),

@@ -18,7 +18,7 @@ func newSource(t *testing.T) (source Source, put func(bytes int)) {
 	const group raft.GroupID = 7
 	replica := statestore.OpenModel(statestore.NewModel(), nil).Replica(raft.ReplicaKey{Group: group, Replica: 1})
 	m := machine.New(group)
-	if _, err := m.Restored(replica); err != nil {
+	if _, err := m.Reload(replica); err != nil {
 		t.Fatal(err)
 	}
 	var index raft.Index

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// Environment names the variable that holds the file for -overlay. Tests that build flotilla themselves read it.
-const Environment = "FLOTILLA_OVERLAY"
+// EnvVar names the variable that holds the file for -overlay. Tests that build flotilla themselves read it.
+const EnvVar = "FLOTILLA_OVERLAY"
 
 // Write stores replacement texts in dir, and returns the file to pass to go's -overlay flag. texts is keyed by the
 // absolute paths of the files to replace.

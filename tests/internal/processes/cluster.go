@@ -20,8 +20,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/releases"
 )
 
-// Product returns the path of the binary under test.
-func Product(t testing.TB) string {
+// ProductBinary returns the path of the binary under test.
+func ProductBinary(t testing.TB) string {
 	t.Helper()
 	path := os.Getenv("FLOTILLA_BIN")
 	if path == "" {
@@ -59,16 +59,16 @@ func New(t testing.TB, nodes int) *Cluster {
 	c := &Cluster{t: t, lastProcess: make(map[int]*Process)}
 	c.Cluster = cluster.New(t, backend{c})
 	for range nodes {
-		c.Add()
+		c.AddNode()
 	}
 	return c
 }
 
-// Found starts a new cluster and waits until it has settled.
-func Found(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
+// Bootstrap starts a new cluster and waits until it has settled.
+func Bootstrap(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
 	c := New(t, nodes)
-	c.Found(nodes, shape)
+	c.Bootstrap(nodes, shape)
 	return c
 }
 
@@ -78,7 +78,7 @@ func (c *Cluster) Process(i int) *Process { return c.lastProcess[i] }
 func (c *Cluster) binary() string {
 	c.t.Helper()
 	if c.Binary == "" {
-		return Product(c.t)
+		return ProductBinary(c.t)
 	}
 	return c.Binary
 }
@@ -87,7 +87,7 @@ func (c *Cluster) binary() string {
 func (c *Cluster) StartAll() {
 	c.t.Helper()
 	for i := range c.Nodes {
-		if !c.Runs(i) {
+		if !c.IsRunning(i) {
 			c.Start(i)
 		}
 	}
@@ -96,7 +96,7 @@ func (c *Cluster) StartAll() {
 // KillAll kills all running nodes.
 func (c *Cluster) KillAll() {
 	c.t.Helper()
-	for _, i := range c.Running() {
+	for _, i := range c.RunningNodes() {
 		c.Kill(i)
 	}
 }
@@ -111,20 +111,20 @@ func (c *Cluster) Args(args ...string) []string {
 	return line
 }
 
-// Begin starts a command with [Cluster.Args].
-func (c *Cluster) Begin(args ...string) *Command {
+// StartCommand starts a command with [Cluster.Args].
+func (c *Cluster) StartCommand(args ...string) *Command {
 	c.t.Helper()
-	return Begin(c.t, c.binary(), c.Args(args...)...)
+	return StartCommand(c.t, c.binary(), c.Args(args...)...)
 }
 
 // Run runs a command with [Cluster.Args], and waits for it to exit.
 func (c *Cluster) Run(args ...string) (stdout, stderr string, code int) {
 	c.t.Helper()
-	return c.Begin(args...).Wait(wait.Deadline)
+	return c.StartCommand(args...).Wait(wait.Deadline)
 }
 
-// Must is like Run, but fails the test unless the command succeeds.
-func (c *Cluster) Must(args ...string) (stdout string) {
+// MustRun is like Run, but fails the test unless the command succeeds.
+func (c *Cluster) MustRun(args ...string) (stdout string) {
 	c.t.Helper()
 	stdout, stderr, code := c.Run(args...)
 	if code != 0 {
@@ -134,24 +134,28 @@ func (c *Cluster) Must(args ...string) (stdout string) {
 }
 
 // Redis returns a go-redis client of node i's Redis port.
-func (c *Cluster) Redis(i int) *redis.Client { return goredis.At(c.t, c.Cluster, i) }
+func (c *Cluster) Redis(i int) *redis.Client { return goredis.DialNode(c.t, c.Cluster, i) }
 
 // RedisWith is like Redis, but takes the address, login and certificates from o.
-func (c *Cluster) RedisWith(o redis.Options) *redis.Client { return goredis.With(c.t, c.Cluster, o) }
+func (c *Cluster) RedisWith(o redis.Options) *redis.Client {
+	return goredis.DialWithOptions(c.t, c.Cluster, o)
+}
 
 // backend implements cluster.Backend.
 type backend struct{ *Cluster }
 
-func (b backend) Place(int) (host string, port int) { return "127.0.0.1", porttest.Block(b.t) }
+func (b backend) AllocateAddr(int) (host string, port int) {
+	return "127.0.0.1", porttest.ReserveBlock(b.t)
+}
 
-func (b backend) Launch(i int) cluster.Life {
+func (b backend) Launch(i int) cluster.NodeRun {
 	b.t.Helper()
 	n := b.Nodes[i]
 	line := []string{b.binary(), "start", "--name", n.Name, "--data-dir", n.DataDir, "--listen", b.GRPC(i)}
 	if n.Zone != "" {
 		line = append(line, "--zone", n.Zone)
 	}
-	for _, addr := range b.Join(i) {
+	for _, addr := range b.JoinAddrs(i) {
 		line = append(line, "--join", addr)
 	}
 	b.launch(i, n.Name, line)
@@ -176,7 +180,7 @@ func (b backend) Init(shape cluster.Shape) {
 		b.lastProcess[i].WaitLine("flotilla: waiting for init", wait.Deadline)
 	}
 	shape.Groups = cmp.Or(shape.Groups, 4) // without --groups, the planner could change the number
-	b.Must(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
+	b.MustRun(append([]string{"init", "--server", b.GRPC(0)}, shapeFlags(shape)...)...)
 }
 
 func shapeFlags(shape cluster.Shape) (args []string) {
@@ -195,7 +199,7 @@ func (backend) Dial(ctx context.Context, network, addr string) (net.Conn, error)
 // nodeProcess is one run of a node, from its start to its exit. It implements cluster.NodeRun.
 type nodeProcess struct{ *Process }
 
-func (l nodeProcess) Runs() bool {
+func (l nodeProcess) IsRunning() bool {
 	select {
 	case <-l.Exited:
 		return false
@@ -204,11 +208,11 @@ func (l nodeProcess) Runs() bool {
 	}
 }
 
-func (l nodeProcess) Ready() error {
-	if !l.Runs() {
-		return wait.Final(fmt.Errorf("%s has ended:\n%s", l.Name, l.Tail(20)))
+func (l nodeProcess) CheckReady() error {
+	if !l.IsRunning() {
+		return wait.Permanent(fmt.Errorf("%s has ended:\n%s", l.Name, l.Tail(20)))
 	}
-	if !l.Printed("flotilla: ready") {
+	if !l.HasPrinted("flotilla: ready") {
 		return fmt.Errorf("%s is not ready:\n%s", l.Name, l.Tail(20))
 	}
 	return nil

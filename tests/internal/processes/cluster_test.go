@@ -10,9 +10,9 @@ import (
 
 // TestTheHarness checks that a cluster which the harness considers settled also passes flotilla status --check.
 func TestTheHarness(t *testing.T) {
-	c := Found(t, 3, cluster.Shape{Shards: 16})
-	c.Must("status", "--check")
-	c.Must("put", "key", "value")
+	c := Bootstrap(t, 3, cluster.Shape{Shards: 16})
+	c.MustRun("status", "--check")
+	c.MustRun("put", "key", "value")
 	leader := c.LeaderOf("key")
 	c.Kill(leader)
 	c.Settle()
@@ -22,7 +22,7 @@ func TestTheHarness(t *testing.T) {
 	c.MoveShardOf("key")
 	c.Start(leader)
 	c.Settle()
-	c.Must("status", "--check")
+	c.MustRun("status", "--check")
 	if value, err := c.Redis(leader).Get(t.Context(), "key").Result(); value != "value" {
 		t.Errorf("GET returned %q and error %v, want the value that was put", value, err)
 	}
@@ -30,10 +30,10 @@ func TestTheHarness(t *testing.T) {
 
 // TestTheHarnessWithDev checks that all nodes of flotilla dev stop and start together, and keep their data.
 func TestTheHarnessWithDev(t *testing.T) {
-	c := FoundDev(t, 3, cluster.Shape{Shards: 16})
-	c.Must("put", "key", "value")
+	c := BootstrapDev(t, 3, cluster.Shape{Shards: 16})
+	c.MustRun("put", "key", "value")
 	c.Kill(1)
-	if running := c.Running(); len(running) > 0 {
+	if running := c.RunningNodes(); len(running) > 0 {
 		t.Fatalf("nodes %v still run", running)
 	}
 	c.Start(2)

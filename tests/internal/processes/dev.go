@@ -21,21 +21,21 @@ func NewDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 		t.Fatalf("%d nodes do not fit into a block of ports", nodes)
 	}
 	c := &Cluster{t: t, lastProcess: make(map[int]*Process)}
-	b := &devBackend{backend: backend{c}, shape: shape, dir: t.TempDir(), port: porttest.DevBlock(t)}
+	b := &devBackend{backend: backend{c}, shape: shape, dir: t.TempDir(), port: porttest.ReserveDevBlock(t)}
 	c.Cluster = cluster.New(t, b)
 	for range nodes {
-		n := c.Nodes[c.Add()]
+		n := c.Nodes[c.AddNode()]
 		n.Name = fmt.Sprint("node", len(c.Nodes))
 		n.DataDir = filepath.Join(b.dir, n.Name)
 	}
 	return c
 }
 
-// FoundDev is like NewDev, but also starts the cluster and waits until it has settled.
-func FoundDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
+// BootstrapDev is like NewDev, but also starts the cluster and waits until it has settled.
+func BootstrapDev(t testing.TB, nodes int, shape cluster.Shape) *Cluster {
 	t.Helper()
 	c := NewDev(t, nodes, shape)
-	c.Found(nodes, shape)
+	c.Bootstrap(nodes, shape)
 	return c
 }
 
@@ -48,13 +48,13 @@ type devBackend struct {
 	port  int
 }
 
-func (b *devBackend) Place(i int) (host string, port int) {
+func (b *devBackend) AllocateAddr(i int) (host string, port int) {
 	return "127.0.0.1", b.port + i*devPortStride
 }
 
-func (b *devBackend) Launch(int) cluster.Life {
+func (b *devBackend) Launch(int) cluster.NodeRun {
 	b.t.Helper()
-	if b.lastProcess[0] == nil || !b.Runs() {
+	if b.lastProcess[0] == nil || !b.IsRunning() {
 		line := []string{b.binary(), "dev", "--data-dir", b.dir, "--base-port", strconv.Itoa(b.port), "--nodes", strconv.Itoa(len(b.Nodes))}
 		b.launch(0, "dev", append(line, shapeFlags(b.shape)...))
 		for i := range b.Nodes {
@@ -67,7 +67,7 @@ func (b *devBackend) Launch(int) cluster.Life {
 // Init does nothing, because flotilla dev initializes its cluster itself.
 func (*devBackend) Init(cluster.Shape) {}
 
-func (b *devBackend) Runs() bool   { return nodeProcess{b.lastProcess[0]}.Runs() }
-func (b *devBackend) Ready() error { return nodeProcess{b.lastProcess[0]}.Ready() }
-func (b *devBackend) Kill()        { nodeProcess{b.lastProcess[0]}.Kill() }
-func (b *devBackend) Stop()        { nodeProcess{b.lastProcess[0]}.Stop() }
+func (b *devBackend) IsRunning() bool   { return nodeProcess{b.lastProcess[0]}.IsRunning() }
+func (b *devBackend) CheckReady() error { return nodeProcess{b.lastProcess[0]}.CheckReady() }
+func (b *devBackend) Kill()             { nodeProcess{b.lastProcess[0]}.Kill() }
+func (b *devBackend) Stop()             { nodeProcess{b.lastProcess[0]}.Stop() }

@@ -17,7 +17,7 @@ func TestChildrenEndWithAKilledTest(t *testing.T) {
 		seconds := fmt.Sprint(2 * wait.Deadline.Seconds())
 		process := Launch(t, "sleep", "child", seconds)
 		redirectedProcess := LaunchTo(t, os.Stdin, "sleep", "child", seconds) // The standard input is the null device.
-		command := Begin(t, "sleep", seconds)
+		command := StartCommand(t, "sleep", seconds)
 		fmt.Println("children", process.Cmd.Process.Pid, redirectedProcess.Cmd.Process.Pid, command.cmd.Process.Pid)
 		<-process.Exited
 		return

@@ -127,8 +127,8 @@ func (p *Process) Tail(n int) string {
 	return strings.Join(p.lines[max(0, len(p.lines)-n):], "\n")
 }
 
-// Printed reports whether the process has printed a line that contains text.
-func (p *Process) Printed(text string) bool {
+// HasPrinted reports whether the process has printed a line that contains text.
+func (p *Process) HasPrinted(text string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.ContainsFunc(p.lines, func(line string) bool { return strings.Contains(line, text) })
@@ -207,8 +207,8 @@ type Command struct {
 	exited chan struct{}
 }
 
-// Begin starts the binary at path with args, and does not wait for it. The command is killed when the test ends.
-func Begin(t testing.TB, path string, args ...string) *Command {
+// StartCommand starts the binary at path with args, and does not wait for it. The command is killed when the test ends.
+func StartCommand(t testing.TB, path string, args ...string) *Command {
 	t.Helper()
 	c := &Command{t: t, cmd: childCommand(path, args), exited: make(chan struct{})}
 	c.cmd.Stdout, c.cmd.Stderr = &c.stdout, &c.stderr
@@ -229,8 +229,8 @@ func (c *Command) Kill() {
 	<-c.exited
 }
 
-// Runs reports whether the command has not ended yet.
-func (c *Command) Runs() bool {
+// IsRunning reports whether the command has not ended yet.
+func (c *Command) IsRunning() bool {
 	select {
 	case <-c.exited:
 		return false

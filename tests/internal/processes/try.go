@@ -10,9 +10,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// Try is like Run, but returns an error instead of an exit code. The error wraps an [exec.ExitError] if the command
+// TryRun is like Run, but returns an error instead of an exit code. The error wraps an [exec.ExitError] if the command
 // failed. The command is killed when ctx ends. Any goroutine may call TryRun, provided that no node is being added.
-func (c *Cluster) Try(ctx context.Context, args ...string) (stdout string, err error) {
+func (c *Cluster) TryRun(ctx context.Context, args ...string) (stdout string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, wait.Deadline)
 	defer cancel()
 	line := slices.Concat(c.Flags, args)

@@ -36,7 +36,7 @@ func (c *Cluster) VerifyRepaired() error { return c.verify(true) }
 
 func (c *Cluster) verify(expectsDamage bool) error {
 	return wait.Poll(wait.Deadline, func() error {
-		out, err := c.Try(context.Background(), "verify", "--wait", "30s", "-o", "json")
+		out, err := c.TryRun(context.Background(), "verify", "--wait", "30s", "-o", "json")
 		if err == nil {
 			return nil
 		}
@@ -46,7 +46,7 @@ func (c *Cluster) verify(expectsDamage bool) error {
 		}
 		c.t.Logf("flotilla verify: %s: %v %v", r.Summary(), r.Damage, r.NotChecked)
 		if !expectsDamage && len(r.Damage)+len(r.Lost) > 0 {
-			return wait.Final(err)
+			return wait.Permanent(err)
 		}
 		return err
 	})

@@ -60,10 +60,10 @@ func (r Release) Binary(t testing.TB, tags ...string) string {
 	return path
 }
 
-// Program builds the main package in dir as if it were part of the release, so that it uses the release's client.
+// BuildProgram builds the main package in dir as if it were part of the release, so that it uses the release's client.
 // currentPackages lists packages to take from the current tree instead, as directories relative to the repository's
 // root.
-func (r Release) Program(t testing.TB, dir string, currentPackages ...string) string {
+func (r Release) BuildProgram(t testing.TB, dir string, currentPackages ...string) string {
 	t.Helper()
 	source, root := r.Source(t), Root(t)
 	const programDir = "tests/program"

@@ -50,8 +50,8 @@ type Options struct {
 	Pprof  bool
 	// EtcdListen is the address at which the first node serves etcd clients. It may be empty.
 	EtcdListen string
-	// FlagGiven reports whether the user has set "nodes", "groups" or "shards". Such a value must match an existing cluster.
-	FlagGiven func(name string) bool
+	// IsFlagSet reports whether the user has set "nodes", "groups" or "shards". Such a value must match an existing cluster.
+	IsFlagSet func(name string) bool
 }
 
 // Run runs the cluster until ctx ends or a node fails.
@@ -61,7 +61,7 @@ func Run(ctx context.Context, out io.Writer, logger *slog.Logger, o Options) err
 		return err
 	}
 	defer remove()
-	isNew, err := loadShape(dir, &o.Shape, o.FlagGiven)
+	isNew, err := loadShape(dir, &o.Shape, o.IsFlagSet)
 	if err != nil {
 		return err
 	}

@@ -139,7 +139,7 @@ func PrintAddresses(out io.Writer, n *node.Node) {
 // CountDroppedLines adds the number of lines that out has dropped to the node's metrics, if out is a logqueue
 // writer.
 func CountDroppedLines(out io.Writer, n *node.Node) {
-	if dropped := logqueue.Dropped(out); dropped != nil {
+	if dropped := logqueue.DroppedCounter(out); dropped != nil {
 		n.CountDroppedLogLines(dropped)
 	}
 }

@@ -20,8 +20,8 @@ func NewBranch(ctx context.Context, addr net.Addr) *Branch {
 	return b
 }
 
-// Give waits until Accept returns c. If the branch closes first, it closes c.
-func (b *Branch) Give(c net.Conn) {
+// Deliver waits until Accept returns c. If the branch closes first, it closes c.
+func (b *Branch) Deliver(c net.Conn) {
 	select {
 	case b.conns <- c:
 	case <-b.ctx.Done():

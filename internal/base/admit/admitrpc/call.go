@@ -82,10 +82,10 @@ func callOf(ctx context.Context) *Call {
 	return c
 }
 
-// Keep takes over the memory of the request that was received last. The caller must call the returned function when
+// KeepRequestMemory takes over the memory of the request that was received last. The caller must call the returned function when
 // the request is answered, even if the call has ended by then. Calling that function again does nothing. The memory
 // must be taken over before the next RecvMsg.
-func Keep(ctx context.Context) (end func()) {
+func KeepRequestMemory(ctx context.Context) (end func()) {
 	c := callOf(ctx)
 	if c == nil {
 		return func() {}
@@ -107,8 +107,8 @@ func LimitWaits(ctx context.Context, waitMax func(length int) (time.Duration, bo
 	}
 }
 
-// Waiting reports whether a stream waits for admission, or is still receiving a request beyond the allowance.
-func Waiting(ctx context.Context) bool {
+// IsWaiting reports whether a stream waits for admission, or is still receiving a request beyond the allowance.
+func IsWaiting(ctx context.Context) bool {
 	c := callOf(ctx)
 	return c != nil && c.waiting.Load()
 }

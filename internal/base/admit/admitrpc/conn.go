@@ -61,7 +61,7 @@ func (s *Server) accept(raw net.Conn) (*Conn, error) {
 		return c, c.register()
 	}
 	c.windowBytes = wire.StreamWindowBytes
-	s.nodeConns.Give(c)
+	s.nodeConns.Deliver(c)
 	return nil, credentials.ErrConnDispatched
 }
 
@@ -138,7 +138,7 @@ func (c *Conn) register() error {
 // evict frees the memory that a stalled client holds. If possible, it refuses incomplete
 // requests instead of disconnecting, so that the client learns that they had no effect.
 func (c *Conn) evict() {
-	if c.unsentBytes.Load() > admit.Small || !c.uploads.abort() {
+	if c.unsentBytes.Load() > admit.AllowanceMax || !c.uploads.abort() {
 		c.disconnect()
 	}
 }
@@ -183,7 +183,7 @@ func (c *Conn) Read(b []byte) (n int, err error) {
 
 // Write implements net.Conn. It writes in pieces, so that the gate can tell a slow client from a stalled one.
 func (c *Conn) Write(b []byte) (written int, err error) {
-	for piece := range slices.Chunk(b, admit.Small) {
+	for piece := range slices.Chunk(b, admit.AllowanceMax) {
 		n, err := c.Conn.Write(piece)
 		c.registeredOwner.Load().CountSent(n)
 		written += n

@@ -148,7 +148,7 @@ func (c *Call) decodeGzip(body mem.BufferSlice, m any) error {
 		return err
 	}
 	switch {
-	case length <= admit.Small:
+	case length <= admit.AllowanceMax:
 		_, err = c.Admit(int(length))
 	case !c.grow(max(int(length)-body.Len(), 0) * admit.RequestCopies):
 		err = c.takeLargerPromise(int(length), 0, body)
@@ -184,7 +184,7 @@ func gunzip(body mem.BufferSlice, read func(io.Reader) error) error {
 // itself. A larger one needs more memory.
 func (c *Call) decode(body mem.BufferSlice, m any) error {
 	var admissionErr error
-	err := c.conn.server.codec.UnmarshalIf(body, m, func(decodedBytes int) error {
+	err := c.conn.server.codec.UnmarshalIfAllowed(body, m, func(decodedBytes int) error {
 		if decodedBytes > body.Len() && !c.grow(decodedBytes) {
 			admissionErr = c.takeLargerPromise(body.Len(), decodedBytes, body)
 		}

@@ -65,8 +65,8 @@ func (c *Conn) addUnsent(bytes int) {
 	c.owner.AddPending(bytes)
 }
 
-// Unsent returns the size of the replies on a call's connection that the client has not read.
-func Unsent(ctx context.Context) int {
+// UnsentBytes returns the size of the replies on a call's connection that the client has not read.
+func UnsentBytes(ctx context.Context) int {
 	if c := callOf(ctx); c != nil {
 		return int(c.conn.unsentBytes.Load())
 	}

@@ -24,7 +24,7 @@ func TestGRPCLetsUsReadTheLengthFirst(t *testing.T) {
 		w.heap.Store(fullHeap)
 		conn := w.dial()
 		result := startCall(w.Context(), conn, request(largeBytes))
-		if sent := w.network.Sent(clientIP, serverIP); len(result) > 0 || sent > 70<<10 {
+		if sent := w.network.SentBytes(clientIP, serverIP); len(result) > 0 || sent > 70<<10 {
 			w.Fatalf("the client has sent %d bytes to a full node: does gRPC's stream still implement transportStream?", sent)
 		}
 		w.must(<-startCall(w.Context(), conn, request(100)))
@@ -90,10 +90,10 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 		conn := w.dial()
 		for _, wantWaiting := range []bool{false, true} {
 			clientEnd, serverEnd := w.open(conn)
-			w.must(clientEnd.Send(batch(admit.Small * 2 / 3)))
+			w.must(clientEnd.Send(batch(admit.AllowanceMax * 2 / 3)))
 			received := startReceiving(serverEnd)
-			if Waiting(serverEnd.Context()) != wantWaiting || (len(received) == 0) != wantWaiting {
-				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", Waiting(serverEnd.Context()), len(received), wantWaiting)
+			if IsWaiting(serverEnd.Context()) != wantWaiting || (len(received) == 0) != wantWaiting {
+				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", IsWaiting(serverEnd.Context()), len(received), wantWaiting)
 			}
 		}
 	})
@@ -105,11 +105,11 @@ func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 			clientEnd, serverEnd := w.open(w.dial())
 			w.must(clientEnd.Send(batch(largeBytes)))
 			w.must(<-startReceiving(serverEnd))
-			if w.gate.Stats().Promised < admit.RequestCopies*largeBytes || Waiting(serverEnd.Context()) {
+			if w.gate.Stats().Promised < admit.RequestCopies*largeBytes || IsWaiting(serverEnd.Context()) {
 				w.Errorf("after a large message: got %+v, want a promise for it and no waiting", w.gate.Stats())
 			}
 			if keepsMemory {
-				defer Keep(serverEnd.Context())()
+				defer KeepRequestMemory(serverEnd.Context())()
 			}
 			startReceiving(serverEnd)
 			if promised := w.gate.Stats().Promised; (promised > 0) != keepsMemory {
@@ -122,7 +122,7 @@ func TestAPromiseLastsUntilTheNextMessageUnlessItIsKept(t *testing.T) {
 func TestWaitersAreBounded(t *testing.T) {
 	withServer(t, func(w *world) {
 		clientEnd, serverEnd := w.open(w.dial())
-		for admit.OwnerOf(serverEnd.Context()).Reserve(admit.Small) == nil {
+		for admit.OwnerOf(serverEnd.Context()).Reserve(admit.AllowanceMax) == nil {
 		}
 		w.heap.Store(fullHeap)
 		w.must(clientEnd.Send(batch(largeBytes)))
@@ -166,10 +166,10 @@ func TestAReplyIsUnsentUntilItIsRead(t *testing.T) {
 		clientEnd, serverEnd := w.open(w.dial(grpc.WithStaticStreamWindowSize(64 << 10)))
 		w.must(serverEnd.Send(&flotillav1.BatchResponse{Responses: []*flotillav1.Response{{Frame: make([]byte, largeBytes)}}}))
 		settle()
-		before := Unsent(serverEnd.Context())
+		before := UnsentBytes(serverEnd.Context())
 		_, err := clientEnd.Recv()
 		settle()
-		if after := Unsent(serverEnd.Context()); err != nil || before < largeBytes || after != 0 {
+		if after := UnsentBytes(serverEnd.Context()); err != nil || before < largeBytes || after != 0 {
 			w.Errorf("%d bytes are unsent before the client reads and %d afterwards (error %v), want the whole reply and 0", before, after, err)
 		}
 	})
@@ -253,8 +253,8 @@ func TestADistantNodeIsNoSlowerThanWithoutAdmission(t *testing.T) {
 	const messages, bytes = 200, 64 << 10
 	measure := func(newServer func(*admit.Gate) anyServer) (elapsed time.Duration) {
 		withServerOf(t, newServer, func(w *world) {
-			w.network.Delay(clientIP, serverIP, 50*time.Millisecond)
-			w.network.Delay(serverIP, clientIP, 50*time.Millisecond)
+			w.network.SetDelay(clientIP, serverIP, 50*time.Millisecond)
+			w.network.SetDelay(serverIP, clientIP, 50*time.Millisecond)
 			clientEnd, serverEnd := w.open(w.dial(wire.NodeDialOptions()...))
 			began := time.Now()
 			go func() {
@@ -283,7 +283,7 @@ func TestTheServerSpeaksFirstUnlessItIsFull(t *testing.T) {
 			w.must(err)
 			defer conn.Close()
 			settle()
-			if sent := w.network.Sent(serverIP, clientIP); (sent > 0) != wantGreeting {
+			if sent := w.network.SentBytes(serverIP, clientIP); (sent > 0) != wantGreeting {
 				w.Errorf("with a heap of %d bytes, the server has sent %d bytes", heap, sent)
 			}
 		})

@@ -75,7 +75,7 @@ func newAdmittingServer(gate *admit.Gate) anyServer {
 		Gate: gate, Port: admit.GRPC, Credentials: insecure.NewCredentials(),
 		MessageBytesMax: 16 << 20, PartsBytesMax: wire.PartsBytesMax, WindowBytes: 64 << 10, ReadBufferBytes: 8 << 10,
 		User:      func(context.Context) string { return "ada" },
-		IsNode:    wire.FromNode,
+		IsNode:    wire.IsFromNode,
 		MayBeNode: func(d wire.Dialer) bool { return d == wire.NodeDialer },
 		Logger:    slog.New(slog.DiscardHandler),
 	}, append(wire.ServerOptions(), acceptGzip)...)

@@ -7,8 +7,8 @@ import (
 	"unicode/utf16"
 )
 
-// Ways returns text as various editors would save it, keyed by a description. Lines in text must end with "\n".
-func Ways(text string) map[string][]byte {
+// Variants returns text as various editors would save it, keyed by a description. Lines in text must end with "\n".
+func Variants(text string) map[string][]byte {
 	windows := strings.ReplaceAll(text, "\n", "\r\n")
 	return map[string][]byte{
 		"plain":                      []byte(text),

@@ -79,8 +79,8 @@ func dirName(dest string) (string, error) {
 	return strings.TrimPrefix(dest, "file:"), nil
 }
 
-// Place returns the name that Repository.String would return for a destination, without opening it.
-func Place(dest string) (string, error) {
+// LocationName returns the name that Repository.String would return for a destination, without opening it.
+func LocationName(dest string) (string, error) {
 	if strings.HasPrefix(dest, "s3://") {
 		place, err := parseBucket(dest)
 		return place.String(), err
@@ -101,6 +101,6 @@ func IsUnreachable(err error) bool {
 	if errors.As(err, &errno) && !errors.Is(errno, fs.ErrPermission) {
 		return true
 	}
-	causes := []error{ErrNoRepository, ErrAway, ErrMissing, ErrDamaged, context.DeadlineExceeded}
+	causes := []error{ErrNoRepository, ErrUnavailable, ErrMissing, ErrDamaged, context.DeadlineExceeded}
 	return slices.ContainsFunc(causes, func(cause error) bool { return errors.Is(err, cause) }) || responseOf(err).Code == "NoSuchBucket"
 }

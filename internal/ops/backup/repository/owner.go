@@ -22,9 +22,9 @@ var ownerPattern = regexp.MustCompile(`^owners/[0-9]{8}$`)
 type Ownership struct {
 	// ID is the cluster that owns the repository, or "" if none has claimed it.
 	ID string `json:"id"`
-	// Place is the repository's permanent random identifier, which Repository.ID returns.
-	Place string    `json:"place"`
-	Since time.Time `json:"since"`
+	// RepositoryID is the repository's permanent random identifier, which Repository.ID returns.
+	RepositoryID string    `json:"place"`
+	Since        time.Time `json:"since"`
 
 	// Replaces is the previous owner, if this one was its standby and has taken over.
 	Replaces string `json:"replaces,omitempty"`
@@ -33,8 +33,8 @@ type Ownership struct {
 	FrozenAt int64 `json:"frozen_at,omitempty"`
 	// LostAfter is the time (Unix ms) to which the take-over rolled back because of damaged files, or 0.
 	LostAfter int64 `json:"lost_after,omitempty"`
-	// Unread is true if the standby has taken over without reading the archive to its end.
-	Unread bool `json:"unread,omitempty"`
+	// SkippedArchiveEnd is true if the standby has taken over without reading the archive to its end.
+	SkippedArchiveEnd bool `json:"unread,omitempty"`
 	// Abandoned is true if the standby was given up before it opened.
 	Abandoned bool `json:"abandoned,omitempty"`
 	// TakenBack is true if this owner is a former primary that has reclaimed the repository from its successor.
@@ -56,7 +56,7 @@ func (r *Repository) Owner(ctx context.Context) (id string, err error) {
 // ID returns the repository's permanent random identifier. It is "" until a cluster has claimed the repository.
 func (r *Repository) ID(ctx context.Context) (string, error) {
 	o, err := r.Ownership(ctx)
-	return o.Place, err
+	return o.RepositoryID, err
 }
 
 // Ownership returns the current ownership. It is the zero value if no cluster has claimed the repository.
@@ -112,7 +112,7 @@ func (r *Repository) Claim(ctx context.Context, id, previousOwner string) error 
 // SwapOwnership is a compare-and-swap. It returns ErrInUse if any other swap has succeeded since the argument current
 // was read, even one that changed no field.
 func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership) error {
-	next.Place = cmp.Or(current.Place, randomHex(8))
+	next.RepositoryID = cmp.Or(current.RepositoryID, randomHex(8))
 	next.Since = time.Now().UTC().Truncate(time.Second)
 	file := path.Join(ownersFolder, fmt.Sprintf("%08d", current.number+1))
 	text, err := encodeText(file, next)

@@ -192,7 +192,7 @@ func parseFormat(text []byte) (f format, err error) {
 		if !releasePattern.MatchString(f.Release) {
 			f.Release = ""
 		}
-		return f, &disk.FormatError{Found: f.Version, Known: formatVersion, Release: f.Release}
+		return f, &disk.FormatError{FoundVersion: f.Version, HighestVersion: formatVersion, Release: f.Release}
 	}
 	if err := decodeText(formatFile, text, &f); err != nil {
 		return f, err

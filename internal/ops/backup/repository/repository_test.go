@@ -143,7 +143,7 @@ func TestKeys(t *testing.T) {
 // TestKeyFilesSavedInOtherWays checks that a key still works after a user has retyped it or saved it with another
 // editor.
 func TestKeyFilesSavedInOtherWays(t *testing.T) {
-	keyFiles := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
+	keyFiles := saved.Variants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5\ndGVzLCBvciBtb3Jl\n")
 	for createForm, key := range keyFiles {
 		m := newMemory()
 		openMemory(t, m, key)
@@ -158,7 +158,7 @@ func TestKeyFilesSavedInOtherWays(t *testing.T) {
 // TestKeysOfRelease0_2 opens repositories of release 0.2.0, which used the raw bytes of the key file without
 // trailing newlines.
 func TestKeysOfRelease0_2(t *testing.T) {
-	keyFiles := saved.Ways("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
+	keyFiles := saved.Variants("dGhpcyBpcyBhIGtleSBvZiB0aGlydHktdHdvIGJ5dGVz\n")
 	keyFiles["random"] = []byte("\xff\xfe\x01\x00 0123456789 0123456789 012\r\n")
 	expectOpens := func(createForm, openForm string) {
 		old, err := deriveKeys(strings.TrimRight(string(keyFiles[createForm]), "\r\n"), "salt")
@@ -180,7 +180,7 @@ func TestKeysOfRelease0_2(t *testing.T) {
 }
 
 func TestShortKeyOfWindows(t *testing.T) {
-	password := saved.Ways("a password on Windows")["PowerShell"]
+	password := saved.Variants("a password on Windows")["PowerShell"]
 	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
 		t.Errorf("a short password in a file of %d bytes: got %v, want an error that counts only the visible text", len(password), err)
 	}
@@ -295,7 +295,7 @@ func TestID(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer r.Close()
-		if location, err := Place("file://" + dir); err != nil || location != r.String() {
+		if location, err := LocationName("file://" + dir); err != nil || location != r.String() {
 			t.Errorf("the location's name is %q (error: %v), want %v", location, err, r)
 		}
 		for i, owner := range []string{"", "a", "b"} {

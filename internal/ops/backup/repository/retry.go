@@ -28,13 +28,13 @@ const (
 	attemptTimeout = 5 * time.Minute
 )
 
-// ErrAway means that the server was unreachable or failing for a while. A later attempt may succeed.
-var ErrAway = errors.New("the server is away")
+// ErrUnavailable means that the server was unreachable or failing for a while. A later attempt may succeed.
+var ErrUnavailable = errors.New("the server is away")
 
 // unavailableError is ErrUnavailable with the reason.
 type unavailableError struct{ error }
 
-func (e unavailableError) Unwrap() []error { return []error{ErrAway, e.error} }
+func (e unavailableError) Unwrap() []error { return []error{ErrUnavailable, e.error} }
 
 // withRetries calls the function do until it succeeds, fails permanently, or runs out of attempts.
 func (b *bucket) withRetries(ctx context.Context, do func(context.Context) error) error {
@@ -56,7 +56,7 @@ func (b *bucket) withRetries(ctx context.Context, do func(context.Context) error
 			return unavailableError{fmt.Errorf("%w (tried %d times)", err, n)}
 		}
 		previousErr = err
-		pause := backoff.Backoff{First: pauseFirst, Most: pauseMax}.Wait(n - 1)
+		pause := backoff.Backoff{First: pauseFirst, Max: pauseMax}.Delay(n - 1)
 		_ = tick.Sleep(ctx, pause/2+rand.N(pause))
 	}
 }

@@ -56,8 +56,8 @@ func (r *Repository) NewStream(ctx context.Context) *StreamWriter {
 	return &StreamWriter{r: r, ctx: ctx, cancel: cancel, began: time.Now(), suffix: randomHex(8), split: splitter{gear: r.gear}}
 }
 
-// NewOwnStream is NewStream for a stream whose record may be saved after the lock is gone. It shares no pieces.
-func (r *Repository) NewOwnStream(ctx context.Context) *StreamWriter {
+// NewUnsharedStream is NewStream for a stream whose record may be saved after the lock is gone. It shares no pieces.
+func (r *Repository) NewUnsharedStream(ctx context.Context) *StreamWriter {
 	w := r.NewStream(ctx)
 	w.unshared = true
 	return w

@@ -81,7 +81,7 @@ func OnLoopback[N Node](t testing.TB, start Starter[N]) *Cluster[N] {
 // close ends all nodes. It runs after the cleanups of the clients.
 func (c *Cluster[N]) close() {
 	for _, run := range c.latestRuns {
-		if run.Runs() {
+		if run.IsRunning() {
 			run.checkHealth()
 			c.stopping.Go(run.end)
 		}
@@ -95,9 +95,9 @@ func (c *Cluster[N]) close() {
 // Node returns the latest instance of node i, whether or not it is running.
 func (c *Cluster[N]) Node(i int) N { return c.latestRuns[i].node }
 
-// Failure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
+// WaitFailure waits until a node fails by itself, stops it, and returns its error. Any other failure of a
 // node fails the test.
-func (c *Cluster[N]) Failure(i int) error {
+func (c *Cluster[N]) WaitFailure(i int) error {
 	c.t.Helper()
 	select {
 	case err := <-c.Node(i).Failed():
@@ -114,7 +114,7 @@ func (c *Cluster[N]) Failure(i int) error {
 func (c *Cluster[N]) Options(i int) Options {
 	n := c.Nodes[i]
 	o := Options{
-		Name: n.Name, DataDir: n.DataDir, Zone: n.Zone, Join: c.Join(i),
+		Name: n.Name, DataDir: n.DataDir, Zone: n.Zone, Join: c.JoinAddrs(i),
 		Listen: c.GRPC(i), GossipListen: c.Gossip(i), RespListen: c.RESP(i), HTTPListen: c.HTTP(i),
 		Logger: slog.New(slog.NewTextHandler(c.log, nil)).With("node", n.Name),
 	}
@@ -127,14 +127,14 @@ func (c *Cluster[N]) Options(i int) Options {
 // backend implements cluster.Backend.
 type backend[N Node] struct{ *Cluster[N] }
 
-func (b backend[N]) Place(i int) (host string, port int) {
+func (b backend[N]) AllocateAddr(i int) (host string, port int) {
 	if b.Net == nil {
-		return "127.0.0.1", porttest.Block(b.t)
+		return "127.0.0.1", porttest.ReserveBlock(b.t)
 	}
 	return fmt.Sprintf("10.0.%d.%d", (i+1)/256, (i+1)%256), 7000
 }
 
-func (b backend[N]) Launch(i int) cluster.Life {
+func (b backend[N]) Launch(i int) cluster.NodeRun {
 	b.t.Helper()
 	o := b.Options(i)
 	n, err := b.start(i, o)

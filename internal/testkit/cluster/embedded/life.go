@@ -18,7 +18,7 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// nodeRun implements cluster.Life.
+// nodeRun implements cluster.NodeRun.
 type nodeRun[N Node] struct {
 	c    *Cluster[N]
 	spec *cluster.Node
@@ -30,15 +30,15 @@ type nodeRun[N Node] struct {
 	failed bool
 }
 
-func (r *nodeRun[N]) Runs() bool { return !r.ended.Load() }
+func (r *nodeRun[N]) IsRunning() bool { return !r.ended.Load() }
 
-func (r *nodeRun[N]) Ready() error {
-	if !r.Runs() {
-		return wait.Final(fmt.Errorf("%s does not run", r.spec.Name))
+func (r *nodeRun[N]) CheckReady() error {
+	if !r.IsRunning() {
+		return wait.Permanent(fmt.Errorf("%s does not run", r.spec.Name))
 	}
 	select {
 	case err := <-r.node.Failed():
-		return wait.Final(fmt.Errorf("%s has failed: %w", r.spec.Name, err))
+		return wait.Permanent(fmt.Errorf("%s has failed: %w", r.spec.Name, err))
 	default:
 	}
 	if waitReasons := r.node.WaitingFor(); len(waitReasons) > 0 {
@@ -79,7 +79,7 @@ func (r *nodeRun[N]) end() {
 func (r *nodeRun[N]) Kill() {
 	t := r.c.t
 	t.Helper()
-	if !r.Runs() {
+	if !r.IsRunning() {
 		return
 	}
 	r.checkHealth()

@@ -48,7 +48,7 @@ func InBubble[N Node](t *testing.T, start Starter[N]) *Cluster[N] {
 		time.Sleep(lingerMax)
 	})
 	c = OnLoopback(t, start)
-	c.Net, c.clients, c.LeadersRest = network, clients, true
+	c.Net, c.clients, c.WaitForPreferredLeaders = network, clients, true
 	return c
 }
 
@@ -78,12 +78,12 @@ func (c *Cluster[N]) Unplug(i int) {
 // Heal ends all cuts.
 func (c *Cluster[N]) Heal() { c.Net.HealAll() }
 
-// Delay sets how long messages between any two nodes take.
-func (c *Cluster[N]) Delay(d time.Duration) {
+// SetDelay sets how long messages between any two nodes take.
+func (c *Cluster[N]) SetDelay(d time.Duration) {
 	for _, from := range c.Nodes {
 		for _, to := range c.Nodes {
 			if from != to {
-				c.Net.Delay(from.Host, to.Host, d)
+				c.Net.SetDelay(from.Host, to.Host, d)
 			}
 		}
 	}

@@ -13,14 +13,14 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/wait"
 )
 
-// At returns a client of a node's Redis port that never sends a command twice. It is closed when the
+// DialNode returns a client of a node's Redis port that never sends a command twice. It is closed when the
 // test ends.
-func At(t testing.TB, c *cluster.Cluster, i int) *redis.Client {
-	return With(t, c, redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
+func DialNode(t testing.TB, c *cluster.Cluster, i int) *redis.Client {
+	return DialWithOptions(t, c, redis.Options{Addr: c.RESP(i), TLSConfig: c.TLS})
 }
 
-// With is like DialNode, with the given address, login and certificates.
-func With(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.Client {
+// DialWithOptions is like DialNode, with the given address, login and certificates.
+func DialWithOptions(t testing.TB, c *cluster.Cluster, o redis.Options) *redis.Client {
 	config := o.TLSConfig
 	o.Dialer = func(ctx context.Context, _, addr string) (net.Conn, error) { return c.DialTLS(ctx, addr, config) }
 	o.MaxRetries, o.DialTimeout, o.ReadTimeout = -1, wait.Deadline, wait.Deadline

@@ -81,7 +81,7 @@ func report(histories []*history.History, w *callStats, timeout time.Duration) R
 	for _, h := range histories {
 		r.Ops += len(h.Ops)
 		r.Failed += h.Failed
-		r.Unknown += h.Unknown()
+		r.Unknown += h.UnknownCount()
 		if h.Error != nil {
 			r.Error = h.Error.Error()
 		}
