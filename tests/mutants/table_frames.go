@@ -39,7 +39,7 @@ func frameMutants() []*mutant {
 			name:   "reused-call-keeps-its-options",
 			breaks: "a put that reuses memory does not get the condition of an earlier put",
 			changes: in("client/reuse.go",
-				"*k = keyCall{}", "k.pending = pending{}"),
+				"*k = keyCall{}", "k.pendingCall = pendingCall{}"),
 			killers: by("./tests/virtual", "TestCallsInFramesLeaveNothingToEachOther"),
 		},
 		{

@@ -35,9 +35,10 @@ func moveMutants() []*mutant {
 			killers: by(controller, "TestUnresponsiveOrOldMembersBlockTheUpgrade"),
 		},
 		{
-			name:    "level-rises-without-asking-a-new-member",
-			breaks:  "the feature level does not rise if a node has joined that was not asked whether it supports it",
-			changes: in("shardctrler/internal/topology/levels.go", "n.State != shardmap.NodeRemoved && !slices.Contains(c.Nodes, n.ID)", "n.State != shardmap.NodeRemoved && len(c.Nodes) == 0"),
+			name:   "level-rises-without-asking-a-new-member",
+			breaks: "the feature level does not rise if a node has joined that was not asked whether it supports it",
+			changes: in("shardctrler/internal/topology/levels.go", "n.State != shardmap.NodeRemoved && !slices.Contains(c.Nodes, n.ID)",
+				"n.State != shardmap.NodeRemoved && slices.Equal(c.Nodes, nil)"),
 			killers: append(by(topology, "TestRaiseLevel"), byRapid(topology, "TestNoOldNodeAtALevel")...),
 		},
 		{

@@ -55,7 +55,7 @@ func spreadMutants() []*mutant {
 		{
 			name:    "unframed-chain-merges-conditional-writes",
 			breaks:  "the result of a write says whether its own condition held",
-			changes: in("client/routing/belowlevel4.go", " && !slices.ContainsFunc(c.Request.GetOps(), isConditional)", ""),
+			changes: in("client/routing/belowlevel4.go", "ContainsFunc(c.Request.GetOps(), isConditional)", "ContainsFunc(c.Request.GetOps()[:0], isConditional)"),
 			killers: by(routing, "TestOperationsExcludedFromAnUnframedChain"),
 		},
 		{
