@@ -32,33 +32,63 @@ func (e *pebbleEngine) lookAhead(r *Replica, keys [][]byte, bytesMax int) (bytes
 	if len(keys) < 2 {
 		return 0
 	}
-	var keysTaken, bytesRead atomic.Int64
-	lookUp := func() {
-		reader, err := e.newReader(r.prefix, r.end)
-		if err != nil {
+	l := &lookups{engine: e, replica: r, keys: keys, bytesMax: int64(bytesMax)}
+	// Other Prefetchers may hold all workers at first. So the caller asks for more workers before each of its keys.
+	l.run(l.startWorkers)
+	l.workers.Wait()
+	return int(l.bytesRead.Load())
+}
+
+// lookups shares the keys of one call of lookAhead between the caller and the workers that it starts.
+type lookups struct {
+	engine   *pebbleEngine
+	replica  *Replica
+	keys     [][]byte
+	bytesMax int64
+
+	keysTaken atomic.Int64
+	bytesRead atomic.Int64
+
+	workers sync.WaitGroup
+	// workersStarted is used only by the caller of lookAhead.
+	workersStarted int
+}
+
+// run looks up keys until none is left, or until bytesMax have been read. It ignores errors, because the real reads
+// will meet them too.
+func (l *lookups) run(beforeEachKey func()) {
+	reader, err := l.engine.newReader(l.replica.prefix, l.replica.end)
+	if err != nil {
+		return
+	}
+	defer reader.close()
+	var value []byte
+	for l.bytesRead.Load() < l.bytesMax {
+		i := int(l.keysTaken.Add(1)) - 1
+		if i >= len(l.keys) {
 			return
 		}
-		defer reader.close() // The real reads will meet the same errors.
-		var value []byte
-		for n := keysTaken.Add(1); n <= int64(len(keys)) && bytesRead.Load() < int64(bytesMax); n = keysTaken.Add(1) {
-			value, _, _ = reader.get(keys[n-1], value[:0])
-			bytesRead.Add(int64(len(value)))
-		}
+		beforeEachKey()
+		value, _, _ = reader.get(l.keys[i], value[:0])
+		l.bytesRead.Add(int64(len(value)))
 	}
-	var workers sync.WaitGroup
-	for range min(len(keys), lookAheadWidth) - 1 {
+}
+
+// startWorkers starts a worker for each key that is left, as far as lookAheadWidth and the store's limit allow.
+func (l *lookups) startWorkers() {
+	keysLeft := len(l.keys) - int(l.keysTaken.Load())
+	for range min(keysLeft, lookAheadWidth-1-l.workersStarted) {
 		select {
-		case e.lookingAhead <- struct{}{}:
-			workers.Go(func() {
-				lookUp()
-				<-e.lookingAhead
-			})
+		case l.engine.lookingAhead <- struct{}{}:
 		default:
+			return
 		}
+		l.workersStarted++
+		l.workers.Go(func() {
+			l.run(func() {})
+			<-l.engine.lookingAhead
+		})
 	}
-	lookUp()
-	workers.Wait()
-	return int(bytesRead.Load())
 }
 
 // isCached reports whether a key, which has the replica's prefix, can be read without

@@ -65,3 +65,27 @@ func TestLookingAheadEndsAtItsLimit(t *testing.T) {
 		l.wantAtMost("bytes read ahead", l.prefetch(260), lookAheadBytesMax+(lookAheadWidth+2)*32<<10)
 	})
 }
+
+func TestLookingAheadTakesWorkersThatBecomeFree(t *testing.T) {
+	cache := pebble.NewCache(256 << 20)
+	defer cache.Unref()
+	loadTest(t, func(l *loadRig) {
+		const keys = 100
+		l.load(2, keys, noise(blockBytes))
+		l.slowDown()
+		// Take all workers for the time of two reads, as other Prefetchers would.
+		workers := l.pebble().lookingAhead
+		for range cap(workers) {
+			workers <- struct{}{}
+		}
+		time.AfterFunc(2*time.Millisecond, func() {
+			for range cap(workers) {
+				<-workers
+			}
+		})
+		l.prefetch(keys)
+		if got := l.disk.TakePeak(); got < lookAheadWidth/2 {
+			l.Errorf("at most %d reads were in flight after the workers had become free, want at least %d", got, lookAheadWidth/2)
+		}
+	}, func(o *Options) { o.Cache = cache })
+}
