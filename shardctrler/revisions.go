@@ -263,10 +263,13 @@ func sameStatus(a, b *flotillav1.GroupStatus) bool {
 	}
 	return a.LeaderNode == b.LeaderNode && a.Term == b.Term && a.Born == b.Born && a.Epoch == b.Epoch && a.Joint == b.Joint &&
 		proto.Equal(a.Closure, b.Closure) &&
-		a.Level == b.Level && a.BackedUp == b.BackedUp && a.Size == b.Size && slices.EqualFunc(a.Replicas, b.Replicas, func(a, b *flotillav1.ReplicaStatus) bool {
-		return a.ReplicaId == b.ReplicaId && a.NodeId == b.NodeId && a.Role == b.Role && a.MatchLag == b.MatchLag && a.Suspect == b.Suspect &&
-			a.Damaged == b.Damaged
-	})
+		a.Level == b.Level && a.BackedUp == b.BackedUp && a.Size == b.Size &&
+		slices.EqualFunc(a.Replicas, b.Replicas, sameReplicaStatus) && slices.EqualFunc(a.Outgoing, b.Outgoing, sameReplicaStatus)
+}
+
+func sameReplicaStatus(a, b *flotillav1.ReplicaStatus) bool {
+	return a.ReplicaId == b.ReplicaId && a.NodeId == b.NodeId && a.Role == b.Role && a.MatchLag == b.MatchLag &&
+		a.Suspect == b.Suspect && a.Damaged == b.Damaged
 }
 
 // changesOf returns the groups that may have changed since the last call. If the result listsAll is true, c.Led lists

@@ -150,3 +150,22 @@ func TestAStuckWorkerForgetsNothing(t *testing.T) {
 		}
 	})
 }
+
+func TestAStatusDiffersIfOnlyAnOutgoingVoterHasChanged(t *testing.T) {
+	withOutgoing := func(voter *flotillav1.ReplicaStatus) *flotillav1.GroupStatus {
+		return &flotillav1.GroupStatus{Id: 2, Joint: true, Outgoing: []*flotillav1.ReplicaStatus{voter}}
+	}
+	healthy := withOutgoing(&flotillav1.ReplicaStatus{ReplicaId: 1})
+	if !sameStatus(healthy, withOutgoing(&flotillav1.ReplicaStatus{ReplicaId: 1})) {
+		t.Error("two equal statuses count as different")
+	}
+	for change, voter := range map[string]*flotillav1.ReplicaStatus{
+		"lags":       {ReplicaId: 1, MatchLag: 500},
+		"is suspect": {ReplicaId: 1, Suspect: true},
+		"is damaged": {ReplicaId: 1, Damaged: true},
+	} {
+		if sameStatus(healthy, withOutgoing(voter)) {
+			t.Errorf("the status counts as unchanged although an outgoing voter %s", change)
+		}
+	}
+}
