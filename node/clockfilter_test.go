@@ -79,7 +79,7 @@ func TestClockOfAMachineThatHasJustStarted(t *testing.T) {
 func TestAClockThatIsSlewed(t *testing.T) {
 	var f clockFilter
 	wall := 400_000 * time.Hour
-	for uptime := clockSettleTime; uptime < time.Hour; uptime += clockEvery {
+	for uptime := clockSettleTime; uptime < 9*time.Hour; uptime += clockEvery {
 		if got := f.read(wall, uptime); got != wall {
 			t.Fatalf("after %v: %v, the clock shows %v", uptime, got, wall)
 		}

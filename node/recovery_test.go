@@ -31,7 +31,7 @@ func TestARecoveryIsOrderedAgain(t *testing.T) {
 		}
 		n := cl.start(0)
 		cl.Start(1)
-		wait.For(t, "a leader of the config group", func() bool { _, exists := n.ctrl.Maps().Current().Group(raft.ConfigGroup); return exists })
+		wait.For(t, "a map with the config group", func() bool { _, exists := n.ctrl.Maps().Current().Group(raft.ConfigGroup); return exists })
 		n.stop()
 		if r, err := InspectConfig(firstDir); err != nil {
 			t.Error(err)
