@@ -3,6 +3,7 @@ package disk
 import (
 	"math/rand/v2"
 	"runtime"
+
 	"slices"
 	"sync/atomic"
 	"time"
@@ -13,6 +14,13 @@ import (
 const (
 	// One of timedEvery reads is timed.
 	timedEvery = 8
+	// While reads are slow, fewer are timed, because each timed read blocks a processor until the disk has responded.
+	timedEveryWhileSlow = 64
+	// blockingMax is how many prefetched reads may block their threads at the same time.
+	blockingMax = 2
+	// queueTimeMax is how long a prefetched read waits for its turn before it blocks anyway. So a read that hangs does
+	// not hold up the others, and reads still overlap on a system that ignores the prefetch.
+	queueTimeMax = 2 * time.Millisecond
 	// A read has waited for the disk if it took longer than waitThreshold, plus a nanosecond for each byte.
 	waitThreshold = 50 * time.Microsecond
 	// A timed read adds waitScore to OverlapFS.score if it has waited, and otherwise subtracts 1. So the score rises
@@ -27,13 +35,21 @@ const (
 // OverlapFS lets many random reads wait for the disk at the same time.
 //
 // A thread that waits in a read keeps its Go processor for some time, so other goroutines cannot start their reads.
-// While reads are slow, each one therefore asks the kernel for its data, yields, and only then waits. On systems without
-// such a hint, reads overlap as far as the runtime starts threads for them.
+// While reads are slow, each one therefore asks the kernel for its data, and yields. Then the reads take turns to block,
+// so that the other processors stay free. On systems without such a hint, reads overlap as far as the runtime starts
+// threads for them.
 type OverlapFS struct {
 	vfs.FS
-	score atomic.Int32
+	// blocking is a semaphore for the prefetched reads that block their threads.
+	blocking chan struct{}
+	score    atomic.Int32
 	// waitedAt is the time of the last timed read that has waited.
 	waitedAt atomic.Pointer[time.Time]
+}
+
+// NewOverlapFS returns an OverlapFS on top of fs.
+func NewOverlapFS(fs vfs.FS) *OverlapFS {
+	return &OverlapFS{FS: fs, blocking: make(chan struct{}, blockingMax)}
 }
 
 // Unwrap implements vfs.FS.
@@ -71,13 +87,37 @@ type overlapFile struct {
 }
 
 func (f overlapFile) ReadAt(p []byte, offset int64) (int, error) {
+	isSlow := f.fs.Slow()
 	switch {
-	case rand.N(timedEvery) == 0:
-		// A timed read must not yield, because yielding takes long on a busy node.
+	case isTimed(isSlow):
+		// A timed read does not queue, because that would add to its time.
 		defer f.fs.record(time.Now(), len(p))
-	case f.fs.Slow() && !isCached(f.Fd(), p, offset):
+	case isSlow && !isCached(f.Fd(), p, offset):
 		_ = f.Prefetch(offset, int64(len(p))) // It is only a hint.
 		runtime.Gosched()
+		if f.fs.acquire() {
+			defer f.fs.release()
+		}
 	}
 	return f.File.ReadAt(p, offset)
 }
+
+// isTimed decides at random whether a read is timed.
+func isTimed(isSlow bool) bool {
+	if isSlow {
+		return rand.N(timedEveryWhileSlow) == 0
+	}
+	return rand.N(timedEvery) == 0
+}
+
+// acquire waits until fewer than blockingMax prefetched reads are blocking. It returns false after queueTimeMax.
+func (fs *OverlapFS) acquire() bool {
+	select {
+	case fs.blocking <- struct{}{}:
+		return true
+	case <-time.After(queueTimeMax):
+		return false
+	}
+}
+
+func (fs *OverlapFS) release() { <-fs.blocking }

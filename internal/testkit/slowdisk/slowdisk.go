@@ -16,12 +16,18 @@ type FS struct {
 	ReadBytes, WrittenBytes atomic.Int64
 	// PrefetchCalls counts the calls of Prefetch.
 	PrefetchCalls atomic.Int64
+	// IgnoresPrefetch makes Prefetch start no read, as on systems without such a hint.
+	IgnoresPrefetch bool
 
 	// mu guards the following fields.
-	mu             sync.Mutex
-	delay          time.Duration
-	inFlight, peak int
+	mu    sync.Mutex
+	delay time.Duration
+	// reads holds the delayed reads since the last TakePeak.
+	reads []period
 }
+
+// period is the time during which a read is in flight.
+type period struct{ start, end time.Time }
 
 // SetDelay sets the time that each ReadAt takes.
 func (fs *FS) SetDelay(d time.Duration) {
@@ -30,21 +36,33 @@ func (fs *FS) SetDelay(d time.Duration) {
 	fs.delay = d
 }
 
-// TakePeak returns the greatest number of reads in flight since its last call.
-func (fs *FS) TakePeak() int {
+// TakePeak returns the greatest number of reads that were in flight at once, among those since its last call. A
+// prefetched read is in flight from its Prefetch on. A Prefetch without a ReadAt of the same bytes does not count.
+func (fs *FS) TakePeak() (peak int) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	peak := fs.peak
-	fs.peak = 0
+	for _, a := range fs.reads {
+		inFlight := 0
+		for _, b := range fs.reads {
+			if !b.start.After(a.start) && b.end.After(a.start) {
+				inFlight++
+			}
+		}
+		peak = max(peak, inFlight)
+	}
+	fs.reads = nil
 	return peak
 }
 
-func (fs *FS) addInFlight(n int) (delay time.Duration) {
+// addRead records a read that began at the given time, and returns the time at which the disk delivers its data.
+func (fs *FS) addRead(start time.Time) (end time.Time) {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
-	fs.inFlight += n
-	fs.peak = max(fs.peak, fs.inFlight)
-	return fs.delay
+	end = start.Add(fs.delay)
+	if fs.delay > 0 {
+		fs.reads = append(fs.reads, period{start, end})
+	}
+	return end
 }
 
 // Open implements vfs.FS.
@@ -61,27 +79,38 @@ func (fs *FS) wrap(f vfs.File, err error) (vfs.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return file{f, fs}, nil
+	return &file{File: f, fs: fs}, nil
 }
 
 type file struct {
 	vfs.File
 	fs *FS
+	// prefetched maps the extent of each prefetch to its time.
+	prefetched sync.Map
 }
 
-func (f file) ReadAt(p []byte, offset int64) (int, error) {
-	time.Sleep(f.fs.addInFlight(1))
-	defer f.fs.addInFlight(-1)
+type extent struct{ offset, length int64 }
+
+func (f *file) ReadAt(p []byte, offset int64) (int, error) {
+	start := time.Now()
+	if prefetchedAt, ok := f.prefetched.LoadAndDelete(extent{offset, int64(len(p))}); ok {
+		start = prefetchedAt.(time.Time)
+	}
+	time.Sleep(time.Until(f.fs.addRead(start)))
 	f.fs.ReadBytes.Add(int64(len(p)))
 	return f.File.ReadAt(p, offset)
 }
 
-func (f file) Write(p []byte) (int, error) {
+func (f *file) Write(p []byte) (int, error) {
 	f.fs.WrittenBytes.Add(int64(len(p)))
 	return f.File.Write(p)
 }
 
-func (f file) Prefetch(offset, length int64) error {
+// Prefetch starts a read. A later ReadAt of the same bytes waits only for the rest of the delay.
+func (f *file) Prefetch(offset, length int64) error {
 	f.fs.PrefetchCalls.Add(1)
-	return f.File.Prefetch(offset, length)
+	if !f.fs.IgnoresPrefetch {
+		f.prefetched.Store(extent{offset, length}, time.Now())
+	}
+	return nil
 }

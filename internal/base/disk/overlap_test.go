@@ -1,0 +1,65 @@
+package disk
+
+import (
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/flotilla-kv/flotilla/internal/testkit/slowdisk"
+)
+
+// openSlowFile returns a file on a disk that ignores prefetches, and whose reads take the given time.
+// Its OverlapFS has already noticed that.
+func openSlowFile(t *testing.T, latency time.Duration) (vfs.File, *slowdisk.FS) {
+	device := &slowdisk.FS{FS: vfs.NewMem(), IgnoresPrefetch: true}
+	created, err := device.Create("table", vfs.WriteCategoryUnspecified)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := created.Write([]byte{1}); err != nil {
+		t.Fatal(err)
+	}
+	fs := NewOverlapFS(device)
+	file, err := fs.Open("table", vfs.RandomReadsOption)
+	if err != nil {
+		t.Fatal(err)
+	}
+	device.SetDelay(latency)
+	for !fs.Slow() {
+		readFirstByte(t, file)
+	}
+	device.TakePeak()
+	return file, device
+}
+
+func readFirstByte(t *testing.T, file vfs.File) {
+	if _, err := file.ReadAt(make([]byte, 1), 0); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestPrefetchedReadsTakeTurnsToBlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const reads, latency = 100, 10 * queueTimeMax
+		file, device := openSlowFile(t, latency)
+		hintsBefore := device.PrefetchCalls.Load()
+		began := time.Now()
+		var readers sync.WaitGroup
+		for range reads {
+			readers.Go(func() { readFirstByte(t, file) })
+		}
+		synctest.Wait()
+		// The reads that are timed give no hint, and block at once.
+		timed := reads - int(device.PrefetchCalls.Load()-hintsBefore)
+		if got := device.TakePeak(); got != timed+blockingMax {
+			t.Errorf("%d reads block at first, want %d besides the %d timed ones", got, blockingMax, timed)
+		}
+		readers.Wait()
+		if got, want := time.Since(began), queueTimeMax+latency; got != want {
+			t.Errorf("all reads together took %v, want %v: none may wait for its turn longer than queueTimeMax", got, want)
+		}
+	})
+}
