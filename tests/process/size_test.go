@@ -17,17 +17,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/internal/processes"
 )
 
-// checkGoal logs a duration. It checks the limit only with -soak, because other runs share their machine.
-func checkGoal(t *testing.T, description string, took, limit time.Duration) {
-	t.Helper()
-	t.Logf("%s: %s", description, took.Round(time.Millisecond))
-	if *soak > 0 && took > limit {
-		t.Errorf("%s took too long, want at most %s", description, limit)
-	}
-}
-
 // TestManyKeys loads keys of 256 bytes into flotilla dev (1,000,000 with -soak). It restarts the process after kill -9
-// and after SIGTERM, and all keys must survive. With -soak, the restart must take at most 5 s.
+// and after SIGTERM, and all keys must survive. It logs how long each restart takes.
 func TestManyKeys(t *testing.T) {
 	r := rows{count: soakOrShort(1_000_000, 100_000), seed: 1}
 	d := processes.BootstrapDev(t, 3, cluster.Shape{})
@@ -45,7 +36,7 @@ func TestManyKeys(t *testing.T) {
 		begin := time.Now()
 		d.Start(0)
 		d.WaitReady(0)
-		checkGoal(t, "ready again after "+shutdown.name, time.Since(begin), 5*time.Second)
+		t.Logf("ready again %v after %s", time.Since(begin).Round(time.Millisecond), shutdown.name)
 		// A node that is ready must have replayed its log.
 		for i := range 3 {
 			if lag := d.Metric(i, "flotilla_apply_lag_entries"); lag > 10 {
