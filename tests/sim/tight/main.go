@@ -56,7 +56,7 @@ var limits = []limit{
 	{"shardkv/internal/machine", "touchesPerRead", "2"},
 	{"shardkv/internal/machine", "pointDeletesMax", "1"},
 
-	{"shardkv/internal/leader", "forgetMax", "1"},
+	{"shardkv/internal/leader", "forgetDecisionsMax", "1"},
 	{"shardkv", "hotLoadStart", "1"},
 	{"shardkv", "hotKeysKept", "2"},
 	{"shardkv/internal/leader", "waitersMax", "2"},
