@@ -179,7 +179,7 @@ func (c *Call) newResponse() *flotillav1.Response {
 	return &m.response
 }
 
-// setResults decodes the response to a command. It copies the values, because callers keep them.
+// setResults decodes a command's answer into response.Results. It copies the values, because callers keep them.
 func setResults(response *flotillav1.Response, answer []byte) {
 	response.Results, _ = wire.AppendResults(response.Results, answer)
 	for _, result := range response.Results {

@@ -31,7 +31,7 @@ func (b *bench) nextFrame(first *flotillav1.Request) *flotillav1.Request {
 	return b.takeRequest(1)
 }
 
-// answeredWith answers each command of a frame with a version, or refuses it if that is 0.
+// answeredWith fills in the response to a frame, with one version for each command. Version 0 refuses the command.
 func answeredWith(versions ...uint64) func(*flotillav1.Response) {
 	return func(p *flotillav1.Response) {
 		for _, v := range versions {
@@ -196,11 +196,11 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
 		return b.expectFailure(ReasonCancelled, mayHaveEffect)
 	}
-	cancel(unsentCall, false)
+	cancel(unsentCall, false /* mayHaveEffect */)
 	q := b.nextFrame(first)
-	w := cancel(inDoubtCall, true).Write
+	w := cancel(inDoubtCall, true /* mayHaveEffect */).Write
 	b.answer(q, flotillav1.Code_BUSY)
-	cancel(droppedCall, false)
+	cancel(droppedCall, false /* mayHaveEffect */)
 	// Forget must keep the number, because the last call still needs it.
 	b.r.Forget(w)
 	b.advanceTime()
@@ -222,8 +222,8 @@ func TestACallThatHasEndedKeepsItsPlaceInTheFrame(t *testing.T) {
 	}
 }
 
-// TestALaneClosesTheNumberOfAFrame checks that the other calls in the frame then learn that they have had no effect,
-// and are sent again.
+// TestALaneClosesTheNumberOfAFrame checks that a lane closes a frame's number after its own call in that frame has
+// timed out. The other calls in the frame then learn that they have had no effect, and are sent again.
 func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	b, first := busyBench(t)
 	lane := &Lane{Serial: true}
@@ -232,7 +232,7 @@ func TestALaneClosesTheNumberOfAFrame(t *testing.T) {
 	b.do(func() { b.r.Submit(b.now, expiringCall) })
 	q := b.nextFrame(first)
 	b.advanceTime()
-	b.expectFailure(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	b.submitIn(lane, preframedPuts(2))
 	closeRequest := b.takeRequest(1)
 	if closeRequest.Outcome.GetSeq() != q.Session.Seq || closeRequest.Shard != q.Shard {

@@ -8,7 +8,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// A node sends reads on behalf of its clients, which Request.Owner identifies. If a client disconnects, the router
+// A node sends reads on behalf of its clients, and Request.Owner identifies the client. If it disconnects, the router
 // cancels its slow reads and tells the leaders to stop working on them. Writes are not cancelled.
 
 // ownerCheckInterval is how long a read must be in flight before the router checks its owner, and the interval between

@@ -27,7 +27,7 @@ func TestTheLeaderLearnsThatAReaderHasGone(t *testing.T) {
 	if notice := b.takeRequest(1); !notice.OwnerGone || notice.Owner != 7 {
 		t.Errorf("sent %v, want a notice that owner 7 has gone", notice)
 	}
-	b.expectFailure(ReasonCancelled, false)
+	b.expectFailure(ReasonCancelled, false /* mayHaveEffect */)
 	if b.r.Calls() != 1 {
 		t.Error("the write was cancelled too, want it to continue")
 	}

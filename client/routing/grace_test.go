@@ -10,12 +10,12 @@ import (
 
 // longCommand returns a command that gets an extra minute while a node works on it.
 func longCommand() *flotillav1.Request {
-	q := command(false, 0)
+	q := command(false /* isReadOnly */, 0)
 	q.GraceMs = 60_000
 	return q
 }
 
-// keepWorking advances the time by d, and answers the probes as a node does that is working on a call.
+// keepWorking advances the time by d. Meanwhile it answers the probes, like a node that is still working on a call.
 func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 	b.t.Helper()
 	for until := b.now.Add(d); b.now.Before(until); {
@@ -29,7 +29,8 @@ func (b *bench) keepWorking(node raft.NodeID, d time.Duration) {
 	}
 }
 
-// TestACommandGetsMoreTimeWhileANodeWorksOnIt checks that a command gets more time as long as a node works on it.
+// TestACommandGetsMoreTimeWhileANodeWorksOnIt checks that a command with a timeout of 10 s can succeed after 30 s if
+// its node answers the probes.
 func TestACommandGetsMoreTimeWhileANodeWorksOnIt(t *testing.T) {
 	b := newBench(t)
 	b.submit(longCommand())
@@ -62,7 +63,7 @@ func TestALongCommandFailsOverFromASilentNode(t *testing.T) {
 	}
 }
 
-// TestProbesAreShared checks that all calls on which one node works share its probes.
+// TestProbesAreShared checks that the router probes a node once per interval, however many calls wait for that node.
 func TestProbesAreShared(t *testing.T) {
 	b := newBench(t)
 	for range 10 {
@@ -99,5 +100,5 @@ func TestALongCommandIsSentAgain(t *testing.T) {
 		}
 		b.sends = nil
 	}
-	b.expectFailure(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 }

@@ -18,7 +18,7 @@ func command(isReadOnly bool, shards ...shardmap.ShardID) *flotillav1.Request {
 }
 
 // TestCommandsOnTheSameKeysHaveOneHome checks that the router remembers when a group redirects a command to a group
-// with a higher ID. Later commands with the same first key go there directly, if they use several groups anyway.
+// with a higher ID. For a while, writes with the same first key go there directly, if they use several groups anyway.
 func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 	b := wideBench(t)
 	expectShard := func(q *flotillav1.Request, want shardmap.ShardID) *flotillav1.Request {
@@ -31,17 +31,17 @@ func TestCommandsOnTheSameKeysHaveOneHome(t *testing.T) {
 		return request
 	}
 	complete := func(q *flotillav1.Request) { b.answer(q, flotillav1.Code_OK); b.expectSuccess() }
-	b.answer(expectShard(command(false, 0, 1), 1), flotillav1.Code_ELSEWHERE, func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 3}} })
+	b.answer(expectShard(command(false /* isReadOnly */, 0, 1), 1), flotillav1.Code_ELSEWHERE, func(p *flotillav1.Response) { p.Parts = []*flotillav1.TxnAnswer{{Shard: 3}} })
 	retry := b.takeRequest(1)
 	if retry.Shard != 3 {
 		t.Fatalf("the command was sent again to shard %d, want 3", retry.Shard)
 	}
 	complete(retry)
-	complete(expectShard(command(false, 0, 2), 3))
+	complete(expectShard(command(false /* isReadOnly */, 0, 2), 3))
 	// This command has another first key.
-	complete(expectShard(command(false, 1, 0), 1))
-	complete(expectShard(command(false, 0), 0))
-	complete(expectShard(command(true, 0, 1), 1))
+	complete(expectShard(command(false /* isReadOnly */, 1, 0), 1))
+	complete(expectShard(command(false /* isReadOnly */, 0), 0))
+	complete(expectShard(command(true /* isReadOnly */, 0, 1), 1))
 	b.now = b.now.Add(time.Minute)
-	complete(expectShard(command(false, 0, 1), 1))
+	complete(expectShard(command(false /* isReadOnly */, 0, 1), 1))
 }

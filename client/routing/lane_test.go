@@ -40,7 +40,7 @@ func TestTheNumberOfAGivenUpWriteIsClosedBeforeTheLaneGoesOn(t *testing.T) {
 	b.submitIn(&lane, put(0))
 	first := b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.expectFailure(ReasonCancelled, true)
+	b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	q := b.takeRequest(1)
 	if q.GetOutcome().GetSeq() != first.GetSession().GetSeq() || q.GetOutcome().GetClientId() != first.GetSession().GetClientId() {
 		t.Fatalf("sent %v, want an Outcome request that closes the abandoned write's number", q)
@@ -59,7 +59,7 @@ func TestAGivenUpWriteIsClosedWhenAnotherCallFollows(t *testing.T) {
 	c := b.submitIn(&lane, put(0))
 	b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.expectFailure(ReasonCancelled, true)
+	b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	b.expectQuiet()
 	b.submitIn(&lane, get(0))
 	q := b.takeRequest(1)
@@ -131,7 +131,7 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 	number := b.stepToNode(2, flotillav1.Txn_DECIDE).Session
 	b.submitIn(lane, put(1))
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.expectFailure(ReasonCancelled, true)
+	b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	for _, next := range []shardmap.ShardID{1, 3} {
 		if next == 3 {
 			b.submitIn(lane, put(3))
@@ -149,8 +149,8 @@ func TestAnUnknownTransactionIsClosedBeforeTheNextCall(t *testing.T) {
 	}
 }
 
-// TestALostHomeHoldsUpOnlyItsOwnShards checks that shards of other groups do not wait for the home. There, the
-// transaction's locks keep the order.
+// TestALostHomeHoldsUpOnlyItsOwnShards checks that a lane's calls to other groups do not wait for a home that does not
+// respond. In those groups, the transaction's locks keep the order.
 func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b := wideBench(t)
 	b.warmUp(3)
@@ -161,7 +161,7 @@ func TestALostHomeHoldsUpOnlyItsOwnShards(t *testing.T) {
 	b.submitIn(lane, put(3))
 	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonDeadline) })
-	b.expectFailure(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	if q := b.stepToShard(3, noStep); q.Outcome == nil {
 		t.Fatalf("sent %v to the home, want an Outcome request for the transaction", q)
 	}
@@ -182,7 +182,7 @@ func TestATransactionThatEndsWhileItWaitsFreesItsPlaces(t *testing.T) {
 	b.submitIn(lane, put(3))
 	b.expectQuiet()
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	b.expectFailure(ReasonCancelled, false)
+	b.expectFailure(ReasonCancelled, false /* mayHaveEffect */)
 	b.answer(b.stepToShard(3, noStep), flotillav1.Code_OK)
 	b.expectSuccess()
 	b.answer(first, flotillav1.Code_OK)
@@ -201,7 +201,7 @@ func TestASerialLaneHasNoQueues(t *testing.T) {
 		t.Fatal("the call is in a queue")
 	}
 	b.answer(q, flotillav1.Code_INVALID)
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 	if len(lane.queues) != 0 {
 		t.Fatal("a queue remains after a call that had no effect")
 	}
@@ -220,7 +220,7 @@ func TestASerialLaneClosesAllNumbersThatWereGivenUp(t *testing.T) {
 	}
 	for _, c := range calls {
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		b.expectFailure(ReasonCancelled, true)
+		b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	}
 	b.expectQuiet()
 	b.submitIn(&lane, get(0))

@@ -118,7 +118,7 @@ func (r *Router) LinkUp(now time.Time, addr string) {
 	}
 }
 
-// ErrForeign is the cause of LinkDown if the node belongs to another cluster.
+// ErrForeign is the cause to pass to LinkDown if the node belongs to another cluster.
 var ErrForeign = errors.New("it belongs to another cluster")
 
 // LinkDown says that a connection broke or could not be made. The parameter unsent has the IDs of the requests that had
@@ -185,10 +185,9 @@ func (r *Router) Heard(now time.Time, addr string) {
 // period, and nothing has arrived meanwhile, the connection is given up.
 const silenceMax = time.Second
 
-// checkSilence looks for half-open connections, as after a cable was pulled. It is
-// called when a call's timer fires. A node answers before the timeout even if it cannot
-// serve the request, so a node that says nothing at all is out of reach. A new
-// connection may reach it.
+// checkSilence closes a half-open connection, such as one whose cable was pulled. It runs when a call's timer fires. A
+// node answers before the timeout even if it cannot serve the request, so complete silence means that the connection
+// no longer works. A new connection may still reach the node.
 func (r *Router) checkSilence(now time.Time, c *Call) {
 	l := c.attempt.link
 	switch {

@@ -54,8 +54,8 @@ func TestReadsThatWaitTogetherGoToTheLocalReplica(t *testing.T) {
 	b.takeRequest(1)
 }
 
-// TestALocalReadDoesNotConfirmTheLeader checks that the response to a local read does not count as the leader's. The
-// local replica responds even if it is no longer the leader.
+// TestALocalReadDoesNotConfirmTheLeader runs the router on the leader's node. The response to a local read must not
+// count as proof that this node still leads, because its replica also responds if it has lost the leadership.
 func TestALocalReadDoesNotConfirmTheLeader(t *testing.T) {
 	b := localBench(t)
 	b.r.options.Self = func() raft.NodeID { return 1 }

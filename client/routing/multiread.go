@@ -82,7 +82,7 @@ func (s *readProgress) requestParts(parts []*part) []*flotillav1.TxnPart {
 }
 
 // fetchesValues reports whether the transaction's current steps only read values, and so may be local reads. All other
-// steps, including probes, must go to leaders.
+// steps, including the checks for changed keys, must go to leaders.
 func (t *transaction) fetchesValues() bool { return t.method != methodCommit && !t.reads.checking }
 
 // handleReadResponse continues a read after an answer.
@@ -129,7 +129,7 @@ func (r *Router) handleReadResponse(now time.Time, c *Call, p *flotillav1.Respon
 func (s *readProgress) addAnswer(m method, parts []*part, p *flotillav1.Response) bool {
 	if m == methodStale {
 		s.bytes += valueBytes(p.GetResults())
-		return collect(s.results, parts, true, p.GetResults())
+		return collect(s.results, parts, true /* conditionsHold */, p.GetResults())
 	}
 	if len(p.GetParts()) != len(parts) {
 		return false
@@ -140,7 +140,7 @@ func (s *readProgress) addAnswer(m method, parts []*part, p *flotillav1.Response
 			return false
 		case s.checking:
 			s.changed = s.changed || answer.GetChanged()
-		case !collect(s.results, parts[i:i+1], true, answer.GetResults()):
+		case !collect(s.results, parts[i:i+1], true /* conditionsHold */, answer.GetResults()):
 			return false
 		default:
 			s.writeCounts[part.wire.Shard] = answer.GetWrites()

@@ -42,21 +42,21 @@ func (b *bench) takeReads(isCheck bool, sinceVersion uint64) (low, high *flotill
 func TestAReadOfSeveralGroupsIsChecked(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(3, 0))
-	low, high := b.takeReads(false, 0)
+	low, high := b.takeReads(false /* isCheck */, 0)
 	b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 	b.expectQuiet()
 	b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
-	low, high = b.takeReads(true, 7)
-	b.answer(low, flotillav1.Code_OK, checkResult(0, true))
-	b.answer(high, flotillav1.Code_OK, checkResult(3, false))
+	low, high = b.takeReads(true /* isCheck */, 7)
+	b.answer(low, flotillav1.Code_OK, checkResult(0, true /* hasChanged */))
+	b.answer(high, flotillav1.Code_OK, checkResult(3, false /* hasChanged */))
 
 	// A key has changed, so both shards are read again.
-	low, high = b.takeReads(false, 0)
+	low, high = b.takeReads(false /* isCheck */, 0)
 	b.answer(low, flotillav1.Code_OK, withVersion(8, 0))
 	b.answer(high, flotillav1.Code_OK, withVersion(8, 3), func(p *flotillav1.Response) { p.Parts[0].Results[0].Version = 9 })
-	low, high = b.takeReads(true, 8)
-	b.answer(low, flotillav1.Code_OK, checkResult(0, false))
-	b.answer(high, flotillav1.Code_OK, checkResult(3, false))
+	low, high = b.takeReads(true /* isCheck */, 8)
+	b.answer(low, flotillav1.Code_OK, checkResult(0, false /* hasChanged */))
+	b.answer(high, flotillav1.Code_OK, checkResult(3, false /* hasChanged */))
 	d := b.takeDelivery()
 	if d.Failure != nil || !d.Response.Compared || d.Response.Results[0].Version != 9 || d.Response.Results[1].Version != 8 {
 		t.Fatalf("ended with the failure %+v and the response %v, want the versions 9 and 8", d.Failure, d.Response)
@@ -76,12 +76,12 @@ func TestKeysThatChangeAllTheTimeAreLocked(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
 	for range readAttemptsMax {
-		low, high := b.takeReads(false, 0)
+		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withVersion(7, 0))
 		b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
-		low, high = b.takeReads(true, 7)
-		b.answer(low, flotillav1.Code_OK, checkResult(0, true))
-		b.answer(high, flotillav1.Code_OK, checkResult(3, false))
+		low, high = b.takeReads(true /* isCheck */, 7)
+		b.answer(low, flotillav1.Code_OK, checkResult(0, true /* hasChanged */))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, false /* hasChanged */))
 	}
 	decide := b.acceptPrepares(0, 3)
 	if !decide.Txn.Results {
@@ -100,7 +100,7 @@ func TestAReadNeverMayHaveHadAnEffect(t *testing.T) {
 	c := b.submit(q)
 	b.acceptPrepares(0, 3)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	if f := b.expectFailure(ReasonCancelled, false); f.Write != (WriteID{}) {
+	if f := b.expectFailure(ReasonCancelled, false /* mayHaveEffect */); f.Write != (WriteID{}) {
 		t.Errorf("a read has the write ID %+v", f.Write)
 	}
 	// The participant is not released, because the home may have decided.
@@ -110,7 +110,7 @@ func TestAReadNeverMayHaveHadAnEffect(t *testing.T) {
 func TestAReadFollowsItsShards(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
-	low, high := b.takeReads(false, 0)
+	low, high := b.takeReads(false /* isCheck */, 0)
 	b.answer(high, flotillav1.Code_OK, withVersion(7, 3))
 	b.answer(low, flotillav1.Code_MOVED, ownerIs(5))
 	q := b.takeRequest(1)
@@ -151,22 +151,23 @@ func TestStaleReadsAreSplit(t *testing.T) {
 	}
 }
 
+// TestAnIncompleteReadIsAFault answers a read of shard 0 with no shard, with another shard, and with one too many.
 func TestAnIncompleteReadIsAFault(t *testing.T) {
 	for _, p := range []func(*flotillav1.Response){withVersion(1), withVersion(1, 1), withVersion(1, 0, 3)} {
 		b := wideBench(t)
 		b.submit(gets(0, 3))
 		b.answer(b.stepToShard(0, flotillav1.Txn_READ), flotillav1.Code_OK, p)
-		b.expectFailure(ReasonInternal, false)
+		b.expectFailure(ReasonInternal, false /* mayHaveEffect */)
 	}
 }
 
 func TestAReadAcrossShardsEndsAtItsDeadline(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
-	b.takeReads(false, 0)
+	b.takeReads(false /* isCheck */, 0)
 	b.now = b.now.Add(time.Minute)
 	b.do(func() { b.r.Tick(b.now) })
-	b.expectFailure(ReasonDeadline, false)
+	b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 	if b.r.Calls() != 0 || len(b.r.inFlight) != 0 {
 		t.Fatalf("%d calls and %d attempts are left", b.r.Calls(), len(b.r.inFlight))
 	}
@@ -185,10 +186,10 @@ func withValueSize(bytes int, shards ...uint64) func(*flotillav1.Response) {
 func TestAReadOfAllGroupsHasOneLimit(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
-	low, high := b.takeReads(false, 0)
+	low, high := b.takeReads(false /* isCheck */, 0)
 	b.answer(low, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2, 0))
 	b.answer(high, flotillav1.Code_OK, withValueSize(limits.RequestResultBytesMax/2+1, 3))
-	if f := b.expectFailure(ReasonInvalid, false); f.Message != overLimitMessage(limits.RequestResultBytesMax) {
+	if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Message != overLimitMessage(limits.RequestResultBytesMax) {
 		t.Errorf("failed with %q, want the message about the size limit", f.Message)
 	}
 	b.expectQuiet()
@@ -200,21 +201,21 @@ func TestLargeValuesThatChangeAllTheTimeAreReadAgain(t *testing.T) {
 	b := wideBench(t)
 	b.submit(gets(0, 3))
 	attempt := func(hasChanged bool) {
-		low, high := b.takeReads(false, 0)
+		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2, 0))
 		b.answer(high, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax/2+1, 3))
-		low, high = b.takeReads(true, 7)
+		low, high = b.takeReads(true /* isCheck */, 7)
 		b.answer(low, flotillav1.Code_OK, checkResult(0, hasChanged))
-		b.answer(high, flotillav1.Code_OK, checkResult(3, false))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, false /* hasChanged */))
 	}
 	for i := range 2 * readAttemptsMax {
-		attempt(true)
+		attempt(true /* hasChanged */)
 		if i+1 >= readAttemptsMax {
 			b.expectQuiet()
 			b.advanceTime()
 		}
 	}
-	attempt(false)
+	attempt(false /* hasChanged */)
 	b.expectSuccess()
 }
 
@@ -222,16 +223,16 @@ func TestALargeReadSaysWhyItTookTooLong(t *testing.T) {
 	b := wideBench(t)
 	c := b.submit(gets(0, 3))
 	for range readAttemptsMax {
-		low, high := b.takeReads(false, 0)
+		low, high := b.takeReads(false /* isCheck */, 0)
 		b.answer(low, flotillav1.Code_OK, withValueSize(limits.EntryResultBytesMax, 0))
 		b.answer(high, flotillav1.Code_OK, withValueSize(1, 3))
-		low, high = b.takeReads(true, 7)
-		b.answer(low, flotillav1.Code_OK, checkResult(0, true))
-		b.answer(high, flotillav1.Code_OK, checkResult(3, true))
+		low, high = b.takeReads(true /* isCheck */, 7)
+		b.answer(low, flotillav1.Code_OK, checkResult(0, true /* hasChanged */))
+		b.answer(high, flotillav1.Code_OK, checkResult(3, true /* hasChanged */))
 	}
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	if f := b.expectFailure(ReasonDeadline, false); f.Message != msgKeysChanging || f.Last != Cause(flotillav1.Code_BUSY) {
+	if f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */); f.Message != msgKeysChanging || f.Last != Cause(flotillav1.Code_BUSY) {
 		t.Errorf("failed with %v %q, want busy with msgKeysChanging", f.Last, f.Message)
 	}
 }

@@ -108,8 +108,8 @@ func branchOf(conditionsHold bool) int {
 	return 1
 }
 
-// collect puts the results of some parts where the caller expects them. It reports whether
-// there was one for each operation.
+// collect copies the results of some parts into dst, at the positions of their operations in the caller's request. It
+// reports whether there was exactly one result for each operation.
 func collect(dst []*flotillav1.Result, parts []*part, conditionsHold bool, results []*flotillav1.Result) bool {
 	for _, p := range parts {
 		for _, i := range p.indexes[branchOf(conditionsHold)] {

@@ -28,8 +28,8 @@ func (c *Call) loggedBytes() int {
 	return c.Bytes + int(min(c.Request.GetReplyBytes(), limits.RequestBytesMax))
 }
 
-// endTxnWithNeedBytes ends a transaction with NeedBytes because one group's results have the given length. The estimate
-// assumes that the results of the other groups are equally large.
+// endTxnWithNeedBytes ends a transaction because one group's results, of size resultBytes, exceed the reply limit.
+// NeedBytes is an estimate, which assumes that the results of the other groups are equally large.
 func (r *Router) endTxnWithNeedBytes(now time.Time, t *transaction, resultBytes int) {
 	r.endWithNeedBytes(now, t.call, max(resultBytes, min(resultBytes*len(t.parties), limits.EntryResultBytesMax)))
 }

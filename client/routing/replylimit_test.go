@@ -41,7 +41,7 @@ func TestAReadThatNeedsRoomIsNotRetried(t *testing.T) {
 	b.expectNeedBytes(500)
 
 	b.submit(withReplyLimit(gets(3, 0), 100))
-	low, high := b.takeReads(false, 0)
+	low, high := b.takeReads(false /* isCheck */, 0)
 	b.answerNeedBytes(low, 500)
 	b.answerNeedBytes(high, 300)
 	b.expectNeedBytes(800)

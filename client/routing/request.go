@@ -96,8 +96,8 @@ func opsBytes(ops []*flotillav1.Op) (sum int) {
 	return sum
 }
 
-// appendShards adds the shards of the keys of a request's operations, and returns all in ascending order, each once. ok is
-// false if there is a scan or a clear.
+// appendShards appends to dst the shards that a request's operations use, and returns dst sorted and without
+// duplicates. ok is false if there is a scan or a clear.
 func appendShards(dst []shardmap.ShardID, q *flotillav1.Request, shardCount int) (_ []shardmap.ShardID, ok bool) {
 	ok = true
 	for _, op := range q.GetOps() {

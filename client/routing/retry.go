@@ -193,8 +193,8 @@ func (r *Router) jitter(minWait, maxWait time.Duration, earlierBackoffs int) tim
 	return backoff.Backoff{First: minWait, Max: maxWait}.Jittered(earlierBackoffs, r.options.Rand())
 }
 
-// giveUp ends a call that no further attempt can help. If the call is a frame
-// and was refused, its parts are tried one by one instead.
+// giveUp ends a call that no further attempt can help. If the call is a frame that was refused and has had no effect,
+// its parts are tried one by one instead.
 func (r *Router) giveUp(now time.Time, c *Call, cause Cause) {
 	isRefused := flotillav1.Code(cause) == flotillav1.Code_INVALID || cause == CauseNoSpace
 	if isRefused && c.isFrame() && !c.history.mayHaveEffect {

@@ -4,8 +4,8 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Cause is why an attempt failed: the code of a response, or one of the constants below
-// if there was no response.
+// Cause is why an attempt failed: the code of a response, or one of the constants below. They apply if there was no
+// response, or if its code is not specific enough.
 type Cause int32
 
 // Causes that are not codes of responses.

@@ -177,6 +177,7 @@ func (b *bench) takeDelivery() Delivery {
 	return d
 }
 
+// expectFailure checks that exactly one call has ended, and that it failed with the given Reason and Possible.
 func (b *bench) expectFailure(reason Reason, mayHaveEffect bool) *Failure {
 	b.t.Helper()
 	d := b.takeDelivery()
@@ -309,7 +310,7 @@ func TestBusyUntilTheDeadlineIsADefiniteFailure(t *testing.T) {
 	b.answer(b.takeRequest(1), flotillav1.Code_BUSY)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	f := b.expectFailure(ReasonDeadline, false)
+	f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 	if f.Last != Cause(flotillav1.Code_BUSY) {
 		t.Fatalf("the last cause is %v, want busy", f.Last)
 	}
@@ -527,7 +528,7 @@ func TestAWriteThatWaitedForALockHadNoEffect(t *testing.T) {
 		b.answer(q, flotillav1.Code_BUSY, keyIsLocked)
 		b.advanceTime()
 	}
-	if f := b.expectFailure(ReasonDeadline, false); f.Last != CauseLocked || !b.now.Equal(c.Deadline) {
+	if f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */); f.Last != CauseLocked || !b.now.Equal(c.Deadline) {
 		t.Errorf("the last cause is %v, %v before the deadline; want a lock conflict, at the deadline", f.Last, c.Deadline.Sub(b.now))
 	}
 }
@@ -538,7 +539,7 @@ func TestAWriteUnderWayAtItsDeadlineMayHaveHappened(t *testing.T) {
 	b.takeRequest(1)
 	b.now = c.Deadline
 	b.do(func() { b.r.Tick(b.now) })
-	f := b.expectFailure(ReasonDeadline, true)
+	f := b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	if f.Write.Seq != 2 || f.Write.Shard != 0 || f.Write.Client == 0 {
 		t.Fatalf("the write has the ID %+v, want number 2 in shard 0", f.Write)
 	}
@@ -560,7 +561,7 @@ func TestAnUnreachableClusterIsADefiniteFailure(t *testing.T) {
 			b.r.Tick(b.now)
 		}
 	}
-	f := b.expectFailure(ReasonDeadline, false)
+	f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 	if f.Last != CauseUnsent {
 		t.Fatalf("the last cause is %v, want an unreachable node", f.Last)
 	}
@@ -591,16 +592,17 @@ func TestAnExpiredSessionEndsAWriteThatMayHaveHappened(t *testing.T) {
 	b.answer(b.takeRequest(1), flotillav1.Code_UNKNOWN)
 	b.advanceTime()
 	b.answer(b.takeRequest(1), flotillav1.Code_SESSION_EXPIRED)
-	b.expectFailure(ReasonSessionExpired, true)
+	b.expectFailure(ReasonSessionExpired, true /* mayHaveEffect */)
 }
 
+// TestAClockThatIsWrongEndsInAnError checks that a write fails if the group refuses every new session as expired.
 func TestAClockThatIsWrongEndsInAnError(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	for range renewalsMax + 1 {
 		b.answer(b.takeRequest(1), flotillav1.Code_SESSION_EXPIRED)
 	}
-	b.expectFailure(ReasonSessionExpired, false)
+	b.expectFailure(ReasonSessionExpired, false /* mayHaveEffect */)
 }
 
 func TestSessionsAreRenewedAndOldNumbersFinishUnderTheOldOne(t *testing.T) {
@@ -626,7 +628,7 @@ func TestARefusedRequestEndsAtOnce(t *testing.T) {
 	b := newBench(t)
 	b.submit(put(0))
 	b.answer(b.takeRequest(1), flotillav1.Code_INVALID, func(p *flotillav1.Response) { p.Message = "too long" })
-	if f := b.expectFailure(ReasonInvalid, false); f.Message != "too long" {
+	if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); f.Message != "too long" {
 		t.Fatalf("the message is %q, want that of the response", f.Message)
 	}
 }
@@ -665,7 +667,7 @@ func TestOnlyTheDeadlineEndsACallThatMaySucceedYet(t *testing.T) {
 			}
 			continue
 		}
-		if f := b.expectFailure(ReasonDeadline, false); f.Last != Cause(flotillav1.Code_NO_QUORUM) || !b.now.Equal(c.Deadline) {
+		if f := b.expectFailure(ReasonDeadline, false /* mayHaveEffect */); f.Last != Cause(flotillav1.Code_NO_QUORUM) || !b.now.Equal(c.Deadline) {
 			t.Errorf("ended after %v, the last cause is %v; want the deadline, and no quorum", waited, f.Last)
 		}
 	}
@@ -701,7 +703,7 @@ func TestKeysInDifferentShardsAreRefusedUntilTheUpgradeIsFinished(t *testing.T) 
 	q := put(0)
 	q.Ops = append(q.Ops, put(1).Ops...)
 	b.submit(q)
-	if f := b.expectFailure(ReasonCrossShard, false); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
+	if f := b.expectFailure(ReasonCrossShard, false /* mayHaveEffect */); !strings.Contains(f.Message, "flotilla upgrade finish") || !strings.Contains(f.Message, "{tag}") {
 		t.Errorf("the message is %q, want it to mention the upgrade and tags", f.Message)
 	}
 }
@@ -710,7 +712,7 @@ func TestAShardThatDoesNotExistIsRefused(t *testing.T) {
 	b := newBench(t)
 	for _, shard := range []uint64{4, 1 << 63, 1<<64 - 1} {
 		b.submit(&flotillav1.Request{Shard: shard, Ops: []*flotillav1.Op{{Op: &flotillav1.Op_Scan{Scan: &flotillav1.Scan{}}}}})
-		if f := b.expectFailure(ReasonInvalid, false); !strings.Contains(f.Message, "does not exist") {
+		if f := b.expectFailure(ReasonInvalid, false /* mayHaveEffect */); !strings.Contains(f.Message, "does not exist") {
 			t.Errorf("the message is %q, want it to say that the shard does not exist", f.Message)
 		}
 	}
@@ -884,6 +886,7 @@ func TestReconnectingIsPacedAndAnAnswerResetsThePace(t *testing.T) {
 	}
 }
 
+// TestQuickTriesComeBackAfterAWait checks that each backoff allows redirectsMax immediate retries again.
 func TestQuickTriesComeBackAfterAWait(t *testing.T) {
 	b := newBench(t)
 	b.submit(get(0))
@@ -907,7 +910,7 @@ func TestTheNumberOfAGivenUpWriteIsHeldForOutcome(t *testing.T) {
 	c := b.submit(put(0))
 	b.takeRequest(1)
 	b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-	f := b.expectFailure(ReasonCancelled, true)
+	f := b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 	b.submit(put(0))
 	if q := b.takeRequest(1); q.GetSession().GetLowest() != 2 || q.GetSession().GetSeq() != 4 {
 		t.Fatalf("the next write has the session %v, want Lowest 2, so that Outcome can find the first write", q.GetSession())
@@ -938,7 +941,10 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 		// dataArrives is true if other data arrives on the connection between the two timeouts.
 		dataArrives bool
 		wantCloses  int
-	}{{"silent", false, 1}, {"slow", true, 0}} {
+	}{
+		{name: "silent", dataArrives: false, wantCloses: 1},
+		{name: "slow", dataArrives: true, wantCloses: 0},
+	} {
 		t.Run(test.name, func(t *testing.T) {
 			b := newBench(t)
 			timeOutRead := func(timeout time.Duration) {
@@ -946,7 +952,7 @@ func TestAConnectionThatIsSilentTwiceIsMadeAnew(t *testing.T) {
 				b.do(func() { b.r.Submit(b.now, c) })
 				b.now = c.Deadline
 				b.do(func() { b.r.Tick(b.now) })
-				b.expectFailure(ReasonDeadline, false)
+				b.expectFailure(ReasonDeadline, false /* mayHaveEffect */)
 			}
 			timeOutRead(time.Second)
 			timeOutRead(time.Second / 2)
@@ -1002,7 +1008,7 @@ func TestCancelAllEndsEveryCallAndStartsNone(t *testing.T) {
 		}
 	}
 	if inDoubtCount != 1 {
-		t.Fatalf("%d writes may have happened, one was sent", inDoubtCount)
+		t.Fatalf("%d writes have an unknown outcome, want only the one that was sent", inDoubtCount)
 	}
 }
 

@@ -20,9 +20,9 @@ type WriteID struct {
 	Seq     uint64
 }
 
-// The writes in a frame share its number. To tell them apart, WriteID.Seq has the marker inFrameMarker in its highest
-// bits, which no real number reaches, followed by the index of the command. An application that stores the exported
-// fields of a WriteID therefore loses nothing.
+// The writes in a frame share its number. To tell them apart, WriteID.Seq packs three things, from the highest bits
+// down: inFrameMarker (no real number is that large), the index of the command, and the frame's number. The index has
+// no field of its own, so an application that stores the four fields of a WriteID loses nothing.
 const (
 	inFrameMarker = 0x1f << 59
 	commandShift  = 48
@@ -156,8 +156,8 @@ func (s *session) newNumber(shard shardmap.ShardID) (number, bool) {
 const (
 	// windowMax limits how many numbers are held. At the limit, new writes wait until the oldest one ends.
 	windowMax = 4096
-	// abandonedMax is how many numbers may be held before lowest skips a write whose caller gave up. Until then, an
-	// Outcome request can find that write's response.
+	// abandonedMax limits how long the number of a write is held after its caller gave up. If more numbers than this
+	// are held, lowest skips that write. Until then, an Outcome request can find its response.
 	abandonedMax = 256
 )
 

@@ -101,8 +101,8 @@ func TestSessionsUseTheClusterTime(t *testing.T) {
 	}
 }
 
-// TestLargeAnswersAreAcknowledged checks that a large response is acknowledged at once if no later write would do that.
-// The shard keeps the response until then.
+// TestLargeAnswersAreAcknowledged checks that the router acknowledges a large response with an Outcome request, as soon
+// as no write to the shard is in flight. Otherwise the shard would keep the response until the next write.
 func TestLargeAnswersAreAcknowledged(t *testing.T) {
 	b := newBench(t)
 	withLargeValue := func(p *flotillav1.Response) { p.Results[0].Value = make([]byte, unackedBytesMax) }
@@ -141,7 +141,7 @@ func TestAbandonedNumbersMakeRoom(t *testing.T) {
 		b.advanceTime()
 		b.sends = nil
 	}
-	b.expectFailure(ReasonDeadline, true)
+	b.expectFailure(ReasonDeadline, true /* mayHaveEffect */)
 	b.submit(put(0))
 	q := b.sends[0].Request
 	if q.GetSession().GetLowest() != 2 {

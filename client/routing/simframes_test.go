@@ -174,7 +174,8 @@ func (s *simulation) runFrame(q *flotillav1.Request, group raft.GroupID) (answer
 	return answers
 }
 
-// burst submits n calls on one shard in one lane, so that they wait for each other.
+// burst submits n calls on one shard in one lane, so that they wait for each other. Most are of the same kind, either
+// reads or writes.
 func (s *simulation) burst(firstID, n int) {
 	lane := s.random.IntN(3)
 	shard := s.anyShard()

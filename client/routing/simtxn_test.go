@@ -214,7 +214,7 @@ func (s *simulation) carryOut(number simNumber, parts []*flotillav1.TxnPart, ver
 	lead.answers[number.client][number.seq] = len(lead.log)
 }
 
-// resolve tells a participant what was decided, until it has confirmed.
+// resolve sends the home's decision to a participant, and repeats that until the participant has confirmed it.
 func (s *simulation) resolve(number simNumber, d *simDecision) {
 	if s.chance(10) || s.leaders[s.shards[number.shard].owner] == 0 {
 		s.schedule(20*time.Millisecond, func() { s.resolve(number, d) })
@@ -226,7 +226,7 @@ func (s *simulation) resolve(number simNumber, d *simDecision) {
 	d.unconfirmed--
 }
 
-// endIntent ends an intent.
+// endIntent unlocks the shards of an intent, and carries out its parts unless the verdict is ABORTED.
 func (s *simulation) endIntent(intent *simIntent, verdict flotillav1.Txn_Verdict) {
 	delete(s.txns.intents, intent.number)
 	for _, part := range intent.parts {

@@ -48,7 +48,7 @@ type simCall struct {
 	isWrite bool
 	// compareFails is true if the call has a compare that does not hold.
 	compareFails bool
-	// isPreframed is true if the call is preframed.
+	// isPreframed is true if the simulated caller has encoded the call's commands in Request.Frame.
 	isPreframed bool
 	// lane is the index of the call's lane, or -1.
 	lane   int
@@ -62,7 +62,7 @@ type simCall struct {
 	delivery Delivery
 }
 
-// result is the call's result in one of its shards.
+// result returns the call's result in the shard c.shards[i].
 func (c *simCall) result(i int) *flotillav1.Result { return c.delivery.Response.GetResults()[i] }
 
 // simShard is the true state of a shard, whichever group serves it. It has the log of the values that were written, and
@@ -257,6 +257,8 @@ func (s *simulation) schedule(d time.Duration, do func()) {
 func (s *simulation) shortDelay() time.Duration {
 	return time.Duration(s.random.IntN(3000)) * time.Microsecond
 }
+
+// chance returns true with the given probability, but only while faults are enabled.
 func (s *simulation) chance(percent int) bool {
 	return s.hostile && s.random.IntN(100) < percent
 }
@@ -336,7 +338,7 @@ func (s *simulation) anyShard() []shardmap.ShardID {
 	return []shardmap.ShardID{shardmap.ShardID(s.random.IntN(len(s.shards)))}
 }
 
-// submit submits a random call.
+// submit submits a random call. i becomes part of its tag.
 func (s *simulation) submit(i int) {
 	var shards []shardmap.ShardID
 	if s.random.IntN(3) > 0 {

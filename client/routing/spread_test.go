@@ -56,13 +56,13 @@ func TestARequestThatCannotBeSpreadIsNotSent(t *testing.T) {
 	for _, q := range []*flotillav1.Request{spread(puts(0, 1)), spread(commands(0, 1)), withCompare, scan} {
 		b := spreadBench(t)
 		b.submit(q)
-		b.expectFailure(ReasonInvalid, false)
+		b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 		b.expectQuiet()
 	}
 	// Nodes of release 0.2.0 do not know Request.Spread.
 	b := txnBench(t)
 	b.submit(spread(puts(1, 3)))
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 }
 
 // TestARefusedSpreadRequestHasNoEffect checks that a recorded refusal is definite. The caller sends the operations
@@ -83,9 +83,14 @@ func TestARefusedSpreadRequestHasNoEffect(t *testing.T) {
 func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 	for _, tt := range []struct {
 		request *flotillav1.Request
-		// otherShard is the request's second shard. The first is 3.
+		// Each request uses shard 3, in which it is numbered, and otherShard.
 		otherShard shardmap.ShardID
-	}{{spread(puts(1, 3)), 1}, {spread(commands(1, 3)), 1}, {commands(3, 1), 1}, {commands(0, 3), 0}} {
+	}{
+		{request: spread(puts(1, 3)), otherShard: 1},
+		{request: spread(commands(1, 3)), otherShard: 1},
+		{request: commands(3, 1), otherShard: 1},
+		{request: commands(0, 3), otherShard: 0},
+	} {
 		b := spreadBench(t)
 		lane := new(Lane)
 		c := b.submitIn(lane, tt.request)
@@ -93,7 +98,7 @@ func TestAnUnknownRequestIsClosedInAllItsShards(t *testing.T) {
 		b.submitIn(lane, put(tt.otherShard))
 		b.expectQuiet()
 		b.do(func() { b.r.Cancel(b.now, c, ReasonCancelled) })
-		b.expectFailure(ReasonCancelled, true)
+		b.expectFailure(ReasonCancelled, true /* mayHaveEffect */)
 		closeRequest := b.takeRequest(2)
 		if closeRequest.Shard != 3 || closeRequest.Outcome.GetSeq() != number.Seq {
 			t.Fatalf("sent %v, want an Outcome request for %v", closeRequest, number)
@@ -134,7 +139,11 @@ func TestADeepLaneTakesFewRequestsBelowLevel4(t *testing.T) {
 		for _, tt := range []struct {
 			call     *flotillav1.Request
 			requests int
-		}{{put(0), 8}, {puts(0, 0), 16}, {get(0), 64}} {
+		}{
+			{call: put(0), requests: 8},
+			{call: puts(0, 0), requests: 16},
+			{call: get(0), requests: 64},
+		} {
 			b := newChainBench(t, level)
 			opsPerCall := len(tt.call.Ops)
 			waitingCalls := b.queue(slices.Repeat([]*flotillav1.Request{tt.call}, calls)...)
@@ -188,15 +197,15 @@ func TestARefusedUnframedChainGoesOnInOrder(t *testing.T) {
 	b.expectIdle()
 }
 
-// TestAnUnframedChainInDoubtStaysTheSame checks that the request does not change even if one of its calls ends and the
-// level rises. The call that has ended asks for the outcome of the whole request, whose number the other calls still
-// need.
+// TestAnUnframedChainInDoubtStaysTheSame covers a chain that is sent as an ordinary request (below level 4) and may
+// have had an effect. Its retry must be identical, even if one of its calls ends and the level rises. The number stays
+// held for the other call. An Outcome request for the call that has ended refers to the whole request.
 func TestAnUnframedChainInDoubtStaysTheSame(t *testing.T) {
 	b := newChainBench(t, protocol.Level3)
 	calls := b.queue(putOfSize(1), putOfSize(2))
 	q := b.answerFirst()
 	b.answer(q, flotillav1.Code_UNKNOWN)
-	w := b.cancel(calls[0], true).Write
+	w := b.cancel(calls[0], true /* mayHaveEffect */).Write
 	b.r.Forget(w)
 	b.raiseLevel()
 	b.advanceTime()
@@ -221,7 +230,7 @@ func TestAnUnframedChainWithoutEffectLosesItsEndedCalls(t *testing.T) {
 		b := newChainBench(t, protocol.Level3)
 		calls := b.queue(putOfSize(1), putOfSize(2), putOfSize(3))
 		q := b.answerFirst()
-		b.cancel(calls[0], true)
+		b.cancel(calls[0], true /* mayHaveEffect */)
 		b.answer(q, code)
 		if code == flotillav1.Code_BUSY {
 			b.advanceTime()
@@ -275,12 +284,12 @@ func TestAFrameThatCannotBeUnframedIsNotSent(t *testing.T) {
 	for _, q := range []*flotillav1.Request{preframedPuts(0, 1), skipped, {Frame: malformed}} {
 		b := spreadBench(t)
 		b.submit(q)
-		b.expectFailure(ReasonInvalid, false)
+		b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 		b.expectQuiet()
 	}
 	b := txnBench(t)
 	b.submit(preframedPuts(1, 3))
-	b.expectFailure(ReasonInvalid, false)
+	b.expectFailure(ReasonInvalid, false /* mayHaveEffect */)
 }
 
 // TestAnUnframedChainLosesCallsThatEndWhileItConnects redirects a chain to a node without a connection, and cancels one
@@ -292,7 +301,7 @@ func TestAnUnframedChainLosesCallsThatEndWhileItConnects(t *testing.T) {
 	redirect := &flotillav1.Response{Id: q.Id, Code: flotillav1.Code_NOT_LEADER}
 	leaderIs(2)(redirect)
 	b.r.Response(b.now, redirect)
-	b.cancel(calls[0], false)
+	b.cancel(calls[0], false /* mayHaveEffect */)
 	if got, want := valueSizes(b.takeRequest(2)), []int{2, 3}; !slices.Equal(got, want) {
 		t.Errorf("sent values of the sizes %v, want %v", got, want)
 	}

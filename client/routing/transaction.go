@@ -13,9 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// transaction carries out a call whose keys are in several shards. It consists of attempts.
-// Each attempt groups the parts by the newest routes, has new numbers, and takes steps: calls
-// that the router makes itself.
+// transaction carries out a call whose keys are in several shards, in one or more attempts. Each attempt assigns the
+// parts to groups by the newest routes, and takes new write numbers. It then sends steps, which are calls that the
+// router makes itself.
 type transaction struct {
 	call *Call
 	// parts is sorted by shard.
@@ -28,7 +28,7 @@ type transaction struct {
 	parties []*party
 	// isSequential is true if the groups are prepared one at a time and wait for locked keys.
 	isSequential bool
-	// mustProbe is true if no group may be prepared until all have recently responded.
+	// mustProbe is true if all groups must have responded recently before the first one is prepared.
 	mustProbe bool
 	// attempt is incremented when an attempt ends.
 	attempt int
@@ -321,7 +321,7 @@ func (r *Router) handleStepEnd(now time.Time, c *Call, p *flotillav1.Response, f
 	}
 }
 
-// handleStepFailure decides what follows a step that no retry can help.
+// handleStepFailure decides how a transaction continues after one of its steps has failed and will not be retried.
 func (r *Router) handleStepFailure(now time.Time, c *Call, f *Failure) {
 	t := c.party.txn
 	if c.Request.GetTxn().GetStep() == flotillav1.Txn_DECIDE {

@@ -26,8 +26,8 @@ func zoneBench(t *testing.T, zones string) *bench {
 	b := emptyBench(t)
 	b.r = New(Options{Rand: b.r.options.Rand, PreferZone: "c"})
 	b.do(func() { b.r.MapChanged(b.now, zonedMap(10, zones)) })
-	b.expectReadAt(0, 1)
-	b.expectReadAt(1, 2)
+	b.expectReadAt(0 /* shard */, 1 /* node */)
+	b.expectReadAt(1 /* shard */, 2 /* node */)
 	b.do(func() { b.r.connect(b.r.link(Target{3, addrOf(3)})) })
 	return b
 }
@@ -69,6 +69,8 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 	lease.Consistency = flotillav1.Consistency_LEASE
 	stale.Consistency = flotillav1.Consistency_STALE
 	follower.Follower = true
+	// The router is in zone c. A case has the zones of nodes 1 to 3, the request, the node that must get it, and whether
+	// it must be marked Nearby.
 	for name, c := range map[string]struct {
 		zones  string
 		q      *flotillav1.Request
@@ -93,7 +95,8 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 			b.submit(put(0))
 			b.takeRequest(1)
 			b.submit(c.q)
-			// A follower of release 0.3.0 would answer a follower read even if the key has just expired.
+			// The router must not turn a local read into a follower read. A follower of release 0.3.0 would answer that
+			// even if the key has just expired.
 			if q := b.takeRequest(c.node); q.Nearby != c.nearby || q.Follower != c.q.Follower {
 				t.Errorf("sent %v, want Nearby %t and an unchanged Follower", q, c.nearby)
 			}
@@ -101,6 +104,8 @@ func TestWhichReadsStayInTheZone(t *testing.T) {
 	}
 }
 
+// TestLeadersCheckWhatTheZoneHasRead reads two groups. The values come from node 3, which is in the router's zone. The
+// checks for changed keys go to the leaders, nodes 1 and 2.
 func TestLeadersCheckWhatTheZoneHasRead(t *testing.T) {
 	b := zoneBench(t, "abc")
 	b.submit(gets(0, 3))
