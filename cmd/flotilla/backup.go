@@ -54,7 +54,8 @@ func (p *locationFlags) open(ctx context.Context, dest string) (*repository.Repo
 	return repository.Open(ctx, dest, o)
 }
 
-// locationOf describes a location without opening it, because it may no longer exist. The name may be empty.
+// locationOf returns a location's name and options without opening it, because it may no longer exist. The name may be
+// empty.
 func (p *locationFlags) locationOf(name string) (backup.Location, error) {
 	o, err := p.options()
 	return backup.Location{Name: name, Options: o}, err

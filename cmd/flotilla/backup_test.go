@@ -24,7 +24,8 @@ func TestParseDays(t *testing.T) {
 	}
 }
 
-func TestPace(t *testing.T) {
+// TestRateWindowText adds one sample after another to the same window. done and expected are numbers of bytes.
+func TestRateWindowText(t *testing.T) {
 	now := time.Now()
 	p := rateWindow{{at: now}}
 	for _, x := range []struct {
@@ -47,8 +48,9 @@ func TestPace(t *testing.T) {
 
 // TestListBackups checks that the list shows the gaps of an archive.
 func TestListBackups(t *testing.T) {
-	group := func(after, last uint64, state int64) []backup.Group {
-		return []backup.Group{{ID: 2, Index: after, After: after, Last: last, State: repository.Stream{Bytes: state}}}
+	// group returns a group with the log entries in (after, last]. stateBytes is 0 in the records of an archive.
+	group := func(after, last uint64, stateBytes int64) []backup.Group {
+		return []backup.Group{{ID: 2, Index: after, After: after, Last: last, State: repository.Stream{Bytes: stateBytes}}}
 	}
 	list := listBackups([]*backup.Record{
 		{Name: "monday", Cut: 1000, Groups: group(10, 20, 1)},

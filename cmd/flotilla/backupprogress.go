@@ -44,7 +44,7 @@ func beginStage(out io.Writer, verb string) *stage {
 	return s
 }
 
-// progress implements backup.Progress.
+// progress is a backup.Progress function. It records the numbers for the next redraw.
 func (s *stage) progress(done, expected int64) {
 	s.done.Store(done)
 	s.expected.Store(expected)

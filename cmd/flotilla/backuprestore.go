@@ -33,7 +33,8 @@ type restorePoint struct {
 	clusterID  string
 	tempDir    string
 
-	// omitsArchive is set by the method plan if it chose the last backup by default, although an archive continues after it.
+	// omitsArchive is true if the restore leaves out archived writes: the method plan has chosen the last backup by
+	// default, and an archive continues after that backup.
 	omitsArchive bool
 }
 
@@ -238,7 +239,7 @@ writes nothing.`,
 }
 
 // printTakeOverHint explains how the restored cluster can store backups at the location that it was restored from.
-// That is usually not wanted, because the original cluster is often still running.
+// It is only a hint, and not done automatically, because the original cluster is often still running.
 func printTakeOverHint(c *cobra.Command, repo *repository.Repository, cluster backup.Cluster, dest string) {
 	owner, err := repo.Owner(c.Context())
 	if err == nil {

@@ -15,10 +15,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// TestAWrongTempClosesNothing checks that a restore with an unusable --temp fails before it contacts the cluster.
-func TestAWrongTempClosesNothing(t *testing.T) {
+// TestRestoreChecksTempFirst checks that a restore with an unusable --temp fails before it contacts the cluster.
+func TestRestoreChecksTempFirst(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
-	if err := restoreAll(new(cobra.Command), missing, nil, "monday", nil, nil, 1); !errors.Is(err, os.ErrNotExist) {
+	if err := restoreAll(new(cobra.Command), missing, nil /* repo */, "monday", nil /* plan */, nil /* nodes */, 1 /* bump */); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("got %v, want an error that the directory does not exist", err)
 	}
 }

@@ -90,7 +90,8 @@ type damagedJSON struct {
 	Error string `json:"error"`
 }
 
-// verifyFiles reads all files at a location, and prints the records whose files are missing or damaged.
+// verifyFiles reads all files at a location, and prints the records whose files are missing or damaged. If there are
+// none, it also runs verifyChains.
 func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) error {
 	names, err := repo.Names(c.Context())
 	if err != nil {
@@ -130,7 +131,8 @@ func verifyFiles(c *cobra.Command, repo *repository.Repository, asJSON bool) err
 	return nil
 }
 
-// verifyChains returns an error if the latest record cannot be restored because earlier records are missing.
+// verifyChains returns an error if the location has no record, or if the latest one cannot be restored because earlier
+// records are missing.
 func verifyChains(ctx context.Context, repo *repository.Repository) error {
 	records, err := backup.LoadRecords(ctx, repo)
 	if err != nil {

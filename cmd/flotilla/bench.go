@@ -167,7 +167,7 @@ func (o *benchOptions) measure(ctx context.Context, c *client.Client, writtenKey
 	return result, err
 }
 
-// deleteKeys deletes the written keys and the extra ones, unless --keep is set. It also runs after an interrupt, and
+// deleteKeys deletes writtenKeys and the keys in extra, unless --keep is set. It also runs after an interrupt, and
 // a second interrupt stops it.
 func (o *benchOptions) deleteKeys(c *client.Client, writtenKeys *bench.WrittenKeys, progress io.Writer, extra ...string) {
 	if o.keepKeys {

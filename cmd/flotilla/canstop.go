@@ -64,7 +64,8 @@ stop nodes at the same time.`,
 	return command
 }
 
-// canStop resolves the names with the status instead of the map, so that it works without the config group.
+// canStop decides whether the named nodes, and all nodes in the zones, can stop together. It looks the names up in the
+// status instead of the map, so that it works without the config group.
 func canStop(s *flotillav1.ClusterStatus, names, zones []string) (result canStopJSON, _ error) {
 	nodes := report.ConvertAll(s.Nodes, (*flotillav1.NodeStatus).GetNode)
 	var ids, unzoned []uint64

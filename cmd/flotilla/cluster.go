@@ -15,13 +15,14 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// newListCommand makes a command that prints one part of the status. The function get fetches the status, and selectPart returns the part for -o json.
+// newListCommand makes a command that prints one part of the status. The function get fetches the status, and
+// selectPart returns the part for -o json.
 func newListCommand[J any](g *globals, shortHelp string, get func(context.Context, *globals, []string) (*flotillav1.ClusterStatus, error), selectPart func(*flotillav1.ClusterStatus) J, printText func(io.Writer, *flotillav1.ClusterStatus) error) *cobra.Command {
 	return withOutput(g, &cobra.Command{Use: "list", Short: shortHelp}, get, selectPart, printText)
 }
 
 func getGroups(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.cluster.Status(ctx, false)
+	return g.cluster.Status(ctx, false /* shards */)
 }
 
 func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
@@ -29,7 +30,7 @@ func getVersions(ctx context.Context, g *globals, _ []string) (*flotillav1.Clust
 }
 
 func getShards(ctx context.Context, g *globals, _ []string) (*flotillav1.ClusterStatus, error) {
-	return g.cluster.Status(ctx, true)
+	return g.cluster.Status(ctx, true /* shards */)
 }
 
 func printShards(out io.Writer, s *flotillav1.ClusterStatus) error {
@@ -43,7 +44,9 @@ func printShards(out io.Writer, s *flotillav1.ClusterStatus) error {
 func newNodeCommand(g *globals) *cobra.Command {
 	list := newListCommand(g, "List the nodes with their addresses, replicas and versions", getVersions,
 		func(s *flotillav1.ClusterStatus) any { return report.ConvertAll(s.Nodes, toNodeJSON) },
-		func(out io.Writer, s *flotillav1.ClusterStatus) error { return printNodes(out, s.Nodes, true) })
+		func(out io.Writer, s *flotillav1.ClusterStatus) error {
+			return printNodes(out, s.Nodes, true /* withVersions */)
+		})
 	list.Long = `List the nodes. PROTOCOL is the highest feature level that a node's version supports.
 LEVEL is the one that its files are prepared for; see "flotilla upgrade".`
 	return newParentCommand("node", "List, drain and remove nodes",
@@ -81,7 +84,7 @@ func newShardCommand(g *globals) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			s, err := g.cluster.Status(c.Context(), true)
+			s, err := g.cluster.Status(c.Context(), true /* shards */)
 			if err != nil {
 				return err
 			}

@@ -14,7 +14,8 @@ import (
 	"github.com/flotilla-kv/flotilla/tests/compat"
 )
 
-// releasesDir is the path to the lists of the commands, flags and JSON fields of earlier releases. compat.Offers is such a list.
+// releasesDir holds the lists of the commands, flags and JSON fields that earlier releases offered. The tests collect
+// the current ones in a compat.Offers, and compare them with those lists.
 const releasesDir = "../../tests/compat"
 
 // TestCommandsCompat checks that the commands and flags of earlier releases still exist.

@@ -26,7 +26,7 @@ type setting struct {
 
 // applyConfig sets the flags that a configuration file names. Flags of the command line win.
 func applyConfig(flags *pflag.FlagSet, file string) error {
-	return applyConfigSkipping(flags, file, false)
+	return applyConfigSkipping(flags, file, false /* skipUnknown */)
 }
 
 // applyConfigSkipping is like applyConfig. If skipUnknown is true, it skips unknown names and values that their flags

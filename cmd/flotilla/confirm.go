@@ -67,8 +67,8 @@ func warnAndConfirm(c *cobra.Command, consequence string) func(warning string) e
 	}
 }
 
-// confirmIfRisky warns and asks for confirmation if a change that an operator has requested, such as a drain, reduces the cluster's fault
-// tolerance.
+// confirmIfRisky warns and asks for confirmation if a requested change, such as a drain, reduces the cluster's fault
+// tolerance. With --dry-run it only warns.
 func confirmIfRisky(c *cobra.Command, g *globals, order report.Order) error {
 	if isDryRun, _ := c.Flags().GetBool("dry-run"); !warnIfRisky(c, g, order) || isDryRun {
 		return nil
@@ -79,7 +79,7 @@ func confirmIfRisky(c *cobra.Command, g *globals, order report.Order) error {
 // warnIfRisky prints a warning if a requested change reduces the cluster's fault tolerance, and reports whether it
 // did. It ignores a failed status request, because the change will then fail with the same error.
 func warnIfRisky(c *cobra.Command, g *globals, order report.Order) bool {
-	s, _ := g.cluster.Status(c.Context(), false)
+	s, _ := g.cluster.Status(c.Context(), false /* shards */)
 	loss := order.LostTolerance(s)
 	if loss != "" {
 		fmt.Fprintln(c.ErrOrStderr(), "WARNING:", loss)

@@ -39,6 +39,8 @@ func TestQuestionsOnATerminal(t *testing.T) {
 		oldCluster.mustRun("put key 1", "backup create "+dir)
 		oldCluster.runArchive(dir)
 		c.Bootstrap(3, smallShape)
+		// A case has a command line, the reply that waits on the terminal, and the exit code. A command that succeeds
+		// despite "no" has not asked.
 		for _, x := range []struct {
 			line, typed string
 			want        int

@@ -84,8 +84,8 @@ func toItemJSON(item client.Item) itemJSON {
 	return j
 }
 
-// writeValue writes the value unchanged, unless out is a terminal. A terminal gets terminalText, so that control
-// codes in the value have no effect.
+// writeValue writes the value unchanged, unless out is a terminal. A terminal gets the result of terminalText and a
+// newline, so that control codes in the value have no effect.
 func writeValue(out io.Writer, value []byte) error {
 	if isTerminal(out) {
 		_, err := fmt.Fprintln(out, terminalText(value))

@@ -43,7 +43,7 @@ func (g *globals) withEtcdClient(ctx context.Context, run func(context.Context, 
 		return err
 	}
 	defer c.Close()
-	err = g.cluster.WhileReachable(ctx, c, false, func(ctx context.Context) error { return run(ctx, c) })
+	err = g.cluster.WhileReachable(ctx, c, false /* awaitClosedPorts */, func(ctx context.Context) error { return run(ctx, c) })
 	if admin.IsDenied(err) {
 		return fmt.Errorf("flotilla etcd needs a user without restrictions (~* &* +@all): %w", err)
 	}
@@ -123,7 +123,8 @@ type etcdJSON struct {
 	ProgressIntervalMs int64  `json:"progress_interval_ms"`
 }
 
-// toEtcdJSON needs the client's shard map, so c must have completed a request.
+// toEtcdJSON describes a virtual etcd for the output. It needs the client's shard map, so c must have completed a
+// request.
 func toEtcdJSON(c *client.Client, name string, i *store.Info) etcdJSON {
 	shard, owner := c.Map().Owner([]byte(store.Key(name)))
 	return etcdJSON{Name: name, Revision: i.Revision, Compacted: i.Compacted, Keys: i.Keys, Leases: i.Leases, Bytes: i.Bytes,
@@ -193,7 +194,7 @@ etcds. For read-only access, run:
   flotilla etcd create team-c --max-bytes 512MiB --user team-c-apiserver`,
 		Args: checkArgs,
 	}
-	limits.add(command, true)
+	limits.add(command, true /* showDefaults */)
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write these etcds")
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
@@ -229,7 +230,7 @@ func namesOf(etcds []etcdJSON) []string {
 	return report.ConvertAll(etcds, func(e etcdJSON) string { return e.Name })
 }
 
-// missingNames returns the names that are not among etcds, which must be sorted by name.
+// missingNames returns the names that are not among etcds. etcds must be sorted by name.
 func missingNames(names []string, etcds []etcdJSON) []string {
 	existing := namesOf(etcds)
 	return slices.DeleteFunc(slices.Clone(names), func(name string) bool { _, found := slices.BinarySearch(existing, name); return found })
@@ -263,7 +264,7 @@ func grantEtcds(ctx context.Context, g *globals, stderr io.Writer, user string, 
 	}
 	change := userfile.Change{Name: user, Rules: append([]string{"on", "+flotilla|etcd"}, report.ConvertAll(etcds, func(e etcdJSON) string { return "~" + store.Key(e.Name) })...)}
 	s := &userSetter{g: g, stderr: stderr}
-	if err := s.send(ctx, change, true); err != nil {
+	if err := s.send(ctx, change, true /* isLast */); err != nil {
 		return fmt.Errorf("the user %q is not set, use flotilla user set: %w", user, err)
 	}
 	warnUnconfirmed(stderr, s.unconfirmed)
@@ -357,7 +358,7 @@ learns of the other limits within 30 seconds.`,
 		Example: "  flotilla etcd set team-a --max-bytes 4GiB",
 		Args:    checkArgs,
 	}
-	limits.add(command, false)
+	limits.add(command, false /* showDefaults */)
 	g.addOutputFlag(command)
 	command.RunE = func(cmd *cobra.Command, args []string) error {
 		settings, err := limits.read(cmd)

@@ -164,6 +164,7 @@ func TestEtcdSaveAndImport(t *testing.T) {
 	e.must(snapshot.Save(t.Context(), e.etcd("old"), t.TempDir(), &content))
 	t.Chdir(t.TempDir())
 	e.must(os.WriteFile("whole", content.Bytes(), 0o400))
+	// The last 32 bytes are the checksum.
 	e.must(os.WriteFile("bare", content.Bytes()[:content.Len()-32], 0o400))
 	e.must(os.WriteFile("half", content.Bytes()[:content.Len()/2], 0o400))
 

@@ -34,7 +34,7 @@ the etcd is removed again.`,
   flotilla etcd import team-a team-a.db`,
 		Args: checkArgs,
 	}
-	limits.add(command, true)
+	limits.add(command, true /* showDefaults */)
 	user := command.Flags().String("user", "", "let the user or certificate with this `NAME` read and write the etcd")
 	var bump revisionBump
 	command.Flags().Var(&bump, "bump-revision", "raise the revision by `N`, if clients have seen later ones than the file has")

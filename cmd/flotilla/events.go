@@ -77,7 +77,7 @@ func author(user string) string { return cmp.Or(user, "-") }
 type eventGroup struct {
 	kind     string
 	decision uint64
-	// user is the user who requested the change.
+	// user is who requested the change, or "" if no user did.
 	user     string
 	latest   *flotillav1.Event
 	subjects []string
@@ -88,7 +88,7 @@ type eventGroup struct {
 	endedByOutcome map[string]int
 }
 
-// outcomes lists the suffixes of the event kinds that end an operation or a move.
+// outcomes lists the suffixes of the event kinds that end an operation or a move, such as "done" in "move-done".
 var outcomes = [...]string{"done", "refused", "cancelled", "forgotten", "failed"}
 
 // inProgressSuffix is the suffix of the event kind that is recorded in the middle of a move.

@@ -9,9 +9,9 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// TestEventsAreJoined checks that a decision that moves many shards is shown as one line, with their number and
-// outcomes.
-func TestEventsAreJoined(t *testing.T) {
+// TestEventsAreGrouped checks that a decision that moves many shards is shown as one line, with the number of shards
+// and the outcomes of their moves.
+func TestEventsAreGrouped(t *testing.T) {
 	var events []*flotillav1.Event
 	add := func(decision, operation uint64, kind, subject, reason string) {
 		events = append(events, &flotillav1.Event{Id: uint64(len(events) + 1), Decision: decision, Operation: operation, Kind: kind, Subject: subject, Reason: reason})
@@ -30,7 +30,7 @@ func TestEventsAreJoined(t *testing.T) {
 	events[1].User = "ops"
 
 	var out, stderr bytes.Buffer
-	if err := printEventGroups(&out, &stderr, groupEvents(events), 3); err != nil {
+	if err := printEventGroups(&out, &stderr, groupEvents(events), 3 /* limit */); err != nil {
 		t.Fatal(err)
 	}
 	want := []string{

@@ -89,9 +89,10 @@ type verdictJSON struct {
 	// Allowed is true if the user is on and its rules allow the command.
 	Allowed bool `json:"allowed"`
 	On      bool `json:"on"`
-	// Reason is "command", "database", "key" or "channel". It is empty if the rules allow the command.
+	// Reason says what the rules refuse: "command", "database", "key" or "channel". It is empty if they allow the
+	// command.
 	Reason string `json:"reason"`
-	// Missing is the narrowest rule that would remove this reason.
+	// Missing is the narrowest rule that would allow what was refused.
 	Missing string `json:"missing_rule"`
 	// Facts explains the verdict in sentences.
 	Facts []string `json:"facts"`

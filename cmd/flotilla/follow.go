@@ -25,8 +25,8 @@ func (f *followFlags) addFlags(c *cobra.Command) {
 		"`DIR` for temporary files, about as large as the data (default: the system's)")
 }
 
-// withFollower calls the function use with a backup.Follower that writes to the cluster in --server. The follower's field From,
-// the location to read from, is left unset.
+// withFollower calls the function use with a backup.Follower that writes to the cluster in --server. It leaves the
+// follower's field Repository unset, which is the location to read from.
 func (f *followFlags) withFollower(c *cobra.Command, g *globals, use func(*backup.Follower) error) error {
 	nodes, err := g.cluster.ConnectNodes()
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/nodetest"
 )
 
-// TestCommandsNeedOnlyOneForwardedPort makes the advertised addresses lead to another cluster, which no command may
-// read or change.
+// TestCommandsNeedOnlyOneForwardedPort checks that commands work if the operator reaches only one node, through a
+// forwarded port. The nodes' advertised addresses lead to another cluster, which no command may read or change.
 func TestCommandsNeedOnlyOneForwardedPort(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(3, cluster.Shape{Shards: 4, Groups: 3, Replicas: 1})
@@ -48,9 +48,9 @@ func TestTheDefaultTimeoutAllowsForASlowLink(t *testing.T) {
 	})
 }
 
-// TestAskOthersAsksAllMembersAndNobodyElse makes the advertised addresses lead to a server that does not say which
-// cluster it belongs to.
-func TestAskOthersAsksAllMembersAndNobodyElse(t *testing.T) {
+// TestCallEachNodeCallsAllMembersAndNobodyElse makes the nodes' advertised addresses lead to a server that does not say
+// which cluster it belongs to. The calls must reach the members through the forwarded port instead.
+func TestCallEachNodeCallsAllMembersAndNobodyElse(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(3, smallShape)
 		foreignServer, port := grpc.NewServer(), bufconn.Listen(1<<16)

@@ -150,8 +150,8 @@ func TestHealthOfFailingNodes(t *testing.T) {
 	})
 }
 
-// TestHealthWhileZonesArrive checks that a weak zone is reported, but neither blocks a rolling restart that introduces
-// zones nor moves data.
+// TestHealthWhileZonesArrive gives the nodes zones in a rolling restart. The status must warn that the loss of one zone
+// would stop a group. That must neither block the restart nor make the cluster move data.
 func TestHealthWhileZonesArrive(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(5, cluster.Shape{Shards: 8, Groups: 5})
@@ -240,7 +240,7 @@ func TestZonesRestartOneByOne(t *testing.T) {
 	})
 }
 
-// fill writes values of 20 kB that cannot be compressed.
+// fill writes the given number of keys, each with a value of 20 kB that cannot be compressed.
 func (c testCluster) fill(keys int) {
 	kv := c.Client(0)
 	for i := range keys {

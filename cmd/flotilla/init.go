@@ -71,7 +71,8 @@ can be run at any time, and again. With --timeout it gives up after that time.`,
 				return err
 			}
 			// The server first searches for other nodes, which takes seconds if some are down. Another server would
-			// refuse the request during that time, so the first server gets the whole timeout instead of a share.
+			// refuse the request during that time. So the first one in --server gets the whole timeout, which is
+			// usually divided among them.
 			response, err := admin.CallService(c.Context(), &g.cluster, admin.CallTimeout, flotillav1.NewClusterClient, func(ctx context.Context, cluster flotillav1.ClusterClient) (*flotillav1.InitResponse, error) {
 				return cluster.Init(ctx, request)
 			})

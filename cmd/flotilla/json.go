@@ -118,7 +118,8 @@ type replicaJSON struct {
 	NodeID    uint64 `json:"node_id"`
 	Role      string `json:"role"`
 	MatchLag  int64  `json:"match_lag"`
-	// Suspect is true if the replica has lost log entries. It does not count until the leader has caught it up.
+	// Suspect is true if the replica has lost log entries. It does not count towards a majority until the leader has
+	// caught it up.
 	Suspect bool `json:"suspect"`
 	// Damaged is true if a part of its data is unreadable.
 	Damaged bool `json:"damaged,omitempty"`

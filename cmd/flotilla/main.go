@@ -12,7 +12,7 @@
 //   - A concern is a problem or a warning about the cluster's health.
 //   - A foresight (flotillav1.Foresight) is the result of a dry run: the shards, replicas and leaders that a change would move.
 //
-// In tests, the method Found founds a cluster: it starts the nodes and initializes the cluster.
+// In tests, the method Bootstrap starts the nodes and initializes the cluster.
 package main
 
 import (
@@ -38,7 +38,7 @@ func main() {
 		stdout, stderr, finish = out.Stdout, out.Stderr, out.Finish
 	}
 	stopSignals := []os.Signal{os.Interrupt, syscall.SIGTERM}
-	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores SIGHUP.
+	if !signal.Ignored(syscall.SIGHUP) { // Under nohup, SIGHUP must stay ignored.
 		stopSignals = append(stopSignals, syscall.SIGHUP)
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), stopSignals...)

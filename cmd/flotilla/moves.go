@@ -109,7 +109,7 @@ last.
 PAUSE is how long no group served the shard. VERIFIED is true after the copy
 was compared with the original. WAITING FOR says what holds a move up.`,
 	}, func(ctx context.Context, g *globals, _ []string) ([]*flotillav1.Move, error) {
-		moves, _, err := g.cluster.Moves(ctx, false)
+		moves, _, err := g.cluster.Moves(ctx, false /* brief */)
 		return moves, err
 	}, func(moves []*flotillav1.Move) []moveJSON { return report.ConvertAll(moves, toMoveJSON) }, printMoves)
 }
@@ -136,7 +136,7 @@ func rateText(m *flotillav1.Move, now time.Time) string {
 }
 
 // bytesPerSecond returns the average bytes per second that a move has copied. It returns -1 if the move has ended, is
-// verifying its copy, or began less than a second ago.
+// verifying its copy, has copied nothing, or began less than a second ago.
 func bytesPerSecond(m *flotillav1.Move, now time.Time) int64 {
 	began, err := time.Parse(time.RFC3339, cmp.Or(m.Begun, m.Started))
 	took := now.Sub(began)
@@ -202,7 +202,7 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 	defer view.clear()
 	awaited := make(map[uint64]bool)
 	for {
-		moves, planned, err := g.cluster.Moves(ctx, false)
+		moves, planned, err := g.cluster.Moves(ctx, false /* brief */)
 		if err != nil {
 			return err
 		}
@@ -229,7 +229,8 @@ func waitMoves(ctx context.Context, g *globals, ids []uint64, view *waitView) er
 	}
 }
 
-// unfinishedMoves returns the moves to wait for: those with ids, or all that have not ended.
+// unfinishedMoves returns the moves in ids that have not ended, or all such moves if ids is empty. It returns an error
+// if a move in ids is unknown, or has ended without completing.
 func unfinishedMoves(moves []*flotillav1.Move, ids []uint64) (unfinished []*flotillav1.Move, err error) {
 	moveByID := make(map[uint64]*flotillav1.Move, len(moves))
 	for _, m := range moves {

@@ -53,6 +53,8 @@ func eachFile(t *testing.T, pattern string, visit func(path string) error) {
 	}
 }
 
+// TestARestoreNamesTheLaterWritesOfAnArchive checks that restoring the last backup warns of later archived writes, and
+// prints a value of --at that includes them.
 func TestARestoreNamesTheLaterWritesOfAnArchive(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir := c.createWithBackup()
@@ -106,7 +108,7 @@ func TestAFrozenPrimaryGetsItsLocationBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer repo.Close()
-		if err := backup.EnsureOwner(t.Context(), repo, "abandoned standby", true); err != nil {
+		if err := backup.EnsureOwner(t.Context(), repo, "abandoned standby", true /* takeOver */); err != nil {
 			t.Fatal(err)
 		}
 		c.mustRun("backup create --take-over " + dir)
@@ -163,7 +165,7 @@ func expectNothingOutdated(t *testing.T, dir string) {
 	}
 }
 
-func TestABackupNamesANewLocation(t *testing.T) {
+func TestABackupSaysThatALocationIsNew(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createWithBackup()
 		c.expect("backup create "+t.TempDir(), exitOK, "has no backups yet")
