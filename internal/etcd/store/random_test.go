@@ -200,7 +200,7 @@ func (x *trial) call(op *pb.RequestOp) {
 	}
 }
 
-// list checks a range request. The response may end early if it has reached the page size and sets More.
+// list checks a range request. The response may end early once it exceeds PageBytes, and must then set More.
 func (x *trial) list(q *pb.RangeRequest, want *pb.RangeResponse, wantErr error) {
 	got, err := do(x.world, Range, q)
 	size := 0
@@ -263,8 +263,8 @@ func (x *trial) compact(revision int64) {
 	}
 }
 
-// events reads a part of the history piece by piece. A live watcher, which existed when the changes were made, may only
-// miss changes that were compacted at least three seconds ago.
+// events reads a part of the history piece by piece, and compares it with the model. A watcher is live if it existed
+// when the changes were made. Such a watcher may miss changes only if they were compacted at least three seconds ago.
 func (x *trial) events() {
 	firstQuery := EventsQuery{Key: x.key(), End: x.rangeEnd(), From: x.revision(), Previous: !x.oneIn(3), Live: x.oneIn(2)}
 	firstQuery.Through = firstQuery.From + x.Int64N(12)
@@ -295,6 +295,7 @@ func (x *trial) events() {
 	x.expectEqual(firstQuery, &pb.WatchResponse{Events: got}, &pb.WatchResponse{Events: want}, nil, nil)
 }
 
+// describe compares the result of the operation Describe with the model.
 func (x *trial) describe() {
 	got := x.info()
 	want := Info{ID: x.model.id, Revision: x.model.lastRevision(), Compacted: x.model.compacted, Keys: int64(len(x.model.pending.keys)), Leases: int64(len(x.model.leases)), Bytes: got.Bytes, Settings: Defaults}
@@ -303,7 +304,7 @@ func (x *trial) describe() {
 	}
 }
 
-// checkCleanup deletes all keys but one, and checks that a compaction leaves nothing else behind.
+// checkCleanup deletes all leases and keys, writes one empty key, and checks that a compaction leaves only that key.
 func (x *trial) checkCleanup() {
 	if n := x.lostPages(); n != 0 {
 		x.t.Fatalf("%d pages are lost", n)

@@ -26,9 +26,9 @@ const (
 // keyWork is the fixed cost of visiting a key or adding it to a response.
 const keyWork = 64
 
-// spend charges work to the operation, and reports whether it may continue. The keyspace charges for a stored page only
-// when it is first loaded. That is not enough, because a transaction can visit the same pages thousands of times. If
-// the limit is reached, the leader refuses the whole operation.
+// spend adds keyWork and bytes to the operation's work, and reports whether the operation may continue. If the work
+// exceeds its limit, the leader refuses the whole operation. Package keyspace counts a stored page as work only when it
+// is first loaded. That is not enough, because a transaction can visit the same pages thousands of times.
 func (e *etcd) spend(bytes int) bool {
 	e.space.Work(keyWork + bytes)
 	return !e.space.TooMuch() && !e.space.Short()
@@ -105,7 +105,8 @@ func (e *etcd) asOf(c change, revision int64) change {
 	return c
 }
 
-// existenceAsOf is like asOf, but the result only tells whether the key existed. It rarely needs to read the history.
+// existenceAsOf is like asOf, but the result is valid only for the method exists. It does not read the history if the
+// key still exists and was created at or before the revision.
 func (e *etcd) existenceAsOf(c change, revision int64) change {
 	if c.exists() && c.createRevision <= revision {
 		return c
@@ -113,7 +114,7 @@ func (e *etcd) existenceAsOf(c change, revision int64) change {
 	return e.asOf(c, revision)
 }
 
-// count returns the number of keys in the range s, among the index keys with the given prefix.
+// count returns the number of live or deleted keys in the range s. letter is liveKeys or deletedKeys.
 func (e *etcd) count(s keyRange, letter byte) int {
 	from, to := s.indexBounds(letter)
 	return max(e.index.Rank(to)-e.index.Rank(from), 0)
@@ -167,7 +168,7 @@ func (e *etcd) runRange(q *pb.RangeRequest) (*pb.RangeResponse, error) {
 	if err := cmp.Or(checkRange(q), e.checkRevision(q.Revision)); err != nil {
 		return nil, err
 	}
-	return e.list(q, true), nil
+	return e.list(q, true /* inPages */), nil
 }
 
 // list executes a validated range request. If inPages is true, it may return only the first page.

@@ -12,8 +12,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/limits"
 )
 
-// TestAFullEtcdTakesWritesAgain checks that deleting and compacting frees space. A full etcd accepts no
-// write after the deletion, so the compaction has to be at the revision of the deletion itself.
+// TestAFullEtcdTakesWritesAgain checks that deleting and compacting frees space. The etcd is still full after the
+// deletion, so no put can create a later revision. The compaction has to be at the revision of the deletion itself.
 func TestAFullEtcdTakesWritesAgain(t *testing.T) {
 	for _, size := range []int{0, 2000} {
 		w := newWorld(t, Settings{MaxBytes: 20_000})

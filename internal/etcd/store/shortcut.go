@@ -8,9 +8,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/base/protocol"
 )
 
-// Each change of a key links to the previous one. A read of an old revision cannot follow a long chain of these links,
-// because it would load every later value of the key. So the index has shortcuts to some of the changes, and the read
-// starts at the first shortcut after its revision. A missing shortcut only makes the read follow more links.
+// Each change of a key links to the previous one. If a read of an old revision followed the whole chain, it would
+// load every later value of the key. So the index has shortcuts to some of the changes, and the read starts at the
+// first shortcut after its revision. A missing shortcut only makes the read follow more links.
 const (
 	// shortcutEvery is the average number of small changes of a key from one shortcut to the next.
 	shortcutEvery = 16
@@ -24,8 +24,9 @@ func shortcutKey(key []byte, p historyPosition) []byte {
 	return append(append(b, key...), p.key()...)
 }
 
-// needsShortcut reports whether a change of the given size gets a shortcut. It uses a hash of the position, because
-// the version restarts whenever a key is deleted, and revisions may follow any pattern.
+// needsShortcut reports whether a change of the given size gets a shortcut. Small changes are picked by a hash of
+// their position. Picking every 16th version or revision could miss all changes of a key: its version restarts whenever
+// it is deleted, and its revisions may follow any pattern.
 func needsShortcut(p historyPosition, bytes int) bool {
 	return bytes > shortcutBytes || xxhash.Sum64(p.key())%shortcutEvery == 0
 }

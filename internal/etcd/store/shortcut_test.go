@@ -16,9 +16,9 @@ func TestOldRevisionsSkipLaterChanges(t *testing.T) {
 		puts, bytes int
 		deletes     bool
 	}{
-		"small values":           {3000, 500, false},
-		"large values":           {60, shortcutBytes + 1, false},
-		"deleted after each put": {3000, 500, true},
+		"small values":           {puts: 3000, bytes: 500},
+		"large values":           {puts: 60, bytes: shortcutBytes + 1},
+		"deleted after each put": {puts: 3000, bytes: 500, deletes: true},
 	} {
 		w := newWorld(t, Settings{})
 		for range test.puts {

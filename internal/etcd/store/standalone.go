@@ -45,9 +45,10 @@ func RunOnEmpty(args [][]byte) reply.Reply {
 // have seen revisions that the backup lacks.
 const RestoreIncrement = 10_000_000_000
 
-// RestoreBase returns the base revision for a restore at the given time. The base grows by 100,000 a second, which is
-// faster than an etcd can write. So a restore starts above the revisions used since any earlier restore, without having
-// to know them. The base has at most 14 digits until 2056, so Lua scripts print it exactly.
+// RestoreBase returns the base revision for a restore at the given time. A restored etcd starts at or above the base
+// plus the restore's increment. The base grows by 100,000 a second, which is faster than an etcd can write. So a
+// restore starts above the revisions used since any earlier restore, without having to know them. The base has at most
+// 14 digits until 2056, so Lua scripts print it exactly.
 func RestoreBase(unixMs int64) int64 {
 	const startOf2025, revisionsPerMs = 1_735_689_600_000, 100
 	return max(0, unixMs-startOf2025) * revisionsPerMs

@@ -43,7 +43,8 @@ func (w *world) redis(words ...string) (r reply.Reply) {
 	return r
 }
 
-// TestErrors checks that each invalid request changes nothing, and fails with etcd's own error if there is one.
+// TestErrors checks that each invalid request changes nothing, and fails with etcd's own error if there is one. Each case
+// starts at revision 4 with the key "k" and lease 7, after a compaction at revision 3.
 func TestErrors(t *testing.T) {
 	k, absentKey := []byte("k"), []byte("absent")
 	put, get := putOp(&pb.PutRequest{Key: k}), rangeOp(&pb.RangeRequest{Key: k})
@@ -129,6 +130,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
+// TestNames checks that CheckName and NameOf agree on which names a virtual etcd may have.
 func TestNames(t *testing.T) {
 	for name, want := range map[string]bool{
 		"a": true, "team-7": true, Default: true, strings.Repeat("a", 63): true,
@@ -190,7 +192,8 @@ var revokeOneKey = define("revokeonekey", 0, func(e *etcd, q *pb.LeaseRevokeRequ
 	return new(Nothing), nil
 })
 
-// TestSweepsAreSmall checks that a sweep's size limit also counts the large values that small deletions remove.
+// TestSweepsAreSmall checks that one sweep removes at most about sweptBytesMax. A deletion is a small change, but
+// sweeping it also removes the key's old value, which may be large and must count too.
 func TestSweepsAreSmall(t *testing.T) {
 	const values, size = 40, 200 << 10
 	w := newWorld(t, Settings{})
@@ -321,7 +324,7 @@ func TestRedisCommandsCannotModifyAVirtualEtcd(t *testing.T) {
 // FuzzRun checks that no request panics, and that a failed request changes nothing.
 func FuzzRun(f *testing.F) {
 	k := []byte("k1")
-	add := func(args [][]byte, _ error) { f.Add(string(args[2]), args[3], false) }
+	add := func(args [][]byte, _ error) { f.Add(string(args[2]), args[3], false /* isLazy */) }
 	add(Range.Args(testName, &pb.RangeRequest{Key: k, RangeEnd: everything, Revision: 9, Limit: -1, SortTarget: pb.RangeRequest_VALUE}))
 	add(Put.Args(testName, &pb.PutRequest{Key: k, Lease: 7, IgnoreValue: true}))
 	add(Delete.Args(testName, &pb.DeleteRangeRequest{Key: k, RangeEnd: []byte("k3"), PrevKv: true}))
@@ -332,8 +335,8 @@ func FuzzRun(f *testing.F) {
 	add(Revoke.Args(testName, &pb.LeaseRevokeRequest{ID: 7}))
 	add(Configure.Args(testName, &Defaults))
 	for name := range operations {
-		f.Add(name, []byte(nil), false)
-		f.Add(name, []byte("null"), true)
+		f.Add(name, []byte(nil), false /* isLazy */)
+		f.Add(name, []byte("null"), true /* isLazy */)
 	}
 	f.Cleanup(keyspace.SmallPages(400, 128))
 	f.Fuzz(func(t *testing.T, name string, request []byte, isLazy bool) {

@@ -87,8 +87,8 @@ func (keys *sortedKeys) add(otherKeys sortedKeys) {
 	}
 }
 
-// conflictsWith reports whether w puts or deletes a key that the other set puts.
-// As in etcd, an open-ended deletion does not count.
+// conflictsWith reports whether w puts or deletes a key that the other set puts. As in etcd, it ignores open-ended
+// deletions, whose range has no upper bound.
 func (w *writeSet) conflictsWith(others *writeSet) bool {
 	return slices.ContainsFunc(others.puts, func(key []byte) bool { return w.puts.anyIn(keyRange{key: key}) }) ||
 		slices.ContainsFunc(w.deletes, func(s keyRange) bool { return !s.isOpenEnded() && others.puts.anyIn(s) })
@@ -101,7 +101,8 @@ func (w *writeSet) add(other *writeSet) {
 	w.changesKeyTwice = w.changesKeyTwice || other.changesKeyTwice
 }
 
-// checkTxn checks a transaction. No key may change twice in a revision, except by an open-ended deletion.
+// checkTxn validates a transaction, and returns the keys that its branches may write. A branch must not put a key twice.
+// It may both put and delete a key only if the deletion is open-ended.
 func checkTxn(q *pb.TxnRequest, opsMax int) (allWrites writeSet, err error) {
 	ops := max(len(q.Compare), len(q.Success), len(q.Failure))
 	if ops > opsMax {
@@ -186,7 +187,7 @@ func (e *etcd) runBranches(q *pb.TxnRequest, a *pb.TxnResponse) {
 	for i, op := range branchOf(q, a) {
 		switch r := a.Responses[i]; op := op.Request.(type) {
 		case *pb.RequestOp_RequestRange:
-			r.Response = &pb.ResponseOp_ResponseRange{ResponseRange: e.list(op.RequestRange, false)}
+			r.Response = &pb.ResponseOp_ResponseRange{ResponseRange: e.list(op.RequestRange, false /* inPages */)}
 		case *pb.RequestOp_RequestPut:
 			r.Response = &pb.ResponseOp_ResponsePut{ResponsePut: e.put(op.RequestPut)}
 		case *pb.RequestOp_RequestDeleteRange:

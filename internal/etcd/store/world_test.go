@@ -24,8 +24,8 @@ type world struct {
 	leaderSinceMs int64
 	level         uint32
 	random        *rand.Rand
-	// fetched, if not nil, makes loads lazy: a command must miss a record once before it can
-	// read it.
+	// fetched holds the names of the records that Load may return in this batch. Load reports any other record as not
+	// loaded yet, and attempt then adds its name. If fetched is nil, Load returns all records at once.
 	fetched map[string]bool
 	// batch is nil between batches.
 	batch *commands.Env
@@ -204,4 +204,5 @@ func txnOp(q *pb.TxnRequest) *pb.RequestOp {
 // txnOf returns a transaction without compares.
 func txnOf(ops ...*pb.RequestOp) *pb.TxnRequest { return &pb.TxnRequest{Success: ops} }
 
+// everything selects all keys if it is both the key and the end of a range. As the end alone, it means no upper bound.
 var everything = []byte{0}

@@ -60,7 +60,7 @@ func (e *etcd) put(q *pb.PutRequest) *pb.PutResponse {
 		c.lease = old.lease
 	}
 	if q.PrevKv && old.exists() {
-		a.PrevKv = e.keyValue(&old, true)
+		a.PrevKv = e.keyValue(&old, true /* withValue */)
 	}
 	e.write(&old, &c)
 	a.Header = e.header()
@@ -90,7 +90,7 @@ func (e *etcd) delete(q *pb.DeleteRangeRequest) *pb.DeleteRangeResponse {
 	a := &pb.DeleteRangeResponse{Deleted: int64(len(victims))}
 	for i := 0; i < len(victims) && !e.space.TooMuch(); i++ {
 		if q.PrevKv {
-			a.PrevKvs = append(a.PrevKvs, e.keyValue(&victims[i], true))
+			a.PrevKvs = append(a.PrevKvs, e.keyValue(&victims[i], true /* withValue */))
 		}
 		e.remove(&victims[i])
 	}
