@@ -38,8 +38,8 @@ type heldRequest struct {
 
 func groupByNameLength(etcd string) raft.GroupID { return raft.GroupID(len(etcd)) }
 
-// withTurns runs a test in virtual time, with a Scheduler that has the given number of turns. A turn is the right to
-// have calls in flight to a group. It then checks that all turns are free and no call is waiting.
+// withTurns runs a test in virtual time, and then checks that all turns are free and no call is waiting. A turn is the
+// right to have calls in flight to a group, and each group has turnsPerGroup of them.
 func withTurns(t *testing.T, turnsPerGroup int, test func(*slowCluster)) {
 	bubble.Test(t, func(t *testing.T) {
 		c := &slowCluster{t: t, turns: NewScheduler(turnsPerGroup, groupByNameLength)}
@@ -76,6 +76,7 @@ func (c *slowCluster) put(ctx context.Context, etcd string, value []byte) <-chan
 	return ended
 }
 
+// start starts a put for each name in etcds. Spaces separate the names.
 func (c *slowCluster) start(etcds string) {
 	for etcd := range strings.FieldsSeq(etcds) {
 		c.put(c.t.Context(), etcd, nil)
@@ -97,7 +98,8 @@ func (c *slowCluster) endAll() (etcds string) {
 	return etcds
 }
 
-// expect calls endAll once for each step, and checks which requests the cluster was holding.
+// expect calls endAll once for each step, and checks that the cluster was holding requests for the etcds that the step
+// names. No request may be left after the last step.
 func (c *slowCluster) expect(steps ...string) {
 	c.t.Helper()
 	for i, want := range append(steps, "") {
@@ -188,7 +190,7 @@ func TestTurnsWithCallersThatLeave(t *testing.T) {
 						time.Sleep(time.Nanosecond)
 						runningCount.Add(-1)
 						servedCount.Add(1)
-						c.turns.end(turn, true)
+						c.turns.end(turn, true /* wasAnswered */)
 					}
 					cancel()
 				}

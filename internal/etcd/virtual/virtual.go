@@ -133,7 +133,7 @@ func (e Etcd) fetch(ctx context.Context, run *flotillav1.Run) ([]byte, error) {
 			return nil, err
 		}
 		if e.memory == nil {
-			answer, _, err := e.submit(ctx, turn, run, 0, func() {})
+			answer, _, err := e.submit(ctx, turn, run, 0 /* limit */, func() {})
 			return answer, err
 		}
 		answer, neededBytes, err := e.submit(ctx, turn, run, e.memory.Offer(), func() {})
@@ -212,7 +212,7 @@ func (e Etcd) Describe(ctx context.Context) (*store.Info, error) {
 	return Call(ctx, e, store.Describe, new(store.Nothing))
 }
 
-// Drop deletes the etcd if it meets the conditions. The caller must have checked them just before, because a leader of
+// Drop deletes the etcd if it meets the conditions in q. The caller must have checked them just before, because a leader of
 // release 0.4.0 deletes the etcd without checking them.
 func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 	_, err := Call(ctx, e, store.DropIf, &q)
@@ -222,7 +222,7 @@ func (e Etcd) Drop(ctx context.Context, q store.Deletion) error {
 	return err
 }
 
-// KeepAlive renews up to store.RenewalsMax leases, at least one.
+// KeepAlive renews leases. ids must have between 1 and store.RenewalsMax elements.
 func (e Etcd) KeepAlive(ctx context.Context, ids []int64) (*store.RenewalResult, error) {
 	if len(ids) == 1 {
 		// The leader can batch single renewals of many etcds.

@@ -13,7 +13,8 @@ import (
 
 const (
 	// largeWriteBytes is the combined size of request and response above which a write waits for its group's admission
-	// window. All writes of an etcd share one queue at the leader, and large ones must not delay lease renewals there.
+	// window, which limits the bytes in flight. All writes of an etcd share one queue at the leader, and large ones must
+	// not delay lease renewals there.
 	largeWriteBytes = 16 << 10
 	// rangeGuessBytes is the assumed size of a response that contains a range, until the leader reports the real size.
 	rangeGuessBytes = 512 << 10
@@ -55,7 +56,7 @@ func (e Etcd) submitWrite(ctx context.Context, run *flotillav1.Run, responseByte
 		return nil, 0, err
 	}
 	if e.memory == nil {
-		return e.submit(ctx, turn, run, 0, leaveWindow)
+		return e.submit(ctx, turn, run, 0 /* limit */, leaveWindow)
 	}
 	return e.submit(ctx, turn, run, max(admit.AllowanceMax, responseBytes+responseBytes/8), leaveWindow)
 }
