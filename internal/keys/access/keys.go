@@ -9,7 +9,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/keys/catalog"
 )
 
-// May reports whether any selector allows this use of a key, regardless of the command.
+// May reports whether any selector allows this use of a key, regardless of the command. If use is 0, any access to the
+// key is enough.
 func (u *User) May(use catalog.Use, db int, name []byte) bool {
 	for i := range u.Selectors {
 		if s := &u.Selectors[i]; s.allowsDatabase(db) && s.allowsKey(name, use) {
@@ -20,7 +21,7 @@ func (u *User) May(use catalog.Use, db int, name []byte) bool {
 }
 
 // MayStored is like May, but takes the key's stored name, which includes its database. Only unrestricted users may
-// access hidden, internal names.
+// access hidden names, which Flotilla uses internally.
 func (u *User) MayStored(use catalog.Use, storedName []byte) bool {
 	db, name := keyname.Split(storedName)
 	return u.unrestricted || !keyname.IsHidden(storedName) && u.May(use, db, name)

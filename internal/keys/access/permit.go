@@ -38,11 +38,11 @@ func ParseCall(db int, args [][]byte) (Call, error) {
 
 // Permit returns nil if the user may make the call, and otherwise the reason why not. It ignores whether the user is
 // enabled.
-func (u *User) Permit(c Call) *Refusal { return u.check(&c, true) }
+func (u *User) Permit(c Call) *Refusal { return u.check(&c, true /* strict */) }
 
 // DryRun is like Permit, but makes only the checks that Redis makes, for ACL DRYRUN. It considers only the keys that
 // COMMAND reports.
-func (u *User) DryRun(c Call) *Refusal { return u.check(&c, false) }
+func (u *User) DryRun(c Call) *Refusal { return u.check(&c, false /* strict */) }
 
 // check returns nil if a selector allows the call, and otherwise the refusal of the selector that passed the most
 // checks. If strict is true, it also checks accesses that the key specifications omit.
@@ -162,7 +162,7 @@ func (s *Selector) checkUnspecified(c *Call) missingRight {
 	case "sort", "sort_ro":
 		// Redis misses the real destination if an earlier destination is named like an option, as in "STORE by STORE
 		// key".
-		if missing := s.checkUsedKeys(c, 1, catalog.Write); missing.reason != 0 {
+		if missing := s.checkUsedKeys(c, 1 /* skipCount */, catalog.Write); missing.reason != 0 {
 			return missing
 		}
 		if sortPatternOption(c) > 0 {
@@ -171,23 +171,23 @@ func (s *Selector) checkUnspecified(c *Call) missingRight {
 	case "pfmerge":
 		// Without a source key, the specifications do not even find the destination.
 		if len(c.Args) == 2 {
-			return s.checkUsedKeys(c, 0, readWrite)
+			return s.checkUsedKeys(c, 0 /* skipCount */, readWrite)
 		}
 	case "xreadgroup", "pfdebug":
 		// These commands also write. In addition, the specification mistakes a consumer group named "streams" for the
 		// option STREAMS.
-		return s.checkUsedKeys(c, 0, readWrite)
+		return s.checkUsedKeys(c, 0 /* skipCount */, readWrite)
 	case "xclaim", "xautoclaim":
 		// These commands return entries, so they need read access too.
-		return s.checkUsedKeys(c, 0, readWrite)
+		return s.checkUsedKeys(c, 0 /* skipCount */, readWrite)
 	case "zadd":
 		// ZADD INCR returns the score, so it needs read access too.
 		if hasIncrOption(c.Args) {
-			return s.checkUsedKeys(c, 0, readWrite)
+			return s.checkUsedKeys(c, 0 /* skipCount */, readWrite)
 		}
 	case "georadius", "georadiusbymember":
 		// The specification finds the first STORE option, but the command uses the last one.
-		return s.checkUsedKeys(c, 1, catalog.Write)
+		return s.checkUsedKeys(c, 1 /* skipCount */, catalog.Write)
 	}
 	if allKeysUse != 0 && !s.allowsPrefix(nil, allKeysUse) {
 		return missingRight{reason: ReasonKey, use: allKeysUse}

@@ -5,7 +5,8 @@ import (
 	"testing"
 )
 
-// TestPermit covers the cases that the comparison with Redis's ACL DRYRUN does not.
+// TestPermit covers the cases in which Permit cannot be compared with ACL DRYRUN of Redis 7, such as rules for databases
+// and checks that Redis omits. Each case has the rules, the call, the missing rule, and whether DryRun allows the call.
 func TestPermit(t *testing.T) {
 	for _, c := range []struct {
 		rules, call string
@@ -66,7 +67,7 @@ func TestMissingRuleAllowsTheCall(t *testing.T) {
 			if _, r := u.PermitArgs(0, argsOf(line)); r != nil {
 				t.Errorf("%.20q is still refused with the rule %.20q", line, rule)
 			}
-			if u.May(0, 0, []byte("other")) || u.Selectors[0].allowsChannel([]byte("other"), false) {
+			if u.May(0 /* any access */, 0 /* db */, []byte("other")) || u.Selectors[0].allowsChannel([]byte("other"), false /* isPattern */) {
 				t.Errorf("the rule %.20q for %.20q allows other names", rule, line)
 			}
 		}

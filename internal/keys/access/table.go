@@ -14,8 +14,8 @@ import (
 type Table struct {
 	// Revision is the revision of the shard map in which the users last changed.
 	Revision uint64
-	// Enforced is true if a client's TLS certificate must belong to a node or a user. In that case nobody can log in as
-	// Default until an operator gives it a password or rules.
+	// Enforced is true if a client's TLS certificate must belong to a node or a user. In that case the user Default
+	// accepts no login until an operator gives it a password or rules.
 	Enforced bool
 	// Provisional is true if the node has no shard map yet, and therefore does not know the users.
 	Provisional bool
@@ -62,8 +62,8 @@ func (t *Table) Accepts(u *User, p Password) bool {
 	return p.Among(u.Passwords) || u.NoPass && (!t.Enforced || u.Revision != 0)
 }
 
-// NodePasswords holds the passwords that a node was given at its start. While the default user has the rule nopass, a client
-// needs one of them to log in as that user.
+// NodePasswords holds the passwords that a node was given at its start. While the user "default" has the rule nopass,
+// a client needs one of them to log in as that user.
 type NodePasswords []Password
 
 // AreRequiredFor reports whether u must log in with one of these passwords.
@@ -161,8 +161,8 @@ func (us *Users) replace(t *Table, suspend bool) {
 	close(us.table.Swap(t).replaced)
 }
 
-// Hold makes the node's clients wait until EndHold, because the users may be outdated. It must be called before the
-// Users is shared with other goroutines.
+// Hold makes the node's clients wait until EndHold is called. A node uses it while its table may be outdated. Hold must
+// be called before other goroutines can access the receiver.
 func (us *Users) Hold() {
 	holdEnded := make(chan struct{})
 	us.holdEnded = holdEnded

@@ -47,13 +47,13 @@ func TestTableAccepts(t *testing.T) {
 		rules, password string
 		enforced, want  bool
 	}{
-		{"", "any", false, true},
-		{"", "any", true, false},
-		{"on\nnopass", "any", true, true},
-		{"on" + passwordRule, "p", true, true},
-		{"on" + passwordRule, "q", false, false},
-		{"off" + passwordRule, "p", false, false},
-		{"on", "", false, false},
+		{rules: "", password: "any", want: true},
+		{rules: "", password: "any", enforced: true, want: false},
+		{rules: "on\nnopass", password: "any", enforced: true, want: true},
+		{rules: "on" + passwordRule, password: "p", enforced: true, want: true},
+		{rules: "on" + passwordRule, password: "q", want: false},
+		{rules: "off" + passwordRule, password: "p", want: false},
+		{rules: "on", password: "", want: false},
 	} {
 		a := shardmap.Access{Enforced: c.enforced}
 		if c.rules != "" {

@@ -90,7 +90,7 @@ func (u *User) Unrestricted() bool { return u.unrestricted }
 func Parse(name, storedRules string) *User {
 	u := Nobody(name)
 	for rule := range strings.SplitSeq(storedRules, "\n") {
-		if u.apply(rule, true) != nil {
+		if u.apply(rule, true /* lenient */) != nil {
 			return Nobody(name)
 		}
 	}
@@ -117,7 +117,7 @@ func Edit(name, storedRules string, rules []string) (string, error) {
 	}
 	u := Parse(name, storedRules)
 	for _, rule := range rules {
-		switch err := u.apply(rule, false); {
+		switch err := u.apply(rule, false /* lenient */); {
 		case errors.As(err, new(redisError)):
 			return "", redisError(badRulePrefix + rule + "': " + err.Error())
 		case err != nil:

@@ -50,10 +50,11 @@ func TestEditStoresTheRules(t *testing.T) {
 		}
 	}
 	if got, err := Edit(Default, "", []string{"-flushall"}); got != defaultRules+"\n-flushall" {
-		t.Errorf("the first change of default gives %q, %v", got, err)
+		t.Errorf("the first change of the user \"default\" gives %q, %v", got, err)
 	}
 }
 
+// Each case has a user name, a rule, a part of the expected error, and whether that error has Redis's wording.
 func TestEditRefuses(t *testing.T) {
 	for _, c := range []struct {
 		name, rule, want string
@@ -139,7 +140,7 @@ func FuzzRules(f *testing.F) {
 		unstoredUser := Nobody("u")
 		rules, _ = joinSelectors(rules)
 		for _, rule := range rules {
-			unstoredUser.apply(rule, false)
+			unstoredUser.apply(rule, false /* lenient */)
 		}
 		for i := range unstoredUser.Selectors {
 			if unstoredUser.Selectors[i].commands.allowed != u.Selectors[i].commands.allowed {
