@@ -52,8 +52,8 @@ func TestSweepIsHiddenFromClients(t *testing.T) {
 	}
 }
 
-// validCalls has a call of each command whose keys are not at fixed positions. Each call maps to its keys and how they
-// are accessed: R for read, and W for write.
+// validCalls has a call of each command whose keys are not at fixed positions, followed by a few calls with special
+// access to their keys. Each call maps to its keys and how they are accessed: R for read, and W for write.
 var validCalls = map[string]string{
 	"blmpop 0 2 a b LEFT":                       "a:RW b:RW",
 	"bzmpop 0 2 a b MIN":                        "a:RW b:RW",
@@ -123,7 +123,7 @@ func TestKeysAreThoseOfTheCommand(t *testing.T) {
 		case !e.Runs || e.Group == "pubsub":
 			// The "key" of SPUBLISH is a channel.
 		case e.Name == "pfmerge":
-			// AppendKeys treats this command specially.
+			// Without a source key, AppendKeys misses the destination, as Redis does. So test only a call with a source.
 			checkSameKeys(e, words("pfmerge a b"))
 		case e.FindKeys != nil && !hasCall[e]:
 			t.Errorf("validCalls has no call of %s", e.Name)

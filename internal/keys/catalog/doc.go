@@ -14,7 +14,8 @@
 //	name  flags  begin_search  find_keys  [notes]
 //
 // The first form describes the command, and must come before its other lines and its subcommands. COMMAND and ACL CAT
-// list commands in this order. The third form is a key specification. The kinds are:
+// list commands in the order of the file. The second form has the hints for clients that COMMAND reports as tips. The
+// third form is a key specification. The field "kind" of the first form is one of:
 //
 //	leader  the command can be sent to the leader of a group, so scripts and Go clients can call it
 //	row     package resp runs the command, or it is not supported

@@ -34,7 +34,7 @@ func TestKeysOfLikeRedis(t *testing.T) {
 			keys = append(keys, args[i])
 		}
 		want := redis.Do(t, append([]string{"command", "getkeys"}, strings.Fields(line)...)...)
-		if got := redistest.EncodeReply(reply.Bulks(keys), false); !ok || got != want {
+		if got := redistest.EncodeReply(reply.Bulks(keys), false /* resp3 */); !ok || got != want {
 			t.Errorf("%s\n got %q (%v)\nwant %q", strings.TrimSpace(line), got, ok, want)
 		}
 	}

@@ -91,7 +91,8 @@ func (e *Entry) AppendKeys(keys []Key, args [][]byte) []Key {
 		if last < first || last >= len(args) {
 			return keys[:oldLen]
 		}
-		// If the key count is malformed, Redis accepts any kind of access to the keys, and checks the destination last.
+		// If the key count is malformed, Redis is satisfied with any right to each key, so Use stays 0. It also checks the
+		// destination after the other keys, so the destination moves to the end.
 		if !wellFormed {
 			destinationKeys := slices.Clone(keys[oldLen:])
 			keys = keys[:oldLen]
@@ -188,8 +189,8 @@ func (s specialCommand) appendKeys(keys []Key, args [][]byte) []Key {
 	return keys
 }
 
-// SetHasComparison reports whether a call of SET may have the option IFEQ or IFNE. The reply then reveals something about
-// the value, so unlike in Redis, the call needs read access to the key.
+// SetHasComparison reports whether IFEQ or IFNE is among the arguments of SET that follow the value. The reply to such a
+// call reveals something about the old value. So unlike in Redis, the call needs read access to the key.
 func SetHasComparison(args [][]byte) bool {
 	return slices.ContainsFunc(args[3:], func(arg []byte) bool { return equalFold(arg, "ifeq") || equalFold(arg, "ifne") })
 }

@@ -54,7 +54,7 @@ func (e *Entry) FindsNothing(args [][]byte, peekReplies []reply.Reply) bool {
 	}
 	for _, group := range peekReplies[1].Elems {
 		if len(group.Elems) == 12 && string(group.Elems[1].Data) == string(o.Group) {
-			// The lag is null if it is unknown.
+			// The lag is the number of entries that the group has not been sent yet. It is null if it is unknown.
 			lag := &group.Elems[11]
 			return lag.Kind == reply.KindInt && lag.N == 0
 		}
