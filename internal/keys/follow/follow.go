@@ -28,7 +28,8 @@ type Options struct {
 	Linger time.Duration
 }
 
-// Follower runs a watch while it has users. Without users it costs nothing.
+// Follower runs a watch while it has users. A user is a caller of Join that has not called Leave yet. Without users a
+// Follower costs nothing.
 type Follower struct {
 	options    Options
 	ctx        context.Context

@@ -44,6 +44,7 @@ func inBubble(t *testing.T, test func(*testing.T, *Follower, *watchCounts)) {
 	})
 }
 
+// expectAfter waits for d, and then checks how many watches were opened, are still open, and have failed.
 func (w *watchCounts) expectAfter(t *testing.T, d time.Duration, wantOpened, wantOpen, wantFailed int32) {
 	t.Helper()
 	time.Sleep(d)
