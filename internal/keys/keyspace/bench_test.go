@@ -48,9 +48,9 @@ func BenchmarkCollections(b *testing.B) {
 			"LINDEX": func(k *Key, i int) { k.List().At(i % k.List().Len()) }}},
 	} {
 		for _, n := range []int{10, 1000, 100_000, 1_000_000} {
-			getCluster := sync.OnceValue(func() *fakeStore { return storeWithCollection(n, kind.add) })
+			getStore := sync.OnceValue(func() *fakeStore { return storeWithCollection(n, kind.add) })
 			for name, command := range kind.commands {
-				b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) { measure(b, getCluster(), n, command) })
+				b.Run(fmt.Sprintf("%s/%d", name, n), func(b *testing.B) { measure(b, getStore(), n, command) })
 			}
 		}
 	}

@@ -13,8 +13,8 @@ import (
 // Commands such as COPY and ZUNIONSTORE create a whole collection at once. They write its leaves directly in encoded
 // form. Inserting the elements one by one would take ten times as long, and keep all of them decoded in memory.
 
-// copyPages copies a hash, set, list or sorted set to the key dst, page by page. It returns false if that key cannot
-// have pages.
+// copyPages copies a hash, set, list, sorted set or virtual etcd to the key dst, page by page. It returns false if that
+// key cannot have pages.
 func (l *largeValue) copyPages(dst *Key) bool {
 	if !dst.canHavePages() {
 		return false
@@ -22,13 +22,13 @@ func (l *largeValue) copyPages(dst *Key) bool {
 	copiedValue := &largeValue{pages: newPages(dst)}
 	copiedValue.pages.nextNumber = l.pages.nextNumber
 	copiedValue.pages.freeNumbers = l.pages.freeNumbers
-	// Sharing the trees is safe, because copied is only used for encoding.
+	// Sharing the trees is safe, because copiedValue is only used for encoding.
 	copiedValue.first, copiedValue.second = l.first, l.second
 	dst.touch()
 	dst.state = state{exists: true, kind: l.pages.owner.kind, pagesID: copiedValue.pages.id, body: copiedValue.encode()}
 	dst.value = nil
-	l.pages.copySubtree(l.first.root, copiedValue.pages, 1)
-	l.pages.copySubtree(l.second.root, copiedValue.pages, 1)
+	l.pages.copySubtree(l.first.root, copiedValue.pages, 1 /* level */)
+	l.pages.copySubtree(l.second.root, copiedValue.pages, 1 /* level */)
 	return true
 }
 

@@ -218,19 +218,19 @@ func useAll(space *Space, rng *rand.Rand) []Change {
 			z.ZSet().Put(name, rng.Float64())
 			z.ZSet().Rank(name)
 			z.ZSet().Remove(name)
-			z.ZSet().Each(rng.IntN(50), true, func([]byte, float64) bool { return true })
+			z.ZSet().Each(rng.IntN(50), true /* backwards */, func([]byte, float64) bool { return true })
 			z.ZSet().RemoveSpan(0, min(2, z.ZSet().Len()))
 		}
 		if l.Is(KindList) && l.List().Len() > 0 && l.List().Len() < 1000 {
 			l.List().At(rng.IntN(l.List().Len()))
 			l.List().Insert(rng.IntN(l.List().Len()), name)
 			l.List().Remove(rng.IntN(l.List().Len()), 1)
-			l.List().RemoveEqual(name, 2, true)
+			l.List().RemoveEqual(name, 2 /* limit */, true /* backwards */)
 		}
 		if s.Is(KindStream) {
 			s.Stream().Delete(EntryID{rng.Uint64N(60), 0})
 			s.Stream().Each(EntryID{rng.Uint64N(60), 0}, MaxEntryID, rng.IntN(2) == 0, func(e Entry) bool { e.Fields(); return true })
-			s.Stream().Trim(2, false, 0)
+			s.Stream().Trim(2, false /* wholeBlocks */, 0 /* limit */)
 			useGroups(s.Stream(), EntryID{rng.Uint64N(60), 0}, name)
 		}
 	}
@@ -405,7 +405,7 @@ func TestPop(t *testing.T) {
 	}
 }
 
-// Removing a whole range must delete all of its pages without reading most of them.
+// Removing all members of a sorted set, or a whole consumer group, must delete its pages without reading most of them.
 func TestPagesAreRemovedUnread(t *testing.T) {
 	for _, nodeBytes := range []int{2 << 10, 200} {
 		t.Run(strconv.Itoa(nodeBytes), func(t *testing.T) {

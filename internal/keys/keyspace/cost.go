@@ -92,8 +92,8 @@ func (s *Space) TooMuch() bool {
 // LiftLimits lets programs do any amount of work. Nodes must not call it: it is for tools that handle whole values.
 func (s *Space) LiftLimits() { s.unlimited = true }
 
-// Exhausted reports whether the program must stop reading keys. It ignores the work that is charged for missing keys,
-// so that one run can discover all of them.
+// Exhausted reports whether the program must stop reading keys, because it has exceeded its limits or the budget.
+// Unlike TooMuch, it ignores the work that is charged for missing keys, so that one run can discover all of them.
 func (s *Space) Exhausted() bool {
 	return (s.actualWorkBytes() > s.workBytesMax() || s.hasAllocatedTooMuch()) && s.TooMuch() || s.Short()
 }
@@ -101,8 +101,8 @@ func (s *Space) Exhausted() bool {
 // actualWorkBytes returns the work without the charge for missing keys.
 func (s *Space) actualWorkBytes() int { return s.workBytes - missingKeyWorkBytes*len(s.missingKeys) }
 
-// workBytesMax returns the work limit: 256 MiB plus a multiple of the largest value, which is charged each time a
-// command reads, stores or returns it.
+// workBytesMax returns the work limit: 256 MiB plus eight times the size of the largest value. The extra room is needed
+// because a value counts as work each time a command reads, stores or returns it.
 func (s *Space) workBytesMax() int { return limits.RequestWorkBytesMax + 8*s.largestValueBytes }
 
 // Handles records that the program handles a single value of the given size.

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// TestLimitsOfWhatIsBuilt measures the cost of intersecting two small sets and storing the
-// result, and extrapolates it to millions of members.
+// TestLimitsOfWhatIsBuilt checks the limits on the memory that a program allocates. It measures the cost of intersecting
+// two small sets and storing the result, and extrapolates that cost to millions of members.
 func TestLimitsOfWhatIsBuilt(t *testing.T) {
 	const memberCount = 5_000
 	c := &fakeStore{stored: make(map[string]Stored)}

@@ -6,7 +6,8 @@ import (
 	"slices"
 )
 
-// fieldTree is a tree that maps names to values, ordered by scan position.
+// fieldTree is a tree that maps names to values. It is ordered by scan position, which is a hash of the name; see
+// scanPosition.
 type fieldTree struct{ *tree }
 
 // positionBytes is how many leading bytes of the scan position precede a name in its tree key. Ties are ordered by
@@ -63,7 +64,9 @@ func (f fieldTree) delete(name []byte) bool {
 	return exists
 }
 
-func (f fieldTree) eachElement(visit func(element) bool) { f.each(f.at(0), false, visit) }
+func (f fieldTree) eachElement(visit func(element) bool) {
+	f.each(f.at(0), false /* backwards */, visit)
+}
 
 // scan is the tree's equivalent of the package-level function scan.
 func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uint64) {
@@ -78,7 +81,7 @@ func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uin
 	pos, _ := f.find(startKey)
 	visitedCount := 0
 	lastCursor := uint64(0)
-	f.each(pos, false, func(e element) bool {
+	f.each(pos, false /* backwards */, func(e element) bool {
 		visitedCount++
 		if visitedCount > max(count, scanPageMin) && e.cursor() != lastCursor {
 			next = e.cursor()
@@ -94,7 +97,7 @@ func (f fieldTree) scan(cursor uint64, count int, visit func(element)) (next uin
 // sample visits n distinct random elements, or all elements if there are not more than n.
 func (t *tree) sample(rng *rand.Rand, n int, visit func(element)) {
 	if n >= t.count {
-		t.each(t.at(0), false, func(e element) bool {
+		t.each(t.at(0), false /* backwards */, func(e element) bool {
 			visit(e)
 			return true
 		})

@@ -88,7 +88,8 @@ func (h *Hash) encode() []byte {
 	return b
 }
 
-// isGone reports whether Len() == 0, without reading any pages.
+// isGone reports whether Len() == 0, without reading any pages. The second tree has two elements for each field with an
+// expiry. So a hash with pages is empty if all its fields have an expiry, and the latest one has passed.
 func (h *Hash) isGone() bool {
 	if h.large == nil {
 		return len(h.fields) == 0

@@ -13,7 +13,7 @@ type Key struct {
 	isLoaded bool
 	// wasRead is true if a result depends on the key's stored state.
 	wasRead bool
-	// wasPeeked is true if a result depends on whether the key exists; see peekExists.
+	// wasPeeked is true if a result depends on whether the key exists, but not on its value; see peekExists.
 	wasPeeked bool
 	// isMissing is true if the current program needed the key, but could not load it.
 	isMissing bool
@@ -73,7 +73,7 @@ const (
 	written
 )
 
-// collection is the decoded value of a key that is not a string.
+// collection is the decoded value of a key. Every value has one, except for a string without pages.
 type collection interface {
 	encode() []byte
 	// isGone reports whether the key no longer exists because the collection is empty.

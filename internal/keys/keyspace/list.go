@@ -65,7 +65,7 @@ func (l *List) copyTo(dst *Key) {
 	if l.large.copyPages(dst) {
 		return
 	}
-	l.Each(0, false, func(i int, item []byte) bool {
+	l.Each(0, false /* backwards */, func(i int, item []byte) bool {
 		dst.List().Insert(i, item)
 		return !l.key.space.Stopped()
 	})

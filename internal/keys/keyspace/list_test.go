@@ -59,7 +59,7 @@ func changeList(rng *rand.Rand, l *List, items []string) []string {
 		}
 		return items
 	case 5:
-		if i := slices.Index(items, item); l.RemoveEqual([]byte(item), 1, false) == 1 {
+		if i := slices.Index(items, item); l.RemoveEqual([]byte(item), 1 /* limit */, false /* backwards */) == 1 {
 			return slices.Delete(items, i, i+1)
 		}
 		return items
@@ -68,7 +68,8 @@ func changeList(rng *rand.Rand, l *List, items []string) []string {
 	return slices.Insert(items, index, item)
 }
 
-// BenchmarkQueue pushes and pops one element at a time on a queue of 100,000 elements.
+// BenchmarkQueue pushes and pops one element at a time on a queue of 100,000 elements. If the last field of a case is
+// true, each pair of a push and a pop is a program of its own.
 func BenchmarkQueue(b *testing.B) {
 	for _, test := range []struct {
 		name           string

@@ -268,9 +268,9 @@ func readContent(k *Key) content {
 	case KindSet:
 		k.Set().Each(func(member []byte) bool { c.fields[string(member)] = ""; return true })
 	case KindList:
-		k.List().Each(0, false, func(_ int, item []byte) bool { c.items = append(c.items, string(item)); return true })
+		k.List().Each(0, false /* backwards */, func(_ int, item []byte) bool { c.items = append(c.items, string(item)); return true })
 	case KindZSet:
-		k.ZSet().Each(0, false, func(member []byte, score float64) bool { c.scores[string(member)] = score; return true })
+		k.ZSet().Each(0, false /* backwards */, func(member []byte, score float64) bool { c.scores[string(member)] = score; return true })
 	}
 	return c
 }

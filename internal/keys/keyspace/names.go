@@ -13,7 +13,7 @@ type Lister interface {
 	List(prefix []byte) (names [][]byte, known bool)
 }
 
-// Keys returns the keys in the selected database that have the prefix, satisfy the function matches, and are visible to
+// Keys returns the keys in the selected database that have the prefix, satisfy the function matches, and are shown by
 // the guard. They are in no particular order. It may miss a key that another client creates concurrently. A concurrent
 // deletion is detected at commit, because the results depend on the existence of each returned key.
 func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
@@ -23,7 +23,7 @@ func (s *Space) Keys(prefix []byte, matches func(name []byte) bool) []*Key {
 }
 
 // Clear deletes all keys of the selected database, or of all databases.
-func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false) }
+func (s *Space) Clear(allDatabases bool) { s.Flush(allDatabases, false /* keepVirtualEtcds */) }
 
 // Flush is like Clear, but if keepVirtualEtcds is true, it keeps the keys that hold the data of the etcd port (the
 // virtual etcds).

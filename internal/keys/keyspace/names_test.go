@@ -21,6 +21,8 @@ func (l *lister) List([]byte) (names [][]byte, known bool) {
 	return names, l.listed != nil
 }
 
+// TestNames checks that Space.Keys stops the program until the source has a list, and then corrects that list with the
+// program's own changes.
 func TestNames(t *testing.T) {
 	l := &lister{fakeStore: fakeStore{stored: map[string]Stored{"page:1": {Version: 1}, "page:2": {Version: 2}, "other": {Version: 3}}}}
 	s := New(l, 0)

@@ -16,7 +16,7 @@ type node struct {
 	elements []element
 	children []child
 	bytes    int
-	// incomplete is true if a page of an element's large key is missing.
+	// incomplete is true if an element has a large key, and the source has not loaded all pages of that key yet.
 	incomplete bool
 }
 

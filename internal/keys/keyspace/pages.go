@@ -151,7 +151,8 @@ func (p *pages) consecutiveReads(number uint32, step int32) (n uint32) {
 }
 
 // ExpectScattered declares that programs have many commands that each need different pages of a collection. Pages are
-// then prefetched only after sequential reads. Without this, each program would load whole collections.
+// then prefetched only after sequential reads. Otherwise each page that is read would widen the prefetch, until the
+// program loads whole collections.
 func (s *Space) ExpectScattered() { s.expectsScatteredReads = true }
 
 // add stores n in a new page, and returns the page number.

@@ -56,7 +56,7 @@ func (g *Group) Each(consumer *Consumer, from EntryID, visit func(Pending) bool)
 		return
 	}
 	pos, _ := g.pending.find(idKey(from))
-	g.pending.each(pos, false, func(e element) bool {
+	g.pending.each(pos, false /* backwards */, func(e element) bool {
 		g.stream.key.space.Work(pendingWorkBytes)
 		if p := g.decodePending(e); consumer == nil || p.Consumer == consumer {
 			remaining--

@@ -29,7 +29,7 @@ func rankBits(score float64) uint64 {
 }
 
 // decodeRankKey decodes a key from rankKey. It also accepts a prefix of such a key, as found in inner nodes. The result
-// then sorts at or before the member.
+// then sorts at or before the result for the whole key.
 func decodeRankKey(key []byte) scoredMember {
 	var score [scoreBytes]byte
 	key = key[copy(score[:], key):]
@@ -75,7 +75,7 @@ func (r ranking) removeFromMemberTree(member []byte) { fieldTree{r.second}.delet
 // removeSpan removes n members, starting at rank.
 func (r ranking) removeSpan(rank, n int) {
 	var memberKeys [][]byte
-	r.each(rank, false, func(member []byte, _ float64) bool {
+	r.each(rank, false /* backwards */, func(member []byte, _ float64) bool {
 		memberKeys = append(memberKeys, fieldKey(member))
 		return len(memberKeys) < n
 	})

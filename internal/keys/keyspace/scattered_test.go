@@ -46,7 +46,7 @@ func TestScatteredCommandsFetchOnlyTheirPages(t *testing.T) {
 	}
 	visit := func(s *Space, i int) {
 		if l := s.Key([]byte("list")).List(); i < l.Len() {
-			l.Each(i, false, func(int, []byte) bool { return false })
+			l.Each(i, false /* backwards */, func(int, []byte) bool { return false })
 		}
 	}
 	_, fetchedKeys := d.run(func(s *Space) {

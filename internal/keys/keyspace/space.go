@@ -81,7 +81,8 @@ type Space struct {
 	expectsScatteredReads bool
 
 	allowsLargeStrings bool
-	// newStringIDs holds the IDs of large strings that were created in this space. Their pages need not be loaded.
+	// newStringIDs holds the IDs of large strings that were created in this space. The source has none of their pages,
+	// so it is not asked for them.
 	newStringIDs map[uint64]bool
 
 	// guard is nil if all keys may be used.
@@ -133,8 +134,8 @@ func (s *Space) Missing() [][]byte {
 	return names
 }
 
-// IsSpeculative reports whether the source still lacks keys, or the number of receivers of a message, so that the
-// replies of commands are only speculative.
+// IsSpeculative reports whether the program has asked for a key, or for the number of receivers of a message, that the
+// source does not have yet. The replies of its commands may then be wrong.
 func (s *Space) IsSpeculative() bool { return len(s.missingKeys)+len(s.uncountedMessages) > 0 }
 
 // Guesses is the old name of IsSpeculative. It stays because code outside this module can reach it.
@@ -157,7 +158,7 @@ func (s *Space) Select(db int) { s.db = db }
 // Key returns a key, whether it exists or not. It reads nothing yet.
 func (s *Space) Key(name []byte) *Key { return s.KeyIn(s.db, name) }
 
-// KeyIn returns a key of another database.
+// KeyIn is like Key, for a key of the given database.
 func (s *Space) KeyIn(db int, name []byte) *Key { return s.guardedKey(keyname.InDatabase(db, name)) }
 
 // Database is the database that was selected.

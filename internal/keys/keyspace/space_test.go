@@ -438,6 +438,7 @@ func TestHasVersion(t *testing.T) {
 	c := &fakeStore{stored: map[string]Stored{"a": {Version: 7}}, now: 1}
 	s := New(c, 1)
 	a, b := s.Key([]byte("a")), s.Key([]byte("b"))
+	// check compares key.HasVersion(version) with want.
 	check := func(when string, key *Key, version uint64, want bool) {
 		t.Helper()
 		if key.HasVersion(version) != want {
@@ -463,8 +464,8 @@ func TestHasVersion(t *testing.T) {
 	}
 }
 
-// A new string has no pages in the source, so the program must not ask for them. Each rerun draws a new ID, and would
-// ask for different pages forever.
+// A new string has no pages in the source, so the program must not ask for them. If it did, it would never finish: each
+// rerun gives the string a new ID, and would ask for different pages.
 func TestNewStringsAskForNoPages(t *testing.T) {
 	c := &fakeStore{stored: make(map[string]Stored), isKnown: func(name string) bool { return !keyname.IsPage([]byte(name)) }}
 	s := c.space()

@@ -162,7 +162,7 @@ func (s *Stream) FirstID() EntryID {
 	return s.blocks[0].first
 }
 
-// TopID is the highest ID of an entry, zero if there are none. LastID is higher if entries were deleted.
+// TopID is the highest ID of an entry, zero if there are none. LastID is higher if the newest entries were deleted.
 func (s *Stream) TopID() EntryID {
 	if s.large != nil {
 		return s.entries().idAt(s.Len() - 1)
@@ -265,7 +265,7 @@ func (s *Stream) Trim(n int, wholeBlocks bool, limit int) (removedCount int) {
 	return removedCount
 }
 
-// Before is the number of entries with lower IDs.
+// Before returns the number of entries whose ID is lower than id.
 func (s *Stream) Before(id EntryID) (n int) {
 	if s.large != nil {
 		return s.entries().countBefore(id)
@@ -297,7 +297,7 @@ func (s *Stream) Has(id EntryID) bool {
 
 // Get returns an entry.
 func (s *Stream) Get(id EntryID) (entry Entry, exists bool) {
-	s.Each(id, id, false, func(e Entry) bool {
+	s.Each(id, id, false /* backwards */, func(e Entry) bool {
 		entry, exists = e, true
 		return false
 	})

@@ -12,7 +12,7 @@ import (
 // Stored as:
 //
 //	name               item
-//	last ID            delivered so far, as two uvarint
+//	last ID            of the last entry that was delivered: a time and a number (uvarint)
 //	entries read + 1   uvarint, 0 if unknown
 //	consumers          count (uvarint); for each, the name (item), and then its number, the time when it was
 //	                   last seen, and its count of pending entries (uvarint)
@@ -171,11 +171,10 @@ func (g *Group) AddConsumer(name []byte) *Consumer {
 }
 
 // seenIntervalMs is the minimum interval, in ms, between updates of the last-seen time for a consumer that polls
-// without getting entries.
-// Each update is a write of the stream.
+// without getting entries. The updates are kept rare because each one is a write of the stream.
 const seenIntervalMs = 10_000
 
-// See records that a consumer has asked for entries.
+// See records that a consumer has asked for entries. It updates c.Seen only if that is at least seenIntervalMs old.
 func (g *Group) See(c *Consumer) {
 	if now := g.stream.key.space.now; now-c.Seen >= seenIntervalMs {
 		g.touch()

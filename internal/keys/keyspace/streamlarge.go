@@ -175,7 +175,7 @@ func (s *Stream) size() int {
 
 func (s *Stream) copyTo(dst *Key) {
 	dstStream := dst.Stream()
-	s.Each(EntryID{}, MaxEntryID, false, func(e Entry) bool {
+	s.Each(EntryID{}, MaxEntryID, false /* backwards */, func(e Entry) bool {
 		dstStream.Add(e.ID, e.Fields())
 		return true
 	})

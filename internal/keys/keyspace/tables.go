@@ -112,5 +112,5 @@ func (t Table) Rank(key []byte) int {
 // Each visits the keys in [from, to) until visit returns false. visit must not change the table.
 func (t Table) Each(from, to []byte, visit func(key, value []byte) bool) {
 	pos, _ := t.tree.find(from)
-	t.tree.each(pos, false, func(e element) bool { return string(e.key) < string(to) && visit(e.key, e.value) })
+	t.tree.each(pos, false /* backwards */, func(e element) bool { return string(e.key) < string(to) && visit(e.key, e.value) })
 }

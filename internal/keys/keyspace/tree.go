@@ -83,8 +83,8 @@ func (t *tree) descend(path treePath, n *node, pick func(*node) int) treePath {
 // levelsMax bounds the depth of a tree. Only a damaged tree can reach it.
 const levelsMax = 16
 
-// seek returns the position of the first element for which isBefore returns false. It may instead return the end of the
-// preceding leaf.
+// seek returns the position of the first element for which isBefore returns false. If that element begins a leaf, seek
+// may instead return the end of the preceding leaf, which has the same rank.
 func (t *tree) seek(isBefore func(key []byte) bool) treePath {
 	return t.descend(nil, t.root, func(n *node) int {
 		if n.isInner() {

@@ -15,7 +15,7 @@ type ZSet struct {
 	key *Key
 	// large holds the members if they are stored in pages. In that case the fields below are unused.
 	large *largeValue
-	// leaves holds the members in order, split into non-empty chunks.
+	// leaves holds the members in order, split into non-empty chunks. They exist only in memory, and are not tree nodes.
 	leaves [][]scoredMember
 	len    int
 	// scores maps each member to its score. It is built lazily; see searchesBeforeIndex.
@@ -86,7 +86,7 @@ func (z *ZSet) copyTo(dst *Key) {
 	if z.large.copyPages(dst) {
 		return
 	}
-	z.Each(0, false, func(member []byte, score float64) bool {
+	z.Each(0, false /* backwards */, func(member []byte, score float64) bool {
 		dst.ZSet().Put(member, score)
 		return !z.key.space.Stopped()
 	})
@@ -233,7 +233,7 @@ func (z *ZSet) insert(m scoredMember) {
 	}
 }
 
-// drop removes a member, which must exist.
+// drop removes a member, which must exist, from the order by score. The caller must then update the lookup by name.
 func (z *ZSet) drop(m scoredMember) {
 	if z.large != nil {
 		z.ranking().removeFromScoreTree(m)
