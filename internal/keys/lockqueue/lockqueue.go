@@ -94,8 +94,9 @@ type Search struct {
 	Best Place
 }
 
-// Offer considers a key that has the lock's prefix, and reports whether it is the best place so far. It ignores keys
-// that are not places of this lock, such as those of another lock whose name begins with the prefix.
+// Offer considers a key that has the lock's prefix, and reports whether it is the best place so far. keyBytes is the
+// length of the key's name. Offer ignores keys that are not places of this lock, such as those of another lock whose
+// name begins with the prefix.
 func (s *Search) Offer(keyBytes int, value []byte, version uint64) (isBest bool) {
 	p, valid := decode(value)
 	p.Token = cmp.Or(p.Token, version)
