@@ -122,7 +122,8 @@ func (h *History) Since(digest *uint64) Update {
 	return u
 }
 
-// Encode returns the update as a protobuf message. The update must come from a non-empty History.
+// Encode returns the update as a protobuf message. The update must come from a non-empty History. withUsers must be
+// false if the receiver is a client.
 func (u Update) Encode(withUsers bool) *flotillav1.ShardMap {
 	encode := Encode
 	if withUsers {
@@ -170,8 +171,8 @@ func hashShard(shard int, a shardmap.Assignment) uint64 {
 	return xxhash.Sum64(b[:])
 }
 
-// hashMessage hashes the wire form of an element, so that nodes compute the same digest whether or not they have a
-// replica of the config group.
+// hashMessage hashes the wire form of an element. Some nodes get their map from their own replica of the config group,
+// and others decode it from a message. The wire form gives all of them the same digest.
 func hashMessage(kind byte, m proto.Message) uint64 {
 	// Marshaling fails only for invalid UTF-8, and such a map cannot be sent anyway.
 	b, _ := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte{kind}, m)

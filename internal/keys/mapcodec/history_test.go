@@ -125,7 +125,7 @@ func TestOnlyAReceiverFarBehindGetsTheWholeMap(t *testing.T) {
 			m = withMove(m, i)
 			h.Add(m)
 		}
-		if w := h.Since(&firstVersion.Digest).Encode(false); w.Change != nil || len(w.Shards) != shards {
+		if w := h.Since(&firstVersion.Digest).Encode(false /* withUsers */); w.Change != nil || len(w.Shards) != shards {
 			t.Errorf("%d shards: the history is not bounded", shards)
 		}
 	}
@@ -136,7 +136,7 @@ func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
 	h.Add(largeMap(16_384, 200))
 	oldVersion := h.Latest()
 	h.Add(withMove(oldVersion.Map, 16_000))
-	w := h.Since(&oldVersion.Digest).Encode(true)
+	w := h.Since(&oldVersion.Digest).Encode(true /* withUsers */)
 	newVersion, err := oldVersion.Apply(w)
 	if err != nil || !reflect.DeepEqual(newVersion, h.Latest()) || proto.Size(w) > 100 {
 		t.Fatalf("the change has %d bytes and applying it returned %v, want at most 100 bytes that yield the latest map", proto.Size(w), err)
@@ -152,7 +152,7 @@ func TestAMoveIsSmallAndSharesTheRest(t *testing.T) {
 	}
 }
 
-func TestNextRefuses(t *testing.T) {
+func TestApplyRefuses(t *testing.T) {
 	var h History
 	h.Add(largeMap(16, 3))
 	base := h.Latest()
@@ -164,7 +164,7 @@ func TestNextRefuses(t *testing.T) {
 		"no such shard":   func(_ *Version, w *flotillav1.ShardMap) { w.Change.Shards[0] = 16 },
 		"no assignment":   func(_ *Version, w *flotillav1.ShardMap) { w.Shards = nil },
 	} {
-		v, w := base, h.Since(&base.Digest).Encode(false)
+		v, w := base, h.Since(&base.Digest).Encode(false /* withUsers */)
 		corrupt(&v, w)
 		if _, err := v.Apply(w); err == nil {
 			t.Errorf("%s: the invalid change was accepted", name)
@@ -187,7 +187,7 @@ func BenchmarkMove(b *testing.B) {
 					if sendChanges {
 						digest = &received.Digest
 					}
-					encoded, _ := proto.Marshal(h.Since(digest).Encode(false))
+					encoded, _ := proto.Marshal(h.Since(digest).Encode(false /* withUsers */))
 					w := new(flotillav1.ShardMap)
 					err := proto.Unmarshal(encoded, w)
 					if err == nil {
