@@ -42,6 +42,6 @@ func (r *Reply) Elements() []Reply {
 		return r.Elems
 	}
 	// Decoding cannot fail, because a Builder has encoded the data.
-	elems, _, _ := decodeElements(r.Data, int(r.N), 0)
+	elems, _, _ := decodeElements(r.Data, int(r.N), 0 /* depth */)
 	return elems
 }

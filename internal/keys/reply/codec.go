@@ -84,6 +84,7 @@ func (r *Reply) EncodedBytes() int {
 	return n
 }
 
+// numberBytes returns the size of n as a uvarint.
 func numberBytes(n uint64) int { return (bits.Len64(n|1) + 6) / 7 }
 
 func appendBytes[T string | []byte](dst []byte, b T) []byte {
@@ -92,7 +93,7 @@ func appendBytes[T string | []byte](dst []byte, b T) []byte {
 
 // Decode reads what Append wrote. The reply shares memory with b.
 func Decode(b []byte) (Reply, error) {
-	r, rest, err := decode(b, 0)
+	r, rest, err := decode(b, 0 /* depth */)
 	if err == nil && len(rest) > 0 {
 		err = ErrMalformed
 	}

@@ -79,10 +79,11 @@ func Status(s string) Reply { return Reply{Kind: KindStatus, Text: s} }
 // OK is the status OK.
 func OK() Reply { return Status("OK") }
 
-// Errors that Redis itself never returns have their own codes. If they began with ERR, phpredis would silently return
-// false instead of throwing an exception.
+// Errors that Redis itself never returns have their own codes. If they began with ERR, the PHP client phpredis would
+// silently return false instead of throwing an exception.
 const (
-	// UnsupportedPrefix is the prefix of errors for requests that Redis would accept, mostly because of size limits.
+	// UnsupportedPrefix is the prefix of errors for requests that Redis would accept but Flotilla refuses. Most of these
+	// requests exceed a size limit.
 	UnsupportedPrefix = "UNSUPPORTED "
 	// InternalErrorPrefix is the prefix of errors that should never happen.
 	InternalErrorPrefix = "INTERNAL internal error"

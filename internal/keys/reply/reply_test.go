@@ -52,6 +52,7 @@ func TestEachKindHasAnExample(t *testing.T) {
 	}
 }
 
+// toRESP returns r in RESP 3 if resp3 is true, and otherwise in RESP 2.
 func toRESP(r Reply, resp3 bool) string {
 	var out bytes.Buffer
 	w := Writer{Out: &out}
@@ -62,10 +63,10 @@ func toRESP(r Reply, resp3 bool) string {
 
 func TestWrite(t *testing.T) {
 	for _, e := range examples {
-		if got := toRESP(e.reply, false); got != e.resp2 {
+		if got := toRESP(e.reply, false /* resp3 */); got != e.resp2 {
 			t.Errorf("RESP 2: %q, want %q", got, e.resp2)
 		}
-		if got := toRESP(e.reply, true); got != e.resp3 {
+		if got := toRESP(e.reply, true /* resp3 */); got != e.resp3 {
 			t.Errorf("RESP 3: %q, want %q", got, e.resp3)
 		}
 	}
@@ -80,7 +81,7 @@ func TestWriteLarge(t *testing.T) {
 		list = append(list, []byte("small"), []byte(largeValue))
 		want += "$5\r\nsmall\r\n$16384\r\n" + largeValue + "\r\n"
 	}
-	if toRESP(Bulks(list), false) != want {
+	if toRESP(Bulks(list), false /* resp3 */) != want {
 		t.Error("a list of small and large values is written wrongly")
 	}
 }
@@ -163,10 +164,10 @@ func TestABuilderMakesTheSameReply(t *testing.T) {
 func TestAnEncodedReplyIsWrittenWithoutMemory(t *testing.T) {
 	longArray := Array(slices.Repeat([]Reply{Array(Int(1), Bulks([][]byte{nil}))}, 1000)...)
 	r, w := Encoded(longArray.Append(nil)), Writer{Out: io.Discard}
-	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false); w.Flush() }); n > 0 {
+	if n := testing.AllocsPerRun(10, func() { w.Reply(&r, false /* resp3 */); w.Flush() }); n > 0 {
 		t.Errorf("writing the reply takes %v allocations, want 0", n)
 	}
-	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false); !strings.HasPrefix(got, "-"+InternalErrorPrefix) {
+	if got := toRESP(Encoded(r.Data[:len(r.Data)-1]), false /* resp3 */); !strings.HasPrefix(got, "-"+InternalErrorPrefix) {
 		t.Errorf("a damaged reply is written as %.40q, want an internal error", got)
 	}
 }

@@ -148,7 +148,7 @@ func (w *Writer) double(f float64, resp3 bool) {
 // writeEncoded writes an encoded reply piece by piece. Decoded all at once, it could take a hundred times as much
 // memory.
 func (w *Writer) writeEncoded(b []byte, resp3 bool) {
-	if rest, err := skip(b, 0); err != nil || len(rest) > 0 {
+	if rest, err := skip(b, 0 /* depth */); err != nil || len(rest) > 0 {
 		w.line('-', InternalErrorPrefix+": "+ErrMalformed.Error())
 		return
 	}
@@ -157,7 +157,7 @@ func (w *Writer) writeEncoded(b []byte, resp3 bool) {
 
 // writeFirst writes the first reply in b, which is well-formed, and returns what follows it.
 func (w *Writer) writeFirst(b []byte, resp3 bool) (rest []byte) {
-	r, n, b, _ := decodeHead(b, 0)
+	r, n, b, _ := decodeHead(b, 0 /* depth */)
 	switch {
 	case r.Kind.hasElems():
 		return w.writePacked(r.Kind, n, b, resp3)
