@@ -36,11 +36,14 @@ func TestRuns(t *testing.T) {
 	check(order, "[[2] [4] [6 8] [1] [3 5 7]]")
 }
 
-func TestRead(t *testing.T) {
+func TestSplitResponse(t *testing.T) {
 	for _, test := range []struct {
+		// furtherDone is the number of shards that the node has scanned after the first one.
 		furtherDone uint32
-		partShards  []uint64
-		want        string
+		// partShards lists the further shards for which the response has a result. The run is always 3, 5, 7, 9.
+		partShards []uint64
+		// want has the pages' indexes in the run, and then the number of scanned shards. "[] 0" means an error.
+		want string
 	}{
 		{0, nil, "[0] 1"}, {3, []uint64{5, 9}, "[0 1 3] 4"}, {2, []uint64{7}, "[0 2] 3"},
 		{4, nil, "[] 0"}, {2, []uint64{9}, "[] 0"}, {3, []uint64{7, 5}, "[] 0"}, {3, []uint64{9, 9}, "[] 0"},
