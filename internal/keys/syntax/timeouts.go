@@ -19,7 +19,7 @@ func ParseTimeout(arg []byte) (timeout time.Duration, errorReply string) {
 		return 0, errTimeoutFloat
 	}
 	ms := math.Ceil(seconds * 1000)
-	// Redis reports an overflow as a negative timeout, too.
+	// Redis uses the error for a negative timeout for an overflow too.
 	if ms < 0 || ms >= math.MaxInt64 {
 		return 0, errTimeoutNegative
 	}

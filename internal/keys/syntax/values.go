@@ -26,7 +26,8 @@ const (
 	CommandMSetEx
 )
 
-// ParseValueOptions parses args[start:]. If an option is repeated, the last one wins.
+// ParseValueOptions parses args[start:]. If an option is repeated, the last one wins. Options that exclude each other,
+// such as NX and XX, are a syntax error.
 func ParseValueOptions(args [][]byte, start int, command ValueCommand) (o ValueOptions, errorReply string) {
 	setsValue := command != CommandGetEx
 	for i := start; i < len(args); i++ {
