@@ -47,7 +47,7 @@ func portAdvice(addr string, p probeResult, withTLS bool) string {
 	return ""
 }
 
-// grpcPortAdvice names the likely gRPC port. By default, the port in addr is offset above it.
+// grpcPortAdvice names the likely gRPC port. With the default ports, that is the port in addr minus offset.
 func grpcPortAdvice(addr string, offset int) string {
 	host, text, err := net.SplitHostPort(addr)
 	n, numberErr := strconv.Atoi(text)

@@ -114,7 +114,8 @@ func callOne[T, C any](ctx context.Context, conn *grpc.ClientConn, timeout time.
 	return response, err
 }
 
-// awaitNoQuorum returns true when the config group has no quorum, and false when ctx ends.
+// awaitNoQuorum waits until the config group has no quorum, and then returns true. It returns false if ctx ends first,
+// or if the user may not read the status.
 func awaitNoQuorum(ctx context.Context, cluster flotillav1.ClusterClient) bool {
 	failedChecks := 0
 	for pause := quorumCheckDelay; failedChecks < quorumChecks; pause = quorumCheckEvery {
@@ -146,8 +147,8 @@ func isUnavailable(err error) bool {
 // statusTimeout limits the status request that explains a failure.
 const statusTimeout = 2 * time.Second
 
-// explainUnavailable explains why a reachable server could not respond. Most calls need the config group. The status
-// does not, and it shows whether that group is the cause.
+// explainUnavailable explains why a reachable server could not respond. Most calls need the config group. A status
+// request works without that group, and shows whether it is the cause.
 func explainUnavailable(ctx context.Context, conn *grpc.ClientConn, server string, err error) error {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()

@@ -27,7 +27,7 @@ func (c *Client) StatusWith(ctx context.Context, r *flotillav1.GetStatusRequest)
 // Health. If such a node responds, the other servers of the same cluster are asked, and the first status with that
 // field is returned. If there is none, the status without it is returned.
 func (c *Client) StatusPreferringHealth(ctx context.Context) (*flotillav1.ClusterStatus, error) {
-	s, err := c.Status(ctx, false)
+	s, err := c.Status(ctx, false /* shards */)
 	if err != nil || s.Health != nil || !strings.Contains(c.Server, ",") {
 		return s, err
 	}

@@ -13,8 +13,9 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/testkit/loopback"
 )
 
-// TestReplicasOn checks that a replica can only move to a node that is up and has no replica of the same group.
+// TestReplicasOn checks that a replica can only move to a node that is up and is not yet a voter of the same group.
 func TestReplicasOn(t *testing.T) {
+	// group returns the group with the given ID, and a voter on each of the nodes.
 	group := func(id uint64, nodes ...uint64) *flotillav1.Group {
 		g := &flotillav1.Group{Id: id}
 		for _, n := range nodes {
