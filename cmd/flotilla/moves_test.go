@@ -40,25 +40,25 @@ func TestMovesSayHowFastTheyGo(t *testing.T) {
 	}
 }
 
-// TestWaitingForAllMovesReportsTheirOutcomes checks that a cancelled move is an error, unless a later move of its
-// shard followed.
+// TestWaitingForAllMovesReportsTheirOutcomes checks that the wait fails if a move is cancelled meanwhile. It does not
+// fail if that move never began, or if a later move of the same shard followed.
 func TestWaitingForAllMovesReportsTheirOutcomes(t *testing.T) {
 	moves := []*flotillav1.Move{
 		{Id: 1, Shard: 7, Phase: "cancelled"}, // This one ended before the wait began.
 		{Id: 2, Shard: 8, Phase: "cancelled"},
 		{Id: 3, Shard: 8, Phase: "done", Verified: true},
 	}
-	seen := map[uint64]bool{2: true, 3: true}
-	if err := checkCompleted(moves, seen); err != nil {
+	awaited := map[uint64]bool{2: true, 3: true}
+	if err := checkCompleted(moves, awaited); err != nil {
 		t.Error(err)
 	}
 	moves = append(moves, &flotillav1.Move{Id: 4, Shard: 9, Phase: "cancelled"})
-	seen[4] = true
-	if err := checkCompleted(moves, seen); err != nil {
+	awaited[4] = true
+	if err := checkCompleted(moves, awaited); err != nil {
 		t.Errorf("a move that never began: got %v, want nil", err)
 	}
 	moves[3].Begun = "2026-01-01T00:00:00Z"
-	if err := checkCompleted(moves, seen); err == nil || !strings.Contains(err.Error(), "move 4") {
+	if err := checkCompleted(moves, awaited); err == nil || !strings.Contains(err.Error(), "move 4") {
 		t.Errorf("a cancelled move: got %v, want an error that names move 4", err)
 	}
 }
@@ -101,17 +101,17 @@ func TestMoveFinishEndsAMoveWhoseCopiesDiffer(t *testing.T) {
 		c.expect("move finish 9999 --accept-loss", exitFailed, "there is no move 9999")
 
 		// Once the move shows a rate, the first key has been copied. The others take a few more seconds.
-		c.await("move list", "B/s", true)
+		c.await("move list", "B/s", true /* wantPresent */)
 		c.Stop(0)
 		bitrot.Edit(t, c.Nodes[0].DataDir, targetGroup, bitrot.Replacing("original", "tampered"))
 		c.Start(0)
 		c.WaitReady(0)
-		c.await("status", "flotilla move finish", true)
+		c.await("status", "flotilla move finish", true /* wantPresent */)
 		c.awaitConcern(concern.MoveHeld, report.Warning)
 		c.expect(finish, exitFailed, "nothing was changed")
 		c.mustRun("put {row} original", finish+" --accept-loss")
 		c.expect(fmt.Sprint("move wait ", response.MoveId), exitOK, "")
-		c.await("status", "flotilla move finish", false)
+		c.await("status", "flotilla move finish", false /* wantPresent */)
 		if m := c.WaitMove(response.MoveId); m.Verified {
 			t.Errorf("a forced move counts as verified: %v", m)
 		}

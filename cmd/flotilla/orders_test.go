@@ -33,7 +33,7 @@ func (c *lossyCluster) ChangeAccess(ctx context.Context, r *flotillav1.ChangeAcc
 	c.stamps = append(c.stamps, stamp)
 	switch {
 	case len(c.stamps) == 1:
-		return nil, orders.OvertakenError(7)
+		return nil, orders.OvertakenError(7 /* number of the latest order */)
 	case len(c.stamps) == 2 || !r.Confirm:
 		return nil, status.Error(codes.Unavailable, "the answer is lost")
 	}

@@ -110,7 +110,7 @@ func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bo
 	if !all {
 		return nil
 	}
-	s, err := r.cluster.Status(ctx, false)
+	s, err := r.cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return err
 	}
@@ -129,7 +129,7 @@ func (r *groupRecovery) selectGroups(ctx context.Context, names []string, all bo
 // error. With --all, such a group causes only a warning, as long as another group can be recovered.
 func (r *groupRecovery) inspect(ctx context.Context, all bool) (recoveries []*flotillav1.Recovery, err error) {
 	for _, group := range r.groups {
-		recovery, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.fromNode}, true)
+		recovery, failure := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: r.fromNode}, true /* dryRun */)
 		if failure != nil && !all {
 			return nil, failure
 		}
@@ -163,14 +163,14 @@ func nothingChanged(recoveries []*flotillav1.Recovery) error {
 	return fmt.Errorf("nothing was changed; add --accept-loss to continue groups %s from these replicas", idsText(groups))
 }
 
-// recover recovers each group from the replica that the method inspect has found. It tries all groups, and fails if any requested
-// group could not start its recovery.
+// recover starts the recovery of each group, from the replica that the method inspect has found. It tries all groups.
+// It fails if any recovery does not start, or if inspect has skipped one of the selected groups.
 func (r *groupRecovery) recover(ctx context.Context, recoveries []*flotillav1.Recovery) error {
 	fmt.Fprintln(r.out)
 	failed := len(recoveries) < len(r.groups)
 	for _, recovery := range recoveries {
 		group := recovery.GetGroup()
-		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: recovery.GetNode()}, false)
+		_, err := requestRecovery(ctx, r.globals, &flotillav1.RecoverGroup{Group: group, Node: recovery.GetNode()}, false /* dryRun */)
 		if err != nil && len(r.groups) == 1 {
 			return err
 		}

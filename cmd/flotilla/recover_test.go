@@ -53,6 +53,8 @@ func (b *brokenCluster) ChangeCluster(_ context.Context, r *flotillav1.ChangeClu
 // TestRecoverSeveralGroups checks that nothing changes without --accept-loss, or if a named group cannot be
 // recovered. With --all, the other groups are still recovered.
 func TestRecoverSeveralGroups(t *testing.T) {
+	// Each case has the groups without a leader, the group without replicas (0 for none) and the arguments. The
+	// expected exit code, recovered groups and output follow.
 	for _, test := range []struct {
 		leaderless []uint64
 		emptyGroup uint64

@@ -33,9 +33,9 @@ func TestTheAdviceRecoversADamagedConfigGroup(t *testing.T) {
 		c.Bootstrap(1, smallShape)
 		c.mustRun("put key value", "user set kept on")
 		c.Stop(0)
-		bitrot.Edit(t, c.Nodes[0].DataDir, 1, (*statestore.Replica).MarkDifferent)
+		bitrot.Edit(t, c.Nodes[0].DataDir, 1 /* config group */, (*statestore.Replica).MarkDifferent)
 		c.Start(0)
-		c.await("status", "flotilla config recover --help", true)
+		c.await("status", "flotilla config recover --help", true /* wantPresent */)
 		c.Stop(0)
 		line := "config recover --data-dir " + c.Nodes[0].DataDir
 		c.expect(line, exitFailed, "use --accept-loss --use-damaged")
@@ -57,7 +57,7 @@ func TestAnIntactReplicaDoesNotFollowADamagedOne(t *testing.T) {
 			c.Stop(node)
 		}
 		for node := range 2 {
-			bitrot.Edit(t, c.Nodes[node].DataDir, 1, (*statestore.Replica).MarkDifferent)
+			bitrot.Edit(t, c.Nodes[node].DataDir, 1 /* config group */, (*statestore.Replica).MarkDifferent)
 		}
 		commandFor := func(i int) string { return "config recover --data-dir " + c.Nodes[i].DataDir }
 		followFlags := regexp.MustCompile(` --last-entry .*`).FindString(c.expect(commandFor(0)+" --accept-loss --use-damaged", exitOK, ""))

@@ -46,8 +46,8 @@ func newRestartCheck(flags *pflag.FlagSet) *restartCheck {
 	return r
 }
 
-// attach makes a node run the check. It does not do so if all file names are empty, or if one of the files is not a
-// regular file. A pipe, for example, can be read only once.
+// attach sets o.CheckRestart, so that the node runs the check. Empty file names are ignored. There is no check if no
+// file is named, or if one of the files is not a regular file: a pipe, for example, can be read only once.
 func (r *restartCheck) attach(o *node.Options, files ...string) {
 	r.running = *o
 	r.files = files

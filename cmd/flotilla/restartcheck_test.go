@@ -46,6 +46,8 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 	r.attach(&options, "conf", "", "key", "resp", "http")
 
 	const removed = "removed"
+	// Each case changes or removes one file. want is a part of the error, or empty if a restart would work. No error
+	// may contain the password hunter2, even if it was written in place of a file name.
 	for _, test := range []struct{ file, content, want string }{
 		{"conf", config + "zone = b\n", ""},
 		{"conf", config + "memory = overridden by the command line\n", ""},
@@ -86,6 +88,7 @@ func TestRestartCheckReadsTheFilesAgain(t *testing.T) {
 		write(test.file, files[test.file])
 	}
 
+	// Pretend that the binary was replaced, by naming another file. Unknown settings and values are then accepted.
 	r.binaryPath = "key"
 	const newSettings = "setting-of-the-next-release = 1\nstop-delay = auto\n"
 	for content, want := range map[string]string{
@@ -120,7 +123,7 @@ func TestRestartCheckNoticesRemovedTLSFiles(t *testing.T) {
 	r.running.TLS.CA = "ca.pem"
 	r.running.TLS.Cert = "node.pem"
 	r.running.TLS.Key = "node.key"
-	if err := r.checkChanges(nextOptions, false); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
+	if err := r.checkChanges(nextOptions, false /* insecure */); !strings.Contains(fmt.Sprint(err), "no longer has the TLS files") {
 		t.Errorf("got %v, want an error about the missing TLS files", err)
 	}
 }

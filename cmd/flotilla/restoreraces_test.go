@@ -14,7 +14,8 @@ import (
 )
 
 // TestARestoreIsEitherCompletedOrAbandoned races an abandon against the last steps of a restore. Both send one
-// request per second, and the abandon starts at a different offset in each round. Exactly one of them must succeed.
+// request per second. In each round, the abandon gets half a second more of a head start. Exactly one of them must
+// succeed.
 func TestARestoreIsEitherCompletedOrAbandoned(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(1, smallShape)

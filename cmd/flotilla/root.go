@@ -16,7 +16,7 @@ import (
 // These are the exit codes of the binary.
 const (
 	exitOK = 0
-	// exitFailed comes with one line on stderr that says what failed and what to do.
+	// exitFailed comes with one line on stderr that says what failed and what to do, except after errSilent.
 	exitFailed = 1
 	// exitUsage means that the command line is invalid. See also exitStatus.
 	exitUsage = 2
@@ -71,7 +71,7 @@ func execute(ctx context.Context, root *cobra.Command, args []string, stdin io.R
 	return exitFailed
 }
 
-// globals holds the flags that every command has.
+// globals holds the flags that commands share: those for connecting to the cluster, and --output.
 type globals struct {
 	cluster admin.Client
 	output  string

@@ -42,12 +42,13 @@ func tuneRuntime(memory int64) (cores int) {
 		debug.SetGCPercent(gcPercent)
 	}
 	if os.Getenv("GOMEMLIMIT") == "" {
-		debug.SetMemoryLimit(int64(admit.NewBudget(memory, 1).RuntimeLimit()))
+		debug.SetMemoryLimit(int64(admit.NewBudget(memory, 1 /* nodes */).RuntimeLimit()))
 	}
 	return cores
 }
 
-// parseCores returns the value of --cores in thousandths of a core.
+// parseCores returns the value of --cores in thousandths of a core. For an empty text it returns the container's
+// limit, or 0 if there is none.
 func parseCores(text string) (int, error) {
 	if text == "" {
 		return cgroup.Millicores(os.DirFS("/")), nil

@@ -41,7 +41,7 @@ func TestExposure(t *testing.T) {
 	} {
 		var log bytes.Buffer
 		test.o.Logger = slog.New(slog.NewTextHandler(&log, nil))
-		err := checkExposure(t.Context(), &test.o, false)
+		err := checkExposure(t.Context(), &test.o, false /* insecure */)
 		switch {
 		case test.wantErr == "" && err != nil:
 			t.Errorf("%s: %v", name, err)
@@ -49,7 +49,7 @@ func TestExposure(t *testing.T) {
 			t.Errorf("%s: %v, want a refusal that mentions %s and --insecure", name, err, test.wantErr)
 		}
 		log.Reset()
-		if err := checkExposure(t.Context(), &test.o, true); err != nil {
+		if err := checkExposure(t.Context(), &test.o, true /* insecure */); err != nil {
 			t.Errorf("%s, with --insecure: %v", name, err)
 		}
 		if warnings := strings.Count(log.String(), "level=WARN"); warnings != test.warnings {

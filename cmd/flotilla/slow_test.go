@@ -7,7 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-func TestSlow(t *testing.T) {
+func TestSlowRequestsShowWhereTheTimeWent(t *testing.T) {
 	shard := uint64(7)
 	complete := toSlowJSON(&flotillav1.SlowRequest{NodeId: 1, Door: "redis", Client: "127.0.0.1:5", Command: "set", Key: []byte("a\x1b[31m\n"), Database: 2, Shard: &shard, Group: 3,
 		TookUs: 20_000, DelayedUs: 1000, SpentUs: 15_000, LogUs: 12_000})

@@ -41,7 +41,7 @@ make progress are neither. See also "flotilla node can-stop".`,
 const (
 	// statusMovesMax limits the moves that status prints. A new group may cause thousands.
 	statusMovesMax = 10
-	// statusLinesMax limits each list of status, such as the warnings.
+	// statusLinesMax limits the lines of each list of messages that status prints, such as the warnings.
 	statusLinesMax = 20
 )
 
@@ -55,7 +55,7 @@ func printStatus(out io.Writer, s *flotillav1.ClusterStatus) error {
 		fmt.Fprintln(out, p.Text)
 	}
 	fmt.Fprintln(out)
-	if err := printNodes(out, s.Nodes, false); err != nil {
+	if err := printNodes(out, s.Nodes, false /* withVersions */); err != nil {
 		return err
 	}
 	fmt.Fprintln(out)

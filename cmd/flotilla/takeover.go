@@ -69,8 +69,9 @@ which takes about as long as a restore. If it is interrupted, run it again.`,
 	return command
 }
 
-// lossText describes the writes that a take-over has lost. Unless sawFreeze is true, a freeze may have been undone
-// since the last record.
+// lossText describes the writes that a take-over has lost. last is the last record in the archive, or nil.
+// sawFreeze is true if this command has seen that the primary is still frozen. Otherwise an operator may have undone
+// the freeze after that record was written.
 func lossText(last *backup.Record, sawFreeze bool) string {
 	if last == nil {
 		return "It did so without the archive, and the writes that it had not received are lost"

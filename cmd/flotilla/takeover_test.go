@@ -16,10 +16,10 @@ func TestNoLossIsPromisedOnlyAfterAnObservedFreeze(t *testing.T) {
 		frozen, sawFreeze bool
 		want              string
 	}{
-		{true, true, "No write is lost"},
-		{true, false, "Writes are lost only if that was undone later"},
-		{false, true, "are lost"},
-		{false, false, "are lost"},
+		{frozen: true, sawFreeze: true, want: "No write is lost"},
+		{frozen: true, sawFreeze: false, want: "Writes are lost only if that was undone later"},
+		{frozen: false, sawFreeze: true, want: "are lost"},
+		{frozen: false, sawFreeze: false, want: "are lost"},
 	} {
 		if got := lossText(&backup.Record{Frozen: c.frozen}, c.sawFreeze); !strings.HasSuffix(got, c.want) {
 			t.Errorf("frozen %v, seen %v: %q, want %q", c.frozen, c.sawFreeze, got, c.want)
@@ -36,6 +36,8 @@ func (c testCluster) standbyOf(dir string) testCluster {
 	return standby
 }
 
+// TestTheOnlyCopyOpensAndReplacesItsPrimary deletes the archive that a standby has followed. The standby must still be
+// able to take over, and its next backup in that directory must stop the old primary from writing there.
 func TestTheOnlyCopyOpensAndReplacesItsPrimary(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		dir := c.createWithBackup()

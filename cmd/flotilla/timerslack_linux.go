@@ -24,8 +24,8 @@ func init() { runtime.LockOSThread() }
 // all CPU time.
 //
 // The monitor starts before main, and threads inherit their slack. So the process re-executes itself once, keeping
-// its PID. It must not have read or opened anything yet, or listen for signals. A slack that was set from outside is
-// left alone.
+// its PID. Call relaxTimers before the process reads or opens anything, or listens for signals. It leaves a slack
+// alone that differs from Linux's default.
 func relaxTimers() {
 	defer runtime.UnlockOSThread() // exec keeps the slack of the calling thread.
 	if slack, err := unix.PrctlRetInt(unix.PR_GET_TIMERSLACK, 0, 0, 0, 0); err != nil || time.Duration(slack) != linuxTimerSlack {

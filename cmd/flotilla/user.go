@@ -65,7 +65,7 @@ type userJSON struct {
 	Passwords int    `json:"passwords"`
 	// Rules has the same format as the lines of user list, so unprintable rules are quoted.
 	Rules []string `json:"rules"`
-	// Unchanged is true for the user default until somebody changes it.
+	// Unchanged is true for the user "default" until somebody changes its rules.
 	Unchanged bool `json:"unchanged"`
 }
 

@@ -98,7 +98,7 @@ func TestVerdicts(t *testing.T) {
 			t.Fatal(err)
 		}
 		var out bytes.Buffer
-		if err := printVerdict(&out, judgeCall(test.user, call, false)); err != nil || !strings.Contains(out.String(), test.want) {
+		if err := printVerdict(&out, judgeCall(test.user, call, false /* enforced */)); err != nil || !strings.Contains(out.String(), test.want) {
 			t.Errorf("%s: %q, %v; want %q", test.line, &out, err, test.want)
 		}
 	}

@@ -115,7 +115,7 @@ func (s *userSetter) setOne(ctx context.Context, c userfile.Change) error {
 	if len(c.Rules) == 0 { // The shell may have parsed the rules as a redirection or a comment.
 		return usagef("missing RULE...; usage: flotilla user set NAME RULE...")
 	}
-	if err := s.send(ctx, c, true); err != nil {
+	if err := s.send(ctx, c, true /* isLast */); err != nil {
 		return err
 	}
 	defer s.warn(ctx, []userfile.Change{c})

@@ -94,7 +94,7 @@ The same checks run slowly in the background: see the setting verify-every.`,
 
 // runVerify runs the checks through the servers in --server. If those fail, it continues through other nodes.
 func runVerify(ctx context.Context, g *globals, o verify.Options, node, trustedNode string, stderr io.Writer) (*verify.Result, error) {
-	s, err := g.cluster.Status(ctx, false)
+	s, err := g.cluster.Status(ctx, false /* shards */)
 	if err != nil {
 		return nil, err
 	}

@@ -18,11 +18,11 @@ import (
 )
 
 func TestLongAdviceForARecordThatNoReplicaCanRead(t *testing.T) {
-	followAdvice(t, 3, "none of its replicas", "Shard 0 is affected", func(c testCluster) { c.flipBit(0, 1, 2) })
+	followAdvice(t, 3 /* nodes */, "none of its replicas", "Shard 0 is affected", func(c testCluster) { c.flipBit(0, 1, 2) })
 }
 
 func TestLongAdviceForHaltedReplicas(t *testing.T) {
-	followAdvice(t, 3, "have stopped", "Shards 0-3 are affected", func(c testCluster) {
+	followAdvice(t, 3 /* nodes */, "have stopped", "Shards 0-3 are affected", func(c testCluster) {
 		c.flipBit(0, 1, 2)
 		ctx, cancel := context.WithTimeout(c.t.Context(), 3*time.Second)
 		defer cancel()
@@ -32,7 +32,7 @@ func TestLongAdviceForHaltedReplicas(t *testing.T) {
 	})
 }
 
-// haltAt makes the replica on a node halt at a write to a key.
+// haltAt makes the replica on a node stop applying its log: it makes the key unreadable there, and appends "+" to it.
 func (c testCluster) haltAt(node int, key string) {
 	bitrot.Flip(c.t, c.Nodes[node].DataDir, rowValue(key))
 	_, err := c.Client().Append(c.t.Context(), key, []byte("+"))
@@ -79,7 +79,7 @@ func TestLongAdviceForADisputeBesideAHaltedReplica(t *testing.T) {
 		c.corruptValue(0)
 		c.restartAround(1, func() {})
 		c.haltAt(1, "{row}2")
-		c.await("events", "run flotilla verify --group 2", true)
+		c.await("events", "run flotilla verify --group 2", true /* wantPresent */)
 		c.expect("verify --group 2 --trust "+c.Nodes[1].Name, exitFailed, "trust another node")
 		c.decideDispute("Shard 0 is affected")
 		c.expectRow("{row}2", "+")
@@ -97,13 +97,14 @@ func TestLongAdviceForTheConfigGroup(t *testing.T) {
 	})
 }
 
-func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
+func TestLongAdviceForReplicasThatHaltAtDifferentWrites(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createWithRows(3)
 		c.mustRun("settings set verify-every off")
 		c.restartAround(0, func() {})
 		c.restartAround(1, func() {})
-		// Node 1 is down and node 0 has halted when node 2 finds its damage. Node 1 halts before it reaches a checkpoint.
+		// Nodes are named by their indexes here. When node 2 finds its damage, node 1 is down and node 0 has halted.
+		// After its restart, node 1 halts too, before it reaches a checkpoint.
 		c.flipBit(2)
 		c.Stop(1)
 		bitrot.Flip(t, c.Nodes[1].DataDir, rowValue("{row}7"))
@@ -111,7 +112,7 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 		c.noError(err)
 		c.haltAt(0, "{row}2")
 		c.Start(1)
-		c.await("status", "have stopped at earlier writes", true)
+		c.await("status", "have stopped at earlier writes", true /* wantPresent */)
 		r := c.verifyJSON("", exitFailed)
 		command := fmt.Sprint("group recover 2 --from ", c.ID(2))
 		if len(r.Lost) != 1 || !strings.Contains(r.Lost[0].Advice, command) {
@@ -119,7 +120,7 @@ func TestLongAdviceForReplicasThatHaltApart(t *testing.T) {
 		}
 		c.expect("group recover 2", exitFailed, "leads group 2")
 		c.mustRun(command + " --accept-loss")
-		c.await("status", "cannot be repaired", false)
+		c.await("status", "cannot be repaired", false /* wantPresent */)
 		c.Settle()
 		c.mustRun("verify")
 		c.expectRow("{row}2", "+")

@@ -38,7 +38,8 @@ func (c testCluster) createWithRows(nodes int) {
 	c.Settle()
 }
 
-// restartAround stops a node, calls whileStopped, and starts the node again.
+// restartAround stops a node, calls whileStopped, and starts the node again. The restart also flushes the node's values
+// into SSTables, where bitrot.Flip can find them.
 func (c testCluster) restartAround(node int, whileStopped func()) {
 	c.Stop(node)
 	whileStopped()
@@ -47,7 +48,7 @@ func (c testCluster) restartAround(node int, whileStopped func()) {
 	c.Settle()
 }
 
-// flipBit makes victimKey unreadable on some nodes.
+// flipBit makes victimKey unreadable on the nodes with these indexes.
 func (c testCluster) flipBit(nodes ...int) {
 	for _, node := range nodes {
 		c.restartAround(node, func() {})
@@ -59,7 +60,7 @@ func (c testCluster) flipBit(nodes ...int) {
 
 // corruptValue gives victimKey a wrong value on one node, with valid checksums. The value differs for each node.
 func (c testCluster) corruptValue(node int) {
-	c.corruptRecords(node, 2, rowValue(victimKey)[1000:1016])
+	c.corruptRecords(node, 2 /* group */, rowValue(victimKey)[1000:1016])
 }
 
 // corruptRecords changes the records of a group that contain text, on one node.
@@ -115,7 +116,7 @@ func TestVerifySaysWhatWasRepairedAndWhatWasNotChecked(t *testing.T) {
 		c.flipBit(1)
 		name := c.Nodes[1].Name
 		c.expect("verify --node "+name, exitFailed, fmt.Sprintf("\nrepaired: group 2 on node %d (%s): unreadable", c.ID(1), name))
-		c.await("events", "damage-repaired", true)
+		c.await("events", "damage-repaired", true /* wantPresent */)
 		c.expect("status", exitOK, "1 finding of damage and 1 repair")
 		c.awaitConcern(concern.DamageFound, report.Warning)
 		if r := c.verifyJSON("--group 2", exitOK); r.Nodes != 3 || r.Groups != 1 {
@@ -133,13 +134,13 @@ func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createWithRows(3)
 		c.mustRun("settings set verify-every 2s")
-		c.await("status", "last verified: 20", true)
+		c.await("status", "last verified: 20", true /* wantPresent */)
 		c.expect("settings set verify-every off", exitOK, "verify-every is off")
 		c.corruptValue(2)
 		time.Sleep(6 * time.Second)
 		c.expect("status", exitOK, "(verify-every is off)\n")
 		c.mustRun("settings set verify-every 2s")
-		if events := c.await("events", "damage-repaired", true); !strings.Contains(events, "replicas-differ") || strings.Contains(events, "{row}") {
+		if events := c.await("events", "damage-repaired", true /* wantPresent */); !strings.Contains(events, "replicas-differ") || strings.Contains(events, "{row}") {
 			t.Errorf("got the events %s, want replicas-differ and no key names", events)
 		}
 		c.mustRun("settings set verify-every 7d", "verify")
@@ -159,12 +160,12 @@ func TestTheBackgroundFindsADifferentReplica(t *testing.T) {
 			}
 			c.noError(os.Remove(file))
 		}
-		c.await("status", "replicas that differed", false)
+		c.await("status", "replicas that differed", false /* wantPresent */)
 	})
 }
 
 // followAdvice damages a cluster, checks that verify and status name the affected shards, and runs the commands that
-// they advise.
+// they advise. reason is a part of the expected reason for the loss, and shards is the expected text about the shards.
 func followAdvice(t *testing.T, nodes int, reason, shards string, damage func(testCluster)) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.createWithRows(nodes)
@@ -178,7 +179,7 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, damage func(te
 		c.expect("status --check", exitFailed, shards)
 		c.awaitConcern(concern.BeyondRepair, report.Problem)
 		c.mustRun("settings set verify-every 1m")
-		c.await("events", "repair-impossible", true)
+		c.await("events", "repair-impossible", true /* wantPresent */)
 		newCluster := c.startAnother()
 		for _, command := range r.Lost[0].Commands {
 			c.expect("status", exitOK, command)
@@ -195,7 +196,7 @@ func followAdvice(t *testing.T, nodes int, reason, shards string, damage func(te
 }
 
 func TestTheAdviceRestoresASingleReplica(t *testing.T) {
-	followAdvice(t, 1, "only replica", "Shard 0 is affected", func(c testCluster) { c.flipBit(0) })
+	followAdvice(t, 1 /* nodes */, "only replica", "Shard 0 is affected", func(c testCluster) { c.flipBit(0) })
 }
 
 func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
@@ -208,7 +209,7 @@ func TestTheAdviceLetsASingleReplicaContinue(t *testing.T) {
 		c.awaitConcern(concern.DamageNotRepaired, report.Problem)
 		c.expect("group recover 2 --from 1", exitFailed, "add --accept-loss")
 		c.mustRun("group recover 2 --from 1 --accept-loss")
-		c.await("group list", "damaged", false)
+		c.await("group list", "damaged", false /* wantPresent */)
 		c.expect("get "+victimKey, exitFailed, "no such key")
 		c.mustRun("get {row}9", "verify")
 	})
@@ -221,6 +222,6 @@ func TestARepairCountsIfACrashKeptItOutOfTheJournal(t *testing.T) {
 			journal := `[{"number":1,"at":"2000-01-01T00:00:00Z","kind":"damage-found","here":true,"group":2,"text":"unreadable"}]`
 			c.noError(os.WriteFile(filepath.Join(c.Nodes[0].DataDir, "findings"), []byte(journal), 0o600))
 		})
-		c.await("status", "1 finding of damage and 1 repair", true)
+		c.await("status", "1 finding of damage and 1 repair", true /* wantPresent */)
 	})
 }

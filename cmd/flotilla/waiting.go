@@ -32,7 +32,7 @@ type waitView struct {
 	askedAt, printedAt time.Time
 	// isDenied is set if the user may not see the status.
 	isDenied bool
-	// printed holds the concerns that were printed. Their texts are left out, because they may change.
+	// printed holds the concerns that were printed. Its keys have no text, because the text of a concern may change.
 	printed map[report.Concern]bool
 }
 
@@ -40,13 +40,13 @@ func newWaitView(stderr io.Writer) *waitView {
 	return &waitView{bar: newBar(stderr), stderr: stderr, askedAt: time.Now(), printed: make(map[report.Concern]bool)}
 }
 
-// refresh polls the status for commands that do not need it otherwise. It ignores errors, so that the command
-// continues.
+// refresh updates the view, for commands that do not poll the status themselves. It requests the status at most once
+// in statusEvery. It ignores errors, so that the command continues.
 func (v *waitView) refresh(ctx context.Context, g *globals) {
 	if v.isDenied || time.Since(v.askedAt) < statusEvery {
 		return
 	}
-	s, err := g.cluster.Status(ctx, false)
+	s, err := g.cluster.Status(ctx, false /* shards */)
 	v.askedAt = time.Now()
 	v.isDenied = admin.IsDenied(err)
 	if err == nil {

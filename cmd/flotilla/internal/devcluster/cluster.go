@@ -142,7 +142,7 @@ func (o Options) nodeOptions(i int, dir string, logger *slog.Logger) node.Option
 	var join []string
 	for other := range o.Nodes {
 		if other != i {
-			join = append(join, addrOf(other, 1))
+			join = append(join, addrOf(other, 1 /* gossip port */))
 		}
 	}
 	name := nodeName(i)
@@ -259,7 +259,7 @@ func waitReady(ctx context.Context, n *node.Node, report func(string)) (removed 
 func stopRemoved(out io.Writer, n *node.Node) {
 	a := n.Addresses()
 	fmt.Fprintf(out, "flotilla: %s was removed from the cluster and stops; the other nodes keep running\n", a.Name)
-	if err := serve.StopNode(n, serve.StopTimeout, false); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
+	if err := serve.StopNode(n, serve.StopTimeout, false /* handOver */); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
 		fmt.Fprintf(out, "flotilla: %s: %v\n", a.Name, err)
 	}
 }
@@ -326,7 +326,7 @@ func stopNodes(nodes []*node.Node) error {
 	errs := make([]error, len(nodes))
 	var stops sync.WaitGroup
 	for i, n := range nodes {
-		stops.Go(func() { errs[i] = serve.StopNode(n, serve.StopTimeout, false) })
+		stops.Go(func() { errs[i] = serve.StopNode(n, serve.StopTimeout, false /* handOver */) })
 	}
 	stops.Wait()
 	return errors.Join(errs...)

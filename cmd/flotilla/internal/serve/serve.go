@@ -77,17 +77,17 @@ func runOnce(ctx context.Context, out io.Writer, options node.Options, lifecycle
 	failure = ProtectLastCopy(ctx, n, failure)
 	if lifecycle.Rejoin && errors.Is(failure, shardctrler.ErrNodeRemoved) && n.IsRemoved(ctx) {
 		// The node must have stopped completely before its data is deleted.
-		if err := StopNode(n, StopTimeout, false); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
+		if err := StopNode(n, StopTimeout, false /* handOver */); err != nil && !errors.Is(err, shardctrler.ErrNodeRemoved) {
 			return fmt.Errorf("%w: %w", failure, err)
 		}
 		return errRejoin
 	}
 	_ = notify("STOPPING=1\nSTATUS=stopping") // This is only informational.
 	if failure != nil {
-		_ = StopNode(n, failedStopTimeout, false) // Any error here is a consequence of the failure.
+		_ = StopNode(n, failedStopTimeout, false /* handOver */) // Any error here is a consequence of the failure.
 		return failure
 	}
-	return StopNode(n, StopTimeout, true)
+	return StopNode(n, StopTimeout, true /* handOver */)
 }
 
 // ProtectLastCopy replaces the error of a removed node whose data may still be needed. The new error does not match

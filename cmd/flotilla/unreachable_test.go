@@ -21,8 +21,8 @@ import (
 // closedPort is an address on the test's network at which nothing listens.
 const closedPort = "127.0.0.1:1"
 
-// cannedServer returns the address of a port that sends the same response to every caller. If keepOpen is false, it
-// then closes the connection.
+// cannedServer returns the address of a port that sends the same response to every caller. If keepOpen is false, the
+// server then closes the connection.
 func cannedServer(t *testing.T, response string, keepOpen bool) string {
 	t.Helper()
 	listener := loopback.Listen(t, loopback.AnyPort)
@@ -63,11 +63,11 @@ func TestWrongPorts(t *testing.T) {
 		httpsServer.StartTLS()
 		defer httpsServer.Close()
 		for name, test := range map[string]struct{ server, want string }{
-			"Redis":           {cannedServer(t, "-ERR unknown command 'PRI'\r\n", true), "port for Redis clients; this command needs the gRPC port"},
+			"Redis":           {cannedServer(t, "-ERR unknown command 'PRI'\r\n", true /* keepOpen */), "port for Redis clients; this command needs the gRPC port"},
 			"HTTP":            {httpServer.Listener.Addr().String(), "an HTTP port; this command needs the gRPC port"},
 			"HTTP over TLS":   {httpsServer.Listener.Addr().String(), "an HTTP port"},
-			"gossip":          {cannedServer(t, "", false), "the gossip port"},
-			"another program": {cannedServer(t, "220 mail.example ESMTP\r\n", true), "another program"},
+			"gossip":          {cannedServer(t, "", false /* keepOpen */), "the gossip port"},
+			"another program": {cannedServer(t, "220 mail.example ESMTP\r\n", true /* keepOpen */), "another program"},
 			"nobody":          {closedPort, "no node is running at"},
 		} {
 			for _, command := range [][]string{{"config", "show"}, {"get", "k"}, {"watch", "k"}, {"check"}, {"bench"}} {
@@ -96,7 +96,7 @@ func TestAServerWithAnInvalidHostName(t *testing.T) {
 // TestSilentServer imitates a suspended process: the kernel accepts its connections, but it never responds.
 func TestSilentServer(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T) {
-		silent := cannedServer(t, "", true)
+		silent := cannedServer(t, "", true /* keepOpen */)
 		for _, command := range [][]string{{"config", "show"}, {"get", "k", "--timeout", "200ms"}} {
 			code, _, stderr := runCommand(t, append(command, "--server", silent)...)
 			if code != exitFailed || !strings.Contains(stderr, "accepts connections but does not answer") || strings.Contains(stderr, "TLS") {
@@ -154,6 +154,7 @@ func TestTimeoutIsForNodesThatStart(t *testing.T) {
 
 // TestQuorumAdvice checks the advice for groups without a quorum. The config group must be recovered first.
 func TestQuorumAdvice(t *testing.T) {
+	// group returns a group with replicas on nodes 1 to 3. A leader of 0 means that it has none.
 	group := func(id, leader uint64) *flotillav1.GroupStatus {
 		return &flotillav1.GroupStatus{Id: id, LeaderNode: leader, Replicas: []*flotillav1.ReplicaStatus{{NodeId: 1}, {NodeId: 2}, {NodeId: 3}}}
 	}
@@ -175,6 +176,8 @@ func TestQuorumAdvice(t *testing.T) {
 }
 
 func TestConfigTrouble(t *testing.T) {
+	// status returns a cluster whose config group has a replica on each node. states has the state of each node, and
+	// leader is the ID of the node that leads that group, or 0.
 	status := func(leader uint64, states ...string) *flotillav1.ClusterStatus {
 		s := &flotillav1.ClusterStatus{Groups: []*flotillav1.GroupStatus{{Id: 2}, {Id: 1, LeaderNode: leader}}}
 		for i, state := range states {
@@ -187,7 +190,8 @@ func TestConfigTrouble(t *testing.T) {
 	for _, test := range []struct {
 		status *flotillav1.ClusterStatus
 		want   string
-		lost   bool
+		// lost is true if the config group has lost its majority.
+		lost bool
 	}{
 		{nil, "", false},
 		{status(1, "up", "down", "down"), "", false},

@@ -114,7 +114,7 @@ func TestInitWaitNoticesTwoClusters(t *testing.T) {
 	})
 }
 
-// TestAnEmptyFileOfUsersGetsAWarning checks that the file is not refused, because an aclfile of Redis may be empty.
+// TestAnEmptyFileOfUsersGetsAWarning checks that an empty file is accepted, because an aclfile of Redis may be empty.
 func TestAnEmptyFileOfUsersGetsAWarning(t *testing.T) {
 	withCluster(t, func(t *testing.T, c testCluster) {
 		c.Bootstrap(1, smallShape)
@@ -159,8 +159,8 @@ func TestANodeThatAGroupNeedsIsNotRemoved(t *testing.T) {
 	})
 }
 
-// groupToLose returns a group and its three nodes. The config group keeps its majority if the first two of
-// these nodes are lost.
+// groupToLose returns a group, and the indexes in c.Nodes of its three nodes. The config group keeps its majority if
+// the first two of these nodes are lost.
 func (c testCluster) groupToLose() (group uint64, nodes []int) {
 	groups := c.Map().Groups
 	hasReplicaOn := func(g *flotillav1.Group, i int) bool {
