@@ -234,10 +234,10 @@ func (p *pod) probe() {
 			return ok && stopOnSuccess
 		}
 	}
-	if !p.probeUntil(c.StartupProbe, failTestAtThreshold(c.StartupProbe, true)) {
+	if !p.probeUntil(c.StartupProbe, failTestAtThreshold(c.StartupProbe, true /* stopOnSuccess */)) {
 		return
 	}
-	go p.probeUntil(c.LivenessProbe, failTestAtThreshold(c.LivenessProbe, false))
+	go p.probeUntil(c.LivenessProbe, failTestAtThreshold(c.LivenessProbe, false /* stopOnSuccess */))
 	p.probeUntil(c.ReadinessProbe, func(ok bool, failures int32) bool {
 		p.mu.Lock()
 		defer p.mu.Unlock()

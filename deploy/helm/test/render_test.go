@@ -98,7 +98,7 @@ func TestNames(t *testing.T) {
 	}
 }
 
-// Invalid values must be refused with a message that names them.
+// Invalid values must be refused with a message that names them. Cases that want "" are valid, and must be accepted.
 func TestRefusedValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"replicas: 2":                      "replicas 2: want at least 3 nodes, one for each copy",
@@ -199,10 +199,11 @@ func TestScalingKeepsThePods(t *testing.T) {
 }
 
 // The drain job runs before an upgrade only if the upgrade removes nodes, because an upgrade must be able
-// to repair an unresponsive cluster. A rollback always runs the hook that was rendered for its target
-// revision.
+// to repair an unresponsive cluster. It runs before every rollback: Helm then uses the hook that was
+// rendered for the target revision, when the later number of nodes was unknown.
 func TestWhenTheDrainRuns(t *testing.T) {
 	for _, test := range []struct {
+		// currentReplicas is the size before an upgrade to 4 nodes. Zero means that Helm finds no StatefulSet.
 		currentReplicas int32
 		want            string
 	}{{5, "pre-upgrade,pre-rollback"}, {4, "pre-rollback"}, {3, "pre-rollback"}, {0, "pre-upgrade,pre-rollback"}} {

@@ -17,6 +17,7 @@ import (
 // writeSecrets creates the files that the chart's README asks for.
 func (k *kubernetes) writeSecrets() {
 	k.t.Helper()
+	// kind is the type of the PEM block. If it is empty, the bytes are written as they are.
 	write := func(name, kind string, bytes []byte) {
 		text := bytes
 		if kind != "" {
