@@ -1,5 +1,6 @@
 // Bank is a replicated bank with four branches, each a Raft group: bank DIR ID ADDR1 ADDR2 ADDR3.
 // It reads lines such as "2 mint shop 30" (branch, from, to, amount), and prints the new balances.
+// Only the account "mint" may have a negative balance.
 package main
 
 import (

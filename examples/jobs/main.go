@@ -81,7 +81,8 @@ func main() {
 	fmt.Printf("%d jobs acknowledged: %d LOST, %d done twice\n", acknowledged, lost, doneTwice.Load())
 }
 
-// connect returns a client that does not push a job again if the reply is lost. The cluster client may still do so.
+// connect returns a client. It disables retries (MaxRetries: -1), so that a job is not pushed again if the reply is
+// lost. Only the cluster client may still push a job twice.
 func connect(servers []string, sentinel string, cluster bool) redis.UniversalClient {
 	switch {
 	case sentinel != "":
