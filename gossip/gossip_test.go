@@ -404,7 +404,12 @@ func TestMetaHasTheEtcdAddressIfItFits(t *testing.T) {
 		// addr and etcd are the lengths of the two addresses.
 		addr, etcd int
 		fits       bool
-	}{{10, 10, true}, {10, len(longText), true}, {shortAddrBytesMax + 1, 100, true}, {len(longText), len(longText), false}} {
+	}{
+		{addr: 10, etcd: 10, fits: true},
+		{addr: 10, etcd: len(longText), fits: true},
+		{addr: shortAddrBytesMax + 1, etcd: 100, fits: true},
+		{addr: len(longText), etcd: len(longText), fits: false},
+	} {
 		m := Meta{Node: 7, Addr: longText[:c.addr], EtcdAddr: longText[:c.etcd]}
 		b, err := m.encode("10.0.0.1:7000")
 		if !c.fits {

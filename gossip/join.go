@@ -116,8 +116,8 @@ func (g *Gossip) join(ctx context.Context, addrs []string) (failedAttempts []att
 }
 
 // joinOne joins the nodes at an address that are not members yet. A name may resolve to the
-// addresses of many nodes, including this one. joinOne tries all others and succeeds if one
-// answers.
+// addresses of many nodes, including this one. joinOne skips this node. It fails if the name does
+// not resolve, or if there are other nodes and none of them answers or is already a member.
 func (g *Gossip) joinOne(ctx context.Context, addr string) error {
 	if g.isJoined(addr) {
 		return nil
@@ -253,8 +253,9 @@ func (g *Gossip) Silent() []string {
 	return slices.DeleteFunc(silent, func(addr string) bool { return g.isJoined(addr) || g.isMember(addr) })
 }
 
-// Lonely reports that the node is isolated. If no seed address has answered for some seconds, it returns them all, each
-// with the reason if it is known. It returns nil if there are other members.
+// Lonely returns the seed and remembered addresses that an isolated node has last tried in vain, each with the reason if
+// it is known. It returns nil if there are other members. It also returns nil during the first seconds of isolation,
+// unless a reason is known.
 func (g *Gossip) Lonely() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()

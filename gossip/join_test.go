@@ -56,7 +56,8 @@ func openAndClose(network, addr string) error {
 	return err
 }
 
-// An advertised name that resolves to loopback only on this machine is not passed on to other nodes.
+// A node advertises the IP address to which Options.Advertise resolves. If that name is invalid, it advertises the
+// address at which it listens.
 func TestAdvertisedName(t *testing.T) {
 	for advertise, want := range map[string]string{"127.0.0.3": "127.0.0.3", "localhost": "127.0.0.1", "a..b": "127.0.0.1"} {
 		g := start(t, "1", func(o *Options) { o.Advertise = advertise })
@@ -110,7 +111,7 @@ func TestOneJoinNameMayResolveToAllNodes(t *testing.T) {
 	for i := range 4 {
 		g := start(t, fmt.Sprint(i), joinThroughService)
 		nodes = append(nodes, g)
-		// Add the last two nodes to the name.
+		// After every second node, make the name resolve to the two newest nodes too.
 		if i == 1 || i == 3 {
 			mu.Lock()
 			serviceAddrs = append(serviceAddrs, netip.MustParseAddrPort(nodes[i].Addr()), netip.MustParseAddrPort(nodes[i-1].Addr()))
@@ -179,7 +180,9 @@ func TestStrangersAreSummedUp(t *testing.T) {
 	}
 }
 
-func TestComplaintsAreCounted(t *testing.T) {
+// In each logInterval, there is one line about invalid packets, with the number of those that were not logged, and one
+// warning about the key of the expected host.
+func TestInvalidPacketsAreLoggedOncePerInterval(t *testing.T) {
 	var logs syncBuffer
 	now := time.Unix(1e9, 0)
 	w := &logWriter{logger: slog.New(slog.NewTextHandler(&logs, nil)), now: func() time.Time { return now },
