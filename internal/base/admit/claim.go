@@ -9,7 +9,7 @@ import (
 const (
 	// claimFreeBytes is how much a claim may use without asking the gate.
 	claimFreeBytes = 1 << 20
-	// A claim waits for claimGrowth times its last known need, because the work stopped
+	// A claim waits for up to claimGrowth times its last known need, because the work stopped
 	// before its full need was known.
 	claimGrowth = 4
 	// anonymousTag is the tag for work that has no owner.
@@ -69,8 +69,9 @@ func (c *Claim) grow(bytes int) bool {
 // RefusedBytes returns the number of bytes that the last refused call of Grant asked for.
 func (c *Claim) RefusedBytes() int { return c.refusedNeed }
 
-// Wait waits until the claim has at least the needed number of bytes. The tag decides its place in the queue, and may
-// be zero. The error is ErrTooLarge or ErrBusy. The wait ends with ctx, or if the connection closes meanwhile.
+// Wait waits until the claim has at least the needed number of bytes. It holds no memory meanwhile. The tag identifies
+// the connection whose turn it uses in the queue, and may be zero. The error is ErrTooLarge or ErrBusy. The wait ends
+// with ctx, or if the connection closes meanwhile.
 func (c *Claim) Wait(ctx context.Context, tag Tag, need int) error {
 	g := c.Gate
 	if g == nil || need <= c.bytes {
@@ -123,7 +124,7 @@ func (g *Gate) addClaimed(bytes int) {
 }
 
 // largestClaim returns the limit of a claim. It is less than the largest promise, because
-// such work leaves much garbage.
+// work that needs a claim, such as a script, leaves much garbage.
 func (g *Gate) largestClaim() int { return percent(g.options.Budget.peak(), 70) }
 
 // claimFits reports whether a claim that already has heldBytes can get extraBytes in addition.

@@ -18,7 +18,7 @@ func TestClaimsDoNotWaitForPromises(t *testing.T) {
 			t.Fatal("claims must share a tenth of the memory")
 		}
 		waitResult := make(chan error, 1)
-		go func() { waitResult <- b.Wait(t.Context(), 0, b.RefusedBytes()) }()
+		go func() { waitResult <- b.Wait(t.Context(), 0 /* tag */, b.RefusedBytes()) }()
 		time.Sleep(time.Minute)
 		if len(waitResult) > 0 || !isGranted(a, 120*mib) {
 			t.Fatal("exactly one claim may have more than a tenth of the memory")
@@ -39,7 +39,7 @@ func TestAHugeClaimRunsAloneOrIsRefused(t *testing.T) {
 		n.live.Store(300)
 		for need, want := range map[int]error{500: nil, 600: ErrBusy, 800: ErrTooLarge} {
 			c := &Claim{Gate: n.Gate}
-			if err := c.Wait(t.Context(), 0, need*mib); !errors.Is(err, want) || isGranted(c, need*mib) != (want == nil) {
+			if err := c.Wait(t.Context(), 0 /* tag */, need*mib); !errors.Is(err, want) || isGranted(c, need*mib) != (want == nil) {
 				t.Errorf("%d MiB: got %v, want %v", need, err, want)
 			}
 			c.Release()

@@ -12,8 +12,9 @@
 // Callers must follow three rules:
 //
 //   - Work within [Owner.Allowance] needs no promise.
-//   - Only ports wait for memory. Raft, shard moves, later steps of transactions and renewals of leases never do.
-//   - Work that waits holds no promise, because that could deadlock. [Promise.Grow] does not wait.
+//   - Only the requests of clients wait for memory. Raft, shard moves, later steps of transactions and renewals of
+//     leases never do.
+//   - Work that waits for a promise must hold no other, because that could deadlock. [Promise.Grow] does not wait.
 //     Redis commands and scripts that run at a leader use a [Claim] instead, because the port that received
 //     them may already hold a promise.
 //

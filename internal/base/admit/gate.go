@@ -51,7 +51,7 @@ type Gate struct {
 	owners     owners
 }
 
-// New returns a gate. It runs a goroutine only while work waits for memory.
+// New returns a gate. The gate runs a goroutine only while memory is short.
 func New(o Options) *Gate {
 	o.Cores = cmp.Or(o.Cores, runtime.GOMAXPROCS(0))
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))

@@ -17,7 +17,8 @@ const mib = 1 << 20
 // testNode is a gate with 1,000 MiB and a heap that the test sets. So its ceiling is 600 MiB.
 type testNode struct {
 	*Gate
-	t             *testing.T
+	t *testing.T
+	// live and garbage are the two parts of the heap, in MiB.
 	live, garbage atomic.Int64
 }
 
@@ -180,15 +181,17 @@ func TestTheQueueIsFair(t *testing.T) {
 		}
 		return n
 	}
+	// User 1 keeps about 100 requests of cost 100 in the queue, on one connection or on one each. Then a request with the
+	// case's user and cost arrives on a new connection. At most aheadMax requests may be served before it.
 	for name, c := range map[string]struct {
 		oneConnection  bool
 		user           userID
 		cost, aheadMax int
 	}{
-		"another user passes many connections":  {false, 2, 100, 1},
-		"another connection passes a pipeline":  {true, 1, 100, 2},
-		"a small request passes large ones":     {false, 1, 10, 0},
-		"a large request is not passed forever": {false, 1, 300, 400},
+		"another user passes many connections":  {oneConnection: false, user: 2, cost: 100, aheadMax: 1},
+		"another connection passes a pipeline":  {oneConnection: true, user: 1, cost: 100, aheadMax: 2},
+		"a small request passes large ones":     {oneConnection: false, user: 1, cost: 10, aheadMax: 0},
+		"a large request is not passed forever": {oneConnection: false, user: 1, cost: 300, aheadMax: 400},
 	} {
 		q = queue{}
 		f := new(flow)

@@ -17,6 +17,7 @@ func NewBudget(configuredBytes int64, nodes int) Budget {
 	b := chooseBudget(configuredBytes, cgroup.MemoryBytes(os.DirFS("/")), machineBytes())
 	b.Nodes = nodes
 	if limit := debug.SetMemoryLimit(-1); limit < int64(b.RuntimeLimit()) {
+		// GOMEMLIMIT is lower than the budget needs. Size the caches for the budget of which it would be 75%.
 		b.cacheBasis = int(limit) / 3 * 4
 	}
 	return b

@@ -151,8 +151,8 @@ func (o *Owner) tryTake(bytes int) *Promise {
 	return &Promise{owner: o, bytes: bytes, isModest: isModest}
 }
 
-// Fits reports whether an existing reply of the given length may be kept. If not, the
-// caller should drop it, take ReplyCopies times the length, and run the read again.
+// Fits reports whether there is memory for a reply of the given length that a read has already produced. If not, the
+// caller should drop the reply, call Take for ReplyCopies times the length, and run the read again.
 func (o *Owner) Fits(length int) bool {
 	if o == nil {
 		return true
@@ -236,7 +236,7 @@ func (g *Gate) free() int {
 	return (budget.ceiling()-g.options.Heap.Bytes())/budget.nodes() - g.memory.promised
 }
 
-// exhausted reports whether the heap is so large that not even waiters and connections are accepted.
+// exhausted reports whether the heap is so large that the gate refuses even new waiters and connections.
 func (g *Gate) exhausted() bool {
 	return g.options.Heap.Bytes() > percent(g.options.Budget.peak(), 75)
 }
@@ -256,6 +256,6 @@ func (g *Gate) grantMemory() {
 func (g *Gate) promiseTo(w *waiter) {
 	g.memory.queue.serve(w)
 	g.memory.progressAt = time.Now()
-	w.owner.addPromised(w.cost, false)
+	w.owner.addPromised(w.cost, false /* isModest */)
 	w.finishWait(nil)
 }

@@ -11,7 +11,8 @@ import (
 //
 // The zero value is an empty queue. It is not safe for concurrent use.
 type queue struct {
-	// users has the users with waiters, and those idle users whose servedCost is still ahead of clock.
+	// users has the users with waiters. It also keeps idle users, so that they return with their servedCost, until
+	// there are too many; see idleUsersMax.
 	users map[userID]*userQueue
 	// waitingUsers has the users with waiters.
 	waitingUsers indexedHeap[*userQueue]
@@ -151,7 +152,7 @@ func (u *userQueue) charge(cost int) {
 	u.reorder()
 }
 
-// reorder updates the user's position in the queue after its service or its waiters have
+// reorder updates the user's position in the queue after its servedCost or its waiters have
 // changed.
 func (u *userQueue) reorder() {
 	switch users, hasWaiters := &u.queue.waitingUsers, len(u.waiters) > 0; {

@@ -21,8 +21,8 @@ type standing struct {
 
 func (g *Gate) standingLimit() int { return g.options.Budget.Share(4) }
 
-// ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The other ports
-// leave some room for the gRPC port, which the commands of operators need.
+// ReserveConnection reserves the memory of the connection itself until Close, or returns ErrBusy. The last 64th of
+// the standing memory is only for connections to the gRPC port, because the commands of operators use that port.
 func (o *Owner) ReserveConnection(bytes int) error {
 	return o.reserve(bytes, func(freeBytes int) bool {
 		return freeBytes >= o.gate.standingLimit()/64 || freeBytes >= 0 && o.port == GRPC
@@ -90,7 +90,7 @@ func (o *Owner) reserve(bytes int, isAllowed func(freeBytes int) bool) error {
 	return nil
 }
 
-// Release gives back memory from Reserve. After Close it does nothing.
+// Release gives back memory from Reserve or ReserveForRequest. After Close it does nothing.
 func (o *Owner) Release(bytes int) {
 	if o == nil {
 		return

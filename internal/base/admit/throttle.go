@@ -6,7 +6,8 @@ import (
 )
 
 const (
-	// throttleBurst is how much unused time a Throttle saves, because timers fire late.
+	// throttleBurst is how much unused time a Throttle may make up for later. Without it, timers that fire late would
+	// lower the rate.
 	throttleBurst = 20 * time.Millisecond
 	// throttleDebtMax limits for how long earlier writes hold back the next one.
 	throttleDebtMax = time.Second

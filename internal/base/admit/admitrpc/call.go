@@ -53,8 +53,8 @@ func (c *Conn) endGrant(g grant) {
 	g.promise.End()
 }
 
-// BeginCall returns the call of a client, which must be ended, or nil for a call from a node. The server does this
-// itself for gRPC. Other calls need Conn.Peer in ctx.
+// BeginCall returns a Call for a client, or nil for a node. The caller must end the Call. The server calls BeginCall
+// itself for gRPC calls. For other calls, ctx must carry the result of Conn.Peer.
 func BeginCall(ctx context.Context) (*Call, error) {
 	conn := connOf(ctx)
 	if conn == nil {
@@ -121,7 +121,7 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 		return false, nil
 	}
 	bufferedBytes := c.conn.windowBytes
-	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on such a stream.
+	if _, hasDeadline := c.Deadline(); c.isSingleRequest || hasDeadline { // The Go client sends one message on a stream with a deadline.
 		bufferedBytes = min(bufferedBytes, length)
 	}
 	if c.isSingleRequest {
@@ -134,7 +134,7 @@ func (c *Call) Admit(length int) (tookPromise bool, err error) {
 		}
 		c.conn.allowanceUsed.Add(-int64(length))
 	}
-	return true, c.takePromise(length, 0, bufferedBytes)
+	return true, c.takePromise(length, 0 /* decodedBytes */, bufferedBytes)
 }
 
 // takePromise replaces the call's memory with a promise for a request and for the decodedBytes that its decoded form
@@ -149,7 +149,7 @@ func (c *Call) takePromise(length, decodedBytes, bufferedBytes int) error {
 	if c.waitMax != nil {
 		if limit, limited := c.waitMax(length); limited {
 			var cancel context.CancelFunc
-			ctx, cancel = context.WithCancel(ctx) // With a deadline, the function take would subtract a margin.
+			ctx, cancel = context.WithCancel(ctx) // Not WithTimeout: the function take would end the wait before a deadline.
 			defer cancel()
 			defer time.AfterFunc(limit, cancel).Stop()
 		}

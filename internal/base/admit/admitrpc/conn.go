@@ -70,8 +70,8 @@ const emptySettings = "\x00\x00\x00\x04\x00\x00\x00\x00\x00"
 
 // greet sends the server's preface early, so that the peer can begin its calls before one
 // of the two servers is chosen. That saves a round trip on a relayed connection. A node
-// that may soon refuse connections does not greet, so that a refused client knows that it
-// has sent nothing.
+// that may soon refuse connections does not greet. A client that it refuses has then begun
+// no call, and so knows that its requests had no effect.
 func (s *Server) greet(c net.Conn) error {
 	if gate := s.options.Gate; gate != nil {
 		if stats := gate.Stats(); stats.Heap >= stats.Limit/10*7 || stats.Standing >= stats.StandingLimit/8*7 {

@@ -151,7 +151,7 @@ func (c *Call) decodeGzip(body mem.BufferSlice, m any) error {
 	case length <= admit.AllowanceMax:
 		_, err = c.Admit(int(length))
 	case !c.grow(max(int(length)-body.Len(), 0) * admit.RequestCopies):
-		err = c.takeLargerPromise(int(length), 0, body)
+		err = c.takeLargerPromise(int(length), 0 /* decodedBytes */, body)
 	}
 	if err != nil {
 		return err

@@ -137,7 +137,8 @@ func (s *Server) wrapUnary(handle grpc.MethodHandler) grpc.MethodHandler {
 
 // growStack grows the goroutine's stack to the size that a typical call needs. That is
 // cheap while the stack is shallow. Otherwise the runtime would copy the stack deep in
-// the decoder, and again in the handler.
+// the decoder, and again in the handler. The index only keeps the compiler from removing
+// the array.
 //
 //go:noinline
 func growStack(index int) byte {

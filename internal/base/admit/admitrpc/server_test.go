@@ -93,7 +93,7 @@ func TestStreamsShareTheAllowance(t *testing.T) {
 			w.must(clientEnd.Send(batch(admit.AllowanceMax * 2 / 3)))
 			received := startReceiving(serverEnd)
 			if IsWaiting(serverEnd.Context()) != wantWaiting || (len(received) == 0) != wantWaiting {
-				w.Errorf("Waiting is %v and %d messages have arrived, want waiting: %v", IsWaiting(serverEnd.Context()), len(received), wantWaiting)
+				w.Errorf("IsWaiting is %v and %d messages have arrived, want waiting: %v", IsWaiting(serverEnd.Context()), len(received), wantWaiting)
 			}
 		}
 	})

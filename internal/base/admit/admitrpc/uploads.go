@@ -10,7 +10,7 @@ import (
 )
 
 // uploadBytesMin is the length from which a request that is still arriving can be aborted. Shorter ones cannot,
-// because it costs a goroutine.
+// because a read that can be aborted needs its own goroutine.
 const uploadBytesMin = 8 << 10
 
 var errStalled = fmt.Errorf("%w: the request arrived too slowly while others waited for memory", admit.ErrBusy)

@@ -17,7 +17,7 @@ const callBytes = 12 << 10
 // Take calls admit.Owner.Take for the owner of a call. The error is a Refusal. The caller
 // must hold no promise, not even that of its request; see KeepRequestMemory.
 func Take(ctx context.Context, bytes int) (*admit.Promise, error) {
-	return take(ctx, admit.OwnerOf(ctx), bytes, 0)
+	return take(ctx, admit.OwnerOf(ctx), bytes, 0 /* bufferedBytes */)
 }
 
 // take waits for a promise. Meanwhile it reserves the memory that the waiting call
