@@ -21,7 +21,7 @@ func TestWaitsGrowToTheirLimit(t *testing.T) {
 
 func TestJitterTakesOffUpToHalf(t *testing.T) {
 	for random, want := range map[uint64]time.Duration{0: 10, 10: 20, 11: 10} {
-		if got := (Backoff{First: 10, Max: 1000}).Jittered(1, random); got != want {
+		if got := (Backoff{First: 10, Max: 1000}).Jittered(1 /* retries */, random); got != want {
 			t.Errorf("with the random number %d: got %d, want %d", random, got, want)
 		}
 	}
