@@ -12,7 +12,7 @@ func TestParse(t *testing.T) {
 	}
 }
 
-func TestExactIsReadBack(t *testing.T) {
+func TestExactTextIsReadBack(t *testing.T) {
 	for bytes, want := range map[uint64]string{0: "0B", 5_000_000: "5000000B", 3 << 10: "3KiB", 64 << 20: "64MiB", 1 << 40: "1024GiB"} {
 		if parsed, err := Parse(ExactText(bytes)); ExactText(bytes) != want || uint64(parsed) != bytes || err != nil {
 			t.Errorf("%d is written as %s, and read as %d: %v", bytes, ExactText(bytes), parsed, err)
