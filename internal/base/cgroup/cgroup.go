@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// MemoryBytes returns the limit of memory.
+// MemoryBytes returns the memory limit in bytes.
 func MemoryBytes(root fs.FS) int64 {
 	return lowestLimit(root, "memory", func(dir string) int64 {
 		n := readNumbers(root, dir, "memory.max", "memory.limit_in_bytes")

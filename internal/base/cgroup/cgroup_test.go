@@ -6,6 +6,8 @@ import (
 )
 
 func TestLimitsAreFound(t *testing.T) {
+	// Each case has the content of /proc/self/cgroup and the files in /sys/fs/cgroup. The expected memory and CPU limits
+	// follow, with 0 for none.
 	for _, c := range []struct {
 		groups     string
 		files      map[string]string
