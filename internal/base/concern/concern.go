@@ -7,7 +7,7 @@ import (
 	flotillav1 "github.com/flotilla-kv/flotilla/api/flotilla/v1"
 )
 
-// Kind is a kind of concern. Each has an alert, whose name is "Flotilla" followed by the kind.
+// Kind is a kind of concern. Each kind except Other has an alert, whose name is "Flotilla" followed by the kind.
 type Kind string
 
 // The runbooks in docs/monitoring.md and docs/damage.md explain the kinds. Their values must not change.
@@ -75,10 +75,14 @@ func Kinds() []Kind {
 }
 
 // Problems returns a problem of this kind for each text.
-func (k Kind) Problems(texts ...string) []*flotillav1.Concern { return k.toConcerns(true, texts) }
+func (k Kind) Problems(texts ...string) []*flotillav1.Concern {
+	return k.toConcerns(true /* isProblem */, texts)
+}
 
 // Warnings returns a warning of this kind for each text.
-func (k Kind) Warnings(texts ...string) []*flotillav1.Concern { return k.toConcerns(false, texts) }
+func (k Kind) Warnings(texts ...string) []*flotillav1.Concern {
+	return k.toConcerns(false /* isProblem */, texts)
+}
 
 func (k Kind) toConcerns(isProblem bool, texts []string) (concerns []*flotillav1.Concern) {
 	for _, text := range texts {
