@@ -22,7 +22,8 @@ type Ballast struct {
 	path string
 
 	mu sync.Mutex // mu guards size and the file.
-	// size is 0 if there is no file, or only one from an earlier start.
+	// size is how much Fill has reserved. It is 0 after Release, and for a file from an earlier start. It is
+	// ballastBytes, without a file, if the file system cannot preallocate.
 	size int64
 }
 

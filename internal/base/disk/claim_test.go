@@ -85,8 +85,8 @@ func TestAClosedClaimWritesNothing(t *testing.T) {
 	}
 }
 
-// TestPreparedIsDurable checks that a power failure at any time leaves a FORMAT file of one
-// level or the other, and never loses a level that Prepare has confirmed.
+// TestPreparedIsDurable checks that a power failure never loses a level that Prepare has
+// confirmed, no matter how much unsynced data survives.
 func TestPreparedIsDurable(t *testing.T) {
 	fs := vfs.NewCrashableMem()
 	c := claimTestDir(t, fs)
@@ -138,7 +138,8 @@ func TestFormatOfANewerRelease(t *testing.T) {
 	}
 }
 
-// TestWhyALockFails checks that a directory of another user is not reported as "in use".
+// TestWhyALockFails checks that a directory of another user is not reported as "in use". Each case has the error of
+// the lock, whether ClaimDir must return ErrInUse, and a part of its message.
 func TestWhyALockFails(t *testing.T) {
 	for _, test := range []struct {
 		err   error

@@ -8,7 +8,6 @@
 //	FORMAT    "flotilla <kind> <level>\n", and from level 2 on "(<release>)\n"
 //
 // The level is the feature level for which the store is prepared; see package protocol. The release
-// The level is the feature level for which the store is prepared; see package protocol. The release
 // is the first one that supports it. The format of the files in the directory may only change
 // with the level.
 //

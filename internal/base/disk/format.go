@@ -76,7 +76,7 @@ func writeFormat(fs vfs.FS, dir, kind string, level uint32) error {
 	return WriteFile(fs, fs.PathJoin(dir, "FORMAT"), []byte(formatText(kind, level)))
 }
 
-// releaseIn returns the release in the brackets of a FORMAT file, or "" if there is none that can
+// releaseIn returns the release in the parentheses of a FORMAT file, or "" if there is none that can
 // be shown to a user.
 func releaseIn(text string) string {
 	_, after, _ := strings.Cut(text, "(")

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// One of timedEvery reads is timed.
+	// On average, one in timedEvery reads is timed.
 	timedEvery = 8
 	// While reads are slow, fewer are timed, because each timed read blocks a processor until the disk has responded.
 	timedEveryWhileSlow = 64
@@ -35,9 +35,9 @@ const (
 // OverlapFS lets many random reads wait for the disk at the same time.
 //
 // A thread that waits in a read keeps its Go processor for some time, so other goroutines cannot start their reads.
-// While reads are slow, each one therefore asks the kernel for its data, and yields. Then the reads take turns to block,
-// so that the other processors stay free. On systems without such a hint, reads overlap as far as the runtime starts
-// threads for them.
+// While reads are slow, each one therefore tells the kernel to prefetch its data, and yields. Then the reads take turns
+// to block, so that the other processors stay free. On systems that cannot prefetch, reads overlap as far as the runtime
+// starts threads for them.
 type OverlapFS struct {
 	vfs.FS
 	// blocking is a semaphore for the prefetched reads that block their threads.

@@ -46,7 +46,8 @@ func isTable(name string) bool {
 	return ext == ".sst" || ext == ".blob"
 }
 
-// retryWhileFull runs an operation on the named file, and retries it while the disk is full.
+// retryWhileFull runs an operation on the named file, and retries it while the disk is full. For a table, it
+// returns a *FullError instead. An empty name makes it retry for any kind of file.
 func (s *Space) retryWhileFull(name string, operation func() error) error {
 	for {
 		err := operation()

@@ -67,7 +67,7 @@ func restrictToOwner[F any](name string, f F, err error) (F, error) {
 // file system has no permissions, or another user owns the files. The node can run nevertheless.
 //
 // Protect does not change the permissions of dir itself if others seem to use it too: if it has
-// other directories besides the stores, or if everybody may create files in it.
+// other directories besides the stores, or if it has the sticky bit, like /tmp.
 func Protect(fs vfs.FS, dir string, stores ...string) error {
 	if vfs.Root(fs) != vfs.Default {
 		return nil

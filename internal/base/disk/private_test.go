@@ -69,7 +69,7 @@ func newWorldReadableDir(t *testing.T) string {
 	return dir
 }
 
-func TestOldDirectoriesAreClosed(t *testing.T) {
+func TestOldDirectoriesBecomePrivate(t *testing.T) {
 	dir := newWorldReadableDir(t)
 	if err := Protect(vfs.Default, dir, "log", "state"); err != nil {
 		t.Fatal(err)

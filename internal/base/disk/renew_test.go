@@ -22,16 +22,16 @@ func matchName(wantName string) func(string) bool {
 // last sync fails. The next process finds both. Once it relies on them, they must survive a
 // power failure.
 func TestNamesThatWereNotSynced(t *testing.T) {
-	fs := disktest.New(1)
+	fs := disktest.New(1 /* seed */)
 	fs.FailSync(matchName("a"))
 	if err := MakeDir(fs, "a/b"); !errors.Is(err, syscall.EIO) {
 		t.Fatalf("MakeDir with a failing sync: got %v, want EIO", err)
 	}
-	fs = fs.AfterKill(0)
+	fs = fs.AfterKill(0 /* evictPercent */)
 	if err := MakeDir(fs, "a/b"); err != nil {
 		t.Fatal(err)
 	}
-	fs = fs.AfterPowerCut(0)
+	fs = fs.AfterPowerCut(0 /* writtenPercent */)
 	if _, err := fs.Stat("a/b"); err != nil {
 		t.Errorf("the directory is gone: %v", err)
 	}
@@ -56,12 +56,12 @@ func TestNamesThatWereNotSynced(t *testing.T) {
 	}
 }
 
-// TestRenew checks that RewriteAndSync makes data durable after a failed sync, whereas a second sync
+// TestRewriteAndSync checks that RewriteAndSync makes data durable after a failed sync, whereas a second sync
 // does not.
-func TestRenew(t *testing.T) {
+func TestRewriteAndSync(t *testing.T) {
 	want := bytes.Repeat([]byte("content"), renewStepBytes/4)
-	for _, renewed := range []bool{false, true} {
-		fs := disktest.New(1)
+	for _, rewritten := range []bool{false, true} {
+		fs := disktest.New(1 /* seed */)
 		f, err := fs.Create("file", vfs.WriteCategoryUnspecified)
 		if err != nil {
 			t.Fatal(err)
@@ -76,22 +76,22 @@ func TestRenew(t *testing.T) {
 		if err := f.Sync(); !errors.Is(err, syscall.EIO) {
 			t.Fatalf("the failing sync: got %v, want EIO", err)
 		}
-		fs = fs.AfterKill(0)
+		fs = fs.AfterKill(0 /* evictPercent */)
 		if f, err = fs.OpenReadWrite("file", vfs.WriteCategoryUnspecified); err != nil {
 			t.Fatal(err)
 		}
 		err = f.Sync()
-		if renewed {
+		if rewritten {
 			err = RewriteAndSync(f, 0, int64(len(want)))
 		}
 		if err != nil {
 			t.Fatal(err)
 		}
-		if f, err = fs.AfterPowerCut(0).Open("file"); err != nil {
+		if f, err = fs.AfterPowerCut(0 /* writtenPercent */).Open("file"); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := io.ReadAll(f); err != nil || bytes.Equal(got, want) != renewed {
-			t.Errorf("renewed %v: content intact: %v, want the opposite; error: %v", renewed, !renewed, err)
+		if got, err := io.ReadAll(f); err != nil || bytes.Equal(got, want) != rewritten {
+			t.Errorf("rewritten %v: content intact: %v, want the opposite; error: %v", rewritten, !rewritten, err)
 		}
 	}
 }
