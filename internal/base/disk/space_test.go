@@ -139,7 +139,8 @@ func TestSpaceWithAClockSetBack(t *testing.T) {
 	s := NewSpace(newSmallDisk(10*gib), "data", discardLogger())
 	s.noteFull(syscall.ENOSPC)
 	later := time.Now().Add(fullHold)
-	// This is one second in the first word of a time.Time that has a monotonic reading.
+	// Set the wall clock of later back by an hour, and leave its monotonic reading alone. The first word of such a
+	// time.Time has the seconds of the wall clock from bit 30 upward.
 	const second = 1 << 30
 	*(*uint64)(unsafe.Pointer(&later)) -= 3600 * second
 	if shift := time.Until(later.Round(0)); shift > -time.Minute {
@@ -164,11 +165,11 @@ func TestOperationsThatFailAtOnceOnAFullDisk(t *testing.T) {
 			t.Errorf("%s: got %v, want a full disk (as a FullError: %v)", when, err, isTable)
 		}
 	}
-	wantCreateFails("before the stores are open", "log", false)
+	wantCreateFails("before the stores are open", "log", false /* isTable */)
 	s.AllowWaiting()
-	wantCreateFails("a table", "000001.sst", true)
+	wantCreateFails("a table", "000001.sst", true /* isTable */)
 	s.Close()
-	wantCreateFails("after Close", "log", false)
+	wantCreateFails("after Close", "log", false /* isTable */)
 
 	broken := errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		if op.Kind == errorfs.OpFileSync {

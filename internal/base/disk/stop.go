@@ -14,8 +14,8 @@ import (
 
 // Stop stops a store when its disk fails. After the first failure it logs the error, closes the channel that
 // Failed returns, and calls the node's callback once. The callback has a goroutine of its own,
-// because Pebble reports failures under its locks. Results of the store after the failure
-// are invalid.
+// because Pebble reports failures under its locks. Whatever the store returns after the
+// failure is invalid.
 //
 // Pebble reports a failed write-ahead log or manifest by calling Logger.Fatalf in the
 // middle of a commit, and relies on it not to return. It reports a failed flush or
@@ -131,8 +131,8 @@ func (s *Stop) Open(dir string, options *pebble.Options) (*pebble.DB, error) {
 	return <-opened, nil
 }
 
-// Prepare prepares the store's directory for a feature level; see Claim.Prepare. If that fails, the
-// store stops, because it is not known what the disk has.
+// Prepare prepares the store's directory for a feature level; see Claim.Prepare. If the write fails, the
+// store stops, because it is not known what the disk has. An unsupported level or a closed claim does not stop it.
 func (s *Stop) Prepare(c *Claim, level uint32) error {
 	if err := s.Err(); err != nil {
 		return err
