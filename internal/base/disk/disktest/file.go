@@ -138,7 +138,7 @@ func (f *file) Stat() (vfs.FileInfo, error) {
 	return sizedFileInfo{info, int64(len(f.inode.cache))}, err
 }
 
-// sizedFileInfo is a FileInfo with the right size.
+// sizedFileInfo is a FileInfo with the size of the inode's content. The file in the underlying vfs.FS is empty.
 type sizedFileInfo struct {
 	vfs.FileInfo
 	size int64

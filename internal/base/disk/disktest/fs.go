@@ -81,8 +81,8 @@ func (fs *FS) AfterKill(evictPercent int) *FS {
 	return next
 }
 
-// AfterPowerCut returns the content of the disk if the power fails now. writtenPercent is the probability that an
-// unsynced block has reached the disk.
+// AfterPowerCut returns the content of the disk if the power fails now. writtenPercent is the probability, in percent,
+// that an unsynced block has reached the disk.
 func (fs *FS) AfterPowerCut(writtenPercent int) *FS {
 	fs.mu.Lock()
 	defer fs.mu.Unlock()
@@ -271,7 +271,7 @@ type directory struct {
 }
 
 // Sync writes the names of a directory to the disk. A directory can be synced again after a failure,
-// because file systems keep their own data in a journal.
+// because file systems keep their metadata in a journal.
 func (d *directory) Sync() error {
 	d.fs.mu.Lock()
 	defer d.fs.mu.Unlock()
