@@ -17,7 +17,7 @@ const (
 	passShare = 0.5
 	// pauseMax limits the pause after a file, so that the pass over a small store ends sooner.
 	pauseMax = time.Hour
-	// bytesPerSecond is the speed within a file, unless the period demands more.
+	// bytesPerSecond is the speed at which a file is read. A pass reads faster if it would otherwise not end in time.
 	bytesPerSecond = 20 << 20
 	// A file with a problem is checked again after retryMin. The pause doubles up to retryMax.
 	retryMin = 10 * time.Second
@@ -35,8 +35,8 @@ func (c *Checker) SetPeriod(period time.Duration) {
 	}
 }
 
-// Run does the background work until ctx ends. If a call of Check is reading then, Run waits for it, and it lets no
-// further call begin, so that the stores can be closed.
+// Run does the background work until ctx ends. Before it returns, it waits for the call of Check that is reading, if
+// any, and keeps further calls from reading. The stores can then be closed.
 func (c *Checker) Run(ctx context.Context) {
 	defer func() { c.readSlot <- struct{}{} }()
 	var retries sync.WaitGroup

@@ -112,8 +112,8 @@ func (c *Checker) LastPass() Pass { return c.record.Load().Last }
 // Problems returns the problems that are not solved yet. The caller must not change them.
 func (c *Checker) Problems() []Problem { return c.record.Load().Open }
 
-// Check reads the files of a group at full speed, or all files for group 0. Unless the function progress is nil, it is
-// called with the bytes done and the total. After an error, the result has what was found until then.
+// Check reads the files of a group at full speed, or all files for group 0. It reports the bytes done and the total
+// to the function progress, which may be nil. After an error, the result has what was found until then.
 func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(done, total int64)) (Pass, error) {
 	select {
 	case c.callerSlots <- struct{}{}:
@@ -158,7 +158,8 @@ func (c *Checker) Check(ctx context.Context, group raft.GroupID, progress func(d
 	return pass, nil
 }
 
-// list returns files in the order of a pass. It forgets the problems of files that are no longer needed.
+// list returns the files of a group in the order of a pass. For group 0 it returns all files, and forgets the problems
+// of files that are no longer listed.
 func (c *Checker) list(ctx context.Context, group raft.GroupID) ([]File, error) {
 	openProblems := c.Problems()
 	files, err := c.options.List(ctx, group)

@@ -35,6 +35,7 @@ type rig struct {
 	reports   []string
 }
 
+// withRig runs a test on a fake clock. Each file has fileBytes, and a period of 0 turns the background passes off.
 func withRig(t *testing.T, fileBytes int64, period time.Duration, test func(*testing.T, *rig)) {
 	bubble.Test(t, func(t *testing.T) {
 		r := &rig{t: t, fs: vfs.NewMem(), fileBytes: fileBytes, stop: func() {}}
@@ -91,6 +92,8 @@ func (r *rig) files(context.Context, raft.GroupID) (files []File, _ error) {
 	return files, nil
 }
 
+// expectReads sleeps for delay, and then checks how often each of the files 0 to 3 has been read to its end.
+// A pass reads them in the order 1, 2, 3, 0.
 func (r *rig) expectReads(delay time.Duration, want ...int) {
 	r.t.Helper()
 	time.Sleep(delay)
@@ -149,7 +152,7 @@ func TestCheckOnDemand(t *testing.T) {
 			}
 		})
 		r.expectReads(0, 0, 1, 0, 0)
-		if _, groupErr := r.Check(t.Context(), 2, nil); !errors.Is(err, context.Canceled) || groupErr != nil || !r.LastPass().Began.IsZero() {
+		if _, groupErr := r.Check(t.Context(), 2 /* group */, nil); !errors.Is(err, context.Canceled) || groupErr != nil || !r.LastPass().Began.IsZero() {
 			t.Fatalf("a canceled check returned %v, the check of a group %v, and the last pass is %+v; want Canceled, nil and none", err, groupErr, r.LastPass())
 		}
 		damaged := Finding{Replicas: []raft.ReplicaKey{{Group: 2, Replica: 1}}}
@@ -163,7 +166,7 @@ func TestCheckOnDemand(t *testing.T) {
 }
 
 func TestCallersAreBounded(t *testing.T) {
-	withRig(t, 0, 0, func(t *testing.T, r *rig) {
+	withRig(t, 0 /* fileBytes */, 0 /* period */, func(t *testing.T, r *rig) {
 		release := make(chan struct{})
 		for range callersMax {
 			go func() { _, _ = r.Check(t.Context(), 2, func(_, _ int64) { <-release }) }()
@@ -178,7 +181,7 @@ func TestCallersAreBounded(t *testing.T) {
 }
 
 func TestProblemsStayUntilTheyAreSolved(t *testing.T) {
-	withRig(t, 0, 0, func(t *testing.T, r *rig) {
+	withRig(t, 0 /* fileBytes */, 0 /* period */, func(t *testing.T, r *rig) {
 		r.locked(func() {
 			r.findings = [4]Finding{{}, {Cause: syscall.EIO}, {Cause: syscall.ENOENT}, {Cause: syscall.EMFILE}}
 		})

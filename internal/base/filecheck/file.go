@@ -18,8 +18,8 @@ type File struct {
 	Path string
 	// Bytes is about how much Check reads.
 	Bytes int64
-	// Number is higher for newer files, which lets a pass continue after a restart. It is 0 for the files that each
-	// start reads anyway. A pass reads those last.
+	// Number is higher for newer files, which lets a pass continue after a restart. It is 0 for the files that the
+	// store reads anyway whenever it starts. A pass reads those last.
 	Number uint64
 	// Suspect is true if the store has found damage in the file, and waits for a check to
 	// repair it.
@@ -31,7 +31,8 @@ type File struct {
 
 // Finding is the result of checking a file. It is zero if the file is intact.
 type Finding struct {
-	// Replicas are marked as damaged, and have data in the damaged file. Their repair removes the damage.
+	// Replicas lists the replicas that have data in the damaged file. They have been marked as damaged, and their
+	// repair removes the damage.
 	Replicas []raft.ReplicaKey
 	// Cause describes a problem that no repair of a replica will solve.
 	Cause error

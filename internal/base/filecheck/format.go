@@ -12,7 +12,7 @@ import (
 func FormatFile(claim *disk.Claim, fs vfs.FS, dir string) File {
 	path := fs.PathJoin(dir, "FORMAT")
 	return File{Path: path, Check: func(context.Context, Meter) (Finding, error) {
-		_, err := ReadSmall(fs, path, 1) // This replaces the cached content by that of the disk.
+		_, err := ReadSmall(fs, path, 1) // This drops the cached pages, so that CheckFormat sees what the disk has.
 		if err == nil {
 			err = claim.CheckFormat()
 		}
