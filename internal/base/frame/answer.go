@@ -5,10 +5,10 @@ import (
 	"slices"
 )
 
-// Limits of the total size of the responses to a frame. Commands that would exceed them are refused.
+// Limits of the total size of the answers to a frame. Commands that would exceed them are refused.
 const (
 	ReadAnswerBytesMax = 4 << 20
-	// WriteAnswerBytesMax is lower, because responses to writes are stored for deduplication.
+	// WriteAnswerBytesMax is lower, because answers to writes are stored for deduplication.
 	WriteAnswerBytesMax = 256 << 10
 )
 
@@ -38,7 +38,7 @@ func (r *Result) Append(buf []byte) []byte {
 	return binary.AppendVarint(binary.AppendVarint(append(buf, r.Type), r.Number), r.Expires)
 }
 
-// Cut decodes the first result of a response into r, which then aliases the input. ok is false if the result is
+// Cut decodes the first result of an answer into r, which then aliases the input. ok is false if the result is
 // malformed.
 func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 	d := decoder{b: answer}
@@ -53,7 +53,7 @@ func (r *Result) Cut(answer []byte) (rest []byte, ok bool) {
 	return d.b, !d.failed
 }
 
-// BeginAnswer appends an empty response, which means that the command was refused. To return results instead, the
+// BeginAnswer appends an empty answer, which means that the command was refused. To return results instead, the
 // caller appends them and then calls EndAnswer with the original len(buf).
 func BeginAnswer(buf []byte) []byte { return append(buf, 0, 0, 0, 0) }
 

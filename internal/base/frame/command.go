@@ -28,7 +28,7 @@ const (
 	KindCount = 4
 )
 
-// Further flags of a command.
+// The flags of a command besides its Kind. followsFlag stands for Head.HasSameCaller, and Skip sets skippedFlag.
 const (
 	followsFlag = 4
 	skippedFlag = 8

@@ -48,8 +48,8 @@ func TestTheFormatStays(t *testing.T) {
 	}
 }
 
-// In TestARefusalConcernsOneCallerAndOneShard, each of two callers has commands for shards
-// 1, 2 and 1.
+// In TestARefusalConcernsOneCallerAndOneShard, each of two callers has commands for shards 1, 2 and 1. Command 0 is
+// refused. That must also refuse command 2, which has the same caller and shard, but no other.
 func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 	var callerCommands []byte
 	for _, shard := range []uint32{1, 2, 1} {
@@ -71,7 +71,7 @@ func TestARefusalConcernsOneCallerAndOneShard(t *testing.T) {
 
 func TestCheckRefuses(t *testing.T) {
 	command := commandOf(nil, Head{Shard: 3}, Op{Kind: Get, Key: []byte("k")})
-	if kind, n := Check(bytes.Repeat(command, CommandsMax), 4); kind != 0 || n != CommandsMax {
+	if kind, n := Check(bytes.Repeat(command, CommandsMax), 4 /* shards */); kind != 0 || n != CommandsMax {
 		t.Errorf("a full frame has kind %d and %d commands", kind, n)
 	}
 	for name, b := range map[string][]byte{
@@ -82,7 +82,7 @@ func TestCheckRefuses(t *testing.T) {
 		"too many":        bytes.Repeat(command, CommandsMax+1),
 		"too large":       bytes.Repeat(commandOf(nil, Head{}, Op{Kind: Put, Value: make([]byte, 16<<10)}), 64),
 	} {
-		if _, n := Check(b, 4); n != 0 {
+		if _, n := Check(b, 4 /* shards */); n != 0 {
 			t.Errorf("%s: %d commands are accepted", name, n)
 		}
 	}
