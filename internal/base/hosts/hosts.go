@@ -77,10 +77,13 @@ type Finder struct {
 // them, so their route is the default route.
 var defaultRouteTargets = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:9"), netip.MustParseAddrPort("[2001:db8::1]:9")}
 
-// OwnAddress returns the address at which other machines can reach a port that listens on all interfaces. That is the source
-// address of packets to the peers, which are HOST:PORTs. If no peer can be resolved, it is the source address of
-// packets on the default route. It is a loopback address if all peers are on this machine. If there is no route,
-// hasRoute is false, and it returns the address of an interface that is up, or a loopback address.
+// OwnAddress returns the address at which other machines can reach a port that listens on all interfaces. The peers
+// are HOST:PORTs. The result is the first of these that exists:
+//
+//  1. The source address of packets to a peer. A loopback address counts only if all peers can be resolved, and no
+//     peer is reached from another address.
+//  2. The source address of packets on the default route.
+//  3. The address of an interface that is up, or else 127.0.0.1. In this case hasRoute is false.
 func (f Finder) OwnAddress(ctx context.Context, peers []string, onlyIPv4 bool) (addr netip.Addr, hasRoute bool) {
 	if f.Source == nil {
 		f.Source = routeSource
@@ -103,8 +106,8 @@ func (f Finder) OwnAddress(ctx context.Context, peers []string, onlyIPv4 bool) (
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1}), false
 }
 
-// sourceFor returns the source address of packets to one of the targets. It prefers addresses that
-// are not loopback addresses.
+// sourceFor returns the source address of packets to one of the targets, or the zero address if none has a route.
+// It returns a loopback address only if there is no other.
 func (f Finder) sourceFor(targets []netip.AddrPort, onlyIPv4 bool) (loopbackSource netip.Addr) {
 	for _, target := range targets {
 		source, ok := f.Source(target)
@@ -233,7 +236,8 @@ func sortIPv4First(addrs []netip.Addr) {
 	slices.SortStableFunc(addrs, func(a, b netip.Addr) int { return a.BitLen() - b.BitLen() })
 }
 
-// AnyRemote reports whether any of the peers is on another machine. It ignores hosts that cannot be resolved.
+// AnyRemote reports whether any of the peers has an address other than a loopback address. It ignores hosts that
+// cannot be resolved.
 func AnyRemote(ctx context.Context, peers []string) bool {
 	addrs, _ := lookupPeers(ctx, peers)
 	return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return !a.Addr().IsLoopback() })

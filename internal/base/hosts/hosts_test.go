@@ -17,7 +17,7 @@ func TestResolve(t *testing.T) {
 		"::ffff:0.0.0.0":   "0.0.0.0",
 		"fe80::1%eth0":     "fe80::1%eth0",
 		"localhost":        "127.0.0.1",
-		"a..b":             "",
+		"a..b":             "", // An empty result stands for an error.
 	} {
 		got, err := Resolve(t.Context(), host)
 		if (err != nil) != (want == "") || err == nil && got.String() != want {
@@ -82,8 +82,8 @@ func TestOwn(t *testing.T) {
 			t.Errorf("%s: %v (has a route: %v), want %s", name, addr, hasRoute, test.want)
 		}
 	}
-	alone := Finder{Source: routes(false), Interfaces: func() []netip.Addr { return nil }}
-	if addr, hasRoute := alone.OwnAddress(t.Context(), nil, false); addr.String() != "127.0.0.1" || hasRoute {
+	alone := Finder{Source: routes(false /* hasDefault */), Interfaces: func() []netip.Addr { return nil }}
+	if addr, hasRoute := alone.OwnAddress(t.Context(), nil /* peers */, false /* onlyIPv4 */); addr.String() != "127.0.0.1" || hasRoute {
 		t.Errorf("without a network: %v (has a route: %v)", addr, hasRoute)
 	}
 }
@@ -112,7 +112,7 @@ func TestOwnAvoidsInterfacesThatAreDown(t *testing.T) {
 			Source:     func(netip.AddrPort) (netip.Addr, bool) { return netip.Addr{}, false },
 			Interfaces: func() []netip.Addr { return usableAddrs(interfaces, addrsOf) },
 		}
-		if got, hasRoute := f.OwnAddress(t.Context(), nil, false); got.String() != want || hasRoute {
+		if got, hasRoute := f.OwnAddress(t.Context(), nil /* peers */, false /* onlyIPv4 */); got.String() != want || hasRoute {
 			t.Errorf("got %v (has a route: %v), want %s without a route", got, hasRoute, want)
 		}
 	}
