@@ -43,7 +43,7 @@ const (
 // PageOverheadBytes is the number of bytes that a page name adds to its owner's name, not counting escapes.
 const PageOverheadBytes = kindPrefixBytes + len(terminator) + collectionBytes + numberBytes
 
-// IsReserved reports whether clients cannot choose the name.
+// IsReserved reports whether a name begins with the reserved prefix. Clients cannot use such a name.
 func IsReserved(name []byte) bool {
 	return len(name) >= len(prefix) && string(name[:len(prefix)]) == prefix
 }
@@ -123,7 +123,8 @@ func SplitRemnant(name []byte) (owner []byte, collection uint64, ok bool) {
 	return owner, binary.BigEndian.Uint64(name[ownerEnd:]), ok
 }
 
-// Owner returns the key that determines a name's shard: the owner for a page, and otherwise the name itself.
+// Owner returns the key that determines a name's shard: the owner for a page or a remnant, and otherwise the name
+// itself.
 func Owner(name []byte) []byte {
 	suffixBytes := collectionBytes
 	switch {
