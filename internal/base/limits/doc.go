@@ -21,7 +21,7 @@
 //	MessageBytesMax         memory of the node that receives the message             the message is not sent
 //	ReceiveBytesMax         memory of the node that receives the message             gRPC refuses the message
 //	AddressBytesMax         gossip, which has one byte for the length                the node does not start
-//	User...Max              shard maps and segments of the log, which have all users refused
+//	User...Max              shard maps and log segments, which list all users        refused
 //
 // EntryOpsMax and EntryDataBytesMax limit requests below feature level 3. They also limit the messages that carry the
 // records of a backup.
@@ -42,10 +42,10 @@
 //
 // # Changing a limit
 //
-// State machines check KeyBytesMax, ValueBytesMax, StringBytesMax, RequestWorkBytesMax, CommandBytesMax,
-// EntryProgramsMax, EntryResultBytesMax, EntryWorkBytesMax and those of users when they apply an entry, and all replicas must decide
-// alike. So a new value for one of these needs a feature level; see package protocol. A higher
-// MessageBytesMax needs one too, because older nodes refuse the messages.
+// When a state machine applies an entry, it checks KeyBytesMax, ValueBytesMax, StringBytesMax, RequestWorkBytesMax,
+// CommandBytesMax, EntryProgramsMax, EntryResultBytesMax, EntryWorkBytesMax and the User...Max limits. All replicas
+// must decide alike. So a new value for one of these needs a feature level; see package protocol.
+// A higher MessageBytesMax needs one too, because older nodes refuse the messages.
 //
 // # Where a new limit goes
 //

@@ -35,7 +35,7 @@ const (
 )
 
 // RequestLimitsAt returns how many operations and bytes a request may have in a cluster of a feature level. Below
-// level 3 its group must carry it out with one log entry.
+// level 3, a request must fit into one log entry.
 func RequestLimitsAt(level uint32) (ops, bytes int) {
 	if level < protocol.Level3 {
 		return EntryOpsMax, EntryDataBytesMax
@@ -109,7 +109,7 @@ const (
 	EntryBytesMax = MessageBytesMax - 4<<20
 )
 
-// This compiles only if an entry has room for its data, and for 64 bytes that encode each operation.
+// This compiles only if an entry has room for its data, plus 64 bytes of encoding overhead for each operation.
 const _ = uint(EntryBytesMax - EntryDataBytesMax - 64*EntryOpsMax)
 
 // Limits of messages between nodes.
