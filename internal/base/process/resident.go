@@ -6,7 +6,7 @@ import (
 	"runtime/metrics"
 )
 
-// ResidentBytes returns the memory of the process. Without /proc, it returns what the Go runtime holds.
+// ResidentBytes returns the resident memory of the process. Without /proc, it returns what the Go runtime holds.
 func ResidentBytes() uint64 {
 	if text, err := os.ReadFile("/proc/self/statm"); err == nil {
 		var size, resident uint64
