@@ -28,8 +28,8 @@ const (
 	//   - compacted sessions
 	//   - small commands that share a request (frames), and batches of Redis commands that name the state that
 	//     they have read (a basis)
-	//   - large values without a stored page, which leave nothing behind
-	//   - a planner that knows bytes and owns the number of groups
+	//   - no cleanup marker (see keyname.Remnant) for a large value that is deleted or replaced and has no stored page
+	//   - a planner that takes sizes in bytes into account, and decides the number of groups
 	//   - FLUSHALL and FLUSHDB that spare virtual etcds
 	//   - groups that are closed as a standby, or for an import or a freeze
 	Level4 = 4
@@ -39,7 +39,8 @@ const (
 	//   - shortcuts in the index of virtual etcds, and etcd transactions that put a key and also delete it with an open-ended range
 	//   - failures of nodes, and probation
 	//   - the setting verify-every, and the records of checks and findings in the config group
-	//   - a planner that knows missing zones, restarts, fractions of cores and second copies, and may give each shard a group
+	//   - a planner that takes missing zones, restarts, fractions of cores and second copies into account, and may
+	//     give each shard a group of its own
 	//   - moves that compare the replicas of their source
 	//   - restores that overwrite no keys, reuse no versions, and cannot be abandoned once complete
 	//   - damaged replicas that repair themselves

@@ -9,7 +9,9 @@ import (
 // TestUpgrade takes a cluster from level 1 to level 2: nodes of both releases work together until
 // the first node is prepared for level 2.
 func TestUpgrade(t *testing.T) {
-	old, upgraded, prepared := Node{"a", Range{1, 1}}, Node{"b", Range{2, 1}}, Node{"c", Range{2, 2}}
+	old := Node{"a", Range{Current: 1, Oldest: 1}}
+	upgraded := Node{"b", Range{Current: 2, Oldest: 1}}
+	prepared := Node{"c", Range{Current: 2, Oldest: 2}}
 	for _, pair := range [][2]Node{{old, old}, {old, upgraded}, {upgraded, upgraded}, {upgraded, prepared}, {prepared, prepared}} {
 		if err := errors.Join(Check(pair[0], pair[1]), Check(pair[1], pair[0])); err != nil {
 			t.Error(err)
@@ -23,7 +25,6 @@ func TestUpgrade(t *testing.T) {
 	}
 }
 
-// TestANodeThatSendsNoRangeCountsAsLevelOne checks that a node that sends no range counts as level 1.
 func TestANodeThatSendsNoRangeCountsAsLevelOne(t *testing.T) {
 	if got := ReportedRange(0, 0); got != (Range{1, 1}) {
 		t.Errorf("ReportedRange(0, 0) = %+v, want level 1", got)
