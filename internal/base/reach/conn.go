@@ -55,8 +55,8 @@ func (c *Connector) Conn(target Target, purpose Purpose, received func(bytes int
 	return conn
 }
 
-// SetTarget sets the node that later calls are meant for, if the target names one. The address
-// must be the same as before.
+// SetTarget sets the node that later calls are meant for. It ignores a target that has only an address and names no
+// node. The address must be the same as before.
 func (c *Conn) SetTarget(target Target) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

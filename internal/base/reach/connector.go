@@ -39,8 +39,8 @@ type Options struct {
 	Credentials credentials.TransportCredentials
 	// DialOptions apply to all connections. They may replace the dialer.
 	DialOptions []grpc.DialOption
-	// ConnectWait is how long a call waits for a connection. After a slow connection, calls wait up to three times as
-	// long. If it is 0, a call waits for a whole attempt.
+	// ConnectWait is how long a call waits for a connection. If the last connection was slow to set up, calls wait
+	// up to three times as long. If it is 0, a call waits for a whole attempt.
 	ConnectWait time.Duration
 	// ResumableMethods lists the methods whose streams never end by themselves, and which the caller resumes without loss.
 	// Only these streams are interrupted when a Conn switches from a detour to the node's own address.
@@ -63,7 +63,7 @@ type Connector struct {
 
 	// mu guards spares, and keeps goroutines from starting after Close.
 	mu sync.Mutex
-	// spares holds, for each key, the oldest attempt whose caller has given up.
+	// spares holds, for each target and purpose, the oldest attempt that still runs although its caller has given up.
 	spares map[spareKey]*attempt
 }
 
@@ -172,9 +172,9 @@ func (c *Connector) connectWait() time.Duration {
 
 var errTimeout = status.Error(codes.Unavailable, "timed out while connecting")
 
-// connect returns the link of a new attempt or of an earlier one. It does not rely on the
-// earlier attempt alone, because TCP backs off its retries. ctx must end when the Connector
-// is closed.
+// connect starts a new attempt, and returns its link or that of a spare attempt, whichever comes first. It does not
+// rely on the spare attempt alone, because the pauses between its TCP retries may have grown long. ctx must end when
+// the Connector is closed.
 func (c *Connector) connect(ctx context.Context, key spareKey) (*link, error) {
 	spare := c.spare(key)
 	newAttempt := c.start(key)

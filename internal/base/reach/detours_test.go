@@ -25,15 +25,16 @@ func TestADeadNodeCausesFewRequestsForTunnels(t *testing.T) {
 			var refusals atomic.Int64
 			fakeNode{ip: secondIP, cluster: "ours", id: 2, refusals: &refusals}.serve(t, network)
 			fakeNode{ip: thirdIP, cluster: "ours", id: 3, refusals: &refusals}.serve(t, network)
-			dead := connTo(t, network, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			dead := connTo(t, network, firstIP, 0 /* lookUpTime */, secondIP+":7000", thirdIP+":7000")
 			dead.connector.history.prefer(secondIP + ":7000")
+			// Node 2 is reached only through a server, so this client knows that it needs detours.
 			relayed := dead.connector.Conn(Target{Addr: firstIP + ":7002", ClusterID: "ours", Node: 2}, "tests", nil)
 			defer relayed.Close()
-			if _, err := call(t, relayed, 1); err != nil {
+			if _, err := call(t, relayed, 1 /* calls */); err != nil {
 				t.Fatal(err)
 			}
 			for began := time.Now(); time.Since(began) < time.Minute; time.Sleep(500 * time.Millisecond) {
-				_, _ = call(t, dead, 1)
+				_, _ = call(t, dead, 1 /* calls */)
 			}
 			if n := refusals.Load(); n < 6 || n > 40 {
 				t.Errorf("silent=%v: %d requests in a minute, want 6 to 40", silent, n)
@@ -49,9 +50,9 @@ func TestASilentServerDoesNotDelayARefusal(t *testing.T) {
 		fakeNode{ip: secondIP, cluster: "ours", id: 2}.serve(t, network)
 		listen(t, network, thirdIP)
 		for _, first := range []string{secondIP, thirdIP} {
-			conn := connTo(t, network, firstIP, 0, secondIP+":7000", thirdIP+":7000")
+			conn := connTo(t, network, firstIP, 0 /* lookUpTime */, secondIP+":7000", thirdIP+":7000")
 			conn.connector.history.prefer(first + ":7000")
-			if _, err := call(t, conn, 1); err == nil || errors.Is(err, errTimeout) {
+			if _, err := call(t, conn, 1 /* calls */); err == nil || errors.Is(err, errTimeout) {
 				t.Errorf("%s is asked first: got %v, want a refusal", first, err)
 			}
 		}
@@ -64,7 +65,7 @@ func TestPausesAreRandomAndGrow(t *testing.T) {
 		target := Target{Addr: firstIP, ClusterID: "ours", Node: 1}
 		seen := make(map[time.Duration]bool)
 		for range 10 {
-			h.recordSuccess(target, false)
+			h.recordSuccess(target, false /* isDetour */)
 			h.recordFailure(target)
 			first := time.Until(h.lookup(target).detourAt)
 			h.detourFailed(target, h.lookup(target).generation, errLost)
@@ -99,7 +100,7 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			network := memnet.New()
 			fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
-			conn := connTo(t, network, firstIP, 0, secondIP+":7000")
+			conn := connTo(t, network, firstIP, 0 /* lookUpTime */, secondIP+":7000")
 			conn.connector.options.ResumableMethods = resumable
 			wasCut := watch(t, conn)
 			detour, _, _ := conn.linkOrDialing()
@@ -115,14 +116,15 @@ func TestLeavingADetourCutsOnlyResumableStreams(t *testing.T) {
 	}
 }
 
+// A call is meant for node 2, but node 1 has the address now. The call must fail, and a stream to node 1 must go on.
 func TestACallForAnEarlierNodeLeavesStreamsAlone(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
-		conn := connTo(t, network, firstIP, 0)
+		conn := connTo(t, network, firstIP, 0 /* lookUpTime */)
 		wasCut := watch(t, conn)
 		conn.SetTarget(Target{Addr: firstIP + ":7000", ClusterID: "ours", Node: 2})
-		if _, err := call(t, conn, 1); err == nil {
+		if _, err := call(t, conn, 1 /* calls */); err == nil {
 			t.Error("the call has reached the wrong node")
 		}
 		if wasCut() {

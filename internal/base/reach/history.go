@@ -16,7 +16,7 @@ const (
 	pauseMin = 250 * time.Millisecond
 	pauseMax = 8 * time.Second
 	// pausesSkipped is the number of doublings that are skipped if the node's own address has worked before, which
-	// makes the first pause 4 seconds. Such a node is probably down, and its groups have other leaders by then.
+	// makes the first pause 2 to 4 seconds. Such a node is probably down, and its groups have other leaders by then.
 	pausesSkipped = 4
 	// serversMax is how many servers one attempt asks for a tunnel.
 	serversMax = 3
@@ -41,7 +41,8 @@ type targetHistory struct {
 	detourAt time.Time
 	// detourErr is why the last request for a tunnel has failed, or nil.
 	detourErr error
-	// pauses counts the pauses since the last connection.
+	// pauses is how often the next pause is doubled. Each pause adds 1, and a connection resets it; see also
+	// pausesSkipped.
 	pauses int
 	// generation grows with each connection and each pause. Attempts that began in the same generation and fail
 	// start only one pause.
@@ -87,7 +88,8 @@ func (h *history) plan(target Target, servers []string, headStart time.Duration)
 	return p
 }
 
-// needsDetour reports whether the caller is known to need a detour to a target, or has reached nodes only that way.
+// needsDetour reports whether the last connection to a target was a detour, or the client has reached nodes only
+// through detours.
 func (h *history) needsDetour(target Target) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -120,7 +120,7 @@ func (l *link) check(ctx context.Context, target Target) error {
 	return errOtherNode
 }
 
-// leadsTo reports whether the node has identified itself as a target.
+// leadsTo reports whether the node has identified itself as the target. Any node will do if the target is a server.
 func (l *link) leadsTo(target Target) bool {
 	return target.isServer() || l.identity.GetClusterId() == target.ClusterID && (target.Node == 0 || l.identity.GetNode() == target.Node)
 }

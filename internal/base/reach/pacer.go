@@ -30,7 +30,7 @@ type pacer struct {
 	mu sync.Mutex
 	// addrs has the addresses whose last connection was not answered. It is cleared when it reaches targetsMax.
 	addrs map[string]*unansweredConns
-	// latency is the time from the last successful connection to its first response.
+	// latency is how long the last successful connection waited for its first response, after it was accepted.
 	latency time.Duration
 }
 

@@ -78,7 +78,8 @@ func (n fakeNode) serve(t *testing.T, network *memnet.Network) (stop func()) {
 	return server.Stop
 }
 
-// connTo returns a connection to node 1 of the cluster "ours". The name "both" has two addresses.
+// connTo returns a connection to node 1 of the cluster "ours". The host name "both" resolves to firstIP and
+// secondIP, which takes lookUpTime.
 func connTo(t *testing.T, network *memnet.Network, host string, lookUpTime time.Duration, servers ...string) *Conn {
 	c := New(Options{Servers: servers, Credentials: insecure.NewCredentials(), ConnectWait: time.Second})
 	c.network.open = network.Host(clientIP).DialContext
@@ -136,13 +137,13 @@ func TestNoCallReachesAnotherCluster(t *testing.T) {
 		bubble.Test(t, func(t *testing.T) {
 			network := memnet.New()
 			stop := fakeNode{ip: firstIP, cluster: "ours", isOldRelease: isOldRelease}.serve(t, network)
-			conn := connTo(t, network, firstIP, 0)
-			if _, err := call(t, conn, 1); err != nil {
+			conn := connTo(t, network, firstIP, 0 /* lookUpTime */)
+			if _, err := call(t, conn, 1 /* calls */); err != nil {
 				t.Fatal(err)
 			}
 			stop()
 			fakeNode{ip: firstIP, cluster: "theirs", isOldRelease: isOldRelease}.serve(t, network)
-			if _, err := call(t, conn, 3); status.Code(err) != codes.FailedPrecondition {
+			if _, err := call(t, conn, 3 /* calls */); status.Code(err) != codes.FailedPrecondition {
 				t.Errorf("old=%v: got %v, want FailedPrecondition", isOldRelease, err)
 			}
 		})
@@ -153,13 +154,13 @@ func TestADetourEndsWhenTheAddressWorks(t *testing.T) {
 	bubble.Test(t, func(t *testing.T) {
 		network := memnet.New()
 		fakeNode{ip: secondIP, cluster: "ours"}.serve(t, network)
-		conn := connTo(t, network, firstIP, 0, secondIP+":7000")
-		if ip, err := call(t, conn, 1); ip != secondIP {
+		conn := connTo(t, network, firstIP, 0 /* lookUpTime */, secondIP+":7000")
+		if ip, err := call(t, conn, 1 /* calls */); ip != secondIP {
 			t.Fatalf("%q responds, want the server: %v", ip, err)
 		}
 		fakeNode{ip: firstIP, cluster: "ours"}.serve(t, network)
 		time.Sleep(directPeriod + time.Second)
-		if ip, err := call(t, conn, 1); ip != firstIP {
+		if ip, err := call(t, conn, 1 /* calls */); ip != firstIP {
 			t.Errorf("%q responds, want the node's own address: %v", ip, err)
 		}
 	})

@@ -61,7 +61,8 @@ type tunnel struct {
 	copying sync.WaitGroup
 }
 
-// openTunnel asks a server for a tunnel before ctx ends. It takes over the link.
+// openTunnel asks a server for a tunnel. ctx limits only the opening, not the life of the tunnel. The tunnel takes over
+// the link, which is also closed after an error.
 func openTunnel(ctx context.Context, server *link, target Target) (*tunnel, error) {
 	defer context.AfterFunc(ctx, func() { server.Close() })()
 	stream, err := flotillav1.NewTunnelsClient(server.cc).Open(context.Background()) // The stream ends with the link.
