@@ -39,7 +39,7 @@ func bucketOf(latency time.Duration) int {
 	return min(bits.Len64(uint64((max(latency, 1)-1)/firstBucketBound)), bucketCount-1)
 }
 
-// Counter counts requests of one sort. Its methods may be called concurrently.
+// Counter counts requests by their latency and outcome. Its methods may be called concurrently.
 type Counter struct {
 	latencies       [bucketCount]atomic.Uint64
 	nanos           atomic.Uint64

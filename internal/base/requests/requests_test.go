@@ -29,10 +29,10 @@ func TestHistory(t *testing.T) {
 		}
 		return all
 	})
-	counters[Read].Add(60*time.Microsecond, 5, 1, 2)
+	counters[Read].Add(60*time.Microsecond, 5 /* n */, 1 /* invalid */, 2 /* failed */)
 	counters[Write].Add(time.Microsecond, 3, 0, 0)
 	counters[Blocking].Add(time.Second, 1, 0, 0)
-	h.addSample(10_000)
+	h.addSample(10_000 /* endMs */)
 	counters[Write].Add(time.Microsecond, 1, 0, 0)
 	h.addSample(20_000)
 	all := h.SamplesAfter(0)
