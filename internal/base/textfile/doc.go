@@ -4,6 +4,6 @@
 // UTF-16, with other line endings, with a space at the end. [Decode] returns the same text for all of them.
 // For a file that is not text, it returns an error that says how to save the file.
 //
-// A password or a key needs more care, because each byte of the file may already be in use somewhere.
+// A password or a key needs more care: its exact bytes, with whatever an editor has added, may already be in use.
 // [NewSecret] returns both the exact content of the file and the text that its author typed.
 package textfile

@@ -79,7 +79,7 @@ func TestForms(t *testing.T) {
 	}
 }
 
-func TestReadEnds(t *testing.T) {
+func TestReadRefusesAnEndlessFile(t *testing.T) {
 	if content, err := Read("/dev/zero"); err == nil {
 		t.Errorf("Read of an endless file returned %d bytes, want an error", len(content))
 	}
