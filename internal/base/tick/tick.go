@@ -15,8 +15,8 @@ var origin = func() time.Time {
 	return now.Add(-now.Sub(now.Truncate(time.Minute)))
 }()
 
-// Ticker ticks at multiples of its interval, so the first tick comes
-// early. The receiver must call ScheduleNext after each tick.
+// Ticker ticks at multiples of its interval, counted from origin. So the first tick comes
+// after less than a full interval. The receiver must call ScheduleNext after each tick.
 type Ticker struct {
 	C        <-chan time.Time
 	timer    *time.Timer

@@ -28,9 +28,9 @@ func TestTickersAreAligned(t *testing.T) {
 }
 
 func TestUntilNext(t *testing.T) {
-	for _, c := range [][2]time.Duration{{0, 100}, {1, 99}, {99, 1}, {100, 100}, {250, 50}} {
-		if got := untilNext(c[0], 100); got != c[1] {
-			t.Errorf("at %d the next tick comes in %d instead of %d", c[0], got, c[1])
+	for _, c := range []struct{ elapsed, want time.Duration }{{0, 100}, {1, 99}, {99, 1}, {100, 100}, {250, 50}} {
+		if got := untilNext(c.elapsed, 100 /* interval */); got != c.want {
+			t.Errorf("at %d the next tick comes in %d instead of %d", c.elapsed, got, c.want)
 		}
 	}
 }
