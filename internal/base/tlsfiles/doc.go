@@ -6,10 +6,10 @@
 //
 //   - TLS 1.3 only, and no session tickets. So every handshake verifies the certificates, against the
 //     files as they are then.
-//   - The files in use are always complete and valid: the key belongs to the certificate, the certificate is
-//     valid now and signed by a CA of the CA file, and it names the host at which others reach the process, if
-//     they do. Load refuses other files. If later files are invalid, the previous ones stay in use, and the log
-//     says why, once.
+//   - Files come into use only if they are complete and valid: the key belongs to the certificate, the certificate is
+//     valid now and signed by a CA of the CA file, and it names Options.Host, if that is set. Load refuses other
+//     files. If later files are invalid, the previous ones stay in use, and the log says why, once. A certificate
+//     also stays in use after it has expired; [Files.Watch] warns of that.
 //   - A handshake checks whether the files have changed, but at most once every checkInterval. Only one handshake
 //     at a time does it, and others do not wait. The files are read again only if one of them has changed or the
 //     last ones were invalid. [Files.Watch] checks them too, so that a mistake shows before a client connects.

@@ -270,8 +270,8 @@ func TestChangedFilesAreTaken(t *testing.T) {
 	if lines := w.log.lines("now using new TLS files"); len(lines) != 1 {
 		t.Errorf("logged %q, want one line about the new files", lines)
 	}
-	// Replace the files with symbolic links, as a secret in a container does. Their targets
-	// have the same size and modification time as the old files.
+	// Replace the files with symbolic links, as happens to a secret that is mounted in a container. The targets of the
+	// links get the modification time of the old certificate, so that the time does not reveal the change.
 	w.advance(checkInterval)
 	info, err := os.Stat(w.paths.Cert)
 	if err != nil {

@@ -77,7 +77,8 @@ func TestCallerRefuses(t *testing.T) {
 	for name, test := range map[string]struct {
 		// server is nil for a server without TLS.
 		server *tls.Config
-		want   string
+		// want is a part of the error, or empty if the handshake must succeed.
+		want string
 	}{
 		"good":          {server(w.ca.Node(t, host), noChange), ""},
 		"expired":       {server(issueNodeCert(t, w.ca, tlstest.MakeExpired), noChange), "expired"},
@@ -201,7 +202,7 @@ func TestRotation(t *testing.T) {
 // that is already closed.
 func TestRefusedCallerLearnsWhy(t *testing.T) {
 	w, stranger := newWorld(t), newWorld(t)
-	stranger.ca = tlstest.NewCA(t, "strange") // The caller presents its certificate although the CA has another name.
+	stranger.ca = tlstest.NewCA(t, "strange") // The caller must present its certificate although the server does not name this CA.
 	stranger.paths.Write(t, stranger.ca.Client(t), w.ca, stranger.ca)
 	stranger.options.Host = ""
 	stranger.advance(checkInterval)

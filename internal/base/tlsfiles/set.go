@@ -250,7 +250,7 @@ func (s *fileSet) check(options Options, authorities, intermediates []*x509.Cert
 	return nil
 }
 
-// expiry returns when the last chain expires. A chain expires with the first of its certificates.
+// expiry returns when the longest-lived chain expires. A chain expires as soon as any of its certificates does.
 func expiry(chains [][]*x509.Certificate) (last time.Time) {
 	for _, chain := range chains {
 		chainExpiry := chain[0].NotAfter
