@@ -31,7 +31,7 @@ func NewServerCodec(partsBytesMax int) Codec {
 	return Codec{standard: encoding.GetCodecV2("proto"), partsBytesMax: partsBytesMax}
 }
 
-// Name is the name of the standard codec, so that both can talk to each other.
+// Name returns the name of the standard codec, so that the other end of a connection can use either codec.
 func (Codec) Name() string { return "proto" }
 
 type fastMarshaler interface {
@@ -139,9 +139,9 @@ func (c Codec) Unmarshal(data mem.BufferSlice, v any) error {
 	return c.UnmarshalIfAllowed(data, v, nil)
 }
 
-// UnmarshalIfAllowed is Unmarshal for the request of a client. Before it decodes a large message, it tells the function allow
-// how much memory the message's parts will take. If that function returns an error, it returns that error without
-// decoding.
+// UnmarshalIfAllowed is Unmarshal for the request of a client. Before it decodes a large message, it calls the
+// function allow with the memory that the message's parts will take. If allow returns an error, UnmarshalIfAllowed
+// returns that error without decoding.
 func (c Codec) UnmarshalIfAllowed(data mem.BufferSlice, v any, allow func(partsBytes int) error) error {
 	g := guard{partsBytesMax: c.partsBytesMax, allow: allow}
 	switch m := v.(type) {

@@ -14,7 +14,9 @@ import (
 
 // fillDefault sets every field of a message, down to the given depth. The argument member is the index of the field
 // that it sets in each oneof.
-func fillDefault(m protoreflect.Message, member, depth int) { fillSized(m, member, depth, 3, 100) }
+func fillDefault(m protoreflect.Message, member, depth int) {
+	fillSized(m, member, depth, 3 /* listLength */, 100 /* patternRepeats */)
+}
 
 // fillSized is like fillDefault. Lists get listLength elements, and byte fields repeat a pattern of two bytes
 // patternRepeats times.
@@ -78,7 +80,7 @@ func TestCodecIsThatOfProtobuf(t *testing.T) {
 		new(grpc_health_v1.HealthCheckResponse),
 	} {
 		for member := range 9 {
-			fillDefault(m.ProtoReflect(), member, 4)
+			fillDefault(m.ProtoReflect(), member, 4 /* depth */)
 			for _, direction := range []struct {
 				name     string
 				from, to interface {
@@ -129,7 +131,8 @@ func TestDecodedResponsesDoNotAliasTheBuffer(t *testing.T) {
 func FuzzUnmarshal(f *testing.F) {
 	for member := range 9 {
 		for _, m := range []proto.Message{new(flotillav1.BatchRequest), new(flotillav1.RaftBatch), new(flotillav1.BatchResponse)} {
-			fillSized(m.ProtoReflect(), member, 4, 1, 2) // The fuzzer is slow with large messages.
+			// The fuzzer is slow with large messages.
+			fillSized(m.ProtoReflect(), member, 4 /* depth */, 1 /* listLength */, 2 /* patternRepeats */)
 			encoded, err := proto.Marshal(m)
 			if err != nil {
 				f.Fatal(err)

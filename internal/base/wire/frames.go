@@ -152,8 +152,8 @@ func AppendAnswer(buf []byte, results []*flotillav1.Result) []byte {
 	return frame.EndAnswer(buf, start)
 }
 
-// AppendResults decodes the response to a command and appends its results, which alias the input. It reuses the Result
-// objects in the spare capacity of the slice. ok is false if the response is malformed.
+// AppendResults decodes the answer to a command and appends its results, which alias the input. It reuses the Result
+// objects in the spare capacity of the slice. ok is false if the answer is malformed.
 func AppendResults(results []*flotillav1.Result, answer []byte) (_ []*flotillav1.Result, ok bool) {
 	var r frame.Result
 	for len(answer) > 0 {

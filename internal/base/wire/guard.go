@@ -89,7 +89,7 @@ func subtractPartsBytes(b []byte, message protoreflect.MessageDescriptor, levels
 			subtractPartsBytes(part, f.Message(), levelsLeft-1, remainingBytes)
 		case !f.IsList():
 		case f.Kind() == protoreflect.BytesKind || f.Kind() == protoreflect.StringKind:
-			*remainingBytes -= 24
+			*remainingBytes -= 24 // This is the size of a slice header.
 		default:
 			// Assume the worst case: each byte decodes to an 8-byte number.
 			*remainingBytes -= 8 * size

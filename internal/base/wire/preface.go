@@ -37,7 +37,8 @@ func ReadPreface(r io.Reader) (Dialer, []byte, error) {
 		return OtherDialer, nil, err
 	}
 	if string(text) != prefaceText {
-		// Let gRPC handle it. It responds before it closes the connection, which shows a TLS client what is wrong.
+		// This is not HTTP/2. Leave the connection to gRPC, which responds before it closes it. From that response,
+		// a TLS client can tell that the server does not use TLS.
 		return OtherDialer, text, nil
 	}
 	if _, err := io.ReadFull(r, frameHeader); err != nil {
