@@ -2,7 +2,7 @@ package zones
 
 import "testing"
 
-func TestFit(t *testing.T) {
+func TestCanSurviveZoneLoss(t *testing.T) {
 	for _, c := range []struct {
 		voters int
 		// nodes has one letter for each node, which names its zone.
