@@ -23,7 +23,7 @@ type admittedBody struct {
 	refusal       error
 }
 
-// beginMessage releases the previous message. endMessage must follow.
+// beginMessage releases the memory of the previous message. endMessage must follow.
 func (b *admittedBody) beginMessage() {
 	b.call.Release()
 	b.allowance = admit.OwnerOf(b.call).Allowance()

@@ -141,7 +141,7 @@ func (s *Server) etcdOf(ctx context.Context) string {
 	return ""
 }
 
-// needsNoLogin reports whether clients need no login.
+// needsNoLogin reports whether a caller without a token or a certificate is accepted, as the user "default".
 func (s *Server) needsNoLogin(t *access.Table) bool {
 	return s.userOf(t, &caller{user: access.Default, isAnonymous: true}) != nil
 }

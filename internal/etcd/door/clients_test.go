@@ -20,8 +20,7 @@ const (
 	// testMemory is too small for trial reads (see trialBytes), so each large read must first learn the size of
 	// its response.
 	testMemory = 100 << 20
-	// fullHeap is a heap size that leaves room for waiters and connections, but not for a memory
-	// reservation.
+	// fullHeap is a heap size that leaves room for waiters and connections, but not for a promise of memory.
 	fullHeap = 70 << 20
 
 	portAddr = "10.0.0.1:2379"
@@ -32,7 +31,7 @@ type fakeHeap struct{ atomic.Int64 }
 func (h *fakeHeap) Bytes() int { return int(h.Load()) }
 func (*fakeHeap) Collect()     {}
 
-// leaveFree reserves memory for another owner until only the given number of bytes is free.
+// leaveFree takes a promise for another owner, so large that only the given number of bytes stays free.
 func (c *fakeCluster) leaveFree(bytes int) *admit.Promise {
 	promise, _ := c.gate.ByTag(1).TryTake(c.gate.Stats().Free - bytes)
 	c.Cleanup(promise.End)
@@ -50,7 +49,8 @@ func (c slowConn) Read(b []byte) (int, error) {
 	return c.Conn.Read(b[:min(len(b), 16<<10)])
 }
 
-// dial connects a client that buffers only 64 KiB of a response until the test receives it.
+// dial connects a client that buffers only 64 KiB of a response until the test receives it. The client pauses
+// before each read from its socket.
 func (c *fakeCluster) dial(pause time.Duration) *grpc.ClientConn {
 	cc, err := grpc.NewClient("passthrough:///a.etcd.test", grpc.WithTransportCredentials(insecure.NewCredentials()),
 		grpc.WithStaticStreamWindowSize(64<<10), grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(testMemory)),

@@ -62,7 +62,7 @@ func (v *clusterService) MemberList(ctx context.Context, _ *pb.MemberListRequest
 	described, err := v.s.admitAndDescribe(ctx)
 	// If callerOf fails, admitAndDescribe has failed in the same way, so err already holds the error.
 	c, _ := callerOf(ctx)
-	header := store.Header(0, 0)
+	header := store.Header(0 /* id */, 0 /* revision */)
 	member := &pb.Member{Name: cmp.Or(c.etcd, store.Default)}
 	addrs := c.endpoints
 	switch {

@@ -30,7 +30,7 @@ type etcdNeed uint8
 const (
 	// needsEtcd is for writes and watches. They create the default etcd, unless other etcds exist.
 	needsEtcd etcdNeed = iota + 1
-	// needsResponse is for health checks. They always see an empty etcd.
+	// needsResponse is for health checks. They see an empty etcd, even if other etcds exist.
 	needsResponse
 )
 
@@ -65,7 +65,7 @@ func (s *Server) describe(ctx context.Context, admittedCall *admitted) (*store.I
 		admittedCall.Cluster = virtual.EmptyCluster{}
 		return admittedCall.Describe(ctx)
 	}
-	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, useOf(false)) != nil {
+	if s.checkPermission(s.options.Users.Table(), &admittedCall.caller, useOf(false /* isRead */)) != nil {
 		// A read-only user may watch, but not create the etcd.
 		return nil, err
 	}

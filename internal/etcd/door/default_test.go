@@ -55,7 +55,7 @@ func TestOtherKeysDoNotCountAsNamedEtcds(t *testing.T) {
 	for want, names := range map[bool][]string{false: {"cache", "gone"}, true: {"cache", "real"}} {
 		s := &Server{options: Options{Client: mixedCluster{names: names}}}
 		s.namedEtcds.lock = make(chan struct{}, 1)
-		if got, err := s.hasNamedEtcds(t.Context(), true); got != want || err != nil {
+		if got, err := s.hasNamedEtcds(t.Context(), true /* mustBeFresh */); got != want || err != nil {
 			t.Errorf("with the keys %s: got %v (%v), want %v", names, got, err, want)
 		}
 	}

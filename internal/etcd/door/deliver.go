@@ -129,8 +129,8 @@ func (w *watchStream) checkRead(a *store.Events, err error) error {
 }
 
 // sendExcerpt sends a watcher its events from an excerpt, which is the result of a shared read of the history. If the
-// excerpt ends inside a large revision, the watcher reads that revision separately. However, if none of that revision's
-// events so far are for this watcher, it first tries one more shared lookup.
+// excerpt ends inside a large revision, the watcher reads that revision separately. There is one exception: if the
+// excerpt has no event of that revision for this watcher, the watcher first tries one more shared lookup.
 func (w *watchStream) sendExcerpt(x *watcher, result *excerpt) error {
 	if result.Compacted != 0 {
 		return w.cancel(x.WatchId, result.Compacted, "")
@@ -171,8 +171,9 @@ func (w *watchStream) sendLargeRevision(x *watcher) (err error) {
 	return fullResponse.end()
 }
 
-// readLarge reads a watcher's next revision, unless it is compacted. After each piece it calls holdMemory with the size
-// of the unsent events.
+// readLarge reads a watcher's next revision, unless it is compacted. If the watcher accepts fragments, it sends them as
+// they fill up. After each piece it calls holdMemory with the size of the unsent events, which are in the returned
+// response.
 func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_ *response, compacted int64, _ error) {
 	q := store.EventsQuery{Key: x.Key, End: x.RangeEnd, From: x.nextRevision, Through: x.nextRevision, Previous: x.PrevKv,
 		Live: x.isLive()}
@@ -198,8 +199,8 @@ func (w *watchStream) readLarge(x *watcher, holdMemory func(bytes int) error) (_
 	return r, 0, nil
 }
 
-// sendEvents sends a watcher its matching events up to the given revision, and advances it past that revision. So the
-// slice must contain every event up to that revision that the watcher has not received yet.
+// sendEvents sends a watcher its matching events up to the revision through, and advances it past that revision. So
+// events must include all events up to that revision that the watcher still needs.
 func (w *watchStream) sendEvents(x *watcher, events []*mvccpb.Event, through int64) error {
 	r := response{w: w, x: x, through: through}
 	if err := r.add(events); err != nil {

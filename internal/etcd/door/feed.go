@@ -19,10 +19,10 @@ import (
 	"github.com/flotilla-kv/flotilla/shardctrler/shardmap"
 )
 
-// A node with watchers runs a single cluster watch on the keys of all virtual etcds. This watch only reports which etcd
-// has changed, or in which shard it may have missed changes. The etcd's feed then reads the new revisions and keeps
-// them briefly. Watchers that are further behind read the history; see history.go. So a slow client delays no other
-// client and needs no buffer.
+// Each virtual etcd is one key of the cluster. A node with watchers runs a single Flotilla watch on all of these keys.
+// That watch only reports which etcd has changed, or in which shard it may have missed changes. The etcd's feed then
+// reads the new revisions and keeps them briefly. Watchers that are further behind read the history; see history.go. So
+// a slow client delays no other client and needs no buffer.
 
 // feedRetention and feedBytesMax limit the older pieces that a feed keeps when it adds a new one. feedPause is the
 // delay after a failed read.

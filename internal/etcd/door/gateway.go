@@ -267,8 +267,8 @@ func (x *exchange) write(prefix string, m any, suffix string) error {
 	if err != nil {
 		return err
 	}
-	// Release the call's memory now, because the client may read slowly. The encoded text is already counted
-	// as part of the heap.
+	// Release the call's memory now, because the client may read slowly. The gate still sees the encoded text,
+	// because it measures the heap.
 	x.call.ReleaseReply()
 	if x.expectsOneMessage {
 		x.call.Release()

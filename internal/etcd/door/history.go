@@ -11,10 +11,10 @@ import (
 )
 
 // Watchers that are behind their feed share reads of the history. Each stream submits one lookup for its lagging
-// watchers. The feed reads one piece, which starts at the earliest requested revision and covers the keys of all
-// lookups. This completes every lookup that starts within the piece. So watchers that resume at different revisions
-// soon advance together, and the history is read a few times instead of once per watcher. A stream that is busy sending
-// submits no lookup, so a slow client delays no other.
+// watchers. The feed reads one piece, which usually starts at the earliest requested revision, and covers the keys of
+// several lookups; see gather. This completes each of them that starts within the piece. So watchers that resume at
+// different revisions soon advance together, and the history is read a few times instead of once per watcher. A stream
+// that is busy sending submits no lookup, so a slow client delays no other.
 
 // lookup asks for the next piece of the history.
 type lookup struct {

@@ -44,7 +44,7 @@ func (c *fakeCluster) withHistory(history *fakeHistory) {
 	}
 }
 
-// read ignores the query's Only field, as release 0.3.0 does.
+// read answers a query for events. It ignores the query's Only field, as release 0.3.0 does.
 func (h *fakeHistory) read(q *store.EventsQuery) *store.Events {
 	a := &store.Events{ID: 1, Revision: int64(len(h.revisions) - 1), Next: q.From, Skip: q.Skip}
 	h.reads++
@@ -97,9 +97,11 @@ func TestWatchersResumeTogether(t *testing.T) {
 		withPort(t, func(c *fakeCluster) {
 			history := &fakeHistory{perRead: perRead}
 			for i := range revisions {
-				history.add(0, fmt.Sprint(i%watchers))
+				history.add(0 /* oldSize */, fmt.Sprint(i%watchers))
 			}
 			c.withHistory(history)
+			// Watcher i has the key that revisions i, i+watchers and so on change. The factor 37 shuffles the
+			// start revisions.
 			var streams []*fakeWatchStream
 			var batch []*pb.WatchCreateRequest
 			for i := range watchers {
@@ -169,6 +171,7 @@ func TestEarlierLookupsStarveNone(t *testing.T) {
 // MiB. The values must only be read for watchers that need them.
 func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	const keys, size = 40, 512 << 10
+	const withPrevious, withoutPrevious, withFragments, withoutFragments = true, false, true, false
 	watchAllKeys := func(wantsPrevious, acceptsFragments bool) *pb.WatchCreateRequest {
 		return &pb.WatchCreateRequest{Key: []byte("k"), RangeEnd: []byte("l"), PrevKv: wantsPrevious, Fragment: acceptsFragments}
 	}
@@ -176,27 +179,30 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 	for name, test := range map[string]struct {
 		watchers []*pb.WatchCreateRequest
 		// limit is the maximum size of a response.
-		limit        int
-		want         string
+		limit int
+		// want counts the events that arrive, and the responses with events that are not a fragment ("whole"). It also
+		// has the revision that is reported as compacted, or 0.
+		want string
+		// readBytesMax limits the total size of the events that are read from the history.
 		readBytesMax int
 	}{
 		"another key": {[]*pb.WatchCreateRequest{watchOneKey("z")}, size, "1 events, 1 whole, compacted 0",
 			keys * size / 3},
 		"keys on both sides": {[]*pb.WatchCreateRequest{watchOneKey("a"), watchOneKey("z")}, size,
 			"1 events, 1 whole, compacted 0", keys * size},
-		"no old values": {[]*pb.WatchCreateRequest{watchAllKeys(false, false)}, size, "40 events, 1 whole, compacted 0",
-			keys * size / 3},
-		"fragments": {[]*pb.WatchCreateRequest{watchAllKeys(true, true)}, size, "40 events, 1 whole, compacted 0",
-			math.MaxInt},
-		"one response": {[]*pb.WatchCreateRequest{watchAllKeys(true, false)}, 2 * keys * size,
+		"no old values": {[]*pb.WatchCreateRequest{watchAllKeys(withoutPrevious, withoutFragments)}, size,
+			"40 events, 1 whole, compacted 0", keys * size / 3},
+		"fragments": {[]*pb.WatchCreateRequest{watchAllKeys(withPrevious, withFragments)}, size,
 			"40 events, 1 whole, compacted 0", math.MaxInt},
-		"too large": {[]*pb.WatchCreateRequest{watchAllKeys(true, false)}, size, "0 events, 0 whole, compacted 3",
-			keys * size},
+		"one response": {[]*pb.WatchCreateRequest{watchAllKeys(withPrevious, withoutFragments)}, 2 * keys * size,
+			"40 events, 1 whole, compacted 0", math.MaxInt},
+		"too large": {[]*pb.WatchCreateRequest{watchAllKeys(withPrevious, withoutFragments)}, size,
+			"0 events, 0 whole, compacted 3", keys * size},
 	} {
 		withPort(t, func(c *fakeCluster) {
 			history := &fakeHistory{perRead: 2}
-			history.add(0, "-")
-			history.add(0, "-")
+			history.add(0 /* oldSize */, "-")
+			history.add(0 /* oldSize */, "-")
 			c.withHistory(history)
 			c.server.replyLimit = test.limit
 			s := c.watchAll(test.watchers...)
@@ -207,7 +213,7 @@ func TestALargeRevisionIsReadOnlyForItsWatchers(t *testing.T) {
 					names = append(names, fmt.Sprint("k", i))
 				}
 				history.add(size, names...)
-				history.add(0, "z")
+				history.add(0 /* oldSize */, "z")
 			})
 			c.server.feeds.wake(client.Event{Kind: client.EventReset, Shard: 1})
 			time.Sleep(time.Minute)

@@ -14,8 +14,8 @@ import (
 )
 
 // A client can ask that its call fails at once if there is no leader, so that it can try another endpoint. The node's
-// pings show whether it reaches a majority of a group, but requests may still reach the group through a third
-// node. So if the pings fail, the node also tries a read, which all calls for the group share.
+// pings show whether it reaches a majority of a group directly. Even if it does not, requests may still reach the group
+// through a third node. So if the pings fail, the node also tries a read, which all calls for the group share.
 
 // leaderWait is how long that read may take before calls are refused.
 const leaderWait = 250 * time.Millisecond

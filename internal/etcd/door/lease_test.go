@@ -72,6 +72,7 @@ func TestKeepAlivesAtAnOldLeader(t *testing.T) {
 			return reply.Bulk(args[3]), true
 		}
 		a, err := virtual.Etcd{Cluster: c, Name: "a"}.KeepAlive(c.Context(), []int64{3, 0, 1})
+		// The result has the etcd's ID, its revision, and the TTL of each lease.
 		if err != nil || fmt.Sprint(*a) != "{1 2 [30 0 10]}" {
 			c.Errorf("KeepAlive returned %v and the error %v, want {1 2 [30 0 10]}", a, err)
 		}

@@ -21,8 +21,8 @@ import (
 	"github.com/flotilla-kv/flotilla/internal/etcd/virtual"
 )
 
-// A lock or election NAME is a queue of the keys NAME/LEASE, ordered by creation. The owner of the first key holds the
-// lock, and every other owner waits for the deletion of the key before its own. Client-side lock libraries use the same
+// A lock or election NAME is a queue of the keys NAME/LEASE, ordered by creation. The client with the first key holds
+// the lock, and every other one waits for the deletion of the key before its own. Client-side lock libraries use the same
 // keys, so they interoperate with these services. The services call the port like such a client, with the caller's
 // rights and limits.
 //
@@ -289,7 +289,7 @@ func (s *Server) detach(call context.Context) (context.Context, context.CancelFu
 }
 
 // follow runs a watcher for a call, and calls the function visit for each event. It returns nil if the caller should
-// read its keys again. That is the case if the function has returned io.EOF, or if the history is compacted.
+// read its keys again. That is the case if visit has returned io.EOF, or if the history is compacted.
 func (s *Server) follow(ctx context.Context, q *pb.WatchCreateRequest, visit func(*mvccpb.Event) error) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()

@@ -88,7 +88,7 @@ func withPortOf(t *testing.T, memory int, test func(*fakeCluster)) {
 		t.Cleanup(func() {
 			c.calls.Wait()
 			c.server.Close(context.Background())
-			c.expectGate("in the end", 0, 0)
+			c.expectGate("in the end", 0 /* waiters */, 0 /* promisedBytes */)
 			c.gate.Close()
 		})
 		test(c)
@@ -190,7 +190,8 @@ func (c *fakeCluster) cacheSettings(ctx context.Context) {
 	}
 }
 
-// saturatingCalls is the number of calls with which saturate fills the first turn.
+// saturatingCalls is the number of puts that saturate sends to the first etcd. They share one turn. Each other etcd gets
+// one put.
 const saturatingCalls = 30
 
 // saturate fills all free turns of the busy group with puts. A turn is the right to have calls in flight to a group.
@@ -208,7 +209,8 @@ func (c *fakeCluster) saturate() {
 	}
 }
 
-// completeSlowly completes one put of saturate per second. This frees no turn, so other calls fail with ErrOverloaded.
+// completeSlowly completes one put of saturate per second. It leaves the last put of the first turn pending, so no turn
+// becomes free, and other calls fail with ErrOverloaded.
 func (c *fakeCluster) completeSlowly() {
 	for range saturatingCalls - 1 {
 		time.Sleep(time.Second)

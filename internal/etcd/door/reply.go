@@ -19,7 +19,8 @@ import (
 // promise, and starts over.
 
 const (
-	// jsonCopies replaces admit.ReplyCopies for JSON, which is larger, and is copied while it grows.
+	// jsonCopies is the memory of a JSON reply as a multiple of its length in protobuf. It is higher than
+	// admit.ReplyCopies, because JSON is larger, and its buffer is copied while it grows.
 	jsonCopies = 8
 	// tinyBytes is the size up to which a response never waits for memory, even if the client has unread replies.
 	tinyBytes = 1 << 10
@@ -42,8 +43,8 @@ var (
 	errStartOver = errors.New("the reply has outgrown its memory")
 )
 
-// replyMemory accounts for the memory of a call's next reply. It implements virtual.ResponseMemory. All sizes are reply lengths,
-// and are multiplied by the field copies to get the memory.
+// replyMemory accounts for the memory of a call's next reply. It implements virtual.ResponseMemory. All its
+// sizes are lengths of replies. The memory of a reply is its length times replyMemory.copies.
 type replyMemory struct {
 	server *Server
 	ctx    context.Context

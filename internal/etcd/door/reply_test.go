@@ -51,7 +51,7 @@ const allAsJSON = `{"key":"AA==","range_end":"AA=="}`
 
 // begin sends a request over a new connection, and does not read the response.
 func (c *fakeCluster) begin(ctx context.Context, method string, q proto.Message) grpc.ClientStream {
-	s, err := c.dial(0).NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
+	s, err := c.dial(0 /* pause */).NewStream(ctx, &grpc.StreamDesc{ServerStreams: true}, method)
 	if err != nil || s.SendMsg(q) != nil {
 		c.Fatal("cannot start the call: ", err)
 	}
@@ -87,13 +87,13 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 		for _, isOldLeader := range []bool{false, name != "write"} {
 			withPort(t, func(c *fakeCluster) {
 				c.ignoresReplyBytes = isOldLeader
-				c.withLargeValues(2)
+				c.withLargeValues(2 /* pages */)
 				c.heap.Store(fullHeap)
 				s := c.begin(c.Context(), test.method, test.q)
-				c.expectGate(name+" at a full node", 1, 0)
+				c.expectGate(name+" at a full node", 1 /* waiters */, 0 /* promisedBytes */)
 				c.heap.Store(0)
 				time.Sleep(time.Second)
-				c.expectGate(name+" before the client reads", 0, 0)
+				c.expectGate(name+" before the client reads", 0 /* waiters */, 0 /* promisedBytes */)
 				if err := s.RecvMsg(test.reply); err != nil {
 					c.Errorf("%s: %v", name, err)
 				}
@@ -104,18 +104,19 @@ func TestALargeReplyWaitsForMemory(t *testing.T) {
 
 func TestANodeWithFreeMemoryReadsEachPageOnce(t *testing.T) {
 	withPortOf(t, 128<<20, func(c *fakeCluster) {
-		pageReads := c.withLargeValues(3)
+		pageReads := c.withLargeValues(3 /* pages */)
 		for range 2 {
-			if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.RangeAll(0)); err != nil || pageReads.Swap(0) != 3 {
+			if _, err := pb.NewKVClient(c.dial(0 /* pause */)).Range(c.Context(), virtual.RangeAll(0)); err != nil || pageReads.Swap(0) != 3 {
 				c.Errorf("want three page reads and no error, got error %v", err)
 			}
 		}
 	})
 }
 
+// Five calls list the same range at a full node. Only the first may read a page. The others must take the size from it.
 func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		pageReads := c.withLargeValues(1)
+		pageReads := c.withLargeValues(1 /* pages */)
 		originalIntercept := c.intercept
 		c.intercept = func(op string, request []byte) (reply.Reply, bool) {
 			time.Sleep(sizeWaitMax / 10)
@@ -127,7 +128,7 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 		time.Sleep(sizeWaitMax / 2)
-		c.expectGate("at a full node", 5, 0)
+		c.expectGate("at a full node", 5 /* waiters */, 0 /* promisedBytes */)
 		if pageReads.Load() != 1 {
 			c.Errorf("%d pages were read, want 1", pageReads.Load())
 		}
@@ -136,11 +137,11 @@ func TestOnlyOneOfACrowdReadsToLearnTheSize(t *testing.T) {
 
 func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		c.withLargeValues(4)
+		c.withLargeValues(4 /* pages */)
 		otherPromise := c.leaveFree(8 * largeBytes)
 		promised := c.gate.Stats().Promised
 		s := c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
-		c.expectGate("after two pages", 1, promised)
+		c.expectGate("after two pages", 1 /* waiters */, promised)
 		otherPromise.End()
 		a := new(pb.RangeResponse)
 		if err := s.RecvMsg(a); err != nil || len(a.Kvs) != 4 || a.More {
@@ -151,7 +152,7 @@ func TestARangeThatOutgrowsItsMemoryStartsOver(t *testing.T) {
 
 func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		c.withLargeValues(1)
+		c.withLargeValues(1 /* pages */)
 		c.server.replyLimit = 2 * largeBytes
 		c.cacheSettings(c.callContext(idleGroup, "a"))
 		if err := c.post("kv/range", allAsJSON); !strings.Contains(fmt.Sprint(err), "too large") {
@@ -159,8 +160,8 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 		}
 	})
 	withPortOf(t, 8<<20, func(c *fakeCluster) {
-		c.withLargeValues(4)
-		if _, err := pb.NewKVClient(c.dial(0)).Range(c.Context(), virtual.RangeAll(0)); status.Code(err) != codes.ResourceExhausted {
+		c.withLargeValues(4 /* pages */)
+		if _, err := pb.NewKVClient(c.dial(0 /* pause */)).Range(c.Context(), virtual.RangeAll(0)); status.Code(err) != codes.ResourceExhausted {
 			c.Errorf("a range at a node with 8 MiB returned %v, want ResourceExhausted", err)
 		}
 	})
@@ -168,7 +169,7 @@ func TestARangeBeyondTheLimitIsRefused(t *testing.T) {
 
 func TestNothingIsReadForACallerThatHasGone(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
-		pageReads := c.withLargeValues(2)
+		pageReads := c.withLargeValues(2 /* pages */)
 		c.heap.Store(fullHeap)
 		ctx, cancel := context.WithCancel(c.Context())
 		c.begin(ctx, pb.KV_Range_FullMethodName, virtual.RangeAll(0))
@@ -187,7 +188,8 @@ func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
 		for _, bytes := range []int{1400e3, 1400e3, 1400e3, 1} {
 			c.begin(c.Context(), pb.KV_Put_FullMethodName, &pb.PutRequest{Key: []byte("a"), Value: make([]byte, bytes)})
 		}
-		// The small write overtakes the third large one.
+		// The leader first gets two large writes and the small one, which overtakes the third large one. That one follows
+		// when the others are done.
 		for _, want := range []int{3, 1} {
 			var puts []func()
 			c.locked(func() { puts, c.puts = c.puts, nil })
@@ -205,7 +207,7 @@ func TestLargeWritesGoToTheLeaderFewAtATime(t *testing.T) {
 func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 	withPort(t, func(c *fakeCluster) {
 		// The response must be larger than the network's buffers.
-		c.withLargeValues(6)
+		c.withLargeValues(6 /* pages */)
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		stalledResponse, err := c.beginPost("kv/range", allAsJSON)
 		if err != nil {
@@ -218,7 +220,7 @@ func TestOnlyStalledReadersAreDisconnected(t *testing.T) {
 			return err
 		})
 		time.Sleep(time.Second)
-		c.expectGate("while clients read", 0, 0)
+		c.expectGate("while clients read", 0 /* waiters */, 0 /* promisedBytes */)
 		c.heap.Store(fullHeap)
 		c.begin(c.Context(), pb.KV_Range_FullMethodName, virtual.RangeAll(0))
 		time.Sleep(admit.StallTime)

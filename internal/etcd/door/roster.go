@@ -76,9 +76,9 @@ func (r *roster) record(liveAddrs []string) (added bool) {
 	return added
 }
 
-// formerAddrs returns the addresses that nodes have had. A node may have failed before this one joined, and the shard
-// map lists no etcd ports. So the method also guesses an address for each node that is down: its host, with the port of
-// this node, which is first in liveAddrs.
+// formerAddrs returns all addresses in the roster, including those still in use. The roster lacks nodes that failed
+// before this one joined, and the shard map lists no etcd ports. So if m and liveAddrs are given, the method also guesses
+// an address for each node that is down: its host, with the port of this node, which is first in liveAddrs.
 func (r *roster) formerAddrs(liveAddrs []string, m *shardmap.Map) []string {
 	r.mu.Lock()
 	addrs := slices.Collect(maps.Keys(r.seen))

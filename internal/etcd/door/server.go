@@ -195,7 +195,7 @@ func (s *Server) newGRPCServer() *admitrpc.Server {
 }
 
 // acceptGzip lets clients compress their requests. Package encoding/gzip would turn gzip on for all ports of the
-// process, and would compress responses. The memory accounting would then miss those that wait to be sent.
+// process, and would compress responses. The memory accounting would then miss the responses that wait to be sent.
 func acceptGzip() grpc.ServerOption {
 	//lint:ignore SA1019 gRPC supports this throughout 1.x, and has no other option for a single server.
 	return grpc.RPCDecompressor(grpc.NewGZIPDecompressor())
@@ -204,8 +204,8 @@ func acceptGzip() grpc.ServerOption {
 // errStopping ends streams when the node stops. Clients then reconnect to another node.
 var errStopping = status.Error(codes.Unavailable, "the node is stopping")
 
-// Close sends clients to other nodes, and answers the calls in progress until ctx ends. Then it ends all connections.
-// It may be called once.
+// Close sends clients to other nodes, and answers the calls in progress until ctx ends, for at most drainMax. Then it
+// ends all connections. It may be called once.
 func (s *Server) Close(ctx context.Context) error {
 	err := s.options.Listener.Close()
 	s.drain(ctx)

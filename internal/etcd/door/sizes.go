@@ -11,7 +11,8 @@ import (
 )
 
 // Hundreds of clients often list the same range at once. If each of them read a page only to learn its size, the leader
-// would be too busy to serve any. So one call learns the size, and the others reserve that much before they read.
+// would be too busy to serve any. So one call learns the size, and the others get a promise for that much memory
+// before they read.
 
 const (
 	rangeSizesMax = 1024
@@ -34,8 +35,8 @@ type rangeSize struct {
 	closeOnce sync.Once
 }
 
-// find returns the cache entry for a range, or nil if the request returns at most one key. The caller must set the
-// entry's size after reading.
+// find returns the cache entry for a range, or nil if the request returns at most one key. If another call is just
+// learning the size, find waits for it, for at most sizeWaitMax. The caller must set the entry's size after reading.
 func (sizes *rangeSizes) find(ctx context.Context, etcd string, q *pb.RangeRequest) *rangeSize {
 	if q.CountOnly || len(q.RangeEnd) == 0 || q.Limit == 1 {
 		return nil

@@ -12,8 +12,7 @@ const (
 	// streamBytes is the heap and stack memory of an idle stream.
 	streamBytes = 20 << 10
 	// A vital stream renews leases or waits for a lock. Vital streams that get no reservation may use 1/spareShare of
-	// the node's memory in total.
-	// Each connection may have sparesMax of them.
+	// the node's memory in total. Each connection may have sparesMax of them.
 	spareShare = 32
 	sparesMax  = 64
 )

@@ -29,20 +29,20 @@ func TestLargeEventsWaitForMemory(t *testing.T) {
 		// events is the number of events in the revision. Five events need more than one read of the history.
 		events    int
 		fragments bool
-	}{{1, false}, {5, false}, {5, true}} {
+	}{{events: 1}, {events: 5}, {events: 5, fragments: true}} {
 		withPort(t, func(c *fakeCluster) {
 			history := &fakeHistory{perRead: 1}
-			history.add(0, "-")
-			history.add(0, "-")
+			history.add(0 /* oldSize */, "-")
+			history.add(0 /* oldSize */, "-")
 			history.add(largeBytes, slices.Repeat([]string{"k"}, test.events)...)
 			c.withHistory(history)
 			c.heap.Store(fullHeap)
 			s := c.begin(c.Context(), pb.Watch_Watch_FullMethodName,
 				createRequest(&pb.WatchCreateRequest{Key: []byte("k"), PrevKv: true, StartRevision: 2, Fragment: test.fragments}))
-			c.expectGate("at a full node", 1, 0)
+			c.expectGate("at a full node", 1 /* waiters */, 0 /* promisedBytes */)
 			c.heap.Store(0)
 			time.Sleep(time.Second)
-			c.expectGate("before the client reads", 0, 0)
+			c.expectGate("before the client reads", 0 /* waiters */, 0 /* promisedBytes */)
 			events := 0
 			for a := new(pb.WatchResponse); events == 0 || a.Fragment; events += len(a.Events) {
 				if err := s.RecvMsg(a); err != nil {
@@ -78,7 +78,7 @@ func TestResponsesShareLargeValues(t *testing.T) {
 func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 	const memory = 2 << 20
 	withPortOf(t, memory, func(c *fakeCluster) {
-		conn := c.dial(0)
+		conn := c.dial(0 /* pause */)
 		watch := func(keyBytes int) (*pb.WatchResponse, error) {
 			s, err := pb.NewWatchClient(conn).Watch(c.Context())
 			if err != nil {
@@ -88,7 +88,7 @@ func TestWatchesAreRefusedBeforeLeasesAndLocks(t *testing.T) {
 			_ = s.Send(createRequest(&pb.WatchCreateRequest{Key: make([]byte, keyBytes)}))
 			return s.Recv()
 		}
-		watch(memory / 16)
+		watch(memory / 16) // The first watcher with such a large key fits, and the second does not.
 		if r, err := watch(memory / 16); !strings.Contains(r.GetCancelReason(), "--memory") {
 			c.Errorf("a watcher that does not fit got %v and the error %v, want a cancellation that names --memory", r, err)
 		}

@@ -133,7 +133,7 @@ func (s *Server) chargeRateLimit(ctx context.Context, admittedCall *admitted) er
 		case err == nil:
 			t = s.tenants.record(admittedCall.Name, info)
 		case t == nil || store.IsMissing(err) || ctx.Err() != nil:
-			// After any other error, the call does not fail, but continues with the cached settings.
+			// Only these cases fail the call. After any other error, it continues with the cached settings.
 			return err
 		}
 	}
@@ -150,7 +150,7 @@ func (t *tenant) claimRefresh(now time.Time) bool {
 	return now.UnixMilli()-readAt > settingsTTL.Milliseconds() && t.readAt.CompareAndSwap(readAt, now.UnixMilli())
 }
 
-// call admits and runs an operation. The memory of the response stays reserved until the reply is encoded.
+// call admits and runs an operation. The call keeps the promise for the response until the reply is encoded.
 func call[Q, A any](ctx context.Context, s *Server, op store.Op[Q, A], q *Q) (*A, error) {
 	admittedCall, err := s.admit(ctx, useOf(op.IsRead()))
 	if err != nil {

@@ -214,7 +214,7 @@ func takeForWatch(ctx context.Context, bytes int) (*admit.Promise, error) {
 
 func (w *watchStream) handle(q *pb.WatchRequest) error {
 	if cancel := q.GetCancelRequest(); cancel != nil {
-		return w.cancel(cancel.WatchId, 0, "")
+		return w.cancel(cancel.WatchId, 0 /* compactedRevision */, "" /* reason */)
 	}
 	if q.GetRequestUnion() == nil {
 		return nil
@@ -238,7 +238,7 @@ func (w *watchStream) handle(q *pb.WatchRequest) error {
 	return nil
 }
 
-// resumesLostHistory reports whether a watcher seems to have seen revisions that an import or a restore has undone.
+// resumesLostHistory reports whether a watcher has probably seen revisions that an import or a restore has undone.
 // Such a watcher would keep its outdated keys, and miss all events until the etcd reaches its revision again.
 func (w *watchStream) resumesLostHistory(q *pb.WatchCreateRequest, revision int64) bool {
 	return q.StartRevision > 0 && w.info.IsLostHistory(q.StartRevision-1, revision)
