@@ -119,7 +119,7 @@ func (f *File) open(path string, info os.FileInfo) (err error) {
 		f.buckets[string(name)] = bucket
 		return nil
 	}
-	return f.pages.newWalk(addBucket).page(root, 0)
+	return f.pages.newWalk(addBucket).page(root, 0 /* depth */)
 }
 
 // checkSize checks that the file is complete, and verifies its checksum if it has one.
@@ -215,8 +215,8 @@ func revisionOf(key []byte) (revision int64, deleted, ok bool) {
 	return int64(n), deleted, n <= revisionMax
 }
 
-// readMeta raises the revision to that of the last compaction, which may have removed the last changes if they were
-// deletions. It also reads the applied index.
+// readMeta reads an entry of the meta bucket: the applied index, or the revision of the last compaction. It raises
+// f.Revision to the latter, because a compaction may have removed the newest changes if they were deletions.
 func (f *File) readMeta(key, value []byte) error {
 	if string(key) == "consistent_index" && len(value) == 8 {
 		f.appliedIndex = binary.BigEndian.Uint64(value)

@@ -46,9 +46,9 @@ func (p pages) bucket(value []byte, visit visitor) error {
 	case len(value) < headerBytes:
 		return damageError("a bucket has no header")
 	case nativeEndian.Uint64(value) == 0:
-		return p.newWalk(visit).elements(0, value[headerBytes:], 0)
+		return p.newWalk(visit).elements(0 /* id */, value[headerBytes:], 0 /* depth */)
 	}
-	return p.newWalk(visit).page(nativeEndian.Uint64(value), 0)
+	return p.newWalk(visit).page(nativeEndian.Uint64(value), 0 /* depth */)
 }
 
 // walk is one pass through a tree.

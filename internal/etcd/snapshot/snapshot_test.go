@@ -32,6 +32,7 @@ type database map[string]map[string]string
 
 func newDatabase() database { return database{"key": {}, "meta": {}, "lease": {}, "authUsers": {}} }
 
+// put adds a put of the key at a revision. A lease of 0 means none.
 func (d database) put(revision int64, key, value string, lease int64) database {
 	b, _ := proto.Marshal(&mvccpb.KeyValue{Key: []byte(key), Value: []byte(value), CreateRevision: 2, ModRevision: revision, Version: 1, Lease: lease})
 	return d.set("key", revisionKey(revision, 0), b)
@@ -42,7 +43,8 @@ func (d database) remove(revision int64, key string) database {
 	return d.set("key", append(revisionKey(revision, 0), 't'), b)
 }
 
-// grant adds a lease that has a remaining TTL, as etcd stores it after a checkpoint.
+// grant adds a lease that has a remaining TTL, as etcd stores it after a checkpoint. The value has the protobuf
+// fields 1 (ID), 2 (TTL) and 3 (remaining TTL). The tag of field n is n<<3.
 func (d database) grant(id int64, ttl byte) database {
 	return d.set("lease", binary.BigEndian.AppendUint64(nil, uint64(id)), append(binary.AppendUvarint([]byte{1 << 3}, uint64(id)), 2<<3, ttl, 3<<3, 1))
 }
@@ -98,6 +100,8 @@ func open(t *testing.T, content []byte) (*File, error) {
 }
 
 func TestLatestVersionsAndRevision(t *testing.T) {
+	// Each case is keyed by what an import must send: the leases as map[ID:TTL], each key as key@revision=value, and the
+	// current revision.
 	for want, d := range map[string]database{
 		"revision 1":                     newDatabase(),
 		"b@3=1 a@4=2 revision 4":         newDatabase().put(2, "a", "1", 0).put(3, "b", "1", 0).put(4, "a", "2", 0),

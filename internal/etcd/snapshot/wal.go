@@ -13,8 +13,8 @@ import (
 )
 
 // etcd acknowledges a write once it is in the write-ahead log, and stores it in member/snap/db a moment later. The log
-// is a series of files in member/wal. Each file is a series of frames. A frame consists of a little-endian word of 8
-// bytes whose lower 7 bytes are the size of a record, then the record, and padding to a multiple of 8 bytes.
+// is a series of files in member/wal. Each file is a series of frames. A frame has a little-endian word of 8 bytes,
+// a record, and padding to a multiple of 8 bytes. The lower 7 bytes of the word are the size of the record.
 
 // These are the numbers of the protobuf fields in a record, in the Raft entry that it holds, and in the entry's request.
 const (
