@@ -165,7 +165,7 @@ func (e *etcd) valueOf(c *change) []byte {
 	return c.value
 }
 
-// keyValue converts a change to etcd's message, and counts it towards the size of the response.
+// keyValue converts a change to etcd's KeyValue message, and counts it towards the size of the response.
 func (e *etcd) keyValue(c *change, withValue bool) *mvccpb.KeyValue {
 	kv := &mvccpb.KeyValue{Key: c.key, CreateRevision: c.createRevision, ModRevision: c.position.revision, Version: c.version, Lease: c.lease}
 	if withValue {

@@ -29,7 +29,7 @@ func (e *etcd) runCompact(q *pb.CompactionRequest) (*pb.CompactionResponse, erro
 	return &pb.CompactionResponse{Header: e.header()}, nil
 }
 
-// planSweep plans a sweep up to the compacted revision, unless one is under way.
+// planSweep plans a sweep up to the compacted revision, unless one is planned already or nothing is left to sweep.
 func (e *etcd) planSweep() {
 	if e.sweepAt == 0 && e.swept.revision < e.compacted {
 		e.sweepTo = e.compacted

@@ -26,7 +26,8 @@ func (b Bounds) endsAfter(key []byte) bool { return len(b.To) == 0 || string(key
 const onlyBytesMax = 1 << 20
 
 // SetRanges sets the query to the union of the given ranges, of which there must be at least one. If the list of ranges
-// exceeds onlyBytesMax, the query also includes the keys between the ranges. It overwrites the slice.
+// exceeds onlyBytesMax, the query also includes the keys between the ranges. SetRanges sorts and merges the ranges in
+// place, and the query may keep the slice.
 func (q *EventsQuery) SetRanges(ranges []Bounds) {
 	slices.SortFunc(ranges, func(a, b Bounds) int { return bytes.Compare(a.From, b.From) })
 	mergedRanges := ranges[:1]

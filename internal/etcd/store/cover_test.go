@@ -6,6 +6,7 @@ import (
 	"testing"
 )
 
+// After SetRanges, a query must select a key if and only if one of the ranges contains it.
 func TestACoverHasExactlyTheKeysOfItsRanges(t *testing.T) {
 	keys := [][]byte{{0}, {0, 0}, []byte("a"), []byte("a\x00"), []byte("aa"), []byte("b"), []byte("c"), {0xff}}
 	random := rand.New(rand.NewPCG(1, 2))

@@ -72,13 +72,13 @@ func (e *etcd) runEvents(q *EventsQuery) (*Events, error) {
 }
 
 func (e *etcd) eventOf(c *change, withPrevious bool) *mvccpb.Event {
-	event := &mvccpb.Event{Kv: e.keyValue(c, true)}
+	event := &mvccpb.Event{Kv: e.keyValue(c, true /* withValue */)}
 	if !c.exists() {
 		event.Type = mvccpb.Event_DELETE
 	}
 	if withPrevious && c.version != 1 {
 		if previousState := e.asOf(e.changeAt(c.previous), c.position.revision-1); previousState.exists() {
-			event.PrevKv = e.keyValue(&previousState, true)
+			event.PrevKv = e.keyValue(&previousState, true /* withValue */)
 		}
 	}
 	return event

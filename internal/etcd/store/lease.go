@@ -12,7 +12,8 @@ import (
 const (
 	ttlMin = 2
 	ttlMax = 9_000_000_000
-	// graceMax limits the grace period that a lease gets after an election, during which its holder could not renew it.
+	// graceMax limits the grace period that a lease gets after an election. The holder needs it, because it could not
+	// renew the lease while the group had no leader.
 	graceMax = 60
 )
 

@@ -59,8 +59,8 @@ func (e *etcd) runDescribe(*Nothing) (*Info, error) {
 const rewoundMs = 24 * 60 * 60 * 1000
 
 // futureRevisionsMax is how far ahead of a restored etcd's revision a watch may start. Normally a restore raises the
-// revision above all that clients have seen. That fails if an earlier restore ran with a clock that was ahead, or
-// raised the revision further. The clients from before the latest restore are then far ahead of the etcd.
+// revision above all that clients have seen. But an earlier restore may have raised it even further, for example
+// because its clock was ahead. The clients from before the latest restore are then far ahead of the etcd.
 const futureRevisionsMax = 1_000_000
 
 // IsLostHistory reports whether seenRevision, the last revision that a watcher has received, probably dates from before

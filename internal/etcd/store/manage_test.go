@@ -29,6 +29,7 @@ func TestAnImportCountsAsRewoundForADay(t *testing.T) {
 	must(w, Drop, new(Nothing))
 	must(w, Load, &Part{ID: must(w, Create, &Creation{Loading: true}).ID, Revision: 5})
 	w.put("k", nil)
+	// The first step ends just before the day is over, and the second one long after.
 	for _, want := range []bool{true, false} {
 		w.advance(rewoundMs - 1)
 		if got := w.info().Rewound; got != want {

@@ -166,8 +166,8 @@ func flatten(op *pb.RequestOp) []*pb.RequestOp {
 	return ops
 }
 
-// overwrites reports whether writer may write a key that putter may put. An open-ended deletion counts only if it comes
-// first and the put needs the old value or lease.
+// overwrites reports whether the operation writer may put or delete a key that the operation putter may put. A deletion
+// with an open-ended range counts only if it comes first and the put needs the old value or lease.
 func overwrites(writer, putter *pb.RequestOp, writerIsFirst bool) bool {
 	for _, x := range flatten(writer) {
 		for _, y := range flatten(putter) {

@@ -69,7 +69,7 @@ const (
 	management
 	// creation marks an operation that requires the etcd not to exist.
 	creation
-	// runsWhenFull marks an operation that adds no data or frees space, and so may run when disks are nearly full.
+	// runsWhenFull marks an operation that may run when disks are nearly full, because it frees space or needs no more.
 	runsWhenFull
 	// anySize marks an operation whose request is built by a node, and may exceed MaxRequestBytes.
 	anySize
