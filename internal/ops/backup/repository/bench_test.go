@@ -12,7 +12,7 @@ import (
 )
 
 // BenchmarkStore, BenchmarkStoreAgain and BenchmarkRead report CPU seconds per GB of stream data, for
-// a repository in a directory.
+// a repository in a directory. In BenchmarkStoreAgain, the repository already has all pieces.
 func BenchmarkStore(b *testing.B) {
 	benchmark(b, func(r *Repository, data []byte) func() {
 		return func() { write(b, r, data) }
@@ -68,7 +68,7 @@ func benchmark(b *testing.B, prepare func(*Repository, []byte) func()) {
 	}
 }
 
-// keyValueData returns keys with values of 256 bytes, each of which has a few words and a random part.
+// keyValueData returns n bytes of keys and values. Each value is a JSON-like text with 128 random bytes in it.
 func keyValueData(n int) []byte {
 	random := rand.NewChaCha8([32]byte{})
 	data, value := make([]byte, 0, n+512), make([]byte, 128)

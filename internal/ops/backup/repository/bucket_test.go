@@ -68,7 +68,7 @@ func (s *s3Server) open(t *testing.T, options string) (*Repository, error) {
 		return new(net.Dialer).DialContext(ctx, "tcp", s.Listener.Addr().String())
 	}
 	t.Cleanup(func() { files.close() })
-	return openIn(t.Context(), files, dest, Options{}, true)
+	return openIn(t.Context(), files, dest, Options{}, true /* create */)
 }
 
 func (s *s3Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
@@ -183,9 +183,9 @@ func TestBackupsWorkWithoutPermissionToDelete(t *testing.T) {
 	}
 }
 
-// TestFoldersOfAConsole checks that folders created in a web console are ignored. They are empty objects whose names
+// TestFolderMarkersAreIgnored checks that folders created in a web console are ignored. They are empty objects whose names
 // end in a slash.
-func TestFoldersOfAConsole(t *testing.T) {
+func TestFolderMarkersAreIgnored(t *testing.T) {
 	s := startS3(t)
 	for _, folder := range []string{"flotilla/", "flotilla/records/", "flotilla/mine/"} {
 		s.objects[folder] = s3Object{Key: folder, LastModified: time.Now()}
@@ -231,6 +231,7 @@ func TestAWrongRegion(t *testing.T) {
 // TestBucketInTheHostName covers servers that require virtual-hosted-style requests. Some say so in an error, and
 // others need the option style=virtual.
 func TestBucketInTheHostName(t *testing.T) {
+	// The table maps the options in the URL to the error code with which the server refuses path-style requests.
 	for options, code := range map[string]string{"": "SecondLevelDomainForbidden", "&style=virtual": "NoSuchBucket"} {
 		s := startS3(t)
 		s.refuse = func(r *http.Request) (int, string) {

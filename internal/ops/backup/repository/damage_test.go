@@ -131,7 +131,7 @@ func TestADamagedFormatIsRefused(t *testing.T) {
 		damaged := bytes.Clone(original.data)
 		damaged[i] ^= 1
 		m.files[formatFile] = memoryFile{data: damaged}
-		if _, err := openIn(t.Context(), m, "memory", Options{Key: testKey}, true); err == nil {
+		if _, err := openIn(t.Context(), m, "memory", Options{Key: testKey}, true /* create */); err == nil {
 			t.Fatalf("byte %d changed, but the repository opened without an error", i)
 		}
 		if !bytes.Equal(m.files[formatFile].data, damaged) {
@@ -171,8 +171,8 @@ func FuzzDamage(f *testing.F) {
 			start := int(offset) % (len(original.data) + 1)
 			m.files[path] = memoryFile{data: append(bytes.Clone(original.data[:start]), tail...)}
 			_ = readBackup(t, r, b, data)
-			_, _ = openIn(t.Context(), m, "memory", Options{Key: testKey}, false)
-			_, _ = openIn(t.Context(), m, "memory", Options{}, false)
+			_, _ = openIn(t.Context(), m, "memory", Options{Key: testKey}, false /* create */)
+			_, _ = openIn(t.Context(), m, "memory", Options{}, false /* create */)
 		}
 		replace(m, paths, r, b)
 		replace(encryptedStore, encryptedPaths, encryptedRepo, encryptedBackup)

@@ -101,7 +101,7 @@ func (d dir) write(name string, data []byte) error {
 	return errors.Join(err, f.Close())
 }
 
-// rename gives a complete file its name.
+// rename gives a complete file its name. Unless replace is true, it makes a hard link, which fails if the name exists.
 func (d dir) rename(temp, name string, replace bool) error {
 	if replace {
 		return d.root.Rename(temp, name)
@@ -228,8 +228,8 @@ func (d dir) remove(_ context.Context, name string) error {
 
 func (d dir) close() error { return d.root.Close() }
 
-// withoutPath removes the path from an error of the operating system: the caller names the file that
-// matters, not a temporary one.
+// withoutPath removes the path from an error of the operating system, because it may be that of a temporary file. The
+// caller adds the path that matters to the user.
 func withoutPath(err error) error {
 	if e := (*fs.PathError)(nil); errors.As(err, &e) {
 		return e.Err

@@ -94,8 +94,8 @@ func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || slices.Contains([]string{"QuotaExceeded", "XMinioStorageFull"}, responseOf(err).Code)
 }
 
-// IsUnreachable reports whether an error means that a repository is gone or does not answer, and not that the caller
-// lacks a key, credentials or permissions.
+// IsUnreachable reports whether an error means that a repository is gone, is damaged or does not answer. It returns
+// false if the caller only lacks a key, credentials or permissions.
 func IsUnreachable(err error) bool {
 	var errno syscall.Errno
 	if errors.As(err, &errno) && !errors.Is(errno, fs.ErrPermission) {

@@ -57,7 +57,8 @@ func (r *Repository) loadIndex(ctx context.Context) (map[string]pieceState, erro
 }
 
 // claim returns the path for a piece of a stream, and whether that file already exists. If reuse is disabled or
-// unshared is true, the path ends in the stream's suffix, so no other process ever uses it.
+// unshared is true, the path ends in the stream's suffix, so no other process ever uses it. Otherwise claim protects
+// the piece from Sweep while the lock is held; see isKept.
 func (r *Repository) claim(folder, name, suffix string, unshared bool) (path string, exists bool) {
 	path = folder + "/" + name[:2] + "/" + name[2:]
 	r.mu.Lock()

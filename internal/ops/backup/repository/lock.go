@@ -110,13 +110,14 @@ func (r *Repository) Lock(ctx context.Context) (unlock func(), err error) {
 
 // LockAs acquires the lock for a purpose, such as running an archive. Locks for different purposes are independent. If
 // another process seems to hold the lock, LockAs calls onWait, unless that is nil. It then waits for the lock to
-// expire, which takes at most a minute. If the holder refreshes the lock meanwhile, LockAs returns ErrInUse.
+// expire, which takes at most a minute. If the holder refreshes the lock meanwhile, LockAs returns ErrInUse. It does not
+// wait for the backup lock to expire, but gives up after lockTries attempts.
 func (r *Repository) LockAs(ctx context.Context, purpose string, onWait func(error)) (unlock func(), err error) {
 	if !namePattern.MatchString(purpose) {
 		return nil, fmt.Errorf("purpose of a lock %.140q: want letters and digits", purpose)
 	}
 	l, err := r.tryLock(ctx, purpose)
-	// holderFile is the holder's lock file as first seen.
+	// holderFile is the holder's lock file as seen in an earlier attempt.
 	var holderFile file
 	for attempt := 1; ; {
 		var inUse *inUseError
@@ -188,7 +189,7 @@ func (r *Repository) touch(ctx context.Context, l *lock, timeout time.Duration) 
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	began := time.Now().Unix()
-	err := r.files.put(ctx, l.path, l.data, true)
+	err := r.files.put(ctx, l.path, l.data, true /* replace */)
 	if err == nil {
 		l.refreshedAt.Store(began)
 		l.refreshErr.Store(nil)
@@ -318,7 +319,7 @@ func (r *Repository) removeLockFile(ctx context.Context, l *lock) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 	defer cancel()
 	if err := r.files.remove(ctx, l.path); err != nil {
-		_ = r.files.put(ctx, l.path, nil, true)
+		_ = r.files.put(ctx, l.path, nil, true /* replace */)
 	}
 }
 

@@ -153,7 +153,7 @@ func TestTwoProcessesCreateTheRepositoryAtOnce(t *testing.T) {
 				t.Fatal(err)
 			}
 		}}
-		second, err := openIn(t.Context(), store, "memory", Options{Key: key}, true)
+		second, err := openIn(t.Context(), store, "memory", Options{Key: key}, true /* create */)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -232,14 +232,16 @@ func TestTheLockOfADeadProcess(t *testing.T) {
 		process  string
 		wantGone bool
 	}{
-		{self, false},
+		// A name consists of the machine, the PID and the start time.
+		{process: self},
 		// This is a different process that had the same PID.
-		{self + "0", true},
-		{machine + " " + strconv.Itoa(child.Process.Pid) + " 1", true},
-		{"another-machine " + strconv.Itoa(child.Process.Pid) + " 1", false},
-		{"", false},
-		{machine, false},
-		{machine + " -1 1", false},
+		{process: self + "0", wantGone: true},
+		{process: machine + " " + strconv.Itoa(child.Process.Pid) + " 1", wantGone: true},
+		{process: "another-machine " + strconv.Itoa(child.Process.Pid) + " 1"},
+		// These names are malformed.
+		{process: ""},
+		{process: machine},
+		{process: machine + " -1 1"},
 	} {
 		m := newMemory()
 		r := openMemory(t, m, nil)

@@ -4,6 +4,5 @@ package repository
 
 import "testing"
 
-// Property tests draw more cases here, because only the quick targets of the Makefile limit them.
-
+// TestLongAnyOrder repeats TestAnyOrder with more cases. Only the quick targets of the Makefile limit their number.
 func TestLongAnyOrder(t *testing.T) { TestAnyOrder(t) }

@@ -43,7 +43,7 @@ type Ownership struct {
 	// ExportedTo is the address of the Redis to which the owner was exported during its current freeze.
 	ExportedTo string `json:"exported_to,omitempty"`
 
-	// number is the name of the file.
+	// number is the file's sequence number, which is also its name.
 	number int
 }
 
@@ -120,12 +120,13 @@ func (r *Repository) SwapOwnership(ctx context.Context, current, next Ownership)
 		return err
 	}
 	data := r.keys.seal(file, text)
-	switch err := r.files.put(ctx, file, data, false); {
+	switch err := r.files.put(ctx, file, data, false /* replace */); {
 	case err == nil:
 	case !errors.Is(err, ErrExists):
 		return r.fileError(file, err)
 	case !r.hasContent(ctx, file, data):
-		// The existing file is not ours. (It can be ours, if the request was retried after a lost response.)
+		// Another process has written the file. The content must be compared, because a request that is retried after
+		// a lost response finds its own file.
 		return r.claimedByOther()
 	}
 	return nil

@@ -65,9 +65,9 @@ func (n *namesOnDisk) cutPower(t *testing.T, root string) {
 	}
 }
 
-// TestAFailedSyncIsNotABackup makes a backup fail because a piece, a record or a directory cannot be
-// synced. The next backup finds these files and may reuse them. Once it has succeeded, a power failure
-// must not lose any of them.
+// TestAFailedSyncIsNotABackup makes a backup fail because a directory cannot be synced. The next backup
+// finds the files of the failed one, and may reuse them. Once it has succeeded, a power failure must not
+// lose any file that it needs.
 func TestAFailedSyncIsNotABackup(t *testing.T) {
 	failures := 0
 	for n := range 16 {

@@ -36,9 +36,8 @@ type streamReader struct {
 	err error
 }
 
-// Read returns the bytes of a stream. They are verified. An error names the file that is missing or
-// damaged, and is ErrMissing or ErrDamaged. The caller must Close the reader; one goroutine at a time
-// may use it.
+// Read returns a reader for a stream, which verifies each piece. If a file is missing or damaged, the reader's error
+// names it, and matches ErrMissing or ErrDamaged. The caller must Close the reader. One goroutine at a time may use it.
 func (r *Repository) Read(ctx context.Context, s Stream) io.ReadCloser {
 	ctx, cancel := context.WithCancel(ctx)
 	sr := &streamReader{r: r, ctx: ctx, cancel: cancel, bytesLeft: s.Bytes, prefetched: make(chan chan fetchResult, readAhead)}

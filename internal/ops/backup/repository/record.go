@@ -13,7 +13,7 @@ import (
 	"slices"
 )
 
-// recordBytesMax limits a record. Long streams have lists, so records stay small.
+// recordBytesMax limits a record. Records stay small, because the pieces of a long stream are listed in separate files.
 const recordBytesMax = 64 << 20
 
 const recordsFolder = "records"
@@ -39,7 +39,7 @@ func (r *Repository) Save(ctx context.Context, name string, record any) error {
 		return r.fileError(file, fmt.Errorf("the record has %d bytes, at most %d are possible", len(text), recordBytesMax))
 	}
 	data := r.keys.seal(file, text)
-	err = r.putLocked(ctx, file, data, false)
+	err = r.putLocked(ctx, file, data, false /* replace */)
 	if errors.Is(err, ErrExists) && r.hasContent(ctx, file, data) {
 		// An earlier attempt stored the record, but its response was lost.
 		return nil

@@ -59,13 +59,13 @@ type Repository struct {
 // Open opens the repository at dest: a directory, file:///DIRECTORY, or s3://BUCKET/PREFIX. It
 // returns ErrNoRepository, ErrKey, or a *disk.FormatError if a newer version has written it.
 func Open(ctx context.Context, dest string, o Options) (*Repository, error) {
-	return open(ctx, dest, o, false)
+	return open(ctx, dest, o, false /* create */)
 }
 
 // Create opens the repository at dest, or creates one if the location is empty. It creates a missing directory, but not
 // a missing bucket.
 func Create(ctx context.Context, dest string, o Options) (*Repository, error) {
-	return open(ctx, dest, o, true)
+	return open(ctx, dest, o, true /* create */)
 }
 
 func open(ctx context.Context, dest string, o Options, create bool) (*Repository, error) {
@@ -257,7 +257,7 @@ func (r *Repository) create(ctx context.Context, key []byte) error {
 	if err != nil {
 		return err
 	}
-	err = r.files.put(ctx, formatFile, text, false)
+	err = r.files.put(ctx, formatFile, text, false /* replace */)
 	// ErrExists means that another process has just created the repository.
 	if err != nil && !errors.Is(err, ErrExists) {
 		return r.fileError(formatFile, err)

@@ -76,6 +76,7 @@ func TestTheNextBackupStoresOnlyWhatIsNew(t *testing.T) {
 	})
 }
 
+// TestAPieceThatCouldNotBeStored checks that a later stream stores a piece again if the first attempt has failed.
 func TestAPieceThatCouldNotBeStored(t *testing.T) {
 	m := newMemory()
 	r := openMemory(t, m, nil)
@@ -132,7 +133,7 @@ func TestKeys(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			m := newMemory()
 			openMemory(t, m, test.createKey)
-			_, err := openIn(t.Context(), m, "memory", Options{Key: test.openKey}, true)
+			_, err := openIn(t.Context(), m, "memory", Options{Key: test.openKey}, true /* create */)
 			if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
 				t.Errorf("error %v, want %q", err, test.want)
 			}
@@ -148,7 +149,7 @@ func TestKeyFilesSavedInOtherWays(t *testing.T) {
 		m := newMemory()
 		openMemory(t, m, key)
 		for openForm, key := range keyFiles {
-			if _, err := openIn(t.Context(), m, "memory", Options{Key: key}, false); err != nil {
+			if _, err := openIn(t.Context(), m, "memory", Options{Key: key}, false /* create */); err != nil {
 				t.Errorf("created with the key file in the form %s, opened with the form %s: %v", createForm, openForm, err)
 			}
 		}
@@ -179,9 +180,9 @@ func TestKeysOfRelease0_2(t *testing.T) {
 	}
 }
 
-func TestShortKeyOfWindows(t *testing.T) {
+func TestAShortKeyInUTF16IsRefused(t *testing.T) {
 	password := saved.Variants("a password on Windows")["PowerShell"]
-	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
+	if _, err := openIn(t.Context(), newMemory(), "memory", Options{Key: password}, true /* create */); err == nil || !strings.Contains(err.Error(), "has 21 bytes, want at least 32") {
 		t.Errorf("a short password in a file of %d bytes: got %v, want an error that counts only the visible text", len(password), err)
 	}
 }
@@ -269,7 +270,7 @@ func TestDestinations(t *testing.T) {
 		}
 	}
 	if _, err := Create(t.Context(), filepath.Join(file, "below"), Options{}); err == nil {
-		t.Error("made a directory in a file")
+		t.Error("Create succeeded below a regular file, want an error")
 	}
 }
 
@@ -299,6 +300,7 @@ func TestID(t *testing.T) {
 			t.Errorf("the location's name is %q (error: %v), want %v", location, err, r)
 		}
 		for i, owner := range []string{"", "a", "b"} {
+			// The last argument is the previous owner.
 			if err := r.Claim(t.Context(), owner, []string{"", "", "a"}[i]); err != nil {
 				t.Fatal(err)
 			}

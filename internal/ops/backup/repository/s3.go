@@ -184,7 +184,8 @@ func (b *bucket) request(ctx context.Context, do func(context.Context) error) er
 	return err
 }
 
-// Error codes that ask for the bucket in the host name, and error codes that report the bucket's region.
+// With bucketInHostCodes, a server asks for the bucket in the host name. With wrongRegionCodes, it says that the bucket
+// is in another region.
 var (
 	bucketInHostCodes = []string{"SecondLevelDomainForbidden", "PathStyleDomainForbidden", "PathStyleRequestNotAllowed"}
 	wrongRegionCodes  = []string{minio.AuthorizationHeaderMalformed, minio.InvalidRegion, "IllegalLocationConstraintException"}
@@ -217,7 +218,7 @@ func (b *bucket) put(ctx context.Context, path string, data []byte, replace bool
 func (b *bucket) putNew(ctx context.Context, path string, data []byte) error {
 	_, err := b.get(ctx, path, int64(len(data)))
 	if errors.Is(err, ErrMissing) {
-		return b.put(ctx, path, data, true)
+		return b.put(ctx, path, data, true /* replace */)
 	}
 	return cmp.Or(err, ErrExists)
 }
@@ -332,8 +333,8 @@ func (b *bucket) risks(ctx context.Context) (risks []string) {
 	return risks
 }
 
-// exclusionAdvice returns advice on how to exempt the backups from a rule. Rules can include prefixes, but not exclude
-// them.
+// exclusionAdvice returns advice on how to exempt the backups from a rule. A rule can be limited to a prefix, but it
+// cannot exclude one.
 func (b *bucket) exclusionAdvice() string {
 	if b.prefix == "" {
 		return "remove the rule, or keep the backups in another bucket"

@@ -9,7 +9,7 @@ import (
 
 // Tests against real servers are in tests/s3.
 
-func TestPlacesOfBuckets(t *testing.T) {
+func TestParseBucket(t *testing.T) {
 	for _, name := range []string{"AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3"} {
 		t.Setenv(name, "")
 	}
@@ -32,10 +32,10 @@ func TestPlacesOfBuckets(t *testing.T) {
 	}
 }
 
-// TestTheCloudIsAskedOnRequest checks that the instance metadata service is
+// TestInstanceCredentialsAreOptIn checks that the instance metadata service is
 // only a source of credentials if the user asks for it. Outside a cloud, its
 // address may belong to somebody else.
-func TestTheCloudIsAskedOnRequest(t *testing.T) {
+func TestInstanceCredentialsAreOptIn(t *testing.T) {
 	for _, instance := range []bool{false, true} {
 		usesMetadataService := false
 		for _, provider := range (bucketLocation{usesInstanceCredentials: instance}).credentials() {

@@ -3,8 +3,8 @@ package repository
 const (
 	pieceBytesMin = 1 << 20
 	pieceBytesMax = 8 << 20
-	// Beyond pieceBytesMin, each byte ends the piece with a probability of 1/2^splitBits, so the average piece has 2
-	// MiB.
+	// Beyond pieceBytesMin, each byte ends the piece with a probability of 1/2^splitBits. So the average piece has
+	// 2 MiB.
 	splitBits = 20
 )
 

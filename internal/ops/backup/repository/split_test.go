@@ -51,7 +51,7 @@ func TestPiecesDependOnTheContentOnly(t *testing.T) {
 	}
 }
 
-func TestSameBytesMakeLargePieces(t *testing.T) {
+func TestUniformDataMakesLargePieces(t *testing.T) {
 	for i, piece := range splitAll(make([]byte, 20<<20), 1<<20) {
 		if len(piece) > pieceBytesMax || i < 2 && len(piece) < pieceBytesMin {
 			t.Errorf("piece %d has %d bytes, want from pieceBytesMin to pieceBytesMax", i, len(piece))

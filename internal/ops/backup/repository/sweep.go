@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// sweepAfter is the minimum age at which Sweep removes incomplete files, and pieces that were stored without the lock.
-// Until then, another process may be about to save a record for them.
+// sweepAfter is the minimum age at which Sweep removes incomplete files, and unused pieces whose path has a suffix.
+// Those may have been stored without the lock, by a process that is about to save a record for them.
 const sweepAfter = time.Hour
 
 // sweepConcurrency is how many files are read or removed at once.

@@ -144,6 +144,7 @@ func TestAnyOrder(t *testing.T) {
 				for n := range saved {
 					used[fmt.Sprint(saved[n])] = true
 				}
+				// All files are pieces, except for the format file and the records.
 				if pieceCount := len(m.paths()) - 1 - len(saved); pieceCount < len(used) || pieceCount > len(saved) {
 					rt.Fatalf("%d pieces for %d records with %d contents: %q", pieceCount, len(saved), len(used), m.paths())
 				}

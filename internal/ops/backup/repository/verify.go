@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// reportedMax is how many files Verify names for a record.
+// reportedMax is the maximum number of missing or damaged files that Verify names for one record.
 const reportedMax = 10
 
 // Verify reads all files of the given records. For each record it yields nil, or an error that names the missing and

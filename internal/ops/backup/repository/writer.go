@@ -56,7 +56,8 @@ func (r *Repository) NewStream(ctx context.Context) *StreamWriter {
 	return &StreamWriter{r: r, ctx: ctx, cancel: cancel, began: time.Now(), suffix: randomHex(8), split: splitter{gear: r.gear}}
 }
 
-// NewUnsharedStream is NewStream for a stream whose record may be saved after the lock is gone. It shares no pieces.
+// NewUnsharedStream is NewStream for a stream whose record may be saved after the lock is released. It reuses no pieces,
+// and no other stream reuses its pieces.
 func (r *Repository) NewUnsharedStream(ctx context.Context) *StreamWriter {
 	w := r.NewStream(ctx)
 	w.unshared = true
@@ -159,7 +160,7 @@ func (r *Repository) storePiece(ctx context.Context, folder string, content []by
 	}
 	data := r.keys.seal(path, r.compressor.EncodeAll(content, r.buffer()))
 	defer r.recycle(data)
-	if err := r.putLocked(ctx, path, data, true); err != nil {
+	if err := r.putLocked(ctx, path, data, true /* replace */); err != nil {
 		return "", r.fileError(path, err)
 	}
 	r.markStored(path)

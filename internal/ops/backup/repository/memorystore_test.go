@@ -114,7 +114,7 @@ func (m *memoryStore) advance(d time.Duration) {
 
 func openMemory(t testing.TB, m *memoryStore, key []byte) *Repository {
 	t.Helper()
-	r, err := openIn(t.Context(), m, "memory", Options{Key: key}, true)
+	r, err := openIn(t.Context(), m, "memory", Options{Key: key}, true /* create */)
 	if err != nil {
 		t.Fatal(err)
 	}
